@@ -127,10 +127,10 @@ func (t *Token) CheckPublish(name string) error {
 
 // CheckSubscribe returns an error unless the token may read everything that the filters can match. A subscription
 // that asks for too much is refused rather than narrowed to the allowed topics. Otherwise the client would miss
-// messages without knowing it.
+// messages without knowing it. Retained copies need the right to their originals.
 func (t *Token) CheckSubscribe(filters ...string) error {
 	for _, f := range filters {
-		if !covers(t.Subscribe, f) && !covers(t.Admin, f) {
+		if f = strings.TrimPrefix(f, topic.RetainedPrefix); !covers(t.Subscribe, f) && !covers(t.Admin, f) {
 			return t.deny("subscribe to", f, t.Subscribe)
 		}
 	}

@@ -42,7 +42,7 @@ var layers = [][]string{
 	{"node/replica"},
 	{"node/datadir", "node/monitor", "node/peers"},
 	{"node/joining", "node/service", "node/service/servicetest"},
-	{"node/rpc", "node/web", "node/web/console"},
+	{"node/mqtt", "node/rpc", "node/web", "node/web/console"},
 	{"node"},
 	{"node/choraletest"},
 
@@ -93,7 +93,7 @@ var bans = []struct {
 		reason:  "the service knows no protocol",
 	},
 	{
-		in:      []string{"node/rpc", "node/web"},
+		in:      []string{"node/mqtt", "node/rpc", "node/web"},
 		imports: []string{"node/replica", "node/consensus", "node/leader", "node/peers", "raftfsm", "segments", "tip"},
 		reason:  "an adapter only translates, and node/service does the rest",
 	},

@@ -19,6 +19,9 @@ const (
 	MaxBytes  = 1024
 )
 
+// RetainedPrefix begins the topics that hold copies of MQTT's retained messages. The rest is the original's topic.
+const RetainedPrefix = "_retained/"
+
 var (
 	// ErrTopic marks errors about invalid topic names.
 	ErrTopic = errors.New("invalid topic")

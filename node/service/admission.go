@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 	"unsafe"
 
@@ -58,6 +59,7 @@ const (
 	splittable    batchKind = iota // the caller can split it if it is too large for a quota
 	unsplittable                   // the caller can't
 	withRegisters                  // this node has added writes to registers
+	fromAdapter                    // this node has added writes to registers, and copies of retained messages
 )
 
 var errRegisterTopic = fmt.Errorf("%w: topics below %s are reserved", replica.ErrInvalid, message.RegisterPrefix)
@@ -65,7 +67,7 @@ var errRegisterTopic = fmt.Errorf("%w: topics below %s are reserved", replica.Er
 // admitBatch checks that the caller may publish a batch, and waits for its quotas. It changes the batch's producer; see
 // Session.producer.
 func (s *Session) admitBatch(ctx context.Context, batch []byte, kind batchKind) error {
-	if kind != withRegisters && message.NamesRegister(batch) {
+	if kind != withRegisters && kind != fromAdapter && message.NamesRegister(batch) {
 		return errRegisterTopic
 	}
 	p := s.policy()
@@ -83,7 +85,7 @@ func (s *Session) admitBatch(ctx context.Context, batch []byte, kind batchKind) 
 		if message.IsRegister(name) {
 			continue
 		}
-		if err := s.token.CheckPublish(borrow(name)); err != nil {
+		if err := s.checkPublish(borrow(name), kind); err != nil {
 			return err
 		}
 	}
@@ -94,6 +96,9 @@ func (s *Session) admitBatch(ctx context.Context, batch []byte, kind batchKind) 
 	for _, l := range p.TokenLimits(s.token.ID) {
 		if message.IsRegister(b.Topics[0]) { // there are no messages
 			costs = groupCosts(costs, l, b.Count, len(batch))
+		} else if kind == fromAdapter {
+			messages, bytes := withoutRegisters(b)
+			costs = publishCosts(costs, l, messages, bytes)
 		} else {
 			costs = publishCosts(costs, l, b.Count, len(batch))
 		}
@@ -110,6 +115,27 @@ func (s *Session) admitBatch(ctx context.Context, batch []byte, kind batchKind) 
 		message.SetProducer(batch, id, team)
 	}
 	return s.checkValid()
+}
+
+// checkPublish checks the caller's right to a topic of a batch. A retained copy needs the right to its original.
+func (s *Session) checkPublish(name string, kind batchKind) error {
+	if original, isCopy := strings.CutPrefix(name, topic.RetainedPrefix); isCopy {
+		if err := s.token.CheckPublish(original); err != nil || kind == fromAdapter {
+			return err
+		}
+	}
+	return s.token.CheckPublish(name)
+}
+
+// withoutRegisters returns the size of a batch's messages. A client doesn't pay for the writes that its adapter adds.
+func withoutRegisters(b message.Batch) (messages, bytes int) {
+	for r := range message.Records(b.Records) {
+		if name := b.Topics[r.Topic()]; !message.IsRegister(name) {
+			messages++
+			bytes += message.Stride(len(r)) + len(name)
+		}
+	}
+	return messages, bytes
 }
 
 // awaitShare waits until the caller's team may submit a batch; see package share. The result calls done, and makes room

@@ -3,6 +3,7 @@ package service
 import (
 	"fmt"
 
+	"chorale/api"
 	"chorale/internal/access"
 )
 
@@ -92,6 +93,25 @@ var (
 	Profile = &Permit{rule{"Profile", operators, 0}}
 	// Describe lets an adapter describe its protocol.
 	Describe = &Permit{rule{"Describe", users, 0}}
+)
+
+// Calls of an adapter that keeps sessions; see backend.go. Lookup doesn't find them.
+var (
+	// Attach surrounds a connection, and ends it when the caller's token becomes invalid.
+	Attach = &Permit{rule{"Attach", users, movesMessages}}
+	// GetIdentity describes the caller. It fails if the node isn't ready.
+	GetIdentity = &Unary[struct{}, Identity]{rule{"GetIdentity", users, movesMessages}, (*Session).getIdentity}
+	// CheckIntent fails if the caller lacks a right.
+	CheckIntent = &Unary[Intent, struct{}]{rule{"CheckIntent", users, movesMessages}, (*Session).checkIntent}
+	// Store stores a unit. After an error of the kind Unavailable, Canceled or Timeout, the unit may be stored.
+	Store = &Unary[Unit, struct{}]{rule{"Store", users, movesMessages}, (*Session).store}
+	// JoinShared and CommitShared are JoinGroup and Commit for the groups below Identity.Groups.
+	JoinShared = &Streaming[api.JoinGroupRequest, api.JoinGroupResponse]{
+		rule{"JoinShared", users, 0}, (*Session).joinShared,
+	}
+	CommitShared = &Unary[api.CommitRequest, api.CommitResponse]{
+		rule{"CommitShared", users, movesMessages}, (*Session).commitShared,
+	}
 )
 
 // rule says who may make a call, and what happens around its handler.

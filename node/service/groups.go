@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
@@ -15,7 +16,6 @@ import (
 	"chorale/node/groups"
 	"chorale/node/replica"
 
-	"github.com/hashicorp/raft"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
@@ -56,11 +56,7 @@ func (s *Service) Run(ctx context.Context) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	watching.Go(func() { s.groupWatch.Run(ctx) })
-	s.groups.Sweep(ctx, func() func(node string) bool {
-		_, leads := s.replica.Raft().Leader()
-		reports, now := s.replica.Voters().Reports(), time.Now()
-		return func(node string) bool { return leads && !reports[raft.ServerID(node)].Fresh(now) }
-	})
+	s.groups.Sweep(ctx, s.Backend().FindDead)
 	return nil
 }
 
@@ -69,7 +65,7 @@ func (s *Session) admitGroup(name string) error {
 	if err := groups.CheckName(name); err != nil {
 		return err
 	}
-	if s.token.CheckPublish(name) != nil {
+	if s.token.CheckPublish(name) != nil && !(s.shares && strings.HasPrefix(name, s.sharedGroups())) {
 		return fmt.Errorf("%w: token %s may not use the group %s, because it may not publish to that name: "+
 			"choose a name in a subtree that it may publish to, or use a token with --publish %[3]s",
 			access.ErrDenied, s.token.Name, name)

@@ -79,6 +79,7 @@ func (s *Session) joinGroup(
 	})
 	end(m.run(ctx, membership))
 	m.tasks.Wait()
+	budget.From(ctx).Release(int64(len(m.claims)) * claimBytes) // the call of an adapter can go on
 	return context.Cause(ctx)
 }
 

@@ -52,6 +52,7 @@ type Session struct {
 	node      bool
 	forwarded bool // another node has forwarded the call to this one
 	sentHello bool
+	shares    bool // see sharing
 }
 
 const anonymous = "anonymous"

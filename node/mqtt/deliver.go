@@ -1,0 +1,378 @@
+package mqtt
+
+import (
+	"context"
+	"slices"
+	"strconv"
+	"strings"
+
+	"chorale/internal/topic"
+	"chorale/internal/verify"
+	"chorale/node/mqtt/names"
+	"chorale/node/mqtt/packet"
+)
+
+// This file sends messages to the client.
+
+// These limit the flights of a connection, so that they fit into the session's register. See flight.bytes.
+const maxWindow, maxWindowBytes = 256, 40 << 10
+
+// flight says how a message is sent. If its QoS isn't 0, the session keeps it until the client has acknowledged it.
+type flight struct {
+	ID    uint16 `json:"id"`
+	Seq   uint64 `json:"seq"`
+	Topic string `json:"topic"` // in the stream
+	QoS   byte   `json:"qos"`
+	// Copy says that the message is the copy of a retained one, and is sent under the name of its original.
+	Copy            bool     `json:"copy,omitzero"`
+	Retain          bool     `json:"retain,omitzero"`
+	Replay          bool     `json:"replay,omitzero"`
+	SubscriptionIDs []uint32 `json:"ids,omitempty"`
+	// Released says that the PUBREC has come. The PUBLISH must never be sent again.
+	Released bool `json:"released,omitzero"`
+
+	sent bool // on this connection
+	// A message of a shared subscription has the index in its handover. Its group keeps track of it, not the session.
+	handover *handover
+	index    int
+}
+
+// bytes returns about the size of the flight in a register.
+func (f *flight) bytes() int { return 100 + encodedBytes(f.Topic) + 10*len(f.SubscriptionIDs) }
+
+// add lets a flight serve a subscription. A message that matches several is sent once (section 3.3.4).
+func (f *flight) add(s *subscription, e *envelope) {
+	f.QoS = max(f.QoS, min(s.QoS, e.qos))
+	f.Retain = f.Retain || s.RetainAsPublished && e.retain
+	f.Replay = f.Replay || s.replays()
+	if s.ID != 0 {
+		f.SubscriptionIDs = append(f.SubscriptionIDs, s.ID)
+	}
+}
+
+// sender is the part of a connection's state that is about messages to the client.
+type sender struct {
+	feed      *feed // or nil
+	needsFeed bool
+	feedRetry retries
+	batches   chan *batch
+	batch     *batch // that the loop is working on, or nil
+	// offlineUntil is the last seq from before the connection. Older messages with QoS 0 aren't sent.
+	offlineUntil uint64
+	missed       bool // the next message must tell the client about a gap
+
+	window, windowBytes int // the limit for conn.inFlight, and the bytes of these flights
+	lastID              uint16
+	maxAliases          int
+	ourAliases          map[string]uint16
+}
+
+// resume continues where the session's last connection has ended (section 4.4).
+func (c *conn) resume() {
+	c.offlineUntil = c.broker.backend.End()
+	for _, s := range c.session.Subscriptions {
+		_ = c.call.Hold(s.heldBytes()) // if the connection is closed, its next read fails
+		if s.QoS == 0 && !s.replays() {
+			s.After = max(s.After, c.offlineUntil)
+		}
+	}
+	for _, f := range c.session.Flights {
+		c.lastID = f.ID
+		if f.Released {
+			c.releaseFlight(f)
+		}
+	}
+	c.subscriptionsChanged()
+}
+
+// deliver sends the messages of the current batch, until the window is full.
+func (c *conn) deliver(ctx context.Context) error {
+	if b := c.batch; b != nil && b.handover != nil && b.handover.subscription.Share.stop == nil {
+		c.batch = nil // another member gets the rest
+	}
+	if b := c.batch; b != nil {
+		c.noteGaps(b.gaps)
+		b.gaps = nil
+		for ; b.next < len(b.messages); b.next++ {
+			if !c.offer(b) {
+				return nil
+			}
+		}
+		c.batch = nil
+		if b.handover == nil {
+			if err := c.endBatch(ctx, b); err != nil {
+				return err
+			}
+		}
+	}
+	if c.needsFeed && c.feed == nil {
+		c.startFeed(ctx, 0)
+	}
+	return nil
+}
+
+// endBatch notes that the loop has handled a batch of the feed.
+func (c *conn) endBatch(ctx context.Context, b *batch) error {
+	f := c.feed
+	if !b.last {
+		c.feedRetry = retries{}
+		if f.flight == nil && f.retained == nil {
+			f.advance(b.scanned)
+		}
+		return nil
+	}
+	c.stopFeed()
+	switch {
+	case b.err != nil:
+		pause := c.feedRetry.pause(b.err)
+		if pause == 0 {
+			return b.err
+		}
+		c.startFeed(ctx, pause)
+		return nil
+	case f.retained != nil:
+		f.retained.RetainedAt, f.retained.RetainedAfter = 0, 0
+	case f.flight != nil && !f.flight.sent && slices.Contains(c.session.Flights, f.flight): // its message was deleted
+		c.noteGap()
+		c.abandon(f.flight)
+	}
+	c.feedRetry = retries{}
+	return nil
+}
+
+// noteGaps looks for deleted messages that the client should have got.
+func (c *conn) noteGaps(gaps []verify.Gap) {
+	if len(gaps) == 0 || c.feed.flight != nil || c.feed.retained != nil {
+		return
+	}
+	for _, g := range gaps {
+		concerns := func(s *subscription) bool {
+			return g.Last > max(s.After, s.Since) && topic.Overlap(s.Filter, g.Topic) && !hidden(s.Filter, g.Topic)
+		}
+		if !g.Replaced && slices.ContainsFunc(c.session.Subscriptions, concerns) {
+			c.noteGap()
+			return
+		}
+	}
+}
+
+func (c *conn) noteGap() {
+	c.broker.counts.gaps.Add(1)
+	c.missed = true
+}
+
+// offer handles the next message of a batch. It returns false if the message must wait for an acknowledgement.
+func (c *conn) offer(b *batch) bool {
+	m := &b.messages[b.next]
+	e := m.open()
+	if b.handover == nil && c.feed.flight != nil {
+		return c.resend(c.feed.flight, m, &e)
+	}
+	f := flight{Seq: m.seq, Topic: m.topic, handover: b.handover, index: b.next}
+	wanted := c.route(&f, m, &e)
+	if wanted && f.QoS > 0 && c.windowFull() {
+		return false
+	}
+	switch {
+	case b.handover != nil:
+	case c.feed.retained != nil:
+		c.feed.retained.RetainedAfter = m.seq
+	default:
+		wanted = c.feed.advance(m.seq) && wanted
+	}
+	sent := wanted && c.start(f, m, &e)
+	if b.handover != nil && (!sent || f.QoS == 0) {
+		b.handover.finish(b.next)
+	}
+	return true
+}
+
+// route adds the subscriptions that want a message to its flight, and reports whether there are any.
+func (c *conn) route(f *flight, m *stored, e *envelope) (wanted bool) {
+	if h := f.handover; h != nil {
+		f.add(h.subscription, e)
+		return h.subscription.matches(m.topic)
+	}
+	if s := c.feed.retained; s != nil { // an empty payload has cleared the retained message
+		f.add(s, e)
+		f.Copy, f.Retain = true, true
+		return len(m.payload) > 0 && m.seq <= s.RetainedAt && s.matches(strings.TrimPrefix(m.topic, topic.RetainedPrefix))
+	}
+	for _, list := range [][]*subscription{c.feed.exact[m.topic], c.feed.wild} {
+		for _, s := range list {
+			if m.seq > s.After && s.matches(m.topic) && !(s.NoLocal && e.sender == c.name) {
+				f.add(s, e)
+				wanted = true
+			}
+		}
+	}
+	return wanted && (f.QoS > 0 || f.Replay || m.seq > c.offlineUntil)
+}
+
+func (c *conn) windowFull() bool {
+	return int(c.inFlight.Load()) >= c.window || c.windowBytes >= maxWindowBytes
+}
+
+// start sends a message for the first time. It returns false if the message has expired or is too large.
+func (c *conn) start(f flight, m *stored, e *envelope) bool {
+	if f.QoS > 0 {
+		f.ID = c.freeID()
+	}
+	if e.expires != 0 && e.secondsLeft(c.broker.backend.Now()) == 0 || !c.publish(&f, m, e, false) {
+		c.broker.counts.dropped.Add(1)
+		return false
+	}
+	if f.QoS > 0 {
+		kept := new(f)
+		c.session.Flights = append(c.session.Flights, kept)
+		c.markSent(kept)
+	}
+	switch {
+	case f.handover != nil:
+	case f.QoS == 2: // the next connection must use the same ID
+		c.saveFirst()
+	case f.QoS == 1, f.Replay, f.Copy:
+		c.saveSoon()
+	}
+	return true
+}
+
+// resend sends a flight of an earlier connection again. It returns false if the window is full.
+func (c *conn) resend(f *flight, m *stored, e *envelope) bool {
+	switch {
+	case m.seq != f.Seq || f.sent || !slices.Contains(c.session.Flights, f):
+	case c.windowFull():
+		return false
+	case c.publish(f, m, e, true):
+		c.markSent(f)
+	default:
+		c.broker.counts.dropped.Add(1)
+		c.abandon(f)
+	}
+	return true
+}
+
+// abandon ends a flight whose message can't be sent again. With QoS 2, the client may still hold its ID.
+func (c *conn) abandon(f *flight) {
+	if f.QoS == 2 {
+		c.releaseFlight(f)
+	} else {
+		c.endFlight(slices.Index(c.session.Flights, f))
+	}
+}
+
+func (c *conn) freeID() uint16 {
+	for {
+		if c.lastID++; c.lastID != 0 && c.findFlight(c.lastID) < 0 {
+			return c.lastID
+		}
+	}
+}
+
+// findFlight returns the index of a flight, or -1.
+func (c *conn) findFlight(id uint16) int {
+	return slices.IndexFunc(c.session.Flights, func(f *flight) bool { return f.ID == id })
+}
+
+func (c *conn) markSent(f *flight) {
+	if !f.sent {
+		f.sent = true
+		c.inFlight.Add(1)
+		c.windowBytes += f.bytes()
+	}
+}
+
+// publish queues a PUBLISH. It returns false if that is too large for the client.
+func (c *conn) publish(f *flight, m *stored, e *envelope, again bool) bool {
+	name := m.topic
+	if f.Copy {
+		name = strings.TrimPrefix(name, topic.RetainedPrefix)
+	}
+	p := &packet.Publish{
+		Dup: again, QoS: f.QoS, Retain: f.Retain, Topic: names.MQTT(name), ID: f.ID, Properties: e.properties,
+		Payload: m.payload,
+	}
+	with := &p.Properties
+	with.SubscriptionIDs = f.SubscriptionIDs
+	if e.expires != 0 {
+		with.MessageExpiry = packet.Some(e.secondsLeft(c.broker.backend.Now()))
+	}
+	if f.Replay {
+		with.User = append(with.User, packet.UserProperty{Key: "seq", Value: strconv.FormatUint(m.seq, 10)},
+			packet.UserProperty{Key: "prev", Value: strconv.FormatUint(m.prev, 10)})
+	}
+	if c.missed {
+		with.User = append(with.User, packet.UserProperty{Key: "missed", Value: "true"})
+	}
+	if !c.sendWithAlias(p) {
+		return false
+	}
+	c.missed = false
+	c.sent.Add(1)
+	c.broker.counts.sent[f.QoS].Add(1)
+	return true
+}
+
+// sendWithAlias is like send. The first topics of a connection get the aliases that the client allows.
+func (c *conn) sendWithAlias(p *packet.Publish) bool {
+	if alias := c.ourAliases[p.Topic]; alias != 0 {
+		p.Topic, p.Properties.TopicAlias = "", alias
+		return c.send(p)
+	}
+	if len(c.ourAliases) < c.maxAliases {
+		if p.Properties.TopicAlias = uint16(len(c.ourAliases) + 1); c.send(p) {
+			if c.ourAliases == nil {
+				c.ourAliases = map[string]uint16{}
+			}
+			c.ourAliases[p.Topic] = p.Properties.TopicAlias
+			return true
+		}
+		p.Properties.TopicAlias = 0
+	}
+	return c.send(p)
+}
+
+// acknowledged handles a PUBACK, a PUBREC or a PUBCOMP. After a crash, a client can acknowledge a flight that wasn't
+// saved, so an unknown ID is no error.
+func (c *conn) acknowledged(p *packet.Ack) {
+	at := c.findFlight(p.ID)
+	if at < 0 {
+		if p.Kind == packet.TypePubrec && !p.Reason.Failed() {
+			c.send(&packet.Ack{Kind: packet.TypePubrel, ID: p.ID, Reason: packet.PacketIDNotFound})
+		}
+		return
+	}
+	switch f := c.session.Flights[at]; {
+	case p.Kind == packet.TypePuback && f.QoS == 1, p.Kind == packet.TypePubcomp && f.Released:
+		c.endFlight(at)
+	case p.Kind != packet.TypePubrec || f.QoS != 2:
+	case p.Reason.Failed():
+		c.endFlight(at)
+	default:
+		c.releaseFlight(f)
+	}
+}
+
+// releaseFlight queues a PUBREL. After that, the client would take a repeated PUBLISH for a new message.
+func (c *conn) releaseFlight(f *flight) {
+	if !f.Released {
+		f.Released = true
+		c.saveFirst()
+	}
+	c.markSent(f)
+	c.send(&packet.Ack{Kind: packet.TypePubrel, ID: f.ID})
+}
+
+func (c *conn) endFlight(at int) {
+	f := c.session.Flights[at]
+	c.session.Flights = slices.Delete(c.session.Flights, at, at+1)
+	if f.sent {
+		c.inFlight.Add(-1)
+		c.windowBytes -= f.bytes()
+	}
+	if f.handover != nil {
+		f.handover.finish(f.index)
+	} else {
+		c.saveSoon()
+	}
+}

@@ -1,0 +1,242 @@
+package mqtt
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/internal/verify"
+	"chorale/internal/wait"
+	"chorale/node/service"
+)
+
+// This file reads the stream for a connection.
+
+const (
+	// batchBytes limits the messages that a feed passes to the loop at a time.
+	batchBytes = 64 << 10
+	// An idle feed reports its position at least every idleMillis. It does so more often if the node has few.
+	idleMillis = 60_000
+)
+
+// feed is one read of the stream. A connection has one at a time, whatever the number of its subscriptions. It reads,
+// in this order: the flights of a resumed session, retained messages, replays that are behind, and then all filters.
+type feed struct {
+	stop context.CancelFunc
+	done chan struct{}
+	// If one of these is set, the feed reads only that flight, or the retained messages of that subscription.
+	flight   *flight
+	retained *subscription
+	// Otherwise these have the subscriptions: by their filter if it has no wildcard.
+	exact map[string][]*subscription
+	wild  []*subscription
+	// passed is the seq up to which the loop has handled the messages of the subscriptions.
+	passed uint64
+	// until, if not 0, is where a feed of only the replays ends. Retention can make its read go further.
+	until uint64
+}
+
+// batch is what a feed or a shared subscription passes to the loop.
+type batch struct {
+	messages []stored
+	next     int // the index of the first message that the loop hasn't handled
+	// handover is nil if the batch comes from the feed, which also sets the remaining fields.
+	handover *handover
+	gaps     []verify.Gap
+	scanned  uint64
+	last     bool
+	err      error // why the feed has ended early
+}
+
+// startFeed starts the next feed after a pause, if there is anything to read.
+func (c *conn) startFeed(ctx context.Context, pause time.Duration) {
+	c.needsFeed = false
+	f := &feed{done: make(chan struct{})}
+	q := c.plan(f)
+	if q == nil {
+		return
+	}
+	q.MaxBatchBytes, q.StallAfterMillis, q.Name = batchBytes, idleMillis, c.subscriptionName()
+	ctx, f.stop = context.WithCancel(ctx)
+	c.feed = f
+	c.spawn(func() error {
+		defer close(f.done)
+		if pause == 0 || wait.Sleep(ctx, pause) {
+			_ = c.pass(ctx, &batch{last: true, err: c.read(ctx, q)}) // it fails only if the loop has stopped the feed
+		}
+		return nil
+	})
+}
+
+// subscriptionName returns the name under which operators see the reads of this connection.
+func (c *conn) subscriptionName() string {
+	if name := "mqtt " + c.session.ClientID; api.CheckSubscriptionName(name) == nil {
+		return name
+	}
+	return "mqtt"
+}
+
+// plan decides what a feed reads. It returns nil if there is nothing.
+func (c *conn) plan(f *feed) *api.SubscribeRequest {
+	if at := slices.IndexFunc(c.session.Flights, func(f *flight) bool { return !f.sent }); at >= 0 {
+		f.flight = c.session.Flights[at]
+		return request([]string{f.flight.Topic}, f.flight.Seq-1, f.flight.Seq)
+	}
+	for _, s := range c.session.Subscriptions {
+		if s.RetainedAt == 0 {
+			continue
+		}
+		filter := topic.RetainedPrefix + s.Filter
+		if s.RetainedAfter >= s.RetainedAt || topic.CheckFilters(filter) != nil { // no copy has so long a name
+			s.RetainedAt, s.RetainedAfter = 0, 0
+			continue
+		}
+		f.retained = s
+		q := request([]string{filter}, s.RetainedAfter, s.RetainedAt)
+		q.LatestSeq = s.RetainedAt
+		return q
+	}
+	return f.follow(c.session.Subscriptions)
+}
+
+// follow prepares a feed for the subscriptions that aren't shared. While replays are behind the others, it reads only
+// their filters.
+func (f *feed) follow(subscriptions []*subscription) *api.SubscribeRequest {
+	var all, replays []string
+	var afterAll, afterOthers uint64 = math.MaxUint64, math.MaxUint64
+	for _, s := range subscriptions {
+		if s.Share != nil {
+			continue
+		}
+		all, afterAll = append(all, s.Filter), min(afterAll, s.After)
+		if s.replays() {
+			replays = append(replays, s.Filter)
+		} else {
+			afterOthers = min(afterOthers, s.After)
+		}
+		if strings.Contains(s.Filter, "*") {
+			f.wild = append(f.wild, s)
+		} else if f.exact == nil {
+			f.exact = map[string][]*subscription{s.Filter: {s}}
+		} else {
+			f.exact[s.Filter] = append(f.exact[s.Filter], s)
+		}
+	}
+	switch {
+	case len(all) == 0:
+		return nil
+	case afterAll < afterOthers && len(replays) < len(all):
+		f.until = afterOthers
+		return request(replays, afterAll, afterOthers)
+	}
+	return request(all, afterAll, 0)
+}
+
+// advance notes that the loop has handled all messages up to a seq. It returns false if the seq is beyond f.until.
+func (f *feed) advance(seq uint64) bool {
+	f.passed = min(seq, cmp.Or(f.until, seq))
+	return f.passed == seq
+}
+
+func request(filters []string, after, until uint64) *api.SubscribeRequest {
+	start := &api.SubscribeRequest_AfterSeq{AfterSeq: after}
+	return &api.SubscribeRequest{Filters: filters, Start: start, UntilSeq: until}
+}
+
+// stopFeed ends the feed, and drops what it has read ahead. The next feed reads that again.
+func (c *conn) stopFeed() {
+	if c.feed == nil {
+		return
+	}
+	c.notePositions()
+	c.feed.stop()
+	<-c.feed.done
+	c.feed, c.needsFeed = nil, true
+	if c.batch != nil && c.batch.handover == nil {
+		c.batch = nil
+	}
+}
+
+// notePositions moves the subscriptions to the position of the feed. Doing so for each message would cost too much.
+func (c *conn) notePositions() {
+	if c.feed != nil {
+		for _, s := range c.session.Subscriptions {
+			s.After = max(s.After, c.feed.passed)
+		}
+	}
+}
+
+// pass waits until the loop takes a batch.
+func (c *conn) pass(ctx context.Context, b *batch) error {
+	select {
+	case c.batches <- b:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// read verifies the frames of a request, and passes their messages to the loop.
+func (c *conn) read(ctx context.Context, q *api.SubscribeRequest) error {
+	r := reader{conn: c, request: q}
+	defer func() { c.call.Release(r.held) }()
+	return service.Subscribe.Do(ctx, c.caller, q, func(f *api.Frame) error {
+		b, err := r.decode(f)
+		if b == nil {
+			return err
+		}
+		return c.pass(ctx, b)
+	})
+}
+
+// reader turns the frames of one request into batches.
+type reader struct {
+	conn     *conn
+	request  *api.SubscribeRequest
+	verifier *verify.Verifier
+	// held is the bytes that the call holds: for the verifier's topics, and for the batch that the loop may still have.
+	held int64
+}
+
+// decode returns no batch if the frame has no news.
+func (r *reader) decode(f *api.Frame) (*batch, error) {
+	if f.Opened != nil {
+		filters, err := topic.ParseFilters(f.Opened.Filters...)
+		if err == nil {
+			r.verifier, _ = verify.Open(r.request, verify.Position{}, filters, f, math.MaxUint64)
+		}
+		return nil, err
+	}
+	v := r.verifier
+	before := v.Scanned()
+	records, count, bad := v.Accept(f)
+	if bad != nil {
+		return nil, &service.Error{Kind: service.Damaged, Message: "this node read wrong data: " + bad.Reason}
+	}
+	topics := v.Topics()
+	more := topics.Bytes() + 2*int64(len(records)) - r.held
+	r.held += more
+	if err := r.conn.call.Hold(more); err != nil {
+		return nil, err
+	}
+	b := &batch{messages: make([]stored, 0, count), gaps: v.Gaps(), scanned: v.Scanned()}
+	if b.scanned == before && len(b.gaps) == 0 {
+		return nil, nil
+	}
+	for record := range message.Records(bytes.Clone(records)) {
+		m := stored{seq: record.Seq(), prev: record.Prev(), topic: topics.Name(record.Topic()), payload: record.Payload()}
+		record.EachHeader(func(key string, value []byte) bool {
+			m.headers = append(m.headers, message.Header{Key: key, Value: value})
+			return true
+		})
+		b.messages = append(b.messages, m)
+	}
+	return b, nil
+}

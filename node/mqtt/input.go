@@ -1,0 +1,138 @@
+package mqtt
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"net"
+	"os"
+	"sync"
+	"time"
+
+	"chorale/internal/wait"
+	"chorale/node/budget"
+	"chorale/node/mqtt/packet"
+)
+
+const (
+	// readBytes is the size of the buffer that each connection keeps.
+	readBytes = 2 << 10
+	// The socket isn't read while the packets that wait for the loop have queueBytes. Each counts packetBytes more than
+	// its size.
+	queueBytes, packetBytes = 1 << 20, 512
+)
+
+// input reads the packets of a connection ahead, so that those that arrive during a commit form the next one.
+type input struct {
+	socket    net.Conn
+	buffer    *bufio.Reader
+	call      *budget.Call
+	maxPacket int           // in bytes
+	patience  time.Duration // for which the client may be silent, or 0
+	// arrived wakes the loop, and taken wakes input.run.
+	arrived, taken wait.Signal
+
+	mu      sync.Mutex
+	packets []packet.Packet
+	bytes   int64 // that the call holds for them
+	ended   error // follows the last packet
+}
+
+func newInput(socket net.Conn, call *budget.Call) *input {
+	in := &input{socket: socket, call: call, arrived: wait.NewSignal(), taken: wait.NewSignal()}
+	in.buffer = bufio.NewReaderSize(in, readBytes)
+	return in
+}
+
+// Read fills the buffer.
+func (in *input) Read(b []byte) (int, error) {
+	if in.patience != 0 {
+		_ = in.socket.SetReadDeadline(time.Now().Add(in.patience)) // the read reports a closed connection
+	}
+	return in.socket.Read(b)
+}
+
+// run reads packets until that fails. It returns an error if the loop must not even finish its work.
+func (in *input) run(ctx context.Context, v packet.Version) error {
+	_ = in.socket.SetReadDeadline(time.Time{})
+	for {
+		p, bytes, err := in.next(v)
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			return packet.Errorf(packet.KeepAliveTimeout, "the client has sent nothing for %v", in.patience)
+		}
+		in.mu.Lock()
+		if in.ended = err; err == nil {
+			in.packets = append(in.packets, p)
+		}
+		in.bytes += bytes
+		in.mu.Unlock()
+		in.arrived.Notify()
+		if err != nil {
+			return nil
+		}
+		for in.full() {
+			if !wait.For(ctx, in.taken) {
+				return nil
+			}
+		}
+	}
+}
+
+// next reads a packet, and returns how many bytes the call holds for it.
+func (in *input) next(v packet.Version) (packet.Packet, int64, error) {
+	h, err := packet.ReadHeader(in.buffer)
+	if err != nil {
+		return nil, 0, err
+	}
+	bytes := int64(min(h.Size(), in.maxPacket) + packetBytes)
+	if err := in.call.Hold(bytes); err != nil {
+		return nil, bytes, err
+	}
+	p, err := packet.ReadBody(in.buffer, h, v, in.maxPacket)
+	if err != nil {
+		return nil, bytes, err
+	}
+	lists := int64(listEntries(p) * budget.ListEntryBytes)
+	if lists > 0 {
+		err = in.call.Hold(lists)
+	}
+	return p, bytes + lists, err
+}
+
+// listEntries counts the parts of a packet that can take far more memory than they took in the packet.
+func listEntries(p packet.Packet) int {
+	switch p := p.(type) {
+	case *packet.Publish:
+		return len(p.Properties.User) + len(p.Properties.SubscriptionIDs)
+	case *packet.Ack:
+		return len(p.Properties.User)
+	case *packet.Subscribe:
+		return len(p.Properties.User) + len(p.Subscriptions)
+	case *packet.Unsubscribe:
+		return len(p.Properties.User) + len(p.Filters)
+	}
+	return 0
+}
+
+func (in *input) full() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.bytes >= queueBytes
+}
+
+// closed reports whether the last packet has arrived.
+func (in *input) closed() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.ended != nil
+}
+
+// take returns the packets that have arrived, the bytes that the call holds for them, and the error that follows them.
+func (in *input) take() (packets []packet.Packet, bytes int64, ended error) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	packets, bytes = in.packets, in.bytes
+	in.packets, in.bytes = nil, 0
+	in.taken.Notify()
+	return packets, bytes, in.ended
+}

@@ -1,0 +1,329 @@
+package mqtt
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/wait"
+	"chorale/node/service"
+)
+
+// The keys of registers begin with one of these.
+const (
+	sessionKeys = "sessions/"
+	inboxKeys   = "inboxes/"
+	shareKeys   = "shares/"
+)
+
+const (
+	// never is the expiry interval of a session that doesn't expire.
+	never = math.MaxUint32
+	// applyWait limits how long a connection waits for this node to apply a write that the leader has answered.
+	applyWait = 5 * time.Second
+)
+
+// session is the value of a session's register, as JSON. A session without an expiry interval can't be resumed, so it
+// stores only what other nodes need.
+type session struct {
+	// Connection is the ID of the connection that owns the session, or "". It must be the first field; see conn.owns.
+	Connection string            `json:"connection,omitzero"`
+	Node       string            `json:"node,omitzero"` // that serves the connection
+	ClientID   string            `json:"client_id"`
+	Caller     access.Credential `json:"caller,omitzero"`
+	// Writes counts the claims and saves, so that a writer can recognize its own value.
+	Writes        uint64          `json:"writes"`
+	Expiry        uint32          `json:"expiry,omitzero"` // in seconds
+	Left          int64           `json:"left,omitzero"`   // when the last connection ended, in ms since 1970
+	Will          *will           `json:"will,omitzero"`
+	Subscriptions []*subscription `json:"subscriptions,omitempty"`
+	Flights       []*flight       `json:"flights,omitempty"` // in the order in which they were first sent
+}
+
+type will struct {
+	Topic   string           `json:"topic"`
+	Headers []message.Header `json:"headers,omitempty"`
+	Payload []byte           `json:"payload,omitempty"`
+	Retain  bool             `json:"retain,omitzero"`
+	Delay   uint32           `json:"delay,omitzero"`  // in seconds
+	Expiry  *uint32          `json:"expiry,omitzero"` // of the message, in seconds
+}
+
+func (w *will) post(now time.Time) service.Post {
+	draft := message.Draft{Headers: slices.Clip(w.Headers), Payload: w.Payload}
+	if w.Expiry != nil {
+		draft.Headers = append(draft.Headers, expiryHeader(now, *w.Expiry))
+	}
+	return service.Post{Topic: w.Topic, Draft: draft, Retain: w.Retain}
+}
+
+func encode(value any) []byte {
+	var b bytes.Buffer
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false)
+	if err := e.Encode(value); err != nil {
+		panic(err) // the types of this package can always be encoded
+	}
+	return b.Bytes()
+}
+
+// encodedBytes returns at least the size of a topic or a filter in JSON, which escapes a few characters.
+func encodedBytes(s string) int {
+	return len(s) + strings.Count(s, `"`) + strings.Count(s, `\`) + 3*strings.Count(s, "\xE2")
+}
+
+// decodeSession returns nil if the register doesn't exist.
+func decodeSession(r service.Register) *session {
+	s := new(session)
+	if json.Unmarshal(r.Value, s) != nil {
+		return nil
+	}
+	return s
+}
+
+// digest returns a short name for two strings of any length. It is a valid level of a topic.
+func digest(a, b string) string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%d %s%s", len(a), a, b))
+	return base64.RawURLEncoding.EncodeToString(sum[:16])
+}
+
+// waited reports whether a session has been without a connection for some seconds.
+func (s *session) waited(seconds uint32, now time.Time) bool {
+	return s.Connection == "" && seconds != never && now.UnixMilli() >= s.Left+1000*int64(seconds)
+}
+
+// change is the next state of a session, with what must be stored in the same unit.
+type change struct {
+	next  *session // nil ends the session
+	will  *will    // to publish
+	fresh bool     // next doesn't continue the old session
+	also  []message.Write
+}
+
+// leave returns the change for the end of a session's connection. It changes s.
+func (s *session) leave(now time.Time) *change {
+	s.Connection, s.Node, s.Left = "", "", now.UnixMilli()
+	return s.age(now)
+}
+
+// age returns a change that publishes the will and ends the session, if these are due. It changes s.
+func (s *session) age(now time.Time) *change {
+	if s.Expiry == 0 || s.waited(s.Expiry, now) {
+		return &change{will: s.Will}
+	}
+	c := &change{next: s}
+	if s.Will != nil && s.waited(s.Will.Delay, now) {
+		c.will, s.Will = s.Will, nil
+	}
+	return c
+}
+
+// storeFunc decides whose rights and quotas apply to a unit.
+type storeFunc func(context.Context, *service.Unit) error
+
+// update changes a session, on the condition that its register is still the one that decide has seen. If decide returns
+// no change, update returns its error. Otherwise update returns nil once this node has applied the change.
+//
+// After a failure, update asks decide again. The register may then have the value of the failed attempt.
+func (b *Broker) update(
+	ctx context.Context, name string, store storeFunc, decide func(service.Register) (*change, error),
+) error {
+	var retry retries
+	for willRefused := false; ; {
+		r, _ := b.backend.Register(sessionKeys + name)
+		c, err := decide(r)
+		if c == nil {
+			return err
+		}
+		u := c.unit(name, r.Version)
+		if bytes.Equal(u.Writes[0].Value, r.Value) {
+			return nil
+		}
+		if c.will != nil && !willRefused {
+			u.Messages = []service.Post{c.will.post(b.backend.Now())}
+		}
+		switch err := store(ctx, u); {
+		case err == nil:
+			b.counts.wills.Add(uint64(len(u.Messages)))
+			return b.awaitWrite(ctx, u.Writes[0])
+		case hasReason(err, service.ReasonConflict):
+		case refused(err) && len(u.Messages) > 0:
+			b.log.Warn("the will of an MQTT client was refused", "topic", c.will.Topic, "error", err)
+			willRefused = true
+		case !retry.await(ctx, err):
+			return err
+		}
+	}
+}
+
+// unit returns the writes of a change. The first one is that of the session.
+func (c *change) unit(name string, version uint64) *service.Unit {
+	writes := []message.Write{{Key: sessionKeys + name, Expected: &version}}
+	if c.next != nil {
+		writes[0].Value = encode(c.next)
+	}
+	if version != 0 && (c.next == nil || c.fresh) {
+		writes = append(writes, message.Write{Key: inboxKeys + name})
+	}
+	return &service.Unit{Writes: append(writes, c.also...)}
+}
+
+// awaitWrite waits until this node has applied a conditional write that was stored.
+func (b *Broker) awaitWrite(ctx context.Context, w message.Write) error {
+	ctx, cancel := context.WithTimeout(ctx, applyWait)
+	defer cancel()
+	for {
+		r, changed := b.backend.Register(w.Key)
+		switch {
+		case r.Version == *w.Expected:
+		case *w.Expected == 0 && !bytes.Equal(r.Value, w.Value): // this can also be a session that has ended before
+			_, err := b.backend.Sync(ctx)
+			return err
+		default:
+			return nil
+		}
+		if !wait.For(ctx, changed) {
+			return errBehind
+		}
+	}
+}
+
+// storeAsCaller is the storeFunc of a connected client.
+func (c *conn) storeAsCaller(ctx context.Context, u *service.Unit) error {
+	_, err := service.Store.Do(ctx, c.caller, u)
+	return err
+}
+
+// storeFor returns the storeFunc of a client that has left.
+func (b *Broker) storeFor(caller access.Credential) storeFunc {
+	return func(ctx context.Context, u *service.Unit) error { return b.backend.StoreFor(ctx, caller, u) }
+}
+
+// owns reports whether a session's register names this connection. It doesn't need to decode the session.
+func (c *conn) owns(r service.Register) bool {
+	return bytes.HasPrefix(r.Value, []byte(`{"connection":"`+c.id+`"`))
+}
+
+// checkOwner returns an error if the connection has lost its session.
+func (c *conn) checkOwner() error {
+	r, changed := c.broker.backend.Register(sessionKeys + c.name)
+	if !c.owns(r) {
+		return errTakenOver
+	}
+	c.stored, c.changed = r.Version, changed
+	return nil
+}
+
+// claim makes the connection the owner of its session, and loads the session. From then on, the cluster refuses all
+// writes of earlier connections.
+func (c *conn) claim(ctx context.Context, clean bool) (resumed bool, err error) {
+	b := c.broker
+	err = b.update(ctx, c.name, c.storeAsCaller, func(r service.Register) (*change, error) {
+		if c.owns(r) {
+			return nil, nil
+		}
+		return takeOver(decodeSession(r), c.session, clean, b.backend.Now()), nil
+	})
+	if err != nil {
+		return false, err
+	}
+	inbox, _ := b.backend.Register(inboxKeys + c.name)
+	r, changed := b.backend.Register(sessionKeys + c.name)
+	if !c.owns(r) {
+		return false, errTakenOver
+	}
+	c.session = *decodeSession(r)
+	c.inbox = decodeInbox(inbox.Value)
+	c.stored, c.changed = r.Version, changed
+	return c.session.Writes > 1, nil
+}
+
+// takeOver returns the change from an old session, which can be nil, to that of a new connection (section 3.1.4).
+func takeOver(old *session, next session, clean bool, now time.Time) *change {
+	next.Writes = 1
+	c := &change{next: &next, fresh: true}
+	if old == nil {
+		return c
+	}
+	if old.Connection != "" {
+		old.Connection, old.Left = "", now.UnixMilli()
+	}
+	aged := old.age(now)
+	c.will = aged.will
+	switch {
+	case aged.next == nil:
+	case clean: // the end of a session doesn't wait for the delay of its will
+		if old.Will != nil {
+			c.will = old.Will
+		}
+	default:
+		c.fresh = false
+		next.Writes, next.Subscriptions, next.Flights = old.Writes+1, old.Subscriptions, old.Flights
+	}
+	return c
+}
+
+// snapshot returns what must be stored of the session.
+func (c *conn) snapshot() *session {
+	c.notePositions()
+	s := c.session
+	s.Flights = slices.DeleteFunc(slices.Clone(s.Flights), func(f *flight) bool {
+		return f.handover != nil || !c.persistent()
+	})
+	s.Subscriptions = slices.DeleteFunc(slices.Clone(s.Subscriptions), func(s *subscription) bool {
+		return s.Share == nil && !c.persistent()
+	})
+	return &s
+}
+
+// save stores the session. Unless the callback is nil, it can change the session, and returns more writes for the unit.
+func (c *conn) save(ctx context.Context, also func() ([]message.Write, error)) error {
+	c.session.Writes++
+	err := c.broker.update(ctx, c.name, c.storeAsCaller, func(r service.Register) (_ *change, err error) {
+		if !c.owns(r) {
+			return nil, errTakenOver
+		}
+		var writes []message.Write
+		if also != nil {
+			if writes, err = also(); err != nil {
+				return nil, err
+			}
+		}
+		return &change{next: c.snapshot(), also: writes}, nil
+	})
+	if err != nil {
+		return err
+	}
+	c.mustSave, c.saveDue = false, nil
+	return c.checkOwner()
+}
+
+// saveFirst has a persistent session saved before the next packet is sent.
+func (c *conn) saveFirst() { c.mustSave = c.mustSave || c.persistent() }
+
+// saveSoon has a persistent session saved within saveEvery.
+func (c *conn) saveSoon() {
+	if c.saveDue == nil && c.persistent() {
+		c.saveDue = time.After(saveEvery)
+	}
+}
+
+// release stores the end of the connection, together with the will if that is due.
+func (c *conn) release(ctx context.Context) error {
+	b := c.broker
+	return b.update(ctx, c.name, b.storeFor(c.session.Caller), func(r service.Register) (*change, error) {
+		if !c.owns(r) {
+			return nil, nil
+		}
+		return c.snapshot().leave(b.backend.Now()), nil
+	})
+}

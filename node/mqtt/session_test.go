@@ -1,0 +1,383 @@
+package mqtt
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"chorale/api"
+	"chorale/node/mqtt/packet"
+	"chorale/node/service"
+)
+
+// usurp connects through another broker, so that the old connection can't save its state. That is like a crash.
+func (r *rig) usurp(p packet.Connect) *client {
+	r.t.Helper()
+	usual := r.broker
+	defer func() { r.broker = usual }()
+	r.broker = r.newBroker()
+	r.broker.node = "another"
+	return r.connect(p)
+}
+
+func TestSessionResumes(t *testing.T) {
+	run(t, func(r *rig) {
+		for _, connect := range []packet.Connect{{Version: packet.V311, ClientID: "old"}, lasting("new", 100)} {
+			c, p := r.connect(connect), r.connect(clean("p"))
+			equal(r.t, c.connack.SessionPresent, false)
+			c.subscribe("a", 2)
+			p.publish(plain("a", "acknowledged", 1))
+			c.expect("a=acknowledged/1")
+			p.publish(plain("a", "one", 1))
+			p.publish(plain("a", "two", 2))
+			before := c.collect(false)
+			c.unsubscribe("a")
+			c.subscribe("b", 2)
+			c.vanish()
+			for qos := range byte(3) {
+				p.publish(plain("b", "offline", qos))
+			}
+			c = r.connect(connect)
+			equal(r.t, c.connack.SessionPresent, true)
+			after := c.expect("a=one/1d", "a=two/2d", "b=offline/1", "b=offline/2")
+			equal(r.t, []uint16{after[0].ID, after[1].ID}, []uint16{before[0].ID, before[1].ID})
+			c.disconnect()
+			connect.CleanStart = true
+			c = r.connect(connect)
+			equal(r.t, c.connack.SessionPresent, false)
+			p.publish(plain("b", "late", 1))
+			c.expect()
+		}
+	})
+}
+
+func TestReconnectWaitsForTheLastPackets(t *testing.T) {
+	run(t, func(r *rig) {
+		connect := lasting("c", 100)
+		connect.Will = &packet.Will{Topic: "a/will"}
+		for range 20 {
+			c := r.connect(connect)
+			c.send(&packet.Publish{Topic: "b"},
+				&packet.Subscribe{ID: 1, Subscriptions: []packet.Subscription{{Filter: "a/#"}}}, &packet.Disconnect{})
+			c.socket.Close()
+		}
+		c := r.connect(connect)
+		equal(r.t, r.State().End(), 20)
+		r.Publish("x", "a")
+		c.expect("a=x/0")
+	})
+}
+
+func TestRetainedMessagesResume(t *testing.T) {
+	run(t, func(r *rig) {
+		connect := lasting("c", 100)
+		connect.Properties.ReceiveMaximum = 1
+		c, p := r.connect(connect), r.connect(clean("p"))
+		for _, topic := range []string{"a/1", "a/2", "a/3"} {
+			p.publish(retained(topic, "old"))
+		}
+		c.subscribe("a/#", 1)
+		equal(r.t, show(c.collect(false)), []string{"a/1=old/1r"})
+		c.vanish()
+		p.publish(retained("a/2", "new"))
+		r.connect(connect).expect("a/1=old/1rd", "a/2=old/1r", "a/3=old/1r", "a/2=new/1")
+	})
+}
+
+func TestQoS2SurvivesACrashAtEachStep(t *testing.T) {
+	run(t, func(r *rig) {
+		connect := lasting("c", 100)
+		crash := func(old *client) *client {
+			c := r.usurp(connect)
+			old.expectEnd(packet.SessionTakenOver)
+			return c
+		}
+		// from the client
+		c := r.connect(connect)
+		c.send(&packet.Publish{Topic: "in", QoS: 2, ID: 7}, &packet.Publish{Topic: "in", QoS: 2, ID: 7, Dup: true})
+		c.expectAck(packet.TypePubrec, 7, packet.Success)
+		c.expectAck(packet.TypePubrec, 7, packet.Success)
+		c = crash(c)
+		c.send(&packet.Publish{Topic: "in", QoS: 2, ID: 7, Dup: true})
+		c.expectAck(packet.TypePubrec, 7, packet.Success)
+		equal(r.t, r.State().End(), 1)
+		c.send(&packet.Ack{Kind: packet.TypePubrel, ID: 7})
+		c.expectAck(packet.TypePubcomp, 7, packet.Success)
+		c = crash(c)
+		c.send(&packet.Publish{Topic: "in", QoS: 2, ID: 7})
+		c.expectAck(packet.TypePubrec, 7, packet.Success)
+		equal(r.t, r.State().End(), 2)
+
+		// to the client
+		c.subscribe("out", 2)
+		c = crash(c)
+		r.connect(clean("p")).publish(plain("out", "x", 2))
+		id := next[*packet.Publish](c).ID
+		c = crash(c)
+		again := next[*packet.Publish](c)
+		equal(r.t, []any{again.ID, again.Dup}, []any{id, true})
+		c.send(&packet.Ack{Kind: packet.TypePubrec, ID: id})
+		c.expectAck(packet.TypePubrel, id, packet.Success)
+		c = crash(c)
+		c.expectAck(packet.TypePubrel, id, packet.Success)
+		c.send(&packet.Ack{Kind: packet.TypePubcomp, ID: id})
+		c.expect()
+	})
+}
+
+func TestCrashRepeatsOnlyRecentMessages(t *testing.T) {
+	run(t, func(r *rig) {
+		c := r.connect(lasting("c", 100))
+		c.subscribe("a", 1)
+		r.Publish("saved", "a")
+		c.expect("a=saved/1")
+		time.Sleep(saveEvery)
+		r.Publish("recent", "a")
+		c.expect("a=recent/1")
+		r.usurp(lasting("c", 100)).expect("a=recent/1")
+	})
+}
+
+func TestSessionExpires(t *testing.T) {
+	run(t, func(r *rig) {
+		c := r.connect(lasting("c", 5))
+		c.publish(plain("a", "", 2))
+		time.Sleep(10 * time.Second)
+		c.disconnect()
+		time.Sleep(4 * time.Second)
+		c = r.connect(lasting("c", 5))
+		equal(r.t, c.connack.SessionPresent, true)
+		c.send(&packet.Disconnect{Properties: packet.Properties{SessionExpiry: packet.Some[uint32](2)}})
+		time.Sleep(4 * time.Second)
+		equal(r.t, r.broker.Stats().Expired, 1)
+		for key := range r.State().Registers().Below("") {
+			r.t.Errorf("the register %s remains", key)
+		}
+		c = r.connect(lasting("c", 0))
+		equal(r.t, c.connack.SessionPresent, false)
+		c.send(&packet.Disconnect{Properties: packet.Properties{SessionExpiry: packet.Some[uint32](2)}})
+		c.expectEnd(packet.ProtocolError)
+	})
+}
+
+func TestWills(t *testing.T) {
+	run(t, func(r *rig) {
+		watcher := r.connect(clean("watcher"))
+		watcher.subscribe("will", 1)
+		var connect packet.Connect
+		again := func(*client) { r.connect(lasting(connect.ClientID, 100)) }
+		anew := func(*client) { r.connect(clean(connect.ClientID)) }
+		for _, c := range []struct {
+			name          string
+			expiry, delay uint32
+			end           func(*client)
+			after         int // seconds until the will comes, or -1
+		}{
+			{"DISCONNECT", 100, 0, (*client).disconnect, -1},
+			{"with will", 0, 0, func(c *client) { c.send(&packet.Disconnect{Reason: packet.DisconnectWithWill}) }, 0},
+			{"vanished", 100, 0, (*client).vanish, 0},
+			{"malformed", 0, 0, func(c *client) { _, _ = c.socket.Write([]byte{0, 0}) }, 0},
+			{"silent", 0, 0, func(*client) {}, 9},
+			{"delayed", 100, 3, (*client).vanish, 3},
+			{"session ends first", 3, 100, (*client).vanish, 3},
+			{"no session", 0, 100, (*client).vanish, 0},
+			{"back in time", 100, 3, func(c *client) { c.vanish(); again(c) }, -1},
+			{"back, but clean", 100, 3, func(c *client) { c.vanish(); anew(c) }, 0},
+			{"taken over", 100, 0, again, 0},
+			{"taken over with delay", 100, 3, again, -1},
+			{"taken over elsewhere", 100, 0, func(*client) { r.usurp(lasting(connect.ClientID, 100)) }, 0},
+			{"elsewhere with delay", 100, 3, func(*client) { r.usurp(lasting(connect.ClientID, 100)) }, -1},
+			{"elsewhere and clean", 100, 3, func(*client) { r.usurp(clean(connect.ClientID)) }, 0},
+		} {
+			connect = lasting(c.name, c.expiry)
+			connect.KeepAlive = 6
+			connect.Will = &packet.Will{
+				Topic: "will", Payload: []byte(c.name), QoS: 1, Properties: packet.Properties{WillDelay: c.delay},
+			}
+			c.end(r.connect(connect))
+			if c.after > 0 {
+				time.Sleep(time.Duration(c.after)*time.Second - 500*time.Millisecond)
+				watcher.expect()
+				time.Sleep(200*time.Millisecond + sweepEvery)
+			}
+			if c.after >= 0 {
+				watcher.expect("will=" + c.name + "/1")
+			}
+			time.Sleep(5 * time.Second)
+			watcher.expect()
+		}
+	})
+}
+
+func TestSweepPublishesTheWillsOfADeadNode(t *testing.T) {
+	run(t, func(r *rig) {
+		watcher := r.connect(clean("watcher"))
+		watcher.subscribe("will/#", 1)
+		for _, node := range []string{"solo", "dead"} { // the first one has restarted
+			s := session{Connection: "lost", Node: node, Will: &will{Topic: "will/" + node, Payload: []byte("x")}}
+			must(service.Store.Do(r.ctx, r.root, (&change{next: &s}).unit(node, 0)))
+		}
+		time.Sleep(sweepEvery)
+		watcher.expect("will/solo=x/1")
+		time.Sleep(orphanWait)
+		watcher.expect("will/dead=x/1")
+		time.Sleep(2 * orphanWait)
+		watcher.expect()
+	})
+}
+
+func TestFormerOwnerStoresNothing(t *testing.T) {
+	run(t, func(r *rig) {
+		r.connect(lasting("c", 100))
+		owner := r.broker.connections()[0]
+		r.usurp(lasting("c", 100))
+		<-owner.removed
+		equal(r.t, owner.store(r.ctx, []arrival{{post: service.Post{Topic: "a"}}}), errTakenOver)
+		equal(r.t, owner.save(r.ctx, nil), errTakenOver)
+		equal(r.t, r.State().End(), 0)
+	})
+}
+
+func TestShutdownSavesSessions(t *testing.T) {
+	run(t, func(r *rig) {
+		var stop func()
+		r.ctx, stop = context.WithCancel(r.ctx)
+		c := r.connect(lasting("c", 100))
+		c.subscribe("a", 1)
+		r.Publish("x", "a")
+		c.expect("a=x/1")
+		stop()
+		c.expectEnd(packet.ServerShuttingDown)
+		r.ctx = r.t.Context()
+		r.usurp(lasting("c", 100)).expect()
+	})
+}
+
+func TestRights(t *testing.T) {
+	run(t, func(r *rig) {
+		own := []string{"a/**"}
+		secret := r.token("a", &api.Rights{Publish: own, Subscribe: own})
+		equal(r.t, r.try(packet.Connect{Password: []byte("wrong")}).connack.Reason, packet.BadCredentials)
+		equal(r.t, r.try(packet.Connect{Password: secret, Will: &packet.Will{Topic: "b"}}).connack.Reason,
+			packet.NotAuthorized)
+		others := r.connect(lasting("same ID", 100))
+		connect := lasting("same ID", 100)
+		connect.Password = secret
+		c := r.connect(connect)
+		equal(r.t, c.connack.SessionPresent, false)
+		others.publish(retained("b", "secret"))
+		for _, filter := range []string{"b", "#", "$from/first/b", "$share/g/b", "_retained/b", "_retained/#"} {
+			equal(r.t, c.ask(packet.Subscription{Filter: filter}), packet.NotAuthorized)
+		}
+
+		// A refused message doesn't take its neighbors with it.
+		topics := []string{"a/1", "b", "a/2", "_retained/a/3", strings.Repeat("a/", 40), "_registers/x", "a/4"}
+		reasons := []packet.Reason{
+			0, packet.NotAuthorized, 0, packet.ImplementationError, packet.TopicNameInvalid, packet.ImplementationError, 0,
+		}
+		var packets []packet.Packet
+		for i, topic := range topics {
+			p := retained(topic, "x")
+			p.ID = uint16(i + 1)
+			packets = append(packets, &p)
+		}
+		c.send(packets...)
+		for i, reason := range reasons {
+			c.expectAck(packet.TypePuback, uint16(i+1), reason)
+		}
+		c.subscribe("a/#", 0)
+		c.expect("a/1=x/0r", "a/2=x/0r", "a/4=x/0r")
+
+		old := r.connect(packet.Connect{Version: packet.V311, ClientID: "old", Username: packet.Some(""), Password: secret})
+		old.send(&packet.Publish{Topic: "b", QoS: 1, ID: 1})
+		old.expectClosed()
+
+		must(service.RevokeToken.Do(r.ctx, r.root, &api.TokenName{Name: "a"}))
+		c.expectEnd(packet.NotAuthorized)
+		time.Sleep(3 * sweepEvery)
+		equal(r.t, r.broker.Stats().Sessions, 1)
+	})
+}
+
+func TestOnlyItsTeamSharesASubscription(t *testing.T) {
+	run(t, func(r *rig) {
+		var readers []*client
+		for _, name := range []string{"one", "two"} {
+			c := r.connect(packet.Connect{Password: r.token(name, &api.Rights{Subscribe: []string{"a"}})})
+			c.subscribe("$share/g/a", 1)
+			readers = append(readers, c)
+		}
+		r.Publish("x", "a")
+		for _, c := range readers {
+			c.expect("a=x/1")
+		}
+	})
+}
+
+func TestQuotaSlowsAClientDown(t *testing.T) {
+	run(t, func(r *rig) {
+		c := r.connect(packet.Connect{Password: r.token("a", &api.Rights{Publish: []string{"a"}})})
+		must(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "a", MessagesPerSecond: 2}))
+		start := time.Now()
+		for range 20 {
+			c.publish(plain("a", "", 1))
+		}
+		if took := time.Since(start); took < 7*time.Second || took > 12*time.Second { // in virtual time
+			r.t.Errorf("20 messages took %v at 2 per second", took)
+		}
+	})
+}
+
+func TestLimits(t *testing.T) {
+	run(t, func(r *rig) {
+		r.dial(packet.V5).expectClosed()
+		c := r.dial(packet.V5)
+		_, _ = c.socket.Write([]byte{0x10, 0xFF, 0xFF, 0x7F})
+		c.expectClosed()
+		c = r.dial(packet.V5)
+		c.send(&packet.Pingreq{})
+		c.expectClosed()
+		equal(r.t, r.broker.Stats().Refused, 3)
+		equal(r.t, r.try(packet.Connect{Version: packet.V311}).connack.Reason, packet.ClientIDInvalid)
+		c = r.try(packet.Connect{Properties: packet.Properties{AuthMethod: "x"}})
+		equal(r.t, c.connack.Reason, packet.BadAuthMethod)
+
+		c = r.connect(clean("twice"))
+		c.send(&packet.Connect{Version: packet.V5})
+		c.expectEnd(packet.ProtocolError)
+		c = r.connect(clean("large"))
+		c.send(&packet.Publish{Topic: "a", Payload: make([]byte, c.connack.Properties.MaximumPacketSize)})
+		c.expectEnd(packet.PacketTooLarge)
+		c = r.connect(clean("greedy"))
+		var packets []packet.Packet
+		for range receiveMaximum + 1 {
+			packets = append(packets, &packet.Publish{Topic: "a", QoS: 2, ID: c.newID()})
+		}
+		c.send(packets...)
+		for id := range uint16(receiveMaximum) {
+			c.expectAck(packet.TypePubrec, id+1, packet.Success)
+		}
+		c.expectEnd(packet.ReceiveMaximumExceeded)
+	})
+}
+
+// The limits must keep a session within its register, or it couldn't be saved.
+func TestLargestSessionFitsItsRegister(t *testing.T) {
+	run(t, func(r *rig) {
+		connect := lasting(strings.Repeat(`"`, maxClientIDBytes), 100)
+		connect.Will = &packet.Will{Topic: "will", Payload: make([]byte, maxWillBytes-100)}
+		c := r.connect(connect)
+		filter := "%d/" + strings.Repeat(`<"\`+"\u2028", 20) + "/#"
+		for i := 0; c.ask(packet.Subscription{Filter: fmt.Sprintf(filter, i), QoS: 2}, 1<<27) == packet.GrantedQoS2; {
+			i++
+		}
+		p := r.connect(clean("p"))
+		c.vanish()
+		for range maxWindow {
+			p.publish(plain(strings.TrimSuffix(fmt.Sprintf(filter, 0), "#"), "", 2))
+		}
+		equal(r.t, len(r.connect(connect).collect(true)), maxWindow)
+	})
+}

@@ -1,0 +1,280 @@
+package mqtt
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/node/budget"
+	"chorale/node/mqtt/names"
+	"chorale/node/mqtt/packet"
+	"chorale/node/service"
+)
+
+const (
+	replayPrefix = "$from/"
+	sharePrefix  = "$share/"
+	// maxStoredBytes limits the subscriptions in a session's register. Each counts storedBytes more than its two filters.
+	maxStoredBytes, storedBytes = 56 << 10, 140
+	// heldBytes is about the memory of a subscription without its filters.
+	heldBytes = 2 * budget.ListEntryBytes
+)
+
+// subscription is a filter of a session, with its options and its position.
+type subscription struct {
+	Text              string `json:"text"`   // as the client wrote it
+	Filter            string `json:"filter"` // in Chorale's form, without a prefix
+	QoS               byte   `json:"qos,omitzero"`
+	NoLocal           bool   `json:"no_local,omitzero"`
+	RetainAsPublished bool   `json:"as_published,omitzero"`
+	ID                uint32 `json:"id,omitzero"`
+	// After is the seq up to which its messages were sent, or are flights. See conn.notePositions.
+	After uint64 `json:"after,omitzero"`
+	// Since is the seq up to which deleted messages are no gap.
+	Since uint64 `json:"since,omitzero"`
+	// RetainedAt, if not 0, is the seq as of which the retained messages must still be sent. Those up to RetainedAfter
+	// were sent.
+	RetainedAt    uint64 `json:"retained_at,omitzero"`
+	RetainedAfter uint64 `json:"retained_after,omitzero"`
+	// Share is nil unless the subscription is shared. Its group then has the position.
+	Share *membership `json:"share,omitzero"`
+}
+
+func (s *subscription) replays() bool { return strings.HasPrefix(s.Text, replayPrefix) }
+
+// matches reports whether a topic belongs to the subscription.
+func (s *subscription) matches(name string) bool {
+	return topic.Covers(s.Filter, name) && !hidden(s.Filter, name)
+}
+
+// hidden reports whether a filter that begins with a wildcard must skip a topic. Chorale's own topics are like those
+// that begin with '$'.
+func hidden(filter, name string) bool {
+	own := strings.HasPrefix(name, topic.RetainedPrefix) || name == access.AuditTopic
+	return names.Hidden(filter, name) || own && strings.HasPrefix(filter, "*")
+}
+
+func (s *subscription) heldBytes() int64 { return int64(heldBytes + len(s.Text) + len(s.Filter)) }
+
+// subscribe handles a SUBSCRIBE. A new subscription begins after all messages that were acknowledged before.
+func (c *conn) subscribe(ctx context.Context, p *packet.Subscribe) error {
+	end, err := c.broker.backend.Sync(ctx)
+	for retry := (retries{}); err != nil; end, err = c.broker.backend.Sync(ctx) {
+		if !retry.await(ctx, err) {
+			return err
+		}
+	}
+	c.stopFeed()
+	c.saveFirst()
+	answer, text := &packet.Suback{ID: p.ID}, ""
+	for _, wanted := range p.Subscriptions {
+		s, err := c.subscribeOne(ctx, wanted, p.Properties.SubscriptionIDs, end)
+		e := explain(err, packet.TypeSuback)
+		switch {
+		case err == nil:
+			answer.Reasons = append(answer.Reasons, packet.Reason(s.QoS))
+		case refused(err), e != nil && (e.Reason == packet.TopicFilterInvalid || e.Reason == packet.QuotaExceeded):
+			answer.Reasons, text = append(answer.Reasons, e.Reason), e.Text
+		default:
+			return err
+		}
+	}
+	c.sendExplained(answer, &answer.Properties, text)
+	c.subscriptionsChanged()
+	return nil
+}
+
+// subscribeOne adds or replaces a subscription. One that is replaced keeps its position (section 3.8.4).
+func (c *conn) subscribeOne(
+	ctx context.Context, wanted packet.Subscription, ids []uint32, end uint64,
+) (s *subscription, err error) {
+	shared := strings.HasPrefix(wanted.Filter, sharePrefix)
+	if shared && wanted.NoLocal {
+		return nil, packet.Errorf(packet.ProtocolError, "a shared subscription must not have the option No Local")
+	}
+	at := c.find(wanted.Filter)
+	if at >= 0 {
+		s = c.session.Subscriptions[at]
+	} else if s, err = c.newSubscription(ctx, wanted.Filter, end); err != nil {
+		return nil, err
+	}
+	s.QoS, s.NoLocal, s.RetainAsPublished, s.ID = wanted.QoS, wanted.NoLocal, wanted.RetainAsPublished, 0
+	if len(ids) > 0 {
+		s.ID = ids[0]
+	}
+	switch handling := wanted.RetainHandling; {
+	case shared: // another member may have to repeat a message
+		s.QoS = min(s.QoS, 1)
+	case s.replays():
+	case handling == packet.SendRetained, handling == packet.SendRetainedIfNew && at < 0:
+		s.RetainedAt, s.RetainedAfter = end, 0
+	}
+	if at >= 0 {
+		return s, nil
+	}
+	c.session.Subscriptions = append(c.session.Subscriptions, s)
+	if shared {
+		if err := c.save(ctx, func() ([]message.Write, error) { return c.enterShare(s, end) }); err != nil {
+			c.session.Subscriptions = c.session.Subscriptions[:len(c.session.Subscriptions)-1]
+			return nil, err
+		}
+		c.startShare(ctx, s)
+	}
+	return s, c.call.Hold(s.heldBytes())
+}
+
+// find returns the index of a subscription, or -1.
+func (c *conn) find(text string) int {
+	return slices.IndexFunc(c.session.Subscriptions, func(s *subscription) bool { return s.Text == text })
+}
+
+// newSubscription checks a filter, and finds its start.
+func (c *conn) newSubscription(ctx context.Context, text string, end uint64) (s *subscription, err error) {
+	s = &subscription{Text: text, After: end}
+	filter, argument := text, ""
+	for _, prefix := range []string{replayPrefix, sharePrefix} {
+		if rest, ok := strings.CutPrefix(text, prefix); ok {
+			argument, filter, _ = strings.Cut(rest, "/")
+			if argument == "" || filter == "" || strings.HasPrefix(filter, replayPrefix) ||
+				strings.HasPrefix(filter, sharePrefix) || prefix == sharePrefix && strings.ContainsAny(argument, "+#") {
+				return nil, packet.Errorf(packet.TopicFilterInvalid,
+					"invalid filter %.80q: want either $share/NAME/FILTER or $from/START/FILTER", text)
+			}
+		}
+	}
+	if s.Filter, err = names.Filter(filter); err != nil {
+		return nil, err
+	}
+	if _, err := service.CheckIntent.Do(ctx, c.caller, &service.Intent{Subscribe: s.Filter}); err != nil {
+		return nil, err
+	}
+	if strings.HasPrefix(text, sharePrefix) {
+		s.Share = &membership{Name: c.identity.Groups + digest(argument, s.Filter)}
+	}
+	if err := c.checkRoom(s); err != nil {
+		return nil, err
+	}
+	if s.replays() {
+		err = c.findStart(ctx, s, argument, end)
+	}
+	return s, err
+}
+
+// checkRoom returns an error if the session can't have another subscription.
+func (c *conn) checkRoom(added *subscription) error {
+	all := c.session.Subscriptions
+	if len(all) >= topic.MaxFilters {
+		return packet.Errorf(packet.QuotaExceeded, "a session can have %d subscriptions: use wildcards", topic.MaxFilters)
+	}
+	if !c.persistent() && added.Share == nil {
+		return nil
+	}
+	bytes, shares := 0, 0
+	for _, s := range append(slices.Clip(all), added) {
+		if s.Share != nil {
+			shares++
+		}
+		if s.Share != nil || c.persistent() {
+			bytes += storedBytes + encodedBytes(s.Text) + encodedBytes(s.Filter)
+		}
+	}
+	switch {
+	case shares > maxShares:
+		return packet.Errorf(packet.QuotaExceeded, "a session can have %d shared subscriptions: use wildcards", maxShares)
+	case bytes > maxStoredBytes:
+		return packet.Errorf(packet.QuotaExceeded,
+			"the session has no room for more than its %d subscriptions: use wildcards, or a clean session", len(all))
+	}
+	return nil
+}
+
+// errOpened ends a read at its first frame.
+var errOpened = errors.New("the subscription is open")
+
+// findStart sets the position of a replay. The start is "first", a seq, a time, or a negative duration.
+func (c *conn) findStart(ctx context.Context, s *subscription, start string, end uint64) error {
+	if seq, err := strconv.ParseUint(start, 10, 64); err == nil {
+		if seq > end+1 {
+			return packet.Errorf(packet.TopicFilterInvalid,
+				"message %d is beyond the end of the stream: start at %d or earlier", seq, end+1)
+		}
+		s.After = max(seq, 1) - 1
+		return nil
+	}
+	q := &api.SubscribeRequest{Filters: []string{s.Filter}}
+	if start == "first" {
+		s.Since = end
+	} else if t, ok := parseTime(start, c.broker.backend.Now()); ok {
+		q.Start = &api.SubscribeRequest_FromTime{FromTime: max(t.UnixNano(), 1)}
+	} else {
+		return packet.Errorf(packet.TopicFilterInvalid, "invalid start %.40q: want first, a seq, "+
+			"a time in the past such as 2026-01-31T12:00:00Z, or a duration such as -2h or -7d", start)
+	}
+	opened := false
+	err := service.Subscribe.Do(ctx, c.caller, q, func(f *api.Frame) error {
+		s.After, opened = min(f.Opened.AfterSeq, end), true
+		return errOpened
+	})
+	if opened {
+		return nil
+	}
+	return err
+}
+
+// parseTime reads a time that is not after now.
+func parseTime(text string, now time.Time) (_ time.Time, ok bool) {
+	t, err := time.Parse(time.RFC3339, text)
+	if ago, relative := strings.CutPrefix(text, "-"); relative {
+		var d time.Duration
+		if days, ok := strings.CutSuffix(ago, "d"); ok {
+			d, err = time.ParseDuration(days + "h")
+			d = 24 * min(d, 50*365*time.Hour)
+		} else {
+			d, err = time.ParseDuration(ago)
+		}
+		t = now.Add(-d)
+	}
+	if t.Before(time.Unix(0, 0)) { // UnixNano could overflow
+		t = time.Unix(0, 0)
+	}
+	return t, err == nil && !t.After(now)
+}
+
+// unsubscribe handles an UNSUBSCRIBE. Flights are still completed.
+func (c *conn) unsubscribe(p *packet.Unsubscribe) {
+	c.stopFeed()
+	answer := &packet.Unsuback{ID: p.ID}
+	for _, text := range p.Filters {
+		at := c.find(text)
+		if at < 0 {
+			answer.Reasons = append(answer.Reasons, packet.NoSubscriptionExisted)
+			continue
+		}
+		s := c.session.Subscriptions[at]
+		c.session.Subscriptions = slices.Delete(c.session.Subscriptions, at, at+1)
+		c.call.Release(s.heldBytes())
+		c.saveFirst()
+		if s.Share != nil {
+			c.stopShare(s)
+			c.mustSave = true
+		}
+		answer.Reasons = append(answer.Reasons, packet.Success)
+	}
+	c.send(answer)
+	c.subscriptionsChanged()
+}
+
+func (c *conn) subscriptionsChanged() {
+	c.noLocal = slices.ContainsFunc(c.session.Subscriptions, func(s *subscription) bool { return s.NoLocal })
+	c.needsFeed = true
+	if client := c.described.Load(); client != nil {
+		c.describe(*client)
+	}
+}

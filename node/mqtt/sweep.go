@@ -1,0 +1,161 @@
+package mqtt
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/wait"
+	"chorale/node/service"
+
+	"golang.org/x/sync/errgroup"
+)
+
+const (
+	// sweepEvery is how often a node looks at all sessions. It looks at the shared subscriptions in every shareRounds-th
+	// round.
+	sweepEvery, shareRounds = time.Second, 10
+	// orphanWait is how long the clients of a dead node have to connect elsewhere, before their wills begin to wait for
+	// their delay. The leader needs up to 3 s more to notice that a node is dead.
+	orphanWait = 6 * time.Second
+	// sweepers limits how many sessions a node changes at the same time.
+	sweepers = 64
+)
+
+// watch is what the sweep knows about a session.
+type watch struct {
+	session *session // without its subscriptions and flights, and with only the delay of its will
+	version uint64
+	since   time.Time // from when its node seemed dead; zero if it doesn't
+	round   int       // in which the sweep has last seen it
+}
+
+// sweep does for sessions what no connection can do, until ctx ends. Each node releases its own sessions whose
+// connection has ended. The leader releases those of dead nodes, publishes delayed wills, and ends sessions.
+func (b *Broker) sweep(ctx context.Context) {
+	known := map[string]*watch{}
+	for round := 1; wait.Sleep(ctx, sweepEvery); round++ {
+		due := b.findDue(known, round)
+		b.counts.sessions.Store(int64(len(known)))
+		if len(due) > 0 && b.backend.Ready() == nil {
+			tasks, ctx := errgroup.WithContext(ctx) // after a failure, the next round checks the others again
+			tasks.SetLimit(sweepers)
+			for _, name := range due {
+				if ctx.Err() == nil {
+					tasks.Go(func() error { return b.sweepOne(ctx, name, known[name]) })
+				}
+			}
+			_ = tasks.Wait()
+		}
+		if round%shareRounds == 0 && b.backend.Leads() {
+			b.sweepShares(ctx)
+		}
+	}
+}
+
+// findDue brings known up to date, and returns the names of the sessions that must change.
+func (b *Broker) findDue(known map[string]*watch, round int) (due []string) {
+	leads, dead, now := b.backend.Leads(), b.backend.FindDead(), b.backend.Now()
+	for key, r := range b.backend.Registers(sessionKeys) {
+		name := strings.TrimPrefix(key, sessionKeys)
+		w := known[name]
+		if w == nil || w.version != r.Version {
+			w = &watch{session: summarize(r), version: r.Version}
+			known[name] = w
+		}
+		w.round = round
+		var isDue bool
+		switch s := w.session; {
+		case s.Connection == "":
+			isDue = leads && (s.waited(s.Expiry, now) || s.Will != nil && s.waited(s.Will.Delay, now) ||
+				b.backend.Revoked(s.Caller.ID))
+		case s.Node == b.node:
+			isDue = !b.serves(s.Connection)
+		case !dead(s.Node):
+			w.since = time.Time{}
+		case w.since.IsZero():
+			w.since = time.Now()
+		default:
+			isDue = time.Since(w.since) >= orphanWait
+		}
+		if isDue {
+			due = append(due, name)
+		}
+	}
+	for name, w := range known {
+		if w.round != round {
+			delete(known, name)
+		}
+	}
+	return due
+}
+
+// summarize returns the value of watch.session.
+func summarize(r service.Register) *session {
+	s := decodeSession(r)
+	if s == nil {
+		return &session{} // it has expired
+	}
+	s.ClientID, s.Subscriptions, s.Flights = "", nil, nil
+	if s.Will != nil {
+		s.Will = &will{Delay: s.Will.Delay}
+	}
+	return s
+}
+
+// sweepOne changes a session that is due, unless it has changed since. It returns an error if the cluster is down.
+func (b *Broker) sweepOne(ctx context.Context, name string, w *watch) error {
+	ctx, cancel := context.WithTimeout(ctx, releaseWait)
+	defer cancel()
+	store, expires := b.storeFor(w.session.Caller), false
+	once := func(ctx context.Context, u *service.Unit) error {
+		if err := store(ctx, u); throttledFor(err) == 0 {
+			return err
+		}
+		return context.Canceled // one team's quota must not hold up the wills of others
+	}
+	err := b.update(ctx, name, once, func(r service.Register) (*change, error) {
+		s, now := decodeSession(r), b.backend.Now()
+		switch expires = false; {
+		case r.Version != w.version:
+			return nil, nil
+		case s == nil || s.Connection == "" && b.backend.Revoked(s.Caller.ID):
+			return &change{}, nil
+		case s.Connection != "":
+			return s.leave(now), nil
+		}
+		expires = s.waited(s.Expiry, now)
+		return s.age(now), nil
+	})
+	if err == nil && expires {
+		b.counts.expired.Add(1)
+	}
+	if kind := kindOf(err); kind == service.Unavailable || kind == service.Timeout {
+		return err
+	}
+	return nil
+}
+
+// sweepShares deletes the shared subscriptions that no session has, and then their groups.
+func (b *Broker) sweepShares(ctx context.Context) {
+	for key, r := range b.backend.Registers(shareKeys) {
+		has := func(session string) bool { return b.hasShare(session, strings.TrimPrefix(key, shareKeys)) }
+		if !slices.ContainsFunc(decodeShare(r).Sessions, has) {
+			u := &service.Unit{Writes: []message.Write{{Key: key, Expected: &r.Version}}}
+			if err := b.storeFor(access.Credential{})(ctx, u); kindOf(err) == service.Unavailable {
+				return
+			}
+		}
+	}
+	for _, group := range b.backend.SharedGroups() {
+		name := shareOfGroup(group)
+		r, _ := b.backend.Register(shareKeys + name)
+		if (r.Version == 0 || groupName(name, decodeShare(r).Start) != group) &&
+			b.backend.DeleteSharedGroup(ctx, group) != nil {
+			return
+		}
+	}
+}

@@ -1,0 +1,273 @@
+package service
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"iter"
+	"strings"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/node/replica"
+	"chorale/raftfsm"
+
+	"github.com/hashicorp/raft"
+)
+
+// This file serves an adapter whose protocol has sessions that outlive a connection. That is package mqtt. The adapter
+// keeps its sessions in registers, and changes them together with messages.
+
+const (
+	// adapterKeys begins the keys of the adapter's registers. The adapter doesn't see the prefix.
+	adapterKeys = "adapter/"
+	// adapterGroups begins the names of the groups that JoinShared creates.
+	adapterGroups = "_shared/"
+	// applyWait limits how long a call waits for this node to apply what the leader has answered.
+	applyWait = 2 * time.Second
+)
+
+// ReasonConflict is the reason of an error of Store if a register doesn't have the expected version. This node has then
+// applied the newer version.
+const ReasonConflict = "CONFLICT"
+
+// Identity describes a caller.
+type Identity struct {
+	// Owner is the same for all sessions of one caller, also after its token was rotated.
+	Owner string
+	// Who names the caller for people.
+	Who        string
+	Credential access.Credential
+	// Groups begins the names of the groups that the caller may use with JoinShared. A team has one such prefix.
+	Groups string
+}
+
+func (s *Session) getIdentity(context.Context, *struct{}) (*Identity, error) {
+	return &Identity{
+		Owner: s.token.Identity(), Who: s.who, Credential: s.token.Credential(), Groups: s.sharedGroups(),
+	}, s.ready()
+}
+
+// Intent is what a caller wants to do later. A field that is "" isn't checked.
+type Intent struct {
+	Publish   string // a valid topic
+	Subscribe string // a valid filter
+}
+
+func (s *Session) checkIntent(_ context.Context, q *Intent) (_ *struct{}, err error) {
+	if q.Publish != "" {
+		err = cmp.Or(checkNotReserved(q.Publish), s.token.CheckPublish(q.Publish))
+	}
+	if q.Subscribe != "" {
+		err = cmp.Or(err, s.token.CheckSubscribe(q.Subscribe))
+	}
+	return &struct{}{}, err
+}
+
+func checkNotReserved(name string) error {
+	if strings.HasPrefix(name, message.RegisterPrefix) || strings.HasPrefix(name, topic.RetainedPrefix) ||
+		name == access.AuditTopic {
+		return fmt.Errorf("%w: the topic %.80q is reserved: choose another name", replica.ErrInvalid, name)
+	}
+	return nil
+}
+
+// Unit is messages and writes to the adapter's registers. Store stores all of them or none.
+type Unit struct {
+	Messages []Post
+	Writes   []message.Write // at least one
+}
+
+// Post is a message of a Unit.
+type Post struct {
+	Topic string // must be valid
+	Draft message.Draft
+	// Retain also stores a copy below topic.RetainedPrefix.
+	Retain bool
+}
+
+func (s *Session) store(ctx context.Context, u *Unit) (*struct{}, error) {
+	entries, err := u.entries()
+	if err != nil {
+		return nil, err
+	}
+	var b message.Builder
+	b.Add(0, entries...)
+	if err := checkBatchBytes(&b); err != nil {
+		return nil, err
+	}
+	outcomes, err := s.submitAndWait(ctx, b.Encode(nil, message.ProducerID{}), fromAdapter)
+	if err != nil {
+		return nil, err
+	}
+	switch o := outcomes[0]; {
+	case o.Kind == raftfsm.Stored:
+		return &struct{}{}, nil
+	case o.Kind == raftfsm.ConditionFailed:
+		return nil, cmp.Or(s.awaitRegisters(ctx, o.Seq), newError(Refused, ReasonConflict, "the session has changed", nil))
+	case o.Kind == raftfsm.TooManyTopics:
+		return nil, newError(Exhausted, api.ReasonQuota,
+			"the topic is new, and the cluster or the subtree has reached its topic limit", nil)
+	case int(o.Index) == len(entries)-len(u.Writes):
+		return nil, newError(Exhausted, api.ReasonQuota, "the sessions and groups of your team have used up their share "+
+			"of the cluster's memory: let unused sessions expire", nil)
+	}
+	return nil, newError(Exhausted, api.ReasonQuota, "the quota for stored bytes is used up", nil)
+}
+
+func (u *Unit) entries() ([]message.Entry, error) {
+	entries := make([]message.Entry, 0, len(u.Messages)+len(u.Writes))
+	for _, m := range u.Messages {
+		if err := checkNotReserved(m.Topic); err != nil {
+			return nil, err
+		}
+		err := m.Draft.Validate(message.MaxPayloadBytes)
+		entries = append(entries, message.Entry{Topic: m.Topic, Draft: m.Draft})
+		if m.Retain {
+			err = cmp.Or(err, topic.Validate(topic.RetainedPrefix+m.Topic))
+			entries = append(entries, message.Entry{Topic: topic.RetainedPrefix + m.Topic, Draft: m.Draft})
+		}
+		if err != nil {
+			return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+		}
+	}
+	for _, w := range u.Writes {
+		w.Key = adapterKeys + w.Key
+		entries = append(entries, w.Entry())
+	}
+	return entries, nil
+}
+
+func (s *core) awaitRegisters(ctx context.Context, version uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, applyWait)
+	defer cancel()
+	if s.replica.State().AwaitRegisters(ctx, version) != nil {
+		return s.unavailable("this node is behind: it hasn't applied the last change of a session")
+	}
+	return nil
+}
+
+// sharedGroups returns the value of Identity.Groups. Other teams can't take messages away from these groups.
+func (s *Session) sharedGroups() string {
+	return fmt.Sprintf("%s%d/", adapterGroups, s.policy().Team(s.token).ID)
+}
+
+// sharing returns a session that may use the groups of its team without the right to publish to their names.
+func (s *Session) sharing() *Session {
+	with := *s
+	with.shares = true
+	return &with
+}
+
+func (s *Session) joinShared(
+	ctx context.Context, q *api.JoinGroupRequest, send func(*api.JoinGroupResponse) error,
+) error {
+	return s.sharing().joinGroup(ctx, q, send)
+}
+
+func (s *Session) commitShared(ctx context.Context, q *api.CommitRequest) (*api.CommitResponse, error) {
+	return s.sharing().commit(ctx, q)
+}
+
+// Backend is what the adapter needs from its node, apart from the calls that it makes for a caller. It is safe for
+// concurrent use. Its errors are of type *Error.
+type Backend struct{ s *core }
+
+// Backend returns the node's Backend.
+func (s *Service) Backend() Backend { return Backend{s.core} }
+
+// Register is one of the adapter's registers; see raftfsm.Register.
+type Register struct {
+	Value   []byte // must not be changed
+	Version uint64 // 0 if the register doesn't exist
+}
+
+// Register returns a register as this node has it, and a channel that is closed when it may have changed.
+func (b Backend) Register(key string) (Register, <-chan struct{}) {
+	r, changed := b.s.replica.State().Registers().Get(adapterKeys + key)
+	return Register{r.Value, r.Version}, changed
+}
+
+// Registers ranges over the registers whose keys begin with the prefix.
+func (b Backend) Registers(prefix string) iter.Seq2[string, Register] {
+	return func(yield func(string, Register) bool) {
+		for key, r := range b.s.replica.State().Registers().Below(adapterKeys + prefix) {
+			if !yield(key[len(adapterKeys):], Register{r.Value, r.Version}) {
+				return
+			}
+		}
+	}
+}
+
+// Sync waits until this node has all messages and writes that were acknowledged before the call. It returns a seq that
+// includes these messages.
+func (b Backend) Sync(ctx context.Context) (end uint64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, nodeTimeout+applyWait)
+	defer cancel()
+	answer, err := GetEnd.atLeader(ctx, b.s.asNode(), &api.GetEndRequest{})
+	if err != nil {
+		return 0, b.s.unavailable("the leader did not say where the stream ends: " + err.Error())
+	}
+	if err := b.s.awaitRegisters(ctx, answer.RegistersVersion); err != nil {
+		return 0, err
+	}
+	return answer.Seq, b.s.toError(b.s.replica.AwaitSeq(ctx, answer.Seq))
+}
+
+// StoreFor is like the call Store, for a caller that isn't connected. Its token must still be valid, unless the unit
+// has no messages.
+func (b Backend) StoreFor(ctx context.Context, caller access.Credential, u *Unit) error {
+	s := b.s.asNode()
+	if len(u.Messages) > 0 {
+		if s.token = b.s.policy().ByCredential(caller); s.token == nil {
+			return unauthenticated("the token was revoked, or its secret was replaced")
+		}
+	}
+	_, err := Store.Do(ctx, s, u)
+	return err
+}
+
+// Revoked reports whether a token no longer exists. Only the leader can be sure that it isn't merely new.
+func (b Backend) Revoked(id access.ID) bool { return b.s.policy().ByID(id) == nil }
+
+// SharedGroups returns the names of the groups that JoinShared has created.
+func (b Backend) SharedGroups() []string {
+	return b.s.groups.State().Names(func(name string) bool { return strings.HasPrefix(name, adapterGroups) })
+}
+
+// DeleteSharedGroup deletes one of the SharedGroups.
+func (b Backend) DeleteSharedGroup(ctx context.Context, name string) error {
+	_, err := b.s.groups.Delete(ctx, b.s.asNode().writeUnit, name)
+	return b.s.toError(err)
+}
+
+// Node returns the ID of this node.
+func (b Backend) Node() string { return string(b.s.replica.ID()) }
+
+// Now returns the cluster's time.
+func (b Backend) Now() time.Time { return b.s.replica.Clock().Time() }
+
+// End returns the seq of this node's last message.
+func (b Backend) End() uint64 { return b.s.replica.State().End() }
+
+// PayloadLimit returns the cluster's limit for a payload, in bytes.
+func (b Backend) PayloadLimit() int { return int(b.s.replica.State().Settings().PayloadLimit) }
+
+// Ready returns nil if the node can serve clients.
+func (b Backend) Ready() error { return b.s.ready() }
+
+// Leads reports whether this node is the leader.
+func (b Backend) Leads() bool {
+	_, leads := b.s.replica.Raft().Leader()
+	return leads
+}
+
+// FindDead returns a function that reports whether another node was dead at the time of this call. Only the leader
+// finds dead nodes.
+func (b Backend) FindDead() func(node string) bool {
+	leads, reports, now := b.Leads(), b.s.replica.Voters().Reports(), time.Now()
+	return func(node string) bool { return leads && !reports[raft.ServerID(node)].Fresh(now) }
+}
