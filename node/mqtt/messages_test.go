@@ -172,11 +172,11 @@ func TestDropsWhatHasExpiredOrIsTooLarge(t *testing.T) {
 			p.publish(m)
 		}
 		p.publish(plain("a", strings.Repeat("x", 64), 1))
-		time.Sleep(3500 * time.Millisecond)
+		elapse(3500 * time.Millisecond)
 		c = r.connect(connect)
 		equal(r.t, c.expect("a=10/1")[0].Properties.MessageExpiry.Value, 7)
 		equal(r.t, r.broker.Stats().Dropped, 2)
-		time.Sleep(7 * time.Second)
+		elapse(7 * time.Second)
 		c.subscribe("a", 1)
 		c.expect()
 	})
@@ -187,7 +187,7 @@ func TestReplay(t *testing.T) {
 		p := r.connect(clean("p"))
 		p.publish(plain("a/1", "one", 0))
 		p.publish(plain("b", "old", 1))
-		time.Sleep(time.Minute)
+		elapse(time.Minute)
 		between := time.Now().UTC().Add(-time.Second).Format(time.RFC3339)
 		p.publish(retained("a/1", "two"))
 		for start, want := range map[string][]string{
@@ -235,7 +235,7 @@ func TestSharedSubscriptionKeepsTheOrderOfEachTopic(t *testing.T) {
 		equal(r.t, a.ask(packet.Subscription{Filter: "$share/g/a/#", QoS: 2}), packet.GrantedQoS1)
 		b.subscribe("$share/g/a/#", 1)
 		other.subscribe("$share/h/a/#", 0)
-		time.Sleep(time.Second)
+		elapse(time.Second)
 		publish("1")
 		if take(a) == 0 || take(b) == 0 {
 			r.t.Fatal("one member got nothing")
@@ -262,7 +262,7 @@ func TestSharedSubscriptionKeepsTheOrderOfEachTopic(t *testing.T) {
 		b.expect("a/1=5/1")
 		b.unsubscribe("$share/g/a/#")
 		other.vanish()
-		time.Sleep(2 * shareRounds * sweepEvery)
+		elapse(2 * shareRounds * sweepEvery)
 		for key := range r.State().Registers().Below("") {
 			if !strings.Contains(key, sessionKeys) {
 				r.t.Errorf("the register %s remains", key)

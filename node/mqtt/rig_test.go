@@ -299,3 +299,6 @@ func equal(t *testing.T, got, want any) {
 		t.Fatalf("got  %.2000s\nwant %.2000s", g, w)
 	}
 }
+
+// elapse lets virtual time pass.
+func elapse(d time.Duration) { time.Sleep(d) }

@@ -133,7 +133,7 @@ func TestCrashRepeatsOnlyRecentMessages(t *testing.T) {
 		c.subscribe("a", 1)
 		r.Publish("saved", "a")
 		c.expect("a=saved/1")
-		time.Sleep(saveEvery)
+		elapse(saveEvery)
 		r.Publish("recent", "a")
 		c.expect("a=recent/1")
 		r.usurp(lasting("c", 100)).expect("a=recent/1")
@@ -144,13 +144,13 @@ func TestSessionExpires(t *testing.T) {
 	run(t, func(r *rig) {
 		c := r.connect(lasting("c", 5))
 		c.publish(plain("a", "", 2))
-		time.Sleep(10 * time.Second)
+		elapse(10 * time.Second)
 		c.disconnect()
-		time.Sleep(4 * time.Second)
+		elapse(4 * time.Second)
 		c = r.connect(lasting("c", 5))
 		equal(r.t, c.connack.SessionPresent, true)
 		c.send(&packet.Disconnect{Properties: packet.Properties{SessionExpiry: packet.Some[uint32](2)}})
-		time.Sleep(4 * time.Second)
+		elapse(4 * time.Second)
 		equal(r.t, r.broker.Stats().Expired, 1)
 		for key := range r.State().Registers().Below("") {
 			r.t.Errorf("the register %s remains", key)
@@ -198,14 +198,14 @@ func TestWills(t *testing.T) {
 			}
 			c.end(r.connect(connect))
 			if c.after > 0 {
-				time.Sleep(time.Duration(c.after)*time.Second - 500*time.Millisecond)
+				elapse(time.Duration(c.after)*time.Second - 500*time.Millisecond)
 				watcher.expect()
-				time.Sleep(200*time.Millisecond + sweepEvery)
+				elapse(200*time.Millisecond + sweepEvery)
 			}
 			if c.after >= 0 {
 				watcher.expect("will=" + c.name + "/1")
 			}
-			time.Sleep(5 * time.Second)
+			elapse(5 * time.Second)
 			watcher.expect()
 		}
 	})
@@ -219,11 +219,11 @@ func TestSweepPublishesTheWillsOfADeadNode(t *testing.T) {
 			s := session{Connection: "lost", Node: node, Will: &will{Topic: "will/" + node, Payload: []byte("x")}}
 			must(service.Store.Do(r.ctx, r.root, (&change{next: &s}).unit(node, 0)))
 		}
-		time.Sleep(sweepEvery)
+		elapse(sweepEvery)
 		watcher.expect("will/solo=x/1")
-		time.Sleep(orphanWait)
+		elapse(orphanWait)
 		watcher.expect("will/dead=x/1")
-		time.Sleep(2 * orphanWait)
+		elapse(2 * orphanWait)
 		watcher.expect()
 	})
 }
@@ -296,7 +296,7 @@ func TestRights(t *testing.T) {
 
 		must(service.RevokeToken.Do(r.ctx, r.root, &api.TokenName{Name: "a"}))
 		c.expectEnd(packet.NotAuthorized)
-		time.Sleep(3 * sweepEvery)
+		elapse(3 * sweepEvery)
 		equal(r.t, r.broker.Stats().Sessions, 1)
 	})
 }
