@@ -22,12 +22,8 @@ type TopicPoint struct {
 type TopicPoints struct {
 	version uint64
 	bounds  *TrimPoints
-	pages   []*page // a page without points is nil; versions share the pages that haven't changed
+	pages   pages
 }
-
-const pageLen = 256
-
-type page [pageLen]uint64
 
 // Version counts the calls of With that led to this set.
 func (t *TopicPoints) Version() uint64 {
@@ -47,31 +43,22 @@ func (t *TopicPoints) Bounds() *TrimPoints {
 
 // Of returns the point of a topic, or 0.
 func (t *TopicPoints) Of(id uint32) uint64 {
-	if t == nil || int(id/pageLen) >= len(t.pages) || t.pages[id/pageLen] == nil {
+	if t == nil {
 		return 0
 	}
-	return t.pages[id/pageLen][id%pageLen]
+	return t.pages.of(id)
 }
 
 // With returns the next version of the set, which also has the given points. The filter must match the topics of these
 // points. An existing point is never lowered.
 func (t *TopicPoints) With(filter string, risen []TopicPoint) *TopicPoints {
 	next := &TopicPoints{version: t.Version() + 1}
-	own := map[*page]bool{}
-	bound := TrimPoint{Filter: filter}
 	if t != nil {
-		next.pages = slices.Clone(t.pages)
+		next.pages = t.pages
 	}
+	next.pages = next.pages.with(slices.Values(risen))
+	bound := TrimPoint{Filter: filter}
 	for _, p := range risen {
-		i := int(p.ID / pageLen)
-		next.pages = append(next.pages, make([]*page, max(i+1-len(next.pages), 0))...)
-		if old := next.pages[i]; !own[old] {
-			next.pages[i] = new(page)
-			if own[next.pages[i]] = true; old != nil {
-				*next.pages[i] = *old
-			}
-		}
-		next.pages[i][p.ID%pageLen] = max(next.Of(p.ID), p.Seq)
 		bound.Seq = max(bound.Seq, p.Seq)
 	}
 	next.bounds = t.Bounds().With(bound)
@@ -82,25 +69,14 @@ func (t *TopicPoints) With(filter string, risen []TopicPoint) *TopicPoints {
 // ascending. All messages of these topics are already deleted by other trim points. So readers see no difference, and
 // the version stays the same.
 func (t *TopicPoints) Without(ids []uint32) *TopicPoints {
-	ids = slices.DeleteFunc(slices.Clone(ids), func(id uint32) bool { return t.Of(id) == 0 })
-	if len(ids) == 0 {
+	if t == nil {
+		return nil
+	}
+	rest, changed := t.pages.without(ids)
+	if !changed {
 		return t
 	}
-	next := &TopicPoints{version: t.version, bounds: t.bounds, pages: slices.Clone(t.pages)}
-	for len(ids) > 0 {
-		i := ids[0] / pageLen
-		p := *t.pages[i]
-		for ; len(ids) > 0 && ids[0]/pageLen == i; ids = ids[1:] {
-			p[ids[0]%pageLen] = 0
-		}
-		if next.pages[i] = nil; p != (page{}) {
-			next.pages[i] = &p
-		}
-	}
-	for n := len(next.pages); n > 0 && next.pages[n-1] == nil; n-- {
-		next.pages = next.pages[:n-1]
-	}
-	return next
+	return &TopicPoints{version: t.version, bounds: t.bounds, pages: rest}
 }
 
 // savedTopicPoints is the JSON form of TopicPoints.
@@ -166,7 +142,12 @@ func (t *TrimPoints) WithPerTopic(p *TopicPoints) *TrimPoints {
 	return &out
 }
 
-// OfTopic is like Of, but includes the topic's point in PerTopic.
+// OfTopic is like Of, but includes the topic's points in PerTopic and in Deletions.
 func (t *TrimPoints) OfTopic(id uint32, name string) uint64 {
-	return max(t.Of(name), t.PerTopic().Of(id))
+	return max(t.Of(name), t.PerTopic().Of(id), t.Deletions().Of(id))
+}
+
+// Without returns a set without the points of the given topics, which are being forgotten. The IDs must be ascending.
+func (t *TrimPoints) Without(ids []uint32) *TrimPoints {
+	return t.WithPerTopic(t.PerTopic().Without(ids)).WithDeletions(t.Deletions().without(ids))
 }

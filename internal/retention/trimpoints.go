@@ -24,11 +24,12 @@ func (p TrimPoint) Name() string {
 
 // TrimPoints is an immutable set of trim points. nil is the empty set.
 type TrimPoints struct {
-	list     []TrimPoint       // sorted by filter
-	topics   map[string]uint64 // trim points of single topics
-	below    map[string]uint64 // trim points of subtrees, keyed by the subtree's root
-	highest  uint64
-	perTopic *TopicPoints
+	list      []TrimPoint       // sorted by filter
+	topics    map[string]uint64 // trim points of single topics
+	below     map[string]uint64 // trim points of subtrees, keyed by the subtree's root
+	highest   uint64
+	perTopic  *TopicPoints
+	deletions *Deletions
 }
 
 // NewTrimPoints returns a set of the given trim points. It omits a point if a wider filter has the
@@ -71,13 +72,14 @@ func NewTrimPoints(list []TrimPoint) *TrimPoints {
 
 // savedTrimPoints is the JSON form of TrimPoints.
 type savedTrimPoints struct {
-	List     []TrimPoint  `json:"list,omitempty"`
-	PerTopic *TopicPoints `json:"per_topic,omitzero"`
+	List      []TrimPoint  `json:"list,omitempty"`
+	PerTopic  *TopicPoints `json:"per_topic,omitzero"`
+	Deletions *Deletions   `json:"deletions,omitzero"`
 }
 
 // MarshalJSON implements json.Marshaler.
 func (t *TrimPoints) MarshalJSON() ([]byte, error) {
-	return json.Marshal(savedTrimPoints{t.List(), t.PerTopic()})
+	return json.Marshal(savedTrimPoints{t.List(), t.PerTopic(), t.Deletions()})
 }
 
 // UnmarshalJSON is the inverse of MarshalJSON.
@@ -89,7 +91,7 @@ func (t *TrimPoints) UnmarshalJSON(b []byte) error {
 	if err := Check(s.List); err != nil {
 		return err
 	}
-	if all := NewTrimPoints(s.List).WithPerTopic(s.PerTopic); all != nil {
+	if all := NewTrimPoints(s.List).WithPerTopic(s.PerTopic).WithDeletions(s.Deletions); all != nil {
 		*t = *all
 	}
 	return nil
@@ -113,7 +115,8 @@ func (t *TrimPoints) With(risen ...TrimPoint) *TrimPoints {
 	if len(risen) == 0 {
 		return t
 	}
-	return NewTrimPoints(append(slices.Clone(t.List()), risen...)).WithPerTopic(t.PerTopic())
+	next := NewTrimPoints(append(slices.Clone(t.List()), risen...))
+	return next.WithPerTopic(t.PerTopic()).WithDeletions(t.Deletions())
 }
 
 // Of returns the trim point of a topic. For a filter, it returns the highest trim point that applies to all
@@ -149,6 +152,7 @@ func (t *TrimPoints) List() []TrimPoint {
 }
 
 // Filters returns filters that match at least the topics that have a trim point, including those in PerTopic.
+// It ignores Deletions.
 func (t *TrimPoints) Filters() *topic.Filters {
 	var list []string
 	for _, p := range slices.Concat(t.List(), t.PerTopic().Bounds().List()) {
@@ -161,8 +165,11 @@ func (t *TrimPoints) Filters() *topic.Filters {
 	return f
 }
 
-// Highest returns the highest seq.
-func (t *TrimPoints) Highest() uint64 {
+// Highest returns the highest seq. No message at or after it is deleted.
+func (t *TrimPoints) Highest() uint64 { return max(t.ExpiredBefore(), t.Deletions().Before()) }
+
+// ExpiredBefore is like Highest, but ignores Deletions.
+func (t *TrimPoints) ExpiredBefore() uint64 {
 	if t == nil {
 		return 0
 	}
@@ -170,10 +177,11 @@ func (t *TrimPoints) Highest() uint64 {
 }
 
 // Reach returns the highest trim point that applies to the named topic or to any topic below it. In that
-// subtree, no message at or after the returned seq is deleted. The name "" means all topics.
+// subtree, no message at or after the returned seq is deleted. The name "" means all topics. Reach ignores
+// Deletions.
 func (t *TrimPoints) Reach(name string) (seq uint64) {
 	if t == nil || name == "" {
-		return t.Highest()
+		return t.ExpiredBefore()
 	}
 	seq = max(t.Of(name), t.perTopic.Bounds().Reach(name))
 	below := name + "/"
@@ -187,8 +195,9 @@ func (t *TrimPoints) Reach(name string) (seq uint64) {
 }
 
 // DeletesAfter reports whether the trim points may delete any message that comes after seq and matches the filters.
+// It ignores Deletions.
 func (t *TrimPoints) DeletesAfter(seq uint64, filters []string) bool {
-	return t.Highest() > seq+1 && slices.ContainsFunc(filters, func(filter string) bool {
+	return t.ExpiredBefore() > seq+1 && slices.ContainsFunc(filters, func(filter string) bool {
 		prefix, _, _ := strings.Cut(filter, "*")
 		return t.Reach(strings.TrimSuffix(prefix, "/")) > seq+1
 	})
