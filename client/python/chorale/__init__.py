@@ -19,6 +19,7 @@ For asyncio, import chorale.aio.
 """
 
 from ._consumer import Consumer
+from ._deletion import Deletion, DeletionPreview
 from ._errors import (
     BatchError,
     ChangedError,
@@ -75,6 +76,8 @@ __all__ = [
     "ConditionError",
     "Consumer",
     "ConsumerOptions",
+    "Deletion",
+    "DeletionPreview",
     "Delivery",
     "DeniedError",
     "Error",

@@ -195,8 +195,9 @@ def _error(event: dict[str, Any]) -> Exception:
     if event["code"] != "EXPIRED":
         return Broken(event["message"])  # fail over; a final error recurs on the next node
     gap = decode_gap(event)
+    cause = "an administrator" if gap.deleted else "retention"
     error = errors.ExpiredError(
-        f"retention {'may have' if gap.forgotten else 'has'} deleted messages of {gap.topic} after "
+        f"{cause} {'may have' if gap.forgotten else 'has'} deleted messages of {gap.topic} after "
         f"seq {gap.after} up to {gap.last}: pass on_expired to continue without them"
     )
     error.code, error.gap = "EXPIRED", gap

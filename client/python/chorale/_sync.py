@@ -6,9 +6,10 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Self, TypeVar, Unpack, cast
 
-from . import _groups, _publish, _subscribe
+from . import _deletion, _groups, _publish, _subscribe
 from ._cluster import Cluster
 from ._consumer import Consumer
+from ._deletion import Deletion, DeletionPreview
 from ._groups import Group
 from ._io import Lookup, Step, Steps
 from ._member import ConsumerOptions
@@ -212,6 +213,18 @@ class Client:
     def topics(self, *filters: str, depth: int | None = None) -> list[TopicStats]:
         """List topics by name. With `depth`, add up the topics that share that many levels."""
         return self._call(self._cluster.topics(filters, depth))
+
+    def preview_deletion(self, filter: str) -> DeletionPreview:
+        """Return what `delete` would delete now."""
+        return self._call(_deletion.preview(self._cluster, filter))
+
+    def delete(self, filter: str) -> Deletion:
+        """Delete the topics that match a filter, with all messages that they have now.
+
+        They can't be restored. Subscribers that hadn't read them have a gap; see `on_expired`. Your
+        token must administer the filter.
+        """
+        return self._call(_deletion.delete(self._cluster, filter))
 
     def consumer(self, group: str, *filters: str, **options: Unpack[ConsumerOptions]) -> Consumer:
         """Return a consumer for a group. Its method `run` does the work.

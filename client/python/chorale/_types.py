@@ -76,7 +76,8 @@ class Expired:
 
     If `forgotten` is set, `topic` is a filter. The cluster has forgotten topics, so it can only say
     that matching messages may have been deleted. If `replaced` is set, the topic keeps only its
-    last messages, and newer ones follow.
+    last messages, and newer ones follow. If `deleted` is set, so is `forgotten`, and the cause is
+    `Client.delete` instead of retention.
     """
 
     topic: str
@@ -84,11 +85,12 @@ class Expired:
     last: int
     forgotten: bool = False
     replaced: bool = False
+    deleted: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class TopicStats:
-    """The size of a topic or subtree. The counts include deleted messages."""
+    """The size of a topic or subtree. The counts include expired messages."""
 
     name: str
     messages: int
@@ -255,7 +257,7 @@ def decode_delivery(m: dict[str, Any]) -> Delivery:
 
 
 def decode_gap(e: dict[str, Any]) -> Expired:
-    flags = e.get("forgotten", False), e.get("replaced", False)
+    flags = e.get("forgotten", False), e.get("replaced", False), e.get("deleted", False)
     return Expired(e["topic"], e["after"], e["last"], *flags)
 
 

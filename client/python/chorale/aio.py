@@ -14,9 +14,10 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, Self, TypeVar, Unpack
 
 from . import _errors as errors
-from . import _groups, _loop, _member, _outputs, _publish, _subscribe
+from . import _deletion, _groups, _loop, _member, _outputs, _publish, _subscribe
 from ._claim import Claim
 from ._cluster import Cluster
+from ._deletion import Deletion, DeletionPreview
 from ._groups import Group, Input
 from ._io import Step, Steps
 from ._member import ConsumerOptions
@@ -257,6 +258,18 @@ class Client:
     async def topics(self, *filters: str, depth: int | None = None) -> list[TopicStats]:
         """List topics by name. With `depth`, add up the topics that share that many levels."""
         return await self._call(self._cluster.topics(filters, depth))
+
+    async def preview_deletion(self, filter: str) -> DeletionPreview:
+        """Return what `delete` would delete now."""
+        return await self._call(_deletion.preview(self._cluster, filter))
+
+    async def delete(self, filter: str) -> Deletion:
+        """Delete the topics that match a filter, with all messages that they have now.
+
+        They can't be restored. Subscribers that hadn't read them have a gap; see `on_expired`. Your
+        token must administer the filter.
+        """
+        return await self._call(_deletion.delete(self._cluster, filter))
 
     def consumer(self, group: str, *filters: str, **options: Unpack[ConsumerOptions]) -> Consumer:
         """Return a consumer for a group. Its method `run` does the work.

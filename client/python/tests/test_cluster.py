@@ -190,6 +190,20 @@ class ClusterTest(unittest.TestCase):
             threading.Event().wait(0.1)
         self.assertEqual(gaps, [chorale.Expired("brief/a", 0, ack.seq)])
 
+    def test_delete(self):
+        p, gaps = self.client.publisher(), []
+        first, last = (p.publish(Message("gone/ü?&", b"x")).seq for _ in range(2))
+        preview = self.client.preview_deletion("gone/**")
+        self.assertEqual((preview.topics, preview.messages, preview.examples), (1, 2, ("gone/ü?&",)))
+        self.assertEqual(self.client.delete("gone/ü?&").topics, 1)
+        self.assertIsNone(self.client.latest("gone/ü?&"))
+        self.assertEqual(list(self.client.subscribe("gone/**", until_tip=True)), [])
+        options = {"start": chorale.after_seq(first), "until_tip": True}
+        with self.assertRaisesRegex(chorale.ExpiredError, "an administrator"):
+            list(self.client.subscribe("gone/**", **options))
+        self.assertEqual(list(self.client.subscribe("gone/**", on_expired=gaps.append, **options)), [])
+        self.assertEqual(gaps, [chorale.Expired("gone/ü?&", first, last, forgotten=True, deleted=True)])
+
     def test_close_from_another_thread(self):
         s = self.client.subscribe("quiet", start=chorale.tip())
         threading.Timer(0.05, s.close).start()
