@@ -24,6 +24,8 @@ const (
 	Admin_GetRetention_FullMethodName       = "/chorale.v1.Admin/GetRetention"
 	Admin_PreviewRetention_FullMethodName   = "/chorale.v1.Admin/PreviewRetention"
 	Admin_SetRetention_FullMethodName       = "/chorale.v1.Admin/SetRetention"
+	Admin_PreviewDeletion_FullMethodName    = "/chorale.v1.Admin/PreviewDeletion"
+	Admin_Delete_FullMethodName             = "/chorale.v1.Admin/Delete"
 	Admin_GetCaller_FullMethodName          = "/chorale.v1.Admin/GetCaller"
 	Admin_CreateToken_FullMethodName        = "/chorale.v1.Admin/CreateToken"
 	Admin_RotateToken_FullMethodName        = "/chorale.v1.Admin/RotateToken"
@@ -66,6 +68,11 @@ type AdminClient interface {
 	// stay. The caller must administer the filter, and can only tighten a policy that a wider administrator has set.
 	// Deleted messages can't be restored.
 	SetRetention(ctx context.Context, in *SetRetentionRequest, opts ...grpc.CallOption) (*SetRetentionResponse, error)
+	// PreviewDeletion says what Delete would delete now.
+	PreviewDeletion(ctx context.Context, in *PreviewDeletionRequest, opts ...grpc.CallOption) (*PreviewDeletionResponse, error)
+	// Delete deletes the topics that match a filter, with all their messages. They can't be restored. The caller must
+	// administer the filter.
+	Delete(ctx context.Context, in *DeleteRequest, opts ...grpc.CallOption) (*DeleteResponse, error)
 	// GetCaller returns the caller's token. Its name is empty if the caller needs no token.
 	GetCaller(ctx context.Context, in *GetCallerRequest, opts ...grpc.CallOption) (*Token, error)
 	// CreateToken creates a child of the caller's token. The caller must administer all filters that it grants.
@@ -153,6 +160,26 @@ func (c *adminClient) SetRetention(ctx context.Context, in *SetRetentionRequest,
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(SetRetentionResponse)
 	err := c.cc.Invoke(ctx, Admin_SetRetention_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) PreviewDeletion(ctx context.Context, in *PreviewDeletionRequest, opts ...grpc.CallOption) (*PreviewDeletionResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PreviewDeletionResponse)
+	err := c.cc.Invoke(ctx, Admin_PreviewDeletion_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) Delete(ctx context.Context, in *DeleteRequest, opts ...grpc.CallOption) (*DeleteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeleteResponse)
+	err := c.cc.Invoke(ctx, Admin_Delete_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -406,6 +433,11 @@ type AdminServer interface {
 	// stay. The caller must administer the filter, and can only tighten a policy that a wider administrator has set.
 	// Deleted messages can't be restored.
 	SetRetention(context.Context, *SetRetentionRequest) (*SetRetentionResponse, error)
+	// PreviewDeletion says what Delete would delete now.
+	PreviewDeletion(context.Context, *PreviewDeletionRequest) (*PreviewDeletionResponse, error)
+	// Delete deletes the topics that match a filter, with all their messages. They can't be restored. The caller must
+	// administer the filter.
+	Delete(context.Context, *DeleteRequest) (*DeleteResponse, error)
 	// GetCaller returns the caller's token. Its name is empty if the caller needs no token.
 	GetCaller(context.Context, *GetCallerRequest) (*Token, error)
 	// CreateToken creates a child of the caller's token. The caller must administer all filters that it grants.
@@ -477,6 +509,12 @@ func (UnimplementedAdminServer) PreviewRetention(context.Context, *PreviewRetent
 }
 func (UnimplementedAdminServer) SetRetention(context.Context, *SetRetentionRequest) (*SetRetentionResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetRetention not implemented")
+}
+func (UnimplementedAdminServer) PreviewDeletion(context.Context, *PreviewDeletionRequest) (*PreviewDeletionResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method PreviewDeletion not implemented")
+}
+func (UnimplementedAdminServer) Delete(context.Context, *DeleteRequest) (*DeleteResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Delete not implemented")
 }
 func (UnimplementedAdminServer) GetCaller(context.Context, *GetCallerRequest) (*Token, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetCaller not implemented")
@@ -612,6 +650,42 @@ func _Admin_SetRetention_Handler(srv interface{}, ctx context.Context, dec func(
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).SetRetention(ctx, req.(*SetRetentionRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_PreviewDeletion_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PreviewDeletionRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).PreviewDeletion(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_PreviewDeletion_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).PreviewDeletion(ctx, req.(*PreviewDeletionRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_Delete_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).Delete(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_Delete_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).Delete(ctx, req.(*DeleteRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -998,6 +1072,14 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetRetention",
 			Handler:    _Admin_SetRetention_Handler,
+		},
+		{
+			MethodName: "PreviewDeletion",
+			Handler:    _Admin_PreviewDeletion_Handler,
+		},
+		{
+			MethodName: "Delete",
+			Handler:    _Admin_Delete_Handler,
 		},
 		{
 			MethodName: "GetCaller",

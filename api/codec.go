@@ -62,6 +62,7 @@ const (
 	fieldAsOf       = 8
 	fieldStale      = 9
 	fieldEpoch      = 10
+	fieldDeletions  = 14
 	fieldThrottled  = 15
 
 	fieldID        = 1
@@ -94,6 +95,7 @@ func (f *Frame) marshal() (mem.BufferSlice, error) {
 	tail = appendUint64(tail, fieldAsOf, f.DeletedAsOf)
 	tail = appendUint64(tail, fieldStale, protowire.EncodeBool(f.Stale))
 	tail = appendUint64(tail, fieldEpoch, f.Epoch)
+	tail = appendUint64(tail, fieldDeletions, f.DeletionCount)
 	if f.Throttled != "" {
 		tail = protowire.AppendString(protowire.AppendTag(tail, fieldThrottled, protowire.BytesType), f.Throttled)
 	}
@@ -193,6 +195,8 @@ func (f *Frame) setUint64(field protowire.Number, v uint64) {
 		f.Stale = protowire.DecodeBool(v)
 	case fieldEpoch:
 		f.Epoch = v
+	case fieldDeletions:
+		f.DeletionCount = v
 	}
 }
 

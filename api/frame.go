@@ -20,6 +20,8 @@ type Frame struct {
 	Stale       bool
 	Epoch       uint64
 	Throttled   string
+	// DeletionCount is SubscribeResponse.deletion_count.
+	DeletionCount uint64
 	// Records is nil or a reference that the owner of the frame must release.
 	Records mem.Buffer
 

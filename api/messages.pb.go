@@ -1074,7 +1074,9 @@ type Expired struct {
 	// The topic keeps only its last messages, and newer ones have replaced these. Such a gap never ends the call.
 	Replaced bool `protobuf:"varint,5,opt,name=replaced,proto3" json:"replaced,omitempty"`
 	// The gap comes after the messages before this seq, and before the others.
-	At            uint64 `protobuf:"varint,6,opt,name=at,proto3" json:"at,omitempty"`
+	At uint64 `protobuf:"varint,6,opt,name=at,proto3" json:"at,omitempty"`
+	// The topics were deleted with Admin.Delete, not by retention. `forgotten` is set too.
+	Deleted       bool `protobuf:"varint,7,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1149,6 +1151,13 @@ func (x *Expired) GetAt() uint64 {
 		return x.At
 	}
 	return 0
+}
+
+func (x *Expired) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
 }
 
 type GetLatestRequest struct {
@@ -1405,14 +1414,15 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\x05after\x18\x02 \x01(\x04R\x05after\x12\x12\n" +
 	"\x04last\x18\x03 \x01(\x04R\x04last\x12\x14\n" +
 	"\x05until\x18\x04 \x01(\x04R\x05until\x12\x18\n" +
-	"\aversion\x18\x05 \x01(\x04R\aversion\"\x93\x01\n" +
+	"\aversion\x18\x05 \x01(\x04R\aversion\"\xad\x01\n" +
 	"\aExpired\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\x04R\x05after\x12\x12\n" +
 	"\x04last\x18\x03 \x01(\x04R\x04last\x12\x1c\n" +
 	"\tforgotten\x18\x04 \x01(\bR\tforgotten\x12\x1a\n" +
 	"\breplaced\x18\x05 \x01(\bR\breplaced\x12\x0e\n" +
-	"\x02at\x18\x06 \x01(\x04R\x02at\"]\n" +
+	"\x02at\x18\x06 \x01(\x04R\x02at\x12\x18\n" +
+	"\adeleted\x18\a \x01(\bR\adeleted\"]\n" +
 	"\x10GetLatestRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\bR\x04text\x12\x1f\n" +

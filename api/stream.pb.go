@@ -577,7 +577,10 @@ type SubscribeRequest struct {
 	// hasn't reported. It can skip a call if the seq hasn't changed. Otherwise the node knows only what it has sent.
 	ReportHandled bool `protobuf:"varint,19,opt,name=report_handled,json=reportHandled,proto3" json:"report_handled,omitempty"`
 	// Deliver only the topics of one slot of a group. A resume position doesn't include the slot.
-	Slot          *Slot `protobuf:"bytes,20,opt,name=slot,proto3" json:"slot,omitempty"`
+	Slot *Slot `protobuf:"bytes,20,opt,name=slot,proto3" json:"slot,omitempty"`
+	// When you resume, pass the last SubscribeResponse.deletion_count that you have received. Otherwise the node repeats
+	// reports of deleted topics.
+	DeletionCount uint64 `protobuf:"varint,21,opt,name=deletion_count,json=deletionCount,proto3" json:"deletion_count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -769,6 +772,13 @@ func (x *SubscribeRequest) GetSlot() *Slot {
 	return nil
 }
 
+func (x *SubscribeRequest) GetDeletionCount() uint64 {
+	if x != nil {
+		return x.DeletionCount
+	}
+	return 0
+}
+
 type isSubscribeRequest_Start interface {
 	isSubscribeRequest_Start()
 }
@@ -903,6 +913,8 @@ type SubscribeResponse struct {
 	// Identifies the part of the stream that contains the resume position. It can change after an election. See
 	// SubscribeRequest.epoch.
 	Epoch uint64 `protobuf:"varint,10,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// How many calls of Admin.Delete the responses so far have taken into account.
+	DeletionCount uint64 `protobuf:"varint,14,opt,name=deletion_count,json=deletionCount,proto3" json:"deletion_count,omitempty"`
 	// If not empty, a quota holds the next messages back. The text names the quota.
 	Throttled     string `protobuf:"bytes,15,opt,name=throttled,proto3" json:"throttled,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1009,6 +1021,13 @@ func (x *SubscribeResponse) GetEpoch() uint64 {
 	return 0
 }
 
+func (x *SubscribeResponse) GetDeletionCount() uint64 {
+	if x != nil {
+		return x.DeletionCount
+	}
+	return 0
+}
+
 func (x *SubscribeResponse) GetThrottled() string {
 	if x != nil {
 		return x.Throttled
@@ -1023,7 +1042,9 @@ type DeletedTopic struct {
 	LastSeq uint64 `protobuf:"varint,2,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
 	// If set, this entry has no topic_id. It stands for all forgotten topics that match this filter. They may have had
 	// messages with seqs in (scanned_seq of the previous response, last_seq]. That range can extend beyond this response.
-	Forgotten     string `protobuf:"bytes,3,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
+	Forgotten string `protobuf:"bytes,3,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
+	// If not 0, the topics of `forgotten` were deleted with Admin.Delete. They had no messages before this seq.
+	FirstSeq      uint64 `protobuf:"varint,4,opt,name=first_seq,json=firstSeq,proto3" json:"first_seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1077,6 +1098,13 @@ func (x *DeletedTopic) GetForgotten() string {
 		return x.Forgotten
 	}
 	return ""
+}
+
+func (x *DeletedTopic) GetFirstSeq() uint64 {
+	if x != nil {
+		return x.FirstSeq
+	}
+	return 0
 }
 
 // TrimPoint applies to the topics that match the filter. Their messages before seq are deleted.
@@ -2295,7 +2323,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\aUNKNOWN\x10\x03\x12\n" +
 	"\n" +
 	"\x06DENIED\x10\x04\x12\r\n" +
-	"\tTHROTTLED\x10\x05\"\x98\x05\n" +
+	"\tTHROTTLED\x10\x05\"\xbf\x05\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x12\x1d\n" +
@@ -2322,13 +2350,14 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"reportLive\x12\x12\n" +
 	"\x04name\x18\x12 \x01(\tR\x04name\x12%\n" +
 	"\x0ereport_handled\x18\x13 \x01(\bR\rreportHandled\x12$\n" +
-	"\x04slot\x18\x14 \x01(\v2\x10.chorale.v1.SlotR\x04slotB\a\n" +
+	"\x04slot\x18\x14 \x01(\v2\x10.chorale.v1.SlotR\x04slot\x12%\n" +
+	"\x0edeletion_count\x18\x15 \x01(\x04R\rdeletionCountB\a\n" +
 	"\x05start\"S\n" +
 	"\x04Slot\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x1d\n" +
 	"\n" +
-	"key_levels\x18\x03 \x01(\rR\tkeyLevels\"\x9c\x03\n" +
+	"key_levels\x18\x03 \x01(\rR\tkeyLevels\"\xc3\x03\n" +
 	"\x11SubscribeResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
 	"\x06topics\x18\x02 \x03(\v2\x15.chorale.v1.TopicNameR\x06topics\x12\x18\n" +
@@ -2342,12 +2371,14 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\rdeleted_as_of\x18\b \x01(\x04R\vdeletedAsOf\x12\x14\n" +
 	"\x05stale\x18\t \x01(\bR\x05stale\x12\x14\n" +
 	"\x05epoch\x18\n" +
-	" \x01(\x04R\x05epoch\x12\x1c\n" +
-	"\tthrottled\x18\x0f \x01(\tR\tthrottled\"b\n" +
+	" \x01(\x04R\x05epoch\x12%\n" +
+	"\x0edeletion_count\x18\x0e \x01(\x04R\rdeletionCount\x12\x1c\n" +
+	"\tthrottled\x18\x0f \x01(\tR\tthrottled\"\x7f\n" +
 	"\fDeletedTopic\x12\x19\n" +
 	"\btopic_id\x18\x01 \x01(\rR\atopicId\x12\x19\n" +
 	"\blast_seq\x18\x02 \x01(\x04R\alastSeq\x12\x1c\n" +
-	"\tforgotten\x18\x03 \x01(\tR\tforgotten\"O\n" +
+	"\tforgotten\x18\x03 \x01(\tR\tforgotten\x12\x1b\n" +
+	"\tfirst_seq\x18\x04 \x01(\x04R\bfirstSeq\"O\n" +
 	"\tTrimPoint\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x18\n" +

@@ -114,7 +114,7 @@ func (f *feed) relay(s *source) error {
 		f.waits.serve(s.node.address)
 		f.client.nodes.worked(s.node)
 		f.scanned, f.until = max(f.scanned, out.frame.ScannedSeq), max(f.until, out.frame.DeletedAsOf)
-		f.request.Epoch = out.frame.Epoch
+		f.request.Epoch, f.request.DeletionCount = out.frame.Epoch, out.frame.DeletionCount
 		for _, p := range out.frame.TrimPoints {
 			f.trimVersion = max(f.trimVersion, p.Version)
 		}
@@ -209,7 +209,7 @@ func (f *feed) try(ctx context.Context, n *node) (_ *source, err error) {
 		return nil, errors.New("the first response does not open the subscription")
 	}
 	if err = f.check(n, s.first.Opened); err == nil {
-		f.request.Epoch = s.first.Epoch
+		f.request.Epoch, f.request.DeletionCount = s.first.Epoch, s.first.DeletionCount
 	}
 	return s, err
 }

@@ -115,12 +115,15 @@ func (a *Admin) PreviewRetention(ctx context.Context, p RetentionPolicy) (Retent
 	if err != nil {
 		return RetentionPreview{}, err
 	}
-	out := RetentionPreview{
+	return RetentionPreview{
 		BeforeSeq: r.BeforeSeq, Messages: newAmount(r.Messages), Bytes: newAmount(r.Bytes),
-		OtherGroups: int(r.OtherGroups), UncheckedGroups: int(r.UncheckedGroups),
+		Groups: newUnread(r.Groups), OtherGroups: int(r.OtherGroups), UncheckedGroups: int(r.UncheckedGroups),
+	}, nil
+}
+
+func newUnread(groups []*api.UnreadMessages) (out []UnreadMessages) {
+	for _, g := range groups {
+		out = append(out, UnreadMessages{Group: g.Group, Messages: newAmount(g.Messages)})
 	}
-	for _, g := range r.Groups {
-		out.Groups = append(out.Groups, UnreadMessages{Group: g.Group, Messages: newAmount(g.Messages)})
-	}
-	return out, nil
+	return out
 }

@@ -133,7 +133,8 @@ type SubscribeOptions struct {
 // Expired says that messages of a topic were deleted before they could be delivered. The message with seq Last was
 // deleted. Other messages of the topic between After and Last may have been deleted too. If Forgotten is set, Topic is
 // a filter, and any matching messages between After and Last may have been deleted. If Replaced is set, the topic keeps
-// only its last messages, and newer ones have replaced these.
+// only its last messages, and newer ones have replaced these. If Deleted is set, so is Forgotten, and the cause is
+// Admin.Delete instead of retention.
 type Expired = verify.Expired
 
 // Subscription delivers exactly the messages that match its filters, in order, each once, whichever nodes

@@ -54,6 +54,7 @@ var commands = [...]command{
 	18: jsonCommand((*FSM).openProducer),
 	19: jsonCommand((*FSM).recount),
 	20: jsonCommand((*FSM).trimTopic),
+	21: jsonCommand((*FSM).delete),
 }
 
 // command holds the functions that decode and apply one kind of command.

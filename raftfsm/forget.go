@@ -14,8 +14,8 @@ var ErrBadForget = errors.New("bad list of topics")
 // maxForgotten limits how many trim points the state keeps for forgotten topics; see FSM.Forgotten.
 const maxForgotten = 2000
 
-// Forget is the command that removes topics whose messages have all expired. Their IDs become free. If one of the names
-// is used again, it counts as a new topic. docs/decisions/forgetting.md explains what readers see.
+// Forget is the command that removes topics whose messages have all expired or were deleted. Their IDs become free.
+// If one of the names is used again, it counts as a new topic. docs/decisions/forgetting.md explains what readers see.
 type Forget struct {
 	Topics []uint32 `json:"topics,omitempty"` // IDs, ascending
 }
@@ -35,7 +35,10 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 		if name == "" {
 			continue
 		}
-		if last := s.stats.At(id).LastSeq; last < points.Of(name) {
+		switch last := s.stats.At(id).LastSeq; {
+		case s.stats.At(id).Deleted(): // it has a notice
+			ids, newest = append(ids, id), max(newest, last)
+		case last < points.Of(name):
 			ids, newest = append(ids, id), max(newest, last)
 			// without the clone, name would pin a page of the topic table
 			ends = append(ends, retention.TrimPoint{Filter: strings.Clone(name), Seq: last + 1})
@@ -58,8 +61,8 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 	s.topics -= uint32(len(ids))
 	f.topics.Forget(ids, s.seq)
 	f.mu.Unlock()
-	trims := s.subtrees.TrimPoints
-	f.setSubtrees(Subtrees{s.subtrees.Rules, trims.WithPerTopic(trims.PerTopic().Without(ids))})
+	// This comes after the change of the table, which takes the place of the trim points of deleted topics.
+	f.setSubtrees(Subtrees{s.subtrees.Rules, s.subtrees.TrimPoints.Without(ids)})
 	f.forgot()
 	return nil
 }

@@ -72,6 +72,7 @@ type FSM struct {
 	halted     error // wraps ErrHalted; nil while running
 	state      state
 	jobChanged chan struct{} // closed and replaced when the active job changes
+	deleted    chan struct{} // closed and replaced when there are new deletions
 	// end mirrors state.seq after each entry; see End.
 	end atomic.Uint64
 	// members mirrors state.members, so that subscriptions can check without a lock that the node is ready.
@@ -130,6 +131,18 @@ type TopicStats struct {
 	Messages, Bytes, LastSeq uint64
 }
 
+// Deleted reports whether the topic was deleted, and has had no message since. It keeps its ID and its LastSeq until it
+// is forgotten.
+func (t TopicStats) Deleted() bool { return t.Messages == 0 && t.LastSeq > 0 }
+
+// prev returns the seq to which the topic's next message points. A deleted topic is like a new one.
+func (t *TopicStats) prev() uint64 {
+	if t.Messages == 0 {
+		return 0
+	}
+	return t.LastSeq
+}
+
 // New returns an empty state machine.
 func New(o Options) *FSM {
 	f := &FSM{
@@ -142,6 +155,7 @@ func New(o Options) *FSM {
 		forgot:     o.Forgot,
 		state:      newState(),
 		jobChanged: make(chan struct{}),
+		deleted:    make(chan struct{}),
 		window:     cmp.Or(o.OutcomeWindow, OutcomeWindow),
 	}
 	f.published = o.Published
@@ -160,6 +174,8 @@ func New(o Options) *FSM {
 type Result struct {
 	// Outcomes is set for a publish entry. It has one list for each batch.
 	Outcomes [][]Outcome
+	// Removed is set for a Delete.
+	Removed Removed
 	// Err says why a command was refused. It wraps ErrHalted if the state machine has stopped.
 	Err error
 }
@@ -190,6 +206,7 @@ func (f *FSM) Apply(l *raft.Log) any {
 		} else if f.halted != nil {
 			return r
 		}
+		r.Removed, f.scratch.removed = f.scratch.removed, Removed{}
 	}
 	if failed != nil {
 		return f.fail(l, failed)
@@ -253,6 +270,7 @@ type View struct {
 	SureTime  int64 // the newest time that a majority confirmed; see Clock
 	Uptime    int64
 	Topics    uint32
+	Deletions uint64 // see retention.Deletions.Count
 	Producers int
 	Retention Retention
 	Features  FeatureLevel
@@ -271,6 +289,7 @@ func (f *FSM) View() View {
 		SureTime:  s.clock.sure,
 		Uptime:    s.clock.uptime,
 		Topics:    s.topics,
+		Deletions: s.subtrees.TrimPoints.Deletions().Count(),
 		Producers: len(s.producers.index),
 		Retention: s.retention,
 		Features:  s.features,
@@ -359,7 +378,7 @@ func (f *FSM) LastSeqOf(name string) uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if id, ok := f.topics.Lookup(name); ok {
-		return f.state.stats.At(id).LastSeq
+		return f.state.stats.At(id).prev()
 	}
 	return 0
 }

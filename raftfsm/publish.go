@@ -18,7 +18,8 @@ type scratch struct {
 	writes  [][]message.Write // of each batch
 	topics  []topicRef        // the topic tables of all batches, concatenated
 	ids     []uint32
-	record  []byte // copy of the record that is being stamped
+	record  []byte  // copy of the record that is being stamped
+	removed Removed // for the result of the entry
 }
 
 // topicRef is an entry of a batch's topic table.
@@ -188,7 +189,7 @@ func (f *FSM) check(unit []byte, n int, b *message.Batch, topics []topicRef) Out
 		if want, ok := r.Expected(); ok {
 			var last uint64
 			if p := f.topicOf(r.Topic(), names, topics); p.id != topic.Unknown {
-				last = f.state.stats.At(p.id).LastSeq
+				last = f.state.stats.At(p.id).prev()
 			}
 			if last != want {
 				return Outcome{Kind: ConditionFailed, Seq: last, Index: uint32(i)}
@@ -253,7 +254,7 @@ func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef) []
 		stats := s.stats.Edit(p.id)
 		stamped := append(f.scratch.record[:0], r...)
 		f.scratch.record = stamped
-		message.Record(stamped).Stamp(p.id, s.seq, stats.LastSeq, s.clock.time)
+		message.Record(stamped).Stamp(p.id, s.seq, stats.prev(), s.clock.time)
 		f.history.Append(stamped)
 		f.tip.Append(p.partition, stamped)
 		f.changes.note(s.seq, p.id)

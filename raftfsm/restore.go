@@ -301,10 +301,14 @@ func (f *FSM) install(s *restored) error {
 	f.state = s.state
 	f.state.registers = registers
 	f.setEpochs(s.state.epochs) // before a reader can advance to a trim point or a message
-	f.trimPoints.Store(s.state.subtrees.TrimPoints)
+	// Topics that the snapshot has forgotten need their trim points until the table has forgotten them too.
+	points := s.state.subtrees.TrimPoints
+	f.trimPoints.Store(points.WithDeletions(points.Deletions().WithPointsOf(f.TrimPoints().Deletions())))
 	f.restoredOldest.Store(s.manifest.Oldest())
 	f.forgotten.Store(s.state.forgotten)
 	err := s.topics.apply(f.topics, before)
+	f.trimPoints.Store(points)
+	f.announceDeletions()
 	f.end.Store(s.state.seq)
 	f.mu.Unlock()
 	if err != nil {

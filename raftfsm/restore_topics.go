@@ -65,7 +65,7 @@ func readTopic(r *frames.Reader, next uint32, buf *[topic.MaxBytes]byte) (id uin
 func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint64) {
 	r.Begin(frames.Topics)
 	s.state.topics = uint32(r.UpTo(topic.MaxTopics))
-	stats := &s.state.stats
+	stats, deletions := &s.state.stats, s.state.subtrees.TrimPoints.Deletions()
 	var buf [topic.MaxBytes]byte
 	for range s.state.topics {
 		next := stats.Len()
@@ -76,7 +76,7 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 			return
 		}
 		// A new topic gets the lowest free ID, so its ID is always less than the seq of its first message.
-		if uint64(id) >= first || t.Messages == 0 || t.Messages > t.LastSeq-first+1 {
+		if uint64(id) >= first || (t.Messages == 0) != (t.LastSeq < deletions.Of(id)) || t.Messages > t.LastSeq-first+1 {
 			r.Fail("topic %d has %d messages from seq %d to %d", id, t.Messages, first, t.LastSeq)
 			return
 		}
@@ -100,7 +100,7 @@ func (s *restored) forgetKnown(r *frames.Reader, known *topic.View, from, to uin
 	for id := from; id < min(to, known.Len()) && r.Err == nil; id++ {
 		switch name := known.Name(id); {
 		case name == "":
-		case known.First(id) >= s.state.forgotten.Of(name):
+		case known.First(id) >= max(s.state.forgotten.Of(name), s.state.subtrees.TrimPoints.Deletions().Before()):
 			r.Refuse("this node knows topic %d, %q, which the snapshot neither has nor has forgotten", id, name)
 		default:
 			s.topics.forgotten = append(s.topics.forgotten, id)

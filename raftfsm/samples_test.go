@@ -82,6 +82,9 @@ var sampleCommands = map[string]any{
 	"forget":      Forget{Topics: []uint32{0, 2}},
 	"trim-topics": TrimTopics{Rule: sampleRule, Points: []retention.TopicPoint{{ID: 3, Seq: 4}}},
 	"trim-topic":  TrimTopic{By: access.Credential{ID: 1, Hash: "by"}, Topic: "a/_chunks", Seq: 4},
+	"delete": Delete{
+		By: access.Credential{ID: 1, Hash: "by"}, Filter: "a/**", Copies: "_copies", AsOf: 4, Unchanged: true,
+	},
 	"store-edit": segments.ObjectEdit{
 		Version: 1, Uptime: 2, Add: []manifest.Upload{{File: sampleFile, Object: sampleObject}}, Deleted: []string{"old"},
 	},
@@ -91,6 +94,8 @@ var sampleCommands = map[string]any{
 func sampleSections(t tester) map[string]any {
 	points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a/**", Seq: 1}})
 	perTopic := points.PerTopic().With("b/**", []retention.TopicPoint{{ID: 1, Seq: 2}})
+	deletions := points.Deletions().With("d/**", []retention.Deleted{{ID: 0, Name: "d/e", First: 1, Last: 3}}, 3)
+	deletions.Since(0)[0].LastFirst = 2 // as after a merge
 	return map[string]any{
 		"snapshot-state": savedState{
 			Features: 1, Genesis: sampleGenesis, Index: 2, Seq: 3, Time: 4, Uptime: 5, SureTime: 6,
@@ -98,7 +103,7 @@ func sampleSections(t tester) map[string]any {
 			Retention: Retention{Age: 1, Bytes: 2},
 			Subtrees: Subtrees{
 				Rules:      []OwnedRule{{Rule: sampleRule, Owner: "**", Team: 1}},
-				TrimPoints: points.WithPerTopic(perTopic),
+				TrimPoints: points.WithPerTopic(perTopic).WithDeletions(deletions),
 			},
 			Members: members.List{
 				{ID: "n1", Incarnation: 1, Run: 2, Voter: true, Changed: 3}, {ID: "n2", Removed: true}, {ID: "n3", Invited: true},

@@ -119,7 +119,7 @@ func (s *changeSearch) lastSeq(id uint32) uint64 {
 	if id >= s.state.stats.Len() {
 		return 0
 	}
-	return s.state.stats.At(id).LastSeq
+	return s.state.stats.At(id).prev()
 }
 
 // nameSteps returns the steps for comparing a name with the root.
@@ -156,7 +156,7 @@ func (s *changeSearch) byRecency() (newest uint64, ok bool) {
 	for seq := s.state.seq; seq > s.since; seq-- {
 		s.steps += s.nameSteps()
 		id := s.recent[seq%recentMessages]
-		if s.lastSeq(id) != seq { // the topic has a newer message, or was forgotten
+		if s.lastSeq(id) != seq { // the topic has a newer message, or was deleted or forgotten
 			continue
 		}
 		name := s.view.Name(id)

@@ -21,12 +21,18 @@ type Expired struct {
 	Forgotten bool
 	// Replaced means that the topic keeps only its last messages, and that newer ones have replaced these.
 	Replaced bool
+	// Deleted means that the topics were deleted on request, not by retention. Forgotten is set too.
+	Deleted bool
 }
 
 // String describes the gap in a sentence.
 func (e Expired) String() string {
 	what := "have expired"
 	switch {
+	case e.Deleted && strings.Contains(e.Topic, "*"):
+		what = "may have been deleted"
+	case e.Deleted:
+		what = "were deleted"
 	case e.Forgotten:
 		what = "may have expired"
 	case e.Replaced:
@@ -79,6 +85,7 @@ type gaps struct {
 	version    uint64                // the highest trim point version received so far
 	emptied    []*api.DeletedTopic   // held back by reportEmptied
 	found      []Gap                 // not yet returned by Verifier.Gaps
+	deletions  deletionCounts
 }
 
 // before truncates spans at seq. A subscriber that stops in the middle of a frame needs this to save its position.
@@ -209,6 +216,10 @@ func (v *Verifier) reportEmptied(f *api.Frame) *Finding {
 		case d.Forgotten != "" && d.LastSeq > f.TipSeq:
 			return found(d.LastSeq, "the node reports seq %d of %s as deleted, but the stream ends at %d",
 				d.LastSeq, d.Forgotten, f.TipSeq)
+		case d.Forgotten != "" && d.FirstSeq > d.LastSeq:
+			return found(d.LastSeq, "the node reports the seqs %d to %d of %s as deleted", d.FirstSeq, d.LastSeq, d.Forgotten)
+		case d.Forgotten != "" && d.FirstSeq > 0:
+			v.reportDeletion(d.Forgotten, d.FirstSeq, d.LastSeq)
 		case d.Forgotten != "":
 			v.reportForgotten(d.Forgotten, d.LastSeq)
 		case d.LastSeq > f.ScannedSeq:

@@ -28,6 +28,10 @@ type Position struct {
 	Epoch      uint64 // see api.SubscribeRequest.Epoch
 	Spans      []Span
 	History    History
+	Deletions  uint64 // see api.SubscribeRequest.DeletionCount
+	// A gap at the very start of a frame is reported again to a subscriber that resumes there. So seqs below
+	// unpassed.before keep the previous count of deletions.
+	unpassed struct{ before, deletions uint64 }
 }
 
 // At returns the position at an earlier seq of the same frame, without the fields that no longer matter there.
@@ -36,6 +40,10 @@ func (p Position) At(seq uint64) Position {
 	if seq >= p.Latest {
 		p.Latest = 0
 	}
+	if seq < p.unpassed.before {
+		p.Deletions = p.unpassed.deletions
+	}
+	p.unpassed.before, p.unpassed.deletions = 0, 0
 	return p
 }
 
@@ -45,6 +53,7 @@ func (p Position) Resume(q *api.SubscribeRequest) {
 	q.ClusterId = p.Cluster
 	q.LatestSeq = p.Latest
 	q.Epoch = p.Epoch
+	q.DeletionCount = p.Deletions
 	q.TrimVersion = 0
 	for _, s := range p.Spans {
 		q.TrimVersion = max(q.TrimVersion, s.Version)
@@ -156,6 +165,7 @@ func (p Position) String() string {
 		}
 		add("deleted", numbers+" "+s.Filter)
 	}
+	addNumber("deletions", p.Deletions)
 	addNumber("epoch", p.Epoch)
 	for _, f := range p.Filters {
 		add("filter", f)
@@ -201,6 +211,7 @@ func ParsePosition(whole string) (Position, error) {
 		FiltersSum: fields.Get("filters"),
 		Latest:     number(optional("latest")),
 		NotBefore:  notBefore,
+		Deletions:  number(optional("deletions")),
 		Epoch:      number(optional("epoch")),
 		History:    History{End: number(optional("history"))},
 	}

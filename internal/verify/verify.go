@@ -49,7 +49,7 @@ func Open(
 	p := Position{
 		Cluster: o.ClusterId, Seq: o.AfterSeq, Filters: filters.Canonical(), Latest: o.GetLatestSeq(),
 		Epoch: firstFrame.Epoch, NotBefore: cmp.Or(q.GetFromTime(), resumeAt.NotBefore),
-		Spans: resumeAt.Spans, History: resumeAt.History,
+		Spans: resumeAt.Spans, History: resumeAt.History, Deletions: firstFrame.DeletionCount,
 	}
 	if q.Start == nil || q.GetFromLast() > 0 {
 		p.History = History{
@@ -64,6 +64,7 @@ func Open(
 		v.StartAt(p.NotBefore)
 	}
 	v.gaps.spans = p.Spans
+	v.gaps.deletions = deletionCounts{passed: p.Deletions, latest: p.Deletions}
 	v.gaps.starts = retention.NewTrimPoints(p.History.starts)
 	v.historyEnd = p.History.End
 	return v, p
@@ -80,6 +81,8 @@ func (v *Verifier) Update(p *Position, f *api.Frame) {
 	p.Spans = v.gaps.spans
 	p.History.starts = v.gaps.starts.List()
 	p.Epoch = f.Epoch
+	d := v.gaps.deletions
+	p.Deletions, p.unpassed.before, p.unpassed.deletions = d.latest, d.start+1, d.passed
 }
 
 // StartAt makes Accept skip messages until the first one at or after the given time. This is needed for a start time in
@@ -128,6 +131,7 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 	if bad := v.addTrimPoints(f); bad != nil {
 		return nil, 0, bad
 	}
+	v.countDeletions(f.DeletionCount)
 	if bad := v.reportEmptied(f); bad != nil {
 		return nil, 0, bad
 	}

@@ -692,6 +692,8 @@ func (a actor) readDamage() {
 func (a actor) retain() {
 	whole := client.RetentionPolicy{Filter: "**", MaxBytes: 256<<10 + a.Uint64N(256<<10)}
 	a.retry(func() error { _, err := a.client.Admin().PreviewRetention(a.ctx, whole); return err })
+	a.retry(func() error { _, err := a.client.Admin().PreviewDeletion(a.ctx, "unused/**"); return err })
+	a.retry(func() error { _, err := a.client.Admin().Delete(a.ctx, "unused/**"); return err })
 	a.retry(func() error { return a.client.Admin().SetRetention(a.ctx, whole) })
 	a.retry(func() error {
 		brief := client.RetentionPolicy{Filter: "brief/**", MaxBytes: 1024 << a.IntN(7)}

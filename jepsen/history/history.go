@@ -144,6 +144,8 @@ type Expired struct {
 	Forgotten bool `json:"forgotten,omitempty"`
 	// Replaced means that the topic keeps only its last messages.
 	Replaced bool `json:"replaced,omitempty"`
+	// Deleted means that the topics were deleted on request.
+	Deleted bool `json:"deleted,omitempty"`
 }
 
 // TrimPoint says that messages before Seq may be deleted if their topic matches Filter.

@@ -82,6 +82,9 @@ var statusMetrics = []statusMetric{
 	number("topic_limit", "Number of topics at which the cluster refuses messages to new topics.", func(s stats) int64 {
 		return s.topicLimit
 	}),
+	number("deletions_total", "Requests that have deleted topics, since the cluster began.", func(s stats) uint64 {
+		return s.View.Deletions
+	}),
 	number("producers", "Producers whose last message number is remembered, to recognize retries.", func(s stats) int {
 		return int(s.View.Producers)
 	}),

@@ -23,7 +23,7 @@ type Part struct {
 func (s Source) Explain(f *topic.Filters, after, until uint64, take func(Part) error) error {
 	sel := topic.NewSelection(s.Topics, f)
 	t := trimmer{topics: sel.View()}
-	t.set(s.trimPoints())
+	t.set(s.current())
 	trimPoints := segments.TrimPoints{Of: t.of, Highest: t.points.Highest()}
 	until = min(until, s.Tip.Head())
 	gaps, _ := s.findGaps(f, after, min(until, s.Tip.First()-1))

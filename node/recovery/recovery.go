@@ -90,7 +90,7 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 			}
 		}
 		// Load the trim points after the read. They are raised before messages are deleted, so they explain every gap.
-		c.trimmer.set(c.source.trimPoints())
+		c.trimmer.set(c.source.current())
 		dst, p.Count = c.trimmer.trim(dst, start, p.Count, before)
 		c.reportTrimPoints(before)
 		if err != nil || c.pos > before || c.history != nil && c.history.Waiting() {
@@ -132,7 +132,7 @@ func (c *Cursor) followTopics() {
 func (c *Cursor) renewTopics() {
 	c.leaveHistory()
 	c.tip, c.sel = nil, topic.NewSelection(c.source.Topics, c.filters)
-	c.trimmer.topics, c.trimmer.ids = c.sel.View(), map[uint32]uint64{}
+	c.trimmer.topics, c.trimmer.newest, c.trimmer.ids = c.sel.View(), c.sel.View(), map[uint32]uint64{}
 }
 
 // Selection returns the cursor's filters, applied to a view of the topics that is valid up to Position. Use the view to
@@ -231,6 +231,10 @@ func (c *Cursor) Wait(ctx context.Context) (err error) {
 
 // Position returns the last seq that was delivered or skipped. Another cursor can resume there.
 func (c *Cursor) Position() uint64 { return c.pos }
+
+// Done returns a seq up to which the cursor has nothing more to read, not even deleted messages. After Wait, it can be
+// higher than Position.
+func (c *Cursor) Done() uint64 { return max(c.pos, c.slept) }
 
 // BytesExamined returns how many bytes the cursor has read. In the history, this includes indexes and messages that
 // didn't match. In the tip, only matching messages count.

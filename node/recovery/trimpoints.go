@@ -11,16 +11,28 @@ type trimmer struct {
 	topics *topic.View
 	points *retention.TrimPoints
 	ids    map[uint32]uint64 // trim points by topic ID; filled on demand
+	// newest is the view that belongs to t.points. It can have forgotten a deleted topic that t.topics still knows.
+	newest *topic.View
 }
 
-func (t *trimmer) set(points *retention.TrimPoints) {
+// set takes the results of Source.current.
+func (t *trimmer) set(points *retention.TrimPoints, newest *topic.View) {
 	if points != t.points {
 		t.points, t.ids = points, map[uint32]uint64{}
 	}
+	t.newest = newest
 }
 
 // of returns the trim point of a topic.
-func (t *trimmer) of(id uint32) uint64 {
+func (t *trimmer) of(id uint32) uint64 { return max(t.expiredBefore(id), t.deletedBefore(id)) }
+
+// deletedBefore returns the trim point that deletions give a topic. It needs no cache.
+func (t *trimmer) deletedBefore(id uint32) uint64 {
+	return max(t.newest.First(id), t.points.Deletions().Of(id))
+}
+
+// expiredBefore returns at least the trim point that retention gives a topic.
+func (t *trimmer) expiredBefore(id uint32) uint64 {
 	point, known := t.ids[id]
 	if !known {
 		point = t.points.OfID(t.topics, id)
@@ -32,7 +44,9 @@ func (t *trimmer) of(id uint32) uint64 {
 // keeps reports whether retention keeps a message. That is the case if the message's seq is at least
 // its topic's trim point.
 func (t *trimmer) keeps(r message.Record) bool {
-	return r.Seq() >= t.points.Highest() || r.Seq() >= t.of(r.Topic())
+	seq, id := r.Seq(), r.Topic()
+	return (seq >= t.points.ExpiredBefore() || seq >= t.expiredBefore(id)) &&
+		(seq >= t.points.Deletions().Before() || seq >= t.deletedBefore(id))
 }
 
 // trim removes deleted messages from the padded records in dst[start:]. It returns the shortened dst and the number of
@@ -51,7 +65,9 @@ func keepRecords(dst []byte, start int, keep func(message.Record) bool) ([]byte,
 		size := message.Record(dst[from:]).Size()
 		stride := message.Stride(size)
 		if keep(message.Record(dst[from : from+size])) {
-			copy(dst[to:], dst[from:from+stride])
+			if to < from {
+				copy(dst[to:], dst[from:from+stride])
+			}
 			to += stride
 			count++
 		}
@@ -62,7 +78,7 @@ func keepRecords(dst []byte, start int, keep func(message.Record) bool) ([]byte,
 
 // reportTrimPoints queues each unreported trim point that may hide a message with seq > after. See NewTrimPoints.
 func (c *Cursor) reportTrimPoints(after uint64) {
-	if c.trimmer.points.Highest() <= after+1 {
+	if c.trimmer.points.ExpiredBefore() <= after+1 {
 		return
 	}
 	for _, f := range c.trimmer.points.List() {
@@ -91,7 +107,7 @@ func (c *Cursor) TrimPoints() *retention.TrimPoints { return c.trimmer.points }
 // result is 0 if the cursor has passed all trim points.
 func (c *Cursor) oldestWanted() uint64 {
 	f := c.source.trimPoints()
-	if f.Highest() <= c.pos+1 {
+	if f.ExpiredBefore() <= c.pos+1 {
 		return 0
 	}
 	if c.oldestFor != f {
@@ -111,7 +127,7 @@ func (c *Cursor) skip() bool {
 	c.tip = nil
 	c.pos = oldest - 1
 	c.endValues()
-	c.trimmer.set(c.oldestFor)
+	c.trimmer.set(c.oldestFor, c.source.Topics.View())
 	c.reportTrimPoints(before)
 	return true
 }
@@ -121,4 +137,15 @@ func (s Source) trimPoints() *retention.TrimPoints {
 		return nil
 	}
 	return s.TrimPoints()
+}
+
+// current returns the trim points, and a view of the topics from the same moment. With an older view, a topic that was
+// deleted and forgotten would come back. With a newer one, it could vanish without a notice.
+func (s Source) current() (*retention.TrimPoints, *topic.View) {
+	for {
+		points, view := s.trimPoints(), s.Topics.View()
+		if s.trimPoints().Deletions() == points.Deletions() {
+			return points, view
+		}
+	}
 }

@@ -140,7 +140,7 @@ func (l *TopicList) At(position uint32) (Topic, bool) {
 		return Topic{}, false
 	}
 	name := l.names.Name(id)
-	if l.names.First(id) > stats.LastSeq || !l.filters.Match(name) {
+	if l.names.First(id) > stats.LastSeq || stats.Deleted() || !l.filters.Match(name) {
 		return Topic{}, false
 	}
 	return Topic{name, *stats, l.trimPoints.OfTopic(id, name)}, true

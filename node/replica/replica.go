@@ -69,8 +69,8 @@ type Peers interface {
 	repair.Peers
 	// Health returns the status of another node. If the caller is the leader, the call also carries the cluster's time.
 	Health(ctx context.Context, id raft.ServerID, leader voters.SentClock) (voters.Health, error)
-	// LeaderEnd calls leader.Calls.End on the leader.
-	LeaderEnd(ctx context.Context, leader raft.ServerID) (uint64, error)
+	// LeaderEnd calls leader.Calls.End on the leader. It also returns how many deletions the leader has applied.
+	LeaderEnd(ctx context.Context, leader raft.ServerID) (end, deletions uint64, err error)
 }
 
 // Replica is the Raft state machine of one node, with its log and files. It is safe for concurrent use.

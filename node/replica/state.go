@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"chorale/internal/access"
+	"chorale/internal/retention"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
@@ -35,6 +36,9 @@ type State interface {
 	Members() members.List
 	// Subtrees returns the retention rules of subtrees and their trim points.
 	Subtrees() raftfsm.Subtrees
+	// TrimPoints returns Subtrees().TrimPoints. AwaitDeletions waits until they have a number of deletions, or ctx ends.
+	TrimPoints() *retention.TrimPoints
+	AwaitDeletions(ctx context.Context, count uint64) error
 	// Registers returns the current registers. AwaitRegisters waits until they have a version, or ctx ends.
 	Registers() raftfsm.Registers
 	AwaitRegisters(ctx context.Context, version uint64) error

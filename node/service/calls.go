@@ -49,6 +49,8 @@ var (
 	GetRetention     = unary("GetRetention", users, onLeader, (*Session).getRetention)
 	PreviewRetention = unary("PreviewRetention", admins, onLeader, (*Session).previewRetention)
 	SetRetention     = unary("SetRetention", admins, onLeader|audited, (*Session).setRetention)
+	PreviewDeletion  = unary("PreviewDeletion", admins, onLeader, (*Session).previewDeletion)
+	Delete           = unary("Delete", admins, onLeader|audited, (*Session).delete)
 
 	GetCaller   = unary("GetCaller", users, 0, (*Session).getCaller)
 	ListTokens  = unary("ListTokens", users, onLeader, (*Session).listTokens)
@@ -81,6 +83,7 @@ var (
 	FetchFile = streaming("FetchFile", nodes, 0, (*Session).fetchFile)
 	GetHealth = unary("GetHealth", nodes, 0, (*Session).getHealth)
 	GetEnd    = unary("GetEnd", nodes, onLeader, (*Session).getEnd)
+	DropTopic = unary("DropTopic", nodes, onLeader, (*Session).dropTopic)
 	Join      = unary("Join", nodes, onLeader, (*Session).join)
 	Audit     = unary("Audit", nodes, onLeader, (*Session).audit)
 )

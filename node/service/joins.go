@@ -209,7 +209,7 @@ func (s *Session) awaitMessage(
 	}
 	defer budget.From(ctx).Release(filtersBytes(g.Filters))
 	sub, err := s.replica.Stream().Subscribe(ctx, subscription.Request{
-		Filters: g.Filters, Slot: g.Topics(slot), After: after.Seq, Latest: after.Latest,
+		Filters: g.Filters, Slot: g.Topics(slot), After: after.Seq, Latest: after.Latest, Deletions: after.Deletions,
 		Owner: segments.Owner{Team: uint64(s.policy().Team(s.token).ID)},
 	})
 	if err != nil {
@@ -235,7 +235,8 @@ func (s *Session) awaitMessage(
 		if time.Now().Before(due) {
 			continue
 		}
-		if !gap && sub.Position() >= max(after.Seq+1, revealedBy) && trimPoints().DeletesAfter(after.Seq, g.Filters) {
+		overtaken := sub.Spared() || trimPoints().DeletesAfter(after.Seq, g.Filters)
+		if !gap && sub.Position() >= max(after.Seq+1, revealedBy) && overtaken {
 			return sub.Position(), nil
 		}
 		due = time.Now().Add(idleSlotCheck)

@@ -174,6 +174,7 @@ func (r *reader) decode(f *api.Frame) error {
 				"after":     fmt.Sprint(gap.After),
 				"last":      fmt.Sprint(gap.Last),
 				"forgotten": fmt.Sprint(gap.Forgotten),
+				"deleted":   fmt.Sprint(gap.Deleted),
 			})
 	}
 	return nil
@@ -203,6 +204,7 @@ func (r *reader) advance(f *api.Frame, gaps []verify.Gap, records []byte, seq ui
 		}
 		expired = append(expired, &api.Expired{
 			Topic: g.Topic, After: g.After, Last: g.Last, Forgotten: g.Forgotten, Replaced: g.Replaced, At: g.At,
+			Deleted: g.Deleted,
 		})
 	}
 	messages := r.messages(records)
@@ -288,7 +290,7 @@ func (s *Session) getLatest(ctx context.Context, q *api.GetLatestRequest) (*api.
 }
 
 func noMessage(name string, stale bool) error {
-	text := fmt.Sprintf("topic %q has no messages, or all of them have expired", name)
+	text := fmt.Sprintf("topic %q has no messages, or all of them have expired or were deleted", name)
 	if stale {
 		text += "; this node has no contact with the leader, and may lack newer messages"
 	}

@@ -70,7 +70,10 @@ func (s *Session) getEnd(ctx context.Context, _ *api.GetEndRequest) (*api.GetEnd
 	if err != nil {
 		return nil, err
 	}
-	return &api.GetEndResponse{Seq: end, RegistersVersion: s.replica.State().Registers().Version()}, nil
+	state := s.replica.State()
+	return &api.GetEndResponse{
+		Seq: end, RegistersVersion: state.Registers().Version(), DeletionCount: state.TrimPoints().Deletions().Count(),
+	}, nil
 }
 
 func (s *Session) getHealth(_ context.Context, q *api.GetHealthRequest) (*api.GetHealthResponse, error) {

@@ -84,7 +84,9 @@ func (s *Session) subscribe(ctx context.Context, q *api.SubscribeRequest, send f
 	}
 	first := &api.Frame{
 		Opened: opened, TipSeq: s.replica.State().End(), Stale: sub.Stale || d.stale(), Epoch: sub.Epoch(sub.After),
+		DeletionCount: sub.Deletions(),
 	}
+	d.deletions = sub.Deletions()
 	if err := send(first); err != nil {
 		return err
 	}
@@ -132,6 +134,7 @@ func (s *Session) openSubscription(
 		FindLive:    q.ReportLive,
 		AllowStale:  q.AllowStale,
 		TrimVersion: q.TrimVersion,
+		Deletions:   q.DeletionCount,
 		Epoch:       q.Epoch,
 		Owner:       owner,
 		AdmitSearch: func() (func(int64), error) { return allowed.search(ctx) },
@@ -198,6 +201,7 @@ type delivery struct {
 	deleted    []subscription.Deleted
 	forgotten  []subscription.Forgotten
 	asOf       uint64
+	deletions  uint64
 }
 
 // run delivers messages until the subscription ends. It returns nil if all requested messages were sent.
@@ -329,8 +333,8 @@ func (d *delivery) read(ctx context.Context) (*api.Frame, int, error) {
 	if topics, asOf := d.sub.Deleted(); asOf > 0 {
 		d.deleted = append(d.deleted, topics...)
 		d.asOf = asOf
-		d.forgotten = append(d.forgotten, d.sub.Forgotten()...)
 	}
+	d.forgotten = append(d.forgotten, d.sub.Forgotten()...)
 	frame := &api.Frame{ScannedSeq: d.sub.Position(), TipSeq: d.session.replica.State().End()}
 	frame.SetRecords(buffer)
 	return frame, p.Count, err
@@ -367,6 +371,7 @@ func (d *delivery) send(frame *api.Frame) error {
 		return err
 	}
 	d.noteSent(frame.ScannedSeq)
+	d.deletions = d.sub.Deletions() // only now, because addTopics may have sent a part of the reports ahead
 	return d.sendFrame(frame)
 }
 
@@ -381,6 +386,7 @@ func onGrid(t time.Time) time.Time { return t.Add(-time.Duration(t.UnixNano()) %
 func (d *delivery) sendFrame(frame *api.Frame) error {
 	frame.TrimPoints = d.trimPoints
 	frame.DeletedAsOf = d.asOf
+	frame.DeletionCount = d.deletions
 	d.trimPoints = nil
 	frame.Stale = d.stale()
 	frame.Epoch = d.sub.Epoch(frame.ScannedSeq)
@@ -400,7 +406,7 @@ func (d *delivery) addTopics(frame *api.Frame) error {
 		if err := d.reserve(frame, &room, len(t.Filter)+nameHeadBytes); err != nil {
 			return err
 		}
-		frame.Deleted = append(frame.Deleted, &api.DeletedTopic{Forgotten: t.Filter, LastSeq: t.Last})
+		frame.Deleted = append(frame.Deleted, &api.DeletedTopic{Forgotten: t.Filter, FirstSeq: t.First, LastSeq: t.Last})
 	}
 	for _, t := range d.deleted {
 		if err := d.addName(frame, &room, t.Topic, nameHeadBytes); err != nil {

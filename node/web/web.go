@@ -89,6 +89,8 @@ var routes = []route{
 	{"GET", "/v1/retention/preview", []string{"filter", "age", "bytes", "keep_last"}, (*exchange).previewRetention},
 	{"POST", "/v1/retention", []string{"filter", "age", "bytes", "keep_last"}, (*exchange).setRetention},
 	{"DELETE", "/v1/retention", []string{"filter"}, (*exchange).deleteRetention},
+	{"GET", "/v1/deletions/preview", []string{"filter", "groups"}, (*exchange).previewDeletion},
+	{"POST", "/v1/deletions", []string{"filter", "as_of"}, (*exchange).delete},
 	{"GET", "/v1/quotas", nil, (*exchange).quotas},
 	{"POST", "/v1/quotas", slices.Concat(quotaScope, quotaLimits), (*exchange).setQuota},
 	{"DELETE", "/v1/quotas", quotaScope, (*exchange).deleteQuota},

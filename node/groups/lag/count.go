@@ -95,6 +95,7 @@ func (j *job) tally(f *topic.Filters, parts []part) (end uint64, points *retenti
 		}
 	}
 	j.addForgotten(f, parts, after) // last, so that it covers the topics that were forgotten meanwhile
+	j.addDeleted(f, parts, after)
 	return end, points
 }
 
@@ -164,6 +165,31 @@ func (j *job) addForgotten(f *topic.Filters, parts []part, after uint64) {
 		}
 		for i := range affected {
 			if p := &affected[i]; point.Seq > p.owedAfter(point.Filter)+1 {
+				p.loss = max(p.loss, loss)
+			}
+		}
+	}
+}
+
+// addDeleted notes the losses in topics that were deleted on request. It follows the rules by which a subscription
+// reports them.
+func (j *job) addDeleted(f *topic.Filters, parts []part, after uint64) {
+	deletions, audience := j.o.State.TrimPoints().Deletions(), retention.Audience{Filters: f}
+	if deletions.Before() <= after+1 {
+		return
+	}
+	for _, n := range deletions.Since(0) {
+		if n.Last <= after || audience.Concerned(n) == "" {
+			continue
+		}
+		affected, loss := parts, PossibleLoss
+		if !n.Masked() && !strings.Contains(n.Filter, "*") {
+			affected, loss = parts[topic.SlotOf(n.Filter, len(parts), j.group.KeyLevels):][:1], CertainLoss
+		}
+		for i := range affected {
+			p := &affected[i]
+			begun := n.Number > p.position.Deletions && n.First <= p.position.Seq
+			if n.Last > p.start() && (begun || n.BeginsAfter(p.position.Seq) && n.Last > p.position.History.End) {
 				p.loss = max(p.loss, loss)
 			}
 		}

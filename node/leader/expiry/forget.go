@@ -17,6 +17,8 @@ type forgetting struct {
 	due  time.Time
 	next *retention.TrimPoints // the trim points of the last round, which the next round uses
 	done *retention.TrimPoints // the trim points of the last completed round; no topic is left to forget for them
+	// deletions counts the deletions of which no topic is left to forget.
+	deletions uint64
 }
 
 // forgetTopics runs once per ForgetEvery, and removes the topics that were already empty in the previous
@@ -29,18 +31,37 @@ func (e *Expirer) forgetTopics(ctx context.Context) {
 	}
 	points := f.next
 	f.next, f.due = e.State.AllTrimPoints(), time.Now().Add(e.ForgetEvery)
-	if slices.Equal(points.List(), f.done.List()) {
-		return
+	if !slices.Equal(points.List(), f.done.List()) && e.forget(ctx, e.emptied(points)) {
+		f.done = points
 	}
-	ids := e.emptied(points)
+	if d := f.next.Deletions(); d.Count() != f.deletions && e.forget(ctx, e.deleted(d)) {
+		f.deletions = d.Count()
+	}
+}
+
+// forget reports whether the state machine has accepted all commands.
+func (e *Expirer) forget(ctx context.Context, ids []uint32) bool {
 	for some := range slices.Chunk(ids, forgetAtOnce) {
 		if !e.put(ctx, raftfsm.Forget{Topics: some}) {
-			return
+			return false
 		}
 	}
-	if f.done = points; len(ids) > 0 {
+	if len(ids) > 0 {
 		e.Log.Debug("topics without messages were forgotten", "topics", len(ids))
 	}
+	return true
+}
+
+// deleted returns the IDs of the deleted topics that have had no message since. They needn't wait for the next round,
+// because subscribers learn of them from notices.
+func (e *Expirer) deleted(d *retention.Deletions) (ids []uint32) {
+	stats, _ := e.State.AllTopicStats()
+	for p := range d.Points {
+		if p.ID < stats.Len() && stats.At(p.ID).Deleted() {
+			ids = append(ids, p.ID)
+		}
+	}
+	return ids
 }
 
 // emptied returns the IDs of the topics whose messages are all before their trim point.

@@ -87,6 +87,11 @@ func deletionsIn(p *retention.TrimPoints, filters []string) string {
 	if slices.ContainsFunc(p.PerTopic().Bounds().List(), affects) { // a topic's point can rise below its bound
 		text = fmt.Append(text, p.PerTopic().Version())
 	}
+	for _, n := range slices.Backward(p.Deletions().Since(0)) {
+		if n.Masked() || affects(retention.TrimPoint{Filter: n.Filter}) {
+			return fmt.Sprintf("%s deletion %d", text, n.Number)
+		}
+	}
 	return string(text)
 }
 

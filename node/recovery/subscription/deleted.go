@@ -22,9 +22,11 @@ type Deleted struct {
 
 // Forgotten describes all forgotten topics that match a filter. The cluster forgets a topic, and frees its ID, after
 // all of the topic's messages have expired. None of these topics had a message with a seq higher than Last.
+//
+// If First isn't 0, the topics were deleted on request instead, and their messages began at that seq.
 type Forgotten struct {
-	Filter string
-	Last   uint64
+	Filter      string
+	First, Last uint64
 }
 
 // maxIntersections limits the work and the memory of noteForgotten, which narrows subtrees only if
@@ -115,7 +117,7 @@ func (t *topicSnapshot) emptiedAmong(ids iter.Seq[uint32], p *retention.TrimPoin
 		}
 		last := t.stats.At(id).LastSeq
 		own := p.PerTopic().Of(id)
-		if last >= p.Highest() && own == 0 || last < names.First(id) {
+		if last >= p.ExpiredBefore() && own == 0 || last < names.First(id) {
 			continue
 		}
 		if shared := max(p.Of(names.Name(id)), names.First(id)); last < max(shared, own) {
@@ -222,11 +224,11 @@ func (s *Subscription) noteForgotten(points *retention.TrimPoints, after uint64)
 		if subtree := strings.HasSuffix(p.Filter, retention.WholeStream); subtree && narrow {
 			for _, f := range s.Filters {
 				if both := topic.Intersect(f, p.Filter); both != "" {
-					s.forgotten = append(s.forgotten, Forgotten{both, p.Seq - 1})
+					s.forgotten = append(s.forgotten, Forgotten{Filter: both, Last: p.Seq - 1})
 				}
 			}
 		} else if subtree && s.filters.Reaches(p.Name()) || !subtree && s.filters.Match(p.Filter) {
-			s.forgotten = append(s.forgotten, Forgotten{p.Filter, p.Seq - 1})
+			s.forgotten = append(s.forgotten, Forgotten{Filter: p.Filter, Last: p.Seq - 1})
 		}
 	}
 	s.forgottenFor = points

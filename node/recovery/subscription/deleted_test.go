@@ -20,9 +20,9 @@ func TestNoteForgotten(t *testing.T) {
 	}{
 		{"passed/x", 10, nil},
 		{"a/other", 11, nil},
-		{"a/x", 12, []Forgotten{{"a/x", 12}}},
-		{"crowded/**", 13, []Forgotten{{"crowded/x", 13}}},
-		{"crowded/**", 14, []Forgotten{{"crowded/x", 14}}},
+		{"a/x", 12, []Forgotten{{"a/x", 0, 12}}},
+		{"crowded/**", 13, []Forgotten{{"crowded/x", 0, 13}}},
+		{"crowded/**", 14, []Forgotten{{"crowded/x", 0, 14}}},
 		{"b/other/**", 15, nil},
 	} {
 		points = points.With(retention.TrimPoint{Filter: c.filter, Seq: c.last + 1})
@@ -44,7 +44,7 @@ func TestNoteForgottenIsBounded(t *testing.T) {
 	filters, _ := topic.ParseFilters(list...)
 	s := &Subscription{Filters: filters.Canonical(), filters: filters}
 	s.noteForgotten(retention.NewTrimPoints(points), 0)
-	if got := s.Forgotten(); len(got) != 300 || got[0] != (Forgotten{"a/0/**", 8}) {
+	if got := s.Forgotten(); len(got) != 300 || got[0] != (Forgotten{"a/0/**", 0, 8}) {
 		t.Errorf("got %d reports, and the first is %v", len(got), got[0])
 	}
 }

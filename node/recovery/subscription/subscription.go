@@ -37,6 +37,7 @@ type Subscription struct {
 	deletedAsOf  uint64
 	forgotten    []Forgotten           // what the method Forgotten returns next
 	forgottenFor *retention.TrimPoints // the points that noteForgotten has handled
+	notices      notices
 }
 
 // Wait blocks until Next has something to return. It lets a subscriber wait without holding a buffer. Messages that
@@ -64,10 +65,11 @@ func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) ([]byte,
 		return dst, message.Progress{Scanned: s.Position()}, io.EOF
 	}
 	start := len(dst)
-	before := s.cursor.Position()
+	before, done := s.cursor.Position(), s.cursor.Done()
 	s.cursor.EndAt(s.Until)
 	dst, p, err := s.cursor.Next(ctx, dst, limit)
 	s.noteDeleted(before, p.Scanned)
+	s.noteDeletions(done, p.Scanned)
 	if s.bounded && p.Scanned > s.Until {
 		dst, p.Count = cutAfter(dst, start, s.Until)
 		p.Scanned = s.Until

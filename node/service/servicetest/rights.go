@@ -68,6 +68,8 @@ var Rights = map[string]struct {
 	"GetRetention":       {Allowed: AnyToken},
 	"PreviewRetention":   {"noa", `{"policy":{"filter":"a/x","max_bytes":1}}`, false},
 	"SetRetention":       {"noa", `{"policy":{"filter":"a/x","max_bytes":1e9}}`, true},
+	"PreviewDeletion":    {"noa", `{"filter":"a/none"}`, false},
+	"Delete":             {"noa", `{"filter":"a/none"}`, true},
 	"CreateToken":        {"noa", `{"name":"x","rights":{"publish":["a/x"]}}`, true},
 	"RotateToken":        {"noab", `{"name":"nobody"}`, true},
 	"RevokeToken":        {"noab", `{"name":"nobody"}`, true},
@@ -93,5 +95,6 @@ var Rights = map[string]struct {
 	"Join":               {Allowed: "n"},
 	"GetHealth":          {Allowed: "n"},
 	"GetEnd":             {Allowed: "n"},
+	"DropTopic":          {Allowed: "n"},
 	"Audit":              {Allowed: "n"},
 }

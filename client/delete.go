@@ -1,0 +1,58 @@
+package client
+
+import (
+	"context"
+
+	"chorale/api"
+)
+
+// DeletionPreview says what Delete would delete.
+type DeletionPreview struct {
+	Topics   uint64
+	Messages Amount
+	Bytes    Amount // of the encoded records, including headers
+	// Examples has the names of the first five topics.
+	Examples []string
+	// These fields are as in RetentionPreview.
+	Groups                       []UnreadMessages
+	OtherGroups, UncheckedGroups int
+}
+
+// PreviewDeletion returns what Delete would delete now.
+func (a *Admin) PreviewDeletion(ctx context.Context, filter string) (DeletionPreview, error) {
+	q := &api.PreviewDeletionRequest{Filter: filter, Groups: true}
+	r, err := administer(ctx, a, api.AdminClient.PreviewDeletion, q)
+	if err != nil {
+		return DeletionPreview{}, err
+	}
+	return DeletionPreview{
+		Topics: r.Topics, Messages: newAmount(r.Messages), Bytes: newAmount(r.Bytes), Examples: r.Examples,
+		Groups: newUnread(r.Groups), OtherGroups: int(r.OtherGroups), UncheckedGroups: int(r.UncheckedGroups),
+	}, nil
+}
+
+// Deletion says what Delete has done.
+type Deletion struct {
+	// Topics is how many topics were deleted. It can be 0 if the answer to a first attempt was lost.
+	Topics uint64
+	// Seq is the last seq of the stream at that moment.
+	Seq uint64
+}
+
+// Delete deletes the topics that match a filter, with all messages that they have now. They cannot be restored. The
+// names can be used again at once. Subscriptions that hadn't read the messages have a gap; see
+// SubscribeOptions.OnExpired. A wildcard on the first level doesn't match names that begin with "_".
+//
+// The error is ErrDenied unless the client's token administers the filter. An attempt that arrives late doesn't delete
+// what was published after the deletion.
+func (a *Admin) Delete(ctx context.Context, filter string) (Deletion, error) {
+	now, err := administer(ctx, a, api.AdminClient.PreviewDeletion, &api.PreviewDeletionRequest{Filter: filter})
+	if err != nil {
+		return Deletion{}, err
+	}
+	r, err := administer(ctx, a, api.AdminClient.Delete, &api.DeleteRequest{Filter: filter, AsOf: &now.Seq})
+	if err != nil {
+		return Deletion{}, err
+	}
+	return Deletion{Topics: r.Topics, Seq: r.Seq}, nil
+}

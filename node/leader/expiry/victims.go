@@ -1,0 +1,57 @@
+package expiry
+
+import (
+	"context"
+	"slices"
+
+	"chorale/internal/topic"
+	"chorale/raftfsm"
+	"chorale/segments"
+)
+
+// examples is the length of Victims.Examples.
+const examples = 5
+
+// Victims describes the topics that a raftfsm.Delete would delete, without their copies.
+type Victims struct {
+	End             uint64 // the last seq of the stream
+	Topics          uint64
+	Messages, Bytes segments.Amount
+	Examples        []string // the first names, in tree order
+}
+
+// PreviewDeletion returns what a command would delete now. It ignores the command's AsOf. Its errors wrap
+// topic.ErrFilter.
+func (e *Expirer) PreviewDeletion(ctx context.Context, c raftfsm.Delete) (v Victims, err error) {
+	targets, err := c.Targets()
+	if err != nil {
+		return Victims{}, err
+	}
+	stats, end := e.State.AllTopicStats()
+	names, points := e.Topics.View(), e.State.AllTrimPoints()
+	v.End, c.AsOf = end, end
+	for t := range c.Victims(targets[0], names, &stats, points) {
+		s := stats.At(t.ID)
+		v.Topics++
+		v.Messages.High, v.Bytes.High = v.Messages.High+s.Messages, v.Bytes.High+s.Bytes
+		if t.First == max(names.First(t.ID), points.Deletions().Of(t.ID)) { // none of its messages has expired
+			v.Messages.Low, v.Bytes.Low = v.Messages.Low+s.Messages, v.Bytes.Low+s.Bytes
+		} else {
+			v.Messages.Low++
+		}
+		if i, _ := slices.BinarySearchFunc(v.Examples, t.Name, topic.Compare); i < examples {
+			v.Examples = slices.Insert(v.Examples, i, t.Name)
+			v.Examples = v.Examples[:min(len(v.Examples), examples)]
+		}
+	}
+	v.Messages.Estimate, v.Bytes.Estimate = v.Messages.High, v.Bytes.High
+	if v.Messages.Low == v.Messages.High {
+		return v, nil
+	}
+	// The stats include expired messages, so ask the indexes. If a file is missing, the upper bound must do.
+	if left, err := e.count(ctx, topic.NewSelection(e.Topics, targets[0]), e.byTopic(points, 0), end+1); err == nil {
+		v.Messages.Estimate = min(max(left.Messages.Estimate, v.Messages.Low), v.Messages.High)
+		v.Bytes.Estimate = min(max(left.Bytes.Estimate, v.Bytes.Low), v.Bytes.High)
+	}
+	return v, nil
+}
