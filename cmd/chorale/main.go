@@ -99,7 +99,7 @@ func newRootCmd() *cobra.Command {
 		}},
 		{"Messages:", []*cobra.Command{
 			newPublishCmd(), newSubscribeCmd(), newGetCmd(), newGroupsCmd(), newImportCmd(), newTopicsCmd(), newExplainCmd(),
-			newRetentionCmd(),
+			newRetentionCmd(), newDeleteCmd(),
 		}},
 		{"Security:", []*cobra.Command{newCertCmd(), newTokenCmd(), newQuotaCmd()}},
 		{

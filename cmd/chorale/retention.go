@@ -175,10 +175,7 @@ func (r *retentionCmd) clear(cmd *cobra.Command, c *client.Client, args []string
 
 func (r *retentionCmd) printPreview(w io.Writer, filter string, due client.RetentionPreview) error {
 	if r.json && r.dryRun {
-		groups := []map[string]any{}
-		for _, g := range due.Groups {
-			groups = append(groups, map[string]any{"name": g.Group, "messages": g.Messages.Estimate})
-		}
+		groups := unreadJSON(due.Groups)
 		return cli.JSON(w, struct {
 			Filter    string           `json:"filter"`
 			Messages  uint64           `json:"messages"`
@@ -198,15 +195,24 @@ func (r *retentionCmd) printPreview(w io.Writer, filter string, due client.Reten
 		text = fmt.Sprintf("This policy would delete %s%s (%s) of %s now.",
 			about, cli.Plural(due.Messages.Estimate, "message"), cli.Bytes(due.Bytes.Estimate), filter)
 	}
-	_, err := fmt.Fprintln(w, text+r.unreadWarning(due))
+	_, err := fmt.Fprintln(w, text+unreadWarning(due, r.keepLast > 0))
 	return err
 }
 
-// unreadWarning returns lines about the groups that would lose messages, each after a newline.
-func (r *retentionCmd) unreadWarning(due client.RetentionPreview) (text string) {
+func unreadJSON(groups []client.UnreadMessages) []map[string]any {
+	out := []map[string]any{}
+	for _, g := range groups {
+		out = append(out, map[string]any{"name": g.Group, "messages": g.Messages.Estimate})
+	}
+	return out
+}
+
+// unreadWarning returns lines about the groups that would lose messages, each after a newline. If partial is
+// true, only some of the previewed messages would be deleted.
+func unreadWarning(due client.RetentionPreview, partial bool) (text string) {
 	for _, g := range due.Groups {
 		count := cli.Count(g.Messages.Estimate)
-		if r.keepLast > 0 {
+		if partial {
 			count = "up to " + cli.Count(min(g.Messages.High, due.Messages.High))
 		} else if g.Messages.Low != g.Messages.High {
 			count = "about " + count

@@ -1,0 +1,124 @@
+package main
+
+import (
+	"fmt"
+	"io"
+
+	"chorale/client"
+	"chorale/cmd/internal/cli"
+
+	"github.com/spf13/cobra"
+)
+
+const deleteLong = `Delete the topics that match a filter, with all messages that they have now. The
+filter is a topic, a subtree such as 'customers/42/**', or a pattern such as
+'customers/*/address'. A wildcard on the first level doesn't match names that begin with "_".
+
+The command shows what it would delete and asks for confirmation. Deleted messages cannot be
+restored. Use --dry-run to see what would be deleted, and --yes in scripts.
+
+A deleted name can be used again at once, and then counts as a new topic. Subscribers and groups
+that hadn't read the messages stop at the gap, unless they allow gaps. Those that start from
+"first" afterwards notice nothing.
+
+No reader gets the messages any more, but their bytes stay on the disks until their files are
+rewritten. To delete messages by age or size, see chorale retention.`
+
+type deleteCmd struct {
+	adminCmd
+	dryRun bool
+}
+
+func newDeleteCmd() *cobra.Command {
+	var d deleteCmd
+	cmd := &cobra.Command{
+		Use:   "delete FILTER",
+		Short: "Delete topics with all their messages",
+		Long:  deleteLong,
+		Args:  cobra.ExactArgs(1),
+		Example: "  chorale delete 'customers/42/**'\n  chorale delete 'customers/*/address' --dry-run\n" +
+			"  chorale delete jobs/run/7 --yes",
+		ValidArgsFunction: cli.FirstArg(cli.CompleteTopics(&d.Connection)),
+	}
+	cmd.Flags().BoolVar(&d.dryRun, "dry-run", false, "show what would be deleted, and change nothing")
+	cli.AddYes(cmd)
+	return d.command(cmd, d.run)
+}
+
+func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) error {
+	filter, out := args[0], cmd.OutOrStdout()
+	due, err := c.Admin().PreviewDeletion(cmd.Context(), filter)
+	switch {
+	case err != nil:
+		return err
+	case d.dryRun && d.json:
+		return cli.JSON(out, previewJSON(filter, due))
+	case d.dryRun:
+		return printDeletionPreview(out, filter, due)
+	}
+	var done client.Deletion
+	if due.Topics > 0 {
+		if err := printDeletionPreview(cmd.ErrOrStderr(), filter, due); err != nil {
+			return err
+		}
+		if err := cli.Confirm(cmd, "They cannot be restored. Delete them?"); err != nil {
+			return err
+		}
+		if done, err = c.Admin().Delete(cmd.Context(), filter); err != nil {
+			return err
+		}
+	}
+	switch {
+	case d.json:
+		return cli.JSON(out, struct {
+			Filter string `json:"filter"`
+			Topics uint64 `json:"topics"`
+			Seq    uint64 `json:"seq,omitempty"`
+		}{filter, done.Topics, done.Seq})
+	case due.Topics == 0:
+		return printDeletionPreview(out, filter, due)
+	}
+	_, err = fmt.Fprintf(out, "Deleted %s, up to seq %s.\n", cli.Plural(done.Topics, "topic"), cli.Count(done.Seq))
+	return err
+}
+
+func previewJSON(filter string, due client.DeletionPreview) any {
+	return struct {
+		Filter    string           `json:"filter"`
+		Topics    uint64           `json:"topics"`
+		Messages  uint64           `json:"messages"`
+		Bytes     uint64           `json:"bytes"`
+		Examples  []string         `json:"examples"`
+		Groups    []map[string]any `json:"groups"`
+		Others    int              `json:"other_groups"`
+		Unchecked int              `json:"unchecked_groups"`
+	}{
+		filter, due.Topics, due.Messages.Estimate, due.Bytes.Estimate, append([]string{}, due.Examples...),
+		unreadJSON(due.Groups), due.OtherGroups, due.UncheckedGroups,
+	}
+}
+
+func printDeletionPreview(w io.Writer, filter string, due client.DeletionPreview) error {
+	if due.Topics == 0 {
+		_, err := fmt.Fprintf(w, "No topic with messages matches %s: there is nothing to delete. See chorale topics.\n",
+			filter)
+		return err
+	}
+	about := ""
+	if due.Messages.Low != due.Messages.High {
+		about = "about "
+	}
+	text := fmt.Sprintf("This would delete %s with %s%s (%s):", cli.Plural(due.Topics, "topic"),
+		about, cli.Plural(due.Messages.Estimate, "message"), cli.Bytes(due.Bytes.Estimate))
+	for _, name := range due.Examples {
+		text += "\n  " + name
+	}
+	if more := due.Topics - uint64(len(due.Examples)); more > 0 {
+		text += "\n  and " + cli.Count(more) + " more"
+	}
+	unread := client.RetentionPreview{
+		Groups: due.Groups, OtherGroups: due.OtherGroups, UncheckedGroups: due.UncheckedGroups,
+	}
+	_, err := fmt.Fprintln(w, text+unreadWarning(unread, false))
+	return err
+}
