@@ -159,6 +159,9 @@ func Records(b []byte) iter.Seq[Record] {
 	}
 }
 
+// ExpiresHeader says when a message of an MQTT client expires, in ms since 1970 UTC.
+const ExpiresHeader = "mqtt-expires"
+
 // Header is a key with a value.
 type Header struct {
 	Key   string

@@ -188,14 +188,8 @@ func (c *Calls) Audit(ctx context.Context, record []byte) error {
 	if _, err := message.ParseBatch(batch); err != nil {
 		return fmt.Errorf("%w: audit record: %w", failure.ErrInvalid, err)
 	}
-	result := make(chan error, 1)
-	c.raft.Submit(batch, func(_ []raftfsm.Outcome, err error) { result <- err })
-	select {
-	case err := <-result:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	_, err := c.duties.publish(ctx, batch)
+	return err
 }
 
 // End returns the end of the stream, which covers everything that was acknowledged before the call.

@@ -38,7 +38,9 @@ type Proposer interface {
 // use, and serves all terms of a node.
 type Duties struct {
 	Proposer
-	ID raft.ServerID
+	// Submit gives a batch to Raft; see consensus.Node.Submit.
+	Submit func(batch []byte, done func([]raftfsm.Outcome, error))
+	ID     raft.ServerID
 	// Genesis returns the first command of a new cluster.
 	Genesis func() raftfsm.Genesis
 	// ForgetEvery is how often the leader looks for topics without messages.
@@ -67,6 +69,7 @@ func (d *Duties) all() []func(context.Context) {
 		d.watchBacklog,
 		d.expirer().Run,
 		d.expirer().RunTeams,
+		d.expirer().RunRetained,
 		d.uploadFiles,
 		d.watchDisks,
 		d.Voters.Lead,
@@ -108,10 +111,28 @@ func (d *Duties) expirer() *expiry.Expirer {
 		Topics:      d.Source.Topics,
 		Source:      d.Source,
 		Propose:     d.Propose,
+		Publish:     d.publish,
+		Now:         d.Clock.Time,
 		Uptime:      func() int64 { return d.Clock.Now().Uptime },
 		ForgetEvery: d.ForgetEvery,
 		Log:         d.Log,
 	})
+}
+
+// publish commits a batch. It bypasses the limits on the messages of clients.
+func (d *Duties) publish(ctx context.Context, batch []byte) ([]raftfsm.Outcome, error) {
+	var outcomes []raftfsm.Outcome
+	result := make(chan error, 1)
+	d.Submit(batch, func(all []raftfsm.Outcome, err error) {
+		outcomes = all
+		result <- err
+	})
+	select {
+	case err := <-result:
+		return outcomes, err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 }
 
 // uploadFiles copies the files that compaction has finished with to the object store, if there is one.

@@ -17,7 +17,7 @@ const (
 	headerContentType     = "content-type"
 	headerQoS             = headerPrefix + "qos"
 	headerRetain          = headerPrefix + "retain"
-	headerExpires         = headerPrefix + "expires" // in ms since 1970
+	headerExpires         = message.ExpiresHeader
 	headerPayloadFormat   = headerPrefix + "payload-format"
 	headerResponseTopic   = headerPrefix + "response-topic"
 	headerCorrelationData = headerPrefix + "correlation-data"

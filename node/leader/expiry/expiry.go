@@ -34,6 +34,10 @@ type Options struct {
 	Source recovery.Source
 	// Propose commits a command; see leader.Proposer.
 	Propose func(ctx context.Context, command any) error
+	// Publish commits a batch, even if the disks or the queues are full.
+	Publish func(ctx context.Context, batch []byte) ([]raftfsm.Outcome, error)
+	// Now returns the cluster's time.
+	Now func() time.Time
 	// Uptime returns how long the cluster has run, in ns.
 	Uptime func() int64
 	// ForgetEvery is how often the leader looks for topics without messages; see Expirer.forgetTopics.
@@ -48,6 +52,7 @@ type Expirer struct {
 	// before, so that they can be reused.
 	sizes, previous map[subtreeRange]int64
 	forgetting      forgetting
+	nextCarry       time.Time // see carryRate
 }
 
 // subtreeRange is the key of Expirer.sizes. It identifies the unexpired messages of one subtree in one range.
@@ -62,7 +67,7 @@ type subtreeRange struct {
 func New(o Options) *Expirer { return &Expirer{Options: o} }
 
 // Run proposes the deletion of expired messages, until ctx ends. Refused proposals are retried at the next check. Run
-// reads no files. It leaves the limits that need them to RunTeams.
+// reads files only for retained messages. It leaves the limits that need files to RunTeams.
 func (e *Expirer) Run(ctx context.Context) {
 	tick := time.Tick(checkEvery)
 	for wait.For(ctx, tick) {
@@ -78,7 +83,7 @@ func (e *Expirer) Run(ctx context.Context) {
 func (e *Expirer) expireRanges(ctx context.Context, now int64) {
 	m, r := e.History.Manifest(), e.State.View().Retention
 	oldest := r.Oldest(m, e.State.Before(now-r.Age))
-	if oldest > m.Oldest() && e.put(ctx, raftfsm.Expire{Uptime: now, Oldest: oldest}) {
+	if oldest > m.Oldest() && e.carryRetained(ctx, oldest) && e.put(ctx, raftfsm.Expire{Uptime: now, Oldest: oldest}) {
 		e.Log.Info("messages expired", "from", m.Oldest(), "oldest", oldest)
 	}
 }

@@ -1,0 +1,106 @@
+package mqtt
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/topic"
+	"chorale/node/mqtt/packet"
+	"chorale/node/service"
+)
+
+// expireAll has a policy for the whole stream delete all messages that exist now.
+func (r *rig) expireAll() {
+	policy := &api.RetentionPolicy{Filter: "**", MaxAge: int64(5 * time.Second)}
+	must(service.SetRetention.Do(r.ctx, r.root, &api.SetRetentionRequest{Policy: policy}))
+	end := r.State().End()
+	for range 3 { // only files expire
+		r.Publish(strings.Repeat("x", 64<<10), "filler")
+	}
+	r.Until("the messages have expired", func() bool { return r.oldest() > end })
+}
+
+func TestRetainedMessagesOutliveRetention(t *testing.T) {
+	run(t, func(r *rig) {
+		p := r.connect(clean("p"))
+		p.publish(retained("a/cleared", "x"))
+		p.publish(retained("a/cleared", ""))
+		p.publish(retained("a/kept", "replaced"))
+		for _, seconds := range []uint32{1, 1000} {
+			m := retained("a/"+map[uint32]string{1: "expired", 1000: "kept"}[seconds], "x")
+			m.Properties = packet.Properties{MessageExpiry: packet.Some(seconds), ContentType: "text/plain"}
+			p.publish(m)
+		}
+		for range 2 {
+			r.expireAll()
+			c := r.connect(clean(""))
+			c.subscribe("#", 1)
+			got := c.expect("a/kept=x/1r")[0].Properties
+			if got.ContentType != "text/plain" || got.MessageExpiry.Value > 995 {
+				r.t.Errorf("the copy has %+v", got)
+			}
+			c.disconnect()
+		}
+		for _, name := range []string{"a/cleared", "a/expired"} {
+			if seq := r.State().LastSeqOf(topic.RetainedPrefix + name); seq >= r.oldest() {
+				r.t.Errorf("%s was stored again as message %d", name, seq)
+			}
+		}
+	})
+}
+
+func TestReplacedCopiesAreDeleted(t *testing.T) {
+	run(t, func(r *rig) {
+		c := r.connect(clean("c"))
+		for i := range 3 {
+			c.publish(retained("a", fmt.Sprint(i)))
+		}
+		elapse(20 * time.Second)
+		c.subscribe("$from/first/_retained/#", 1)
+		c.expect("_retained/a=2/1")
+	})
+}
+
+func TestClientLearnsOfAGap(t *testing.T) {
+	run(t, func(r *rig) {
+		for _, id := range []string{"hit", "spared"} {
+			c := r.connect(lasting(id, 1000))
+			c.subscribe(id, 1)
+			r.Publish("received", id)
+			c.expect(id + "=received/1")
+			c.disconnect()
+		}
+		r.Publish("lost", "hit")
+		r.expireAll()
+		r.Publish("x", "hit", "hit", "spared")
+		got := r.connect(lasting("hit", 1000)).expect("hit=x/1", "hit=x/1")
+		equal(r.t, []any{got[0].Properties.User, got[1].Properties.User}, "[[{Key:missed Value:true}] []]")
+		equal(r.t, r.connect(lasting("spared", 1000)).expect("spared=x/1")[0].Properties.User, "[]")
+		first := r.connect(clean("first"))
+		first.subscribe("$from/first/hit", 1)
+		first.expect("hit=x/1", "hit=x/1")
+		equal(r.t, r.broker.Stats().Gaps, 1)
+	})
+}
+
+func TestFlightsWhoseMessagesWereDeleted(t *testing.T) {
+	run(t, func(r *rig) {
+		c, p := r.connect(lasting("c", 1000)), r.connect(clean("p"))
+		c.subscribe("a", 2)
+		p.publish(plain("a", "", 1))
+		p.publish(plain("a", "", 2))
+		id := c.collect(false)[1].ID
+		c.vanish()
+		r.expireAll()
+		c = r.connect(lasting("c", 1000))
+		c.expectAck(packet.TypePubrel, id, packet.Success)
+		r.Publish("x", "a")
+		equal(r.t, c.expect("a=x/1")[0].Properties.User, "[{Key:missed Value:true}]")
+	})
+}
+
+// oldest returns the seq of the oldest message.
+func (r *rig) oldest() uint64 { return r.Stream().Source().History.Oldest() }
