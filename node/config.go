@@ -39,6 +39,8 @@ type Config struct {
 
 	// The node listens on these addresses, host:port. Port 0 means any free port.
 	API, HTTP, Raft, Gossip string
+	// MQTT is the host:port for MQTT over TCP, TLS and WebSocket. "" turns MQTT off.
+	MQTT string
 	// Advertise is the host name or IP address by which others reach the node. "" means the listen address.
 	Advertise string
 	// HTTPOrigins lists the web sites whose pages may use the HTTP API, such as https://app.example.org.
@@ -343,9 +345,13 @@ func (c Config) compaction() compactor.Settings {
 
 // listeners returns the listen addresses with the names of their flags.
 func (c Config) listeners() []struct{ key, address string } {
-	return []struct{ key, address string }{
-		{"api-addr", c.API}, {"http-addr", c.HTTP}, {"raft-addr", c.Raft}, {"gossip-addr", c.Gossip},
+	list := []struct{ key, address string }{
+		{"api-addr", c.API}, {"http-addr", c.HTTP}, {"raft-addr", c.Raft}, {"gossip-addr", c.Gossip}, {"mqtt-addr", c.MQTT},
 	}
+	if c.MQTT == "" {
+		return list[:len(list)-1]
+	}
+	return list
 }
 
 func checkHostPort(key, value string) error {
@@ -391,7 +397,7 @@ func FeatureLevel() int { return int(raftfsm.NewestFeatures()) }
 
 // stopWait returns the replica's share of ShutdownTimeout. The rest is for closing the connections of clients.
 func (c Config) stopWait() time.Duration {
-	return c.ShutdownTimeout - min(closeWait, c.ShutdownTimeout/5)
+	return c.ShutdownTimeout - min(closeWait, c.ShutdownTimeout/5) - c.mqttWait()
 }
 
 func (c Config) site() web.Site {

@@ -26,7 +26,7 @@ import (
 type Dev struct {
 	Nodes    int    // 1 to 9
 	Dir      string // contains one data directory per node
-	Port     int    // API port of the first node; node i uses Port+10i to Port+10i+3
+	Port     int    // API port of the first node; node i uses Port+10i to Port+10i+4
 	TipBytes int64  // tip size of each node; 0 means 16 MiB
 	LogLevel string
 	LogJSON  bool
@@ -46,7 +46,7 @@ const (
 	devTipBytes     = 16 << 20
 	devSegmentBytes = 4 << 20
 	devPortStride   = 10
-	devPorts        = 4 // per node
+	devPorts        = 5 // per node
 	// All nodes share one machine, so a stall of half a second doesn't mean that a node is dead.
 	devElectionTimeout = time.Second
 )
@@ -129,6 +129,7 @@ func (d Dev) Configs() []Config {
 		c.HTTP = at(i, 1)
 		c.Raft = at(i, 2)
 		c.Gossip = at(i, 3)
+		c.MQTT = at(i, 4)
 		c.BootstrapExpect, c.Join = expect[i], seeds
 		c.TipBytes = cmp.Or(d.TipBytes, devTipBytes)
 		c.HTTPOrigins = d.HTTPOrigins

@@ -3,6 +3,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +18,7 @@ import (
 	"chorale/node/datadir"
 	"chorale/node/joining"
 	"chorale/node/monitor/traces"
+	"chorale/node/mqtt"
 	"chorale/node/peers"
 	"chorale/node/replica"
 	"chorale/node/rpc"
@@ -34,8 +36,8 @@ import (
 // closeWait is how long clients have to receive their last responses when the node stops.
 const closeWait = 2 * time.Second
 
-// Addresses are the advertised addresses of a node.
-type Addresses struct{ ID, API, HTTP, Raft, Gossip string }
+// Addresses are the advertised addresses of a node. MQTT is "" if the node doesn't serve it.
+type Addresses struct{ ID, API, HTTP, Raft, Gossip, MQTT string }
 
 // ErrKilled makes a node stop as if it had crashed, if it is the cause with which the context of Run ends. The node
 // then closes the connections of its clients at once, and doesn't transfer leadership. Run may return ErrKilled.
@@ -92,6 +94,8 @@ type process struct {
 	http      *http.Server
 	budget    *budget.Budget
 	api, web  *countingListener
+	broker    *mqtt.Broker
+	mqttPort  *mqttPort      // nil if MQTT is off
 	closers   []func() error // called in reverse order
 
 	runID members.Run
@@ -124,6 +128,9 @@ func (p *process) end(cause error) {
 		p.api.CloseAll()
 		p.web.CloseAll()
 		r.Fail(ErrKilled)
+		if p.mqttPort != nil { // only now, or the node would still publish the wills
+			p.mqttPort.CloseAll()
+		}
 	} else {
 		p.graceful.Store(true)
 	}
@@ -177,7 +184,7 @@ func (p *process) run() error {
 	rest, stopRest := context.WithCancel(context.Background())
 	defer stopRest()
 	p.log.Info("listening", "api", p.addresses.API, "http", p.addresses.HTTP, "raft", p.addresses.Raft, "gossip",
-		p.addresses.Gossip, "tls", string(p.tls.Mode))
+		p.addresses.Gossip, "mqtt", cmp.Or(p.addresses.MQTT, "off"), "tls", string(p.tls.Mode))
 	var g run.Group
 	add := func(f func() error) { g.Add(f, func(error) { p.stop() }) }
 	// The group returns the error of the first actor that exits. This actor returns nil as soon as the shutdown begins. So
@@ -190,7 +197,7 @@ func (p *process) run() error {
 		defer p.closeServers()
 		defer context.AfterFunc(p.ctx, func() { p.stopStep.Store("open publishes, the leadership transfer, and Raft") })()
 		if wait.For(p.ctx, p.joiner.Formed()) {
-			failed = p.replica.Run(p.ctx)
+			failed = p.replica.Run(p.replicaContext())
 		}
 		if errors.Is(failed, context.Canceled) {
 			failed = nil
@@ -206,9 +213,12 @@ func (p *process) run() error {
 	})
 	for _, actor := range []func(context.Context) error{
 		p.runLog, p.gossip.Run, p.watch, p.watchLeader, p.watchRestarts, p.watchTLS, p.joiner.Run, p.service.Sample,
-		p.service.Run, p.budget.Run, p.keepBallast,
+		p.service.Run, p.broker.Run, p.budget.Run, p.keepBallast,
 	} {
 		add(func() error { return actor(rest) })
+	}
+	if p.mqttPort != nil {
+		add(func() error { return p.mqttPort.run(p.ctx, p.tls) })
 	}
 	if p.traces != nil {
 		add(func() error { return p.traces.Run(rest) })

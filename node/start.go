@@ -17,6 +17,7 @@ import (
 	"chorale/node/datadir"
 	"chorale/node/joining"
 	"chorale/node/monitor/traces"
+	"chorale/node/mqtt"
 	"chorale/node/peers"
 	"chorale/node/replica"
 	"chorale/node/rpc"
@@ -149,14 +150,18 @@ func (p *process) createServers() {
 	if c := p.config; c.OTLPEndpoint != "" {
 		p.traces = traces.New(c.OTLPEndpoint, c.ID, c.Version, p.log.Named("traces"))
 	}
-	p.service = service.New(service.Options{
+	options := service.Options{
 		Replica: p.replica, Forward: rpc.Forwarder(p.peers.Forward), Log: p.log.Named("server"),
 		Version: p.config.Version, Traces: p.traces, Budget: p.budget,
 		Members: p.memberStatus,
 		Drain:   p.drain, GossipAddress: p.addresses.Gossip,
 		MaxRecoveries: p.config.MaxRecoveries, FairShare: p.config.FairShare, ElectionTimeout: p.config.ElectionTimeout,
 		AllowAnonymous: p.config.AllowAnonymous, Plaintext: p.config.acceptsPlaintext(),
-	})
+	}
+	if p.mqttPort != nil {
+		options.MQTTClients = p.mqttPort.clients
+	}
+	p.service = service.New(options)
 	p.server = rpc.New(rpc.Options{Service: p.service, Self: p.self, Credentials: p.tls.Credentials()})
 	handler := &web.Handler{
 		Service: p.service, Next: console.Handler(web.Monitoring(p.service, p.config.Pprof)),
@@ -168,9 +173,14 @@ func (p *process) createServers() {
 		ErrorLog: p.log.Named("http").StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 	}
 	budget.CountRequests(p.http)
+	p.broker = mqtt.New(mqtt.Options{Service: p.service, Log: p.log.Named("mqtt")})
+	addMQTTMetrics(p.service, p.broker)
+	if p.mqttPort != nil {
+		p.mqttPort.broker, p.mqttPort.checkWebSocket = p.broker, handler.CheckWebSocket
+	}
 }
 
-// listen binds the ports of the API, HTTP and Raft. Gossip binds its own.
+// listen binds the ports of the API, HTTP, Raft and MQTT. Gossip binds its own.
 func (p *process) listen() (*handshake.Layer, error) {
 	var err error
 	if p.budget, err = p.config.newBudget(p.log.Named("connections")); err != nil {
@@ -204,6 +214,15 @@ func (p *process) listen() (*handshake.Layer, error) {
 		API:  cmp.Or(p.config.apiAddress, p.config.advertised(p.api.Addr())),
 		HTTP: p.config.advertised(p.web.Addr()),
 		Raft: p.config.advertised(raftListener.Addr()),
+	}
+	if p.config.MQTT != "" {
+		listener, err := bind("mqtt-addr", p.config.MQTT)
+		if err != nil {
+			return nil, err
+		}
+		listener.gate = pace.NewGate()
+		p.mqttPort = &mqttPort{countingListener: listener, log: p.log.Named("mqtt"), ended: make(chan struct{})}
+		p.addresses.MQTT = p.config.advertised(listener.Addr())
 	}
 	return &handshake.Layer{
 		Listener:  p.tls.Listen(raftListener, secure.Raft),

@@ -48,7 +48,7 @@ func bootTLS(t testing.TB, logLevel string) tlsNode {
 	d, c := certs.Dir(t.TempDir()), single(t, t.TempDir())
 	n := tlsNode{ca: sure(d.CreateCA(testValidity)), files: d.Files(c.ID), log: c.LogOutput.(*testLog)}
 	sure(0, d.Save(c.ID, sure(n.ca.Node(c.ID, testValidity)), false))
-	c.TLS, c.LogLevel = n.files, logLevel
+	c.TLS, c.LogLevel, c.MQTT = n.files, logLevel, "127.0.0.1:0"
 	n.Addresses, n.stop = boot(t, c)
 	return n
 }
@@ -266,11 +266,12 @@ func (l *testLog) loads() int {
 	return bytes.Count(l.b.Bytes(), []byte("loaded the TLS files"))
 }
 
-// FuzzListeners sends bytes to all four listeners, inside and outside TLS. The node must keep serving.
+// FuzzListeners sends bytes to all listeners, inside and outside TLS. The node must keep serving.
 func FuzzListeners(f *testing.F) {
 	for _, seed := range []string{
 		"", "\x16", "\x16\x03\x01\x00\x05\x01\xff\xff\xff\x00", "\x0a\xff\xff\xff\xff\x01", "\xf4\x01a\x00",
 		"\x01" + strings.Repeat("\xff", 70),
+		"\x10\x0d\x00\x04MQTT\x05\x02\x00\x00\x00\x00\x00" + "\x82\x07\x00\x01\x00\x00\x01#\x02" + "\x31\x05\x00\x01a\x00x",
 		"GET /%zz HTTP/1.1\r\nContent-Length: -1\r\n\r\n", `{"To":"solo","Cluster":"00"}` + "\x00\xdf\xff",
 		"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00\x00\x00\x02\x01\x05\x00\x00\x00\x01\xff\xff",
 	} {
@@ -282,7 +283,7 @@ func FuzzListeners(f *testing.F) {
 	h2.NextProtos = []string{"h2"}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		sendPacket(n.Gossip, data)
-		for _, address := range []string{n.API, n.HTTP, n.Raft, n.Gossip} {
+		for _, address := range []string{n.API, n.HTTP, n.Raft, n.Gossip, n.MQTT} {
 			exchangeBytes(address, nil, data)
 			exchangeBytes(address, own, data)
 		}

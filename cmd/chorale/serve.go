@@ -104,6 +104,7 @@ func newServeCmd() *cobra.Command {
 	f.StringSliceVar(&c.HTTPOrigins, "http-origins", nil, "`origins` of web pages that may use the HTTP API")
 	f.StringSliceVar(&c.HTTPHosts, "http-hosts", nil, "more `names` of the HTTP port, such as a proxy's")
 	f.StringVar(&c.HTTPPrefix, "http-prefix", "", "also serve HTTP under this `path`, for a proxy")
+	f.StringVar(&c.MQTT, "mqtt-addr", "", "`host:port` for MQTT over TCP, TLS and WebSocket; off if empty")
 	f.StringVar(&c.Raft, "raft-addr", c.Raft, "`host:port` for Raft")
 	f.StringVar(&c.Gossip, "gossip-addr", c.Gossip, "`host:port` for gossip, TCP and UDP")
 	f.StringVar(&c.Advertise, "advertise", "", "`host` by which other nodes and clients reach this node")
@@ -217,8 +218,8 @@ func configError(err error) error {
 const devLong = `Run a whole cluster in one process, to try Chorale. The nodes are real: they use files,
 Raft, and the network on loopback.
 
-The first node has its API at port 7070, the second at 7080, and so on. HTTP, Raft and
-gossip use the next three ports. Ctrl-C stops all nodes. Run the command again with the
+The first node has its API at port 7070, the second at 7080, and so on. HTTP, Raft, gossip
+and MQTT use the next four ports. Ctrl-C stops all nodes. Run the command again with the
 same --dir to continue. You can then raise --nodes to add nodes. You can also lower --nodes, as
 long as a majority of the cluster's nodes still runs.`
 
@@ -263,7 +264,7 @@ func newDevCmd() *cobra.Command {
 func printDev(out io.Writer, list []node.Addresses) {
 	var apis []string
 	for _, a := range list {
-		fmt.Fprintf(out, "%-8s  API %s  HTTP %s\n", a.ID, a.API, a.HTTP)
+		fmt.Fprintf(out, "%-8s  API %s  HTTP %s  MQTT %s\n", a.ID, a.API, a.HTTP, a.MQTT)
 		apis = append(apis, a.API)
 	}
 	fmt.Fprintf(out, "\nThe cluster is ready. Its console is at http://%s/. In another terminal:\n\n", list[0].HTTP)

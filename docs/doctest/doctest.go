@@ -49,13 +49,13 @@ func Commands() map[string]func(*testscript.TestScript, bool, []string) {
 // Setup prepares a script. root is the path of the repository. $PORT, $PORT2 and $PORT3 are the API ports of three
 // nodes, spaced as for "chorale dev". $PORT_HTTP, $PORT2_RAFT, $PORT3_GOSSIP and so on are their other ports.
 func Setup(e *testscript.Env, root string) error {
-	addresses, err := procs.FreePorts(24)
+	addresses, err := procs.FreePorts(25)
 	if err != nil {
 		return err
 	}
 	var pairs []string
 	for i, node := range []string{"PORT", "PORT2", "PORT3"} {
-		for j, suffix := range []string{"", "_HTTP", "_RAFT", "_GOSSIP"} {
+		for j, suffix := range []string{"", "_HTTP", "_RAFT", "_GOSSIP", "_MQTT"} {
 			address := addresses[10*i+j]
 			_, port, _ := net.SplitHostPort(address)
 			e.Setenv(node+suffix, port)

@@ -41,18 +41,26 @@ func CountRequests(s *http.Server) {
 	})
 }
 
-func (c *Conn) serve(next http.Handler, w http.ResponseWriter, r *http.Request) {
+// beginHandler opens a call that lasts exactly as long as its handler.
+func (c *Conn) beginHandler() *Call {
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	k := c.begin()
 	k.handlers, k.expected = 1, false
-	c.mu.Unlock()
-	defer func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		k.closeStream()
-		k.handlers--
-		k.finish()
-	}()
+	return k
+}
+
+func (k *Call) endHandler() {
+	k.conn.mu.Lock()
+	defer k.conn.mu.Unlock()
+	k.closeStream()
+	k.handlers--
+	k.finish()
+}
+
+func (c *Conn) serve(next http.Handler, w http.ResponseWriter, r *http.Request) {
+	k := c.beginHandler()
+	defer k.endHandler()
 	in := &body{ReadCloser: r.Body, call: k}
 	out := &response{ResponseWriter: w, call: k}
 	if r.ProtoMajor > 1 && r.ContentLength != 0 {
@@ -124,8 +132,8 @@ func (r *response) WriteHeader(status int) {
 }
 
 // unsent changes the count of unsent bytes.
-func (r *response) unsent(bytes int64) {
-	k, c := r.call, r.call.conn
+func (k *Call) unsent(bytes int64) {
+	c := k.conn
 	c.mu.Lock()
 	if k.open && bytes > 0 {
 		k.produced(bytes)
@@ -138,8 +146,8 @@ func (r *response) unsent(bytes int64) {
 
 func (r *response) Write(b []byte) (written int, err error) {
 	bytes := int64(len(b)) * copies
-	r.unsent(bytes)
-	defer r.unsent(-bytes)
+	r.call.unsent(bytes)
+	defer r.call.unsent(-bytes)
 	r.buffered = true
 	for part := range slices.Chunk(b, writeStepBytes) {
 		n, err := r.ResponseWriter.Write(part)
@@ -158,8 +166,8 @@ func (r *response) Write(b []byte) (written int, err error) {
 
 // FlushError is for http.ResponseController.
 func (r *response) FlushError() error {
-	r.unsent(callBytes)
-	defer r.unsent(-callBytes)
+	r.call.unsent(callBytes)
+	defer r.call.unsent(-callBytes)
 	r.buffered = false
 	return http.NewResponseController(r.ResponseWriter).Flush()
 }

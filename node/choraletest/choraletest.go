@@ -55,7 +55,7 @@ func Configure(edit func(*node.Config)) Option {
 
 // Cluster is a running cluster. Its nodes are numbered from 0, and keep their addresses when they restart.
 //
-// Any goroutine may call Client, Addresses and HTTPAddresses. The other methods end the test if they fail, so call them
+// Any goroutine may call Client and the Addresses methods. The other methods end the test if they fail, so call them
 // only from the test's goroutine.
 type Cluster struct {
 	t      testing.TB
@@ -120,6 +120,14 @@ func (c *Cluster) Dial(o client.Options) *client.Client {
 func (c *Cluster) Addresses() (out []string) {
 	for _, m := range c.nodes {
 		out = append(out, m.config.API)
+	}
+	return out
+}
+
+// MQTTAddresses returns the MQTT address of each node, as host:port.
+func (c *Cluster) MQTTAddresses() (out []string) {
+	for _, m := range c.nodes {
+		out = append(out, m.config.MQTT)
 	}
 	return out
 }

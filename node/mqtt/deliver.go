@@ -308,6 +308,7 @@ func (c *conn) publish(f *flight, m *stored, e *envelope, again bool) bool {
 		return false
 	}
 	c.missed = false
+	c.call.Useful(0)
 	c.sent.Add(1)
 	c.broker.counts.sent[f.QoS].Add(1)
 	return true

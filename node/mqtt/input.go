@@ -88,6 +88,9 @@ func (in *input) next(v packet.Version) (packet.Packet, int64, error) {
 	if err := in.call.Hold(bytes); err != nil {
 		return nil, bytes, err
 	}
+	if h.Type == packet.TypePublish {
+		in.call.Useful(min(h.Size(), in.maxPacket))
+	}
 	p, err := packet.ReadBody(in.buffer, h, v, in.maxPacket)
 	if err != nil {
 		return nil, bytes, err

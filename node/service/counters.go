@@ -117,6 +117,13 @@ func (s *Service) AddGauge(name, help string, value func() float64) {
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: monitor.Namespace, Name: name, Help: help}, value))
 }
 
+// AddCounter adds a counter to the node's metrics. The labels may be nil.
+func (s *Service) AddCounter(name, help string, labels map[string]string, value func() uint64) {
+	s.metrics.registry.MustRegister(prometheus.NewCounterFunc(
+		prometheus.CounterOpts{Namespace: monitor.Namespace, Name: name, Help: help, ConstLabels: labels},
+		func() float64 { return float64(value()) }))
+}
+
 // published records the result of a batch. A nil failure means that the batch was acknowledged.
 func (m *metrics) published(bytes int, took time.Duration, failure *api.PublishError) {
 	outcome := "ok"

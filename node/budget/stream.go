@@ -1,0 +1,62 @@
+package budget
+
+import (
+	"context"
+	"net"
+)
+
+// Serve counts a whole connection as one call, for a protocol that has no requests, such as MQTT. The connection must
+// run on one from Budget.Add. The handler gets a context with the call, and a connection to use in place of conn. It
+// must count what it keeps with Call.Hold, and its messages with Call.Useful.
+func Serve(ctx context.Context, conn net.Conn, handle func(context.Context, net.Conn)) {
+	k := Of(conn.RemoteAddr()).beginHandler()
+	defer k.endHandler()
+	handle(context.WithValue(ctx, callKey{}, k), &stream{Conn: conn, call: k})
+}
+
+// Useful notes a message in either direction, with the bytes that were read for it. They are no waste, and neither are
+// its framing and its acknowledgements.
+func (k *Call) Useful(bytes int) {
+	if k != nil {
+		k.conn.mu.Lock()
+		defer k.conn.mu.Unlock()
+		k.conn.useful(bytes + framing(bytes))
+	}
+}
+
+// stream counts what a stranger has sent, until the first answer, and what is being written.
+type stream struct {
+	net.Conn
+	call     *Call
+	preamble int64 // bytes; guarded by call.conn.mu
+}
+
+func (s *stream) Read(b []byte) (int, error) {
+	n, err := s.Conn.Read(b)
+	k, c := s.call, s.call.conn
+	if n == 0 || c.known.Load() {
+		return n, err
+	}
+	c.mu.Lock()
+	s.preamble += int64(n) * preambleFactor
+	k.add(holding{total: int64(n) * preambleFactor})
+	c.mu.Unlock()
+	if closed := c.enforce(); closed != nil {
+		return 0, closed
+	}
+	return n, err
+}
+
+// Write must get at most writeStepBytes at a time, or a slow reader looks stalled.
+func (s *stream) Write(b []byte) (int, error) {
+	k, c := s.call, s.call.conn
+	k.unsent(int64(len(b)) * copies)
+	defer k.unsent(-int64(len(b)) * copies)
+	n, err := s.Conn.Write(b)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	k.progress()
+	k.add(holding{total: -s.preamble})
+	s.preamble = 0
+	return n, err
+}

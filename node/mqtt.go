@@ -1,0 +1,182 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"io"
+	"iter"
+	"net"
+	"net/http"
+	"strconv"
+	"sync"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/wait"
+	"chorale/node/budget"
+	"chorale/node/mqtt"
+	"chorale/node/service"
+	"chorale/node/transport/secure"
+	"chorale/node/transport/websocket"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// acceptRetry is the pause after a failed Accept, usually for lack of file descriptors.
+const acceptRetry = 50 * time.Millisecond
+
+// mqttPort takes MQTT over TCP, TLS and WebSocket on one port. The first byte of each layer tells them apart.
+type mqttPort struct {
+	*countingListener
+	broker         *mqtt.Broker
+	checkWebSocket func(*http.Request) error
+	log            hclog.Logger
+	transports     sync.Map // the value of api.MQTTClient.Transport, by the client's address
+	// ended is closed when all clients have left, and their sessions are saved.
+	ended chan struct{}
+}
+
+// run serves clients until ctx ends, and then disconnects them.
+func (m *mqttPort) run(ctx context.Context, tls *secure.Transport) error {
+	defer close(m.ended)
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	listener := tls.Listen(m.countingListener, secure.MQTT)
+	defer context.AfterFunc(ctx, func() { listener.Close() })()
+	for {
+		conn, err := listener.Accept()
+		switch {
+		case err == nil:
+			clients.Go(func() { m.serve(ctx, conn) })
+		case errors.Is(err, net.ErrClosed), !wait.Sleep(ctx, acceptRetry):
+			return nil
+		}
+	}
+}
+
+func (m *mqttPort) serve(ctx context.Context, raw net.Conn) {
+	defer raw.Close()
+	c := service.Credentials{TLS: secure.State(raw), Address: raw.RemoteAddr().String()}
+	keep := context.AfterFunc(ctx, func() { raw.Close() })
+	conn, transport, err := m.upgrade(ctx, raw)
+	if !keep() || err != nil {
+		m.log.Debug("a connection has ended before its CONNECT", "address", c.Address, "reason", err)
+		return
+	}
+	m.transports.Store(c.Address, transport)
+	defer m.transports.Delete(c.Address)
+	budget.Serve(ctx, conn, func(ctx context.Context, conn net.Conn) { m.broker.Serve(ctx, conn, c) })
+}
+
+// upgrade returns the connection that carries the packets, and the name of its transport.
+func (m *mqttPort) upgrade(ctx context.Context, raw net.Conn) (conn net.Conn, transport string, err error) {
+	raw.SetDeadline(time.Now().Add(readHeaderLimit))
+	defer raw.SetDeadline(time.Time{})
+	first := make([]byte, 1)
+	if _, err := io.ReadFull(raw, first); err != nil {
+		return nil, "", err
+	}
+	conn, state := &peeked{raw, first}, secure.State(raw)
+	switch isGET := first[0] == 'G'; {
+	case !isGET && state == nil:
+		return conn, "tcp", nil
+	case !isGET:
+		return conn, "tls", nil
+	case state == nil:
+		transport = "ws"
+	default:
+		transport = "wss"
+	}
+	conn, err = websocket.Accept(conn, "mqtt", func(r *http.Request) error {
+		r.TLS = state // as an http.Server would describe the request
+		return m.checkWebSocket(r.WithContext(context.WithValue(ctx, http.LocalAddrContextKey, raw.LocalAddr())))
+	})
+	return conn, transport, err
+}
+
+// peeked is a connection whose first bytes were already read.
+type peeked struct {
+	net.Conn
+	unread []byte
+}
+
+func (p *peeked) Read(b []byte) (int, error) {
+	if len(p.unread) == 0 {
+		return p.Conn.Read(b)
+	}
+	n := copy(b, p.unread)
+	p.unread = p.unread[n:]
+	return n, nil
+}
+
+// clients implements service.Options.MQTTClients.
+func (m *mqttPort) clients(visible func(identity string) bool) iter.Seq[*api.MQTTClient] {
+	return func(yield func(*api.MQTTClient) bool) {
+		for _, c := range m.broker.Clients() {
+			transport, open := m.transports.Load(c.Address)
+			if open && visible(c.Identity) && !yield(&api.MQTTClient{
+				ClientId: c.ID, Caller: c.Who, Address: c.Address, Version: c.Version, Transport: transport.(string),
+				OpenTime: c.Connected.UnixNano(), Persistent: c.Persistent, Filters: c.Filters,
+				Received: c.Received, Sent: c.Sent, InFlight: uint32(c.InFlight),
+			}) {
+				return
+			}
+		}
+	}
+}
+
+// replicaContext returns the context that stops the replica. It ends after p.ctx, so that MQTT clients can save their
+// sessions first.
+func (p *process) replicaContext() context.Context {
+	if p.mqttPort == nil {
+		return p.ctx
+	}
+	ctx, stop := context.WithCancel(context.Background())
+	context.AfterFunc(p.ctx, func() {
+		defer stop()
+		select {
+		case <-p.mqttPort.ended:
+		case <-time.After(p.config.mqttWait()):
+		}
+	})
+	return ctx
+}
+
+// mqttWait returns the share of ShutdownTimeout in which MQTT clients save their sessions.
+func (c Config) mqttWait() time.Duration {
+	if c.MQTT == "" {
+		return 0
+	}
+	return c.ShutdownTimeout / 5
+}
+
+// addMQTTMetrics also applies to a node without an MQTT port. If it leads, it ends sessions and publishes wills.
+func addMQTTMetrics(s *service.Service, b *mqtt.Broker) {
+	s.AddGauge("mqtt_connections", "MQTT clients that are connected to this node.",
+		func() float64 { return float64(b.Stats().Connections) })
+	s.AddGauge("mqtt_sessions", "MQTT sessions of the whole cluster, with or without a connection.",
+		func() float64 { return float64(b.Stats().Sessions) })
+	s.AddCounter("mqtt_connects_total", "MQTT connections that this node has accepted.", nil,
+		func() uint64 { return b.Stats().Connects })
+	s.AddCounter("mqtt_refused_total", "MQTT connections that ended before they were accepted.", nil,
+		func() uint64 { return b.Stats().Refused })
+	s.AddCounter("mqtt_takeovers_total", "MQTT connections that were closed because their client ID connected again.", nil,
+		func() uint64 { return b.Stats().Takeovers })
+	s.AddCounter("mqtt_protocol_errors_total", "MQTT connections that were closed because the client broke a rule.", nil,
+		func() uint64 { return b.Stats().ProtocolErrors })
+	s.AddCounter("mqtt_wills_total", "Wills that this node has published.", nil,
+		func() uint64 { return b.Stats().Wills })
+	s.AddCounter("mqtt_sessions_expired_total", "MQTT sessions that this node has ended after their expiry interval.", nil,
+		func() uint64 { return b.Stats().Expired })
+	s.AddCounter("mqtt_gaps_total", "Times that messages were deleted before an MQTT subscriber got them.", nil,
+		func() uint64 { return b.Stats().Gaps })
+	s.AddCounter("mqtt_dropped_total", "Messages that had expired, or were too large for their MQTT subscriber.", nil,
+		func() uint64 { return b.Stats().Dropped })
+	for qos := range b.Stats().Sent {
+		label := map[string]string{"qos": strconv.Itoa(qos)}
+		s.AddCounter("mqtt_received_total", "Messages from MQTT clients that were stored.", label,
+			func() uint64 { return b.Stats().Received[qos] })
+		s.AddCounter("mqtt_sent_total", "Messages sent to MQTT clients.", label,
+			func() uint64 { return b.Stats().Sent[qos] })
+	}
+}
