@@ -71,7 +71,7 @@ func Repeatable(method string) bool {
 	switch method {
 	case Admin_CreateToken_FullMethodName, Admin_RotateToken_FullMethodName, Admin_RevokeToken_FullMethodName,
 		Admin_ChangeMember_FullMethodName, Admin_TransferLeadership_FullMethodName,
-		Groups_SeekGroup_FullMethodName, Groups_DeleteGroup_FullMethodName:
+		Groups_SeekGroup_FullMethodName, Groups_DeleteGroup_FullMethodName, Mirrors_DeleteMirror_FullMethodName:
 		return false
 	}
 	return true

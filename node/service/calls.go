@@ -44,6 +44,15 @@ var (
 	TrimSnapshots = unary("TrimSnapshots", publishers, onLeader|audited, (*Session).trimSnapshots)
 )
 
+// Calls of mirrors. Their handlers check the mirror's name.
+var (
+	OpenMirror   = unary("OpenMirror", publishers, 0, (*Session).openMirror)
+	CommitMirror = sequential("CommitMirror", publishers, movesMessages, (*Session).commitMirror)
+	GetMirror    = unary("GetMirror", users, 0, (*Session).getMirror)
+	ListMirrors  = streaming("ListMirrors", users, report, (*Session).listMirrors)
+	DeleteMirror = unary("DeleteMirror", publishers, audited, (*Session).deleteMirror)
+)
+
 // Calls of administrators.
 var (
 	GetRetention     = unary("GetRetention", users, onLeader, (*Session).getRetention)

@@ -294,6 +294,10 @@ func groupError(err error) error {
 		return newError(NotFound, api.ReasonNoGroup, err.Error(), nil)
 	case errors.Is(err, groups.ErrDiffers):
 		return newError(Refused, api.ReasonGroupDiffers, err.Error(), nil)
+	case errors.Is(err, groups.ErrNoMirror):
+		return newError(NotFound, api.ReasonNoMirror, err.Error(), nil)
+	case errors.Is(err, groups.ErrMirrorDiffers):
+		return newError(Refused, api.ReasonMirrorDiffers, err.Error(), nil)
 	case errors.Is(err, groups.ErrFull):
 		return newError(Refused, api.ReasonGroupsFull, err.Error(), nil)
 	case errors.Is(err, groups.ErrClaimLost):

@@ -2,13 +2,15 @@ package service
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"runtime/debug"
 
 	"chorale/internal/access"
 )
 
-// This file has the four forms of a call. Handlers aren't exported, so each way to one leads through Session.run.
+// This file has the five forms of a call. Handlers aren't exported, so each way to one leads through Session.run.
 
 // Call is an entry of the table in calls.go.
 type Call interface {
@@ -27,7 +29,7 @@ func (r *rule) Precheck(ctx context.Context, s *Session) error {
 	return s.run(ctx, &unrecorded, nil, func(context.Context) error { return nil })
 }
 
-// Method is a call with one request, for an adapter that decodes and encodes messages without knowing their types.
+// Method is a call for an adapter that decodes and encodes messages without knowing their types.
 type Method interface {
 	Call
 	// Serve is like the call's Do method. It passes an empty request to receive, which must fill it, and then passes
@@ -125,6 +127,73 @@ func (c *Streaming[Q, R]) Serve(ctx context.Context, s *Session, receive, send f
 		}
 		return c.handle(s, ctx, q, guarded(s, func(response *R) error { return send(response) }))
 	})
+}
+
+// Sequential is a call with many requests. It answers one after the other, and ends at the first that fails.
+type Sequential[Q, R any] struct {
+	rule
+	handle func(*Session, context.Context, *Q) (*R, error)
+}
+
+func sequential[Q, R any](
+	name string, who audience, with traits, handle func(*Session, context.Context, *Q) (*R, error),
+) *Sequential[Q, R] {
+	c := &Sequential[Q, R]{rule{name, who, with}, handle}
+	register(c)
+	return c
+}
+
+// Serve implements Method. It calls receive from another goroutine, until that returns io.EOF. That goroutine can still
+// be waiting when the call ends, and the adapter must then unblock it.
+func (c *Sequential[Q, R]) Serve(ctx context.Context, s *Session, receive, send func(any) error) error {
+	return s.runStream(ctx, &c.rule, func(ctx context.Context) error {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		requests, ended := make(chan *Q), make(chan error, 1)
+		go func() {
+			var err error
+			defer func() { ended <- err }()
+			defer s.recoverPanic(c.name, &err)
+			err = relay(ctx, receive, requests)
+		}()
+		answer := guarded(s, func(response *R) error { return send(response) })
+		for {
+			select {
+			case q := <-requests:
+				response, err := c.handle(s, ctx, q)
+				if err == nil {
+					err = answer(response)
+				}
+				if err != nil {
+					return err
+				}
+			case err := <-ended:
+				if errors.Is(err, io.EOF) {
+					return nil
+				}
+				return err
+			case <-s.life.Done():
+				return s.life.Err()
+			case <-ctx.Done():
+				return context.Cause(ctx)
+			}
+		}
+	})
+}
+
+// relay passes requests to a channel until receive fails or ctx ends.
+func relay[Q any](ctx context.Context, receive func(any) error, requests chan<- *Q) error {
+	for {
+		q := new(Q)
+		if err := receive(q); err != nil {
+			return err
+		}
+		select {
+		case requests <- q:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
 }
 
 // Pipelined is the form of Publish: many batches, each with its own result.

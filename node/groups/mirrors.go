@@ -1,0 +1,213 @@
+package groups
+
+import (
+	"context"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/internal/verify"
+	"chorale/node/failure"
+	"chorale/raftfsm"
+)
+
+// A mirror is like a group with one slot, but its position belongs to another cluster. It has two registers, so that
+// the commits of a busy instance can't keep another one from taking over. Their keys end with the mirror's name in
+// hexadecimal, which keeps the order of the names.
+const (
+	mirrorPrefix = "mirrors/"
+	copiedPrefix = "copied/"
+)
+
+// maxLabelBytes limits the ID and the name of an instance, and the ID of a source.
+const maxLabelBytes = 100
+
+// Refusals that concern mirrors. A mirror also uses ErrClaimLost, ErrPositionDiffers and ErrFull.
+var (
+	ErrNoMirror      = errors.New("no such mirror")
+	ErrMirrorDiffers = errors.New("the mirror exists with other settings")
+)
+
+// Mirror says what is copied from another cluster into this one, and by which instance. See api.Mirror.
+type Mirror struct {
+	Name     string   `json:"name"`
+	Source   string   `json:"source"`
+	Filters  []string `json:"filters"` // from Canonical
+	Prefix   string   `json:"prefix,omitzero"`
+	Instance string   `json:"instance"`
+	Owner    string   `json:"owner,omitzero"`
+	Copied   Copied   `json:"-"`
+
+	version uint64 // of the register
+}
+
+// Copied is the progress of a mirror.
+type Copied struct {
+	Position string `json:"position"` // in its short form
+	Seq      uint64 `json:"seq"`      // of Position
+	Messages uint64 `json:"messages"`
+	Moved    int64  `json:"moved"` // ns since 1970 UTC
+
+	version uint64 // of the register
+}
+
+func mirrorKey(name string) string { return mirrorPrefix + hex.EncodeToString([]byte(name)) }
+
+func copiedKey(name string) string { return copiedPrefix + hex.EncodeToString([]byte(name)) }
+
+func (m Mirror) write() message.Write {
+	return message.Write{Key: mirrorKey(m.Name), Value: encode(m), Expected: &m.version}
+}
+
+// move returns the write that stores a position and counts messages. The position must belong to the mirror's source
+// and filters.
+func (m Mirror) move(p verify.Position, messages int, now int64) (message.Write, error) {
+	if err := p.CheckFilters(m.Filters); err != nil {
+		return message.Write{}, fmt.Errorf("%w: %w", failure.ErrInvalid, err)
+	}
+	if p.Cluster != m.Source {
+		return message.Write{}, fmt.Errorf("%w: the position belongs to another cluster than %s", failure.ErrInvalid, m.Source)
+	}
+	next := Copied{Position: p.Short().String(), Seq: p.Seq, Messages: m.Copied.Messages + uint64(messages), Moved: now}
+	return message.Write{Key: copiedKey(m.Name), Value: encode(next), Expected: &m.Copied.version}, nil
+}
+
+// Mirror returns the mirror with this name. The error wraps ErrNoMirror if there is none.
+func (s State) Mirror(name string) (Mirror, error) {
+	config, _ := s.registers.Get(mirrorKey(name))
+	if config.Version == 0 {
+		return Mirror{}, fmt.Errorf("%w: %s was deleted, or has never run", ErrNoMirror, name)
+	}
+	copied, _ := s.registers.Get(copiedKey(name))
+	m := Mirror{version: config.Version, Copied: Copied{version: copied.Version}}
+	if err := errors.Join(json.Unmarshal(config.Value, &m), json.Unmarshal(copied.Value, &m.Copied)); err != nil {
+		return Mirror{}, fmt.Errorf("the registers of the mirror %s can't be read: %w", name, err)
+	}
+	return m, nil
+}
+
+// MirrorNames ranges over the names of all mirrors, in order.
+func (s State) MirrorNames() iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for key := range s.registers.Below(mirrorPrefix) {
+			name, err := hex.DecodeString(strings.TrimPrefix(key, mirrorPrefix))
+			if err == nil && !yield(string(name)) {
+				return
+			}
+		}
+	}
+}
+
+// OpenMirror makes wanted.Instance the only instance that can commit, if the current one is "replaces". If there is no
+// mirror and replaces is "", it creates the mirror at the start. It returns the mirror as the new instance finds it.
+func (gs *Groups) OpenMirror(
+	ctx context.Context, write Write, wanted Mirror, replaces string, start verify.Position,
+) (m Mirror, err error) {
+	wanted.Source = start.Cluster
+	if err := wanted.check(); err != nil {
+		return m, err
+	}
+	decide := func(s State) (change, error) {
+		m, err = s.Mirror(wanted.Name)
+		switch {
+		case errors.Is(err, ErrNoMirror) && replaces == "":
+			first, err := wanted.move(start, 0, gs.o.Now().UnixNano())
+			return change{writes: []message.Write{wanted.write(), first}}, err
+		case err != nil:
+			return change{}, err
+		case m.Source != wanted.Source || !slices.Equal(m.Filters, wanted.Filters) || m.Prefix != wanted.Prefix:
+			return change{}, fmt.Errorf("%w: %s has the source %s, the filters %s and the prefix %q",
+				ErrMirrorDiffers, m.Name, m.Source, m.Filters, m.Prefix)
+		case m.Instance == wanted.Instance:
+			return change{}, nil
+		case m.Instance != replaces:
+			return change{}, m.fenced()
+		}
+		m.Instance, m.Owner = wanted.Instance, wanted.Owner
+		return change{writes: []message.Write{m.write()}}, nil
+	}
+	if _, err := gs.update(ctx, write, decide); err != nil {
+		return Mirror{}, err
+	}
+	_, err = gs.update(ctx, write, decide) // only now is the position final
+	return m, err
+}
+
+// check applies the rules for the fields that a caller chooses.
+func (m Mirror) check() error {
+	if m.Instance == "" || max(len(m.Instance), len(m.Owner), len(m.Source)) > maxLabelBytes {
+		return fmt.Errorf("%w: the instance must have 1 to %d bytes, and the owner and the source's ID at most as many",
+			failure.ErrInvalid, maxLabelBytes)
+	}
+	if m.Prefix == "" {
+		return nil
+	}
+	if err := topic.Validate(m.Prefix); err != nil {
+		return fmt.Errorf("%w: the prefix: %w", failure.ErrInvalid, err)
+	}
+	return nil
+}
+
+func (m Mirror) fenced() error {
+	if m.Instance == "" {
+		return fmt.Errorf("%w: %s is being deleted", ErrNoMirror, m.Name)
+	}
+	return fmt.Errorf("%w: another instance of the mirror %s has taken over (%s)", ErrClaimLost, m.Name, m.Owner)
+}
+
+// MirrorCommit moves the position of a mirror, and stores messages. See api.CommitMirrorRequest.
+type MirrorCommit struct {
+	Name, Instance string
+	After          uint64
+	Position       *verify.Position // nil only checks the instance
+	Messages       []message.Entry
+}
+
+// CommitMirror stores the position and the messages in one unit. The outcome is zero if nothing had to be stored.
+// Unless it is zero or Stored, the commit was refused for its messages.
+func (gs *Groups) CommitMirror(ctx context.Context, write Write, c MirrorCommit) (raftfsm.Outcome, error) {
+	if err := (Commit{Position: c.Position, After: &c.After, Messages: c.Messages}).check(); err != nil {
+		return raftfsm.Outcome{}, err
+	}
+	return gs.update(ctx, write, func(s State) (change, error) {
+		m, err := s.Mirror(c.Name)
+		switch {
+		case err != nil:
+			return change{}, err
+		case m.Instance != c.Instance || c.Instance == "":
+			return change{}, m.fenced()
+		case c.Position == nil, c.Position.Seq <= m.Copied.Seq: // an earlier attempt has stored it
+			return change{}, nil
+		case c.After != m.Copied.Seq:
+			return change{}, fmt.Errorf("%w: the mirror %s is at seq %d, not %d: start it again, so that it continues there",
+				ErrPositionDiffers, c.Name, m.Copied.Seq, c.After)
+		}
+		moved, err := m.move(*c.Position, len(c.Messages), gs.o.Now().UnixNano())
+		unchanged := message.Write{Key: mirrorKey(m.Name), Expected: &m.version, CheckOnly: true}
+		return change{writes: []message.Write{moved, unchanged}, messages: c.Messages}, err
+	})
+}
+
+// DeleteMirror deletes a mirror, and returns it as it was at the end. The error wraps ErrNoMirror if there is none.
+func (gs *Groups) DeleteMirror(ctx context.Context, write Write, name string) (m Mirror, err error) {
+	for deleted := false; !deleted && err == nil; {
+		_, err = gs.update(ctx, write, func(s State) (change, error) {
+			if m, err = s.Mirror(name); err != nil {
+				return change{}, err
+			}
+			// Fence the instance first, so that the position in the result is final.
+			if deleted = m.Instance == ""; !deleted {
+				m.Instance = ""
+				return change{writes: []message.Write{m.write()}}, nil
+			}
+			return change{writes: []message.Write{{Key: mirrorKey(name), Expected: &m.version}, {Key: copiedKey(name)}}}, nil
+		})
+	}
+	return m, err
+}

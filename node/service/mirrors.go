@@ -1,0 +1,228 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/internal/verify"
+	"chorale/node/budget"
+	"chorale/node/groups"
+	"chorale/node/replica"
+	"chorale/node/service/quota"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+)
+
+// This file has the calls that a mirror makes in its target.
+
+// entryBytes is about the memory for a decoded message or header.
+const entryBytes = 96
+
+func checkMirrorName(name string) error {
+	if len(name) > groups.MaxNameBytes {
+		return fmt.Errorf("%w: the mirror's name has %d bytes: at most %d are allowed",
+			replica.ErrInvalid, len(name), groups.MaxNameBytes)
+	}
+	if err := topic.Validate(name); err != nil {
+		return fmt.Errorf("%w: a mirror's name has the form of a topic, such as eu/mirror: %w", replica.ErrInvalid, err)
+	}
+	return nil
+}
+
+// admitMirror checks a name, and that the caller may change the mirror with this name.
+func (s *Session) admitMirror(name string) error {
+	if err := checkMirrorName(name); err != nil {
+		return err
+	}
+	if s.token.CheckPublish(name) != nil {
+		return fmt.Errorf("%w: token %s may not use the mirror %s, because it may not publish to that name: "+
+			"choose a name in a subtree that it may publish to, or use a token with --publish %[3]s",
+			access.ErrDenied, s.token.Name, name)
+	}
+	return s.ready()
+}
+
+func (s *Session) openMirror(ctx context.Context, q *api.OpenMirrorRequest) (*api.Mirror, error) {
+	if err := s.admitMirror(q.Name); err != nil {
+		return nil, err
+	}
+	filters, err := groups.Canonical(q.Filters)
+	if err != nil {
+		return nil, err
+	}
+	start, err := s.foreignPosition(q.Position)
+	if err != nil {
+		return nil, err
+	}
+	wanted := groups.Mirror{Name: q.Name, Filters: filters, Prefix: q.Prefix, Instance: q.Instance, Owner: q.Owner}
+	m, err := s.groups.OpenMirror(ctx, s.writeUnit, wanted, q.Replaces, start)
+	if err != nil {
+		return nil, err
+	}
+	return s.describeMirror(m), nil
+}
+
+// foreignPosition parses a position of another cluster.
+func (s *Session) foreignPosition(text string) (verify.Position, error) {
+	p, err := parsePosition(text)
+	if err != nil {
+		return p, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+	if p.Cluster == s.cluster() {
+		return p, fmt.Errorf("%w: the source and the target are the same cluster, %s: check their addresses",
+			replica.ErrInvalid, p.Cluster)
+	}
+	return p, nil
+}
+
+func (s *Session) commitMirror(ctx context.Context, q *api.CommitMirrorRequest) (*api.CommitMirrorResponse, error) {
+	if err := s.admitMirror(q.Name); err != nil {
+		return nil, err
+	}
+	c := groups.MirrorCommit{Name: q.Name, Instance: q.Instance, After: q.AfterSeq}
+	if q.Position != "" {
+		p, err := s.foreignPosition(q.Position)
+		if err != nil {
+			return nil, err
+		}
+		c.Position = &p
+	}
+	if len(q.Batch) > 0 {
+		b, size, err := parseCopies(q.Batch)
+		if err != nil {
+			return nil, err
+		}
+		if err := budget.From(ctx).Hold(size); err != nil {
+			return nil, err
+		}
+		defer budget.From(ctx).Release(size)
+		c.Messages = batchEntries(b)
+	}
+	outcome, err := s.groups.CommitMirror(quota.WithShortHold(ctx), s.writeUnit, c)
+	if err != nil {
+		return nil, err
+	}
+	if outcome.Kind == 0 { // no quota has applied
+		if err := awaitWork(ctx, budget.CallCost+time.Duration(len(q.Batch))*repeatedByteCost); err != nil {
+			return nil, err
+		}
+	}
+	return &api.CommitMirrorResponse{}, refusedOutputs(outcome)
+}
+
+// repeatedByteCost is the processor time for each byte of a commit that was already stored.
+const repeatedByteCost = 5 * time.Nanosecond
+
+// parseCopies checks the batch of a mirror. It also returns the memory that it takes to commit the batch.
+func parseCopies(encoded []byte) (b message.Batch, size int64, err error) {
+	b, err = message.ParseBatch(encoded)
+	switch {
+	case err != nil:
+		return b, 0, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	case b.Count > api.MaxCommitMessages:
+		return b, 0, fmt.Errorf("%w: %d messages: at most %d are allowed", replica.ErrInvalid, b.Count, api.MaxCommitMessages)
+	case message.NamesRegister(encoded):
+		return b, 0, errRegisterTopic
+	}
+	plain, entries := b.Producer == message.ProducerID{} && len(b.Conditions) == 0, b.Count
+	for r := range message.Records(b.Records) {
+		_, conditional := r.Expected()
+		plain = plain && !conditional
+		r.EachHeader(func(string, []byte) bool {
+			entries++
+			return true
+		})
+	}
+	if !plain {
+		return b, 0, fmt.Errorf("%w: the batch of a mirror must have no producer and no conditions", replica.ErrInvalid)
+	}
+	return b, int64(3*len(encoded) + entries*entryBytes), nil
+}
+
+// batchEntries returns the messages of a batch, without their conditions. They share its memory.
+func batchEntries(b message.Batch) []message.Entry {
+	entries := make([]message.Entry, 0, b.Count)
+	headers := make([]message.Header, 0, b.Count)
+	for r := range message.Records(b.Records) {
+		first := len(headers)
+		r.EachHeader(func(key string, value []byte) bool {
+			headers = append(headers, message.Header{Key: key, Value: value})
+			return true
+		})
+		draft := message.Draft{Headers: headers[first:], Payload: r.Payload()}
+		entries = append(entries, message.Entry{Topic: borrow(b.Topics[r.Topic()]), Draft: draft})
+	}
+	return entries
+}
+
+func (s *Session) getMirror(ctx context.Context, q *api.GetMirrorRequest) (*api.Mirror, error) {
+	if err := checkMirrorName(q.Name); err != nil {
+		return nil, err
+	}
+	if !s.seesGroup(q.Name) {
+		return nil, fmt.Errorf("%w: token %s may not see the mirror %s, because it may neither publish nor subscribe to "+
+			"that name", access.ErrDenied, s.token.Name, q.Name)
+	}
+	state, err := s.currentGroups(ctx)
+	if err != nil {
+		return nil, err
+	}
+	m, err := state.Mirror(q.Name)
+	if err != nil {
+		return nil, err
+	}
+	return s.describeMirror(m), nil
+}
+
+func (s *Session) listMirrors(ctx context.Context, _ *api.ListMirrorsRequest, send func(*api.Mirror) error) error {
+	state, err := s.currentGroups(ctx)
+	if err != nil {
+		return err
+	}
+	var cost time.Duration
+	for name := range state.MirrorNames() {
+		if cost += nameCost; !s.seesGroup(name) {
+			continue
+		}
+		m, err := state.Mirror(name)
+		if err != nil {
+			return err
+		}
+		if err := awaitWork(ctx, cost+slotCost+time.Duration(len(m.Filters))*levelCost); err != nil {
+			return err
+		}
+		cost = 0
+		if err := send(s.describeMirror(m)); err != nil {
+			return err
+		}
+	}
+	return awaitWork(ctx, cost)
+}
+
+func (s *Session) deleteMirror(ctx context.Context, q *api.DeleteMirrorRequest) (*api.DeleteMirrorResponse, error) {
+	if err := s.admitMirror(q.Name); err != nil {
+		return nil, err
+	}
+	m, err := s.groups.DeleteMirror(ctx, s.writeUnit, q.Name)
+	switch {
+	case errors.Is(err, groups.ErrNoMirror):
+		return &api.DeleteMirrorResponse{}, nil
+	case err != nil:
+		return nil, uncertain(err)
+	}
+	return &api.DeleteMirrorResponse{Deleted: s.describeMirror(m)}, nil
+}
+
+func (s *Session) describeMirror(m groups.Mirror) *api.Mirror {
+	return &api.Mirror{
+		Name: m.Name, Source: m.Source, Target: s.cluster(), Filters: m.Filters, Prefix: m.Prefix,
+		Seq: m.Copied.Seq, Position: m.Copied.Position, Messages: m.Copied.Messages,
+		Moved: timestamppb.New(time.Unix(0, m.Copied.Moved)), Instance: m.Instance, Owner: m.Owner,
+	}
+}
