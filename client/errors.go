@@ -74,7 +74,10 @@ var (
 		"delete messages with a retention policy, or ask for a higher quota", ErrRefused)
 	// ErrNoGroup: the consumer group doesn't exist, or was deleted.
 	ErrNoGroup = errors.New("no such group")
-	// ErrClaimLost: the member no longer has the slot, so its commit was refused. See Claim.
+	// ErrNoMirror: the mirror doesn't exist, or was deleted.
+	ErrNoMirror = errors.New("no such mirror")
+	// ErrClaimLost: the member no longer has the slot, so its commit was refused. See Claim. For a mirror, it means that
+	// another instance has taken over.
 	ErrClaimLost = errors.New("the claim has ended")
 	// ErrDenied: the credentials are missing or invalid, or they don't allow the call.
 	ErrDenied = errors.New("denied")
@@ -168,7 +171,7 @@ func (e *nodeError) Unwrap() error { return e.kind }
 // full prefixes the error's text with its kind. Some kinds need no prefix.
 func (e *nodeError) full() error {
 	switch e.kind {
-	case ErrInvalid, ErrOutOfRange, ErrNoMessage, ErrThrottled, ErrNoGroup, ErrClaimLost:
+	case ErrInvalid, ErrOutOfRange, ErrNoMessage, ErrThrottled, ErrNoGroup, ErrNoMirror, ErrClaimLost:
 		return e
 	}
 	return fmt.Errorf("%w: %w", e.kind, e)
@@ -234,6 +237,8 @@ func (n *node) failure(err error) *nodeError {
 			e.kind = ErrFenced
 		case api.ReasonNoGroup:
 			e.kind = ErrNoGroup
+		case api.ReasonNoMirror:
+			e.kind = ErrNoMirror
 		case api.ReasonClaimLost:
 			e.kind = ErrClaimLost
 		case api.Outcome_TOO_MANY_TOPICS.String():

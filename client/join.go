@@ -72,13 +72,18 @@ func (c *Client) joinRequest(o GroupOptions) (*api.JoinGroupRequest, error) {
 		return nil, fmt.Errorf("%w: timeout of %v: 1s to 10m are allowed", ErrInvalid, o.Timeout)
 	}
 	if o.Member == "" {
-		host, _ := os.Hostname()
-		o.Member = fmt.Sprintf("%.64s:%d", host, os.Getpid())
+		o.Member = processName()
 	}
 	return &api.JoinGroupRequest{
 		Group: config, MemberName: o.Member, MemberId: rand.Text()[:16], TimeoutMillis: uint64(o.Timeout.Milliseconds()),
 		StallAfterMillis: uint64(c.stall.Milliseconds()),
 	}, nil
+}
+
+// processName returns the host name and the process ID.
+func processName() string {
+	host, _ := os.Hostname()
+	return fmt.Sprintf("%.64s:%d", host, os.Getpid())
 }
 
 // groupMember is the state of one call of JoinGroup.

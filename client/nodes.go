@@ -50,6 +50,7 @@ type node struct {
 	conn    *grpc.ClientConn
 	stream  api.StreamClient
 	groups  api.GroupsClient
+	mirrors api.MirrorsClient
 	admin   api.AdminClient
 
 	// Guarded by nodes.mu:
@@ -136,6 +137,7 @@ func (s *nodes) add(n *node) (err error) {
 	if n.conn, err = grpc.NewClient(target, s.options...); err == nil {
 		n.stream = api.NewStreamClient(n.conn)
 		n.groups = api.NewGroupsClient(n.conn)
+		n.mirrors = api.NewMirrorsClient(n.conn)
 		n.admin = api.NewAdminClient(n.conn)
 		s.list = append(slices.Clone(s.list), n)
 	}

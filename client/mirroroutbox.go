@@ -1,0 +1,172 @@
+package client
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/wait"
+)
+
+const (
+	// A commit is full at mirrorCommitBytes or mirrorCommitMessages. A larger run of messages gets its own commit. The
+	// limits are far below those of a batch, because a commit becomes an atomic group that the next mirror must copy.
+	mirrorCommitBytes    = 2 << 20
+	mirrorCommitMessages = 16_384
+	// mirrorCommitAge is how long an unsent commit takes more messages. Then the reader waits, so that the source sees
+	// that the subscription lags.
+	mirrorCommitAge = time.Second
+)
+
+// mirrorCommit is copies with the position after them.
+type mirrorCommit struct {
+	after    uint64 // the seq of the previous commit's position
+	position Position
+	batch    []byte // nil if there are no copies
+	check    bool   // it stores nothing, and only checks that the instance isn't fenced
+
+	messages, bytes, skipped uint64
+	oldest                   time.Time // the source's time of the first copy
+}
+
+func (c *mirrorCommit) request(name, instance string) *api.CommitMirrorRequest {
+	q := &api.CommitMirrorRequest{Name: name, Instance: instance, AfterSeq: c.after, Batch: c.batch}
+	if !c.check {
+		q.Position = c.position.short()
+	}
+	return q
+}
+
+// outbox holds the commits of a mirror until the target has confirmed them. The reader fills the open commit, and the
+// writer seals it as soon as it can send it. So commits are small if the target keeps up, and large if it doesn't.
+// It is safe for concurrent use.
+type outbox struct {
+	filled, emptied wait.Signal
+
+	mu      sync.Mutex
+	sealed  []*mirrorCommit // in order
+	open    *mirrorCommit   // or nil
+	builder message.Builder // has the copies of the open commit
+	opened  time.Time
+	held    time.Time // the source's time of the oldest copy that the reader holds back
+	last    Position  // that of the newest commit
+	closed  bool
+	done    MirrorStatus
+}
+
+func newOutbox(p Position) *outbox {
+	return &outbox{filled: wait.NewSignal(), emptied: wait.NewSignal(), last: p, done: MirrorStatus{Position: p}}
+}
+
+// add puts copies into the open commit, and moves its position. It waits while they don't fit. The error is that of ctx.
+func (o *outbox) add(ctx context.Context, c copies, p Position) error {
+	for !o.tryAdd(c, p) {
+		if !wait.For(ctx, o.emptied) {
+			return ctx.Err()
+		}
+	}
+	o.filled.Notify()
+	return nil
+}
+
+func (o *outbox) tryAdd(c copies, p Position) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	switch {
+	case o.open == nil:
+		o.open, o.opened = &mirrorCommit{after: o.last.Seq}, time.Now()
+	case o.builder.Bytes()+c.bytes > mirrorCommitBytes, o.builder.Count()+len(c.entries) > mirrorCommitMessages,
+		time.Since(o.opened) > mirrorCommitAge:
+		o.held = c.oldest
+		return false
+	}
+	o.builder.Add(0, c.entries...)
+	for i := range c.entries {
+		o.open.bytes += uint64(len(c.entries[i].Draft.Payload))
+	}
+	if o.open.messages == 0 {
+		o.open.oldest = c.oldest
+	}
+	o.open.messages += uint64(len(c.entries))
+	o.open.skipped += c.skipped
+	o.open.position, o.last, o.held = p, p, time.Time{}
+	return true
+}
+
+// noteHeld records the time of the oldest copy that the reader holds back.
+func (o *outbox) noteHeld(oldest time.Time) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.held = oldest
+}
+
+// close says that the reader adds nothing more.
+func (o *outbox) close() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.closed = true
+	o.filled.Notify()
+}
+
+// finished reports whether the outbox is closed, and all its commits are confirmed.
+func (o *outbox) finished() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.closed && o.open == nil && len(o.sealed) == 0
+}
+
+// commit returns the unconfirmed commit with index i, or nil. If that is the open one, it is sealed.
+func (o *outbox) commit(i int) *mirrorCommit {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if i == len(o.sealed) && o.open != nil {
+		if o.builder.Count() > 0 {
+			o.open.batch = o.builder.Encode(make([]byte, 0, o.builder.Bytes()), ProducerID{})
+		}
+		o.builder.Reset()
+		o.sealed, o.open = append(o.sealed, o.open), nil
+		o.emptied.Notify()
+	}
+	if i < len(o.sealed) {
+		return o.sealed[i]
+	}
+	return nil
+}
+
+// addCheck adds a commit that only checks the instance, unless other commits are waiting.
+func (o *outbox) addCheck() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if len(o.sealed) == 0 && o.open == nil {
+		o.sealed = append(o.sealed, &mirrorCommit{after: o.last.Seq, position: o.last, check: true})
+	}
+}
+
+// confirm removes the oldest commit, which the target has stored.
+func (o *outbox) confirm() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	c := o.sealed[0]
+	o.sealed = slices.Delete(o.sealed, 0, 1)
+	o.done.Position = c.position
+	o.done.Messages += c.messages
+	o.done.Bytes += c.bytes
+	o.done.Skipped += c.skipped
+}
+
+func (o *outbox) status() MirrorStatus {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	s := o.done
+	s.Oldest = o.held
+	for _, c := range append(slices.Clone(o.sealed), o.open) {
+		if c != nil && c.messages > 0 {
+			s.Oldest = c.oldest
+			break
+		}
+	}
+	return s
+}

@@ -1,0 +1,160 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+)
+
+const (
+	// mirrorLookEvery is how often a reader without messages looks at the position of its subscription.
+	mirrorLookEvery = 250 * time.Millisecond
+	// mirrorSaveEvery is how often a mirror stores a position that has moved past no copy. Otherwise retention in the
+	// source could pass the position of a quiet mirror.
+	mirrorSaveEvery = 5 * time.Second
+	// maxRunBytes leaves room in a batch for the mirror's registers.
+	maxRunBytes = message.MaxBatchBytes - 8<<10
+)
+
+// copies holds messages for the target.
+type copies struct {
+	entries []message.Entry
+	bytes   int       // an upper bound of their size in a batch
+	oldest  time.Time // the source's time of the first one
+	skipped uint64    // how many messages between them were left out
+}
+
+// mirrorReader reads the source, and passes copies to the outbox without dividing an atomic group.
+//
+// Messages don't show where their group ends. But all messages of a group have the same time, and the newest seq that a
+// node reports is never in the middle of one. So the reader holds back a run of messages with the same time until a
+// message has another time, or until the subscription has reached a seq that was the newest.
+type mirrorReader struct {
+	sub        *Subscription
+	copier     *copier
+	outbox     *outbox
+	allowSplit bool
+
+	held     copies
+	last     Delivery // the newest message that was read
+	complete uint64   // the seq at which the held run is certain to be complete
+	passed   uint64   // the seq of the position that the outbox got last
+	passedAt time.Time
+}
+
+// run returns nil at the end of the subscription.
+func (r *mirrorReader) run(ctx context.Context) error {
+	r.passedAt = time.Now()
+	for {
+		look, cancel := context.WithTimeout(ctx, mirrorLookEvery)
+		b, err := r.sub.NextBatch(look)
+		cancel()
+		switch {
+		case err == nil:
+			if err := r.take(ctx, b); err != nil {
+				return err
+			}
+		case err == io.EOF:
+			return r.pass(ctx, r.sub.Position())
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case !errors.Is(err, context.DeadlineExceeded):
+			return r.fail(ctx, err)
+		}
+		if p := r.sub.Position(); p.Seq >= r.complete && r.due() {
+			if err := r.pass(ctx, p); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// fail passes on the held messages if they are complete, and returns the error of the subscription.
+func (r *mirrorReader) fail(ctx context.Context, cause error) error {
+	if p := r.sub.Position(); p.Seq >= r.complete && len(r.held.entries) > 0 {
+		if err := r.pass(ctx, p); err != nil {
+			return err
+		}
+	}
+	if errors.Is(cause, ErrExpired) {
+		cause = &subkind{ErrExpired, strings.Replace(cause.Error(), "SubscribeOptions", "MirrorOptions", 1)}
+	}
+	return inSource(cause)
+}
+
+// due reports whether there is a reason for a commit.
+func (r *mirrorReader) due() bool {
+	return len(r.held.entries) > 0 || time.Since(r.passedAt) >= mirrorSaveEvery
+}
+
+// take copies the messages of a batch.
+func (r *mirrorReader) take(ctx context.Context, b *Batch) error {
+	b.keep() // the held copies point into its buffer
+	for d := range b.All() {
+		if r.last.Seq > r.passed && !d.Time.Equal(r.last.Time) && r.due() {
+			if err := r.pass(ctx, r.last.Position()); err != nil {
+				return err
+			}
+		}
+		if err := r.hold(ctx, d); err != nil {
+			return err
+		}
+		r.last = d
+	}
+	r.complete = r.sub.TipSeq()
+	r.outbox.noteHeld(r.held.oldest)
+	return nil
+}
+
+// hold adds the copy of a message to the held run.
+func (r *mirrorReader) hold(ctx context.Context, d Delivery) error {
+	e, ok := r.copier.copy(d)
+	if !ok {
+		r.held.skipped++
+		return nil
+	}
+	err := e.Draft.Validate(message.MaxPayloadBytes)
+	if err == nil && r.copier.prefix != "" {
+		err = topic.Validate(e.Topic)
+	}
+	if err != nil {
+		return invalid{fmt.Errorf("the message with seq %d can't be copied: %w", d.Seq, err)}
+	}
+	size := e.Draft.EncodedBytes() + len(e.Topic) + 2
+	if n := len(r.held.entries); n == api.MaxCommitMessages || n > 0 && r.held.bytes+size > maxRunBytes {
+		if !r.allowSplit {
+			return fmt.Errorf("%w: the messages up to seq %d have the same time, so they may be one atomic group",
+				ErrTooLarge, d.Seq)
+		}
+		if err := r.pass(ctx, r.last.Position()); err != nil {
+			return err
+		}
+	}
+	if len(r.held.entries) == 0 {
+		r.held.oldest = d.Time
+	}
+	r.held.entries = append(r.held.entries, e)
+	r.held.bytes += size
+	return nil
+}
+
+// pass gives the held copies to the outbox, with the position after them.
+func (r *mirrorReader) pass(ctx context.Context, p Position) error {
+	if p.Seq == r.passed {
+		return nil
+	}
+	if err := r.outbox.add(ctx, r.held, p); err != nil {
+		return err
+	}
+	clear(r.held.entries)
+	r.held = copies{entries: r.held.entries[:0]}
+	r.passed, r.passedAt = p.Seq, time.Now()
+	return nil
+}
