@@ -14,6 +14,7 @@ SOAK      ?= 2h
 PYSOAK    ?= 30m
 RUNS      ?= 10
 SIEGE     ?= 10m
+MIRROR    ?= 30m
 DOWN      ?= 30s
 
 IMAGE   ?= chorale:dev
@@ -139,6 +140,10 @@ soak: ## use all of package client for SOAK=2h while nodes are killed and paused
 pysoak: ## fork, interrupt and cancel the Python client for PYSOAK=30m while nodes fail (needs python3); ARGS='-seed 2'
 	$(GO) test -count=1 -timeout 0 -v -run 'TestPythonSoak$$' ./client/interop -soak $(PYSOAK) $(ARGS)
 
+.PHONY: mirror-faults
+mirror-faults: build ## kill a mirror and the nodes of its source and target for MIRROR=30m, and compare; ARGS='-seed 2'
+	$(GO) test -count=1 -timeout 0 -v ./jepsen/mirror -chorale $(CURDIR)/bin/chorale -for $(MIRROR) -pause 4s $(ARGS)
+
 .PHONY: siege
 siege: build ## attack three nodes with 1 GiB each for SIEGE=10m, while an honest tenant uses them (Linux); ARGS='-attacks tenant'
 	$(GO) build -o bin/siege ./jepsen/siege
@@ -197,6 +202,10 @@ restart: build ## measure how soon a stateful service is live again; ARGS='-mess
 .PHONY: idlegroups
 idlegroups: build ## measure a publisher beside 10,000 idle consumer groups, among a million topics (Linux); at most 4 minutes
 	timeout 240 $(GO) test -run '^$$' -bench IdleGroups -benchtime 1x ./cmd/bench/load -chorale $(CURDIR)/bin/chorale $(ARGS)
+
+.PHONY: mirror-rate
+mirror-rate: build ## compare a mirror's rate, with 50 ms of delay each way, to its source's top rate; at most 2 minutes
+	timeout 120 $(GO) test -run '^$$' -bench Rate -benchtime 1x ./jepsen/mirror -chorale $(CURDIR)/bin/chorale $(ARGS)
 
 .PHONY: history
 history: build ## measure recoveries while the history of a node grows (Linux); ARGS='-steps 10M,100M -stream FILE'

@@ -21,10 +21,10 @@ import (
 
 // Exit codes.
 const (
-	exitOK        = 0
-	exitFailure   = 1
-	exitUsage     = 2
-	exitNotMember = 3 // after this exit code, deploy/chorale.service doesn't restart the node
+	exitOK      = 0
+	exitFailure = 1
+	exitUsage   = 2
+	exitFinal   = 3 // after this exit code, deploy/chorale.service doesn't restart the node
 )
 
 func main() {
@@ -60,8 +60,8 @@ func run(args []string, in io.Reader, out, errs io.Writer) int {
 		err = errors.New("interrupted")
 	}
 	fmt.Fprintf(cmd.ErrOrStderr(), "chorale: %v\n", err)
-	if node.NotMember(err) {
-		return exitNotMember
+	if node.NotMember(err) || errors.As(err, new(finalError)) {
+		return exitFinal
 	}
 	return exitFailure
 }
@@ -80,7 +80,7 @@ With --json, sizes are in bytes, durations are in seconds, and times are RFC 333
 
 Exit codes: 0 success, 1 failure, 2 wrong usage. A node exits with 3 if it was removed from the
 cluster, or if another copy of its data directory is in use. Don't restart the node with that
-data directory.`
+data directory. A mirror exits with 3 if a restart wouldn't help.`
 
 func newRootCmd() *cobra.Command {
 	root := &cobra.Command{
@@ -99,7 +99,7 @@ func newRootCmd() *cobra.Command {
 		}},
 		{"Messages:", []*cobra.Command{
 			newPublishCmd(), newSubscribeCmd(), newGetCmd(), newGroupsCmd(), newImportCmd(), newTopicsCmd(), newExplainCmd(),
-			newRetentionCmd(), newDeleteCmd(),
+			newRetentionCmd(), newDeleteCmd(), newMirrorCmd(),
 		}},
 		{"Security:", []*cobra.Command{newCertCmd(), newTokenCmd(), newQuotaCmd()}},
 		{

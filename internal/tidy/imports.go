@@ -55,7 +55,7 @@ var layers = [][]string{
 	{"jepsen/chaos/testbed"},
 	{"jepsen/chaos/faults"},
 	{"jepsen/sim/fixed", "jepsen/sim/ledger", "jepsen/sim/power", "jepsen/sim/wire"},
-	{"docs/doctest", "docs/examples/orders", "jepsen/chaos", "jepsen/siege", "jepsen/sim"},
+	{"docs/doctest", "docs/examples/orders", "jepsen/chaos", "jepsen/mirror", "jepsen/siege", "jepsen/sim"},
 
 	{"cmd/bench/laps", "cmd/bench/load", "cmd/bench/scaling", "cmd/bench/tipbench", "cmd/internal/cli"},
 	{"cmd/bench", "cmd/bench/compare", "cmd/bench/history", "cmd/bench/splits"},

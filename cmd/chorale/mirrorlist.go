@@ -1,0 +1,105 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"chorale/client"
+	"chorale/cmd/internal/cli"
+
+	"github.com/spf13/cobra"
+)
+
+const listMirrorsLong = `List the mirrors that copy into a cluster, whether they run or not. Connect to the target.
+
+SEQ says how far the source is copied, and MOVED how long ago that last changed. The target
+doesn't know the lag. See the mirror's metrics, or run the mirror with --group.`
+
+const deleteMirrorLong = `Delete a mirror with its position. Connect to the target. A running instance stops with an
+error. No message is deleted.
+
+If you run the mirror again, it is a new one: it copies everything once more, unless you give
+--from. The command prints where the mirror had stopped. It asks for confirmation; use --yes in
+scripts.`
+
+// mirrorAdminCmd has the commands that work on the target alone.
+type mirrorAdminCmd struct{ adminCmd }
+
+func newMirrorAdminCmds() []*cobra.Command {
+	var m mirrorAdminCmd
+	list := &cobra.Command{Use: "list", Short: "List the mirrors that copy into a cluster", Long: listMirrorsLong}
+	remove := &cobra.Command{
+		Use: "delete NAME", Short: "Delete a mirror with its position", Long: deleteMirrorLong, Args: cobra.ExactArgs(1),
+		Example: "  chorale mirror delete shop/copy --context staging", ValidArgsFunction: cobra.NoFileCompletions,
+	}
+	cli.AddYes(remove)
+	return []*cobra.Command{m.command(list, m.list), m.command(remove, m.delete)}
+}
+
+// mirrorObject is a mirror in JSON.
+type mirrorObject struct {
+	Name     string    `json:"name"`
+	Source   string    `json:"source"`
+	Filters  []string  `json:"filters"`
+	Prefix   string    `json:"prefix"`
+	Seq      uint64    `json:"seq"`
+	Position string    `json:"position"`
+	Messages uint64    `json:"messages"`
+	Moved    time.Time `json:"moved"`
+	Owner    string    `json:"owner"`
+}
+
+func newMirrorObject(m client.MirrorState) mirrorObject {
+	return mirrorObject{
+		Name: m.Name, Source: m.Position.Cluster, Filters: m.Position.Filters, Prefix: m.Prefix, Seq: m.Position.Seq,
+		Position: m.Position.String(), Messages: m.Messages, Moved: m.Moved.UTC(), Owner: m.Owner,
+	}
+}
+
+func (m *mirrorAdminCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {
+	mirrors := []mirrorObject{}
+	for state, err := range c.Mirrors(cmd.Context()) {
+		if err != nil {
+			return err
+		}
+		mirrors = append(mirrors, newMirrorObject(state))
+	}
+	out := cmd.OutOrStdout()
+	if m.json {
+		return cli.JSON(out, map[string]any{"mirrors": mirrors})
+	}
+	if len(mirrors) == 0 {
+		_, err := fmt.Fprintln(out, "No mirror copies into this cluster. See chorale mirror --help.")
+		return err
+	}
+	t := cli.Table(out)
+	fmt.Fprintln(t, "MIRROR\tSOURCE\tSEQ\tMESSAGES\tMOVED\tPREFIX\tFILTERS")
+	for _, o := range mirrors {
+		fmt.Fprintf(t, "%s\t%.16s\t%d\t%s\t%s\t%s\t%s\n", o.Name, o.Source, o.Seq, cli.Count(o.Messages),
+			roughly(time.Since(o.Moved)), cmp.Or(o.Prefix, "-"), strings.Join(o.Filters, " "))
+	}
+	return t.Flush()
+}
+
+func (m *mirrorAdminCmd) delete(cmd *cobra.Command, c *client.Client, args []string) error {
+	if err := cli.Confirm(cmd, fmt.Sprintf("Delete the mirror %s with its position?", args[0])); err != nil {
+		return err
+	}
+	state, err := c.DeleteMirror(cmd.Context(), args[0])
+	if errors.Is(err, client.ErrNoMirror) {
+		return fmt.Errorf("there is no mirror %s: connect to its target, and see chorale mirror list", args[0])
+	}
+	if err != nil {
+		return err
+	}
+	if m.json {
+		return cli.JSON(cmd.OutOrStdout(), map[string]any{"deleted": newMirrorObject(state)})
+	}
+	p := state.Position
+	_, err = fmt.Fprintf(cmd.OutOrStdout(), "Deleted the mirror %s. It had copied cluster %s up to seq %d.\n"+
+		"To continue there, start it again with --from %d.\n", state.Name, p.Cluster, p.Seq, p.Seq+1)
+	return err
+}

@@ -1,0 +1,85 @@
+package main
+
+import (
+	"fmt"
+	"net"
+	"net/http"
+	"strings"
+	"time"
+
+	"chorale/client"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+)
+
+// mirrorMetrics are the metrics of chorale mirror. docs/mirrors.md lists them.
+type mirrorMetrics struct {
+	registry       *prometheus.Registry
+	add            promauto.Factory // adds the prefix and the mirror's name
+	waiting        *prometheus.GaugeVec
+	gaps, replaced prometheus.Counter
+}
+
+func newMirrorMetrics(name string) *mirrorMetrics {
+	m := &mirrorMetrics{registry: prometheus.NewRegistry()}
+	labels := prometheus.Labels{"mirror": strings.ToValidUTF8(name, "?")} // OpenMirror refuses an invalid name
+	m.add = promauto.With(prometheus.WrapRegistererWithPrefix("chorale_mirror_",
+		prometheus.WrapRegistererWith(labels, m.registry)))
+	m.waiting = m.add.NewGaugeVec(prometheus.GaugeOpts{
+		Name: "waiting", Help: "1 while the mirror waits for the nodes or a quota of this cluster.",
+	}, []string{"end"})
+	m.setWaiting("source", false)
+	m.setWaiting("target", false)
+	m.gaps = m.add.NewCounter(prometheus.CounterOpts{
+		Name: "gaps_total", Help: "Gaps that --allow-gaps has accepted: the source had deleted messages.",
+	})
+	m.replaced = m.add.NewCounter(prometheus.CounterOpts{
+		Name: "replaced_total", Help: "Gaps in topics that keep only their last messages.",
+	})
+	return m
+}
+
+func (m *mirrorMetrics) setWaiting(end string, waits bool) {
+	value := 0.0
+	if waits {
+		value = 1
+	}
+	m.waiting.WithLabelValues(end).Set(value)
+}
+
+// watch adds the metrics of a mirror that is open.
+func (m *mirrorMetrics) watch(mirror *client.Mirror) {
+	type status = client.MirrorStatus
+	counter := func(name, help string, value func(status) uint64) {
+		m.add.NewCounterFunc(prometheus.CounterOpts{Name: name, Help: help},
+			func() float64 { return float64(value(mirror.Status())) })
+	}
+	gauge := func(name, help string, value func(status) float64) {
+		m.add.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return value(mirror.Status()) })
+	}
+	counter("messages_total", "Copies that the target has stored.", func(s status) uint64 { return s.Messages })
+	counter("bytes_total", "Bytes of their payloads.", func(s status) uint64 { return s.Bytes })
+	counter("skipped_total", "Messages that were left out on purpose, such as those that come from the target.",
+		func(s status) uint64 { return s.Skipped })
+	gauge("lag_seconds", "Age of the oldest message that was read, but isn't stored in the target yet.",
+		func(s status) float64 { return mirrorLag(s).Seconds() })
+	gauge("seq", "The source is copied up to this seq.", func(s status) float64 { return float64(s.Position.Seq) })
+	gauge("source_seq", "The newest seq that the source has reported.",
+		func(s status) float64 { return float64(s.SourceSeq) })
+}
+
+// serve serves /metrics in the background, until stop is called.
+func (m *mirrorMetrics) serve(address string) (stop func() error, err error) {
+	l, err := net.Listen("tcp", address)
+	if err != nil {
+		return nil, fmt.Errorf("--metrics-addr: %w. Choose a free address, such as 127.0.0.1:7079", err)
+	}
+	mux := http.NewServeMux()
+	mux.Handle("GET /metrics", promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{}))
+	const timeout = time.Minute
+	server := &http.Server{Handler: mux, ReadTimeout: timeout, WriteTimeout: timeout}
+	go server.Serve(l) // it returns when the server is closed
+	return server.Close, nil
+}

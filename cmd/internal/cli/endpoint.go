@@ -1,0 +1,87 @@
+package cli
+
+import (
+	"strings"
+
+	"chorale/client"
+
+	"github.com/spf13/cobra"
+)
+
+// Endpoint is one of several clusters that a command talks to. Its flags begin with its role, as in --source and
+// --source-token. It ignores the current context and CHORALE_TOKEN, so that no cluster gets the credentials of another.
+type Endpoint struct {
+	role    string
+	cluster string // the name of a context, or addresses
+	given   Connection
+}
+
+// AddFlags adds --ROLE and the flags for credentials.
+func (e *Endpoint) AddFlags(cmd *cobra.Command, role, usage string) {
+	e.role = role
+	f, prefix := cmd.Flags(), role+"-"
+	f.StringVar(&e.cluster, role, "", usage+": a `context`, or host:port,...")
+	f.StringVar(&e.given.TLS.CA, prefix+"tls-ca", "", "use TLS with this CA `file`, or \"system\"")
+	f.StringVar(&e.given.TLS.Cert, prefix+"tls-cert", "", "`file` with the client's certificate")
+	f.StringVar(&e.given.TLS.Key, prefix+"tls-key", "", "`file` with the private key of --"+prefix+"tls-cert")
+	f.StringVar(&e.given.Token, prefix+"token", "", "`secret` of a token ("+EnvName(prefix+"token")+" is safer)")
+	if err := cmd.RegisterFlagCompletionFunc(role, CompleteContexts); err != nil {
+		panic(err) // there is no such flag
+	}
+}
+
+// Dial returns a client without contacting a node. The client uses only the given addresses, because those that a
+// distant cluster advertises can mean other machines here.
+func (e *Endpoint) Dial() (*client.Client, error) {
+	if e.cluster == "" {
+		return nil, Usagef("missing --%s: name a context (see chorale context list), or give host:port", e.role)
+	}
+	n, err := e.connection()
+	var c *client.Client
+	if err == nil {
+		c, err = n.DialOnly(n.Addrs...)
+	}
+	if err != nil {
+		text := strings.NewReplacer("--tls-", "--"+e.role+"-tls-", "--token", "--"+e.role+"-token").Replace(err.Error())
+		return nil, Usagef("--%s %s: %s", e.role, e.cluster, text)
+	}
+	return c, nil
+}
+
+// connection returns the settings of the context, if there is one, with the flags on top.
+func (e *Endpoint) connection() (n Connection, err error) {
+	if strings.Contains(e.cluster, ":") {
+		n = e.given
+		err = (&Addresses{List: &n.Addrs}).Set(e.cluster)
+		return n, err
+	}
+	if err := n.load(e.cluster); err != nil {
+		return n, err
+	}
+	if e.given.TLS.CA != "" {
+		n.TLS.CA = e.given.TLS.CA
+	}
+	if e.given.TLS.Cert != "" || e.given.TLS.Key != "" {
+		n.TLS.Cert, n.TLS.Key = e.given.TLS.Cert, e.given.TLS.Key
+		n.Token = "" // nodes prefer a token to a certificate
+	}
+	if e.given.Token != "" {
+		n.Token = e.given.Token
+	}
+	return n, nil
+}
+
+// load sets n to the settings of a context.
+func (n *Connection) load(context string) error {
+	contexts, err := UserContexts()
+	if err != nil {
+		return err
+	}
+	saved, err := contexts.read(context, contextKeys())
+	if err != nil {
+		return err
+	}
+	var cmd cobra.Command
+	n.AddFlags(&cmd)
+	return fill(&cmd, fromFile(saved))
+}

@@ -1,0 +1,93 @@
+package mirror
+
+import (
+	"flag"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"chorale/client"
+	"chorale/jepsen/procs"
+	"chorale/jepsen/procs/procstest"
+)
+
+var (
+	binary = flag.String("chorale", "", "the `binary` to test (default: build it)")
+	delay  = flag.Duration("delay", 50*time.Millisecond, "delay between the clusters, in each direction")
+)
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// site is a cluster with the addresses under which a mirror reaches it.
+type site struct {
+	*procs.Cluster
+	client    *client.Client
+	near, far string // without and with the delay
+}
+
+// startSites starts two clusters, and returns the binary.
+func startSites(t testing.TB, flags ...string) (source, target site, chorale string) {
+	if chorale = *binary; chorale == "" {
+		chorale = procstest.Build(t)
+	}
+	start := func() site {
+		s := site{Cluster: procstest.Start(t, procstest.Options{Binary: chorale, Flags: flags})}
+		var err error
+		s.client, err = procs.Dial(s.Nodes...)
+		must(t, err)
+		t.Cleanup(func() { s.client.Close() })
+		var near, far []string
+		for _, n := range s.Nodes {
+			near, far = append(near, n.API), append(far, delayed(t, n.API, *delay))
+		}
+		s.near, s.far = strings.Join(near, ","), strings.Join(far, ",")
+		return s
+	}
+	return start(), start(), chorale
+}
+
+// process is a running chorale mirror.
+type process struct {
+	*exec.Cmd
+	log    string
+	exited chan struct{}
+}
+
+// startMirror runs chorale mirror. It is killed when the test ends.
+func startMirror(t testing.TB, chorale string, args ...string) *process {
+	p := &process{
+		Cmd: exec.Command(chorale, append([]string{"mirror"}, args...)...),
+		log: filepath.Join(t.TempDir(), "log"), exited: make(chan struct{}),
+	}
+	log, err := os.Create(p.log)
+	must(t, err)
+	defer log.Close() // the process has its own file descriptor
+	p.Stdout, p.Stderr = log, log
+	p.Env = slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
+	must(t, p.Start())
+	go func() {
+		_ = p.Wait() // see ProcessState
+		close(p.exited)
+	}()
+	t.Cleanup(p.kill)
+	return p
+}
+
+func (p *process) kill() {
+	p.Process.Kill()
+	<-p.exited
+}
+
+func (p *process) output() string {
+	b, _ := os.ReadFile(p.log)
+	return string(b)
+}
