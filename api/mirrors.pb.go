@@ -264,8 +264,8 @@ type CommitMirrorRequest struct {
 	AfterSeq uint64 `protobuf:"varint,3,opt,name=after_seq,json=afterSeq,proto3" json:"after_seq,omitempty"`
 	// The source's position after the messages. If it is empty, the request only checks the instance.
 	Position string `protobuf:"bytes,4,opt,name=position,proto3" json:"position,omitempty"`
-	// An encoded batch with at most 65,000 messages, or nothing. It has no producer and no conditions. All its messages are
-	// stored as one atomic unit.
+	// An encoded batch with at most 65,000 messages, or nothing. It has no producer and no conditions on filters. All its
+	// messages are stored as one atomic unit.
 	Batch         []byte `protobuf:"bytes,5,opt,name=batch,proto3" json:"batch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

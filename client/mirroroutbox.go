@@ -61,7 +61,7 @@ func newOutbox(p Position) *outbox {
 	return &outbox{filled: wait.NewSignal(), emptied: wait.NewSignal(), last: p, done: MirrorStatus{Position: p}}
 }
 
-// add puts copies into the open commit, and moves its position. It waits while they don't fit. The error is that of ctx.
+// add puts copies into the open commit, and moves its position. It waits for room. The error is that of ctx.
 func (o *outbox) add(ctx context.Context, c copies, p Position) error {
 	for !o.tryAdd(c, p) {
 		if !wait.For(ctx, o.emptied) {

@@ -31,7 +31,7 @@ type mirrorWriter struct {
 	waits          *waiter
 
 	window int // how many commits may be in flight
-	// patience is how long an answer may take. It grows after a stall, because a large commit can take long on a slow link.
+	// patience is how long an answer may take. It grows after a stall, because the link may be slow.
 	patience time.Duration
 }
 

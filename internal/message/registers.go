@@ -90,3 +90,23 @@ func (v Batch) Writes() (writes []Write, err error) {
 	}
 	return writes, nil
 }
+
+// WithWrites encodes a batch that is one atomic unit: all messages of v, and then the writes. Those must come from
+// Write.Entry. v must have no producer, no conditions on filters and no registers. It doesn't check size limits.
+func (v Batch) WithWrites(writes ...Entry) []byte {
+	size := len(v.Records)
+	for _, w := range writes {
+		size += w.Draft.EncodedBytes()
+	}
+	b := Builder{unnamed: len(v.Topics), count: v.Count, records: append(make([]byte, 0, size), v.Records...)}
+	for _, name := range v.Topics {
+		b.table = append(binary.LittleEndian.AppendUint16(b.table, uint16(len(name))), name...)
+	}
+	left := v.Count + len(writes)
+	for r := range Records(b.records) {
+		binary.LittleEndian.PutUint64(r[24:], uint64(left))
+		left--
+	}
+	b.Add(0, writes...)
+	return b.Encode(make([]byte, 0, b.Bytes()), ProducerID{})
+}

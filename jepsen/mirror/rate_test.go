@@ -17,8 +17,8 @@ var (
 )
 
 // BenchmarkRate publishes as fast as the source allows, and then copies these messages twice: with the delay before the
-// source, and with the delay before the target. Each copy includes the start of the process. The steps run one after the
-// other, because real clusters don't share their processors. Before them, both clusters are warmed up.
+// source, and with the delay before the target. Each copy includes the start of the process. The steps run one after
+// the other, because real clusters don't share their processors. Before them, both clusters are warmed up.
 func BenchmarkRate(b *testing.B) {
 	source, target, chorale := startSites(b, "--tip-size", "128MiB")
 	flood(b, source.client, "warm", *messages/2)

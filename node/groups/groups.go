@@ -101,6 +101,7 @@ func (gs *Groups) await(ctx context.Context, version uint64) error {
 type change struct {
 	writes   []message.Write
 	messages []message.Entry
+	added    int // how many messages the Write function itself puts before them
 }
 
 // update stores what decide returns. The node's state can be outdated. So update asks decide again if the condition of
@@ -126,7 +127,7 @@ func (gs *Groups) update(
 			unit = append(unit, w.Entry())
 		}
 		o, err := write(ctx, unit)
-		aboutWrites := int(o.Index) >= len(c.messages)
+		aboutWrites := int(o.Index) >= c.added+len(c.messages)
 		switch {
 		case err != nil:
 			return o, err

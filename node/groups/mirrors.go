@@ -72,7 +72,7 @@ func (m Mirror) move(p verify.Position, messages int, now int64) (message.Write,
 		return message.Write{}, fmt.Errorf("%w: %w", failure.ErrInvalid, err)
 	}
 	if p.Cluster != m.Source {
-		return message.Write{}, fmt.Errorf("%w: the position belongs to another cluster than %s", failure.ErrInvalid, m.Source)
+		return message.Write{}, fmt.Errorf("%w: the position isn't one of cluster %s", failure.ErrInvalid, m.Source)
 	}
 	next := Copied{Position: p.Short().String(), Seq: p.Seq, Messages: m.Copied.Messages + uint64(messages), Moved: now}
 	return message.Write{Key: copiedKey(m.Name), Value: encode(next), Expected: &m.Copied.version}, nil
@@ -166,14 +166,15 @@ type MirrorCommit struct {
 	Name, Instance string
 	After          uint64
 	Position       *verify.Position // nil only checks the instance
-	Messages       []message.Entry
+	Messages       int              // how many the Write function puts before the writes that it gets
 }
 
 // CommitMirror stores the position and the messages in one unit. The outcome is zero if nothing had to be stored.
 // Unless it is zero or Stored, the commit was refused for its messages.
 func (gs *Groups) CommitMirror(ctx context.Context, write Write, c MirrorCommit) (raftfsm.Outcome, error) {
-	if err := (Commit{Position: c.Position, After: &c.After, Messages: c.Messages}).check(); err != nil {
-		return raftfsm.Outcome{}, err
+	if c.Messages > 0 && (c.Position == nil || c.Position.Seq <= c.After) {
+		return raftfsm.Outcome{}, fmt.Errorf("%w: a commit with messages needs a position after seq %d",
+			failure.ErrInvalid, c.After)
 	}
 	return gs.update(ctx, write, func(s State) (change, error) {
 		m, err := s.Mirror(c.Name)
@@ -188,9 +189,9 @@ func (gs *Groups) CommitMirror(ctx context.Context, write Write, c MirrorCommit)
 			return change{}, fmt.Errorf("%w: the mirror %s is at seq %d, not %d: start it again, so that it continues there",
 				ErrPositionDiffers, c.Name, m.Copied.Seq, c.After)
 		}
-		moved, err := m.move(*c.Position, len(c.Messages), gs.o.Now().UnixNano())
+		moved, err := m.move(*c.Position, c.Messages, gs.o.Now().UnixNano())
 		unchanged := message.Write{Key: mirrorKey(m.Name), Expected: &m.version, CheckOnly: true}
-		return change{writes: []message.Write{moved, unchanged}, messages: c.Messages}, err
+		return change{writes: []message.Write{moved, unchanged}, added: c.Messages}, err
 	})
 }
 

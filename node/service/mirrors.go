@@ -15,14 +15,19 @@ import (
 	"chorale/node/groups"
 	"chorale/node/replica"
 	"chorale/node/service/quota"
+	"chorale/raftfsm"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
 // This file has the calls that a mirror makes in its target.
 
-// entryBytes is about the memory for a decoded message or header.
-const entryBytes = 96
+const (
+	// batchCopies is how often the batch of a commit is in memory.
+	batchCopies = 3
+	// repeatedByteCost is the processor time for each byte of a commit that was already stored.
+	repeatedByteCost = 5 * time.Nanosecond
+)
 
 func checkMirrorName(name string) error {
 	if len(name) > groups.MaxNameBytes {
@@ -93,18 +98,17 @@ func (s *Session) commitMirror(ctx context.Context, q *api.CommitMirrorRequest) 
 		}
 		c.Position = &p
 	}
-	if len(q.Batch) > 0 {
-		b, size, err := parseCopies(q.Batch)
-		if err != nil {
-			return nil, err
-		}
-		if err := budget.From(ctx).Hold(size); err != nil {
-			return nil, err
-		}
-		defer budget.From(ctx).Release(size)
-		c.Messages = batchEntries(b)
+	copies, err := readCopies(q.Batch)
+	if err != nil {
+		return nil, err
 	}
-	outcome, err := s.groups.CommitMirror(quota.WithShortHold(ctx), s.writeUnit, c)
+	c.Messages = copies.Count
+	size := int64(batchCopies*len(q.Batch) + len(copies.Topics)*budget.ListEntryBytes)
+	if err := budget.From(ctx).Hold(size); err != nil {
+		return nil, err
+	}
+	defer budget.From(ctx).Release(size)
+	outcome, err := s.groups.CommitMirror(quota.WithShortHold(ctx), s.writeAfter(copies), c)
 	if err != nil {
 		return nil, err
 	}
@@ -116,49 +120,33 @@ func (s *Session) commitMirror(ctx context.Context, q *api.CommitMirrorRequest) 
 	return &api.CommitMirrorResponse{}, refusedOutputs(outcome)
 }
 
-// repeatedByteCost is the processor time for each byte of a commit that was already stored.
-const repeatedByteCost = 5 * time.Nanosecond
-
-// parseCopies checks the batch of a mirror. It also returns the memory that it takes to commit the batch.
-func parseCopies(encoded []byte) (b message.Batch, size int64, err error) {
-	b, err = message.ParseBatch(encoded)
-	switch {
+// readCopies decodes the batch of a mirror, which may be empty. The messages are checked when they are published.
+func readCopies(encoded []byte) (b message.Batch, err error) {
+	if len(encoded) == 0 {
+		return b, nil
+	}
+	switch b, err = message.ReadBatch(encoded); {
 	case err != nil:
-		return b, 0, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+		return b, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	case b.Count > api.MaxCommitMessages:
-		return b, 0, fmt.Errorf("%w: %d messages: at most %d are allowed", replica.ErrInvalid, b.Count, api.MaxCommitMessages)
+		return b, fmt.Errorf("%w: %d messages: at most %d are allowed", replica.ErrInvalid, b.Count, api.MaxCommitMessages)
+	case b.Producer != message.ProducerID{} || len(b.Conditions) > 0:
+		return b, fmt.Errorf("%w: a mirror's batch must have no producer and no conditions on filters", replica.ErrInvalid)
 	case message.NamesRegister(encoded):
-		return b, 0, errRegisterTopic
+		return b, errRegisterTopic
 	}
-	plain, entries := b.Producer == message.ProducerID{} && len(b.Conditions) == 0, b.Count
-	for r := range message.Records(b.Records) {
-		_, conditional := r.Expected()
-		plain = plain && !conditional
-		r.EachHeader(func(string, []byte) bool {
-			entries++
-			return true
-		})
-	}
-	if !plain {
-		return b, 0, fmt.Errorf("%w: the batch of a mirror must have no producer and no conditions", replica.ErrInvalid)
-	}
-	return b, int64(3*len(encoded) + entries*entryBytes), nil
+	return b, nil
 }
 
-// batchEntries returns the messages of a batch, without their conditions. They share its memory.
-func batchEntries(b message.Batch) []message.Entry {
-	entries := make([]message.Entry, 0, b.Count)
-	headers := make([]message.Header, 0, b.Count)
-	for r := range message.Records(b.Records) {
-		first := len(headers)
-		r.EachHeader(func(key string, value []byte) bool {
-			headers = append(headers, message.Header{Key: key, Value: value})
-			return true
-		})
-		draft := message.Draft{Headers: headers[first:], Payload: r.Payload()}
-		entries = append(entries, message.Entry{Topic: borrow(b.Topics[r.Topic()]), Draft: draft})
+// writeAfter is like writeUnit, but its units begin with the messages of a batch.
+func (s *Session) writeAfter(b message.Batch) groups.Write {
+	return func(ctx context.Context, writes []message.Entry) (raftfsm.Outcome, error) {
+		outcomes, err := s.submitAndWait(ctx, b.WithWrites(writes...), withRegisters)
+		if err != nil {
+			return raftfsm.Outcome{}, err
+		}
+		return outcomes[0], nil
 	}
-	return entries
 }
 
 func (s *Session) getMirror(ctx context.Context, q *api.GetMirrorRequest) (*api.Mirror, error) {
