@@ -1,6 +1,7 @@
 package api
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"unicode/utf8"
@@ -64,6 +65,7 @@ const (
 	fieldEpoch      = 10
 	fieldDeletions  = 14
 	fieldThrottled  = 15
+	fieldSkipped    = 40
 
 	fieldID        = 1
 	fieldBatch     = 2
@@ -98,6 +100,9 @@ func (f *Frame) marshal() (mem.BufferSlice, error) {
 	tail = appendUint64(tail, fieldDeletions, f.DeletionCount)
 	if f.Throttled != "" {
 		tail = protowire.AppendString(protowire.AppendTag(tail, fieldThrottled, protowire.BytesType), f.Throttled)
+	}
+	if len(f.Skipped) > 0 {
+		tail = protowire.AppendBytes(protowire.AppendTag(tail, fieldSkipped, protowire.BytesType), f.Skipped)
 	}
 	return join(head, fieldRecords, f.Records, tail), nil
 }
@@ -222,6 +227,8 @@ func (f *Frame) setBytes(field protowire.Number, whole mem.Buffer, from, to int)
 		if f.Throttled = string(whole.ReadOnlyData()[from:to]); !utf8.ValidString(f.Throttled) {
 			return errors.New("the text is not valid UTF-8")
 		}
+	case fieldSkipped:
+		f.Skipped = bytes.Clone(whole.ReadOnlyData()[from:to])
 	case fieldRecords:
 		release(&f.Records)
 		f.Records = whole.Slice(from, to)

@@ -34,6 +34,7 @@ func drawResponse(t *rapid.T) *SubscribeResponse {
 		ScannedSeq: rapid.Uint64().Draw(t, "scanned"),
 		TipSeq:     rapid.Uint64Max(2).Draw(t, "tip"),
 		Stale:      rapid.Bool().Draw(t, "stale"),
+		Skipped:    rapid.SliceOfN(rapid.Byte(), 0, 3).Draw(t, "skipped"),
 	}
 	if rapid.Bool().Draw(t, "opened") {
 		m.Opened = &Opened{
@@ -56,6 +57,7 @@ func frameOf(m *SubscribeResponse) *Frame {
 		ScannedSeq: m.ScannedSeq,
 		TipSeq:     m.TipSeq,
 		Stale:      m.Stale,
+		Skipped:    m.Skipped,
 	}
 	if m.Records != nil {
 		f.Records = wrap(m.Records)
@@ -66,7 +68,7 @@ func frameOf(m *SubscribeResponse) *Frame {
 func (f *Frame) response() *SubscribeResponse {
 	return &SubscribeResponse{
 		Opened: f.Opened, Topics: f.Topics, TrimPoints: f.TrimPoints, Records: bytes.Clone(f.RecordBytes()),
-		ScannedSeq: f.ScannedSeq, TipSeq: f.TipSeq, Stale: f.Stale,
+		ScannedSeq: f.ScannedSeq, TipSeq: f.TipSeq, Stale: f.Stale, Skipped: f.Skipped,
 	}
 }
 

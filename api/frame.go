@@ -22,6 +22,8 @@ type Frame struct {
 	Throttled   string
 	// DeletionCount is SubscribeResponse.deletion_count.
 	DeletionCount uint64
+	// Skipped has the links of the messages that a search has skipped; see message.Link.
+	Skipped []byte
 	// Records is nil or a reference that the owner of the frame must release.
 	Records mem.Buffer
 

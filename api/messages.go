@@ -15,13 +15,17 @@ const ReasonTooLarge = "TOO_LARGE"
 // The metadata has the fields of Expired: topic, after, last and forgotten.
 const ReasonExpired = "EXPIRED"
 
+// ReasonTooCostly means that the condition of a search takes too much work for a message. Its status code is
+// codes.InvalidArgument. The metadata has the seq of that message.
+const ReasonTooCostly = "TOO_COSTLY"
+
 // Subscription returns the request that selects the same messages in the Stream service. It leaves a
 // position to the caller.
 func (q *ReadRequest) Subscription() *SubscribeRequest {
 	out := &SubscribeRequest{
 		Filters: q.Filters, UntilTip: q.UntilTip, UntilSeq: q.UntilSeq, ClusterId: q.ClusterId, AllowStale: q.AllowStale,
 		TrimVersion: q.TrimVersion, Epoch: q.Epoch, Compress: q.Compress, ReportLive: q.ReportLive, Slot: q.Slot,
-		Name: q.Name, ReportHandled: q.ReportHandled,
+		Name: q.Name, ReportHandled: q.ReportHandled, Where: q.Where,
 	}
 	switch start := q.Start.(type) {
 	case *ReadRequest_AfterSeq:

@@ -484,7 +484,9 @@ type ReadRequest struct {
 	// See SubscribeRequest.slot.
 	Slot *Slot `protobuf:"bytes,20,opt,name=slot,proto3" json:"slot,omitempty"`
 	// More filters, which `position` may lack. They begin at the position, like the others.
-	AddFilters    []string `protobuf:"bytes,21,rep,name=add_filters,json=addFilters,proto3" json:"add_filters,omitempty"`
+	AddFilters []string `protobuf:"bytes,21,rep,name=add_filters,json=addFilters,proto3" json:"add_filters,omitempty"`
+	// See SubscribeRequest.where. A position of such a read needs the same condition.
+	Where         string `protobuf:"bytes,40,opt,name=where,proto3" json:"where,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -683,6 +685,13 @@ func (x *ReadRequest) GetAddFilters() []string {
 		return x.AddFilters
 	}
 	return nil
+}
+
+func (x *ReadRequest) GetWhere() string {
+	if x != nil {
+		return x.Where
+	}
+	return ""
 }
 
 type isReadRequest_Start interface {
@@ -1354,7 +1363,7 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x18.chorale.v1.Outcome.KindR\aoutcome\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\rR\x05index\x12\x19\n" +
-	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\"\xac\x05\n" +
+	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\"\xc2\x05\n" +
 	"\vReadRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x129\n" +
@@ -1383,7 +1392,8 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\x0ereport_handled\x18\x13 \x01(\bR\rreportHandled\x12$\n" +
 	"\x04slot\x18\x14 \x01(\v2\x10.chorale.v1.SlotR\x04slot\x12\x1f\n" +
 	"\vadd_filters\x18\x15 \x03(\tR\n" +
-	"addFiltersB\a\n" +
+	"addFilters\x12\x14\n" +
+	"\x05where\x18( \x01(\tR\x05whereB\a\n" +
 	"\x05start\"\xfe\x02\n" +
 	"\fReadResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +

@@ -581,6 +581,10 @@ type SubscribeRequest struct {
 	// When you resume, pass the last SubscribeResponse.deletion_count that you have received. Otherwise the node repeats
 	// reports of deleted topics.
 	DeletionCount uint64 `protobuf:"varint,21,opt,name=deletion_count,json=deletionCount,proto3" json:"deletion_count,omitempty"`
+	// Deliver only the messages for which this condition is true. It is an expression in CEL of up to 4,096 bytes; see
+	// docs/search.md. It can't be combined with from_last, and Explain refuses it. If it takes too much work for a
+	// message, the call ends before that message with INVALID_ARGUMENT and the reason TOO_COSTLY.
+	Where         string `protobuf:"bytes,40,opt,name=where,proto3" json:"where,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -779,6 +783,13 @@ func (x *SubscribeRequest) GetDeletionCount() uint64 {
 	return 0
 }
 
+func (x *SubscribeRequest) GetWhere() string {
+	if x != nil {
+		return x.Where
+	}
+	return ""
+}
+
 type isSubscribeRequest_Start interface {
 	isSubscribeRequest_Start()
 }
@@ -916,7 +927,10 @@ type SubscribeResponse struct {
 	// How many calls of Admin.Delete the responses so far have taken into account.
 	DeletionCount uint64 `protobuf:"varint,14,opt,name=deletion_count,json=deletionCount,proto3" json:"deletion_count,omitempty"`
 	// If not empty, a quota holds the next messages back. The text names the quota.
-	Throttled     string `protobuf:"bytes,15,opt,name=throttled,proto3" json:"throttled,omitempty"`
+	Throttled string `protobuf:"bytes,15,opt,name=throttled,proto3" json:"throttled,omitempty"`
+	// The messages that match the filters, but not SubscribeRequest.where: only the seq, topic ID and prev of each. With
+	// them, the client can check that nothing is missing. docs/formats.md has the encoding.
+	Skipped       []byte `protobuf:"bytes,40,opt,name=skipped,proto3" json:"skipped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1033,6 +1047,13 @@ func (x *SubscribeResponse) GetThrottled() string {
 		return x.Throttled
 	}
 	return ""
+}
+
+func (x *SubscribeResponse) GetSkipped() []byte {
+	if x != nil {
+		return x.Skipped
+	}
+	return nil
 }
 
 type DeletedTopic struct {
@@ -2323,7 +2344,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\aUNKNOWN\x10\x03\x12\n" +
 	"\n" +
 	"\x06DENIED\x10\x04\x12\r\n" +
-	"\tTHROTTLED\x10\x05\"\xbf\x05\n" +
+	"\tTHROTTLED\x10\x05\"\xd5\x05\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x12\x1d\n" +
@@ -2351,13 +2372,14 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x04name\x18\x12 \x01(\tR\x04name\x12%\n" +
 	"\x0ereport_handled\x18\x13 \x01(\bR\rreportHandled\x12$\n" +
 	"\x04slot\x18\x14 \x01(\v2\x10.chorale.v1.SlotR\x04slot\x12%\n" +
-	"\x0edeletion_count\x18\x15 \x01(\x04R\rdeletionCountB\a\n" +
+	"\x0edeletion_count\x18\x15 \x01(\x04R\rdeletionCount\x12\x14\n" +
+	"\x05where\x18( \x01(\tR\x05whereB\a\n" +
 	"\x05start\"S\n" +
 	"\x04Slot\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x1d\n" +
 	"\n" +
-	"key_levels\x18\x03 \x01(\rR\tkeyLevels\"\xc3\x03\n" +
+	"key_levels\x18\x03 \x01(\rR\tkeyLevels\"\xdd\x03\n" +
 	"\x11SubscribeResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
 	"\x06topics\x18\x02 \x03(\v2\x15.chorale.v1.TopicNameR\x06topics\x12\x18\n" +
@@ -2373,7 +2395,8 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x05epoch\x18\n" +
 	" \x01(\x04R\x05epoch\x12%\n" +
 	"\x0edeletion_count\x18\x0e \x01(\x04R\rdeletionCount\x12\x1c\n" +
-	"\tthrottled\x18\x0f \x01(\tR\tthrottled\"\x7f\n" +
+	"\tthrottled\x18\x0f \x01(\tR\tthrottled\x12\x18\n" +
+	"\askipped\x18( \x01(\fR\askipped\"\x7f\n" +
 	"\fDeletedTopic\x12\x19\n" +
 	"\btopic_id\x18\x01 \x01(\rR\atopicId\x12\x19\n" +
 	"\blast_seq\x18\x02 \x01(\x04R\alastSeq\x12\x1c\n" +

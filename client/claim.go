@@ -47,6 +47,9 @@ func (c *Claim) Releasing() <-chan struct{} { return c.releasing }
 // Subscribe subscribes to the slot's messages after c.Position. It ignores the Filters, AddFilters and From of the
 // options. The default Name is that of the group.
 func (c *Claim) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscription, error) {
+	if o.Where != "" {
+		return nil, fmt.Errorf("%w: a group can't have a condition: skip the messages in your handler", ErrInvalid)
+	}
 	o.Filters, o.AddFilters = c.Filters, nil
 	o.Name = cmp.Or(o.Name, c.group)
 	o.From = Resume(c.Position)

@@ -80,6 +80,10 @@ func (f *feed) run(s *source) {
 		if f.ctx.Err() != nil || f.scanned >= f.until {
 			return
 		}
+		if api.Reason(err) == api.ReasonTooCostly { // every node would fail at the same message
+			f.pass(feedResult{err: s.node.failure(err).full()})
+			return
+		}
 		// always returns nil, because the client has reached this node before
 		_ = f.client.failed(s.node, s.node.failure(err), f.waits)
 		f.request.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: f.scanned}

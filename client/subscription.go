@@ -74,6 +74,18 @@ type SubscribeOptions struct {
 	// Filters is one or more of a/b, a/b/**, a/*/c, **.
 	Filters []string
 	From    Start
+	// Where, if set, selects the messages for which this condition is true. It is an expression in CEL, which the node
+	// evaluates:
+	//
+	//	json.total > 100 && headers.type == "paid"
+	//
+	// It can use topic, levels, headers, payload, json, seq and time; see docs/search.md. A message doesn't match if it
+	// lacks a field that the condition needs. The subscription still verifies that the node has left out no message
+	// untested, and it reports all gaps in the topics of its filters. Resume needs the same text.
+	//
+	// An invalid condition gives ErrInvalid, and so does a start with Last. If the condition takes too much work for a
+	// message, the subscription ends before that message with ErrInvalid.
+	Where string
 	// AddFilters are more filters, which the position of Resume may lack. They begin at that position, like the others:
 	// their earlier messages aren't delivered. You can pass the same filters at every start. With any other Start, they
 	// are the same as Filters.
@@ -246,7 +258,13 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 	request := &api.SubscribeRequest{
 		Filters: filters.Canonical(), Start: o.From.request.GetStart(), UntilTip: o.UntilTip, AllowStale: o.AllowStale,
 		MaxBatchBytes: uint32(o.BatchBytes), Compress: o.Compress, ReportLive: o.OnLive != nil, Slot: o.slot,
-		Name: o.Name, ReportHandled: true,
+		Name: o.Name, ReportHandled: true, Where: o.Where,
+	}
+	if !utf8.ValidString(o.Where) {
+		return nil, nil, fmt.Errorf("%w: the condition %.80q is not valid UTF-8", ErrInvalid, o.Where)
+	}
+	if err := position.CheckWhere(request); err != nil {
+		return nil, nil, invalid{err}
 	}
 	if o.From.resumes {
 		position.Resume(request)

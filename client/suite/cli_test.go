@@ -26,7 +26,7 @@ var cliErrors = []struct {
 	pattern *regexp.Regexp
 	kind    string
 }{
-	{regexp.MustCompile(`^exit status 2`), invalid},
+	{regexp.MustCompile(`^exit status 2|too much work`), invalid},
 	{regexp.MustCompile(`denied: `), denied},
 	{regexp.MustCompile(`--unchanged failed`), changed},
 	{regexp.MustCompile(`add --allow-gaps`), expired},
@@ -144,7 +144,8 @@ func (d *cliDriver) subscribe(o reading, report func(event)) event {
 		return event{Kind: unexpected, Text: err.Error()}
 	}
 	last := d.run(nil, func(o object) { report(o.delivery()) }, report, "subscribe", "--resume", file,
-		fmt.Sprint("--until-tip=", o.UntilTip), fmt.Sprint("--allow-gaps=", o.AllowGaps), "--", o.Filter)
+		fmt.Sprint("--until-tip=", o.UntilTip), fmt.Sprint("--allow-gaps=", o.AllowGaps), "--where", o.Where,
+		"--", o.Filter)
 	position, _ := os.ReadFile(file)
 	last.Position = strings.TrimSpace(string(position))
 	return last

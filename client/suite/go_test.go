@@ -97,6 +97,7 @@ func (d goDriver) subscribe(o reading, report func(event)) event {
 	}
 	options := client.SubscribeOptions{
 		Filters: []string{o.Filter}, UntilTip: o.UntilTip, OnWait: d.onWait, OnReplaced: onGap(replaced),
+		Where: o.Where,
 	}
 	if o.AllowGaps {
 		options.OnExpired = onGap(gap)

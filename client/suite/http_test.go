@@ -61,6 +61,7 @@ func parse(text []byte) (o object) {
 
 var kindOfCode = map[string]string{
 	"UNAUTHENTICATED": denied, "DENIED": denied, "EXPIRED": expired, "FENCED": fenced, "INVALID": invalid,
+	"TOO_COSTLY": invalid,
 	"NO_MESSAGE": noMessage, "NUMBER_GAP": numberGap, "NUMBER_REUSED": numberReused, "OTHER_CLUSTER": otherCluster,
 	"BEYOND_END": outOfRange, "POSITION_LOST": outOfRange, "QUOTA_EXCEEDED": overQuota, "CHANGED": changed,
 	"NO_GROUP": noGroup,
@@ -198,6 +199,9 @@ func (o reading) target() string {
 	q := url.Values{"filter": {o.Filter}, "allow_gaps": {fmt.Sprint(o.AllowGaps)}}
 	if o.Position != "" {
 		q.Set("position", o.Position)
+	}
+	if o.Where != "" {
+		q.Set("where", o.Where)
 	}
 	if o.UntilTip {
 		q.Set("until", "tip")

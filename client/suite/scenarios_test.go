@@ -29,6 +29,7 @@ var scenarios = []struct {
 	{name: "numbers", run: numbers},
 	{name: "conditions", run: conditions},
 	{name: "positions", run: positions},
+	{name: "search", run: search},
 	{name: "groups", run: groups},
 	{name: "revocation", run: revocation},
 	{name: "names", run: names, alone: true},

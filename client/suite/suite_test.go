@@ -60,8 +60,8 @@ type publishing struct {
 }
 
 type reading struct {
-	Filter, Position    string
-	UntilTip, AllowGaps bool
+	Filter, Where, Position string
+	UntilTip, AllowGaps     bool
 }
 
 type message struct {

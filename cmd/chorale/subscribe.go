@@ -20,6 +20,16 @@ import (
 	"github.com/spf13/cobra"
 )
 
+const whereHelp = `--where selects messages with a condition in CEL, which the node evaluates:
+
+  json.total > 100 && headers.type == "paid"    fields of a JSON payload, and headers
+  json.items.exists(i, i.sku == "A7")           any element of a list
+  payload.matches("(?i)timeout")                a regular expression; or contains, startsWith
+  levels[1] == "42" || topic.endsWith("/paid")  the topic
+
+A message doesn't match if it lacks a field that the condition needs. The node reads all messages
+of the filters to test them, so narrow the filters and the time first.`
+
 const subscribeLong = `Print the messages that match the filters, in order, and then wait for new ones. Use
 --until-tip to stop at the newest message.
 
@@ -36,6 +46,8 @@ const subscribeLong = `Print the messages that match the filters, in order, and 
   -AGE    this long ago: -90s, -2h, -3d
 
 --last N starts with the newest N matching messages instead, like tail.
+
+` + whereHelp + `
 
 --resume FILE continues where the last run stopped, so --from and --last only apply to the first
 run. The command saves its position in FILE every second and at exit. It always writes the
@@ -68,6 +80,7 @@ Output formats:
 
 const subscribeExample = `  chorale subscribe 'app/orders/**' --from -2h
   chorale subscribe 'app/prices/**' --from latest
+  chorale subscribe 'app/orders/**' --where 'json.total > 100' --until-tip
   chorale subscribe 'app/**' --last 10 --until-tip
   chorale subscribe 'app/**' 'web/*/errors' --from first --until-tip --output json
   chorale subscribe 'app/**' --resume app.position --until-tip >> app.log`
@@ -75,6 +88,7 @@ const subscribeExample = `  chorale subscribe 'app/orders/**' --from -2h
 type subscribeCmd struct {
 	cli.Connection
 	from       cli.From
+	where      string
 	added      []string
 	name       string
 	last       uint64
@@ -108,6 +122,7 @@ func newSubscribeCmd() *cobra.Command {
 	f := cmd.Flags()
 	f.Var(&s.from, "from", "start at first, latest, tip, SEQ, TIME or -AGE")
 	f.Uint64Var(&s.last, "last", 0, "start with the newest `N` matching messages")
+	f.StringVar(&s.where, "where", "", "print only the messages for which this `condition` is true")
 	s.AddStaleFlag(cmd)
 	f.BoolVar(&s.untilTip, "until-tip", false, "stop at the current end of the stream")
 	f.BoolVar(&s.allowGaps, "allow-gaps", false, "continue with a warning if messages have expired")
@@ -157,7 +172,7 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	}
 	options := client.SubscribeOptions{
 		Filters: filters, From: s.from.Start, UntilTip: s.untilTip, AllowStale: s.Stale, Compress: s.compress,
-		AddFilters: s.added, Name: s.name,
+		AddFilters: s.added, Name: s.name, Where: s.where,
 		OnWait:     func(w client.Wait) { bar.Close(); cli.Waiting(errs)(w) },
 		OnReplaced: printExpired(errs),
 	}
@@ -169,6 +184,9 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 		options.OnLive = func() { bar.Close(); s.printLive(cmd, sub.Position().Seq) }
 	}
 	sub, err := s.open(cmd.Context(), c, options)
+	if errors.Is(err, client.ErrInvalid) && strings.Contains(err.Error(), "condition") {
+		return cli.Usagef("--where: %w", err)
+	}
 	if err != nil {
 		return s.resume.advise(err)
 	}

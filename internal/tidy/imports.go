@@ -30,7 +30,7 @@ var layers = [][]string{
 	{"compactor/layout", "membership/voters"},
 	{"membership"},
 
-	{"node/failure", "node/mqtt/packet"},
+	{"node/failure", "node/where", "node/mqtt/packet"},
 	{"node/mqtt/names"},
 	{"node/budget", "node/compression", "node/consensus/raftlog/wal", "node/recovery", "node/repair"},
 	{"node/status"},
@@ -73,7 +73,7 @@ var bans = []struct {
 }{
 	{
 		in:      []string{"client"},
-		imports: append([]string{"internal/access", "internal/disk"}, server...),
+		imports: append([]string{"internal/access", "internal/disk", "cel.dev", "github.com/parquet-go"}, server...),
 		reason:  "the client stays light",
 	},
 	{

@@ -23,6 +23,7 @@ type Position struct {
 	// Filters is in canonical form. A short position has FiltersSum instead; see Short.
 	Filters    []string
 	FiltersSum string
+	WhereSum   string // a checksum of the search's condition, if there is one
 	Latest     uint64 // see api.Opened.LatestSeq
 	NotBefore  int64  // the start time in Unix nanoseconds, until a message is delivered
 	Epoch      uint64 // see api.SubscribeRequest.Epoch
@@ -182,6 +183,9 @@ func (p Position) String() string {
 	for _, s := range p.History.starts {
 		add("unread", s.Filter)
 	}
+	if p.WhereSum != "" {
+		add("where", p.WhereSum)
+	}
 	add("sum", checksum(text))
 	return string(text)
 }
@@ -209,6 +213,7 @@ func ParsePosition(whole string) (Position, error) {
 		Seq:        number(fields.Get("seq")),
 		Filters:    fields["filter"],
 		FiltersSum: fields.Get("filters"),
+		WhereSum:   fields.Get("where"),
 		Latest:     number(optional("latest")),
 		NotBefore:  notBefore,
 		Deletions:  number(optional("deletions")),

@@ -28,6 +28,7 @@ type Verifier struct {
 	from       int64  // messages before this time are verified, but not delivered
 	historyEnd uint64 // see History
 	strict     bool   // see StopAtGap
+	searches   bool   // the subscription has a condition, so the nodes may skip messages
 	topics     Topics
 	trimPoints *retention.TrimPoints // from all nodes so far
 	bounds     *retention.TrimPoints // like trimPoints, but for topics that keep only their last messages
@@ -50,6 +51,7 @@ func Open(
 		Cluster: o.ClusterId, Seq: o.AfterSeq, Filters: filters.Canonical(), Latest: o.GetLatestSeq(),
 		Epoch: firstFrame.Epoch, NotBefore: cmp.Or(q.GetFromTime(), resumeAt.NotBefore),
 		Spans: resumeAt.Spans, History: resumeAt.History, Deletions: firstFrame.DeletionCount,
+		WhereSum: whereSum(q),
 	}
 	if q.Start == nil || q.GetFromLast() > 0 {
 		p.History = History{
@@ -59,6 +61,7 @@ func Open(
 	}
 	v := New(filters.InSlot(SlotOf(q)), p.Seq, until)
 	v.live = o.GetLiveSeq()
+	v.searches = q.Where != ""
 	v.OnlyLatest(p.Latest)
 	if p.NotBefore != 0 {
 		v.StartAt(p.NotBefore)
@@ -136,7 +139,7 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 		return nil, 0, bad
 	}
 	records = f.RecordBytes()
-	last := v.scanned
+	last, skipped := v.scanned, skippedLinks{rest: f.Skipped}
 	for rest := records; len(rest) > 0; count++ {
 		r, tail, err := message.Split(rest)
 		if err == nil {
@@ -149,7 +152,10 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 			records = records[:len(records)-len(rest)]
 			break
 		}
-		if bad := v.message(r, last); bad != nil {
+		if bad := v.acceptSkipped(&skipped, r.Seq(), &last); bad != nil {
+			return nil, 0, bad
+		}
+		if bad := v.message(r.Link(), last); bad != nil {
 			return nil, 0, bad
 		}
 		if last, rest = r.Seq(), tail; r.Time() < v.from {
@@ -158,6 +164,9 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 		} else {
 			v.from = math.MinInt64 // deliver all later messages, even if the time is set back
 		}
+	}
+	if bad := v.acceptSkipped(&skipped, v.until, &last); bad != nil {
+		return nil, 0, bad
 	}
 	if f.ScannedSeq < last || f.ScannedSeq > f.TipSeq {
 		return nil, 0, found(0, "scanned up to %d, but seq %d was delivered and the tip is at %d",
@@ -196,17 +205,17 @@ func (v *Verifier) addTrimPoints(f *api.Frame) *Finding {
 	return nil
 }
 
-// message verifies one record, and requires r.Seq() > last. If the previous message in its topic comes after the
+// message verifies one message, and requires l.Seq > last. If the previous message in its topic comes after the
 // start of the subscription, that message must have been delivered or deleted.
-func (v *Verifier) message(r message.Record, last uint64) *Finding {
-	seq, prev := r.Seq(), r.Prev()
+func (v *Verifier) message(l message.Link, last uint64) *Finding {
+	seq, prev := l.Seq, l.Prev
 	if seq <= last {
 		return found(seq, "seq %d arrived after everything up to %d was delivered", seq, last)
 	}
-	t := v.topics.get(r.Topic())
+	t := v.topics.get(l.Topic)
 	switch {
 	case t == nil || t.name == "":
-		return found(seq, "seq %d belongs to topic id %d, which has no name", seq, r.Topic())
+		return found(seq, "seq %d belongs to topic id %d, which has no name", seq, l.Topic)
 	case !t.wanted:
 		return found(seq, "seq %d belongs to topic %s, which no filter matches", seq, t.name)
 	}

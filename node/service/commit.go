@@ -2,6 +2,7 @@ package service
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 
@@ -59,7 +60,9 @@ func (s *Session) commit(ctx context.Context, q *api.CommitRequest) (*api.Commit
 func (s *Session) checkPosition(ctx context.Context, text string) (verify.Position, error) {
 	p, err := parsePosition(text)
 	var cluster raftfsm.ClusterID
-	if err == nil {
+	if p.WhereSum != "" {
+		err = errors.New("the position belongs to a search, but a group can't have a condition: subscribe without it")
+	} else if err == nil {
 		err = cluster.UnmarshalText([]byte(p.Cluster))
 	}
 	if err != nil {

@@ -24,6 +24,8 @@ type metrics struct {
 	delivery      prometheus.Histogram
 	messages      prometheus.Counter
 	recordBytes   prometheus.Counter
+	skipped       prometheus.Counter
+	searchCost    prometheus.Counter
 	sentFileBytes prometheus.Counter
 	subscriptions atomic.Int64
 	groupMembers  atomic.Int64
@@ -65,6 +67,8 @@ func newMetrics(o Options) *metrics {
 				"Messages that are older than their subscription don't count."),
 		messages:      counter("delivered_messages_total", "Messages sent to subscribers."),
 		recordBytes:   counter("delivered_bytes_total", "Bytes of messages sent to subscribers."),
+		skipped:       counter("search_skipped_messages_total", "Messages that didn't match the condition of a search."),
+		searchCost:    counter("search_cost_bytes_total", "Work for the conditions of searches, as the quotas count it."),
 		sentFileBytes: counter("fetch_sent_bytes_total", "Bytes of data files sent to other nodes."),
 		recoveryWait: seconds("recovery_wait_seconds",
 			"Time that subscriptions wait before they read old messages. While messages are published, "+
@@ -77,7 +81,7 @@ func newMetrics(o Options) *metrics {
 		panics: counter("handler_panics_total", "Requests that failed because of a bug in this node. The log has details."),
 	}
 	m.registry.MustRegister(m.batches, m.batchBytes, m.ack, m.delivery, m.messages, m.recordBytes, m.sentFileBytes,
-		m.recoveryWait, m.shareWait, m.conditionWait, m.panics,
+		m.recoveryWait, m.shareWait, m.conditionWait, m.panics, m.skipped, m.searchCost,
 		m.anonymous, m.refused, collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{

@@ -25,6 +25,10 @@ func (s *Session) explain(ctx context.Context, q *api.SubscribeRequest, send fun
 	if q.WantsLatest() {
 		return fmt.Errorf("%w: explain can't estimate a read of the latest values: choose another start", replica.ErrInvalid)
 	}
+	if q.Where != "" {
+		return fmt.Errorf("%w: explain can't estimate a condition: leave it out to see what the search must read",
+			replica.ErrInvalid)
+	}
 	q.UntilTip = true
 	allowed, err := s.admitRead(ctx, q.Filters)
 	if err != nil {

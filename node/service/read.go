@@ -37,7 +37,12 @@ func (s *Session) read(ctx context.Context, q *api.ReadRequest, send func(*api.R
 
 func (s *Session) readInBatches(
 	ctx context.Context, q *api.ReadRequest, bytes int, send func(*api.ReadResponse) error,
-) error {
+) (err error) {
+	if q.Where != "" {
+		sparse := &sparseSender{out: send}
+		send = sparse.send
+		defer func() { err = cmp.Or(err, sparse.flush()) }()
+	}
 	request := q.Subscription()
 	request.MaxBatchBytes = uint32(bytes)
 	r := reader{text: q.Text, send: send, call: budget.From(ctx)}
@@ -47,7 +52,6 @@ func (s *Session) readInBatches(
 			return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 		}
 	}
-	var err error
 	if r.position, request.Filters, err = r.position.AddFilters(request.Filters, q.AddFilters); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
@@ -86,7 +90,7 @@ func (r *reader) resume(q *api.SubscribeRequest, position string) (err error) {
 	if len(q.Filters) == 0 {
 		q.Filters = r.position.Filters
 	}
-	return nil
+	return r.position.CheckWhere(q)
 }
 
 func parsePosition(text string) (verify.Position, error) {

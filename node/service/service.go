@@ -71,6 +71,7 @@ type core struct {
 	log        hclog.Logger
 	metrics    *metrics
 	recoveries *limiter
+	searches   *limiter // for compiling and testing conditions; use only its method queue
 	meter      quota.Meter
 	syncs      singleflight.Group // see syncPolicy
 	watching   sync.Mutex         // guards watches
@@ -101,6 +102,7 @@ func New(o Options) *Service {
 		console:    consoleState{browsing: newTurns()},
 		reading:    semaphore.NewWeighted(1),
 		previewing: newTurns(),
+		searches:   newLimiter(0, nil, nil),
 	}}
 	s.life, s.end = context.WithCancel(context.Background())
 	s.groups = s.newGroups()

@@ -61,6 +61,10 @@ func (s *Session) subscribe(ctx context.Context, q *api.SubscribeRequest, send f
 		session: s, allowed: allowed, out: send, limit: batchBytes(q.MaxBatchBytes), stallMillis: q.StallAfterMillis,
 	}
 	d.call = budget.From(ctx)
+	if d.search, err = s.openSearch(ctx, q, allowed); err != nil {
+		return err
+	}
+	defer d.search.close(d.call)
 	sub, err := s.openSubscription(ctx, q, allowed,
 		segments.Owner{Yield: func() { d.slot.yield() }, Queued: d.queued.Load})
 	if err != nil {
@@ -177,6 +181,7 @@ func (s *Session) opened(sub *subscription.Subscription) *api.Opened {
 type delivery struct {
 	session *Session
 	sub     *subscription.Subscription
+	search  *search // nil without a condition
 	allowed *allowance
 	out     func(*api.Frame) error
 	call    *budget.Call
@@ -209,7 +214,7 @@ func (d *delivery) run(ctx context.Context) error {
 	for {
 		d.call.Unreserve() // the last read may have found nothing to send
 		// Decide this before waiting: a live subscription falls behind while it sleeps through messages of other topics.
-		recovering := catchingUp(d.sub.Position(), d.end(), d.full) || d.sub.FindingValues()
+		recovering := catchingUp(d.position(), d.end(), d.full) || d.sub.FindingValues()
 		d.setRecovering(recovering)
 		d.progress.Begin(api.SubscriptionStatus_IDLE)
 		if err := d.await(ctx); err != nil {
@@ -237,7 +242,7 @@ func (d *delivery) run(ctx context.Context) error {
 			return err
 		}
 		d.progress.Begin(api.SubscriptionStatus_READING)
-		frame, count, err := d.read(ctx)
+		frame, count, err := d.next(ctx)
 		d.allowed.charge(d.sub.BytesExamined() - examined - prepaid)
 		d.progress.Begin(api.SubscriptionStatus_SENDING)
 		pause := spacing(len(frame.RecordBytes()), d.allowed.readRate())
@@ -271,6 +276,9 @@ func (d *delivery) setRecovering(now bool) {
 
 // await waits for messages, and regularly calls keepAlive.
 func (d *delivery) await(ctx context.Context) error {
+	if d.searching() {
+		return ctx.Err()
+	}
 	for {
 		untilDue, cancel := context.WithDeadline(ctx, d.due)
 		err := d.sub.Wait(untilDue)
@@ -292,7 +300,7 @@ func (d *delivery) keepAlive() error {
 	if err := d.session.readable(d.allowStale && d.sub.Until <= d.session.replica.State().End()); err != nil {
 		return err
 	}
-	d.progress.Sent(0, d.sub.Position())
+	d.progress.Sent(0, d.position())
 	before := d.progress.Begin(api.SubscriptionStatus_SENDING)
 	defer d.progress.Begin(before)
 	return d.sendProgress()
@@ -343,6 +351,9 @@ func (d *delivery) read(ctx context.Context) (*api.Frame, int, error) {
 // deliver sends a frame. It skips a frame without messages, unless the client needs a position update or must be told
 // about deleted messages.
 func (d *delivery) deliver(frame *api.Frame, count int, last bool) error {
+	if count == 0 && len(frame.Skipped) > 0 {
+		return d.send(frame)
+	}
 	if count == 0 {
 		live := d.sent < d.sub.Live && frame.ScannedSeq >= d.sub.Live
 		if time.Now().Before(d.due) && len(d.trimPoints)+len(d.deleted)+len(d.forgotten) == 0 && !live &&
@@ -363,7 +374,7 @@ func (d *delivery) deliver(frame *api.Frame, count int, last bool) error {
 
 // sendProgress sends the position without messages.
 func (d *delivery) sendProgress() error {
-	return d.send(&api.Frame{ScannedSeq: d.sub.Position(), TipSeq: d.session.replica.State().End()})
+	return d.send(&api.Frame{ScannedSeq: d.position(), TipSeq: d.session.replica.State().End()})
 }
 
 func (d *delivery) send(frame *api.Frame) error {
@@ -421,7 +432,7 @@ func (d *delivery) addTopics(frame *api.Frame) error {
 			return err
 		}
 	}
-	return nil
+	return d.addSkippedNames(frame, &room)
 }
 
 // prefetchNames warms the CPU cache with the topic names that the client doesn't know yet. Among a million topics, each

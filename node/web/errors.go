@@ -25,6 +25,7 @@ type problem struct {
 	Number     *uint64 `json:"number,omitempty"`
 	NextNumber *uint64 `json:"next_number,omitempty"`
 	Limit      *uint64 `json:"limit,omitempty"`
+	Seq        *uint64 `json:"seq,omitempty"`
 	Retry      bool    `json:"retry,omitempty"`
 	RetryAfter float64 `json:"retry_after,omitempty"` // seconds
 	// These fields describe the gap of the code EXPIRED.
@@ -74,6 +75,7 @@ func toProblem(err error) *problem {
 	p.Message = strings.TrimPrefix(e.Message, "invalid: ") // without e.Advice, which has addresses for gRPC
 	p.LastSeq = detail(e, "end")
 	p.Limit = detail(e, "limit")
+	p.Seq = detail(e, "seq")
 	p.Number, p.NextNumber = detail(e, "number"), detail(e, "next_number")
 	if millis := detail(e, api.RetryAfterKey); millis != nil {
 		p.RetryAfter = (time.Duration(*millis) * time.Millisecond).Seconds()

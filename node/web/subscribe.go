@@ -112,7 +112,7 @@ func acceptsGzip(values []string) bool {
 func (x *exchange) readRequest() (q *api.ReadRequest, err error) {
 	q = &api.ReadRequest{
 		Filters: x.query["filter"], ClusterId: x.query.Get("cluster"), UntilTip: x.query.Get("until") == "tip", Text: true,
-		AddFilters: x.query["add_filter"], Name: x.query.Get("name"),
+		AddFilters: x.query["add_filter"], Name: x.query.Get("name"), Where: x.query.Get("where"),
 	}
 	if q.UntilSeq, err = x.number("until", 1, unlimited); err != nil && !q.UntilTip {
 		return nil, invalid("until = %.40q: want tip or a seq from 1", x.query.Get("until"))

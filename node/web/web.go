@@ -58,7 +58,7 @@ var routes = []route{
 	{"GET", "/v1/messages", []string{
 		"filter", "from", "after", "last", "until", "cluster", "stale", "trim_version", "epoch", "limit", "wait",
 		"compress", "position", "allow_gaps", "report_live", "add_filter", "name", "report_handled", "lastEventId",
-		"slot", "slots", "key_levels",
+		"slot", "slots", "key_levels", "where",
 	}, (*exchange).subscribe},
 	{"POST", "/v1/handled/{id}", []string{"seq"}, (*exchange).reportHandled},
 	{"GET", "/v1/latest/{topic}", []string{"stale"}, (*exchange).latest},

@@ -28,6 +28,7 @@ _NO_WAIT = Wait(0)  # lets other tasks run
 class SubscribeOptions:
     """The keyword arguments of `subscribe`, except for the start."""
 
+    where: str = ""
     name: str = ""
     add_filters: Sequence[str] = ()
     until_tip: bool = False
@@ -74,7 +75,7 @@ class Source:
             "stale": options.allow_stale,
             "compress": options.compress,
         }
-        self._slot = options.slot
+        self._slot, self._where = options.slot, options.where
         self._stale_end = False  # a node without a leader has chosen the end
 
     @property
@@ -98,6 +99,8 @@ class Source:
         query = [("filter", f) for f in self.filters] + [start, *self._slot]
         query += [(name, "true") for name, wanted in self._flags.items() if wanted]
         query += [("add_filter", f) for f in self._added]
+        if self._where:
+            query.append(("where", self._where))
         if self._name:
             query.append(("name", self._name))
         if self.until_tip:
@@ -192,6 +195,10 @@ def parse_event(line: bytearray) -> dict[str, Any]:
 
 
 def _error(event: dict[str, Any]) -> Exception:
+    if event["code"] == "TOO_COSTLY":  # every node would fail at the same message
+        costly = errors.InvalidError(event["message"])
+        costly.code = "TOO_COSTLY"
+        return costly
     if event["code"] != "EXPIRED":
         return Broken(event["message"])  # fail over; a final error recurs on the next node
     gap = decode_gap(event)

@@ -156,6 +156,7 @@ class Client:
         self,
         *filters: str,
         start: Start = first(),
+        where: str = "",
         name: str = "",
         add_filters: Sequence[str] = (),
         until_tip: bool = False,
@@ -166,6 +167,9 @@ class Client:
         compress: bool = False,
     ) -> Subscription:
         """Subscribe to filters such as a/b, a/b/** or a/*/c, and wait until a node has accepted.
+
+        `where` selects the messages for which a condition in CEL is true, such as
+        `json.total > 100`. The node evaluates it. `resume` needs the same text.
 
         `name` identifies the subscription in the console. The lag shown there counts a message as
         handled once you ask for the next one.
@@ -190,6 +194,7 @@ class Client:
         `compress` makes nodes compress the messages with gzip. Use it on slow links.
         """
         options = _subscribe.SubscribeOptions(
+            where=where,
             name=name,
             add_filters=add_filters,
             until_tip=until_tip,

@@ -86,6 +86,7 @@ async def subscribe(call):
         client.subscribe(
             text(call["Topic"]),
             start=chorale.resume(o["Position"]) if o["Position"] else chorale.first(),
+            where=o["Where"],
             until_tip=o["UntilTip"],
             on_expired=on_expired if o["AllowGaps"] else None,
         )

@@ -1,0 +1,221 @@
+package service
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/node/budget"
+	"chorale/node/replica"
+	"chorale/node/where"
+)
+
+const (
+	// searchTurnCost is the work after which a search sends what it has found, pays its quota, and lets other teams
+	// search. It is in bytes examined, and takes about 10 ms. A turn always finishes its message; see where.MaxCost.
+	searchTurnCost = 4 << 20
+	// searchProgressInterval is how often Read reports the progress of a search that finds nothing.
+	searchProgressInterval = 200 * time.Millisecond
+	// compileCost is what a condition costs its team in advance, for each byte of its text.
+	compileCost = 5 * time.Microsecond
+)
+
+// search applies the condition of a subscription to the records that it has read.
+type search struct {
+	condition *where.Condition
+	// pending has the records that were read, but not yet tested. It is a part of the buffer.
+	pending []byte
+	buffer  *[]byte
+	readErr error // of the read that returned the pending records
+}
+
+// openSearch compiles the condition of a request. It returns nil if there is none. Close the search after use.
+func (s *Session) openSearch(ctx context.Context, q *api.SubscribeRequest, allowed *allowance) (*search, error) {
+	if q.Where == "" {
+		return nil, nil
+	}
+	if q.GetFromLast() > 0 {
+		return nil, fmt.Errorf("%w: a condition can't be combined with the last N messages: "+
+			"read backward with a limit, or start at a time", replica.ErrInvalid)
+	}
+	if err := awaitWork(ctx, time.Duration(min(len(q.Where), where.MaxBytes))*compileCost); err != nil {
+		return nil, err
+	}
+	var endTurn func()
+	if err := awaitBudget(ctx, func(held context.Context) (err error) {
+		endTurn, err = s.searches.queue(held, allowed.team(), false)
+		return err
+	}); endTurn == nil {
+		return nil, err
+	}
+	defer endTurn()
+	condition, err := where.Compile(q.Where)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+	allowed.charge(condition.Bytes())
+	return &search{condition: condition}, budget.From(ctx).Hold(condition.Bytes())
+}
+
+// close releases the memory of a search, which may be nil.
+func (x *search) close(call *budget.Call) {
+	if x != nil {
+		x.dropRecords(call)
+		call.Release(x.condition.Bytes())
+	}
+}
+
+func (x *search) dropRecords(call *budget.Call) {
+	if x.buffer != nil {
+		call.Release(int64(cap(*x.buffer)))
+		api.Buffers.Put(x.buffer)
+	}
+	x.buffer, x.pending = nil, nil
+}
+
+// searching reports whether records wait for their test. Until then, the subscription must not read on, because that
+// could change the names of their topics.
+func (d *delivery) searching() bool { return d.search != nil && len(d.search.pending) > 0 }
+
+// position returns the seq up to which the subscription has read and tested the messages.
+func (d *delivery) position() uint64 {
+	if d.searching() {
+		return message.Record(d.search.pending).Seq() - 1
+	}
+	return d.sub.Position()
+}
+
+// next returns the next frame, and the number of its messages.
+func (d *delivery) next(ctx context.Context) (*api.Frame, int, error) {
+	x := d.search
+	if x == nil {
+		return d.read(ctx)
+	}
+	if !d.searching() {
+		frame, count, err := d.read(ctx)
+		if count == 0 {
+			return frame, 0, err
+		}
+		x.buffer = api.Buffers.Get(len(frame.RecordBytes()))
+		x.pending, x.readErr = append((*x.buffer)[:0], frame.RecordBytes()...), err
+		frame.Release()
+		if err := d.call.Hold(int64(cap(*x.buffer))); err != nil {
+			return new(api.Frame), 0, err
+		}
+	}
+	endTurn, err := d.awaitTurn(ctx)
+	if err != nil {
+		return new(api.Frame), 0, err
+	}
+	defer endTurn()
+	frame, count, err := d.test()
+	if !d.searching() {
+		x.dropRecords(d.call)
+		err = x.readErr
+	}
+	frame.ScannedSeq, frame.TipSeq = d.position(), d.session.replica.State().End()
+	return frame, count, err
+}
+
+// awaitTurn waits until a processor is free for the search. Teams take turns.
+func (d *delivery) awaitTurn(ctx context.Context) (endTurn func(), err error) {
+	before := d.progress.Begin(api.SubscriptionStatus_QUEUED)
+	defer d.progress.Begin(before)
+	for {
+		wait, cancel := context.WithTimeout(ctx, progressInterval)
+		endTurn, err = d.session.searches.queue(wait, d.allowed.team(), false)
+		cancel()
+		if err == nil || ctx.Err() != nil {
+			return endTurn, err
+		}
+		if err := d.keepAlive(); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// test applies the condition to the pending records for one turn, and charges the quotas. It returns a frame with the
+// records that match and the links of the others. After an error, the record that has caused it is still pending.
+func (d *delivery) test() (frame *api.Frame, count int, err error) {
+	x, topics := d.search, d.sub.Topics()
+	frame = new(api.Frame)
+	found := x.pending[:0] // overwrites the records that were tested
+	var spent, skipped int64
+	var lastSkipped uint64
+	for r := range message.Records(x.pending) {
+		matches, cost := true, int64(0) // deliver a damaged record, so that the client notices it
+		if r.Check() == nil {
+			matches, cost, err = x.condition.Match(topics.Name(r.Topic()), r)
+		}
+		spent += cost
+		if err != nil {
+			err = tooCostly(r.Seq(), err)
+			break
+		}
+		x.pending = x.pending[message.Stride(len(r)):]
+		if matches {
+			found = message.AppendPadded(found, r)
+			count++
+		} else {
+			frame.Skipped, lastSkipped = message.AppendLink(frame.Skipped, lastSkipped, r.Link()), r.Seq()
+			skipped++
+		}
+		if spent >= searchTurnCost {
+			break
+		}
+	}
+	buffer := api.Buffers.Get(len(found))
+	copy(*buffer, found)
+	frame.SetRecords(buffer)
+	d.allowed.charge(spent)
+	d.session.metrics.searchCost.Add(float64(spent))
+	d.session.metrics.skipped.Add(float64(skipped))
+	return frame, count, err
+}
+
+func tooCostly(seq uint64, err error) error {
+	text := fmt.Sprintf("seq %d: %v: use fewer loops and shorter patterns, or test size(payload) first", seq, err)
+	return newError(Invalid, api.ReasonTooCostly, text, map[string]string{"seq": fmt.Sprint(seq)})
+}
+
+// addSkippedNames adds the names of the topics whose messages a search has skipped.
+func (d *delivery) addSkippedNames(frame *api.Frame, room *int) (err error) {
+	var l message.Link
+	for rest := frame.Skipped; len(rest) > 0 && err == nil; {
+		if l, rest, err = message.SplitLink(rest, l.Seq); err == nil {
+			err = d.addName(frame, room, l.Topic, 0)
+		}
+	}
+	return err
+}
+
+// sparseSender passes on the responses of a Read with a condition. Of those that only report progress, it sends a few
+// per second. Otherwise each message that doesn't match could cause a response.
+type sparseSender struct {
+	out  func(*api.ReadResponse) error
+	last *api.ReadResponse // has Stale and Throttled of the last response that was sent
+	due  time.Time
+	held *api.ReadResponse
+}
+
+func (s *sparseSender) send(r *api.ReadResponse) error {
+	news := s.last == nil || r.Live || len(r.Messages)+len(r.Trimmed)+len(r.Expired) > 0 ||
+		r.Stale != s.last.Stale || r.Throttled != s.last.Throttled
+	if s.held = r; !news && time.Now().Before(s.due) {
+		return nil
+	}
+	return s.flush()
+}
+
+// flush sends the response that was held back, if there is one.
+func (s *sparseSender) flush() error {
+	r := s.held
+	if r == nil {
+		return nil
+	}
+	s.held, s.last = nil, &api.ReadResponse{Stale: r.Stale, Throttled: r.Throttled}
+	s.due = time.Now().Add(searchProgressInterval)
+	return s.out(r)
+}

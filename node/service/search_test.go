@@ -1,0 +1,196 @@
+package service
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/node/replica"
+	"chorale/node/service/quota"
+
+	"pgregory.net/rapid"
+)
+
+// order is a message of the model.
+type order struct {
+	seq         uint64
+	topic, kind string
+	total       int // below 0 if the payload isn't JSON
+	deleted     bool
+}
+
+// searches are conditions, and what they mean.
+var searches = []struct {
+	where   string
+	matches func(order) bool
+}{
+	{`json.total > 90`, func(o order) bool { return o.total > 90 }},
+	{`json.total != 5 && headers.kind == "paid"`, func(o order) bool {
+		return o.total >= 0 && o.total != 5 && o.kind == "paid"
+	}},
+	{`levels[1] == "1" || !has(headers.kind)`, func(o order) bool { return o.topic[2] == '1' || o.kind == "" }},
+	{`false`, func(order) bool { return false }},
+	// This one costs so much that a batch needs several turns.
+	{`!payload.matches("^y{900}") && seq % 3 == 0`, func(o order) bool { return o.seq%3 == 0 }},
+}
+
+// publishOrders stores a random stream, most of it in files, and lets retention delete parts of it.
+func publishOrders(t *testing.T, r *rig) []order {
+	seed := rand.Uint64()
+	t.Log("seed of the stream:", seed)
+	random := rand.New(rand.NewPCG(seed, 0))
+	var orders []order
+	for range 20 {
+		var b message.Builder
+		for range 40 {
+			o := order{
+				seq:   uint64(len(orders) + 1),
+				topic: fmt.Sprintf("%c/%d", "abc"[random.IntN(3)], random.IntN(4)),
+				kind:  []string{"", "new", "paid"}[random.IntN(3)],
+				total: random.IntN(120) - 20,
+			}
+			draft := message.Draft{Payload: []byte(strings.Repeat("x", random.IntN(3000)))}
+			if o.total >= 0 {
+				draft.Payload = fmt.Appendf(nil, `{"note": "%s", "total": %d}`, draft.Payload, o.total)
+			}
+			if o.kind != "" {
+				draft.Headers = []message.Header{{Key: "kind", Value: []byte(o.kind)}}
+			}
+			b.Add(0, message.Entry{Topic: o.topic, Draft: draft})
+			orders = append(orders, o)
+		}
+		r.outcomes(r.root, b.Encode(nil, message.ProducerID{}))
+	}
+	for _, p := range []*api.RetentionPolicy{{Filter: "a/**", KeepLast: 20}, {Filter: "b/**", MaxBytes: 200 << 10}} {
+		must(SetRetention.Do(t.Context(), r.root, &api.SetRetentionRequest{Policy: p}))
+	}
+	r.Until("retention has deleted messages", func() bool {
+		topics := must(r.Catalog().Topics("a/**", "b/**"))
+		return !slices.ContainsFunc(topics, func(s replica.Topic) bool { return s.TrimPoint == 0 })
+	})
+	for _, s := range must(r.Catalog().Topics("**")) {
+		for i, o := range orders {
+			orders[i].deleted = o.deleted || o.topic == s.Name && o.seq < s.TrimPoint
+		}
+	}
+	return orders
+}
+
+// readAll returns the messages of a read, and its gaps in a fixed order.
+func (r *rig) readAll(q *api.ReadRequest) (messages []*api.Delivery, gaps []string, end uint64, err error) {
+	err = Read.Do(r.t.Context(), r.root, q, func(response *api.ReadResponse) error {
+		messages, end = append(messages, response.Messages...), response.ScannedSeq
+		for _, g := range response.Expired {
+			gaps = append(gaps, fmt.Sprint(g.Topic, g.After, g.Last, g.Replaced))
+		}
+		return nil
+	})
+	slices.Sort(gaps)
+	return messages, gaps, end, err
+}
+
+func seqsOf(messages []*api.Delivery) (seqs []uint64) {
+	for _, m := range messages {
+		seqs = append(seqs, m.Seq)
+	}
+	return seqs
+}
+
+// TestSearchModel compares searches with a list of all messages. A search must also report the same gaps as a read
+// without its condition, and continue from each of its positions.
+func TestSearchModel(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	orders := publishOrders(t, r)
+	rapid.Check(t, func(t *rapid.T) {
+		search := rapid.SampledFrom(searches).Draw(t, "search")
+		filters := rapid.SampledFrom([][]string{{"**"}, {"a/**"}, {"*/1", "b/2"}, {"c/3"}}).Draw(t, "filters")
+		after := rapid.Uint64Max(uint64(len(orders))).Draw(t, "after")
+		q := &api.ReadRequest{
+			Filters: filters, Start: &api.ReadRequest_AfterSeq{AfterSeq: after}, UntilTip: true, AllowGaps: true,
+		}
+		latest := rapid.IntRange(0, 4).Draw(t, "latest") == 4
+		if latest {
+			q.Start, after = &api.ReadRequest_FromLatest{FromLatest: true}, 0
+		}
+		var want []uint64
+		selected := must(topic.ParseFilters(filters...))
+		for i, o := range orders {
+			replaced := latest && slices.ContainsFunc(orders[i+1:], func(later order) bool { return later.topic == o.topic })
+			if o.seq > after && !o.deleted && !replaced && selected.Match(o.topic) && search.matches(o) {
+				want = append(want, o.seq)
+			}
+		}
+		_, wantGaps, wantEnd, _ := r.readAll(q)
+		q.Where = search.where
+		got, gaps, end, err := r.readAll(q)
+		if err != nil || !slices.Equal(seqsOf(got), want) || !slices.Equal(gaps, wantGaps) || end != wantEnd {
+			t.Fatalf("got %v\nwith the gaps %v up to %d: %v\nwant %v\nwith the gaps %v up to %d",
+				seqsOf(got), gaps, end, err, want, wantGaps, wantEnd)
+		}
+		if len(got) == 0 {
+			return
+		}
+		i := rapid.IntRange(0, len(got)-1).Draw(t, "resume")
+		q.Start = &api.ReadRequest_Position{Position: got[i].Position}
+		if rest, _, _, err := r.readAll(q); err != nil || !slices.Equal(seqsOf(rest), want[i+1:]) {
+			t.Fatalf("after seq %d: got %v and %v, want %v", got[i].Seq, seqsOf(rest), err, want[i+1:])
+		}
+	})
+}
+
+// TestSearchCost checks that the work counts against the quota, and that a message that takes too much isn't skipped.
+func TestSearchCost(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	r.Publish(strings.Repeat("x", 50_000), "a/1")
+	r.Publish(strings.Repeat("x", 100_000), "a/2")
+	const costly = `payload.matches("^y{900}")` // 45 million for the first message
+
+	_, _, end, err := r.readAll(&api.ReadRequest{Filters: []string{"a/**"}, Where: costly})
+	e, _ := errors.AsType[*Error](err)
+	if e == nil || e.Reason != api.ReasonTooCostly || e.Details["seq"] != "2" || end != 1 {
+		t.Errorf("the search has ended at seq %d with %v", end, err)
+	}
+
+	const rate = 200_000
+	for name, where := range map[string]string{"cheap": `size(topic) == 0`, "costly": costly} {
+		caller := r.token(r.root, name, adminOf("a/**"))
+		must(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: name, ReadBytesPerSecond: rate}))
+		stream := open(r, Subscribe, caller, &api.SubscribeRequest{Filters: []string{"a/1"}, Where: where})
+		for len(must(stream.Recv()).Skipped) == 0 {
+		}
+		limit := access.Limit{Scope: access.Scope{Token: name}, Quota: access.Quota{ReadBytes: rate}}
+		err := r.service.meter.Take(t.Context(), 0, []quota.Cost{{Limit: limit, Rate: quota.ReadBytes}})
+		debt, _ := errors.AsType[*quota.Throttled](err)
+		if long := debt != nil && debt.RetryAfter.Minutes() > 1; long != (name == "costly") {
+			t.Errorf("after the %s search: got %v", name, err)
+		}
+	}
+}
+
+func TestSearchRefusals(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	all := []string{"**"}
+	last := &api.SubscribeRequest{Filters: all, Where: "true", Start: &api.SubscribeRequest_FromLast{FromLast: 1}}
+	_, position := r.root.checkPosition(t.Context(),
+		must(open(r, Read, r.root, &api.ReadRequest{Filters: all, Where: "true"}).Recv()).Position)
+	for want, err := range map[string]error{
+		"read backward": finalError(open(r, Subscribe, r.root, last)),
+		"column 1":      finalError(open(r, Subscribe, r.root, &api.SubscribeRequest{Filters: all, Where: "x"})),
+		"explain can't": finalError(open(r, Explain, r.root, &api.SubscribeRequest{Filters: all, Where: "true"})),
+		"a group can't": position,
+	} {
+		if !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}

@@ -1,0 +1,160 @@
+package where
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"regexp/syntax"
+	"slices"
+
+	"cel.dev/cel-go/common"
+	"cel.dev/cel-go/common/ast"
+	"cel.dev/cel-go/common/operators"
+	"cel.dev/cel-go/common/overloads"
+	"cel.dev/cel-go/common/types"
+)
+
+// These limits apply to all regular expressions of a condition together.
+const (
+	maxPatternBytes = 512
+	maxInstructions = 1000
+	maxRunes        = 20_000 // in the character classes of all instructions
+)
+
+// shape is what checkShape has learned about a condition.
+type shape struct {
+	nodes                             int
+	patterns                          map[string]pattern
+	patternBytes, instructions, runes int
+}
+
+// pattern is a compiled regular expression. Matching visits each instruction at most once per byte.
+type pattern struct {
+	*regexp.Regexp
+	instructions int
+}
+
+// bytes estimates the memory of the compiled condition.
+func (s *shape) bytes() int64 { return int64(8<<10 + 512*s.nodes + 256*s.instructions + 16*s.runes) }
+
+func errorAt(place common.Location, format string, args ...any) error {
+	text := fmt.Sprintf(format, args...)
+	switch {
+	case place.Line() > 1:
+		return fmt.Errorf("line %d, column %d of the condition: %s", place.Line(), place.Column()+1, text)
+	case place.Line() == 1 && place.Column() >= 0:
+		return fmt.Errorf("column %d of the condition: %s", place.Column()+1, text)
+	}
+	return fmt.Errorf("the condition is invalid: %s", text)
+}
+
+// walk calls check for each node of the tree, and returns the first error with its place.
+func walk(tree *ast.AST, check func(ast.Expr) error) (err error) {
+	ast.PreOrderVisit(tree.Expr(), ast.NewExprVisitor(func(e ast.Expr) {
+		if err != nil {
+			return
+		}
+		if bad := check(e); bad != nil {
+			err = errorAt(tree.SourceInfo().GetStartLocation(e.ID()), "%v", bad)
+		}
+	}))
+	return err
+}
+
+// checkShape refuses the expressions whose cost the meter can't bound. A list that contains the same value twice can
+// double the work of a comparison, and of the type checker, with each level of nesting.
+func checkShape(tree *ast.AST) (*shape, error) {
+	s := &shape{patterns: map[string]pattern{}}
+	return s, walk(tree, func(e ast.Expr) error {
+		if s.nodes++; s.nodes > maxNodes {
+			return fmt.Errorf("there are more than %d operators and operands: use a shorter condition", maxNodes)
+		}
+		switch e.Kind() {
+		case ast.MapKind, ast.StructKind:
+			return errors.New("a condition can't build a map or an object: compare the fields one by one")
+		case ast.ListKind:
+			if slices.ContainsFunc(e.AsList().Elements(), func(e ast.Expr) bool { return e.Kind() != ast.LiteralKind }) {
+				return errors.New("a list can only contain constants: join several comparisons with ||")
+			}
+		case ast.CallKind:
+			if call := e.AsCall(); call.FunctionName() == overloads.Matches && len(call.Args()) > 0 {
+				return s.addPattern(call.Args()[len(call.Args())-1])
+			}
+		}
+		return nil
+	})
+}
+
+// addPattern compiles the argument of a call of "matches".
+func (s *shape) addPattern(e ast.Expr) error {
+	literal, ok := e.AsLiteral().(types.String)
+	if !ok {
+		return errors.New("the pattern of matches must be a constant string")
+	}
+	text := string(literal)
+	tooLarge := errors.New("the regular expressions are too large: use shorter ones, and lower counts in {}")
+	if s.patternBytes += len(text); s.patternBytes > maxPatternBytes {
+		return tooLarge
+	}
+	tree, err := syntax.Parse(text, syntax.Perl)
+	if err != nil {
+		return err
+	}
+	if expandedSize(tree) > maxInstructions { // don't even compile it
+		return tooLarge
+	}
+	program, err := syntax.Compile(tree.Simplify())
+	if err != nil {
+		return err
+	}
+	s.instructions += len(program.Inst)
+	for _, instruction := range program.Inst {
+		s.runes += len(instruction.Rune)
+	}
+	if s.instructions > maxInstructions || s.runes > maxRunes {
+		return tooLarge
+	}
+	compiled, err := regexp.Compile(text)
+	s.patterns[text] = pattern{compiled, len(program.Inst)}
+	return err
+}
+
+// expandedSize counts the characters and classes of a regular expression, with all repetitions written out.
+func expandedSize(r *syntax.Regexp) int {
+	size := 0
+	if r.Op == syntax.OpLiteral {
+		size = len(r.Rune)
+	}
+	for _, sub := range r.Sub {
+		size += expandedSize(sub)
+	}
+	if r.Op == syntax.OpRepeat {
+		size *= max(r.Min, r.Max)
+	}
+	return max(size, 1)
+}
+
+var arithmetic = []string{operators.Add, operators.Subtract, operators.Multiply, operators.Divide, operators.Modulo}
+
+// checkTypes refuses conditions that CEL accepts, but that would fail for every message and so match nothing.
+func checkTypes(tree *ast.AST) error {
+	kind := func(e ast.Expr) types.Kind { return tree.GetType(e.ID()).Kind() }
+	if k := kind(tree.Expr()); k != types.BoolKind && k != types.DynKind {
+		return fmt.Errorf("the condition has the type %s, but must be true or false. "+
+			`To search for a text, use payload.contains("text")`, tree.GetType(tree.Expr().ID()))
+	}
+	return walk(tree, func(e ast.Expr) error {
+		if e.Kind() != ast.CallKind || !slices.Contains(arithmetic, e.AsCall().FunctionName()) {
+			return nil
+		}
+		operands := []types.Kind{kind(e.AsCall().Args()[0]), kind(e.AsCall().Args()[1])}
+		switch {
+		case slices.Contains(operands, types.ListKind):
+			return errors.New("a condition can't join lists: test each of them")
+		case slices.Contains(operands, types.DynKind) && slices.Contains(operands, types.IntKind):
+			return errors.New("a JSON number is a double, and arithmetic can't mix it with an int: " +
+				"write 2.0 instead of 2, or int(json.n)")
+		}
+		return nil
+	})
+}

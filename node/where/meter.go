@@ -1,0 +1,90 @@
+package where
+
+import (
+	"strings"
+
+	"cel.dev/cel-go/common/operators"
+	"cel.dev/cel-go/common/overloads"
+	"cel.dev/cel-go/common/types"
+	"cel.dev/cel-go/common/types/ref"
+	"cel.dev/cel-go/common/types/traits"
+	"cel.dev/cel-go/interpreter"
+)
+
+// The prices of work, in bytes examined. Each unit takes a few nanoseconds; see BenchmarkCostliest.
+const (
+	stepCost     = 32       // a node of the syntax tree, or an element of a list or a map
+	allocateCost = 4        // a byte of new memory, so a message can take at most MaxCost / 4 and one more value
+	zoneCost     = 16 << 10 // loading a time zone
+)
+
+// meter adds up the cost of one evaluation, and aborts it at MaxCost.
+//
+// CEL has a cost model of its own, but it doesn't bound the work. It charges 1 for a call whose types are only known at
+// run time, such as json.a + json.b, and it charges for a regular expression after running it.
+type meter struct {
+	pass  int64 // the cost of visiting each node of the syntax tree once
+	spent int64
+}
+
+func (m *meter) spend(cost int64) {
+	if m.spent += cost; m.spent > MaxCost {
+		panic(interpreter.EvalCancelledError{Cause: interpreter.CostLimitExceeded}) // Program.Eval recovers
+	}
+}
+
+// CallCost implements cost.ActualCostEstimator. CEL calls it after each function and operator. No function takes more
+// than linear time in its arguments, except for "matches".
+func (m *meter) CallCost(function, _ string, args []ref.Val, result ref.Val) *uint64 {
+	switch {
+	case function == operators.NotStrictlyFalse: // once in each iteration of "all" and "exists"
+		m.spend(m.pass)
+	case function == operators.Add && result.Type() == types.ListType: // hidden from checkTypes by dyn()
+		m.spend(MaxCost)
+	case strings.HasPrefix(function, "get") && len(args) == 2:
+		m.spend(zoneCost)
+	}
+	for _, arg := range args {
+		m.spend(sizeOf(arg))
+	}
+	if t := result.Type(); t == types.StringType || t == types.BytesType {
+		m.spend(allocateCost * sizeOf(result))
+	} else if t == types.ErrType && len(args) > 0 { // the error may quote its argument
+		m.spend(allocateCost * sizeOf(args[0]))
+	}
+	return &noCost
+}
+
+// noCost keeps CEL from computing a cost of its own.
+var noCost uint64
+
+// sizeOf returns the cost of reading a value once.
+func sizeOf(v ref.Val) int64 {
+	switch v := v.(type) {
+	case types.String:
+		return int64(len(v))
+	case types.Bytes:
+		return int64(len(v))
+	case *object, *array:
+		return 0 // they charge for what is read
+	case traits.Sizer:
+		return stepCost * int64(v.Size().(types.Int))
+	}
+	return 0
+}
+
+// matcher replaces the function "matches" with one that pays for its worst case in advance.
+func (m *meter) matcher(patterns map[string]pattern) *interpreter.RegexOptimization {
+	replace := func(call interpreter.InterpretableCall, text string) (interpreter.InterpretableCall, error) {
+		p := patterns[text]
+		return interpreter.NewCall(call.ID(), call.Function(), call.OverloadID(), call.Args(), func(args ...ref.Val) ref.Val {
+			subject, ok := args[0].(types.String)
+			if !ok {
+				return types.NoSuchOverloadErr()
+			}
+			m.spend(int64(len(subject)+1) * int64(p.instructions))
+			return types.Bool(p.MatchString(string(subject)))
+		}), nil
+	}
+	return &interpreter.RegexOptimization{Function: overloads.Matches, RegexIndex: 1, Factory: replace}
+}

@@ -1,0 +1,193 @@
+// Package where evaluates the condition of a search: an expression in CEL, the Common Expression Language, that selects
+// messages by their topic, headers and payload.
+//
+// Any subscriber can send a condition, so the package bounds what one costs. The unit of cost is a byte examined, as in
+// the quota for reads. See DESIGN.md.
+package where
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+	"unsafe"
+
+	"chorale/internal/message"
+
+	"cel.dev/cel-go/cel"
+	"cel.dev/cel-go/common/types"
+	"cel.dev/cel-go/common/types/ref"
+	"cel.dev/cel-go/common/types/traits"
+	"cel.dev/cel-go/interpreter"
+)
+
+const (
+	// MaxBytes limits the text of a condition.
+	MaxBytes = 4096
+	// MaxCost limits the cost of a condition for one message, in bytes examined.
+	MaxCost = 64 << 20
+
+	maxNodes = 1000 // of the syntax tree
+	maxDepth = 32   // of the parser's recursion
+)
+
+// ErrTooCostly means that a condition has exceeded MaxCost, so it is unknown whether the message matches.
+var ErrTooCostly = errors.New("the condition takes too much work for this message")
+
+// environment declares what a condition can use. It lacks the macros that build lists.
+var environment = sync.OnceValue(func() *cel.Env {
+	env, err := cel.NewEnv(
+		cel.Variable("topic", cel.StringType),
+		cel.Variable("levels", cel.ListType(cel.StringType)),
+		cel.Variable("headers", cel.MapType(cel.StringType, cel.StringType)),
+		cel.Variable("payload", cel.StringType),
+		cel.Variable("json", cel.DynType),
+		cel.Variable("seq", cel.IntType),
+		cel.Variable("time", cel.TimestampType),
+		cel.ClearMacros(),
+		cel.Macros(cel.HasMacro, cel.AllMacro, cel.ExistsMacro),
+		cel.CrossTypeNumericComparisons(true),
+		cel.ParserRecursionLimit(maxDepth),
+		cel.ASTValidators(cel.ValidateDurationLiterals(), cel.ValidateTimestampLiterals()),
+	)
+	if err != nil {
+		panic(err) // the declarations are constant
+	}
+	return env
+})
+
+// Condition is a compiled condition. Only one goroutine may use it at a time.
+type Condition struct {
+	program cel.Program
+	meter   meter
+	input   input
+	bytes   int64
+}
+
+// Compile checks a condition and prepares it for Match. An error is one line for the author of the condition.
+func Compile(text string) (*Condition, error) {
+	if len(text) > MaxBytes {
+		return nil, fmt.Errorf("the condition has %d bytes: at most %d are allowed", len(text), MaxBytes)
+	}
+	env := environment()
+	parsed, issues := env.Parse(text)
+	if issues.Err() != nil {
+		return nil, describe(issues)
+	}
+	shape, err := checkShape(parsed.NativeRep())
+	if err != nil {
+		return nil, err
+	}
+	checked, issues := env.Check(parsed)
+	if issues.Err() != nil {
+		return nil, describe(issues)
+	}
+	if err := checkTypes(checked.NativeRep()); err != nil {
+		return nil, err
+	}
+	c := &Condition{meter: meter{pass: int64(shape.nodes) * stepCost}, bytes: shape.bytes()}
+	c.input.meter = &c.meter
+	c.program, err = env.Program(checked, cel.CostTracking(&c.meter), cel.OptimizeRegex(c.meter.matcher(shape.patterns)))
+	if err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// describe returns the first problem that CEL has found.
+func describe(issues *cel.Issues) error {
+	first := issues.Errors()[0]
+	text, _, _ := strings.Cut(first.Message, " (in container")
+	text, _, _ = strings.Cut(text, " expecting {")
+	if strings.HasPrefix(text, "undeclared reference") {
+		text += ": the variables are topic, levels, headers, payload, json, seq and time, " +
+			"and the macros are has, all and exists"
+	} else if strings.Contains(text, "at: '=") {
+		text += ": compare with =="
+	}
+	return errorAt(first.Location, "%s", strings.ReplaceAll(text, "\n", " "))
+}
+
+// Bytes estimates the memory that the condition holds.
+func (c *Condition) Bytes() int64 { return c.bytes }
+
+// Match reports whether the condition is true for a valid record, and what that has cost. A message doesn't match if
+// the condition can't be applied to it, for example because a field is missing. The only error is ErrTooCostly.
+func (c *Condition) Match(topic string, r message.Record) (matches bool, cost int64, err error) {
+	c.meter.spent = c.meter.pass
+	c.input.topic, c.input.record = topic, r
+	result, _, _ := c.program.Eval(&c.input)
+	c.input = input{meter: &c.meter} // don't keep the record in memory
+	if c.meter.spent > MaxCost {
+		return false, MaxCost, ErrTooCostly
+	}
+	return result == types.True, c.meter.spent, nil
+}
+
+// input provides the variables of one message. It decodes only those that the condition reads.
+type input struct {
+	meter                 *meter
+	topic                 string
+	record                message.Record
+	levels, headers, json ref.Val
+}
+
+// Parent implements interpreter.Activation.
+func (*input) Parent() interpreter.Activation { return nil }
+
+// ResolveName implements interpreter.Activation.
+func (in *input) ResolveName(name string) (any, bool) {
+	switch name {
+	case "topic":
+		return types.String(in.topic), true
+	case "payload":
+		return types.String(view(in.record.Payload())), true
+	case "seq":
+		return types.Int(in.record.Seq()), true
+	case "time":
+		return types.Timestamp{Time: time.Unix(0, in.record.Time()).UTC()}, true
+	case "levels":
+		if in.levels == nil {
+			in.meter.spend(int64(len(in.topic)))
+			in.levels = types.NewStringList(types.DefaultTypeAdapter, strings.Split(in.topic, "/"))
+		}
+		return in.levels, true
+	case "headers":
+		if in.headers == nil {
+			in.headers = in.decodeHeaders()
+		}
+		return in.headers, true
+	case "json":
+		if in.json == nil {
+			in.json = parseJSON(in.meter, in.record.Payload())
+		}
+		return in.json, true
+	}
+	return nil, false
+}
+
+// view returns b as a string without copying it. No value of an evaluation outlives Match.
+func view(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
+
+func (in *input) decodeHeaders() ref.Val {
+	values := map[string]string{}
+	in.record.EachHeader(func(key string, value []byte) bool {
+		in.meter.spend(4*stepCost + int64(len(key)))
+		values[key] = view(value)
+		return true
+	})
+	return headerMap{types.NewStringStringMap(types.DefaultTypeAdapter, values), in.meter}
+}
+
+// headerMap charges for the keys that a condition looks up, because CEL doesn't count an index as a call.
+type headerMap struct {
+	traits.Mapper
+	meter *meter
+}
+
+// Find implements traits.Mapper.
+func (h headerMap) Find(key ref.Val) (ref.Val, bool) {
+	h.meter.spend(sizeOf(key))
+	return h.Mapper.Find(key)
+}
