@@ -106,7 +106,7 @@ func (w *Watcher) Close() {
 // never decrease between calls.
 func (w *Watcher) Wait(ctx context.Context, afterSeq uint64) (skip uint64, err error) {
 	for {
-		skip, found := w.poll(afterSeq)
+		skip, found := w.Poll(afterSeq)
 		if found {
 			return skip, nil
 		}
@@ -119,7 +119,11 @@ func (w *Watcher) Wait(ctx context.Context, afterSeq uint64) (skip uint64, err e
 	}
 }
 
-func (w *Watcher) poll(after uint64) (skip uint64, found bool) {
+// Woken returns a channel that has a value after a message may have matched. It replaces Wait, together with Poll.
+func (w *Watcher) Woken() <-chan struct{} { return w.wake }
+
+// Poll is like Wait, but doesn't block. It reports whether there may be a matching message.
+func (w *Watcher) Poll(after uint64) (skip uint64, found bool) {
 	head := w.all.head.Load() // load the head before the marks, because the writer stores the marks first
 	w.mu.Lock()
 	defer w.mu.Unlock()

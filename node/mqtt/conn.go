@@ -143,6 +143,8 @@ func (c *conn) step(ctx context.Context) error {
 	case <-c.in.arrived:
 		return c.handleInput(ctx)
 	case c.batch = <-batches:
+	case <-c.woken():
+		c.needsFeed = true
 	case <-c.changed:
 	case <-c.saveDue:
 		return c.save(ctx, nil)

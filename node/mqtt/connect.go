@@ -115,6 +115,7 @@ func (c *conn) attend(ctx context.Context, p *packet.Connect, address string) er
 	b := c.broker
 	previous := b.add(c)
 	defer b.remove(c)
+	defer c.closeWatcher()
 	if err := c.open(ctx, p, previous); err != nil {
 		return c.refuse(err) // if the claim is stored after all, Broker.sweep releases it
 	}

@@ -5,11 +5,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/node/mqtt/names"
 	"chorale/node/mqtt/packet"
+	"chorale/node/service"
 )
 
 // This file sends messages to the client.
@@ -57,6 +59,10 @@ type sender struct {
 	feedRetry retries
 	batches   chan *batch
 	batch     *batch // that the loop is working on, or nil
+	// watcher is nil, or has the filters of all subscriptions that aren't shared. They are at watchedAfter, or beyond it.
+	watcher      service.Watcher
+	watchedAfter uint64
+	lastBusy     time.Time // when the feed of these subscriptions last had messages
 	// offlineUntil is the last seq from before the connection. Older messages with QoS 0 aren't sent.
 	offlineUntil uint64
 	missed       bool // the next message must tell the client about a gap
@@ -118,6 +124,9 @@ func (c *conn) endBatch(ctx context.Context, b *batch) error {
 		c.feedRetry = retries{}
 		if f.flight == nil && f.retained == nil {
 			f.advance(b.scanned)
+			if len(b.messages) > 0 {
+				c.lastBusy = time.Now()
+			}
 		}
 		return nil
 	}

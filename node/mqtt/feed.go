@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"math"
 	"slices"
 	"strings"
@@ -41,6 +42,8 @@ type feed struct {
 	passed uint64
 	// until, if not 0, is where a feed of only the replays ends. Retention can make its read go further.
 	until uint64
+	// endsIfIdle says that the connection's watcher takes over; see conn.watch.
+	endsIfIdle bool
 }
 
 // batch is what a feed or a shared subscription passes to the loop.
@@ -64,12 +67,15 @@ func (c *conn) startFeed(ctx context.Context, pause time.Duration) {
 		return
 	}
 	q.MaxBatchBytes, q.StallAfterMillis, q.Name = batchBytes, idleMillis, c.subscriptionName()
+	if f.flight == nil && f.retained == nil && f.until == 0 && !c.watch(f, q) {
+		return
+	}
 	ctx, f.stop = context.WithCancel(ctx)
 	c.feed = f
 	c.spawn(func() error {
 		defer close(f.done)
 		if pause == 0 || wait.Sleep(ctx, pause) {
-			_ = c.pass(ctx, &batch{last: true, err: c.read(ctx, q)}) // it fails only if the loop has stopped the feed
+			_ = c.pass(ctx, &batch{last: true, err: c.read(ctx, q, f.endsIfIdle)}) // fails if the feed was stopped
 		}
 		return nil
 	})
@@ -167,9 +173,15 @@ func (c *conn) stopFeed() {
 // notePositions moves the subscriptions to the position of the feed. Doing so for each message would cost too much.
 func (c *conn) notePositions() {
 	if c.feed != nil {
-		for _, s := range c.session.Subscriptions {
-			s.After = max(s.After, c.feed.passed)
-		}
+		c.moveTo(c.feed.passed)
+	} else if c.watcher != nil {
+		c.skipIdle()
+	}
+}
+
+func (c *conn) moveTo(seq uint64) {
+	for _, s := range c.session.Subscriptions {
+		s.After = max(s.After, seq)
 	}
 }
 
@@ -184,17 +196,27 @@ func (c *conn) pass(ctx context.Context, b *batch) error {
 }
 
 // read verifies the frames of a request, and passes their messages to the loop.
-func (c *conn) read(ctx context.Context, q *api.SubscribeRequest) error {
-	r := reader{conn: c, request: q}
+func (c *conn) read(ctx context.Context, q *api.SubscribeRequest, endsIfIdle bool) error {
+	r, idle := reader{conn: c, request: q}, false
 	defer func() { c.call.Release(r.held) }()
-	return service.Subscribe.Do(ctx, c.caller, q, func(f *api.Frame) error {
+	err := service.Subscribe.Do(ctx, c.caller, q, func(f *api.Frame) error {
 		b, err := r.decode(f)
-		if b == nil {
-			return err
+		if b != nil {
+			err = c.pass(ctx, b)
 		}
-		return c.pass(ctx, b)
+		if err == nil && endsIfIdle && f.Opened == nil && len(f.RecordBytes()) == 0 && f.ScannedSeq >= f.TipSeq {
+			idle, err = true, errEnough
+		}
+		return err
 	})
+	if idle {
+		return nil
+	}
+	return err
 }
+
+// errEnough ends a read early.
+var errEnough = errors.New("no more frames are needed")
 
 // reader turns the frames of one request into batches.
 type reader struct {

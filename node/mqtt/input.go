@@ -16,7 +16,7 @@ import (
 
 const (
 	// readBytes is the size of the buffer that each connection keeps.
-	readBytes = 2 << 10
+	readBytes = 1 << 10
 	// The socket isn't read while the packets that wait for the loop have queueBytes. Each counts packetBytes more than
 	// its size.
 	queueBytes, packetBytes = 1 << 20, 512

@@ -34,6 +34,36 @@ func TestDeliversWithTheLowerQoS(t *testing.T) {
 	})
 }
 
+func TestIdleConnectionHasNoFeedAndMissesNothing(t *testing.T) {
+	run(t, func(r *rig) {
+		reads := func() int {
+			return len(must(service.ListSubscriptions.Do(r.ctx, r.root, &api.ListSubscriptionsRequest{})).Subscriptions)
+		}
+		c := r.connect(lasting("c", 100))
+		c.subscribe("a", 1)
+		var want []string
+		for i := range 60 { // pauses on both sides of each timeout
+			r.Publish(fmt.Sprint(i), "other", "a", "other")
+			want = append(want, fmt.Sprintf("a=%d/1", i))
+			elapse(time.Duration(i) * 50 * time.Millisecond)
+			if i%7 == 0 {
+				c.expect(want...)
+				c.subscribe(fmt.Sprint("b/", i), 1)
+				want = nil
+			}
+		}
+		c.expect(want...)
+		equal(r.t, reads(), 0)
+		for range 2 {
+			r.Publish("busy", "a")
+			c.expect("a=busy/1")
+		}
+		equal(r.t, reads(), 1)
+		elapse(2 * time.Second)
+		equal(r.t, reads(), 0)
+	})
+}
+
 func TestKeepsProperties(t *testing.T) {
 	run(t, func(r *rig) {
 		c := r.connect(clean("c"))

@@ -58,9 +58,26 @@ func TestReplacedCopiesAreDeleted(t *testing.T) {
 		for i := range 3 {
 			c.publish(retained("a", fmt.Sprint(i)))
 		}
+		c.publish(retained("cleared", "x"))
+		c.publish(retained("cleared", ""))
 		elapse(20 * time.Second)
 		c.subscribe("$from/first/_retained/#", 1)
 		c.expect("_retained/a=2/1")
+	})
+}
+
+func TestDeletionRemovesRetainedMessages(t *testing.T) {
+	run(t, func(r *rig) {
+		c := r.connect(clean("c"))
+		c.publish(retained("a/1", "x"))
+		c.publish(retained("b", "x"))
+		must(service.Delete.Do(r.ctx, r.root, &api.DeleteRequest{Filter: "a/**"}))
+		c.subscribe("#", 1)
+		c.expect("b=x/1r")
+		r.expireAll()
+		c.collect(true)
+		c.subscribe("#", 1)
+		c.expect("b=x/1r")
 	})
 }
 

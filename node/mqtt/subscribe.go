@@ -2,7 +2,6 @@ package mqtt
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"strconv"
 	"strings"
@@ -71,7 +70,7 @@ func (c *conn) subscribe(ctx context.Context, p *packet.Subscribe) error {
 			return err
 		}
 	}
-	c.stopFeed()
+	c.stopReading()
 	c.saveFirst()
 	answer, text := &packet.Suback{ID: p.ID}, ""
 	for _, wanted := range p.Subscriptions {
@@ -195,9 +194,6 @@ func (c *conn) checkRoom(added *subscription) error {
 	return nil
 }
 
-// errOpened ends a read at its first frame.
-var errOpened = errors.New("the subscription is open")
-
 // findStart sets the position of a replay. The start is "first", a seq, a time, or a negative duration.
 func (c *conn) findStart(ctx context.Context, s *subscription, start string, end uint64) error {
 	if seq, err := strconv.ParseUint(start, 10, 64); err == nil {
@@ -220,7 +216,7 @@ func (c *conn) findStart(ctx context.Context, s *subscription, start string, end
 	opened := false
 	err := service.Subscribe.Do(ctx, c.caller, q, func(f *api.Frame) error {
 		s.After, opened = min(f.Opened.AfterSeq, end), true
-		return errOpened
+		return errEnough
 	})
 	if opened {
 		return nil
@@ -249,7 +245,7 @@ func parseTime(text string, now time.Time) (_ time.Time, ok bool) {
 
 // unsubscribe handles an UNSUBSCRIBE. Flights are still completed.
 func (c *conn) unsubscribe(p *packet.Unsubscribe) {
-	c.stopFeed()
+	c.stopReading()
 	answer := &packet.Unsuback{ID: p.ID}
 	for _, text := range p.Filters {
 		at := c.find(text)

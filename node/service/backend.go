@@ -217,6 +217,19 @@ func (b Backend) Sync(ctx context.Context) (end uint64, err error) {
 	return answer.Seq, b.s.toError(b.s.replica.AwaitSeq(ctx, answer.Seq))
 }
 
+// Watcher tells a caller when a read would find something; see tip.Watcher. It takes far less memory than a read.
+type Watcher interface {
+	Woken() <-chan struct{}
+	Poll(after uint64) (skip uint64, found bool)
+	Close()
+}
+
+// Watch returns a Watcher, which the caller must close.
+func (b Backend) Watch(filters *topic.Filters) Watcher {
+	source := b.s.replica.Stream().Source()
+	return source.Tip.Watch(source.Topics, filters)
+}
+
 // StoreFor is like the call Store, for a caller that isn't connected. Its token must still be valid, unless the unit
 // has no messages.
 func (b Backend) StoreFor(ctx context.Context, caller access.Credential, u *Unit) error {

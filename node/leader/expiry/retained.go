@@ -24,6 +24,8 @@ const (
 	retainedFilter = topic.RetainedPrefix + "**"
 	// retainedEvery is how often the leader looks at new copies.
 	retainedEvery = 10 * time.Second
+	// dropPause follows each deletion of a topic, which all subscriptions must look at.
+	dropPause = 10 * time.Millisecond
 	// carryBatchBytes is how much of the copies the leader reads and publishes at a time.
 	carryBatchBytes = 256 << 10
 	// carryRate limits the bytes per second that the leader publishes again. It matters if the limit of the stream is too
@@ -31,8 +33,9 @@ const (
 	carryRate = 16 << 20
 )
 
-// RunRetained deletes the copies that newer ones have replaced, until ctx ends.
+// RunRetained deletes the copies that newer ones have replaced, and the topics that were cleared, until ctx ends.
 func (e *Expirer) RunRetained(ctx context.Context) {
+	var position uint64
 	for tick := time.Tick(retainedEvery); wait.For(ctx, tick); {
 		if !e.hasRetained() {
 			continue
@@ -42,7 +45,27 @@ func (e *Expirer) RunRetained(ctx context.Context) {
 			rule := retention.Rule{Filter: retainedFilter, KeepLast: 1}
 			e.put(ctx, raftfsm.SetRules{By: access.Root.Credential(), Rules: []retention.Rule{rule}})
 		}
+		end := e.State.End()
+		drop := func(copies []retainedCopy) error { return e.dropCleared(ctx, copies) }
+		if e.readRetained(ctx, position, end, drop) == nil {
+			position = end
+		}
 	}
+}
+
+// dropCleared deletes the topics of empty copies, unless they have got another message.
+func (e *Expirer) dropCleared(ctx context.Context, copies []retainedCopy) error {
+	for _, c := range copies {
+		if len(c.Payload()) > 0 {
+			continue
+		}
+		drop := raftfsm.Delete{By: access.Root.Credential(), Filter: c.topic, AsOf: c.Seq(), Unchanged: true}
+		if err := e.Propose(ctx, drop); err != nil {
+			return err
+		}
+		wait.Sleep(ctx, dropPause)
+	}
+	return nil
 }
 
 func (e *Expirer) hasRetained() bool {
