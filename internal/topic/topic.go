@@ -19,8 +19,12 @@ const (
 	MaxBytes  = 1024
 )
 
-// RetainedPrefix begins the topics that hold copies of MQTT's retained messages. The rest is the original's topic.
-const RetainedPrefix = "_retained/"
+// RetainedRoot is the subtree with the copies of MQTT's retained messages. The topic of a copy is RetainedPrefix and
+// the topic of its original. Deleting a topic deletes its copy too.
+const (
+	RetainedRoot   = "_retained"
+	RetainedPrefix = RetainedRoot + "/"
+)
 
 var (
 	// ErrTopic marks errors about invalid topic names.

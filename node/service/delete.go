@@ -12,13 +12,9 @@ import (
 	"chorale/raftfsm"
 )
 
-// RetainedRoot is the subtree in which package mqtt keeps copies of retained messages. Deleting a topic deletes its
-// copy too.
-const RetainedRoot = "_retained"
-
 // deletion returns the command that deletes a filter for the caller, if the caller may do that.
 func (s *Session) deletion(filter string) (raftfsm.Delete, error) {
-	c := raftfsm.Delete{By: s.token.Credential(), Filter: filter, Copies: RetainedRoot}
+	c := raftfsm.Delete{By: s.token.Credential(), Filter: filter, Copies: topic.RetainedRoot}
 	if _, err := c.Targets(); err != nil {
 		return c, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}

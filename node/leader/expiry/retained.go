@@ -5,7 +5,6 @@ import (
 	"context"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"chorale/internal/access"
@@ -69,7 +68,7 @@ func (e *Expirer) dropCleared(ctx context.Context, copies []retainedCopy) error 
 }
 
 func (e *Expirer) hasRetained() bool {
-	_, _, none := e.Topics.View().Subtree(nil, strings.TrimSuffix(topic.RetainedPrefix, "/"), 0)
+	_, _, none := e.Topics.View().Subtree(nil, topic.RetainedRoot, 0)
 	return !none
 }
 
