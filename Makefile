@@ -207,6 +207,10 @@ idlegroups: build ## measure a publisher beside 10,000 idle consumer groups, amo
 mirror-rate: build ## compare a mirror's rate, with 50 ms of delay each way, to its source's top rate; at most 2 minutes
 	timeout 120 $(GO) test -run '^$$' -bench Rate -benchtime 1x ./jepsen/mirror -chorale $(CURDIR)/bin/chorale $(ARGS)
 
+.PHONY: deletions
+deletions: build ## delete 100,000 topics one by one, and compare with a cluster that never had them; at most 5 minutes
+	timeout 300 $(GO) test -run '^$$' -bench Deletions -benchtime 1x ./cmd/bench/load -chorale $(CURDIR)/bin/chorale $(ARGS)
+
 .PHONY: history
 history: build ## measure recoveries while the history of a node grows (Linux); ARGS='-steps 10M,100M -stream FILE'
 	$(GO) build -o bin/history ./cmd/bench/history
