@@ -29,10 +29,8 @@ type Expired struct {
 func (e Expired) String() string {
 	what := "have expired"
 	switch {
-	case e.Deleted && strings.Contains(e.Topic, "*"):
-		what = "may have been deleted"
 	case e.Deleted:
-		what = "were deleted"
+		what = "may have been deleted with their topic"
 	case e.Forgotten:
 		what = "may have expired"
 	case e.Replaced:
