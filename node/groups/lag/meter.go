@@ -62,6 +62,8 @@ type memory struct {
 	// watcher is nil unless the group is quiet. It tells whether a message after the seq "checked" matches.
 	watcher *tip.Watcher
 	checked uint64
+	// deletions is how many deletions of topics the backlogs have taken into account.
+	deletions uint64
 }
 
 // backlog describes the messages of a slot from its position up to the seq "through".
@@ -174,6 +176,7 @@ func (m *memory) follow(g Group, trimPoints func() *retention.TrimPoints, end ui
 		skip, _ = m.watcher.Wait(ended, m.checked)
 	}
 	idle = true
+	deletions := trimPoints().Deletions().Count()
 	for i := range m.slots {
 		b := &m.slots[i]
 		b.moveTo(placeOf(g.Slots[i].Position))
@@ -183,12 +186,13 @@ func (m *memory) follow(g Group, trimPoints func() *retention.TrimPoints, end ui
 		switch {
 		case b.empty():
 			b.since = b.through
-		case b.gaveUp, b.loss == PossibleLoss, b.messages.High > 0 && trimPoints().DeletesAfter(b.oldest-1, g.Filters):
+		case b.gaveUp, b.loss == PossibleLoss, deletions != m.deletions,
+			b.messages.High > 0 && trimPoints().DeletesAfter(b.oldest-1, g.Filters):
 			b.countAgain()
 		}
 		idle = idle && b.empty() && b.through >= end
 	}
-	m.checked = skip
+	m.checked, m.deletions = skip, deletions
 	return idle
 }
 
