@@ -260,14 +260,18 @@ func TestMalformedMQTTPackets(t *testing.T) {
 	bystander.connect("bystander", "")
 	bystander.subscribe("#")
 	r := rand.New(rand.NewPCG(1, 2))
+	offenders := map[device][]byte{}
 	for i := range 100 {
 		d := dialDevice(t, at.MQTT, nil, []packet.Version{packet.V311, packet.V5}[i%2])
 		if i%4 < 2 {
 			d.connect("", "")
 		}
-		bad := malformed(r, d.version)
+		offenders[d] = malformed(r, d.version)
 		after := sure(packet.Append(nil, &packet.Publish{Topic: "a", Payload: []byte("after")}, d.version))
-		if sure(d.Write(slices.Concat(bad, after))); !d.closed() {
+		sure(d.Write(slices.Concat(offenders[d], after)))
+	}
+	for d, bad := range offenders {
+		if !d.closed() {
 			t.Fatalf("the connection is open after %x", bad)
 		}
 	}

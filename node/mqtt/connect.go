@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"io"
 	"math"
 	"time"
 
@@ -247,8 +248,23 @@ func (c *conn) close(why error) {
 	if err := c.release(ctx); err != nil {
 		c.broker.log.Debug("an MQTT session was not released", "client", c.session.ClientID, "error", err)
 	}
+	if e != nil && c.version == packet.V5 && blamesClient(e.Reason) {
+		c.linger()
+	}
 	c.socket.Close()
 	c.tasks.Wait()
+}
+
+// blamesClient reports whether a reason for a DISCONNECT is about what the client has sent. More may be on its way.
+func blamesClient(r packet.Reason) bool {
+	return r != packet.SessionTakenOver && r != packet.ServerShuttingDown && r != packet.KeepAliveTimeout
+}
+
+// linger lets the client close first, unless conn.hurry does. Closing a socket with unread bytes resets the connection,
+// and the client would see that instead of the reason.
+func (c *conn) linger() {
+	c.tasks.Wait()
+	_, _ = io.Copy(io.Discard, c.socket) // the connection ends anyway
 }
 
 // disconnect handles a DISCONNECT. It always returns an error.

@@ -59,6 +59,10 @@ func expiryHeader(now time.Time, seconds uint32) message.Header {
 	return message.Header{Key: headerExpires, Value: strconv.AppendInt(nil, expires, 10)}
 }
 
+func senderHeader(session string) message.Header {
+	return message.Header{Key: headerSender, Value: []byte(session)}
+}
+
 // stored is a message of the stream.
 type stored struct {
 	seq, prev uint64

@@ -149,7 +149,11 @@ func (b *Broker) update(
 			return nil
 		}
 		if c.will != nil && !willRefused {
-			u.Messages = []service.Post{c.will.post(b.backend.Now())}
+			post := c.will.post(b.backend.Now())
+			if c.next != nil && c.next.hasNoLocal() {
+				post.Draft.Headers = append(post.Draft.Headers, senderHeader(name))
+			}
+			u.Messages = []service.Post{post}
 		}
 		switch err := store(ctx, u); {
 		case err == nil:

@@ -381,3 +381,31 @@ func TestLargestSessionFitsItsRegister(t *testing.T) {
 		equal(r.t, len(r.connect(connect).collect(true)), maxWindow)
 	})
 }
+
+func TestNoLocalSkipsTheOwnWill(t *testing.T) {
+	run(t, func(r *rig) {
+		p := lasting("a", 60)
+		p.Will = &packet.Will{Topic: "t", Payload: []byte("will"), QoS: 1}
+		a, other := r.connect(p), r.connect(clean("other"))
+		for _, c := range []*client{a, other} {
+			c.ask(packet.Subscription{Filter: "t", QoS: 1, NoLocal: true})
+		}
+		a.vanish()
+		other.expect("t=will/1")
+		r.connect(lasting("a", 60)).expect()
+	})
+}
+
+// TestOffenderGetsTheReason checks that the node reads on after its DISCONNECT. Otherwise a client that is still sending
+// would only see a broken connection.
+func TestOffenderGetsTheReason(t *testing.T) {
+	run(t, func(r *rig) {
+		c := r.connect(clean("a"))
+		c.send(&packet.Publish{Topic: "#"})
+		elapse(lastWriteWait / 2)
+		if _, err := c.socket.Write([]byte("more")); err != nil {
+			t.Error(err)
+		}
+		c.expectEnd(packet.TopicNameInvalid)
+	})
+}

@@ -267,8 +267,13 @@ func (c *conn) unsubscribe(p *packet.Unsubscribe) {
 	c.subscriptionsChanged()
 }
 
+// hasNoLocal reports whether the session's messages must name their sender.
+func (s *session) hasNoLocal() bool {
+	return slices.ContainsFunc(s.Subscriptions, func(s *subscription) bool { return s.NoLocal })
+}
+
 func (c *conn) subscriptionsChanged() {
-	c.noLocal = slices.ContainsFunc(c.session.Subscriptions, func(s *subscription) bool { return s.NoLocal })
+	c.noLocal = c.session.hasNoLocal()
 	c.needsFeed = true
 	if client := c.described.Load(); client != nil {
 		c.describe(*client)
