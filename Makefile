@@ -58,7 +58,7 @@ endef
 
 # Most suites run one after the other, because each of them can keep two cores busy.
 .PHONY: test-all
-test-all: ## like make test, with the slow suites, and with small runs of make alerts, demo, console, interop, objects and planted
+test-all: ## like make test, with the slow suites, and with small runs of make alerts, demo, console, interop, mqtt, objects and planted
 	$(call run-tests)
 	@$(MAKE) --keep-going bin/grpcurl bin/versitygw || echo 'a tool could not be installed: its suite will be skipped'
 	$(call make-with,promtool,alerts)
@@ -73,6 +73,7 @@ test-all-planted:
 test-all-browser:
 	$(call make-with,chromium,console ARGS='-topics 20000')
 	$(call make-with,openssl curl chromium bin/grpcurl,interop)
+	$(MAKE) mqtt
 
 .PHONY: lint
 lint: ## run gofmt, go vet, staticcheck and govulncheck; check the other modules' dependencies
@@ -156,6 +157,11 @@ bin/grpcurl:
 .PHONY: interop
 interop: bin/grpcurl ## test grpcurl and other clients on a secured cluster (needs openssl, curl, chromium)
 	PATH="$(CURDIR)/bin:$$PATH" $(GO) test -count=1 -v -run 'TestTools$$' ./client/interop -tools
+
+# node/mqtt/interop is a separate module, so that Chorale doesn't depend on the Paho clients.
+.PHONY: mqtt
+mqtt: build ## test MQTT with other clients, and against Mosquitto (skips what isn't installed); ARGS='-scripts 1000'
+	cd node/mqtt/interop && $(GO) test -count=1 -timeout 30m -parallel 4 -v . -chorale $(CURDIR)/bin/chorale $(ARGS)
 
 .PHONY: alerts
 alerts: ## test the alert rules (needs promtool, from Prometheus)
