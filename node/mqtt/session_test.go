@@ -396,8 +396,8 @@ func TestNoLocalSkipsTheOwnWill(t *testing.T) {
 	})
 }
 
-// TestOffenderGetsTheReason checks that the node reads on after its DISCONNECT. Otherwise a client that is still sending
-// would only see a broken connection.
+// TestOffenderGetsTheReason checks that the node reads on after its DISCONNECT. Otherwise a client that is still
+// sending would only see a broken connection.
 func TestOffenderGetsTheReason(t *testing.T) {
 	run(t, func(r *rig) {
 		c := r.connect(clean("a"))
