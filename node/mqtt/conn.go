@@ -190,8 +190,7 @@ func (c *conn) handle(ctx context.Context, p packet.Packet) error {
 	case *packet.Subscribe:
 		return c.subscribe(ctx, p)
 	case *packet.Unsubscribe:
-		c.unsubscribe(p)
-		return nil
+		return c.unsubscribe(ctx, p)
 	case *packet.Pingreq:
 		c.send(&packet.Pingresp{})
 		return nil

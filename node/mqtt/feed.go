@@ -7,7 +7,6 @@ import (
 	"errors"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"chorale/api"
@@ -127,7 +126,7 @@ func (f *feed) follow(subscriptions []*subscription) *api.SubscribeRequest {
 		} else {
 			afterOthers = min(afterOthers, s.After)
 		}
-		if strings.Contains(s.Filter, "*") {
+		if s.wild() {
 			f.wild = append(f.wild, s)
 		} else if f.exact == nil {
 			f.exact = map[string][]*subscription{s.Filter: {s}}

@@ -148,6 +148,24 @@ func TestOverlappingSubscriptionsAndNoLocal(t *testing.T) {
 	})
 }
 
+func TestManySubscriptions(t *testing.T) {
+	run(t, func(r *rig) {
+		c := r.connect(clean("c"))
+		c.publish(retained("exact/1000", "old"))
+		q := &packet.Subscribe{ID: 1}
+		for i := range maxWild + 1 {
+			q.Subscriptions = append(q.Subscriptions,
+				packet.Subscription{Filter: fmt.Sprint("wild/+/", i)}, packet.Subscription{Filter: fmt.Sprint("exact/", i)})
+		}
+		c.send(q)
+		equal(r.t, next[*packet.Suback](c).Reasons[2*maxWild-1:], []packet.Reason{0, packet.QuotaExceeded, 0})
+		c.expect("exact/1000=old/0r")
+		elapse(time.Minute)
+		r.Publish("x", "wild/a/1000", "wild/a/999", "exact/7")
+		c.expect("wild/a/999=x/0", "exact/7=x/0")
+	})
+}
+
 func TestAliases(t *testing.T) {
 	run(t, func(r *rig) {
 		c := r.connect(packet.Connect{Properties: packet.Properties{TopicAliasMaximum: 1}})

@@ -301,6 +301,23 @@ func TestRights(t *testing.T) {
 	})
 }
 
+func TestOtherProtocolsCannotReachForeignState(t *testing.T) {
+	run(t, func(r *rig) {
+		secret := r.token("a", &api.Rights{Publish: []string{"*/status", "own"}, Subscribe: []string{"own"}})
+		credentials := service.Credentials{Authorization: "Bearer " + string(secret)}
+		s := must(r.service.Authenticate(r.ctx, credentials, service.Send))
+		// The first would forge the retained message of "status". The second would escape the quotas of "own".
+		for _, name := range []string{"_retained/status", "_retained/own"} {
+			_, err := service.Send.Do(r.ctx, s, &api.SendRequest{Messages: []*api.Message{{Topic: name}}})
+			equal(r.t, kindOf(err), service.Denied)
+		}
+		r.connect(clean("c")).subscribe("$share/g/own", 1)
+		elapse(time.Second)
+		_, err := service.CommitShared.Do(r.ctx, s, &api.CommitRequest{Group: r.broker.backend.SharedGroups()[0]})
+		equal(r.t, kindOf(err), service.Denied)
+	})
+}
+
 func TestOnlyItsTeamSharesASubscription(t *testing.T) {
 	run(t, func(r *rig) {
 		var readers []*client

@@ -22,6 +22,11 @@ const (
 	sharePrefix  = "$share/"
 	// maxStoredBytes limits the subscriptions in a session's register. Each counts storedBytes more than its two filters.
 	maxStoredBytes, storedBytes = 56 << 10, 140
+	// maxWild limits the subscriptions with wildcards in a session, because each message is compared with all of them.
+	maxWild = 1000
+	// filterCost is the processor time for a filter of a packet, and pairCost for comparing it with a subscription.
+	// A packet needn't pay if it costs at most freeCost.
+	filterCost, pairCost, freeCost = 50 * time.Microsecond, 20 * time.Nanosecond, time.Millisecond
 	// heldBytes is about the memory of a subscription without its filters.
 	heldBytes = 2 * budget.ListEntryBytes
 )
@@ -62,8 +67,22 @@ func hidden(filter, name string) bool {
 
 func (s *subscription) heldBytes() int64 { return int64(heldBytes + len(s.Text) + len(s.Filter)) }
 
+func (s *subscription) wild() bool { return strings.Contains(s.Filter, "*") }
+
+// payForFilters waits until the caller's team can pay for a packet with many filters.
+func (c *conn) payForFilters(ctx context.Context, n int) error {
+	cost := time.Duration(n) * (filterCost + time.Duration(n+len(c.session.Subscriptions))*pairCost)
+	if cost <= freeCost {
+		return nil
+	}
+	return c.call.Work(ctx, cost)
+}
+
 // subscribe handles a SUBSCRIBE. A new subscription begins after all messages that were acknowledged before.
 func (c *conn) subscribe(ctx context.Context, p *packet.Subscribe) error {
+	if err := c.payForFilters(ctx, len(p.Subscriptions)); err != nil {
+		return err
+	}
 	end, err := c.broker.backend.Sync(ctx)
 	for retry := (retries{}); err != nil; end, err = c.broker.backend.Sync(ctx) {
 		if !retry.await(ctx, err) {
@@ -172,11 +191,14 @@ func (c *conn) checkRoom(added *subscription) error {
 	if len(all) >= topic.MaxFilters {
 		return packet.Errorf(packet.QuotaExceeded, "a session can have %d subscriptions: use wildcards", topic.MaxFilters)
 	}
-	if !c.persistent() && added.Share == nil {
+	if !c.persistent() && added.Share == nil && !added.wild() {
 		return nil
 	}
-	bytes, shares := 0, 0
+	bytes, shares, wild := 0, 0, 0
 	for _, s := range append(slices.Clip(all), added) {
+		if s.wild() {
+			wild++
+		}
 		if s.Share != nil {
 			shares++
 		}
@@ -185,6 +207,8 @@ func (c *conn) checkRoom(added *subscription) error {
 		}
 	}
 	switch {
+	case wild > maxWild:
+		return packet.Errorf(packet.QuotaExceeded, "a session can have %d filters with wildcards: use wider ones", maxWild)
 	case shares > maxShares:
 		return packet.Errorf(packet.QuotaExceeded, "a session can have %d shared subscriptions: use wildcards", maxShares)
 	case bytes > maxStoredBytes:
@@ -244,7 +268,10 @@ func parseTime(text string, now time.Time) (_ time.Time, ok bool) {
 }
 
 // unsubscribe handles an UNSUBSCRIBE. Flights are still completed.
-func (c *conn) unsubscribe(p *packet.Unsubscribe) {
+func (c *conn) unsubscribe(ctx context.Context, p *packet.Unsubscribe) error {
+	if err := c.payForFilters(ctx, len(p.Filters)); err != nil {
+		return err
+	}
 	c.stopReading()
 	answer := &packet.Unsuback{ID: p.ID}
 	for _, text := range p.Filters {
@@ -265,6 +292,7 @@ func (c *conn) unsubscribe(p *packet.Unsubscribe) {
 	}
 	c.send(answer)
 	c.subscriptionsChanged()
+	return nil
 }
 
 // hasNoLocal reports whether the session's messages must name their sender.
