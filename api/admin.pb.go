@@ -25,12 +25,13 @@ const (
 
 // 0 leaves a setting unchanged.
 type ChangeSettingsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	PayloadLimit  uint64                 `protobuf:"varint,1,opt,name=payload_limit,json=payloadLimit,proto3" json:"payload_limit,omitempty"`
-	SegmentBytes  uint64                 `protobuf:"varint,2,opt,name=segment_bytes,json=segmentBytes,proto3" json:"segment_bytes,omitempty"`
-	TopicLimit    uint64                 `protobuf:"varint,3,opt,name=topic_limit,json=topicLimit,proto3" json:"topic_limit,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state              protoimpl.MessageState `protogen:"open.v1"`
+	PayloadLimit       uint64                 `protobuf:"varint,1,opt,name=payload_limit,json=payloadLimit,proto3" json:"payload_limit,omitempty"`
+	SegmentBytes       uint64                 `protobuf:"varint,2,opt,name=segment_bytes,json=segmentBytes,proto3" json:"segment_bytes,omitempty"`
+	TopicLimit         uint64                 `protobuf:"varint,3,opt,name=topic_limit,json=topicLimit,proto3" json:"topic_limit,omitempty"`
+	EraseIntervalNanos int64                  `protobuf:"varint,30,opt,name=erase_interval_nanos,json=eraseIntervalNanos,proto3" json:"erase_interval_nanos,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *ChangeSettingsRequest) Reset() {
@@ -84,23 +85,34 @@ func (x *ChangeSettingsRequest) GetTopicLimit() uint64 {
 	return 0
 }
 
+func (x *ChangeSettingsRequest) GetEraseIntervalNanos() int64 {
+	if x != nil {
+		return x.EraseIntervalNanos
+	}
+	return 0
+}
+
 var File_chorale_v1_admin_proto protoreflect.FileDescriptor
 
 const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"\x16chorale/v1/admin.proto\x12\n" +
-	"chorale.v1\x1a\x19chorale/v1/deletion.proto\x1a\x17chorale/v1/access.proto\x1a\x18chorale/v1/console.proto\x1a\x16chorale/v1/files.proto\x1a\x18chorale/v1/members.proto\x1a\x15chorale/v1/mqtt.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/status.proto\"\x82\x01\n" +
+	"chorale.v1\x1a\x19chorale/v1/deletion.proto\x1a\x17chorale/v1/access.proto\x1a\x18chorale/v1/console.proto\x1a\x18chorale/v1/erasure.proto\x1a\x16chorale/v1/files.proto\x1a\x18chorale/v1/members.proto\x1a\x15chorale/v1/mqtt.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/status.proto\"\xb4\x01\n" +
 	"\x15ChangeSettingsRequest\x12#\n" +
 	"\rpayload_limit\x18\x01 \x01(\x04R\fpayloadLimit\x12#\n" +
 	"\rsegment_bytes\x18\x02 \x01(\x04R\fsegmentBytes\x12\x1f\n" +
 	"\vtopic_limit\x18\x03 \x01(\x04R\n" +
-	"topicLimit2\xf3\x0f\n" +
+	"topicLimit\x120\n" +
+	"\x14erase_interval_nanos\x18\x1e \x01(\x03R\x12eraseIntervalNanos2\xef\x11\n" +
 	"\x05Admin\x12Q\n" +
 	"\fGetRetention\x12\x1f.chorale.v1.GetRetentionRequest\x1a .chorale.v1.GetRetentionResponse\x12]\n" +
 	"\x10PreviewRetention\x12#.chorale.v1.PreviewRetentionRequest\x1a$.chorale.v1.PreviewRetentionResponse\x12Q\n" +
 	"\fSetRetention\x12\x1f.chorale.v1.SetRetentionRequest\x1a .chorale.v1.SetRetentionResponse\x12Z\n" +
 	"\x0fPreviewDeletion\x12\".chorale.v1.PreviewDeletionRequest\x1a#.chorale.v1.PreviewDeletionResponse\x12?\n" +
-	"\x06Delete\x12\x19.chorale.v1.DeleteRequest\x1a\x1a.chorale.v1.DeleteResponse\x12<\n" +
+	"\x06Delete\x12\x19.chorale.v1.DeleteRequest\x1a\x1a.chorale.v1.DeleteResponse\x12Q\n" +
+	"\fListErasures\x12\x1f.chorale.v1.ListErasuresRequest\x1a .chorale.v1.ListErasuresResponse\x12T\n" +
+	"\rBeginErasures\x12 .chorale.v1.BeginErasuresRequest\x1a!.chorale.v1.BeginErasuresResponse\x12Q\n" +
+	"\fRecordBackup\x12\x1f.chorale.v1.RecordBackupRequest\x1a .chorale.v1.RecordBackupResponse\x12<\n" +
 	"\tGetCaller\x12\x1c.chorale.v1.GetCallerRequest\x1a\x11.chorale.v1.Token\x12F\n" +
 	"\vCreateToken\x12\x1e.chorale.v1.CreateTokenRequest\x1a\x17.chorale.v1.TokenSecret\x12=\n" +
 	"\vRotateToken\x12\x15.chorale.v1.TokenName\x1a\x17.chorale.v1.TokenSecret\x12E\n" +
@@ -145,50 +157,56 @@ var file_chorale_v1_admin_proto_goTypes = []any{
 	(*SetRetentionRequest)(nil),        // 3: chorale.v1.SetRetentionRequest
 	(*PreviewDeletionRequest)(nil),     // 4: chorale.v1.PreviewDeletionRequest
 	(*DeleteRequest)(nil),              // 5: chorale.v1.DeleteRequest
-	(*GetCallerRequest)(nil),           // 6: chorale.v1.GetCallerRequest
-	(*CreateTokenRequest)(nil),         // 7: chorale.v1.CreateTokenRequest
-	(*TokenName)(nil),                  // 8: chorale.v1.TokenName
-	(*ListTokensRequest)(nil),          // 9: chorale.v1.ListTokensRequest
-	(*Quota)(nil),                      // 10: chorale.v1.Quota
-	(*ListQuotasRequest)(nil),          // 11: chorale.v1.ListQuotasRequest
-	(*ListMembersRequest)(nil),         // 12: chorale.v1.ListMembersRequest
-	(*ChangeMemberRequest)(nil),        // 13: chorale.v1.ChangeMemberRequest
-	(*DrainRequest)(nil),               // 14: chorale.v1.DrainRequest
-	(*TransferLeadershipRequest)(nil),  // 15: chorale.v1.TransferLeadershipRequest
-	(*VerifyFilesRequest)(nil),         // 16: chorale.v1.VerifyFilesRequest
-	(*CheckObjectsRequest)(nil),        // 17: chorale.v1.CheckObjectsRequest
-	(*ReadStateRequest)(nil),           // 18: chorale.v1.ReadStateRequest
-	(*FetchFileRequest)(nil),           // 19: chorale.v1.FetchFileRequest
-	(*GetOverviewRequest)(nil),         // 20: chorale.v1.GetOverviewRequest
-	(*ListSubscriptionsRequest)(nil),   // 21: chorale.v1.ListSubscriptionsRequest
-	(*ListMQTTClientsRequest)(nil),     // 22: chorale.v1.ListMQTTClientsRequest
-	(*BrowseTopicsRequest)(nil),        // 23: chorale.v1.BrowseTopicsRequest
-	(*GetLayoutRequest)(nil),           // 24: chorale.v1.GetLayoutRequest
-	(*GetRetentionResponse)(nil),       // 25: chorale.v1.GetRetentionResponse
-	(*PreviewRetentionResponse)(nil),   // 26: chorale.v1.PreviewRetentionResponse
-	(*SetRetentionResponse)(nil),       // 27: chorale.v1.SetRetentionResponse
-	(*PreviewDeletionResponse)(nil),    // 28: chorale.v1.PreviewDeletionResponse
-	(*DeleteResponse)(nil),             // 29: chorale.v1.DeleteResponse
-	(*Token)(nil),                      // 30: chorale.v1.Token
-	(*TokenSecret)(nil),                // 31: chorale.v1.TokenSecret
-	(*RevokeTokenResponse)(nil),        // 32: chorale.v1.RevokeTokenResponse
-	(*ListTokensResponse)(nil),         // 33: chorale.v1.ListTokensResponse
-	(*SetQuotaResponse)(nil),           // 34: chorale.v1.SetQuotaResponse
-	(*ListQuotasResponse)(nil),         // 35: chorale.v1.ListQuotasResponse
-	(*ListMembersResponse)(nil),        // 36: chorale.v1.ListMembersResponse
-	(*ChangeMemberResponse)(nil),       // 37: chorale.v1.ChangeMemberResponse
-	(*DrainResponse)(nil),              // 38: chorale.v1.DrainResponse
-	(*TransferLeadershipResponse)(nil), // 39: chorale.v1.TransferLeadershipResponse
-	(*ClusterSettings)(nil),            // 40: chorale.v1.ClusterSettings
-	(*VerifyFilesResponse)(nil),        // 41: chorale.v1.VerifyFilesResponse
-	(*CheckObjectsResponse)(nil),       // 42: chorale.v1.CheckObjectsResponse
-	(*ReadStateResponse)(nil),          // 43: chorale.v1.ReadStateResponse
-	(*FetchFileResponse)(nil),          // 44: chorale.v1.FetchFileResponse
-	(*Overview)(nil),                   // 45: chorale.v1.Overview
-	(*ListSubscriptionsResponse)(nil),  // 46: chorale.v1.ListSubscriptionsResponse
-	(*ListMQTTClientsResponse)(nil),    // 47: chorale.v1.ListMQTTClientsResponse
-	(*BrowseTopicsResponse)(nil),       // 48: chorale.v1.BrowseTopicsResponse
-	(*Layout)(nil),                     // 49: chorale.v1.Layout
+	(*ListErasuresRequest)(nil),        // 6: chorale.v1.ListErasuresRequest
+	(*BeginErasuresRequest)(nil),       // 7: chorale.v1.BeginErasuresRequest
+	(*RecordBackupRequest)(nil),        // 8: chorale.v1.RecordBackupRequest
+	(*GetCallerRequest)(nil),           // 9: chorale.v1.GetCallerRequest
+	(*CreateTokenRequest)(nil),         // 10: chorale.v1.CreateTokenRequest
+	(*TokenName)(nil),                  // 11: chorale.v1.TokenName
+	(*ListTokensRequest)(nil),          // 12: chorale.v1.ListTokensRequest
+	(*Quota)(nil),                      // 13: chorale.v1.Quota
+	(*ListQuotasRequest)(nil),          // 14: chorale.v1.ListQuotasRequest
+	(*ListMembersRequest)(nil),         // 15: chorale.v1.ListMembersRequest
+	(*ChangeMemberRequest)(nil),        // 16: chorale.v1.ChangeMemberRequest
+	(*DrainRequest)(nil),               // 17: chorale.v1.DrainRequest
+	(*TransferLeadershipRequest)(nil),  // 18: chorale.v1.TransferLeadershipRequest
+	(*VerifyFilesRequest)(nil),         // 19: chorale.v1.VerifyFilesRequest
+	(*CheckObjectsRequest)(nil),        // 20: chorale.v1.CheckObjectsRequest
+	(*ReadStateRequest)(nil),           // 21: chorale.v1.ReadStateRequest
+	(*FetchFileRequest)(nil),           // 22: chorale.v1.FetchFileRequest
+	(*GetOverviewRequest)(nil),         // 23: chorale.v1.GetOverviewRequest
+	(*ListSubscriptionsRequest)(nil),   // 24: chorale.v1.ListSubscriptionsRequest
+	(*ListMQTTClientsRequest)(nil),     // 25: chorale.v1.ListMQTTClientsRequest
+	(*BrowseTopicsRequest)(nil),        // 26: chorale.v1.BrowseTopicsRequest
+	(*GetLayoutRequest)(nil),           // 27: chorale.v1.GetLayoutRequest
+	(*GetRetentionResponse)(nil),       // 28: chorale.v1.GetRetentionResponse
+	(*PreviewRetentionResponse)(nil),   // 29: chorale.v1.PreviewRetentionResponse
+	(*SetRetentionResponse)(nil),       // 30: chorale.v1.SetRetentionResponse
+	(*PreviewDeletionResponse)(nil),    // 31: chorale.v1.PreviewDeletionResponse
+	(*DeleteResponse)(nil),             // 32: chorale.v1.DeleteResponse
+	(*ListErasuresResponse)(nil),       // 33: chorale.v1.ListErasuresResponse
+	(*BeginErasuresResponse)(nil),      // 34: chorale.v1.BeginErasuresResponse
+	(*RecordBackupResponse)(nil),       // 35: chorale.v1.RecordBackupResponse
+	(*Token)(nil),                      // 36: chorale.v1.Token
+	(*TokenSecret)(nil),                // 37: chorale.v1.TokenSecret
+	(*RevokeTokenResponse)(nil),        // 38: chorale.v1.RevokeTokenResponse
+	(*ListTokensResponse)(nil),         // 39: chorale.v1.ListTokensResponse
+	(*SetQuotaResponse)(nil),           // 40: chorale.v1.SetQuotaResponse
+	(*ListQuotasResponse)(nil),         // 41: chorale.v1.ListQuotasResponse
+	(*ListMembersResponse)(nil),        // 42: chorale.v1.ListMembersResponse
+	(*ChangeMemberResponse)(nil),       // 43: chorale.v1.ChangeMemberResponse
+	(*DrainResponse)(nil),              // 44: chorale.v1.DrainResponse
+	(*TransferLeadershipResponse)(nil), // 45: chorale.v1.TransferLeadershipResponse
+	(*ClusterSettings)(nil),            // 46: chorale.v1.ClusterSettings
+	(*VerifyFilesResponse)(nil),        // 47: chorale.v1.VerifyFilesResponse
+	(*CheckObjectsResponse)(nil),       // 48: chorale.v1.CheckObjectsResponse
+	(*ReadStateResponse)(nil),          // 49: chorale.v1.ReadStateResponse
+	(*FetchFileResponse)(nil),          // 50: chorale.v1.FetchFileResponse
+	(*Overview)(nil),                   // 51: chorale.v1.Overview
+	(*ListSubscriptionsResponse)(nil),  // 52: chorale.v1.ListSubscriptionsResponse
+	(*ListMQTTClientsResponse)(nil),    // 53: chorale.v1.ListMQTTClientsResponse
+	(*BrowseTopicsResponse)(nil),       // 54: chorale.v1.BrowseTopicsResponse
+	(*Layout)(nil),                     // 55: chorale.v1.Layout
 }
 var file_chorale_v1_admin_proto_depIdxs = []int32{
 	1,  // 0: chorale.v1.Admin.GetRetention:input_type -> chorale.v1.GetRetentionRequest
@@ -196,55 +214,61 @@ var file_chorale_v1_admin_proto_depIdxs = []int32{
 	3,  // 2: chorale.v1.Admin.SetRetention:input_type -> chorale.v1.SetRetentionRequest
 	4,  // 3: chorale.v1.Admin.PreviewDeletion:input_type -> chorale.v1.PreviewDeletionRequest
 	5,  // 4: chorale.v1.Admin.Delete:input_type -> chorale.v1.DeleteRequest
-	6,  // 5: chorale.v1.Admin.GetCaller:input_type -> chorale.v1.GetCallerRequest
-	7,  // 6: chorale.v1.Admin.CreateToken:input_type -> chorale.v1.CreateTokenRequest
-	8,  // 7: chorale.v1.Admin.RotateToken:input_type -> chorale.v1.TokenName
-	8,  // 8: chorale.v1.Admin.RevokeToken:input_type -> chorale.v1.TokenName
-	9,  // 9: chorale.v1.Admin.ListTokens:input_type -> chorale.v1.ListTokensRequest
-	10, // 10: chorale.v1.Admin.SetQuota:input_type -> chorale.v1.Quota
-	11, // 11: chorale.v1.Admin.ListQuotas:input_type -> chorale.v1.ListQuotasRequest
-	12, // 12: chorale.v1.Admin.ListMembers:input_type -> chorale.v1.ListMembersRequest
-	13, // 13: chorale.v1.Admin.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
-	14, // 14: chorale.v1.Admin.Drain:input_type -> chorale.v1.DrainRequest
-	15, // 15: chorale.v1.Admin.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
-	0,  // 16: chorale.v1.Admin.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
-	16, // 17: chorale.v1.Admin.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
-	17, // 18: chorale.v1.Admin.CheckObjects:input_type -> chorale.v1.CheckObjectsRequest
-	18, // 19: chorale.v1.Admin.ReadState:input_type -> chorale.v1.ReadStateRequest
-	19, // 20: chorale.v1.Admin.ReadFile:input_type -> chorale.v1.FetchFileRequest
-	20, // 21: chorale.v1.Admin.GetOverview:input_type -> chorale.v1.GetOverviewRequest
-	21, // 22: chorale.v1.Admin.ListSubscriptions:input_type -> chorale.v1.ListSubscriptionsRequest
-	22, // 23: chorale.v1.Admin.ListMQTTClients:input_type -> chorale.v1.ListMQTTClientsRequest
-	23, // 24: chorale.v1.Admin.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
-	24, // 25: chorale.v1.Admin.GetLayout:input_type -> chorale.v1.GetLayoutRequest
-	25, // 26: chorale.v1.Admin.GetRetention:output_type -> chorale.v1.GetRetentionResponse
-	26, // 27: chorale.v1.Admin.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
-	27, // 28: chorale.v1.Admin.SetRetention:output_type -> chorale.v1.SetRetentionResponse
-	28, // 29: chorale.v1.Admin.PreviewDeletion:output_type -> chorale.v1.PreviewDeletionResponse
-	29, // 30: chorale.v1.Admin.Delete:output_type -> chorale.v1.DeleteResponse
-	30, // 31: chorale.v1.Admin.GetCaller:output_type -> chorale.v1.Token
-	31, // 32: chorale.v1.Admin.CreateToken:output_type -> chorale.v1.TokenSecret
-	31, // 33: chorale.v1.Admin.RotateToken:output_type -> chorale.v1.TokenSecret
-	32, // 34: chorale.v1.Admin.RevokeToken:output_type -> chorale.v1.RevokeTokenResponse
-	33, // 35: chorale.v1.Admin.ListTokens:output_type -> chorale.v1.ListTokensResponse
-	34, // 36: chorale.v1.Admin.SetQuota:output_type -> chorale.v1.SetQuotaResponse
-	35, // 37: chorale.v1.Admin.ListQuotas:output_type -> chorale.v1.ListQuotasResponse
-	36, // 38: chorale.v1.Admin.ListMembers:output_type -> chorale.v1.ListMembersResponse
-	37, // 39: chorale.v1.Admin.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
-	38, // 40: chorale.v1.Admin.Drain:output_type -> chorale.v1.DrainResponse
-	39, // 41: chorale.v1.Admin.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
-	40, // 42: chorale.v1.Admin.ChangeSettings:output_type -> chorale.v1.ClusterSettings
-	41, // 43: chorale.v1.Admin.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
-	42, // 44: chorale.v1.Admin.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
-	43, // 45: chorale.v1.Admin.ReadState:output_type -> chorale.v1.ReadStateResponse
-	44, // 46: chorale.v1.Admin.ReadFile:output_type -> chorale.v1.FetchFileResponse
-	45, // 47: chorale.v1.Admin.GetOverview:output_type -> chorale.v1.Overview
-	46, // 48: chorale.v1.Admin.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
-	47, // 49: chorale.v1.Admin.ListMQTTClients:output_type -> chorale.v1.ListMQTTClientsResponse
-	48, // 50: chorale.v1.Admin.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
-	49, // 51: chorale.v1.Admin.GetLayout:output_type -> chorale.v1.Layout
-	26, // [26:52] is the sub-list for method output_type
-	0,  // [0:26] is the sub-list for method input_type
+	6,  // 5: chorale.v1.Admin.ListErasures:input_type -> chorale.v1.ListErasuresRequest
+	7,  // 6: chorale.v1.Admin.BeginErasures:input_type -> chorale.v1.BeginErasuresRequest
+	8,  // 7: chorale.v1.Admin.RecordBackup:input_type -> chorale.v1.RecordBackupRequest
+	9,  // 8: chorale.v1.Admin.GetCaller:input_type -> chorale.v1.GetCallerRequest
+	10, // 9: chorale.v1.Admin.CreateToken:input_type -> chorale.v1.CreateTokenRequest
+	11, // 10: chorale.v1.Admin.RotateToken:input_type -> chorale.v1.TokenName
+	11, // 11: chorale.v1.Admin.RevokeToken:input_type -> chorale.v1.TokenName
+	12, // 12: chorale.v1.Admin.ListTokens:input_type -> chorale.v1.ListTokensRequest
+	13, // 13: chorale.v1.Admin.SetQuota:input_type -> chorale.v1.Quota
+	14, // 14: chorale.v1.Admin.ListQuotas:input_type -> chorale.v1.ListQuotasRequest
+	15, // 15: chorale.v1.Admin.ListMembers:input_type -> chorale.v1.ListMembersRequest
+	16, // 16: chorale.v1.Admin.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
+	17, // 17: chorale.v1.Admin.Drain:input_type -> chorale.v1.DrainRequest
+	18, // 18: chorale.v1.Admin.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
+	0,  // 19: chorale.v1.Admin.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
+	19, // 20: chorale.v1.Admin.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
+	20, // 21: chorale.v1.Admin.CheckObjects:input_type -> chorale.v1.CheckObjectsRequest
+	21, // 22: chorale.v1.Admin.ReadState:input_type -> chorale.v1.ReadStateRequest
+	22, // 23: chorale.v1.Admin.ReadFile:input_type -> chorale.v1.FetchFileRequest
+	23, // 24: chorale.v1.Admin.GetOverview:input_type -> chorale.v1.GetOverviewRequest
+	24, // 25: chorale.v1.Admin.ListSubscriptions:input_type -> chorale.v1.ListSubscriptionsRequest
+	25, // 26: chorale.v1.Admin.ListMQTTClients:input_type -> chorale.v1.ListMQTTClientsRequest
+	26, // 27: chorale.v1.Admin.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
+	27, // 28: chorale.v1.Admin.GetLayout:input_type -> chorale.v1.GetLayoutRequest
+	28, // 29: chorale.v1.Admin.GetRetention:output_type -> chorale.v1.GetRetentionResponse
+	29, // 30: chorale.v1.Admin.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
+	30, // 31: chorale.v1.Admin.SetRetention:output_type -> chorale.v1.SetRetentionResponse
+	31, // 32: chorale.v1.Admin.PreviewDeletion:output_type -> chorale.v1.PreviewDeletionResponse
+	32, // 33: chorale.v1.Admin.Delete:output_type -> chorale.v1.DeleteResponse
+	33, // 34: chorale.v1.Admin.ListErasures:output_type -> chorale.v1.ListErasuresResponse
+	34, // 35: chorale.v1.Admin.BeginErasures:output_type -> chorale.v1.BeginErasuresResponse
+	35, // 36: chorale.v1.Admin.RecordBackup:output_type -> chorale.v1.RecordBackupResponse
+	36, // 37: chorale.v1.Admin.GetCaller:output_type -> chorale.v1.Token
+	37, // 38: chorale.v1.Admin.CreateToken:output_type -> chorale.v1.TokenSecret
+	37, // 39: chorale.v1.Admin.RotateToken:output_type -> chorale.v1.TokenSecret
+	38, // 40: chorale.v1.Admin.RevokeToken:output_type -> chorale.v1.RevokeTokenResponse
+	39, // 41: chorale.v1.Admin.ListTokens:output_type -> chorale.v1.ListTokensResponse
+	40, // 42: chorale.v1.Admin.SetQuota:output_type -> chorale.v1.SetQuotaResponse
+	41, // 43: chorale.v1.Admin.ListQuotas:output_type -> chorale.v1.ListQuotasResponse
+	42, // 44: chorale.v1.Admin.ListMembers:output_type -> chorale.v1.ListMembersResponse
+	43, // 45: chorale.v1.Admin.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
+	44, // 46: chorale.v1.Admin.Drain:output_type -> chorale.v1.DrainResponse
+	45, // 47: chorale.v1.Admin.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
+	46, // 48: chorale.v1.Admin.ChangeSettings:output_type -> chorale.v1.ClusterSettings
+	47, // 49: chorale.v1.Admin.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
+	48, // 50: chorale.v1.Admin.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
+	49, // 51: chorale.v1.Admin.ReadState:output_type -> chorale.v1.ReadStateResponse
+	50, // 52: chorale.v1.Admin.ReadFile:output_type -> chorale.v1.FetchFileResponse
+	51, // 53: chorale.v1.Admin.GetOverview:output_type -> chorale.v1.Overview
+	52, // 54: chorale.v1.Admin.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
+	53, // 55: chorale.v1.Admin.ListMQTTClients:output_type -> chorale.v1.ListMQTTClientsResponse
+	54, // 56: chorale.v1.Admin.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
+	55, // 57: chorale.v1.Admin.GetLayout:output_type -> chorale.v1.Layout
+	29, // [29:58] is the sub-list for method output_type
+	0,  // [0:29] is the sub-list for method input_type
 	0,  // [0:0] is the sub-list for extension type_name
 	0,  // [0:0] is the sub-list for extension extendee
 	0,  // [0:0] is the sub-list for field type_name
@@ -258,6 +282,7 @@ func file_chorale_v1_admin_proto_init() {
 	file_chorale_v1_deletion_proto_init()
 	file_chorale_v1_access_proto_init()
 	file_chorale_v1_console_proto_init()
+	file_chorale_v1_erasure_proto_init()
 	file_chorale_v1_files_proto_init()
 	file_chorale_v1_members_proto_init()
 	file_chorale_v1_mqtt_proto_init()

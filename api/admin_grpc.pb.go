@@ -26,6 +26,9 @@ const (
 	Admin_SetRetention_FullMethodName       = "/chorale.v1.Admin/SetRetention"
 	Admin_PreviewDeletion_FullMethodName    = "/chorale.v1.Admin/PreviewDeletion"
 	Admin_Delete_FullMethodName             = "/chorale.v1.Admin/Delete"
+	Admin_ListErasures_FullMethodName       = "/chorale.v1.Admin/ListErasures"
+	Admin_BeginErasures_FullMethodName      = "/chorale.v1.Admin/BeginErasures"
+	Admin_RecordBackup_FullMethodName       = "/chorale.v1.Admin/RecordBackup"
 	Admin_GetCaller_FullMethodName          = "/chorale.v1.Admin/GetCaller"
 	Admin_CreateToken_FullMethodName        = "/chorale.v1.Admin/CreateToken"
 	Admin_RotateToken_FullMethodName        = "/chorale.v1.Admin/RotateToken"
@@ -73,6 +76,12 @@ type AdminClient interface {
 	// Delete deletes the topics that match a filter, with all their messages. They can't be restored. The caller must
 	// administer the filter.
 	Delete(ctx context.Context, in *DeleteRequest, opts ...grpc.CallOption) (*DeleteResponse, error)
+	// ListErasures says how far the erasures are that Delete has queued.
+	ListErasures(ctx context.Context, in *ListErasuresRequest, opts ...grpc.CallOption) (*ListErasuresResponse, error)
+	// BeginErasures makes the waiting erasures begin without regard to the setting erase_interval. It is for operators.
+	BeginErasures(ctx context.Context, in *BeginErasuresRequest, opts ...grpc.CallOption) (*BeginErasuresResponse, error)
+	// RecordBackup tells the cluster where a backup is, so that ListErasures can name it. It is for operators.
+	RecordBackup(ctx context.Context, in *RecordBackupRequest, opts ...grpc.CallOption) (*RecordBackupResponse, error)
 	// GetCaller returns the caller's token. Its name is empty if the caller needs no token.
 	GetCaller(ctx context.Context, in *GetCallerRequest, opts ...grpc.CallOption) (*Token, error)
 	// CreateToken creates a child of the caller's token. The caller must administer all filters that it grants.
@@ -180,6 +189,36 @@ func (c *adminClient) Delete(ctx context.Context, in *DeleteRequest, opts ...grp
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteResponse)
 	err := c.cc.Invoke(ctx, Admin_Delete_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) ListErasures(ctx context.Context, in *ListErasuresRequest, opts ...grpc.CallOption) (*ListErasuresResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListErasuresResponse)
+	err := c.cc.Invoke(ctx, Admin_ListErasures_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) BeginErasures(ctx context.Context, in *BeginErasuresRequest, opts ...grpc.CallOption) (*BeginErasuresResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(BeginErasuresResponse)
+	err := c.cc.Invoke(ctx, Admin_BeginErasures_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) RecordBackup(ctx context.Context, in *RecordBackupRequest, opts ...grpc.CallOption) (*RecordBackupResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RecordBackupResponse)
+	err := c.cc.Invoke(ctx, Admin_RecordBackup_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -438,6 +477,12 @@ type AdminServer interface {
 	// Delete deletes the topics that match a filter, with all their messages. They can't be restored. The caller must
 	// administer the filter.
 	Delete(context.Context, *DeleteRequest) (*DeleteResponse, error)
+	// ListErasures says how far the erasures are that Delete has queued.
+	ListErasures(context.Context, *ListErasuresRequest) (*ListErasuresResponse, error)
+	// BeginErasures makes the waiting erasures begin without regard to the setting erase_interval. It is for operators.
+	BeginErasures(context.Context, *BeginErasuresRequest) (*BeginErasuresResponse, error)
+	// RecordBackup tells the cluster where a backup is, so that ListErasures can name it. It is for operators.
+	RecordBackup(context.Context, *RecordBackupRequest) (*RecordBackupResponse, error)
 	// GetCaller returns the caller's token. Its name is empty if the caller needs no token.
 	GetCaller(context.Context, *GetCallerRequest) (*Token, error)
 	// CreateToken creates a child of the caller's token. The caller must administer all filters that it grants.
@@ -515,6 +560,15 @@ func (UnimplementedAdminServer) PreviewDeletion(context.Context, *PreviewDeletio
 }
 func (UnimplementedAdminServer) Delete(context.Context, *DeleteRequest) (*DeleteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Delete not implemented")
+}
+func (UnimplementedAdminServer) ListErasures(context.Context, *ListErasuresRequest) (*ListErasuresResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListErasures not implemented")
+}
+func (UnimplementedAdminServer) BeginErasures(context.Context, *BeginErasuresRequest) (*BeginErasuresResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method BeginErasures not implemented")
+}
+func (UnimplementedAdminServer) RecordBackup(context.Context, *RecordBackupRequest) (*RecordBackupResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RecordBackup not implemented")
 }
 func (UnimplementedAdminServer) GetCaller(context.Context, *GetCallerRequest) (*Token, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetCaller not implemented")
@@ -686,6 +740,60 @@ func _Admin_Delete_Handler(srv interface{}, ctx context.Context, dec func(interf
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).Delete(ctx, req.(*DeleteRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_ListErasures_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListErasuresRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ListErasures(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ListErasures_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ListErasures(ctx, req.(*ListErasuresRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_BeginErasures_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(BeginErasuresRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).BeginErasures(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_BeginErasures_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).BeginErasures(ctx, req.(*BeginErasuresRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_RecordBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RecordBackupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).RecordBackup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_RecordBackup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).RecordBackup(ctx, req.(*RecordBackupRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1080,6 +1188,18 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Delete",
 			Handler:    _Admin_Delete_Handler,
+		},
+		{
+			MethodName: "ListErasures",
+			Handler:    _Admin_ListErasures_Handler,
+		},
+		{
+			MethodName: "BeginErasures",
+			Handler:    _Admin_BeginErasures_Handler,
+		},
+		{
+			MethodName: "RecordBackup",
+			Handler:    _Admin_RecordBackup_Handler,
 		},
 		{
 			MethodName: "GetCaller",

@@ -187,7 +187,10 @@ type DeleteRequest struct {
 	Filter string `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
 	// Topics that began after this seq stay. So the call is safe to repeat if you pass PreviewDeletionResponse.seq. The
 	// other topics lose all their messages, also later ones. The default is the end of the stream.
-	AsOf          *uint64 `protobuf:"varint,2,opt,name=as_of,json=asOf,proto3,oneof" json:"as_of,omitempty"`
+	AsOf *uint64 `protobuf:"varint,2,opt,name=as_of,json=asOf,proto3,oneof" json:"as_of,omitempty"`
+	// Also remove the bytes and the names from all disks. That includes messages of matching topics that were deleted or
+	// have expired earlier. It happens in the background; see ListErasures.
+	Erase         bool `protobuf:"varint,30,opt,name=erase,proto3" json:"erase,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -236,12 +239,21 @@ func (x *DeleteRequest) GetAsOf() uint64 {
 	return 0
 }
 
+func (x *DeleteRequest) GetErase() bool {
+	if x != nil {
+		return x.Erase
+	}
+	return false
+}
+
 type DeleteResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The last seq of the stream at the moment of the deletion.
 	Seq uint64 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
 	// How many topics were deleted. It is 0 for a repeated call.
-	Topics        uint64 `protobuf:"varint,2,opt,name=topics,proto3" json:"topics,omitempty"`
+	Topics uint64 `protobuf:"varint,2,opt,name=topics,proto3" json:"topics,omitempty"`
+	// The number of the erasure, if one was requested.
+	Erasure       uint64 `protobuf:"varint,30,opt,name=erasure,proto3" json:"erasure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -290,6 +302,13 @@ func (x *DeleteResponse) GetTopics() uint64 {
 	return 0
 }
 
+func (x *DeleteResponse) GetErasure() uint64 {
+	if x != nil {
+		return x.Erasure
+	}
+	return 0
+}
+
 var File_chorale_v1_deletion_proto protoreflect.FileDescriptor
 
 const file_chorale_v1_deletion_proto_rawDesc = "" +
@@ -307,14 +326,16 @@ const file_chorale_v1_deletion_proto_rawDesc = "" +
 	"\bexamples\x18\x05 \x03(\tR\bexamples\x122\n" +
 	"\x06groups\x18\x06 \x03(\v2\x1a.chorale.v1.UnreadMessagesR\x06groups\x12!\n" +
 	"\fother_groups\x18\a \x01(\rR\votherGroups\x12)\n" +
-	"\x10unchecked_groups\x18\b \x01(\rR\x0funcheckedGroups\"K\n" +
+	"\x10unchecked_groups\x18\b \x01(\rR\x0funcheckedGroups\"a\n" +
 	"\rDeleteRequest\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x18\n" +
-	"\x05as_of\x18\x02 \x01(\x04H\x00R\x04asOf\x88\x01\x01B\b\n" +
-	"\x06_as_of\":\n" +
+	"\x05as_of\x18\x02 \x01(\x04H\x00R\x04asOf\x88\x01\x01\x12\x14\n" +
+	"\x05erase\x18\x1e \x01(\bR\x05eraseB\b\n" +
+	"\x06_as_of\"T\n" +
 	"\x0eDeleteResponse\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x16\n" +
-	"\x06topics\x18\x02 \x01(\x04R\x06topicsB\rZ\vchorale/apib\x06proto3"
+	"\x06topics\x18\x02 \x01(\x04R\x06topics\x12\x18\n" +
+	"\aerasure\x18\x1e \x01(\x04R\aerasureB\rZ\vchorale/apib\x06proto3"
 
 var (
 	file_chorale_v1_deletion_proto_rawDescOnce sync.Once

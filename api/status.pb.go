@@ -932,9 +932,11 @@ type ClusterSettings struct {
 	// The size of a segment in bytes.
 	SegmentBytes uint64 `protobuf:"varint,2,opt,name=segment_bytes,json=segmentBytes,proto3" json:"segment_bytes,omitempty"`
 	// The largest number of topics.
-	TopicLimit    uint64 `protobuf:"varint,3,opt,name=topic_limit,json=topicLimit,proto3" json:"topic_limit,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	TopicLimit uint64 `protobuf:"varint,3,opt,name=topic_limit,json=topicLimit,proto3" json:"topic_limit,omitempty"`
+	// The shortest time between two batches of erasures.
+	EraseIntervalNanos int64 `protobuf:"varint,30,opt,name=erase_interval_nanos,json=eraseIntervalNanos,proto3" json:"erase_interval_nanos,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *ClusterSettings) Reset() {
@@ -984,6 +986,13 @@ func (x *ClusterSettings) GetSegmentBytes() uint64 {
 func (x *ClusterSettings) GetTopicLimit() uint64 {
 	if x != nil {
 		return x.TopicLimit
+	}
+	return 0
+}
+
+func (x *ClusterSettings) GetEraseIntervalNanos() int64 {
+	if x != nil {
+		return x.EraseIntervalNanos
 	}
 	return 0
 }
@@ -1325,12 +1334,13 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\fFeatureLevel\x12\x15\n" +
 	"\x06in_use\x18\x01 \x01(\rR\x05inUse\x12\x16\n" +
 	"\x06newest\x18\x02 \x01(\rR\x06newest\x12\x12\n" +
-	"\x04held\x18\x03 \x01(\tR\x04held\"|\n" +
+	"\x04held\x18\x03 \x01(\tR\x04held\"\xae\x01\n" +
 	"\x0fClusterSettings\x12#\n" +
 	"\rpayload_limit\x18\x01 \x01(\x04R\fpayloadLimit\x12#\n" +
 	"\rsegment_bytes\x18\x02 \x01(\x04R\fsegmentBytes\x12\x1f\n" +
 	"\vtopic_limit\x18\x03 \x01(\x04R\n" +
-	"topicLimit\"\x9f\x01\n" +
+	"topicLimit\x120\n" +
+	"\x14erase_interval_nanos\x18\x1e \x01(\x03R\x12eraseIntervalNanos\"\x9f\x01\n" +
 	"\n" +
 	"DiskStatus\x12\x1d\n" +
 	"\n" +

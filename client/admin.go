@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"chorale/api"
 
@@ -53,10 +54,15 @@ type Settings struct {
 	PayloadLimit uint64 // the largest payload of a message, in bytes
 	SegmentBytes uint64 // the size of the messages in a segment, before compression
 	TopicLimit   uint64 // the largest number of topics
+	// EraseInterval is the shortest time between two batches of erasures; see Admin.Erase.
+	EraseInterval time.Duration
 }
 
 func newSettings(s *api.ClusterSettings) Settings {
-	return Settings{PayloadLimit: s.GetPayloadLimit(), SegmentBytes: s.GetSegmentBytes(), TopicLimit: s.GetTopicLimit()}
+	return Settings{
+		PayloadLimit: s.GetPayloadLimit(), SegmentBytes: s.GetSegmentBytes(), TopicLimit: s.GetTopicLimit(),
+		EraseInterval: time.Duration(s.GetEraseIntervalNanos()),
+	}
 }
 
 // Settings returns the settings of the cluster. The error is ErrRefused if the node that answers has no cluster yet.
@@ -75,9 +81,10 @@ func (a *Admin) Settings(ctx context.Context) (Settings, error) {
 // ChangeSettings changes the settings that aren't 0 in its argument, and returns all settings.
 func (a *Admin) ChangeSettings(ctx context.Context, change Settings) (Settings, error) {
 	r, err := administer(ctx, a, api.AdminClient.ChangeSettings, &api.ChangeSettingsRequest{
-		PayloadLimit: change.PayloadLimit,
-		SegmentBytes: change.SegmentBytes,
-		TopicLimit:   change.TopicLimit,
+		PayloadLimit:       change.PayloadLimit,
+		SegmentBytes:       change.SegmentBytes,
+		TopicLimit:         change.TopicLimit,
+		EraseIntervalNanos: int64(change.EraseInterval),
 	})
 	return newSettings(r), err
 }

@@ -37,6 +37,8 @@ type Deletion struct {
 	Topics uint64
 	// Seq is the last seq of the stream at that moment.
 	Seq uint64
+	// Erasure is the number for Admin.Erasure. Only Erase sets it.
+	Erasure uint64
 }
 
 // Delete deletes the topics that match a filter, with all messages that they have now. They cannot be restored. The
@@ -46,13 +48,26 @@ type Deletion struct {
 // The error is ErrDenied unless the client's token administers the filter. An attempt that arrives late doesn't delete
 // what was published after the deletion.
 func (a *Admin) Delete(ctx context.Context, filter string) (Deletion, error) {
+	return a.delete(ctx, filter, false)
+}
+
+// Erase is like Delete, but also removes the bytes and the names of the topics from all nodes and from the object
+// store. That includes messages of matching topics that were deleted or have expired earlier.
+//
+// The cluster does that in the background, in batches; see Settings.EraseInterval. Call Erasure to see how far it is.
+// The error is ErrThrottled if too many erasures are waiting. Nothing is deleted then.
+func (a *Admin) Erase(ctx context.Context, filter string) (Deletion, error) {
+	return a.delete(ctx, filter, true)
+}
+
+func (a *Admin) delete(ctx context.Context, filter string, erase bool) (Deletion, error) {
 	now, err := administer(ctx, a, api.AdminClient.PreviewDeletion, &api.PreviewDeletionRequest{Filter: filter})
 	if err != nil {
 		return Deletion{}, err
 	}
-	r, err := administer(ctx, a, api.AdminClient.Delete, &api.DeleteRequest{Filter: filter, AsOf: &now.Seq})
+	r, err := administer(ctx, a, api.AdminClient.Delete, &api.DeleteRequest{Filter: filter, AsOf: &now.Seq, Erase: erase})
 	if err != nil {
 		return Deletion{}, err
 	}
-	return Deletion{Topics: r.Topics, Seq: r.Seq}, nil
+	return Deletion{Topics: r.Topics, Seq: r.Seq, Erasure: r.Erasure}, nil
 }

@@ -46,7 +46,7 @@ func BenchmarkBuild(b *testing.B) {
 	}
 	b.SetBytes(total)
 	for b.Loop() {
-		files, err := Build(context.Background(), h.log, 0, h.plan(0, 8, 8), nil, fullSpeed)
+		files, err := Build(context.Background(), h.log, 0, h.plan(0, 8, 8), keepAll, fullSpeed)
 		h.check(err)
 		var bytes int64
 		for _, f := range files {

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"chorale/internal/retention"
+	"chorale/internal/topic"
 	"chorale/segments"
 )
 
@@ -66,6 +67,7 @@ func Plan(ctx context.Context, history *segments.History, ranges []Range, t Task
 		apart = append(apart, rule.Filter)
 	}
 	s, n := NewSplitter(t.Stores, apart), 0
+	trimPoint := r.TrimPoints.InFile(r.Topics)
 	for v, err := range history.Volumes(inputs) {
 		n++
 		if n%4096 == 0 && err == nil {
@@ -74,7 +76,7 @@ func Plan(ctx context.Context, history *segments.History, ranges []Range, t Task
 		if err != nil {
 			return segments.Job{}, err
 		}
-		if v.Last >= r.TrimPoints.OfTopic(v.ID, v.Name) {
+		if v.Last >= trimPoint(v.ID, v.Name) {
 			s.Add(v.Name, v.Bytes)
 		}
 	}
@@ -86,6 +88,7 @@ func Plan(ctx context.Context, history *segments.History, ranges []Range, t Task
 type Retention struct {
 	Rules      []retention.Rule
 	TrimPoints *retention.TrimPoints
+	Topics     *topic.View // see retention.TrimPoints.InFile
 }
 
 // Work says how fast a node builds a job.
@@ -96,22 +99,21 @@ type Work struct {
 
 // Build writes and syncs the files of a job, and returns their descriptions for the manifest edit. The files depend
 // only on the job, the trim points and the messages, so all nodes build the same files. Build leaves out deleted
-// messages. It always keeps the last message of the range, so that each range has at least one file. jobIndex is the
-// job's log index.
+// messages; see segments.MergeOptions for trimPoint. jobIndex is the job's log index.
 //
 // After an interruption, call Build again: it doesn't rewrite finished files. Only one build per history may run at a
 // time. segments.ErrNotHere and segments.ErrCorrupt mean that an input must be repaired first. Other possible errors
 // are ErrImpossible, disk errors, and errors from ctx or the pace callback.
 func Build(
 	ctx context.Context, history *segments.History, jobIndex uint64, job segments.Job,
-	points *retention.TrimPoints, w Work,
+	trimPoint func(id uint32, name string) uint64, w Work,
 ) ([]segments.FileMeta, error) {
 	inputs, err := inputsOf(history.Manifest(), job)
 	if err != nil {
 		return nil, err
 	}
 	return history.Merge(segments.MergeOptions{
-		Job: jobIndex, Inputs: inputs, Cuts: job.Cuts, TrimPoint: points.OfTopic, Parallel: w.Parallel,
+		Job: jobIndex, Inputs: inputs, Cuts: job.Cuts, Only: job.Only, TrimPoint: trimPoint, Parallel: w.Parallel,
 		Pace: func(bytes int64) error { return w.Pace(ctx, bytes) },
 	})
 }

@@ -173,7 +173,7 @@ var errInterrupted = errors.New("interrupted")
 func (h *history) build(p segments.Job, interruptions ...int64) []segments.FileMeta {
 	h.t.Helper()
 	for i, left := range interruptions {
-		_, err := Build(context.Background(), h.log, 0, p, nil, Work{Pace: func(_ context.Context, bytes int64) error {
+		_, err := Build(context.Background(), h.log, 0, p, keepAll, Work{Pace: func(_ context.Context, bytes int64) error {
 			if left -= bytes; left < 0 {
 				return errInterrupted
 			}
@@ -186,7 +186,7 @@ func (h *history) build(p segments.Job, interruptions ...int64) []segments.FileM
 			h.restart()
 		}
 	}
-	files, err := Build(context.Background(), h.log, 0, p, nil,
+	files, err := Build(context.Background(), h.log, 0, p, keepAll,
 		Work{Pace: fullSpeed.Pace, Parallel: 1 + len(interruptions)})
 	h.check(err)
 	return files
@@ -275,7 +275,7 @@ func TestExpiredSubtree(t *testing.T) {
 	}
 	read := int64(0)
 	points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "p1/**", Seq: 500}})
-	after, err := Build(t.Context(), h.log, 0, h.plan(0, 1, 1), points, Work{
+	after, err := Build(t.Context(), h.log, 0, h.plan(0, 1, 1), points.OfTopic, Work{
 		Pace: func(_ context.Context, bytes int64) error {
 			read += bytes
 			return nil
@@ -304,7 +304,7 @@ func TestBuildImpossible(t *testing.T) {
 		"not in a row":   {Inputs: []segments.Hash{whole.Inputs[0], whole.Inputs[2]}},
 		"beyond the end": {Inputs: append(whole.Inputs[2:3:3], segments.Hash{1})},
 	} {
-		if _, err := Build(context.Background(), h.log, 0, p, nil, fullSpeed); !errors.Is(err, ErrImpossible) {
+		if _, err := Build(context.Background(), h.log, 0, p, keepAll, fullSpeed); !errors.Is(err, ErrImpossible) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -333,3 +333,5 @@ func TestTiers(t *testing.T) {
 	}
 	h.same()
 }
+
+func keepAll(uint32, string) uint64 { return 0 }

@@ -30,11 +30,12 @@ func TestBuildLeavesOut(t *testing.T) {
 		for range one.all {
 			there = append(there, true)
 		}
+		filters := []string{"p0/**", "p1/**", "p0/t0", "p1/t1", "p2/t0", "p2/t1/**", "**"}
 		var floors *retention.TrimPoints
 		for range rapid.IntRange(1, 4).Draw(rt, "plans") {
 			for range rapid.IntRange(0, 3).Draw(rt, "rises") {
 				floors = floors.With(retention.TrimPoint{
-					Filter: rapid.SampledFrom([]string{"p0/**", "p1/**", "p0/t0", "p1/t1", "p2/t0", "p2/t1/**"}).Draw(rt, "filter"),
+					Filter: rapid.SampledFrom(filters).Draw(rt, "filter"),
 					Seq:    rapid.Uint64Range(1, uint64(len(one.all)+1)).Draw(rt, "floor"),
 				})
 			}
@@ -46,7 +47,7 @@ func TestBuildLeavesOut(t *testing.T) {
 			var built [2][]segments.FileMeta
 			for i, h := range []*history{one, two} {
 				p := h.plan(from, n, stores)
-				files, err := Build(context.Background(), h.log, 0, p, floors, fullSpeed)
+				files, err := Build(context.Background(), h.log, 0, p, floors.OfTopic, fullSpeed)
 				h.check(err)
 				h.install(h.log.Manifest().Replace(1, p.Inputs, files))
 				built[i] = files
@@ -55,7 +56,7 @@ func TestBuildLeavesOut(t *testing.T) {
 				rt.Fatalf("two nodes built %v and %v", built[0], built[1])
 			}
 			for seq := first; seq <= last; seq++ {
-				if r := one.all[seq-1]; seq < floors.Of(one.topics.Name(r.Topic())) && seq != last {
+				if r := one.all[seq-1]; seq < floors.Of(one.topics.Name(r.Topic())) {
 					there[seq-1] = false
 				}
 			}

@@ -65,6 +65,8 @@ var httpRights = map[string]string{
 	"POST /v1/retention?filter=a/y&age=9d":        "noa",
 	"GET /v1/deletions/preview?filter=a/none":     "noa",
 	"POST /v1/deletions?filter=a/none":            "noa",
+	"GET /v1/erasures":                            "noab",
+	"POST /v1/erasures/begin":                     "no",
 	"GET /v1/quotas":                              anyToken,
 	"POST /v1/quotas?subtree=a/z/**&topics=9":     "noa",
 	"DELETE /v1/quotas?default=true":              "no",

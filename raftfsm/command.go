@@ -55,6 +55,10 @@ var commands = [...]command{
 	19: jsonCommand((*FSM).recount),
 	20: jsonCommand((*FSM).trimTopic),
 	21: jsonCommand((*FSM).delete),
+	22: jsonCommand((*FSM).beginErasures),
+	23: jsonCommand((*FSM).endRewrite),
+	24: jsonCommand((*FSM).finishErasures),
+	25: jsonCommand((*FSM).recordBackup),
 }
 
 // command holds the functions that decode and apply one kind of command.

@@ -25,12 +25,15 @@ type Delete struct {
 	AsOf uint64 `json:"as_of,omitzero"`
 	// Unchanged also spares the topics that have a message after AsOf.
 	Unchanged bool `json:"unchanged,omitzero"`
+	// Erase also queues an Erasure for the filter, even if no topic matches it any more.
+	Erase bool `json:"erase,omitzero"`
 }
 
 // Removed says what a Delete has deleted, without the copies.
 type Removed struct {
-	Topics uint64
-	End    uint64 // the last seq of the stream at that moment
+	Topics  uint64
+	End     uint64 // the last seq of the stream at that moment
+	Erasure uint64 // its number, if Delete.Erase is set
 }
 
 // Targets returns the filters of the topics and of their copies. Its errors wrap topic.ErrFilter.
@@ -75,7 +78,8 @@ func (c Delete) Victims(
 	}
 }
 
-// delete checks the rights of c.By in log order. Its errors wrap topic.ErrFilter or access.ErrDenied.
+// delete checks the rights of c.By in log order. Its errors wrap topic.ErrFilter, access.ErrDenied or
+// ErrErasuresFull.
 func (f *FSM) delete(_ uint64, c Delete) error {
 	s := &f.state
 	targets, err := c.Targets()
@@ -88,6 +92,12 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 	}
 	if err := by.CheckAdmin(c.Filter); err != nil {
 		return err
+	}
+	if c.Erase {
+		if f.scratch.removed.Erasure, err = f.queueErasure(targets, by); err != nil {
+			return err
+		}
+		defer f.maskNotices()
 	}
 	f.scratch.removed.End = s.seq
 	deletions, points := s.subtrees.TrimPoints.Deletions(), f.AllTrimPoints()

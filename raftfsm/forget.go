@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"chorale/internal/retention"
+	"chorale/internal/topic"
 )
 
 // ErrBadForget is returned if the IDs of a Forget aren't ascending.
@@ -59,6 +60,7 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 	f.forgotten.Store(forgotten)
 	clearItems(&s.stats, ids)
 	s.topics -= uint32(len(ids))
+	f.spare(ids)
 	f.topics.Forget(ids, s.seq)
 	f.mu.Unlock()
 	// This comes after the change of the table, which takes the place of the trim points of deleted topics.
@@ -82,3 +84,6 @@ func (f *FSM) Oldest() uint64 {
 
 // AllTrimPoints returns the trim points of subtrees and of the whole stream. It takes no lock.
 func (f *FSM) AllTrimPoints() *retention.TrimPoints { return f.TrimPoints().WithOldest(f.Oldest()) }
+
+// Topics returns the current view of the topic table. It takes no lock.
+func (f *FSM) Topics() *topic.View { return f.topics.View() }

@@ -92,6 +92,9 @@ type FSM struct {
 	// registers mirrors state.registers after each entry.
 	registers atomic.Pointer[registersVersion]
 
+	erasuresChanged chan struct{} // closed and replaced when state.erasures changes; guarded by mu
+	queued          queueSize
+
 	counted topicCounts
 	scratch scratch
 
@@ -119,6 +122,7 @@ type state struct {
 	forgotten *retention.TrimPoints // see FSM.Forgotten
 	producers *producers
 	registers registers
+	erasures  Erasures
 }
 
 func newState() state {
@@ -159,6 +163,7 @@ func New(o Options) *FSM {
 		window:     cmp.Or(o.OutcomeWindow, OutcomeWindow),
 	}
 	f.published = o.Published
+	f.erasuresChanged, f.queued = make(chan struct{}), sizeOfQueue(nil)
 	f.changes, f.checked = newChanges(), o.Checked
 	if f.forgot == nil {
 		f.forgot = func() {}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"chorale/internal/retention"
+	"chorale/internal/topic"
 	"chorale/segments"
 )
 
@@ -32,6 +33,42 @@ type ActiveJob struct {
 	// TrimPoints decide which messages the job leaves out. They are fixed when the job starts, so that all nodes
 	// build the same files.
 	TrimPoints *retention.TrimPoints `json:"trim_points,omitzero"`
+	// Spared has the first seqs of the topics that were forgotten after the job started. Their messages stay in the
+	// job's files unless TrimPoints delete them, because other nodes may have built these files already.
+	Spared []retention.TopicPoint `json:"spared,omitempty"`
+
+	topics *topic.View // of the same moment as Spared
+}
+
+// TrimPoint returns a function for segments.MergeOptions. It gives the same results on all nodes and at any time.
+func (j ActiveJob) TrimPoint() func(id uint32, name string) uint64 {
+	spared := make(map[uint32]uint64, len(j.Spared))
+	for _, t := range j.Spared {
+		spared[t.ID] = t.Seq
+	}
+	return func(id uint32, name string) uint64 {
+		first, ok := spared[id]
+		if !ok {
+			first = j.topics.First(id)
+		}
+		return max(first, j.TrimPoints.OfTopic(id, name))
+	}
+}
+
+// spare adds topics that are about to be forgotten to the active job, if its inputs may have messages of them. The
+// caller must hold f.mu until the topic table has forgotten them.
+func (f *FSM) spare(ids []uint32) {
+	j, m := &f.state.job, f.history.Manifest()
+	if j.Index == 0 {
+		return
+	}
+	last := slices.IndexFunc(m.Files, func(x segments.FileMeta) bool { return x.Hash == j.Inputs[len(j.Inputs)-1] })
+	for _, id := range ids {
+		// If the ID is used and forgotten again during the job, its first seq is too high for this condition.
+		if first := f.topics.View().First(id); first <= m.Files[last].Last {
+			j.Spared = append(j.Spared, retention.TopicPoint{ID: id, Seq: first})
+		}
+	}
 }
 
 // CancelJob is the command that cancels a compaction job. Index must match ActiveJob.Index.
@@ -70,7 +107,11 @@ func (f *FSM) setJob(j ActiveJob) {
 func (f *FSM) Job() (ActiveJob, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.state.job, f.jobChanged
+	j := f.state.job
+	if j.Index != 0 {
+		j.topics = f.topics.View()
+	}
+	return j, f.jobChanged
 }
 
 // checkEdit refuses an edit that belongs to another job or that doesn't match its job.
@@ -93,7 +134,12 @@ func (f *FSM) applyEdit(_ uint64, e segments.Edit) error {
 	if err := f.state.job.checkEdit(e); err != nil {
 		return err
 	}
-	return f.changeFiles(e)
+	erases := e.Job != 0 && len(f.state.job.Only) > 0
+	err := f.changeFiles(e)
+	if err == nil && erases {
+		f.countRewrite(e)
+	}
+	return err
 }
 
 // changeFiles applies an edit to the manifest. The active job ends if the edit completes it, or removes one of its

@@ -101,6 +101,9 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	t.job = v.Job
 	t.forgotten, t.epochs = retention.NewTrimPoints(v.Forgotten), v.Epochs
 	t.policy, t.usages = cmp.Or(v.Policy, t.policy), newUsages(v.Usages)
+	if t.erasures = v.Erasures; !t.erasures.valid() {
+		r.Fail("the queue of erasures doesn't fit their batches")
+	}
 }
 
 // decodeSection decodes the JSON of a section, or sets r.Err.
@@ -296,10 +299,12 @@ func (f *FSM) install(s *restored) error {
 	before, genesis := f.state.seq, s.state.genesis // a pointer into s would keep the whole snapshot in memory
 	f.end.Store(0)                                  // End must wait for the lock
 	f.genesis.Store(&genesis)
+	erasures := f.state.erasures // the new ones must wait for the manifest, which a purge relies on
 	registers := f.state.registers
 	registers.restore(s.state.registers.Registers)
 	f.state = s.state
 	f.state.registers = registers
+	f.state.erasures = erasures
 	f.setEpochs(s.state.epochs) // before a reader can advance to a trim point or a message
 	// Topics that the snapshot has forgotten need their trim points until the table has forgotten them too.
 	points := s.state.subtrees.TrimPoints
@@ -337,6 +342,8 @@ func (f *FSM) install(s *restored) error {
 	f.tip.Publish()
 	f.publishRegisters()
 	f.setJob(s.state.job)
+	f.queued = sizeOfQueue(s.state.erasures.Queue)
+	f.setErasures(s.state.erasures)
 	f.setMembers(s.state.members)
 	return nil
 }

@@ -208,7 +208,8 @@ func (d DropFiles) edit(
 				continue
 			}
 			rest = rest[1:]
-			if below := points.Reach(topic.Ancestor(f.FirstTopic, f.LastTopic)); below < f.First+f.Messages {
+			below := max(points.Reach(topic.Ancestor(f.FirstTopic, f.LastTopic)), points.Deletions().Before())
+			if below < f.First+f.Messages {
 				return e, fmt.Errorf("%w: %s has %d messages from %d on, and the highest trim point of its topics is %d",
 					ErrBadDrop, f.Name(), f.Messages, f.First, below)
 			}

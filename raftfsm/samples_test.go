@@ -16,14 +16,17 @@ import (
 // After a change, run make golden.
 
 var (
-	sampleSettings = Settings{SegmentBytes: 1, PayloadLimit: 2, TopicLimit: 3}
+	sampleSettings = Settings{SegmentBytes: 1, PayloadLimit: 2, TopicLimit: 3, EraseInterval: 4}
+	sampleBackup   = Backup{Place: "host:/backup", Index: 1, Seq: 2, Time: 3}
 	sampleGenesis  = Genesis{Cluster: ClusterID{1, 2, 3}, ProducerRetention: 4, Settings: sampleSettings}
-	sampleJob      = segments.Job{Inputs: []segments.Hash{{1}, {2}}, Cuts: []string{"b", "c/d"}}
-	sampleObject   = manifest.Object{Key: "key", Footer: []byte{1, 2, 3}}
-	sampleRule     = retention.Rule{Filter: "a/**", Age: 1, Bytes: 2, KeepLast: 3}
-	sampleQuota    = access.Quota{Messages: 1, Bytes: 2, ReadBytes: 3, Subscriptions: 4, Topics: 5, StoredBytes: 6}
-	sampleUsage    = Usage{ID: 1, Scope: access.Scope{Subtree: "a/**"}, Team: 2, Limit: 3, Bytes: 4, Added: 5}
-	sampleToken    = access.Token{
+	sampleJob      = segments.Job{
+		Inputs: []segments.Hash{{1}, {2}}, Cuts: []string{"b", "c/d"}, Only: []segments.Hash{{2}},
+	}
+	sampleObject = manifest.Object{Key: "key", Footer: []byte{1, 2, 3}}
+	sampleRule   = retention.Rule{Filter: "a/**", Age: 1, Bytes: 2, KeepLast: 3}
+	sampleQuota  = access.Quota{Messages: 1, Bytes: 2, ReadBytes: 3, Subscriptions: 4, Topics: 5, StoredBytes: 6}
+	sampleUsage  = Usage{ID: 1, Scope: access.Scope{Subtree: "a/**"}, Team: 2, Limit: 3, Bytes: 4, Added: 5}
+	sampleToken  = access.Token{
 		ID: 2, Parent: 1, Name: "alice", Hash: "hash", Expires: 3, Quota: sampleQuota, QuotaOwner: 4,
 		Rights: access.Rights{Publish: []string{"p/**"}, Subscribe: []string{"s/**"}, Admin: []string{"a/**"}},
 	}
@@ -83,11 +86,16 @@ var sampleCommands = map[string]any{
 	"trim-topics": TrimTopics{Rule: sampleRule, Points: []retention.TopicPoint{{ID: 3, Seq: 4}}},
 	"trim-topic":  TrimTopic{By: access.Credential{ID: 1, Hash: "by"}, Topic: "a/_chunks", Seq: 4},
 	"delete": Delete{
-		By: access.Credential{ID: 1, Hash: "by"}, Filter: "a/**", Copies: "_copies", AsOf: 4, Unchanged: true,
+		By: access.Credential{ID: 1, Hash: "by"}, Filter: "a/**", Copies: "_copies", AsOf: 4, Unchanged: true, Erase: true,
 	},
 	"store-edit": segments.ObjectEdit{
 		Version: 1, Uptime: 2, Add: []manifest.Upload{{File: sampleFile, Object: sampleObject}}, Deleted: []string{"old"},
 	},
+
+	"begin-erasures":  BeginErasures{Time: 1},
+	"end-rewrite":     EndRewrite{Last: 1},
+	"finish-erasures": FinishErasures{Last: 1, Time: 2},
+	"record-backup":   RecordBackup{Backup: sampleBackup},
 }
 
 // sampleSections returns the JSON sections of a snapshot, by the name of their golden file.
@@ -108,11 +116,18 @@ func sampleSections(t tester) map[string]any {
 			Members: members.List{
 				{ID: "n1", Incarnation: 1, Run: 2, Voter: true, Changed: 3}, {ID: "n2", Removed: true}, {ID: "n3", Invited: true},
 			},
-			Job:       ActiveJob{Index: 1, Job: sampleJob, TrimPoints: points},
+			Job: ActiveJob{
+				Index: 1, Job: sampleJob, TrimPoints: points, Spared: []retention.TopicPoint{{ID: 1, Seq: 2}},
+			},
 			Policy:    samplePolicy(t),
 			Usages:    []Usage{sampleUsage},
 			Forgotten: []retention.TrimPoint{{Filter: "c", Seq: 1}},
 			Epochs:    Epochs{{ID: 1, Term: 2, First: 3}},
+			Erasures: Erasures{
+				Count: 3, Urgent: 2, Queue: []Erasure{{Filters: []string{"a/**"}, Seq: 1, Team: 2}},
+				Batches: []ErasureBatch{{First: 1, Last: 2, Seq: 3, Begun: 4, Files: 5, Bytes: 6, Index: 7, Done: 8}},
+				Backups: []Backup{sampleBackup},
+			},
 		},
 		"snapshot-manifest": segments.Manifest{
 			ExpiredTime: 1_700_000_000_000_000_000,

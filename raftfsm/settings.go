@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"time"
 
 	"chorale/internal/message"
 	"chorale/internal/topic"
@@ -23,7 +24,18 @@ type Settings struct {
 	// TopicLimit is the maximum number of topics. Each one takes memory on every node until it is forgotten; see Forget.
 	// The value 0 means no limit, and is only for tests.
 	TopicLimit int64 `json:"topic_limit,omitzero"`
+	// EraseInterval is the shortest time between two batches of erasures, in ns. 0 means DefaultEraseInterval.
+	EraseInterval int64 `json:"erase_interval,omitzero"`
 }
+
+// DefaultEraseInterval is the EraseInterval of a new cluster. The other constants are the limits of that setting.
+const (
+	DefaultEraseInterval               = 24 * time.Hour
+	MinEraseInterval, MaxEraseInterval = time.Second, 365 * 24 * time.Hour
+)
+
+// EraseEvery returns EraseInterval, or its default.
+func (s Settings) EraseEvery() int64 { return cmp.Or(s.EraseInterval, int64(DefaultEraseInterval)) }
 
 // DefaultTopicLimit is the TopicLimit of a new cluster. MaxTopicLimit is the highest value allowed.
 const (
@@ -86,6 +98,9 @@ func (s Settings) Check() error {
 			ErrBadSettings, s.PayloadLimit, message.MaxPayloadBytes)
 	case s.TopicLimit < 0 || s.TopicLimit > MaxTopicLimit:
 		return fmt.Errorf("%w: topic limit of %d: 1 to %d are allowed", ErrBadSettings, s.TopicLimit, MaxTopicLimit)
+	case s.EraseEvery() < int64(MinEraseInterval) || s.EraseEvery() > int64(MaxEraseInterval):
+		return fmt.Errorf("%w: erase interval of %v: a second to a year is allowed",
+			ErrBadSettings, time.Duration(s.EraseInterval))
 	}
 	return nil
 }
@@ -94,9 +109,10 @@ func (s Settings) Check() error {
 // concurrent changes to different settings don't undo each other.
 func (s Settings) With(change Settings) Settings {
 	return Settings{
-		SegmentBytes: cmp.Or(change.SegmentBytes, s.SegmentBytes),
-		PayloadLimit: cmp.Or(change.PayloadLimit, s.PayloadLimit),
-		TopicLimit:   cmp.Or(change.TopicLimit, s.TopicLimit),
+		SegmentBytes:  cmp.Or(change.SegmentBytes, s.SegmentBytes),
+		PayloadLimit:  cmp.Or(change.PayloadLimit, s.PayloadLimit),
+		TopicLimit:    cmp.Or(change.TopicLimit, s.TopicLimit),
+		EraseInterval: cmp.Or(change.EraseInterval, s.EraseInterval),
 	}
 }
 

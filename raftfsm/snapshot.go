@@ -44,6 +44,9 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 		manifest:  f.history.Manifest(),
 		memtables: f.history.Pending(),
 	}
+	// This node may still have memtables that the manifest has too. They must not bring erased messages into a snapshot.
+	erased := f.state.erasures.Rewritten().Seq
+	s.memtables = slices.DeleteFunc(s.memtables, func(t segments.Memtable) bool { return t.First <= erased })
 	s.state.usages = newUsages(f.state.usages.list())
 	s.state.stats = f.state.stats.Capture()
 	s.state.producers = &producers{slots: f.state.producers.slots.Capture()}
@@ -96,6 +99,7 @@ type savedState struct {
 	Usages    []Usage               `json:"usages,omitempty"`
 	Forgotten []retention.TrimPoint `json:"forgotten,omitempty"`
 	Epochs    Epochs                `json:"epochs,omitempty"`
+	Erasures  Erasures              `json:"erasures,omitzero"`
 }
 
 func (s *snapshot) writeState(w *frames.Writer) error {
@@ -104,7 +108,7 @@ func (s *snapshot) writeState(w *frames.Writer) error {
 		Features: t.features, Genesis: t.genesis, Index: t.index, Seq: t.seq,
 		Time: t.clock.time, Uptime: t.clock.uptime, SureTime: t.clock.sure, Ages: t.ages.Marks(),
 		Retention: t.retention, Subtrees: t.subtrees, Members: t.members, Job: t.job, Policy: t.policy,
-		Forgotten: t.forgotten.List(), Epochs: t.epochs, Usages: t.usages.list(),
+		Forgotten: t.forgotten.List(), Epochs: t.epochs, Usages: t.usages.list(), Erasures: t.erasures,
 	})
 	w.Begin(frames.State)
 	w.Uvarint(uint64(len(b)))

@@ -59,14 +59,13 @@ func (c *copier) copy(r io.ReaderAt, s topic.Span) error {
 // addTopic notes the blocks of a topic, unless all its messages have expired.
 //
 // A later input may use the ID of a forgotten topic for another topic. But all messages of a forgotten topic have
-// expired, so it is left out here. It remains only if it has the last message of the range, and then there is no later
-// input.
+// expired, so it is left out here.
 func (c *copier) addTopic(t *format.Topic) {
 	kept := keptTopic{id: t.ID}
 	switch trim := c.o.TrimPoint(t.ID, t.Name); {
 	case t.First >= trim:
 		c.to.Count(t.TopicVolume)
-	case t.Last >= trim || t.Last == c.header.Last:
+	case t.Last >= trim:
 		kept.trim, kept.name = trim, t.Name
 	default:
 		return
@@ -138,7 +137,7 @@ func (c *copier) copyRecords(x format.Block, stored []byte, kept []uint32) error
 	}
 	records, err := c.in.DecompressOnly(nil, x, stored, func(id uint32, seq uint64) bool {
 		t := byID[id]
-		return t != nil && (seq >= t.trim || seq == c.header.Last)
+		return t != nil && seq >= t.trim
 	})
 	if err != nil || len(records) == 0 {
 		return err

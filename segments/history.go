@@ -117,6 +117,8 @@ type History struct {
 	orphans     map[string]bool // names of unused data files; a later edit may add them to the manifest
 	quarantined map[string]bool // original names of files in quarantine
 
+	merging atomic.Uint64 // MergeOptions.Job while Merge runs, or 0
+
 	// installing keeps Evict from deleting a file that Install or Restore has found and is about to use.
 	installing disk.IOLock
 	builders   chan struct{} // one element per running buildOne

@@ -8,9 +8,11 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/segments/format"
+	"chorale/segments/manifest"
 )
 
 // MergeOptions describes a merge, which turns neighbouring ranges into one sorted run: files (stores) split by topic.
@@ -18,8 +20,9 @@ type MergeOptions struct {
 	Job    uint64     // log index of the compaction job; Install compares the stores only with that job's edit
 	Inputs []FileMeta // all files of the ranges, in the order of the manifest
 	Cuts   []string   // see Job.Cuts
-	// TrimPoint returns the seq before which a topic's messages have expired. The merge leaves out these messages. It
-	// always keeps the last message of the range, so that each range has at least one file.
+	Only   []Hash     // see Job.Only
+	// TrimPoint returns the seq before which a topic's messages have expired. The merge leaves out these messages. If
+	// none remains, it writes a placeholder, so that each range has at least one file.
 	TrimPoint func(id uint32, name string) uint64
 	// Pace is called with the size of each read, and can abort the merge by returning an error. The size is 0 while the
 	// merge only looks for a store that it has written before, so that a restart doesn't take as long as the work that
@@ -66,6 +69,8 @@ func (h *History) Merge(o MergeOptions) ([]FileMeta, error) {
 	if first.First != last.First || m.tier == 0 {
 		m.tier++
 	}
+	h.merging.Store(o.Job)
+	defer h.merging.Store(0)
 	var err error
 	if m.inputs, err = h.holdAll(o.Inputs); err != nil {
 		return nil, err
@@ -73,6 +78,9 @@ func (h *History) Merge(o MergeOptions) ([]FileMeta, error) {
 	defer unholdAll(m.inputs)
 	stores := storesOf(o.Cuts)
 	m.writeAll(stores)
+	if !slices.ContainsFunc(stores, func(s store) bool { return s.meta.Messages > 0 || s.err != nil }) {
+		stores[0].err = m.writePlaceholder(&stores[0])
+	}
 	var metas []FileMeta
 	var files []*file
 	for _, s := range stores {
@@ -116,7 +124,8 @@ func (m *merge) writeAll(stores []store) {
 // write writes the store with the given number, unless it has no messages or exists already.
 func (m *merge) write(s *store, number int) error {
 	inputs := slices.DeleteFunc(slices.Clone(m.inputs), func(f *file) bool {
-		return topic.Compare(f.Meta.LastTopic, s.From) < 0 || topic.Compare(f.Meta.FirstTopic, s.To) >= 0
+		return f.Meta.Placeholder() ||
+			topic.Compare(f.Meta.LastTopic, s.From) < 0 || topic.Compare(f.Meta.FirstTopic, s.To) >= 0
 	})
 	if len(inputs) == 0 {
 		return nil
@@ -125,7 +134,7 @@ func (m *merge) write(s *store, number int) error {
 		s.meta = inputs[0].Meta
 		return err
 	}
-	temp := fmt.Sprintf("%020d-%020d.%d", m.header.First, m.header.Last, number)
+	temp := m.tempName(number)
 	f, meta, err := m.h.writeFile(temp, m.tier, m.findUntilFresh(), func(to io.Writer) (format.Summary, error) {
 		w := format.NewWriter(to, m.header)
 		for _, in := range inputs {
@@ -141,6 +150,26 @@ func (m *merge) write(s *store, number int) error {
 	}
 	s.file, s.meta = f, meta
 	return err
+}
+
+// writePlaceholder writes the file of a range without messages; see FileMeta.Placeholder.
+func (m *merge) writePlaceholder(s *store) (err error) {
+	r := message.NewRecord(message.Draft{}, topic.Unknown, m.header.Last, 0, m.header.LastTime)
+	record := message.AppendPadded(nil, r)
+	volume := format.TopicVolume{ID: topic.Unknown, Name: manifest.PlaceholderTopic}
+	volume.Add(m.header.Last, len(record))
+	s.file, s.meta, err = m.h.writeFile(m.tempName(0), m.tier, m.find, func(to io.Writer) (format.Summary, error) {
+		w := format.NewWriter(to, m.header)
+		w.Add(record)
+		w.Count(volume)
+		return w.Finish()
+	})
+	return err
+}
+
+// tempName returns the name that a store has while it is being written.
+func (m *merge) tempName(number int) string {
+	return fmt.Sprintf("%020d-%020d.%d", m.header.First, m.header.Last, number)
 }
 
 // findUntilFresh returns the find callback for the next store, or nil.
@@ -164,6 +193,9 @@ func (m *merge) unchanged(s topic.Span, inputs []*file) (bool, error) {
 	if len(inputs) > 1 || in.Header() != m.header || in.Tier != m.tier ||
 		topic.Compare(in.FirstTopic, s.From) < 0 || topic.Compare(in.LastTopic, s.To) >= 0 {
 		return false, nil
+	}
+	if len(m.o.Only) > 0 && !slices.Contains(m.o.Only, in.Hash) {
+		return true, nil
 	}
 	for t, err := range m.h.topicsOf(inputs) {
 		if err != nil || t.First < m.o.TrimPoint(t.ID, t.Name) {

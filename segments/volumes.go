@@ -6,6 +6,7 @@ import (
 	"io"
 	"io/fs"
 	"iter"
+	"slices"
 
 	"chorale/internal/topic"
 	"chorale/segments/format"
@@ -94,6 +95,7 @@ func (l *topicList) fill() error {
 type topicLists []*topicList
 
 func (h *History) openTopicLists(files []*file) (lists topicLists, err error) {
+	files = slices.DeleteFunc(slices.Clone(files), func(f *file) bool { return f.Meta.Placeholder() })
 	for len(files) > 0 {
 		n := 1
 		for n < len(files) && files[n].Meta.First == files[0].Meta.First {

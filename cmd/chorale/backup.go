@@ -156,6 +156,9 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", dir, diskFull(err))
 	}
+	if err := c.Admin().RecordBackup(cmd.Context(), to.name, taken.Index, taken.Seq); err != nil {
+		fmt.Fprintf(cmd.ErrOrStderr(), "The backup is complete, but chorale delete status won't know about it: %v\n", err)
+	}
 	if b.json {
 		return cli.JSON(cmd.OutOrStdout(), struct {
 			backup.Description

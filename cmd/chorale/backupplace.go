@@ -18,6 +18,7 @@ import (
 
 // backupPlace is the directory or the object store that holds a backup.
 type backupPlace struct {
+	name  string // for operators on other machines; it has no secrets
 	files disk.FS
 	space backup.Space // nil for an object store
 	close func() error
@@ -38,14 +39,24 @@ func openBackup(ctx context.Context, name string, write bool) (p backupPlace, er
 	}
 	if store != nil {
 		p, err = openRemoteBackup(ctx, store, write)
+		p.name = store.String()
 	} else {
-		p = backupPlace{files: disk.OS(dir), space: freeSpace(dir)}
+		p = backupPlace{name: withHost(dir), files: disk.OS(dir), space: freeSpace(dir)}
 		p.close, err = lockBackup(dir, write)
 	}
 	if err != nil {
 		return p, fmt.Errorf("backup %s: %w", name, err)
 	}
 	return p, nil
+}
+
+// withHost returns HOST:PATH for a directory of this machine.
+func withHost(dir string) string {
+	host, _ := os.Hostname()
+	if absolute, err := filepath.Abs(dir); err == nil {
+		dir = absolute
+	}
+	return host + ":" + dir
 }
 
 func openRemoteBackup(ctx context.Context, store objects.Store, write bool) (p backupPlace, err error) {

@@ -22,11 +22,16 @@ that hadn't read the messages stop at the gap, unless they allow gaps. Those tha
 "first" afterwards notice nothing.
 
 No reader gets the messages any more, but their bytes stay on the disks until their files are
-rewritten. To delete messages by age or size, see chorale retention.`
+rewritten. With --erase, the bytes and the names leave all nodes and the object store. That also
+works for topics that were deleted or have expired earlier. The cluster erases in the background,
+and chorale delete status says when it is done.
+
+To delete messages by age or size, see chorale retention. To delete a topic with the name
+"status", put -- before it.`
 
 type deleteCmd struct {
 	adminCmd
-	dryRun bool
+	dryRun, erase bool
 }
 
 func newDeleteCmd() *cobra.Command {
@@ -37,11 +42,13 @@ func newDeleteCmd() *cobra.Command {
 		Long:  deleteLong,
 		Args:  cobra.ExactArgs(1),
 		Example: "  chorale delete 'customers/42/**'\n  chorale delete 'customers/*/address' --dry-run\n" +
-			"  chorale delete jobs/run/7 --yes",
+			"  chorale delete jobs/run/7 --yes\n  chorale delete 'customers/42/**' --erase",
 		ValidArgsFunction: cli.FirstArg(cli.CompleteTopics(&d.Connection)),
 	}
 	cmd.Flags().BoolVar(&d.dryRun, "dry-run", false, "show what would be deleted, and change nothing")
+	cmd.Flags().BoolVar(&d.erase, "erase", false, "also remove the bytes and the names from all disks")
 	cli.AddYes(cmd)
+	cmd.AddCommand(newErasuresCmd())
 	return d.command(cmd, d.run)
 }
 
@@ -55,6 +62,8 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 		return cli.JSON(out, previewJSON(filter, due))
 	case d.dryRun:
 		return printDeletionPreview(out, filter, due)
+	case d.erase:
+		return d.runErase(cmd, c, filter, due)
 	}
 	var done client.Deletion
 	if due.Topics > 0 {

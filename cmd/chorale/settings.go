@@ -13,6 +13,7 @@ import (
 const settingsLong = `Show and change the settings that all nodes of the cluster share. A change takes
 effect on all nodes at once and survives restarts.
 
+  erase-interval the shortest time between two batches of erasures; 1d in a new cluster
   payload-limit  the largest payload of a message, up to 16MiB
   segment-size   the size of the messages in a segment before compression, 64KiB to 4GiB
   topic-limit    the maximum number of topics; 10000000 in a new cluster
@@ -33,8 +34,8 @@ func newSettingsCmd() *cobra.Command {
 	set := &cobra.Command{
 		Use: "set NAME VALUE", Short: "Change a setting on all nodes", Example: "  chorale settings set payload-limit 4MiB",
 		Args: checkSetting,
-		ValidArgsFunction: cli.FirstArg(cobra.FixedCompletions([]string{"payload-limit", "segment-size", "topic-limit"},
-			cobra.ShellCompDirectiveNoFileComp)),
+		ValidArgsFunction: cli.FirstArg(cobra.FixedCompletions(
+			[]string{"erase-interval", "payload-limit", "segment-size", "topic-limit"}, cobra.ShellCompDirectiveNoFileComp)),
 	}
 	cmd.AddCommand(s.command(list, s.list), s.command(set, s.set))
 	return cmd
@@ -57,6 +58,13 @@ func settingChange(args []string) (client.Settings, error) {
 		}
 		return client.Settings{TopicLimit: n}, nil
 	}
+	if args[0] == "erase-interval" {
+		var change client.Settings
+		if err := cli.PositiveDuration(&change.EraseInterval).Set(args[1]); err != nil {
+			return change, cli.Usagef("erase-interval = %q: %w", args[1], err)
+		}
+		return change, nil
+	}
 	var size cli.Size
 	if err := size.Set(args[1]); err != nil {
 		return client.Settings{}, cli.Usagef("%s = %q: %w", args[0], args[1], err)
@@ -69,7 +77,8 @@ func settingChange(args []string) (client.Settings, error) {
 	case args[0] == "segment-size":
 		return client.Settings{SegmentBytes: uint64(size)}, nil
 	}
-	return client.Settings{}, cli.Usagef("unknown setting %q: want payload-limit, segment-size or topic-limit", args[0])
+	return client.Settings{}, cli.Usagef(
+		"unknown setting %q: want erase-interval, payload-limit, segment-size or topic-limit", args[0])
 }
 
 func (s *settingsCmd) set(cmd *cobra.Command, c *client.Client, args []string) error {
@@ -95,12 +104,15 @@ func (s *settingsCmd) list(cmd *cobra.Command, c *client.Client, _ []string) err
 func (s *settingsCmd) print(cmd *cobra.Command, current client.Settings) error {
 	if s.json {
 		return cli.JSON(cmd.OutOrStdout(), map[string]uint64{
-			"payload_limit": current.PayloadLimit,
-			"segment_bytes": current.SegmentBytes,
-			"topic_limit":   current.TopicLimit,
+			"payload_limit":          current.PayloadLimit,
+			"segment_bytes":          current.SegmentBytes,
+			"topic_limit":            current.TopicLimit,
+			"erase_interval_seconds": uint64(current.EraseInterval.Seconds()),
 		})
 	}
-	_, err := fmt.Fprintf(cmd.OutOrStdout(), "payload-limit  %s\nsegment-size   %s\ntopic-limit    %s\n",
+	_, err := fmt.Fprintf(cmd.OutOrStdout(),
+		"erase-interval %s\npayload-limit  %s\nsegment-size   %s\ntopic-limit    %s\n",
+		cli.DurationString(current.EraseInterval),
 		cli.Bytes(current.PayloadLimit), cli.Bytes(current.SegmentBytes), cli.Count(current.TopicLimit))
 	return err
 }

@@ -193,6 +193,13 @@ groups:
           summary: "{{ $labels.instance }} can't read or write objects."
           description: Run chorale status. See "If the store fails" in docs/object-store.md.
 
+      - alert: ChoraleErasureStuck
+        expr: max by (job) (time() - (chorale_erasure_begin_timestamp_seconds > 0)) > 12 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "A batch of erasures began more than 12 hours ago, and isn't done."
+          description: Run chorale delete status. See "Erasing" in docs/deleting.md.
+
       - alert: ChoraleClockWrong
         expr: chorale_clock_wrong == 1
         for: 10m

@@ -102,6 +102,19 @@ tests:
           - {value: 1, labels: '{alertname="ChoraleDiskFull",job="bad"}'}
           - {value: 1, labels: '{alertname="ChoraleCertificateExpires",job="bad"}'}
 
+  - name: erasures
+    interval: 5m
+    input_series:
+      - {series: 'chorale_erasure_begin_timestamp_seconds{job="idle"}', values: 0x160}
+      - {series: 'chorale_erasure_begin_timestamp_seconds{job="busy"}', values: 1+300x160}
+      - {series: 'chorale_erasure_begin_timestamp_seconds{job="bad",instance="a"}', values: 1x160}
+      - {series: 'chorale_erasure_begin_timestamp_seconds{job="bad",instance="b"}', values: 1x160}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 13h
+        exp_samples:
+          - {value: 1, labels: '{alertname="ChoraleErasureStuck",job="bad"}'}
+
   - name: slow changes
     interval: 5m
     input_series:

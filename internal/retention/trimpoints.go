@@ -135,6 +135,15 @@ func (t *TrimPoints) OfID(topics *topic.View, id uint32) uint64 {
 	return max(topics.First(id), t.OfTopic(id, topics.Name(id)))
 }
 
+// InFile returns the trim points for the topics of data files, given their ID and their name in a file. The view must
+// be at least as new as the files. If it is nil, no topic counts as forgotten.
+func (t *TrimPoints) InFile(topics *topic.View) func(id uint32, name string) uint64 {
+	if topics == nil {
+		return t.OfTopic
+	}
+	return func(id uint32, name string) uint64 { return max(topics.First(id), t.OfTopic(id, name)) }
+}
+
 // WithOldest returns a set that also deletes all messages before the given seq.
 func (t *TrimPoints) WithOldest(oldest uint64) *TrimPoints {
 	if oldest <= 1 {

@@ -38,6 +38,7 @@ var layers = [][]string{
 	{"node/service/quota", "node/service/share", "node/transport/handshake", "node/transport/secure"},
 	{"node/transport/websocket"},
 	{"node/compaction", "node/consensus", "node/groups", "node/groups/lag", "node/recovery/subscription"},
+	{"node/erasure"},
 	{"node/leader"},
 	{"node/replica"},
 	{"node/datadir", "node/monitor", "node/peers"},
@@ -46,7 +47,7 @@ var layers = [][]string{
 	{"node"},
 	{"node/choraletest"},
 
-	{"jepsen/history", "jepsen/procs"},
+	{"jepsen/history", "jepsen/procs", "jepsen/remains"},
 	{"jepsen/check/model", "jepsen/procs/procstest"},
 	{"jepsen/check", "jepsen/consumers", "jepsen/devices"},
 	{"jepsen/check/judge"},

@@ -93,6 +93,8 @@ type Message struct {
 	Body  []byte `json:"body"`
 	// Forgotten is the last seq of the stream at the time the message's topic was forgotten, or 0. Clients never see it.
 	Forgotten uint64 `json:"forgotten,omitempty"`
+	// Deleted means that the topic was deleted on request at that time.
+	Deleted bool `json:"deleted,omitempty"`
 }
 
 // String describes the message briefly, for findings.

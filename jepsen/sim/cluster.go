@@ -50,6 +50,8 @@ type cluster struct {
 	clients  *wire.Host
 	machines []*machine
 	store    *faulty.Store // only used if plan.stored is set
+	bucket   *disk.Mem     // behind the store
+	erasures erasures
 	rec      history.Recorder
 	ledger   *ledger.Ledger
 	begin    time.Time
@@ -103,7 +105,8 @@ type machine struct {
 // process is one run of a node on a machine.
 type process struct {
 	m       *machine
-	start   int // counts the starts of the machine
+	start   int    // counts the starts of the machine
+	missed  uint64 // the newest erasure whose files were rewritten before the start
 	drive   *power.Drive
 	log     *raftlog.Store
 	replica *replica.Replica
@@ -138,7 +141,8 @@ func newCluster(o Options) *cluster {
 	}
 	c.clients = c.net.Clients()
 	c.gossip.changed = make(chan struct{})
-	c.store = &faulty.Store{Store: objects.Dir{FS: disk.NewMem(o.Seed), URL: "file:///objects"}}
+	c.bucket = disk.NewMem(o.Seed)
+	c.store = &faulty.Store{Store: objects.Dir{FS: c.bucket, URL: "file:///objects"}}
 	c.failFast = o.FailFast
 	if o.Log != nil {
 		c.log.SetOutput(o.Log)
@@ -276,7 +280,8 @@ func (m *machine) boot() (*process, error) {
 	inner := struct {
 		ledger.Log
 		raft.StableStore
-	}{written, stable}
+		raftlog.Rotator
+	}{written, stable, written}
 	if !m.copied { // entries on a copied disk don't count toward a majority
 		if inner.Log, err = m.c.ledger.Witness(written, m.index); err != nil {
 			return nil, err
@@ -295,7 +300,7 @@ func (m *machine) boot() (*process, error) {
 		return nil, err
 	}
 	p := &process{
-		m: m, start: m.starts, drive: drive, log: log,
+		m: m, start: m.starts, drive: drive, log: log, missed: m.c.erasures.rewritten.Load(),
 		recheck: wait.NewSignal(), down: make(chan struct{}), ended: make(chan struct{}),
 	}
 	first, err := p.beginRun(snapshots)

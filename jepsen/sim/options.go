@@ -56,6 +56,7 @@ type plan struct {
 	copied       bool                 // at the end, a process starts on a copy of a data directory
 	retained     bool                 // the retention of the stream changes now and then
 	ruled        bool                 // the retention of subtrees changes now and then
+	deletes      bool                 // topics are deleted and erased
 	forgetEvery  time.Duration        // see replica.Settings
 	earliest     raftfsm.FeatureLevel // feature level of the version that the machines start with
 	latest       raftfsm.FeatureLevel // feature level of the version that they can be upgraded to
@@ -113,7 +114,8 @@ func newPlan(rng *rand.Rand) plan {
 		earliest:     pick(rng, nextVersion, nextVersion, raftfsm.NewestFeatures()),
 		latest:       nextVersion,
 		forgetEvery:  pick(rng, time.Millisecond, time.Millisecond, 2*time.Second, time.Hour),
-	}.withStore(rng).withStandbys(rng).withTenants(rng).withEarlyFaults(rng).withAccess(rng).withConsumers(rng)
+	}.withStore(rng).withStandbys(rng).withTenants(rng).withEarlyFaults(rng).withAccess(rng).withConsumers(rng).
+		withDeletions(rng)
 }
 
 func (p plan) withAccess(rng *rand.Rand) plan {

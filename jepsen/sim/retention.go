@@ -96,7 +96,8 @@ func (c *cluster) sameTrimPoints() {
 		for _, m := range c.machines {
 			if p := m.process(); p != nil {
 				s := p.replica.State().Subtrees()
-				known[fmt.Sprint(s.Rules, s.TrimPoints.List(), s.TrimPoints.PerTopic().Version())] = true
+				known[fmt.Sprint(s.Rules, s.TrimPoints.List(), s.TrimPoints.PerTopic().Version(),
+					s.TrimPoints.Deletions().Count())] = true
 				applied := p.replica.Status().Applied
 				least, most = min(least, applied), max(most, applied)
 			}

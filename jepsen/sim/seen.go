@@ -30,6 +30,9 @@ var events = []string{
 	"sorted runs were merged", "a sorted run reached the top tier",
 	"a file without remaining messages was deleted", "a range was rewritten in place",
 	"a forgotten topic was used again", "a reader was told of forgotten topics",
+	"a deleted topic was used again", "a reader was told of a deletion", "an erasure was done during faults",
+	"a node crashed while an erasure waited for its files", "a node crashed while files were rewritten for an erasure",
+	"a node crashed during a purge", "a node that had missed an erasure became ready", "an object was erased",
 	"a program continued after a crash", "an instance of a producer was fenced", "a reused number was refused",
 	"an outcome was forgotten",
 	"a node read files that only the object store had", "a request to the object store failed",
@@ -79,6 +82,8 @@ func (c *cluster) lookAtHistory(h *history.History) {
 		c.sawIf(len(r.Messages) > 1000 && r.Reader < finals, "a reader passed 1000 messages")
 		c.sawIf(slices.ContainsFunc(r.Expired, func(e history.Expired) bool { return e.Forgotten }),
 			"a reader was told of forgotten topics")
+		c.sawIf(slices.ContainsFunc(r.Expired, func(e history.Expired) bool { return e.Deleted }),
+			"a reader was told of a deletion")
 	}
 }
 
@@ -90,10 +95,12 @@ func (c *cluster) lookAtLog(t ledger.Truth) {
 	c.sawIf(t.Rewrites > 0, "a range was rewritten in place")
 	c.sawIf(t.Reliefs > 0, "a full quota was counted again")
 	c.sawIf(t.Clocks.Falls > 0, "timestamps went backwards")
-	known := map[string]bool{}
+	last := map[string]history.Message{}
 	for _, m := range t.Stream {
-		c.sawIf(m.Prev == 0 && known[m.Topic], "a forgotten topic was used again")
-		known[m.Topic] = true
+		before, known := last[m.Topic]
+		c.sawIf(m.Prev == 0 && known && !before.Deleted, "a forgotten topic was used again")
+		c.sawIf(before.Deleted, "a deleted topic was used again")
+		last[m.Topic] = m
 	}
 }
 

@@ -51,6 +51,7 @@ func Run(o Options) Report {
 	}
 	c.storm()
 	c.settle(100)
+	c.finishErasures()
 	c.copyDirectory()
 	streams := c.readAll(finals)
 	align(streams)
@@ -72,6 +73,7 @@ func Run(o Options) Report {
 	c.checkCompaction()
 	c.checkFeatures()
 	c.checkIdentities()
+	c.searchAll("at the end", c.erasures.rewritten.Load())
 	var applied, oldest uint64
 	var views []raftfsm.View
 	for _, m := range c.machines {
@@ -165,6 +167,10 @@ func (c *cluster) storm() {
 	}
 	if c.plan.retained || c.plan.ruled {
 		c.operating.Go(func() { c.retain(ctx) })
+	}
+	if c.plan.deletes {
+		c.operating.Go(func() { c.deleteTopics(ctx) })
+		harm.Go(func() { c.watchErasures(ctx) })
 	}
 	for i := range c.plan.tenants {
 		c.operating.Go(func() { c.runTenant(ctx, tenants+i, &clients) })

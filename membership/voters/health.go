@@ -50,6 +50,9 @@ type Health struct {
 	Job    uint64
 	JobSum segments.Hash
 	Disk   disk.SpaceStatus
+	// Erased is the newest erasure that the node has purged. Erasing says what keeps it from purging a later one.
+	Erased  uint64
+	Erasing string
 
 	Version string
 	// Features is the highest feature level that the node's version supports.

@@ -76,6 +76,7 @@ func TestIncremental(t *testing.T) {
 	second := c.mustTake(to)
 	want := Taken{
 		Description: second.Description,
+		Index:       second.Index,
 		Before:      25,
 		Copied:      second.Files - files + 1,
 		Kept:        files - 1,

@@ -51,6 +51,8 @@ type Take struct {
 // Taken is the result of a backup.
 type Taken struct {
 	Description
+	// Index is the last Raft entry that the state includes.
+	Index uint64
 	// Before is the last seq of the previous backup, or 0 if this is the first backup.
 	Before uint64
 	// Copied counts the data files that were copied from the cluster, and Bad counts the copies that replaced
@@ -195,7 +197,7 @@ func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 	}
 	d := describe(saved, file, store)
 	d.Node, d.Version = node, x.Version
-	x.out.Description = d
+	x.out.Description, x.out.Index = d, saved.Index
 	switch {
 	case x.old != nil && x.old.Cluster != d.Cluster:
 		return nil,

@@ -160,7 +160,7 @@ func (b *Builder) tryBuild(ctx context.Context, job raftfsm.ActiveJob, over <-ch
 		}
 		return throttle.Wait(ctx, bytes)
 	}
-	stores, err := compactor.Build(ctx, b.History, job.Index, job.Job, job.TrimPoints, work)
+	stores, err := compactor.Build(ctx, b.History, job.Index, job.Job, job.TrimPoint(), work)
 	switch {
 	case ctx.Err() != nil:
 	case err == nil:

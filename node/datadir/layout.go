@@ -17,6 +17,7 @@ import (
 )
 
 // Files and directories in a data directory. Package node/repair adds scrub.json, which records the scrub's progress.
+// Package node/erasure adds erased.json.
 const (
 	identityFile = "identity.json"
 	peersFile    = "peers.json"     // last known gossip addresses of other nodes
@@ -29,7 +30,7 @@ const (
 
 var (
 	topNames = regexp.MustCompile(
-		`^((identity|peers|scrub|restoring)\.json(\.tmp)?|lock|ballast|raft|segments|downloads|cache)$`)
+		`^((identity|peers|scrub|erased|restoring)\.json(\.tmp)?|lock|ballast|raft|segments|downloads|cache)$`)
 	raftNames     = regexp.MustCompile(`^([0-9]{8}\.wal(\.tmp)?|stable\.db(\.tmp)?|end|snapshots)$`)
 	snapshotNames = regexp.MustCompile(`^([0-9]+-[0-9]+-[0-9]+(\.tmp)?|permTest)$`)
 )

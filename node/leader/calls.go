@@ -101,7 +101,8 @@ func (c *Calls) ChangeSettings(ctx context.Context, change raftfsm.Settings) (ra
 	}
 	now := c.state.Settings()
 	c.log.Info("cluster settings changed",
-		"segment_size", now.SegmentBytes, "payload_limit", now.PayloadLimit, "topic_limit", now.TopicLimit)
+		"segment_size", now.SegmentBytes, "payload_limit", now.PayloadLimit, "topic_limit", now.TopicLimit,
+		"erase_interval", time.Duration(now.EraseEvery()))
 	return now, nil
 }
 

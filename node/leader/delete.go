@@ -20,8 +20,8 @@ func (c *Calls) PreviewDeletion(ctx context.Context, command raftfsm.Delete) (ex
 	return c.duties.expirer().PreviewDeletion(ctx, command)
 }
 
-// Delete deletes topics. It works even if the disks are nearly full. A refusal wraps failure.ErrInvalid or
-// access.ErrDenied.
+// Delete deletes topics. It works even if the disks are nearly full. A refusal wraps failure.ErrInvalid,
+// access.ErrDenied or raftfsm.ErrErasuresFull.
 func (c *Calls) Delete(ctx context.Context, command raftfsm.Delete) (raftfsm.Removed, error) {
 	if err := c.raft.CheckLeader(); err != nil {
 		return raftfsm.Removed{}, err
@@ -32,7 +32,7 @@ func (c *Calls) Delete(ctx context.Context, command raftfsm.Delete) (raftfsm.Rem
 		return raftfsm.Removed{}, err
 	case errors.Is(result.Err, topic.ErrFilter):
 		return raftfsm.Removed{}, fmt.Errorf("%w: %w", failure.ErrInvalid, result.Err)
-	case result.Err != nil && !errors.Is(result.Err, access.ErrDenied):
+	case result.Err != nil && !errors.Is(result.Err, access.ErrDenied) && !errors.Is(result.Err, raftfsm.ErrErasuresFull):
 		return raftfsm.Removed{}, fmt.Errorf("%w: %w", failure.ErrUnavailable, result.Err)
 	}
 	return result.Removed, result.Err

@@ -13,6 +13,7 @@ import (
 	"chorale/internal/wait"
 	"chorale/membership/voters"
 	"chorale/node/compaction"
+	"chorale/node/erasure"
 	"chorale/node/failure"
 	"chorale/node/leader/expiry"
 	"chorale/node/recovery"
@@ -56,6 +57,7 @@ type Duties struct {
 	Builds   *compaction.Builds
 	Limits   *compaction.Limits
 	Pressure *compaction.Pressure
+	Erasures *erasure.Director
 	Log      hclog.Logger
 
 	full atomic.Pointer[error] // why this leader refuses batches; see watchDisks
@@ -70,6 +72,8 @@ func (d *Duties) all() []func(context.Context) {
 		d.expirer().Run,
 		d.expirer().RunTeams,
 		d.expirer().RunRetained,
+		d.Erasures.Rewrite,
+		d.Erasures.Finish,
 		d.uploadFiles,
 		d.watchDisks,
 		d.Voters.Lead,

@@ -89,6 +89,17 @@ var statusMetrics = []statusMetric{
 		return int(s.View.Producers)
 	}),
 
+	number("erasures_unfinished", "Erasures that are waiting or running.", func(s stats) uint64 {
+		if b := s.Erasures.Unfinished(); b.First > 0 {
+			return s.Erasures.Count - b.First + 1
+		}
+		return uint64(len(s.Erasures.Waiting()))
+	}),
+	number("erasure_begin_timestamp_seconds", "When the oldest unfinished batch of erasures began; 0 if there is none.",
+		func(s stats) int64 { return s.Erasures.Unfinished().Begun / 1e9 }),
+	number("erasure_rewritten_bytes", "Bytes of the data files that the newest batch of erasures has written.",
+		func(s stats) int64 { return s.Erasures.Begun().Bytes }),
+
 	number("tip_first_seq", "Sequence number of the oldest message that subscribers can read from memory (the tip).",
 		func(s stats) uint64 { return s.Tip.First }),
 	number("tip_last_seq", "Sequence number of the newest message that subscribers can read from memory (the tip).",

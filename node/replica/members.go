@@ -55,6 +55,7 @@ func (r *Replica) Health() voters.Health {
 			h.MissingBytes += m.Bytes
 		}
 	}
+	h.Erased, h.Erasing = r.purger.Progress()
 	h.Applied = r.raft.Progress().Applied
 	h.Voters = voters.Of(r.raft.Servers())
 	h.Leader = r.raft.Elected()

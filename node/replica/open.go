@@ -13,6 +13,7 @@ import (
 	"chorale/node/compaction"
 	"chorale/node/consensus"
 	"chorale/node/consensus/raftlog"
+	"chorale/node/erasure"
 	"chorale/node/groups/lag"
 	"chorale/node/leader"
 	"chorale/node/recovery"
@@ -59,6 +60,7 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	}
 	r.createState()
 	r.createDuties()
+	r.createErasure()
 	return r, nil
 }
 
@@ -222,4 +224,33 @@ func (r *Replica) createDuties() {
 		Log:         r.log,
 	}
 	r.calls = leader.NewCalls(r.raft, r.duties)
+}
+
+// createErasure creates the node's part in erasures, and the leader's.
+func (r *Replica) createErasure() {
+	r.purger = &erasure.Purger{
+		State:    r.fsm.FSM,
+		History:  r.history,
+		Keeper:   r.files,
+		Raft:     r.raft,
+		Root:     r.watchdog.Files(r.env.Files),
+		PurgeTip: r.warmUp.purge,
+		Barrier: func(ctx context.Context) error {
+			_, err := r.ClusterEnd(ctx)
+			return err
+		},
+		CaughtUp: r.caughtUp.Done(),
+		Log:      r.log,
+	}
+	r.purger.Load()
+	r.duties.Erasures = &erasure.Director{
+		State:   r.fsm.FSM,
+		History: r.history,
+		Voters:  r.voters,
+		Limits:  r.limits,
+		Space:   r.space,
+		Propose: r.raft.Propose,
+		Now:     r.clock.Time,
+		Log:     r.log,
+	}
 }

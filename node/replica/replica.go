@@ -17,6 +17,7 @@ import (
 	"chorale/node/compaction"
 	"chorale/node/consensus"
 	"chorale/node/consensus/raftlog"
+	"chorale/node/erasure"
 	"chorale/node/groups/lag"
 	"chorale/node/leader"
 	"chorale/node/recovery/subscription"
@@ -104,6 +105,7 @@ type Replica struct {
 	builds     *compaction.Builds
 	builder    *compaction.Builder
 	limits     *compaction.Limits
+	purger     *erasure.Purger
 	mismatches atomic.Int64
 
 	// The cluster.

@@ -39,6 +39,8 @@ type State interface {
 	// TrimPoints returns Subtrees().TrimPoints. AwaitDeletions waits until they have a number of deletions, or ctx ends.
 	TrimPoints() *retention.TrimPoints
 	AwaitDeletions(ctx context.Context, count uint64) error
+	// Erasures returns the state of erasures, and a channel that is closed when it changes.
+	Erasures() (raftfsm.Erasures, <-chan struct{})
 	// Registers returns the current registers. AwaitRegisters waits until they have a version, or ctx ends.
 	Registers() raftfsm.Registers
 	AwaitRegisters(ctx context.Context, version uint64) error

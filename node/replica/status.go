@@ -1,6 +1,8 @@
 package replica
 
 import (
+	"strings"
+
 	"chorale/node/status"
 
 	"github.com/hashicorp/raft"
@@ -55,5 +57,11 @@ func (r *Replica) Status() status.Status {
 			s.Readiness = status.NotReady(status.FilesMissing, lacking)
 		}
 	}
+	if s.Readiness.Ready() && r.purger.Behind() {
+		_, obstacle := r.purger.Progress()
+		why := strings.TrimSuffix("removing messages that were erased while it was down: "+obstacle, ": ")
+		s.Readiness = status.NotReady(status.Purging, why)
+	}
+	s.Erasures, _ = r.fsm.Erasures()
 	return s
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"chorale/internal/message"
@@ -34,6 +35,7 @@ type warmUp struct {
 	ready   <-chan struct{}
 	log     hclog.Logger
 	emptied wait.Signal
+	purges  atomic.Int64 // counts the calls of purge
 
 	mu     sync.Mutex
 	status status.WarmUp
@@ -46,6 +48,20 @@ func newWarmUp(source recovery.Source, paused func(func()), ready <-chan struct{
 // tipEmptied starts a warm-up.
 func (w *warmUp) tipEmptied() {
 	w.emptied.Notify()
+}
+
+// purge empties the tip if it has messages up to seq, and starts a warm-up. A running warm-up begins again, because it
+// may have read such messages.
+func (w *warmUp) purge(seq uint64) {
+	w.paused(func() {
+		w.purges.Add(1)
+		if live := w.source.Tip; live.First() <= seq {
+			empty := tip.New(live.Stats().Capacity) // Reset would keep the old ring, with the bytes in it
+			empty.Reset(live.Head() + 1)
+			live.ReplaceWith(empty)
+			w.tipEmptied()
+		}
+	})
 }
 
 func (w *warmUp) Status() status.WarmUp {
@@ -80,7 +96,7 @@ func (w *warmUp) run(ctx context.Context) error {
 // fill loads a second tip and swaps it in. It does nothing if there are no older messages, or no room for them.
 func (w *warmUp) fill(ctx context.Context) error {
 	live := w.source.Tip
-	begin := time.Now()
+	begin, purges := time.Now(), w.purges.Load()
 	first, err := w.firstSeq()
 	if err != nil || first == 0 {
 		return err
@@ -100,7 +116,7 @@ func (w *warmUp) fill(ctx context.Context) error {
 		w.change(func(s *status.WarmUp) { s.From, s.At = first, cursor.Position() })
 	}
 	w.paused(func() {
-		if cursor.Position()+1 < live.First() {
+		if cursor.Position()+1 < live.First() || w.purges.Load() != purges {
 			err = errors.New("the tip was emptied again")
 		}
 		for err == nil && cursor.Position() < live.Head() { // copy the messages that arrived in the meantime

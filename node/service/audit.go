@@ -45,6 +45,8 @@ type auditRecord struct {
 	Request json.RawMessage `json:"request,omitempty"`
 	Result  string          `json:"result,omitempty"`
 	Error   string          `json:"error,omitempty"`
+
+	erases bool // the record must not show the filter, not even in the text of an error
 }
 
 type auditToken struct {
@@ -70,13 +72,17 @@ func (s *Session) audits(r *rule) bool {
 // a record. The exception is a Drain of this node, which runs even if its record can't be stored. This node may have
 // missed a revocation, so the leader checks the caller's token again before storing the request.
 func (s *Session) withAudit(ctx context.Context, action string, request any, call func(context.Context) error) error {
+	deletion, _ := request.(*api.DeleteRequest)
+	if deletion.GetErase() {
+		request = &api.DeleteRequest{AsOf: deletion.AsOf, Erase: true}
+	}
 	encoded, err := encodeRequest(request)
 	if err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
 	r := auditRecord{
 		ID: rand.Text(), Action: action, By: s.who, Tokens: auditTokens(s.policy(), s.token),
-		From: s.address, Node: string(s.replica.ID()), Request: encoded,
+		From: s.address, Node: string(s.replica.ID()), Request: encoded, erases: deletion.GetErase(),
 	}
 	switch err := s.record(ctx, r); {
 	case err == nil:
@@ -103,7 +109,9 @@ func (s *Session) recordResult(ctx context.Context, r auditRecord, result error)
 	r.Result = "OK"
 	if e, ok := errors.AsType[*Error](result); ok {
 		r.Result = string(e.Kind)
-		r.Error = fmt.Sprintf("%.500s", e)
+		if !r.erases {
+			r.Error = fmt.Sprintf("%.500s", e)
+		}
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditTimeout)
 	defer cancel()

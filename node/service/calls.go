@@ -61,6 +61,10 @@ var (
 	PreviewDeletion  = unary("PreviewDeletion", admins, onLeader, (*Session).previewDeletion)
 	Delete           = unary("Delete", admins, onLeader|audited, (*Session).delete)
 
+	ListErasures  = unary("ListErasures", admins, onLeader, (*Session).listErasures)
+	BeginErasures = unary("BeginErasures", operators, onLeader|audited, (*Session).beginErasures)
+	RecordBackup  = unary("RecordBackup", operators, onLeader|audited, (*Session).recordBackup)
+
 	GetCaller   = unary("GetCaller", users, 0, (*Session).getCaller)
 	ListTokens  = unary("ListTokens", users, onLeader, (*Session).listTokens)
 	CreateToken = unary("CreateToken", admins, onLeader|audited|changesAccess, (*Session).createToken)

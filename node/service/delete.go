@@ -58,11 +58,12 @@ func (s *Session) delete(ctx context.Context, q *api.DeleteRequest) (*api.Delete
 	if q.AsOf != nil {
 		c.AsOf = *q.AsOf
 	}
+	c.Erase = q.Erase
 	removed, err := s.replica.AsLeader().Delete(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	return &api.DeleteResponse{Seq: removed.End, Topics: removed.Topics}, nil
+	return &api.DeleteResponse{Seq: removed.End, Topics: removed.Topics, Erasure: removed.Erasure}, nil
 }
 
 func (s *Session) dropTopic(ctx context.Context, q *api.DropTopicRequest) (*api.DropTopicResponse, error) {

@@ -15,6 +15,7 @@ import (
 	"chorale/node/recovery/subscription"
 	"chorale/node/replica"
 	"chorale/node/service/quota"
+	"chorale/raftfsm"
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"
@@ -141,7 +142,7 @@ func (s *core) toError(err error) error {
 	case errors.As(err, &throttled):
 		millis := strconv.FormatInt(throttled.RetryAfter.Milliseconds()+1, 10)
 		return newError(Exhausted, api.ReasonQuota, err.Error(), map[string]string{api.RetryAfterKey: millis})
-	case errors.Is(err, quota.ErrExceeded):
+	case errors.Is(err, quota.ErrExceeded), errors.Is(err, raftfsm.ErrErasuresFull):
 		return newError(Exhausted, api.ReasonQuota, err.Error(), nil)
 	case errors.Is(err, replica.ErrInvalid), errors.Is(err, access.ErrInvalid):
 		return newError(Invalid, "INVALID", err.Error(), nil)

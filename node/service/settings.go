@@ -19,9 +19,10 @@ import (
 
 func (s *Session) changeSettings(ctx context.Context, q *api.ChangeSettingsRequest) (*api.ClusterSettings, error) {
 	change := raftfsm.Settings{
-		SegmentBytes: int64(min(q.SegmentBytes, math.MaxInt64)),
-		PayloadLimit: int64(min(q.PayloadLimit, math.MaxInt64)),
-		TopicLimit:   int64(min(q.TopicLimit, math.MaxInt64)),
+		SegmentBytes:  int64(min(q.SegmentBytes, math.MaxInt64)),
+		PayloadLimit:  int64(min(q.PayloadLimit, math.MaxInt64)),
+		TopicLimit:    int64(min(q.TopicLimit, math.MaxInt64)),
+		EraseInterval: q.EraseIntervalNanos,
 	}
 	if n := change.SegmentBytes; n > 0 && n < raftfsm.MinSegmentBytes {
 		return nil, fmt.Errorf("%w: segment size of %s: it must be at least %s",
@@ -41,6 +42,7 @@ func clusterSettings(s raftfsm.Settings) *api.ClusterSettings {
 	}
 	return &api.ClusterSettings{
 		SegmentBytes: uint64(s.SegmentBytes), PayloadLimit: uint64(s.PayloadLimit), TopicLimit: uint64(s.TopicLimit),
+		EraseIntervalNanos: s.EraseEvery(),
 	}
 }
 

@@ -38,6 +38,7 @@ type Status struct {
 	Fetch        repair.FetchStatus
 	Objects      repair.ObjectStatus
 	Disk         disk.SpaceStatus
+	Erasures     raftfsm.Erasures
 
 	// NewestFeatures is the highest feature level that this version knows. FeaturesHeld says why it isn't in use.
 	NewestFeatures raftfsm.FeatureLevel

@@ -19,12 +19,25 @@ func (x *exchange) previewDeletion() error {
 func (x *exchange) delete() error {
 	filter, filterErr := x.onlyFilter()
 	asOf, asOfErr := x.number("as_of", 0, unlimited)
-	if err := cmp.Or(filterErr, asOfErr); err != nil {
+	erase, eraseErr := x.flag("erase")
+	if err := cmp.Or(filterErr, asOfErr, eraseErr); err != nil {
 		return err
 	}
-	q := &api.DeleteRequest{Filter: filter}
+	q := &api.DeleteRequest{Filter: filter, Erase: erase}
 	if x.query.Has("as_of") {
 		q.AsOf = &asOf
 	}
 	return x.replyObject(unary(x, service.Delete, q))
+}
+
+func (x *exchange) erasures() error {
+	number, err := x.number("number", 1, unlimited)
+	if err != nil {
+		return err
+	}
+	return x.replyObject(unary(x, service.ListErasures, &api.ListErasuresRequest{Number: number}))
+}
+
+func (x *exchange) beginErasures() error {
+	return x.replyObject(unary(x, service.BeginErasures, &api.BeginErasuresRequest{}))
 }

@@ -146,7 +146,7 @@ func (e *examiner) records(b Block, records []byte) error {
 		switch {
 		case r.Seq() < h.First || r.Seq() > h.Last || t == nil:
 			err = fmt.Errorf("seq %d of topic %d doesn't belong to the file", r.Seq(), r.Topic())
-		case t.Messages > 0 && r.Prev() != t.Last:
+		case t.Messages > 0 && r.Prev() != t.Last && r.Prev() != 0: // a deleted topic begins again with 0
 			err = fmt.Errorf("seq %d of topic %d: the previous one should be %d, the file has %d",
 				r.Seq(), r.Topic(), r.Prev(), t.Last)
 		}

@@ -57,6 +57,13 @@ type FileMeta struct {
 // Name returns the name of the file, which sorts by range.
 func (m FileMeta) Name() string { return format.FileName(m.First, m.Last, m.Hash.String()) }
 
+// PlaceholderTopic is the name in a placeholder. It isn't valid for a topic.
+const PlaceholderTopic = "*deleted*"
+
+// Placeholder reports whether the file only stands for a range whose messages have all been deleted. Such a file has
+// one record with an empty body, which readers never see.
+func (m FileMeta) Placeholder() bool { return m.FirstTopic == PlaceholderTopic }
+
 // Describe returns the description of a file that was just written.
 func Describe(s format.Summary, tier uint8) FileMeta {
 	h := s.File.Header
@@ -102,6 +109,9 @@ type Job struct {
 	// Cuts divide the topics among the new files: each is the topic with which a store begins. They are in tree order,
 	// and there are fewer than MaxStores. The first store needs no cut, and a store without messages is left out.
 	Cuts []string `json:"cuts,omitempty"`
+	// Only, if not empty, lists the stores that the rewrite of a run must change. The others stay as they are, even if
+	// they have deleted messages. Erasures use it.
+	Only []Hash `json:"only,omitempty"`
 }
 
 // Stores returns the largest number of files that the job makes.
@@ -161,7 +171,7 @@ func (r Range) Messages() (n uint64) {
 }
 
 // Full reports whether the files have all messages of the range.
-func (r Range) Full() bool { return r.Messages() == r.Last-r.First+1 }
+func (r Range) Full() bool { return r.Messages() == r.Last-r.First+1 && !r.Files[0].Placeholder() }
 
 // Ranges lists the ranges, oldest first. They have no gaps.
 func (m Manifest) Ranges() []Range {

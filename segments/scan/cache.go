@@ -125,6 +125,18 @@ func (c *cache[K, V]) has(key K) bool {
 	return c.entries[key] != nil
 }
 
+// clear removes all values, except for those that are being loaded.
+func (c *cache[K, V]) clear() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for key, e := range c.entries {
+		if e.in != nil {
+			e.moveTo(nil)
+			delete(c.entries, key)
+		}
+	}
+}
+
 // Bytes returns the size of all entries.
 func (c *cache[K, V]) Bytes() int64 {
 	c.mu.Lock()

@@ -56,7 +56,8 @@ func (q *Query) Wants(id uint32) bool { return q.sel.Match(id) }
 
 // Concerns reports whether a file may contain a wanted message.
 func (q *Query) Concerns(m *manifest.FileMeta) bool {
-	return q.filters.Overlaps(m.FirstTopic, m.LastTopic) && (q.Only == nil || q.Only.Overlaps(m.First, m.Last))
+	return !m.Placeholder() && q.filters.Overlaps(m.FirstTopic, m.LastTopic) &&
+		(q.Only == nil || q.Only.Overlaps(m.First, m.Last))
 }
 
 // covers reports whether all messages of a file are wanted.

@@ -54,6 +54,12 @@ func NewCache(limit int64) *Cache {
 // Bytes returns how much memory the cache uses.
 func (c *Cache) Bytes() int64 { return c.indexes.Bytes() + c.blocks.Bytes() }
 
+// Clear empties the cache.
+func (c *Cache) Clear() {
+	c.indexes.clear()
+	c.blocks.clear()
+}
+
 // key identifies a directory, a page or a block in the cache.
 type key struct {
 	file *files.File

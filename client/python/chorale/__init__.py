@@ -19,7 +19,7 @@ For asyncio, import chorale.aio.
 """
 
 from ._consumer import Consumer
-from ._deletion import Deletion, DeletionPreview
+from ._deletion import Deletion, DeletionPreview, ErasureBatch
 from ._errors import (
     BatchError,
     ChangedError,
@@ -80,6 +80,7 @@ __all__ = [
     "DeletionPreview",
     "Delivery",
     "DeniedError",
+    "ErasureBatch",
     "Error",
     "Expired",
     "ExpiredError",

@@ -9,7 +9,7 @@ from typing import Any, Self, TypeVar, Unpack, cast
 from . import _deletion, _groups, _publish, _subscribe
 from ._cluster import Cluster
 from ._consumer import Consumer
-from ._deletion import Deletion, DeletionPreview
+from ._deletion import Deletion, DeletionPreview, ErasureBatch
 from ._groups import Group
 from ._io import Lookup, Step, Steps
 from ._member import ConsumerOptions
@@ -223,13 +223,28 @@ class Client:
         """Return what `delete` would delete now."""
         return self._call(_deletion.preview(self._cluster, filter))
 
-    def delete(self, filter: str) -> Deletion:
+    def delete(self, filter: str, *, erase: bool = False) -> Deletion:
         """Delete the topics that match a filter, with all messages that they have now.
 
         They can't be restored. Subscribers that hadn't read them have a gap; see `on_expired`. Your
         token must administer the filter.
+
+        With `erase`, the cluster also removes the bytes and the names from all disks, in the
+        background. That includes matching messages that were deleted or have expired earlier.
         """
-        return self._call(_deletion.delete(self._cluster, filter))
+        return self._call(_deletion.delete(self._cluster, filter, erase))
+
+    def erasure(self, number: int) -> ErasureBatch:
+        """Return how far an erasure is, given `Deletion.erasure`."""
+        return self._call(_deletion.erasure(self._cluster, number))
+
+    def erasures(self) -> list[ErasureBatch]:
+        """Return the last 100 batches of erasures and the waiting one, the newest first."""
+        return self._call(_deletion.erasures(self._cluster))
+
+    def begin_erasures(self) -> None:
+        """Begin the waiting erasures now. Only operators may do that."""
+        self._call(_deletion.begin_erasures(self._cluster))
 
     def consumer(self, group: str, *filters: str, **options: Unpack[ConsumerOptions]) -> Consumer:
         """Return a consumer for a group. Its method `run` does the work.

@@ -17,7 +17,7 @@ from . import _errors as errors
 from . import _deletion, _groups, _loop, _member, _outputs, _publish, _subscribe
 from ._claim import Claim
 from ._cluster import Cluster
-from ._deletion import Deletion, DeletionPreview
+from ._deletion import Deletion, DeletionPreview, ErasureBatch
 from ._groups import Group, Input
 from ._io import Step, Steps
 from ._member import ConsumerOptions
@@ -268,13 +268,28 @@ class Client:
         """Return what `delete` would delete now."""
         return await self._call(_deletion.preview(self._cluster, filter))
 
-    async def delete(self, filter: str) -> Deletion:
+    async def delete(self, filter: str, *, erase: bool = False) -> Deletion:
         """Delete the topics that match a filter, with all messages that they have now.
 
         They can't be restored. Subscribers that hadn't read them have a gap; see `on_expired`. Your
         token must administer the filter.
+
+        With `erase`, the cluster also removes the bytes and the names from all disks, in the
+        background. That includes matching messages that were deleted or have expired earlier.
         """
-        return await self._call(_deletion.delete(self._cluster, filter))
+        return await self._call(_deletion.delete(self._cluster, filter, erase))
+
+    async def erasure(self, number: int) -> ErasureBatch:
+        """Return how far an erasure is, given `Deletion.erasure`."""
+        return await self._call(_deletion.erasure(self._cluster, number))
+
+    async def erasures(self) -> list[ErasureBatch]:
+        """Return the last 100 batches of erasures and the waiting one, the newest first."""
+        return await self._call(_deletion.erasures(self._cluster))
+
+    async def begin_erasures(self) -> None:
+        """Begin the waiting erasures now. Only operators may do that."""
+        await self._call(_deletion.begin_erasures(self._cluster))
 
     def consumer(self, group: str, *filters: str, **options: Unpack[ConsumerOptions]) -> Consumer:
         """Return a consumer for a group. Its method `run` does the work.

@@ -5,6 +5,7 @@ import gc
 import itertools
 import os
 import threading
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -203,6 +204,18 @@ class ClusterTest(unittest.TestCase):
             list(self.client.subscribe("gone/**", **options))
         self.assertEqual(list(self.client.subscribe("gone/**", on_expired=gaps.append, **options)), [])
         self.assertEqual(gaps, [chorale.Expired("gone/ü?&", first, last, forgotten=True, deleted=True)])
+
+    def test_erase(self):
+        self.client.publisher().publish(Message("erased/a", b"x"))
+        done = self.client.delete("erased/**", erase=True)
+        self.assertEqual((done.topics, self.client.erasures()[0].last), (1, done.erasure))
+        self.client.begin_erasures()
+        while (batch := self.client.erasure(done.erasure)).state != "done":
+            time.sleep(0.05)
+        self.assertEqual((batch.filters, batch.nodes, batch.due), ((), (), None))
+        self.assertLessEqual(batch.begun, batch.done)
+        with self.assertRaisesRegex(chorale.RefusedError, "there is no erasure"):
+            self.client.erasure(done.erasure + 1)
 
     def test_close_from_another_thread(self):
         s = self.client.subscribe("quiet", start=chorale.tip())

@@ -89,10 +89,11 @@ type State struct {
 	Reserve func(history.Unit) bool
 
 	clock     Clock
-	sure      int64   // the newest time that a majority agreed on
-	stored    []int64 // the cluster's uptime when each message was stored
-	last      map[string]uint64
-	ids       []string // the topic of each ID, or ""
+	sure      int64             // the newest time that a majority agreed on
+	stored    []int64           // the cluster's uptime when each message was stored
+	last      map[string]uint64 // 0 for a topic that is deleted, but not yet forgotten
+	began     map[string]uint64 // the first seq of each topic, or the seq after its deletion
+	ids       []string          // the topic of each ID, or ""
 	producers map[int]*producer
 	registers map[string]uint64 // the version of each register that exists
 	version   uint64            // counts the units that have written registers
@@ -109,7 +110,10 @@ func (s *State) Topics() int { return len(s.last) }
 
 // Forget removes the topic with the given ID, if that topic exists and its last message is deleted.
 func (s *State) Forget(id uint32, deleted func(history.Message) bool) {
-	if int(id) >= len(s.ids) || s.ids[id] == "" || !deleted(s.Stream[s.last[s.ids[id]]-1]) {
+	if int(id) >= len(s.ids) || s.ids[id] == "" {
+		return
+	}
+	if last := s.last[s.ids[id]]; last > 0 && !deleted(s.Stream[last-1]) {
 		return
 	}
 	for seq := s.last[s.ids[id]]; seq > 0; seq = s.Stream[seq-1].Prev {
@@ -119,8 +123,26 @@ func (s *State) Forget(id uint32, deleted func(history.Message) bool) {
 	s.ids[id] = ""
 }
 
+// Delete deletes the matching topics that began up to the seq asOf and still have a message. It returns their names.
+func (s *State) Delete(filter string, asOf uint64, deleted func(history.Message) bool) (topics []string) {
+	end := uint64(len(s.Stream))
+	for _, topic := range s.ids {
+		last := s.last[topic]
+		if last == 0 || !match(filter, topic) || s.began[topic] > asOf || deleted(s.Stream[last-1]) {
+			continue
+		}
+		for seq := last; seq > 0; seq = s.Stream[seq-1].Prev {
+			s.Stream[seq-1].Forgotten, s.Stream[seq-1].Deleted = end, true
+		}
+		s.last[topic], s.began[topic] = 0, end+1
+		topics = append(topics, topic)
+	}
+	return topics
+}
+
 // create gives a topic the lowest free ID.
 func (s *State) create(topic string) {
+	s.began[topic] = uint64(len(s.Stream)) + 1
 	if id := slices.Index(s.ids, ""); id >= 0 {
 		s.ids[id] = topic
 	} else {
@@ -173,7 +195,7 @@ func (s *State) Step(now Clock, u history.Unit) Outcome { return s.Batch(now, 0,
 // Batch applies the units of a batch, which have one client and consecutive numbers. Producers are never forgotten.
 func (s *State) Batch(now Clock, instance uint64, units []history.Unit) (out []Outcome) {
 	if s.last == nil {
-		s.last = map[string]uint64{}
+		s.last, s.began = map[string]uint64{}, map[string]uint64{}
 		s.registers = map[string]uint64{}
 	}
 	p := s.producer(units[0].Client)
@@ -291,7 +313,7 @@ func (s *State) store(u history.Unit) Outcome {
 	first := uint64(len(s.Stream)) + 1
 	for _, m := range u.Messages {
 		seq := uint64(len(s.Stream)) + 1
-		if s.last[m.Topic] == 0 {
+		if _, exists := s.last[m.Topic]; !exists {
 			s.create(m.Topic)
 		}
 		s.Stream = append(s.Stream, history.Message{

@@ -18,6 +18,7 @@ func (s *State) unchanged(u history.Unchanged) (o Outcome) {
 	}
 	for _, m := range s.Stream[u.Since:] {
 		switch {
+		case m.Deleted:
 		case m.Forgotten == 0 && match(u.Filter, m.Topic):
 			o = Outcome{Result: history.Changed, Seq: m.Seq}
 		case m.Forgotten != 0 && o.Result == "" && match(subtree, m.Topic):

@@ -120,6 +120,11 @@ func (t *Truth) step(s *model.State, entry raft.Log) error {
 		for _, id := range c.Topics {
 			s.Forget(id, func(m history.Message) bool { return check.Deleted(points, m) })
 		}
+	case raftfsm.Delete:
+		points := t.Deleted()
+		for _, name := range s.Delete(c.Filter, c.AsOf, func(m history.Message) bool { return check.Deleted(points, m) }) {
+			t.TrimPoints[name] = uint64(len(s.Stream)) + 1
+		}
 	case raftfsm.TrimTopics:
 		t.keepLast(s, c)
 	case raftfsm.TrimTopic:
@@ -253,6 +258,9 @@ func (t Truth) tooEarly(h *history.History) (out []check.Finding) {
 	points := t.Deleted()
 	for _, r := range h.Reads {
 		for _, e := range r.Expired {
+			if e.Deleted { // the filter can be wider than the deletion, and the last message can be outside of it
+				e.Topic = t.Stream[e.Last-1].Topic
+			}
 			if !check.Deleted(points, history.Message{Seq: e.Last, Topic: e.Topic}) ||
 				e.Forgotten && t.Stream[e.Last-1].Forgotten == 0 {
 				out = append(out, check.Finding{Check: "expired-too-early", Text: fmt.Sprintf(

@@ -33,7 +33,35 @@ func OpenSnapshots(fsys disk.FS) (*Snapshots, error) {
 	if err := fsys.MkdirAll(snapshotDir); err != nil {
 		return nil, err
 	}
-	return &Snapshots{fsys}, fsys.SyncDir(snapshotDir)
+	s := &Snapshots{fsys}
+	// A real node deletes unfinished snapshots when it opens its data directory.
+	return s, s.delete(func(name string) bool { return !strings.HasSuffix(name, snapshotSuffix) })
+}
+
+// DeleteBefore implements raftlog.Pruner.
+func (s *Snapshots) DeleteBefore(index uint64) error {
+	return s.delete(func(name string) bool {
+		var term, end uint64
+		_, err := fmt.Sscanf(name, "%d-%d"+snapshotSuffix, &term, &end)
+		return err == nil && end < index
+	})
+}
+
+// delete durably deletes the files that the callback selects.
+func (s *Snapshots) delete(selects func(name string) bool) error {
+	infos, err := s.fsys.List(snapshotDir)
+	if err != nil {
+		return err
+	}
+	for _, info := range infos {
+		if !selects(info.Name()) {
+			continue
+		}
+		if err := s.fsys.Remove(path.Join(snapshotDir, info.Name())); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return s.fsys.SyncDir(snapshotDir)
 }
 
 // Create implements raft.SnapshotStore.

@@ -144,6 +144,17 @@ func (s summedStore) deleteOld(id string) error {
 	return err
 }
 
+// DeleteBefore implements Pruner. Like deleteOld, it looks only at names, so it also deletes damaged snapshots.
+func (s summedStore) DeleteBefore(index uint64) error {
+	entries, err := os.ReadDir(s.dir)
+	for _, e := range entries {
+		if name := parseName(e.Name()); name != nil && name[1] < index {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(s.dir, e.Name())))
+		}
+	}
+	return errors.Join(err, syncDir(s.dir))
+}
+
 // summedSink appends the checksum and deletes old snapshots when it is closed.
 type summedSink struct {
 	raft.SnapshotSink

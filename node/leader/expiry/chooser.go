@@ -36,6 +36,7 @@ type Chooser struct {
 	state   *raftfsm.FSM
 	history *segments.History
 	topics  func([]segments.FileMeta) iter.Seq2[format.TopicVolume, error] // History.Volumes
+	names   *topic.View                                                    // see TrimPoints.InFile
 	ranges  map[uint64]remains                                             // by first seq
 	// The trim points of single topics can change every second, so the chooser recounts only a few ranges at a time. The
 	// next recount is due at turnDue, and begins with the range whose first seq is c.turn.
@@ -46,7 +47,7 @@ type Chooser struct {
 // remains describes the unexpired part of a range of stores.
 type remains struct {
 	version
-	topicPoints uint64          // see topicPointsIn
+	topicPoints uint64          // see topicPointsIn and lastDeletionIn
 	empty       []segments.Hash // stores whose messages have all expired
 	// A rewrite would replace the other stores that have expired messages. These are their size, and an estimate of how
 	// much of it would be left.
@@ -76,7 +77,9 @@ func NewChooser(state *raftfsm.FSM, h *segments.History) *Chooser {
 // Empty returns the stores whose messages have all expired. It omits the inputs of the active job.
 func (c *Chooser) Empty(job raftfsm.ActiveJob) []segments.Hash {
 	m := c.history.Manifest()
-	c.update(m.Ranges(), c.state.TrimPoints())
+	points := c.state.TrimPoints()
+	c.names = c.state.Topics() // after the points, which a topic loses when it is forgotten
+	c.update(m.Ranges(), points)
 	first, last := compactor.Outputs(m, job.Inputs)
 	return c.empty(m.Ranges(), first, last)
 }
@@ -112,7 +115,7 @@ func (c *Chooser) Next(ctx context.Context, s compactor.Settings) (job segments.
 		return job, false, nil
 	}
 	subtrees := c.state.Subtrees()
-	r := compactor.Retention{Rules: subtrees.PlainRules(), TrimPoints: subtrees.TrimPoints}
+	r := compactor.Retention{Rules: subtrees.PlainRules(), TrimPoints: subtrees.TrimPoints, Topics: c.state.Topics()}
 	job, err = compactor.Plan(ctx, c.history, ranges, task, r)
 	return job, err == nil, err
 }
@@ -134,7 +137,7 @@ func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 		}
 		now := version{filesOf(r.Files), trimPointsIn(r, p, nil)}
 		x, known := before[r.First]
-		topicPoints := topicPointsIn(r, p, retention.WholeStream)
+		topicPoints := topicPointsIn(r, p, retention.WholeStream) + lastDeletionIn(r, p)
 		itsTurn := x.topicPoints != topicPoints && r.First >= turn
 		if itsTurn && read >= maxLists { // the old count is still valid, because it only underestimates what has expired
 			c.turn = r.First
@@ -156,9 +159,20 @@ func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 	}
 }
 
-// count measures the unexpired part of a range. It includes the range's last message even if that message has expired,
-// because compaction keeps it.
+// lastDeletionIn returns the number of the newest deletion that may have removed messages from a range, or 0.
+func lastDeletionIn(r segments.Range, p *retention.TrimPoints) uint64 {
+	for _, n := range slices.Backward(p.Deletions().Since(0)) {
+		if n.First <= r.Last && r.First <= n.Last {
+			return n.Number
+		}
+	}
+	return 0
+}
+
+// count measures the unexpired part of a range. If nothing is left, the last file counts as affected rather than empty:
+// a range needs a file, so only a rewrite can replace that one by a placeholder.
 func (c *Chooser) count(r segments.Range, p *retention.TrimPoints) (x remains, err error) {
+	trimPoint := p.InFile(c.names)
 	for _, f := range r.Files {
 		if !trimsSome(f, p) {
 			continue
@@ -169,21 +183,19 @@ func (c *Chooser) count(r segments.Range, p *retention.TrimPoints) (x remains, e
 			if err != nil {
 				return x, err
 			}
-			trim := p.OfTopic(t.ID, t.Name)
-			from := p.PerTopic().Of(t.ID)
+			trim := trimPoint(t.ID, t.Name)
+			from := max(p.PerTopic().Of(t.ID), p.Deletions().Of(t.ID))
 			if f.LastTime-f.FirstTime > int64(longRange) {
 				from = trim
 			}
 			all += t.Bytes
 			if trim <= t.Last {
 				left += unreplaced(t, from).Bytes
-			} else if t.Last == r.Last {
-				left += t.Bytes / t.Messages
 			}
-			empty = empty && trim > t.Last && t.Last != r.Last
+			empty = empty && trim > t.Last
 			affected = affected || trim > t.First
 		}
-		if empty {
+		if empty && len(x.empty) < len(r.Files)-1 {
 			x.empty = append(x.empty, f.Hash)
 		} else if affected {
 			x.affected += f.Bytes
@@ -199,7 +211,12 @@ func trimsSome(f segments.FileMeta, p *retention.TrimPoints) bool {
 		s := topic.SpanOf(t.Filter)
 		return t.Seq > f.First && topic.Compare(s.From, f.LastTopic) <= 0 && topic.Compare(f.FirstTopic, s.To) < 0
 	}
-	return slices.ContainsFunc(p.List(), overlaps) || slices.ContainsFunc(p.PerTopic().Bounds().List(), overlaps)
+	deletes := func(n *retention.Notice) bool {
+		return n.First <= f.Last && f.First <= n.Last &&
+			(n.Masked() || overlaps(retention.TrimPoint{Filter: n.Filter, Seq: n.Last + 1}))
+	}
+	return slices.ContainsFunc(p.List(), overlaps) || slices.ContainsFunc(p.PerTopic().Bounds().List(), overlaps) ||
+		slices.ContainsFunc(p.Deletions().Since(0), deletes)
 }
 
 // unreplaced estimates how many of a topic's messages and bytes in one file are at or after the given seq. KeepLast

@@ -3,6 +3,7 @@ package expiry
 import (
 	"errors"
 	"iter"
+	"math"
 	"slices"
 	"testing"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"chorale/internal/topic"
 	"chorale/segments"
 	"chorale/segments/format"
+	"chorale/segments/manifest"
 
 	"pgregory.net/rapid"
 )
@@ -96,14 +98,16 @@ func drawWorld(t *rapid.T) *world {
 	return w
 }
 
-// emptied lists the files without messages, topic by topic.
+// emptied lists the files without messages, topic by topic. Each range keeps a file.
 func (w *world) emptied(p *retention.TrimPoints) (out []segments.Hash) {
-	for _, f := range w.m.Files {
-		if !slices.ContainsFunc(w.tables[f.Hash], func(v format.TopicVolume) bool {
-			return v.Last >= p.Of(v.Name) || v.Last == f.Last
-		}) {
-			out = append(out, f.Hash)
+	for _, r := range w.m.Ranges() {
+		var empty []segments.Hash
+		for _, f := range r.Files {
+			if !slices.ContainsFunc(w.tables[f.Hash], func(v format.TopicVolume) bool { return v.Last >= p.Of(v.Name) }) {
+				empty = append(empty, f.Hash)
+			}
 		}
+		out = append(out, empty[:min(len(empty), len(r.Files)-1)]...)
 	}
 	return out
 }
@@ -128,13 +132,12 @@ func (w *world) rewrite(first uint64, p *retention.TrimPoints, n int) (written, 
 		}
 		var table []format.TopicVolume
 		for _, v := range w.tables[f.Hash] {
-			switch {
-			case p.Of(v.Name) <= v.Last: // a trim point within a topic's messages may free some, or none
-				table = append(table, v)
-			case v.Last == f.Last:
-				v.First, v.Messages, v.Bytes = v.Last, 1, v.Bytes/v.Messages
+			if p.Of(v.Name) <= v.Last { // a trim point within a topic's messages may free some, or none
 				table = append(table, v)
 			}
+		}
+		if table == nil {
+			table = []format.TopicVolume{{Name: manifest.PlaceholderTopic, Last: math.MaxUint64}}
 		}
 		made := f
 		made.Hash[2] = byte(n + 1)
@@ -228,8 +231,8 @@ func TestFewTopicListsAtOnce(t *testing.T) {
 			t.Errorf("the topic list of %v was read %d times, want once", h, n)
 		}
 	}
-	if x := c.ranges[1]; x.affected != 100 || x.left != 10 {
-		t.Errorf("the first range: %d of %d bytes are left; want 10 of 100, since its last message stays", x.left, x.affected)
+	if x := c.ranges[1]; x.affected != 100 || x.left != 0 {
+		t.Errorf("the first range: %d of %d bytes are left; want 0 of 100", x.left, x.affected)
 	}
 }
 

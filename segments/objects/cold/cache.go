@@ -11,6 +11,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/message"
 	"chorale/segments/format"
+	"chorale/segments/manifest"
 )
 
 // CacheDir is the directory of the cache in a data directory.
@@ -34,10 +35,11 @@ type cache struct {
 	fs        disk.FS
 	slabBytes int64
 
-	writing disk.IOLock // guards the next three fields and slab.keys; taken before mu
+	writing disk.IOLock // guards the next four fields and slab.keys; taken before mu
 	slabs   []*slab     // oldest first
 	full    bool        // the newest slab takes no more parts
 	closed  bool
+	admits  func(manifest.Hash) bool // says which files may be cached; nil for all
 
 	mu     sync.Mutex
 	places map[partKey]place
@@ -59,16 +61,21 @@ type place struct {
 
 func openCache(fsys disk.FS, bytes int64) (*cache, error) {
 	c := &cache{fs: fsys, slabBytes: bytes / slabCount, writing: disk.NewIOLock(), full: true, places: map[partKey]place{}}
+	return c, DeleteCache(fsys)
+}
+
+// DeleteCache durably deletes the cache in a data directory. No Client may be using it.
+func DeleteCache(fsys disk.FS) error {
 	entries, err := fsys.List(CacheDir)
 	if errors.Is(err, fs.ErrNotExist) {
-		return c, nil
+		return nil
 	}
 	for _, e := range entries {
 		if IsCacheFile(e.Name()) {
 			err = errors.Join(err, fsys.Remove(path.Join(CacheDir, e.Name())))
 		}
 	}
-	return c, err
+	return errors.Join(err, fsys.SyncDir(CacheDir))
 }
 
 func slabPath(number int) string { return fmt.Sprintf("%s/%d.slab", CacheDir, number) }
@@ -107,7 +114,7 @@ func (c *cache) get(key partKey, sum uint32, dst []byte) bool {
 func (c *cache) put(keyOf func(format.Part) partKey, parts []format.Part, partBytes []byte) {
 	c.writing.Lock()
 	defer c.writing.Unlock()
-	if c.closed || c.full && !c.addSlab() {
+	if c.closed || c.admits != nil && !c.admits(keyOf(parts[0]).file) || c.full && !c.addSlab() {
 		return
 	}
 	s := c.slabs[len(c.slabs)-1]
@@ -168,6 +175,19 @@ func (c *cache) forget(s *slab, keys ...partKey) {
 			delete(c.places, key)
 		}
 	}
+}
+
+// ClearCache durably deletes all that is cached. From then on, the client caches only the files that the callback
+// admits, because a slow reader could bring back a part of a file that was erased.
+func (c *Client) ClearCache(admits func(manifest.Hash) bool) error { return c.cache.clear(admits) }
+
+func (c *cache) clear(admits func(manifest.Hash) bool) error {
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	for c.admits, c.full = admits, true; len(c.slabs) > 0; {
+		c.dropOldest()
+	}
+	return DeleteCache(c.fs) // dropOldest ignores errors
 }
 
 func (c *cache) close() {

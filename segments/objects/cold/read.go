@@ -45,14 +45,13 @@ type object struct {
 	meta manifest.FileMeta
 }
 
-// partKey identifies an index or a block. It holds only half of the file's hash. That is enough, because each part is
-// also verified by its checksum.
+// partKey identifies an index or a block.
 type partKey struct {
-	file [16]byte
+	file manifest.Hash
 	off  int64
 }
 
-func (o *object) keyOf(p format.Part) partKey { return partKey{[16]byte(o.meta.Hash[:]), p.Off} }
+func (o *object) keyOf(p format.Part) partKey { return partKey{o.meta.Hash, p.Off} }
 
 // load is one request for neighbouring parts. All readers that need one of the parts wait for it.
 type load struct {

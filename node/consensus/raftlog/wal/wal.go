@@ -42,9 +42,10 @@ type Log struct {
 
 	deleting disk.IOLock // held during DeleteRange; lock it before l.writing
 
-	writing disk.IOLock // guards the next six fields, and is held during each write
+	writing disk.IOLock // guards the next seven fields, and is held during each write
 	files   []*file
 	tail    *file // the file to append to, or nil if the next write must start a new file
+	rotate  bool  // the next write must start a new file, too; see Rotate
 	failed  error // sticky error; all later writes return it
 	buffer  []byte
 	stored  uint64 // the commit index of the last frame
@@ -200,7 +201,7 @@ func (l *Log) write(records []*raft.Log) (f *file, at int64, err error) {
 			l.failed = err
 		}
 	}()
-	if l.tail == nil || l.tail.size >= l.limits.File {
+	if l.tail == nil || l.rotate || l.tail.size >= l.limits.File {
 		if err := l.begin(); err != nil {
 			return nil, 0, err
 		}
@@ -236,7 +237,7 @@ func (l *Log) write(records []*raft.Log) (f *file, at int64, err error) {
 func (l *Log) begin() error {
 	// The new file records the size of the old file, so no more frames may go to the old file. This holds even if begin
 	// fails, because the new file may already be on disk.
-	l.tail = nil
+	l.tail, l.rotate = nil, false
 	f := &file{number: 1, salt: newSalt()}
 	start := &raft.Log{Type: startType}
 	if n := len(l.files); n > 0 {
@@ -258,6 +259,16 @@ func (l *Log) begin() error {
 	l.files = append(l.files, f)
 	l.tail = f
 	return nil
+}
+
+// Rotate makes the next write start a new file, and returns the index of the last entry, or 0. When DeleteRange has
+// deleted that entry, the disk has nothing that was written before the call.
+func (l *Log) Rotate() (last uint64) {
+	l.writing.Lock()
+	defer l.writing.Unlock()
+	l.rotate = true
+	last, _ = l.LastIndex() // it never fails
+	return last
 }
 
 // StoreLog implements raft.LogStore.

@@ -1,0 +1,108 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"chorale/api"
+)
+
+// ErasureState says how far a batch of erasures is.
+type ErasureState string
+
+// A batch passes through these states in this order.
+const (
+	ErasureWaiting   ErasureState = "waiting"   // it hasn't begun, and takes further erasures
+	ErasureRewriting ErasureState = "rewriting" // the nodes are replacing data files
+	ErasurePurging   ErasureState = "purging"   // the nodes are deleting old files, caches, logs, snapshots and objects
+	ErasureDone      ErasureState = "done"      // neither a member nor the object store has the bytes
+)
+
+// ErasureBatch is a series of erasures that the cluster works off together.
+type ErasureBatch struct {
+	First, Last uint64 // the numbers of its erasures, inclusive
+	State       ErasureState
+	// Filters has up to 100 of the filters that the caller administers. From ErasurePurging on, it is empty: the cluster
+	// has erased them too.
+	Filters []string
+	// Due is when a waiting batch begins, or zero for as soon as possible. Begun and Done are zero until then.
+	Due, Begun, Done time.Time
+	// RewrittenFiles and RewrittenBytes count the data files that each node has written so far.
+	RewrittenFiles, RewrittenBytes uint64
+	// Problem says why the files can't be rewritten at the moment. Only operators get it.
+	Problem string
+	// Nodes lists the members that a batch in the state ErasurePurging waits for.
+	Nodes []ErasingNode
+	// Backups lists the backups that may still have the bytes.
+	Backups []BackupRecord
+}
+
+// ErasingNode is a member that may still have the bytes of an erasure.
+type ErasingNode struct {
+	ID     string
+	Down   bool   // it purges its disk when it is back, before it reports that it is ready
+	Reason string // what it is waiting for; only operators get it
+}
+
+// BackupRecord is what the cluster knows about a backup.
+type BackupRecord struct {
+	Place string // only operators get it
+	Taken time.Time
+	Seq   uint64 // of its last message
+}
+
+// Erasures returns the last 100 batches of erasures and the waiting one, the newest first.
+func (a *Admin) Erasures(ctx context.Context) ([]ErasureBatch, error) { return a.erasures(ctx, 0) }
+
+// Erasure returns the batch of an erasure, given Deletion.Erasure. The error is ErrRefused for an unknown number.
+func (a *Admin) Erasure(ctx context.Context, number uint64) (ErasureBatch, error) {
+	list, err := a.erasures(ctx, number)
+	if err != nil {
+		return ErasureBatch{}, err
+	}
+	if number == 0 || len(list) != 1 {
+		return ErasureBatch{}, fmt.Errorf("%w: there is no erasure %d", ErrRefused, number)
+	}
+	return list[0], nil
+}
+
+func (a *Admin) erasures(ctx context.Context, number uint64) (out []ErasureBatch, err error) {
+	r, err := administer(ctx, a, api.AdminClient.ListErasures, &api.ListErasuresRequest{Number: number})
+	for _, b := range r.GetBatches() {
+		x := ErasureBatch{
+			First: b.First, Last: b.Last, State: ErasureState(strings.ToLower(b.State.String())), Filters: b.Filters,
+			Due: timeOrZero(b.DueTime), Begun: timeOrZero(b.BeginTime), Done: timeOrZero(b.DoneTime),
+			RewrittenFiles: b.RewrittenFiles, RewrittenBytes: b.RewrittenBytes, Problem: b.Problem,
+		}
+		for _, n := range b.Nodes {
+			x.Nodes = append(x.Nodes, ErasingNode{ID: n.NodeId, Down: n.Down, Reason: n.Reason})
+		}
+		for _, k := range b.Backups {
+			x.Backups = append(x.Backups, BackupRecord{Place: k.Place, Taken: timeOrZero(k.TakenTime), Seq: k.Seq})
+		}
+		out = append(out, x)
+	}
+	return out, err
+}
+
+// BeginErasures makes the waiting erasures begin without regard to Settings.EraseInterval. It is for operators.
+func (a *Admin) BeginErasures(ctx context.Context) error {
+	_, err := administer(ctx, a, api.AdminClient.BeginErasures, &api.BeginErasuresRequest{})
+	return err
+}
+
+// RecordBackup tells the cluster that a place has a backup whose state ends with a Raft index and a seq. Erasures then
+// name that backup if it may have their bytes. It is for operators, and chorale backup calls it.
+func (a *Admin) RecordBackup(ctx context.Context, place string, index, seq uint64) error {
+	q := &api.RecordBackupRequest{Place: place, Index: index, Seq: seq}
+	_, err := administer(ctx, a, api.AdminClient.RecordBackup, q)
+	return err
+}
+
+// ForgetBackup tells the cluster that the backup at a place was destroyed. The error is ErrRefused if the cluster
+// knows no such place.
+func (a *Admin) ForgetBackup(ctx context.Context, place string) error {
+	return a.RecordBackup(ctx, place, 0, 0)
+}

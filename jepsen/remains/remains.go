@@ -1,0 +1,56 @@
+// Package remains searches files for what an erasure must have removed. It knows none of Chorale's formats, so it also
+// works for caches, unfinished files and logs.
+package remains
+
+import (
+	"bytes"
+	"io/fs"
+	"path"
+
+	"github.com/klauspost/compress/zstd"
+)
+
+// frameMagic begins each zstd frame.
+var frameMagic = []byte{0x28, 0xb5, 0x2f, 0xfd}
+
+// Has reports whether b has the marker, as it is or in a zstd frame that begins anywhere in b.
+func Has(b []byte, marker string) bool {
+	if bytes.Contains(b, []byte(marker)) {
+		return true
+	}
+	decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(1<<30))
+	if err != nil {
+		panic(err) // the options are valid
+	}
+	defer decoder.Close()
+	var plain []byte
+	for at := bytes.Index(b, frameMagic); at >= 0; at = bytes.Index(b, frameMagic) {
+		plain, _ = decoder.DecodeAll(b[at:], plain[:0]) // it fails at the bytes after the frame
+		if bytes.Contains(plain, []byte(marker)) {
+			return true
+		}
+		b = b[at+1:]
+	}
+	return false
+}
+
+// Tree is a directory tree.
+type Tree interface {
+	List(dir string) ([]fs.FileInfo, error)
+	ReadFile(name string) ([]byte, error)
+}
+
+// Find returns the files below a directory whose name or contents have the marker. It skips what it can't read, such as
+// files that are deleted meanwhile.
+func Find(t Tree, dir, marker string) (found []string) {
+	entries, _ := t.List(dir)
+	for _, e := range entries {
+		name := path.Join(dir, e.Name())
+		if e.IsDir() {
+			found = append(found, Find(t, name, marker)...)
+		} else if b, _ := t.ReadFile(name); Has(append(b, name...), marker) {
+			found = append(found, name)
+		}
+	}
+	return found
+}

@@ -1,0 +1,35 @@
+package raftlog
+
+import (
+	"errors"
+	"fmt"
+)
+
+// Rotator is a log that can leave its files behind; see wal.Log.Rotate. An Inner must be one if the cluster erases
+// messages.
+type Rotator interface{ Rotate() (last uint64) }
+
+// Pruner is a snapshot store that can delete old snapshots on request. A store must be one if the cluster erases
+// messages.
+type Pruner interface {
+	// DeleteBefore durably deletes the snapshots that end before an index. A later snapshot must exist.
+	DeleteBefore(index uint64) error
+}
+
+// Rotate calls the method of the inner store.
+func (s *Store) Rotate() (last uint64, err error) {
+	inner, ok := s.inner.(Rotator)
+	if !ok {
+		return 0, fmt.Errorf("rotate a log of type %T: %w", s.inner, errors.ErrUnsupported)
+	}
+	return get(s, "rotate", func() (uint64, error) { return inner.Rotate(), nil })
+}
+
+// DeleteBefore implements Pruner.
+func (s *snapshots) DeleteBefore(index uint64) error {
+	inner, ok := s.SnapshotStore.(Pruner)
+	if !ok {
+		return fmt.Errorf("delete snapshots of a store of type %T: %w", s.SnapshotStore, errors.ErrUnsupported)
+	}
+	return inner.DeleteBefore(index)
+}

@@ -1,0 +1,205 @@
+package erasure
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"chorale/internal/disk"
+	"chorale/internal/wait"
+	"chorale/membership/voters"
+	"chorale/node/compaction"
+	"chorale/raftfsm"
+	"chorale/segments"
+
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+)
+
+const (
+	// checkEvery is how often the leader checks what it isn't told about, while there are unfinished erasures.
+	checkEvery = 250 * time.Millisecond
+	// mergeWait is how long a rewrite leaves the turn to a merge that is due.
+	mergeWait = 10 * time.Second
+	// forgetAtOnce limits the topics of one command, so that applying it doesn't delay publishers.
+	forgetAtOnce = 4096
+)
+
+// Director is the leader's part in erasures. It begins batches, proposes their compaction jobs, and records when all
+// members have purged. Set all exported fields before the first call. It is safe for concurrent use, and serves all
+// terms of a node.
+type Director struct {
+	State   *raftfsm.FSM
+	History *segments.History
+	Voters  *voters.Voters
+	Limits  *compaction.Limits
+	Space   *disk.SpaceMonitor
+	// Propose commits a command; see leader.Proposer.
+	Propose func(ctx context.Context, command any) error
+	// Now returns the cluster's time.
+	Now func() time.Time
+	Log hclog.Logger
+
+	problem atomic.Pointer[string]
+}
+
+// Problem says why the files of the current batch can't be rewritten at the moment, or returns "".
+func (d *Director) Problem() string {
+	if p := d.problem.Load(); p != nil {
+		return *p
+	}
+	return ""
+}
+
+// Rewrite begins each batch when it is due, and has its files rewritten, until ctx ends.
+func (d *Director) Rewrite(ctx context.Context) {
+	for ctx.Err() == nil {
+		e, changed := d.State.Erasures()
+		now := d.Now().UnixNano()
+		switch {
+		case len(e.Rewriting()) > 0:
+			d.rewrite(ctx, e)
+			continue
+		case len(e.Waiting()) == 0:
+			wait.For(ctx, changed)
+			continue
+		case now >= e.Due(d.State.Settings()) || now < e.Begun().Begun: // or a clock was wrong
+			if d.Propose(ctx, raftfsm.BeginErasures{Time: now}) == nil {
+				continue
+			}
+		}
+		wait.Sleep(ctx, checkEvery)
+	}
+}
+
+// rewrite returns when the files of the current batch are rewritten, or ctx has ended.
+func (d *Director) rewrite(ctx context.Context, e raftfsm.Erasures) {
+	defer d.problem.Store(nil)
+	b, s := e.Begun(), newSearch(e.Rewriting(), d.State, d.History)
+	d.Log.Info("rewriting files for erasures", "first", b.First, "last", b.Last)
+	for pause := minPause; ctx.Err() == nil; {
+		err := d.advance(ctx, b, s)
+		if now, _ := d.State.Erasures(); now.Rewritten().Last >= b.Last {
+			d.Log.Info("the files for erasures are rewritten", "last", b.Last, "bytes", now.Rewritten().Bytes)
+			return
+		}
+		if err == nil || errors.Is(err, raftfsm.ErrJobActive) {
+			d.problem.Store(nil)
+			pause = minPause
+			continue
+		}
+		d.problem.Store(new(err.Error()))
+		wait.Sleep(ctx, pause)
+		pause = min(2*pause, maxPause)
+	}
+}
+
+// advance has one range rewritten. If none is left, it ends the rewrite.
+func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *search) error {
+	if changed := d.History.Changed(); d.History.Manifest().End() < b.Seq {
+		wait.For(ctx, changed)
+		return nil
+	}
+	job, err := s.next(ctx)
+	if err != nil {
+		return fmt.Errorf("searching the data files: %w", err)
+	}
+	if len(job.Inputs) == 0 {
+		if err := d.forget(ctx, s.erased); err != nil {
+			return err
+		}
+		d.awaitNoJob(ctx)
+		return d.Propose(ctx, raftfsm.EndRewrite{Last: b.Last})
+	}
+	if d.awaitNoJob(ctx); !d.History.Manifest().Fits(job) {
+		return nil // another job has replaced the files
+	}
+	if err := d.Space.Spare(); err != nil {
+		return err
+	}
+	if err := d.Propose(ctx, job); err != nil {
+		return err
+	}
+	if active, over := d.State.Job(); slices.Equal(active.Only, job.Only) {
+		wait.For(ctx, over)
+	}
+	if d.History.Manifest().Fits(job) {
+		wait.Sleep(ctx, compaction.FailurePause)
+		return errors.New("a compaction job has failed: see the logs of the nodes")
+	}
+	d.yield(ctx)
+	return nil
+}
+
+func (d *Director) awaitNoJob(ctx context.Context) {
+	for job, changed := d.State.Job(); job.Index != 0 && wait.For(ctx, changed); {
+		job, changed = d.State.Job()
+	}
+}
+
+// yield lets a merge that is due begin. Otherwise a long erasure would make the backlog grow and slow publishers.
+func (d *Director) yield(ctx context.Context) {
+	job, changed := d.State.Job()
+	if backlog, _ := d.Limits.Backlog(); job.Index == 0 && d.Limits.Enabled && backlog > 0 {
+		ctx, cancel := context.WithTimeout(ctx, mergeWait)
+		defer cancel()
+		wait.For(ctx, changed)
+	}
+}
+
+// forget removes the erased topics from the topic table, unless they have new messages.
+func (d *Director) forget(ctx context.Context, erased raftfsm.Erased) error {
+	stats, _ := d.State.AllTopicStats()
+	points, topics := d.State.AllTrimPoints(), d.State.Topics()
+	var ids []uint32
+	for id := range stats.Len() {
+		last := stats.At(id).LastSeq
+		if name := topics.Name(id); last > 0 && name != "" && last < points.OfTopic(id, name) && erased.Before(name) > 0 {
+			ids = append(ids, id)
+		}
+	}
+	for some := range slices.Chunk(ids, forgetAtOnce) {
+		if err := d.Propose(ctx, raftfsm.Forget{Topics: some}); err != nil && !errors.Is(err, raftfsm.ErrNotExpired) {
+			return err
+		}
+	}
+	return nil
+}
+
+// Finish records when all members have purged a batch, until ctx ends.
+func (d *Director) Finish(ctx context.Context) {
+	for ctx.Err() == nil {
+		e, changed := d.State.Erasures()
+		if e.Unfinished().Index == 0 {
+			wait.For(ctx, changed)
+			continue
+		}
+		last := e.Unfinished().Last
+		if len(d.Holdouts(last)) > 0 || d.Propose(ctx, raftfsm.FinishErasures{Last: last, Time: d.Now().UnixNano()}) != nil {
+			wait.Sleep(ctx, checkEvery)
+			continue
+		}
+		d.Log.Info("erasures are done", "last", last)
+	}
+}
+
+// Holdout is a member that may still have the bytes of an erasure.
+type Holdout struct {
+	ID       raft.ServerID
+	Down     bool
+	Obstacle string // see Purger.Progress
+}
+
+// Holdouts returns the members that haven't told this leader that they have purged an erasure.
+func (d *Director) Holdouts(erasure uint64) (out []Holdout) {
+	reports := d.Voters.Reports()
+	for _, s := range d.Voters.Raft.Servers() {
+		if r := reports[s.ID]; r.Erased < erasure {
+			out = append(out, Holdout{s.ID, !r.Fresh(time.Now()), r.Erasing})
+		}
+	}
+	return out
+}

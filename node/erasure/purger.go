@@ -1,0 +1,191 @@
+// Package erasure removes the bytes of deleted messages. The leader's Director has the data files rewritten, one batch
+// of erasures at a time. Then each node's Purger removes the copies that the node still has. See
+// docs/decisions/erasure.md.
+package erasure
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+	"time"
+
+	"chorale/internal/disk"
+	"chorale/internal/wait"
+	"chorale/node/consensus"
+	"chorale/node/repair"
+	"chorale/raftfsm"
+	"chorale/segments"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+const (
+	// markFile records the newest erasure that this node has purged. Without the file, the node purges again.
+	markFile = "erased.json"
+	// The pause before a step is tried again doubles from minPause to maxPause.
+	minPause, maxPause = 50 * time.Millisecond, 5 * time.Second
+)
+
+// mark is the contents of markFile.
+type mark struct {
+	Erasure uint64 `json:"erasure"`
+}
+
+// Purger removes what one node has of the erasures whose files are rewritten. Set all exported fields, and call Load
+// and then Run. It is safe for concurrent use.
+type Purger struct {
+	State   *raftfsm.FSM
+	History *segments.History
+	Keeper  *repair.Keeper
+	Raft    *consensus.Node
+	Root    disk.FS // the data directory
+	// PurgeTip empties the tip if it has messages up to a seq.
+	PurgeTip func(seq uint64)
+	// Barrier makes the leader commit an entry.
+	Barrier func(context.Context) error
+	// CaughtUp is closed when the node has caught up with its cluster after its start.
+	CaughtUp <-chan struct{}
+	Log      hclog.Logger
+
+	mu       sync.Mutex
+	local    uint64 // the newest erasure that has left this node
+	purged   uint64 // the newest one that has also left the object store
+	obstacle string
+	current  bool // the node has had nothing to purge at some time since it caught up
+}
+
+// Load reads how far earlier starts of the node have purged.
+func (p *Purger) Load() {
+	var m mark
+	if disk.ReadFile(p.Root, markFile, func(r io.Reader) error { return json.NewDecoder(r).Decode(&m) }) == nil {
+		p.change(func() { p.local, p.purged = m.Erasure, m.Erasure })
+	}
+}
+
+func (p *Purger) change(edit func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	edit()
+}
+
+// Progress returns the newest erasure that this node has purged, and what keeps it from purging a later one, or "".
+func (p *Purger) Progress() (purged uint64, obstacle string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.purged, p.obstacle
+}
+
+// Behind reports whether the node has caught up after its start, but still has bytes that were erased until then. Once
+// it has returned false after that moment, it always does. Otherwise each batch would make all nodes unready at once.
+func (p *Purger) Behind() bool {
+	if !wait.Closed(p.CaughtUp) {
+		return false
+	}
+	e, _ := p.State.Erasures()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.current = p.current || p.local >= e.Rewritten().Last
+	return !p.current
+}
+
+// Run purges each batch that is rewritten, until ctx ends. It retries after all errors, and reports them in Progress.
+func (p *Purger) Run(ctx context.Context) error {
+	for wait.For(ctx, p.CaughtUp) && ctx.Err() == nil {
+		p.Behind() // even if nobody else asks
+		e, changed := p.State.Erasures()
+		if purged, _ := p.Progress(); purged < e.Rewritten().Last {
+			p.purge(ctx, e.Rewritten())
+		} else {
+			wait.For(ctx, changed)
+		}
+	}
+	return nil
+}
+
+// purge removes a batch and all earlier ones. The order of its steps matters: a download can become a file, and the
+// caches and the tip are filled from files. A node that uploads a file also keeps it on its disk.
+func (p *Purger) purge(ctx context.Context, b raftfsm.ErasureBatch) {
+	local := []step{
+		{"downloads", p.Keeper.PurgeDownloads},
+		{"data files", p.awaitStrays(b)},
+		{"caches", func() error {
+			p.PurgeTip(b.Seq)
+			p.History.ClearCache()
+			return p.Keeper.PurgeCache()
+		}},
+		{"Raft log and snapshots", p.purgeLog(ctx, b)},
+	}
+	if !p.take(ctx, local) {
+		return
+	}
+	p.change(func() { p.local = b.Last })
+	p.Behind()
+	save := func(w io.Writer) error { return json.NewEncoder(w).Encode(mark{b.Last}) }
+	rest := []step{
+		{"object store", func() error { return p.Keeper.PurgeObjects(ctx) }},
+		{markFile, func() error { return disk.WriteFile(p.Root, ".", markFile, save) }},
+	}
+	if p.take(ctx, rest) {
+		p.change(func() { p.purged = b.Last })
+		p.Log.Info("this node has purged erased messages", "erasure", b.Last)
+	}
+}
+
+// step is a part of a purge. Its function is called until it returns nil.
+type step struct {
+	name string
+	try  func() error
+}
+
+// take completes the steps one after the other. It returns false if ctx ends first.
+func (p *Purger) take(ctx context.Context, steps []step) bool {
+	defer p.change(func() { p.obstacle = "" })
+	for _, s := range steps {
+		for pause := minPause; ; pause = min(2*pause, maxPause) {
+			err := s.try()
+			if err == nil {
+				break
+			}
+			p.change(func() { p.obstacle = fmt.Sprintf("%s: %v", s.name, err) })
+			if !wait.Sleep(ctx, pause) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// awaitStrays returns a step that waits until the files from before the rewrite are deleted. It ignores files that
+// appear after its first look, because ordinary compaction keeps producing strays.
+func (p *Purger) awaitStrays(b raftfsm.ErasureBatch) func() error {
+	var old []string
+	return func() error {
+		now, err := p.History.Strays(b.Seq, b.Index)
+		if err != nil {
+			return err
+		}
+		if old != nil {
+			now = slices.DeleteFunc(now, func(name string) bool { return !slices.Contains(old, name) })
+		}
+		if len(now) == 0 {
+			return nil
+		}
+		old = now
+		return fmt.Errorf("%d old files, such as %s, still have readers, or their replacements are missing", len(old), old[0])
+	}
+}
+
+func (p *Purger) purgeLog(ctx context.Context, b raftfsm.ErasureBatch) func() error {
+	purge := p.Raft.NewPurge(b.Index)
+	return func() error {
+		err := purge.Continue()
+		if errors.Is(err, consensus.ErrNeedsEntry) {
+			return errors.Join(err, p.Barrier(ctx))
+		}
+		return err
+	}
+}

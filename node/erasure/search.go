@@ -1,0 +1,87 @@
+package erasure
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"chorale/internal/topic"
+	"chorale/raftfsm"
+	"chorale/segments"
+)
+
+// search finds the files that have messages of a batch. It is not safe for concurrent use.
+//
+// It needs to look at each range only once: compaction never brings a message back.
+type search struct {
+	state   *raftfsm.FSM
+	history *segments.History
+	erased  raftfsm.Erased
+	filters []*topic.Filters
+	seq     uint64 // of the batch
+	clean   uint64 // no file has a message of the batch up to this seq
+}
+
+// filtersPerSet is so low that a set never exceeds the limits of topic.ParseFilters.
+const filtersPerSet = 100
+
+// newSearch returns a search for at least one erasure.
+func newSearch(batch []raftfsm.Erasure, state *raftfsm.FSM, history *segments.History) *search {
+	s := &search{state: state, history: history, erased: raftfsm.ErasedBy(batch), seq: batch[len(batch)-1].Seq}
+	var all []string
+	for _, e := range batch {
+		all = append(all, e.Filters...)
+	}
+	for some := range slices.Chunk(all, filtersPerSet) {
+		set, err := topic.ParseFilters(some...)
+		if err != nil {
+			panic(err) // the state machine has checked each filter
+		}
+		s.filters = append(s.filters, set)
+	}
+	return s
+}
+
+// next returns the job for the oldest range that has messages of the batch. The job has no inputs if there is no such
+// range. The error is that of ctx or of History.Volumes.
+func (s *search) next(ctx context.Context) (segments.Job, error) {
+	for _, r := range s.history.Manifest().Ranges() {
+		if r.Last <= s.clean || r.First > s.seq {
+			continue
+		}
+		var job segments.Job
+		for i, f := range r.Files {
+			found, err := s.finds(f)
+			if err != nil || ctx.Err() != nil {
+				return segments.Job{}, cmp.Or(err, ctx.Err())
+			}
+			if job.Inputs = append(job.Inputs, f.Hash); found {
+				job.Only = append(job.Only, f.Hash)
+			}
+			if i > 0 { // keep the split
+				job.Cuts = append(job.Cuts, f.FirstTopic)
+			}
+		}
+		if len(job.Only) > 0 {
+			return job, nil
+		}
+		s.clean = r.Last
+	}
+	return segments.Job{}, nil
+}
+
+// finds reports whether a file of the manifest has a message of the batch. That includes messages that were deleted or
+// had expired before the erasure.
+func (s *search) finds(f segments.FileMeta) (bool, error) {
+	if !slices.ContainsFunc(s.filters, func(set *topic.Filters) bool { return set.Overlaps(f.FirstTopic, f.LastTopic) }) {
+		return false, nil
+	}
+	points := s.state.TrimPoints()
+	trimPoint := points.InFile(s.state.Topics()) // after the points, which a topic loses when it is forgotten
+	for t, err := range s.history.Volumes([]segments.FileMeta{f}) {
+		if err != nil || t.First < trimPoint(t.ID, t.Name) && t.First < s.erased.Before(t.Name) {
+			return err == nil, err
+		}
+	}
+	return false, nil
+}

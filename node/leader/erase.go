@@ -1,0 +1,37 @@
+package leader
+
+import (
+	"context"
+
+	"chorale/node/erasure"
+	"chorale/raftfsm"
+)
+
+// ErasureStatus describes all erasures.
+type ErasureStatus struct {
+	raftfsm.Erasures
+	// Problem says why the files of the current batch can't be rewritten, or is "".
+	Problem string
+	// Holdouts returns the members that may still have the bytes of an erasure.
+	Holdouts func(erasure uint64) []erasure.Holdout
+}
+
+// Erasures returns the status of erasures, including all that were accepted before the call.
+func (c *Calls) Erasures(ctx context.Context) (ErasureStatus, error) {
+	if err := c.raft.ConfirmLeader(ctx); err != nil {
+		return ErasureStatus{}, err
+	}
+	all, _ := c.state.Erasures()
+	return ErasureStatus{all, c.duties.Erasures.Problem(), c.duties.Erasures.Holdouts}, nil
+}
+
+// BeginErasures makes the waiting erasures begin as soon as possible.
+func (c *Calls) BeginErasures(ctx context.Context) error {
+	return c.configure(ctx, raftfsm.BeginErasures{Time: c.duties.Clock.Time().UnixNano()})
+}
+
+// RecordBackup notes a backup, or forgets its place if it has no Index. It sets the time itself.
+func (c *Calls) RecordBackup(ctx context.Context, b raftfsm.Backup) error {
+	b.Time = c.duties.Clock.Time().UnixNano()
+	return c.configure(ctx, raftfsm.RecordBackup{Backup: b})
+}

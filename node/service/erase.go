@@ -1,0 +1,105 @@
+package service
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode"
+
+	"chorale/api"
+	"chorale/node/leader"
+	"chorale/node/replica"
+	"chorale/raftfsm"
+)
+
+const maxListedFilters, maxPlaceBytes = 100, 1024
+
+func (s *Session) listErasures(ctx context.Context, q *api.ListErasuresRequest) (*api.ListErasuresResponse, error) {
+	all, err := s.replica.AsLeader().Erasures(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if q.Number > all.Count {
+		return nil, newError(NotFound, "NOT_FOUND",
+			fmt.Sprintf("there is no erasure %d: the cluster has had %d so far", q.Number, all.Count), nil)
+	}
+	batches := slices.Clone(all.Batches)
+	if len(all.Waiting()) > 0 {
+		batches = append(batches, raftfsm.ErasureBatch{First: all.Begun().Last + 1, Last: all.Count})
+	}
+	out := &api.ListErasuresResponse{}
+	for i, b := range slices.Backward(batches) {
+		if i == 0 {
+			b.First = 1
+		}
+		if q.Number == 0 || b.First <= q.Number && q.Number <= b.Last {
+			out.Batches = append(out.Batches, s.erasureBatch(all, b))
+		}
+	}
+	return out, nil
+}
+
+// erasureBatch describes a batch, or the waiting erasures, as far as the caller may know.
+func (s *Session) erasureBatch(all leader.ErasureStatus, b raftfsm.ErasureBatch) *api.ErasureBatch {
+	forOperators := func(text string) string {
+		if !s.token.Operator() {
+			return ""
+		}
+		return text
+	}
+	out := &api.ErasureBatch{
+		First: b.First, Last: b.Last, BeginTime: b.Begun, DoneTime: b.Done,
+		RewrittenFiles: uint64(b.Files), RewrittenBytes: uint64(b.Bytes),
+	}
+	switch {
+	case b.Last > all.Begun().Last:
+		out.State, out.Filters = api.ErasureBatch_WAITING, s.ownFilters(all.Waiting())
+		out.DueTime = all.Due(s.replica.State().Settings())
+	case b.Index == 0:
+		out.State, out.Filters = api.ErasureBatch_REWRITING, s.ownFilters(all.Rewriting())
+		out.Problem = forOperators(all.Problem)
+	case b.Done == 0:
+		out.State = api.ErasureBatch_PURGING
+		for _, h := range all.Holdouts(b.Last) {
+			out.Nodes = append(out.Nodes, &api.ErasingNode{NodeId: string(h.ID), Down: h.Down, Reason: forOperators(h.Obstacle)})
+		}
+	default:
+		out.State = api.ErasureBatch_DONE
+	}
+	for _, x := range all.Keeping(b) {
+		out.Backups = append(out.Backups, &api.BackupRecord{Place: forOperators(x.Place), TakenTime: x.Time, Seq: x.Seq})
+	}
+	return out
+}
+
+func (s *Session) ownFilters(list []raftfsm.Erasure) (out []string) {
+	team := s.policy().Team(s.token).ID
+	for _, e := range list {
+		if len(out) < maxListedFilters && (s.token.Operator() || e.Team == team && s.token.CheckAdmin(e.Filters[0]) == nil) {
+			out = append(out, e.Filters[0])
+		}
+	}
+	return out
+}
+
+func (s *Session) beginErasures(ctx context.Context, _ *api.BeginErasuresRequest) (*api.BeginErasuresResponse, error) {
+	return &api.BeginErasuresResponse{}, s.replica.AsLeader().BeginErasures(ctx)
+}
+
+func (s *Session) recordBackup(ctx context.Context, q *api.RecordBackupRequest) (*api.RecordBackupResponse, error) {
+	if q.Place == "" || len(q.Place) > maxPlaceBytes || strings.ContainsFunc(q.Place, unicode.IsControl) {
+		return nil, fmt.Errorf("%w: the place of a backup must have 1 to %d bytes, and no control characters",
+			replica.ErrInvalid, maxPlaceBytes)
+	}
+	all, err := s.replica.AsLeader().Erasures(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if q.Index == 0 && !slices.ContainsFunc(all.Backups, func(b raftfsm.Backup) bool { return b.Place == q.Place }) {
+		return nil, newError(NotFound, "NOT_FOUND",
+			fmt.Sprintf("the cluster knows no backup at %q: give the place as chorale delete status shows it", q.Place), nil)
+	}
+	backup := raftfsm.Backup{Place: q.Place, Index: q.Index, Seq: q.Seq}
+	return &api.RecordBackupResponse{}, s.replica.AsLeader().RecordBackup(ctx, backup)
+}

@@ -1,0 +1,250 @@
+package raftfsm
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+
+	"chorale/internal/access"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
+	"chorale/segments"
+)
+
+var (
+	// ErrErasuresFull is the refusal of a Delete whose erasure doesn't fit into the queue. Nothing was deleted.
+	ErrErasuresFull = errors.New("too many erasures are waiting")
+	// ErrErasureStep is returned for a command that doesn't fit the state of the erasures.
+	ErrErasureStep = errors.New("the erasures are at another step")
+)
+
+const (
+	maxBatches, maxBackups = 100, 100
+	// maxQueueBytes limits the queue; see Erasure.bytes. A team can use a tenth of it. When half of it is used, the next
+	// batch is urgent. A team can't cause that alone.
+	maxQueueBytes = 32 << 20
+	// A filter takes filterBytes besides its text. A pattern counts as patternBytes, because each is checked separately.
+	filterBytes, patternBytes = 64, 16 << 10
+)
+
+func (e Erasure) bytes() (n int) {
+	for _, filter := range e.Filters {
+		if n += filterBytes + len(filter); isPattern(filter) {
+			n += patternBytes
+		}
+	}
+	return n
+}
+
+// queueSize has the bytes of the queue. It is derived from the state.
+type queueSize struct {
+	all    int
+	byTeam map[access.ID]int
+}
+
+func sizeOfQueue(queue []Erasure) queueSize {
+	s := queueSize{byTeam: map[access.ID]int{}}
+	for _, e := range queue {
+		s.add(e)
+	}
+	return s
+}
+
+func (s *queueSize) add(e Erasure) {
+	s.all += e.bytes()
+	s.byTeam[e.Team] += e.bytes()
+}
+
+// queueErasure adds the erasure of a Delete to the queue, and returns its number. Its error wraps ErrErasuresFull.
+func (f *FSM) queueErasure(targets []*topic.Filters, by *access.Token) (uint64, error) {
+	all, e := f.state.erasures, Erasure{Seq: f.state.seq}
+	for _, target := range targets {
+		e.Filters = append(e.Filters, target.Canonical()[0])
+	}
+	if !by.Operator() {
+		e.Team = f.state.policy.Team(by).ID
+	}
+	if f.queued.all+e.bytes() > maxQueueBytes ||
+		e.Team != 0 && f.queued.byTeam[e.Team]+e.bytes() > maxQueueBytes/teamShare {
+		return 0, fmt.Errorf("%w: try again after the next batch, which an operator can begin with "+
+			"chorale delete status --now", ErrErasuresFull)
+	}
+	f.queued.add(e)
+	all.Count++
+	all.Queue = append(all.Queue, e) // older versions of the queue don't see the new element
+	if f.queued.all > maxQueueBytes/2 {
+		all.Urgent = all.Count
+	}
+	f.setErasures(all)
+	return all.Count, nil
+}
+
+// maskNotices removes the names of the newest erasure from the notices for subscribers.
+func (f *FSM) maskNotices() {
+	s, queue := f.state.subtrees, f.state.erasures.Queue
+	deletions := s.TrimPoints.Deletions()
+	for _, filter := range queue[len(queue)-1].Filters {
+		deletions = deletions.Masked(filter)
+	}
+	f.setSubtrees(Subtrees{s.Rules, s.TrimPoints.WithDeletions(deletions)})
+}
+
+// BeginErasures is the command that makes a batch of the waiting erasures. If the files of an earlier batch are still
+// being rewritten, it makes them urgent instead. It does nothing if none is waiting.
+type BeginErasures struct {
+	Time int64 `json:"time,omitzero"` // ns since 1970 UTC
+}
+
+func (f *FSM) beginErasures(_ uint64, c BeginErasures) error {
+	e := f.state.erasures
+	waiting := e.Waiting()
+	switch {
+	case len(waiting) == 0:
+		return nil
+	case len(e.Rewriting()) > 0:
+		e.Urgent = e.Count
+	default:
+		b := ErasureBatch{First: e.Begun().Last + 1, Last: e.Count, Seq: waiting[len(waiting)-1].Seq, Begun: c.Time}
+		if err := f.history.CutIfOpen(b.Seq); err != nil { // only files can be rewritten
+			return f.stop(err).Err
+		}
+		e.Batches = appendBounded(e.Batches, b, maxBatches)
+	}
+	f.setErasures(e)
+	return nil
+}
+
+// appendBounded returns a new list with the last elements of the given one and x, at most limit.
+func appendBounded[T any](list []T, x T, limit int) []T {
+	return slices.Concat(list[max(len(list)+1-limit, 0):], []T{x})
+}
+
+// countRewrite adds the new files of a job's edit to the batch that the job belongs to.
+func (f *FSM) countRewrite(edit segments.Edit) {
+	e := f.state.erasures
+	if len(e.Rewriting()) == 0 {
+		return
+	}
+	e.Batches = slices.Clone(e.Batches)
+	for _, file := range edit.Add {
+		if b := &e.Batches[len(e.Batches)-1]; !slices.Contains(edit.Remove, file.Hash) {
+			b.Files++
+			b.Bytes += file.Bytes
+		}
+	}
+	f.setErasures(e)
+}
+
+// EndRewrite is the command that says that no file of the manifest has messages of a batch any more. Only the leader
+// can check that. The state then forgets the batch's filters, and the nodes begin to purge.
+type EndRewrite struct {
+	Last uint64 `json:"last,omitzero"` // of the batch
+}
+
+func (f *FSM) endRewrite(index uint64, c EndRewrite) error {
+	e, m := f.state.erasures, f.history.Manifest()
+	batch := e.Rewriting()
+	switch {
+	case len(batch) == 0 || e.Begun().Last != c.Last || m.End() < e.Begun().Seq:
+		return fmt.Errorf("%w: the rewrite for erasure %d can't end", ErrErasureStep, c.Last)
+	case f.state.job.Index != 0: // it may have the names, in its cuts or its trim points
+		return fmt.Errorf("%w: the job from entry %d", ErrJobActive, f.state.job.Index)
+	}
+	// This makes orphans of the retired objects and of the running uploads. The nodes delete them.
+	edit := segments.ObjectEdit{Version: m.Bucket.Version}
+	for _, r := range m.Bucket.Retired {
+		edit.Deleted = append(edit.Deleted, r.Key)
+	}
+	if err := f.history.InstallObjectEdit(edit); err != nil {
+		return err
+	}
+	f.dropNames(ErasedBy(batch))
+	e.Queue, e.Batches = append([]Erasure(nil), e.Waiting()...), slices.Clone(e.Batches)
+	e.Batches[len(e.Batches)-1].Index = index
+	f.queued = sizeOfQueue(e.Queue)
+	f.setErasures(e)
+	return nil
+}
+
+// dropNames removes the names of erased topics that retention has left: among the forgotten topics, and in trim points
+// that have neither a rule nor a topic any more.
+func (f *FSM) dropNames(erased Erased) {
+	s := f.state.subtrees
+	forgotten, ends := split(f.state.forgotten, func(filter string) bool { return erased.Before(filter) > 0 })
+	points, unused := split(s.TrimPoints, func(filter string) bool {
+		_, ruled := s.find(filter)
+		return erased.Before(filter) > 0 && !ruled && !f.hasTopic(filter)
+	})
+	if len(ends)+len(unused) == 0 {
+		return
+	}
+	deletions := s.TrimPoints.Deletions().Replacing(ends, unused)
+	f.setSubtrees(Subtrees{s.Rules, points.WithPerTopic(s.TrimPoints.PerTopic()).WithDeletions(deletions)})
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.state.forgotten = forgotten
+	f.forgotten.Store(forgotten)
+	f.announceDeletions()
+}
+
+// split divides the list of a set of trim points by their filters.
+func split(all *retention.TrimPoints, drop func(string) bool) (_ *retention.TrimPoints, dropped []retention.TrimPoint) {
+	var kept []retention.TrimPoint
+	for _, p := range all.List() {
+		if drop(p.Filter) {
+			dropped = append(dropped, p)
+		} else {
+			kept = append(kept, p)
+		}
+	}
+	return retention.NewTrimPoints(kept), dropped
+}
+
+// hasTopic reports whether a topic matches the filter of a trim point.
+func (f *FSM) hasTopic(filter string) bool {
+	root := topic.Root(filter)
+	if root == filter {
+		_, found := f.topics.Lookup(root)
+		return found
+	}
+	_, _, none := f.topics.View().Subtree(nil, root, 0)
+	return !none
+}
+
+// FinishErasures is the command that records that all members have purged their disks.
+type FinishErasures struct {
+	Last uint64 `json:"last,omitzero"` // the newest erasure that all have purged
+	Time int64  `json:"time,omitzero"` // ns since 1970 UTC
+}
+
+func (f *FSM) finishErasures(_ uint64, c FinishErasures) error {
+	e := f.state.erasures
+	if c.Last > e.Rewritten().Last {
+		return fmt.Errorf("%w: erasure %d can't be done yet", ErrErasureStep, c.Last)
+	}
+	e.Batches = slices.Clone(e.Batches)
+	for i, b := range e.Batches {
+		if b.Last <= c.Last {
+			e.Batches[i].Done = cmp.Or(b.Done, c.Time, 1)
+		}
+	}
+	f.setErasures(e)
+	return nil
+}
+
+// RecordBackup is the command that replaces what the state knows about the backup at a place. If the backup has no
+// Index, the state forgets the place.
+type RecordBackup struct {
+	Backup Backup `json:"backup,omitzero"`
+}
+
+func (f *FSM) recordBackup(_ uint64, c RecordBackup) error {
+	e := f.state.erasures
+	e.Backups = slices.DeleteFunc(slices.Clone(e.Backups), func(b Backup) bool { return b.Place == c.Backup.Place })
+	if c.Backup.Index != 0 {
+		e.Backups = appendBounded(e.Backups, c.Backup, maxBackups)
+	}
+	f.setErasures(e)
+	return nil
+}

@@ -1,0 +1,198 @@
+package raftfsm
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"chorale/internal/access"
+	"chorale/internal/retention"
+	"chorale/segments"
+)
+
+// startJob starts a job that merges all files.
+func (f *fixture) startJob() {
+	var job segments.Job
+	for _, m := range f.history.Manifest().Files {
+		job.Inputs = append(job.Inputs, m.Hash)
+	}
+	f.must(Encode(job))
+}
+
+// merge builds the files of the active job.
+func (f *fixture) merge() []segments.FileMeta {
+	f.tb.Helper()
+	job, _ := f.fsm.Job()
+	files, err := f.history.Merge(segments.MergeOptions{
+		Job: job.Index, Inputs: f.history.Manifest().Files, TrimPoint: job.TrimPoint(),
+		Pace: func(int64) error { return nil },
+	})
+	if err != nil {
+		f.tb.Fatal(err)
+	}
+	return files
+}
+
+// compact merges all files.
+func (f *fixture) compact() {
+	f.startJob()
+	job, _ := f.fsm.Job()
+	f.must(Encode(f.history.Manifest().Replace(job.Index, job.Inputs, f.merge())))
+}
+
+func (f *fixture) erasures() Erasures {
+	e, _ := f.fsm.Erasures()
+	return e
+}
+
+// TestJobIgnoresLaterDeletions checks that a job leaves out the topics that were forgotten before it, and makes the
+// same file whatever happens after its start.
+func TestJobIgnoresLaterDeletions(t *testing.T) {
+	f := newFixture(t, 1)
+	f.publishNames(0, "early", "late", "stays")
+	f.publishNames(0, "stays", "late", "early")
+	f.build()
+	f.must(Encode(Delete{Filter: "early", AsOf: 6}))
+	f.must(Encode(Forget{Topics: []uint32{0}}))
+	f.startJob()
+	want := f.merge()
+	if len(want) != 1 || want[0].Messages != 4 || want[0].FirstTopic != "late" {
+		t.Fatalf("got %+v, want one file without the topic early", want)
+	}
+	for i, step := range []func(){
+		func() { f.must(Encode(Delete{Filter: "late", AsOf: 6})) },
+		func() { f.must(Encode(Forget{Topics: []uint32{1}})) },
+		func() { f.must(Encode(Settings{SegmentBytes: 1 << 20})); f.publishNames(0, "new/a", "new/b") },
+		func() {
+			snapshot, index := f.snapshot(), f.index
+			f.open()
+			if f.index = index; f.restore(snapshot) != nil {
+				t.Fatal("the snapshot is refused")
+			}
+		},
+	} {
+		if step(); !slices.Equal(f.merge(), want) {
+			t.Errorf("after step %d, the job makes %+v instead of %+v", i, f.merge(), want)
+		}
+	}
+}
+
+func TestRangeWithoutMessages(t *testing.T) {
+	f := newFixture(t, 1)
+	f.publishNames(0, "a", "a")
+	f.build()
+	f.must(Encode(Delete{Filter: "a", AsOf: 2}))
+	for range 2 {
+		if f.compact(); !f.history.Manifest().Files[0].Placeholder() {
+			t.Fatalf("got the files %+v, want a placeholder", f.history.Manifest().Files)
+		}
+	}
+	f.publishNames(0, "b")
+	f.build()
+	if f.compact(); f.history.Manifest().Files[0].Messages != 1 || f.history.Manifest().Files[0].FirstTopic != "b" {
+		t.Errorf("got the files %+v, want one with only the topic b", f.history.Manifest().Files)
+	}
+}
+
+// TestErasureLeavesNoNameInTheState has names in the topic table, in notices, among the forgotten topics, in a trim
+// point, in the manifest, and in the queue.
+func TestErasureLeavesNoNameInTheState(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	rule := retention.Rule{Filter: "SECRET/brief", Age: 1}
+	f.must(Encode(SetRules{Rules: []retention.Rule{rule}}))
+	f.publishNames(1, "SECRET/brief", "SECRET/deleted", "SECRET/erased", "other")
+	f.forgetAll(tick)
+	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: rule.Filter}}}))
+	f.must(Encode(Delete{Filter: "SECRET/deleted", AsOf: 4}))
+	f.publishNames(tick, "SECRET/erased")
+	if r := f.must(Encode(Delete{Filter: "SECRET/**", AsOf: 5, Erase: true})); r.Removed.Erasure != 1 {
+		t.Fatalf("got %+v", r.Removed)
+	}
+	f.must(Encode(BeginErasures{Time: 1}))
+	if r := f.apply(Encode(EndRewrite{Last: 1})); !errors.Is(r.Err, ErrErasureStep) {
+		t.Errorf("the end of a rewrite, with messages in memory: got %v", r.Err)
+	}
+	f.build()
+	f.compact()
+	f.must(Encode(Forget{Topics: []uint32{1, 2}}))
+	f.startJob()
+	if r := f.apply(Encode(EndRewrite{Last: 1})); !errors.Is(r.Err, ErrJobActive) {
+		t.Errorf("the end of a rewrite during a job: got %v", r.Err)
+	}
+	job, _ := f.fsm.Job()
+	f.must(Encode(CancelJob{Index: job.Index}))
+	f.must(Encode(EndRewrite{Last: 1}))
+	snapshot := f.snapshot()
+	if at := bytes.Index(snapshot, []byte("SECRET")); at >= 0 {
+		t.Errorf("the snapshot has the name: %q", snapshot[max(at-60, 0):at+10])
+	}
+
+	behind := newFixture(t, 1<<20) // it still knows the topics
+	behind.publishNames(1, "SECRET/brief", "SECRET/deleted", "SECRET/erased", "other")
+	if err := behind.restore(snapshot); err != nil || behind.topics.Count() != 1 {
+		t.Errorf("a node that is behind has %d topics after the snapshot: %v", behind.topics.Count(), err)
+	}
+}
+
+func TestBatchesOfErasures(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	erase := func() { f.must(Encode(Delete{Filter: "a", Erase: true})) }
+	check := func(what string, rewriting, waiting int, due int64) {
+		t.Helper()
+		e := f.erasures()
+		if len(e.Rewriting()) != rewriting || len(e.Waiting()) != waiting || e.Due(Settings{EraseInterval: 100}) != due {
+			t.Errorf("%s: got %+v, want %d rewriting, and %d waiting until %d", what, e, rewriting, waiting, due)
+		}
+	}
+	erase()
+	erase()
+	check("the first batch is due at once", 0, 2, 0)
+	f.must(Encode(RecordBackup{Backup{Place: "old", Index: f.index}}))
+	f.must(Encode(BeginErasures{Time: 5}))
+	erase()
+	check("the next one waits", 2, 1, 105)
+	f.must(Encode(BeginErasures{Time: 6}))
+	check("it is urgent", 2, 1, 0)
+	if r := f.apply(Encode(FinishErasures{Last: 2, Time: 7})); !errors.Is(r.Err, ErrErasureStep) {
+		t.Errorf("done before the rewrite: got %v", r.Err)
+	}
+	f.must(Encode(EndRewrite{Last: 2}))
+	f.must(Encode(RecordBackup{Backup{Place: "new", Index: f.index}}))
+	f.must(Encode(BeginErasures{Time: 8}))
+	check("it doesn't wait for the purge", 1, 0, 108)
+	f.must(Encode(FinishErasures{Last: 2, Time: 9}))
+	e := f.erasures()
+	if got := e.Keeping(e.Batches[0]); e.Batches[0].Done != 9 || e.Unfinished().First != 3 ||
+		len(got) != 1 || got[0].Place != "old" || len(e.Keeping(e.Batches[1])) != 2 {
+		t.Errorf("got %+v", e)
+	}
+}
+
+// TestQueueOfErasuresIsShared checks that a team can neither fill the queue nor make a batch urgent.
+func TestQueueOfErasuresIsShared(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	f.must(Encode(access.Change{Create: &access.Token{
+		Name: "team", Hash: access.HashSecret("secret"), Rights: access.Rights{Admin: []string{"a/**"}},
+	}}))
+	policy, _ := f.fsm.Policy()
+	fill := func(by access.Credential) (n int) {
+		for ; f.apply(Encode(Delete{By: by, Filter: fmt.Sprint("a/*/", n), Erase: true})).Err == nil; n++ {
+		}
+		return n
+	}
+	team := policy.BySecret("secret").Credential()
+	if n := fill(team); n < 100 || n > maxQueueBytes/patternBytes/teamShare || f.erasures().Urgent > 0 {
+		t.Errorf("the team has queued %d erasures, and number %d is urgent", n, f.erasures().Urgent)
+	}
+	const name = "a/x/y"
+	f.publishNames(0, name)
+	r := f.apply(Encode(Delete{By: team, Filter: "a/*/y", AsOf: 1, Erase: true}))
+	if !errors.Is(r.Err, ErrErasuresFull) || f.fsm.LastSeqOf(name) != 1 {
+		t.Errorf("a refused erasure: got %v, and the last seq %d", r.Err, f.fsm.LastSeqOf(name))
+	}
+	if n := fill(access.Root.Credential()); n < 1000 || f.erasures().Urgent == 0 {
+		t.Errorf("an operator has queued %d erasures, and number %d is urgent", n, f.erasures().Urgent)
+	}
+}

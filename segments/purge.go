@@ -1,0 +1,68 @@
+package segments
+
+import (
+	"errors"
+	"io/fs"
+	"slices"
+	"strconv"
+	"strings"
+
+	"chorale/segments/format"
+)
+
+// ErrStillWriting means that this node may still write a file from messages that the manifest no longer has.
+var ErrStillWriting = errors.New("an older memtable or compaction job isn't finished")
+
+// Strays returns the names of the files on the disk that begin at or before seq, and that aren't in the manifest. Such
+// files are inputs of merges, orphans, or unfinished. They go away without further calls, when their readers have
+// finished and this node has the files that replace them. Strays itself deletes the quarantined ones, which an
+// operator could otherwise still examine. Files that it doesn't return are durably deleted.
+//
+// The manifest must end at or after seq. The error is ErrStillWriting while this node has a memtable that begins at or
+// before seq, or runs a job from before the given log index. Other errors are disk errors.
+func (h *History) Strays(seq, index uint64) (names []string, err error) {
+	if h.stillWriting(seq, index) {
+		return nil, ErrStillWriting
+	}
+	entries, err := h.o.FS.List(h.o.Dir)
+	if err != nil {
+		return nil, err
+	}
+	v := h.view.Load()
+	listed := make(map[string]bool, len(v.files))
+	for _, m := range v.manifest.Files {
+		listed[m.Name()] = true
+	}
+	for _, e := range entries {
+		name, damaged := strings.CutSuffix(e.Name(), format.QuarantinedSuffix)
+		digits, _, _ := strings.Cut(name, "-")
+		first, _ := strconv.ParseUint(digits, 10, 64)
+		_, last, _ := format.RangeOf(name)
+		switch {
+		case !format.IsOurs(name) || first > seq || listed[name]:
+		case damaged && v.complete(first, last):
+			if err := h.o.FS.Remove(h.path(e.Name())); err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return nil, err
+			}
+		default:
+			names = append(names, name)
+		}
+	}
+	return names, h.o.FS.SyncDir(h.o.Dir)
+}
+
+func (h *History) stillWriting(seq, index uint64) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for first := range h.writing {
+		if first <= seq {
+			return true
+		}
+	}
+	job := h.merging.Load()
+	return job != 0 && job < index ||
+		slices.ContainsFunc(h.view.Load().memtables, func(m *memtable) bool { return m.first <= seq })
+}
+
+// ClearCache drops the indexes and blocks that readers share in memory.
+func (h *History) ClearCache() { h.scanner.Cache.Clear() }
