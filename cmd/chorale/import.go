@@ -8,34 +8,51 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
+	"regexp"
 	"time"
 
 	"chorale/client"
 	"chorale/cmd/internal/cli"
+	"chorale/internal/access"
 	"chorale/internal/tsv"
 
 	"github.com/spf13/cobra"
 )
 
-const importLong = `Publish a sample stream from a text file, plain or compressed with gzip or zstd. Each line
-has four columns, separated by tabs:
+const importLong = `Publish the messages of a file that chorale export or chorale subscribe --json has written:
+Parquet, or JSON lines that are plain or compressed with gzip or zstd. The messages keep their
+order, topics, headers and payloads. They get new seqs and times. The audit log is left out.
+
+Other programs can write such a file, too. Each line or row needs a topic and a payload:
+
+  {"topic": "app/orders/7", "headers": [{"key": "type", "value": "paid"}], "payload": "hello"}
+
+You can interrupt and repeat an import: each message is stored once, even if you continue on
+another machine or compress the file differently. The cluster identifies the input by its
+hash, and remembers how many of its messages are stored. To store them once more, choose a
+new --name. Input from stdin ("-") is read completely before the import starts.
+
+If a line is malformed, nothing is imported. Use --skip-bad to leave such lines out.
+The import stops before a line that would exceed the topic limit. Raise the limit and import again.
+Lines that a quota refuses stay missing. A repeated import stores the rest, and then fails.
+
+--sample makes test data from a sample stream. Each line has four columns, separated by tabs:
 
   unix seconds   topic   size in bytes   short payload
 
 The command pads each payload with generated text to the size in column 3, but not beyond --cap.
+It stores the lines up to the first malformed one.`
 
-You can interrupt and repeat an import: each line is stored once, even if you continue on
-another machine or compress the file differently. The cluster identifies the input by its
-hash, and remembers how many of its lines are stored. Text from stdin ("-") is read
-completely before the import starts.
-
-The import stops at the first malformed line. Use --skip-bad to leave such lines out.
-It also stops before a line that would exceed the topic limit. Raise the limit and import again.
-Lines that a quota refuses stay missing. A repeated import stores the rest, and then fails.`
+const importExample = `  chorale import orders.parquet
+  chorale export 'config/**' | chorale import - --context staging
+  chorale import --sample internal/tsv/testdata/forge.tsv.zst`
 
 type importCmd struct {
 	cli.Connection
+	name    string
+	sample  bool
 	cap     cli.Size
 	skipBad bool
 	json    bool
@@ -46,15 +63,17 @@ func newImportCmd() *cobra.Command {
 	p := importCmd{cap: 1024, timeout: time.Minute}
 	cmd := &cobra.Command{
 		Use:     "import FILE|-",
-		Short:   "Publish a sample stream from a file, skipping lines already imported",
+		Short:   "Publish the messages of an export, skipping those already imported",
 		Long:    importLong,
-		Example: "  chorale import internal/tsv/testdata/forge.tsv.zst\n  zcat feed.tsv.gz | head -1000 | chorale import -",
+		Example: importExample,
 		Args:    cobra.ExactArgs(1),
 		RunE:    p.Connected(p.run),
 	}
 	p.AddFlags(cmd)
 	f := cmd.Flags()
-	f.Var(&p.cap, "cap", "pad payloads up to this size")
+	f.StringVar(&p.name, "name", "", "count as another import than those with a different `name`")
+	f.BoolVar(&p.sample, "sample", false, "read a sample stream, and generate its payloads")
+	f.Var(&p.cap, "cap", "with --sample, pad payloads up to this size")
 	f.BoolVar(&p.skipBad, "skip-bad", false, "leave out malformed lines, and count them")
 	f.BoolVar(&p.json, "json", false, "print what was stored as a JSON object")
 	f.Var(cli.PositiveDuration(&p.timeout), "timeout", "give up if no message is acknowledged for this long")
@@ -62,12 +81,19 @@ func newImportCmd() *cobra.Command {
 }
 
 func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) error {
+	if cmd.Flags().Changed("cap") && !p.sample {
+		return cli.Usagef("--cap only applies to a sample stream: add --sample")
+	}
 	file, err := openText(cmd, args[0])
 	if err != nil {
 		return err
 	}
 	defer file.Close()
-	id, lines, err := survey(cmd.Context(), file)
+	source, err := p.entriesOf(file)
+	if err != nil {
+		return fmt.Errorf("%s: %w", args[0], err)
+	}
+	id, lines, err := p.survey(cmd, file, source)
 	if err != nil {
 		return fmt.Errorf("%s: %w", args[0], err)
 	}
@@ -75,11 +101,11 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if err != nil {
 		return err
 	}
-	fits, err := topicBudget(cmd.Context(), c, uint64(lines)+1) // the last line may lack a newline
+	fits, err := topicBudget(cmd.Context(), c, uint64(lines))
 	if err != nil {
 		return err
 	}
-	run := importRun{importCmd: p, before: before, fits: fits, bar: cli.NewProgress(cmd.ErrOrStderr(), lines, "lines")}
+	run := importRun{importCmd: p, before: before, fits: fits, bar: cli.NewProgress(cmd.ErrOrStderr(), lines, "messages")}
 	pub, err := newPublisher(cmd, c, client.PublisherOptions{
 		Producer: id, FirstNumber: before + 1, GiveUpAfter: p.timeout, OnWait: func(w client.Wait) {
 			run.bar.Close()
@@ -91,7 +117,7 @@ func (p *importCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	}
 	run.bar.Add(int(before))
 	begun := time.Now()
-	err = run.publish(cmd.Context(), pub, file)
+	err = run.publish(cmd.Context(), pub, source)
 	run.bar.Close()
 	reported := run.report(cmd, time.Since(begun)) // after an error, too
 	if run.refusedTopic != "" {
@@ -152,31 +178,75 @@ func openText(cmd *cobra.Command, name string) (*os.File, error) {
 	return f, errors.Join(err, os.Remove(f.Name()))
 }
 
-// survey reads the text to the end, so that a damaged file is found before anything is sent. It returns a producer
-// ID derived from the hash of the text, and the number of lines.
-func survey(ctx context.Context, f *os.File) (id client.ProducerID, lines int64, err error) {
-	if _, err := f.Seek(0, io.SeekStart); err != nil {
-		return id, 0, err
+// fromStart returns a reader of the whole file.
+func fromStart(f *os.File) io.Reader { return io.NewSectionReader(f, 0, math.MaxInt64) }
+
+// entriesOf recognizes the format of a file. Each loop over the result starts at the beginning.
+func (p *importCmd) entriesOf(f *os.File) (entries, error) {
+	info, err := f.Stat()
+	if err != nil {
+		return nil, err
 	}
-	text, err := tsv.Decompress(f)
+	text, err := tsv.Decompress(fromStart(f))
+	if err != nil {
+		return nil, err
+	}
+	defer text.Close()
+	head, _ := io.ReadAll(io.LimitReader(text, 64)) // survey reports a damaged file
+	switch {
+	case p.sample:
+		return func(yield func(entry, error) bool) { sampleEntries(fromStart(f), int64(p.cap))(yield) }, nil
+	case bytes.HasPrefix(head, []byte(parquetMagic)):
+		return parquetEntries(f, info.Size()), nil
+	case textOutput.Match(head):
+		return nil, cli.Usagef("this is the text output of chorale subscribe, which has no headers: use chorale export")
+	case sampleStream.Match(head):
+		return nil, cli.Usagef("this is a sample stream, not an export: to generate messages from it, add --sample")
+	}
+	return func(yield func(entry, error) bool) { jsonEntries(fromStart(f))(yield) }, nil
+}
+
+var (
+	textOutput   = regexp.MustCompile(`^\d+\t\d{4}-\d\d-\d\dT`)
+	sampleStream = regexp.MustCompile(`^\d+\t`)
+)
+
+// survey reads the file to the end, so that damage is found before anything is sent. It returns a producer ID
+// derived from the hash of the text, and the number of messages.
+func (p *importCmd) survey(cmd *cobra.Command, f *os.File, source entries) (id client.ProducerID, n int64, err error) {
+	text, err := tsv.Decompress(fromStart(f))
 	if err != nil {
 		return id, 0, err
 	}
 	defer text.Close()
-	hash, buf := sha256.New(), make([]byte, 256<<10)
-	for {
-		n, err := text.Read(buf)
-		hash.Write(buf[:n])
-		lines += int64(bytes.Count(buf[:n], []byte{'\n'}))
-		if err == io.EOF {
-			copy(id[:], hash.Sum(nil))
-			_, err = f.Seek(0, io.SeekStart)
-			return id, lines, err
+	hash := sha256.New()
+	if p.name != "" {
+		fmt.Fprintf(hash, "%q", p.name)
+	}
+	if _, err := io.Copy(hash, cli.Interruptible(cmd.Context(), text)); err != nil {
+		return id, 0, err
+	}
+	copy(id[:], hash.Sum(nil))
+	if p.sample {
+		source = sampleEntries(fromStart(f), 0) // counting needs no payloads
+	}
+	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "checked")
+	defer bar.Close()
+	for _, err := range source {
+		switch malformed := errors.As(err, new(*tsv.LineError)); {
+		case err == nil:
+			n++
+			bar.Add(1)
+		case !malformed:
+			return id, 0, err
+		case !p.skipBad && !p.sample: // a repaired file has another hash, so its first lines would be stored twice
+			return id, 0, fmt.Errorf("%w\nNothing was imported. Use --skip-bad to leave such lines out", err)
 		}
-		if err = errors.Join(err, ctx.Err()); err != nil {
+		if err := cmd.Context().Err(); err != nil {
 			return id, 0, err
 		}
 	}
+	return id, n, nil
 }
 
 // topicBudget returns a function that reports whether a topic fits within the topic limit. The function counts each
@@ -211,17 +281,17 @@ type importRun struct {
 	fits   func(topic string) bool
 	before uint64 // lines that earlier runs have stored
 
-	skipped uint64
+	skipped, audit uint64 // malformed lines, and messages of the audit log
 	// Accessed only by callbacks, until the publisher is closed.
 	stored, bytes uint64
 	refusedTopic  string // of a line that the cluster has refused, although it has recorded the number
 }
 
 // publish sends the lines that aren't stored yet. It stops at the first error, and waits for the messages in flight.
-func (r *importRun) publish(ctx context.Context, pub *publisher, file io.Reader) error {
+func (r *importRun) publish(ctx context.Context, pub *publisher, source entries) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	err := r.send(ctx, stop, pub, file)
+	err := r.send(ctx, stop, pub, source)
 	closed := pub.finish(ctx)
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
@@ -229,10 +299,9 @@ func (r *importRun) publish(ctx context.Context, pub *publisher, file io.Reader)
 	return cmp.Or(err, closed)
 }
 
-func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub *publisher, file io.Reader) error {
-	var payload []byte
+func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub *publisher, source entries) error {
 	number := uint64(0)
-	for line, err := range tsv.Lines(file) {
+	for line, err := range source {
 		if errors.As(err, new(*tsv.LineError)) {
 			if !r.skipBad {
 				return fmt.Errorf("%w\nUse --skip-bad to leave such lines out", err)
@@ -243,25 +312,28 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 		if err != nil {
 			return err
 		}
+		if line.Topic == access.AuditTopic {
+			r.audit++
+			continue
+		}
 		number++
 		if number <= r.before {
 			continue
 		}
 		if !r.fits(line.Topic) {
 			return fmt.Errorf("line %d: %w\nThen repeat the import: it continues with this line",
-				line.Number, client.ErrTooManyTopics)
+				line.number, client.ErrTooManyTopics)
 		}
-		payload = line.Payload(payload[:0], int64(r.cap))
-		size := uint64(len(payload))
-		err = pub.PublishFunc(ctx, client.Message{Topic: line.Topic, Payload: payload}, func(_ client.Ack, err error) {
+		size, name, place := uint64(len(line.Payload)), line.Topic, line.number // the callback must not keep the payload
+		err = pub.PublishFunc(ctx, line.Message, func(_ client.Ack, err error) {
 			// ErrTooManyTopics means that the topics or the limit have changed since topicBudget.
 			if errors.Is(err, client.ErrTooManyTopics) || errors.Is(err, client.ErrStorageFull) {
-				r.refusedTopic = line.Topic
+				r.refusedTopic = name
 				err = fmt.Errorf("%w\nRepeating the import skips this line and any later refused lines, "+
 					"and counts them as stored. Use chorale publish for them", err)
 			}
 			if err != nil {
-				stop(fmt.Errorf("line %d: %w", line.Number, err))
+				stop(fmt.Errorf("line %d: %w", place, err))
 				return
 			}
 			r.bytes += size
@@ -269,7 +341,7 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 			r.bar.Add(1)
 		})
 		if err != nil {
-			return fmt.Errorf("line %d: %w", line.Number, err)
+			return fmt.Errorf("line %d: %w", line.number, err)
 		}
 	}
 	return nil
@@ -283,7 +355,8 @@ func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 			Seconds float64 `json:"seconds"`
 			Before  uint64  `json:"stored_before"`
 			Skipped uint64  `json:"skipped_lines"`
-		}{r.stored, r.bytes, took.Seconds(), r.before, r.skipped})
+			Audit   uint64  `json:"audit_messages"`
+		}{r.stored, r.bytes, took.Seconds(), r.before, r.skipped, r.audit})
 	}
 	text := cli.Plural(r.stored, "message") + " stored"
 	if r.stored > 0 {
@@ -295,6 +368,9 @@ func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 	}
 	if r.skipped > 0 {
 		text += fmt.Sprintf("; %s skipped", cli.Plural(r.skipped, "bad line"))
+	}
+	if r.audit > 0 {
+		text += fmt.Sprintf("; %s of the audit log left out", cli.Plural(r.audit, "message"))
 	}
 	_, err := fmt.Fprintln(cmd.ErrOrStderr(), text)
 	return err

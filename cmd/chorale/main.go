@@ -98,7 +98,8 @@ func newRootCmd() *cobra.Command {
 			newRestoreCmd(),
 		}},
 		{"Messages:", []*cobra.Command{
-			newPublishCmd(), newSubscribeCmd(), newGetCmd(), newGroupsCmd(), newImportCmd(), newTopicsCmd(), newExplainCmd(),
+			newPublishCmd(), newSubscribeCmd(), newGetCmd(), newGroupsCmd(),
+			newExportCmd(), newImportCmd(), newTopicsCmd(), newExplainCmd(),
 			newRetentionCmd(), newDeleteCmd(), newMirrorCmd(),
 		}},
 		{"Security:", []*cobra.Command{newCertCmd(), newTokenCmd(), newQuotaCmd()}},

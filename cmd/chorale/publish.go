@@ -9,6 +9,7 @@ import (
 	"io"
 	"iter"
 	"os/signal"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -16,6 +17,7 @@ import (
 
 	"chorale/client"
 	"chorale/cmd/internal/cli"
+	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 
@@ -28,7 +30,11 @@ majority of the nodes has it on disk.
 
   chorale publish TOPIC PAYLOAD...       each payload is a message
   chorale publish --topic TOPIC          each line of stdin is a message
-  chorale publish                        each line of stdin is a topic, a tab and a payload
+  chorale publish                        each line of stdin is a topic, a tab and a payload,
+                                         or a JSON object as from chorale subscribe --json
+
+A JSON line can have headers and a binary payload. Its seq and time are ignored, and so are other
+events and messages of the audit log. For a large file, chorale import can resume by itself.
 
 A line ends with LF or CR LF, which is not part of the payload. To publish a payload with
 several lines, use an argument.
@@ -54,6 +60,7 @@ A quota slows the command down. It ends the command only if you set --timeout.`
 
 const publishExample = `  chorale publish app/orders/created '{"id": 1}'
   chorale publish app/ping 'ping {{Count}}' --count 10 --interval 1s
+  chorale subscribe 'app/config/**' --until-tip --json | chorale publish --context staging
   tail -f access.log | chorale publish --topic web/access
   chorale publish --expect 0 --header type=genesis app/ledger 'first entry'
   chorale publish --unchanged 'seats/12/*' --since 0 seats/12/alice booked
@@ -74,6 +81,8 @@ type publishCmd struct {
 	timeout     time.Duration
 	producer    string
 	firstNumber uint64
+	// ignored has an element for each line of stdin without a message: the number of messages before it.
+	ignored []int
 }
 
 func newPublishCmd() *cobra.Command {
@@ -216,22 +225,50 @@ func (p *publishCmd) messages(
 			return
 		}
 		n := 0
-		for line, err := range cli.Lines(ctx, in) {
+		for line, err := range cli.LongLines(ctx, in, maxJSONLineBytes) {
 			n++
-			name, payload, ok := p.topic, line, true
-			if err == nil && name == "" {
-				// after cat, any line can have a BOM
-				if name, payload, ok = strings.Cut(strings.TrimPrefix(line, "\ufeff"), "\t"); !ok {
-					err = fmt.Errorf("line %d of stdin: no tab: want topic, tab, payload, or use --topic", n)
-				} else if err = topic.Validate(name); err != nil {
+			var m client.Message
+			if err == nil {
+				if m, err = p.parseLine(line); err == errNoMessage {
+					p.ignored = append(p.ignored, n-1-len(p.ignored))
+					continue
+				} else if err != nil {
 					err = fmt.Errorf("line %d of stdin: %w", n, err)
 				}
 			}
-			if !yield(client.Message{Topic: name, Headers: headers, Payload: []byte(payload)}, err) || err != nil {
+			if m.Headers = append(m.Headers, headers...); !yield(m, err) || err != nil {
 				return
 			}
 		}
 	}
+}
+
+// parseLine returns the message in a line of stdin, or errNoMessage.
+func (p *publishCmd) parseLine(line string) (client.Message, error) {
+	if p.topic != "" {
+		return client.Message{Topic: p.topic, Payload: []byte(line)}, nil
+	}
+	line = strings.TrimPrefix(line, "\ufeff") // after cat, any line can have a BOM
+	name, payload, hasTab := strings.Cut(line, "\t")
+	switch isObject := strings.HasPrefix(line, "{"); {
+	case isObject && (!hasTab || json.Valid([]byte(line))):
+		m, err := parseJSON([]byte(line))
+		if err == nil && m.Topic == access.AuditTopic {
+			err = errNoMessage
+		} else if err != nil && err != errNoMessage {
+			err = fmt.Errorf("%w. If the whole line is the payload, use --topic", err)
+		}
+		return m, err
+	case !hasTab:
+		return client.Message{}, errors.New("no tab: want topic, tab, payload, or use --topic")
+	}
+	return client.Message{Topic: name, Payload: []byte(payload)}, topic.Validate(name)
+}
+
+// lineOf returns the line of stdin that has message n. Both start at 1.
+func (p *publishCmd) lineOf(n int) int {
+	before, _ := slices.BinarySearch(p.ignored, n)
+	return n + before
 }
 
 // publishEach publishes the messages one by one, with many in flight. It stops at the first error. If a message exceeds
@@ -314,7 +351,7 @@ func (p *publishCmd) placeOf(n int, args []string) string {
 	if len(args) > 0 {
 		return fmt.Sprintf("payload %d of %d", n, p.total(args))
 	}
-	return fmt.Sprintf("line %d of stdin", n)
+	return fmt.Sprintf("line %d of stdin", p.lineOf(n))
 }
 
 // howToContinue returns advice for a failed publish: which messages were stored, and where to resume.
@@ -333,7 +370,7 @@ func (p *publishCmd) howToContinue(stored, last int, args []string, uncertain bo
 		return "nothing was stored"
 	default:
 		return fmt.Sprintf("%s stored, nothing from %s on. To continue, publish the rest of the input: tail -n +%d",
-			count, next, stored+1)
+			count, next, p.lineOf(stored+1))
 	}
 }
 

@@ -20,7 +20,7 @@ import (
 )
 
 const splitLong = `Compare ways to group topics into stores, the files that compaction writes. The sizes of the
-topics come from a sample stream in the format of "chorale import". With --live, they come from
+topics come from a sample stream, as for "chorale import --sample". With --live, they come from
 a running cluster.
 
   fixed3       one store per three-level prefix, such as a/b/c

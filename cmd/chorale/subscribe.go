@@ -184,9 +184,6 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 		options.OnLive = func() { bar.Close(); s.printLive(cmd, sub.Position().Seq) }
 	}
 	sub, err := s.open(cmd.Context(), c, options)
-	if errors.Is(err, client.ErrInvalid) && strings.Contains(err.Error(), "condition") {
-		return cli.Usagef("--where: %w", err)
-	}
 	if err != nil {
 		return s.resume.advise(err)
 	}
@@ -236,7 +233,15 @@ func (s *subscribeCmd) open(
 		return nil, fmt.Errorf("%w after %s%s",
 			what, s.timeout, strings.Replace(strings.TrimPrefix(err.Error(), context.Canceled.Error()), ";", ":", 1))
 	}
-	return sub, err
+	return sub, blameWhere(err)
+}
+
+// blameWhere turns the refusal of a condition into a usage error.
+func blameWhere(err error) error {
+	if errors.Is(err, client.ErrInvalid) && strings.Contains(err.Error(), "condition") {
+		return cli.Usagef("--where: %w", err)
+	}
+	return err
 }
 
 // printLive says that the subscription has caught up. Earlier messages are written, as print flushes each batch.

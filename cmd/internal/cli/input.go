@@ -22,9 +22,14 @@ const MaxLineBytes = message.MaxPayloadBytes + 2048
 // Lines yields the lines of the input, without LF or CR LF, and without a byte order mark before the first one. It
 // stops after yielding an error. When ctx ends, it stops at once with the error of ctx, even if a read is blocked.
 func Lines(ctx context.Context, in io.Reader) iter.Seq2[string, error] {
+	return LongLines(ctx, in, MaxLineBytes)
+}
+
+// LongLines is like Lines, with another limit for the bytes of a line.
+func LongLines(ctx context.Context, in io.Reader, limit int) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
 		s := bufio.NewScanner(Interruptible(ctx, in))
-		s.Buffer(nil, MaxLineBytes)
+		s.Buffer(nil, limit)
 		s.Split(func(data []byte, atEOF bool) (int, []byte, error) {
 			return bufio.ScanLines(data, atEOF && s.Err() == nil) // after a failed read, the rest is not a whole line
 		})
@@ -43,7 +48,7 @@ func Lines(ctx context.Context, in io.Reader) iter.Seq2[string, error] {
 			}
 		}
 		if err := s.Err(); errors.Is(err, bufio.ErrTooLong) {
-			yield("", fmt.Errorf("line %d of stdin: at most %s are allowed", n, message.Size(MaxLineBytes)))
+			yield("", fmt.Errorf("line %d of stdin: at most %s are allowed", n, message.Size(limit)))
 		} else if err != nil {
 			yield("", err)
 		}

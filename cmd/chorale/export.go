@@ -1,0 +1,245 @@
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"compress/gzip"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"chorale/client"
+	"chorale/cmd/internal/cli"
+
+	"github.com/klauspost/compress/zstd"
+	"github.com/spf13/cobra"
+)
+
+const exportLong = `Write the messages that match the filters to a file or to stdout, and stop at the newest one.
+chorale import reads the result. So do DuckDB, pandas and jq.
+
+The name of --file chooses the format, unless you set --format:
+
+  NAME.parquet   Parquet, with the columns seq, prev, time, topic, headers and payload
+  other names    JSON lines, as from chorale subscribe --json; .gz and .zst compress them
+
+A payload that isn't UTF-8 is in payload_binary (Parquet) or payload_base64 (JSON). The file appears
+only when it is complete, and replaces an earlier one.
+
+--from, --until and --where work as in chorale subscribe. With --from latest, you get the last
+message of each topic. To copy a whole cluster with its seqs and times, use chorale backup.`
+
+const exportExample = `  chorale export 'orders/**' --file orders.parquet
+  chorale export 'orders/**' --from -1d --where 'json.total > 100' --file large.jsonl.zst
+  chorale export 'config/**' --from latest | chorale import - --context staging`
+
+const formatParquet = "parquet"
+
+type exportCmd struct {
+	cli.Connection
+	file      string
+	format    cli.Choice
+	from      cli.From
+	where     string
+	allowGaps bool
+	compress  bool
+	json      bool
+}
+
+func newExportCmd() *cobra.Command {
+	e := exportCmd{format: cli.Choice{Allowed: []string{formatJSON, formatParquet}}}
+	cmd := &cobra.Command{
+		Use:     "export FILTER...",
+		Short:   "Write messages to a file, as JSON lines or Parquet",
+		Long:    exportLong,
+		Example: exportExample,
+		Args:    cli.Filters(1),
+		RunE:    e.Connected(e.run),
+	}
+	e.AddFlags(cmd)
+	f := cmd.Flags()
+	f.StringVarP(&e.file, "file", "f", "", "write to this `file` instead of stdout")
+	f.Var(&e.format, "format", "format of the output")
+	f.Var(&e.from, "from", "start at first, latest, SEQ, TIME or -AGE")
+	f.StringVar(&e.where, "where", "", "export only the messages for which this `condition` is true")
+	f.BoolVar(&e.allowGaps, "allow-gaps", false, "continue with a warning if messages have expired")
+	f.BoolVar(&e.compress, "compress", false, "ask the node to compress the messages, for slow links")
+	f.BoolVar(&e.json, "json", false, "print what was written as a JSON object; needs --file")
+	e.AddStaleFlag(cmd)
+	cmd.ValidArgsFunction = cli.CompleteTopics(&e.Connection)
+	cli.CompleteFlag(cmd, "from", "first", "latest")
+	return cmd
+}
+
+// check validates the flags, and chooses the format.
+func (e *exportCmd) check(cmd *cobra.Command) error {
+	if filepath.Ext(e.file) == ".parquet" {
+		e.format.Value = cmp.Or(e.format.Value, formatParquet)
+	}
+	info, err := os.Stat(e.file)
+	switch isParquet := e.format.Value == formatParquet; {
+	case e.json && e.file == "":
+		return cli.Usagef("--json prints a summary, so the messages need a --file. For JSON lines on stdout, leave it out")
+	case isParquet && e.file == "" && cli.IsTerminal(cmd.OutOrStdout()):
+		return cli.Usagef("Parquet is binary: add --file NAME.parquet")
+	case isParquet && slices.Contains([]string{".gz", ".zst"}, filepath.Ext(e.file)):
+		return cli.Usagef("--file %s: a Parquet file is compressed already, so name it NAME.parquet", e.file)
+	case err == nil && !info.Mode().IsRegular():
+		return cli.Usagef("--file %s: want a regular file, or a new name. To write to a pipe, use stdout", e.file)
+	}
+	return nil
+}
+
+// exported says what an export has written.
+type exported struct {
+	Messages uint64  `json:"messages"`
+	Bytes    uint64  `json:"bytes"` // of the payloads
+	Until    uint64  `json:"until_seq"`
+	Seconds  float64 `json:"seconds"`
+}
+
+func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) error {
+	if err := e.check(cmd); err != nil {
+		return err
+	}
+	errs, bar, begun := cmd.ErrOrStderr(), &cli.Progress{}, time.Now()
+	if e.file != "" || !cli.IsTerminal(cmd.OutOrStdout()) {
+		bar = cli.NewProgress(errs, 0, "seqs")
+	}
+	options := client.SubscribeOptions{
+		Filters: filters, From: e.from.Start, UntilTip: true, Where: e.where, AllowStale: e.Stale, Compress: e.compress,
+		Name: "export", OnReplaced: printExpired(errs),
+		OnWait: func(w client.Wait) { bar.Close(); cli.Waiting(errs)(w) },
+	}
+	if e.allowGaps {
+		options.OnExpired = printExpired(errs)
+	}
+	sub, err := (&subscribeCmd{timeout: 15 * time.Second}).open(cmd.Context(), c, options)
+	if err != nil {
+		return err
+	}
+	defer sub.Close()
+	var result exported
+	err = e.toOutput(cmd, func(out io.Writer) error {
+		w := e.newWriter(out)
+		if err := copyMessages(cmd.Context(), w, sub, bar, &result); err != nil {
+			return err
+		}
+		return w.Close()
+	})
+	bar.Close()
+	if errors.Is(err, client.ErrExpired) {
+		return errors.New(strings.Replace(err.Error(), "set SubscribeOptions.OnExpired", "add --allow-gaps", 1))
+	} else if err != nil {
+		return err
+	}
+	printStale(errs, false, sub.Stale())
+	if result.Messages == 0 {
+		hintFilters(cmd.Context(), c, errs, filters)
+	}
+	result.Until, result.Seconds = sub.Position().Seq, time.Since(begun).Seconds()
+	if e.json {
+		return cli.JSON(cmd.OutOrStdout(), result)
+	}
+	_, err = fmt.Fprintf(errs, "%s exported (%s) up to seq %d in %.1f s\n",
+		cli.Plural(result.Messages, "message"), cli.Bytes(result.Bytes), result.Until, result.Seconds)
+	return err
+}
+
+// toOutput calls write with stdout, or with a temporary file that gets the name of --file if write succeeds.
+func (e *exportCmd) toOutput(cmd *cobra.Command, write func(io.Writer) error) error {
+	if e.file == "" {
+		return write(cmd.OutOrStdout())
+	}
+	partial := fmt.Sprintf("%s.%d.partial", e.file, os.Getpid())
+	f, err := os.Create(partial)
+	if err != nil {
+		return fmt.Errorf("--file %s: %w. Choose a directory that you can write to", e.file, errors.Unwrap(err))
+	}
+	defer os.Remove(partial)
+	if err := cmp.Or(write(f), f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	return os.Rename(partial, e.file)
+}
+
+// copyMessages writes a subscription to its end.
+func copyMessages(
+	ctx context.Context, w batchWriter, sub *client.Subscription, bar *cli.Progress, sum *exported,
+) error {
+	start := sub.Position().Seq
+	var messages []client.Delivery
+	for {
+		bar.SetOf(int64(sub.Position().Seq-start), max(int64(sub.TipSeq())-int64(start), 1))
+		moment, cancel := context.WithTimeout(ctx, 200*time.Millisecond) // the bar moves while nothing matches, too
+		batch, err := sub.NextBatch(moment)
+		cancel()
+		switch {
+		case err == io.EOF:
+			return nil
+		case errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil:
+			continue
+		case err != nil:
+			return err
+		}
+		messages = slices.AppendSeq(messages[:0], batch.All())
+		for _, d := range messages {
+			sum.Messages++
+			sum.Bytes += uint64(len(d.Payload))
+		}
+		err = w.writeBatch(messages)
+		batch.Release()
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// batchWriter writes messages in one format. It doesn't keep them after writeBatch.
+type batchWriter interface {
+	writeBatch([]client.Delivery) error
+	io.Closer
+}
+
+func (e *exportCmd) newWriter(out io.Writer) batchWriter {
+	var compressor io.WriteCloser
+	switch {
+	case e.format.Value == formatParquet:
+		return newParquetWriter(out)
+	case filepath.Ext(e.file) == ".gz":
+		compressor = gzip.NewWriter(out)
+	case filepath.Ext(e.file) == ".zst":
+		compressor, _ = zstd.NewWriter(out) // only options can fail
+	default:
+		return jsonWriter{bufio.NewWriterSize(out, 256<<10), nil}
+	}
+	return jsonWriter{bufio.NewWriterSize(compressor, 256<<10), compressor}
+}
+
+// jsonWriter writes JSON lines.
+type jsonWriter struct {
+	lines      *bufio.Writer
+	compressor io.Closer // or nil
+}
+
+func (w jsonWriter) writeBatch(messages []client.Delivery) error {
+	for _, d := range messages {
+		if err := printJSON(w.lines, d); err != nil {
+			return err
+		}
+	}
+	return w.lines.Flush()
+}
+
+func (w jsonWriter) Close() error {
+	if w.compressor == nil {
+		return nil
+	}
+	return w.compressor.Close()
+}

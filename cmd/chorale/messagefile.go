@@ -1,0 +1,152 @@
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"strings"
+	"unicode/utf8"
+
+	"chorale/client"
+	"chorale/internal/bom"
+	"chorale/internal/message"
+	"chorale/internal/strictjson"
+	"chorale/internal/topic"
+	"chorale/internal/tsv"
+)
+
+// maxJSONLineBytes limits a message in JSON, where a control character takes six bytes.
+const maxJSONLineBytes = 7 * message.MaxRecordBytes
+
+// entry is a message that was read from a file.
+type entry struct {
+	client.Message
+	number uint64 // of its line or row, from 1
+}
+
+// entries iterates over a file. For a malformed entry, it yields a *tsv.LineError and continues. It stops after any
+// other error. A message is valid until the next one.
+type entries = iter.Seq2[entry, error]
+
+// jsonLine is what subscribe --json, export and the HTTP API write. Only topic, headers and payload can be published.
+type jsonLine struct {
+	jsonMessage
+	Event    string          `json:"event"`
+	Position json.RawMessage `json:"position"`
+	Stale    json.RawMessage `json:"stale"`
+	Appeared json.RawMessage `json:"appeared"`
+}
+
+// errNoMessage marks a line that has another event, such as "live" or "progress".
+var errNoMessage = errors.New("the line has no message")
+
+// parseJSON returns the message of a line. It refuses unknown fields, because a misspelled one would lose data.
+func parseJSON(text []byte) (m client.Message, err error) {
+	if !utf8.Valid(text) { // encoding/json would replace such bytes
+		return m, errors.New("invalid UTF-8: put a binary payload into payload_base64")
+	}
+	var line jsonLine
+	if err = strictjson.Unmarshal(text, &line); err != nil { // other events have other fields
+		var other struct{ Event string }
+		_ = json.Unmarshal(text, &other)
+		line.Event = other.Event
+	}
+	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && strings.HasSuffix(wrong.Field, "payload") {
+		err = errors.New("the payload must be a string; jq can convert it with '.payload |= tojson'")
+	}
+	switch {
+	case line.Event == "error":
+		return m, errors.New("the subscription that wrote this has failed here, so messages may be missing")
+	case line.Event != "" && line.Event != "message":
+		return m, errNoMessage
+	case err != nil:
+		return m, fmt.Errorf("invalid JSON message: %w", err)
+	}
+	if line.Topic == "" {
+		return m, errors.New(`no topic: want an object such as {"topic": "a/b", "payload": "text"}`)
+	}
+	return line.decode()
+}
+
+// decode is the inverse of printJSON, without seq, prev and time.
+func (j *jsonMessage) decode() (m client.Message, err error) {
+	m.Topic = j.Topic
+	m.Payload, err = eitherForm("payload", j.Payload, j.PayloadBase64)
+	for _, h := range j.Headers {
+		key, badKey := eitherForm("key", h.Key, h.KeyBase64)
+		value, badValue := eitherForm("value", h.Value, h.ValueBase64)
+		m.Headers, err = append(m.Headers, client.Header{Key: string(key), Value: value}), cmp.Or(err, badKey, badValue)
+	}
+	draft := message.Draft{Headers: m.Headers, Payload: m.Payload}
+	return m, cmp.Or(topic.Validate(m.Topic), err, draft.Validate(message.MaxPayloadBytes))
+}
+
+// eitherForm is the inverse of jsonBytes.
+func eitherForm(name string, text *string, binary []byte) ([]byte, error) {
+	switch {
+	case text != nil && len(binary) > 0:
+		return nil, fmt.Errorf("the %s is given both as text and in binary: leave out one of them", name)
+	case text != nil:
+		return []byte(*text), nil
+	case binary == nil:
+		return nil, fmt.Errorf(`the %s is missing: use "" for an empty one`, name)
+	}
+	return binary, nil
+}
+
+// jsonEntries reads JSON lines, plain or compressed. It leaves out empty lines, and events that aren't messages.
+func jsonEntries(r io.Reader) entries {
+	return func(yield func(entry, error) bool) {
+		text, err := tsv.Decompress(r)
+		if err != nil {
+			yield(entry{}, err)
+			return
+		}
+		defer text.Close()
+		lines := bufio.NewScanner(text)
+		lines.Buffer(make([]byte, 64<<10), maxJSONLineBytes)
+		e := entry{}
+		for lines.Scan() {
+			e.number++
+			line, err := bom.Strip(lines.Text())
+			if err == nil && strings.TrimSpace(line) == "" {
+				continue
+			} else if err == nil {
+				e.Message, err = parseJSON([]byte(line))
+			}
+			if err != errNoMessage && !yield(e, malformed(e.number, err)) {
+				return
+			}
+		}
+		if err := lines.Err(); err != nil {
+			yield(entry{}, fmt.Errorf("after line %d: %w", e.number, err))
+		}
+	}
+}
+
+// malformed returns the error for a malformed entry, or nil if err is nil.
+func malformed(number uint64, err error) error {
+	if err == nil {
+		return nil
+	}
+	return &tsv.LineError{Number: number, Reason: err.Error()}
+}
+
+// sampleEntries reads a sample stream, and pads its payloads up to a size.
+func sampleEntries(r io.Reader, size int64) entries {
+	return func(yield func(entry, error) bool) {
+		var payload []byte
+		for line, err := range tsv.Lines(r) {
+			if err == nil {
+				payload = line.Payload(payload[:0], size)
+			}
+			if !yield(entry{client.Message{Topic: line.Topic, Payload: payload}, line.Number}, err) {
+				return
+			}
+		}
+	}
+}

@@ -1,0 +1,148 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+
+	"chorale/client"
+
+	"github.com/parquet-go/parquet-go"
+)
+
+const (
+	// parquetMagic begins and ends a Parquet file.
+	parquetMagic = "PAR1"
+	// rowGroupBytes is how much an export buffers before it writes a row group, counted before compression.
+	rowGroupBytes = 64 << 20
+	// rowsPerRead is small, because each row can have 16 MiB.
+	rowsPerRead = 16
+)
+
+// parquetRow is a message in a Parquet file. As in JSON, bytes that are UTF-8 go into a text column, so that other
+// tools can query them directly. Other bytes go into a binary column, and the text is null.
+type parquetRow struct {
+	Seq  int64 `parquet:"seq,delta"`
+	Prev int64 `parquet:"prev,delta"`
+	Time int64 `parquet:"time,delta,timestamp(nanosecond)"`
+	parquetContent
+}
+
+// parquetContent has the columns that an import reads.
+type parquetContent struct {
+	Topic         string          `parquet:"topic,dict"`
+	Headers       []parquetHeader `parquet:"headers,list"`
+	Payload       *string         `parquet:"payload,optional"`
+	PayloadBinary []byte          `parquet:"payload_binary,optional"`
+}
+
+type parquetHeader struct {
+	Key         *string `parquet:"key,optional"`
+	KeyBinary   []byte  `parquet:"key_binary,optional"`
+	Value       *string `parquet:"value,optional"`
+	ValueBinary []byte  `parquet:"value_binary,optional"`
+}
+
+// parquetWriter writes messages as a Parquet file.
+type parquetWriter struct {
+	rows     *parquet.GenericWriter[parquetRow]
+	batch    []parquetRow
+	buffered int // bytes in the current row group
+}
+
+func newParquetWriter(w io.Writer) *parquetWriter {
+	return &parquetWriter{rows: parquet.NewGenericWriter[parquetRow](w,
+		parquet.Compression(&parquet.Zstd), parquet.DictionaryMaxBytes(1<<20),
+		// Bounds are whole values, so they would copy payloads into the file's footer.
+		parquet.DataPageStatistics(false), parquet.SkipPageBounds("payload"), parquet.SkipPageBounds("payload_binary"),
+	)}
+}
+
+// writeBatch writes the messages of one response.
+func (p *parquetWriter) writeBatch(messages []client.Delivery) error {
+	p.batch = p.batch[:0]
+	for _, d := range messages {
+		row := parquetRow{Seq: int64(d.Seq), Prev: int64(d.Prev), Time: d.Time.UnixNano()}
+		row.Topic = d.Topic
+		row.Payload, row.PayloadBinary = jsonBytes(d.Payload)
+		for _, h := range d.Headers {
+			var out parquetHeader
+			out.Key, out.KeyBinary = jsonBytes([]byte(h.Key))
+			out.Value, out.ValueBinary = jsonBytes(h.Value)
+			row.Headers = append(row.Headers, out)
+			p.buffered += len(h.Key) + len(h.Value)
+		}
+		p.batch = append(p.batch, row)
+		p.buffered += 3*8 + len(d.Topic) + len(d.Payload)
+	}
+	if _, err := p.rows.Write(p.batch); err != nil || p.buffered < rowGroupBytes {
+		return err
+	}
+	p.buffered = 0
+	return p.rows.Flush()
+}
+
+// Close writes the footer. It doesn't close the underlying writer.
+func (p *parquetWriter) Close() error { return p.rows.Close() }
+
+// parquetEntries reads a Parquet file. It needs the column topic, and payload or payload_binary.
+func parquetEntries(r io.ReaderAt, size int64) entries {
+	return func(yield func(entry, error) bool) {
+		var rows *parquet.GenericReader[parquetContent]
+		err := guarded(func() (err error) {
+			rows, err = openParquet(r, size)
+			return err
+		})
+		for number := uint64(0); err == nil; {
+			batch, n := make([]parquetContent, rowsPerRead), 0
+			err = guarded(func() (err error) {
+				n, err = rows.Read(batch)
+				return err
+			})
+			for _, row := range batch[:n] {
+				number++
+				m, bad := row.decode()
+				if !yield(entry{m, number}, malformed(number, bad)) {
+					return
+				}
+			}
+			if err == io.EOF && int64(number) == rows.NumRows() {
+				return
+			}
+		}
+		yield(entry{}, fmt.Errorf("can't read the Parquet file: %w", err))
+	}
+}
+
+func openParquet(r io.ReaderAt, size int64) (*parquet.GenericReader[parquetContent], error) {
+	file, err := parquet.OpenFile(r, size, parquet.SkipPageIndex(true), parquet.SkipBloomFilters(true))
+	if err != nil {
+		return nil, err
+	}
+	has := func(name string) bool {
+		column, ok := file.Schema().Lookup(name)
+		return ok && column.Node.Type().Kind() == parquet.ByteArray
+	}
+	if !has("topic") || !has("payload") && !has("payload_binary") {
+		return nil, errors.New("it needs the text columns topic and payload: see chorale export --help")
+	}
+	return parquet.NewGenericReader[parquetContent](file), nil
+}
+
+// guarded turns a panic into an error. The Parquet library panics if a file's columns have unexpected types.
+func guarded(f func() error) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("%v", p)
+		}
+	}()
+	return f()
+}
+
+func (row *parquetContent) decode() (client.Message, error) {
+	j := jsonMessage{Topic: row.Topic, Payload: row.Payload, PayloadBase64: row.PayloadBinary}
+	for _, h := range row.Headers {
+		j.Headers = append(j.Headers, jsonHeader{h.Key, h.KeyBinary, h.Value, h.ValueBinary})
+	}
+	return j.decode()
+}
