@@ -6,6 +6,7 @@ import (
 
 	"chorale/client"
 	"chorale/cmd/internal/cli"
+	"chorale/internal/topic"
 
 	"github.com/spf13/cobra"
 )
@@ -54,6 +55,9 @@ func newDeleteCmd() *cobra.Command {
 
 func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) error {
 	filter, out := args[0], cmd.OutOrStdout()
+	if err := topic.CheckFilters(filter); err != nil {
+		return cli.Usagef("%w", err)
+	}
 	due, err := c.Admin().PreviewDeletion(cmd.Context(), filter)
 	switch {
 	case err != nil:
