@@ -25,7 +25,7 @@ func (q *ReadRequest) Subscription() *SubscribeRequest {
 	out := &SubscribeRequest{
 		Filters: q.Filters, UntilTip: q.UntilTip, UntilSeq: q.UntilSeq, ClusterId: q.ClusterId, AllowStale: q.AllowStale,
 		TrimVersion: q.TrimVersion, Epoch: q.Epoch, Compress: q.Compress, ReportLive: q.ReportLive, Slot: q.Slot,
-		Name: q.Name, ReportHandled: q.ReportHandled, Where: q.Where,
+		Name: q.Name, ReportHandled: q.ReportHandled, Where: q.Where, Until: q.Until, Since: q.Since,
 	}
 	switch start := q.Start.(type) {
 	case *ReadRequest_AfterSeq:

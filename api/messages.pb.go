@@ -486,7 +486,17 @@ type ReadRequest struct {
 	// More filters, which `position` may lack. They begin at the position, like the others.
 	AddFilters []string `protobuf:"bytes,21,rep,name=add_filters,json=addFilters,proto3" json:"add_filters,omitempty"`
 	// See SubscribeRequest.where. A position of such a read needs the same condition.
-	Where         string `protobuf:"bytes,40,opt,name=where,proto3" json:"where,omitempty"`
+	Where string `protobuf:"bytes,40,opt,name=where,proto3" json:"where,omitempty"`
+	// See SubscribeRequest.until. A gap near this end can name a filter instead of a topic; see Expired.forgotten.
+	Until *Moment `protobuf:"bytes,45,opt,name=until,proto3" json:"until,omitempty"`
+	// See SubscribeRequest.since, and Delivery.appeared. When you resume, pass Opened.since_seq and Opened.until_seq.
+	Since *Moment `protobuf:"bytes,46,opt,name=since,proto3" json:"since,omitempty"`
+	// Deliver the same messages newest first. The default for `until` is then the end of the stream. The start can't be
+	// from_latest or a position.
+	//
+	// The responses have no position. Every matching message after their scanned_seq was delivered. The read is complete
+	// when scanned_seq reaches Opened.after_seq. To resume, set `until` to scanned_seq, and pass cluster_id and epoch.
+	Backward      bool `protobuf:"varint,47,opt,name=backward,proto3" json:"backward,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -694,6 +704,27 @@ func (x *ReadRequest) GetWhere() string {
 	return ""
 }
 
+func (x *ReadRequest) GetUntil() *Moment {
+	if x != nil {
+		return x.Until
+	}
+	return nil
+}
+
+func (x *ReadRequest) GetSince() *Moment {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *ReadRequest) GetBackward() bool {
+	if x != nil {
+		return x.Backward
+	}
+	return false
+}
+
 type isReadRequest_Start interface {
 	isReadRequest_Start()
 }
@@ -889,7 +920,9 @@ type Delivery struct {
 	// Only in the response of GetLatest: the node has no contact with the leader, so the topic may have a newer message.
 	Stale bool `protobuf:"varint,8,opt,name=stale,proto3" json:"stale,omitempty"`
 	// Only in the responses of Read: where to resume once you have handled this message.
-	Position      string `protobuf:"bytes,9,opt,name=position,proto3" json:"position,omitempty"`
+	Position string `protobuf:"bytes,9,opt,name=position,proto3" json:"position,omitempty"`
+	// Only if the request has `since`: the topic's first message came after that moment.
+	Appeared      bool `protobuf:"varint,45,opt,name=appeared,proto3" json:"appeared,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -985,6 +1018,13 @@ func (x *Delivery) GetPosition() string {
 		return x.Position
 	}
 	return ""
+}
+
+func (x *Delivery) GetAppeared() bool {
+	if x != nil {
+		return x.Appeared
+	}
+	return false
 }
 
 // Trimmed warns that the reader is about to skip a deleted range. If topics that match the filter had messages with
@@ -1175,7 +1215,10 @@ type GetLatestRequest struct {
 	// See ReadRequest.text.
 	Text bool `protobuf:"varint,2,opt,name=text,proto3" json:"text,omitempty"`
 	// Let a node that can't reach the leader answer with what it has. See Delivery.stale.
-	AllowStale    bool `protobuf:"varint,3,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`
+	AllowStale bool `protobuf:"varint,3,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`
+	// Return the last message at or before this moment. If that message is deleted, the code is OUT_OF_RANGE and the
+	// reason is EXPIRED.
+	At            *Moment `protobuf:"bytes,45,opt,name=at,proto3" json:"at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1229,6 +1272,13 @@ func (x *GetLatestRequest) GetAllowStale() bool {
 		return x.AllowStale
 	}
 	return false
+}
+
+func (x *GetLatestRequest) GetAt() *Moment {
+	if x != nil {
+		return x.At
+	}
+	return nil
 }
 
 type GetLastNumberRequest struct {
@@ -1363,7 +1413,7 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x18.chorale.v1.Outcome.KindR\aoutcome\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\rR\x05index\x12\x19\n" +
-	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\"\xc2\x05\n" +
+	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\"\xb2\x06\n" +
 	"\vReadRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x129\n" +
@@ -1393,7 +1443,10 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\x04slot\x18\x14 \x01(\v2\x10.chorale.v1.SlotR\x04slot\x12\x1f\n" +
 	"\vadd_filters\x18\x15 \x03(\tR\n" +
 	"addFilters\x12\x14\n" +
-	"\x05where\x18( \x01(\tR\x05whereB\a\n" +
+	"\x05where\x18( \x01(\tR\x05where\x12(\n" +
+	"\x05until\x18- \x01(\v2\x12.chorale.v1.MomentR\x05until\x12(\n" +
+	"\x05since\x18. \x01(\v2\x12.chorale.v1.MomentR\x05since\x12\x1a\n" +
+	"\bbackward\x18/ \x01(\bR\bbackwardB\a\n" +
 	"\x05start\"\xfe\x02\n" +
 	"\fReadResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
@@ -1408,7 +1461,7 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\bposition\x18\t \x01(\tR\bposition\x12\x12\n" +
 	"\x04live\x18\n" +
 	" \x01(\bR\x04live\x12\x1c\n" +
-	"\tthrottled\x18\x0f \x01(\tR\tthrottled\"\x84\x02\n" +
+	"\tthrottled\x18\x0f \x01(\tR\tthrottled\"\xa0\x02\n" +
 	"\bDelivery\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
 	"\x04prev\x18\x02 \x01(\x04R\x04prev\x12.\n" +
@@ -1418,7 +1471,8 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\apayload\x18\x06 \x01(\fR\apayload\x12\x12\n" +
 	"\x04text\x18\a \x01(\tR\x04text\x12\x14\n" +
 	"\x05stale\x18\b \x01(\bR\x05stale\x12\x1a\n" +
-	"\bposition\x18\t \x01(\tR\bposition\"{\n" +
+	"\bposition\x18\t \x01(\tR\bposition\x12\x1a\n" +
+	"\bappeared\x18- \x01(\bR\bappeared\"{\n" +
 	"\aTrimmed\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\x04R\x05after\x12\x12\n" +
@@ -1432,12 +1486,13 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\tforgotten\x18\x04 \x01(\bR\tforgotten\x12\x1a\n" +
 	"\breplaced\x18\x05 \x01(\bR\breplaced\x12\x0e\n" +
 	"\x02at\x18\x06 \x01(\x04R\x02at\x12\x18\n" +
-	"\adeleted\x18\a \x01(\bR\adeleted\"]\n" +
+	"\adeleted\x18\a \x01(\bR\adeleted\"\x81\x01\n" +
 	"\x10GetLatestRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\bR\x04text\x12\x1f\n" +
 	"\vallow_stale\x18\x03 \x01(\bR\n" +
-	"allowStale\"2\n" +
+	"allowStale\x12\"\n" +
+	"\x02at\x18- \x01(\v2\x12.chorale.v1.MomentR\x02at\"2\n" +
 	"\x14GetLastNumberRequest\x12\x1a\n" +
 	"\bproducer\x18\x01 \x01(\tR\bproducer\"M\n" +
 	"\x13OpenInstanceRequest\x12\x1a\n" +
@@ -1481,8 +1536,9 @@ var file_chorale_v1_messages_proto_goTypes = []any{
 	(Outcome_Kind)(0),             // 14: chorale.v1.Outcome.Kind
 	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
 	(*Slot)(nil),                  // 16: chorale.v1.Slot
-	(*Opened)(nil),                // 17: chorale.v1.Opened
-	(*GetProducerResponse)(nil),   // 18: chorale.v1.GetProducerResponse
+	(*Moment)(nil),                // 17: chorale.v1.Moment
+	(*Opened)(nil),                // 18: chorale.v1.Opened
+	(*GetProducerResponse)(nil),   // 19: chorale.v1.GetProducerResponse
 }
 var file_chorale_v1_messages_proto_depIdxs = []int32{
 	2,  // 0: chorale.v1.Message.headers:type_name -> chorale.v1.Header
@@ -1492,27 +1548,30 @@ var file_chorale_v1_messages_proto_depIdxs = []int32{
 	14, // 4: chorale.v1.Ack.outcome:type_name -> chorale.v1.Outcome.Kind
 	15, // 5: chorale.v1.ReadRequest.from_time:type_name -> google.protobuf.Timestamp
 	16, // 6: chorale.v1.ReadRequest.slot:type_name -> chorale.v1.Slot
-	17, // 7: chorale.v1.ReadResponse.opened:type_name -> chorale.v1.Opened
-	9,  // 8: chorale.v1.ReadResponse.trimmed:type_name -> chorale.v1.Trimmed
-	10, // 9: chorale.v1.ReadResponse.expired:type_name -> chorale.v1.Expired
-	8,  // 10: chorale.v1.ReadResponse.messages:type_name -> chorale.v1.Delivery
-	15, // 11: chorale.v1.Delivery.time:type_name -> google.protobuf.Timestamp
-	2,  // 12: chorale.v1.Delivery.headers:type_name -> chorale.v1.Header
-	3,  // 13: chorale.v1.Messages.Send:input_type -> chorale.v1.SendRequest
-	6,  // 14: chorale.v1.Messages.Read:input_type -> chorale.v1.ReadRequest
-	11, // 15: chorale.v1.Messages.GetLatest:input_type -> chorale.v1.GetLatestRequest
-	12, // 16: chorale.v1.Messages.GetLastNumber:input_type -> chorale.v1.GetLastNumberRequest
-	13, // 17: chorale.v1.Messages.OpenInstance:input_type -> chorale.v1.OpenInstanceRequest
-	4,  // 18: chorale.v1.Messages.Send:output_type -> chorale.v1.SendResponse
-	7,  // 19: chorale.v1.Messages.Read:output_type -> chorale.v1.ReadResponse
-	8,  // 20: chorale.v1.Messages.GetLatest:output_type -> chorale.v1.Delivery
-	18, // 21: chorale.v1.Messages.GetLastNumber:output_type -> chorale.v1.GetProducerResponse
-	18, // 22: chorale.v1.Messages.OpenInstance:output_type -> chorale.v1.GetProducerResponse
-	18, // [18:23] is the sub-list for method output_type
-	13, // [13:18] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	17, // 7: chorale.v1.ReadRequest.until:type_name -> chorale.v1.Moment
+	17, // 8: chorale.v1.ReadRequest.since:type_name -> chorale.v1.Moment
+	18, // 9: chorale.v1.ReadResponse.opened:type_name -> chorale.v1.Opened
+	9,  // 10: chorale.v1.ReadResponse.trimmed:type_name -> chorale.v1.Trimmed
+	10, // 11: chorale.v1.ReadResponse.expired:type_name -> chorale.v1.Expired
+	8,  // 12: chorale.v1.ReadResponse.messages:type_name -> chorale.v1.Delivery
+	15, // 13: chorale.v1.Delivery.time:type_name -> google.protobuf.Timestamp
+	2,  // 14: chorale.v1.Delivery.headers:type_name -> chorale.v1.Header
+	17, // 15: chorale.v1.GetLatestRequest.at:type_name -> chorale.v1.Moment
+	3,  // 16: chorale.v1.Messages.Send:input_type -> chorale.v1.SendRequest
+	6,  // 17: chorale.v1.Messages.Read:input_type -> chorale.v1.ReadRequest
+	11, // 18: chorale.v1.Messages.GetLatest:input_type -> chorale.v1.GetLatestRequest
+	12, // 19: chorale.v1.Messages.GetLastNumber:input_type -> chorale.v1.GetLastNumberRequest
+	13, // 20: chorale.v1.Messages.OpenInstance:input_type -> chorale.v1.OpenInstanceRequest
+	4,  // 21: chorale.v1.Messages.Send:output_type -> chorale.v1.SendResponse
+	7,  // 22: chorale.v1.Messages.Read:output_type -> chorale.v1.ReadResponse
+	8,  // 23: chorale.v1.Messages.GetLatest:output_type -> chorale.v1.Delivery
+	19, // 24: chorale.v1.Messages.GetLastNumber:output_type -> chorale.v1.GetProducerResponse
+	19, // 25: chorale.v1.Messages.OpenInstance:output_type -> chorale.v1.GetProducerResponse
+	21, // [21:26] is the sub-list for method output_type
+	16, // [16:21] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_messages_proto_init() }

@@ -12,6 +12,7 @@ package api
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -239,7 +240,7 @@ func (x ExplainPart_Source) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ExplainPart_Source.Descriptor instead.
 func (ExplainPart_Source) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{14, 0}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{15, 0}
 }
 
 type PublishRequest struct {
@@ -584,7 +585,18 @@ type SubscribeRequest struct {
 	// Deliver only the messages for which this condition is true. It is an expression in CEL of up to 4,096 bytes; see
 	// docs/search.md. It can't be combined with from_last, and Explain refuses it. If it takes too much work for a
 	// message, the call ends before that message with INVALID_ARGUMENT and the reason TOO_COSTLY.
-	Where         string `protobuf:"bytes,40,opt,name=where,proto3" json:"where,omitempty"`
+	Where string `protobuf:"bytes,40,opt,name=where,proto3" json:"where,omitempty"`
+	// End exactly at this moment. Unlike until_tip and until_seq, deletions never move this end. Opened.until_seq has its
+	// seq: pass that when you resume. The node waits for a seq that is beyond the end of the stream.
+	//
+	// With from_latest, the node delivers the state at the moment: each topic's last message at or before it. It lists
+	// those that are deleted; see DeletedTopic.value. The seq must then be in the stream.
+	//
+	// The call fails with OUT_OF_RANGE and the reason EXPIRED if a time is before the oldest message of the stream. The
+	// same happens without a start or with from_last, if all matching messages up to the moment are deleted.
+	Until *Moment `protobuf:"bytes,45,opt,name=until,proto3" json:"until,omitempty"`
+	// With from_latest and until: leave out the topics that have no message between the two moments.
+	Since         *Moment `protobuf:"bytes,46,opt,name=since,proto3" json:"since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -790,6 +802,20 @@ func (x *SubscribeRequest) GetWhere() string {
 	return ""
 }
 
+func (x *SubscribeRequest) GetUntil() *Moment {
+	if x != nil {
+		return x.Until
+	}
+	return nil
+}
+
+func (x *SubscribeRequest) GetSince() *Moment {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
 type isSubscribeRequest_Start interface {
 	isSubscribeRequest_Start()
 }
@@ -834,6 +860,93 @@ func (*SubscribeRequest_FromLatest) isSubscribeRequest_Start() {}
 
 func (*SubscribeRequest_FromLast) isSubscribeRequest_Start() {}
 
+// Moment is a point of the stream. Without a field, it is after the last message that the cluster acknowledged before
+// the call.
+type Moment struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Types that are valid to be assigned to At:
+	//
+	//	*Moment_Seq
+	//	*Moment_Time
+	At            isMoment_At `protobuf_oneof:"at"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Moment) Reset() {
+	*x = Moment{}
+	mi := &file_chorale_v1_stream_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Moment) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Moment) ProtoMessage() {}
+
+func (x *Moment) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_stream_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Moment.ProtoReflect.Descriptor instead.
+func (*Moment) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Moment) GetAt() isMoment_At {
+	if x != nil {
+		return x.At
+	}
+	return nil
+}
+
+func (x *Moment) GetSeq() uint64 {
+	if x != nil {
+		if x, ok := x.At.(*Moment_Seq); ok {
+			return x.Seq
+		}
+	}
+	return 0
+}
+
+func (x *Moment) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		if x, ok := x.At.(*Moment_Time); ok {
+			return x.Time
+		}
+	}
+	return nil
+}
+
+type isMoment_At interface {
+	isMoment_At()
+}
+
+type Moment_Seq struct {
+	// After the message with this seq. 0 is the beginning of the stream.
+	Seq uint64 `protobuf:"varint,1,opt,name=seq,proto3,oneof"`
+}
+
+type Moment_Time struct {
+	// After the last message with this time or an earlier one. The node compares whole microseconds. It refuses a time
+	// that is more than 5 s in the future.
+	Time *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3,oneof"`
+}
+
+func (*Moment_Seq) isMoment_At() {}
+
+func (*Moment_Time) isMoment_At() {}
+
 // Slot is one of `count` parts of the topics. A topic is in the slot whose number is the XXH64 of its key, modulo
 // `count`. See GroupConfig.
 type Slot struct {
@@ -847,7 +960,7 @@ type Slot struct {
 
 func (x *Slot) Reset() {
 	*x = Slot{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[5]
+	mi := &file_chorale_v1_stream_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -859,7 +972,7 @@ func (x *Slot) String() string {
 func (*Slot) ProtoMessage() {}
 
 func (x *Slot) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[5]
+	mi := &file_chorale_v1_stream_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -872,7 +985,7 @@ func (x *Slot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Slot.ProtoReflect.Descriptor instead.
 func (*Slot) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{5}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Slot) GetNumber() uint32 {
@@ -937,7 +1050,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[6]
+	mi := &file_chorale_v1_stream_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -949,7 +1062,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[6]
+	mi := &file_chorale_v1_stream_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -962,7 +1075,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{6}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *SubscribeResponse) GetOpened() *Opened {
@@ -1065,14 +1178,18 @@ type DeletedTopic struct {
 	// messages with seqs in (scanned_seq of the previous response, last_seq]. That range can extend beyond this response.
 	Forgotten string `protobuf:"bytes,3,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
 	// If not 0, the topics of `forgotten` were deleted with Admin.Delete. They had no messages before this seq.
-	FirstSeq      uint64 `protobuf:"varint,4,opt,name=first_seq,json=firstSeq,proto3" json:"first_seq,omitempty"`
+	FirstSeq uint64 `protobuf:"varint,4,opt,name=first_seq,json=firstSeq,proto3" json:"first_seq,omitempty"`
+	// The subscription asks for the state at a moment, and the topic's last message as of that moment is deleted. Its seq
+	// is last_seq or a lower one. The node lists the topic before scanned_seq passes that message, and may list it again
+	// after a resume.
+	Value         bool `protobuf:"varint,45,opt,name=value,proto3" json:"value,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeletedTopic) Reset() {
 	*x = DeletedTopic{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[7]
+	mi := &file_chorale_v1_stream_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1084,7 +1201,7 @@ func (x *DeletedTopic) String() string {
 func (*DeletedTopic) ProtoMessage() {}
 
 func (x *DeletedTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[7]
+	mi := &file_chorale_v1_stream_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1097,7 +1214,7 @@ func (x *DeletedTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletedTopic.ProtoReflect.Descriptor instead.
 func (*DeletedTopic) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{7}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DeletedTopic) GetTopicId() uint32 {
@@ -1128,6 +1245,13 @@ func (x *DeletedTopic) GetFirstSeq() uint64 {
 	return 0
 }
 
+func (x *DeletedTopic) GetValue() bool {
+	if x != nil {
+		return x.Value
+	}
+	return false
+}
+
 // TrimPoint applies to the topics that match the filter. Their messages before seq are deleted.
 type TrimPoint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1143,7 +1267,7 @@ type TrimPoint struct {
 
 func (x *TrimPoint) Reset() {
 	*x = TrimPoint{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[8]
+	mi := &file_chorale_v1_stream_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1155,7 +1279,7 @@ func (x *TrimPoint) String() string {
 func (*TrimPoint) ProtoMessage() {}
 
 func (x *TrimPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[8]
+	mi := &file_chorale_v1_stream_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1168,7 +1292,7 @@ func (x *TrimPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrimPoint.ProtoReflect.Descriptor instead.
 func (*TrimPoint) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{8}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TrimPoint) GetFilter() string {
@@ -1214,13 +1338,15 @@ type Opened struct {
 	// Set if the request has report_handled.
 	SubscriptionId    *string `protobuf:"bytes,9,opt,name=subscription_id,json=subscriptionId,proto3,oneof" json:"subscription_id,omitempty"`
 	ReportEveryMillis *uint64 `protobuf:"varint,10,opt,name=report_every_millis,json=reportEveryMillis,proto3,oneof" json:"report_every_millis,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// The seq of SubscribeRequest.since, if that is set.
+	SinceSeq      *uint64 `protobuf:"varint,45,opt,name=since_seq,json=sinceSeq,proto3,oneof" json:"since_seq,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Opened) Reset() {
 	*x = Opened{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[9]
+	mi := &file_chorale_v1_stream_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1232,7 +1358,7 @@ func (x *Opened) String() string {
 func (*Opened) ProtoMessage() {}
 
 func (x *Opened) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[9]
+	mi := &file_chorale_v1_stream_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1245,7 +1371,7 @@ func (x *Opened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Opened.ProtoReflect.Descriptor instead.
 func (*Opened) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{9}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Opened) GetClusterId() string {
@@ -1318,6 +1444,13 @@ func (x *Opened) GetReportEveryMillis() uint64 {
 	return 0
 }
 
+func (x *Opened) GetSinceSeq() uint64 {
+	if x != nil && x.SinceSeq != nil {
+		return *x.SinceSeq
+	}
+	return 0
+}
+
 type ReportHandledRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// See Opened.subscription_id.
@@ -1331,7 +1464,7 @@ type ReportHandledRequest struct {
 
 func (x *ReportHandledRequest) Reset() {
 	*x = ReportHandledRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[10]
+	mi := &file_chorale_v1_stream_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1343,7 +1476,7 @@ func (x *ReportHandledRequest) String() string {
 func (*ReportHandledRequest) ProtoMessage() {}
 
 func (x *ReportHandledRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[10]
+	mi := &file_chorale_v1_stream_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1356,7 +1489,7 @@ func (x *ReportHandledRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHandledRequest.ProtoReflect.Descriptor instead.
 func (*ReportHandledRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{10}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReportHandledRequest) GetSubscriptionId() string {
@@ -1383,7 +1516,7 @@ type ReportHandledResponse struct {
 
 func (x *ReportHandledResponse) Reset() {
 	*x = ReportHandledResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[11]
+	mi := &file_chorale_v1_stream_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1395,7 +1528,7 @@ func (x *ReportHandledResponse) String() string {
 func (*ReportHandledResponse) ProtoMessage() {}
 
 func (x *ReportHandledResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[11]
+	mi := &file_chorale_v1_stream_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1408,7 +1541,7 @@ func (x *ReportHandledResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHandledResponse.ProtoReflect.Descriptor instead.
 func (*ReportHandledResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{11}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ReportHandledResponse) GetReportEveryMillis() uint64 {
@@ -1430,7 +1563,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[12]
+	mi := &file_chorale_v1_stream_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1442,7 +1575,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[12]
+	mi := &file_chorale_v1_stream_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1455,7 +1588,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{12}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ExplainResponse) GetOpened() *Opened {
@@ -1491,7 +1624,7 @@ type Amount struct {
 
 func (x *Amount) Reset() {
 	*x = Amount{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[13]
+	mi := &file_chorale_v1_stream_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1503,7 +1636,7 @@ func (x *Amount) String() string {
 func (*Amount) ProtoMessage() {}
 
 func (x *Amount) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[13]
+	mi := &file_chorale_v1_stream_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1516,7 +1649,7 @@ func (x *Amount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amount.ProtoReflect.Descriptor instead.
 func (*Amount) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{13}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Amount) GetEstimate() uint64 {
@@ -1576,7 +1709,7 @@ type ExplainPart struct {
 
 func (x *ExplainPart) Reset() {
 	*x = ExplainPart{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[14]
+	mi := &file_chorale_v1_stream_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1588,7 +1721,7 @@ func (x *ExplainPart) String() string {
 func (*ExplainPart) ProtoMessage() {}
 
 func (x *ExplainPart) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[14]
+	mi := &file_chorale_v1_stream_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1601,7 +1734,7 @@ func (x *ExplainPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPart.ProtoReflect.Descriptor instead.
 func (*ExplainPart) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{14}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ExplainPart) GetSource() ExplainPart_Source {
@@ -1747,7 +1880,7 @@ type Store struct {
 
 func (x *Store) Reset() {
 	*x = Store{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[15]
+	mi := &file_chorale_v1_stream_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1759,7 +1892,7 @@ func (x *Store) String() string {
 func (*Store) ProtoMessage() {}
 
 func (x *Store) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[15]
+	mi := &file_chorale_v1_stream_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1772,7 +1905,7 @@ func (x *Store) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Store.ProtoReflect.Descriptor instead.
 func (*Store) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{15}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Store) GetFirstTopic() string {
@@ -1831,7 +1964,7 @@ type ExplainTotal struct {
 
 func (x *ExplainTotal) Reset() {
 	*x = ExplainTotal{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[16]
+	mi := &file_chorale_v1_stream_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1843,7 +1976,7 @@ func (x *ExplainTotal) String() string {
 func (*ExplainTotal) ProtoMessage() {}
 
 func (x *ExplainTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[16]
+	mi := &file_chorale_v1_stream_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1856,7 +1989,7 @@ func (x *ExplainTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainTotal.ProtoReflect.Descriptor instead.
 func (*ExplainTotal) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{16}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ExplainTotal) GetReadBytes() uint64 {
@@ -1932,7 +2065,7 @@ type TopicName struct {
 
 func (x *TopicName) Reset() {
 	*x = TopicName{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[17]
+	mi := &file_chorale_v1_stream_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1944,7 +2077,7 @@ func (x *TopicName) String() string {
 func (*TopicName) ProtoMessage() {}
 
 func (x *TopicName) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[17]
+	mi := &file_chorale_v1_stream_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1957,7 +2090,7 @@ func (x *TopicName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicName.ProtoReflect.Descriptor instead.
 func (*TopicName) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{17}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TopicName) GetId() uint32 {
@@ -1984,7 +2117,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[18]
+	mi := &file_chorale_v1_stream_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1996,7 +2129,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[18]
+	mi := &file_chorale_v1_stream_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2009,7 +2142,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{18}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListTopicsRequest) GetFilters() []string {
@@ -2028,7 +2161,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[19]
+	mi := &file_chorale_v1_stream_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2040,7 +2173,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[19]
+	mi := &file_chorale_v1_stream_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2053,7 +2186,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{19}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*TopicStats {
@@ -2078,7 +2211,7 @@ type TopicStats struct {
 
 func (x *TopicStats) Reset() {
 	*x = TopicStats{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[20]
+	mi := &file_chorale_v1_stream_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2090,7 +2223,7 @@ func (x *TopicStats) String() string {
 func (*TopicStats) ProtoMessage() {}
 
 func (x *TopicStats) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[20]
+	mi := &file_chorale_v1_stream_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2103,7 +2236,7 @@ func (x *TopicStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicStats.ProtoReflect.Descriptor instead.
 func (*TopicStats) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{20}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TopicStats) GetName() string {
@@ -2150,7 +2283,7 @@ type GetProducerRequest struct {
 
 func (x *GetProducerRequest) Reset() {
 	*x = GetProducerRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[21]
+	mi := &file_chorale_v1_stream_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2162,7 +2295,7 @@ func (x *GetProducerRequest) String() string {
 func (*GetProducerRequest) ProtoMessage() {}
 
 func (x *GetProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[21]
+	mi := &file_chorale_v1_stream_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2175,7 +2308,7 @@ func (x *GetProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProducerRequest.ProtoReflect.Descriptor instead.
 func (*GetProducerRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{21}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GetProducerRequest) GetProducerId() []byte {
@@ -2197,7 +2330,7 @@ type GetProducerResponse struct {
 
 func (x *GetProducerResponse) Reset() {
 	*x = GetProducerResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[22]
+	mi := &file_chorale_v1_stream_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2209,7 +2342,7 @@ func (x *GetProducerResponse) String() string {
 func (*GetProducerResponse) ProtoMessage() {}
 
 func (x *GetProducerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[22]
+	mi := &file_chorale_v1_stream_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2222,7 +2355,7 @@ func (x *GetProducerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProducerResponse.ProtoReflect.Descriptor instead.
 func (*GetProducerResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{22}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetProducerResponse) GetLastNumber() uint64 {
@@ -2250,7 +2383,7 @@ type OpenProducerRequest struct {
 
 func (x *OpenProducerRequest) Reset() {
 	*x = OpenProducerRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[23]
+	mi := &file_chorale_v1_stream_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2262,7 +2395,7 @@ func (x *OpenProducerRequest) String() string {
 func (*OpenProducerRequest) ProtoMessage() {}
 
 func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[23]
+	mi := &file_chorale_v1_stream_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2275,7 +2408,7 @@ func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerRequest.ProtoReflect.Descriptor instead.
 func (*OpenProducerRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{23}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *OpenProducerRequest) GetProducerId() []byte {
@@ -2297,7 +2430,7 @@ var File_chorale_v1_stream_proto protoreflect.FileDescriptor
 const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\n" +
 	"\x17chorale/v1/stream.proto\x12\n" +
-	"chorale.v1\x1a\x17chorale/v1/status.proto\"p\n" +
+	"chorale.v1\x1a\x17chorale/v1/status.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"p\n" +
 	"\x0ePublishRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05batch\x18\x02 \x01(\fR\x05batch\x12\x19\n" +
@@ -2344,7 +2477,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\aUNKNOWN\x10\x03\x12\n" +
 	"\n" +
 	"\x06DENIED\x10\x04\x12\r\n" +
-	"\tTHROTTLED\x10\x05\"\xd5\x05\n" +
+	"\tTHROTTLED\x10\x05\"\xa9\x06\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x12\x1d\n" +
@@ -2373,8 +2506,14 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x0ereport_handled\x18\x13 \x01(\bR\rreportHandled\x12$\n" +
 	"\x04slot\x18\x14 \x01(\v2\x10.chorale.v1.SlotR\x04slot\x12%\n" +
 	"\x0edeletion_count\x18\x15 \x01(\x04R\rdeletionCount\x12\x14\n" +
-	"\x05where\x18( \x01(\tR\x05whereB\a\n" +
-	"\x05start\"S\n" +
+	"\x05where\x18( \x01(\tR\x05where\x12(\n" +
+	"\x05until\x18- \x01(\v2\x12.chorale.v1.MomentR\x05until\x12(\n" +
+	"\x05since\x18. \x01(\v2\x12.chorale.v1.MomentR\x05sinceB\a\n" +
+	"\x05start\"T\n" +
+	"\x06Moment\x12\x12\n" +
+	"\x03seq\x18\x01 \x01(\x04H\x00R\x03seq\x120\n" +
+	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampH\x00R\x04timeB\x04\n" +
+	"\x02at\"S\n" +
 	"\x04Slot\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x1d\n" +
@@ -2396,16 +2535,17 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	" \x01(\x04R\x05epoch\x12%\n" +
 	"\x0edeletion_count\x18\x0e \x01(\x04R\rdeletionCount\x12\x1c\n" +
 	"\tthrottled\x18\x0f \x01(\tR\tthrottled\x12\x18\n" +
-	"\askipped\x18( \x01(\fR\askipped\"\x7f\n" +
+	"\askipped\x18( \x01(\fR\askipped\"\x95\x01\n" +
 	"\fDeletedTopic\x12\x19\n" +
 	"\btopic_id\x18\x01 \x01(\rR\atopicId\x12\x19\n" +
 	"\blast_seq\x18\x02 \x01(\x04R\alastSeq\x12\x1c\n" +
 	"\tforgotten\x18\x03 \x01(\tR\tforgotten\x12\x1b\n" +
-	"\tfirst_seq\x18\x04 \x01(\x04R\bfirstSeq\"O\n" +
+	"\tfirst_seq\x18\x04 \x01(\x04R\bfirstSeq\x12\x14\n" +
+	"\x05value\x18- \x01(\bR\x05value\"O\n" +
 	"\tTrimPoint\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\x04R\aversion\"\xa2\x03\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\"\xd2\x03\n" +
 	"\x06Opened\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x17\n" +
@@ -2420,11 +2560,14 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\blive_seq\x18\b \x01(\x04H\x01R\aliveSeq\x88\x01\x01\x12,\n" +
 	"\x0fsubscription_id\x18\t \x01(\tH\x02R\x0esubscriptionId\x88\x01\x01\x123\n" +
 	"\x13report_every_millis\x18\n" +
-	" \x01(\x04H\x03R\x11reportEveryMillis\x88\x01\x01B\r\n" +
+	" \x01(\x04H\x03R\x11reportEveryMillis\x88\x01\x01\x12 \n" +
+	"\tsince_seq\x18- \x01(\x04H\x04R\bsinceSeq\x88\x01\x01B\r\n" +
 	"\v_latest_seqB\v\n" +
 	"\t_live_seqB\x12\n" +
 	"\x10_subscription_idB\x16\n" +
-	"\x14_report_every_millis\"Q\n" +
+	"\x14_report_every_millisB\f\n" +
+	"\n" +
+	"_since_seq\"Q\n" +
 	"\x14ReportHandledRequest\x12'\n" +
 	"\x0fsubscription_id\x18\x01 \x01(\tR\x0esubscriptionId\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\"G\n" +
@@ -2540,7 +2683,7 @@ func file_chorale_v1_stream_proto_rawDescGZIP() []byte {
 }
 
 var file_chorale_v1_stream_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_chorale_v1_stream_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_chorale_v1_stream_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_chorale_v1_stream_proto_goTypes = []any{
 	(Outcome_Kind)(0),             // 0: chorale.v1.Outcome.Kind
 	(PublishError_Kind)(0),        // 1: chorale.v1.PublishError.Kind
@@ -2550,69 +2693,74 @@ var file_chorale_v1_stream_proto_goTypes = []any{
 	(*Outcome)(nil),               // 5: chorale.v1.Outcome
 	(*PublishError)(nil),          // 6: chorale.v1.PublishError
 	(*SubscribeRequest)(nil),      // 7: chorale.v1.SubscribeRequest
-	(*Slot)(nil),                  // 8: chorale.v1.Slot
-	(*SubscribeResponse)(nil),     // 9: chorale.v1.SubscribeResponse
-	(*DeletedTopic)(nil),          // 10: chorale.v1.DeletedTopic
-	(*TrimPoint)(nil),             // 11: chorale.v1.TrimPoint
-	(*Opened)(nil),                // 12: chorale.v1.Opened
-	(*ReportHandledRequest)(nil),  // 13: chorale.v1.ReportHandledRequest
-	(*ReportHandledResponse)(nil), // 14: chorale.v1.ReportHandledResponse
-	(*ExplainResponse)(nil),       // 15: chorale.v1.ExplainResponse
-	(*Amount)(nil),                // 16: chorale.v1.Amount
-	(*ExplainPart)(nil),           // 17: chorale.v1.ExplainPart
-	(*Store)(nil),                 // 18: chorale.v1.Store
-	(*ExplainTotal)(nil),          // 19: chorale.v1.ExplainTotal
-	(*TopicName)(nil),             // 20: chorale.v1.TopicName
-	(*ListTopicsRequest)(nil),     // 21: chorale.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),    // 22: chorale.v1.ListTopicsResponse
-	(*TopicStats)(nil),            // 23: chorale.v1.TopicStats
-	(*GetProducerRequest)(nil),    // 24: chorale.v1.GetProducerRequest
-	(*GetProducerResponse)(nil),   // 25: chorale.v1.GetProducerResponse
-	(*OpenProducerRequest)(nil),   // 26: chorale.v1.OpenProducerRequest
-	(*GetStatusRequest)(nil),      // 27: chorale.v1.GetStatusRequest
-	(*GetStatusResponse)(nil),     // 28: chorale.v1.GetStatusResponse
+	(*Moment)(nil),                // 8: chorale.v1.Moment
+	(*Slot)(nil),                  // 9: chorale.v1.Slot
+	(*SubscribeResponse)(nil),     // 10: chorale.v1.SubscribeResponse
+	(*DeletedTopic)(nil),          // 11: chorale.v1.DeletedTopic
+	(*TrimPoint)(nil),             // 12: chorale.v1.TrimPoint
+	(*Opened)(nil),                // 13: chorale.v1.Opened
+	(*ReportHandledRequest)(nil),  // 14: chorale.v1.ReportHandledRequest
+	(*ReportHandledResponse)(nil), // 15: chorale.v1.ReportHandledResponse
+	(*ExplainResponse)(nil),       // 16: chorale.v1.ExplainResponse
+	(*Amount)(nil),                // 17: chorale.v1.Amount
+	(*ExplainPart)(nil),           // 18: chorale.v1.ExplainPart
+	(*Store)(nil),                 // 19: chorale.v1.Store
+	(*ExplainTotal)(nil),          // 20: chorale.v1.ExplainTotal
+	(*TopicName)(nil),             // 21: chorale.v1.TopicName
+	(*ListTopicsRequest)(nil),     // 22: chorale.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),    // 23: chorale.v1.ListTopicsResponse
+	(*TopicStats)(nil),            // 24: chorale.v1.TopicStats
+	(*GetProducerRequest)(nil),    // 25: chorale.v1.GetProducerRequest
+	(*GetProducerResponse)(nil),   // 26: chorale.v1.GetProducerResponse
+	(*OpenProducerRequest)(nil),   // 27: chorale.v1.OpenProducerRequest
+	(*timestamppb.Timestamp)(nil), // 28: google.protobuf.Timestamp
+	(*GetStatusRequest)(nil),      // 29: chorale.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),     // 30: chorale.v1.GetStatusResponse
 }
 var file_chorale_v1_stream_proto_depIdxs = []int32{
 	5,  // 0: chorale.v1.PublishResponse.outcomes:type_name -> chorale.v1.Outcome
 	6,  // 1: chorale.v1.PublishResponse.error:type_name -> chorale.v1.PublishError
 	0,  // 2: chorale.v1.Outcome.kind:type_name -> chorale.v1.Outcome.Kind
 	1,  // 3: chorale.v1.PublishError.kind:type_name -> chorale.v1.PublishError.Kind
-	8,  // 4: chorale.v1.SubscribeRequest.slot:type_name -> chorale.v1.Slot
-	12, // 5: chorale.v1.SubscribeResponse.opened:type_name -> chorale.v1.Opened
-	20, // 6: chorale.v1.SubscribeResponse.topics:type_name -> chorale.v1.TopicName
-	11, // 7: chorale.v1.SubscribeResponse.trim_points:type_name -> chorale.v1.TrimPoint
-	10, // 8: chorale.v1.SubscribeResponse.deleted:type_name -> chorale.v1.DeletedTopic
-	12, // 9: chorale.v1.ExplainResponse.opened:type_name -> chorale.v1.Opened
-	17, // 10: chorale.v1.ExplainResponse.parts:type_name -> chorale.v1.ExplainPart
-	19, // 11: chorale.v1.ExplainResponse.total:type_name -> chorale.v1.ExplainTotal
-	2,  // 12: chorale.v1.ExplainPart.source:type_name -> chorale.v1.ExplainPart.Source
-	16, // 13: chorale.v1.ExplainPart.bytes:type_name -> chorale.v1.Amount
-	16, // 14: chorale.v1.ExplainPart.messages:type_name -> chorale.v1.Amount
-	18, // 15: chorale.v1.ExplainPart.stores:type_name -> chorale.v1.Store
-	16, // 16: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
-	16, // 17: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
-	23, // 18: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
-	3,  // 19: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
-	7,  // 20: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
-	13, // 21: chorale.v1.Stream.ReportHandled:input_type -> chorale.v1.ReportHandledRequest
-	7,  // 22: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
-	21, // 23: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
-	27, // 24: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
-	24, // 25: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
-	26, // 26: chorale.v1.Stream.OpenProducer:input_type -> chorale.v1.OpenProducerRequest
-	4,  // 27: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
-	9,  // 28: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
-	14, // 29: chorale.v1.Stream.ReportHandled:output_type -> chorale.v1.ReportHandledResponse
-	15, // 30: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
-	22, // 31: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
-	28, // 32: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
-	25, // 33: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
-	25, // 34: chorale.v1.Stream.OpenProducer:output_type -> chorale.v1.GetProducerResponse
-	27, // [27:35] is the sub-list for method output_type
-	19, // [19:27] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	9,  // 4: chorale.v1.SubscribeRequest.slot:type_name -> chorale.v1.Slot
+	8,  // 5: chorale.v1.SubscribeRequest.until:type_name -> chorale.v1.Moment
+	8,  // 6: chorale.v1.SubscribeRequest.since:type_name -> chorale.v1.Moment
+	28, // 7: chorale.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	13, // 8: chorale.v1.SubscribeResponse.opened:type_name -> chorale.v1.Opened
+	21, // 9: chorale.v1.SubscribeResponse.topics:type_name -> chorale.v1.TopicName
+	12, // 10: chorale.v1.SubscribeResponse.trim_points:type_name -> chorale.v1.TrimPoint
+	11, // 11: chorale.v1.SubscribeResponse.deleted:type_name -> chorale.v1.DeletedTopic
+	13, // 12: chorale.v1.ExplainResponse.opened:type_name -> chorale.v1.Opened
+	18, // 13: chorale.v1.ExplainResponse.parts:type_name -> chorale.v1.ExplainPart
+	20, // 14: chorale.v1.ExplainResponse.total:type_name -> chorale.v1.ExplainTotal
+	2,  // 15: chorale.v1.ExplainPart.source:type_name -> chorale.v1.ExplainPart.Source
+	17, // 16: chorale.v1.ExplainPart.bytes:type_name -> chorale.v1.Amount
+	17, // 17: chorale.v1.ExplainPart.messages:type_name -> chorale.v1.Amount
+	19, // 18: chorale.v1.ExplainPart.stores:type_name -> chorale.v1.Store
+	17, // 19: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
+	17, // 20: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
+	24, // 21: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
+	3,  // 22: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
+	7,  // 23: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
+	14, // 24: chorale.v1.Stream.ReportHandled:input_type -> chorale.v1.ReportHandledRequest
+	7,  // 25: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
+	22, // 26: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
+	29, // 27: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
+	25, // 28: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
+	27, // 29: chorale.v1.Stream.OpenProducer:input_type -> chorale.v1.OpenProducerRequest
+	4,  // 30: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
+	10, // 31: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
+	15, // 32: chorale.v1.Stream.ReportHandled:output_type -> chorale.v1.ReportHandledResponse
+	16, // 33: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
+	23, // 34: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
+	30, // 35: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
+	26, // 36: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
+	26, // 37: chorale.v1.Stream.OpenProducer:output_type -> chorale.v1.GetProducerResponse
+	30, // [30:38] is the sub-list for method output_type
+	22, // [22:30] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_stream_proto_init() }
@@ -2628,14 +2776,18 @@ func file_chorale_v1_stream_proto_init() {
 		(*SubscribeRequest_FromLatest)(nil),
 		(*SubscribeRequest_FromLast)(nil),
 	}
-	file_chorale_v1_stream_proto_msgTypes[9].OneofWrappers = []any{}
+	file_chorale_v1_stream_proto_msgTypes[5].OneofWrappers = []any{
+		(*Moment_Seq)(nil),
+		(*Moment_Time)(nil),
+	}
+	file_chorale_v1_stream_proto_msgTypes[10].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_stream_proto_rawDesc), len(file_chorale_v1_stream_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   24,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

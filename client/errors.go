@@ -171,7 +171,7 @@ func (e *nodeError) Unwrap() error { return e.kind }
 // full prefixes the error's text with its kind. Some kinds need no prefix.
 func (e *nodeError) full() error {
 	switch e.kind {
-	case ErrInvalid, ErrOutOfRange, ErrNoMessage, ErrThrottled, ErrNoGroup, ErrNoMirror, ErrClaimLost:
+	case ErrInvalid, ErrOutOfRange, ErrExpired, ErrNoMessage, ErrThrottled, ErrNoGroup, ErrNoMirror, ErrClaimLost:
 		return e
 	}
 	return fmt.Errorf("%w: %w", e.kind, e)
@@ -225,6 +225,9 @@ func (n *node) failure(err error) *nodeError {
 		e.kind, e.retry = ErrInvalid, false
 	case codes.OutOfRange:
 		e.kind, e.retry = ErrOutOfRange, false // don't retry: the leader has confirmed where the stream ends
+		if reason == api.ReasonExpired {
+			e.kind = ErrExpired
+		}
 	case codes.FailedPrecondition, codes.NotFound:
 		index, _ := strconv.Atoi(api.Detail(err, "index"))
 		seq, _ := strconv.ParseUint(api.Detail(err, "last_seq"), 10, 64)

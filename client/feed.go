@@ -92,7 +92,9 @@ func (f *feed) run(s *source) {
 			f.request.LatestSeq = 0
 		}
 		f.request.ReportLive = f.scanned < f.live // only so that the next node reports its position in time
-		if f.until != math.MaxUint64 {            // the next node must not choose a new end
+		if f.request.Until != nil {
+			f.request.Until = api.AtSeq(f.until)
+		} else if f.until != math.MaxUint64 { // the next node must not choose a new end
 			f.request.UntilTip, f.request.UntilSeq = false, f.until
 		}
 		if s, err = f.open(f.ctx); err != nil {
@@ -117,7 +119,10 @@ func (f *feed) relay(s *source) error {
 		}
 		f.waits.serve(s.node.address)
 		f.client.nodes.worked(s.node)
-		f.scanned, f.until = max(f.scanned, out.frame.ScannedSeq), max(f.until, out.frame.DeletedAsOf)
+		f.scanned = max(f.scanned, out.frame.ScannedSeq)
+		if f.request.Until == nil {
+			f.until = max(f.until, out.frame.DeletedAsOf)
+		}
 		f.request.Epoch, f.request.DeletionCount = out.frame.Epoch, out.frame.DeletionCount
 		for _, p := range out.frame.TrimPoints {
 			f.trimVersion = max(f.trimVersion, p.Version)

@@ -16,7 +16,7 @@ import (
 // message has expired, the topic is left out, and OnExpired isn't called.
 //
 // To know when you have the whole state, set OnLive or UntilTip. If retention deletes messages during the read, you may
-// get some messages that are newer than the snapshot first.
+// get some messages that are newer than the snapshot first. For the state at an earlier moment, set Until.
 func Latest() Start {
 	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_FromLatest{FromLatest: true}}}
 }
@@ -47,9 +47,14 @@ func (c *Client) latest(ctx context.Context, q *api.GetLatestRequest) (d Deliver
 	if err != nil {
 		return Delivery{}, false, err
 	}
-	d = Delivery{Seq: m.Seq, Prev: m.Prev, Time: m.Time.AsTime().Local(), Topic: m.Topic, Payload: m.Payload}
+	return deliveryOf(m), m.Stale, nil
+}
+
+// deliveryOf converts a message of the Messages service.
+func deliveryOf(m *api.Delivery) Delivery {
+	d := Delivery{Seq: m.Seq, Prev: m.Prev, Time: m.Time.AsTime().Local(), Topic: m.Topic, Payload: m.Payload}
 	for _, h := range m.Headers {
 		d.Headers = append(d.Headers, Header{Key: cmp.Or(h.Key, string(h.BinaryKey)), Value: h.Value})
 	}
-	return d, m.Stale, nil
+	return d
 }

@@ -101,6 +101,16 @@ type SubscribeOptions struct {
 	// If retention has deleted unread messages in the subtrees of the filters, the subscription may end at a later seq.
 	// The reason is that it must report every gap before it ends, and some gaps can be detected only from newer messages.
 	UntilTip bool
+	// Until ends the subscription exactly at a moment, and replaces UntilTip. If the stream hasn't reached a seq yet, the
+	// subscription waits for it. If retention has deleted messages shortly before the end, a gap can name a filter instead
+	// of a topic; see Expired.Forgotten.
+	//
+	// With Latest, the subscription delivers the state at that moment: each topic's last message at or before it. Each
+	// such message that is deleted is a gap, even if it was only replaced. A gap may be repeated after a failover.
+	//
+	// Subscribe returns ErrExpired if a time is before the oldest message of the stream. It does the same with First and
+	// Last, if all matching messages up to the moment are deleted. A position doesn't include the end.
+	Until Moment
 	// AllowStale lets a node that can't reach the leader deliver what it has, so that you can read while the cluster has
 	// no majority. The messages are correct and in order, but newer ones may be missing. UntilTip, Tip, Latest and Last
 	// then refer to the node's newest message. The subscription stays with such a node even if other nodes are up to date.
@@ -173,7 +183,7 @@ type Subscription struct {
 
 // Subscribe opens a subscription and returns when a node has accepted it. ctx limits only this wait. Use Close to
 // end the subscription. The errors are ErrInvalid, ErrOutOfRange, ErrOtherCluster, ErrDenied, *ViolationError,
-// ErrUnavailable if no node was reached within the ConnectTimeout, or the context's error.
+// ErrExpired, ErrUnavailable if no node was reached within the ConnectTimeout, or the context's error.
 func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscription, error) {
 	request, filters, err := o.request()
 	if err != nil {
@@ -201,12 +211,12 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	}
 	first := &source.first
 	f.live = first.Opened.GetLiveSeq()
-	if f.scanned = first.Opened.AfterSeq; o.UntilTip {
+	if f.scanned = first.Opened.AfterSeq; o.UntilTip || request.Until != nil {
 		f.until = first.Opened.UntilSeq
 	}
 	s := &Subscription{
 		feed: f, cancel: cancel, expired: o.OnExpired, replaced: o.OnReplaced, onLive: o.OnLive,
-		staleEnd: first.Stale && o.UntilTip,
+		staleEnd: first.Stale && (o.UntilTip || o.Until.dependsOnEnd()),
 	}
 	s.stale.Store(first.Stale)
 	s.verifier, s.position = verify.Open(request, o.From.position.whole(), filters, first, f.until)
@@ -258,7 +268,7 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 	request := &api.SubscribeRequest{
 		Filters: filters.Canonical(), Start: o.From.request.GetStart(), UntilTip: o.UntilTip, AllowStale: o.AllowStale,
 		MaxBatchBytes: uint32(o.BatchBytes), Compress: o.Compress, ReportLive: o.OnLive != nil, Slot: o.slot,
-		Name: o.Name, ReportHandled: true, Where: o.Where,
+		Name: o.Name, ReportHandled: true, Where: o.Where, Until: o.Until.at,
 	}
 	if !utf8.ValidString(o.Where) {
 		return nil, nil, fmt.Errorf("%w: the condition %.80q is not valid UTF-8", ErrInvalid, o.Where)
@@ -273,7 +283,7 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 }
 
 // Next returns the next message. If ctx ends first, Next returns the context's error, and you may call it again. If
-// UntilTip is set, Next returns io.EOF after the last message. Any other error ends the subscription:
+// UntilTip or Until is set, Next returns io.EOF after the last message. Any other error ends the subscription:
 // *ViolationError, ErrOutOfRange, ErrExpired, ErrOtherCluster, ErrInvalid, ErrDenied, ErrClosed.
 func (s *Subscription) Next(ctx context.Context) (Delivery, error) {
 	b, err := s.batch(ctx)

@@ -14,30 +14,37 @@ import (
 // Times ascend within a file or memtable. But if a clock was set back, time can jump backwards from one file or
 // memtable to the next. So the search starts with the newest messages.
 func (h *History) SeekTime(t int64) (after uint64, examined int64, err error) {
+	after, _, examined, err = h.SeekTimeBetween(t)
+	return after, examined, err
+}
+
+// SeekTimeBetween is like SeekTime, whose result it returns as low. The messages in (low, high] have been removed from
+// the files, and their times may be before t too.
+func (h *History) SeekTimeBetween(t int64) (low, high uint64, examined int64, err error) {
 	var q scan.Query
 	for {
 		end, v := h.visible()
 		if after, ok := v.seekMemtables(t, end); ok {
-			return after, q.BytesExamined, nil
+			return after, after, q.BytesExamined, nil
 		}
 		m, i := v.manifest, len(v.files)
 		for i > 0 && (v.inMemory(m.Files[i-1]) || m.Files[i-1].FirstTime >= t) {
 			i--
 		}
 		if i == 0 {
-			return m.Oldest() - 1, q.BytesExamined, nil
+			return m.Oldest() - 1, m.Oldest() - 1, q.BytesExamined, nil
 		}
 		f := m.Files[i-1]
 		if f.LastTime < t {
-			return f.Last, q.BytesExamined, nil
+			return f.Last, f.Last, q.BytesExamined, nil
 		}
 		x, err := v.readable(f, t)
 		if err != nil {
-			return 0, q.BytesExamined, err
+			return 0, 0, q.BytesExamined, err
 		}
-		after, err = h.scanner.SeekTime(&q, scan.Range{First: x.first, Last: x.last, Files: x.files}, t)
+		low, high, err = h.scanner.SeekTime(&q, scan.Range{First: x.first, Last: x.last, Files: x.files}, t)
 		if !errors.Is(err, files.ErrDropped) {
-			return after, q.BytesExamined, err
+			return low, high, q.BytesExamined, err
 		}
 	}
 }

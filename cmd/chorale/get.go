@@ -2,6 +2,8 @@ package main
 
 import (
 	"bufio"
+	"cmp"
+	"fmt"
 
 	"chorale/client"
 	"chorale/cmd/internal/cli"
@@ -10,46 +12,111 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const getLong = `Print the last message of a topic. The command sees every message that was acknowledged
-before it started. It exits with 1 if the topic has no messages, or if all of them have expired.
+const getLong = `Print the last message of a topic, or of each topic that matches the filters. The command sees
+every message that was acknowledged before it started. For one topic, it exits with 1 if the topic
+has no messages, or if all of them have expired.
+
+--at prints the state at an earlier moment: each topic's last message at or before it.
+
+` + momentHelp + `
+
+If that message has expired or was deleted, the command names the topic on stderr. It prints the
+other topics, and exits with 1 unless you pass --allow-gaps.
 
 With --stale, a node that can't reach the leader answers with what it has. The topic may then have
 a newer message, and the command says so on stderr.
 
-The output formats are those of chorale subscribe. For many topics at once, use
-chorale subscribe FILTER --from latest --until-tip.`
+The output formats are those of chorale subscribe.`
+
+const getExample = `  chorale get app/config --output raw
+  chorale get 'app/prices/**'
+  chorale get 'app/prices/**' --at '2026-01-31 09:00'
+  chorale get app/config --at -2h`
+
+type getCmd struct {
+	adminCmd
+	output    cli.Choice
+	at        cli.Moment
+	allowGaps bool
+}
 
 func newGetCmd() *cobra.Command {
-	var a adminCmd
-	output := cli.Choice{Value: formatText, Allowed: []string{formatText, formatJSON, formatRaw}}
-	cmd := a.command(&cobra.Command{
-		Use:     "get TOPIC",
-		Short:   "Print the last message of a topic",
+	g := getCmd{output: cli.Choice{Value: formatText, Allowed: []string{formatText, formatJSON, formatRaw}}}
+	cmd := g.command(&cobra.Command{
+		Use:     "get FILTER...",
+		Short:   "Print the last message of each topic, now or at an earlier moment",
 		Long:    getLong,
-		Example: "  chorale get app/config --output raw",
-		Args:    cobra.ExactArgs(1),
-	}, func(cmd *cobra.Command, c *client.Client, args []string) error {
-		if err := topic.Validate(args[0]); err != nil {
-			return cli.Usagef("%w. For a filter, use chorale subscribe --from latest --until-tip", err)
-		}
-		d, err := getMessage(cmd, c, args[0], a.Stale)
+		Example: getExample,
+		Args:    cli.Filters(1),
+	}, g.run)
+	cmd.Flags().VarP(&g.output, "output", "o", "output format")
+	cmd.Flags().Var(&g.at, "at", "print the state at SEQ, TIME or -AGE")
+	cmd.Flags().BoolVar(&g.allowGaps, "allow-gaps", false, "with --at, succeed even if some messages are no longer kept")
+	g.AddStaleFlag(cmd)
+	cmd.MarkFlagsMutuallyExclusive("json", "output")
+	cmd.ValidArgsFunction = cli.CompleteTopics(&g.Connection)
+	return cmd
+}
+
+func (g *getCmd) run(cmd *cobra.Command, c *client.Client, filters []string) error {
+	if g.json {
+		g.output.Value = formatJSON
+	}
+	if g.allowGaps && g.at.IsZero() {
+		return cli.Usagef("--allow-gaps only applies to an earlier moment: add --at")
+	}
+	out := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
+	oneTopic := len(filters) == 1 && topic.Validate(filters[0]) == nil
+	if oneTopic && g.at.IsZero() {
+		d, err := getMessage(cmd, c, filters[0], g.Stale)
 		if err != nil {
 			return err
 		}
-		if a.json {
-			output.Value = formatJSON
-		}
-		out := bufio.NewWriter(cmd.OutOrStdout())
-		if err := messagePrinter(output.Value)(out, d); err != nil {
-			return err
-		}
-		return out.Flush()
+		return cmp.Or(messagePrinter(g.output.Value)(out, d), out.Flush())
+	}
+	lost := lostValues{w: cmd.ErrOrStderr()}
+	printed, err := g.printState(cmd, c, filters, out, &lost)
+	switch err = cmp.Or(err, out.Flush()); {
+	case err != nil:
+		return err
+	case printed == 0 && lost.count == 0 && oneTopic:
+		return fmt.Errorf("topic %q had no message at %s", filters[0], &g.at)
+	case printed == 0 && lost.count == 0:
+		hintFilters(cmd.Context(), c, cmd.ErrOrStderr(), filters)
+	}
+	return lost.check(g.allowGaps)
+}
+
+// printState prints the last message of each matching topic, and returns how many it has printed.
+func (g *getCmd) printState(
+	cmd *cobra.Command, c *client.Client, filters []string, out *bufio.Writer, lost *lostValues,
+) (printed int, err error) {
+	s := subscribeCmd{timeout: subscribeTimeout}
+	sub, err := s.open(cmd.Context(), c, client.SubscribeOptions{
+		Filters: filters, From: client.Latest(), Until: g.at.Moment, UntilTip: g.at.IsZero(), AllowStale: g.Stale,
+		OnWait: cli.Waiting(cmd.ErrOrStderr()),
+		OnExpired: func(e client.Expired) {
+			if !g.at.IsZero() { // the current state doesn't include what has expired
+				lost.report(e)
+			}
+		},
 	})
-	cmd.Flags().VarP(&output, "output", "o", "output format")
-	a.AddStaleFlag(cmd)
-	cmd.MarkFlagsMutuallyExclusive("json", "output")
-	cmd.ValidArgsFunction = cli.CompleteTopics(&a.Connection)
-	return cmd
+	if err != nil {
+		return 0, err
+	}
+	defer sub.Close()
+	write := messagePrinter(g.output.Value)
+	for d, err := range sub.Messages(cmd.Context()) {
+		if err == nil {
+			err = write(out, d)
+		}
+		if err != nil {
+			return printed, err
+		}
+		printed++
+	}
+	printStale(cmd.ErrOrStderr(), false, sub.Stale())
+	return printed, nil
 }
 
 func getMessage(cmd *cobra.Command, c *client.Client, name string, allowStale bool) (client.Delivery, error) {

@@ -39,7 +39,7 @@ func run(args []string, in io.Reader, out, errs io.Writer) int {
 	context.AfterFunc(ctx, stop)
 
 	root := newRootCmd()
-	root.SetArgs(args)
+	root.SetArgs(protectAges(root, args))
 	root.SetIn(in)
 	root.SetOut(out)
 	root.SetErr(errs)
@@ -98,7 +98,7 @@ func newRootCmd() *cobra.Command {
 			newRestoreCmd(),
 		}},
 		{"Messages:", []*cobra.Command{
-			newPublishCmd(), newSubscribeCmd(), newGetCmd(), newGroupsCmd(),
+			newPublishCmd(), newSubscribeCmd(), newGetCmd(), newDiffCmd(), newGroupsCmd(),
 			newExportCmd(), newImportCmd(), newTopicsCmd(), newExplainCmd(),
 			newRetentionCmd(), newDeleteCmd(), newMirrorCmd(),
 		}},

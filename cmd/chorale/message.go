@@ -83,7 +83,9 @@ type jsonHeader struct {
 	ValueBase64 []byte  `json:"value_base64,omitempty"`
 }
 
-func printJSON(w *bufio.Writer, d client.Delivery) error {
+func printJSON(w *bufio.Writer, d client.Delivery) error { return printJSONLine(w, toJSONMessage(d)) }
+
+func toJSONMessage(d client.Delivery) jsonMessage {
 	m := jsonMessage{Seq: d.Seq, Prev: d.Prev, Time: d.Time.UTC().Format(time.RFC3339Nano), Topic: d.Topic}
 	m.Payload, m.PayloadBase64 = jsonBytes(d.Payload)
 	for _, h := range d.Headers {
@@ -92,9 +94,13 @@ func printJSON(w *bufio.Writer, d client.Delivery) error {
 		j.Value, j.ValueBase64 = jsonBytes(h.Value)
 		m.Headers = append(m.Headers, j)
 	}
+	return m
+}
+
+func printJSONLine(w *bufio.Writer, v any) error {
 	e := json.NewEncoder(w)
 	e.SetEscapeHTML(false)
-	return e.Encode(m)
+	return e.Encode(v)
 }
 
 func jsonBytes(b []byte) (text *string, other []byte) {

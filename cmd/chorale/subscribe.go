@@ -47,6 +47,11 @@ const subscribeLong = `Print the messages that match the filters, in order, and 
 
 --last N starts with the newest N matching messages instead, like tail.
 
+--until stops after a SEQ, or after the last message at or before a TIME or -AGE. With
+--from latest, the command prints the state at that moment, like chorale get --at.
+
+--backward prints the same messages newest first. Without --until, it begins at the newest one.
+
 ` + whereHelp + `
 
 --resume FILE continues where the last run stopped, so --from and --last only apply to the first
@@ -82,8 +87,13 @@ const subscribeExample = `  chorale subscribe 'app/orders/**' --from -2h
   chorale subscribe 'app/prices/**' --from latest
   chorale subscribe 'app/orders/**' --where 'json.total > 100' --until-tip
   chorale subscribe 'app/**' --last 10 --until-tip
+  chorale subscribe 'app/**' --from '2026-01-31 09:00' --until '2026-01-31 09:05'
+  chorale subscribe 'app/**' --backward --until -1h --limit 20
   chorale subscribe 'app/**' 'web/*/errors' --from first --until-tip --output json
   chorale subscribe 'app/**' --resume app.position --until-tip >> app.log`
+
+// subscribeTimeout is the default for --timeout.
+const subscribeTimeout = 15 * time.Second
 
 type subscribeCmd struct {
 	cli.Connection
@@ -93,6 +103,8 @@ type subscribeCmd struct {
 	name       string
 	last       uint64
 	untilTip   bool
+	until      cli.Moment
+	backward   bool
 	compress   bool
 	allowGaps  bool
 	reportLive bool
@@ -107,7 +119,7 @@ type subscribeCmd struct {
 func newSubscribeCmd() *cobra.Command {
 	s := subscribeCmd{
 		output:  cli.Choice{Value: formatText, Allowed: []string{formatText, formatJSON, formatRaw}},
-		timeout: 15 * time.Second,
+		timeout: subscribeTimeout,
 	}
 	cmd := &cobra.Command{
 		Use:     "subscribe FILTER...",
@@ -125,6 +137,8 @@ func newSubscribeCmd() *cobra.Command {
 	f.StringVar(&s.where, "where", "", "print only the messages for which this `condition` is true")
 	s.AddStaleFlag(cmd)
 	f.BoolVar(&s.untilTip, "until-tip", false, "stop at the current end of the stream")
+	f.Var(&s.until, "until", "stop at SEQ, TIME or -AGE")
+	f.BoolVar(&s.backward, "backward", false, "print the newest message first")
 	f.BoolVar(&s.allowGaps, "allow-gaps", false, "continue with a warning if messages have expired")
 	f.BoolVar(&s.reportLive, "report-live", false, "say when the subscription has caught up")
 	f.BoolVar(&s.compress, "compress", false, "ask the node to compress the messages, for slow links")
@@ -137,6 +151,10 @@ func newSubscribeCmd() *cobra.Command {
 	f.StringVar(&s.name, "name", "", "`name` of the subscription in the console")
 	cmd.MarkFlagsMutuallyExclusive("json", "output")
 	cmd.MarkFlagsMutuallyExclusive("from", "last")
+	cmd.MarkFlagsMutuallyExclusive("until", "until-tip")
+	for _, forwardOnly := range []string{"resume", "add-filter", "report-live", "name", "timeout"} {
+		cmd.MarkFlagsMutuallyExclusive("backward", forwardOnly)
+	}
 	cmd.ValidArgsFunction = cli.CompleteTopics(&s.Connection)
 	cli.CompleteFlag(cmd, "from", "first", "latest", "tip")
 	return cmd
@@ -156,6 +174,9 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	if cmd.Flags().Changed("last") {
 		s.from.Start = client.Last(s.last)
 	}
+	if s.backward {
+		return s.runBackward(cmd, c, filters)
+	}
 	if s.resume.path != "" {
 		unlock, err := s.resume.lock()
 		if err != nil {
@@ -167,12 +188,13 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 		}
 	}
 	errs, bar := cmd.ErrOrStderr(), &cli.Progress{}
+	ends := s.untilTip || !s.until.IsZero()
 	if s.untilTip && !cli.IsTerminal(cmd.OutOrStdout()) {
 		bar = cli.NewProgress(errs, 0, "seqs")
 	}
 	options := client.SubscribeOptions{
 		Filters: filters, From: s.from.Start, UntilTip: s.untilTip, AllowStale: s.Stale, Compress: s.compress,
-		AddFilters: s.added, Name: s.name, Where: s.where,
+		AddFilters: s.added, Name: s.name, Where: s.where, Until: s.until.Moment,
 		OnWait:     func(w client.Wait) { bar.Close(); cli.Waiting(errs)(w) },
 		OnReplaced: printExpired(errs),
 	}
@@ -194,17 +216,14 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	if hint.Stop() && printed == 0 && err == nil {
 		hintFilters(cmd.Context(), c, errs, filters)
 	}
-	if errors.Is(err, context.Canceled) && cmd.Context().Err() != nil && !s.untilTip {
+	if errors.Is(err, context.Canceled) && cmd.Context().Err() != nil && !ends {
 		// Ctrl-C is the normal end of a live subscription.
 		if cli.IsTerminal(errs) && s.resume.path == "" && sub.Position().LatestSeq == 0 {
 			fmt.Fprintf(errs, "\nto continue: --from %d\n", sub.Position().Seq+1)
 		}
 		return nil
 	}
-	if errors.Is(err, client.ErrExpired) {
-		return errors.New(strings.Replace(err.Error(), "set SubscribeOptions.OnExpired", "add --allow-gaps", 1))
-	}
-	return err
+	return adviseGaps(err)
 }
 
 // open starts the subscription. --timeout limits only this step. Its default doesn't limit the wait for a quota.

@@ -75,7 +75,7 @@ func (d *Deletions) With(filter string, topics []Deleted, end uint64) *Deletions
 			}
 		}
 	})
-	next.notices = Widen(slices.Concat(next.notices, noticesOf(next.count, filter, topics)))
+	next.notices = Widen(slices.Concat(next.notices, noticesOf(next.count, end, filter, topics)))
 	return &next
 }
 

@@ -27,20 +27,22 @@ type Notice struct {
 	Last   uint64 `json:"last,omitzero"`
 	// LastFirst is the highest First of the notices that were merged into this one, or 0.
 	LastFirst uint64 `json:"last_first,omitzero"`
+	// At is where the stream ended at the time of the deletion, or of the newest one if several were merged.
+	At uint64 `json:"at,omitzero"`
 }
 
 // BeginsAfter reports whether the notice, or one that was merged into it, has only messages after seq.
 func (n *Notice) BeginsAfter(seq uint64) bool { return max(n.First, n.LastFirst) > seq }
 
-func noticesOf(number uint64, filter string, topics []Deleted) (out []*Notice) {
+func noticesOf(number, at uint64, filter string, topics []Deleted) (out []*Notice) {
 	if len(topics) <= namedTopics {
 		for _, t := range topics {
 			// without the clone, the name would pin a page of the topic table
-			out = append(out, &Notice{Number: number, Filter: strings.Clone(t.Name), First: t.First, Last: t.Last})
+			out = append(out, &Notice{Number: number, Filter: strings.Clone(t.Name), First: t.First, Last: t.Last, At: at})
 		}
 		return out
 	}
-	all := &Notice{Number: number, Filter: filter, First: topics[0].First}
+	all := &Notice{Number: number, Filter: filter, First: topics[0].First, At: at}
 	for _, t := range topics {
 		all.First, all.Last = min(all.First, t.First), max(all.Last, t.Last)
 	}
@@ -92,6 +94,7 @@ func mergeOldest(list []*Notice, limit int) []*Notice {
 		all = Notice{
 			Number: max(all.Number, n.Number), Filter: enclose(all.Filter, n.Filter),
 			First: min(all.First, n.First), Last: n.Last, LastFirst: max(all.LastFirst, n.First, n.LastFirst),
+			At: max(all.At, n.At),
 		}
 	}
 	return append([]*Notice{&all}, rest...)

@@ -28,6 +28,9 @@ func (v *Verifier) reportDeletion(filter string, first, last uint64) {
 	}
 	at := max(v.scanned, v.after, first-1)
 	after := at
+	if v.onlyValues() {
+		at, after, last = v.scanned, max(v.start, first-1), min(last, v.until)
+	}
 	for _, s := range v.gaps.spans { // as in reportForgotten
 		if overlap(s.Filter, filter) {
 			after = min(after, s.From)

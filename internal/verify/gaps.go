@@ -13,11 +13,15 @@ import (
 
 // Expired says that messages of a topic were deleted before they could be delivered. The message with seq Last was
 // deleted. Other messages of the topic between After and Last may have been deleted too.
+//
+// A read of the state at a moment reports each topic whose last message as of that moment is deleted. That message may
+// have had a lower seq than Last.
 type Expired struct {
 	Topic       string
 	After, Last uint64
 	// Forgotten means that Topic is a filter. The cluster no longer knows the names of the affected topics. It only knows
-	// that matching messages in (After, Last] may have been deleted.
+	// that matching messages in (After, Last] may have been deleted. A read that ends at a moment reports such a gap too,
+	// if only later messages could show which topics were affected.
 	Forgotten bool
 	// Replaced means that the topic keeps only its last messages, and that newer ones have replaced these.
 	Replaced bool
@@ -31,6 +35,8 @@ func (e Expired) String() string {
 	switch {
 	case e.Deleted:
 		what = "may have been deleted with their topic"
+	case e.Forgotten && e.Replaced:
+		what = "may have been replaced by newer ones"
 	case e.Forgotten:
 		what = "may have expired"
 	case e.Replaced:
@@ -84,6 +90,8 @@ type gaps struct {
 	emptied    []*api.DeletedTopic   // held back by reportEmptied
 	found      []Gap                 // not yet returned by Verifier.Gaps
 	deletions  deletionCounts
+
+	reported, reportedBounds map[string]uint64 // how far reportOpenSpans has reported each filter
 }
 
 // before truncates spans at seq. A subscriber that stops in the middle of a frame needs this to save its position.
@@ -181,6 +189,9 @@ func (v *Verifier) reportGap(at uint64, t *topicState, last uint64) {
 func (v *Verifier) reportForgotten(filter string, last uint64) {
 	at := max(v.scanned, v.after)
 	after := at
+	if v.onlyValues() {
+		at, after, last = v.scanned, v.start, min(last, v.until)
+	}
 	for _, s := range v.gaps.spans {
 		if overlap(s.Filter, filter) {
 			after = min(after, s.From)
@@ -220,6 +231,10 @@ func (v *Verifier) reportEmptied(f *api.Frame) *Finding {
 			v.reportDeletion(d.Forgotten, d.FirstSeq, d.LastSeq)
 		case d.Forgotten != "":
 			v.reportForgotten(d.Forgotten, d.LastSeq)
+		case d.Value:
+			if bad := v.reportLostValue(d); bad != nil {
+				return bad
+			}
 		case d.LastSeq > f.ScannedSeq:
 			later = append(later, d)
 		case t == nil || !t.wanted || !v.mayBeDeleted(t, d.LastSeq):

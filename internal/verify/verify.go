@@ -23,6 +23,7 @@ type Verifier struct {
 	start      uint64 // where the subscription starts
 	after      uint64 // all messages after this seq are delivered; it differs from start only after OnlyLatest
 	until      uint64 // where it ends
+	exact      bool   // see EndExactly
 	live       uint64 // see Live
 	scanned    uint64
 	from       int64  // messages before this time are verified, but not delivered
@@ -63,6 +64,9 @@ func Open(
 	v.live = o.GetLiveSeq()
 	v.searches = q.Where != ""
 	v.OnlyLatest(p.Latest)
+	if q.Until != nil {
+		v.EndExactly(o.UntilSeq)
+	}
 	if p.NotBefore != 0 {
 		v.StartAt(p.NotBefore)
 	}
@@ -124,7 +128,9 @@ func found(seq uint64, format string, args ...any) *Finding {
 // Accept verifies a frame and returns the records to deliver, and their number. Records after the end of the
 // subscription are left out. Once Accept has returned a Finding, the verifier can't be used any more.
 func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding) {
-	v.until = max(v.until, f.DeletedAsOf) // read on to DeletedAsOf: any message up to it can reveal a gap
+	if !v.exact {
+		v.until = max(v.until, f.DeletedAsOf) // read on to DeletedAsOf: any message up to it can reveal a gap
+	}
 	if v.scanned < v.live {
 		v.live = max(v.live, f.DeletedAsOf)
 	}
@@ -175,6 +181,9 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 	scanned := min(f.ScannedSeq, v.until)
 	v.gaps.advance(v.filters.Canonical(), max(v.scanned, v.after), scanned, cmp.Or(f.DeletedAsOf, scanned))
 	after := v.scanned
+	if v.exact {
+		v.reportOpenSpans(after)
+	}
 	if v.scanned = scanned; v.strict {
 		records, count = v.stop(records, count, after)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"chorale/internal/message"
+	"chorale/segments"
 )
 
 // LastSeqs is an immutable list of each topic's last seq, taken at one point of the stream.
@@ -23,10 +24,9 @@ type latest struct {
 	values     *valueSet // of the matching topics; nil before the first read
 
 	// If a topic has messages after l.seq, l.last has the seq of a newer message, not of the topic's value. The cursor
-	// then finds the topic's first message after l.seq, whose Prev is the seq of the value.
-	changed int               // how many of these first messages are still to be found
-	ahead   *Cursor           // finds these messages; nil when it is done
-	earlier map[uint32]uint64 // seqs of the values found so far, by topic
+	// then searches the history for that value.
+	search  *segments.ValueSearch // nil when it is done
+	earlier map[uint32]uint64     // the results of the search, by topic
 }
 
 // OnlyLatest makes the cursor deliver each topic's value (its last message at or before seq), and then all
@@ -46,52 +46,81 @@ func (l *latest) valueOf(id uint32) uint64 {
 	return l.earlier[id]
 }
 
-// FindingValues reports whether the cursor is still searching for the seqs of the values. The search can read
-// far ahead of Position.
+// FindingValues reports whether the cursor is still searching for the seqs of the values. Position doesn't move
+// meanwhile.
 func (c *Cursor) FindingValues() bool {
-	return c.latest != nil && (c.latest.values == nil || c.latest.ahead != nil)
+	l := c.latest
+	return l != nil && (l.values == nil || l.search != nil || c.ledger != nil && len(c.ledger.queued) > 0)
 }
 
-// findValues does one step of the search for the seqs of the values. It uses buf as temporary memory.
-func (c *Cursor) findValues(ctx context.Context, buf []byte, limit int) error {
+// ValueBytes returns about how much memory the cursor takes for the values of single topics.
+func (c *Cursor) ValueBytes() (n int64) {
+	const mapEntry, id, value = 32, 4, 16
+	if c.latest != nil {
+		n += int64(len(c.latest.earlier)) * mapEntry
+	}
+	if g := c.ledger; g != nil {
+		n += int64(len(g.topics))*id + int64(len(g.due)+len(g.queued))*value
+	}
+	return n
+}
+
+// findValues does one step of the search for the seqs of the values.
+func (c *Cursor) findValues(ctx context.Context) error {
 	l := c.latest
-	if l.values == nil {
+	switch {
+	case l.values == nil:
 		c.markValues()
+	case l.search != nil:
+		if err := c.searchValues(ctx); err != nil {
+			return err
+		}
+	default:
+		c.ledger.dequeue()
 		return nil
 	}
-	before := l.ahead.examined
-	buf, _, err := l.ahead.Next(ctx, buf, limit)
-	c.examined += l.ahead.examined - before
-	for r := range message.Records(buf) {
-		// A topic that was created while the list of last seqs was taken can be missing from it. l.changed doesn't count it.
-		counted := r.Topic() < l.last.Topics && l.last.Of(r.Topic()) > l.seq
-		if prev := r.Prev(); counted && prev <= l.seq && r.Seq() <= l.ahead.end {
-			l.changed--
-			if prev > l.start {
-				l.earlier[r.Topic()] = prev
-				l.values.add(r.Topic(), prev)
-			}
-		}
+	if l.search == nil && c.ledger != nil {
+		c.openLedger()
 	}
-	// The search can't find a topic's value if the topic's first message after l.seq has expired. That does no harm,
-	// because the value is older and has expired too.
-	if l.changed == 0 || l.ahead.pos >= l.ahead.end {
-		l.ahead.Close()
-		l.ahead = nil
+	return nil
+}
+
+// searchValues continues latest.search, and adds its results to latest.values when it is done.
+func (c *Cursor) searchValues(ctx context.Context) error {
+	l := c.latest
+	if err := c.source.Tip.Wait(ctx, l.seq-1); err != nil { // the last seqs can be ahead of what readers see
+		return err
+	}
+	before := l.search.BytesExamined()
+	err := l.search.Continue()
+	c.examined += l.search.BytesExamined() - before
+	if l.search.Done() {
+		l.search = nil
+		for id, seq := range l.earlier {
+			l.values.add(id, seq)
+		}
 	}
 	return err
 }
 
-// markValues fills latest.values from the last seqs, and opens the cursor latest.ahead if any matching topic has
-// messages after latest.seq.
+// markValues fills latest.values from the last seqs. It begins latest.search if any matching topic has messages both
+// before and after latest.seq.
 func (c *Cursor) markValues() {
-	l, end := c.latest, uint64(0)
+	l, names, points := c.latest, c.sel.View(), c.source.trimPoints()
+	after := l.seq // no value that must be searched is at or before this seq
 	mark := func(id uint32) {
-		if seq := l.last.Of(id); seq > l.seq {
-			l.changed++
-			end = max(end, seq)
-		} else {
+		seq := l.last.Of(id)
+		if seq <= l.start || seq > l.seq && names.First(id) > l.seq {
+			return
+		}
+		if c.ledger != nil {
+			c.ledger.topics = append(c.ledger.topics, id)
+		}
+		if seq <= l.seq {
 			l.values.add(id, seq)
+		} else if oldest := points.OfID(names, id); oldest <= l.seq {
+			l.earlier[id] = 0
+			after = min(after, oldest-1)
 		}
 	}
 	if ids, ok := c.sel.View().FindFew(c.filters); ok {
@@ -111,9 +140,8 @@ func (c *Cursor) markValues() {
 		}
 		c.examined += int64(l.last.Topics) // so that read quotas limit this work
 	}
-	if l.changed > 0 {
-		l.ahead = NewCursor(c.source, c.filters, l.seq)
-		l.ahead.EndAt(end)
+	if len(l.earlier) > 0 {
+		l.search = c.source.History.NewValueSearch(c.sel, c.source.Owner, max(after, l.start), l.seq, l.earlier)
 	}
 }
 
@@ -159,9 +187,6 @@ func (c *Cursor) readLatest(dst []byte, limit int) (_ []byte, p message.Progress
 // leaveLatest ends the delivery of values, so that the cursor delivers all matching messages from now on. It also
 // discards the readers, because they were set up for values.
 func (c *Cursor) leaveLatest() {
-	if c.latest != nil && c.latest.ahead != nil {
-		c.latest.ahead.Close()
-	}
 	c.leaveHistory()
 	c.latest, c.tip = nil, nil
 }

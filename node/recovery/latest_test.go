@@ -17,7 +17,21 @@ func (w *world) subscribeLatest(f *topic.Filters, after, latest uint64) *subscri
 	s, last := w.subscribe(f, after), maps.Clone(w.last)
 	s.latest = latest
 	s.OnlyLatest(latest, recovery.LastSeqs{Topics: w.table.Len(), Of: func(id uint32) uint64 { return last[id] }})
+	s.ReportLostValues()
 	return s
+}
+
+// noteLost adds the cursor's lost values to s.lost. Each must be a value that is deleted.
+func (w *world) noteLost(s *subscriber) {
+	for _, v := range s.LostValues() {
+		i := slices.IndexFunc(w.all[:s.latest], func(r message.Record) bool {
+			return r.Topic() == v.Topic && !w.replaced(r, s.latest)
+		})
+		if i < 0 || !w.gone(w.risen, w.all[i]) || v.Seq > s.latest || !s.filters.Match(w.table.Name(v.Topic)) {
+			w.t.Fatalf("%+v is reported as lost at seq %d, but the value is seq %d", v, s.latest, i+1)
+		}
+		s.lost[v.Topic] = v.Seq
+	}
 }
 
 // replaced reports whether r's topic has a newer message at or before seq.

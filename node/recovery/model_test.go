@@ -74,8 +74,8 @@ func (w *world) source() recovery.Source {
 func (w *world) publish(names []string, payload func() int) {
 	w.time += int64(len(names) % 3)
 	for _, name := range names {
-		id, _ := w.table.Intern([]byte(name))
 		seq := uint64(len(w.all) + 1)
+		id, _ := w.table.InternAt([]byte(name), seq)
 		r := message.NewRecord(message.Draft{Payload: make([]byte, payload())}, id, seq, w.last[id], w.time)
 		w.first[id], w.last[id] = cmp.Or(w.first[id], seq), seq
 		w.all = append(w.all, r)
@@ -157,10 +157,12 @@ type subscriber struct {
 	told    []retention.TrimPoint
 	latest  uint64 // see Cursor.OnlyLatest
 	stalls  int    // successful reads that didn't advance pos
+	// lost has the results of LostValues, by topic.
+	lost map[uint32]uint64
 }
 
 func (w *world) subscribe(f *topic.Filters, after uint64) *subscriber {
-	return &subscriber{Cursor: recovery.NewCursor(w.source(), f, after), filters: f, pos: after}
+	return &subscriber{Cursor: recovery.NewCursor(w.source(), f, after), filters: f, pos: after, lost: map[uint32]uint64{}}
 }
 
 // next reads once and compares with the model: what is delivered is exactly what
@@ -171,8 +173,8 @@ func (w *world) next(ctx context.Context, s *subscriber, limit int) error {
 		w.t.Fatalf("scanned %d, cursor at %d, it was at %d of %d", p.Scanned, s.Position(), s.pos, len(w.all))
 	}
 	if err == nil && p.Scanned == s.pos {
-		// The search for values takes one read to start, and at most one for each later message.
-		if s.stalls++; s.pos >= s.latest || s.stalls > 1+len(w.all[s.latest:]) {
+		// The search for values takes one read to start, one to search, and one to report the lost ones.
+		if s.stalls++; s.pos >= s.latest || s.stalls > 3 {
 			w.t.Fatalf("no news and no progress at %d", s.pos)
 		}
 	}
@@ -181,6 +183,7 @@ func (w *world) next(ctx context.Context, s *subscriber, limit int) error {
 	}
 	count := 0
 	s.told = append(s.told, s.NewTrimPoints()...)
+	w.noteLost(s)
 	for _, want := range w.all[s.pos:p.Scanned] {
 		if !s.filters.Match(w.table.Name(want.Topic())) || w.replaced(want, s.latest) {
 			continue
@@ -189,6 +192,9 @@ func (w *world) next(ctx context.Context, s *subscriber, limit int) error {
 			if !w.gone(s.told, want) {
 				w.t.Fatalf("behind %d: %d of %q has gone, and the trimPoints told are %v",
 					s.pos, want.Seq(), w.table.Name(want.Topic()), s.told)
+			}
+			if want.Seq() <= s.latest && s.lost[want.Topic()] < want.Seq() {
+				w.t.Fatalf("the value %d of topic %d is deleted, but the lost ones are %v", want.Seq(), want.Topic(), s.lost)
 			}
 			continue
 		}
@@ -296,7 +302,8 @@ func runModel(rt *rapid.T) {
 		"subscribe to the latest": func(rt *rapid.T) {
 			f := drawFilters(rt)
 			since := rapid.Uint64Range(0, w.history.End()).Draw(rt, "messages since the first attempt")
-			subscribers = append(subscribers, w.subscribeLatest(f, 0, w.history.End()-since))
+			after := rapid.Uint64Range(0, w.history.End()-since).Draw(rt, "start of a diff")
+			subscribers = append(subscribers, w.subscribeLatest(f, after, w.history.End()-since))
 		},
 		"find the last": func(rt *rapid.T) { w.findLast(rt) },
 		"sort topics":   func(*rapid.T) { w.table.Sort(ctx) },

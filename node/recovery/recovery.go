@@ -53,6 +53,7 @@ type Cursor struct {
 	tip       *tip.Reader           // nil while the cursor reads files
 	end       uint64                // see EndAt
 	latest    *latest               // nil unless the cursor delivers values; see OnlyLatest
+	ledger    *ledger               // nil without ReportLostValues
 }
 
 // NewCursor returns a cursor that starts at seq after+1.
@@ -65,17 +66,26 @@ func NewCursor(s Source, f *topic.Filters, after uint64) *Cursor {
 // return without messages after it has scanned many that don't match. Once the cursor has caught up, Next waits until a
 // message arrives or ctx ends. dst and Progress are valid even if there is an error.
 func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
+	start := len(dst)
+	dst, p, err := c.next(ctx, dst, limit)
+	if c.ledger != nil {
+		c.ledger.settle(dst[start:], c.pos)
+	}
+	return dst, p, err
+}
+
+func (c *Cursor) next(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
 	if err := c.AwaitMemory(ctx); err != nil {
 		return dst, message.Progress{Scanned: c.pos}, err
 	}
 	for {
 		c.followTopics()
 		before, start := c.pos, len(dst)
+		if c.FindingValues() {
+			return dst, message.Progress{Scanned: c.pos}, c.findValues(ctx)
+		}
 		if c.skip() {
 			return dst, message.Progress{Scanned: c.pos}, nil
-		}
-		if c.FindingValues() {
-			return dst, message.Progress{Scanned: c.pos}, c.findValues(ctx, dst[start:], limit)
 		}
 		dst, p, err := c.read(dst, limit)
 		if c.pos > c.sel.View().End() { // the view has ended and topic IDs may have been reused, so read again
@@ -110,10 +120,7 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 // AwaitMemory blocks while other cursors have all the memory for reading files. Next returns early when that happens,
 // and waits at its next call. Call AwaitMemory first to wait with another deadline. The error is that of ctx.
 func (c *Cursor) AwaitMemory(ctx context.Context) error {
-	switch {
-	case c.latest != nil && c.latest.ahead != nil:
-		return c.latest.ahead.AwaitMemory(ctx)
-	case c.history != nil:
+	if c.history != nil {
 		return c.history.Wait(ctx)
 	}
 	return nil

@@ -10,6 +10,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
+	"chorale/internal/verify"
 	"chorale/membership/voters"
 	"chorale/node/budget"
 	"chorale/node/recovery/subscription"
@@ -127,6 +128,7 @@ func (s *core) toError(err error) error {
 		return e
 	}
 	var beyond *subscription.BeyondEndError
+	var expired *subscription.ExpiredError
 	var refused *voters.Refusal
 	var missing *segments.MissingError
 	var throttled *quota.Throttled
@@ -148,6 +150,9 @@ func (s *core) toError(err error) error {
 		return newError(Invalid, "INVALID", err.Error(), nil)
 	case errors.As(err, &beyond):
 		return newError(OutOfRange, "BEYOND_END", err.Error(), map[string]string{"end": strconv.FormatUint(beyond.End, 10)})
+	case errors.As(err, &expired):
+		gap := verify.Expired{Topic: "**", Last: expired.Oldest - 1, Forgotten: true}
+		return newError(OutOfRange, api.ReasonExpired, err.Error(), gapDetails(gap))
 	case errors.Is(err, subscription.ErrPositionLost):
 		return newError(OutOfRange, "POSITION_LOST", err.Error(), nil)
 	case errors.Is(err, subscription.ErrOtherCluster):

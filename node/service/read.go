@@ -16,6 +16,7 @@ import (
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/node/budget"
+	"chorale/node/recovery"
 	"chorale/node/replica"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -32,6 +33,9 @@ const (
 const maxPositionBytes = 64 << 10
 
 func (s *Session) read(ctx context.Context, q *api.ReadRequest, send func(*api.ReadResponse) error) error {
+	if q.Backward {
+		return s.readBackward(ctx, q, send)
+	}
 	return s.readInBatches(ctx, q, readBatchBytes, send)
 }
 
@@ -43,12 +47,22 @@ func (s *Session) readInBatches(
 		send = sparse.send
 		defer func() { err = cmp.Or(err, sparse.flush()) }()
 	}
+	r := reader{send: send}
+	return r.run(ctx, s, s.subscribe, q, bytes)
+}
+
+// subscribeFunc is Session.subscribe, or a variant of it.
+type subscribeFunc func(context.Context, *api.SubscribeRequest, func(*api.Frame) error) error
+
+// run reads forwards, in batches of the given size.
+func (r *reader) run(ctx context.Context, s *Session, subscribe subscribeFunc, q *api.ReadRequest, bytes int) error {
 	request := q.Subscription()
 	request.MaxBatchBytes = uint32(bytes)
-	r := reader{text: q.Text, send: send, call: budget.From(ctx)}
+	r.text, r.call, r.source = q.Text, budget.From(ctx), s.replica.Stream().Source()
 	defer func() { r.call.Release(r.held) }()
+	var err error
 	if start, ok := q.Start.(*api.ReadRequest_Position); ok {
-		if err := r.resume(request, start.Position); err != nil {
+		if err = r.resume(request, start.Position); err != nil {
 			return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 		}
 	}
@@ -56,7 +70,7 @@ func (s *Session) readInBatches(
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
 	var id string
-	return s.subscribe(ctx, request, func(f *api.Frame) error {
+	return subscribe(ctx, request, func(f *api.Frame) error {
 		if f.Opened != nil {
 			id = f.Opened.GetSubscriptionId()
 			return r.open(request, f, q.AllowGaps)
@@ -79,6 +93,10 @@ type reader struct {
 	awaitsLive bool // ReadResponse.live is wanted, and wasn't sent yet
 	call       *budget.Call
 	held       int64 // bytes of the verifier's topics that the call counts
+	source     recovery.Source
+	since      *uint64 // see api.Opened.SinceSeq
+	// keep, if not nil, gets the verified records, and the responses have no messages. It must copy the records.
+	keep func(records []byte, topics verify.Topics)
 }
 
 // resume makes q start at a position.
@@ -118,6 +136,7 @@ func (r *reader) open(q *api.SubscribeRequest, f *api.Frame, allowGaps bool) err
 	}
 	out := r.response(f)
 	out.Opened = f.Opened
+	r.since = f.Opened.SinceSeq
 	r.awaitsLive = q.ReportLive
 	out.Live = r.reachedLive()
 	return r.send(out)
@@ -172,16 +191,25 @@ func (r *reader) decode(f *api.Frame) error {
 		return err
 	}
 	if gap, ok := v.Stopped(); ok {
-		return newError(OutOfRange, api.ReasonExpired, gap.String()+"; to continue without them, set allow_gaps=true",
-			map[string]string{
-				"topic":     gap.Topic,
-				"after":     fmt.Sprint(gap.After),
-				"last":      fmt.Sprint(gap.Last),
-				"forgotten": fmt.Sprint(gap.Forgotten),
-				"deleted":   fmt.Sprint(gap.Deleted),
-			})
+		return expiredError(gap)
 	}
 	return nil
+}
+
+// expiredError returns the error of a read that has reached a gap.
+func expiredError(gap verify.Expired) error {
+	return newError(OutOfRange, api.ReasonExpired, gap.String()+"; to continue without them, set allow_gaps=true",
+		gapDetails(gap))
+}
+
+func gapDetails(gap verify.Expired) map[string]string {
+	return map[string]string{
+		"topic":     gap.Topic,
+		"after":     fmt.Sprint(gap.After),
+		"last":      fmt.Sprint(gap.Last),
+		"forgotten": fmt.Sprint(gap.Forgotten),
+		"deleted":   fmt.Sprint(gap.Deleted),
+	}
 }
 
 // advance sends gaps and records of a frame, and moves the position to seq.
@@ -227,11 +255,23 @@ func (r *reader) messages(records []byte) (out []*api.Delivery) {
 		return nil
 	}
 	r.position.NotBefore = 0 // the start time only selects the first message
-	topics, short := r.verifier.Topics(), r.position.Short()
-	for record := range message.Records(records) {
-		d := decodeRecord(record, topics.Name(record.Topic()), r.text)
+	if r.keep != nil {
+		r.keep(records, r.verifier.Topics())
+		return nil
+	}
+	out = decodeRecords(records, r.verifier.Topics(), r.text)
+	short := r.position.Short()
+	for _, d := range out {
 		d.Position = short.At(d.Seq).String()
-		out = append(out, d)
+		d.Appeared = r.since != nil && r.firstSeq(d) > *r.since
+	}
+	return out
+}
+
+// decodeRecords calls decodeRecord for each of the padded records.
+func decodeRecords(records []byte, topics verify.Topics, text bool) (out []*api.Delivery) {
+	for record := range message.Records(records) {
+		out = append(out, decodeRecord(record, topics.Name(record.Topic()), text))
 	}
 	return out
 }
@@ -262,6 +302,9 @@ func (s *Session) getLatest(ctx context.Context, q *api.GetLatestRequest) (*api.
 		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
 	ctx = withSingleAnswer(ctx)
+	if q.At != nil {
+		return s.getAt(ctx, q)
+	}
 	// An empty subscription checks the caller's rights, and waits until this node has all acknowledged messages.
 	empty := &api.SubscribeRequest{
 		Filters:    []string{q.Topic},

@@ -49,14 +49,27 @@ const (
 )
 
 func (s *Session) subscribe(ctx context.Context, q *api.SubscribeRequest, send func(*api.Frame) error) error {
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := s.whileAlive(ctx)
 	defer cancel()
-	defer context.AfterFunc(s.life, cancel)()
 	allowed, err := s.admitRead(ctx, q.Filters)
 	if err != nil {
 		return err
 	}
 	defer allowed.release()
+	return s.subscribeAllowed(ctx, q, allowed, send)
+}
+
+// whileAlive returns a context that also ends when the node shuts down.
+func (s *Session) whileAlive(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(s.life, cancel)
+	return ctx, func() { stop(); cancel() }
+}
+
+// subscribeAllowed is subscribe, for a read that has been admitted.
+func (s *Session) subscribeAllowed(
+	ctx context.Context, q *api.SubscribeRequest, allowed *allowance, send func(*api.Frame) error,
+) (err error) {
 	d := delivery{
 		session: s, allowed: allowed, out: send, limit: batchBytes(q.MaxBatchBytes), stallMillis: q.StallAfterMillis,
 	}
@@ -65,6 +78,7 @@ func (s *Session) subscribe(ctx context.Context, q *api.SubscribeRequest, send f
 		return err
 	}
 	defer d.search.close(d.call)
+	defer func() { d.call.Release(d.held) }()
 	sub, err := s.openSubscription(ctx, q, allowed,
 		segments.Owner{Yield: func() { d.slot.yield() }, Queued: d.queued.Load})
 	if err != nil {
@@ -82,6 +96,9 @@ func (s *Session) subscribe(ctx context.Context, q *api.SubscribeRequest, send f
 	d.noteSent(sub.After)
 	if q.WantsLatest() {
 		opened.LatestSeq = &sub.Latest
+	}
+	if q.Since != nil {
+		opened.SinceSeq = &sub.Since
 	}
 	if q.ReportLive {
 		opened.LiveSeq = new(sub.Live)
@@ -134,6 +151,9 @@ func (s *Session) openSubscription(
 		Slot:        verify.SlotOf(q),
 		UntilTip:    q.UntilTip,
 		Until:       q.UntilSeq,
+		End:         momentOf(q.Until),
+		Since:       momentOf(q.Since),
+		Now:         s.replica.Clock().Time(),
 		Latest:      q.LatestSeq,
 		FindLive:    q.ReportLive,
 		AllowStale:  q.AllowStale,
@@ -185,6 +205,7 @@ type delivery struct {
 	allowed *allowance
 	out     func(*api.Frame) error
 	call    *budget.Call
+	held    int64 // bytes of the latest values that the call counts
 	limit   int
 	// recovering is true while the metrics count the subscription as catching up.
 	recovering bool
@@ -213,6 +234,9 @@ type delivery struct {
 func (d *delivery) run(ctx context.Context) error {
 	for {
 		d.call.Unreserve() // the last read may have found nothing to send
+		if err := d.holdValues(); err != nil {
+			return err
+		}
 		// Decide this before waiting: a live subscription falls behind while it sleeps through messages of other topics.
 		recovering := catchingUp(d.position(), d.end(), d.full) || d.sub.FindingValues()
 		d.setRecovering(recovering)
@@ -423,7 +447,7 @@ func (d *delivery) addTopics(frame *api.Frame) error {
 		if err := d.addName(frame, &room, t.Topic, nameHeadBytes); err != nil {
 			return err
 		}
-		frame.Deleted = append(frame.Deleted, &api.DeletedTopic{TopicId: t.Topic, LastSeq: t.Last})
+		frame.Deleted = append(frame.Deleted, &api.DeletedTopic{TopicId: t.Topic, LastSeq: t.Last, Value: t.Value})
 	}
 	d.deleted, d.forgotten = nil, nil
 	d.prefetchNames(frame.RecordBytes())

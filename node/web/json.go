@@ -32,7 +32,8 @@ func strictDecoder(b []byte) *json.Decoder {
 	return d
 }
 
-// delivery has the same fields as the output of "chorale subscribe --output json", plus Event, Stale and Position.
+// delivery has the same fields as the output of "chorale subscribe --output json", plus Event, Stale, Position and
+// Appeared.
 type delivery struct {
 	Event         string    `json:"event,omitempty"`
 	Seq           uint64    `json:"seq"`
@@ -44,6 +45,7 @@ type delivery struct {
 	PayloadBase64 []byte    `json:"payload_base64,omitempty"`
 	Stale         bool      `json:"stale,omitempty"`
 	Position      string    `json:"position,omitempty"`
+	Appeared      bool      `json:"appeared,omitempty"`
 }
 
 type header struct {
@@ -63,6 +65,7 @@ func toDelivery(event string, m *api.Delivery) *delivery {
 	}
 	d := &delivery{
 		event, m.Seq, m.Prev, m.Time.AsTime(), m.Topic, nil, unless(m.Payload, &m.Text), m.Payload, m.Stale, m.Position,
+		m.Appeared,
 	}
 	for _, h := range m.Headers {
 		d.Headers = append(d.Headers, header{h.Key, h.BinaryKey, unless(h.Value, &h.Text), h.Value})

@@ -21,7 +21,11 @@ func (x *exchange) latest() error {
 	if err != nil {
 		return err
 	}
-	m, err := unary(x, service.GetLatest, &api.GetLatestRequest{Topic: x.name, Text: true, AllowStale: stale})
+	at, err := x.moment("at")
+	if err != nil {
+		return err
+	}
+	m, err := unary(x, service.GetLatest, &api.GetLatestRequest{Topic: x.name, Text: true, AllowStale: stale, At: at})
 	if err != nil {
 		return err
 	}

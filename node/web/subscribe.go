@@ -42,7 +42,7 @@ func (x *exchange) subscribe() error {
 	if err != nil {
 		return err
 	}
-	f := &feed{x: x, sse: strings.Contains(x.r.Header.Get("Accept"), sseType)}
+	f := &feed{x: x, sse: strings.Contains(x.r.Header.Get("Accept"), sseType), backward: q.Backward}
 	f.id = x.lastEventID()
 	f.padded = x.query.Has("padding") || x.query.Has("evs_preamble")
 	if f.limit, err = x.number("limit", 1, unlimited); err != nil {
@@ -62,12 +62,18 @@ func (x *exchange) subscribe() error {
 	if p, err := verify.ParsePosition(q.GetPosition()); err == nil && len(q.Filters) == 0 {
 		q.Filters = p.Filters // an event's ID replaces the position, but doesn't have the filters
 	}
-	if seq, err := strconv.ParseUint(f.id, 10, 63); err == nil { // a program may choose its start this way
+	if seq, err := strconv.ParseUint(f.id, 10, 63); err == nil && q.Backward {
+		q.Until = api.AtSeq(seq)
+	} else if err == nil { // a program may choose its start this way
 		q.Start = &api.ReadRequest_AfterSeq{AfterSeq: seq}
 		q.Epoch = 0
 	} else if f.id != "" {
-		if _, err := verify.ParsePosition(f.id); err != nil {
+		p, err := verify.ParsePosition(f.id)
+		if err != nil {
 			return invalid("Last-Event-ID: %v", err)
+		}
+		if q.GetFromLatest() && q.Until != nil { // an age would give another moment now
+			q.Until = api.AtSeq(max(p.Latest, p.Seq))
 		}
 		q.Start = &api.ReadRequest_Position{Position: f.id}
 	}
@@ -114,8 +120,8 @@ func (x *exchange) readRequest() (q *api.ReadRequest, err error) {
 		Filters: x.query["filter"], ClusterId: x.query.Get("cluster"), UntilTip: x.query.Get("until") == "tip", Text: true,
 		AddFilters: x.query["add_filter"], Name: x.query.Get("name"), Where: x.query.Get("where"),
 	}
-	if q.UntilSeq, err = x.number("until", 1, unlimited); err != nil && !q.UntilTip {
-		return nil, invalid("until = %.40q: want tip or a seq from 1", x.query.Get("until"))
+	if err := x.setEnd(q); err != nil {
+		return nil, err
 	}
 	if q.AllowStale, err = x.flag("stale"); err != nil {
 		return nil, err
@@ -168,8 +174,7 @@ func (x *exchange) readRequest() (q *api.ReadRequest, err error) {
 
 func setStart(q *api.ReadRequest, from string, now time.Time) error {
 	seq, seqErr := parseNumber("from", from, 1, unlimited)
-	// URL decoding turns the + of a time zone into a space
-	at, timeErr := time.Parse(time.RFC3339, strings.Replace(from, " ", "+", 1))
+	at, timeErr := parseTime(from)
 	switch age := parseDuration(from); {
 	case from == "first":
 	case from == "tip":
@@ -200,11 +205,13 @@ func parseDuration(text string) time.Duration {
 
 // feed writes a subscription as NDJSON or as server-sent events.
 type feed struct {
-	x      *exchange
-	sse    bool
-	padded bool          // the events begin with a long comment
-	limit  uint64        // end after this many messages, if not 0
-	wait   time.Duration // end after this long without a message, if not 0
+	x   *exchange
+	sse bool
+	// backward is api.ReadRequest.Backward. The ID of an event is then the seq at which the read would continue.
+	backward bool
+	padded   bool          // the events begin with a long comment
+	limit    uint64        // end after this many messages, if not 0
+	wait     time.Duration // end after this long without a message, if not 0
 	// gzip is nil unless the response is compressed.
 	gzip *compression.Stream
 
@@ -232,12 +239,12 @@ type progress struct {
 // take writes a response, and reports whether the subscription continues.
 func (f *feed) take(r *api.ReadResponse) bool {
 	if r.Opened != nil {
-		f.seq, f.id = r.ScannedSeq, r.Position
+		f.moveTo(r.ScannedSeq, r.Position)
 		opened := api.Object(r.Opened)
 		if r.Stale {
 			opened["stale"] = true
 		}
-		opened["epoch"], opened["position"] = r.Epoch, f.id
+		opened["epoch"], opened["position"] = r.Epoch, r.Position
 		f.addObject("opened", opened)
 	} else if r.Epoch != f.epoch {
 		f.addObject("epoch", map[string]any{"epoch": r.Epoch})
@@ -250,16 +257,20 @@ func (f *feed) take(r *api.ReadResponse) bool {
 	for _, m := range r.Messages {
 		gaps = f.addGaps(gaps, m.Seq)
 		f.count++
-		f.seq, f.id = m.Seq, m.Position
+		if f.backward {
+			f.moveTo(m.Seq-1, "")
+		} else {
+			f.moveTo(m.Seq, m.Position)
+		}
 		f.add("message", toDelivery("message", m))
 		if f.count == f.limit {
 			return false
 		}
 	}
 	f.addGaps(gaps, math.MaxUint64)
-	if len(f.buffer) == 0 || r.ScannedSeq > f.seq {
-		f.seq, f.id = r.ScannedSeq, r.Position
-		f.add("progress", progress{"progress", f.seq, &r.TipSeq, r.Stale, f.id, r.Throttled})
+	if len(f.buffer) == 0 || r.ScannedSeq > f.seq || f.backward && r.ScannedSeq < f.seq {
+		f.moveTo(r.ScannedSeq, r.Position)
+		f.add("progress", progress{"progress", f.seq, &r.TipSeq, r.Stale, r.Position, r.Throttled})
 	}
 	if r.Live {
 		f.add("live", progress{Event: "live", Seq: f.seq, Stale: r.Stale, Position: f.id})
@@ -271,6 +282,14 @@ func (f *feed) take(r *api.ReadResponse) bool {
 		return !f.broken
 	}
 	return !f.broken && (f.wait == 0 || f.seq < f.tip || r.Throttled != "" || time.Since(f.active) < f.wait)
+}
+
+// moveTo sets the position. A backward read has only its seq.
+func (f *feed) moveTo(seq uint64, position string) {
+	f.seq, f.id = seq, position
+	if f.backward {
+		f.id = strconv.FormatUint(seq, 10)
+	}
 }
 
 // addGaps adds the gaps that come before the message with this seq, and returns the others.
@@ -291,6 +310,9 @@ func (f *feed) finish(err error) error {
 	}
 	if err == nil {
 		end := progress{Event: "end", Seq: f.seq, Position: f.id}
+		if f.backward {
+			end.Position = ""
+		}
 		f.id = endID
 		f.add("end", end)
 		f.flush(true)

@@ -103,6 +103,27 @@ func decodeBlock(buf, b []byte, size int, keepRecord func(id uint32, seq uint64)
 	return joinRecords(records, heads, bodies, keepRecord)
 }
 
+// eachHead passes the topic, the seq and the previous seq of each record in a block to the callback.
+func eachHead(b []byte, take func(id uint32, seq, prev uint64)) error {
+	var n [2]uint64
+	b, ok := takeUvarints(b, n[:])
+	if !ok || n[1] > uint64(len(b)) {
+		return errBlockSizes
+	}
+	var seq uint64
+	for heads := b[n[1]:]; len(heads) > 0; {
+		var f [5]uint64
+		rest, ok := takeUvarints(heads, f[:])
+		if !ok || len(rest) < sumsBytes {
+			return errBlockSizes
+		}
+		seq += f[2]
+		take(uint32(f[1]), seq, seq-f[3])
+		heads = rest[sumsBytes:]
+	}
+	return nil
+}
+
 // joinRecords combines each head with its body and writes the padded records to buf, which must have the size of all
 // records. It returns the part of buf that the kept records fill.
 func joinRecords(buf, heads, bodies []byte, keep func(id uint32, seq uint64) bool) ([]byte, error) {

@@ -212,6 +212,15 @@ func (f *File) Decompress(buf []byte, b Block, stored []byte) ([]byte, error) {
 	return f.DecompressOnly(buf, b, stored, nil)
 }
 
+// EachHead passes the topic, the seq and the previous seq of each record in a block to the callback, in order. It is
+// much faster than Decompress, because heads aren't compressed.
+func (f *File) EachHead(b Block, stored []byte, take func(id uint32, seq, prev uint64)) error {
+	if err := eachHead(stored, take); err != nil {
+		return f.Damage(b.Off, err)
+	}
+	return nil
+}
+
 // DecompressOnly is like Decompress, but leaves out the records for which keep returns false. A nil function keeps all
 // records.
 func (f *File) DecompressOnly(

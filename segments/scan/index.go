@@ -101,23 +101,33 @@ func (c *Scan) eachTopic(p *part, use func(*format.Topic) error) error {
 		if i%pagesAhead == 0 {
 			c.prefetchTopics(p, pages[i:min(i+pagesAhead, len(pages))])
 		}
-		at := p.dir.TopicPages[page].Part
-		b, err := index(c, p, at, func() ([]byte, int64, error) {
-			b, err := p.file.ReadPart(p.handle, at)
-			return b, at.Bytes, err
-		})
-		if err != nil {
+		if err := c.eachTopicIn(p, page, &topics, use); err != nil {
 			return err
 		}
-		if topics, err = p.file.DecodeTopics(topics[:0], p.dir, page, b); err != nil {
-			return c.reportDamage(p.file, err)
-		}
-		all := c.q.filters.CoversAll(topics[0].Name, topics[len(topics)-1].Name)
-		for k := range topics {
-			if all || c.q.filters.Match(topics[k].Name) {
-				if err := use(&topics[k]); err != nil {
-					return err
-				}
+	}
+	return nil
+}
+
+// eachTopicIn is like eachTopic, for one page. It decodes the page into *buffer.
+func (c *Scan) eachTopicIn(p *part, page int, buffer *[]format.Topic, use func(*format.Topic) error) error {
+	at := p.dir.TopicPages[page].Part
+	b, err := index(c, p, at, func() ([]byte, int64, error) {
+		b, err := p.file.ReadPart(p.handle, at)
+		return b, at.Bytes, err
+	})
+	if err != nil {
+		return err
+	}
+	topics, err := p.file.DecodeTopics((*buffer)[:0], p.dir, page, b)
+	if err != nil {
+		return c.reportDamage(p.file, err)
+	}
+	*buffer = topics
+	all := c.q.filters.CoversAll(topics[0].Name, topics[len(topics)-1].Name)
+	for k := range topics {
+		if all || c.q.filters.Match(topics[k].Name) {
+			if err := use(&topics[k]); err != nil {
+				return err
 			}
 		}
 	}

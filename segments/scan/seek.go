@@ -8,12 +8,13 @@ import (
 )
 
 // SeekTime finds the first message whose time is t or later, and returns its seq minus 1. The range must contain such a
-// message. SeekTime returns the same errors as Open and Load. It ignores the selection of q, and uses q just to count
+// message. If the messages around that time are deleted, their times are unknown, and the result lies between low and
+// high. SeekTime returns the same errors as Open and Load. It ignores the selection of q, and uses q just to count
 // the bytes read.
-func (s *Scanner) SeekTime(q *Query, r Range, t int64) (uint64, error) {
+func (s *Scanner) SeekTime(q *Query, r Range, t int64) (low, high uint64, err error) {
 	c, err := s.hold(q, r, r.First-1)
 	if err != nil {
-		return 0, err
+		return 0, 0, err
 	}
 	defer c.Close()
 	seek := timeSeek{t: t, first: r.First, before: r.First - 1, at: r.Last}
@@ -26,7 +27,7 @@ func (s *Scanner) SeekTime(q *Query, r Range, t int64) (uint64, error) {
 	}
 	for len(c.pages) > 0 {
 		if err := c.readPages(len(c.blocks)); err != nil {
-			return 0, err
+			return 0, 0, err
 		}
 	}
 	mixed := slices.DeleteFunc(c.blocks, func(e extent) bool {
@@ -42,10 +43,10 @@ func (s *Scanner) SeekTime(q *Query, r Range, t int64) (uint64, error) {
 			continue
 		}
 		if err := c.reportDamage(e.part.file, seek.read(c, e)); err != nil {
-			return 0, err
+			return 0, 0, err
 		}
 	}
-	return seek.before, nil // any seqs between the two are deleted, and their times are unknown
+	return seek.before, max(seek.before, seek.at-1), nil
 }
 
 // timeSeek finds the first message with time t or later.

@@ -19,7 +19,7 @@ from . import _http, _settings
 from ._http import Response
 from ._io import BadCertificate, Broken, Connection, Scope, Steps, TLSConnection, sleep
 from ._settings import Node, Options
-from ._types import Delivery, TopicStats, decode_delivery
+from ._types import Delivery, Moment, TopicStats, decode_delivery, encode_moment
 
 _IDLE_SECONDS = 30  # nodes close idle connections after a minute
 _QUOTA_SECONDS = 5  # the longest pause for a quota; an administrator may raise it in the meantime
@@ -202,9 +202,10 @@ class Cluster:
         _, response = yield from self.call(Request(target, body))
         return dict(json.loads(b"".join(response.lines)))
 
-    def latest(self, topic: str) -> Steps[Delivery | None]:
+    def latest(self, topic: str, at: Moment | None) -> Steps[Delivery | None]:
+        query = "" if at is None else "?" + urlencode({"at": encode_moment("at", at)})
         try:
-            return decode_delivery((yield from self.ask("latest/" + escape(topic))))
+            return decode_delivery((yield from self.ask("latest/" + escape(topic) + query)))
         except errors.RefusedError as e:
             if e.code == "NO_MESSAGE":
                 return None

@@ -125,6 +125,7 @@ _BY_CODE: dict[str, type[Error]] = {
     "PRODUCER_UNKNOWN": ProducerError,
     "NO_GROUP": NoGroupError,
     "OTHER_CLUSTER": OtherClusterError,
+    "EXPIRED": ExpiredError,
     "BEYOND_END": OutOfRangeError,
     "POSITION_LOST": OutOfRangeError,
 }
@@ -144,6 +145,10 @@ def from_json(status: int, body: dict[str, Any]) -> Error:
     error.code = body["code"]
     if isinstance(error, ConditionError):
         error.index, error.last_seq = body["index"], body.get("last_seq", 0)
+    if isinstance(error, ExpiredError):
+        from ._types import decode_gap  # that module imports this one
+
+        error.gap = decode_gap({"after": 0} | body)
     if isinstance(error, QuotaError):
         error.retry_after = body.get("retry_after", 0.0)
     return error

@@ -16,10 +16,20 @@ from ._handled import Reporter
 from ._http import Response
 from ._io import Broken, Scope, Step, Steps, Wait, sleep
 from ._settings import Node
-from ._types import Delivery, Expired, Position, Start, decode_delivery, decode_gap
+from ._types import (
+    Delivery,
+    Expired,
+    Moment,
+    Position,
+    Start,
+    decode_delivery,
+    decode_gap,
+    encode_moment,
+)
 
 OnExpired = Callable[[Expired], object]
 OnLive = Callable[[], object]
+Query = list[tuple[str, str]]
 
 _NO_WAIT = Wait(0)  # lets other tasks run
 
@@ -32,6 +42,9 @@ class SubscribeOptions:
     name: str = ""
     add_filters: Sequence[str] = ()
     until_tip: bool = False
+    until: Moment | None = None
+    since: Moment | None = None  # see Client.diff
+    backward: bool = False
     on_expired: OnExpired | None = None
     on_replaced: OnExpired | None = None
     on_live: OnLive | None = None
@@ -46,7 +59,7 @@ class Event:
 
     seq: int
     position: str
-    until: int  # where a subscription with until_tip ends
+    until: int  # where a subscription ends, if it has an end
     stale: bool
     gaps: tuple[Expired, ...] = ()  # they come before the message
     message: Delivery | None = None
@@ -66,7 +79,11 @@ class Source:
     def __init__(
         self, cluster: Cluster, filters: tuple[str, ...], options: SubscribeOptions
     ) -> None:
-        self.cluster, self.filters, self.until_tip = cluster, filters, options.until_tip
+        self.cluster, self.filters = cluster, filters
+        self._exact = options.until is not None or options.since is not None or options.backward
+        self._ends = options.until_tip or self._exact
+        self._until = "tip" if options.until is None else encode_moment("until", options.until)
+        self._since = "" if options.since is None else encode_moment("since", options.since)
         self.cluster_id, self.scope = "", Scope()
         self._name, self._added = options.name, tuple(options.add_filters)
         self._flags = {
@@ -74,6 +91,8 @@ class Source:
             "report_live": options.on_live is not None,
             "stale": options.allow_stale,
             "compress": options.compress,
+            "backward": options.backward,
+            "report_handled": not options.backward,
         }
         self._slot, self._where = options.slot, options.where
         self._stale_end = False  # a node without a leader has chosen the end
@@ -84,28 +103,49 @@ class Source:
 
     def open(self, start: Start) -> Steps[tuple[Event, Steps[None]]]:
         """Return the first event, and the steps that append the following ones."""
-        node, response = yield from self._connect(start._parameter, "tip", math.inf)
+        node, response = yield from self._connect([start._parameter], self._until, math.inf)
         opened = json.loads(response.lines.popleft())
         self.cluster_id, self.filters = opened["cluster_id"], tuple(opened["filters"])
         self._added, self.reporter = (), Reporter(self.cluster, node, opened)
         stale = opened.get("stale", False)
-        self._stale_end = stale and self.until_tip
-        first = Event(opened["after_seq"], opened["position"], opened["until_seq"], stale)
+        self._stale_end = stale and self._ends
+        self._since = str(opened.get("since_seq", ""))
+        first = self._first(start, opened, stale)
         return first, self.follow(first, (node, response))
 
-    def _connect(
-        self, start: tuple[str, str], until: str, patience: float
-    ) -> Steps[tuple[Node, Response]]:
-        query = [("filter", f) for f in self.filters] + [start, *self._slot]
+    def _first(self, start: Start, opened: dict[str, Any], stale: bool) -> Event:
+        return Event(opened["after_seq"], opened["position"], opened["until_seq"], stale)
+
+    def _reached(self, seq: int, until: int) -> bool:
+        """Whether a position is the end."""
+        return self._ends and seq >= until
+
+    def _resume(self, tail: Event, until: int) -> tuple[Query, str]:
+        """Return the start and the end of the request that continues after an event."""
+        return [("position", tail.position)], str(until)
+
+    def _advance(self, e: dict[str, Any], old: int) -> int:
+        """Return the position after an event, given the one before it."""
+        kind = e["event"]
+        seq: int = e["after_seq" if kind == "opened" else "seq"]
+        if seq < old + (kind == "message") or kind == "opened" and seq != old:
+            raise errors.ViolationError(f"{kind} has seq {seq}, but the position is {old}")
+        return seq
+
+    def _connect(self, start: Query, until: str, patience: float) -> Steps[tuple[Node, Response]]:
+        query = [("filter", f) for f in self.filters] + [*start, *self._slot]
         query += [(name, "true") for name, wanted in self._flags.items() if wanted]
         query += [("add_filter", f) for f in self._added]
         if self._where:
             query.append(("where", self._where))
         if self._name:
             query.append(("name", self._name))
-        if self.until_tip:
+        if self._ends:
             query.append(("until", until))
-        query.append(("report_handled", "true"))
+        if self._ends and not self._exact and until != "tip":
+            query.append(("extend", "true"))
+        if self._since:
+            query.append(("since", self._since))
         request = Request("messages?" + urlencode(query, errors="surrogatepass"), stream=self.scope)
         if self._flags["compress"]:
             request.headers["Accept-Encoding"] = "gzip"
@@ -116,7 +156,7 @@ class Source:
         gaps: list[Expired] = []
         until = tail.until
         while not (self.closed or tail.last):
-            if not stream and self.until_tip and tail.seq >= until:
+            if not stream and self._reached(tail.seq, until):
                 return
             if not stream:
                 stream, gaps = (yield from self._reconnect(tail, until)), []
@@ -134,7 +174,7 @@ class Source:
                         raise _error(e)
                     elif e["event"] == "expired":
                         gaps.append(decode_gap(e))
-                    elif e["event"] == "trimmed":
+                    elif e["event"] == "trimmed" and not self._exact:
                         until = max(until, e["until"])  # only then are all gaps known
                     elif e["event"] in ("opened", "message", "progress", "live", "end"):
                         if e["event"] == "message":
@@ -159,7 +199,7 @@ class Source:
             self._flags["report_live"] = False
         while not self.closed:
             try:
-                return (yield from self._connect(("position", tail.position), str(until), 0))
+                return (yield from self._connect(*self._resume(tail, until), 0))
             except errors.ClosedError:
                 break
             except (errors.UnavailableError, errors.QuotaError) as e:
@@ -171,19 +211,39 @@ class Source:
         return None
 
     def _event(self, e: dict[str, Any], old: Event, until: int, gaps: tuple[Expired, ...]) -> Event:
-        kind = e["event"]
-        seq = e["after_seq" if kind == "opened" else "seq"]
-        if seq < old.seq + (kind == "message") or kind == "opened" and seq != old.seq:
-            raise errors.ViolationError(f"{kind} has seq {seq}, but the position is {old.seq}")
-        if kind == "end" and not (self.until_tip and seq >= until):
+        kind, seq = e["event"], self._advance(e, old.seq)
+        if kind == "end" and not self._reached(seq, until):
             raise errors.ViolationError(f"the node ended the subscription early, at seq {seq}")
-        event = Event(seq, e["position"], until, old.stale, gaps, last=kind == "end")
+        event = Event(seq, e.get("position", ""), until, old.stale, gaps, last=kind == "end")
         event.live = old.live or kind == "live"
         if kind == "message":
             event.message = decode_delivery(e)
         elif kind != "end":
             event.stale = self._stale_end or e.get("stale", False)
         return event
+
+
+class BackwardSource(Source):
+    """Reads the newest message first. All messages after the seq of an event were delivered."""
+
+    def _first(self, start: Start, opened: dict[str, Any], stale: bool) -> Event:
+        self._start = [("cluster", self.cluster_id), ("epoch", str(opened["epoch"]))]
+        if start._parameter != ("from", "first"):  # a time or a count could mean another seq later
+            self._start.append(("after", str(opened["after_seq"])))
+        return Event(opened["until_seq"], "", opened["after_seq"], stale)
+
+    def _reached(self, seq: int, until: int) -> bool:
+        return seq <= until
+
+    def _resume(self, tail: Event, until: int) -> tuple[Query, str]:
+        return self._start, str(tail.seq)
+
+    def _advance(self, e: dict[str, Any], old: int) -> int:
+        kind = e["event"]
+        seq: int = e["until_seq" if kind == "opened" else "seq"]
+        if seq > old or kind == "opened" and seq != old:
+            raise errors.ViolationError(f"{kind} has seq {seq}, but the position is {old}")
+        return seq - 1 if kind == "message" else seq
 
 
 def parse_event(line: bytearray) -> dict[str, Any]:
@@ -230,6 +290,8 @@ class Subscription:
     def position(self) -> Position:
         """Where a new subscription continues after the last message that this one returned."""
         source, event = self._source, self._current
+        if not event.position:
+            raise errors.InvalidError("a backward read has no position: continue with until=seq")
         return Position(source.cluster_id, event.seq, source.filters, event.position)
 
     @property
@@ -302,5 +364,6 @@ def open_subscription(
     for name in "on_expired", "on_replaced", "on_live":
         if inspect.iscoroutinefunction(getattr(options, name)):
             raise errors.InvalidError(f"{name} is an async function: pass a plain function")
-    source = Source(cluster, filters or start._filters, options)
+    kind = BackwardSource if options.backward else Source
+    source = kind(cluster, filters or start._filters, options)
     return source, *(yield from source.open(start))

@@ -15,7 +15,17 @@ from ._io import Lookup, Step, Steps
 from ._member import ConsumerOptions
 from ._settings import Options
 from ._subscribe import Event, OnExpired, OnLive
-from ._types import Ack, Delivery, Message, Start, TopicStats, encode_messages, first
+from ._types import (
+    Ack,
+    Delivery,
+    Message,
+    Moment,
+    Start,
+    TopicStats,
+    encode_messages,
+    first,
+    latest,
+)
 
 T = TypeVar("T")
 
@@ -160,6 +170,7 @@ class Client:
         name: str = "",
         add_filters: Sequence[str] = (),
         until_tip: bool = False,
+        until: Moment | None = None,
         on_expired: OnExpired | None = None,
         on_replaced: OnExpired | None = None,
         on_live: OnLive | None = None,
@@ -178,6 +189,10 @@ class Client:
         position, so their earlier messages aren't delivered.
 
         `until_tip` ends the iteration after all messages that were acknowledged before the call.
+
+        `until` ends it exactly at a seq or a datetime instead. With `start=latest()`, you get the
+        state at that moment: each topic's last message at or before it. Each such message that is
+        deleted is a gap.
 
         `on_expired` is a plain function. It's called for each gap that retention has left in a
         topic. Without it, the iteration raises ExpiredError at the first gap.
@@ -198,6 +213,7 @@ class Client:
             name=name,
             add_filters=add_filters,
             until_tip=until_tip,
+            until=until,
             on_expired=on_expired,
             on_replaced=on_replaced,
             on_live=on_live,
@@ -207,9 +223,55 @@ class Client:
         steps = _subscribe.open_subscription(self._cluster, filters, start, options)
         return Subscription(*self._call(steps), options)
 
-    def latest(self, topic: str) -> Delivery | None:
-        """Return the last message of a topic, or None if it has none or all have expired."""
-        return self._call(self._cluster.latest(topic))
+    def backward(
+        self,
+        *filters: str,
+        start: Start = first(),
+        until: Moment | None = None,
+        on_expired: OnExpired | None = None,
+        on_replaced: OnExpired | None = None,
+        allow_stale: bool = False,
+        compress: bool = False,
+    ) -> Subscription:
+        """Iterate over the messages that `subscribe` would deliver, but newest first.
+
+        The iteration begins at `until`, or at the end of the stream, and ends at `start`. That
+        can't be `latest` or `resume`. The result has no `position`.
+        """
+        options = _subscribe.SubscribeOptions(
+            backward=True,
+            until=until,
+            on_expired=on_expired,
+            on_replaced=on_replaced,
+            allow_stale=allow_stale,
+            compress=compress,
+        )
+        steps = _subscribe.open_subscription(self._cluster, filters, start, options)
+        return Subscription(*self._call(steps), options)
+
+    def diff(
+        self,
+        *filters: str,
+        since: Moment,
+        until: Moment | None = None,
+        on_expired: OnExpired | None = None,
+    ) -> Subscription:
+        """Iterate over the topics that appeared or changed between two seqs or datetimes.
+
+        You get the last message of each as of `until`, which is now by default. See
+        `Delivery.appeared`. If such a message is deleted, that is a gap; see `subscribe`.
+        """
+        options = _subscribe.SubscribeOptions(since=since, until=until, on_expired=on_expired)
+        steps = _subscribe.open_subscription(self._cluster, filters, latest(), options)
+        return Subscription(*self._call(steps), options)
+
+    def latest(self, topic: str, *, at: Moment | None = None) -> Delivery | None:
+        """Return the last message of a topic, or None if it has none or all have expired.
+
+        With `at`, return the last message at or before that seq or datetime, or None if there was
+        none. Raise ExpiredError if that message is deleted.
+        """
+        return self._call(self._cluster.latest(topic, at))
 
     def last_number(self, producer: str) -> int:
         """Return the last number that a producer has used, or 0."""

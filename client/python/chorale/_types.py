@@ -60,7 +60,10 @@ class Ack:
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """A stored message. `prev` is the seq of the topic's previous message, or 0."""
+    """A stored message. `prev` is the seq of the topic's previous message, or 0.
+
+    `appeared` is only set by `Client.diff`: the topic had no message at the earlier moment.
+    """
 
     seq: int
     prev: int
@@ -68,6 +71,7 @@ class Delivery:
     topic: str
     headers: tuple[Header, ...]
     payload: bytes
+    appeared: bool = field(default=False, kw_only=True, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,6 +214,22 @@ def resume(position: Position | str) -> Start:
     return Start(("position", position._text), () if has_filters else position.filters)
 
 
+Moment = int | datetime
+"""A point of the stream: after a seq, or after the last message at or before a time.
+
+A time without a zone is local time. Nodes compare whole microseconds, so the `time` of a message
+includes that message.
+"""
+
+
+def encode_moment(name: str, moment: Moment) -> str:
+    if isinstance(moment, datetime):
+        return moment.astimezone(UTC).isoformat()
+    if not isinstance(moment, int) or isinstance(moment, bool) or moment < 0:
+        raise InvalidError(f"{name} is {moment!r}: pass a seq or a datetime")
+    return str(moment)
+
+
 def encode_messages(messages: Iterable[Message]) -> list[bytes]:
     """Return a line of JSON for each message."""
     lines: list[bytes] = []
@@ -253,7 +273,8 @@ def decode_delivery(m: dict[str, Any]) -> Delivery:
         for h in m.get("headers", ())
     )
     time = datetime.fromisoformat(m["time"])
-    return Delivery(m["seq"], m["prev"], time, m["topic"], headers, _bytes(m, "payload"))
+    payload, appeared = _bytes(m, "payload"), "appeared" in m
+    return Delivery(m["seq"], m["prev"], time, m["topic"], headers, payload, appeared=appeared)
 
 
 def decode_gap(e: dict[str, Any]) -> Expired:

@@ -190,6 +190,33 @@ class ClusterTest(unittest.TestCase):
         while list(self.client.subscribe("brief/**", start=start, until_tip=True, on_expired=gaps.append)):
             threading.Event().wait(0.1)
         self.assertEqual(gaps, [chorale.Expired("brief/a", 0, ack.seq)])
+        with self.assertRaises(chorale.ExpiredError) as raised:
+            self.client.latest("brief/a", at=ack.seq)
+        self.assertEqual(raised.exception.gap, gaps[0])
+        self.assertRaises(chorale.ExpiredError, list, self.client.diff("brief/**", since=0))
+        self.assertRaises(chorale.ExpiredError, list, self.client.backward("brief/**", start=start))
+
+    def test_history(self):
+        c, p = self.client, self.client.publisher()
+        for name in "abac":
+            p.publish(Message(f"past/{name}"))
+        a1, b, a2, new = everything = list(c.subscribe("past/**", until_tip=True))
+        for moment in b.seq, b.time:  # the time lacks its nanoseconds
+            self.assertEqual(list(c.subscribe("past/**", until=moment)), [a1, b])
+            self.assertEqual(list(c.backward("past/**", until=moment)), [b, a1])
+            self.assertEqual(c.latest("past/a", at=moment), a1)
+            self.assertIsNone(c.latest("past/c", at=moment))
+            changes = [(m, m.appeared) for m in c.diff("past/**", since=moment)]
+            self.assertEqual(changes, [(a2, False), (new, True)])
+        self.assertEqual(list(c.subscribe("past/**", start=chorale.latest(), until=a2.time)), [b, a2])
+        self.assertEqual(list(c.subscribe("past/**", until=0)), [])
+        self.assertRaises(chorale.InvalidError, c.subscribe, "past/**", until=1.5)
+
+        async def backward():
+            async with dial(chorale.aio) as client:
+                return [m async for m in await client.backward("past/**")]
+
+        self.assertEqual(asyncio.run(backward()), everything[::-1])
 
     def test_delete(self):
         p, gaps = self.client.publisher(), []

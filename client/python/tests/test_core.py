@@ -110,7 +110,19 @@ class SubscriptionTest(unittest.TestCase):
         s = self.read(stream(message(1), message(9))[:-9], stream(message(9), after=1))
         self.assertEqual([m.seq for m in s], [1, 9])
         self.assertEqual(len(set(self.script.sent("Host"))), 2)
-        self.assertIn("position=p1&until=9", self.script.requests[1])
+        self.assertRegex(self.script.requests[1], "position=p1&.*until=9&extend=true")
+
+    def test_backward_continues_on_another_node(self):
+        def part(until, *events):
+            opened = dict(event="opened", cluster_id="c", filters=["**"], epoch=7, position="")
+            return answer(opened | dict(after_seq=2, until_seq=until), *events, complete=False)
+
+        nine, four = (message(seq) | dict(position="") for seq in (9, 4))
+        script = Script(self, [part(9, nine), part(8, four, dict(event="end", seq=2))])
+        self.assertEqual([m.seq for m in script.client.backward("**", start=chorale.last(2))], [9, 4])
+        self.assertRegex(script.requests[1], "cluster=c&epoch=7&after=2&backward=true&until=8 ")
+        script = Script(self, [part(9, nine, nine), part(8, nine)])
+        self.assertRaises(chorale.ViolationError, list, script.client.backward("**"))
 
     def test_proxy_hides_a_broken_stream(self):
         cut = stream(message(1)) + b'2\r\n{"\r\n0\r\n\r\n'

@@ -18,6 +18,7 @@ import (
 type Deleted struct {
 	Topic uint32
 	Last  uint64
+	Value bool // see api.DeletedTopic.Value
 }
 
 // Forgotten describes all forgotten topics that match a filter. The cluster forgets a topic, and frees its ID, after
@@ -121,9 +122,9 @@ func (t *topicSnapshot) emptiedAmong(ids iter.Seq[uint32], p *retention.TrimPoin
 			continue
 		}
 		if shared := max(p.Of(names.Name(id)), names.First(id)); last < max(shared, own) {
-			list = append(list, Deleted{id, last})
+			list = append(list, Deleted{Topic: id, Last: last})
 		} else if own > shared {
-			list = append(list, Deleted{id, own - 1})
+			list = append(list, Deleted{Topic: id, Last: own - 1})
 		}
 	}
 	slices.SortFunc(list, func(a, b Deleted) int { return cmp.Compare(a.Last, b.Last) })
@@ -182,7 +183,7 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 	if snapshot == nil {
 		snapshot = s.stream.topicsAt(p)
 	}
-	if s.bounded && snapshot.seq >= s.Until {
+	if s.bounded && !s.exact && snapshot.seq >= s.Until {
 		s.Until = snapshot.seq
 		s.atEnd = snapshot
 	}

@@ -33,10 +33,12 @@ func (st *Stream) latestOf(
 	}
 	// Cache the snapshot for noteDeleted first. A snapshot taken later could have a higher seq, which would extend the
 	// read.
-	st.topicsAt(st.trimPoints())
+	if q.End == nil {
+		st.topicsAt(st.trimPoints())
+	}
 	last, seq := st.lastSeqs(filters)
 	seq = cmp.Or(q.Latest, seq)
-	if q.Until > 0 && q.Until < seq {
+	if (q.Until > 0 || q.End != nil) && q.Until < seq {
 		return 0, recovery.LastSeqs{}, fmt.Errorf("%w: until_seq %d is too low: "+
 			"the latest values end at seq %d, so use until_tip", failure.ErrInvalid, q.Until, seq)
 	}

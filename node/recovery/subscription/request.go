@@ -3,6 +3,7 @@ package subscription
 import (
 	"errors"
 	"fmt"
+	"time"
 
 	"chorale/internal/topic"
 	"chorale/raftfsm"
@@ -26,6 +27,10 @@ type Request struct {
 	// FromLatest starts with the last message of each topic. To resume, set After and Latest instead; see api.Opened.
 	FromLatest bool
 	Latest     uint64
+	// End, if not nil, is an end that deletions don't move. It replaces UntilTip. With FromLatest, the subscription
+	// delivers the state at that moment, without the topics that haven't changed after Since. Now is the cluster's time.
+	End, Since *Moment
+	Now        time.Time
 	// FindLive asks for Subscription.Live.
 	FindLive bool
 	// Last, if not 0, starts with this many of the newest matching messages.
@@ -56,9 +61,14 @@ var ErrPositionLost = errors.New("the cluster has lost messages before this posi
 type BeyondEndError struct {
 	After, End uint64
 	latest     bool // if true, the field After holds Request.Latest instead of the start position
+	moment     bool // if true, it holds the seq of a Moment
 }
 
 func (e *BeyondEndError) Error() string {
+	if e.moment {
+		return fmt.Sprintf("seq %d is beyond the end of the stream: the newest message is %d, "+
+			"so choose that or an earlier one", e.After, e.End)
+	}
 	if e.latest {
 		return fmt.Sprintf("latest_seq %d is beyond the end of the stream: the newest message is %d, "+
 			"so start again with from_latest", e.After, e.End)

@@ -68,8 +68,8 @@ func (st *Stream) lifetimes(f *topic.Filters, limit int) (topics []recovery.Life
 }
 
 // Subscribe starts a subscription on this node. Errors wrap failure.ErrInvalid, failure.ErrUnavailable, ErrOtherCluster
-// or ErrPositionLost, or are a *BeyondEndError. A start before the oldest message is not an error: TrimPoints and
-// Deleted say what is missing.
+// or ErrPositionLost, or are a *BeyondEndError or an *ExpiredError. A start before the oldest message is not an error:
+// TrimPoints and Deleted say what is missing.
 func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, error) {
 	filters, err := topic.ParseFilters(q.Filters...)
 	if err = cmp.Or(err, q.Slot.Check()); err != nil {
@@ -84,12 +84,20 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	}
 	var end uint64
 	var stale bool
-	if q.FromTip || q.FromLatest || q.UntilTip || q.Last > 0 || q.FindLive {
+	if q.FromTip || q.FromLatest || q.UntilTip || q.Last > 0 || q.FindLive ||
+		q.End.needsEnd() || q.Since.needsEnd() {
 		if end, stale, err = st.endOf(ctx, q); err != nil {
 			return nil, err
 		}
 	}
+	q, since, err := st.resolveMoments(ctx, q, end)
+	if err != nil {
+		return nil, err
+	}
 	oldest := max(st.trimPoints().Oldest(filters.Canonical()), 1)
+	if err := checkKept(q, oldest); err != nil {
+		return nil, err
+	}
 	after, err := st.startOf(ctx, q, filters, oldest, end)
 	if err != nil {
 		return nil, err
@@ -117,12 +125,19 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	if s.bounded {
 		s.Until = max(cmp.Or(q.Until, max(end, latest)), after)
 	}
+	if q.End != nil {
+		s.Until, s.bounded, s.exact = max(q.Until, after), true, true
+		s.Since, s.diff = since, q.Since != nil
+	}
 	if q.FindLive {
 		s.Live = end
 	}
 	s.source = st.sourceFor(q.Owner)
 	s.cursor = recovery.NewCursor(s.source, filters, after)
 	s.cursor.OnlyLatest(latest, lastSeqs)
+	if s.onlyValues() {
+		s.cursor.ReportLostValues()
+	}
 	return s, nil
 }
 

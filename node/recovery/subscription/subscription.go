@@ -13,17 +13,20 @@ import (
 // Subscription reads the messages of one subscriber. Only one goroutine may use it.
 type Subscription struct {
 	// See api.Opened for the meaning of these fields. Until is 0 if the request has no end. The method Next can
-	// increase Until.
+	// increase Until, unless it comes from Request.End.
 	After, Until, Oldest, Latest uint64
 	Filters                      []string
 	// Live is api.Opened.LiveSeq, or 0 if the request didn't ask for it. Next can increase it, like Until.
 	Live uint64
+	// Since is the seq of Request.Since, or 0.
+	Since uint64
 	// Stale is true if the subscription needed to know where the stream ends, and the leader didn't confirm that
 	// position.
 	Stale bool
 
 	stream  *Stream
 	bounded bool // the subscription ends at Until
+	exact   bool // Until never changes
 	filters *topic.Filters
 	source  recovery.Source
 	cursor  *recovery.Cursor
@@ -38,6 +41,9 @@ type Subscription struct {
 	forgotten    []Forgotten           // what the method Forgotten returns next
 	forgottenFor *retention.TrimPoints // the points that noteForgotten has handled
 	notices      notices
+	// diff is true if the request has Since. valueDeletions counts the deletions that noteDeletedValues has handled.
+	diff           bool
+	valueDeletions uint64
 }
 
 // Wait blocks until Next has something to return. It lets a subscriber wait without holding a buffer. Messages that
@@ -58,6 +64,9 @@ func (s *Subscription) Wait(ctx context.Context) error {
 
 func (s *Subscription) ended() bool { return s.bounded && s.cursor.Position() >= s.Until }
 
+// onlyValues reports whether the subscription delivers the state at its end, and nothing else.
+func (s *Subscription) onlyValues() bool { return s.exact && s.Latest == s.Until }
+
 // Next appends padded records to dst, like recovery.Cursor.Next. It returns io.EOF once it has reached s.Until. It can
 // also fail with the error of ctx, segments.ErrNotHere or segments.ErrCorrupt.
 func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
@@ -68,8 +77,12 @@ func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) ([]byte,
 	before, done := s.cursor.Position(), s.cursor.Done()
 	s.cursor.EndAt(s.Until)
 	dst, p, err := s.cursor.Next(ctx, dst, limit)
-	s.noteDeleted(before, p.Scanned)
-	s.noteDeletions(done, p.Scanned)
+	if s.onlyValues() {
+		s.noteLostValues()
+	} else {
+		s.noteDeleted(before, p.Scanned)
+		s.noteDeletions(done, p.Scanned)
+	}
 	if s.bounded && p.Scanned > s.Until {
 		dst, p.Count = cutAfter(dst, start, s.Until)
 		p.Scanned = s.Until
@@ -112,8 +125,11 @@ func (s *Subscription) Epoch(position uint64) uint64 {
 	return s.stream.state.Epochs().Of(max(position, s.Latest))
 }
 
-// FindingValues reports whether Next may read far ahead of Position; see recovery.Cursor.FindingValues.
+// FindingValues reports whether Next may read much without moving Position; see recovery.Cursor.FindingValues.
 func (s *Subscription) FindingValues() bool { return s.cursor.FindingValues() }
+
+// ValueBytes returns how much memory the latest values take; see recovery.Cursor.ValueBytes.
+func (s *Subscription) ValueBytes() int64 { return s.cursor.ValueBytes() }
 
 // BytesExamined returns how much the subscription has read so far; see recovery.Cursor.BytesExamined.
 func (s *Subscription) BytesExamined() int64 { return s.cursor.BytesExamined() }

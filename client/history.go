@@ -1,0 +1,273 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"chorale/api"
+	"chorale/internal/topic"
+
+	"google.golang.org/grpc"
+)
+
+// Moment is a point of the stream. The zero value means that no moment is given.
+type Moment struct{ at *api.Moment }
+
+// AtSeq is the moment after the message with this seq. 0 is the beginning of the stream.
+func AtSeq(seq uint64) Moment { return Moment{api.AtSeq(seq)} }
+
+// AtTime is the moment after the last message with the time t or an earlier one. Nodes compare whole microseconds. They
+// refuse a time that is more than 5 s in the future with ErrInvalid.
+func AtTime(t time.Time) Moment { return Moment{api.AtTime(t)} }
+
+// AtTip is the moment after the last message that was acknowledged before the call that gets the moment.
+func AtTip() Moment { return Moment{&api.Moment{}} }
+
+// IsZero reports whether m is the zero value.
+func (m Moment) IsZero() bool { return m.at == nil }
+
+// dependsOnEnd reports whether a node needs the end of the stream to find the moment's seq.
+func (m Moment) dependsOnEnd() bool {
+	_, isSeq := m.at.GetAt().(*api.Moment_Seq)
+	return m.at != nil && !isSeq
+}
+
+// GetAt returns the last message of a topic at or before a moment. It returns ErrNoMessage if the topic had none, and
+// ErrExpired if that message is deleted. The other errors are those of Get, and ErrOutOfRange. For many topics,
+// subscribe with Latest and SubscribeOptions.Until.
+func (c *Client) GetAt(ctx context.Context, name string, at Moment) (Delivery, error) {
+	d, _, err := c.latest(ctx, &api.GetLatestRequest{Topic: name, At: at.at})
+	return d, err
+}
+
+// BackwardOptions say what Backward delivers.
+type BackwardOptions struct {
+	// Filters is one or more of a/b, a/b/**, a/*/c, **.
+	Filters []string
+	// From and Until select the same messages as in SubscribeOptions. So the read begins at Until, which is the end of the
+	// stream by default, and it ends at From. From can't be Latest or Resume.
+	From  Start
+	Until Moment
+	// OnExpired is called for each gap, before any message that is older than Expired.Last. Without it, the read ends
+	// there with ErrExpired, unless the messages were only replaced. With First and Last, there are no gaps. A gap may be
+	// repeated after a failover.
+	OnExpired func(Expired)
+	// OnReplaced, if set, is called instead of OnExpired for messages that were replaced.
+	OnReplaced func(Expired)
+	// AllowStale lets a node that can't reach the leader deliver what it has. OnStale, if set, is called when one does.
+	AllowStale bool
+	OnStale    func()
+	// Where and Compress are as in SubscribeOptions.
+	Where    string
+	Compress bool
+}
+
+// Backward ranges over the matching messages, newest first. If a node fails, it continues on another one. The node
+// verifies the messages, and they have no Position.
+//
+// An error is yielded, and then the loop ends. The errors are ErrInvalid, ErrOutOfRange, ErrExpired, ErrOtherCluster,
+// ErrDenied, *ViolationError, ErrClosed, the context's error, or ErrUnavailable. Backward waits for a first node as
+// long as Options.ConnectTimeout says, and 30 s for each later one.
+func (c *Client) Backward(ctx context.Context, o BackwardOptions) iter.Seq2[Delivery, error] {
+	return func(yield func(Delivery, error) bool) {
+		q := &api.ReadRequest{
+			Filters: o.Filters, Until: o.Until.at, Backward: true, AllowGaps: o.OnExpired != nil,
+			AllowStale: o.AllowStale, Compress: o.Compress, Where: o.Where,
+		}
+		if err := setBackwardStart(q, o.From); err != nil {
+			yield(Delivery{}, err)
+			return
+		}
+		r := pastRead{client: c, request: q, onExpired: o.OnExpired, onReplaced: o.OnReplaced, onStale: o.OnStale}
+		if err := r.run(ctx, func(m *api.Delivery) bool { return yield(deliveryOf(m), nil) }); err != nil {
+			yield(Delivery{}, err)
+		}
+	}
+}
+
+func setBackwardStart(q *api.ReadRequest, from Start) error {
+	if from.resumes || from.request.GetFromLatest() {
+		return invalid{errors.New("a backward read can't end at the latest values or a position: choose another start")}
+	}
+	switch start := from.request.GetStart().(type) {
+	case *api.SubscribeRequest_AfterSeq:
+		q.Start = &api.ReadRequest_AfterSeq{AfterSeq: start.AfterSeq}
+	case *api.SubscribeRequest_FromTime:
+		q.Start = &api.ReadRequest_FromTime{FromTime: api.AtTime(time.Unix(0, start.FromTime)).GetTime()}
+	case *api.SubscribeRequest_FromLast:
+		q.Start = &api.ReadRequest_FromLast{FromLast: start.FromLast}
+	case *api.SubscribeRequest_FromTip:
+		q.Start = &api.ReadRequest_FromTip{FromTip: true}
+	}
+	return nil
+}
+
+// DiffOptions say what Diff compares.
+type DiffOptions struct {
+	// Filters is one or more of a/b, a/b/**, a/*/c, **.
+	Filters []string
+	// Since is the earlier moment, and must be given. Until is the later one, and is the end of the stream by default.
+	Since, Until Moment
+	// OnExpired is called for each topic that may have changed, but whose last message as of Until is deleted. Without it,
+	// the read ends there with ErrExpired. A gap may be repeated after a failover.
+	OnExpired func(Expired)
+}
+
+// Change is a topic that has a message between two moments. The Delivery is its last message as of the later one.
+type Change struct {
+	Delivery
+	// Appeared is true if the topic had no message at the earlier moment. A topic that the cluster had forgotten counts as
+	// new.
+	Appeared bool
+}
+
+// Diff ranges over the topics that appeared or changed between two moments, in the order of their last messages. A
+// message counts as a change even if it repeats the payload. For failover and errors, see Backward.
+func (c *Client) Diff(ctx context.Context, o DiffOptions) iter.Seq2[Change, error] {
+	return func(yield func(Change, error) bool) {
+		if o.Since.IsZero() {
+			yield(Change{}, invalid{errors.New("the first moment is missing: set DiffOptions.Since")})
+			return
+		}
+		r := pastRead{client: c, onExpired: o.OnExpired, request: &api.ReadRequest{
+			Filters: o.Filters, Start: &api.ReadRequest_FromLatest{FromLatest: true}, AllowGaps: o.OnExpired != nil,
+			Since: o.Since.at, Until: cmp.Or(o.Until, AtTip()).at,
+		}}
+		take := func(m *api.Delivery) bool { return yield(Change{deliveryOf(m), m.Appeared}, nil) }
+		if err := r.run(ctx, take); err != nil {
+			yield(Change{}, err)
+		}
+	}
+}
+
+// failoverTimeout is how long a pastRead that has begun looks for another node.
+const failoverTimeout = 30 * time.Second
+
+// pastRead is a read with an exact end that uses the Messages service, and continues across nodes.
+type pastRead struct {
+	client                *Client
+	request               *api.ReadRequest // for the next node
+	onExpired, onReplaced func(Expired)
+	onStale               func() // nil once it was called
+
+	opened  *api.Opened // from the first node
+	scanned uint64
+	done    bool  // the read is complete, or the caller has had enough
+	broken  error // a violation
+}
+
+// run passes each message to the callback, until that returns false.
+func (r *pastRead) run(ctx context.Context, take func(*api.Delivery) bool) error {
+	if _, err := topic.ParseFilters(r.request.Filters...); err != nil {
+		return invalid{err}
+	}
+	if !utf8.ValidString(r.request.Where) {
+		return fmt.Errorf("%w: the condition %.80q is not valid UTF-8", ErrInvalid, r.request.Where)
+	}
+	giveUp := time.Now().Add(r.client.connect)
+	for {
+		err := r.client.try(ctx, func(ctx context.Context, n *node) error {
+			open := func(ctx context.Context) (grpc.ServerStreamingClient[api.ReadResponse], error) {
+				return api.NewMessagesClient(n.conn).Read(ctx, r.request)
+			}
+			err := receive(ctx, r.client.stall, open, func(response *api.ReadResponse) bool {
+				r.handle(n, response, take)
+				if response.Opened == nil {
+					giveUp = time.Now().Add(failoverTimeout)
+				}
+				return !r.done && r.broken == nil
+			})
+			if err == nil && !r.done && r.broken == nil {
+				return errors.New("the node ended the stream")
+			}
+			return err
+		})
+		patient := r.client.connect < 0 || time.Now().Before(giveUp)
+		if e, ok := errors.AsType[*nodeError](err); !ok || !e.retry || !patient {
+			return cmp.Or(r.broken, r.explain(err))
+		}
+	}
+}
+
+// explain replaces the advice in a node's error with advice for Go.
+func (r *pastRead) explain(err error) error {
+	if e, ok := errors.AsType[*nodeError](err); ok && e.kind == ErrExpired {
+		e.text = strings.Replace(e.text, "set allow_gaps=true", "set OnExpired", 1)
+	}
+	return err
+}
+
+// handle passes on the gaps and messages of a response, and moves r.request past them.
+func (r *pastRead) handle(n *node, response *api.ReadResponse, take func(*api.Delivery) bool) {
+	if response.Opened != nil && r.opened == nil {
+		r.opened, r.scanned = response.Opened, response.ScannedSeq
+	}
+	if r.broken = r.check(n, response); r.broken != nil {
+		return
+	}
+	if response.Stale && r.onStale != nil {
+		r.onStale()
+		r.onStale = nil
+	}
+	for _, g := range response.Expired {
+		e := Expired{
+			Topic: g.Topic, After: g.After, Last: g.Last, Forgotten: g.Forgotten, Replaced: g.Replaced, Deleted: g.Deleted,
+		}
+		if e.Replaced && r.onReplaced != nil {
+			r.onReplaced(e)
+		} else if r.onExpired != nil {
+			r.onExpired(e)
+		}
+	}
+	for _, m := range response.Messages {
+		if r.done = !take(m); r.done {
+			return
+		}
+	}
+	r.scanned = response.ScannedSeq
+	q, o := r.request, r.opened
+	q.ClusterId, q.Epoch = o.ClusterId, response.Epoch
+	if q.Backward {
+		if q.Start != nil { // a time or a number of messages could mean another seq later
+			q.Start = &api.ReadRequest_AfterSeq{AfterSeq: o.AfterSeq}
+		}
+		q.Until, r.done = api.AtSeq(r.scanned), r.scanned <= o.AfterSeq
+	} else {
+		q.Start = &api.ReadRequest_Position{Position: response.Position}
+		q.Since, q.Until, r.done = api.AtSeq(o.GetSinceSeq()), api.AtSeq(o.UntilSeq), r.scanned >= o.UntilSeq
+	}
+}
+
+// check returns a *ViolationError unless the messages of a response are in order, and within the range that it covers.
+func (r *pastRead) check(n *node, response *api.ReadResponse) error {
+	violation := func(seq uint64, reason string) error {
+		return &ViolationError{Node: n.address, Position: Position{Seq: r.scanned}, Seq: seq, Reason: reason}
+	}
+	if r.opened == nil {
+		return violation(0, "the first response does not open the read")
+	}
+	low, high := r.scanned, response.ScannedSeq // the next message must be in (low, high]
+	if r.request.Backward {
+		low, high = high, low
+	}
+	if low > high {
+		return violation(0, fmt.Sprintf("it went back to seq %d", response.ScannedSeq))
+	}
+	for _, m := range response.Messages {
+		if m.Seq <= low || m.Seq > high {
+			return violation(m.Seq, fmt.Sprintf("seq %d arrived, but the next one must be in (%d, %d]", m.Seq, low, high))
+		}
+		if r.request.Backward {
+			high = m.Seq - 1
+		} else {
+			low = m.Seq
+		}
+	}
+	return nil
+}

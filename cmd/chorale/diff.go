@@ -1,0 +1,153 @@
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strings"
+
+	"chorale/client"
+	"chorale/cmd/internal/cli"
+
+	"github.com/spf13/cobra"
+)
+
+// momentHelp lists the forms of a cli.Moment.
+const momentHelp = `  SEQ     after the message with this sequence number
+  TIME    2026-01-31T09:00:00Z, or in local time 2026-01-31 09:00 or 2026-01-31
+  -AGE    this long ago: -90s, -2h, -3d
+  now     after the newest message`
+
+const diffLong = `List the topics that appeared or changed between the moments A and B. Without B, the command
+compares A with now. A moment is one of these:
+
+` + momentHelp + `
+
+Each line has "appeared" or "changed", and the topic's last message as of B: seq, time, topic and
+payload. A new message counts as a change even if it repeats the payload. To see what a topic had
+before, use chorale get TOPIC --at A.
+
+If a topic may have changed, but its message has expired or was deleted, the command names the
+topic on stderr. It then exits with 1 unless you pass --allow-gaps.`
+
+const diffExample = `  chorale diff 'app/config/**' -1h
+  chorale diff 'app/prices/**' '2026-01-31 09:00' '2026-01-31 17:00'
+  chorale diff '**' 1200 1300 --json`
+
+type diffCmd struct {
+	adminCmd
+	since, until cli.Moment
+	allowGaps    bool
+}
+
+func newDiffCmd() *cobra.Command {
+	var d diffCmd
+	cmd := d.command(&cobra.Command{
+		Use:     "diff FILTER A [B]",
+		Short:   "List the topics that appeared or changed between two moments",
+		Long:    diffLong,
+		Example: diffExample,
+		Args:    cobra.MatchAll(cobra.RangeArgs(2, 3), d.parse),
+	}, d.run)
+	cmd.Flags().Lookup("json").Usage = "print a JSON object for each topic"
+	cmd.Flags().BoolVar(&d.allowGaps, "allow-gaps", false, "succeed even if some messages are no longer kept")
+	cmd.ValidArgsFunction = cli.CompleteTopics(&d.Connection)
+	return cmd
+}
+
+func (d *diffCmd) parse(cmd *cobra.Command, args []string) error {
+	for i, text := range args[1:] {
+		if err := []*cli.Moment{&d.since, &d.until}[i].Set(text); err != nil {
+			return cli.Usagef("invalid moment %q: %w", text, err)
+		}
+	}
+	return cli.Filters(1)(cmd, args[:1])
+}
+
+var age = regexp.MustCompile(`^-[0-9][0-9.]*[a-zµ]`)
+
+// protectAges removes the minus from the ages among the arguments of chorale diff. They would be taken for flags.
+func protectAges(root *cobra.Command, args []string) []string {
+	if cmd, _, _ := root.Find(args); cmd == nil || cmd.Name() != "diff" {
+		return args
+	}
+	args = slices.Clone(args)
+	for i, arg := range args {
+		if age.MatchString(arg) {
+			args[i] = arg[1:]
+		}
+	}
+	return args
+}
+
+// jsonChange is the JSON form of a change.
+type jsonChange struct {
+	Change string `json:"change"`
+	jsonMessage
+}
+
+func (d *diffCmd) run(cmd *cobra.Command, c *client.Client, args []string) error {
+	out, lost := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10), lostValues{w: cmd.ErrOrStderr()}
+	options := client.DiffOptions{Filters: args[:1], Since: d.since.Moment, Until: d.until.Moment, OnExpired: lost.report}
+	changes := 0
+	for change, err := range c.Diff(cmd.Context(), options) {
+		if err == nil {
+			err = d.print(out, change)
+		}
+		if err != nil {
+			return cmp.Or(out.Flush(), err)
+		}
+		changes++
+	}
+	if changes+lost.count == 0 {
+		hintFilters(cmd.Context(), c, cmd.ErrOrStderr(), args[:1])
+	}
+	return cmp.Or(out.Flush(), lost.check(d.allowGaps))
+}
+
+func (d *diffCmd) print(w *bufio.Writer, c client.Change) error {
+	kind := "changed"
+	if c.Appeared {
+		kind = "appeared"
+	}
+	if d.json {
+		return printJSONLine(w, jsonChange{kind, toJSONMessage(c.Delivery)})
+	}
+	fmt.Fprint(w, kind, "\t")
+	return printText(w, c.Delivery)
+}
+
+// lostValues reports the topics whose last message as of a moment is deleted.
+type lostValues struct {
+	w     io.Writer
+	count int
+}
+
+// report prints a line for each of the first 10 gaps.
+func (l *lostValues) report(e client.Expired) {
+	const most = 10
+	switch l.count++; {
+	case l.count == most+1:
+		fmt.Fprintln(l.w, "chorale: more such topics follow, and are not listed")
+	case l.count > most:
+	case e.Deleted && !strings.Contains(e.Topic, "*"):
+		fmt.Fprintf(l.w, "chorale: %s: the topic was deleted\n", e.Topic)
+	case e.Forgotten:
+		fmt.Fprintf(l.w, "chorale: %s: messages up to seq %d are no longer kept, so topics may be missing\n", e.Topic, e.Last)
+	default:
+		fmt.Fprintf(l.w, "chorale: %s: its last message as of that moment is no longer kept\n", e.Topic)
+	}
+}
+
+// check returns an error if there were gaps, unless they are allowed.
+func (l *lostValues) check(allowed bool) error {
+	if l.count == 0 || allowed {
+		return nil
+	}
+	return errors.New("the answer is incomplete, because messages have expired or were deleted: " +
+		"choose a later moment, or add --allow-gaps to accept it")
+}

@@ -1,0 +1,64 @@
+package verify
+
+import (
+	"chorale/api"
+	"chorale/internal/topic"
+)
+
+// EndExactly makes the subscription end at a seq, whatever is deleted; see api.SubscribeRequest.Until.
+func (v *Verifier) EndExactly(seq uint64) {
+	v.until, v.exact = seq, true
+}
+
+// onlyValues reports whether the subscription ends with the last message of each topic. It then reports the values that
+// are deleted. Call it only while the subscription isn't finished.
+func (v *Verifier) onlyValues() bool { return v.exact && v.after == v.until }
+
+// reportLostValue records a gap for a value that the node can't deliver. The gap comes before the next message, because
+// the seq of the value may be unknown.
+func (v *Verifier) reportLostValue(d *api.DeletedTopic) *Finding {
+	t := v.topics.get(d.TopicId)
+	if t == nil || !t.wanted || !v.onlyValues() || d.LastSeq > v.until {
+		return found(d.LastSeq, "the node reports the value of topic id %d as deleted, but that value wasn't requested",
+			d.TopicId)
+	}
+	v.gaps.found = append(v.gaps.found, Gap{v.scanned + 1, Expired{Topic: t.name, After: v.start, Last: d.LastSeq}})
+	return nil
+}
+
+// reportOpenSpans records a gap for each span after the given seq that won't close before an exact end. Only later
+// messages could show which topics have lost something there, so the gap names a filter.
+func (v *Verifier) reportOpenSpans(after uint64) {
+	for _, s := range v.gaps.spans {
+		if s.Until <= v.until || s.Last <= after {
+			continue
+		}
+		points, reported := v.trimPoints, &v.gaps.reported
+		if s.Version > 0 {
+			points, reported = v.bounds, &v.gaps.reportedBounds
+		}
+		last, filter := min(points.Of(s.Filter)-1, v.until), v.narrow(s.Filter)
+		if filter == "" || last <= (*reported)[s.Filter] {
+			continue
+		}
+		if *reported == nil {
+			*reported = map[string]uint64{}
+		}
+		(*reported)[s.Filter] = last
+		v.gaps.found = append(v.gaps.found, Gap{
+			max(s.After, after), Expired{Topic: filter, After: s.From, Last: last, Forgotten: true, Replaced: s.Version > 0},
+		})
+	}
+}
+
+// narrow returns a filter for the subscription's topics that match the given filter, or "" if there can't be any.
+func (v *Verifier) narrow(filter string) (narrowed string) {
+	for _, own := range v.filters.Canonical() {
+		if both := topic.Intersect(own, filter); both != "" && narrowed != "" {
+			return filter
+		} else if both != "" {
+			narrowed = both
+		}
+	}
+	return narrowed
+}

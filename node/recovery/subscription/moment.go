@@ -1,0 +1,167 @@
+package subscription
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"chorale/node/failure"
+	"chorale/segments"
+)
+
+// Moment is a point of the stream: after the message with a seq, or after the last message at or before a time. If both
+// fields are nil, it is after the last message that was acknowledged before the call.
+type Moment struct {
+	Seq  *uint64
+	Time *time.Time
+}
+
+// needsEnd reports whether the moment depends on where the stream ends. m may be nil.
+func (m *Moment) needsEnd() bool { return m != nil && m.Seq == nil }
+
+// futureMargin is how far a moment may be ahead of the cluster's clock. It allows for a client whose clock is fast.
+const futureMargin = 5 * time.Second
+
+// ExpiredError says that a request is about a part of the stream that retention has deleted.
+type ExpiredError struct {
+	Oldest uint64 // all matching messages before this seq are deleted
+	moment string
+}
+
+func (e *ExpiredError) Error() string {
+	return fmt.Sprintf("the messages up to %s have expired: the history begins at seq %d, so choose a later moment",
+		e.moment, e.Oldest)
+}
+
+// seqsOf returns the lowest and the highest seq that a moment can stand for. They differ only if the messages around a
+// time are deleted, so that their times are unknown. The argument end is the result of Stream.endOf.
+func (st *Stream) seqsOf(ctx context.Context, q Request, m *Moment, end uint64) (low, high uint64, err error) {
+	switch {
+	case m.Seq != nil:
+		return *m.Seq, *m.Seq, nil
+	case m.Time == nil:
+		return end, end, nil
+	case m.Time.After(q.Now.Add(futureMargin)):
+		return 0, 0, fmt.Errorf("%w: the time %s is in the future: the cluster's time is %s, so choose an earlier one",
+			failure.ErrInvalid, formatTime(*m.Time), formatTime(q.Now))
+	}
+	if err := st.node.AwaitSeq(ctx, end); err != nil {
+		return 0, 0, err
+	}
+	done, err := q.AdmitSearch()
+	if err != nil {
+		return 0, 0, err
+	}
+	// Compare whole microseconds. Python and the command line show no more than that, and a moment that is copied from a
+	// message must include the message. Unlike UnixNano, Sub doesn't overflow.
+	later := int64(m.Time.Truncate(time.Microsecond).Add(time.Microsecond).Sub(time.Unix(0, 0)))
+	low, high, examined, err := st.source.History.SeekTimeBetween(later)
+	done(examined)
+	if errors.Is(err, segments.ErrNotHere) {
+		return 0, 0, fmt.Errorf("%w: %w", failure.ErrUnavailable, st.reportMissing(err))
+	}
+	if files := st.source.History.Manifest(); err == nil && files.Oldest() > max(low, 1) && later <= files.ExpiredTime {
+		return 0, 0, &ExpiredError{Oldest: files.Oldest(), moment: formatTime(*m.Time)}
+	}
+	return min(low, end), min(high, end), err
+}
+
+func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }
+
+// resolveMoments returns q with the seq of q.End in q.Until. The second result is the seq of q.Since, or 0.
+// With q.FromLatest, these two seqs also become q.Latest and q.After.
+//
+// If a time is uncertain, the request gets the wider range. It then reports the deleted messages around that time.
+func (st *Stream) resolveMoments(ctx context.Context, q Request, end uint64) (_ Request, since uint64, err error) {
+	if q.End == nil {
+		if q.Since != nil {
+			return q, 0, fmt.Errorf("%w: since needs an end: set until", failure.ErrInvalid)
+		}
+		return q, 0, nil
+	}
+	if q.Until > 0 {
+		return q, 0, fmt.Errorf("%w: both until and until_seq are set: leave out one of them", failure.ErrInvalid)
+	}
+	if _, q.Until, err = st.seqsOf(ctx, q, q.End, end); err != nil {
+		return q, 0, err
+	}
+	if q.Since != nil {
+		if q.FromOldest || q.FromTip || q.FromTime > 0 || q.Last > 0 {
+			return q, 0, fmt.Errorf("%w: since only applies to the latest values: set from_latest", failure.ErrInvalid)
+		}
+		if since, _, err = st.seqsOf(ctx, q, q.Since, end); err != nil {
+			return q, 0, err
+		}
+		if since > q.Until {
+			return q, 0, fmt.Errorf("%w: the first moment (seq %d) is after the second (seq %d): swap them",
+				failure.ErrInvalid, since, q.Until)
+		}
+	}
+	if q.FromLatest {
+		if err := st.awaitMoment(ctx, q.Until); err != nil {
+			return q, 0, err
+		}
+		q.FromLatest, q.After, q.Latest = false, since, q.Until
+	}
+	return q, since, nil
+}
+
+// checkKept returns an *ExpiredError if a request for whatever the cluster keeps ends before the oldest message.
+func checkKept(q Request, oldest uint64) error {
+	chosen := q.End != nil && (q.End.Seq != nil || q.End.Time != nil)
+	if chosen && (q.FromOldest || q.Last > 0) && q.Until > 0 && q.Until < oldest {
+		return &ExpiredError{Oldest: oldest, moment: fmt.Sprint("seq ", q.Until)}
+	}
+	return nil
+}
+
+// AwaitEnd waits until the node has the seq at which a backward read begins, and returns the epoch of that seq. The
+// argument epoch is like Request.Epoch, and the errors are those of Subscribe.
+func (st *Stream) AwaitEnd(ctx context.Context, epoch, seq uint64) (uint64, error) {
+	if err := st.awaitMoment(ctx, seq); err != nil {
+		return 0, err
+	}
+	err := st.checkEpoch(ctx, epoch, seq)
+	return st.state.Epochs().Of(seq), err
+}
+
+// awaitMoment is like Node.AwaitSeq, but its error is worded for a moment.
+func (st *Stream) awaitMoment(ctx context.Context, seq uint64) error {
+	err := st.node.AwaitSeq(ctx, seq)
+	if beyond, ok := errors.AsType[*BeyondEndError](err); ok {
+		beyond.moment = true
+	}
+	return err
+}
+
+// noteLostValues replaces noteDeleted in a subscription that delivers only the values at its end. It records the
+// values that are deleted, and the forgotten topics that may have had one.
+func (s *Subscription) noteLostValues() {
+	sel := s.cursor.Selection()
+	for _, v := range s.cursor.LostValues() {
+		if v.Seq >= sel.View().First(v.Topic) && sel.Match(v.Topic) {
+			s.deleted = append(s.deleted, Deleted{Topic: v.Topic, Last: v.Seq, Value: true})
+		}
+	}
+	s.noteForgotten(s.stream.state.Forgotten(), s.After) // last, so that it covers every topic that was left out above
+	s.noteDeletedValues()
+	if len(s.deleted)+len(s.forgotten) > 0 {
+		s.deletedAsOf = s.Until
+	}
+}
+
+// noteDeletedValues records the deletions on request that may have removed a value. A topic that was deleted before the
+// end of the subscription has no value. But a diff would miss the messages that the topic had until then.
+func (s *Subscription) noteDeletedValues() {
+	d := s.stream.state.TrimPoints().Deletions()
+	for _, n := range d.Since(s.valueDeletions) {
+		if n.First > s.Until || n.Last <= s.After || n.At < s.Until && !s.diff {
+			continue
+		}
+		if filter := s.notices.audience.Concerned(n); filter != "" {
+			s.forgotten = append(s.forgotten, Forgotten{Filter: filter, First: n.First, Last: n.Last})
+		}
+	}
+	s.valueDeletions = d.Count()
+}

@@ -1,0 +1,261 @@
+package service
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/verify"
+	"chorale/node/budget"
+	"chorale/node/replica"
+
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	// A backward read holds one page in memory. The first page is small, so that the first messages come quickly. The
+	// limit doubles with each page. A page of one seq may exceed it.
+	firstPageBytes, maxPageBytes = 256 << 10, 8 << 20
+	// firstPageSeqs is the number of seqs in the first page. It grows and shrinks by the factor pageGrowth.
+	firstPageSeqs, pageGrowth = 256, 4
+	// gapBytes is about how much memory a gap takes, without its topic.
+	gapBytes = 128
+)
+
+var errPageFull = errors.New("the page is full")
+
+// readBackward handles a Read with the field backward. It divides the stream into pages, newest first. It reads each
+// page as an ordinary subscription, and sends the messages in reverse order.
+func (s *Session) readBackward(ctx context.Context, q *api.ReadRequest, send func(*api.ReadResponse) error) error {
+	if err := checkBackward(q); err != nil {
+		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+	ctx, cancel := s.whileAlive(ctx)
+	defer cancel()
+	allowed, err := s.admitRead(ctx, q.Filters)
+	if err != nil {
+		return err
+	}
+	defer allowed.release()
+	b := backward{
+		session: s, allowed: allowed, request: q, out: send, call: budget.From(ctx), reported: map[reportedGap]bool{},
+	}
+	defer b.drop()
+	if err := b.open(ctx); err != nil {
+		return err
+	}
+	for seqs, limit := uint64(firstPageSeqs), int64(firstPageBytes); b.pos > b.after; {
+		seqs = min(seqs, b.pos-b.after)
+		err := b.readPage(ctx, b.pos-seqs, limit)
+		if errors.Is(err, errPageFull) {
+			b.drop()
+			seqs = max(seqs/pageGrowth, 1)
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		if err := b.sendPage(b.pos - seqs); err != nil {
+			return err
+		}
+		if limit = min(2*limit, maxPageBytes); b.held < limit/(2*pageGrowth) {
+			seqs *= pageGrowth
+		} else if b.held < limit/3 {
+			seqs *= 2
+		}
+		b.drop()
+	}
+	return nil
+}
+
+func checkBackward(q *api.ReadRequest) error {
+	_, resumes := q.Start.(*api.ReadRequest_Position)
+	switch {
+	case resumes || len(q.AddFilters) > 0:
+		return errors.New("a backward read has no position: to continue, set until to the last scanned seq")
+	case q.GetFromLatest() || q.Since != nil:
+		return errors.New("the latest values can't be read backwards: read them forwards, or choose another start")
+	case q.ReportLive || q.ReportHandled:
+		return errors.New("a backward read never catches up: leave out report_live and report_handled")
+	case q.UntilSeq > 0:
+		return errors.New("a backward read has an exact end: set until instead of until_seq")
+	}
+	return nil
+}
+
+// backward is the state of a backward read.
+type backward struct {
+	session *Session
+	allowed *allowance
+	request *api.ReadRequest
+	out     func(*api.ReadResponse) error
+	call    *budget.Call
+
+	after, pos uint64            // the seqs (after, pos] remain to be sent
+	opened     *api.ReadResponse // the first response
+	newest     *api.ReadResponse // the last response of a page's subscription
+	sent       time.Time         // when the last response was sent
+	reported   map[reportedGap]bool
+
+	// The current page.
+	batches []batch
+	gaps    []*api.Expired
+	held    int64 // its size, which the call counts
+}
+
+// batch is verified records, with the names of their topics.
+type batch struct {
+	records []byte
+	topics  verify.Topics
+}
+
+// reportedGap identifies a gap that names a filter. Such a gap can reach into many pages, but is sent only once.
+type reportedGap struct {
+	filter            string
+	replaced, deleted bool
+}
+
+// subscribe is like Session.subscribe. All subscriptions of a backward read count as one for the quotas.
+func (b *backward) subscribe(ctx context.Context, q *api.SubscribeRequest, send func(*api.Frame) error) error {
+	return b.session.subscribeAllowed(ctx, q, b.allowed, send)
+}
+
+// open finds the seqs at which the read begins and ends, and sends the first response.
+func (b *backward) open(ctx context.Context) error {
+	q := proto.CloneOf(b.request)
+	q.Until = cmp.Or(q.Until, &api.Moment{})
+	r := reader{send: func(first *api.ReadResponse) error {
+		b.opened, b.newest = first, first
+		return errEnough
+	}}
+	if err := r.run(ctx, b.session, b.subscribe, q, readBatchBytes); !errors.Is(err, errEnough) {
+		return err
+	}
+	o := b.opened.Opened
+	b.after, b.pos = o.AfterSeq, o.UntilSeq
+	var err error
+	if b.opened.Epoch, err = b.session.replica.Stream().AwaitEnd(ctx, q.Epoch, b.pos); err != nil {
+		return err
+	}
+	return b.send(&api.ReadResponse{Opened: o})
+}
+
+// readPage reads the seqs (after, b.pos] into the page. It returns errPageFull if they need more than limit bytes.
+func (b *backward) readPage(ctx context.Context, after uint64, limit int64) error {
+	q := proto.CloneOf(b.request)
+	q.Start, q.Until, q.AllowGaps = &api.ReadRequest_AfterSeq{AfterSeq: after}, api.AtSeq(b.pos), true
+	var size int64
+	r := reader{
+		keep: func(records []byte, topics verify.Topics) {
+			b.batches = append(b.batches, batch{slices.Clone(records), topics})
+			size += int64(len(records))
+		},
+		send: func(part *api.ReadResponse) error {
+			b.newest = part
+			for _, g := range part.Expired {
+				if b.wants(g) {
+					b.gaps = append(b.gaps, g)
+					size += int64(len(g.Topic)) + gapBytes
+				}
+			}
+			if size > limit && after+1 < b.pos {
+				return errPageFull
+			}
+			more := size - b.held
+			b.held = size
+			if err := b.call.Hold(more); err != nil {
+				return err
+			}
+			if time.Since(b.sent) < progressInterval {
+				return nil
+			}
+			return b.send(&api.ReadResponse{})
+		},
+	}
+	return r.run(ctx, b.session, b.subscribe, q, readBatchBytes)
+}
+
+// wants reports whether the caller must learn of a gap. Without a start, the read asks only for what the cluster keeps.
+func (b *backward) wants(g *api.Expired) bool {
+	hasStart := b.request.Start != nil && b.request.GetFromLast() == 0
+	return hasStart && !b.reported[reportedGap{g.Topic, g.Replaced, g.Deleted}]
+}
+
+// drop frees the page.
+func (b *backward) drop() {
+	b.call.Release(b.held)
+	b.batches, b.gaps, b.held = nil, nil, 0
+}
+
+// sendPage sends the page, which has the seqs (after, b.pos]. Each gap comes before the messages that are older than
+// the last deleted one.
+func (b *backward) sendPage(after uint64) error {
+	for _, g := range b.gaps {
+		g.After, g.Last = b.after, min(g.Last, b.pos)
+		g.At = g.Last
+	}
+	slices.SortStableFunc(b.gaps, func(x, y *api.Expired) int { return cmp.Compare(y.Last, x.Last) })
+	for _, batch := range slices.Backward(b.batches) {
+		messages := decodeRecords(batch.records, batch.topics, b.request.Text)
+		slices.Reverse(messages)
+		for len(messages) > 0 {
+			if err := b.sendGaps(messages[0].Seq); err != nil {
+				return err
+			}
+			n := 1
+			for n < len(messages) && (len(b.gaps) == 0 || messages[n].Seq > b.gaps[0].Last) {
+				n++
+			}
+			b.pos = messages[n-1].Seq - 1
+			if err := b.send(&api.ReadResponse{Messages: messages[:n]}); err != nil {
+				return err
+			}
+			messages = messages[n:]
+		}
+	}
+	if err := b.sendGaps(0); err != nil {
+		return err
+	}
+	if b.pos = after; b.pos == b.after {
+		return b.send(&api.ReadResponse{})
+	}
+	return nil
+}
+
+// sendGaps sends the gaps that end at or after a seq. It returns an error at a gap that the request doesn't allow.
+func (b *backward) sendGaps(seq uint64) error {
+	var list []*api.Expired
+	var fatal error
+	for ; len(b.gaps) > 0 && b.gaps[0].Last >= seq && fatal == nil; b.gaps = b.gaps[1:] {
+		switch g := b.gaps[0]; {
+		case !g.Replaced && !b.request.AllowGaps:
+			fatal = expiredError(gapOf(g))
+		case b.wants(g):
+			list = append(list, g)
+			if g.Forgotten {
+				b.reported[reportedGap{g.Topic, g.Replaced, g.Deleted}] = true
+			}
+		}
+	}
+	for part := range slices.Chunk(list, gapsPerResponse) {
+		if err := b.send(&api.ReadResponse{Expired: part}); err != nil {
+			return err
+		}
+	}
+	return fatal
+}
+
+// send adds the position and the state of the node to a response, and sends it.
+func (b *backward) send(r *api.ReadResponse) error {
+	if err := b.session.life.Err(); err != nil {
+		return err
+	}
+	r.ScannedSeq, r.Epoch, r.TipSeq = b.pos, b.opened.Epoch, b.newest.TipSeq
+	r.Stale, r.Throttled = b.opened.Stale || b.newest.Stale, b.newest.Throttled
+	b.sent = time.Now()
+	return b.out(r)
+}

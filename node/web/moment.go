@@ -1,0 +1,64 @@
+package web
+
+import (
+	"cmp"
+	"strings"
+	"time"
+
+	"chorale/api"
+)
+
+// setEnd parses the parameters that say where a read ends, and in which direction it goes.
+func (x *exchange) setEnd(q *api.ReadRequest) (err error) {
+	if q.Backward, err = x.flag("backward"); err != nil {
+		return err
+	}
+	if q.Since, err = x.moment("since"); err != nil {
+		return err
+	}
+	extend, err := x.flag("extend")
+	switch {
+	case err != nil:
+		return err
+	case q.Backward && x.query.Has("wait"):
+		return invalid("a backward read never waits for messages: leave out wait")
+	case q.Since != nil && x.query.Get("from") != "latest" && !x.query.Has("position"):
+		return invalid("since only applies to the latest values: add from=latest")
+	case extend && !q.UntilTip:
+		q.UntilSeq, err = parseNumber("until", x.query.Get("until"), 1, unlimited)
+		return err
+	case !q.UntilTip:
+		q.Until, err = x.moment("until")
+	}
+	if q.Since != nil {
+		q.Until = cmp.Or(q.Until, &api.Moment{})
+	}
+	return err
+}
+
+// moment returns a parameter that must be tip, a seq, a time or an age. It is nil if it's missing.
+func (x *exchange) moment(key string) (*api.Moment, error) {
+	if !x.query.Has(key) {
+		return nil, nil
+	}
+	text := x.query.Get(key)
+	if text == "tip" {
+		return &api.Moment{}, nil
+	}
+	if seq, err := parseNumber(key, text, 0, unlimited); err == nil {
+		return api.AtSeq(seq), nil
+	}
+	if at, err := parseTime(text); err == nil {
+		return api.AtTime(at), nil
+	}
+	if age := parseDuration(text); age < 0 {
+		return api.AtTime(x.Now().Add(age)), nil
+	}
+	return nil, invalid("%s = %.40q: want tip, a seq, a time such as 2026-01-31T09:00:00Z, or an age such as -2h or -3d",
+		key, text)
+}
+
+// parseTime parses an RFC 3339 time from a URL, whose decoding turns the + of a time zone into a space.
+func parseTime(text string) (time.Time, error) {
+	return time.Parse(time.RFC3339, strings.Replace(text, " ", "+", 1))
+}

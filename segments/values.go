@@ -1,0 +1,129 @@
+package segments
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sort"
+
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/segments/files"
+	"chorale/segments/scan"
+)
+
+// valueStepBytes is about how many bytes of one file a ValueSearch examines at a time. Tests lower it.
+var valueStepBytes int64 = scanBudget
+
+// ValueSearch finds the seq of the last message of some topics at or before a seq. It goes backwards through the
+// history, and stops when it has found all. It reads the topic indexes on its way, and at most one block per topic.
+//
+// It holds no files between steps, and needs no Close. It is not safe for concurrent use.
+type ValueSearch struct {
+	r      *Reader // chooses files, and counts bytes
+	values scan.Values
+	after  uint64 // the search ends here
+	pos    uint64 // all later seqs have been searched
+
+	// The search of the range at s.pos continues in this file, at this page of its topic index.
+	file Hash
+	page int
+}
+
+// NewValueSearch returns a search in the seqs (after, at]. The history must have reached the seq at. The keys of seqs
+// are the IDs of selected topics, and its values must be 0. The search stores its results there. A result can be at or
+// before the seq after, or belong to a deleted message. If a topic's message is deleted, the result can also be an
+// older one.
+func (h *History) NewValueSearch(
+	sel *topic.Selection, o Owner, after, at uint64, seqs map[uint32]uint64,
+) *ValueSearch {
+	r := h.NewReader(sel, after)
+	r.SetOwner(o)
+	return &ValueSearch{r: r, values: scan.Values{At: at, Seqs: seqs, Missing: len(seqs)}, after: after, pos: at}
+}
+
+// Done reports whether the search is complete.
+func (s *ValueSearch) Done() bool { return s.values.Missing == 0 || s.pos <= s.after }
+
+// BytesExamined returns how many bytes of indexes, blocks and memtables the search has examined.
+func (s *ValueSearch) BytesExamined() int64 { return s.r.BytesExamined() }
+
+// Continue searches for about as long as one Reader.Read takes. The errors are ErrNotHere, ErrCorrupt and disk errors.
+// The caller may call Continue again after an error.
+func (s *ValueSearch) Continue() error {
+	for spent := int64(0); spent < scanBudget && !s.Done(); {
+		before := s.BytesExamined()
+		remote, err := s.step()
+		if err != nil && !errors.Is(err, files.ErrDropped) { // after ErrDropped, the next step uses a newer view
+			return err
+		}
+		spent += s.BytesExamined() - before + 1
+		if remote { // it can take long, even if it has few bytes
+			spent += scanBudget / 16
+		}
+	}
+	return nil
+}
+
+// step searches a part of a memtable or of a file. It reports whether it has used the object store.
+func (s *ValueSearch) step() (remote bool, err error) {
+	end, v := s.r.h.visible()
+	if m, _ := v.memtableAt(s.pos, end); m != nil && s.pos <= end {
+		s.searchChunk(m)
+		return false, nil
+	}
+	if s.pos < v.manifest.Oldest() {
+		s.pos = 0
+		return false, nil
+	}
+	if s.pos > end || v.manifest.Find(s.pos) == len(v.files) {
+		return false, fmt.Errorf("%w: position %d, a snapshot of the state is being installed", ErrNotHere, s.pos)
+	}
+	x, _, err := s.r.choose(v, s.pos)
+	if err != nil {
+		return false, err
+	}
+	return x.Remote(), s.searchFile(x)
+}
+
+// searchChunk searches the chunk of a memtable that has the seq s.pos.
+func (s *ValueSearch) searchChunk(m *memtable) {
+	chunks := *m.chunks.Load()
+	i := sort.Search(len(chunks), func(i int) bool { return chunks[i].first > s.pos }) - 1
+	found := map[uint32]uint64{}
+	at := recordPos{chunk: uint32(i)}
+	for seq := chunks[i].first; seq <= s.pos; seq++ {
+		var b []byte
+		b, at = m.at(at)
+		if id := message.Record(b).Topic(); s.values.Seeks(id) {
+			found[id] = seq
+		}
+		s.r.fromMemory += int64(len(b))
+	}
+	s.values.Add(found)
+	s.pos = chunks[i].first - 1
+}
+
+// searchFile continues the search of a range. If a merge has replaced the files since the last step, it begins the
+// range again.
+func (s *ValueSearch) searchFile(x scan.Range) error {
+	i := slices.IndexFunc(x.Files, func(f *file) bool { return f.Meta.Hash == s.file })
+	if i < 0 {
+		i, s.page = 0, 0
+	}
+	if len(x.Files) > 0 {
+		page, err := s.r.h.scanner.FindValues(s.r.q, x, x.Files[i], s.page, &s.values, valueStepBytes)
+		if err != nil {
+			return err
+		}
+		if s.page = page; page == 0 {
+			i++
+		}
+	}
+	if i < len(x.Files) {
+		s.file = x.Files[i].Meta.Hash
+	} else {
+		s.pos, s.file = x.First-1, Hash{}
+	}
+	return nil
+}
