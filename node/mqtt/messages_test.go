@@ -68,6 +68,8 @@ func TestKeepsProperties(t *testing.T) {
 	run(t, func(r *rig) {
 		c := r.connect(clean("c"))
 		c.subscribe("a", 1)
+		shared := r.connect(clean("shared"))
+		shared.subscribe("$share/g/a", 1)
 		p := plain("a", "x", 1)
 		p.Properties = packet.Properties{
 			PayloadFormat: packet.Some[byte](1), MessageExpiry: packet.Some[uint32](60), ContentType: "text/plain",
@@ -79,6 +81,7 @@ func TestKeepsProperties(t *testing.T) {
 		}
 		r.connect(clean("p")).publish(p)
 		equal(r.t, c.expect("a=x/1")[0].Properties, p.Properties)
+		equal(r.t, shared.expect("a=x/1")[0].Properties, p.Properties)
 
 		// Headers that MQTT can't carry would make the client disconnect.
 		must(service.Send.Do(r.ctx, r.root, &api.SendRequest{Messages: []*api.Message{{Topic: "a", Headers: []*api.Header{

@@ -40,8 +40,9 @@ func run(t *testing.T, test func(*rig)) {
 			Members: func() []*api.MemberStatus { return nil },
 		})
 		r.root = must(r.service.Authenticate(t.Context(), service.Credentials{}, service.GetStatus))
-		r.broker = r.newBroker()
-		r.tasks.Go(func() { _ = r.broker.Run(t.Context()) })
+		broker := r.newBroker()
+		r.broker = broker
+		r.tasks.Go(func() { _ = broker.Run(t.Context()) })
 		t.Cleanup(func() {
 			r.tasks.Wait()
 			r.service.End()

@@ -3,6 +3,7 @@ package mqtt
 import (
 	"context"
 	"fmt"
+	"net"
 	"strings"
 	"testing"
 	"time"
@@ -50,6 +51,40 @@ func TestSessionResumes(t *testing.T) {
 			p.publish(plain("b", "late", 1))
 			c.expect()
 		}
+	})
+}
+
+func TestResendingKeepsToTheNewLimits(t *testing.T) {
+	run(t, func(r *rig) {
+		connect := lasting("c", 100)
+		c, p := r.connect(connect), r.connect(clean("p"))
+		c.subscribe("a", 2)
+		p.publish(plain("a", "declined", 2))
+		p.publish(plain("a", strings.Repeat("too large", 10), 1))
+		p.publish(plain("a", "first", 1))
+		p.publish(plain("a", "second", 1))
+		sent := c.collect(false)
+		c.send(&packet.Ack{Kind: packet.TypePubrec, ID: sent[0].ID, Reason: packet.UnspecifiedError},
+			&packet.Ack{Kind: packet.TypePubrec, ID: 999})
+		c.expectAck(packet.TypePubrel, 999, packet.PacketIDNotFound)
+		c.vanish()
+		connect.Properties.ReceiveMaximum, connect.Properties.MaximumPacketSize = 1, 64
+		c = r.connect(connect)
+		equal(r.t, show(c.collect(false)), []string{"a=first/1d"})
+		c.send(&packet.Ack{Kind: packet.TypePuback, ID: sent[2].ID})
+		c.expect("a=second/1d")
+	})
+}
+
+func TestClientThatDoesNotReadIsDisconnected(t *testing.T) {
+	run(t, func(r *rig) {
+		near, far := net.Pipe()
+		r.tasks.Go(func() { r.broker.Serve(r.ctx, far, service.Credentials{}) })
+		must(near.Write(must(packet.Append(nil, &packet.Connect{Version: packet.V5}, packet.V5))))
+		elapse(writeWait - time.Second)
+		equal(r.t, r.broker.Stats().Connections, 1)
+		elapse(5 * time.Second)
+		equal(r.t, r.broker.Stats().Connections, 0)
 	})
 }
 
