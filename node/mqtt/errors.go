@@ -25,7 +25,8 @@ var (
 	errShuttingDown = packet.Errorf(packet.ServerShuttingDown, "this node is shutting down: connect to another one")
 	errTakenOver    = packet.Errorf(packet.SessionTakenOver,
 		"another connection has taken over the session: give each client its own client ID")
-	errBehind = &service.Error{Kind: service.Unavailable, Message: "this node is behind: connect to another one"}
+	errUnsureClaim = packet.Errorf(packet.ServerUnavailable, "the cluster did not confirm the session: connect again")
+	errBehind      = &service.Error{Kind: service.Unavailable, Message: "this node is behind: connect to another one"}
 )
 
 // kindOf returns "" unless the error is from package service.
@@ -62,6 +63,11 @@ func refused(err error) bool {
 	return false
 }
 
+// outage reports whether a call has failed because the cluster doesn't work. The call may have had an effect.
+func outage(err error) bool {
+	return kindOf(err) == service.Unavailable || kindOf(err) == service.Unknown
+}
+
 // retries decides whether a failed call is repeated. Its zero value is ready for the first failure.
 type retries struct{ deadline time.Time }
 
@@ -74,7 +80,7 @@ func (r *retries) pause(err error) time.Duration {
 	if r.deadline.IsZero() {
 		r.deadline = time.Now().Add(retryFor)
 	}
-	if kindOf(err) != service.Unavailable || time.Now().After(r.deadline) {
+	if !outage(err) || time.Now().After(r.deadline) {
 		return 0
 	}
 	return retryWait
@@ -103,7 +109,7 @@ func explain(err error, in packet.Type) *packet.Error {
 		reason = packet.NotAuthorized
 	case e.Kind == service.Exhausted:
 		reason = packet.QuotaExceeded
-	case e.Kind != service.Unavailable && e.Kind != service.Timeout:
+	case !outage(e) && e.Kind != service.Timeout:
 	case in == packet.TypeConnack:
 		reason = packet.ServerUnavailable
 	case in == packet.TypeDisconnect:

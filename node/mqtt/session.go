@@ -43,7 +43,7 @@ type session struct {
 	// Writes counts the claims and saves, so that a writer can recognize its own value.
 	Writes        uint64          `json:"writes"`
 	Expiry        uint32          `json:"expiry,omitzero"` // in seconds
-	Left          int64           `json:"left,omitzero"`   // when the last connection ended, in ms since 1970
+	Left          int64           `json:"left,omitzero"`   // the cluster's uptime at the last connection's end, in ms
 	Will          *will           `json:"will,omitzero"`
 	Subscriptions []*subscription `json:"subscriptions,omitempty"`
 	Flights       []*flight       `json:"flights,omitempty"` // in the order in which they were first sent
@@ -96,9 +96,10 @@ func digest(a, b string) string {
 	return base64.RawURLEncoding.EncodeToString(sum[:16])
 }
 
-// waited reports whether a session has been without a connection for some seconds.
-func (s *session) waited(seconds uint32, now time.Time) bool {
-	return s.Connection == "" && seconds != never && now.UnixMilli() >= s.Left+1000*int64(seconds)
+// waited reports whether a session has been without a connection for some seconds. Like the other functions
+// of this file, it takes the cluster's uptime, so that a wrong clock neither ends sessions nor holds back wills.
+func (s *session) waited(seconds uint32, now time.Duration) bool {
+	return s.Connection == "" && seconds != never && now.Milliseconds() >= s.Left+1000*int64(seconds)
 }
 
 // change is the next state of a session, with what must be stored in the same unit.
@@ -110,13 +111,13 @@ type change struct {
 }
 
 // leave returns the change for the end of a session's connection. It changes s.
-func (s *session) leave(now time.Time) *change {
-	s.Connection, s.Node, s.Left = "", "", now.UnixMilli()
+func (s *session) leave(now time.Duration) *change {
+	s.Connection, s.Node, s.Left = "", "", now.Milliseconds()
 	return s.age(now)
 }
 
 // age returns a change that publishes the will and ends the session, if these are due. It changes s.
-func (s *session) age(now time.Time) *change {
+func (s *session) age(now time.Duration) *change {
 	if s.Expiry == 0 || s.waited(s.Expiry, now) {
 		return &change{will: s.Will}
 	}
@@ -231,11 +232,17 @@ func (c *conn) checkOwner() error {
 // writes of earlier connections.
 func (c *conn) claim(ctx context.Context, clean bool) (resumed bool, err error) {
 	b := c.broker
-	err = b.update(ctx, c.name, c.storeAsCaller, func(r service.Register) (*change, error) {
-		if c.owns(r) {
-			return nil, nil
+	// A claim must be stored at most once. Otherwise another connection could take over in between, and the will would
+	// be published twice.
+	once := func(ctx context.Context, u *service.Unit) error {
+		err := c.storeAsCaller(ctx, u)
+		if kindOf(err) == service.Unknown {
+			return errUnsureClaim
 		}
-		return takeOver(decodeSession(r), c.session, clean, b.backend.Now()), nil
+		return err
+	}
+	err = b.update(ctx, c.name, once, func(r service.Register) (*change, error) {
+		return takeOver(decodeSession(r), c.session, clean, b.backend.Uptime()), nil
 	})
 	if err != nil {
 		return false, err
@@ -252,14 +259,14 @@ func (c *conn) claim(ctx context.Context, clean bool) (resumed bool, err error) 
 }
 
 // takeOver returns the change from an old session, which can be nil, to that of a new connection (section 3.1.4).
-func takeOver(old *session, next session, clean bool, now time.Time) *change {
+func takeOver(old *session, next session, clean bool, now time.Duration) *change {
 	next.Writes = 1
 	c := &change{next: &next, fresh: true}
 	if old == nil {
 		return c
 	}
 	if old.Connection != "" {
-		old.Connection, old.Left = "", now.UnixMilli()
+		old.Connection, old.Left = "", now.Milliseconds()
 	}
 	aged := old.age(now)
 	c.will = aged.will
@@ -328,6 +335,6 @@ func (c *conn) release(ctx context.Context) error {
 		if !c.owns(r) {
 			return nil, nil
 		}
-		return c.snapshot().leave(b.backend.Now()), nil
+		return c.snapshot().leave(b.backend.Uptime()), nil
 	})
 }

@@ -40,7 +40,7 @@ func (b *Broker) sweep(ctx context.Context) {
 	for round := 1; wait.Sleep(ctx, sweepEvery); round++ {
 		due := b.findDue(known, round)
 		b.counts.sessions.Store(int64(len(known)))
-		if len(due) > 0 && b.backend.Ready() == nil {
+		if len(due) > 0 && b.backend.Ready() == nil && b.backend.KnowsUptime() {
 			tasks, ctx := errgroup.WithContext(ctx) // after a failure, the next round checks the others again
 			tasks.SetLimit(sweepers)
 			for _, name := range due {
@@ -58,7 +58,7 @@ func (b *Broker) sweep(ctx context.Context) {
 
 // findDue brings known up to date, and returns the names of the sessions that must change.
 func (b *Broker) findDue(known map[string]*watch, round int) (due []string) {
-	leads, dead, now := b.backend.Leads(), b.backend.FindDead(), b.backend.Now()
+	leads, dead, now := b.backend.Leads(), b.backend.FindDead(), b.backend.Uptime()
 	for key, r := range b.backend.Registers(sessionKeys) {
 		name := strings.TrimPrefix(key, sessionKeys)
 		w := known[name]
@@ -118,7 +118,7 @@ func (b *Broker) sweepOne(ctx context.Context, name string, w *watch) error {
 		return context.Canceled // one team's quota must not hold up the wills of others
 	}
 	err := b.update(ctx, name, once, func(r service.Register) (*change, error) {
-		s, now := decodeSession(r), b.backend.Now()
+		s, now := decodeSession(r), b.backend.Uptime()
 		switch expires = false; {
 		case r.Version != w.version:
 			return nil, nil
@@ -133,7 +133,7 @@ func (b *Broker) sweepOne(ctx context.Context, name string, w *watch) error {
 	if err == nil && expires {
 		b.counts.expired.Add(1)
 	}
-	if kind := kindOf(err); kind == service.Unavailable || kind == service.Timeout {
+	if outage(err) || kindOf(err) == service.Timeout {
 		return err
 	}
 	return nil
@@ -145,7 +145,7 @@ func (b *Broker) sweepShares(ctx context.Context) {
 		has := func(session string) bool { return b.hasShare(session, strings.TrimPrefix(key, shareKeys)) }
 		if !slices.ContainsFunc(decodeShare(r).Sessions, has) {
 			u := &service.Unit{Writes: []message.Write{{Key: key, Expected: &r.Version}}}
-			if err := b.storeFor(access.Credential{})(ctx, u); kindOf(err) == service.Unavailable {
+			if err := b.storeFor(access.Credential{})(ctx, u); outage(err) {
 				return
 			}
 		}

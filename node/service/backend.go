@@ -3,6 +3,7 @@ package service
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"strings"
@@ -75,7 +76,8 @@ func checkNotReserved(name string) error {
 	return nil
 }
 
-// Unit is messages and writes to the adapter's registers. Store stores all of them or none.
+// Unit is messages and writes to the adapter's registers. Store stores all of them or none. Its error has the kind
+// Unknown if they may be stored now, later or never.
 type Unit struct {
 	Messages []Post
 	Writes   []message.Write // at least one
@@ -100,6 +102,9 @@ func (s *Session) store(ctx context.Context, u *Unit) (*struct{}, error) {
 		return nil, err
 	}
 	outcomes, err := s.submitAndWait(ctx, b.Encode(nil, message.ProducerID{}), fromAdapter)
+	if errors.Is(err, replica.ErrUnknown) {
+		return nil, unknownOutcome(err.Error())
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -262,6 +267,15 @@ func (b Backend) Node() string { return string(b.s.replica.ID()) }
 
 // Now returns the cluster's time.
 func (b Backend) Now() time.Time { return b.s.replica.Clock().Time() }
+
+// Uptime returns for how long the cluster has run; see raftfsm.Clock. Until KnowsUptime is true, it returns the uptime
+// of the last entry that this node has applied.
+func (b Backend) Uptime() time.Duration {
+	return time.Duration(max(b.s.replica.Clock().Now().Uptime, b.s.replica.State().View().Uptime))
+}
+
+// KnowsUptime is false for a moment after this node's start.
+func (b Backend) KnowsUptime() bool { return b.s.replica.Clock().Known() }
 
 // End returns the seq of this node's last message.
 func (b Backend) End() uint64 { return b.s.replica.State().End() }
