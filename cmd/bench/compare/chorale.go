@@ -20,6 +20,14 @@ func (c *chorale) Start(ctx context.Context, dir string) (err error) {
 	return c.Cluster.Start(ctx)
 }
 
+func (c *chorale) StartMQTT(ctx context.Context, dir string) (addresses []string, err error) {
+	if c.Cluster, err = procs.New(c.binary, dir, nodes); err != nil {
+		return nil, err
+	}
+	addresses = c.ServeMQTT()
+	return addresses, c.Cluster.Start(ctx)
+}
+
 func (c *chorale) PIDs() (out []int) {
 	for _, n := range c.Nodes {
 		if n.Running() {

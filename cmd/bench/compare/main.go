@@ -1,6 +1,7 @@
 // Command compare runs the same workload on three-node clusters of Chorale and NATS JetStream, and reports medians and
 // ratios. Chorale always syncs a message on a majority of the nodes before it acknowledges the message. JetStream does
 // that only with "sync_interval: always". The command is a separate module, so that Chorale doesn't depend on NATS.
+// The scenario mqtt also measures Mosquitto, which is one node and doesn't sync.
 package main
 
 import (
@@ -21,14 +22,14 @@ const scenarioTimeout = 10 * time.Minute
 
 func main() {
 	log.SetFlags(log.Ltime)
-	scenarios := flag.String("scenarios", "publish,live,recover,groups,failover,idle",
+	scenarios := flag.String("scenarios", "publish,live,recover,groups,failover,idle,mqtt",
 		"what to compare, separated by commas")
-	systems := flag.String("systems", "chorale,js-fsync,js,js-batch", "systems to compare, separated by commas")
+	systems := flag.String("systems", "chorale,js-fsync,js,js-batch,mosquitto", "systems to compare, separated by commas")
 	rounds := flag.Int("rounds", 3, "number of rounds; the report shows the medians")
 	busy := flag.Duration("for", 5*time.Second, "duration of each load")
 	total := flag.Int("messages", 3_000_000, "messages to recover")
 	backlog := flag.Int("backlog", 500_000, "messages for each group")
-	only := flag.String("only", "", "in publish, live and groups, run only the loads whose name contains this")
+	only := flag.String("only", "", "in publish, live, groups and mqtt, run only the loads whose name contains this")
 	binary := flag.String("chorale", "../../../bin/chorale", "the binary to compare")
 	report := flag.String("report", "compare.html", "write a page with the results to this file")
 	flag.Parse()
@@ -59,6 +60,10 @@ func compare(scenarios, systems []string, rounds int, binary, page string, r run
 			return fmt.Errorf("unknown system %q", name)
 		}
 	}
+	if i := slices.Index(systems, "mosquitto"); i >= 0 && findMosquitto() == "" {
+		log.Print("SKIPPED mosquitto, because it isn't installed")
+		systems = slices.Delete(systems, i, i+1)
+	}
 	results := newResults(systems)
 	for _, scenario := range scenarios {
 		for round := range rounds {
@@ -66,8 +71,11 @@ func compare(scenarios, systems []string, rounds int, binary, page string, r run
 				if name == "js-batch" && scenario != "publish" {
 					continue // js-batch differs from js only in how it publishes
 				}
+				r.broker = all[name]
+				if r.system, _ = r.broker.(system); r.system == nil && scenario != "mqtt" {
+					continue
+				}
 				log.Printf("%s, round %d of %d: %s", scenario, round+1, rounds, name)
-				r.system = all[name]
 				r.add = func(what string, value float64) { results.add(name, what, value) }
 				if err := r.scenario(scenario, filepath.Join(dir, "cluster")); err != nil {
 					return fmt.Errorf("%s, %s: %w", scenario, name, err)
@@ -83,20 +91,21 @@ func compare(scenarios, systems []string, rounds int, binary, page string, r run
 }
 
 // build builds the NATS server and returns all systems by name.
-func build(dir, binary string, systems []string) (map[string]system, error) {
+func build(dir, binary string, systems []string) (map[string]broker, error) {
 	if slices.Equal(systems, []string{"chorale"}) {
-		return map[string]system{"chorale": &chorale{binary: binary}}, nil
+		return map[string]broker{"chorale": &chorale{binary: binary}}, nil
 	}
 	nats := filepath.Join(dir, "nats-server")
 	if out, err := exec.Command("go", "build", "-o", nats,
 		"github.com/nats-io/nats-server/v2").CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("build nats-server: %w\n%s", err, out)
 	}
-	return map[string]system{
-		"chorale":  &chorale{binary: binary},
-		"js-fsync": &jetStream{binary: nats, fsync: true},
-		"js":       &jetStream{binary: nats},
-		"js-batch": &jetStream{binary: nats, batch: true},
+	return map[string]broker{
+		"chorale":   &chorale{binary: binary},
+		"js-fsync":  &jetStream{binary: nats, fsync: true},
+		"js":        &jetStream{binary: nats},
+		"js-batch":  &jetStream{binary: nats, batch: true},
+		"mosquitto": &mosquitto{},
 	}, nil
 }
 
@@ -104,7 +113,7 @@ func build(dir, binary string, systems []string) (map[string]system, error) {
 func (r run) scenario(name, dir string) error {
 	work := map[string]func(context.Context) error{
 		"publish": r.publish, "live": r.live, "recover": r.recover, "failover": r.failover, "idle": r.idle,
-		"groups": r.groups,
+		"groups": r.groups, "mqtt": func(ctx context.Context) error { return r.mqtt(ctx, dir) },
 	}[name]
 	if work == nil {
 		return fmt.Errorf("unknown scenario %q", name)
@@ -115,9 +124,11 @@ func (r run) scenario(name, dir string) error {
 	defer os.RemoveAll(dir)
 	ctx, cancel := context.WithTimeout(context.Background(), scenarioTimeout+6*r.busy)
 	defer cancel()
-	defer r.Stop()
-	if err := r.Start(ctx, dir); err != nil {
-		return err
+	defer r.broker.Stop()
+	if name != "mqtt" { // only that scenario turns on MQTT
+		if err := r.Start(ctx, dir); err != nil {
+			return err
+		}
 	}
 	return work(ctx)
 }

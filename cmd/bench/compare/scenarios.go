@@ -14,8 +14,10 @@ import (
 
 // run is one measurement of one system.
 type run struct {
-	system
-	only  string // the scenarios publish, live and groups skip each load whose label doesn't contain this
+	system // nil if the broker speaks only MQTT
+	broker broker
+
+	only  string // the scenarios publish, live, groups and mqtt skip each load whose label doesn't contain this
 	label string // prefix of the result names
 	add   func(name string, value float64)
 	busy  time.Duration // how long a load lasts

@@ -10,12 +10,19 @@ import (
 
 const nodes = 3
 
-// system is a cluster of three nodes on loopback.
-type system interface {
-	// Start starts a cluster without data.
-	Start(ctx context.Context, dir string) error
+// broker is a server or a cluster on loopback that can speak MQTT.
+type broker interface {
+	// StartMQTT starts the nodes without data, and returns their MQTT addresses. They may still refuse clients.
+	StartMQTT(ctx context.Context, dir string) (addresses []string, err error)
 	Stop()
 	PIDs() []int
+}
+
+// system is a cluster of three nodes on loopback.
+type system interface {
+	broker
+	// Start starts a cluster without data, and without MQTT.
+	Start(ctx context.Context, dir string) error
 	// Publisher connects to the leader.
 	Publisher(ctx context.Context) (publisher, error)
 	// Subscribe connects to a node and calls receive for each matching message, one at a time. If all is false, it starts
@@ -46,7 +53,7 @@ type usage struct {
 	memory  float64 // resident bytes of the largest process
 }
 
-func measure(s system) (u usage, err error) {
+func measure(s broker) (u usage, err error) {
 	for _, pid := range s.PIDs() {
 		p, err := procfs.NewProc(pid)
 		if err != nil {
