@@ -95,8 +95,8 @@ demo: build ## start three nodes, import a stream, kill the leader, compact, rec
 	@$(GO) build -o bin/demo ./cmd/demo && exec bin/demo
 
 .PHONY: sim
-sim: ## simulate HISTORIES=10000 clusters, from seed FROM=1; each finding prints how to repeat it
-	$(GO) test -count=1 -timeout 0 -v -run 'TestSim$$' ./jepsen/sim -histories $(HISTORIES) -from $(FROM)
+sim: ## simulate HISTORIES=10000 clusters, from seed FROM=1; each finding prints how to repeat it; ARGS=-mqtt
+	$(GO) test -count=1 -timeout 0 -v -run 'TestSim$$' ./jepsen/sim -histories $(HISTORIES) -from $(FROM) $(ARGS)
 
 .PHONY: bin/chorale-chaos
 bin/chorale-chaos: build
@@ -122,7 +122,7 @@ planted: ## plant bugs in a real binary, and check that chorale-chaos finds them
 
 .PHONY: jepsen
 jepsen: sim planted chaos ## run make sim, planted and chaos, the mutation tests, and ROUNDS=20 rounds of killing processes
-	$(GO) test -count=1 -timeout 0 -v ./jepsen/mutations
+	$(GO) test -count=1 -timeout 0 -v ./jepsen/mutations -slow
 	$(GO) test -count=1 -timeout 0 -v ./jepsen/e2e -rounds $(ROUNDS)
 
 .PHONY: life
@@ -194,7 +194,7 @@ bench: ## run the Go benchmarks; docs/benchmarks.md has the others
 
 # This takes about 15 minutes on an idle machine. cmd/bench/compare is a separate module, so that Chorale doesn't depend on NATS.
 .PHONY: compare
-compare: build ## run the same workload on Chorale and NATS JetStream; ARGS='-scenarios publish -rounds 1'
+compare: build ## run the same workload on Chorale, NATS JetStream and Mosquitto; ARGS='-scenarios publish -rounds 1'
 	cd cmd/bench/compare && $(GO) run . -chorale $(CURDIR)/bin/chorale -report $(CURDIR)/bin/compare.html $(ARGS)
 
 .PHONY: fairness
@@ -216,6 +216,12 @@ mirror-rate: build ## compare a mirror's rate, with 50 ms of delay each way, to 
 .PHONY: deletions
 deletions: build ## delete 100,000 topics one by one, and compare with a cluster that never had them; at most 5 minutes
 	timeout 300 $(GO) test -run '^$$' -bench Deletions -benchtime 1x ./cmd/bench/load -chorale $(CURDIR)/bin/chorale $(ARGS)
+
+.PHONY: mqttbench
+mqttbench: build ## measure 10,000 MQTT sessions, and a million retained messages (Linux); at most 6 minutes
+	timeout 120 $(GO) test -run '^$$' -bench MQTTResume -benchtime 3x ./cmd/bench/load -chorale $(CURDIR)/bin/chorale $(ARGS)
+	timeout 60 $(GO) test -run '^$$' -bench MQTTIdle -benchtime 1x ./cmd/bench/load -chorale $(CURDIR)/bin/chorale $(ARGS)
+	timeout 180 $(GO) test -run '^$$' -bench MQTTRetained -benchtime 300x ./cmd/bench/load -chorale $(CURDIR)/bin/chorale $(ARGS)
 
 .PHONY: history
 history: build ## measure recoveries while the history of a node grows (Linux); ARGS='-steps 10M,100M -stream FILE'

@@ -30,7 +30,7 @@ func newListCmd() *cobra.Command {
 			if err := enter(); err != nil {
 				return err
 			}
-			all := catalog{Scenarios: chaos.Builtins(), Invariants: judge.Invariants}
+			all := catalog{Scenarios: chaos.Builtins(), Invariants: slices.Concat(judge.Invariants, judge.OfMQTT)}
 			for _, f := range faults.All() {
 				all.Faults = append(all.Faults, describe(f))
 			}

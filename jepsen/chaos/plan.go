@@ -25,6 +25,9 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 	if err := s.Check(); err != nil {
 		return s, err
 	}
+	if s.Devices > 0 && c.Attach != nil {
+		return s, fmt.Errorf("MQTT devices %w: an attached cluster doesn't provide its MQTT addresses", ErrUnavailable)
+	}
 	var random []*faults.Fault
 	for _, name := range s.Random {
 		if name == "all" {

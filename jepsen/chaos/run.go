@@ -23,6 +23,7 @@ import (
 	"chorale/jepsen/chaos/testbed"
 	"chorale/jepsen/chaos/traffic"
 	"chorale/jepsen/check/judge"
+	"chorale/jepsen/devices"
 	"chorale/jepsen/history"
 )
 
@@ -53,6 +54,7 @@ type run struct {
 	rec      *traffic.Record
 	cluster  *testbed.Cluster
 	traffic  *traffic.Traffic
+	fleet    *devices.Fleet     // nil without MQTT
 	abort    context.CancelFunc // ends the faults and the backups
 	broken   context.Context    // ends when a node is in a crash loop
 	giveUp   context.CancelFunc // ends r.broken
@@ -82,7 +84,8 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	starting, cancel := context.WithTimeout(ctx, max(o.Settle, startTimeout))
 	defer cancel()
 	r.cluster, err = testbed.Open(starting, o.Config, testbed.Options{
-		Dir: dir, Nodes: s.Nodes, Flags: s.Flags, FUSE: needsFUSE(s), Now: r.rec.Now, Crashed: r.crashed,
+		Dir: dir, Nodes: s.Nodes, Flags: s.Flags, MQTT: s.Devices > 0, FUSE: needsFUSE(s), Now: r.rec.Now,
+		Crashed: r.crashed,
 	})
 	defer func() { err = errors.Join(err, r.cluster.Close()) }()
 	if err != nil {
@@ -104,6 +107,9 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 		if err := r.cluster.StartConsumers(r.rec, r.traffic.Work()); err != nil {
 			return nil, errors.Join(err, r.traffic.Stop(starting))
 		}
+	}
+	if s.Devices > 0 {
+		r.fleet = r.rec.StartDevices(s.Seed, s.Devices, r.cluster.Procs()...)
 	}
 	r.progress("%s are ready; publishing to %s", strings.Join(namesOf(r.cluster.Nodes), ", "), r.out.Topics)
 	var backups sync.WaitGroup
@@ -241,6 +247,11 @@ func (r *run) finish(ctx context.Context) {
 		}
 		return r.traffic.AwaitFollowers(ctx)
 	})
+	if r.fleet != nil {
+		r.await(ctx, 0, "let the MQTT clients finish", func(ctx context.Context) error {
+			return errors.Join(r.fleet.Finish(ctx, r.cluster.Client), r.fleet.ReadRetained(ctx))
+		})
+	}
 	r.await(ctx, 0, "answer all publishes", r.traffic.Stop)
 	if r.Attach == nil {
 		r.await(ctx, 0, "let the consumers catch up", r.cluster.AwaitConsumers)

@@ -74,7 +74,7 @@ func Start(o Options) *Fleet {
 
 // newDevice returns a device with a persistent session and QoS 2, one with QoS 1, and one with clean sessions, in turn.
 func (f *Fleet) newDevice(i int, rng *rand.Rand) *device {
-	d := &device{fleet: f, rng: rng, qos: byte(2 - i%3), profile: profile{
+	d := &device{fleet: f, rng: rng, qos: byte(2 - i%3), unreleased: map[uint16]bool{}, profile: profile{
 		id: fmt.Sprint("device", i+1), version: pickVersion(rng), persistent: i%3 < 2,
 		willQoS: pick[byte](rng, 1, 2), window: pick[uint16](rng, 0, 3, 10),
 	}}
@@ -86,9 +86,8 @@ func (f *Fleet) newDevice(i int, rng *rand.Rand) *device {
 
 func (f *Fleet) calm() bool { return wait.Closed(f.calmed) }
 
-// Finish ends the clients. Call it once, when all faults have ended. It waits until each device has all its answers
-// and messages, each node has delivered the retained messages, and c finds all due wills in the stream. If ctx ends
-// first, the error wraps ctx.Err().
+// Finish ends the clients. Call it once, when a majority of the nodes works again. It waits until each device has all
+// its answers and messages, and c finds all due wills in the stream. If ctx ends first, the error wraps ctx.Err().
 func (f *Fleet) Finish(ctx context.Context, c *client.Client) error {
 	defer f.abort()
 	defer context.AfterFunc(ctx, f.abort)()
@@ -97,12 +96,17 @@ func (f *Fleet) Finish(ctx context.Context, c *client.Client) error {
 	if err := errors.Join(f.errs...); err != nil {
 		return fmt.Errorf("%v: %w", err, ctx.Err())
 	}
+	return f.awaitWills(ctx, c)
+}
+
+// ReadRetained gets the retained messages from each node. If ctx ends first, the error wraps ctx.Err().
+func (f *Fleet) ReadRetained(ctx context.Context) error {
 	for _, node := range f.Nodes {
 		if !wait.Until(ctx, retryEvery, func() bool { return f.look(ctx, node, packet.V5) }) {
 			return fmt.Errorf("%s doesn't deliver the retained messages: %w", node, ctx.Err())
 		}
 	}
-	return f.awaitWills(ctx, c)
+	return nil
 }
 
 func (f *Fleet) awaitWills(ctx context.Context, c *client.Client) error {

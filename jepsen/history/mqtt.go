@@ -5,6 +5,9 @@ import "encoding/binary"
 // MQTTRoot is the subtree to which the MQTT clients of a run publish. No unit of the history has these messages.
 const MQTTRoot = "mqtt/"
 
+// RetainedPrefix and a topic are the topic in which the cluster keeps copies of its retained messages.
+const RetainedPrefix = "_retained/"
+
 // MQTT has what the MQTT clients of a run sent and received. All times are logical, and 0 means never.
 type MQTT struct {
 	Connections []Connection `json:"connections"`

@@ -119,6 +119,7 @@ type process struct {
 	service     *service.Service
 	server      *rpc.Server
 	stopService context.CancelFunc
+	stopMQTT    func()
 
 	joiner   *joining.Joiner
 	recheck  wait.Signal
@@ -139,6 +140,7 @@ func newCluster(o Options) *cluster {
 		seed: o.Seed, plan: newPlan(rand.New(rand.NewPCG(o.Seed, 0))), net: wire.New(nodes, o.Seed), begin: time.Now(),
 		ledger: ledger.New(nodes), log: log.New(io.Discard, "", 0), known: map[string]uint64{}, seen: map[string]bool{},
 	}
+	c.plan = c.plan.withDevices(c.rng("devices", 0), o.MQTT)
 	c.clients = c.net.Clients()
 	c.gossip.changed = make(chan struct{})
 	c.bucket = disk.NewMem(o.Seed)
@@ -461,8 +463,9 @@ func (m *machine) stop() {
 	if p == nil {
 		return
 	}
-	p.kill()
 	cutOff := time.AfterFunc(shutdownTimeout, p.drive.Off)
+	p.stopMQTT()
+	p.kill()
 	<-p.ended
 	cutOff.Stop()
 	if p.log.Err() != nil && m.incarnation.Load() == incarnation {

@@ -150,6 +150,7 @@ func (p *process) serve(log hclog.Logger) {
 	ctx, stop := context.WithCancel(context.Background())
 	p.stopService = stop
 	go func() { _ = p.service.Run(ctx) }()
+	p.stopMQTT = p.serveMQTT(ctx, log)
 }
 
 // disconnect ends the connections after the replica has stopped.

@@ -25,6 +25,8 @@ type Options struct {
 	Log io.Writer
 	// FailFast makes the run panic at its first finding.
 	FailFast bool
+	// MQTT makes the run have MQTT clients, whatever its seed is.
+	MQTT bool
 }
 
 // plan holds the parameters of a run. They are derived from the seed before the run starts.
@@ -65,6 +67,7 @@ type plan struct {
 	earlyFaults  bool // the faults begin before the machines have formed a cluster
 	consumers    int  // number of machines that do the work
 	work         history.Work
+	devices      int // number of MQTT clients that publish
 }
 
 // clocks says which machines can get a wrong clock during a run.

@@ -44,6 +44,8 @@ var events = []string{
 	"the clock of a leader became wrong", "timestamps went backwards",
 	"a member took over a slot", "a slot was claimed while a member was paused", "a seek ended the claims of a group",
 	"a commit was fenced", "a commit was a duplicate", "a service started from a snapshot",
+	"an MQTT session moved to another node", "a QoS 2 message was sent again", "a QoS 1 message was delivered again",
+	"a will waited for a dead node", "a retained message was delivered",
 }
 
 // saw records an event.

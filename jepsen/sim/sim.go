@@ -92,6 +92,7 @@ func Run(o Options) Report {
 	time.Sleep(2 * lingering)
 	r := Report{History: c.rec.History(), Stream: longest(streams), Virtual: time.Since(c.begin)}
 	c.lookAtHistory(r.History)
+	c.lookAtDevices(r.History.MQTT)
 	r.Findings = c.findings
 	for i, s := range streams[1:] {
 		r.Findings = append(r.Findings, check.Same(c.machines[0].name, streams[0], c.machines[i+1].name, s)...)
@@ -160,6 +161,7 @@ func (c *cluster) storm() {
 		clients.Go(func() { c.probe(ctx, i) })
 	}
 	finishConsumers := c.startConsumers(ctx)
+	finishDevices := c.startDevices()
 	harm.Go(func() { (&nemesis{c, c.rng("nemesis", 0)}).run(ctx) })
 	harm.Go(func() { c.harmStore(ctx) })
 	if c.plan.replaced {
@@ -193,6 +195,7 @@ func (c *cluster) storm() {
 	if c.expired() {
 		c.found("stuck", "publishers are still waiting for answers %v after all faults ended", settleWithin)
 	}
+	finishDevices()
 	finishConsumers()
 }
 

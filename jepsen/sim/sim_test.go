@@ -31,6 +31,7 @@ var (
 	histories = flag.Int("histories", 100, "number of simulated histories")
 	from      = flag.Uint64("from", 1, "first seed")
 	seed      = flag.Uint64("seed", 0, "run this one seed and print the nodes' logs")
+	withMQTT  = flag.Bool("mqtt", false, "let all histories have MQTT clients")
 	one       = flag.Uint64("history", 0, "for TestHistory: the seed")
 	verbose   = flag.Bool("log", false, "with -history: print the nodes' logs")
 	first     = flag.Bool("first", false, "with -history: stop at the first finding")
@@ -88,7 +89,7 @@ func TestSim(t *testing.T) {
 		t.Logf("in %d histories, %s", all.events[e], e)
 	}
 	for _, e := range events {
-		if *histories >= 100 && all.events[e] == 0 {
+		if *histories >= 100 && !*withMQTT && all.events[e] == 0 {
 			t.Errorf("this never happened: %s", e)
 		}
 	}
@@ -103,7 +104,8 @@ func runAll(t *testing.T, binary string) *totals {
 		running.Go(func() error {
 			out, err := execute(t.Context(), binary, *from+i)
 			if all.add(out); err != nil {
-				t.Errorf("%v; to repeat it: go test ./jepsen/sim -run 'TestSim$' -count=1 -v -seed %d\n%s", err, *from+i, out)
+				t.Errorf("%v; to repeat it: go test ./jepsen/sim -run 'TestSim$' -count=1 -v -seed %d -mqtt=%v\n%s",
+					err, *from+i, *withMQTT, out)
 			}
 			return nil
 		})
@@ -161,6 +163,7 @@ func (all *totals) String() string {
 // execute runs one history in its own process.
 func execute(ctx context.Context, binary string, seed uint64, more ...string) (string, error) {
 	args := append([]string{"-test.run", "TestHistory$", "-test.v", "-history", fmt.Sprint(seed)}, more...)
+	args = append(args, fmt.Sprint("-mqtt=", *withMQTT))
 	return fixed.Run(ctx, binary, seed, realTime, args...)
 }
 
@@ -184,7 +187,7 @@ func TestHistory(t *testing.T) {
 		seeds = []uint64{*one}
 	}
 	for _, s := range seeds {
-		o := Options{Seed: s, FailFast: *first}
+		o := Options{Seed: s, FailFast: *first, MQTT: *withMQTT}
 		if *verbose {
 			o.Log = os.Stderr
 		}

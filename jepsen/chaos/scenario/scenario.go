@@ -21,6 +21,7 @@ const Syntax = `A scenario file has one setting or fault per line. All settings 
   nodes     3                    3 to 9
   rate      200                  messages per second
   payload   1000                 bytes per message
+  devices   6                    MQTT clients that publish, 0 to 100; MQTT is off without them
   duration  30s                  the run lasts at least this long
   flags     --tip-size 4MiB      more flags for "chorale serve"
   random    kill pause           add these faults at random; "all" means all that can run
@@ -41,6 +42,7 @@ type Scenario struct {
 	Nodes    int
 	Rate     int // messages per second
 	Payload  int // bytes
+	Devices  int // MQTT clients that publish
 	Duration time.Duration
 	Flags    []string // for chorale serve
 	Random   []string // names of faults that are added at random
@@ -68,6 +70,8 @@ func (s Scenario) Check() error {
 		return fmt.Errorf("rate is %d: want at least 1 message per second", s.Rate)
 	case s.Payload < 0 || s.Payload > 256<<10:
 		return fmt.Errorf("payload is %d: want 0 to %d bytes", s.Payload, 256<<10)
+	case s.Devices < 0 || s.Devices > 100:
+		return fmt.Errorf("devices is %d: want 0 to 100", s.Devices)
 	case len(s.Random) > 0 && s.Duration <= 0:
 		return errors.New("random faults need a duration, such as 30s")
 	}
@@ -96,11 +100,11 @@ func (s *Scenario) Sort() {
 
 func (s *Scenario) parseLine(key string, words []string) (err error) {
 	value := strings.Join(words, " ")
-	numbers := map[string]*int{"nodes": &s.Nodes, "rate": &s.Rate, "payload": &s.Payload}
+	numbers := map[string]*int{"nodes": &s.Nodes, "rate": &s.Rate, "payload": &s.Payload, "devices": &s.Devices}
 	switch key {
 	case "seed":
 		s.Seed, err = strconv.ParseUint(value, 10, 64)
-	case "nodes", "rate", "payload":
+	case "nodes", "rate", "payload", "devices":
 		*numbers[key], err = strconv.Atoi(value)
 	case "duration":
 		s.Duration, err = parseDuration(value)
@@ -115,7 +119,8 @@ func (s *Scenario) parseLine(key string, words []string) (err error) {
 	case "repeat":
 		return s.repeat(words)
 	default:
-		return fmt.Errorf("unknown word %q: want seed, nodes, rate, payload, duration, flags, random, at or repeat", key)
+		return fmt.Errorf("unknown word %q: want seed, nodes, rate, payload, devices, duration, flags, random, at or repeat",
+			key)
 	}
 	if errors.As(err, new(*strconv.NumError)) {
 		return fmt.Errorf("%s %q: want a whole number", key, value)
@@ -218,6 +223,9 @@ func (e Event) Describe(target string) string {
 func (s Scenario) String() string {
 	out := fmt.Sprintf("seed %d\nnodes %d\nrate %d\npayload %d\nduration %v\n",
 		s.Seed, s.Nodes, s.Rate, s.Payload, s.Duration)
+	if s.Devices != 0 {
+		out += fmt.Sprintf("devices %d\n", s.Devices)
+	}
 	if len(s.Flags) > 0 {
 		out += "flags " + strings.Join(s.Flags, " ") + "\n"
 	}

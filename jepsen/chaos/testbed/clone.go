@@ -72,9 +72,10 @@ func (n *Node) IsReady(ctx context.Context) bool {
 const (
 	sideAPIPort  = "7080"
 	sideHTTPPort = "7081"
+	sideMQTTPort = "7082"
 )
 
-// Hide moves the gRPC and HTTP APIs of all nodes to other ports, which the traffic doesn't know. It returns the new
+// Hide moves the APIs of all nodes to other ports, which the traffic doesn't know. It returns the new
 // gRPC addresses. The nodes must be down when you call Hide or the returned function, which moves the APIs back.
 func (c *Cluster) Hide() (addresses []string, undo func() error, err error) {
 	flags := map[*Node][]string{}
@@ -87,6 +88,9 @@ func (c *Cluster) Hide() (addresses []string, undo func() error, err error) {
 			n.proc.Flags = slices.Concat(n.proc.Flags, []string{
 				"--api-addr", address, "--http-addr", net.JoinHostPort(host, sideHTTPPort),
 			})
+			if c.options.MQTT {
+				n.proc.Flags = append(n.proc.Flags, "--mqtt-addr", net.JoinHostPort(host, sideMQTTPort))
+			}
 			return err
 		}))
 	}

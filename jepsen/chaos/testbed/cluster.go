@@ -144,6 +144,9 @@ func (c *Cluster) launch() error {
 	if err != nil {
 		return err
 	}
+	if o.MQTT {
+		c.procs.ServeMQTT()
+	}
 	for i, p := range c.procs.Nodes {
 		n := &Node{Name: p.Name, cluster: c, proc: p}
 		if hosts != nil {

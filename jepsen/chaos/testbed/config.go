@@ -103,6 +103,7 @@ type Options struct {
 	Dir   string // for data directories and logs
 	Nodes int
 	Flags []string // for chorale serve
+	MQTT  bool     // the nodes accept MQTT clients
 	FUSE  bool     // put the data directories on faultfs
 	Now   func() time.Duration
 	// Crashed is called when a node exits although no fault allows it. It must not call methods of a Node.

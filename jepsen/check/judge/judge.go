@@ -135,7 +135,11 @@ func Judge(e Evidence) Judgment {
 	if t.final != nil {
 		out.stream = t.final.stream
 	}
-	for _, inv := range Invariants {
+	invariants := Invariants
+	if e.History.MQTT != nil {
+		invariants = slices.Concat(invariants, OfMQTT)
+	}
+	for _, inv := range invariants {
 		v := Verdict{Invariant: inv, Outcome: Passed}
 		if e.Attached && slices.Contains(ownOnly, inv.Name) ||
 			e.History.Work == nil && slices.Contains(ofConsumers, inv.Name) {

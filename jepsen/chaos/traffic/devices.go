@@ -1,0 +1,26 @@
+package traffic
+
+import (
+	"context"
+	"net"
+	"time"
+
+	"chorale/jepsen/devices"
+	"chorale/jepsen/procs"
+)
+
+// devicePause is the mean time between two messages of an MQTT client.
+const devicePause = 100 * time.Millisecond
+
+// StartDevices starts MQTT clients, of which count publish. The nodes must serve MQTT without TLS.
+func (r *Record) StartDevices(seed uint64, count int, nodes ...*procs.Node) *devices.Fleet {
+	o := devices.Options{Seed: seed, Devices: count, Pause: devicePause, Recorder: &r.Recorder}
+	addresses := map[string]string{}
+	for _, n := range nodes {
+		o.Nodes, addresses[n.Name] = append(o.Nodes, n.Name), n.MQTT
+	}
+	o.Dial = func(ctx context.Context, node string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", addresses[node])
+	}
+	return devices.Start(o)
+}

@@ -1,0 +1,48 @@
+package judge
+
+import "chorale/jepsen/history"
+
+// OfMQTT lists what Judge also checks if the run has MQTT clients.
+var OfMQTT = []Invariant{
+	{
+		"mqtt-qos", "Acknowledged MQTT messages are stored, and only once with QoS 2.", "acknowledged MQTT messages",
+		[]string{"mqtt-publish"}, mqttPublishes,
+	},
+	{
+		"mqtt-deliveries", "Sessions get all their messages in order, and only once with QoS 2.", "MQTT deliveries",
+		[]string{"mqtt-delivery"}, mqttDeliveries,
+	},
+	{
+		"mqtt-sessions", "A session lasts, and never has two owners.", "MQTT connections",
+		[]string{"mqtt-session", "mqtt-owner"}, mqttSessions,
+	},
+	{"mqtt-wills", "Each will is published once.", "due wills", []string{"mqtt-will"}, mqttWills},
+	{
+		"mqtt-retained", "Each node delivers the right retained messages.", "reads of retained messages",
+		[]string{"mqtt-retained"}, mqttRetained,
+	},
+}
+
+func mqttPublishes(t *trial, v *Verdict) {
+	v.Checked = count(t.History.MQTT.Publishes, func(p history.Publish) bool { return p.Return != 0 })
+}
+
+func mqttDeliveries(t *trial, v *Verdict) {
+	for _, c := range t.History.MQTT.Connections {
+		v.Checked += count(c.Deliveries, func(d history.Delivery) bool { return !d.Retained })
+	}
+}
+
+func mqttSessions(t *trial, v *Verdict) {
+	v.Checked = count(t.History.MQTT.Connections, func(c history.Connection) bool { return c.Accepted != 0 })
+}
+
+func mqttWills(t *trial, v *Verdict) {
+	if v.Checked = len(t.History.MQTT.DueWills()); !t.History.MQTT.Awaited {
+		v.Doubt = "the MQTT clients haven't finished after the run"
+	}
+}
+
+func mqttRetained(t *trial, v *Verdict) {
+	v.Checked = count(t.History.MQTT.Connections, func(c history.Connection) bool { return c.Marker != "" })
+}

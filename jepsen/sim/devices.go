@@ -1,0 +1,134 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"chorale/jepsen/devices"
+	"chorale/jepsen/history"
+	"chorale/jepsen/sim/wire"
+	"chorale/node/mqtt"
+	"chorale/node/service"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+const (
+	mqttPort = ":1883"
+	// lastPublishers is the first ID of the publishers that show that all nodes work, before one is lost.
+	lastPublishers = 110
+)
+
+// withDevices gives some runs MQTT clients. They need all their messages, so the stream then has no retention policy.
+func (p plan) withDevices(rng *rand.Rand, always bool) plan {
+	if rng.IntN(5) == 0 && !p.retained || always {
+		p.devices, p.retained = pick(rng, 3, 4), false
+	}
+	return p
+}
+
+// serveMQTT accepts MQTT clients until ctx ends. The returned function ends their connections, and waits for that.
+func (p *process) serveMQTT(ctx context.Context, log hclog.Logger) (stop func()) {
+	if p.m.c.plan.devices == 0 {
+		return func() {}
+	}
+	var serving sync.WaitGroup
+	ctx, cancel := context.WithCancel(ctx)
+	broker, listener := mqtt.New(mqtt.Options{Service: p.service, Log: log}), p.host.Listen(mqttPort)
+	context.AfterFunc(ctx, func() { listener.Close() })
+	serving.Go(func() { _ = broker.Run(ctx) }) // it returns nil
+	serving.Go(func() {
+		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+			serving.Go(func() { broker.Serve(ctx, conn, service.Credentials{Address: conn.RemoteAddr().String()}) })
+		}
+	})
+	return func() {
+		cancel()
+		serving.Wait()
+	}
+}
+
+// startDevices starts the MQTT clients. Call the returned function when all faults have ended.
+func (c *cluster) startDevices() (finish func()) {
+	if c.plan.devices == 0 {
+		return func() {}
+	}
+	var names []string
+	for _, m := range c.machines {
+		names = append(names, m.name)
+	}
+	fleet := devices.Start(devices.Options{
+		Seed: c.seed, Devices: c.plan.devices, Pause: max(2*c.plan.meanPause, 100*time.Millisecond), Nodes: names,
+		Recorder: &c.rec,
+		Dial: func(ctx context.Context, node string) (net.Conn, error) {
+			return c.clients.Dial(ctx, c.net.Find(nodes, slices.Index(names, node))+mqttPort)
+		},
+	})
+	return func() {
+		rng := c.rng("end of devices", 0)
+		cl := dialFrom(c.clients, rng, c.apiAddresses())
+		defer cl.Close()
+		ctx, cancel := context.WithTimeout(context.Background(), 2*settleWithin)
+		defer cancel()
+		back, begin := c.loseNode(rng), time.Now()
+		err := fleet.Finish(ctx, cl)
+		if back != nil {
+			c.sawIf(time.Since(begin) > 6*time.Second, "a will waited for a dead node")
+			back()
+		}
+		if err := errors.Join(err, fleet.ReadRetained(ctx)); err != nil {
+			c.found("stuck", "the MQTT clients haven't finished %v after all faults ended: %v", 2*settleWithin, err)
+		}
+	}
+}
+
+// loseNode kills or isolates a node in some runs, so that the others must publish the wills of its clients. The faults
+// of the nemesis are too short for that. It returns nil, or the function that brings the node back.
+func (c *cluster) loseNode(rng *rand.Rand) (back func()) {
+	m := c.machines[rng.IntN(nodes)]
+	switch n := rng.IntN(3); {
+	case c.plan.replaced: // the others may not be a majority yet
+	case n == 0:
+		c.settle(lastPublishers)
+		c.fault("crash %s until all wills are published", m.name)
+		m.crash(true)
+		return m.start
+	case n == 1:
+		c.settle(lastPublishers)
+		(&nemesis{c, rng}).isolate(m.index)
+		return c.calm
+	}
+	return nil
+}
+
+func (c *cluster) apiAddresses() (all []string) {
+	for i := range nodes {
+		all = append(all, wire.Address(i)+apiPort)
+	}
+	return all
+}
+
+// lookAtDevices records the events that the MQTT clients saw.
+func (c *cluster) lookAtDevices(h *history.MQTT) {
+	if h == nil {
+		return
+	}
+	node, delivered := map[string]string{}, map[[2]string]bool{}
+	for _, k := range h.Connections {
+		c.sawIf(k.Present && node[k.Client] != k.Node, "an MQTT session moved to another node")
+		node[k.Client] = k.Node
+		for _, d := range k.Deliveries {
+			c.sawIf(d.Retained, "a retained message was delivered")
+			c.sawIf(k.Persistent && delivered[[2]string{k.Client, d.Payload}], "a QoS 1 message was delivered again")
+			delivered[[2]string{k.Client, d.Payload}] = true
+		}
+	}
+	for _, p := range h.Publishes {
+		c.sawIf(p.QoS == 2 && len(p.Sends) > 1, "a QoS 2 message was sent again")
+	}
+}
