@@ -10,6 +10,7 @@ package mutations
 
 import (
 	"errors"
+	"flag"
 	"fmt"
 	"maps"
 	"os"
@@ -31,7 +32,13 @@ const (
 	maxHistories = 100
 	// realOnly is the directory with bugs that only TestChaos looks for.
 	realOnly = "real"
+	// slowOnly is the directory with bugs that take so many histories that TestBugsAreFound needs -slow for them.
+	slowOnly = "slow"
+	// withMQTT begins the names of the bugs that only MQTT clients find. All their histories have such clients.
+	withMQTT = "mqtt-"
 )
+
+var withSlow = flag.Bool("slow", false, "let TestBugsAreFound also look for the bugs in "+slowOnly)
 
 // packageTests has the tests that find the bugs that the simulation can't, by the name of the patch. The simulation
 // doesn't damage the Raft log, and all its nodes run one version.
@@ -45,7 +52,7 @@ var packageTests = map[string]struct{ pkg, test string }{
 
 // TestPatches checks quickly that all patches fit the code.
 func TestPatches(t *testing.T) {
-	for name, edits := range patches(t, ".", realOnly) {
+	for name, edits := range patches(t, ".", realOnly, slowOnly) {
 		for _, e := range edits {
 			text, err := os.ReadFile(e.File)
 			if err == nil {
@@ -65,6 +72,9 @@ func TestBugsAreFound(t *testing.T) {
 		t.Skip("slow: use make test-all")
 	}
 	all := patches(t, ".")
+	if *withSlow {
+		maps.Copy(all, patches(t, slowOnly))
+	}
 	sim, binaries := build(t, "jepsen/sim", all), map[string]string{}
 	for _, p := range packageTests {
 		if binaries[p.pkg] == "" {
@@ -77,12 +87,13 @@ func TestBugsAreFound(t *testing.T) {
 			t.Parallel()
 			p := packageTests[name]
 			simulated := p.test == ""
+			mqtt := fmt.Sprint("-mqtt=", strings.HasPrefix(name, withMQTT))
 			run := func(seed uint64, bug string) (string, error) {
 				if !simulated {
 					return fixed.Run(t.Context(), binaries[p.pkg], seed, 5*time.Minute, "-test.run", p.test, bug)
 				}
 				return fixed.Run(t.Context(), sim, seed, 5*time.Minute, "-test.run", "TestHistory$", "-test.v", "-first",
-					"-history", fmt.Sprint(seed), bug)
+					"-history", fmt.Sprint(seed), mqtt, bug)
 			}
 			for seed := uint64(1); seed <= maxHistories; seed++ {
 				out, err := run(seed, name)
@@ -93,13 +104,13 @@ func TestBugsAreFound(t *testing.T) {
 					t.Fatalf("seed %d: %v\n%s", seed, err, out)
 				}
 				t.Logf("found by seed %d: %s", seed, firstFinding(out))
-				if _, ok := passed.Load(seed); ok && simulated {
+				if _, ok := passed.Load(fmt.Sprint(seed, mqtt)); ok && simulated {
 					return
 				}
 				if out, err := run(seed, "none"); err != nil {
 					t.Errorf("seed %d also fails without the bug: %v\n%s", seed, err, out)
 				} else if simulated {
-					passed.Store(seed, true)
+					passed.Store(fmt.Sprint(seed, mqtt), true)
 				}
 				return
 			}
