@@ -4,6 +4,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"chorale/jepsen/check/model"
@@ -30,6 +31,9 @@ func Undelete(h *history.History, stream []history.Message, endSeq uint64) *Expi
 	var filters []string
 	if h.Work != nil {
 		filters = append(filters, history.ChunkTopic)
+	}
+	if h.MQTT != nil {
+		filters = append(filters, history.RetainedPrefix+"**")
 	}
 	for _, p := range h.Policies {
 		filters = append(filters, p.Filter)
@@ -71,6 +75,9 @@ func Undelete(h *history.History, stream []history.Message, endSeq uint64) *Expi
 			}
 		}
 	}
+	for _, m := range retainedCopies(h.MQTT, stream) {
+		unread[m.Seq] = add(m) || unread[m.Seq]
+	}
 	x.link(all, unread, rounded)
 	if uint64(len(all)) < endSeq {
 		p, _ := Place(h, x.Stream)
@@ -90,6 +97,23 @@ func Undelete(h *history.History, stream []history.Message, endSeq uint64) *Expi
 	}
 	return x
 }
+
+// retainedCopies returns the copies that the cluster has stored of retained messages. Each follows its original.
+func retainedCopies(h *history.MQTT, stream []history.Message) (copies []history.Message) {
+	if h == nil {
+		return nil
+	}
+	for _, m := range newTraffic(h, stream).stream {
+		if m.payload == "" || m.origin != nil && m.origin.Retain {
+			copies = append(copies, history.Message{Seq: m.seq + 1, Topic: history.RetainedPrefix + m.topic})
+		}
+	}
+	return copies
+}
+
+// isCopy reports whether a message is the copy of a retained one. The cluster deletes those by itself, and MQTT checks
+// that it keeps the right ones.
+func isCopy(m history.Message) bool { return strings.HasPrefix(m.Topic, history.RetainedPrefix) }
 
 // link builds the stream and the trim points. A message that no reader has received gets the time of its predecessor.
 // So does a message with a rounded time, if its predecessor is from the same microsecond.
@@ -118,9 +142,8 @@ func (x *Expiry) link(all map[uint64]history.Message, unread, rounded map[uint64
 	// that the topic's next message has no predecessor.
 	restarts := map[string]bool{}
 	for i, m := range slices.Backward(x.Stream) {
-		if x.deleted[m.Seq] && slices.ContainsFunc(x.h.Policies, func(p history.Policy) bool {
-			return p.Age > 0 && matches(p, m)
-		}) {
+		byAge := func(p history.Policy) bool { return p.Age > 0 && matches(p, m) }
+		if x.deleted[m.Seq] && (isCopy(m) || slices.ContainsFunc(x.h.Policies, byAge)) {
 			if x.Stream[i].Forgotten = math.MaxUint64; restarts[m.Topic] {
 				x.Stream[i].Forgotten = m.Seq
 			}
@@ -160,7 +183,7 @@ func Kept(x *Expiry) []Finding {
 			case !x.deleted[m.Seq]:
 			case i > 0 && !x.deleted[list[i-1].Seq]:
 				f.add("%v is deleted, but the older message %d of its topic isn't", m, list[i-1].Seq)
-			case m.Topic != history.ChunkTopic && !slices.ContainsFunc(x.h.Policies, allows):
+			case m.Topic != history.ChunkTopic && !isCopy(m) && !slices.ContainsFunc(x.h.Policies, allows):
 				f.add("%v is deleted, but no policy allowed that", m)
 			}
 		}
