@@ -56,7 +56,7 @@ func Subtree(h *history.History, stream []history.Message, deleted ...history.Tr
 		out = append(out, c(p)...)
 	}
 	return slices.Concat(out, Reads(h.Reads, stream, deleted...), Fresh(h.Reads), Work(h, stream, deleted...),
-		MQTT(h.MQTT, stream))
+		MQTT(h.MQTT, stream, deleted...))
 }
 
 // farOff is a threshold in ns. If timestamps go back by more than farOff, that counts as a clock correction. A
@@ -100,8 +100,11 @@ func Chain(stream []history.Message) []Finding {
 	return f.list
 }
 
-// Same finds the first difference between the streams of two nodes.
+// Same finds the first difference between the streams of two nodes. It skips the copies of retained messages, because the
+// cluster may delete some between two reads.
 func Same(nameA string, a []history.Message, nameB string, b []history.Message) []Finding {
+	a, b = slices.DeleteFunc(slices.Clone(a), history.Message.IsRetainedCopy),
+		slices.DeleteFunc(slices.Clone(b), history.Message.IsRetainedCopy)
 	f := findings{name: "diverged"}
 	if len(a) != len(b) {
 		f.add("%s has %d messages, %s has %d", nameA, len(a), nameB, len(b))
@@ -164,7 +167,8 @@ func Reads(reads []history.Read, stream []history.Message, deleted ...history.Tr
 		s.session(&f, r, append(values(r, stream, deleted), model.Select(stream, r.Filters, max(r.After, r.Latest), r.To)...))
 		for _, topic := range slices.Sorted(maps.Keys(s.missed)) {
 			for _, m := range s.missed[topic] {
-				unwanted := m.Seq <= s.history && Deleted(deleted, m)
+				cleared := m.IsRetainedCopy() && m.Forgotten != 0 // readers of ** aren't told about Chorale's own topics
+				unwanted := (m.Seq <= s.history || cleared) && Deleted(deleted, m)
 				if !unwanted && !s.wasWarned(m) && (r.Ended || m.Seq < s.last[topic] || !Deleted(deleted, m)) {
 					f.add("reader %d on %s didn't receive %v, and wasn't told that it is deleted", r.Reader, r.Node, m)
 					delete(s.missed, topic)

@@ -8,12 +8,12 @@ import (
 )
 
 // MQTT runs the checkers for the MQTT clients of a history, if it has any. They know nothing about how nodes store
-// sessions, and need all messages below history.MQTTRoot.
-func MQTT(h *history.MQTT, stream []history.Message) []Finding {
+// sessions, and need all messages below history.MQTTRoot, even deleted ones.
+func MQTT(h *history.MQTT, stream []history.Message, deleted ...history.TrimPoint) []Finding {
 	if h == nil {
 		return nil
 	}
-	t := newTraffic(h, stream)
+	t := newTraffic(h, stream, deleted...)
 	return slices.Concat(t.publishes(), t.wills(), t.owners(), t.sessions(), t.deliveries(), t.retained())
 }
 
@@ -30,9 +30,10 @@ type stored struct {
 	seq            uint64
 	topic, payload string
 	origin         *history.Publish // nil if the payload is empty, or if no client has sent it
+	deleted        bool
 }
 
-func newTraffic(h *history.MQTT, stream []history.Message) *traffic {
+func newTraffic(h *history.MQTT, stream []history.Message, deleted ...history.TrimPoint) *traffic {
 	t := &traffic{MQTT: h, byPayload: map[string]*history.Publish{}, seqs: map[string][]uint64{}}
 	for i, p := range h.Publishes {
 		if p.Payload != "" {
@@ -42,7 +43,7 @@ func newTraffic(h *history.MQTT, stream []history.Message) *traffic {
 	for _, m := range stream {
 		if strings.HasPrefix(m.Topic, history.MQTTRoot) {
 			payload := string(m.Payload())
-			t.stream = append(t.stream, stored{m.Seq, m.Topic, payload, t.byPayload[payload]})
+			t.stream = append(t.stream, stored{m.Seq, m.Topic, payload, t.byPayload[payload], Deleted(deleted, m)})
 			t.seqs[payload] = append(t.seqs[payload], m.Seq)
 		}
 	}

@@ -11,7 +11,8 @@ import (
 // mqttRun is a history with its stream, as payloads.
 type mqttRun struct {
 	history.MQTT
-	stream []string
+	stream  []string
+	deleted []history.TrimPoint
 }
 
 // The connections of goodRun.
@@ -102,7 +103,7 @@ func (r *mqttRun) check() string {
 		body := append([]byte{3, 'a', 'b', 'c'}, p...)
 		stream = append(stream, history.Message{Seq: uint64(i + 1), Topic: r.publish(p).Topic, Body: body})
 	}
-	for _, f := range MQTT(&r.MQTT, stream) {
+	for _, f := range MQTT(&r.MQTT, stream, r.deleted...) {
 		names = append(names, f.Check)
 	}
 	return strings.Join(slices.Compact(names), " ")
@@ -123,8 +124,12 @@ func TestMQTT(t *testing.T) {
 			"a will was canceled":       func(r *mqttRun) { r.publish("will 1").Delayed = true; r.lose("will 1") },
 			"no time for a will":        func(r *mqttRun) { r.Awaited = false; r.lose("will 1") },
 			"no answer, and no message": func(r *mqttRun) { r.publish("early").Return = 0; r.lose("early") },
-			"retained, and then live":   observe("newer", "newer", "marker"),
-			"retained instead of live":  observe("newer", "marker"),
+			"a deleted message is skipped": func(r *mqttRun) {
+				r.deleted = []history.TrimPoint{{Filter: "**", Seq: 7}}
+				receive("three")(r)
+			},
+			"retained, and then live":  observe("newer", "newer", "marker"),
+			"retained instead of live": observe("newer", "marker"),
 			"QoS 2 again, sent as QoS 1": func(r *mqttRun) {
 				r.Connections[firstSub].Subscription.QoS = 1
 				receive("two")(r)

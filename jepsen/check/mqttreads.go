@@ -8,7 +8,8 @@ import (
 )
 
 // deliveries checks that each session gets the matching messages without a gap, in the order of the stream. It must
-// start no later than with the first message that was sent after its SUBACK. Only QoS 1 messages may come again.
+// start no later than with the first message that was sent after its SUBACK. Only QoS 1 messages may come again, and
+// only deleted ones may be missing.
 func (t *traffic) deliveries() []Finding {
 	f := findings{name: "mqtt-delivery"}
 	persistent := map[string]*subscriber{} // by client
@@ -76,8 +77,10 @@ func (s *subscriber) deliver(d history.Delivery) (problem string, _ stored) {
 		return "which isn't in the stream after its newest message", newest
 	}
 	at := s.next + skipped
-	if missed := max(s.next, s.due); missed < at {
-		return "but missed an earlier message", s.matching[missed]
+	for _, m := range s.matching[min(max(s.next, s.due), at):at] {
+		if !m.deleted {
+			return "but missed an earlier message", m
+		}
 	}
 	s.got[d], s.next = s.matching[at], at+1
 	return "", stored{}

@@ -47,7 +47,7 @@ func Place(h *history.History, stream []history.Message) (*Placed, []Finding) {
 		switch {
 		case h.Work != nil && strings.HasPrefix(m.Topic, history.WorkRoot): // see Work
 		case h.Work != nil && m.Topic == "_audit": // the cluster records each seek of a group
-		case h.MQTT != nil && (strings.HasPrefix(m.Topic, history.MQTTRoot) || isCopy(m)): // see MQTT
+		case h.MQTT != nil && (strings.HasPrefix(m.Topic, history.MQTTRoot) || m.IsRetainedCopy()): // see MQTT
 		case !ok:
 			foreign.add("%v was never published", m)
 		case h.Units[b.unit].Messages[b.message].Topic != m.Topic:

@@ -4,7 +4,6 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"chorale/jepsen/check/model"
@@ -111,10 +110,6 @@ func retainedCopies(h *history.MQTT, stream []history.Message) (copies []history
 	return copies
 }
 
-// isCopy reports whether a message is the copy of a retained one. The cluster deletes those by itself, and MQTT checks
-// that it keeps the right ones.
-func isCopy(m history.Message) bool { return strings.HasPrefix(m.Topic, history.RetainedPrefix) }
-
 // link builds the stream and the trim points. A message that no reader has received gets the time of its predecessor.
 // So does a message with a rounded time, if its predecessor is from the same microsecond.
 func (x *Expiry) link(all map[uint64]history.Message, unread, rounded map[uint64]bool) {
@@ -143,7 +138,7 @@ func (x *Expiry) link(all map[uint64]history.Message, unread, rounded map[uint64
 	restarts := map[string]bool{}
 	for i, m := range slices.Backward(x.Stream) {
 		byAge := func(p history.Policy) bool { return p.Age > 0 && matches(p, m) }
-		if x.deleted[m.Seq] && (isCopy(m) || slices.ContainsFunc(x.h.Policies, byAge)) {
+		if x.deleted[m.Seq] && (m.IsRetainedCopy() || slices.ContainsFunc(x.h.Policies, byAge)) {
 			if x.Stream[i].Forgotten = math.MaxUint64; restarts[m.Topic] {
 				x.Stream[i].Forgotten = m.Seq
 			}
@@ -183,7 +178,7 @@ func Kept(x *Expiry) []Finding {
 			case !x.deleted[m.Seq]:
 			case i > 0 && !x.deleted[list[i-1].Seq]:
 				f.add("%v is deleted, but the older message %d of its topic isn't", m, list[i-1].Seq)
-			case m.Topic != history.ChunkTopic && !isCopy(m) && !slices.ContainsFunc(x.h.Policies, allows):
+			case m.Topic != history.ChunkTopic && !m.IsRetainedCopy() && !slices.ContainsFunc(x.h.Policies, allows):
 				f.add("%v is deleted, but no policy allowed that", m)
 			}
 		}

@@ -30,8 +30,10 @@ const (
 
 const (
 	// visitors is how many clients are only there for their wills at any time.
-	visitors   = 2
-	retryEvery = 100 * time.Millisecond
+	visitors = 2
+	// willsWithin is how long Finish waits for wills that may have been published and deleted.
+	willsWithin = 20 * time.Second
+	retryEvery  = 100 * time.Millisecond
 )
 
 // Options describe a fleet.
@@ -41,6 +43,9 @@ type Options struct {
 	Pause    time.Duration // the mean time between two messages of a device
 	Nodes    []string      // their names
 	Recorder *history.Recorder
+	// Expiring says that the whole stream has a retention policy until Finish. No client then reads the retained messages
+	// before, because it could miss one that the leader is just publishing again.
+	Expiring bool
 	// Dial opens a connection to the MQTT port of a node. It must be safe for concurrent use.
 	Dial func(ctx context.Context, node string) (net.Conn, error)
 }
@@ -68,7 +73,9 @@ func Start(o Options) *Fleet {
 	for i := o.Devices; i < len(f.errs); i++ {
 		f.running.Go(func() { f.errs[i] = f.visit(ctx, fmt.Sprint("visitor", i-o.Devices+1), random(i)) })
 	}
-	f.running.Go(func() { f.observe(ctx, random(len(f.errs))) })
+	if !o.Expiring {
+		f.running.Go(func() { f.observe(ctx, random(len(f.errs))) })
+	}
 	return f
 }
 
@@ -116,14 +123,24 @@ func (f *Fleet) awaitWills(ctx context.Context, c *client.Client) error {
 			missing[will.Payload] = true
 		}
 	})
-	sub, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{willTopics + "**"}, From: client.First()})
+	sub, err := c.Subscribe(ctx, client.SubscribeOptions{
+		Filters: []string{willTopics + "**"}, From: client.First(), OnExpired: func(client.Expired) {},
+	})
 	if err != nil {
 		return fmt.Errorf("read the wills: %w", err)
 	}
 	defer sub.Close()
 	defer f.Recorder.MQTT(func(m *history.MQTT, _ uint64) { m.Awaited = true })
+	reading, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if f.Expiring {
+		defer time.AfterFunc(willsWithin, cancel).Stop()
+	}
 	for len(missing) > 0 {
-		d, err := sub.Next(ctx)
+		d, err := sub.Next(reading)
+		if errors.Is(err, context.Canceled) && ctx.Err() == nil {
+			break
+		}
 		if err != nil {
 			return fmt.Errorf("%d wills are missing: %w", len(missing), err)
 		}

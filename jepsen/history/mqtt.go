@@ -1,6 +1,9 @@
 package history
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+	"strings"
+)
 
 // MQTTRoot is the subtree to which the MQTT clients of a run publish. No unit of the history has these messages.
 const MQTTRoot = "mqtt/"
@@ -84,6 +87,9 @@ func (m *MQTT) DueWills() (due []Publish) {
 	}
 	return due
 }
+
+// IsRetainedCopy reports whether the message is the copy of a retained one. The cluster deletes these by itself.
+func (m Message) IsRetainedCopy() bool { return strings.HasPrefix(m.Topic, RetainedPrefix) }
 
 // Payload returns the part of the body that follows the headers. The body must not be shortened.
 func (m Message) Payload() []byte {

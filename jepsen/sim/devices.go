@@ -24,10 +24,10 @@ const (
 	lastPublishers = 110
 )
 
-// withDevices gives some runs MQTT clients. They need all their messages, so the stream then has no retention policy.
+// withDevices gives some runs MQTT clients.
 func (p plan) withDevices(rng *rand.Rand, always bool) plan {
-	if rng.IntN(5) == 0 && !p.retained || always {
-		p.devices, p.retained = pick(rng, 3, 4), false
+	if rng.IntN(6) == 0 || always {
+		p.devices = pick(rng, 3, 4)
 	}
 	return p
 }
@@ -64,7 +64,7 @@ func (c *cluster) startDevices() (finish func()) {
 	}
 	fleet := devices.Start(devices.Options{
 		Seed: c.seed, Devices: c.plan.devices, Pause: max(2*c.plan.meanPause, 100*time.Millisecond), Nodes: names,
-		Recorder: &c.rec,
+		Recorder: &c.rec, Expiring: c.plan.retained,
 		Dial: func(ctx context.Context, node string) (net.Conn, error) {
 			return c.clients.Dial(ctx, c.net.Find(nodes, slices.Index(names, node))+mqttPort)
 		},
@@ -78,7 +78,7 @@ func (c *cluster) startDevices() (finish func()) {
 		back, begin := c.loseNode(rng), time.Now()
 		err := fleet.Finish(ctx, cl)
 		if back != nil {
-			c.sawIf(time.Since(begin) > 6*time.Second, "a will waited for a dead node")
+			c.sawIf(time.Since(begin) > 6*time.Second && !c.plan.retained, "a will waited for a dead node")
 			back()
 		}
 		if err := errors.Join(err, fleet.ReadRetained(ctx)); err != nil {

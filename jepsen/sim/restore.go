@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"chorale/internal/disk"
@@ -208,8 +209,16 @@ func delivers(ctx context.Context, node *replica.Replica, stream []history.Messa
 	if err != nil {
 		return fmt.Errorf("read from the new cluster: %w", err)
 	}
+	copies := map[uint64]bool{} // the new cluster may have deleted some
+	for _, m := range stream {
+		copies[m.Seq] = m.IsRetainedCopy()
+	}
+	stream = slices.DeleteFunc(slices.Clone(stream), history.Message.IsRetainedCopy)
 	n := 0
 	for r := range message.Records(records) {
+		if copies[r.Seq()] {
+			continue
+		}
 		if n < len(stream) && (r.Seq() != stream[n].Seq || string(r.Body()) != string(stream[n].Body)) {
 			return fmt.Errorf("the new cluster delivers message %d with %q, want %v", r.Seq(), r.Body(), stream[n])
 		}

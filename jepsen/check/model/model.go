@@ -124,11 +124,15 @@ func (s *State) Forget(id uint32, deleted func(history.Message) bool) {
 }
 
 // Delete deletes the matching topics that began up to the seq asOf and still have a message. It returns their names.
-func (s *State) Delete(filter string, asOf uint64, deleted func(history.Message) bool) (topics []string) {
+// With unchanged, it spares those that have a later message.
+func (s *State) Delete(filter string, asOf uint64, unchanged bool, deleted func(history.Message) bool) (
+	topics []string,
+) {
 	end := uint64(len(s.Stream))
 	for _, topic := range s.ids {
 		last := s.last[topic]
-		if last == 0 || !match(filter, topic) || s.began[topic] > asOf || deleted(s.Stream[last-1]) {
+		if last == 0 || !match(filter, topic) || s.began[topic] > asOf || deleted(s.Stream[last-1]) ||
+			unchanged && last > asOf {
 			continue
 		}
 		for seq := last; seq > 0; seq = s.Stream[seq-1].Prev {

@@ -122,7 +122,8 @@ func (t *Truth) step(s *model.State, entry raft.Log) error {
 		}
 	case raftfsm.Delete:
 		points := t.Deleted()
-		for _, name := range s.Delete(c.Filter, c.AsOf, func(m history.Message) bool { return check.Deleted(points, m) }) {
+		deleted := func(m history.Message) bool { return check.Deleted(points, m) }
+		for _, name := range s.Delete(c.Filter, c.AsOf, c.Unchanged, deleted) {
 			t.TrimPoints[name] = uint64(len(s.Stream)) + 1
 		}
 	case raftfsm.TrimTopics:
