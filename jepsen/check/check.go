@@ -100,8 +100,8 @@ func Chain(stream []history.Message) []Finding {
 	return f.list
 }
 
-// Same finds the first difference between the streams of two nodes. It skips the copies of retained messages, because the
-// cluster may delete some between two reads.
+// Same finds the first difference between the streams of two nodes. It skips the copies of retained messages,
+// because the cluster may delete some between two reads.
 func Same(nameA string, a []history.Message, nameB string, b []history.Message) []Finding {
 	a, b = slices.DeleteFunc(slices.Clone(a), history.Message.IsRetainedCopy),
 		slices.DeleteFunc(slices.Clone(b), history.Message.IsRetainedCopy)
