@@ -20,7 +20,7 @@ import (
 
 const (
 	// eraser is the ID of the publisher whose topics are erased.
-	eraser = 70
+	eraser = 40
 	// eraseWithin is how long erasures may take after all faults have ended.
 	eraseWithin = compactWithin + settleWithin
 )
