@@ -208,8 +208,9 @@ func (b Backend) Registers(prefix string) iter.Seq2[string, Register] {
 }
 
 // Sync waits until this node has all messages and writes that were acknowledged before the call. It returns a seq that
-// includes these messages.
+// includes these messages, and those that this node had. It leaves out later ones, as far as the leader can tell.
 func (b Backend) Sync(ctx context.Context) (end uint64, err error) {
+	had := b.End()
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout+applyWait)
 	defer cancel()
 	answer, err := GetEnd.atLeader(ctx, b.s.asNode(), &api.GetEndRequest{})
@@ -219,7 +220,7 @@ func (b Backend) Sync(ctx context.Context) (end uint64, err error) {
 	if err := b.s.awaitRegisters(ctx, answer.RegistersVersion); err != nil {
 		return 0, err
 	}
-	return answer.Seq, b.s.toError(b.s.replica.AwaitSeq(ctx, answer.Seq))
+	return max(had, answer.ArrivalSeq), b.s.toError(b.s.replica.AwaitSeq(ctx, answer.Seq))
 }
 
 // Watcher tells a caller when a read would find something; see tip.Watcher. It takes far less memory than a read.

@@ -66,13 +66,18 @@ func (s *Session) listTopics(
 }
 
 func (s *Session) getEnd(ctx context.Context, _ *api.GetEndRequest) (*api.GetEndResponse, error) {
+	if err := s.replica.Raft().CheckLeader(); err != nil {
+		return nil, err
+	}
+	state := s.replica.State()
+	arrival := state.End()
 	end, err := s.replica.AsLeader().End(ctx)
 	if err != nil {
 		return nil, err
 	}
-	state := s.replica.State()
 	return &api.GetEndResponse{
 		Seq: end, RegistersVersion: state.Registers().Version(), DeletionCount: state.TrimPoints().Deletions().Count(),
+		ArrivalSeq: arrival,
 	}, nil
 }
 
