@@ -184,7 +184,8 @@ func (t *Token) Readable() []string { return slices.Concat(t.Subscribe, t.Admin)
 // policies and quotas that concern it.
 func (t *Token) Concerns(filter string) bool {
 	overlaps := func(own string) bool { return topic.Overlap(own, filter) }
-	return slices.ContainsFunc(t.Admin, overlaps) || slices.ContainsFunc(t.Subscribe, overlaps) ||
+	reads := func(own string) bool { return overlaps(own) || overlaps(topic.RetainedPrefix+own) } // see CheckSubscribe
+	return slices.ContainsFunc(t.Admin, reads) || slices.ContainsFunc(t.Subscribe, reads) ||
 		slices.ContainsFunc(t.Publish, overlaps)
 }
 

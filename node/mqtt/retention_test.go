@@ -121,3 +121,19 @@ func TestFlightsWhoseMessagesWereDeleted(t *testing.T) {
 
 // oldest returns the seq of the oldest message.
 func (r *rig) oldest() uint64 { return r.Stream().Source().History.Oldest() }
+
+// TestNarrowTokenLearnsOfReplacedCopies needs the node to show trim points that are outside the token's own filters.
+func TestNarrowTokenLearnsOfReplacedCopies(t *testing.T) {
+	run(t, func(r *rig) {
+		p, device := r.connect(clean("p")), lasting("c", 1000)
+		device.Password = r.token("narrow", &api.Rights{Subscribe: []string{"a/**"}})
+		p.publish(retained("a/x", "old"))
+		c := r.connect(device)
+		c.subscribe("a/#", 1)
+		c.collect(false)
+		c.vanish()
+		p.publish(retained("a/x", "new"))
+		elapse(20 * time.Second)
+		r.connect(device).expect("a/x=new/1")
+	})
+}

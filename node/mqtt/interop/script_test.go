@@ -50,6 +50,7 @@ type author struct {
 	messages int
 	clients  [scriptClients]struct {
 		connected, persistent bool
+		node                  int
 		will                  *packet.Will
 		filters               map[string]packet.Subscription
 	}
@@ -77,8 +78,12 @@ func (a *author) step(client int) step {
 	c := &a.clients[client]
 	s := step{client: client, action: send}
 	switch n := a.IntN(100); {
-	case !c.connected || n < 4 && c.will == nil: // version 3.1.1 doesn't say whether a takeover causes the will
-		s.action, s.packet, s.node = connect, a.connect(client), a.IntN(3)
+	case !c.connected:
+		c.node = a.IntN(3)
+		s.action, s.packet, s.node = connect, a.connect(client), c.node
+	case n < 4 && c.will == nil: // version 3.1.1 doesn't say whether a takeover causes the will
+		// On another node, Chorale would repeat recent messages, as QoS 1 allows.
+		s.action, s.packet, s.node = connect, a.connect(client), c.node
 	case n < 10:
 		s.action, s.packet, c.connected = disconnect, &packet.Disconnect{}, false
 		if version(client) == packet.V5 && a.oneIn(3) {
