@@ -329,96 +329,6 @@ func (x *GetEndResponse) GetArrivalSeq() uint64 {
 	return 0
 }
 
-type DropTopicRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its name must begin with "_".
-	Topic string `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	// The topic stays if it has a message after this seq.
-	LastSeq       uint64 `protobuf:"varint,2,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DropTopicRequest) Reset() {
-	*x = DropTopicRequest{}
-	mi := &file_chorale_v1_peer_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DropTopicRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DropTopicRequest) ProtoMessage() {}
-
-func (x *DropTopicRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_peer_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DropTopicRequest.ProtoReflect.Descriptor instead.
-func (*DropTopicRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_peer_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *DropTopicRequest) GetTopic() string {
-	if x != nil {
-		return x.Topic
-	}
-	return ""
-}
-
-func (x *DropTopicRequest) GetLastSeq() uint64 {
-	if x != nil {
-		return x.LastSeq
-	}
-	return 0
-}
-
-type DropTopicResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DropTopicResponse) Reset() {
-	*x = DropTopicResponse{}
-	mi := &file_chorale_v1_peer_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DropTopicResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DropTopicResponse) ProtoMessage() {}
-
-func (x *DropTopicResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_peer_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DropTopicResponse.ProtoReflect.Descriptor instead.
-func (*DropTopicResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_peer_proto_rawDescGZIP(), []int{7}
-}
-
 type AuditRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// JSON; see docs/security.md.
@@ -429,7 +339,7 @@ type AuditRequest struct {
 
 func (x *AuditRequest) Reset() {
 	*x = AuditRequest{}
-	mi := &file_chorale_v1_peer_proto_msgTypes[8]
+	mi := &file_chorale_v1_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -441,7 +351,7 @@ func (x *AuditRequest) String() string {
 func (*AuditRequest) ProtoMessage() {}
 
 func (x *AuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_peer_proto_msgTypes[8]
+	mi := &file_chorale_v1_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -454,7 +364,7 @@ func (x *AuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRequest.ProtoReflect.Descriptor instead.
 func (*AuditRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_chorale_v1_peer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *AuditRequest) GetRecord() []byte {
@@ -472,7 +382,7 @@ type AuditResponse struct {
 
 func (x *AuditResponse) Reset() {
 	*x = AuditResponse{}
-	mi := &file_chorale_v1_peer_proto_msgTypes[9]
+	mi := &file_chorale_v1_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -484,7 +394,7 @@ func (x *AuditResponse) String() string {
 func (*AuditResponse) ProtoMessage() {}
 
 func (x *AuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_peer_proto_msgTypes[9]
+	mi := &file_chorale_v1_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -497,7 +407,7 @@ func (x *AuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditResponse.ProtoReflect.Descriptor instead.
 func (*AuditResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_chorale_v1_peer_proto_rawDescGZIP(), []int{7}
 }
 
 var File_chorale_v1_peer_proto protoreflect.FileDescriptor
@@ -526,20 +436,15 @@ const file_chorale_v1_peer_proto_rawDesc = "" +
 	"\x11registers_version\x18\x02 \x01(\x04R\x10registersVersion\x12%\n" +
 	"\x0edeletion_count\x18\x03 \x01(\x04R\rdeletionCount\x12\x1f\n" +
 	"\varrival_seq\x18< \x01(\x04R\n" +
-	"arrivalSeq\"C\n" +
-	"\x10DropTopicRequest\x12\x14\n" +
-	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x19\n" +
-	"\blast_seq\x18\x02 \x01(\x04R\alastSeq\"\x13\n" +
-	"\x11DropTopicResponse\"&\n" +
+	"arrivalSeq\"&\n" +
 	"\fAuditRequest\x12\x16\n" +
 	"\x06record\x18\x01 \x01(\fR\x06record\"\x0f\n" +
-	"\rAuditResponse2\xa0\x03\n" +
+	"\rAuditResponse2\xd6\x02\n" +
 	"\x04Peer\x12J\n" +
 	"\tFetchFile\x12\x1c.chorale.v1.FetchFileRequest\x1a\x1d.chorale.v1.FetchFileResponse0\x01\x129\n" +
 	"\x04Join\x12\x17.chorale.v1.JoinRequest\x1a\x18.chorale.v1.JoinResponse\x12H\n" +
 	"\tGetHealth\x12\x1c.chorale.v1.GetHealthRequest\x1a\x1d.chorale.v1.GetHealthResponse\x12?\n" +
-	"\x06GetEnd\x12\x19.chorale.v1.GetEndRequest\x1a\x1a.chorale.v1.GetEndResponse\x12H\n" +
-	"\tDropTopic\x12\x1c.chorale.v1.DropTopicRequest\x1a\x1d.chorale.v1.DropTopicResponse\x12<\n" +
+	"\x06GetEnd\x12\x19.chorale.v1.GetEndRequest\x1a\x1a.chorale.v1.GetEndResponse\x12<\n" +
 	"\x05Audit\x12\x18.chorale.v1.AuditRequest\x1a\x19.chorale.v1.AuditResponseB\rZ\vchorale/apib\x06proto3"
 
 var (
@@ -554,7 +459,7 @@ func file_chorale_v1_peer_proto_rawDescGZIP() []byte {
 	return file_chorale_v1_peer_proto_rawDescData
 }
 
-var file_chorale_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_chorale_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_chorale_v1_peer_proto_goTypes = []any{
 	(*JoinRequest)(nil),       // 0: chorale.v1.JoinRequest
 	(*JoinResponse)(nil),      // 1: chorale.v1.JoinResponse
@@ -562,31 +467,27 @@ var file_chorale_v1_peer_proto_goTypes = []any{
 	(*GetHealthResponse)(nil), // 3: chorale.v1.GetHealthResponse
 	(*GetEndRequest)(nil),     // 4: chorale.v1.GetEndRequest
 	(*GetEndResponse)(nil),    // 5: chorale.v1.GetEndResponse
-	(*DropTopicRequest)(nil),  // 6: chorale.v1.DropTopicRequest
-	(*DropTopicResponse)(nil), // 7: chorale.v1.DropTopicResponse
-	(*AuditRequest)(nil),      // 8: chorale.v1.AuditRequest
-	(*AuditResponse)(nil),     // 9: chorale.v1.AuditResponse
-	(*FetchFileRequest)(nil),  // 10: chorale.v1.FetchFileRequest
-	(*FetchFileResponse)(nil), // 11: chorale.v1.FetchFileResponse
+	(*AuditRequest)(nil),      // 6: chorale.v1.AuditRequest
+	(*AuditResponse)(nil),     // 7: chorale.v1.AuditResponse
+	(*FetchFileRequest)(nil),  // 8: chorale.v1.FetchFileRequest
+	(*FetchFileResponse)(nil), // 9: chorale.v1.FetchFileResponse
 }
 var file_chorale_v1_peer_proto_depIdxs = []int32{
-	10, // 0: chorale.v1.Peer.FetchFile:input_type -> chorale.v1.FetchFileRequest
-	0,  // 1: chorale.v1.Peer.Join:input_type -> chorale.v1.JoinRequest
-	2,  // 2: chorale.v1.Peer.GetHealth:input_type -> chorale.v1.GetHealthRequest
-	4,  // 3: chorale.v1.Peer.GetEnd:input_type -> chorale.v1.GetEndRequest
-	6,  // 4: chorale.v1.Peer.DropTopic:input_type -> chorale.v1.DropTopicRequest
-	8,  // 5: chorale.v1.Peer.Audit:input_type -> chorale.v1.AuditRequest
-	11, // 6: chorale.v1.Peer.FetchFile:output_type -> chorale.v1.FetchFileResponse
-	1,  // 7: chorale.v1.Peer.Join:output_type -> chorale.v1.JoinResponse
-	3,  // 8: chorale.v1.Peer.GetHealth:output_type -> chorale.v1.GetHealthResponse
-	5,  // 9: chorale.v1.Peer.GetEnd:output_type -> chorale.v1.GetEndResponse
-	7,  // 10: chorale.v1.Peer.DropTopic:output_type -> chorale.v1.DropTopicResponse
-	9,  // 11: chorale.v1.Peer.Audit:output_type -> chorale.v1.AuditResponse
-	6,  // [6:12] is the sub-list for method output_type
-	0,  // [0:6] is the sub-list for method input_type
-	0,  // [0:0] is the sub-list for extension type_name
-	0,  // [0:0] is the sub-list for extension extendee
-	0,  // [0:0] is the sub-list for field type_name
+	8, // 0: chorale.v1.Peer.FetchFile:input_type -> chorale.v1.FetchFileRequest
+	0, // 1: chorale.v1.Peer.Join:input_type -> chorale.v1.JoinRequest
+	2, // 2: chorale.v1.Peer.GetHealth:input_type -> chorale.v1.GetHealthRequest
+	4, // 3: chorale.v1.Peer.GetEnd:input_type -> chorale.v1.GetEndRequest
+	6, // 4: chorale.v1.Peer.Audit:input_type -> chorale.v1.AuditRequest
+	9, // 5: chorale.v1.Peer.FetchFile:output_type -> chorale.v1.FetchFileResponse
+	1, // 6: chorale.v1.Peer.Join:output_type -> chorale.v1.JoinResponse
+	3, // 7: chorale.v1.Peer.GetHealth:output_type -> chorale.v1.GetHealthResponse
+	5, // 8: chorale.v1.Peer.GetEnd:output_type -> chorale.v1.GetEndResponse
+	7, // 9: chorale.v1.Peer.Audit:output_type -> chorale.v1.AuditResponse
+	5, // [5:10] is the sub-list for method output_type
+	0, // [0:5] is the sub-list for method input_type
+	0, // [0:0] is the sub-list for extension type_name
+	0, // [0:0] is the sub-list for extension extendee
+	0, // [0:0] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_peer_proto_init() }
@@ -601,7 +502,7 @@ func file_chorale_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_peer_proto_rawDesc), len(file_chorale_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

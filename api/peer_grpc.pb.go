@@ -25,7 +25,6 @@ const (
 	Peer_Join_FullMethodName      = "/chorale.v1.Peer/Join"
 	Peer_GetHealth_FullMethodName = "/chorale.v1.Peer/GetHealth"
 	Peer_GetEnd_FullMethodName    = "/chorale.v1.Peer/GetEnd"
-	Peer_DropTopic_FullMethodName = "/chorale.v1.Peer/DropTopic"
 	Peer_Audit_FullMethodName     = "/chorale.v1.Peer/Audit"
 )
 
@@ -45,8 +44,6 @@ type PeerClient interface {
 	// GetEnd returns the end of the stream. Only the leader answers, after confirming that it still leads. Other nodes
 	// return UNAVAILABLE.
 	GetEnd(ctx context.Context, in *GetEndRequest, opts ...grpc.CallOption) (*GetEndResponse, error)
-	// DropTopic deletes a topic in which the nodes keep state. Unlike Admin.Delete, it leaves no record in the audit log.
-	DropTopic(ctx context.Context, in *DropTopicRequest, opts ...grpc.CallOption) (*DropTopicResponse, error)
 	// Audit appends a record to the audit log. Any node forwards the call to the leader.
 	Audit(ctx context.Context, in *AuditRequest, opts ...grpc.CallOption) (*AuditResponse, error)
 }
@@ -108,16 +105,6 @@ func (c *peerClient) GetEnd(ctx context.Context, in *GetEndRequest, opts ...grpc
 	return out, nil
 }
 
-func (c *peerClient) DropTopic(ctx context.Context, in *DropTopicRequest, opts ...grpc.CallOption) (*DropTopicResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(DropTopicResponse)
-	err := c.cc.Invoke(ctx, Peer_DropTopic_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func (c *peerClient) Audit(ctx context.Context, in *AuditRequest, opts ...grpc.CallOption) (*AuditResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(AuditResponse)
@@ -144,8 +131,6 @@ type PeerServer interface {
 	// GetEnd returns the end of the stream. Only the leader answers, after confirming that it still leads. Other nodes
 	// return UNAVAILABLE.
 	GetEnd(context.Context, *GetEndRequest) (*GetEndResponse, error)
-	// DropTopic deletes a topic in which the nodes keep state. Unlike Admin.Delete, it leaves no record in the audit log.
-	DropTopic(context.Context, *DropTopicRequest) (*DropTopicResponse, error)
 	// Audit appends a record to the audit log. Any node forwards the call to the leader.
 	Audit(context.Context, *AuditRequest) (*AuditResponse, error)
 	mustEmbedUnimplementedPeerServer()
@@ -169,9 +154,6 @@ func (UnimplementedPeerServer) GetHealth(context.Context, *GetHealthRequest) (*G
 }
 func (UnimplementedPeerServer) GetEnd(context.Context, *GetEndRequest) (*GetEndResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetEnd not implemented")
-}
-func (UnimplementedPeerServer) DropTopic(context.Context, *DropTopicRequest) (*DropTopicResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method DropTopic not implemented")
 }
 func (UnimplementedPeerServer) Audit(context.Context, *AuditRequest) (*AuditResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Audit not implemented")
@@ -262,24 +244,6 @@ func _Peer_GetEnd_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Peer_DropTopic_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(DropTopicRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(PeerServer).DropTopic(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Peer_DropTopic_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PeerServer).DropTopic(ctx, req.(*DropTopicRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 func _Peer_Audit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(AuditRequest)
 	if err := dec(in); err != nil {
@@ -316,10 +280,6 @@ var Peer_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetEnd",
 			Handler:    _Peer_GetEnd_Handler,
-		},
-		{
-			MethodName: "DropTopic",
-			Handler:    _Peer_DropTopic_Handler,
 		},
 		{
 			MethodName: "Audit",

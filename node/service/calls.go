@@ -96,7 +96,6 @@ var (
 	FetchFile = streaming("FetchFile", nodes, 0, (*Session).fetchFile)
 	GetHealth = unary("GetHealth", nodes, 0, (*Session).getHealth)
 	GetEnd    = unary("GetEnd", nodes, onLeader, (*Session).getEnd)
-	DropTopic = unary("DropTopic", nodes, onLeader, (*Session).dropTopic)
 	Join      = unary("Join", nodes, onLeader, (*Session).join)
 	Audit     = unary("Audit", nodes, onLeader, (*Session).audit)
 )

@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"chorale/api"
-	"chorale/internal/access"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/node/replica"
@@ -64,13 +63,4 @@ func (s *Session) delete(ctx context.Context, q *api.DeleteRequest) (*api.Delete
 		return nil, err
 	}
 	return &api.DeleteResponse{Seq: removed.End, Topics: removed.Topics, Erasure: removed.Erasure}, nil
-}
-
-func (s *Session) dropTopic(ctx context.Context, q *api.DropTopicRequest) (*api.DropTopicResponse, error) {
-	if topic.Validate(q.Topic) != nil || !retention.Internal(q.Topic) {
-		return nil, fmt.Errorf("%w: %.80q is not a topic of the nodes", replica.ErrInvalid, q.Topic)
-	}
-	c := raftfsm.Delete{By: access.Root.Credential(), Filter: q.Topic, AsOf: q.LastSeq, Unchanged: true}
-	_, err := s.replica.AsLeader().Delete(ctx, c)
-	return &api.DropTopicResponse{}, err
 }

@@ -103,6 +103,5 @@ var Rights = map[string]struct {
 	"Join":               {Allowed: "n"},
 	"GetHealth":          {Allowed: "n"},
 	"GetEnd":             {Allowed: "n"},
-	"DropTopic":          {Allowed: "n"},
 	"Audit":              {Allowed: "n"},
 }
