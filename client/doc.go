@@ -63,6 +63,9 @@
 // topic, and then all new ones. Client.Get returns the last message of one topic. To begin with the newest n messages,
 // start from Last(n). To read while the cluster has no majority, set SubscribeOptions.AllowStale.
 //
+// SubscribeOptions.Until ends a subscription at a seq or a time. With Latest, you get the state at that moment. See
+// also Client.GetAt, Client.Diff and Client.Backward.
+//
 // SubscribeOptions.OnLive tells you when the subscription has caught up.
 //
 // To recover over a slow link, set SubscribeOptions.Compress. For this option, the package registers gRPC's standard
