@@ -121,7 +121,7 @@ class SubscriptionTest(unittest.TestCase):
         script = Script(self, [part(9, nine), part(8, four, dict(event="end", seq=2))])
         self.assertEqual([m.seq for m in script.client.backward("**", start=chorale.last(2))], [9, 4])
         self.assertRegex(script.requests[1], "cluster=c&epoch=7&after=2&backward=true&until=8 ")
-        script = Script(self, [part(9, nine, nine), part(8, nine)])
+        script = Script(self, [part(9, nine, nine)] * 2)
         self.assertRaises(chorale.ViolationError, list, script.client.backward("**"))
 
     def test_proxy_hides_a_broken_stream(self):
