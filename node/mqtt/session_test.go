@@ -461,3 +461,18 @@ func TestOffenderGetsTheReason(t *testing.T) {
 		c.expectEnd(packet.TopicNameInvalid)
 	})
 }
+
+func TestAcknowledgedSubscriptionsSurviveACrash(t *testing.T) {
+	run(t, func(r *rig) {
+		for i, filters := range [][]string{{"$share/g/other", "a"}, {"a", "$share/g/other"}, {"$from/first/other", "a"}} {
+			connect := lasting(fmt.Sprint(i), 100)
+			c := r.connect(connect)
+			c.send(&packet.Subscribe{ID: 1, Subscriptions: []packet.Subscription{{Filter: filters[0]}, {Filter: filters[1]}}})
+			next[*packet.Suback](c)
+			c = r.usurp(connect)
+			for _, filter := range filters {
+				equal(r.t, c.unsubscribe(filter), packet.Success)
+			}
+		}
+	})
+}

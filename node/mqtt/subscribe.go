@@ -90,7 +90,6 @@ func (c *conn) subscribe(ctx context.Context, p *packet.Subscribe) error {
 		}
 	}
 	c.stopReading()
-	c.saveFirst()
 	answer, text := &packet.Suback{ID: p.ID}, ""
 	for _, wanted := range p.Subscriptions {
 		s, err := c.subscribeOne(ctx, wanted, p.Properties.SubscriptionIDs, end)
@@ -104,6 +103,7 @@ func (c *conn) subscribe(ctx context.Context, p *packet.Subscribe) error {
 			return err
 		}
 	}
+	c.saveFirst() // only now, because a shared subscription saves the session
 	c.sendExplained(answer, &answer.Properties, text)
 	c.subscriptionsChanged()
 	return nil
