@@ -268,6 +268,9 @@ func takeOver(old *session, next session, clean bool, now time.Duration) *change
 	if old.Connection != "" {
 		old.Connection, old.Left = "", now.Milliseconds()
 	}
+	if old.Caller != next.Caller { // whoever had the token's old secret must not publish with the new one
+		old.Will = nil
+	}
 	aged := old.age(now)
 	c.will = aged.will
 	switch {
