@@ -332,12 +332,30 @@ func (c *conn) saveSoon() {
 }
 
 // release stores the end of the connection, together with the will if that is due.
+//
+// The node stores that with its own rights, because it must work whatever the caller's quotas say. So it must not
+// enlarge the register. A session that has grown is saved first. If that fails, it goes back to its last save.
 func (c *conn) release(ctx context.Context) error {
 	b := c.broker
+	grows := func(r service.Register) bool {
+		s := c.snapshot()
+		s.Connection, s.Node, s.Left = "", "", b.backend.Uptime().Milliseconds()
+		return s.Expiry != 0 && len(encode(s)) > len(r.Value)
+	}
+	if r, _ := b.backend.Register(sessionKeys + c.name); c.owns(r) && grows(r) {
+		briefly, cancel := context.WithTimeout(ctx, releaseWait/2)
+		defer cancel()
+		_ = c.save(briefly, nil) // the register shows whether it has worked
+	}
 	return b.update(ctx, c.name, b.storeFor(c.session.Caller), func(r service.Register) (*change, error) {
 		if !c.owns(r) {
 			return nil, nil
 		}
-		return c.snapshot().leave(b.backend.Uptime()), nil
+		s := c.snapshot()
+		if grows(r) {
+			saved := decodeSession(r)
+			s.Subscriptions, s.Flights = saved.Subscriptions, saved.Flights
+		}
+		return s.leave(b.backend.Uptime()), nil
 	})
 }

@@ -1,6 +1,8 @@
 package mqtt
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -31,5 +33,33 @@ func TestWillEndsWithItsSecret(t *testing.T) {
 			elapse(10 * time.Second)
 			watcher.expect()
 		}
+	})
+}
+
+// TestEndOfAConnectionDoesNotEscapeTheQuotas uses a rate, because filling a team's share of the registers takes long.
+func TestEndOfAConnectionDoesNotEscapeTheQuotas(t *testing.T) {
+	run(t, func(r *rig) {
+		watcher := r.connect(clean("watcher"))
+		watcher.subscribe("will", 1)
+		connect := lasting("c", 10_000)
+		connect.Password = r.token("a", &api.Rights{Publish: []string{"will"}, Subscribe: []string{"a/**"}})
+		connect.Will = &packet.Will{Topic: "will", Payload: make([]byte, 1000)}
+		c := r.connect(connect)
+		must(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "a", BytesPerSecond: 10}))
+		c.subscribe("a/saved", 1) // this uses up the quota for minutes
+		more := &packet.Subscribe{ID: 2}
+		for i := range 20 {
+			filter := fmt.Sprint("a/", i, strings.Repeat("x", 1000))
+			more.Subscriptions = append(more.Subscriptions, packet.Subscription{Filter: filter})
+		}
+		c.send(more, &packet.Disconnect{})
+		c.expectClosed()
+		elapse(releaseWait)
+		for _, register := range r.broker.backend.Registers(sessionKeys) {
+			if s := decodeSession(register); s.ClientID == "c" {
+				equal(r.t, []any{s.Connection, len(s.Subscriptions)}, []any{"", 1})
+			}
+		}
+		watcher.expect()
 	})
 }
