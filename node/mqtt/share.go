@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -41,7 +42,7 @@ type share struct {
 
 // membership is a session's part in a shared subscription.
 type membership struct {
-	Name  string `json:"name"` // of the share's register, after shareKeys
+	Name  string `json:"name"` // of the share's register, after shareKeys; must be first, see Broker.hasShare
 	Start uint64 `json:"start,omitzero"`
 
 	stop context.CancelFunc // ends its member; nil after an UNSUBSCRIBE
@@ -58,13 +59,11 @@ func decodeShare(r service.Register) (s share) {
 	return s
 }
 
-// hasShare reports whether the session with a name has a shared subscription.
+// hasShare reports whether the session with a name has a shared subscription. It doesn't decode the session, which
+// would let a SUBSCRIBE cost megabytes of JSON. A client can't forge the text, because its quotes would be escaped.
 func (b *Broker) hasShare(name, share string) bool {
 	r, _ := b.backend.Register(sessionKeys + name)
-	s := decodeSession(r)
-	return s != nil && slices.ContainsFunc(s.Subscriptions, func(s *subscription) bool {
-		return s.Share != nil && s.Share.Name == share
-	})
+	return bytes.Contains(r.Value, []byte(`"share":{"name":"`+share+`"`))
 }
 
 // enterShare returns the write that adds the session to a shared subscription. If no other session has that, it begins
