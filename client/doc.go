@@ -96,6 +96,10 @@
 // and Client.GroupLag says how far a group is behind. For a service with a state in memory and timers, use package
 // client/machine. Package node/choraletest runs a cluster inside a test. docs/build-a-service.md is the guide.
 //
+// # Mirrors
+//
+// OpenMirror copies subtrees from one cluster into another, exactly once. docs/mirrors.md is the guide.
+//
 // # Waiting
 //
 // Publishers and subscriptions wait while no node can serve them, for example because there is no leader. Set OnWait

@@ -88,6 +88,8 @@ var httpRights = map[string]string{
 	"GET /v1/groups":                                   anyToken,
 	"GET /v1/groups/a/none":                            "noapsc",
 	"POST /v1/groups/a/g?filter=a/**":                  "noa",
+	"GET /v1/mirrors":                                  anyToken,
+	"DELETE /v1/mirrors/a/none":                        "noap",
 	"DELETE /v1/groups/a/none":                         "noap",
 	"GET /v1/seek/a/none?from=tip":                     "noap",
 	"GET /v1/consumers/a/none":                         "noapsc",

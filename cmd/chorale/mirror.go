@@ -39,6 +39,7 @@ The mirror waits while a cluster is down. It exits with 3 if a restart wouldn't 
   another instance has taken over, or the mirror was deleted
   the source was replaced or restored: delete the mirror, and run it again with --from
   the source has deleted messages that weren't copied: run it again with --allow-gaps
+  the target can't take the next messages: the error says what to do
 
 With --group, the mirror also reports its position to a consumer group in the source. "chorale
 groups list", the console and the alerts then show its lag there, even while it doesn't run.`
@@ -130,6 +131,9 @@ func (m *mirrorCmd) run(cmd *cobra.Command, args []string) error {
 	ctx, errs := cmd.Context(), &lockedWriter{w: cmd.ErrOrStderr()}
 	m.observe(errs, metrics)
 	mirror, err := client.OpenMirror(ctx, source, target, m.options)
+	if errors.Is(err, client.ErrInvalid) {
+		return &cli.UsageError{Err: err}
+	}
 	if err == nil {
 		metrics.watch(mirror)
 		err = m.copy(ctx, mirror, source, cmd.OutOrStdout(), errs)
@@ -171,14 +175,21 @@ func (m *mirrorCmd) copy(ctx context.Context, mirror *client.Mirror, source *cli
 			return fmt.Errorf("--group: source: %w", err)
 		}
 	}
-	m.print(out, "started", mirror)
+	if mirror.State().Messages == 0 {
+		hintFilters(ctx, source, errs, m.options.Filters)
+	}
+	progress := errs
+	if m.json {
+		progress = out
+	}
+	m.print(progress, "started", mirror)
 	running, stop := context.WithCancel(ctx)
 	var helpers sync.WaitGroup
 	helpers.Go(func() {
 		for last := mirror.Status(); wait.Sleep(running, mirrorReportEvery); {
 			if now := mirror.Status(); now.Messages != last.Messages || !now.Oldest.IsZero() {
 				last = now
-				m.print(out, "progress", mirror)
+				m.print(progress, "progress", mirror)
 			}
 		}
 	})
@@ -284,6 +295,9 @@ func (m *mirrorCmd) advise(err error) error {
 		return finalError{fmt.Errorf("%w\nCheck the addresses. If the source was replaced or restored, %s", err, again)}
 	case is(client.ErrTooLarge):
 		return finalError{fmt.Errorf("%w\nTo copy them in several parts, add --allow-split", err)}
+	case is(client.ErrInvalid):
+		return finalError{fmt.Errorf("%w\nIf a payload is too large, raise the target's limit with chorale settings.\n"+
+			"To skip messages, %s", err, again)}
 	case is(client.ErrClaimLost, client.ErrNoMirror):
 		return finalError{err}
 	case is(client.ErrTLS):

@@ -859,8 +859,8 @@ var notInSoak = []string{
 }
 
 // testedElsewhere matches groups and services, which chorale-chaos and the simulation run under faults. It also matches
-// conditions on filters and DialEnv, which have their own tests.
-var testedElsewhere = regexp.MustCompile(
+// conditions on filters, mirrors and DialEnv, which have their own tests.
+var testedElsewhere = regexp.MustCompile(`Mirror|Origin|` +
 	`Group|Consume|Claim|HandlerError|PreviewSeek|Loss|TrimSnapshots|Delivery\)\.Position|UncertainUntil|Changed|DialEnv`)
 
 // checkSoakUsesAll fails if this file doesn't use an exported function or method of package client.

@@ -38,7 +38,7 @@ func TestFaults(t *testing.T) {
 	}
 	r := &run{t: t, random: rand.New(rand.NewPCG(*seed, 1)), counts: map[string]int{}}
 	r.source, r.target, r.chorale = startSites(t, "--election-timeout", "500ms", "--tip-size", "16MiB",
-		"--segment-size", "4MiB")
+		"--segment-size", "4MiB", "--snapshot-size", "16MiB")
 	publishing, stop := context.WithCancel(t.Context())
 	defer stop()
 	published := make(chan error, 1)
@@ -58,11 +58,11 @@ func TestFaults(t *testing.T) {
 			r.supervise()
 		}
 		r.awaitProgress()
+		t.Logf("%v before the end: %v", time.Until(end).Round(time.Second), r.counts)
 	}
 	stop()
 	must(t, <-published)
 	r.finish()
-	t.Logf("faults: %v", r.counts)
 	compare(t, r.source.client, r.target.client)
 }
 
@@ -117,12 +117,26 @@ func (r *run) leader(s site) *procs.Node {
 // restart kills nodes and starts them again. It doesn't wait until they are ready, so faults overlap.
 func (r *run) restart(nodes ...*procs.Node) {
 	for _, n := range nodes {
-		must(r.t, n.Kill())
+		r.kill(n)
 	}
 	r.sleep()
 	for _, n := range nodes {
 		must(r.t, n.Start())
 	}
+}
+
+// kill kills a node. The node may only have exited by itself if the machine is so busy that its disk seemed to hang.
+func (r *run) kill(n *procs.Node) {
+	if n.Kill() == nil {
+		return
+	}
+	log, err := n.Log()
+	must(r.t, err)
+	lines := strings.Split(strings.TrimSpace(string(log)), "\n")
+	if !strings.Contains(lines[len(lines)-1], "disk hangs") {
+		r.t.Fatalf("node %s has exited", n.Dir)
+	}
+	r.counts["(nodes that stopped for a slow disk)"]++
 }
 
 // start starts a mirror, which runs near one of the two clusters.
@@ -137,9 +151,14 @@ func (r *run) startWith(flags ...string) *process {
 	return startMirror(r.t, r.chorale, append(args, flags...)...)
 }
 
-// supervise starts a mirror if none runs. A mirror may only exit because it was fenced, or because it has found no node
-// when it started.
+// supervise restarts nodes that have exited, and starts a mirror if none runs. A mirror may only exit because it was
+// fenced, or because it has found no node when it started.
 func (r *run) supervise() {
+	for _, n := range slices.Concat(r.source.Nodes, r.target.Nodes) {
+		if wait.Closed(n.Exited()) {
+			r.restart(n)
+		}
+	}
 	r.mirrors = slices.DeleteFunc(r.mirrors, func(p *process) bool {
 		if !wait.Closed(p.exited) {
 			return false
@@ -209,7 +228,7 @@ func publish(ctx context.Context, c *client.Client) error {
 	random := rand.New(rand.NewPCG(*seed, 2))
 	for group := 0; ctx.Err() == nil; group++ {
 		unit, payloadBytes := make([]client.Message, 1+random.IntN(10)), 200
-		if group%100 == 50 {
+		if group%200 == 20 {
 			unit, payloadBytes = make([]client.Message, 100), 12_000
 		}
 		for i := range unit {

@@ -72,6 +72,8 @@ var routes = []route{
 	{"POST", "/v1/seek/{group}", append([]string{"filter"}, startParameters...), (*exchange).seekGroup},
 	{"POST", "/v1/join/{group}", slices.Concat(groupParameters, joinParameters), (*exchange).join},
 	{"POST", "/v1/commit/{group}", []string{"slot", "claim", "position", "after", "release"}, (*exchange).commit},
+	{"GET", "/v1/mirrors", nil, (*exchange).mirrors},
+	{"DELETE", "/v1/mirrors/{mirror}", nil, (*exchange).deleteMirror},
 	{"GET", "/v1/topics", []string{"filter", "depth", "after", "limit"}, (*exchange).topics},
 	{"GET", "/v1/explain", []string{
 		"filter", "from", "after", "last", "until", "cluster", "slot", "slots", "key_levels",

@@ -1,0 +1,260 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"chorale/client"
+	"chorale/internal/wait"
+	"chorale/node/choraletest"
+)
+
+// site is a cluster for the tests of mirrors.
+type site struct {
+	*client.Client
+	t *testing.T
+}
+
+func newSite(t *testing.T) site { return site{choraletest.Start(t).Client(), t} }
+
+func (s site) check(err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// publish stores one atomic group.
+func (s site) publish(unit ...client.Message) {
+	s.t.Helper()
+	p, err := s.Publisher(client.PublisherOptions{})
+	s.check(err)
+	defer p.Close(s.t.Context())
+	_, err = p.PublishAtomic(s.t.Context(), unit...).Wait(s.t.Context())
+	s.check(err)
+}
+
+// add stores an empty message in each topic.
+func (s site) add(topics ...string) {
+	s.t.Helper()
+	for _, name := range topics {
+		s.publish(client.Message{Topic: name})
+	}
+}
+
+// read returns all messages except those of the audit log.
+func (s site) read() (all []client.Delivery) {
+	s.t.Helper()
+	sub, err := s.Subscribe(s.t.Context(), client.SubscribeOptions{Filters: []string{"**"}, UntilTip: true})
+	s.check(err)
+	for d, err := range sub.Messages(s.t.Context()) {
+		if s.check(err); d.Topic != "_audit" {
+			all = append(all, d)
+		}
+	}
+	return all
+}
+
+// want checks the topics of all messages, which it gets separated by spaces.
+func (s site) want(topics string) {
+	s.t.Helper()
+	var got []string
+	for _, d := range s.read() {
+		got = append(got, d.Topic)
+	}
+	if !slices.Equal(got, strings.Fields(topics)) {
+		s.t.Fatalf("the cluster has %s, want %s", got, topics)
+	}
+}
+
+// copyFrom runs a mirror up to the tip of a source. The defaults are the name "m" and the filter **.
+func (s site) copyFrom(source site, o client.MirrorOptions) error {
+	o.UntilTip = true
+	m, err := s.open(source, o)
+	if err != nil {
+		return err
+	}
+	return m.Run(s.t.Context())
+}
+
+func (s site) open(source site, o client.MirrorOptions) (*client.Mirror, error) {
+	if o.Name == "" {
+		o.Name = "m"
+	}
+	if o.Filters == nil {
+		o.Filters = []string{"**"}
+	}
+	return client.OpenMirror(s.t.Context(), source.Client, s.Client, o)
+}
+
+func (s site) wantError(err, kind error, text string) {
+	s.t.Helper()
+	if !errors.Is(err, kind) || !strings.Contains(fmt.Sprint(err), text) {
+		s.t.Fatalf("got %v, want %q with the text %q", err, kind, text)
+	}
+}
+
+func TestMirrorCopiesOnce(t *testing.T) {
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	headers := []client.Header{{Key: "k", Value: []byte("1")}, {Key: "\xff", Value: []byte{0}}, {Key: "k"}}
+	a.publish(client.Message{Topic: "in/1", Headers: headers, Payload: []byte{0, 255}})
+	a.add("out/1", "_kept/1", "_left/1")
+	o := client.MirrorOptions{Filters: []string{"in/**", "*/none", "_kept/**"}, Prefix: "from/a"}
+	b.check(b.copyFrom(a, o))
+	a.add("in/2", "_left/none")
+	o.From = client.Tip() // it has no effect any more
+	b.check(b.copyFrom(a, o))
+	b.check(b.copyFrom(a, o))
+	b.want("from/a/in/1 from/a/_kept/1 from/a/in/2")
+
+	original, copied := a.read()[0], b.read()[0]
+	origin, ok := copied.Origin()
+	if !ok || origin.Seq != original.Seq || !origin.Time.Equal(original.Time) ||
+		!slices.Equal(origin.Clusters, []string{original.Position().Cluster[:16]}) {
+		t.Errorf("the origin is %v, %v", origin, ok)
+	}
+	if fmt.Sprint(copied.Headers[:3], copied.Payload) != fmt.Sprint(headers, original.Payload) {
+		t.Errorf("the copy has the headers %q and the payload %q", copied.Headers, copied.Payload)
+	}
+
+	b.wantError(b.copyFrom(a, client.MirrorOptions{Filters: o.Filters}), client.ErrRefused, `the prefix "from/a"`)
+	b.wantError(b.copyFrom(a, client.MirrorOptions{Prefix: o.Prefix}), client.ErrRefused, "in/**")
+	b.wantError(b.copyFrom(a, client.MirrorOptions{Prefix: "a/*"}), client.ErrInvalid, "prefix")
+	b.wantError(b.copyFrom(b, client.MirrorOptions{Name: "self"}), client.ErrInvalid, "the same cluster")
+
+	// A new mirror continues where a deleted one has stopped.
+	state, err := b.DeleteMirror(t.Context(), "m")
+	if b.check(err); state.Messages != 3 || state.Prefix != o.Prefix {
+		t.Errorf("deleted %+v", state)
+	}
+	_, err = b.DeleteMirror(t.Context(), "m")
+	b.wantError(err, client.ErrNoMirror, "")
+	a.add("out/2")
+	b.check(b.copyFrom(a, client.MirrorOptions{From: client.AfterSeq(state.Position.Seq)}))
+	b.want("from/a/in/1 from/a/_kept/1 from/a/in/2 out/2")
+}
+
+func TestMirrorIsFenced(t *testing.T) {
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	a.add("x/1")
+	old, err := b.open(a, client.MirrorOptions{})
+	b.check(err)
+	current, err := b.open(a, client.MirrorOptions{})
+	b.check(err)
+	b.wantError(old.Run(t.Context()), client.ErrClaimLost, "has taken over")
+	b.want("")
+
+	// An instance with the wrong source doesn't disturb the current one.
+	b.wantError(b.copyFrom(b, client.MirrorOptions{}), client.ErrOtherCluster, "source: ")
+	ended := make(chan error)
+	go func() { ended <- current.Run(t.Context()) }()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	wait.Until(ctx, time.Millisecond, func() bool { return current.Status().Messages == 1 })
+	b.want("x/1")
+
+	_, err = b.DeleteMirror(t.Context(), "m")
+	b.check(err)
+	a.add("x/2")
+	b.wantError(<-ended, client.ErrNoMirror, "")
+	b.want("x/1")
+	if s := current.Status(); s.Messages != 1 || !s.Oldest.Equal(a.read()[1].Time) {
+		t.Errorf("the status is %+v, want the time of the message that wasn't stored", s)
+	}
+}
+
+func TestMirrorsInBothDirections(t *testing.T) {
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	rounds := func() {
+		for range 2 {
+			b.check(b.copyFrom(a, client.MirrorOptions{}))
+			a.check(a.copyFrom(b, client.MirrorOptions{Prefix: "b"}))
+		}
+	}
+	a.add("question")
+	b.add("news")
+	rounds()
+	// A program passes on the headers of its input.
+	b.publish(client.Message{Topic: "answer", Headers: b.read()[1].Headers})
+	rounds()
+	a.want("question b/news b/answer")
+	b.want("news question answer")
+}
+
+func TestMirrorStopsAtAGap(t *testing.T) {
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	a.add("copied/1")
+	b.check(b.copyFrom(a, client.MirrorOptions{}))
+	_, err := a.Admin().Delete(t.Context(), "copied/**")
+	a.check(err)
+	b.check(b.copyFrom(a, client.MirrorOptions{}))
+
+	a.add("lost/1", "later/1")
+	_, err = a.Admin().Delete(t.Context(), "lost/**")
+	a.check(err)
+	for range 2 {
+		b.wantError(b.copyFrom(a, client.MirrorOptions{}), client.ErrExpired, "lost/")
+	}
+	b.want("copied/1")
+	gaps := 0
+	b.check(b.copyFrom(a, client.MirrorOptions{OnExpired: func(client.Expired) { gaps++ }}))
+	b.check(b.copyFrom(a, client.MirrorOptions{}))
+	b.want("copied/1 later/1")
+	if gaps == 0 {
+		t.Error("the gap wasn't reported")
+	}
+}
+
+// TestMirrorLeavesNoHole checks that nothing is stored after a commit that the target has refused.
+func TestMirrorLeavesNoHole(t *testing.T) {
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	large := make([]byte, 1<<20)
+	for range 2 { // each group gets its own commit, and all commits are in flight together
+		a.publish(client.Message{Topic: "large", Payload: large}, client.Message{Topic: "large", Payload: large})
+		a.add("small")
+	}
+	_, err := b.Admin().ChangeSettings(t.Context(), client.Settings{PayloadLimit: 64 << 10})
+	b.check(err)
+	b.wantError(b.copyFrom(a, client.MirrorOptions{}), client.ErrInvalid, "target: ")
+	b.want("")
+	_, err = b.Admin().ChangeSettings(t.Context(), client.Settings{PayloadLimit: 1 << 20})
+	b.check(err)
+	b.check(b.copyFrom(a, client.MirrorOptions{}))
+	b.want("large large small large large small")
+
+	// Each group came in two responses. The messages of one commit have the same time.
+	if all := b.read(); !all[0].Time.Equal(all[1].Time) || !all[3].Time.Equal(all[4].Time) {
+		t.Error("a group was divided")
+	}
+	long := strings.Repeat("x/", 31) + "x"
+	a.add("before", long)
+	err = b.copyFrom(a, client.MirrorOptions{Name: "deep", Filters: []string{"before", long}, Prefix: "p"})
+	b.wantError(err, client.ErrInvalid, "can't be copied")
+	b.want("large large small large large small p/before")
+}
+
+func TestMirrorOfAHugeGroup(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	a.add("first")
+	a.publish(slices.Repeat([]client.Message{{Topic: "x"}}, 65_001)...)
+	b.wantError(b.copyFrom(a, client.MirrorOptions{}), client.ErrTooLarge, "seq 65002")
+	b.want("first")
+	b.check(b.copyFrom(a, client.MirrorOptions{AllowSplit: true}))
+	if got := len(b.read()); got != 65_002 {
+		t.Errorf("the target has %d messages", got)
+	}
+}

@@ -1,0 +1,80 @@
+package client
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+)
+
+// TestCopiesFollowPaths sends a message through random mirrors between up to five clusters. It must take each path that
+// repeats no cluster once, and no other path.
+func TestCopiesFollowPaths(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		type link struct {
+			from, to string
+			copier   *copier
+		}
+		cluster := rapid.Custom(func(t *rapid.T) string {
+			return strings.Repeat(fmt.Sprint(rapid.IntRange(0, 4).Draw(t, "cluster")), originIDBytes)
+		})
+		var links []link
+		for range rapid.IntRange(1, 10).Draw(t, "mirrors") {
+			if from, to := cluster.Draw(t, "from"), cluster.Draw(t, "to"); from != to {
+				links = append(links, link{from, to, &copier{
+					source: from, target: to, localOnly: rapid.Bool().Draw(t, "local only"),
+					prefix: rapid.SampledFrom([]string{"", "p/"}).Draw(t, "prefix"),
+				}})
+			}
+		}
+		first := Delivery{
+			Seq: rapid.Uint64().Draw(t, "seq"), Time: time.Unix(0, rapid.Int64Min(0).Draw(t, "time")), Topic: "a",
+			Payload: rapid.SliceOf(rapid.Byte()).Draw(t, "payload"), Headers: []Header{{Key: "own"}},
+		}
+		var visit func(d Delivery, path []string)
+		visit = func(d Delivery, path []string) {
+			for _, l := range links {
+				if l.from != path[len(path)-1] {
+					continue
+				}
+				e, copied := l.copier.copy(d.Clone())
+				if want := !slices.Contains(path, l.to) && (len(path) == 1 || !l.copier.localOnly); copied != want {
+					t.Fatalf("after %s, the copy to %s is %v, want %v", path, l.to, copied, want)
+				}
+				if !copied {
+					continue
+				}
+				next := Delivery{Seq: 7, Time: time.Unix(7, 0), Topic: e.Topic, Headers: e.Draft.Headers, Payload: d.Payload}
+				o, ok := next.Origin()
+				if !ok || !slices.Equal(o.Clusters, path) || o.Seq != first.Seq || !o.Time.Equal(first.Time) ||
+					len(next.Headers) != 2 || next.Headers[0].Key != "own" {
+					t.Fatalf("after %s, the headers are %q", path, next.Headers)
+				}
+				visit(next, append(slices.Clone(path), l.to))
+			}
+		}
+		visit(first, []string{cluster.Draw(t, "start")})
+	})
+}
+
+// FuzzOrigin gives a header any value with a valid checksum. The copy must not return to its source.
+func FuzzOrigin(f *testing.F) {
+	for _, value := range []string{"", " ", "a", "a,b 1 2026-01-31T09:00:00Z", "a x y", "a 1 2 3"} {
+		f.Add([]byte(value))
+	}
+	f.Fuzz(func(t *testing.T, value []byte) {
+		d := Delivery{Topic: "a", Headers: []Header{{Key: OriginHeader, Value: appendOriginSum(value, "a", nil)}}}
+		d.Origin()
+		e, copied := (&copier{source: "source", target: "target"}).copy(d)
+		if !copied {
+			return
+		}
+		d.Headers = e.Draft.Headers
+		if _, back := (&copier{source: "target", target: "source"}).copy(d); back {
+			t.Fatalf("%q returns to its source", e.Draft.Headers)
+		}
+	})
+}
