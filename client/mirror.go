@@ -180,8 +180,8 @@ func (m *Mirror) State() MirrorState { return m.state }
 //   - ErrExpired: the source has deleted messages before they were copied.
 //   - ErrTooLarge, ErrInvalid: the target can't take the next messages.
 //
-// The others are ErrDenied, ErrRefused, ErrClosed and *ViolationError. If the error is about the source or about a
-// message, Run first stores the complete groups that came before it.
+// The others are ErrDenied, ErrRefused, ErrClosed and *ViolationError. The text of a cluster's error begins with
+// "source: " or "target: ". Unless the target has failed, Run first stores the complete groups before the error.
 func (m *Mirror) Run(ctx context.Context) error {
 	defer m.reader.sub.Close()
 	reading, stop := context.WithCancel(ctx)

@@ -291,6 +291,8 @@ func (m *mirrorCmd) advise(err error) error {
 	case is(client.ErrExpired):
 		text, _, _ := strings.Cut(err.Error(), "; to continue without them")
 		return finalError{fmt.Errorf("%s\nTo continue without these messages, add --allow-gaps", text)}
+	case is(client.ErrOtherCluster) && strings.HasPrefix(err.Error(), "target: "):
+		return fmt.Errorf("%w\nCheck the addresses. If the target was restored, start the mirror again", err)
 	case is(client.ErrOtherCluster, client.ErrOutOfRange):
 		return finalError{fmt.Errorf("%w\nCheck the addresses. If the source was replaced or restored, %s", err, again)}
 	case is(client.ErrTooLarge):
