@@ -179,7 +179,7 @@ func (f *FSM) dropNames(erased Erased) {
 	if len(ends)+len(unused) == 0 {
 		return
 	}
-	deletions := s.TrimPoints.Deletions().Replacing(ends, unused)
+	deletions := s.TrimPoints.Deletions().Replacing(ends, unused, f.state.seq)
 	f.setSubtrees(Subtrees{s.Rules, points.WithPerTopic(s.TrimPoints.PerTopic()).WithDeletions(deletions)})
 	f.mu.Lock()
 	defer f.mu.Unlock()

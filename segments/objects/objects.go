@@ -27,7 +27,7 @@ type Store interface {
 	Get(ctx context.Context, key string, off, n int64) (io.ReadCloser, error)
 	// List returns the size of each object in a directory and its subdirectories, by key. "." is the whole store.
 	List(ctx context.Context, dir string) (map[string]int64, error)
-	// Delete deletes an object. It succeeds if the object doesn't exist.
+	// Delete deletes an object, durably. It succeeds if the object doesn't exist.
 	Delete(ctx context.Context, key string) error
 	// String returns the URL of the store.
 	String() string
@@ -116,9 +116,11 @@ func (d Dir) walk(dir string, sizes map[string]int64) error {
 
 // Delete implements Store.
 func (d Dir) Delete(_ context.Context, key string) error {
-	err := d.FS.Remove(key)
-	if errors.Is(err, fs.ErrNotExist) {
+	switch err := d.FS.Remove(key); {
+	case errors.Is(err, fs.ErrNotExist):
 		return d.absent()
+	case err != nil:
+		return err
 	}
-	return err
+	return d.FS.SyncDir(path.Dir(key))
 }
