@@ -114,6 +114,8 @@ type DiffOptions struct {
 	Filters []string
 	// Since is the earlier moment, and must be given. Until is the later one, and is the end of the stream by default.
 	Since, Until Moment
+	// Where selects the topics whose last message as of Until meets this condition; see SubscribeOptions.Where.
+	Where string
 	// OnExpired is called for each topic that may have changed, but whose last message as of Until is deleted. Without it,
 	// the read ends there with ErrExpired. A gap may be repeated after a failover.
 	OnExpired func(Expired)
@@ -137,7 +139,7 @@ func (c *Client) Diff(ctx context.Context, o DiffOptions) iter.Seq2[Change, erro
 		}
 		r := pastRead{client: c, onExpired: o.OnExpired, request: &api.ReadRequest{
 			Filters: o.Filters, Start: &api.ReadRequest_FromLatest{FromLatest: true}, AllowGaps: o.OnExpired != nil,
-			Since: o.Since.at, Until: cmp.Or(o.Until, AtTip()).at,
+			Since: o.Since.at, Until: cmp.Or(o.Until, AtTip()).at, Where: o.Where,
 		}}
 		take := func(m *api.Delivery) bool { return yield(Change{deliveryOf(m), m.Appeared}, nil) }
 		if err := r.run(ctx, take); err != nil {

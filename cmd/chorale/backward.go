@@ -31,7 +31,7 @@ func (s *subscribeCmd) runBackward(cmd *cobra.Command, c *client.Client, filters
 			err = out.write(func(w *bufio.Writer) error { return write(w, d) })
 		}
 		if printed++; err != nil || printed == s.limit {
-			return cmp.Or(out.flush(), adviseGaps(err))
+			return cmp.Or(out.flush(), adviseGaps(blameWhere(err)))
 		}
 	}
 	if printed == 0 {

@@ -40,6 +40,7 @@ const diffExample = `  chorale diff 'app/config/**' -1h
 type diffCmd struct {
 	adminCmd
 	since, until cli.Moment
+	where        string
 	allowGaps    bool
 }
 
@@ -54,6 +55,7 @@ func newDiffCmd() *cobra.Command {
 	}, d.run)
 	cmd.Flags().Lookup("json").Usage = "print a JSON object for each topic"
 	cmd.Flags().BoolVar(&d.allowGaps, "allow-gaps", false, "succeed even if some messages are no longer kept")
+	cmd.Flags().StringVar(&d.where, "where", "", "list only the topics whose message at B meets this `condition`")
 	cmd.ValidArgsFunction = cli.CompleteTopics(&d.Connection)
 	return cmd
 }
@@ -91,14 +93,16 @@ type jsonChange struct {
 
 func (d *diffCmd) run(cmd *cobra.Command, c *client.Client, args []string) error {
 	out, lost := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10), lostValues{w: cmd.ErrOrStderr()}
-	options := client.DiffOptions{Filters: args[:1], Since: d.since.Moment, Until: d.until.Moment, OnExpired: lost.report}
+	options := client.DiffOptions{
+		Filters: args[:1], Since: d.since.Moment, Until: d.until.Moment, Where: d.where, OnExpired: lost.report,
+	}
 	changes := 0
 	for change, err := range c.Diff(cmd.Context(), options) {
 		if err == nil {
 			err = d.print(out, change)
 		}
 		if err != nil {
-			return cmp.Or(out.Flush(), err)
+			return cmp.Or(out.Flush(), blameWhere(err))
 		}
 		changes++
 	}

@@ -11,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"chorale/client"
@@ -46,6 +45,7 @@ type exportCmd struct {
 	file      string
 	format    cli.Choice
 	from      cli.From
+	until     cli.Moment
 	where     string
 	allowGaps bool
 	compress  bool
@@ -67,6 +67,7 @@ func newExportCmd() *cobra.Command {
 	f.StringVarP(&e.file, "file", "f", "", "write to this `file` instead of stdout")
 	f.Var(&e.format, "format", "format of the output")
 	f.Var(&e.from, "from", "start at first, latest, SEQ, TIME or -AGE")
+	f.Var(&e.until, "until", "stop at SEQ, TIME or -AGE")
 	f.StringVar(&e.where, "where", "", "export only the messages for which this `condition` is true")
 	f.BoolVar(&e.allowGaps, "allow-gaps", false, "continue with a warning if messages have expired")
 	f.BoolVar(&e.compress, "compress", false, "ask the node to compress the messages, for slow links")
@@ -113,14 +114,14 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 		bar = cli.NewProgress(errs, 0, "seqs")
 	}
 	options := client.SubscribeOptions{
-		Filters: filters, From: e.from.Start, UntilTip: true, Where: e.where, AllowStale: e.Stale, Compress: e.compress,
-		Name: "export", OnReplaced: printExpired(errs),
+		Filters: filters, From: e.from.Start, Until: e.until.Moment, UntilTip: e.until.IsZero(), Where: e.where,
+		AllowStale: e.Stale, Compress: e.compress, Name: "export", OnReplaced: printExpired(errs),
 		OnWait: func(w client.Wait) { bar.Close(); cli.Waiting(errs)(w) },
 	}
 	if e.allowGaps {
 		options.OnExpired = printExpired(errs)
 	}
-	sub, err := (&subscribeCmd{timeout: 15 * time.Second}).open(cmd.Context(), c, options)
+	sub, err := (&subscribeCmd{timeout: subscribeTimeout}).open(cmd.Context(), c, options)
 	if err != nil {
 		return err
 	}
@@ -134,10 +135,8 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 		return w.Close()
 	})
 	bar.Close()
-	if errors.Is(err, client.ErrExpired) {
-		return errors.New(strings.Replace(err.Error(), "set SubscribeOptions.OnExpired", "add --allow-gaps", 1))
-	} else if err != nil {
-		return err
+	if err != nil {
+		return adviseGaps(err)
 	}
 	printStale(errs, false, sub.Stale())
 	if result.Messages == 0 {

@@ -26,17 +26,19 @@ other topics, and exits with 1 unless you pass --allow-gaps.
 With --stale, a node that can't reach the leader answers with what it has. The topic may then have
 a newer message, and the command says so on stderr.
 
-The output formats are those of chorale subscribe.`
+The output formats and the conditions of --where are those of chorale subscribe.`
 
 const getExample = `  chorale get app/config --output raw
   chorale get 'app/prices/**'
   chorale get 'app/prices/**' --at '2026-01-31 09:00'
-  chorale get app/config --at -2h`
+  chorale get app/config --at -2h
+  chorale get 'devices/**' --where 'json.state == "offline"'`
 
 type getCmd struct {
 	adminCmd
 	output    cli.Choice
 	at        cli.Moment
+	where     string
 	allowGaps bool
 }
 
@@ -52,6 +54,7 @@ func newGetCmd() *cobra.Command {
 	cmd.Flags().VarP(&g.output, "output", "o", "output format")
 	cmd.Flags().Var(&g.at, "at", "print the state at SEQ, TIME or -AGE")
 	cmd.Flags().BoolVar(&g.allowGaps, "allow-gaps", false, "with --at, succeed even if some messages are no longer kept")
+	cmd.Flags().StringVar(&g.where, "where", "", "print only the last messages for which this `condition` is true")
 	g.AddStaleFlag(cmd)
 	cmd.MarkFlagsMutuallyExclusive("json", "output")
 	cmd.ValidArgsFunction = cli.CompleteTopics(&g.Connection)
@@ -66,7 +69,7 @@ func (g *getCmd) run(cmd *cobra.Command, c *client.Client, filters []string) err
 		return cli.Usagef("--allow-gaps only applies to an earlier moment: add --at")
 	}
 	out := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
-	oneTopic := len(filters) == 1 && topic.Validate(filters[0]) == nil
+	oneTopic := len(filters) == 1 && topic.Validate(filters[0]) == nil && g.where == ""
 	if oneTopic && g.at.IsZero() {
 		d, err := getMessage(cmd, c, filters[0], g.Stale)
 		if err != nil {
@@ -94,7 +97,7 @@ func (g *getCmd) printState(
 	s := subscribeCmd{timeout: subscribeTimeout}
 	sub, err := s.open(cmd.Context(), c, client.SubscribeOptions{
 		Filters: filters, From: client.Latest(), Until: g.at.Moment, UntilTip: g.at.IsZero(), AllowStale: g.Stale,
-		OnWait: cli.Waiting(cmd.ErrOrStderr()),
+		Where: g.where, OnWait: cli.Waiting(cmd.ErrOrStderr()),
 		OnExpired: func(e client.Expired) {
 			if !g.at.IsZero() { // the current state doesn't include what has expired
 				lost.report(e)

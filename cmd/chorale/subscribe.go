@@ -307,6 +307,7 @@ func (s *subscribeCmd) print(
 ) (n uint64, err error) {
 	out := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
 	write, start := messagePrinter(s.output.Value), sub.Position().Seq
+	showProgress := func() { bar.SetOf(int64(sub.Position().Seq-start), int64(sub.TipSeq()-start)) }
 	printBatch := func(messages iter.Seq[client.Delivery]) error {
 		hint.Stop()
 		for d := range messages {
@@ -317,7 +318,7 @@ func (s *subscribeCmd) print(
 				return io.EOF
 			}
 		}
-		bar.SetOf(int64(sub.Position().Seq-start), int64(sub.TipSeq()-start))
+		showProgress()
 		return out.Flush()
 	}
 	for stale := false; ; {
@@ -333,6 +334,9 @@ func (s *subscribeCmd) print(
 			return n, err
 		}
 		err = s.readFor(cmd.Context(), saveEvery, sub, printBatch)
+		if sub.Position().Seq > start { // a search moves on without messages
+			showProgress()
+		}
 	}
 }
 

@@ -22,6 +22,8 @@ const (
 	firstPageBytes, maxPageBytes = 256 << 10, 8 << 20
 	// firstPageSeqs is the number of seqs in the first page. It grows and shrinks by the factor pageGrowth.
 	firstPageSeqs, pageGrowth = 256, 4
+	// maxSearchPageSeqs limits a page if there is a condition. Otherwise rare matches would wait for huge pages.
+	maxSearchPageSeqs = 256 << 10
 	// gapBytes is about how much memory a gap takes, without its topic.
 	gapBytes = 128
 )
@@ -50,6 +52,9 @@ func (s *Session) readBackward(ctx context.Context, q *api.ReadRequest, send fun
 	}
 	for seqs, limit := uint64(firstPageSeqs), int64(firstPageBytes); b.pos > b.after; {
 		seqs = min(seqs, b.pos-b.after)
+		if q.Where != "" {
+			seqs = min(seqs, maxSearchPageSeqs)
+		}
 		err := b.readPage(ctx, b.pos-seqs, limit)
 		if errors.Is(err, errPageFull) {
 			b.drop()

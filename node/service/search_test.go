@@ -26,6 +26,9 @@ type order struct {
 	deleted     bool
 }
 
+// isIn reports whether a gap from readAll concerns the order's topic.
+func (o order) isIn(gap string) bool { return topic.Covers(strings.Fields(gap)[0], o.topic) }
+
 // searches are conditions, and what they mean.
 var searches = []struct {
 	where   string
@@ -41,7 +44,7 @@ var searches = []struct {
 	{`!payload.matches("^y{900}") && seq % 3 == 0`, func(o order) bool { return o.seq%3 == 0 }},
 }
 
-// publishOrders stores a random stream, most of it in files, and lets retention delete parts of it.
+// publishOrders stores a random stream, most of it in files, and deletes parts of it.
 func publishOrders(t *testing.T, r *rig) []order {
 	seed := rand.Uint64()
 	t.Log("seed of the stream:", seed)
@@ -75,9 +78,10 @@ func publishOrders(t *testing.T, r *rig) []order {
 		topics := must(r.Catalog().Topics("a/**", "b/**"))
 		return !slices.ContainsFunc(topics, func(s replica.Topic) bool { return s.TrimPoint == 0 })
 	})
+	must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "c/0"}))
 	for _, s := range must(r.Catalog().Topics("**")) {
 		for i, o := range orders {
-			orders[i].deleted = o.deleted || o.topic == s.Name && o.seq < s.TrimPoint
+			orders[i].deleted = o.deleted || o.topic == "c/0" || o.topic == s.Name && o.seq < s.TrimPoint
 		}
 	}
 	return orders
@@ -88,12 +92,15 @@ func (r *rig) readAll(q *api.ReadRequest) (messages []*api.Delivery, gaps []stri
 	err = Read.Do(r.t.Context(), r.root, q, func(response *api.ReadResponse) error {
 		messages, end = append(messages, response.Messages...), response.ScannedSeq
 		for _, g := range response.Expired {
-			gaps = append(gaps, fmt.Sprint(g.Topic, g.After, g.Last, g.Replaced))
+			if g.Forgotten { // the range of such a gap depends on the sizes of the frames
+				g.After, g.Last = 0, 0
+			}
+			gaps = append(gaps, fmt.Sprint(g.Topic, " ", g.After, g.Last, g.Replaced))
 		}
 		return nil
 	})
 	slices.Sort(gaps)
-	return messages, gaps, end, err
+	return messages, slices.Compact(gaps), end, err
 }
 
 func seqsOf(messages []*api.Delivery) (seqs []uint64) {
@@ -101,6 +108,26 @@ func seqsOf(messages []*api.Delivery) (seqs []uint64) {
 		seqs = append(seqs, m.Seq)
 	}
 	return seqs
+}
+
+// drawRead returns a read of any kind, and the seqs (after, until] that it covers.
+func drawRead(t *rapid.T, end uint64) (q *api.ReadRequest, after, until uint64) {
+	until = end - rapid.Uint64Max(end/2).Draw(t, "before the end")
+	after = rapid.Uint64Max(until).Draw(t, "after")
+	start, latest := &api.ReadRequest_AfterSeq{AfterSeq: after}, &api.ReadRequest_FromLatest{FromLatest: true}
+	switch rapid.SampledFrom([]string{"tip", "until", "backward", "latest", "at", "diff"}).Draw(t, "kind") {
+	case "tip":
+		return &api.ReadRequest{Start: start, UntilTip: true}, after, end
+	case "until":
+		return &api.ReadRequest{Start: start, Until: api.AtSeq(until)}, after, until
+	case "backward":
+		return &api.ReadRequest{Start: start, Until: api.AtSeq(until), Backward: true}, after, until
+	case "latest":
+		return &api.ReadRequest{Start: latest, UntilTip: true}, 0, end
+	case "at":
+		return &api.ReadRequest{Start: latest, Until: api.AtSeq(until)}, 0, until
+	}
+	return &api.ReadRequest{Start: latest, Since: api.AtSeq(after), Until: api.AtSeq(until)}, after, until
 }
 
 // TestSearchModel compares searches with a list of all messages. A search must also report the same gaps as a read
@@ -112,30 +139,36 @@ func TestSearchModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		search := rapid.SampledFrom(searches).Draw(t, "search")
 		filters := rapid.SampledFrom([][]string{{"**"}, {"a/**"}, {"*/1", "b/2"}, {"c/3"}}).Draw(t, "filters")
-		after := rapid.Uint64Max(uint64(len(orders))).Draw(t, "after")
-		q := &api.ReadRequest{
-			Filters: filters, Start: &api.ReadRequest_AfterSeq{AfterSeq: after}, UntilTip: true, AllowGaps: true,
-		}
-		latest := rapid.IntRange(0, 4).Draw(t, "latest") == 4
-		if latest {
-			q.Start, after = &api.ReadRequest_FromLatest{FromLatest: true}, 0
-		}
+		q, after, until := drawRead(t, uint64(len(orders)))
+		q.Filters, q.AllowGaps = filters, true
 		var want []uint64
 		selected := must(topic.ParseFilters(filters...))
-		for i, o := range orders {
-			replaced := latest && slices.ContainsFunc(orders[i+1:], func(later order) bool { return later.topic == o.topic })
+		for i, o := range orders[:until] {
+			replaced := q.GetFromLatest() &&
+				slices.ContainsFunc(orders[i+1:until], func(later order) bool { return later.topic == o.topic })
 			if o.seq > after && !o.deleted && !replaced && selected.Match(o.topic) && search.matches(o) {
 				want = append(want, o.seq)
 			}
 		}
+		if q.Backward {
+			slices.Reverse(want)
+		}
 		_, wantGaps, wantEnd, _ := r.readAll(q)
 		q.Where = search.where
 		got, gaps, end, err := r.readAll(q)
+		if q.Backward { // its reports depend on its pages, but must cover all that is missing
+			wantGaps = gaps
+			for _, o := range orders[after:until] {
+				if o.deleted && selected.Match(o.topic) && !slices.ContainsFunc(gaps, o.isIn) {
+					t.Fatalf("the gaps %v lack seq %d of %s", gaps, o.seq, o.topic)
+				}
+			}
+		}
 		if err != nil || !slices.Equal(seqsOf(got), want) || !slices.Equal(gaps, wantGaps) || end != wantEnd {
 			t.Fatalf("got %v\nwith the gaps %v up to %d: %v\nwant %v\nwith the gaps %v up to %d",
 				seqsOf(got), gaps, end, err, want, wantGaps, wantEnd)
 		}
-		if len(got) == 0 {
+		if len(got) == 0 || q.Backward { // a backward read has no positions
 			return
 		}
 		i := rapid.IntRange(0, len(got)-1).Draw(t, "resume")

@@ -228,6 +228,7 @@ class Client:
         *filters: str,
         start: Start = first(),
         until: Moment | None = None,
+        where: str = "",
         on_expired: OnExpired | None = None,
         on_replaced: OnExpired | None = None,
         allow_stale: bool = False,
@@ -240,6 +241,7 @@ class Client:
         """
         options = _subscribe.SubscribeOptions(
             backward=True,
+            where=where,
             until=until,
             on_expired=on_expired,
             on_replaced=on_replaced,
@@ -254,14 +256,18 @@ class Client:
         *filters: str,
         since: Moment,
         until: Moment | None = None,
+        where: str = "",
         on_expired: OnExpired | None = None,
     ) -> Subscription:
         """Iterate over the topics that appeared or changed between two seqs or datetimes.
 
         You get the last message of each as of `until`, which is now by default. See
         `Delivery.appeared`. If such a message is deleted, that is a gap; see `subscribe`.
+        `where` tests that message.
         """
-        options = _subscribe.SubscribeOptions(since=since, until=until, on_expired=on_expired)
+        options = _subscribe.SubscribeOptions(
+            since=since, until=until, where=where, on_expired=on_expired
+        )
         steps = _subscribe.open_subscription(self._cluster, filters, latest(), options)
         return Subscription(*self._call(steps), options)
 
