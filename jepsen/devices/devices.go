@@ -33,7 +33,9 @@ const (
 	visitors = 2
 	// willsWithin is how long Finish waits for wills that may have been published and deleted.
 	willsWithin = 20 * time.Second
-	retryEvery  = 100 * time.Millisecond
+	// A node that was cut off may still handle a CONNECT that its client has given up. The will follows within lateWills.
+	lateWills  = 3 * time.Second
+	retryEvery = 100 * time.Millisecond
 )
 
 // Options describe a fleet.
@@ -106,14 +108,16 @@ func (f *Fleet) Finish(ctx context.Context, c *client.Client) error {
 	return f.awaitWills(ctx, c)
 }
 
-// ReadRetained gets the retained messages from each node. If ctx ends first, the error wraps ctx.Err().
+// ReadRetained gets the retained messages from each node. Call it after Finish, when all nodes work again. The cluster
+// stores no more messages of the clients afterwards. If ctx ends first, the error wraps ctx.Err().
 func (f *Fleet) ReadRetained(ctx context.Context) error {
 	for _, node := range f.Nodes {
 		if !wait.Until(ctx, retryEvery, func() bool { return f.look(ctx, node, packet.V5) }) {
 			return fmt.Errorf("%s doesn't deliver the retained messages: %w", node, ctx.Err())
 		}
 	}
-	return nil
+	wait.Sleep(ctx, lateWills)
+	return ctx.Err()
 }
 
 func (f *Fleet) awaitWills(ctx context.Context, c *client.Client) error {
