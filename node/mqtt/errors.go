@@ -13,8 +13,9 @@ import (
 )
 
 const (
-	// retryWait is the pause before a call is repeated.
-	retryWait = 100 * time.Millisecond
+	// retryWait is the pause before a call is repeated. It grows to maxRetryWait, so that the retries of thousands of
+	// connections leave the node time for an election.
+	retryWait, maxRetryWait = 100 * time.Millisecond, time.Second
 	// retryFor is how long a connection repeats a call before it ends, so that the client tries another node.
 	retryFor = 10 * time.Second
 )
@@ -83,7 +84,8 @@ func (r *retries) pause(err error) time.Duration {
 	if !outage(err) || time.Now().After(r.deadline) {
 		return 0
 	}
-	return retryWait
+	failing := retryFor - time.Until(r.deadline)
+	return min(max(failing/2, retryWait), maxRetryWait)
 }
 
 // await waits for the next attempt. It returns false if there must be none.
