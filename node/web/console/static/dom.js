@@ -93,7 +93,8 @@ export const tiles = (...figures) =>
   h("dl.tiles", figures.map(([label, value, remark]) => h("div", h("dt", label), h("dd.figure", value), remark && h("dd.soft", remark))));
 
 // table shows a row for each item. A column has a title, a function cell(item), and optionally a kind: "number" aligns it
-// right, "minor" hides it on a phone, "wide" gets much room, and "actions" is for buttons. A column can also have the fields
+// right, "minor" hides it on a phone, "wide" gets much room, "text" gets a whole line on a phone, and "actions" is for buttons.
+// A column can also have the fields
 // "head", which replaces the title in the header, and "sorted", which sets aria-sort. On a phone, each row becomes a block of
 // labelled values, unless the table's kind is "compact".
 export function table(columns, items, kind = "stacked") {

@@ -40,7 +40,7 @@ export function quotasCard({ parameters: { search = "" }, caller, signal }, sear
 
 function quotaTable(quotas, editor) {
   const value = ({ name, unit }) => (quota) => {
-    if (!quota[name]) return soft("–");
+    if (!quota[name]) return null;
     if (name !== "stored_bytes" || quota.default) return unit.format(quota[name]);
     return [meter(quota.stored_bytes_used / quota[name]), ` ${bytes(quota.stored_bytes_used)} of ${bytes(quota[name])}`];
   };

@@ -22,8 +22,8 @@ export function settingsCard({ caller, signal }) {
     const values = await current(signal);
     return table([
       { title: "Setting", cell: (s) => h("strong", s.label) },
-      { title: "Value", kind: "number", cell: (s) => s.unit.format(values[s.name]) },
-      { title: "Meaning", kind: "wide", cell: (s) => s.about },
+      { title: "Value", cell: (s) => s.unit.format(values[s.name]) },
+      { title: "Meaning", kind: "text", cell: (s) => s.about },
     ], settings);
   };
   return card("Settings", "All nodes share these settings. A change takes effect at once, and survives restarts.",

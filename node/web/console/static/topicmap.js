@@ -6,7 +6,7 @@ import { mapBox, mapSize, treemap } from "./treemap.js";
 
 const titleHeight = 20, border = 3; // in pixels, as in the style sheet
 const leastToNest = { width: 90, height: 64 };
-const pixelsPerArea = 2600; // about what a short name needs
+const pixelsPerArea = 3200; // about what a short name needs
 
 // measures has what the area can stand for. The keys are orders of /v1/tree, and fields of its entries.
 export const measures = {

@@ -1,0 +1,36 @@
+// The connected MQTT clients on the Consumers page.
+
+import { get, refreshing } from "./api.js";
+import { badge, card, empty, h, notice, soft, table } from "./dom.js";
+import { ago, count } from "./format.js";
+
+const transports = { tcp: "TCP", tls: "TLS", ws: "WebSocket", wss: "WebSocket with TLS" };
+
+// mqttCard stays empty if no node serves MQTT.
+export function mqttCard(search, caller, signal) {
+  const render = async () => {
+    const list = await get("mqtt/clients", { search, limit: 50 }, signal);
+    return list.enabled && card(caller.operator ? "MQTT clients" : "MQTT clients of your token and its descendants", null, clientTable(list, search));
+  };
+  return refreshing(signal, render, () => 5);
+}
+
+function clientTable({ clients, total, silent_nodes }, search) {
+  const silent = silent_nodes.length > 0 && notice("warn", `No answer from ${silent_nodes.join(", ")}, so this list may be incomplete.`);
+  if (total === 0) return [silent, empty(search ? "No MQTT client matches." : "No MQTT client is connected now.")];
+  const filters = (c) => (c.filter_count === 0 ? soft("none")
+    : [c.filters.slice(0, 3).map((filter) => h("div.topic", filter)), c.filter_count > 3 && soft(`and ${count(c.filter_count - 3)} more`)]);
+  return [
+    h("p.about", `${count(total)} connected. `, clients.length < total && `The first ${clients.length} are shown. Search to find the others.`),
+    table([
+      { title: "Client", cell: (c) => [h("div", h("strong", c.client_id)), soft(`${c.caller}, ${c.address} on ${c.node_id}, connected ${ago(c.open_time)}`)] },
+      { title: "Protocol", cell: (c) => `${c.version} over ${transports[c.transport] ?? c.transport}` },
+      { title: "Session", cell: (c) => badge("plain", c.persistent ? "Persistent" : "Temporary") },
+      { title: "Filters", cell: filters },
+      { title: "Published", kind: "number", cell: (c) => count(c.received) },
+      { title: "Delivered", kind: "number", cell: (c) => count(c.sent) },
+      { title: "In flight", kind: "number", cell: (c) => count(c.in_flight) },
+    ], clients),
+    silent,
+  ];
+}
