@@ -31,10 +31,13 @@ func TestDevelopers(t *testing.T) {
 	v.step(t, "publish", v.publishForm)
 	v.step(t, "zone", v.zone)
 	v.step(t, "export", v.export)
+	v.step(t, "search", v.search)
 	v.step(t, "map", v.topicMap)
+	v.step(t, "past", v.past)
 	v.step(t, "tokens", v.tokens)
 	v.step(t, "quotas", v.quotas)
 	v.step(t, "settings", v.settings)
+	v.step(t, "deletion", v.deletion)
 }
 
 // set replaces the text of the field with an ID.
@@ -99,7 +102,6 @@ func (v visit) zone(t *testing.T) {
 	}
 }
 
-// export compares the download with the output of the command that the dialog shows.
 func (v visit) export(t *testing.T) {
 	top := "export/" + markup + "$(exit 1)"
 	v.publish(t, top+"/a", "two\nlines \u2028", client.Header{Key: "\xff", Value: []byte("\xfe")})
@@ -110,6 +112,13 @@ func (v visit) export(t *testing.T) {
 	v.ask("Export", "one JSON object per line")
 	v.seeMarkup("dialog")
 	v.audit("export")
+	v.click("Cancel")
+	v.checkExport(t, 3)
+}
+
+// checkExport compares the download of the current page with the output of the command that the dialog shows.
+func (v visit) checkExport(t *testing.T, messages int) {
+	v.ask("Export", "one JSON object per line")
 	script := strings.Replace(v.text("dialog pre"), "chorale", `"$0"`, 1) + "; cat messages.jsonl"
 	command := exec.Command("sh", "-ec", script, *binary)
 	command.Dir, command.Stderr = t.TempDir(), t.Output()
@@ -120,10 +129,11 @@ func (v visit) export(t *testing.T) {
 
 	downloaded := v.Browser().MustWaitDownload()
 	v.click("Download")
-	v.see("dialog", "messages.jsonl has 3 messages")
+	v.see("dialog", fmt.Sprintf("messages.jsonl has %d messages", messages))
 	if got := downloaded(); !reflect.DeepEqual(parseLines(t, got), parseLines(t, want)) {
 		t.Errorf("the download has\n%sand the command writes\n%s", got, want)
 	}
+	v.click("Close")
 }
 
 func parseLines(t *testing.T, lines []byte) (objects []map[string]any) {

@@ -8,8 +8,10 @@ import { bytes, plural, shellWords } from "./format.js";
 // The browser holds the file until it is complete, so its size is limited.
 const mostBytes = 256 << 20;
 
-// askToExport exports the messages that the parameters of a subscription select. description says in words which these are.
-export function askToExport(parameters, description) {
+// exportButton exports the messages that the parameters of a subscription select. description says in words which these are.
+export const exportButton = (parameters, description) => h("button", { onclick: () => askToExport(parameters, description) }, "Export…");
+
+function askToExport(parameters, description) {
   const progress = h("p.soft");
   confirmChange({
     title: "Export messages",

@@ -1,86 +1,58 @@
-// The Messages page: the messages of a filter, from a point in the past or live.
+// The Messages page: the messages of a filter, from a point in the past or live. A search narrows them down.
 
 import { failure, get, sleep, subscribe, visible } from "./api.js";
-import { badge, empty, h, link, soft, update } from "./dom.js";
-import { askToExport } from "./export.js";
-import { ago, plural, timestamp, zoneName } from "./format.js";
-import { messageView, preview } from "./payload.js";
+import { badge, empty, h, link, update } from "./dom.js";
+import { exportButton } from "./export.js";
+import { ago, timestamp } from "./format.js";
+import { listing, pages, row } from "./listing.js";
+import { messageView } from "./payload.js";
 import { publishCard } from "./publish.js";
+import { condition, searchFields } from "./search.js";
 import { startForm } from "./start.js";
 
-const pageSize = 100;
 // The live view takes at most liveLimit messages per second from the node, and keeps liveRows of them.
 const liveLimit = 100, liveRows = 200;
 
 export function messagesPage({ parameters, caller, signal }) {
   const { filter = caller.readable[0] ?? "**", from = "tip" } = parameters, isTopic = !filter.includes("*");
+  const selection = { filter, where: condition(parameters) };
+  const exporting = exportButton({ ...selection, from: from === "tip" ? "first" : from },
+    ["The file has the messages of ", h("span.topic", filter), selection.where && " that match the search",
+      from === "tip" || from === "first" ? ", from the oldest to the newest." : ", from the chosen start to the newest."]);
   return [
-    h("div.card", startForm({ page: "messages", action: "Show", filter, from, more: { tip: "The newest, live" } })),
+    h("div.card", startForm({ page: "messages", action: "Show", filter, from, more: { tip: "The newest, live" }, fields: searchFields(parameters) })),
     caller.writable.length > 0 && publishCard(filter),
-    isTopic && latestValue(filter, signal),
-    from === "tip" ? liveView(filter, signal) : pastView(filter, from, signal),
+    isTopic && latestValue(filter, caller, signal),
+    from === "tip" ? liveView(selection, parameters, exporting, signal) : pastView(selection, from, exporting, signal),
   ];
 }
 
-function latestValue(topic, signal) {
+function latestValue(topic, caller, signal) {
   const content = h("div.message", empty("Loading…"));
   const load = () => get(`latest/${encodeURIComponent(topic)}`, {}, signal).then(
     (m) => content.replaceChildren(h("p.about", `#${m.seq}, ${timestamp(m.time)} (${ago(m.time)})`), messageView(m)),
     (error) => content.replaceChildren(error.code === "NO_MESSAGE" ? empty("This topic has no messages.") : failure(error)));
   load();
   addEventListener("refresh", load, { signal });
-  return h("section.card", h("div.toolbar", h("h2", "Latest value"), h("button", { onclick: load }, "Reload")), content);
+  const deletion = caller.admin.length > 0 && h("a", { href: link("operate", { part: "deletion", filter: topic }) }, "Delete this topic");
+  return h("section.card", h("div.toolbar", h("h2", "Latest value"), deletion, h("button", { onclick: load }, "Reload")), content);
 }
 
-// titles returns the titles of the columns. Screen readers don't need them, because the values speak for themselves.
-const titles = () => h("div.titles", { "aria-hidden": "true" }, h("span", "Seq"), h("span", `Time (${zoneName()})`), h("span", "Topic"), h("span", "Payload"));
-
-function exportButton(filter, from) {
-  const description = ["The file has the messages of ", h("span.topic", filter), from === "first" ? ", from the oldest to the newest." : ", from the chosen start to the newest."];
-  return h("button", { onclick: () => askToExport({ filter, from }, description) }, "Export…");
-}
-
-// row returns the list item for an event, or null if the event isn't shown. The details of a message are built when the user
-// first opens its item.
-function row(event, onopen) {
-  if (event.event === "trimmed") return h("li.gap", `Retention has deleted ${event.version > 0 ? "some" : "the"} messages of ${event.filter} up to #${event.last}.`);
-  if (event.event !== "message") return null;
-  const ontoggle = ({ target }) => {
-    if (target.children.length === 1) target.append(messageView(event));
-    if (target.open) onopen?.();
-  };
-  return h("li", h("details", { ontoggle }, h("summary",
-    h("span.seq", `#${event.seq}`), h("time", timestamp(event.time)), h("span.topic", event.topic), h("span.preview", preview(event)))));
-}
-
-function pastView(filter, from, signal) {
-  const list = h("ol.messages"), footer = h("div.toolbar", { role: "status" });
-  let start = { from }, shown = 0;
-  async function load() {
-    const before = shown, button = (label, onclick) => h("button", { onclick }, label);
-    update(footer, soft("Reading…"), button("Read more", null)); // the button keeps the focus
-    try {
-      for await (const event of subscribe({ filter, ...start, until: "tip", limit: pageSize, allow_gaps: true }, signal)) {
-        list.append(row(event) ?? "");
-        if (event.event === "message") shown++;
-        if (event.position) start = { position: event.position };
-      }
-      const more = shown - before === pageSize;
-      update(footer, soft(more ? `${plural(shown, "message")} so far.` : shown ? `${plural(shown, "message")}. That is all for now.` : "No messages match."),
-        button(more ? "Read more" : "Look again", load));
-    } catch (error) {
-      update(footer, failure(error), button("Try again", load));
-    }
-  }
+function pastView(selection, from, exporting, signal) {
+  const { list, footer, load, restart } = pages(selection, signal);
+  restart({ from, until: "tip" });
   load();
-  return h("section.card", h("div.toolbar", h("h2", "Oldest first"), exportButton(filter, from)), h("div.listing", titles(), list), footer);
+  return h("section.card", h("div.toolbar", h("h2", "Oldest first"), exporting), listing(list), footer);
 }
 
-function liveView(filter, signal) {
+// liveView has two lists. New messages go to the top of the first, and the second continues it into the past.
+function liveView(selection, parameters, exporting, signal) {
   const list = h("ol.messages"), state = h("span", { role: "status" }), trouble = h("div");
   const button = h("button", { onclick: () => (reading ? pause() : follow()) });
-  const hint = empty("No message matches yet.");
-  let reading = null, start = { last: 30 }, seq = 0;
+  const older = pages({ ...selection, backward: true }, signal, { onopen: pause });
+  const hint = selection.where ? null : empty("No message matches yet.");
+  // A search can take long to find the last matches, so it leaves them to the second list, which shows its progress.
+  let reading = null, start = selection.where ? { from: "tip" } : { last: 30 }, seq;
 
   function show(tone, text, error) {
     update(state, badge(tone, text));
@@ -90,9 +62,11 @@ function liveView(filter, signal) {
 
   function add(entry) {
     if (!entry) return;
-    hint.remove();
+    hint?.remove();
     list.prepend(entry);
-    list.children[liveRows]?.remove();
+    const dropped = list.children[liveRows];
+    if (dropped?.dataset.seq) older.restart({ until: Number(dropped.dataset.seq) });
+    dropped?.remove();
   }
 
   function pause() {
@@ -104,13 +78,17 @@ function liveView(filter, signal) {
   // read shows the next liveLimit messages. If they arrive in less than a second, the next call skips to the tip.
   async function read(stop) {
     const second = sleep(1000), began = performance.now();
-    for await (const event of subscribe({ filter, ...start, limit: liveLimit, allow_gaps: true }, stop)) {
+    for await (const event of subscribe({ ...selection, ...start, limit: liveLimit, allow_gaps: true }, stop)) {
       if (event.event === "opened") show("good", "Live");
+      if (event.event === "opened" && seq === undefined) {
+        older.restart({ until: event.after_seq });
+        if (selection.where) older.load();
+      }
       if (event.position) [start, seq] = [{ position: event.position }, event.seq ?? event.after_seq];
       add(row(event, pause));
     }
     if (performance.now() - began < 1000) {
-      const href = link("messages", { filter, from: seq + 1 });
+      const href = link("messages", { ...parameters, from: seq + 1 });
       add(h("li.gap", "Messages come too fast to show all. ", h("a", { href }, `Read on from #${seq + 1}`), "."));
       start = { from: "tip" };
     }
@@ -138,5 +116,5 @@ function liveView(filter, signal) {
   }
 
   follow();
-  return h("section.card", h("div.toolbar", h("h2", "Newest first"), state, button, exportButton(filter, "first")), trouble, hint, h("div.listing", titles(), list));
+  return h("section.card", h("div.toolbar", h("h2", "Newest first"), state, button, exporting), trouble, hint, listing(list, older.list), older.footer);
 }

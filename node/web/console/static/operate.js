@@ -3,6 +3,7 @@
 import { get, post, refreshing } from "./api.js";
 import { backupCard } from "./backup.js";
 import { confirmChange } from "./confirm.js";
+import { deletionCard } from "./deletion.js";
 import { card, field, form, h, link, notice, soft, table, textInput } from "./dom.js";
 import { plural } from "./format.js";
 import { majority, members, role, sighting, stateBadge, voters } from "./health.js";
@@ -15,6 +16,7 @@ import { tokensCard } from "./tokens.js";
 const parts = {
   members: ["Members", membersCard],
   retention: ["Retention", retentionCard],
+  deletion: ["Deletion", deletionCard],
   tokens: ["Tokens", tokensCard],
   quotas: ["Quotas", quotasCard],
   settings: ["Settings", settingsCard],

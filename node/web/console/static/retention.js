@@ -53,8 +53,8 @@ function askToSet({ filter, age, size, last }) {
   });
 }
 
-// unreadWarnings names the groups that haven't handled what a policy would delete now.
-function unreadWarnings({ groups, other_groups, unchecked_groups }) {
+// unreadWarnings names the groups that haven't handled what a policy or a deletion would delete now.
+export function unreadWarnings({ groups, other_groups, unchecked_groups }) {
   const named = groups.slice(0, 5), others = groups.length - named.length + other_groups;
   const items = named.map(({ group, messages }) => h("div", h("span.topic", group), `: ${amount(messages)} unhandled`));
   return [

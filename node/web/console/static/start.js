@@ -6,16 +6,17 @@ import { parseTime, timestamp, zoneName } from "./format.js";
 const pastStarts = { first: "The beginning", "-5m": "5 minutes ago", "-1h": "An hour ago", "-1d": "A day ago", time: "A time…", seq: "A sequence number…" };
 
 // startForm returns a form that reopens the page with the filter and the start that the user chooses. The option "from" is the
-// current start, and "more" has additional choices for it.
-export function startForm({ page, action, filter, from, more = {} }) {
+// current start, and "more" has additional choices for it. The option "fields" has the fields of a search.
+export function startForm({ page, action, filter, from, more = {}, fields }) {
   const submit = (values) => {
-    const address = link(page, { filter: values.filter || "**", from: chosenStart(values) });
+    const address = link(page, { filter: values.filter || "**", from: chosenStart(values), search: values.search, by: values.search && values.by });
     if (location.hash === address) dispatchEvent(new Event("hashchange"));
     else location.hash = address;
   };
   return form(submit,
     field("Filter", textInput("filter", filter, "a/b, a/b/** or a/*/c")),
     startFields("Start", from, more),
+    fields && h("div.break"), fields,
     h("button.primary", { id: "go" }, action));
 }
 

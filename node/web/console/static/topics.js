@@ -1,8 +1,9 @@
-// The Topics page: a map of a subtree and a table of its next level, or the result of a search.
+// The Topics page: a map of a subtree and a table of its next level, or the result of a search. past.js shows earlier moments.
 
 import { get, refreshing } from "./api.js";
 import { card, crumbs, empty, field, form, h, link, meter, notice, soft, table, textInput, tiles } from "./dom.js";
 import { bytes, count, digits, duration, percent } from "./format.js";
+import { pastState, timeSlider } from "./past.js";
 import { areaCount, measures, shortName, topicMap } from "./topicmap.js";
 
 const mostEntries = 1000; // the limit of /v1/tree
@@ -10,23 +11,25 @@ const mostEntries = 1000; // the limit of /v1/tree
 // Each refresh scans all topics. The pause grows with the time that a scan takes, so that scans use about 2 % of one processor.
 const pause = (took) => Math.min(Math.max(5, 50 * took), 60);
 
-export function topicsPage({ parameters, signal }) {
-  const { prefix = "", search = "", order = "bytes", limit = 50, first, last } = parameters;
+export function topicsPage({ parameters, caller, signal }) {
+  const { prefix = "", search = "", order = "bytes", limit = 50, first, last, at } = parameters;
+  const filter = prefix ? `${prefix}/**` : caller.readable;
   const here = (change) => link("topics", { ...parameters, ...change });
   const render = async () => {
     const tree = await get("tree", { prefix, search, order, limit, first, last, areas: areaCount() }, signal);
     if (tree.total.topics === 0) return card("No topics", null, nothingFound(prefix, search));
-    return [totals(tree, first), areaChart(tree, parameters, here), ranking(tree), entries(tree, { prefix, search, order, here })];
+    return [totals(tree, first || search, caller), areaChart(tree, parameters, here), ranking(tree), entries(tree, { prefix, search, order, here })];
   };
   return [
     h("div.toolbar",
-      crumbs(prefix, (prefix) => ({ href: link("topics", { prefix, order: parameters.order }) })),
+      crumbs(prefix, (prefix) => ({ href: link("topics", { prefix, order: parameters.order, at }) })),
       form((values) => (location.hash = here({ search: values.search.trim(), limit: null })),
         field(prefix ? "Search this subtree" : "Search all topics", textInput("search", search, "part of a name")),
         h("button", "Search"))),
-    first && last && notice("plain", "This page counts only the entries from ", h("span.topic", shortName(first, prefix)), " to ",
+    timeSlider(filter, at, here, signal),
+    !at && first && last && notice("plain", "This page counts only the entries from ", h("span.topic", shortName(first, prefix)), " to ",
       h("span.topic", shortName(last, prefix)), ". ", h("a", { href: here({ first: null, last: null }) }, "Show all")),
-    refreshing(signal, render, pause),
+    at ? pastState(filter, parameters, here, signal) : refreshing(signal, render, pause),
   ];
 }
 
@@ -40,13 +43,13 @@ const filterOf = ({ name, subtree }) => (subtree ? (name ? `${name}/**` : "**") 
 // target is where a click on a topic or subtree leads.
 const target = ({ name, subtree }) => (subtree ? link("topics", { prefix: name }) : link("messages", { filter: name }));
 
-// totals has no links for a range of entries, because no filter matches just those.
-function totals({ total, window_seconds }, isRange) {
+// totals has no links for a search or a range of entries, because no filter matches just those.
+function totals({ total, window_seconds }, partial, caller) {
   const filter = filterOf(total);
   return tiles(
-    ["Topics", count(total.topics)],
-    ["Messages", count(total.messages), !isRange && h("a", { href: link("messages", { filter }) }, "Read them")],
-    ["Size before compression", bytes(total.bytes), !isRange && h("a", { href: link("recovery", { filter }) }, "Cost of a recovery")],
+    ["Topics", count(total.topics), !partial && total.name && caller.admin.length > 0 && h("a", { href: link("operate", { part: "deletion", filter }) }, "Delete them")],
+    ["Messages", count(total.messages), !partial && h("a", { href: link("messages", { filter }) }, "Read them")],
+    ["Size before compression", bytes(total.bytes), !partial && h("a", { href: link("recovery", { filter }) }, "Cost of a recovery")],
     [`Growth, last ${duration(window_seconds)}`, `${bytes(total.byte_rate)}/s`, `${digits(total.message_rate)} messages/s`],
   );
 }

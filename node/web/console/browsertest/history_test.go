@@ -1,0 +1,144 @@
+package browsertest
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"chorale/client"
+
+	"github.com/go-rod/rod/lib/input"
+)
+
+// seeColumn waits until the lists of messages have exactly these values in a column.
+func (b *browser) seeColumn(class string, want ...string) {
+	b.t.Helper()
+	b.until(fmt.Sprintf("%.200q in the column %s", want, class), func() bool {
+		var got []string
+		must(b.t, b.MustEval(`(c) => [...document.querySelectorAll(".messages summary ." + c)].map((e) => e.textContent)`,
+			class).Unmarshal(&got))
+		return slices.Equal(got, want)
+	})
+}
+
+func (v visit) search(t *testing.T) {
+	const awkward = `A.B\ (` + markup
+	var newestFirst []string
+	for i := range 250 {
+		payload := fmt.Sprintf(`{"total":%d}`, i)
+		v.send(t, fmt.Sprint("find/", i%7), payload)
+		newestFirst = slices.Insert(newestFirst, 0, payload)
+	}
+	must(t, v.publisher.Flush(t.Context()))
+	v.open("messages", "filter", "find/**")
+	for _, shown := range []int{30, 130, 230} {
+		v.seeColumn("preview", newestFirst[:shown]...)
+		v.click("Read older")
+	}
+	v.seeColumn("preview", newestFirst...)
+
+	search := func(kind, text string) {
+		v.control("Search for").MustSelect(kind)
+		v.set("search", text)
+		v.press(input.Enter)
+	}
+	v.publish(t, "find/text", "1 "+awkward, client.Header{Key: markup, Value: []byte("a=b")})
+	v.publish(t, "find/text", `2 axb\ (`+markup, client.Header{Key: markup, Value: []byte("other")})
+	search("Text", `a.b\ ("'`)
+	v.seeColumn("preview", "1 "+awkward)
+	v.publish(t, "find/text", "no match")
+	v.publish(t, "find/text", "3 "+awkward)
+	v.seeColumn("preview", "3 "+awkward, "1 "+awkward)
+	v.seeMarkup(".listing")
+	v.publish(t, "find/paid", "paid", client.Header{Key: "type", Value: []byte("a=" + markup)})
+	v.publish(t, "find/paid", "open", client.Header{Key: "type", Value: []byte("a")})
+	search("header", "type=a="+markup)
+	v.seeColumn("preview", "paid")
+	search("header", "type")
+	v.seeColumn("preview", "open", "paid")
+	search("CEL", "json.total >")
+	v.see("[role=alert]", "column")
+	v.control("Start").MustSelect("The beginning")
+	search("CEL", "json.total >= 248")
+	v.seeColumn("preview", newestFirst[1], newestFirst[0])
+	v.audit("search")
+	v.checkExport(t, 2)
+}
+
+func (v visit) past(t *testing.T) {
+	v.publish(t, "past/b", "b1")
+	v.publish(t, "past/"+markup, "m1")
+	v.open("topics", "prefix", "past") // this takes some milliseconds, which is the resolution of the slider
+	v.see(".tiles", "Topics 2")
+	v.publish(t, "past/b", "b2")
+	between := v.latest(t, "past/b").Time.Add(time.Millisecond)
+	v.open("topics", "prefix", "past")
+	v.see(".tiles", "Messages 3")
+	v.publish(t, "past/b", "b3")
+	v.publish(t, "past/c", "c1")
+
+	v.open("topics", "prefix", "past")
+	v.see(".slider", "20")
+	v.MustElement("#moment").MustType(input.Home)
+	v.see("main", "State at")
+	v.see(".messages", "past/b b1")
+	v.press(input.End) // the slider has kept the focus
+	v.see(".tiles", "Topics 3")
+
+	v.open("topics", "prefix", "past", "at", between.UTC().Format(time.RFC3339Nano))
+	v.seeColumn("preview", "m1", "b2")
+	v.seeMarkup(".messages")
+	v.audit("past")
+	v.checkExport(t, 2)
+	v.click("Changes since")
+	v.seeColumn("topic", "past/b", "new past/c")
+	v.seeColumn("preview", "b3", "c1")
+	v.set("search", "T/C")
+	v.press(input.Enter)
+	v.seeColumn("preview", "c1")
+}
+
+func (v visit) deletion(t *testing.T) {
+	top := "gone/" + markup
+	for _, name := range []string{top + "/a", top + "/b", top + "/b", "gone/kept", "gone/erased"} {
+		v.publish(t, name, "x")
+	}
+	exists := func(name string) bool {
+		_, err := v.client.Get(t.Context(), name)
+		if !errors.Is(err, client.ErrNoMessage) {
+			must(t, err)
+		}
+		return err == nil
+	}
+	v.open("topics", "prefix", top)
+	v.click("Delete them")
+	v.ask("Preview", "This deletes 2 topics with 3 messages...stay on disk")
+	v.seeMarkup("dialog")
+	v.audit("deletion")
+	if !exists(top+"/a") || v.MustHas("dialog .danger:enabled") {
+		t.Error("the dialog doesn't wait for the confirmation")
+	}
+	v.fill("Type delete", "delete")
+	v.press(input.Enter)
+	v.see("dialog", "Deleted 2 topics")
+	if exists(top+"/a") || !exists("gone/kept") {
+		t.Error("the wrong topics were deleted")
+	}
+
+	v.open("messages", "filter", "gone/erased")
+	v.click("Delete this topic")
+	v.click("Erase the bytes")
+	v.ask("Preview", "This deletes 1 topic...Existing backups keep them")
+	v.fill("Type erase", "erase")
+	v.press(input.Enter)
+	v.see("dialog", "This is erasure 1")
+	v.click("Close")
+	v.see("tbody", "Erasure 1 gone/erased Waiting")
+	v.audit("erasure")
+	v.ask("Begin now", "carries out 1 erasure")
+	v.click("Begin")
+	v.click("Close")
+	v.see("tbody", "Erasure 1 Done")
+}

@@ -1,0 +1,96 @@
+// Deletion and erasure on the Operate page.
+
+import { get, post, refreshing } from "./api.js";
+import { confirmChange } from "./confirm.js";
+import { badge, card, empty, field, form, h, notice, soft, table, textInput } from "./dom.js";
+import { ago, bytes, count, plural, timestamp } from "./format.js";
+import { unreadWarnings } from "./retention.js";
+
+export function deletionCard({ parameters, caller, signal }) {
+  if (caller.admin.length === 0) return notice("plain", "To delete topics, you need a token that administers them.");
+  return [
+    card("Delete topics", "Deleted messages can't be read any more, but their bytes stay on disk until compaction gets to them. An erasure also removes the bytes from all nodes.",
+      form(askToDelete,
+        field("Filter", textInput("filter", parameters.filter, "a/b, a/b/** or a/*/c", { required: true })),
+        h("label.check", h("input", { type: "checkbox", name: "erase" }), "Erase the bytes"),
+        h("button", "Preview…"))),
+    card("Erasures", "The cluster collects erasures, and carries them out in batches. It forgets their filters, too.",
+      refreshing(signal, async () => erasureTable(await get("erasures", {}, signal), caller))),
+  ];
+}
+
+// about shows an estimate, or the exact number if it is known.
+const about = ({ low, high, estimate }, format) => (low === high ? format(estimate) : `about ${format(estimate)}`);
+
+function askToDelete({ filter, erase }) {
+  let previewed;
+  confirmChange({
+    title: `${erase ? "Erase" : "Delete"} ${filter}`,
+    action: erase ? "Delete and erase" : "Delete",
+    typed: erase ? "erase" : "delete",
+    async consequences() {
+      const { seq, topics, messages, bytes: size, examples, ...unread } = await get("deletions/preview", { filter, groups: true });
+      if (topics === 0 && !erase) throw new Error("no topic matches this filter. To delete a subtree, end the filter with /**");
+      previewed = seq;
+      return [
+        ...unreadWarnings(unread),
+        topics === 0 ? "No topic matches now. This erases only what was deleted earlier." : [
+          h("strong", `This deletes ${plural(topics, "topic")} with ${about(messages, (n) => plural(n, "message"))} (${bytes(size.estimate)}):`),
+          examples.map((name) => h("div.topic", name)), topics > examples.length && soft(`and ${count(topics - examples.length)} more`)],
+        "Deleted messages can't be restored. Subscribers that haven't read them are told.",
+        "Publishers can begin these topics again.",
+        erase ? "The bytes leave all nodes with the next batch of erasures. Existing backups keep them." : "The bytes stay on disk for some time, and in backups.",
+      ];
+    },
+    async run() {
+      const { topics, erasure } = await (await post("deletions", { filter, as_of: previewed, erase: Boolean(erase) || null })).json();
+      return `Deleted ${plural(topics, "topic")}.${erasure ? ` This is erasure ${erasure}. The list on this page shows when it is done.` : ""}`;
+    },
+  });
+}
+
+const minute = (time) => timestamp(time).slice(0, 16);
+
+const states = {
+  waiting: { tone: "plain", label: "Waiting", detail: (batch) => `It begins at ${minute(batch.due_time)}.` },
+  rewriting: { tone: "warn", label: "Rewriting", detail: () => "The leader rewrites the data files." },
+  purging: { tone: "warn", label: "Purging", detail: () => "The nodes remove old files, logs and snapshots." },
+  done: { tone: "good", label: "Done", detail: (batch) => `No node has had the bytes since ${minute(batch.done_time)}.` },
+};
+
+function erasureTable({ batches }, caller) {
+  if (batches.length === 0) return empty("Nothing has been erased.");
+  const numbers = ({ first, last, filters }) => [
+    h("div", h("strong", first === last ? `Erasure ${first}` : `Erasures ${first} to ${last}`)),
+    filters.slice(0, 5).map((filter) => h("div.topic", filter)), filters.length > 5 && soft("and more"),
+  ];
+  const state = (batch) => [
+    h("div", badge(states[batch.state].tone, states[batch.state].label), " ", soft(states[batch.state].detail(batch))),
+    batch.problem && h("div.risky", batch.problem),
+    batch.nodes.map((node) => h("div", h("strong", node.node_id), node.down ? " is down. Start it, or remove it from the cluster." : `: ${node.reason}`)),
+  ];
+  const backups = (batch) => (batch.backups.length === 0 ? soft("none known")
+    : batch.backups.map((backup) => h("div", h("span.topic", backup.place), " ", soft(ago(backup.time)))));
+  const waiting = batches.find((batch) => batch.state === "waiting");
+  return [
+    table([
+      { title: "Batch", cell: numbers },
+      { title: "State", kind: "wide", cell: state },
+      { title: "Rewritten", kind: "number", cell: (batch) => (batch.state === "waiting" ? soft("–") : `${plural(batch.rewritten_files, "file")}, ${bytes(batch.rewritten_bytes)}`) },
+      { title: "Backups that may have the bytes", cell: backups },
+    ], batches),
+    waiting && caller.operator && h("div.buttons", h("button", { onclick: () => askToBegin(waiting) }, "Begin now…")),
+  ];
+}
+
+function askToBegin({ first, last }) {
+  confirmChange({
+    title: "Begin the waiting erasures",
+    action: "Begin",
+    consequences: () => [
+      `The cluster carries out ${plural(last - first + 1, "erasure")} as soon as it can.`,
+      "It rewrites the data files that have their messages. Each batch does that again, so frequent batches cost more.",
+    ],
+    run: () => post("erasures/begin").then(() => "The batch begins."),
+  });
+}

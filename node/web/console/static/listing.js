@@ -1,0 +1,76 @@
+// Lists of messages, for the pages Messages and Topics.
+
+import { failure, subscribe } from "./api.js";
+import { badge, h, soft, update } from "./dom.js";
+import { count, plural, timestamp, zoneName } from "./format.js";
+import { messageView, preview } from "./payload.js";
+
+const pageSize = 100;
+
+// listing puts the titles of the columns above lists of rows. Screen readers skip them, because they can't tell which value
+// belongs to which title.
+export const listing = (...lists) => h("div.listing",
+  h("div.titles", { "aria-hidden": "true" }, h("span", "Seq"), h("span", `Time (${zoneName()})`), h("span", "Topic"), h("span", "Payload")), lists);
+
+// row returns the list item for an event, or null if the event isn't shown. The details of a message are built when the user
+// first opens its item.
+export function row(event, onopen) {
+  if (event.event === "trimmed") return h("li.gap", `Retention has deleted ${event.version > 0 ? "some" : "the"} messages of ${event.filter} up to #${event.last}.`);
+  if (event.event !== "message") return null;
+  const ontoggle = ({ target }) => {
+    if (target.children.length === 1) target.append(messageView(event));
+    if (target.open) onopen?.();
+  };
+  return h("li", { "data-seq": event.seq }, h("details", { ontoggle }, h("summary",
+    h("span.seq", `#${event.seq}`), h("time", timestamp(event.time)), h("span.topic", event.appeared && [badge("good", "new"), " "], event.topic),
+    h("span.preview", preview(event)))));
+}
+
+// pages reads a subscription one page at a time. It returns the list, a footer with the state and a button, and two functions.
+// load() reads the next page. restart(start) empties the list, and sets the parameters at which the next page starts.
+//
+// The option onopen is called when the user opens a message or asks for more.
+export function pages(parameters, signal, { onopen } = {}) {
+  const list = h("ol.messages"), footer = h("div.toolbar", { role: "status" }), { backward, where } = parameters;
+  const noun = backward ? "older message" : "message";
+  let start, shown, reading;
+  // All states have a button at the same place, so it keeps the focus.
+  const show = (state, label, onclick) => update(footer, state, label && h("button", { onclick }, label));
+  const offer = (state, label) => show(state, label, () => (onopen?.(), load()));
+
+  function restart(parameters) {
+    reading?.abort();
+    [start, shown, reading] = [parameters, 0, null];
+    list.replaceChildren();
+    offer(soft(), start.until !== 0 && "Read older");
+  }
+
+  function take(event) {
+    list.append(row(event, onopen) ?? "");
+    if (event.event === "message") shown++;
+    if (!backward && event.position) start = { position: event.position, until: "tip" };
+    if (backward && event.event === "message") start = { until: event.seq - 1 };
+  }
+
+  async function load() {
+    const before = shown, mine = (reading = new AbortController()), stop = () => mine.abort();
+    show(soft(where ? "Searching…" : "Reading…"), "Stop", stop);
+    try {
+      const request = { ...parameters, ...start, limit: pageSize, allow_gaps: true };
+      for await (const event of start.until === 0 ? [] : subscribe(request, AbortSignal.any([signal, mine.signal]))) {
+        if (reading !== mine) return;
+        take(event);
+        if (where && event.event === "progress") show(soft(`Searching… at #${event.seq}, ${count(shown)} found.`), "Stop", stop);
+      }
+      if (shown - before === pageSize) offer(soft(`${plural(shown, noun)} so far.`), backward ? "Read older" : "Read more");
+      else if (backward) show(soft(shown ? `${plural(shown, noun)}. That is all.` : `No ${noun} matches.`));
+      else offer(soft(shown ? `${plural(shown, noun)}. That is all for now.` : "No messages match."), "Look again");
+    } catch (error) {
+      if (reading !== mine) return;
+      if (mine.signal.aborted) offer(soft(`Stopped after ${plural(shown, noun)}.`), "Continue");
+      else offer(failure(error), "Try again");
+    }
+  }
+
+  return { list, footer, load, restart };
+}
