@@ -57,7 +57,7 @@ func startEmptyCluster(t testing.TB, flags ...string) *cluster {
 		t.Skip("run make console")
 	}
 	flags = append(flags, "--election-timeout", "2s")
-	nodes := procstest.Start(t, procstest.Options{Binary: *binary, Secure: true, Flags: flags})
+	nodes := procstest.Start(t, procstest.Options{Binary: *binary, Secure: true, MQTT: true, Flags: flags})
 	c := &cluster{Cluster: nodes}
 	var err error
 	c.client, err = procs.Dial(nodes.Nodes...)

@@ -1,0 +1,34 @@
+package browsertest
+
+import (
+	"crypto/tls"
+	"testing"
+
+	"chorale/jepsen/devices"
+	"chorale/node/mqtt/packet"
+)
+
+// mqtt connects a client to another node than the one that serves the console.
+func (v visit) mqtt(t *testing.T) {
+	v.open("consumers")
+	v.see("main", "No MQTT client is connected")
+	o, err := v.Nodes[1].ClientOptions()
+	must(t, err)
+	raw, err := tls.Dial("tcp", v.Nodes[1].MQTT, o.TLS)
+	must(t, err)
+	defer raw.Close()
+	hello := &packet.Connect{Version: packet.V5, CleanStart: true, ClientID: markup, Password: []byte(v.operator)}
+	conn, _, err := devices.Connect(t.Context(), raw, hello)
+	must(t, err)
+	must(t, conn.Send(&packet.Subscribe{ID: 1, Subscriptions: []packet.Subscription{{Filter: "lamps/+/on", QoS: 1}}}))
+	_, err = devices.Expect[*packet.Suback](conn)
+	must(t, err)
+	v.publish(t, "lamps/hall/on", "1")
+	_, err = devices.Expect[*packet.Publish](conn)
+	must(t, err)
+
+	v.open("consumers", "search", "lamps")
+	v.see("main", "MQTT clients 1 connected...token ops, ...on n2...5 over TLS Temporary lamps/+/on 0 1 1")
+	v.seeMarkup("main")
+	v.audit("mqtt")
+}
