@@ -38,7 +38,7 @@ func TestDevelopers(t *testing.T) {
 	v.step(t, "quotas", v.quotas)
 	v.step(t, "settings", v.settings)
 	v.step(t, "deletion", v.deletion)
-	v.step(t, "mqtt", v.mqtt)
+	v.step(t, "mqtt", v.mqttClients)
 }
 
 // set replaces the text of the field with an ID.

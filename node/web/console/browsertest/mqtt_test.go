@@ -4,12 +4,12 @@ import (
 	"crypto/tls"
 	"testing"
 
-	"chorale/jepsen/devices"
+	mqtt "chorale/jepsen/devices"
 	"chorale/node/mqtt/packet"
 )
 
-// mqtt connects a client to another node than the one that serves the console.
-func (v visit) mqtt(t *testing.T) {
+// mqttClients connects a client to another node than the one that serves the console.
+func (v visit) mqttClients(t *testing.T) {
 	v.open("consumers")
 	v.see("main", "No MQTT client is connected")
 	o, err := v.Nodes[1].ClientOptions()
@@ -18,13 +18,13 @@ func (v visit) mqtt(t *testing.T) {
 	must(t, err)
 	defer raw.Close()
 	hello := &packet.Connect{Version: packet.V5, CleanStart: true, ClientID: markup, Password: []byte(v.operator)}
-	conn, _, err := devices.Connect(t.Context(), raw, hello)
+	conn, _, err := mqtt.Connect(t.Context(), raw, hello)
 	must(t, err)
 	must(t, conn.Send(&packet.Subscribe{ID: 1, Subscriptions: []packet.Subscription{{Filter: "lamps/+/on", QoS: 1}}}))
-	_, err = devices.Expect[*packet.Suback](conn)
+	_, err = mqtt.Expect[*packet.Suback](conn)
 	must(t, err)
 	v.publish(t, "lamps/hall/on", "1")
-	_, err = devices.Expect[*packet.Publish](conn)
+	_, err = mqtt.Expect[*packet.Publish](conn)
 	must(t, err)
 
 	v.open("consumers", "search", "lamps")

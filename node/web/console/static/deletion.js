@@ -38,7 +38,7 @@ function askToDelete({ filter, erase }) {
           h("strong", `This deletes ${plural(topics, "topic")} with ${about(messages, (n) => plural(n, "message"))} (${bytes(size.estimate)}):`),
           examples.map((name) => h("div.topic", name)), topics > examples.length && soft(`and ${count(topics - examples.length)} more`)],
         "Deleted messages can't be restored. Subscribers that haven't read them are told.",
-        "Publishers can begin these topics again.",
+        "Messages that arrive in these topics before you confirm are deleted, too. Afterwards, publishers can begin the topics again.",
         erase ? "The bytes leave all nodes with the next batch of erasures. Existing backups keep them." : "The bytes stay on disk for some time, and in backups.",
       ];
     },

@@ -16,6 +16,7 @@ export const listing = (...lists) => h("div.listing",
 // first opens its item.
 export function row(event, onopen) {
   if (event.event === "trimmed") return h("li.gap", `Retention has deleted ${event.version > 0 ? "some" : "the"} messages of ${event.filter} up to #${event.last}.`);
+  if (event.event === "expired" && event.deleted) return h("li.gap", `${event.topic} was deleted, with its messages up to #${event.last}.`);
   if (event.event !== "message") return null;
   const ontoggle = ({ target }) => {
     if (target.children.length === 1) target.append(messageView(event));
