@@ -259,12 +259,13 @@ func (v visit) settings(t *testing.T) {
 	must(t, err)
 	v.open("operate", "part", "settings")
 	v.fill("Payload limit", "2MiB")
-	v.ask("Preview", "Payload limit: from 1 MiB to 2 MiB")
+	v.fill("Erase interval", "36h")
+	v.ask("Preview", "Payload limit: from 1 MiB to 2 MiB...Erase interval: from 1 d to 1.5 d")
 	v.click("Change settings")
 	v.click("Close")
 	v.see("tbody", "Payload limit 2 MiB")
 	v.audit("settings")
-	want.PayloadLimit = 2 << 20
+	want.PayloadLimit, want.EraseInterval = 2<<20, 36*time.Hour
 	v.until("the new settings", func() bool {
 		got, err := v.client.Admin().Settings(t.Context())
 		return err == nil && got == want

@@ -52,8 +52,8 @@ function askToDelete({ filter, erase }) {
 const minute = (time) => timestamp(time).slice(0, 16);
 
 const states = {
-  waiting: { tone: "plain", label: "Waiting", detail: (batch) => `It begins at ${minute(batch.due_time)}.` },
-  rewriting: { tone: "warn", label: "Rewriting", detail: () => "The leader rewrites the data files." },
+  waiting: { tone: "plain", label: "Waiting", detail: (batch) => (batch.due_time ? `It begins at ${minute(batch.due_time)}.` : "It begins as soon as possible.") },
+  rewriting: { tone: "warn", label: "Rewriting", detail: () => "The nodes replace the data files that have the messages." },
   purging: { tone: "warn", label: "Purging", detail: () => "The nodes remove old files, logs and snapshots." },
   done: { tone: "good", label: "Done", detail: (batch) => `No node has had the bytes since ${minute(batch.done_time)}.` },
 };
@@ -67,11 +67,11 @@ function erasureTable({ batches }, caller) {
   const state = (batch) => [
     h("div", badge(states[batch.state].tone, states[batch.state].label), " ", soft(states[batch.state].detail(batch))),
     batch.problem && h("div.risky", batch.problem),
-    batch.nodes.map((node) => h("div", h("strong", node.node_id), node.down ? " is down. Start it, or remove it from the cluster." : `: ${node.reason}`)),
+    batch.nodes.map((node) => h("div", h("strong", node.node_id), node.down ? " is down. Start it, or remove it from the cluster." : `: ${node.reason || "not done yet"}`)),
   ];
   const backups = (batch) => (batch.backups.length === 0 ? soft("none known")
-    : batch.backups.map((backup) => h("div", h("span.topic", backup.place), " ", soft(ago(backup.time)))));
-  const waiting = batches.find((batch) => batch.state === "waiting");
+    : batch.backups.map((backup) => h("div", h("span.topic", backup.place || "A backup"), " ", soft(`taken ${ago(backup.taken_time)}`))));
+  const waiting = batches.find((batch) => batch.state === "waiting" && batch.due_time);
   return [
     table([
       { title: "Batch", cell: numbers },

@@ -37,6 +37,13 @@ export function parseCount(text) {
   return Number(text.replaceAll(",", ""));
 }
 
+// parseDuration returns seconds.
+export function parseDuration(text) {
+  const [, number, unit] = text.match(/^(\d+) ?(s|m|min|h|d)$/) ?? [];
+  if (!number) throw new Error(`“${text}” isn't a duration: use s, m, h or d, as in 12h`);
+  return number * { s: 1, m: 60, h: 3600, d: 86400 }[unit[0]];
+}
+
 export function duration(seconds) {
   if (seconds < 1) return `${digits(seconds * 1000)} ms`;
   const [size, unit] = [[86400, "d"], [3600, "h"], [60, "min"], [1, "s"]].find(([size]) => seconds >= size);

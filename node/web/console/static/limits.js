@@ -1,12 +1,13 @@
 // Forms that edit a set of numbers, for quotas and settings.
 //
-// A limit has the name of its field in the API, a label, and a unit: sizes or counts. The value 0 means no limit.
+// A limit has the name of its field in the API, a label, and a unit: sizes, counts or durations. The value 0 means no limit.
 
 import { field, textInput } from "./dom.js";
-import { bytes, count, exactBytes, parseCount, parseSize } from "./format.js";
+import { bytes, count, duration, exactBytes, parseCount, parseDuration, parseSize } from "./format.js";
 
 export const sizes = { format: bytes, exact: exactBytes, parse: parseSize };
 export const counts = { format: count, exact: String, parse: parseCount };
+export const durations = { format: duration, exact: (seconds) => `${seconds}s`, parse: parseDuration };
 
 // limitText returns a value as the form shows it. Unlike a rounded one, it parses to the same number.
 export const limitText = (limit, value) => (value ? limit.unit.exact(value) : "");
@@ -25,5 +26,6 @@ export function describeChange({ label, unit, before, after }) {
   return `${label}: from ${text(before)} to ${text(after)}.`;
 }
 
-// changeParameters returns the new values as parameters of a request.
-export const changeParameters = (changes) => Object.fromEntries(changes.map(({ name, after }) => [name, after]));
+// changeParameters returns the new values as parameters of a request. A duration has its unit in the value instead of the name.
+export const changeParameters = (changes) => Object.fromEntries(changes.map(({ name, unit, after }) =>
+  (unit === durations ? [name.replace(/_seconds$/, ""), unit.exact(after)] : [name, after])));

@@ -51,6 +51,7 @@ export function pages(parameters, signal, { onopen } = {}) {
     if (event.event === "message") shown++;
     if (!backward && event.position) start = { position: event.position, until: "tip" };
     if (backward && event.event === "message") start = { until: event.seq - 1 };
+    if (backward && event.event === "progress") start = { until: event.seq };
   }
 
   async function load() {

@@ -3,12 +3,13 @@
 import { get, post, refreshing } from "./api.js";
 import { confirmChange } from "./confirm.js";
 import { card, form, h, table } from "./dom.js";
-import { changedLimits, changeParameters, counts, describeChange, limitFields, sizes } from "./limits.js";
+import { changedLimits, changeParameters, counts, describeChange, durations, limitFields, sizes } from "./limits.js";
 
 const settings = [
   { name: "payload_limit", label: "Payload limit", unit: sizes, about: "Larger payloads are refused. The limit can be up to 16 MiB." },
   { name: "segment_bytes", label: "Segment size", unit: sizes, about: "Each new segment holds this much before compression, from 64 KiB to 4 GiB." },
   { name: "topic_limit", label: "Topic limit", unit: counts, about: "At this limit, messages to new topics are refused. Existing topics aren't affected." },
+  { name: "erase_interval_seconds", label: "Erase interval", unit: durations, about: "Erasures wait up to this long, so that one rewrite of the files serves many." },
 ];
 
 async function current(signal) {
