@@ -104,9 +104,9 @@ func (v visit) zone(t *testing.T) {
 }
 
 func (v visit) export(t *testing.T) {
-	top := "export/" + markup + "$(exit 1)"
+	top := "--export/" + markup + "$(exit 1)"
 	v.publish(t, top+"/a", "two\nlines \u2028", client.Header{Key: "\xff", Value: []byte("\xfe")})
-	v.publish(t, "export/other", "not wanted")
+	v.publish(t, "--export/other", "not wanted")
 	v.publish(t, top+"/b", "\xff\x00")
 	v.publish(t, top+"/b", "")
 	v.open("messages", "filter", top+"/**")

@@ -1,4 +1,4 @@
-// The export of messages from the Messages page. The file has the format of "chorale subscribe --json".
+// The export of messages from the Messages page. The file has the format of "chorale export".
 
 import { subscribe } from "./api.js";
 import { confirmChange } from "./confirm.js";
@@ -18,14 +18,19 @@ function askToExport(parameters, description) {
     action: "Download",
     consequences: () => [
       description,
-      "It has one JSON object per line, with the topic, the headers and the payload.",
-      [`A download can have ${bytes(mostBytes)}. For more, use the command:`, h("pre.payload", { tabindex: 0 }, h("code", command(parameters))), progress],
+      ["It has one JSON object per line, with the topic, the headers and the payload. ", h("code", "chorale import"), " reads it."],
+      [`A download can have ${bytes(mostBytes)}. For more, use this command. With a file named .parquet, it writes Parquet.`, h("pre.payload", { tabindex: 0 }, h("code", command(parameters))), progress],
     ],
     run: (signal) => exportMessages(parameters, signal, (text) => update(progress, text)),
   });
 }
 
-const command = ({ filter, from }) => `${shellWords("chorale", "subscribe", filter, `--from=${from}`, "--until-tip", "--json")} >messages.jsonl`;
+function command({ filter, from, until, where }) {
+  const filters = [filter].flat();
+  const flags = [from !== "first" && `--from=${from}`, until && `--until=${until}`, where && `--where=${where}`, "--file", "messages.jsonl"];
+  return filters.some((name) => name.startsWith("-")) // it must not pass for a flag
+    ? shellWords("chorale", "export", ...flags, "--", ...filters) : shellWords("chorale", "export", ...filters, ...flags);
+}
 
 async function exportMessages(parameters, signal, report) {
   const chunks = [];

@@ -9,7 +9,7 @@ const settings = [
   { name: "payload_limit", label: "Payload limit", unit: sizes, about: "Larger payloads are refused. The limit can be up to 16 MiB." },
   { name: "segment_bytes", label: "Segment size", unit: sizes, about: "Each new segment holds this much before compression, from 64 KiB to 4 GiB." },
   { name: "topic_limit", label: "Topic limit", unit: counts, about: "At this limit, messages to new topics are refused. Existing topics aren't affected." },
-  { name: "erase_interval_seconds", label: "Erase interval", unit: durations, about: "Erasures wait up to this long, so that one rewrite of the files serves many." },
+  { name: "erase_interval_seconds", label: "Erase interval", unit: durations, about: "The shortest time between two batches of erasures. One rewrite of the files serves a whole batch." },
 ];
 
 async function current(signal) {
