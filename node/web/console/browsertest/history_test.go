@@ -59,7 +59,7 @@ func (v visit) search(t *testing.T) {
 	search("header", "type")
 	v.seeColumn("preview", "open", "paid")
 	search("CEL", "json.total >")
-	v.see("[role=alert]", "column")
+	v.see("[role=alert]", "Column 13 of the condition")
 	v.control("Start").MustSelect("The beginning")
 	search("CEL", "json.total >= 248")
 	v.seeColumn("preview", newestFirst[1], newestFirst[0])

@@ -38,6 +38,7 @@ export function pages(parameters, signal, { onopen } = {}) {
   // All states have a button at the same place, so it keeps the focus.
   const show = (state, label, onclick) => update(footer, state, label && h("button", { onclick }, label));
   const offer = (state, label) => show(state, label, () => (onopen?.(), load()));
+  const reachedOldest = () => show(soft(shown ? `${plural(shown, noun)}. That is all.` : `No ${noun} matches.`));
 
   function restart(parameters) {
     reading?.abort();
@@ -65,11 +66,12 @@ export function pages(parameters, signal, { onopen } = {}) {
         if (where && event.event === "progress") show(soft(`Searching… at #${event.seq}, ${count(shown)} found.`), "Stop", stop);
       }
       if (shown - before === pageSize) offer(soft(`${plural(shown, noun)} so far.`), backward ? "Read older" : "Read more");
-      else if (backward) show(soft(shown ? `${plural(shown, noun)}. That is all.` : `No ${noun} matches.`));
+      else if (backward) reachedOldest();
       else offer(soft(shown ? `${plural(shown, noun)}. That is all for now.` : "No messages match."), "Look again");
     } catch (error) {
       if (reading !== mine) return;
       if (mine.signal.aborted) offer(soft(`Stopped after ${plural(shown, noun)}.`), "Continue");
+      else if (backward && error.code === "EXPIRED") reachedOldest(); // the page would begin before the oldest message
       else offer(failure(error), "Try again");
     }
   }
