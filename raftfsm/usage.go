@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 
 	"chorale/internal/access"
 	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 // ErrOutdatedCount is returned for a Recount whose quota was removed in the meantime.
@@ -78,13 +80,22 @@ func (f *FSM) reserve(unit []byte, n int, b *message.Batch) bool {
 		u.Added += bytes
 		fits = fits && u.Bytes <= u.Limit
 	})
-	if !fits {
+	if fits = fits || carried(unit, n, b); !fits {
 		f.eachCharge(unit, n, b, func(u *Usage, bytes uint64) {
 			u.Bytes -= bytes
 			u.Added -= bytes
 		})
 	}
 	return fits
+}
+
+// carried reports whether a unit is a retained copy that the leader stores again, because its file is about to expire.
+// Refusing it would lose a message that the quota has admitted before.
+func carried(unit []byte, n int, b *message.Batch) bool {
+	r := first(unit)
+	_, replaces := r.Expected()
+	return n == 1 && replaces && access.ID(b.Team) == access.Root.ID &&
+		bytes.HasPrefix(b.Topics[r.Topic()], []byte(topic.RetainedPrefix))
 }
 
 // eachCharge calls charge for each message of a unit and each quota that it counts toward. The audit log is exempt.

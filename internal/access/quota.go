@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"chorale/internal/topic"
 )
 
 // Quota limits a token or a subtree. 0 means no limit. Topics and StoredBytes are limits for the whole cluster. The
@@ -83,15 +85,25 @@ func (p *Policy) TokenLimits(id ID) (out []Limit) {
 func (p *Policy) HasSubtreeLimits() bool { return len(p.subtrees) > 0 }
 
 // SubtreeLimits ranges over the quotas of all subtrees that contain name. If name is a filter, a subtree counts only if
-// it contains every topic that the filter can match.
+// it contains every topic that the filter can match. A retained copy also counts toward the subtrees of its original.
+// It outlives the original, so it would otherwise escape their quotas.
 func (p *Policy) SubtreeLimits(name string) iter.Seq[Limit] {
 	return func(yield func(Limit) bool) {
-		for end := len(name); end > 0; end = strings.LastIndexByte(name[:end], '/') {
-			if l, ok := p.subtrees[name[:end]]; ok && !yield(l) {
-				return
-			}
+		original, isCopy := strings.CutPrefix(name, topic.RetainedPrefix)
+		if p.yieldLimits(name, yield) && isCopy && topic.Head(original, 1) != topic.RetainedRoot {
+			p.yieldLimits(original, yield)
 		}
 	}
+}
+
+// yieldLimits passes the quotas of the subtrees that contain name to yield. It returns false as soon as yield does.
+func (p *Policy) yieldLimits(name string, yield func(Limit) bool) bool {
+	for end := len(name); end > 0; end = strings.LastIndexByte(name[:end], '/') {
+		if l, ok := p.subtrees[name[:end]]; ok && !yield(l) {
+			return false
+		}
+	}
+	return true
 }
 
 // Limits returns the quotas that a token may see: those that apply to it, and those of the tokens that it manages.
@@ -115,10 +127,24 @@ func (p *Policy) Limits(by *Token) (out []Limit) {
 // StoredIn returns the filters of the topics that count toward Quota.StoredBytes of a token or a subtree.
 func (p *Policy) StoredIn(s Scope) []string {
 	if t := p.byName[s.Token]; t != nil {
-		return t.writable()
+		return withCopies(t.writable())
 	}
 	if s.Subtree != "" {
-		return []string{s.Subtree}
+		return withCopies([]string{s.Subtree})
 	}
 	return nil
+}
+
+// withCopies appends the filters for the retained copies of what the filters match.
+func withCopies(filters []string) []string {
+	for _, f := range filters {
+		// If the filter becomes too long, so would the name of any copy, except that of the root of a subtree.
+		for _, copies := range []string{topic.RetainedPrefix + f, topic.RetainedPrefix + strings.TrimSuffix(f, "/**")} {
+			if topic.CheckFilters(copies) == nil {
+				filters = append(filters, copies)
+				break
+			}
+		}
+	}
+	return filters
 }

@@ -63,3 +63,37 @@ func TestEndOfAConnectionDoesNotEscapeTheQuotas(t *testing.T) {
 		watcher.expect()
 	})
 }
+
+func TestRetainedMessagesStayWithinTheQuotas(t *testing.T) {
+	for name, quota := range map[string]*api.Quota{
+		"token":   {Token: "a", StoredBytes: 10_000},
+		"subtree": {Subtree: "a/**", StoredBytes: 10_000},
+		"topics":  {Subtree: "a/**", Topics: 9},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(r *rig) {
+				c := r.connect(packet.Connect{Password: r.token("a", &api.Rights{Publish: []string{"a/**"}})})
+				must(service.SetQuota.Do(r.ctx, r.root, quota))
+				kept := 0
+				for range 4 {
+					for accepted := true; accepted; {
+						m := retained(fmt.Sprint("a/", kept), strings.Repeat("x", 1000))
+						m.ID = c.newID()
+						c.send(&m)
+						if accepted = next[*packet.Ack](c).Reason == packet.Success; accepted {
+							kept++
+						}
+					}
+					r.expireAll()
+					elapse(time.Minute) // the leader counts again, and forgets the originals
+				}
+				if kept < 4 || kept > 9 {
+					t.Errorf("the quota has admitted %d retained messages", kept)
+				}
+				reader := r.connect(clean("reader"))
+				reader.subscribe("a/#", 0)
+				equal(t, len(reader.collect(true)), kept) // a full quota doesn't keep the leader from storing them again
+			})
+		})
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"chorale/internal/access"
@@ -32,7 +33,10 @@ func (a *allowance) currentLimits() []access.Limit {
 		a.policy = p
 		a.limits = p.TokenLimits(a.token.ID)
 		for l := range p.SubtreeLimits(a.filters[0]) {
-			if !slices.ContainsFunc(a.filters, func(f string) bool { return !topic.Covers(l.Subtree, f) }) {
+			outside := func(f string) bool {
+				return !topic.Covers(l.Subtree, f) && !topic.Covers(l.Subtree, strings.TrimPrefix(f, topic.RetainedPrefix))
+			}
+			if !slices.ContainsFunc(a.filters, outside) {
 				a.limits = append(a.limits, l)
 			}
 		}

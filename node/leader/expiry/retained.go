@@ -93,11 +93,7 @@ func (e *Expirer) carryRetained(ctx context.Context, oldest uint64) bool {
 			return nil
 		}
 		bytes += b.Bytes()
-		outcomes, err := e.Publish(ctx, b.Encode(nil, message.ProducerID{}))
-		// Waiting wouldn't help, because only expiry makes room.
-		if slices.ContainsFunc(outcomes, func(o raftfsm.Outcome) bool { return o.Kind == raftfsm.StorageFull }) {
-			e.Log.Warn("retained messages expire, because a quota for stored bytes keeps them from being stored again")
-		}
+		_, err := e.Publish(ctx, b.Encode(nil, message.ProducerID{}))
 		return err
 	})
 	e.nextCarry = start.Add(time.Duration(bytes) * time.Second / carryRate)
