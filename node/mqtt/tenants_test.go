@@ -97,3 +97,27 @@ func TestRetainedMessagesStayWithinTheQuotas(t *testing.T) {
 		})
 	}
 }
+
+// Each unit of a persistent session rewrites the IDs that wait for a PUBREL.
+func TestClientPaysForALargeInbox(t *testing.T) {
+	run(t, func(r *rig) {
+		secret := r.token("a", &api.Rights{Publish: []string{"a"}})
+		c := r.connect(packet.Connect{Version: packet.V311, ClientID: "c", Username: packet.Some(""), Password: secret})
+		var packets []packet.Packet
+		for range 4000 {
+			packets = append(packets, &packet.Publish{Topic: "a", QoS: 2, ID: c.newID()})
+		}
+		c.send(packets...)
+		for range packets {
+			next[*packet.Ack](c)
+		}
+		must(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "a", BytesPerSecond: 1000}))
+		start := time.Now()
+		for range 5 {
+			c.publish(plain("a", "", 1))
+		}
+		if took := time.Since(start); took < 10*time.Second { // in virtual time
+			t.Errorf("writing 40,000 bytes took %v at 1,000 per second", took)
+		}
+	})
+}

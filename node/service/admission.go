@@ -127,12 +127,18 @@ func (s *Session) checkPublish(name string, kind batchKind) error {
 	return s.token.CheckPublish(name)
 }
 
-// withoutRegisters returns the size of a batch's messages. A client doesn't pay for the writes that its adapter adds.
+// freeWriteBytes is the size of the writes that an adapter adds to the messages of an ordinary client.
+const freeWriteBytes = 4 << 10
+
+// withoutRegisters returns the size of a batch's messages. A client pays for a write that its adapter adds only as far
+// as that exceeds freeWriteBytes.
 func withoutRegisters(b message.Batch) (messages, bytes int) {
 	for r := range message.Records(b.Records) {
 		if name := b.Topics[r.Topic()]; !message.IsRegister(name) {
 			messages++
 			bytes += message.Stride(len(r)) + len(name)
+		} else {
+			bytes += max(len(r)-freeWriteBytes, 0)
 		}
 	}
 	return messages, bytes
