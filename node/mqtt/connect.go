@@ -128,6 +128,7 @@ func (c *conn) attend(ctx context.Context, p *packet.Connect, address string) er
 		Identity: c.identity.Owner, Connected: time.Now(), KeepAlive: time.Duration(p.KeepAlive) * time.Second,
 		Persistent: c.persistent(),
 	})
+	*p = packet.Connect{} // the budget no longer counts it, but the callers still refer to it
 	err := c.run(ctx)
 	c.close(err)
 	return err
@@ -176,10 +177,11 @@ func (c *conn) checkWill(ctx context.Context, p *packet.Will) (*will, error) {
 	if p.Properties.MessageExpiry.Set {
 		w.Expiry = new(p.Properties.MessageExpiry.Value)
 	}
-	if len(encode(w)) > maxWillBytes*4/3 { // JSON has bytes in base64
+	bytes := len(encode(w))
+	if bytes > maxWillBytes*4/3 { // JSON has bytes in base64
 		return nil, packet.Errorf(packet.PacketTooLarge, "the will is too large: about %d bytes are allowed", maxWillBytes)
 	}
-	return w, nil
+	return w, c.call.Hold(int64(bytes))
 }
 
 // open takes over the session, and queues the CONNACK.

@@ -19,6 +19,10 @@ import (
 // These limit the flights of a connection, so that they fit into the session's register. See flight.bytes.
 const maxWindow, maxWindowBytes = 256, 40 << 10
 
+// A message costs pairCost for each of its headers, and for each filter that it is compared with. The first freeSteps
+// of these are part of any delivery.
+const freeSteps = 128
+
 // flight says how a message is sent. If its QoS isn't 0, the session keeps it until the client has acknowledged it.
 type flight struct {
 	ID    uint16 `json:"id"`
@@ -100,8 +104,8 @@ func (c *conn) deliver(ctx context.Context) error {
 		c.noteGaps(b.gaps)
 		b.gaps = nil
 		for ; b.next < len(b.messages); b.next++ {
-			if !c.offer(b) {
-				return nil
+			if err := c.pace(ctx); err != nil || !c.offer(b) {
+				return err
 			}
 		}
 		c.batch = nil
@@ -115,6 +119,17 @@ func (c *conn) deliver(ctx context.Context) error {
 		c.startFeed(ctx, 0)
 	}
 	return nil
+}
+
+// pace bounds what a batch takes from the node. With long names and many subscriptions, its packets can be a thousand
+// times larger than its records.
+func (c *conn) pace(ctx context.Context) error {
+	if c.out != nil && len(*c.out) >= 2*writeBytes {
+		if err := c.flush(ctx); err != nil {
+			return err
+		}
+	}
+	return c.pay(ctx)
 }
 
 // endBatch notes that the loop has handled a batch of the feed.
@@ -173,7 +188,11 @@ func (c *conn) noteGap() {
 // offer handles the next message of a batch. It returns false if the message must wait for an acknowledgement.
 func (c *conn) offer(b *batch) bool {
 	m := &b.messages[b.next]
-	e := m.open()
+	e, steps := m.open(), len(m.headers)
+	if b.handover == nil {
+		steps += len(c.feed.wild) + len(c.feed.exact[m.topic])
+	}
+	c.owed += time.Duration(max(steps-freeSteps, 0)) * pairCost
 	if b.handover == nil && c.feed.flight != nil {
 		return c.resend(c.feed.flight, m, &e)
 	}
@@ -335,6 +354,7 @@ func (c *conn) sendWithAlias(p *packet.Publish) bool {
 				c.ourAliases = map[string]uint16{}
 			}
 			c.ourAliases[p.Topic] = p.Properties.TopicAlias
+			_ = c.call.Hold(int64(len(p.Topic))) // if the connection is closed, its next read fails
 			return true
 		}
 		p.Properties.TopicAlias = 0

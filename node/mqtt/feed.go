@@ -24,6 +24,8 @@ const (
 	batchBytes = 64 << 10
 	// An idle feed reports its position at least every idleMillis. It does so more often if the node has few.
 	idleMillis = 60_000
+	// These are the memory that a batch takes for each message and each header, in addition to its records.
+	storedStructBytes, headerStructBytes = 80, 40
 )
 
 // feed is one read of the stream. A connection has one at a time, whatever the number of its subscriptions. It reads,
@@ -74,7 +76,9 @@ func (c *conn) startFeed(ctx context.Context, pause time.Duration) {
 	c.spawn(func() error {
 		defer close(f.done)
 		if pause == 0 || wait.Sleep(ctx, pause) {
-			_ = c.pass(ctx, &batch{last: true, err: c.read(ctx, q, f.endsIfIdle)}) // fails if the feed was stopped
+			r := &reader{conn: c, request: q}
+			_ = c.pass(ctx, &batch{last: true, err: r.read(ctx, f.endsIfIdle)}) // fails if the feed was stopped
+			c.call.Release(r.held)                                              // the loop has finished the other batches
 		}
 		return nil
 	})
@@ -194,11 +198,10 @@ func (c *conn) pass(ctx context.Context, b *batch) error {
 	}
 }
 
-// read verifies the frames of a request, and passes their messages to the loop.
-func (c *conn) read(ctx context.Context, q *api.SubscribeRequest, endsIfIdle bool) error {
-	r, idle := reader{conn: c, request: q}, false
-	defer func() { c.call.Release(r.held) }()
-	err := service.Subscribe.Do(ctx, c.caller, q, func(f *api.Frame) error {
+// read verifies the frames of the request, and passes their messages to the loop.
+func (r *reader) read(ctx context.Context, endsIfIdle bool) error {
+	c, idle := r.conn, false
+	err := service.Subscribe.Do(ctx, c.caller, r.request, func(f *api.Frame) error {
 		b, err := r.decode(f)
 		if b != nil {
 			err = c.pass(ctx, b)
@@ -241,12 +244,7 @@ func (r *reader) decode(f *api.Frame) (*batch, error) {
 	if bad != nil {
 		return nil, &service.Error{Kind: service.Damaged, Message: "this node read wrong data: " + bad.Reason}
 	}
-	topics := v.Topics()
-	more := topics.Bytes() + 2*int64(len(records)) - r.held
-	r.held += more
-	if err := r.conn.call.Hold(more); err != nil {
-		return nil, err
-	}
+	topics, size := v.Topics(), len(records)+count*storedStructBytes
 	b := &batch{messages: make([]stored, 0, count), gaps: v.Gaps(), scanned: v.Scanned()}
 	if b.scanned == before && len(b.gaps) == 0 {
 		return nil, nil
@@ -258,6 +256,12 @@ func (r *reader) decode(f *api.Frame) (*batch, error) {
 			return true
 		})
 		b.messages = append(b.messages, m)
+		size += cap(m.headers) * headerStructBytes
+	}
+	more := topics.Bytes() + 2*int64(size) - r.held
+	r.held += more
+	if err := r.conn.call.Hold(more); err != nil {
+		return nil, err
 	}
 	return b, nil
 }

@@ -119,7 +119,9 @@ func (c *conn) resolveAlias(p *packet.Publish) error {
 		if c.theirAliases == nil {
 			c.theirAliases = map[uint16]string{}
 		}
+		more := len(p.Topic) - len(c.theirAliases[alias])
 		c.theirAliases[alias] = p.Topic
+		return c.call.Hold(int64(more))
 	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/node/budget"
 	"chorale/node/mqtt/packet"
 	"chorale/node/service"
 	"chorale/node/service/servicetest"
@@ -27,6 +28,7 @@ type rig struct {
 	service *service.Service
 	root    *service.Session
 	broker  *Broker
+	budget  *budget.Budget  // of the connections, or nil
 	ctx     context.Context // of the connections
 	tasks   sync.WaitGroup
 }
@@ -83,7 +85,12 @@ type client struct {
 func (r *rig) dial(v packet.Version) *client {
 	near, far := net.Pipe()
 	broker, ctx := r.broker, r.ctx
-	r.tasks.Go(func() { broker.Serve(ctx, far, service.Credentials{Address: "test"}) })
+	serve := func(ctx context.Context, far net.Conn) { broker.Serve(ctx, far, service.Credentials{Address: "test"}) }
+	if b := r.budget; b != nil {
+		r.tasks.Go(func() { budget.Serve(ctx, b.Add(far), serve) })
+	} else {
+		r.tasks.Go(func() { serve(ctx, far) })
+	}
 	c := &client{t: r.t, socket: near, version: v, packets: make(chan packet.Packet, 10_000)}
 	r.tasks.Go(func() {
 		defer close(c.packets)

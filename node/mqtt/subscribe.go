@@ -25,8 +25,7 @@ const (
 	// maxWild limits the subscriptions with wildcards in a session, because each message is compared with all of them.
 	maxWild = 1000
 	// filterCost is the processor time for a filter of a packet, and pairCost for comparing it with a subscription.
-	// A packet needn't pay if it costs at most freeCost.
-	filterCost, pairCost, freeCost = 50 * time.Microsecond, 20 * time.Nanosecond, time.Millisecond
+	filterCost, pairCost = 50 * time.Microsecond, 20 * time.Nanosecond
 	// heldBytes is about the memory of a subscription without its filters.
 	heldBytes = 2 * budget.ListEntryBytes
 )
@@ -69,13 +68,10 @@ func (s *subscription) heldBytes() int64 { return int64(heldBytes + len(s.Text) 
 
 func (s *subscription) wild() bool { return strings.Contains(s.Filter, "*") }
 
-// payForFilters waits until the caller's team can pay for a packet with many filters.
+// payForFilters waits until the caller's team can pay for a packet with filters.
 func (c *conn) payForFilters(ctx context.Context, n int) error {
-	cost := time.Duration(n) * (filterCost + time.Duration(n+len(c.session.Subscriptions))*pairCost)
-	if cost <= freeCost {
-		return nil
-	}
-	return c.call.Work(ctx, cost)
+	c.owed += time.Duration(n) * (filterCost + time.Duration(n+len(c.session.Subscriptions))*pairCost)
+	return c.pay(ctx)
 }
 
 // subscribe handles a SUBSCRIBE. A new subscription begins after all messages that were acknowledged before.

@@ -2,13 +2,19 @@ package mqtt
 
 import (
 	"fmt"
+	"net"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"chorale/api"
+	"chorale/node/budget"
 	"chorale/node/mqtt/packet"
 	"chorale/node/service"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // This file has clients that try to get more than their rights and quotas allow.
@@ -119,5 +125,97 @@ func TestClientPaysForALargeInbox(t *testing.T) {
 		if took := time.Since(start); took < 10*time.Second { // in virtual time
 			t.Errorf("writing 40,000 bytes took %v at 1,000 per second", took)
 		}
+	})
+}
+
+// tenant returns a CONNECT with all rights to a/**. From now on, the node has a budget.
+func (r *rig) tenant() packet.Connect {
+	r.budget = budget.New(budget.Limits{Bytes: 1 << 30, Connections: 100, Processors: 1}, hclog.NewNullLogger())
+	own := []string{"a/**"}
+	return packet.Connect{Password: r.token("a", &api.Rights{Publish: own, Subscribe: own})}
+}
+
+func TestBudgetCountsWhatAConnectionKeeps(t *testing.T) {
+	run(t, func(r *rig) {
+		connect, held := r.tenant(), int64(0)
+		expectMore := func(what string, bytes int64) {
+			elapse(2 * busyFor)
+			before := held
+			if held = r.budget.Status().HeldBytes; held-before < bytes {
+				t.Errorf("%s count as %d bytes, want at least %d", what, held-before, bytes)
+			}
+		}
+		r.connect(connect)
+		expectMore("plain connections", 1)
+		connect.Will = &packet.Will{Topic: "a/will", Payload: make([]byte, 15_000)}
+		connect.Properties.TopicAliasMaximum, connect.Properties.ReceiveMaximum = maxAliases, 1
+		c := r.connect(connect)
+		expectMore("a connection and its will", held+15_000)
+		for alias := range uint16(maxAliases) {
+			m := plain(fmt.Sprint("a/", alias, strings.Repeat("x", 1000)), "", 1)
+			m.Properties.TopicAlias = alias + 1
+			c.publish(m)
+		}
+		expectMore("the aliases of the client", maxAliases*1000)
+		c.subscribe("$from/first/a/#", 1)
+		equal(t, len(c.collect(true)), maxAliases)
+		expectMore("the aliases of the node", maxAliases*1000)
+		m := &api.Message{Topic: "a/headers"}
+		for range 10_000 {
+			m.Headers = append(m.Headers, &api.Header{Key: "k"})
+		}
+		must(service.Send.Do(r.ctx, r.root, &api.SendRequest{Messages: []*api.Message{{Topic: "a/blocks"}, m, m}}))
+		expectMore("the headers that wait for the client", 10_000*headerStructBytes)
+	})
+}
+
+func TestClientThatDoesNotReadHasFewQueuedPackets(t *testing.T) {
+	run(t, func(r *rig) {
+		name := strings.Repeat("x", 1000)
+		for range 10 {
+			r.Publish("", slices.Repeat([]string{name}, 100)...)
+		}
+		near, far := net.Pipe()
+		r.tasks.Go(func() { r.broker.Serve(r.ctx, far, service.Credentials{}) })
+		for _, p := range []packet.Packet{
+			&packet.Connect{Version: packet.V5},
+			&packet.Subscribe{ID: 1, Subscriptions: []packet.Subscription{{Filter: "$from/first/+"}}},
+		} {
+			must(near.Write(must(packet.Append(nil, p, packet.V5))))
+			must(near.Read(make([]byte, 100)))
+		}
+		elapse(time.Second)
+		synctest.Wait()
+		if queued := len(*r.broker.connections()[0].out); queued > 3*writeBytes {
+			t.Errorf("%d bytes are queued", queued)
+		}
+	})
+}
+
+func TestTeamPaysForManyFilters(t *testing.T) {
+	run(t, func(r *rig) {
+		c, waited := r.connect(r.tenant()), time.Duration(0)
+		expectWait := func(what string) {
+			before := waited
+			if waited = r.budget.Status().Waited; waited == before {
+				t.Errorf("%s were free", what)
+			}
+		}
+		many := &packet.Subscribe{ID: 1}
+		for i := range maxWild {
+			many.Subscriptions = append(many.Subscriptions, packet.Subscription{Filter: fmt.Sprint("a/", i, "/+")})
+		}
+		c.send(many)
+		next[*packet.Suback](c)
+		c.send(slices.Repeat([]packet.Packet{&packet.Unsubscribe{ID: 2, Filters: []string{"b"}}}, 600)...)
+		for range 600 {
+			next[*packet.Unsuback](c)
+		}
+		expectWait("many small packets")
+		r.Publish("", slices.Repeat([]string{"a/0/x"}, 600)...)
+		for range 600 {
+			next[*packet.Publish](c)
+		}
+		expectWait("600,000 comparisons")
 	})
 }
