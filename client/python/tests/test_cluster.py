@@ -209,6 +209,8 @@ class ClusterTest(unittest.TestCase):
             changes = [(m, m.appeared) for m in c.diff("past/**", since=moment)]
             self.assertEqual(changes, [(a2, False), (new, True)])
         self.assertEqual(list(c.subscribe("past/**", start=chorale.latest(), until=a2.time)), [b, a2])
+        self.assertEqual(list(c.backward("past/**", where='levels[1] == "a"')), [a2, a1])
+        self.assertEqual(list(c.diff("past/**", since=b.seq, where='levels[1] == "a"')), [a2])
         self.assertEqual(list(c.subscribe("past/**", until=0)), [])
         self.assertRaises(chorale.InvalidError, c.subscribe, "past/**", until=1.5)
 
