@@ -34,7 +34,7 @@ type latest struct {
 // OnlyLatest before Next.
 func (c *Cursor) OnlyLatest(seq uint64, last LastSeqs) {
 	if c.pos < seq {
-		c.latest = &latest{seq: seq, last: last, start: c.pos, earlier: map[uint32]uint64{}}
+		c.latest = &latest{seq: seq, last: last, start: c.pos}
 	}
 }
 
@@ -107,6 +107,7 @@ func (c *Cursor) searchValues(ctx context.Context) error {
 // before and after latest.seq.
 func (c *Cursor) markValues() {
 	l, names, points := c.latest, c.sel.View(), c.source.trimPoints()
+	var sought []uint32
 	after := l.seq // no value that must be searched is at or before this seq
 	mark := func(id uint32) {
 		seq := l.last.Of(id)
@@ -119,7 +120,7 @@ func (c *Cursor) markValues() {
 		if seq <= l.seq {
 			l.values.add(id, seq)
 		} else if oldest := points.OfID(names, id); oldest <= l.seq {
-			l.earlier[id] = 0
+			sought = append(sought, id)
 			after = min(after, oldest-1)
 		}
 	}
@@ -140,7 +141,11 @@ func (c *Cursor) markValues() {
 		}
 		c.examined += int64(l.last.Topics) // so that read quotas limit this work
 	}
-	if len(l.earlier) > 0 {
+	if len(sought) > 0 {
+		l.earlier = make(map[uint32]uint64, len(sought))
+		for _, id := range sought {
+			l.earlier[id] = 0
+		}
 		l.search = c.source.History.NewValueSearch(c.sel, c.source.Owner, max(after, l.start), l.seq, l.earlier)
 	}
 }

@@ -15,6 +15,8 @@ type Values struct {
 	Seqs map[uint32]uint64
 	// Missing counts the entries that are 0.
 	Missing int
+
+	topics []format.Topic // a buffer
 }
 
 // Seeks reports whether a topic's message is sought, and hasn't been found yet.
@@ -54,7 +56,7 @@ func (s *Scanner) FindValues(q *Query, r Range, f *files.File, page int, v *Valu
 	limit += q.BytesExamined
 	c.prefetchTopics(x.part, pages[:min(len(pages), pagesAhead)])
 	for n := 0; n < pagesAhead && len(pages) > 0 && (n == 0 || q.BytesExamined < limit); n++ {
-		if err := c.eachTopicIn(x.part, pages[0], &x.topics, x.visit); err != nil {
+		if err := c.eachTopicIn(x.part, pages[0], &v.topics, x.visit); err != nil {
 			return 0, err
 		}
 		pages = pages[1:]
@@ -74,13 +76,12 @@ type valueSearch struct {
 	scan   *Scan
 	part   *part
 	values *Values
-	found  map[uint32]uint64      // the highest seq so far, for each topic that was visited
+	found  map[uint32]uint64      // the highest seq so far, for each topic that has chosen a block
 	pages  map[int][]format.Block // the pages of the block index that were read
 	chosen map[*format.Block]bool // the blocks in toRead
 	toRead []extent
 
-	topics  []format.Topic // a buffer
-	numbers []uint32       // a buffer
+	numbers []uint32 // a buffer
 }
 
 // visit takes a topic's seq from the index, or chooses the block that reveals it.
@@ -90,7 +91,8 @@ func (x *valueSearch) visit(t *format.Topic) error {
 		return nil
 	}
 	if t.Last <= at {
-		x.found[t.ID] = t.Last
+		x.values.Seqs[t.ID] = t.Last
+		x.values.Missing--
 		return nil
 	}
 	b, err := x.lastBlockFrom(t, uint32(at-x.scan.first))
@@ -157,7 +159,7 @@ func (x *valueSearch) readHeads() error {
 		if seq > at {
 			seq = prev
 		}
-		if best, visited := x.found[id]; visited && best < seq && seq <= at {
+		if best, chose := x.found[id]; chose && best < seq && seq <= at {
 			x.found[id] = seq
 		}
 	}
