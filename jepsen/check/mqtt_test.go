@@ -124,6 +124,10 @@ func TestMQTT(t *testing.T) {
 			"a will was canceled":       func(r *mqttRun) { r.publish("will 1").Delayed = true; r.lose("will 1") },
 			"no time for a will":        func(r *mqttRun) { r.Awaited = false; r.lose("will 1") },
 			"no answer, and no message": func(r *mqttRun) { r.publish("early").Return = 0; r.lose("early") },
+			"a lost CONNECT cancels a will": func(r *mqttRun) {
+				r.Connections[secondPub].Disconnected = false
+				r.publish("will 3").Delayed = true
+			},
 			"a deleted message is skipped": func(r *mqttRun) {
 				r.deleted = []history.TrimPoint{{Filter: "**", Seq: 7}}
 				receive("three")(r)
@@ -145,6 +149,7 @@ func TestMQTT(t *testing.T) {
 			"a will is lost":     func(r *mqttRun) { r.lose("will 1") },
 			"a will is repeated": func(r *mqttRun) { r.storeBefore("three", "will 2") },
 			"a delayed one is lost": func(r *mqttRun) {
+				r.Connections[abandoned].Client = "other"
 				r.Connections[secondPub].Disconnected = false
 				r.publish("will 3").Delayed = true
 			},

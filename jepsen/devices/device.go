@@ -174,7 +174,7 @@ func (d *device) find(id uint16) int {
 func (d *device) handle(l *link, p packet.Packet) bool {
 	switch p := p.(type) {
 	case *packet.Publish:
-		d.receive(l, p)
+		return d.receive(l, p)
 	case *packet.Ack:
 		return d.handleAck(l, p)
 	case *packet.Suback:
@@ -190,18 +190,21 @@ func (d *device) handle(l *link, p packet.Packet) bool {
 	return true
 }
 
-func (d *device) receive(l *link, p *packet.Publish) {
+// receive delivers a message. It returns false if the device abandons the connection before it acknowledges that.
+func (d *device) receive(l *link, p *packet.Publish) bool {
 	if p.QoS < 2 || !d.unreleased[p.ID] {
 		l.deliver(p)
 		d.ended = d.ended || d.last != "" && string(p.Payload) == d.last
 	}
-	switch p.QoS {
-	case 1:
-		l.send(&packet.Ack{Kind: packet.TypePuback, ID: p.ID})
-	case 2:
-		d.unreleased[p.ID] = true
-		l.send(&packet.Ack{Kind: packet.TypePubrec, ID: p.ID})
+	answer := &packet.Ack{Kind: packet.TypePuback, ID: p.ID}
+	if p.QoS == 2 {
+		d.unreleased[p.ID], answer.Kind = true, packet.TypePubrec
 	}
+	if d.stumbles() {
+		return false
+	}
+	l.send(answer)
+	return true
 }
 
 func (d *device) handleAck(l *link, ack *packet.Ack) bool {

@@ -75,13 +75,15 @@ type Send struct {
 // published too: the client can't know whether a node has handled its CONNECT or DISCONNECT, or whether a delay passed.
 func (m *MQTT) DueWills() (due []Publish) {
 	last := map[string]int{} // by client
+	// A node may handle an abandoned CONNECT at any time, which cancels a delayed will.
+	abandoned := map[string]bool{}
 	for i, c := range m.Connections {
-		last[c.Client] = i
+		last[c.Client], abandoned[c.Client] = i, abandoned[c.Client] || c.Accepted == 0
 	}
 	for _, p := range m.Publishes {
 		i := p.Sends[0].Connection
 		c := m.Connections[i]
-		if p.Will && c.Accepted != 0 && !c.Disconnected && (!p.Delayed || last[c.Client] == i) {
+		if p.Will && c.Accepted != 0 && !c.Disconnected && (!p.Delayed || last[c.Client] == i && !abandoned[c.Client]) {
 			due = append(due, p)
 		}
 	}
