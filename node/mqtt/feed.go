@@ -30,6 +30,7 @@ const (
 
 // feed is one read of the stream. A connection has one at a time, whatever the number of its subscriptions. It reads,
 // in this order: the flights of a resumed session, retained messages, replays that are behind, and then all filters.
+// Only messages that are older than a SUBSCRIBE can come before its retained messages.
 type feed struct {
 	stop context.CancelFunc
 	done chan struct{}
@@ -41,7 +42,7 @@ type feed struct {
 	wild  []*subscription
 	// passed is the seq up to which the loop has handled the messages of the subscriptions.
 	passed uint64
-	// until, if not 0, is where a feed of only the replays ends. Retention can make its read go further.
+	// until, if not 0, is where a feed that only catches up ends. Retention can make its read go further.
 	until uint64
 	// endsIfIdle says that the connection's watcher takes over; see conn.watch.
 	endsIfIdle bool
@@ -98,21 +99,39 @@ func (c *conn) plan(f *feed) *api.SubscribeRequest {
 		f.flight = c.session.Flights[at]
 		return request([]string{f.flight.Topic}, f.flight.Seq-1, f.flight.Seq)
 	}
-	for _, s := range c.session.Subscriptions {
-		if s.RetainedAt == 0 {
-			continue
-		}
-		filter := topic.RetainedPrefix + s.Filter
-		if s.RetainedAfter >= s.RetainedAt || topic.CheckFilters(filter) != nil { // no copy has so long a name
-			s.RetainedAt, s.RetainedAfter = 0, 0
-			continue
-		}
-		f.retained = s
-		q := request([]string{filter}, s.RetainedAfter, s.RetainedAt)
-		q.LatestSeq = s.RetainedAt
+	s := c.nextRetained()
+	if s == nil {
+		return f.follow(c.session.Subscriptions)
+	}
+	// Older messages of the same topics go first. Otherwise the client could take one of them for the current state.
+	behind := func(other *subscription) bool {
+		return other.After < s.RetainedAt && other.Share == nil && !other.replays() && topic.Overlap(other.Filter, s.Filter)
+	}
+	if slices.ContainsFunc(c.session.Subscriptions, behind) {
+		q := f.follow(c.session.Subscriptions)
+		f.until = min(cmp.Or(f.until, s.RetainedAt), s.RetainedAt)
+		q.UntilSeq = f.until
 		return q
 	}
-	return f.follow(c.session.Subscriptions)
+	f.retained = s
+	q := request([]string{topic.RetainedPrefix + s.Filter}, s.RetainedAfter, s.RetainedAt)
+	q.LatestSeq = s.RetainedAt
+	return q
+}
+
+// nextRetained returns the subscription that has waited longest for its retained messages, or nil.
+func (c *conn) nextRetained() (next *subscription) {
+	for _, s := range c.session.Subscriptions {
+		switch {
+		case s.RetainedAt == 0 || next != nil && next.RetainedAt <= s.RetainedAt:
+		case s.RetainedAfter >= s.RetainedAt,
+			topic.CheckFilters(topic.RetainedPrefix+s.Filter) != nil: // no copy has so long a name
+			s.RetainedAt, s.RetainedAfter = 0, 0
+		default:
+			next = s
+		}
+	}
+	return next
 }
 
 // follow prepares a feed for the subscriptions that aren't shared. While replays are behind the others, it reads only

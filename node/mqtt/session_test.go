@@ -476,3 +476,25 @@ func TestAcknowledgedSubscriptionsSurviveACrash(t *testing.T) {
 		}
 	})
 }
+
+// Most clients subscribe again whenever they connect.
+func TestRetainedMessageFollowsOlderMessages(t *testing.T) {
+	run(t, func(r *rig) {
+		p := r.connect(clean("p"))
+		for _, again := range []string{"a/state", "a/#"} {
+			connect := lasting(again, 100)
+			connect.Properties.ReceiveMaximum = 1
+			c := r.connect(connect)
+			c.ask(packet.Subscription{Filter: "a/state", QoS: 1, RetainHandling: 2})
+			c.disconnect()
+			p.publish(retained("a/state", "1"))
+			p.publish(retained("a/state", "2"))
+			p.publish(packet.Publish{Topic: "a/state", Payload: []byte("3"), Retain: true}) // not kept for the session
+			c = r.connect(connect)
+			first := next[*packet.Publish](c)
+			c.subscribe(again, 1)
+			c.send(&packet.Ack{Kind: packet.TypePuback, ID: first.ID})
+			c.expect("a/state=2/1", "a/state=3/0r")
+		}
+	})
+}
