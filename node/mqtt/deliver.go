@@ -204,7 +204,9 @@ func (c *conn) offer(b *batch) bool {
 	switch {
 	case b.handover != nil:
 	case c.feed.retained != nil:
-		c.feed.retained.RetainedAfter = m.seq
+		if s := c.feed.retained; m.seq <= s.RetainedAt { // the next feed must look at later copies again
+			s.RetainedAfter = m.seq
+		}
 	default:
 		wanted = c.feed.advance(m.seq) && wanted
 	}
@@ -224,7 +226,9 @@ func (c *conn) route(f *flight, m *stored, e *envelope) (wanted bool) {
 	if s := c.feed.retained; s != nil { // an empty payload has cleared the retained message
 		f.add(s, e)
 		f.Copy, f.Retain = true, true
-		return len(m.payload) > 0 && m.seq <= s.RetainedAt && s.matches(strings.TrimPrefix(m.topic, topic.RetainedPrefix))
+		// A later copy counts if the leader has stored it again. If a client has stored it, its original follows anyway.
+		current := m.seq <= s.RetainedAt || m.succeeds && !e.retain
+		return current && len(m.payload) > 0 && s.matches(strings.TrimPrefix(m.topic, topic.RetainedPrefix))
 	}
 	for _, list := range [][]*subscription{c.feed.exact[m.topic], c.feed.wild} {
 		for _, s := range list {

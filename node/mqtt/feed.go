@@ -25,7 +25,8 @@ const (
 	// An idle feed reports its position at least every idleMillis. It does so more often if the node has few.
 	idleMillis = 60_000
 	// These are the memory that a batch takes for each message and each header, in addition to its records.
-	storedStructBytes, headerStructBytes = 80, 40
+	storedStructBytes, headerStructBytes = 88, 40
+	seenBytes                            = 16 // for an entry of reader.seen
 )
 
 // feed is one read of the stream. A connection has one at a time, whatever the number of its subscriptions. It reads,
@@ -78,6 +79,9 @@ func (c *conn) startFeed(ctx context.Context, pause time.Duration) {
 		defer close(f.done)
 		if pause == 0 || wait.Sleep(ctx, pause) {
 			r := &reader{conn: c, request: q}
+			if q.LatestSeq != 0 {
+				r.seen = map[uint32]struct{}{}
+			}
 			_ = c.pass(ctx, &batch{last: true, err: r.read(ctx, f.endsIfIdle)}) // fails if the feed was stopped
 			c.call.Release(r.held)                                              // the loop has finished the other batches
 		}
@@ -244,6 +248,7 @@ type reader struct {
 	conn     *conn
 	request  *api.SubscribeRequest
 	verifier *verify.Verifier
+	seen     map[uint32]struct{} // the IDs of the topics that a read of latest values has had messages of
 	// held is the bytes that the call holds: for the verifier's topics, and for the batch that the loop may still have.
 	held int64
 }
@@ -274,10 +279,14 @@ func (r *reader) decode(f *api.Frame) (*batch, error) {
 			m.headers = append(m.headers, message.Header{Key: key, Value: value})
 			return true
 		})
+		if _, seen := r.seen[record.Topic()]; !seen && r.seen != nil {
+			r.seen[record.Topic()] = struct{}{}
+			m.succeeds = m.seq > r.request.LatestSeq && m.prev > r.request.GetAfterSeq()
+		}
 		b.messages = append(b.messages, m)
 		size += cap(m.headers) * headerStructBytes
 	}
-	more := topics.Bytes() + 2*int64(size) - r.held
+	more := topics.Bytes() + int64(2*size+len(r.seen)*seenBytes) - r.held
 	r.held += more
 	if err := r.conn.call.Hold(more); err != nil {
 		return nil, err

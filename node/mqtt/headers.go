@@ -16,7 +16,7 @@ const (
 
 	headerContentType     = "content-type"
 	headerQoS             = headerPrefix + "qos"
-	headerRetain          = headerPrefix + "retain"
+	headerRetain          = message.RetainHeader
 	headerExpires         = message.ExpiresHeader
 	headerPayloadFormat   = headerPrefix + "payload-format"
 	headerResponseTopic   = headerPrefix + "response-topic"
@@ -69,6 +69,9 @@ type stored struct {
 	topic     string
 	headers   []message.Header
 	payload   []byte
+	// succeeds says that the message comes after the latest values of a read, and that its topic's value was deleted
+	// before the read got to it.
+	succeeds bool
 }
 
 // envelope is what the headers of a message say.

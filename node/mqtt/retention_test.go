@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -135,5 +136,27 @@ func TestNarrowTokenLearnsOfReplacedCopies(t *testing.T) {
 		p.publish(retained("a/x", "new"))
 		elapse(20 * time.Second)
 		r.connect(device).expect("a/x=new/1")
+	})
+}
+
+func TestSlowSubscriberGetsCopiesThatWereStoredAgain(t *testing.T) {
+	run(t, func(r *rig) {
+		p := r.connect(clean("p"))
+		for _, name := range []string{"a/1", "a/2", "a/replaced", "a/3"} {
+			p.publish(retained(name, "old"))
+		}
+		connect := lasting("c", 1000)
+		connect.Properties.ReceiveMaximum = 1
+		c := r.connect(connect)
+		c.subscribe("a/#", 1)
+		first := next[*packet.Publish](c)
+		c.send(&packet.Ack{Kind: packet.TypePuback, ID: first.ID}, &packet.Disconnect{})
+		elapse(time.Second)
+		r.expireAll()
+		p.publish(retained("a/replaced", "new"))
+		got := slices.DeleteFunc(show(r.connect(connect).collect(true)), func(m string) bool {
+			return m == "a/replaced=old/1r" // unless the new one has replaced it already
+		})
+		equal(r.t, got, []string{"a/2=old/1r", "a/3=old/1r", "a/replaced=new/1"})
 	})
 }

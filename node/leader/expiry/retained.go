@@ -111,11 +111,14 @@ type retainedCopy struct {
 }
 
 // value returns the message, which shares the record's memory. ok is false if it is empty or has expired.
+// The result lacks message.RetainHeader. That tells a slow subscriber that no original comes with it.
 func (c retainedCopy) value(now time.Time) (d message.Draft, ok bool) {
 	d.Payload = c.Payload()
 	ok = len(d.Payload) > 0
 	c.EachHeader(func(key string, value []byte) bool {
-		d.Headers = append(d.Headers, message.Header{Key: key, Value: value})
+		if key != message.RetainHeader {
+			d.Headers = append(d.Headers, message.Header{Key: key, Value: value})
+		}
 		if key == message.ExpiresHeader {
 			expires, err := strconv.ParseInt(string(value), 10, 64)
 			ok = ok && (err != nil || expires > now.UnixMilli())
