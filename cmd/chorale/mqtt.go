@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
-	"time"
 
 	"chorale/api"
 	"chorale/client"
@@ -26,8 +25,9 @@ const mqttExample = `  mosquitto_pub -p 7074 -q 1 -t plant/oven -m 180     # wit
 const mqttClientsLong = `List the open MQTT connections of all nodes, sorted by client ID. You see those of your token
 and its descendants. An operator sees all.
 
-RECEIVED and SENT count the messages from and to the client on this connection. IN FLIGHT counts
-the sent messages that the client hasn't acknowledged yet.`
+RECEIVED and SENT count the messages from and to the client on this connection. --json also
+shows when the client connected, whether its session is persistent, and how many messages it
+hasn't acknowledged yet.`
 
 type mqttCmd struct {
 	adminCmd
@@ -63,20 +63,15 @@ func (m *mqttCmd) clients(cmd *cobra.Command, c *client.Client, _ []string) erro
 	case list.Total == 0:
 		fmt.Fprintln(w, "There are no such MQTT clients.")
 	default:
-		fmt.Fprintln(w, "CLIENT ID\tNODE\tCALLER\tADDRESS\tPROTOCOL\tSESSION\tCONNECTED\tRECEIVED\tSENT\tIN FLIGHT\tFILTERS")
+		fmt.Fprintln(w, "CLIENT ID\tNODE\tCALLER\tADDRESS\tPROTOCOL\tRECEIVED\tSENT\tFILTERS")
 	}
 	for _, c := range list.Clients {
-		session := "clean"
-		if c.Persistent {
-			session = "persistent"
-		}
 		filters := strings.Join(c.Filters, " ")
 		if more := int(c.FilterCount) - len(c.Filters); more > 0 {
 			filters += fmt.Sprintf(" and %d more", more)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s %s\t%s\t%s\t%s\t%s\t%d\t%s\n", c.ClientId, c.NodeId, c.Caller, c.Address,
-			c.Version, c.Transport, session, time.Unix(0, c.OpenTime).UTC().Format(time.RFC3339),
-			cli.Count(c.Received), cli.Count(c.Sent), c.InFlight, cmp.Or(filters, "-"))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s %s\t%s\t%s\t%s\n", c.ClientId, c.NodeId, c.Caller, c.Address,
+			c.Version, c.Transport, cli.Count(c.Received), cli.Count(c.Sent), cmp.Or(filters, "-"))
 	}
 	if err := w.Flush(); err != nil {
 		return err
