@@ -182,14 +182,15 @@ func (s *stage) play(st step) string {
 			continue
 		}
 		var lines []string
-		_, retained := st.packet.(*packet.Subscribe)
 		for _, p := range a.readUpTo(fmt.Sprint(s.markers)) {
-			if p.QoS > 0 || st.action != connect { // a broker may keep messages with QoS 0 for an absent client
-				p.ID, retained = 0, retained || p.Retain && p.Dup
+			switch p.ID = 0; {
+			case p.QoS == 0 && st.action == connect: // a broker may keep these for an absent client
+			case p.Dup && p.Retain: // if it was replaced, Chorale resends it only until the old copy is deleted
+			default:
 				lines = append(lines, fmt.Sprintf("client %d: %s\n", i, show(p)))
 			}
 		}
-		if retained { // retained messages have no order
+		if _, ok := st.packet.(*packet.Subscribe); ok { // retained messages have no order
 			slices.Sort(lines)
 		}
 		out.WriteString(strings.Join(lines, ""))
