@@ -31,6 +31,8 @@ type browser struct {
 	site string // the address of the console
 	axe  string // the source of axe-core
 
+	briefAudits bool // audit only the dark theme on a phone, and the light one on a desktop
+
 	networkChanged atomic.Bool // Chromium has dropped a request, because a network interface has appeared or gone
 
 	mu       sync.Mutex
@@ -252,6 +254,9 @@ func (b *browser) audit(name string) {
 	must(b.t, err)
 	for _, width := range []int{400, 1400} {
 		for _, theme := range []string{"dark", "light"} {
+			if b.briefAudits && (width == 400) != (theme == "dark") {
+				continue
+			}
 			b.setView(width, theme)
 			view := fmt.Sprintf("%s-%d-%s", name, width, theme)
 			for _, finding := range b.findings() {

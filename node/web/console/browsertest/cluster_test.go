@@ -53,11 +53,16 @@ func startCluster(t testing.TB, flags ...string) *cluster {
 }
 
 func startEmptyCluster(t testing.TB, flags ...string) *cluster {
+	return startNodes(t, procstest.Options{Flags: flags})
+}
+
+// startNodes starts a secured cluster with the given options.
+func startNodes(t testing.TB, o procstest.Options) *cluster {
 	if *binary == "" {
 		t.Skip("run make console")
 	}
-	flags = append(flags, "--election-timeout", "2s")
-	nodes := procstest.Start(t, procstest.Options{Binary: *binary, Secure: true, MQTT: true, Flags: flags})
+	o.Binary, o.Secure, o.Flags = *binary, true, append(o.Flags, "--election-timeout", "2s")
+	nodes := procstest.Start(t, o)
 	c := &cluster{Cluster: nodes}
 	var err error
 	c.client, err = procs.Dial(nodes.Nodes...)

@@ -116,7 +116,7 @@ func (v visit) messages(t *testing.T) {
 	v.see("main", "Paused...00000 ff 00")
 	v.audit("messages")
 	v.publish(t, "shop/orders/paid", "during the pause")
-	v.see("[role=status]", "Paused")
+	v.see(".toolbar [role=status]", "Paused")
 	v.click("Resume")
 	v.see(".messages", "during the pause")
 	if n := len(v.MustElements(".messages summary")); n != 3 {
@@ -126,7 +126,7 @@ func (v visit) messages(t *testing.T) {
 	v.fill("Filter", "**")
 	v.control("Start").MustSelect("An hour ago")
 	v.click("Show")
-	v.see("main", "Oldest first #1 ...100 messages so far")
+	v.see("main", "Oldest first...Payload #1 ...100 messages so far")
 	v.click("Read more")
 	v.see("main", "#100 ...#101 ...#200 ...200 messages so far")
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/jepsen/procs/procstest"
 
 	"github.com/go-rod/rod/lib/input"
 	"github.com/go-rod/rod/lib/proto"
@@ -21,8 +22,9 @@ import (
 // TestDevelopers does the tasks of a developer and of a team's administrator, on a small stream. Its steps don't depend
 // on each other.
 func TestDevelopers(t *testing.T) {
-	c := startEmptyCluster(t)
+	c := startNodes(t, procstest.Options{MQTT: true})
 	v := visit{startBrowser(t, "https://"+c.Nodes[0].HTTP+"/"), c, c.token(t, "ops", client.Rights{Admin: []string{"**"}})}
+	v.briefAudits = true
 	must(t, proto.EmulationSetTimezoneOverride{TimezoneID: "Asia/Tokyo"}.Call(v))
 	v.open("messages")
 	v.signIn(v.operator)

@@ -14,6 +14,9 @@ const mostTopics = 200;
 // through the past, so that the steps don't shift.
 let span = {};
 
+// timeOf returns NaN unless the parameter "at" is a time. An address can also have a seq or an age there.
+const timeOf = (at) => (/^\d{4}-/.test(at) ? Date.parse(at) : NaN);
+
 async function timeOfOne(parameters, signal) {
   for await (const { event, time } of subscribe({ ...parameters, until: "tip", limit: 1, allow_gaps: true }, signal)) {
     if (event === "message") return Date.parse(time) + 1; // parsing rounds down, to a time before the message
@@ -34,12 +37,12 @@ export function timeSlider(filter, at, here, signal) {
   const go = (time) => location[at ? "replace" : "assign"](here({ at: time && new Date(time).toISOString() }));
   const place = () => {
     update(oldest, span.first && timestamp(span.first).slice(0, 19));
-    if (at && span.first) slider.value = Math.min(steps - 1, Math.round((steps * (Date.parse(at) - span.first)) / (span.last - span.first || 1)));
+    if (timeOf(at) && span.first) slider.value = Math.min(steps - 1, Math.round((steps * (timeOf(at) - span.first)) / (span.last - span.first || 1)));
   };
   slider.oninput = () => show(timeAt(slider.valueAsNumber));
   slider.onchange = () => go(timeAt(slider.valueAsNumber));
 
-  show(Date.parse(at));
+  show(timeOf(at));
   if (at && span.filter === String(filter)) place();
   else {
     span = {};
@@ -59,7 +62,7 @@ export function pastState(filter, { at, changes, search }, here, signal) {
   const content = h("div.message", h("p.empty.loading", "Loading…"));
   readState(request, signal).then((state) => content.replaceChildren(...stateView(state, changes)), (error) => content.replaceChildren(failure(error)));
   const tab = (id, label, value) => h("a", { id, href: here({ changes: value }), "aria-current": Boolean(value) === Boolean(changes) && "true" }, label);
-  const when = Date.parse(at) ? timestamp(at) : at;
+  const when = timeOf(at) ? timestamp(at) : at;
   return h("section.card",
     h("div.toolbar", h("h2", changes ? `Changes since ${when}` : `State at ${when}`),
       h("nav.parts", { "aria-label": "Views of the past" }, tab("state", "State then", null), tab("changes", "Changes since", "true")),
