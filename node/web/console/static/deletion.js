@@ -14,7 +14,7 @@ export function deletionCard({ parameters, caller, signal }) {
         field("Filter", textInput("filter", parameters.filter, "a/b, a/b/** or a/*/c", { required: true })),
         h("label.check", h("input", { type: "checkbox", name: "erase" }), "Erase the bytes"),
         h("button", "Preview…"))),
-    card("Erasures", "The cluster collects erasures, and carries them out in batches. It forgets their filters, too.",
+    card("Erasures", "The cluster collects erasures, and carries them out in batches. A finished batch shows no filters, because the names are erased too.",
       refreshing(signal, async () => erasureTable(await get("erasures", {}, signal), caller))),
   ];
 }

@@ -54,7 +54,7 @@ export const ago = (time) => `${duration(Math.max(1, Math.round((Date.now() - ne
 
 // clock has the user's choice between UTC and the browser's zone.
 export const clock = { utc: false };
-export const localZone = Intl.DateTimeFormat().resolvedOptions().timeZone;
+const localZone = Intl.DateTimeFormat().resolvedOptions().timeZone;
 export const zoneName = () => (clock.utc ? "UTC" : localZone);
 
 // timestamp shows a time in the chosen zone, as 2026-01-31 09:00:00.000. The Swedish locale has that form.

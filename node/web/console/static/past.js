@@ -36,7 +36,7 @@ export function timeSlider(filter, at, here, signal) {
   // Only the first step into the past adds an entry to the browser's history.
   const go = (time) => location[at ? "replace" : "assign"](here({ at: time && new Date(time).toISOString() }));
   const place = () => {
-    update(oldest, span.first && timestamp(span.first).slice(0, 19));
+    update(oldest, span.first && `Slide back in time, up to ${timestamp(span.first).slice(0, 19)}`);
     if (timeOf(at) && span.first) slider.value = Math.min(steps - 1, Math.round((steps * (timeOf(at) - span.first)) / (span.last - span.first || 1)));
   };
   slider.oninput = () => show(timeAt(slider.valueAsNumber));
