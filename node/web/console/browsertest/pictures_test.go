@@ -49,6 +49,10 @@ func TestPictures(t *testing.T) {
 	v.setView(1400, "light")
 	must(t, os.WriteFile(filepath.Join(*pictures, "console-cluster.png"), v.MustScreenshotFullPage(), 0o644))
 
+	v.open("topics", "limit", "3")
+	v.see("main", "Slide back...Map")
+	must(t, os.WriteFile(filepath.Join(*pictures, "console-topics.png"), v.MustScreenshotFullPage(), 0o644))
+
 	v.open("layout")
 	v.see("main", "Tier 1...Worst ratio")
 	must(t, os.WriteFile(filepath.Join(*pictures, "console-layout.png"), v.MustScreenshotFullPage(), 0o644))

@@ -33,7 +33,7 @@ export function row(event, onopen) {
 // The option onopen is called when the user opens a message or asks for more.
 export function pages(parameters, signal, { onopen } = {}) {
   const list = h("ol.messages"), footer = h("div.toolbar", { role: "status" }), { backward, where } = parameters;
-  const noun = backward ? "older message" : "message";
+  const noun = backward && !where ? "older message" : "message";
   let start, shown, reading;
   // All states have a button at the same place, so it keeps the focus.
   const show = (state, label, onclick) => update(footer, state, label && h("button", { onclick }, label));
