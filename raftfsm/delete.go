@@ -69,9 +69,11 @@ func (c Delete) Victims(
 			if id >= stats.Len() {
 				return
 			}
-			t := retention.Deleted{ID: id, Name: names.Name(id), First: points.OfID(names, id), Last: stats.At(id).LastSeq}
-			newer := max(names.First(id), points.Deletions().Of(id)) > c.AsOf || c.Unchanged && t.Last > c.AsOf
-			if t.First <= t.Last && !newer && retention.Internal(t.Name) == internal && !yield(t) {
+			// First includes expired messages. A reader that has missed them can't learn that from the topic any more.
+			first := max(names.First(id), points.Deletions().Of(id))
+			t := retention.Deleted{ID: id, Name: names.Name(id), First: first, Last: stats.At(id).LastSeq}
+			newer := first > c.AsOf || c.Unchanged && t.Last > c.AsOf
+			if points.OfID(names, id) <= t.Last && !newer && retention.Internal(t.Name) == internal && !yield(t) {
 				return
 			}
 		}

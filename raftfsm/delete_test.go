@@ -144,3 +144,16 @@ func readLinks(t *testing.T, c *recovery.Cursor) (links [][2]uint64) {
 	}
 	return links
 }
+
+// TestNoticeCoversExpiredMessages is for readers that have missed the expired part of a deleted topic.
+func TestNoticeCoversExpiredMessages(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	rule := retention.Rule{Filter: "a", KeepLast: 1}
+	f.must(Encode(SetRules{Rules: []retention.Rule{rule}}))
+	f.publishNames(0, "b", "a", "b", "a")
+	f.must(Encode(TrimTopics{Rule: rule, Points: []retention.TopicPoint{{ID: 1, Seq: 3}}}))
+	f.must(Encode(Delete{Filter: "a", AsOf: 4}))
+	if n := f.fsm.TrimPoints().Deletions().Since(0)[0]; n.First != 2 || n.Last != 4 {
+		t.Errorf("got the notice %+v, want one for the seqs 2 to 4", n)
+	}
+}

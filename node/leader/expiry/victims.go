@@ -34,7 +34,7 @@ func (e *Expirer) PreviewDeletion(ctx context.Context, c raftfsm.Delete) (v Vict
 		s := stats.At(t.ID)
 		v.Topics++
 		v.Messages.High, v.Bytes.High = v.Messages.High+s.Messages, v.Bytes.High+s.Bytes
-		if t.First == max(names.First(t.ID), points.Deletions().Of(t.ID)) { // none of its messages has expired
+		if t.First == points.OfID(names, t.ID) { // none of its messages has expired
 			v.Messages.Low, v.Bytes.Low = v.Messages.Low+s.Messages, v.Bytes.Low+s.Bytes
 		} else {
 			v.Messages.Low++
