@@ -86,6 +86,8 @@ func TestConcerned(t *testing.T) {
 		{"a/*/c", "a/b", "", ""},
 		{"_state/x", "_state/*", "_state/x", "_state/*"},
 		{"_state/x", "**", "", ""},
+		{"_state", "_state/**", "_state", "_state/**"},
+		{"_state/**", "_state", "_state", "_state"},
 	} {
 		a := audienceOf(strings.Fields(c.filters)...)
 		if got := a.Concerned(&Notice{Filter: c.notice}); got != c.want {

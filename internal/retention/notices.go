@@ -14,8 +14,8 @@ import (
 const (
 	// MaxNotices limits a list of notices. A longer list is reduced to fewerNotices, so that merges are rare.
 	MaxNotices, fewerNotices = 1000, 750
-	// namedTopics is the number of topics up to which a deletion leaves an exact notice for each.
-	namedTopics = 8
+	// NamedTopics is the number of topics up to which a deletion leaves an exact notice for each.
+	NamedTopics = 8
 )
 
 // Notice tells subscribers that topics were deleted. They match Filter, and their messages had seqs from First to Last.
@@ -35,7 +35,7 @@ type Notice struct {
 func (n *Notice) BeginsAfter(seq uint64) bool { return max(n.First, n.LastFirst) > seq }
 
 func noticesOf(number, at uint64, filter string, topics []Deleted) (out []*Notice) {
-	if len(topics) <= namedTopics {
+	if len(topics) <= NamedTopics {
 		for _, t := range topics {
 			// without the clone, the name would pin a page of the topic table
 			out = append(out, &Notice{Number: number, Filter: strings.Clone(t.Name), First: t.First, Last: t.Last, At: at})
@@ -117,13 +117,16 @@ func enclose(f, g string) string {
 const maskMark = "\x01"
 
 // mask replaces each level of a filter that isn't a wildcard with 24 bits of its hash. That is enough to tell whom a
-// notice concerns, and too little to find the name. The root of the Internal topics is no secret, and stays.
+// notice concerns, and too little to find the name. The result is Internal if the filter is.
 func mask(filter string) string {
 	levels := strings.Split(filter, "/")
 	for i, level := range levels {
-		if !strings.HasPrefix(level, "*") && (i > 0 || len(levels) == 1 || !Internal(level)) {
+		if !strings.HasPrefix(level, "*") {
 			levels[i] = fmt.Sprintf("%s%06x", maskMark, crc32.ChecksumIEEE([]byte(level))>>8)
 		}
+	}
+	if Internal(filter) {
+		levels[0] = "_" + levels[0]
 	}
 	return strings.Join(levels, "/")
 }
@@ -168,4 +171,14 @@ func (a *Audience) Concerned(n *Notice) (filter string) {
 		}
 	}
 	return filter
+}
+
+// Last returns the highest Last of the notices that concern the subscriber, or the seq "after" if that is higher.
+func (a *Audience) Last(d *Deletions, after uint64) uint64 {
+	for _, n := range slices.Backward(d.Since(0)) {
+		if n.Last > after && a.Concerned(n) != "" {
+			after = n.Last
+		}
+	}
+	return after
 }

@@ -2,11 +2,14 @@ package service
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
 
 	"chorale/api"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
+	"chorale/node/groups"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )
@@ -47,20 +50,56 @@ func (s *Session) delete(ctx context.Context, q *api.DeleteRequest) (*api.Delete
 	if err != nil {
 		return nil, err
 	}
-	if c.AsOf, err = s.replica.AsLeader().End(ctx); err != nil {
+	v, err := s.replica.AsLeader().PreviewDeletion(ctx, c)
+	if err != nil {
 		return nil, err
 	}
-	if q.GetAsOf() > c.AsOf {
+	if c.AsOf = v.End; q.GetAsOf() > c.AsOf {
 		return nil, fmt.Errorf("%w: as_of is %d, but the stream ends at %d: pass the seq of a preview, or leave it out",
 			replica.ErrInvalid, q.GetAsOf(), c.AsOf)
 	}
 	if q.AsOf != nil {
 		c.AsOf = *q.AsOf
 	}
-	c.Erase = q.Erase
+	if c.Erase = q.Erase; c.Erase || v.Topics > retention.NamedTopics {
+		s.skipIdleSlots(ctx, c, v.Last)
+	}
 	removed, err := s.replica.AsLeader().Delete(ctx, c)
 	if err != nil {
 		return nil, err
 	}
 	return &api.DeleteResponse{Seq: removed.End, Topics: removed.Topics, Erasure: removed.Erasure}, nil
+}
+
+// skipIdleSlots prepares for a deletion whose notice won't name its topics, and whose messages end at the seq "last".
+// Such a notice concerns all slots of a group. The position of a slot is that of its own last message, so most slots
+// would report a gap although the group has handled everything. Afterwards, nobody can tell that any more.
+//
+// The deletion goes ahead even if this fails or takes too long.
+func (s *Session) skipIdleSlots(ctx context.Context, c raftfsm.Delete, last uint64) {
+	if filters, err := topic.ParseFilters(c.Filter); err == nil && c.Erase { // it also masks the earlier notices
+		audience := retention.Audience{Filters: filters}
+		last = audience.Last(s.replica.State().TrimPoints().Deletions(), last)
+	}
+	ctx, cancel := context.WithTimeout(ctx, unreadWait)
+	defer cancel()
+	allowed := &allowance{session: s, token: s.token, filters: []string{c.Filter}}
+	s.groups.SkipIdle(ctx, c.Filter, last, func(g groups.Group, slot groups.Slot) bool {
+		q := s.slotRequest(g, slot.Number, slot.Position)
+		q.Until = last
+		sub, err := s.replica.Stream().Subscribe(ctx, q)
+		if err != nil {
+			return false
+		}
+		defer sub.Close()
+		for {
+			found, err := readAny(ctx, sub, allowed)
+			if deleted, _ := sub.Deleted(); found || len(deleted)+len(sub.Forgotten()) > 0 {
+				return false
+			}
+			if err != nil || ctx.Err() != nil {
+				return errors.Is(err, io.EOF)
+			}
+		}
+	})
 }

@@ -208,10 +208,7 @@ func (s *Session) awaitMessage(
 		return 0, err
 	}
 	defer budget.From(ctx).Release(filtersBytes(g.Filters))
-	sub, err := s.replica.Stream().Subscribe(ctx, subscription.Request{
-		Filters: g.Filters, Slot: g.Topics(slot), After: after.Seq, Latest: after.Latest, Deletions: after.Deletions,
-		Owner: segments.Owner{Team: uint64(s.policy().Team(s.token).ID)},
-	})
+	sub, err := s.replica.Stream().Subscribe(ctx, s.slotRequest(g, slot, after))
 	if err != nil {
 		return 0, err
 	}
@@ -235,13 +232,21 @@ func (s *Session) awaitMessage(
 		if time.Now().Before(due) {
 			continue
 		}
-		overtaken := sub.Spared() || trimPoints().DeletesAfter(after.Seq, g.Filters)
+		overtaken := sub.Overtaken() || trimPoints().DeletesAfter(after.Seq, g.Filters)
 		if !gap && sub.Position() >= max(after.Seq+1, revealedBy) && overtaken {
 			return sub.Position(), nil
 		}
 		due = time.Now().Add(idleSlotCheck)
 	}
 	return 0, ctx.Err()
+}
+
+// slotRequest asks for the messages of a slot after a position.
+func (s *Session) slotRequest(g groups.Group, slot int, after verify.Position) subscription.Request {
+	return subscription.Request{
+		Filters: g.Filters, Slot: g.Topics(slot), After: after.Seq, Latest: after.Latest, Deletions: after.Deletions,
+		Owner: segments.Owner{Team: uint64(s.policy().Team(s.token).ID)},
+	}
 }
 
 // readAny reads the next part of the stream within the quotas, and reports whether it has a matching message.

@@ -15,6 +15,7 @@ const examples = 5
 // Victims describes the topics that a raftfsm.Delete would delete, without their copies.
 type Victims struct {
 	End             uint64 // the last seq of the stream
+	Last            uint64 // the seq of their newest message
 	Topics          uint64
 	Messages, Bytes segments.Amount
 	Examples        []string // the first names, in tree order
@@ -33,6 +34,7 @@ func (e *Expirer) PreviewDeletion(ctx context.Context, c raftfsm.Delete) (v Vict
 	for t := range c.Victims(targets[0], names, &stats, points) {
 		s := stats.At(t.ID)
 		v.Topics++
+		v.Last = max(v.Last, t.Last)
 		v.Messages.High, v.Bytes.High = v.Messages.High+s.Messages, v.Bytes.High+s.Bytes
 		if t.First == points.OfID(names, t.ID) { // none of its messages has expired
 			v.Messages.Low, v.Bytes.Low = v.Messages.Low+s.Messages, v.Bytes.Low+s.Bytes

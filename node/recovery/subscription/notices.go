@@ -15,9 +15,9 @@ type notices struct {
 	seen     uint64 // how many deletions have been considered
 	// waiting has the notices that concern the subscriber and aren't due yet. Their filters are narrowed to its own.
 	waiting []*retention.Notice
-	// start is where the subscription began.
-	start  uint64
-	spared bool
+	// overtaken is the result of Overtaken for this number of deletions.
+	overtaken    bool
+	overtakenFor uint64
 }
 
 // noticesOf returns the notices of a new subscription that has read everything up to the seq "after".
@@ -29,7 +29,7 @@ func (st *Stream) noticesOf(ctx context.Context, q Request, filters *topic.Filte
 		}
 	}
 	d := st.state.TrimPoints().Deletions()
-	n := notices{audience: retention.Audience{Filters: filters}, seen: q.Deletions, start: after}
+	n := notices{audience: retention.Audience{Filters: filters}, seen: q.Deletions}
 	if q.FromOldest || q.Last > 0 { // it asks only for what the cluster keeps
 		n.seen = d.Count()
 		return n, nil
@@ -64,8 +64,6 @@ func (n *notices) follow(d *retention.Deletions, done uint64) {
 	for _, notice := range d.Since(n.seen) {
 		if notice.Last > done {
 			n.add(notice, notice.First)
-		} else if !n.spared && notice.Last > n.start {
-			n.spared = n.audience.Concerned(notice) != ""
 		}
 	}
 	n.seen, n.waiting = d.Count(), retention.Widen(n.waiting)
@@ -84,7 +82,6 @@ func (s *Subscription) noteDeletions(done, to uint64) {
 		if n.First <= to && n.Last > done {
 			s.forgotten = append(s.forgotten, Forgotten{Filter: n.Filter, First: n.First, Last: n.Last})
 		}
-		s.notices.spared = s.notices.spared || n.Last <= done
 		return n.First <= to || n.Last <= done
 	})
 }
@@ -93,6 +90,11 @@ func (s *Subscription) noteDeletions(done, to uint64) {
 // Pass on the result of Forgotten first.
 func (s *Subscription) Deletions() uint64 { return s.notices.seen }
 
-// Spared reports whether a deletion was no gap for this subscription, but would be one for a subscription that began at
-// the same position now.
-func (s *Subscription) Spared() bool { return s.notices.spared }
+// Overtaken reports whether a deletion could be a gap for a subscription that began at the same position now.
+func (s *Subscription) Overtaken() bool {
+	n := &s.notices
+	if d := s.stream.state.TrimPoints().Deletions(); d.Count() != n.overtakenFor {
+		n.overtaken, n.overtakenFor = n.audience.Last(d, s.After) > s.After, d.Count()
+	}
+	return n.overtaken
+}
