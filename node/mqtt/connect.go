@@ -167,15 +167,16 @@ func (c *conn) checkWill(ctx context.Context, p *packet.Will) (*will, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := service.CheckIntent.Do(ctx, c.caller, &service.Intent{Publish: name}); err != nil {
-		return nil, err
-	}
 	w := &will{
 		Topic: name, Headers: headers(p.QoS, p.Retain, &p.Properties), Payload: p.Payload, Retain: p.Retain,
 		Delay: p.Properties.WillDelay,
 	}
 	if p.Properties.MessageExpiry.Set {
 		w.Expiry = new(p.Properties.MessageExpiry.Value)
+	}
+	intent := &service.Intent{Publish: new(w.post(c.broker.backend.Now()))}
+	if _, err := service.CheckIntent.Do(ctx, c.caller, intent); err != nil {
+		return nil, err
 	}
 	bytes := len(encode(w))
 	if bytes > maxWillBytes*4/3 { // JSON has bytes in base64

@@ -498,3 +498,13 @@ func TestRetainedMessageFollowsOlderMessages(t *testing.T) {
 		}
 	})
 }
+
+func TestWillThatCouldNotBeStoredIsRefusedAtOnce(t *testing.T) {
+	run(t, func(r *rig) {
+		long := strings.Repeat("x", 1020)
+		r.connect(packet.Connect{Will: &packet.Will{Topic: long}})
+		for _, will := range []*packet.Will{{Topic: long, Retain: true}, {Topic: "_audit"}, {Topic: "_retained/a"}} {
+			equal(r.t, r.try(packet.Connect{Will: will}).connack.Reason, packet.ImplementationError)
+		}
+	})
+}

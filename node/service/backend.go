@@ -52,15 +52,15 @@ func (s *Session) getIdentity(context.Context, *struct{}) (*Identity, error) {
 	}, s.ready()
 }
 
-// Intent is what a caller wants to do later. A field that is "" isn't checked.
+// Intent is what a caller wants to do later. A field with its zero value isn't checked.
 type Intent struct {
-	Publish   string // a valid topic
+	Publish   *Post
 	Subscribe string // a valid filter
 }
 
 func (s *Session) checkIntent(_ context.Context, q *Intent) (_ *struct{}, err error) {
-	if q.Publish != "" {
-		err = cmp.Or(checkNotReserved(q.Publish), s.token.CheckPublish(q.Publish))
+	if m := q.Publish; m != nil {
+		err = cmp.Or(m.check(Backend{s.core}.PayloadLimit()), s.token.CheckPublish(m.Topic))
 	}
 	if q.Subscribe != "" {
 		err = cmp.Or(err, s.token.CheckSubscribe(q.Subscribe))
@@ -91,6 +91,21 @@ type Post struct {
 	Retain bool
 }
 
+// check returns an error if the message can't be stored, whoever publishes it. The limit is in bytes.
+func (m *Post) check(payloadLimit int) error {
+	if err := checkNotReserved(m.Topic); err != nil {
+		return err
+	}
+	err := m.Draft.Validate(payloadLimit)
+	if m.Retain {
+		err = cmp.Or(err, topic.Validate(topic.RetainedPrefix+m.Topic))
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+	return nil
+}
+
 func (s *Session) store(ctx context.Context, u *Unit) (*struct{}, error) {
 	entries, err := u.entries()
 	if err != nil {
@@ -118,7 +133,7 @@ func (s *Session) store(ctx context.Context, u *Unit) (*struct{}, error) {
 			"the topic is new, and the cluster or the subtree has reached its topic limit", nil)
 	case int(o.Index) == len(entries)-len(u.Writes):
 		return nil, newError(Exhausted, api.ReasonQuota, "the sessions and groups of your team have used up their share "+
-			"of the cluster's memory: let unused sessions expire", nil)
+			"of the cluster's memory: end unused sessions with a clean start, or revoke their token", nil)
 	}
 	return nil, newError(Exhausted, api.ReasonQuota, "the quota for stored bytes is used up", nil)
 }
@@ -126,17 +141,12 @@ func (s *Session) store(ctx context.Context, u *Unit) (*struct{}, error) {
 func (u *Unit) entries() ([]message.Entry, error) {
 	entries := make([]message.Entry, 0, len(u.Messages)+len(u.Writes))
 	for _, m := range u.Messages {
-		if err := checkNotReserved(m.Topic); err != nil {
+		if err := m.check(message.MaxPayloadBytes); err != nil {
 			return nil, err
 		}
-		err := m.Draft.Validate(message.MaxPayloadBytes)
 		entries = append(entries, message.Entry{Topic: m.Topic, Draft: m.Draft})
 		if m.Retain {
-			err = cmp.Or(err, topic.Validate(topic.RetainedPrefix+m.Topic))
 			entries = append(entries, message.Entry{Topic: topic.RetainedPrefix + m.Topic, Draft: m.Draft})
-		}
-		if err != nil {
-			return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 		}
 	}
 	for _, w := range u.Writes {
