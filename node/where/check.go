@@ -6,6 +6,9 @@ import (
 	"regexp"
 	"regexp/syntax"
 	"slices"
+	"strings"
+	"time"
+	_ "time/tzdata" // the container image has no time zones, and a condition with one would match nothing
 
 	"cel.dev/cel-go/common"
 	"cel.dev/cel-go/common/ast"
@@ -136,6 +139,11 @@ func expandedSize(r *syntax.Regexp) int {
 
 var arithmetic = []string{operators.Add, operators.Subtract, operators.Multiply, operators.Divide, operators.Modulo}
 
+var comparisons = []string{
+	operators.Equals, operators.NotEquals, operators.Less, operators.LessEquals, operators.Greater,
+	operators.GreaterEquals,
+}
+
 // checkTypes refuses conditions that CEL accepts, but that would fail for every message and so match nothing.
 func checkTypes(tree *ast.AST) error {
 	kind := func(e ast.Expr) types.Kind { return tree.GetType(e.ID()).Kind() }
@@ -144,17 +152,44 @@ func checkTypes(tree *ast.AST) error {
 			`To search for a text, use payload.contains("text")`, tree.GetType(tree.Expr().ID()))
 	}
 	return walk(tree, func(e ast.Expr) error {
-		if e.Kind() != ast.CallKind || !slices.Contains(arithmetic, e.AsCall().FunctionName()) {
+		if e.Kind() != ast.CallKind {
 			return nil
 		}
-		operands := []types.Kind{kind(e.AsCall().Args()[0]), kind(e.AsCall().Args()[1])}
+		call := e.AsCall()
+		var operands []types.Kind
+		for _, arg := range call.Args() {
+			operands = append(operands, kind(arg))
+		}
+		has := func(k types.Kind) bool { return slices.Contains(operands, k) }
+		name := call.FunctionName()
+		computes, compares := slices.Contains(arithmetic, name), slices.Contains(comparisons, name)
 		switch {
-		case slices.Contains(operands, types.ListKind):
+		case computes && has(types.ListKind):
 			return errors.New("a condition can't join lists: test each of them")
-		case slices.Contains(operands, types.DynKind) && slices.Contains(operands, types.IntKind):
+		case computes && has(types.DynKind) && has(types.IntKind):
 			return errors.New("a JSON number is a double, and arithmetic can't mix it with an int: " +
 				"write 2.0 instead of 2, or int(json.n)")
+		case (computes || compares) && has(types.DynKind) && (has(types.TimestampKind) || has(types.DurationKind)),
+			isTimeGetter(name) && kind(call.Target()) == types.DynKind:
+			return errors.New("JSON has no times or durations: convert the value with timestamp(json.t) or duration(json.d)")
+		case isTimeGetter(name) && len(operands) == 1:
+			return checkZone(call.Args()[0])
 		}
 		return nil
 	})
+}
+
+// isTimeGetter reports whether a function returns a part of a time, as getHours does. It may take a time zone.
+func isTimeGetter(function string) bool { return strings.HasPrefix(function, "get") }
+
+// checkZone refuses a constant that is neither the name of a time zone nor an offset.
+func checkZone(e ast.Expr) error {
+	name, ok := e.AsLiteral().(types.String)
+	if !ok || strings.Contains(string(name), ":") {
+		return nil
+	}
+	if _, err := time.LoadLocation(string(name)); err != nil {
+		return fmt.Errorf(`unknown time zone %.40q: use a name such as "Europe/Berlin", or an offset such as "+01:00"`, name)
+	}
+	return nil
 }

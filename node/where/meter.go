@@ -16,6 +16,7 @@ const (
 	stepCost     = 32       // a node of the syntax tree, or an element of a list or a map
 	allocateCost = 4        // a byte of new memory, so a message can take at most MaxCost / 4 and one more value
 	zoneCost     = 16 << 10 // loading a time zone
+	compareBytes = 64       // how many bytes a comparison of two strings passes for the cost of 1
 )
 
 // meter adds up the cost of one evaluation, and aborts it at MaxCost.
@@ -34,14 +35,14 @@ func (m *meter) spend(cost int64) {
 }
 
 // CallCost implements cost.ActualCostEstimator. CEL calls it after each function and operator. No function takes more
-// than linear time in its arguments, except for "matches".
+// than linear time in its arguments, except for "matches" and "contains".
 func (m *meter) CallCost(function, _ string, args []ref.Val, result ref.Val) *uint64 {
 	switch {
 	case function == operators.NotStrictlyFalse: // once in each iteration of "all" and "exists"
 		m.spend(m.pass)
 	case function == operators.Add && result.Type() == types.ListType: // hidden from checkTypes by dyn()
 		m.spend(MaxCost)
-	case strings.HasPrefix(function, "get") && len(args) == 2:
+	case isTimeGetter(function) && len(args) == 2:
 		m.spend(zoneCost)
 	}
 	for _, arg := range args {
@@ -87,4 +88,22 @@ func (m *meter) matcher(patterns map[string]pattern) *interpreter.RegexOptimizat
 		}), nil
 	}
 	return &interpreter.RegexOptimization{Function: overloads.Matches, RegexIndex: 1, Factory: replace}
+}
+
+// meterContains replaces the function "contains" with one that pays for its worst case in advance. To find a long
+// string, Go uses a rolling hash with a fixed prime. A payload can make that hash collide at every offset.
+func (m *meter) meterContains(step interpreter.InterpretableV2) (interpreter.InterpretableV2, error) {
+	call, ok := step.(interpreter.InterpretableCall)
+	if !ok || call.Function() != overloads.Contains {
+		return step, nil
+	}
+	return interpreter.NewCall(call.ID(), call.Function(), call.OverloadID(), call.Args(), func(args ...ref.Val) ref.Val {
+		text, isText := args[0].(types.String)
+		part, isPart := args[1].(types.String)
+		if !isText || !isPart {
+			return types.NoSuchOverloadErr()
+		}
+		m.spend(int64(max(len(text)-len(part), 0)) * int64(len(part)/compareBytes))
+		return types.Bool(strings.Contains(string(text), string(part)))
+	}), nil
 }

@@ -88,7 +88,8 @@ func Compile(text string) (*Condition, error) {
 	}
 	c := &Condition{meter: meter{pass: int64(shape.nodes) * stepCost}, bytes: shape.bytes()}
 	c.input.meter = &c.meter
-	c.program, err = env.Program(checked, cel.CostTracking(&c.meter), cel.OptimizeRegex(c.meter.matcher(shape.patterns)))
+	c.program, err = env.Program(checked, cel.CostTracking(&c.meter),
+		cel.OptimizeRegex(c.meter.matcher(shape.patterns)), cel.CustomDecoratorV2(c.meter.meterContains))
 	if err != nil {
 		return nil, err
 	}

@@ -53,6 +53,9 @@ func TestMatch(t *testing.T) {
 		{`json.note == 'a "}é' && json.x == 2 && json["a-b"].size() == 0`, true, false},
 		{`json.items.exists(i, i.n == 2) && json.items[1].sku == "B" && "red" in json.tags`, true, false},
 		{`json.items.all(i, i.n == 2)`, false, false},
+		{`time.getHours("Asia/Tokyo") == 18 && time.getHours("-02:00") == 7`, true, true},
+		{`json.items.exists(i, json.note.contains(i.sku) || "AB".contains(i.sku)) && !topic.contains(payload)`, true, false},
+		{`json.total.contains("1") || payload.contains(json.total)`, false, false},
 		{`json.paid`, true, false},
 		{`json.total`, false, false},
 		{`json.gift == null && has(json.gift) && !has(json.other) && type(json.tags) == list`, true, false},
@@ -86,6 +89,10 @@ func TestCompileErrors(t *testing.T) {
 		`payload.matches("(")`:                      "missing closing )",
 		`payload.matches("(abc){1000}")`:            "too large",
 		`payload.matches("\\pL{100}")`:              "too large",
+		`json.sent < time`:                          "timestamp(json.t)",
+		`json.sent.getHours() == 9`:                 "timestamp(json.t)",
+		`duration("1s") != json.took`:               "duration(json.d)",
+		`time.getHours("Europe/Berlim") == 9`:       "time zone",
 		`time > timestamp("noon")`:                  "timestamp",
 		strings.Repeat(" ", MaxBytes) + "1":         "at most 4096",
 		strings.Repeat("(", 100) + "true":           "recursion",
@@ -119,6 +126,7 @@ var attacks = func() map[string][2]string {
 		"patterns":   {`json.l.all(a, !payload.matches("(a|aa){10}b"))`, both},
 		"key":        {`json.l.all(a, headers[payload] == "" || true)`, both},
 		"quoting":    {`json.l.all(a, double(payload) == 0.0 || true)`, both},
+		"substring":  {`payload.contains(json)`, text + strings.Repeat(" ", 500_000)},
 		"escapes":    {`json.l.all(a, json.s != "")`, strings.Replace(both, "aa", `\n`, 1)},
 	}
 }()
