@@ -135,6 +135,9 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 		return w.Close()
 	})
 	bar.Close()
+	if err != nil && e.file == "" && e.format.Value != formatParquet { // a reader of a pipe doesn't see the exit code
+		fmt.Fprintln(cmd.OutOrStdout(), `{"event":"error","message":"the export is incomplete"}`)
+	}
 	if err != nil {
 		return adviseGaps(err)
 	}

@@ -14,6 +14,7 @@ import (
 	"chorale/client"
 	"chorale/node/choraletest"
 
+	"github.com/parquet-go/parquet-go"
 	"pgregory.net/rapid"
 )
 
@@ -156,6 +157,8 @@ func TestParseJSONErrors(t *testing.T) {
 		`{"topic": "a", "payload": "x`:                             "unexpected EOF",
 		"{\"topic\": \"a\", \"payload\": \"\xff\"}":                "UTF-8",
 		`{"event": "error", "code": "EXPIRED"}`:                    "may be missing",
+		`{"event": "signup", "user": 7}`:                           `unknown event "signup"`,
+		`{"event": "paid", "topic": "a", "payload": ""}`:           `unknown event "paid"`,
 		`{"event": "progress", "tip_seq": 1}`:                      errNoMessage.Error(),
 	} {
 		if _, err := parseJSON([]byte(line)); !strings.Contains(fmt.Sprint(err), want) {
@@ -180,6 +183,44 @@ func TestParquetOfOthers(t *testing.T) {
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got\n%s", strings.Join(got, "\n"))
+	}
+}
+
+// parquetWith returns a file with one message, whose column of headers has any type.
+func parquetWith[H any](headers H) []byte {
+	type row struct {
+		Topic   string `parquet:"topic"`
+		Payload string `parquet:"payload"`
+		Headers H      `parquet:"headers"`
+	}
+	var file bytes.Buffer
+	_ = parquet.Write(&file, []row{{"a", "text", headers}})
+	return file.Bytes()
+}
+
+// TestParquetKeepsHeaders checks that headers in another form are read or refused, but never left out.
+func TestParquetKeepsHeaders(t *testing.T) {
+	type header struct {
+		Key   string `parquet:"key"`
+		Value string `parquet:"value"`
+	}
+	type item struct {
+		Item header `parquet:"item"`
+	}
+	type oldList struct {
+		List []item `parquet:"list"`
+	}
+	for form, file := range map[string][]byte{
+		"map":      parquetWith(map[string]string{"k": "v"}),
+		"text":     parquetWith(`{"k": "v"}`),
+		"repeated": parquetWith([]header{{"k", "v"}}),
+		"old list": parquetWith(oldList{[]item{{header{"k", "v"}}}}),
+	} {
+		for e, err := range entriesIn(formatParquet, file) {
+			if got := content(e.Message); got != `"a" [{"k" "v"}] "text"` && !strings.Contains(fmt.Sprint(err), "headers") {
+				t.Errorf("%s: got %s and %v", form, got, err)
+			}
+		}
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -44,6 +45,10 @@ type jsonLine struct {
 // errNoMessage marks a line that has another event, such as "live" or "progress".
 var errNoMessage = errors.New("the line has no message")
 
+// otherEvents are the events of a subscription that have no message. Data of other programs can have a field "event"
+// too, and must not be left out silently.
+var otherEvents = []string{"opened", "epoch", "trimmed", "expired", "progress", "live", "end"}
+
 // parseJSON returns the message of a line. It refuses unknown fields, because a misspelled one would lose data.
 func parseJSON(text []byte) (m client.Message, err error) {
 	if !utf8.Valid(text) { // encoding/json would replace such bytes
@@ -61,8 +66,10 @@ func parseJSON(text []byte) (m client.Message, err error) {
 	switch {
 	case line.Event == "error":
 		return m, errors.New("the subscription that wrote this has failed here, so messages may be missing")
-	case line.Event != "" && line.Event != "message":
+	case slices.Contains(otherEvents, line.Event):
 		return m, errNoMessage
+	case line.Event != "" && line.Event != "message":
+		return m, fmt.Errorf(`unknown event %.40q: want an object such as {"topic": "a/b", "payload": "text"}`, line.Event)
 	case err != nil:
 		return m, fmt.Errorf("invalid JSON message: %w", err)
 	}

@@ -119,12 +119,17 @@ func openParquet(r io.ReaderAt, size int64) (*parquet.GenericReader[parquetConte
 	if err != nil {
 		return nil, err
 	}
-	has := func(name string) bool {
-		column, ok := file.Schema().Lookup(name)
+	has := func(path ...string) bool {
+		column, ok := file.Schema().Lookup(path...)
 		return ok && column.Node.Type().Kind() == parquet.ByteArray
 	}
 	if !has("topic") || !has("payload") && !has("payload_binary") {
 		return nil, errors.New("it needs the text columns topic and payload: see chorale export --help")
+	}
+	hasKeys := has("headers", "list", "element", "key") || has("headers", "list", "element", "key_binary")
+	if file.Root().Column("headers") != nil && !hasKeys { // the library would read them as empty
+		return nil, errors.New("its headers must be a standard list of structs with key and value: " +
+			"convert the column, or leave it out")
 	}
 	return parquet.NewGenericReader[parquetContent](file), nil
 }
