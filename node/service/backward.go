@@ -56,7 +56,7 @@ func (s *Session) readBackward(ctx context.Context, q *api.ReadRequest, send fun
 			seqs = min(seqs, maxSearchPageSeqs)
 		}
 		err := b.readPage(ctx, b.pos-seqs, limit)
-		if errors.Is(err, errPageFull) {
+		if errors.Is(err, errPageFull) || isTooCostly(err) && seqs > 1 { // newer matches must come before that error
 			b.drop()
 			seqs = max(seqs/pageGrowth, 1)
 			continue
@@ -110,6 +110,7 @@ type backward struct {
 	batches []batch
 	gaps    []*api.Expired
 	held    int64 // its size, which the call counts
+	names   int64 // bytes of the table of its topics, which the call counts too
 }
 
 // batch is verified records, with the names of their topics.
@@ -181,7 +182,11 @@ func (b *backward) readPage(ctx context.Context, after uint64, limit int64) erro
 			return b.send(&api.ReadResponse{})
 		},
 	}
-	return r.run(ctx, b.session, b.subscribe, q, readBatchBytes)
+	if err := r.run(ctx, b.session, b.subscribe, q, readBatchBytes); err != nil || len(b.batches) == 0 {
+		return err
+	}
+	b.names = r.held // the reader has released it, but the batches keep it
+	return b.call.Hold(b.names)
 }
 
 // wants reports whether the caller must learn of a gap. Without a start, the read asks only for what the cluster keeps.
@@ -192,8 +197,8 @@ func (b *backward) wants(g *api.Expired) bool {
 
 // drop frees the page.
 func (b *backward) drop() {
-	b.call.Release(b.held)
-	b.batches, b.gaps, b.held = nil, nil, 0
+	b.call.Release(b.held + b.names)
+	b.batches, b.gaps, b.held, b.names = nil, nil, 0, 0
 }
 
 // sendPage sends the page, which has the seqs (after, b.pos]. Each gap comes before the messages that are older than

@@ -2,6 +2,7 @@ package service
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -178,6 +179,11 @@ func (d *delivery) test() (frame *api.Frame, count int, err error) {
 func tooCostly(seq uint64, err error) error {
 	text := fmt.Sprintf("seq %d: %v: use fewer loops and shorter patterns, or test size(payload) first", seq, err)
 	return newError(Invalid, api.ReasonTooCostly, text, map[string]string{"seq": fmt.Sprint(seq)})
+}
+
+func isTooCostly(err error) bool {
+	e, ok := errors.AsType[*Error](err)
+	return ok && e.Reason == api.ReasonTooCostly
 }
 
 // addSkippedNames adds the names of the topics whose messages a search has skipped.

@@ -1,9 +1,11 @@
 package service
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"slices"
 	"strings"
 	"testing"
@@ -12,9 +14,11 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
+	"chorale/node/budget"
 	"chorale/node/replica"
 	"chorale/node/service/quota"
 
+	"github.com/hashicorp/go-hclog"
 	"pgregory.net/rapid"
 )
 
@@ -193,6 +197,13 @@ func TestSearchCost(t *testing.T) {
 		t.Errorf("the search has ended at seq %d with %v", end, err)
 	}
 
+	// A backward read delivers all that is newer than the costly message, so it can continue below that seq.
+	r.Publish("x", "a/3", "a/3")
+	newer, _, _, err := r.readAll(&api.ReadRequest{Filters: []string{"a/**"}, Where: "!" + costly, Backward: true})
+	if e, _ = errors.AsType[*Error](err); e == nil || e.Details["seq"] != "2" || len(newer) != 2 {
+		t.Errorf("the backward search has delivered %v, and ended with %v", seqsOf(newer), err)
+	}
+
 	const rate = 200_000
 	for name, where := range map[string]string{"cheap": `size(topic) == 0`, "costly": costly} {
 		caller := r.token(r.root, name, adminOf("a/**"))
@@ -206,6 +217,35 @@ func TestSearchCost(t *testing.T) {
 		if long := debt != nil && debt.RetryAfter.Minutes() > 1; long != (name == "costly") {
 			t.Errorf("after the %s search: got %v", name, err)
 		}
+	}
+}
+
+// TestBackwardCountsTopics checks the budget while a page is sent. The table of its topics can be far larger than its
+// messages, and a client that doesn't read keeps it in memory.
+func TestBackwardCountsTopics(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	var topics []string
+	for i := range 20_000 {
+		topics = append(topics, fmt.Sprint("a/", i))
+	}
+	r.Publish("", topics...)
+	b := budget.New(budget.Limits{Bytes: 1 << 30, Connections: 10, Processors: 1}, hclog.NewNullLogger())
+	raw, _ := net.Pipe()
+	conn := b.Add(raw)
+	defer conn.Close()
+	var held int64
+	budget.Serve(t.Context(), conn, func(ctx context.Context, _ net.Conn) {
+		q := &api.ReadRequest{Filters: []string{"a/**"}, Where: "seq == 1", Backward: true}
+		must(0, Read.Do(ctx, r.root, q, func(response *api.ReadResponse) error {
+			if len(response.Messages) > 0 {
+				held = b.Status().HeldBytes
+			}
+			return nil
+		}))
+	})
+	if held < 400<<10 { // the last page has over 14,000 topics
+		t.Errorf("the budget has counted %d bytes", held)
 	}
 }
 
