@@ -39,13 +39,14 @@ func newDeleteCmd() *cobra.Command {
 	var d deleteCmd
 	cmd := &cobra.Command{
 		Use:   "delete FILTER",
-		Short: "Delete topics with all their messages",
+		Short: "Delete topics with all their messages, or erase them from the disks",
 		Long:  deleteLong,
 		Args:  cobra.ExactArgs(1),
 		Example: "  chorale delete 'customers/42/**'\n  chorale delete 'customers/*/address' --dry-run\n" +
 			"  chorale delete jobs/run/7 --yes\n  chorale delete 'customers/42/**' --erase",
 		ValidArgsFunction: cli.FirstArg(cli.CompleteTopics(&d.Connection)),
 	}
+	cmd.SuggestFor = []string{"erase", "purge", "remove", "rm"}
 	cmd.Flags().BoolVar(&d.dryRun, "dry-run", false, "show what would be deleted, and change nothing")
 	cmd.Flags().BoolVar(&d.erase, "erase", false, "also remove the bytes and the names from all disks")
 	cli.AddYes(cmd)
@@ -59,9 +60,11 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 		return cli.Usagef("%w", err)
 	}
 	due, err := c.Admin().PreviewDeletion(cmd.Context(), filter)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
+	}
+	hintUnmatched(cmd.Context(), c, cmd.ErrOrStderr(), filter, due.Topics > 0)
+	switch {
 	case d.dryRun && d.json:
 		return cli.JSON(out, previewJSON(filter, due))
 	case d.dryRun:

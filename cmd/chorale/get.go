@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"cmp"
+	"errors"
 	"fmt"
 
 	"chorale/client"
@@ -72,6 +73,9 @@ func (g *getCmd) run(cmd *cobra.Command, c *client.Client, filters []string) err
 	oneTopic := len(filters) == 1 && topic.Validate(filters[0]) == nil && g.where == ""
 	if oneTopic && g.at.IsZero() {
 		d, err := getMessage(cmd, c, filters[0], g.Stale)
+		if errors.Is(err, client.ErrNoMessage) && !g.Stale { // a listing needs the leader
+			hintUnmatched(cmd.Context(), c, cmd.ErrOrStderr(), filters[0], false)
+		}
 		if err != nil {
 			return err
 		}
@@ -84,6 +88,9 @@ func (g *getCmd) run(cmd *cobra.Command, c *client.Client, filters []string) err
 		return err
 	case printed == 0 && lost.count == 0 && oneTopic:
 		return fmt.Errorf("topic %q had no message at %s", filters[0], &g.at)
+	case printed == 0 && lost.count == 0 && !g.at.IsZero() && g.where == "":
+		fmt.Fprintf(cmd.ErrOrStderr(), "chorale: no matching topic had a message at %s\n", &g.at)
+		hintFilters(cmd.Context(), c, cmd.ErrOrStderr(), filters)
 	case printed == 0 && lost.count == 0:
 		hintFilters(cmd.Context(), c, cmd.ErrOrStderr(), filters)
 	}

@@ -99,6 +99,7 @@ func newGroupsCmd() *cobra.Command {
 		Example: "  chorale groups create shop/billing 'shop/orders/**'\n  chorale groups consume shop/billing\n" +
 			"  chorale groups list\n  chorale groups seek shop/billing --from -2h",
 	}
+	cmd.SuggestFor = []string{"consumers", "lag"}
 	var g groupsCmd
 	name := cli.FirstArg(completeGroups(&g.Connection))
 	list := &cobra.Command{

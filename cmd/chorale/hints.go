@@ -46,6 +46,17 @@ func hintFilters(ctx context.Context, c *client.Client, w io.Writer, filters []s
 	}
 }
 
+// hintUnmatched names the filter that the user may have meant, for a command that acts on exactly the given one.
+// People expect a name to include the topics below it, as a directory does. matched says whether the filter has topics.
+func hintUnmatched(ctx context.Context, c *client.Client, w io.Writer, filter string, matched bool) {
+	if m := meant(filter); m != "" && !matched && surelyExists(ctx, c, m) {
+		fmt.Fprintf(w, "chorale: did you mean '%s'? Levels are separated by /, * is any one level, ** everything below\n", m)
+	}
+	if !strings.HasSuffix(filter, "**") && surelyExists(ctx, c, filter+"/*/**") {
+		fmt.Fprintf(w, "chorale: '%s' doesn't match the topics below it; to include them, write '%[1]s/**'\n", filter)
+	}
+}
+
 // hintTopic warns if a new topic looks like an MQTT or NATS name.
 func hintTopic(ctx context.Context, c *client.Client, w io.Writer, name string) {
 	if m := meant(name); m != "" && !strings.Contains(m, "*") && !exists(ctx, c, name) {
@@ -57,6 +68,14 @@ func hintTopic(ctx context.Context, c *client.Client, w io.Writer, name string) 
 func exists(ctx context.Context, c *client.Client, filter string) bool {
 	for range c.Topics(ctx, filter) {
 		return true
+	}
+	return false
+}
+
+// surelyExists is like exists, but returns false if the cluster doesn't answer or refuses the filter.
+func surelyExists(ctx context.Context, c *client.Client, filter string) bool {
+	for _, err := range c.Topics(ctx, filter) {
+		return err == nil
 	}
 	return false
 }

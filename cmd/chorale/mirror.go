@@ -77,6 +77,7 @@ func newMirrorCmd() *cobra.Command {
 		Long: mirrorLong, Example: mirrorExample, Args: checkMirrorArgs, RunE: m.run,
 		ValidArgsFunction: cobra.NoFileCompletions,
 	}
+	cmd.SuggestFor = []string{"copy", "cp", "replicate"}
 	m.source.AddFlags(cmd, "source", "copy from this cluster")
 	m.target.AddFlags(cmd, "target", "copy into this cluster")
 	f := cmd.Flags()

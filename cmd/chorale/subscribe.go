@@ -124,12 +124,13 @@ func newSubscribeCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "subscribe FILTER...",
 		Aliases: []string{"sub"},
-		Short:   "Print messages from any point in the past, then follow new ones",
+		Short:   "Print or search messages from any point in the past, then follow new ones",
 		Long:    subscribeLong,
 		Example: subscribeExample,
 		Args:    cli.Filters(1),
 		RunE:    s.Connected(s.run),
 	}
+	cmd.SuggestFor = []string{"find", "grep", "search"}
 	s.AddFlags(cmd)
 	f := cmd.Flags()
 	f.Var(&s.from, "from", "start at first, latest, tip, SEQ, TIME or -AGE")

@@ -53,7 +53,7 @@ func newTopicsCmd() *cobra.Command {
 }
 
 // onlyLists is the advice for someone who has tried a subcommand of chorale topics.
-const onlyLists = "This command only lists topics. To delete messages, see chorale retention. To list a subtree, " +
+const onlyLists = "This command only lists topics. To delete them, use chorale delete. To list a subtree, " +
 	"write '%s/**'"
 
 func checkTopicsArgs(cmd *cobra.Command, args []string) error {
