@@ -224,8 +224,11 @@ func (p *publishCmd) messages(
 		if len(args) > 0 {
 			return
 		}
-		n := 0
-		for line, err := range cli.LongLines(ctx, in, maxJSONLineBytes) {
+		n, lines := 0, cli.Lines(ctx, in)
+		if p.topic == "" { // a line can be JSON, which is longer than its payload
+			lines = cli.LongLines(ctx, in, maxJSONLineBytes)
+		}
+		for line, err := range lines {
 			n++
 			var m client.Message
 			if err == nil {
