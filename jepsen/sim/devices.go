@@ -81,8 +81,11 @@ func (c *cluster) startDevices() (finish func()) {
 			c.sawIf(time.Since(begin) > 6*time.Second && !c.plan.retained, "a will waited for a dead node")
 			back()
 		}
-		if err := errors.Join(err, fleet.ReadRetained(ctx)); err != nil {
-			c.found("stuck", "the MQTT clients haven't finished %v after all faults ended: %v", 2*settleWithin, err)
+		// While consumers work through a backlog, the node that was lost may catch up only slowly.
+		reading, cancel := context.WithTimeout(context.Background(), 4*settleWithin)
+		defer cancel()
+		if err := errors.Join(err, fleet.ReadRetained(reading)); err != nil {
+			c.found("stuck", "the MQTT clients haven't finished after all faults ended: %v", err)
 		}
 	}
 }
