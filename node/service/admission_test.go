@@ -239,6 +239,30 @@ func TestSearchesUseReadQuota(t *testing.T) {
 	}
 }
 
+// TestCostlyDeletionsTakeTurns holds the turn, as a team does that has just made the state machine check many topics.
+func TestCostlyDeletionsTakeTurns(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	team := r.token(r.root, "team", adminOf("a/**"))
+	var b api.SendRequest
+	for i := range 5000 {
+		b.Messages = append(b.Messages, &api.Message{Topic: fmt.Sprintf("a/%d/x", i)})
+	}
+	must(Send.Do(t.Context(), team, &b))
+	r.service.deleting.slots.TryAcquire(1)
+	must(Delete.Do(t.Context(), team, &api.DeleteRequest{Filter: "a/1/x"}))
+	must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "a/*/none"}))
+	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+	defer cancel()
+	if _, err := Delete.Do(ctx, team, &api.DeleteRequest{Filter: "a/**"}); err == nil {
+		t.Error("a costly deletion ran during another one")
+	}
+	r.service.deleting.slots.Release(1)
+	if done := must(Delete.Do(t.Context(), team, &api.DeleteRequest{Filter: "a/**"})); done.Topics != 4999 {
+		t.Errorf("%d topics were deleted, want 4999", done.Topics)
+	}
+}
+
 func TestPreviewsTakeTurns(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)

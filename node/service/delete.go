@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"time"
 
 	"chorale/api"
 	"chorale/internal/retention"
@@ -13,6 +14,10 @@ import (
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )
+
+// After a team's costly deletion, the next one waits deletionRest times as long as it took. So teams can't make
+// publishers wait for more than a tenth of the time.
+const deletionRest = 9
 
 // deletion returns the command that deletes a filter for the caller, if the caller may do that.
 func (s *Session) deletion(filter string) (raftfsm.Delete, error) {
@@ -63,6 +68,13 @@ func (s *Session) delete(ctx context.Context, q *api.DeleteRequest) (*api.Delete
 	}
 	if c.Erase = q.Erase; c.Erase || v.Topics > retention.NamedTopics {
 		s.skipIdleSlots(ctx, c, v.Last)
+	}
+	if v.Costly && !s.token.Operator() {
+		free, err := s.deleting.queue(ctx, s.policy().Team(s.token).ID, false)
+		if err != nil {
+			return nil, err
+		}
+		defer func(start time.Time) { time.AfterFunc(deletionRest*time.Since(start), free) }(time.Now())
 	}
 	removed, err := s.replica.AsLeader().Delete(ctx, c)
 	if err != nil {

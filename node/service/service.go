@@ -86,6 +86,8 @@ type core struct {
 	reading *semaphore.Weighted
 	// previewing allows only one preview of KeepLast at a time, because each can take hundreds of MiB on the leader.
 	previewing *limiter
+	// deleting makes the costly deletions of teams take turns.
+	deleting *limiter
 	// stopping is true while the node drains or checks whether it can drain.
 	stopping atomic.Bool
 	draining sync.Mutex // serializes calls of Drain
@@ -102,6 +104,7 @@ func New(o Options) *Service {
 		console:    consoleState{browsing: newTurns()},
 		reading:    semaphore.NewWeighted(1),
 		previewing: newTurns(),
+		deleting:   newTurns(),
 		searches:   newLimiter(0, nil, nil),
 	}}
 	s.life, s.end = context.WithCancel(context.Background())

@@ -12,6 +12,9 @@ import (
 // examples is the length of Victims.Examples.
 const examples = 5
 
+// cheapLookups is the number of names up to which a search takes well under a millisecond.
+const cheapLookups = 4096
+
 // Victims describes the topics that a raftfsm.Delete would delete, without their copies.
 type Victims struct {
 	End             uint64 // the last seq of the stream
@@ -19,6 +22,8 @@ type Victims struct {
 	Topics          uint64
 	Messages, Bytes segments.Amount
 	Examples        []string // the first names, in tree order
+	// Costly means that the state machine must check many topics, while publishers wait.
+	Costly bool
 }
 
 // PreviewDeletion returns what a command would delete now. It ignores the command's AsOf. Its errors wrap
@@ -31,6 +36,10 @@ func (e *Expirer) PreviewDeletion(ctx context.Context, c raftfsm.Delete) (v Vict
 	stats, end := e.State.AllTopicStats()
 	names, points := e.Topics.View(), e.State.AllTrimPoints()
 	v.End, c.AsOf = end, end
+	for _, target := range targets {
+		_, cheap := names.Find(target, cheapLookups)
+		v.Costly = v.Costly || !cheap
+	}
 	for t := range c.Victims(targets[0], names, &stats, points) {
 		s := stats.At(t.ID)
 		v.Topics++
