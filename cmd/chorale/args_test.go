@@ -35,7 +35,7 @@ func checkUsage(args ...string) error {
 // TestStrayArguments checks that no command ignores an argument, or takes an unknown subcommand for one.
 func TestStrayArguments(t *testing.T) {
 	// These commands take any number of topics or filters, and print what they did with each.
-	anyWords := []string{"publish", "subscribe", "explain", "bench subscribe", "bench recover"}
+	anyWords := []string{"publish", "subscribe", "get", "export", "mirror", "explain", "bench subscribe", "bench recover"}
 	eachCommand(newRootCmd(), func(cmd *cobra.Command, words, usage []string) {
 		if slices.Contains(anyWords, strings.Join(words, " ")) {
 			return
@@ -44,7 +44,7 @@ func TestStrayArguments(t *testing.T) {
 		if strings.Contains(cmd.Use, "...") {
 			stray = [][]string{{"delete", "a/b"}, {"a/b", "rm"}}
 		}
-		if cmd.HasSubCommands() || strings.Contains(cmd.Use, "DIR") {
+		if cmd.HasSubCommands() && !strings.Contains(cmd.Use, "FILTER") || strings.Contains(cmd.Use, "DIR") {
 			stray = append(stray, []string{"prune"})
 		}
 		for _, args := range stray {
@@ -91,7 +91,7 @@ func TestPathsAreLocal(t *testing.T) {
 			}
 		}
 		var valid []string // arguments that pass the command's checks
-		for _, valid = range [][]string{{}, {"x"}, {"payload-limit", "1MiB"}} {
+		for _, valid = range [][]string{{}, {"x"}, {"payload-limit", "1MiB"}, {"x", "1", "2"}} {
 			if cmd.ValidateArgs(valid) == nil {
 				break
 			}
