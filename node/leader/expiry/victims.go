@@ -55,6 +55,7 @@ func (e *Expirer) PreviewDeletion(ctx context.Context, c raftfsm.Delete) (v Vict
 			v.Examples = v.Examples[:min(len(v.Examples), examples)]
 		}
 	}
+	v.Costly = v.Costly || v.Topics > cheapLookups
 	v.Messages.Estimate, v.Bytes.Estimate = v.Messages.High, v.Bytes.High
 	if v.Messages.Low == v.Messages.High {
 		return v, nil
