@@ -64,6 +64,7 @@ var (
 		"read damage":          actor.readDamage,
 		"read last":            actor.readLast,
 		"read stale":           actor.readStale,
+		"read the past":        actor.readPast,
 		"trace":                actor.trace,
 		"close a subscription": actor.closeSubscription,
 		"close a client":       actor.closeClient,
@@ -615,6 +616,38 @@ func (a actor) readStale() {
 	})
 }
 
+// readPast wants the message that it has just published in each read that ends there. Retention may have deleted it.
+func (a actor) readPast() {
+	m := soakMessage{"a/x", a.Uint64()}
+	seq := a.stored(a.publisher.Publish(a.ctx, m.build()), m).Seq
+	filters, moment := []string{m.topic}, client.AtSeq(seq)
+	check := func(read string, d client.Delivery, err error) error {
+		if errors.Is(err, client.ErrExpired) || err == nil && d.Seq == 0 {
+			a.want(a.policies().OldestSeq > seq, "%s: seq %d is missing and hasn't expired: %v", read, seq, err)
+			return nil
+		}
+		a.want(err != nil || d.Seq == seq && m.equals(d), "%s: got seq %d, want %d", read, d.Seq, seq)
+		return err
+	}
+	a.retry(func() error {
+		d, err := a.client.GetAt(a.ctx, m.topic, moment)
+		return check("GetAt", d, err)
+	})
+	a.retry(func() error {
+		for d, err := range a.client.Backward(a.ctx, client.BackwardOptions{Filters: filters, Until: moment}) {
+			return check("Backward", d, err)
+		}
+		return check("Backward", client.Delivery{}, nil)
+	})
+	a.retry(func() error {
+		o := client.DiffOptions{Filters: filters, Since: client.AtSeq(seq - 1), Until: moment}
+		for c, err := range a.client.Diff(a.ctx, o) {
+			return check("Diff", c.Delivery, err)
+		}
+		return check("Diff", client.Delivery{}, nil)
+	})
+}
+
 // trace changes the headers of a copy of a delivery that other goroutines may read.
 func (a actor) trace() {
 	d := a.landmark
@@ -712,6 +745,8 @@ func (a actor) inspect() {
 	a.retry(func() error { _, err := admin.Quotas(a.ctx); return err })
 	a.retry(func() error { _, err := admin.Members(a.ctx); return err })
 	a.retry(func() error { _, err := admin.Settings(a.ctx); return err })
+	a.retry(func() error { _, err := admin.Erasures(a.ctx); return err })
+	a.retry(func() error { _, err := admin.MQTTClients(a.ctx, "", 0); return err })
 	a.retry(func() error { _, err := admin.Layout(a.ctx, 0); return err })
 	a.retry(func() error { _, err := a.client.Status(a.ctx, a.client.Addresses()[a.IntN(3)]); return err })
 	a.retry(func() error {
@@ -856,11 +891,12 @@ func (u soakUsage) exceeds(base soakUsage) error {
 var notInSoak = []string{
 	"CreateToken", "RotateToken", "RevokeToken", "SetQuota", "ChangeSettings",
 	"ChangeMember", "CheckRemoval", "TransferLeadership", "Drain", "CheckObjects", "Config",
+	"Erase", "Erasure", "BeginErasures", "RecordBackup", "ForgetBackup",
 }
 
 // testedElsewhere matches groups and services, which chorale-chaos and the simulation run under faults. It also matches
-// conditions on filters, mirrors and DialEnv, which have their own tests.
-var testedElsewhere = regexp.MustCompile(`Mirror|Origin|` +
+// conditions on filters, mirrors, other moments than seqs, and DialEnv, which have their own tests.
+var testedElsewhere = regexp.MustCompile(`Mirror|Origin|AtTime|AtTip|Moment|` +
 	`Group|Consume|Claim|HandlerError|PreviewSeek|Loss|TrimSnapshots|Delivery\)\.Position|UncertainUntil|Changed|DialEnv`)
 
 // checkSoakUsesAll fails if this file doesn't use an exported function or method of package client.
