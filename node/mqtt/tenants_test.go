@@ -53,17 +53,21 @@ func TestEndOfAConnectionDoesNotEscapeTheQuotas(t *testing.T) {
 		c := r.connect(connect)
 		must(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "a", BytesPerSecond: 10}))
 		c.subscribe("a/saved", 1) // this uses up the quota for minutes
-		more := &packet.Subscribe{ID: 2}
+		// This waits for the quota. So the next two packets are handled together, and the first isn't saved on its own.
+		c.send(&packet.Subscribe{ID: 2, Subscriptions: []packet.Subscription{{Filter: "a/late"}}})
+		elapse(time.Second)
+		more := &packet.Subscribe{ID: 3}
 		for i := range 20 {
 			filter := fmt.Sprint("a/", i, strings.Repeat("x", 1000))
 			more.Subscriptions = append(more.Subscriptions, packet.Subscription{Filter: filter})
 		}
 		c.send(more, &packet.Disconnect{})
+		elapse(20 * time.Minute)
+		next[*packet.Suback](c)
 		c.expectClosed()
-		elapse(releaseWait)
 		for _, register := range r.broker.backend.Registers(sessionKeys) {
 			if s := decodeSession(register); s.ClientID == "c" {
-				equal(r.t, []any{s.Connection, len(s.Subscriptions)}, []any{"", 1})
+				equal(r.t, []any{s.Connection, len(s.Subscriptions)}, []any{"", 2})
 			}
 		}
 		watcher.expect()
