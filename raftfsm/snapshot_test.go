@@ -19,6 +19,8 @@ import (
 	"chorale/raftfsm/members"
 	"chorale/segments"
 
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/hashicorp/raft"
 )
 
@@ -404,6 +406,9 @@ func FuzzDecodeEntry(f *testing.F) {
 	} {
 		f.Add(Encode(c))
 	}
+	// An empty list means the same as none, and Encode leaves it out.
+	f.Add(append(Encode(segments.Job{})[:entryHeadBytes], `{"cuts":[]}`...))
+	meaning := cmp.Options{cmpopts.EquateEmpty(), cmp.Exporter(func(reflect.Type) bool { return true })}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		e, err := DecodeEntry(b)
 		if err != nil {
@@ -413,7 +418,7 @@ func FuzzDecodeEntry(f *testing.F) {
 		if e.Command != nil {
 			again = Encode(e.Command)
 		}
-		if same, err := DecodeEntry(again); err != nil || !reflect.DeepEqual(same, e) {
+		if same, err := DecodeEntry(again); err != nil || !cmp.Equal(same, e, meaning) {
 			t.Errorf("%x is decoded and encoded as %x: %v", b, again, err)
 		}
 		g := newFixture(t, 1000)
