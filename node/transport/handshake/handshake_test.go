@@ -136,9 +136,13 @@ func TestNoAddress(t *testing.T) {
 // FuzzHello: a Hello that can be decoded is the same after encoding it again.
 func FuzzHello(f *testing.F) {
 	f.Add(encode(Hello{Cluster: raftfsm.ClusterID{1}, From: "a", To: "b", Known: Known{1, 2, 3}}))
+	f.Add([]byte(`{"To":"` + strings.Repeat("\xff", maxMessageBytes/2) + `"}`))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		h, err := read[Hello](bytes.NewReader(b))
-		if again, failed := read[Hello](bytes.NewReader(encode(h))); err == nil && (failed != nil || again != h) {
+		if err != nil || len(encode(h)) > maxMessageBytes { // JSON replaces an invalid byte with three bytes
+			return
+		}
+		if again, err := read[Hello](bytes.NewReader(encode(h))); err != nil || again != h {
 			t.Errorf("%x is decoded as %+v", b, h)
 		}
 	})

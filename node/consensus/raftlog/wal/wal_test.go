@@ -650,6 +650,7 @@ func FuzzOpen(f *testing.F) {
 	start := source.appendFrame(nil, 0, 1, []*raft.Log{{Type: startType}})
 	f.Add(start)
 	f.Add(source.appendFrame(start, int64(len(start)), 2, entries(1, 3, 1)))
+	f.Add([]byte("CHW\xff\x00"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fsys := disk.NewMem(1)
 		if err := fsys.MkdirAll("raft"); err != nil {
@@ -660,7 +661,8 @@ func FuzzOpen(f *testing.F) {
 		}
 		l, err := Open(fsys, "raft", small)
 		if err != nil {
-			if !errors.Is(err, ErrDamaged) {
+			newer := len(b) > 3 && b[3] > start[3] && strings.Contains(err.Error(), "newer version")
+			if !errors.Is(err, ErrDamaged) && !newer {
 				t.Fatal(err)
 			}
 			return
