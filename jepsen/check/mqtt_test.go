@@ -196,3 +196,40 @@ func TestMQTT(t *testing.T) {
 		}
 	}
 }
+
+// TestMQTTCopies checks deliveries of messages with QoS 1 that are stored twice, so that a delivery can be either copy.
+func TestMQTTCopies(t *testing.T) {
+	for _, c := range []struct {
+		stream, got string // a letter for each message; upper case if it is deleted
+		due         int
+		ok          bool
+	}{
+		{"ABabc", "abc", 0, true},
+		{"ABabc", "aabc", 0, true},
+		{"ABabc", "ababc", 0, true},
+		{"ababc", "abc", 2, true},
+		{"aBac", "aac", 0, true},
+		{"ababc", "abababc", 0, true},
+		{"ababc", "abc", 0, false},
+		{"ABabc", "bac", 0, false},
+		{"ABabc", "bc", 0, false},
+		{"Abac", "ac", 0, false},
+		{"ABc", "bac", 0, false},
+	} {
+		var stream []stored
+		for i, letter := range strings.Split(c.stream, "") {
+			payload := strings.ToLower(letter)
+			stream = append(stream, stored{seq: uint64(i + 1), topic: "t", payload: payload, deleted: payload != letter})
+		}
+		var s subscriber
+		s.subscribe(history.Subscription{Filters: []string{"t"}, QoS: 1}, stream)
+		s.due = c.due
+		wrong := slices.ContainsFunc(strings.Split(c.got, ""), func(payload string) bool {
+			problem, _ := s.deliver(history.Delivery{Topic: "t", Payload: payload})
+			return problem != ""
+		})
+		if wrong == c.ok {
+			t.Errorf("%+v: found a problem: %v", c, wrong)
+		}
+	}
+}

@@ -41,14 +41,22 @@ type subscriber struct {
 	qos      byte
 	matching []stored
 	due      int // index in matching: the session must get this message and all later ones
-	next     int // index in matching: the message after the newest delivered one
-	got      map[history.Delivery]stored
-	failed   bool // later findings would follow from the first one
+	// next has the indexes in matching that can follow the newest delivered message, in ascending order. A message with
+	// QoS 1 can be stored several times, and a delivery doesn't say which copy it is.
+	next   []int
+	copies map[history.Delivery][]int // indexes in matching
+	got    map[history.Delivery]stored
+	failed bool // later findings would follow from the first one
 }
 
 func (s *subscriber) subscribe(to history.Subscription, stream []stored) {
 	if s.got == nil {
 		s.qos, s.matching, s.got = to.QoS, matching(stream, to.Filters), map[history.Delivery]stored{}
+		s.next, s.copies = []int{0}, map[history.Delivery][]int{}
+		for i, m := range s.matching {
+			d := history.Delivery{Topic: m.topic, Payload: m.payload}
+			s.copies[d] = append(s.copies[d], i)
+		}
 	}
 	s.due = slices.IndexFunc(s.matching, func(m stored) bool {
 		return to.Return != 0 && m.origin != nil && m.origin.Sends[0].At > to.Return
@@ -59,31 +67,47 @@ func (s *subscriber) subscribe(to history.Subscription, stream []stored) {
 }
 
 // deliver returns what is wrong with a delivery, or "". The problem refers to the message that deliver returns.
-func (s *subscriber) deliver(d history.Delivery) (problem string, _ stored) {
-	is := func(m stored) bool { return m.topic == d.Topic && m.payload == d.Payload }
+func (s *subscriber) deliver(d history.Delivery) (problem string, about stored) {
+	var next []int
 	first, again := s.got[d]
-	if again && (s.next == len(s.matching) || !is(s.matching[s.next])) {
-		if s.qos == 2 && first.origin != nil && first.origin.QoS == 2 {
-			return "although it already had it with QoS 2", first
-		}
-		return "", stored{}
+	if again && (s.qos < 2 || first.origin == nil || first.origin.QoS < 2) {
+		next = slices.Clone(s.next)
 	}
-	skipped := slices.IndexFunc(s.matching[s.next:], is)
-	if skipped < 0 {
-		var newest stored
-		if s.next > 0 {
-			newest = s.matching[s.next-1]
-		}
-		return "which isn't in the stream after its newest message", newest
+	problem = "which isn't in the stream after its newest message"
+	if len(s.next) > 0 && s.next[0] > 0 {
+		about = s.matching[s.next[0]-1]
 	}
-	at := s.next + skipped
-	for _, m := range s.matching[min(max(s.next, s.due), at):at] {
-		if !m.deleted {
-			return "but missed an earlier message", m
+	for _, at := range s.copies[d] {
+		for _, from := range s.next {
+			if from > at {
+				break
+			}
+			if m, ok := s.missed(from, at); ok {
+				problem, about = "but missed an earlier message", m
+			} else {
+				s.got[d], next = s.matching[at], append(next, at+1)
+			}
 		}
 	}
-	s.got[d], s.next = s.matching[at], at+1
+	switch {
+	case len(next) == 0 && again:
+		return "although it already had it with QoS 2", first
+	case len(next) == 0:
+		return problem, about
+	}
+	slices.Sort(next)
+	s.next = slices.Compact(next)
 	return "", stored{}
+}
+
+// missed returns the first message of s.matching[from:to] that the session must get.
+func (s *subscriber) missed(from, to int) (_ stored, ok bool) {
+	for _, m := range s.matching[min(max(from, s.due), to):to] {
+		if !m.deleted {
+			return m, true
+		}
+	}
+	return stored{}, false
 }
 
 func matching(stream []stored, filters []string) (out []stored) {
