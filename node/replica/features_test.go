@@ -83,6 +83,20 @@ func TestFeatureLevelOfReplica(t *testing.T) {
 	})
 }
 
+// TestFeatureLevelAfterRemoval checks that a removed node is told about its removal, even if the level has risen since.
+// An upgrade wouldn't help it.
+func TestFeatureLevelAfterRemoval(t *testing.T) {
+	inBubble(t, 3, knowing(2), func(c *cluster) {
+		c.until("level 2 is in use", func() bool { return c.leader().replica.State().View().Features == 2 })
+		q := c.follower().request()
+		q.Features, q.HasData = 1, true
+		if err := c.leader().replica.Voters().Remove(context.Background(), q.ID); err != nil {
+			t.Fatal(err)
+		}
+		refusal(t, c.join(q), voters.ReasonRemoved)
+	})
+}
+
 // TestFeatureLevelStops checks that a node stops at a level that it doesn't know, from the log or a snapshot, and
 // continues after an upgrade.
 func TestFeatureLevelStops(t *testing.T) {
