@@ -50,7 +50,7 @@ func newSalt() uint64 {
 // checkMagic returns an error if a newer version has written the file.
 func checkMagic(b []byte) error {
 	if len(b) > 3 && string(b[:3]) == magic[:3] && b[3] > magic[3] {
-		return errors.New("it was written by a newer version of chorale")
+		return errors.New("it was written by a newer version of chorale: install that version again")
 	}
 	return nil
 }
