@@ -41,9 +41,11 @@ const (
 var withSlow = flag.Bool("slow", false, "let TestBugsAreFound also look for the bugs in "+slowOnly)
 
 // packageTests has the tests that find the bugs that the simulation can't, by the name of the patch. The simulation
-// doesn't damage the Raft log, and all its nodes run one version.
+// doesn't damage the Raft log, and all its nodes run one version. It loses the answer to an MQTT claim at the right
+// moment too rarely.
 var packageTests = map[string]struct{ pkg, test string }{
 	"damage-taken-for-torn-write": {"node/consensus/raftlog/wal", "^TestDamage$"},
+	"mqtt-claim-repeated":         {"node/mqtt", "^TestClaimWithoutAnswerIsNotRepeated$"},
 	"outcomes-without-shares":     {"raftfsm", "^TestNeighbourKeepsOutcomes$"},
 	"recent-topics-not-restored":  {"raftfsm", "^TestUnchangedLimits$"},
 	"undecodable-entry-skipped":   {"raftfsm", "^TestUndecodableEntry$"},
@@ -76,8 +78,8 @@ func TestBugsAreFound(t *testing.T) {
 		maps.Copy(all, patches(t, slowOnly))
 	}
 	sim, binaries := build(t, "jepsen/sim", all), map[string]string{}
-	for _, p := range packageTests {
-		if binaries[p.pkg] == "" {
+	for name, p := range packageTests {
+		if all[name] != nil && binaries[p.pkg] == "" {
 			binaries[p.pkg] = build(t, p.pkg, all)
 		}
 	}

@@ -192,7 +192,7 @@ func (c *conn) open(ctx context.Context, p *packet.Connect, previous *conn) erro
 	ctx, cancel := context.WithTimeout(ctx, connectWait)
 	defer cancel()
 	c.awaitRelease(ctx, previous)
-	resumed, err := c.claim(ctx, p.CleanStart)
+	resumed, err := c.claim(ctx, c.storeAsCaller, p.CleanStart)
 	if err != nil {
 		return err
 	}

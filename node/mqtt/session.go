@@ -232,12 +232,12 @@ func (c *conn) checkOwner() error {
 
 // claim makes the connection the owner of its session, and loads the session. From then on, the cluster refuses all
 // writes of earlier connections.
-func (c *conn) claim(ctx context.Context, clean bool) (resumed bool, err error) {
+func (c *conn) claim(ctx context.Context, store storeFunc, clean bool) (resumed bool, err error) {
 	b := c.broker
 	// A claim must be stored at most once. Otherwise another connection could take over in between, and the will would
 	// be published twice.
 	once := func(ctx context.Context, u *service.Unit) error {
-		err := c.storeAsCaller(ctx, u)
+		err := store(ctx, u)
 		if kindOf(err) == service.Unknown {
 			return errUnsureClaim
 		}

@@ -275,6 +275,33 @@ func TestFormerOwnerStoresNothing(t *testing.T) {
 	})
 }
 
+// A node stores a claim, but gets no answer. Meanwhile, its client has given up and connected again.
+func TestClaimWithoutAnswerIsNotRepeated(t *testing.T) {
+	run(t, func(r *rig) {
+		watcher := r.connect(clean("watcher"))
+		watcher.subscribe("wills", 1)
+		hello := clean("device")
+		hello.Will = &packet.Will{Topic: "wills", Payload: []byte("first"), QoS: 1}
+		first := newConn(r.ctx, r.newBroker(), nil)
+		first.caller = r.root
+		must(0, first.prepare(r.ctx, &hello))
+
+		var second *client
+		loseAnswer := func(ctx context.Context, u *service.Unit) error {
+			if err := first.storeAsCaller(ctx, u); err != nil || second != nil {
+				return err
+			}
+			second = r.connect(clean("device"))
+			return &service.Error{Kind: service.Unknown}
+		}
+		_, err := first.claim(r.ctx, loseAnswer, true)
+		must(0, first.release(r.ctx))
+		watcher.expect("wills=first/1")
+		equal(r.t, err, errUnsureClaim)
+		second.publish(plain("still", "connected", 1))
+	})
+}
+
 func TestShutdownSavesSessions(t *testing.T) {
 	run(t, func(r *rig) {
 		var stop func()
