@@ -8,7 +8,7 @@ import (
 // The names of the measures that the code refers to.
 const (
 	liveHeap     = "live heap, MiB"
-	otherHeap    = "live heap without tip and cache, MiB"
+	otherHeap    = "live heap without the cache, MiB"
 	clientMemory = "resident memory of clients, MiB"
 	goroutines   = "goroutines"
 	openFiles    = "open files"

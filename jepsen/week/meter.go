@@ -163,7 +163,8 @@ func (w *week) sampleNode(n *procs.Node, c *http.Client, secret string) {
 		}
 	}
 	w.putRate(processors, n.Name, sums["process_cpu_seconds_total"])
-	w.put(otherHeap, n.Name, (sums["go_gc_heap_live_bytes"]-sums["chorale_tip_bytes"]-sums["chorale_cache_bytes"])/mib)
+	// A large tip is outside the heap, and a small one is full for most of a day.
+	w.put(otherHeap, n.Name, (sums["go_gc_heap_live_bytes"]-sums["chorale_cache_bytes"])/mib)
 	if sums["chorale_object_store_fetched_bytes_total"] > 0 {
 		w.did("sample after a read from the bucket", 1)
 	}
