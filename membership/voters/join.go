@@ -47,8 +47,8 @@ func (vs *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, e
 	m, known := v.list.Find(string(q.ID))
 	_, configured := v.find(q.ID)
 	switch err := v.features.Check(q.Features); {
-	case m.Removed && q.HasData: // this comes first, because an upgrade wouldn't help
-		return 0, vs.explain(members.ErrRemoved, q.ID)
+	case m.Removed && q.HasData:
+		// An upgrade wouldn't help. The commit below refuses the node, because a former leader's list may be outdated.
 	case err != nil:
 		return 0, &Refusal{ReasonFeatures, fmt.Sprintf("node %s runs version %s: %v", q.ID, q.Version, err)}
 	case !known && configured && !q.HasData:
