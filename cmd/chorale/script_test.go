@@ -163,6 +163,10 @@ func receiver(ts *testscript.TestScript, _ bool, args []string) {
 }
 
 func goEnv(ts *testscript.TestScript, _ bool, _ []string) {
+	// The scripts run "go get" offline. It needs the go.mod files of all modules, and a build downloads only some.
+	if _, err := exec.Command("go", "mod", "graph").Output(); err != nil {
+		ts.Logf("the module cache may be incomplete: go mod graph: %v", err)
+	}
 	for _, name := range []string{"GOCACHE", "GOMODCACHE", "GOFLAGS"} {
 		value, err := exec.Command("go", "env", name).Output()
 		ts.Check(err)
