@@ -161,3 +161,18 @@ func TestExcerpts(t *testing.T) {
 		}
 	}
 }
+
+// TestFirstScreen keeps the two commands that a newcomer needs at the top of the README.
+func TestFirstScreen(t *testing.T) {
+	const screen = 24 // lines
+	text, err := os.ReadFile("../../README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	top := strings.Join(strings.Split(string(text), "\n")[:screen], "\n")
+	for _, command := range []string{"make demo", "make test"} {
+		if !strings.Contains(top, "\n"+command+" ") {
+			t.Errorf("the first %d lines of README.md lack the command %q", screen, command)
+		}
+	}
+}

@@ -28,11 +28,12 @@ func needBinary(t *testing.T) {
 	}
 }
 
-// eachVersion runs a subtest with the directory of each kept version.
+// eachVersion runs a subtest with the directory of each kept version. Before the first release, this tree stands in for
+// one, so that the scripts keep working.
 func eachVersion(t *testing.T, test func(t *testing.T, dir string)) {
 	dirs, _ := filepath.Glob("testdata/v*")
 	if len(dirs) == 0 {
-		t.Fatal("testdata has no version")
+		dirs = []string{record(t)}
 	}
 	for _, dir := range dirs {
 		t.Run(filepath.Base(dir), func(t *testing.T) { test(t, absolute(t, dir)) })

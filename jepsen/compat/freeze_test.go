@@ -25,7 +25,15 @@ func TestFreeze(t *testing.T) {
 	if exec.Command("git", "rev-parse", "--verify", "refs/tags/"+version).Run() == nil {
 		t.Fatalf("%s has a tag, so its data must not change. Freeze the next version instead", version)
 	}
+	dir := record(t)
+	kept := filepath.Join("testdata", version)
+	must(t, os.RemoveAll(kept))
+	must(t, os.CopyFS(kept, os.DirFS(dir)))
+}
 
+// record returns a temporary directory with the data and the names of the binary.
+func record(t *testing.T) string {
+	needBinary(t)
 	dir := t.TempDir()
 	must(t, os.CopyFS(filepath.Join(dir, "scripts"), os.DirFS("testdata/scripts")))
 	must(t, os.Mkdir(filepath.Join(dir, "answers"), 0o755))
@@ -35,11 +43,9 @@ func TestFreeze(t *testing.T) {
 		must(t, os.WriteFile(filepath.Join(dir, "names", l.name+".txt"), []byte(text), 0o644))
 	}
 	if !runScript(t, dir, "fill.txt", true) {
-		return
+		t.FailNow()
 	}
-	kept := filepath.Join("testdata", version)
-	must(t, os.RemoveAll(kept))
-	must(t, os.CopyFS(kept, os.DirFS(dir)))
+	return dir
 }
 
 // ageKey is the command "agekey SECRET PUBLIC". It writes a new pair of keys to these files.
