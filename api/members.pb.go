@@ -266,8 +266,10 @@ type Member struct {
 	Version string `protobuf:"bytes,15,opt,name=version,proto3" json:"version,omitempty"`
 	// When the leader last had an answer from this node, in ns since 1970 UTC, and the newest seq that the node had then.
 	// These two are set even if the answer isn't recent. They are 0 if the node hasn't answered the current leader.
-	HeardTime     int64  `protobuf:"varint,16,opt,name=heard_time,json=heardTime,proto3" json:"heard_time,omitempty"`
-	LastSeq       uint64 `protobuf:"varint,17,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
+	HeardTime int64  `protobuf:"varint,16,opt,name=heard_time,json=heardTime,proto3" json:"heard_time,omitempty"`
+	LastSeq   uint64 `protobuf:"varint,17,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
+	// Why the node runs but takes no part in the cluster, and what to do next. Empty for other nodes.
+	Refused       string `protobuf:"bytes,18,opt,name=refused,proto3" json:"refused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -419,6 +421,13 @@ func (x *Member) GetLastSeq() uint64 {
 		return x.LastSeq
 	}
 	return 0
+}
+
+func (x *Member) GetRefused() string {
+	if x != nil {
+		return x.Refused
+	}
+	return ""
 }
 
 type ChangeMemberRequest struct {
@@ -726,7 +735,7 @@ const file_chorale_v1_members_proto_rawDesc = "" +
 	"\amembers\x18\x01 \x03(\v2\x12.chorale.v1.MemberR\amembers\x12\x1b\n" +
 	"\tleader_id\x18\x02 \x01(\tR\bleaderId\x12\x17\n" +
 	"\anode_id\x18\x03 \x01(\tR\x06nodeId\x12=\n" +
-	"\rfeature_level\x18\x04 \x01(\v2\x18.chorale.v1.FeatureLevelR\ffeatureLevel\"\xd1\x04\n" +
+	"\rfeature_level\x18\x04 \x01(\v2\x18.chorale.v1.FeatureLevelR\ffeatureLevel\"\xeb\x04\n" +
 	"\x06Member\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12+\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x17.chorale.v1.Member.RoleR\x04role\x12:\n" +
@@ -747,7 +756,8 @@ const file_chorale_v1_members_proto_rawDesc = "" +
 	"\aversion\x18\x0f \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
 	"heard_time\x18\x10 \x01(\x03R\theardTime\x12\x19\n" +
-	"\blast_seq\x18\x11 \x01(\x04R\alastSeq\"*\n" +
+	"\blast_seq\x18\x11 \x01(\x04R\alastSeq\x12\x18\n" +
+	"\arefused\x18\x12 \x01(\tR\arefused\"*\n" +
 	"\x04Role\x12\b\n" +
 	"\x04NONE\x10\x00\x12\r\n" +
 	"\tNON_VOTER\x10\x01\x12\t\n" +

@@ -101,7 +101,11 @@ type GetStatusResponse struct {
 	ClockWrong string      `protobuf:"bytes,24,opt,name=clock_wrong,json=clockWrong,proto3" json:"clock_wrong,omitempty"`
 	Disk       *DiskStatus `protobuf:"bytes,25,opt,name=disk,proto3" json:"disk,omitempty"`
 	// Unset if the node has no object store.
-	ObjectStore   *ObjectStoreStatus `protobuf:"bytes,26,opt,name=object_store,json=objectStore,proto3" json:"object_store,omitempty"`
+	ObjectStore *ObjectStoreStatus `protobuf:"bytes,26,opt,name=object_store,json=objectStore,proto3" json:"object_store,omitempty"`
+	// What an operator should know about this node and its cluster, the worst first.
+	Problems []*Problem `protobuf:"bytes,27,rep,name=problems,proto3" json:"problems,omitempty"`
+	// Unset if the node has no recent word from a leader.
+	Quorum        *Quorum `protobuf:"bytes,28,opt,name=quorum,proto3" json:"quorum,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -318,6 +322,156 @@ func (x *GetStatusResponse) GetObjectStore() *ObjectStoreStatus {
 	return nil
 }
 
+func (x *GetStatusResponse) GetProblems() []*Problem {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
+func (x *GetStatusResponse) GetQuorum() *Quorum {
+	if x != nil {
+		return x.Quorum
+	}
+	return nil
+}
+
+// Problem is something that is wrong now.
+type Problem struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A name for programs, such as no_spare_voter. docs/how-to/monitoring.md lists the kinds.
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// critical, warning or note
+	Severity string `protobuf:"bytes,2,opt,name=severity,proto3" json:"severity,omitempty"`
+	// What is wrong, in a few words. Nodes that report the same problem use the same summary.
+	Summary string `protobuf:"bytes,3,opt,name=summary,proto3" json:"summary,omitempty"`
+	// Why, and what to do next.
+	Text          string `protobuf:"bytes,4,opt,name=text,proto3" json:"text,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Problem) Reset() {
+	*x = Problem{}
+	mi := &file_chorale_v1_status_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Problem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Problem) ProtoMessage() {}
+
+func (x *Problem) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_status_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Problem.ProtoReflect.Descriptor instead.
+func (*Problem) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Problem) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Problem) GetSeverity() string {
+	if x != nil {
+		return x.Severity
+	}
+	return ""
+}
+
+func (x *Problem) GetSummary() string {
+	if x != nil {
+		return x.Summary
+	}
+	return ""
+}
+
+func (x *Problem) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+// Quorum says how many voters the cluster can lose, as the leader sees it.
+type Quorum struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Voters uint32                 `protobuf:"varint,1,opt,name=voters,proto3" json:"voters,omitempty"`
+	// The voters that could carry on: they answer, keep up with the log, and have their files and free disk space.
+	SoundVoters uint32 `protobuf:"varint,2,opt,name=sound_voters,json=soundVoters,proto3" json:"sound_voters,omitempty"`
+	// How many of the sound voters can fail before publishing stops.
+	SpareVoters   uint32 `protobuf:"varint,3,opt,name=spare_voters,json=spareVoters,proto3" json:"spare_voters,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Quorum) Reset() {
+	*x = Quorum{}
+	mi := &file_chorale_v1_status_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Quorum) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Quorum) ProtoMessage() {}
+
+func (x *Quorum) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_status_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Quorum.ProtoReflect.Descriptor instead.
+func (*Quorum) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Quorum) GetVoters() uint32 {
+	if x != nil {
+		return x.Voters
+	}
+	return 0
+}
+
+func (x *Quorum) GetSoundVoters() uint32 {
+	if x != nil {
+		return x.SoundVoters
+	}
+	return 0
+}
+
+func (x *Quorum) GetSpareVoters() uint32 {
+	if x != nil {
+		return x.SpareVoters
+	}
+	return 0
+}
+
 type TipStatus struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	FirstSeq       uint64                 `protobuf:"varint,1,opt,name=first_seq,json=firstSeq,proto3" json:"first_seq,omitempty"`
@@ -336,7 +490,7 @@ type TipStatus struct {
 
 func (x *TipStatus) Reset() {
 	*x = TipStatus{}
-	mi := &file_chorale_v1_status_proto_msgTypes[2]
+	mi := &file_chorale_v1_status_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -348,7 +502,7 @@ func (x *TipStatus) String() string {
 func (*TipStatus) ProtoMessage() {}
 
 func (x *TipStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[2]
+	mi := &file_chorale_v1_status_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -361,7 +515,7 @@ func (x *TipStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TipStatus.ProtoReflect.Descriptor instead.
 func (*TipStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{2}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *TipStatus) GetFirstSeq() uint64 {
@@ -438,7 +592,7 @@ type HistoryStatus struct {
 
 func (x *HistoryStatus) Reset() {
 	*x = HistoryStatus{}
-	mi := &file_chorale_v1_status_proto_msgTypes[3]
+	mi := &file_chorale_v1_status_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -450,7 +604,7 @@ func (x *HistoryStatus) String() string {
 func (*HistoryStatus) ProtoMessage() {}
 
 func (x *HistoryStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[3]
+	mi := &file_chorale_v1_status_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -463,7 +617,7 @@ func (x *HistoryStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryStatus.ProtoReflect.Descriptor instead.
 func (*HistoryStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{3}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *HistoryStatus) GetSegments() uint64 {
@@ -526,14 +680,16 @@ type MemberStatus struct {
 	Gossip string `protobuf:"bytes,6,opt,name=gossip,proto3" json:"gossip,omitempty"`
 	Leader bool   `protobuf:"varint,7,opt,name=leader,proto3" json:"leader,omitempty"`
 	// The version that the node runs.
-	Version       string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
+	Version string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
+	// Why the node runs but takes no part in the cluster, and what to do next. Empty for other nodes.
+	Refused       string `protobuf:"bytes,9,opt,name=refused,proto3" json:"refused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_chorale_v1_status_proto_msgTypes[4]
+	mi := &file_chorale_v1_status_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -545,7 +701,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[4]
+	mi := &file_chorale_v1_status_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -558,7 +714,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{4}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *MemberStatus) GetNodeId() string {
@@ -617,6 +773,13 @@ func (x *MemberStatus) GetVersion() string {
 	return ""
 }
 
+func (x *MemberStatus) GetRefused() string {
+	if x != nil {
+		return x.Refused
+	}
+	return ""
+}
+
 // Progress of verifying all data files of a node.
 type ScrubStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -639,7 +802,7 @@ type ScrubStatus struct {
 
 func (x *ScrubStatus) Reset() {
 	*x = ScrubStatus{}
-	mi := &file_chorale_v1_status_proto_msgTypes[5]
+	mi := &file_chorale_v1_status_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -651,7 +814,7 @@ func (x *ScrubStatus) String() string {
 func (*ScrubStatus) ProtoMessage() {}
 
 func (x *ScrubStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[5]
+	mi := &file_chorale_v1_status_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -664,7 +827,7 @@ func (x *ScrubStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubStatus.ProtoReflect.Descriptor instead.
 func (*ScrubStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{5}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ScrubStatus) GetEverySeconds() uint64 {
@@ -756,7 +919,7 @@ type FetchStatus struct {
 
 func (x *FetchStatus) Reset() {
 	*x = FetchStatus{}
-	mi := &file_chorale_v1_status_proto_msgTypes[6]
+	mi := &file_chorale_v1_status_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -768,7 +931,7 @@ func (x *FetchStatus) String() string {
 func (*FetchStatus) ProtoMessage() {}
 
 func (x *FetchStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[6]
+	mi := &file_chorale_v1_status_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -781,7 +944,7 @@ func (x *FetchStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchStatus.ProtoReflect.Descriptor instead.
 func (*FetchStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{6}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *FetchStatus) GetActiveFiles() uint64 {
@@ -875,7 +1038,7 @@ type FeatureLevel struct {
 
 func (x *FeatureLevel) Reset() {
 	*x = FeatureLevel{}
-	mi := &file_chorale_v1_status_proto_msgTypes[7]
+	mi := &file_chorale_v1_status_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -887,7 +1050,7 @@ func (x *FeatureLevel) String() string {
 func (*FeatureLevel) ProtoMessage() {}
 
 func (x *FeatureLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[7]
+	mi := &file_chorale_v1_status_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -900,7 +1063,7 @@ func (x *FeatureLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeatureLevel.ProtoReflect.Descriptor instead.
 func (*FeatureLevel) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{7}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FeatureLevel) GetInUse() uint32 {
@@ -943,7 +1106,7 @@ type ClusterSettings struct {
 
 func (x *ClusterSettings) Reset() {
 	*x = ClusterSettings{}
-	mi := &file_chorale_v1_status_proto_msgTypes[8]
+	mi := &file_chorale_v1_status_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -955,7 +1118,7 @@ func (x *ClusterSettings) String() string {
 func (*ClusterSettings) ProtoMessage() {}
 
 func (x *ClusterSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[8]
+	mi := &file_chorale_v1_status_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -968,7 +1131,7 @@ func (x *ClusterSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterSettings.ProtoReflect.Descriptor instead.
 func (*ClusterSettings) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{8}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ClusterSettings) GetPayloadLimit() uint64 {
@@ -1024,7 +1187,7 @@ type DiskStatus struct {
 
 func (x *DiskStatus) Reset() {
 	*x = DiskStatus{}
-	mi := &file_chorale_v1_status_proto_msgTypes[9]
+	mi := &file_chorale_v1_status_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1036,7 +1199,7 @@ func (x *DiskStatus) String() string {
 func (*DiskStatus) ProtoMessage() {}
 
 func (x *DiskStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[9]
+	mi := &file_chorale_v1_status_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1049,7 +1212,7 @@ func (x *DiskStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskStatus.ProtoReflect.Descriptor instead.
 func (*DiskStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{9}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DiskStatus) GetFreeBytes() uint64 {
@@ -1117,7 +1280,7 @@ type ObjectStoreStatus struct {
 
 func (x *ObjectStoreStatus) Reset() {
 	*x = ObjectStoreStatus{}
-	mi := &file_chorale_v1_status_proto_msgTypes[10]
+	mi := &file_chorale_v1_status_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1129,7 +1292,7 @@ func (x *ObjectStoreStatus) String() string {
 func (*ObjectStoreStatus) ProtoMessage() {}
 
 func (x *ObjectStoreStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[10]
+	mi := &file_chorale_v1_status_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1142,7 +1305,7 @@ func (x *ObjectStoreStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObjectStoreStatus.ProtoReflect.Descriptor instead.
 func (*ObjectStoreStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{10}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ObjectStoreStatus) GetUrl() string {
@@ -1250,7 +1413,7 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\x17chorale/v1/status.proto\x12\n" +
 	"chorale.v1\"5\n" +
 	"\x10GetStatusRequest\x12!\n" +
-	"\fmembers_only\x18\x01 \x01(\bR\vmembersOnly\"\xf8\a\n" +
+	"\fmembers_only\x18\x01 \x01(\bR\vmembersOnly\"\xd5\b\n" +
 	"\x11GetStatusResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1d\n" +
 	"\n" +
@@ -1283,7 +1446,18 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\vclock_wrong\x18\x18 \x01(\tR\n" +
 	"clockWrong\x12*\n" +
 	"\x04disk\x18\x19 \x01(\v2\x16.chorale.v1.DiskStatusR\x04disk\x12@\n" +
-	"\fobject_store\x18\x1a \x01(\v2\x1d.chorale.v1.ObjectStoreStatusR\vobjectStore\"\x8f\x02\n" +
+	"\fobject_store\x18\x1a \x01(\v2\x1d.chorale.v1.ObjectStoreStatusR\vobjectStore\x12/\n" +
+	"\bproblems\x18\x1b \x03(\v2\x13.chorale.v1.ProblemR\bproblems\x12*\n" +
+	"\x06quorum\x18\x1c \x01(\v2\x12.chorale.v1.QuorumR\x06quorum\"g\n" +
+	"\aProblem\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x1a\n" +
+	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\x18\n" +
+	"\asummary\x18\x03 \x01(\tR\asummary\x12\x12\n" +
+	"\x04text\x18\x04 \x01(\tR\x04text\"f\n" +
+	"\x06Quorum\x12\x16\n" +
+	"\x06voters\x18\x01 \x01(\rR\x06voters\x12!\n" +
+	"\fsound_voters\x18\x02 \x01(\rR\vsoundVoters\x12!\n" +
+	"\fspare_voters\x18\x03 \x01(\rR\vspareVoters\"\x8f\x02\n" +
 	"\tTipStatus\x12\x1b\n" +
 	"\tfirst_seq\x18\x01 \x01(\x04R\bfirstSeq\x12\x19\n" +
 	"\blast_seq\x18\x02 \x01(\x04R\alastSeq\x12\x14\n" +
@@ -1302,7 +1476,7 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"durableSeq\x12\x16\n" +
 	"\x06stores\x18\x05 \x01(\x04R\x06stores\x12\x10\n" +
 	"\x03job\x18\x06 \x01(\x04R\x03job\x12\x18\n" +
-	"\abacklog\x18\a \x01(\x04R\abacklog\"\xee\x01\n" +
+	"\abacklog\x18\a \x01(\x04R\abacklog\"\x88\x02\n" +
 	"\fMemberStatus\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x14\n" +
 	"\x05voter\x18\x02 \x01(\bR\x05voter\x12!\n" +
@@ -1312,7 +1486,8 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\fhttp_address\x18\x05 \x01(\tR\vhttpAddress\x12\x16\n" +
 	"\x06gossip\x18\x06 \x01(\tR\x06gossip\x12\x16\n" +
 	"\x06leader\x18\a \x01(\bR\x06leader\x12\x18\n" +
-	"\aversion\x18\b \x01(\tR\aversion\"\xb2\x02\n" +
+	"\aversion\x18\b \x01(\tR\aversion\x12\x18\n" +
+	"\arefused\x18\t \x01(\tR\arefused\"\xb2\x02\n" +
 	"\vScrubStatus\x12#\n" +
 	"\revery_seconds\x18\x01 \x01(\x04R\feverySeconds\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x1f\n" +
@@ -1393,35 +1568,39 @@ func file_chorale_v1_status_proto_rawDescGZIP() []byte {
 	return file_chorale_v1_status_proto_rawDescData
 }
 
-var file_chorale_v1_status_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_chorale_v1_status_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_chorale_v1_status_proto_goTypes = []any{
 	(*GetStatusRequest)(nil),  // 0: chorale.v1.GetStatusRequest
 	(*GetStatusResponse)(nil), // 1: chorale.v1.GetStatusResponse
-	(*TipStatus)(nil),         // 2: chorale.v1.TipStatus
-	(*HistoryStatus)(nil),     // 3: chorale.v1.HistoryStatus
-	(*MemberStatus)(nil),      // 4: chorale.v1.MemberStatus
-	(*ScrubStatus)(nil),       // 5: chorale.v1.ScrubStatus
-	(*FetchStatus)(nil),       // 6: chorale.v1.FetchStatus
-	(*FeatureLevel)(nil),      // 7: chorale.v1.FeatureLevel
-	(*ClusterSettings)(nil),   // 8: chorale.v1.ClusterSettings
-	(*DiskStatus)(nil),        // 9: chorale.v1.DiskStatus
-	(*ObjectStoreStatus)(nil), // 10: chorale.v1.ObjectStoreStatus
+	(*Problem)(nil),           // 2: chorale.v1.Problem
+	(*Quorum)(nil),            // 3: chorale.v1.Quorum
+	(*TipStatus)(nil),         // 4: chorale.v1.TipStatus
+	(*HistoryStatus)(nil),     // 5: chorale.v1.HistoryStatus
+	(*MemberStatus)(nil),      // 6: chorale.v1.MemberStatus
+	(*ScrubStatus)(nil),       // 7: chorale.v1.ScrubStatus
+	(*FetchStatus)(nil),       // 8: chorale.v1.FetchStatus
+	(*FeatureLevel)(nil),      // 9: chorale.v1.FeatureLevel
+	(*ClusterSettings)(nil),   // 10: chorale.v1.ClusterSettings
+	(*DiskStatus)(nil),        // 11: chorale.v1.DiskStatus
+	(*ObjectStoreStatus)(nil), // 12: chorale.v1.ObjectStoreStatus
 }
 var file_chorale_v1_status_proto_depIdxs = []int32{
-	2,  // 0: chorale.v1.GetStatusResponse.tip:type_name -> chorale.v1.TipStatus
-	3,  // 1: chorale.v1.GetStatusResponse.history:type_name -> chorale.v1.HistoryStatus
-	4,  // 2: chorale.v1.GetStatusResponse.members:type_name -> chorale.v1.MemberStatus
-	5,  // 3: chorale.v1.GetStatusResponse.scrub:type_name -> chorale.v1.ScrubStatus
-	6,  // 4: chorale.v1.GetStatusResponse.fetch:type_name -> chorale.v1.FetchStatus
-	7,  // 5: chorale.v1.GetStatusResponse.feature_level:type_name -> chorale.v1.FeatureLevel
-	8,  // 6: chorale.v1.GetStatusResponse.settings:type_name -> chorale.v1.ClusterSettings
-	9,  // 7: chorale.v1.GetStatusResponse.disk:type_name -> chorale.v1.DiskStatus
-	10, // 8: chorale.v1.GetStatusResponse.object_store:type_name -> chorale.v1.ObjectStoreStatus
-	9,  // [9:9] is the sub-list for method output_type
-	9,  // [9:9] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	4,  // 0: chorale.v1.GetStatusResponse.tip:type_name -> chorale.v1.TipStatus
+	5,  // 1: chorale.v1.GetStatusResponse.history:type_name -> chorale.v1.HistoryStatus
+	6,  // 2: chorale.v1.GetStatusResponse.members:type_name -> chorale.v1.MemberStatus
+	7,  // 3: chorale.v1.GetStatusResponse.scrub:type_name -> chorale.v1.ScrubStatus
+	8,  // 4: chorale.v1.GetStatusResponse.fetch:type_name -> chorale.v1.FetchStatus
+	9,  // 5: chorale.v1.GetStatusResponse.feature_level:type_name -> chorale.v1.FeatureLevel
+	10, // 6: chorale.v1.GetStatusResponse.settings:type_name -> chorale.v1.ClusterSettings
+	11, // 7: chorale.v1.GetStatusResponse.disk:type_name -> chorale.v1.DiskStatus
+	12, // 8: chorale.v1.GetStatusResponse.object_store:type_name -> chorale.v1.ObjectStoreStatus
+	2,  // 9: chorale.v1.GetStatusResponse.problems:type_name -> chorale.v1.Problem
+	3,  // 10: chorale.v1.GetStatusResponse.quorum:type_name -> chorale.v1.Quorum
+	11, // [11:11] is the sub-list for method output_type
+	11, // [11:11] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_status_proto_init() }
@@ -1435,7 +1614,7 @@ func file_chorale_v1_status_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_status_proto_rawDesc), len(file_chorale_v1_status_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

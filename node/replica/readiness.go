@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -28,6 +29,7 @@ const (
 type Conditions struct {
 	joining   atomic.Pointer[status.Readiness]
 	unreached atomic.Pointer[unreachedLeader]
+	problems  sync.Map // from status.Kind to []status.Problem
 }
 
 // unreachedLeader says why the API of a leader can't be called.

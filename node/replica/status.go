@@ -63,5 +63,6 @@ func (r *Replica) Status() status.Status {
 		s.Readiness = status.NotReady(status.Purging, why)
 	}
 	s.Erasures, _ = r.fsm.Erasures()
+	s.Problems = r.problems(&s)
 	return s
 }

@@ -202,6 +202,7 @@ func (s *Session) memberList(leader raft.ServerID) map[string]*api.Member {
 			m.HttpAddress = g.HttpAddress
 			m.RaftAddress = g.RaftAddress
 			m.Version = g.Version
+			m.Refused = g.Refused
 		}
 	}
 	return list

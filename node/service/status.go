@@ -12,6 +12,7 @@ import (
 	"chorale/node/budget"
 	"chorale/node/repair"
 	"chorale/node/replica"
+	"chorale/node/status"
 
 	"google.golang.org/protobuf/proto"
 )
@@ -143,7 +144,17 @@ func (s *Session) getStatus(_ context.Context, q *api.GetStatusRequest) (*api.Ge
 		ClockWrong:       st.ClockWrong,
 		Disk:             diskStatus(st.Disk),
 		ObjectStore:      storeStatus(st),
+		Problems:         Problems(st.Problems...),
 	}, nil
+}
+
+// Problems converts problems for the API.
+func Problems(problems ...status.Problem) (out []*api.Problem) {
+	for _, p := range problems {
+		out = append(out,
+			&api.Problem{Kind: string(p.Kind), Severity: string(p.Severity), Summary: p.Summary, Text: p.Text})
+	}
+	return out
 }
 
 func diskStatus(s disk.SpaceStatus) *api.DiskStatus {

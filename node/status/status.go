@@ -23,6 +23,8 @@ type Status struct {
 	// Readiness says why clients should prefer other nodes. It can have any Reason, also those with which the node
 	// still serves.
 	Readiness Readiness
+	// Problems lists what an operator should know about this node and its cluster, the worst first.
+	Problems []Problem
 
 	View         raftfsm.View
 	Topics       uint32
