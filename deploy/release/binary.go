@@ -1,13 +1,13 @@
 package main
 
 import (
-	"bytes"
 	"debug/buildinfo"
 	"fmt"
 	"log"
 	"os"
 	"path/filepath"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"strings"
 )
@@ -19,7 +19,8 @@ type binary struct {
 	os, arch string
 	path     string
 	data     []byte
-	deps     []*dependency // sorted by path
+	chaos    []byte        // the program chorale-chaos, which exists only for Linux
+	deps     []*dependency // of both programs, sorted by path
 }
 
 // goEnv returns the environment for the go command. It overrides the user's settings that would change a binary.
@@ -34,27 +35,55 @@ func (p *project) compile(target string) (*binary, error) {
 	b := &binary{path: filepath.Join(p.tmp, target, "chorale")}
 	b.os, b.arch, _ = strings.Cut(target, "/")
 	// Without -buildvcs=false, the binary would depend on which tags a clone has fetched.
-	_, err := p.output(goEnv(b.os, b.arch), "go", "build", "-trimpath", "-buildvcs=false", "-gcflags=all=-dwarf=false",
-		"-ldflags=-s -w -X main.version=v"+p.version, "-o", b.path, "./cmd/chorale")
+	build := []string{
+		"build", "-trimpath", "-buildvcs=false", "-gcflags=all=-dwarf=false",
+		"-ldflags=-s -w -X main.version=v" + p.version, "-o", filepath.Dir(b.path) + "/",
+	}
+	if _, err := p.output(goEnv(b.os, b.arch), "go", append(build, b.packages()...)...); err != nil {
+		return nil, err
+	}
+	data, info, err := readProgram(b.path)
 	if err != nil {
 		return nil, err
 	}
-	if b.data, err = os.ReadFile(b.path); err != nil {
-		return nil, err
+	b.data = data
+	if b.os == "linux" {
+		data, more, err := readProgram(b.path + "-chaos")
+		if err != nil {
+			return nil, err
+		}
+		b.chaos = data
+		for _, m := range more.Deps {
+			if !slices.ContainsFunc(info.Deps, func(known *debug.Module) bool { return known.Path == m.Path }) {
+				info.Deps = append(info.Deps, m)
+			}
+		}
 	}
-	info, err := buildinfo.Read(bytes.NewReader(b.data))
+	b.deps, err = p.dependencies(b, info)
+	return b, err
+}
+
+// packages returns the main packages for the binary's target.
+func (b *binary) packages() []string {
+	if b.os == "linux" {
+		return []string{"./cmd/chorale", "./cmd/chorale-chaos"}
+	}
+	return []string{"./cmd/chorale"}
+}
+
+// readProgram returns the bytes of a program, and how it was built.
+func readProgram(path string) ([]byte, *debug.BuildInfo, error) {
+	info, err := buildinfo.ReadFile(path)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	for _, s := range info.Settings {
 		if s.Key == "GOEXPERIMENT" { // an empty variable doesn't override go env -w
-			return nil, fmt.Errorf("GOEXPERIMENT=%s changes the binary. Unset it", s.Value)
+			return nil, nil, fmt.Errorf("GOEXPERIMENT=%s changes the binary. Unset it", s.Value)
 		}
 	}
-	if b.deps, err = p.dependencies(b, info); err != nil {
-		return nil, err
-	}
-	return b, nil
+	data, err := os.ReadFile(path)
+	return data, info, err
 }
 
 // The names of the shell completions among the manuals.
@@ -129,5 +158,8 @@ func (p *project) contents(b *binary) ([]file, error) {
 		return nil, err
 	}
 	files = slices.Concat(files, documents, manuals)
+	if b.chaos != nil {
+		files = append(files, file{name: "chorale-chaos", data: b.chaos, mode: 0o755})
+	}
 	return append(files, file{name: "chorale", data: b.data, mode: 0o755}), nil
 }

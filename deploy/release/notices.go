@@ -38,7 +38,8 @@ type listedPackage struct {
 // dependencies returns the modules in a binary. A module may contain code under other licences, so this looks in each
 // directory that contributes to the binary, and in its parents.
 func (p *project) dependencies(b *binary, info *debug.BuildInfo) ([]*dependency, error) {
-	list, err := p.output(goEnv(b.os, b.arch), "go", "list", "-deps", "-json=Dir,Root,EmbedFiles,Module", "./cmd/chorale")
+	args := append([]string{"list", "-deps", "-json=Dir,Root,EmbedFiles,Module"}, b.packages()...)
+	list, err := p.output(goEnv(b.os, b.arch), "go", args...)
 	if err != nil {
 		return nil, err
 	}

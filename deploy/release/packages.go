@@ -18,7 +18,8 @@ const packagingFile = "deploy/packaging/nfpm.yaml"
 
 const description = summary + `
 Chorale keeps messages in one total order, on a tree of topics, and replicates
-them with Raft. This package has the server, the command line and a systemd unit.`
+them with Raft. This package has the server, the command line, a systemd unit,
+and a tool that injects faults.`
 
 func debPackage(p *project, b *binary) (file, error) { return linuxPackage(p, b, "deb", deb.Default) }
 
@@ -113,8 +114,8 @@ func (p *project) packageInfo(format string) (*nfpm.Info, error) {
 // installed returns a file of an archive as a package installs it, and nfpm's type for it.
 func installed(f file, format string) (_ file, kind string) {
 	switch isRPM := format == "rpm"; {
-	case f.name == "chorale":
-		f.name = "/usr/bin/chorale"
+	case f.name == "chorale" || f.name == "chorale-chaos":
+		f.name = "/usr/bin/" + f.name
 	case strings.HasPrefix(f.name, "man/"):
 		f.name, f.data = "/usr/share/man/man1/"+path.Base(f.name)+".gz", compress(f.data)
 	case f.name == bashCompletion:

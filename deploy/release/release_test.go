@@ -63,9 +63,10 @@ func TestArtifacts(t *testing.T) {
 	out.run(t, "tar xzf "+base+".tar.gz; "+base+"/chorale version", "chorale v"+version+" ")
 	out.run(t, "cd "+base+"; cmp THIRD-PARTY-NOTICES ../*.notices.txt; cat THIRD-PARTY-NOTICES",
 		"stdlib "+runtime.Version()+": LICENSE", "github.com/hashicorp/raft v", "Mozilla Public License")
+	out.run(t, base+"/chorale-chaos help application; cat *.notices.txt", "--exec", "github.com/hanwen/go-fuse")
 	program := filepath.Join(out.dir, base, "chorale")
 	packaged := []string{
-		"/usr/bin/chorale", "/usr/lib/systemd/system/chorale.service", "/etc/chorale/chorale.conf",
+		"/usr/bin/chorale", "/usr/bin/chorale-chaos", "/usr/lib/systemd/system/chorale.service", "/etc/chorale/chorale.conf",
 		"/usr/share/man/man1/chorale-serve.1.gz", "/bash-completion/completions/chorale", "/_chorale", "/chorale.fish",
 		"/chorale/THIRD-PARTY-NOTICES", "/usr/share/doc/chorale/docs/README.md",
 		"/api/chorale/v1/messages.proto", "/deploy/proxy/nginx.conf", "/deploy/packaging/preinstall.sh",
@@ -103,7 +104,8 @@ func TestArtifacts(t *testing.T) {
 		out.run(t, "CHORALE_BINARY="+program+" venv/bin/python -I use.py", "b'hello'", "chorale.pytest_plugin")
 	})
 	t.Run("sbom", func(t *testing.T) {
-		checkSBOM(t, filepath.Join(out.dir, base+".cdx.json"), program, out.run(t, "go version -m "+program))
+		modules := out.run(t, "go version -m "+program+" "+program+"-chaos")
+		checkSBOM(t, filepath.Join(out.dir, base+".cdx.json"), program, modules)
 	})
 	t.Run("chart", func(t *testing.T) {
 		out.run(t, "tar xzOf *.tgz chorale/Chart.yaml", `version: "`+version, `appVersion: "`+version)
