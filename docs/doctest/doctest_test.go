@@ -73,6 +73,9 @@ func TestFollowed(t *testing.T) {
 			continue
 		}
 		for _, b := range blocks(text) {
+			if page == "README.md" && b.heading == "Chorale" {
+				continue // CI itself runs make demo and make test
+			}
 			if b.language == "" || b.language == "bash" {
 				t.Errorf(`%s, %q: mark commands as "sh", and other blocks as "text" or with their language`, page, b.heading)
 			} else if b.language == "sh" && (headings == nil || !b.under(headings...)) {
