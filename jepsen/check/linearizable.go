@@ -1,6 +1,7 @@
 package check
 
 import (
+	"fmt"
 	"maps"
 	"math"
 	"slices"
@@ -16,6 +17,16 @@ import (
 type registerOp struct {
 	before, after uint64
 	blind         bool // an unconditional publish: the last seq may be anything below op.after
+}
+
+func (op registerOp) String() string {
+	switch {
+	case op.blind:
+		return fmt.Sprintf("a publish got seq %d", op.after)
+	case op.before == op.after:
+		return fmt.Sprintf("a get or a refused publish saw seq %d", op.before)
+	}
+	return fmt.Sprintf("a publish that expected seq %d got seq %d", op.before, op.after)
 }
 
 var register = porcupine.Model{
@@ -37,12 +48,39 @@ func Linearizable(p *Placed, limit time.Duration) (found []Finding, checked int,
 		checked += len(ops)
 		switch porcupine.CheckOperationsTimeout(register, ops, limit) {
 		case porcupine.Illegal:
-			f.add("no order of the %d publishes and gets of %s explains their results", len(ops), topic)
+			f.add("no order of the %d publishes and gets of %s explains their results%s",
+				len(ops), topic, firstMisfit(ops, limit))
 		case porcupine.Unknown:
 			undecided = append(undecided, topic)
 		}
 	}
 	return f.list, checked, undecided
+}
+
+// firstMisfit describes the operation at which the longest valid order ends: of those that it leaves out, the one that
+// was answered first.
+func firstMisfit(ops []porcupine.Operation, limit time.Duration) string {
+	_, info := porcupine.CheckOperationsVerbose(register, ops, limit)
+	var longest []int
+	for _, order := range slices.Concat(info.PartialLinearizations()...) {
+		if len(order) > len(longest) {
+			longest = order
+		}
+	}
+	ordered, last := map[int]bool{}, uint64(0)
+	for _, i := range longest {
+		ordered[i], last = true, ops[i].Input.(registerOp).after
+	}
+	first := -1
+	for i, op := range ops {
+		if !ordered[i] && (first < 0 || op.Return < ops[first].Return) {
+			first = i
+		}
+	}
+	if first < 0 {
+		return ""
+	}
+	return fmt.Sprintf(": after %d of them, the last seq is %d, but then %v", len(longest), last, ops[first].Input)
 }
 
 // registers returns the operations of each topic that is used as a register. The final stream says whether a publish

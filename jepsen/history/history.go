@@ -99,7 +99,8 @@ type Message struct {
 
 // String describes the message briefly, for findings.
 func (m Message) String() string {
-	return fmt.Sprintf("seq %d (prev %d, time %d, %s, %d bytes)", m.Seq, m.Prev, m.Time, m.Topic, len(m.Body))
+	return fmt.Sprintf("seq %d (prev %d, time %d, %s, %d bytes, checksum %x)",
+		m.Seq, m.Prev, m.Time, m.Topic, len(m.Body), m.Checksum())
 }
 
 // Read is one session of a reader. Every matching message in the range (After, To] must have been delivered or reported
