@@ -79,7 +79,7 @@ const rootLong = `chorale-chaos breaks a Chorale cluster on purpose, and checks 
 It starts real nodes from a binary that you give it, or attaches to your own cluster. Clients
 publish and subscribe while the tool kills nodes, cuts the network, simulates power cuts and damages
 files. Afterwards it compares what the clients saw with what each node has, gives a verdict for
-each invariant, and writes a report as one HTML page.
+each invariant, and writes a report as one HTML page. Your own application can take part, too.
 
 Network faults stay inside private network namespaces. On your own cluster, the tool injects them
 only through hooks, which are shell commands that you provide.
@@ -88,7 +88,7 @@ Exit codes:
   0  all invariants hold
   1  an invariant is broken
   2  wrong usage
-  3  an invariant couldn't be checked
+  3  an invariant couldn't be checked, or no fault had an effect
   4  the run couldn't be carried out
   5  an invariant is broken, but only by a known limitation`
 
@@ -104,6 +104,7 @@ func newRootCmd() *cobra.Command {
 	}
 	root.AddCommand(newRunCmd(), newTableCmd(), newListCmd(), newShrinkCmd(), newJudgeCmd(),
 		&cobra.Command{Use: "scenarios", Short: "The format of scenario files", Long: scenario.Syntax},
+		&cobra.Command{Use: "application", Short: "How to test your own application", Long: applicationLong},
 		&cobra.Command{
 			Use: "attach", Short: "How to test an existing cluster", Long: attachLong + "\n\n" + testbed.HooksSyntax,
 		},
@@ -119,3 +120,37 @@ const attachLong = `To test an existing cluster, give the API addresses of all i
 Never attach to a cluster whose data you need. The run publishes to a new subtree, chaos-ID/**,
 and leaves its messages there. Retention must not delete them during the run. Other clients may
 use the cluster meanwhile. If you use a token, it needs the admin right for **.`
+
+const applicationLong = `To test your own application under faults, give shell commands that run and check it.
+This example works in docs/examples/sqlite, which comes with the documentation:
+
+  chorale-chaos run application \
+    --exec  'python3 worker.py $CHAOS_DIR/bank.db $CHAOS_HTTP' \
+    --load  'python3 pay.py $CHAOS_HTTP' \
+    --check 'python3 check.py $CHAOS_DIR/bank.db $CHAOS_HTTP'
+
+Leave out the scenario 'application' for random faults. The flags also work with table and shrink.
+
+--exec   runs until the check has ended. Repeat the flag for more processes: app1, app2 and so on.
+         They take the place of the tool's consumers, so the faults consumer-* hit them.
+--load   is optional. It gets SIGTERM when the faults have ended, and is never killed before.
+--check  runs once, after the load has ended and all consumer groups have caught up. It must wait
+         for other work itself. Its exit code decides the invariant 'application'.
+
+The faults begin after the application's first message. Each wait takes at most --settle.
+If --exec or --load fails, it starts again. If it always ends right after its start, the verdict
+is unknown. The output of each command is in the run's directory, and its end is in the report.
+
+The commands start in the current directory. Use single quotes, so that they see these variables:
+
+  CHORALE_ADDR            the API addresses, with commas, for chorale and the Go client
+  CHAOS_HTTP, CHAOS_MQTT  the HTTP and MQTT addresses, with spaces
+  CHAOS_DIR               an empty directory for each run, which all commands share
+  CHAOS_NAME              the command's own name
+  CHAOS_APP1, ...         the IP address of each process
+  PATH, PYTHONPATH        they include chorale and the Python client
+
+Each command has a host of its own in the private network. So it reaches the services of your
+machine only through files and Unix sockets. Don't set a retention policy for **, and stay out of
+the tool's subtree, chaos-ID/**. With --attach, the commands use your network and the tool's
+credentials, and the only addresses of nodes that they get are those in CHORALE_ADDR.`

@@ -47,7 +47,7 @@ func plan(args ...string) (string, exitCode) {
 func TestHelpFits(t *testing.T) {
 	commands := []string{
 		"--help", "run --help", "table --help", "list --help", "shrink --help", "judge --help", "help scenarios",
-		"help attach", "list",
+		"help attach", "help application", "list",
 	}
 	for _, f := range faults.All() {
 		commands = append(commands, "list "+f.Name)
@@ -150,6 +150,8 @@ func TestUsage(t *testing.T) {
 	for args, want := range map[string]string{
 		"run nothing":                     "neither a file nor a built-in scenario",
 		"run --binary /no/such":           "no such file",
+		"run --exec x":                    "--exec needs --check",
+		"run --check x":                   "--check needs --exec",
 		"run --hooks x":                   "--hooks needs --attach",
 		"run --attach a:1 --nodes 5":      "--nodes has no effect with --attach",
 		"run --attach a:1 --faults kill":  "it needs the hooks kill and start",
@@ -170,7 +172,7 @@ func TestTable(t *testing.T) {
 	s := scenario.Scenario{Events: []scenario.Event{{Fault: "flip"}}}
 	log := chaos.Variant{Row: "flip", Choices: []string{"log"}}
 	vote := chaos.Variant{Row: "flip", Choices: []string{"vote"}}
-	tab := newTable([]chaos.Variant{log, vote})
+	tab := newTable([]chaos.Variant{log, vote}, judge.Invariants)
 	add := func(durable judge.Outcome, events ...*report.Event) {
 		r := &report.Run{Events: events, Evidence: judge.Evidence{History: &history.History{Gets: make([]history.Get, 2)}}}
 		for _, inv := range judge.Invariants {

@@ -32,12 +32,15 @@ type setup struct {
 	attach     []string
 	hooks, out string
 	tls        certs.Files
+	app        testbed.Application
 	json       bool
 }
 
 // Each report shows a command that repeats its run. The variable repeated lists the flags that are
 // copied into that command.
-var repeated = []string{"binary", "other", "attach", "hooks", "tls-ca", "tls-cert", "tls-key", "settle"}
+var repeated = []string{
+	"load", "check", "binary", "other", "attach", "hooks", "tls-ca", "tls-cert", "tls-key", "settle",
+}
 
 func (s *setup) addFlags(cmd *cobra.Command) {
 	s.Settle = time.Minute
@@ -48,6 +51,9 @@ func (s *setup) addFlags(cmd *cobra.Command) {
 	f.Var(cli.PositiveDuration(&s.Settle), "settle", "how long the cluster may take to recover")
 	f.StringVar(&s.out, "out", "chaos-runs", "`directory` for reports and logs")
 	f.BoolVar(&s.json, "json", false, "print JSON")
+	f.StringArrayVar(&s.app.Exec, "exec", nil, "run your own `command`; see 'chorale-chaos help application'")
+	f.StringVar(&s.app.Load, "load", "", "`command` that gives your application work until the faults end")
+	f.StringVar(&s.app.Check, "check", "", "`command` that checks your application after the faults")
 	f.Var(&cli.Addresses{List: &s.attach}, "attach", "test this cluster; see 'chorale-chaos help attach'")
 	f.StringVar(&s.hooks, "hooks", "", "`file` with commands that control the attached cluster")
 	f.StringVar(&s.tls.CA, "tls-ca", "", "`file` with the attached cluster's CA; set CHORALE_TOKEN for a token")
@@ -70,6 +76,9 @@ func refuse(cmd *cobra.Command, why string, flags ...string) error {
 func (s *setup) prepare(cmd *cobra.Command) (err error) {
 	s.Progress = func(at time.Duration, text string) {
 		fmt.Fprintf(cmd.ErrOrStderr(), "%7.1f s  %s\n", at.Seconds(), text)
+	}
+	if err := s.prepareApplication(cmd); err != nil {
+		return err
 	}
 	if len(s.attach) > 0 {
 		return cmp.Or(refuse(cmd, "has no effect with --attach", "binary", "other", "nodes"), s.prepareAttach())
@@ -95,6 +104,26 @@ func (s *setup) prepare(cmd *cobra.Command) (err error) {
 		}
 	}
 	return enter()
+}
+
+func (s *setup) prepareApplication(cmd *cobra.Command) error {
+	switch {
+	case len(s.app.Exec) == 0:
+		return refuse(cmd, "needs --exec", "load", "check")
+	case strings.TrimSpace(s.app.Check) == "":
+		return cli.Usagef("--exec needs --check, or the run would prove nothing: see 'chorale-chaos help application'")
+	}
+	if len(s.attach) > 0 {
+		for name, value := range map[string]string{
+			"token": os.Getenv(cli.EnvName("token")), "tls-ca": s.tls.CA, "tls-cert": s.tls.Cert, "tls-key": s.tls.Key,
+		} {
+			if value != "" {
+				s.app.Env = append(s.app.Env, cli.EnvName(name)+"="+value)
+			}
+		}
+	}
+	s.Application = &s.app
+	return nil
 }
 
 func (s *setup) prepareAttach() (err error) {
@@ -167,6 +196,9 @@ func (s *setup) link(dir string) {
 // command returns the command that runs a scenario file in the same way.
 func (s *setup) command(cmd *cobra.Command, file string) string {
 	words := []string{"chorale-chaos run", quote(file)}
+	for _, line := range s.app.Exec {
+		words = append(words, "--exec", quote(line))
+	}
 	for _, name := range repeated {
 		if f := cmd.Flag(name); f.Value.String() != f.DefValue {
 			words = append(words, "--"+name, quote(f.Value.String()))

@@ -28,7 +28,7 @@ faults. A scenario still fails if it breaks any invariant that RUN broke. The in
 counts only if RUN broke no other. The command prints the smallest such scenario, and keeps the
 directories of the failed runs. Ctrl-C ends the search early.
 
-Use the same --binary as in the run. If the failure is rare, raise --tries.`
+Use the same --binary and --exec as in the run. If the failure is rare, raise --tries.`
 
 type shrinkCmd struct {
 	setup
@@ -84,6 +84,9 @@ func (c *shrinkCmd) runE(cmd *cobra.Command, args []string) error {
 	}
 	if first.Judgment.Outcome != judge.Failed {
 		return cli.Usagef("the run in %s hasn't failed, so there is nothing to shrink", args[0])
+	}
+	if first.Evidence.Application != nil && c.Application == nil {
+		return cli.Usagef("the run had an application, so give its commands again. It was: %s", first.Command)
 	}
 	s, err := scenario.Parse(first.Scenario)
 	if err == nil {

@@ -81,7 +81,11 @@ func (c *tableCmd) runE(cmd *cobra.Command, args []string) error {
 	ctx, cancel := context.WithTimeout(cmd.Context(), c.limit)
 	defer cancel()
 	cmd.SetContext(ctx)
-	t, start := newTable(variants), time.Now()
+	invariants := judge.Invariants
+	if c.Application != nil {
+		invariants = judge.WithApplication()
+	}
+	t, start := newTable(variants, invariants), time.Now()
 	var mu sync.Mutex
 	var all sync.WaitGroup
 	slots := make(chan struct{}, c.jobs)
@@ -154,6 +158,8 @@ type table struct {
 	RunSeconds float64       `json:"run_seconds"`
 	Seconds    float64       `json:"seconds"` // less than RunSeconds if runs overlap
 	Remarks    []string      `json:"remarks"` // about the failed and unknown runs
+
+	invariants []judge.Invariant // the columns
 }
 
 type row struct {
@@ -164,8 +170,8 @@ type row struct {
 	Verdicts     map[string]map[judge.Outcome]int `json:"verdicts"` // by invariant
 }
 
-func newTable(variants []chaos.Variant) *table {
-	t := &table{Outcome: judge.Passed, Remarks: []string{}}
+func newTable(variants []chaos.Variant, invariants []judge.Invariant) *table {
+	t := &table{Outcome: judge.Passed, Remarks: []string{}, invariants: invariants}
 	for _, v := range variants {
 		t.row(v.Row).Variants++
 	}
@@ -178,7 +184,7 @@ func (t *table) row(name string) *row {
 		return t.Rows[i]
 	}
 	r := &row{Name: name, Verdicts: map[string]map[judge.Outcome]int{}}
-	for _, inv := range judge.Invariants {
+	for _, inv := range t.invariants {
 		r.Verdicts[inv.Name] = map[judge.Outcome]int{}
 	}
 	t.Rows = append(t.Rows, r)
@@ -234,7 +240,7 @@ func (t *table) WriteTable(w io.Writer) error {
 	var b strings.Builder
 	line := func(cells []string) { fmt.Fprintf(&b, "| %s |\n", strings.Join(cells, " | ")) }
 	header := []string{"fault", "variants", "injected", "acknowledged"}
-	for _, inv := range judge.Invariants {
+	for _, inv := range t.invariants {
 		header = append(header, inv.Name)
 	}
 	line(header)
@@ -244,7 +250,7 @@ func (t *table) WriteTable(w io.Writer) error {
 		cells := []string{
 			"`" + r.Name + "`", fmt.Sprint(r.Variants), cli.Count(uint64(r.Injected)), cli.Count(uint64(r.Acknowledged)),
 		}
-		for _, inv := range judge.Invariants {
+		for _, inv := range t.invariants {
 			n := r.Verdicts[inv.Name]
 			cell := fmt.Sprintf("%d/%d/%d", n[judge.Passed], n[judge.Unknown], n[judge.Failed])
 			if n[judge.Limited] > 0 {

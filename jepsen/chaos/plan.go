@@ -28,6 +28,9 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 	if s.Devices > 0 && c.Attach != nil {
 		return s, fmt.Errorf("MQTT devices %w: an attached cluster doesn't provide its MQTT addresses", ErrUnavailable)
 	}
+	if s.Devices > 0 && c.Application != nil {
+		return s, fmt.Errorf("MQTT devices %w: the application of --exec takes their place", ErrUnavailable)
+	}
 	var random []*faults.Fault
 	for _, name := range s.Random {
 		if name == "all" {
@@ -43,7 +46,7 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 		random = append(random, f)
 	}
 	rng := rand.New(rand.NewPCG(s.Seed, 1))
-	s.Events = slices.Concat(s.Events, draw(random, s.Duration, rng))
+	s.Events = slices.Concat(s.Events, draw(random, s.Duration, c.Application != nil, rng))
 	s.Random = nil
 	s.Sort()
 	for i, e := range s.Events {
@@ -75,15 +78,17 @@ func between(rng *rand.Rand, low, high time.Duration) time.Duration {
 func pick[T any](rng *rand.Rand, list []T) T { return list[rng.IntN(len(list))] }
 
 // draw fills a duration with rounds of one to three overlapping faults, and quiet periods between them. The faults in
-// the list take turns at being the first fault of a round, in random order.
-func draw(list []*faults.Fault, duration time.Duration, rng *rand.Rand) (out []scenario.Event) {
-	var order []int
+// the list take turns at being the first fault of a round, in random order. If the run has an application, every
+// second round begins with a fault that hits it.
+func draw(list []*faults.Fault, duration time.Duration, application bool, rng *rand.Rand) (out []scenario.Event) {
+	decks := []*deck{{faults: list}}
+	own := slices.DeleteFunc(slices.Clone(list), func(f *faults.Fault) bool { return !f.HitsConsumer() })
+	if application && len(own) > 0 {
+		decks = append(decks, &deck{faults: own})
+	}
 	for at := 2 * time.Second; len(list) > 0 && at < duration; at += between(rng, time.Second, 3*time.Second) {
-		if len(order) == 0 {
-			order = rng.Perm(len(list))
-		}
-		round := []*faults.Fault{list[order[0]]}
-		order = order[1:]
+		round := []*faults.Fault{decks[0].next(rng)}
+		slices.Reverse(decks)
 		for range rng.IntN(3) {
 			if f := pick(rng, list); !f.Alone && !round[0].Alone && !slices.Contains(round, f) {
 				round = append(round, f)
@@ -98,6 +103,21 @@ func draw(list []*faults.Fault, duration time.Duration, rng *rand.Rand) (out []s
 		}
 	}
 	return out
+}
+
+// deck deals faults in random order, each once before any comes again.
+type deck struct {
+	faults []*faults.Fault
+	order  []int
+}
+
+func (d *deck) next(rng *rand.Rand) *faults.Fault {
+	if len(d.order) == 0 {
+		d.order = rng.Perm(len(d.faults))
+	}
+	f := d.faults[d.order[0]]
+	d.order = d.order[1:]
+	return f
 }
 
 // complete checks an event, and chooses its target, duration and options at random if they are missing.
@@ -126,6 +146,13 @@ func complete(e scenario.Event, nodes int, c testbed.Config, rng *rand.Rand) (sc
 	given, known := maps.Clone(e.Options), []string{"for", "progress"}
 	e.Options = map[string]string{}
 	for _, o := range f.Options {
+		if o.Name == faults.ConsumerOption {
+			o.Values = c.Programs()
+			// A scenario for the tool's consumers works for an application, too.
+			if i := slices.Index(testbed.ConsumerNames, given[o.Name]); i >= 0 {
+				given[o.Name] = o.Values[i%len(o.Values)]
+			}
+		}
 		value := cmp.Or(given[o.Name], pick(rng, o.Values))
 		if o.Check != nil {
 			err = o.Check(value)

@@ -22,7 +22,6 @@ import (
 	"chorale/jepsen/chaos/scenario"
 	"chorale/jepsen/chaos/testbed"
 	"chorale/jepsen/chaos/traffic"
-	"chorale/jepsen/check/judge"
 	"chorale/jepsen/devices"
 	"chorale/jepsen/history"
 )
@@ -59,6 +58,8 @@ type run struct {
 	broken   context.Context    // ends when a node is in a crash loop
 	giveUp   context.CancelFunc // ends r.broken
 
+	application *testbed.RunningApplication // nil without one
+
 	mu      sync.Mutex
 	out     *report.Run
 	crashes map[string]int // by text
@@ -71,7 +72,7 @@ type run struct {
 // The program must have called netns.Enter, unless the cluster is attached.
 func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *report.Run, err error) {
 	root := traffic.OwnRoot
-	if o.Attach != nil {
+	if o.Shared() {
 		root = "chaos-" + strings.ToLower(rand.Text()[:8])
 	}
 	r := &run{Options: o, scenario: s, rec: traffic.NewRecord(root, o.Dialer()), crashes: map[string]int{}}
@@ -84,8 +85,8 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	starting, cancel := context.WithTimeout(ctx, max(o.Settle, startTimeout))
 	defer cancel()
 	r.cluster, err = testbed.Open(starting, o.Config, testbed.Options{
-		Dir: dir, Nodes: s.Nodes, Flags: s.Flags, MQTT: s.Devices > 0, FUSE: needsFUSE(s), Now: r.rec.Now,
-		Crashed: r.crashed,
+		Dir: dir, Nodes: s.Nodes, Flags: s.Flags, FUSE: needsFUSE(s), Now: r.rec.Now,
+		Crashed: r.crashed, Root: root, MQTT: s.Devices > 0 || o.Application != nil,
 	})
 	defer func() { err = errors.Join(err, r.cluster.Close()) }()
 	if err != nil {
@@ -103,10 +104,8 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	if err != nil {
 		return nil, err
 	}
-	if o.Attach == nil {
-		if err := r.cluster.StartConsumers(r.rec, r.traffic.Work()); err != nil {
-			return nil, errors.Join(err, r.traffic.Stop(starting))
-		}
+	if err := r.startPrograms(ctx, python); err != nil {
+		return nil, errors.Join(err, r.traffic.Stop(starting))
 	}
 	if s.Devices > 0 {
 		r.fleet = r.rec.StartDevices(s.Seed, s.Devices, r.cluster.Procs()...)
@@ -123,7 +122,7 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	if r.trouble != nil {
 		return nil, r.trouble
 	}
-	r.out.Judgment = judge.Judge(r.out.Evidence)
+	r.out.Judge()
 	return r.out, nil
 }
 
@@ -253,7 +252,10 @@ func (r *run) finish(ctx context.Context) {
 		})
 	}
 	r.await(ctx, 0, "answer all publishes", r.traffic.Stop)
-	if r.Attach == nil {
+	if r.application != nil {
+		r.checkApplication(ctx)
+	}
+	if !r.Shared() {
 		r.await(ctx, 0, "let the consumers catch up", r.cluster.AwaitConsumers)
 		r.await(ctx, 0, "stop the consumers", func(ctx context.Context) error {
 			// A node that has applied the probe has also applied the deletion of the service's old snapshots.

@@ -93,7 +93,7 @@ func TestRollback(t *testing.T) {
 	}
 }
 
-func runScenario(t *testing.T, text string, config testbed.Config) *report.Run {
+func planAndRun(t *testing.T, text string, config testbed.Config) *report.Run {
 	t.Helper()
 	s, err := scenario.Parse(text)
 	if s.Seed = *seed; err == nil {
@@ -112,6 +112,13 @@ func runScenario(t *testing.T, text string, config testbed.Config) *report.Run {
 	if err != nil {
 		t.Fatal(err)
 	}
+	return r
+}
+
+// runScenario runs a scenario with the tool's own clients, and checks its result.
+func runScenario(t *testing.T, text string, config testbed.Config) *report.Run {
+	t.Helper()
+	r := planAndRun(t, text, config)
 	checkVerdicts(t, r.Judgment, "durable", "genuine", "order", "producers", "reads", "backups", "replicas", "recovery",
 		"clients")
 	if config.Attach == nil {
@@ -120,8 +127,8 @@ func runScenario(t *testing.T, text string, config testbed.Config) *report.Run {
 		}
 		checkPython(t, r.Evidence.History)
 	}
-	if len(r.Events) != len(s.Events) {
-		t.Errorf("got %d faults, want %d", len(r.Events), len(s.Events))
+	if len(r.Events) != r.Planned {
+		t.Errorf("got %d faults, want %d", len(r.Events), r.Planned)
 	}
 	for i := 0; i < len(r.Logs) && t.Failed(); i++ {
 		t.Logf("warnings of %s:\n%s", r.Logs[i].Node, strings.Join(r.Logs[i].Lines, "\n"))

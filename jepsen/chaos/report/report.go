@@ -111,8 +111,16 @@ func Load(dir string) (*Run, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", f.Name(), err)
 	}
-	r.Judgment = judge.Judge(r.Evidence)
+	r.Judge()
 	return r, nil
+}
+
+// Judge sets r.Judgment. A run in which no fault had an effect has proved nothing, so it doesn't pass.
+func (r *Run) Judge() {
+	r.Judgment = judge.Judge(r.Evidence)
+	if len(r.Injected()) == 0 {
+		r.Judgment.Outcome = judge.Worse(r.Judgment.Outcome, judge.Unknown)
+	}
 }
 
 // Headline returns the verdict in one sentence.
@@ -121,6 +129,9 @@ func (r *Run) Headline() string {
 	case judge.Failed:
 		return "Failed: " + strings.Join(j.With(judge.Failed), ", ")
 	case judge.Unknown:
+		if len(j.With(judge.Unknown)) == 0 {
+			return "Unknown: nothing failed, but no fault had an effect"
+		}
 		return "Unknown: nothing failed, but these couldn't be checked: " + strings.Join(j.With(judge.Unknown), ", ")
 	case judge.Limited:
 		return "Not passed: known limitations break " + strings.Join(j.With(judge.Limited), ", ")

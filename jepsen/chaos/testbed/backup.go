@@ -117,7 +117,7 @@ func (c *Cluster) restore(ctx context.Context, out *judge.Restored) error {
 	if err := p.AwaitReady(ctx, 0); err != nil {
 		return err
 	}
-	rec := traffic.NewRecord(traffic.OwnRoot, traffic.DialPlain)
+	rec := traffic.NewRecord(c.options.Root, traffic.DialPlain)
 	_, err = rec.Session(ctx, rec.FinalReader(1), true, p)
 	for _, r := range rec.History().Reads {
 		out.Messages = append(out.Messages, r.Messages...)

@@ -49,7 +49,8 @@ type Cluster struct {
 	options   Options
 	network   network
 	procs     *procs.Cluster // nil if the cluster is attached
-	consumers []*Consumer
+	programs  []*Program
+	consumers []*consumer
 	backups   []judge.Backup
 	replacing sync.Mutex
 	watching  sync.WaitGroup
@@ -184,12 +185,12 @@ func launch(h *netns.Host, cmd *exec.Cmd) error {
 	return cmd.Start()
 }
 
-// Close kills the consumers and the nodes that Open started, and unmounts the disks. Data directories and logs remain.
+// Close kills the programs and the nodes that Open started, and unmounts the disks. Data directories and logs remain.
 func (c *Cluster) Close() (err error) {
 	c.unwatch()
 	c.watching.Wait()
-	for _, k := range c.consumers {
-		k.Kill()
+	for _, p := range c.programs {
+		p.Kill()
 	}
 	for _, n := range c.Nodes {
 		err = errors.Join(err, n.close())

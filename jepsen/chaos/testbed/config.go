@@ -24,6 +24,22 @@ type Config struct {
 	Other  string // another version of chorale, or ""
 	// Attach, if not nil, is an existing cluster to use instead.
 	Attach *Attachment
+	// Application, if not nil, runs instead of the tool's consumers.
+	Application *Application
+}
+
+// Shared reports whether the cluster has other clients than those of the tool.
+func (c Config) Shared() bool { return c.Attach != nil || c.Application != nil }
+
+// Programs returns the names of the programs that faults can hit.
+func (c Config) Programs() (names []string) {
+	if c.Application == nil {
+		return ConsumerNames
+	}
+	for i := range c.Application.Exec {
+		names = append(names, fmt.Sprint("app", i+1))
+	}
+	return names
 }
 
 // Attachment describes an existing cluster.
@@ -51,19 +67,19 @@ const (
 	Stops          // Node.Stop and Node.Start
 	Pauses         // Node.Pause
 	Cuts           // Cluster.Cut between nodes
-	Hosts          // Cluster.Cut between nodes and clients, Cluster.Hide and Consumer.Cut; implies Files
+	Hosts          // Cluster.Cut between nodes and clients, Cluster.Hide and Program.Cut; implies Files
 	Delays         // Cluster.Delay
 	Disks          // Node.Disk and Node.PowerOff
 	Files          // Node.Edit, Node.Repair, Node.Clone, Node.Drain and Node.Replace
 	Clocks         // Node.ShiftClock
 	Versions       // Node.UseOther
-	Consumers      // Cluster.Consumer
+	Consumers      // Cluster.Program
 )
 
 // Lacks returns an error that says why the cluster can't meet a need, or nil if the cluster can meet it.
 func (c Config) Lacks(need Need) error {
 	switch {
-	case need == Nothing:
+	case need == Nothing, need == Consumers && c.Application != nil:
 		return nil
 	case c.Attach != nil:
 		return c.Attach.Hooks.lack(need)
@@ -98,9 +114,10 @@ var probeFUSE = sync.OnceValue(func() error {
 	return err
 })
 
-// Options describe the cluster of one run. An attached cluster uses only Now.
+// Options describe the cluster of one run. An attached cluster uses only Dir, Root and Now.
 type Options struct {
 	Dir   string // for data directories and logs
+	Root  string // the subtree of the tool's own messages
 	Nodes int
 	Flags []string // for chorale serve
 	MQTT  bool     // the nodes accept MQTT clients

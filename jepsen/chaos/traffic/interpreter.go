@@ -28,6 +28,7 @@ var ErrNoPython = errors.New("the Python client needs python3, version 3.11 or l
 // Python is an installation of the Python client.
 type Python struct {
 	Version    string // of the interpreter, such as 3.11.7
+	Dir        string // for PYTHONPATH
 	executable string
 	script     string
 }
@@ -65,6 +66,10 @@ func InstallPython(dir string) (*Python, error) {
 		return nil, err
 	}
 	if err := os.CopyFS(dir, python.Source); err != nil {
+		return nil, err
+	}
+	p.Dir, err = filepath.Abs(dir)
+	if err != nil {
 		return nil, err
 	}
 	p.script = filepath.Join(dir, "driver.py")

@@ -23,6 +23,8 @@ type Evidence struct {
 	Backups  []Backup `json:"backups"`
 	Restored Restored `json:"restored"`
 	Breaches []Breach `json:"breaches"`
+	// Application is nil if the run had none. The history doesn't have its messages.
+	Application *Application `json:"application,omitempty"`
 }
 
 // Breach says that an invariant was broken in a way that the history doesn't show.

@@ -139,6 +139,9 @@ func Judge(e Evidence) Judgment {
 	if e.History.MQTT != nil {
 		invariants = slices.Concat(invariants, OfMQTT)
 	}
+	if e.Application != nil {
+		invariants = WithApplication()
+	}
 	for _, inv := range invariants {
 		v := Verdict{Invariant: inv, Outcome: Passed}
 		if e.Attached && slices.Contains(ownOnly, inv.Name) ||
@@ -166,6 +169,9 @@ func Judge(e Evidence) Judgment {
 			}
 		}
 		if v.Checked == 0 && v.Doubt == "" {
+			if e.Attached && inv.Name == "files" && len(v.Findings) == 0 {
+				continue // with files of the usual size, a short run on a young cluster builds none
+			}
 			v.Doubt = "the run had no " + inv.Unit
 		}
 		switch {
@@ -217,7 +223,7 @@ func (t *trial) replay() []check.Finding {
 	}
 	stream := t.expiry.Stream
 	t.placed, _ = check.Place(t.History, stream)
-	if !t.Attached {
+	if !t.Attached && t.Application == nil {
 		return append(check.All(t.History, stream, t.expiry.Points...), check.Kept(t.expiry)...)
 	}
 	// A reader's position also advances over the messages of other clients, so it can be after the last message of the
@@ -231,5 +237,5 @@ func (t *trial) replay() []check.Finding {
 		r := &h.Reads[i]
 		r.After, r.To, r.Latest = min(r.After, end), min(r.To, end), min(r.Latest, end)
 	}
-	return check.Subtree(&h, stream)
+	return append(check.Subtree(&h, stream, t.expiry.Points...), check.Kept(t.expiry)...)
 }

@@ -313,3 +313,35 @@ func foreign(e *Evidence, h *H) {
 		h.Reads[i].Messages[3].Seq, h.Reads[i].To = 6, 6
 	}
 }
+
+// TestApplication checks that an application passes only if it has run, has published, and its check has succeeded.
+func TestApplication(t *testing.T) {
+	for what, c := range map[string]struct {
+		change func(*Application)
+		want   Outcome
+	}{
+		"nothing":                {func(*Application) {}, Passed},
+		"it has crashed once":    {func(a *Application) { a.Commands[0].Exit = "exit status 1" }, Passed},
+		"the check fails":        {func(a *Application) { a.Check.Exit = "exit status 1" }, Failed},
+		"the check doesn't end":  {func(a *Application) { a.Check.Exit = "" }, Unknown},
+		"it publishes nothing":   {func(a *Application) { a.Topics = 0 }, Unknown},
+		"it never really starts": {func(a *Application) { a.Commands[0] = Command{Exit: Success} }, Unknown},
+	} {
+		e := sound()
+		e.Application = &Application{Commands: []Command{{Ran: true}}, Check: Command{Exit: Success}, Topics: 1}
+		c.change(e.Application)
+		if j := Judge(e); j.Outcome != c.want || !slices.Contains(j.With(c.want), "application") {
+			t.Errorf("%s: got %s for %q, want %s", what, j.Outcome, j.With(j.Outcome), c.want)
+		}
+	}
+}
+
+// TestMisfit checks that a finding names the operation that isn't linearizable.
+func TestMisfit(t *testing.T) {
+	e := sound()
+	e.History.Gets = append(e.History.Gets, history.Get{Topic: "c", Invoke: 8, Return: 9})
+	const want = "after 2 of them, the last seq is 3, but then a get or a refused publish saw seq 0"
+	if got := Judge(e).Sorted()[0].Findings; len(got) == 0 || !strings.HasSuffix(got[0].Text, want) {
+		t.Errorf("got %v, want %q", got, want)
+	}
+}

@@ -1,0 +1,56 @@
+//go:build linux
+
+package chaos
+
+import (
+	"context"
+	"errors"
+
+	"chorale/jepsen/chaos/traffic"
+)
+
+// startPrograms starts the user's application, or else the tool's consumers. python may be nil.
+func (r *run) startPrograms(ctx context.Context, python *traffic.Python) (err error) {
+	switch {
+	case !r.Shared():
+		return r.cluster.StartConsumers(r.rec, r.traffic.Work())
+	case r.Application == nil:
+		return nil
+	}
+	client := ""
+	if python != nil {
+		client = python.Dir
+	}
+	ctx, cancel := context.WithTimeout(ctx, r.Settle)
+	defer cancel()
+	r.application, err = r.cluster.StartApplication(ctx, client, r.progress)
+	if err != nil {
+		return err
+	}
+	r.progress("waiting for the application's first message")
+	return r.application.AwaitWork(ctx)
+}
+
+// checkApplication lets the user's application finish its work, and runs its check. Each step has its own time limit.
+// If the application misses one, that isn't the fault of the cluster, so only the check decides.
+func (r *run) checkApplication(ctx context.Context) {
+	step := func(do func(context.Context)) {
+		ctx, cancel := r.limit(ctx, 0)
+		defer cancel()
+		do(ctx)
+	}
+	r.progress("waiting for the application to catch up")
+	step(r.application.StopLoad)
+	r.await(ctx, 0, "store the last messages of the load", r.traffic.Probe)
+	step(func(ctx context.Context) {
+		if err := r.application.AwaitGroups(ctx); err != nil {
+			r.progress("the application hasn't caught up within %v (--settle): %v", r.Settle, err)
+		}
+	})
+	r.progress("running the application's check")
+	step(func(ctx context.Context) {
+		result, err := r.application.Check(ctx)
+		r.out.Evidence.Application = result
+		r.trouble = errors.Join(r.trouble, err)
+	})
+}

@@ -1,0 +1,332 @@
+//go:build linux
+
+package testbed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"chorale/internal/wait"
+	"chorale/jepsen/chaos/admin"
+	"chorale/jepsen/check/judge"
+)
+
+// Application is the user's application, as shell commands. It takes the place of the tool's consumers.
+type Application struct {
+	Exec  []string // each is a Program, which runs until the check has ended
+	Load  string   // runs until the faults have ended, or ""
+	Check string   // runs once; it exits with 0 if the application has done its work correctly
+	Env   []string // further variables for all commands
+}
+
+// The names of the commands that no fault hits.
+const (
+	loadName  = "load"
+	checkName = "check"
+)
+
+const (
+	// restartWait is the time between a failure of a command and its next start.
+	restartWait = 500 * time.Millisecond
+	// startTime is how long a command must run before it counts as started. A wrong path or flag ends it sooner.
+	startTime = 2 * time.Second
+	// maxFailures is how often a command may fail before the first fault.
+	maxFailures = 5
+	// outputBytes is how much of the end of a command's output goes into the report.
+	outputBytes = 4 << 10
+)
+
+// guarded runs the command in $1. It kills the process group if descriptor 3 is closed at its other end, so no child of
+// the command outlives the tool.
+const guarded = `({ trap '' TERM; read _ <&3; kill -KILL 0; } &); exec sh -c "$1" 3<&-`
+
+// RunningApplication is an Application in one run.
+type RunningApplication struct {
+	cluster  *Cluster
+	env      []string
+	notef    func(format string, args ...any)
+	commands []*command
+	topics   int    // how many AwaitWork has seen
+	before   uint64 // the last seq of the stream before the application started
+}
+
+// command is one command of an application.
+type command struct {
+	*Program
+	app      *RunningApplication
+	stopped  atomic.Bool // the tool has asked it to end
+	failures atomic.Int32
+	result   judge.Command // each process updates it before it counts as ended
+}
+
+// StartApplication starts the commands of Config.Application, except for the check. python is the directory of the
+// Python client, or "". notef is called when a command ends by itself.
+func (c *Cluster) StartApplication(
+	ctx context.Context, python string, notef func(string, ...any),
+) (*RunningApplication, error) {
+	config := c.config.Application
+	a := &RunningApplication{cluster: c, notef: notef}
+	status, err := c.Client.Status(ctx, "")
+	a.before = status.GetLastSeq()
+	for i, name := range c.config.Programs() {
+		err = errors.Join(err, a.add(name, config.Exec[i]))
+	}
+	if config.Load != "" {
+		err = errors.Join(err, a.add(loadName, config.Load))
+	}
+	if err := errors.Join(err, a.add(checkName, config.Check)); err != nil {
+		return nil, err
+	}
+	a.env, err = a.environment(python)
+	if err != nil {
+		return nil, err
+	}
+	for _, k := range a.commands {
+		if k.Name != checkName {
+			err = errors.Join(err, k.Start())
+		}
+	}
+	return a, err
+}
+
+func (a *RunningApplication) add(name, line string) (err error) {
+	k := &command{app: a, result: judge.Command{Name: name, Line: line}}
+	k.Program, err = a.cluster.newProgram(name, k.launchShell)
+	a.commands = append(a.commands, k)
+	return err
+}
+
+// command returns the command with the given name, or nil.
+func (a *RunningApplication) command(name string) *command {
+	for _, k := range a.commands {
+		if k.Name == name {
+			return k
+		}
+	}
+	return nil
+}
+
+// environment creates the application's directory, and returns its variables. The user's own settings and contexts for
+// Chorale are left out, because they may lead to a real cluster.
+func (a *RunningApplication) environment(python string) ([]string, error) {
+	c := a.cluster
+	run, err := filepath.Abs(c.options.Dir)
+	if err != nil {
+		return nil, err
+	}
+	dir, bin := filepath.Join(run, "application"), filepath.Join(run, "bin")
+	if err := os.Mkdir(dir, 0o750); err != nil {
+		return nil, err
+	}
+	env := slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
+	set := func(name, separator string, values ...string) {
+		values = slices.DeleteFunc(values, func(v string) bool { return v == "" })
+		env = append(env, name+"="+strings.Join(values, separator))
+	}
+	var apis, https, mqtts []string
+	for _, p := range c.Procs() {
+		apis, https, mqtts = append(apis, p.API), append(https, p.HTTP), append(mqtts, p.MQTT)
+	}
+	env = append(env, "CHAOS_DIR="+dir, "XDG_CONFIG_HOME="+run, "PYTHONUNBUFFERED=1")
+	set("CHORALE_ADDR", ",", apis...)
+	for _, k := range a.commands {
+		address := "127.0.0.1"
+		if k.host != nil {
+			address = k.host.Addr().String()
+		}
+		env = append(env, "CHAOS_"+strings.ToUpper(k.Name)+"="+address)
+	}
+	if python != "" {
+		set("PYTHONPATH", ":", os.Getenv("PYTHONPATH"), python)
+	}
+	if c.config.Attach == nil {
+		set("CHAOS_HTTP", " ", https...)
+		set("CHAOS_MQTT", " ", mqtts...)
+		set("PATH", ":", bin, os.Getenv("PATH"))
+		err = errors.Join(os.Mkdir(bin, 0o750), os.Symlink(c.config.Binary, filepath.Join(bin, "chorale")))
+	}
+	return append(env, c.config.Application.Env...), err
+}
+
+func (k *command) logFile() string { return filepath.Join(k.cluster.options.Dir, k.Name+".log") }
+
+func (k *command) launchShell() (*process, error) {
+	log, err := os.OpenFile(k.logFile(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	if err != nil {
+		return nil, err
+	}
+	defer log.Close()
+	guard, alive, err := os.Pipe()
+	if err != nil {
+		return nil, err
+	}
+	defer guard.Close()
+	life, kill := context.WithCancel(context.Background())
+	p := &process{
+		cmd: exec.CommandContext(life, "sh", "-c", guarded, "sh", k.result.Line), kill: kill, ended: make(chan struct{}),
+	}
+	p.cmd.Env = append(slices.Clone(k.app.env), "CHAOS_NAME="+k.Name)
+	p.cmd.Stdout, p.cmd.Stderr, p.cmd.ExtraFiles = log, log, []*os.File{guard}
+	if err := launch(k.host, p.cmd); err != nil {
+		alive.Close()
+		return nil, err
+	}
+	go func() {
+		began := time.Now()
+		err := p.cmd.Wait()
+		p.signal(syscall.SIGKILL) // its children
+		alive.Close()
+		killed := life.Err() != nil || k.stopped.Load()
+		k.record(err, killed, time.Since(began))
+		close(p.ended)
+		if !killed {
+			k.supervise(life, p, err)
+		}
+	}()
+	return p, nil
+}
+
+// record notes how a process has ended.
+func (k *command) record(err error, killed bool, lifetime time.Duration) {
+	k.result.Starts++
+	k.result.Ran = k.result.Ran || lifetime >= startTime || err == nil && k.Name == loadName
+	switch {
+	case killed:
+	case err == nil:
+		k.result.Exit = judge.Success
+	default:
+		k.result.Exit = err.Error()
+		k.failures.Add(1)
+	}
+}
+
+// supervise starts the command again if its process has failed, unless a fault kills the program first.
+func (k *command) supervise(life context.Context, p *process, failure error) {
+	if !wait.Sleep(life, restartWait) {
+		return
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	switch {
+	case k.process != p || k.Name == checkName || k.stopped.Load():
+	case failure == nil:
+		k.app.notef("%s has finished", k.Name)
+	default:
+		k.app.notef("%s starts again after %v: %s", k.Name, failure, k.lastLine())
+		if err := k.start(); err != nil {
+			k.app.notef("%v", err)
+		}
+	}
+}
+
+// output returns the end of what the command has printed.
+func (k *command) output() string {
+	f, err := os.Open(k.logFile())
+	if err != nil {
+		return "" // it has never started
+	}
+	defer f.Close()
+	_, _ = f.Seek(-outputBytes, io.SeekEnd) // it fails if the file is shorter
+	end, _ := io.ReadAll(io.LimitReader(f, outputBytes))
+	return strings.ToValidUTF8(strings.TrimSpace(string(end)), "")
+}
+
+func (k *command) lastLine() string {
+	output := k.output()
+	return output[strings.LastIndex(output, "\n")+1:]
+}
+
+// AwaitWork waits for the application's first message. Earlier faults would prove nothing about it.
+func (a *RunningApplication) AwaitWork(ctx context.Context) error {
+	for wait.Sleep(ctx, sampleEvery) {
+		a.topics, _ = a.countTopics(ctx)
+		if a.topics > 0 {
+			return nil
+		}
+		for _, k := range a.commands {
+			if k.failures.Load() >= maxFailures {
+				return fmt.Errorf("%s keeps failing: %s", k.Name, k.lastLine())
+			}
+		}
+	}
+	return errors.New("the application has published nothing: give it work with --load, or more time with --settle")
+}
+
+// StopLoad sends SIGTERM to the load, and waits for it. If ctx ends first, it kills the load.
+func (a *RunningApplication) StopLoad(ctx context.Context) {
+	k := a.command(loadName)
+	if k == nil {
+		return
+	}
+	k.stopped.Store(true)
+	if p := k.running(); p != nil {
+		p.signal(syscall.SIGTERM)
+		wait.For(ctx, p.ended)
+	}
+	k.Kill()
+}
+
+// AwaitGroups waits until no consumer group has unhandled messages.
+func (a *RunningApplication) AwaitGroups(ctx context.Context) error {
+	return admin.Eventually(ctx, func() error {
+		for g, err := range a.cluster.Client.GroupLags(ctx) {
+			if err != nil {
+				return err
+			}
+			if g.Lag == nil {
+				return fmt.Errorf("the lag of the group %s is unknown: %v", g.Name, g.LagError)
+			}
+			if g.Lag.Messages.High > 0 {
+				return fmt.Errorf("the group %s has up to %d unhandled messages", g.Name, g.Lag.Messages.High)
+			}
+		}
+		return nil
+	})
+}
+
+// Check runs the check until ctx ends, and then kills the application.
+func (a *RunningApplication) Check(ctx context.Context) (*judge.Application, error) {
+	topics, _ := a.countTopics(ctx) // only for the report; the application may also have deleted its topics
+	out := &judge.Application{Topics: max(topics, a.topics)}
+	check := a.command(checkName)
+	if err := check.Start(); err != nil {
+		return nil, err
+	}
+	if p := check.running(); p != nil {
+		wait.For(ctx, p.ended)
+	}
+	for _, k := range a.commands {
+		k.Kill() // nothing changes its result afterwards
+		k.result.Output = k.output()
+		if k == check {
+			out.Check = k.result
+		} else {
+			out.Commands = append(out.Commands, k.result)
+		}
+	}
+	return out, nil
+}
+
+// countTopics returns how many topics have new messages, apart from the tool's and Chorale's own topics.
+func (a *RunningApplication) countTopics(ctx context.Context) (n int, _ error) {
+	root := a.cluster.options.Root
+	for t, err := range a.cluster.Client.Topics(ctx) {
+		if err != nil {
+			return 0, err
+		}
+		if t.LastSeq > a.before && !strings.HasPrefix(t.Name, root+"/") && !strings.HasPrefix(t.Name, "_") {
+			n++
+		}
+	}
+	return n, nil
+}

@@ -1,0 +1,177 @@
+//go:build linux
+
+package testbed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os/exec"
+	"sync"
+	"syscall"
+
+	"chorale/internal/wait"
+	"chorale/jepsen/chaos/netns"
+)
+
+// Program is a client of the cluster that faults can hit: a consumer, or a part of the user's application. It runs on a
+// host of its own. It counts its faults, because they can overlap. It is safe for concurrent use.
+type Program struct {
+	Name string
+
+	cluster *Cluster
+	host    *netns.Host              // nil without namespaces
+	launch  func() (*process, error) // called with mu held
+
+	mu            sync.Mutex
+	process       *process // nil while it is down
+	starts        int
+	downs, pauses int
+	cuts          [2]int // by direction
+}
+
+// process is one start of a program. It leads a process group.
+type process struct {
+	cmd   *exec.Cmd
+	kill  context.CancelFunc
+	ended chan struct{} // closed when the process has exited, and its end is recorded
+}
+
+// signal sends a signal to the process and its children.
+func (p *process) signal(s syscall.Signal) {
+	if !wait.Closed(p.ended) {
+		_ = syscall.Kill(-p.cmd.Process.Pid, s) // it may just have exited
+	}
+}
+
+// newProgram returns a program that is down. Cluster.Close kills it.
+func (c *Cluster) newProgram(name string, launch func() (*process, error)) (*Program, error) {
+	host, err := c.network.newHost()
+	if err != nil {
+		return nil, err
+	}
+	p := &Program{Name: name, cluster: c, host: host, launch: launch, downs: 1}
+	c.programs = append(c.programs, p)
+	return p, nil
+}
+
+// Program returns the program with one of the names from Config.Programs.
+func (c *Cluster) Program(name string) *Program {
+	for _, p := range c.programs {
+		if p.Name == name {
+			return p
+		}
+	}
+	return nil
+}
+
+// running returns the process, or nil if there is none or it has exited.
+func (p *Program) running() *process {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.process == nil || wait.Closed(p.process.ended) {
+		return nil
+	}
+	return p.process
+}
+
+// Runs reports whether the program has a process, even a frozen one.
+func (p *Program) Runs() bool { return p.running() != nil }
+
+// Kill kills the process, and waits for it.
+func (p *Program) Kill() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.downs++
+	if p.process != nil {
+		p.process.kill()
+		<-p.process.ended
+		p.process = nil
+	}
+}
+
+// Start undoes Kill.
+func (p *Program) Start() error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.downs--
+	if p.downs > 0 {
+		return nil
+	}
+	return p.start()
+}
+
+// start starts a process. The caller must hold p.mu.
+func (p *Program) start() error {
+	p.starts++
+	started, err := p.launch()
+	if err != nil {
+		return fmt.Errorf("start %s: %w", p.Name, err)
+	}
+	p.process = started
+	p.applyPauses()
+	return nil
+}
+
+// Pause freezes the process until resume is called.
+func (p *Program) Pause() (resume func()) {
+	change := func(by int) {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.pauses += by
+		p.applyPauses()
+	}
+	change(1)
+	return func() { change(-1) }
+}
+
+// applyPauses freezes or resumes the process, as p.pauses says. The caller must hold p.mu.
+func (p *Program) applyPauses() {
+	switch {
+	case p.process == nil:
+	case p.pauses > 0:
+		p.process.signal(syscall.SIGSTOP)
+	default:
+		p.process.signal(syscall.SIGCONT)
+	}
+}
+
+// direction is the way of packets between a program and the nodes.
+type direction int
+
+const (
+	outgoing direction = iota
+	incoming
+)
+
+// Cut silently drops all packets between the program and the nodes. Call mend, even after an error.
+func (p *Program) Cut() (mend func() error, err error) {
+	change := func(by int) error { return errors.Join(p.changeCuts(outgoing, by), p.changeCuts(incoming, by)) }
+	return func() error { return change(-1) }, change(1)
+}
+
+// Mute is like Cut, but drops only the packets that the program sends.
+func (p *Program) Mute() (mend func() error, err error) {
+	return func() error { return p.changeCuts(outgoing, -1) }, p.changeCuts(outgoing, 1)
+}
+
+func (p *Program) changeCuts(d direction, by int) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	n := &p.cluster.network
+	p.cuts[d] += by
+	set := n.net.Mend
+	if p.cuts[d] > 0 {
+		set = n.net.Cut
+	}
+	return n.do(func() error {
+		for _, node := range p.cluster.Nodes {
+			if d == outgoing {
+				set(p.host, node.host)
+			} else {
+				set(node.host, p.host)
+			}
+		}
+		return nil
+	})
+}

@@ -1,0 +1,63 @@
+package judge
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Application is what the user's own application did in a run.
+type Application struct {
+	Commands []Command `json:"commands"` // without the check
+	Check    Command   `json:"check"`
+	Topics   int       `json:"topics"` // to how many topics it has published
+}
+
+// Command is what one command of an application did.
+type Command struct {
+	Name   string `json:"name"`
+	Line   string `json:"line"`
+	Starts int    `json:"starts"`
+	Ran    bool   `json:"ran"`            // at least once, it didn't end right after its start
+	Exit   string `json:"exit,omitempty"` // how it last ended by itself, if it ever did
+	Output string `json:"output"`         // the end of what it has printed
+}
+
+// Success is the Exit of a command that has succeeded.
+const Success = "exit status 0"
+
+// OfApplication is the invariant of a run with an application.
+var OfApplication = Invariant{"application", "Your own check passes, if you use --exec.", "topics", nil, application}
+
+// WithApplication returns the invariants of a run in which an application takes the place of the tool's consumers.
+func WithApplication() []Invariant {
+	list := slices.DeleteFunc(slices.Clone(Invariants), func(i Invariant) bool {
+		return slices.Contains(ofConsumers, i.Name)
+	})
+	return append(list, OfApplication)
+}
+
+func application(t *trial, v *Verdict) {
+	a := t.Application
+	v.Checked = a.Topics
+	for _, c := range a.Commands {
+		if !c.Ran && c.Exit != "" { // the check would only describe the consequences
+			v.Doubt = fmt.Sprintf("%s ended right after its start, with %s", c.Name, c.ending())
+			return
+		}
+	}
+	switch {
+	case a.Check.Exit == "":
+		v.Doubt = "the check didn't end in time: raise --settle if it needs longer"
+	case a.Check.Exit != Success:
+		v.add(0, "the check failed with %s", a.Check.ending())
+	}
+}
+
+// ending returns the exit status and the last line of the output.
+func (c Command) ending() string {
+	if c.Output == "" {
+		return c.Exit
+	}
+	return c.Exit + ": " + c.Output[strings.LastIndex(c.Output, "\n")+1:]
+}
