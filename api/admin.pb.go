@@ -114,7 +114,7 @@ const file_chorale_v1_admin_proto_rawDesc = "" +
 	"topicLimit\x120\n" +
 	"\x14erase_interval_nanos\x18\x1e \x01(\x03R\x12eraseIntervalNanos\x12.\n" +
 	"\x10record_publisher\x18\x1f \x01(\bH\x00R\x0frecordPublisher\x88\x01\x01B\x13\n" +
-	"\x11_record_publisher2\x9e\x14\n" +
+	"\x11_record_publisher2\xd9\x14\n" +
 	"\x05Admin\x12Q\n" +
 	"\fGetRetention\x12\x1f.chorale.v1.GetRetentionRequest\x1a .chorale.v1.GetRetentionResponse\x12]\n" +
 	"\x10PreviewRetention\x12#.chorale.v1.PreviewRetentionRequest\x1a$.chorale.v1.PreviewRetentionResponse\x12Q\n" +
@@ -135,7 +135,8 @@ const file_chorale_v1_admin_proto_rawDesc = "" +
 	"ListQuotas\x12\x1d.chorale.v1.ListQuotasRequest\x1a\x1e.chorale.v1.ListQuotasResponse\x12c\n" +
 	"\x12RevokeCertificates\x12%.chorale.v1.RevokeCertificatesRequest\x1a&.chorale.v1.RevokeCertificatesResponse\x12i\n" +
 	"\x14ReinstateCertificate\x12'.chorale.v1.ReinstateCertificateRequest\x1a(.chorale.v1.ReinstateCertificateResponse\x12]\n" +
-	"\x10ListCertificates\x12#.chorale.v1.ListCertificatesRequest\x1a$.chorale.v1.ListCertificatesResponse\x12N\n" +
+	"\x10ListCertificates\x12#.chorale.v1.ListCertificatesRequest\x1a$.chorale.v1.ListCertificatesResponse\x129\n" +
+	"\x04Init\x12\x17.chorale.v1.InitRequest\x1a\x18.chorale.v1.InitResponse\x12N\n" +
 	"\vListMembers\x12\x1e.chorale.v1.ListMembersRequest\x1a\x1f.chorale.v1.ListMembersResponse\x12Q\n" +
 	"\fChangeMember\x12\x1f.chorale.v1.ChangeMemberRequest\x1a .chorale.v1.ChangeMemberResponse\x12<\n" +
 	"\x05Drain\x12\x18.chorale.v1.DrainRequest\x1a\x19.chorale.v1.DrainResponse\x12c\n" +
@@ -183,50 +184,52 @@ var file_chorale_v1_admin_proto_goTypes = []any{
 	(*RevokeCertificatesRequest)(nil),    // 15: chorale.v1.RevokeCertificatesRequest
 	(*ReinstateCertificateRequest)(nil),  // 16: chorale.v1.ReinstateCertificateRequest
 	(*ListCertificatesRequest)(nil),      // 17: chorale.v1.ListCertificatesRequest
-	(*ListMembersRequest)(nil),           // 18: chorale.v1.ListMembersRequest
-	(*ChangeMemberRequest)(nil),          // 19: chorale.v1.ChangeMemberRequest
-	(*DrainRequest)(nil),                 // 20: chorale.v1.DrainRequest
-	(*TransferLeadershipRequest)(nil),    // 21: chorale.v1.TransferLeadershipRequest
-	(*VerifyFilesRequest)(nil),           // 22: chorale.v1.VerifyFilesRequest
-	(*CheckObjectsRequest)(nil),          // 23: chorale.v1.CheckObjectsRequest
-	(*ReadStateRequest)(nil),             // 24: chorale.v1.ReadStateRequest
-	(*FetchFileRequest)(nil),             // 25: chorale.v1.FetchFileRequest
-	(*GetOverviewRequest)(nil),           // 26: chorale.v1.GetOverviewRequest
-	(*ListSubscriptionsRequest)(nil),     // 27: chorale.v1.ListSubscriptionsRequest
-	(*ListMQTTClientsRequest)(nil),       // 28: chorale.v1.ListMQTTClientsRequest
-	(*BrowseTopicsRequest)(nil),          // 29: chorale.v1.BrowseTopicsRequest
-	(*GetLayoutRequest)(nil),             // 30: chorale.v1.GetLayoutRequest
-	(*GetRetentionResponse)(nil),         // 31: chorale.v1.GetRetentionResponse
-	(*PreviewRetentionResponse)(nil),     // 32: chorale.v1.PreviewRetentionResponse
-	(*SetRetentionResponse)(nil),         // 33: chorale.v1.SetRetentionResponse
-	(*PreviewDeletionResponse)(nil),      // 34: chorale.v1.PreviewDeletionResponse
-	(*DeleteResponse)(nil),               // 35: chorale.v1.DeleteResponse
-	(*ListErasuresResponse)(nil),         // 36: chorale.v1.ListErasuresResponse
-	(*BeginErasuresResponse)(nil),        // 37: chorale.v1.BeginErasuresResponse
-	(*RecordBackupResponse)(nil),         // 38: chorale.v1.RecordBackupResponse
-	(*Token)(nil),                        // 39: chorale.v1.Token
-	(*TokenSecret)(nil),                  // 40: chorale.v1.TokenSecret
-	(*RevokeTokenResponse)(nil),          // 41: chorale.v1.RevokeTokenResponse
-	(*ListTokensResponse)(nil),           // 42: chorale.v1.ListTokensResponse
-	(*SetQuotaResponse)(nil),             // 43: chorale.v1.SetQuotaResponse
-	(*ListQuotasResponse)(nil),           // 44: chorale.v1.ListQuotasResponse
-	(*RevokeCertificatesResponse)(nil),   // 45: chorale.v1.RevokeCertificatesResponse
-	(*ReinstateCertificateResponse)(nil), // 46: chorale.v1.ReinstateCertificateResponse
-	(*ListCertificatesResponse)(nil),     // 47: chorale.v1.ListCertificatesResponse
-	(*ListMembersResponse)(nil),          // 48: chorale.v1.ListMembersResponse
-	(*ChangeMemberResponse)(nil),         // 49: chorale.v1.ChangeMemberResponse
-	(*DrainResponse)(nil),                // 50: chorale.v1.DrainResponse
-	(*TransferLeadershipResponse)(nil),   // 51: chorale.v1.TransferLeadershipResponse
-	(*ClusterSettings)(nil),              // 52: chorale.v1.ClusterSettings
-	(*VerifyFilesResponse)(nil),          // 53: chorale.v1.VerifyFilesResponse
-	(*CheckObjectsResponse)(nil),         // 54: chorale.v1.CheckObjectsResponse
-	(*ReadStateResponse)(nil),            // 55: chorale.v1.ReadStateResponse
-	(*FetchFileResponse)(nil),            // 56: chorale.v1.FetchFileResponse
-	(*Overview)(nil),                     // 57: chorale.v1.Overview
-	(*ListSubscriptionsResponse)(nil),    // 58: chorale.v1.ListSubscriptionsResponse
-	(*ListMQTTClientsResponse)(nil),      // 59: chorale.v1.ListMQTTClientsResponse
-	(*BrowseTopicsResponse)(nil),         // 60: chorale.v1.BrowseTopicsResponse
-	(*Layout)(nil),                       // 61: chorale.v1.Layout
+	(*InitRequest)(nil),                  // 18: chorale.v1.InitRequest
+	(*ListMembersRequest)(nil),           // 19: chorale.v1.ListMembersRequest
+	(*ChangeMemberRequest)(nil),          // 20: chorale.v1.ChangeMemberRequest
+	(*DrainRequest)(nil),                 // 21: chorale.v1.DrainRequest
+	(*TransferLeadershipRequest)(nil),    // 22: chorale.v1.TransferLeadershipRequest
+	(*VerifyFilesRequest)(nil),           // 23: chorale.v1.VerifyFilesRequest
+	(*CheckObjectsRequest)(nil),          // 24: chorale.v1.CheckObjectsRequest
+	(*ReadStateRequest)(nil),             // 25: chorale.v1.ReadStateRequest
+	(*FetchFileRequest)(nil),             // 26: chorale.v1.FetchFileRequest
+	(*GetOverviewRequest)(nil),           // 27: chorale.v1.GetOverviewRequest
+	(*ListSubscriptionsRequest)(nil),     // 28: chorale.v1.ListSubscriptionsRequest
+	(*ListMQTTClientsRequest)(nil),       // 29: chorale.v1.ListMQTTClientsRequest
+	(*BrowseTopicsRequest)(nil),          // 30: chorale.v1.BrowseTopicsRequest
+	(*GetLayoutRequest)(nil),             // 31: chorale.v1.GetLayoutRequest
+	(*GetRetentionResponse)(nil),         // 32: chorale.v1.GetRetentionResponse
+	(*PreviewRetentionResponse)(nil),     // 33: chorale.v1.PreviewRetentionResponse
+	(*SetRetentionResponse)(nil),         // 34: chorale.v1.SetRetentionResponse
+	(*PreviewDeletionResponse)(nil),      // 35: chorale.v1.PreviewDeletionResponse
+	(*DeleteResponse)(nil),               // 36: chorale.v1.DeleteResponse
+	(*ListErasuresResponse)(nil),         // 37: chorale.v1.ListErasuresResponse
+	(*BeginErasuresResponse)(nil),        // 38: chorale.v1.BeginErasuresResponse
+	(*RecordBackupResponse)(nil),         // 39: chorale.v1.RecordBackupResponse
+	(*Token)(nil),                        // 40: chorale.v1.Token
+	(*TokenSecret)(nil),                  // 41: chorale.v1.TokenSecret
+	(*RevokeTokenResponse)(nil),          // 42: chorale.v1.RevokeTokenResponse
+	(*ListTokensResponse)(nil),           // 43: chorale.v1.ListTokensResponse
+	(*SetQuotaResponse)(nil),             // 44: chorale.v1.SetQuotaResponse
+	(*ListQuotasResponse)(nil),           // 45: chorale.v1.ListQuotasResponse
+	(*RevokeCertificatesResponse)(nil),   // 46: chorale.v1.RevokeCertificatesResponse
+	(*ReinstateCertificateResponse)(nil), // 47: chorale.v1.ReinstateCertificateResponse
+	(*ListCertificatesResponse)(nil),     // 48: chorale.v1.ListCertificatesResponse
+	(*InitResponse)(nil),                 // 49: chorale.v1.InitResponse
+	(*ListMembersResponse)(nil),          // 50: chorale.v1.ListMembersResponse
+	(*ChangeMemberResponse)(nil),         // 51: chorale.v1.ChangeMemberResponse
+	(*DrainResponse)(nil),                // 52: chorale.v1.DrainResponse
+	(*TransferLeadershipResponse)(nil),   // 53: chorale.v1.TransferLeadershipResponse
+	(*ClusterSettings)(nil),              // 54: chorale.v1.ClusterSettings
+	(*VerifyFilesResponse)(nil),          // 55: chorale.v1.VerifyFilesResponse
+	(*CheckObjectsResponse)(nil),         // 56: chorale.v1.CheckObjectsResponse
+	(*ReadStateResponse)(nil),            // 57: chorale.v1.ReadStateResponse
+	(*FetchFileResponse)(nil),            // 58: chorale.v1.FetchFileResponse
+	(*Overview)(nil),                     // 59: chorale.v1.Overview
+	(*ListSubscriptionsResponse)(nil),    // 60: chorale.v1.ListSubscriptionsResponse
+	(*ListMQTTClientsResponse)(nil),      // 61: chorale.v1.ListMQTTClientsResponse
+	(*BrowseTopicsResponse)(nil),         // 62: chorale.v1.BrowseTopicsResponse
+	(*Layout)(nil),                       // 63: chorale.v1.Layout
 }
 var file_chorale_v1_admin_proto_depIdxs = []int32{
 	1,  // 0: chorale.v1.Admin.GetRetention:input_type -> chorale.v1.GetRetentionRequest
@@ -247,54 +250,56 @@ var file_chorale_v1_admin_proto_depIdxs = []int32{
 	15, // 15: chorale.v1.Admin.RevokeCertificates:input_type -> chorale.v1.RevokeCertificatesRequest
 	16, // 16: chorale.v1.Admin.ReinstateCertificate:input_type -> chorale.v1.ReinstateCertificateRequest
 	17, // 17: chorale.v1.Admin.ListCertificates:input_type -> chorale.v1.ListCertificatesRequest
-	18, // 18: chorale.v1.Admin.ListMembers:input_type -> chorale.v1.ListMembersRequest
-	19, // 19: chorale.v1.Admin.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
-	20, // 20: chorale.v1.Admin.Drain:input_type -> chorale.v1.DrainRequest
-	21, // 21: chorale.v1.Admin.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
-	0,  // 22: chorale.v1.Admin.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
-	22, // 23: chorale.v1.Admin.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
-	23, // 24: chorale.v1.Admin.CheckObjects:input_type -> chorale.v1.CheckObjectsRequest
-	24, // 25: chorale.v1.Admin.ReadState:input_type -> chorale.v1.ReadStateRequest
-	25, // 26: chorale.v1.Admin.ReadFile:input_type -> chorale.v1.FetchFileRequest
-	26, // 27: chorale.v1.Admin.GetOverview:input_type -> chorale.v1.GetOverviewRequest
-	27, // 28: chorale.v1.Admin.ListSubscriptions:input_type -> chorale.v1.ListSubscriptionsRequest
-	28, // 29: chorale.v1.Admin.ListMQTTClients:input_type -> chorale.v1.ListMQTTClientsRequest
-	29, // 30: chorale.v1.Admin.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
-	30, // 31: chorale.v1.Admin.GetLayout:input_type -> chorale.v1.GetLayoutRequest
-	31, // 32: chorale.v1.Admin.GetRetention:output_type -> chorale.v1.GetRetentionResponse
-	32, // 33: chorale.v1.Admin.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
-	33, // 34: chorale.v1.Admin.SetRetention:output_type -> chorale.v1.SetRetentionResponse
-	34, // 35: chorale.v1.Admin.PreviewDeletion:output_type -> chorale.v1.PreviewDeletionResponse
-	35, // 36: chorale.v1.Admin.Delete:output_type -> chorale.v1.DeleteResponse
-	36, // 37: chorale.v1.Admin.ListErasures:output_type -> chorale.v1.ListErasuresResponse
-	37, // 38: chorale.v1.Admin.BeginErasures:output_type -> chorale.v1.BeginErasuresResponse
-	38, // 39: chorale.v1.Admin.RecordBackup:output_type -> chorale.v1.RecordBackupResponse
-	39, // 40: chorale.v1.Admin.GetCaller:output_type -> chorale.v1.Token
-	40, // 41: chorale.v1.Admin.CreateToken:output_type -> chorale.v1.TokenSecret
-	40, // 42: chorale.v1.Admin.RotateToken:output_type -> chorale.v1.TokenSecret
-	41, // 43: chorale.v1.Admin.RevokeToken:output_type -> chorale.v1.RevokeTokenResponse
-	42, // 44: chorale.v1.Admin.ListTokens:output_type -> chorale.v1.ListTokensResponse
-	43, // 45: chorale.v1.Admin.SetQuota:output_type -> chorale.v1.SetQuotaResponse
-	44, // 46: chorale.v1.Admin.ListQuotas:output_type -> chorale.v1.ListQuotasResponse
-	45, // 47: chorale.v1.Admin.RevokeCertificates:output_type -> chorale.v1.RevokeCertificatesResponse
-	46, // 48: chorale.v1.Admin.ReinstateCertificate:output_type -> chorale.v1.ReinstateCertificateResponse
-	47, // 49: chorale.v1.Admin.ListCertificates:output_type -> chorale.v1.ListCertificatesResponse
-	48, // 50: chorale.v1.Admin.ListMembers:output_type -> chorale.v1.ListMembersResponse
-	49, // 51: chorale.v1.Admin.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
-	50, // 52: chorale.v1.Admin.Drain:output_type -> chorale.v1.DrainResponse
-	51, // 53: chorale.v1.Admin.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
-	52, // 54: chorale.v1.Admin.ChangeSettings:output_type -> chorale.v1.ClusterSettings
-	53, // 55: chorale.v1.Admin.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
-	54, // 56: chorale.v1.Admin.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
-	55, // 57: chorale.v1.Admin.ReadState:output_type -> chorale.v1.ReadStateResponse
-	56, // 58: chorale.v1.Admin.ReadFile:output_type -> chorale.v1.FetchFileResponse
-	57, // 59: chorale.v1.Admin.GetOverview:output_type -> chorale.v1.Overview
-	58, // 60: chorale.v1.Admin.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
-	59, // 61: chorale.v1.Admin.ListMQTTClients:output_type -> chorale.v1.ListMQTTClientsResponse
-	60, // 62: chorale.v1.Admin.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
-	61, // 63: chorale.v1.Admin.GetLayout:output_type -> chorale.v1.Layout
-	32, // [32:64] is the sub-list for method output_type
-	0,  // [0:32] is the sub-list for method input_type
+	18, // 18: chorale.v1.Admin.Init:input_type -> chorale.v1.InitRequest
+	19, // 19: chorale.v1.Admin.ListMembers:input_type -> chorale.v1.ListMembersRequest
+	20, // 20: chorale.v1.Admin.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
+	21, // 21: chorale.v1.Admin.Drain:input_type -> chorale.v1.DrainRequest
+	22, // 22: chorale.v1.Admin.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
+	0,  // 23: chorale.v1.Admin.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
+	23, // 24: chorale.v1.Admin.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
+	24, // 25: chorale.v1.Admin.CheckObjects:input_type -> chorale.v1.CheckObjectsRequest
+	25, // 26: chorale.v1.Admin.ReadState:input_type -> chorale.v1.ReadStateRequest
+	26, // 27: chorale.v1.Admin.ReadFile:input_type -> chorale.v1.FetchFileRequest
+	27, // 28: chorale.v1.Admin.GetOverview:input_type -> chorale.v1.GetOverviewRequest
+	28, // 29: chorale.v1.Admin.ListSubscriptions:input_type -> chorale.v1.ListSubscriptionsRequest
+	29, // 30: chorale.v1.Admin.ListMQTTClients:input_type -> chorale.v1.ListMQTTClientsRequest
+	30, // 31: chorale.v1.Admin.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
+	31, // 32: chorale.v1.Admin.GetLayout:input_type -> chorale.v1.GetLayoutRequest
+	32, // 33: chorale.v1.Admin.GetRetention:output_type -> chorale.v1.GetRetentionResponse
+	33, // 34: chorale.v1.Admin.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
+	34, // 35: chorale.v1.Admin.SetRetention:output_type -> chorale.v1.SetRetentionResponse
+	35, // 36: chorale.v1.Admin.PreviewDeletion:output_type -> chorale.v1.PreviewDeletionResponse
+	36, // 37: chorale.v1.Admin.Delete:output_type -> chorale.v1.DeleteResponse
+	37, // 38: chorale.v1.Admin.ListErasures:output_type -> chorale.v1.ListErasuresResponse
+	38, // 39: chorale.v1.Admin.BeginErasures:output_type -> chorale.v1.BeginErasuresResponse
+	39, // 40: chorale.v1.Admin.RecordBackup:output_type -> chorale.v1.RecordBackupResponse
+	40, // 41: chorale.v1.Admin.GetCaller:output_type -> chorale.v1.Token
+	41, // 42: chorale.v1.Admin.CreateToken:output_type -> chorale.v1.TokenSecret
+	41, // 43: chorale.v1.Admin.RotateToken:output_type -> chorale.v1.TokenSecret
+	42, // 44: chorale.v1.Admin.RevokeToken:output_type -> chorale.v1.RevokeTokenResponse
+	43, // 45: chorale.v1.Admin.ListTokens:output_type -> chorale.v1.ListTokensResponse
+	44, // 46: chorale.v1.Admin.SetQuota:output_type -> chorale.v1.SetQuotaResponse
+	45, // 47: chorale.v1.Admin.ListQuotas:output_type -> chorale.v1.ListQuotasResponse
+	46, // 48: chorale.v1.Admin.RevokeCertificates:output_type -> chorale.v1.RevokeCertificatesResponse
+	47, // 49: chorale.v1.Admin.ReinstateCertificate:output_type -> chorale.v1.ReinstateCertificateResponse
+	48, // 50: chorale.v1.Admin.ListCertificates:output_type -> chorale.v1.ListCertificatesResponse
+	49, // 51: chorale.v1.Admin.Init:output_type -> chorale.v1.InitResponse
+	50, // 52: chorale.v1.Admin.ListMembers:output_type -> chorale.v1.ListMembersResponse
+	51, // 53: chorale.v1.Admin.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
+	52, // 54: chorale.v1.Admin.Drain:output_type -> chorale.v1.DrainResponse
+	53, // 55: chorale.v1.Admin.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
+	54, // 56: chorale.v1.Admin.ChangeSettings:output_type -> chorale.v1.ClusterSettings
+	55, // 57: chorale.v1.Admin.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
+	56, // 58: chorale.v1.Admin.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
+	57, // 59: chorale.v1.Admin.ReadState:output_type -> chorale.v1.ReadStateResponse
+	58, // 60: chorale.v1.Admin.ReadFile:output_type -> chorale.v1.FetchFileResponse
+	59, // 61: chorale.v1.Admin.GetOverview:output_type -> chorale.v1.Overview
+	60, // 62: chorale.v1.Admin.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
+	61, // 63: chorale.v1.Admin.ListMQTTClients:output_type -> chorale.v1.ListMQTTClientsResponse
+	62, // 64: chorale.v1.Admin.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
+	63, // 65: chorale.v1.Admin.GetLayout:output_type -> chorale.v1.Layout
+	33, // [33:66] is the sub-list for method output_type
+	0,  // [0:33] is the sub-list for method input_type
 	0,  // [0:0] is the sub-list for extension type_name
 	0,  // [0:0] is the sub-list for extension extendee
 	0,  // [0:0] is the sub-list for field type_name

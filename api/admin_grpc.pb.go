@@ -39,6 +39,7 @@ const (
 	Admin_RevokeCertificates_FullMethodName   = "/chorale.v1.Admin/RevokeCertificates"
 	Admin_ReinstateCertificate_FullMethodName = "/chorale.v1.Admin/ReinstateCertificate"
 	Admin_ListCertificates_FullMethodName     = "/chorale.v1.Admin/ListCertificates"
+	Admin_Init_FullMethodName                 = "/chorale.v1.Admin/Init"
 	Admin_ListMembers_FullMethodName          = "/chorale.v1.Admin/ListMembers"
 	Admin_ChangeMember_FullMethodName         = "/chorale.v1.Admin/ChangeMember"
 	Admin_Drain_FullMethodName                = "/chorale.v1.Admin/Drain"
@@ -107,6 +108,10 @@ type AdminClient interface {
 	ReinstateCertificate(ctx context.Context, in *ReinstateCertificateRequest, opts ...grpc.CallOption) (*ReinstateCertificateResponse, error)
 	// ListCertificates returns the certificates of nodes, the revoked ones, and those that clients have connected with.
 	ListCertificates(ctx context.Context, in *ListCertificatesRequest, opts ...grpc.CallOption) (*ListCertificatesResponse, error)
+	// Init creates a cluster from empty nodes that have found each other. It returns before they have elected a leader.
+	// A refused call changes nothing. Its reason is CLUSTER_EXISTS if a node has data, and otherwise NODES_NOT_READY.
+	// Empty nodes know no tokens, so with TLS the caller needs a node's certificate.
+	Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error)
 	// ListMembers returns the members and their replication progress. Without a leader, the node returns what it knows
 	// itself.
 	ListMembers(ctx context.Context, in *ListMembersRequest, opts ...grpc.CallOption) (*ListMembersResponse, error)
@@ -335,6 +340,16 @@ func (c *adminClient) ListCertificates(ctx context.Context, in *ListCertificates
 	return out, nil
 }
 
+func (c *adminClient) Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(InitResponse)
+	err := c.cc.Invoke(ctx, Admin_Init_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) ListMembers(ctx context.Context, in *ListMembersRequest, opts ...grpc.CallOption) (*ListMembersResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListMembersResponse)
@@ -545,6 +560,10 @@ type AdminServer interface {
 	ReinstateCertificate(context.Context, *ReinstateCertificateRequest) (*ReinstateCertificateResponse, error)
 	// ListCertificates returns the certificates of nodes, the revoked ones, and those that clients have connected with.
 	ListCertificates(context.Context, *ListCertificatesRequest) (*ListCertificatesResponse, error)
+	// Init creates a cluster from empty nodes that have found each other. It returns before they have elected a leader.
+	// A refused call changes nothing. Its reason is CLUSTER_EXISTS if a node has data, and otherwise NODES_NOT_READY.
+	// Empty nodes know no tokens, so with TLS the caller needs a node's certificate.
+	Init(context.Context, *InitRequest) (*InitResponse, error)
 	// ListMembers returns the members and their replication progress. Without a leader, the node returns what it knows
 	// itself.
 	ListMembers(context.Context, *ListMembersRequest) (*ListMembersResponse, error)
@@ -646,6 +665,9 @@ func (UnimplementedAdminServer) ReinstateCertificate(context.Context, *Reinstate
 }
 func (UnimplementedAdminServer) ListCertificates(context.Context, *ListCertificatesRequest) (*ListCertificatesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListCertificates not implemented")
+}
+func (UnimplementedAdminServer) Init(context.Context, *InitRequest) (*InitResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Init not implemented")
 }
 func (UnimplementedAdminServer) ListMembers(context.Context, *ListMembersRequest) (*ListMembersResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListMembers not implemented")
@@ -1034,6 +1056,24 @@ func _Admin_ListCertificates_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_Init_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(InitRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).Init(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_Init_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).Init(ctx, req.(*InitRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_ListMembers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListMembersRequest)
 	if err := dec(in); err != nil {
@@ -1350,6 +1390,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListCertificates",
 			Handler:    _Admin_ListCertificates_Handler,
+		},
+		{
+			MethodName: "Init",
+			Handler:    _Admin_Init_Handler,
 		},
 		{
 			MethodName: "ListMembers",

@@ -69,7 +69,7 @@ func (x Member_Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Member_Role.Descriptor instead.
 func (Member_Role) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_v1_members_proto_rawDescGZIP(), []int{2, 0}
+	return file_chorale_v1_members_proto_rawDescGZIP(), []int{4, 0}
 }
 
 type ChangeMemberRequest_Change int32
@@ -129,7 +129,97 @@ func (x ChangeMemberRequest_Change) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeMemberRequest_Change.Descriptor instead.
 func (ChangeMemberRequest_Change) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_v1_members_proto_rawDescGZIP(), []int{3, 0}
+	return file_chorale_v1_members_proto_rawDescGZIP(), []int{5, 0}
+}
+
+type InitRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of voters, 1 to 9. Exactly so many empty nodes must run, not counting read replicas.
+	Nodes         int32 `protobuf:"varint,1,opt,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InitRequest) Reset() {
+	*x = InitRequest{}
+	mi := &file_chorale_v1_members_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InitRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InitRequest) ProtoMessage() {}
+
+func (x *InitRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_members_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
+func (*InitRequest) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_members_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *InitRequest) GetNodes() int32 {
+	if x != nil {
+		return x.Nodes
+	}
+	return 0
+}
+
+type InitResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The IDs of the voters, sorted.
+	NodeIds       []string `protobuf:"bytes,1,rep,name=node_ids,json=nodeIds,proto3" json:"node_ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InitResponse) Reset() {
+	*x = InitResponse{}
+	mi := &file_chorale_v1_members_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InitResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InitResponse) ProtoMessage() {}
+
+func (x *InitResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_members_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
+func (*InitResponse) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_members_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *InitResponse) GetNodeIds() []string {
+	if x != nil {
+		return x.NodeIds
+	}
+	return nil
 }
 
 type ListMembersRequest struct {
@@ -140,7 +230,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_chorale_v1_members_proto_msgTypes[0]
+	mi := &file_chorale_v1_members_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -152,7 +242,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_members_proto_msgTypes[0]
+	mi := &file_chorale_v1_members_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -165,7 +255,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_members_proto_rawDescGZIP(), []int{0}
+	return file_chorale_v1_members_proto_rawDescGZIP(), []int{2}
 }
 
 type ListMembersResponse struct {
@@ -182,7 +272,7 @@ type ListMembersResponse struct {
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_chorale_v1_members_proto_msgTypes[1]
+	mi := &file_chorale_v1_members_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -194,7 +284,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_members_proto_msgTypes[1]
+	mi := &file_chorale_v1_members_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -207,7 +297,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_members_proto_rawDescGZIP(), []int{1}
+	return file_chorale_v1_members_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ListMembersResponse) GetMembers() []*Member {
@@ -276,7 +366,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_chorale_v1_members_proto_msgTypes[2]
+	mi := &file_chorale_v1_members_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -288,7 +378,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_members_proto_msgTypes[2]
+	mi := &file_chorale_v1_members_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -301,7 +391,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_members_proto_rawDescGZIP(), []int{2}
+	return file_chorale_v1_members_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Member) GetNodeId() string {
@@ -444,7 +534,7 @@ type ChangeMemberRequest struct {
 
 func (x *ChangeMemberRequest) Reset() {
 	*x = ChangeMemberRequest{}
-	mi := &file_chorale_v1_members_proto_msgTypes[3]
+	mi := &file_chorale_v1_members_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -456,7 +546,7 @@ func (x *ChangeMemberRequest) String() string {
 func (*ChangeMemberRequest) ProtoMessage() {}
 
 func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_members_proto_msgTypes[3]
+	mi := &file_chorale_v1_members_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -469,7 +559,7 @@ func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberRequest.ProtoReflect.Descriptor instead.
 func (*ChangeMemberRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_members_proto_rawDescGZIP(), []int{3}
+	return file_chorale_v1_members_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ChangeMemberRequest) GetChange() ChangeMemberRequest_Change {
@@ -508,7 +598,7 @@ type ChangeMemberResponse struct {
 
 func (x *ChangeMemberResponse) Reset() {
 	*x = ChangeMemberResponse{}
-	mi := &file_chorale_v1_members_proto_msgTypes[4]
+	mi := &file_chorale_v1_members_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -520,7 +610,7 @@ func (x *ChangeMemberResponse) String() string {
 func (*ChangeMemberResponse) ProtoMessage() {}
 
 func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_members_proto_msgTypes[4]
+	mi := &file_chorale_v1_members_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -533,7 +623,7 @@ func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMemberResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_members_proto_rawDescGZIP(), []int{4}
+	return file_chorale_v1_members_proto_rawDescGZIP(), []int{6}
 }
 
 type DrainRequest struct {
@@ -546,7 +636,7 @@ type DrainRequest struct {
 
 func (x *DrainRequest) Reset() {
 	*x = DrainRequest{}
-	mi := &file_chorale_v1_members_proto_msgTypes[5]
+	mi := &file_chorale_v1_members_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -558,7 +648,7 @@ func (x *DrainRequest) String() string {
 func (*DrainRequest) ProtoMessage() {}
 
 func (x *DrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_members_proto_msgTypes[5]
+	mi := &file_chorale_v1_members_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -571,7 +661,7 @@ func (x *DrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
 func (*DrainRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_members_proto_rawDescGZIP(), []int{5}
+	return file_chorale_v1_members_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DrainRequest) GetNodeId() string {
@@ -591,7 +681,7 @@ type DrainResponse struct {
 
 func (x *DrainResponse) Reset() {
 	*x = DrainResponse{}
-	mi := &file_chorale_v1_members_proto_msgTypes[6]
+	mi := &file_chorale_v1_members_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -603,7 +693,7 @@ func (x *DrainResponse) String() string {
 func (*DrainResponse) ProtoMessage() {}
 
 func (x *DrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_members_proto_msgTypes[6]
+	mi := &file_chorale_v1_members_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -616,7 +706,7 @@ func (x *DrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainResponse.ProtoReflect.Descriptor instead.
 func (*DrainResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_members_proto_rawDescGZIP(), []int{6}
+	return file_chorale_v1_members_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DrainResponse) GetGossipAddress() string {
@@ -638,7 +728,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_chorale_v1_members_proto_msgTypes[7]
+	mi := &file_chorale_v1_members_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -650,7 +740,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_members_proto_msgTypes[7]
+	mi := &file_chorale_v1_members_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -663,7 +753,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_members_proto_rawDescGZIP(), []int{7}
+	return file_chorale_v1_members_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TransferLeadershipRequest) GetNodeId() string {
@@ -689,7 +779,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_chorale_v1_members_proto_msgTypes[8]
+	mi := &file_chorale_v1_members_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -701,7 +791,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_members_proto_msgTypes[8]
+	mi := &file_chorale_v1_members_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -714,7 +804,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_members_proto_rawDescGZIP(), []int{8}
+	return file_chorale_v1_members_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TransferLeadershipResponse) GetLeaderId() string {
@@ -729,7 +819,11 @@ var File_chorale_v1_members_proto protoreflect.FileDescriptor
 const file_chorale_v1_members_proto_rawDesc = "" +
 	"\n" +
 	"\x18chorale/v1/members.proto\x12\n" +
-	"chorale.v1\x1a\x17chorale/v1/status.proto\"\x14\n" +
+	"chorale.v1\x1a\x17chorale/v1/status.proto\"#\n" +
+	"\vInitRequest\x12\x14\n" +
+	"\x05nodes\x18\x01 \x01(\x05R\x05nodes\")\n" +
+	"\fInitResponse\x12\x19\n" +
+	"\bnode_ids\x18\x01 \x03(\tR\anodeIds\"\x14\n" +
 	"\x12ListMembersRequest\"\xb8\x01\n" +
 	"\x13ListMembersResponse\x12,\n" +
 	"\amembers\x18\x01 \x03(\v2\x12.chorale.v1.MemberR\amembers\x12\x1b\n" +
@@ -802,24 +896,26 @@ func file_chorale_v1_members_proto_rawDescGZIP() []byte {
 }
 
 var file_chorale_v1_members_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_chorale_v1_members_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_chorale_v1_members_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_chorale_v1_members_proto_goTypes = []any{
 	(Member_Role)(0),                   // 0: chorale.v1.Member.Role
 	(ChangeMemberRequest_Change)(0),    // 1: chorale.v1.ChangeMemberRequest.Change
-	(*ListMembersRequest)(nil),         // 2: chorale.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),        // 3: chorale.v1.ListMembersResponse
-	(*Member)(nil),                     // 4: chorale.v1.Member
-	(*ChangeMemberRequest)(nil),        // 5: chorale.v1.ChangeMemberRequest
-	(*ChangeMemberResponse)(nil),       // 6: chorale.v1.ChangeMemberResponse
-	(*DrainRequest)(nil),               // 7: chorale.v1.DrainRequest
-	(*DrainResponse)(nil),              // 8: chorale.v1.DrainResponse
-	(*TransferLeadershipRequest)(nil),  // 9: chorale.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 10: chorale.v1.TransferLeadershipResponse
-	(*FeatureLevel)(nil),               // 11: chorale.v1.FeatureLevel
+	(*InitRequest)(nil),                // 2: chorale.v1.InitRequest
+	(*InitResponse)(nil),               // 3: chorale.v1.InitResponse
+	(*ListMembersRequest)(nil),         // 4: chorale.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),        // 5: chorale.v1.ListMembersResponse
+	(*Member)(nil),                     // 6: chorale.v1.Member
+	(*ChangeMemberRequest)(nil),        // 7: chorale.v1.ChangeMemberRequest
+	(*ChangeMemberResponse)(nil),       // 8: chorale.v1.ChangeMemberResponse
+	(*DrainRequest)(nil),               // 9: chorale.v1.DrainRequest
+	(*DrainResponse)(nil),              // 10: chorale.v1.DrainResponse
+	(*TransferLeadershipRequest)(nil),  // 11: chorale.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 12: chorale.v1.TransferLeadershipResponse
+	(*FeatureLevel)(nil),               // 13: chorale.v1.FeatureLevel
 }
 var file_chorale_v1_members_proto_depIdxs = []int32{
-	4,  // 0: chorale.v1.ListMembersResponse.members:type_name -> chorale.v1.Member
-	11, // 1: chorale.v1.ListMembersResponse.feature_level:type_name -> chorale.v1.FeatureLevel
+	6,  // 0: chorale.v1.ListMembersResponse.members:type_name -> chorale.v1.Member
+	13, // 1: chorale.v1.ListMembersResponse.feature_level:type_name -> chorale.v1.FeatureLevel
 	0,  // 2: chorale.v1.Member.role:type_name -> chorale.v1.Member.Role
 	0,  // 3: chorale.v1.Member.desired_role:type_name -> chorale.v1.Member.Role
 	1,  // 4: chorale.v1.ChangeMemberRequest.change:type_name -> chorale.v1.ChangeMemberRequest.Change
@@ -842,7 +938,7 @@ func file_chorale_v1_members_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_members_proto_rawDesc), len(file_chorale_v1_members_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   9,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -64,6 +64,7 @@ func TestLostAnswers(t *testing.T) {
 		"SetRetention":       {func() error { return a.SetRetention(ctx, RetentionPolicy{Filter: "**"}) }, true},
 		"SetQuota":           {func() error { return a.SetQuota(ctx, Quota{Default: true}) }, true},
 		"ChangeSettings":     {func() error { return errorOf(a.ChangeSettings(ctx, Settings{})) }, true},
+		"Init":               {func() error { return errorOf(a.Init(ctx, 1)) }, true},
 		"Drain":              {func() error { return errorOf(a.Drain(ctx, "n1")) }, true},
 	} {
 		wantCalls, wantErr := int32(1), ErrUncertain

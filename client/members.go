@@ -22,6 +22,14 @@ const (
 	RemoveMember = MemberChange(api.ChangeMemberRequest_REMOVE)
 )
 
+// Init creates a cluster from exactly this number of running, empty nodes, and returns their IDs. They then elect a
+// leader. With TLS, the client needs a node's certificate. The error is ErrRefused if a node has data, and
+// ErrNotReady while the number of nodes is wrong.
+func (a *Admin) Init(ctx context.Context, nodes int32) (voters []string, err error) {
+	r, err := administer(ctx, a, api.AdminClient.Init, &api.InitRequest{Nodes: nodes})
+	return r.GetNodeIds(), err
+}
+
 // Members reports the role, health and progress of each member. Without a leader, a node reports what it knows itself.
 func (a *Admin) Members(ctx context.Context) (*api.ListMembersResponse, error) {
 	return administer(ctx, a, api.AdminClient.ListMembers, &api.ListMembersRequest{})

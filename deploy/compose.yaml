@@ -13,7 +13,6 @@ x-node: &node
   group_add: &key-readers ["${KEY_GROUP:?name the group that can read the keys, as in compose.md}"]
 
 x-environment: &environment
-  CHORALE_BOOTSTRAP_EXPECT: ${BOOTSTRAP_EXPECT:-0}
   CHORALE_JOIN: chorale-a:7073,chorale-b:7073,chorale-c:7073
   CHORALE_TLS_CA: /certs/ca.crt
   CHORALE_TLS_CERT: /certs/node.crt

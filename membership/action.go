@@ -11,6 +11,9 @@ type Action interface{ isAction() }
 // Report tells the operator what the node does before Raft runs, and why.
 type Report struct{ Decision }
 
+// Reply answers Observation.Init. The cluster was created if the choice is Bootstrap.
+type Reply struct{ Decision }
+
 // Save replaces the identity in the data directory. The next action must wait until the new identity is durable.
 type Save struct {
 	Identity  Identity
@@ -35,9 +38,9 @@ type CreateLog struct{ Voters []string }
 
 // Announce changes what the node tells the others by gossip. See Meta for the fields.
 type Announce struct {
-	Cluster       raftfsm.ClusterID
-	HasData       bool
-	Bootstrapping bool
+	Cluster  raftfsm.ClusterID
+	HasData  bool
+	Founders Founders
 }
 
 // StartRaft lets the node run Raft. It happens at most once.
@@ -62,6 +65,7 @@ type Stop struct {
 }
 
 func (Report) isAction()    {}
+func (Reply) isAction()     {}
 func (Save) isAction()      {}
 func (CreateLog) isAction() {}
 func (Announce) isAction()  {}

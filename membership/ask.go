@@ -109,6 +109,7 @@ func (s *State) askNext(o Observation) (Ask, bool) {
 			LogEnd:      s.LogEnd,
 			Voter:       !s.NonVoter,
 			HasData:     s.HasData,
+			DuplicateID: o.Identity.DuplicateID,
 			Version:     s.Version,
 			Features:    s.Features,
 		},

@@ -42,7 +42,7 @@ func (s *State) stayMember(o Observation) []Action {
 		actions = append(actions, Save{id, Postpone})
 	}
 	self := o.Gossip.Self
-	if a := s.Announcement(id); a != (Announce{self.Cluster, self.HasData, self.Bootstrapping}) {
+	if a := s.Announcement(id); a != (Announce{self.Cluster, self.HasData, self.Founders}) {
 		actions = append(actions, a)
 	}
 	return actions
@@ -126,8 +126,8 @@ func (s *State) progress(id Identity, o Observation) (_ Identity, changed bool) 
 		id.Features = r.Features
 		changed = true
 	}
-	if id.Bootstrapping && s.bootstrapped(o) {
-		id.Bootstrapping = false
+	if id.Bootstrapping() && s.bootstrapped(o) {
+		id.Founders = Founders{}
 		changed = true
 	}
 	return id, changed

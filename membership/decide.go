@@ -4,7 +4,27 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+
+	"chorale/raftfsm/members"
+
+	"github.com/hashicorp/raft"
 )
+
+// MaxFounders is the largest number of nodes that can create a cluster together.
+const MaxFounders = 9
+
+// Founders names the data directories of a cluster's initial members. It has the lower half of the run that each node
+// had when the cluster was created, because gossip has little space. The remaining elements are 0.
+//
+// An ID wouldn't be enough: a member that has lost its disk has the same ID, but has forgotten its votes.
+type Founders [MaxFounders]uint32
+
+// include reports whether the data directory with these runs is one of the founders.
+func (f Founders) include(runs []members.Run) bool {
+	return slices.ContainsFunc(runs, func(r members.Run) bool {
+		return uint32(r) != 0 && slices.Contains(f[:], uint32(r))
+	})
+}
 
 // Choice says whether and how a starting node starts Raft.
 type Choice string
@@ -12,72 +32,103 @@ type Choice string
 const (
 	// Resume starts Raft with the log in the data directory.
 	Resume Choice = "resume"
-	// Wait means that nodes are missing, or that another node must bootstrap first. Call Decide again when gossip changes.
+	// Wait means that this node can neither join nor bootstrap a cluster now. Call Decide again when gossip changes.
 	Wait Choice = "wait"
 	// Join asks a node of an existing cluster for membership and then starts Raft.
 	Join Choice = "join"
 	// Bootstrap starts Raft with Decision.Voters as the first configuration.
 	Bootstrap Choice = "bootstrap"
-	// Follow starts Raft and waits to be contacted. Another node has already bootstrapped Decision.Cluster.
+	// Follow starts Raft and waits to be contacted. Another node has bootstrapped Decision.Cluster with this one.
 	Follow Choice = "follow"
-	// Refuse stops the node, because its flags conflict with what gossip reports about the other nodes.
+	// Refuse stops the node, because the cluster won't admit it.
 	Refuse Choice = "refuse"
 )
 
 // Decision is the result of Decide.
 type Decision struct {
-	Choice  Choice
-	Why     string   // human-readable
-	Voters  []string // for Bootstrap: the initial voters, sorted
-	Cluster [16]byte // for Follow: the ID of the new cluster
+	Choice   Choice
+	Why      string   // human-readable
+	First    string   // for Wait: the node that must bootstrap, if nothing else is missing
+	Voters   []string // for Bootstrap: the initial voters, sorted
+	Founders Founders // for Bootstrap and Follow
+	Cluster  [16]byte // for Follow: the ID of the new cluster
 }
 
-// Decide returns what a starting node must do, given all other nodes that gossip knows. It ignores dead nodes
-// unless they have data. It is a pure function.
-func Decide(self Member, others []Member) Decision {
-	decide := func(c Choice, why string, args ...any) Decision {
-		return Decision{Choice: c, Why: fmt.Sprintf(why, args...)}
+func decision(c Choice, why string, args ...any) Decision {
+	return Decision{Choice: c, Why: fmt.Sprintf(why, args...)}
+}
+
+// Decide returns what a starting node must do, given the runs of its data directory and all other nodes that gossip
+// knows. The argument nodes is the size of the cluster to create, or 0 if nobody has asked for one. Decide ignores dead
+// nodes unless they have data. It is a pure function.
+func Decide(self Member, runs []members.Run, others []Member, nodes int) Decision {
+	if self.HasData {
+		return decision(Resume, "the data directory has data")
 	}
-	expect := self.Expect
-	switch {
-	case self.HasData:
-		return decide(Resume, "the data directory has data")
-	case expect == 0:
-		return decide(Join, "the data directory is empty and --bootstrap-expect is not set: joining an existing cluster")
+	all := append(slices.Clone(others), self)
+	slices.SortFunc(all, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
+	for _, m := range all {
+		if m.HasData && m.Founders.include(runs) {
+			d := decision(Follow, "node %s has already bootstrapped the cluster", m.ID)
+			d.Cluster = m.Cluster
+			d.Founders = m.Founders
+			return d
+		}
 	}
-	others = slices.SortedFunc(slices.Values(others), func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
-	empty := []string{self.ID}
-	var first *Member // a node that has already bootstrapped this cluster
-	for _, m := range others {
+	if i := slices.IndexFunc(all, func(m Member) bool { return m.HasData }); i >= 0 {
+		return decision(Join, "node %s has data", all[i].ID)
+	}
+	if nodes == 0 {
+		return decision(Wait, "the data directory is empty. To create a new cluster, run chorale init. "+
+			"If this node had data, check that its disk is mounted. So far, %v", errNoCluster)
+	}
+	return decideBootstrap(self, all, nodes)
+}
+
+// decideBootstrap decides whether this node creates a cluster. The list is sorted, and includes this node. None of its
+// nodes has data.
+func decideBootstrap(self Member, all []Member, nodes int) Decision {
+	var voters []string
+	var runs []uint32
+	for _, m := range all {
 		switch {
-		case m.HasData && m.Bootstrapping && m.Expect == expect && expect > 1:
-			first = &m
-		case m.HasData:
-			return decide(Refuse,
-				"node %s already has data, but this data directory is empty. To join its cluster, "+
-					"start without --bootstrap-expect. "+
-					"If this node was a member before, remove it first: chorale members remove %s", m.ID, self.ID)
 		case !m.alive():
-		case m.Expect != 0 && m.Expect != expect:
-			return decide(Refuse, "node %s has --bootstrap-expect %d, this node %d", m.ID, m.Expect, expect)
-		case m.Expect == expect:
+		case m.Cluster != noCluster:
+			return decision(Wait, "node %s is waiting for the data of cluster %x: if that cluster is lost, "+
+				"stop the node, run chorale reset, and start it again", m.ID, m.Cluster)
+		case m.Expect != 0 && m.Expect != self.Expect:
+			return decision(Wait, "node %s has --bootstrap-expect %d, node %s has %d: give all nodes the same value",
+				m.ID, m.Expect, self.ID, self.Expect)
+		case m.Expect == self.Expect && !m.NonVoter:
+			voters = append(voters, m.ID)
+			runs = append(runs, uint32(m.Run))
+		}
+	}
+	switch n := len(voters); {
+	case n > nodes:
+		return decision(Wait, "%d empty nodes are running %v, but the cluster should have %d: "+
+			"correct the number, or stop the extra nodes", n, voters, nodes)
+	case n < nodes:
+		return decision(Wait, "%d of %d nodes are running %v: start the others, and check their --join", n, nodes, voters)
+	case voters[0] != self.ID:
+		d := decision(Wait, "all %d nodes are running: waiting for node %s to bootstrap the cluster", n, voters[0])
+		d.First = voters[0]
+		return d
+	}
+	d := decision(Bootstrap, "all %d nodes are running and this one has the smallest ID", nodes)
+	d.Voters = voters
+	copy(d.Founders[:], runs)
+	return d
+}
+
+// EmptyVoters returns the voters of a configuration under whose ID a node runs that hasn't been admitted, and whether
+// the other voters are a majority.
+func EmptyVoters(ids []raft.ServerID, founders Founders, peers []Member) (empty []string, majority bool) {
+	for _, m := range peers {
+		admitted := m.HasData || m.Cluster != noCluster || founders.include([]members.Run{members.Run(m.Run)})
+		if m.alive() && !admitted && slices.Contains(ids, raft.ServerID(m.ID)) {
 			empty = append(empty, m.ID)
 		}
 	}
-	slices.Sort(empty)
-	switch n := len(empty); {
-	case first != nil:
-		d := decide(Follow, "node %s has already bootstrapped the cluster", first.ID)
-		d.Cluster = first.Cluster
-		return d
-	case n > expect:
-		return decide(Refuse, "%d empty nodes have --bootstrap-expect %d", n, expect)
-	case n < expect:
-		return decide(Wait, "%d of %d nodes are running", n, expect)
-	case empty[0] != self.ID:
-		return decide(Wait, "all %d nodes are running: waiting for node %s to bootstrap the cluster", n, empty[0])
-	}
-	d := decide(Bootstrap, "all %d nodes are running and this one has the smallest ID", expect)
-	d.Voters = empty
-	return d
+	return empty, len(ids)-len(empty) > len(ids)/2
 }

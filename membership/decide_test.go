@@ -1,25 +1,30 @@
 package membership
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 	"strings"
 	"testing"
+
+	"chorale/raftfsm/members"
 
 	"github.com/cockroachdb/datadriven"
 	"pgregory.net/rapid"
 )
 
 // TestDecide runs the cases in testdata/decide. The first line of a case is the node itself, the
-// others are the nodes that gossip knows; see parseMember.
+// others are the nodes that gossip knows; see parseMember. The node has the run 1.
 func TestDecide(t *testing.T) {
 	datadriven.Walk(t, "testdata/decide", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
-			var members []Member
+			var all []Member
 			for _, line := range strings.Split(strings.TrimSpace(d.Input), "\n") {
-				members = append(members, parseMember(t, line))
+				all = append(all, parseMember(t, line))
 			}
-			got := Decide(members[0], members[1:])
+			nodes := all[0].Expect
+			d.MaybeScanArgs(t, "init", &nodes)
+			got := Decide(all[0], []members.Run{1}, all[1:], nodes)
 			out := fmt.Sprintf("%s: %s\n", got.Choice, got.Why)
 			for _, id := range got.Voters {
 				out += fmt.Sprintf("  %s\n", id)
@@ -31,7 +36,7 @@ func TestDecide(t *testing.T) {
 
 // parseMember reads a line of this form:
 //
-//	ID [expect=N] [cluster=N] [data] [bootstrapping] [dead|left]
+//	ID [expect=N] [cluster=N] [data] [founder=RUN] [non-voter] [dead|left]
 func parseMember(t *testing.T, line string) Member {
 	words := strings.Fields(line)
 	m := Member{ID: words[0], State: "alive", Gossip: words[0] + ":7073", Meta: Meta{Raft: words[0] + ":7072"}}
@@ -45,8 +50,11 @@ func parseMember(t *testing.T, line string) Member {
 			m.Cluster = clusterID(n)
 		case "data":
 			m.HasData = true
-		case "bootstrapping":
-			m.HasData, m.Bootstrapping = true, true
+		case "founder": // the node is bootstrapping, and this run is one of the founders
+			n, _ := strconv.Atoi(value)
+			m.HasData, m.Founders = true, Founders{uint32(n)}
+		case "non-voter":
+			m.NonVoter = true
 		case "dead", "left":
 			m.State = key
 		default:
@@ -70,7 +78,6 @@ func TestOneBootstrap(t *testing.T) {
 					HasData: rapid.IntRange(0, 9).Draw(t, "data") == 0,
 				},
 			}
-			members[i].Bootstrapping = members[i].HasData && rapid.Bool().Draw(t, "bootstrapping")
 		}
 		bootstraps := 0
 		for i, self := range members {
@@ -81,12 +88,12 @@ func TestOneBootstrap(t *testing.T) {
 					others = append(others, m)
 				}
 			}
-			d := Decide(self, others)
+			d := Decide(self, nil, others, cmp.Or(self.Expect, n)) // nodes without the flag get concurrent calls of Init
 			if d.Choice != Bootstrap {
 				continue
 			}
 			bootstraps++
-			if self.HasData || len(d.Voters) != n || self.Expect != n {
+			if self.HasData || len(d.Voters) != n {
 				t.Errorf("%s bootstraps with %v", self.ID, d.Voters)
 			}
 			for _, m := range others {
@@ -108,8 +115,9 @@ func TestMeta(t *testing.T) {
 			Cluster: [16]byte(rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, "cluster")),
 			Run:     rapid.Uint64().Draw(t, "run"),
 			Expect:  rapid.IntRange(0, 1000).Draw(t, "expect"),
-			HasData: rapid.Bool().Draw(t, "data"), Bootstrapping: rapid.Bool().Draw(t, "bootstrapping"),
-			Ending: rapid.Bool().Draw(t, "ending"), Drained: rapid.Bool().Draw(t, "drained"),
+			HasData: rapid.Bool().Draw(t, "data"), NonVoter: rapid.Bool().Draw(t, "non-voter"),
+			Founders: Founders{2: rapid.Uint32().Draw(t, "founder")},
+			Ending:   rapid.Bool().Draw(t, "ending"), Drained: rapid.Bool().Draw(t, "drained"),
 			API: address.Draw(t, "api"), HTTP: address.Draw(t, "http"), Raft: address.Draw(t, "raft"),
 			Version: rapid.StringN(0, 20, 64).Draw(t, "version"),
 		}

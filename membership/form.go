@@ -1,11 +1,12 @@
 package membership
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
-	"chorale/raftfsm"
+	"chorale/membership/voters"
 )
 
 // seedWait is how long an empty node waits for gossip to find a seed (a node named in --join). After that, the node
@@ -17,33 +18,66 @@ const seedWait = 3 * time.Second
 // to a cluster. An empty node must not run Raft earlier. If a node with the same ID has voted before, this one could
 // vote again in the same term.
 func (s *State) form(o Observation) []Action {
-	self := Member{ID: s.ID, Meta: Meta{Expect: s.Expect, HasData: s.HasData}}
-	d := Decide(self, o.Gossip.Others)
+	var actions []Action
+	if !s.HasData && o.Identity.Bootstrapping() {
+		// An earlier run ended before it had data, so it hasn't voted. Its cluster may never have got a log.
+		o.Identity.Cluster = noCluster
+		o.Identity.Founders = Founders{}
+		actions = append(actions, Save{o.Identity, WaitForSpace}, s.Announcement(o.Identity))
+	}
+	d := s.decide(o, s.Expect)
+	if o.Init == 0 {
+		return append(actions, s.carryOut(o, d)...)
+	}
+	// The request only counts for this step. So a refused request can't create a cluster later.
+	requested := s.decide(o, o.Init)
+	if requested.Choice == Bootstrap {
+		d = requested
+	}
+	return slices.Concat(actions, s.carryOut(o, d), []Action{Reply{requested}})
+}
+
+// decide adds to Decide what gossip doesn't show.
+func (s *State) decide(o Observation, nodes int) Decision {
+	if !s.HasData && (o.Identity.Joining || s.round.open()) {
+		return decision(Join, "node %s is joining a cluster", s.ID)
+	}
+	meta := Meta{Run: uint64(o.Identity.Run()), Expect: s.Expect, NonVoter: s.NonVoter, HasData: s.HasData}
+	d := Decide(Member{ID: s.ID, State: "alive", Meta: meta}, o.Identity.Runs, o.Gossip.Others, nodes)
+	if d.Choice != Bootstrap || nodes > 1 || !s.HasSeeds {
+		return d
+	}
+	// A single node needs no other node to bootstrap, so gossip may not have found an existing cluster yet.
+	switch {
+	case !slices.Contains(o.Gossip.Seeds, s.ID):
+		return decision(Wait, "--join names only other nodes, which may have a cluster: start them, "+
+			"or remove --join to create a cluster of one node")
+	case o.Uptime < s.began+seedWait:
+		return decision(Wait, "making sure that --join leads to no other node")
+	}
+	return d
+}
+
+// carryOut returns the actions for a decision.
+func (s *State) carryOut(o Observation, d Decision) []Action {
+	id := o.Identity
 	switch d.Choice {
 	case Resume:
-		return append(s.report(d), s.startRaft(o.Identity))
+		return append(s.report(d), s.startRaft(id))
 	case Bootstrap:
 		// The other voters learn the cluster's ID from gossip before they run Raft.
-		id := s.initialMember(o.Identity, s.NewCluster)
+		id.Cluster = s.NewCluster
+		id.Founders = d.Founders
 		s.HasData = true
 		return append(s.report(d), Save{id, WaitForSpace}, CreateLog{d.Voters}, s.Announcement(id), s.startRaft(id))
 	case Follow:
-		id := s.initialMember(o.Identity, d.Cluster)
+		id.Cluster = d.Cluster
+		id.Founders = d.Founders
 		return append(s.report(d), Save{id, WaitForSpace}, s.startRaft(id))
 	case Join:
 		return s.join(o, d)
-	case Refuse:
-		return s.refuse(d.Why)
 	}
 	return s.report(d)
-}
-
-// initialMember returns the identity of a node that bootstraps a cluster with others.
-func (s *State) initialMember(id Identity, cluster raftfsm.ClusterID) Identity {
-	id.Cluster = cluster
-	id.Expect = s.Expect
-	id.Bootstrapping = true
-	return id
 }
 
 // join asks the cluster to admit this empty node.
@@ -66,7 +100,15 @@ func (s *State) join(o Observation, d Decision) []Action {
 func (s *State) handleJoinAnswer(o Observation, d Decision) []Action {
 	a := o.Answer
 	if refused := FinalRefusal(a.Err); refused != nil {
-		return s.refuse(refused.Text)
+		if refused.Reason != voters.ReasonOtherDirectory {
+			return s.refuse(refused.Text)
+		}
+		id := o.Identity
+		id.DuplicateID = true
+		return append([]Action{Save{id, WaitForSpace}}, s.refuse(refused.Text)...)
+	}
+	if refused, ok := errors.AsType[*voters.Refusal](a.Err); ok && refused.Reason == voters.ReasonReplacing {
+		s.round.untried = nil // all nodes would ask the same leader
 	}
 	if a.Err != nil {
 		return s.askNextOrWait(o, fmt.Errorf("node %s: %w", s.round.asked, a.Err))
@@ -76,6 +118,7 @@ func (s *State) handleJoinAnswer(o Observation, d Decision) []Action {
 	id := s.register(o.Identity, a.Registered)
 	id.Cluster = a.Cluster
 	id.Joining = true
+	id.DuplicateID = false
 	id.JoinIndex = id.Registered
 	return slices.Concat([]Action{Save{id, WaitForSpace}}, s.report(d), []Action{s.startRaft(id)})
 }

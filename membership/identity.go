@@ -17,10 +17,11 @@ type Identity struct {
 	RaftAddress string `json:"raft_address,omitempty"`
 	// Cluster is zero until the node knows it.
 	Cluster raftfsm.ClusterID `json:"cluster_id,omitzero"`
-	// Expect is the --bootstrap-expect with which the node bootstrapped its cluster, or 0 if the node joined.
-	Expect int `json:"bootstrap_expect"`
-	// Bootstrapping is true until all initial members of the cluster have data.
-	Bootstrapping bool `json:"bootstrapping,omitempty"`
+	// Founders is set on an initial member of the cluster, until all of them have data.
+	Founders Founders `json:"founders,omitzero"`
+	// DuplicateID is true if this directory was refused because a running member had the node's ID. See
+	// voters.JoinRequest.
+	DuplicateID bool `json:"duplicate_id,omitempty"`
 	// Joining is true after the cluster has admitted the node, until the node has data.
 	Joining bool `json:"joining,omitempty"`
 	// JoinIndex is the index of the Raft entry that admitted the node, or 0 for an initial member.
@@ -46,10 +47,13 @@ func (id Identity) WithRun(node string, run members.Run, raftAddress string) Ide
 	return id
 }
 
+// Bootstrapping reports whether the node is an initial member that hasn't seen data on all of them yet.
+func (id Identity) Bootstrapping() bool { return id.Founders != Founders{} }
+
 // NeedsLog reports whether the node has had a Raft log. If that log is missing, the node has forgotten its votes, and
 // must not start.
 func (id Identity) NeedsLog() bool {
 	// An initial member registers only after it has data.
-	waitsForData := id.Joining || id.Bootstrapping && id.Registered == 0
+	waitsForData := id.Joining || id.Bootstrapping() && id.Registered == 0
 	return id.Cluster != noCluster && !waitsForData
 }

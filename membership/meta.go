@@ -14,8 +14,10 @@ type Meta struct {
 	Expect  int      // --bootstrap-expect, or 0
 	HasData bool     // the data directory has a Raft log
 
-	// Bootstrapping is true on the initial members of a cluster until all of them have data.
-	Bootstrapping bool
+	// NonVoter is --non-voter.
+	NonVoter bool `codec:",omitempty"`
+	// Founders is set on the initial members of a cluster until all of them have data.
+	Founders Founders
 
 	Ending  bool // the node is about to shut down
 	Drained bool // the node is shutting down because an operator drained it

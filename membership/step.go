@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"slices"
 	"time"
 
 	"chorale/raftfsm"
@@ -14,6 +15,7 @@ type Settings struct {
 	ID          string
 	Expect      int // --bootstrap-expect, or 0
 	NonVoter    bool
+	HasSeeds    bool   // --join is set
 	Dir         string // the data directory, for error messages
 	RaftAddress string // as advertised
 	Version     string
@@ -32,8 +34,10 @@ type State struct {
 	// HasData is true if the Raft log or a snapshot has data.
 	HasData bool
 
-	running  bool   // Raft was started
-	reported string // the reason in the last Report
+	stepped  bool          // this isn't the first step
+	began    time.Duration // the uptime at the first step
+	running  bool          // Raft was started
+	reported string        // the reason in the last Report
 	round    joinRound
 
 	// confirmed is true if the cluster has accepted a request of this run, and nobody has doubted that since.
@@ -56,6 +60,9 @@ type Observation struct {
 	Gossip  GossipView
 	Replica ReplicaView // only read after StartRaft
 
+	// Init is the number of nodes from which an operator wants to create a cluster now, or 0. Unless the node stops, the
+	// step has a Reply.
+	Init int
 	// Answer is the result of the open Ask, if it has arrived since the last step.
 	Answer *Answer
 	// Doubted is true if, since the last step, another node has taken this one for an outdated copy, or another
@@ -65,13 +72,13 @@ type Observation struct {
 
 // GossipView is what gossip says about the nodes.
 type GossipView struct {
-	Self Meta
+	Self Member
 	// Others has all other nodes, including dead ones.
 	Others []Member
 	// Peers has those of Others that belong to this node's cluster or to none, running nodes first. If this node has
 	// no cluster, it has all of them.
 	Peers []Member
-	// Seeds has the IDs of the Peers that --join names. It is only read if State.NeedsSeeds returns true.
+	// Seeds has the IDs of the nodes that --join names, among those of State.PossibleSeeds.
 	Seeds []string
 	// Changed is true if another node has changed since the last step.
 	Changed bool
@@ -92,6 +99,10 @@ type ReplicaView struct {
 // pure function. The caller performs the actions in order, and calls Step again when gossip changes, when an Answer
 // arrives, and at the latest after State.Interval.
 func Step(s State, o Observation) (State, []Action) {
+	if !s.stepped {
+		s.stepped = true
+		s.began = o.Uptime
+	}
 	s.doubted = s.doubted || o.Doubted
 	s.round.news = s.round.news || o.Gossip.Changed
 	var actions []Action
@@ -99,7 +110,10 @@ func Step(s State, o Observation) (State, []Action) {
 	case o.Copied:
 		actions = []Action{s.stopCopy()}
 	case s.running:
-		actions = s.stayMember(o)
+		if o.Init > 0 {
+			actions = []Action{Reply{decision(Resume, "node %s belongs to cluster %x", s.ID, o.Identity.Cluster)}}
+		}
+		actions = append(actions, s.stayMember(o)...)
 	case !o.Stopping:
 		actions = s.form(o)
 	}
@@ -119,10 +133,27 @@ func (s State) Interval() time.Duration {
 	return formEvery
 }
 
-// NeedsSeeds reports whether the next step may read GossipView.Seeds, which can take DNS lookups to fill.
-func (s State) NeedsSeeds() bool { return !s.running && !s.HasData && s.Expect == 0 }
+// PossibleSeeds returns the nodes for which the next step must know whether --join names them. Finding that out can
+// take DNS lookups.
+func (s State) PossibleSeeds(o Observation) []Member {
+	switch {
+	case s.running || s.HasData:
+		return nil
+	case slices.ContainsFunc(o.Gossip.Others, func(m Member) bool { return m.HasData }):
+		if s.decide(o, 0).Choice == Join {
+			return o.Gossip.Peers
+		}
+	case s.Expect == 1 || o.Init == 1:
+		return []Member{o.Gossip.Self}
+	}
+	return nil
+}
 
 // Announcement returns what a node with the given identity tells the others by gossip.
 func (s State) Announcement(id Identity) Announce {
-	return Announce{Cluster: id.Cluster, HasData: s.HasData, Bootstrapping: s.HasData && id.Bootstrapping}
+	a := Announce{Cluster: id.Cluster, HasData: s.HasData}
+	if s.HasData {
+		a.Founders = id.Founders
+	}
+	return a
 }

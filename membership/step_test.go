@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -20,6 +21,8 @@ import (
 // output lists the actions, after the uptime of the node. A Save shows the fields that it changes.
 //
 //	start [expect=N] [empty] [passive]  starts node "a"; "empty" gives it a new data directory first
+//	      [join=ID]
+//	init nodes=N                        asks for a cluster
 //	gossip                              replaces the other nodes; see parseMember for the lines
 //	replica [log] [cluster=N] [features=N] [voters=(ID,...)] [leads] [ready] [run=N changed=INDEX]
 //	                                    replaces what the replica knows; "run" is the node's record in the member list
@@ -47,6 +50,7 @@ type scriptedNode struct {
 	state State
 	seen  Observation // the next one
 
+	seed     string // the node that --join names, even if gossip doesn't know it
 	starts   int
 	hasLog   bool
 	diskFull bool
@@ -65,6 +69,8 @@ func (n *scriptedNode) command(d *datadriven.TestData) {
 	switch d.Cmd {
 	case "start":
 		n.start(d)
+	case "init":
+		o.Init = n.number(d, "nodes")
 	case "gossip":
 		n.setGossip(d.Input)
 	case "replica":
@@ -110,6 +116,8 @@ func (n *scriptedNode) start(d *datadriven.TestData) {
 		Settings: Settings{ID: "a", Expect: n.number(d, "expect"), Dir: "data", NewCluster: clusterID(n.starts)},
 		HasData:  n.hasLog,
 	}
+	n.seed = ""
+	n.state.HasSeeds = d.MaybeScanArgs(n.t, "join", &n.seed)
 	n.seen = Observation{Identity: id.WithRun("a", members.Run(n.starts), ""), Passive: d.HasArg("passive")}
 	n.announce(n.state.Announcement(id))
 }
@@ -173,8 +181,11 @@ func (n *scriptedNode) step() {
 		n.t.Fatal("the node has stopped")
 	}
 	o := n.seen
-	if !n.state.NeedsSeeds() {
-		o.Gossip.Seeds = nil
+	o.Gossip.Seeds = nil
+	for _, m := range n.state.PossibleSeeds(o) {
+		if slices.Contains(n.seen.Gossip.Seeds, m.ID) || m.ID == n.seed {
+			o.Gossip.Seeds = append(o.Gossip.Seeds, m.ID)
+		}
 	}
 	next, actions := Step(n.state, o)
 	if again, same := Step(n.state, o); !reflect.DeepEqual(again, next) || !reflect.DeepEqual(same, actions) {
@@ -182,6 +193,7 @@ func (n *scriptedNode) step() {
 	}
 	n.state = next
 	n.seen.Answer = nil
+	n.seen.Init = 0
 	n.seen.Doubted = false
 	n.seen.Gossip.Changed = false
 	for _, a := range actions {
@@ -200,6 +212,8 @@ func (n *scriptedNode) perform(action Action) bool {
 	switch a := action.(type) {
 	case Report:
 		n.print("report %s: %s", a.Choice, a.Why)
+	case Reply:
+		n.print("reply %s: %s", a.Choice, a.Why)
 	case Save:
 		changes := describeChanges(n.seen.Identity, a.Identity)
 		if n.diskFull {
@@ -214,7 +228,7 @@ func (n *scriptedNode) perform(action Action) bool {
 		n.print("create the log with the voters %v", a.Voters)
 		n.hasLog = true
 	case Announce:
-		n.print("announce cluster=%d data=%v bootstrapping=%v", a.Cluster[15], a.HasData, a.Bootstrapping)
+		n.print("announce cluster=%d data=%v bootstrapping=%v", a.Cluster[15], a.HasData, a.Founders != Founders{})
 		n.announce(a)
 	case StartRaft:
 		n.print("start Raft, join_index=%d", a.JoinIndex)
@@ -239,15 +253,15 @@ func (n *scriptedNode) perform(action Action) bool {
 }
 
 func (n *scriptedNode) announce(a Announce) {
-	n.seen.Gossip.Self = Meta{Cluster: a.Cluster, HasData: a.HasData, Bootstrapping: a.Bootstrapping}
+	n.seen.Gossip.Self = Member{ID: "a", Meta: Meta{Cluster: a.Cluster, HasData: a.HasData, Founders: a.Founders}}
 }
 
 // describeChanges lists the fields in which two identities differ, with their new values.
 func describeChanges(before, after Identity) string {
 	fields := func(id Identity) []string {
 		return []string{
-			fmt.Sprint("cluster=", id.Cluster[15]), fmt.Sprint("expect=", id.Expect),
-			fmt.Sprint("bootstrapping=", id.Bootstrapping), fmt.Sprint("joining=", id.Joining),
+			fmt.Sprint("cluster=", id.Cluster[15]), fmt.Sprint("duplicate_id=", id.DuplicateID),
+			fmt.Sprint("bootstrapping=", id.Bootstrapping()), fmt.Sprint("joining=", id.Joining),
 			fmt.Sprint("join_index=", id.JoinIndex), fmt.Sprint("registered=", id.Registered),
 			fmt.Sprint("runs=", id.Runs), fmt.Sprintf("features=%d", id.Features),
 		}

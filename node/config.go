@@ -18,6 +18,7 @@ import (
 	"chorale/compactor"
 	"chorale/internal/certs"
 	"chorale/internal/message"
+	"chorale/membership"
 	"chorale/node/consensus"
 	"chorale/node/datadir"
 	"chorale/node/monitor/traces"
@@ -55,8 +56,9 @@ type Config struct {
 	// localOrigins lets all pages from a browser's own machine use the HTTP API.
 	localOrigins bool
 
-	// BootstrapExpect is the number of empty nodes that bootstrap a cluster together. If it is 0, an empty node joins an
-	// existing cluster. On later starts, BootstrapExpect must be 0 or the value with which the node bootstrapped.
+	// BootstrapExpect creates a cluster as soon as this number of empty nodes run, without a call of Init. It is for
+	// throw-away clusters, because it also does so after all nodes have lost their disks. A node ignores it if that
+	// node or another one has data.
 	BootstrapExpect int
 	// NonVoter makes the node join its cluster as a read replica. An operator can promote it later.
 	NonVoter bool
@@ -187,7 +189,7 @@ const (
 	maxSnapshotBytes     = 1 << 40
 	minCacheBytes        = 64 << 20 // twice the read-ahead of one reader
 	minConnectionBytes   = 64 << 20 // the largest request must fit
-	maxExpect            = 9
+	maxExpect            = membership.MaxFounders
 	maxRecoveries        = 1 << 20
 	minScrubEvery        = time.Second
 	minRemoveDead        = 10 * time.Second
@@ -198,20 +200,10 @@ const (
 	maxElection          = 2 * time.Second
 )
 
-// noPurpose is the error for an empty node that is configured neither to join nor to bootstrap a cluster.
-var noPurpose = &ConfigError{
-	"join", "",
-	"the data directory is empty: name the gossip address of a node in the cluster, " +
-		"or set bootstrap-expect to create a cluster (1 for a single node)",
-}
-
 // checkDir returns an error if the node can't start with its data directory. It writes nothing.
 func (c Config) checkDir() error {
 	if err := datadir.CheckOwner(c.Dir); err != nil {
 		return &ConfigError{"data", c.Dir, err.Error()}
-	}
-	if datadir.Empty(c.Dir) && c.BootstrapExpect == 0 && len(c.Join) == 0 {
-		return noPurpose
 	}
 	return nil
 }

@@ -17,7 +17,6 @@ import (
 	"chorale/membership"
 	"chorale/membership/voters"
 	"chorale/node/datadir"
-	"chorale/raftfsm"
 
 	"golang.org/x/sync/errgroup"
 )
@@ -113,7 +112,7 @@ func NotMember(err error) bool {
 // Configs returns the configuration of each node, for a program that runs the nodes itself.
 func (d Dev) Configs() []Config {
 	at := func(node, port int) string { return fmt.Sprintf("127.0.0.1:%d", d.Port+devPortStride*node+port) }
-	var seeds []string // must be empty if there is only one node
+	var seeds []string // a single node starts sooner without any
 	for i := range d.Nodes {
 		if d.Nodes > 1 {
 			seeds = append(seeds, at(i, 3))
@@ -130,7 +129,7 @@ func (d Dev) Configs() []Config {
 		c.Raft = at(i, 2)
 		c.Gossip = at(i, 3)
 		c.MQTT = at(i, 4)
-		c.BootstrapExpect, c.Join = expect[i], seeds
+		c.BootstrapExpect, c.Join = expect, seeds
 		c.TipBytes = cmp.Or(d.TipBytes, devTipBytes)
 		c.HTTPOrigins = d.HTTPOrigins
 		c.HTTPHosts = d.HTTPHosts
@@ -148,28 +147,15 @@ func (d Dev) Configs() []Config {
 	return out
 }
 
-// expect returns the BootstrapExpect of each node. If the cluster already exists, its initial members keep the value
-// with which they bootstrapped it. The other nodes get 0, so they join. Read errors are ignored here, because each node
-// reports them when it starts.
-func (d Dev) expect() []int {
-	ids := make([]membership.Identity, maxExpect)
-	existing := 0 // bootstrap-expect of the existing cluster, if there is one
-	for i := range ids {
-		ids[i], _ = datadir.ReadIdentity(filepath.Join(d.Dir, devName(i)))
-		if ids[i].Cluster != (raftfsm.ClusterID{}) {
-			existing = max(existing, ids[i].Expect)
+// expect returns the BootstrapExpect of the nodes. It is 0 if a cluster exists, even if its data is only on nodes that
+// don't run. Read errors are ignored here, because each node reports them when it starts.
+func (d Dev) expect() int {
+	for i := range maxExpect {
+		if id, _ := datadir.ReadIdentity(filepath.Join(d.Dir, devName(i))); id.NeedsLog() {
+			return 0
 		}
 	}
-	out := make([]int, d.Nodes)
-	for i := range out {
-		switch id := ids[i]; {
-		case existing == 0:
-			out[i] = d.Nodes
-		case id.Node != "" && (id.Expect > 0 || id.Cluster == raftfsm.ClusterID{}):
-			out[i] = existing
-		}
-	}
-	return out
+	return d.Nodes
 }
 
 func devName(i int) string { return fmt.Sprintf("n%d", i+1) }

@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"testing"
 	"time"
 
@@ -17,28 +16,22 @@ import (
 	"chorale/node/datadir"
 )
 
-// TestDevExpect checks which nodes bootstrap a cluster and which ones join, given their identities.
+// TestDevExpect checks whether the nodes may bootstrap a cluster, given their identities.
 func TestDevExpect(t *testing.T) {
 	const cluster = `"cluster_id":"0123456789abcdef0123456789abcdef"`
-	first := `{"node_id":"n",` + cluster + `,"bootstrap_expect":3}`
-	joined := `{"node_id":"n",` + cluster + `}`
+	member := `{"node_id":"n",` + cluster + `}`
+	founder := `{"node_id":"n",` + cluster + `,"founders":[1,2,3]}`
 	empty := `{"node_id":"n"}`
 	for name, test := range map[string]struct {
 		identities []string // of n1, n2 ...; "" means no data directory
 		nodes      int
-		want       []int
+		want       int
 	}{
-		"none":               {nil, 3, []int{3, 3, 3}},
-		"bootstrapping":      {[]string{empty, `{"node_id":"n","bootstrap_expect":3}`}, 3, []int{3, 3, 3}},
-		"bootstrapped":       {[]string{first, first, first}, 3, []int{3, 3, 3}},
-		"one is still empty": {[]string{first, first, empty}, 3, []int{3, 3, 3}},
-		"one is wiped":       {[]string{first, first, ""}, 3, []int{3, 3, 0}},
-		"one joined":         {[]string{first, first, first, joined}, 4, []int{3, 3, 3, 0}},
-		"more":               {[]string{first, first, first}, 5, []int{3, 3, 3, 0, 0}},
-		"fewer":              {[]string{first, first, first}, 2, []int{3, 3}},
-		"the first is wiped": {[]string{"", first, first}, 1, []int{0}},
-		"one cannot be read": {[]string{first, "{", first}, 3, []int{3, 0, 3}},
-		"a single node":      {[]string{`{"node_id":"n",` + cluster + `,"bootstrap_expect":1}`}, 3, []int{1, 0, 0}},
+		"none":               {nil, 3, 3},
+		"bootstrapping":      {[]string{founder, empty}, 3, 3},
+		"more":               {[]string{member, member, member}, 5, 0},
+		"the first is wiped": {[]string{"", member, member}, 1, 0},
+		"one cannot be read": {[]string{"{", member}, 3, 0},
 	} {
 		dir := t.TempDir()
 		for i, identity := range test.identities {
@@ -55,7 +48,7 @@ func TestDevExpect(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if got := (Dev{Nodes: test.nodes, Dir: dir}).expect(); !slices.Equal(got, test.want) {
+		if got := (Dev{Nodes: test.nodes, Dir: dir}).expect(); got != test.want {
 			t.Errorf("%s: %v, want %v", name, got, test.want)
 		}
 	}

@@ -180,7 +180,7 @@ func TestCopiedDirectory(t *testing.T) {
 	// Start the original while the copy runs, and another copy after that.
 	w.start("n3")
 	wants(t, w.ends("n3"), "node n3 must not run with this data directory", "another copy of it was started",
-		"chorale members remove n3")
+		"chorale reset")
 	publish(t, w.nodes["moved"].client, "a", "y")
 	w.stopped("moved")
 	w.start("late")

@@ -2,9 +2,12 @@ package node
 
 import (
 	"crypto/rand"
+	"strings"
 
 	"chorale/membership"
+	"chorale/membership/voters"
 	"chorale/node/joining"
+	"chorale/node/status"
 	"chorale/raftfsm"
 )
 
@@ -15,6 +18,7 @@ func (p *process) firstState(hasData bool, logEnd uint64) membership.State {
 			ID:          p.config.ID,
 			Expect:      p.config.BootstrapExpect,
 			NonVoter:    p.config.NonVoter,
+			HasSeeds:    len(p.config.Join) > 0,
 			Dir:         p.config.Dir,
 			RaftAddress: p.addresses.Raft,
 			Version:     p.config.Version,
@@ -58,7 +62,7 @@ func (h joinHost) WithSpace(write func() error) error { return h.p.withSpace(wri
 func (h joinHost) Gossip() (membership.GossipView, <-chan struct{}) {
 	g := h.p.gossip
 	changed := g.Changed()
-	return membership.GossipView{Self: g.Self().Meta, Others: g.Members(), Peers: h.p.directory.others()}, changed
+	return membership.GossipView{Self: g.Self(), Others: g.Members(), Peers: h.p.directory.others()}, changed
 }
 
 func (h joinHost) IsSeed(m membership.Member) bool { return h.p.seedOf(m) != "" }
@@ -75,16 +79,39 @@ func (p *process) hasData() bool { return p.announced.Load().HasData }
 func (p *process) meta() membership.Meta {
 	a := p.announced.Load()
 	return membership.Meta{
-		Cluster:       a.Cluster,
-		Run:           uint64(p.runID),
-		Expect:        p.config.BootstrapExpect,
-		HasData:       a.HasData,
-		Bootstrapping: a.Bootstrapping,
-		Ending:        p.graceful.Load(),
-		Drained:       p.drained.Load(),
-		API:           p.addresses.API,
-		HTTP:          p.addresses.HTTP,
-		Raft:          p.addresses.Raft,
-		Version:       p.config.Version,
+		Cluster:  a.Cluster,
+		Run:      uint64(p.runID),
+		Expect:   p.config.BootstrapExpect,
+		HasData:  a.HasData,
+		NonVoter: p.config.NonVoter,
+		Founders: a.Founders,
+		Ending:   p.graceful.Load(),
+		Drained:  p.drained.Load(),
+		API:      p.addresses.API,
+		HTTP:     p.addresses.HTTP,
+		Raft:     p.addresses.Raft,
+		Version:  p.config.Version,
 	}
+}
+
+// emptyVoters returns a problem if voters run with an empty data directory.
+func (p *process) emptyVoters() []status.Problem {
+	ids := voters.Of(p.replica.Raft().Servers())
+	empty, majority := membership.EmptyVoters(ids, p.dir.Identity().Founders, p.directory.others())
+	if len(empty) == 0 {
+		return nil
+	}
+	problem := status.Problem{
+		Kind:     status.KindEmptyVoter,
+		Severity: status.Warning,
+		Summary:  "empty data directory on " + strings.Join(empty, ", "),
+		Text: "a majority of the voters takes such a node back by itself. " +
+			"If that doesn't happen, the node's log says why",
+	}
+	if !majority && p.replica.Raft().Elected() == "" {
+		problem.Severity = status.Critical
+		problem.Text = "the other voters are no majority. Mount the missing disks, and restart those nodes. " +
+			"If the disks are lost, see chorale recover-quorum --help"
+	}
+	return []status.Problem{problem}
 }

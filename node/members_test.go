@@ -212,13 +212,16 @@ func TestMembers(t *testing.T) {
 		t.Errorf("the new node delivers %q", got)
 	}
 
-	// Two nodes have the same ID.
-	if err := w.stop("n4"); err != nil {
-		t.Fatal(err)
-	}
+	// Two nodes have the same ID. The second one is even refused later, while the member is stopped.
 	old := w.nodes["n4"]
 	w.add("n4", nil)
 	wants(t, w.ends("n4"), "n4 is already a member, with a different data directory", "chorale members remove n4")
+	old.cancel()
+	if err := <-old.ended; err != nil {
+		t.Fatal(err)
+	}
+	w.start("n4")
+	wants(t, w.ends("n4"), "n4 is already a member")
 	w.nodes["n4"] = old
 	w.start("n4")
 	w.awaitReady("n4")

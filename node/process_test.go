@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,6 +11,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -20,7 +22,9 @@ import (
 	"chorale/raftfsm"
 
 	"go.uber.org/goleak"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 )
 
@@ -228,14 +232,7 @@ func TestWrongDirectory(t *testing.T) {
 	other.ID = "other"
 	wants(t, refused(t, other), `id = "other"`, `belongs to node "solo"`)
 
-	other = c
-	other.BootstrapExpect = 3
-	wants(t, refused(t, other), `bootstrap-expect = "3"`, "was bootstrapped with 1")
-
-	edit(t, dir, func(i *membership.Identity) { i.Expect = 0 })
-	wants(t, refused(t, c), `bootstrap-expect = "1"`, "joined an existing cluster")
-
-	edit(t, dir, func(i *membership.Identity) { i.Expect, i.Features = 1, 99 })
+	edit(t, dir, func(i *membership.Identity) { i.Features = 99 })
 	wants(t, refused(t, c), dir, "uses feature level 99", "install the version that the other nodes run")
 
 	edit(t, dir, func(i *membership.Identity) { i.Features, i.Cluster = 1, raftfsm.ClusterID{0xab, 0xab} })
@@ -300,9 +297,9 @@ func TestUnusableDirectory(t *testing.T) {
 func TestRefusedFirstStart(t *testing.T) {
 	t.Parallel()
 	c := single(t, t.TempDir())
-	c.ID, c.BootstrapExpect = "hostname", 0
-	wants(t, refused(t, c), `join = ""`, "bootstrap-expect")
-	c.ID, c.BootstrapExpect = "solo", 1
+	c.ID, c.NonVoter = "hostname", true
+	wants(t, refused(t, c), "non-voter", "bootstrap-expect")
+	c.ID, c.NonVoter = "solo", false
 	_, stop := boot(t, c)
 	if err := stop(); err != nil {
 		t.Fatal(err)
@@ -326,67 +323,77 @@ func TestLogLost(t *testing.T) {
 	for range 2 {
 		wants(t, refused(t, c), c.Dir, "Raft log is lost", "chorale members remove "+c.ID)
 	}
-	edit(t, c.Dir, func(id *membership.Identity) { id.Bootstrapping, id.Registered = true, 5 })
+	edit(t, c.Dir, func(id *membership.Identity) { id.Founders[0], id.Registered = 1, 5 })
 	wants(t, refused(t, c), "Raft log is lost")
 }
 
-// TestLostDirectory checks that a node with an empty data directory can't return under the ID of a member.
+// TestLostDirectory empties data directories and keeps all settings. A majority takes a node back. A minority keeps its
+// data, says what to do, and continues when a disk is back.
 func TestLostDirectory(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	runDev := func(f func([]Addresses), left func(string, error)) error {
-		log := &testLog{t: t}
-		defer log.dumpIfFailed()
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
-		defer cancel()
-		return RunDev(ctx, Dev{
-			Nodes: 3, Port: devPort(t, 3), Dir: dir, LogLevel: "debug", LogOutput: log, Left: left, Ready: func(a []Addresses) {
-				f(a)
-				cancel()
-			},
+	w, _ := newMachines(t)
+	publish(t, w.nodes["n1"].client, "a", "x")
+	restartOn := func(id, dir string) {
+		w.stopped(id)
+		w.nodes[id].config.Dir = dir
+		w.start(id)
+	}
+	restartOn("n1", t.TempDir())
+	w.awaitReady("n1")
+	w.untilRole("n3", "n1", api.Member_VOTER)
+	if got := recoverAll(t, w.nodes["n1"].client); len(got) != 1 {
+		t.Errorf("the node that is back delivers %q", got)
+	}
+	if testing.Short() {
+		return
+	}
+
+	late := w.nodes["n2"].config.Dir
+	w.stopped("n1", "n2")
+	restartOn("n1", t.TempDir())
+	restartOn("n2", t.TempDir())
+	w.until("the survivor names the cause and the remedy", func() bool {
+		st, _ := w.nodes["n3"].client.GetStatus(t.Context(), &api.GetStatusRequest{})
+		return slices.ContainsFunc(st.GetProblems(), func(p *api.Problem) bool {
+			return p.Kind == "empty_voter" && strings.Contains(p.Text, "recover-quorum")
 		})
-	}
-	err := runDev(func(a []Addresses) {
-		publish(t, dial(t, a[2].API), "a", "x")
-		// Wait until all nodes know that the others have data.
-		deadline := time.After(patience)
-		for _, n := range []string{"n1", "n2", "n3"} {
-			for bootstrapping := true; bootstrapping; {
-				b, err := os.ReadFile(filepath.Join(dir, n, "identity.json"))
-				if err != nil {
-					t.Error(err)
-					return
-				}
-				bootstrapping = strings.Contains(string(b), `"bootstrapping"`)
-				select {
-				case <-deadline:
-					t.Errorf("%s is bootstrapping still", n)
-					return
-				case <-time.After(10 * time.Millisecond):
-				}
-			}
-		}
-	}, func(id string, err error) { t.Errorf("%s has left: %v", id, err) })
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.RemoveAll(filepath.Join(dir, "n3")); err != nil {
-		t.Fatal(err)
-	}
-	var refused error
-	err = runDev(func(a []Addresses) {
-		if len(a) != 2 || refused == nil {
-			t.Errorf("the wiped node ran: %v, %v", a, refused)
-		}
-	}, func(id string, err error) {
-		if refused = err; id != "n3" {
-			t.Errorf("%s has left: %v", id, err)
-		}
 	})
-	if err != nil {
-		t.Fatal(err)
+	restartOn("n2", late)
+	w.awaitReady("n1")
+	if got := recoverAll(t, w.nodes["n1"].client); len(got) != 1 {
+		t.Errorf("after the disk came back, the cluster has %q", got)
 	}
-	wants(t, refused.Error(), "this node will not start", "node n3 is already a member, with a different data directory")
+}
+
+// TestConcurrentInit asks two nodes for a cluster at once.
+func TestConcurrentInit(t *testing.T) {
+	t.Parallel()
+	w := emptyCluster(t)
+	w.seeds = freeAddresses(t, 3)
+	results := make(chan error, 2)
+	for i, address := range freeAddresses(t, 3) {
+		w.add(firstNodes[i], func(c *Config) { c.API, c.Gossip = address, w.seeds[i] })
+		if i == 0 {
+			continue // so the successful call must have been forwarded
+		}
+		conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		go func() {
+			results <- settled(func() error {
+				_, err := api.NewAdminClient(conn).Init(t.Context(), &api.InitRequest{Nodes: 3})
+				return err
+			})
+		}()
+	}
+	if a, b := <-results, <-results; a != nil && b != nil || api.Reason(cmp.Or(a, b)) != "CLUSTER_EXISTS" {
+		t.Fatalf("want one success and one refusal, got %v and %v", a, b)
+	}
+	for _, id := range firstNodes {
+		w.awaitReady(id)
+	}
 }
 
 // TestGarbage sends garbage to every port, and invalid requests. The node must keep working and return the right

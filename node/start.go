@@ -167,6 +167,7 @@ func (p *process) createServers() {
 		Replica: p.replica, Forward: rpc.Forwarder(p.peers.Forward), Log: p.log.Named("server"),
 		Version: p.config.Version, Traces: p.traces, Budget: p.budget,
 		Members: p.memberStatus,
+		Init:    p.joiner.Init,
 		Drain:   p.drain, GossipAddress: p.addresses.Gossip,
 		MaxRecoveries: p.config.MaxRecoveries, FairShare: p.config.FairShare, ElectionTimeout: p.config.ElectionTimeout,
 		AllowAnonymous: p.config.AllowAnonymous, Plaintext: p.config.acceptsPlaintext(),
@@ -309,32 +310,20 @@ func (p *process) openRaftLog() (snapshots raft.SnapshotStore, err error) {
 // the directory has no data.
 func (p *process) checkIdentity(hasData bool) error {
 	c, id := p.config, p.dir.Identity()
-	expect := func(allowed string, args ...any) error {
-		return &ConfigError{"bootstrap-expect", fmt.Sprint(c.BootstrapExpect), fmt.Sprintf(allowed, args...)}
-	}
 	switch {
 	case id.RecoveringQuorum:
 		return fmt.Errorf("data directory %s: an earlier recovery was interrupted: run chorale recover-quorum again", c.Dir)
-	case c.NonVoter && c.BootstrapExpect > 0:
+	case !hasData && c.NonVoter && c.BootstrapExpect > 0:
 		return &ConfigError{
 			"non-voter", "true",
 			"a node that bootstraps a cluster must vote: leave out bootstrap-expect to join one as a read replica",
 		}
-	case id.Node != c.ID && (hasData || id.Bootstrapping):
+	case id.Node != c.ID && (hasData || id.Bootstrapping()):
 		return &ConfigError{"id", c.ID, fmt.Sprintf("the data directory %s belongs to node %q", c.Dir, id.Node)}
 	case id.NeedsLog() && !hasData:
 		return fmt.Errorf("data directory %s belongs to cluster %x, but its Raft log is lost: "+
 			"remove the node (chorale members remove %s), empty the directory, and start the node with --join; "+
 			"if the cluster is lost, restore a backup", c.Dir, id.Cluster, c.ID)
-	case hasData && c.BootstrapExpect > 0 && id.Expect == 0:
-		return expect("the node in %s joined an existing cluster: leave out bootstrap-expect", c.Dir)
-	case hasData && c.BootstrapExpect > 0 && id.Expect != c.BootstrapExpect:
-		return expect("the cluster of the node in %s was bootstrapped with %d", c.Dir, id.Expect)
-	case !hasData && c.BootstrapExpect == 1 && len(c.Join) > 0:
-		return expect("a new cluster of one node has no other nodes to join. To create a new cluster, remove --join. " +
-			"To join an existing cluster, remove --bootstrap-expect")
-	case !hasData && c.BootstrapExpect == 0 && len(c.Join) == 0 && len(p.knownPeers) == 0:
-		return noPurpose
 	}
 	return nil
 }

@@ -14,6 +14,7 @@ import (
 	"chorale/internal/wait"
 	"chorale/membership"
 	"chorale/membership/voters"
+	"chorale/node/status"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
@@ -60,6 +61,7 @@ func (p *process) watch(ctx context.Context) error {
 			}
 			p.warnOfUnusedFlags()
 		}
+		p.replica.Conditions().SetProblems(status.KindEmptyVoter, p.emptyVoters()...)
 		starting := time.Since(started) < startWindow
 		p.logFilter.reportNodes(p.memberStatus(), !starting, p.log)
 		if err := p.checkForeignNodes(foreign, starting && !wasReady); err != nil {
@@ -176,7 +178,7 @@ const wrongCluster = "this address belongs to node %s of cluster %x, " +
 	"To keep the data in the directory, leave out join, or name nodes of its own cluster. " +
 	"After a restore from a backup, start this node without join, and let the others join it with empty directories. " +
 	"If the other cluster has replaced this one (chorale recover-quorum), " +
-	"empty the directory and leave out bootstrap-expect: the node then joins as a new one"
+	"empty the directory: the node then joins as a new one"
 
 // seedOf returns the --join address that resolves to m's gossip address, or "".
 func (p *process) seedOf(m membership.Member) string {

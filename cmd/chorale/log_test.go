@@ -62,7 +62,8 @@ func TestLogNobodyReads(t *testing.T) {
 		t.Errorf("the node ended with %v", err)
 	}
 	var exit *exec.ExitError
-	if err := ended(serve()); !errors.As(err, &exit) || !exit.Exited() { // it has no cluster
+	refused := serve("--non-voter", "--bootstrap-expect", "1")
+	if err := ended(refused); !errors.As(err, &exit) || !exit.Exited() {
 		t.Errorf("a node that can't start ended with %v", err)
 	}
 }

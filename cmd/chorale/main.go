@@ -98,7 +98,8 @@ func newRootCmd() *cobra.Command {
 		commands []*cobra.Command
 	}{
 		{"Nodes:", []*cobra.Command{
-			newServeCmd(), newDevCmd(), newMembersCmd(), newDrainCmd(), newSettingsCmd(), newRecoverQuorumCmd(), newBackupCmd(),
+			newServeCmd(), newInitCmd(),
+			newDevCmd(), newMembersCmd(), newDrainCmd(), newSettingsCmd(), newRecoverQuorumCmd(), newBackupCmd(),
 			newRestoreCmd(),
 		}},
 		{"Messages:", []*cobra.Command{

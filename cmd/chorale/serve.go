@@ -20,12 +20,13 @@ import (
 
 const serveLong = `Run one node until it is interrupted.
 
-To create a cluster of N nodes, start each of them with --bootstrap-expect N and --join.
-Remove --bootstrap-expect after the first start. --payload-limit and --segment-size only
-apply to a new cluster; change them later with "chorale settings".
+To create a cluster, start its nodes with --join, and run "chorale init" once. For a throw-away
+cluster, --bootstrap-expect does that whenever all nodes are empty. --payload-limit and
+--segment-size only apply to a new cluster; change them later with "chorale settings".
 
 To add a node, start it with an empty data directory and --join. It copies the data and
-then becomes a voter. With --non-voter, it stays a read replica.
+then becomes a voter. With --non-voter, it stays a read replica. A member that has lost its
+data comes back in the same way.
 
 After its first start, a node remembers the addresses of the other nodes. Keep --join anyway, in
 case all of those addresses change. "chorale members" shows and changes the nodes of a cluster.
@@ -57,7 +58,7 @@ and on SIGHUP. To move a running cluster to TLS, restart its nodes with each --t
   prefer    accept TLS and plain text, and call other nodes with TLS
   require   use only TLS`
 
-const serveExample = `  chorale serve --id n1 --data /var/lib/chorale --bootstrap-expect 3 \
+const serveExample = `  chorale serve --id n1 --data /var/lib/chorale \
     --api-addr :7070 --http-addr :7071 --raft-addr :7072 --gossip-addr :7073 \
     --tls-ca ca.crt --tls-cert n1.crt --tls-key n1.key --gossip-key-file gossip.key \
     --advertise n1.example.org --join n2.example.org:7073,n3.example.org:7073`
@@ -115,7 +116,7 @@ func newServeCmd() *cobra.Command {
 	f.StringVar(&c.Gossip, "gossip-addr", c.Gossip, "`host:port` for gossip, TCP and UDP")
 	f.StringVar(&c.Advertise, "advertise", "", "`host` by which other nodes and clients reach this node")
 	f.Var(&cli.Addresses{List: &c.Join}, "join", "gossip addresses of other nodes")
-	f.IntVar(&c.BootstrapExpect, "bootstrap-expect", 0, "create a cluster from this `number` of empty nodes")
+	f.IntVar(&c.BootstrapExpect, "bootstrap-expect", 0, "create a throw-away cluster of this `number` of nodes")
 	f.BoolVar(&c.NonVoter, "non-voter", false, "join as a read replica that never votes")
 	addTLSFlags(cmd, &c)
 	addSignInFlags(cmd, &c)

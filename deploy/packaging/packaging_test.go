@@ -71,7 +71,8 @@ func checkRPM(m *machine) {
 	m.run(`sudo rpm -U --nodeps chorale*.rpm`, `the node isn't started`)
 	m.run(state, `^ActiveState=inactive$`, `^UnitFileState=disabled$`)
 	m.run(`sudo rpm -V --nodeps chorale; sudo stat -c '%U:%G %a' /etc/chorale`, `^root:chorale 750$`)
-	m.run(`echo 'bootstrap-expect = 1' | sudo tee -a /etc/chorale/chorale.conf; sudo systemctl enable --now chorale`)
+	m.run(`echo '# edited' | sudo tee -a /etc/chorale/chorale.conf; sudo systemctl enable --now chorale`)
+	m.run(`chorale init --nodes 1 --wait 4m`)
 	m.run(`chorale publish app/rpm kept --timeout 4m; sudo rpm -U --nodeps new/chorale*.rpm`)
 	m.run(runningVersion, newVersion)
 	m.run(state, `^ActiveState=active$`, `^UnitFileState=enabled$`)
@@ -95,9 +96,12 @@ func checkInstall(m *machine) {
 		_completion_loader chorale; __start_chorale 2>/dev/null; echo "${COMPREPLY[@]}"`, `^subscribe`)
 	m.run(`ls /usr/share/zsh/vendor-completions/_chorale /usr/share/fish/vendor_completions.d/chorale.fish`)
 
+	m.run(`echo CHORALE_LOG_LEVEL=loud | sudo tee /etc/chorale/environment`)
 	m.fails(`sudo systemctl start chorale`)
 	m.run(state, `^ActiveState=failed$`, `^ExecMainStatus=2$`, `^NRestarts=0$`) // not "activating", as before a restart
-	m.await(journal, `set bootstrap-expect to create a cluster`)
+	m.run(`sudo rm /etc/chorale/environment; sudo systemctl start chorale`)
+	m.await(journal, `run chorale init`)
+	m.run(`sudo systemctl stop chorale`)
 }
 
 func checkSingleNode(m *machine) {

@@ -891,7 +891,7 @@ func (u soakUsage) exceeds(base soakUsage) error {
 // scripts in cmd/chorale and the tests of package client use them.
 var notInSoak = []string{
 	"CreateToken", "RotateToken", "RevokeToken", "SetQuota", "ChangeSettings",
-	"ChangeMember", "CheckRemoval", "TransferLeadership", "Drain", "CheckObjects", "Config",
+	"Init", "ChangeMember", "CheckRemoval", "TransferLeadership", "Drain", "CheckObjects", "Config",
 	"Erase", "Erasure", "BeginErasures", "RecordBackup", "ForgetBackup",
 	"RevokeCertificates", "ReinstateCertificate", "Certificates",
 }

@@ -333,6 +333,7 @@ func (m *machine) boot() (*process, error) {
 	})
 	if err == nil {
 		p.meta.Expect = first.Expect
+		p.meta.Run = uint64(p.Identity().Run())
 		err = p.Announce(first.Announcement(p.Identity()))
 	}
 	if err != nil {

@@ -64,7 +64,7 @@ func (p *process) Gossip() (membership.GossipView, <-chan struct{}) {
 		}
 	}
 	others := append(alive, dead...)
-	return membership.GossipView{Self: p.meta, Others: others, Peers: others}, changed
+	return membership.GossipView{Self: membership.Member{Meta: p.meta}, Others: others, Peers: others}, changed
 }
 
 // IsSeed implements joining.Host. Each node names all others in --join.
@@ -74,7 +74,7 @@ func (p *process) IsSeed(membership.Member) bool { return true }
 func (p *process) Announce(a membership.Announce) error {
 	p.meta.Cluster = a.Cluster
 	p.meta.HasData = a.HasData
-	p.meta.Bootstrapping = a.Bootstrapping
+	p.meta.Founders = a.Founders
 	p.m.c.gossip.announce(rumour{p, p.meta})
 	return nil
 }

@@ -25,16 +25,15 @@ import (
 const identityFile = "identity.json"
 
 // beginRun reads the data directory, saves the ID of a new run in it, and returns the first state of membership.Step.
-// A machine with its first disk bootstraps the cluster with the others. A machine with a later disk joins.
+// A machine with its first disk bootstraps the cluster with the others. A machine with a later disk joins, although
+// its settings are the same.
 func (p *process) beginRun(snapshots raft.SnapshotStore) (s membership.State, err error) {
 	m := p.m
 	s.Settings = membership.Settings{
 		ID:         m.name,
+		Expect:     nodes,
 		Features:   m.version(),
 		NewCluster: raftfsm.ClusterID{1, byte(m.c.seed), byte(p.start)},
-	}
-	if m.incarnation.Load() == 1 {
-		s.Expect = nodes
 	}
 	if err := p.log.UndoBootstrap(); err != nil {
 		return s, err
@@ -49,7 +48,7 @@ func (p *process) beginRun(snapshots raft.SnapshotStore) (s membership.State, er
 	if id.NeedsLog() && !s.HasData {
 		return s, fmt.Errorf("its Raft log seems lost: %+v", id)
 	}
-	m.c.sawIf(id.Bootstrapping && !s.HasData, "an initial member restarted before it had data")
+	m.c.sawIf(id.Bootstrapping() && !s.HasData, "an initial member restarted before it had data")
 	m.c.sawIf(id.Joining, "a node restarted while it was joining")
 	run := members.Run(1 + 2*(p.start*nodes+m.index)) // real nodes use random numbers
 	if m.copied {
@@ -169,9 +168,9 @@ func (m *machine) checkIdentity() error {
 	id := p.Identity()
 	record, _ := p.replica.State().Members().Find(m.name)
 	registered := record.Run == id.Run() && len(id.Runs) == 1
-	finished := id.Cluster == p.replica.State().Cluster() && !id.Joining && !id.Bootstrapping
+	finished := id.Cluster == p.replica.State().Cluster() && !id.Joining && !id.Bootstrapping()
 	joined := id.Incarnation > 1
-	if !registered || !finished || joined != (id.JoinIndex > 0) {
+	if !registered || !finished || joined && id.JoinIndex == 0 {
 		return fmt.Errorf("its identity is %+v, and the member list has %+v", id, record)
 	}
 	return nil
@@ -184,7 +183,7 @@ func (m *machine) wasRemoved(err error) bool {
 	if !removed && !refused {
 		return false
 	}
-	// An initial member that is removed before it has data gives up by itself, without a reason from the cluster.
+	// An initial member that is removed before it has data is refused before it starts Raft, so its error has no reason.
 	otherReason := refused && refusal.Reason != voters.ReasonRemoved && refusal.Reason != ""
 	if otherReason || !m.leaving.Load() {
 		m.c.found("removed", "%s ended although nobody removed it: %v", m.name, err)

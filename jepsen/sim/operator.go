@@ -30,7 +30,7 @@ const (
 )
 
 // operator replaces machines while faults happen. It removes a node, gives the machine an empty disk, and lets the node
-// join again. It brings every removed machine back.
+// join again. It brings every removed machine back. It also empties disks without telling the cluster.
 type operator struct {
 	c   *cluster
 	rng *rand.Rand
@@ -38,7 +38,11 @@ type operator struct {
 
 func (o *operator) run(ctx context.Context) {
 	for wait.Sleep(ctx, time.Duration(o.rng.Int64N(int64(4*time.Second)))) {
-		o.replace(ctx, o.c.machines[o.rng.IntN(nodes)])
+		if m := o.c.machines[o.rng.IntN(nodes)]; o.rng.IntN(3) == 0 {
+			o.loseDisk(m)
+		} else {
+			o.replace(ctx, m)
+		}
 	}
 }
 
@@ -113,10 +117,30 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 	if !gone {
 		return
 	}
-	m.held.Store(true)
 	o.c.fault("%s is removed and gets an empty disk", m.name)
+	o.wipe(m)
+	o.c.saw("a machine was replaced")
+}
+
+// loseDisk empties the disk of a member. The cluster must take the node back by itself.
+func (o *operator) loseDisk(m *machine) {
+	// The other two are only a majority once both know that they vote.
+	if o.c.lead(func(ctx context.Context, e *replica.Replica) error {
+		return e.Voters().MayRemove(ctx, serverID(m.name))
+	}) != nil {
+		return
+	}
+	time.Sleep(time.Duration(o.rng.Int64N(int64(2 * time.Second)))) // so that other faults can begin
+	o.c.fault("%s loses its disk", m.name)
+	o.wipe(m)
+	o.c.saw("a member that had lost its disk was taken back")
+}
+
+// wipe restarts a machine with an empty disk, and waits until it votes.
+func (o *operator) wipe(m *machine) {
+	m.held.Store(true)
 	m.starting <- struct{}{}
-	m.incarnation.Add(1)
+	incarnation := members.Incarnation(m.incarnation.Add(1))
 	m.crash(true)
 	m.disk.Wipe()
 	// Install the newest version, because the feature level may rise before the node is a member again.
@@ -130,14 +154,14 @@ func (o *operator) replace(ctx context.Context, m *machine) {
 	// Wait until the node is a voter again before removing the next node. Otherwise a single voter could remain and commit
 	// entries alone.
 	o.c.insist("return of "+m.name, func(_ context.Context, e *replica.Replica) error {
-		if !slices.Contains(e.Raft().Servers(), raft.Server{
+		record, _ := e.State().Members().Find(m.name)
+		if record.Incarnation != incarnation || !slices.Contains(e.Raft().Servers(), raft.Server{
 			ID: serverID(m.name), Address: raft.ServerAddress(m.name), Suffrage: raft.Voter,
 		}) {
 			return errNotYet
 		}
 		return nil
 	})
-	o.c.saw("a machine was replaced")
 }
 
 // readWhileRemoved checks that a node serves no reader once it has applied its own removal. It returns when ctx ends.

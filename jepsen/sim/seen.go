@@ -26,7 +26,7 @@ var events = []string{
 	"the leader of two voters left", "a machine was upgraded", "messages expired", "messages of a subtree expired",
 	"a reader was told of deleted messages", "a reader stopped at a gap", "a merge left out deleted messages",
 	"an initial member restarted before it had data", "a node restarted while it was joining",
-	"a node learned of its removal by asking",
+	"a node learned of its removal by asking", "a member that had lost its disk was taken back",
 	"sorted runs were merged", "a sorted run reached the top tier",
 	"a file without remaining messages was deleted", "a range was rewritten in place",
 	"a forgotten topic was used again", "a reader was told of forgotten topics",

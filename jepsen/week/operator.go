@@ -18,7 +18,7 @@ import (
 // maintain does the planned work on the nodes, and fails if a node exits at any other time.
 func (w *week) maintain(ctx context.Context) error {
 	for _, n := range w.cluster.Nodes {
-		n.Rejoin(w.cluster.Nodes...) // the operator removes bootstrap-expect after the first start
+		n.Rejoin(w.cluster.Nodes...) // without bootstrap-expect, as in a real deployment
 	}
 	for _, step := range []struct {
 		at   time.Duration

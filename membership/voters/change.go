@@ -39,6 +39,8 @@ const (
 	ReasonFeatures       = "UNKNOWN_FEATURES"
 	ReasonClock          = "WRONG_CLOCK"
 	ReasonRevoked        = "CERTIFICATE_REVOKED" // api.ReasonRevoked
+	// ReasonReplacing means that an empty node must ask again for the place of the member with its ID.
+	ReasonReplacing = "REPLACEMENT_PENDING"
 	// ReasonUnfinished means that the member list was changed, but the cluster still needs the node's vote.
 	ReasonUnfinished = "UNFINISHED"
 )
@@ -214,9 +216,9 @@ func (vs *Voters) explain(err error, id raft.ServerID) error {
 		return &Refusal{ReasonRemoved, (&RemovedError{id}).Error()}
 	case errors.Is(err, members.ErrOtherDirectory):
 		return &Refusal{ReasonOtherDirectory, fmt.Sprintf(
-			"node %s is already a member, with a different data directory. If that directory is lost, "+
-				"remove the node (chorale members remove %s) and then start it with an empty data directory. "+
-				"To add a new node instead, choose another --id", id, id)}
+			"node %s is already a member, with a different data directory, which has replaced this one. "+
+				"That happens if the node once started without its disk. Unless it runs elsewhere, "+
+				"stop it, run chorale reset, and start it again", id)}
 	case errors.Is(err, members.ErrOtherRun):
 		return Superseded(id)
 	case errors.Is(err, members.ErrMember):

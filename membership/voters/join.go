@@ -2,7 +2,9 @@ package voters
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"chorale/raftfsm"
@@ -10,6 +12,9 @@ import (
 
 	"github.com/hashicorp/raft"
 )
+
+// replaceWait is how long a member must stay silent after an empty node has first asked for its place.
+const replaceWait = 5 * time.Second
 
 // JoinRequest is sent by a node that wants to become a member. Members also send it each time they start.
 type JoinRequest struct {
@@ -22,7 +27,10 @@ type JoinRequest struct {
 	LogEnd  uint64
 	Voter   bool
 	HasData bool
-	Version string
+	// DuplicateID is true if the node was refused earlier, because a running member had its ID. It then never replaces
+	// that member. Otherwise a supervisor would keep restarting it until the member's next reboot let it in.
+	DuplicateID bool
+	Version     string
 	// Features is the highest feature level that the node's version supports.
 	Features raftfsm.FeatureLevel
 }
@@ -31,8 +39,10 @@ func (q JoinRequest) run() members.Run { return members.Directory{Runs: q.Runs}.
 
 // Join makes a node a member, and adds it to Raft's configuration as a non-voter. A future voter is promoted after it
 // has caught up. Join also registers the node's run ID in the member list, and returns the log index of that change. It
-// returns 0 if the list has a different run ID afterwards. Only the leader can accept a request, but any node can
-// refuse a request from a removed member.
+// returns 0 if the list has a different run ID afterwards. An empty node replaces a silent member with its ID.
+//
+// Only the leader can accept a request, and it confirms that it still leads before it refuses one for good. But any
+// node can refuse a data directory whose removal it has applied, because no later entry can undo that.
 func (vs *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, err error) {
 	list, _ := vs.Members()
 	if m, _ := list.Find(string(q.ID)); m.Removed && m.Incarnation == q.Incarnation {
@@ -43,21 +53,38 @@ func (vs *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, e
 		return 0, err
 	}
 	defer unlock()
+	registered, err = vs.admit(ctx, q)
+	if refused, ok := errors.AsType[*Refusal](err); !ok || refused.Reason == ReasonReplacing {
+		return registered, err
+	}
+	if err := vs.Raft.ConfirmLeader(ctx); err != nil {
+		return 0, err
+	}
+	return vs.admit(ctx, q) // the confirmation may have brought this node up to date
+}
+
+// admit does the work of Join. Its refusals may come from an outdated view. The caller holds the lock.
+func (vs *Voters) admit(ctx context.Context, q JoinRequest) (registered uint64, err error) {
 	v := vs.view()
 	m, known := v.list.Find(string(q.ID))
 	_, configured := v.find(q.ID)
 	switch err := v.features.Check(q.Features); {
 	case m.Removed && q.HasData:
-		// An upgrade wouldn't help. The commit below refuses the node, because a former leader's list may be outdated.
+		// An upgrade wouldn't help. The commit below refuses the node.
 	case err != nil:
 		return 0, &Refusal{ReasonFeatures, fmt.Sprintf("node %s runs version %s: %v", q.ID, q.Version, err)}
-	case !known && configured && !q.HasData:
-		// The sender is an initial member that lost its disk before it registered, or that has not bootstrapped yet.
-		return 0, vs.explain(members.ErrOtherDirectory, q.ID)
+	case !q.HasData && (known || configured) && !m.Removed && !m.Invited && m.Incarnation != q.Incarnation:
+		if err := vs.removeLost(ctx, q); err != nil {
+			return 0, err
+		}
+		if known { // an initial member has no record until it has registered
+			q.Voter = m.Voter
+		}
+		return vs.admit(ctx, q)
 	case !known && !configured && q.HasData:
 		return 0, &Refusal{
 			ReasonNotMember,
-			fmt.Sprintf("node %s has data but isn't a member of this cluster: empty its data directory and start it with --join",
+			fmt.Sprintf("node %s has data but isn't a member of this cluster: run chorale reset, and start it with --join",
 				q.ID),
 		}
 	case q.ID == vs.ID && m.Removed && !q.HasData:
@@ -103,11 +130,65 @@ func (vs *Voters) Join(ctx context.Context, q JoinRequest) (registered uint64, e
 			return 0, err
 		}
 	}
-	list, _ = vs.Members()
+	list, _ := vs.Members()
 	if m, _ = list.Find(string(q.ID)); m.Run == q.run() {
 		return m.Changed, nil
 	}
 	return 0, nil
+}
+
+// removeLost removes a member for whose place an empty node asks. That node has forgotten the member's votes and
+// entries, so it can only join as a new member. The member's disk may still exist, and is useless after the removal. So
+// removeLost refuses unless the other voters can do without it.
+func (vs *Voters) removeLost(ctx context.Context, q JoinRequest) error {
+	running := vs.Running(ctx)
+	if running[q.ID] && vs.Reports()[q.ID].Incarnation != q.Incarnation || q.DuplicateID {
+		return &Refusal{ReasonOtherDirectory, fmt.Sprintf(
+			"node %s is already a member, with a different data directory, and has answered since this one was created. "+
+				"To add a node, choose another --id. To replace the member, run chorale members remove %s", q.ID, q.ID)}
+	}
+	err := vs.view().withAliveOnly(running).mayReplace(q.ID)
+	if time.Since(vs.noteClaim(q.ID)) < replaceWait {
+		err = errors.New("making sure that the member no longer runs")
+	}
+	if err != nil {
+		return &Refusal{ReasonReplacing, fmt.Sprintf("node %s can't replace the member with its ID yet: %v", q.ID, err)}
+	}
+	// Without a majority, the removal would stay in the log, and take effect just when the member's disk is back.
+	if err := vs.Raft.ConfirmLeader(ctx); err != nil {
+		return err
+	}
+	vs.Log.Warn("a member has come back with an empty data directory: it joins as a new member", "node", q.ID)
+	return vs.commit(ctx, members.Change{Op: members.Remove, ID: string(q.ID)})
+}
+
+// noteClaim records that an empty node asks for a member's place, and returns Report.Claimed.
+func (vs *Voters) noteClaim(id raft.ServerID) time.Time {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	r := vs.reports[id]
+	if r.Claimed.IsZero() {
+		r.Claimed = time.Now()
+		vs.reports[id] = r
+	}
+	return r.Claimed
+}
+
+// mayReplace is like mayLose for a dead member, but also refuses if its disk may have the only copy of a file. Only an
+// operator can know that the disk won't come back.
+func (v view) mayReplace(id raft.ServerID) error {
+	if err := v.mayLose(id); err != nil {
+		return err
+	}
+	complete := func(s raft.Server) bool {
+		r := v.reports[s.ID]
+		return s.ID != id && v.stays(s) && r.Fresh(v.now) && r.Undurable == 0
+	}
+	if !slices.ContainsFunc(v.servers, complete) {
+		return fmt.Errorf("no other voter has all data files: bring the member's disk back. "+
+			"If it is lost, run chorale members remove %s", id)
+	}
+	return nil
 }
 
 // checkCopy refuses a node that runs on a copy of a data directory. There are three signs of a copy: another
@@ -152,6 +233,6 @@ func AlreadyRunning(id raft.ServerID) error {
 
 func copied(id raft.ServerID, why string) error {
 	return &Refusal{ReasonCopy, fmt.Sprintf("node %s must not run with this data directory: %s. "+
-		"Keep the other copy and delete this one. If the other copy is lost, remove the node (chorale members remove %s), "+
-		"empty this directory, and start the node with --join", id, why, id)}
+		"Keep the other copy and delete this one. If the other copy is lost, "+
+		"stop the node, run chorale reset, and start it again", id, why)}
 }

@@ -24,6 +24,7 @@ type delayed struct {
 
 func (d *delayed) Servers() []raft.Server                   { return nil }
 func (d *delayed) CheckLeader() error                       { return nil }
+func (d *delayed) ConfirmLeader(context.Context) error      { return nil }
 func (d *delayed) View() raftfsm.View                       { return raftfsm.View{} }
 func (d *delayed) Members() (members.List, <-chan struct{}) { return d.list, nil }
 func (d *delayed) Ask(context.Context, raft.ServerID, raftfsm.Clock) (Health, error) {
@@ -125,5 +126,28 @@ func TestJoinWhileOriginalRuns(t *testing.T) {
 	_, err = r.Join(t.Context(), JoinRequest{ID: "a", Incarnation: 1, Runs: []members.Run{7, 13}, HasData: true})
 	if want := AlreadyRunning("a"); err == nil || err.Error() != want.Error() {
 		t.Errorf("got %v, want %v", err, want)
+	}
+}
+
+// deposed is a node that doesn't know yet that another one leads.
+type deposed struct{ answering }
+
+func (*deposed) ConfirmLeader(context.Context) error { return raft.ErrLeadershipLost }
+
+// TestDeposedLeaderRefusesNobody checks that a node doesn't stop because of an outdated member list.
+func TestDeposedLeaderRefusesNobody(t *testing.T) {
+	for name, q := range map[string]JoinRequest{
+		"unknown member":  {ID: "b", Incarnation: 1, HasData: true},
+		"unknown run":     {ID: "a", Incarnation: 1, Runs: []members.Run{13}, HasData: true},
+		"second process":  {ID: "a", Incarnation: 1, Runs: []members.Run{7, 13}, HasData: true},
+		"other directory": {ID: "a", Incarnation: 2, DuplicateID: true},
+	} {
+		log := hclog.NewNullLogger()
+		d := new(deposed)
+		d.list = members.List{{ID: "a", Incarnation: 1, Run: 7, Changed: 1}}
+		r := New(Options{Node: d, Raft: d, ID: "leader", Clock: NewClock(time.Now, log), Log: log})
+		if _, err := r.Join(t.Context(), q); !errors.Is(err, raft.ErrLeadershipLost) {
+			t.Errorf("%s: %v", name, err)
+		}
 	}
 }

@@ -82,12 +82,6 @@ func Space(dir string, of func(dir string) (disk.Space, error)) (least disk.Spac
 	return least, nil
 }
 
-// Empty reports whether a directory has no Chorale data, or doesn't exist.
-func Empty(dir string) bool {
-	ours, _, err := list(dir)
-	return err == nil && len(ours) == 0
-}
-
 // checkLinks returns an error if a directory is a dangling symbolic link. The target's disk may not be mounted yet.
 func checkLinks(dir string) error {
 	for _, d := range directories {

@@ -110,7 +110,6 @@ func (r *Restore) Bootstrap(s *raftfsm.Saved) (cluster raftfsm.ClusterID, err er
 		id.Node = r.node
 		id.Incarnation = members.Incarnation(Random())
 		id.Cluster = cluster
-		id.Expect = 1
 		id.Features = s.Features
 	})
 	if err != nil {

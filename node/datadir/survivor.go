@@ -295,7 +295,7 @@ func (r *Survivor) Run() (cluster raftfsm.ClusterID, err error) {
 		id.Cluster = cluster
 		id.RecoveringQuorum = false
 		id.Joining = false
-		id.Bootstrapping = false
+		id.Founders = membership.Founders{}
 		id.Runs, id.Registered, id.JoinIndex = nil, 0, 0 // the node has never started in the new cluster
 	})
 }

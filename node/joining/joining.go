@@ -22,6 +22,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
@@ -72,7 +73,16 @@ type Joiner struct {
 	formed  chan struct{}          // closed when Raft may run
 	answers chan membership.Answer // has room for the answer to the one open request
 	syncs   chan chan struct{}     // each value is closed after the next step
+	inits   chan initRequest
 	asking  sync.WaitGroup
+
+	init initRequest // that of the current step; only Run's goroutine uses it
+}
+
+// initRequest is a call of Init.
+type initRequest struct {
+	nodes int
+	reply chan membership.Decision // has room for the one reply
 }
 
 // New returns a Joiner, which does nothing until Run is called.
@@ -82,6 +92,7 @@ func New(o Options) *Joiner {
 		formed:  make(chan struct{}),
 		answers: make(chan membership.Answer, 1),
 		syncs:   make(chan chan struct{}),
+		inits:   make(chan initRequest),
 	}
 }
 
@@ -119,6 +130,24 @@ func (j *Joiner) Sync(ctx context.Context) bool {
 	}
 }
 
+// Init bootstraps a cluster of the given number of nodes, if this node may do that now. Otherwise it changes nothing,
+// and the decision says why.
+func (j *Joiner) Init(ctx context.Context, nodes int) (membership.Decision, error) {
+	q := initRequest{nodes, make(chan membership.Decision, 1)}
+	for inits := j.inits; ; {
+		select {
+		case inits <- q:
+			inits = nil
+		case d := <-q.reply:
+			return d, nil
+		case <-j.options.Stopping:
+			return membership.Decision{}, fmt.Errorf("%w: shutting down", replica.ErrUnavailable)
+		case <-ctx.Done():
+			return membership.Decision{}, ctx.Err()
+		}
+	}
+}
+
 // Run takes steps until ctx ends, and then returns nil. After an error, the node must stop. The error is a
 // *membership.NotMemberError if a restart doesn't help. Run can only be called once.
 func (j *Joiner) Run(ctx context.Context) error {
@@ -148,7 +177,9 @@ func (j *Joiner) Run(ctx context.Context) error {
 		}
 
 		answer, synced = nil, nil
+		j.init = initRequest{}
 		select {
+		case j.init = <-j.inits:
 		case a := <-j.answers:
 			answer = &a
 		case synced = <-j.syncs:
@@ -166,13 +197,6 @@ func (j *Joiner) observe(state membership.State, previous <-chan struct{}) (memb
 	host, r := j.options.Host, j.options.Replica
 	gossip, changed := host.Gossip()
 	gossip.Changed = wait.Closed(previous) // after the call, so that no change falls between the two channels
-	if state.NeedsSeeds() {
-		for _, m := range gossip.Peers {
-			if host.IsSeed(m) {
-				gossip.Seeds = append(gossip.Seeds, m.ID)
-			}
-		}
-	}
 	_, leads := r.Raft().Leader()
 	o := membership.Observation{
 		Uptime:   time.Since(j.options.Started),
@@ -181,6 +205,7 @@ func (j *Joiner) observe(state membership.State, previous <-chan struct{}) (memb
 		Passive:  r.Raft().Passive(),
 		Copied:   wait.Closed(j.options.Copied),
 		Gossip:   gossip,
+		Init:     j.init.nodes,
 		Replica: membership.ReplicaView{
 			Cluster:  r.State().Cluster(),
 			Features: r.State().View().Features,
@@ -190,6 +215,11 @@ func (j *Joiner) observe(state membership.State, previous <-chan struct{}) (memb
 			Leads:    leads,
 			Ready:    r.ClusterReadiness().Ready(),
 		},
+	}
+	for _, m := range state.PossibleSeeds(o) {
+		if host.IsSeed(m) {
+			o.Gossip.Seeds = append(o.Gossip.Seeds, m.ID)
+		}
 	}
 	select {
 	case <-j.options.Recheck:
@@ -219,6 +249,8 @@ func (j *Joiner) perform(ctx context.Context, action membership.Action) error {
 	switch a := action.(type) {
 	case membership.Report:
 		j.report(a.Decision)
+	case membership.Reply:
+		j.init.reply <- a.Decision
 	case membership.Save:
 		return j.save(a)
 	case membership.CreateLog:
@@ -300,6 +332,9 @@ func (j *Joiner) ask(ctx context.Context, a membership.Ask) membership.Answer {
 	return answer
 }
 
+var errNoAnswer = errors.New("no leader has answered: check that a majority of the voters runs with its data; " +
+	"if that data is lost for good, see chorale recover-quorum --help")
+
 func (j *Joiner) askPeer(ctx context.Context, a membership.Ask) membership.Answer {
 	ctx, cancel := context.WithTimeout(ctx, askWait)
 	defer cancel()
@@ -308,6 +343,9 @@ func (j *Joiner) askPeer(ctx context.Context, a membership.Ask) membership.Answe
 		cluster = fmt.Sprintf("%x", a.Cluster)
 	}
 	response, err := j.options.Peers.AskJoin(ctx, raft.ServerID(a.Node), cluster, a.Request)
+	if status.Code(err) == codes.DeadlineExceeded { // a node waits longer than askWait for an election
+		return membership.Answer{Err: errNoAnswer}
+	}
 	if err != nil {
 		return membership.Answer{Err: j.refusal(err)}
 	}

@@ -166,28 +166,83 @@ func TestLifeOfMembers(t *testing.T) {
 	})
 }
 
-// TestWipedVoter checks that a node with an empty directory doesn't get the vote of the one that had its ID.
-func TestWipedVoter(t *testing.T) {
+// askTwice sends the request of a wiped node, and again after the member has been silent for long enough.
+func (c *cluster) askTwice(n *testNode) error {
+	c.t.Helper()
+	refusal(c.t, c.join(n.request()), voters.ReasonReplacing)
+	pass(6 * time.Second)
+	return c.join(n.request())
+}
+
+// TestWipedVoters checks that nodes with empty directories come back without the votes of those that had their IDs.
+func TestWipedVoters(t *testing.T) {
+	for _, registered := range []bool{false, true} {
+		inBubble(t, 5, withIncarnations, func(c *cluster) {
+			if registered {
+				c.introduceAll()
+			}
+			leader := c.leader()
+			leader.mustPublish("app/a", "first")
+			wiped := slices.DeleteFunc(slices.Clone(c.nodes), func(n *testNode) bool { return n == leader })[:2]
+			for _, n := range wiped {
+				n.stop()
+				n.wipe(n.settings.Incarnation + 70)
+			}
+			for _, n := range wiped {
+				if err := c.askTwice(n); err != nil || c.is(n.id) != "Nonvoter" {
+					t.Fatalf("%s is %s: %v", n.id, c.is(n.id), err)
+				}
+			}
+			for _, n := range wiped {
+				n.start()
+				c.untilIs(n.id, "Voter")
+			}
+			c.sameEverywhere()
+		})
+	}
+}
+
+// TestWipedNonVoter checks that a member keeps its role, and that its old disk can't come back.
+func TestWipedNonVoter(t *testing.T) {
 	inBubble(t, 3, withIncarnations, func(c *cluster) {
+		c.introduceAll()
 		n := c.follower()
+		if err := c.leader().replica.Voters().SetVoter(context.Background(), n.id, false); err != nil {
+			t.Fatal(err)
+		}
+		old := n.request()
 		n.stop()
 		n.wipe(77)
-		refusal(t, c.join(n.request()), voters.ReasonOtherDirectory)
+		err := c.askTwice(n)
+		if m, _ := c.leader().replica.State().Members().Find(string(n.id)); err != nil || m.Voter {
+			t.Errorf("%+v: %v", m, err)
+		}
+		refusal(t, c.join(old), voters.ReasonOtherDirectory)
+	})
+}
+
+// TestDuplicateID checks that an empty node doesn't replace a member that runs, or that it has once met.
+func TestDuplicateID(t *testing.T) {
+	inBubble(t, 3, withIncarnations, func(c *cluster) {
 		c.introduceAll()
-		refusal(t, c.join(n.request()), voters.ReasonOtherDirectory)
-		if err := c.leader().replica.Voters().Remove(context.Background(), n.id); err != nil {
-			t.Fatal(err)
-		}
-		c.untilIs(n.id, "none")
+		n := c.follower()
+		q := n.request()
+		q.Incarnation, q.HasData = 77, false
+		n.stop()
+		refusal(t, c.join(q), voters.ReasonReplacing)
 		n.start()
-		if err := c.join(n.request()); err != nil {
-			t.Fatal(err)
-		}
-		c.untilIs(n.id, "Voter")
+		pass(6 * time.Second)
+		refusal(t, c.join(q), voters.ReasonOtherDirectory)
+		n.stop()
+		refusal(t, c.join(q), voters.ReasonReplacing) // the wait begins again
+		pass(6 * time.Second)
+		q.DuplicateID = true
+		refusal(t, c.join(q), voters.ReasonOtherDirectory)
 	})
 }
 
 // TestDemoteNonVoter checks that the demotion of a non-voter succeeds even if the node has the last copy of a file.
+// But the node isn't removed, not even if it starts without its disk.
 func TestDemoteNonVoter(t *testing.T) {
 	inBubble(t, 1, withSmallTip, func(c *cluster) {
 		c.introduceAll()
@@ -211,6 +266,9 @@ func TestDemoteNonVoter(t *testing.T) {
 		if err := leader.replica.Voters().SetVoter(context.Background(), n2.id, false); err != nil {
 			t.Error(err)
 		}
+		n2.stop()
+		n2.wipe(77)
+		refusal(t, c.askTwice(n2), voters.ReasonReplacing)
 	})
 }
 

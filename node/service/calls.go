@@ -79,6 +79,7 @@ var (
 		(*Session).reinstateCertificate)
 	ListCertificates = unary("ListCertificates", operating, report, (*Session).listCertificates)
 
+	Init               = unary("Init", operators, 0, (*Session).initCluster)
 	ListMembers        = unary("ListMembers", users, 0, (*Session).listMembers)
 	ChangeMember       = unary("ChangeMember", operating, onLeader|audited, (*Session).changeMember)
 	TransferLeadership = unary("TransferLeadership", operating, onLeader|audited, (*Session).transferLeadership)

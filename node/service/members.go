@@ -12,6 +12,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
+	"chorale/membership"
 	"chorale/membership/voters"
 	"chorale/node/replica"
 	"chorale/node/status"
@@ -22,6 +23,29 @@ import (
 
 // leaderTimeout limits how long ListMembers waits for the leader.
 const leaderTimeout = 2 * time.Second
+
+// initCluster handles Init. Only the node with the smallest ID creates a cluster, so concurrent calls meet there. The
+// call isn't audited, because there is no audit log before it.
+func (s *Session) initCluster(ctx context.Context, q *api.InitRequest) (*api.InitResponse, error) {
+	if q.Nodes < 1 || q.Nodes > membership.MaxFounders {
+		return nil, fmt.Errorf("%w: %d nodes: want 1 to %d", replica.ErrInvalid, q.Nodes, membership.MaxFounders)
+	}
+	d, err := s.options.Init(ctx, int(q.Nodes))
+	switch {
+	case err != nil:
+		return nil, err
+	case d.Choice == membership.Bootstrap:
+		s.log.Info("created a cluster on request", "voters", d.Voters, "caller", s.who, "address", s.address)
+		return &api.InitResponse{NodeIds: d.Voters}, nil
+	case d.Choice != membership.Wait:
+		text := "a cluster already exists: " + d.Why + ". Empty nodes join it by themselves: see chorale status"
+		return nil, newError(Refused, "CLUSTER_EXISTS", text, nil)
+	case d.First != "" && !s.forwarded:
+		out := new(api.InitResponse)
+		return out, s.forward(ctx, raft.ServerID(d.First), "Init", &api.InitRequest{Nodes: q.Nodes}, out)
+	}
+	return nil, newError(Unavailable, "NODES_NOT_READY", "no cluster was created: "+d.Why, nil)
+}
 
 func (s *Session) changeMember(ctx context.Context, q *api.ChangeMemberRequest) (*api.ChangeMemberResponse, error) {
 	switch {

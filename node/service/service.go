@@ -15,6 +15,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
+	"chorale/membership"
 	"chorale/membership/voters"
 	"chorale/node/budget"
 	"chorale/node/groups"
@@ -40,6 +41,8 @@ type Options struct {
 	Budget *budget.Budget
 	// Members returns the nodes of the cluster, as known from Raft's configuration and gossip.
 	Members func() []*api.MemberStatus
+	// Init tries to create a cluster; see joining.Joiner.Init.
+	Init func(ctx context.Context, nodes int) (membership.Decision, error)
 	// Drain begins the shutdown of the node and returns at once.
 	Drain func()
 	// GossipAddress is the last host:port that a stopping node closes. "chorale drain" polls it to see if

@@ -30,6 +30,7 @@ type Kind string
 // The kinds of problems.
 const (
 	KindRefused     Kind = "refused"
+	KindEmptyVoter  Kind = "empty_voter"
 	KindClockWrong  Kind = "clock_wrong"
 	KindObjectStore Kind = "object_store"
 )

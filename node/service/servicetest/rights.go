@@ -86,6 +86,7 @@ var Rights = map[string]struct {
 	"SetQuota":             {"noa", `{"subtree":"a/x/**"}`, true},
 	"ListTokens":           {Allowed: AnyToken},
 	"ListQuotas":           {Allowed: AnyToken},
+	"Init":                 {Allowed: "no"},
 	"ListMembers":          {Allowed: AnyToken},
 	"VerifyFiles":          {Allowed: "nor"},
 	"CheckObjects":         {"nor", "", true},

@@ -108,7 +108,9 @@ func HasHello(ctx context.Context) bool {
 func (n Node) CheckCall(ctx context.Context) error {
 	for _, b := range metadata.ValueFromIncomingContext(ctx, metadataKey) {
 		h, err := read[Hello](strings.NewReader(b))
-		if err == nil {
+		// Nodes without a cluster call each other to create one. They don't run Raft, so this exception is only for the API.
+		bothEmpty := h.To == n.ID && h.Cluster == raftfsm.ClusterID{} && n.Cluster() == h.Cluster
+		if err == nil && !bothEmpty {
 			err = n.Check(h)
 		}
 		if err != nil {

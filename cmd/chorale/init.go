@@ -1,0 +1,109 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"chorale/api"
+	"chorale/client"
+	"chorale/cmd/internal/cli"
+	"chorale/membership"
+
+	"github.com/spf13/cobra"
+)
+
+const initLong = `Create a cluster from running nodes with empty data directories. Start them with
+"chorale serve" first, and let --join name each other. A single node needs no --join.
+
+The command waits until exactly --nodes nodes have found each other, and returns when all of
+them vote. Nodes with --non-voter don't count: they join afterwards. If one of the nodes has
+data, the command fails and changes nothing.
+
+Empty nodes know no tokens. With TLS, use a node's certificate.
+
+Run it once, and never from a script that runs at each start. After a loss of all disks, that
+script would create a new, empty cluster, and clients would publish to it.`
+
+type initCmd struct {
+	adminCmd
+	nodes int32
+	wait  time.Duration
+}
+
+func newInitCmd() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "init",
+		Short: "Create a cluster from empty nodes",
+		Long:  initLong,
+		Example: "  chorale init --nodes 1\n" +
+			"  chorale init --nodes 3 --tls-ca ca.crt --tls-cert n1.crt --tls-key n1.key",
+		Args: cobra.NoArgs,
+	}
+	m := initCmd{wait: time.Minute}
+	cmd.Flags().Int32Var(&m.nodes, "nodes", 0, "the `number` of voters, usually 3")
+	cmd.Flags().Var(cli.PositiveDuration(&m.wait), "wait", "wait this long for the nodes")
+	m.command(cmd, nil)
+	cmd.RunE = m.run // it connects by itself, because the nodes may not listen yet
+	return cmd
+}
+
+func (m *initCmd) run(cmd *cobra.Command, _ []string) error {
+	if m.nodes < 1 || m.nodes > membership.MaxFounders {
+		return cli.Usagef("--nodes must be the number of voters, 1 to %d", membership.MaxFounders)
+	}
+	c, err := m.DialOnly(m.Addrs...)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	voters, err := m.create(cmd.Context(), c, cmd.ErrOrStderr())
+	if err != nil {
+		return err
+	}
+	if poll(cmd.Context(), m.wait, func(ctx context.Context) bool { return voting(ctx, c) >= len(voters) }) != nil {
+		return errors.New("the cluster was created, but not all nodes vote yet: see chorale status, " +
+			"and check that they reach each other's Raft and API ports")
+	}
+	if m.json {
+		return cli.JSON(cmd.OutOrStdout(), api.Object(&api.InitResponse{NodeIds: voters}))
+	}
+	_, err = fmt.Fprintf(cmd.OutOrStdout(), "Created a cluster of %s: %s.\n",
+		cli.Plural(len(voters), "node"), strings.Join(voters, ", "))
+	return err
+}
+
+// create repeats the request while nodes are missing, until --wait is over. It prints each new reason for waiting.
+func (m *initCmd) create(ctx context.Context, c *client.Client, progress io.Writer) (voters []string, err error) {
+	printed := map[string]bool{}
+	// The end of --wait doesn't cancel a request, because its outcome would be unknown.
+	ended := poll(ctx, m.wait, func(context.Context) bool {
+		voters, err = c.Admin().Init(ctx, m.nodes)
+		if !errors.Is(err, client.ErrUnavailable) {
+			return true
+		}
+		if why := strings.TrimPrefix(err.Error(), client.ErrUnavailable.Error()+": "); !printed[why] {
+			printed[why] = true
+			fmt.Fprintf(progress, "chorale: waiting: %s\n", why)
+		}
+		return false
+	})
+	if err != nil {
+		return nil, m.Unreachable([]cli.NodeStatus{{Err: err}})
+	}
+	return voters, ended
+}
+
+// voting returns the number of voters that the leader knows to have caught up.
+func voting(ctx context.Context, c *client.Client) (n int) {
+	list, _ := c.Admin().Members(ctx) // empty after an error
+	for _, m := range list.GetMembers() {
+		if m.Role == api.Member_VOTER && m.CaughtUp {
+			n++
+		}
+	}
+	return n
+}
