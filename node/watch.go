@@ -63,7 +63,12 @@ func (p *process) watch(ctx context.Context) error {
 		}
 		p.replica.Conditions().SetProblems(status.KindEmptyVoter, p.emptyVoters()...)
 		starting := time.Since(started) < startWindow
-		p.logFilter.reportNodes(p.memberStatus(), !starting, p.log)
+		nodes := p.memberStatus()
+		p.logFilter.reportNodes(nodes, !starting, p.log)
+		p.replica.Conditions().SetProblems(status.KindRefused, refusedMembers(nodes)...)
+		if wasReady || !starting {
+			p.replica.Conditions().SetProblems(status.KindNoMajority, lostMajority(nodes)...)
+		}
 		if err := p.checkForeignNodes(foreign, starting && !wasReady); err != nil {
 			return err
 		}

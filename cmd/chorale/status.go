@@ -16,21 +16,27 @@ import (
 	"chorale/client"
 	"chorale/cmd/internal/cli"
 	"chorale/internal/wait"
+	"chorale/node/status"
 
 	"github.com/spf13/cobra"
 )
 
 const statusLong = `Show the state of the cluster and of each node. The command asks the nodes in --addr and
-all other members that it can reach. --json shows much more.
+all other members that it can reach. It says how many voters the cluster can lose, and lists
+each problem with what to do next. --json shows much more.
 
 --watch refreshes the status every second (see --every), and shows how fast messages arrive.
 With --json, it prints one object per line.
 
 --ready prints nothing and succeeds if every node in --addr is ready. Use it in scripts and
-health checks. Add --wait to give the nodes time to become ready.`
+health checks. Add --wait to give the nodes time to become ready. A node that should vote is
+ready only when it votes, has caught up, and has its files.`
 
 // statusTimeout limits the wait for one node.
 const statusTimeout = 3 * time.Second
+
+// countWait limits the wait until all nodes know of a voter that has just become ready.
+const countWait = 1500 * time.Millisecond
 
 type statusCmd struct {
 	cli.Connection
@@ -83,7 +89,11 @@ func (s *statusCmd) run(cmd *cobra.Command, _ []string) error {
 	case s.watch:
 		return s.repeat(cmd, c)
 	}
-	nodes, err := s.ask(cmd.Context(), c)
+	var nodes []cli.NodeStatus
+	_ = poll(cmd.Context(), countWait, func(context.Context) bool { // after that, show what the nodes say
+		nodes, err = s.ask(cmd.Context(), c)
+		return err != nil || allCounted(nodes)
+	})
 	if s.json {
 		return errors.Join(cli.JSON(cmd.OutOrStdout(), statusObject(nodes)), err)
 	}
@@ -110,6 +120,24 @@ func (s *statusCmd) ask(ctx context.Context, c *client.Client) ([]cli.NodeStatus
 		nodes = append(nodes, cli.AskAll(ctx, rest, statusTimeout)...)
 	}
 	return nodes, cli.OneCluster(nodes)
+}
+
+// allCounted reports whether each ready node knows of at least as many sound voters as this command has found.
+func allCounted(nodes []cli.NodeStatus) bool {
+	sound, counted := map[string]bool{}, len(nodes)
+	for _, n := range nodes {
+		if s := n.Status; n.Err == nil && s.NotReady == "" && s.LeaderId != "" && !s.Disk.GetLow() {
+			counted = min(counted, int(s.Quorum.GetSoundVoters()))
+			if !nonVoter(s) {
+				sound[s.NodeId] = true
+			}
+		}
+	}
+	return counted >= len(sound)
+}
+
+func nonVoter(s *api.GetStatusResponse) bool {
+	return slices.ContainsFunc(s.Members, func(m *api.MemberStatus) bool { return m.NodeId == s.NodeId && !m.Voter })
 }
 
 // otherMembers returns the addresses of the members that haven't been asked for their status yet. It also reports
@@ -216,7 +244,16 @@ func statusObject(nodes []cli.NodeStatus) any {
 			list = append(list, map[string]any{"address": n.Address, "status": api.Object(n.Status)})
 		}
 	}
-	return map[string]any{"time": time.Now().UTC(), "nodes": list}
+	quorum, problems := clusterHealth(nodes)
+	described := []any{}
+	for _, p := range problems {
+		described = append(described, api.Object(p))
+	}
+	object := map[string]any{"time": time.Now().UTC(), "nodes": list, "problems": described}
+	if quorum != nil {
+		object["quorum"] = api.Object(quorum)
+	}
+	return object
 }
 
 // newest returns the status of the node with the highest last seq. At least one node must have answered.
@@ -265,9 +302,10 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 		if n.Err != nil && !stopped(s, n.Address) {
 			fmt.Fprintf(w, "\n%v\n", n.Err)
 		}
-		for _, problem := range problems(n.Status) {
-			fmt.Fprintf(w, "\n%s %s\n", n.Status.NodeId, problem)
-		}
+	}
+	_, problems := clusterHealth(nodes)
+	for _, p := range problems {
+		fmt.Fprintf(w, "\n%s: %s: %s\n", p.Severity, p.Summary, p.Text)
 	}
 	return nil
 }
@@ -288,6 +326,10 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 	t := cli.Table(w)
 	fmt.Fprintf(t, "cluster\t%s\n", s.ClusterId)
 	fmt.Fprintf(t, "leader\t%s\n", cmp.Or(leader, "none"))
+	if q, _ := clusterHealth(nodes); q != nil {
+		fmt.Fprintf(t, "voters\t%d of %d sound, can lose %s\n",
+			q.SoundVoters, q.Voters, cli.Plural(uint64(q.SpareVoters), "voter"))
+	}
 	stream := "empty"
 	if s.LastSeq > 0 {
 		stream = fmt.Sprintf("seq %s to %s, the last at %s",
@@ -318,9 +360,7 @@ func nodeRow(n cli.NodeStatus, newest *api.GetStatusResponse) string {
 	if s.NotReady != "" {
 		health = "not ready"
 	}
-	if s.State == "follower" && slices.ContainsFunc(s.Members, func(m *api.MemberStatus) bool {
-		return m.NodeId == s.NodeId && !m.Voter
-	}) {
+	if s.State == "follower" && nonVoter(s) {
 		role = "non-voter" // Raft reports non-voters as followers
 	}
 	if s.Disk.GetTotalBytes() > 0 {
@@ -332,32 +372,28 @@ func nodeRow(n cli.NodeStatus, newest *api.GetStatusResponse) string {
 	}, "\t")
 }
 
-// problems lists what an operator should know about a node. Each entry is printed after the node's ID.
-func problems(s *api.GetStatusResponse) (out []string) {
-	if s.GetNotReady() != "" {
-		out = append(out, "is not ready: "+s.NotReady)
-	}
-	if s.GetClockWrong() != "" {
-		out = append(out, "has a wrong clock: "+s.ClockWrong)
-	}
-	if short := s.GetDisk().GetShortage(); short != "" {
-		out = append(out,
-			fmt.Sprintf("takes no new messages, because its disk is nearly full: %s.\nFree some space, "+
-				"or delete old messages with chorale retention set.", short))
-	}
-	if n := s.GetHistory().GetMissingFiles(); n > 0 {
-		f, text := s.Fetch, "lacks "+cli.Plural(n, "file")
-		if f.GetActiveFiles() > 0 {
-			text += fmt.Sprintf(", and copies them from other nodes: %s to go at %s/s",
-				cli.Bytes(f.MissingBytes-min(f.PartialBytes, f.MissingBytes)), cli.Bytes(f.Rate))
+// clusterHealth combines what the nodes report. It lists each problem once, the worst first. The quorum is nil if no
+// node has heard from a leader.
+func clusterHealth(nodes []cli.NodeStatus) (quorum *api.Quorum, problems []*api.Problem) {
+	for _, n := range nodes {
+		s := n.Status
+		leads := s.GetState() == string(status.RoleLeader)
+		if s.GetQuorum() != nil && (quorum == nil || leads) {
+			quorum = s.Quorum
 		}
-		out = append(out, text)
+		for _, p := range s.GetProblems() {
+			i := slices.IndexFunc(problems, func(other *api.Problem) bool { return other.Summary == p.Summary })
+			if i < 0 {
+				problems = append(problems, p)
+			} else if strings.HasPrefix(p.Summary, s.NodeId+" ") { // a node knows most about itself
+				problems[i] = p
+			}
+		}
 	}
-	if c := s.GetScrub(); c.GetBadFiles() > 0 {
-		out = append(out, fmt.Sprintf("has found %s, the last at %s",
-			cli.Plural(c.BadFiles, "damaged file"), time.Unix(0, c.LastBadTime).Format(time.DateTime)))
-	}
-	return append(out, s.GetObjectStore().GetProblems()...)
+	slices.SortStableFunc(problems, func(a, b *api.Problem) int {
+		return status.Severity(a.Severity).Compare(status.Severity(b.Severity))
+	})
+	return quorum, problems
 }
 
 func memberRole(m *api.MemberStatus) string {

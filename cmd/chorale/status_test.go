@@ -43,22 +43,24 @@ func TestPrintStatus(t *testing.T) {
 	members := []*api.MemberStatus{
 		{NodeId: "a", Voter: true}, {NodeId: "b"}, {NodeId: "c", ApiAddress: "c:1", Gossip: "drained"},
 	}
+	shared := &api.Problem{Severity: "note", Summary: "one voter", Text: "add two"}
 	var out bytes.Buffer
 	err := printStatus(&out, []cli.NodeStatus{
 		{Address: "a:1", Status: &api.GetStatusResponse{
 			ClusterId: "c1", NodeId: "a", State: "follower", LastSeq: 100, Members: members,
-			Disk: &api.DiskStatus{
-				FreeBytes: 1 << 30, TotalBytes: 4 << 30, Low: true, Shortage: "9 of 100 inodes free, 10 reserved",
-			},
+			Disk:     &api.DiskStatus{FreeBytes: 1 << 30, TotalBytes: 4 << 30},
+			Quorum:   &api.Quorum{Voters: 1, SoundVoters: 1},
+			Problems: []*api.Problem{shared, {Severity: "critical", Summary: "b is refused", Text: "hearsay"}},
 		}},
 		{Address: "b:1", Status: &api.GetStatusResponse{
 			NodeId: "b", State: "follower", LastSeq: 90, Members: members, NotReady: "catching up",
-			History: &api.HistoryStatus{Bytes: 100 << 20, MissingFiles: 3},
-			Fetch:   &api.FetchStatus{ActiveFiles: 2, MissingBytes: 20 << 20, PartialBytes: 5 << 20, Rate: 5 << 20},
+			History:  &api.HistoryStatus{Bytes: 100 << 20, MissingFiles: 3},
+			Problems: []*api.Problem{shared, {Severity: "critical", Summary: "b is refused", Text: "details"}},
 		}},
 	})
 	const want = `cluster  c1
 leader   none
+voters   1 of 1 sound, can lose 0 voters
 stream   seq 0 to 100, the last at 1970-01-01 00:00:00 UTC
 topics   0
 
@@ -70,12 +72,9 @@ a     follower   ready      100       0       0 B      1 GiB      a:1
 b     non-voter  not ready  90        10      100 MiB  -          b:1
 c     non-voter  drained                                          c:1
 
-a takes no new messages, because its disk is nearly full: 9 of 100 inodes free, 10 reserved.
-Free some space, or delete old messages with chorale retention set.
+critical: b is refused: details
 
-b is not ready: catching up
-
-b lacks 3 files, and copies them from other nodes: 15 MiB to go at 5 MiB/s
+note: one voter: add two
 `
 	if err != nil || out.String() != want {
 		t.Errorf("%v, got\n%swant\n%s", err, out.String(), want)

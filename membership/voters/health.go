@@ -36,6 +36,8 @@ type Health struct {
 	LastSeq uint64
 	// Ends is true if the node is shutting down.
 	Ends bool
+	// Unsound says why the node couldn't carry on if another one failed, as the rest of a sentence about it.
+	Unsound string `json:",omitempty"`
 
 	MissingFiles int
 	MissingBytes int64

@@ -71,10 +71,9 @@ func (v view) majorityHas(countFiles func(Health) int) int {
 		if s.Suffrage != raft.Voter {
 			continue
 		}
-		m, _ := v.list.Find(string(s.ID))
-		r, n := v.reports[s.ID], 0
-		if v.stays(s) && r.Fresh(v.now) && (m.Incarnation == 0 || m.Incarnation == r.Incarnation) {
-			n = countFiles(r.Health)
+		n := 0
+		if v.excluded(s) == "" {
+			n = countFiles(v.reports[s.ID].Health)
 		}
 		counts = append(counts, n)
 	}

@@ -101,6 +101,8 @@ type Voters struct {
 	mu      sync.Mutex
 	reports map[raft.ServerID]Report
 	clocks  clockComparison
+	quorum  Quorum
+	counted time.Time     // when the quorum was counted
 	asked   chan struct{} // closed and replaced after each round of health requests
 	hurry   wait.Signal   // WithMajority sends on it to start the next round early
 }
@@ -133,7 +135,9 @@ func (vs *Voters) Lead(ctx context.Context) {
 	begun, removeAfter := time.Now(), time.Time{}
 	for {
 		_, changed := vs.Members()
+		asked := time.Now()
 		running := vs.Running(ctx)
+		vs.count(running, time.Since(asked))
 		vs.setTime()
 		vs.answersComplete()
 		failed(vs.raiseFeatures(ctx, running), "the feature level could not be raised, retrying")

@@ -32,11 +32,18 @@ func describe(id raft.ServerID, s disk.SpaceStatus) string { return fmt.Sprintf(
 // CheckDisks refuses a batch if this leader or too many other voters have no space for it. The error wraps
 // failure.ErrUnavailable.
 func (d *Duties) CheckDisks(bytes int) error {
-	if s := d.Space.Admit(int64(bytes) + consensus.EntryPadding); s.Low {
-		return fullError([]string{describe(d.ID, s)})
-	}
+	return d.checkDisks(d.Space.Admit(int64(bytes) + consensus.EntryPadding))
+}
+
+// FullDisks returns the error that CheckDisks has for any batch, or nil.
+func (d *Duties) FullDisks() error { return d.checkDisks(d.Space.Status()) }
+
+func (d *Duties) checkDisks(own disk.SpaceStatus) error {
 	if err := d.full.Load(); err != nil {
 		return *err
+	}
+	if own.Low {
+		return fullError([]string{describe(d.ID, own)})
 	}
 	return nil
 }

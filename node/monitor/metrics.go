@@ -60,7 +60,7 @@ type stats struct {
 
 var statusMetrics = []statusMetric{
 	flag("ready",
-		"1 if this node serves clients, reaches the leader, and has all data files. If it is 0, /readyz says why.",
+		"1 if this node serves clients, has all data, and votes if it should. If it is 0, /readyz says why.",
 		func(s stats) bool { return s.Readiness.Ready() }),
 	number("voters", "Nodes that vote in the cluster. A majority of them must run.", func(s stats) int {
 		return s.voters
@@ -68,6 +68,8 @@ var statusMetrics = []statusMetric{
 	number("voters_alive", "Voters that this node believes to be running, including itself.", func(s stats) int {
 		return s.votersAlive
 	}),
+	number("voters_spare", "How many more voters can fail before publishing stops; 0 if this node knows no leader.",
+		func(s stats) int { return s.Quorum.Spare() }),
 	flag("upgrade_pending",
 		"1 if this node's version has features that the cluster doesn't use yet, because some members run an older version.",
 		func(s stats) bool { return s.View.Features < s.NewestFeatures }),
@@ -253,8 +255,13 @@ var statusMetrics = []statusMetric{
 	}),
 }
 
+var problemDesc = prometheus.NewDesc(Namespace+"_problem",
+	"1 for each kind of problem that this node reports. chorale status says why, and what to do.",
+	[]string{"kind", "severity"}, nil)
+
 // Describe implements prometheus.Collector.
 func (c StatusCollector) Describe(out chan<- *prometheus.Desc) {
+	out <- problemDesc
 	for _, m := range statusMetrics {
 		out <- m.desc
 	}
@@ -269,6 +276,13 @@ func (c StatusCollector) Collect(out chan<- prometheus.Metric) {
 	}
 	for _, m := range statusMetrics {
 		out <- prometheus.MustNewConstMetric(m.desc, m.kind, m.value(s))
+	}
+	reported := map[status.Kind]bool{}
+	for _, p := range s.Problems { // the worst of each kind
+		if !reported[p.Kind] {
+			reported[p.Kind] = true
+			out <- prometheus.MustNewConstMetric(problemDesc, prometheus.GaugeValue, 1, string(p.Kind), string(p.Severity))
+		}
 	}
 }
 

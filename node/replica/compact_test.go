@@ -14,6 +14,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/node/compaction"
 	"chorale/node/leader/expiry"
+	"chorale/node/status"
 	"chorale/raftfsm"
 )
 
@@ -297,6 +298,7 @@ func TestBacklog(t *testing.T) {
 		if !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "compaction has fallen behind") {
 			t.Fatalf("got %v with %d ranges waiting", err, n.replica.Status().Backlog)
 		}
+		n.reports(status.KindHeldByCompaction, "no job is running")
 		if st := n.replica.Status(); st.Backlog < 8 {
 			t.Errorf("the status says that %d ranges wait, want 8", st.Backlog)
 		}

@@ -3,6 +3,7 @@ package replica
 import (
 	"cmp"
 	"context"
+	"time"
 
 	"chorale/membership/voters"
 	"chorale/raftfsm"
@@ -18,7 +19,8 @@ func (m member) Members() (members.List, <-chan struct{}) { return m.fsm.FSM.Mem
 func (m member) View() raftfsm.View                       { return m.fsm.View() }
 
 func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock) (voters.Health, error) {
-	sent := voters.SentClock{Clock: leader, Sender: m.settings.ID, Backlog: m.pressure.Backlog.Load()}
+	sent := m.ownWord()
+	sent.Clock = leader
 	return m.env.Peers.Health(ctx, id, sent)
 }
 
@@ -26,13 +28,15 @@ func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock)
 // sender is the current leader. A former leader's Clock.Uptime can be far ahead. Adopting it would make messages expire
 // too early, because retention measures their age in uptime.
 func (r *Replica) ReportHealth(sent voters.SentClock) voters.Health {
+	if sent.Sender != "" && sent.Sender == r.raft.Elected() {
+		r.clock.Follow(sent.Clock)
+		r.pressure.Backlog.Store(sent.Backlog)
+		r.progress.word.Store(&heardWord{sent, time.Now()})
+		r.progress.unasked.Store(0)
+	}
 	h := r.Health()
 	leader, _ := r.raft.Leader()
 	h.LeaderUnreached = !r.conditions.reach(leader).Ready()
-	if h.Leader != "" && sent.Sender == h.Leader {
-		r.clock.Follow(sent.Clock)
-		r.pressure.Backlog.Store(sent.Backlog)
-	}
 	return h
 }
 
@@ -59,5 +63,19 @@ func (r *Replica) Health() voters.Health {
 	h.Applied = r.raft.Progress().Applied
 	h.Voters = voters.Of(r.raft.Servers())
 	h.Leader = r.raft.Elected()
+	h.Unsound = r.unsound(h)
 	return h
+}
+
+// unsound returns Health.Unsound, given the other fields.
+func (r *Replica) unsound(h voters.Health) string {
+	switch ready := r.Readiness(); {
+	case !ready.Ready():
+		return "is not ready (" + ready.Text + ")"
+	case h.Disk.Low:
+		return "has a nearly full disk"
+	case h.MissingFiles > 0 && r.files.Lacking() != "":
+		return "lacks data files"
+	}
+	return r.fallsBehind()
 }

@@ -1,8 +1,18 @@
 package replica
 
 import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"chorale/membership/voters"
 	"chorale/node/status"
 )
+
+// damageShown is how long a damaged file counts as a problem. The node repairs the file, but the disk may be failing.
+const damageShown = 24 * time.Hour
 
 // SetProblems replaces the problems of one kind that another part of the node has found. Call it without problems when
 // they are over.
@@ -10,17 +20,90 @@ func (c *Conditions) SetProblems(kind status.Kind, problems ...status.Problem) {
 	c.problems.Store(kind, problems)
 }
 
-// problems lists what is wrong with a node that has the given status.
+// problems lists what is wrong with a node that has the given status, and with its cluster.
 func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 	add := func(kind status.Kind, severity status.Severity, summary, text string) {
 		summary = string(s.ID) + " " + summary
 		list = append(list, status.Problem{Kind: kind, Severity: severity, Summary: summary, Text: text})
+	}
+	if !s.Readiness.Ready() {
+		add(status.KindNotReady, status.Warning, "is not ready", s.Readiness.Text)
+	}
+	if s.Disk.Low {
+		add(status.KindDiskFull, status.Critical, "takes no new messages, because its disk is nearly full",
+			s.Disk.String()+". Free some space, or delete old messages with chorale retention set")
+	}
+	if s.Fetch.Missing > 0 && s.Readiness.Reason != status.CatchingUp {
+		add(status.KindFilesMissing, status.Note, "copies files from other nodes", s.Fetch.String())
+	}
+	if bad := s.Scrub.LastBad; time.Since(bad.Time) < damageShown {
+		add(status.KindFilesDamaged, status.Warning, "has found a damaged or missing file",
+			fmt.Sprintf("%s at %s: %s. Check its disk", bad.File, bad.Time.UTC().Format(time.RFC3339), bad.Why))
+	}
+	if len(s.Objects.Problems) > 0 {
+		add(status.KindObjectStore, status.Warning, "has trouble with the object store",
+			strings.Join(s.Objects.Problems, "; "))
 	}
 	if s.ClockWrong != "" {
 		add(status.KindClockWrong, status.Warning, "has a wrong clock", s.ClockWrong)
 	}
 	for _, found := range r.conditions.problems.Range {
 		list = append(list, found.([]status.Problem)...)
+	}
+	list = slices.Concat(list, quorumProblems(s.Quorum, list), r.publishProblems(s))
+	slices.SortFunc(list, func(a, b status.Problem) int {
+		return cmp.Or(a.Severity.Compare(b.Severity), cmp.Compare(a.Summary, b.Summary))
+	})
+	return list
+}
+
+// quorumProblems reports members that are down, unless a known problem says why, and the lack of a spare voter.
+func quorumProblems(q voters.Quorum, known []status.Problem) (list []status.Problem) {
+	add := func(kind status.Kind, severity status.Severity, summary, text string) {
+		list = append(list, status.Problem{Kind: kind, Severity: severity, Summary: summary, Text: text})
+	}
+	for _, id := range q.Silent {
+		if !slices.ContainsFunc(known, func(p status.Problem) bool { return p == status.Refused(string(id), p.Text) }) {
+			add(status.KindMemberDown, status.Warning, string(id)+" doesn't answer the leader",
+				"it is still a member. Start it, or if it won't come back, run chorale members remove "+string(id))
+		}
+	}
+	const noSpare = "one more failure stops the cluster"
+	switch {
+	case q.Voters == 0 || q.Spare() > 0:
+	case q.Voters == 1:
+		add(status.KindSingleVoter, status.Note, "the cluster has only one voter",
+			"it stops if that node fails. To survive a failure, add two nodes with chorale serve --join")
+	case len(q.Unsound) == 0:
+		add(status.KindNoSpareVoter, status.Warning, noSpare,
+			"it has two voters, and needs both. Add a third node with chorale serve --join")
+	default:
+		add(status.KindNoSpareVoter, status.Warning, noSpare,
+			fmt.Sprintf("it needs %d of its %d voters, and %s. Don't stop another node",
+				q.Majority(), q.Voters, strings.Join(q.Unsound, "; ")))
+	}
+	return list
+}
+
+// publishProblems reports what holds up publishers.
+func (r *Replica) publishProblems(s *status.Status) (list []status.Problem) {
+	add := func(kind status.Kind, severity status.Severity, summary, text string) {
+		list = append(list, status.Problem{Kind: kind, Severity: severity, Summary: summary, Text: text})
+	}
+	if word := r.leaderWord(); word.HeldKind != "" {
+		add(status.Kind(word.HeldKind), status.Critical, "publishing is held up", word.HeldText)
+	} else if why := r.explainStall(s.Quorum); why != "" {
+		add(status.KindNoProgress, status.Critical, "publishing is held up at "+string(s.ID), why)
+	}
+	if n, limit := r.pressure.Backlog.Load(), r.pressure.MaxBacklog; n > limit/2 && n < limit {
+		add(status.KindCompactionBehind, status.Warning, "compaction is behind, and slows down publishers",
+			fmt.Sprintf("its backlog is %d ranges, and publishing stops at %d. "+
+				"Look for slow disks, and for failed compaction jobs in the leader's log", n, limit))
+	}
+	if limit := int64(r.fsm.Settings().TopicLimit); limit > 0 && int64(s.Topics)*10 > limit*9 {
+		add(status.KindTopicLimit, status.Warning, "the cluster is running out of topics",
+			fmt.Sprintf("it has %d, and refuses messages to new topics at %d. "+
+				"Raise the limit with chorale settings set topic-limit", s.Topics, limit))
 	}
 	return list
 }

@@ -91,7 +91,9 @@ func (r *Replica) accept(
 		done(nil, fmt.Errorf("%w: the queue of %d bytes is full: %w", ErrUnavailable, r.settings.QueueBytes, err))
 		return found, nil
 	}
+	r.progress.accepted.Add(1)
 	return found, func(outcomes []raftfsm.Outcome, err error) {
+		r.progress.finish(err)
 		r.queued.Release(bytes)
 		done(outcomes, err)
 	}
@@ -182,11 +184,14 @@ func (r *Replica) propose(
 	r.raft.Submit(batch, done)
 }
 
+// memtablesFull reports whether this node has more memtables than a leader may have.
+func (r *Replica) memtablesFull() bool { return r.history.Memtables() > maxMemtables }
+
 // awaitMemory waits while this leader has too many memtables.
 func (r *Replica) awaitMemory(ctx context.Context) error {
-	for r.history.Memtables() > maxMemtables {
+	for r.memtablesFull() {
 		changed := r.history.Changed()
-		if r.history.Memtables() <= maxMemtables {
+		if !r.memtablesFull() {
 			break
 		}
 		select {

@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -109,6 +110,39 @@ func (r *Replica) ClusterReadiness() status.Readiness {
 		return status.NotReady(status.NoLeader, fmt.Sprintf(why, d.Round(time.Second)))
 	}
 	return status.Readiness{}
+}
+
+// counts says whether the cluster could rely on this node if another one were stopped. Supervisors stop the next node
+// as soon as all are ready.
+func (r *Replica) counts(s *status.Status) status.Readiness {
+	m, listed := r.State().Members().Find(string(s.ID))
+	votes := slices.Contains(voters.Of(r.raft.Servers()), s.ID)
+	var why string
+	switch behind := r.fallsBehind(); {
+	case behind != "":
+		why = "it " + behind + ": check its disk, its processors and its network"
+	case r.progress.unasked.Load() > unaskedChecks:
+		why = "the leader doesn't reach its API: check its --advertise and --api-addr, and the firewall"
+	case !votes && (m.Voter || !listed):
+		why = "it doesn't vote yet: the leader promotes it when it has all files and keeps up with the log"
+	// Without a sound majority, publishing has stopped anyway. Readers and chorale retention set still need the node.
+	case votes && s.Disk.Low && s.Role != status.RoleLeader && s.Quorum.Sound() >= s.Quorum.Majority():
+		why = "its disk is nearly full, so the cluster needs the other voters"
+	default:
+		return status.Readiness{}
+	}
+	return status.NotReady(status.NotCounted, why)
+}
+
+// fallsBehind says why this node doesn't keep up with the log, as the rest of a sentence about it, or returns "".
+func (r *Replica) fallsBehind() string {
+	if slow := r.watchdog.Slow(); slow != "" {
+		return "waits for its disk (" + slow + ")"
+	}
+	if w := r.progress.word.Load(); w != nil && w.Sender == r.raft.Elected() && r.raft.Progress().Applied < w.Due {
+		return fmt.Sprintf("is more than %v behind the leader", lagChecks*checkEvery)
+	}
+	return ""
 }
 
 // catchUp waits until this node has applied the log and has all files. Then the node is ready for clients.

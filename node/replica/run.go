@@ -46,7 +46,7 @@ func (r *Replica) Run(ctx context.Context) error {
 	}
 	tasks.Go(func() { r.raft.Run(r.life, consensus.Term{TakeOver: takeOver, Lead: r.duties.Run}) })
 	for _, task := range []func(context.Context) error{
-		r.watchdog.Run, r.voters.Watch, r.catchUp, r.space.Run,
+		r.watchdog.Run, r.voters.Watch, r.catchUp, r.space.Run, r.watchProgress,
 		r.history.Build, r.builder.Run, r.warmUp.run, r.sortTopics, r.purger.Run,
 		r.files.Repair, r.files.Scrub, r.files.Watch, r.files.Evict, r.files.WatchObjects,
 	} {

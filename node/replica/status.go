@@ -62,6 +62,10 @@ func (r *Replica) Status() status.Status {
 		why := strings.TrimSuffix("removing messages that were erased while it was down: "+obstacle, ": ")
 		s.Readiness = status.NotReady(status.Purging, why)
 	}
+	s.Quorum = r.leaderWord().Quorum
+	if s.Readiness.Ready() {
+		s.Readiness = r.counts(&s)
+	}
 	s.Erasures, _ = r.fsm.Erasures()
 	s.Problems = r.problems(&s)
 	return s

@@ -145,6 +145,7 @@ func (s *Session) getStatus(_ context.Context, q *api.GetStatusRequest) (*api.Ge
 		Disk:             diskStatus(st.Disk),
 		ObjectStore:      storeStatus(st),
 		Problems:         Problems(st.Problems...),
+		Quorum:           quorumStatus(st.Quorum),
 	}, nil
 }
 
@@ -155,6 +156,13 @@ func Problems(problems ...status.Problem) (out []*api.Problem) {
 			&api.Problem{Kind: string(p.Kind), Severity: string(p.Severity), Summary: p.Summary, Text: p.Text})
 	}
 	return out
+}
+
+func quorumStatus(q voters.Quorum) *api.Quorum {
+	if q.Voters == 0 {
+		return nil
+	}
+	return &api.Quorum{Voters: uint32(q.Voters), SoundVoters: uint32(q.Sound()), SpareVoters: uint32(q.Spare())}
 }
 
 func diskStatus(s disk.SpaceStatus) *api.DiskStatus {

@@ -1,5 +1,10 @@
 package status
 
+import (
+	"cmp"
+	"slices"
+)
+
 // Problem is something that is wrong now. One list of problems feeds the log, chorale status, the console, the metric
 // chorale_problem and its alerts.
 type Problem struct {
@@ -14,6 +19,11 @@ type Problem struct {
 
 func (p Problem) String() string { return p.Summary + ": " + p.Text }
 
+// Refused returns the problem of a node that runs, but takes no part in its cluster.
+func Refused(node, why string) Problem {
+	return Problem{KindRefused, Critical, node + " is refused", why}
+}
+
 // Severity says how urgent a problem is. The values appear in the API.
 type Severity string
 
@@ -24,13 +34,38 @@ const (
 	Note     Severity = "note"     // it is intended, or ends by itself; no alert fires
 )
 
+// Compare orders severities, the worst first.
+func (s Severity) Compare(other Severity) int {
+	order := []Severity{Critical, Warning, Note}
+	return cmp.Compare(slices.Index(order, s), slices.Index(order, other))
+}
+
 // Kind names a class of problems for programs. The values appear in the API, and in docs/how-to/monitoring.md.
 type Kind string
 
-// The kinds of problems.
+// The kinds of problems that hold up publishing. Their prefix selects the alert.
 const (
-	KindRefused     Kind = "refused"
-	KindEmptyVoter  Kind = "empty_voter"
-	KindClockWrong  Kind = "clock_wrong"
-	KindObjectStore Kind = "object_store"
+	KindHeldByDisks      Kind = "held_by_full_disks"
+	KindHeldByFiles      Kind = "held_by_files"
+	KindHeldByCompaction Kind = "held_by_compaction"
+	KindNoProgress       Kind = "held_without_progress"
+)
+
+// The other kinds of problems.
+const (
+	KindNoMajority       Kind = "no_majority"
+	KindNoSpareVoter     Kind = "no_spare_voter"
+	KindSingleVoter      Kind = "single_voter"
+	KindMemberDown       Kind = "member_down"
+	KindEmptyVoter       Kind = "empty_voter"
+	KindCompactionBehind Kind = "compaction_behind"
+	KindTopicLimit       Kind = "topic_limit"
+
+	KindNotReady     Kind = "not_ready"
+	KindDiskFull     Kind = "disk_full"
+	KindFilesMissing Kind = "files_missing"
+	KindFilesDamaged Kind = "files_damaged"
+	KindRefused      Kind = "refused"
+	KindClockWrong   Kind = "clock_wrong"
+	KindObjectStore  Kind = "object_store"
 )

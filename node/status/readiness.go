@@ -16,7 +16,7 @@ func (r Readiness) Ready() bool { return r.Reason == None }
 // Reason is why a node isn't ready. If several apply, the node reports the first.
 type Reason uint8
 
-// A node refuses clients for each of these reasons, except for the last three.
+// A node refuses clients for each of these reasons, except for the last group.
 const (
 	None       Reason = iota
 	Joining           // it is looking for its cluster, and must not run Raft yet
@@ -33,4 +33,5 @@ const (
 	LeaderUnreached // it can't call the leader's API, and so can't forward publishes
 	FilesMissing    // it can't read some messages
 	Purging         // it still has bytes that were erased before it caught up
+	NotCounted      // the cluster couldn't rely on it if another node were stopped
 )

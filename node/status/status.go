@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"chorale/internal/disk"
+	"chorale/membership/voters"
 	"chorale/node/repair"
 	"chorale/raftfsm"
 	"chorale/segments"
@@ -25,6 +26,8 @@ type Status struct {
 	Readiness Readiness
 	// Problems lists what an operator should know about this node and its cluster, the worst first.
 	Problems []Problem
+	// Quorum is zero if the node has no recent word from a leader.
+	Quorum voters.Quorum
 
 	View         raftfsm.View
 	Topics       uint32

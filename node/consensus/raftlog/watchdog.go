@@ -53,6 +53,22 @@ func (w *Watchdog) busy() bool {
 	return len(w.operations) > 0
 }
 
+// Slow describes an operation that has already taken a third of Deadline, or returns "".
+func (w *Watchdog) Slow() string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	var slowest operation
+	for o := range w.operations {
+		if o.taken > slowest.taken || o.taken == slowest.taken && o.what > slowest.what {
+			slowest = *o
+		}
+	}
+	if slowest.taken < Deadline/3 {
+		return ""
+	}
+	return fmt.Sprintf("%s has taken %v", slowest.what, slowest.taken)
+}
+
 // Run returns an error when an operation takes longer than Deadline, or nil when ctx ends.
 func (w *Watchdog) Run(ctx context.Context) error {
 	tick := time.Tick(checkEvery)

@@ -477,7 +477,7 @@ func (v visit) members(t *testing.T) {
 	must(t, n4.Start())
 	defer n4.Stop()
 	v.open("cluster")
-	v.see(".problems", "n4 isn't ready It says: fetching files")
+	v.see(".problems", "n4 is not ready Fetching files")
 	v.audit("cluster-lagging")
 
 	v.click("Operate")
@@ -512,6 +512,7 @@ func (v visit) members(t *testing.T) {
 	v.click("Cancel")
 	v.click("Cluster")
 	v.see(".problems", "n3 was drained...One more failure stops the cluster")
+	v.see("main", "Can lose...0 voters...2 of 3 sound")
 
 	must(t, v.Nodes[1].Kill())
 	v.see(".problems", "The cluster has no leader...n2 ...It was last seen") // only the page remembers that

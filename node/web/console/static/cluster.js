@@ -4,7 +4,7 @@ import { get, refreshing } from "./api.js";
 import { chart, watchCluster } from "./chart.js";
 import { card, h, meter, notice, soft, table, tiles } from "./dom.js";
 import { ago, bytes, compact, count, digits, duration, plural, sum } from "./format.js";
-import { lag, lagSince, majority, members, problems, role, stateBadge, voters } from "./health.js";
+import { lag, lagSince, members, problems, role, stateBadge } from "./health.js";
 import { watchGroups } from "./lag.js";
 
 const perSecond = { format: (n) => `${digits(n)}/s`, tick: compact };
@@ -28,9 +28,8 @@ export function clusterPage({ signal }) {
 
 function verdict(cluster, list) {
   const item = (p) => notice(p.tone, h("strong", p.href ? h("a", { href: p.href }, p.title) : p.title), " ", p.advice);
-  const voting = voters(cluster).length, spare = voting - majority(voting);
-  const reserve = spare > 0 ? `The cluster keeps working if ${plural(spare, "voter")} fail${spare > 1 ? "" : "s"}.` : "The cluster stops if a voter fails.";
-  return h("div.problems", list.length ? list.map(item) : notice("good", h("strong", "All is well"), ` ${cluster.leader_id} leads. ${reserve}`));
+  const well = list.every((p) => p.tone === "plain") && notice("good", h("strong", "All is well"), ` ${cluster.leader_id} leads.`);
+  return h("div.problems", well, list.map(item));
 }
 
 function totals(cluster) {
@@ -41,7 +40,9 @@ function totals(cluster) {
     const slowest = Math.max(0, ...newest.map((sample) => sample[kind]?.median_seconds ?? 0));
     return slowest > 0 ? `median wait ${duration(slowest)}` : null;
   };
+  const quorum = (running.find((node) => node.member.leader)?.status ?? status).quorum;
   return tiles(
+    ["Can lose", plural(quorum?.spare_voters ?? 0, "voter"), quorum ? `${quorum.sound_voters} of ${quorum.voters} sound` : "no word from a leader"],
     ["Published", `${digits(samples.at(-1)?.publish_rate ?? 0)}/s`, median("ack")],
     ["Delivered", `${digits(sum(newest, (s) => s.delivery_rate))}/s`, `to ${plural(sum(newest, (s) => s.subscriptions), "subscription")}`],
     ["Messages", count(status.last_seq), status.last_seq > 0 && `newest ${ago(status.last_time)}`],

@@ -40,6 +40,7 @@ export function role({ member }) {
 
 export function stateBadge(cluster, node) {
   const { member, status } = node;
+  if (member.refused) return badge("bad", "Refused");
   if (!status) return badge("bad", { drained: "Drained", left: "Stopped", dead: "Down" }[member.gossip] ?? "No answer");
   if (status.not_ready) return badge("bad", "Not ready");
   if (status.disk.low) return badge("bad", "Disk full");
@@ -48,12 +49,14 @@ export function stateBadge(cluster, node) {
 
 const grpcNoise = /rpc error: .*Error while dialing: (.*)"$/;
 
+const tones = ["bad", "warn", "plain"];
+
 const problem = (tone, title, advice, href) => ({ tone, title, advice, href });
 
 // problems lists what is wrong, the worst first. subscriptions is the answer of /v1/subscriptions, and ofGroups has the
 // problems of the consumer groups.
 export function problems(cluster, subscriptions, ofGroups = []) {
-  const all = [...members(cluster).flatMap((node) => [...nodeProblems(cluster, node)]), ...clusterProblems(cluster), ...ofGroups];
+  const all = [...members(cluster).flatMap((node) => [...nodeProblems(cluster, node)]), ...reported(cluster), ...clusterProblems(cluster), ...ofGroups];
   if (!cluster.leader_id) {
     all.unshift(problem("bad", "The cluster has no leader",
       `Nothing can be published until ${majority(voters(cluster).length)} voters run and reach each other.`));
@@ -64,31 +67,36 @@ export function problems(cluster, subscriptions, ofGroups = []) {
       `The subscription ${worst.name ? `${worst.name} ` : ""}of ${worst.client} (${worst.address}) to ${worst.filters[0]} lags by ${plural(worst.lag, "message")}, ` +
       "counting those of all topics.", link("consumers")));
   }
-  return all.sort((a, b) => (b.tone === "bad") - (a.tone === "bad"));
+  return all.sort((a, b) => tones.indexOf(a.tone) - tones.indexOf(b.tone));
+}
+
+const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
+// reported returns the problems that the nodes report, each once. It leaves out members that are down, because absence says more.
+function reported(cluster) {
+  const found = new Map(), silent = cluster.nodes.filter((node) => !node.status);
+  const about = (text) => (node) => text.startsWith(`${node.member.node_id} `);
+  const sentence = (text) => (cluster.nodes.some(about(text)) ? text : capital(text));
+  for (const node of cluster.nodes) {
+    for (const { kind, severity, summary, text } of node.status?.problems ?? []) {
+      if (kind === "member_down" && silent.some(about(summary))) continue;
+      if (found.has(summary) && !about(summary)(node)) continue; // a node knows most about itself
+      const href = kind.includes("disk") ? link("operate", { part: "retention" }) : undefined;
+      found.set(summary, problem({ critical: "bad", warning: "warn" }[severity] ?? "plain", sentence(summary), `${sentence(text.replace(grpcNoise, "$1"))}.`, href));
+    }
+  }
+  return found.values();
 }
 
 function* nodeProblems(cluster, node) {
   const { member, status } = node, id = member.node_id;
+  if (member.refused) return;
   if (!status) return yield absence(node);
-  const { disk, scrub, history } = status;
-  if (status.not_ready) yield problem("bad", `${id} isn't ready`, `It says: ${status.not_ready.replace(grpcNoise, "$1")}.`);
+  const { disk } = status;
   if (lag(cluster, node) > 0) yield problem("warn", `${id} lags by ${plural(lag(cluster, node), "message")}`, causeOfLag(cluster, status));
-  if (disk.low) {
-    yield problem("bad", `The disk of ${id} is full`, `It accepts no new messages: ${disk.shortage}. Free some space, or lower a retention limit.`, link("operate", { part: "retention" }));
-  } else if (disk.free_bytes < 2 * disk.reserve_bytes || disk.free_bytes < disk.total_bytes / 20) {
+  if (!disk.low && (disk.free_bytes < 2 * disk.reserve_bytes || disk.free_bytes < disk.total_bytes / 20)) {
     yield problem("warn", `The disk of ${id} is nearly full`,
       `${bytes(disk.free_bytes)} are free. Below ${bytes(disk.reserve_bytes)}, it accepts no new messages.`, link("operate", { part: "retention" }));
-  }
-  if (status.clock_wrong) yield problem("warn", `The clock of ${id} is wrong`, `It says: ${status.clock_wrong}.`);
-  if (Date.now() - new Date(scrub.last_bad_time) < 86_400_000) {
-    yield problem("warn", `${id} has found a damaged or missing file`, `${scrub.last_bad_file}: ${scrub.last_bad_reason}. Check its disk.`);
-  }
-  if (member.leader && history.backlog > 256) {
-    yield problem("warn", "Compaction is behind", `Its backlog is ${plural(history.backlog, "range")}. Above 512, the leader slows down publishers.`);
-  }
-  if (member.leader && status.topics > 0.9 * status.settings?.topic_limit) {
-    yield problem("warn", "The cluster is near its limit of topics",
-      `It has ${count(status.topics)} of ${count(status.settings.topic_limit)}. Raise the limit with chorale settings set topic-limit.`);
   }
 }
 
@@ -119,10 +127,6 @@ function causeOfLag(cluster, { fetch, disk, raft_last_index: received, raft_appl
 }
 
 function* clusterProblems(cluster) {
-  const all = voters(cluster), running = all.filter((node) => node.status).length;
-  if (running < all.length && running === majority(all.length)) {
-    yield problem("warn", "One more failure stops the cluster", `${running} of ${all.length} voters answer, and it needs ${running}.`);
-  }
   const versions = new Set(members(cluster).map((node) => node.status?.version).filter(Boolean));
   if (versions.size > 1) {
     yield problem("warn", "The nodes run different versions", `They run ${[...versions].join(" and ")}. New features wait until the upgrade is complete.`);

@@ -1,0 +1,91 @@
+package voters
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// QuorumLifetime is how long a Quorum is valid. The leader normally counts twice per second.
+const QuorumLifetime = 10 * time.Second
+
+// Quorum says which members the leader can count on. It is zero if that is unknown. It is immutable.
+type Quorum struct {
+	Voters int
+	// Unsound has a sentence for each voter that couldn't carry on if another one failed.
+	Unsound []string `json:",omitempty"`
+	// Silent lists the members that don't answer, including those without a vote.
+	Silent []raft.ServerID `json:",omitempty"`
+}
+
+// Sound returns how many voters could carry on.
+func (q Quorum) Sound() int { return q.Voters - len(q.Unsound) }
+
+// Majority returns how many voters the cluster needs.
+func (q Quorum) Majority() int { return q.Voters/2 + 1 }
+
+// Spare returns how many of the sound voters can fail before publishing stops.
+func (q Quorum) Spare() int { return max(q.Sound()-q.Majority(), 0) }
+
+// Quorum returns the result of this leader's latest round of health requests.
+func (vs *Voters) Quorum() Quorum {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	if time.Since(vs.counted) > QuorumLifetime {
+		return Quorum{}
+	}
+	return vs.quorum
+}
+
+// count updates the quorum after a round of health requests.
+func (vs *Voters) count(running map[raft.ServerID]bool, took time.Duration) {
+	v := vs.view()
+	if took < askTimeout { // otherwise a node may only have been slow, and gets aliveTime
+		v = v.withAliveOnly(running)
+	}
+	q := Quorum{Voters: len(v.voters), Unsound: v.explain(func(h Health) string { return h.Unsound })}
+	for _, s := range v.servers {
+		if r := v.reports[s.ID]; !r.Fresh(v.now) && v.now.Sub(r.Joined) > aliveTime {
+			q.Silent = append(q.Silent, s.ID)
+		}
+	}
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+	vs.quorum, vs.counted = q, v.now
+}
+
+// Explain says which voters WithMajority waits for, and why. For a voter that answers, the callback returns the rest of
+// a sentence about it, or "" if the voter has done its part.
+func (vs *Voters) Explain(lacks func(Health) string) string {
+	return strings.Join(vs.view().explain(lacks), "; ")
+}
+
+func (v view) explain(lacks func(Health) string) (sentences []string) {
+	for _, id := range v.voters {
+		s, _ := v.find(id)
+		why := v.excluded(s)
+		if why == "" {
+			why = lacks(v.reports[id].Health)
+		}
+		if why != "" {
+			sentences = append(sentences, fmt.Sprintf("%s %s", id, why))
+		}
+	}
+	return sentences
+}
+
+// excluded says why the report of a voter doesn't count, or returns "" if it does.
+func (v view) excluded(s raft.Server) string {
+	m, _ := v.list.Find(string(s.ID))
+	switch r := v.reports[s.ID]; {
+	case !r.Fresh(v.now):
+		return "doesn't answer"
+	case !v.stays(s):
+		return "is giving up its vote"
+	case m.Incarnation != 0 && m.Incarnation != r.Incarnation:
+		return "has lost its data directory"
+	}
+	return ""
+}

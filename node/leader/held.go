@@ -1,0 +1,43 @@
+package leader
+
+import (
+	"cmp"
+	"fmt"
+
+	"chorale/membership/voters"
+)
+
+// ExplainSegments says why the oldest memtable isn't in the manifest yet.
+func (d *Duties) ExplainSegments() string {
+	built := d.History.Proposals()
+	if len(built) == 0 {
+		return fmt.Sprintf("the leader %s hasn't written it", d.ID)
+	}
+	return cmp.Or(d.Voters.Explain(func(h voters.Health) string {
+		switch {
+		case h.CountBuilt(built) > 0:
+			return ""
+		case h.BuiltFrom == built[0].First:
+			return "has built a different file with version " + h.Version
+		}
+		return cmp.Or(h.Unsound, "hasn't written it")
+	}), "the voters have it, but the leader can't commit that")
+}
+
+// ExplainCompaction says what compaction waits for.
+func (d *Duties) ExplainCompaction() string {
+	job, _ := d.State.Job()
+	if job.Index == 0 {
+		return "no job is running"
+	}
+	own, _ := d.Builds.Newest()
+	return cmp.Or(d.Voters.Explain(func(h voters.Health) string {
+		switch {
+		case h.Job != job.Index:
+			return cmp.Or(h.Unsound, "hasn't finished the current job")
+		case own.Job == job.Index && h.CountJob(job.Index, own.Sum()) < 0:
+			return "has another result of the current job than the leader"
+		}
+		return ""
+	}), "the current job has just ended")
+}

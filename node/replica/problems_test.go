@@ -1,0 +1,197 @@
+package replica
+
+import (
+	"context"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"chorale/internal/message"
+	"chorale/internal/wait"
+	"chorale/node/consensus"
+	"chorale/node/status"
+	"chorale/raftfsm"
+)
+
+// reports waits until the node has a problem of this kind that matches a pattern.
+func (n *testNode) reports(kind status.Kind, pattern string) {
+	n.c.t.Helper()
+	matches := func(p status.Problem) bool {
+		return p.Kind == kind && regexp.MustCompile(pattern).MatchString(p.String())
+	}
+	for i := 0; !slices.ContainsFunc(n.replica.Status().Problems, matches); i++ {
+		if i == 100 {
+			n.c.t.Fatalf("%s reports %q, want %s with %q", n.id, n.replica.Status().Problems, kind, pattern)
+		}
+		pass(250 * time.Millisecond)
+	}
+}
+
+func (c *cluster) logged(text string) bool {
+	c.logMu.Lock()
+	defer c.logMu.Unlock()
+	return strings.Contains(string(c.log), text)
+}
+
+// untilWell waits until all three nodes know of a spare voter, and of no problem.
+func (c *cluster) untilWell() {
+	c.t.Helper()
+	for _, n := range c.nodes {
+		c.until(string(n.id)+" reports no problem", func() bool {
+			s := n.replica.Status()
+			return len(s.Problems) == 0 && s.Quorum.Spare() == 1
+		})
+	}
+}
+
+// keepPublishing submits a segment's worth of data twice per second, without waiting for the results.
+func (n *testNode) keepPublishing() (stop func()) {
+	ctx, stop := context.WithCancel(context.Background())
+	r, batch := n.replica, batchOf(message.ProducerID{}, 0, "a", strings.Repeat("x", 20<<10))
+	go func() {
+		for wait.Sleep(ctx, 500*time.Millisecond) {
+			r.Submit(ctx, Root, batch, func([]raftfsm.Outcome, error) {})
+		}
+	}()
+	return stop
+}
+
+func (c *cluster) followers() (a, b *testNode) {
+	i := slices.Index(c.nodes, c.leader())
+	return c.nodes[(i+1)%3], c.nodes[(i+2)%3]
+}
+
+// TestUnsoundVoter checks that a voter that couldn't carry on is neither counted nor ready, and that the others stay
+// ready and say why.
+func TestUnsoundVoter(t *testing.T) {
+	for why, harm := range map[string]func(leader, n *testNode){
+		"doesn't answer":           func(_, n *testNode) { n.mute() },
+		"has a nearly full disk":   func(_, n *testNode) { n.full(true) },
+		"is not ready .no contact": func(leader, n *testNode) { leader.transport.Disconnect(n.transport.LocalAddr()) },
+		"is more than 10s behind":  func(_, n *testNode) { n.slowSync.Store(int64(400 * time.Millisecond)) },
+	} {
+		t.Run(why, func(t *testing.T) {
+			smallCalls := func(s *Settings) {
+				s.Raft = consensus.DefaultConfig()
+				s.Raft.MaxAppendEntries = 1
+			}
+			inBubble(t, 3, smallCalls, func(c *cluster) {
+				c.untilWell()
+				leader := c.leader()
+				odd, other := c.followers()
+				harm(leader, odd)
+				for range 50 {
+					leader.mustPublish("a", "x")
+				}
+				odd.reports(status.KindNotReady, "")
+				for _, n := range []*testNode{leader, other} {
+					n.reports(status.KindNoSpareVoter, string(odd.id)+" "+why)
+					if s := n.replica.Status(); s.Quorum.Spare() != 0 || !s.Readiness.Ready() {
+						c.t.Errorf("%s has the quorum %+v, and the readiness %+v", n.id, s.Quorum, s.Readiness)
+					}
+				}
+				odd.connect()
+				odd.full(false)
+				odd.slowSync.Store(0)
+				c.untilWell()
+			})
+		})
+	}
+}
+
+// TestGrowingCluster checks what each size reports, and that a new node isn't ready before it votes.
+func TestGrowingCluster(t *testing.T) {
+	inBubble(t, 1, withIncarnations, func(c *cluster) {
+		first := c.leader()
+		c.introduceAll()
+		first.mustPublish("a", "x")
+		grow := func(n *testNode) {
+			if err := c.join(n.request()); err != nil {
+				c.t.Fatal(err)
+			}
+			c.until("it is ready", func() bool { return n.replica.Status().Readiness.Ready() })
+			if role := c.is(n.id); role != "Voter" {
+				c.t.Errorf("%s is ready as a %s", n.id, role)
+			}
+		}
+		first.reports(status.KindSingleVoter, "serve --join")
+		grow(c.add("n2", 2))
+		first.reports(status.KindNoSpareVoter, "two voters.*serve --join")
+		grow(c.add("n3", 3))
+		c.untilWell()
+		c.nodes[2].stop()
+		c.nodes[1].reports(status.KindMemberDown, "chorale members remove n3")
+	})
+}
+
+// TestHeldUp checks that the status of a follower and the log say why publishing stands still.
+func TestHeldUp(t *testing.T) {
+	for name, x := range map[string]struct {
+		harm func(leader, a, b *testNode)
+		kind status.Kind
+		why  string
+	}{
+		"different files": {
+			func(leader, _, b *testNode) { leader.deviant.Store(true); b.mute() },
+			status.KindHeldByFiles, "n. has built a different file",
+		},
+		"unwritten files": {
+			func(_, a, b *testNode) { _ = a.files.Fault(`on write "*" fail ENOSPC`); b.mute() },
+			status.KindHeldByFiles, "n. hasn't written it",
+		},
+		"full disks": {
+			func(_, a, b *testNode) { a.full(true); b.full(true) }, status.KindHeldByDisks, "node n.*node n.*retention set",
+		},
+		"a network that loses large packets": {
+			func(leader, _, _ *testNode) { leader.narrow.Store(true) }, status.KindNoProgress, "haven't reached a majority",
+		},
+		"a hanging disk": {
+			func(leader, _, _ *testNode) { leader.slowSync.Store(int64(9 * time.Second)) },
+			status.KindNoProgress, "n. waits for its disk",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, 3, nil, func(c *cluster) {
+				c.untilWell()
+				a, b := c.followers()
+				stop := c.leader().keepPublishing()
+				defer stop()
+				x.harm(c.leader(), a, b)
+				a.reports(x.kind, x.why)
+				c.until("it is logged", func() bool { return c.logged("problem=" + string(x.kind)) })
+				if ready := a.replica.Status().Readiness; !ready.Ready() {
+					c.t.Errorf("readers are sent away: %s", ready.Text)
+				}
+				stop()
+				for _, n := range c.nodes {
+					n.deviant.Store(false)
+					n.narrow.Store(false)
+					n.slowSync.Store(0)
+					n.full(false)
+					n.files.ClearFaults()
+					n.connect()
+				}
+				c.untilWell()
+			})
+		})
+	}
+}
+
+// TestNoFalseAlarm checks that a cluster has no problem if batches always wait but move, nor if it is idle.
+func TestNoFalseAlarm(t *testing.T) {
+	inBubble(t, 3, nil, func(c *cluster) {
+		c.untilWell()
+		for _, n := range c.nodes {
+			n.slowSync.Store(int64(200 * time.Millisecond))
+		}
+		for range 40 {
+			c.leader().mustPublish("a", "x")
+		}
+		pass(20 * time.Second)
+		if c.logged("problem=") {
+			c.t.Error("a problem was logged")
+		}
+	})
+}

@@ -1,0 +1,198 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"chorale/internal/wait"
+	"chorale/membership/voters"
+	"chorale/node/status"
+)
+
+// watchProgress counts checks instead of reading the clock, so that a pause of the process raises no alarm.
+const (
+	checkEvery = time.Second
+	// stallChecks is how long publishing must stand still to count as held up. An election takes less.
+	stallChecks = 5
+	// retryChecks is longer than the pause between a client's attempts.
+	retryChecks = 10
+	// lagChecks is how far a node may be behind the leader.
+	lagChecks = 10
+	// unaskedChecks is how long a follower may get no health request. A leader whose disk hangs stops sooner.
+	unaskedChecks = 15
+	// The node looks for problems to log every logChecks, and repeats critical ones every repeatChecks.
+	logChecks, repeatChecks = 5, 60
+)
+
+// progress has what watchProgress needs, and what it finds. It is safe for concurrent use.
+type progress struct {
+	// These count batches. A batch has failed if its publisher must send it again.
+	accepted, answered, failed atomic.Uint64
+	lastFailure                atomic.Pointer[error]
+
+	word atomic.Pointer[heardWord]
+	due  atomic.Uint64 // this node's commit index lagChecks ago
+
+	// These count checks: while batches waited or failed, and none was answered; while the memtables were at their
+	// limit, and no segment was added; and while a leader was known, but sent no health request.
+	stalled, memoryFull, unasked atomic.Int64
+}
+
+// heardWord is the leader's latest health request.
+type heardWord struct {
+	voters.SentClock
+	at time.Time
+}
+
+// finish counts the result of a batch.
+func (p *progress) finish(err error) {
+	if err != nil && (errors.Is(err, ErrUnavailable) || errors.Is(err, ErrUnknown)) {
+		p.lastFailure.Store(new(err))
+		p.failed.Add(1)
+		return
+	}
+	p.answered.Add(1)
+}
+
+// watchProgress notices what stands still, and logs problems, until ctx ends.
+func (r *Replica) watchProgress(ctx context.Context) error {
+	p := &r.progress
+	var commits [lagChecks]uint64
+	var lastAnswered, lastFailed, lastEnd uint64
+	var lastAttempt int
+	var seen map[problemKey]bool
+	tick := time.Tick(checkEvery)
+	for check := 1; wait.For(ctx, tick); check++ {
+		p.due.Store(commits[check%lagChecks])
+		commits[check%lagChecks] = r.raft.CommitIndex()
+
+		accepted, answered, failed := p.accepted.Load(), p.answered.Load(), p.failed.Load()
+		switch {
+		case answered != lastAnswered:
+			p.stalled.Store(0)
+			p.lastFailure.Store(nil)
+		case accepted > answered+failed || failed != lastFailed:
+			p.stalled.Add(1)
+			lastAttempt = check
+		case check-lastAttempt > retryChecks:
+			p.stalled.Store(0)
+		}
+		end := r.history.Manifest().End()
+		countWhile(&p.memoryFull, r.memtablesFull() && end == lastEnd)
+		lastAnswered, lastFailed, lastEnd = answered, failed, end
+
+		leader, local := r.raft.Leader()
+		countWhile(&p.unasked, leader != "" && !local)
+
+		if check%logChecks == 0 {
+			seen = r.logProblems(seen, check%repeatChecks == 0)
+		}
+	}
+	return nil
+}
+
+func countWhile(checks *atomic.Int64, condition bool) {
+	if condition {
+		checks.Add(1)
+	} else {
+		checks.Store(0)
+	}
+}
+
+// problemKey identifies a problem over time.
+type problemKey struct {
+	kind    status.Kind
+	summary string
+}
+
+// logProblems logs the problems that have begun or ended. Unless a problem is critical, two calls in a row must find it,
+// so that a quick restart causes no warning. The maps have the problems of a call, and say which have been logged.
+func (r *Replica) logProblems(before map[problemKey]bool, repeat bool) map[problemKey]bool {
+	now := map[problemKey]bool{}
+	for _, p := range r.Status().Problems {
+		key, critical := problemKey{p.Kind, p.Summary}, p.Severity == status.Critical
+		logged, lasts := before[key]
+		now[key] = lasts || critical
+		if !now[key] || logged && !(repeat && critical) {
+			continue
+		}
+		if p.Severity == status.Note {
+			r.log.Info(p.String(), "problem", p.Kind)
+		} else {
+			r.log.Warn(p.String(), "problem", p.Kind)
+		}
+	}
+	bySummary := func(a, b problemKey) int { return strings.Compare(a.summary, b.summary) }
+	for _, key := range slices.SortedFunc(maps.Keys(before), bySummary) {
+		if _, lasts := now[key]; before[key] && !lasts {
+			r.log.Info("a problem is over", "problem", key.kind, "was", key.summary)
+		}
+	}
+	return now
+}
+
+// leaderWord returns what the leader says about the cluster, or zero if this node hasn't heard that recently.
+func (r *Replica) leaderWord() voters.SentClock {
+	leader, local := r.raft.Leader()
+	if local {
+		return r.ownWord()
+	}
+	if w := r.progress.word.Load(); w != nil && w.Sender == leader && time.Since(w.at) < voters.QuorumLifetime {
+		return w.SentClock
+	}
+	return voters.SentClock{}
+}
+
+// ownWord returns what this node tells the others if it leads, except for the clock.
+func (r *Replica) ownWord() voters.SentClock {
+	w := voters.SentClock{
+		Sender: r.settings.ID, Backlog: r.pressure.Backlog.Load(), Due: r.progress.due.Load(), Quorum: r.voters.Quorum(),
+	}
+	kind, text := r.held(w.Quorum)
+	w.HeldKind, w.HeldText = string(kind), text
+	return w
+}
+
+// held says why this leader takes no messages. It follows the checks of Replica.propose.
+func (r *Replica) held(q voters.Quorum) (status.Kind, string) {
+	if err := r.duties.FullDisks(); err != nil {
+		return status.KindHeldByDisks, cause(err)
+	}
+	if err := r.pressure.Check(); err != nil {
+		return status.KindHeldByCompaction, fmt.Sprintf("%s (%s)", cause(err), r.duties.ExplainCompaction())
+	}
+	if r.progress.memoryFull.Load() >= stallChecks {
+		return status.KindHeldByFiles, fmt.Sprintf("the leader's memory is full until a majority has the next data "+
+			"file: %s. Start the voters that are down, and read the logs of the others", r.duties.ExplainSegments())
+	}
+	if why := r.explainStall(q); why != "" {
+		return status.KindNoProgress, why
+	}
+	return "", ""
+}
+
+// explainStall returns "" unless the batches of this node make no progress. It needs no known cause, but lists the
+// clues that it has.
+func (r *Replica) explainStall(q voters.Quorum) string {
+	checks := r.progress.stalled.Load()
+	if checks < stallChecks {
+		return ""
+	}
+	clues := []string{fmt.Sprintf("no batch has been stored for %v", time.Duration(checks)*checkEvery)}
+	if err := r.progress.lastFailure.Load(); err != nil {
+		clues = append(clues, "the last error was: "+cause(*err))
+	}
+	if p := r.raft.Progress(); p.Last > p.Commit {
+		clues = append(clues, "the newest entries of the log haven't reached a majority")
+	}
+	return strings.Join(append(clues, q.Unsound...), "; ") + ". Check the disks of the voters, and the network between them"
+}
+
+// cause returns the text of an error without its class.
+func cause(err error) string { return strings.TrimPrefix(err.Error(), ErrUnavailable.Error()+": ") }
