@@ -4,6 +4,7 @@ import (
 	"os"
 	"regexp"
 	"runtime"
+	"strings"
 	"testing"
 )
 
@@ -23,6 +24,24 @@ func checkMonitoring(t *testing.T, metrics string) {
 		for _, m := range found {
 			if !regexp.MustCompile(`\n`+m[0]+`[ {]`).MatchString(metrics) && (m[1] != "process" || runtime.GOOS == "linux") {
 				t.Errorf("%s names the metric %s, which the node doesn't have", file, m[0])
+			}
+		}
+	}
+}
+
+// TestProblemsAreDocumented checks that operators can look up each kind of problem, and that the alerts name no others.
+func TestProblemsAreDocumented(t *testing.T) {
+	source, guide := string(sure(os.ReadFile("status/problem.go"))), sure(os.ReadFile("../docs/how-to/monitoring.md"))
+	for _, kind := range regexp.MustCompile(`Kind = "(\w+)"`).FindAllStringSubmatch(source, -1) {
+		if !strings.Contains(string(guide), "| `"+kind[1]+"` |") {
+			t.Errorf("monitoring.md lacks the kind %s", kind[1])
+		}
+	}
+	alerts := string(sure(os.ReadFile("../deploy/monitoring/alerts.yaml")))
+	for _, selector := range regexp.MustCompile(`\bkind[=!~]+"(.*?)"`).FindAllStringSubmatch(alerts, -1) {
+		for kind := range strings.SplitSeq(selector[1], "|") {
+			if !regexp.MustCompile(`Kind = "` + kind + `"`).MatchString(source) {
+				t.Errorf("alerts.yaml names the unknown kind %s", kind)
 			}
 		}
 	}

@@ -135,6 +135,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 		Files:       p.dir.Files,
 		Logs:        p.raftLog,
 		LogShortage: p.raftLog.Shortage,
+		LogSlow:     p.raftLog.Slow,
 		Committed:   p.raftLog.Committed,
 		CommitIndex: p.raftLog.CommitIndex(),
 		Stable:      p.raftLog,

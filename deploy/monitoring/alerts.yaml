@@ -13,13 +13,41 @@ groups:
           description: Start the nodes that are down. If their disks are lost, see /usr/share/doc/chorale/docs/how-to/runbooks/lost-majority.md.
 
       - alert: ChoraleNoSpareVoter
-        expr: |
-          max by (job) (chorale_voters_alive <= floor(chorale_voters / 2) + 1 and chorale_voters_alive < chorale_voters and chorale_raft_leader == 1)
+        # A single voter is a choice. A cluster without a leader has its own alert.
+        expr: max by (job) (last_over_time(chorale_problem{kind="no_spare_voter"}[1m]))
         for: 30m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} stops if one more node fails."
-          description: Start the missing node, or replace it. See /usr/share/doc/chorale/docs/how-to/runbooks/lost-node.md.
+          description: chorale status says which node to start, remove or add. See /usr/share/doc/chorale/docs/how-to/runbooks/lost-node.md.
+
+      - alert: ChoralePublishingHeldUp
+        # last_over_time bridges elections, and the pauses of publishers that give up and start again.
+        expr: max by (job, kind) (last_over_time(chorale_problem{kind=~"held_.*"}[1m]))
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Publishing to {{ $labels.job }} stands still: {{ $labels.kind }}."
+          description: chorale status and the logs name the nodes that it waits for, and say why.
+
+      - alert: ChoraleNodeRefused
+        expr: max by (job) (chorale_problem{kind="refused"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A node of {{ $labels.job }} runs, but takes no part in the cluster. A restart won't help."
+          description: chorale status names the node, the reason and the next command.
+
+      - alert: ChoraleProblem
+        # All kinds that have no alert of their own. The node chooses the severity.
+        expr: |
+          max by (job, kind, severity) (chorale_problem{severity!="note",
+            kind!~"held_.*|no_majority|no_spare_voter|refused|compaction_behind|topic_limit",
+            kind!~"not_ready|disk_full|files_damaged|object_store|clock_wrong"})
+        for: 15m
+        annotations:
+          summary: "{{ $labels.job }} reports the problem {{ $labels.kind }}."
+          description: chorale status says why, and what to do.
 
       - alert: ChoralePublishesFail
         expr: |

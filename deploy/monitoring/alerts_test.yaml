@@ -6,15 +6,12 @@ tests:
     input_series:
       - {series: 'up{job="chorale-ok",instance="a"}', values: 1x40}
       - {series: 'chorale_raft_leader{job="chorale-ok",instance="a"}', values: 1 0 1x38} # an election
-      - {series: 'chorale_voters{job="chorale-ok",instance="a"}', values: 5x40}
-      - {series: 'chorale_voters_alive{job="chorale-ok",instance="a"}', values: 4x40}
+      - {series: 'chorale_problem{job="chorale-ok",kind="no_spare_voter",severity="warning"}', values: _x30 1x10}
       - {series: 'chorale_raft_term{job="chorale-ok",instance="a"}', values: 1x30 2 3 4x8} # a rolling restart
       - {series: 'chorale_raft_leader{job="chorale-single",instance="b"}', values: 1x40}
-      - {series: 'chorale_voters{job="chorale-single",instance="b"}', values: 1x40}
-      - {series: 'chorale_voters_alive{job="chorale-single",instance="b"}', values: 1x40}
+      - {series: 'chorale_problem{job="chorale-single",kind="single_voter",severity="note"}', values: 1x40}
       - {series: 'chorale_raft_leader{job="chorale-two",instance="c"}', values: 1x40}
-      - {series: 'chorale_voters{job="chorale-two",instance="c"}', values: 3x40}
-      - {series: 'chorale_voters_alive{job="chorale-two",instance="c"}', values: 2x40}
+      - {series: 'chorale_problem{job="chorale-two",kind="no_spare_voter",severity="warning"}', values: 1x40}
       - {series: 'chorale_raft_term{job="chorale-two",instance="c"}', values: 1+1x40}
       - {series: 'up{job="chorale-minority",instance="d"}', values: 1x40}
       - {series: 'chorale_raft_leader{job="chorale-minority",instance="d"}', values: 0x40}
@@ -34,6 +31,23 @@ tests:
           - {value: 1, labels: '{alertname="ChoraleNodeNotReady",job="chorale-minority"}'}
           - {value: 1, labels: '{alertname="ChoraleNoLeader",job="chorale-down"}'}
           - {value: 1, labels: '{alertname="ChoraleNodeDown",job="chorale-down"}'}
+
+  - name: problems
+    interval: 15s
+    input_series:
+      - {series: 'chorale_problem{job="brief",kind="held_without_progress",severity="critical"}', values: _x72 1 1 stale}
+      - {series: 'chorale_problem{job="brief",kind="member_down",severity="warning"}', values: _x60 1x20}
+      - {series: 'chorale_problem{job="held",instance="a",kind="held_by_files",severity="critical"}', values: 1x74 stale}
+      - {series: 'chorale_problem{job="held",instance="b",kind="held_by_files",severity="critical"}', values: _x77 1x3}
+      - {series: 'chorale_problem{job="refused",kind="refused",severity="critical"}', values: 1x80}
+      - {series: 'chorale_problem{job="scaled-down",kind="member_down",severity="warning"}', values: 1x80}
+    promql_expr_test:
+      - expr: count by (alertname, job, kind, severity) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {value: 1, labels: '{alertname="ChoralePublishingHeldUp",job="held",kind="held_by_files",severity="critical"}'}
+          - {value: 1, labels: '{alertname="ChoraleNodeRefused",job="refused",severity="critical"}'}
+          - {value: 1, labels: '{alertname="ChoraleProblem",job="scaled-down",kind="member_down",severity="warning"}'}
 
   - name: publishing
     interval: 1m

@@ -266,6 +266,7 @@ func (n *testNode) start() {
 	n.replica, err = Open(n.settings, Environment{
 		Files:       n.files.Mount(),
 		Logs:        syncedLog{n.store, n},
+		LogSlow:     n.logSlow,
 		Stable:      n.store,
 		Snapshots:   n.snaps,
 		CommitIndex: n.commit,

@@ -54,6 +54,7 @@ func TestDiskHangs(t *testing.T) {
 		start := time.Now()
 		filled := make(chan error, 1)
 		go func() { filled <- leader.fill(1 << 20) }()
+		leader.reports(status.KindNotReady, "waits for its disk")
 		err := <-leader.ended
 		if !errors.Is(err, errHung) || !strings.Contains(err.Error(), "disk hangs") {
 			t.Errorf("Run returned %v", err)

@@ -39,6 +39,9 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	if env.LogShortage == nil {
 		env.LogShortage = func() error { return nil }
 	}
+	if env.LogSlow == nil {
+		env.LogSlow = func() string { return "" }
+	}
 	r := &Replica{
 		settings: s,
 		env:      env,

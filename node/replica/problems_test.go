@@ -11,6 +11,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/wait"
 	"chorale/node/consensus"
+	"chorale/node/consensus/raftlog"
 	"chorale/node/status"
 	"chorale/raftfsm"
 )
@@ -27,6 +28,14 @@ func (n *testNode) reports(kind status.Kind, pattern string) {
 		}
 		pass(250 * time.Millisecond)
 	}
+}
+
+// logSlow stands in for the watchdog of the real log.
+func (n *testNode) logSlow() string {
+	if time.Duration(n.slowSync.Load()) >= raftlog.Deadline {
+		return "storing entries"
+	}
+	return ""
 }
 
 func (c *cluster) logged(text string) bool {
@@ -51,7 +60,7 @@ func (n *testNode) keepPublishing() (stop func()) {
 	ctx, stop := context.WithCancel(context.Background())
 	r, batch := n.replica, batchOf(message.ProducerID{}, 0, "a", strings.Repeat("x", 20<<10))
 	go func() {
-		for wait.Sleep(ctx, 500*time.Millisecond) {
+		for tick := time.Tick(500 * time.Millisecond); wait.For(ctx, tick); {
 			r.Submit(ctx, Root, batch, func([]raftfsm.Outcome, error) {})
 		}
 	}()
@@ -148,7 +157,7 @@ func TestHeldUp(t *testing.T) {
 			func(leader, _, _ *testNode) { leader.narrow.Store(true) }, status.KindNoProgress, "haven't reached a majority",
 		},
 		"a hanging disk": {
-			func(leader, _, _ *testNode) { leader.slowSync.Store(int64(9 * time.Second)) },
+			func(leader, _, _ *testNode) { leader.slowSync.Store(int64(raftlog.Deadline)) },
 			status.KindNoProgress, "n. waits for its disk",
 		},
 	} {
@@ -173,6 +182,7 @@ func TestHeldUp(t *testing.T) {
 					n.files.ClearFaults()
 					n.connect()
 				}
+				pass(callLimit)
 				c.untilWell()
 			})
 		})
@@ -183,10 +193,8 @@ func TestHeldUp(t *testing.T) {
 func TestNoFalseAlarm(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		c.untilWell()
-		for _, n := range c.nodes {
-			n.slowSync.Store(int64(200 * time.Millisecond))
-		}
-		for range 40 {
+		c.leader().slowSync.Store(int64(time.Second))
+		for range 15 {
 			c.leader().mustPublish("a", "x")
 		}
 		pass(20 * time.Second)

@@ -111,8 +111,8 @@ type problemKey struct {
 	summary string
 }
 
-// logProblems logs the problems that have begun or ended. Unless a problem is critical, two calls in a row must find it,
-// so that a quick restart causes no warning. The maps have the problems of a call, and say which have been logged.
+// logProblems logs the problems that have begun or ended. Unless a problem is critical, two calls in a row must find
+// it, so that a quick restart causes no warning. The maps have the problems of a call, and say which were logged.
 func (r *Replica) logProblems(before map[problemKey]bool, repeat bool) map[problemKey]bool {
 	now := map[problemKey]bool{}
 	for _, p := range r.Status().Problems {
@@ -191,7 +191,8 @@ func (r *Replica) explainStall(q voters.Quorum) string {
 	if p := r.raft.Progress(); p.Last > p.Commit {
 		clues = append(clues, "the newest entries of the log haven't reached a majority")
 	}
-	return strings.Join(append(clues, q.Unsound...), "; ") + ". Check the disks of the voters, and the network between them"
+	clues = append(clues, q.Unsound...)
+	return strings.Join(clues, "; ") + ". Check the disks of the voters, and the network between them"
 }
 
 // cause returns the text of an error without its class.

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -136,7 +137,7 @@ func (r *Replica) counts(s *status.Status) status.Readiness {
 
 // fallsBehind says why this node doesn't keep up with the log, as the rest of a sentence about it, or returns "".
 func (r *Replica) fallsBehind() string {
-	if slow := r.watchdog.Slow(); slow != "" {
+	if slow := cmp.Or(r.env.LogSlow(), r.watchdog.Slow()); slow != "" {
 		return "waits for its disk (" + slow + ")"
 	}
 	if w := r.progress.word.Load(); w != nil && w.Sender == r.raft.Elected() && r.raft.Progress().Applied < w.Due {

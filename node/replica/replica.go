@@ -59,6 +59,8 @@ type Environment struct {
 	Space func() (disk.Space, error)
 	// LogShortage returns an error while Logs can't store entries; see raftlog.Store.Shortage. It may be nil.
 	LogShortage func() error
+	// LogSlow describes a call of Logs that waits for the disk; see raftlog.Store.Slow. It may be nil.
+	LogSlow func() string
 }
 
 // Peers calls other nodes. It is safe for concurrent use.

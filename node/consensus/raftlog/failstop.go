@@ -107,3 +107,6 @@ func (s *Store) set(f func() error) error {
 func notFound(err error) bool {
 	return errors.Is(err, raft.ErrLogNotFound) || err.Error() == "not found"
 }
+
+// Slow describes a call that waits for the disk, or returns ""; see Watchdog.Slow.
+func (s *Store) Slow() string { return s.watchdog.Slow() }
