@@ -105,7 +105,9 @@ type GetStatusResponse struct {
 	// What an operator should know about this node and its cluster, the worst first.
 	Problems []*Problem `protobuf:"bytes,27,rep,name=problems,proto3" json:"problems,omitempty"`
 	// Unset if the node has no recent word from a leader.
-	Quorum        *Quorum `protobuf:"bytes,28,opt,name=quorum,proto3" json:"quorum,omitempty"`
+	Quorum *Quorum `protobuf:"bytes,28,opt,name=quorum,proto3" json:"quorum,omitempty"`
+	// The jumps of the stream, oldest first. last_seq can be the end of one.
+	Jumps         []*Jump `protobuf:"bytes,40,rep,name=jumps,proto3" json:"jumps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -336,6 +338,13 @@ func (x *GetStatusResponse) GetQuorum() *Quorum {
 	return nil
 }
 
+func (x *GetStatusResponse) GetJumps() []*Jump {
+	if x != nil {
+		return x.Jumps
+	}
+	return nil
+}
+
 // Problem is something that is wrong now.
 type Problem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -472,6 +481,60 @@ func (x *Quorum) GetSpareVoters() uint32 {
 	return 0
 }
 
+// Jump is the seqs in (after_seq, last_seq], which no message has. A restore or the recovery of a majority has skipped
+// them, because lost messages may have had them. A jump is not a gap.
+type Jump struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	AfterSeq      uint64                 `protobuf:"varint,1,opt,name=after_seq,json=afterSeq,proto3" json:"after_seq,omitempty"`
+	LastSeq       uint64                 `protobuf:"varint,2,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Jump) Reset() {
+	*x = Jump{}
+	mi := &file_chorale_v1_status_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Jump) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Jump) ProtoMessage() {}
+
+func (x *Jump) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_status_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Jump.ProtoReflect.Descriptor instead.
+func (*Jump) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Jump) GetAfterSeq() uint64 {
+	if x != nil {
+		return x.AfterSeq
+	}
+	return 0
+}
+
+func (x *Jump) GetLastSeq() uint64 {
+	if x != nil {
+		return x.LastSeq
+	}
+	return 0
+}
+
 type TipStatus struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	FirstSeq       uint64                 `protobuf:"varint,1,opt,name=first_seq,json=firstSeq,proto3" json:"first_seq,omitempty"`
@@ -490,7 +553,7 @@ type TipStatus struct {
 
 func (x *TipStatus) Reset() {
 	*x = TipStatus{}
-	mi := &file_chorale_v1_status_proto_msgTypes[4]
+	mi := &file_chorale_v1_status_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -502,7 +565,7 @@ func (x *TipStatus) String() string {
 func (*TipStatus) ProtoMessage() {}
 
 func (x *TipStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[4]
+	mi := &file_chorale_v1_status_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -515,7 +578,7 @@ func (x *TipStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TipStatus.ProtoReflect.Descriptor instead.
 func (*TipStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{4}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *TipStatus) GetFirstSeq() uint64 {
@@ -592,7 +655,7 @@ type HistoryStatus struct {
 
 func (x *HistoryStatus) Reset() {
 	*x = HistoryStatus{}
-	mi := &file_chorale_v1_status_proto_msgTypes[5]
+	mi := &file_chorale_v1_status_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -604,7 +667,7 @@ func (x *HistoryStatus) String() string {
 func (*HistoryStatus) ProtoMessage() {}
 
 func (x *HistoryStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[5]
+	mi := &file_chorale_v1_status_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -617,7 +680,7 @@ func (x *HistoryStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryStatus.ProtoReflect.Descriptor instead.
 func (*HistoryStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{5}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *HistoryStatus) GetSegments() uint64 {
@@ -689,7 +752,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_chorale_v1_status_proto_msgTypes[6]
+	mi := &file_chorale_v1_status_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -701,7 +764,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[6]
+	mi := &file_chorale_v1_status_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -714,7 +777,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{6}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MemberStatus) GetNodeId() string {
@@ -802,7 +865,7 @@ type ScrubStatus struct {
 
 func (x *ScrubStatus) Reset() {
 	*x = ScrubStatus{}
-	mi := &file_chorale_v1_status_proto_msgTypes[7]
+	mi := &file_chorale_v1_status_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -814,7 +877,7 @@ func (x *ScrubStatus) String() string {
 func (*ScrubStatus) ProtoMessage() {}
 
 func (x *ScrubStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[7]
+	mi := &file_chorale_v1_status_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -827,7 +890,7 @@ func (x *ScrubStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubStatus.ProtoReflect.Descriptor instead.
 func (*ScrubStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{7}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ScrubStatus) GetEverySeconds() uint64 {
@@ -919,7 +982,7 @@ type FetchStatus struct {
 
 func (x *FetchStatus) Reset() {
 	*x = FetchStatus{}
-	mi := &file_chorale_v1_status_proto_msgTypes[8]
+	mi := &file_chorale_v1_status_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -931,7 +994,7 @@ func (x *FetchStatus) String() string {
 func (*FetchStatus) ProtoMessage() {}
 
 func (x *FetchStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[8]
+	mi := &file_chorale_v1_status_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -944,7 +1007,7 @@ func (x *FetchStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchStatus.ProtoReflect.Descriptor instead.
 func (*FetchStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{8}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FetchStatus) GetActiveFiles() uint64 {
@@ -1038,7 +1101,7 @@ type FeatureLevel struct {
 
 func (x *FeatureLevel) Reset() {
 	*x = FeatureLevel{}
-	mi := &file_chorale_v1_status_proto_msgTypes[9]
+	mi := &file_chorale_v1_status_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1050,7 +1113,7 @@ func (x *FeatureLevel) String() string {
 func (*FeatureLevel) ProtoMessage() {}
 
 func (x *FeatureLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[9]
+	mi := &file_chorale_v1_status_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1063,7 +1126,7 @@ func (x *FeatureLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeatureLevel.ProtoReflect.Descriptor instead.
 func (*FeatureLevel) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{9}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FeatureLevel) GetInUse() uint32 {
@@ -1106,7 +1169,7 @@ type ClusterSettings struct {
 
 func (x *ClusterSettings) Reset() {
 	*x = ClusterSettings{}
-	mi := &file_chorale_v1_status_proto_msgTypes[10]
+	mi := &file_chorale_v1_status_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1118,7 +1181,7 @@ func (x *ClusterSettings) String() string {
 func (*ClusterSettings) ProtoMessage() {}
 
 func (x *ClusterSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[10]
+	mi := &file_chorale_v1_status_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1131,7 +1194,7 @@ func (x *ClusterSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterSettings.ProtoReflect.Descriptor instead.
 func (*ClusterSettings) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{10}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ClusterSettings) GetPayloadLimit() uint64 {
@@ -1187,7 +1250,7 @@ type DiskStatus struct {
 
 func (x *DiskStatus) Reset() {
 	*x = DiskStatus{}
-	mi := &file_chorale_v1_status_proto_msgTypes[11]
+	mi := &file_chorale_v1_status_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1199,7 +1262,7 @@ func (x *DiskStatus) String() string {
 func (*DiskStatus) ProtoMessage() {}
 
 func (x *DiskStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[11]
+	mi := &file_chorale_v1_status_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1212,7 +1275,7 @@ func (x *DiskStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskStatus.ProtoReflect.Descriptor instead.
 func (*DiskStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{11}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DiskStatus) GetFreeBytes() uint64 {
@@ -1280,7 +1343,7 @@ type ObjectStoreStatus struct {
 
 func (x *ObjectStoreStatus) Reset() {
 	*x = ObjectStoreStatus{}
-	mi := &file_chorale_v1_status_proto_msgTypes[12]
+	mi := &file_chorale_v1_status_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1292,7 +1355,7 @@ func (x *ObjectStoreStatus) String() string {
 func (*ObjectStoreStatus) ProtoMessage() {}
 
 func (x *ObjectStoreStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_status_proto_msgTypes[12]
+	mi := &file_chorale_v1_status_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1305,7 +1368,7 @@ func (x *ObjectStoreStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObjectStoreStatus.ProtoReflect.Descriptor instead.
 func (*ObjectStoreStatus) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_status_proto_rawDescGZIP(), []int{12}
+	return file_chorale_v1_status_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ObjectStoreStatus) GetUrl() string {
@@ -1413,7 +1476,7 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\x17chorale/v1/status.proto\x12\n" +
 	"chorale.v1\"5\n" +
 	"\x10GetStatusRequest\x12!\n" +
-	"\fmembers_only\x18\x01 \x01(\bR\vmembersOnly\"\xd5\b\n" +
+	"\fmembers_only\x18\x01 \x01(\bR\vmembersOnly\"\xfd\b\n" +
 	"\x11GetStatusResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1d\n" +
 	"\n" +
@@ -1448,7 +1511,8 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\x04disk\x18\x19 \x01(\v2\x16.chorale.v1.DiskStatusR\x04disk\x12@\n" +
 	"\fobject_store\x18\x1a \x01(\v2\x1d.chorale.v1.ObjectStoreStatusR\vobjectStore\x12/\n" +
 	"\bproblems\x18\x1b \x03(\v2\x13.chorale.v1.ProblemR\bproblems\x12*\n" +
-	"\x06quorum\x18\x1c \x01(\v2\x12.chorale.v1.QuorumR\x06quorum\"g\n" +
+	"\x06quorum\x18\x1c \x01(\v2\x12.chorale.v1.QuorumR\x06quorum\x12&\n" +
+	"\x05jumps\x18( \x03(\v2\x10.chorale.v1.JumpR\x05jumps\"g\n" +
 	"\aProblem\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x1a\n" +
 	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\x18\n" +
@@ -1457,7 +1521,10 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\x06Quorum\x12\x16\n" +
 	"\x06voters\x18\x01 \x01(\rR\x06voters\x12!\n" +
 	"\fsound_voters\x18\x02 \x01(\rR\vsoundVoters\x12!\n" +
-	"\fspare_voters\x18\x03 \x01(\rR\vspareVoters\"\x8f\x02\n" +
+	"\fspare_voters\x18\x03 \x01(\rR\vspareVoters\">\n" +
+	"\x04Jump\x12\x1b\n" +
+	"\tafter_seq\x18\x01 \x01(\x04R\bafterSeq\x12\x19\n" +
+	"\blast_seq\x18\x02 \x01(\x04R\alastSeq\"\x8f\x02\n" +
 	"\tTipStatus\x12\x1b\n" +
 	"\tfirst_seq\x18\x01 \x01(\x04R\bfirstSeq\x12\x19\n" +
 	"\blast_seq\x18\x02 \x01(\x04R\alastSeq\x12\x14\n" +
@@ -1568,39 +1635,41 @@ func file_chorale_v1_status_proto_rawDescGZIP() []byte {
 	return file_chorale_v1_status_proto_rawDescData
 }
 
-var file_chorale_v1_status_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_chorale_v1_status_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_chorale_v1_status_proto_goTypes = []any{
 	(*GetStatusRequest)(nil),  // 0: chorale.v1.GetStatusRequest
 	(*GetStatusResponse)(nil), // 1: chorale.v1.GetStatusResponse
 	(*Problem)(nil),           // 2: chorale.v1.Problem
 	(*Quorum)(nil),            // 3: chorale.v1.Quorum
-	(*TipStatus)(nil),         // 4: chorale.v1.TipStatus
-	(*HistoryStatus)(nil),     // 5: chorale.v1.HistoryStatus
-	(*MemberStatus)(nil),      // 6: chorale.v1.MemberStatus
-	(*ScrubStatus)(nil),       // 7: chorale.v1.ScrubStatus
-	(*FetchStatus)(nil),       // 8: chorale.v1.FetchStatus
-	(*FeatureLevel)(nil),      // 9: chorale.v1.FeatureLevel
-	(*ClusterSettings)(nil),   // 10: chorale.v1.ClusterSettings
-	(*DiskStatus)(nil),        // 11: chorale.v1.DiskStatus
-	(*ObjectStoreStatus)(nil), // 12: chorale.v1.ObjectStoreStatus
+	(*Jump)(nil),              // 4: chorale.v1.Jump
+	(*TipStatus)(nil),         // 5: chorale.v1.TipStatus
+	(*HistoryStatus)(nil),     // 6: chorale.v1.HistoryStatus
+	(*MemberStatus)(nil),      // 7: chorale.v1.MemberStatus
+	(*ScrubStatus)(nil),       // 8: chorale.v1.ScrubStatus
+	(*FetchStatus)(nil),       // 9: chorale.v1.FetchStatus
+	(*FeatureLevel)(nil),      // 10: chorale.v1.FeatureLevel
+	(*ClusterSettings)(nil),   // 11: chorale.v1.ClusterSettings
+	(*DiskStatus)(nil),        // 12: chorale.v1.DiskStatus
+	(*ObjectStoreStatus)(nil), // 13: chorale.v1.ObjectStoreStatus
 }
 var file_chorale_v1_status_proto_depIdxs = []int32{
-	4,  // 0: chorale.v1.GetStatusResponse.tip:type_name -> chorale.v1.TipStatus
-	5,  // 1: chorale.v1.GetStatusResponse.history:type_name -> chorale.v1.HistoryStatus
-	6,  // 2: chorale.v1.GetStatusResponse.members:type_name -> chorale.v1.MemberStatus
-	7,  // 3: chorale.v1.GetStatusResponse.scrub:type_name -> chorale.v1.ScrubStatus
-	8,  // 4: chorale.v1.GetStatusResponse.fetch:type_name -> chorale.v1.FetchStatus
-	9,  // 5: chorale.v1.GetStatusResponse.feature_level:type_name -> chorale.v1.FeatureLevel
-	10, // 6: chorale.v1.GetStatusResponse.settings:type_name -> chorale.v1.ClusterSettings
-	11, // 7: chorale.v1.GetStatusResponse.disk:type_name -> chorale.v1.DiskStatus
-	12, // 8: chorale.v1.GetStatusResponse.object_store:type_name -> chorale.v1.ObjectStoreStatus
+	5,  // 0: chorale.v1.GetStatusResponse.tip:type_name -> chorale.v1.TipStatus
+	6,  // 1: chorale.v1.GetStatusResponse.history:type_name -> chorale.v1.HistoryStatus
+	7,  // 2: chorale.v1.GetStatusResponse.members:type_name -> chorale.v1.MemberStatus
+	8,  // 3: chorale.v1.GetStatusResponse.scrub:type_name -> chorale.v1.ScrubStatus
+	9,  // 4: chorale.v1.GetStatusResponse.fetch:type_name -> chorale.v1.FetchStatus
+	10, // 5: chorale.v1.GetStatusResponse.feature_level:type_name -> chorale.v1.FeatureLevel
+	11, // 6: chorale.v1.GetStatusResponse.settings:type_name -> chorale.v1.ClusterSettings
+	12, // 7: chorale.v1.GetStatusResponse.disk:type_name -> chorale.v1.DiskStatus
+	13, // 8: chorale.v1.GetStatusResponse.object_store:type_name -> chorale.v1.ObjectStoreStatus
 	2,  // 9: chorale.v1.GetStatusResponse.problems:type_name -> chorale.v1.Problem
 	3,  // 10: chorale.v1.GetStatusResponse.quorum:type_name -> chorale.v1.Quorum
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	4,  // 11: chorale.v1.GetStatusResponse.jumps:type_name -> chorale.v1.Jump
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_status_proto_init() }
@@ -1614,7 +1683,7 @@ func file_chorale_v1_status_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_status_proto_rawDesc), len(file_chorale_v1_status_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1339,7 +1339,9 @@ type Opened struct {
 	SubscriptionId    *string `protobuf:"bytes,9,opt,name=subscription_id,json=subscriptionId,proto3,oneof" json:"subscription_id,omitempty"`
 	ReportEveryMillis *uint64 `protobuf:"varint,10,opt,name=report_every_millis,json=reportEveryMillis,proto3,oneof" json:"report_every_millis,omitempty"`
 	// The seq of SubscribeRequest.since, if that is set.
-	SinceSeq      *uint64 `protobuf:"varint,45,opt,name=since_seq,json=sinceSeq,proto3,oneof" json:"since_seq,omitempty"`
+	SinceSeq *uint64 `protobuf:"varint,45,opt,name=since_seq,json=sinceSeq,proto3,oneof" json:"since_seq,omitempty"`
+	// The jumps of the stream, oldest first. A client needs them only to count the messages between two seqs.
+	Jumps         []*Jump `protobuf:"bytes,40,rep,name=jumps,proto3" json:"jumps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1449,6 +1451,13 @@ func (x *Opened) GetSinceSeq() uint64 {
 		return *x.SinceSeq
 	}
 	return 0
+}
+
+func (x *Opened) GetJumps() []*Jump {
+	if x != nil {
+		return x.Jumps
+	}
+	return nil
 }
 
 type ReportHandledRequest struct {
@@ -2322,7 +2331,8 @@ type GetProducerResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 0 if the producer is unknown.
 	LastNumber uint64 `protobuf:"varint,1,opt,name=last_number,json=lastNumber,proto3" json:"last_number,omitempty"`
-	// The instance that may publish. 0 if the producer was never opened.
+	// The instance that may publish. 0 if the producer was never opened. After a restore, and until the producer is opened
+	// again, it is a number above the instances of the old cluster instead.
 	Instance      uint64 `protobuf:"varint,2,opt,name=instance,proto3" json:"instance,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2545,7 +2555,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\tTrimPoint\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\x04R\aversion\"\xd2\x03\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\"\xfa\x03\n" +
 	"\x06Opened\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x17\n" +
@@ -2561,7 +2571,8 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x0fsubscription_id\x18\t \x01(\tH\x02R\x0esubscriptionId\x88\x01\x01\x123\n" +
 	"\x13report_every_millis\x18\n" +
 	" \x01(\x04H\x03R\x11reportEveryMillis\x88\x01\x01\x12 \n" +
-	"\tsince_seq\x18- \x01(\x04H\x04R\bsinceSeq\x88\x01\x01B\r\n" +
+	"\tsince_seq\x18- \x01(\x04H\x04R\bsinceSeq\x88\x01\x01\x12&\n" +
+	"\x05jumps\x18( \x03(\v2\x10.chorale.v1.JumpR\x05jumpsB\r\n" +
 	"\v_latest_seqB\v\n" +
 	"\t_live_seqB\x12\n" +
 	"\x10_subscription_idB\x16\n" +
@@ -2714,8 +2725,9 @@ var file_chorale_v1_stream_proto_goTypes = []any{
 	(*GetProducerResponse)(nil),   // 26: chorale.v1.GetProducerResponse
 	(*OpenProducerRequest)(nil),   // 27: chorale.v1.OpenProducerRequest
 	(*timestamppb.Timestamp)(nil), // 28: google.protobuf.Timestamp
-	(*GetStatusRequest)(nil),      // 29: chorale.v1.GetStatusRequest
-	(*GetStatusResponse)(nil),     // 30: chorale.v1.GetStatusResponse
+	(*Jump)(nil),                  // 29: chorale.v1.Jump
+	(*GetStatusRequest)(nil),      // 30: chorale.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),     // 31: chorale.v1.GetStatusResponse
 }
 var file_chorale_v1_stream_proto_depIdxs = []int32{
 	5,  // 0: chorale.v1.PublishResponse.outcomes:type_name -> chorale.v1.Outcome
@@ -2730,37 +2742,38 @@ var file_chorale_v1_stream_proto_depIdxs = []int32{
 	21, // 9: chorale.v1.SubscribeResponse.topics:type_name -> chorale.v1.TopicName
 	12, // 10: chorale.v1.SubscribeResponse.trim_points:type_name -> chorale.v1.TrimPoint
 	11, // 11: chorale.v1.SubscribeResponse.deleted:type_name -> chorale.v1.DeletedTopic
-	13, // 12: chorale.v1.ExplainResponse.opened:type_name -> chorale.v1.Opened
-	18, // 13: chorale.v1.ExplainResponse.parts:type_name -> chorale.v1.ExplainPart
-	20, // 14: chorale.v1.ExplainResponse.total:type_name -> chorale.v1.ExplainTotal
-	2,  // 15: chorale.v1.ExplainPart.source:type_name -> chorale.v1.ExplainPart.Source
-	17, // 16: chorale.v1.ExplainPart.bytes:type_name -> chorale.v1.Amount
-	17, // 17: chorale.v1.ExplainPart.messages:type_name -> chorale.v1.Amount
-	19, // 18: chorale.v1.ExplainPart.stores:type_name -> chorale.v1.Store
-	17, // 19: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
-	17, // 20: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
-	24, // 21: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
-	3,  // 22: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
-	7,  // 23: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
-	14, // 24: chorale.v1.Stream.ReportHandled:input_type -> chorale.v1.ReportHandledRequest
-	7,  // 25: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
-	22, // 26: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
-	29, // 27: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
-	25, // 28: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
-	27, // 29: chorale.v1.Stream.OpenProducer:input_type -> chorale.v1.OpenProducerRequest
-	4,  // 30: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
-	10, // 31: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
-	15, // 32: chorale.v1.Stream.ReportHandled:output_type -> chorale.v1.ReportHandledResponse
-	16, // 33: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
-	23, // 34: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
-	30, // 35: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
-	26, // 36: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
-	26, // 37: chorale.v1.Stream.OpenProducer:output_type -> chorale.v1.GetProducerResponse
-	30, // [30:38] is the sub-list for method output_type
-	22, // [22:30] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	29, // 12: chorale.v1.Opened.jumps:type_name -> chorale.v1.Jump
+	13, // 13: chorale.v1.ExplainResponse.opened:type_name -> chorale.v1.Opened
+	18, // 14: chorale.v1.ExplainResponse.parts:type_name -> chorale.v1.ExplainPart
+	20, // 15: chorale.v1.ExplainResponse.total:type_name -> chorale.v1.ExplainTotal
+	2,  // 16: chorale.v1.ExplainPart.source:type_name -> chorale.v1.ExplainPart.Source
+	17, // 17: chorale.v1.ExplainPart.bytes:type_name -> chorale.v1.Amount
+	17, // 18: chorale.v1.ExplainPart.messages:type_name -> chorale.v1.Amount
+	19, // 19: chorale.v1.ExplainPart.stores:type_name -> chorale.v1.Store
+	17, // 20: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
+	17, // 21: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
+	24, // 22: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
+	3,  // 23: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
+	7,  // 24: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
+	14, // 25: chorale.v1.Stream.ReportHandled:input_type -> chorale.v1.ReportHandledRequest
+	7,  // 26: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
+	22, // 27: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
+	30, // 28: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
+	25, // 29: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
+	27, // 30: chorale.v1.Stream.OpenProducer:input_type -> chorale.v1.OpenProducerRequest
+	4,  // 31: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
+	10, // 32: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
+	15, // 33: chorale.v1.Stream.ReportHandled:output_type -> chorale.v1.ReportHandledResponse
+	16, // 34: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
+	23, // 35: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
+	31, // 36: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
+	26, // 37: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
+	26, // 38: chorale.v1.Stream.OpenProducer:output_type -> chorale.v1.GetProducerResponse
+	31, // [31:39] is the sub-list for method output_type
+	23, // [23:31] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_stream_proto_init() }

@@ -455,6 +455,12 @@ func (s *Subscription) Position() Position {
 // response.
 func (s *Subscription) TipSeq() uint64 { return s.tip.Load() }
 
+// Distance returns how many messages of all topics were stored with a seq in (after, last]. Unlike last-after, it
+// leaves out the seqs that a restore has skipped. Any goroutine may call it.
+func (s *Subscription) Distance(after, last uint64) uint64 {
+	return s.verifier.Jumps().Count(after, last)
+}
+
 // Stale reports whether the subscription may be behind the cluster, because its node has no contact with the leader. A
 // node takes about 3 s to notice that. With UntilTip, Stale is also true for the whole subscription if the node chose
 // the end without confirmation from the leader. Without AllowStale, Stale is always false.

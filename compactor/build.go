@@ -29,7 +29,7 @@ func Ranges(m segments.Manifest, missing ...segments.FileMeta) []Range {
 		f := r.Files[0]
 		x := Range{
 			Tier: int(f.Tier), Messages: r.Last - r.First + 1, FirstTime: f.FirstTime, LastTime: f.LastTime,
-			Missing: incomplete[r.First], Files: r.Files,
+			Missing: incomplete[r.First], Jump: f.Jump(), Files: r.Files,
 		}
 		for _, f := range r.Files {
 			_, uploaded := m.Bucket.Objects[f.Hash]

@@ -19,7 +19,9 @@ type Range struct {
 	Missing bool
 	// Uploaded is true if the object store has one of the files. A merge would undo that upload.
 	Uploaded bool
-	Files    []segments.FileMeta
+	// Jump is true if the range only stands for skipped seqs.
+	Jump  bool
+	Files []segments.FileMeta
 }
 
 // Settings of Choose and Rewrite. They may change at any time, since they only affect the next job.
@@ -81,7 +83,7 @@ const leastGrowth = 4
 
 // Top reports whether a range is in the top tier, which is never merged again.
 func (s Settings) Top(r Range) bool {
-	return r.Uploaded || !s.fits(r, int64(min(s.FanOut, leastGrowth)))
+	return r.Uploaded || r.Jump || !s.fits(r, int64(min(s.FanOut, leastGrowth)))
 }
 
 // Task is what a compaction job does: it replaces ranges[From:To] with one sorted run of about Stores stores.

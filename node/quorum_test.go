@@ -117,6 +117,9 @@ func TestRecoverReplica(t *testing.T) {
 	if got := strings.Join(recoverAll(t, w.nodes["replica"].client), " "); got != "x y" {
 		t.Errorf("it delivers %q", got)
 	}
+	if s := sure(w.nodes["replica"].client.GetStatus(t.Context(), &api.GetStatusRequest{})); s.LastSeq < 1<<40 {
+		t.Errorf("the new message has seq %d, which a lost one may have had", s.LastSeq)
+	}
 	stream, err := w.nodes["replica"].client.Subscribe(t.Context(), &api.SubscribeRequest{
 		Filters: []string{"**"}, ClusterId: before.ClusterId, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: 1},
 	})

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"chorale/internal/access"
+	"chorale/internal/jump"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/raftfsm/members"
@@ -106,7 +107,7 @@ type FSM struct {
 type state struct {
 	genesis   Genesis
 	index     uint64 // of the last applied entry
-	seq       uint64 // of the last message
+	seq       uint64 // of the last message, or the end of a jump after it
 	clock     streamClock
 	epochs    Epochs
 	ages      retention.Ages
@@ -309,6 +310,9 @@ func (f *FSM) End() uint64 {
 	}
 	return f.View().LastSeq
 }
+
+// Jumps returns the jumps of the stream. It takes no lock.
+func (f *FSM) Jumps() jump.List { return f.history.Jumps() }
 
 // Cluster returns the cluster's ID, which is zero until Genesis is applied. It takes no lock.
 func (f *FSM) Cluster() ClusterID { return f.genesis.Load().Cluster }

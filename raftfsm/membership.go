@@ -35,24 +35,3 @@ func (f *FSM) Members() (members.List, <-chan struct{}) {
 	v := f.members.Load()
 	return v.list, v.replaced
 }
-
-// StartNewCluster makes this node the only member of a new cluster with the same data. The argument "configured" lists
-// the IDs of the nodes in Raft's configuration. The change isn't in the log, so the caller must take a snapshot before
-// the next entry is applied. If the node can't be a member, StartNewCluster returns an error and changes nothing.
-func (f *FSM) StartNewCluster(cluster ClusterID, id string, directory members.Incarnation, configured []string) error {
-	switch {
-	case f.halted != nil:
-		return f.halted
-	case f.state.genesis == (Genesis{}):
-		return ErrNoGenesis
-	}
-	list, err := f.state.members.Alone(f.state.index, id, directory, configured)
-	if err != nil {
-		return err
-	}
-	g := f.state.genesis
-	g.Cluster = cluster
-	f.setGenesis(g)
-	f.setMembers(list)
-	return nil
-}

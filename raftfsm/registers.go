@@ -42,10 +42,15 @@ func (r Register) bytes(key string) int64 {
 type Registers struct {
 	tree    *iradix.Tree[Register]
 	version uint64
+	floor   uint64
 }
 
-// Version counts the units that have written registers.
+// Version grows by one with each unit that writes registers.
 func (r Registers) Version() uint64 { return r.version }
+
+// Floor returns the version at which this cluster has begun. It is 0 unless the cluster has inherited its state; see
+// NewCluster. A register with a lower version is inherited, and clients may have seen later values that are lost.
+func (r Registers) Floor() uint64 { return r.floor }
 
 // Get returns a register, and a channel that is closed when it changes. The channel can be closed for other reasons,
 // too.
@@ -224,7 +229,7 @@ func (r *registers) restore(to Registers) {
 	for key, register := range to.Below("") {
 		r.set(key, register)
 	}
-	r.version = to.version
+	r.version, r.floor = to.version, to.floor
 }
 
 func (s *snapshot) writeRegisters(w *frames.Writer) {
@@ -258,5 +263,5 @@ func (s *restored) readRegisters(r *frames.Reader) {
 		edit.Insert(key, register)
 		last = key
 	}
-	s.state.registers.Registers = Registers{edit.CommitOnly(), version}
+	s.state.registers.tree, s.state.registers.version = edit.CommitOnly(), version
 }

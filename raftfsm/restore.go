@@ -93,6 +93,7 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	t.genesis = v.Genesis
 	t.index = v.Index
 	t.seq = v.Seq
+	t.registers.floor = v.Floor
 	t.clock = streamClock{v.Time, v.Uptime, v.SureTime}
 	t.ages = retention.AgesOf(v.Ages)
 	t.retention = v.Retention
@@ -321,7 +322,7 @@ func (f *FSM) install(s *restored) error {
 	}
 	f.forgot()
 	f.counted = nil
-	f.changes.restore(&f.state)
+	f.changes.restore(&f.state, s.manifest.Jumps)
 	if err := f.history.Restore(s.manifest, next); err != nil {
 		return err
 	}

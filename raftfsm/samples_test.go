@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 
 	"chorale/internal/access"
+	"chorale/internal/jump"
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/raftfsm/members"
@@ -115,7 +116,7 @@ func sampleSections(t tester) map[string]any {
 	deletions.Since(0)[0].LastFirst = 2 // as after a merge
 	return map[string]any{
 		"snapshot-state": savedState{
-			Features: 1, Genesis: sampleGenesis, Index: 2, Seq: 3, Time: 4, Uptime: 5, SureTime: 6,
+			Features: 1, Genesis: sampleGenesis, Index: 2, Seq: 3, Time: 4, Uptime: 5, SureTime: 6, Floor: 7,
 			Ages:      []retention.Mark{{Seq: 1, Uptime: 2}},
 			Retention: Retention{Age: 1, Bytes: 2},
 			Subtrees: Subtrees{
@@ -139,6 +140,7 @@ func sampleSections(t tester) map[string]any {
 			},
 		},
 		"snapshot-manifest": segments.Manifest{
+			Jumps:       jump.List{{After: 1, Last: 2}},
 			ExpiredTime: 1_700_000_000_000_000_000,
 			Files:       []segments.FileMeta{sampleFile},
 			Bucket: manifest.Bucket{

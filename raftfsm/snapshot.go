@@ -100,12 +100,13 @@ type savedState struct {
 	Forgotten []retention.TrimPoint `json:"forgotten,omitempty"`
 	Epochs    Epochs                `json:"epochs,omitempty"`
 	Erasures  Erasures              `json:"erasures,omitzero"`
+	Floor     uint64                `json:"floor,omitzero"`
 }
 
 func (s *snapshot) writeState(w *frames.Writer) error {
 	t := &s.state
 	b, err := json.Marshal(savedState{
-		Features: t.features, Genesis: t.genesis, Index: t.index, Seq: t.seq,
+		Features: t.features, Genesis: t.genesis, Index: t.index, Seq: t.seq, Floor: t.registers.floor,
 		Time: t.clock.time, Uptime: t.clock.uptime, SureTime: t.clock.sure, Ages: t.ages.Marks(),
 		Retention: t.retention, Subtrees: t.subtrees, Members: t.members, Job: t.job, Policy: t.policy,
 		Forgotten: t.forgotten.List(), Epochs: t.epochs, Usages: t.usages.list(), Erasures: t.erasures,

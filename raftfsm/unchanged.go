@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"chorale/internal/access"
+	"chorale/internal/jump"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 
@@ -34,9 +35,10 @@ const (
 
 // changes finds the newest message that matches a filter. It holds no state of its own, so it isn't in snapshots.
 type changes struct {
-	// recent has the topic IDs of the newest messages, at their seq modulo its length. An element is valid only if its seq
+	// recent has the topic IDs of the newest messages; see changes.at. An element is valid only if its seq
 	// is the last one of that topic. The others may differ between nodes.
 	recent [recentMessages]uint32
+	jumps  jump.List
 	ids    []uint32 // reused memory
 	steps  int      // the work that is yet to be reported; it differs between nodes
 
@@ -46,13 +48,17 @@ type changes struct {
 
 func newChanges() *changes { return &changes{maxTopics: searchTopics, maxMessages: recentMessages} }
 
+// at returns the element of c.recent for a message.
+func (c *changes) at(seq uint64) *uint32 { return &c.recent[c.jumps.Count(0, seq)%recentMessages] }
+
 // note records the topic of a message.
-func (c *changes) note(seq uint64, id uint32) { c.recent[seq%recentMessages] = id }
+func (c *changes) note(seq uint64, id uint32) { *c.at(seq) = id }
 
 // restore notes the last message of each topic of a restored state.
-func (c *changes) restore(s *state) {
+func (c *changes) restore(s *state, jumps jump.List) {
+	c.jumps = jumps
 	for id := range s.stats.Len() {
-		if last := s.stats.At(id).LastSeq; last > 0 && s.seq-last < recentMessages {
+		if last := s.stats.At(id).LastSeq; last > 0 && jumps.Count(last, s.seq) < recentMessages {
 			c.note(last, id)
 		}
 	}
@@ -60,7 +66,7 @@ func (c *changes) restore(s *state) {
 
 // checkUnchanged returns Changed or TooOld if a condition doesn't hold. Otherwise it returns the zero Outcome.
 func (f *FSM) checkUnchanged(u *message.Unchanged) Outcome {
-	if u.Since > f.state.seq { // the publisher has read another stream
+	if _, lost := f.changes.jumps.Around(u.Since); lost || u.Since > f.state.seq { // the publisher has read another stream
 		return Outcome{Kind: Changed}
 	}
 	newest, decided := uint64(0), true
@@ -92,7 +98,7 @@ func (f *FSM) newestMatch(filter string, since uint64) (seq uint64, ok bool) {
 	}
 	// Both searches are exact if they succeed, so their order affects only the cost.
 	first, second := s.bySubtree, s.byRecency
-	if f.state.seq-since <= nearlyCurrent {
+	if s.jumps.Count(since, f.state.seq) <= nearlyCurrent {
 		first, second = second, first
 	}
 	if seq, ok = first(); !ok {
@@ -149,13 +155,13 @@ func (s *changeSearch) bySubtree() (newest uint64, ok bool) {
 // byRecency checks the topics that have changed, newest first. It gives up if the stream has too many messages after
 // s.since, or if too many topics below the root have changed.
 func (s *changeSearch) byRecency() (newest uint64, ok bool) {
-	if s.state.seq-s.since > s.maxMessages {
+	if s.jumps.Count(s.since, s.state.seq) > s.maxMessages {
 		return 0, false
 	}
 	left := s.maxTopics
-	for seq := s.state.seq; seq > s.since; seq-- {
+	for seq := s.jumps.Back(s.state.seq, 0); seq > s.since; seq = s.jumps.Back(seq, 1) {
 		s.steps += s.nameSteps()
-		id := s.recent[seq%recentMessages]
+		id := *s.at(seq)
 		if s.lastSeq(id) != seq { // the topic has a newer message, or was deleted or forgotten
 			continue
 		}

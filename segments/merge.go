@@ -154,17 +154,22 @@ func (m *merge) write(s *store, number int) error {
 
 // writePlaceholder writes the file of a range without messages; see FileMeta.Placeholder.
 func (m *merge) writePlaceholder(s *store) (err error) {
-	r := message.NewRecord(message.Draft{}, topic.Unknown, m.header.Last, 0, m.header.LastTime)
-	record := message.AppendPadded(nil, r)
-	volume := format.TopicVolume{ID: topic.Unknown, Name: manifest.PlaceholderTopic}
-	volume.Add(m.header.Last, len(record))
-	s.file, s.meta, err = m.h.writeFile(m.tempName(0), m.tier, m.find, func(to io.Writer) (format.Summary, error) {
-		w := format.NewWriter(to, m.header)
+	write := placeholder(m.header, manifest.PlaceholderTopic, m.header.Last)
+	s.file, s.meta, err = m.h.writeFile(m.tempName(0), m.tier, m.find, write)
+	return err
+}
+
+// placeholder returns the write callback of History.writeFile for a placeholder, whose record has this name and seq.
+func placeholder(header format.Header, name string, seq uint64) func(io.Writer) (format.Summary, error) {
+	record := message.AppendPadded(nil, message.NewRecord(message.Draft{}, topic.Unknown, seq, 0, header.LastTime))
+	volume := format.TopicVolume{ID: topic.Unknown, Name: name}
+	volume.Add(seq, len(record))
+	return func(to io.Writer) (format.Summary, error) {
+		w := format.NewWriter(to, header)
 		w.Add(record)
 		w.Count(volume)
 		return w.Finish()
-	})
-	return err
+	}
 }
 
 // tempName returns the name that a store has while it is being written.

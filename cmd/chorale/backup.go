@@ -54,10 +54,18 @@ An encrypted backup needs --identity.
 The exit code is 1 if a file is missing or damaged. Run chorale backup again to copy that file
 from the cluster.`
 
+const jumpLong = `The seqs of new messages and the claims of groups jump far ahead, so that no number of the old
+cluster is used again. They follow from this machine's clock, which must be right. Or choose
+--first-seq yourself, above every seq and claim that was ever in use.`
+
+const firstSeqUsage = "`seq` of the first new message (default: from the clock)"
+
 const restoreLong = `Create a new cluster from a backup. The command fills the data directory of the new cluster's
 first node. Sequence numbers, times, topics, producers, retention policies, tokens and quotas stay
 the same. The cluster gets a new id, so that nodes and subscribers of the old cluster notice
 the change.
+
+` + jumpLong + `
 
 After the restore, start the first node with the same --id and --data as in this command, and
 without --bootstrap-expect. Start the other nodes with --join and an empty data directory.
@@ -76,6 +84,7 @@ type backupCmd struct {
 	json        bool
 	objectStore string // its URL
 	id, data    string // for restore
+	firstSeq    uint64 // for restore
 	keys        backupKeys
 }
 
@@ -121,6 +130,7 @@ func newRestoreCmd() *cobra.Command {
 	cmd.Flags().StringVar(&r.objectStore, "object-store", "", movedObjectStore)
 	cmd.Flags().StringVar(&r.id, "id", r.id, "`name` of the node; it can't change later")
 	cmd.Flags().StringVar(&r.data, "data", "chorale-data", "data `directory`, which must be new or empty")
+	cmd.Flags().Uint64Var(&r.firstSeq, "first-seq", 0, firstSeqUsage)
 	return cmd
 }
 
@@ -206,7 +216,7 @@ func printTaken(w io.Writer, taken backup.Taken) error {
 // describe prints a summary of a backup as rows of a table.
 func describe(w io.Writer, d backup.Description) {
 	messages := "none"
-	if d.Seq > 0 {
+	if !d.Time.IsZero() {
 		messages = fmt.Sprintf("%s to %s, the last at %s",
 			cli.Count(d.OldestSeq), cli.Count(d.Seq), d.Time.Local().Format(time.DateTime))
 	}
@@ -299,10 +309,17 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 	}
 	defer from.close()
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
+	var target *datadir.Restore
 	d, cluster, err := backup.Restore{
 		From: from.files, Space: freeSpace(b.data), Progress: bar.SetOf, OpenObjectStore: b.objectStoreOf(args[0]),
 		Identities: identities,
-		Open:       func(cluster string) (backup.Target, error) { return datadir.BeginRestore(b.data, b.id, cluster) },
+		Open: func(cluster string) (_ backup.Target, err error) {
+			if target, err = datadir.BeginRestore(b.data, b.id, cluster); err != nil {
+				return nil, err
+			}
+			target.FirstSeq = b.firstSeq
+			return target, nil
+		},
 	}.Run(cmd.Context())
 	bar.Close()
 	if err != nil {
@@ -315,13 +332,15 @@ func (b *backupCmd) restore(cmd *cobra.Command, args []string) error {
 			Cluster string `json:"cluster_id"`
 			From    string `json:"from_cluster_id"`
 			Seq     uint64 `json:"seq"`
+			First   uint64 `json:"first_seq"`
 			Files   int    `json:"files"`
 			Bytes   int64  `json:"bytes"`
-		}{b.id, b.data, fmt.Sprintf("%x", cluster), d.Cluster, d.Seq, d.Files, d.Bytes})
+		}{b.id, b.data, fmt.Sprintf("%x", cluster), d.Cluster, d.Seq, target.FirstSeq, d.Files, d.Bytes})
 	}
 	t := cli.Table(cmd.OutOrStdout())
 	describe(t, d)
 	fmt.Fprintf(t, "new cluster\t%x, with node %s in %s\n", cluster, b.id, b.data)
+	fmt.Fprintf(t, "next seq\t%d\n", target.FirstSeq)
 	if err := t.Flush(); err != nil {
 		return err
 	}

@@ -190,7 +190,7 @@ func copyMessages(
 	start := sub.Position().Seq
 	var messages []client.Delivery
 	for {
-		bar.SetOf(int64(sub.Position().Seq-start), max(int64(sub.TipSeq())-int64(start), 1))
+		bar.SetOf(int64(sub.Distance(start, sub.Position().Seq)), max(int64(sub.Distance(start, sub.TipSeq())), 1))
 		moment, cancel := context.WithTimeout(ctx, 200*time.Millisecond) // the bar moves while nothing matches, too
 		batch, err := sub.NextBatch(moment)
 		cancel()

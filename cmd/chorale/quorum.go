@@ -27,6 +27,8 @@ copy them from the segments directory of another survivor.
 Messages that the chosen node doesn't have are lost. The cluster gets a new id, so subscribers
 can't resume from old positions.
 
+` + jumpLong + `
+
 All other nodes are removed from the cluster. Empty their data directories or move them away
 before you start the chosen node. Do this even for nodes that seem lost. Otherwise, these nodes
 could form a majority, continue as the old cluster, and accept messages that the new cluster
@@ -37,6 +39,7 @@ The command shows what will happen and asks you to confirm by typing the node's 
 
 type recoverQuorumCmd struct {
 	inspect, json bool
+	firstSeq      uint64
 }
 
 func newRecoverQuorumCmd() *cobra.Command {
@@ -52,6 +55,8 @@ func newRecoverQuorumCmd() *cobra.Command {
 	}
 	cmd.Flags().BoolVar(&c.inspect, "inspect", false, "only show what each directory contains")
 	cmd.Flags().BoolVar(&c.json, "json", false, "print a JSON object, or an array with --inspect")
+	cmd.Flags().Uint64Var(&c.firstSeq, "first-seq", 0, firstSeqUsage)
+	cmd.MarkFlagsMutuallyExclusive("inspect", "first-seq")
 	cli.AddYes(cmd)
 	return cmd
 }
@@ -119,19 +124,21 @@ func (c *recoverQuorumCmd) recover(cmd *cobra.Command, s *datadir.Survivor) erro
 		s.Node); err != nil {
 		return err
 	}
+	s.FirstSeq = c.firstSeq
 	cluster, err := s.Run()
 	if err != nil {
 		return err
 	}
 	_, err = fmt.Fprintf(out, `
 Node %s is now the only voter of a new cluster, %x.
+Its next message gets seq %d.
 1. Empty the data directories of all other nodes, or move them away.
 2. Start this node as usual.
 3. Start the others with empty data directories and --join, without --bootstrap-expect.
-`, s.Node, cluster)
+`, s.Node, cluster, s.FirstSeq)
 	if err == nil && c.json {
 		return cli.JSON(cmd.OutOrStdout(), map[string]any{
-			"node_id": s.Node, "cluster_id": fmt.Sprintf("%x", cluster), "last_seq": s.LastSeq,
+			"node_id": s.Node, "cluster_id": fmt.Sprintf("%x", cluster), "last_seq": s.LastSeq, "first_seq": s.FirstSeq,
 		})
 	}
 	return err
@@ -229,6 +236,7 @@ func consequences(r datadir.Report) string {
 		lines = append(lines, "- This node needs --object-store to read its cold files. If that store no longer exists, copy",
 			"  the files that this node lacks from another survivor before you empty its directory.")
 	}
+	lines = append(lines, "- New seqs and claims jump ahead, so that none is used twice.")
 	return strings.Join(append(lines, "- The cluster gets a new id. Nodes and positions of the old one are refused."),
 		"\n")
 }

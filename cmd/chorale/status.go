@@ -15,6 +15,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/cmd/internal/cli"
+	"chorale/internal/jump"
 	"chorale/internal/wait"
 	"chorale/node/status"
 
@@ -199,7 +200,8 @@ func (s *statusCmd) repeat(cmd *cobra.Command, c *client.Client) error {
 		if err == nil {
 			seq := newest(nodes).LastSeq
 			if seq >= lastSeq && !last.IsZero() {
-				rate = fmt.Sprintf(", %s messages/s", cli.Count(uint64(float64(seq-lastSeq)/now.Sub(last).Seconds()+0.5)))
+				added := jump.ListOf(newest(nodes).Jumps).Count(lastSeq, seq)
+				rate = fmt.Sprintf(", %s messages/s", cli.Count(uint64(float64(added)/now.Sub(last).Seconds()+0.5)))
 			}
 			lastSeq, last = seq, now
 		}
@@ -331,11 +333,15 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 			q.SoundVoters, q.Voters, cli.Plural(uint64(q.SpareVoters), "voter"))
 	}
 	stream := "empty"
-	if s.LastSeq > 0 {
+	if jump.ListOf(s.Jumps).Count(0, s.LastSeq) > 0 {
 		stream = fmt.Sprintf("seq %s to %s, the last at %s",
 			cli.Count(s.OldestSeq), cli.Count(s.LastSeq), time.Unix(0, s.LastTime).Format("2006-01-02 15:04:05 MST"))
 	}
 	fmt.Fprintf(t, "stream\t%s\n", stream)
+	for _, j := range s.Jumps {
+		fmt.Fprintf(t, "\tafter seq %s, a restore or recovery has jumped to %s\n",
+			cli.Count(j.AfterSeq), cli.Count(j.LastSeq+1))
+	}
 	fmt.Fprintf(t, "topics\t%s\n", cli.Count(s.Topics))
 	if n := s.History.GetBacklog(); n > 0 {
 		fmt.Fprintf(t, "backlog\t%s\n", backlog(n))
@@ -367,7 +373,7 @@ func nodeRow(n cli.NodeStatus, newest *api.GetStatusResponse) string {
 		free = cli.Bytes(s.Disk.FreeBytes)
 	}
 	return strings.Join([]string{
-		s.NodeId, role, health, cli.Count(s.LastSeq), cli.Count(newest.LastSeq - s.LastSeq),
+		s.NodeId, role, health, cli.Count(s.LastSeq), cli.Count(jump.ListOf(newest.Jumps).Count(s.LastSeq, newest.LastSeq)),
 		cli.Bytes(s.History.GetBytes() - s.ObjectStore.GetColdBytes()), free, n.Address,
 	}, "\t")
 }

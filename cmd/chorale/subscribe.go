@@ -309,7 +309,9 @@ func (s *subscribeCmd) print(
 ) (n uint64, err error) {
 	out := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
 	write, start := messagePrinter(s.output.Value), sub.Position().Seq
-	showProgress := func() { bar.SetOf(int64(sub.Position().Seq-start), int64(sub.TipSeq()-start)) }
+	showProgress := func() {
+		bar.SetOf(int64(sub.Distance(start, sub.Position().Seq)), int64(sub.Distance(start, sub.TipSeq())))
+	}
 	printBatch := func(messages iter.Seq[client.Delivery]) error {
 		hint.Stop()
 		for d := range messages {

@@ -53,7 +53,7 @@ func WhyChanged(seq uint64, tooOld bool) string {
 	case tooOld:
 		return "its seq is too old to tell whether its filters have matched; read up to the tip, and use that seq"
 	case seq == 0:
-		return "its seq is after the end of the stream"
+		return "its seq is after the end of the stream, or was lost in a restore"
 	}
 	return fmt.Sprintf("the message with seq %d matches its filters", seq)
 }

@@ -14,7 +14,7 @@ const module = "chorale/"
 var layers = [][]string{
 	{"api", "client/python"},
 	{"internal/bom", "internal/memory", "internal/pace", "internal/strictjson", "internal/tidy", "internal/wait"},
-	{"internal/message", "internal/ports", "internal/topic"},
+	{"internal/jump", "internal/message", "internal/ports", "internal/topic"},
 	{"internal/access", "internal/certs", "internal/disk", "internal/retention", "internal/tsv"},
 	{"internal/verify"},
 

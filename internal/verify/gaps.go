@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"chorale/api"
+	"chorale/internal/jump"
 	"chorale/internal/message"
 	"chorale/internal/retention"
 )
@@ -90,6 +91,7 @@ type gaps struct {
 	emptied    []*api.DeletedTopic   // held back by reportEmptied
 	found      []Gap                 // not yet returned by Verifier.Gaps
 	deletions  deletionCounts
+	jumps      jump.List
 
 	reported, reportedBounds map[string]uint64 // how far reportOpenSpans has reported each filter
 }
@@ -265,7 +267,7 @@ func (g *gaps) advance(filters []string, after, to, asOf uint64) {
 	open := func(points *retention.TrimPoints, version uint64) {
 		for _, f := range points.List() {
 			from := max(after+1, g.starts.Of(f.Filter)) - 1
-			if last := min(to, f.Seq-1); last > from && overlap(f.Filter, filters...) {
+			if last := min(to, f.Seq-1); g.jumps.Count(from, last) > 0 && overlap(f.Filter, filters...) {
 				spans = addSpan(spans, Span{f.Filter, from, from, last, asOf, version})
 			}
 		}

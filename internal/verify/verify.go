@@ -9,6 +9,7 @@ import (
 	"math"
 
 	"chorale/api"
+	"chorale/internal/jump"
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
@@ -71,6 +72,7 @@ func Open(
 		v.StartAt(p.NotBefore)
 	}
 	v.gaps.spans = p.Spans
+	v.gaps.jumps = jump.ListOf(o.Jumps)
 	v.gaps.deletions = deletionCounts{passed: p.Deletions, latest: p.Deletions}
 	v.gaps.starts = retention.NewTrimPoints(p.History.starts)
 	v.historyEnd = p.History.End
@@ -107,6 +109,9 @@ func (v *Verifier) Scanned() uint64 { return v.scanned }
 // Live returns the seq at which the subscription has caught up; see api.Opened.LiveSeq. Accept can increase it until
 // Scanned has reached it.
 func (v *Verifier) Live() uint64 { return v.live }
+
+// Jumps returns the jumps of the stream. Any goroutine may call it.
+func (v *Verifier) Jumps() jump.List { return v.gaps.jumps }
 
 // Finished reports whether the subscription is complete.
 func (v *Verifier) Finished() bool { return v.scanned >= v.until }

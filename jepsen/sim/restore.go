@@ -120,7 +120,11 @@ func (r *restored) Bootstrap(s *raftfsm.Saved) (raftfsm.ClusterID, error) {
 	if err != nil {
 		return id, err
 	}
-	return id, errors.Join(s.ForNewCluster(id).Persist(sink), r.log.SetUint64([]byte("CurrentTerm"), 1))
+	state, err := s.ForNewCluster(raftfsm.NewCluster{ID: id, FirstSeq: 1 << 50}, r.Files(), r.Dir())
+	if err != nil {
+		return id, err
+	}
+	return id, errors.Join(state.Persist(sink), r.log.SetUint64([]byte("CurrentTerm"), 1))
 }
 
 // alone is the peers.Directory of a node without peers.

@@ -100,7 +100,7 @@ func describe(s *raftfsm.Saved, file StateFile, store string) Description {
 		Format: format, Cluster: hex.EncodeToString(s.Genesis.Cluster[:]), Seq: s.LastSeq, OldestSeq: s.Manifest.Oldest(),
 		Topics: s.Topics, Producers: s.Producers, State: file, ObjectStore: store,
 	}
-	if s.LastSeq > 0 {
+	if s.Manifest.Jumps.Count(0, s.LastSeq) > 0 {
 		d.Time = time.Unix(0, s.LastTime).UTC()
 	}
 	for _, f := range s.Manifest.Files {

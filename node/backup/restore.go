@@ -11,6 +11,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/raftfsm"
 	"chorale/segments"
+	"chorale/segments/manifest"
 
 	"filippo.io/age"
 )
@@ -68,7 +69,7 @@ func (r Restore) Run(ctx context.Context) (d Description, cluster raftfsm.Cluste
 // checkObjects clears its manifest's list of objects. The old cluster may have deleted those objects long ago.
 func (r Restore) checkObjects(ctx context.Context, d Description, saved *raftfsm.Saved) error {
 	if d.LeftOutFiles == 0 {
-		saved.Manifest = segments.Manifest{Files: saved.Manifest.Files, ExpiredTime: saved.Manifest.ExpiredTime}
+		saved.Manifest.Bucket = manifest.Bucket{}
 		return nil
 	}
 	store, err := r.OpenObjectStore(d.ObjectStore)

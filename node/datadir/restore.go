@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"chorale/internal/disk"
 	"chorale/membership"
@@ -23,6 +24,9 @@ import (
 // Restore is a locked data directory into which a backup is restored. The directory then belongs to the first node of a
 // new cluster. Restore implements backup.Target.
 type Restore struct {
+	// FirstSeq is the seq of the first new message. If it is 0, Bootstrap sets it; see raftfsm.View.Successor.
+	FirstSeq uint64
+
 	dir  *Dir
 	node string
 }
@@ -53,7 +57,7 @@ func BeginRestore(path, node, cluster string) (*Restore, error) {
 	if err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
-	return &Restore{d, node}, nil
+	return &Restore{dir: d, node: node}, nil
 }
 
 // checkTarget reports whether the same restore was started earlier. Any other content in the directory is an error.
@@ -102,8 +106,16 @@ func (r *Restore) Close() error { return errors.Join(restoreOwner(r.dir.path), r
 // Bootstrap implements backup.Target. It writes the identity last, because a node can start as soon
 // as that file exists.
 func (r *Restore) Bootstrap(s *raftfsm.Saved) (cluster raftfsm.ClusterID, err error) {
-	rand.Read(cluster[:])
-	if err := r.writeSnapshot(s.Index, s.ForNewCluster(cluster)); err != nil {
+	next, err := successor(s.View, r.FirstSeq)
+	if err != nil {
+		return cluster, err
+	}
+	cluster, r.FirstSeq = next.ID, next.FirstSeq
+	state, err := s.ForNewCluster(next, r.Files(), r.Dir())
+	if err != nil {
+		return cluster, fmt.Errorf("data directory %s: %w", r.dir.path, err)
+	}
+	if err := r.writeSnapshot(s.Index, state); err != nil {
 		return cluster, fmt.Errorf("data directory %s: write the snapshot: %w", r.dir.path, err)
 	}
 	err = r.dir.Change(func(id *membership.Identity) {
@@ -116,6 +128,13 @@ func (r *Restore) Bootstrap(s *raftfsm.Saved) (cluster raftfsm.ClusterID, err er
 		return cluster, err
 	}
 	return cluster, r.dir.Files.Remove(restoreFile)
+}
+
+// successor chooses the new cluster for a restore or a recovery.
+func successor(old raftfsm.View, firstSeq uint64) (raftfsm.NewCluster, error) {
+	next, err := old.Successor(time.Now(), firstSeq)
+	rand.Read(next.ID[:])
+	return next, err
 }
 
 // writeSnapshot creates Raft's files. They contain one snapshot of the state, in which this node is the only voter.

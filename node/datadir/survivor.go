@@ -2,7 +2,6 @@ package datadir
 
 import (
 	"cmp"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -79,6 +78,8 @@ func Compare(a, b Report) int {
 // cluster. A Survivor is not safe for concurrent use.
 type Survivor struct {
 	Report
+	// FirstSeq is the seq of the first new message. If it is 0, Run sets it; see raftfsm.View.Successor.
+	FirstSeq uint64
 
 	dir       *Dir
 	store     *raftlog.Store
@@ -138,7 +139,7 @@ func (r *Survivor) Close() error {
 func (r *Survivor) load() error {
 	topics := topic.NewTable()
 	var err error
-	// Nothing is flushed to files. The next snapshot will contain all messages that aren't in a file.
+	// Nothing is flushed to files before Run.
 	r.history, err = segments.Open(segments.Options{
 		FS: r.dir.Files, Dir: replica.Dir, Topics: topics, MaxSealed: math.MaxInt,
 	})
@@ -283,11 +284,15 @@ func (r *Survivor) Run() (cluster raftfsm.ClusterID, err error) {
 	if err := r.Check(); err != nil {
 		return cluster, err
 	}
+	next, err := successor(r.fsm.View(), r.FirstSeq)
+	if err != nil {
+		return cluster, err
+	}
+	cluster, r.FirstSeq = next.ID, next.FirstSeq
 	if err := r.dir.Change(func(id *membership.Identity) { id.RecoveringQuorum = true }); err != nil {
 		return cluster, err
 	}
-	rand.Read(cluster[:])
-	if err := r.writeSnapshot(cluster); err != nil {
+	if err := r.writeSnapshot(next); err != nil {
 		return cluster, fmt.Errorf("data directory %s: %w", r.Directory, err)
 	}
 	return cluster, r.dir.Change(func(id *membership.Identity) {
@@ -301,14 +306,11 @@ func (r *Survivor) Run() (cluster raftfsm.ClusterID, err error) {
 }
 
 // writeSnapshot writes the state as a snapshot of the new cluster, and then deletes the log.
-func (r *Survivor) writeSnapshot(cluster raftfsm.ClusterID) error {
+func (r *Survivor) writeSnapshot(next raftfsm.NewCluster) error {
 	id := r.dir.Identity()
-	if err := r.fsm.StartNewCluster(cluster, id.Node, id.Incarnation, r.configured()); err != nil {
-		return err
-	}
-	snapshot, err := r.fsm.Snapshot()
+	snapshot, err := r.fsm.ForNewCluster(next, id.Node, id.Incarnation, r.configured())
 	if err != nil {
-		return fmt.Errorf("take a snapshot: %w", err)
+		return err
 	}
 	voter := r.servers[slices.Index(r.configured(), id.Node)]
 	voter.Suffrage = raft.Voter

@@ -26,7 +26,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-var oldCluster, newCluster = raftfsm.ClusterID{1}, raftfsm.ClusterID{2}
+var oldCluster, newCluster = raftfsm.ClusterID{1}, raftfsm.NewCluster{ID: raftfsm.ClusterID{2}, FirstSeq: 1001}
 
 // stopped has the files of a stopped node.
 type stopped struct {
@@ -109,7 +109,7 @@ func TestRecover(t *testing.T) {
 	if err := s.writeSnapshot(newCluster); err != nil {
 		t.Fatal(err)
 	}
-	if after := f.list(); after != before {
+	if after := f.list(); !strings.HasPrefix(after, before) {
 		t.Errorf("the recovery changed the data files from %s to %s", before, after)
 	}
 	if last, _ := f.logs.LastIndex(); last != 0 {
@@ -126,9 +126,9 @@ func TestRecover(t *testing.T) {
 		!strings.Contains(got, "{b 8 0 false true false") || !strings.Contains(got, "{c 0 0 false true false") {
 		t.Errorf("the members are %s", got)
 	}
-	if len(again.Servers) != 1 || again.LastSeq != 21 || again.CommittedSeq != 21 || again.LastIndex != s.LastIndex ||
+	if len(again.Servers) != 1 || again.LastSeq != 1000 || len(again.Missing) > 0 || again.LastIndex != s.LastIndex ||
 		again.LastTerm != 3 ||
-		again.Cluster != fmt.Sprintf("%x", newCluster) || again.Problem != "" {
+		again.Cluster != fmt.Sprintf("%x", newCluster.ID) || again.Problem != "" {
 		t.Errorf("afterwards the report is %+v", again.Report)
 	}
 	if err := again.writeSnapshot(newCluster); err != nil {

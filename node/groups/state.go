@@ -210,6 +210,9 @@ func (s State) Slot(group string, number int) (Slot, error) {
 	}
 	p.Cluster = ""
 	p.FiltersSum = ""
+	if r.Version < s.registers.Floor() { // the old cluster may have given the slot to a later claim
+		v.Owner = ""
+	}
 	return Slot{
 		Number: number, Claim: v.Claim, Position: p, Moved: v.Moved,
 		committed: v.Committed, owner: v.Owner, generation: v.Generation, version: r.Version,

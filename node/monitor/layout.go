@@ -58,6 +58,9 @@ func place(f segments.FileState) api.StoreFile_Place {
 // sortedRuns sums up the files of each range, oldest first.
 func sortedRuns(files []segments.FileState) (runs []*api.SortedRun) {
 	for i, f := range files {
+		if f.Jump() {
+			continue
+		}
 		if i == 0 || f.First != files[i-1].First {
 			runs = append(runs, &api.SortedRun{
 				Tier: uint32(f.Tier), FirstSeq: f.First, LastSeq: f.Last, FirstTime: f.FirstTime, LastTime: f.LastTime,

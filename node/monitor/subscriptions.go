@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/jump"
 	"chorale/internal/message"
 )
 
@@ -33,6 +34,8 @@ type Subscription struct {
 	Reports bool
 	// InSlot is true if the subscription is limited to a slot.
 	InSlot bool
+	// Jumps are those of the stream. They are no lag.
+	Jumps jump.List
 
 	handling           handling
 	id                 uint64
@@ -83,7 +86,7 @@ func (s *Subscription) measure(now time.Time, streamEnd uint64) {
 	p := pace{time: now, position: s.position.Load(), end: s.end(streamEnd), messages: s.messages.Load()}
 	if seconds := now.Sub(old.time).Seconds(); seconds > 0 && !old.time.IsZero() {
 		p.rate = float64(p.messages-old.messages) / seconds
-		p.gain = (float64(p.position-old.position) - float64(p.end-old.end)) / seconds
+		p.gain = (float64(s.Jumps.Count(old.position, p.position)) - float64(s.Jumps.Count(old.end, p.end))) / seconds
 		if p.position < old.end && p.position == old.position {
 			p.stuck = old.stuck + now.Sub(old.time)
 		}
@@ -99,7 +102,7 @@ func (s *Subscription) status(streamEnd uint64) *api.SubscriptionStatus {
 		Position: s.position.Load(), Messages: s.messages.Load(), Rate: s.pace.rate,
 	}
 	// The position of an idle subscription trails the stream, because messages of other topics don't wake it.
-	lag := max(s.end(streamEnd), out.Position) - out.Position
+	lag := s.Jumps.Count(out.Position, s.end(streamEnd))
 	var stuck time.Duration
 	if out.Position == s.pace.position {
 		stuck = s.pace.stuck
@@ -108,7 +111,7 @@ func (s *Subscription) status(streamEnd uint64) *api.SubscriptionStatus {
 	if s.Reports {
 		handled, slow, silent := s.handling.state(out.Position, time.Now())
 		if handled < out.Position {
-			lag, stuck = lag+out.Position-handled, silent
+			lag, stuck = lag+s.Jumps.Count(handled, out.Position), silent
 		}
 		behind = behind || slow
 		out.Handled, out.Lag = &handled, new(uint64(0))

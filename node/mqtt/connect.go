@@ -143,6 +143,7 @@ func (c *conn) prepare(ctx context.Context, p *packet.Connect) (err error) {
 	}
 	s := &c.session
 	s.Connection, s.Node, s.Caller = c.id, c.broker.node, c.identity.Credential
+	s.Floor = c.broker.backend.Floor()
 	s.ClientID = cmp.Or(p.ClientID, rand.Text()[:23]) // all servers accept 23 characters
 	s.Expiry = p.Properties.SessionExpiry.Or(0)
 	switch {

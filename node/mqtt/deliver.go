@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"context"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -45,6 +46,9 @@ type flight struct {
 
 // bytes returns about the size of the flight in a register.
 func (f *flight) bytes() int { return 100 + encodedBytes(f.Topic) + 10*len(f.SubscriptionIDs) }
+
+// lost reports whether the flight has no message, and only frees its ID; see conn.releaseLost.
+func (f *flight) lost() bool { return f.Seq == 0 }
 
 // add lets a flight serve a subscription. A message that matches several is sent once (section 3.3.4).
 func (f *flight) add(s *subscription, e *envelope) {
@@ -92,7 +96,30 @@ func (c *conn) resume() {
 			c.releaseFlight(f)
 		}
 	}
+	if c.session.Floor != c.broker.backend.Floor() {
+		c.releaseLost()
+	}
 	c.subscriptionsChanged()
+}
+
+// releaseLost sends a PUBREL for each ID that a message with QoS 2 can have. The session is from an earlier cluster,
+// which may have sent messages that it doesn't show. If the client still held one of their IDs, it would take the next
+// message with that ID for a repeat.
+func (c *conn) releaseLost() {
+	if !slices.ContainsFunc(c.session.Subscriptions, func(s *subscription) bool { return s.QoS == 2 }) {
+		return
+	}
+	for id := uint16(1); id <= maxWindow; id++ {
+		if at := c.findFlight(id); at >= 0 && c.session.Flights[at].QoS == 1 { // it may be sent twice, so any ID will do
+			c.lastID = maxWindow
+			c.session.Flights[at].ID = c.freeID(1)
+		}
+		if c.findFlight(id) < 0 {
+			f := &flight{ID: id, QoS: 2, Released: true}
+			c.session.Flights = append(c.session.Flights, f)
+			c.releaseFlight(f)
+		}
+	}
 }
 
 // deliver sends the messages of the current batch, until the window is full.
@@ -248,7 +275,7 @@ func (c *conn) windowFull() bool {
 // start sends a message for the first time. It returns false if the message has expired or is too large.
 func (c *conn) start(f flight, m *stored, e *envelope) bool {
 	if f.QoS > 0 {
-		f.ID = c.freeID()
+		f.ID = c.freeID(f.QoS)
 	}
 	if e.expires != 0 && e.secondsLeft(c.broker.backend.Now()) == 0 || !c.publish(&f, m, e, false) {
 		c.broker.counts.dropped.Add(1)
@@ -293,9 +320,15 @@ func (c *conn) abandon(f *flight) {
 	}
 }
 
-func (c *conn) freeID() uint16 {
+// freeID returns an ID that no flight has. Those for QoS 2 are few, so that conn.releaseLost can free them all.
+func (c *conn) freeID(qos byte) uint16 {
+	highest := uint16(math.MaxUint16)
+	if qos == 2 {
+		highest = uint16(max(maxWindow, len(c.session.Flights)+1))
+	}
 	for {
-		if c.lastID++; c.lastID != 0 && c.findFlight(c.lastID) < 0 {
+		c.lastID = c.lastID%highest + 1
+		if c.findFlight(c.lastID) < 0 {
 			return c.lastID
 		}
 	}

@@ -47,6 +47,9 @@ type session struct {
 	Will          *will           `json:"will,omitzero"`
 	Subscriptions []*subscription `json:"subscriptions,omitempty"`
 	Flights       []*flight       `json:"flights,omitempty"` // in the order in which they were first sent
+	// Floor is the Backend.Floor of the last cluster whose flights had all IDs that the client holds; see
+	// conn.releaseLost.
+	Floor uint64 `json:"floor,omitzero"`
 }
 
 type will struct {
@@ -256,6 +259,9 @@ func (c *conn) claim(ctx context.Context, store storeFunc, clean bool) (resumed 
 	}
 	c.session = *decodeSession(r)
 	c.inbox = decodeInbox(inbox.Value)
+	if inbox.Version < b.backend.Floor() { // the client may have released these IDs in the old cluster
+		c.inbox.unreleased = nil
+	}
 	c.stored, c.changed = r.Version, changed
 	return c.session.Writes > 1, nil
 }
@@ -284,6 +290,7 @@ func takeOver(old *session, next session, clean bool, now time.Duration) *change
 	default:
 		c.fresh = false
 		next.Writes, next.Subscriptions, next.Flights = old.Writes+1, old.Subscriptions, old.Flights
+		next.Floor = old.Floor
 	}
 	return c
 }
@@ -292,8 +299,11 @@ func takeOver(old *session, next session, clean bool, now time.Duration) *change
 func (c *conn) snapshot() *session {
 	c.notePositions()
 	s := c.session
+	if !slices.ContainsFunc(s.Flights, (*flight).lost) {
+		s.Floor = c.broker.backend.Floor()
+	}
 	s.Flights = slices.DeleteFunc(slices.Clone(s.Flights), func(f *flight) bool {
-		return f.handover != nil || !c.persistent()
+		return f.handover != nil || f.lost() || !c.persistent()
 	})
 	s.Subscriptions = slices.DeleteFunc(slices.Clone(s.Subscriptions), func(s *subscription) bool {
 		return s.Share == nil && !c.persistent()
@@ -356,7 +366,7 @@ func (c *conn) release(ctx context.Context) error {
 		s := c.snapshot()
 		if grows(r) {
 			saved := decodeSession(r)
-			s.Subscriptions, s.Flights = saved.Subscriptions, saved.Flights
+			s.Subscriptions, s.Flights, s.Floor = saved.Subscriptions, saved.Flights, saved.Floor
 		}
 		return s.leave(b.backend.Uptime()), nil
 	})

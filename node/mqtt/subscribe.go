@@ -222,6 +222,9 @@ func (c *conn) findStart(ctx context.Context, s *subscription, start string, end
 				"message %d is beyond the end of the stream: start at %d or earlier", seq, end+1)
 		}
 		s.After = max(seq, 1) - 1
+		if err := c.broker.backend.CheckSeq(s.After); err != nil {
+			return packet.Errorf(packet.TopicFilterInvalid, "%v", err)
+		}
 		return nil
 	}
 	q := &api.SubscribeRequest{Filters: []string{s.Filter}}

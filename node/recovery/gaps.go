@@ -44,10 +44,10 @@ func (s Source) findGaps(f *topic.Filters, after, until uint64) (g gaps, examine
 	}
 	g.end = min(end, s.Tip.Head()) // a position must not be ahead of the messages that readers can see
 	slices.SortFunc(topics, func(a, b Lifetime) int { return cmp.Compare(a.First, b.First) })
-	covered := uint64(0)
+	covered, jumps := uint64(0), s.History.Jumps()
 	for _, t := range topics {
 		last := min(t.First-1, g.end)
-		if last > covered && (covered == 0 || last-covered >= max(minGap, g.end/maxGaps)) {
+		if last > covered && (covered == 0 || jumps.Count(covered, last) >= max(minGap, jumps.Count(0, g.end)/maxGaps)) {
 			g.list = append(g.list, gap{covered, last})
 		}
 		covered = max(covered, t.Last)

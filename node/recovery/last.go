@@ -32,14 +32,17 @@ func (s Source) FindLast(
 	search.gaps, topics = s.findGaps(f, low, high)
 	search.examined = int64(topics)
 	low, _ = search.gaps.next(low)
+	jumps := s.History.Jumps()
 	for width, narrowing := n, false; n > 0; width *= 2 {
-		if high = search.gaps.previous(high); high <= low {
+		high = search.gaps.previous(high)
+		left := jumps.Count(low, high)
+		if left == 0 {
 			break
 		}
 		if narrowing {
-			width = (high - low + 1) / 2
+			width = (left + 1) / 2
 		}
-		from := high - min(width, high-low)
+		from := max(jumps.Back(high, width), low)
 		seqs, err := search.read(ctx, from, high, n+lastSlack)
 		count := uint64(len(seqs))
 		switch {

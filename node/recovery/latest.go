@@ -124,16 +124,17 @@ func (c *Cursor) markValues() {
 			after = min(after, oldest-1)
 		}
 	}
+	jumps := c.source.History.Jumps()
 	if ids, ok := c.sel.View().FindFew(c.filters); ok {
 		c.examined += int64(len(ids))
-		l.values = newValueSet(l.start, l.seq, len(ids), l.last.Topics, l.valueOf)
+		l.values = newValueSet(l.start, l.seq, jumps, len(ids), l.last.Topics, l.valueOf)
 		for _, id := range ids {
 			if id < l.last.Topics {
 				mark(id)
 			}
 		}
 	} else {
-		l.values = newValueSet(l.start, l.seq, c.estimateMatches(l.last.Topics), l.last.Topics, l.valueOf)
+		l.values = newValueSet(l.start, l.seq, jumps, c.estimateMatches(l.last.Topics), l.last.Topics, l.valueOf)
 		for id := range l.last.Topics {
 			if c.sel.Match(id) {
 				mark(id)

@@ -1,6 +1,10 @@
 package recovery
 
-import "math/bits"
+import (
+	"math/bits"
+
+	"chorale/internal/jump"
+)
 
 // maxBucketsPerValue and minBuckets determine the size of valueSet.buckets. Tests lower them.
 var maxBucketsPerValue, minBuckets uint64 = 32, 16 << 10
@@ -19,6 +23,7 @@ const (
 // each time. So the set has two small summaries, buckets and zones, that rule out most messages without that call.
 type valueSet struct {
 	start, end uint64
+	jumps      jump.List              // their seqs take no room in buckets and zones
 	seqOf      func(id uint32) uint64 // returns the seq of a topic's value
 
 	// The stream is divided into buckets of 1<<bucketShift seqs. A bucket's bit is set if the bucket contains a value.
@@ -34,19 +39,22 @@ type valueSet struct {
 }
 
 // newValueSet returns an empty set for about n values, whose topic IDs are below idLimit.
-func newValueSet(start, end uint64, n int, idLimit uint32, seqOf func(id uint32) uint64) *valueSet {
-	shiftFor := func(parts uint64) int { return bits.Len64((end - start - 1) / parts) }
+func newValueSet(start, end uint64, jumps jump.List, n int, idLimit uint32, seqOf func(id uint32) uint64) *valueSet {
+	shiftFor := func(parts uint64) int { return bits.Len64(jumps.Count(start, end-1) / parts) }
 	s := &valueSet{
-		start: start, end: end, seqOf: seqOf, zones: make([]*[zonePage]uint8, idLimit/zonePage+1), zoneShift: shiftFor(255),
+		start: start, end: end, jumps: jumps, seqOf: seqOf,
+		zones: make([]*[zonePage]uint8, idLimit/zonePage+1), zoneShift: shiftFor(255),
 	}
 	s.bucketShift = shiftFor(max(uint64(n)*maxBucketsPerValue, minBuckets))
 	s.buckets = make([]uint64, s.bucket(end)/64+1)
 	return s
 }
 
-func (s *valueSet) bucket(seq uint64) uint64 { return (seq - s.start - 1) >> s.bucketShift }
+func (s *valueSet) bucket(seq uint64) uint64 { return s.jumps.Count(s.start, seq-1) >> s.bucketShift }
 
-func (s *valueSet) zone(seq uint64) uint8 { return uint8((seq-s.start-1)>>s.zoneShift) + 1 }
+func (s *valueSet) zone(seq uint64) uint8 {
+	return uint8(s.jumps.Count(s.start, seq-1)>>s.zoneShift) + 1
+}
 
 // add adds a topic's value. It ignores a seq outside (start, end].
 func (s *valueSet) add(id uint32, seq uint64) {
@@ -101,11 +109,11 @@ func (s *valueSet) Overlaps(first, last uint64) bool {
 // values are left, both results are s.end. Don't add values after the first call.
 func (s *valueSet) nextRun(pos uint64) (from, to uint64) {
 	if pos < s.from || pos >= s.to {
-		gap := max(1<<s.bucketShift, (s.end-s.start)/maxRuns+1)
+		gap := max(1<<s.bucketShift, s.jumps.Count(s.start, s.end)/maxRuns+1)
 		s.from = s.skip(pos)
 		s.to = s.from
-		for next := s.from; s.to < s.end && next-s.to < gap; next = s.skip(s.to) {
-			s.to = min(next+gap, s.end)
+		for next := s.from; s.to < s.end && s.jumps.Count(s.to, next) < gap; next = s.skip(s.to) {
+			s.to = min(s.jumps.Forward(next, gap), s.end)
 		}
 	}
 	return max(pos, s.from), s.to
@@ -116,7 +124,7 @@ func (s *valueSet) nextRun(pos uint64) (from, to uint64) {
 func (s *valueSet) skip(pos uint64) uint64 {
 	for b := s.bucket(pos + 1); b/64 < uint64(len(s.buckets)); b = b&^63 + 64 {
 		if word := s.buckets[b/64] >> (b % 64); word != 0 {
-			return max(pos, s.start+(b+uint64(bits.TrailingZeros64(word)))<<s.bucketShift)
+			return max(pos, s.jumps.Forward(s.start, (b+uint64(bits.TrailingZeros64(word)))<<s.bucketShift))
 		}
 	}
 	return s.end

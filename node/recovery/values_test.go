@@ -18,7 +18,7 @@ func TestValueSet(t *testing.T) {
 		seqs := rapid.SliceOfDistinct(anySeq, rapid.ID).Draw(t, "seqs")
 		ids := rapid.SliceOfNDistinct(rapid.Uint32Range(0, topics-1), len(seqs), len(seqs), rapid.ID).Draw(t, "ids")
 		model := map[uint32]uint64{}
-		s := newValueSet(start, end, len(seqs), topics, func(id uint32) uint64 { return model[id] })
+		s := newValueSet(start, end, nil, len(seqs), topics, func(id uint32) uint64 { return model[id] })
 		for i, id := range ids {
 			model[id] = seqs[i]
 			s.add(id, seqs[i])

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"chorale/internal/access"
+	"chorale/internal/jump"
 	"chorale/internal/retention"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
@@ -23,6 +24,7 @@ type State interface {
 	View() raftfsm.View
 	// End returns the newest seq.
 	End() uint64
+	Jumps() jump.List
 	// LastSeqOf returns the seq of a topic's last message, or 0. The message may have expired.
 	LastSeqOf(name string) uint64
 	// LastPublish returns when this node last applied a message, or the zero time. Unlike the message's timestamp, it

@@ -218,6 +218,12 @@ func (b Backend) Register(key string) (Register, <-chan struct{}) {
 	return Register{r.Value, r.Version}, changed
 }
 
+// Floor returns the version below which a register is inherited from an earlier cluster; see raftfsm.Registers.Floor.
+func (b Backend) Floor() uint64 { return b.s.replica.State().Registers().Floor() }
+
+// CheckSeq returns an error if a position belongs to messages that an earlier cluster had, but this one lacks.
+func (b Backend) CheckSeq(seq uint64) error { return b.s.replica.Stream().CheckSeqs(seq) }
+
 // Registers ranges over the registers whose keys begin with the prefix.
 func (b Backend) Registers(prefix string) iter.Seq2[string, Register] {
 	return func(yield func(string, Register) bool) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/jump"
 	"chorale/internal/verify"
 	"chorale/node/budget"
 	"chorale/node/replica"
@@ -50,12 +51,14 @@ func (s *Session) readBackward(ctx context.Context, q *api.ReadRequest, send fun
 	if err := b.open(ctx); err != nil {
 		return err
 	}
+	b.jumps = s.replica.State().Jumps()
 	for seqs, limit := uint64(firstPageSeqs), int64(firstPageBytes); b.pos > b.after; {
-		seqs = min(seqs, b.pos-b.after)
+		seqs = min(seqs, b.jumps.Count(b.after, b.pos))
 		if q.Where != "" {
 			seqs = min(seqs, maxSearchPageSeqs)
 		}
-		err := b.readPage(ctx, b.pos-seqs, limit)
+		after := max(b.jumps.Back(b.pos, seqs), b.after)
+		err := b.readPage(ctx, after, limit)
 		if errors.Is(err, errPageFull) || isTooCostly(err) && seqs > 1 { // newer matches must come before that error
 			b.drop()
 			seqs = max(seqs/pageGrowth, 1)
@@ -64,7 +67,7 @@ func (s *Session) readBackward(ctx context.Context, q *api.ReadRequest, send fun
 		if err != nil {
 			return err
 		}
-		if err := b.sendPage(b.pos - seqs); err != nil {
+		if err := b.sendPage(after); err != nil {
 			return err
 		}
 		if limit = min(2*limit, maxPageBytes); b.held < limit/(2*pageGrowth) {
@@ -99,6 +102,7 @@ type backward struct {
 	request *api.ReadRequest
 	out     func(*api.ReadResponse) error
 	call    *budget.Call
+	jumps   jump.List
 
 	after, pos uint64            // the seqs (after, pos] remain to be sent
 	opened     *api.ReadResponse // the first response
@@ -168,7 +172,7 @@ func (b *backward) readPage(ctx context.Context, after uint64, limit int64) erro
 					size += int64(len(g.Topic)) + gapBytes
 				}
 			}
-			if size > limit && after+1 < b.pos {
+			if size > limit && b.jumps.Count(after, b.pos) > 1 {
 				return errPageFull
 			}
 			more := size - b.held

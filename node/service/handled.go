@@ -25,6 +25,7 @@ func (s *Session) watchProgress(
 		Opened: time.Now(), Until: sub.Until, Reports: q.ReportHandled, InSlot: q.Slot != nil,
 	}
 	m.Sent(0, sub.After)
+	m.Jumps = s.replica.State().Jumps()
 	id, interval := s.console.subscriptions.Add(m, s.replica.State().End())
 	if q.ReportHandled {
 		opened.SubscriptionId = new(fmt.Sprintf("%d.%s", id, s.replica.ID()))

@@ -22,7 +22,9 @@ func (s *Session) getProducer(ctx context.Context, q *api.GetProducerRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	return &api.GetProducerResponse{LastNumber: p.Last, Instance: p.Instance}, nil
+	// The caller chooses its instance above this one, so it outbids those that a restore has lost.
+	instance := max(p.Instance, s.replica.State().Registers().Floor())
+	return &api.GetProducerResponse{LastNumber: p.Last, Instance: instance}, nil
 }
 
 func (s *Session) openProducer(ctx context.Context, q *api.OpenProducerRequest) (*api.GetProducerResponse, error) {

@@ -113,6 +113,7 @@ func (s *Session) getStatus(_ context.Context, q *api.GetStatusRequest) (*api.Ge
 		NotReady:   st.Readiness.Text,
 		OldestSeq:  st.History.Oldest,
 		LastSeq:    st.View.LastSeq,
+		Jumps:      s.jumps(),
 		LastTime:   st.View.LastTime,
 		Topics:     uint64(st.Topics),
 		Partitions: uint64(st.Partitions),

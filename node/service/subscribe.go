@@ -194,7 +194,16 @@ func (s *Session) opened(sub *subscription.Subscription) *api.Opened {
 		AfterSeq:  sub.After,
 		UntilSeq:  sub.Until,
 		OldestSeq: sub.Oldest,
+		Jumps:     s.jumps(),
 	}
+}
+
+// jumps returns the jumps of the stream.
+func (s *Session) jumps() (out []*api.Jump) {
+	for _, j := range s.replica.State().Jumps() {
+		out = append(out, &api.Jump{AfterSeq: j.After, LastSeq: j.Last})
+	}
+	return out
 }
 
 // delivery sends the messages of a subscription to its client.

@@ -244,6 +244,9 @@ func (f *feed) take(r *api.ReadResponse) bool {
 		if r.Stale {
 			opened["stale"] = true
 		}
+		if len(r.Opened.Jumps) == 0 {
+			delete(opened, "jumps")
+		}
 		opened["epoch"], opened["position"] = r.Epoch, r.Position
 		f.addObject("opened", opened)
 	} else if r.Epoch != f.epoch {

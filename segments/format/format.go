@@ -90,7 +90,8 @@ func DecodeHeader(b []byte) (Header, error) {
 	if !bytes.Equal(b, h.Encode()) {
 		return Header{}, fmt.Errorf("%w: reserved bytes of the header are not zero", ErrCorrupt)
 	}
-	if h.First == 0 || h.Last < h.First || h.Last-h.First >= MaxMessages || h.LastTime < h.FirstTime {
+	tooLong := h.Last-h.First >= MaxMessages && h.LastTime != h.FirstTime // a jump takes no time, and has any length
+	if h.First == 0 || h.Last < h.First || tooLong || h.LastTime < h.FirstTime {
 		return Header{}, fmt.Errorf("%w: header %+v", ErrCorrupt, h)
 	}
 	return h, nil

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"sort"
 
+	"chorale/internal/jump"
 	"chorale/internal/topic"
 	"chorale/segments/format"
 )
@@ -57,12 +58,15 @@ type FileMeta struct {
 // Name returns the name of the file, which sorts by range.
 func (m FileMeta) Name() string { return format.FileName(m.First, m.Last, m.Hash.String()) }
 
-// PlaceholderTopic is the name in a placeholder. It isn't valid for a topic.
-const PlaceholderTopic = "*deleted*"
+// PlaceholderTopic and JumpTopic are the names in placeholders. They aren't valid for a topic.
+const PlaceholderTopic, JumpTopic = "*deleted*", "*jump*"
 
-// Placeholder reports whether the file only stands for a range whose messages have all been deleted. Such a file has
-// one record with an empty body, which readers never see.
-func (m FileMeta) Placeholder() bool { return m.FirstTopic == PlaceholderTopic }
+// Placeholder reports whether the file only stands for a range without messages: all of them have been deleted, or the
+// range is a jump. Such a file has one record with an empty body, which readers never see.
+func (m FileMeta) Placeholder() bool { return m.FirstTopic == PlaceholderTopic || m.Jump() }
+
+// Jump reports whether the file is the placeholder of a jump.Jump. Its range can have any length, and is never merged.
+func (m FileMeta) Jump() bool { return m.FirstTopic == JumpTopic }
 
 // Describe returns the description of a file that was just written.
 func Describe(s format.Summary, tier uint8) FileMeta {
@@ -82,7 +86,7 @@ func (m FileMeta) Header() format.Header {
 // check returns an error if the fields are out of range or contradict each other.
 func (m FileMeta) check() error {
 	n := m.Last - m.First + 1
-	if m.First == 0 || m.Last < m.First || n > format.MaxMessages || m.LastTime < m.FirstTime ||
+	if m.First == 0 || m.Last < m.First || n > format.MaxMessages && !m.Jump() || m.LastTime < m.FirstTime ||
 		m.Bytes < format.HeaderBytes+format.FooterBytes || m.Messages > n || m.Messages < n && m.Tier == 0 ||
 		m.Topics == 0 || uint64(m.Topics) > m.Messages ||
 		m.FirstTopic == "" || topic.Compare(m.FirstTopic, m.LastTopic) > 0 ||
@@ -154,6 +158,8 @@ type Manifest struct {
 	Bucket Bucket     `json:"store,omitzero"`
 	// ExpiredTime is the time of the newest message before Oldest, in Unix nanoseconds; 0 if there is none.
 	ExpiredTime int64 `json:"expired_time,omitzero"`
+	// Jumps lists the jumps of the stream, including those whose placeholders have expired.
+	Jumps jump.List `json:"jumps,omitempty"`
 }
 
 // Range is a part of the stream with its files: either one flushed memtable, or the output of one compaction job.
@@ -283,6 +289,12 @@ func (m Manifest) Apply(e Edit) (Manifest, error) {
 			next.ExpiredTime = max(next.ExpiredTime, f.LastTime)
 		}
 	}
+	next.Jumps = m.Jumps
+	for _, f := range e.Add {
+		if f.Jump() && f.First > m.End() {
+			next.Jumps = append(slices.Clip(next.Jumps), jump.Jump{After: f.First - 1, Last: f.Last})
+		}
+	}
 	return next, nil
 }
 
@@ -396,6 +408,9 @@ func (m Manifest) keepsMessages(next Manifest, trims bool) error {
 		}
 		if r.First > m.End() {
 			want = r.Last - r.First + 1
+		}
+		if r.First > m.End() && r.Files[0].Jump() {
+			want = 1
 		}
 		if n := r.Messages(); n > want || n < want && (!trims || r.First > m.End()) {
 			return fmt.Errorf("the files of the range %d to %d have %d messages, want %d", r.First, r.Last, n, want)

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"chorale/internal/jump"
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
@@ -89,9 +90,10 @@ func (j *job) tally(f *topic.Filters, parts []part) (end uint64, points *retenti
 		p := &parts[i]
 		p.until, p.first, p.firstValue, p.unread = min(p.until, end), noEnd, noEnd, p.position.History.Unread()
 	}
+	jumps := j.o.Source.History.Jumps()
 	for t := range topics {
 		if p := &parts[topic.SlotOf(t.name, len(parts), j.group.KeyLevels)]; t.LastSeq > p.after {
-			p.addTopic(t, points)
+			p.addTopic(t, points, jumps)
 		}
 	}
 	j.addForgotten(f, parts, after) // last, so that it covers the topics that were forgotten meanwhile
@@ -110,7 +112,7 @@ func (p *part) owedAfter(name string) uint64 {
 	return p.start()
 }
 
-func (p *part) addTopic(t topicStats, points *retention.TrimPoints) {
+func (p *part) addTopic(t topicStats, points *retention.TrimPoints, jumps jump.List) {
 	p.topics++
 	from := max(p.after+1, p.floor, t.first)
 	if points.Highest() > p.after+1 {
@@ -130,20 +132,21 @@ func (p *part) addTopic(t topicStats, points *retention.TrimPoints) {
 			p.values, p.firstValue = p.values.Plus(segments.Amount{Estimate: 1, High: 1}), min(p.firstValue, from)
 		}
 	}
-	from = max(from, p.start()+1)
+	from = jumps.Forward(max(from-1, p.start()), 1)
 	to := min(t.LastSeq, p.until)
-	if from > to {
+	seqs := jumps.Count(from-1, to)
+	if seqs == 0 {
 		return
 	}
 	p.unseen++
 	p.first, p.last = min(p.first, from), max(p.last, to)
 	// The topic's first and last seq have a message. Each other seq has at most one.
-	earlier, later := from-t.first, t.LastSeq-to
-	low, high := t.Messages-min(t.Messages, earlier+later), min(t.Messages-min(earlier, 1)-min(later, 1), to-from+1)
+	earlier, later := jumps.Count(t.first-1, from-1), jumps.Count(to, t.LastSeq)
+	low, high := t.Messages-min(t.Messages, earlier+later), min(t.Messages-min(earlier, 1)-min(later, 1), seqs)
 	if earlier == 0 || later == 0 {
 		low = max(low, 1)
 	}
-	even := float64(t.Messages) * float64(to-from+1) / float64(t.LastSeq-t.first+1)
+	even := float64(t.Messages) * float64(seqs) / float64(earlier+seqs+later)
 	p.low, p.high, p.estimate = p.low+low, p.high+high, p.estimate+min(max(even, float64(low)), float64(high))
 }
 
@@ -199,12 +202,14 @@ func (j *job) addDeleted(f *topic.Filters, parts []part, after uint64) {
 // refine improves on the statistics of the topics. It skips the object store, reads the first messages, and asks the
 // indexes of the files about the later ones. It estimates what none of these steps has covered.
 func (j *job) refine(f *topic.Filters, p *part, points *retention.TrimPoints) {
-	p.high = min(p.high, p.last-p.first+1)
+	jumps := j.o.Source.History.Jumps()
+	seqs := jumps.Count(p.first-1, p.last)
+	p.high = min(p.high, seqs)
 	from := p.first - 1
 	if p.first < j.o.Source.Tip.First() {
 		from = min(max(from, j.survey.coldEnd()), p.last)
 	}
-	skipped := from - (p.first - 1)
+	skipped := jumps.Count(p.first-1, from)
 	count, at := j.read(f, p, points, from, skipped > 0)
 	if p.unseen == 0 {
 		skipped = 0
@@ -220,8 +225,8 @@ func (j *job) refine(f *topic.Filters, p *part, points *retention.TrimPoints) {
 		return
 	}
 	indexed, at := j.explain(f, points, at, p.last)
-	rest := skipped + p.last - at
-	share := float64(rest) / float64(p.last-p.first+1)
+	rest := skipped + jumps.Count(at, p.last)
+	share := float64(rest) / float64(seqs)
 	m := indexed.Plus(scan.Exactly(count)).Plus(segments.Amount{Estimate: uint64(p.estimate * share), High: rest})
 	m.High = min(m.High, p.high)
 	m.Low = min(max(m.Low, p.low), m.High) // retention may have deleted messages meanwhile

@@ -85,7 +85,7 @@ func (e *Expirer) previewKeepLast(ctx context.Context, policy retention.Rule, tr
 // atMost estimates a deletion without reading files. It counts all messages before the given seq, and adds up the
 // sizes of their files.
 func atMost(m segments.Manifest, before uint64) Deletion {
-	messages, bytes := before-max(m.Oldest(), 1), uint64(0)
+	messages, bytes := m.Jumps.Count(m.Oldest()-1, before-1), uint64(0)
 	for _, f := range m.Files {
 		if f.First < before {
 			bytes += uint64(f.Bytes)

@@ -54,8 +54,7 @@ type Request struct {
 var ErrOtherCluster = errors.New("the position belongs to another cluster")
 
 // ErrPositionLost means that a subscriber has read messages that the cluster no longer has.
-var ErrPositionLost = errors.New("the cluster has lost messages before this position, " +
-	"and has given their seqs to other messages")
+var ErrPositionLost = errors.New("the cluster has lost messages before this position")
 
 // BeyondEndError reports a start position that is after the end of the stream.
 type BeyondEndError struct {

@@ -94,6 +94,9 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	if err != nil {
 		return nil, err
 	}
+	if err := st.CheckSeqs(q.After, q.Latest, q.Until, since); err != nil {
+		return nil, err
+	}
 	oldest := max(st.trimPoints().Oldest(filters.Canonical()), 1)
 	if err := checkKept(q, oldest); err != nil {
 		return nil, err
@@ -149,7 +152,23 @@ func (st *Stream) CheckPosition(ctx context.Context, cluster raftfsm.ClusterID, 
 	if err := st.node.AwaitSeq(ctx, seq); err != nil {
 		return err
 	}
+	if err := st.CheckSeqs(seq); err != nil {
+		return err
+	}
 	return st.checkEpoch(ctx, epoch, seq)
+}
+
+// CheckSeqs returns ErrPositionLost if a seq lies within a jump. The caller must have it from an earlier cluster, whose
+// last messages this one lacks.
+func (st *Stream) CheckSeqs(seqs ...uint64) error {
+	for _, seq := range seqs {
+		if j, lost := st.state.Jumps().Around(seq); lost {
+			return fmt.Errorf("%w: it was restored or recovered up to seq %d, so it lacks seq %d: "+
+				"check what you have made of the lost messages, and continue after seq %d",
+				ErrPositionLost, j.After, seq, j.After)
+		}
+	}
+	return nil
 }
 
 // checkCluster returns an error unless this node is in the wanted cluster. The zero ID stands for any cluster.
@@ -213,7 +232,8 @@ func (st *Stream) checkEpoch(ctx context.Context, epoch, seq uint64) error {
 		return err
 	}
 	if !st.state.Epochs().Confirm(epoch, seq) {
-		return fmt.Errorf("%w: discard what you have read, and start again from the first message", ErrPositionLost)
+		return fmt.Errorf("%w, and has given their seqs to other messages: "+
+			"discard what you have read, and start again from the first message", ErrPositionLost)
 	}
 	return nil
 }

@@ -106,7 +106,12 @@ func cutAfter(dst []byte, start int, until uint64) ([]byte, int) {
 
 // Explain runs the callback for each part of the stream that the subscription would read, up to s.Until.
 func (s *Subscription) Explain(take func(recovery.Part) error) error {
-	return s.source.Explain(s.filters, min(max(s.After, s.Oldest-1), s.Until), s.Until, take)
+	return s.source.Explain(s.filters, min(max(s.After, s.Oldest-1), s.Until), s.Until, func(p recovery.Part) error {
+		if s.stream.state.Jumps().Count(p.First-1, p.Last) == 0 {
+			return nil
+		}
+		return take(p)
+	})
 }
 
 // TrimPoints returns the trim points that are new since its last call. They explain why Next skipped messages.

@@ -4,7 +4,7 @@ import { get, refreshing } from "./api.js";
 import { chart, watchCluster } from "./chart.js";
 import { card, h, meter, notice, soft, table, tiles } from "./dom.js";
 import { ago, bytes, compact, count, digits, duration, plural, sum } from "./format.js";
-import { lag, lagSince, members, problems, role, stateBadge } from "./health.js";
+import { lag, lagSince, members, messagesAfter, problems, role, stateBadge } from "./health.js";
 import { watchGroups } from "./lag.js";
 
 const perSecond = { format: (n) => `${digits(n)}/s`, tick: compact };
@@ -45,7 +45,7 @@ function totals(cluster) {
     ["Can lose", plural(quorum?.spare_voters ?? 0, "voter"), quorum ? `${quorum.sound_voters} of ${quorum.voters} sound` : "no word from a leader"],
     ["Published", `${digits(samples.at(-1)?.publish_rate ?? 0)}/s`, median("ack")],
     ["Delivered", `${digits(sum(newest, (s) => s.delivery_rate))}/s`, `to ${plural(sum(newest, (s) => s.subscriptions), "subscription")}`],
-    ["Messages", count(status.last_seq), status.last_seq > 0 && `newest ${ago(status.last_time)}`],
+    ["Messages", count(messagesAfter(cluster, 0)), messagesAfter(cluster, 0) > 0 && `newest ${ago(status.last_time)}`],
     ["Topics", count(status.topics)],
     ["On each disk", bytes(status.history.bytes), `compressed, in ${plural(status.history.segments + status.history.stores, "data file")}`],
   );

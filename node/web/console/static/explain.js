@@ -49,7 +49,7 @@ function picture(parts) {
 }
 
 // span returns the number of messages that the parts cover, including those that the filter doesn't match.
-const span = (parts) => parts.at(-1).last_seq - parts[0].first_seq + 1;
+const span = (parts) => sum(parts, (p) => p.last_seq - p.first_seq + 1);
 
 // group draws the parts of one kind. Its width grows with its share of the stream.
 function group(kind, parts, share) {

@@ -15,7 +15,7 @@ export const majority = (voterCount) => Math.floor(voterCount / 2) + 1;
 // any real lag. The result is therefore 0 if the leader says that the node has caught up.
 export function lag(cluster, { member, status }) {
   if (member.caught_up || member.leader) return 0;
-  return newestSeq(cluster) - status.last_seq;
+  return messagesAfter(cluster, status.last_seq);
 }
 
 // lastSeen returns the time and the newest seq of a node's last answer. A new leader doesn't know these values, so lastSeen
@@ -29,9 +29,13 @@ export function sighting(node) {
 }
 
 // lagSince returns how many messages were published since a silent node last answered, or 0 if that is unknown.
-export const lagSince = (cluster, node) => (node.status || !lastSeen(node) ? 0 : newestSeq(cluster) - lastSeen(node).seq);
+export const lagSince = (cluster, node) => (node.status || !lastSeen(node) ? 0 : messagesAfter(cluster, lastSeen(node).seq));
 
-const newestSeq = (cluster) => Math.max(...cluster.nodes.map((node) => node.status?.last_seq ?? 0));
+// messagesAfter returns how many messages the newest node has stored after a seq. The seqs of jumps have no messages.
+export function messagesAfter(cluster, seq) {
+  const after = ({ last_seq, jumps = [] }) => jumps.reduce((n, j) => n - Math.max(j.last_seq, seq) + Math.max(j.after_seq, seq), last_seq - seq);
+  return Math.max(0, ...cluster.nodes.map((node) => (node.status ? after(node.status) : 0)));
+}
 
 export function role({ member }) {
   if (member.role === "voter") return member.leader ? "Leader" : "Voter";
