@@ -72,6 +72,24 @@ func (m *Mem) Crash() {
 	m.crash()
 }
 
+// Recover ends all faults without a reboot. Directories can be synced again, as on a file system with a journal. Files
+// whose sync has failed can still be read, but their unsynced bytes never become durable.
+func (m *Mem) Recover() {
+	m.ClearFaults()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.root.mendDirectories()
+}
+
+func (n *inode) mendDirectories() {
+	if n.isDir() {
+		n.broken = false
+	}
+	for _, child := range n.names {
+		child.mendDirectories()
+	}
+}
+
 // Wipe replaces the disk by an empty one. Open files and mounts fail as after a crash.
 func (m *Mem) Wipe() {
 	m.mu.Lock()

@@ -257,8 +257,7 @@ func (m *machine) bootNow() {
 	m.starts++
 	p, err := m.boot()
 	if err != nil && m.excused.Load() { // repair the disk and try again, as machine.handleExit does
-		m.disk.ClearFaults()
-		m.disk.Crash()
+		m.disk.Recover()
 		p, err = m.boot()
 	}
 	if err != nil {
@@ -412,9 +411,7 @@ func (m *machine) handleExit(err error) {
 	if m.excused.Load() || errors.Is(err, raftlog.ErrStartAgain) || errors.Is(err, consensus.ErrTransferStuck) {
 		m.c.note("%s ended by itself: %v", m.name, err)
 		m.c.saw("a node ended by itself")
-		m.disk.ClearFaults()
-		// After a failed sync, the page cache has data that isn't durable. A reboot drops it.
-		m.disk.Crash()
+		m.disk.Recover() // a supervisor doesn't reboot, so the page cache keeps what a failed sync has left
 	} else {
 		m.c.found("stopped", "%s stopped by itself: %v", m.name, err)
 	}
@@ -441,11 +438,11 @@ func (m *machine) crash(power bool) {
 	if p == nil {
 		return
 	}
-	// A node that was about to exit after a failed sync needs a reboot; see machine.handleExit.
-	reboot := power || p.log.Err() != nil
 	p.drive.Off()
-	if reboot {
+	if power {
 		m.disk.Crash()
+	} else if p.log.Err() != nil {
+		m.disk.Recover() // the node was about to exit; see machine.handleExit
 	}
 	p.host.Close(power)
 	p.kill()
@@ -470,7 +467,7 @@ func (m *machine) stop() {
 	<-p.ended
 	cutOff.Stop()
 	if p.log.Err() != nil && m.incarnation.Load() == incarnation {
-		m.disk.Crash() // see machine.handleExit
+		m.disk.Recover() // see machine.handleExit
 	}
 	if p.err != nil && !m.wasRemoved(p.err) && !m.excused.Load() && m.incarnation.Load() == incarnation {
 		m.c.found("bad-stop", "%s was stopped gracefully and says: %v", m.name, p.err)

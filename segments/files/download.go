@@ -45,6 +45,11 @@ func (p *Download) reopen(previous *Digest) error {
 		p.sum = previous
 		return nil
 	}
+	// Hash what the disk has. If a sync of an earlier process has failed, the page cache has more.
+	if err := f.Sync(); err != nil {
+		return err
+	}
+	disk.Forget(f)
 	buf := make([]byte, readBytes)
 	for {
 		n, err := p.f.ReadAt(buf, p.sum.bytes)

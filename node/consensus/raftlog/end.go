@@ -2,8 +2,6 @@ package raftlog
 
 import (
 	"encoding/binary"
-	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 
@@ -21,21 +19,13 @@ const endFile = "end"
 // endBytes is the size of endFile: the two numbers of a wal.End, and their checksum.
 const endBytes = 20
 
-// openEnd checks that the log hasn't become shorter, and opens endFile for writing.
-func openEnd(dir string, now wal.End) (*os.File, error) {
-	f, err := os.OpenFile(filepath.Join(dir, endFile), os.O_RDWR|os.O_CREATE, 0o600)
-	if err != nil {
-		return nil, err
+// readEnd returns the position in endFile, or the zero value if the file is missing or damaged.
+func readEnd(dir string) wal.End {
+	b, _ := os.ReadFile(filepath.Join(dir, endFile))
+	if len(b) < endBytes || binary.LittleEndian.Uint32(b[16:]) != message.Sum(b[:16]) {
+		return wal.End{}
 	}
-	var b [endBytes]byte
-	if _, err := f.ReadAt(b[:], 0); err != nil || binary.LittleEndian.Uint32(b[16:]) != message.Sum(b[:16]) {
-		return f, nil
-	}
-	was := wal.End{File: binary.LittleEndian.Uint64(b[:]), Size: int64(binary.LittleEndian.Uint64(b[8:]))}
-	if was.File > now.File || was.File == now.File && was.Size > now.Size {
-		return nil, errors.Join(fmt.Errorf("%w: it ends at %v, but had reached %v", wal.ErrDamaged, now, was), f.Close())
-	}
-	return f, nil
+	return wal.End{File: binary.LittleEndian.Uint64(b), Size: int64(binary.LittleEndian.Uint64(b[8:]))}
 }
 
 // noteEnd writes endFile. It ignores errors, because an outdated file is still correct.

@@ -59,17 +59,16 @@ func openDiskLog(dir string) (l diskLog, err error) {
 		return l, fmt.Errorf("%w: all .wal files are missing", errDiscontinuous)
 	}
 	space, _ := disk.SpaceOf(dir) // zero if it is unknown
-	if l.Log, err = wal.Open(disk.OS(dir), ".", limitsFor(space.Total)); err != nil {
+	if l.Log, err = wal.OpenReaching(disk.OS(dir), ".", limitsFor(space.Total), readEnd(dir)); err != nil {
 		return l, err
 	}
-	if l.end, err = openEnd(dir, l.End()); err != nil {
+	if l.end, err = os.OpenFile(filepath.Join(dir, endFile), os.O_RDWR|os.O_CREATE, 0o600); err != nil {
 		return l, errors.Join(err, l.Log.Close())
 	}
 	if len(stables) == 0 {
 		err = createStable(dir)
-	}
-	if err == nil {
-		err = syncDir(dir) // also if the file exists: a killed process may have created it
+	} else {
+		err = rewriteStable(dir)
 	}
 	if err == nil {
 		l.stable, err = openStable(filepath.Join(dir, stableFile))
@@ -104,7 +103,20 @@ func createStable(dir string) error {
 	if err := s.db.Close(); err != nil {
 		return err
 	}
-	return os.Rename(s.path, path)
+	if err := os.Rename(s.path, path); err != nil {
+		return err
+	}
+	return syncDir(dir)
+}
+
+// rewriteStable replaces the database by a durable copy. An earlier process may have left pages that can be read, but
+// aren't on the disk. If their sync has failed, another sync wouldn't write them.
+func rewriteStable(dir string) error {
+	b, err := os.ReadFile(filepath.Join(dir, stableFile))
+	if err != nil {
+		return err
+	}
+	return disk.WriteBytes(disk.OS(dir), ".", stableFile, b)
 }
 
 func openStable(path string) (s *stable, err error) {
@@ -132,9 +144,6 @@ func (s *stable) open() error {
 		db, err := raftboltdb.New(raftboltdb.Options{Path: s.path, BoltOptions: &bbolt.Options{Timeout: lockWait}})
 		if err != nil {
 			return err
-		}
-		if err := db.Sync(); err != nil { // a killed process may have left pages that can be read, but aren't durable
-			return errors.Join(err, db.Close())
 		}
 		s.db = db
 		return nil

@@ -36,6 +36,7 @@ type file struct {
 	number uint64
 	salt   uint64 // the first 8 bytes: the magic and a random number
 	size   int64  // where the next frame begins
+	last   int64  // where the last frame began when the file was loaded
 	// continued is true if the log has a file after this one.
 	continued bool
 	obsolete  bool // DeleteRange is deleting the file, so CheckFiles must not restore it

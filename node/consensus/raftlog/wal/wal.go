@@ -77,6 +77,11 @@ func (e *entry) memory() int64 {
 // Open opens the log in a directory and verifies all of it. It returns ErrDamaged if durable data is missing or
 // fails its checksum. An incomplete write at the end was never acknowledged, and is ignored.
 func Open(fsys disk.FS, dir string, limits Limits) (*Log, error) {
+	return OpenReaching(fsys, dir, limits, End{})
+}
+
+// OpenReaching is like Open, but also returns ErrDamaged if the log ends before a position that it once had.
+func OpenReaching(fsys disk.FS, dir string, limits Limits, reached End) (*Log, error) {
 	l := &Log{fsys: fsys, dir: dir, limits: limits, deleting: disk.NewIOLock(), writing: disk.NewIOLock()}
 	if err := fsys.MkdirAll(dir); err != nil {
 		return nil, err
@@ -85,29 +90,66 @@ func Open(fsys disk.FS, dir string, limits Limits) (*Log, error) {
 	if err := fsys.SyncDir(dir); err != nil {
 		return nil, err
 	}
-	infos, err := fsys.List(dir)
+	numbers, err := fileNumbers(fsys, dir)
 	if err != nil {
 		return nil, err
 	}
-	for _, info := range infos {
-		var number uint64
-		if _, err := fmt.Sscanf(info.Name(), "%d.wal", &number); err != nil || info.Name() != fileName(number) {
-			continue
-		}
+	for _, number := range numbers {
 		if err := l.load(number); err != nil {
 			return nil, errors.Join(err, l.closeFiles())
 		}
 	}
-	l.buffer = nil // it has grown to the size of a whole file
-	if n := len(l.files); n == 0 {
+	switch n, end := len(l.files), l.End(); {
+	case n > 0 && l.files[n-1].continued:
+		err = l.missing(end.File + 1)
+	case reached.File > end.File || reached.File == end.File && reached.Size > end.Size:
+		err = fmt.Errorf("%w: it ends at %v, but had reached %v", ErrDamaged, end, reached)
+	case n == 0:
 		err = l.begin() // create a file now, so that a later start can tell a lost log from a new one
-	} else if l.files[n-1].continued {
-		err = l.missing(l.files[n-1].number + 1)
+	default:
+		err = l.repeatUnsealed(l.files[n-1], l.buffer)
 	}
+	l.buffer = nil // it has grown to the size of a whole file
 	if err != nil {
 		return nil, errors.Join(err, l.closeFiles())
 	}
 	return l, nil
+}
+
+// fileNumbers lists the files of a log, oldest first.
+func fileNumbers(fsys disk.FS, dir string) (numbers []uint64, err error) {
+	infos, err := fsys.List(dir)
+	for _, info := range infos {
+		var number uint64
+		if _, err := fmt.Sscanf(info.Name(), "%d.wal", &number); err == nil && info.Name() == fileName(number) {
+			numbers = append(numbers, number)
+		}
+	}
+	return numbers, err
+}
+
+// repeatUnsealed copies the last frame of the newest file to a new file, unless a seal proves that it is durable. The
+// sync of that frame may have failed. The page cache then still has the frame, but no later sync writes it to the disk.
+// The argument b holds the whole file.
+func (l *Log) repeatUnsealed(f *file, b []byte) error {
+	if f.last == 0 || f.sealed(b, f.last) { // a file gets its name only after its first frame is durable
+		return nil
+	}
+	records := f.frame(b, f.last)
+	first := []*raft.Log{{Type: startType, Index: uint64(f.last), Term: uint64(f.size)}}
+	for i := range len(records) - 1 {
+		first = append(first, &records[i])
+	}
+	if err := l.beginWith(first); err != nil {
+		return err
+	}
+	at := int64(sealBytes + recordSize(first[0]))
+	for _, r := range first[1:] {
+		l.put(r.Index, entry{file: l.tail, at: at, size: recordSize(r)})
+		at += int64(recordSize(r))
+	}
+	f.size = f.last
+	return nil
 }
 
 func (l *Log) missing(number uint64) error {
@@ -129,8 +171,8 @@ func (l *Log) load(number uint64) error {
 	if err != nil {
 		return err
 	}
-	l.buffer = slices.Grow(l.buffer[:0], int(size))
-	b := l.buffer[:size]
+	l.buffer = slices.Grow(l.buffer[:0], int(size))[:size]
+	b := l.buffer
 	if _, err := f.ReadAt(b, 0); err != nil && err != io.EOF {
 		return err
 	}
@@ -159,7 +201,7 @@ func (l *Log) replay(f *file, records []raft.Log) error {
 		r := &records[i]
 		switch r.Type {
 		case startType:
-			if err := l.checkPrevious(f, int64(r.Index)); err != nil {
+			if err := l.checkPrevious(f, int64(r.Index), int64(r.Term)); err != nil {
 				return err
 			}
 		case endType:
@@ -169,19 +211,20 @@ func (l *Log) replay(f *file, records []raft.Log) error {
 		}
 		at += int64(recordSize(r))
 	}
-	f.size = nextBlock(at)
+	f.last, f.size = f.size, nextBlock(at)
 	return nil
 }
 
 // checkPrevious checks that the file before f exists, and that its valid frames end at the offset recorded in f.
-func (l *Log) checkPrevious(f *file, end int64) error {
+// If f repeats a frame, the disk may or may not have the original, which ends at repeatedEnd.
+func (l *Log) checkPrevious(f *file, end, repeatedEnd int64) error {
 	n := len(l.files)
 	if n == 1 {
 		return nil // older files were deleted
 	}
 	if previous := l.files[n-2]; previous.number+1 != f.number {
 		return l.missing(f.number - 1)
-	} else if previous.size != end {
+	} else if previous.size != end && previous.size != repeatedEnd {
 		return l.damaged(previous, min(previous.size, end))
 	}
 	return nil
@@ -235,15 +278,23 @@ func (l *Log) write(records []*raft.Log) (f *file, at int64, err error) {
 
 // begin starts a new file.
 func (l *Log) begin() error {
+	start := &raft.Log{Type: startType}
+	if n := len(l.files); n > 0 {
+		start.Index = uint64(l.files[n-1].size)
+	}
+	return l.beginWith([]*raft.Log{start})
+}
+
+// beginWith starts a new file with the records of its first frame.
+func (l *Log) beginWith(records []*raft.Log) error {
 	// The new file records the size of the old file, so no more frames may go to the old file. This holds even if begin
 	// fails, because the new file may already be on disk.
 	l.tail, l.rotate = nil, false
 	f := &file{number: 1, salt: newSalt()}
-	start := &raft.Log{Type: startType}
 	if n := len(l.files); n > 0 {
-		f.number, start.Index = l.files[n-1].number+1, uint64(l.files[n-1].size)
+		f.number = l.files[n-1].number + 1
 	}
-	frame := f.appendFrame(nil, 0, l.committed.Load(), []*raft.Log{start})
+	frame := f.appendFrame(nil, 0, l.committed.Load(), records)
 	f.size = int64(len(frame))
 	frame = binary.LittleEndian.AppendUint64(frame, f.seal(f.size))
 	err := disk.WriteBytes(l.fsys, l.dir, fileName(f.number), frame)

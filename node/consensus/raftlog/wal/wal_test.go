@@ -744,3 +744,37 @@ func TestTornFrameStaysTorn(t *testing.T) {
 		}
 	}
 }
+
+// TestRestartAfterFailedSync fails each sync, and the next few, and restarts the process without a reboot. What the log
+// has after that must survive a power cut, whether or not more is written first.
+func TestRestartAfterFailedSync(t *testing.T) {
+	for seed := range uint64(240) {
+		fsys := disk.NewMem(seed)
+		if err := fsys.Fault(fmt.Sprintf("on sync * after %d times %d fail EIO", seed%8, 1+seed%3)); err != nil {
+			t.Fatal(err)
+		}
+		l, err := Open(fsys.Mount(), "raft", small)
+		for i := uint64(1); err == nil; i += 2 {
+			err = l.StoreLogs(entries(i, i+1, 1))
+		}
+		for try := 0; err != nil && try < 3; try++ {
+			l, err = Open(fsys.Mount(), "raft", small)
+		}
+		if err != nil {
+			t.Fatalf("seed %d: %v", seed, err)
+		}
+		last, _ := l.LastIndex()
+		for range seed % 5 {
+			last++
+			if err := l.StoreLogs(entries(last, last, 1)); err != nil {
+				t.Fatalf("seed %d: %v", seed, err)
+			}
+		}
+		m := &model{first: 1, end: last + 1, durable: entries(1, last, 1)}
+		before := m.compare(l)
+		fsys.Crash()
+		if err := errors.Join(before, m.compare(open(t, fsys.Mount()))); err != nil {
+			t.Fatalf("seed %d: %v", seed, err)
+		}
+	}
+}
