@@ -10,6 +10,7 @@ import (
 	"maps"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -22,7 +23,7 @@ import (
 // Member is a node that gossip knows.
 type Member struct {
 	ID     string
-	State  string // alive, dead, left (shut down) or drained
+	State  string // alive, dead, left (shut down), drained or refused
 	Gossip string // host:port
 	Meta
 }
@@ -86,13 +87,14 @@ type Gossip struct {
 	// moved holds the nodes that were seen at a new address while g.members still has the old address. memberlist
 	// keeps the old address for a while, even if the node has restarted elsewhere.
 	moved   map[string]Member
-	changed chan struct{} // closed at the next change
+	refused map[string]Member // by gossip name; see Refused
+	changed chan struct{}     // closed at the next change
 }
 
 // Start binds the address and begins to gossip. The caller must call Run, and Close at the end.
 func Start(c Config) (*Gossip, error) {
 	g := &Gossip{
-		config: c, meta: c.Meta,
+		config: c, meta: c.Meta, refused: map[string]Member{},
 		members: map[string]Member{}, moved: map[string]Member{}, changed: make(chan struct{}),
 	}
 	if _, err := c.Meta.Encode(); err != nil {
@@ -100,6 +102,9 @@ func Start(c Config) (*Gossip, error) {
 	}
 	m := memberlist.DefaultLANConfig()
 	m.Name = c.ID
+	if c.Meta.Refusal != "" {
+		m.Name = fmt.Sprintf("%s/%x", c.ID, c.Meta.Run)
+	}
 	var err error
 	if m.BindAddr, m.BindPort, err = resolve(c.Bind); err != nil {
 		return nil, fmt.Errorf("gossip: listen on %s: %w", c.Bind, err)
@@ -341,6 +346,14 @@ func (g *Gossip) Members() []Member {
 	return slices.SortedFunc(maps.Values(g.members), func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
 }
 
+// Refused returns the running processes that have a Meta.Refusal and another ID than this node. They aren't among the
+// Members, and gossip under names of their own, because a sound process may have the same ID.
+func (g *Gossip) Refused() []Member {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return slices.SortedFunc(maps.Values(g.refused), func(a, b Member) int { return cmp.Compare(a.Run, b.Run) })
+}
+
 // Changed returns a channel that is closed when another node changes.
 func (g *Gossip) Changed() <-chan struct{} {
 	g.mu.Lock()
@@ -354,7 +367,8 @@ func (g *Gossip) notify() {
 }
 
 func (g *Gossip) set(n *memberlist.Node, state string) {
-	if n.Name == g.config.ID {
+	id, _, _ := strings.Cut(n.Name, "/")
+	if id == g.config.ID {
 		return
 	}
 	meta, err := DecodeMeta(n.Meta)
@@ -371,6 +385,14 @@ func (g *Gossip) set(n *memberlist.Node, state string) {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	if meta.Refusal != "" {
+		delete(g.refused, n.Name)
+		if state == "alive" {
+			g.refused[n.Name] = Member{ID: id, State: "refused", Gossip: n.Address(), Meta: meta}
+		}
+		g.notify()
+		return
+	}
 	g.members[n.Name] = Member{ID: n.Name, State: state, Gossip: n.Address(), Meta: meta}
 	if g.moved[n.Name].Gossip == n.Address() {
 		delete(g.moved, n.Name)

@@ -22,6 +22,9 @@ type Meta struct {
 	Ending  bool // the node is about to shut down
 	Drained bool // the node is shutting down because an operator drained it
 
+	// Refusal is the reason why the process takes no part in the cluster, or "". It can't change.
+	Refusal string `codec:",omitempty"`
+
 	// API, HTTP and Raft are the addresses at which other nodes and clients reach the node.
 	API, HTTP, Raft string
 

@@ -118,6 +118,9 @@ type Config struct {
 	Version string // of the program
 	// LogOutput must not block, because that would block the node. Nil means standard error.
 	LogOutput io.Writer
+	// StayUp is for a node that a supervisor restarts. If such a node starts with a data directory that it must not use,
+	// Run doesn't return the error. It reports the error to operators and other nodes until its context ends.
+	StayUp bool
 	// Listening, if not nil, is called once, when the node has opened its files and ports. It must not block.
 	Listening func()
 	// Ready, if not nil, is called once, when the node first becomes ready. It must not block.

@@ -106,7 +106,8 @@ func RunDev(ctx context.Context, d Dev) error {
 func NotMember(err error) bool {
 	var removed *voters.RemovedError
 	var refused *membership.NotMemberError
-	return errors.As(err, &removed) || errors.As(err, &refused)
+	saved, ok := errors.AsType[*datadir.Refusal](err)
+	return errors.As(err, &removed) || errors.As(err, &refused) || ok && saved.Reason.MustSave()
 }
 
 // Configs returns the configuration of each node, for a program that runs the nodes itself.

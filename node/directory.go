@@ -7,6 +7,7 @@ import (
 
 	"chorale/api"
 	"chorale/membership"
+	"chorale/node/datadir"
 	"chorale/node/transport/handshake"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
@@ -118,7 +119,25 @@ func (d directory) status(servers []raft.Server, leader raft.ServerID) []*api.Me
 		s.Gossip = m.State
 		s.Version = m.Version
 	}
+	for _, m := range d.gossip.Refused() {
+		if s := byID[m.ID]; s != nil && d.ours(m) && !d.runsBeside(m) {
+			s.ApiAddress = m.API
+			s.HttpAddress = m.HTTP
+			s.Gossip = m.State
+			s.Version = m.Version
+			s.Refused = datadir.Reason(m.Refusal).Advice()
+		}
+	}
 	return slices.SortedFunc(maps.Values(byID), func(a, b *api.MemberStatus) int {
 		return cmp.Compare(a.NodeId, b.NodeId)
 	})
+}
+
+// runsBeside reports whether a member runs, although another process with its ID is refused. Gossip never notices the
+// end of a process that has moved, so such a process counts only if it is registered.
+func (d directory) runsBeside(refused membership.Member) bool {
+	known, _ := d.gossip.Member(refused.ID)
+	moved, ok := d.gossip.Moved(refused.ID)
+	record, _ := d.members().Find(refused.ID)
+	return known.State == "alive" || ok && moved.Run == uint64(record.Run) && moved.Gossip != refused.Gossip
 }

@@ -185,8 +185,14 @@ func TestCopiedDirectory(t *testing.T) {
 	w.stopped("moved")
 	w.start("late")
 	wants(t, w.ends("late"), "another copy of it was started")
+
+	// A supervisor restarts the copy. The others show why it is refused, until the real node is back.
+	w.nodes["late"].config.StayUp = true
+	w.start("late")
+	w.until("n1 knows why", func() bool { return strings.Contains(w.member("n1", "n3").GetRefused(), "chorale reset") })
 	w.start("moved")
 	w.awaitReady("moved")
+	w.until("n3 is back", func() bool { return w.member("n1", "n3").GetRefused() == "" })
 	w.until("its next start is registered", func() bool { return w.registered("moved") })
 	if got := recoverAll(t, w.nodes["moved"].client); strings.Join(got, " ") != "x y" {
 		t.Errorf("the copy has %q", got)
@@ -218,8 +224,12 @@ func TestCopyOfRunningNode(t *testing.T) {
 	}
 
 	w.stopped("n2", "n3") // now there is no leader that could refuse a copy
-	w.start("copy of n1")
-	wants(t, w.ends("copy of n1"), "another process is running as this node")
+	w.copyOf("n1", "copy of n1")
+	for range 2 { // the second time, the original can't answer
+		w.start("copy of n1")
+		wants(t, w.ends("copy of n1"), "another process is running as this node")
+		w.stopped("n1")
+	}
 }
 
 // registered reports whether the cluster has registered the node's present run.

@@ -62,7 +62,8 @@ func (h joinHost) WithSpace(write func() error) error { return h.p.withSpace(wri
 func (h joinHost) Gossip() (membership.GossipView, <-chan struct{}) {
 	g := h.p.gossip
 	changed := g.Changed()
-	return membership.GossipView{Self: g.Self(), Others: g.Members(), Peers: h.p.directory.others()}, changed
+	others := append(g.Members(), g.Refused()...)
+	return membership.GossipView{Self: g.Self(), Others: others, Peers: h.p.directory.others()}, changed
 }
 
 func (h joinHost) IsSeed(m membership.Member) bool { return h.p.seedOf(m) != "" }

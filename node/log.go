@@ -113,7 +113,7 @@ func (f *logFilter) reportNodes(nodes []*api.MemberStatus, started bool, log hcl
 		switch n.Gossip {
 		case "alive":
 			log.Info("another node is back", "node", n.NodeId)
-		case "left", "drained":
+		case "left", "drained", "refused":
 			log.Info("another node has stopped", "node", n.NodeId, "state", n.Gossip)
 		default:
 			log.Warn("another node doesn't answer", "node", n.NodeId)
@@ -131,7 +131,7 @@ var (
 		`rejecting (pre-)?vote request since (we have a leader|our last (term|index) is greater)|` +
 		`found temporary snapshot$|` + // one is being written; a start removes those of a crash
 		`failed to get log: log not found$|failed to take snapshot: (nothing new|cannot take snapshot now)|` +
-		`memberlist: (Suspect|Marking|Refuting|Conflicting address) )|` +
+		`memberlist: (Suspect|Marking|Refuting|Conflicting address|Got ping for unexpected node) )|` +
 		`(transport shutdown|use of closed network connection|this node has no cluster yet)$`)
 	// calling matches Raft's lines about a call to another node. Their first argument names that node.
 	calling = regexp.MustCompile(`^failed to (heartbeat to|appendEntries to|make requestVote|` +

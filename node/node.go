@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -54,6 +55,19 @@ func Run(ctx context.Context, c Config) error {
 	if err := checkMemory(c.TipBytes, memlimit.FromCgroup, memlimit.FromSystem); err != nil {
 		return err
 	}
+	p := newProcess(c)
+	err := p.live(ctx, p.openAndRun)
+	if r := datadir.RefusalOf(err); r != nil && c.StayUp && ctx.Err() == nil && !p.mustExit(r) {
+		if p.ran.Load() {
+			c.Listening = nil // it was called
+		}
+		p := newProcess(c)
+		return p.live(ctx, func() error { return p.refuse(r) })
+	}
+	return err
+}
+
+func newProcess(c Config) *process {
 	filter := newLogFilter()
 	p := &process{
 		config:    c,
@@ -64,11 +78,23 @@ func Run(ctx context.Context, c Config) error {
 		reloadTLS: wait.NewSignal(),
 	}
 	p.stopStep.Store("the start of the node")
+	return p
+}
+
+// live calls body, and then closes what body has opened. When ctx ends, so does p.ctx.
+func (p *process) live(ctx context.Context, body func() error) error {
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	defer p.stop()
 	defer context.AfterFunc(ctx, func() { p.end(context.Cause(ctx)) })()
 	ended := make(chan error, 1)
-	go func() { ended <- p.openAndRun() }()
+	go func() {
+		err := body()
+		p.stopStep.Store("files to close")
+		for _, closer := range slices.Backward(p.closers) {
+			err = errors.Join(err, closer())
+		}
+		ended <- err
+	}()
 	return p.await(ended)
 }
 
@@ -118,6 +144,9 @@ type process struct {
 	// reloadTLS makes watchTLS read the files at once.
 	reloadTLS wait.Signal
 
+	// How far the node has come: it has opened everything, has been ready, and has saved why it must not run again.
+	ran, wasReady, savedRefusal atomic.Bool
+
 	// ctx ends when the node begins to shut down. Call stop to cancel it.
 	ctx      context.Context
 	stop     context.CancelFunc
@@ -150,22 +179,18 @@ func (p *process) drain() {
 }
 
 func (p *process) openAndRun() (err error) {
-	defer func() {
-		p.stopStep.Store("files to close")
-		for i := len(p.closers) - 1; i >= 0; i-- {
-			err = errors.Join(err, p.closers[i]())
-		}
-	}()
+	defer func() { p.saveRefusal(err) }()
 	if err := p.open(); err != nil && p.ctx.Err() != nil && errors.Is(err, context.Canceled) {
 		p.log.Info("stopped during startup")
 		return nil
 	} else if err != nil {
 		return err
 	}
+	p.ran.Store(true)
 	return p.run()
 }
 
-// await returns the result of openAndRun. Once shutdown begins, it waits at most ShutdownTimeout, so
+// await returns the result of the process. Once shutdown begins, it waits at most ShutdownTimeout, so
 // that a hanging disk or node can't keep the process alive.
 func (p *process) await(ended <-chan error) error {
 	select {
@@ -222,7 +247,7 @@ func (p *process) run() error {
 	})
 	for _, actor := range []func(context.Context) error{
 		p.runLog, p.gossip.Run, p.watch, p.watchLeader, p.watchRestarts, p.watchTLS, p.joiner.Run, p.service.Sample,
-		p.service.Run, p.broker.Run, p.budget.Run, p.keepBallast,
+		p.service.Run, p.broker.Run, p.budget.Run, p.keepBallast, p.watchOldData,
 		p.watchRevocations, p.watchOwnCertificate, p.service.RecordRefusals,
 	} {
 		add(func() error { return actor(rest) })
@@ -237,7 +262,7 @@ func (p *process) run() error {
 		add(func() error { return p.traces.Run(rest) })
 	}
 	err := g.Run()
-	if failed != nil {
+	if failed != nil && datadir.RefusalOf(err) == nil { // an error of the shutdown must not hide a refusal
 		err = failed
 	}
 	if err == nil {

@@ -321,7 +321,7 @@ func TestLogLost(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 2 {
-		wants(t, refused(t, c), c.Dir, "Raft log is lost", "chorale members remove "+c.ID)
+		wants(t, refused(t, c), c.Dir, "Raft log is lost", "chorale reset")
 	}
 	edit(t, c.Dir, func(id *membership.Identity) { id.Founders[0], id.Registered = 1, 5 })
 	wants(t, refused(t, c), "Raft log is lost")

@@ -147,7 +147,6 @@ func TestRecoveryInterrupted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	wants(t, s.Check().Error(), "node solo is already the only voter of its cluster")
 	wants(t, refused(t, c), "in use by another process")
 	if err := s.Close(); err != nil {
 		t.Fatal(err)

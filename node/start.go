@@ -55,13 +55,16 @@ func (p *process) open() error {
 		return err
 	}
 	p.onClose(p.dir.Close)
+	if err := datadir.CheckRefusal(p.config.Dir); err != nil {
+		return err
+	}
 	p.dir.Files = disk.Patient(p.dir.Files, func(err error) {
 		p.log.Warn("waiting for a free file descriptor: raise the open file limit if this happens again", "error", err)
 	})
 	if foreign := p.dir.Foreign(); len(foreign) > 0 {
 		p.log.Warn("ignoring files that don't belong to Chorale", "directory", p.config.Dir, "files", foreign)
 	}
-	if p.savedRevocations, err = p.dir.Revocations(); err != nil { // not fatal: the log has them too
+	if p.savedRevocations, err = datadir.Revocations(p.config.Dir); err != nil { // not fatal: the log has them too
 		p.log.Warn("this node may accept revoked certificates until it has replayed its log", "error", err)
 	}
 	p.self = handshake.Node{
@@ -90,7 +93,7 @@ func (p *process) open() error {
 	if p.layer, err = p.listen(); err != nil {
 		return err
 	}
-	if p.knownPeers, err = p.dir.Peers(); err != nil { // not fatal: gossip will write a new list
+	if p.knownPeers, err = datadir.Peers(p.config.Dir); err != nil { // not fatal: gossip will write a new list
 		p.log.Warn("ignoring the list of known nodes", "directory", p.config.Dir, "error", err)
 	}
 	if err := p.checkIdentity(hasData); err != nil {
@@ -101,7 +104,7 @@ func (p *process) open() error {
 	}
 	first := p.firstState(hasData, logEnd)
 	p.announced.Store(new(first.Announcement(p.dir.Identity())))
-	if err := p.startGossip(); err != nil {
+	if err := p.startGossip(p.meta(), p.dir.SavePeers); err != nil {
 		return err
 	}
 	transport := handshake.NewTransport(p.layer, p.directory)
@@ -313,7 +316,8 @@ func (p *process) checkIdentity(hasData bool) error {
 	c, id := p.config, p.dir.Identity()
 	switch {
 	case id.RecoveringQuorum:
-		return fmt.Errorf("data directory %s: an earlier recovery was interrupted: run chorale recover-quorum again", c.Dir)
+		return datadir.Refuse(datadir.Unfinished,
+			"data directory %s: an earlier recovery was interrupted: run chorale recover-quorum again", c.Dir)
 	case !hasData && c.NonVoter && c.BootstrapExpect > 0:
 		return &ConfigError{
 			"non-voter", "true",
@@ -322,9 +326,9 @@ func (p *process) checkIdentity(hasData bool) error {
 	case id.Node != c.ID && (hasData || id.Bootstrapping()):
 		return &ConfigError{"id", c.ID, fmt.Sprintf("the data directory %s belongs to node %q", c.Dir, id.Node)}
 	case id.NeedsLog() && !hasData:
-		return fmt.Errorf("data directory %s belongs to cluster %x, but its Raft log is lost: "+
-			"remove the node (chorale members remove %s), empty the directory, and start the node with --join; "+
-			"if the cluster is lost, restore a backup", c.Dir, id.Cluster, c.ID)
+		return datadir.Refuse(datadir.Damaged, "data directory %s belongs to cluster %x, but its Raft log is lost: "+
+			"run chorale reset on the directory, and restart the node; if the cluster is lost, restore a backup",
+			c.Dir, id.Cluster)
 	}
 	return nil
 }
@@ -355,7 +359,7 @@ func (p *process) withSpace(step func() error) error {
 	return cmp.Or(err, failed)
 }
 
-func (p *process) startGossip() (err error) {
+func (p *process) startGossip(meta membership.Meta, save func(addresses []string) error) (err error) {
 	c := p.config
 	host, _, _ := net.SplitHostPort(c.Gossip)
 	if err := cmp.Or(p.awaitName("gossip-addr", host), p.awaitName("advertise", c.Advertise)); err != nil {
@@ -369,12 +373,12 @@ func (p *process) startGossip() (err error) {
 		ID:              c.ID,
 		Bind:            c.Gossip,
 		Advertise:       advertise,
-		Meta:            p.meta(),
+		Meta:            meta,
 		Keys:            p.gossipKeys(),
 		AcceptPlaintext: c.acceptsPlaintext(),
 		SendPlaintext:   c.tlsMode().SendsPlaintext(),
 		Seeds:           slices.Concat(c.Join, p.knownPeers),
-		Save:            p.dir.SavePeers,
+		Save:            save,
 		Conflict:        p.recheck.Notify,
 		Log:             p.log.Named("gossip"),
 		Accepted:        func(conn net.Conn) net.Conn { return p.budget.Add(conn) },

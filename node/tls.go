@@ -90,9 +90,11 @@ func (p *process) watchTLS(ctx context.Context) error {
 		<-ctx.Done()
 		return nil
 	}
-	p.service.AddGauge("tls_certificate_expiry_timestamp_seconds",
-		"Unix time at which this node's certificate or its CA expires.",
-		func() float64 { return float64(store.Current().Expires.Unix()) })
+	if p.service != nil { // a refused node has none
+		p.service.AddGauge("tls_certificate_expiry_timestamp_seconds",
+			"Unix time at which this node's certificate or its CA expires.",
+			func() float64 { return float64(store.Current().Expires.Unix()) })
+	}
 	tick := time.Tick(certsEvery)
 	var applied *certs.Set
 	var nextWarning time.Time

@@ -14,6 +14,7 @@ import (
 	"chorale/internal/wait"
 	"chorale/membership"
 	"chorale/membership/voters"
+	"chorale/node/datadir"
 	"chorale/node/status"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
@@ -53,6 +54,7 @@ func (p *process) watch(ctx context.Context) error {
 		}
 		if ready && !wasReady {
 			wasReady = true
+			p.wasReady.Store(true)
 			p.log.Info("ready", "api", p.addresses.API, "http", p.addresses.HTTP, "raft", p.addresses.Raft, "gossip",
 				p.addresses.Gossip, "cluster", hclog.Fmt("%x", p.cluster()))
 			p.warnOfAnonymous()
@@ -202,6 +204,21 @@ func (p *process) keepBallast(ctx context.Context) error {
 	wait.Until(ctx, retryEvery, func() bool {
 		return p.hasData() && !p.replica.Status().Disk.Low && p.dir.KeepBallast() == nil
 	})
+	<-ctx.Done()
+	return nil
+}
+
+// watchOldData reports the data that a reset or a recovery has set aside, until it is deleted.
+func (p *process) watchOldData(ctx context.Context) error {
+	if old := datadir.OldData(p.config.Dir); len(old) > 0 {
+		p.replica.Conditions().SetProblems(status.KindOldData, status.Problem{
+			Kind: status.KindOldData, Severity: status.Note, Summary: p.config.ID + " keeps old data",
+			Text: fmt.Sprintf("%s takes disk space, and erasures don't reach it: when you no longer need it, "+
+				"run chorale reset --old %s", old[0], p.config.Dir),
+		})
+		wait.Until(ctx, retryEvery, func() bool { return len(datadir.OldData(p.config.Dir)) == 0 })
+		p.replica.Conditions().SetProblems(status.KindOldData)
+	}
 	<-ctx.Done()
 	return nil
 }

@@ -22,6 +22,8 @@ answers pending publishes, sends its subscribers to other nodes, and exits. It s
 member and resumes where it left off when you start it again. To take a node out of the
 cluster, use "chorale members remove".
 
+The systemd unit leaves a drained node stopped. Docker and Kubernetes start it again at once.
+
 The cluster refuses to drain a node if the other voters can't form a majority. Use --wait if
 another node may still be starting.
 
@@ -71,12 +73,20 @@ func (m *drainCmd) drain(cmd *cobra.Command, c *client.Client, args []string) er
 	if err != nil {
 		return err
 	}
-	err = poll(cmd.Context(), endTimeout, func(ctx context.Context) bool { return hasEnded(ctx, c, n.NodeId, gossip) })
+	restarted := false
+	err = poll(cmd.Context(), endTimeout, func(ctx context.Context) bool {
+		now := cli.AskAll(ctx, node, time.Second)[0]
+		restarted = now.Err == nil && now.Status.State != "draining"
+		return restarted || hasEnded(ctx, c, n.NodeId, gossip)
+	})
 	if errors.Is(err, errTimeout) {
 		return fmt.Errorf("node %s didn't exit within %v: its log says what it is waiting for", n.NodeId, endTimeout)
 	}
 	if err != nil {
 		return err
+	}
+	if restarted {
+		return m.report(cmd, n.NodeId, "has stopped, and its supervisor has started it again")
 	}
 	return m.report(cmd, n.NodeId, "has stopped. It is still a member")
 }

@@ -25,7 +25,7 @@ const (
 	exitOK      = 0
 	exitFailure = 1
 	exitUsage   = 2
-	exitFinal   = 3 // after this exit code, the systemd unit doesn't restart the node
+	exitFinal   = 3 // restarting a mirror wouldn't help
 )
 
 func main() {
@@ -61,7 +61,7 @@ func run(args []string, in io.Reader, out, errs io.Writer) int {
 		err = errors.New("interrupted")
 	}
 	fmt.Fprintf(cmd.ErrOrStderr(), "chorale: %v\n", err)
-	if node.NotMember(err) || errors.As(err, new(finalError)) {
+	if errors.As(err, new(finalError)) {
 		return exitFinal
 	}
 	return exitFailure
@@ -79,9 +79,7 @@ file. --yes works only on the command line. For several clusters, see "chorale c
 
 With --json, sizes are in bytes, durations are in seconds, and times are RFC 3339 in UTC.
 
-Exit codes: 0 success, 1 failure, 2 wrong usage. A node exits with 3 if it was removed from the
-cluster, or if another copy of its data directory is in use. Don't restart the node with that
-data directory. A mirror exits with 3 if a restart wouldn't help.
+Exit codes: 0 success, 1 failure, 2 wrong usage. A mirror exits with 3 if a restart wouldn't help.
 
 To begin, run "chorale dev". The guides are listed in docs/README.md, which is in the archive
 and in the source. The packages install it in /usr/share/doc/chorale.`
@@ -100,7 +98,7 @@ func newRootCmd() *cobra.Command {
 		{"Nodes:", []*cobra.Command{
 			newServeCmd(), newInitCmd(),
 			newDevCmd(), newMembersCmd(), newDrainCmd(), newSettingsCmd(), newRecoverQuorumCmd(), newBackupCmd(),
-			newRestoreCmd(),
+			newRestoreCmd(), newResetCmd(),
 		}},
 		{"Messages:", []*cobra.Command{
 			newPublishCmd(), newSubscribeCmd(), newGetCmd(), newDiffCmd(), newGroupsCmd(),

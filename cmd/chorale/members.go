@@ -35,7 +35,7 @@ majority.`
 const listMembersLong = `Show the role, health and progress of each node. Removed nodes are listed for a while.
 
 GOSSIP is alive, dead (it disappeared or failed), left (it was stopped), drained (stopped by
-chorale drain), or unknown.`
+chorale drain), refused (it must not use its data directory), or unknown.`
 
 const removeLong = `Remove a node permanently. The node stops, and the cluster never accepts its data directory
 again. The node can only rejoin as a new node, with an empty data directory.
@@ -293,6 +293,11 @@ func printMembers(w io.Writer, r *api.ListMembersResponse) error {
 	}
 	if err := t.Flush(); err != nil {
 		return err
+	}
+	for _, m := range r.Members {
+		if m.Refused != "" {
+			fmt.Fprintf(w, "\n%s is refused: %s.\n", m.NodeId, m.Refused)
+		}
 	}
 	switch held := r.FeatureLevel.GetHeld(); {
 	case len(r.Members) == 0:

@@ -39,6 +39,9 @@ If the bucket isn't hosted by Amazon or Google, add ?endpoint=https://HOST to th
 --max-recoveries limits how many clients catch up at the same time, to leave processor time for
 publishers. While nothing is being published, there is no limit.
 
+It is always safe to restart a node. If it must not use its data directory, it stays up without
+being ready, and "chorale status" says why and what to do.
+
 SIGTERM or Ctrl-C stops the node gracefully. A second signal kills it. SIGHUP reloads the log
 level from the --config file.
 
@@ -99,6 +102,7 @@ func newServeCmd() *cobra.Command {
 			relaxTimers()
 			c.LogOutput = queueLog(cmd, c.LogJSON)
 			defer handleSignals(&c)()
+			c.StayUp = true
 			c.Listening = notifySystemd(c.LogOutput, startWait)
 			return inUse(configError(node.Run(cmd.Context(), c)), "choose another one")
 		},

@@ -44,9 +44,9 @@ func TestUpgrade(t *testing.T) {
 	c.logf("%s returns to the earlier version", n.Name)
 	n.Stop()
 	n.Binary = chorale
-	c.exitsWith(n, want) // If the node stopped when the level rose, this start writes the new level to the directory.
+	c.refuses(n, want) // If the node stopped when the level rose, this start writes the new level to the directory.
 	before := c.checksums(n)
-	c.exitsWith(n, want)
+	c.refuses(n, want)
 	if after := c.checksums(n); after != before {
 		t.Errorf("the earlier version changed the data directory from\n%s\nto\n%s", before, after)
 	}
@@ -151,6 +151,22 @@ func (c *cluster) exitsWith(n *procs.Node, want string) {
 	if !strings.Contains(got, want) {
 		c.t.Errorf("last line of %s: got %q, want %q", n.Name, got, want)
 	}
+}
+
+// refuses starts a node, which must stay up and give this reason. It then stops the node.
+func (c *cluster) refuses(n *procs.Node, want string) {
+	c.t.Helper()
+	c.must(n.Start())
+	defer n.Stop()
+	cl := c.dial(n)
+	defer cl.Close()
+	c.eventually("refusal of "+n.Name, func(ctx context.Context) error {
+		s, err := cl.Status(ctx, n.API)
+		if err == nil && (s.State != "refused" || !strings.Contains(s.NotReady, want)) {
+			return fmt.Errorf("got %v, want %q", s, want)
+		}
+		return err
+	})
 }
 
 // checksums returns a line for each file of a node.

@@ -25,7 +25,7 @@ type RemovedError struct{ ID raft.ServerID }
 
 func (e *RemovedError) Error() string {
 	return fmt.Sprintf("node %s was removed from the cluster and can't run with this data directory. To add it again, "+
-		"empty the directory and start the node with --join", e.ID)
+		"empty the directory (chorale reset) and start the node with --join", e.ID)
 }
 
 // Removed reports whether this node was removed.

@@ -6,6 +6,7 @@ package consensus
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -148,6 +149,9 @@ func (n *Node) Start() error {
 		raftNode, err = raft.NewRaft(n.raftConfig(), n.fsm, logs, in.terms, snapshots, in)
 	}()
 	<-returned
+	if cause := snapshots.unopened.Load(); err != nil && cause != nil {
+		return fmt.Errorf("%w: %w", err, *cause)
+	}
 	if err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"chorale/internal/wait"
@@ -150,8 +151,8 @@ func (g *snapshotGate) finish(what *bool) {
 }
 
 // guard wraps a snapshot store so that incoming snapshots must pass the gate.
-func (g *snapshotGate) guard(s raft.SnapshotStore, logs raft.LogStore) raft.SnapshotStore {
-	return &guardedStore{s, g, logs}
+func (g *snapshotGate) guard(s raft.SnapshotStore, logs raft.LogStore) *guardedStore {
+	return &guardedStore{SnapshotStore: s, gate: g, logs: logs}
 }
 
 type madeSnapshot struct {
@@ -178,6 +179,8 @@ type guardedStore struct {
 	raft.SnapshotStore
 	gate *snapshotGate
 	logs raft.LogStore
+	// unopened is the first error of Open. Raft only logs it.
+	unopened atomic.Pointer[error]
 }
 
 // Create implements raft.SnapshotStore.
@@ -212,6 +215,7 @@ func continuesAfter(logs raft.LogStore, index, term uint64) bool {
 func (s *guardedStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	meta, data, err := s.SnapshotStore.Open(id)
 	if err != nil {
+		s.unopened.CompareAndSwap(nil, &err)
 		s.gate.received()
 	}
 	return meta, data, err

@@ -39,6 +39,8 @@ type Dir struct {
 	path    string
 	lock    *flock.Flock
 	foreign []string
+	// handOver, if not nil, makes a file usable for the node; see lockOffline.
+	handOver func(name string) error
 
 	mu       sync.Mutex
 	identity membership.Identity
@@ -46,7 +48,9 @@ type Dir struct {
 
 // Open locks the data directory and loads its identity. If the directory is new, Open creates an identity for the given
 // node. The caller must check that an existing directory doesn't belong to another node.
-func Open(path, node string) (*Dir, error) {
+func Open(path, node string) (*Dir, error) { return open(path, node, lock) }
+
+func open(path, node string, lock func(string) (*Dir, error)) (*Dir, error) {
 	if err := checkLinks(path); err != nil {
 		return nil, err
 	}
@@ -86,7 +90,8 @@ func lock(path string) (*Dir, error) {
 	return d, nil
 }
 
-func (d *Dir) Close() error { return d.lock.Unlock() }
+// Close unlocks the directory.
+func (d *Dir) Close() error { return errors.Join(d.handOverAll(), d.lock.Unlock()) }
 
 // Foreign lists the files in the directory that don't belong to Chorale.
 func (d *Dir) Foreign() []string { return d.foreign }
@@ -116,20 +121,20 @@ func (d *Dir) OpenLog(keep int, log hclog.Logger) (*raftlog.Store, raft.Snapshot
 }
 
 // Peers returns the gossip addresses that an earlier run saved with SavePeers.
-func (d *Dir) Peers() (addresses []string, err error) { return readOptional[[]string](d, peersFile) }
+func Peers(dir string) (addresses []string, err error) { return readOptional[[]string](dir, peersFile) }
 
 // Revocations returns the list that SaveRevocations has saved, or nil.
-func (d *Dir) Revocations() (*access.Revocations, error) {
-	return readOptional[*access.Revocations](d, revokedFile)
+func Revocations(dir string) (*access.Revocations, error) {
+	return readOptional[*access.Revocations](dir, revokedFile)
 }
 
 // SaveRevocations saves the revoked certificates for the next run.
 func (d *Dir) SaveRevocations(r *access.Revocations) error { return d.writeJSON(revokedFile, r) }
 
 // readOptional decodes a JSON file. It returns the zero value if the file doesn't exist, and after an error.
-func readOptional[T any](d *Dir, name string) (none T, err error) {
+func readOptional[T any](dir, name string) (none T, err error) {
 	var v T
-	b, err := os.ReadFile(filepath.Join(d.path, name))
+	b, err := os.ReadFile(filepath.Join(dir, name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return none, nil
 	}

@@ -20,9 +20,8 @@ import (
 	"chorale/raftfsm/members"
 )
 
-const replaceNode = "if other nodes have the data, remove this node (chorale members remove), " +
-	"and start it with an empty data " +
-	"directory and --join. Otherwise restore a backup"
+const replaceNode = "if other nodes have the data, run chorale reset on the directory, and restart the node. " +
+	"Otherwise restore a backup"
 
 // ReadIdentity returns the identity of a data directory. It takes no lock, so the directory may be in use.
 func ReadIdentity(path string) (id membership.Identity, err error) {
@@ -31,7 +30,7 @@ func ReadIdentity(path string) (id membership.Identity, err error) {
 		return id, err
 	}
 	if id, err = DecodeIdentity(b); err != nil {
-		return id, err
+		return membership.Identity{}, Refuse(Damaged, "%v", err)
 	}
 	return id, id.Features.Check(raftfsm.NewestFeatures())
 }
@@ -71,11 +70,12 @@ func (d *Dir) load(node string, ours []string) (err error) {
 		return err
 	}
 	if slices.Contains(ours, restoreFile) {
-		return errors.New("a restore into it is unfinished: run chorale restore again, or empty the directory")
+		return Refuse(Unfinished, "a restore into it is unfinished: run chorale restore again, or chorale reset")
 	}
 	for _, name := range ours {
 		if dir := path.Dir(name); dir != "." && name != snapshotsDir {
-			return fmt.Errorf("it has data in %s but no %s: it is damaged, or not a data directory", dir, identityFile)
+			return Refuse(Damaged, "it has data in %s but no %s: it is damaged, partly reset, or not a data directory; %s",
+				dir, identityFile, replaceNode)
 		}
 	}
 	return d.Change(func(id *membership.Identity) { id.Node, id.Incarnation = node, members.Incarnation(Random()) })

@@ -8,6 +8,7 @@ import (
 	"path"
 	"path/filepath"
 	"regexp"
+	"slices"
 
 	"chorale/internal/disk"
 	"chorale/node/replica"
@@ -23,6 +24,8 @@ const (
 	peersFile    = "peers.json"     // last known gossip addresses of other nodes
 	revokedFile  = "revoked.json"   // a copy of the revoked certificates, for the time before the log is replayed
 	restoreFile  = "restoring.json" // exists during a restore
+	refusalFile  = "refusal.json"   // why the node must not run
+	oldDir       = "old-data"       // what a reset or a recovery has set aside
 	lockFile     = "lock"
 	ballastFile  = "ballast" // holds space for the next start
 	raftDir      = "raft"
@@ -31,7 +34,8 @@ const (
 
 var (
 	topNames = regexp.MustCompile(
-		`^((identity|peers|revoked|scrub|erased|restoring)\.json(\.tmp)?|lock|ballast|raft|segments|downloads|cache)$`)
+		`^((identity|peers|revoked|scrub|erased|restoring|refusal)\.json(\.tmp)?|` +
+			`lock|ballast|raft|segments|downloads|cache)$`)
 	raftNames     = regexp.MustCompile(`^([0-9]{8}\.wal(\.tmp)?|stable\.db(\.tmp)?|end|snapshots)$`)
 	snapshotNames = regexp.MustCompile(`^([0-9]+-[0-9]+-[0-9]+(\.tmp)?|permTest)$`)
 )
@@ -60,12 +64,29 @@ func list(dir string) (ours, foreign []string, err error) {
 		for _, e := range entries {
 			if name := path.Join(d.path, e.Name()); d.ours(e.Name()) {
 				ours = append(ours, name)
-			} else {
+			} else if e.Name() != oldDir {
 				foreign = append(foreign, name)
 			}
 		}
 	}
 	return ours, foreign, nil
+}
+
+// listData is like list, but returns only Chorale's files and snapshots, without the lock and the ballast.
+func listData(dir string) ([]string, error) {
+	ours, _, err := list(dir)
+	return slices.DeleteFunc(ours, func(name string) bool {
+		return name == lockFile || name == ballastFile || isDirectory(name)
+	}), err
+}
+
+func isDirectory(name string) bool {
+	for _, d := range directories {
+		if d.path == name {
+			return true
+		}
+	}
+	return false
 }
 
 // Space returns the space of the fullest disk that a data directory uses. Subdirectories can be on separate volumes.

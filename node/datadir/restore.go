@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"chorale/internal/disk"
@@ -45,12 +46,12 @@ func BeginRestore(path, node, cluster string) (*Restore, error) {
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s %w", path, err)
 	}
-	d, err := lock(path)
+	d, err := lockOffline(path)
 	if err != nil {
 		return nil, err
 	}
 	if begun {
-		err = os.RemoveAll(filepath.Join(path, raftDir)) // safe: without an identity, no node has run here
+		err = d.removeRaft("") // safe: without an identity, no node has run here
 	} else {
 		err = d.writeJSON(restoreFile, want)
 	}
@@ -58,6 +59,17 @@ func BeginRestore(path, node, cluster string) (*Restore, error) {
 		return nil, errors.Join(err, d.Close())
 	}
 	return &Restore{dir: d, node: node}, nil
+}
+
+// removeRaft deletes Raft's files, except for the snapshot with the given ID.
+func (d *Dir) removeRaft(except string) error {
+	names, err := listData(d.path)
+	for _, name := range names {
+		if strings.HasPrefix(name, raftDir+"/") && filepath.Base(name) != except {
+			err = errors.Join(err, os.RemoveAll(d.full(name)))
+		}
+	}
+	return err
 }
 
 // checkTarget reports whether the same restore was started earlier. Any other content in the directory is an error.
@@ -69,14 +81,17 @@ func checkTarget(path string, want unfinished) (begun bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("can't be read: %w", err)
 	}
+	data, err := listData(path)
+	unused := err == nil && len(data) == 0
 	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool {
-		return e.Name() == lockFile || e.Name() == restoreFile+disk.TempSuffix || disk.Incidental(e.Name())
+		leftByReset := e.Name() == lockFile || e.Name() == oldDir || unused && isDirectory(e.Name())
+		return leftByReset || e.Name() == restoreFile+disk.TempSuffix || disk.Incidental(e.Name())
 	})
 	if len(entries) == 0 {
 		return false, nil
 	}
 	if _, err := os.Stat(filepath.Join(path, identityFile)); err == nil {
-		return false, errors.New("already belongs to a node: choose an empty directory or a new one")
+		return false, errors.New("already belongs to a node: choose an empty directory or a new one, or run chorale reset")
 	}
 	b, err := os.ReadFile(filepath.Join(path, restoreFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -101,7 +116,7 @@ func (r *Restore) Files() disk.FS { return r.dir.Files }
 func (r *Restore) Dir() string { return replica.Dir }
 
 // Close implements backup.Target.
-func (r *Restore) Close() error { return errors.Join(restoreOwner(r.dir.path), r.dir.Close()) }
+func (r *Restore) Close() error { return r.dir.Close() }
 
 // Bootstrap implements backup.Target. It writes the identity last, because a node can start as soon
 // as that file exists.

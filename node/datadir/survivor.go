@@ -105,7 +105,7 @@ func OpenSurvivor(path string) (_ *Survivor, err error) {
 		}
 	}
 	r := &Survivor{}
-	if r.dir, err = Open(path, ""); err != nil {
+	if r.dir, err = open(path, "", lockOffline); err != nil {
 		return nil, err
 	}
 	defer func() {
@@ -132,7 +132,7 @@ func (r *Survivor) Close() error {
 	if r.store != nil {
 		err = r.store.Close()
 	}
-	return errors.Join(err, restoreOwner(r.dir.path), r.dir.Close())
+	return errors.Join(err, r.dir.Close())
 }
 
 // load reads the newest snapshot and the whole log, and fills the report.
@@ -261,21 +261,12 @@ func (r *Survivor) configured() (ids []string) {
 	return ids
 }
 
-// Check returns an error if recovering this node is impossible or unnecessary.
+// Check returns an error if recovering this node is impossible.
 func (r *Survivor) Check() error {
 	if r.Problem != "" {
 		return fmt.Errorf("data directory %s: %s", r.Directory, r.Problem)
 	}
-	if !r.Unfinished && !slices.ContainsFunc(r.Servers, func(s Server) bool { return s.Voter && s.ID != r.Node }) {
-		return fmt.Errorf("node %s is already the only voter of its cluster: start it", r.Node)
-	}
-	uid, _, err := owner(r.dir.path)
-	if self := os.Geteuid(); err == nil && self != uid && self != 0 {
-		err = fmt.Errorf(
-			"data directory %s belongs to user ID %d, but this command runs as %d: run it as that user or as root",
-			r.Directory, uid, self)
-	}
-	return err
+	return nil
 }
 
 // Run makes the node the only voter of a new cluster, which keeps all messages that the node has. If
@@ -294,6 +285,9 @@ func (r *Survivor) Run() (cluster raftfsm.ClusterID, err error) {
 	}
 	if err := r.writeSnapshot(next); err != nil {
 		return cluster, fmt.Errorf("data directory %s: %w", r.Directory, err)
+	}
+	if err := r.dir.clearRefusal(); err != nil {
+		return cluster, err
 	}
 	return cluster, r.dir.Change(func(id *membership.Identity) {
 		id.Former = id.Cluster

@@ -9,6 +9,7 @@ import (
 	"chorale/node/transport/handshake"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/health"
 	"google.golang.org/grpc/health/grpc_health_v1"
@@ -72,4 +73,23 @@ func (s *Server) SetReady(ready bool) {
 	for _, generated := range services {
 		s.health.SetServingStatus(generated.ServiceName, state)
 	}
+}
+
+// refusedCalls limits the open calls of each connection to a refused node.
+const refusedCalls = 4
+
+// NewRefused returns the server of a node that has no service. It gives every caller the same status, and sends all
+// other calls to other nodes. It reads no requests.
+func NewRefused(c credentials.TransportCredentials, status *api.GetStatusResponse) *grpc.Server {
+	answer := func(_ any, stream grpc.ServerStream) error {
+		switch method, _ := grpc.MethodFromServerStream(stream); method {
+		case api.Stream_GetStatus_FullMethodName:
+			return stream.SendMsg(status)
+		case grpc_health_v1.Health_Check_FullMethodName:
+			return stream.SendMsg(&grpc_health_v1.HealthCheckResponse{Status: grpc_health_v1.HealthCheckResponse_NOT_SERVING})
+		}
+		return api.Error(codes.Unavailable, "UNAVAILABLE", "this node is not ready: "+status.NotReady, nil)
+	}
+	return grpc.NewServer(append(api.ServerOptions(), grpc.Creds(c), grpc.MaxHeaderListSize(maxMetadataBytes),
+		grpc.MaxConcurrentStreams(refusedCalls), grpc.UnknownServiceHandler(answer))...)
 }

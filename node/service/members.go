@@ -117,8 +117,7 @@ func (s *Session) drain(ctx context.Context, q *api.DrainRequest) (*api.DrainRes
 	if !s.stopping.CompareAndSwap(false, true) { // already drained
 		return &api.DrainResponse{GossipAddress: s.options.GossipAddress}, nil
 	}
-	drained := false
-	defer func() { s.stopping.Store(drained) }()
+	defer func() { s.stopping.Store(s.drained.Load()) }()
 	if err := s.replica.Voters().MayStop(ctx); err != nil {
 		return nil, err
 	}
@@ -130,7 +129,7 @@ func (s *Session) drain(ctx context.Context, q *api.DrainRequest) (*api.DrainRes
 	}
 	s.log.Info("draining: this node is stopping but remains a member")
 	s.options.Drain()
-	drained = true
+	s.drained.Store(true)
 	return &api.DrainResponse{GossipAddress: s.options.GossipAddress}, nil
 }
 

@@ -107,7 +107,8 @@ type core struct {
 	deleting *limiter
 	// stopping is true while the node drains or checks whether it can drain.
 	stopping atomic.Bool
-	draining sync.Mutex // serializes calls of Drain
+	drained  atomic.Bool // the drain was accepted
+	draining sync.Mutex  // serializes calls of Drain
 }
 
 // New returns the service of a node.

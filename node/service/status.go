@@ -104,11 +104,15 @@ func (s *Session) getStatus(_ context.Context, q *api.GetStatusRequest) (*api.Ge
 		}, nil
 	}
 	st := s.replica.Status()
+	role := st.Role
+	if s.drained.Load() {
+		role = status.RoleDraining
+	}
 	return &api.GetStatusResponse{
 		NodeId:     string(st.ID),
 		ClusterId:  s.cluster(),
 		Version:    s.options.Version,
-		State:      string(st.Role),
+		State:      string(role),
 		LeaderId:   string(st.Leader),
 		NotReady:   st.Readiness.Text,
 		OldestSeq:  st.History.Oldest,

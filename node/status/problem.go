@@ -66,6 +66,7 @@ const (
 	KindFilesMissing Kind = "files_missing"
 	KindFilesDamaged Kind = "files_damaged"
 	KindRefused      Kind = "refused"
+	KindOldData      Kind = "old_data"
 	KindClockWrong   Kind = "clock_wrong"
 	KindObjectStore  Kind = "object_store"
 )

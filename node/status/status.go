@@ -66,6 +66,8 @@ const (
 	RoleCandidate Role = "candidate"
 	RoleLeader    Role = "leader"
 	RoleStopped   Role = "stopped"
+	RoleDraining  Role = "draining" // an operator has told the node to stop
+	RoleRefused   Role = "refused"  // the node must not run with its data directory
 )
 
 // WarmUp describes the warm-up of the tip.

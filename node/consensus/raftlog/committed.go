@@ -51,6 +51,7 @@ func (s *Store) checkCommitted(logs []*raft.Log) error {
 
 func forked(index uint64) error {
 	return fmt.Errorf("%w: the leader has a different entry %d; "+
-		"keep the data directory and see \"If the cluster has lost messages\" in "+
+		"keep this node's history with chorale recover-quorum, or give it up with chorale reset. "+
+		"First read \"If the cluster has lost messages\" in "+
 		"/usr/share/doc/chorale/docs/how-to/operating.md", ErrForked, index)
 }

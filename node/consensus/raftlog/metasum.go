@@ -77,6 +77,9 @@ func (s summedStore) List() (intact []*raft.SnapshotMeta, err error) {
 // Open implements raft.SnapshotStore.
 func (s summedStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	m, state, err := s.FileSnapshotStore.Open(id)
+	if err != nil && err.Error() == "CRC mismatch" { // Raft has no variable for this error
+		err = fmt.Errorf("%w: snapshot %s has a wrong checksum. %s", raftfsm.ErrCorrupt, id, damageAdvice)
+	}
 	if err != nil {
 		return nil, nil, err
 	}

@@ -70,13 +70,37 @@ func (s *Store) setNewest(p position) error {
 	return nil
 }
 
+const damageAdvice = "If files were moved, put them back. Otherwise, if the cluster has a leader, run chorale reset " +
+	"on the data directory, and restart the node. If no majority can start, see chorale recover-quorum --help"
+
+// IsDamage reports whether an error means that Raft's files have wrong contents, or that some are missing.
+func IsDamage(err error) bool {
+	return errors.Is(err, errDiscontinuous) || errors.Is(err, wal.ErrDamaged) || errors.Is(err, raftfsm.ErrCorrupt)
+}
+
+// checkReadable returns an error if a snapshot exists but can't be read. The stores skip such a snapshot, so a passing
+// fault of the disk would look like damage.
+func checkReadable(dir string) error {
+	entries, _ := os.ReadDir(filepath.Join(dir, snapshotsDir)) // the stores don't hide this error
+	for _, e := range entries {
+		for _, name := range []string{metaFile, stateFile} {
+			err := disk.ReadFile(disk.OS(dir), path.Join(snapshotsDir, e.Name(), name), func(r io.Reader) error {
+				_, err := io.Copy(io.Discard, r)
+				return err
+			})
+			if err != nil && !errors.Is(err, fs.ErrNotExist) && parseName(e.Name()) != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
 // OpenDir opens the log and the snapshots in dir and calls Reconcile. retain is the number of snapshots to keep.
 func OpenDir(dir string, retain int, logger hclog.Logger) (_ *Store, _ raft.SnapshotStore, err error) {
 	defer func() {
-		if errors.Is(err, errDiscontinuous) || errors.Is(err, wal.ErrDamaged) {
-			err = fmt.Errorf("%w. If files were moved, put them back. Otherwise remove the node (chorale members remove), "+
-				"and start it "+
-				"with an empty data directory and --join. If no node can start, restore a backup", err)
+		if IsDamage(err) {
+			err = cmp.Or(checkReadable(dir), fmt.Errorf("%w. %s", err, damageAdvice))
 		}
 	}()
 	inner, err := openDiskLog(dir)

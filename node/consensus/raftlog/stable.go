@@ -21,6 +21,7 @@ import (
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
+	bolterrors "go.etcd.io/bbolt/errors"
 )
 
 const (
@@ -148,6 +149,10 @@ func (s *stable) open() error {
 		s.db = db
 		return nil
 	})
+	if errors.Is(err, bolterrors.ErrInvalid) || errors.Is(err, bolterrors.ErrChecksum) ||
+		errors.Is(err, bolterrors.ErrVersionMismatch) || strings.Contains(fmt.Sprint(err), "file size too small") {
+		err = fmt.Errorf("%w: %w", raftfsm.ErrCorrupt, err)
+	}
 	if err != nil {
 		return fmt.Errorf("open %s: %w", s.path, disk.ParseFull(err))
 	}

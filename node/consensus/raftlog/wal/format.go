@@ -2,7 +2,6 @@ package wal
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -10,6 +9,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/raftfsm/frames"
 
 	"github.com/hashicorp/raft"
 )
@@ -51,7 +51,7 @@ func newSalt() uint64 {
 // checkMagic returns an error if a newer version has written the file.
 func checkMagic(b []byte) error {
 	if len(b) > 3 && string(b[:3]) == magic[:3] && b[3] > magic[3] {
-		return errors.New("it was written by a newer version of chorale: install that version again")
+		return frames.ErrNewer
 	}
 	return nil
 }

@@ -373,7 +373,8 @@ func TestTornSector(t *testing.T) {
 		if err := m.compare(open(t, fsys)); err != nil {
 			t.Fatal(err)
 		}
-		if err := fsys.PutFile(name, sound); err != nil {
+		repeated := "raft/" + fileName(l.tail.number+1) // because the seal was lost
+		if err := errors.Join(fsys.PutFile(name, sound), fsys.Lose(repeated)); err != nil {
 			t.Fatal(err)
 		}
 	}

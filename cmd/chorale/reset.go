@@ -1,0 +1,127 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"chorale/cmd/internal/cli"
+	"chorale/node/datadir"
+
+	"github.com/spf13/cobra"
+)
+
+const resetLong = `Empty the data directory of a node that is stopped or refused. At its next start, the node joins
+as a new one, and copies the data from the other nodes. You can also restore a backup there.
+
+The data moves to DIR/old-data, so it stays on its disk and still takes space there. Delete it
+later with --old, which also works while the node runs. If the disk can't hold the data twice,
+use --delete. Files of other programs stay where they are.
+
+Run the command as the node's user or as root. If it is interrupted, run it again.`
+
+type resetCmd struct {
+	delete, ifRemoved, old, json bool
+}
+
+// resetResult is the output with --json.
+type resetResult struct {
+	Changed bool   `json:"changed"`
+	MovedTo string `json:"moved_to"`
+	Done    string `json:"done"`
+}
+
+func newResetCmd() *cobra.Command {
+	var c resetCmd
+	cmd := &cobra.Command{
+		Use:               "reset DIR",
+		Short:             "Empty the data directory of a stopped node",
+		Long:              resetLong,
+		Example:           "  chorale reset /var/lib/chorale\n  chorale reset --old /var/lib/chorale",
+		Args:              cobra.ExactArgs(1),
+		RunE:              c.run,
+		ValidArgsFunction: cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs),
+	}
+	f := cmd.Flags()
+	f.BoolVar(&c.delete, "delete", false, "delete the data instead of moving it")
+	f.BoolVar(&c.ifRemoved, "if-removed", false, "do nothing unless the node knows that it was removed")
+	f.BoolVar(&c.old, "old", false, "delete only the data that was set aside earlier")
+	f.BoolVar(&c.json, "json", false, "print a JSON object")
+	cli.AddYes(cmd)
+	cmd.MarkFlagsMutuallyExclusive("old", "delete")
+	cmd.MarkFlagsMutuallyExclusive("old", "if-removed")
+	return cmd
+}
+
+func (c *resetCmd) run(cmd *cobra.Command, args []string) error {
+	do := c.reset
+	if c.old {
+		do = deleteOldData
+	}
+	result, err := do(cmd, args[0])
+	if err != nil {
+		return err
+	}
+	if c.json {
+		return cli.JSON(cmd.OutOrStdout(), result)
+	}
+	_, err = fmt.Fprintln(cmd.OutOrStdout(), result.Done)
+	return err
+}
+
+func (c *resetCmd) reset(cmd *cobra.Command, dir string) (none resetResult, err error) {
+	err = datadir.CheckRefusal(dir)
+	refusal, refused := errors.AsType[*datadir.Refusal](err)
+	if err != nil && !refused {
+		return none, err
+	}
+	if c.ifRemoved && (!refused || refusal.Reason != datadir.Removed) {
+		return resetResult{Done: "Nothing was changed: " + dir + " doesn't belong to a removed node."}, nil
+	}
+	r, err := datadir.BeginReset(dir)
+	if err != nil {
+		return none, err
+	}
+	defer func() { err = errors.Join(err, r.Close()) }()
+	if r.Empty() {
+		return resetResult{Done: "Nothing was changed: " + dir + " has no data."}, nil
+	}
+	what := "the data in " + dir
+	if id, _ := datadir.ReadIdentity(dir); id.Node != "" {
+		what = fmt.Sprintf("the data of node %s in %s", id.Node, dir)
+	}
+	if refused && refusal.Reason == datadir.Forked {
+		fmt.Fprintln(cmd.ErrOrStderr(), "This node may have the last copy of messages that its cluster has lost.")
+	}
+	if c.delete {
+		if err := cli.Confirm(cmd, "Delete "+what+"?"); err != nil {
+			return none, err
+		}
+		return resetResult{Changed: true, Done: "Deleted " + what + "."}, r.Delete()
+	}
+	if err := cli.Confirm(cmd, "Set "+what+" aside?"); err != nil {
+		return none, err
+	}
+	to, err := r.MoveAside()
+	done := fmt.Sprintf("Moved %s to %s.\nTo delete it, run: chorale reset --old %s", what, to, dir)
+	return resetResult{Changed: true, MovedTo: to, Done: done}, err
+}
+
+func deleteOldData(cmd *cobra.Command, dir string) (none resetResult, err error) {
+	if _, err := os.ReadDir(dir); err != nil {
+		return none, fmt.Errorf("data directory: %w", err)
+	}
+	old := datadir.OldData(dir)
+	if len(old) == 0 {
+		return resetResult{Done: "Nothing was changed: " + dir + " has no old data."}, nil
+	}
+	what := strings.Join(old, " and ")
+	if err := cli.Confirm(cmd, "Delete "+what+"?"); err != nil {
+		return none, err
+	}
+	for _, name := range old {
+		err = errors.Join(err, os.RemoveAll(name))
+	}
+	return resetResult{Changed: true, Done: "Deleted " + what + "."}, err
+}

@@ -1,0 +1,131 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"chorale/api"
+	"chorale/membership"
+	"chorale/node/budget"
+	"chorale/node/datadir"
+	"chorale/node/rpc"
+	"chorale/node/service"
+	"chorale/node/status"
+	"chorale/node/transport/secure"
+
+	"github.com/oklog/run"
+)
+
+// This file has the node that must not run with its data directory; see docs/decisions/identity.md.
+
+// saveRefusal saves the error with which the node ends, if a restart could otherwise harm data.
+func (p *process) saveRefusal(cause error) {
+	r := datadir.RefusalOf(cause)
+	if r == nil || !r.Reason.MustSave() || errors.As(cause, new(*datadir.Refusal)) { // the last one was read from disk
+		return
+	}
+	if err := p.dir.SaveRefusal(r); err != nil {
+		p.log.Error("can't save why this node must not run: don't restart it", "error", err)
+		return
+	}
+	p.savedRefusal.Store(true)
+}
+
+// mustExit reports whether the node leaves a refusal to its next start. A node that has worked may have found damage
+// that is only in its memory.
+func (p *process) mustExit(r *datadir.Refusal) bool {
+	if r.Reason.MustSave() {
+		return p.ran.Load() && p.savedRefusal.Load()
+	}
+	return p.wasReady.Load()
+}
+
+// refuse reports a refusal until p.ctx ends. It neither writes to the data directory nor locks it, so an operator can
+// repair the directory from within the node's container.
+//
+// The tokens are in the Raft log, so the node can't check them. It tells every caller what /readyz tells, and no more.
+func (p *process) refuse(r *datadir.Refusal) error {
+	p.log.Error(refusesToRun, "reason", r.Reason, "error", r.Text)
+	if err := p.openRefused(r); err != nil {
+		if p.ctx.Err() != nil {
+			return nil
+		}
+		return errors.Join(r, err)
+	}
+	if p.config.Listening != nil {
+		p.config.Listening()
+	}
+	id := p.config.ID
+	problem := status.Problem{
+		Kind: status.KindRefused, Severity: status.Critical, Summary: id + " is refused", Text: r.Text,
+	}
+	server := rpc.NewRefused(p.tls.Credentials(), &api.GetStatusResponse{
+		NodeId: id, State: string(status.RoleRefused), NotReady: r.Text, Problems: service.Problems(problem),
+	})
+	p.http = newHTTPServer(refusedHandler(problem), p.log.Named("http"))
+	budget.CountRequests(p.http)
+
+	var g run.Group
+	g.Add(func() error { return server.Serve(p.tls.Listen(p.api, secure.API)) }, func(error) {
+		p.api.CloseAll() // Stop would wait for handshakes
+		server.Stop()
+	})
+	g.Add(func() error { return p.http.Serve(p.tls.Listen(p.web, secure.HTTP)) }, func(error) { p.http.Close() })
+	remind := func(ctx context.Context) error {
+		for {
+			select {
+			case <-ctx.Done():
+				return nil
+			case <-p.config.Reload:
+				p.reload()
+			case <-time.After(repeatEvery):
+				p.log.Error(refusesToRun, "reason", r.Reason, "error", r.Text)
+			}
+		}
+	}
+	for _, actor := range []func(context.Context) error{p.gossip.Run, p.budget.Run, p.watchTLS, remind} {
+		g.Add(func() error { return actor(p.ctx) }, func(error) { p.stop() })
+	}
+	return g.Run()
+}
+
+const refusesToRun = "this node refuses to run"
+
+// openRefused opens the ports of the API, HTTP and gossip. It uses those files of the directory that it can read.
+func (p *process) openRefused(r *datadir.Refusal) error {
+	id, _ := datadir.ReadIdentity(p.config.Dir)
+	p.knownPeers, _ = datadir.Peers(p.config.Dir)
+	p.savedRevocations, _ = datadir.Revocations(p.config.Dir)
+	p.config.MQTT = ""
+	if err := p.openTLS(); err != nil {
+		return err
+	}
+	raftLayer, err := p.listen()
+	if err != nil {
+		return err
+	}
+	if err := raftLayer.Listener.Close(); err != nil {
+		return err
+	}
+	return p.startGossip(membership.Meta{
+		Cluster: id.Cluster, Run: datadir.Random(), HasData: true, Refusal: string(r.Reason),
+		API: p.addresses.API, HTTP: p.addresses.HTTP, Version: p.config.Version,
+	}, func([]string) error { return nil })
+}
+
+func refusedHandler(problem status.Problem) http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
+	mux.HandleFunc("GET /metrics", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "text/plain; version=0.0.4")
+		fmt.Fprintf(w, "# TYPE chorale_ready gauge\nchorale_ready 0\n"+
+			"# TYPE chorale_problem gauge\nchorale_problem{kind=%q,severity=%q} 1\n", problem.Kind, problem.Severity)
+	})
+	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, problem.String(), http.StatusServiceUnavailable)
+	})
+	return mux
+}
