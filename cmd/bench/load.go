@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"io"
 	"time"
 
@@ -74,7 +75,15 @@ func (p *publishCmd) run(cmd *cobra.Command, c *client.Client, _ []string) error
 	bar := cli.NewProgress(cmd.ErrOrStderr(), int64(p.Messages), "messages")
 	p.Size, p.Progress = int(p.size), bar.Add
 	r, err := load.Publish(cmd.Context(), c, p.PublishOptions)
-	return finish(cmd, bar, r, err)
+	return cmp.Or(finish(cmd, bar, r, err), cutShort(cmd, p.Messages))
+}
+
+// cutShort returns an error if a benchmark with a number of messages was interrupted.
+func cutShort(cmd *cobra.Command, messages int) error {
+	if messages == 0 {
+		return nil
+	}
+	return cmd.Context().Err()
 }
 
 const subscribeLong = `Subscribe to live messages with many clients, and report how many messages arrive and how long
@@ -116,7 +125,7 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	bar := cli.NewProgress(cmd.ErrOrStderr(), int64(s.Messages*s.Subscribers), "messages")
 	s.Progress = bar.Add
 	r, err := load.Subscribe(cmd.Context(), c, s.SubscribeOptions)
-	return finish(cmd, bar, r, err)
+	return cmp.Or(finish(cmd, bar, r, err), cutShort(cmd, s.Messages))
 }
 
 const recoverLong = `Start many clients that catch up at the same time, as they would after a restart. Report how

@@ -49,10 +49,14 @@ func run(args []string, out, errs io.Writer) exitCode {
 
 	root, started := newRootCmd(), false
 	root.SetArgs(args)
-	root.SetOut(out)
+	stdout := cli.Watch(out)
+	root.SetOut(stdout)
 	root.SetErr(errs)
 	root.PersistentPreRun = func(*cobra.Command, []string) { started = true }
 	cmd, err := root.ExecuteContextC(ctx)
+	if err == nil || errors.Is(err, exitCode(0)) {
+		started, err = true, stdout.Err()
+	}
 	code, silent := errors.AsType[exitCode](err)
 	switch {
 	case err == nil || silent:

@@ -124,7 +124,7 @@ func (s *consumeCmd) run(cmd *cobra.Command, c *client.Client, args []string) er
 	case stopped && errors.Is(err, context.Canceled):
 		err = nil
 	}
-	if s.untilTip { // Ctrl-C is only the normal end of a member that runs forever
+	if s.untilTip || s.printed < s.limit { // Ctrl-C is only the normal end of a member that runs forever
 		return cmp.Or(err, failed, cmd.Context().Err())
 	}
 	return err

@@ -172,7 +172,8 @@ func (e *exportCmd) toOutput(cmd *cobra.Command, write func(io.Writer) error) er
 		return write(cmd.OutOrStdout())
 	}
 	partial := fmt.Sprintf("%s.%d.partial", e.file, os.Getpid())
-	f, err := os.Create(partial)
+	_ = os.Remove(partial) // a leftover, or a link that must not be followed
+	f, err := os.OpenFile(partial, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
 	if err != nil {
 		return fmt.Errorf("--file %s: %w. Choose a directory that you can write to", e.file, errors.Unwrap(err))
 	}

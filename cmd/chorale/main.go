@@ -42,7 +42,8 @@ func run(args []string, in io.Reader, out, errs io.Writer) int {
 	root := newRootCmd()
 	root.SetArgs(protectAges(root, args))
 	root.SetIn(in)
-	root.SetOut(out)
+	stdout := cli.Watch(out)
+	root.SetOut(stdout)
 	root.SetErr(errs)
 	started := false
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
@@ -51,8 +52,11 @@ func run(args []string, in io.Reader, out, errs io.Writer) int {
 	}
 	cmd, err := root.ExecuteContextC(ctx)
 	defer flushLog(cmd)
+	if err == nil {
+		started, err = true, stdout.Err()
+	}
 	switch {
-	case err == nil, errors.Is(err, syscall.EPIPE):
+	case err == nil:
 		return exitOK
 	case errors.As(err, new(*cli.UsageError)), !started:
 		fmt.Fprintf(cmd.ErrOrStderr(), "chorale: %v\nRun '%s --help' for usage.\n", err, cmd.CommandPath())

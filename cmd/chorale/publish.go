@@ -302,7 +302,7 @@ func (p *publishCmd) publishEach(cmd *cobra.Command, pub *publisher, args []stri
 				}
 				stored, last = stored+1, number
 				if err := p.print(cmd.OutOrStdout(), a.Seq, a.Duplicate, m.Topic); err != nil {
-					stop(fmt.Errorf("printing sequence numbers: %v", err)) // not %w: a wrapped EPIPE would exit with 0
+					stop(fmt.Errorf("printing sequence numbers: %w", err))
 				}
 			})
 			if err != nil {

@@ -103,7 +103,7 @@ func (r *resumeFile) save(p client.Position, out io.Writer) (err error) {
 
 // syncFile syncs an output if it is a regular file.
 func syncFile(out io.Writer) error {
-	if f, ok := out.(*os.File); ok {
+	if f, ok := cli.File(out); ok {
 		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
 			return f.Sync()
 		}

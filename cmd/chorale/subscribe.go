@@ -218,7 +218,7 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	if hint.Stop() && printed == 0 && err == nil {
 		hintFilters(cmd.Context(), c, errs, filters)
 	}
-	if errors.Is(err, context.Canceled) && cmd.Context().Err() != nil && !ends {
+	if errors.Is(err, context.Canceled) && cmd.Context().Err() != nil && !ends && s.limit == 0 {
 		// Ctrl-C is the normal end of a live subscription.
 		if cli.IsTerminal(errs) && s.resume.path == "" && sub.Position().LatestSeq == 0 {
 			fmt.Fprintf(errs, "\nto continue: --from %d\n", sub.Position().Seq+1)

@@ -7,6 +7,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/schollz/progressbar/v3"
@@ -40,9 +41,45 @@ func Plural[N int | uint32 | uint64](n N, what string) string {
 	return Count(uint64(n)) + " " + what
 }
 
+// Output is a command's stdout. It remembers the first failure, so that a command whose output is incomplete can't
+// succeed, even if it has ignored the error.
+type Output struct {
+	w      io.Writer
+	failed atomic.Pointer[error]
+}
+
+// Watch returns an Output that writes to w.
+func Watch(w io.Writer) *Output { return &Output{w: w} }
+
+// Write implements io.Writer.
+func (o *Output) Write(b []byte) (int, error) {
+	n, err := o.w.Write(b)
+	if err != nil && len(b) > 0 {
+		o.failed.CompareAndSwap(nil, new(err))
+	}
+	return n, err
+}
+
+// Err returns the first error of Write, or nil.
+func (o *Output) Err() error {
+	if err := o.failed.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// File returns the file behind a command's stdin, stdout or stderr, if there is one.
+func File(stream any) (*os.File, bool) {
+	if o, ok := stream.(*Output); ok {
+		stream = o.w
+	}
+	f, ok := stream.(*os.File)
+	return f, ok
+}
+
 // IsTerminal reports whether a command's stdin, stdout or stderr is a terminal.
 func IsTerminal(stream any) bool {
-	f, ok := stream.(*os.File)
+	f, ok := File(stream)
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
