@@ -38,6 +38,10 @@ func TestContractOS(t *testing.T) {
 	})
 }
 
+func TestContractConfined(t *testing.T) {
+	contract(t, func(t *testing.T) FS { return Confined(t.TempDir()) })
+}
+
 func TestContractMem(t *testing.T) {
 	contract(t, func(*testing.T) FS { return NewMem(1) })
 }

@@ -1,0 +1,13 @@
+//go:build !linux
+
+package disk
+
+import "os"
+
+func birth(string) int64 { return 0 }
+
+// attachment identifies only the machine on these systems.
+func attachment(uint64) string {
+	host, _ := os.Hostname()
+	return host
+}
