@@ -91,8 +91,11 @@ type PreviewDeletionResponse struct {
 	Groups          []*UnreadMessages `protobuf:"bytes,6,rep,name=groups,proto3" json:"groups,omitempty"`
 	OtherGroups     uint32            `protobuf:"varint,7,opt,name=other_groups,json=otherGroups,proto3" json:"other_groups,omitempty"`
 	UncheckedGroups uint32            `protobuf:"varint,8,opt,name=unchecked_groups,json=uncheckedGroups,proto3" json:"unchecked_groups,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The backups that have left files in the object store. An erasure waits until they are taken again, but at most for
+	// --keep-old-objects. After that, they can't be restored.
+	BackupsAtRisk []*BackupRecord `protobuf:"bytes,9,rep,name=backups_at_risk,json=backupsAtRisk,proto3" json:"backups_at_risk,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PreviewDeletionResponse) Reset() {
@@ -179,6 +182,13 @@ func (x *PreviewDeletionResponse) GetUncheckedGroups() uint32 {
 		return x.UncheckedGroups
 	}
 	return 0
+}
+
+func (x *PreviewDeletionResponse) GetBackupsAtRisk() []*BackupRecord {
+	if x != nil {
+		return x.BackupsAtRisk
+	}
+	return nil
 }
 
 type DeleteRequest struct {
@@ -314,10 +324,10 @@ var File_chorale_v1_deletion_proto protoreflect.FileDescriptor
 const file_chorale_v1_deletion_proto_rawDesc = "" +
 	"\n" +
 	"\x19chorale/v1/deletion.proto\x12\n" +
-	"chorale.v1\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/stream.proto\"H\n" +
+	"chorale.v1\x1a\x18chorale/v1/erasure.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/stream.proto\"H\n" +
 	"\x16PreviewDeletionRequest\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x16\n" +
-	"\x06groups\x18\x02 \x01(\bR\x06groups\"\xbb\x02\n" +
+	"\x06groups\x18\x02 \x01(\bR\x06groups\"\xfd\x02\n" +
 	"\x17PreviewDeletionResponse\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x16\n" +
 	"\x06topics\x18\x02 \x01(\x04R\x06topics\x12.\n" +
@@ -326,7 +336,8 @@ const file_chorale_v1_deletion_proto_rawDesc = "" +
 	"\bexamples\x18\x05 \x03(\tR\bexamples\x122\n" +
 	"\x06groups\x18\x06 \x03(\v2\x1a.chorale.v1.UnreadMessagesR\x06groups\x12!\n" +
 	"\fother_groups\x18\a \x01(\rR\votherGroups\x12)\n" +
-	"\x10unchecked_groups\x18\b \x01(\rR\x0funcheckedGroups\"a\n" +
+	"\x10unchecked_groups\x18\b \x01(\rR\x0funcheckedGroups\x12@\n" +
+	"\x0fbackups_at_risk\x18\t \x03(\v2\x18.chorale.v1.BackupRecordR\rbackupsAtRisk\"a\n" +
 	"\rDeleteRequest\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x18\n" +
 	"\x05as_of\x18\x02 \x01(\x04H\x00R\x04asOf\x88\x01\x01\x12\x14\n" +
@@ -357,16 +368,18 @@ var file_chorale_v1_deletion_proto_goTypes = []any{
 	(*DeleteResponse)(nil),          // 3: chorale.v1.DeleteResponse
 	(*Amount)(nil),                  // 4: chorale.v1.Amount
 	(*UnreadMessages)(nil),          // 5: chorale.v1.UnreadMessages
+	(*BackupRecord)(nil),            // 6: chorale.v1.BackupRecord
 }
 var file_chorale_v1_deletion_proto_depIdxs = []int32{
 	4, // 0: chorale.v1.PreviewDeletionResponse.messages:type_name -> chorale.v1.Amount
 	4, // 1: chorale.v1.PreviewDeletionResponse.bytes:type_name -> chorale.v1.Amount
 	5, // 2: chorale.v1.PreviewDeletionResponse.groups:type_name -> chorale.v1.UnreadMessages
-	3, // [3:3] is the sub-list for method output_type
-	3, // [3:3] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	6, // 3: chorale.v1.PreviewDeletionResponse.backups_at_risk:type_name -> chorale.v1.BackupRecord
+	4, // [4:4] is the sub-list for method output_type
+	4, // [4:4] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_deletion_proto_init() }
@@ -374,6 +387,7 @@ func file_chorale_v1_deletion_proto_init() {
 	if File_chorale_v1_deletion_proto != nil {
 		return
 	}
+	file_chorale_v1_erasure_proto_init()
 	file_chorale_v1_retention_proto_init()
 	file_chorale_v1_stream_proto_init()
 	file_chorale_v1_deletion_proto_msgTypes[2].OneofWrappers = []any{}

@@ -515,8 +515,10 @@ type RecordBackupRequest struct {
 	Place string `protobuf:"bytes,1,opt,name=place,proto3" json:"place,omitempty"`
 	// The last Raft entry and the last message in the backup's state. If the index is 0, the cluster forgets the place,
 	// and the error is NOT_FOUND if it doesn't know it.
-	Index         uint64 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
-	Seq           uint64 `protobuf:"varint,3,opt,name=seq,proto3" json:"seq,omitempty"`
+	Index uint64 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
+	Seq   uint64 `protobuf:"varint,3,opt,name=seq,proto3" json:"seq,omitempty"`
+	// The name of the backup's pin, if it has left files in the object store. Forgetting the place removes the pin.
+	Pin           string `protobuf:"bytes,4,opt,name=pin,proto3" json:"pin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -570,6 +572,13 @@ func (x *RecordBackupRequest) GetSeq() uint64 {
 		return x.Seq
 	}
 	return 0
+}
+
+func (x *RecordBackupRequest) GetPin() string {
+	if x != nil {
+		return x.Pin
+	}
+	return ""
 }
 
 type RecordBackupResponse struct {
@@ -649,11 +658,12 @@ const file_chorale_v1_erasure_proto_rawDesc = "" +
 	"taken_time\x18\x02 \x01(\x03R\ttakenTime\x12\x10\n" +
 	"\x03seq\x18\x03 \x01(\x04R\x03seq\"\x16\n" +
 	"\x14BeginErasuresRequest\"\x17\n" +
-	"\x15BeginErasuresResponse\"S\n" +
+	"\x15BeginErasuresResponse\"e\n" +
 	"\x13RecordBackupRequest\x12\x14\n" +
 	"\x05place\x18\x01 \x01(\tR\x05place\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x10\n" +
-	"\x03seq\x18\x03 \x01(\x04R\x03seq\"\x16\n" +
+	"\x03seq\x18\x03 \x01(\x04R\x03seq\x12\x10\n" +
+	"\x03pin\x18\x04 \x01(\tR\x03pin\"\x16\n" +
 	"\x14RecordBackupResponseB\rZ\vchorale/apib\x06proto3"
 
 var (

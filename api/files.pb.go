@@ -320,6 +320,10 @@ func (x *FileCheck) GetWhy() string {
 type CheckObjectsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	DeleteOrphans bool                   `protobuf:"varint,1,opt,name=delete_orphans,json=deleteOrphans,proto3" json:"delete_orphans,omitempty"`
+	// Make this cluster the owner of its objects, and fence all other copies of it.
+	Claim bool `protobuf:"varint,2,opt,name=claim,proto3" json:"claim,omitempty"`
+	// The name of a pin to remove. The error is NOT_FOUND if there is none.
+	Unpin         string `protobuf:"bytes,3,opt,name=unpin,proto3" json:"unpin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -361,6 +365,20 @@ func (x *CheckObjectsRequest) GetDeleteOrphans() bool {
 	return false
 }
 
+func (x *CheckObjectsRequest) GetClaim() bool {
+	if x != nil {
+		return x.Claim
+	}
+	return false
+}
+
+func (x *CheckObjectsRequest) GetUnpin() string {
+	if x != nil {
+		return x.Unpin
+	}
+	return ""
+}
+
 type CheckObjectsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Store *ObjectStoreStatus     `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`
@@ -369,7 +387,11 @@ type CheckObjectsResponse struct {
 	// Objects of this cluster that it will never use.
 	Orphans []*StoredObject `protobuf:"bytes,3,rep,name=orphans,proto3" json:"orphans,omitempty"`
 	// Top-level directories and objects that don't belong to this cluster.
-	Foreign       []*StoredObject `protobuf:"bytes,4,rep,name=foreign,proto3" json:"foreign,omitempty"`
+	Foreign []*StoredObject `protobuf:"bytes,4,rep,name=foreign,proto3" json:"foreign,omitempty"`
+	// The pins that hold objects of this cluster.
+	Pins []*ObjectPin `protobuf:"bytes,5,rep,name=pins,proto3" json:"pins,omitempty"`
+	// The node deletes no objects, because its cluster may be a copy of another one.
+	Fenced        bool `protobuf:"varint,6,opt,name=fenced,proto3" json:"fenced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -432,6 +454,90 @@ func (x *CheckObjectsResponse) GetForeign() []*StoredObject {
 	return nil
 }
 
+func (x *CheckObjectsResponse) GetPins() []*ObjectPin {
+	if x != nil {
+		return x.Pins
+	}
+	return nil
+}
+
+func (x *CheckObjectsResponse) GetFenced() bool {
+	if x != nil {
+		return x.Fenced
+	}
+	return false
+}
+
+// ObjectPin keeps the objects that a backup or a restored cluster needs.
+type ObjectPin struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Holder  string                 `protobuf:"bytes,2,opt,name=holder,proto3" json:"holder,omitempty"`
+	Objects uint64                 `protobuf:"varint,3,opt,name=objects,proto3" json:"objects,omitempty"`
+	// When the holder last replaced the pin, in ns since 1970 UTC.
+	PinTime       int64 `protobuf:"varint,4,opt,name=pin_time,json=pinTime,proto3" json:"pin_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ObjectPin) Reset() {
+	*x = ObjectPin{}
+	mi := &file_chorale_v1_files_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ObjectPin) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ObjectPin) ProtoMessage() {}
+
+func (x *ObjectPin) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_files_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ObjectPin.ProtoReflect.Descriptor instead.
+func (*ObjectPin) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_files_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ObjectPin) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ObjectPin) GetHolder() string {
+	if x != nil {
+		return x.Holder
+	}
+	return ""
+}
+
+func (x *ObjectPin) GetObjects() uint64 {
+	if x != nil {
+		return x.Objects
+	}
+	return 0
+}
+
+func (x *ObjectPin) GetPinTime() int64 {
+	if x != nil {
+		return x.PinTime
+	}
+	return 0
+}
+
 type StoredObject struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -442,7 +548,7 @@ type StoredObject struct {
 
 func (x *StoredObject) Reset() {
 	*x = StoredObject{}
-	mi := &file_chorale_v1_files_proto_msgTypes[5]
+	mi := &file_chorale_v1_files_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -454,7 +560,7 @@ func (x *StoredObject) String() string {
 func (*StoredObject) ProtoMessage() {}
 
 func (x *StoredObject) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_files_proto_msgTypes[5]
+	mi := &file_chorale_v1_files_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -467,7 +573,7 @@ func (x *StoredObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredObject.ProtoReflect.Descriptor instead.
 func (*StoredObject) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_files_proto_rawDescGZIP(), []int{5}
+	return file_chorale_v1_files_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *StoredObject) GetKey() string {
@@ -492,7 +598,7 @@ type ReadStateRequest struct {
 
 func (x *ReadStateRequest) Reset() {
 	*x = ReadStateRequest{}
-	mi := &file_chorale_v1_files_proto_msgTypes[6]
+	mi := &file_chorale_v1_files_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -504,7 +610,7 @@ func (x *ReadStateRequest) String() string {
 func (*ReadStateRequest) ProtoMessage() {}
 
 func (x *ReadStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_files_proto_msgTypes[6]
+	mi := &file_chorale_v1_files_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -517,7 +623,7 @@ func (x *ReadStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStateRequest.ProtoReflect.Descriptor instead.
 func (*ReadStateRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_files_proto_rawDescGZIP(), []int{6}
+	return file_chorale_v1_files_proto_rawDescGZIP(), []int{7}
 }
 
 // The first response has the IDs and no data.
@@ -526,14 +632,18 @@ type ReadStateResponse struct {
 	NodeId    string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	ClusterId string                 `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// The next part of a snapshot; see docs/reference/formats.md.
-	Data          []byte `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
+	Data []byte `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
+	// Identifies the node's data directory, in two parts with a slash. A copy of its files differs only in the second.
+	DirectoryId string `protobuf:"bytes,4,opt,name=directory_id,json=directoryId,proto3" json:"directory_id,omitempty"`
+	// The object store lists other nodes as the owner of the cluster's objects.
+	Fenced        bool `protobuf:"varint,5,opt,name=fenced,proto3" json:"fenced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReadStateResponse) Reset() {
 	*x = ReadStateResponse{}
-	mi := &file_chorale_v1_files_proto_msgTypes[7]
+	mi := &file_chorale_v1_files_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -545,7 +655,7 @@ func (x *ReadStateResponse) String() string {
 func (*ReadStateResponse) ProtoMessage() {}
 
 func (x *ReadStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_files_proto_msgTypes[7]
+	mi := &file_chorale_v1_files_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -558,7 +668,7 @@ func (x *ReadStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadStateResponse.ProtoReflect.Descriptor instead.
 func (*ReadStateResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_files_proto_rawDescGZIP(), []int{7}
+	return file_chorale_v1_files_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReadStateResponse) GetNodeId() string {
@@ -582,6 +692,20 @@ func (x *ReadStateResponse) GetData() []byte {
 	return nil
 }
 
+func (x *ReadStateResponse) GetDirectoryId() string {
+	if x != nil {
+		return x.DirectoryId
+	}
+	return ""
+}
+
+func (x *ReadStateResponse) GetFenced() bool {
+	if x != nil {
+		return x.Fenced
+	}
+	return false
+}
+
 type FetchFileRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Hash   []byte                 `protobuf:"bytes,1,opt,name=hash,proto3" json:"hash,omitempty"`
@@ -594,7 +718,7 @@ type FetchFileRequest struct {
 
 func (x *FetchFileRequest) Reset() {
 	*x = FetchFileRequest{}
-	mi := &file_chorale_v1_files_proto_msgTypes[8]
+	mi := &file_chorale_v1_files_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -606,7 +730,7 @@ func (x *FetchFileRequest) String() string {
 func (*FetchFileRequest) ProtoMessage() {}
 
 func (x *FetchFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_files_proto_msgTypes[8]
+	mi := &file_chorale_v1_files_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -619,7 +743,7 @@ func (x *FetchFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchFileRequest.ProtoReflect.Descriptor instead.
 func (*FetchFileRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_files_proto_rawDescGZIP(), []int{8}
+	return file_chorale_v1_files_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FetchFileRequest) GetHash() []byte {
@@ -654,7 +778,7 @@ type FetchFileResponse struct {
 
 func (x *FetchFileResponse) Reset() {
 	*x = FetchFileResponse{}
-	mi := &file_chorale_v1_files_proto_msgTypes[9]
+	mi := &file_chorale_v1_files_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -666,7 +790,7 @@ func (x *FetchFileResponse) String() string {
 func (*FetchFileResponse) ProtoMessage() {}
 
 func (x *FetchFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_files_proto_msgTypes[9]
+	mi := &file_chorale_v1_files_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -679,7 +803,7 @@ func (x *FetchFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchFileResponse.ProtoReflect.Descriptor instead.
 func (*FetchFileResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_files_proto_rawDescGZIP(), []int{9}
+	return file_chorale_v1_files_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FetchFileResponse) GetData() []byte {
@@ -728,23 +852,34 @@ const file_chorale_v1_files_proto_rawDesc = "" +
 	"\x04HERE\x10\x00\x12\v\n" +
 	"\aMISSING\x10\x01\x12\a\n" +
 	"\x03BAD\x10\x02\x12\b\n" +
-	"\x04COLD\x10\x03\"<\n" +
+	"\x04COLD\x10\x03\"h\n" +
 	"\x13CheckObjectsRequest\x12%\n" +
-	"\x0edelete_orphans\x18\x01 \x01(\bR\rdeleteOrphans\"\xe1\x01\n" +
+	"\x0edelete_orphans\x18\x01 \x01(\bR\rdeleteOrphans\x12\x14\n" +
+	"\x05claim\x18\x02 \x01(\bR\x05claim\x12\x14\n" +
+	"\x05unpin\x18\x03 \x01(\tR\x05unpin\"\xa4\x02\n" +
 	"\x14CheckObjectsResponse\x123\n" +
 	"\x05store\x18\x01 \x01(\v2\x1d.chorale.v1.ObjectStoreStatusR\x05store\x12,\n" +
 	"\x04lost\x18\x02 \x03(\v2\x18.chorale.v1.StoredObjectR\x04lost\x122\n" +
 	"\aorphans\x18\x03 \x03(\v2\x18.chorale.v1.StoredObjectR\aorphans\x122\n" +
-	"\aforeign\x18\x04 \x03(\v2\x18.chorale.v1.StoredObjectR\aforeign\"6\n" +
+	"\aforeign\x18\x04 \x03(\v2\x18.chorale.v1.StoredObjectR\aforeign\x12)\n" +
+	"\x04pins\x18\x05 \x03(\v2\x15.chorale.v1.ObjectPinR\x04pins\x12\x16\n" +
+	"\x06fenced\x18\x06 \x01(\bR\x06fenced\"l\n" +
+	"\tObjectPin\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x18\n" +
+	"\aobjects\x18\x03 \x01(\x04R\aobjects\x12\x19\n" +
+	"\bpin_time\x18\x04 \x01(\x03R\apinTime\"6\n" +
 	"\fStoredObject\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\"\x12\n" +
-	"\x10ReadStateRequest\"_\n" +
+	"\x10ReadStateRequest\"\x9a\x01\n" +
 	"\x11ReadStateResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12\x12\n" +
-	"\x04data\x18\x03 \x01(\fR\x04data\"V\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\x12!\n" +
+	"\fdirectory_id\x18\x04 \x01(\tR\vdirectoryId\x12\x16\n" +
+	"\x06fenced\x18\x05 \x01(\bR\x06fenced\"V\n" +
 	"\x10FetchFileRequest\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x16\n" +
@@ -766,7 +901,7 @@ func file_chorale_v1_files_proto_rawDescGZIP() []byte {
 }
 
 var file_chorale_v1_files_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_chorale_v1_files_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_chorale_v1_files_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_chorale_v1_files_proto_goTypes = []any{
 	(FileCheck_State)(0),         // 0: chorale.v1.FileCheck.State
 	(*VerifyFilesRequest)(nil),   // 1: chorale.v1.VerifyFilesRequest
@@ -774,25 +909,27 @@ var file_chorale_v1_files_proto_goTypes = []any{
 	(*FileCheck)(nil),            // 3: chorale.v1.FileCheck
 	(*CheckObjectsRequest)(nil),  // 4: chorale.v1.CheckObjectsRequest
 	(*CheckObjectsResponse)(nil), // 5: chorale.v1.CheckObjectsResponse
-	(*StoredObject)(nil),         // 6: chorale.v1.StoredObject
-	(*ReadStateRequest)(nil),     // 7: chorale.v1.ReadStateRequest
-	(*ReadStateResponse)(nil),    // 8: chorale.v1.ReadStateResponse
-	(*FetchFileRequest)(nil),     // 9: chorale.v1.FetchFileRequest
-	(*FetchFileResponse)(nil),    // 10: chorale.v1.FetchFileResponse
-	(*ObjectStoreStatus)(nil),    // 11: chorale.v1.ObjectStoreStatus
+	(*ObjectPin)(nil),            // 6: chorale.v1.ObjectPin
+	(*StoredObject)(nil),         // 7: chorale.v1.StoredObject
+	(*ReadStateRequest)(nil),     // 8: chorale.v1.ReadStateRequest
+	(*ReadStateResponse)(nil),    // 9: chorale.v1.ReadStateResponse
+	(*FetchFileRequest)(nil),     // 10: chorale.v1.FetchFileRequest
+	(*FetchFileResponse)(nil),    // 11: chorale.v1.FetchFileResponse
+	(*ObjectStoreStatus)(nil),    // 12: chorale.v1.ObjectStoreStatus
 }
 var file_chorale_v1_files_proto_depIdxs = []int32{
 	3,  // 0: chorale.v1.VerifyFilesResponse.files:type_name -> chorale.v1.FileCheck
 	0,  // 1: chorale.v1.FileCheck.state:type_name -> chorale.v1.FileCheck.State
-	11, // 2: chorale.v1.CheckObjectsResponse.store:type_name -> chorale.v1.ObjectStoreStatus
-	6,  // 3: chorale.v1.CheckObjectsResponse.lost:type_name -> chorale.v1.StoredObject
-	6,  // 4: chorale.v1.CheckObjectsResponse.orphans:type_name -> chorale.v1.StoredObject
-	6,  // 5: chorale.v1.CheckObjectsResponse.foreign:type_name -> chorale.v1.StoredObject
-	6,  // [6:6] is the sub-list for method output_type
-	6,  // [6:6] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	12, // 2: chorale.v1.CheckObjectsResponse.store:type_name -> chorale.v1.ObjectStoreStatus
+	7,  // 3: chorale.v1.CheckObjectsResponse.lost:type_name -> chorale.v1.StoredObject
+	7,  // 4: chorale.v1.CheckObjectsResponse.orphans:type_name -> chorale.v1.StoredObject
+	7,  // 5: chorale.v1.CheckObjectsResponse.foreign:type_name -> chorale.v1.StoredObject
+	6,  // 6: chorale.v1.CheckObjectsResponse.pins:type_name -> chorale.v1.ObjectPin
+	7,  // [7:7] is the sub-list for method output_type
+	7,  // [7:7] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_files_proto_init() }
@@ -807,7 +944,7 @@ func file_chorale_v1_files_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_files_proto_rawDesc), len(file_chorale_v1_files_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -16,6 +16,9 @@ type DeletionPreview struct {
 	// These fields are as in RetentionPreview.
 	Groups                       []UnreadMessages
 	OtherGroups, UncheckedGroups int
+	// BackupsAtRisk lists the backups that have left files in the object store. An erasure waits until they are taken
+	// again, but at most for the nodes' --keep-old-objects. After that, they can't be restored.
+	BackupsAtRisk []BackupRecord
 }
 
 // PreviewDeletion returns what Delete would delete now.
@@ -28,6 +31,7 @@ func (a *Admin) PreviewDeletion(ctx context.Context, filter string) (DeletionPre
 	return DeletionPreview{
 		Topics: r.Topics, Messages: newAmount(r.Messages), Bytes: newAmount(r.Bytes), Examples: r.Examples,
 		Groups: newUnread(r.Groups), OtherGroups: int(r.OtherGroups), UncheckedGroups: int(r.UncheckedGroups),
+		BackupsAtRisk: newBackupRecords(r.BackupsAtRisk),
 	}, nil
 }
 

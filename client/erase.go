@@ -53,6 +53,13 @@ type BackupRecord struct {
 	Seq   uint64 // of its last message
 }
 
+func newBackupRecords(list []*api.BackupRecord) (out []BackupRecord) {
+	for _, b := range list {
+		out = append(out, BackupRecord{Place: b.Place, Taken: timeOrZero(b.TakenTime), Seq: b.Seq})
+	}
+	return out
+}
+
 // Erasures returns the last 100 batches of erasures and the waiting one, the newest first.
 func (a *Admin) Erasures(ctx context.Context) ([]ErasureBatch, error) { return a.erasures(ctx, 0) }
 
@@ -75,12 +82,10 @@ func (a *Admin) erasures(ctx context.Context, number uint64) (out []ErasureBatch
 			First: b.First, Last: b.Last, State: ErasureState(strings.ToLower(b.State.String())), Filters: b.Filters,
 			Due: timeOrZero(b.DueTime), Begun: timeOrZero(b.BeginTime), Done: timeOrZero(b.DoneTime),
 			RewrittenFiles: b.RewrittenFiles, RewrittenBytes: b.RewrittenBytes, Problem: b.Problem,
+			Backups: newBackupRecords(b.Backups),
 		}
 		for _, n := range b.Nodes {
 			x.Nodes = append(x.Nodes, ErasingNode{ID: n.NodeId, Down: n.Down, Reason: n.Reason})
-		}
-		for _, k := range b.Backups {
-			x.Backups = append(x.Backups, BackupRecord{Place: k.Place, Taken: timeOrZero(k.TakenTime), Seq: k.Seq})
 		}
 		out = append(out, x)
 	}
@@ -94,15 +99,16 @@ func (a *Admin) BeginErasures(ctx context.Context) error {
 }
 
 // RecordBackup tells the cluster that a place has a backup whose state ends with a Raft index and a seq. Erasures then
-// name that backup if it may have their bytes. It is for operators, and chorale backup calls it.
-func (a *Admin) RecordBackup(ctx context.Context, place string, index, seq uint64) error {
-	q := &api.RecordBackupRequest{Place: place, Index: index, Seq: seq}
+// name that backup if it may have their bytes. It is for operators, and chorale backup calls it. If the backup has
+// left files in the object store, pin is the name of its pin.
+func (a *Admin) RecordBackup(ctx context.Context, place string, index, seq uint64, pin string) error {
+	q := &api.RecordBackupRequest{Place: place, Index: index, Seq: seq, Pin: pin}
 	_, err := administer(ctx, a, api.AdminClient.RecordBackup, q)
 	return err
 }
 
 // ForgetBackup tells the cluster that the backup at a place was destroyed. The error is ErrRefused if the cluster
-// knows no such place.
+// knows no such place. The cluster removes the backup's pin.
 func (a *Admin) ForgetBackup(ctx context.Context, place string) error {
-	return a.RecordBackup(ctx, place, 0, 0)
+	return a.RecordBackup(ctx, place, 0, 0, "")
 }

@@ -55,29 +55,29 @@ func (a *Admin) verifyFiles(ctx context.Context, n *node, deep bool) (*api.Verif
 	}
 }
 
-// CheckObjects compares the object store with one node's list of files. If deleteOrphans is true, it also deletes the
-// objects that the cluster will never use.
-func (a *Admin) CheckObjects(ctx context.Context, deleteOrphans bool) (*api.CheckObjectsResponse, error) {
-	return administer(ctx, a, api.AdminClient.CheckObjects, &api.CheckObjectsRequest{DeleteOrphans: deleteOrphans})
+// CheckObjects compares the object store with one node's list of files, after the changes that q asks for.
+func (a *Admin) CheckObjects(ctx context.Context, q *api.CheckObjectsRequest) (*api.CheckObjectsResponse, error) {
+	return administer(ctx, a, api.AdminClient.CheckObjects, q)
 }
 
-// ReadState writes the replicated state of a node to w, for a backup, and returns the node's ID.
-func (a *Admin) ReadState(ctx context.Context, w io.Writer) (id string, err error) {
+// ReadState writes the replicated state of a node to w, for a backup. It returns the first response, which describes
+// the node.
+func (a *Admin) ReadState(ctx context.Context, w io.Writer) (from *api.ReadStateResponse, err error) {
 	var failed error // of w
 	open := func(ctx context.Context, n *node) (api.Admin_ReadStateClient, error) {
 		return n.admin.ReadState(ctx, &api.ReadStateRequest{})
 	}
 	err = stream(ctx, a.client, stateTimeout, open, func(r *api.ReadStateResponse) bool {
 		if r.NodeId != "" {
-			id = r.NodeId
+			from = r
 		}
 		_, failed = w.Write(r.Data)
 		return failed == nil
 	})
 	if failed != nil {
-		return id, failed
+		return from, failed
 	}
-	return id, err
+	return from, err
 }
 
 // ReadFile writes a data file to w, for a backup. The file is identified by its SHA-256, and the caller must check

@@ -93,7 +93,7 @@ func TestReadState(t *testing.T) {
 	from := serve(t, refuses, &store{id: "b", state: []string{"st", "ate"}})
 	for range 4 { // whoever is asked first
 		var w bytes.Buffer
-		if id, err := from.Admin().ReadState(t.Context(), &w); err != nil || id != "b" || w.String() != "state" {
+		if id, err := from.Admin().ReadState(t.Context(), &w); err != nil || id.NodeId != "b" || w.String() != "state" {
 			t.Fatalf("%q of %q: %v", w.String(), id, err)
 		}
 	}

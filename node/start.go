@@ -124,6 +124,10 @@ func (p *process) open() error {
 
 func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.NetworkTransport) (err error) {
 	id := p.dir.Identity()
+	location, err := disk.Locate(p.config.Dir)
+	if err != nil {
+		return err
+	}
 	p.replica, err = replica.Open(replica.Settings{
 		Tuning:      p.config.Tuning,
 		ID:          raft.ServerID(p.config.ID),
@@ -147,6 +151,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 		Peers:       p.peers,
 		Unique:      p.unique,
 		Objects:     p.config.ObjectStore,
+		Location:    location,
 		Space:       func() (disk.Space, error) { return datadir.Space(p.config.Dir, disk.SpaceOf) },
 		Log:         p.log,
 	})

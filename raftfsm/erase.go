@@ -241,7 +241,9 @@ type RecordBackup struct {
 
 func (f *FSM) recordBackup(_ uint64, c RecordBackup) error {
 	e := f.state.erasures
-	e.Backups = slices.DeleteFunc(slices.Clone(e.Backups), func(b Backup) bool { return b.Place == c.Backup.Place })
+	e.Backups = slices.DeleteFunc(slices.Clone(e.Backups), func(b Backup) bool {
+		return b.Place == c.Backup.Place || b.Pin != "" && b.Pin == c.Backup.Pin // or the same place under another name
+	})
 	if c.Backup.Index != 0 {
 		e.Backups = appendBounded(e.Backups, c.Backup, maxBackups)
 	}

@@ -52,6 +52,7 @@ type Backup struct {
 	Index uint64 `json:"index,omitzero"` // View.Index of its state
 	Seq   uint64 `json:"seq,omitzero"`
 	Time  int64  `json:"time,omitzero"` // when it was finished, in ns since 1970 UTC
+	Pin   string `json:"pin,omitzero"`  // the name of its pin, if it has left files in the object store
 }
 
 // Begun returns the newest batch, or the zero value.

@@ -18,7 +18,7 @@ import (
 
 var (
 	sampleSettings = Settings{SegmentBytes: 1, PayloadLimit: 2, TopicLimit: 3, EraseInterval: 4, RecordPublisher: On}
-	sampleBackup   = Backup{Place: "host:/backup", Index: 1, Seq: 2, Time: 3}
+	sampleBackup   = Backup{Place: "host:/backup", Index: 1, Seq: 2, Time: 3, Pin: "backup-1"}
 	sampleGenesis  = Genesis{Cluster: ClusterID{1, 2, 3}, ProducerRetention: 4, Settings: sampleSettings}
 	sampleJob      = segments.Job{
 		Inputs: []segments.Hash{{1}, {2}}, Cuts: []string{"b", "c/d"}, Only: []segments.Hash{{2}},
@@ -100,6 +100,7 @@ var sampleCommands = map[string]any{
 	},
 	"store-edit": segments.ObjectEdit{
 		Version: 1, Uptime: 2, Add: []manifest.Upload{{File: sampleFile, Object: sampleObject}}, Deleted: []string{"old"},
+		Owner: "cluster",
 	},
 
 	"begin-erasures":  BeginErasures{Time: 1},
@@ -147,6 +148,7 @@ func sampleSections(t tester) map[string]any {
 				Version: 1,
 				Objects: map[segments.Hash]manifest.Object{{7}: sampleObject},
 				Retired: []manifest.Retired{{Key: "old", Bytes: 1, Since: 2}},
+				Owner:   "cluster",
 			},
 		},
 	}

@@ -29,3 +29,9 @@ func ReadSaved(r io.Reader) (*Saved, error) {
 	f := FSM{state: s.state}
 	return &Saved{f.View(), s.manifest, s, names}, nil
 }
+
+// Epochs returns the epochs of the stream.
+func (s *Saved) Epochs() Epochs { return s.state.state.epochs }
+
+// Erased returns the newest erasure whose messages are in none of the manifest's files.
+func (s *Saved) Erased() uint64 { return s.state.state.erasures.Rewritten().Last }

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"chorale/api"
 	"chorale/client"
 	"chorale/cmd/internal/cli"
 	"chorale/internal/disk"
@@ -29,16 +30,17 @@ node, while messages are being published.
 If DIR has an earlier backup of the same cluster, only new files are copied. Files that are
 already in DIR are read and checked. Files that the new backup doesn't need are removed at the
 end. If the command fails, the earlier backup is still there, and the next run continues where
-this one stopped.
+this one stopped. If the cluster may be a copy of the one that made the earlier backup, the
+command asks for confirmation. Don't use --yes in a scheduled job, because a copy runs it too.
 
 In place of DIR, you can give s3://BUCKET/PREFIX or gs://BUCKET/PREFIX, with the same parameters
 and credentials as for --object-store in "chorale serve". Each file then passes through TMPDIR.
 If a second backup to the same URL starts, the first one fails and the second one continues.
 
 With --leave-in URL, the backup doesn't copy files that are already in the cluster's object store.
-You then need that store to restore the backup. When the cluster deletes a file, the store keeps
-its copy for 7 more days (see --keep-old-objects in "chorale serve"). So after 7 days, such a
-backup may be incomplete.
+You then need that store to restore the backup. The backup pins its objects, so the cluster keeps
+them. Only an erasure deletes them, unless you take the backup again within 7 days (see
+--keep-old-objects in "chorale serve").
 
 With --recipient or --recipients-file, the backup is encrypted with age to these public keys. The
 command needs no secret key, not even for later backups. Make a pair with age-keygen, and keep the
@@ -105,6 +107,7 @@ func newBackupCmd() *cobra.Command {
 	}
 	cmd.AddCommand(verify)
 	b.addFlags(cmd)
+	cli.AddYes(cmd)
 	v.addFlags(verify)
 	b.keys.addRecipientFlags(cmd)
 	v.keys.addIdentityFlag(verify)
@@ -176,13 +179,21 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
 	taken, err := backup.Take{
 		To: to.files, Source: c.Admin(), ObjectStore: store, Space: to.space, Version: versionString(), Progress: bar.SetOf,
-		Outage: client.ErrUnavailable, Recipients: recipients,
+		Outage: client.ErrUnavailable, Recipients: recipients, Place: to.name,
+		Confirm: func(why error) error {
+			return cli.Confirm(cmd, fmt.Sprintf("Warning: %v.\nReplace the backup that is there?", why))
+		},
 	}.Run(cmd.Context())
 	bar.Close()
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", dir, diskFull(err))
 	}
-	if err := c.Admin().RecordBackup(cmd.Context(), to.name, taken.Index, taken.Seq); err != nil {
+	if taken.OldPin != "" {
+		if _, err := c.Admin().CheckObjects(cmd.Context(), &api.CheckObjectsRequest{Unpin: taken.OldPin}); err != nil {
+			fmt.Fprintf(cmd.ErrOrStderr(), "The backup is complete, but its old pin %s wasn't removed: %v\n", taken.OldPin, err)
+		}
+	}
+	if err := c.Admin().RecordBackup(cmd.Context(), to.name, taken.Index, taken.Seq, taken.Pin); err != nil {
 		fmt.Fprintf(cmd.ErrOrStderr(), "The backup is complete, but chorale delete status won't know about it: %v\n", err)
 	}
 	if b.json {

@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"chorale/cmd/internal/cli"
 	"chorale/internal/disk"
@@ -41,7 +42,7 @@ func openBackup(ctx context.Context, name string, write bool) (p backupPlace, er
 		p, err = openRemoteBackup(ctx, store, write)
 		p.name = store.String()
 	} else {
-		p = backupPlace{name: withHost(dir), files: disk.OS(dir), space: freeSpace(dir)}
+		p = backupPlace{name: withHost(dir), files: disk.Confined(dir), space: freeSpace(dir)}
 		p.close, err = lockBackup(dir, write)
 	}
 	if err != nil {
@@ -84,16 +85,17 @@ func openRemoteBackup(ctx context.Context, store objects.Store, write bool) (p b
 // lockBackup locks a directory for reading or writing. For writing, it also creates the directory. Reading works
 // without a lock if the file system doesn't support locks or is read-only.
 func lockBackup(dir string, write bool) (unlock func() error, err error) {
-	l := flock.New(filepath.Join(dir, backup.LockFile))
+	l := flock.New(filepath.Join(dir, backup.LockFile),
+		flock.SetFlag(os.O_CREATE|os.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK))
 	locked := true
 	if write {
-		if err = backup.Fit(disk.OS(dir)); err == nil {
-			err = disk.OS(dir).MkdirAll(".")
+		if err = backup.Fit(disk.Confined(dir)); err == nil {
+			err = disk.Confined(dir).MkdirAll(".")
 		}
 		if err == nil {
 			locked, err = l.TryLock()
 		}
-	} else if err = backup.Exists(disk.OS(dir)); err == nil {
+	} else if err = backup.Exists(disk.Confined(dir)); err == nil {
 		if _, missing := os.Stat(l.Path()); missing == nil {
 			var unsupported error
 			locked, unsupported = l.TryRLock()

@@ -68,6 +68,9 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	case d.dryRun && d.json:
 		return cli.JSON(out, previewJSON(filter, due))
 	case d.dryRun:
+		if d.erase {
+			defer warnOfBackups(out, due.BackupsAtRisk)
+		}
 		return printDeletionPreview(out, filter, due)
 	case d.erase:
 		return d.runErase(cmd, c, filter, due)
@@ -108,9 +111,10 @@ func previewJSON(filter string, due client.DeletionPreview) any {
 		Groups    []map[string]any `json:"groups"`
 		Others    int              `json:"other_groups"`
 		Unchecked int              `json:"unchecked_groups"`
+		Backups   []map[string]any `json:"backups_at_risk"`
 	}{
 		filter, due.Topics, due.Messages.Estimate, due.Bytes.Estimate, append([]string{}, due.Examples...),
-		unreadJSON(due.Groups), due.OtherGroups, due.UncheckedGroups,
+		unreadJSON(due.Groups), due.OtherGroups, due.UncheckedGroups, backupsJSON(due.BackupsAtRisk),
 	}
 }
 

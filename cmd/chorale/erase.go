@@ -28,9 +28,11 @@ chorale settings). Use --now to begin at once. A batch has these states:
   done       no member of the cluster has the bytes or the names, nor has the object store
 
 A batch isn't done while a member is down. Start that node, or remove it and destroy its disk.
+It also waits while the object store is fenced, or a pin holds old objects: see chorale objects.
 
 Backups keep the bytes until you run chorale backup to the same place again. The command names
-them. If you have destroyed a backup instead, say so with --forget-backup.`
+them. If you have destroyed a backup instead, say so with --forget-backup. That also removes the
+pin of a --leave-in backup.`
 
 // erasurePoll is how often --wait asks the cluster.
 const erasurePoll = 250 * time.Millisecond
@@ -44,6 +46,7 @@ func (d *deleteCmd) runErase(cmd *cobra.Command, c *client.Client, filter string
 	} else if err := printDeletionPreview(cmd.ErrOrStderr(), filter, due); err != nil {
 		return err
 	}
+	warnOfBackups(cmd.ErrOrStderr(), due.BackupsAtRisk)
 	if err := cli.Confirm(cmd, question); err != nil {
 		return err
 	}
@@ -63,6 +66,31 @@ func (d *deleteCmd) runErase(cmd *cobra.Command, c *client.Client, filter string
 		"To follow it: chorale delete status %[3]d --wait\n", cli.Plural(done.Topics, "topic"), cli.Count(done.Seq),
 		done.Erasure)
 	return err
+}
+
+// warnOfBackups names the backups that an erasure can make unusable.
+func warnOfBackups(w io.Writer, backups []client.BackupRecord) {
+	if len(backups) == 0 {
+		return
+	}
+	fmt.Fprintln(w, "Warning: these backups may need objects that the erasure deletes:")
+	for _, b := range backups {
+		fmt.Fprintf(w, "  %s\n", describeBackup(b))
+	}
+	fmt.Fprintln(w, "Take them again when the erasure is purging. It waits for that, but only for --keep-old-objects\n"+
+		"(7 days by default). After that, they can't be restored.")
+}
+
+func describeBackup(b client.BackupRecord) string {
+	return cmp.Or(b.Place, "a backup that only operators can see") + ", taken at " + localTime(b.Taken)
+}
+
+func backupsJSON(backups []client.BackupRecord) []map[string]any {
+	out := []map[string]any{}
+	for _, b := range backups {
+		out = append(out, map[string]any{"place": b.Place, "taken_time": b.Taken.UTC(), "seq": b.Seq})
+	}
+	return out
 }
 
 type erasuresCmd struct {
@@ -142,7 +170,9 @@ func awaitErasure(ctx context.Context, admin *client.Admin, number uint64, progr
 		if err != nil || b.State == client.ErasureDone {
 			return err
 		}
-		b.Filters, b.Nodes = nil, slices.DeleteFunc(b.Nodes, func(n client.ErasingNode) bool { return !n.Down })
+		b.Filters, b.Nodes = nil, slices.DeleteFunc(b.Nodes, func(n client.ErasingNode) bool {
+			return !n.Down && !strings.HasPrefix(n.Reason, "object store") // the other steps end by themselves
+		})
 		if text := describeBatch(b); text != said {
 			said = text
 			fmt.Fprint(progress, text)
@@ -170,8 +200,7 @@ func describeErasures(batches []client.ErasureBatch) (text string) {
 			if named = append(named, x); len(named) == 1 {
 				text += "\nThese backups may still have the bytes:\n"
 			}
-			text += fmt.Sprintf("  %s, taken at %s: from erasure %d on\n",
-				cmp.Or(x.Place, "a backup that only operators can see"), localTime(x.Taken), b.First)
+			text += fmt.Sprintf("  %s: from erasure %d on\n", describeBackup(x), b.First)
 		}
 	}
 	if len(named) > 0 {
@@ -219,17 +248,14 @@ func describeBatch(b client.ErasureBatch) string {
 func erasuresJSON(batches []client.ErasureBatch) any {
 	out := []map[string]any{}
 	for _, b := range batches {
-		nodes, backups := []map[string]any{}, []map[string]any{}
+		nodes := []map[string]any{}
 		for _, n := range b.Nodes {
 			nodes = append(nodes, map[string]any{"node_id": n.ID, "down": n.Down, "reason": n.Reason})
-		}
-		for _, x := range b.Backups {
-			backups = append(backups, map[string]any{"place": x.Place, "taken_time": x.Taken.UTC(), "seq": x.Seq})
 		}
 		x := map[string]any{
 			"first": b.First, "last": b.Last, "state": b.State, "filters": append([]string{}, b.Filters...),
 			"rewritten_files": b.RewrittenFiles, "rewritten_bytes": b.RewrittenBytes, "problem": b.Problem,
-			"nodes": nodes, "backups": backups,
+			"nodes": nodes, "backups": backupsJSON(b.Backups),
 		}
 		for key, t := range map[string]time.Time{"due_time": b.Due, "begin_time": b.Begun, "done_time": b.Done} {
 			if !t.IsZero() {

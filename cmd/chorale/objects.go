@@ -17,21 +17,29 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const objectsLong = `Compare the object store with the cluster's list of files. The command lists three things:
+const objectsLong = `Compare the object store with the cluster's list of files. The command lists four things:
 
   lost     objects that the cluster needs, but the store doesn't have
   orphan   objects that this cluster wrote but will never use, such as interrupted uploads
   foreign  directories and objects that don't belong to this cluster
+  pin      backups and restored clusters that keep objects of this cluster from being deleted
 
 --delete-orphans shows the orphans, asks for confirmation, and deletes them. This is safe at any
 time. Use --yes in scripts. The command never deletes anything else.
+
+--unpin removes the pin of a backup or a restored cluster that no longer exists.
+
+A cluster that may be a copy of another one is fenced: it deletes no objects. That is the case if
+it starts from disk snapshots, or after all its machines have rebooted at once. --claim ends that,
+and fences all other copies. Never use it in a copy whose original is still needed.
 
 Only the first node in --addr is asked, so you can check that a particular node reaches the store.
 The exit code is 1 if an object is lost.`
 
 type objectsCmd struct {
 	adminCmd
-	deleteOrphans bool
+	deleteOrphans, claim bool
+	unpin                string
 }
 
 func newObjectsCmd() *cobra.Command {
@@ -41,6 +49,8 @@ func newObjectsCmd() *cobra.Command {
 		Example: "  chorale objects\n  chorale objects --delete-orphans", Args: cobra.NoArgs,
 	}, o.run)
 	cmd.Flags().BoolVar(&o.deleteOrphans, "delete-orphans", false, "delete the objects that this cluster will never use")
+	cmd.Flags().BoolVar(&o.claim, "claim", false, "let this cluster delete objects, and fence its other copies")
+	cmd.Flags().StringVar(&o.unpin, "unpin", "", "remove the pin with this `name`")
 	cli.AddYes(cmd)
 	return cmd
 }
@@ -51,7 +61,13 @@ func (o *objectsCmd) run(cmd *cobra.Command, all *client.Client, _ []string) err
 		return err
 	}
 	defer c.Close()
-	r, err := c.Admin().CheckObjects(cmd.Context(), false)
+	if err := o.confirm(cmd); err != nil {
+		return err
+	}
+	r, err := c.Admin().CheckObjects(cmd.Context(), &api.CheckObjectsRequest{Claim: o.claim, Unpin: o.unpin})
+	if err == nil && o.deleteOrphans && r.Fenced {
+		err = repair.ErrFenced
+	}
 	if err == nil && o.deleteOrphans && len(r.Orphans) > 0 {
 		r, err = deleteOrphans(cmd, c, r.Orphans)
 	}
@@ -71,6 +87,21 @@ func (o *objectsCmd) run(cmd *cobra.Command, all *client.Client, _ []string) err
 	return err
 }
 
+// confirm says what --claim and --unpin can destroy, and asks for confirmation.
+func (o *objectsCmd) confirm(cmd *cobra.Command) error {
+	if o.claim {
+		fmt.Fprintln(cmd.ErrOrStderr(), "This cluster will delete the objects that it doesn't need. "+
+			"If it is a copy, the original loses messages.")
+	}
+	if o.unpin != "" {
+		fmt.Fprintf(cmd.ErrOrStderr(), "The backup or the restored cluster that has the pin %s becomes unusable.\n", o.unpin)
+	}
+	if !o.claim && o.unpin == "" {
+		return nil
+	}
+	return cli.Confirm(cmd, "Continue?")
+}
+
 // deleteOrphans shows the orphans that were found, and asks for confirmation. The cluster then deletes all orphans,
 // including any that have appeared in the meantime.
 func deleteOrphans(cmd *cobra.Command, c *client.Client, known []*api.StoredObject) (*api.CheckObjectsResponse, error) {
@@ -80,7 +111,7 @@ func deleteOrphans(cmd *cobra.Command, c *client.Client, known []*api.StoredObje
 	if err := cli.Confirm(cmd, fmt.Sprintf("Delete %s?", cli.Plural(len(known), "orphan"))); err != nil {
 		return nil, err
 	}
-	return c.Admin().CheckObjects(cmd.Context(), true)
+	return c.Admin().CheckObjects(cmd.Context(), &api.CheckObjectsRequest{DeleteOrphans: true})
 }
 
 func (o *objectsCmd) print(w io.Writer, r *api.CheckObjectsResponse) error {
@@ -96,6 +127,13 @@ func (o *objectsCmd) print(w io.Writer, r *api.CheckObjectsResponse) error {
 		for _, x := range kind.list {
 			fmt.Fprintf(t, "%s\t%s, %s\n", kind.name, x.Key, cli.Bytes(x.Bytes))
 		}
+	}
+	for _, p := range r.Pins {
+		fmt.Fprintf(t, "pin\t%s, %s for %q, since %s\n",
+			p.Name, cli.Plural(p.Objects, "object"), p.Holder, localTime(time.Unix(0, p.PinTime)))
+	}
+	if r.Fenced {
+		fmt.Fprintln(t, "fenced\tthis cluster may be a copy, and deletes no objects: see --claim in the help")
 	}
 	if len(r.Lost)+len(r.Orphans) == 0 {
 		fmt.Fprintln(t, "result\tno lost objects and no orphans")

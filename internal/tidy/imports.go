@@ -22,7 +22,7 @@ var layers = [][]string{
 	{"segments/manifest", "segments/objects/faulty", "segments/objects/s3"},
 	{"segments/files"},
 	{"segments/objects/cold", "segments/scan"},
-	{"client", "segments", "tip"},
+	{"segments/objects/fence", "client", "segments", "tip"},
 	{"client/machine"},
 
 	{"raftfsm/frames", "raftfsm/members"},

@@ -2,17 +2,22 @@ package sim
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"math/rand/v2"
 	"strings"
 	"time"
 
+	"chorale/internal/access"
 	"chorale/internal/wait"
 	"chorale/node/repair"
 	"chorale/node/replica"
 	"chorale/node/status"
 	"chorale/raftfsm"
 	"chorale/segments/objects"
+	"chorale/segments/objects/cold"
 	"chorale/segments/objects/faulty"
+	"chorale/segments/objects/fence"
 )
 
 // withStore gives a third of the plans an object store. In these plans, compaction produces small files, so that many
@@ -75,6 +80,58 @@ func (c *cluster) harmStore(ctx context.Context) {
 		c.note("the object store works again")
 		c.store.Set(faulty.None)
 	}
+}
+
+// runCopy runs a copy of the cluster with the same object store, as in a drill with disk snapshots. The copy has the
+// original's ID, state and files on one node, but another site. It is fresh, and the original can't reach the store
+// meanwhile, so the copy acts first. It erases everything, and must delete no object that the original needs.
+func (c *cluster) runCopy(source *machine) error {
+	twin, _, err := c.restore(source, raftfsm.ClusterID{})
+	if err != nil {
+		return err
+	}
+	c.store.Set(faulty.Unreachable)
+	defer c.store.Set(faulty.None)
+	ctx, store := context.Background(), cold.Uncached(c.store.Store)
+	defer store.Close()
+	pins, err := fence.Pins(ctx, store)
+	for _, p := range pins { // the backup has pinned the objects, and a disk snapshot doesn't
+		_, failed := fence.Unpin(ctx, store, p.Name)
+		err = errors.Join(err, failed)
+	}
+	if err != nil || len(pins) == 0 {
+		return err
+	}
+	if err := twin.run(c.store.Store, c.eraseInCopy); err != nil {
+		return err
+	}
+	sizes, err := store.List(ctx, ".")
+	for _, key := range pins[0].Keys {
+		if err == nil && sizes[key] == 0 {
+			return fmt.Errorf("a copy of the cluster has deleted the original's object %s", key)
+		}
+	}
+	return err
+}
+
+// eraseInCopy erases all topics, gives the node time to purge, and has it delete orphans.
+func (c *cluster) eraseInCopy(ctx context.Context, node *replica.Replica) error {
+	if !wait.Until(ctx, operatorPause, func() bool { return node.Readiness().Ready() }) {
+		return fmt.Errorf("the copy isn't ready: %s", node.Readiness().Text)
+	}
+	all := raftfsm.Delete{By: access.Root.Credential(), Filter: "**", AsOf: node.State().End(), Erase: true}
+	removed, err := node.AsLeader().Delete(ctx, all)
+	if err != nil {
+		return fmt.Errorf("erase in the copy: %w", err)
+	}
+	_ = beginErasures(ctx, node)
+	wait.Until(ctx, time.Second, func() bool {
+		h := node.Health()
+		return h.Erased >= removed.Erasure || strings.Contains(h.Erasing, repair.ErrFenced.Error())
+	})
+	_, err = node.Keeper().Inventory(context.Background(), true)
+	c.sawIf(errors.Is(err, repair.ErrFenced), "a copy of the cluster was fenced")
+	return nil
 }
 
 // isStored reports whether the object store has a file. Nodes then decide for themselves whether they keep it.

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"chorale/api"
 	"chorale/internal/disk"
 	"chorale/internal/message"
 	"chorale/internal/wait"
@@ -31,33 +33,17 @@ func (c *cluster) restoreFromStore(stream []history.Message) {
 	if !c.plan.stored || c.plan.latest == nextVersion {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), settleWithin)
-	defer cancel()
 	source := c.machines[nodes-1] // it always has the store
-	var to *restored
-	var taken backup.Taken
-	// The backup fails if a node sends a damaged file, or if compaction retires an object meanwhile.
-	err := wait.Retry(ctx, time.Second, func() (err error) {
-		p, dir := source.process(), disk.NewMem(c.seed)
-		if p == nil {
-			return errNotYet
-		}
-		_, _, _ = p.replica.Keeper().Checks(ctx, 0, nil, true)
-		if taken, err = (backup.Take{Source: p, To: dir, ObjectStore: c.store}).Run(context.Background()); err != nil {
-			return err
-		}
-		to = &restored{c: c, fs: disk.NewMem(c.seed), log: raft.NewInmemStore(), snapshots: raft.NewInmemSnapshotStore()}
-		_, to.transport = raft.NewInmemTransport(restoredID)
-		_, _, err = backup.Restore{
-			From: dir, Open: func(string) (backup.Target, error) { return to, nil },
-			OpenObjectStore: func(string) (objects.Store, error) { return c.store, nil },
-		}.Run(context.Background())
-		return err
-	})
+	if err := c.runCopy(source); err != nil {
+		c.found("copy", "%v", err)
+	}
+	to, taken, err := c.restore(source, raftfsm.ClusterID{2})
 	if err == nil {
-		c.store.Set(faulty.Unreachable) // otherwise the old cluster might delete an object before the new one has copied it
-		err = to.run(stream)
-		c.store.Set(faulty.None)
+		store := &faulty.Store{Store: c.store.Store}
+		store.Set(pick(c.rng("restore", 0), faulty.Faults...))
+		err = to.run(store, func(ctx context.Context, node *replica.Replica) error {
+			return checkRestored(ctx, node, store, stream)
+		})
 	}
 	if err != nil {
 		c.found("restore", "%v", err)
@@ -70,14 +56,40 @@ func (c *cluster) restoreFromStore(stream []history.Message) {
 	c.sawIf(taken.LeftOutFiles > 0, "a backup was restored from the object store")
 }
 
+// restore restores a backup of a node as a cluster with the given ID. With the zero ID, the cluster keeps its own.
+func (c *cluster) restore(source *machine, id raftfsm.ClusterID) (to *restored, taken backup.Taken, err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), settleWithin)
+	defer cancel()
+	// The backup fails if a node sends a damaged file, or if compaction retires an object meanwhile.
+	err = wait.Retry(ctx, time.Second, func() (err error) {
+		p, dir := source.process(), disk.NewMem(c.seed)
+		if p == nil {
+			return errNotYet
+		}
+		_, _, _ = p.replica.Keeper().Checks(ctx, 0, nil, true)
+		if taken, err = (backup.Take{Source: p, To: dir, ObjectStore: c.store}).Run(context.Background()); err != nil {
+			return err
+		}
+		to = &restored{c: c, fs: disk.NewMem(c.seed), log: raft.NewInmemStore(), snapshots: raft.NewInmemSnapshotStore()}
+		to.id = id
+		_, to.transport = raft.NewInmemTransport(restoredID)
+		_, _, err = backup.Restore{
+			From: dir, Open: func(string) (backup.Target, error) { return to, nil },
+			OpenObjectStore: func(string) (objects.Store, error) { return c.store, nil },
+		}.Run(context.Background())
+		return err
+	})
+	return to, taken, err
+}
+
 // ReadState implements backup.Source. It doesn't use the API, which would add an audit record to the stream.
-func (p *process) ReadState(ctx context.Context, w io.Writer) (string, error) {
+func (p *process) ReadState(ctx context.Context, w io.Writer) (*api.ReadStateResponse, error) {
 	state, err := p.replica.Snapshot(ctx)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	defer state.Release()
-	return p.m.name, state.Persist(&stateSink{w: w})
+	return &api.ReadStateResponse{NodeId: p.m.name}, state.Persist(&stateSink{w: w})
 }
 
 type stateSink struct {
@@ -101,6 +113,7 @@ func (p *process) ReadFile(_ context.Context, hash [32]byte, w io.Writer) error 
 // restored is the only node of a restored cluster. It implements backup.Target.
 type restored struct {
 	c         *cluster
+	id        raftfsm.ClusterID
 	fs        disk.FS
 	log       *raft.InmemStore
 	snapshots *raft.InmemSnapshotStore
@@ -114,7 +127,7 @@ func (r *restored) Dir() string    { return replica.Dir }
 func (r *restored) Close() error   { return nil }
 
 func (r *restored) Bootstrap(s *raftfsm.Saved) (raftfsm.ClusterID, error) {
-	id := raftfsm.ClusterID{2}
+	id := cmp.Or(r.id, s.Genesis.Cluster)
 	voter := raft.Configuration{Servers: []raft.Server{{ID: restoredID, Address: restoredID}}}
 	sink, err := r.snapshots.Create(raft.SnapshotVersionMax, s.Index, 1, voter, s.Index, r.transport)
 	if err != nil {
@@ -132,11 +145,9 @@ type alone struct{ peers.Directory }
 
 func (alone) Others() []raft.ServerID { return nil }
 
-// run starts the node while the object store has a fault. It calls checkRestored and then stops the node.
-func (r *restored) run(stream []history.Message) error {
-	store := &faulty.Store{Store: r.c.store.Store}
+// run starts the node, calls check, and then stops the node.
+func (r *restored) run(store objects.Store, check func(context.Context, *replica.Replica) error) error {
 	s := r.c.plan.settings(restoredID)
-	store.Set(pick(r.c.rng("restore", 0), faulty.Faults...))
 	s.LocalHistory = repair.LocalHistory{Bytes: 1}
 	s.DeleteObjectsAfter = time.Millisecond
 	s.ListObjectsEvery = 5 * time.Second
@@ -150,6 +161,7 @@ func (r *restored) run(stream []history.Message) error {
 		Transport: r.transport,
 		Peers:     others,
 		Objects:   store,
+		Location:  disk.Location{Site: "elsewhere"},
 		Log:       r.c.logger(restoredID),
 	})
 	if err != nil {
@@ -158,7 +170,7 @@ func (r *restored) run(stream []history.Message) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*settleWithin)
 	ended := make(chan error, 1)
 	go func() { ended <- node.Run(ctx) }()
-	err = checkRestored(ctx, node, store, stream)
+	err = check(ctx, node)
 	cancel()
 	return errors.Join(err, <-ended)
 }

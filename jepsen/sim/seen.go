@@ -37,7 +37,7 @@ var events = []string{
 	"an outcome was forgotten",
 	"a node read files that only the object store had", "a request to the object store failed",
 	"an orphan was deleted from the object store",
-	"a backup was restored from the object store",
+	"a backup was restored from the object store", "a copy of the cluster was fenced",
 	"a tenant was denied a rule", "a tenant was denied a neighbour's topics", "retention freed the quota of a tenant",
 	"a tenant reached its quota", "a full quota was counted again",
 	"a publisher lost its token", "a reader lost its token",

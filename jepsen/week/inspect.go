@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"chorale/api"
 	"chorale/client"
 )
 
@@ -40,7 +41,7 @@ func (w *week) inspect(ctx context.Context) {
 
 // checkBucket looks for lost objects and for orphans. Erasures have deleted the orphans of the planned events.
 func (w *week) checkBucket(ctx context.Context) error {
-	r, err := w.operator.Admin().CheckObjects(ctx, false)
+	r, err := w.operator.Admin().CheckObjects(ctx, &api.CheckObjectsRequest{})
 	if err == nil && len(r.Lost)+len(r.Orphans) > 0 {
 		return fmt.Errorf("the bucket has lost the objects %v, and has the orphans %v", r.Lost, r.Orphans)
 	}

@@ -55,6 +55,8 @@ type Health struct {
 	// Erased is the newest erasure that the node has purged. Erasing says what keeps it from purging a later one.
 	Erased  uint64
 	Erasing string
+	// Site tells the node's data directory from its copies; see disk.Location.
+	Site string
 
 	Version string
 	// Features is the highest feature level that the node's version supports.

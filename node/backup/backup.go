@@ -23,6 +23,7 @@ import (
 	"chorale/segments"
 	"chorale/segments/files"
 	"chorale/segments/objects"
+	"chorale/segments/objects/fence"
 
 	"filippo.io/age"
 )
@@ -65,6 +66,8 @@ type Description struct {
 	// Seq and Time are the seq and the timestamp of the newest message. Time is zero if there are no messages.
 	Seq  uint64    `json:"seq"`
 	Time time.Time `json:"time"`
+	// Epoch is the epoch of that message; see raftfsm.Epoch.
+	Epoch uint64 `json:"epoch,omitempty"`
 	// OldestSeq is the seq of the oldest message that retention has not deleted.
 	OldestSeq uint64 `json:"oldest_seq"`
 	Topics    uint32 `json:"topics"`
@@ -78,12 +81,16 @@ type Description struct {
 	ObjectStore  string `json:"object_store,omitempty"`
 	LeftOutFiles int    `json:"stored_files,omitempty"`
 	LeftOutBytes int64  `json:"stored_bytes,omitempty"`
+	// Pin is the name of the pin that keeps these files in the store.
+	Pin string `json:"pin,omitempty"`
 	// Encryption is nil if the backup isn't encrypted. The description itself never is.
 	Encryption *Encryption `json:"encryption,omitempty"`
 	// When the backup was finished, from which node, and by which version of chorale.
 	Taken   time.Time `json:"taken_at"`
 	Node    string    `json:"taken_from"`
 	Version string    `json:"taken_by"`
+	// Directories has the ID of the data directory of the last nodes from which a backup came here, by node ID.
+	Directories map[string]string `json:"directories,omitempty"`
 	// Sum is the SHA-256 of backup.json, computed with this field empty.
 	Sum string `json:"sum"`
 }
@@ -144,6 +151,8 @@ func decode(b []byte) (*Description, error) {
 		return nil, fmt.Errorf("%w: the checksum of %s does not match", ErrDamaged, descriptionFile)
 	case !stateName.MatchString(d.State.Name): // the checksum has no key, so it proves nothing about the author
 		return nil, fmt.Errorf("%w: %s: %.80q isn't the name of a state file", ErrDamaged, descriptionFile, d.State.Name)
+	case d.Pin != "" && !(fence.IsPinName(d.Pin) && strings.HasPrefix(d.Pin, pinPrefix)):
+		return nil, fmt.Errorf("%w: %s: %.80q isn't the name of a pin", ErrDamaged, descriptionFile, d.Pin)
 	case d.Encryption != nil && !encryptionID.MatchString(d.Encryption.ID):
 		return nil, fmt.Errorf("%w: %s: %.80q isn't the ID of recipients", ErrDamaged, descriptionFile, d.Encryption.ID)
 	}
@@ -166,10 +175,12 @@ func readDescription(fsys disk.FS) (*Description, error) {
 	return decode(b)
 }
 
-// readState reads the file with a replicated state; see parseState.
-func readState(fsys disk.FS, name string, identities []age.Identity) (saved *raftfsm.Saved, file StateFile, err error) {
+// readState reads up to limit bytes of the file with a replicated state; see parseState.
+func readState(
+	fsys disk.FS, name string, limit int64, identities []age.Identity,
+) (saved *raftfsm.Saved, file StateFile, err error) {
 	err = readFile(fsys, name, identities, func(r io.Reader) (err error) {
-		saved, file, err = parseState(r, name)
+		saved, file, err = parseState(io.LimitReader(r, limit), name)
 		return err
 	})
 	if errors.Is(err, errUndecryptable) {
@@ -282,7 +293,7 @@ func complete(fsys disk.FS, identities []age.Identity) (Description, *raftfsm.Sa
 	if err := d.Encryption.checkIdentities(identities); err != nil {
 		return *d, nil, err
 	}
-	saved, file, err := readState(fsys, d.State.Name, identities)
+	saved, file, err := readState(fsys, d.State.Name, d.State.Bytes+1, identities)
 	if errors.Is(err, fs.ErrNotExist) {
 		return *d, nil, fmt.Errorf("%w: %s is missing", ErrDamaged, d.State.Name)
 	} else if err != nil {
@@ -292,6 +303,9 @@ func complete(fsys disk.FS, identities []age.Identity) (Description, *raftfsm.Sa
 	own.Encryption = d.Encryption
 	own.Taken = d.Taken
 	own.Node = d.Node
+	own.Epoch = d.Epoch
+	own.Pin = d.Pin
+	own.Directories = d.Directories
 	own.Version = d.Version
 	if !bytes.Equal(own.encode(), d.encode()) {
 		return *d, nil, fmt.Errorf("%w: %s is not the state that %s describes", ErrDamaged, d.State.Name, descriptionFile)
@@ -342,7 +356,7 @@ func Verify(
 // check verifies a data file. It returns fs.ErrNotExist if the file is missing, and ErrDamaged if it is damaged.
 func check(fsys disk.FS, dir string, f segments.FileMeta, p *progress) error {
 	opened, err := files.Verify(fsys, path.Join(dir, f.Name()), f, p.add)
-	if err != nil && opened && !errors.As(err, new(*objectStoreFailure)) {
+	if errors.Is(err, disk.ErrIrregular) || err != nil && opened && !errors.As(err, new(*objectStoreFailure)) {
 		return fmt.Errorf("%w: %s: %w", ErrDamaged, f.Name(), err)
 	}
 	return err
@@ -360,13 +374,24 @@ func receive(fsys disk.FS, dir string, f segments.FileMeta, p *progress, read fu
 func copyChecked(w io.Writer, f segments.FileMeta, p *progress, read func(io.Writer) error) error {
 	p.restart()
 	sum := files.NewDigest()
-	if err := read(io.MultiWriter(p, w, sum)); err != nil {
+	if err := read(io.MultiWriter(&limit{f.Bytes}, p, w, sum)); err != nil {
 		return err
 	}
 	if err := sum.Check(f); err != nil {
 		return fmt.Errorf("%w: %w", errBadCopy, err)
 	}
 	return nil
+}
+
+// limit is a writer that only counts. It fails when it gets more bytes than are left.
+type limit struct{ left int64 }
+
+func (l *limit) Write(b []byte) (int, error) {
+	l.left -= int64(len(b))
+	if l.left < 0 {
+		return 0, fmt.Errorf("%w: it is too long", errBadCopy)
+	}
+	return len(b), nil
 }
 
 // copyFrom returns a callback for copyChecked.

@@ -8,11 +8,13 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"chorale/api"
 	"chorale/internal/disk"
 	"chorale/segments"
 )
@@ -85,7 +87,7 @@ func TestIncremental(t *testing.T) {
 		States:      1,
 		CopiedBytes: second.CopiedBytes,
 	}
-	if second != want || sound(t, to) != 50 {
+	if !reflect.DeepEqual(second, want) || sound(t, to) != 50 {
 		t.Errorf("second: %+v, want %+v", second, want)
 	}
 	third := c.mustTake(to)
@@ -145,9 +147,9 @@ type restarting struct {
 
 var errRestarting = errors.New("a node is restarting")
 
-func (r *restarting) ReadState(ctx context.Context, w io.Writer) (string, error) {
+func (r *restarting) ReadState(ctx context.Context, w io.Writer) (*api.ReadStateResponse, error) {
 	if r.states--; r.states >= 0 {
-		return "", errRestarting
+		return nil, errRestarting
 	}
 	return r.cluster.ReadState(ctx, w)
 }

@@ -205,8 +205,11 @@ func sumLine(sum hash.Hash, name string) []byte {
 	return fmt.Appendf(nil, "%x  %s\n", sum.Sum(nil), name)
 }
 
+// maxHeaderBytes is more than the header of an encrypted file can have.
+const maxHeaderBytes = 4 << 20
+
 // checkSum is like check, for a file from receiveEncrypted. A file without its checksum counts as missing.
-func checkSum(fsys disk.FS, name string, p *progress) error {
+func checkSum(fsys disk.FS, name string, f segments.FileMeta, p *progress) error {
 	var want []byte
 	err := disk.ReadFile(fsys, path.Join(dataDir, name+sumSuffix), func(r io.Reader) (err error) {
 		want, err = io.ReadAll(io.LimitReader(r, 1<<10))
@@ -215,7 +218,7 @@ func checkSum(fsys disk.FS, name string, p *progress) error {
 	sum := sha256.New()
 	if err == nil {
 		err = disk.ReadFile(fsys, path.Join(dataDir, name), func(r io.Reader) error {
-			return copyFrom(r)(io.MultiWriter(sum, p))
+			return copyFrom(r)(io.MultiWriter(&limit{2*f.Bytes + maxHeaderBytes}, sum, p))
 		})
 	}
 	if err == nil && !bytes.Equal(sumLine(sum, name), want) {

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"testing"
 
+	"chorale/api"
 	"chorale/internal/disk"
 	"chorale/internal/message"
 	"chorale/internal/topic"
@@ -21,12 +22,16 @@ import (
 
 // cluster is a state machine and its history, without Raft: a Source.
 type cluster struct {
+	directory string // for api.ReadStateResponse
+	fenced    bool
+
 	t       *testing.T
 	disk    *disk.Mem
 	history *segments.History
 	fsm     *raftfsm.FSM
 	index   uint64
 	number  uint64 // of the producer
+	later   int64  // is added to the time of messages
 
 	// afterState runs when a state was read, before any file of it.
 	afterState func()
@@ -67,7 +72,7 @@ func (c *cluster) publish(n int) {
 			Topic: fmt.Sprintf("a/%d", c.number%3),
 			Draft: message.Draft{Payload: bytes.Repeat([]byte{byte(c.number)}, 100)},
 		})
-		c.apply(raftfsm.EncodePublish(raftfsm.Clock{Time: int64(c.number), Uptime: int64(c.number)},
+		c.apply(raftfsm.EncodePublish(raftfsm.Clock{Time: c.later + int64(c.number), Uptime: int64(c.number)},
 			[][]byte{b.Encode(nil, message.ProducerID{7})}))
 	}
 	for {
@@ -100,22 +105,22 @@ func (sink) ID() string    { return "" }
 func (sink) Close() error  { return nil }
 func (sink) Cancel() error { return nil }
 
-func (c *cluster) ReadState(_ context.Context, w io.Writer) (string, error) {
+func (c *cluster) ReadState(_ context.Context, w io.Writer) (*api.ReadStateResponse, error) {
 	if c.broken != nil {
-		return "", c.broken
+		return nil, c.broken
 	}
 	s, err := c.fsm.Snapshot()
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	defer s.Release()
 	if err := s.Persist(sink{w}); err != nil {
-		return "", err
+		return nil, err
 	}
 	if c.afterState != nil {
 		c.afterState()
 	}
-	return "n1", nil
+	return &api.ReadStateResponse{NodeId: "n1", DirectoryId: c.directory, Fenced: c.fenced}, nil
 }
 
 func (c *cluster) ReadFile(_ context.Context, h [32]byte, w io.Writer) error {

@@ -1,15 +1,21 @@
 package backup
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
 	"slices"
+	"strings"
+	"time"
 
+	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/segments/objects"
 	"chorale/segments/objects/cold"
+	"chorale/segments/objects/fence"
 )
 
 // OpenObjectStore opens the object store with the URL that a backup has recorded.
@@ -55,4 +61,72 @@ func checkObject(ctx context.Context, store objects.Store, key string, f segment
 	default:
 		return err
 	}
+}
+
+// pinPrefix begins the name of a backup's pin. The rest is random, because places on two machines can have one name.
+const pinPrefix = "backup-"
+
+// choosePin continues with the pin of the previous backup, if there is one.
+func (x *takeRun) choosePin() {
+	var old string
+	if x.old != nil {
+		old = x.old.Pin
+	}
+	if x.ObjectStore == nil {
+		x.out.OldPin = old
+	} else {
+		x.pinName = cmp.Or(old, pinPrefix+strings.ToLower(rand.Text()))
+	}
+}
+
+func (x *takeRun) pin(saved *raftfsm.Saved) fence.Pin {
+	p := fence.Pin{Name: x.pinName, Holder: "the backup at " + x.Place, Time: time.Now().UTC(), Erasure: saved.Erased()}
+	for _, o := range saved.Manifest.Bucket.Objects {
+		p.Keys = append(p.Keys, o.Key)
+	}
+	return p
+}
+
+// widenPin pins the objects of a state. Those of the previous backup stay pinned until the new one is complete.
+func (x *takeRun) widenPin(ctx context.Context, saved *raftfsm.Saved) error {
+	if err := x.checkObjects(ctx, saved); err != nil {
+		return err
+	}
+	return changePin(ctx, x.ObjectStore, x.pin(saved).Add)
+}
+
+// narrowPin releases the objects that only the previous backup needed.
+func (x *takeRun) narrowPin(ctx context.Context, saved *raftfsm.Saved) error {
+	if err := changePin(ctx, x.ObjectStore, x.pin(saved).Replace); err != nil {
+		return fmt.Errorf("the backup is complete, but still pins old objects; the next one tries again: %w", err)
+	}
+	return nil
+}
+
+// dropNewPin removes the pin of a failed run, unless a backup has it. If that fails, chorale objects lists the pin.
+func (x *takeRun) dropNewPin(ctx context.Context) {
+	if x.old == nil || x.old.Pin == "" {
+		_ = changePin(context.WithoutCancel(ctx), x.ObjectStore, fence.Pin{Name: x.pinName}.Replace)
+	}
+}
+
+func (x *takeRun) checkObjects(ctx context.Context, saved *raftfsm.Saved) error {
+	if x.ObjectStore == nil {
+		return nil
+	}
+	return checkListed(ctx, x.ObjectStore, saved.Manifest,
+		"give --leave-in the URL of the cluster's object store, or omit the flag to copy all files")
+}
+
+// changePin calls a method of fence.Pin, unless store is nil.
+func changePin(ctx context.Context, store objects.Store, change func(context.Context, *cold.Client) error) error {
+	if store == nil {
+		return nil
+	}
+	client := cold.Uncached(store)
+	defer client.Close()
+	if err := change(ctx, client); err != nil {
+		return fmt.Errorf("pin the objects in %s: %v: check that you may write to its directory %s", store, err, fence.Dir)
+	}
+	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/segments/manifest"
+	"chorale/segments/objects/fence"
 
 	"filippo.io/age"
 )
@@ -62,7 +63,23 @@ func (r Restore) Run(ctx context.Context) (d Description, cluster raftfsm.Cluste
 		return d, cluster, err
 	}
 	cluster, err = to.Bootstrap(saved)
+	if err == nil && d.LeftOutFiles > 0 {
+		err = r.pinObjects(ctx, d, saved, cluster)
+	}
 	return d, cluster, err
+}
+
+// pinObjects keeps the old cluster from deleting the objects until the new one has copied them. So far, the backup's
+// pin has done that.
+func (r Restore) pinObjects(ctx context.Context, d Description, saved *raftfsm.Saved, cluster raftfsm.ClusterID) error {
+	store, err := r.OpenObjectStore(d.ObjectStore)
+	if err == nil {
+		err = changePin(ctx, store, fence.Borrowed(fmt.Sprintf("%x", cluster), saved.Manifest.Bucket).Replace)
+	}
+	if err != nil {
+		return fmt.Errorf("the cluster was created, but start it before the backup is taken again: %w", err)
+	}
+	return nil
 }
 
 // checkObjects returns an error if the backup needs objects that the store doesn't have. A full backup needs none, so

@@ -7,10 +7,14 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
+	"math"
+	"path"
 	"strings"
 	"sync"
 	"time"
 
+	"chorale/api"
 	"chorale/internal/disk"
 	"chorale/internal/wait"
 	"chorale/raftfsm"
@@ -33,8 +37,8 @@ var (
 
 // Source is the cluster to back up. *client.Client implements it.
 type Source interface {
-	// ReadState writes the replicated state of a node to w, and returns the node's ID.
-	ReadState(ctx context.Context, w io.Writer) (node string, err error)
+	// ReadState writes the replicated state of a node to w, and describes the node.
+	ReadState(ctx context.Context, w io.Writer) (*api.ReadStateResponse, error)
 	// ReadFile writes a data file to w. It returns fs.ErrNotExist if no node has the file.
 	ReadFile(ctx context.Context, hash [32]byte, w io.Writer) error
 }
@@ -47,6 +51,11 @@ type Take struct {
 	// ObjectStore, if not nil, is the cluster's object store. The backup then leaves out the files that are in the store.
 	ObjectStore objects.Store
 	Version     string // chorale's version, for the description
+	// Place names the backup for people. It goes into the pin that keeps the files in the ObjectStore.
+	Place string
+	// Confirm is called with the reason before a cluster that may be a copy replaces a backup. Run fails if Confirm
+	// fails or is nil.
+	Confirm func(why error) error
 	// Recipients, if there are any, are the keys from ParseRecipient that the backup is encrypted to. Nothing is then
 	// written in clear text except the description. Files that the backup leaves in the ObjectStore stay as they are.
 	Recipients []age.Recipient
@@ -71,6 +80,8 @@ type Taken struct {
 	// that are no longer needed.
 	Copied, Bad, Kept, Removed int
 	CopiedBytes                int64
+	// OldPin is the pin of the previous backup, if this is a full backup. The caller should remove it.
+	OldPin string
 	// States is how many times the replicated state was read.
 	States int
 }
@@ -81,6 +92,7 @@ type takeRun struct {
 	old        *Description
 	encryption *Encryption
 	out        Taken
+	pinName    string          // "" without an ObjectStore
 	done       map[string]bool // data files that this run has checked or copied
 }
 
@@ -94,9 +106,14 @@ func (t Take) Run(ctx context.Context) (Taken, error) {
 	}
 	saved, err := x.copy(ctx)
 	if err != nil {
+		x.dropNewPin(ctx)
 		return Taken{}, err
 	}
-	return x.finish(saved)
+	taken, err := x.finish(saved)
+	if err == nil {
+		err = x.narrowPin(ctx, saved)
+	}
+	return taken, err
 }
 
 // prepare checks the directory. If there is no backup yet, it writes the marker file of an unfinished backup.
@@ -116,6 +133,7 @@ func (x *takeRun) prepare() (err error) {
 		return errors.New("the directory holds a full backup, and --leave-in would delete its copies of the stored files: " +
 			"name another directory, or leave out --leave-in")
 	}
+	x.choosePin()
 	if x.old != nil {
 		x.out.Before = x.old.Seq
 	} else if err = x.To.MkdirAll("."); err == nil {
@@ -150,12 +168,14 @@ func (x *takeRun) checkClearText() error {
 func (x *takeRun) copy(ctx context.Context) (*raftfsm.Saved, error) {
 	for {
 		saved, err := x.readState(ctx)
-		if err == nil && x.ObjectStore != nil {
-			err = checkListed(ctx, x.ObjectStore, saved.Manifest,
-				"give --leave-in the URL of the cluster's object store, or omit the flag to copy all files")
+		if err == nil {
+			err = x.widenPin(ctx, saved)
 		}
 		if err == nil {
 			err = x.copyFiles(ctx, x.out.copiedFiles(saved.Manifest))
+		}
+		if err == nil { // an erasure may have been deleting objects before the pin was there
+			err = x.checkObjects(ctx, saved)
 		}
 		again := errors.Is(err, errBehind) || errors.Is(err, fs.ErrNotExist) ||
 			x.Outage != nil && errors.Is(err, x.Outage) && x.out.Node != ""
@@ -213,10 +233,11 @@ func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 			return nil, ctx.Err()
 		}
 	}
-	node, saved, file, err := x.receiveState(ctx)
+	from, saved, file, err := x.receiveState(ctx)
 	if err != nil {
 		return nil, err
 	}
+	node := from.GetNodeId()
 	if saved.Genesis == (raftfsm.Genesis{}) {
 		return nil, fmt.Errorf("the cluster of node %s does not exist yet: there is nothing to back up", node)
 	}
@@ -227,6 +248,10 @@ func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 	}
 	d := describe(saved, file, store)
 	d.Node, d.Version, d.Encryption = node, x.Version, x.encryption
+	d.Epoch = saved.Epochs().Of(d.Seq)
+	if d.LeftOutFiles > 0 {
+		d.Pin = x.pinName
+	}
 	x.out.Description, x.out.Index = d, saved.Index
 	switch {
 	case x.old != nil && x.old.Cluster != d.Cluster:
@@ -239,12 +264,49 @@ func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 			fmt.Errorf("%w: it has messages up to %d, and node %s up to %d: if the node is behind, "+
 				"try again or name another node with --addr; "+
 				"if the cluster has lost messages, keep this backup and name another directory", errBehind, x.old.Seq, node, d.Seq)
+	case x.old != nil && !saved.Epochs().Confirm(x.old.Epoch, x.old.Seq):
+		return nil, fmt.Errorf("the backup has another message %d than node %s, so one of them comes from a copy or "+
+			"a disk snapshot of the cluster: keep this backup, and name another directory", x.old.Seq, node)
 	}
-	return saved, nil
+	return saved, x.checkOrigin(from)
+}
+
+// maxDirectories limits Description.Directories.
+const maxDirectories = 32
+
+// checkOrigin asks for confirmation if the node may belong to a copy of the cluster that made the previous backup. It
+// adds the node to the description.
+func (x *takeRun) checkOrigin(from *api.ReadStateResponse) error {
+	node, known := from.GetNodeId(), map[string]string{}
+	if x.old != nil {
+		maps.Copy(known, x.old.Directories)
+	}
+	var why error
+	switch before, now := known[node], from.GetDirectoryId(); {
+	case x.old != nil && from.GetFenced():
+		why = fmt.Errorf("node %s may belong to a copy of the cluster: the object store is fenced, see chorale status", node)
+	case before != now && path.Dir(before) == path.Dir(now):
+		why = fmt.Errorf("node %s runs on a copy of the data directory from which the backup was taken", node)
+	}
+	if why != nil || len(known) >= maxDirectories {
+		clear(known)
+	}
+	if from.GetDirectoryId() != "" {
+		known[node] = from.GetDirectoryId()
+		x.out.Directories = known
+	}
+	if why == nil || x.Confirm == nil {
+		return why
+	}
+	confirm := x.Confirm
+	x.Confirm = func(error) error { return nil } // once is enough
+	return confirm(why)
 }
 
 // receiveState writes the state of a node to newStateFile, and decodes it.
-func (x *takeRun) receiveState(ctx context.Context) (node string, saved *raftfsm.Saved, file StateFile, err error) {
+func (x *takeRun) receiveState(
+	ctx context.Context,
+) (node *api.ReadStateResponse, saved *raftfsm.Saved, file StateFile, err error) {
 	read := func(w io.Writer) (err error) {
 		node, err = x.Source.ReadState(ctx, w)
 		return err
@@ -252,7 +314,7 @@ func (x *takeRun) receiveState(ctx context.Context) (node string, saved *raftfsm
 	var invalid error
 	if x.encryption == nil {
 		if err = disk.WriteSynced(x.To, newStateFile, read); err == nil {
-			saved, file, invalid = readState(x.To, newStateFile, nil)
+			saved, file, invalid = readState(x.To, newStateFile, math.MaxInt64, nil)
 		}
 	} else { // the file can't be read back, so decode the state on its way
 		from, to := io.Pipe()
@@ -268,7 +330,7 @@ func (x *takeRun) receiveState(ctx context.Context) (node string, saved *raftfsm
 		decoding.Wait()
 	}
 	if err == nil && invalid != nil {
-		err = fmt.Errorf("the state of node %s: %w", node, invalid)
+		err = fmt.Errorf("the state of node %s: %w", node.GetNodeId(), invalid)
 	}
 	return node, saved, file, err
 }
@@ -302,7 +364,7 @@ func (x *takeRun) checkFile(f segments.FileMeta, p *progress) error {
 	if x.encryption == nil {
 		return check(x.To, dataDir, f, p)
 	}
-	return checkSum(x.To, x.encryption.fileName(f.Name()), p)
+	return checkSum(x.To, x.encryption.fileName(f.Name()), f, p)
 }
 
 func (x *takeRun) receiveFile(f segments.FileMeta, p *progress, read func(io.Writer) error) error {

@@ -28,6 +28,8 @@ const (
 	markFile = "erased.json"
 	// The pause before a step is tried again doubles from minPause to maxPause.
 	minPause, maxPause = 50 * time.Millisecond, 5 * time.Second
+	// The pause for the object store grows more slowly, up to maxObjectPause. Each attempt lists all objects.
+	maxObjectPause = 2 * time.Minute
 )
 
 // mark is the contents of markFile.
@@ -124,14 +126,43 @@ func (p *Purger) purge(ctx context.Context, b raftfsm.ErasureBatch) {
 	}
 	p.change(func() { p.local = b.Last })
 	p.Behind()
-	save := func(w io.Writer) error { return json.NewEncoder(w).Encode(mark{b.Last}) }
-	rest := []step{
-		{"object store", func() error { return p.Keeper.PurgeObjects(ctx) }},
-		{markFile, func() error { return disk.WriteFile(p.Root, ".", markFile, save) }},
+	if p.purgeObjects(ctx, b) {
+		p.finish(ctx, b.Last)
 	}
-	if p.take(ctx, rest) {
-		p.change(func() { p.purged = b.Last })
-		p.Log.Info("this node has purged erased messages", "erasure", b.Last)
+}
+
+// purgeObjects returns true when the object store is clean. It may wait for a pin or a claim for days. So it returns
+// false when a newer batch is rewritten, which must leave this node's disk meanwhile.
+func (p *Purger) purgeObjects(ctx context.Context, b raftfsm.ErasureBatch) bool {
+	for begun := time.Now(); ctx.Err() == nil; {
+		e, changed := p.State.Erasures() // it also changes after a backup
+		if e.Rewritten().Last > b.Last {
+			return false
+		}
+		err := p.Keeper.PurgeObjects(ctx)
+		if err == nil {
+			return true
+		}
+		if pinned, ok := errors.AsType[*repair.PinnedError](err); ok {
+			p.finish(ctx, min(pinned.Erasure, b.First-1))
+		}
+		p.change(func() { p.obstacle = fmt.Sprintf("object store: %v", err) })
+		pause, cancel := context.WithTimeout(ctx, min(minPause+time.Since(begun)/4, maxObjectPause))
+		wait.For(pause, changed)
+		cancel()
+	}
+	return false
+}
+
+// finish records that this node has purged all erasures up to a number.
+func (p *Purger) finish(ctx context.Context, erasure uint64) {
+	if purged, _ := p.Progress(); purged >= erasure {
+		return
+	}
+	save := func(w io.Writer) error { return json.NewEncoder(w).Encode(mark{erasure}) }
+	if p.take(ctx, []step{{markFile, func() error { return disk.WriteFile(p.Root, ".", markFile, save) }}}) {
+		p.change(func() { p.purged = erasure })
+		p.Log.Info("this node has purged erased messages", "erasure", erasure)
 	}
 }
 

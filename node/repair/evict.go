@@ -14,6 +14,7 @@ import (
 	"chorale/segments"
 	"chorale/segments/manifest"
 	"chorale/segments/objects/cold"
+	"chorale/segments/objects/fence"
 
 	"golang.org/x/sync/errgroup"
 )
@@ -72,6 +73,10 @@ type ObjectOptions struct {
 	ListEvery time.Duration
 	// Cluster returns the cluster's ID as 32 hexadecimal digits.
 	Cluster func() string
+	// Node is this node's ID, and Site is the site of its data directory; see disk.Location.
+	Node, Site string
+	// Sites returns the site of each member, or "" for one that doesn't follow this node. Only a leader calls it.
+	Sites func() map[string]string
 	// Clock returns the cluster's time in Unix ns, and its uptime in ns.
 	Clock func() (now, uptime int64)
 }
@@ -95,9 +100,7 @@ func (k *Keeper) repeat(ctx context.Context, task string, step func() (more bool
 		if ctx.Err() != nil {
 			return
 		}
-		if k.noteProblem(task, err) {
-			k.o.Log.Warn("can't "+task+": trying again until it works", "store", k.o.Objects.Client.String(), "error", err)
-		}
+		k.report(task, err)
 		switch {
 		case more:
 		case err != nil:
@@ -110,6 +113,13 @@ func (k *Keeper) repeat(ctx context.Context, task string, step func() (more bool
 			wait.For(idle, changed)
 			cancel()
 		}
+	}
+}
+
+// report is like noteProblem, and logs the first failure.
+func (k *Keeper) report(task string, err error) {
+	if k.noteProblem(task, err) {
+		k.o.Log.Warn("can't "+task+": trying again until it works", "store", k.o.Objects.Client.String(), "error", err)
 	}
 }
 
@@ -162,6 +172,9 @@ func (k *Keeper) ensure(ctx context.Context, f segments.FileMeta, key string) er
 	why := k.o.Objects.Client.Verify(ctx, key, f)
 	if !cold.IsBad(why) {
 		return why
+	}
+	if err := k.CheckOwner(ctx); err != nil { // a copy would bring back what its original has erased
+		return fmt.Errorf("%w; %w", why, err)
 	}
 	if _, err := k.upload(ctx, f, key); err != nil {
 		return fmt.Errorf("%w; %w", why, err)
@@ -229,13 +242,17 @@ type Inventory struct {
 	Lost, Orphans map[string]int64
 	// Foreign has the total size of each directory of the store that doesn't belong to this cluster.
 	Foreign map[string]int64
+	// Pins are those that hold objects of this cluster. Such objects aren't orphans.
+	Pins []fence.Pin
+	// Fenced is true if this node may delete nothing; see ErrFenced.
+	Fenced bool
 }
 
-// Inventory lists the object store, and optionally deletes the orphans. Any node can do that
+// Inventory lists the object store, and optionally deletes the orphans. Any node that isn't fenced can do that
 // safely; see manifest.Bucket.
 func (k *Keeper) Inventory(ctx context.Context, deleteOrphans bool) (Inventory, error) {
 	s := k.o.Objects
-	x := Inventory{map[string]int64{}, map[string]int64{}, map[string]int64{}}
+	x := Inventory{Lost: map[string]int64{}, Orphans: map[string]int64{}, Foreign: map[string]int64{}}
 	if s.Client == nil {
 		return x, ErrNoObjectStore
 	}
@@ -247,15 +264,26 @@ func (k *Keeper) Inventory(ctx context.Context, deleteOrphans bool) (Inventory, 
 		x.Lost[m.Bucket.Objects[f.Hash].Key] = f.Bytes
 	}
 	sizes, err := s.Client.List(ctx, ".")
+	if err != nil {
+		return x, err
+	}
 	for key, bytes := range sizes {
-		if dir, _, _ := strings.Cut(key, "/"); dir != s.Cluster() {
+		if dir, _, _ := strings.Cut(key, "/"); dir != s.Cluster() && dir != fence.Dir {
 			x.Foreign[dir] += bytes
 		}
 	}
-	for _, key := range m.Bucket.Orphans(s.Cluster(), sizes) {
-		if x.Orphans[key] = sizes[key]; deleteOrphans && err == nil {
-			err = s.Client.Delete(ctx, key)
-		}
+	x.Pins, err = k.pins(ctx)
+	if err != nil {
+		return x, err
+	}
+	held := fence.Held(x.Pins)
+	orphans := slices.DeleteFunc(m.Bucket.Orphans(s.Cluster(), sizes), func(key string) bool { return held[key] })
+	for _, key := range orphans {
+		x.Orphans[key] = sizes[key]
+	}
+	x.Fenced = errors.Is(k.CheckOwner(ctx), ErrFenced)
+	if deleteOrphans {
+		_, _, err = k.deleteObjects(ctx, orphans)
 	}
 	return x, err
 }

@@ -1,15 +1,19 @@
 package repair
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
+	"time"
 
 	"chorale/segments"
 	"chorale/segments/files"
 	"chorale/segments/manifest"
 	"chorale/segments/objects/cold"
+	"chorale/segments/objects/fence"
 )
 
 // ErrStrayDownload means that there is still a download of a file that has left the manifest.
@@ -44,7 +48,8 @@ func (k *Keeper) PurgeCache() error {
 }
 
 // PurgeObjects deletes the orphans of the object store, if this node has one. It fails if the store shows none of the
-// objects in the manifest, because it then wouldn't show the orphans either.
+// objects in the manifest, because it then wouldn't show the orphans either. It returns a *PinnedError while
+// a pin holds orphans.
 func (k *Keeper) PurgeObjects(ctx context.Context) error {
 	s := k.o.Objects
 	if s.Client == nil {
@@ -55,11 +60,14 @@ func (k *Keeper) PurgeObjects(ctx context.Context) error {
 		return err
 	}
 	bucket := k.o.History.Manifest().Bucket
-	for _, key := range bucket.Orphans(s.Cluster(), sizes) {
-		if err := s.Client.Delete(ctx, key); err != nil {
-			return err
-		}
+	_, holding, err := k.deleteObjects(ctx, bucket.Orphans(s.Cluster(), sizes))
+	if err != nil {
+		return err
 	}
+	if len(holding) > 0 {
+		return k.awaitPins(ctx, holding)
+	}
+	k.report(purgeTask, nil)
 	missing := 0
 	for _, o := range bucket.Objects {
 		if _, listed := sizes[o.Key]; listed {
@@ -74,4 +82,44 @@ func (k *Keeper) PurgeObjects(ctx context.Context) error {
 			"and that a shared directory is mounted", s.Client, missing)
 	}
 	return nil
+}
+
+const purgeTask = "finish an erasure"
+
+// PinnedError means that an erasure waits for pins.
+type PinnedError struct {
+	// Erasure is the newest erasure whose messages the pinned objects don't have.
+	Erasure uint64
+	pins    []string
+}
+
+func (e *PinnedError) Error() string {
+	return fmt.Sprintf("old objects are kept for %s. They are then deleted, and what still needs them becomes unusable. "+
+		"Before that, run chorale backup to the same place again, or let the restored cluster finish copying. "+
+		"If a holder no longer exists, run chorale objects --unpin PIN", strings.Join(e.pins, ", and for "))
+}
+
+// awaitPins gives each pin that holds up an erasure ObjectOptions.DeleteAfter, and then removes it. It always
+// returns an error, because the objects are still there.
+func (k *Keeper) awaitPins(ctx context.Context, pins []fence.Pin) error {
+	s := k.o.Objects
+	nanos, _ := s.Clock()
+	now, pinned := time.Unix(0, nanos), &PinnedError{Erasure: pins[0].Erasure}
+	for _, p := range pins {
+		deadline, err := p.Deadline(ctx, s.Client, now.Add(s.DeleteAfter))
+		if err != nil {
+			return err
+		}
+		if now.After(deadline) {
+			k.o.Log.Warn("an erasure has waited for --keep-old-objects, and now deletes pinned objects: take a new backup",
+				"unusable", p.Holder)
+			_, err := fence.Unpin(ctx, s.Client, p.Name)
+			return cmp.Or(err, errTryAgain)
+		}
+		pinned.Erasure = min(pinned.Erasure, p.Erasure)
+		pinned.pins = append(pinned.pins,
+			fmt.Sprintf("%.200q (pin %s) until %s", p.Holder, p.Name, deadline.Format(time.RFC3339)))
+	}
+	k.report(purgeTask, pinned)
+	return pinned
 }

@@ -13,10 +13,19 @@ import (
 	"chorale/segments/objects/faulty"
 )
 
+const cluster = "0123456789abcdef0123456789abcdef"
+
+func objectOptions(client *cold.Client) ObjectOptions {
+	return ObjectOptions{
+		Client: client, ListEvery: time.Hour, Node: "n1", Site: "here",
+		Sites:   func() map[string]string { return map[string]string{"n1": "here"} },
+		Cluster: func() string { return cluster }, Clock: func() (int64, int64) { return 1, 1 },
+	}
+}
+
 // TestPurgeOfAFaultyStore checks that PurgeObjects succeeds only if the orphan is gone, whatever is wrong with the
 // store, and that it succeeds when the fault is over.
 func TestPurgeOfAFaultyStore(t *testing.T) {
-	const cluster = "0123456789abcdef0123456789abcdef"
 	const orphan = cluster + "/1-2-3.seg.0"
 	for _, fault := range faulty.Faults {
 		t.Run(string(fault), func(t *testing.T) {
@@ -25,10 +34,7 @@ func TestPurgeOfAFaultyStore(t *testing.T) {
 				store := &faulty.Store{Store: bucket}
 				k, client := w.keeper(0, 0), cold.Uncached(store)
 				defer client.Close()
-				k.o.Objects = ObjectOptions{
-					Client: client, ListEvery: time.Hour,
-					Cluster: func() string { return cluster }, Clock: func() (int64, int64) { return 1, 1 },
-				}
+				k.o.Objects = objectOptions(client)
 				w.must(k.PurgeObjects(t.Context())) // a store may be empty before the first upload
 
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

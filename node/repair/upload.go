@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"chorale/internal/disk"
@@ -13,6 +14,7 @@ import (
 	"chorale/segments"
 	"chorale/segments/manifest"
 	"chorale/segments/objects/cold"
+	"chorale/segments/objects/fence"
 
 	"golang.org/x/sync/errgroup"
 )
@@ -31,7 +33,7 @@ const (
 var errTryAgain = errors.New("try again")
 
 // Upload runs on the leader until ctx ends. It copies settled files to the object store and records them in the
-// manifest. It also deletes retired objects when their delay has passed.
+// manifest. It also deletes retired objects when their delay has passed, and keeps the records of package fence.
 //
 // The function settled returns the files that compaction has finished with. For propose, see leader.Proposer.
 func (k *Keeper) Upload(
@@ -40,11 +42,19 @@ func (k *Keeper) Upload(
 	if k.o.Objects.Client == nil {
 		return
 	}
-	failed := map[segments.Hash]time.Time{}
+	var records sync.WaitGroup // they must not wait for long uploads
+	defer records.Wait()
+	records.Go(func() { k.keepOwner(ctx, propose) })
+	records.Go(func() { k.keepPin(ctx) })
+	failed, pinned := map[segments.Hash]time.Time{}, map[string]time.Time{}
 	k.repeat(ctx, "update the object store", func() (bool, error) {
+		if !k.hasOwned() {
+			return false, nil
+		}
+		maps.DeleteFunc(pinned, func(_ string, t time.Time) bool { return time.Since(t) > k.o.Objects.ListEvery })
 		maps.DeleteFunc(failed, func(_ segments.Hash, t time.Time) bool { return time.Since(t) > skipTime })
 		m := k.o.History.Manifest()
-		deleted, deleteErr := k.deleteRetired(ctx, m.Bucket) // first, because the store may be full
+		deleted, deleteErr := k.deleteRetired(ctx, m.Bucket, pinned) // first, because the store may be full
 		added, uploadErr := k.uploadAll(ctx, m.Bucket, k.toUpload(m, settled(m), failed), failed)
 		err := cmp.Or(uploadErr, deleteErr)
 		if len(added)+len(deleted) == 0 && !slices.ContainsFunc(m.Bucket.Retired, func(r manifest.Retired) bool {
@@ -100,6 +110,10 @@ func firstBatch(files []segments.FileMeta) []segments.FileMeta {
 func (k *Keeper) uploadAll(
 	ctx context.Context, s manifest.Bucket, files []segments.FileMeta, failed map[segments.Hash]time.Time,
 ) (added []manifest.Upload, err error) {
+	suffix := ""
+	if len(files) > 0 && k.CheckOwner(ctx) != nil { // a copy and its original must not write the same key
+		suffix = "-" + k.o.Objects.Site
+	}
 	g, failing := errgroup.WithContext(ctx)
 	g.SetLimit(maxTransfers)
 	for _, f := range files {
@@ -107,7 +121,7 @@ func (k *Keeper) uploadAll(
 			if failing.Err() != nil {
 				return nil
 			}
-			o, err := k.upload(ctx, f, s.Key(k.o.Objects.Cluster(), f))
+			o, err := k.upload(ctx, f, s.Key(k.o.Objects.Cluster(), f)+suffix)
 			k.mu.Lock()
 			defer k.mu.Unlock()
 			if err != nil {
@@ -139,20 +153,26 @@ func (k *Keeper) upload(ctx context.Context, f segments.FileMeta, key string) (m
 
 // deleteRetired deletes the retired objects whose delay has passed, and returns their keys. If a retired object belongs
 // to another cluster, deleteRetired returns its key without deleting it, so that the manifest forgets it.
-func (k *Keeper) deleteRetired(ctx context.Context, s manifest.Bucket) (keys []string, err error) {
+// It skips the keys in pinned, and adds those that a pin holds.
+func (k *Keeper) deleteRetired(ctx context.Context, s manifest.Bucket, pinned map[string]time.Time) ([]string, error) {
 	_, uptime := k.o.Objects.Clock()
+	var foreign, due []string
 	for _, r := range s.Retired {
-		if manifest.Owns(k.o.Objects.Cluster(), r.Key) {
-			if r.Since == 0 || uptime-r.Since < int64(k.o.Objects.DeleteAfter) {
-				continue
-			}
-			if err := k.o.Objects.Client.Delete(ctx, r.Key); err != nil {
-				return keys, err
-			}
-		}
-		if keys = append(keys, r.Key); len(keys) == maxDeletions {
-			break
+		switch {
+		case len(foreign)+len(due) == maxDeletions:
+		case !manifest.Owns(k.o.Objects.Cluster(), r.Key):
+			foreign = append(foreign, r.Key)
+		case r.Since != 0 && uptime-r.Since >= int64(k.o.Objects.DeleteAfter) && pinned[r.Key].IsZero():
+			due = append(due, r.Key)
 		}
 	}
-	return keys, nil
+	deleted, holding, err := k.deleteObjects(ctx, due)
+	now := time.Now()
+	for key := range fence.Held(holding) {
+		pinned[key] = now
+	}
+	if errors.Is(err, ErrFenced) {
+		err = nil // keepOwner reports it
+	}
+	return append(foreign, deleted...), err
 }

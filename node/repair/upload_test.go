@@ -22,10 +22,7 @@ func TestUploadRepairsItsSource(t *testing.T) {
 	inBubble(t, func(t *testing.T, w *fixture) {
 		k, client := w.keeper(0, 0), cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
 		defer client.Close()
-		k.o.Objects = ObjectOptions{
-			Client: client, ListEvery: time.Hour,
-			Cluster: func() string { return "0123456789abcdef0123456789abcdef" }, Clock: func() (int64, int64) { return 1, 1 },
-		}
+		k.o.Objects = objectOptions(client)
 		m := w.files[2]
 		w.must(damages["flipped"](w, m, "segments/"+m.Name()))
 		defer run(k)()
@@ -58,19 +55,16 @@ func TestUploadIsOvertaken(t *testing.T) {
 		proposals := 0
 		var log strings.Builder
 		k.o.Log = hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Warn})
-		k.o.Objects = ObjectOptions{
-			Client: client, ListEvery: time.Hour,
-			Cluster: func() string { return "0123456789abcdef0123456789abcdef" }, Clock: func() (int64, int64) { return 1, 1 },
-		}
+		k.o.Objects = objectOptions(client)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		settled := func(m segments.Manifest) []segments.FileMeta { return m.Files }
 		k.Upload(ctx, settled, func(_ context.Context, e any) error {
 			switch proposals++; proposals {
-			case 1:
+			case 1, 3: // the first edit records the owner
 				return failure.ErrNotLeader
-			case 2:
-				w.must(w.log.InstallObjectEdit(segments.ObjectEdit{}))
+			case 4:
+				w.must(w.log.InstallObjectEdit(segments.ObjectEdit{Version: 1}))
 			}
 			return w.log.InstallObjectEdit(e.(segments.ObjectEdit))
 		})

@@ -62,6 +62,7 @@ type testNode struct {
 	store    *raft.InmemStore
 	snaps    *raft.InmemSnapshotStore
 	objects  objects.Store
+	boots    int           // of its machine
 	commit   uint64        // see Environment.CommitIndex
 	admitted uint64        // see consensus.Node.SetJoinIndex
 	unique   chan struct{} // see Environment.Unique
@@ -274,6 +275,7 @@ func (n *testNode) start() {
 		Transport:   lossy{n.transport, n},
 		Peers:       n,
 		Objects:     n.objects,
+		Location:    disk.Location{Site: fmt.Sprint(n.id, "_", n.boots)},
 		Space:       n.space,
 		Wall:        func() time.Time { return time.Now().Add(time.Duration(n.ahead.Load())) },
 		Log:         hclog.New(&hclog.LoggerOptions{Name: string(n.id), Level: hclog.Debug, Output: n.c}),

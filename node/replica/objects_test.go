@@ -20,6 +20,7 @@ import (
 	"chorale/segments"
 	"chorale/segments/objects"
 	"chorale/segments/objects/faulty"
+	"chorale/segments/objects/fence"
 )
 
 func newBucket() *faulty.Store {
@@ -75,6 +76,7 @@ func keysOf(t *testing.T, s *faulty.Store) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
+	maps.DeleteFunc(sizes, func(key string, _ int64) bool { return strings.HasPrefix(key, fence.Dir) })
 	return slices.Sorted(maps.Keys(sizes))
 }
 

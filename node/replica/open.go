@@ -118,6 +118,9 @@ func (r *Replica) openFiles() (err error) {
 			DeleteAfter: s.DeleteObjectsAfter,
 			ListEvery:   s.ListObjectsEvery,
 			Cluster:     func() string { return fmt.Sprintf("%x", r.fsm.Cluster()) },
+			Node:        string(s.ID),
+			Site:        r.env.Location.Site,
+			Sites:       r.sites,
 			Clock: func() (now, uptime int64) {
 				c := r.clock.Now()
 				return c.Time, c.Uptime

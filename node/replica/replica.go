@@ -52,6 +52,8 @@ type Environment struct {
 	Unique <-chan struct{}
 	// Objects is the object store, or nil.
 	Objects objects.Store
+	// Location is that of the data directory. A replica with an object store needs its Site.
+	Location disk.Location
 	// Wall is the wall clock, time.Now if nil.
 	Wall func() time.Time
 	// Space returns the space on the disk that holds the files, log and snapshots. If Space is nil, the disk is never

@@ -42,6 +42,12 @@ func (s *Session) previewDeletion(
 	out := &api.PreviewDeletionResponse{
 		Seq: v.End, Topics: v.Topics, Messages: amount(v.Messages), Bytes: amount(v.Bytes), Examples: v.Examples,
 	}
+	erasures, _ := s.replica.State().Erasures()
+	for _, b := range erasures.Backups {
+		if b.Pin != "" {
+			out.BackupsAtRisk = append(out.BackupsAtRisk, s.backupRecord(b))
+		}
+	}
 	if q.Groups && v.Topics > 0 {
 		unread := &api.PreviewRetentionResponse{BeforeSeq: v.End + 1}
 		err = s.addUnread(ctx, retention.Rule{Filter: q.Filter}, unread)

@@ -2,6 +2,7 @@ package service
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,8 +11,10 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/node/leader"
+	"chorale/node/repair"
 	"chorale/node/replica"
 	"chorale/raftfsm"
+	"chorale/segments/objects/fence"
 )
 
 const maxListedFilters, maxPlaceBytes = 100, 1024
@@ -69,7 +72,15 @@ func (s *Session) erasureBatch(all leader.ErasureStatus, b raftfsm.ErasureBatch)
 		out.State = api.ErasureBatch_DONE
 	}
 	for _, x := range all.Keeping(b) {
-		out.Backups = append(out.Backups, &api.BackupRecord{Place: forOperators(x.Place), TakenTime: x.Time, Seq: x.Seq})
+		out.Backups = append(out.Backups, s.backupRecord(x))
+	}
+	return out
+}
+
+func (s *Session) backupRecord(b raftfsm.Backup) *api.BackupRecord {
+	out := &api.BackupRecord{TakenTime: b.Time, Seq: b.Seq}
+	if s.token.Operates() {
+		out.Place = b.Place
 	}
 	return out
 }
@@ -94,14 +105,24 @@ func (s *Session) recordBackup(ctx context.Context, q *api.RecordBackupRequest) 
 		return nil, fmt.Errorf("%w: the place of a backup must have 1 to %d bytes, and no control characters",
 			replica.ErrInvalid, maxPlaceBytes)
 	}
+	if q.Pin != "" && !fence.IsPinName(q.Pin) {
+		return nil, fmt.Errorf("%w: %.80q isn't the name of a pin", replica.ErrInvalid, q.Pin)
+	}
 	all, err := s.replica.AsLeader().Erasures(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if q.Index == 0 && !slices.ContainsFunc(all.Backups, func(b raftfsm.Backup) bool { return b.Place == q.Place }) {
+	i := slices.IndexFunc(all.Backups, func(b raftfsm.Backup) bool { return b.Place == q.Place })
+	if q.Index == 0 && i < 0 {
 		return nil, newError(NotFound, "NOT_FOUND",
 			fmt.Sprintf("the cluster knows no backup at %q: give the place as chorale delete status shows it", q.Place), nil)
 	}
-	backup := raftfsm.Backup{Place: q.Place, Index: q.Index, Seq: q.Seq}
+	if q.Index == 0 && all.Backups[i].Pin != "" {
+		err := s.replica.Keeper().Unpin(ctx, all.Backups[i].Pin)
+		if err != nil && !errors.Is(err, repair.ErrNoPin) && !errors.Is(err, repair.ErrNoObjectStore) {
+			return nil, s.objectsError(err)
+		}
+	}
+	backup := raftfsm.Backup{Place: q.Place, Index: q.Index, Seq: q.Seq, Pin: q.Pin}
 	return &api.RecordBackupResponse{}, s.replica.AsLeader().RecordBackup(ctx, backup)
 }

@@ -120,7 +120,11 @@ func (s *Session) readState(
 		return s.unavailable(err.Error())
 	}
 	defer state.Release()
-	if err := send(&api.ReadStateResponse{NodeId: string(s.replica.ID()), ClusterId: s.cluster()}); err != nil {
+	first := &api.ReadStateResponse{
+		NodeId: string(s.replica.ID()), ClusterId: s.cluster(), DirectoryId: s.replica.Directory(),
+		Fenced: s.replica.Keeper().HasOtherOwner(ctx),
+	}
+	if err := send(first); err != nil {
 		return err
 	}
 	return state.Persist(&stateSink{send: send})

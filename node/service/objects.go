@@ -12,7 +12,7 @@ import (
 )
 
 func (s *Session) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) (*api.CheckObjectsResponse, error) {
-	if q.DeleteOrphans {
+	if q.DeleteOrphans || q.Claim || q.Unpin != "" {
 		if err := s.token.CheckAdmin("**"); err != nil {
 			return nil, err
 		}
@@ -20,18 +20,45 @@ func (s *Session) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) 
 	if err := s.ready(); err != nil {
 		return nil, err
 	}
-	x, err := s.replica.Keeper().Inventory(ctx, q.DeleteOrphans)
-	if errors.Is(err, repair.ErrNoObjectStore) {
-		return nil, newError(Refused, "NO_OBJECT_STORE", err.Error(), nil)
-	} else if err != nil {
-		return nil, s.unavailable(err.Error())
+	keeper := s.replica.Keeper()
+	if q.Claim {
+		if err := keeper.Claim(ctx); err != nil {
+			return nil, s.objectsError(err)
+		}
 	}
-	return &api.CheckObjectsResponse{
+	if q.Unpin != "" {
+		if err := keeper.Unpin(ctx, q.Unpin); err != nil {
+			return nil, s.objectsError(err)
+		}
+	}
+	x, err := keeper.Inventory(ctx, q.DeleteOrphans)
+	if err != nil {
+		return nil, s.objectsError(err)
+	}
+	out := &api.CheckObjectsResponse{
 		Store:   storeStatus(s.replica.Status()),
 		Lost:    objectList(x.Lost),
 		Orphans: objectList(x.Orphans),
 		Foreign: objectList(x.Foreign),
-	}, nil
+		Fenced:  x.Fenced,
+	}
+	for _, p := range x.Pins {
+		out.Pins = append(out.Pins,
+			&api.ObjectPin{Name: p.Name, Holder: p.Holder, Objects: uint64(len(p.Keys)), PinTime: p.Time.UnixNano()})
+	}
+	return out, nil
+}
+
+func (s *Session) objectsError(err error) error {
+	switch {
+	case errors.Is(err, repair.ErrNoObjectStore):
+		return newError(Refused, "NO_OBJECT_STORE", err.Error(), nil)
+	case errors.Is(err, repair.ErrFenced):
+		return newError(Refused, "OBJECT_STORE_FENCED", err.Error(), nil)
+	case errors.Is(err, repair.ErrNoPin):
+		return newError(NotFound, "NOT_FOUND", err.Error(), nil)
+	}
+	return s.unavailable(err.Error())
 }
 
 func objectList(sizes map[string]int64) (list []*api.StoredObject) {

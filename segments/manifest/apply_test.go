@@ -29,7 +29,7 @@ func applyWhole(m Manifest, e Edit) (Manifest, error) {
 	if err := cmp.Or(m.keepsBorders(next), m.keepsMessages(next, e.Trims)); err != nil {
 		return m, err
 	}
-	next.Bucket = Bucket{m.Bucket.Version, maps.Clone(m.Bucket.Objects), slices.Clone(m.Bucket.Retired)}
+	next.Bucket = Bucket{m.Bucket.Version, maps.Clone(m.Bucket.Objects), slices.Clone(m.Bucket.Retired), m.Bucket.Owner}
 	for _, f := range m.Files {
 		stays := slices.ContainsFunc(next.Files, func(g FileMeta) bool { return g.Hash == f.Hash })
 		if o, ok := m.Bucket.Objects[f.Hash]; ok && !stays {

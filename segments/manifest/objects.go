@@ -1,6 +1,7 @@
 package manifest
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -19,11 +20,13 @@ var ErrOutdated = errors.New("the list of objects has changed")
 //
 // The key of an object contains the Version at which its upload began. The edit that adds the object is rejected if
 // Version has changed since then. So if a key has an old version and isn't in the manifest, no edit can ever add it.
-// Any node can then delete that object, even a former leader with an outdated manifest.
+// Any node of the owner can then delete that object, even a former leader with an outdated manifest.
 type Bucket struct {
 	Version uint64          `json:"version,omitzero"` // number of ObjectEdits so far
 	Objects map[Hash]Object `json:"objects,omitempty"`
 	Retired []Retired       `json:"retired,omitempty"`
+	// Owner is the ID of the cluster, once the store has listed its nodes as the owner; see package fence.
+	Owner string `json:"owner,omitzero"`
 }
 
 // Object is the copy of a file in the object store.
@@ -48,6 +51,7 @@ type ObjectEdit struct {
 	Uptime  int64    `json:"uptime,omitzero"`
 	Add     []Upload `json:"add,omitempty"`
 	Deleted []string `json:"deleted,omitempty"` // keys of retired objects
+	Owner   string   `json:"owner,omitzero"`    // if not "", the new Bucket.Owner
 }
 
 // Upload is an object that was written, read back and found intact.
@@ -56,9 +60,10 @@ type Upload struct {
 	Object `json:"object,omitzero"`
 }
 
-var keyPattern = regexp.MustCompile(`^[0-9a-f]{32}/[0-9a-f-]+\.seg\.([0-9]+)(\.\w+\.tmp)?$`)
+var keyPattern = regexp.MustCompile(`^[0-9a-f]{32}/[0-9a-f-]+\.seg\.([0-9]+)(-\w+)?(\.\w+\.tmp)?$`)
 
-// Key returns the key for an upload that begins now. The cluster is given as 32 hexadecimal digits.
+// Key returns the key for an upload that begins now. The cluster is given as 32 hexadecimal digits. The caller
+// may append a dash and a word.
 func (s Bucket) Key(cluster string, f FileMeta) string {
 	return fmt.Sprintf("%s/%s.%d", cluster, f.Name(), s.Version)
 }
@@ -110,7 +115,7 @@ func (m Manifest) ApplyObjectEdit(e ObjectEdit) (Manifest, error) {
 		return m, fmt.Errorf("%w: it has version %d, and the edit is for version %d",
 			ErrOutdated, m.Bucket.Version, e.Version)
 	}
-	s := Bucket{Version: e.Version + 1, Objects: maps.Clone(m.Bucket.Objects)}
+	s := Bucket{Version: e.Version + 1, Objects: maps.Clone(m.Bucket.Objects), Owner: cmp.Or(e.Owner, m.Bucket.Owner)}
 	if s.Objects == nil {
 		s.Objects = make(map[Hash]Object)
 	}

@@ -15,7 +15,8 @@ class DeletionPreview:
 
     `messages` and `bytes` are estimates if some messages of the topics have expired. `examples` has
     the names of the first five topics. `groups` names consumer groups that haven't handled all of
-    the messages.
+    the messages. `backups_at_risk` has the places of the `--leave-in` backups, as in
+    `ErasureBatch`. After an erasure, they must be taken again within `--keep-old-objects`.
     """
 
     topics: int
@@ -23,6 +24,7 @@ class DeletionPreview:
     bytes: int
     examples: tuple[str, ...]
     groups: tuple[str, ...]
+    backups_at_risk: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +67,8 @@ def preview(cluster: Cluster, filter: str) -> Steps[DeletionPreview]:
     p = yield from cluster.ask(_target("deletions/preview", filter, groups="true"))
     groups = tuple(g["group"] for g in p["groups"])
     messages, size = p["messages"]["estimate"], p["bytes"]["estimate"]
-    return DeletionPreview(p["topics"], messages, size, tuple(p["examples"]), groups)
+    backups = tuple(b["place"] for b in p["backups_at_risk"])
+    return DeletionPreview(p["topics"], messages, size, tuple(p["examples"]), groups, backups)
 
 
 def delete(cluster: Cluster, filter: str, erase: bool) -> Steps[Deletion]:

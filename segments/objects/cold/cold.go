@@ -33,6 +33,9 @@ const (
 	probeEvery = 500 * time.Millisecond
 	// copyBytes is how much of a file an upload reads at once. The source can be another object.
 	copyBytes = 4 << 20
+	// verifyRanges is in how many requests an object is verified: its start, its middle and its end. Readers ask for
+	// ranges, and a store or a proxy that returns whole objects correctly can still get those wrong.
+	verifyRanges = 3
 	// maxPending limits the requests that haven't returned, including those that have timed out. On a network file system
 	// that hangs, each of them blocks a thread.
 	maxPending = 4 * maxRequests
@@ -235,6 +238,16 @@ func (c *Client) get(ctx context.Context, key string, off, n int64, w io.Writer)
 	return err
 }
 
+// getAll copies a whole object to w, in verifyRanges requests.
+func (c *Client) getAll(ctx context.Context, key string, size int64, w io.Writer) error {
+	for off, n := int64(0), size/verifyRanges+1; off < size; off += n {
+		if err := c.get(ctx, key, off, min(n, size-off), w); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // IsBad reports whether an error concerns one object, not the whole store.
 func IsBad(err error) bool { return errors.Is(err, objects.ErrNotFound) || errors.Is(err, ErrDamaged) }
 
@@ -325,7 +338,7 @@ func (c *Client) Copy(ctx context.Context, key string, f manifest.FileMeta, w io
 	timeout := timeoutFor(min(f.Bytes, stepBytes))
 	_, err := callInSteps(ctx, c, timeout, func(ctx context.Context, extend func()) (any, error) {
 		sum := files.NewDigest()
-		if err := c.get(ctx, key, 0, f.Bytes, io.MultiWriter(&steps{ctx: ctx, extend: extend}, sum, w)); err != nil {
+		if err := c.getAll(ctx, key, f.Bytes, io.MultiWriter(&steps{ctx: ctx, extend: extend}, sum, w)); err != nil {
 			return nil, err
 		}
 		if err := sum.Check(f); err != nil {

@@ -4,21 +4,33 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"io"
+	"sync/atomic"
+
+	"chorale/segments/objects"
 )
 
 // ReadPart returns n > 0 bytes of any object, starting at off. It returns fewer if the object ends earlier. It bypasses
 // the cache and verifies nothing.
 func (c *Client) ReadPart(ctx context.Context, key string, off, n int64) ([]byte, error) {
+	var absent atomic.Bool // which doesn't count as a failed request
+	c.count(func(s *Stats) { s.Gets++ })
 	b, err := call(ctx, c, timeoutFor(n), func(ctx context.Context) ([]byte, error) {
 		body, err := c.store.Get(ctx, key, off, n)
-		if err != nil {
+		if errors.Is(err, objects.ErrNotFound) {
+			absent.Store(true)
+			return nil, nil
+		} else if err != nil {
 			return nil, err
 		}
 		defer body.Close()
 		return io.ReadAll(io.LimitReader(body, n))
 	})
+	if absent.Load() {
+		err = objects.ErrNotFound
+	}
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", key, err)
 	}
@@ -28,6 +40,7 @@ func (c *Client) ReadPart(ctx context.Context, key string, off, n int64) ([]byte
 // Put is like Upload, for size > 0 bytes that need not be a data file. It returns ErrDamaged if it
 // reads back other bytes.
 func (c *Client) Put(ctx context.Context, key string, source io.ReaderAt, size int64) error {
+	c.count(func(s *Stats) { s.Others++ })
 	_, err := callInSteps(ctx, c, timeoutFor(min(size, stepBytes)), func(ctx context.Context, extend func()) (any, error) {
 		sent, stored := sha256.New(), sha256.New()
 		if _, err := io.Copy(io.MultiWriter(&steps{ctx: ctx, extend: extend}, sent),
@@ -39,7 +52,7 @@ func (c *Client) Put(ctx context.Context, key string, source io.ReaderAt, size i
 			return nil, err
 		}
 		extend()
-		if err := c.get(ctx, key, 0, size, io.MultiWriter(&steps{ctx: ctx, extend: extend}, stored)); err != nil {
+		if err := c.getAll(ctx, key, size, io.MultiWriter(&steps{ctx: ctx, extend: extend}, stored)); err != nil {
 			return nil, err
 		}
 		if !bytes.Equal(sent.Sum(nil), stored.Sum(nil)) {

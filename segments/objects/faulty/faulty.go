@@ -31,10 +31,13 @@ const (
 	Damaged     Fault = "damaged"     // Get flips a bit
 	Swapped     Fault = "swapped"     // Get returns the bytes of another object
 	Empty       Fault = "empty"       // Get and List find nothing
+	Rangeless   Fault = "rangeless"   // Get always begins at the start of the object
 )
 
 // Faults lists all faults except None.
-var Faults = []Fault{Unreachable, Hanging, Slow, Throttling, Full, Forgetful, Garbling, Damaged, Swapped, Empty}
+var Faults = []Fault{
+	Unreachable, Hanging, Slow, Throttling, Full, Forgetful, Garbling, Damaged, Swapped, Empty, Rangeless,
+}
 
 // Store is an objects.Store with a fault that can change at any time.
 type Store struct {
@@ -96,6 +99,8 @@ func (s *Store) Get(ctx context.Context, key string, off, n int64) (io.ReadClose
 		return nil, err
 	case f == Empty:
 		return nil, objects.ErrNotFound
+	case f == Rangeless:
+		off = 0
 	case f == Swapped:
 		sizes, _ := s.Store.List(ctx, ".")
 		keys := slices.Sorted(maps.Keys(sizes))

@@ -128,9 +128,13 @@ func (s *store) Get(ctx context.Context, key string, off, n int64) (io.ReadClose
 	if err := o.SetRange(off, off+n-1); err != nil {
 		return nil, err
 	}
-	body, _, _, err := s.client.GetObject(ctx, s.bucket, s.prefix+key, o)
+	body, _, header, err := s.client.GetObject(ctx, s.bucket, s.prefix+key, o)
 	if minio.ToErrorResponse(err).StatusCode == http.StatusRequestedRangeNotSatisfiable {
 		return http.NoBody, nil
+	}
+	if err == nil && off > 0 && !strings.HasPrefix(header.Get("Content-Range"), fmt.Sprintf("bytes %d-", off)) {
+		body.Close()
+		return nil, errors.New("the service, or a proxy before it, ignores the header Range, which readers need")
 	}
 	return body, describe(err)
 }

@@ -187,3 +187,14 @@ func TestMultipart(t *testing.T) {
 		t.Errorf("%d uploads are left: %v", len(left.Uploads), err)
 	}
 }
+
+func TestIgnoredRange(t *testing.T) {
+	s := serve(t, func(_ http.ResponseWriter, r *http.Request) bool {
+		r.Header.Del("Range")
+		return false
+	})("bucket")
+	check(t, s.Put(t.Context(), "key", strings.NewReader("abc"), 3))
+	if got, err := get(t, s, "key", 1, 1); err == nil || !strings.Contains(err.Error(), "Range") {
+		t.Errorf("got %q, %v", got, err)
+	}
+}

@@ -30,11 +30,12 @@ function askToDelete({ filter, erase }) {
     action: erase ? "Delete and erase" : "Delete",
     typed: erase ? "erase" : "delete",
     async consequences() {
-      const { seq, topics, messages, bytes: size, examples, ...unread } = await get("deletions/preview", { filter, groups: true });
+      const { seq, topics, messages, bytes: size, examples, backups_at_risk, ...unread } = await get("deletions/preview", { filter, groups: true });
       if (topics === 0 && !erase) throw new Error("no topic matches this filter. To delete a subtree, end the filter with /**");
       previewed = seq;
       return [
         ...unreadWarnings(unread),
+        ...(erase ? backups_at_risk : []).map(({ place }) => h("strong", `${place ? `The backup at ${place}` : "A backup"} may need objects that the erasure deletes. Unless an operator takes it again within --keep-old-objects, it can't be restored.`)),
         topics === 0 ? "No topic matches now. This erases only what was deleted earlier." : [
           h("strong", `This deletes ${plural(topics, "topic")} with ${about(messages, (n) => plural(n, "message"))} (${bytes(size.estimate)}):`),
           examples.map((name) => h("div.topic", name)), topics > examples.length && soft(`and ${count(topics - examples.length)} more`)],
