@@ -97,11 +97,12 @@ func (m *initCmd) create(ctx context.Context, c *client.Client, progress io.Writ
 	return voters, ended
 }
 
-// voting returns the number of voters that the leader knows to have caught up.
+// voting returns the number of voters that the leader knows to have its log. CaughtUp wouldn't show that, because it
+// allows a lag that is longer than the log of a new cluster.
 func voting(ctx context.Context, c *client.Client) (n int) {
 	list, _ := c.Admin().Members(ctx) // empty after an error
 	for _, m := range list.GetMembers() {
-		if m.Role == api.Member_VOTER && m.CaughtUp {
+		if m.Role == api.Member_VOTER && m.Heard && (m.LogLag == 0 || m.LastSeq > 0) {
 			n++
 		}
 	}
