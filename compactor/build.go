@@ -97,8 +97,8 @@ type Work struct {
 	Parallel int // see segments.MergeOptions
 }
 
-// Build writes and syncs the files of a job, and returns their descriptions for the manifest edit. The files depend
-// only on the job, the trim points and the messages, so all nodes build the same files. Build leaves out deleted
+// Build writes and syncs the files of a job, and returns their descriptions for the manifest edit. Their content
+// depends only on the job, the trim points and the messages, so all nodes agree on it. Build leaves out deleted
 // messages; see segments.MergeOptions for trimPoint. jobIndex is the job's log index.
 //
 // After an interruption, call Build again: it doesn't rewrite finished files. Only one build per history may run at a

@@ -48,6 +48,7 @@ var (
 		Sum:        8,
 		Tier:       9,
 		Topics:     10,
+		Content:    77,
 		FirstTopic: "a",
 		LastTopic:  "z/ü<&>",
 	}

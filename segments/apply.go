@@ -94,7 +94,7 @@ func (h *History) Install(e Edit) (refusedErr, mismatchErr error) {
 	h.mu.Lock()
 	h.change(func(v *view) {
 		h.replace(v, next, e.Add, here)
-		deviating = append(h.reconcile(v), h.deviatingOutputs(e)...)
+		deviating = append(h.reconcile(v), h.deviatingOutputs(next, e)...)
 	})
 	h.mu.Unlock()
 	h.wake.Notify()

@@ -172,7 +172,7 @@ func (h *History) build(ctx context.Context, m *memtable) (*file, error) {
 	f, _, err := h.writeFile(fmt.Sprintf("%020d-%020d.seg", m.first, m.last()), 0, find,
 		func(to io.Writer) (format.Summary, error) {
 			header := format.Header{First: m.first, Last: m.last(), FirstTime: m.firstTime, LastTime: m.lastTime}
-			return format.WriteSorted(to, header, m.records(), m.name, h.pace(ctx, m))
+			return format.NewWriter(to, header).With(h.o.Compressor).WriteSorted(m.records(), m.name, h.pace(ctx, m))
 		})
 	if err != nil {
 		return nil, err

@@ -32,6 +32,7 @@ type (
 	Job          = manifest.Job
 	Manifest     = manifest.Manifest
 	Range        = manifest.Range
+	Compressor   = format.Compressor
 	MissingError = files.MissingError
 
 	file = files.File
@@ -73,6 +74,8 @@ type Options struct {
 	AfterFunc func(time.Duration, func()) *time.Timer
 	// Pace is pace.New, or nil to write memtables without rests.
 	Pace func(rest func() int) (yield func())
+	// Compressor is nil, except in tests.
+	Compressor Compressor
 	// Cold reads files from the object store. If it is nil, this node needs a copy of every file.
 	Cold Cold
 	// MaxSealed bounds memory: if more sealed memtables than this are waiting for Build, Cut writes files itself.
@@ -116,6 +119,7 @@ type History struct {
 	outputs     []output        // files from Merge that aren't in the manifest yet
 	orphans     map[string]bool // names of unused data files; a later edit may add them to the manifest
 	quarantined map[string]bool // original names of files in quarantine
+	copies      map[string]bool // names that Import has added to orphans; see HasCopy
 
 	merging atomic.Uint64 // MergeOptions.Job while Merge runs, or 0
 
@@ -141,6 +145,7 @@ func Open(o Options) (*History, error) {
 		o: o, dir: files.NewDirectory(o.FS), next: 1, changed: make(chan struct{}), importing: make(map[Hash]bool),
 		orphans: make(map[string]bool), quarantined: make(map[string]bool), wake: wait.NewSignal(),
 		installing: disk.NewIOLock(), builders: make(chan struct{}, o.Builders), writing: make(map[uint64]bool),
+		copies: make(map[string]bool),
 	}
 	h.scanner = scan.Scanner{
 		Cache: scan.NewCache(cacheBytes), Budget: scan.NewBudget(cmp.Or(o.WindowBytes, DefaultWindowBytes)),

@@ -57,8 +57,8 @@ type store struct {
 
 // Merge writes the stores of a sorted run and returns their descriptions, in the order of the manifest. The files are
 // durable, but unused until an edit adds them to the manifest. If no edit does, DeleteUnneeded deletes them. A store
-// that exists already, for example after a restart, is not written again. The bytes depend only on the inputs, the cuts
-// and the trim points.
+// that exists already, for example after a restart, is not written again. The content depends only on the inputs, the
+// cuts and the trim points.
 func (h *History) Merge(o MergeOptions) ([]FileMeta, error) {
 	first, last := o.Inputs[0], o.Inputs[len(o.Inputs)-1]
 	m := &merge{h: h, o: o, find: h.finder(first.First, last.Last)}
@@ -136,7 +136,7 @@ func (m *merge) write(s *store, number int) error {
 	}
 	temp := m.tempName(number)
 	f, meta, err := m.h.writeFile(temp, m.tier, m.findUntilFresh(), func(to io.Writer) (format.Summary, error) {
-		w := format.NewWriter(to, m.header)
+		w := format.NewWriter(to, m.header).With(m.h.o.Compressor)
 		for _, in := range inputs {
 			c := copier{merge: m, in: in, to: w, hashing: to == io.Discard}
 			if err := m.h.readFile(in, func(r io.ReaderAt) error { return c.copy(r, s.Span) }); err != nil {

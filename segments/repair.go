@@ -62,13 +62,16 @@ func (h *History) Reclaim(meta FileMeta) error {
 
 // Import verifies a download and adds the file to the history. If the file is no longer missing, Import deletes the
 // download. ErrBadCopy means that the bytes are wrong, but another node may have a good copy. Other
-// errors are disk errors.
+// errors are disk errors. The file must be in the manifest, or WantsCopy must be true for it.
 func (h *History) Import(d *files.Download) error {
 	if wanted, err := h.beginImport(d.Meta); !wanted {
 		return errors.Join(err, d.Drop())
 	}
 	defer h.endImport(d.Meta.Hash)
 	if err := d.Finish(); err != nil {
+		return err
+	}
+	if err := h.verifyTwins(d); err != nil {
 		return err
 	}
 	name := h.path(d.Meta.Name())
@@ -89,10 +92,13 @@ func (h *History) addImported(meta FileMeta) error {
 	if err := h.o.FS.Remove(name + format.QuarantinedSuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+	h.installing.Lock() // an Install that has looked for the file in vain must finish first
 	h.mu.Lock()
 	delete(h.quarantined, meta.Name())
 	deviating := h.addFile(f)
+	h.noteCopy(meta)
 	h.mu.Unlock()
+	h.installing.Unlock()
 	h.wake.Notify()
 	h.warn(h.quarantineAll(deviating))
 	return nil
@@ -105,9 +111,9 @@ func (h *History) beginImport(meta FileMeta) (bool, error) {
 	v := h.view.Load()
 	i := v.manifest.Index(meta)
 	switch {
-	case i < 0:
+	case i < 0 && h.twinOf(meta) == nil:
 		return false, fmt.Errorf("segments: %s is not in the manifest", meta.Name())
-	case v.files[i] != nil:
+	case i >= 0 && v.files[i] != nil:
 		return false, nil
 	case h.importing[meta.Hash]:
 		return false, fmt.Errorf("segments: %s is already being imported", meta.Name())
@@ -125,6 +131,8 @@ func (h *History) endImport(hash Hash) {
 // OpenFile opens a file of the manifest so that another node can download it. The file stays readable until it is
 // closed, even if an edit removes it. The error is ErrNotHere if the file is missing or isn't in the manifest. The
 // bytes may come from the object store, so the receiver must check the hash.
+//
+// OpenFile also opens the files that this node has built for the manifest; see WantsCopy.
 func (h *History) OpenFile(hash Hash) (disk.File, FileMeta, error) {
 	f, handle, err := h.acquire(hash)
 	if err != nil {
@@ -141,7 +149,10 @@ type lentFile struct {
 func (x lentFile) Close() error { return x.f.Release() }
 
 func (h *History) acquire(hash Hash) (*file, disk.File, error) {
+	h.mu.Lock()
 	v := h.view.Load()
+	built := h.findBuilt(func(f *file) bool { return f.Meta.Hash == hash })
+	h.mu.Unlock()
 	var copies []*file
 	if i := slices.IndexFunc(v.manifest.Files, func(m FileMeta) bool { return m.Hash == hash }); i >= 0 {
 		copies = []*file{v.files[i], v.remote[i]}
@@ -158,6 +169,11 @@ func (h *History) acquire(hash Hash) (*file, disk.File, error) {
 			h.markDamaged(f, err)
 		case !errors.Is(err, files.ErrDropped):
 			return nil, nil, err
+		}
+	}
+	if built != nil {
+		if handle, err := built.Acquire(); !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, files.ErrDropped) {
+			return built, handle, err
 		}
 	}
 	return nil, nil, fmt.Errorf("%w: no file with hash %s", ErrNotHere, hash)

@@ -98,19 +98,34 @@ func TestFormerFilesWaitForTheirEdits(t *testing.T) {
 	s.expect(t, 0, 1000, "**")
 }
 
-// TestFormerFileOfOtherBytes replays an edit whose hash differs from the local file. The node must build the
+// TestFormerFileOfOtherBytes replays an edit whose content differs from the local file. The node must build the
 // memtable at once, warn, and report the edit's file as missing.
 func TestFormerFileOfOtherBytes(t *testing.T) {
 	s, built, replay, _ := replaying(t)
 	replay()
 	other := built[0]
 	other.Hash[0]++
+	other.Content++
 	s.installs(t, other)
 	s.builds(t, true)
 	s.builds(t, false)
 	if got := s.log.Missing(); len(got) != 1 || got[0] != other || len(s.warns) != 1 {
 		t.Fatalf("missing %v, told %v", got, s.warns)
 	}
+}
+
+// TestTwinIsRead checks that a node serves its own file without a warning, while it lacks one with the same content.
+func TestTwinIsRead(t *testing.T) {
+	s, built, replay, _ := replaying(t)
+	replay()
+	other := built[0]
+	other.Hash[0]++
+	s.installs(t, other)
+	s.builds(t, true)
+	if got := s.log.Missing(); len(got) != 1 || !s.log.ReadsTwin(other) || len(s.warns) > 0 {
+		t.Fatalf("missing %v, told %v", got, s.warns)
+	}
+	s.expect(t, 0, 1000, "**")
 }
 
 // TestReplayedWakesBuild: what has waited is built when the log is replayed.

@@ -19,7 +19,7 @@ import (
 type view struct {
 	manifest   Manifest
 	files      []*file     // by index in manifest.Files; nil if the file isn't on this node
-	superseded []fileRange // inputs of a merge; readers can use them until this node has all the outputs
+	superseded []fileRange // inputs of a merge, or a twin; readers can use them until this node has what replaces them
 	memtables  []*memtable
 	remote     []*file // like files, but read from the object store; views share this slice
 	localFrom  uint64  // see History.RaiseLocalFrom
@@ -418,16 +418,19 @@ func (h *History) reconcileMemtable(v *view, m *memtable) (done, deviates bool) 
 		m.file.Own() // meanwhile, Install may have created a second File for this path
 		v.files[i] = m.file
 		return true, false
+	case m.file.Meta.SameContent(v.manifest.Files[i]): // a twin
+		v.superseded = append(v.superseded, fileRange{m.first, m.last(), []*file{m.file}})
+		return true, false
 	}
 	return true, true
 }
 
 // deviatingOutputs compares an edit's stores with those that this node has built for the same job. It returns the
-// outputs that differ. Call it after h.reconcile, which takes the matching stores out of h.outputs. The caller holds
-// h.mu.
-func (h *History) deviatingOutputs(e Edit) (out []*file) {
+// outputs whose content differs. Call it after h.reconcile, which takes the matching stores out of h.outputs. Twins
+// stay there until DeleteUnneeded. The caller holds h.mu.
+func (h *History) deviatingOutputs(next Manifest, e Edit) (out []*file) {
 	h.outputs = slices.DeleteFunc(h.outputs, func(f output) bool {
-		other := f.job == e.Job && slices.ContainsFunc(e.Add, func(m FileMeta) bool {
+		other := f.job == e.Job && !next.HasContent(f.Meta) && slices.ContainsFunc(e.Add, func(m FileMeta) bool {
 			return m.Tier > 0 && m.First == f.Meta.First && m.Last == f.Meta.Last
 		})
 		if other {

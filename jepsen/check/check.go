@@ -24,7 +24,7 @@ type Finding struct {
 func (f Finding) String() string { return f.Check + ": " + f.Text }
 
 // DifferentFile is part of the error that a node logs if it has built a data file differently from the cluster. All
-// nodes must build the same bytes, so that is a finding even though the node repairs the file.
+// nodes must build the same content, so that is a finding even though the node repairs the file.
 const DifferentFile = "but the cluster has a different file"
 
 // maxFindings limits the findings of one checker.

@@ -328,6 +328,7 @@ func (m *machine) boot() (*process, error) {
 		Peers:       fetcher{p.peers, m.c},
 		Log:         logger,
 		Objects:     store,
+		Compressor:  m.compressor(),
 		Location:    disk.Location{Site: "original"}, // see runCopy
 		Wall:        func() time.Time { return time.Now().Add(time.Duration(m.ahead.Load())) },
 	})

@@ -21,7 +21,7 @@ var events = []string{
 	"a reader failed over among latest values", "a node served latest values after a restart",
 	"a topic kept only its last messages", "a read was stale", "a node served a reader after a restart without a leader",
 	"a node ended by itself", "a file was damaged", "an entry was damaged on its way", "a removed node refused a reader",
-	"all machines were down at once",
+	"all machines were down at once", "a machine had another compressor",
 	"a machine was replaced", "nodes exchanged their addresses", "a copied data directory was refused",
 	"the leader of two voters left", "a machine was upgraded", "messages expired", "messages of a subtree expired",
 	"a reader was told of deleted messages", "a reader stopped at a gap", "a merge left out deleted messages",

@@ -4,6 +4,9 @@ import (
 	"time"
 
 	"chorale/raftfsm"
+	"chorale/segments"
+
+	"github.com/klauspost/compress/zstd"
 )
 
 // nextVersion is the feature level of a future version. In some runs, the machines start with the current version and
@@ -23,6 +26,34 @@ func (m *machine) version() raftfsm.FeatureLevel {
 	}
 	m.features.Store(uint32(version))
 	return version
+}
+
+// compressors stand for builds that write the same content as different bytes: this one, one with longer frames, and
+// one that never saves enough.
+var compressors = [nodes]segments.Compressor{
+	nil, compressorWithChecksums(), func(src, dst []byte) []byte { return append(dst, src...) },
+}
+
+func compressorWithChecksums() segments.Compressor {
+	e, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1),
+		zstd.WithEncoderCRC(true), zstd.WithWindowSize(128<<10))
+	if err != nil {
+		panic(err) // the options are valid
+	}
+	e.EncodeAll([]byte{0}, nil) // the first call makes a channel, which must not belong to a bubble
+	return e.EncodeAll
+}
+
+// compressor returns the compressor for the machine's next start. In a third of the runs, each machine has its own, but
+// sometimes starts with that of another. The caller must hold m.starting.
+func (m *machine) compressor() segments.Compressor {
+	if m.c.rng("builds", 0).IntN(3) > 0 {
+		return nil
+	}
+	build := (m.index + pick(m.c.rng("build", m.starts*nodes+m.index), 0, 0, 0, 0, 1, 2)) % nodes
+	m.c.note("%s has compressor %d", m.name, build)
+	m.c.sawIf(build > 0, "a machine had another compressor")
+	return compressors[build]
 }
 
 // checkFeatures waits until the cluster uses the highest feature level that all machines support. A level that is too

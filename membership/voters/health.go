@@ -45,13 +45,18 @@ type Health struct {
 	// files that the node has yet to build from messages in memory.
 	Undurable int
 	// Built lists the segments that the node has built but that aren't in the manifest yet, oldest first. BuiltFrom is
-	// the first seq of the first one.
-	Built     []segments.Hash
-	BuiltFrom uint64
-	// Job is the last compaction job that the node finished. JobSum is the checksum of that job's output files.
-	Job    uint64
-	JobSum segments.Hash
-	Disk   disk.SpaceStatus
+	// the first seq of the first one, and BuiltContent is its FileMeta.Content. The copies of offered segments come last.
+	Built        []segments.Hash
+	BuiltFrom    uint64
+	BuiltContent uint32
+	// Uncopied says why the node can't copy the first offered segment, or is "".
+	Uncopied string
+	// Job is the last compaction job that the node finished. JobSum is the checksum of that job's output files, and
+	// JobContent is that of their content. Both are zero if the job failed.
+	Job                uint64
+	JobSum, JobContent segments.Hash
+	Copied             CopiedStores `json:",omitzero"`
+	Disk               disk.SpaceStatus
 	// Erased is the newest erasure that the node has purged. Erasing says what keeps it from purging a later one.
 	Erased  uint64
 	Erasing string

@@ -14,7 +14,26 @@ import (
 // hurryPause is the pause between rounds of health requests while WithMajority is waiting.
 const hurryPause = 100 * time.Millisecond
 
-// CountBuilt returns how many of the given segments the node has built and synced. It stops counting at the first
+// Offer describes files that the leader has built and wants to add to the manifest. A node that has built the same
+// content with another compressor copies them, and then counts toward their majority.
+type Offer struct {
+	Segments []segments.FileMeta
+	// Stores are some outputs of a compaction job, from number From on. JobSum is the leader's Health.JobSum.
+	Stores []segments.FileMeta
+	From   int
+	Job    uint64
+	JobSum segments.Hash
+}
+
+// CopiedStores says how far a node has come with the offered stores of its last job.
+type CopiedStores struct {
+	JobSum segments.Hash // of the offer
+	Count  int           // the node has the stores before this number
+	Done   bool          // it has all
+	Failed bool          // it can't copy the next one
+}
+
+// CountBuilt returns how many of the given segments the node has built or copied. It stops counting at the first
 // missing segment.
 func (h Health) CountBuilt(files []segments.FileMeta) int {
 	lacks := slices.IndexFunc(files, func(f segments.FileMeta) bool { return !slices.Contains(h.Built, f.Hash) })
@@ -24,16 +43,19 @@ func (h Health) CountBuilt(files []segments.FileMeta) int {
 	return lacks
 }
 
-// CountJob returns 1 if the node has finished the compaction job and got the given checksum. It returns -1 if the job
-// failed on the node or produced a different checksum, and 0 if the node hasn't finished the job.
-func (h Health) CountJob(job uint64, sum segments.Hash) int {
+// CountJob returns 1 if the node has finished the compaction job and has the stores with the given checksums. It
+// returns -1 if the job failed on the node or produced other content, or if the node can't copy the stores. Otherwise
+// it returns 0.
+func (h Health) CountJob(job uint64, sum, content segments.Hash) int {
 	switch {
 	case h.Job != job:
 		return 0
-	case h.JobSum != sum:
+	case h.JobSum == sum, h.Copied.JobSum == sum && h.Copied.Done:
+		return 1
+	case h.JobContent != content, h.Copied.JobSum == sum && h.Copied.Failed:
 		return -1
 	}
-	return 1
+	return 0
 }
 
 // WithMajority lets the leader add new files to the manifest only when a majority of the voters has them. It waits

@@ -1,6 +1,9 @@
 package voters
 
 import (
+	"iter"
+	"maps"
+
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"
@@ -13,8 +16,8 @@ import (
 // depose a sound leader.
 func (v view) unfit() string {
 	own := v.reports[v.self].Health
-	unreached := 0
-	otherSegments, otherStores := map[segments.Hash]int{}, map[segments.Hash]int{}
+	unreached, uncopied := 0, 0
+	otherSegments, otherStores := map[uint32]int{}, map[segments.Hash]int{}
 	for _, s := range v.servers {
 		r := v.reports[s.ID]
 		if s.Suffrage != raft.Voter || s.ID == v.self || !r.Fresh(v.now) {
@@ -23,17 +26,20 @@ func (v view) unfit() string {
 		if r.Leader == v.self && r.LeaderUnreached {
 			unreached++
 		}
-		if len(own.Built) > 0 && len(r.Built) > 0 && r.BuiltFrom == own.BuiltFrom && r.Built[0] != own.Built[0] {
-			otherSegments[r.Built[0]]++
+		if r.Uncopied != "" {
+			uncopied++
 		}
-		if failed := (segments.Hash{}); r.Job == own.Job && r.JobSum != own.JobSum && r.JobSum != failed &&
-			own.JobSum != failed {
-			otherStores[r.JobSum]++
+		if len(own.Built) > 0 && len(r.Built) > 0 && r.BuiltFrom == own.BuiltFrom && r.BuiltContent != own.BuiltContent {
+			otherSegments[r.BuiltContent]++
+		}
+		if failed := (segments.Hash{}); r.Job == own.Job && r.JobContent != own.JobContent && r.JobContent != failed &&
+			own.JobContent != failed {
+			otherStores[r.JobContent]++
 		}
 	}
 	majority := (v.others(v.self)+1)/2 + 1
-	for _, built := range []map[segments.Hash]int{otherSegments, otherStores} {
-		for _, voters := range built {
+	for _, built := range []iter.Seq[int]{maps.Values(otherSegments), maps.Values(otherStores)} {
+		for voters := range built {
 			if voters >= majority {
 				return "a majority has built files that differ from its own: check its memory"
 			}
@@ -41,6 +47,9 @@ func (v view) unfit() string {
 	}
 	if unreached >= majority {
 		return "a majority can't reach its API: check its --advertise and --api-addr, and the firewall"
+	}
+	if uncopied >= majority {
+		return "a majority can't copy a file that it has built: see their logs, and check its memory and its disk"
 	}
 	return ""
 }

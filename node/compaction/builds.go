@@ -2,6 +2,7 @@ package compaction
 
 import (
 	"crypto/sha256"
+	"encoding/binary"
 	"slices"
 	"sync"
 
@@ -34,6 +35,18 @@ func (b Result) Sum() (sum segments.Hash) {
 		_, _ = h.Write(f.Hash[:])
 	}
 	return segments.Hash(h.Sum(nil))
+}
+
+// Content is like Sum, but doesn't depend on how the files are compressed.
+func (b Result) Content() (sum segments.Hash) {
+	if b.Failed != nil {
+		return sum
+	}
+	var all []byte
+	for _, f := range b.Files {
+		all = binary.LittleEndian.AppendUint32(all, f.Content)
+	}
+	return sha256.Sum256(all)
 }
 
 // NewBuilds returns an empty record.

@@ -92,7 +92,8 @@ func (d *Duties) finishJob(ctx context.Context, job raftfsm.ActiveJob, built com
 		// The majority may never come, for example if retention ends the job. So return from time to time.
 		waiting, cancel := context.WithTimeout(ctx, expiry.ChooseEvery)
 		defer cancel()
-		has := func(h voters.Health) int { return h.CountJob(job.Index, built.Sum()) }
+		sum, content := built.Sum(), built.Content()
+		has := func(h voters.Health) int { return h.CountJob(job.Index, sum, content) }
 		err := d.Voters.WithMajority(waiting, has, func(n int) error {
 			if n < 0 {
 				cause = errMinority

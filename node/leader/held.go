@@ -17,6 +17,8 @@ func (d *Duties) ExplainSegments() string {
 		switch {
 		case h.CountBuilt(built) > 0:
 			return ""
+		case h.BuiltFrom == built[0].First && h.BuiltContent == built[0].Content:
+			return "compresses it differently, and " + cmp.Or(h.Uncopied, "is copying the leader's file")
 		case h.BuiltFrom == built[0].First:
 			return "has built a different file with version " + h.Version
 		}
@@ -35,8 +37,10 @@ func (d *Duties) ExplainCompaction() string {
 		switch {
 		case h.Job != job.Index:
 			return cmp.Or(h.Unsound, "hasn't finished the current job")
-		case own.Job == job.Index && h.CountJob(job.Index, own.Sum()) < 0:
+		case own.Job == job.Index && h.JobContent != own.Content():
 			return "has another result of the current job than the leader"
+		case own.Job == job.Index && h.CountJob(job.Index, own.Sum(), own.Content()) <= 0:
+			return "compresses differently, and hasn't copied the leader's stores"
 		}
 		return ""
 	}), "the current job has just ended")

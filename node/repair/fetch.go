@@ -138,6 +138,11 @@ func (f *fetcher) fetch(ctx context.Context, m segments.FileMeta, badCopies int)
 	if begun, _ := f.downloads.Begun(m); err != nil && begun < m.Bytes {
 		return err
 	}
+	return f.fetchFrom(ctx, m, nodes, f.limit)
+}
+
+// fetchFrom is like fetch, but asks only the given nodes.
+func (f *fetcher) fetchFrom(ctx context.Context, m segments.FileMeta, nodes []raft.ServerID, limit disk.Limiter) error {
 	d, err := f.downloads.Resume(m)
 	if err != nil {
 		return err
@@ -150,7 +155,7 @@ func (f *fetcher) fetch(ctx context.Context, m segments.FileMeta, badCopies int)
 	if d.Resumed > 0 {
 		f.log.Info("resuming the fetch of a file", "file", m.Name(), "at", d.Resumed, "of", m.Bytes)
 	}
-	if err := f.download(ctx, d, nodes); err != nil {
+	if err := f.download(ctx, d, nodes, limit); err != nil {
 		if d.Offset() > 0 && !errors.Is(err, errReplaced) {
 			return errors.Join(err, d.Keep())
 		}
@@ -196,14 +201,14 @@ func (f *fetcher) nodes(startIndex int, inTurn bool) (nodes []raft.ServerID, err
 }
 
 // download asks one node after the other until the file is complete.
-func (f *fetcher) download(ctx context.Context, d *files.Download, nodes []raft.ServerID) error {
+func (f *fetcher) download(ctx context.Context, d *files.Download, nodes []raft.ServerID, limit disk.Limiter) error {
 	err := errNoPeer
 	for d.Offset() < d.Meta.Bytes {
 		if len(nodes) == 0 {
 			return err
 		}
 		p := &piece{f: f, d: d, left: min(pieceBytes, d.Meta.Bytes-d.Offset())}
-		if err := f.limit.Wait(ctx, p.left); err != nil {
+		if err := limit.Wait(ctx, p.left); err != nil {
 			return cmp.Or(context.Cause(ctx), err)
 		}
 		failed := p.fetch(ctx, nodes[0])

@@ -18,6 +18,7 @@ import (
 	"chorale/segments/objects/cold"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
 )
 
 // progressTimeout is how long a starting node waits for stalled downloads. After that, it serves clients even
@@ -31,6 +32,8 @@ type Options struct {
 	Peers   Peers
 	// FetchRate limits how many bytes per second are fetched from other nodes. 0 means no limit.
 	FetchRate int64
+	// Spare returns an error if the disk has no room for compaction.
+	Spare func() error
 	// Current reports whether this node has applied all entries that it knows to be committed. Until then, the node's
 	// manifest may name files that have been replaced.
 	Current func() bool
@@ -62,11 +65,14 @@ type Keeper struct {
 	o        Options
 	fetcher  *fetcher
 	started  time.Time
-	requests wait.Signal // a reader needs a missing file
+	requests wait.Signal // a reader needs a missing file, or the offer has changed
 
 	mu sync.Mutex
 	// missing holds the files that this node lacks and isn't building. Only Repair changes the map.
 	missing map[segments.Hash]*missingFile
+	// leader and offered are the last arguments of Offer.
+	leader  raft.ServerID
+	offered []segments.FileMeta
 	// progress is when the last bytes of missing files arrived. It is zero if no file is missing.
 	progress  time.Time
 	fetchRate float64
@@ -77,8 +83,9 @@ type Keeper struct {
 type missingFile struct {
 	name      string
 	since     time.Time
-	requested time.Time // when a reader first needed the file, or zero
+	requested time.Time // when a reader or the leader first needed the file, or zero
 	err       error     // why the last attempt to get the file failed
+	failed    time.Time // when it failed
 
 	// Only Repair uses the remaining fields.
 	cancel              context.CancelCauseFunc // nil unless the file is being fetched
@@ -86,6 +93,7 @@ type missingFile struct {
 	retry               time.Time
 	searched            time.Time
 	begun               bool   // it has an unfinished download
+	twin                bool   // this node has the same content in a file of its own
 	listed              uint64 // the last repair.pass in which the file was missing
 }
 
@@ -178,7 +186,8 @@ func (s FetchStatus) String() string {
 
 func mib(bytes int64) string { return fmt.Sprintf("%.1f MiB", float64(bytes)/(1<<20)) }
 
-// FetchStatus returns the progress of fetching missing files. Files that this node is building don't count as missing.
+// FetchStatus returns the progress of fetching missing files. Files that this node is building, or reads from a twin,
+// don't count as missing.
 func (k *Keeper) FetchStatus() FetchStatus {
 	s := FetchStatus{Counts: k.fetcher.Counts(), Limit: k.o.FetchRate}
 	for _, f := range k.o.History.Files() {
@@ -186,7 +195,7 @@ func (k *Keeper) FetchStatus() FetchStatus {
 			continue
 		}
 		s.AllBytes += f.Bytes
-		if f.Here || k.o.Builds.IsBuilding(f.FileMeta) {
+		if f.Here || k.o.Builds.IsBuilding(f.FileMeta) || k.o.History.ReadsTwin(f.FileMeta) {
 			continue
 		}
 		s.Missing++
@@ -206,7 +215,7 @@ func (k *Keeper) FetchStatus() FetchStatus {
 // read from the object store.
 func (k *Keeper) Progressing() bool {
 	missing := slices.ContainsFunc(k.o.History.Files(), func(f segments.FileState) bool {
-		return !f.Here && !f.Stored && !k.o.Builds.IsBuilding(f.FileMeta)
+		return !f.Here && !f.Stored && !k.o.Builds.IsBuilding(f.FileMeta) && !k.o.History.ReadsTwin(f.FileMeta)
 	})
 	k.mu.Lock()
 	defer k.mu.Unlock()

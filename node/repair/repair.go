@@ -41,6 +41,7 @@ type repair struct {
 	pass    uint64 // counts the calls of update
 	results chan result
 	warn    rate.Sometimes
+	explain rate.Sometimes // why this node fetches files that it has built too
 
 	// The report method uses these fields. The times are zero while no file is missing.
 	started, reported time.Time
@@ -60,13 +61,15 @@ func (k *Keeper) Repair(ctx context.Context) error {
 		}
 	}
 	r := &repair{k: k, results: make(chan result, maxFetches+maxUrgent), warn: rate.Sometimes{Interval: reportEvery}}
+	r.explain.Interval = time.Hour
 	var workers sync.WaitGroup
 	defer workers.Wait()
 	for ctx.Err() == nil {
 		k.followPolicy()
 		changed, builds := k.o.History.Changed(), k.o.Builds.Changed()
-		missing := slices.DeleteFunc(k.o.History.Missing(), k.o.Builds.IsBuilding)
-		r.update(missing)
+		offered := k.wantedCopies() // first, so that a file which an edit names meanwhile is in one of the lists
+		missing := append(slices.DeleteFunc(k.o.History.Missing(), k.o.Builds.IsBuilding), offered...)
+		r.update(missing, offered...)
 		r.report()
 		for m, ok := r.next(missing); ok; m, ok = r.next(missing) {
 			a := k.missing[m.Hash]
@@ -79,7 +82,11 @@ func (k *Keeper) Repair(ctx context.Context) error {
 			r.running++
 			workers.Go(func() {
 				defer cancel(nil)
-				r.results <- result{m, k.restore(fetch, m, a.badCopies, search)}
+				if slices.Contains(offered, m) {
+					r.results <- result{m, k.copyOffered(fetch, m)}
+				} else {
+					r.results <- result{m, k.restore(fetch, m, a.badCopies, search)}
+				}
 			})
 		}
 		t := time.NewTimer(r.wait())
@@ -98,8 +105,8 @@ func (k *Keeper) Repair(ctx context.Context) error {
 }
 
 // update replaces the list of missing files. It cancels fetches of files that are no longer missing, and
-// deletes downloads that aren't needed.
-func (r *repair) update(missing []segments.FileMeta) {
+// deletes downloads that aren't needed. The offered files are among the missing ones.
+func (r *repair) update(missing []segments.FileMeta, offered ...segments.FileMeta) {
 	r.pass++
 	begun, names := r.k.fetcher.downloads.Names(), map[string]bool{}
 	r.k.mu.Lock()
@@ -109,8 +116,16 @@ func (r *repair) update(missing []segments.FileMeta) {
 			a = &missingFile{name: m.Name(), since: time.Now()}
 			r.k.missing[m.Hash] = a
 		}
+		a.twin = r.k.o.History.ReadsTwin(m)
 		if a.listed, a.begun = r.pass, begun[a.name]; a.begun {
 			names[a.name] = true
+		}
+	}
+	for _, m := range offered {
+		a := r.k.missing[m.Hash]
+		a.twin = true
+		if m.Tier == 0 {
+			a.requested = a.since
 		}
 	}
 	maps.DeleteFunc(r.k.missing, func(_ segments.Hash, m *missingFile) bool {
@@ -201,7 +216,7 @@ func (r *repair) finish(ctx context.Context, done result) {
 	r.warn.Do(func() { r.k.o.Log.Warn("a missing file could not be restored", "error", done.err, "retry in", pause) })
 	r.k.mu.Lock()
 	defer r.k.mu.Unlock()
-	a.err = done.err
+	a.err, a.failed = done.err, time.Now()
 }
 
 // wait returns the time until the next attempt or report is due.
@@ -221,7 +236,16 @@ func (r *repair) wait() time.Duration {
 // the values that FetchStatus and Progressing use.
 func (r *repair) report() {
 	k, now, counts := r.k, time.Now(), r.k.fetcher.Counts()
-	first, last := r.started.IsZero(), len(r.k.missing) == 0
+	first, last := r.started.IsZero(), true
+	for _, a := range k.missing {
+		if !a.twin {
+			last = false
+			break
+		}
+		r.explain.Do(func() {
+			k.o.Log.Info("copying the leader's files, because its build compresses the same messages to other bytes")
+		})
+	}
 	if first && last || !last && now.Sub(r.reported) < reportEvery {
 		return
 	}

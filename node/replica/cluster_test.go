@@ -62,6 +62,7 @@ type testNode struct {
 	store    *raft.InmemStore
 	snaps    *raft.InmemSnapshotStore
 	objects  objects.Store
+	compress segments.Compressor
 	boots    int           // of its machine
 	commit   uint64        // see Environment.CommitIndex
 	admitted uint64        // see consensus.Node.SetJoinIndex
@@ -275,6 +276,7 @@ func (n *testNode) start() {
 		Transport:   lossy{n.transport, n},
 		Peers:       n,
 		Objects:     n.objects,
+		Compressor:  n.compress,
 		Location:    disk.Location{Site: fmt.Sprint(n.id, "_", n.boots)},
 		Space:       n.space,
 		Wall:        func() time.Time { return time.Now().Add(time.Duration(n.ahead.Load())) },
@@ -376,6 +378,7 @@ func (n *testNode) Health(_ context.Context, id raft.ServerID, leader voters.Sen
 			h := e.ReportHealth(leader)
 			for i := 0; i < len(h.Built) && n.deviant.Load(); i++ {
 				h.Built[i][0]++
+				h.BuiltContent = 1
 			}
 			return h, nil
 		}

@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -21,6 +20,7 @@ func (m member) View() raftfsm.View                       { return m.fsm.View() 
 func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock) (voters.Health, error) {
 	sent := m.ownWord()
 	sent.Clock = leader
+	sent.Offer = m.offerFor(id)
 	return m.env.Peers.Health(ctx, id, sent)
 }
 
@@ -37,24 +37,30 @@ func (r *Replica) ReportHealth(sent voters.SentClock) voters.Health {
 	h := r.Health()
 	leader, _ := r.raft.Leader()
 	h.LeaderUnreached = !r.conditions.reach(leader).Ready()
+	if h.Leader != "" && sent.Sender == h.Leader {
+		r.answerOffer(sent.Sender, sent.Offer, &h)
+	}
 	return h
 }
 
-// Health returns what the leader needs to know about this node. Files that are being built don't count as missing.
+// Health returns what the leader needs to know about this node. Files that are being built, or are read from a twin,
+// don't count as missing.
 func (r *Replica) Health() voters.Health {
 	built, _ := r.builds.Newest()
 	h := voters.Health{
 		Incarnation: r.settings.Incarnation, Run: r.settings.Run,
-		Undurable: r.history.Undurable(), Job: built.Job, JobSum: built.Sum(),
+		Undurable: r.history.Undurable(), Job: built.Job, JobSum: built.Sum(), JobContent: built.Content(),
 		Features: r.settings.Features, Version: r.settings.Version, Wall: r.clock.Wall(), Disk: r.space.Status(),
 		Ends: r.life.Err() != nil, LastSeq: r.tip.Head(),
 	}
-	for _, f := range r.history.Proposals() {
-		h.BuiltFrom = cmp.Or(h.BuiltFrom, f.First)
+	for i, f := range r.history.Proposals() {
+		if i == 0 {
+			h.BuiltFrom, h.BuiltContent = f.First, f.Content
+		}
 		h.Built = append(h.Built, f.Hash)
 	}
 	for _, m := range r.history.Missing() {
-		if !r.builds.IsBuilding(m) {
+		if !r.builds.IsBuilding(m) && !r.history.ReadsTwin(m) {
 			h.MissingFiles++
 			h.MissingBytes += m.Bytes
 		}

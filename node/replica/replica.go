@@ -52,6 +52,8 @@ type Environment struct {
 	Unique <-chan struct{}
 	// Objects is the object store, or nil.
 	Objects objects.Store
+	// Compressor is nil, unless a test lets the replica act as another build.
+	Compressor segments.Compressor
 	// Location is that of the data directory. A replica with an object store needs its Site.
 	Location disk.Location
 	// Wall is the wall clock, time.Now if nil.
@@ -110,6 +112,7 @@ type Replica struct {
 	builder    *compaction.Builder
 	limits     *compaction.Limits
 	purger     *erasure.Purger
+	stores     storeCount
 	mismatches atomic.Int64
 
 	// The cluster.

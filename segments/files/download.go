@@ -7,6 +7,7 @@ import (
 	"path"
 
 	"chorale/internal/disk"
+	"chorale/segments/format"
 	"chorale/segments/manifest"
 )
 
@@ -115,6 +116,18 @@ func (p *Download) Finish() error {
 		err = fmt.Errorf("%w: %s: %w", ErrBadCopy, p.Meta.Name(), err)
 	} else if err = p.f.Sync(); err == nil {
 		err = p.close()
+	}
+	if err != nil {
+		return errors.Join(err, p.Drop())
+	}
+	return nil
+}
+
+// VerifyContent decodes a finished download; see the function VerifyContent. If that fails, it deletes the download.
+func (p *Download) VerifyContent() error {
+	err := VerifyContent(p.d.fs, p.d.path(p.Meta.Name()), p.Meta)
+	if errors.Is(err, format.ErrCorrupt) {
+		err = fmt.Errorf("%w: %w", ErrBadCopy, err)
 	}
 	if err != nil {
 		return errors.Join(err, p.Drop())

@@ -74,3 +74,18 @@ func Verify(fsys disk.FS, path string, meta manifest.FileMeta, pace func(bytes i
 	}
 	return true, err
 }
+
+// VerifyContent decodes a whole file, and checks that it has the content that meta describes. Unlike Verify, it also
+// finds damage from before the file was hashed, as by bad memory. The error then wraps format.ErrCorrupt.
+func VerifyContent(fsys disk.FS, path string, meta manifest.FileMeta) error {
+	f, err := fsys.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	r := format.Examine(f, meta.Bytes, path)
+	if r.Err() == nil && r.Content != meta.Content {
+		return fmt.Errorf("%s: %w: content checksum %08x, want %08x", path, format.ErrCorrupt, r.Content, meta.Content)
+	}
+	return r.Err()
+}

@@ -29,8 +29,14 @@ const (
 	decoderSlack = 16
 )
 
+// Compressor appends a zstd frame with src to dst. It must be safe for concurrent use. Tests set one to act as another
+// build. nil stands for the compressor of this build.
+type Compressor func(src, dst []byte) []byte
+
 // blockEncoder encodes the blocks of one file.
 type blockEncoder struct {
+	compressor Compressor
+
 	heads, bodies, compressed, out []byte
 
 	failures int // attempts in a row that didn't save enough
@@ -67,7 +73,10 @@ func (e *blockEncoder) compress(bodies []byte) []byte {
 		e.skip--
 		return bodies
 	}
-	e.compressed = encoder.EncodeAll(bodies, e.compressed[:0])
+	if e.compressor == nil {
+		e.compressor = encoder.EncodeAll
+	}
+	e.compressed = e.compressor(bodies, e.compressed[:0])
 	if len(e.compressed) < len(bodies)-len(bodies)/minSaving {
 		e.failures = 0
 		return e.compressed
@@ -103,15 +112,24 @@ func decodeBlock(buf, b []byte, size int, keepRecord func(id uint32, seq uint64)
 	return joinRecords(records, heads, bodies, keepRecord)
 }
 
-// eachHead passes the topic, the seq and the previous seq of each record in a block to the callback.
-func eachHead(b []byte, take func(id uint32, seq, prev uint64)) error {
+// headsOf returns the encoded heads of a block, or false if the block is malformed.
+func headsOf(b []byte) ([]byte, bool) {
 	var n [2]uint64
 	b, ok := takeUvarints(b, n[:])
 	if !ok || n[1] > uint64(len(b)) {
+		return nil, false
+	}
+	return b[n[1]:], true
+}
+
+// eachHead passes the topic, the seq and the previous seq of each record in a block to the callback.
+func eachHead(b []byte, take func(id uint32, seq, prev uint64)) error {
+	heads, ok := headsOf(b)
+	if !ok {
 		return errBlockSizes
 	}
 	var seq uint64
-	for heads := b[n[1]:]; len(heads) > 0; {
+	for len(heads) > 0 {
 		var f [5]uint64
 		rest, ok := takeUvarints(heads, f[:])
 		if !ok || len(rest) < sumsBytes {
@@ -165,7 +183,7 @@ func joinRecords(buf, heads, bodies []byte, keep func(id uint32, seq uint64) boo
 
 // Encoder and decoder are shared, because their buffers are large. Each can work on one block per processor at a time.
 // They are created at program start. If they were created on first use, their goroutines could end up in a
-// testing/synctest bubble. The settings of the encoder are part of the format: all replicas must write the same bytes.
+// testing/synctest bubble.
 var (
 	decoder = newDecoder()
 	encoder = newEncoder()

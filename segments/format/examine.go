@@ -21,6 +21,7 @@ type Report struct {
 	LastTime  time.Time     `json:"last_time,omitzero"`
 	Messages  uint64        `json:"messages"`
 	Footer    Footer        `json:"-"`
+	Content   uint32        `json:"-"` // see Summary.Content; only set if the file is intact
 	Blocks    int           `json:"blocks"`
 	Records   uint64        `json:"record_bytes"` // of all blocks, before compression
 	Topics    []TopicVolume `json:"topics"`
@@ -124,6 +125,7 @@ func (e *examiner) blocks(r io.ReaderAt, blocks []Block) {
 	}
 	s, err := w.Finish()
 	e.report.add(err)
+	e.report.Content = s.Content
 	if got := hex.EncodeToString(s.Hash[:]); got != e.report.Hash {
 		e.report.add(e.file.Damage(e.file.Footer.Sections[0].Off,
 			fmt.Errorf("the indexes don't match the messages, which belong in a file with SHA-256 %s", got)))

@@ -1,7 +1,6 @@
 package format
 
 import (
-	"io"
 	"slices"
 	"unsafe"
 
@@ -37,12 +36,10 @@ const (
 	prefetchBytes = 512
 )
 
-// WriteSorted writes consecutive messages to a file, sorted by topic. The chunks hold padded records in stream order.
-// WriteSorted calls yield between short steps of its work.
-func WriteSorted(
-	to io.Writer, h Header, chunks [][]byte, name func(topic uint32) string, yield func(),
-) (Summary, error) {
-	w := NewWriter(to, h)
+// WriteSorted writes consecutive messages, sorted by topic, and finishes the file. The chunks hold padded records in
+// stream order. WriteSorted calls yield between short steps of its work.
+func (w *Writer) WriteSorted(chunks [][]byte, name func(topic uint32) string, yield func()) (Summary, error) {
+	h := w.header
 	g := newRowGroup(w, name, yield)
 	g.records = make([]recordRef, 0, min(h.Last-h.First+1, RowGroupBytes/minStride))
 	for _, chunk := range chunks {

@@ -137,7 +137,8 @@ func TestMemoryPerTopic(t *testing.T) {
 	var before, after runtime.MemStats
 	for range 2 { // the first round also sets up the compressor
 		runtime.ReadMemStats(&before)
-		if _, err := WriteSorted(io.Discard, Header{First: 1, Last: topics}, [][]byte{records}, func(id uint32) string {
+		w := NewWriter(io.Discard, Header{First: 1, Last: topics})
+		if _, err := w.WriteSorted([][]byte{records}, func(id uint32) string {
 			return names[id]
 		}, func() {}); err != nil {
 			t.Fatal(err)

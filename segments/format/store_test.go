@@ -194,7 +194,7 @@ func TestSearch(t *testing.T) {
 	}
 	var file bytes.Buffer
 	h := Header{First: 1, Last: uint64(len(names))}
-	if _, err := WriteSorted(&file, h, [][]byte{records}, func(id uint32) string {
+	if _, err := NewWriter(&file, h).WriteSorted([][]byte{records}, func(id uint32) string {
 		return names[id]
 	}, func() {}); err != nil {
 		t.Fatal(err)

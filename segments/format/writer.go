@@ -25,6 +25,8 @@ type Writer struct {
 	coder  blockEncoder
 	ids    []uint32 // buffer that w.describe reuses
 	sorted []int32  // the topics of the last row group, in tree order
+
+	content uint32 // see Summary.Content
 }
 
 // topicEntry is what the indexes say about a topic.
@@ -64,6 +66,12 @@ func (t *topicTable) number(id uint32) int32 {
 func NewWriter(to io.Writer, h Header) *Writer {
 	w := &Writer{to: to, hash: sha256.New(), header: h, topics: topicTable{numbers: make(map[uint32]int32)}}
 	w.write(h.Encode())
+	return w
+}
+
+// With sets the compressor for new blocks, and returns w.
+func (w *Writer) With(c Compressor) *Writer {
+	w.coder.compressor = c
 	return w
 }
 
@@ -116,6 +124,8 @@ func (w *Writer) Copy(x Block, stored []byte, topics []uint32) {
 	w.index = appendBlock(w.index, w.header, x)
 	w.dir.addBlock(x, len(w.index)-before)
 	w.write(stored)
+	heads, _ := headsOf(stored) // a malformed block has none, and so changes the content
+	w.content = message.SumMore(w.content, heads)
 }
 
 // Count adds v to its topic's totals in the topic index. The calls for one topic must be in the order of their seqs.
@@ -136,6 +146,9 @@ type Summary struct {
 	Hash     [sha256.Size]byte
 	File     *File // without a path
 	Messages uint64
+	// Content is a checksum that doesn't depend on the compressor. It covers the topic index and the heads of all records,
+	// which have the checksums of the bodies. Heads aren't compressed, so a merge can still copy blocks as they are.
+	Content uint32
 	// FirstTopic and LastTopic are the first and the last topic in tree order.
 	FirstTopic, LastTopic string
 }
@@ -162,6 +175,7 @@ func (w *Writer) Finish() (Summary, error) {
 		p.Sum, rest = message.Sum(rest[:p.Bytes]), rest[p.Bytes:]
 	}
 	topicIndex := w.topicIndex(entries)
+	s.Content = message.SumMore(w.content, topicIndex)
 	t := Footer{Blocks: w.n - HeaderBytes, HeaderSum: message.Sum(w.header.Encode()[:60]), Topics: uint32(len(entries))}
 	for i, b := range [sectionCount][]byte{w.index, topicIndex, w.dir.encode(w.header)} {
 		t.Sections[i] = SectionRef{Off: w.n, Bytes: int64(len(b)), Sum: message.Sum(b)}

@@ -44,6 +44,8 @@ type FileMeta struct {
 	Bytes     int64  `json:"bytes,omitzero"`    // of the file
 	Hash      Hash   `json:"hash,omitzero"`
 	Sum       uint32 `json:"sum,omitzero"` // checksum of the footer, to recognize a file without hashing it
+	// Content is the same for files that differ only in their compression; see format.Summary.
+	Content uint32 `json:"content,omitzero"`
 
 	// Tier counts how many times the messages were merged: 0 for a file that was written from a memtable.
 	Tier uint8 `json:"tier,omitzero"`
@@ -57,6 +59,12 @@ type FileMeta struct {
 
 // Name returns the name of the file, which sorts by range.
 func (m FileMeta) Name() string { return format.FileName(m.First, m.Last, m.Hash.String()) }
+
+// SameContent reports whether two files are the same, apart from their compression.
+func (m FileMeta) SameContent(other FileMeta) bool {
+	m.Hash, m.Bytes, m.Sum = other.Hash, other.Bytes, other.Sum
+	return m == other
+}
 
 // PlaceholderTopic and JumpTopic are the names in placeholders. They aren't valid for a topic.
 const PlaceholderTopic, JumpTopic = "*deleted*", "*jump*"
@@ -73,7 +81,7 @@ func Describe(s format.Summary, tier uint8) FileMeta {
 	h := s.File.Header
 	return FileMeta{
 		First: h.First, Last: h.Last, FirstTime: h.FirstTime, LastTime: h.LastTime, Messages: s.Messages, Bytes: s.File.Size,
-		Hash: s.Hash, Sum: s.File.Footer.Sum, Tier: tier, Topics: s.File.Footer.Topics,
+		Hash: s.Hash, Sum: s.File.Footer.Sum, Content: s.Content, Tier: tier, Topics: s.File.Footer.Topics,
 		FirstTopic: s.FirstTopic, LastTopic: s.LastTopic,
 	}
 }
@@ -231,6 +239,12 @@ func (m Manifest) Index(f FileMeta) int {
 		return -1
 	}
 	return i
+}
+
+// HasContent reports whether the manifest has a file with the content of f, however it is compressed.
+func (m Manifest) HasContent(f FileMeta) bool {
+	i, ok := slices.BinarySearchFunc(m.Files, f, compareFiles)
+	return ok && m.Files[i].SameContent(f)
 }
 
 // Sort puts files in the order of the manifest.
