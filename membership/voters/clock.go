@@ -36,7 +36,9 @@ type Clock struct {
 	at    time.Time
 	known bool // this node has led, or has received the time from a leader
 	leads bool
-	begun time.Time
+	// stored is the uptime that the log had when c.now was set; see takeOver.
+	stored int64
+	begun  time.Time
 	// shift is the offset of the wall clock from the monotonic clock; see shiftOf. steady is when the last jump of the
 	// wall clock was noticed, or when the Clock was created.
 	shift  time.Duration
@@ -49,6 +51,8 @@ type Clock struct {
 type SentClock struct {
 	raftfsm.Clock
 	Sender raft.ServerID
+	// Stored is the uptime in the sender's replicated state.
+	Stored int64
 	// Backlog is how many ranges wait for compaction. Followers slow down their publishers as much as the leader does.
 	Backlog int64
 	Offer   Offer `json:",omitzero"`
@@ -119,15 +123,28 @@ func (c *Clock) forFollowers() raftfsm.Clock {
 	return c.read()
 }
 
-// Follow adopts the time that the leader has sent.
-func (c *Clock) Follow(leader raftfsm.Clock) {
+// Follow adopts the time that the leader has sent. See SentClock for stored.
+func (c *Clock) Follow(leader raftfsm.Clock, stored int64) {
 	if leader == (raftfsm.Clock{}) {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.leads, c.known = false, true
+	c.stored = stored
 	c.set(leader, leader.Time)
+}
+
+// takeOver makes a new leader continue from the uptime in the log, if that was written after this node last learned the
+// time. Its own uptime can then be far too high: the other nodes may have restarted while it was away, and lost the
+// uptime that they hadn't stored. Their new messages would seem old, and expire.
+func (c *Clock) takeOver(stream raftfsm.View) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if stream.Uptime != c.stored {
+		c.now, c.at = c.read(), time.Now()
+		c.now.Uptime, c.stored = stream.Uptime, stream.Uptime
+	}
 }
 
 // lead sets the cluster's time on the leader. It compares this node's clock with the shifts of the other voters
@@ -149,6 +166,7 @@ func (c *Clock) lead(stream raftfsm.View, others []time.Duration, voters int) (s
 		ahead = time.Duration(likely - wall)
 	}
 	c.leads, c.known = true, true
+	c.stored = stream.Uptime
 	now := raftfsm.Clock{Time: wall + int64(ahead), Uptime: max(c.read().Uptime, stream.Uptime)}
 	now.Sure = majority && (voters > 1 || time.Since(c.steady) >= steadyTime)
 	stamped := now.Time
@@ -264,6 +282,7 @@ func (v view) wrongClock(id raft.ServerID) bool {
 // CompareClocks sets the cluster's time on a new leader. It asks all voters for their time, and waits until a
 // majority agrees, but no longer than a second.
 func (vs *Voters) CompareClocks(ctx context.Context) {
+	vs.Clock.takeOver(vs.View())
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	vs.askAll(ctx, vs.view().voters, func(id raft.ServerID, h Health) {
@@ -277,9 +296,13 @@ func (vs *Voters) CompareClocks(ctx context.Context) {
 
 // setTime sets the cluster's time according to the latest reports of the voters.
 func (vs *Voters) setTime() {
+	stream := vs.View()
+	if !vs.Raft.IsElected() {
+		return // the stream may have the entries of a later leader
+	}
 	var c clockComparison
 	others, voters := vs.view().shifts()
-	c.shift, c.majority = vs.Clock.lead(vs.View(), others, voters)
+	c.shift, c.majority = vs.Clock.lead(stream, others, voters)
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
 	vs.clocks = c

@@ -126,12 +126,12 @@ func TestFollow(t *testing.T) {
 		m := computer{ahead: 400 * day}
 		var out strings.Builder
 		c := m.clock(&out)
-		c.Follow(raftfsm.Clock{})
+		c.Follow(raftfsm.Clock{}, 0)
 		if _, wrong := c.Status(); wrong != "" || c.forFollowers() != (raftfsm.Clock{}) {
 			t.Errorf("without a leader: %q", wrong)
 		}
 		for range 3 {
-			c.Follow(raftfsm.Clock{Time: time.Now().UnixNano(), Uptime: 7, Sure: true})
+			c.Follow(raftfsm.Clock{Time: time.Now().UnixNano(), Uptime: 7, Sure: true}, 0)
 		}
 		if ahead, wrong := c.Status(); ahead != 400*day || !strings.Contains(wrong, "400 days ahead of the cluster's time") {
 			t.Errorf("%v ahead: %q", ahead, wrong)
@@ -143,7 +143,7 @@ func TestFollow(t *testing.T) {
 			t.Errorf("it leads with %+v", now)
 		}
 		m.ahead = 0
-		c.Follow(raftfsm.Clock{Time: time.Now().UnixNano(), Uptime: 8, Sure: true})
+		c.Follow(raftfsm.Clock{Time: time.Now().UnixNano(), Uptime: 8, Sure: true}, 0)
 		if _, wrong := c.Status(); wrong != "" || strings.Count(out.String(), "[ERROR]") != 1 ||
 			strings.Count(out.String(), "right again") != 1 {
 			t.Errorf("%q, log: %s", wrong, out.String())
@@ -179,7 +179,7 @@ func TestTime(t *testing.T) {
 		if got := c.Time(); !got.Equal(m.wall()) {
 			t.Errorf("without a leader: got %v, want %v", got, m.wall())
 		}
-		c.Follow(raftfsm.Clock{Time: time.Now().UnixNano()})
+		c.Follow(raftfsm.Clock{Time: time.Now().UnixNano()}, 0)
 		time.Sleep(time.Second)
 		if got := c.Time(); !got.Equal(time.Now()) {
 			t.Errorf("with a leader: got %v, want %v", got, time.Now())

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -148,6 +149,40 @@ func TestUptimeIsStored(t *testing.T) {
 			t.Errorf("uptime after an hour: got %v", up)
 		}
 	})
+}
+
+// TestUptimeOfAbsentNode elects a node that has kept an uptime which the others have lost in a restart. Their new
+// messages must not seem old. The node is a follower or the former leader.
+func TestUptimeOfAbsentNode(t *testing.T) {
+	for _, choose := range []func(*cluster) *testNode{(*cluster).follower, (*cluster).leader} {
+		inBubble(t, 3, nil, func(c *cluster) {
+			c.rule(retention.Rule{Filter: "a/**", Age: int64(time.Minute)})
+			pass(2 * time.Minute)
+			absent := choose(c)
+			absent.isolate() // from now on, it gets no health requests, and so no time
+			others := slices.DeleteFunc(c.machines(), func(n *testNode) bool { return n == absent })
+			for _, n := range others {
+				n.stop()
+			}
+			pass(5 * time.Second)
+			for _, n := range others {
+				n.start()
+			}
+			absent.isolate()
+			c.leader().mustPublish("a/b", "new")
+			absent.connect()
+			absent.reachable.Store(nil)
+			c.until("the absent node leads", func() bool {
+				_ = c.leader().replica.Raft().TransferLeadership(c.t.Context(), absent.id, absent.transport.LocalAddr())
+				return c.leader() == absent
+			})
+			absent.connect()
+			pass(10 * time.Second)
+			if left, _ := absent.left("a/**"); len(left) != 1 {
+				t.Errorf("the message has expired early, at an uptime of %v", time.Duration(absent.replica.clock.Now().Uptime))
+			}
+		})
+	}
 }
 
 // TestClockOfFormerLeader checks that nodes ignore the clock of a sender that doesn't lead.

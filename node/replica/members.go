@@ -19,7 +19,7 @@ func (m member) View() raftfsm.View                       { return m.fsm.View() 
 
 func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock) (voters.Health, error) {
 	sent := m.ownWord()
-	sent.Clock = leader
+	sent.Clock, sent.Stored = leader, m.fsm.View().Uptime
 	sent.Offer = m.offerFor(id)
 	return m.env.Peers.Health(ctx, id, sent)
 }
@@ -29,7 +29,7 @@ func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock)
 // too early, because retention measures their age in uptime.
 func (r *Replica) ReportHealth(sent voters.SentClock) voters.Health {
 	if sent.Sender != "" && sent.Sender == r.raft.Elected() {
-		r.clock.Follow(sent.Clock)
+		r.clock.Follow(sent.Clock, sent.Stored)
 		r.pressure.Backlog.Store(sent.Backlog)
 		r.progress.word.Store(&heardWord{sent, time.Now()})
 		r.progress.unasked.Store(0)
