@@ -35,7 +35,10 @@ type Config struct {
 	ID        string
 	Bind      string // host:port; port 0 means any free port
 	Advertise string // host:port for the other nodes; "" means the bound address
-	Meta      Meta
+	// AdvertiseIP, if not "", replaces a lookup of the name in Advertise. If it is a loopback address, Start looks for an
+	// address that other machines can reach.
+	AdvertiseIP string
+	Meta        Meta
 
 	// Keys are AES keys. The first one encrypts, and all decrypt. Without keys, gossip is plain text.
 	Keys [][]byte
@@ -111,7 +114,11 @@ func Start(c Config) (*Gossip, error) {
 	}
 	m.AdvertisePort = m.BindPort
 	if c.Advertise != "" {
-		if m.AdvertiseAddr, m.AdvertisePort, err = resolve(c.Advertise); err != nil {
+		address := c.Advertise
+		if _, port, err := net.SplitHostPort(address); err == nil && c.AdvertiseIP != "" {
+			address = net.JoinHostPort(c.AdvertiseIP, port)
+		}
+		if m.AdvertiseAddr, m.AdvertisePort, err = resolve(address); err != nil {
 			return nil, fmt.Errorf("gossip: advertise %s: %w", c.Advertise, err)
 		}
 		m.AdvertiseAddr = c.outward(m.AdvertiseAddr, m.BindAddr)
@@ -226,16 +233,20 @@ func (g *Gossip) keepContact(ctx context.Context) {
 func (g *Gossip) Close() error { return g.list.Shutdown() }
 
 // contact exchanges state with all seeds at the same time, because old addresses of nodes may drop packets. It returns
-// after the slowest exchange.
+// after the slowest exchange. If a name doesn't resolve, it may be that of a known node, so contact calls those.
 func (g *Gossip) contact(ctx context.Context) {
 	alone := g.list.NumMembers() == 1
 	var all sync.WaitGroup
 	defer all.Wait()
+	var fallback sync.Once
 	for _, seed := range slices.Compact(slices.Sorted(slices.Values(g.config.Seeds))) {
 		all.Go(func() {
 			addresses, err := g.lookup(ctx, seed)
 			if err != nil {
 				g.config.Log.Debug("a seed has no address", "address", seed, "error", err)
+				if ctx.Err() == nil {
+					fallback.Do(func() { addresses = g.known() })
+				}
 			}
 			for _, a := range addresses {
 				all.Go(func() { g.exchange(a, alone) })

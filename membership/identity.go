@@ -15,6 +15,8 @@ type Identity struct {
 	// RaftAddress is the advertised address. It is set at first start, and updated whenever the cluster confirms
 	// membership.
 	RaftAddress string `json:"raft_address,omitempty"`
+	// Host lets the node start without DNS.
+	Host Host `json:"host,omitzero"`
 	// Cluster is zero until the node knows it.
 	Cluster raftfsm.ClusterID `json:"cluster_id,omitzero"`
 	// Founders is set on an initial member of the cluster, until all of them have data.
@@ -33,6 +35,14 @@ type Identity struct {
 	Former raftfsm.ClusterID `json:"former_cluster_id,omitzero"`
 	// Features is the feature level of the cluster. A Chorale version that doesn't support this level refuses to start.
 	Features raftfsm.FeatureLevel `json:"feature_level,omitempty"`
+}
+
+// Host is the last answer of DNS for a node's own name.
+type Host struct {
+	Name string `json:"name"`
+	IP   string `json:"ip"`
+	// Local is true if the machine itself had that address. Otherwise something forwards from it, as with NAT.
+	Local bool `json:"local,omitempty"`
 }
 
 // noCluster is the cluster of a node that doesn't belong to one yet.

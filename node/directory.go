@@ -3,7 +3,9 @@ package node
 import (
 	"cmp"
 	"maps"
+	"net"
 	"slices"
+	"strings"
 
 	"chorale/api"
 	"chorale/membership"
@@ -62,7 +64,19 @@ func (d directory) current(m membership.Member) membership.Member {
 // API implements peers.Directory.
 func (d directory) API(id raft.ServerID) (string, bool) {
 	m, ok := d.find(id)
-	return m.API, ok && m.API != ""
+	return strings.Join(slices.Compact([]string{withGossipIP(m, m.API), m.API}), ","), ok && m.API != ""
+}
+
+// withGossipIP replaces the host name in one of a node's addresses by the IP address at which the node gossips. Callers
+// try that first, because DNS can be down, hang, or have the node's previous address. A wrong address is harmless: the
+// handshake refuses other nodes. TLS checks no host name between nodes.
+func withGossipIP(m membership.Member, address string) string {
+	host, port, err := net.SplitHostPort(address)
+	ip, _, _ := net.SplitHostPort(m.Gossip)
+	if err != nil || ip == "" || net.ParseIP(host) != nil {
+		return address
+	}
+	return net.JoinHostPort(ip, port)
 }
 
 // Hello implements peers.Directory. A node that is still joining has no cluster ID, so it uses the cluster ID of
@@ -87,10 +101,17 @@ func (d directory) Others() (ids []raft.ServerID) {
 // address, which may belong to another node now. For an unknown node, it returns an address that can't be dialed.
 func (d directory) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	m, _ := d.find(id)
-	if moved, ok := d.gossip.Moved(string(id)); ok && d.ours(moved) && m.Raft != "" && moved.Raft != m.Raft {
-		return handshake.Address(id, m.Raft, moved.Raft), nil
+	moved, ok := d.gossip.Moved(string(id))
+	if !ok || !d.ours(moved) || m.Raft == "" {
+		moved = m
 	}
-	return handshake.Address(id, m.Raft), nil
+	var places []string
+	for _, a := range []string{withGossipIP(m, m.Raft), withGossipIP(moved, moved.Raft), m.Raft, moved.Raft} {
+		if !slices.Contains(places, a) {
+			places = append(places, a)
+		}
+	}
+	return handshake.Address(id, places...), nil
 }
 
 // status lists the nodes in Raft's configuration and in gossip. It omits nodes that were removed or that stopped before

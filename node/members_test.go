@@ -11,6 +11,7 @@ import (
 
 	"chorale/api"
 	"chorale/jepsen/procs"
+	"chorale/membership"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -120,7 +121,8 @@ func (w *testCluster) awaitReady(id string) {
 	case <-time.After(patience):
 		w.t.Fatalf("%s is not ready", id)
 	}
-	conn, err := grpc.NewClient("passthrough:///"+n.at.API,
+	address := withGossipIP(membership.Member{Gossip: n.at.Gossip}, n.at.API)
+	conn, err := grpc.NewClient("passthrough:///"+address,
 		append(api.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 	if err != nil {
 		w.t.Fatal(err)

@@ -134,7 +134,8 @@ type process struct {
 
 	savedRevocations *access.Revocations // from an earlier run, or nil
 
-	knownPeers []string // gossip addresses from an earlier run
+	knownPeers []string        // gossip addresses from an earlier run
+	host       membership.Host // see awaitName
 	joiner     *joining.Joiner
 	// announced is what the joiner has last told this node to say by gossip.
 	announced atomic.Pointer[membership.Announce]

@@ -97,6 +97,7 @@ const refusesToRun = "this node refuses to run"
 // openRefused opens the ports of the API, HTTP and gossip. It uses those files of the directory that it can read.
 func (p *process) openRefused(r *datadir.Refusal) error {
 	id, _ := datadir.ReadIdentity(p.config.Dir)
+	p.host = id.Host
 	p.knownPeers, _ = datadir.Peers(p.config.Dir)
 	p.savedRevocations, _ = datadir.Revocations(p.config.Dir)
 	p.config.MQTT = ""

@@ -2,7 +2,6 @@ package node
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"net"
 	"net/http"
@@ -37,7 +36,6 @@ import (
 const (
 	snapshotsKept  = 2
 	retryEvery     = time.Second // while the disk is full or a host name doesn't resolve
-	lookupWait     = 10 * time.Second
 	idleLimit      = time.Minute // how long an HTTP connection may be idle before a request
 	maxHeaderBytes = 64 << 10    // includes the URL; with HTTP/2, one byte can repeat a header of 4 KiB
 )
@@ -90,6 +88,7 @@ func (p *process) open() error {
 	if err := p.awaitUnique(limit); err != nil {
 		return err
 	}
+	p.host = p.dir.Identity().Host
 	if p.layer, err = p.listen(); err != nil {
 		return err
 	}
@@ -105,6 +104,9 @@ func (p *process) open() error {
 	first := p.firstState(hasData, logEnd)
 	p.announced.Store(new(first.Announcement(p.dir.Identity())))
 	if err := p.startGossip(p.meta(), p.dir.SavePeers); err != nil {
+		return err
+	}
+	if err := p.saveHost(); err != nil {
 		return err
 	}
 	transport := handshake.NewTransport(p.layer, p.directory)
@@ -219,8 +221,8 @@ func (p *process) listen() (*handshake.Layer, error) {
 		return nil, err
 	}
 	bind := func(key, address string) (*countingListener, error) {
-		host, _, _ := net.SplitHostPort(address)
-		if err := p.awaitName(key, host); err != nil {
+		address, err := p.listenAddress(key, address)
+		if err != nil {
 			return nil, err
 		}
 		listener, err := listen(address, p.budget, p.log.Named("listener"))
@@ -263,27 +265,6 @@ func (p *process) listen() (*handshake.Layer, error) {
 		Connect:   p.tls.DialRaft,
 		Log:       p.log.Named("raft"),
 	}, nil
-}
-
-// awaitName waits until a host name resolves: after a power failure the DNS server may start later
-// than the node. It returns an error if the node stops meanwhile.
-func (p *process) awaitName(flag, host string) error {
-	if host == "" || net.ParseIP(host) != nil {
-		return nil
-	}
-	lookup := p.config.lookup
-	if lookup == nil {
-		lookup = net.DefaultResolver.LookupHost
-	}
-	return p.retry(func() error {
-		ctx, cancel := context.WithTimeout(p.ctx, lookupWait)
-		defer cancel()
-		_, err := lookup(ctx, host)
-		return err
-	}, func(err error) {
-		p.log.Warn("waiting for a host name to resolve: check the setting, and whether DNS works", "setting", flag, "name",
-			host, "error", err)
-	})
 }
 
 // retry calls f until it succeeds or the node stops. It calls warn after the first failure.
@@ -366,8 +347,12 @@ func (p *process) withSpace(step func() error) error {
 
 func (p *process) startGossip(meta membership.Meta, save func(addresses []string) error) (err error) {
 	c := p.config
-	host, _, _ := net.SplitHostPort(c.Gossip)
-	if err := cmp.Or(p.awaitName("gossip-addr", host), p.awaitName("advertise", c.Advertise)); err != nil {
+	bind, err := p.listenAddress("gossip-addr", c.Gossip)
+	if err != nil {
+		return err
+	}
+	ip, err := p.awaitName("advertise", c.Advertise)
+	if err != nil {
 		return err
 	}
 	advertise := ""
@@ -376,13 +361,14 @@ func (p *process) startGossip(meta membership.Meta, save func(addresses []string
 	}
 	p.gossip, err = membership.Start(membership.Config{
 		ID:              c.ID,
-		Bind:            c.Gossip,
+		Bind:            bind,
 		Advertise:       advertise,
+		AdvertiseIP:     ip,
 		Meta:            meta,
 		Keys:            p.gossipKeys(),
 		AcceptPlaintext: c.acceptsPlaintext(),
 		SendPlaintext:   c.tlsMode().SendsPlaintext(),
-		Seeds:           slices.Concat(c.Join, p.knownPeers),
+		Seeds:           slices.Concat(p.knownPeers, c.Join),
 		Save:            save,
 		Conflict:        p.recheck.Notify,
 		Log:             p.log.Named("gossip"),

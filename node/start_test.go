@@ -20,7 +20,7 @@ func TestLateDNS(t *testing.T) {
 		if asked.Add(1) < 3 {
 			return nil, errors.New("no such host")
 		}
-		return nil, nil
+		return []string{"127.0.0.1"}, nil
 	}
 	boot(t, c)
 	if log := c.LogOutput.(*testLog); !log.says("waiting for a host name to resolve") ||

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"sync"
 	"time"
 
@@ -25,12 +26,15 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/resolver"
+	"google.golang.org/grpc/resolver/manual"
 	"google.golang.org/grpc/status"
 )
 
 // Directory provides the addresses of the other nodes. It is safe for concurrent use.
 type Directory interface {
-	// API returns the API address of a node, or false if it isn't known.
+	// API returns the API address of a node, or false if it isn't known. It can list several, separated by commas.
+	// The first one that accepts a connection is used.
 	API(id raft.ServerID) (address string, ok bool)
 	// Hello returns the handshake for calls to a node.
 	Hello(to raft.ServerID) handshake.Hello
@@ -115,13 +119,34 @@ func (p *Peers) peer(id raft.ServerID) (*peer, error) {
 	options = append(options, grpc.WithConnectParams(dialBackoff), grpc.WithKeepaliveParams(dialKeepalive),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))
 	options = append(options, p.options...)
-	conn, err := grpc.NewClient("passthrough:///"+address, options...)
+	conn, err := dial(strings.Split(address, ","), options)
 	if err != nil {
 		return nil, fmt.Errorf("%w: node %s at %s: %w", replica.ErrUnavailable, id, address, err)
 	}
 	n := &peer{address: address, conn: conn, sending: semaphore.NewWeighted(1)}
 	p.peers[id] = n
 	return n, nil
+}
+
+// dial returns a connection that tries the addresses in order. gRPC doesn't wait long for one before it tries the next.
+func dial(addresses []string, options []grpc.DialOption) (*grpc.ClientConn, error) {
+	var state resolver.State
+	for _, a := range addresses {
+		state.Addresses = append(state.Addresses, resolver.Address{Addr: a})
+	}
+	fixed := manual.NewBuilderWithScheme("node")
+	fixed.InitialState(state)
+	return grpc.NewClient("node:///"+addresses[0], append(options, grpc.WithResolvers(fixed))...)
+}
+
+// forget closes a connection, so that the next call opens a new one.
+func (p *Peers) forget(id raft.ServerID, n *peer) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.peers[id] == n {
+		p.drop(n)
+		delete(p.peers, id)
+	}
 }
 
 // Restarted tells p that a node has started again. If the connection to that node is down, the next call opens a new
@@ -175,7 +200,11 @@ func (p *Peers) Health(ctx context.Context, id raft.ServerID, leader voters.Sent
 	if err != nil {
 		return h, err
 	}
-	r, err := api.NewPeerClient(n.conn).GetHealth(ctx, &api.GetHealthRequest{Clock: clock})
+	var trailer metadata.MD
+	r, err := api.NewPeerClient(n.conn).GetHealth(ctx, &api.GetHealthRequest{Clock: clock}, grpc.Trailer(&trailer))
+	if handshake.Refused(trailer) && strings.Contains(n.address, ",") {
+		p.forget(id, n) // an outdated name may have led to another node
+	}
 	if err == nil {
 		err = json.Unmarshal(r.Health, &h)
 	}

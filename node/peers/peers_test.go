@@ -13,9 +13,11 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/membership/voters"
 	"chorale/node/replica"
 	"chorale/node/transport/handshake"
 	"chorale/raftfsm"
+	"chorale/raftfsm/members"
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"
@@ -33,6 +35,7 @@ type fakeNode struct {
 	api.UnimplementedStreamServer
 	api.UnimplementedPeerServer
 	publish func(grpc.BidiStreamingServer[api.PublishRequest, api.PublishResponse]) error
+	id      raft.ServerID
 	file    []byte
 	breakAt int  // if above 0, FetchFile fails at this offset
 	damaged bool // it fails because the file is damaged
@@ -63,6 +66,29 @@ func (f *fakeNode) FetchFile(q *api.FetchFileRequest, s grpc.ServerStreamingServ
 		}
 	}
 	return nil
+}
+
+func (f *fakeNode) GetHealth(ctx context.Context, _ *api.GetHealthRequest) (*api.GetHealthResponse, error) {
+	self := handshake.Node{
+		ID:        f.id,
+		Cluster:   func() raftfsm.ClusterID { return raftfsm.ClusterID{} },
+		Directory: func() members.Directory { return members.Directory{} },
+		Members:   func() members.List { return nil },
+	}
+	return &api.GetHealthResponse{Health: []byte("{}")}, self.CheckCall(ctx)
+}
+
+// TestSecondAddress checks that a call uses the second address if the first fails, but doesn't stay with another node.
+func TestSecondAddress(t *testing.T) {
+	p, d := serve(t, &fakeNode{id: "a"})
+	d.addresses["a"] = "127.0.0.1:1," + d.addresses["a"]
+	d.addresses["b"] = d.addresses["a"]
+	for id, right := range map[raft.ServerID]bool{"a": true, "b": false} {
+		_, err := p.Health(t.Context(), id, voters.SentClock{})
+		if kept := p.peers[id] != nil; (err == nil) != right || kept != right {
+			t.Errorf("node %s: got %v, and the connection is kept: %t", id, err, kept)
+		}
+	}
 }
 
 // fakeDirectory implements Directory.

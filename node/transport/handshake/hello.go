@@ -104,6 +104,9 @@ func HasHello(ctx context.Context) bool {
 	return len(metadata.ValueFromIncomingContext(ctx, metadataKey)) > 0
 }
 
+// Refused reports whether CheckCall has refused a call, given the call's trailer.
+func Refused(trailer metadata.MD) bool { return len(trailer.Get(metadataKey)) > 0 }
+
 // CheckCall returns an error if the Hello of an API call was meant for a different node. ctx is the handler's context.
 func (n Node) CheckCall(ctx context.Context) error {
 	for _, b := range metadata.ValueFromIncomingContext(ctx, metadataKey) {
@@ -114,6 +117,7 @@ func (n Node) CheckCall(ctx context.Context) error {
 			err = n.Check(h)
 		}
 		if err != nil {
+			_ = grpc.SetTrailer(ctx, metadata.Pairs(metadataKey, "refused")) // it fails only if the call has ended
 			return status.Error(codes.Unavailable, err.Error())
 		}
 	}

@@ -68,8 +68,8 @@ func NewTransport(l *Layer, addresses raft.ServerAddressProvider) *raft.NetworkT
 	})
 }
 
-// Address returns the address by which Raft calls a node: ID@host:port. A node that may have moved has
-// several host:port pairs, separated by commas. The address contains the ID because Raft reuses connections
+// Address returns the address by which Raft calls a node: ID@host:port. A node with a name, or that may have moved,
+// has several host:port pairs, separated by commas. The address contains the ID because Raft reuses connections
 // by address, and another node may take over the host and port.
 func Address(id raft.ServerID, places ...string) raft.ServerAddress {
 	return raft.ServerAddress(string(id) + "@" + strings.Join(places, ","))
@@ -111,7 +111,7 @@ func (l *Layer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Con
 		return nil, err
 	}
 	for _, hostPort := range places {
-		conn, failed := l.dial(id, hostPort, min(timeout, dialTimeout)/time.Duration(len(places)))
+		conn, failed := l.dial(id, hostPort, min(timeout, dialTimeout)/time.Duration(min(len(places), 2)))
 		if failed == nil {
 			return conn, nil
 		}

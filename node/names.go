@@ -1,0 +1,111 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"chorale/membership"
+)
+
+// This file resolves the node's own names at its start. See withGossipIP for the names of other nodes.
+
+const (
+	lookupWait = 10 * time.Second
+	// knownLookupWait applies instead if the node can start without an answer.
+	knownLookupWait = time.Second
+	// anyOwnIP lets gossip choose an address of this machine; see membership.Config.AdvertiseIP.
+	anyOwnIP = "127.0.0.1"
+)
+
+// listenAddress replaces the host name in an address by its IP address.
+func (p *process) listenAddress(flag, address string) (string, error) {
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		return "", fmt.Errorf("%s: %w", flag, err)
+	}
+	ip, err := p.awaitName(flag, host)
+	return net.JoinHostPort(ip, port), err
+}
+
+// awaitName returns the IP address for a host in the settings. If the node has resolved the name in an earlier run, it
+// can do without DNS. Otherwise awaitName waits until the name resolves: the DNS server may start later than the node.
+// It returns an error if the node stops meanwhile.
+func (p *process) awaitName(flag, host string) (ip string, err error) {
+	if host == "" || net.ParseIP(host) != nil {
+		return host, nil
+	}
+	saved := p.host
+	moved := saved.Local && !isLocal(saved.IP)
+	if saved.Name == host && (!moved || flag == "advertise") {
+		ip, err = p.lookUp(host, knownLookupWait)
+		switch {
+		case p.ctx.Err() != nil:
+			return "", p.ctx.Err()
+		case moved && (err != nil || ip == saved.IP):
+			p.log.Warn("DNS doesn't have this node's new address: telling it to the other nodes directly", "name", host,
+				"before", saved.IP)
+			return anyOwnIP, nil
+		case err != nil:
+			p.log.Warn("this node's name doesn't resolve: using its last address", "name", host, "address", saved.IP,
+				"error", err)
+			return saved.IP, nil
+		}
+		p.noteHost(host, ip)
+		return ip, nil
+	}
+	err = p.retry(func() (err error) {
+		ip, err = p.lookUp(host, lookupWait)
+		return err
+	}, func(err error) {
+		p.log.Warn("waiting for a host name to resolve: check the setting, and whether DNS works", "setting", flag, "name",
+			host, "error", err)
+	})
+	if err != nil {
+		return "", err
+	}
+	p.noteHost(host, ip)
+	return ip, nil
+}
+
+// lookUp returns one address of a host. Like net.Listen, it prefers IPv4.
+func (p *process) lookUp(host string, limit time.Duration) (string, error) {
+	lookup := p.config.lookup
+	if lookup == nil {
+		lookup = net.DefaultResolver.LookupHost
+	}
+	ctx, cancel := context.WithTimeout(p.ctx, limit)
+	defer cancel()
+	ips, err := lookup(ctx, host)
+	if len(ips) == 0 {
+		return "", cmp.Or(err, errors.New("the name has no address"))
+	}
+	return ips[max(slices.IndexFunc(ips, func(ip string) bool { return !strings.Contains(ip, ":") }), 0)], nil
+}
+
+// noteHost remembers an answer of DNS, if it is for the name at which other nodes reach this one.
+func (p *process) noteHost(name, ip string) {
+	if bound, _, _ := net.SplitHostPort(p.config.Gossip); name == cmp.Or(p.config.Advertise, bound) {
+		p.host = membership.Host{Name: name, IP: ip, Local: isLocal(ip)}
+	}
+}
+
+// saveHost saves that answer for the next start.
+func (p *process) saveHost() error {
+	return p.withSpace(func() error { return p.dir.Change(func(id *membership.Identity) { id.Host = p.host }) })
+}
+
+// isLocal reports whether this machine has an IP address.
+func isLocal(ip string) bool {
+	conn, err := net.ListenPacket("udp", net.JoinHostPort(ip, "0"))
+	if err == nil {
+		conn.Close()
+	}
+	return !errors.Is(err, syscall.EADDRNOTAVAIL)
+}

@@ -1,0 +1,75 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"chorale/api"
+	"chorale/membership"
+)
+
+// resolvesTo returns a Config.lookup with a fixed answer.
+func resolvesTo(ip string) func(context.Context, string) ([]string, error) {
+	return func(context.Context, string) ([]string, error) { return []string{ip}, nil }
+}
+
+// TestWithoutDNS runs nodes that can't resolve each other's names. Two of them then restart without their own.
+func TestWithoutDNS(t *testing.T) {
+	t.Parallel()
+	w := newTestCluster(t, func(c *Config) {
+		c.Advertise, c.lookup = c.ID+"..invalid", resolvesTo("127.0.0.1") // the resolver asks no server for such a name
+	})
+	if err := errors.Join(w.stop("n1"), w.stop("n2"), w.stop("n3")); err != nil {
+		t.Fatal(err)
+	}
+	w.nodes["n1"].config.lookup = nil
+	w.nodes["n2"].config.lookup = func(ctx context.Context, _ string) ([]string, error) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	w.start("n1")
+	w.start("n2")
+	for _, id := range []string{"n1", "n2"} {
+		w.awaitReady(id)
+		if err := settled(func() error { // one of them forwards this call
+			_, err := w.nodes[id].admin.GetRetention(t.Context(), &api.GetRetentionRequest{})
+			return err
+		}); err != nil {
+			t.Errorf("%s: %v", id, err)
+		}
+	}
+}
+
+// TestOutdatedOwnName checks which address a node gossips if DNS fails, or answers with an address of another machine.
+func TestOutdatedOwnName(t *testing.T) {
+	t.Parallel()
+	const elsewhere = "192.0.2.7"
+	if isLocal(elsewhere) {
+		t.Skip("this system lets a process bind any address")
+	}
+	for name, x := range map[string]struct {
+		wasLocal bool
+		lookup   func(context.Context, string) ([]string, error)
+		want     string
+	}{
+		"moved, and DNS is outdated": {true, resolvesTo(elsewhere), "127.0.0.1:"},
+		"moved, and DNS is down":     {true, nil, "127.0.0.1:"},
+		"NAT, and DNS is down":       {false, nil, elsewhere + ":"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := single(t, t.TempDir())
+			_, stop := boot(t, c)
+			if err := stop(); err != nil {
+				t.Fatal(err)
+			}
+			c.Advertise, c.lookup = "n1..invalid", x.lookup
+			edit(t, c.Dir, func(id *membership.Identity) {
+				id.Host = membership.Host{Name: c.Advertise, IP: elsewhere, Local: x.wasLocal}
+			})
+			at, _ := boot(t, c)
+			wants(t, at.Gossip, x.want)
+		})
+	}
+}
