@@ -48,6 +48,12 @@ func Detail(err error, key string) string {
 	return ""
 }
 
+// ReasonPolicyChanged means that a retention policy has changed after the version in the request.
+const ReasonPolicyChanged = "POLICY_CHANGED"
+
+// ReasonLastCopy means that a stopped node isn't removed, because it may have the last copy of a file.
+const ReasonLastCopy = "LAST_COPY"
+
 // ReasonRevoked means that the caller's certificate was revoked.
 const ReasonRevoked = "CERTIFICATE_REVOKED"
 

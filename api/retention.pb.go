@@ -144,7 +144,9 @@ type GetRetentionResponse struct {
 	// The size of all files.
 	Bytes uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// The trim points of subtrees by filter. They stay when their policy is removed.
-	TrimPoints    []*TrimPoint `protobuf:"bytes,5,rep,name=trim_points,json=trimPoints,proto3" json:"trim_points,omitempty"`
+	TrimPoints []*TrimPoint `protobuf:"bytes,5,rep,name=trim_points,json=trimPoints,proto3" json:"trim_points,omitempty"`
+	// Names the moment of this answer; see SetRetentionRequest.
+	Version       uint64 `protobuf:"varint,6,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -212,6 +214,13 @@ func (x *GetRetentionResponse) GetTrimPoints() []*TrimPoint {
 		return x.TrimPoints
 	}
 	return nil
+}
+
+func (x *GetRetentionResponse) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
 }
 
 type PreviewRetentionRequest struct {
@@ -407,7 +416,10 @@ type SetRetentionRequest struct {
 	Policy *RetentionPolicy `protobuf:"bytes,1,opt,name=policy,proto3" json:"policy,omitempty"`
 	// Optional: a random text that is the same in all retries. The cluster then makes the change only once, so an attempt
 	// that arrives late can't undo a newer change.
-	ChangeId      string `protobuf:"bytes,2,opt,name=change_id,json=changeId,proto3" json:"change_id,omitempty"`
+	ChangeId string `protobuf:"bytes,2,opt,name=change_id,json=changeId,proto3" json:"change_id,omitempty"`
+	// Optional: the version from GetRetention. If the filter's policy was set or removed since then, the call is refused
+	// with the reason POLICY_CHANGED. So a request that has timed out can't take effect after a newer one.
+	Version       uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -454,6 +466,13 @@ func (x *SetRetentionRequest) GetChangeId() string {
 		return x.ChangeId
 	}
 	return ""
+}
+
+func (x *SetRetentionRequest) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
 }
 
 type SetRetentionResponse struct {
@@ -503,7 +522,7 @@ const file_chorale_v1_retention_proto_rawDesc = "" +
 	"\amax_age\x18\x02 \x01(\x03R\x06maxAge\x12\x1b\n" +
 	"\tmax_bytes\x18\x03 \x01(\x04R\bmaxBytes\x12\x1b\n" +
 	"\tkeep_last\x18\x04 \x01(\x04R\bkeepLast\"\x15\n" +
-	"\x13GetRetentionRequest\"\xdd\x01\n" +
+	"\x13GetRetentionRequest\"\xf7\x01\n" +
 	"\x14GetRetentionResponse\x127\n" +
 	"\bpolicies\x18\x01 \x03(\v2\x1b.chorale.v1.RetentionPolicyR\bpolicies\x12\x1d\n" +
 	"\n" +
@@ -512,7 +531,8 @@ const file_chorale_v1_retention_proto_rawDesc = "" +
 	"oldestTime\x12\x14\n" +
 	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x126\n" +
 	"\vtrim_points\x18\x05 \x03(\v2\x15.chorale.v1.TrimPointR\n" +
-	"trimPoints\"N\n" +
+	"trimPoints\x12\x18\n" +
+	"\aversion\x18\x06 \x01(\x04R\aversion\"N\n" +
 	"\x17PreviewRetentionRequest\x123\n" +
 	"\x06policy\x18\x01 \x01(\v2\x1b.chorale.v1.RetentionPolicyR\x06policy\"\x95\x02\n" +
 	"\x18PreviewRetentionResponse\x12\x1d\n" +
@@ -525,10 +545,11 @@ const file_chorale_v1_retention_proto_rawDesc = "" +
 	"\x10unchecked_groups\x18\x06 \x01(\rR\x0funcheckedGroups\"V\n" +
 	"\x0eUnreadMessages\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12.\n" +
-	"\bmessages\x18\x02 \x01(\v2\x12.chorale.v1.AmountR\bmessages\"g\n" +
+	"\bmessages\x18\x02 \x01(\v2\x12.chorale.v1.AmountR\bmessages\"\x81\x01\n" +
 	"\x13SetRetentionRequest\x123\n" +
 	"\x06policy\x18\x01 \x01(\v2\x1b.chorale.v1.RetentionPolicyR\x06policy\x12\x1b\n" +
-	"\tchange_id\x18\x02 \x01(\tR\bchangeId\"\x16\n" +
+	"\tchange_id\x18\x02 \x01(\tR\bchangeId\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\"\x16\n" +
 	"\x14SetRetentionResponseB\rZ\vchorale/apib\x06proto3"
 
 var (

@@ -48,7 +48,10 @@ func errorOf[T any](_ T, err error) error { return err }
 // TestLostAnswers checks which changes the client repeats if a connection breaks during the call.
 func TestLostAnswers(t *testing.T) {
 	var calls atomic.Int32
-	a := fakeAdmin(t, func(any) (any, error) {
+	a := fakeAdmin(t, func(q any) (any, error) {
+		if _, reads := q.(*api.GetRetentionRequest); reads {
+			return &api.GetRetentionResponse{}, nil
+		}
 		calls.Add(1)
 		return nil, status.Error(codes.Unavailable, "error reading from server: EOF")
 	})
@@ -82,6 +85,9 @@ func TestLostAnswers(t *testing.T) {
 func TestRetriesShareChangeID(t *testing.T) {
 	ids := make(chan string, 4)
 	a := fakeAdmin(t, func(q any) (any, error) {
+		if _, reads := q.(*api.GetRetentionRequest); reads {
+			return &api.GetRetentionResponse{}, nil
+		}
 		ids <- q.(*api.SetRetentionRequest).ChangeId
 		return nil, status.Error(codes.Unavailable, "error reading from server: EOF")
 	})
@@ -93,6 +99,23 @@ func TestRetriesShareChangeID(t *testing.T) {
 	}
 	if first, retry, second := <-ids, <-ids, <-ids; first == "" || retry != first || second == first {
 		t.Errorf("the IDs of a change, its retry and the next change are %q, %q and %q", first, retry, second)
+	}
+}
+
+// TestRetentionVersion checks that a change has the version that the client has just read, also after a conflict.
+func TestRetentionVersion(t *testing.T) {
+	var version atomic.Uint64
+	a := fakeAdmin(t, func(q any) (any, error) {
+		switch set, changes := q.(*api.SetRetentionRequest); {
+		case !changes:
+			return &api.GetRetentionResponse{Version: version.Add(1)}, nil
+		case set.Version == 1:
+			return nil, api.Error(codes.FailedPrecondition, api.ReasonPolicyChanged, "changed", nil)
+		}
+		return &api.SetRetentionResponse{}, nil
+	})
+	if err := a.SetRetention(ctx, RetentionPolicy{Filter: "a"}); err != nil || version.Load() != 2 {
+		t.Errorf("got %v after %d reads, want success after 2", err, version.Load())
 	}
 }
 

@@ -74,6 +74,10 @@ var (
 		"delete messages with a retention policy, or ask for a higher quota", ErrRefused)
 	// ErrNoGroup: the consumer group doesn't exist, or was deleted.
 	ErrNoGroup = errors.New("no such group")
+	// ErrLastCopy is an ErrRefused: a stopped node may have the last copy of a file. See ForceRemoveMember.
+	ErrLastCopy = fmt.Errorf("%w", ErrRefused)
+	// errPolicyChanged is an ErrRefused: Admin.SetRetention must read the version again.
+	errPolicyChanged = fmt.Errorf("%w", ErrRefused)
 	// ErrNoMirror: the mirror doesn't exist, or was deleted.
 	ErrNoMirror = errors.New("no such mirror")
 	// ErrClaimLost: the member no longer has the slot, so its commit was refused. See Claim. For a mirror, it means that
@@ -243,6 +247,10 @@ func (n *node) failure(err error) *nodeError {
 			e.kind = ErrNoGroup
 		case api.ReasonNoMirror:
 			e.kind = ErrNoMirror
+		case api.ReasonLastCopy:
+			e.kind = ErrLastCopy
+		case api.ReasonPolicyChanged:
+			e.kind = errPolicyChanged
 		case api.ReasonClaimLost:
 			e.kind = ErrClaimLost
 		case api.Outcome_TOO_MANY_TOPICS.String():

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"time"
 
 	"chorale/api"
@@ -74,12 +75,21 @@ func timeOrZero(ns int64) time.Time {
 // SetRetention replaces the policy with the same filter. A policy without limits removes it. The policies of other
 // filters stay. The error is ErrDenied if the change would loosen a policy that a wider administrator has set.
 //
-// Messages beyond the limits are deleted at once and cannot be restored. The cluster makes the change only once, so an
-// attempt that arrives late can't undo a newer change.
+// Messages beyond the limits are deleted at once and cannot be restored. If the call ends without an answer, the change
+// can still take effect, but never after a newer change of the same filter.
 func (a *Admin) SetRetention(ctx context.Context, p RetentionPolicy) error {
 	q := &api.SetRetentionRequest{Policy: p.encode(), ChangeId: rand.Text()}
-	_, err := administer(ctx, a, api.AdminClient.SetRetention, q)
-	return err
+	for {
+		now, err := administer(ctx, a, api.AdminClient.GetRetention, &api.GetRetentionRequest{})
+		if err != nil {
+			return err
+		}
+		q.Version = now.Version
+		// If another change came in between, this one is the newer one: its caller is still waiting.
+		if _, err = administer(ctx, a, api.AdminClient.SetRetention, q); !errors.Is(err, errPolicyChanged) {
+			return err
+		}
+	}
 }
 
 // RetentionPreview says what a policy would delete.

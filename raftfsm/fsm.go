@@ -116,6 +116,7 @@ type state struct {
 	members   members.List
 	features  FeatureLevel
 	subtrees  Subtrees
+	versions  filterVersions
 	policy    *access.Policy
 	usages    usages
 	topics    uint32                // how many exist

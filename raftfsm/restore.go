@@ -98,6 +98,7 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	t.ages = retention.AgesOf(v.Ages)
 	t.retention = v.Retention
 	t.subtrees = v.Subtrees
+	t.versions = v.Versions
 	t.members = v.Members
 	t.job = v.Job
 	t.forgotten, t.epochs = retention.NewTrimPoints(v.Forgotten), v.Epochs

@@ -37,17 +37,24 @@ type Retention struct {
 type SetRetention struct {
 	ID        ChangeID `json:"id,omitzero"`
 	Retention `json:"retention,omitzero"`
+	// Version, if not 0, is a log index after which the policy must not have changed; see ErrPolicyChanged.
+	Version uint64 `json:"version,omitzero"`
 }
 
-func (f *FSM) setRetention(_ uint64, c SetRetention) error {
-	return f.once(c.ID, access.Root.ID, func() error { return f.retain(c.Retention) })
+func (f *FSM) setRetention(index uint64, c SetRetention) error {
+	return f.once(c.ID, access.Root.ID, func() error { return f.retain(index, c) })
 }
 
-func (f *FSM) retain(r Retention) error {
+func (f *FSM) retain(index uint64, c SetRetention) error {
+	r := c.Retention
 	if r.Age < 0 || r.Bytes < 0 {
 		return fmt.Errorf("%w: age of %d ns, %d bytes: limits can't be negative, and 0 means none",
 			ErrBadRetention, r.Age, r.Bytes)
 	}
+	if err := f.state.versions.checkVersion(retention.WholeStream, c.Version); err != nil {
+		return err
+	}
+	f.notePolicies(index, retention.WholeStream)
 	f.mu.Lock()
 	f.state.retention = r
 	f.mu.Unlock()

@@ -28,10 +28,13 @@ type SetRules struct {
 	ID    ChangeID          `json:"id,omitzero"`
 	By    access.Credential `json:"by,omitzero"`
 	Rules []retention.Rule  `json:"rules,omitempty"`
+	// Version, if not 0, is a log index after which the rules must not have changed; see ErrPolicyChanged.
+	Version uint64 `json:"version,omitzero"`
 }
 
-// setRules checks the rights of c.By in log order. Its errors wrap retention.ErrBad or access.ErrDenied.
-func (f *FSM) setRules(_ uint64, c SetRules) error {
+// setRules checks the rights of c.By in log order. Its errors wrap retention.ErrBad, access.ErrDenied or
+// ErrPolicyChanged.
+func (f *FSM) setRules(index uint64, c SetRules) error {
 	by := f.state.policy.ByCredential(c.By)
 	if by == nil {
 		return access.ErrRevoked
@@ -40,19 +43,24 @@ func (f *FSM) setRules(_ uint64, c SetRules) error {
 	if len(c.Rules) > 0 {
 		team = f.state.policy.Team(by.PartToAdminister(c.Rules[0].Filter))
 	}
-	return f.once(c.ID, team.ID, func() error { return f.changeRules(c.Rules, by, team) })
+	return f.once(c.ID, team.ID, func() error { return f.changeRules(index, c, by, team) })
 }
 
-func (f *FSM) changeRules(rules []retention.Rule, by, team *access.Token) error {
+func (f *FSM) changeRules(index uint64, c SetRules, by, team *access.Token) error {
 	old := f.state.subtrees
 	next := Subtrees{slices.Clone(old.Rules), old.TrimPoints}
-	for i, r := range rules {
-		if slices.ContainsFunc(rules[:i], func(other retention.Rule) bool { return other.Filter == r.Filter }) {
+	var filters []string
+	for _, r := range c.Rules {
+		if slices.Contains(filters, r.Filter) {
 			return fmt.Errorf("%w: %q occurs twice", retention.ErrBad, r.Filter)
 		}
 		if err := next.set(r, by, team); err != nil {
 			return err
 		}
+		if err := f.state.versions.checkVersion(r.Filter, c.Version); err != nil {
+			return err
+		}
+		filters = append(filters, r.Filter)
 	}
 	owns := func(filter string) bool { return team.Authority(filter) != "" }
 	if err := checkRoom(team, owns, "policies", retention.MaxRules, old.ruleFilters(), next.ruleFilters()); err != nil {
@@ -64,6 +72,7 @@ func (f *FSM) changeRules(rules []retention.Rule, by, team *access.Token) error 
 	if len(next.Rules) == 0 {
 		next.Rules = nil // as after a restore, so that all nodes write the same snapshot
 	}
+	f.notePolicies(index, filters...)
 	f.setSubtrees(next)
 	return nil
 }

@@ -60,7 +60,7 @@ var sampleCommands = map[string]any{
 	"edit":       segments.Edit{Job: 1, Remove: []segments.Hash{{2}}, Add: []segments.FileMeta{sampleFile}, Trims: true},
 	"job":        sampleJob,
 	"cancel-job": CancelJob{Index: 1},
-	"retention":  SetRetention{ID: ChangeID{3}, Retention: Retention{Age: 1, Bytes: 2}},
+	"retention":  SetRetention{ID: ChangeID{3}, Retention: Retention{Age: 1, Bytes: 2}, Version: 4},
 	"expire":     Expire{Uptime: 1, Oldest: 2},
 
 	"member-join": members.Change{
@@ -73,7 +73,7 @@ var sampleCommands = map[string]any{
 	"open-producer":  OpenProducer{Producer: message.ProducerID{1, 2}, Team: 3, Instance: 4, Uptime: 5},
 	"raise-features": RaiseFeatures{Level: 2},
 	"set-rules": SetRules{
-		ID: ChangeID{2}, By: access.Credential{ID: 1, Hash: "by"}, Rules: []retention.Rule{sampleRule},
+		ID: ChangeID{2}, By: access.Credential{ID: 1, Hash: "by"}, Rules: []retention.Rule{sampleRule}, Version: 3,
 	},
 	"trim":       Trim{Uptime: 2, Points: []RulePoint{{Rule: sampleRule, Seq: 4}}},
 	"drop-files": DropFiles{Files: []segments.Hash{{1}}},
@@ -121,6 +121,7 @@ func sampleSections(t tester) map[string]any {
 			Features: 1, Genesis: sampleGenesis, Index: 2, Seq: 3, Time: 4, Uptime: 5, SureTime: 6, Floor: 7,
 			Ages:      []retention.Mark{{Seq: 1, Uptime: 2}},
 			Retention: Retention{Age: 1, Bytes: 2},
+			Versions:  filterVersions{{Filter: 1, Index: 2}},
 			Subtrees: Subtrees{
 				Rules:      []OwnedRule{{Rule: sampleRule, Owner: "**", Team: 1}},
 				TrimPoints: points.WithPerTopic(perTopic).WithDeletions(deletions),

@@ -93,6 +93,7 @@ type savedState struct {
 	Ages      []retention.Mark      `json:"ages,omitempty"`
 	Retention Retention             `json:"retention,omitzero"`
 	Subtrees  Subtrees              `json:"subtrees,omitzero"`
+	Versions  filterVersions        `json:"policy_versions,omitempty"`
 	Members   members.List          `json:"members,omitempty"`
 	Job       ActiveJob             `json:"job,omitzero"`
 	Policy    *access.Policy        `json:"policy,omitzero"`
@@ -108,7 +109,7 @@ func (s *snapshot) writeState(w *frames.Writer) error {
 	b, err := json.Marshal(savedState{
 		Features: t.features, Genesis: t.genesis, Index: t.index, Seq: t.seq, Floor: t.registers.floor,
 		Time: t.clock.time, Uptime: t.clock.uptime, SureTime: t.clock.sure, Ages: t.ages.Marks(),
-		Retention: t.retention, Subtrees: t.subtrees, Members: t.members, Job: t.job, Policy: t.policy,
+		Retention: t.retention, Subtrees: t.subtrees, Versions: t.versions, Members: t.members, Job: t.job, Policy: t.policy,
 		Forgotten: t.forgotten.List(), Epochs: t.epochs, Usages: t.usages.list(), Erasures: t.erasures,
 	})
 	w.Begin(frames.State)

@@ -231,7 +231,7 @@ func unreadWarning(due client.RetentionPreview, partial bool) (text string) {
 }
 
 // removePolicy removes the policy of a filter. It first looks whether there is one, so that a
-// mistyped filter is an error.
+// mistyped filter is an error. It sends the removal anyway, which stops an earlier change that is still on its way.
 func removePolicy(ctx context.Context, c *client.Client, filter string) error {
 	if filter == retention.WholeStream {
 		return c.Admin().SetRetention(ctx, client.RetentionPolicy{Filter: filter})
@@ -240,10 +240,12 @@ func removePolicy(ctx context.Context, c *client.Client, filter string) error {
 	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(kept.Policies, func(p client.RetentionPolicy) bool { return p.Filter == filter }) {
+	exists := slices.ContainsFunc(kept.Policies, func(p client.RetentionPolicy) bool { return p.Filter == filter })
+	err = c.Admin().SetRetention(ctx, client.RetentionPolicy{Filter: filter})
+	if !exists && (err == nil || errors.Is(err, client.ErrInvalid) || errors.Is(err, client.ErrDenied)) {
 		return cli.Usagef("there is no policy for %q: see chorale retention list", filter)
 	}
-	return c.Admin().SetRetention(ctx, client.RetentionPolicy{Filter: filter})
+	return err
 }
 
 func (r *retentionCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {

@@ -38,6 +38,7 @@ type RetentionStatus struct {
 	OldestTime int64  // time of the oldest message, or 0 if it isn't in a file yet
 	Bytes      int64  // total size of the data files
 	Subtrees   raftfsm.Subtrees
+	Version    uint64 // see raftfsm.SetRules
 }
 
 // Retention returns the retention status, including all changes committed before the call.
@@ -46,8 +47,10 @@ func (c *Calls) Retention(ctx context.Context) (RetentionStatus, error) {
 		return RetentionStatus{}, err
 	}
 	m := c.duties.History.Manifest()
+	v := c.state.View()
 	k := RetentionStatus{
-		Retention: c.state.View().Retention,
+		Version:   v.Index,
+		Retention: v.Retention,
 		Subtrees:  c.state.Subtrees(),
 		Oldest:    m.Oldest(),
 		Bytes:     c.duties.History.Stats().Bytes,
@@ -110,7 +113,7 @@ func (c *Calls) ChangeSettings(ctx context.Context, change raftfsm.Settings) (ra
 //
 // A request can be held up in a partition or a paused node until its caller has given up and made a newer change. Its
 // cancellation then arrives right after it. Confirming the leadership first leaves time for that, so the old change is
-// dropped.
+// dropped. A change of retention with a version doesn't depend on that.
 func (c *Calls) configure(ctx context.Context, command any) error {
 	if err := c.raft.ConfirmLeader(ctx); err != nil {
 		return err
@@ -125,7 +128,7 @@ func (c *Calls) configure(ctx context.Context, command any) error {
 	case errors.Is(err, raftfsm.ErrBadRetention), errors.Is(err, raftfsm.ErrBadSettings),
 		errors.Is(err, retention.ErrBad):
 		return fmt.Errorf("%w: %w", failure.ErrInvalid, err)
-	case errors.Is(err, access.ErrDenied):
+	case errors.Is(err, access.ErrDenied), errors.Is(err, raftfsm.ErrPolicyChanged):
 		return err
 	}
 	return fmt.Errorf("%w: %w", failure.ErrUnavailable, err)

@@ -155,6 +155,8 @@ func (s *core) toError(err error) error {
 		return newError(OutOfRange, api.ReasonExpired, err.Error(), gapDetails(gap))
 	case errors.Is(err, subscription.ErrPositionLost):
 		return newError(OutOfRange, "POSITION_LOST", err.Error(), nil)
+	case errors.Is(err, raftfsm.ErrPolicyChanged):
+		return newError(Refused, api.ReasonPolicyChanged, err.Error(), nil)
 	case errors.Is(err, subscription.ErrOtherCluster):
 		return newError(Refused, "OTHER_CLUSTER", err.Error(), nil)
 	case errors.Is(err, segments.ErrCorrupt):

@@ -60,7 +60,9 @@ func (s *Session) getRetention(ctx context.Context, q *api.GetRetentionRequest) 
 	if err != nil {
 		return nil, err
 	}
-	out := &api.GetRetentionResponse{OldestSeq: k.Oldest, OldestTime: k.OldestTime, Bytes: uint64(k.Bytes)}
+	out := &api.GetRetentionResponse{
+		OldestSeq: k.Oldest, OldestTime: k.OldestTime, Bytes: uint64(k.Bytes), Version: k.Version,
+	}
 	if k.Retention != (raftfsm.Retention{}) {
 		out.Policies = []*api.RetentionPolicy{
 			{Filter: retention.WholeStream, MaxAge: k.Age, MaxBytes: uint64(k.Retention.Bytes)},
@@ -148,13 +150,15 @@ func (s *Session) setRetention(ctx context.Context, q *api.SetRetentionRequest) 
 	}
 	id := s.changeID(q.ChangeId)
 	if rule.Filter != retention.WholeStream { // the state machine checks the filter and the caller's rights
-		change := raftfsm.SetRules{ID: id, By: s.token.Credential(), Rules: []retention.Rule{rule}}
+		change := raftfsm.SetRules{ID: id, By: s.token.Credential(), Rules: []retention.Rule{rule}, Version: q.Version}
 		return &api.SetRetentionResponse{}, s.replica.AsLeader().SetRules(ctx, change)
 	}
 	if err := s.token.CheckAdmin(retention.WholeStream); err != nil {
 		return nil, err
 	}
-	change := raftfsm.SetRetention{ID: id, Retention: raftfsm.Retention{Age: rule.Age, Bytes: rule.Bytes}}
+	change := raftfsm.SetRetention{
+		ID: id, Retention: raftfsm.Retention{Age: rule.Age, Bytes: rule.Bytes}, Version: q.Version,
+	}
 	return &api.SetRetentionResponse{}, s.replica.AsLeader().SetRetention(ctx, change)
 }
 

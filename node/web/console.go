@@ -167,8 +167,20 @@ func (x *exchange) deleteRetention() error {
 	return x.setPolicy(&api.RetentionPolicy{Filter: filter})
 }
 
+// setPolicy reads the version itself if the request has none. That covers a delay on the way to the leader.
 func (x *exchange) setPolicy(p *api.RetentionPolicy) error {
-	q := &api.SetRetentionRequest{Policy: p}
+	version, err := x.number("version", 1, unlimited)
+	if err != nil {
+		return err
+	}
+	if version == 0 {
+		now, err := unary(x, service.GetRetention, &api.GetRetentionRequest{})
+		if err != nil {
+			return err
+		}
+		version = now.Version
+	}
+	q := &api.SetRetentionRequest{Policy: p, Version: version}
 	return x.done(unary(x, service.SetRetention, q))
 }
 

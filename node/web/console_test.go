@@ -46,6 +46,11 @@ func TestConsole(t *testing.T) {
 		`200..."filter":"**"...{"filter":"a/**"..."max_age":7200000000000...},`+
 			`{"filter":"b","keep_last":7..."max_bytes":1000...}]`)
 	s.want("DELETE /v1/retention?filter=**", "204")
+	for _, late := range []string{"**", "a/**", "c"} { // set or removed after version 1
+		s.want("POST /v1/retention?version=1&age=1ns&filter="+late, "409...POLICY_CHANGED")
+	}
+	s.want("DELETE /v1/retention?version=1&filter=unchanged", "204")
+	s.want("POST /v1/retention?version=1&age=1ns&filter=unchanged", "409...POLICY_CHANGED")
 	s.want("GET /v1/retention", `200..."policies":[{"filter":"a/**"`)
 
 	for _, request := range []string{

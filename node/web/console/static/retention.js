@@ -31,6 +31,12 @@ export function retentionCard({ caller, signal }) {
       h("button", "Preview…")) : h("p.about", "To change a policy, you need a token that administers its filter."));
 }
 
+// change adds the current version to a request, so that it can't take effect after a newer one.
+async function change(send, policy) {
+  const { version } = await get("retention", {});
+  return send("retention", { ...policy, version });
+}
+
 function askToSet({ filter, age, size, last }) {
   const policy = () => ({ filter, age: age.trim(), bytes: parseSize(size.trim()), keep_last: last.trim() });
   confirmChange({
@@ -49,7 +55,7 @@ function askToSet({ filter, age, size, last }) {
         "Deleted messages can't be restored. Subscribers that haven't read them miss them.",
       ];
     },
-    run: () => post("retention", policy()).then(() => `The policy for ${filter} is set.`),
+    run: () => change(post, policy()).then(() => `The policy for ${filter} is set.`),
   });
 }
 
@@ -72,6 +78,6 @@ function askToRemove(filter) {
       "Its messages are kept from now on, unless another policy deletes them. They need more disk space.",
       "Deleted messages don't come back.",
     ],
-    run: () => remove("retention", { filter }).then(() => `The policy for ${filter} was removed.`),
+    run: () => change(remove, { filter }).then(() => `The policy for ${filter} was removed.`),
   });
 }
