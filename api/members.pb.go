@@ -83,6 +83,8 @@ const (
 	ChangeMemberRequest_REMOVE        ChangeMemberRequest_Change = 3
 	ChangeMemberRequest_PROMOTE       ChangeMemberRequest_Change = 4
 	ChangeMemberRequest_DEMOTE        ChangeMemberRequest_Change = 5
+	// Like REMOVE, but also if the node is stopped and may have the last copy of a file.
+	ChangeMemberRequest_FORCE_REMOVE ChangeMemberRequest_Change = 6
 )
 
 // Enum value maps for ChangeMemberRequest_Change.
@@ -94,6 +96,7 @@ var (
 		3: "REMOVE",
 		4: "PROMOTE",
 		5: "DEMOTE",
+		6: "FORCE_REMOVE",
 	}
 	ChangeMemberRequest_Change_value = map[string]int32{
 		"UNSPECIFIED":   0,
@@ -102,6 +105,7 @@ var (
 		"REMOVE":        3,
 		"PROMOTE":       4,
 		"DEMOTE":        5,
+		"FORCE_REMOVE":  6,
 	}
 )
 
@@ -855,13 +859,13 @@ const file_chorale_v1_members_proto_rawDesc = "" +
 	"\x04Role\x12\b\n" +
 	"\x04NONE\x10\x00\x12\r\n" +
 	"\tNON_VOTER\x10\x01\x12\t\n" +
-	"\x05VOTER\x10\x02\"\x82\x02\n" +
+	"\x05VOTER\x10\x02\"\x94\x02\n" +
 	"\x13ChangeMemberRequest\x12>\n" +
 	"\x06change\x18\x01 \x01(\x0e2&.chorale.v1.ChangeMemberRequest.ChangeR\x06change\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x03 \x01(\tR\tclusterId\x12\x17\n" +
-	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"Z\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"l\n" +
 	"\x06Change\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\a\n" +
 	"\x03ADD\x10\x01\x12\x11\n" +
@@ -870,7 +874,8 @@ const file_chorale_v1_members_proto_rawDesc = "" +
 	"\x06REMOVE\x10\x03\x12\v\n" +
 	"\aPROMOTE\x10\x04\x12\n" +
 	"\n" +
-	"\x06DEMOTE\x10\x05\"\x16\n" +
+	"\x06DEMOTE\x10\x05\x12\x10\n" +
+	"\fFORCE_REMOVE\x10\x06\"\x16\n" +
 	"\x14ChangeMemberResponse\"'\n" +
 	"\fDrainRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\"6\n" +

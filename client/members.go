@@ -20,6 +20,8 @@ const (
 	DemoteMember = MemberChange(api.ChangeMemberRequest_DEMOTE)
 	// RemoveMember stops a node for good. The cluster never accepts its data directory again.
 	RemoveMember = MemberChange(api.ChangeMemberRequest_REMOVE)
+	// ForceRemoveMember also removes a stopped node that may have the last copy of a file.
+	ForceRemoveMember = MemberChange(api.ChangeMemberRequest_FORCE_REMOVE)
 )
 
 // Init creates a cluster from exactly this number of running, empty nodes, and returns their IDs. They then elect a

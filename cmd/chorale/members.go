@@ -50,6 +50,7 @@ type membersCmd struct {
 	dryRun   bool
 	nonVoter bool
 	revoke   bool
+	force    bool
 }
 
 func newMembersCmd() *cobra.Command {
@@ -76,6 +77,7 @@ func newMembersCmd() *cobra.Command {
 	add(remove, m.remove)
 	remove.Flags().BoolVar(&m.dryRun, "dry-run", false, "show what would happen, and change nothing")
 	remove.Flags().BoolVar(&m.revoke, "revoke", false, "also revoke the node's certificate")
+	remove.Flags().BoolVar(&m.force, "force", false, "remove a stopped node that may have the last copy of a file")
 	cli.AddYes(remove)
 	add(&cobra.Command{
 		Use: "promote ID", Short: "Turn a read replica into a voter",
@@ -205,7 +207,11 @@ func (r removal) String() string {
 
 func (m *membersCmd) remove(cmd *cobra.Command, c *client.Client, args []string) error {
 	// Don't prompt if the cluster would refuse anyway.
-	if err := c.Admin().CheckRemoval(cmd.Context(), args[0]); err != nil {
+	change := client.RemoveMember
+	if err := c.Admin().CheckRemoval(cmd.Context(), args[0]); m.force && errors.Is(err, client.ErrLastCopy) {
+		change = client.ForceRemoveMember
+		fmt.Fprintf(cmd.ErrOrStderr(), "The running nodes lack files. If only node %s has them, they are lost.\n", args[0])
+	} else if err != nil {
 		return maybeDone(err)
 	}
 	if m.revoke {
@@ -232,7 +238,7 @@ func (m *membersCmd) remove(cmd *cobra.Command, c *client.Client, args []string)
 			return err
 		}
 	}
-	if err := c.Admin().ChangeMember(cmd.Context(), args[0], client.RemoveMember); err != nil {
+	if err := c.Admin().ChangeMember(cmd.Context(), args[0], change); err != nil {
 		return maybeDone(err)
 	}
 	if !m.revoke {

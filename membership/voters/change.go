@@ -1,9 +1,12 @@
 package voters
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"sync"
 	"time"
 
 	"chorale/internal/wait"
@@ -36,6 +39,7 @@ const (
 	ReasonNotVoter       = "NOT_A_VOTER"
 	ReasonBehind         = "BEHIND"
 	ReasonFiles          = "FILES_AT_RISK"
+	ReasonLastCopy       = "LAST_COPY" // api.ReasonLastCopy
 	ReasonFeatures       = "UNKNOWN_FEATURES"
 	ReasonClock          = "WRONG_CLOCK"
 	ReasonRevoked        = "CERTIFICATE_REVOKED" // api.ReasonRevoked
@@ -67,19 +71,50 @@ func (vs *Voters) Remove(ctx context.Context, id raft.ServerID) error {
 }
 
 func (vs *Voters) remove(ctx context.Context, id raft.ServerID) error {
+	vs.listFiles(ctx)
 	return vs.change(ctx, members.Change{Op: members.Remove, ID: string(id)}, func(v view) error {
+		return cmp.Or(v.mayRemove(id), v.mayLoseFiles(id))
+	})
+}
+
+// ForceRemove is like Remove, but also removes a stopped node that may have the last copy of a file.
+func (vs *Voters) ForceRemove(ctx context.Context, id raft.ServerID) error {
+	vs.listFiles(ctx)
+	err := vs.change(ctx, members.Change{Op: members.Remove, ID: string(id)}, func(v view) error {
 		return v.mayRemove(id)
 	})
+	if err != nil {
+		return err
+	}
+	return vs.finish(ctx, id, "removed")
+}
+
+// listFiles makes the running nodes notice deleted files now. They would otherwise take up to a minute.
+func (vs *Voters) listFiles(ctx context.Context) {
+	if !vs.Raft.IsElected() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	var all sync.WaitGroup
+	v := vs.view()
+	for _, id := range v.voters {
+		if r, asked := v.reports[id]; !asked || r.Fresh(v.now) {
+			all.Go(func() { vs.ListFiles(ctx, id) })
+		}
+	}
+	all.Wait()
 }
 
 // MayRemove runs the safety checks of Remove without changing anything.
 func (vs *Voters) MayRemove(ctx context.Context, id raft.ServerID) error {
+	vs.listFiles(ctx)
 	unlock, err := vs.begin(ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	return vs.checkNow(ctx, func(v view) error { return v.mayRemove(id) })
+	return vs.checkNow(ctx, func(v view) error { return cmp.Or(v.mayRemove(id), v.mayLoseFiles(id)) })
 }
 
 func (v view) mayRemove(id raft.ServerID) error {
@@ -189,8 +224,8 @@ func (vs *Voters) checkNow(ctx context.Context, check func(view) error) error {
 		running := vs.Running(ctx)
 		err := check(vs.view().withAliveOnly(running))
 		var refused *Refusal
-		if !errors.As(err, &refused) || refused.Reason != ReasonFiles && refused.Reason != ReasonBehind ||
-			time.Now().After(until) {
+		passing := []string{ReasonFiles, ReasonLastCopy, ReasonBehind}
+		if !errors.As(err, &refused) || !slices.Contains(passing, refused.Reason) || time.Now().After(until) {
 			return err
 		}
 		if !wait.Sleep(ctx, askEvery) {

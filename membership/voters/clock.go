@@ -56,6 +56,8 @@ type SentClock struct {
 	// Backlog is how many ranges wait for compaction. Followers slow down their publishers as much as the leader does.
 	Backlog int64
 	Offer   Offer `json:",omitzero"`
+	// ListFiles asks the node to look for deleted data files before it answers.
+	ListFiles bool `json:",omitzero"`
 	// Due is an index that was committed some seconds ago. A node that hasn't applied it lags.
 	Due uint64
 	// The remaining fields let every node report the health of the cluster. HeldKind and HeldText say why the leader

@@ -215,7 +215,7 @@ func (v view) mayLose(id raft.ServerID) error {
 		return refuse(ReasonBehind, n, "know the current voters",
 			fmt.Sprintf("wait until %v have caught up with the log (see chorale members list)", behind))
 	}
-	// Missing files matter only if the leaving node is alive. A dead node can't send its files anyway.
+	// A dead node can't send its files, so it isn't kept until a majority has them; see mayLoseFiles.
 	alive := id == v.self || v.reports[id].Fresh(v.now)
 	n -= len(incomplete)
 	if alive && n < majority {
@@ -224,6 +224,24 @@ func (v view) mayLose(id raft.ServerID) error {
 				"stop node %s and try again", incomplete, id))
 	}
 	return nil
+}
+
+// mayLoseFiles returns an error if a stopped node may have the last copy of a file. That can't be the case if one of
+// the remaining voters has all files of the leader's manifest.
+func (v view) mayLoseFiles(id raft.ServerID) error {
+	m, _ := v.list.Find(string(id))
+	if _, ok := v.find(id); !ok || m.Removed || id == v.self || v.reports[id].Fresh(v.now) {
+		return nil
+	}
+	for _, s := range v.servers {
+		if r := v.reports[s.ID]; v.stays(s) && r.Fresh(v.now) && r.Undurable == 0 && r.Applied >= v.reports[v.self].Applied {
+			return nil
+		}
+	}
+	return &Refusal{ReasonLastCopy, fmt.Sprintf(
+		"node %s may have the last copy of a data file, because no running voter has all files (see chorale verify): "+
+			"start the node, or put the files back from a backup. To give them up, run chorale members remove %s --force",
+		id, id)}
 }
 
 // successor returns the node with the given ID, or an error if that node can't lead. If id is "", it

@@ -44,6 +44,8 @@ type Node interface {
 	// Health returns the health of this node. Ask requests the health of another node, and sends it the leader's clock.
 	Health() Health
 	Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock) (Health, error)
+	// ListFiles makes a node look for data files that were deleted, so that its next Health counts them.
+	ListFiles(ctx context.Context, id raft.ServerID)
 }
 
 // Raft is the interface through which Voters uses this node's Raft; see consensus.Node.

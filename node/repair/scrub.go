@@ -105,15 +105,20 @@ func (k *Keeper) Scrub(ctx context.Context) error {
 // too, but it can take a week, and the other nodes may have lost their copies by then.
 func (k *Keeper) Watch(ctx context.Context) error {
 	for wait.Sleep(ctx, listEvery) {
-		var last Check
-		for more := true; more && ctx.Err() == nil; {
-			var page []Check
-			if page, more, _ = k.Checks(ctx, last.First, last.Hash[:], false); more { // the scrub reports errors
-				last = page[len(page)-1]
-			}
-		}
+		k.List(ctx)
 	}
 	return nil
+}
+
+// List marks the files as missing that were deleted or have a wrong size.
+func (k *Keeper) List(ctx context.Context) {
+	var last Check
+	for more := true; more && ctx.Err() == nil; {
+		var page []Check
+		if page, more, _ = k.Checks(ctx, last.First, last.Hash[:], false); more { // the scrub reports errors
+			last = page[len(page)-1]
+		}
+	}
 }
 
 // filesAfter returns the files that follow a given file, which is identified by its first seq and its hash.

@@ -134,9 +134,6 @@ func TestRemovalWaitsForFiles(t *testing.T) {
 			if err := n.files.Mount().Remove(Dir + "/" + lost.Name()); err != nil {
 				t.Fatal(err)
 			}
-			if err := n.replica.history.Verify(lost, func(int64) error { return nil }); err == nil {
-				t.Fatal("nobody misses the file")
-			}
 		}
 		err := leader.replica.Voters().Remove(context.Background(), leader.id)
 		var refused *voters.Refusal
@@ -152,6 +149,31 @@ func TestRemovalWaitsForFiles(t *testing.T) {
 		gone.isolate()
 		gone.replica = nil
 		c.untilIs(gone.id, "none")
+	})
+}
+
+// TestStoppedNodeWithLastCopy deletes a file on the running nodes. They haven't noticed that when the removal begins.
+func TestStoppedNodeWithLastCopy(t *testing.T) {
+	inBubble(t, 3, compacting, func(c *cluster) {
+		leader, stopped := c.leader(), c.follower()
+		c.traffic(leader, 1)
+		c.settled()
+		stopped.stop()
+		ctx, vs := context.Background(), leader.replica.Voters()
+		lost := leader.replica.Catalog().Files()[0]
+		for _, n := range []*testNode{leader, c.follower()} {
+			if err := vs.MayRemove(ctx, stopped.id); err != nil {
+				t.Fatalf("while %s has the file: %v", n.id, err)
+			}
+			c.follower().stingy.Store(true)
+			if err := n.files.Mount().Remove(Dir + "/" + lost.Name()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		refusal(t, vs.Remove(ctx, stopped.id), voters.ReasonLastCopy)
+		if err := vs.ForceRemove(ctx, stopped.id); err != nil {
+			t.Error(err)
+		}
 	})
 }
 

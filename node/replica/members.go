@@ -24,10 +24,21 @@ func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock)
 	return m.env.Peers.Health(ctx, id, sent)
 }
 
+func (m member) ListFiles(ctx context.Context, id raft.ServerID) {
+	if id == m.settings.ID {
+		m.files.List(m.life)
+		return
+	}
+	_, _ = m.env.Peers.Health(ctx, id, voters.SentClock{ListFiles: true}) // the next request shows whether it runs
+}
+
 // ReportHealth returns this node's health. The argument holds the sender's clock, which this node adopts only if the
 // sender is the current leader. A former leader's Clock.Uptime can be far ahead. Adopting it would make messages expire
 // too early, because retention measures their age in uptime.
 func (r *Replica) ReportHealth(sent voters.SentClock) voters.Health {
+	if sent.ListFiles {
+		r.files.List(r.life)
+	}
 	if sent.Sender != "" && sent.Sender == r.raft.Elected() {
 		r.clock.Follow(sent.Clock, sent.Stored)
 		r.pressure.Backlog.Store(sent.Backlog)

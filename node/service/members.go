@@ -76,6 +76,8 @@ func (s *Session) applyMemberChange(ctx context.Context, q *api.ChangeMemberRequ
 			return r.MayRemove(ctx, id)
 		}
 		return r.Remove(ctx, id)
+	case api.ChangeMemberRequest_FORCE_REMOVE:
+		return r.ForceRemove(ctx, id)
 	}
 	return fmt.Errorf("%w: change %v: want add, add-non-voter, remove, promote or demote", replica.ErrInvalid, q.Change)
 }

@@ -82,7 +82,7 @@ func (x *exchange) changeMember() error {
 		return x.done(unary(x, service.Drain, &api.DrainRequest{NodeId: id}))
 	case change == "lead" && id != "":
 		return x.done(unary(x, service.TransferLeadership, &api.TransferLeadershipRequest{NodeId: id}))
-	case change == "remove", change == "promote", change == "demote":
+	case change == "remove", change == "force_remove", change == "promote", change == "demote":
 		kind := api.ChangeMemberRequest_Change(api.ChangeMemberRequest_Change_value[strings.ToUpper(change)])
 		q := &api.ChangeMemberRequest{Change: kind, NodeId: id, DryRun: dryRun}
 		return x.done(unary(x, service.ChangeMember, q))
