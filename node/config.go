@@ -32,7 +32,6 @@ import (
 	"chorale/raftfsm/members"
 	"chorale/segments/objects"
 
-	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/hashicorp/raft"
 )
 
@@ -72,6 +71,7 @@ type Config struct {
 	// Insecure lets the node accept plain text on addresses other than loopback.
 	Insecure bool
 
+	// If Tuning.TipBytes is 0, the node chooses it: 256 MiB, or less if it has less than 1 GiB of memory.
 	replica.Tuning
 	// ObjectStore, if not nil, receives old data files. All nodes must use the same store. See OpenObjectStore.
 	ObjectStore objects.Store
@@ -85,8 +85,11 @@ type Config struct {
 	// being published. 0 means the number of processors minus one.
 	MaxRecoveries int
 	// ConnectionBytes limits the memory that the connections of clients and strangers hold together. 0 means a third of
-	// the memory that the tip leaves.
+	// the heap that the node plans with.
 	ConnectionBytes int64
+	// LimitHeap sets the memory limit of the Go runtime in a container, unless GOMEMLIMIT is set. Use it if the process
+	// runs nothing but this node.
+	LimitHeap bool
 	// FairShare slows down a busy team while other teams publish.
 	FairShare bool
 
@@ -126,6 +129,8 @@ type Config struct {
 	// Ready, if not nil, is called once, when the node first becomes ready. It must not block.
 	Ready func(Addresses)
 
+	// heapBytes is memoryPlan.heap. Run sets it.
+	heapBytes int64
 	// apiAddress, if not "", overrides the advertised address of the API.
 	apiAddress string
 	// lookup resolves host names; nil means the system's resolver.
@@ -140,12 +145,14 @@ type TLSFiles = certs.Files
 
 // DefaultConfig returns the configuration of a node on the loopback interface.
 func DefaultConfig() Config {
+	tuning := replica.DefaultTuning()
+	tuning.TipBytes = 0
 	return Config{
 		API:        "127.0.0.1:7070",
 		HTTP:       "127.0.0.1:7071",
 		Raft:       "127.0.0.1:7072",
 		Gossip:     "127.0.0.1:7073",
-		Tuning:     replica.DefaultTuning(),
+		Tuning:     tuning,
 		StoreBytes: compactor.DefaultSettings().StoreBytes,
 		RunBytes:   compactor.DefaultSettings().RangeBytes,
 		FanOut:     compactor.DefaultSettings().FanOut,
@@ -303,7 +310,7 @@ func (c Config) Validate() error {
 		{"bootstrap-expect", int64(c.BootstrapExpect), 0, maxExpect},
 		{"max-recoveries", int64(c.MaxRecoveries), 0, maxRecoveries},
 		{"connection-memory", cmp.Or(c.ConnectionBytes, minConnectionBytes), minConnectionBytes, math.MaxInt64},
-		{"tip-size", c.TipBytes, minTipBytes, maxTipBytes},
+		{"tip-size", cmp.Or(c.TipBytes, minTipBytes), minTipBytes, maxTipBytes},
 		{"segment-size", c.SegmentBytes, minSegmentBytes, raftfsm.MaxSegmentBytes},
 		{"disk-reserve", c.DiskReserve, 0, math.MaxInt64},
 		{"snapshot-size", c.SnapshotBytes, minSnapshotBytes, maxSnapshotBytes},
@@ -400,22 +407,6 @@ func unspecified(host string) bool {
 func (c Config) advertised(bound net.Addr) string {
 	host, port, _ := net.SplitHostPort(bound.String())
 	return net.JoinHostPort(cmp.Or(c.Advertise, host), port)
-}
-
-// checkMemory rejects a tip (the ring buffer of new messages) that needs more than two thirds of the memory. Otherwise
-// the node would be killed as the tip fills up. If the amount of memory is unknown, any size is allowed.
-func checkMemory(tip int64, memory ...memlimit.Provider) error {
-	for _, provider := range memory {
-		have, err := provider()
-		if most := int64(min(have, maxTipBytes*2) / 3 * 2); err == nil && have > 0 && tip > most {
-			return &ConfigError{
-				"tip-size", strconv.FormatInt(tip, 10),
-				fmt.Sprintf("want at most %s, two thirds of the %s of memory that this machine or container has",
-					message.Size(int(most)), message.Size(int(have))),
-			}
-		}
-	}
-	return nil
 }
 
 // FeatureLevel returns the highest feature level that this version knows.

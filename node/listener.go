@@ -1,11 +1,9 @@
 package node
 
 import (
-	"cmp"
 	"fmt"
 	"net"
 	"runtime"
-	"runtime/debug"
 	"syscall"
 	"time"
 
@@ -13,16 +11,12 @@ import (
 	"chorale/node/budget"
 	"chorale/node/transport/handshake"
 
-	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/hashicorp/go-hclog"
 	"golang.org/x/time/rate"
 )
 
 // A node refuses to start if its open file limit is below minDescriptors.
 const minDescriptors = 64
-
-// unknownMemoryBytes stands in for the memory of a machine that has more, or that doesn't say.
-const unknownMemoryBytes = 64 << 30
 
 // descriptorLimit returns how many files and connections the process may open.
 func descriptorLimit() (int, error) {
@@ -38,21 +32,6 @@ func descriptorLimit() (int, error) {
 	return n, nil
 }
 
-// connectionMemory returns the default of Config.ConnectionBytes: a third of the memory that the tip leaves. The memory
-// is the lowest of the limits that are known.
-func connectionMemory(tip int64, memory ...memlimit.Provider) int64 {
-	have := uint64(unknownMemoryBytes)
-	for _, provider := range memory {
-		if limit, err := provider(); err == nil && limit > 0 {
-			have = min(have, limit)
-		}
-	}
-	return max((int64(have)-tip)/3, minConnectionBytes)
-}
-
-// heapLimit is a memlimit.Provider for GOMEMLIMIT, or for what the program has set in its place.
-func heapLimit() (uint64, error) { return uint64(debug.SetMemoryLimit(-1)), nil }
-
 // newBudget returns the budget of all listeners. They get three quarters of the descriptors. The rest is for data files
 // and outgoing connections.
 func (c Config) newBudget(log hclog.Logger) (*budget.Budget, error) {
@@ -60,9 +39,8 @@ func (c Config) newBudget(log hclog.Logger) (*budget.Budget, error) {
 	if err != nil {
 		return nil, err
 	}
-	bytes := cmp.Or(c.ConnectionBytes, connectionMemory(c.TipBytes, heapLimit, memlimit.FromCgroup, memlimit.FromSystem))
 	return budget.New(budget.Limits{
-		Bytes: bytes, Connections: descriptors / 4 * 3, Processors: runtime.GOMAXPROCS(0),
+		Bytes: c.ConnectionBytes, Connections: descriptors / 4 * 3, Processors: runtime.GOMAXPROCS(0),
 	}, log), nil
 }
 

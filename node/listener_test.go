@@ -11,7 +11,6 @@ import (
 
 	"chorale/node/budget"
 
-	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/hashicorp/go-hclog"
 )
 
@@ -55,16 +54,6 @@ func TestConnectionLimit(t *testing.T) {
 	}
 	if n := strings.Count(log.String(), "closing connections"); n != 1 {
 		t.Errorf("%d lines about it:\n%s", n, log)
-	}
-}
-
-func TestConnectionMemoryFollowsLowestLimit(t *testing.T) {
-	unknown := func() (uint64, error) { return 0, memlimit.ErrNoLimit }
-	if got := connectionMemory(256<<20, memlimit.Limit(8<<30), unknown, memlimit.Limit(1<<30)); got != 256<<20 {
-		t.Errorf("with 1 GiB: %d", got)
-	}
-	if got := connectionMemory(256<<20, memlimit.Limit(200<<20)); got != minConnectionBytes {
-		t.Errorf("with less than the tip: %d", got)
 	}
 }
 

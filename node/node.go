@@ -31,7 +31,6 @@ import (
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
-	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/hashicorp/go-hclog"
 	"github.com/oklog/run"
 )
@@ -52,11 +51,13 @@ func Run(ctx context.Context, c Config) error {
 	if err := c.Validate(); err != nil {
 		return err
 	}
-	if err := checkMemory(c.TipBytes, memlimit.FromCgroup, memlimit.FromSystem); err != nil {
+	memory, err := c.fitMemory()
+	if err != nil {
 		return err
 	}
+	c.TipBytes, c.ConnectionBytes, c.heapBytes = memory.tip, memory.connections, memory.heap
 	p := newProcess(c)
-	err := p.live(ctx, p.openAndRun)
+	err = p.live(ctx, p.openAndRun)
 	if r := datadir.RefusalOf(err); r != nil && c.StayUp && ctx.Err() == nil && !p.mustExit(r) {
 		if p.ran.Load() {
 			c.Listening = nil // it was called

@@ -132,6 +132,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 	}
 	p.replica, err = replica.Open(replica.Settings{
 		Tuning:      p.config.Tuning,
+		HeapBytes:   p.config.heapBytes,
 		ID:          raft.ServerID(p.config.ID),
 		Cluster:     p.cluster,
 		Compaction:  p.config.compaction(),

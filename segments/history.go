@@ -70,6 +70,8 @@ type Options struct {
 	// WindowBytes limits the memory for the messages that all readers together have loaded from files; 0 means
 	// DefaultWindowBytes.
 	WindowBytes int64
+	// CacheBytes limits the block cache. The index cache has its own limit of the same size. 0 means DefaultCacheBytes.
+	CacheBytes int64
 	// AfterFunc is time.AfterFunc. If it is nil, a reader keeps its memory and its files even if it has stalled.
 	AfterFunc func(time.Duration, func()) *time.Timer
 	// Pace is pace.New, or nil to write memtables without rests.
@@ -129,8 +131,8 @@ type History struct {
 	wake       wait.Signal   // wakes Build
 }
 
-// cacheBytes is the size limit of the block cache. The index cache has its own limit of the same size.
-const cacheBytes = 64 << 20
+// DefaultCacheBytes is the default of Options.CacheBytes.
+const DefaultCacheBytes = 64 << 20
 
 // DefaultWindowBytes is the default of Options.WindowBytes. It is enough for six readers of all topics at a time.
 const DefaultWindowBytes = 128 << 20
@@ -148,7 +150,8 @@ func Open(o Options) (*History, error) {
 		copies: make(map[string]bool),
 	}
 	h.scanner = scan.Scanner{
-		Cache: scan.NewCache(cacheBytes), Budget: scan.NewBudget(cmp.Or(o.WindowBytes, DefaultWindowBytes)),
+		Cache:  scan.NewCache(cmp.Or(o.CacheBytes, DefaultCacheBytes)),
+		Budget: scan.NewBudget(cmp.Or(o.WindowBytes, DefaultWindowBytes)),
 		Window: scan.WindowBytes, Go: o.Go, Processors: o.Processors, OnDamage: h.markDamaged,
 	}
 	h.view.Store(&view{})

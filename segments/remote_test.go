@@ -140,7 +140,7 @@ func (s coldStream) readTopic(i int) error {
 }
 
 // forgetMemory empties the caches of indexes and decoded blocks.
-func (s coldStream) forgetMemory() { s.log.scanner.Cache = scan.NewCache(cacheBytes) }
+func (s coldStream) forgetMemory() { s.log.scanner.Cache = scan.NewCache(DefaultCacheBytes) }
 
 // TestColdReadersShareRequests also checks that requests overlap, and that Explain predicts them. Time is virtual.
 func TestColdReadersShareRequests(t *testing.T) {

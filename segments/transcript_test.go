@@ -192,7 +192,7 @@ func (p *play) readOnce(t *testing.T, d *datadriven.TestData) string {
 	var after, limit uint64 = 0, 1 << 20
 	d.MaybeScanArgs(t, "after", &after)
 	if d.HasArg("cold") {
-		p.log.scanner.Cache = scan.NewCache(cacheBytes)
+		p.log.scanner.Cache = scan.NewCache(DefaultCacheBytes)
 	}
 	var out strings.Builder
 	r := p.log.NewReader(topic.NewSelection(p.table, filters(t, strings.Fields(d.Input)...)), after)

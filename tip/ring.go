@@ -24,8 +24,8 @@ const (
 	// evicted chunks yet, because readers may still be reading those. Any further chunks come from the Go heap, which is
 	// slower because Go zeroes them.
 	spareChunks = 32
-	// minMappedBytes is the smallest ring that is kept outside the Go heap.
-	minMappedBytes = 16 * memory.HugePage
+	// MinMappedBytes is the smallest ring that is kept outside the Go heap.
+	MinMappedBytes = 16 * memory.HugePage
 )
 
 // chunk is a part of the ring. Records never span chunks: an oversized record gets a larger chunk of its own.
@@ -83,7 +83,7 @@ func (r *ring) init(capacity int64) {
 // reserve maps the memory of a large ring outside the Go heap. If the ring were on the heap, the garbage collector
 // would let garbage grow to the size of the ring. The caller must unmap the result.
 func (r *ring) reserve() (mapped []byte) {
-	if r.capacity >= minMappedBytes {
+	if r.capacity >= MinMappedBytes {
 		r.arena, mapped = memory.Map(int64(len(r.slots)+spareChunks) * int64(r.chunkBytes))
 	}
 	return mapped

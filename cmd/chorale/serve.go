@@ -14,7 +14,6 @@ import (
 	"chorale/cmd/internal/cli"
 	"chorale/node"
 
-	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/spf13/cobra"
 )
 
@@ -66,18 +65,8 @@ const serveExample = `  chorale serve --id n1 --data /var/lib/chorale \
     --tls-ca ca.crt --tls-cert n1.crt --tls-key n1.key --gossip-key-file gossip.key \
     --advertise n1.example.org --join n2.example.org:7073,n3.example.org:7073`
 
-// heapShare is the part of a container's memory that the Go heap may take. The rest is for the page cache. With a
-// share of 0.9, a node in a 512 MiB container hung while it read its files.
-const heapShare = 0.7
-
 // flushWait limits the final flush of the log, in case the output is blocked.
 const flushWait = time.Second
-
-// limitMemory keeps the heap below the memory limit of the container. Otherwise the heap may grow to twice the size
-// of the live data, and the kernel kills the node. GOMEMLIMIT in the environment takes precedence.
-func limitMemory(container memlimit.Provider) {
-	_, _ = memlimit.Set(memlimit.WithProvider(container), memlimit.WithRatio(heapShare)) // fails if there is no cgroup
-}
 
 func newServeCmd() *cobra.Command {
 	c := node.DefaultConfig()
@@ -97,7 +86,7 @@ func newServeCmd() *cobra.Command {
 				return err
 			}
 			c.PayloadLimit = int(payload)
-			limitMemory(memlimit.FromCgroup)
+			c.LimitHeap = true
 			limitGarbage()
 			relaxTimers()
 			c.LogOutput = queueLog(cmd, c.LogJSON)
@@ -149,6 +138,7 @@ func newServeCmd() *cobra.Command {
 	f.StringVar(&c.OTLPEndpoint, "otlp-endpoint", "", "send traces to this `URL`; OTEL_* variables work too")
 	f.BoolVar(&c.Pprof, "pprof", false, "serve /debug/pprof on the HTTP address")
 	addNodeFlags(cmd, &c.TipBytes, &c.LogLevel, &c.LogJSON)
+	f.Lookup("tip-size").Usage += "; 0 follows the memory limit"
 	return cmd
 }
 

@@ -20,7 +20,7 @@ import (
 	"github.com/prometheus/procfs"
 )
 
-// heapShare is the part of its memory that a node in a container gives to Go's heap.
+// heapShare is the part of its memory that a node gets as GOMEMLIMIT.
 const heapShare = 0.7
 
 // fortress is the cluster under attack.

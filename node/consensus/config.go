@@ -31,7 +31,10 @@ func (n *Node) raftConfig() *raft.Config {
 	c := *n.options.Config
 	c.LocalID = n.options.ID
 	c.Logger = n.log.Named("raft")
-	c.ShutdownOnRemove = false // voters.Watch stops a removed node, and says why
+	c.ShutdownOnRemove = false                        // voters.Watch stops a removed node, and says why
+	if limit := n.options.UnappliedBytes; limit > 0 { // one call is being sent while the next is read from the log
+		c.MaxAppendEntries = int(min(int64(c.MaxAppendEntries), max(limit/2/entryBytes, 1)))
+	}
 	// Keep a new or passive node from starting elections; see SetJoinIndex. If the log fails, Raft reports that.
 	if last, _ := n.options.Logs.LastIndex(); last < n.joinIndex || n.Passive() {
 		c.HeartbeatTimeout, c.ElectionTimeout = never, never

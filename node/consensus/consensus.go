@@ -58,6 +58,9 @@ type Options struct {
 	// Stopping is closed when the node begins to stop. Fail makes it stop because of an error.
 	Stopping <-chan struct{}
 	Fail     func(error)
+	// UnappliedBytes roughly limits the memory of the committed entries that wait to be applied, and that of the entries
+	// on their way to a follower. 0 means no limit.
+	UnappliedBytes int64
 	// Watchdog times each entry that is applied.
 	Watchdog *raftlog.Watchdog
 	Log      hclog.Logger
@@ -132,7 +135,7 @@ var ErrLogFailed = errors.New("its log failed")
 func (n *Node) Start() error {
 	n.starting.Lock()
 	defer n.starting.Unlock()
-	logs := announcingLog{n.logs, n.transport}
+	logs := pacedLog{announcingLog{n.logs, n.transport}, n}
 	snapshots := n.fsm.gate.guard(n.options.Snapshots, n.options.Logs)
 	in := newInbox(n.transport, n.options.Stable, n.running)
 	in.joinIndex = n.joinIndex

@@ -24,6 +24,7 @@ type stateMachine struct {
 	mu        disk.IOLock // held while an entry is applied, or the state is captured or restored
 	watchdog  *raftlog.Watchdog
 	applying  atomic.Bool
+	newest    atomic.Uint64      // index of the last entry that Raft has passed to Apply
 	committed func(index uint64) // called for each entry; can be nil
 	gate      snapshotGate
 	// early is the index of the last entry that applyEarly has applied. It is 0 once Raft has reached that entry. The
@@ -41,6 +42,7 @@ func (m *stateMachine) Apply(l *raft.Log) any {
 	defer m.applying.Store(false)
 	m.bytes.Add(int64(len(l.Data)))
 	m.entries.Add(1)
+	m.newest.Store(l.Index)
 	if m.committed != nil {
 		m.committed(l.Index)
 	}

@@ -23,7 +23,7 @@ func (d *Duties) ExplainSegments() string {
 			return "has built a different file with version " + h.Version
 		}
 		return cmp.Or(h.Unsound, "hasn't written it")
-	}), "the voters have it, but the leader can't commit that")
+	}), "the voters have it, but the leader hasn't committed that yet")
 }
 
 // ExplainCompaction says what compaction waits for.

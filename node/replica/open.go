@@ -78,6 +78,7 @@ func (r *Replica) openFiles() (err error) {
 		}
 		remote = r.cold
 	}
+	windows := max(segments.DefaultWindowBytes, windowBytesPerProcessor*int64(runtime.GOMAXPROCS(0)))
 	r.history, err = segments.Open(segments.Options{
 		FS:          watched,
 		Dir:         Dir,
@@ -86,7 +87,8 @@ func (r *Replica) openFiles() (err error) {
 		Compressor:  r.env.Compressor,
 		MaxSealed:   maxSealed,
 		Builders:    s.Builders,
-		WindowBytes: max(segments.DefaultWindowBytes, windowBytesPerProcessor*int64(runtime.GOMAXPROCS(0))),
+		WindowBytes: min(windows, s.HeapBytes/windowShare),
+		CacheBytes:  min(segments.DefaultCacheBytes, s.HeapBytes/cacheShare),
 		Replayed:    r.replayed.Done(),
 		Go:          func(f func()) { go f() },
 		Pace:        pace.New,
@@ -152,24 +154,25 @@ func (r *Replica) createState() {
 	})
 	r.fsm = &stateMachine{FSM: fsm, restored: func() { r.warmUp.tipEmptied() }}
 	r.raft = consensus.New(consensus.Options{
-		ID:            s.ID,
-		Config:        s.Raft,
-		Logs:          env.Logs,
-		Stable:        env.Stable,
-		Snapshots:     env.Snapshots,
-		Transport:     env.Transport,
-		State:         r.fsm,
-		StateBytes:    func() int64 { return r.history.Stats().MemoryBytes },
-		SnapshotBytes: s.SnapshotBytes,
-		Space:         r.space.Status,
-		Now:           r.clock.Now,
-		Committed:     env.Committed,
-		CommitIndex:   env.CommitIndex,
-		Unique:        env.Unique,
-		Stopping:      r.life.Done(),
-		Fail:          r.Fail,
-		Watchdog:      r.watchdog,
-		Log:           r.log,
+		ID:             s.ID,
+		Config:         s.Raft,
+		Logs:           env.Logs,
+		Stable:         env.Stable,
+		Snapshots:      env.Snapshots,
+		Transport:      env.Transport,
+		State:          r.fsm,
+		StateBytes:     func() int64 { return r.history.Stats().MemoryBytes },
+		SnapshotBytes:  s.SnapshotBytes,
+		UnappliedBytes: s.HeapBytes / logShare,
+		Space:          r.space.Status,
+		Now:            r.clock.Now,
+		Committed:      env.Committed,
+		CommitIndex:    env.CommitIndex,
+		Unique:         env.Unique,
+		Stopping:       r.life.Done(),
+		Fail:           r.Fail,
+		Watchdog:       r.watchdog,
+		Log:            r.log,
 	})
 	source := recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics}
 	r.stream = subscription.NewStream(r, fsm, source, r.files.ReportMissing)

@@ -44,6 +44,10 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 		add(status.KindObjectStore, status.Warning, "has trouble with the object store",
 			strings.Join(s.Objects.Problems, "; "))
 	}
+	if most := r.settings.HeapBytes / memtableShare / minMemtables; r.fsm.Settings().SegmentBytes > most {
+		add(status.KindLowMemory, status.Warning, "has too little memory for the cluster's segments", fmt.Sprintf(
+			"it may be killed under load. Give it more, or run chorale settings set segment-size %dMiB", most>>20))
+	}
 	if s.ClockWrong != "" {
 		add(status.KindClockWrong, status.Warning, "has a wrong clock", s.ClockWrong)
 	}

@@ -169,7 +169,8 @@ func (r *Replica) held(q voters.Quorum) (status.Kind, string) {
 	}
 	if r.progress.memoryFull.Load() >= stallChecks {
 		return status.KindHeldByFiles, fmt.Sprintf("the leader's memory is full until a majority has the next data "+
-			"file: %s. Start the voters that are down, and read the logs of the others", r.duties.ExplainSegments())
+			"file: %s. Check that those nodes run, and look at their logs, disks and processors",
+			r.duties.ExplainSegments())
 	}
 	if why := r.explainStall(q); why != "" {
 		return status.KindNoProgress, why

@@ -185,7 +185,10 @@ func (r *Replica) propose(
 }
 
 // memtablesFull reports whether this node has more memtables than a leader may have.
-func (r *Replica) memtablesFull() bool { return r.history.Memtables() > maxMemtables }
+func (r *Replica) memtablesFull() bool {
+	n := int64(r.history.Memtables())
+	return n > maxMemtables || n > minMemtables && n*r.fsm.Settings().SegmentBytes > r.settings.HeapBytes/memtableShare
+}
 
 // awaitMemory waits while this leader has too many memtables.
 func (r *Replica) awaitMemory(ctx context.Context) error {

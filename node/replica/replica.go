@@ -149,6 +149,8 @@ const (
 	// maxMemtables is how many memtables the leader may have before publishers must wait. A memtable stays in memory
 	// until a majority has written it to a segment file, so a slow node can make memtables pile up.
 	maxMemtables = 8
+	// minMemtables replaces maxMemtables if memory is scarce: one is being filled while another is being written.
+	minMemtables = 2
 	// windowBytesPerProcessor scales segments.Options.WindowBytes, so that readers of all topics can keep each
 	// processor busy.
 	windowBytesPerProcessor = 64 << 20

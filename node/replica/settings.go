@@ -3,6 +3,7 @@ package replica
 import (
 	"cmp"
 	"crypto/rand"
+	"math"
 	"runtime"
 	"time"
 
@@ -71,6 +72,8 @@ type Settings struct {
 	Cluster    func() raftfsm.ClusterID
 	QueueBytes int64 // limits the total size of submitted batches that have no result yet
 	Compaction compactor.Settings
+	// HeapBytes is the memory that the node has besides its tip. If it is small, the replica shrinks its buffers.
+	HeapBytes int64
 	// Builders is how many memtables may be written at the same time. The default is one per two cores, up to four.
 	Builders int
 	// Incarnation and Run identify the data directory and this start of the node; see members.Directory.
@@ -101,6 +104,16 @@ const (
 	defaultListEvery   = 10 * time.Minute
 )
 
+// These divide Settings.HeapBytes. The rest is for connections, merges, the state and garbage.
+const (
+	queueShare     = 16
+	logShare       = 16
+	cacheShare     = 24 // for each of two caches
+	windowShare    = 6
+	memtableShare  = 4
+	heapPerBuilder = 256 << 20
+)
+
 func (s Settings) withDefaults() Settings {
 	d := DefaultTuning()
 	s.TipBytes = cmp.Or(s.TipBytes, d.TipBytes)
@@ -108,8 +121,10 @@ func (s Settings) withDefaults() Settings {
 	s.PayloadLimit = cmp.Or(s.PayloadLimit, d.PayloadLimit)
 	s.SnapshotBytes = cmp.Or(s.SnapshotBytes, d.SnapshotBytes)
 	s.CompactRate = cmp.Or(s.CompactRate, d.CompactRate)
-	s.QueueBytes = cmp.Or(s.QueueBytes, defaultQueueBytes)
-	s.Builders = cmp.Or(s.Builders, min(max(runtime.GOMAXPROCS(0)/2, 1), maxBuilders))
+	s.HeapBytes = cmp.Or(s.HeapBytes, math.MaxInt64)
+	s.QueueBytes = cmp.Or(s.QueueBytes, min(defaultQueueBytes, s.HeapBytes/queueShare))
+	builders := min(int64(runtime.GOMAXPROCS(0)/2), s.HeapBytes/heapPerBuilder, maxBuilders)
+	s.Builders = cmp.Or(s.Builders, int(builders), 1)
 	s.ForgetEvery = cmp.Or(s.ForgetEvery, defaultForgetEvery)
 	s.ObjectCacheBytes = cmp.Or(s.ObjectCacheBytes, d.ObjectCacheBytes)
 	s.DeleteObjectsAfter = cmp.Or(s.DeleteObjectsAfter, d.DeleteObjectsAfter)

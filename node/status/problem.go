@@ -63,6 +63,7 @@ const (
 
 	KindNotReady     Kind = "not_ready"
 	KindDiskFull     Kind = "disk_full"
+	KindLowMemory    Kind = "low_memory"
 	KindFilesMissing Kind = "files_missing"
 	KindFilesDamaged Kind = "files_damaged"
 	KindRefused      Kind = "refused"
