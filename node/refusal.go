@@ -59,9 +59,7 @@ func (p *process) refuse(r *datadir.Refusal) error {
 		p.config.Listening()
 	}
 	id := p.config.ID
-	problem := status.Problem{
-		Kind: status.KindRefused, Severity: status.Critical, Summary: id + " is refused", Text: r.Text,
-	}
+	problem := status.Refused(id, r.Text)
 	server := rpc.NewRefused(p.tls.Credentials(), &api.GetStatusResponse{
 		NodeId: id, State: string(status.RoleRefused), NotReady: r.Text, Problems: service.Problems(problem),
 	})

@@ -275,7 +275,8 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 		leader = cmp.Or(leader, n.Status.GetLeaderId())
 	}
 	printCluster(w, nodes, leader)
-	if leader == "" {
+	takesPart := func(n cli.NodeStatus) bool { return n.Err == nil && n.Status.State != string(status.RoleRefused) }
+	if leader == "" && slices.ContainsFunc(nodes, takesPart) {
 		fmt.Fprintln(w, "\nNo leader is known. To elect one, a majority of the voters must run and reach each other.\n"+
 			"Until then, clients can't publish, and the nodes may have more messages than they show.")
 	}
@@ -362,6 +363,9 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 
 func nodeRow(n cli.NodeStatus, newest *api.GetStatusResponse) string {
 	s := n.Status
+	if s.State == string(status.RoleRefused) { // it hasn't opened its data, and must not look empty
+		return fmt.Sprintf("%s\t%s\tnot ready\t-\t-\t-\t-\t%s", s.NodeId, s.State, n.Address)
+	}
 	health, role, free := "ready", s.State, "-"
 	if s.NotReady != "" {
 		health = "not ready"

@@ -72,7 +72,10 @@ func quorumProblems(q voters.Quorum, known []status.Problem) (list []status.Prob
 				"it is still a member. Start it, or if it won't come back, run chorale members remove "+string(id))
 		}
 	}
-	const noSpare = "one more failure stops the cluster"
+	noSpare := "one more failure stops the cluster"
+	if q.Sound() < q.Majority() {
+		noSpare = "too few voters are sound"
+	}
 	switch {
 	case q.Voters == 0 || q.Spare() > 0:
 	case q.Voters == 1:
