@@ -204,7 +204,7 @@ func describeErasures(batches []client.ErasureBatch) (text string) {
 		}
 	}
 	if len(named) > 0 {
-		text += "When an erasure is done, run chorale backup to the same places again, or destroy them.\n"
+		text += "When an erasure is purging or done, run chorale backup to the same places again, or destroy them.\n"
 	}
 	return text
 }

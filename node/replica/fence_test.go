@@ -52,10 +52,14 @@ func TestFence(t *testing.T) {
 		store, ctx := newBucket(), c.t.Context()
 		c.useStore(store)
 		c.evicted(c.nodes...)
+		allOwn := func() bool {
+			return !slices.ContainsFunc(c.nodes, func(n *testNode) bool { return n.replica.Keeper().CheckOwner(ctx) != nil })
+		}
+		c.until("the leader has listed the members", allOwn)
 		for _, n := range c.nodes {
 			n.boots++
 			n.restartWith(store, repair.LocalHistory{})
-			c.until("the node is an owner", func() bool { return n.replica.Keeper().CheckOwner(ctx) == nil })
+			c.until("the node is an owner", allOwn)
 		}
 		c.settled()
 		for _, n := range c.nodes {
@@ -82,7 +86,7 @@ func TestFence(t *testing.T) {
 			t.Errorf("%d of %d objects are left; problems: %s", c.left(store, before), len(before)-1, c.objectProblems())
 		}
 		c.succeeds(c.follower().replica.Keeper().Claim(ctx))
-		c.until("all nodes are owners", func() bool { return !strings.Contains(c.objectProblems(), "--claim") })
+		c.until("all nodes are owners", func() bool { return allOwn() && !strings.Contains(c.objectProblems(), "--claim") })
 		_, err := c.leader().replica.Keeper().Inventory(ctx, true)
 		if err != nil || c.left(store, before) == len(before)-1 {
 			t.Errorf("nothing was deleted after the claim: %v", err)
