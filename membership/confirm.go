@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"chorale/membership/voters"
+	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
 )
@@ -52,8 +53,9 @@ func (s *State) stayMember(o Observation) []Action {
 func (s *State) mustStop(o Observation) (Stop, bool) {
 	id, cluster := o.Identity, o.Replica.Cluster
 	if cluster != noCluster && id.Cluster != noCluster && id.Cluster != cluster {
-		const text = "data directory %s belongs to cluster %x, but its Raft log to cluster %x"
-		return Stop{Err: fmt.Errorf(text, s.Dir, id.Cluster, cluster)}, true
+		const text = "%w: data directory %s belongs to cluster %x, but its Raft log to cluster %x: " +
+			"put the right files back, or run chorale reset"
+		return Stop{Err: fmt.Errorf(text, raftfsm.ErrCorrupt, s.Dir, id.Cluster, cluster)}, true
 	}
 	if record, _ := o.Replica.Members.Find(s.ID); id.Superseded(record) {
 		return Stop{Err: FinalRefusal(voters.Superseded(raft.ServerID(s.ID)))}, true

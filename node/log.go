@@ -142,7 +142,8 @@ var (
 	// passing matches the errors of such lines that a start, a stop or a new leader causes for a moment.
 	passing = regexp.MustCompile(`EOF|connection refused|connection reset|broken pipe|canceled|` +
 		`pipeline closed|dial tcp .*(timeout|no route)|` +
-		`address of node .* is not known|no longer the leader|this node is new|another snapshot|already has the snapshot`)
+		`address of node .* is not known|no longer the leader|this node is (new|starting)|` +
+		`another snapshot|already has the snapshot`)
 	port = regexp.MustCompile(`:[0-9]+`)
 )
 

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"io/fs"
 	"maps"
@@ -11,6 +12,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/internal/certs"
+	"chorale/membership"
 	"chorale/node/datadir"
 )
 
@@ -82,4 +84,122 @@ func TestStaysUp(t *testing.T) {
 		w.stopped(c.ID)
 	}
 	boot(t, c)
+}
+
+// TestOtherHistory lets a voter go back to an old copy, in which it uses the same term again. A read replica that has
+// the lost messages must keep them, whether the voter's log is shorter or longer, or has become a snapshot.
+func TestOtherHistory(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it takes several seconds")
+	}
+	t.Parallel()
+	for name, messages := range map[string]int{"shorter": 1, "longer": 30, "snapshot": 400} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := emptyCluster(t)
+			w.seeds = freeAddresses(t, 1)
+			w.add("n1", func(c *Config) {
+				c.BootstrapExpect, c.Join = 1, nil
+				c.Gossip, c.SnapshotBytes = w.seeds[0], 1<<20
+			})
+			w.awaitReady("n1")
+			w.add("n2", func(c *Config) { c.NonVoter = true })
+			w.awaitReady("n2")
+			w.stopped("n1")
+			w.copyOf("n1", "old")
+			w.start("n1")
+			w.awaitReady("n1")
+			for range 10 {
+				publish(t, w.nodes["n1"].client, "a", "lost")
+			}
+			w.until("n2 has them", func() bool { return len(recoverAll(t, w.nodes["n2"].client)) == 10 })
+			w.stopped("n2", "n1")
+
+			n1 := w.nodes["n1"]
+			n1.config.Dir = w.nodes["old"].config.Dir
+			w.start("n1")
+			w.awaitReady("n1")
+			for range messages {
+				publish(t, n1.client, "a", "other")
+			}
+			if name == "snapshot" {
+				for range 3 {
+					publish(t, n1.client, "a", string(make([]byte, 400<<10)))
+				}
+				w.until("the log is short", func() bool { return w.log("n1").says("snapshot complete") })
+			}
+			for range 2 { // the second time, nobody tells it
+				w.start("n2")
+				got := w.ends("n2")
+				t.Log(got)
+				wants(t, got, "the cluster has lost acknowledged messages")
+				w.stopped("n1")
+			}
+			recoverNode(t, w.nodes["n2"].config.Dir)
+			w.start("n2")
+			w.awaitReady("n2")
+			if got := recoverAll(t, w.nodes["n2"].client); len(got) != 10 || got[9] != "lost" {
+				t.Errorf("after the recovery, n2 has %.10q", got)
+			}
+		})
+	}
+}
+
+// TestOtherRaftDirectory gives a node the log and the votes of another one.
+func TestOtherRaftDirectory(t *testing.T) {
+	t.Parallel()
+	c := single(t, t.TempDir())
+	_, stop := boot(t, c)
+	sure(0, stop())
+	edit(t, c.Dir, func(id *membership.Identity) { id.Incarnation++ })
+	wants(t, refused(t, c), "stable.db belongs to another node")
+}
+
+// TestSalvage recovers a node with each kind of damage in its Raft log.
+func TestSalvage(t *testing.T) {
+	t.Parallel()
+	c := single(t, t.TempDir())
+	a, stop := boot(t, c)
+	for _, m := range []string{"first", "second", "THIRD", "fourth"} {
+		publish(t, dial(t, a.API), "a", m)
+	}
+	sure(0, stop())
+	sound := c.Dir
+	const log = "raft/00000001.wal"
+	for i, row := range []struct {
+		file   string
+		damage func([]byte) []byte
+		left   int
+	}{
+		{log, func(b []byte) []byte { return bytes.Replace(b, []byte("THIRD"), []byte("third"), 1) }, 2},
+		{log, func(b []byte) []byte { return b[:bytes.Index(b, []byte("fourth"))] }, 3},
+		{log, func(b []byte) []byte { clear(b[:4096]); return b }, 4},
+		{"raft/stable.db", func(b []byte) []byte { return b[:100] }, 4},
+	} {
+		c.Dir = t.TempDir()
+		sure(0, os.CopyFS(c.Dir, os.DirFS(sound)))
+		name := filepath.Join(c.Dir, row.file)
+		damaged := row.damage(sure(os.ReadFile(name)))
+		sure(0, os.WriteFile(name, damaged, 0o600))
+		wants(t, refused(t, c), "recover-quorum")
+		before := hashFiles(c.Dir)
+		s := sure(datadir.OpenSurvivor(c.Dir))
+		sure(0, s.Close())
+		if s.Damage == "" || s.LastSeq != uint64(row.left) || (s.LostEntries > 0) != (i == 0) {
+			t.Errorf("row %d: the report is %+v", i, s.Report)
+		}
+		if !maps.Equal(before, hashFiles(c.Dir)) {
+			t.Errorf("row %d: the report has changed the directory", i)
+		}
+		recoverNode(t, c.Dir)
+		a, stop := boot(t, c)
+		publish(t, dial(t, a.API), "a", "new")
+		if got := recoverAll(t, dial(t, a.API)); len(got) != row.left+1 {
+			t.Errorf("row %d: the node has %q", i, got)
+		}
+		sure(0, stop())
+		if !bytes.Equal(damaged, sure(os.ReadFile(filepath.Join(c.Dir, "old-data/1", row.file)))) {
+			t.Errorf("row %d: the original wasn't kept", i)
+		}
+	}
 }

@@ -29,7 +29,10 @@ can't resume from old positions.
 
 ` + jumpLong + `
 
-All other nodes are removed from the cluster. Empty their data directories or move them away
+Use the command also after you have restored the disks of all nodes from snapshots, and if a
+majority has damaged Raft logs. It takes the sound part of such a log, and keeps the original.
+
+All other nodes are removed from the cluster. Empty their data directories with "chorale reset"
 before you start the chosen node. Do this even for nodes that seem lost. Otherwise, these nodes
 could form a majority, continue as the old cluster, and accept messages that the new cluster
 never gets. To add the removed nodes to the new cluster, start them with empty directories and
@@ -132,7 +135,7 @@ func (c *recoverQuorumCmd) recover(cmd *cobra.Command, s *datadir.Survivor) erro
 	_, err = fmt.Fprintf(out, `
 Node %s is now the only voter of a new cluster, %x.
 Its next message gets seq %d.
-1. Empty the data directories of all other nodes, or move them away.
+1. Empty the data directories of all other nodes with chorale reset.
 2. Start this node as usual.
 3. Start the others with empty data directories and --join, without --bootstrap-expect.
 `, s.Node, cluster, s.FirstSeq)
@@ -173,6 +176,7 @@ func printReport(w io.Writer, r datadir.Report) error {
 		{"node", r.Node},
 		{"cluster", r.Cluster},
 		{"can be recovered", fit},
+		{"damage", r.Damage},
 		{"last entry", printEntry(r.LastIndex, r.LastTerm)},
 		{"newest term", fmt.Sprint(r.Term)},
 		{"snapshot", printEntry(r.SnapshotIndex, r.SnapshotTerm)},
@@ -223,6 +227,13 @@ func consequences(r datadir.Report) string {
 	}
 	lines = append(lines,
 		fmt.Sprintf("- This node has messages up to %s. Acknowledged messages after that are lost.", cli.Count(r.LastSeq)))
+	if r.LostEntries > 0 {
+		lines = append(lines, fmt.Sprintf("- Entries %s to %s of the log are in or after the damage. They are lost.",
+			cli.Count(r.LastIndex+1), cli.Count(r.LastIndex+r.LostEntries)))
+	}
+	if r.Damage != "" {
+		lines = append(lines, "- The damaged log and the data files are kept in old-data, within the data directory.")
+	}
 	if r.LastSeq > r.CommittedSeq {
 		lines = append(lines, fmt.Sprintf(
 			"- Messages %s to %s are kept, although some of them may not have been acknowledged.",

@@ -25,6 +25,7 @@ import (
 	"chorale/node/consensus"
 	"chorale/node/consensus/raftlog"
 	"chorale/node/consensus/raftlog/wal"
+	"chorale/node/datadir"
 	"chorale/node/joining"
 	"chorale/node/peers"
 	"chorale/node/replica"
@@ -399,9 +400,9 @@ func (m *machine) watch(p *process) {
 	}
 }
 
-// handleExit handles a node that exited by itself. It restarts the node, unless the node was removed or runs on a
-// copied disk. Those two kinds of exit are expected. An exit is also expected if it follows an injected disk fault, or
-// if its error asks for a restart. Any other exit is a finding.
+// handleExit handles a node that exited by itself. It restarts the node, as a supervisor does. A node that was removed
+// or runs on a copied disk stays down, because its saved refusal would keep it from running Raft. No other refusal is
+// expected. Any other exit is a finding, unless it follows an injected disk fault or asks for a restart.
 func (m *machine) handleExit(err error) {
 	if m.copied {
 		return
@@ -410,7 +411,8 @@ func (m *machine) handleExit(err error) {
 		m.take()
 		return
 	}
-	if m.excused.Load() || errors.Is(err, raftlog.ErrStartAgain) || errors.Is(err, consensus.ErrTransferStuck) {
+	expected := m.excused.Load() || errors.Is(err, raftlog.ErrStartAgain) || errors.Is(err, consensus.ErrTransferStuck)
+	if expected && datadir.RefusalOf(err) == nil {
 		m.c.note("%s ended by itself: %v", m.name, err)
 		m.c.saw("a node ended by itself")
 		m.disk.Recover() // a supervisor doesn't reboot, so the page cache keeps what a failed sync has left

@@ -98,10 +98,10 @@ func New(o Options) *Node {
 		options:    o,
 		log:        o.Log,
 		fsm:        &stateMachine{state: o.State, mu: disk.NewIOLock(), watchdog: o.Watchdog, committed: o.Committed},
-		transport:  newRaftTransport(o.Transport),
 		leadership: newLeadership(),
 		answered:   make(chan struct{}),
 	}
+	n.transport = newRaftTransport(provingTransport{o.Transport, n})
 	n.logs = &holdingLog{
 		LogStore:   o.Logs,
 		needed:     func() []uint64 { return n.transport.places.needed(n.transport.term.Load()) },
@@ -139,6 +139,7 @@ func (n *Node) Start() error {
 	snapshots := n.fsm.gate.guard(n.options.Snapshots, n.options.Logs)
 	in := newInbox(n.transport, n.options.Stable, n.running)
 	in.joinIndex = n.joinIndex
+	in.check = n.checkHistory
 	in.unique = n.options.Unique
 	in.leaderCommit = &n.leaderCommit
 

@@ -36,6 +36,7 @@ func (s *lastIndex) Apply(l *raft.Log) any {
 }
 
 func (s *lastIndex) Snapshot() (raft.FSMSnapshot, error) { return state{}, nil }
+func (s *lastIndex) Epochs() raftfsm.Epochs              { return nil }
 func (s *lastIndex) View() raftfsm.View                  { return raftfsm.View{Index: s.index.Load()} }
 
 // testNode is a Node in memory, without a replica around it.

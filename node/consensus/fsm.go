@@ -15,6 +15,7 @@ import (
 type State interface {
 	raft.FSM
 	View() raftfsm.View
+	Epochs() raftfsm.Epochs
 }
 
 // stateMachine is the raft.FSM, and knows how much of the log it has applied. It doesn't implement raft.BatchingFSM,

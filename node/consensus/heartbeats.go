@@ -22,7 +22,8 @@ type inbox struct {
 	calls   chan raft.RPC     // for the main loop
 	// joinIndex is the index that Node.SetJoinIndex got.
 	joinIndex uint64
-	unique    <-chan struct{} // see Options.Unique
+	unique    <-chan struct{}      // see Options.Unique
+	check     func(raft.RPC) error // see Node.checkHistory
 	// leaderCommit is the highest commit index that a leader has sent. It can be far beyond the end of this node's log.
 	leaderCommit *atomic.Uint64
 }
@@ -34,6 +35,7 @@ func newInbox(t *raftTransport, stable raft.StableStore, running func() *raft.Ra
 		raftTransport: t,
 		terms:         terms,
 		running:       running,
+		check:         func(raft.RPC) error { return nil },
 		calls:         make(chan raft.RPC),
 		leaderCommit:  new(atomic.Uint64),
 	}
@@ -71,6 +73,10 @@ func (in inbox) SetHeartbeatHandler(shortcut func(raft.RPC)) {
 func (in inbox) pass(call raft.RPC) {
 	if in.refuses(call) {
 		call.Respond(nil, errNewcomer)
+		return
+	}
+	if err := in.check(call); err != nil {
+		call.Respond(nil, err)
 		return
 	}
 	if in.unique != nil && decides(call) {

@@ -18,15 +18,19 @@ const replayAfter = time.Second
 // node knew to be committed when it started. Raft itself wouldn't apply them: after a restart, it restores the newest
 // snapshot and then waits for a leader.
 func (n *Node) replayAlone(ctx context.Context) {
-	if !wait.Sleep(ctx, replayAfter) {
-		return
+	if wait.Sleep(ctx, replayAfter) {
+		n.replay(ctx.Done())
 	}
+}
+
+// replay applies those entries now, until stop is closed.
+func (n *Node) replay(stop <-chan struct{}) {
 	raftNode := n.running()
 	known := n.options.CommitIndex
 	previous := n.fsm.state.View().Index
 	// A snapshot can end with entries that aren't commands, so the log may start later than previous+1.
 	first, _ := n.options.Logs.FirstIndex() // GetLog reports any failure
-	for index := max(previous+1, first); index <= known && raftNode.CommitIndex() < known && ctx.Err() == nil; index++ {
+	for index := max(previous+1, first); index <= known && raftNode.CommitIndex() < known && !wait.Closed(stop); index++ {
 		var entry raft.Log
 		if err := n.options.Logs.GetLog(index, &entry); err != nil {
 			// A snapshot has replaced the entry, or the log has failed.

@@ -14,6 +14,7 @@ import (
 	"chorale/internal/topic"
 	"chorale/membership"
 	"chorale/node/consensus/raftlog"
+	"chorale/node/consensus/raftlog/wal"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
@@ -42,6 +43,10 @@ type Report struct {
 	Cluster   string `json:"cluster_id"` // 32 hexadecimal digits
 	// Unfinished is true if an earlier recovery was interrupted.
 	Unfinished bool `json:"unfinished"`
+	// Damage says what is wrong with Raft's files, or is "". The other fields then describe their sound part. At least
+	// LostEntries entries of the log come after that part.
+	Damage      string `json:"damage"`
+	LostEntries uint64 `json:"lost_entries"`
 	// Term is the newest term that the node knows.
 	Term uint64 `json:"term"`
 	// LastIndex and LastTerm belong to the last entry of the log, or of the snapshot if the log is empty.
@@ -82,14 +87,16 @@ type Survivor struct {
 	FirstSeq uint64
 
 	dir       *Dir
+	salvaged  *wal.Log // in place of the store, if there is Damage
 	store     *raftlog.Store
-	log       raft.LogStore // the same as r.store, except in tests
+	log       raft.LogStore // one of those two, except in tests
 	snapshots raft.SnapshotStore
 
-	fsm     *raftfsm.FSM
-	history *segments.History
-	servers []raft.Server
-	halted  error
+	fsm        *raftfsm.FSM
+	history    *segments.History
+	servers    []raft.Server
+	halted     error
+	snapshotID string // of the snapshot that was loaded
 }
 
 // OpenSurvivor locks the data directory of a stopped node and applies the whole log in memory. On disk, it only does
@@ -113,30 +120,54 @@ func OpenSurvivor(path string) (_ *Survivor, err error) {
 			err = errors.Join(err, r.Close())
 		}
 	}()
-	// Keep only the snapshot that Run writes. The old cluster's snapshots must not remain.
-	if r.store, r.snapshots, err = r.dir.OpenLog(1, hclog.NewNullLogger()); err != nil {
-		return nil, err
+	err = r.openLog()
+	if canSalvage(err) {
+		err = r.salvage(err)
 	}
-	r.log = r.store
-	if err := r.load(); err != nil {
+	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", path, err)
 	}
 	r.Directory = path
-	r.Term, _ = r.store.GetUint64([]byte("CurrentTerm")) // an error means that no term is stored
 	r.Term = max(r.Term, r.LastTerm)
 	return r, nil
+}
+
+func (r *Survivor) openLog() (err error) {
+	// Keep only the snapshot that Run writes. The old cluster's snapshots must not remain.
+	if r.store, r.snapshots, err = r.dir.OpenLog(1, hclog.NewNullLogger()); err != nil {
+		return err
+	}
+	r.log = r.store
+	r.Term, _ = r.store.GetUint64([]byte("CurrentTerm")) // an error means that no term is stored
+	return errors.Join(r.load(), r.store.Claim(uint64(r.dir.Identity().Incarnation)))
 }
 
 func (r *Survivor) Close() error {
 	var err error
 	if r.store != nil {
 		err = r.store.Close()
+	} else if r.salvaged != nil {
+		err = r.salvaged.Close()
 	}
 	return errors.Join(err, r.dir.Close())
 }
 
 // load reads the newest snapshot and the whole log, and fills the report.
 func (r *Survivor) load() error {
+	if err := r.newState(); err != nil {
+		return err
+	}
+	if err := r.loadSnapshot(); err != nil {
+		return err
+	}
+	if err := r.applyLog(); err != nil {
+		return err
+	}
+	r.fillReport()
+	return nil
+}
+
+func (r *Survivor) newState() error {
 	topics := topic.NewTable()
 	var err error
 	// Nothing is flushed to files before Run.
@@ -149,13 +180,6 @@ func (r *Survivor) load() error {
 	r.fsm = raftfsm.New(raftfsm.Options{
 		Topics: topics, Tip: tip.New(tip.MinBytes), History: r.history, Halt: func(err error) { r.halted = err },
 	})
-	if err := r.loadSnapshot(); err != nil {
-		return err
-	}
-	if err := r.applyLog(); err != nil {
-		return err
-	}
-	r.fillReport()
 	return nil
 }
 
@@ -173,6 +197,7 @@ func (r *Survivor) loadSnapshot() error {
 		}
 		if err == nil {
 			r.SnapshotIndex, r.SnapshotTerm = m.Index, m.Term
+			r.snapshotID = m.ID
 			r.LastIndex = m.Index
 			r.LastTerm = m.Term
 			r.servers = m.Configuration.Servers
@@ -283,6 +308,11 @@ func (r *Survivor) Run() (cluster raftfsm.ClusterID, err error) {
 	if err := r.dir.Change(func(id *membership.Identity) { id.RecoveringQuorum = true }); err != nil {
 		return cluster, err
 	}
+	if r.salvaged != nil {
+		if err := r.keepOriginal(); err != nil {
+			return cluster, fmt.Errorf("keep the damaged files: %w", err)
+		}
+	}
 	if err := r.writeSnapshot(next); err != nil {
 		return cluster, fmt.Errorf("data directory %s: %w", r.Directory, err)
 	}
@@ -321,6 +351,9 @@ func (r *Survivor) writeSnapshot(next raftfsm.NewCluster) error {
 	if list, err := r.snapshots.List(); err != nil || len(list) == 0 || list[0].ID != sink.ID() {
 		return cmp.Or(err,
 			errors.New("an earlier snapshot has a time in the future: set the clock, and run this command again"))
+	}
+	if r.salvaged != nil {
+		return r.replaceLog(sink.ID())
 	}
 	first, err := r.log.FirstIndex()
 	if err != nil {

@@ -43,15 +43,16 @@ func (s *Store) checkCommitted(logs []*raft.Log) error {
 		case err != nil:
 			return err
 		case !bytes.Equal(old.Extensions, l.Extensions):
-			return forked(l.Index)
+			return Forked("entry", l.Index)
 		}
 	}
 	return nil
 }
 
-func forked(index uint64) error {
-	return fmt.Errorf("%w: the leader has a different entry %d; "+
+// Forked returns an ErrForked that names an entry or a message, and says what to do.
+func Forked(what string, number uint64) error {
+	return fmt.Errorf("%w: the leader lacks this node's %s %d; "+
 		"keep this node's history with chorale recover-quorum, or give it up with chorale reset. "+
 		"First read \"If the cluster has lost messages\" in "+
-		"/usr/share/doc/chorale/docs/how-to/operating.md", ErrForked, index)
+		"/usr/share/doc/chorale/docs/how-to/operating.md", ErrForked, what, number)
 }

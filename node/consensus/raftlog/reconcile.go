@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 
+	"chorale/raftfsm"
+
 	"github.com/hashicorp/raft"
 )
 
@@ -156,4 +158,17 @@ func (s *Store) noteDiverged(end position) (bool, error) {
 		return false, err
 	}
 	return true, s.set(func() error { return s.inner.SetUint64(divergedKey, end.index) })
+}
+
+var ownerKey = []byte("chorale-owner")
+
+// Claim ties the log and the votes to a data directory. It returns an error if they come from another one.
+func (s *Store) Claim(incarnation uint64) error {
+	switch owner, err := s.GetUint64(ownerKey); {
+	case err != nil && notFound(err):
+		return s.SetUint64(ownerKey, incarnation)
+	case err != nil || owner == incarnation:
+		return err
+	}
+	return fmt.Errorf("%w: %s: %s belongs to another node. %s", raftfsm.ErrCorrupt, s.name, stableFile, damageAdvice)
 }

@@ -132,6 +132,20 @@ func OpenDir(dir string, retain int, logger hclog.Logger) (_ *Store, _ raft.Snap
 
 func syncDir(dir string) error { return disk.OS(dir).SyncDir(".") }
 
+// SalvageSnapshots opens the snapshots in a directory whose log is damaged. The store deletes none of them.
+func SalvageSnapshots(dir string) (raft.SnapshotStore, error) {
+	return openSnapshots(dir, math.MaxInt, hclog.NewNullLogger())
+}
+
+// CreateLog creates an empty log in a directory that has only a snapshot of at most the given term.
+func CreateLog(dir string, term uint64) error {
+	l, err := openDiskLog(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(l.SetUint64(termKey, term), l.Close())
+}
+
 // openSnapshots opens Raft's snapshot store and syncs its directories. A killed process may have left a snapshot that
 // is readable but not durable. Raft must not delete the entries that a snapshot covers until the snapshot is durable.
 func openSnapshots(dir string, retain int, log hclog.Logger) (raft.SnapshotStore, error) {

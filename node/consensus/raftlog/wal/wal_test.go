@@ -779,3 +779,46 @@ func TestRestartAfterFailedSync(t *testing.T) {
 		}
 	}
 }
+
+// TestSalvage destroys each frame of a log in which a leader has replaced entries. The result must never mix the two
+// leaders' entries, and must not lose more than it has to.
+func TestSalvage(t *testing.T) {
+	frames := [][]*raft.Log{entries(1, 1, 1), entries(2, 3, 1), entries(2, 3, 2), nil, entries(4, 4, 2), entries(5, 5, 2)}
+	for _, row := range []struct {
+		frame    int
+		snapshot uint64
+		want     string
+	}{
+		{0, 0, ""},
+		{0, 1, "2.2 2.3 2.4 2.5"},
+		{1, 1, "2.2 2.3 2.4 2.5"},
+		{2, 0, "1.1 1.2 1.3"},
+		{2, 3, "2.4 2.5"},
+		{3, 0, "1.1 2.2 2.3 2.4 2.5"},
+		{4, 0, "1.1 2.2 2.3"},
+	} {
+		fsys := disk.NewMem(1)
+		l := open(t, fsys)
+		for i, logs := range frames {
+			err := l.StoreLogs(logs)
+			if i == row.frame && err == nil {
+				err = fsys.FlipBit("raft/"+fileName(l.tail.number), 8*(l.tail.size-blockBytes+sealBytes))
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		l, seen, err := Salvage(fsys, "raft", row.snapshot)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var got []string
+		var e raft.Log
+		for i := row.snapshot + 1; l.GetLog(i, &e) == nil; i++ {
+			got = append(got, string(e.Data))
+		}
+		if strings.Join(got, " ") != row.want || seen != 5 {
+			t.Errorf("%+v: got %q, and saw entry %d", row, got, seen)
+		}
+	}
+}
