@@ -341,7 +341,7 @@ type Member struct {
 	// The role that it should have. NONE if it was removed.
 	DesiredRole Member_Role `protobuf:"varint,3,opt,name=desired_role,json=desiredRole,proto3,enum=chorale.v1.Member_Role" json:"desired_role,omitempty"`
 	Leader      bool        `protobuf:"varint,4,opt,name=leader,proto3" json:"leader,omitempty"`
-	// What gossip says: alive, dead, left (stopped), drained or unknown.
+	// What gossip says: alive, dead, left (stopped), drained, refused or unknown.
 	Gossip      string `protobuf:"bytes,5,opt,name=gossip,proto3" json:"gossip,omitempty"`
 	ApiAddress  string `protobuf:"bytes,6,opt,name=api_address,json=apiAddress,proto3" json:"api_address,omitempty"`
 	HttpAddress string `protobuf:"bytes,7,opt,name=http_address,json=httpAddress,proto3" json:"http_address,omitempty"`

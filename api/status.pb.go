@@ -73,7 +73,7 @@ type GetStatusResponse struct {
 	NodeId    string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	ClusterId string                 `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	Version   string                 `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
-	// leader, follower, candidate, starting, stopped
+	// leader, follower, candidate, starting, stopped, draining, refused
 	State    string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
 	LeaderId string `protobuf:"bytes,5,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
 	// Why the node doesn't serve. Empty if it does.
@@ -739,7 +739,7 @@ type MemberStatus struct {
 	RaftAddress string                 `protobuf:"bytes,3,opt,name=raft_address,json=raftAddress,proto3" json:"raft_address,omitempty"`
 	ApiAddress  string                 `protobuf:"bytes,4,opt,name=api_address,json=apiAddress,proto3" json:"api_address,omitempty"`
 	HttpAddress string                 `protobuf:"bytes,5,opt,name=http_address,json=httpAddress,proto3" json:"http_address,omitempty"`
-	// What gossip says: alive, dead, left (stopped), drained or unknown.
+	// What gossip says: alive, dead, left (stopped), drained, refused or unknown.
 	Gossip string `protobuf:"bytes,6,opt,name=gossip,proto3" json:"gossip,omitempty"`
 	Leader bool   `protobuf:"varint,7,opt,name=leader,proto3" json:"leader,omitempty"`
 	// The version that the node runs.

@@ -130,9 +130,7 @@ func TestOtherHistory(t *testing.T) {
 			}
 			for range 2 { // the second time, nobody tells it
 				w.start("n2")
-				got := w.ends("n2")
-				t.Log(got)
-				wants(t, got, "the cluster has lost acknowledged messages")
+				wants(t, w.ends("n2"), "the cluster has lost acknowledged messages")
 				w.stopped("n1")
 			}
 			recoverNode(t, w.nodes["n2"].config.Dir)

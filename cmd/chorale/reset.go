@@ -22,7 +22,7 @@ use --delete. Files of other programs stay where they are.
 Run the command as the node's user or as root. If it is interrupted, run it again.`
 
 type resetCmd struct {
-	delete, ifRemoved, old, json bool
+	delete, old, json bool
 }
 
 // resetResult is the output with --json.
@@ -45,12 +45,10 @@ func newResetCmd() *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.BoolVar(&c.delete, "delete", false, "delete the data instead of moving it")
-	f.BoolVar(&c.ifRemoved, "if-removed", false, "do nothing unless the node knows that it was removed")
 	f.BoolVar(&c.old, "old", false, "delete only the data that was set aside earlier")
 	f.BoolVar(&c.json, "json", false, "print a JSON object")
 	cli.AddYes(cmd)
 	cmd.MarkFlagsMutuallyExclusive("old", "delete")
-	cmd.MarkFlagsMutuallyExclusive("old", "if-removed")
 	return cmd
 }
 
@@ -71,14 +69,6 @@ func (c *resetCmd) run(cmd *cobra.Command, args []string) error {
 }
 
 func (c *resetCmd) reset(cmd *cobra.Command, dir string) (none resetResult, err error) {
-	err = datadir.CheckRefusal(dir)
-	refusal, refused := errors.AsType[*datadir.Refusal](err)
-	if err != nil && !refused {
-		return none, err
-	}
-	if c.ifRemoved && (!refused || refusal.Reason != datadir.Removed) {
-		return resetResult{Done: "Nothing was changed: " + dir + " doesn't belong to a removed node."}, nil
-	}
 	r, err := datadir.BeginReset(dir)
 	if err != nil {
 		return none, err
@@ -91,6 +81,7 @@ func (c *resetCmd) reset(cmd *cobra.Command, dir string) (none resetResult, err 
 	if id, _ := datadir.ReadIdentity(dir); id.Node != "" {
 		what = fmt.Sprintf("the data of node %s in %s", id.Node, dir)
 	}
+	refusal, refused := errors.AsType[*datadir.Refusal](datadir.CheckRefusal(dir))
 	if refused && refusal.Reason == datadir.Forked {
 		fmt.Fprintln(cmd.ErrOrStderr(), "This node may have the last copy of messages that its cluster has lost.")
 	}
