@@ -137,7 +137,7 @@ Node %s is now the only voter of a new cluster, %x.
 Its next message gets seq %d.
 1. Empty the data directories of all other nodes with chorale reset.
 2. Start this node as usual.
-3. Start the others with empty data directories and --join, without --bootstrap-expect.
+3. Start the others with empty data directories and --join.
 `, s.Node, cluster, s.FirstSeq)
 	if err == nil && c.json {
 		return cli.JSON(cmd.OutOrStdout(), map[string]any{
