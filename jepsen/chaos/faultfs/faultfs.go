@@ -84,6 +84,8 @@ func Mount(dir string) (*Disk, error) {
 		GID:             uint32(os.Getgid()),
 		MountOptions: fuse.MountOptions{
 			Name: "faultfs", DirectMountStrict: true, DisableXAttrs: true, DisableReadDirPlus: true, MaxWrite: 1 << 20,
+			ExplicitDataCacheControl: true, // see node.Fsync
+
 			DisableSplice: true, // a read of MaxWrite bytes doesn't fit into a pipe, and the library logs each failure
 		},
 	})

@@ -1,3 +1,5 @@
+//go:build linux
+
 package faultfs
 
 import (
@@ -14,6 +16,8 @@ import (
 	"testing"
 
 	"chorale/jepsen/chaos/netns"
+
+	"golang.org/x/sys/unix"
 )
 
 // TestMain uses a mount namespace, so that no mount remains if the test is killed.
@@ -131,6 +135,10 @@ func TestFailedSyncIsNotRepeated(t *testing.T) {
 	}
 	m.must(errors.Join(m.write("old", 1, "b"), m.sync("old")))
 	m.want("[old=ab23456789]")
+	m.must(m.with("old", os.O_RDONLY, func(f *os.File) error {
+		return unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
+	}))
+	m.want("[old=0b23456789]")
 	m.powerOff(Keep)
 	m.want("[old=0b23456789]")
 }

@@ -110,6 +110,10 @@ func openFlags(name string) uint32 {
 }
 
 func (n *node) Open(context.Context, uint32) (fs.FileHandle, uint32, syscall.Errno) {
+	defer n.lock()()
+	if n.inode.syncFailed {
+		return nil, fuse.FOPEN_NOFLUSH | fuse.FOPEN_KEEP_CACHE, 0
+	}
 	return nil, openFlags(n.name()), 0
 }
 
@@ -144,17 +148,21 @@ func (n *node) change(ctx context.Context, c change) syscall.Errno {
 	return errno
 }
 
-// Fsync makes changes durable. If it fails, it behaves as on Linux: the changes stay visible, but no
-// later fsync writes them.
+// Fsync makes changes durable. If it fails, it behaves as on Linux: the changed pages stay in the kernel's page cache,
+// but count as clean, so no later fsync writes them. Once they leave the cache, reads return what the disk has.
 func (n *node) Fsync(ctx context.Context, _ fs.FileHandle, _ uint32) syscall.Errno {
-	defer n.lock()()
+	var cached []byte
+	unlock := n.lock()
 	errno := n.disk.admit(ctx, n.name(), Sync)
-	switch errno {
-	case 0:
+	switch {
+	case errno == 0:
 		n.disk.tree.sync(n.inode)
-	case syscall.EINTR:
-	default:
-		n.inode.changes = nil
+	case errno != syscall.EINTR:
+		cached = n.inode.failSync()
+	}
+	unlock() // the kernel may wait for a read of these pages
+	if len(cached) > 0 {
+		_ = n.WriteCache(0, cached) // if it fails, the pages have left the cache early
 	}
 	return errno
 }

@@ -36,6 +36,7 @@ type inode struct {
 	// For a file: the current bytes, the bytes on the disk, and the changes that aren't on the disk yet, oldest first.
 	data, synced []byte
 	changes      []change
+	syncFailed   bool // the page cache may have bytes that data lacks
 }
 
 func (t *tree) newInode(dir bool) *inode {
@@ -76,6 +77,20 @@ func (c change) sectors() (out []change) {
 }
 
 func (n *inode) change(c change) { n.data, n.changes = c.apply(n.data), append(n.changes, c) }
+
+// failSync discards the changes that aren't on the disk, except for the file's size. It returns the former contents, or
+// nil if only the size was to be written.
+func (n *inode) failSync() (former []byte) {
+	if !slices.ContainsFunc(n.changes, func(c change) bool { return len(c.data) > 0 }) {
+		return nil
+	}
+	former = n.data
+	n.data = slices.Clone(n.synced)
+	n.changes = nil
+	n.change(change{off: len(former)})
+	n.syncFailed = true
+	return former
+}
 
 // location is a name in a directory. The zero value means nowhere.
 type location struct {
