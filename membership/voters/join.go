@@ -192,7 +192,7 @@ func (v view) mayReplace(id raft.ServerID) error {
 }
 
 // checkCopy refuses a node that runs on a copy of a data directory. There are three signs of a copy: another
-// copy is registered, another copy is still running, or the log lacks entries that the node had already applied.
+// copy is registered, another copy is still running, or the log lacks entries that the node had already stored.
 func (vs *Voters) checkCopy(ctx context.Context, q JoinRequest, m members.Member) error {
 	switch {
 	case q.run() == 0 || q.run() == m.Run || m.Removed || m.Incarnation != 0 && m.Incarnation != q.Incarnation:
@@ -203,7 +203,11 @@ func (vs *Voters) checkCopy(ctx context.Context, q JoinRequest, m members.Member
 	if h, err := vs.ask(ctx, q.ID); err == nil && h.Run != q.run() {
 		return AlreadyRunning(q.ID)
 	}
-	if had := vs.Reports()[q.ID].appliedBefore(q); q.LogEnd < had {
+	had := vs.Reports()[q.ID].appliedBefore(q)
+	if q.HasData {
+		had = max(had, vs.Raft.Held(m.Run))
+	}
+	if q.LogEnd < had {
 		return copied(q.ID,
 			fmt.Sprintf("it is an old copy that ends at entry %d, but the node already had entry %d", q.LogEnd, had))
 	}

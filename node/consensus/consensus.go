@@ -14,6 +14,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/node/consensus/raftlog"
 	"chorale/raftfsm"
+	"chorale/raftfsm/members"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -30,6 +31,8 @@ const (
 // Options configure a Node.
 type Options struct {
 	ID raft.ServerID
+	// Run identifies this start of the node; see Node.Held. It can be 0 in tests.
+	Run members.Run
 	// Config is usually DefaultConfig(). LocalID and Logger are replaced.
 	Config    *raft.Config
 	Logs      raft.LogStore
@@ -108,6 +111,7 @@ func New(o Options) *Node {
 		limit:      n.holdLimit,
 		truncating: disk.NewIOLock(),
 	}
+	n.transport.signAs(o.ID, o.Run)
 	n.transport.replicates = n.replicates
 	n.committer = newCommitter(o.Now, o.Fail, n.transport.commit)
 	return n

@@ -16,6 +16,7 @@ import (
 	"chorale/internal/message"
 	"chorale/node/consensus/raftlog"
 	"chorale/raftfsm"
+	"chorale/raftfsm/members"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -67,6 +68,7 @@ func startNodes(t *testing.T, count int) []*testNode {
 		n.Node = New(Options{
 			ID: id, Config: DefaultConfig(), Logs: logs, Stable: logs, Snapshots: n.snapshots, Transport: network,
 			State: new(lastIndex), StateBytes: func() int64 { return 0 }, SnapshotBytes: testSnapshotBytes,
+			Run:   members.Run(i + 1),
 			Space: func() disk.SpaceStatus { return disk.SpaceStatus{} },
 			Now:   func() raftfsm.Clock { return raftfsm.Clock{Time: time.Now().UnixNano()} },
 			Fail:  func(err error) { t.Error(err) }, Watchdog: raftlog.NewWatchdog(), Log: hclog.NewNullLogger(),

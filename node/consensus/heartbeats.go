@@ -89,6 +89,7 @@ func (in inbox) pass(call raft.RPC) {
 	if q, ok := call.Command.(*raft.AppendEntriesRequest); ok && q.LeaderCommitIndex > 0 {
 		// Heartbeats have no commit index.
 		in.leaderCommit.Store(max(in.leaderCommit.Load(), q.LeaderCommitIndex)) // only one goroutine gets here
+		in.holdings.record(q.RPCHeader, q.LeaderCommitIndex)
 		if verified := q.PrevLogEntry + uint64(len(q.Entries)); q.LeaderCommitIndex > verified {
 			limited := *q
 			limited.LeaderCommitIndex = verified

@@ -67,6 +67,10 @@ type raftTransport struct {
 	replicates func(follower raft.ServerID, term uint64) bool
 	pulses     pulses
 
+	holdings  holdings
+	self      raft.ServerID // see signAs
+	signature []byte
+
 	closed chan struct{} // closed by Close
 
 	mu        sync.Mutex
@@ -108,6 +112,9 @@ func (t *raftTransport) AppendEntries(
 	if err == nil {
 		err = t.Transport.AppendEntries(id, to, q, a)
 		t.places.answered(id, q, err == nil && a.Success)
+	}
+	if err == nil {
+		t.holdings.answered(q, a)
 	}
 	if isHeartbeat(q) {
 		t.pulses.report(id, err == nil)
@@ -301,6 +308,7 @@ func (p *pipeline) receive() {
 		select {
 		case a := <-p.AppendPipeline.Consumer():
 			p.transport.places.answered(p.follower, a.Request(), a.Response().Success)
+			p.transport.holdings.answered(a.Request(), a.Response())
 			// Delay the answer until the leader's own write is done. hashicorp/raft assumes that the leader stores each
 			// entry before a follower acknowledges it.
 			w := p.transport.newest.Load()

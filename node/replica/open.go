@@ -155,6 +155,7 @@ func (r *Replica) createState() {
 	r.fsm = &stateMachine{FSM: fsm, restored: func() { r.warmUp.tipEmptied() }}
 	r.raft = consensus.New(consensus.Options{
 		ID:             s.ID,
+		Run:            s.Run,
 		Config:         s.Raft,
 		Logs:           env.Logs,
 		Stable:         env.Stable,

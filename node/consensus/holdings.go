@@ -1,0 +1,92 @@
+package consensus
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"sync"
+
+	"chorale/raftfsm/members"
+
+	"github.com/hashicorp/raft"
+)
+
+const (
+	// runMark separates the sender's address from its run in the header of a request or an answer.
+	runMark = "#"
+	// maxHoldings is how many runs a node remembers. It forgets the run that is furthest behind.
+	maxHoldings = 256
+)
+
+// Held returns the newest committed entry that a run of another node is known to have stored, or 0. A later run of that
+// node lacks the entry only if it has started from an old copy of the data directory.
+//
+// A leader learns this from the answers of its followers, and a follower from the requests of its leader.
+func (n *Node) Held(run members.Run) uint64 {
+	h := &n.transport.holdings
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.newest[run]
+}
+
+// holdings has the results of Node.Held. It is safe for concurrent use.
+type holdings struct {
+	mu     sync.Mutex
+	newest map[members.Run]uint64
+}
+
+// record notes that the sender of a header has stored a committed entry.
+func (h *holdings) record(sender raft.RPCHeader, index uint64) {
+	_, digits, marked := bytes.Cut(sender.Addr, []byte(runMark))
+	if !marked || index == 0 {
+		return
+	}
+	number, err := strconv.ParseUint(string(digits), 16, 64)
+	if err != nil {
+		return
+	}
+	run := members.Run(number)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.newest == nil {
+		h.newest = map[members.Run]uint64{}
+	}
+	h.newest[run] = max(h.newest[run], index)
+	if len(h.newest) > maxHoldings {
+		byIndex := func(a, b members.Run) int { return cmp.Compare(h.newest[a], h.newest[b]) }
+		delete(h.newest, slices.MinFunc(slices.Collect(maps.Keys(h.newest)), byIndex))
+	}
+}
+
+// answered records the answer of a follower. Only committed entries count, because a later leader can replace others.
+func (h *holdings) answered(q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) {
+	if a.Success {
+		h.record(a.RPCHeader, min(q.PrevLogEntry+uint64(len(q.Entries)), q.LeaderCommitIndex))
+	}
+}
+
+// signAs makes the headers of a node's requests and answers name its run. Call it before Raft starts.
+func (t *raftTransport) signAs(id raft.ServerID, run members.Run) {
+	if run != 0 {
+		t.self = id
+		t.signature = fmt.Appendf(nil, "%s%x", runMark, uint64(run))
+	}
+}
+
+// EncodePeer implements raft.Transport. Raft puts the result for its own ID into every header.
+func (t *raftTransport) EncodePeer(id raft.ServerID, address raft.ServerAddress) []byte {
+	encoded := t.Transport.EncodePeer(id, address)
+	if id == t.self {
+		return append(encoded, t.signature...)
+	}
+	return encoded
+}
+
+// DecodePeer implements raft.Transport.
+func (t *raftTransport) DecodePeer(encoded []byte) raft.ServerAddress {
+	address, _, _ := bytes.Cut(encoded, []byte(runMark))
+	return t.Transport.DecodePeer(address)
+}
