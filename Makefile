@@ -107,11 +107,13 @@ bin/chorale-chaos: build
 chaos: bin/chorale-chaos ## build bin/chorale-chaos and inject random faults for two minutes (Linux); ARGS='--faults power'
 	bin/chorale-chaos run --out bin/chaos-runs $(ARGS)
 
-# The upgrade goes to a build of this tree that claims a higher feature level. Exit code 5 means only known limitations.
+# The upgrade goes to a build of this tree that claims a higher feature level. Its compressor writes other bytes.
 .PHONY: table
 table: bin/chorale-chaos ## run each variant of each fault RUNS=10 times, and print the verdicts (Linux); ARGS='flip kill'
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w -X main.version=next -X chorale/raftfsm.featureLevel=255' -o bin/chorale-next ./cmd/chorale
-	bin/chorale-chaos table --out bin/chaos-runs --other bin/chorale-next --runs $(RUNS) $(ARGS) || test $$? = 5
+	cp go.mod bin/next.mod && cp go.sum bin/next.sum
+	$(GO) mod edit -replace github.com/klauspost/compress=github.com/klauspost/compress@v1.20.0 bin/next.mod
+	CGO_ENABLED=0 $(GO) build -mod=mod -modfile bin/next.mod -trimpath -ldflags '-s -w -X main.version=next -X chorale/raftfsm.featureLevel=255' -o bin/chorale-next ./cmd/chorale
+	bin/chorale-chaos table --out bin/chaos-runs --other bin/chorale-next --runs $(RUNS) $(ARGS)
 
 .PHONY: takeover
 takeover: bin/chorale-chaos ## measure how fast slots move after a consumer is killed, cut off or paused (Linux); ARGS='--count 3'

@@ -68,13 +68,12 @@ type takeover struct {
 }
 
 type verdict struct {
-	Name        string        `json:"name"`
-	Outcome     judge.Outcome `json:"outcome"`
-	Checked     int           `json:"checked"`
-	Unit        string        `json:"unit"`
-	Findings    []string      `json:"findings,omitempty"`
-	Limitations []string      `json:"limitations,omitempty"`
-	Doubt       string        `json:"doubt,omitempty"`
+	Name     string        `json:"name"`
+	Outcome  judge.Outcome `json:"outcome"`
+	Checked  int           `json:"checked"`
+	Unit     string        `json:"unit"`
+	Findings []string      `json:"findings,omitempty"`
+	Doubt    string        `json:"doubt,omitempty"`
 }
 
 func summarize(r *report.Run, dir string) summary {
@@ -94,9 +93,6 @@ func summarize(r *report.Run, dir string) summary {
 		for _, f := range v.Findings {
 			out.Findings = append(out.Findings, f.Text)
 		}
-		for _, l := range v.Limitations {
-			out.Limitations = append(out.Limitations, l.Text)
-		}
 		s.Invariants = append(s.Invariants, out)
 	}
 	for _, t := range r.Takeovers() {
@@ -113,7 +109,7 @@ func explain(j judge.Judgment) (lines []string) {
 	var reasons []string
 	names := map[string][]string{}
 	for _, v := range j.Sorted() {
-		why := cmp.Or(first(v.Findings), v.Doubt, first(v.Limitations))
+		why := cmp.Or(first(v.Findings), v.Doubt)
 		if why != "" && names[why] == nil {
 			reasons = append(reasons, why)
 		}

@@ -91,7 +91,8 @@ type fault struct {
 	Name        string   `json:"name"`
 	Summary     string   `json:"summary"`
 	Details     string   `json:"details"`
-	Limitation  string   `json:"limitation,omitempty"`
+	Fatal       bool     `json:"fatal"`
+	MinNodes    int      `json:"min_nodes"`
 	Alone       bool     `json:"alone"`
 	Options     []option `json:"options"`
 	Unavailable string   `json:"unavailable,omitempty"`
@@ -106,7 +107,8 @@ type option struct {
 
 func describe(f *faults.Fault) fault {
 	out := fault{
-		Name: f.Name, Summary: f.Summary, Details: f.Details, Limitation: f.Limitation, Alone: f.Alone, Options: []option{},
+		Name: f.Name, Summary: f.Summary, Details: f.Details, Fatal: f.Fatal, MinNodes: max(f.MinNodes, 1),
+		Alone: f.Alone, Options: []option{},
 	}
 	if err := (testbed.Config{}).Lacks(f.Needs); err != nil {
 		out.Unavailable = strings.ReplaceAll(err.Error(), "\n", "; ")
@@ -127,9 +129,11 @@ func describe(f *faults.Fault) fault {
 func (f fault) WriteTable(w io.Writer) error {
 	t := cli.Table(w)
 	fmt.Fprintf(t, "%s: %s\n\n%s\n", f.Name, f.Summary, strings.ReplaceAll(f.Details, ". ", ".\n"))
-	if f.Limitation != "" {
-		fmt.Fprintf(t, "\nRandom runs skip it unless you name it, because it shows a known limitation:\n%s\n\n",
-			strings.ReplaceAll(f.Limitation, ". ", ".\n"))
+	if f.Fatal {
+		fmt.Fprintln(t, "It destroys every copy of some messages, so the run fails. It runs only if you name it.")
+	}
+	if f.MinNodes > 1 {
+		fmt.Fprintf(t, "It needs at least %d nodes.\n", f.MinNodes)
 	}
 	if f.Alone {
 		fmt.Fprintln(t, "It runs alone: it waits until all nodes are ready, and later faults wait for its end.")

@@ -31,12 +31,11 @@ const (
 	exitUsage   exitCode = 2
 	exitUnknown exitCode = 3
 	exitTrouble exitCode = 4
-	exitLimited exitCode = 5
 )
 
 // exitFor returns the error for the outcome of a run.
 func exitFor(o judge.Outcome) error {
-	return map[judge.Outcome]error{judge.Failed: exitFailed, judge.Unknown: exitUnknown, judge.Limited: exitLimited}[o]
+	return map[judge.Outcome]error{judge.Failed: exitFailed, judge.Unknown: exitUnknown}[o]
 }
 
 func main() { os.Exit(int(run(os.Args[1:], os.Stdout, os.Stderr))) }
@@ -93,8 +92,7 @@ Exit codes:
   1  an invariant is broken
   2  wrong usage
   3  an invariant couldn't be checked, or no fault had an effect
-  4  the run couldn't be carried out
-  5  an invariant is broken, but only by a known limitation`
+  4  the run couldn't be carried out`
 
 const rootExample = `  chorale-chaos list                                     # faults, scenarios and invariants
   chorale-chaos run --binary bin/chorale                 # random faults for two minutes

@@ -137,11 +137,12 @@ func TestUsage(t *testing.T) {
 		"at 1s explode":            `unknown fault "explode": want bad-block, `,
 		"at 1s kill n4":            `bad target "n4"`,
 		"at 1s client leader":      "has no target",
-		"at 1s kill how=hard":      `unknown option "how": want for, progress`,
+		"at 1s kill how=hard":      `unknown option "how": want for, progress, down`,
 		"at 1s flip file=password": "bad option file=password: want data, log, ",
 		"at 1s upgrade":            "can't run here: it needs a second binary",
 		"random kill":              "random faults need a duration",
-		"nodes 2":                  "want 3 to 9",
+		"nodes 0":                  "want 1 to 9",
+		"nodes 1\nat 1s wipe":      "needs at least 3 nodes",
 		"\n\nat noon kill":         "line 3: bad time",
 	} {
 		out, code := plan(file(t, text))
@@ -184,7 +185,7 @@ func TestTable(t *testing.T) {
 	hit := &report.Event{Fault: "flip"}
 	miss := &report.Event{Fault: "flip", NoEffect: true}
 	add(judge.Passed, hit, miss)
-	add(judge.Limited, hit)
+	add(judge.Passed, hit)
 	add(judge.Passed, miss)
 	add(judge.Passed)
 	add(judge.Failed, miss)
@@ -194,7 +195,7 @@ func TestTable(t *testing.T) {
 		t.Errorf("got %v, %s and the remarks %q", err, tab.Outcome, tab.Remarks)
 	}
 	for _, want := range []string{
-		"| `flip` | 2 | 2 | 2,500 | 1/3/1/1 | 2/4/0 |", "6 runs, 10 operations, 2 faults", "flip had no effect",
+		"| `flip` | 2 | 2 | 2,500 | 2/3/1 | 2/4/0 |", "6 runs, 10 operations, 2 faults", "flip had no effect",
 		"flip vote, seed 0. Unknown: no cluster",
 	} {
 		if !strings.Contains(out.String(), want) {

@@ -53,7 +53,7 @@ func newRunCmd() *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.StringSliceVar(&c.flags.Random, "faults", nil,
-		"`names` of the random faults (default: all without known limitations)")
+		"`names` of the random faults (default: all that a cluster can survive)")
 	f.Var(cli.PositiveDuration(&c.flags.Duration), "duration", "how long to inject random faults")
 	f.Uint64Var(&c.flags.Seed, "seed", 0, "`number` that decides all random choices")
 	f.IntVar(&c.flags.Nodes, "nodes", c.flags.Nodes, "`number` of nodes")

@@ -177,7 +177,7 @@ func (s *setup) run(cmd *cobra.Command, plan scenario.Scenario) (r *report.Run, 
 		return nil, dir, fmt.Errorf("%w\nThe logs are in %s", err, dir)
 	}
 	r.Command = s.command(cmd, filepath.Join(dir, report.ScenarioFile))
-	if o := r.Judgment.Outcome; o == judge.Passed || o == judge.Limited {
+	if r.Judgment.Outcome == judge.Passed {
 		err = chaos.RemoveData(dir)
 	}
 	s.link(dir)

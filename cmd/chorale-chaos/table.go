@@ -26,7 +26,7 @@ const tableLong = `Run each fault alone with several seeds, and print a Markdown
 
 Some rows have variants, such as one for each kind of file, and each variant runs with all seeds.
 The last rows combine faults. To run only some rows, name them. Each cell counts the runs in which
-the invariant passed, was unknown, and failed. A fourth number counts known limitations.
+the invariant passed, was unknown, and failed.
 
 A run counts as unknown if its fault had no effect, if it couldn't be carried out, or if --limit
 or Ctrl-C cut it short. Failed and unknown runs are listed after the table. To repeat one, use
@@ -253,16 +253,13 @@ func (t *table) WriteTable(w io.Writer) error {
 		for _, inv := range t.invariants {
 			n := r.Verdicts[inv.Name]
 			cell := fmt.Sprintf("%d/%d/%d", n[judge.Passed], n[judge.Unknown], n[judge.Failed])
-			if n[judge.Limited] > 0 {
-				cell += fmt.Sprint("/", n[judge.Limited])
-			}
 			cells = append(cells, cell)
 		}
 		line(cells)
 		injected += r.Injected
 	}
 	fmt.Fprintf(&b,
-		"\nEach cell counts the runs that passed / were unknown / failed. A fourth number counts known limitations.\n"+
+		"\nEach cell counts the runs that passed / were unknown / failed.\n"+
 			"In total: %s, %s, %s and %.1f minutes of run time. The table took %.1f minutes.\n",
 		cli.Plural(t.Runs, "run"), cli.Plural(t.Operations, "operation"), cli.Plural(injected, "fault"), t.RunSeconds/60,
 		t.Seconds/60)

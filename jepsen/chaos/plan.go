@@ -35,7 +35,7 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 	for _, name := range s.Random {
 		if name == "all" {
 			random = append(random, slices.DeleteFunc(faults.All(), func(f *faults.Fault) bool {
-				return f.Limitation != "" || c.Lacks(f.Needs) != nil
+				return f.Fatal || s.Nodes < f.MinNodes || c.Lacks(f.Needs) != nil
 			})...)
 			continue
 		}
@@ -126,6 +126,8 @@ func complete(e scenario.Event, nodes int, c testbed.Config, rng *rand.Rand) (sc
 	switch {
 	case err != nil:
 		return e, err
+	case nodes < f.MinNodes:
+		return e, fmt.Errorf("the fault %s needs at least %d nodes", f.Name, f.MinNodes)
 	case len(f.Targets) == 0 && e.Target != "":
 		return e, fmt.Errorf("the fault %s has no target", f.Name)
 	case len(f.Targets) > 0 && e.Target == "":

@@ -85,7 +85,8 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	starting, cancel := context.WithTimeout(ctx, max(o.Settle, startTimeout))
 	defer cancel()
 	r.cluster, err = testbed.Open(starting, o.Config, testbed.Options{
-		Dir: dir, Nodes: s.Nodes, Flags: s.Flags, FUSE: needsFUSE(s), Now: r.rec.Now,
+		Dir: dir, Nodes: s.Nodes, Flags: s.Flags, FUSE: needs(s, testbed.Disks), Now: r.rec.Now,
+		Names: needs(s, testbed.Names), Objects: needs(s, testbed.Objects), Refused: r.endEarly,
 		Crashed: r.crashed, Root: root, MQTT: s.Devices > 0 || o.Application != nil,
 	})
 	defer func() { err = errors.Join(err, r.cluster.Close()) }()
@@ -99,7 +100,7 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	}
 	r.traffic, err = r.rec.Start(traffic.Options{
 		Seed: s.Seed, Rate: float64(s.Rate), Payload: s.Payload, Recoverers: recoverers, Retention: o.Attach == nil,
-		Python: python, Length: s.Duration,
+		Python: python, Length: s.Duration, JSON: needs(s, testbed.Versions),
 	}, r.cluster.Procs()...)
 	if err != nil {
 		return nil, err
@@ -126,10 +127,11 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	return r.out, nil
 }
 
-func needsFUSE(s scenario.Scenario) bool {
+// needs reports whether a fault of the scenario has the given need.
+func needs(s scenario.Scenario, need testbed.Need) bool {
 	return slices.ContainsFunc(s.Events, func(e scenario.Event) bool {
 		f, err := faults.Named(e.Fault)
-		return err == nil && f.Needs == testbed.Disks
+		return err == nil && f.Needs == need
 	})
 }
 
@@ -145,7 +147,7 @@ func (r *run) describe(ctx context.Context) {
 	switch {
 	case r.Attach != nil:
 		where = append(where, "an existing cluster at "+strings.Join(r.Attach.Addresses, ", "))
-	case needsFUSE(r.scenario):
+	case needs(r.scenario, testbed.Disks):
 		where = append(where, "Linux "+strings.TrimSpace(string(kernel)), "data in memory, through FUSE")
 	default:
 		where = append(where, "Linux "+strings.TrimSpace(string(kernel)), "data on the machine's file system")
@@ -183,10 +185,16 @@ func (r *run) crashed(text string) {
 	case 1:
 		r.progress("%s", text)
 	case crashLoop:
-		r.progress("a node keeps exiting, so the run ends early")
-		r.abort()
-		r.giveUp()
+		r.endEarly()
 	}
+}
+
+func (r *run) endEarly() {
+	if r.broken.Err() == nil {
+		r.progress("a node can't run, so the run ends early")
+	}
+	r.abort()
+	r.giveUp()
 }
 
 // limit returns a context for a wait. It ends after r.Settle plus extra, or sooner if a node is in a crash loop.
@@ -210,7 +218,7 @@ func (r *run) await(ctx context.Context, extra time.Duration, what string, f fun
 		return true
 	case r.broken.Err() != nil && ctx.Err() != nil:
 		r.out.Evidence.Stalls = append(r.out.Evidence.Stalls, history.Note{
-			At: r.rec.Now(), Text: what + ": not done, because a node keeps exiting",
+			At: r.rec.Now(), Text: what + ": not done, because a node can't run",
 		})
 	case errors.Is(err, context.DeadlineExceeded):
 		text := fmt.Sprintf("%s: not done within %v%s: %s",

@@ -70,15 +70,12 @@ func (r *run) inject(stopCtx context.Context, f *faults.Fault, e scenario.Event)
 		done.Notes = append(done.Notes, history.Note{At: r.rec.Now(), Text: fmt.Sprintf(format, args...)})
 		r.progress("  "+format, args...)
 	}
-	observer := func(known bool) func(invariant, format string, args ...any) {
-		return func(invariant, format string, args ...any) {
-			notef(format, args...)
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			note := history.Note{At: r.rec.Now(), Text: fmt.Sprintf(format, args...)}
-			r.out.Evidence.Breaches = append(r.out.Evidence.Breaches,
-				judge.Breach{Note: note, Invariant: invariant, Known: known})
-		}
+	foundf := func(invariant, format string, args ...any) {
+		notef(format, args...)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		note := history.Note{At: r.rec.Now(), Text: fmt.Sprintf(format, args...)}
+		r.out.Evidence.Breaches = append(r.out.Evidence.Breaches, judge.Breach{Note: note, Invariant: invariant})
 	}
 	line := e.Describe(strings.Join(done.Victims, ","))
 	r.progress("%s", line)
@@ -88,7 +85,7 @@ func (r *run) inject(stopCtx context.Context, f *faults.Fault, e scenario.Event)
 		}
 		err := f.Inject(ctx, &faults.Event{
 			Cluster: r.cluster, Traffic: r.traffic, Nodes: nodes, Options: e.Options, Rand: rng, Notef: notef,
-			Foundf: observer(false), Limitedf: observer(true),
+			Foundf: foundf,
 			Hold: func() error {
 				if wait.Sleep(stopCtx, e.For) && e.Progress {
 					return r.traffic.Probe(ctx)

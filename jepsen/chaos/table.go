@@ -13,6 +13,15 @@ import (
 // rowSettings make a short run overflow the tip, merge files and take a snapshot.
 const rowSettings = "rate 100\npayload 3000\nduration 5s\n"
 
+const staysDown = "down=yes progress=yes"
+
+const everyStoreFault = `at 3s object-store for=1.5s progress=yes how=forget
+at 5s object-store for=1.5s progress=yes how=whole
+at 7s object-store for=1.5s progress=yes how=flip
+at 9s object-store for=1.5s progress=yes how=mute
+at 11s object-store for=1.5s progress=yes how=hang
+at 13s object-store for=1.5s progress=yes how=busy`
+
 const everyFile = "file={data,log,vote,snapshot,snapshot-meta,identity}"
 
 // rowEvents replaces the default event "at 2s FAULT for=500ms" for some faults. A row has one variant for each
@@ -28,24 +37,29 @@ var rowEvents = map[string]string{
 	"disk-error":     "at 3s disk-error for=1s times=once call={sync,read,write,create,rename}",
 	"disk-full":      "at 2s disk-full for=2s",
 	"disk-hang":      "at 2s disk-hang {leader,follower} for=2s progress=yes",
+	"dns":            "at 1s dns all for=3s progress=yes answer={none,unknown}\nat 2s kill leader for=2s " + staysDown,
 	"flip":           "at 5s flip for=100ms " + everyFile,
+	"grow":           "nodes {1,3}\nat 2s grow for=500ms by=2 progress=yes",
 	"helix":          "at 5s helix for=100ms",
 	"kill":           "at 1s kill {one,all} for=200ms\nrepeat 10 every 2s",
 	"kill-at":        "at 1s kill-at for=200ms step={write-segment,rename-segment,write-merged,rename-merged,delete}",
+	"object-store":   everyStoreFault,
 	"old-file":       "at 2s old-file for=500ms file={log,vote,identity}",
 	"partition":      "nodes 5\nat 2s partition {leader,minority} for=2s shape={apart,bridge,mute,deaf}",
 	"pause":          "at 2s pause {leader,minority,majority} for=2s",
 	"power":          "at 3s power one for=200ms before=sync file=*.wal",
+	"shrink":         "at 2s shrink majority for=500ms progress=yes",
 	"slow":           "at 2s slow for=2s delay=200ms loss=5%",
 	"stall":          "payload 30000\nat 1s stall for=5s progress=yes",
+	"stray-clone":    "at 2s stray-clone {leader,follower} for=500ms copied=running",
 	"truncate":       "at 5s truncate for=100ms " + everyFile + " lose={end,part,all,file}",
 	"unplug":         "at 2s unplug for=2s",
-	"upgrade":        "at 2s upgrade {majority,all} for=500ms",
+	"upgrade":        "at 2s upgrade {majority,all} for=4s progress=yes",
 	"wipe":           "at 2s wipe for=500ms id={old,new}",
 }
 
 // combined lists the built-in scenarios that are rows of the table.
-var combined = []string{"blackout", "churn", "part-kill", "pause-kill"}
+var combined = []string{"blackout", "churn", "failed-sync", "part-kill", "pause-kill"}
 
 // Variant is one of the scenarios of a row in the table of faults and invariants.
 type Variant struct {
@@ -57,9 +71,13 @@ type Variant struct {
 // String returns a name such as "truncate log end".
 func (v Variant) String() string { return strings.Join(append([]string{v.Row}, v.Choices...), " ") }
 
-// Variants returns the scenarios of the table, row by row. Each fault has a row, and the last rows combine faults.
+// Variants returns the scenarios of the table, row by row. Each fault has a row, unless it is fatal. The last rows
+// combine faults.
 func Variants() (out []Variant) {
 	for _, f := range faults.All() {
+		if f.Fatal {
+			continue
+		}
 		out = append(out,
 			expand(Variant{Row: f.Name, Text: rowSettings + cmp.Or(rowEvents[f.Name], "at 2s "+f.Name+" for=500ms")})...)
 	}

@@ -12,11 +12,12 @@ const blockSize = 4096
 
 func init() {
 	register(Fault{
-		Name:    "bad-block",
-		Summary: "replace a block of a file by zeros or by another block",
-		Details: "The disk has lost a synced write of 4 KiB, or has put it in the wrong place." + repairDetails,
-		Needs:   testbed.Files,
-		Targets: oneNode,
+		Name:     "bad-block",
+		Summary:  "replace a block of a file by zeros or by another block",
+		Details:  "The disk has lost a synced write of 4 KiB, or has put it in the wrong place." + repairDetails,
+		Needs:    testbed.Files,
+		MinNodes: 3,
+		Targets:  oneNode,
 		Options: []Option{
 			kindOption, {Name: "write", Help: "what happened to the write", Values: []string{"lost", "misplaced"}},
 		},

@@ -5,8 +5,8 @@ package faults
 import (
 	"context"
 	"errors"
+	"strings"
 
-	"chorale/jepsen/chaos/admin"
 	"chorale/jepsen/chaos/testbed"
 )
 
@@ -18,7 +18,7 @@ func init() {
 	register(Fault{
 		Name:    "clone",
 		Summary: "run a copy of the data directory next to the original",
-		Details: "The clone starts on another host, with the same ID. It must exit because it is a copy, " +
+		Details: "The clone starts on another host, with the same ID. It must refuse to run because it is a copy, " +
 			"and the original must keep running.",
 		Needs:   testbed.Files,
 		Targets: oneNode,
@@ -26,24 +26,25 @@ func init() {
 		Alone:   true,
 		Inject: func(ctx context.Context, e *Event) error {
 			return e.withClones(ctx, func(_, clone *testbed.Node) error {
-				return e.holdThen(func() error { return awaitRefusal(ctx, clone) }, clone.Start())
+				return e.holdThen(func() error { return e.awaitRefusal(ctx, clone) }, clone.Start())
 			})
 		},
 	})
 }
 
-// awaitRefusal waits until a clone has exited. It returns ErrNoEffect if the clone has exited for an unrelated reason.
-func awaitRefusal(ctx context.Context, clone *testbed.Node) error {
-	err := admin.Eventually(ctx, func() error {
-		if clone.Exits() == 0 {
-			return errors.New("the clone still runs")
-		}
-		return nil
-	})
-	if err == nil && !clone.RefusedAsCopy() {
+// awaitRefusal checks that a clone refuses to run. It returns ErrNoEffect if the clone has an unrelated reason.
+func (e *Event) awaitRefusal(ctx context.Context, clone *testbed.Node) error {
+	refusal, err := clone.AwaitDecision(ctx)
+	switch {
+	case err != nil:
+		return err
+	case refusal == "":
+		e.Foundf("members", "the cluster accepted %s while the original was running", clone.Name)
+	case !strings.Contains(refusal, "must not run with this data directory"):
+		e.Notef("%s %s", clone.Name, refusal)
 		return ErrNoEffect
 	}
-	return err
+	return nil
 }
 
 // withClones clones each victim in turn, and calls run before the clone has started.

@@ -27,7 +27,7 @@ var kindOption = Option{
 
 // repairDetails is appended to the Details of each fault that calls Event.damage.
 const repairDetails = " The node is killed first. It must then repair the damage or refuse to run. " +
-	"If it refuses, it is removed from the cluster, and joins again with an empty data directory."
+	"If it refuses, it is emptied with 'chorale reset', and the cluster must take it back."
 
 // filesOf returns the non-empty files of a kind, relative to the data directory.
 func filesOf(dir, kind string) (out []string, err error) {
@@ -67,7 +67,7 @@ func (e *Event) repair(ctx context.Context, n *testbed.Node) (replaced bool, err
 	switch replaced, err = n.Repair(ctx); {
 	case err != nil:
 	case replaced:
-		e.Notef("%s refused to run, and was replaced", n.Name)
+		e.Notef("%s refused to run, and was reset", n.Name)
 	default:
 		e.Notef("%s runs with intact data files", n.Name)
 	}

@@ -15,10 +15,10 @@ func init() {
 	register(Fault{
 		Name:    "disk-error",
 		Summary: "make calls to the disk fail with EIO",
-		Details: "As on Linux, data whose fsync has failed stays readable, but never reaches the disk. " +
-			"The node may exit. Its machine is then rebooted with a working disk.",
+		Details: "As on Linux, data whose fsync has failed stays in the page cache, but never reaches the disk. " +
+			"The node may exit. It is restarted at once, with the same disk and the same cache.",
 		Needs:   testbed.Disks,
-		Targets: oneNode,
+		Targets: anyNodes,
 		Options: []Option{
 			{Name: "call", Help: "which calls fail", Values: []string{"sync", "sync", "write", "read", "create", "rename"}},
 			{Name: "times", Help: "how often", Values: []string{"once", "always"}},

@@ -12,17 +12,20 @@ func init() {
 	register(Fault{
 		Name:    "drain",
 		Summary: "stop with 'chorale drain', and start again",
-		Details: "The node must hand over its work and exit without an error. Several nodes are drained one after the other.",
-		Needs:   testbed.Files,
-		Targets: oneNode,
-		Alone:   true, // the cluster refuses to drain a node that it needs for a majority
+		Details: "The node must hand over its work and exit without an error. " +
+			"Several nodes are drained one after the other.",
+		Needs:    testbed.Files,
+		MinNodes: 3,
+		Targets:  oneNode,
+		Alone:    true, // the cluster refuses to drain a node that it needs for a majority
+		Options:  []Option{downOption},
 		Inject: func(ctx context.Context, e *Event) error {
 			for _, n := range e.Nodes {
-				err := n.Drain(ctx)
-				if err == nil && (!n.HasLogged("draining: ") || !n.HasLogged(": stopped\n")) {
+				clean, err := n.Drain(ctx)
+				if err == nil && !clean {
 					e.Foundf("crashes", "%s didn't stop cleanly when it was drained", n.Name)
 				}
-				if err := e.holdThen(n.Start, err); err != nil {
+				if err := e.restart(err, n); err != nil {
 					return err
 				}
 			}

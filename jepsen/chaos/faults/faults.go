@@ -24,9 +24,12 @@ type Fault struct {
 	Name    string
 	Summary string // one line
 	Details string // what the cluster must do, and what may surprise the user
-	// Limitation says which guarantee Chorale is known to break under this fault. "random all" leaves such a fault out.
-	Limitation string
-	Needs      testbed.Need
+	// Fatal means that the fault destroys every copy of some messages, so no cluster can pass. "random all" and the table
+	// leave such a fault out.
+	Fatal bool
+	Needs testbed.Need
+	// MinNodes is the size of the smallest cluster that can survive the fault, or be affected by it.
+	MinNodes int
 	// Targets lists the roles to choose from at random if the scenario names no target. A fault without Targets takes
 	// no target.
 	Targets []string
@@ -66,9 +69,8 @@ type Event struct {
 	Hold func() error
 	// Notef tells the user what the fault did. It is safe for concurrent use.
 	Notef func(format string, args ...any)
-	// Foundf reports a broken invariant that only the fault can see. Limitedf does the same for the fault's Limitation.
-	// Both are safe for concurrent use.
-	Foundf, Limitedf func(invariant, format string, args ...any)
+	// Foundf reports a broken invariant that only the fault can see. It is safe for concurrent use.
+	Foundf func(invariant, format string, args ...any)
 }
 
 // holdFault calls inject for all victims at the same time. It then waits for the duration of the
@@ -85,6 +87,40 @@ func (e *Event) holdThen(undo func() error, err error) error {
 		err = e.Hold()
 	}
 	return errors.Join(err, undo())
+}
+
+// downOption is the option of faults that end a process; see Event.restart.
+var downOption = Option{
+	Name: "down", Help: "yes keeps the node down for the duration", Values: []string{"no"},
+	Check: func(v string) error {
+		if v != "yes" && v != "no" {
+			return errors.New("want yes or no")
+		}
+		return nil
+	},
+}
+
+// restart starts nodes again that the fault has ended with the result err. Like a supervisor, it does so at once,
+// unless downOption is set. It returns after the duration of the fault.
+func (e *Event) restart(err error, nodes ...*testbed.Node) error {
+	start := func() error { return testbed.Each(nodes, (*testbed.Node).Start) }
+	if err != nil || e.Options[downOption.Name] == "yes" {
+		return e.holdThen(start, err)
+	}
+	return errors.Join(start(), e.Hold())
+}
+
+// advance publishes a message, and waits until all nodes have it. Earlier copies of data directories are then old.
+func (e *Event) advance(ctx context.Context) error {
+	if err := e.Traffic.Probe(ctx); err != nil {
+		return err
+	}
+	return testbed.Each(e.Cluster.Nodes, func(n *testbed.Node) error { return n.CatchUp(ctx) })
+}
+
+// editAll edits the data directories of all nodes, which must be down.
+func (e *Event) editAll(edit func(dir string) error) error {
+	return testbed.Each(e.Cluster.Nodes, func(n *testbed.Node) error { return n.Edit(edit) })
 }
 
 // rands returns a source of random numbers for each node, so that goroutines don't share one.

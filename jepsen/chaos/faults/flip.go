@@ -10,13 +10,14 @@ import (
 
 func init() {
 	register(Fault{
-		Name:    "flip",
-		Summary: "flip one bit of a file",
-		Details: "No client may ever get the damaged bytes." + repairDetails,
-		Needs:   testbed.Files,
-		Targets: oneNode,
-		Options: []Option{kindOption},
-		Alone:   true,
+		Name:     "flip",
+		Summary:  "flip one bit of a file",
+		Details:  "No client may ever get the damaged bytes." + repairDetails,
+		Needs:    testbed.Files,
+		MinNodes: 3,
+		Targets:  oneNode,
+		Options:  []Option{kindOption},
+		Alone:    true,
 		Inject: func(ctx context.Context, e *Event) error {
 			return e.damageFile(ctx, func(n *testbed.Node, name string, b []byte) []byte {
 				at := e.Rand.IntN(len(b))

@@ -16,8 +16,9 @@ func init() {
 		Summary: "flip a bit in one copy of every data file, across all nodes",
 		Details: "Each file is damaged on one node, and stays intact on the others. All nodes are killed first. " +
 			"They must repair each other.",
-		Needs: testbed.Files,
-		Alone: true,
+		Needs:    testbed.Files,
+		MinNodes: 3,
+		Alone:    true,
 		Inject: func(ctx context.Context, e *Event) error {
 			nodes, flipped := e.Cluster.Nodes, 0
 			err := testbed.Each(nodes, (*testbed.Node).Kill)

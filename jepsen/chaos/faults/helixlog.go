@@ -11,6 +11,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"chorale/jepsen/chaos/testbed"
 )
@@ -54,11 +55,11 @@ func (e *Event) damageLog(ctx context.Context, n *testbed.Node, rng *rand.Rand) 
 	if err != nil {
 		return errors.Join(err, n.Start())
 	}
-	refused, err := n.TryStart(ctx)
+	refusal, err := n.TryStart(ctx)
 	if err != nil {
 		return err
 	}
-	if !refused || !n.HasLogged("the raft log is damaged") {
+	if !strings.Contains(refusal, "the raft log is damaged") {
 		e.Foundf("durable", "%s didn't notice the damage in its Raft log", n.Name)
 		return nil
 	}

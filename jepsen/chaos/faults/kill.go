@@ -15,8 +15,9 @@ func init() {
 		Details: "The machine keeps running, so unsynced writes survive. To lose them, use power.",
 		Needs:   testbed.Kills,
 		Targets: anyNodes,
+		Options: []Option{downOption},
 		Inject: func(_ context.Context, e *Event) error {
-			return e.holdFault((*testbed.Node).Kill, (*testbed.Node).Start)
+			return e.restart(testbed.Each(e.Nodes, (*testbed.Node).Kill), e.Nodes...)
 		},
 	})
 }

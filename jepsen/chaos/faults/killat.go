@@ -34,7 +34,9 @@ func init() {
 			"The fault has no effect if none does within 20 s.",
 		Needs:   testbed.Disks,
 		Targets: []string{"leader", "follower", "all"},
-		Options: []Option{{Name: "step", Help: "the step at which to kill", Values: slices.Sorted(maps.Keys(steps))}},
+		Options: []Option{
+			{Name: "step", Help: "the step at which to kill", Values: slices.Sorted(maps.Keys(steps))}, downOption,
+		},
 		Inject: func(ctx context.Context, e *Event) error {
 			deadline, _ := ctx.Deadline()
 			waiting, cancel := context.WithTimeout(ctx, min(stepWait, time.Until(deadline)/2))
@@ -54,7 +56,9 @@ func init() {
 				if !reached.Load() {
 					return ErrNoEffect
 				}
-				return e.holdThen(n.Start, n.Kill())
+				err := n.Kill()
+				remove()
+				return e.restart(err, n)
 			})
 		},
 	})

@@ -16,9 +16,10 @@ func init() {
 		Summary: "restore an older copy of the data directory",
 		Details: "The directory is copied during a restart, and the node then runs for the duration of the fault. " +
 			"Afterwards, the copy replaces the directory." + repairDetails,
-		Needs:   testbed.Files,
-		Targets: oneNode,
-		Alone:   true,
+		Needs:    testbed.Files,
+		MinNodes: 3,
+		Targets:  oneNode,
+		Alone:    true,
 		Inject: func(ctx context.Context, e *Event) error {
 			err := testbed.Each(e.Nodes, func(n *testbed.Node) error {
 				return errors.Join(n.Kill(), n.Edit(saveCopy), n.Start())

@@ -19,10 +19,11 @@ func init() {
 		Details: "The files are copied. The node then runs for the duration of the fault, " +
 			"and stores at least one new message. " +
 			"Afterwards, the disk loses all later writes to these files." + repairDetails,
-		Needs:   testbed.Files,
-		Targets: []string{"leader"}, // the restart of a follower changes no vote
-		Options: []Option{{Name: kindOption.Name, Help: kindOption.Help, Values: []string{"log", "vote", "identity"}}},
-		Alone:   true,
+		Needs:    testbed.Files,
+		MinNodes: 3,
+		Targets:  []string{"leader"}, // the restart of a follower changes no vote
+		Options:  []Option{{Name: kindOption.Name, Help: kindOption.Help, Values: []string{"log", "vote", "identity"}}},
+		Alone:    true,
 		Inject: func(ctx context.Context, e *Event) error {
 			return testbed.Each(e.Nodes, func(n *testbed.Node) error { return e.loseWrites(ctx, n, e.Options[kindOption.Name]) })
 		},

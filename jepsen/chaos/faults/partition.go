@@ -18,8 +18,9 @@ func init() {
 			"  deaf    packets to the target are lost\n" +
 			"  bridge  like apart, but one of the other nodes still reaches both sides\n" +
 			"  alone   like apart, and the nodes of the target don't reach each other either",
-		Needs:   testbed.Cuts,
-		Targets: []string{"leader", "leader", "follower", "minority", "majority"},
+		Needs:    testbed.Cuts,
+		MinNodes: 2,
+		Targets:  []string{"leader", "leader", "follower", "minority", "majority"},
 		Options: []Option{
 			{Name: "shape", Help: "which packets are lost", Values: []string{"apart", "mute", "deaf", "bridge", "alone"}},
 		},

@@ -12,12 +12,12 @@ func init() {
 	register(Fault{
 		Name:    "replace",
 		Summary: "remove a member, and let it join with an empty data directory",
-		Details: "The removed node must exit. It is restarted with its old data for the duration of the fault, " +
-			"and must stay out of the cluster. " +
+		Details: "The removed node keeps its old data for the duration of the fault, and must refuse to run. " +
 			"Several nodes are replaced one after the other.",
-		Needs:   testbed.Files,
-		Serial:  true,
-		Targets: oneNode,
+		Needs:    testbed.Files,
+		Serial:   true,
+		MinNodes: 2,
+		Targets:  oneNode,
 		Options: []Option{
 			{
 				Name:   "join",
@@ -26,9 +26,12 @@ func init() {
 			},
 		},
 		Inject: func(ctx context.Context, e *Event) error {
-			return testbed.Each(e.Nodes, func(n *testbed.Node) error {
-				return n.Replace(ctx, e.Options["join"] == "non-voter", e.Hold)
-			})
+			for _, n := range e.Nodes {
+				if err := e.without(ctx, []*testbed.Node{n}, e.Options["join"] == "non-voter"); err != nil {
+					return err
+				}
+			}
+			return nil
 		},
 	})
 }

@@ -27,10 +27,10 @@ func init() {
 			"Afterwards, the copies replace the directories. That client must get an error when it resumes, " +
 			"even after the stream has grown past its position. " +
 			"The other clients only see an outage, so all invariants must hold for them.",
-		Limitation: "Messages that are newer than the copies are lost.",
-		Needs:      testbed.Hosts,
-		Alone:      true,
-		Inject:     rollback,
+		Fatal:  true,
+		Needs:  testbed.Hosts,
+		Alone:  true,
+		Inject: rollback,
 	})
 }
 
@@ -40,20 +40,17 @@ func rollback(ctx context.Context, e *Event) error {
 		nodes := e.Cluster.Nodes
 		return errors.Join(testbed.Each(nodes, (*testbed.Node).Kill), edit(), testbed.Each(nodes, (*testbed.Node).Start))
 	}
-	editAll := func(edit func(dir string) error) error {
-		return testbed.Each(e.Cluster.Nodes, func(n *testbed.Node) error { return n.Edit(edit) })
-	}
 	var addresses []string
 	var unhide func() error
 	var position client.Position
 	err := restart(func() (err error) {
 		addresses, unhide, err = e.Cluster.Hide()
-		return errors.Join(err, editAll(saveCopy))
+		return errors.Join(err, e.editAll(saveCopy))
 	})
 	if err == nil {
 		position, err = writeFuture(ctx, addresses)
 	}
-	if err = e.holdThen(func() error { return restart(func() error { return editAll(restoreCopy) }) }, err); err == nil {
+	if err = e.holdThen(func() error { return restart(func() error { return e.editAll(restoreCopy) }) }, err); err == nil {
 		err = e.checkPast(ctx, addresses, position)
 	}
 	if err = errors.Join(err, restart(unhide)); err != nil {
@@ -114,7 +111,7 @@ func (e *Event) checkPast(ctx context.Context, addresses []string, position clie
 	if end >= position.Seq { // many publishes had no answer when the nodes were copied
 		return fmt.Errorf("%w: the stream is as long as before", ErrNoEffect)
 	}
-	e.Limitedf("durable", "%d acknowledged messages are lost: the stream went back from seq %d to %d",
+	e.Foundf("durable", "%d acknowledged messages are lost: the stream went back from seq %d to %d",
 		futureMessages, position.Seq, end)
 	return e.checkRefused(ctx, c, position, "is beyond the end of the stream")
 }

@@ -15,8 +15,9 @@ func init() {
 		Details: "The node shuts down in an orderly way. It is killed if that takes more than 10 s.",
 		Needs:   testbed.Stops,
 		Targets: anyNodes,
+		Options: []Option{downOption},
 		Inject: func(_ context.Context, e *Event) error {
-			return e.holdFault((*testbed.Node).Stop, (*testbed.Node).Start)
+			return e.restart(testbed.Each(e.Nodes, (*testbed.Node).Stop), e.Nodes...)
 		},
 	})
 }

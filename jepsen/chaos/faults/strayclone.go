@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 
-	"chorale/jepsen/chaos/admin"
 	"chorale/jepsen/chaos/testbed"
 )
 
@@ -15,14 +14,13 @@ func init() {
 		Name:    "stray-clone",
 		Summary: "run a copy of the data directory while the original is cut off",
 		Details: "The original can reach neither the clone nor the other nodes. " +
-			"The fault lasts until the clone is ready or has exited. " +
-			"When the network works again, one of the two must exit. The clone is then deleted. If the original has exited, " +
-			"it is replaced.",
-		Limitation: "The clone can take the place of the original. Messages that it lacks can then be lost.",
-		Needs:      testbed.Hosts,
-		Targets:    oneNode,
-		Options:    []Option{copiedOption},
-		Alone:      true,
+			"It has stored a message since it was copied, so the cluster must refuse the clone. " +
+			"The original must continue when the network works again.",
+		Needs:    testbed.Hosts,
+		MinNodes: 3,
+		Targets:  oneNode,
+		Options:  []Option{copiedOption},
+		Alone:    true,
 		Inject: func(ctx context.Context, e *Event) error {
 			return e.withClones(ctx, func(n, clone *testbed.Node) error { return e.stray(ctx, n, clone) })
 		},
@@ -30,37 +28,15 @@ func init() {
 }
 
 func (e *Event) stray(ctx context.Context, n, clone *testbed.Node) error {
-	defer n.Excuse()()
-	before, accepted := n.Exits(), false
+	if err := e.advance(ctx); err != nil {
+		return err
+	}
 	mend, err := e.Cluster.Cut(testbed.Between([]*testbed.Node{n}, append(e.Cluster.Others(n), clone)))
 	if err = errors.Join(err, clone.Start()); err == nil {
-		err = admin.Eventually(ctx, func() error {
-			if accepted = clone.IsReady(ctx); !accepted && clone.Exits() == 0 {
-				return errors.New("the clone is neither ready nor refused")
-			}
-			return nil
-		})
-	}
-	if accepted {
-		e.Limitedf("members", "the cluster accepted a clone of %s while the original was running", n.Name)
-	} else if err == nil {
-		err = awaitRefusal(ctx, clone)
+		err = e.awaitRefusal(ctx, clone)
 	}
 	if err := e.holdThen(mend, err); err != nil {
 		return err
 	}
-	err = admin.Eventually(ctx, func() error {
-		if clone.Exits() == 0 && n.Exits() == before {
-			return errors.New("the clone and the original both run")
-		}
-		return nil
-	})
-	if err != nil || n.Exits() == before {
-		return err
-	}
-	if err := errors.Join(clone.Kill(), n.Kill()); err != nil {
-		return err
-	}
-	_, err = e.repair(ctx, n)
-	return err
+	return e.advance(ctx)
 }

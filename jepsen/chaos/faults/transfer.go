@@ -14,7 +14,8 @@ func init() {
 		Summary: "transfer the leadership to the target",
 		Details: "Use it to start a scenario with a known leader. It has no effect if the cluster refuses the transfer " +
 			"for 3 s.",
-		Targets: []string{"follower"},
+		MinNodes: 2,
+		Targets:  []string{"follower"},
 		Inject: func(ctx context.Context, e *Event) error {
 			ctx, cancel := context.WithTimeout(ctx, callWait)
 			defer cancel()

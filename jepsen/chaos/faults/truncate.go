@@ -10,13 +10,14 @@ import (
 
 func init() {
 	register(Fault{
-		Name:    "truncate",
-		Summary: "shorten or delete a file",
-		Details: "The file loses a few bytes at its end, a random part, or all bytes, or it is deleted." + repairDetails,
-		Needs:   testbed.Files,
-		Targets: oneNode,
-		Options: []Option{kindOption, {Name: "lose", Help: "how much", Values: []string{"end", "part", "all", "file"}}},
-		Alone:   true,
+		Name:     "truncate",
+		Summary:  "shorten or delete a file",
+		Details:  "The file loses a few bytes at its end, a random part, or all bytes, or it is deleted." + repairDetails,
+		Needs:    testbed.Files,
+		MinNodes: 3,
+		Targets:  oneNode,
+		Options:  []Option{kindOption, {Name: "lose", Help: "how much", Values: []string{"end", "part", "all", "file"}}},
+		Alone:    true,
 		Inject: func(ctx context.Context, e *Event) error {
 			return e.damageFile(ctx, func(n *testbed.Node, name string, b []byte) []byte {
 				size := 0

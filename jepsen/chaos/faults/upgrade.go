@@ -14,6 +14,8 @@ func init() {
 		Name:    "upgrade",
 		Summary: "restart nodes with the --other binary, and then go back",
 		Details: "The nodes switch to the other binary one at a time, and the two versions must work together. " +
+			"The second node stays down for the duration, so that a majority of three needs both versions. " +
+			"With this fault, payloads are JSON and a few are large, so that compressors differ. " +
 			"If the target is all, the nodes don't go back, because the cluster may have started to use new features.",
 		Needs:   testbed.Versions,
 		Targets: []string{"leader", "follower", "majority"},
@@ -23,18 +25,24 @@ func init() {
 				for i := 0; i < len(e.Nodes) && err == nil; i++ {
 					n := e.Nodes[i]
 					n.UseOther(other)
-					if err = errors.Join(n.Stop(), n.Start()); err == nil {
+					err = n.Stop()
+					if other && i == 1 && err == nil {
+						err = e.Hold()
+					}
+					if err = errors.Join(err, n.Start()); err == nil {
 						err = e.Cluster.AwaitReady(ctx)
 					}
 				}
 				return err
 			}
-			return e.holdThen(func() error {
-				if len(e.Nodes) == len(e.Cluster.Nodes) {
-					return nil
-				}
-				return roll(false)
-			}, roll(true))
+			err := roll(true)
+			if err == nil && len(e.Nodes) == 1 {
+				err = e.Hold()
+			}
+			if len(e.Nodes) == len(e.Cluster.Nodes) {
+				return err
+			}
+			return errors.Join(err, roll(false))
 		},
 	})
 }

@@ -4,6 +4,7 @@ package faults
 
 import (
 	"context"
+	"errors"
 
 	"chorale/jepsen/chaos/testbed"
 )
@@ -12,22 +13,27 @@ func init() {
 	register(Fault{
 		Name:    "wipe",
 		Summary: "empty the data directory, and start the node again",
-		Details: "The node has lost its log and its votes, so it must not vote under its old ID. " +
-			"With id=old, it must refuse to run, and is then removed and joins again. " +
+		Details: "The node has lost its log and its votes, so it must not vote until it has caught up. " +
+			"With id=old, the cluster must take it back without any command. " +
 			"With id=new, it starts before its old ID is removed, and must then become a voter.",
-		Needs:   testbed.Files,
-		Targets: oneNode,
-		Options: []Option{{Name: "id", Help: "the ID with which it returns", Values: []string{"old", "new"}}},
-		Alone:   true,
+		Needs:    testbed.Files,
+		MinNodes: 3,
+		Targets:  oneNode,
+		Options:  []Option{{Name: "id", Help: "the ID with which it returns", Values: []string{"old", "new"}}},
+		Alone:    true,
 		Inject: func(ctx context.Context, e *Event) error {
 			if e.Options["id"] == "new" {
-				return testbed.Each(e.Nodes, func(n *testbed.Node) error {
-					err := n.ChangeID(ctx, e.Hold)
+				for _, n := range e.Nodes {
+					if err := n.ChangeID(ctx, e.Hold); err != nil {
+						return err
+					}
 					e.Notef("%s now has the ID %s", n.Name, n.ID())
-					return err
-				})
+				}
+				return nil
 			}
-			return e.damage(ctx, func(_ *testbed.Node, dir string) error { return testbed.Empty(dir) })
+			return e.holdFault(
+				func(n *testbed.Node) error { return errors.Join(n.Kill(), n.Edit(testbed.Empty)) },
+				func(n *testbed.Node) error { return n.Join(ctx, false) })
 		},
 	})
 }

@@ -29,6 +29,7 @@ type Host struct {
 	handle   *netlink.Handle // netlink handle for the host's namespace
 	link     netlink.Link
 	port     netlink.Link // the other end of the virtual cable, at the bridge
+	names    *names       // nil until ServeNames
 
 	// calls carries functions to the namespace's thread. It is nil for the clients' host, which uses the
 	// program's namespace.
@@ -184,6 +185,9 @@ func (h *Host) close() error {
 		close(h.calls)
 		<-h.ended
 		unix.Close(h.namespace)
+	}
+	if h.names != nil {
+		h.names.Close()
 	}
 	h.handle.Close()
 	return err

@@ -133,8 +133,6 @@ func (r *Run) Headline() string {
 			return "Unknown: nothing failed, but no fault had an effect"
 		}
 		return "Unknown: nothing failed, but these couldn't be checked: " + strings.Join(j.With(judge.Unknown), ", ")
-	case judge.Limited:
-		return "Not passed: known limitations break " + strings.Join(j.With(judge.Limited), ", ")
 	}
 	return fmt.Sprintf("Passed: all %d invariants hold", len(r.Judgment.Verdicts))
 }

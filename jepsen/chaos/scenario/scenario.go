@@ -18,14 +18,14 @@ const Syntax = `A scenario file has one setting or fault per line. All settings 
 
   # The leader is cut off, and then all machines lose power.
   seed      7                    decides all random choices
-  nodes     3                    3 to 9
+  nodes     3                    1 to 9
   rate      200                  messages per second
   payload   1000                 bytes per message
   devices   6                    MQTT clients that publish, 0 to 100; MQTT is off without them
   duration  30s                  the run lasts at least this long
   flags     --tip-size 4MiB      more flags for "chorale serve"
   random    kill pause           add these faults at random; "all" means all that can run
-                                 and have no known limitation
+                                 and that a cluster of this size can survive
 
   at 2s partition leader for=5s shape=apart progress=yes
   at 6s power all for=1s lose=drop
@@ -64,8 +64,8 @@ func Default() Scenario { return Scenario{Seed: 1, Nodes: 3, Rate: 200, Payload:
 // Check returns an error if a setting is out of range.
 func (s Scenario) Check() error {
 	switch {
-	case s.Nodes < 3 || s.Nodes > 9:
-		return fmt.Errorf("nodes is %d: want 3 to 9", s.Nodes)
+	case s.Nodes < 1 || s.Nodes > 9:
+		return fmt.Errorf("nodes is %d: want 1 to 9", s.Nodes)
 	case s.Rate < 1:
 		return fmt.Errorf("rate is %d: want at least 1 message per second", s.Rate)
 	case s.Payload < 0 || s.Payload > 256<<10:

@@ -23,6 +23,10 @@ import (
 // backupPause is the time between two backups.
 const backupPause = 2 * time.Second
 
+// FirstSeq is where a restored or recovered stream continues. By default, chorale derives that from the clock, and
+// refuses if the fault clock has left timestamps in the future.
+const FirstSeq = "1000000000000"
+
 func (c *Cluster) backupDir() string { return filepath.Join(c.options.Dir, "backup") }
 
 // binary returns the path of the node's current binary. An upgrade changes it.
@@ -40,6 +44,9 @@ func (c *Cluster) command(ctx context.Context, args ...string) ([]byte, error) {
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
 	config, _ := filepath.Abs(c.options.Dir) // if it fails, so does the command
 	cmd.Env = append(cmd.Env, "XDG_CONFIG_HOME="+config)
+	if c.options.Objects {
+		cmd.Env = append(cmd.Env, bucketKeys...)
+	}
 	out, err := cmd.Output()
 	if err != nil {
 		return nil, fmt.Errorf("chorale %s: %w: %s", args[0], err, strings.TrimSpace(errs.String()))
@@ -100,14 +107,15 @@ func (c *Cluster) RestoreBackup(ctx context.Context, nodes []judge.Node) (out ju
 }
 
 func (c *Cluster) restore(ctx context.Context, out *judge.Restored) error {
-	n, err := c.spare("restored")
+	n, err := c.newNode("restored", c.network.spareHost)
 	if err != nil {
 		return err
 	}
 	p := n.proc
 	p.Binary = c.Nodes[0].binary()
 	p.Rejoin()
-	if _, err := c.command(ctx, "restore", c.backupDir(), "--id", p.Name, "--data", p.Dir); err != nil {
+	_, err = c.command(ctx, "restore", c.backupDir(), "--id", p.Name, "--data", p.Dir, "--first-seq", FirstSeq)
+	if err != nil {
 		return err
 	}
 	if err := p.Start(); err != nil {

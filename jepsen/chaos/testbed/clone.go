@@ -15,11 +15,11 @@ import (
 )
 
 // Clone copies the node's data directory to another host, and returns a node with the same ID that runs from the copy.
-// The clone is down until you call Start. It may exit, and isn't restarted. The original must be paused or down. Call
+// The clone is down until you call Start. It may exit, and is restarted. The original must be paused or down. Call
 // Discard before you make another clone.
 func (n *Node) Clone(ctx context.Context) (*Node, error) {
 	c := n.cluster
-	clone, err := c.spare("clone-of-" + n.Name)
+	clone, err := c.newNode("clone-of-"+n.Name, c.network.spareHost)
 	if err != nil {
 		return nil, err
 	}
@@ -27,7 +27,7 @@ func (n *Node) Clone(ctx context.Context) (*Node, error) {
 	clone.proc.Binary = n.binary()
 	clone.excuses = 1
 	if err = n.CopyTo(ctx, clone.proc.Dir); err == nil {
-		clone.client, err = c.config.Dialer()(clone.proc.API)
+		err = c.adopt(clone)
 	}
 	return clone, err
 }
@@ -58,16 +58,6 @@ func (n *Node) Exits() int {
 	return n.exits
 }
 
-// RefusedAsCopy reports whether the node's latest process has logged that it must not run, because it is a copy.
-func (n *Node) RefusedAsCopy() bool { return n.HasLogged("must not run with this data directory") }
-
-// IsReady reports whether the node says that it is ready.
-func (n *Node) IsReady(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
-	defer cancel()
-	return n.ready(ctx) == nil
-}
-
 // No node uses these ports by default.
 const (
 	sideAPIPort  = "7080"
@@ -84,6 +74,7 @@ func (c *Cluster) Hide() (addresses []string, undo func() error, err error) {
 			host, _, err := net.SplitHostPort(n.proc.API)
 			address := net.JoinHostPort(host, sideAPIPort)
 			addresses = append(addresses, address)
+			n.hidden = address
 			flags[n] = n.proc.Flags
 			n.proc.Flags = slices.Concat(n.proc.Flags, []string{
 				"--api-addr", address, "--http-addr", net.JoinHostPort(host, sideHTTPPort),
@@ -98,6 +89,7 @@ func (c *Cluster) Hide() (addresses []string, undo func() error, err error) {
 		return Each(c.Nodes, func(n *Node) error {
 			return n.Edit(func(string) error {
 				n.proc.Flags = flags[n]
+				n.hidden = ""
 				return nil
 			})
 		})

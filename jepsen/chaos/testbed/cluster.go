@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"slices"
@@ -13,12 +14,15 @@ import (
 	"syscall"
 	"time"
 
+	"chorale/api"
 	"chorale/client"
 	"chorale/internal/wait"
 	"chorale/jepsen/chaos/admin"
 	"chorale/jepsen/chaos/netns"
 	"chorale/jepsen/check/judge"
 	"chorale/jepsen/procs"
+
+	"golang.org/x/sync/errgroup"
 )
 
 const (
@@ -52,7 +56,9 @@ type Cluster struct {
 	programs  []*Program
 	consumers []*consumer
 	backups   []judge.Backup
-	replacing sync.Mutex
+	bucket    bucket
+	extras    []*Node
+	watch     context.Context // ends when the cluster is closed
 	watching  sync.WaitGroup
 	unwatch   context.CancelFunc
 
@@ -64,7 +70,8 @@ type Cluster struct {
 
 // Open starts the cluster or attaches to it, and waits until all nodes are ready. Call Close, even after an error.
 func Open(ctx context.Context, config Config, o Options) (c *Cluster, err error) {
-	c = &Cluster{config: config, options: o, latest: map[*Node]judge.Sample{}, unwatch: func() {}}
+	c = &Cluster{config: config, options: o, latest: map[*Node]judge.Sample{}}
+	c.watch, c.unwatch = context.WithCancel(context.Background())
 	if config.Attach != nil {
 		err = c.attach(ctx)
 	} else {
@@ -83,18 +90,31 @@ func Open(ctx context.Context, config Config, o Options) (c *Cluster, err error)
 	if c.Client, err = config.Dialer()(addresses...); err != nil {
 		return c, err
 	}
-	var watch context.Context
-	watch, c.unwatch = context.WithCancel(context.Background())
+	if config.Attach == nil {
+		if err := c.create(ctx); err != nil {
+			return c, err
+		}
+	}
 	for _, n := range c.Nodes {
 		if n.hooks == nil {
-			if err := n.proc.AwaitReady(ctx, 0); err != nil { // fails at once if the process exits
-				return c, err
-			}
-			c.watching.Go(func() { n.supervise(watch) })
+			c.watching.Go(func() { n.supervise(c.watch) })
 		}
-		c.watching.Go(func() { c.sample(watch, n) })
+		c.watching.Go(func() { c.sample(c.watch, n) })
 	}
 	return c, c.AwaitReady(ctx)
+}
+
+// create makes a cluster of the empty nodes. It fails at once if one of them exits.
+func (c *Cluster) create(ctx context.Context) error {
+	all, ctx := errgroup.WithContext(ctx)
+	for _, n := range c.Nodes {
+		all.Go(func() error { return n.proc.AwaitReady(ctx, 0) })
+	}
+	all.Go(func() error {
+		_, err := c.command(ctx, "init", "--nodes", fmt.Sprint(len(c.Nodes)), "--addr", c.Nodes[0].proc.API, "--wait", "1h")
+		return err
+	})
+	return all.Wait()
 }
 
 func (c *Cluster) attach(ctx context.Context) error {
@@ -125,6 +145,7 @@ func ownGroup() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true
 
 func (c *Cluster) launch() error {
 	o := c.options
+	c.network.names = o.Names
 	hosts, err := c.network.open(o.Nodes)
 	if err != nil {
 		return err
@@ -132,6 +153,13 @@ func (c *Cluster) launch() error {
 	flags := smallFiles
 	if o.FUSE {
 		flags = slices.Concat(flags, slowVotes)
+	}
+	if o.Objects {
+		more, err := c.bucket.open(c.network.ownIP())
+		if err != nil {
+			return err
+		}
+		flags = slices.Concat(flags, more)
 	}
 	if flags = slices.Concat(flags, o.Flags); hosts == nil {
 		c.procs, err = procs.New(c.config.Binary, o.Dir, o.Nodes, flags...)
@@ -153,19 +181,46 @@ func (c *Cluster) launch() error {
 		if hosts != nil {
 			n.host = hosts[i]
 		}
-		p.Launch = func(cmd *exec.Cmd) error { return launch(n.host, cmd) }
 		c.Nodes = append(c.Nodes, n)
-		if err := errors.Join(os.MkdirAll(p.Dir, 0o750), n.start()); err != nil {
+	}
+	for _, n := range c.Nodes {
+		if err := errors.Join(n.install(), n.start()); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// spare prepares a node that isn't part of the cluster, and has other addresses. Only one such node can run at a time.
-func (c *Cluster) spare(name string) (n *Node, err error) {
+// install creates the node's data directory, and gives the node the settings that it has at every start.
+func (n *Node) install() error {
+	o := n.cluster.options
+	var seeds []*procs.Node
+	for _, other := range n.cluster.Nodes {
+		seed := other.proc.Host
+		if o.Names {
+			_, port, _ := net.SplitHostPort(seed.Gossip)
+			seed.Gossip = net.JoinHostPort(other.host.DomainName(), port)
+		}
+		seeds = append(seeds, &procs.Node{Host: seed})
+	}
+	n.proc.Rejoin(seeds...)
+	if o.Names {
+		n.proc.Flags = append(n.proc.Flags, "--advertise", n.host.DomainName())
+	}
+	n.proc.Launch = func(cmd *exec.Cmd) error {
+		if o.Objects {
+			cmd.Env = append(cmd.Env, bucketKeys...)
+		}
+		return launch(n.host, cmd)
+	}
+	return os.MkdirAll(n.proc.Dir, 0o750)
+}
+
+// newNode prepares a node that isn't among c.Nodes, on the host that place returns. The node is down.
+func (c *Cluster) newNode(name string, place func() (*netns.Host, error)) (n *Node, err error) {
 	n = &Node{Name: name, cluster: c, downs: 1}
-	if n.host, err = c.network.spareHost(); n.host != nil {
+	n.host, err = place()
+	if n.host != nil {
 		n.proc = c.procs.NewNodeAt(name, procs.HostAt(n.host.Addr().String(), nil))
 	} else if err == nil {
 		n.proc, err = c.procs.NewNode(name)
@@ -173,8 +228,33 @@ func (c *Cluster) spare(name string) (n *Node, err error) {
 	if err != nil {
 		return nil, err
 	}
-	n.proc.Launch = func(cmd *exec.Cmd) error { return launch(n.host, cmd) }
-	return n, nil
+	return n, n.install()
+}
+
+// adopt gives a node from newNode a client and a supervisor. The caller must close the node.
+func (c *Cluster) adopt(n *Node) (err error) {
+	c.watching.Go(func() { n.supervise(c.watch) })
+	n.client, err = c.config.Dialer()(n.proc.API)
+	return err
+}
+
+// Extras returns more nodes for the cluster. They are down and empty, and the caller must leave them so. Only one fault
+// can use them at a time.
+func (c *Cluster) Extras(count int) ([]*Node, error) {
+	for len(c.extras) < count {
+		n, err := c.newNode(fmt.Sprint("n", len(c.Nodes)+len(c.extras)+1), c.network.newHost)
+		if err != nil {
+			return nil, err
+		}
+		c.extras = append(c.extras, n)
+		if err := c.adopt(n); err != nil {
+			return nil, err
+		}
+	}
+	for _, n := range c.extras {
+		n.UseOther(c.Nodes[0].binary() != c.config.Binary)
+	}
+	return c.extras[:count], nil
 }
 
 func launch(h *netns.Host, cmd *exec.Cmd) error {
@@ -192,13 +272,13 @@ func (c *Cluster) Close() (err error) {
 	for _, p := range c.programs {
 		p.Kill()
 	}
-	for _, n := range c.Nodes {
+	for _, n := range slices.Concat(c.Nodes, c.extras) {
 		err = errors.Join(err, n.close())
 	}
 	if c.Client != nil {
 		c.Client.Close()
 	}
-	return errors.Join(err, c.network.close())
+	return errors.Join(err, c.bucket.server.Close(), c.network.close())
 }
 
 // Procs returns the names and addresses of the nodes, for clients.
@@ -227,13 +307,31 @@ func Each(nodes []*Node, f func(*Node) error) error {
 
 // AwaitReady waits until all nodes are ready.
 func (c *Cluster) AwaitReady(ctx context.Context) error {
-	return Each(c.Nodes, func(n *Node) error {
-		return admin.Eventually(ctx, func() error { return n.ready(ctx) })
-	})
+	return Each(c.Nodes, func(n *Node) error { return n.AwaitReady(ctx) })
+}
+
+// AwaitReady waits until the node is ready.
+func (n *Node) AwaitReady(ctx context.Context) error {
+	return admin.Eventually(ctx, func() error { return n.ready(ctx) })
+}
+
+func (n *Node) status(ctx context.Context) (*api.GetStatusResponse, error) {
+	n.mu.Lock()
+	hidden := n.hidden
+	n.mu.Unlock()
+	if hidden == "" {
+		return n.client.Status(ctx, n.proc.API)
+	}
+	c, err := n.cluster.config.Dialer()(hidden)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	return c.Status(ctx, hidden)
 }
 
 func (n *Node) ready(ctx context.Context) error {
-	s, err := n.client.Status(ctx, n.proc.API)
+	s, err := n.status(ctx)
 	if err == nil && s.NotReady != "" {
 		err = errors.New(s.NotReady)
 	}
@@ -244,10 +342,17 @@ func (n *Node) ready(ctx context.Context) error {
 }
 
 func (c *Cluster) sample(ctx context.Context, n *Node) {
+	reported := false
 	wait.Until(ctx, sampleEvery, func() bool {
 		limited, cancel := context.WithTimeout(ctx, sampleTimeout)
 		defer cancel()
+		allowed := n.mayRefuse.Load()
 		status, err := n.client.Status(limited, n.proc.API)
+		if status.GetState() == refused && !allowed && !n.mayRefuse.Load() && !reported {
+			reported = true
+			c.recordExit(fmt.Sprintf("%s refuses to run: %s", n.Name, status.NotReady), false)
+			c.options.Refused()
+		}
 		s := judge.Sample{
 			Node: n.Name, State: status.GetState(), Ready: err == nil && status.NotReady == "",
 			Term: status.GetRaftTerm(), LastSeq: status.GetLastSeq(),

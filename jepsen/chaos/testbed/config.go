@@ -2,7 +2,7 @@
 
 // Package testbed is the cluster that chorale-chaos breaks. It gives faults their primitives: processes that can be
 // killed and paused, a network that can be cut, and disks that can fail. It starts the cluster itself, or controls an
-// existing one with the user's commands. It also watches the nodes, and restarts those that exit.
+// existing one with the user's commands. It also watches the nodes, and restarts those that exit at once.
 package testbed
 
 import (
@@ -70,10 +70,12 @@ const (
 	Hosts          // Cluster.Cut between nodes and clients, Cluster.Hide and Program.Cut; implies Files
 	Delays         // Cluster.Delay
 	Disks          // Node.Disk and Node.PowerOff
-	Files          // Node.Edit, Node.Repair, Node.Clone, Node.Drain and Node.Replace
+	Files          // Node.Edit, Node.Repair, Node.Clone, Node.Drain, Node.Remove and Cluster.Extras
 	Clocks         // Node.ShiftClock
 	Versions       // Node.UseOther
 	Consumers      // Cluster.Program
+	Names          // Node.BreakNames
+	Objects        // Cluster.Intercept
 )
 
 // Lacks returns an error that says why the cluster can't meet a need, or nil if the cluster can meet it.
@@ -83,7 +85,7 @@ func (c Config) Lacks(need Need) error {
 		return nil
 	case c.Attach != nil:
 		return c.Attach.Hooks.lack(need)
-	case (need == Cuts || need == Hosts || need == Delays) && netns.Missing() != nil:
+	case (need == Cuts || need == Hosts || need == Delays || need == Names) && netns.Missing() != nil:
 		return fmt.Errorf("it needs network namespaces: %w", netns.Missing())
 	case need == Delays:
 		f, err := os.OpenFile(netns.TapDevice, os.O_RDWR, 0)
@@ -116,13 +118,17 @@ var probeFUSE = sync.OnceValue(func() error {
 
 // Options describe the cluster of one run. An attached cluster uses only Dir, Root and Now.
 type Options struct {
-	Dir   string // for data directories and logs
-	Root  string // the subtree of the tool's own messages
-	Nodes int
-	Flags []string // for chorale serve
-	MQTT  bool     // the nodes accept MQTT clients
-	FUSE  bool     // put the data directories on faultfs
-	Now   func() time.Duration
+	Dir     string // for data directories and logs
+	Root    string // the subtree of the tool's own messages
+	Nodes   int
+	Flags   []string // for chorale serve
+	MQTT    bool     // the nodes accept MQTT clients
+	FUSE    bool     // put the data directories on faultfs
+	Names   bool     // the nodes know each other by names
+	Objects bool     // the nodes have an object store
+	Now     func() time.Duration
 	// Crashed is called when a node exits although no fault allows it. It must not call methods of a Node.
 	Crashed func(text string)
+	// Refused is called after Crashed if the node has stayed up, but refuses to run.
+	Refused func()
 }

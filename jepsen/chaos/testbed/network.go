@@ -32,6 +32,7 @@ func Between(a, b []*Node) []Link { return append(Links(a, b), Links(b, a)...) }
 type network struct {
 	mu           sync.Mutex
 	net          *netns.Network // nil without namespaces
+	names        bool           // each host has a name server
 	spare        *netns.Host
 	cuts, delays map[Link]int
 }
@@ -66,18 +67,34 @@ func (n *network) open(nodes int) (hosts []*netns.Host, err error) {
 	err = n.do(func() error {
 		n.net = netns.New(func(why ...any) { panic(failure{errors.New(fmt.Sprint(why...))}) })
 		for range nodes {
-			hosts = append(hosts, n.net.Host())
+			hosts = append(hosts, n.addHost())
 		}
 		return nil
 	})
 	return hosts, err
 }
 
+func (n *network) addHost() *netns.Host {
+	h := n.net.Host()
+	if n.names {
+		h.ServeNames()
+	}
+	return h
+}
+
+// ownIP returns the address at which nodes reach this program.
+func (n *network) ownIP() string {
+	if n.net == nil {
+		return "127.0.0.1"
+	}
+	return n.net.Clients().Addr().String()
+}
+
 // spareHost returns a host on which no member runs, or nil if the machine has no namespaces.
 func (n *network) spareHost() (h *netns.Host, err error) {
 	err = n.do(func() error {
 		if n.net != nil && n.spare == nil {
-			n.spare = n.net.Host()
+			n.spare = n.addHost()
 		}
 		h = n.spare
 		return nil
@@ -89,7 +106,7 @@ func (n *network) spareHost() (h *netns.Host, err error) {
 func (n *network) newHost() (h *netns.Host, err error) {
 	err = n.do(func() error {
 		if n.net != nil {
-			h = n.net.Host()
+			h = n.addHost()
 		}
 		return nil
 	})
@@ -150,4 +167,20 @@ func (c *Cluster) Delay(links []Link, q netns.Quality) (undo func() error, err e
 	}
 	undo = func() error { return n.do(func() error { return change(-1, netns.Quality{}) }) }
 	return undo, n.do(func() error { return change(1, q) })
+}
+
+// BreakNames makes the name server of the node's machine fail. If two faults overlap, the later one sets its answer.
+func (n *Node) BreakNames(a netns.Answer) (mend func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.nameFaults++
+	n.host.SetAnswer(a)
+	return func() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		n.nameFaults--
+		if n.nameFaults == 0 {
+			n.host.SetAnswer(netns.Correct)
+		}
+	}
 }

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -28,9 +29,6 @@ import (
 	"chorale/jepsen/procs"
 )
 
-// restartAfter is how long a node stays down after it has exited by itself.
-const restartAfter = time.Second
-
 // Node is a node of the cluster. It is safe for concurrent use, so faults can overlap: each call of Kill,
 // Stop or PowerOff needs its own call of Start, and the node runs again after the last one. Pause and
 // Resume pair up in the same way.
@@ -41,6 +39,8 @@ type Node struct {
 	client  *client.Client
 	hooks   Hooks       // nil unless the cluster is attached
 	host    *netns.Host // nil without namespaces
+	// mayRefuse is true if a fault has given the node a reason to refuse its data directory. Edit resets it.
+	mayRefuse atomic.Bool
 
 	mu                     sync.Mutex
 	proc                   *procs.Node
@@ -48,8 +48,10 @@ type Node struct {
 	disk                   *faultfs.Disk // nil while it isn't mounted
 	downs, pauses, excuses int           // active faults
 	excused                bool          // the current process may exit
+	closed                 bool
 	exits                  int
-	exitedAt               time.Time
+	nameFaults             int
+	hidden                 string   // the address of the API after Cluster.Hide
 	logged                 int64    // the size of the log when the current process started
 	edited                 []string // the data files that the directory had after a call of Edit
 }
@@ -60,6 +62,9 @@ func (n *Node) ID() string {
 	defer n.mu.Unlock()
 	return cmp.Or(n.newID, n.Name)
 }
+
+// Dir returns the path of the data directory. Use Edit to access it.
+func (n *Node) Dir() string { return n.proc.Dir }
 
 // Kill sends SIGKILL.
 func (n *Node) Kill() error {
@@ -122,15 +127,14 @@ func (n *Node) Start() error {
 	if n.hooks != nil {
 		return n.hooks.run("start", n, nil)
 	}
+	if n.proc.Running() { // after a drain that has failed
+		return nil
+	}
 	return n.start()
 }
 
 func (n *Node) start() (err error) {
-	// After a failed fsync, the page cache has data that the disk lacks. Only a reboot is safe then.
-	if n.excused {
-		_, err = n.unmount(faultfs.Drop, nil)
-	}
-	if err == nil && n.disk == nil && n.cluster.options.FUSE {
+	if n.disk == nil && n.cluster.options.FUSE {
 		n.disk, err = faultfs.Mount(n.proc.Dir)
 	}
 	if err != nil {
@@ -206,6 +210,7 @@ func (n *Node) Edit(edit func(dir string) error) error {
 	if _, err := n.unmount(faultfs.Keep, nil); err != nil {
 		return err
 	}
+	n.mayRefuse.Store(false)
 	err := edit(n.proc.Dir)
 	files, _ := fs.Glob(os.DirFS(n.proc.Dir), "*/*.seg") // the pattern is valid
 	for _, name := range files {
@@ -255,18 +260,19 @@ func (n *Node) HasLogged(text string) bool {
 	return strings.Contains(n.latestLog()+"\n", text)
 }
 
-// supervise restarts the node when it exits, as systemd would.
+// supervise restarts the node at once, whatever has ended it, unless a fault keeps it down. Like systemd, Compose and
+// Kubernetes, it doesn't reboot the machine or change a setting. It returns when the node is closed.
 func (n *Node) supervise(ctx context.Context) {
 	wait.Until(ctx, sampleEvery, func() bool {
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		n.reap()
-		if !n.proc.Running() && n.downs == 0 && time.Since(n.exitedAt) > restartAfter {
+		if !n.proc.Running() && n.downs == 0 {
 			if err := n.start(); err != nil {
 				n.recordExit(err.Error(), false)
 			}
 		}
-		return false
+		return n.closed
 	})
 }
 
@@ -304,11 +310,11 @@ func (n *Node) lastWords() (text string, panicked bool) {
 
 func (n *Node) recordExit(text string, excused bool) {
 	n.exits++
-	n.exitedAt = time.Now()
-	c := n.cluster
-	exit := judge.Exit{
-		Note: history.Note{At: c.options.Now(), Text: fmt.Sprintf("%s exited: %s", n.Name, text)}, Excused: excused,
-	}
+	n.cluster.recordExit(fmt.Sprintf("%s exited: %s", n.Name, text), excused)
+}
+
+func (c *Cluster) recordExit(text string, excused bool) {
+	exit := judge.Exit{Note: history.Note{At: c.options.Now(), Text: text}, Excused: excused}
 	c.mu.Lock()
 	c.exits = append(c.exits, exit)
 	c.mu.Unlock()
@@ -324,5 +330,8 @@ func (n *Node) close() (err error) {
 	if n.hooks == nil {
 		err = errors.Join(n.Kill(), n.Edit(func(string) error { return nil }))
 	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.closed = true
 	return err
 }

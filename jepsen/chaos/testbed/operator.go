@@ -19,36 +19,57 @@ import (
 	"chorale/jepsen/chaos/traffic"
 	"chorale/jepsen/check"
 	"chorale/jepsen/check/judge"
-	"chorale/jepsen/procs"
 )
 
+// refused is the state of a node that stays up only to say why it must not run.
+const refused = "refused"
+
 // Repair starts a node whose files were damaged while it was down. The node must repair its files, or refuse to run. In
-// the second case, Repair replaces the node as an operator would, and returns true.
+// the second case, Repair resets the node as its status tells an operator to, and returns true.
 func (n *Node) Repair(ctx context.Context) (replaced bool, err error) {
-	defer n.Excuse()()
-	if refused, err := n.TryStart(ctx); !refused {
+	if refusal, err := n.TryStart(ctx); refusal == "" {
 		return false, err
 	}
-	// Kill the node before removing it. Otherwise, if its data directory is empty, it would join again as
-	// soon as it is removed.
-	return true, n.replace(ctx, false, func() error { return errors.Join(n.Kill(), n.cluster.remove(ctx, n.ID())) })
+	if err := n.Reset(ctx); err != nil {
+		return true, err
+	}
+	return true, n.Join(ctx, false)
 }
 
-// TryStart starts a node that may refuse to run. It waits until the node has exited, or is ready and has intact data
-// files. A node that has exited keeps being restarted, so call Kill next.
-func (n *Node) TryStart(ctx context.Context) (refused bool, err error) {
+// TryStart starts a node that may refuse to run. It waits until the node gives its reason for that, or is ready and has
+// intact data files.
+func (n *Node) TryStart(ctx context.Context) (refusal string, err error) {
+	defer n.endExcuse()
 	defer n.Excuse()()
-	before := n.Exits()
+	n.mayRefuse.Store(true)
 	if err := n.Start(); err != nil {
-		return false, err
+		return "", err
 	}
+	refusal, err = n.awaitRefusalOr(ctx, n.intact)
+	n.mayRefuse.Store(refusal != "")
+	return refusal, err
+}
+
+// AwaitDecision waits until the node is ready, or gives its reason for refusing to run.
+func (n *Node) AwaitDecision(ctx context.Context) (refusal string, err error) {
+	return n.awaitRefusalOr(ctx, n.ready)
+}
+
+// awaitRefusalOr waits until the node refuses to run, or until check succeeds. An exit is no refusal, because the
+// supervisor undoes it.
+func (n *Node) awaitRefusalOr(ctx context.Context, check func(context.Context) error) (refusal string, err error) {
+	before := n.Exits()
 	err = admin.Eventually(ctx, func() error {
-		if refused = n.Exits() > before; refused {
+		if s, _ := n.status(ctx); s.GetState() == refused {
+			refusal = s.NotReady
 			return nil
 		}
-		return n.intact(ctx)
+		return check(ctx)
 	})
-	return refused, err
+	if exits := n.Exits() - before; err != nil && exits > 1 {
+		err = fmt.Errorf("%s has exited %d times, instead of staying up with its reason: %w", n.Name, exits, err)
+	}
+	return refusal, err
 }
 
 // AwaitIntact waits until the node is ready, and has read all its data files without finding damage.
@@ -61,34 +82,55 @@ func (n *Node) intact(ctx context.Context) error {
 		return err
 	}
 	files, err := admin.Files(ctx, n.client, true)
-	if i := slices.IndexFunc(files, func(f *api.FileCheck) bool { return f.State != api.FileCheck_HERE }); i >= 0 {
+	lacks := func(f *api.FileCheck) bool { return f.State != api.FileCheck_HERE && f.State != api.FileCheck_COLD }
+	if i := slices.IndexFunc(files, lacks); i >= 0 {
 		return fmt.Errorf("%s hasn't repaired %s", n.Name, files[i].Name)
 	}
 	return err
 }
 
-// Replace removes the node from the cluster, and waits until it exits. It then calls midwayHook, empties
-// the data directory, and lets the node join again. With promote, the node joins without a vote and is promoted later.
-func (n *Node) Replace(ctx context.Context, promote bool, midwayHook func() error) error {
-	return n.replace(ctx, promote, func() error { return n.removeRunning(ctx, midwayHook) })
-}
-
-// replace calls remove, which must leave the node down, and lets the node join again with an empty data directory.
-func (n *Node) replace(ctx context.Context, promote bool, remove func() error) error {
-	c := n.cluster
-	c.replacing.Lock()
-	defer c.replacing.Unlock()
-	if err := remove(); err != nil {
+// Remove removes a running node from the cluster, and waits until it refuses to run.
+func (n *Node) Remove(ctx context.Context) error {
+	defer n.Excuse()()
+	n.mayRefuse.Store(true)
+	err := n.cluster.remove(ctx, n.ID())
+	if err == nil {
+		_, err = n.awaitRefusalOr(ctx, func(context.Context) error { return errors.New("it doesn't refuse to run") })
+	}
+	if err != nil {
 		return fmt.Errorf("remove %s: %w", n.Name, err)
 	}
-	var err error
+	return nil
+}
+
+// Offline runs a command of chorale on the data directory of a node that is down, and confirms its question.
+func (n *Node) Offline(ctx context.Context, args ...string) error {
+	if err := n.Edit(func(string) error { return nil }); err != nil { // ends the faults of its disk
+		return err
+	}
+	_, err := n.cluster.command(context.WithoutCancel(ctx), append(args, n.proc.Dir, "--yes")...)
+	return err
+}
+
+// Reset is like Kill, and also deletes the node's data with "chorale reset".
+func (n *Node) Reset(ctx context.Context) error {
+	return errors.Join(n.Kill(), n.Offline(ctx, "reset", "--delete"))
+}
+
+// Join is like Start for an empty node, and waits until it is a voter. With promote, the node joins without a vote and
+// is promoted later.
+func (n *Node) Join(ctx context.Context, promote bool) (err error) {
+	c := n.cluster
 	if promote {
 		err = admin.Change(ctx, c.Client, n.ID(), client.AddNonVoter, api.Member_NON_VOTER)
 	}
-	err = errors.Join(err, n.Edit(func(dir string) error {
-		n.proc.Flags = append(n.proc.Flags, fmt.Sprint("--non-voter=", promote))
-		return n.forget(dir)
-	}), n.Start())
+	n.mu.Lock()
+	n.proc.Flags = append(n.proc.Flags, fmt.Sprint("--non-voter=", promote))
+	n.mu.Unlock()
+	err = errors.Join(err, n.Start())
+	if err == nil {
+		err = n.AwaitReady(ctx) // until then, the list of members may describe its former data directory
+	}
 	if promote && err == nil {
 		if err = admin.AwaitRole(ctx, c.Client, n.ID(), api.Member_NON_VOTER); err == nil {
 			err = admin.Change(ctx, c.Client, n.ID(), client.PromoteMember, api.Member_VOTER)
@@ -103,24 +145,16 @@ func (n *Node) replace(ctx context.Context, promote bool, remove func() error) e
 	return nil
 }
 
-// forget empties the data directory, and makes the node join the cluster at its next start. Pass it to Edit.
-func (n *Node) forget(dir string) error {
-	n.proc.Rejoin(slices.DeleteFunc(n.cluster.Procs(), func(p *procs.Node) bool { return p == n.proc })...)
-	return Empty(dir)
-}
-
 // ChangeID kills the node, and starts it with an empty data directory and a new ID. It then calls the function
 // midwayHook, removes the old ID from the cluster, and waits until the node is a voter. The node may exit until then.
 func (n *Node) ChangeID(ctx context.Context, midwayHook func() error) error {
 	c, old := n.cluster, n.ID()
-	c.replacing.Lock()
-	defer c.replacing.Unlock()
 	defer n.endExcuse()
 	defer n.Excuse()()
 	err := errors.Join(n.Kill(), n.Edit(func(dir string) error {
 		n.newID = fmt.Sprintf("%s-%d", n.Name, c.options.Now().Milliseconds())
 		n.proc.Flags = append(n.proc.Flags, "--non-voter=false", "--id", n.newID)
-		return n.forget(dir)
+		return Empty(dir)
 	}), n.Start())
 	if err == nil {
 		err = midwayHook()
@@ -134,20 +168,23 @@ func (n *Node) ChangeID(ctx context.Context, midwayHook func() error) error {
 	return admin.AwaitRole(ctx, c.Client, n.ID(), api.Member_VOTER)
 }
 
-// Drain asks the node to drain until the cluster agrees, and waits until it exits. Call Start
-// afterwards, even after an error.
-func (n *Node) Drain(ctx context.Context) error {
+// Drain asks the node to drain until the cluster agrees, and waits until it exits. It returns whether the
+// node has stopped cleanly. Call Start afterwards, even after an error.
+func (n *Node) Drain(ctx context.Context) (clean bool, err error) {
+	n.mu.Lock()
+	n.downs++ // so that the next process isn't drained, too
+	n.mu.Unlock()
 	defer n.endExcuse()
 	defer n.Excuse()()
 	before := n.Exits()
-	err := admin.Eventually(ctx, func() error {
+	err = admin.Eventually(ctx, func() error {
 		if n.Exits() > before {
 			return nil
 		}
 		_, err := n.client.Admin().Drain(ctx, n.ID())
 		return cmp.Or(err, errors.New("the drained node still runs"))
 	})
-	return errors.Join(err, n.Kill())
+	return n.HasLogged("draining: ") && n.HasLogged(": stopped\n"), err
 }
 
 // remove removes an ID from the list of members.
@@ -156,30 +193,6 @@ func (c *Cluster) remove(ctx context.Context, id string) error {
 		return err
 	}
 	return admin.AwaitRole(ctx, c.Client, id, api.Member_NONE)
-}
-
-// removeRunning removes a running node from the cluster, waits until it exits, and calls midwayHook.
-// During that call, the node keeps being restarted with its old data, and must refuse to run. If removeRunning
-// succeeds, the node is down afterwards.
-func (n *Node) removeRunning(ctx context.Context, midwayHook func() error) error {
-	defer n.Excuse()()
-	before := n.Exits()
-	if err := n.cluster.remove(ctx, n.ID()); err != nil {
-		return err
-	}
-	err := admin.Eventually(ctx, func() error {
-		if n.Exits() == before {
-			return errors.New("the removed node still runs")
-		}
-		return nil
-	})
-	if err == nil {
-		err = midwayHook()
-	}
-	if err == nil {
-		err = n.Kill()
-	}
-	return err
 }
 
 // Empty deletes everything in a directory.
@@ -216,7 +229,7 @@ func (c *Cluster) Inspect(ctx context.Context, rec *traffic.Record) []judge.Node
 // CatchUp waits until a node is ready and has applied the whole stream. Before that, it may deliver messages that
 // the others have deleted.
 func (n *Node) CatchUp(ctx context.Context) error {
-	if err := admin.Eventually(ctx, func() error { return n.ready(ctx) }); err != nil {
+	if err := n.AwaitReady(ctx); err != nil {
 		return err
 	}
 	sub, err := n.client.Subscribe(ctx, client.SubscribeOptions{Filters: []string{"**"}, From: client.Tip()})

@@ -21,8 +21,9 @@ const resent = 20
 
 // Publisher publishes with a producer ID. Use it from one goroutine.
 type Publisher struct {
-	// Payload is the number of additional bytes in each payload. They don't compress.
+	// Payload is the number of additional bytes in each payload. They don't compress, unless json is set.
 	Payload int
+	json    bool
 
 	id, maxPending int
 	rec            *Record
@@ -80,6 +81,26 @@ func (p *Publisher) connect(firstNumber uint64) error {
 	return nil
 }
 
+// One in largeEvery payloads of JSON has largeJSON bytes, which is a little more than a block of zstd. Versions 1.20.0
+// and 1.20.4 of the compressor differ on most of these payloads, and hardly ever on smaller ones.
+const largeEvery, largeJSON = 50, 70_000
+
+// fill appends the additional bytes of a payload.
+func (p *Publisher) fill(b []byte) []byte {
+	size := len(b) + p.Payload
+	if p.json && p.rng.IntN(largeEvery) == 0 {
+		size = largeJSON
+	}
+	for len(b) < size {
+		if p.json {
+			b = fmt.Appendf(b, `{"id":%d},`, p.rng.IntN(1e6))
+		} else {
+			b = append(b, byte(p.rng.Uint32()))
+		}
+	}
+	return b[:size]
+}
+
 // Draw returns a random message.
 func (p *Publisher) Draw() client.Message {
 	p.drawn++
@@ -87,9 +108,7 @@ func (p *Publisher) Draw() client.Message {
 		Topic:   fmt.Sprintf("%s/p%d/t%d", p.rec.root, p.id, p.rng.IntN(20)),
 		Payload: fmt.Appendf(nil, "%d#%d %x", p.id, p.drawn, make([]byte, p.rng.IntN(100))),
 	}
-	for range p.Payload {
-		m.Payload = append(m.Payload, byte(p.rng.Uint32()))
-	}
+	m.Payload = p.fill(m.Payload)
 	switch p.rng.IntN(4) {
 	case 0:
 		m.Topic = p.rec.root + "/shared/by/all"

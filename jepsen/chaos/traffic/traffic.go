@@ -49,6 +49,7 @@ type Options struct {
 	Seed       uint64
 	Rate       float64       // messages per second, of all Go publishers together
 	Payload    int           // see Publisher
+	JSON       bool          // payloads are text that compresses
 	Recoverers int           // how many clients recover at the same time
 	Length     time.Duration // of the run, if it is known
 	Retention  bool          // an operator keeps replacing the retention policies of all subtrees
@@ -172,6 +173,7 @@ func (t *Traffic) addPublisher(l library, o Options) (*Publisher, error) {
 		return nil, err
 	}
 	p.Payload = o.Payload
+	p.json = o.JSON
 	p.rng = t.rand(p.id)
 	t.publishers = append(t.publishers, p)
 	return p, nil
@@ -196,6 +198,11 @@ func (t *Traffic) filters(below ...string) (out []string) {
 		out = append(out, t.rec.root+"/"+f)
 	}
 	return out
+}
+
+// Kept returns filters for messages that no retention policy deletes.
+func (t *Traffic) Kept() []string {
+	return t.filters("p1/**", "p2/**", "shared/**", "register/*", probeTopic)
 }
 
 // Work returns what consumers do beside this traffic. The topics of publisher 3 have a retention policy.

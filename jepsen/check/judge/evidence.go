@@ -31,7 +31,6 @@ type Evidence struct {
 type Breach struct {
 	history.Note
 	Invariant string `json:"invariant"`
-	Known     bool   `json:"known"` // it is a known limitation
 }
 
 // Backup is the result of verifying the backup.

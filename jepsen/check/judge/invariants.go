@@ -58,7 +58,7 @@ var Invariants = []Invariant{
 	{"files", "All nodes build the same data files, and have them in the end.", "files", nil, files},
 	{"members", "Each term has one leader. All nodes know the same members.", "terms", nil, members},
 	{"recovery", "The cluster works again after faults.", "waits", nil, recovery},
-	{"crashes", "No node panics, or exits without a reason.", "nodes", nil, exits},
+	{"crashes", "No node panics, or exits or refuses to run without a reason.", "nodes", nil, exits},
 	{"clients", "The client library hides the faults from its callers.", "calls", nil, clients},
 }
 

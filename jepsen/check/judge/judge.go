@@ -22,12 +22,10 @@ const (
 	Passed  Outcome = "passed"
 	Failed  Outcome = "failed"
 	Unknown Outcome = "unknown"
-	// Limited means that the invariant was broken, but only in a way that is documented as a known limitation.
-	Limited Outcome = "limitation"
 )
 
 // WorstFirst lists all outcomes.
-var WorstFirst = []Outcome{Failed, Unknown, Limited, Passed}
+var WorstFirst = []Outcome{Failed, Unknown, Passed}
 
 // Worse returns the worse of two outcomes.
 func Worse(a, b Outcome) Outcome {
@@ -48,11 +46,10 @@ type Invariant struct {
 // Verdict is the result for one invariant.
 type Verdict struct {
 	Invariant
-	Outcome     Outcome        `json:"outcome"`
-	Checked     int            `json:"checked"`
-	Findings    []history.Note `json:"findings,omitempty"` // At is 0 if it isn't known
-	Limitations []history.Note `json:"limitations,omitempty"`
-	Doubt       string         `json:"doubt,omitempty"` // why the invariant couldn't be checked completely
+	Outcome  Outcome        `json:"outcome"`
+	Checked  int            `json:"checked"`
+	Findings []history.Note `json:"findings,omitempty"` // At is 0 if it isn't known
+	Doubt    string         `json:"doubt,omitempty"`    // why the invariant couldn't be checked completely
 }
 
 // maxFindings limits the findings of one verdict.
@@ -162,9 +159,7 @@ func Judge(e Evidence) Judgment {
 			}
 		}
 		for _, b := range e.Breaches {
-			if b.Invariant == inv.Name && b.Known {
-				v.Limitations = append(v.Limitations, b.Note)
-			} else if b.Invariant == inv.Name {
+			if b.Invariant == inv.Name {
 				v.add(b.At, "%s", b.Text)
 			}
 		}
@@ -179,8 +174,6 @@ func Judge(e Evidence) Judgment {
 			v.Outcome = Failed
 		case v.Doubt != "":
 			v.Outcome = Unknown
-		case len(v.Limitations) > 0:
-			v.Outcome = Limited
 		}
 		out.Verdicts, out.Outcome = append(out.Verdicts, v), Worse(out.Outcome, v.Outcome)
 	}

@@ -189,9 +189,6 @@ var anomalies = []struct {
 	{"a message before the first chunk is missing", "order", "", chunk(9, 0)},
 
 	{"a fault sees a breach", "reads", "", func(e *Evidence, _ *H) { e.Breaches = []Breach{{Invariant: "reads"}} }},
-	{"a known limitation doesn't excuse a finding", "files", "", func(e *Evidence, _ *H) {
-		e.Breaches, e.Nodes[1].Damaged = []Breach{{Invariant: "files", Known: true}}, []string{"x"}
-	}},
 
 	{"a backup is damaged", "backups", "", func(e *Evidence, _ *H) { e.Backups[0].Damage = "x" }},
 	{"a backup goes back", "backups", "", func(e *Evidence, _ *H) { e.Backups[1].Seq = 2 }},
@@ -225,15 +222,6 @@ func TestJudge(t *testing.T) {
 		if !broken[inv.Name] {
 			t.Errorf("no case breaks only %s", inv.Name)
 		}
-	}
-}
-
-// TestLimitation checks that a known limitation neither passes nor fails.
-func TestLimitation(t *testing.T) {
-	e := sound()
-	e.Breaches = []Breach{{Invariant: "durable", Known: true}}
-	if j := Judge(e); j.Outcome != Limited || !slices.Equal(j.With(Limited), []string{"durable"}) {
-		t.Errorf("got %s with limitations of %q", j.Outcome, j.With(Limited))
 	}
 }
 

@@ -1,0 +1,33 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+	"time"
+
+	"chorale/jepsen/chaos/netns"
+	"chorale/jepsen/chaos/testbed"
+)
+
+func init() {
+	register(Fault{
+		Name:    "dns",
+		Summary: "keep the target from resolving names",
+		Details: "With this fault, the nodes know each other by names. " +
+			"Open connections need no names, so combine it with a fault such as kill. " +
+			"A majority must still elect a leader.",
+		Needs:   testbed.Names,
+		Targets: []string{"all", "all", "leader", "follower"},
+		Longest: 8 * time.Second,
+		Options: []Option{
+			{Name: "answer", Help: "what the name server says", Values: []string{"none", "unknown", "error"}},
+		},
+		Inject: func(_ context.Context, e *Event) error {
+			for _, n := range e.Nodes {
+				defer n.BreakNames(netns.Answer(e.Options["answer"]))()
+			}
+			return e.Hold()
+		},
+	})
+}

@@ -1,0 +1,104 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"sync/atomic"
+	"time"
+
+	"chorale/internal/wait"
+	"chorale/jepsen/chaos/testbed"
+)
+
+// requestWait is how long the fault object-store waits for a request that it can harm.
+const requestWait = 15 * time.Second
+
+func init() {
+	register(Fault{
+		Name:    "object-store",
+		Summary: "make the object store fail, hang or lie",
+		Details: "With this fault, the nodes keep their older files in a bucket that the tool serves. " +
+			"Readers may have to wait, but nothing may be lost. The ways to fail:\n" +
+			"  busy    all requests get the status 503\n" +
+			"  hang    requests take effect only when the fault ends\n" +
+			"  mute    requests take effect, but the connection breaks before the answer\n" +
+			"  forget  uploads are confirmed, but not stored\n" +
+			"  flip    downloads have a flipped bit\n" +
+			"  whole   a request for a range gets the whole object",
+		Needs:   testbed.Objects,
+		Longest: 8 * time.Second,
+		Options: []Option{
+			{Name: "how", Help: "the way to fail", Values: []string{"busy", "hang", "mute", "forget", "flip", "whole"}},
+		},
+		Inject: func(ctx context.Context, e *Event) error {
+			how, ended := e.Options["how"], make(chan struct{})
+			defer close(ended)
+			var requests atomic.Int64
+			defer e.Cluster.Intercept(func(w http.ResponseWriter, r *http.Request, store http.Handler) {
+				if !harms(how, r) {
+					store.ServeHTTP(w, r)
+					return
+				}
+				requests.Add(1)
+				failRequest(how, ended, w, r, store)
+			})()
+			if err := e.Hold(); err != nil {
+				return err
+			}
+			ctx, cancel := context.WithTimeout(ctx, requestWait)
+			defer cancel()
+			if !wait.Until(ctx, 10*time.Millisecond, func() bool { return requests.Load() > 0 }) {
+				return ErrNoEffect
+			}
+			e.Notef("requests affected: %d", requests.Load())
+			return nil
+		},
+	})
+}
+
+// harms reports whether a way to fail applies to a request.
+func harms(how string, r *http.Request) bool {
+	switch how {
+	case "forget":
+		return r.Method == http.MethodPut
+	case "flip":
+		return r.Method == http.MethodGet && r.URL.RawQuery == "" // a listing has a query
+	case "whole":
+		return r.Header.Get("Range") != ""
+	}
+	return true
+}
+
+func failRequest(how string, ended <-chan struct{}, w http.ResponseWriter, r *http.Request, store http.Handler) {
+	switch how {
+	case "busy":
+		w.WriteHeader(http.StatusServiceUnavailable)
+		fmt.Fprint(w, "<Error><Code>SlowDown</Code><Message>The store is busy.</Message></Error>")
+	case "hang":
+		<-ended
+		store.ServeHTTP(w, r)
+	case "mute":
+		store.ServeHTTP(httptest.NewRecorder(), r)
+		panic(http.ErrAbortHandler) // closes the connection
+	case "forget":
+		w.Header().Set("ETag", `"0"`)
+	case "flip":
+		answer := httptest.NewRecorder()
+		store.ServeHTTP(answer, r)
+		body := answer.Body.Bytes()
+		if len(body) > 0 {
+			body[len(body)/2] ^= 1
+		}
+		maps.Copy(w.Header(), answer.Header())
+		w.WriteHeader(answer.Code)
+		_, _ = w.Write(body) // the node may have given up
+	case "whole":
+		r.Header.Del("Range")
+		store.ServeHTTP(w, r)
+	}
+}
