@@ -21,6 +21,9 @@ var (
 
 const (
 	powerCut = "rate 50\nat 3s power all for=200ms lose=drop before=sync file=*.wal"
+	// failedSync waits with the power cut until the nodes have restarted, because drain runs alone.
+	failedSync = "rate 20\nflags --snapshot-size 64MiB\nat 1s disk-error all for=1s call=sync times=once file=*.wal\n" +
+		"at 3s drain follower for=100ms\nat 4s power all for=200ms lose=drop before=sync file=*.wal"
 	// noFaults lasts until the tip has overflowed, so that readers use files.
 	noFaults = "payload 4000\nrate 50\nduration 15s"
 )
@@ -32,6 +35,8 @@ var chaosBugs = []struct{ bug, scenario, invariant string }{
 	{"skipped-fsync", "rate 20\nat 0s kill all for=100ms\nat 20s power all for=200ms lose=drop", "durable"},
 	{"unsynced-files", powerCut, "crashes"},
 	{"unsynced-votes", powerCut, "crashes"},
+	{"page-cache-trusted", failedSync, "crashes"},
+	{"refusal-not-saved", "rate 20\nat 1s snapshots follower for=500ms", "recovery"},
 	{"ack-before-commit", "rate 50\nat 3s partition leader for=5s shape=apart", "durable"},
 	{"damage-taken-for-torn-write", "rate 50\nat 3s helix-log for=100ms", "durable"},
 	{"tip-hand-off", noFaults, "clients"},
