@@ -175,6 +175,7 @@ func (r *Replica) createState() {
 		Watchdog:       r.watchdog,
 		Log:            r.log,
 	})
+	r.mayBeCopy = r.raft.Passive()
 	source := recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics}
 	r.stream = subscription.NewStream(r, fsm, source, r.files.ReportMissing)
 	r.lag = lag.New(lag.Options{State: fsm, Source: r.stream.Source(), Now: r.clock.Now})

@@ -124,6 +124,8 @@ func (r *Replica) counts(s *status.Status) status.Readiness {
 		why = "it " + behind + ": check its disk, its processors and its network"
 	case r.progress.unasked.Load() > unaskedChecks:
 		why = "the leader doesn't reach its API: check its --advertise and --api-addr, and the firewall"
+	case r.mayBeCopy && m.Run != r.settings.Run:
+		why = "its last address is silent, and the leader hasn't confirmed yet that its data directory is the newest copy"
 	case !votes && (m.Voter || !listed):
 		why = "it doesn't vote yet: the leader promotes it when it has all files and keeps up with the log"
 	// Without a sound majority, publishing has stopped anyway. Readers and chorale retention set still need the node.

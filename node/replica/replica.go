@@ -134,6 +134,9 @@ type Replica struct {
 	// life ends when the replica begins to stop. Its cause says why.
 	life context.Context
 	stop context.CancelCauseFunc
+
+	// mayBeCopy means that the node has started passively. Its original may only be cut off.
+	mayBeCopy bool
 }
 
 // Dir is the directory of the data files below the root of Environment.Files.
