@@ -9,6 +9,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/segments/objects"
+	"chorale/segments/objects/fence"
 	"chorale/segments/objects/s3"
 )
 
@@ -23,7 +24,7 @@ func OpenObjectStore(address string) (objects.Store, error) {
 		if info, err := os.Stat(u.Path); err != nil || !info.IsDir() {
 			return nil, fmt.Errorf("%s is not a directory: create it, or mount its file system", u.Path)
 		}
-		return objects.Dir{FS: disk.Confined(u.Path), URL: address}, nil
+		return objects.Dir{FS: disk.Confined(u.Path, fence.Dir), URL: address}, nil
 	}
 	return nil, errors.New("want s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or file:///DIRECTORY")
 }

@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"slices"
 	"syscall"
 )
 
@@ -12,11 +13,18 @@ import (
 var ErrIrregular = errors.New("it is a link or a special file: put a regular file in its place")
 
 // Confined is like OS, for a directory that others can write to, such as a backup. No link leads out of the root, and
-// only regular files are opened. Create replaces an existing file instead of writing through it. If the process runs
-// as root, a new file gets the owner of its directory, who could otherwise not read it.
-func Confined(root string) FS { return confined{osFS{root: root, sync: syncDirectory}} }
+// only regular files are opened. Create replaces an existing file instead of writing through it.
+//
+// If the process runs as root, a new file in one of the public directories gets the owner of that directory, who could
+// otherwise not read it. Anyone may have planted the directory, so such files must not be secret.
+func Confined(root string, public ...string) FS {
+	return confined{osFS{root: root, sync: syncDirectory}, public}
+}
 
-type confined struct{ os osFS }
+type confined struct {
+	os     osFS
+	public []string
+}
 
 // in opens the root for one call, because it may not exist yet, or be mounted later.
 func (c confined) in(call func(*os.Root) error) error {
@@ -39,8 +47,10 @@ func (c confined) Create(name string) (file File, err error) {
 		if err != nil {
 			return err
 		}
-		if dir, err := root.Stat(path.Dir(name)); err == nil && os.Geteuid() == 0 {
-			_ = f.Chown(int(dir.Sys().(*syscall.Stat_t).Uid), -1) // some file systems have no owners
+		if os.Geteuid() == 0 && slices.Contains(c.public, path.Dir(name)) {
+			if dir, err := root.Stat(path.Dir(name)); err == nil {
+				_ = f.Chown(int(dir.Sys().(*syscall.Stat_t).Uid), -1) // some file systems have no owners
+			}
 		}
 		file = osFile{f}
 		return nil

@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 )
 
@@ -40,6 +42,25 @@ func TestContractOS(t *testing.T) {
 
 func TestContractConfined(t *testing.T) {
 	contract(t, func(t *testing.T) FS { return Confined(t.TempDir()) })
+}
+
+// TestOwnerOfNewFiles checks that a user can't get root's files by planting a directory for them.
+func TestOwnerOfNewFiles(t *testing.T) {
+	const user = 4321
+	root := t.TempDir()
+	must(t, OS(root).MkdirAll("d"))
+	if os.Geteuid() != 0 || os.Chown(filepath.Join(root, "d"), user, -1) != nil {
+		t.Skip("only root can give files away")
+	}
+	for _, c := range []struct {
+		fsys FS
+		want uint32
+	}{{Confined(root), 0}, {Confined(root, "other"), 0}, {Confined(root, "d"), user}} {
+		put(t, c.fsys, "d/f", "x")
+		info, err := os.Stat(filepath.Join(root, "d/f"))
+		must(t, err)
+		equal(t, info.Sys().(*syscall.Stat_t).Uid, c.want)
+	}
 }
 
 func TestContractMem(t *testing.T) {
