@@ -327,6 +327,12 @@ func (m *jumpModel) eraseAndExpire() {
 // TestQoS2AfterRestore restores a session whose client has gone further in both directions.
 func TestQoS2AfterRestore(t *testing.T) {
 	t.Parallel()
+	t.Run("subscribed before the backup", func(t *testing.T) { qos2AfterRestore(t, false) })
+	t.Run("subscribed after the backup", func(t *testing.T) { qos2AfterRestore(t, true) })
+}
+
+func qos2AfterRestore(t *testing.T, late bool) {
+	t.Parallel()
 	l := newLineage(t)
 	connect := func(id string) device {
 		d := dialDevice(t, l.at.MQTT, nil, packet.V5)
@@ -338,14 +344,21 @@ func TestQoS2AfterRestore(t *testing.T) {
 	}
 	sender, receiver := connect("sender"), connect("receiver")
 	post(sender, "old")
-	receiver.ask(&packet.Subscribe{ID: 1, Subscriptions: []packet.Subscription{{Filter: "a", QoS: 2}}})
+	subscribe := &packet.Subscribe{ID: 1, Subscriptions: []packet.Subscription{{Filter: "a", QoS: 2}}}
+	if !late {
+		receiver.ask(subscribe)
+	}
 	backup := l.backUp()
+	receiver.ask(subscribe)
 	sender.ask(&packet.Ack{Kind: packet.TypePubrel, ID: 1})
 	post(sender, "lost")
 	sender.ask(&packet.Ack{Kind: packet.TypePubrel, ID: 1})
 	held := map[uint16]bool{receiver.read().(*packet.Publish).ID: true}
 
 	l.restore(backup)
+	if late {
+		connect("receiver").ask(subscribe)
+	}
 	post(connect("sender"), "new")
 	if got := sure(l.Get(t.Context(), "a")).Payload; string(got) != "new" {
 		t.Fatalf("the last message is %q", got)

@@ -75,8 +75,9 @@ type sender struct {
 	offlineUntil uint64
 	missed       bool // the next message must tell the client about a gap
 
-	window, windowBytes int // the limit for conn.inFlight, and the bytes of these flights
-	lastID              uint16
+	window, windowBytes int       // the limit for conn.inFlight, and the bytes of these flights
+	lastID              [3]uint16 // by QoS
+	releasedLost        bool      // see conn.releaseLost
 	maxAliases          int
 	ourAliases          map[string]uint16
 }
@@ -91,29 +92,25 @@ func (c *conn) resume() {
 		}
 	}
 	for _, f := range c.session.Flights {
-		c.lastID = f.ID
+		c.lastID[f.QoS] = f.ID
 		if f.Released {
 			c.releaseFlight(f)
 		}
 	}
-	if c.session.Floor != c.broker.backend.Floor() {
-		c.releaseLost()
-	}
 	c.subscriptionsChanged()
 }
 
-// releaseLost sends a PUBREL for each ID that a message with QoS 2 can have. The session is from an earlier cluster,
-// which may have sent messages that it doesn't show. If the client still held one of their IDs, it would take the next
-// message with that ID for a repeat.
+// releaseLost sends a PUBREL for each ID that a message with QoS 2 can have, if the session is from an earlier cluster.
+// That one may have sent messages that the session doesn't show. If the client still held one of their IDs, it would
+// take the next message with that ID for a repeat. Not all clients know PUBREL, so this waits for a subscription with
+// QoS 2.
 func (c *conn) releaseLost() {
-	if !slices.ContainsFunc(c.session.Subscriptions, func(s *subscription) bool { return s.QoS == 2 }) {
+	if c.releasedLost || c.session.Floor == c.broker.backend.Floor() ||
+		!slices.ContainsFunc(c.session.Subscriptions, func(s *subscription) bool { return s.QoS == 2 }) {
 		return
 	}
+	c.releasedLost = true
 	for id := uint16(1); id <= maxWindow; id++ {
-		if at := c.findFlight(id); at >= 0 && c.session.Flights[at].QoS == 1 { // it may be sent twice, so any ID will do
-			c.lastID = maxWindow
-			c.session.Flights[at].ID = c.freeID(1)
-		}
 		if c.findFlight(id) < 0 {
 			f := &flight{ID: id, QoS: 2, Released: true}
 			c.session.Flights = append(c.session.Flights, f)
@@ -320,16 +317,16 @@ func (c *conn) abandon(f *flight) {
 	}
 }
 
-// freeID returns an ID that no flight has. Those for QoS 2 are few, so that conn.releaseLost can free them all.
+// freeID returns an ID that no flight has. QoS 2 has a few IDs of its own, so that conn.releaseLost can free them all.
 func (c *conn) freeID(qos byte) uint16 {
-	highest := uint16(math.MaxUint16)
+	lowest, highest := uint16(maxWindow+1), uint16(math.MaxUint16)
 	if qos == 2 {
-		highest = uint16(max(maxWindow, len(c.session.Flights)+1))
+		lowest, highest = 1, uint16(max(maxWindow, len(c.session.Flights)+1))
 	}
 	for {
-		c.lastID = c.lastID%highest + 1
-		if c.findFlight(c.lastID) < 0 {
-			return c.lastID
+		c.lastID[qos] = max(c.lastID[qos]%highest+1, lowest)
+		if c.findFlight(c.lastID[qos]) < 0 {
+			return c.lastID[qos]
 		}
 	}
 }

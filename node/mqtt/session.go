@@ -299,7 +299,7 @@ func takeOver(old *session, next session, clean bool, now time.Duration) *change
 func (c *conn) snapshot() *session {
 	c.notePositions()
 	s := c.session
-	if !slices.ContainsFunc(s.Flights, (*flight).lost) {
+	if c.releasedLost && !slices.ContainsFunc(s.Flights, (*flight).lost) {
 		s.Floor = c.broker.backend.Floor()
 	}
 	s.Flights = slices.DeleteFunc(slices.Clone(s.Flights), func(f *flight) bool {

@@ -300,6 +300,7 @@ func (s *session) hasNoLocal() bool {
 }
 
 func (c *conn) subscriptionsChanged() {
+	c.releaseLost()
 	c.noLocal = c.session.hasNoLocal()
 	c.needsFeed = true
 	if client := c.described.Load(); client != nil {
