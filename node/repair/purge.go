@@ -105,6 +105,7 @@ func (k *Keeper) awaitPins(ctx context.Context, pins []fence.Pin) error {
 	s := k.o.Objects
 	nanos, _ := s.Clock()
 	now, pinned := time.Unix(0, nanos), &PinnedError{Erasure: pins[0].Erasure}
+	public := new(PinnedError) // all tenants can read the status, so it doesn't say where backups are
 	for _, p := range pins {
 		deadline, err := p.Deadline(ctx, s.Client, now.Add(s.DeleteAfter))
 		if err != nil {
@@ -119,7 +120,9 @@ func (k *Keeper) awaitPins(ctx context.Context, pins []fence.Pin) error {
 		pinned.Erasure = min(pinned.Erasure, p.Erasure)
 		pinned.pins = append(pinned.pins,
 			fmt.Sprintf("%.200q (pin %s) until %s", p.Holder, p.Name, deadline.Format(time.RFC3339)))
+		public.pins = append(public.pins,
+			fmt.Sprintf("the pin %s (see chorale objects) until %s", p.Name, deadline.Format(time.RFC3339)))
 	}
-	k.report(purgeTask, pinned)
+	k.report(purgeTask, public)
 	return pinned
 }

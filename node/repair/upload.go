@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -46,15 +47,17 @@ func (k *Keeper) Upload(
 	defer records.Wait()
 	records.Go(func() { k.keepOwner(ctx, propose) })
 	records.Go(func() { k.keepPin(ctx) })
-	failed, pinned := map[segments.Hash]time.Time{}, map[string]time.Time{}
+	failed, pinned := map[segments.Hash]time.Time{}, map[string]hold{}
+	defer k.noteProblem(expiryTask, nil)
 	k.repeat(ctx, "update the object store", func() (bool, error) {
 		if !k.hasOwned() {
 			return false, nil
 		}
-		maps.DeleteFunc(pinned, func(_ string, t time.Time) bool { return time.Since(t) > k.o.Objects.ListEvery })
+		maps.DeleteFunc(pinned, func(_ string, h hold) bool { return time.Since(h.seen) > k.o.Objects.ListEvery })
 		maps.DeleteFunc(failed, func(_ segments.Hash, t time.Time) bool { return time.Since(t) > skipTime })
 		m := k.o.History.Manifest()
 		deleted, deleteErr := k.deleteRetired(ctx, m.Bucket, pinned) // first, because the store may be full
+		k.report(expiryTask, forgottenPin(m.Bucket, pinned))
 		added, uploadErr := k.uploadAll(ctx, m.Bucket, k.toUpload(m, settled(m), failed), failed)
 		err := cmp.Or(uploadErr, deleteErr)
 		if len(added)+len(deleted) == 0 && !slices.ContainsFunc(m.Bucket.Retired, func(r manifest.Retired) bool {
@@ -154,7 +157,7 @@ func (k *Keeper) upload(ctx context.Context, f segments.FileMeta, key string) (m
 // deleteRetired deletes the retired objects whose delay has passed, and returns their keys. If a retired object belongs
 // to another cluster, deleteRetired returns its key without deleting it, so that the manifest forgets it.
 // It skips the keys in pinned, and adds those that a pin holds.
-func (k *Keeper) deleteRetired(ctx context.Context, s manifest.Bucket, pinned map[string]time.Time) ([]string, error) {
+func (k *Keeper) deleteRetired(ctx context.Context, s manifest.Bucket, pinned map[string]hold) ([]string, error) {
 	_, uptime := k.o.Objects.Clock()
 	var foreign, due []string
 	for _, r := range s.Retired {
@@ -162,17 +165,44 @@ func (k *Keeper) deleteRetired(ctx context.Context, s manifest.Bucket, pinned ma
 		case len(foreign)+len(due) == maxDeletions:
 		case !manifest.Owns(k.o.Objects.Cluster(), r.Key):
 			foreign = append(foreign, r.Key)
-		case r.Since != 0 && uptime-r.Since >= int64(k.o.Objects.DeleteAfter) && pinned[r.Key].IsZero():
+		case r.Since != 0 && uptime-r.Since >= int64(k.o.Objects.DeleteAfter) && pinned[r.Key].seen.IsZero():
 			due = append(due, r.Key)
 		}
 	}
 	deleted, holding, err := k.deleteObjects(ctx, due)
 	now := time.Now()
-	for key := range fence.Held(holding) {
-		pinned[key] = now
+	slices.SortFunc(holding, func(a, b fence.Pin) int { return b.Time.Compare(a.Time) })
+	for _, p := range holding {
+		for _, key := range p.Keys {
+			pinned[key] = hold{pin: p.Name, renewed: p.Time, seen: now}
+		}
 	}
 	if errors.Is(err, ErrFenced) {
 		err = nil // keepOwner reports it
 	}
 	return append(foreign, deleted...), err
+}
+
+// hold describes the oldest pin of an object.
+type hold struct {
+	pin           string
+	renewed, seen time.Time
+}
+
+const (
+	expiryTask = "delete old objects"
+	// forgottenAfter is the age from which a pin may have no holder any more. It is enough for monthly backups.
+	forgottenAfter = 35 * 24 * time.Hour
+)
+
+// forgottenPin returns an error if an old pin keeps a retired object. A restore drill leaves such a pin, and so does a
+// backup that was killed or destroyed. Expired messages would stay in the store forever.
+func forgottenPin(s manifest.Bucket, pinned map[string]hold) error {
+	for _, r := range s.Retired {
+		if h, held := pinned[r.Key]; held && time.Since(h.renewed) > forgottenAfter {
+			return fmt.Errorf("a pin from %s keeps them: chorale objects shows its holder. Take that backup again, or "+
+				"run chorale objects --unpin %s if the holder no longer exists", h.renewed.Format(time.DateOnly), h.pin)
+		}
+	}
+	return nil
 }

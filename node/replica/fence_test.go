@@ -109,6 +109,7 @@ func TestPins(t *testing.T) {
 			retention.Rule{Filter: "part1/topic1", Age: int64(time.Second)})
 		c.until("objects are retired", func() bool { return n.replica.Status().Objects.RetiredBytes > 0 })
 		pass(2 * time.Minute)
+		c.until("the old pin is reported", func() bool { return strings.Contains(c.objectProblems(), "--unpin backup-1") })
 		c.eraseNow("part1/**")
 		purge := func() error { return n.replica.Keeper().PurgeObjects(ctx) }
 		_ = purge()
@@ -118,6 +119,9 @@ func TestPins(t *testing.T) {
 		if !errors.As(purge(), new(*repair.PinnedError)) || err != nil || len(x.Pins) != 1 ||
 			c.left(store, keys) != len(keys) || !strings.Contains(c.objectProblems(), "backup-1") {
 			t.Fatalf("%d of %d objects are left: %v, %v, %s", c.left(store, keys), len(keys), x, err, c.objectProblems())
+		}
+		if strings.Contains(c.objectProblems(), "a backup") {
+			t.Errorf("all tenants can see the place of the backup: %s", c.objectProblems())
 		}
 		c.until("the erasure has deleted the objects", func() bool { return purge() == nil })
 		if c.left(store, keys) == len(keys) || c.objectProblems() != "[]" {
