@@ -3,6 +3,7 @@ package raftfsm
 import (
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"chorale/internal/disk"
@@ -113,5 +114,9 @@ func (f *FSM) become(c NewCluster, list members.List) (raft.FSMSnapshot, error) 
 	s.genesis.Cluster = c.ID
 	s.members = list
 	s.epochs = nil
+	s.erasures.Backups = slices.Clone(s.erasures.Backups)
+	for i := range s.erasures.Backups {
+		s.erasures.Backups[i].Pin = "" // it holds the old cluster's objects, which the new one never deletes
+	}
 	return f.Snapshot()
 }

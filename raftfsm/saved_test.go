@@ -71,6 +71,16 @@ func TestForNewCluster(t *testing.T) {
 	}
 }
 
+// TestInheritedBackups checks that a new cluster doesn't take the pins of the old one's backups for its own.
+func TestInheritedBackups(t *testing.T) {
+	f := newFixture(t, 2_000)
+	f.must(Encode(RecordBackup{Backup: Backup{Place: "thin", Index: 1, Pin: "backup-1"}}))
+	_, err := f.fsm.become(NewCluster{ClusterID{9}, 1 << 50}, nil)
+	if got := f.fsm.state.erasures.Backups; err != nil || len(got) != 1 || got[0].Pin != "" {
+		t.Errorf("got %+v, %v", got, err)
+	}
+}
+
 func TestSuccessor(t *testing.T) {
 	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 	young := View{LastSeq: 7, SureTime: now.UnixNano()}
