@@ -116,15 +116,25 @@ func (x *explainCmd) run(cmd *cobra.Command, c *client.Client, filters []string)
 	if err := printExplanation(cmd.OutOrStdout(), &all); err != nil || !x.stores {
 		return err
 	}
-	return printStores(cmd.OutOrStdout(), all.Parts)
+	return printStores(cmd.OutOrStdout(), &all)
 }
 
-func printStores(w io.Writer, parts []*api.ExplainPart) error {
+// seqColumns returns the heading and the cells for ranges of seqs that end at the given seq. The long seqs after a
+// restore leave no room for the end of each range.
+func seqColumns(end uint64) (heading string, cells func(first, last uint64) string) {
+	if end >= 1e9 {
+		return "FROM SEQ", func(first, _ uint64) string { return fmt.Sprint(first) }
+	}
+	return "FROM SEQ\tTO SEQ", func(first, last uint64) string { return cli.Count(first) + "\t" + cli.Count(last) }
+}
+
+func printStores(w io.Writer, x *api.ExplainResponse) error {
 	t := cli.Table(w)
-	fmt.Fprintln(t, "\nFROM SEQ\tTO SEQ\t"+storeColumns)
-	for _, p := range parts {
+	heading, seqs := seqColumns(x.Opened.GetUntilSeq())
+	fmt.Fprintln(t, "\n"+heading+"\t"+storeColumns)
+	for _, p := range x.Parts {
 		for _, s := range p.Stores {
-			fmt.Fprintf(t, "%s\t%s\t%s\n", cli.Count(p.FirstSeq), cli.Count(p.LastSeq), storeCells(s, 2))
+			fmt.Fprintf(t, "%s\t%s\n", seqs(p.FirstSeq, p.LastSeq), storeCells(s, 2))
 		}
 	}
 	return t.Flush()
@@ -140,22 +150,24 @@ func printExplanation(w io.Writer, x *api.ExplainResponse) error {
 		return err
 	}
 	t := cli.Table(w)
-	fmt.Fprintln(t, "FROM SEQ\tTO SEQ\tIN\tTIER\tFILES\tSKIPPED\tMATCHING\tREAD\tDECODED\tDELIVER\tMESSAGES")
+	heading, seqs := seqColumns(x.Opened.GetUntilSeq())
+	fmt.Fprintln(t, heading+"\tIN\tTIER\tFILES\tSKIPPED\tMATCHING\tREAD\tDECODED\tDELIVER\tMESSAGES")
 	for parts := x.Parts; len(parts) > 0; {
 		p, n := parts[0], sharedLine(parts)
 		from := noFiles
 		if p.Files > 0 {
 			from = fmt.Sprintf("%d\t%s", p.Tier, fileCells(sumOfFiles(parts[:n]), x.Total))
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", cli.Count(p.FirstSeq), cli.Count(parts[n-1].LastSeq), place(p), from,
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", seqs(p.FirstSeq, parts[n-1].LastSeq), place(p), from,
 			deliverCells(p.Bytes, p.Messages))
 		parts = parts[n:]
 	}
 	total, sum := x.Total, sumOfFiles(x.Parts)
+	label := "total" + strings.Repeat("\t", strings.Count(heading, "\t"))
 	if sum.Files > 0 {
-		fmt.Fprintf(t, "total\t\tfiles\t\t%s\t%s\n", fileCells(sum, total), deliverCells(sum.Bytes, sum.Messages))
+		fmt.Fprintf(t, "%s\tfiles\t\t%s\t%s\n", label, fileCells(sum, total), deliverCells(sum.Bytes, sum.Messages))
 	}
-	fmt.Fprintf(t, "total\t\tall\t%s\t%s\n", noFiles, deliverCells(total.Bytes, total.Messages))
+	fmt.Fprintf(t, "%s\tall\t%s\t%s\n", label, noFiles, deliverCells(total.Bytes, total.Messages))
 	if sum.Files > 0 {
 		fmt.Fprintf(t, "\nThe node would skip %s of %s.",
 			cli.Count(uint64(sum.Files-sum.FilesAsked)), cli.Plural(uint64(sum.Files), "file"))
