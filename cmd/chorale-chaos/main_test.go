@@ -3,6 +3,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -42,6 +43,17 @@ func file(t *testing.T, text string) string {
 
 func plan(args ...string) (string, exitCode) {
 	return call(append([]string{"run", "--dry-run", "--binary", os.Args[0]}, args...)...)
+}
+
+func TestInterruptedRunsDontPass(t *testing.T) {
+	ctx, interrupt := context.WithCancel(t.Context())
+	interrupt()
+	root := newRootCmd()
+	root.SetErr(t.Output())
+	root.SetArgs([]string{"run", "--binary", os.Args[0]})
+	if err := root.ExecuteContext(ctx); !errors.Is(err, exitUnknown) {
+		t.Errorf("got %v", err)
+	}
 }
 
 func TestHelpFits(t *testing.T) {

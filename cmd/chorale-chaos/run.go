@@ -31,7 +31,7 @@ scenarios. 'chorale-chaos help scenarios' shows the format.
 Each run gets a directory in --out, and 'latest' links to the newest one. The directory contains
 report.html, the logs of the nodes, and the scenario with all random choices filled in. It also
 contains the nodes' data if an invariant has failed or is unknown. Ctrl-C stops the faults early,
-but the invariants are still checked.`
+but the invariants are still checked. Such a run can fail, but not pass.`
 
 const runExample = `  chorale-chaos run --faults kill,partition --duration 30s
   chorale-chaos run blackout --binary ./chorale --count 10
@@ -133,7 +133,11 @@ func (c *runCmd) runE(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	worst := judge.Passed
-	for i := 0; i < c.count && cmd.Context().Err() == nil; i, s.Seed = i+1, s.Seed+1 {
+	for i := 0; i < c.count; i, s.Seed = i+1, s.Seed+1 {
+		if cmd.Context().Err() != nil {
+			fmt.Fprintf(cmd.ErrOrStderr(), "Unknown: stopped after %d of %s\n", i, cli.Plural(c.count, "run"))
+			return exitUnknown
+		}
 		plan, err := chaos.Plan(s, c.Config)
 		switch {
 		case err != nil:

@@ -117,6 +117,7 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 		backups.Go(func() { r.cluster.KeepBackup(ctx) })
 	}
 	r.schedule(ctx)
+	r.out.Stopped = ctx.Err() != nil
 	r.abort()
 	backups.Wait()
 	r.finish(context.WithoutCancel(ctx))

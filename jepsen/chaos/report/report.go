@@ -36,6 +36,7 @@ type Run struct {
 	Topics      string         `json:"topics"` // a filter for everything that the run published
 	Environment []string       `json:"environment"`
 	Planned     int            `json:"planned"` // how many faults the scenario has
+	Stopped     bool           `json:"stopped"` // before the end of the scenario
 	Events      []*Event       `json:"events"`
 	Logs        []Log          `json:"logs"`
 	Evidence    judge.Evidence `json:"evidence"`
@@ -115,10 +116,10 @@ func Load(dir string) (*Run, error) {
 	return r, nil
 }
 
-// Judge sets r.Judgment. A run in which no fault had an effect has proved nothing, so it doesn't pass.
+// Judge sets r.Judgment. A run doesn't pass if it was stopped early, or if no fault had an effect.
 func (r *Run) Judge() {
 	r.Judgment = judge.Judge(r.Evidence)
-	if len(r.Injected()) == 0 {
+	if r.Stopped || len(r.Injected()) == 0 {
 		r.Judgment.Outcome = judge.Worse(r.Judgment.Outcome, judge.Unknown)
 	}
 }
@@ -129,6 +130,9 @@ func (r *Run) Headline() string {
 	case judge.Failed:
 		return "Failed: " + strings.Join(j.With(judge.Failed), ", ")
 	case judge.Unknown:
+		if r.Stopped {
+			return "Unknown: nothing failed, but the run was stopped early"
+		}
 		if len(j.With(judge.Unknown)) == 0 {
 			return "Unknown: nothing failed, but no fault had an effect"
 		}

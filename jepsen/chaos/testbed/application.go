@@ -47,8 +47,8 @@ const (
 )
 
 // guarded runs the command in $1. It kills the process group if descriptor 3 is closed at its other end, so no child of
-// the command outlives the tool.
-const guarded = `({ trap '' TERM; read _ <&3; kill -KILL 0; } &); exec sh -c "$1" 3<&-`
+// the command outlives the tool. After SIGTERM, the shell waits for the command, because its own end kills the group.
+const guarded = `({ trap '' TERM; read _ <&3; kill -KILL 0; } &); exec sh -c "trap 'exit 143' TERM; $1" 3<&-`
 
 // RunningApplication is an Application in one run.
 type RunningApplication struct {

@@ -49,6 +49,8 @@ func application(t *trial, v *Verdict) {
 	switch {
 	case a.Check.Exit == "":
 		v.Doubt = "the check didn't end in time: raise --settle if it needs longer"
+	case a.Check.Exit == "exit status 126", a.Check.Exit == "exit status 127":
+		v.Doubt = "the shell couldn't run the check: " + a.Check.ending()
 	case a.Check.Exit != Success:
 		v.add(0, "the check failed with %s", a.Check.ending())
 	}

@@ -311,6 +311,7 @@ func TestApplication(t *testing.T) {
 		"nothing":                {func(*Application) {}, Passed},
 		"it has crashed once":    {func(a *Application) { a.Commands[0].Exit = "exit status 1" }, Passed},
 		"the check fails":        {func(a *Application) { a.Check.Exit = "exit status 1" }, Failed},
+		"the check is misspelt":  {func(a *Application) { a.Check.Exit = "exit status 127" }, Unknown},
 		"the check doesn't end":  {func(a *Application) { a.Check.Exit = "" }, Unknown},
 		"it publishes nothing":   {func(a *Application) { a.Topics = 0 }, Unknown},
 		"it never really starts": {func(a *Application) { a.Commands[0] = Command{Exit: Success} }, Unknown},
