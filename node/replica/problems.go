@@ -80,7 +80,7 @@ func quorumProblems(q voters.Quorum, known []status.Problem) (list []status.Prob
 	case q.Voters == 0 || q.Spare() > 0:
 	case q.Voters == 1:
 		add(status.KindSingleVoter, status.Note, "the cluster has only one voter",
-			"it stops if that node fails. To survive a failure, add two nodes with chorale serve --join")
+			"to survive a failure, add two nodes with chorale serve --join")
 	case len(q.Unsound) == 0:
 		add(status.KindNoSpareVoter, status.Warning, noSpare,
 			"it has two voters, and needs both. Add a third node with chorale serve --join")
