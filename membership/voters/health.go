@@ -2,6 +2,7 @@ package voters
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -145,7 +146,8 @@ func (vs *Voters) Running(ctx context.Context) map[raft.ServerID]bool {
 	return running
 }
 
-// everyHealth asks every node in Raft's configuration or in the member list for its health.
+// everyHealth asks every node in Raft's configuration or in the member list for its health. Both can be out of date on
+// a removed node, so it also asks the voters that the answers name.
 func (vs *Voters) everyHealth(ctx context.Context) map[raft.ServerID]Health {
 	ids := []raft.ServerID{vs.ID}
 	for _, s := range vs.Raft.Servers() {
@@ -157,8 +159,17 @@ func (vs *Voters) everyHealth(ctx context.Context) map[raft.ServerID]Health {
 			ids = append(ids, raft.ServerID(m.ID))
 		}
 	}
-	slices.Sort(ids)
-	return vs.askAll(ctx, slices.Compact(ids), func(raft.ServerID, Health) {})
+	ask := func(ids []raft.ServerID) map[raft.ServerID]Health {
+		return vs.askAll(ctx, slices.Compact(slices.Sorted(slices.Values(ids))), func(raft.ServerID, Health) {})
+	}
+	nodes := ask(ids)
+	var named []raft.ServerID
+	for _, h := range nodes {
+		named = append(named, h.Voters...)
+	}
+	unasked := slices.DeleteFunc(named, func(id raft.ServerID) bool { return slices.Contains(ids, id) })
+	maps.Copy(nodes, ask(unasked))
+	return nodes
 }
 
 // record updates the report of a node that has answered.

@@ -28,6 +28,10 @@ func (e *RemovedError) Error() string {
 		"empty the directory (chorale reset) and start the node with --join", e.ID)
 }
 
+// ErrStillNeeded accompanies the error of a removed node that stops before it has seen the other nodes work without it.
+// That node must be able to run again, or the cluster may never elect a leader.
+var ErrStillNeeded = errors.New("the other nodes may still need its vote")
+
 // Removed reports whether this node was removed.
 func (vs *Voters) Removed() bool {
 	list, _ := vs.Members()
@@ -36,7 +40,7 @@ func (vs *Voters) Removed() bool {
 }
 
 // Watch blocks until this node has been removed and the other nodes no longer need its vote. Then it returns a
-// *RemovedError. It returns nil if ctx ends before the removal.
+// *RemovedError; see AwaitRemoval. It returns nil if ctx ends before the removal.
 func (vs *Voters) Watch(ctx context.Context) error {
 	for {
 		_, changed := vs.Members()
@@ -48,19 +52,19 @@ func (vs *Voters) Watch(ctx context.Context) error {
 		}
 	}
 	vs.Log.Error("this node was removed from the cluster")
-	vs.AwaitRemoval(ctx)
-	return &RemovedError{vs.ID}
+	return vs.AwaitRemoval(ctx, &RemovedError{vs.ID})
 }
 
 // AwaitRemoval is called on a removed node. It waits up to a minute until the other nodes no longer
-// need this node's vote.
-func (vs *Voters) AwaitRemoval(ctx context.Context) {
-	limited, cancel := context.WithTimeout(ctx, removalTimeout)
+// need this node's vote, and returns the given error. If it gives up, the result also wraps ErrStillNeeded.
+func (vs *Voters) AwaitRemoval(ctx context.Context, removed error) error {
+	ctx, cancel := context.WithTimeout(ctx, removalTimeout)
 	defer cancel()
-	if err := vs.awaitNotNeeded(limited, vs.ID); err != nil && ctx.Err() == nil {
-		vs.Log.Error("this node is stopping, although the other nodes still need its vote: make sure that they run, "+
-			"and start this node once more with its data directory", "waited", removalTimeout, "error", err)
+	if err := vs.awaitNotNeeded(ctx, vs.ID); err != nil {
+		return fmt.Errorf("%w. But %w (%v): first make sure that they run, and start this node once more with its data",
+			removed, ErrStillNeeded, err)
 	}
+	return removed
 }
 
 // awaitNotNeeded waits until the other nodes no longer need the vote of the given node. If ctx ends first, the

@@ -256,11 +256,12 @@ func (s *starting) Ask(context.Context, raft.ServerID, raftfsm.Clock) (Health, e
 	return Health{Leader: "n2", Voters: []raft.ServerID{"n2", "n3"}}, nil
 }
 
-// TestRemovedBeforeRaftRuns: a node with much data can learn that it was removed before Raft has started.
+// TestRemovedBeforeRaftRuns: a node with much data can learn that it was removed before Raft has started. The
+// leader has joined while that node was down.
 func TestRemovedBeforeRaftRuns(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	others := members.List{{ID: "n2", Voter: true}, {ID: "n3", Voter: true}}
+	others := members.List{{ID: "n3", Voter: true}}
 	node := &starting{others: others}
 	r := New(Options{
 		Node:  node,
@@ -269,8 +270,7 @@ func TestRemovedBeforeRaftRuns(t *testing.T) {
 		Clock: NewClock(time.Now, hclog.NewNullLogger()),
 		Log:   hclog.NewNullLogger(),
 	})
-	r.AwaitRemoval(ctx)
-	if ctx.Err() != nil {
+	if removed := (&RemovedError{"n1"}); r.AwaitRemoval(ctx, removed) != error(removed) {
 		t.Error("the node waits, although the others don't need its vote")
 	}
 }

@@ -82,6 +82,8 @@ func RefusalOf(err error) *Refusal {
 		reason = known.Reason
 	case errors.Is(err, raftlog.ErrForked):
 		reason = Forked
+	case errors.Is(err, voters.ErrStillNeeded):
+		return nil
 	case answer == voters.ReasonRemoved, errors.As(err, new(*voters.RemovedError)):
 		reason = Removed
 	case answer == voters.ReasonCopy, answer == voters.ReasonOtherDirectory, answer == voters.ReasonNotMember:

@@ -265,7 +265,7 @@ func (j *Joiner) perform(ctx context.Context, action membership.Action) error {
 		j.asking.Go(func() { j.answers <- j.ask(ctx, a) })
 	case membership.Stop:
 		if a.Removed {
-			r.Voters().AwaitRemoval(ctx)
+			return r.Voters().AwaitRemoval(ctx, a.Err)
 		}
 		return a.Err
 	default:
