@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -34,7 +35,7 @@ import (
 // Directory provides the addresses of the other nodes. It is safe for concurrent use.
 type Directory interface {
 	// API returns the API address of a node, or false if it isn't known. It can list several, separated by commas.
-	// The first one that accepts a connection is used.
+	// The first one that accepts a connection is used. If another node answers there, the next connection tries it last.
 	API(id raft.ServerID) (address string, ok bool)
 	// Hello returns the handshake for calls to a node.
 	Hello(to raft.ServerID) handshake.Hello
@@ -64,6 +65,7 @@ type Peers struct {
 
 	mu    sync.Mutex
 	peers map[raft.ServerID]*peer
+	turns map[raft.ServerID]int // how far a node's addresses are rotated
 }
 
 // peer is the connection to one node.
@@ -78,7 +80,7 @@ type peer struct {
 
 // New returns Peers that connect lazily. The options are applied after the defaults.
 func New(d Directory, o ...grpc.DialOption) *Peers {
-	p := &Peers{directory: d, options: o, peers: make(map[raft.ServerID]*peer)}
+	p := &Peers{directory: d, options: o, peers: make(map[raft.ServerID]*peer), turns: make(map[raft.ServerID]int)}
 	p.life, p.end = context.WithCancel(context.Background())
 	return p
 }
@@ -119,7 +121,9 @@ func (p *Peers) peer(id raft.ServerID) (*peer, error) {
 	options = append(options, grpc.WithConnectParams(dialBackoff), grpc.WithKeepaliveParams(dialKeepalive),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))
 	options = append(options, p.options...)
-	conn, err := dial(strings.Split(address, ","), options)
+	addresses := strings.Split(address, ",")
+	first := p.turns[id] % len(addresses)
+	conn, err := dial(slices.Concat(addresses[first:], addresses[:first]), options)
 	if err != nil {
 		return nil, fmt.Errorf("%w: node %s at %s: %w", replica.ErrUnavailable, id, address, err)
 	}
@@ -139,11 +143,12 @@ func dial(addresses []string, options []grpc.DialOption) (*grpc.ClientConn, erro
 	return grpc.NewClient("node:///"+addresses[0], append(options, grpc.WithResolvers(fixed))...)
 }
 
-// forget closes a connection, so that the next call opens a new one.
-func (p *Peers) forget(id raft.ServerID, n *peer) {
+// tryNext closes a connection, so that the next call opens a new one, and begins with the next address.
+func (p *Peers) tryNext(id raft.ServerID, n *peer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.peers[id] == n {
+		p.turns[id]++
 		p.drop(n)
 		delete(p.peers, id)
 	}
@@ -203,7 +208,7 @@ func (p *Peers) Health(ctx context.Context, id raft.ServerID, leader voters.Sent
 	var trailer metadata.MD
 	r, err := api.NewPeerClient(n.conn).GetHealth(ctx, &api.GetHealthRequest{Clock: clock}, grpc.Trailer(&trailer))
 	if handshake.Refused(trailer) && strings.Contains(n.address, ",") {
-		p.forget(id, n) // an outdated name may have led to another node
+		p.tryNext(id, n) // a wrong address may have led to another node
 	}
 	if err == nil {
 		err = json.Unmarshal(r.Health, &h)

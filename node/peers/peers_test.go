@@ -91,6 +91,19 @@ func TestSecondAddress(t *testing.T) {
 	}
 }
 
+// TestWrongFirstAddress checks that calls reach a node although another one answers at its first address.
+func TestWrongFirstAddress(t *testing.T) {
+	p, d := serve(t, &fakeNode{id: "a"}, &fakeNode{id: "b"})
+	d.addresses["b"] = d.addresses["a"] + "," + d.addresses["b"]
+	var err error
+	for range 10 { // on a busy machine, gRPC tries both addresses at once
+		if _, err = p.Health(t.Context(), "b", voters.SentClock{}); err == nil {
+			return
+		}
+	}
+	t.Error(err)
+}
+
 // fakeDirectory implements Directory.
 type fakeDirectory struct {
 	addresses map[raft.ServerID]string
