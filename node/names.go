@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/membership"
 )
 
@@ -51,6 +52,7 @@ func (p *process) awaitName(flag, host string) (ip string, err error) {
 		case moved && (err != nil || ip == saved.IP):
 			p.log.Warn("DNS doesn't have this node's new address: telling it to the other nodes directly", "name", host,
 				"before", saved.IP)
+			p.guessedIP = true
 			return anyOwnIP, nil
 		case err != nil:
 			p.log.Warn("this node's name doesn't resolve: using its last address", "name", host, "address", saved.IP,
@@ -72,6 +74,23 @@ func (p *process) awaitName(flag, host string) (ip string, err error) {
 	}
 	p.noteHost(host, ip)
 	return ip, nil
+}
+
+// checkGuess stops the node if it has gossiped the wrong one of this machine's addresses. The right network interface
+// may come up later than the node, and gossip can't change its address. checkGuess returns nil when ctx ends.
+func (p *process) checkGuess(ctx context.Context) error {
+	var right string
+	known := p.guessedIP && wait.Until(ctx, retryEvery, func() bool {
+		ip, _ := p.lookUp(p.host.Name, knownLookupWait) // like the next start, fall back to the saved address
+		right = cmp.Or(ip, p.host.IP)
+		return isLocal(right)
+	})
+	if guess, _, _ := net.SplitHostPort(p.addresses.Gossip); known && guess != right {
+		return fmt.Errorf("this node has told the others that %s is at %s, but it is at %s: restart the node",
+			p.host.Name, guess, right)
+	}
+	<-ctx.Done()
+	return nil
 }
 
 // lookUp returns one address of a host. Like net.Listen, it prefers IPv4.

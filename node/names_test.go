@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 
 	"chorale/api"
@@ -72,4 +73,29 @@ func TestOutdatedOwnName(t *testing.T) {
 			wants(t, at.Gossip, x.want)
 		})
 	}
+}
+
+// TestLateInterface starts a node before its machine has the address of its name. It must not keep another address.
+func TestLateInterface(t *testing.T) {
+	t.Parallel()
+	const before, late = "192.0.2.7", "127.0.0.2"
+	if isLocal(before) || !isLocal(late) {
+		t.Skip("this system has other local addresses")
+	}
+	c := single(t, t.TempDir())
+	_, stop := boot(t, c)
+	sure(0, stop())
+	c.Advertise = "n1..invalid"
+	edit(t, c.Dir, func(id *membership.Identity) { id.Host = membership.Host{Name: c.Advertise, IP: before, Local: true} })
+	var up atomic.Bool
+	c.Listening = func() { up.Store(true) }
+	c.lookup = func(context.Context, string) ([]string, error) {
+		if !up.Load() {
+			return nil, errors.New("network is unreachable")
+		}
+		return []string{late}, nil
+	}
+	wants(t, refused(t, c), "but it is at "+late)
+	at, _ := boot(t, c)
+	wants(t, at.Gossip, late)
 }

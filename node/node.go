@@ -137,6 +137,7 @@ type process struct {
 
 	knownPeers []string        // gossip addresses from an earlier run
 	host       membership.Host // see awaitName
+	guessedIP  bool            // see checkGuess
 	joiner     *joining.Joiner
 	// announced is what the joiner has last told this node to say by gossip.
 	announced atomic.Pointer[membership.Announce]
@@ -249,7 +250,7 @@ func (p *process) run() error {
 	})
 	for _, actor := range []func(context.Context) error{
 		p.runLog, p.gossip.Run, p.watch, p.watchLeader, p.watchRestarts, p.watchTLS, p.joiner.Run, p.service.Sample,
-		p.service.Run, p.broker.Run, p.budget.Run, p.keepBallast, p.watchOldData,
+		p.service.Run, p.broker.Run, p.budget.Run, p.keepBallast, p.watchOldData, p.checkGuess,
 		p.watchRevocations, p.watchOwnCertificate, p.service.RecordRefusals,
 	} {
 		add(func() error { return actor(rest) })
