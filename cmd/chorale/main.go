@@ -122,7 +122,7 @@ func newRootCmd() *cobra.Command {
 			root.AddCommand(cmd)
 		}
 	}
-	root.AddCommand(newContextCmd(), newManCmd(), newVersionCmd())
+	root.AddCommand(newChartCmd(), newContextCmd(), newManCmd(), newVersionCmd())
 	root.InitDefaultCompletionCmd()
 	cli.Prepare(root)
 	return root

@@ -19,7 +19,7 @@ import (
 func TestJSONEverywhere(t *testing.T) {
 	var check func(*cobra.Command)
 	check = func(cmd *cobra.Command) {
-		if slices.Contains([]string{"serve", "dev", "help", "man", "completion"}, cmd.Name()) {
+		if slices.Contains([]string{"serve", "dev", "help", "man", "completion", "chart"}, cmd.Name()) {
 			return
 		}
 		if !cmd.HasSubCommands() && cmd.Flag("json") == nil {

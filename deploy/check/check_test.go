@@ -3,8 +3,6 @@ package check
 
 import (
 	"flag"
-	"fmt"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,24 +13,24 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 )
 
-var helmProgram = flag.String("helm", "../../bin/helm", "`path` of Helm, which make bin/helm builds")
+var (
+	helmProgram = flag.String("helm", "../../bin/helm", "`path` of Helm, which make bin/helm builds")
+	kubeconfig  = flag.String("kubeconfig", "", "run TestKubernetes in the cluster that this `file` names")
+	image       = flag.String("image", "", "`repository` in which that cluster finds the tags 0.1.0 and 0.1.1")
+)
 
-func TestMain(m *testing.M) { testscript.Main(m, map[string]func(){"kubectl": kubectl, "helm": helm}) }
-
-// TestKubernetes follows deploy/helm/README.md.
+// TestKubernetes follows deploy/helm/README.md in a real cluster. If it fails, the namespace stays for you to look at.
 func TestKubernetes(t *testing.T) {
-	image := filepath.Dir(build(t))
+	if *kubeconfig == "" || *image == "" {
+		t.Skip("needs -kubeconfig and -image")
+	}
+	programs := filepath.Dir(build(t))
+	check(os.Symlink(must(filepath.Abs(*helmProgram)), filepath.Join(programs, "helm")))
 	testscript.Run(t, testscript.Params{Dir: "testdata", Cmds: doctest.Commands(), Setup: func(e *testscript.Env) error {
-		name := fmt.Sprint("chorale-kubernetes-", os.Getpid())
-		e.Setenv("CLUSTER", name)
-		e.Setenv("SUBNET", fmt.Sprintf("10.%d.%d", 200+rand.IntN(50), rand.IntN(256)))
-		e.Setenv("IMAGE", image)
-		e.Setenv("REAL_HELM", must(filepath.Abs(*helmProgram)))
-		e.Setenv("DOCKER_HOST", os.Getenv("DOCKER_HOST"))
-		e.Defer(func() {
-			_ = exec.Command("sh", "-c",
-				"docker rm -fv $(docker ps -aqf label=$0); docker network rm $0; docker rmi $0:0.1.0 $0:new", name).Run()
-		})
+		e.Setenv("PATH", programs+":"+e.Getenv("PATH"))
+		e.Setenv("HOME", os.Getenv("HOME")) // for the programs that a kubeconfig runs to log in
+		e.Setenv("KUBECONFIG", must(filepath.Abs(*kubeconfig)))
+		e.Setenv("IMAGE", *image)
 		return doctest.Setup(e, "../..")
 	}})
 }

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	apps "k8s.io/api/apps/v1"
+	batch "k8s.io/api/batch/v1"
 	core "k8s.io/api/core/v1"
 	networking "k8s.io/api/networking/v1"
 	policy "k8s.io/api/policy/v1"
@@ -22,12 +23,15 @@ const chart = "../helm/chorale"
 
 // manifests are the objects of a rendered chart. Those that it lacks have no name.
 type manifests struct {
-	set       apps.StatefulSet
-	budget    policy.PodDisruptionBudget
-	network   networking.NetworkPolicy
-	bootstrap core.ConfigMap
-	monitor   map[string]any // its type belongs to the Prometheus Operator
-	services  []*core.Service
+	set      apps.StatefulSet // the voters
+	readers  apps.StatefulSet
+	hook     batch.Job
+	cronJobs []*batch.CronJob
+	budget   policy.PodDisruptionBudget
+	network  networking.NetworkPolicy
+	size     core.ConfigMap
+	monitor  map[string]any // its type belongs to the Prometheus Operator
+	services []*core.Service
 }
 
 // decode reads the output of helm template. Like the API server, it refuses unknown fields, repeated
@@ -40,12 +44,20 @@ func decode(rendered string) (m manifests) {
 		switch head.APIVersion + " " + head.Kind {
 		case "apps/v1 StatefulSet":
 			object = &m.set
+			if strings.Contains(text, "CHORALE_NON_VOTER") {
+				object = &m.readers
+			}
+		case "batch/v1 Job":
+			object = &m.hook
+		case "batch/v1 CronJob":
+			m.cronJobs = append(m.cronJobs, new(batch.CronJob))
+			object = m.cronJobs[len(m.cronJobs)-1]
 		case "policy/v1 PodDisruptionBudget":
 			object = &m.budget
 		case "networking.k8s.io/v1 NetworkPolicy":
 			object = &m.network
 		case "v1 ConfigMap":
-			object = &m.bootstrap
+			object = &m.size
 		case "monitoring.coreos.com/v1 ServiceMonitor":
 			object = &m.monitor
 		case "v1 Service":
@@ -114,11 +126,18 @@ func TestManifests(t *testing.T) {
 			}
 		}
 		for _, s := range selectors {
-			if !reflect.DeepEqual(s, m.set.Spec.Template.Labels) || s["app.kubernetes.io/instance"] != "events" {
-				t.Errorf("the selector %v doesn't select the pods of this release", s)
+			if !selects(s, m.set.Spec.Template) || selects(s, m.hook.Spec.Template) ||
+				s["app.kubernetes.io/instance"] != "events" {
+				t.Errorf("the selector %v doesn't select just the nodes of this release", s)
 			}
 		}
-		for _, p := range rules[1].Ports {
+		if selects(m.budget.Spec.Selector.MatchLabels, m.readers.Spec.Template) {
+			t.Error("the disruption budget counts read replicas")
+		}
+		if !selects(rules[1].From[0].PodSelector.MatchLabels, m.hook.Spec.Template) {
+			t.Error("the network policy shuts out the Jobs")
+		}
+		for _, p := range rules[2].Ports {
 			open = append(open, p.Port.IntVal)
 		}
 		if !slices.Equal(served, clientPorts) || !slices.Equal(open, clientPorts) {
@@ -127,17 +146,60 @@ func TestManifests(t *testing.T) {
 	}
 }
 
+func selects(selector map[string]string, pod core.PodTemplateSpec) bool {
+	for key, value := range selector {
+		if pod.Labels[key] != value {
+			return false
+		}
+	}
+	return true
+}
+
+// TestScaling checks that scaling restarts no pod, and that the budget keeps a majority if there can be one.
+func TestScaling(t *testing.T) {
+	three := decode(mustRunHelm(t, "template", "events", chart, leastValues))
+	for replicas, want := range map[int]int{1: 0, 2: 2, 3: 2, 5: 4} {
+		m := decode(mustRunHelm(t, "template", "events", chart, leastValues, fmt.Sprint("--set=replicas=", replicas)))
+		if got := m.budget.Spec.MinAvailable.IntValue(); got != want {
+			t.Errorf("%d replicas: the budget keeps %d, want %d", replicas, got, want)
+		}
+		if !reflect.DeepEqual(m.set.Spec.Template, three.set.Spec.Template) {
+			t.Errorf("%d replicas: the pods differ from those of three", replicas)
+		}
+	}
+}
+
+// TestStopped checks that a stopped release runs nothing, however often a tool applies it.
+func TestStopped(t *testing.T) {
+	m := decode(mustRunHelm(t, "template", "events", chart, allValues, "--set=stopped=true"))
+	if *m.set.Spec.Replicas+*m.readers.Spec.Replicas != 0 || m.hook.Name != "" {
+		t.Error("nodes or the hook would run")
+	}
+	if want := 3*(5+2) + 1; len(m.cronJobs) != want {
+		t.Errorf("got %d templates of Jobs, want %d", len(m.cronJobs), want)
+	}
+	for _, c := range m.cronJobs {
+		user := c.Spec.JobTemplate.Spec.Template.Spec.SecurityContext
+		if !*c.Spec.Suspend || !reflect.DeepEqual(user, m.set.Spec.Template.Spec.SecurityContext) {
+			t.Errorf("%s would run by itself, or as another user than the nodes", c.Name)
+		}
+	}
+}
+
 // TestValues checks that each value has an effect. The words in all-values.yaml that begin with "my" must all appear.
 func TestValues(t *testing.T) {
-	rendered := mustRunHelm(t, "template", "events", chart, allValues)
-	for _, want := range append(markedValues(), `"1000000"`, "7Gi", "3Gi", "replicas: 5", `expect: "5"`, "0.0.0.0:8883") {
+	rendered := mustRunHelm(t, "template", "events", chart, allValues) +
+		mustRunHelm(t, "template", "events", chart, allValues, "--set=stopped=true")
+	others := []string{`"1000000"`, "7Gi", "3Gi", "replicas: 5", "replicas: 2", "fsGroup: 1000680000", "0.0.0.0:8883"}
+	for _, want := range append(markedValues(), others...) {
 		if !strings.Contains(rendered, want) {
 			t.Errorf("the objects lack %s", want)
 		}
 	}
 	m := decode(mustRunHelm(t, "template", "events", chart, leastValues,
-		"--set=disruptionBudget.enabled=false,networkPolicy.enabled=false,separateMachines=false"))
-	if m.bootstrap.Name+m.budget.Name+m.network.Name != "" || m.monitor != nil ||
+		"--set=disruptionBudget.enabled=false,networkPolicy.enabled=false,separateMachines=false,user=auto"))
+	if m.readers.Name+m.budget.Name+m.network.Name != "" || m.monitor != nil || m.cronJobs != nil ||
+		m.set.Spec.Template.Spec.SecurityContext.RunAsUser != nil ||
 		m.set.Spec.Template.Spec.Affinity.PodAntiAffinity.RequiredDuringSchedulingIgnoredDuringExecution != nil {
 		t.Errorf("something that is turned off is there: %+v", m)
 	}
@@ -152,7 +214,11 @@ func TestWrongValues(t *testing.T) {
 		"image.repository=":             "say where you have pushed the image",
 		"replica=3":                     "'replica' not allowed",
 		"replicas=three":                "/replicas",
-		"replicas=10,bootstrap=true":    "1 to 9 nodes",
+		"replicas=10":                   "1 to 9",
+		"replicas=0":                    "set stopped=true",
+		"user=0":                        "/user",
+		"backup.to=nightly":             "a directory in backup.claim",
+		"backup.claim=backups":          "backup.to is empty",
 		"storage.size=100GiB":           "/storage/size",
 		"settings.bootstrap-expect=3":   "the chart sets this flag",
 		"objectStore.url=bucket":        "/objectStore/url",
@@ -167,7 +233,7 @@ func TestWrongValues(t *testing.T) {
 }
 
 func TestNotes(t *testing.T) {
-	for values, want := range map[string]string{leastValues: "Bootstrap is off", allValues: "BOOTSTRAP IS ON"} {
+	for values, want := range map[string]string{leastValues: "init --nodes 3", allValues: "init --nodes 5"} {
 		if out := mustRunHelm(t, "install", "--dry-run=client", "events", chart, values); !strings.Contains(out, want) {
 			t.Errorf("%s: the notes lack %q:\n%s", values, want, out)
 		}

@@ -1,13 +1,21 @@
 # Turns on everything in the chart.
 image: {repository: my-repository, tag: my-tag, pullSecrets: [my-pull-secret]}
 replicas: 5
-bootstrap: true
+readReplicas: 2
+user: 1000680000
 clusterDomain: my-domain
-tls: {secret: my-certificates}
+tls: {secret: my-certificates, gossipSecret: my-gossip}
 storage: {size: 7Gi, className: my-class}
 resources: {limits: {memory: 3Gi}}
 settings: {http-prefix: /my-prefix, fetch-rate: 1000000, compact: false}
 objectStore: {url: "s3://my-bucket/a?region=b", localHistory: my-history, credentialsSecret: my-credentials}
+backup:
+  to: my-backup
+  claim: my-backup-claim
+  schedule: my-schedule
+  credentialsSecret: my-backup-credentials
+  recipients: [my-recipient]
+  identitySecret: my-identity
 trustedCAs: my-cas
 mqtt: {enabled: true}
 networkPolicy:

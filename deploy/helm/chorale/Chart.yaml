@@ -4,5 +4,4 @@ description: A replicated publish/subscribe log
 type: application
 version: 0.1.0
 appVersion: 0.1.0
-# The hook that sleeps before a pod stops needs 1.30.
 kubeVersion: ">=1.30.0-0"

@@ -6,18 +6,21 @@ image:
   # Names of secrets for the registry.
   pullSecrets: []
 
-# The number of nodes, usually 3 or 5. Remove nodes with "chorale members remove" before you lower it.
+# The number of voters, from 1 to 9: usually 3 or 5. If you lower it, the upgrade removes nodes from the cluster.
 replicas: 3
+# The number of further nodes that serve clients, but never vote.
+readReplicas: 0
 
-# Lets empty nodes create a cluster. Set it for the installation only, and never in a file: while it is on, a pod with an
-# empty volume can't join, and if all volumes were lost, the pods would form a new, empty cluster.
-bootstrap: false
+# Stops all nodes, and keeps their data. It also adds the templates of the Jobs for a restore or a lost majority.
+stopped: false
 
 clusterDomain: cluster.local
 
 tls:
-  # The secret with ca.crt, gossip.key, and POD.crt and POD.key for each pod. By default, RELEASE-tls.
+  # The secret with ca.crt, tls.crt and tls.key, as cert-manager writes it. By default, RELEASE-tls.
   secret: ""
+  # The secret with gossip.key. By default, RELEASE-gossip.
+  gossipSecret: ""
 
 # Kubernetes doesn't let you change these two after the installation.
 storage:
@@ -25,6 +28,7 @@ storage:
   # By default, the default class of the cluster.
   className: ""
 
+# A node divides the memory limit among its buffers.
 # There is no CPU limit, because throttling delays heartbeats and causes elections.
 resources:
   requests: {cpu: "1", memory: 2Gi}
@@ -32,7 +36,6 @@ resources:
 
 # Flags of "chorale serve", without "--". The flags that other values control aren't allowed here.
 settings:
-  tip-size: 512MiB
   log-json: true
 
 objectStore:
@@ -42,6 +45,20 @@ objectStore:
   localHistory: ""
   # A secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Leave it empty if the service account has a role.
   credentialsSecret: ""
+
+backup:
+  # Such as s3://BUCKET/PREFIX, or the name of a directory in the claim. Empty turns backups off.
+  to: ""
+  # A persistent volume claim of yours, if the backup doesn't go to a bucket.
+  claim: ""
+  # As for cron. If it is empty, backups run only when you start them.
+  schedule: "0 3 * * *"
+  # A secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Leave it empty if the service account has a role.
+  credentialsSecret: ""
+  # Public keys of age, to which the backup is encrypted.
+  recipients: []
+  # A secret whose key "identity" holds the secret key of age. Only a restore needs it.
+  identitySecret: ""
 
 # A config map with PEM files of CAs to trust in calls to other services, such as the object store.
 # They replace the public CAs that the program knows.
@@ -70,7 +87,10 @@ serviceMonitor:
   # Labels by which your Prometheus selects service monitors.
   labels: {}
 
-# Each pod needs a machine of its own. Turn this off only to try the chart on a small cluster.
+# The user and group of all pods. Any ID but 0 works. Set it to "auto" on OpenShift, which chooses one itself.
+user: 65532
+
+# Each voter needs a machine of its own. Turn this off only to try the chart on a small cluster.
 separateMachines: true
 nodeSelector: {}
 tolerations: []
@@ -78,7 +98,7 @@ priorityClassName: ""
 serviceAccountName: ""
 podAnnotations: {}
 
-# These are added to the pod as they are. Use them for secrets, or for a shared directory as the object store.
+# These are added to all pods as they are. Use them for secrets, or for a shared directory as the object store.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []

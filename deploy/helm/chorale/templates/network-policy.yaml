@@ -13,6 +13,10 @@ spec:
     - from:
         - podSelector:
             matchLabels: {{ include "chorale.labels" . }}
+    - ports: [{port: 7070}]
+      from:
+        - podSelector:
+            matchLabels: {{ include "chorale.jobLabels" . }}
     - ports:
         - {port: 7070}
         - {port: 7071}

@@ -16,6 +16,18 @@ spec:
     - {name: gossip, port: 7073, targetPort: gossip}
     - {name: gossip-udp, port: 7073, targetPort: gossip-udp, protocol: UDP}
 ---
+# This name exists while a voter is ready and isn't being deleted. The hooks look it up: see "chorale chart --help".
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-ready
+  labels: {{ include "chorale.labels" . }}
+spec:
+  clusterIP: None
+  selector: {{ include "chorale.roleLabels" (list . "voter") }}
+  ports:
+    - {name: api, port: 7070, targetPort: api}
+---
 # The address for clients. It leads to a node that is ready.
 apiVersion: v1
 kind: Service

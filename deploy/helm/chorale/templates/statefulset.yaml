@@ -1,68 +1,78 @@
-{{- $repository := required "image.repository is empty: say where you have pushed the image" .Values.image.repository }}
+{{- if or (lt (int .Values.replicas) 1) (gt (int .Values.replicas) 9) }}
+{{- fail "replicas must be 1 to 9: set stopped=true to stop all nodes, or readReplicas for more of them" }}
+{{- end }}
 {{- $store := .Values.objectStore }}
 {{- if and (not $store.url) (or $store.localHistory $store.credentialsSecret) }}
 {{- fail "objectStore.url is empty: set it, or leave out the other values of objectStore" }}
 {{- end }}
+# The pods read these numbers when they start. In the pods' template, each change would restart all of them.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .Release.Name }}-size
+  labels: {{ include "chorale.labels" . }}
+data:
+  VOTERS: {{ quote .Values.replicas }}
+  READERS: {{ quote .Values.readReplicas }}
+{{- range $role, $set := include "chorale.sets" . | fromYaml }}
+{{- $labels := include "chorale.roleLabels" (list $ $role) }}
+{{- with $ }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{ include "chorale.labels" . }}
+  name: {{ $set.name }}
+  labels: {{ $labels }}
 spec:
   serviceName: {{ .Release.Name }}-nodes
-  replicas: {{ .Values.replicas }}
+  replicas: {{ ternary 0 $set.size .Values.stopped }}
   # No node is ready without a majority, so the first pod would wait forever if they started in order.
   # Updates still replace one pod at a time.
   podManagementPolicy: Parallel
   # Other pods can have the old address of a replaced pod in their DNS cache for 30 s.
   minReadySeconds: 30
   selector:
-    matchLabels: {{ include "chorale.labels" . }}
+    matchLabels: {{ $labels }}
   template:
     metadata:
-      labels: {{ include "chorale.labels" . }}
-      annotations: {{ toJson .Values.podAnnotations }}
+      labels: {{ $labels }}
+      annotations: {{ merge (dict "kubectl.kubernetes.io/default-container" "chorale") .Values.podAnnotations | toJson }}
     spec:
-      serviceAccountName: {{ quote .Values.serviceAccountName }}
-      automountServiceAccountToken: false
-      # Otherwise a service named "chorale" adds variables that begin with CHORALE_.
-      enableServiceLinks: false
-      # More than the preStop hook plus --shutdown-timeout.
-      terminationGracePeriodSeconds: 40
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- range . }}
-        - name: {{ quote . }}
-        {{- end }}
-      {{- end }}
-      priorityClassName: {{ quote .Values.priorityClassName }}
-      nodeSelector: {{ toJson .Values.nodeSelector }}
-      tolerations: {{ toJson .Values.tolerations }}
+      {{- include "chorale.pod" . | nindent 6 }}
+      # The preStop hook may wait this long for another voter. Normally, a pod stops within seconds.
+      terminationGracePeriodSeconds: 3600
       affinity:
         podAntiAffinity:
-          {{- if .Values.separateMachines }}
+          {{- if and .Values.separateMachines (eq $role "voter") }}
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
-                matchLabels: {{ include "chorale.labels" . }}
+                matchLabels: {{ $labels }}
           {{- end }}
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm:
                 topologyKey: topology.kubernetes.io/zone
                 labelSelector:
-                  matchLabels: {{ include "chorale.labels" . }}
+                  matchLabels: {{ $labels }}
+      initContainers:
+        - name: prepare
+          {{- include "chorale.container" . | nindent 10 }}
+          args: [chart, prepare, {{ include "chorale.service" . }}, $(VOTERS), $(READERS)]
+          envFrom:
+            - configMapRef: {name: {{ .Release.Name }}-size}
+          env:
+            - name: CHORALE_ID
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - {name: CHORALE_ADDR, value: "{{ include "chorale.service" . }}:7070"}
+            {{- include "chorale.env" . | nindent 12 }}
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            {{- include "chorale.mounts" . | nindent 12 }}
       containers:
         - name: chorale
-          image: {{ printf "%s:%s" $repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
-          # These are variables, not flags, so that commands in "kubectl exec" use the certificate, too.
+          {{- include "chorale.container" . | nindent 10 }}
           env:
             - name: CHORALE_ID
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -72,13 +82,10 @@ spec:
             # This name resolves to all pods.
             - name: CHORALE_JOIN
               value: {{ .Release.Name }}-nodes.{{ include "chorale.domain" . }}:7073
-            # The config map exists only until the cluster has formed. After that, a pod with an empty volume joins.
-            - name: CHORALE_BOOTSTRAP_EXPECT
-              valueFrom: {configMapKeyRef: {name: {{ .Release.Name }}-bootstrap, key: expect, optional: true}}
-            - {name: CHORALE_TLS_CA, value: /certs/ca.crt}
-            - {name: CHORALE_TLS_CERT, value: /node/tls.crt}
-            - {name: CHORALE_TLS_KEY, value: /node/tls.key}
-            - {name: CHORALE_GOSSIP_KEY_FILE, value: /certs/gossip.key}
+            {{- if eq $role "reader" }}
+            - {name: CHORALE_NON_VOTER, value: "true"}
+            {{- end }}
+            - {name: CHORALE_GOSSIP_KEY_FILE, value: /gossip/gossip.key}
             - {name: CHORALE_SHUTDOWN_TIMEOUT, value: 25s}
             {{- if .Values.mqtt.enabled }}
             - {name: CHORALE_MQTT_ADDR, value: "0.0.0.0:8883"}
@@ -89,13 +96,8 @@ spec:
             {{- with $store.localHistory }}
             - {name: CHORALE_LOCAL_HISTORY, value: {{ quote . }}}
             {{- end }}
-            {{- if .Values.trustedCAs }}
-            - {name: SSL_CERT_DIR, value: /trusted}
-            {{- end }}
             {{- include "chorale.settings" . | trim | nindent 12 }}
-            {{- range .Values.extraEnv }}
-            - {{ toJson . }}
-            {{- end }}
+            {{- include "chorale.env" . | nindent 12 }}
           {{- with $store.credentialsSecret }}
           envFrom:
             - secretRef: {name: {{ quote . }}}
@@ -115,7 +117,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 1800
-          # /healthz doesn't depend on other nodes, so a lost majority restarts nothing.
+          # A node also passes this probe while it waits for a cluster or a majority, or refuses its data.
           livenessProbe:
             httpGet: {path: /healthz, port: http, scheme: HTTPS}
             periodSeconds: 10
@@ -125,44 +127,22 @@ spec:
             httpGet: {path: /readyz, port: http, scheme: HTTPS}
             periodSeconds: 2
             timeoutSeconds: 2
-          # The pause lets the service stop sending clients here. SIGTERM then drains the node: it hands over the
+          # The hook waits until the majority can spare this node. SIGTERM then drains the node: it hands over the
           # leadership, answers open publishes, and sends its subscribers to other nodes.
           lifecycle:
-            preStop: {sleep: {seconds: 5}}
+            preStop:
+              exec: {command: [/chorale, chart, hold, {{ include "chorale.service" . }}]}
           resources: {{ toJson .Values.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
             - {name: data, mountPath: /data}
-            # The running node sees changes to these files.
-            - {name: certs, mountPath: /certs, readOnly: true}
-            # A node sees only its own key. The price is that it sees a renewed certificate only after a restart.
-            - {name: keys, mountPath: /node/tls.crt, subPathExpr: $(CHORALE_ID).crt, readOnly: true}
-            - {name: keys, mountPath: /node/tls.key, subPathExpr: $(CHORALE_ID).key, readOnly: true}
-            {{- if .Values.trustedCAs }}
-            - {name: trusted, mountPath: /trusted, readOnly: true}
-            {{- end }}
-            {{- range .Values.extraVolumeMounts }}
-            - {{ toJson . }}
-            {{- end }}
+            - {name: gossip, mountPath: /gossip, readOnly: true}
+            {{- include "chorale.mounts" . | nindent 12 }}
       volumes:
-        - name: certs
+        - name: gossip
           secret:
-            secretName: {{ include "chorale.tlsSecret" . }}
+            secretName: {{ .Values.tls.gossipSecret | default (printf "%s-gossip" .Release.Name) }}
             defaultMode: 0440
-            items: [{key: ca.crt, path: ca.crt}, {key: gossip.key, path: gossip.key}]
-        - name: keys
-          secret: {secretName: {{ include "chorale.tlsSecret" . }}, defaultMode: 0440}
-        {{- with .Values.trustedCAs }}
-        - name: trusted
-          configMap: {name: {{ quote . }}}
-        {{- end }}
-        {{- range .Values.extraVolumes }}
-        - {{ toJson . }}
-        {{- end }}
+        {{- include "chorale.volumes" . | nindent 8 }}
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -173,3 +153,5 @@ spec:
         {{- end }}
         resources:
           requests: {storage: {{ .Values.storage.size }}}
+{{- end }}
+{{- end }}
