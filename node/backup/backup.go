@@ -89,8 +89,8 @@ type Description struct {
 	Taken   time.Time `json:"taken_at"`
 	Node    string    `json:"taken_from"`
 	Version string    `json:"taken_by"`
-	// Directories has the ID of the data directory of the last nodes from which a backup came here, by node ID.
-	Directories map[string]string `json:"directories,omitempty"`
+	// Directories lists the data directories of the last nodes from which a backup came here.
+	Directories []Directory `json:"directories,omitempty"`
 	// Sum is the SHA-256 of backup.json, computed with this field empty.
 	Sum string `json:"sum"`
 }

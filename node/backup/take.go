@@ -10,6 +10,7 @@ import (
 	"maps"
 	"math"
 	"path"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -271,6 +272,12 @@ func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 	return saved, x.checkOrigin(from)
 }
 
+// Directory identifies the data directory of a node.
+type Directory struct {
+	Node string `json:"node_id"`
+	ID   string `json:"directory_id"`
+}
+
 // maxDirectories limits Description.Directories.
 const maxDirectories = 32
 
@@ -279,7 +286,9 @@ const maxDirectories = 32
 func (x *takeRun) checkOrigin(from *api.ReadStateResponse) error {
 	node, known := from.GetNodeId(), map[string]string{}
 	if x.old != nil {
-		maps.Copy(known, x.old.Directories)
+		for _, d := range x.old.Directories {
+			known[d.Node] = d.ID
+		}
 	}
 	var why error
 	switch before, now := known[node], from.GetDirectoryId(); {
@@ -293,7 +302,10 @@ func (x *takeRun) checkOrigin(from *api.ReadStateResponse) error {
 	}
 	if from.GetDirectoryId() != "" {
 		known[node] = from.GetDirectoryId()
-		x.out.Directories = known
+		x.out.Directories = nil
+		for _, id := range slices.Sorted(maps.Keys(known)) {
+			x.out.Directories = append(x.out.Directories, Directory{id, known[id]})
+		}
 	}
 	if why == nil || x.Confirm == nil {
 		return why
