@@ -3,6 +3,8 @@
 package testbed
 
 import (
+	"io"
+	"log"
 	"net"
 	"net/http"
 	"slices"
@@ -40,6 +42,7 @@ func (b *bucket) open(ip string) (flags []string, err error) {
 	}
 	b.store = gofakes3.New(objects, gofakes3.WithTimeSkewLimit(0)).Server()
 	b.server.Handler = b
+	b.server.ErrorLog = log.New(io.Discard, "", 0) // it complains about each download that a node abandons
 	go b.server.Serve(listener)
 	url := "s3://chaos/history?region=here&endpoint=http://" + listener.Addr().String()
 	return []string{"--object-store", url, "--local-history", "512KiB"}, nil
