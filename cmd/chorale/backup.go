@@ -69,8 +69,9 @@ the change.
 
 ` + jumpLong + `
 
-After the restore, start the first node with the same --id and --data as in this command, and
-without --bootstrap-expect. Start the other nodes with --join and an empty data directory.
+After the restore, start the first node with the same --id and --data as in this command. Start
+the other nodes with --join and an empty data directory. Don't run "chorale init". Backups of the
+new cluster need a new directory or URL.
 
 An encrypted backup needs --identity. The data directory isn't encrypted.
 

@@ -36,7 +36,9 @@ All other nodes are removed from the cluster. Empty their data directories with 
 before you start the chosen node. Do this even for nodes that seem lost. Otherwise, these nodes
 could form a majority, continue as the old cluster, and accept messages that the new cluster
 never gets. To add the removed nodes to the new cluster, start them with empty directories and
---join, without --bootstrap-expect.
+--join. Don't run "chorale init". Backups of the new cluster need a new directory or URL.
+
+If you practice on a copy, keep it off the network of the original: it knows its addresses.
 
 The command shows what will happen and asks you to confirm by typing the node's id.`
 

@@ -85,18 +85,19 @@ func (c *resetCmd) reset(cmd *cobra.Command, dir string) (none resetResult, err 
 	if refused && refusal.Reason == datadir.Forked {
 		fmt.Fprintln(cmd.ErrOrStderr(), "This node may have the last copy of messages that its cluster has lost.")
 	}
+	const restart = "\nIf the node is still up, restart it."
 	if c.delete {
 		if err := cli.Confirm(cmd, "Delete "+what+"?"); err != nil {
 			return none, err
 		}
-		return resetResult{Changed: true, Done: "Deleted " + what + "."}, r.Delete()
+		return resetResult{Changed: true, Done: "Deleted " + what + "." + restart}, r.Delete()
 	}
 	if err := cli.Confirm(cmd, "Set "+what+" aside?"); err != nil {
 		return none, err
 	}
 	to, err := r.MoveAside()
 	done := fmt.Sprintf("Moved %s to %s.\nTo delete it, run: chorale reset --old %s", what, to, dir)
-	return resetResult{Changed: true, MovedTo: to, Done: done}, err
+	return resetResult{Changed: true, MovedTo: to, Done: done + restart}, err
 }
 
 func deleteOldData(cmd *cobra.Command, dir string) (none resetResult, err error) {
