@@ -152,6 +152,8 @@ The commands start in the current directory. Use single quotes, so that they see
   CHAOS_APP1, ...         the IP address of each process
   PATH, PYTHONPATH        they include chorale and the Python client
 
+Take the addresses of the nodes from these variables: localhost doesn't reach them.
+
 Each command has a host of its own in the private network. So it reaches the services of your
 machine only through files and Unix sockets. Don't set a retention policy for **, and stay out of
 the tool's subtree, chaos-ID/**. With --attach, the commands use your network and the tool's

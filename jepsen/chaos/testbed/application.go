@@ -259,6 +259,11 @@ func (a *RunningApplication) AwaitWork(ctx context.Context) error {
 			}
 		}
 	}
+	for _, k := range a.commands {
+		if k.failures.Load() > 0 {
+			return fmt.Errorf("the application has published nothing, and %s has failed: %s", k.Name, k.lastLine())
+		}
+	}
 	return errors.New("the application has published nothing: give it work with --load, or more time with --settle")
 }
 
