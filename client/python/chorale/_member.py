@@ -212,7 +212,11 @@ class Member:
             raise Broken(e["message"])  # fail over; a final error recurs on the next node
         elif kind == "joined":
             if self._cluster_id not in ("", e["cluster_id"]):
-                raise errors.OtherClusterError("the addresses belong to different clusters")
+                raise errors.OtherClusterError(
+                    f"the member had joined cluster {self._cluster_id}, but this is cluster "
+                    f"{e['cluster_id']}: after a restore or recovery, restart the member. "
+                    "Otherwise, check that all addresses belong to one cluster"
+                )
             self._cluster_id = e["cluster_id"]
         elif kind == "claimed":
             if claim:
