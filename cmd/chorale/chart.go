@@ -167,7 +167,7 @@ func isRemoved(m *api.Member) bool {
 }
 
 // prepare runs once before a pod's node starts. It holds back a pod that the disruption budget doesn't count.
-// It empties the volume only on the word of a working cluster, so it never touches the last copy of the data.
+// It empties the volume only on the word of a working cluster.
 func (r *release) prepare(ctx context.Context, pod, dir string) error {
 	if r.unwanted(pod) {
 		return fmt.Errorf("pod %s can't start, because the chart's values don't include it: "+
@@ -182,15 +182,31 @@ func (r *release) prepare(ctx context.Context, pod, dir string) error {
 	if knows && err != nil {
 		return fmt.Errorf("node %s was removed, and keeps its old data until the cluster works: %w", pod, err)
 	}
-	if knows || slices.ContainsFunc(list, func(m *api.Member) bool { return m.NodeId == pod && isRemoved(m) }) {
-		return r.empty(dir, knows)
+	listed := slices.ContainsFunc(list, func(m *api.Member) bool { return m.NodeId == pod && isRemoved(m) })
+	if !knows && !listed {
+		return nil
 	}
-	return nil
+	// If only one side knows of the removal, the cluster may have been restored, and lack messages that this node has.
+	return r.empty(dir, knows && listed && majorityHasFiles(list))
 }
 
-// empty resets the directory of a removed node. If the node doesn't know of its removal, the cluster may not have
-// all of its files, so they are only set aside.
-func (r *release) empty(dir string, knows bool) (err error) {
+// majorityHasFiles reports whether most voters are known to have all data files.
+func majorityHasFiles(list []*api.Member) bool {
+	voters, complete := 0, 0
+	for _, m := range list {
+		if m.Role != api.Member_VOTER {
+			continue
+		}
+		voters++
+		if m.Heard && m.CaughtUp && m.MissingFiles == 0 {
+			complete++
+		}
+	}
+	return complete > voters/2
+}
+
+// empty resets the directory of a removed node. It deletes redundant data, and sets any other data aside.
+func (r *release) empty(dir string, redundant bool) (err error) {
 	reset, err := datadir.BeginReset(dir)
 	if err != nil {
 		return err
@@ -199,11 +215,11 @@ func (r *release) empty(dir string, knows bool) (err error) {
 	if reset.Empty() {
 		return nil
 	}
-	if knows {
+	if redundant {
 		fmt.Fprintln(r.out, "Deleting the old data, because this node was removed.")
 		return reset.Delete()
 	}
-	fmt.Fprintln(r.out, "Setting the old data aside, because this node was removed while it was down.")
+	fmt.Fprintln(r.out, "Setting the old data aside: this node was removed, but may have data that the cluster lacks.")
 	_, err = reset.MoveAside()
 	return err
 }

@@ -17,8 +17,8 @@ import (
 	"chorale/client"
 )
 
-// fakeMembers is a cluster whose members are words: an ID, and ":dead", ":joining", ":needed" or ":removed".
-// Without words, it has no leader. deploy/check runs the hooks with real clusters.
+// fakeMembers is a cluster whose members are words: an ID, and ":dead", ":joining", ":lacking" (a file),
+// ":needed" or ":removed". Without words, it has no leader. deploy/check runs the hooks with real clusters.
 type fakeMembers struct {
 	words   string
 	removed []string
@@ -31,6 +31,7 @@ func (f *fakeMembers) Members(context.Context) (*api.ListMembersResponse, error)
 		m := &api.Member{
 			NodeId: id, Role: api.Member_VOTER, DesiredRole: api.Member_VOTER, Heard: state != "dead", Gossip: "alive",
 		}
+		m.CaughtUp = m.Heard && state != "lacking"
 		if state == "joining" {
 			m.Role = api.Member_NON_VOTER
 		} else if state == "removed" || slices.Contains(f.removed, id) {
@@ -94,6 +95,8 @@ func TestChartPrepare(t *testing.T) {
 		{"c-2", "c-0 c-2:dead", "forked", ".", false},
 		{"c-2", "c-0 c-2:removed", "", "old-data/1", false},
 		{"c-2", "c-0 c-2:removed", "removed", "", false},
+		{"c-2", "c-0:lacking c-2:removed", "removed", "old-data/1", false},
+		{"c-2", "c-0", "removed", "old-data/1", false},
 		{"c-2", "", "removed", ".", true},
 		{"c-3", "c-0 c-3:removed", "removed", ".", true},
 	} {
