@@ -453,7 +453,7 @@ func (d delegate) NotifyUpdate(n *memberlist.Node) { d.g.set(n, "alive") }
 func (d delegate) NotifyLeave(n *memberlist.Node) { d.g.set(n, "dead") }
 
 // NotifyConflict is called when a node is seen at another address: it has moved, or two processes
-// have its ID.
+// have its ID. A process of another cluster is ignored.
 func (d delegate) NotifyConflict(existing, other *memberlist.Node) {
 	g := d.g
 	if existing.Name == g.config.ID {
@@ -466,11 +466,20 @@ func (d delegate) NotifyConflict(existing, other *memberlist.Node) {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.moved[other.Name].Run == meta.Run {
+	before := g.moved[other.Name]
+	if meta.Cluster != noCluster && g.meta.Cluster != noCluster && meta.Cluster != g.meta.Cluster {
+		if before.Run == meta.Run { // it was empty, and has joined another cluster
+			delete(g.moved, other.Name)
+			g.notify()
+		}
 		return
 	}
-	g.config.Log.Info("a node's address has changed", "id", existing.Name, "before", existing.Address(), "now",
-		other.Address())
+	if before.Run != meta.Run {
+		g.config.Log.Info("a node's address has changed", "id", existing.Name, "before", existing.Address(), "now",
+			other.Address())
+	} else if joined := before.Cluster == noCluster && meta.Cluster != noCluster; !joined {
+		return // messages arrive in any order, so this one may be older
+	}
 	g.moved[other.Name] = Member{ID: other.Name, State: "alive", Gossip: other.Address(), Meta: meta}
 	g.notify()
 }

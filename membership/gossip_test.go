@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/memberlist"
 )
 
 func start(t *testing.T, id string, run uint64, seeds ...string) *Gossip {
@@ -69,6 +70,28 @@ func TestNewAddressIsSaved(t *testing.T) {
 	}
 	if got := g.known(); !slices.Contains(got, moved.Address()) {
 		t.Errorf("got %v, want %s among them", got, moved.Address())
+	}
+}
+
+// TestSameIDInAnotherCluster checks that a process of another cluster doesn't count as a member that has moved.
+func TestSameIDInAnotherCluster(t *testing.T) {
+	g, ours, theirs := start(t, "n1", 1), [16]byte{1}, [16]byte{2}
+	if err := g.Update(Meta{Run: 1, Cluster: ours}); err != nil {
+		t.Fatal(err)
+	}
+	for i, step := range []struct{ seen, want Meta }{
+		{Meta{Run: 2}, Meta{Run: 2}},
+		{Meta{Run: 2, Cluster: theirs}, Meta{}},
+		{Meta{Run: 3}, Meta{Run: 3}},
+		{Meta{Run: 3, Cluster: ours}, Meta{Run: 3, Cluster: ours}},
+		{Meta{Run: 3}, Meta{Run: 3, Cluster: ours}},
+		{Meta{Run: 2, Cluster: theirs}, Meta{Run: 3, Cluster: ours}},
+	} {
+		meta, err := step.seen.Encode()
+		delegate{g}.NotifyConflict(&memberlist.Node{Name: "n2"}, &memberlist.Node{Name: "n2", Meta: meta})
+		if got, _ := g.Moved("n2"); err != nil || got.Meta != step.want {
+			t.Errorf("step %d: got %+v, %v", i, got.Meta, err)
+		}
 	}
 }
 

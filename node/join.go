@@ -2,7 +2,6 @@ package node
 
 import (
 	"crypto/rand"
-	"strings"
 
 	"chorale/membership"
 	"chorale/membership/voters"
@@ -105,7 +104,7 @@ func (p *process) emptyVoters() []status.Problem {
 	problem := status.Problem{
 		Kind:     status.KindEmptyVoter,
 		Severity: status.Warning,
-		Summary:  "empty data directory on " + strings.Join(empty, ", "),
+		Summary:  status.EmptySummary(empty),
 		Text: "a majority of the voters takes such a node back by itself. " +
 			"If that doesn't happen, the node's log says why",
 	}

@@ -32,6 +32,9 @@ func recoverNode(t *testing.T, dir string) {
 	if err := r.Close(); err != nil {
 		t.Fatal(err)
 	}
+	if peers, err := datadir.Peers(dir); len(peers) > 0 || err != nil {
+		t.Errorf("the new cluster would contact the old one at %v: %v", peers, err)
+	}
 }
 
 // TestLostNodesReturn recovers one of three nodes, and then restarts the other two. They continue as the old cluster.

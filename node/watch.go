@@ -162,8 +162,8 @@ func (p *process) checkForeignNodes(seen map[string]bool, starting bool) error {
 		}
 		seen[m.ID] = true
 		if former := p.dir.Identity().Former; former != (raftfsm.ClusterID{}) && former == m.Cluster {
-			p.log.Warn("ignoring a node of the cluster from which this one was recovered: stop it, empty its data directory, "+
-				"and let it join",
+			p.log.Warn("ignoring a node of the cluster from which this one was recovered: if this cluster replaces that one, "+
+				"stop the node, run chorale reset, and let it join. In a drill, leave it alone, and correct --join here",
 				"node", m.ID, "address", m.Gossip, "cluster", hclog.Fmt("%x", former))
 			continue
 		}
@@ -241,7 +241,8 @@ func (p *process) watchRestarts(ctx context.Context) error {
 		changed := p.gossip.Changed()
 		for _, m := range p.gossip.Members() {
 			note(m, false)
-			if moved, ok := p.gossip.Moved(m.ID); ok {
+			// An empty node with a member's ID may be about to join another cluster, and doesn't run Raft yet.
+			if moved, ok := p.gossip.Moved(m.ID); ok && moved.Cluster != (raftfsm.ClusterID{}) {
 				note(moved, true)
 			}
 		}

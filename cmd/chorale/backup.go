@@ -182,7 +182,12 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 		To: to.files, Source: c.Admin(), ObjectStore: store, Space: to.space, Version: versionString(), Progress: bar.SetOf,
 		Outage: client.ErrUnavailable, Recipients: recipients, Place: to.name,
 		Confirm: func(why error) error {
-			return cli.Confirm(cmd, fmt.Sprintf("Warning: %v.\nReplace the backup that is there?", why))
+			err := cli.Confirm(cmd, fmt.Sprintf("Warning: %v.\nReplace the backup that is there?", why))
+			if errors.Is(err, cli.ErrNoAnswer) {
+				return fmt.Errorf("%w: %v. To confirm, run this command by hand: "+
+					"don't add --yes to a scheduled job, because a copy runs it too", cli.ErrNoAnswer, why)
+			}
+			return err
 		},
 	}.Run(cmd.Context())
 	bar.Close()

@@ -292,7 +292,9 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 	for _, m := range s.Members {
 		if !asked[m.NodeId] {
 			health := m.Gossip // such as drained or dead
-			if health == "alive" {
+			if answersUnready(nodes, m.NodeId) {
+				health = "not ready"
+			} else if health == "alive" {
 				health = "unreachable" // the other nodes can reach it, but this command can't
 			}
 			fmt.Fprintf(t, "%s\t%s\t%s\t\t\t\t\t%s\n", m.NodeId, memberRole(m), health, m.ApiAddress)
@@ -400,10 +402,33 @@ func clusterHealth(nodes []cli.NodeStatus) (quorum *api.Quorum, problems []*api.
 			}
 		}
 	}
+	problems = slices.DeleteFunc(problems, func(p *api.Problem) bool { // don't advise to start a node that runs
+		id, _, _ := strings.Cut(p.Summary, " ")
+		return p.Kind == string(status.KindMemberDown) && answersUnready(nodes, id)
+	})
 	slices.SortStableFunc(problems, func(a, b *api.Problem) int {
 		return status.Severity(a.Severity).Compare(status.Severity(b.Severity))
 	})
 	return quorum, problems
+}
+
+// answersUnready reports whether a member has answered this command, but is refused or has no state yet. An empty node
+// answers a token with an error, because it can't check it.
+func answersUnready(nodes []cli.NodeStatus, id string) bool {
+	addresses := map[string]bool{}
+	for _, n := range nodes {
+		for _, m := range n.Status.GetMembers() {
+			if m.NodeId == id {
+				addresses[m.ApiAddress] = true
+			}
+		}
+	}
+	return slices.ContainsFunc(nodes, func(n cli.NodeStatus) bool {
+		if n.Err != nil {
+			return addresses[n.Address] && errors.Is(n.Err, client.ErrNotReady)
+		}
+		return n.Status.NodeId == id && (n.Status.State == string(status.RoleRefused) || n.Status.ClusterId == "")
+	})
 }
 
 func memberRole(m *api.MemberStatus) string {

@@ -94,3 +94,24 @@ func TestAnswerBeatsNoAnswer(t *testing.T) {
 		}
 	}
 }
+
+// TestRunningMemberIsNotDown checks that the status advises to start or remove a member only if it doesn't answer.
+func TestRunningMemberIsNotDown(t *testing.T) {
+	leader := cli.NodeStatus{Address: "a:1", Status: &api.GetStatusResponse{
+		NodeId: "a", Members: []*api.MemberStatus{{NodeId: "b", ApiAddress: "b:1", Gossip: "alive"}},
+		Problems: []*api.Problem{{Kind: "member_down", Summary: "b doesn't answer the leader", Text: "Start it"}},
+	}}
+	for name, b := range map[string]cli.NodeStatus{
+		"down":    {Address: "b:1", Err: client.ErrUnavailable},
+		"empty":   {Address: "b:1", Err: client.ErrNotReady},
+		"refused": {Address: "b:1", Status: &api.GetStatusResponse{NodeId: "b", State: "refused", NotReady: "a copy"}},
+	} {
+		var out bytes.Buffer
+		err := printStatus(&out, []cli.NodeStatus{leader, b})
+		for _, text := range []string{"Start it", "unreachable"} {
+			if err != nil || strings.Contains(out.String(), text) != (name == "down") {
+				t.Errorf("%s, %q: %v, got\n%s", name, text, err, &out)
+			}
+		}
+	}
+}

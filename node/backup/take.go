@@ -293,7 +293,9 @@ func (x *takeRun) checkOrigin(from *api.ReadStateResponse) error {
 	var why error
 	switch before, now := known[node], from.GetDirectoryId(); {
 	case x.old != nil && from.GetFenced():
-		why = fmt.Errorf("node %s may belong to a copy of the cluster: the object store is fenced, see chorale status", node)
+		why = fmt.Errorf("node %s may belong to a copy of the cluster: the object store is fenced. "+
+			"If this is the only cluster, run chorale objects --claim, and take the backup again. "+
+			"Never do that in a copy whose original is still needed", node)
 	case before != now && path.Dir(before) == path.Dir(now):
 		why = fmt.Errorf("node %s runs on a copy of the data directory from which the backup was taken", node)
 	}

@@ -319,7 +319,12 @@ func (r *Survivor) Run() (cluster raftfsm.ClusterID, err error) {
 	if err := r.dir.clearRefusal(); err != nil {
 		return cluster, err
 	}
+	// If this directory is a copy, the saved addresses lead to the original cluster, which may still run.
+	if err := r.dir.Files.Remove(peersFile); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return cluster, fmt.Errorf("forget the nodes of the old cluster: %w", err)
+	}
 	return cluster, r.dir.Change(func(id *membership.Identity) {
+		id.RaftAddress = ""
 		id.Former = id.Cluster
 		id.Cluster = cluster
 		id.RecoveringQuorum = false

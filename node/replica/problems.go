@@ -67,7 +67,7 @@ func quorumProblems(q voters.Quorum, known []status.Problem) (list []status.Prob
 		list = append(list, status.Problem{Kind: kind, Severity: severity, Summary: summary, Text: text})
 	}
 	for _, id := range q.Silent {
-		if !slices.ContainsFunc(known, func(p status.Problem) bool { return p == status.Refused(string(id), p.Text) }) {
+		if !slices.ContainsFunc(known, func(p status.Problem) bool { return p.ExplainsSilence(string(id)) }) {
 			add(status.KindMemberDown, status.Warning, string(id)+" doesn't answer the leader",
 				"it is still a member. Start it, or if it won't come back, run chorale members remove "+string(id))
 		}

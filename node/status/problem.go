@@ -3,6 +3,7 @@ package status
 import (
 	"cmp"
 	"slices"
+	"strings"
 )
 
 // Problem is something that is wrong now. One list of problems feeds the log, chorale status, the console, the metric
@@ -22,6 +23,19 @@ func (p Problem) String() string { return p.Summary + ": " + p.Text }
 // Refused returns the problem of a node that runs, but takes no part in its cluster.
 func Refused(node, why string) Problem {
 	return Problem{KindRefused, Critical, node + " is refused", why}
+}
+
+const emptyPrefix = "empty data directory on "
+
+// EmptySummary returns the summary of a problem of KindEmptyVoter.
+func EmptySummary(nodes []string) string { return emptyPrefix + strings.Join(nodes, ", ") }
+
+// ExplainsSilence reports whether p says why a node runs, but doesn't answer the leader.
+func (p Problem) ExplainsSilence(node string) bool {
+	if p.Kind == KindEmptyVoter {
+		return slices.Contains(strings.Split(strings.TrimPrefix(p.Summary, emptyPrefix), ", "), node)
+	}
+	return p == Refused(node, p.Text)
 }
 
 // Severity says how urgent a problem is. The values appear in the API.
