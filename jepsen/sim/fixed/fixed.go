@@ -79,6 +79,15 @@ var fixes = []Edit{
 		"malloc.go", "randomizeHeapBase = goexperiment.RandomizedHeapBase64 &&",
 		"randomizeHeapBase = false && goexperiment.RandomizedHeapBase64 &&",
 	},
+	// A select starts the timers of its cases in the order of their channels' addresses. Each start may draw a random
+	// number, so it must use the order in which it polls the cases.
+	{"select.go", "\t\t\tblockTimerChan(c)\n", ""},
+	{"select.go", "\t// wait for someone to wake us up\n", `	for _, i := range pollorder {
+		if c := scases[i].c; c.timer != nil {
+			blockTimerChan(c)
+		}
+	}
+`},
 	// A mutex changes the order of its waiters once one of them has waited for a millisecond of real time.
 	{"sema.go", "func internal_sync_nanotime() int64 {\n", "func internal_sync_nanotime() int64 {\n\treturn 1\n"},
 	// Type assertions and type switches allocate their caches at random moments. That changes the size of the heap, and
