@@ -291,6 +291,12 @@ func TestDamage(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s changed at byte %d: %v", name, at, err)
 		}
+		// Open adds a file if the last seal is damaged. That file would reveal the next damage, even without seals.
+		if l != nil && len(l.files) > len(infos) {
+			if err := fsys.Lose("raft/" + fileName(l.tail.number)); err != nil {
+				t.Fatal(err)
+			}
+		}
 	}
 	for _, info := range infos {
 		sound, err := fsys.ReadFile("raft/" + info.Name())
