@@ -28,13 +28,14 @@ func needBinary(t *testing.T) {
 	}
 }
 
-// eachVersion runs a subtest with the directory of each kept version. Before the first release, this tree stands in for
-// one, so that the scripts keep working.
-func eachVersion(t *testing.T, test func(t *testing.T, dir string)) {
+// keptVersions returns the directories of the releases.
+func keptVersions() []string {
 	dirs, _ := filepath.Glob("testdata/v*")
-	if len(dirs) == 0 {
-		dirs = []string{record(t)}
-	}
+	return dirs
+}
+
+// eachVersion runs a subtest with the directory of each version.
+func eachVersion(t *testing.T, dirs []string, test func(t *testing.T, dir string)) {
 	for _, dir := range dirs {
 		t.Run(filepath.Base(dir), func(t *testing.T) { test(t, absolute(t, dir)) })
 	}

@@ -33,7 +33,6 @@ func TestFreeze(t *testing.T) {
 
 // record returns a temporary directory with the data and the names of the binary.
 func record(t *testing.T) string {
-	needBinary(t)
 	dir := t.TempDir()
 	must(t, os.CopyFS(filepath.Join(dir, "scripts"), os.DirFS("testdata/scripts")))
 	must(t, os.Mkdir(filepath.Join(dir, "answers"), 0o755))

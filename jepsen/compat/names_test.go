@@ -42,7 +42,7 @@ func TestNames(t *testing.T) {
 	for _, l := range lists {
 		t.Run(l.name, func(t *testing.T) {
 			current := l.current(t)
-			eachVersion(t, func(t *testing.T, dir string) {
+			eachVersion(t, keptVersions(), func(t *testing.T, dir string) {
 				promised := splitLines(readFile(t, dir, "names", l.name+".txt"))
 				if lost := l.missing(promised, current); len(lost) > 0 {
 					t.Errorf("%s has promised these lines, and this tree lacks them:\n%s\n%s",
