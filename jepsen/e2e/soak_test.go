@@ -495,6 +495,7 @@ func (r *reading) take(ctx context.Context) error {
 	r.want(b.Len() == len(r.got)-before, "Len: got %d, want %d", b.Len(), len(r.got)-before)
 	r.want(b.ScannedSeq() == r.sub.Position().Seq && b.ScannedSeq() <= r.sub.TipSeq(),
 		"a batch ends at %d, the position is %v", b.ScannedSeq(), r.sub.Position())
+	r.want(r.sub.Distance(0, b.ScannedSeq()) == b.ScannedSeq(), "seqs were skipped without a restore")
 	for range r.IntN(3) {
 		b.Release()
 	}
