@@ -57,6 +57,7 @@ func (t provingTransport) AppendEntries(
 ) error {
 	if !isHeartbeat(q) {
 		q = new(*q)
+		//lint:ignore SA1019 Raft no longer reads this field, so it can carry the evidence.
 		q.Leader = evidence{Created: t.node.created(q.PrevLogEntry, q.PrevLogTerm)}.encode()
 	}
 	return t.Transport.AppendEntries(id, to, q, a)
@@ -100,6 +101,7 @@ func (n *Node) checkHistory(call raft.RPC) (err error) {
 	term := n.transport.term.Load() // Raft refuses the calls of earlier terms
 	switch q := call.Command.(type) {
 	case *raft.AppendEntriesRequest:
+		//lint:ignore SA1019 See provingTransport.AppendEntries.
 		if leader, ok := decodeEvidence(q.Leader); ok && q.Term >= term {
 			err = n.checkEntries(q, leader)
 		}
