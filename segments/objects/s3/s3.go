@@ -128,15 +128,24 @@ func (s *store) Get(ctx context.Context, key string, off, n int64) (io.ReadClose
 	if err := o.SetRange(off, off+n-1); err != nil {
 		return nil, err
 	}
-	body, _, header, err := s.client.GetObject(ctx, s.bucket, s.prefix+key, o)
+	body, info, header, err := s.client.GetObject(ctx, s.bucket, s.prefix+key, o)
 	if minio.ToErrorResponse(err).StatusCode == http.StatusRequestedRangeNotSatisfiable {
 		return http.NoBody, nil
 	}
-	if err == nil && off > 0 && !strings.HasPrefix(header.Get("Content-Range"), fmt.Sprintf("bytes %d-", off)) {
+	if err == nil && !isRange(header, info.Size, off, n) {
 		body.Close()
 		return nil, errors.New("the service, or a proxy before it, ignores the header Range, which readers need")
 	}
 	return body, describe(err)
+}
+
+// isRange reports whether a response of the given size can be the n bytes at off. Not every service names the range
+// that it sends. This only improves the error: readers verify checksums anyway.
+func isRange(header http.Header, size, off, n int64) bool {
+	if sent := header.Get("Content-Range"); sent != "" {
+		return strings.HasPrefix(sent, fmt.Sprintf("bytes %d-", off))
+	}
+	return off == 0 || size == 0 || size == n
 }
 
 func (s *store) List(ctx context.Context, dir string) (map[string]int64, error) {

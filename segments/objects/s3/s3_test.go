@@ -198,3 +198,21 @@ func TestIgnoredRange(t *testing.T) {
 		t.Errorf("got %q, %v", got, err)
 	}
 }
+
+// TestUnnamedRange reads from a service that sends the right bytes, but no Content-Range.
+func TestUnnamedRange(t *testing.T) {
+	for _, want := range []string{"b", ""} { // within the object, and after its end
+		s := serve(t, func(w http.ResponseWriter, r *http.Request) bool {
+			if r.Header.Get("Range") == "" {
+				return false
+			}
+			w.Header().Set("Last-Modified", "Thu, 01 Jan 2026 00:00:00 GMT")
+			w.WriteHeader(http.StatusPartialContent)
+			_, _ = w.Write([]byte(want))
+			return true
+		})("bucket")
+		if got, err := get(t, s, "key", 1, 1); err != nil || got != want {
+			t.Errorf("got %q, %v, want %q", got, err, want)
+		}
+	}
+}
