@@ -31,7 +31,7 @@ const (
 // chaosBugs says how chorale-chaos finds a bug, and which invariant it breaks.
 var chaosBugs = []struct{ bug, scenario, invariant string }{
 	// A node syncs its log when it starts. Without the kill, it would lose the cluster's configuration
-	// too. The nodes notice that their logs have gone back, and refuse to run. So no stream is left to show the loss.
+	// too. Nodes notice that their logs have gone back, and refuse to run. So there may be no stream to show the loss.
 	{"skipped-fsync", "rate 20\nat 0s kill all for=100ms\nat 20s power all for=200ms lose=drop", "crashes"},
 	{"unsynced-files", powerCut, "crashes"},
 	{"unsynced-votes", powerCut, "crashes"},
