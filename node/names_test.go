@@ -17,6 +17,9 @@ func resolvesTo(ip string) func(context.Context, string) ([]string, error) {
 
 // TestWithoutDNS runs nodes that can't resolve each other's names. Two of them then restart without their own.
 func TestWithoutDNS(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts several nodes, and waits for an election")
+	}
 	t.Parallel()
 	w := newTestCluster(t, func(c *Config) {
 		c.Advertise, c.lookup = c.ID+"..invalid", resolvesTo("127.0.0.1") // the resolver asks no server for such a name

@@ -367,6 +367,9 @@ func TestLostDirectory(t *testing.T) {
 
 // TestConcurrentInit asks two nodes for a cluster at once.
 func TestConcurrentInit(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts several nodes, and waits for an election")
+	}
 	t.Parallel()
 	w := emptyCluster(t)
 	w.seeds = freeAddresses(t, 3)
