@@ -109,7 +109,7 @@ type AdminClient interface {
 	// ListCertificates returns the certificates of nodes, the revoked ones, and those that clients have connected with.
 	ListCertificates(ctx context.Context, in *ListCertificatesRequest, opts ...grpc.CallOption) (*ListCertificatesResponse, error)
 	// Init creates a cluster from empty nodes that have found each other. It returns before they have elected a leader.
-	// A refused call changes nothing. Its reason is CLUSTER_EXISTS if a node has data, and otherwise NODES_NOT_READY.
+	// The call is refused if a node has data, and UNAVAILABLE while the number of nodes is wrong. Neither has an effect.
 	// Empty nodes know no tokens, so with TLS the caller needs a node's certificate.
 	Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error)
 	// ListMembers returns the members and their replication progress. Without a leader, the node returns what it knows
@@ -561,7 +561,7 @@ type AdminServer interface {
 	// ListCertificates returns the certificates of nodes, the revoked ones, and those that clients have connected with.
 	ListCertificates(context.Context, *ListCertificatesRequest) (*ListCertificatesResponse, error)
 	// Init creates a cluster from empty nodes that have found each other. It returns before they have elected a leader.
-	// A refused call changes nothing. Its reason is CLUSTER_EXISTS if a node has data, and otherwise NODES_NOT_READY.
+	// The call is refused if a node has data, and UNAVAILABLE while the number of nodes is wrong. Neither has an effect.
 	// Empty nodes know no tokens, so with TLS the caller needs a node's certificate.
 	Init(context.Context, *InitRequest) (*InitResponse, error)
 	// ListMembers returns the members and their replication progress. Without a leader, the node returns what it knows

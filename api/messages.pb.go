@@ -36,7 +36,15 @@ type Message struct {
 	// topic counts as not existing.
 	ExpectedLastSeq *uint64 `protobuf:"varint,5,opt,name=expected_last_seq,json=expectedLastSeq,proto3,oneof" json:"expected_last_seq,omitempty"`
 	// Store the message only if nothing has changed that the publisher has read.
-	Unchanged     *Unchanged `protobuf:"bytes,6,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	Unchanged *Unchanged `protobuf:"bytes,6,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	// Only for Groups.Commit: the input from which the message was derived. If that input was deleted, and a later erasure
+	// matches this message's topic, the commit leaves the message out. Without input_topic, each input counts as deleted
+	// if the erasure overlaps the group's filters. The default of input_seq is the commit's position.
+	InputTopic string `protobuf:"bytes,7,opt,name=input_topic,json=inputTopic,proto3" json:"input_topic,omitempty"`
+	InputSeq   uint64 `protobuf:"varint,8,opt,name=input_seq,json=inputSeq,proto3" json:"input_seq,omitempty"`
+	// Only for Groups.Commit: this is the input with the seq input_seq itself, and the member gives up on it for this
+	// reason. The commit stores it as a dead letter, unless it was deleted.
+	Failure       string `protobuf:"bytes,9,opt,name=failure,proto3" json:"failure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -111,6 +119,27 @@ func (x *Message) GetUnchanged() *Unchanged {
 		return x.Unchanged
 	}
 	return nil
+}
+
+func (x *Message) GetInputTopic() string {
+	if x != nil {
+		return x.InputTopic
+	}
+	return ""
+}
+
+func (x *Message) GetInputSeq() uint64 {
+	if x != nil {
+		return x.InputSeq
+	}
+	return 0
+}
+
+func (x *Message) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
 }
 
 // Unchanged is the condition that no message after a seq matches any of the filters. The caller needs the right to
@@ -1383,14 +1412,18 @@ var File_chorale_v1_messages_proto protoreflect.FileDescriptor
 const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\n" +
 	"\x19chorale/v1/messages.proto\x12\n" +
-	"chorale.v1\x1a\x17chorale/v1/stream.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf7\x01\n" +
+	"chorale.v1\x1a\x17chorale/v1/stream.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xcf\x02\n" +
 	"\aMessage\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12,\n" +
 	"\aheaders\x18\x02 \x03(\v2\x12.chorale.v1.HeaderR\aheaders\x12\x18\n" +
 	"\apayload\x18\x03 \x01(\fR\apayload\x12\x12\n" +
 	"\x04text\x18\x04 \x01(\tR\x04text\x12/\n" +
 	"\x11expected_last_seq\x18\x05 \x01(\x04H\x00R\x0fexpectedLastSeq\x88\x01\x01\x123\n" +
-	"\tunchanged\x18\x06 \x01(\v2\x15.chorale.v1.UnchangedR\tunchangedB\x14\n" +
+	"\tunchanged\x18\x06 \x01(\v2\x15.chorale.v1.UnchangedR\tunchanged\x12\x1f\n" +
+	"\vinput_topic\x18\a \x01(\tR\n" +
+	"inputTopic\x12\x1b\n" +
+	"\tinput_seq\x18\b \x01(\x04R\binputSeq\x12\x18\n" +
+	"\afailure\x18\t \x01(\tR\afailureB\x14\n" +
 	"\x12_expected_last_seq\"B\n" +
 	"\tUnchanged\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1b\n" +

@@ -99,6 +99,7 @@ func encodeOutputs(outputs []Message) (messages []*api.Message, size int, err er
 	}
 	for _, m := range outputs {
 		out := &api.Message{Topic: m.Topic, Payload: bytes.Clone(m.Payload), ExpectedLastSeq: m.ExpectedLastSeq}
+		out.InputTopic, out.InputSeq = m.Input.Topic, m.Input.Seq
 		if u := m.Unchanged; u != nil {
 			out.Unchanged = &api.Unchanged{Filters: slices.Clone(u.Filters), SinceSeq: u.Since}
 		}

@@ -29,6 +29,18 @@ type Message struct {
 	// If Unchanged is not nil, the message is stored only if nothing has matched its filters since its seq. Otherwise,
 	// the error is a *ChangedError.
 	Unchanged *Unchanged
+	// Input tells Claim.Commit from which message this one was derived. Consume sets it, and publishers don't use it.
+	Input InputID
+}
+
+// InputID identifies the input of an output. If that input was deleted, and a later erasure matches the output's topic,
+// a commit leaves the output out. So a slow member doesn't bring erased data back.
+//
+// Without Topic, the input counts as deleted if the erasure overlaps the group's filters. The default of Seq is the
+// position of the commit.
+type InputID struct {
+	Topic string
+	Seq   uint64
 }
 
 // Ack says that a unit (one message, or an atomic group) is stored on a majority of the nodes.
