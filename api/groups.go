@@ -8,8 +8,16 @@ const (
 	ReasonGroupDiffers    = "GROUP_DIFFERS"
 	ReasonClaimLost       = "CLAIM_LOST"
 	ReasonPositionDiffers = "POSITION_DIFFERS"
+	ReasonNothingToSkip   = "NOTHING_TO_SKIP"
 	// ReasonGroupsFull means that there is no room for another group, or for another member.
 	ReasonGroupsFull = "GROUPS_FULL"
+)
+
+// The kinds of groups.
+const (
+	KindWorkers = "workers"
+	KindService = "service"
+	KindMQTT    = "mqtt"
 )
 
 // Read returns the request that starts at the same place.
@@ -31,6 +39,9 @@ func (s *GroupStart) Read(filters []string) *ReadRequest {
 	}
 	return q
 }
+
+// MaxReasonBytes is how much of Failure.Reason a node keeps.
+const MaxReasonBytes = 300
 
 // MaxCommitMessages limits the messages of a CommitRequest. It leaves room in a batch for the registers of the group.
 const MaxCommitMessages = 65_000

@@ -77,7 +77,7 @@ func (x Lag_Loss) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Lag_Loss.Descriptor instead.
 func (Lag_Loss) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{3, 0}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{4, 0}
 }
 
 type SlotEvent_Kind int32
@@ -136,11 +136,11 @@ func (x SlotEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SlotEvent_Kind.Descriptor instead.
 func (SlotEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{9, 0}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{10, 0}
 }
 
 // GroupConfig says what a group reads, and how it divides the work. If the group exists, a field that is 0 or empty
-// agrees with any value.
+// agrees with any value. Filters, slots and key levels are the group's layout.
 type GroupConfig struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A valid topic name of at most 200 bytes, such as shop/billing.
@@ -153,7 +153,9 @@ type GroupConfig struct {
 	// default is the whole name.
 	KeyLevels uint32 `protobuf:"varint,4,opt,name=key_levels,json=keyLevels,proto3" json:"key_levels,omitempty"`
 	// Where a new group starts. It has no effect on an existing one.
-	Start         *GroupStart `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
+	Start *GroupStart `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
+	// "workers", which is the default, or "service". A group of another kind refuses the call with GROUP_DIFFERS.
+	Kind          string `protobuf:"bytes,6,opt,name=kind,proto3" json:"kind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -221,6 +223,13 @@ func (x *GroupConfig) GetStart() *GroupStart {
 		return x.Start
 	}
 	return nil
+}
+
+func (x *GroupConfig) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
 }
 
 // GroupStart is a place in the stream. The default is the oldest message. See ReadRequest for the fields.
@@ -383,7 +392,11 @@ type Group struct {
 	Lag *Lag `protobuf:"bytes,6,opt,name=lag,proto3" json:"lag,omitempty"`
 	// Why there is no lag although the request asks for it: the caller may not subscribe to the filters, or has used up a
 	// quota.
-	LagError      string `protobuf:"bytes,7,opt,name=lag_error,json=lagError,proto3" json:"lag_error,omitempty"`
+	LagError string `protobuf:"bytes,7,opt,name=lag_error,json=lagError,proto3" json:"lag_error,omitempty"`
+	// "workers", "service", or "mqtt" for a shared subscription.
+	Kind string `protobuf:"bytes,8,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The oldest comes first. A service keeps all of them, and other groups the last 100.
+	Skips         []*Skip `protobuf:"bytes,9,rep,name=skips,proto3" json:"skips,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -467,6 +480,111 @@ func (x *Group) GetLagError() string {
 	return ""
 }
 
+func (x *Group) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Group) GetSkips() []*Skip {
+	if x != nil {
+		return x.Skips
+	}
+	return nil
+}
+
+// Failure says why a slot is held up. It lasts until a commit moves the position to its seq or beyond, until a skip or a
+// seek, or until the member withdraws it.
+type Failure struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The seq of the message or the event. For a gap, the seq after the position at which the subscription has stopped.
+	Seq uint64 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
+	// The topic and the reason are shown only to callers that may subscribe to the group's filters.
+	Topic string `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	// The node keeps the first 300 bytes.
+	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	Gap    bool   `protobuf:"varint,4,opt,name=gap,proto3" json:"gap,omitempty"`
+	// A service can name one of several steps that belong to the seq, with at most 64 bytes.
+	Part string `protobuf:"bytes,5,opt,name=part,proto3" json:"part,omitempty"`
+	// When it was first reported. The node sets it.
+	Since         *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Failure) Reset() {
+	*x = Failure{}
+	mi := &file_chorale_v1_groups_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Failure) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Failure) ProtoMessage() {}
+
+func (x *Failure) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_groups_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Failure.ProtoReflect.Descriptor instead.
+func (*Failure) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Failure) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
+func (x *Failure) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *Failure) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Failure) GetGap() bool {
+	if x != nil {
+		return x.Gap
+	}
+	return false
+}
+
+func (x *Failure) GetPart() string {
+	if x != nil {
+		return x.Part
+	}
+	return ""
+}
+
+func (x *Failure) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
 // Lag describes the messages after the position of a slot, or of all slots of a group. It doesn't depend on whether
 // members run.
 type Lag struct {
@@ -494,7 +612,7 @@ type Lag struct {
 
 func (x *Lag) Reset() {
 	*x = Lag{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[3]
+	mi := &file_chorale_v1_groups_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -506,7 +624,7 @@ func (x *Lag) String() string {
 func (*Lag) ProtoMessage() {}
 
 func (x *Lag) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[3]
+	mi := &file_chorale_v1_groups_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -519,7 +637,7 @@ func (x *Lag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lag.ProtoReflect.Descriptor instead.
 func (*Lag) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{3}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Lag) GetMessages() *Amount {
@@ -593,14 +711,16 @@ type GroupSlot struct {
 	// When the position last changed.
 	Moved *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=moved,proto3" json:"moved,omitempty"`
 	// Set if Group.lag is.
-	Lag           *Lag `protobuf:"bytes,7,opt,name=lag,proto3" json:"lag,omitempty"`
+	Lag *Lag `protobuf:"bytes,7,opt,name=lag,proto3" json:"lag,omitempty"`
+	// Set if a member has reported that the slot is held up.
+	Failure       *Failure `protobuf:"bytes,8,opt,name=failure,proto3" json:"failure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GroupSlot) Reset() {
 	*x = GroupSlot{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[4]
+	mi := &file_chorale_v1_groups_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -612,7 +732,7 @@ func (x *GroupSlot) String() string {
 func (*GroupSlot) ProtoMessage() {}
 
 func (x *GroupSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[4]
+	mi := &file_chorale_v1_groups_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -625,7 +745,7 @@ func (x *GroupSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSlot.ProtoReflect.Descriptor instead.
 func (*GroupSlot) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{4}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GroupSlot) GetNumber() uint32 {
@@ -677,6 +797,13 @@ func (x *GroupSlot) GetLag() *Lag {
 	return nil
 }
 
+func (x *GroupSlot) GetFailure() *Failure {
+	if x != nil {
+		return x.Failure
+	}
+	return nil
+}
+
 type GroupMember struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -686,14 +813,16 @@ type GroupMember struct {
 	NodeId string                 `protobuf:"bytes,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Joined *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=joined,proto3" json:"joined,omitempty"`
 	// The slots that it has or is about to get. A member without slots is a standby.
-	Slots         []uint32 `protobuf:"varint,5,rep,packed,name=slots,proto3" json:"slots,omitempty"`
+	Slots []uint32 `protobuf:"varint,5,rep,packed,name=slots,proto3" json:"slots,omitempty"`
+	// It stands by because it asks for other filters or key levels than the group has.
+	Differs       bool `protobuf:"varint,6,opt,name=differs,proto3" json:"differs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GroupMember) Reset() {
 	*x = GroupMember{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[5]
+	mi := &file_chorale_v1_groups_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -705,7 +834,7 @@ func (x *GroupMember) String() string {
 func (*GroupMember) ProtoMessage() {}
 
 func (x *GroupMember) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[5]
+	mi := &file_chorale_v1_groups_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -718,7 +847,7 @@ func (x *GroupMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupMember.ProtoReflect.Descriptor instead.
 func (*GroupMember) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{5}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GroupMember) GetId() string {
@@ -756,9 +885,17 @@ func (x *GroupMember) GetSlots() []uint32 {
 	return nil
 }
 
+func (x *GroupMember) GetDiffers() bool {
+	if x != nil {
+		return x.Differs
+	}
+	return false
+}
+
 type JoinGroupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// If it has filters, the group is created if necessary, as by CreateGroup.
+	// If it has filters, the group is created if necessary, as by CreateGroup. A group takes the newest layout that one of
+	// its members asks for. Members that ask for other filters or key levels stand by.
 	Group *GroupConfig `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// A name for people, such as a host name. It has at most 100 bytes, and needn't be unique.
 	MemberName string `protobuf:"bytes,2,opt,name=member_name,json=memberName,proto3" json:"member_name,omitempty"`
@@ -776,15 +913,21 @@ type JoinGroupRequest struct {
 	// Deliver the messages of the member's slots in this call. Otherwise the member subscribes to each slot itself.
 	Deliver bool `protobuf:"varint,7,opt,name=deliver,proto3" json:"deliver,omitempty"`
 	// These apply if `deliver` is set. See ReadRequest.
-	Text          bool `protobuf:"varint,8,opt,name=text,proto3" json:"text,omitempty"`
-	AllowGaps     bool `protobuf:"varint,9,opt,name=allow_gaps,json=allowGaps,proto3" json:"allow_gaps,omitempty"`
+	Text      bool `protobuf:"varint,8,opt,name=text,proto3" json:"text,omitempty"`
+	AllowGaps bool `protobuf:"varint,9,opt,name=allow_gaps,json=allowGaps,proto3" json:"allow_gaps,omitempty"`
+	// The member handles the events of deletions. They are then delivered, and erasures wait until they are committed.
+	Deletions bool `protobuf:"varint,10,opt,name=deletions,proto3" json:"deletions,omitempty"`
+	// Never change the group's layout. If it differs, the call fails with GROUP_DIFFERS, unless `again` is set.
+	KeepLayout bool `protobuf:"varint,11,opt,name=keep_layout,json=keepLayout,proto3" json:"keep_layout,omitempty"`
+	// Set this when you join again. A group that was deleted meanwhile is then not created.
+	Again         bool `protobuf:"varint,12,opt,name=again,proto3" json:"again,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JoinGroupRequest) Reset() {
 	*x = JoinGroupRequest{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[6]
+	mi := &file_chorale_v1_groups_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -796,7 +939,7 @@ func (x *JoinGroupRequest) String() string {
 func (*JoinGroupRequest) ProtoMessage() {}
 
 func (x *JoinGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[6]
+	mi := &file_chorale_v1_groups_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -809,7 +952,7 @@ func (x *JoinGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinGroupRequest.ProtoReflect.Descriptor instead.
 func (*JoinGroupRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{6}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *JoinGroupRequest) GetGroup() *GroupConfig {
@@ -875,6 +1018,27 @@ func (x *JoinGroupRequest) GetAllowGaps() bool {
 	return false
 }
 
+func (x *JoinGroupRequest) GetDeletions() bool {
+	if x != nil {
+		return x.Deletions
+	}
+	return false
+}
+
+func (x *JoinGroupRequest) GetKeepLayout() bool {
+	if x != nil {
+		return x.KeepLayout
+	}
+	return false
+}
+
+func (x *JoinGroupRequest) GetAgain() bool {
+	if x != nil {
+		return x.Again
+	}
+	return false
+}
+
 // A response has at most one field. An empty one only shows that the node is alive.
 type JoinGroupResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -888,7 +1052,7 @@ type JoinGroupResponse struct {
 
 func (x *JoinGroupResponse) Reset() {
 	*x = JoinGroupResponse{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[7]
+	mi := &file_chorale_v1_groups_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -900,7 +1064,7 @@ func (x *JoinGroupResponse) String() string {
 func (*JoinGroupResponse) ProtoMessage() {}
 
 func (x *JoinGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[7]
+	mi := &file_chorale_v1_groups_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -913,7 +1077,7 @@ func (x *JoinGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinGroupResponse.ProtoReflect.Descriptor instead.
 func (*JoinGroupResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{7}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *JoinGroupResponse) GetJoined() *Joined {
@@ -950,7 +1114,7 @@ type Joined struct {
 
 func (x *Joined) Reset() {
 	*x = Joined{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[8]
+	mi := &file_chorale_v1_groups_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -962,7 +1126,7 @@ func (x *Joined) String() string {
 func (*Joined) ProtoMessage() {}
 
 func (x *Joined) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[8]
+	mi := &file_chorale_v1_groups_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -975,7 +1139,7 @@ func (x *Joined) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Joined.ProtoReflect.Descriptor instead.
 func (*Joined) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{8}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Joined) GetClusterId() string {
@@ -1023,7 +1187,7 @@ type SlotEvent struct {
 
 func (x *SlotEvent) Reset() {
 	*x = SlotEvent{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[9]
+	mi := &file_chorale_v1_groups_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1035,7 +1199,7 @@ func (x *SlotEvent) String() string {
 func (*SlotEvent) ProtoMessage() {}
 
 func (x *SlotEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[9]
+	mi := &file_chorale_v1_groups_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1048,7 +1212,7 @@ func (x *SlotEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlotEvent.ProtoReflect.Descriptor instead.
 func (*SlotEvent) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{9}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SlotEvent) GetKind() SlotEvent_Kind {
@@ -1105,7 +1269,7 @@ type SlotMessages struct {
 
 func (x *SlotMessages) Reset() {
 	*x = SlotMessages{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[10]
+	mi := &file_chorale_v1_groups_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1117,7 +1281,7 @@ func (x *SlotMessages) String() string {
 func (*SlotMessages) ProtoMessage() {}
 
 func (x *SlotMessages) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[10]
+	mi := &file_chorale_v1_groups_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1130,7 +1294,7 @@ func (x *SlotMessages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlotMessages.ProtoReflect.Descriptor instead.
 func (*SlotMessages) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{10}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SlotMessages) GetSlot() uint32 {
@@ -1167,14 +1331,16 @@ type CommitRequest struct {
 	// required with messages. It prevents duplicates and losses if an earlier commit had another outcome than you assume.
 	AfterSeq *uint64 `protobuf:"varint,6,opt,name=after_seq,json=afterSeq,proto3,oneof" json:"after_seq,omitempty"`
 	// Give up the claim.
-	Release       bool `protobuf:"varint,7,opt,name=release,proto3" json:"release,omitempty"`
+	Release bool `protobuf:"varint,7,opt,name=release,proto3" json:"release,omitempty"`
+	// Report that the slot is held up. A failure without a seq withdraws the report.
+	Failure       *Failure `protobuf:"bytes,8,opt,name=failure,proto3" json:"failure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CommitRequest) Reset() {
 	*x = CommitRequest{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[11]
+	mi := &file_chorale_v1_groups_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1186,7 +1352,7 @@ func (x *CommitRequest) String() string {
 func (*CommitRequest) ProtoMessage() {}
 
 func (x *CommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[11]
+	mi := &file_chorale_v1_groups_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1199,7 +1365,7 @@ func (x *CommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitRequest.ProtoReflect.Descriptor instead.
 func (*CommitRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{11}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CommitRequest) GetGroup() string {
@@ -1251,6 +1417,13 @@ func (x *CommitRequest) GetRelease() bool {
 	return false
 }
 
+func (x *CommitRequest) GetFailure() *Failure {
+	if x != nil {
+		return x.Failure
+	}
+	return nil
+}
+
 type CommitResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The seq of the slot's position now.
@@ -1265,7 +1438,7 @@ type CommitResponse struct {
 
 func (x *CommitResponse) Reset() {
 	*x = CommitResponse{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[12]
+	mi := &file_chorale_v1_groups_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1277,7 +1450,7 @@ func (x *CommitResponse) String() string {
 func (*CommitResponse) ProtoMessage() {}
 
 func (x *CommitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[12]
+	mi := &file_chorale_v1_groups_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1290,7 +1463,7 @@ func (x *CommitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitResponse.ProtoReflect.Descriptor instead.
 func (*CommitResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{12}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *CommitResponse) GetSeq() uint64 {
@@ -1325,7 +1498,7 @@ type GetGroupRequest struct {
 
 func (x *GetGroupRequest) Reset() {
 	*x = GetGroupRequest{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[13]
+	mi := &file_chorale_v1_groups_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1337,7 +1510,7 @@ func (x *GetGroupRequest) String() string {
 func (*GetGroupRequest) ProtoMessage() {}
 
 func (x *GetGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[13]
+	mi := &file_chorale_v1_groups_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1350,7 +1523,7 @@ func (x *GetGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetGroupRequest.ProtoReflect.Descriptor instead.
 func (*GetGroupRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{13}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetGroupRequest) GetName() string {
@@ -1381,7 +1554,7 @@ type ListGroupsRequest struct {
 
 func (x *ListGroupsRequest) Reset() {
 	*x = ListGroupsRequest{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[14]
+	mi := &file_chorale_v1_groups_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1393,7 +1566,7 @@ func (x *ListGroupsRequest) String() string {
 func (*ListGroupsRequest) ProtoMessage() {}
 
 func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[14]
+	mi := &file_chorale_v1_groups_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1406,7 +1579,7 @@ func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsRequest.ProtoReflect.Descriptor instead.
 func (*ListGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{14}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListGroupsRequest) GetNames() []string {
@@ -1439,7 +1612,7 @@ type ListGroupsResponse struct {
 
 func (x *ListGroupsResponse) Reset() {
 	*x = ListGroupsResponse{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[15]
+	mi := &file_chorale_v1_groups_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1451,7 +1624,7 @@ func (x *ListGroupsResponse) String() string {
 func (*ListGroupsResponse) ProtoMessage() {}
 
 func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[15]
+	mi := &file_chorale_v1_groups_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1464,7 +1637,7 @@ func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsResponse.ProtoReflect.Descriptor instead.
 func (*ListGroupsResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{15}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListGroupsResponse) GetGroups() []*Group {
@@ -1479,7 +1652,8 @@ type SeekGroupRequest struct {
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The new position of all slots. If it isn't set, each slot keeps its position.
 	Start *GroupStart `protobuf:"bytes,2,opt,name=start,proto3" json:"start,omitempty"`
-	// If not empty, these filters replace the group's. New topics are delivered from each slot's position on.
+	// If not empty, these filters replace the group's. New topics are delivered from the end of the stream on,
+	// unless there is a start.
 	Filters       []string `protobuf:"bytes,3,rep,name=filters,proto3" json:"filters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1487,7 +1661,7 @@ type SeekGroupRequest struct {
 
 func (x *SeekGroupRequest) Reset() {
 	*x = SeekGroupRequest{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[16]
+	mi := &file_chorale_v1_groups_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1499,7 +1673,7 @@ func (x *SeekGroupRequest) String() string {
 func (*SeekGroupRequest) ProtoMessage() {}
 
 func (x *SeekGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[16]
+	mi := &file_chorale_v1_groups_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1512,7 +1686,7 @@ func (x *SeekGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeekGroupRequest.ProtoReflect.Descriptor instead.
 func (*SeekGroupRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{16}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SeekGroupRequest) GetName() string {
@@ -1548,7 +1722,7 @@ type PreviewSeekResponse struct {
 
 func (x *PreviewSeekResponse) Reset() {
 	*x = PreviewSeekResponse{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[17]
+	mi := &file_chorale_v1_groups_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1560,7 +1734,7 @@ func (x *PreviewSeekResponse) String() string {
 func (*PreviewSeekResponse) ProtoMessage() {}
 
 func (x *PreviewSeekResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[17]
+	mi := &file_chorale_v1_groups_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1573,7 +1747,7 @@ func (x *PreviewSeekResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreviewSeekResponse.ProtoReflect.Descriptor instead.
 func (*PreviewSeekResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{17}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PreviewSeekResponse) GetSkipped() *Amount {
@@ -1590,6 +1764,156 @@ func (x *PreviewSeekResponse) GetRepeated() *Amount {
 	return nil
 }
 
+type SkipRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The seq of an unhandled message, or of a failure.
+	Seq uint64 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`
+	// Skip a gap, and never a message. Copy it from the preview.
+	Gap bool `protobuf:"varint,3,opt,name=gap,proto3" json:"gap,omitempty"`
+	// For a service: skip only a failure with this part. Copy it from the preview.
+	Part          *string `protobuf:"bytes,4,opt,name=part,proto3,oneof" json:"part,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SkipRequest) Reset() {
+	*x = SkipRequest{}
+	mi := &file_chorale_v1_groups_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SkipRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SkipRequest) ProtoMessage() {}
+
+func (x *SkipRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_groups_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SkipRequest.ProtoReflect.Descriptor instead.
+func (*SkipRequest) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *SkipRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SkipRequest) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
+func (x *SkipRequest) GetGap() bool {
+	if x != nil {
+		return x.Gap
+	}
+	return false
+}
+
+func (x *SkipRequest) GetPart() string {
+	if x != nil && x.Part != nil {
+		return *x.Part
+	}
+	return ""
+}
+
+type SkipResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Skip  *Skip                  `protobuf:"bytes,1,opt,name=skip,proto3" json:"skip,omitempty"`
+	// The slots that it holds up. A message is in one slot, but a gap can be in several.
+	Slots []uint32 `protobuf:"varint,2,rep,packed,name=slots,proto3" json:"slots,omitempty"`
+	// Both can be empty. See Failure.
+	Topic  string `protobuf:"bytes,3,opt,name=topic,proto3" json:"topic,omitempty"`
+	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	// An earlier call has skipped it.
+	Duplicate     bool `protobuf:"varint,5,opt,name=duplicate,proto3" json:"duplicate,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SkipResponse) Reset() {
+	*x = SkipResponse{}
+	mi := &file_chorale_v1_groups_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SkipResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SkipResponse) ProtoMessage() {}
+
+func (x *SkipResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_groups_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SkipResponse.ProtoReflect.Descriptor instead.
+func (*SkipResponse) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *SkipResponse) GetSkip() *Skip {
+	if x != nil {
+		return x.Skip
+	}
+	return nil
+}
+
+func (x *SkipResponse) GetSlots() []uint32 {
+	if x != nil {
+		return x.Slots
+	}
+	return nil
+}
+
+func (x *SkipResponse) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *SkipResponse) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *SkipResponse) GetDuplicate() bool {
+	if x != nil {
+		return x.Duplicate
+	}
+	return false
+}
+
 type DeleteGroupRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1599,7 +1923,7 @@ type DeleteGroupRequest struct {
 
 func (x *DeleteGroupRequest) Reset() {
 	*x = DeleteGroupRequest{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[18]
+	mi := &file_chorale_v1_groups_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1611,7 +1935,7 @@ func (x *DeleteGroupRequest) String() string {
 func (*DeleteGroupRequest) ProtoMessage() {}
 
 func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[18]
+	mi := &file_chorale_v1_groups_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1624,7 +1948,7 @@ func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupRequest.ProtoReflect.Descriptor instead.
 func (*DeleteGroupRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{18}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DeleteGroupRequest) GetName() string {
@@ -1644,7 +1968,7 @@ type DeleteGroupResponse struct {
 
 func (x *DeleteGroupResponse) Reset() {
 	*x = DeleteGroupResponse{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[19]
+	mi := &file_chorale_v1_groups_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1656,7 +1980,7 @@ func (x *DeleteGroupResponse) String() string {
 func (*DeleteGroupResponse) ProtoMessage() {}
 
 func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[19]
+	mi := &file_chorale_v1_groups_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1669,7 +1993,7 @@ func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupResponse.ProtoReflect.Descriptor instead.
 func (*DeleteGroupResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{19}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DeleteGroupResponse) GetDeleted() bool {
@@ -1690,7 +2014,7 @@ type TrimSnapshotsRequest struct {
 
 func (x *TrimSnapshotsRequest) Reset() {
 	*x = TrimSnapshotsRequest{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[20]
+	mi := &file_chorale_v1_groups_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1702,7 +2026,7 @@ func (x *TrimSnapshotsRequest) String() string {
 func (*TrimSnapshotsRequest) ProtoMessage() {}
 
 func (x *TrimSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[20]
+	mi := &file_chorale_v1_groups_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1715,7 +2039,7 @@ func (x *TrimSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrimSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*TrimSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{20}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TrimSnapshotsRequest) GetGroup() string {
@@ -1740,7 +2064,7 @@ type TrimSnapshotsResponse struct {
 
 func (x *TrimSnapshotsResponse) Reset() {
 	*x = TrimSnapshotsResponse{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[21]
+	mi := &file_chorale_v1_groups_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1752,7 +2076,7 @@ func (x *TrimSnapshotsResponse) String() string {
 func (*TrimSnapshotsResponse) ProtoMessage() {}
 
 func (x *TrimSnapshotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[21]
+	mi := &file_chorale_v1_groups_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1765,7 +2089,7 @@ func (x *TrimSnapshotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrimSnapshotsResponse.ProtoReflect.Descriptor instead.
 func (*TrimSnapshotsResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{21}
+	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{24}
 }
 
 var File_chorale_v1_groups_proto protoreflect.FileDescriptor
@@ -1773,14 +2097,15 @@ var File_chorale_v1_groups_proto protoreflect.FileDescriptor
 const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\n" +
 	"\x17chorale/v1/groups.proto\x12\n" +
-	"chorale.v1\x1a\x19chorale/v1/messages.proto\x1a\x17chorale/v1/stream.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9e\x01\n" +
+	"chorale.v1\x1a\x19chorale/v1/messages.proto\x1a\x17chorale/v1/stream.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb2\x01\n" +
 	"\vGroupConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\afilters\x18\x02 \x03(\tR\afilters\x12\x14\n" +
 	"\x05slots\x18\x03 \x01(\rR\x05slots\x12\x1d\n" +
 	"\n" +
 	"key_levels\x18\x04 \x01(\rR\tkeyLevels\x12,\n" +
-	"\x05start\x18\x05 \x01(\v2\x16.chorale.v1.GroupStartR\x05start\"\xec\x01\n" +
+	"\x05start\x18\x05 \x01(\v2\x16.chorale.v1.GroupStartR\x05start\x12\x12\n" +
+	"\x04kind\x18\x06 \x01(\tR\x04kind\"\xec\x01\n" +
 	"\n" +
 	"GroupStart\x12\x1d\n" +
 	"\tafter_seq\x18\x01 \x01(\x04H\x00R\bafterSeq\x129\n" +
@@ -1790,7 +2115,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\vfrom_latest\x18\x05 \x01(\bH\x00R\n" +
 	"fromLatest\x12\x1c\n" +
 	"\bposition\x18\x06 \x01(\tH\x00R\bpositionB\a\n" +
-	"\x05start\"\xf4\x01\n" +
+	"\x05start\"\xb0\x02\n" +
 	"\x05Group\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\afilters\x18\x02 \x03(\tR\afilters\x12\x1d\n" +
@@ -1799,7 +2124,16 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\x05slots\x18\x04 \x03(\v2\x15.chorale.v1.GroupSlotR\x05slots\x121\n" +
 	"\amembers\x18\x05 \x03(\v2\x17.chorale.v1.GroupMemberR\amembers\x12!\n" +
 	"\x03lag\x18\x06 \x01(\v2\x0f.chorale.v1.LagR\x03lag\x12\x1b\n" +
-	"\tlag_error\x18\a \x01(\tR\blagError\"\xff\x02\n" +
+	"\tlag_error\x18\a \x01(\tR\blagError\x12\x12\n" +
+	"\x04kind\x18\b \x01(\tR\x04kind\x12&\n" +
+	"\x05skips\x18\t \x03(\v2\x10.chorale.v1.SkipR\x05skips\"\xa1\x01\n" +
+	"\aFailure\x12\x10\n" +
+	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x14\n" +
+	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x10\n" +
+	"\x03gap\x18\x04 \x01(\bR\x03gap\x12\x12\n" +
+	"\x04part\x18\x05 \x01(\tR\x04part\x120\n" +
+	"\x05since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xff\x02\n" +
 	"\x03Lag\x12.\n" +
 	"\bmessages\x18\x01 \x01(\v2\x12.chorale.v1.AmountR\bmessages\x12\x1d\n" +
 	"\n" +
@@ -1816,7 +2150,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\x04SOON\x10\x01\x12\f\n" +
 	"\bPOSSIBLE\x10\x02\x12\v\n" +
 	"\aCERTAIN\x10\x03B\x14\n" +
-	"\x12_expires_in_millis\"\xd2\x01\n" +
+	"\x12_expires_in_millis\"\x81\x02\n" +
 	"\tGroupSlot\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
@@ -1824,13 +2158,15 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\x03seq\x18\x04 \x01(\x04R\x03seq\x12\x1a\n" +
 	"\bposition\x18\x05 \x01(\tR\bposition\x120\n" +
 	"\x05moved\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05moved\x12!\n" +
-	"\x03lag\x18\a \x01(\v2\x0f.chorale.v1.LagR\x03lag\"\x94\x01\n" +
+	"\x03lag\x18\a \x01(\v2\x0f.chorale.v1.LagR\x03lag\x12-\n" +
+	"\afailure\x18\b \x01(\v2\x13.chorale.v1.FailureR\afailure\"\xae\x01\n" +
 	"\vGroupMember\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x17\n" +
 	"\anode_id\x18\x03 \x01(\tR\x06nodeId\x122\n" +
 	"\x06joined\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x06joined\x12\x14\n" +
-	"\x05slots\x18\x05 \x03(\rR\x05slots\"\x9e\x03\n" +
+	"\x05slots\x18\x05 \x03(\rR\x05slots\x12\x18\n" +
+	"\adiffers\x18\x06 \x01(\bR\adiffers\"\xf3\x03\n" +
 	"\x10JoinGroupRequest\x12-\n" +
 	"\x05group\x18\x01 \x01(\v2\x17.chorale.v1.GroupConfigR\x05group\x12\x1f\n" +
 	"\vmember_name\x18\x02 \x01(\tR\n" +
@@ -1842,7 +2178,12 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\adeliver\x18\a \x01(\bR\adeliver\x12\x12\n" +
 	"\x04text\x18\b \x01(\bR\x04text\x12\x1d\n" +
 	"\n" +
-	"allow_gaps\x18\t \x01(\bR\tallowGaps\x1a9\n" +
+	"allow_gaps\x18\t \x01(\bR\tallowGaps\x12\x1c\n" +
+	"\tdeletions\x18\n" +
+	" \x01(\bR\tdeletions\x12\x1f\n" +
+	"\vkeep_layout\x18\v \x01(\bR\n" +
+	"keepLayout\x12\x14\n" +
+	"\x05again\x18\f \x01(\bR\x05again\x1a9\n" +
 	"\vClaimsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xa4\x01\n" +
@@ -1872,7 +2213,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\fSlotMessages\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\rR\x04slot\x12\x14\n" +
 	"\x05claim\x18\x02 \x01(\x04R\x05claim\x12,\n" +
-	"\x04read\x18\x03 \x01(\v2\x18.chorale.v1.ReadResponseR\x04read\"\xe6\x01\n" +
+	"\x04read\x18\x03 \x01(\v2\x18.chorale.v1.ReadResponseR\x04read\"\x95\x02\n" +
 	"\rCommitRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\rR\x04slot\x12\x14\n" +
@@ -1880,7 +2221,8 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\bposition\x18\x04 \x01(\tR\bposition\x12/\n" +
 	"\bmessages\x18\x05 \x03(\v2\x13.chorale.v1.MessageR\bmessages\x12 \n" +
 	"\tafter_seq\x18\x06 \x01(\x04H\x00R\bafterSeq\x88\x01\x01\x12\x18\n" +
-	"\arelease\x18\a \x01(\bR\areleaseB\f\n" +
+	"\arelease\x18\a \x01(\bR\arelease\x12-\n" +
+	"\afailure\x18\b \x01(\v2\x13.chorale.v1.FailureR\afailureB\f\n" +
 	"\n" +
 	"_after_seq\"]\n" +
 	"\x0eCommitResponse\x12\x10\n" +
@@ -1902,7 +2244,19 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\afilters\x18\x03 \x03(\tR\afilters\"s\n" +
 	"\x13PreviewSeekResponse\x12,\n" +
 	"\askipped\x18\x01 \x01(\v2\x12.chorale.v1.AmountR\askipped\x12.\n" +
-	"\brepeated\x18\x02 \x01(\v2\x12.chorale.v1.AmountR\brepeated\"(\n" +
+	"\brepeated\x18\x02 \x01(\v2\x12.chorale.v1.AmountR\brepeated\"g\n" +
+	"\vSkipRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
+	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x10\n" +
+	"\x03gap\x18\x03 \x01(\bR\x03gap\x12\x17\n" +
+	"\x04part\x18\x04 \x01(\tH\x00R\x04part\x88\x01\x01B\a\n" +
+	"\x05_part\"\x96\x01\n" +
+	"\fSkipResponse\x12$\n" +
+	"\x04skip\x18\x01 \x01(\v2\x10.chorale.v1.SkipR\x04skip\x12\x14\n" +
+	"\x05slots\x18\x02 \x03(\rR\x05slots\x12\x14\n" +
+	"\x05topic\x18\x03 \x01(\tR\x05topic\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x1c\n" +
+	"\tduplicate\x18\x05 \x01(\bR\tduplicate\"(\n" +
 	"\x12DeleteGroupRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"/\n" +
 	"\x13DeleteGroupResponse\x12\x18\n" +
@@ -1911,7 +2265,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1f\n" +
 	"\vthrough_seq\x18\x02 \x01(\x04R\n" +
 	"throughSeq\"\x17\n" +
-	"\x15TrimSnapshotsResponse2\x8d\x05\n" +
+	"\x15TrimSnapshotsResponse2\x91\x06\n" +
 	"\x06Groups\x129\n" +
 	"\vCreateGroup\x12\x17.chorale.v1.GroupConfig\x1a\x11.chorale.v1.Group\x12J\n" +
 	"\tJoinGroup\x12\x1c.chorale.v1.JoinGroupRequest\x1a\x1d.chorale.v1.JoinGroupResponse0\x01\x12?\n" +
@@ -1920,7 +2274,9 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\n" +
 	"ListGroups\x12\x1d.chorale.v1.ListGroupsRequest\x1a\x1e.chorale.v1.ListGroupsResponse0\x01\x12<\n" +
 	"\tSeekGroup\x12\x1c.chorale.v1.SeekGroupRequest\x1a\x11.chorale.v1.Group\x12L\n" +
-	"\vPreviewSeek\x12\x1c.chorale.v1.SeekGroupRequest\x1a\x1f.chorale.v1.PreviewSeekResponse\x12N\n" +
+	"\vPreviewSeek\x12\x1c.chorale.v1.SeekGroupRequest\x1a\x1f.chorale.v1.PreviewSeekResponse\x12@\n" +
+	"\vSkipInGroup\x12\x17.chorale.v1.SkipRequest\x1a\x18.chorale.v1.SkipResponse\x12@\n" +
+	"\vPreviewSkip\x12\x17.chorale.v1.SkipRequest\x1a\x18.chorale.v1.SkipResponse\x12N\n" +
 	"\vDeleteGroup\x12\x1e.chorale.v1.DeleteGroupRequest\x1a\x1f.chorale.v1.DeleteGroupResponse\x12T\n" +
 	"\rTrimSnapshots\x12 .chorale.v1.TrimSnapshotsRequest\x1a!.chorale.v1.TrimSnapshotsResponseB\rZ\vchorale/apib\x06proto3"
 
@@ -1937,86 +2293,99 @@ func file_chorale_v1_groups_proto_rawDescGZIP() []byte {
 }
 
 var file_chorale_v1_groups_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_chorale_v1_groups_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_chorale_v1_groups_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_chorale_v1_groups_proto_goTypes = []any{
 	(Lag_Loss)(0),                 // 0: chorale.v1.Lag.Loss
 	(SlotEvent_Kind)(0),           // 1: chorale.v1.SlotEvent.Kind
 	(*GroupConfig)(nil),           // 2: chorale.v1.GroupConfig
 	(*GroupStart)(nil),            // 3: chorale.v1.GroupStart
 	(*Group)(nil),                 // 4: chorale.v1.Group
-	(*Lag)(nil),                   // 5: chorale.v1.Lag
-	(*GroupSlot)(nil),             // 6: chorale.v1.GroupSlot
-	(*GroupMember)(nil),           // 7: chorale.v1.GroupMember
-	(*JoinGroupRequest)(nil),      // 8: chorale.v1.JoinGroupRequest
-	(*JoinGroupResponse)(nil),     // 9: chorale.v1.JoinGroupResponse
-	(*Joined)(nil),                // 10: chorale.v1.Joined
-	(*SlotEvent)(nil),             // 11: chorale.v1.SlotEvent
-	(*SlotMessages)(nil),          // 12: chorale.v1.SlotMessages
-	(*CommitRequest)(nil),         // 13: chorale.v1.CommitRequest
-	(*CommitResponse)(nil),        // 14: chorale.v1.CommitResponse
-	(*GetGroupRequest)(nil),       // 15: chorale.v1.GetGroupRequest
-	(*ListGroupsRequest)(nil),     // 16: chorale.v1.ListGroupsRequest
-	(*ListGroupsResponse)(nil),    // 17: chorale.v1.ListGroupsResponse
-	(*SeekGroupRequest)(nil),      // 18: chorale.v1.SeekGroupRequest
-	(*PreviewSeekResponse)(nil),   // 19: chorale.v1.PreviewSeekResponse
-	(*DeleteGroupRequest)(nil),    // 20: chorale.v1.DeleteGroupRequest
-	(*DeleteGroupResponse)(nil),   // 21: chorale.v1.DeleteGroupResponse
-	(*TrimSnapshotsRequest)(nil),  // 22: chorale.v1.TrimSnapshotsRequest
-	(*TrimSnapshotsResponse)(nil), // 23: chorale.v1.TrimSnapshotsResponse
-	nil,                           // 24: chorale.v1.JoinGroupRequest.ClaimsEntry
-	(*timestamppb.Timestamp)(nil), // 25: google.protobuf.Timestamp
-	(*Amount)(nil),                // 26: chorale.v1.Amount
-	(*Slot)(nil),                  // 27: chorale.v1.Slot
-	(*ReadResponse)(nil),          // 28: chorale.v1.ReadResponse
-	(*Message)(nil),               // 29: chorale.v1.Message
+	(*Failure)(nil),               // 5: chorale.v1.Failure
+	(*Lag)(nil),                   // 6: chorale.v1.Lag
+	(*GroupSlot)(nil),             // 7: chorale.v1.GroupSlot
+	(*GroupMember)(nil),           // 8: chorale.v1.GroupMember
+	(*JoinGroupRequest)(nil),      // 9: chorale.v1.JoinGroupRequest
+	(*JoinGroupResponse)(nil),     // 10: chorale.v1.JoinGroupResponse
+	(*Joined)(nil),                // 11: chorale.v1.Joined
+	(*SlotEvent)(nil),             // 12: chorale.v1.SlotEvent
+	(*SlotMessages)(nil),          // 13: chorale.v1.SlotMessages
+	(*CommitRequest)(nil),         // 14: chorale.v1.CommitRequest
+	(*CommitResponse)(nil),        // 15: chorale.v1.CommitResponse
+	(*GetGroupRequest)(nil),       // 16: chorale.v1.GetGroupRequest
+	(*ListGroupsRequest)(nil),     // 17: chorale.v1.ListGroupsRequest
+	(*ListGroupsResponse)(nil),    // 18: chorale.v1.ListGroupsResponse
+	(*SeekGroupRequest)(nil),      // 19: chorale.v1.SeekGroupRequest
+	(*PreviewSeekResponse)(nil),   // 20: chorale.v1.PreviewSeekResponse
+	(*SkipRequest)(nil),           // 21: chorale.v1.SkipRequest
+	(*SkipResponse)(nil),          // 22: chorale.v1.SkipResponse
+	(*DeleteGroupRequest)(nil),    // 23: chorale.v1.DeleteGroupRequest
+	(*DeleteGroupResponse)(nil),   // 24: chorale.v1.DeleteGroupResponse
+	(*TrimSnapshotsRequest)(nil),  // 25: chorale.v1.TrimSnapshotsRequest
+	(*TrimSnapshotsResponse)(nil), // 26: chorale.v1.TrimSnapshotsResponse
+	nil,                           // 27: chorale.v1.JoinGroupRequest.ClaimsEntry
+	(*timestamppb.Timestamp)(nil), // 28: google.protobuf.Timestamp
+	(*Skip)(nil),                  // 29: chorale.v1.Skip
+	(*Amount)(nil),                // 30: chorale.v1.Amount
+	(*Slot)(nil),                  // 31: chorale.v1.Slot
+	(*ReadResponse)(nil),          // 32: chorale.v1.ReadResponse
+	(*Message)(nil),               // 33: chorale.v1.Message
 }
 var file_chorale_v1_groups_proto_depIdxs = []int32{
 	3,  // 0: chorale.v1.GroupConfig.start:type_name -> chorale.v1.GroupStart
-	25, // 1: chorale.v1.GroupStart.from_time:type_name -> google.protobuf.Timestamp
-	6,  // 2: chorale.v1.Group.slots:type_name -> chorale.v1.GroupSlot
-	7,  // 3: chorale.v1.Group.members:type_name -> chorale.v1.GroupMember
-	5,  // 4: chorale.v1.Group.lag:type_name -> chorale.v1.Lag
-	26, // 5: chorale.v1.Lag.messages:type_name -> chorale.v1.Amount
-	0,  // 6: chorale.v1.Lag.loss:type_name -> chorale.v1.Lag.Loss
-	25, // 7: chorale.v1.GroupSlot.moved:type_name -> google.protobuf.Timestamp
-	5,  // 8: chorale.v1.GroupSlot.lag:type_name -> chorale.v1.Lag
-	25, // 9: chorale.v1.GroupMember.joined:type_name -> google.protobuf.Timestamp
-	2,  // 10: chorale.v1.JoinGroupRequest.group:type_name -> chorale.v1.GroupConfig
-	24, // 11: chorale.v1.JoinGroupRequest.claims:type_name -> chorale.v1.JoinGroupRequest.ClaimsEntry
-	10, // 12: chorale.v1.JoinGroupResponse.joined:type_name -> chorale.v1.Joined
-	11, // 13: chorale.v1.JoinGroupResponse.event:type_name -> chorale.v1.SlotEvent
-	12, // 14: chorale.v1.JoinGroupResponse.delivered:type_name -> chorale.v1.SlotMessages
-	1,  // 15: chorale.v1.SlotEvent.kind:type_name -> chorale.v1.SlotEvent.Kind
-	27, // 16: chorale.v1.SlotEvent.slot:type_name -> chorale.v1.Slot
-	28, // 17: chorale.v1.SlotMessages.read:type_name -> chorale.v1.ReadResponse
-	29, // 18: chorale.v1.CommitRequest.messages:type_name -> chorale.v1.Message
-	4,  // 19: chorale.v1.ListGroupsResponse.groups:type_name -> chorale.v1.Group
-	3,  // 20: chorale.v1.SeekGroupRequest.start:type_name -> chorale.v1.GroupStart
-	26, // 21: chorale.v1.PreviewSeekResponse.skipped:type_name -> chorale.v1.Amount
-	26, // 22: chorale.v1.PreviewSeekResponse.repeated:type_name -> chorale.v1.Amount
-	2,  // 23: chorale.v1.Groups.CreateGroup:input_type -> chorale.v1.GroupConfig
-	8,  // 24: chorale.v1.Groups.JoinGroup:input_type -> chorale.v1.JoinGroupRequest
-	13, // 25: chorale.v1.Groups.Commit:input_type -> chorale.v1.CommitRequest
-	15, // 26: chorale.v1.Groups.GetGroup:input_type -> chorale.v1.GetGroupRequest
-	16, // 27: chorale.v1.Groups.ListGroups:input_type -> chorale.v1.ListGroupsRequest
-	18, // 28: chorale.v1.Groups.SeekGroup:input_type -> chorale.v1.SeekGroupRequest
-	18, // 29: chorale.v1.Groups.PreviewSeek:input_type -> chorale.v1.SeekGroupRequest
-	20, // 30: chorale.v1.Groups.DeleteGroup:input_type -> chorale.v1.DeleteGroupRequest
-	22, // 31: chorale.v1.Groups.TrimSnapshots:input_type -> chorale.v1.TrimSnapshotsRequest
-	4,  // 32: chorale.v1.Groups.CreateGroup:output_type -> chorale.v1.Group
-	9,  // 33: chorale.v1.Groups.JoinGroup:output_type -> chorale.v1.JoinGroupResponse
-	14, // 34: chorale.v1.Groups.Commit:output_type -> chorale.v1.CommitResponse
-	4,  // 35: chorale.v1.Groups.GetGroup:output_type -> chorale.v1.Group
-	17, // 36: chorale.v1.Groups.ListGroups:output_type -> chorale.v1.ListGroupsResponse
-	4,  // 37: chorale.v1.Groups.SeekGroup:output_type -> chorale.v1.Group
-	19, // 38: chorale.v1.Groups.PreviewSeek:output_type -> chorale.v1.PreviewSeekResponse
-	21, // 39: chorale.v1.Groups.DeleteGroup:output_type -> chorale.v1.DeleteGroupResponse
-	23, // 40: chorale.v1.Groups.TrimSnapshots:output_type -> chorale.v1.TrimSnapshotsResponse
-	32, // [32:41] is the sub-list for method output_type
-	23, // [23:32] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	28, // 1: chorale.v1.GroupStart.from_time:type_name -> google.protobuf.Timestamp
+	7,  // 2: chorale.v1.Group.slots:type_name -> chorale.v1.GroupSlot
+	8,  // 3: chorale.v1.Group.members:type_name -> chorale.v1.GroupMember
+	6,  // 4: chorale.v1.Group.lag:type_name -> chorale.v1.Lag
+	29, // 5: chorale.v1.Group.skips:type_name -> chorale.v1.Skip
+	28, // 6: chorale.v1.Failure.since:type_name -> google.protobuf.Timestamp
+	30, // 7: chorale.v1.Lag.messages:type_name -> chorale.v1.Amount
+	0,  // 8: chorale.v1.Lag.loss:type_name -> chorale.v1.Lag.Loss
+	28, // 9: chorale.v1.GroupSlot.moved:type_name -> google.protobuf.Timestamp
+	6,  // 10: chorale.v1.GroupSlot.lag:type_name -> chorale.v1.Lag
+	5,  // 11: chorale.v1.GroupSlot.failure:type_name -> chorale.v1.Failure
+	28, // 12: chorale.v1.GroupMember.joined:type_name -> google.protobuf.Timestamp
+	2,  // 13: chorale.v1.JoinGroupRequest.group:type_name -> chorale.v1.GroupConfig
+	27, // 14: chorale.v1.JoinGroupRequest.claims:type_name -> chorale.v1.JoinGroupRequest.ClaimsEntry
+	11, // 15: chorale.v1.JoinGroupResponse.joined:type_name -> chorale.v1.Joined
+	12, // 16: chorale.v1.JoinGroupResponse.event:type_name -> chorale.v1.SlotEvent
+	13, // 17: chorale.v1.JoinGroupResponse.delivered:type_name -> chorale.v1.SlotMessages
+	1,  // 18: chorale.v1.SlotEvent.kind:type_name -> chorale.v1.SlotEvent.Kind
+	31, // 19: chorale.v1.SlotEvent.slot:type_name -> chorale.v1.Slot
+	32, // 20: chorale.v1.SlotMessages.read:type_name -> chorale.v1.ReadResponse
+	33, // 21: chorale.v1.CommitRequest.messages:type_name -> chorale.v1.Message
+	5,  // 22: chorale.v1.CommitRequest.failure:type_name -> chorale.v1.Failure
+	4,  // 23: chorale.v1.ListGroupsResponse.groups:type_name -> chorale.v1.Group
+	3,  // 24: chorale.v1.SeekGroupRequest.start:type_name -> chorale.v1.GroupStart
+	30, // 25: chorale.v1.PreviewSeekResponse.skipped:type_name -> chorale.v1.Amount
+	30, // 26: chorale.v1.PreviewSeekResponse.repeated:type_name -> chorale.v1.Amount
+	29, // 27: chorale.v1.SkipResponse.skip:type_name -> chorale.v1.Skip
+	2,  // 28: chorale.v1.Groups.CreateGroup:input_type -> chorale.v1.GroupConfig
+	9,  // 29: chorale.v1.Groups.JoinGroup:input_type -> chorale.v1.JoinGroupRequest
+	14, // 30: chorale.v1.Groups.Commit:input_type -> chorale.v1.CommitRequest
+	16, // 31: chorale.v1.Groups.GetGroup:input_type -> chorale.v1.GetGroupRequest
+	17, // 32: chorale.v1.Groups.ListGroups:input_type -> chorale.v1.ListGroupsRequest
+	19, // 33: chorale.v1.Groups.SeekGroup:input_type -> chorale.v1.SeekGroupRequest
+	19, // 34: chorale.v1.Groups.PreviewSeek:input_type -> chorale.v1.SeekGroupRequest
+	21, // 35: chorale.v1.Groups.SkipInGroup:input_type -> chorale.v1.SkipRequest
+	21, // 36: chorale.v1.Groups.PreviewSkip:input_type -> chorale.v1.SkipRequest
+	23, // 37: chorale.v1.Groups.DeleteGroup:input_type -> chorale.v1.DeleteGroupRequest
+	25, // 38: chorale.v1.Groups.TrimSnapshots:input_type -> chorale.v1.TrimSnapshotsRequest
+	4,  // 39: chorale.v1.Groups.CreateGroup:output_type -> chorale.v1.Group
+	10, // 40: chorale.v1.Groups.JoinGroup:output_type -> chorale.v1.JoinGroupResponse
+	15, // 41: chorale.v1.Groups.Commit:output_type -> chorale.v1.CommitResponse
+	4,  // 42: chorale.v1.Groups.GetGroup:output_type -> chorale.v1.Group
+	18, // 43: chorale.v1.Groups.ListGroups:output_type -> chorale.v1.ListGroupsResponse
+	4,  // 44: chorale.v1.Groups.SeekGroup:output_type -> chorale.v1.Group
+	20, // 45: chorale.v1.Groups.PreviewSeek:output_type -> chorale.v1.PreviewSeekResponse
+	22, // 46: chorale.v1.Groups.SkipInGroup:output_type -> chorale.v1.SkipResponse
+	22, // 47: chorale.v1.Groups.PreviewSkip:output_type -> chorale.v1.SkipResponse
+	24, // 48: chorale.v1.Groups.DeleteGroup:output_type -> chorale.v1.DeleteGroupResponse
+	26, // 49: chorale.v1.Groups.TrimSnapshots:output_type -> chorale.v1.TrimSnapshotsResponse
+	39, // [39:50] is the sub-list for method output_type
+	28, // [28:39] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_groups_proto_init() }
@@ -2034,15 +2403,16 @@ func file_chorale_v1_groups_proto_init() {
 		(*GroupStart_FromLatest)(nil),
 		(*GroupStart_Position)(nil),
 	}
-	file_chorale_v1_groups_proto_msgTypes[3].OneofWrappers = []any{}
-	file_chorale_v1_groups_proto_msgTypes[11].OneofWrappers = []any{}
+	file_chorale_v1_groups_proto_msgTypes[4].OneofWrappers = []any{}
+	file_chorale_v1_groups_proto_msgTypes[12].OneofWrappers = []any{}
+	file_chorale_v1_groups_proto_msgTypes[19].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_groups_proto_rawDesc), len(file_chorale_v1_groups_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   23,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -28,6 +28,8 @@ const (
 	Groups_ListGroups_FullMethodName    = "/chorale.v1.Groups/ListGroups"
 	Groups_SeekGroup_FullMethodName     = "/chorale.v1.Groups/SeekGroup"
 	Groups_PreviewSeek_FullMethodName   = "/chorale.v1.Groups/PreviewSeek"
+	Groups_SkipInGroup_FullMethodName   = "/chorale.v1.Groups/SkipInGroup"
+	Groups_PreviewSkip_FullMethodName   = "/chorale.v1.Groups/PreviewSkip"
 	Groups_DeleteGroup_FullMethodName   = "/chorale.v1.Groups/DeleteGroup"
 	Groups_TrimSnapshots_FullMethodName = "/chorale.v1.Groups/TrimSnapshots"
 )
@@ -42,8 +44,8 @@ const (
 // A group's name has the form of a topic. To use a group, the caller must be allowed to publish to that name, and to
 // subscribe to the group's filters. To see a group, it is enough to be allowed to subscribe to the name.
 type GroupsClient interface {
-	// CreateGroup creates a group, unless it exists. If the existing group has other filters, slots or key levels, the
-	// call fails with the reason GROUP_DIFFERS.
+	// CreateGroup creates a group, unless it exists. If the existing group has another kind or layout, the call
+	// fails with the reason GROUP_DIFFERS.
 	CreateGroup(ctx context.Context, in *GroupConfig, opts ...grpc.CallOption) (*Group, error)
 	// JoinGroup makes the caller a member for as long as the call lasts. The node claims slots for the member, and tells it
 	// when it must release one. It sends a response at least every two seconds; see also stall_after_millis.
@@ -62,9 +64,17 @@ type GroupsClient interface {
 	// ListGroups lists the groups that the caller may see, sorted by name.
 	ListGroups(ctx context.Context, in *ListGroupsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListGroupsResponse], error)
 	// SeekGroup moves the positions of a group, or changes its filters. It ends all claims. Running members get new ones.
+	// The position of a service can't be moved.
 	SeekGroup(ctx context.Context, in *SeekGroupRequest, opts ...grpc.CallOption) (*Group, error)
 	// PreviewSeek says what SeekGroup would do now, and changes nothing. The request must have a start.
 	PreviewSeek(ctx context.Context, in *SeekGroupRequest, opts ...grpc.CallOption) (*PreviewSeekResponse, error)
+	// SkipInGroup lets a group continue without one message or gap, and records that in Group.skips. It ends the claims of
+	// the affected slots. The request must have a seq, so that a repeated call skips nothing else.
+	//
+	// Codes: FAILED_PRECONDITION with the reason NOTHING_TO_SKIP.
+	SkipInGroup(ctx context.Context, in *SkipRequest, opts ...grpc.CallOption) (*SkipResponse, error)
+	// PreviewSkip says what SkipInGroup would do now. Without a seq, it finds the oldest thing that holds up a slot.
+	PreviewSkip(ctx context.Context, in *SkipRequest, opts ...grpc.CallOption) (*SkipResponse, error)
 	// DeleteGroup deletes a group with its positions, and ends the calls of its members. It deletes no messages.
 	DeleteGroup(ctx context.Context, in *DeleteGroupRequest, opts ...grpc.CallOption) (*DeleteGroupResponse, error)
 	// TrimSnapshots deletes old messages of the topic GROUP/_chunks, where a stateful service keeps its snapshots. The
@@ -168,6 +178,26 @@ func (c *groupsClient) PreviewSeek(ctx context.Context, in *SeekGroupRequest, op
 	return out, nil
 }
 
+func (c *groupsClient) SkipInGroup(ctx context.Context, in *SkipRequest, opts ...grpc.CallOption) (*SkipResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SkipResponse)
+	err := c.cc.Invoke(ctx, Groups_SkipInGroup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *groupsClient) PreviewSkip(ctx context.Context, in *SkipRequest, opts ...grpc.CallOption) (*SkipResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SkipResponse)
+	err := c.cc.Invoke(ctx, Groups_PreviewSkip_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *groupsClient) DeleteGroup(ctx context.Context, in *DeleteGroupRequest, opts ...grpc.CallOption) (*DeleteGroupResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteGroupResponse)
@@ -198,8 +228,8 @@ func (c *groupsClient) TrimSnapshots(ctx context.Context, in *TrimSnapshotsReque
 // A group's name has the form of a topic. To use a group, the caller must be allowed to publish to that name, and to
 // subscribe to the group's filters. To see a group, it is enough to be allowed to subscribe to the name.
 type GroupsServer interface {
-	// CreateGroup creates a group, unless it exists. If the existing group has other filters, slots or key levels, the
-	// call fails with the reason GROUP_DIFFERS.
+	// CreateGroup creates a group, unless it exists. If the existing group has another kind or layout, the call
+	// fails with the reason GROUP_DIFFERS.
 	CreateGroup(context.Context, *GroupConfig) (*Group, error)
 	// JoinGroup makes the caller a member for as long as the call lasts. The node claims slots for the member, and tells it
 	// when it must release one. It sends a response at least every two seconds; see also stall_after_millis.
@@ -218,9 +248,17 @@ type GroupsServer interface {
 	// ListGroups lists the groups that the caller may see, sorted by name.
 	ListGroups(*ListGroupsRequest, grpc.ServerStreamingServer[ListGroupsResponse]) error
 	// SeekGroup moves the positions of a group, or changes its filters. It ends all claims. Running members get new ones.
+	// The position of a service can't be moved.
 	SeekGroup(context.Context, *SeekGroupRequest) (*Group, error)
 	// PreviewSeek says what SeekGroup would do now, and changes nothing. The request must have a start.
 	PreviewSeek(context.Context, *SeekGroupRequest) (*PreviewSeekResponse, error)
+	// SkipInGroup lets a group continue without one message or gap, and records that in Group.skips. It ends the claims of
+	// the affected slots. The request must have a seq, so that a repeated call skips nothing else.
+	//
+	// Codes: FAILED_PRECONDITION with the reason NOTHING_TO_SKIP.
+	SkipInGroup(context.Context, *SkipRequest) (*SkipResponse, error)
+	// PreviewSkip says what SkipInGroup would do now. Without a seq, it finds the oldest thing that holds up a slot.
+	PreviewSkip(context.Context, *SkipRequest) (*SkipResponse, error)
 	// DeleteGroup deletes a group with its positions, and ends the calls of its members. It deletes no messages.
 	DeleteGroup(context.Context, *DeleteGroupRequest) (*DeleteGroupResponse, error)
 	// TrimSnapshots deletes old messages of the topic GROUP/_chunks, where a stateful service keeps its snapshots. The
@@ -256,6 +294,12 @@ func (UnimplementedGroupsServer) SeekGroup(context.Context, *SeekGroupRequest) (
 }
 func (UnimplementedGroupsServer) PreviewSeek(context.Context, *SeekGroupRequest) (*PreviewSeekResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PreviewSeek not implemented")
+}
+func (UnimplementedGroupsServer) SkipInGroup(context.Context, *SkipRequest) (*SkipResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SkipInGroup not implemented")
+}
+func (UnimplementedGroupsServer) PreviewSkip(context.Context, *SkipRequest) (*SkipResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method PreviewSkip not implemented")
 }
 func (UnimplementedGroupsServer) DeleteGroup(context.Context, *DeleteGroupRequest) (*DeleteGroupResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteGroup not implemented")
@@ -396,6 +440,42 @@ func _Groups_PreviewSeek_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Groups_SkipInGroup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SkipRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(GroupsServer).SkipInGroup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Groups_SkipInGroup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(GroupsServer).SkipInGroup(ctx, req.(*SkipRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Groups_PreviewSkip_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SkipRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(GroupsServer).PreviewSkip(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Groups_PreviewSkip_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(GroupsServer).PreviewSkip(ctx, req.(*SkipRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Groups_DeleteGroup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DeleteGroupRequest)
 	if err := dec(in); err != nil {
@@ -458,6 +538,14 @@ var Groups_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "PreviewSeek",
 			Handler:    _Groups_PreviewSeek_Handler,
+		},
+		{
+			MethodName: "SkipInGroup",
+			Handler:    _Groups_SkipInGroup_Handler,
+		},
+		{
+			MethodName: "PreviewSkip",
+			Handler:    _Groups_PreviewSkip_Handler,
 		},
 		{
 			MethodName: "DeleteGroup",

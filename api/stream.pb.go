@@ -240,7 +240,7 @@ func (x ExplainPart_Source) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ExplainPart_Source.Descriptor instead.
 func (ExplainPart_Source) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{15, 0}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{18, 0}
 }
 
 type PublishRequest struct {
@@ -950,10 +950,13 @@ func (*Moment_Time) isMoment_At() {}
 // Slot is one of `count` parts of the topics. A topic is in the slot whose number is the XXH64 of its key, modulo
 // `count`. See GroupConfig.
 type Slot struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Number        uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	Count         uint32                 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
-	KeyLevels     uint32                 `protobuf:"varint,3,opt,name=key_levels,json=keyLevels,proto3" json:"key_levels,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Number    uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	Count     uint32                 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	KeyLevels uint32                 `protobuf:"varint,3,opt,name=key_levels,json=keyLevels,proto3" json:"key_levels,omitempty"`
+	// A member of a group passes these on from its SlotEvent. The node then sets Opened.passed.
+	Group         string `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
+	Claim         uint64 `protobuf:"varint,5,opt,name=claim,proto3" json:"claim,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1009,6 +1012,228 @@ func (x *Slot) GetKeyLevels() uint32 {
 	return 0
 }
 
+func (x *Slot) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *Slot) GetClaim() uint64 {
+	if x != nil {
+		return x.Claim
+	}
+	return 0
+}
+
+// Passed is what a group has dealt with, although it lies after the position of a slot. Messages.Read leaves it out.
+// A caller of Subscribe must do that itself, after it has verified the records.
+type Passed struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// In the order in which the group first had their layouts.
+	Floors        []*Floor `protobuf:"bytes,1,rep,name=floors,proto3" json:"floors,omitempty"`
+	Skips         []*Skip  `protobuf:"bytes,2,rep,name=skips,proto3" json:"skips,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Passed) Reset() {
+	*x = Passed{}
+	mi := &file_chorale_v1_stream_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Passed) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Passed) ProtoMessage() {}
+
+func (x *Passed) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_stream_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Passed.ProtoReflect.Descriptor instead.
+func (*Passed) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Passed) GetFloors() []*Floor {
+	if x != nil {
+		return x.Floors
+	}
+	return nil
+}
+
+func (x *Passed) GetSkips() []*Skip {
+	if x != nil {
+		return x.Skips
+	}
+	return nil
+}
+
+// Floor says how far a group has got with one layout. A topic is handled up to `since` of the first floor whose filters
+// match it, and up to the seq of its slot in each floor that matches.
+type Floor struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Filters   []string               `protobuf:"bytes,1,rep,name=filters,proto3" json:"filters,omitempty"`
+	KeyLevels uint32                 `protobuf:"varint,2,opt,name=key_levels,json=keyLevels,proto3" json:"key_levels,omitempty"`
+	Since     uint64                 `protobuf:"varint,3,opt,name=since,proto3" json:"since,omitempty"`
+	// One for each slot.
+	Seqs []uint64 `protobuf:"varint,4,rep,packed,name=seqs,proto3" json:"seqs,omitempty"`
+	// Like seqs, but for gaps. If it is empty, seqs apply.
+	Checked       []uint64 `protobuf:"varint,5,rep,packed,name=checked,proto3" json:"checked,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Floor) Reset() {
+	*x = Floor{}
+	mi := &file_chorale_v1_stream_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Floor) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Floor) ProtoMessage() {}
+
+func (x *Floor) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_stream_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Floor.ProtoReflect.Descriptor instead.
+func (*Floor) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Floor) GetFilters() []string {
+	if x != nil {
+		return x.Filters
+	}
+	return nil
+}
+
+func (x *Floor) GetKeyLevels() uint32 {
+	if x != nil {
+		return x.KeyLevels
+	}
+	return 0
+}
+
+func (x *Floor) GetSince() uint64 {
+	if x != nil {
+		return x.Since
+	}
+	return 0
+}
+
+func (x *Floor) GetSeqs() []uint64 {
+	if x != nil {
+		return x.Seqs
+	}
+	return nil
+}
+
+func (x *Floor) GetChecked() []uint64 {
+	if x != nil {
+		return x.Checked
+	}
+	return nil
+}
+
+// Skip records that a group was told to continue without a message, a deletion's event, or a gap.
+type Skip struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The seq of the message or the event, or that at which the gap has held up the group.
+	Seq uint64 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
+	// Only for a gap: the group accepts all gaps that end at or before this seq.
+	GapThrough uint64 `protobuf:"varint,2,opt,name=gap_through,json=gapThrough,proto3" json:"gap_through,omitempty"`
+	// See Failure.part.
+	Part string `protobuf:"bytes,3,opt,name=part,proto3" json:"part,omitempty"`
+	// Where the stream ended at the time of the skip.
+	EndSeq        uint64 `protobuf:"varint,4,opt,name=end_seq,json=endSeq,proto3" json:"end_seq,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Skip) Reset() {
+	*x = Skip{}
+	mi := &file_chorale_v1_stream_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Skip) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Skip) ProtoMessage() {}
+
+func (x *Skip) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_stream_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Skip.ProtoReflect.Descriptor instead.
+func (*Skip) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *Skip) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
+func (x *Skip) GetGapThrough() uint64 {
+	if x != nil {
+		return x.GapThrough
+	}
+	return 0
+}
+
+func (x *Skip) GetPart() string {
+	if x != nil {
+		return x.Part
+	}
+	return ""
+}
+
+func (x *Skip) GetEndSeq() uint64 {
+	if x != nil {
+		return x.EndSeq
+	}
+	return 0
+}
+
 // The first response has `opened` and no records.
 type SubscribeResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1050,7 +1275,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[7]
+	mi := &file_chorale_v1_stream_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1062,7 +1287,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[7]
+	mi := &file_chorale_v1_stream_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1075,7 +1300,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{7}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SubscribeResponse) GetOpened() *Opened {
@@ -1189,7 +1414,7 @@ type DeletedTopic struct {
 
 func (x *DeletedTopic) Reset() {
 	*x = DeletedTopic{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[8]
+	mi := &file_chorale_v1_stream_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1201,7 +1426,7 @@ func (x *DeletedTopic) String() string {
 func (*DeletedTopic) ProtoMessage() {}
 
 func (x *DeletedTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[8]
+	mi := &file_chorale_v1_stream_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1214,7 +1439,7 @@ func (x *DeletedTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletedTopic.ProtoReflect.Descriptor instead.
 func (*DeletedTopic) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{8}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DeletedTopic) GetTopicId() uint32 {
@@ -1267,7 +1492,7 @@ type TrimPoint struct {
 
 func (x *TrimPoint) Reset() {
 	*x = TrimPoint{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[9]
+	mi := &file_chorale_v1_stream_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1279,7 +1504,7 @@ func (x *TrimPoint) String() string {
 func (*TrimPoint) ProtoMessage() {}
 
 func (x *TrimPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[9]
+	mi := &file_chorale_v1_stream_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1292,7 +1517,7 @@ func (x *TrimPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrimPoint.ProtoReflect.Descriptor instead.
 func (*TrimPoint) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{9}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TrimPoint) GetFilter() string {
@@ -1341,14 +1566,16 @@ type Opened struct {
 	// The seq of SubscribeRequest.since, if that is set.
 	SinceSeq *uint64 `protobuf:"varint,45,opt,name=since_seq,json=sinceSeq,proto3,oneof" json:"since_seq,omitempty"`
 	// The jumps of the stream, oldest first. A client needs them only to count the messages between two seqs.
-	Jumps         []*Jump `protobuf:"bytes,40,rep,name=jumps,proto3" json:"jumps,omitempty"`
+	Jumps []*Jump `protobuf:"bytes,40,rep,name=jumps,proto3" json:"jumps,omitempty"`
+	// See Slot.group.
+	Passed        *Passed `protobuf:"bytes,19,opt,name=passed,proto3" json:"passed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Opened) Reset() {
 	*x = Opened{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[10]
+	mi := &file_chorale_v1_stream_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1360,7 +1587,7 @@ func (x *Opened) String() string {
 func (*Opened) ProtoMessage() {}
 
 func (x *Opened) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[10]
+	mi := &file_chorale_v1_stream_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1373,7 +1600,7 @@ func (x *Opened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Opened.ProtoReflect.Descriptor instead.
 func (*Opened) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{10}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Opened) GetClusterId() string {
@@ -1460,6 +1687,13 @@ func (x *Opened) GetJumps() []*Jump {
 	return nil
 }
 
+func (x *Opened) GetPassed() *Passed {
+	if x != nil {
+		return x.Passed
+	}
+	return nil
+}
+
 type ReportHandledRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// See Opened.subscription_id.
@@ -1473,7 +1707,7 @@ type ReportHandledRequest struct {
 
 func (x *ReportHandledRequest) Reset() {
 	*x = ReportHandledRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[11]
+	mi := &file_chorale_v1_stream_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1485,7 +1719,7 @@ func (x *ReportHandledRequest) String() string {
 func (*ReportHandledRequest) ProtoMessage() {}
 
 func (x *ReportHandledRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[11]
+	mi := &file_chorale_v1_stream_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1498,7 +1732,7 @@ func (x *ReportHandledRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHandledRequest.ProtoReflect.Descriptor instead.
 func (*ReportHandledRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{11}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ReportHandledRequest) GetSubscriptionId() string {
@@ -1525,7 +1759,7 @@ type ReportHandledResponse struct {
 
 func (x *ReportHandledResponse) Reset() {
 	*x = ReportHandledResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[12]
+	mi := &file_chorale_v1_stream_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1537,7 +1771,7 @@ func (x *ReportHandledResponse) String() string {
 func (*ReportHandledResponse) ProtoMessage() {}
 
 func (x *ReportHandledResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[12]
+	mi := &file_chorale_v1_stream_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1550,7 +1784,7 @@ func (x *ReportHandledResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHandledResponse.ProtoReflect.Descriptor instead.
 func (*ReportHandledResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{12}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ReportHandledResponse) GetReportEveryMillis() uint64 {
@@ -1572,7 +1806,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[13]
+	mi := &file_chorale_v1_stream_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1584,7 +1818,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[13]
+	mi := &file_chorale_v1_stream_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1597,7 +1831,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{13}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ExplainResponse) GetOpened() *Opened {
@@ -1633,7 +1867,7 @@ type Amount struct {
 
 func (x *Amount) Reset() {
 	*x = Amount{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[14]
+	mi := &file_chorale_v1_stream_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1645,7 +1879,7 @@ func (x *Amount) String() string {
 func (*Amount) ProtoMessage() {}
 
 func (x *Amount) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[14]
+	mi := &file_chorale_v1_stream_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1658,7 +1892,7 @@ func (x *Amount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amount.ProtoReflect.Descriptor instead.
 func (*Amount) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{14}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Amount) GetEstimate() uint64 {
@@ -1718,7 +1952,7 @@ type ExplainPart struct {
 
 func (x *ExplainPart) Reset() {
 	*x = ExplainPart{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[15]
+	mi := &file_chorale_v1_stream_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1730,7 +1964,7 @@ func (x *ExplainPart) String() string {
 func (*ExplainPart) ProtoMessage() {}
 
 func (x *ExplainPart) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[15]
+	mi := &file_chorale_v1_stream_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1743,7 +1977,7 @@ func (x *ExplainPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPart.ProtoReflect.Descriptor instead.
 func (*ExplainPart) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{15}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ExplainPart) GetSource() ExplainPart_Source {
@@ -1889,7 +2123,7 @@ type Store struct {
 
 func (x *Store) Reset() {
 	*x = Store{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[16]
+	mi := &file_chorale_v1_stream_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1901,7 +2135,7 @@ func (x *Store) String() string {
 func (*Store) ProtoMessage() {}
 
 func (x *Store) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[16]
+	mi := &file_chorale_v1_stream_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1914,7 +2148,7 @@ func (x *Store) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Store.ProtoReflect.Descriptor instead.
 func (*Store) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{16}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Store) GetFirstTopic() string {
@@ -1973,7 +2207,7 @@ type ExplainTotal struct {
 
 func (x *ExplainTotal) Reset() {
 	*x = ExplainTotal{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[17]
+	mi := &file_chorale_v1_stream_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1985,7 +2219,7 @@ func (x *ExplainTotal) String() string {
 func (*ExplainTotal) ProtoMessage() {}
 
 func (x *ExplainTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[17]
+	mi := &file_chorale_v1_stream_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1998,7 +2232,7 @@ func (x *ExplainTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainTotal.ProtoReflect.Descriptor instead.
 func (*ExplainTotal) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{17}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ExplainTotal) GetReadBytes() uint64 {
@@ -2074,7 +2308,7 @@ type TopicName struct {
 
 func (x *TopicName) Reset() {
 	*x = TopicName{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[18]
+	mi := &file_chorale_v1_stream_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2086,7 +2320,7 @@ func (x *TopicName) String() string {
 func (*TopicName) ProtoMessage() {}
 
 func (x *TopicName) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[18]
+	mi := &file_chorale_v1_stream_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2099,7 +2333,7 @@ func (x *TopicName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicName.ProtoReflect.Descriptor instead.
 func (*TopicName) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{18}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TopicName) GetId() uint32 {
@@ -2126,7 +2360,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[19]
+	mi := &file_chorale_v1_stream_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2138,7 +2372,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[19]
+	mi := &file_chorale_v1_stream_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2151,7 +2385,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{19}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListTopicsRequest) GetFilters() []string {
@@ -2170,7 +2404,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[20]
+	mi := &file_chorale_v1_stream_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2182,7 +2416,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[20]
+	mi := &file_chorale_v1_stream_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2195,7 +2429,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{20}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*TopicStats {
@@ -2220,7 +2454,7 @@ type TopicStats struct {
 
 func (x *TopicStats) Reset() {
 	*x = TopicStats{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[21]
+	mi := &file_chorale_v1_stream_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2232,7 +2466,7 @@ func (x *TopicStats) String() string {
 func (*TopicStats) ProtoMessage() {}
 
 func (x *TopicStats) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[21]
+	mi := &file_chorale_v1_stream_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2245,7 +2479,7 @@ func (x *TopicStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicStats.ProtoReflect.Descriptor instead.
 func (*TopicStats) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{21}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TopicStats) GetName() string {
@@ -2292,7 +2526,7 @@ type GetProducerRequest struct {
 
 func (x *GetProducerRequest) Reset() {
 	*x = GetProducerRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[22]
+	mi := &file_chorale_v1_stream_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2304,7 +2538,7 @@ func (x *GetProducerRequest) String() string {
 func (*GetProducerRequest) ProtoMessage() {}
 
 func (x *GetProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[22]
+	mi := &file_chorale_v1_stream_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2317,7 +2551,7 @@ func (x *GetProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProducerRequest.ProtoReflect.Descriptor instead.
 func (*GetProducerRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{22}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GetProducerRequest) GetProducerId() []byte {
@@ -2340,7 +2574,7 @@ type GetProducerResponse struct {
 
 func (x *GetProducerResponse) Reset() {
 	*x = GetProducerResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[23]
+	mi := &file_chorale_v1_stream_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2352,7 +2586,7 @@ func (x *GetProducerResponse) String() string {
 func (*GetProducerResponse) ProtoMessage() {}
 
 func (x *GetProducerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[23]
+	mi := &file_chorale_v1_stream_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2365,7 +2599,7 @@ func (x *GetProducerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProducerResponse.ProtoReflect.Descriptor instead.
 func (*GetProducerResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{23}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GetProducerResponse) GetLastNumber() uint64 {
@@ -2393,7 +2627,7 @@ type OpenProducerRequest struct {
 
 func (x *OpenProducerRequest) Reset() {
 	*x = OpenProducerRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[24]
+	mi := &file_chorale_v1_stream_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2405,7 +2639,7 @@ func (x *OpenProducerRequest) String() string {
 func (*OpenProducerRequest) ProtoMessage() {}
 
 func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[24]
+	mi := &file_chorale_v1_stream_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2418,7 +2652,7 @@ func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerRequest.ProtoReflect.Descriptor instead.
 func (*OpenProducerRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{24}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *OpenProducerRequest) GetProducerId() []byte {
@@ -2523,12 +2757,30 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x06Moment\x12\x12\n" +
 	"\x03seq\x18\x01 \x01(\x04H\x00R\x03seq\x120\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampH\x00R\x04timeB\x04\n" +
-	"\x02at\"S\n" +
+	"\x02at\"\x7f\n" +
 	"\x04Slot\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x1d\n" +
 	"\n" +
-	"key_levels\x18\x03 \x01(\rR\tkeyLevels\"\xdd\x03\n" +
+	"key_levels\x18\x03 \x01(\rR\tkeyLevels\x12\x14\n" +
+	"\x05group\x18\x04 \x01(\tR\x05group\x12\x14\n" +
+	"\x05claim\x18\x05 \x01(\x04R\x05claim\"[\n" +
+	"\x06Passed\x12)\n" +
+	"\x06floors\x18\x01 \x03(\v2\x11.chorale.v1.FloorR\x06floors\x12&\n" +
+	"\x05skips\x18\x02 \x03(\v2\x10.chorale.v1.SkipR\x05skips\"\x84\x01\n" +
+	"\x05Floor\x12\x18\n" +
+	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
+	"\n" +
+	"key_levels\x18\x02 \x01(\rR\tkeyLevels\x12\x14\n" +
+	"\x05since\x18\x03 \x01(\x04R\x05since\x12\x12\n" +
+	"\x04seqs\x18\x04 \x03(\x04R\x04seqs\x12\x18\n" +
+	"\achecked\x18\x05 \x03(\x04R\achecked\"f\n" +
+	"\x04Skip\x12\x10\n" +
+	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1f\n" +
+	"\vgap_through\x18\x02 \x01(\x04R\n" +
+	"gapThrough\x12\x12\n" +
+	"\x04part\x18\x03 \x01(\tR\x04part\x12\x17\n" +
+	"\aend_seq\x18\x04 \x01(\x04R\x06endSeq\"\xdd\x03\n" +
 	"\x11SubscribeResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
 	"\x06topics\x18\x02 \x03(\v2\x15.chorale.v1.TopicNameR\x06topics\x12\x18\n" +
@@ -2555,7 +2807,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\tTrimPoint\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\x04R\aversion\"\xfa\x03\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\"\xa6\x04\n" +
 	"\x06Opened\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x17\n" +
@@ -2572,7 +2824,8 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x13report_every_millis\x18\n" +
 	" \x01(\x04H\x03R\x11reportEveryMillis\x88\x01\x01\x12 \n" +
 	"\tsince_seq\x18- \x01(\x04H\x04R\bsinceSeq\x88\x01\x01\x12&\n" +
-	"\x05jumps\x18( \x03(\v2\x10.chorale.v1.JumpR\x05jumpsB\r\n" +
+	"\x05jumps\x18( \x03(\v2\x10.chorale.v1.JumpR\x05jumps\x12*\n" +
+	"\x06passed\x18\x13 \x01(\v2\x12.chorale.v1.PassedR\x06passedB\r\n" +
 	"\v_latest_seqB\v\n" +
 	"\t_live_seqB\x12\n" +
 	"\x10_subscription_idB\x16\n" +
@@ -2694,7 +2947,7 @@ func file_chorale_v1_stream_proto_rawDescGZIP() []byte {
 }
 
 var file_chorale_v1_stream_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_chorale_v1_stream_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_chorale_v1_stream_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_chorale_v1_stream_proto_goTypes = []any{
 	(Outcome_Kind)(0),             // 0: chorale.v1.Outcome.Kind
 	(PublishError_Kind)(0),        // 1: chorale.v1.PublishError.Kind
@@ -2706,28 +2959,31 @@ var file_chorale_v1_stream_proto_goTypes = []any{
 	(*SubscribeRequest)(nil),      // 7: chorale.v1.SubscribeRequest
 	(*Moment)(nil),                // 8: chorale.v1.Moment
 	(*Slot)(nil),                  // 9: chorale.v1.Slot
-	(*SubscribeResponse)(nil),     // 10: chorale.v1.SubscribeResponse
-	(*DeletedTopic)(nil),          // 11: chorale.v1.DeletedTopic
-	(*TrimPoint)(nil),             // 12: chorale.v1.TrimPoint
-	(*Opened)(nil),                // 13: chorale.v1.Opened
-	(*ReportHandledRequest)(nil),  // 14: chorale.v1.ReportHandledRequest
-	(*ReportHandledResponse)(nil), // 15: chorale.v1.ReportHandledResponse
-	(*ExplainResponse)(nil),       // 16: chorale.v1.ExplainResponse
-	(*Amount)(nil),                // 17: chorale.v1.Amount
-	(*ExplainPart)(nil),           // 18: chorale.v1.ExplainPart
-	(*Store)(nil),                 // 19: chorale.v1.Store
-	(*ExplainTotal)(nil),          // 20: chorale.v1.ExplainTotal
-	(*TopicName)(nil),             // 21: chorale.v1.TopicName
-	(*ListTopicsRequest)(nil),     // 22: chorale.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),    // 23: chorale.v1.ListTopicsResponse
-	(*TopicStats)(nil),            // 24: chorale.v1.TopicStats
-	(*GetProducerRequest)(nil),    // 25: chorale.v1.GetProducerRequest
-	(*GetProducerResponse)(nil),   // 26: chorale.v1.GetProducerResponse
-	(*OpenProducerRequest)(nil),   // 27: chorale.v1.OpenProducerRequest
-	(*timestamppb.Timestamp)(nil), // 28: google.protobuf.Timestamp
-	(*Jump)(nil),                  // 29: chorale.v1.Jump
-	(*GetStatusRequest)(nil),      // 30: chorale.v1.GetStatusRequest
-	(*GetStatusResponse)(nil),     // 31: chorale.v1.GetStatusResponse
+	(*Passed)(nil),                // 10: chorale.v1.Passed
+	(*Floor)(nil),                 // 11: chorale.v1.Floor
+	(*Skip)(nil),                  // 12: chorale.v1.Skip
+	(*SubscribeResponse)(nil),     // 13: chorale.v1.SubscribeResponse
+	(*DeletedTopic)(nil),          // 14: chorale.v1.DeletedTopic
+	(*TrimPoint)(nil),             // 15: chorale.v1.TrimPoint
+	(*Opened)(nil),                // 16: chorale.v1.Opened
+	(*ReportHandledRequest)(nil),  // 17: chorale.v1.ReportHandledRequest
+	(*ReportHandledResponse)(nil), // 18: chorale.v1.ReportHandledResponse
+	(*ExplainResponse)(nil),       // 19: chorale.v1.ExplainResponse
+	(*Amount)(nil),                // 20: chorale.v1.Amount
+	(*ExplainPart)(nil),           // 21: chorale.v1.ExplainPart
+	(*Store)(nil),                 // 22: chorale.v1.Store
+	(*ExplainTotal)(nil),          // 23: chorale.v1.ExplainTotal
+	(*TopicName)(nil),             // 24: chorale.v1.TopicName
+	(*ListTopicsRequest)(nil),     // 25: chorale.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),    // 26: chorale.v1.ListTopicsResponse
+	(*TopicStats)(nil),            // 27: chorale.v1.TopicStats
+	(*GetProducerRequest)(nil),    // 28: chorale.v1.GetProducerRequest
+	(*GetProducerResponse)(nil),   // 29: chorale.v1.GetProducerResponse
+	(*OpenProducerRequest)(nil),   // 30: chorale.v1.OpenProducerRequest
+	(*timestamppb.Timestamp)(nil), // 31: google.protobuf.Timestamp
+	(*Jump)(nil),                  // 32: chorale.v1.Jump
+	(*GetStatusRequest)(nil),      // 33: chorale.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),     // 34: chorale.v1.GetStatusResponse
 }
 var file_chorale_v1_stream_proto_depIdxs = []int32{
 	5,  // 0: chorale.v1.PublishResponse.outcomes:type_name -> chorale.v1.Outcome
@@ -2737,43 +2993,46 @@ var file_chorale_v1_stream_proto_depIdxs = []int32{
 	9,  // 4: chorale.v1.SubscribeRequest.slot:type_name -> chorale.v1.Slot
 	8,  // 5: chorale.v1.SubscribeRequest.until:type_name -> chorale.v1.Moment
 	8,  // 6: chorale.v1.SubscribeRequest.since:type_name -> chorale.v1.Moment
-	28, // 7: chorale.v1.Moment.time:type_name -> google.protobuf.Timestamp
-	13, // 8: chorale.v1.SubscribeResponse.opened:type_name -> chorale.v1.Opened
-	21, // 9: chorale.v1.SubscribeResponse.topics:type_name -> chorale.v1.TopicName
-	12, // 10: chorale.v1.SubscribeResponse.trim_points:type_name -> chorale.v1.TrimPoint
-	11, // 11: chorale.v1.SubscribeResponse.deleted:type_name -> chorale.v1.DeletedTopic
-	29, // 12: chorale.v1.Opened.jumps:type_name -> chorale.v1.Jump
-	13, // 13: chorale.v1.ExplainResponse.opened:type_name -> chorale.v1.Opened
-	18, // 14: chorale.v1.ExplainResponse.parts:type_name -> chorale.v1.ExplainPart
-	20, // 15: chorale.v1.ExplainResponse.total:type_name -> chorale.v1.ExplainTotal
-	2,  // 16: chorale.v1.ExplainPart.source:type_name -> chorale.v1.ExplainPart.Source
-	17, // 17: chorale.v1.ExplainPart.bytes:type_name -> chorale.v1.Amount
-	17, // 18: chorale.v1.ExplainPart.messages:type_name -> chorale.v1.Amount
-	19, // 19: chorale.v1.ExplainPart.stores:type_name -> chorale.v1.Store
-	17, // 20: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
-	17, // 21: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
-	24, // 22: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
-	3,  // 23: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
-	7,  // 24: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
-	14, // 25: chorale.v1.Stream.ReportHandled:input_type -> chorale.v1.ReportHandledRequest
-	7,  // 26: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
-	22, // 27: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
-	30, // 28: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
-	25, // 29: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
-	27, // 30: chorale.v1.Stream.OpenProducer:input_type -> chorale.v1.OpenProducerRequest
-	4,  // 31: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
-	10, // 32: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
-	15, // 33: chorale.v1.Stream.ReportHandled:output_type -> chorale.v1.ReportHandledResponse
-	16, // 34: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
-	23, // 35: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
-	31, // 36: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
-	26, // 37: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
-	26, // 38: chorale.v1.Stream.OpenProducer:output_type -> chorale.v1.GetProducerResponse
-	31, // [31:39] is the sub-list for method output_type
-	23, // [23:31] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	31, // 7: chorale.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	11, // 8: chorale.v1.Passed.floors:type_name -> chorale.v1.Floor
+	12, // 9: chorale.v1.Passed.skips:type_name -> chorale.v1.Skip
+	16, // 10: chorale.v1.SubscribeResponse.opened:type_name -> chorale.v1.Opened
+	24, // 11: chorale.v1.SubscribeResponse.topics:type_name -> chorale.v1.TopicName
+	15, // 12: chorale.v1.SubscribeResponse.trim_points:type_name -> chorale.v1.TrimPoint
+	14, // 13: chorale.v1.SubscribeResponse.deleted:type_name -> chorale.v1.DeletedTopic
+	32, // 14: chorale.v1.Opened.jumps:type_name -> chorale.v1.Jump
+	10, // 15: chorale.v1.Opened.passed:type_name -> chorale.v1.Passed
+	16, // 16: chorale.v1.ExplainResponse.opened:type_name -> chorale.v1.Opened
+	21, // 17: chorale.v1.ExplainResponse.parts:type_name -> chorale.v1.ExplainPart
+	23, // 18: chorale.v1.ExplainResponse.total:type_name -> chorale.v1.ExplainTotal
+	2,  // 19: chorale.v1.ExplainPart.source:type_name -> chorale.v1.ExplainPart.Source
+	20, // 20: chorale.v1.ExplainPart.bytes:type_name -> chorale.v1.Amount
+	20, // 21: chorale.v1.ExplainPart.messages:type_name -> chorale.v1.Amount
+	22, // 22: chorale.v1.ExplainPart.stores:type_name -> chorale.v1.Store
+	20, // 23: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
+	20, // 24: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
+	27, // 25: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
+	3,  // 26: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
+	7,  // 27: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
+	17, // 28: chorale.v1.Stream.ReportHandled:input_type -> chorale.v1.ReportHandledRequest
+	7,  // 29: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
+	25, // 30: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
+	33, // 31: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
+	28, // 32: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
+	30, // 33: chorale.v1.Stream.OpenProducer:input_type -> chorale.v1.OpenProducerRequest
+	4,  // 34: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
+	13, // 35: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
+	18, // 36: chorale.v1.Stream.ReportHandled:output_type -> chorale.v1.ReportHandledResponse
+	19, // 37: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
+	26, // 38: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
+	34, // 39: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
+	29, // 40: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
+	29, // 41: chorale.v1.Stream.OpenProducer:output_type -> chorale.v1.GetProducerResponse
+	34, // [34:42] is the sub-list for method output_type
+	26, // [26:34] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_stream_proto_init() }
@@ -2793,14 +3052,14 @@ func file_chorale_v1_stream_proto_init() {
 		(*Moment_Seq)(nil),
 		(*Moment_Time)(nil),
 	}
-	file_chorale_v1_stream_proto_msgTypes[10].OneofWrappers = []any{}
+	file_chorale_v1_stream_proto_msgTypes[13].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_stream_proto_rawDesc), len(file_chorale_v1_stream_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   25,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -14,6 +14,16 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
+// GroupKind says which sort of program a group belongs to.
+type GroupKind string
+
+// The kinds of groups.
+const (
+	GroupOfWorkers GroupKind = api.KindWorkers
+	GroupOfService GroupKind = api.KindService // see package machine
+	GroupOfMQTT    GroupKind = api.KindMQTT    // a shared subscription, which only MQTT clients can join
+)
+
 // GroupOptions describe a consumer group, and a member of it.
 //
 // A group has a stored position in each of its slots. Each topic belongs to one slot, and each slot to one member at a
@@ -21,19 +31,28 @@ import (
 type GroupOptions struct {
 	// Name has the form of a topic, such as "shop/billing". The token must be allowed to publish to this name.
 	Name string
-	// Filters says what the group reads. If it is set, the group is created when it doesn't exist. If an existing group
-	// has other Filters, Slots or KeyLevels than those that are set, the error is ErrRefused.
+	// Kind is GroupOfWorkers by default. If an existing group has another kind, the error is ErrRefused.
+	Kind GroupKind
+	// Filters says what the group reads. If it is set, the group is created when it doesn't exist.
+	//
+	// Filters, Slots and KeyLevels are the group's layout. To change it, deploy members with other values: a group takes
+	// the newest layout that one of its members asks for. Members with other Filters or KeyLevels stand by. No output is
+	// lost or repeated. New topics begin where the stream ends when the first member asks for them.
 	Filters []string
 	// From is where a new group starts. It has no effect on an existing group.
 	From Start
-	// Slots is how many members can work at once: 1 to 256. It can't be changed later. A new group gets 1 by default,
-	// and then sees all its messages in one order.
+	// Slots is how many members can work at once: 1 to 256. A new group gets 1 by default, and then sees all its
+	// messages in one order.
 	Slots int
 	// KeyLevels says how many of the first levels of a topic are its key. Topics with the same key are in the same
 	// slot, so their messages stay in order. With 2, orders/42/created and orders/42/paid have the key orders/42. By
 	// default, the whole name is the key.
 	KeyLevels int
 
+	// KeepLayout is for tools that must not change a group. If it has another layout, the error is ErrRefused.
+	KeepLayout bool
+	// Deletions says that the member handles the events of deletions. Erasures then wait until it has committed them.
+	Deletions bool
 	// Member is the name under which operators see this member. The default is the host name and the process ID.
 	Member string
 	// Timeout is how long a paused or unreachable member can hold up a slot, and how long it has to hand one over: 1 s
@@ -62,6 +81,7 @@ func (o GroupOptions) config() (*api.GroupConfig, error) {
 	}
 	return &api.GroupConfig{
 		Name: o.Name, Filters: o.Filters, Slots: uint32(o.Slots), KeyLevels: uint32(o.KeyLevels), Start: o.From.forGroup(),
+		Kind: string(o.Kind),
 	}, nil
 }
 
@@ -95,10 +115,12 @@ func (s Start) forGroup() *api.GroupStart {
 // Group describes a consumer group.
 type Group struct {
 	Name      string
+	Kind      GroupKind
 	Filters   []string
 	KeyLevels int
 	Slots     []GroupSlot
 	Members   []GroupMember // in the order in which they have joined
+	Skips     []Skip        // the oldest first; a service keeps all, and other groups the last 100
 	// Lag is that of all slots together. Only GroupLag and GroupLags set it. If they can't, LagError says why: the token
 	// may not subscribe to the filters, or has used up a quota.
 	Lag      *Lag
@@ -115,6 +137,8 @@ type GroupSlot struct {
 	Position Position
 	// Moved is when the position last changed.
 	Moved time.Time
+	// Failure is nil unless a member has reported that the slot is held up.
+	Failure *Failure
 	// Lag is nil if that of the group is.
 	Lag *Lag
 }
@@ -125,10 +149,17 @@ type GroupMember struct {
 	Node     string // the ID of the node that it is connected to
 	Joined   time.Time
 	Slots    []int // those that it has or is about to get
+	Differs  bool  // it stands by, because it asks for other filters or key levels
 }
 
 func newGroup(g *api.Group) (Group, error) {
-	out := Group{Name: g.Name, Filters: g.Filters, KeyLevels: int(g.KeyLevels), Lag: newLag(g.Lag), LagError: g.LagError}
+	out := Group{
+		Name: g.Name, Kind: GroupKind(g.Kind), Filters: g.Filters, KeyLevels: int(g.KeyLevels), Lag: newLag(g.Lag),
+		LagError: g.LagError,
+	}
+	for _, s := range g.Skips {
+		out.Skips = append(out.Skips, newSkip(s))
+	}
 	for _, s := range g.Slots {
 		p, err := groupPosition(s.Position, g.Filters)
 		if err != nil {
@@ -136,10 +167,11 @@ func newGroup(g *api.Group) (Group, error) {
 		}
 		out.Slots = append(out.Slots, GroupSlot{
 			Owner: s.Owner, Claim: s.Claim, Position: p, Moved: s.Moved.AsTime(), Lag: newLag(s.Lag),
+			Failure: newFailure(s.Failure),
 		})
 	}
 	for _, m := range g.Members {
-		member := GroupMember{ID: m.Id, Name: m.Name, Node: m.NodeId, Joined: m.Joined.AsTime()}
+		member := GroupMember{ID: m.Id, Name: m.Name, Node: m.NodeId, Joined: m.Joined.AsTime(), Differs: m.Differs}
 		for _, number := range m.Slots {
 			member.Slots = append(member.Slots, int(number))
 		}
@@ -222,7 +254,8 @@ func (c *Client) listGroups(ctx context.Context, q *api.ListGroupsRequest) iter.
 // SeekGroup moves all slots of a group to another place in the stream. Running members continue there. If that is in
 // the past, they handle messages again, and publish their outputs again. If no answer comes, the error is ErrUncertain.
 //
-// If there are filters, they replace those of the group in the same step.
+// If there are filters, they replace those of the group in the same step. A service can't be moved: the error is
+// ErrRefused. To get past one message or gap, use Skip.
 func (c *Client) SeekGroup(ctx context.Context, name string, to Start, filters ...string) (Group, error) {
 	q, err := seekRequest(name, to, filters)
 	if err != nil {
@@ -231,8 +264,9 @@ func (c *Client) SeekGroup(ctx context.Context, name string, to Start, filters .
 	return askGroup(ctx, c, api.GroupsClient.SeekGroup, q)
 }
 
-// SetGroupFilters replaces the filters of a group. Each slot keeps its position, so the older messages of new topics
-// are not delivered. Running members continue with the new filters. If no answer comes, the error is ErrUncertain.
+// SetGroupFilters replaces the filters of a group. New topics begin at the end of the stream. Members that ask for
+// other filters stand by, until a member joins or leaves: the members' filters then apply again. If no answer comes,
+// the error is ErrUncertain.
 func (c *Client) SetGroupFilters(ctx context.Context, name string, filters ...string) (Group, error) {
 	if err := checkGroupName(name); err != nil {
 		return Group{}, err

@@ -76,7 +76,7 @@ func (c *Client) joinRequest(o GroupOptions) (*api.JoinGroupRequest, error) {
 	}
 	return &api.JoinGroupRequest{
 		Group: config, MemberName: o.Member, MemberId: rand.Text()[:16], TimeoutMillis: uint64(o.Timeout.Milliseconds()),
-		StallAfterMillis: uint64(c.stall.Milliseconds()),
+		StallAfterMillis: uint64(c.stall.Milliseconds()), Deletions: o.Deletions, KeepLayout: o.KeepLayout,
 	}, nil
 }
 

@@ -39,6 +39,8 @@ var (
 	ListGroups  = streaming("ListGroups", users, report, (*Session).listGroups)
 	SeekGroup   = unary("SeekGroup", publishers, audited, (*Session).seekGroup)
 	PreviewSeek = unary("PreviewSeek", publishers, 0, (*Session).previewSeek)
+	SkipInGroup = unary("SkipInGroup", publishers, audited, (*Session).skipInGroup)
+	PreviewSkip = unary("PreviewSkip", publishers, 0, (*Session).previewSkip)
 	DeleteGroup = unary("DeleteGroup", publishers, audited, (*Session).deleteGroup)
 
 	TrimSnapshots = unary("TrimSnapshots", publishers, onLeader|audited, (*Session).trimSnapshots)
