@@ -289,8 +289,9 @@ fuzz: ## run every fuzz target for FUZZTIME=2m
 	done
 
 .PHONY: golden
-golden: ## rewrite the golden bytes of the replicated log and of snapshots; read the diff before you commit it
+golden: ## rewrite the golden bytes of the replicated log, snapshots and registers; read the diff before you commit it
 	$(GO) test -count=1 -run 'TestGolden|TestTranscripts' ./raftfsm -rewrite
+	$(GO) test -count=1 -run TestGoldenRegisters $(dir $(wildcard ./node/*/testdata/registers)) -rewrite-registers
 
 .PHONY: commands
 commands: ## generate docs/reference/commands.md from the help of the commands

@@ -31,8 +31,8 @@ var layers = [][]string{
 	{"membership"},
 
 	{"node/failure", "node/where", "node/mqtt/packet"},
-	{"node/mqtt/names", "node/openid"},
-	{"node/openid/openidtest"},
+	{"node/mqtt/names", "node/openid", "node/registers"},
+	{"node/openid/openidtest", "node/registers/registerstest"},
 	{"node/budget", "node/compression", "node/consensus/raftlog/wal", "node/recovery", "node/repair"},
 	{"node/status"},
 	{"node/backup", "node/consensus/raftlog", "node/leader/expiry", "node/monitor/traces"},

@@ -16,6 +16,7 @@ import (
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/internal/wait"
+	"chorale/node/registers"
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/tip"
@@ -79,8 +80,11 @@ func newFSM(t *testing.T) *raftfsm.FSM {
 
 func (c *cluster) node(id string, state *raftfsm.FSM) *Groups {
 	return New(Options{
-		Node: id, Registers: state, Write: c.write, Now: time.Now,
-		LeaderVersion: func(context.Context) (uint64, error) { return c.state.Registers().Version(), nil },
+		Node: id, Write: c.write, Now: time.Now,
+		Registers: registers.Table{
+			Source:        state,
+			LeaderVersion: func(context.Context) (uint64, error) { return c.state.Registers().Version(), nil },
+		},
 	})
 }
 

@@ -16,8 +16,8 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/internal/wait"
 	"chorale/node/failure"
+	"chorale/node/registers"
 	"chorale/raftfsm"
 )
 
@@ -28,33 +28,22 @@ const (
 	MaxMembers      = 256
 )
 
-// applyWait limits how long a call waits for this node to apply a write that the leader has answered.
-const applyWait = 2 * time.Second
-
 // Errors of this package wrap one of these, or an error of package failure, or come from a callback.
 var (
 	ErrNotFound = errors.New("no such group")
 	// ErrDiffers means that a group exists with another configuration.
 	ErrDiffers = errors.New("the group exists with other settings")
 	// ErrFull means that there is no room for another group or member.
-	ErrFull = errors.New("no room")
+	ErrFull = registers.ErrFull
 )
 
 // Write stores an atomic unit that ends with writes to registers. It decides whose rights and quotas apply.
-type Write func(ctx context.Context, unit []message.Entry) (raftfsm.Outcome, error)
-
-// Registers gives access to the registers of a node; see raftfsm.FSM.
-type Registers interface {
-	Registers() raftfsm.Registers
-	AwaitRegisters(ctx context.Context, version uint64) error
-}
+type Write = registers.Write
 
 // Options are what Groups needs from its node.
 type Options struct {
 	Node      string // its ID
-	Registers Registers
-	// LeaderVersion returns a version of the registers that includes all writes acknowledged before the call.
-	LeaderVersion func(context.Context) (uint64, error)
+	Registers registers.Table
 	// Write writes with the rights of the node. It removes members.
 	Write Write
 	// Now returns the cluster's time. It is only shown to people.
@@ -80,22 +69,7 @@ func New(o Options) *Groups {
 func (gs *Groups) State() State { return State{gs.o.Registers.Registers(), gs.decoded} }
 
 // Sync waits until State has all changes that were acknowledged before the call.
-func (gs *Groups) Sync(ctx context.Context) error {
-	version, err := gs.o.LeaderVersion(ctx)
-	if err != nil {
-		return err
-	}
-	return gs.await(ctx, version)
-}
-
-func (gs *Groups) await(ctx context.Context, version uint64) error {
-	ctx, cancel := context.WithTimeout(ctx, applyWait)
-	defer cancel()
-	if gs.o.Registers.AwaitRegisters(ctx, version) != nil {
-		return fmt.Errorf("%w: this node is behind: it hasn't applied the last change of a group", failure.ErrUnavailable)
-	}
-	return nil
-}
+func (gs *Groups) Sync(ctx context.Context) error { return gs.o.Registers.Sync(ctx) }
 
 // change is a unit for Groups.update. Its first write must change a register, and have a condition.
 type change struct {
@@ -104,61 +78,14 @@ type change struct {
 	added    int // how many messages the Write function itself puts before them
 }
 
-// update stores what decide returns. The node's state can be outdated. So update asks decide again if the condition of
-// a write fails, and believes an error or an empty change only after the node has caught up with the leader. The
-// outcome is zero for an empty change. Otherwise it is Stored, or says why the messages were refused.
+// update is like registers.Table.Update.
 func (gs *Groups) update(
 	ctx context.Context, write Write, decide func(State) (change, error),
 ) (raftfsm.Outcome, error) {
-	for synced := false; ; {
-		c, err := decide(gs.State())
-		if err != nil || len(c.writes) == 0 {
-			if synced {
-				return raftfsm.Outcome{}, err
-			}
-			if err := gs.Sync(ctx); err != nil {
-				return raftfsm.Outcome{}, err
-			}
-			synced = true
-			continue
-		}
-		unit := slices.Clip(c.messages)
-		for _, w := range c.writes {
-			unit = append(unit, w.Entry())
-		}
-		o, err := write(ctx, unit)
-		aboutWrites := int(o.Index) >= c.added+len(c.messages)
-		switch {
-		case err != nil:
-			return o, err
-		case o.Kind == raftfsm.ConditionFailed && aboutWrites:
-			if err := gs.await(ctx, o.Seq); err != nil {
-				return o, err
-			}
-			continue
-		case o.Kind == raftfsm.StorageFull && aboutWrites:
-			return o, fmt.Errorf("%w: the groups of your team have used up their share of the cluster's memory: "+
-				"delete unused groups, or use fewer slots", ErrFull)
-		case o.Kind == raftfsm.Stored:
-			gs.awaitWrite(ctx, c.writes[0]) // so that the caller's next step needn't ask the leader
-		}
-		return o, nil
-	}
-}
-
-// awaitWrite gives this node time to apply a stored write, and reports whether it has.
-func (gs *Groups) awaitWrite(ctx context.Context, w message.Write) bool {
-	ctx, cancel := context.WithTimeout(ctx, applyWait)
-	defer cancel()
-	for {
-		r, changed := gs.o.Registers.Registers().Get(w.Key)
-		if r.Version != *w.Expected {
-			return true
-		}
-		if !wait.For(ctx, changed) {
-			return false
-		}
-	}
+	return gs.o.Registers.Update(ctx, write, func(all raftfsm.Registers) (registers.Change, error) {
+		c, err := decide(State{all, gs.decoded})
+		return registers.Change{Writes: c.writes, Messages: c.messages, Added: c.added}, err
+	})
 }
 
 // CheckName returns an error that wraps failure.ErrInvalid unless a group can have this name.

@@ -3,7 +3,6 @@ package groups
 import (
 	"context"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"iter"
@@ -14,6 +13,7 @@ import (
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/node/failure"
+	"chorale/node/registers"
 	"chorale/raftfsm"
 )
 
@@ -21,8 +21,8 @@ import (
 // the commits of a busy instance can't keep another one from taking over. Their keys end with the mirror's name in
 // hexadecimal, which keeps the order of the names.
 const (
-	mirrorPrefix = "mirrors/"
-	copiedPrefix = "copied/"
+	mirrorPrefix = registers.Mirrors
+	copiedPrefix = registers.Copied
 )
 
 // maxLabelBytes limits the ID and the name of an instance, and the ID of a source.
@@ -86,7 +86,7 @@ func (s State) Mirror(name string) (Mirror, error) {
 	}
 	copied, _ := s.registers.Get(copiedKey(name))
 	m := Mirror{version: config.Version, Copied: Copied{version: copied.Version}}
-	if err := errors.Join(json.Unmarshal(config.Value, &m), json.Unmarshal(copied.Value, &m.Copied)); err != nil {
+	if err := errors.Join(registers.Decode(config.Value, &m), registers.Decode(copied.Value, &m.Copied)); err != nil {
 		return Mirror{}, fmt.Errorf("the registers of the mirror %s can't be read: %w", name, err)
 	}
 	return m, nil

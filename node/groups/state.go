@@ -1,7 +1,6 @@
 package groups
 
 import (
-	"encoding/json"
 	"fmt"
 	"iter"
 	"net/url"
@@ -13,14 +12,15 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
+	"chorale/node/registers"
 	"chorale/raftfsm"
 )
 
 // This file has the registers of groups. Their values are JSON, and docs/reference/formats.md describes them.
 const (
-	groupPrefix   = "groups/"   // then the group's name
-	slotPrefix    = "slots/"    // then the group's name and the slot's number
-	sessionPrefix = "sessions/" // then Member.Session
+	groupPrefix   = registers.Groups  // then the group's name
+	slotPrefix    = registers.Slots   // then the group's name and the slot's number
+	sessionPrefix = registers.Members // then Member.Session
 )
 
 func groupKey(name string) string { return groupPrefix + url.PathEscape(name) }
@@ -164,13 +164,7 @@ type session struct {
 	Member string `json:"member"`
 }
 
-func encode(v any) []byte {
-	b, err := json.Marshal(v)
-	if err != nil {
-		panic(fmt.Sprintf("groups: encode %T: %v", v, err))
-	}
-	return b
-}
+func encode(v any) []byte { return registers.Encode(v) }
 
 // State holds all groups as one node had them at one moment. It is immutable and safe for concurrent use.
 type State struct {
@@ -191,7 +185,10 @@ func (s State) Group(name string) (Group, error) {
 
 func decodeGroup(name string, r raftfsm.Register) (Group, error) {
 	g := Group{version: r.Version}
-	if err := json.Unmarshal(r.Value, &g); err != nil || g.Name != name || g.Slots() == 0 {
+	if err := registers.Decode(r.Value, &g); err != nil {
+		return Group{}, fmt.Errorf("the register of group %s can't be read: %w", name, err)
+	}
+	if g.Name != name || g.Slots() == 0 {
 		return Group{}, fmt.Errorf("the register of group %s is invalid: %.100q", name, r.Value)
 	}
 	return g, nil
@@ -201,7 +198,7 @@ func decodeGroup(name string, r raftfsm.Register) (Group, error) {
 func (s State) Slot(group string, number int) (Slot, error) {
 	r, _ := s.registers.Get(slotKey(group, number))
 	var v storedSlot
-	if err := json.Unmarshal(r.Value, &v); err != nil {
+	if err := registers.Decode(r.Value, &v); err != nil {
 		return Slot{}, fmt.Errorf("the register of slot %d of group %s is invalid: %w", number, group, err)
 	}
 	p, err := verify.ParsePosition(v.Position)

@@ -2,10 +2,10 @@ package groups
 
 import (
 	"context"
-	"encoding/json"
 	"time"
 
 	"chorale/internal/wait"
+	"chorale/node/registers"
 
 	"golang.org/x/sync/errgroup"
 )
@@ -39,7 +39,9 @@ func (gs *Groups) Sweep(ctx context.Context, findDead func() func(node string) b
 			o := known[id]
 			if o == nil {
 				o = new(sessionWatch)
-				_ = json.Unmarshal(r.Value, &o.session) // an invalid session names no group, so remove does nothing
+				if registers.Decode(r.Value, &o.session) != nil {
+					continue
+				}
 				known[id] = o
 			}
 			o.round = round

@@ -130,10 +130,10 @@ func (w *slotWatcher) write(ctx context.Context, g Group, slot Slot) (stored boo
 	gs := w.m.groups
 	write := slot.write(g.Name)
 	o, err := w.m.write(ctx, []message.Entry{write.Entry(), g.unchanged().Entry()})
-	if err == nil && o.Kind == raftfsm.Stored && gs.awaitWrite(ctx, write) {
+	if err == nil && o.Kind == raftfsm.Stored && gs.o.Registers.AwaitWrite(ctx, write) == nil {
 		return true
 	}
-	if err != nil || o.Kind != raftfsm.ConditionFailed || gs.await(ctx, o.Seq) != nil {
+	if err != nil || o.Kind != raftfsm.ConditionFailed || gs.o.Registers.Await(ctx, o.Seq) != nil {
 		wait.Sleep(ctx, retryWait)
 	}
 	return false

@@ -13,6 +13,7 @@ import (
 	"chorale/internal/wait"
 	"chorale/node/mqtt/names"
 	"chorale/node/mqtt/packet"
+	"chorale/node/registers"
 	"chorale/node/service"
 )
 
@@ -181,7 +182,7 @@ func (c *conn) checkWill(ctx context.Context, p *packet.Will) (*will, error) {
 	if _, err := service.CheckIntent.Do(ctx, c.caller, intent); err != nil {
 		return nil, err
 	}
-	bytes := len(encode(w))
+	bytes := len(registers.Encode(w))
 	if bytes > maxWillBytes*4/3 { // JSON has bytes in base64
 		return nil, packet.Errorf(packet.PacketTooLarge, "the will is too large: about %d bytes are allowed", maxWillBytes)
 	}
@@ -223,8 +224,9 @@ func (c *conn) awaitRelease(ctx context.Context, previous *conn) {
 		return
 	}
 	for {
-		r, changed := c.broker.backend.Register(sessionKeys + c.name)
-		if s := decodeSession(r); s == nil || s.Connection == "" || s.Node == c.broker.node || !wait.For(briefly, changed) {
+		r, changed := c.broker.backend.Register(registers.MQTTSessions + c.name)
+		s, _ := decodeSession(r) // the claim reports an error
+		if s == nil || s.Connection == "" || s.Node == c.broker.node || !wait.For(briefly, changed) {
 			return
 		}
 	}

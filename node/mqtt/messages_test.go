@@ -8,6 +8,7 @@ import (
 
 	"chorale/api"
 	"chorale/node/mqtt/packet"
+	"chorale/node/registers"
 	"chorale/node/service"
 )
 
@@ -315,7 +316,7 @@ func TestSharedSubscriptionKeepsTheOrderOfEachTopic(t *testing.T) {
 		other.vanish()
 		elapse(2 * shareRounds * sweepEvery)
 		for key := range r.State().Registers().Below("") {
-			if !strings.Contains(key, sessionKeys) {
+			if !strings.Contains(key, registers.MQTTSessions) {
 				r.t.Errorf("the register %s remains", key)
 			}
 		}

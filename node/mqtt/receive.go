@@ -8,6 +8,7 @@ import (
 	"chorale/internal/message"
 	"chorale/node/mqtt/names"
 	"chorale/node/mqtt/packet"
+	"chorale/node/registers"
 	"chorale/node/service"
 )
 
@@ -226,8 +227,8 @@ func (c *conn) reject(a arrival, why error) error {
 // store stores messages and the inbox exactly once, on the condition that the connection still owns its session.
 func (c *conn) store(ctx context.Context, arrivals []arrival) error {
 	u := &service.Unit{Messages: make([]service.Post, len(arrivals)), Writes: []message.Write{
-		{Key: sessionKeys + c.name, Expected: &c.stored, CheckOnly: true},
-		{Key: inboxKeys + c.name, Value: c.nextInbox(arrivals)},
+		{Key: registers.MQTTSessions + c.name, Expected: &c.stored, CheckOnly: true},
+		{Key: registers.MQTTInboxes + c.name, Value: c.nextInbox(arrivals)},
 	}}
 	for i, a := range arrivals {
 		u.Messages[i] = a.post
@@ -253,7 +254,7 @@ func (c *conn) store(ctx context.Context, arrivals []arrival) error {
 		} else if failure != nil {
 			return failure
 		}
-		if r, _ := c.broker.backend.Register(inboxKeys + c.name); decodeInbox(r.Value).units > c.inbox.units {
+		if r, _ := c.broker.backend.Register(registers.MQTTInboxes + c.name); decodeInbox(r.Value).units > c.inbox.units {
 			if err := c.checkOwner(); err != nil { // otherwise the inbox may be that of the next connection
 				return err
 			}

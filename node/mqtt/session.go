@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/base64"
-	"encoding/json"
 	"fmt"
 	"math"
 	"slices"
@@ -14,23 +13,12 @@ import (
 
 	"chorale/internal/access"
 	"chorale/internal/message"
-	"chorale/internal/wait"
+	"chorale/node/registers"
 	"chorale/node/service"
 )
 
-// The keys of registers begin with one of these.
-const (
-	sessionKeys = "sessions/"
-	inboxKeys   = "inboxes/"
-	shareKeys   = "shares/"
-)
-
-const (
-	// never is the expiry interval of a session that doesn't expire.
-	never = math.MaxUint32
-	// applyWait limits how long a connection waits for this node to apply a write that the leader has answered.
-	applyWait = 5 * time.Second
-)
+// never is the expiry interval of a session that doesn't expire.
+const never = math.MaxUint32
 
 // session is the value of a session's register, as JSON. A session without an expiry interval can't be resumed, so it
 // stores only what other nodes need.
@@ -71,28 +59,29 @@ func (w *will) post(now time.Time) service.Post {
 	return service.Post{Topic: w.Topic, Draft: draft, Retain: w.Retain}
 }
 
-func encode(value any) []byte {
-	var b bytes.Buffer
-	e := json.NewEncoder(&b)
-	e.SetEscapeHTML(false)
-	if err := e.Encode(value); err != nil {
-		panic(err) // the types of this package can always be encoded
-	}
-	return b.Bytes()
-}
-
 // encodedBytes returns at least the size of a topic or a filter in JSON, which escapes a few characters.
 func encodedBytes(s string) int {
 	return len(s) + strings.Count(s, `"`) + strings.Count(s, `\`) + 3*strings.Count(s, "\xE2")
 }
 
 // decodeSession returns nil if the register doesn't exist.
-func decodeSession(r service.Register) *session {
-	s := new(session)
-	if json.Unmarshal(r.Value, s) != nil {
+func decodeSession(r service.Register) (s *session, err error) {
+	if err := decode(r, &s); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+// decode is like registers.Decode, but does nothing if the register doesn't exist. Its error ends a connection, so that
+// the client tries another node.
+func decode(r service.Register, into any) error {
+	if r.Version == 0 {
 		return nil
 	}
-	return s
+	if err := registers.Decode(r.Value, into); err != nil {
+		return &service.Error{Kind: service.Unavailable, Message: "this node can't read the session: " + err.Error()}
+	}
+	return nil
 }
 
 // digest returns a short name for two strings of any length. It is a valid level of a topic.
@@ -145,7 +134,7 @@ func (b *Broker) update(
 ) error {
 	var retry retries
 	for willRefused := false; ; {
-		r, _ := b.backend.Register(sessionKeys + name)
+		r, _ := b.backend.Register(registers.MQTTSessions + name)
 		c, err := decide(r)
 		if c == nil {
 			return err
@@ -164,7 +153,7 @@ func (b *Broker) update(
 		switch err := store(ctx, u); {
 		case err == nil:
 			b.counts.wills.Add(uint64(len(u.Messages)))
-			return b.awaitWrite(ctx, u.Writes[0])
+			return b.backend.AwaitWrite(ctx, u.Writes[0])
 		case hasReason(err, service.ReasonConflict):
 		case refused(err) && len(u.Messages) > 0:
 			b.log.Warn("the will of an MQTT client was refused", "topic", c.will.Topic, "error", err)
@@ -177,34 +166,14 @@ func (b *Broker) update(
 
 // unit returns the writes of a change. The first one is that of the session.
 func (c *change) unit(name string, version uint64) *service.Unit {
-	writes := []message.Write{{Key: sessionKeys + name, Expected: &version}}
+	writes := []message.Write{{Key: registers.MQTTSessions + name, Expected: &version}}
 	if c.next != nil {
-		writes[0].Value = encode(c.next)
+		writes[0].Value = registers.Encode(c.next)
 	}
 	if version != 0 && (c.next == nil || c.fresh) {
-		writes = append(writes, message.Write{Key: inboxKeys + name})
+		writes = append(writes, message.Write{Key: registers.MQTTInboxes + name})
 	}
 	return &service.Unit{Writes: append(writes, c.also...)}
-}
-
-// awaitWrite waits until this node has applied a conditional write that was stored.
-func (b *Broker) awaitWrite(ctx context.Context, w message.Write) error {
-	ctx, cancel := context.WithTimeout(ctx, applyWait)
-	defer cancel()
-	for {
-		r, changed := b.backend.Register(w.Key)
-		switch {
-		case r.Version == *w.Expected:
-		case *w.Expected == 0 && !bytes.Equal(r.Value, w.Value): // this can also be a session that has ended before
-			_, err := b.backend.Sync(ctx)
-			return err
-		default:
-			return nil
-		}
-		if !wait.For(ctx, changed) {
-			return errBehind
-		}
-	}
 }
 
 // storeAsCaller is the storeFunc of a connected client.
@@ -225,7 +194,7 @@ func (c *conn) owns(r service.Register) bool {
 
 // checkOwner returns an error if the connection has lost its session.
 func (c *conn) checkOwner() error {
-	r, changed := c.broker.backend.Register(sessionKeys + c.name)
+	r, changed := c.broker.backend.Register(registers.MQTTSessions + c.name)
 	if !c.owns(r) {
 		return errTakenOver
 	}
@@ -247,17 +216,25 @@ func (c *conn) claim(ctx context.Context, store storeFunc, clean bool) (resumed 
 		return err
 	}
 	err = b.update(ctx, c.name, once, func(r service.Register) (*change, error) {
-		return takeOver(decodeSession(r), c.session, clean, b.backend.Uptime()), nil
+		old, err := decodeSession(r)
+		if err != nil {
+			return nil, err
+		}
+		return takeOver(old, c.session, clean, b.backend.Uptime()), nil
 	})
 	if err != nil {
 		return false, err
 	}
-	inbox, _ := b.backend.Register(inboxKeys + c.name)
-	r, changed := b.backend.Register(sessionKeys + c.name)
+	inbox, _ := b.backend.Register(registers.MQTTInboxes + c.name)
+	r, changed := b.backend.Register(registers.MQTTSessions + c.name)
 	if !c.owns(r) {
 		return false, errTakenOver
 	}
-	c.session = *decodeSession(r)
+	claimed, err := decodeSession(r)
+	if err != nil {
+		return false, err
+	}
+	c.session = *claimed
 	c.inbox = decodeInbox(inbox.Value)
 	if inbox.Version < b.backend.Floor() { // the client may have released these IDs in the old cluster
 		c.inbox.unreleased = nil
@@ -352,9 +329,9 @@ func (c *conn) release(ctx context.Context) error {
 	grows := func(r service.Register) bool {
 		s := c.snapshot()
 		s.Connection, s.Node, s.Left = "", "", b.backend.Uptime().Milliseconds()
-		return s.Expiry != 0 && len(encode(s)) > len(r.Value)
+		return s.Expiry != 0 && len(registers.Encode(s)) > len(r.Value)
 	}
-	if r, _ := b.backend.Register(sessionKeys + c.name); c.owns(r) && grows(r) {
+	if r, _ := b.backend.Register(registers.MQTTSessions + c.name); c.owns(r) && grows(r) {
 		briefly, cancel := context.WithTimeout(ctx, releaseWait/2)
 		defer cancel()
 		_ = c.save(briefly, nil) // the register shows whether it has worked
@@ -365,7 +342,10 @@ func (c *conn) release(ctx context.Context) error {
 		}
 		s := c.snapshot()
 		if grows(r) {
-			saved := decodeSession(r)
+			saved, err := decodeSession(r)
+			if err != nil {
+				return nil, err
+			}
 			s.Subscriptions, s.Flights, s.Floor = saved.Subscriptions, saved.Flights, saved.Floor
 		}
 		return s.leave(b.backend.Uptime()), nil

@@ -3,7 +3,6 @@ package mqtt
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
@@ -15,6 +14,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/wait"
 	"chorale/node/mqtt/packet"
+	"chorale/node/registers"
 	"chorale/node/service"
 )
 
@@ -42,7 +42,7 @@ type share struct {
 
 // membership is a session's part in a shared subscription.
 type membership struct {
-	Name  string `json:"name"` // of the share's register, after shareKeys; must be first, see Broker.hasShare
+	Name  string `json:"name"` // of the share's register, without the prefix; must be first, see Broker.hasShare
 	Start uint64 `json:"start,omitzero"`
 
 	stop context.CancelFunc // ends its member; nil after an UNSUBSCRIBE
@@ -54,24 +54,22 @@ func groupName(share string, start uint64) string { return fmt.Sprintf("%s/%d", 
 // shareOfGroup is the inverse of groupName.
 func shareOfGroup(group string) string { return group[:strings.LastIndexByte(group, '/')] }
 
-func decodeShare(r service.Register) (s share) {
-	_ = json.Unmarshal(r.Value, &s) // a share that doesn't exist has no sessions
-	return s
-}
-
 // hasShare reports whether the session with a name has a shared subscription. It doesn't decode the session, which
 // would let a SUBSCRIBE cost megabytes of JSON. A client can't forge the text, because its quotes would be escaped.
 func (b *Broker) hasShare(name, share string) bool {
-	r, _ := b.backend.Register(sessionKeys + name)
+	r, _ := b.backend.Register(registers.MQTTSessions + name)
 	return bytes.Contains(r.Value, []byte(`"share":{"name":"`+share+`"`))
 }
 
 // enterShare returns the write that adds the session to a shared subscription. If no other session has that, it begins
 // after the given seq.
 func (c *conn) enterShare(s *subscription, end uint64) ([]message.Write, error) {
-	b, key := c.broker, shareKeys+s.Share.Name
+	b, key := c.broker, registers.MQTTShares+s.Share.Name
 	r, _ := b.backend.Register(key)
-	next := decodeShare(r)
+	var next share
+	if err := decode(r, &next); err != nil {
+		return nil, err
+	}
 	next.Sessions = slices.DeleteFunc(next.Sessions, func(name string) bool {
 		return name == c.name || !b.hasShare(name, s.Share.Name)
 	})
@@ -83,7 +81,7 @@ func (c *conn) enterShare(s *subscription, end uint64) ([]message.Write, error) 
 	}
 	next.Sessions = append(next.Sessions, c.name)
 	s.Share.Start = next.Start
-	return []message.Write{{Key: key, Value: encode(next), Expected: &r.Version}}, nil
+	return []message.Write{{Key: key, Value: registers.Encode(next), Expected: &r.Version}}, nil
 }
 
 // handover tells a member how far the client has got with a batch.

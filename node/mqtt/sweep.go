@@ -9,6 +9,7 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/wait"
+	"chorale/node/registers"
 	"chorale/node/service"
 
 	"golang.org/x/sync/errgroup"
@@ -59,8 +60,8 @@ func (b *Broker) sweep(ctx context.Context) {
 // findDue brings known up to date, and returns the names of the sessions that must change.
 func (b *Broker) findDue(known map[string]*watch, round int) (due []string) {
 	leads, dead, now := b.backend.Leads(), b.backend.FindDead(), b.backend.Uptime()
-	for key, r := range b.backend.Registers(sessionKeys) {
-		name := strings.TrimPrefix(key, sessionKeys)
+	for key, r := range b.backend.Registers(registers.MQTTSessions) {
+		name := strings.TrimPrefix(key, registers.MQTTSessions)
 		w := known[name]
 		if w == nil || w.version != r.Version {
 			w = &watch{session: summarize(r), version: r.Version}
@@ -95,9 +96,9 @@ func (b *Broker) findDue(known map[string]*watch, round int) (due []string) {
 
 // summarize returns the value of watch.session.
 func summarize(r service.Register) *session {
-	s := decodeSession(r)
-	if s == nil {
-		return &session{} // it has expired
+	s, err := decodeSession(r)
+	if err != nil {
+		return &session{Expiry: never} // a node that can read it must decide
 	}
 	s.ClientID, s.Subscriptions, s.Flights = "", nil, nil
 	if s.Will != nil {
@@ -118,11 +119,12 @@ func (b *Broker) sweepOne(ctx context.Context, name string, w *watch) error {
 		return context.Canceled // one team's quota must not hold up the wills of others
 	}
 	err := b.update(ctx, name, once, func(r service.Register) (*change, error) {
-		s, now := decodeSession(r), b.backend.Uptime()
+		now := b.backend.Uptime()
+		s, err := decodeSession(r)
 		switch expires = false; {
-		case r.Version != w.version:
+		case r.Version != w.version || err != nil:
 			return nil, nil
-		case s == nil || s.Connection == "" && b.backend.Revoked(s.Caller):
+		case s.Connection == "" && b.backend.Revoked(s.Caller):
 			return &change{}, nil
 		case s.Connection != "":
 			return s.leave(now), nil
@@ -141,9 +143,10 @@ func (b *Broker) sweepOne(ctx context.Context, name string, w *watch) error {
 
 // sweepShares deletes the shared subscriptions that no session has, and then their groups.
 func (b *Broker) sweepShares(ctx context.Context) {
-	for key, r := range b.backend.Registers(shareKeys) {
-		has := func(session string) bool { return b.hasShare(session, strings.TrimPrefix(key, shareKeys)) }
-		if !slices.ContainsFunc(decodeShare(r).Sessions, has) {
+	for key, r := range b.backend.Registers(registers.MQTTShares) {
+		has := func(session string) bool { return b.hasShare(session, strings.TrimPrefix(key, registers.MQTTShares)) }
+		var s share
+		if decode(r, &s) == nil && !slices.ContainsFunc(s.Sessions, has) {
 			u := &service.Unit{Writes: []message.Write{{Key: key, Expected: &r.Version}}}
 			if err := b.storeFor(access.Credential{})(ctx, u); outage(err) {
 				return
@@ -152,8 +155,9 @@ func (b *Broker) sweepShares(ctx context.Context) {
 	}
 	for _, group := range b.backend.SharedGroups() {
 		name := shareOfGroup(group)
-		r, _ := b.backend.Register(shareKeys + name)
-		if (r.Version == 0 || groupName(name, decodeShare(r).Start) != group) &&
+		r, _ := b.backend.Register(registers.MQTTShares + name)
+		var s share
+		if decode(r, &s) == nil && (r.Version == 0 || groupName(name, s.Start) != group) &&
 			b.backend.DeleteSharedGroup(ctx, group) != nil {
 			return
 		}

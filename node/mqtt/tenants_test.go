@@ -12,6 +12,7 @@ import (
 	"chorale/api"
 	"chorale/node/budget"
 	"chorale/node/mqtt/packet"
+	"chorale/node/registers"
 	"chorale/node/service"
 
 	"github.com/hashicorp/go-hclog"
@@ -65,8 +66,8 @@ func TestEndOfAConnectionDoesNotEscapeTheQuotas(t *testing.T) {
 		elapse(20 * time.Minute)
 		next[*packet.Suback](c)
 		c.expectClosed()
-		for _, register := range r.broker.backend.Registers(sessionKeys) {
-			if s := decodeSession(register); s.ClientID == "c" {
+		for _, register := range r.broker.backend.Registers(registers.MQTTSessions) {
+			if s, _ := decodeSession(register); s.ClientID == "c" {
 				equal(r.t, []any{s.Connection, len(s.Subscriptions)}, []any{"", 2})
 			}
 		}

@@ -24,8 +24,6 @@ import (
 // keeps its sessions in registers, and changes them together with messages.
 
 const (
-	// adapterKeys begins the keys of the adapter's registers. The adapter doesn't see the prefix.
-	adapterKeys = "adapter/"
 	// adapterGroups begins the names of the groups that JoinShared creates.
 	adapterGroups = "_shared/"
 	// applyWait limits how long a call waits for this node to apply what the leader has answered.
@@ -132,7 +130,8 @@ func (s *Session) store(ctx context.Context, u *Unit) (*struct{}, error) {
 	case o.Kind == raftfsm.Stored:
 		return &struct{}{}, nil
 	case o.Kind == raftfsm.ConditionFailed:
-		return nil, cmp.Or(s.awaitRegisters(ctx, o.Seq), newError(Refused, ReasonConflict, "the session has changed", nil))
+		conflict := newError(Refused, ReasonConflict, "the session has changed", nil)
+		return nil, cmp.Or(s.registers().Await(ctx, o.Seq), conflict)
 	case o.Kind == raftfsm.TooManyTopics:
 		return nil, newError(Exhausted, api.ReasonQuota,
 			"the topic is new, and the cluster or the subtree has reached its topic limit", nil)
@@ -155,19 +154,9 @@ func (u *Unit) entries() ([]message.Entry, error) {
 		}
 	}
 	for _, w := range u.Writes {
-		w.Key = adapterKeys + w.Key
 		entries = append(entries, w.Entry())
 	}
 	return entries, nil
-}
-
-func (s *core) awaitRegisters(ctx context.Context, version uint64) error {
-	ctx, cancel := context.WithTimeout(ctx, applyWait)
-	defer cancel()
-	if s.replica.State().AwaitRegisters(ctx, version) != nil {
-		return s.unavailable("this node is behind: it hasn't applied the last change of a session")
-	}
-	return nil
 }
 
 // sharedGroups returns the prefix of a token's team; see Identity.Groups. Other teams can't take messages away from
@@ -207,15 +196,16 @@ type Backend struct{ s *core }
 func (s *Service) Backend() Backend { return Backend{s.core} }
 
 // Register is one of the adapter's registers; see raftfsm.Register.
-type Register struct {
-	Value   []byte // must not be changed
-	Version uint64 // 0 if the register doesn't exist
-}
+type Register = raftfsm.Register
 
 // Register returns a register as this node has it, and a channel that is closed when it may have changed.
 func (b Backend) Register(key string) (Register, <-chan struct{}) {
-	r, changed := b.s.replica.State().Registers().Get(adapterKeys + key)
-	return Register{r.Value, r.Version}, changed
+	return b.s.replica.State().Registers().Get(key)
+}
+
+// AwaitWrite is like registers.Table.AwaitWrite.
+func (b Backend) AwaitWrite(ctx context.Context, w message.Write) error {
+	return b.s.toError(b.s.registers().AwaitWrite(ctx, w))
 }
 
 // Floor returns the version below which a register is inherited from an earlier cluster; see raftfsm.Registers.Floor.
@@ -226,13 +216,7 @@ func (b Backend) CheckSeq(seq uint64) error { return b.s.replica.Stream().CheckS
 
 // Registers ranges over the registers whose keys begin with the prefix.
 func (b Backend) Registers(prefix string) iter.Seq2[string, Register] {
-	return func(yield func(string, Register) bool) {
-		for key, r := range b.s.replica.State().Registers().Below(adapterKeys + prefix) {
-			if !yield(key[len(adapterKeys):], Register{r.Value, r.Version}) {
-				return
-			}
-		}
-	}
+	return b.s.replica.State().Registers().Below(prefix)
 }
 
 // Sync waits until this node has all messages and writes that were acknowledged before the call. It returns a seq that
@@ -245,8 +229,8 @@ func (b Backend) Sync(ctx context.Context) (end uint64, err error) {
 	if err != nil {
 		return 0, b.s.unavailable("the leader did not say where the stream ends: " + err.Error())
 	}
-	if err := b.s.awaitRegisters(ctx, answer.RegistersVersion); err != nil {
-		return 0, err
+	if err := b.s.registers().Await(ctx, answer.RegistersVersion); err != nil {
+		return 0, b.s.toError(err)
 	}
 	return max(had, answer.ArrivalSeq), b.s.toError(b.s.replica.AwaitSeq(ctx, answer.Seq))
 }

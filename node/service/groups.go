@@ -34,18 +34,9 @@ const (
 func (s *core) newGroups() *groups.Groups {
 	return groups.New(groups.Options{
 		Node:      string(s.replica.ID()),
-		Registers: s.replica.State(),
-		LeaderVersion: func(ctx context.Context) (uint64, error) {
-			ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
-			defer cancel()
-			end, err := GetEnd.atLeader(ctx, s.asNode(), &api.GetEndRequest{})
-			if err != nil {
-				return 0, fmt.Errorf("%w: the leader did not confirm the state of the groups: %w", replica.ErrUnavailable, err)
-			}
-			return end.RegistersVersion, nil
-		},
-		Write: s.asNode().writeUnit,
-		Now:   s.replica.Clock().Time,
+		Registers: s.registers(),
+		Write:     s.asNode().writeUnit,
+		Now:       s.replica.Clock().Time,
 	})
 }
 

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/wait"
+	"chorale/node/registers"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )
@@ -28,9 +28,7 @@ const DefaultSessionLifetime = 8 * time.Hour
 const (
 	// signInPrefix begins the secret of a sign-in. Then come its end, an underscore, and a random text.
 	signInPrefix = secretPrefix + "session_"
-	// signInKeys begins the keys of the registers. Then come the end, and the hash of the secret.
-	signInKeys = "signin/"
-	// endFormat sorts like the times.
+	// endFormat sorts like the times. The key of a register has the end, and then the hash of the secret.
 	endFormat = "20060102T150405"
 	// maxSignInsPerPerson keeps one person from using up the memory that all members of a group share.
 	maxSignInsPerPerson = 32
@@ -63,7 +61,7 @@ type SignedIn struct {
 func parseSignIn(secret string) *lease {
 	text, _, _ := strings.Cut(strings.TrimPrefix(secret, signInPrefix), "_")
 	ends, _ := time.Parse(endFormat, text) // no register has the key for a malformed time
-	return &lease{ends: ends, signIn: signInKeys + ends.Format(endFormat) + "/" + access.HashSecret(secret)}
+	return &lease{ends: ends, signIn: registers.SignIns + ends.Format(endFormat) + "/" + access.HashSecret(secret)}
 }
 
 // signInValue returns an encoded signInRecord, or nil.
@@ -80,7 +78,7 @@ func (s *core) recognizeSignIn(ctx context.Context, r *rule, secret string) (*Se
 	var record signInRecord
 	until := parseSignIn(secret)
 	session, err := s.lookUp(ctx, r, func(p *access.Policy) *access.Token {
-		if json.Unmarshal(s.signInValue(until.signIn), &record) != nil {
+		if registers.Decode(s.signInValue(until.signIn), &record) != nil {
 			return nil
 		}
 		return p.ByCredential(record.Caller)
@@ -112,11 +110,9 @@ func (s *Session) signIn(ctx context.Context, q *SignInRequest) (*SignedIn, erro
 	}
 	secret := signInPrefix + ends.UTC().Format(endFormat) + "_" + rand.Text()
 	key := parseSignIn(secret).signIn
-	value, err := json.Marshal(signInRecord{s.token.Credential(), s.person})
-	if err != nil {
-		return nil, err
-	}
-	if err = s.ready(); err == nil {
+	value := registers.Encode(signInRecord{s.token.Credential(), s.person})
+	err := s.ready()
+	if err == nil {
 		err = s.run(ctx, &auditedSignIn, nil, func(ctx context.Context) error {
 			return s.writeSignIns(ctx, append([]message.Write{{Key: key, Value: value}}, s.surplusSignIns()...)...)
 		})
@@ -143,9 +139,8 @@ func (s *Session) surplusSignIns() (own []message.Write) {
 	if s.person == nil {
 		return nil
 	}
-	subject, _ := json.Marshal(s.person.Subject) // a string can't fail
-	field := append([]byte(`"subject":`), subject...)
-	for key, r := range s.replica.State().Registers().Below(signInKeys) {
+	field := append([]byte(`"subject":`), registers.Encode(s.person.Subject)...)
+	for key, r := range s.replica.State().Registers().Below(registers.SignIns) {
 		if bytes.Contains(r.Value, field) { // decoding all values would be slow, and quotes in other fields are escaped
 			own = append(own, message.Write{Key: key})
 		}
@@ -198,9 +193,9 @@ func (s *core) sweepSignIns(ctx context.Context) {
 
 // deleteEndedSignIns gives up at the first error. The next sweep tries again.
 func (s *core) deleteEndedSignIns(ctx context.Context) {
-	now := signInKeys + s.replica.Clock().Time().UTC().Format(endFormat)
+	now := registers.SignIns + s.replica.Clock().Time().UTC().Format(endFormat)
 	var ended []message.Write
-	for key := range s.replica.State().Registers().Below(signInKeys) {
+	for key := range s.replica.State().Registers().Below(registers.SignIns) {
 		if key >= now {
 			break
 		}

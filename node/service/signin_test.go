@@ -8,6 +8,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
+	"chorale/node/registers"
 )
 
 func (r *rig) signIn(s *Session) string {
@@ -21,7 +22,7 @@ func (r *rig) verdict(secret string) Kind {
 }
 
 func (r *rig) signIns() (n int) {
-	for range r.State().Registers().Below(signInKeys) {
+	for range r.State().Registers().Below(registers.SignIns) {
 		n++
 	}
 	return n

@@ -1,0 +1,15 @@
+package groups
+
+import (
+	"testing"
+
+	"chorale/node/registers/registerstest"
+)
+
+func TestGoldenRegisters(t *testing.T) {
+	registerstest.Golden[Group](t, "group")
+	registerstest.Golden[storedSlot](t, "slot")
+	registerstest.Golden[session](t, "member")
+	registerstest.Golden[Mirror](t, "mirror")
+	registerstest.Golden[Copied](t, "copied")
+}

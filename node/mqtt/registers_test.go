@@ -1,0 +1,12 @@
+package mqtt
+
+import (
+	"testing"
+
+	"chorale/node/registers/registerstest"
+)
+
+func TestGoldenRegisters(t *testing.T) {
+	registerstest.Golden[session](t, "session")
+	registerstest.Golden[share](t, "share")
+}

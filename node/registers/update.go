@@ -1,0 +1,133 @@
+package registers
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"chorale/internal/message"
+	"chorale/internal/wait"
+	"chorale/node/failure"
+	"chorale/raftfsm"
+)
+
+// These limit how long Await and AwaitWrite wait. Giving up after a write costs the caller more.
+const applyWait, writeWait = 2 * time.Second, 5 * time.Second
+
+var (
+	// ErrFull means that the registers of a team have used up their share; see raftfsm.RegistersBytes.
+	ErrFull = errors.New("no room")
+
+	errBehind = fmt.Errorf("%w: this node is behind: it hasn't applied the last change of a group or a session",
+		failure.ErrUnavailable)
+)
+
+// Source has the registers of a node; see raftfsm.FSM.
+type Source interface {
+	Registers() raftfsm.Registers
+	AwaitRegisters(ctx context.Context, version uint64) error
+}
+
+// Table is one node's access to the registers of its cluster. It is safe for concurrent use.
+type Table struct {
+	Source
+	// LeaderVersion returns a version of the registers that includes all writes acknowledged before the call.
+	LeaderVersion func(context.Context) (uint64, error)
+}
+
+// Sync waits until this node has all writes that were acknowledged before the call.
+func (t Table) Sync(ctx context.Context) error {
+	version, err := t.LeaderVersion(ctx)
+	if err != nil {
+		return err
+	}
+	return t.Await(ctx, version)
+}
+
+// Await gives this node a moment to reach a version of the registers. The error wraps failure.ErrUnavailable.
+func (t Table) Await(ctx context.Context, version uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, applyWait)
+	defer cancel()
+	if t.AwaitRegisters(ctx, version) != nil {
+		return errBehind
+	}
+	return nil
+}
+
+// AwaitWrite gives this node a moment to apply a conditional write that was stored. The error wraps
+// failure.ErrUnavailable.
+func (t Table) AwaitWrite(ctx context.Context, w message.Write) error {
+	ctx, cancel := context.WithTimeout(ctx, writeWait)
+	defer cancel()
+	for {
+		r, changed := t.Registers().Get(w.Key)
+		switch {
+		case r.Version == *w.Expected:
+		case *w.Expected == 0 && !slices.Equal(r.Value, w.Value): // this can also be a value that was deleted before
+			return t.Sync(ctx)
+		default:
+			return nil
+		}
+		if !wait.For(ctx, changed) {
+			return errBehind
+		}
+	}
+}
+
+// Write stores an atomic unit that ends with writes to registers. It decides whose rights and quotas apply.
+type Write func(ctx context.Context, unit []message.Entry) (raftfsm.Outcome, error)
+
+// Change is a unit for Update. Its first write must change a register, and have a condition.
+type Change struct {
+	Writes   []message.Write
+	Messages []message.Entry
+	Added    int // how many messages the Write function itself puts before them
+}
+
+// Update stores what decide returns. The node's state can be outdated. So Update asks decide again if the condition of
+// a write fails, and believes an error or an empty change only after the node has caught up with the leader. The
+// outcome is zero for an empty change. Otherwise it is Stored, or says why the messages were refused.
+//
+// The error comes from a callback, or wraps ErrFull or failure.ErrUnavailable.
+func (t Table) Update(
+	ctx context.Context, write Write, decide func(raftfsm.Registers) (Change, error),
+) (raftfsm.Outcome, error) {
+	for synced := false; ; {
+		c, err := decide(t.Registers())
+		if err != nil || len(c.Writes) == 0 {
+			if synced {
+				return raftfsm.Outcome{}, err
+			}
+			if err := t.Sync(ctx); err != nil {
+				return raftfsm.Outcome{}, err
+			}
+			synced = true
+			continue
+		}
+		unit := slices.Clip(c.Messages)
+		for _, w := range c.Writes {
+			unit = append(unit, w.Entry())
+		}
+		o, err := write(ctx, unit)
+		aboutWrites := int(o.Index) >= c.Added+len(c.Messages)
+		switch {
+		case err != nil:
+			return o, err
+		case o.Kind == raftfsm.ConditionFailed && aboutWrites:
+			if err := t.Await(ctx, o.Seq); err != nil {
+				return o, err
+			}
+			continue
+		case o.Kind == raftfsm.StorageFull && aboutWrites:
+			return o, fmt.Errorf("%w: the groups of your team have used up their share of the cluster's memory: "+
+				"delete unused groups, or use fewer slots", ErrFull)
+		case o.Kind == raftfsm.Stored:
+			briefly, cancel := context.WithTimeout(ctx, applyWait)
+			_ = t.AwaitWrite(briefly, c.Writes[0]) // only so that the caller's next step needn't ask the leader
+			cancel()
+		}
+		return o, nil
+	}
+}

@@ -1,0 +1,11 @@
+package service
+
+import (
+	"testing"
+
+	"chorale/node/registers/registerstest"
+)
+
+func TestGoldenRegisters(t *testing.T) {
+	registerstest.Golden[signInRecord](t, "sign-in")
+}
