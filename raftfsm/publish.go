@@ -256,7 +256,7 @@ func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef) []
 		f.scratch.record = stamped
 		message.Record(stamped).Stamp(p.id, s.seq, stats.prev(), s.clock.time)
 		f.history.Append(stamped)
-		f.tip.Append(p.partition, stamped)
+		f.tip.Append(p.partition, stamped, f.topics.View().Reserved(message.Record(stamped).Topic()))
 		f.changes.note(s.seq, p.id)
 		stats.LastSeq = s.seq
 		stats.Messages++

@@ -355,7 +355,7 @@ func (f *FSM) appendMemtable(t segments.Memtable) {
 		for len(records) > 0 {
 			r := first(records)
 			f.history.Append(r)
-			f.tip.Append(f.topics.Partition(r.Topic()), r)
+			f.tip.Append(f.topics.Partition(r.Topic()), r, f.topics.View().Reserved(r.Topic()))
 			records = skip(records, 1)
 		}
 	}

@@ -36,7 +36,7 @@ func benchTip(b *testing.B, partitions int) {
 		id := rnd.Uint32N(uint32(partitions))
 		seq++
 		r.Stamp(id, seq, 0, 1)
-		if t.Append(id, r); seq%benchBatch == 0 {
+		if t.Append(id, r, false); seq%benchBatch == 0 {
 			t.Publish()
 		}
 	}
@@ -113,7 +113,7 @@ func newMachine(b *testing.B) (apply func([]byte)) {
 // indexAlone returns the nanoseconds for an index entry.
 func indexAlone(partitions int) float64 {
 	t := tip.New(1 << 30)
-	t.Append(0, message.NewRecord(message.Draft{}, 0, 1, 0, 1))
+	t.Append(0, message.NewRecord(message.Draft{}, 0, 1, 0, 1), false)
 	rnd := rand.New(rand.NewPCG(1, 2))
 	ids := make([]uint32, 64*benchBatch)
 	for i := range ids {
@@ -148,7 +148,7 @@ func BenchmarkOneTopic(b *testing.B) {
 		rnd := rand.New(rand.NewPCG(1, 2))
 		for seq := uint64(1); seq <= messages; seq++ {
 			r.Stamp(rnd.Uint32N(topics), seq, 0, 1)
-			t.Append(0, r)
+			t.Append(0, r, false)
 		}
 		t.Publish()
 		f, err := topic.ParseFilters("a/b/t777")
@@ -195,7 +195,7 @@ func BenchmarkLive(b *testing.B) {
 				for range 10 {
 					seq++
 					r.Stamp(uint32(seq*7919%partitions), seq, 0, 1)
-					t.Append(uint32(seq*7919%partitions), r)
+					t.Append(uint32(seq*7919%partitions), r, false)
 				}
 				t.Publish()
 				if _, p, err := reader.Read(buf, cap(buf)); err != nil || p.Scanned != seq {

@@ -20,7 +20,7 @@ func TestStalled(t *testing.T) {
 		for range (1 << 20) / message.Stride(len(r)) {
 			seq++
 			r.Stamp(0, seq, seq-1, 1)
-			tip.Append(uint32(seq%7), r)
+			tip.Append(uint32(seq%7), r, false)
 			tip.Publish()
 		}
 	}
@@ -53,7 +53,7 @@ func TestIdleCursors(t *testing.T) {
 		for i := range partitions + 1 {
 			id, _ := table.Intern(fmt.Appendf(nil, "p%d/a/x", i))
 			r := message.NewRecord(message.Draft{}, id, uint64(i+1), 0, 1)
-			tip.Append(table.Partition(id), r)
+			tip.Append(table.Partition(id), r, false)
 		}
 		tip.Publish()
 		var filters []string

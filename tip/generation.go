@@ -43,7 +43,7 @@ func newGeneration(capacity int64) *generation {
 	return g
 }
 
-func (g *generation) append(partition uint32, r message.Record) {
+func (g *generation) append(partition uint32, r message.Record, reserved bool) {
 	if r.Seq() != g.nextSeq {
 		panic(fmt.Sprintf("tip: append of seq %d, want %d", r.Seq(), g.nextSeq))
 	}
@@ -53,6 +53,9 @@ func (g *generation) append(partition uint32, r message.Record) {
 	}
 	g.index.add(&g.ring, partition, r.Topic())
 	g.ring.put(r, stride)
+	if reserved {
+		g.ring.cur.noteReserved(r.Seq())
+	}
 	g.nextSeq++
 }
 

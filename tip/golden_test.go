@@ -95,7 +95,8 @@ func (s *script) append(words []string) {
 		id, _ := s.table.Intern([]byte(words[0]))
 		s.seq++
 		s.tip.Append(s.table.Partition(id),
-			message.NewRecord(message.Draft{Payload: make([]byte, size)}, id, s.seq, s.last[id], 1))
+			message.NewRecord(message.Draft{Payload: make([]byte, size)}, id, s.seq, s.last[id], 1), false)
+
 		s.last[id] = s.seq
 	}
 }

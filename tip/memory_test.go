@@ -30,7 +30,7 @@ func TestMemory(t *testing.T) {
 			for range int(bytes) / message.Stride(len(smallest)) {
 				seq++
 				smallest.Stamp(first, seq, 0, 1)
-				if tip.Append(first+rnd.Uint32N(partitions), smallest); seq%100 == 0 {
+				if tip.Append(first+rnd.Uint32N(partitions), smallest, false); seq%100 == 0 {
 					tip.Publish()
 				}
 			}
@@ -69,7 +69,7 @@ func TestRandomPartitions(t *testing.T) {
 		for range messages + messages/8 {
 			seq++
 			r.Stamp(0, seq, 0, 1)
-			tip.Append(partition(), r)
+			tip.Append(partition(), r, false)
 			tip.Publish()
 		}
 		var m runtime.MemStats
@@ -98,7 +98,7 @@ func TestUnmap(t *testing.T) {
 	// Nothing else will be mapped in the middle of this range.
 	middle := uintptr(unsafe.Pointer(unsafe.SliceData(tip.current.Load().ring.arena))) + ring/2
 	r := message.NewRecord(message.Draft{Payload: make([]byte, 1<<20)}, 0, 1, 0, 1)
-	tip.Append(0, r)
+	tip.Append(0, r, false)
 	tip.Publish()
 	if !mapped(t, middle) {
 		t.Fatal("the ring is not mapped")
@@ -139,7 +139,7 @@ func TestSteady(t *testing.T) {
 		for range 10_000 {
 			seq++
 			r.Stamp(0, seq, seq-1, 1)
-			if tip.Append(rnd.Uint32N(300), r); seq%10 == 0 {
+			if tip.Append(rnd.Uint32N(300), r, false); seq%10 == 0 {
 				tip.Publish()
 			}
 		}

@@ -90,7 +90,7 @@ func (m *model) append() {
 	id, _ := m.table.Intern([]byte(name))
 	r := message.NewRecord(message.Draft{Payload: payload}, id, m.next(), m.last[id], 1)
 	m.last[id] = r.Seq()
-	m.tip.Append(m.table.Partition(id), r)
+	m.tip.Append(m.table.Partition(id), r, false)
 	m.records = append(m.records, r)
 }
 
@@ -127,7 +127,7 @@ func (m *model) replace() {
 	from := m.first + m.rnd.Uint64N(m.next()-m.first+1)
 	other.Reset(from)
 	for _, r := range m.records[from-m.first:] {
-		other.Append(m.table.Partition(r.Topic()), r)
+		other.Append(m.table.Partition(r.Topic()), r, false)
 	}
 	other.Publish()
 	if m.rnd.IntN(4) == 0 {

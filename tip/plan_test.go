@@ -30,7 +30,7 @@ func testPlan(t *testing.T, payload int, ring int64) {
 			id, _ := table.Intern(fmt.Appendf(nil, "t/%d/%d", seq%100, seq%300))
 			seq++
 			r.Stamp(id, seq, 0, 1)
-			tip.Append(table.Partition(id), r)
+			tip.Append(table.Partition(id), r, false)
 		}
 		tip.Publish()
 	}

@@ -15,7 +15,7 @@ func TestPartitionsLeaveNothingBehind(t *testing.T) {
 	fill := func(n int, partition func(i int) int) (heap int64) {
 		for i := range n {
 			r.Stamp(0, tip.Head()+1, 0, 1)
-			tip.Append(uint32(partition(i)), r)
+			tip.Append(uint32(partition(i)), r, false)
 			tip.Publish()
 		}
 		runtime.GC()

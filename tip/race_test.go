@@ -60,7 +60,8 @@ func TestLapped(t *testing.T) {
 		if seq%2000 < 1000 {
 			size = 23 // records of 64 bytes, which fill chunks to the last byte
 		}
-		tip.Append(table.Partition(id), message.NewRecord(message.Draft{Payload: payload[:size]}, id, seq, last[id], 1))
+		tip.Append(table.Partition(id),
+			message.NewRecord(message.Draft{Payload: payload[:size]}, id, seq, last[id], 1), false)
 		last[id] = seq
 		if rnd.IntN(5) == 0 {
 			tip.Publish()
@@ -117,7 +118,7 @@ func TestEvictedWhileGathering(t *testing.T) {
 	r := message.NewRecord(message.Draft{Payload: make([]byte, 10)}, 0, 1, 0, 1)
 	for seq := uint64(1); seq <= messages; seq++ {
 		r.Stamp(uint32(seq*7919%partitions), seq, 0, 1)
-		tip.Append(r.Topic(), r)
+		tip.Append(r.Topic(), r, false)
 		tip.Publish()
 	}
 	stop()
@@ -220,11 +221,11 @@ func TestWait(t *testing.T) {
 		go wait("c", 1)
 		go wait("d", 10)
 		expect()
-		tip.Append(0, message.NewRecord(message.Draft{}, 0, 1, 0, 1))
+		tip.Append(0, message.NewRecord(message.Draft{}, 0, 1, 0, 1), false)
 		expect() // not published
 		tip.Publish()
 		expect("a", "b")
-		tip.Append(0, message.NewRecord(message.Draft{}, 0, 2, 1, 1))
+		tip.Append(0, message.NewRecord(message.Draft{}, 0, 2, 1, 1), false)
 		tip.Publish()
 		expect("a", "b", "c")
 		cancel()
@@ -259,7 +260,7 @@ func TestNoLostWakeup(t *testing.T) {
 	})
 	rnd := rand.New(rand.NewPCG(1, 0))
 	for seq := uint64(1); seq <= messages; seq++ {
-		tip.Append(0, message.NewRecord(message.Draft{}, 0, seq, seq-1, 1))
+		tip.Append(0, message.NewRecord(message.Draft{}, 0, seq, seq-1, 1), false)
 		begins.Store(seq)
 		for range rnd.IntN(200) {
 			begins.Load()
@@ -287,7 +288,7 @@ func TestReplacedWhileWaiting(t *testing.T) {
 			t.Fatal("not replaced")
 		}
 		synctest.Wait()
-		tip.Append(0, message.NewRecord(message.Draft{}, 0, 1, 0, 1))
+		tip.Append(0, message.NewRecord(message.Draft{}, 0, 1, 0, 1), false)
 		tip.Publish()
 		synctest.Wait()
 		if !woken {

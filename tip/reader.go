@@ -47,7 +47,7 @@ const (
 	Indexed               // use the partition indexes
 )
 
-// Force selects a method, for tests and measurements. It has no effect if all topics are selected.
+// Force selects a method, for tests and measurements. It has no effect if all ordinary topics are selected.
 func (r *Reader) Force(m Method) { r.method = m }
 
 // output collects the result of a Read.
@@ -99,7 +99,7 @@ func (r *Reader) step(out *output) (more bool, err error) {
 		}
 		return false, nil
 	}
-	all := r.sel.All()
+	all := r.sel.Filters().AllOrdinary()
 	if !all && r.indexed(head, end) {
 		return !r.gather(head, end) || r.deliver(out), nil
 	}
@@ -108,7 +108,7 @@ func (r *Reader) step(out *output) (more bool, err error) {
 		return true, nil // the chunk was just evicted; the next step returns ErrEvicted
 	}
 	if all {
-		return r.readAll(c, head, end, out), nil
+		return r.readOrdinary(c, head, end, out), nil
 	}
 	return r.scan(c, end, out), nil
 }

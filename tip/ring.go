@@ -35,16 +35,39 @@ type chunk struct {
 	buf    []byte
 	// c.used is the end offset of the last record, and c.last is that record's seq. The writer sets both when the chunk is
 	// finished. Readers don't use them until the head has moved past the chunk.
-	used   int
-	last   uint64
-	marks  []uint32 // marks[i] is where record first+i*markEvery begins, in units
-	heap   bool     // buf is on the Go heap
-	blocks *block   // writer only: index blocks to check when this chunk is evicted
+	used  int
+	last  uint64
+	marks []uint32 // marks[i] is where record first+i*markEvery begins, in units
+	// Bit i is set if a record between marks i and i+1 has a reserved topic.
+	reserved []atomic.Uint64
+	heap     bool   // buf is on the Go heap
+	blocks   *block // writer only: index blocks to check when this chunk is evicted
 }
 
 // stride returns the size of the padded record at the given byte offset.
 func (c *chunk) stride(off int) int {
 	return message.Stride(int(binary.LittleEndian.Uint32(c.buf[off:])))
+}
+
+func (c *chunk) noteReserved(seq uint64) {
+	mark := (seq - c.first) / markEvery
+	c.reserved[mark/64].Or(1 << (mark % 64))
+}
+
+// stretch returns the bit of c.reserved for a mark, and the next mark whose bit differs. If there is none up to the
+// mark "last", it returns a higher one.
+func (c *chunk) stretch(mark, last uint64) (reserved bool, next uint64) {
+	reserved = c.reserved[mark/64].Load()>>(mark%64)&1 != 0
+	for next = mark + 1; next <= last; next += 64 - next%64 {
+		differ := c.reserved[next/64].Load()
+		if reserved {
+			differ = ^differ
+		}
+		if rest := differ >> (next % 64); rest != 0 {
+			return reserved, next + uint64(bits.TrailingZeros64(rest))
+		}
+	}
+	return reserved, next
 }
 
 // ring is a ring buffer of chunks. Chunk n is in slot n % len(slots). The total size of the chunks stays within the
@@ -142,6 +165,7 @@ func (r *ring) open(stride int, seq uint64) {
 	c.first = seq
 	c.used = 0
 	c.blocks = nil
+	clear(c.reserved)
 	r.cur = c
 	r.off = 0
 	r.next++
@@ -156,6 +180,7 @@ func (r *ring) take(size int) *chunk {
 		return c
 	}
 	c := &chunk{marks: make([]uint32, size/minStride/markEvery+1)}
+	c.reserved = make([]atomic.Uint64, len(c.marks)/64+1)
 	if size == r.chunkBytes && len(r.arena) >= size {
 		c.buf, r.arena = r.arena[:size:size], r.arena[size:]
 	} else {

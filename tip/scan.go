@@ -53,16 +53,31 @@ func (r *Reader) scan(c *chunk, end uint64, out *output) (more bool) {
 	return !full
 }
 
+// readOrdinary reads one stretch of c for a reader of all ordinary topics. It looks at single records only near
+// reserved ones. It reports whether there may be more to read.
+func (r *Reader) readOrdinary(c *chunk, head, end uint64, out *output) (more bool) {
+	shift, last := r.gen.ring.shift, head
+	if end>>shift > c.number {
+		last = c.last
+	}
+	lastMark := (last - c.first) / markEvery
+	reserved, next := c.stretch((r.scanned+1-c.first)/markEvery, lastMark)
+	if next <= lastMark {
+		last, end = c.first+next*markEvery-1, c.number<<shift+uint64(c.marks[next])
+	}
+	if reserved {
+		return r.scan(c, end, out)
+	}
+	return r.readAll(c, last, end, out)
+}
+
 // readAll copies the records of c from the reader's position until the output is full. It doesn't filter them. It
-// reports whether there may be more to read.
-func (r *Reader) readAll(c *chunk, head, end uint64, out *output) (more bool) {
+// stops at the position "end", or at the end of c. The record before that has the seq "last". It reports whether there
+// may be more to read.
+func (r *Reader) readAll(c *chunk, last, end uint64, out *output) (more bool) {
 	ring := &r.gen.ring
 	off := int(r.at-c.number<<ring.shift) * unitBytes
 	stop := ring.end(c, end)
-	last := head
-	if end>>ring.shift > c.number {
-		last = c.last
-	}
 	to, seq := stop, last
 	if stop-off > out.room {
 		to, seq = c.cut(off, r.scanned, last, out.room)

@@ -41,9 +41,10 @@ func New(size int64) *Tip {
 	return t
 }
 
-// Append adds a stamped record, which must have the next seq. Readers see the record after Publish.
-func (t *Tip) Append(partition uint32, r message.Record) {
-	t.current.Load().append(partition, r)
+// Append adds a stamped record, which must have the next seq. Readers see the record after Publish. The last
+// argument says whether its topic is reserved.
+func (t *Tip) Append(partition uint32, r message.Record, reserved bool) {
+	t.current.Load().append(partition, r, reserved)
 	t.watchers.appended = append(t.watchers.appended, r.Topic())
 }
 

@@ -14,7 +14,8 @@ import (
 )
 
 // These limits keep subscribers from stalling the writer. If a watcher's filters exceed the limits, they are replaced
-// with shorter filters that match more topics. The watcher then wakes more often than necessary.
+// with shorter filters that match more topics. The watcher then wakes more often than necessary. Since that can
+// leave just "**", a leading wildcard wakes for reserved topics too.
 const (
 	watchedLevels = 8    // per filter
 	watchedStars  = 2    // per filter; each "*" can double the work per message

@@ -32,7 +32,7 @@ func (s watched) watch(filters ...string) (*Watcher, *topic.Filters) {
 func (s watched) publish(names ...string) {
 	for i, name := range names {
 		id, _ := s.topics.Intern([]byte(name))
-		s.Append(s.topics.Partition(id), message.NewRecord(message.Draft{}, id, s.Head()+1+uint64(i), 0, 1))
+		s.Append(s.topics.Partition(id), message.NewRecord(message.Draft{}, id, s.Head()+1+uint64(i), 0, 1), false)
 	}
 	s.Publish()
 }

@@ -14,7 +14,7 @@ func TestCursorsStayInTheWindow(t *testing.T) {
 	publish := func(name string, messages int) {
 		id, _ := table.Intern([]byte(name))
 		for range messages {
-			tip.Append(table.Partition(id), message.NewRecord(message.Draft{}, id, tip.Head()+1, 0, 1))
+			tip.Append(table.Partition(id), message.NewRecord(message.Draft{}, id, tip.Head()+1, 0, 1), false)
 			tip.Publish()
 		}
 	}
@@ -40,13 +40,13 @@ func TestCursorsStayInTheWindow(t *testing.T) {
 func TestPlaceAfterReset(t *testing.T) {
 	tip := New(1 << 20)
 	for seq := range uint64(10) {
-		tip.Append(0, message.NewRecord(message.Draft{}, 0, seq+1, 0, 1))
+		tip.Append(0, message.NewRecord(message.Draft{}, 0, seq+1, 0, 1), false)
 	}
 	tip.Publish()
 	r := tip.NewReader(selection(t, topic.NewTable(), "**"), 5)
 	head, end := r.gen.head()
 	tip.Reset(1)
-	tip.Append(0, message.NewRecord(message.Draft{}, 0, 1, 0, 1))
+	tip.Append(0, message.NewRecord(message.Draft{}, 0, 1, 0, 1), false)
 	if err := r.place(head, end); err != nil || r.placed {
 		t.Errorf("placed %v at %d with the end at %d, error %v; want the reader to wait", r.placed, r.at, end, err)
 	}

@@ -244,7 +244,7 @@ func (p *Policy) limitSubtree(by *Token, l Limit, remove Quota) (*Policy, error)
 func (p *Policy) roomForLimit(by *Token) bool {
 	team, used := p.Team(by), 0
 	for _, l := range p.subtrees {
-		if covers(team.Admin, l.Subtree) {
+		if team.Authority(l.Subtree) != "" {
 			used++
 		}
 	}

@@ -135,7 +135,7 @@ func (t *Token) writable() []string { return fill(slices.Concat(t.Publish, t.Adm
 // Owns reports whether the topics of a filter count toward the limits of the team whose top token is t.
 func (t *Token) Owns(filter string) bool {
 	if t.isFleet() {
-		return covers(t.writable(), filter)
+		return covers(t.writable(), topic.Subject(filter))
 	}
 	return t.CheckPublish(filter) == nil
 }

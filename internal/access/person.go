@@ -195,9 +195,9 @@ func (t *Token) Part(hasRight func(*Token) bool) *Token {
 	return t
 }
 
-// PartToPublish returns the Part for publishing to a topic. A retained copy counts as its original.
+// PartToPublish returns the Part for publishing to a topic.
 func (t *Token) PartToPublish(name string) *Token {
-	name = strings.TrimPrefix(name, topic.RetainedPrefix)
+	name = topic.Subject(name)
 	return t.Part(func(own *Token) bool { return own.publish != nil && own.publish.Match(name) })
 }
 
@@ -208,7 +208,7 @@ func (t *Token) PartToSubscribe(filter string) *Token {
 
 // PartToAdminister returns the Part for administering what a filter matches.
 func (t *Token) PartToAdminister(filter string) *Token {
-	return t.Part(func(own *Token) bool { return covers(own.Admin, filter) })
+	return t.Part(func(own *Token) bool { return own.Authority(filter) != "" })
 }
 
 // Remains reports whether a credential's token still exists, even if it was rotated. For a person, one of the tokens of

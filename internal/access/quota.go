@@ -87,13 +87,12 @@ func (p *Policy) TokenLimits(ids ...ID) (out []Limit) {
 func (p *Policy) HasSubtreeLimits() bool { return len(p.subtrees) > 0 }
 
 // SubtreeLimits ranges over the quotas of all subtrees that contain name. If name is a filter, a subtree counts only if
-// it contains every topic that the filter can match. A retained copy also counts toward the subtrees of its original.
-// It outlives the original, so it would otherwise escape their quotas.
+// it contains every topic that the filter can match. A reserved topic also counts toward the subtrees of its
+// topic.Subject.
 func (p *Policy) SubtreeLimits(name string) iter.Seq[Limit] {
 	return func(yield func(Limit) bool) {
-		original, isCopy := strings.CutPrefix(name, topic.RetainedPrefix)
-		if p.yieldLimits(name, yield) && isCopy && topic.Head(original, 1) != topic.RetainedRoot {
-			p.yieldLimits(original, yield)
+		if subject := topic.Subject(name); p.yieldLimits(name, yield) && subject != name {
+			p.yieldLimits(subject, yield)
 		}
 	}
 }
@@ -131,24 +130,10 @@ func (p *Policy) Limits(by *Token) (out []Limit) {
 // StoredIn returns the filters of the topics that count toward Quota.StoredBytes of a token or a subtree.
 func (p *Policy) StoredIn(s Scope) []string {
 	if t := p.byName[s.Token]; t != nil {
-		return withCopies(t.writable())
+		return topic.WithDependents(t.writable())
 	}
 	if s.Subtree != "" {
-		return withCopies([]string{s.Subtree})
+		return topic.WithDependents([]string{s.Subtree})
 	}
 	return nil
-}
-
-// withCopies appends the filters for the retained copies of what the filters match.
-func withCopies(filters []string) []string {
-	for _, f := range filters {
-		// If the filter becomes too long, so would the name of any copy, except that of the root of a subtree.
-		for _, copies := range []string{topic.RetainedPrefix + f, topic.RetainedPrefix + strings.TrimSuffix(f, "/**")} {
-			if topic.CheckFilters(copies) == nil {
-				filters = append(filters, copies)
-				break
-			}
-		}
-	}
-	return filters
 }

@@ -26,7 +26,7 @@ var (
 var ErrRevoked = fmt.Errorf("%w: the token was revoked, or its secret was replaced", ErrDenied)
 
 // AuditTopic is the topic of the audit log. Only nodes can publish to it.
-const AuditTopic = "_audit"
+const AuditTopic = topic.Audit
 
 const everything = "**"
 
@@ -35,6 +35,8 @@ const everything = "**"
 const maxFilters, maxFilterBytes = 100, 2048
 
 // Rights lists the filters that a token may use. Rights only add up: there is no rule that denies.
+//
+// A reserved topic needs the right to its topic.Subject. An Operator also has those that are their own subject.
 type Rights struct {
 	Publish   []string `json:"publish,omitempty"`
 	Subscribe []string `json:"subscribe,omitempty"`
@@ -107,6 +109,11 @@ func (t *Token) prepare() error {
 			return fmt.Errorf("%w: %w", ErrInvalid, err)
 		}
 		*list = parsed.Canonical()
+		for _, f := range *list {
+			if subject := topic.Subject(f); subject != f {
+				return fmt.Errorf("%w: %q follows the rights to %q: grant those instead", ErrInvalid, f, subject)
+			}
+		}
 	}
 	if t.isFleet() {
 		return t.prepareFleet()
@@ -124,7 +131,8 @@ func (t *Token) compile() (err error) {
 
 // CheckPublish returns an error unless the token may publish to a topic.
 func (t *Token) CheckPublish(name string) error {
-	if t == Root || t.publish != nil && t.publish.Match(name) {
+	name = topic.Subject(name)
+	if topic.Reserved(name) && t.Operator() || t == Root || t.publish != nil && t.publish.Match(name) {
 		return nil
 	}
 	return t.deny("publish to", name, t.Publish)
@@ -132,26 +140,25 @@ func (t *Token) CheckPublish(name string) error {
 
 // CheckSubscribe returns an error unless the token may read everything that the filters can match. A subscription
 // that asks for too much is refused rather than narrowed to the allowed topics. Otherwise the client would miss
-// messages without knowing it. Retained copies need the right to their originals.
+// messages without knowing it.
 func (t *Token) CheckSubscribe(filters ...string) error {
 	for _, f := range filters {
 		if !t.maySubscribe(f) {
-			return t.deny("subscribe to", strings.TrimPrefix(f, topic.RetainedPrefix), t.Subscribe)
+			return t.deny("subscribe to", topic.Subject(f), t.Subscribe)
 		}
 	}
 	return nil
 }
 
 func (t *Token) maySubscribe(filter string) bool {
-	filter = strings.TrimPrefix(filter, topic.RetainedPrefix)
-	return covers(t.Subscribe, filter) || covers(t.Admin, filter)
+	return covers(t.Subscribe, topic.Subject(filter)) || t.Authority(filter) != ""
 }
 
 // CheckAdmin returns an error unless the token administers everything that the filters can match.
 func (t *Token) CheckAdmin(filters ...string) error {
 	for _, f := range filters {
-		if !covers(t.Admin, f) {
-			return t.deny("administer", f, nil)
+		if t.Authority(f) == "" {
+			return t.deny("administer", topic.Subject(f), nil)
 		}
 	}
 	return nil
@@ -160,6 +167,10 @@ func (t *Token) CheckAdmin(filters ...string) error {
 // Authority returns one of the token's admin filters that covers the given filter, or "". It says how wide an
 // administrator the token is there.
 func (t *Token) Authority(filter string) string {
+	if t.Operator() {
+		return everything
+	}
+	filter = topic.Subject(filter)
 	if i := slices.IndexFunc(t.Admin, func(own string) bool { return topic.Covers(own, filter) }); i >= 0 {
 		return t.Admin[i]
 	}
@@ -196,9 +207,9 @@ func (t *Token) Readable() []string { return slices.Concat(t.Subscribe, t.Admin)
 // Concerns reports whether a filter matches any topic that the token has a right to. A token sees only the retention
 // policies and quotas that concern it. All of them concern a token that operates the cluster.
 func (t *Token) Concerns(filter string) bool {
+	filter = topic.Subject(filter)
 	overlaps := func(own string) bool { return topic.Overlap(own, filter) }
-	reads := func(own string) bool { return overlaps(own) || overlaps(topic.RetainedPrefix+own) } // see CheckSubscribe
-	return t.Operate || slices.ContainsFunc(t.Admin, reads) || slices.ContainsFunc(t.Subscribe, reads) ||
+	return t.Operates() || slices.ContainsFunc(t.Admin, overlaps) || slices.ContainsFunc(t.Subscribe, overlaps) ||
 		slices.ContainsFunc(t.Publish, overlaps)
 }
 

@@ -21,8 +21,8 @@ const (
 	// MaxKeepLast is the highest value of Rule.KeepLast. The leader needs 16 bytes of memory for each message that such a
 	// rule keeps.
 	MaxKeepLast = 10_000
-	// WholeStream is the filter that matches everything. Rules can't use it: the policy for the whole
-	// stream is separate and deletes whole files, oldest first.
+	// WholeStream stands in place of a filter in the policy and the trim point of the whole stream. Rules can't use it.
+	// That policy deletes whole files, oldest first, with the reserved topics in them.
 	WholeStream = "**"
 )
 
@@ -67,6 +67,15 @@ func CheckFilter(filter string) error {
 		return fmt.Errorf("%w: %w", ErrBad, err)
 	}
 	return nil
+}
+
+// Narrow returns the part of a filter to which the policy or trim point with the given scope applies, or "". A scope is
+// a filter or WholeStream.
+func Narrow(scope, filter string) string {
+	if scope == WholeStream {
+		return filter
+	}
+	return topic.Intersect(scope, filter)
 }
 
 // cutSubtree returns the filter without its trailing "/**", and reports whether the filter is a subtree. For the

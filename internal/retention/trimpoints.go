@@ -168,8 +168,8 @@ func (t *TrimPoints) Filters() *topic.Filters {
 		list = append(list, p.Filter)
 	}
 	f, err := topic.ParseFilters(list...)
-	if err != nil { // there are none, or too many for one set
-		f, _ = topic.ParseFilters(WholeStream)
+	if err != nil || slices.Contains(list, WholeStream) { // an error means that there are none, or too many for one set
+		return topic.EveryTopic()
 	}
 	return f
 }

@@ -32,8 +32,9 @@ const (
 
 // Filters is a set of filters. It is immutable and safe for concurrent use.
 type Filters struct {
-	root      node
-	all       bool
+	tries
+	all       bool // see All
+	ordinary  bool // see AllOrdinary
 	wildcards bool // a filter has "*" or "**"
 	canonical []string
 	spans     []Span // see spansOf
@@ -107,27 +108,31 @@ func ParseFilters(list ...string) (*Filters, error) {
 		buildingLargeSet.Lock()
 		defer buildingLargeSet.Unlock()
 	}
-	var trie node
+	var given tries
 	for _, f := range parsed {
-		trie.add(f)
+		given.trieOf(f.text).add(f)
 	}
 	slices.SortFunc(parsed, func(a, b filter) int { return cmp.Compare(a.text, b.text) })
 	parsed = slices.CompactFunc(parsed, func(a, b filter) bool { return a.text == b.text })
 
 	out := &Filters{}
 	for _, f := range parsed {
-		if trie.covers(f.levels, f.below, true) {
+		if given.trieOf(f.text).covers(f.levels, f.below, true) {
 			continue
 		}
-		out.root.add(f)
+		out.trieOf(f.text).add(f)
 		out.canonical = append(out.canonical, f.text)
 		out.wildcards = out.wildcards || f.below || f.stars != 0
 		p, ok := f.partition()
 		out.partitions = append(out.partitions, p)
 		out.anywhere = out.anywhere || !ok
 	}
-	out.all, out.spans = out.root.below, spansOf(out.canonical)
+	out.ordinary, out.spans = out.root.below, spansOf(out.canonical)
 	out.root.compress()
+	out.reserved.compress()
+	out.all = out.ordinary && !slices.ContainsFunc(reservedRoots, func(root string) bool {
+		return out.reserved.extent(root, false) != everything
+	})
 	slices.Sort(out.partitions)
 	out.partitions = slices.Compact(out.partitions)
 	return out, nil
@@ -147,6 +152,10 @@ func parseFilter(text string) (filter, error) {
 	}
 	if why != "" {
 		return f, invalid(ErrFilter, text, why)
+	}
+	if ordinary := Unreserve(text); ordinary != text {
+		return f, invalid(ErrFilter, text, fmt.Sprintf("names that begin with '_' are reserved, and Chorale has no "+
+			"such topics; for those of MQTT clients, write %.90q", ordinary))
 	}
 	f.levels = strings.Split(rest, "/")
 	for i, level := range f.levels {
@@ -180,10 +189,13 @@ func (f filter) partition() (string, bool) {
 
 // Match reports whether any filter matches the topic name, which must be valid. The cost depends on the number of
 // filters only if they contain "*".
-func (f *Filters) Match(name string) bool { return f.root.match(name) && f.slot.Has(name) }
+func (f *Filters) Match(name string) bool { return f.trieOf(name).match(name) && f.slot.Has(name) }
 
-// All reports whether the set matches every topic.
+// All reports whether the set matches every topic of the stream, including the reserved ones; see Everything.
 func (f *Filters) All() bool { return f.all }
+
+// AllOrdinary reports whether the set matches every topic that isn't reserved.
+func (f *Filters) AllOrdinary() bool { return f.ordinary }
 
 // Canonical returns the sorted filters, except those that a wider filter makes redundant. Don't modify the slice.
 func (f *Filters) Canonical() []string { return f.canonical }
@@ -191,17 +203,20 @@ func (f *Filters) Canonical() []string { return f.canonical }
 // Reaches reports whether the filters can match the given topic or any topic below it. The name ""
 // stands for all topics.
 func (f *Filters) Reaches(name string) bool {
-	return name == "" || f.all || f.root.extent(name, false) != nothing
+	return name == "" || f.trieOf(name).extent(name, false) != nothing
 }
 
 // extent returns how much of a partition the set can match.
 func (f *Filters) extent(partition string) extent {
-	return f.slot.narrow(partition, f.root.extent(partition, !strings.Contains(partition, "/")))
+	return f.slot.narrow(partition, f.trieOf(partition).extent(partition, !strings.Contains(partition, "/")))
 }
 
 // Covers reports whether the filter outer matches every topic that the filter inner can match. Both must be valid, and
 // outer must come from Canonical.
 func Covers(outer, inner string) bool {
+	if Reserved(outer) != Reserved(inner) {
+		return false
+	}
 	for outer != subtree {
 		a, restOuter, _ := strings.Cut(outer, "/")
 		b, restInner, _ := strings.Cut(inner, "/")
@@ -222,6 +237,9 @@ func Overlap(f, g string) bool { return Intersect(f, g) != "" }
 // Intersect returns the filter for the topics that match both filters, or "" if there are none. The
 // filters must be valid.
 func Intersect(f, g string) string {
+	if Reserved(f) != Reserved(g) {
+		return ""
+	}
 	var levels []string
 	for f != subtree && g != subtree && (f != "" || g != "") {
 		var a, b string

@@ -70,6 +70,7 @@ func (d *dictionary) find(f *Filters, levels, limit int, match func(id uint32) b
 	s := search{names: d, left: limit - len(tail)/scanSpeedup}
 	for _, list := range sorted {
 		s.walk(&f.root, list, 0, levels)
+		s.walk(&f.reserved, list, 0, levels)
 	}
 	if s.left < 0 {
 		return nil, false
@@ -99,7 +100,7 @@ func (s *search) walk(n *node, ids []uint32, at, levels int) {
 		ids = s.subtree(ids, at, path)
 		at, levels = at+len(path)+1, levels-strings.Count(path, "/")-1
 	}
-	if len(ids) == 0 || s.left < 0 {
+	if len(ids) == 0 || s.left < 0 || n.empty() {
 		return
 	}
 	allChildren := n.star != nil && n.star.literal == "" && n.star.below

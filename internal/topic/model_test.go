@@ -74,8 +74,8 @@ func TestFiltersAgainstModel(t *testing.T) {
 				t.Fatalf("%q became %q: wants %q: %v, was %v", list, canonical, n, got, want)
 			}
 		}
-		if want := slices.Contains(list, "**") || slices.Contains(list, "*/**"); f.All() != want {
-			t.Fatalf("%q: All is %v", list, f.All())
+		if want := slices.Contains(list, "**") || slices.Contains(list, "*/**"); f.AllOrdinary() != want {
+			t.Fatalf("%q: AllOrdinary is %v", list, f.AllOrdinary())
 		}
 		checkIrreducible(t, canonical)
 		again, err := ParseFilters(canonical...)

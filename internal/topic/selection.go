@@ -41,7 +41,7 @@ func (s *Selection) View() *View { return s.view }
 
 // Match reports whether a filter matches the topic with this id. Only "**" matches a free id.
 func (s *Selection) Match(id uint32) bool {
-	if s.filters.all {
+	if s.filters.ordinary && !s.view.Reserved(id) {
 		return true
 	}
 	if page := int(id / resultsPerPage); page < len(s.results) && s.results[page] != nil {
@@ -95,9 +95,6 @@ func (s *Selection) mark(id uint32, result byte) {
 	}
 	s.results[page][id%resultsPerPage/4] |= result << (id % 4 * 2)
 }
-
-// All reports whether every topic matches.
-func (s *Selection) All() bool { return s.filters.all }
 
 // Named returns the ids of the selected topics, so that a reader can compare ids instead of calling Match. ok is false
 // if a filter has a wildcard or if the number of filters exceeds limit. Topics that don't exist yet are left out. The
@@ -215,7 +212,7 @@ func (m *matches) update(d *dictionary, match func(id uint32) bool) {
 
 // PartitionCovered reports whether all topics of a partition match, including topics that don't exist yet.
 func (s *Selection) PartitionCovered(p uint32) bool {
-	return s.filters.all || s.filters.extent(s.view.partitions.name(p)) == everything
+	return s.filters.extent(s.view.partitions.name(p)) == everything
 }
 
 // Filters returns the filters of the selection. Unlike the selection, they are safe for concurrent use.

@@ -62,5 +62,6 @@ func (f *Filters) InSlot(s Slot) *Filters {
 	out := *f
 	out.slot = s
 	out.all = f.all && s.whole()
+	out.ordinary = f.ordinary && s.whole()
 	return &out
 }

@@ -54,7 +54,7 @@ func TestSlotsDivideTheTopics(t *testing.T) {
 				if in {
 					want = append(want, id)
 				}
-				wrong := !in && (s.All() || s.PartitionCovered(p) || f.CoversAll(name, name+"/z")) ||
+				wrong := !in && (f.AllOrdinary() || s.PartitionCovered(p) || f.CoversAll(name, name+"/z")) ||
 					in && (!slices.Contains(s.Partitions(), p) || !f.Reaches(name))
 				if wrong || f.Match(name) != in || s.Match(id) != in {
 					t.Fatalf("%s in %+v: %s must match: %v", list, slot, name, in)

@@ -13,7 +13,7 @@ type Span struct{ From, To string }
 const beyond = "\xff"
 
 // SpanOf returns an interval that contains all topics of a valid filter. It contains no other topic unless the filter
-// has a level "*".
+// has a level "*", or is "**": the reserved names lie between ordinary ones.
 func SpanOf(filter string) Span {
 	prefix, _, wild := strings.Cut(filter, star)
 	name := strings.TrimSuffix(prefix, "/")
@@ -62,17 +62,23 @@ func (f *Filters) Overlaps(first, last string) bool {
 	if first == last {
 		return f.Match(first)
 	}
+	if Reserved(first) && Reserved(last) && f.reserved.empty() {
+		return false
+	}
 	next, ok := f.Next(first)
 	return ok && Compare(next, last) <= 0 && f.Reaches(Ancestor(first, last))
 }
 
-// CoversAll reports whether one filter matches every topic from first to last in tree order, inclusive.
+// CoversAll reports whether the filters surely match every topic from first to last in tree order, inclusive.
 func (f *Filters) CoversAll(first, last string) bool {
 	if first == last {
 		return f.Match(first)
 	}
+	if f.all || f.ordinary && (last < string(mark) || first >= string(mark+1)) {
+		return true
+	}
 	root := Ancestor(first, last)
-	return f.all || f.slot.whole() && root != "" && f.root.extent(root, false) == everything
+	return f.slot.whole() && root != "" && f.trieOf(root).extent(root, false) == everything
 }
 
 // Ancestor returns the deepest common ancestor of two topics, or "" for the root. Its subtree includes all topics

@@ -30,6 +30,7 @@ type Table struct {
 type View struct {
 	topics     dictionary // entry.value is the id of the topic's partition
 	partitions dictionary // entry.value is the partition's number of topics; only the writer uses it
+	reserved   idSet      // the topics with reserved names
 	end        atomic.Uint64
 }
 
@@ -90,6 +91,9 @@ func (v *View) add(t Topic, later *bulk) {
 		v.partitions.add(p, Partition(t.Name), t.First, 0, nil)
 	}
 	v.partitions.entry(p).value++
+	if Reserved(t.Name) {
+		v.reserved.add(t.ID)
+	}
 	v.topics.add(t.ID, t.Name, t.First, p, later)
 }
 
@@ -128,6 +132,7 @@ func (v *View) without(ids []uint32) *View {
 	slices.Sort(emptied)
 	next := new(View)
 	next.end.Store(math.MaxUint64)
+	next.reserved.fork(&v.reserved, ids)
 	next.topics.fork(&v.topics, ids)
 	next.partitions.fork(&v.partitions, emptied)
 	return next
@@ -146,6 +151,9 @@ func (v *View) End() uint64 { return v.end.Load() }
 
 // Name returns the name of a topic, or "" if the id is free.
 func (v *View) Name(id uint32) string { return v.topics.name(id) }
+
+// Reserved reports whether a topic has a reserved name. It is much faster than looking at the name.
+func (v *View) Reserved(id uint32) bool { return v.reserved.has(id) }
 
 // First returns the seq of a topic's first message, or Never if the id is free.
 func (v *View) First(id uint32) uint64 {

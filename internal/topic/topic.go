@@ -19,13 +19,6 @@ const (
 	MaxBytes  = 1024
 )
 
-// RetainedRoot is the subtree with the copies of MQTT's retained messages. The topic of a copy is RetainedPrefix and
-// the topic of its original. Deleting a topic deletes its copy too.
-const (
-	RetainedRoot   = "_retained"
-	RetainedPrefix = RetainedRoot + "/"
-)
-
 var (
 	// ErrTopic marks errors about invalid topic names.
 	ErrTopic = errors.New("invalid topic")

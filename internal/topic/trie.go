@@ -2,7 +2,17 @@ package topic
 
 import "strings"
 
-// node is a node of a trie of filters. Each node leads to at least one filter.
+// tries keeps reserved filters apart from ordinary ones, so that no leading wildcard meets a reserved name.
+type tries struct{ root, reserved node }
+
+func (t *tries) trieOf(nameOrFilter string) *node {
+	if Reserved(nameOrFilter) {
+		return &t.reserved
+	}
+	return &t.root
+}
+
+// node is a node of a trie of filters. Each node but an empty root leads to at least one filter.
 type node struct {
 	// If all filters that pass through this node continue with the same levels, such as "b/c", literal holds those levels.
 	// A single string comparison then rejects most topics. The field is empty until compress is called.
@@ -12,6 +22,8 @@ type node struct {
 	here    bool             // a filter ends here
 	below   bool             // a filter with "**" ends here
 }
+
+func (n *node) empty() bool { return n.words == nil && n.star == nil && !n.here && !n.below }
 
 func (n *node) add(f filter) {
 	for _, level := range f.levels {

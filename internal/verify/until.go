@@ -2,7 +2,7 @@ package verify
 
 import (
 	"chorale/api"
-	"chorale/internal/topic"
+	"chorale/internal/retention"
 )
 
 // EndExactly makes the subscription end at a seq, whatever is deleted; see api.SubscribeRequest.Until.
@@ -54,7 +54,7 @@ func (v *Verifier) reportOpenSpans(after uint64) {
 // narrow returns a filter for the subscription's topics that match the given filter, or "" if there can't be any.
 func (v *Verifier) narrow(filter string) (narrowed string) {
 	for _, own := range v.filters.Canonical() {
-		if both := topic.Intersect(own, filter); both != "" && narrowed != "" {
+		if both := retention.Narrow(filter, own); both != "" && narrowed != "" {
 			return filter
 		} else if both != "" {
 			narrowed = both

@@ -13,6 +13,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/node/recovery/subscription"
 	"chorale/node/replica"
 )
@@ -45,7 +46,7 @@ func RecentTraffic(ctx context.Context, r *replica.Replica, now time.Time, yield
 	held := tip.Head - tip.First + 1
 	count := min(held, rateMessages, 1+rateBytes*held/uint64(tip.Bytes))
 	traffic.After = tip.Head - count
-	sub, err := r.Stream().Subscribe(ctx, subscription.Request{Filters: []string{"**"}, After: traffic.After})
+	sub, err := r.Stream().Subscribe(ctx, subscription.Request{Filters: topic.Everything(), After: traffic.After})
 	if err != nil {
 		return traffic, err
 	}

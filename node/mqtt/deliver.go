@@ -195,7 +195,7 @@ func (c *conn) noteGaps(gaps []verify.Gap) {
 	}
 	for _, g := range gaps {
 		concerns := func(s *subscription) bool {
-			return g.Last > max(s.After, s.Since) && topic.Overlap(s.Filter, g.Topic) && !hidden(s.Filter, g.Topic)
+			return g.Last > max(s.After, s.Since) && topic.Overlap(s.Filter, g.Topic) && !names.Hidden(s.Filter, g.Topic)
 		}
 		if !g.Replaced && slices.ContainsFunc(c.session.Subscriptions, concerns) {
 			c.noteGap()

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/node/budget"
@@ -54,14 +53,7 @@ func (s *subscription) replays() bool { return strings.HasPrefix(s.Text, replayP
 
 // matches reports whether a topic belongs to the subscription.
 func (s *subscription) matches(name string) bool {
-	return topic.Covers(s.Filter, name) && !hidden(s.Filter, name)
-}
-
-// hidden reports whether a filter that begins with a wildcard must skip a topic. Chorale's own topics are like those
-// that begin with '$'.
-func hidden(filter, name string) bool {
-	own := strings.HasPrefix(name, topic.RetainedPrefix) || name == access.AuditTopic
-	return names.Hidden(filter, name) || own && strings.HasPrefix(filter, "*")
+	return topic.Covers(s.Filter, name) && !names.Hidden(s.Filter, name)
 }
 
 func (s *subscription) heldBytes() int64 { return int64(heldBytes + len(s.Text) + len(s.Filter)) }

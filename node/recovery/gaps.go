@@ -35,7 +35,7 @@ type gap struct{ after, last uint64 }
 // findGaps returns the seqs that lie outside the lifetimes of all matching topics. The caller wants to read the seqs
 // (after, until], and their number limits the work. findGaps also returns how many topics it has examined.
 func (s Source) findGaps(f *topic.Filters, after, until uint64) (g gaps, examined int) {
-	if s.Lifetimes == nil || f.All() || until <= after {
+	if s.Lifetimes == nil || f.AllOrdinary() || until <= after {
 		return gaps{end: until}, 0
 	}
 	topics, end, ok := s.Lifetimes(f, int(min(minLookups+min(until-after, maxLookups), maxLookups)))

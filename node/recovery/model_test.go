@@ -89,7 +89,7 @@ func (w *world) publish(names []string, payload func() int) {
 func (w *world) append(r message.Record) {
 	p := w.table.Partition(r.Topic())
 	w.history.Append(r)
-	w.tip.Append(p, r)
+	w.tip.Append(p, r, false)
 }
 
 func (w *world) build() {

@@ -64,7 +64,7 @@ type Topic struct {
 // Topics lists the topics that match the filters, sorted by name. Without filters, it lists all topics.
 func (c *Catalog) Topics(filters ...string) ([]Topic, error) {
 	if len(filters) == 0 {
-		filters = []string{"**"}
+		filters = topic.Everything()
 	}
 	list, err := c.TopicList(filters...)
 	if err != nil {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/node/consensus"
@@ -128,11 +127,12 @@ func check(batch []byte) (found findings, err error) {
 		return found, err
 	}
 	for _, name := range b.Topics {
-		if err := topic.Validate(string(name)); err != nil {
-			return found, err
+		validate := topic.CheckPublishable
+		if message.IsRegister(name) {
+			validate = topic.Validate
 		}
-		if string(name) == access.AuditTopic {
-			return found, fmt.Errorf("the topic %s is reserved for the audit log", name)
+		if err := validate(string(name)); err != nil {
+			return found, err
 		}
 	}
 	writes, err := b.Writes()

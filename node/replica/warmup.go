@@ -104,7 +104,7 @@ func (w *warmUp) fill(ctx context.Context) error {
 	w.log.Info("warming up the tip", "from", first, "to", live.Head())
 	next := tip.New(live.Stats().Capacity)
 	next.Reset(first)
-	cursor := recovery.NewCursor(w.source, everything(), first-1)
+	cursor := recovery.NewCursor(w.source, topic.EveryTopic(), first-1)
 	defer cursor.Close()
 	w.change(func(s *status.WarmUp) { s.From, s.At = first, first }) // the first read can take long
 	defer w.change(func(s *status.WarmUp) { s.From, s.At = 0, 0 })
@@ -142,7 +142,7 @@ func (w *warmUp) copy(ctx context.Context, from *recovery.Cursor, to *tip.Tip, b
 		if r.Seq() != next {
 			break
 		}
-		to.Append(w.source.Topics.Partition(r.Topic()), r)
+		to.Append(w.source.Topics.Partition(r.Topic()), r, w.source.Topics.View().Reserved(r.Topic()))
 		next++
 	}
 	to.Publish()
@@ -170,7 +170,7 @@ func (w *warmUp) firstSeq() (first uint64, err error) {
 		}
 		last := min(r.Last, stats.First-1)
 		bytes := int64(0)
-		all := topic.NewSelection(s.Topics, everything())
+		all := topic.NewSelection(s.Topics, topic.EveryTopic())
 		err := s.History.Explain(all, segments.TrimPoints{}, r.First-1, last, func(p segments.Plan) error {
 			bytes += int64(p.Bytes.Estimate)
 			return nil
@@ -185,13 +185,4 @@ func (w *warmUp) firstSeq() (first uint64, err error) {
 		room -= bytes
 	}
 	return first, nil
-}
-
-// everything returns a filter that matches all topics.
-func everything() *topic.Filters {
-	f, err := topic.ParseFilters("**")
-	if err != nil {
-		panic(err)
-	}
-	return f
 }

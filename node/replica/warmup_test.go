@@ -57,7 +57,7 @@ func (w *world) publish(n int) {
 		w.last[id] = seq
 		w.all = append(w.all, r)
 		s.History.Append(r)
-		s.Tip.Append(s.Topics.Partition(id), r)
+		s.Tip.Append(s.Topics.Partition(id), r, false)
 	}
 	s.History.Publish()
 	s.Tip.Publish()
@@ -90,7 +90,7 @@ func (w *world) restart() {
 	next := files[len(files)-1].Last + 1
 	w.source.Tip.Reset(next)
 	for _, r := range w.all[next-1:] {
-		w.source.Tip.Append(w.source.Topics.Partition(r.Topic()), r)
+		w.source.Tip.Append(w.source.Topics.Partition(r.Topic()), r, false)
 	}
 	w.source.Tip.Publish()
 }
@@ -109,7 +109,7 @@ func (w *world) warmUp() *warmUp {
 func (w *world) whole() {
 	w.t.Helper()
 	first := w.source.Tip.First()
-	r := w.source.Tip.NewReader(topic.NewSelection(w.source.Topics, everything()), first-1)
+	r := w.source.Tip.NewReader(topic.NewSelection(w.source.Topics, topic.EveryTopic()), first-1)
 	buf, p, err := r.Read(nil, 1<<30)
 	if err != nil || p.Scanned != uint64(len(w.all)) {
 		w.t.Fatalf("read from %d to %d of %d: %v", first, p.Scanned, len(w.all), err)
@@ -178,7 +178,7 @@ func w(seed uint64) uint64 { return seed % 7 }
 
 // follow reads everything after a position, like a subscriber.
 func (w *world) follow(ctx context.Context, after uint64) {
-	c := recovery.NewCursor(w.source, everything(), after)
+	c := recovery.NewCursor(w.source, topic.EveryTopic(), after)
 	defer c.Close()
 	at := after
 	for {
@@ -283,7 +283,7 @@ func TestWarmUpMeetsGap(t *testing.T) {
 			errors.Join(h.Install(m.Replace(1, []segments.Hash{m.Files[0].Hash}, stores)))); err != nil {
 			t.Fatal(err)
 		}
-		cursor := recovery.NewCursor(w.source, everything(), 0)
+		cursor := recovery.NewCursor(w.source, topic.EveryTopic(), 0)
 		defer cursor.Close()
 		for next := tip.New(4 * warmUpRead); err == nil && cursor.Position() < 3; {
 			_, err = w.warmUp().copy(t.Context(), cursor, next, nil)

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 	"unsafe"
 
@@ -87,7 +86,7 @@ func (s *Session) admitBatch(ctx context.Context, batch []byte, kind batchKind) 
 		if message.IsRegister(name) {
 			continue
 		}
-		if err := s.checkPublish(borrow(name), kind); err != nil {
+		if err := s.token.CheckPublish(borrow(name)); err != nil {
 			return err
 		}
 	}
@@ -144,16 +143,6 @@ func (s *Session) storingTeam(p *access.Policy, payers []access.ID) access.ID {
 		}
 	}
 	return p.Team(cmp.Or(p.ByID(payers[0]), s.token)).ID // the token may have just been revoked
-}
-
-// checkPublish checks the caller's right to a topic of a batch. A retained copy needs the right to its original.
-func (s *Session) checkPublish(name string, kind batchKind) error {
-	if original, isCopy := strings.CutPrefix(name, topic.RetainedPrefix); isCopy {
-		if err := s.token.CheckPublish(original); err != nil || kind == fromAdapter {
-			return err
-		}
-	}
-	return s.token.CheckPublish(name)
 }
 
 // freeWriteBytes is the size of the writes that an adapter adds to the messages of an ordinary client.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"chorale/internal/access"
@@ -34,7 +33,7 @@ func (a *allowance) currentLimits() []access.Limit {
 		a.limits = p.TokenLimits(a.payers()...)
 		for l := range p.SubtreeLimits(a.filters[0]) {
 			outside := func(f string) bool {
-				return !topic.Covers(l.Subtree, f) && !topic.Covers(l.Subtree, strings.TrimPrefix(f, topic.RetainedPrefix))
+				return !topic.Covers(l.Subtree, f) && !topic.Covers(l.Subtree, topic.Subject(f))
 			}
 			if !slices.ContainsFunc(a.filters, outside) {
 				a.limits = append(a.limits, l)

@@ -25,7 +25,7 @@ import (
 
 const (
 	// adapterGroups begins the names of the groups that JoinShared creates.
-	adapterGroups = "_shared/"
+	adapterGroups = topic.SharedRoot + "/"
 	// applyWait limits how long a call waits for this node to apply what the leader has answered.
 	applyWait = 2 * time.Second
 )
@@ -71,14 +71,6 @@ func (s *Session) checkIntent(_ context.Context, q *Intent) (_ *struct{}, err er
 	return &struct{}{}, err
 }
 
-func checkNotReserved(name string) error {
-	if strings.HasPrefix(name, message.RegisterPrefix) || strings.HasPrefix(name, topic.RetainedPrefix) ||
-		name == access.AuditTopic {
-		return fmt.Errorf("%w: the topic %.80q is reserved: choose another name", replica.ErrInvalid, name)
-	}
-	return nil
-}
-
 // Unit is messages and writes to the adapter's registers. Store stores all of them or none. Its error has the kind
 // Unknown if they may be stored now, later or never.
 type Unit struct {
@@ -90,18 +82,18 @@ type Unit struct {
 type Post struct {
 	Topic string // must be valid
 	Draft message.Draft
-	// Retain also stores a copy below topic.RetainedPrefix.
+	// Retain also stores a copy in topic.Retained(Topic).
 	Retain bool
 }
 
 // check returns an error if the message can't be stored, whoever publishes it. The limit is in bytes.
 func (m *Post) check(payloadLimit int) error {
-	if err := checkNotReserved(m.Topic); err != nil {
-		return err
+	if topic.Reserved(m.Topic) {
+		return fmt.Errorf("%w: the topic %.80q is reserved: choose another name", replica.ErrInvalid, m.Topic)
 	}
 	err := m.Draft.Validate(payloadLimit)
 	if m.Retain {
-		err = cmp.Or(err, topic.Validate(topic.RetainedPrefix+m.Topic))
+		err = cmp.Or(err, topic.Validate(topic.Retained(m.Topic)))
 	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
@@ -150,7 +142,7 @@ func (u *Unit) entries() ([]message.Entry, error) {
 		}
 		entries = append(entries, message.Entry{Topic: m.Topic, Draft: m.Draft})
 		if m.Retain {
-			entries = append(entries, message.Entry{Topic: topic.RetainedPrefix + m.Topic, Draft: m.Draft})
+			entries = append(entries, message.Entry{Topic: topic.Retained(m.Topic), Draft: m.Draft})
 		}
 	}
 	for _, w := range u.Writes {

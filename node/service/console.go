@@ -263,7 +263,7 @@ func (s *Session) getLayout(ctx context.Context, q *api.GetLayoutRequest) (*api.
 }
 
 func (s *core) measureWaste() (*api.Waste, error) {
-	topics, err := s.replica.Catalog().TopicList("**")
+	topics, err := s.replica.Catalog().TopicList(topic.Everything()...)
 	if err != nil {
 		return nil, err
 	}

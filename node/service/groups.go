@@ -207,7 +207,7 @@ func (s *Session) listGroups(
 		return fmt.Errorf("%w: %d filters for names: at most %d are allowed", replica.ErrInvalid, len(q.Names), maxNames)
 	}
 	if len(q.Names) == 0 {
-		q.Names = []string{"**"}
+		q.Names = []string{"**", adapterGroups + "**"}
 	}
 	wanted, err := topic.ParseFilters(q.Names...)
 	if err != nil {

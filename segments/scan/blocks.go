@@ -95,6 +95,8 @@ func (c *Scan) addWanted(s slot, end uint64) error {
 		}
 		if r.Seq() > c.end && (c.q.Only != nil || c.q.sel.Match(r.Topic())) {
 			c.w.add(uint32(r.Seq()-c.first), s.at+len(s.records)-len(records))
+		} else if r.Seq() > c.end {
+			c.unwanted++
 		}
 		records = rest
 	}

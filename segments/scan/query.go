@@ -60,7 +60,8 @@ func (q *Query) Concerns(m *manifest.FileMeta) bool {
 		(q.Only == nil || q.Only.Overlaps(m.First, m.Last))
 }
 
-// covers reports whether all messages of a file are wanted.
+// covers reports whether all blocks of a file are read. For a reader of all ordinary topics, dropping the reserved
+// records costs less than searching the whole topic index.
 func (q *Query) covers(m *manifest.FileMeta) bool {
-	return q.Only == nil && q.filters.CoversAll(m.FirstTopic, m.LastTopic)
+	return q.Only == nil && (q.filters.AllOrdinary() || q.filters.CoversAll(m.FirstTopic, m.LastTopic))
 }

@@ -36,6 +36,7 @@ type Scan struct {
 	ahead       int       // see Ahead
 	lease       *lease    // of the memory for the window, or nil
 	w           *window   // nil between windows
+	unwanted    int       // records of the window that no filter matches
 }
 
 // part is a file that may have wanted messages. The scan calls Hold on the file, so that it stays on disk.
@@ -196,6 +197,7 @@ func (c *Scan) Load() (int64, error) {
 		end = min(end, c.pages[0].first-1)
 	}
 	c.q.BytesExamined += int64(size)
+	c.unwanted = 0
 	if err := c.readBlocks(chosen, c.first+uint64(end)); err != nil {
 		return int64(size), err
 	}
@@ -207,9 +209,9 @@ func (c *Scan) Load() (int64, error) {
 func (c *Scan) order(start, end uint32) error {
 	err := c.w.order(start, end)
 	complete := c.messages == c.last-c.first+1 // no message has expired
-	if n := uint64(end-start) + 1; err == nil && c.q.sel.All() && c.q.Only == nil && complete &&
-		uint64(len(c.w.refs)) != n {
-		err = fmt.Errorf("%w: %d records for %d seqs", format.ErrCorrupt, len(c.w.refs), n)
+	records, seqs := uint64(len(c.w.refs)+c.unwanted), uint64(end-start)+1
+	if err == nil && c.q.filters.AllOrdinary() && c.q.Only == nil && complete && records != seqs {
+		err = fmt.Errorf("%w: %d records for %d seqs", format.ErrCorrupt, records, seqs)
 	}
 	if err != nil && len(c.parts) == 1 {
 		f := c.parts[0].file

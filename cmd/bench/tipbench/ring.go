@@ -72,7 +72,7 @@ func (r *ring) fillRandom(ctx context.Context) error {
 
 func (r *ring) append(id uint32, record message.Record) {
 	record.Stamp(id, r.next, r.last[id], 1)
-	r.tip.Append(r.table.Partition(id), record)
+	r.tip.Append(r.table.Partition(id), record, false)
 	r.last[id] = r.next
 	r.next++
 	if r.next%256 == 0 {

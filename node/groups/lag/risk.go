@@ -33,7 +33,7 @@ func (j *job) assess(slots []backlog, lags []Lag, uptime int64) {
 	narrowed := 0
 	for _, r := range j.rules() {
 		affected := oldest
-		covered := !slices.ContainsFunc(j.group.Filters, func(f string) bool { return !topic.Covers(r.Filter, f) })
+		covered := !slices.ContainsFunc(j.group.Filters, func(f string) bool { return retention.Narrow(r.Filter, f) != f })
 		if !covered && narrowed < narrowRules && j.checked < narrowTopics {
 			narrowed++
 			affected = j.oldestWithin(r.Filter, oldest)

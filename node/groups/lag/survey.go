@@ -86,7 +86,7 @@ func (s *Survey) begin(ctx context.Context, g Group, admit Admit) (*job, error) 
 func parse(filters []string) *topic.Filters {
 	f, err := topic.ParseFilters(filters...)
 	if err != nil {
-		f, _ = topic.ParseFilters("**")
+		f = topic.EveryTopic()
 	}
 	return f
 }

@@ -38,6 +38,9 @@ func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Deletio
 	if err != nil {
 		return Deletion{}, err
 	}
+	if policy.Filter == retention.WholeStream {
+		f = topic.EveryTopic()
+	}
 	all, err := e.count(ctx, topic.NewSelection(e.Topics, f), e.byTopic(p, 0), d.Before)
 	if errors.Is(err, segments.ErrNotHere) || errors.Is(err, segments.ErrCorrupt) {
 		return atMost(m, d.Before), nil // don't fail: the operator may need this policy to get rid of a lost file

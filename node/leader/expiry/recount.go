@@ -76,7 +76,7 @@ func (last recount) due(now recount, u raftfsm.Usage) bool {
 // deletionsIn returns a text that changes when a trim point rises that can affect the filters.
 func deletionsIn(p *retention.TrimPoints, filters []string) string {
 	affects := func(point retention.TrimPoint) bool {
-		return slices.ContainsFunc(filters, func(f string) bool { return topic.Overlap(f, point.Filter) })
+		return slices.ContainsFunc(filters, func(f string) bool { return retention.Narrow(point.Filter, f) != "" })
 	}
 	var text []byte
 	for _, point := range p.List() {

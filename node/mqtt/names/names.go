@@ -5,6 +5,7 @@
 //	MQTT        Chorale
 //	/a//b       %/a/%/b     an empty level
 //	a*b         a%2Ab
+//	_a/_b       %5Fa/_b     a name that would be reserved
 //	a%2Bb       a+b
 //	a%23b       a#b
 //
@@ -13,7 +14,7 @@
 // after its percent sign: "a%2Ab" in MQTT is "a%252Ab" in Chorale. All other percent signs stay as they are.
 //
 // So the translation is one to one. Each side can name every topic of the other, and no topic has two names. The
-// only exception is the topic "%", whose name in MQTT would be empty; see Hidden.
+// only exceptions are reserved topics, and the topic "%", whose name in MQTT would be empty; see Hidden.
 package names
 
 import (
@@ -39,6 +40,7 @@ func Topic(name string) (string, error) {
 	if !plain(name) {
 		name = eachLevel(name, levelFromMQTT)
 	}
+	name = escapeMark(name)
 	if err := topic.Validate(name); err != nil {
 		return "", packet.Errorf(packet.TopicNameInvalid, "%v", err)
 	}
@@ -65,19 +67,45 @@ func Filter(filter string) (string, error) {
 			levels[i] = levelFromMQTT(level)
 		}
 	}
-	filter = strings.Join(levels, "/")
+	filter = escapeMark(strings.Join(levels, "/"))
 	if err := topic.CheckFilters(filter); err != nil {
 		return "", packet.Errorf(packet.TopicFilterInvalid, "%v", err)
 	}
 	return filter, nil
 }
 
-// MQTT returns the MQTT name of a valid topic. It is the inverse of Topic.
+// MQTT returns the MQTT name of a valid, ordinary topic. It is the inverse of Topic.
 func MQTT(name string) string {
 	if plain(name) {
 		return name
 	}
-	return eachLevel(name, levelToMQTT)
+	return eachLevel(unescapeMark(name), levelToMQTT)
+}
+
+// escapeMark keeps a name or filter from being reserved.
+func escapeMark(s string) string {
+	switch {
+	case topic.Reserved(s):
+		return topic.EscapedMark + s[1:]
+	case likeMark(s):
+		return "%25" + s[1:]
+	}
+	return s
+}
+
+func unescapeMark(s string) string {
+	switch {
+	case strings.HasPrefix(s, topic.EscapedMark):
+		return "_" + s[len(topic.EscapedMark):]
+	case likeMark(s):
+		return "%" + s[len("%25"):]
+	}
+	return s
+}
+
+// likeMark reports whether a name begins with "%5F", "%255F" and so on.
+func likeMark(s string) bool {
+	return strings.HasPrefix(s, "%") && strings.HasPrefix(skip25(s[1:]), topic.EscapedMark[1:])
 }
 
 // Hidden reports whether MQTT keeps a topic from a filter that matches it in Chorale. A filter that starts with a

@@ -144,7 +144,7 @@ type ownEmptied struct {
 func (s *Subscription) emptiedBy(t *topicSnapshot, p *retention.TrimPoints) []Deleted {
 	own := &s.emptied
 	names := s.source.Topics.View()
-	if s.filters.All() {
+	if s.filters.AllOrdinary() {
 		return t.emptiedBy(p, names)
 	}
 	if own.seq != t.seq || own.points != p {
@@ -224,7 +224,7 @@ func (s *Subscription) noteForgotten(points *retention.TrimPoints, after uint64)
 		}
 		if subtree := strings.HasSuffix(p.Filter, retention.WholeStream); subtree && narrow {
 			for _, f := range s.Filters {
-				if both := topic.Intersect(f, p.Filter); both != "" {
+				if both := retention.Narrow(p.Filter, f); both != "" {
 					s.forgotten = append(s.forgotten, Forgotten{Filter: both, Last: p.Seq - 1})
 				}
 			}

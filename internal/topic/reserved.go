@@ -1,0 +1,156 @@
+package topic
+
+import (
+	"slices"
+	"strings"
+)
+
+// mark begins all reserved names, and the last level of a service's topic.
+const mark = '_'
+
+// The first levels of Chorale's own topics. The stream has no other reserved names.
+const (
+	Audit        = "_audit"     // the audit log
+	Deletions    = "_deletions" // one record for each deletion, which gives it a seq
+	RetainedRoot = "_retained"  // see Retained
+	ServicesRoot = "_services"  // see OfService
+)
+
+// SharedRoot is the first level in the names of the groups of MQTT's shared subscriptions. It has no topics.
+const SharedRoot = "_shared"
+
+// RetainedPrefix begins the results of Retained.
+const RetainedPrefix = RetainedRoot + "/"
+
+const andBelow = "/" + subtree
+
+var reservedRoots = []string{Audit, Deletions, RetainedRoot, ServicesRoot}
+
+// Reserved reports whether a name belongs to Chorale, or whether a filter is for such names. A filter matches either
+// only reserved names or only ordinary ones. So one that begins with a wildcard matches no reserved name.
+func Reserved(nameOrFilter string) bool { return nameOrFilter != "" && nameOrFilter[0] == mark }
+
+// EscapedMark stands for the underscore at the beginning of an MQTT client's topic, which is an ordinary one.
+const EscapedMark = "%5F"
+
+// Unreserve returns the ordinary spelling of a name or filter that is reserved although Chorale has no such names. It
+// returns any other argument unchanged.
+func Unreserve(nameOrFilter string) string {
+	root := Head(nameOrFilter, 1)
+	if !Reserved(root) || root == SharedRoot || slices.Contains(reservedRoots, root) {
+		return nameOrFilter
+	}
+	return EscapedMark + nameOrFilter[1:]
+}
+
+// Everything returns the filters that together match every message of the stream, in canonical order.
+func Everything() []string {
+	list := []string{subtree}
+	for _, root := range reservedRoots {
+		list = append(list, root+andBelow)
+	}
+	return list
+}
+
+// EveryTopic returns the set of the filters of Everything.
+func EveryTopic() *Filters {
+	f, _ := ParseFilters(Everything()...) // they are valid
+	return f
+}
+
+// Retained returns the topic that has the retained MQTT message of an ordinary topic, or the filter for those of an
+// ordinary filter. The result may be too long to be valid.
+func Retained(nameOrFilter string) string { return RetainedPrefix + nameOrFilter }
+
+// Original is the inverse of Retained. It returns any other argument unchanged, with false.
+func Original(nameOrFilter string) (original string, isCopy bool) {
+	if original, ok := strings.CutPrefix(nameOrFilter, RetainedPrefix); ok && !Reserved(original) {
+		return original, true
+	}
+	return nameOrFilter, false
+}
+
+// OfService returns one of a service's own topics, such as _services/shop/billing/_ticks. The part is one level. For
+// the part "*", the result is the filter for all of them.
+//
+// The underscore keeps the topics of the service shop out of the subtree of a service shop/ticks.
+func OfService(name, part string) string {
+	if part != star {
+		part = string(mark) + part
+	}
+	return ServicesRoot + "/" + name + "/" + part
+}
+
+// Subject returns the ordinary name whose rights and quotas apply to a topic: the original of a retained message, or
+// the name of a service. For a filter, it returns a filter that matches the subjects of all its topics. Anything else
+// is its own subject. So the result is reserved only if the argument belongs to no application.
+func Subject(nameOrFilter string) string {
+	if !Reserved(nameOrFilter) {
+		return nameOrFilter
+	}
+	rest, ok := strings.CutPrefix(nameOrFilter, ServicesRoot+"/")
+	if !ok || Reserved(rest) {
+		original, _ := Original(nameOrFilter)
+		return original
+	}
+	path, below := strings.CutSuffix(rest, andBelow)
+	slash := strings.LastIndexByte(path, '/')
+	last := path[slash+1:]
+	switch endsWithPart := slash > 0 && (last == star || Reserved(last)); {
+	case endsWithPart && below:
+		return path[:slash] + andBelow
+	case endsWithPart:
+		return path[:slash]
+	case below || rest == subtree:
+		return rest
+	}
+	return nameOrFilter
+}
+
+// CheckPublishable is like Validate, but also refuses a reserved name that has no ordinary Subject.
+func CheckPublishable(name string) error {
+	if err := Validate(name); err != nil {
+		return err
+	}
+	if Reserved(Subject(name)) {
+		return invalid(ErrTopic, name, "names that begin with '_' are reserved for Chorale; choose another name")
+	}
+	return nil
+}
+
+// WithRetained returns the filters, followed by those for the retained messages of their topics.
+func WithRetained(filters []string) []string {
+	all := slices.Clone(filters)
+	for _, f := range filters {
+		if !Reserved(f) {
+			all = appendValid(all, Retained(f))
+		}
+	}
+	return all
+}
+
+// WithDependents returns the filters, followed by those for all reserved topics whose Subject they match.
+func WithDependents(filters []string) []string {
+	all := WithRetained(filters)
+	for _, f := range filters {
+		root, below := strings.CutSuffix(f, andBelow)
+		switch {
+		case Reserved(f):
+		case f == subtree:
+			all = append(all, ServicesRoot+andBelow)
+		case below:
+			all = appendValid(all, OfService(root, star)+andBelow)
+		default:
+			all = appendValid(all, OfService(f, star))
+		}
+	}
+	return all
+}
+
+// appendValid leaves out a filter that has become too long. All names that it could match would be too long as well.
+func appendValid(filters []string, filter string) []string {
+	if CheckFilters(filter) != nil {
+		return filters
+	}
+	return append(filters, filter)
+}
