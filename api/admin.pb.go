@@ -31,9 +31,10 @@ type ChangeSettingsRequest struct {
 	TopicLimit         uint64                 `protobuf:"varint,3,opt,name=topic_limit,json=topicLimit,proto3" json:"topic_limit,omitempty"`
 	EraseIntervalNanos int64                  `protobuf:"varint,30,opt,name=erase_interval_nanos,json=eraseIntervalNanos,proto3" json:"erase_interval_nanos,omitempty"`
 	// Without a value, the setting stays as it is.
-	RecordPublisher *bool `protobuf:"varint,31,opt,name=record_publisher,json=recordPublisher,proto3,oneof" json:"record_publisher,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	RecordPublisher   *bool `protobuf:"varint,31,opt,name=record_publisher,json=recordPublisher,proto3,oneof" json:"record_publisher,omitempty"`
+	HoldDeadlineNanos int64 `protobuf:"varint,32,opt,name=hold_deadline_nanos,json=holdDeadlineNanos,proto3" json:"hold_deadline_nanos,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ChangeSettingsRequest) Reset() {
@@ -101,19 +102,27 @@ func (x *ChangeSettingsRequest) GetRecordPublisher() bool {
 	return false
 }
 
+func (x *ChangeSettingsRequest) GetHoldDeadlineNanos() int64 {
+	if x != nil {
+		return x.HoldDeadlineNanos
+	}
+	return 0
+}
+
 var File_chorale_v1_admin_proto protoreflect.FileDescriptor
 
 const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"\x16chorale/v1/admin.proto\x12\n" +
-	"chorale.v1\x1a\x19chorale/v1/deletion.proto\x1a\x17chorale/v1/access.proto\x1a\x1dchorale/v1/certificates.proto\x1a\x18chorale/v1/console.proto\x1a\x18chorale/v1/erasure.proto\x1a\x16chorale/v1/files.proto\x1a\x18chorale/v1/members.proto\x1a\x15chorale/v1/mqtt.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/status.proto\"\xf9\x01\n" +
+	"chorale.v1\x1a\x19chorale/v1/deletion.proto\x1a\x17chorale/v1/access.proto\x1a\x1dchorale/v1/certificates.proto\x1a\x18chorale/v1/console.proto\x1a\x18chorale/v1/erasure.proto\x1a\x16chorale/v1/files.proto\x1a\x18chorale/v1/members.proto\x1a\x15chorale/v1/mqtt.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/status.proto\"\xa9\x02\n" +
 	"\x15ChangeSettingsRequest\x12#\n" +
 	"\rpayload_limit\x18\x01 \x01(\x04R\fpayloadLimit\x12#\n" +
 	"\rsegment_bytes\x18\x02 \x01(\x04R\fsegmentBytes\x12\x1f\n" +
 	"\vtopic_limit\x18\x03 \x01(\x04R\n" +
 	"topicLimit\x120\n" +
 	"\x14erase_interval_nanos\x18\x1e \x01(\x03R\x12eraseIntervalNanos\x12.\n" +
-	"\x10record_publisher\x18\x1f \x01(\bH\x00R\x0frecordPublisher\x88\x01\x01B\x13\n" +
+	"\x10record_publisher\x18\x1f \x01(\bH\x00R\x0frecordPublisher\x88\x01\x01\x12.\n" +
+	"\x13hold_deadline_nanos\x18  \x01(\x03R\x11holdDeadlineNanosB\x13\n" +
 	"\x11_record_publisher2\xd9\x14\n" +
 	"\x05Admin\x12Q\n" +
 	"\fGetRetention\x12\x1f.chorale.v1.GetRetentionRequest\x1a .chorale.v1.GetRetentionResponse\x12]\n" +

@@ -27,13 +27,15 @@ type ErasureBatch_State int32
 
 const (
 	ErasureBatch_STATE_UNSPECIFIED ErasureBatch_State = 0
-	// The batch hasn't begun, and takes further erasures.
+	// The batch hasn't begun. It waits for its time, or for services that need the messages.
 	ErasureBatch_WAITING ErasureBatch_State = 1
 	// The nodes are replacing the data files that have the messages.
 	ErasureBatch_REWRITING ErasureBatch_State = 2
 	// The nodes are deleting old files, caches, logs, snapshots and objects.
 	ErasureBatch_PURGING ErasureBatch_State = 3
-	// No member of the cluster has the bytes any more, nor has the object store.
+	// No member of the cluster has the messages any more, nor has the object store. But a hold is awaited.
+	ErasureBatch_AWAITING ErasureBatch_State = 5
+	// Nothing is awaited any more. Backups, and holds that are late or keep their copies, may still have the bytes.
 	ErasureBatch_DONE ErasureBatch_State = 4
 )
 
@@ -44,6 +46,7 @@ var (
 		1: "WAITING",
 		2: "REWRITING",
 		3: "PURGING",
+		5: "AWAITING",
 		4: "DONE",
 	}
 	ErasureBatch_State_value = map[string]int32{
@@ -51,6 +54,7 @@ var (
 		"WAITING":           1,
 		"REWRITING":         2,
 		"PURGING":           3,
+		"AWAITING":          5,
 		"DONE":              4,
 	}
 )
@@ -82,9 +86,64 @@ func (ErasureBatch_State) EnumDescriptor() ([]byte, []int) {
 	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{2, 0}
 }
 
+type ErasureHold_State int32
+
+const (
+	ErasureHold_STATE_UNSPECIFIED ErasureHold_State = 0
+	ErasureHold_AWAITED           ErasureHold_State = 1
+	// It has missed the deadline. It still erases its copies when it returns.
+	ErasureHold_LATE ErasureHold_State = 2
+	// It will not erase its copies.
+	ErasureHold_KEEPS ErasureHold_State = 3
+)
+
+// Enum value maps for ErasureHold_State.
+var (
+	ErasureHold_State_name = map[int32]string{
+		0: "STATE_UNSPECIFIED",
+		1: "AWAITED",
+		2: "LATE",
+		3: "KEEPS",
+	}
+	ErasureHold_State_value = map[string]int32{
+		"STATE_UNSPECIFIED": 0,
+		"AWAITED":           1,
+		"LATE":              2,
+		"KEEPS":             3,
+	}
+)
+
+func (x ErasureHold_State) Enum() *ErasureHold_State {
+	p := new(ErasureHold_State)
+	*p = x
+	return p
+}
+
+func (x ErasureHold_State) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ErasureHold_State) Descriptor() protoreflect.EnumDescriptor {
+	return file_chorale_v1_erasure_proto_enumTypes[1].Descriptor()
+}
+
+func (ErasureHold_State) Type() protoreflect.EnumType {
+	return &file_chorale_v1_erasure_proto_enumTypes[1]
+}
+
+func (x ErasureHold_State) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ErasureHold_State.Descriptor instead.
+func (ErasureHold_State) EnumDescriptor() ([]byte, []int) {
+	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{3, 0}
+}
+
 type ListErasuresRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// If not 0, return only the batch of this erasure. The error is NOT_FOUND if there is no such erasure.
+	// If not 0, return only the newest batch of this erasure, with only its holds.
+	// The error is NOT_FOUND if there is no such erasure.
 	Number        uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -175,7 +234,7 @@ func (x *ListErasuresResponse) GetBatches() []*ErasureBatch {
 // ErasureBatch is a series of erasures that the cluster works off together. Times are in ns since 1970 UTC.
 type ErasureBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The numbers of its erasures, inclusive.
+	// The lowest and the highest number of its erasures. Those that had to wait for a hold can be in a later batch.
 	First uint64             `protobuf:"varint,1,opt,name=first,proto3" json:"first,omitempty"`
 	Last  uint64             `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
 	State ErasureBatch_State `protobuf:"varint,3,opt,name=state,proto3,enum=chorale.v1.ErasureBatch_State" json:"state,omitempty"`
@@ -184,7 +243,8 @@ type ErasureBatch struct {
 	// When a waiting batch begins. 0 means as soon as possible.
 	DueTime   int64 `protobuf:"varint,5,opt,name=due_time,json=dueTime,proto3" json:"due_time,omitempty"`
 	BeginTime int64 `protobuf:"varint,6,opt,name=begin_time,json=beginTime,proto3" json:"begin_time,omitempty"`
-	DoneTime  int64 `protobuf:"varint,7,opt,name=done_time,json=doneTime,proto3" json:"done_time,omitempty"`
+	// When the members had purged their disks.
+	DoneTime int64 `protobuf:"varint,7,opt,name=done_time,json=doneTime,proto3" json:"done_time,omitempty"`
 	// The data files that each node has written so far.
 	RewrittenFiles uint64 `protobuf:"varint,8,opt,name=rewritten_files,json=rewrittenFiles,proto3" json:"rewritten_files,omitempty"`
 	RewrittenBytes uint64 `protobuf:"varint,9,opt,name=rewritten_bytes,json=rewrittenBytes,proto3" json:"rewritten_bytes,omitempty"`
@@ -193,7 +253,11 @@ type ErasureBatch struct {
 	// The members that a batch in the state PURGING waits for.
 	Nodes []*ErasingNode `protobuf:"bytes,11,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// The backups that may still have the bytes.
-	Backups       []*BackupRecord `protobuf:"bytes,12,rep,name=backups,proto3" json:"backups,omitempty"`
+	Backups []*BackupRecord `protobuf:"bytes,12,rep,name=backups,proto3" json:"backups,omitempty"`
+	// Those who still have copies.
+	Holds []*ErasureHold `protobuf:"bytes,13,rep,name=holds,proto3" json:"holds,omitempty"`
+	// None of its erasures has a higher seq.
+	Seq           uint64 `protobuf:"varint,14,opt,name=seq,proto3" json:"seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -312,6 +376,90 @@ func (x *ErasureBatch) GetBackups() []*BackupRecord {
 	return nil
 }
 
+func (x *ErasureBatch) GetHolds() []*ErasureHold {
+	if x != nil {
+		return x.Holds
+	}
+	return nil
+}
+
+func (x *ErasureBatch) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
+type ErasureHold struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Hold  *Hold                  `protobuf:"bytes,1,opt,name=hold,proto3" json:"hold,omitempty"`
+	State ErasureHold_State      `protobuf:"varint,2,opt,name=state,proto3,enum=chorale.v1.ErasureHold_State" json:"state,omitempty"`
+	// It is a service that needs the messages for a restart, so the nodes keep them.
+	NeedsMessages bool `protobuf:"varint,3,opt,name=needs_messages,json=needsMessages,proto3" json:"needs_messages,omitempty"`
+	// When the erasures stop waiting for it.
+	DeadlineTime  int64 `protobuf:"varint,4,opt,name=deadline_time,json=deadlineTime,proto3" json:"deadline_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ErasureHold) Reset() {
+	*x = ErasureHold{}
+	mi := &file_chorale_v1_erasure_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ErasureHold) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ErasureHold) ProtoMessage() {}
+
+func (x *ErasureHold) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_erasure_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ErasureHold.ProtoReflect.Descriptor instead.
+func (*ErasureHold) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ErasureHold) GetHold() *Hold {
+	if x != nil {
+		return x.Hold
+	}
+	return nil
+}
+
+func (x *ErasureHold) GetState() ErasureHold_State {
+	if x != nil {
+		return x.State
+	}
+	return ErasureHold_STATE_UNSPECIFIED
+}
+
+func (x *ErasureHold) GetNeedsMessages() bool {
+	if x != nil {
+		return x.NeedsMessages
+	}
+	return false
+}
+
+func (x *ErasureHold) GetDeadlineTime() int64 {
+	if x != nil {
+		return x.DeadlineTime
+	}
+	return 0
+}
+
 type ErasingNode struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -325,7 +473,7 @@ type ErasingNode struct {
 
 func (x *ErasingNode) Reset() {
 	*x = ErasingNode{}
-	mi := &file_chorale_v1_erasure_proto_msgTypes[3]
+	mi := &file_chorale_v1_erasure_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -337,7 +485,7 @@ func (x *ErasingNode) String() string {
 func (*ErasingNode) ProtoMessage() {}
 
 func (x *ErasingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_erasure_proto_msgTypes[3]
+	mi := &file_chorale_v1_erasure_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -350,7 +498,7 @@ func (x *ErasingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErasingNode.ProtoReflect.Descriptor instead.
 func (*ErasingNode) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{3}
+	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ErasingNode) GetNodeId() string {
@@ -388,7 +536,7 @@ type BackupRecord struct {
 
 func (x *BackupRecord) Reset() {
 	*x = BackupRecord{}
-	mi := &file_chorale_v1_erasure_proto_msgTypes[4]
+	mi := &file_chorale_v1_erasure_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -400,7 +548,7 @@ func (x *BackupRecord) String() string {
 func (*BackupRecord) ProtoMessage() {}
 
 func (x *BackupRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_erasure_proto_msgTypes[4]
+	mi := &file_chorale_v1_erasure_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -413,7 +561,7 @@ func (x *BackupRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRecord.ProtoReflect.Descriptor instead.
 func (*BackupRecord) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{4}
+	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *BackupRecord) GetPlace() string {
@@ -438,14 +586,18 @@ func (x *BackupRecord) GetSeq() uint64 {
 }
 
 type BeginErasuresRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Also take the messages of these erasures from the services that need them, as the deadline would. The numbers are
+	// inclusive. It needs an administrator of **.
+	ForceFirst    uint64 `protobuf:"varint,1,opt,name=force_first,json=forceFirst,proto3" json:"force_first,omitempty"`
+	ForceLast     uint64 `protobuf:"varint,2,opt,name=force_last,json=forceLast,proto3" json:"force_last,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BeginErasuresRequest) Reset() {
 	*x = BeginErasuresRequest{}
-	mi := &file_chorale_v1_erasure_proto_msgTypes[5]
+	mi := &file_chorale_v1_erasure_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -457,7 +609,7 @@ func (x *BeginErasuresRequest) String() string {
 func (*BeginErasuresRequest) ProtoMessage() {}
 
 func (x *BeginErasuresRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_erasure_proto_msgTypes[5]
+	mi := &file_chorale_v1_erasure_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -470,7 +622,21 @@ func (x *BeginErasuresRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginErasuresRequest.ProtoReflect.Descriptor instead.
 func (*BeginErasuresRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{5}
+	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *BeginErasuresRequest) GetForceFirst() uint64 {
+	if x != nil {
+		return x.ForceFirst
+	}
+	return 0
+}
+
+func (x *BeginErasuresRequest) GetForceLast() uint64 {
+	if x != nil {
+		return x.ForceLast
+	}
+	return 0
 }
 
 type BeginErasuresResponse struct {
@@ -481,7 +647,7 @@ type BeginErasuresResponse struct {
 
 func (x *BeginErasuresResponse) Reset() {
 	*x = BeginErasuresResponse{}
-	mi := &file_chorale_v1_erasure_proto_msgTypes[6]
+	mi := &file_chorale_v1_erasure_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -493,7 +659,7 @@ func (x *BeginErasuresResponse) String() string {
 func (*BeginErasuresResponse) ProtoMessage() {}
 
 func (x *BeginErasuresResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_erasure_proto_msgTypes[6]
+	mi := &file_chorale_v1_erasure_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -506,7 +672,7 @@ func (x *BeginErasuresResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginErasuresResponse.ProtoReflect.Descriptor instead.
 func (*BeginErasuresResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{6}
+	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{7}
 }
 
 type RecordBackupRequest struct {
@@ -525,7 +691,7 @@ type RecordBackupRequest struct {
 
 func (x *RecordBackupRequest) Reset() {
 	*x = RecordBackupRequest{}
-	mi := &file_chorale_v1_erasure_proto_msgTypes[7]
+	mi := &file_chorale_v1_erasure_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -537,7 +703,7 @@ func (x *RecordBackupRequest) String() string {
 func (*RecordBackupRequest) ProtoMessage() {}
 
 func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_erasure_proto_msgTypes[7]
+	mi := &file_chorale_v1_erasure_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -550,7 +716,7 @@ func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupRequest.ProtoReflect.Descriptor instead.
 func (*RecordBackupRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{7}
+	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RecordBackupRequest) GetPlace() string {
@@ -589,7 +755,7 @@ type RecordBackupResponse struct {
 
 func (x *RecordBackupResponse) Reset() {
 	*x = RecordBackupResponse{}
-	mi := &file_chorale_v1_erasure_proto_msgTypes[8]
+	mi := &file_chorale_v1_erasure_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -601,7 +767,7 @@ func (x *RecordBackupResponse) String() string {
 func (*RecordBackupResponse) ProtoMessage() {}
 
 func (x *RecordBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_erasure_proto_msgTypes[8]
+	mi := &file_chorale_v1_erasure_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -614,7 +780,7 @@ func (x *RecordBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupResponse.ProtoReflect.Descriptor instead.
 func (*RecordBackupResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{8}
+	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{9}
 }
 
 var File_chorale_v1_erasure_proto protoreflect.FileDescriptor
@@ -622,11 +788,11 @@ var File_chorale_v1_erasure_proto protoreflect.FileDescriptor
 const file_chorale_v1_erasure_proto_rawDesc = "" +
 	"\n" +
 	"\x18chorale/v1/erasure.proto\x12\n" +
-	"chorale.v1\"-\n" +
+	"chorale.v1\x1a\x16chorale/v1/holds.proto\"-\n" +
 	"\x13ListErasuresRequest\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\"J\n" +
 	"\x14ListErasuresResponse\x122\n" +
-	"\abatches\x18\x01 \x03(\v2\x18.chorale.v1.ErasureBatchR\abatches\"\x81\x04\n" +
+	"\abatches\x18\x01 \x03(\v2\x18.chorale.v1.ErasureBatchR\abatches\"\xd0\x04\n" +
 	"\fErasureBatch\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\x04R\x05first\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\x04R\x04last\x124\n" +
@@ -641,13 +807,26 @@ const file_chorale_v1_erasure_proto_rawDesc = "" +
 	"\aproblem\x18\n" +
 	" \x01(\tR\aproblem\x12-\n" +
 	"\x05nodes\x18\v \x03(\v2\x17.chorale.v1.ErasingNodeR\x05nodes\x122\n" +
-	"\abackups\x18\f \x03(\v2\x18.chorale.v1.BackupRecordR\abackups\"Q\n" +
+	"\abackups\x18\f \x03(\v2\x18.chorale.v1.BackupRecordR\abackups\x12-\n" +
+	"\x05holds\x18\r \x03(\v2\x17.chorale.v1.ErasureHoldR\x05holds\x12\x10\n" +
+	"\x03seq\x18\x0e \x01(\x04R\x03seq\"_\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aWAITING\x10\x01\x12\r\n" +
 	"\tREWRITING\x10\x02\x12\v\n" +
-	"\aPURGING\x10\x03\x12\b\n" +
-	"\x04DONE\x10\x04\"R\n" +
+	"\aPURGING\x10\x03\x12\f\n" +
+	"\bAWAITING\x10\x05\x12\b\n" +
+	"\x04DONE\x10\x04\"\xf6\x01\n" +
+	"\vErasureHold\x12$\n" +
+	"\x04hold\x18\x01 \x01(\v2\x10.chorale.v1.HoldR\x04hold\x123\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x1d.chorale.v1.ErasureHold.StateR\x05state\x12%\n" +
+	"\x0eneeds_messages\x18\x03 \x01(\bR\rneedsMessages\x12#\n" +
+	"\rdeadline_time\x18\x04 \x01(\x03R\fdeadlineTime\"@\n" +
+	"\x05State\x12\x15\n" +
+	"\x11STATE_UNSPECIFIED\x10\x00\x12\v\n" +
+	"\aAWAITED\x10\x01\x12\b\n" +
+	"\x04LATE\x10\x02\x12\t\n" +
+	"\x05KEEPS\x10\x03\"R\n" +
 	"\vErasingNode\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
 	"\x04down\x18\x02 \x01(\bR\x04down\x12\x16\n" +
@@ -656,8 +835,12 @@ const file_chorale_v1_erasure_proto_rawDesc = "" +
 	"\x05place\x18\x01 \x01(\tR\x05place\x12\x1d\n" +
 	"\n" +
 	"taken_time\x18\x02 \x01(\x03R\ttakenTime\x12\x10\n" +
-	"\x03seq\x18\x03 \x01(\x04R\x03seq\"\x16\n" +
-	"\x14BeginErasuresRequest\"\x17\n" +
+	"\x03seq\x18\x03 \x01(\x04R\x03seq\"V\n" +
+	"\x14BeginErasuresRequest\x12\x1f\n" +
+	"\vforce_first\x18\x01 \x01(\x04R\n" +
+	"forceFirst\x12\x1d\n" +
+	"\n" +
+	"force_last\x18\x02 \x01(\x04R\tforceLast\"\x17\n" +
 	"\x15BeginErasuresResponse\"e\n" +
 	"\x13RecordBackupRequest\x12\x14\n" +
 	"\x05place\x18\x01 \x01(\tR\x05place\x12\x14\n" +
@@ -678,30 +861,36 @@ func file_chorale_v1_erasure_proto_rawDescGZIP() []byte {
 	return file_chorale_v1_erasure_proto_rawDescData
 }
 
-var file_chorale_v1_erasure_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_chorale_v1_erasure_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_chorale_v1_erasure_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_chorale_v1_erasure_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_chorale_v1_erasure_proto_goTypes = []any{
 	(ErasureBatch_State)(0),       // 0: chorale.v1.ErasureBatch.State
-	(*ListErasuresRequest)(nil),   // 1: chorale.v1.ListErasuresRequest
-	(*ListErasuresResponse)(nil),  // 2: chorale.v1.ListErasuresResponse
-	(*ErasureBatch)(nil),          // 3: chorale.v1.ErasureBatch
-	(*ErasingNode)(nil),           // 4: chorale.v1.ErasingNode
-	(*BackupRecord)(nil),          // 5: chorale.v1.BackupRecord
-	(*BeginErasuresRequest)(nil),  // 6: chorale.v1.BeginErasuresRequest
-	(*BeginErasuresResponse)(nil), // 7: chorale.v1.BeginErasuresResponse
-	(*RecordBackupRequest)(nil),   // 8: chorale.v1.RecordBackupRequest
-	(*RecordBackupResponse)(nil),  // 9: chorale.v1.RecordBackupResponse
+	(ErasureHold_State)(0),        // 1: chorale.v1.ErasureHold.State
+	(*ListErasuresRequest)(nil),   // 2: chorale.v1.ListErasuresRequest
+	(*ListErasuresResponse)(nil),  // 3: chorale.v1.ListErasuresResponse
+	(*ErasureBatch)(nil),          // 4: chorale.v1.ErasureBatch
+	(*ErasureHold)(nil),           // 5: chorale.v1.ErasureHold
+	(*ErasingNode)(nil),           // 6: chorale.v1.ErasingNode
+	(*BackupRecord)(nil),          // 7: chorale.v1.BackupRecord
+	(*BeginErasuresRequest)(nil),  // 8: chorale.v1.BeginErasuresRequest
+	(*BeginErasuresResponse)(nil), // 9: chorale.v1.BeginErasuresResponse
+	(*RecordBackupRequest)(nil),   // 10: chorale.v1.RecordBackupRequest
+	(*RecordBackupResponse)(nil),  // 11: chorale.v1.RecordBackupResponse
+	(*Hold)(nil),                  // 12: chorale.v1.Hold
 }
 var file_chorale_v1_erasure_proto_depIdxs = []int32{
-	3, // 0: chorale.v1.ListErasuresResponse.batches:type_name -> chorale.v1.ErasureBatch
-	0, // 1: chorale.v1.ErasureBatch.state:type_name -> chorale.v1.ErasureBatch.State
-	4, // 2: chorale.v1.ErasureBatch.nodes:type_name -> chorale.v1.ErasingNode
-	5, // 3: chorale.v1.ErasureBatch.backups:type_name -> chorale.v1.BackupRecord
-	4, // [4:4] is the sub-list for method output_type
-	4, // [4:4] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	4,  // 0: chorale.v1.ListErasuresResponse.batches:type_name -> chorale.v1.ErasureBatch
+	0,  // 1: chorale.v1.ErasureBatch.state:type_name -> chorale.v1.ErasureBatch.State
+	6,  // 2: chorale.v1.ErasureBatch.nodes:type_name -> chorale.v1.ErasingNode
+	7,  // 3: chorale.v1.ErasureBatch.backups:type_name -> chorale.v1.BackupRecord
+	5,  // 4: chorale.v1.ErasureBatch.holds:type_name -> chorale.v1.ErasureHold
+	12, // 5: chorale.v1.ErasureHold.hold:type_name -> chorale.v1.Hold
+	1,  // 6: chorale.v1.ErasureHold.state:type_name -> chorale.v1.ErasureHold.State
+	7,  // [7:7] is the sub-list for method output_type
+	7,  // [7:7] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_erasure_proto_init() }
@@ -709,13 +898,14 @@ func file_chorale_v1_erasure_proto_init() {
 	if File_chorale_v1_erasure_proto != nil {
 		return
 	}
+	file_chorale_v1_holds_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_erasure_proto_rawDesc), len(file_chorale_v1_erasure_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   9,
+			NumEnums:      2,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -2097,7 +2097,7 @@ var File_chorale_v1_groups_proto protoreflect.FileDescriptor
 const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\n" +
 	"\x17chorale/v1/groups.proto\x12\n" +
-	"chorale.v1\x1a\x19chorale/v1/messages.proto\x1a\x17chorale/v1/stream.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb2\x01\n" +
+	"chorale.v1\x1a\x16chorale/v1/holds.proto\x1a\x19chorale/v1/messages.proto\x1a\x17chorale/v1/stream.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb2\x01\n" +
 	"\vGroupConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\afilters\x18\x02 \x03(\tR\afilters\x12\x14\n" +
@@ -2265,7 +2265,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1f\n" +
 	"\vthrough_seq\x18\x02 \x01(\x04R\n" +
 	"throughSeq\"\x17\n" +
-	"\x15TrimSnapshotsResponse2\x91\x06\n" +
+	"\x15TrimSnapshotsResponse2\xcc\a\n" +
 	"\x06Groups\x129\n" +
 	"\vCreateGroup\x12\x17.chorale.v1.GroupConfig\x1a\x11.chorale.v1.Group\x12J\n" +
 	"\tJoinGroup\x12\x1c.chorale.v1.JoinGroupRequest\x1a\x1d.chorale.v1.JoinGroupResponse0\x01\x12?\n" +
@@ -2278,7 +2278,11 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\vSkipInGroup\x12\x17.chorale.v1.SkipRequest\x1a\x18.chorale.v1.SkipResponse\x12@\n" +
 	"\vPreviewSkip\x12\x17.chorale.v1.SkipRequest\x1a\x18.chorale.v1.SkipResponse\x12N\n" +
 	"\vDeleteGroup\x12\x1e.chorale.v1.DeleteGroupRequest\x1a\x1f.chorale.v1.DeleteGroupResponse\x12T\n" +
-	"\rTrimSnapshots\x12 .chorale.v1.TrimSnapshotsRequest\x1a!.chorale.v1.TrimSnapshotsResponseB\rZ\vchorale/apib\x06proto3"
+	"\rTrimSnapshots\x12 .chorale.v1.TrimSnapshotsRequest\x1a!.chorale.v1.TrimSnapshotsResponse\x12-\n" +
+	"\aSetHold\x12\x10.chorale.v1.Hold\x1a\x10.chorale.v1.Hold\x12=\n" +
+	"\tListHolds\x12\x1c.chorale.v1.ListHoldsRequest\x1a\x10.chorale.v1.Hold0\x01\x12K\n" +
+	"\n" +
+	"DeleteHold\x12\x1d.chorale.v1.DeleteHoldRequest\x1a\x1e.chorale.v1.DeleteHoldResponseB\rZ\vchorale/apib\x06proto3"
 
 var (
 	file_chorale_v1_groups_proto_rawDescOnce sync.Once
@@ -2329,6 +2333,10 @@ var file_chorale_v1_groups_proto_goTypes = []any{
 	(*Slot)(nil),                  // 31: chorale.v1.Slot
 	(*ReadResponse)(nil),          // 32: chorale.v1.ReadResponse
 	(*Message)(nil),               // 33: chorale.v1.Message
+	(*Hold)(nil),                  // 34: chorale.v1.Hold
+	(*ListHoldsRequest)(nil),      // 35: chorale.v1.ListHoldsRequest
+	(*DeleteHoldRequest)(nil),     // 36: chorale.v1.DeleteHoldRequest
+	(*DeleteHoldResponse)(nil),    // 37: chorale.v1.DeleteHoldResponse
 }
 var file_chorale_v1_groups_proto_depIdxs = []int32{
 	3,  // 0: chorale.v1.GroupConfig.start:type_name -> chorale.v1.GroupStart
@@ -2370,19 +2378,25 @@ var file_chorale_v1_groups_proto_depIdxs = []int32{
 	21, // 36: chorale.v1.Groups.PreviewSkip:input_type -> chorale.v1.SkipRequest
 	23, // 37: chorale.v1.Groups.DeleteGroup:input_type -> chorale.v1.DeleteGroupRequest
 	25, // 38: chorale.v1.Groups.TrimSnapshots:input_type -> chorale.v1.TrimSnapshotsRequest
-	4,  // 39: chorale.v1.Groups.CreateGroup:output_type -> chorale.v1.Group
-	10, // 40: chorale.v1.Groups.JoinGroup:output_type -> chorale.v1.JoinGroupResponse
-	15, // 41: chorale.v1.Groups.Commit:output_type -> chorale.v1.CommitResponse
-	4,  // 42: chorale.v1.Groups.GetGroup:output_type -> chorale.v1.Group
-	18, // 43: chorale.v1.Groups.ListGroups:output_type -> chorale.v1.ListGroupsResponse
-	4,  // 44: chorale.v1.Groups.SeekGroup:output_type -> chorale.v1.Group
-	20, // 45: chorale.v1.Groups.PreviewSeek:output_type -> chorale.v1.PreviewSeekResponse
-	22, // 46: chorale.v1.Groups.SkipInGroup:output_type -> chorale.v1.SkipResponse
-	22, // 47: chorale.v1.Groups.PreviewSkip:output_type -> chorale.v1.SkipResponse
-	24, // 48: chorale.v1.Groups.DeleteGroup:output_type -> chorale.v1.DeleteGroupResponse
-	26, // 49: chorale.v1.Groups.TrimSnapshots:output_type -> chorale.v1.TrimSnapshotsResponse
-	39, // [39:50] is the sub-list for method output_type
-	28, // [28:39] is the sub-list for method input_type
+	34, // 39: chorale.v1.Groups.SetHold:input_type -> chorale.v1.Hold
+	35, // 40: chorale.v1.Groups.ListHolds:input_type -> chorale.v1.ListHoldsRequest
+	36, // 41: chorale.v1.Groups.DeleteHold:input_type -> chorale.v1.DeleteHoldRequest
+	4,  // 42: chorale.v1.Groups.CreateGroup:output_type -> chorale.v1.Group
+	10, // 43: chorale.v1.Groups.JoinGroup:output_type -> chorale.v1.JoinGroupResponse
+	15, // 44: chorale.v1.Groups.Commit:output_type -> chorale.v1.CommitResponse
+	4,  // 45: chorale.v1.Groups.GetGroup:output_type -> chorale.v1.Group
+	18, // 46: chorale.v1.Groups.ListGroups:output_type -> chorale.v1.ListGroupsResponse
+	4,  // 47: chorale.v1.Groups.SeekGroup:output_type -> chorale.v1.Group
+	20, // 48: chorale.v1.Groups.PreviewSeek:output_type -> chorale.v1.PreviewSeekResponse
+	22, // 49: chorale.v1.Groups.SkipInGroup:output_type -> chorale.v1.SkipResponse
+	22, // 50: chorale.v1.Groups.PreviewSkip:output_type -> chorale.v1.SkipResponse
+	24, // 51: chorale.v1.Groups.DeleteGroup:output_type -> chorale.v1.DeleteGroupResponse
+	26, // 52: chorale.v1.Groups.TrimSnapshots:output_type -> chorale.v1.TrimSnapshotsResponse
+	34, // 53: chorale.v1.Groups.SetHold:output_type -> chorale.v1.Hold
+	34, // 54: chorale.v1.Groups.ListHolds:output_type -> chorale.v1.Hold
+	37, // 55: chorale.v1.Groups.DeleteHold:output_type -> chorale.v1.DeleteHoldResponse
+	42, // [42:56] is the sub-list for method output_type
+	28, // [28:42] is the sub-list for method input_type
 	28, // [28:28] is the sub-list for extension type_name
 	28, // [28:28] is the sub-list for extension extendee
 	0,  // [0:28] is the sub-list for field type_name
@@ -2393,6 +2407,7 @@ func file_chorale_v1_groups_proto_init() {
 	if File_chorale_v1_groups_proto != nil {
 		return
 	}
+	file_chorale_v1_holds_proto_init()
 	file_chorale_v1_messages_proto_init()
 	file_chorale_v1_stream_proto_init()
 	file_chorale_v1_groups_proto_msgTypes[1].OneofWrappers = []any{

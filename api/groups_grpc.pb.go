@@ -32,6 +32,9 @@ const (
 	Groups_PreviewSkip_FullMethodName   = "/chorale.v1.Groups/PreviewSkip"
 	Groups_DeleteGroup_FullMethodName   = "/chorale.v1.Groups/DeleteGroup"
 	Groups_TrimSnapshots_FullMethodName = "/chorale.v1.Groups/TrimSnapshots"
+	Groups_SetHold_FullMethodName       = "/chorale.v1.Groups/SetHold"
+	Groups_ListHolds_FullMethodName     = "/chorale.v1.Groups/ListHolds"
+	Groups_DeleteHold_FullMethodName    = "/chorale.v1.Groups/DeleteHold"
 )
 
 // GroupsClient is the client API for Groups service.
@@ -80,6 +83,12 @@ type GroupsClient interface {
 	// TrimSnapshots deletes old messages of the topic GROUP/_chunks, where a stateful service keeps its snapshots. The
 	// caller must also be allowed to publish and to subscribe to that topic. The group needn't exist.
 	TrimSnapshots(ctx context.Context, in *TrimSnapshotsRequest, opts ...grpc.CallOption) (*TrimSnapshotsResponse, error)
+	// SetHold creates or changes a hold, and returns it as it is stored.
+	SetHold(ctx context.Context, in *Hold, opts ...grpc.CallOption) (*Hold, error)
+	// ListHolds lists the holds of services and mirrors that the caller may see, sorted by name.
+	ListHolds(ctx context.Context, in *ListHoldsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[Hold], error)
+	// DeleteHold deletes holds. Deletions then neither wait for their holders nor name them.
+	DeleteHold(ctx context.Context, in *DeleteHoldRequest, opts ...grpc.CallOption) (*DeleteHoldResponse, error)
 }
 
 type groupsClient struct {
@@ -218,6 +227,45 @@ func (c *groupsClient) TrimSnapshots(ctx context.Context, in *TrimSnapshotsReque
 	return out, nil
 }
 
+func (c *groupsClient) SetHold(ctx context.Context, in *Hold, opts ...grpc.CallOption) (*Hold, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Hold)
+	err := c.cc.Invoke(ctx, Groups_SetHold_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *groupsClient) ListHolds(ctx context.Context, in *ListHoldsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[Hold], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Groups_ServiceDesc.Streams[2], Groups_ListHolds_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ListHoldsRequest, Hold]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Groups_ListHoldsClient = grpc.ServerStreamingClient[Hold]
+
+func (c *groupsClient) DeleteHold(ctx context.Context, in *DeleteHoldRequest, opts ...grpc.CallOption) (*DeleteHoldResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeleteHoldResponse)
+	err := c.cc.Invoke(ctx, Groups_DeleteHold_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // GroupsServer is the server API for Groups service.
 // All implementations must embed UnimplementedGroupsServer
 // for forward compatibility.
@@ -264,6 +312,12 @@ type GroupsServer interface {
 	// TrimSnapshots deletes old messages of the topic GROUP/_chunks, where a stateful service keeps its snapshots. The
 	// caller must also be allowed to publish and to subscribe to that topic. The group needn't exist.
 	TrimSnapshots(context.Context, *TrimSnapshotsRequest) (*TrimSnapshotsResponse, error)
+	// SetHold creates or changes a hold, and returns it as it is stored.
+	SetHold(context.Context, *Hold) (*Hold, error)
+	// ListHolds lists the holds of services and mirrors that the caller may see, sorted by name.
+	ListHolds(*ListHoldsRequest, grpc.ServerStreamingServer[Hold]) error
+	// DeleteHold deletes holds. Deletions then neither wait for their holders nor name them.
+	DeleteHold(context.Context, *DeleteHoldRequest) (*DeleteHoldResponse, error)
 	mustEmbedUnimplementedGroupsServer()
 }
 
@@ -306,6 +360,15 @@ func (UnimplementedGroupsServer) DeleteGroup(context.Context, *DeleteGroupReques
 }
 func (UnimplementedGroupsServer) TrimSnapshots(context.Context, *TrimSnapshotsRequest) (*TrimSnapshotsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TrimSnapshots not implemented")
+}
+func (UnimplementedGroupsServer) SetHold(context.Context, *Hold) (*Hold, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetHold not implemented")
+}
+func (UnimplementedGroupsServer) ListHolds(*ListHoldsRequest, grpc.ServerStreamingServer[Hold]) error {
+	return status.Error(codes.Unimplemented, "method ListHolds not implemented")
+}
+func (UnimplementedGroupsServer) DeleteHold(context.Context, *DeleteHoldRequest) (*DeleteHoldResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteHold not implemented")
 }
 func (UnimplementedGroupsServer) mustEmbedUnimplementedGroupsServer() {}
 func (UnimplementedGroupsServer) testEmbeddedByValue()                {}
@@ -512,6 +575,53 @@ func _Groups_TrimSnapshots_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Groups_SetHold_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Hold)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(GroupsServer).SetHold(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Groups_SetHold_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(GroupsServer).SetHold(ctx, req.(*Hold))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Groups_ListHolds_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(ListHoldsRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(GroupsServer).ListHolds(m, &grpc.GenericServerStream[ListHoldsRequest, Hold]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Groups_ListHoldsServer = grpc.ServerStreamingServer[Hold]
+
+func _Groups_DeleteHold_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteHoldRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(GroupsServer).DeleteHold(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Groups_DeleteHold_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(GroupsServer).DeleteHold(ctx, req.(*DeleteHoldRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Groups_ServiceDesc is the grpc.ServiceDesc for Groups service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -555,6 +665,14 @@ var Groups_ServiceDesc = grpc.ServiceDesc{
 			MethodName: "TrimSnapshots",
 			Handler:    _Groups_TrimSnapshots_Handler,
 		},
+		{
+			MethodName: "SetHold",
+			Handler:    _Groups_SetHold_Handler,
+		},
+		{
+			MethodName: "DeleteHold",
+			Handler:    _Groups_DeleteHold_Handler,
+		},
 	},
 	Streams: []grpc.StreamDesc{
 		{
@@ -565,6 +683,11 @@ var Groups_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "ListGroups",
 			Handler:       _Groups_ListGroups_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "ListHolds",
+			Handler:       _Groups_ListHolds_Handler,
 			ServerStreams: true,
 		},
 	},

@@ -1163,8 +1163,10 @@ type ClusterSettings struct {
 	EraseIntervalNanos int64 `protobuf:"varint,30,opt,name=erase_interval_nanos,json=eraseIntervalNanos,proto3" json:"erase_interval_nanos,omitempty"`
 	// Whether each new message gets the header chorale-publisher, which names the authenticated caller.
 	RecordPublisher bool `protobuf:"varint,31,opt,name=record_publisher,json=recordPublisher,proto3" json:"record_publisher,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// How long a deletion keeps its messages for services, and an erasure waits for holds.
+	HoldDeadlineNanos int64 `protobuf:"varint,32,opt,name=hold_deadline_nanos,json=holdDeadlineNanos,proto3" json:"hold_deadline_nanos,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ClusterSettings) Reset() {
@@ -1230,6 +1232,13 @@ func (x *ClusterSettings) GetRecordPublisher() bool {
 		return x.RecordPublisher
 	}
 	return false
+}
+
+func (x *ClusterSettings) GetHoldDeadlineNanos() int64 {
+	if x != nil {
+		return x.HoldDeadlineNanos
+	}
+	return 0
 }
 
 // The disk of the data directory, in bytes.
@@ -1585,14 +1594,15 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\fFeatureLevel\x12\x15\n" +
 	"\x06in_use\x18\x01 \x01(\rR\x05inUse\x12\x16\n" +
 	"\x06newest\x18\x02 \x01(\rR\x06newest\x12\x12\n" +
-	"\x04held\x18\x03 \x01(\tR\x04held\"\xd9\x01\n" +
+	"\x04held\x18\x03 \x01(\tR\x04held\"\x89\x02\n" +
 	"\x0fClusterSettings\x12#\n" +
 	"\rpayload_limit\x18\x01 \x01(\x04R\fpayloadLimit\x12#\n" +
 	"\rsegment_bytes\x18\x02 \x01(\x04R\fsegmentBytes\x12\x1f\n" +
 	"\vtopic_limit\x18\x03 \x01(\x04R\n" +
 	"topicLimit\x120\n" +
 	"\x14erase_interval_nanos\x18\x1e \x01(\x03R\x12eraseIntervalNanos\x12)\n" +
-	"\x10record_publisher\x18\x1f \x01(\bR\x0frecordPublisher\"\x9f\x01\n" +
+	"\x10record_publisher\x18\x1f \x01(\bR\x0frecordPublisher\x12.\n" +
+	"\x13hold_deadline_nanos\x18  \x01(\x03R\x11holdDeadlineNanos\"\x9f\x01\n" +
 	"\n" +
 	"DiskStatus\x12\x1d\n" +
 	"\n" +

@@ -596,7 +596,12 @@ type SubscribeRequest struct {
 	// same happens without a start or with from_last, if all matching messages up to the moment are deleted.
 	Until *Moment `protobuf:"bytes,45,opt,name=until,proto3" json:"until,omitempty"`
 	// With from_latest and until: leave out the topics that have no message between the two moments.
-	Since         *Moment `protobuf:"bytes,46,opt,name=since,proto3" json:"since,omitempty"`
+	Since *Moment `protobuf:"bytes,46,opt,name=since,proto3" json:"since,omitempty"`
+	// The name of the caller's hold, which must cover the filters. If the caller has a new token, the hold moves to it.
+	Hold string `protobuf:"bytes,60,opt,name=hold,proto3" json:"hold,omitempty"`
+	// With the hold of a service: read as if no deletion after this seq had removed anything. If such a deletion doesn't
+	// keep its messages for the hold, they are a gap.
+	HeldAfterSeq  uint64 `protobuf:"varint,61,opt,name=held_after_seq,json=heldAfterSeq,proto3" json:"held_after_seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -814,6 +819,20 @@ func (x *SubscribeRequest) GetSince() *Moment {
 		return x.Since
 	}
 	return nil
+}
+
+func (x *SubscribeRequest) GetHold() string {
+	if x != nil {
+		return x.Hold
+	}
+	return ""
+}
+
+func (x *SubscribeRequest) GetHeldAfterSeq() uint64 {
+	if x != nil {
+		return x.HeldAfterSeq
+	}
+	return 0
 }
 
 type isSubscribeRequest_Start interface {
@@ -2721,7 +2740,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\aUNKNOWN\x10\x03\x12\n" +
 	"\n" +
 	"\x06DENIED\x10\x04\x12\r\n" +
-	"\tTHROTTLED\x10\x05\"\xa9\x06\n" +
+	"\tTHROTTLED\x10\x05\"\xe3\x06\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x12\x1d\n" +
@@ -2752,7 +2771,9 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x0edeletion_count\x18\x15 \x01(\x04R\rdeletionCount\x12\x14\n" +
 	"\x05where\x18( \x01(\tR\x05where\x12(\n" +
 	"\x05until\x18- \x01(\v2\x12.chorale.v1.MomentR\x05until\x12(\n" +
-	"\x05since\x18. \x01(\v2\x12.chorale.v1.MomentR\x05sinceB\a\n" +
+	"\x05since\x18. \x01(\v2\x12.chorale.v1.MomentR\x05since\x12\x12\n" +
+	"\x04hold\x18< \x01(\tR\x04hold\x12$\n" +
+	"\x0eheld_after_seq\x18= \x01(\x04R\fheldAfterSeqB\a\n" +
 	"\x05start\"T\n" +
 	"\x06Moment\x12\x12\n" +
 	"\x03seq\x18\x01 \x01(\x04H\x00R\x03seq\x120\n" +

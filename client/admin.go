@@ -56,6 +56,8 @@ type Settings struct {
 	TopicLimit   uint64 // the largest number of topics
 	// EraseInterval is the shortest time between two batches of erasures; see Admin.Erase.
 	EraseInterval time.Duration
+	// HoldDeadline is how long a deletion keeps its messages for services, and an erasure waits for holds; see Hold.
+	HoldDeadline time.Duration
 	// RecordPublisher says whether the cluster adds the caller to each new message; see Delivery.Publisher.
 	// Only an administrator of ** may turn it off.
 	RecordPublisher Switch
@@ -75,6 +77,7 @@ func newSettings(s *api.ClusterSettings) Settings {
 	return Settings{
 		PayloadLimit: s.GetPayloadLimit(), SegmentBytes: s.GetSegmentBytes(), TopicLimit: s.GetTopicLimit(),
 		EraseInterval: time.Duration(s.GetEraseIntervalNanos()), RecordPublisher: record,
+		HoldDeadline: time.Duration(s.GetHoldDeadlineNanos()),
 	}
 }
 
@@ -106,6 +109,7 @@ func (a *Admin) ChangeSettings(ctx context.Context, change Settings) (Settings, 
 		SegmentBytes:       change.SegmentBytes,
 		TopicLimit:         change.TopicLimit,
 		EraseIntervalNanos: int64(change.EraseInterval),
+		HoldDeadlineNanos:  int64(change.HoldDeadline),
 		RecordPublisher:    record,
 	})
 	if err != nil {

@@ -14,20 +14,45 @@ type ErasureState string
 
 // A batch passes through these states in this order.
 const (
-	ErasureWaiting   ErasureState = "waiting"   // it hasn't begun, and takes further erasures
+	ErasureWaiting   ErasureState = "waiting"   // for its time, or for services that need the messages
 	ErasureRewriting ErasureState = "rewriting" // the nodes are replacing data files
 	ErasurePurging   ErasureState = "purging"   // the nodes are deleting old files, caches, logs, snapshots and objects
-	ErasureDone      ErasureState = "done"      // neither a member nor the object store has the bytes
+	ErasureAwaiting  ErasureState = "awaiting"  // the cluster no longer has the messages, but a hold is awaited
+	ErasureDone      ErasureState = "done"      // only the batch's Holds and Backups may still have the bytes
 )
+
+// HoldState says why a holder still has copies of erased messages.
+type HoldState string
+
+// The states of a hold in an erasure.
+const (
+	HoldAwaited HoldState = "awaited"
+	HoldLate    HoldState = "late"  // it has missed the deadline, but still erases its copies when it returns
+	HoldKeeps   HoldState = "keeps" // it will not erase its copies
+)
+
+// ErasureHold is a service, mirror or group that still has copies of erased messages.
+type ErasureHold struct {
+	Hold
+	State HoldState
+	// NeedsMessages says that a service needs the messages for a restart, so the nodes keep them.
+	NeedsMessages bool
+	// Deadline is when the erasures stop waiting for it.
+	Deadline time.Time
+}
 
 // ErasureBatch is a series of erasures that the cluster works off together.
 type ErasureBatch struct {
-	First, Last uint64 // the numbers of its erasures, inclusive
+	// First and Last are the lowest and the highest number of its erasures. Those that had to wait for a hold can be in
+	// a later batch.
+	First, Last uint64
+	Seq         uint64 // none of its erasures has a higher one
 	State       ErasureState
 	// Filters has up to 100 of the filters that the caller administers. From ErasurePurging on, it is empty: the cluster
 	// has erased them too.
 	Filters []string
 	// Due is when a waiting batch begins, or zero for as soon as possible. Begun and Done are zero until then.
+	// Done is when the members had purged their disks.
 	Due, Begun, Done time.Time
 	// RewrittenFiles and RewrittenBytes count the data files that each node has written so far.
 	RewrittenFiles, RewrittenBytes uint64
@@ -37,6 +62,8 @@ type ErasureBatch struct {
 	Nodes []ErasingNode
 	// Backups lists the backups that may still have the bytes.
 	Backups []BackupRecord
+	// Holds lists those who still have copies.
+	Holds []ErasureHold
 }
 
 // ErasingNode is a member that may still have the bytes of an erasure.
@@ -82,7 +109,13 @@ func (a *Admin) erasures(ctx context.Context, number uint64) (out []ErasureBatch
 			First: b.First, Last: b.Last, State: ErasureState(strings.ToLower(b.State.String())), Filters: b.Filters,
 			Due: timeOrZero(b.DueTime), Begun: timeOrZero(b.BeginTime), Done: timeOrZero(b.DoneTime),
 			RewrittenFiles: b.RewrittenFiles, RewrittenBytes: b.RewrittenBytes, Problem: b.Problem,
-			Backups: newBackupRecords(b.Backups),
+			Backups: newBackupRecords(b.Backups), Seq: b.Seq,
+		}
+		for _, h := range b.Holds {
+			x.Holds = append(x.Holds, ErasureHold{
+				Hold: newHold(h.Hold), State: HoldState(strings.ToLower(h.State.String())), NeedsMessages: h.NeedsMessages,
+				Deadline: timeOrZero(h.DeadlineTime),
+			})
 		}
 		for _, n := range b.Nodes {
 			x.Nodes = append(x.Nodes, ErasingNode{ID: n.NodeId, Down: n.Down, Reason: n.Reason})

@@ -148,6 +148,13 @@ type SubscribeOptions struct {
 	//
 	// As with UntilTip, Subscribe waits while there is no leader, and deleted messages can move the point to a later seq.
 	OnLive func()
+	// Hold is the name of the caller's hold, which must cover the filters; see Client.Hold. If the client has a new token,
+	// the hold moves to it.
+	//
+	// With the hold of a service, the subscription reads as if no deletion after the seq HeldAfter had removed anything.
+	// It still gets their events. If such a deletion doesn't keep its messages for the hold, they are a gap.
+	Hold      string
+	HeldAfter uint64
 
 	slot *api.Slot // set by Claim.Subscribe
 }
@@ -267,6 +274,7 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 	}
 	request := &api.SubscribeRequest{
 		Filters: filters.Canonical(), Start: o.From.request.GetStart(), UntilTip: o.UntilTip, AllowStale: o.AllowStale,
+		Hold: o.Hold, HeldAfterSeq: o.HeldAfter,
 		MaxBatchBytes: uint32(o.BatchBytes), Compress: o.Compress, ReportLive: o.OnLive != nil, Slot: o.slot,
 		Name: o.Name, ReportHandled: true, Where: o.Where, Until: o.Until.at,
 	}

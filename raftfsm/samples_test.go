@@ -17,10 +17,12 @@ import (
 // After a change, run make golden.
 
 var (
-	sampleSettings = Settings{SegmentBytes: 1, PayloadLimit: 2, TopicLimit: 3, EraseInterval: 4, RecordPublisher: On}
-	sampleBackup   = Backup{Place: "host:/backup", Index: 1, Seq: 2, Time: 3, Pin: "backup-1"}
-	sampleGenesis  = Genesis{Cluster: ClusterID{1, 2, 3}, ProducerRetention: 4, Settings: sampleSettings}
-	sampleJob      = segments.Job{
+	sampleSettings = Settings{
+		SegmentBytes: 1, PayloadLimit: 2, TopicLimit: 3, EraseInterval: 4, HoldDeadline: 5, RecordPublisher: On,
+	}
+	sampleBackup  = Backup{Place: "host:/backup", Index: 1, Seq: 2, Time: 3, Pin: "backup-1"}
+	sampleGenesis = Genesis{Cluster: ClusterID{1, 2, 3}, ProducerRetention: 4, Settings: sampleSettings}
+	sampleJob     = segments.Job{
 		Inputs: []segments.Hash{{1}, {2}}, Cuts: []string{"b", "c/d"}, Only: []segments.Hash{{2}},
 	}
 	sampleObject     = manifest.Object{Key: "key", Footer: []byte{1, 2, 3}}

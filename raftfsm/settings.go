@@ -26,6 +26,8 @@ type Settings struct {
 	TopicLimit int64 `json:"topic_limit,omitzero"`
 	// EraseInterval is the shortest time between two batches of erasures, in ns. 0 means DefaultEraseInterval.
 	EraseInterval int64 `json:"erase_interval,omitzero"`
+	// HoldDeadline is how long a deletion waits for holds, in ns. 0 means DefaultHoldDeadline.
+	HoldDeadline int64 `json:"hold_deadline,omitzero"`
 	// RecordPublisher makes the leader add message.PublisherHeader to each message. "" means Off.
 	RecordPublisher Switch `json:"record_publisher,omitzero"`
 }
@@ -44,6 +46,12 @@ const (
 
 // EraseEvery returns EraseInterval, or its default.
 func (s Settings) EraseEvery() int64 { return cmp.Or(s.EraseInterval, int64(DefaultEraseInterval)) }
+
+// DefaultHoldDeadline is the HoldDeadline of a new cluster. That setting has the same limits as EraseInterval.
+const DefaultHoldDeadline = 24 * time.Hour
+
+// HoldFor returns HoldDeadline, or its default.
+func (s Settings) HoldFor() int64 { return cmp.Or(s.HoldDeadline, int64(DefaultHoldDeadline)) }
 
 // DefaultTopicLimit is the TopicLimit of a new cluster. MaxTopicLimit is the highest value allowed.
 const (
@@ -109,6 +117,9 @@ func (s Settings) Check() error {
 	case s.EraseEvery() < int64(MinEraseInterval) || s.EraseEvery() > int64(MaxEraseInterval):
 		return fmt.Errorf("%w: erase interval of %v: a second to a year is allowed",
 			ErrBadSettings, time.Duration(s.EraseInterval))
+	case s.HoldFor() < int64(MinEraseInterval) || s.HoldFor() > int64(MaxEraseInterval):
+		return fmt.Errorf("%w: hold deadline of %v: a second to a year is allowed",
+			ErrBadSettings, time.Duration(s.HoldDeadline))
 	case s.RecordPublisher != "" && s.RecordPublisher != On && s.RecordPublisher != Off:
 		return fmt.Errorf("%w: record publisher is %.20q: want on or off", ErrBadSettings, s.RecordPublisher)
 	}
@@ -123,6 +134,7 @@ func (s Settings) With(change Settings) Settings {
 		PayloadLimit:    cmp.Or(change.PayloadLimit, s.PayloadLimit),
 		TopicLimit:      cmp.Or(change.TopicLimit, s.TopicLimit),
 		EraseInterval:   cmp.Or(change.EraseInterval, s.EraseInterval),
+		HoldDeadline:    cmp.Or(change.HoldDeadline, s.HoldDeadline),
 		RecordPublisher: cmp.Or(change.RecordPublisher, s.RecordPublisher),
 	}
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"strconv"
+	"time"
 
 	"chorale/client"
 	"chorale/cmd/internal/cli"
@@ -14,6 +15,7 @@ const settingsLong = `Show and change the settings that all nodes of the cluster
 effect on all nodes at once and survives restarts.
 
   erase-interval    the shortest time between two batches of erasures; 1d in a new cluster
+  hold-deadline     how long a deletion waits for services and mirrors; 1d in a new cluster
   payload-limit     the largest payload of a message, up to 16MiB
   record-publisher  on adds the authenticated caller to each new message; off in a new cluster
   segment-size      the size of the messages in a segment before compression, 64KiB to 4GiB
@@ -37,7 +39,7 @@ func newSettingsCmd() *cobra.Command {
 		Use: "set NAME VALUE", Short: "Change a setting on all nodes", Example: "  chorale settings set payload-limit 4MiB",
 		Args: checkSetting,
 		ValidArgsFunction: cli.FirstArg(cobra.FixedCompletions(
-			[]string{"erase-interval", "payload-limit", "record-publisher", "segment-size", "topic-limit"},
+			[]string{"erase-interval", "hold-deadline", "payload-limit", "record-publisher", "segment-size", "topic-limit"},
 			cobra.ShellCompDirectiveNoFileComp)),
 	}
 	cmd.AddCommand(s.command(list, s.list), s.command(set, s.set))
@@ -61,10 +63,11 @@ func settingChange(args []string) (client.Settings, error) {
 		}
 		return client.Settings{TopicLimit: n}, nil
 	}
-	if args[0] == "erase-interval" {
-		var change client.Settings
-		if err := cli.PositiveDuration(&change.EraseInterval).Set(args[1]); err != nil {
-			return change, cli.Usagef("erase-interval = %q: %w", args[1], err)
+	var change client.Settings
+	durations := map[string]*time.Duration{"erase-interval": &change.EraseInterval, "hold-deadline": &change.HoldDeadline}
+	if d := durations[args[0]]; d != nil {
+		if err := cli.PositiveDuration(d).Set(args[1]); err != nil {
+			return change, cli.Usagef("%s = %q: %w", args[0], args[1], err)
 		}
 		return change, nil
 	}
@@ -87,8 +90,8 @@ func settingChange(args []string) (client.Settings, error) {
 	case args[0] == "segment-size":
 		return client.Settings{SegmentBytes: uint64(size)}, nil
 	}
-	return client.Settings{}, cli.Usagef(
-		"unknown setting %q: want erase-interval, payload-limit, record-publisher, segment-size or topic-limit", args[0])
+	return client.Settings{}, cli.Usagef("unknown setting %q: "+
+		"want erase-interval, hold-deadline, payload-limit, record-publisher, segment-size or topic-limit", args[0])
 }
 
 func (s *settingsCmd) set(cmd *cobra.Command, c *client.Client, args []string) error {
@@ -118,12 +121,15 @@ func (s *settingsCmd) print(cmd *cobra.Command, current client.Settings) error {
 			"segment_bytes":          current.SegmentBytes,
 			"topic_limit":            current.TopicLimit,
 			"erase_interval_seconds": uint64(current.EraseInterval.Seconds()),
+			"hold_deadline_seconds":  uint64(current.HoldDeadline.Seconds()),
 			"record_publisher":       current.RecordPublisher == client.On,
 		})
 	}
 	_, err := fmt.Fprintf(cmd.OutOrStdout(),
-		"erase-interval   %s\npayload-limit    %s\nrecord-publisher %s\nsegment-size     %s\ntopic-limit      %s\n",
-		cli.DurationString(current.EraseInterval), cli.Bytes(current.PayloadLimit), current.RecordPublisher,
+		"erase-interval   %s\nhold-deadline    %s\n"+
+			"payload-limit    %s\nrecord-publisher %s\nsegment-size     %s\ntopic-limit      %s\n",
+		cli.DurationString(current.EraseInterval), cli.DurationString(current.HoldDeadline),
+		cli.Bytes(current.PayloadLimit), current.RecordPublisher,
 		cli.Bytes(current.SegmentBytes), cli.Count(current.TopicLimit))
 	return err
 }

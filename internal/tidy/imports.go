@@ -39,6 +39,7 @@ var layers = [][]string{
 	{"node/service/quota", "node/service/share", "node/transport/handshake", "node/transport/secure"},
 	{"node/transport/websocket"},
 	{"node/compaction", "node/consensus", "node/groups", "node/groups/lag", "node/recovery/subscription"},
+	{"node/holds"},
 	{"node/erasure"},
 	{"node/leader"},
 	{"node/replica"},

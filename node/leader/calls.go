@@ -105,7 +105,8 @@ func (c *Calls) ChangeSettings(ctx context.Context, change raftfsm.Settings) (ra
 	now := c.state.Settings()
 	c.log.Info("cluster settings changed",
 		"segment_size", now.SegmentBytes, "payload_limit", now.PayloadLimit, "topic_limit", now.TopicLimit,
-		"erase_interval", time.Duration(now.EraseEvery()), "record_publisher", now.RecordPublisher == raftfsm.On)
+		"erase_interval", time.Duration(now.EraseEvery()), "hold_deadline", time.Duration(now.HoldFor()),
+		"record_publisher", now.RecordPublisher == raftfsm.On)
 	return now, nil
 }
 

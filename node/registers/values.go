@@ -29,6 +29,8 @@ const (
 	MQTTInboxes  = "mqtt/inboxes/"
 	MQTTShares   = "mqtt/shares/"
 
+	Holds = "holds/"
+
 	SignIns = "signin/"
 )
 

@@ -55,6 +55,13 @@ var (
 	DeleteMirror = unary("DeleteMirror", publishers, audited, (*Session).deleteMirror)
 )
 
+// Calls about holds. Their handlers check the hold's name and filters.
+var (
+	SetHold    = unary("SetHold", users, 0, (*Session).setHold)
+	ListHolds  = streaming("ListHolds", users, report, (*Session).listHolds)
+	DeleteHold = unary("DeleteHold", users, audited, (*Session).deleteHold)
+)
+
 // Calls of administrators.
 var (
 	GetRetention     = unary("GetRetention", users, onLeader, (*Session).getRetention)

@@ -23,6 +23,7 @@ func (s *Session) changeSettings(ctx context.Context, q *api.ChangeSettingsReque
 		PayloadLimit:  int64(min(q.PayloadLimit, math.MaxInt64)),
 		TopicLimit:    int64(min(q.TopicLimit, math.MaxInt64)),
 		EraseInterval: q.EraseIntervalNanos,
+		HoldDeadline:  q.HoldDeadlineNanos,
 	}
 	if q.GetRecordPublisher() {
 		change.RecordPublisher = raftfsm.On
@@ -51,7 +52,7 @@ func clusterSettings(s raftfsm.Settings) *api.ClusterSettings {
 	}
 	return &api.ClusterSettings{
 		SegmentBytes: uint64(s.SegmentBytes), PayloadLimit: uint64(s.PayloadLimit), TopicLimit: uint64(s.TopicLimit),
-		EraseIntervalNanos: s.EraseEvery(), RecordPublisher: s.RecordPublisher == raftfsm.On,
+		EraseIntervalNanos: s.EraseEvery(), HoldDeadlineNanos: s.HoldFor(), RecordPublisher: s.RecordPublisher == raftfsm.On,
 	}
 }
 

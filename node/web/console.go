@@ -96,18 +96,22 @@ func (x *exchange) changeSettings() error {
 	segment, segmentErr := x.number("segment_bytes", 1, unlimited)
 	topics, topicsErr := x.number("topic_limit", 1, unlimited)
 	interval := parseDuration(x.query.Get("erase_interval"))
+	deadline := parseDuration(x.query.Get("hold_deadline"))
 	record, recordErr := x.flag("record_publisher")
 	switch err := cmp.Or(payloadErr, segmentErr, topicsErr, recordErr); {
 	case err != nil:
 		return err
 	case interval <= 0 && x.query.Has("erase_interval"):
 		return invalid("erase_interval = %.40q: want a duration such as 12h or 7d", x.query.Get("erase_interval"))
-	case payload == 0 && segment == 0 && topics == 0 && interval <= 0 && !x.query.Has("record_publisher"):
+	case deadline <= 0 && x.query.Has("hold_deadline"):
+		return invalid("hold_deadline = %.40q: want a duration such as 12h or 7d", x.query.Get("hold_deadline"))
+	case payload == 0 && segment == 0 && topics == 0 && interval <= 0 && deadline <= 0 && !x.query.Has("record_publisher"):
 		return invalid("the request changes nothing: " +
-			"add erase_interval, payload_limit, record_publisher, segment_bytes or topic_limit")
+			"add erase_interval, hold_deadline, payload_limit, record_publisher, segment_bytes or topic_limit")
 	}
 	q := &api.ChangeSettingsRequest{
 		PayloadLimit: payload, SegmentBytes: segment, TopicLimit: topics, EraseIntervalNanos: int64(interval),
+		HoldDeadlineNanos: int64(deadline),
 	}
 	if x.query.Has("record_publisher") {
 		q.RecordPublisher = &record

@@ -111,7 +111,7 @@ var routes = []route{
 	{"DELETE", "/v1/revocations/{fingerprint}", nil, (*exchange).reinstateCertificate},
 	{
 		"POST", "/v1/settings",
-		[]string{"erase_interval", "payload_limit", "record_publisher", "segment_bytes", "topic_limit"},
+		[]string{"erase_interval", "hold_deadline", "payload_limit", "record_publisher", "segment_bytes", "topic_limit"},
 		(*exchange).changeSettings,
 	},
 	{"GET", "/v1/session", nil, (*exchange).whoami},

@@ -61,6 +61,8 @@ func fill(t *testing.T, v reflect.Value) {
 	case kind == reflect.Slice:
 		v.Set(reflect.MakeSlice(v.Type(), 1, 1))
 		fill(t, v.Index(0))
+	case kind == reflect.Array:
+		fill(t, v.Index(0))
 	case kind == reflect.Map:
 		key, element := reflect.New(v.Type().Key()).Elem(), reflect.New(v.Type().Elem()).Elem()
 		fill(t, key)

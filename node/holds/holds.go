@@ -1,0 +1,218 @@
+// Package holds records who has copies of messages, and decides which deletions wait for them. Package service checks
+// the callers' rights, and package erasure ends the waiting. See docs/decisions/erasure.md.
+package holds
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode"
+
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/node/failure"
+	"chorale/node/registers"
+	"chorale/raftfsm"
+)
+
+const maxNameBytes, maxProblemBytes, maxHops = 255, 300, 16
+
+// Kind says who has a hold.
+type Kind string
+
+// The kinds of holds. That of a group has no register: it is derived from the group's positions.
+const Service, Mirror, Group Kind = "service", "mirror", "group"
+
+// Hold is the value of a register. api.Hold explains most fields.
+type Hold struct {
+	Name    string   `json:"name"`
+	Kind    Kind     `json:"kind"`
+	Filters []string `json:"filters"` // canonical
+	// Token has last set the hold.
+	Token access.ID `json:"token,omitzero"`
+	Team  access.ID `json:"team,omitzero"`
+
+	Passed  uint64   `json:"passed,omitzero"`
+	Keeps   bool     `json:"keeps,omitzero"`
+	Erasing []uint64 `json:"erasing,omitempty"`
+	Kept    uint64   `json:"kept,omitzero"`
+	Problem string   `json:"problem,omitzero"`
+
+	Since uint64 `json:"since,omitzero"`
+	// Opening means that Since isn't final; see Store.Set.
+	Opening bool   `json:"opening,omitzero"`
+	Lapsed  uint64 `json:"lapsed,omitzero"`
+	// The leader notes erasures here before it forgets their filters. Concerned has those that overlap a mirror's
+	// filters. Missed has those that have stopped waiting for the holder, which hadn't applied them.
+	Concerned raftfsm.Numbers `json:"concerned,omitempty"`
+	Missed    raftfsm.Numbers `json:"missed,omitempty"`
+
+	version uint64 // of the register
+}
+
+// prefixOf returns what the keys of all holds with a name begin with. Hexadecimal keeps the order of the names.
+func prefixOf(name string) string { return registers.Holds + hex.EncodeToString([]byte(name)) + "/" }
+
+// key includes the team of a mirror. A mirror has no rights on its name in the source, so any team could take it.
+func (h Hold) key() string {
+	if h.Kind == Mirror {
+		return fmt.Sprintf("%s%s/%d", prefixOf(h.Name), h.Kind, h.Team)
+	}
+	return prefixOf(h.Name) + string(h.Kind)
+}
+
+// Write returns the write that stores h, unless the hold has changed since it was read.
+func (h Hold) Write() message.Write {
+	return message.Write{Key: h.key(), Value: registers.Encode(h), Expected: &h.version}
+}
+
+func (h Hold) removal() message.Write { return message.Write{Key: h.key(), Expected: &h.version} }
+
+// Revoked reports whether the hold's token is revoked. No deletion waits for such a hold.
+func (h Hold) Revoked(p *access.Policy) bool { return p.ByID(h.Token) == nil }
+
+// Named returns the holds with a name. The error says that one can't be decoded.
+func Named(all raftfsm.Registers, name string) ([]Hold, error) { return below(all, prefixOf(name)) }
+
+func below(all raftfsm.Registers, prefix string) (list []Hold, _ error) {
+	for _, r := range all.Below(prefix) {
+		h := Hold{version: r.Version}
+		if err := registers.Decode(r.Value, &h); err != nil {
+			return nil, fmt.Errorf("the register of a hold can't be read: %w", err)
+		}
+		list = append(list, h)
+	}
+	return list, nil
+}
+
+// CheckName returns an error that wraps failure.ErrInvalid unless a hold can have this name.
+func CheckName(name string) error {
+	if len(name) > maxNameBytes || topic.Validate(name) != nil {
+		return fmt.Errorf("%w: a hold's name has the form of a topic, such as shop/billing, and at most %d bytes",
+			failure.ErrInvalid, maxNameBytes)
+	}
+	return nil
+}
+
+// check applies the rules for the fields that a caller chooses.
+func (h Hold) check() error {
+	var problem string
+	switch {
+	case h.Kind != Service && h.Kind != Mirror:
+		problem = "a hold belongs to a service or a mirror"
+	case len(h.Filters) == 0:
+		problem = "a hold needs at least one filter"
+	case h.Kind != Mirror && (h.Keeps || h.Kept > 0 || len(h.Erasing) > 0):
+		problem = "only a mirror can keep copies, or erase them in a target"
+	case len(h.Erasing) > maxHops:
+		problem = fmt.Sprintf("a hold can have at most %d seqs of unfinished erasures", maxHops)
+	case len(h.Problem) > maxProblemBytes || strings.ContainsFunc(h.Problem, unicode.IsControl):
+		problem = fmt.Sprintf("a hold's problem can have at most %d bytes, and no control characters", maxProblemBytes)
+	default:
+		return CheckName(h.Name)
+	}
+	return fmt.Errorf("%w: %s", failure.ErrInvalid, problem)
+}
+
+// Store changes holds for one caller.
+type Store struct {
+	Table  registers.Table
+	Write  registers.Write
+	Policy func() *access.Policy
+	// End returns the end of the stream, which includes all that was acknowledged before the call.
+	End func(context.Context) (uint64, error)
+	// Allowed returns an error unless the caller has the rights for the name and the filters of a hold.
+	Allowed func(Hold) error
+}
+
+// Set creates or changes a hold, and returns it as it is stored.
+//
+// A new hold takes two writes. Until the leader has seen the first, it releases deletions without regard to the hold.
+// So only an end of the stream from after that write can be its Since.
+func (s Store) Set(ctx context.Context, wanted Hold) (h Hold, err error) {
+	if err := cmp.Or(wanted.check(), s.Allowed(wanted)); err != nil {
+		return Hold{}, err
+	}
+	for {
+		_, err = s.Table.Update(ctx, s.Write, func(all raftfsm.Registers) (c registers.Change, err error) {
+			h, c.Writes, err = s.change(ctx, all, wanted)
+			return c, err
+		})
+		if err != nil || !h.Opening {
+			return h, err
+		}
+	}
+}
+
+// change returns the next value of a hold, and the writes that store it.
+func (s Store) change(ctx context.Context, all raftfsm.Registers, wanted Hold) (Hold, []message.Write, error) {
+	old, err := s.Find(all, wanted)
+	if err != nil {
+		return Hold{}, nil, err
+	}
+	end, err := s.End(ctx)
+	if err != nil {
+		return Hold{}, nil, err
+	}
+	if wanted.Passed > end {
+		return Hold{}, nil, fmt.Errorf("%w: a hold can't have passed seq %d: the stream ends at %d",
+			failure.ErrInvalid, wanted.Passed, end)
+	}
+	h := wanted
+	h.Passed = max(old.Passed, wanted.Passed)
+	h.Since, h.Lapsed, h.Concerned, h.Missed = old.Since, old.Lapsed, old.Concerned, old.Missed
+	h.Opening = slices.ContainsFunc(h.Filters, func(f string) bool {
+		return !slices.ContainsFunc(old.Filters, func(own string) bool { return topic.Covers(own, f) })
+	})
+	if h.Opening || old.Opening {
+		h.Since = end
+	}
+	if old.Revoked(s.Policy()) {
+		h.Lapsed = end
+	}
+	if old.version != 0 && old.key() != h.key() {
+		return h, []message.Write{h.Write(), old.removal()}, nil
+	}
+	h.version = old.version
+	if bytes.Equal(registers.Encode(h), registers.Encode(old)) {
+		return h, nil, nil
+	}
+	return h, []message.Write{h.Write()}, nil
+}
+
+// Find returns the hold that Set would change for the name, kind and team of "wanted", or the zero value. If a mirror
+// has none, it continues one whose token is revoked.
+func (s Store) Find(all raftfsm.Registers, wanted Hold) (found Hold, _ error) {
+	list, err := Named(all, wanted.Name)
+	for _, h := range list {
+		if h.key() == wanted.key() {
+			return h, s.Allowed(h)
+		}
+		if h.Kind == wanted.Kind && h.Revoked(s.Policy()) && s.Allowed(h) == nil {
+			found = h
+		}
+	}
+	return found, err
+}
+
+// Delete deletes the holds with a name for which chosen returns true, and reports whether there were any.
+func (s Store) Delete(ctx context.Context, name string, chosen func(Hold) bool) (bool, error) {
+	o, err := s.Table.Update(ctx, s.Write, func(all raftfsm.Registers) (c registers.Change, _ error) {
+		list, err := Named(all, name)
+		for _, h := range list {
+			if chosen(h) {
+				c.Writes = append(c.Writes, h.removal())
+			}
+		}
+		return c, err
+	})
+	return o.Kind == raftfsm.Stored, err
+}
+
+// All returns the holds of all services and mirrors, sorted by name. The error says that one can't be decoded.
+func All(all raftfsm.Registers) ([]Hold, error) { return below(all, registers.Holds) }

@@ -1,0 +1,58 @@
+package raftfsm
+
+import (
+	"cmp"
+	"slices"
+)
+
+// fewRuns is the length of the result of Numbers.Coarse.
+const fewRuns = 200
+
+// Numbers is an immutable set of numbers of erasures. It has the first and the last number of each run, ascending.
+type Numbers [][2]uint64
+
+// Has reports whether n is in the set.
+func (s Numbers) Has(n uint64) bool { return s.Overlaps(Numbers{{n, n}}) }
+
+// Overlaps reports whether the sets have a number in common.
+func (s Numbers) Overlaps(other Numbers) bool {
+	return slices.ContainsFunc(other, func(run [2]uint64) bool {
+		i, _ := slices.BinarySearchFunc(s, run[0], func(own [2]uint64, n uint64) int { return cmp.Compare(own[1], n) })
+		return i < len(s) && s[i][0] <= run[1]
+	})
+}
+
+// Span returns the lowest and the highest number, or zeros.
+func (s Numbers) Span() (first, last uint64) {
+	if len(s) == 0 {
+		return 0, 0
+	}
+	return s[0][0], s[len(s)-1][1]
+}
+
+// With returns a set that also has the given numbers.
+func (s Numbers) With(numbers ...uint64) (out Numbers) {
+	all := slices.Clone(s)
+	for _, n := range numbers {
+		all = append(all, [2]uint64{n, n})
+	}
+	slices.SortFunc(all, func(a, b [2]uint64) int { return cmp.Compare(a[0], b[0]) })
+	for _, run := range all {
+		if _, last := out.Span(); len(out) > 0 && run[0] <= last+1 {
+			out[len(out)-1][1] = max(last, run[1])
+		} else {
+			out = append(out, run)
+		}
+	}
+	return out
+}
+
+// Coarse returns a set of bounded size. If necessary, it adds the numbers between the lowest runs.
+func (s Numbers) Coarse() Numbers {
+	if len(s) <= fewRuns {
+		return s
+	}
+	out := slices.Clone(s[len(s)-fewRuns:])
+	out[0][0] = s[0][0]
+	return out
+}
