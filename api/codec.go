@@ -53,19 +53,20 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 
 // The field numbers of SubscribeResponse and PublishRequest.
 const (
-	fieldOpened     = 1
-	fieldTopics     = 2
-	fieldRecords    = 3
-	fieldScanned    = 4
-	fieldTip        = 5
-	fieldTrimPoints = 6
-	fieldDeleted    = 7
-	fieldAsOf       = 8
-	fieldStale      = 9
-	fieldEpoch      = 10
-	fieldDeletions  = 14
-	fieldThrottled  = 15
-	fieldSkipped    = 40
+	fieldOpened       = 1
+	fieldTopics       = 2
+	fieldRecords      = 3
+	fieldScanned      = 4
+	fieldTip          = 5
+	fieldTrimPoints   = 6
+	fieldDeleted      = 7
+	fieldAsOf         = 8
+	fieldStale        = 9
+	fieldEpoch        = 10
+	fieldDeletions    = 11
+	fieldLastDeletion = 14
+	fieldThrottled    = 15
+	fieldSkipped      = 40
 
 	fieldID        = 1
 	fieldBatch     = 2
@@ -97,7 +98,12 @@ func (f *Frame) marshal() (mem.BufferSlice, error) {
 	tail = appendUint64(tail, fieldAsOf, f.DeletedAsOf)
 	tail = appendUint64(tail, fieldStale, protowire.EncodeBool(f.Stale))
 	tail = appendUint64(tail, fieldEpoch, f.Epoch)
-	tail = appendUint64(tail, fieldDeletions, f.DeletionCount)
+	for _, d := range f.Deletions {
+		if tail, err = appendMessage(tail, fieldDeletions, d); err != nil {
+			return nil, err
+		}
+	}
+	tail = appendUint64(tail, fieldLastDeletion, f.LastDeletion)
 	if f.Throttled != "" {
 		tail = protowire.AppendString(protowire.AppendTag(tail, fieldThrottled, protowire.BytesType), f.Throttled)
 	}
@@ -200,8 +206,8 @@ func (f *Frame) setUint64(field protowire.Number, v uint64) {
 		f.Stale = protowire.DecodeBool(v)
 	case fieldEpoch:
 		f.Epoch = v
-	case fieldDeletions:
-		f.DeletionCount = v
+	case fieldLastDeletion:
+		f.LastDeletion = v
 	}
 }
 
@@ -222,6 +228,10 @@ func (f *Frame) setBytes(field protowire.Number, whole mem.Buffer, from, to int)
 	case fieldDeleted:
 		d := new(DeletedTopic)
 		f.Deleted = append(f.Deleted, d)
+		return proto.Unmarshal(whole.ReadOnlyData()[from:to], d)
+	case fieldDeletions:
+		d := new(Deletion)
+		f.Deletions = append(f.Deletions, d)
 		return proto.Unmarshal(whole.ReadOnlyData()[from:to], d)
 	case fieldThrottled:
 		if f.Throttled = string(whole.ReadOnlyData()[from:to]); !utf8.ValidString(f.Throttled) {

@@ -30,15 +30,18 @@ func cut(b []byte, piece int) (out mem.BufferSlice) {
 
 func drawResponse(t *rapid.T) *SubscribeResponse {
 	m := &SubscribeResponse{
-		Records:       rapid.SliceOfN(rapid.Byte(), 0, 300).Draw(t, "records"),
-		ScannedSeq:    rapid.Uint64().Draw(t, "scanned"),
-		TipSeq:        rapid.Uint64Max(2).Draw(t, "tip"),
-		Stale:         rapid.Bool().Draw(t, "stale"),
-		Skipped:       rapid.SliceOfN(rapid.Byte(), 0, 3).Draw(t, "skipped"),
-		DeletedAsOf:   rapid.Uint64Max(2).Draw(t, "as of"),
-		Epoch:         rapid.Uint64Max(2).Draw(t, "epoch"),
-		DeletionCount: rapid.Uint64Max(2).Draw(t, "deletions"),
-		Throttled:     rapid.String().Draw(t, "throttled"),
+		Records:      rapid.SliceOfN(rapid.Byte(), 0, 300).Draw(t, "records"),
+		ScannedSeq:   rapid.Uint64().Draw(t, "scanned"),
+		TipSeq:       rapid.Uint64Max(2).Draw(t, "tip"),
+		Stale:        rapid.Bool().Draw(t, "stale"),
+		Skipped:      rapid.SliceOfN(rapid.Byte(), 0, 3).Draw(t, "skipped"),
+		DeletedAsOf:  rapid.Uint64Max(2).Draw(t, "as of"),
+		Epoch:        rapid.Uint64Max(2).Draw(t, "epoch"),
+		LastDeletion: rapid.Uint64Max(2).Draw(t, "deletions"),
+		Throttled:    rapid.String().Draw(t, "throttled"),
+	}
+	for seq := range rapid.Uint64Max(2).Draw(t, "events") {
+		m.Deletions = append(m.Deletions, &Deletion{Seq: seq, Filter: rapid.String().Draw(t, "deleted filter")})
 	}
 	if rapid.Bool().Draw(t, "opened") {
 		m.Opened = &Opened{
@@ -55,18 +58,19 @@ func drawResponse(t *rapid.T) *SubscribeResponse {
 
 func frameOf(m *SubscribeResponse) *Frame {
 	f := &Frame{
-		Opened:        m.Opened,
-		Topics:        m.Topics,
-		TrimPoints:    m.TrimPoints,
-		ScannedSeq:    m.ScannedSeq,
-		TipSeq:        m.TipSeq,
-		Stale:         m.Stale,
-		Skipped:       m.Skipped,
-		Deleted:       m.Deleted,
-		DeletedAsOf:   m.DeletedAsOf,
-		Epoch:         m.Epoch,
-		DeletionCount: m.DeletionCount,
-		Throttled:     m.Throttled,
+		Opened:       m.Opened,
+		Topics:       m.Topics,
+		TrimPoints:   m.TrimPoints,
+		ScannedSeq:   m.ScannedSeq,
+		TipSeq:       m.TipSeq,
+		Stale:        m.Stale,
+		Skipped:      m.Skipped,
+		Deleted:      m.Deleted,
+		DeletedAsOf:  m.DeletedAsOf,
+		Epoch:        m.Epoch,
+		LastDeletion: m.LastDeletion,
+		Deletions:    m.Deletions,
+		Throttled:    m.Throttled,
 	}
 	if m.Records != nil {
 		f.Records = wrap(m.Records)
@@ -78,7 +82,8 @@ func (f *Frame) response() *SubscribeResponse {
 	return &SubscribeResponse{
 		Opened: f.Opened, Topics: f.Topics, TrimPoints: f.TrimPoints, Records: bytes.Clone(f.RecordBytes()),
 		ScannedSeq: f.ScannedSeq, TipSeq: f.TipSeq, Stale: f.Stale, Skipped: f.Skipped, Deleted: f.Deleted,
-		DeletedAsOf: f.DeletedAsOf, Epoch: f.Epoch, DeletionCount: f.DeletionCount, Throttled: f.Throttled,
+		DeletedAsOf: f.DeletedAsOf, Epoch: f.Epoch, LastDeletion: f.LastDeletion, Throttled: f.Throttled,
+		Deletions: f.Deletions,
 	}
 }
 

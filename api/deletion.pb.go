@@ -195,8 +195,8 @@ type DeleteRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A topic, or a filter such as a/b/** or a/*/c. A wildcard on the first level doesn't match names that begin with "_".
 	Filter string `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// Topics that began after this seq stay. So the call is safe to repeat if you pass PreviewDeletionResponse.seq. The
-	// other topics lose all their messages, also later ones. The default is the end of the stream.
+	// Makes the call safe to repeat: pass PreviewDeletionResponse.seq. The call does nothing if the topics that existed at
+	// this seq are already deleted, or erased if `erase` is set. Otherwise it deletes all matching topics, also newer ones.
 	AsOf *uint64 `protobuf:"varint,2,opt,name=as_of,json=asOf,proto3,oneof" json:"as_of,omitempty"`
 	// Also remove the bytes and the names from all disks. That includes messages of matching topics that were deleted or
 	// have expired earlier. It happens in the background; see ListErasures.
@@ -258,7 +258,7 @@ func (x *DeleteRequest) GetErase() bool {
 
 type DeleteResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The last seq of the stream at the moment of the deletion.
+	// The seq of the deletion. If the call has changed nothing, it is the last seq of the stream.
 	Seq uint64 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
 	// How many topics were deleted. It is 0 for a repeated call.
 	Topics uint64 `protobuf:"varint,2,opt,name=topics,proto3" json:"topics,omitempty"`

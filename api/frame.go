@@ -20,8 +20,9 @@ type Frame struct {
 	Stale       bool
 	Epoch       uint64
 	Throttled   string
-	// DeletionCount is SubscribeResponse.deletion_count.
-	DeletionCount uint64
+	Deletions   []*Deletion
+	// LastDeletion is SubscribeResponse.last_deletion.
+	LastDeletion uint64
 	// Skipped has the links of the messages that a search has skipped; see message.Link.
 	Skipped []byte
 	// Records is nil or a reference that the owner of the frame must release.

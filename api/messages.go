@@ -12,8 +12,16 @@ import (
 const ReasonTooLarge = "TOO_LARGE"
 
 // ReasonExpired means that a read has reached messages that retention has deleted. Its status code is codes.OutOfRange.
-// The metadata has the fields of Expired: topic, after, last and forgotten.
+// The metadata has the fields of Expired: topic, after, last, forgotten and cause. It has no cause if the call was
+// refused because its moment is before the oldest message.
 const ReasonExpired = "EXPIRED"
+
+// The values of Expired.Cause.
+const (
+	CauseExpired  = "expired"
+	CauseReplaced = "replaced"
+	CauseDeleted  = "deleted"
+)
 
 // ReasonTokenExpired means that the caller's JWT has expired. Its status code is codes.Unauthenticated. A client that
 // can get a new JWT repeats the call, as after a lost connection.
@@ -30,6 +38,7 @@ func (q *ReadRequest) Subscription() *SubscribeRequest {
 		Filters: q.Filters, UntilTip: q.UntilTip, UntilSeq: q.UntilSeq, ClusterId: q.ClusterId, AllowStale: q.AllowStale,
 		TrimVersion: q.TrimVersion, Epoch: q.Epoch, Compress: q.Compress, ReportLive: q.ReportLive, Slot: q.Slot,
 		Name: q.Name, ReportHandled: q.ReportHandled, Where: q.Where, Until: q.Until, Since: q.Since,
+		StopAtDeleted: q.StopAtDeleted,
 	}
 	switch start := q.Start.(type) {
 	case *ReadRequest_AfterSeq:

@@ -501,7 +501,7 @@ type ReadRequest struct {
 	Epoch uint64 `protobuf:"varint,12,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// Compress the responses with gzip. See SubscribeRequest.compress.
 	Compress bool `protobuf:"varint,13,opt,name=compress,proto3" json:"compress,omitempty"`
-	// Continue if messages were deleted before they could be delivered, and report them in ReadResponse.expired. Without
+	// Continue if messages have expired before they could be delivered, and report them in ReadResponse.expired. Without
 	// this field, the call ends at such a gap with the code OUT_OF_RANGE and the reason EXPIRED.
 	AllowGaps bool `protobuf:"varint,16,opt,name=allow_gaps,json=allowGaps,proto3" json:"allow_gaps,omitempty"`
 	// Say when the subscription has caught up. See ReadResponse.live.
@@ -514,6 +514,9 @@ type ReadRequest struct {
 	Slot *Slot `protobuf:"bytes,20,opt,name=slot,proto3" json:"slot,omitempty"`
 	// More filters, which `position` may lack. They begin at the position, like the others.
 	AddFilters []string `protobuf:"bytes,21,rep,name=add_filters,json=addFilters,proto3" json:"add_filters,omitempty"`
+	// End with the reason EXPIRED, even with allow_gaps, if a deletion may have removed messages before they were
+	// delivered. See SubscribeRequest.stop_at_deleted.
+	StopAtDeleted bool `protobuf:"varint,22,opt,name=stop_at_deleted,json=stopAtDeleted,proto3" json:"stop_at_deleted,omitempty"`
 	// See SubscribeRequest.where. A position of such a read needs the same condition.
 	Where string `protobuf:"bytes,40,opt,name=where,proto3" json:"where,omitempty"`
 	// See SubscribeRequest.until. A gap near this end can name a filter instead of a topic; see Expired.forgotten.
@@ -726,6 +729,13 @@ func (x *ReadRequest) GetAddFilters() []string {
 	return nil
 }
 
+func (x *ReadRequest) GetStopAtDeleted() bool {
+	if x != nil {
+		return x.StopAtDeleted
+	}
+	return false
+}
+
 func (x *ReadRequest) GetWhere() string {
 	if x != nil {
 		return x.Where
@@ -808,6 +818,8 @@ type ReadResponse struct {
 	Trimmed  []*Trimmed             `protobuf:"bytes,2,rep,name=trimmed,proto3" json:"trimmed,omitempty"`
 	Expired  []*Expired             `protobuf:"bytes,3,rep,name=expired,proto3" json:"expired,omitempty"`
 	Messages []*Delivery            `protobuf:"bytes,4,rep,name=messages,proto3" json:"messages,omitempty"`
+	// Handle each deletion between the messages, in the order of the seqs.
+	Deletions []*Deletion `protobuf:"bytes,11,rep,name=deletions,proto3" json:"deletions,omitempty"`
 	// Nothing else matches up to this seq.
 	ScannedSeq uint64 `protobuf:"varint,5,opt,name=scanned_seq,json=scannedSeq,proto3" json:"scanned_seq,omitempty"`
 	// The newest seq that the node knows.
@@ -881,6 +893,13 @@ func (x *ReadResponse) GetExpired() []*Expired {
 func (x *ReadResponse) GetMessages() []*Delivery {
 	if x != nil {
 		return x.Messages
+	}
+	return nil
+}
+
+func (x *ReadResponse) GetDeletions() []*Deletion {
+	if x != nil {
+		return x.Deletions
 	}
 	return nil
 }
@@ -1149,12 +1168,11 @@ type Expired struct {
 	// If set, `topic` is a filter. The cluster has forgotten which topics were affected. Any message that matches the
 	// filter may have been deleted if its seq is between `after` and `last`.
 	Forgotten bool `protobuf:"varint,4,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
-	// The topic keeps only its last messages, and newer ones have replaced these. Such a gap never ends the call.
-	Replaced bool `protobuf:"varint,5,opt,name=replaced,proto3" json:"replaced,omitempty"`
+	// "expired" for a limit of age or size. "replaced" if the topic keeps only its last messages; that never ends the
+	// call. "deleted" for Admin.Delete, if the request can't do without those messages.
+	Cause string `protobuf:"bytes,5,opt,name=cause,proto3" json:"cause,omitempty"`
 	// The gap comes after the messages before this seq, and before the others.
-	At uint64 `protobuf:"varint,6,opt,name=at,proto3" json:"at,omitempty"`
-	// The topics were deleted with Admin.Delete, not by retention. `forgotten` is set too.
-	Deleted       bool `protobuf:"varint,7,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	At            uint64 `protobuf:"varint,6,opt,name=at,proto3" json:"at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1217,11 +1235,11 @@ func (x *Expired) GetForgotten() bool {
 	return false
 }
 
-func (x *Expired) GetReplaced() bool {
+func (x *Expired) GetCause() string {
 	if x != nil {
-		return x.Replaced
+		return x.Cause
 	}
-	return false
+	return ""
 }
 
 func (x *Expired) GetAt() uint64 {
@@ -1231,13 +1249,6 @@ func (x *Expired) GetAt() uint64 {
 	return 0
 }
 
-func (x *Expired) GetDeleted() bool {
-	if x != nil {
-		return x.Deleted
-	}
-	return false
-}
-
 type GetLatestRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Topic string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
@@ -1245,8 +1256,8 @@ type GetLatestRequest struct {
 	Text bool `protobuf:"varint,2,opt,name=text,proto3" json:"text,omitempty"`
 	// Let a node that can't reach the leader answer with what it has. See Delivery.stale.
 	AllowStale bool `protobuf:"varint,3,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`
-	// Return the last message at or before this moment. If that message is deleted, the code is OUT_OF_RANGE and the
-	// reason is EXPIRED.
+	// Return the last message at or before this moment. If that message has expired or was replaced, the code is
+	// OUT_OF_RANGE and the reason is EXPIRED.
 	At            *Moment `protobuf:"bytes,45,opt,name=at,proto3" json:"at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1446,7 +1457,7 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x18.chorale.v1.Outcome.KindR\aoutcome\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\rR\x05index\x12\x19\n" +
-	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\"\xb2\x06\n" +
+	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\"\xda\x06\n" +
 	"\vReadRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x129\n" +
@@ -1475,17 +1486,19 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\x0ereport_handled\x18\x13 \x01(\bR\rreportHandled\x12$\n" +
 	"\x04slot\x18\x14 \x01(\v2\x10.chorale.v1.SlotR\x04slot\x12\x1f\n" +
 	"\vadd_filters\x18\x15 \x03(\tR\n" +
-	"addFilters\x12\x14\n" +
+	"addFilters\x12&\n" +
+	"\x0fstop_at_deleted\x18\x16 \x01(\bR\rstopAtDeleted\x12\x14\n" +
 	"\x05where\x18( \x01(\tR\x05where\x12(\n" +
 	"\x05until\x18- \x01(\v2\x12.chorale.v1.MomentR\x05until\x12(\n" +
 	"\x05since\x18. \x01(\v2\x12.chorale.v1.MomentR\x05since\x12\x1a\n" +
 	"\bbackward\x18/ \x01(\bR\bbackwardB\a\n" +
-	"\x05start\"\xfe\x02\n" +
+	"\x05start\"\xb2\x03\n" +
 	"\fReadResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
 	"\atrimmed\x18\x02 \x03(\v2\x13.chorale.v1.TrimmedR\atrimmed\x12-\n" +
 	"\aexpired\x18\x03 \x03(\v2\x13.chorale.v1.ExpiredR\aexpired\x120\n" +
-	"\bmessages\x18\x04 \x03(\v2\x14.chorale.v1.DeliveryR\bmessages\x12\x1f\n" +
+	"\bmessages\x18\x04 \x03(\v2\x14.chorale.v1.DeliveryR\bmessages\x122\n" +
+	"\tdeletions\x18\v \x03(\v2\x14.chorale.v1.DeletionR\tdeletions\x12\x1f\n" +
 	"\vscanned_seq\x18\x05 \x01(\x04R\n" +
 	"scannedSeq\x12\x17\n" +
 	"\atip_seq\x18\x06 \x01(\x04R\x06tipSeq\x12\x14\n" +
@@ -1511,15 +1524,14 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\x05after\x18\x02 \x01(\x04R\x05after\x12\x12\n" +
 	"\x04last\x18\x03 \x01(\x04R\x04last\x12\x14\n" +
 	"\x05until\x18\x04 \x01(\x04R\x05until\x12\x18\n" +
-	"\aversion\x18\x05 \x01(\x04R\aversion\"\xad\x01\n" +
+	"\aversion\x18\x05 \x01(\x04R\aversion\"\x8d\x01\n" +
 	"\aExpired\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\x04R\x05after\x12\x12\n" +
 	"\x04last\x18\x03 \x01(\x04R\x04last\x12\x1c\n" +
-	"\tforgotten\x18\x04 \x01(\bR\tforgotten\x12\x1a\n" +
-	"\breplaced\x18\x05 \x01(\bR\breplaced\x12\x0e\n" +
-	"\x02at\x18\x06 \x01(\x04R\x02at\x12\x18\n" +
-	"\adeleted\x18\a \x01(\bR\adeleted\"\x81\x01\n" +
+	"\tforgotten\x18\x04 \x01(\bR\tforgotten\x12\x14\n" +
+	"\x05cause\x18\x05 \x01(\tR\x05cause\x12\x0e\n" +
+	"\x02at\x18\x06 \x01(\x04R\x02at\"\x81\x01\n" +
 	"\x10GetLatestRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\bR\x04text\x12\x1f\n" +
@@ -1571,7 +1583,8 @@ var file_chorale_v1_messages_proto_goTypes = []any{
 	(*Slot)(nil),                  // 16: chorale.v1.Slot
 	(*Moment)(nil),                // 17: chorale.v1.Moment
 	(*Opened)(nil),                // 18: chorale.v1.Opened
-	(*GetProducerResponse)(nil),   // 19: chorale.v1.GetProducerResponse
+	(*Deletion)(nil),              // 19: chorale.v1.Deletion
+	(*GetProducerResponse)(nil),   // 20: chorale.v1.GetProducerResponse
 }
 var file_chorale_v1_messages_proto_depIdxs = []int32{
 	2,  // 0: chorale.v1.Message.headers:type_name -> chorale.v1.Header
@@ -1587,24 +1600,25 @@ var file_chorale_v1_messages_proto_depIdxs = []int32{
 	9,  // 10: chorale.v1.ReadResponse.trimmed:type_name -> chorale.v1.Trimmed
 	10, // 11: chorale.v1.ReadResponse.expired:type_name -> chorale.v1.Expired
 	8,  // 12: chorale.v1.ReadResponse.messages:type_name -> chorale.v1.Delivery
-	15, // 13: chorale.v1.Delivery.time:type_name -> google.protobuf.Timestamp
-	2,  // 14: chorale.v1.Delivery.headers:type_name -> chorale.v1.Header
-	17, // 15: chorale.v1.GetLatestRequest.at:type_name -> chorale.v1.Moment
-	3,  // 16: chorale.v1.Messages.Send:input_type -> chorale.v1.SendRequest
-	6,  // 17: chorale.v1.Messages.Read:input_type -> chorale.v1.ReadRequest
-	11, // 18: chorale.v1.Messages.GetLatest:input_type -> chorale.v1.GetLatestRequest
-	12, // 19: chorale.v1.Messages.GetLastNumber:input_type -> chorale.v1.GetLastNumberRequest
-	13, // 20: chorale.v1.Messages.OpenInstance:input_type -> chorale.v1.OpenInstanceRequest
-	4,  // 21: chorale.v1.Messages.Send:output_type -> chorale.v1.SendResponse
-	7,  // 22: chorale.v1.Messages.Read:output_type -> chorale.v1.ReadResponse
-	8,  // 23: chorale.v1.Messages.GetLatest:output_type -> chorale.v1.Delivery
-	19, // 24: chorale.v1.Messages.GetLastNumber:output_type -> chorale.v1.GetProducerResponse
-	19, // 25: chorale.v1.Messages.OpenInstance:output_type -> chorale.v1.GetProducerResponse
-	21, // [21:26] is the sub-list for method output_type
-	16, // [16:21] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	19, // 13: chorale.v1.ReadResponse.deletions:type_name -> chorale.v1.Deletion
+	15, // 14: chorale.v1.Delivery.time:type_name -> google.protobuf.Timestamp
+	2,  // 15: chorale.v1.Delivery.headers:type_name -> chorale.v1.Header
+	17, // 16: chorale.v1.GetLatestRequest.at:type_name -> chorale.v1.Moment
+	3,  // 17: chorale.v1.Messages.Send:input_type -> chorale.v1.SendRequest
+	6,  // 18: chorale.v1.Messages.Read:input_type -> chorale.v1.ReadRequest
+	11, // 19: chorale.v1.Messages.GetLatest:input_type -> chorale.v1.GetLatestRequest
+	12, // 20: chorale.v1.Messages.GetLastNumber:input_type -> chorale.v1.GetLastNumberRequest
+	13, // 21: chorale.v1.Messages.OpenInstance:input_type -> chorale.v1.OpenInstanceRequest
+	4,  // 22: chorale.v1.Messages.Send:output_type -> chorale.v1.SendResponse
+	7,  // 23: chorale.v1.Messages.Read:output_type -> chorale.v1.ReadResponse
+	8,  // 24: chorale.v1.Messages.GetLatest:output_type -> chorale.v1.Delivery
+	20, // 25: chorale.v1.Messages.GetLastNumber:output_type -> chorale.v1.GetProducerResponse
+	20, // 26: chorale.v1.Messages.OpenInstance:output_type -> chorale.v1.GetProducerResponse
+	22, // [22:27] is the sub-list for method output_type
+	17, // [17:22] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_messages_proto_init() }

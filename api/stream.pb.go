@@ -240,7 +240,7 @@ func (x ExplainPart_Source) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ExplainPart_Source.Descriptor instead.
 func (ExplainPart_Source) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{18, 0}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{19, 0}
 }
 
 type PublishRequest struct {
@@ -579,9 +579,15 @@ type SubscribeRequest struct {
 	ReportHandled bool `protobuf:"varint,19,opt,name=report_handled,json=reportHandled,proto3" json:"report_handled,omitempty"`
 	// Deliver only the topics of one slot of a group. A resume position doesn't include the slot.
 	Slot *Slot `protobuf:"bytes,20,opt,name=slot,proto3" json:"slot,omitempty"`
-	// When you resume, pass the last SubscribeResponse.deletion_count that you have received. Otherwise the node repeats
-	// reports of deleted topics.
-	DeletionCount uint64 `protobuf:"varint,21,opt,name=deletion_count,json=deletionCount,proto3" json:"deletion_count,omitempty"`
+	// When you resume, pass the last SubscribeResponse.last_deletion that you have received. A node that lacks that
+	// deletion catches up first. Otherwise it could deliver the rest of a topic of which another node has left out a part.
+	LastDeletion uint64 `protobuf:"varint,21,opt,name=last_deletion,json=lastDeletion,proto3" json:"last_deletion,omitempty"`
+	// Report it as a gap if a deletion may have removed messages before they were delivered; see DeletedTopic.first_seq.
+	// Without a start or with from_last, that applies only to the deletions after the call.
+	StopAtDeleted bool `protobuf:"varint,22,opt,name=stop_at_deleted,json=stopAtDeleted,proto3" json:"stop_at_deleted,omitempty"`
+	// With stop_at_deleted: the deletions up to this seq are no gap. When you resume a subscription that had no start or
+	// from_last, pass the tip_seq of its first response.
+	HistorySeq uint64 `protobuf:"varint,23,opt,name=history_seq,json=historySeq,proto3" json:"history_seq,omitempty"`
 	// Deliver only the messages for which this condition is true. It is an expression in CEL of up to 4,096 bytes; see
 	// docs/reference/search.md. It can't be combined with from_last, and Explain refuses it. If it takes too much work
 	// for a message, the call ends before that message with INVALID_ARGUMENT and the reason TOO_COSTLY.
@@ -793,9 +799,23 @@ func (x *SubscribeRequest) GetSlot() *Slot {
 	return nil
 }
 
-func (x *SubscribeRequest) GetDeletionCount() uint64 {
+func (x *SubscribeRequest) GetLastDeletion() uint64 {
 	if x != nil {
-		return x.DeletionCount
+		return x.LastDeletion
+	}
+	return 0
+}
+
+func (x *SubscribeRequest) GetStopAtDeleted() bool {
+	if x != nil {
+		return x.StopAtDeleted
+	}
+	return false
+}
+
+func (x *SubscribeRequest) GetHistorySeq() uint64 {
+	if x != nil {
+		return x.HistorySeq
 	}
 	return 0
 }
@@ -1281,8 +1301,11 @@ type SubscribeResponse struct {
 	// Identifies the part of the stream that contains the resume position. It can change after an election. See
 	// SubscribeRequest.epoch.
 	Epoch uint64 `protobuf:"varint,10,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// How many calls of Admin.Delete the responses so far have taken into account.
-	DeletionCount uint64 `protobuf:"varint,14,opt,name=deletion_count,json=deletionCount,proto3" json:"deletion_count,omitempty"`
+	// The deletions that concern the subscription, with seqs after the previous scanned_seq and up to this one, in order.
+	Deletions []*Deletion `protobuf:"bytes,11,rep,name=deletions,proto3" json:"deletions,omitempty"`
+	// The seq of the newest deletion that the node has applied, if that is after the position. See
+	// SubscribeRequest.last_deletion.
+	LastDeletion uint64 `protobuf:"varint,14,opt,name=last_deletion,json=lastDeletion,proto3" json:"last_deletion,omitempty"`
 	// If not empty, a quota holds the next messages back. The text names the quota.
 	Throttled string `protobuf:"bytes,15,opt,name=throttled,proto3" json:"throttled,omitempty"`
 	// The messages that match the filters, but not SubscribeRequest.where: only the seq, topic ID and prev of each. With
@@ -1392,9 +1415,16 @@ func (x *SubscribeResponse) GetEpoch() uint64 {
 	return 0
 }
 
-func (x *SubscribeResponse) GetDeletionCount() uint64 {
+func (x *SubscribeResponse) GetDeletions() []*Deletion {
 	if x != nil {
-		return x.DeletionCount
+		return x.Deletions
+	}
+	return nil
+}
+
+func (x *SubscribeResponse) GetLastDeletion() uint64 {
+	if x != nil {
+		return x.LastDeletion
 	}
 	return 0
 }
@@ -1413,6 +1443,105 @@ func (x *SubscribeResponse) GetSkipped() []byte {
 	return nil
 }
 
+// Deletion is an event in the stream: the topics that match a filter have lost all messages before it, and their
+// retained messages. If a deletion overlaps several filters of a subscription, several events have its seq.
+type Deletion struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Seq   uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
+	Time  *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
+	// The part of the deleted filter that one of the subscription's filters matches.
+	Filter string `protobuf:"bytes,3,opt,name=filter,proto3" json:"filter,omitempty"`
+	// The deletion is an erasure: remove your own copies, too.
+	Erased bool `protobuf:"varint,4,opt,name=erased,proto3" json:"erased,omitempty"`
+	// If not set, the cluster no longer knows the filter. The event only says that some matching topics may be gone.
+	Exact bool `protobuf:"varint,5,opt,name=exact,proto3" json:"exact,omitempty"`
+	// Only in the responses of Read: where to resume once you have handled this event.
+	Position string `protobuf:"bytes,6,opt,name=position,proto3" json:"position,omitempty"`
+	// Set if a mirror has copied the deletion: the clusters that it has passed.
+	Via           string `protobuf:"bytes,7,opt,name=via,proto3" json:"via,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Deletion) Reset() {
+	*x = Deletion{}
+	mi := &file_chorale_v1_stream_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Deletion) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Deletion) ProtoMessage() {}
+
+func (x *Deletion) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_stream_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Deletion.ProtoReflect.Descriptor instead.
+func (*Deletion) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *Deletion) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
+func (x *Deletion) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *Deletion) GetFilter() string {
+	if x != nil {
+		return x.Filter
+	}
+	return ""
+}
+
+func (x *Deletion) GetErased() bool {
+	if x != nil {
+		return x.Erased
+	}
+	return false
+}
+
+func (x *Deletion) GetExact() bool {
+	if x != nil {
+		return x.Exact
+	}
+	return false
+}
+
+func (x *Deletion) GetPosition() string {
+	if x != nil {
+		return x.Position
+	}
+	return ""
+}
+
+func (x *Deletion) GetVia() string {
+	if x != nil {
+		return x.Via
+	}
+	return ""
+}
+
 type DeletedTopic struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	TopicId uint32                 `protobuf:"varint,1,opt,name=topic_id,json=topicId,proto3" json:"topic_id,omitempty"`
@@ -1421,19 +1550,22 @@ type DeletedTopic struct {
 	// If set, this entry has no topic_id. It stands for all forgotten topics that match this filter. They may have had
 	// messages with seqs in (scanned_seq of the previous response, last_seq]. That range can extend beyond this response.
 	Forgotten string `protobuf:"bytes,3,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
-	// If not 0, the topics of `forgotten` were deleted with Admin.Delete. They had no messages before this seq.
+	// If not 0, the topics of `forgotten` were deleted with Admin.Delete, and the request can't do without their messages.
+	// They had no messages before this seq.
 	FirstSeq uint64 `protobuf:"varint,4,opt,name=first_seq,json=firstSeq,proto3" json:"first_seq,omitempty"`
 	// The subscription asks for the state at a moment, and the topic's last message as of that moment is deleted. Its seq
 	// is last_seq or a lower one. The node lists the topic before scanned_seq passes that message, and may list it again
 	// after a resume.
-	Value         bool `protobuf:"varint,45,opt,name=value,proto3" json:"value,omitempty"`
+	Value bool `protobuf:"varint,45,opt,name=value,proto3" json:"value,omitempty"`
+	// With `value`: the topic keeps only its last messages, and newer ones have replaced that one.
+	Replaced      bool `protobuf:"varint,46,opt,name=replaced,proto3" json:"replaced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeletedTopic) Reset() {
 	*x = DeletedTopic{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[11]
+	mi := &file_chorale_v1_stream_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1445,7 +1577,7 @@ func (x *DeletedTopic) String() string {
 func (*DeletedTopic) ProtoMessage() {}
 
 func (x *DeletedTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[11]
+	mi := &file_chorale_v1_stream_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1458,7 +1590,7 @@ func (x *DeletedTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletedTopic.ProtoReflect.Descriptor instead.
 func (*DeletedTopic) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{11}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DeletedTopic) GetTopicId() uint32 {
@@ -1496,6 +1628,13 @@ func (x *DeletedTopic) GetValue() bool {
 	return false
 }
 
+func (x *DeletedTopic) GetReplaced() bool {
+	if x != nil {
+		return x.Replaced
+	}
+	return false
+}
+
 // TrimPoint applies to the topics that match the filter. Their messages before seq are deleted.
 type TrimPoint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1511,7 +1650,7 @@ type TrimPoint struct {
 
 func (x *TrimPoint) Reset() {
 	*x = TrimPoint{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[12]
+	mi := &file_chorale_v1_stream_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1523,7 +1662,7 @@ func (x *TrimPoint) String() string {
 func (*TrimPoint) ProtoMessage() {}
 
 func (x *TrimPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[12]
+	mi := &file_chorale_v1_stream_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1536,7 +1675,7 @@ func (x *TrimPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrimPoint.ProtoReflect.Descriptor instead.
 func (*TrimPoint) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{12}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TrimPoint) GetFilter() string {
@@ -1594,7 +1733,7 @@ type Opened struct {
 
 func (x *Opened) Reset() {
 	*x = Opened{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[13]
+	mi := &file_chorale_v1_stream_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1606,7 +1745,7 @@ func (x *Opened) String() string {
 func (*Opened) ProtoMessage() {}
 
 func (x *Opened) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[13]
+	mi := &file_chorale_v1_stream_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1619,7 +1758,7 @@ func (x *Opened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Opened.ProtoReflect.Descriptor instead.
 func (*Opened) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{13}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Opened) GetClusterId() string {
@@ -1726,7 +1865,7 @@ type ReportHandledRequest struct {
 
 func (x *ReportHandledRequest) Reset() {
 	*x = ReportHandledRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[14]
+	mi := &file_chorale_v1_stream_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1738,7 +1877,7 @@ func (x *ReportHandledRequest) String() string {
 func (*ReportHandledRequest) ProtoMessage() {}
 
 func (x *ReportHandledRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[14]
+	mi := &file_chorale_v1_stream_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1751,7 +1890,7 @@ func (x *ReportHandledRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHandledRequest.ProtoReflect.Descriptor instead.
 func (*ReportHandledRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{14}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ReportHandledRequest) GetSubscriptionId() string {
@@ -1778,7 +1917,7 @@ type ReportHandledResponse struct {
 
 func (x *ReportHandledResponse) Reset() {
 	*x = ReportHandledResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[15]
+	mi := &file_chorale_v1_stream_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1790,7 +1929,7 @@ func (x *ReportHandledResponse) String() string {
 func (*ReportHandledResponse) ProtoMessage() {}
 
 func (x *ReportHandledResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[15]
+	mi := &file_chorale_v1_stream_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1803,7 +1942,7 @@ func (x *ReportHandledResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHandledResponse.ProtoReflect.Descriptor instead.
 func (*ReportHandledResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{15}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ReportHandledResponse) GetReportEveryMillis() uint64 {
@@ -1825,7 +1964,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[16]
+	mi := &file_chorale_v1_stream_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1837,7 +1976,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[16]
+	mi := &file_chorale_v1_stream_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1850,7 +1989,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{16}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ExplainResponse) GetOpened() *Opened {
@@ -1886,7 +2025,7 @@ type Amount struct {
 
 func (x *Amount) Reset() {
 	*x = Amount{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[17]
+	mi := &file_chorale_v1_stream_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1898,7 +2037,7 @@ func (x *Amount) String() string {
 func (*Amount) ProtoMessage() {}
 
 func (x *Amount) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[17]
+	mi := &file_chorale_v1_stream_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1911,7 +2050,7 @@ func (x *Amount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amount.ProtoReflect.Descriptor instead.
 func (*Amount) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{17}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Amount) GetEstimate() uint64 {
@@ -1971,7 +2110,7 @@ type ExplainPart struct {
 
 func (x *ExplainPart) Reset() {
 	*x = ExplainPart{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[18]
+	mi := &file_chorale_v1_stream_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1983,7 +2122,7 @@ func (x *ExplainPart) String() string {
 func (*ExplainPart) ProtoMessage() {}
 
 func (x *ExplainPart) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[18]
+	mi := &file_chorale_v1_stream_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1996,7 +2135,7 @@ func (x *ExplainPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPart.ProtoReflect.Descriptor instead.
 func (*ExplainPart) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{18}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ExplainPart) GetSource() ExplainPart_Source {
@@ -2142,7 +2281,7 @@ type Store struct {
 
 func (x *Store) Reset() {
 	*x = Store{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[19]
+	mi := &file_chorale_v1_stream_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2154,7 +2293,7 @@ func (x *Store) String() string {
 func (*Store) ProtoMessage() {}
 
 func (x *Store) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[19]
+	mi := &file_chorale_v1_stream_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2167,7 +2306,7 @@ func (x *Store) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Store.ProtoReflect.Descriptor instead.
 func (*Store) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{19}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Store) GetFirstTopic() string {
@@ -2226,7 +2365,7 @@ type ExplainTotal struct {
 
 func (x *ExplainTotal) Reset() {
 	*x = ExplainTotal{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[20]
+	mi := &file_chorale_v1_stream_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2238,7 +2377,7 @@ func (x *ExplainTotal) String() string {
 func (*ExplainTotal) ProtoMessage() {}
 
 func (x *ExplainTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[20]
+	mi := &file_chorale_v1_stream_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2251,7 +2390,7 @@ func (x *ExplainTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainTotal.ProtoReflect.Descriptor instead.
 func (*ExplainTotal) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{20}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ExplainTotal) GetReadBytes() uint64 {
@@ -2327,7 +2466,7 @@ type TopicName struct {
 
 func (x *TopicName) Reset() {
 	*x = TopicName{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[21]
+	mi := &file_chorale_v1_stream_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2339,7 +2478,7 @@ func (x *TopicName) String() string {
 func (*TopicName) ProtoMessage() {}
 
 func (x *TopicName) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[21]
+	mi := &file_chorale_v1_stream_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2352,7 +2491,7 @@ func (x *TopicName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicName.ProtoReflect.Descriptor instead.
 func (*TopicName) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{21}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TopicName) GetId() uint32 {
@@ -2379,7 +2518,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[22]
+	mi := &file_chorale_v1_stream_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2391,7 +2530,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[22]
+	mi := &file_chorale_v1_stream_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2404,7 +2543,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{22}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListTopicsRequest) GetFilters() []string {
@@ -2423,7 +2562,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[23]
+	mi := &file_chorale_v1_stream_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2435,7 +2574,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[23]
+	mi := &file_chorale_v1_stream_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2448,7 +2587,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{23}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*TopicStats {
@@ -2473,7 +2612,7 @@ type TopicStats struct {
 
 func (x *TopicStats) Reset() {
 	*x = TopicStats{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[24]
+	mi := &file_chorale_v1_stream_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2485,7 +2624,7 @@ func (x *TopicStats) String() string {
 func (*TopicStats) ProtoMessage() {}
 
 func (x *TopicStats) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[24]
+	mi := &file_chorale_v1_stream_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2498,7 +2637,7 @@ func (x *TopicStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicStats.ProtoReflect.Descriptor instead.
 func (*TopicStats) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{24}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TopicStats) GetName() string {
@@ -2545,7 +2684,7 @@ type GetProducerRequest struct {
 
 func (x *GetProducerRequest) Reset() {
 	*x = GetProducerRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[25]
+	mi := &file_chorale_v1_stream_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2557,7 +2696,7 @@ func (x *GetProducerRequest) String() string {
 func (*GetProducerRequest) ProtoMessage() {}
 
 func (x *GetProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[25]
+	mi := &file_chorale_v1_stream_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2570,7 +2709,7 @@ func (x *GetProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProducerRequest.ProtoReflect.Descriptor instead.
 func (*GetProducerRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{25}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GetProducerRequest) GetProducerId() []byte {
@@ -2593,7 +2732,7 @@ type GetProducerResponse struct {
 
 func (x *GetProducerResponse) Reset() {
 	*x = GetProducerResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[26]
+	mi := &file_chorale_v1_stream_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2605,7 +2744,7 @@ func (x *GetProducerResponse) String() string {
 func (*GetProducerResponse) ProtoMessage() {}
 
 func (x *GetProducerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[26]
+	mi := &file_chorale_v1_stream_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2618,7 +2757,7 @@ func (x *GetProducerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProducerResponse.ProtoReflect.Descriptor instead.
 func (*GetProducerResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{26}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetProducerResponse) GetLastNumber() uint64 {
@@ -2646,7 +2785,7 @@ type OpenProducerRequest struct {
 
 func (x *OpenProducerRequest) Reset() {
 	*x = OpenProducerRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[27]
+	mi := &file_chorale_v1_stream_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2658,7 +2797,7 @@ func (x *OpenProducerRequest) String() string {
 func (*OpenProducerRequest) ProtoMessage() {}
 
 func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[27]
+	mi := &file_chorale_v1_stream_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2671,7 +2810,7 @@ func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerRequest.ProtoReflect.Descriptor instead.
 func (*OpenProducerRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{27}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *OpenProducerRequest) GetProducerId() []byte {
@@ -2740,7 +2879,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\aUNKNOWN\x10\x03\x12\n" +
 	"\n" +
 	"\x06DENIED\x10\x04\x12\r\n" +
-	"\tTHROTTLED\x10\x05\"\xe3\x06\n" +
+	"\tTHROTTLED\x10\x05\"\xaa\a\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x12\x1d\n" +
@@ -2767,8 +2906,11 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"reportLive\x12\x12\n" +
 	"\x04name\x18\x12 \x01(\tR\x04name\x12%\n" +
 	"\x0ereport_handled\x18\x13 \x01(\bR\rreportHandled\x12$\n" +
-	"\x04slot\x18\x14 \x01(\v2\x10.chorale.v1.SlotR\x04slot\x12%\n" +
-	"\x0edeletion_count\x18\x15 \x01(\x04R\rdeletionCount\x12\x14\n" +
+	"\x04slot\x18\x14 \x01(\v2\x10.chorale.v1.SlotR\x04slot\x12#\n" +
+	"\rlast_deletion\x18\x15 \x01(\x04R\flastDeletion\x12&\n" +
+	"\x0fstop_at_deleted\x18\x16 \x01(\bR\rstopAtDeleted\x12\x1f\n" +
+	"\vhistory_seq\x18\x17 \x01(\x04R\n" +
+	"historySeq\x12\x14\n" +
 	"\x05where\x18( \x01(\tR\x05where\x12(\n" +
 	"\x05until\x18- \x01(\v2\x12.chorale.v1.MomentR\x05until\x12(\n" +
 	"\x05since\x18. \x01(\v2\x12.chorale.v1.MomentR\x05since\x12\x12\n" +
@@ -2801,7 +2943,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\vgap_through\x18\x02 \x01(\x04R\n" +
 	"gapThrough\x12\x12\n" +
 	"\x04part\x18\x03 \x01(\tR\x04part\x12\x17\n" +
-	"\aend_seq\x18\x04 \x01(\x04R\x06endSeq\"\xdd\x03\n" +
+	"\aend_seq\x18\x04 \x01(\x04R\x06endSeq\"\x8f\x04\n" +
 	"\x11SubscribeResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
 	"\x06topics\x18\x02 \x03(\v2\x15.chorale.v1.TopicNameR\x06topics\x12\x18\n" +
@@ -2815,16 +2957,26 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\rdeleted_as_of\x18\b \x01(\x04R\vdeletedAsOf\x12\x14\n" +
 	"\x05stale\x18\t \x01(\bR\x05stale\x12\x14\n" +
 	"\x05epoch\x18\n" +
-	" \x01(\x04R\x05epoch\x12%\n" +
-	"\x0edeletion_count\x18\x0e \x01(\x04R\rdeletionCount\x12\x1c\n" +
+	" \x01(\x04R\x05epoch\x122\n" +
+	"\tdeletions\x18\v \x03(\v2\x14.chorale.v1.DeletionR\tdeletions\x12#\n" +
+	"\rlast_deletion\x18\x0e \x01(\x04R\flastDeletion\x12\x1c\n" +
 	"\tthrottled\x18\x0f \x01(\tR\tthrottled\x12\x18\n" +
-	"\askipped\x18( \x01(\fR\askipped\"\x95\x01\n" +
+	"\askipped\x18( \x01(\fR\askipped\"\xc0\x01\n" +
+	"\bDeletion\x12\x10\n" +
+	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12.\n" +
+	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x16\n" +
+	"\x06filter\x18\x03 \x01(\tR\x06filter\x12\x16\n" +
+	"\x06erased\x18\x04 \x01(\bR\x06erased\x12\x14\n" +
+	"\x05exact\x18\x05 \x01(\bR\x05exact\x12\x1a\n" +
+	"\bposition\x18\x06 \x01(\tR\bposition\x12\x10\n" +
+	"\x03via\x18\a \x01(\tR\x03via\"\xb1\x01\n" +
 	"\fDeletedTopic\x12\x19\n" +
 	"\btopic_id\x18\x01 \x01(\rR\atopicId\x12\x19\n" +
 	"\blast_seq\x18\x02 \x01(\x04R\alastSeq\x12\x1c\n" +
 	"\tforgotten\x18\x03 \x01(\tR\tforgotten\x12\x1b\n" +
 	"\tfirst_seq\x18\x04 \x01(\x04R\bfirstSeq\x12\x14\n" +
-	"\x05value\x18- \x01(\bR\x05value\"O\n" +
+	"\x05value\x18- \x01(\bR\x05value\x12\x1a\n" +
+	"\breplaced\x18. \x01(\bR\breplaced\"O\n" +
 	"\tTrimPoint\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x18\n" +
@@ -2968,7 +3120,7 @@ func file_chorale_v1_stream_proto_rawDescGZIP() []byte {
 }
 
 var file_chorale_v1_stream_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_chorale_v1_stream_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_chorale_v1_stream_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_chorale_v1_stream_proto_goTypes = []any{
 	(Outcome_Kind)(0),             // 0: chorale.v1.Outcome.Kind
 	(PublishError_Kind)(0),        // 1: chorale.v1.PublishError.Kind
@@ -2984,27 +3136,28 @@ var file_chorale_v1_stream_proto_goTypes = []any{
 	(*Floor)(nil),                 // 11: chorale.v1.Floor
 	(*Skip)(nil),                  // 12: chorale.v1.Skip
 	(*SubscribeResponse)(nil),     // 13: chorale.v1.SubscribeResponse
-	(*DeletedTopic)(nil),          // 14: chorale.v1.DeletedTopic
-	(*TrimPoint)(nil),             // 15: chorale.v1.TrimPoint
-	(*Opened)(nil),                // 16: chorale.v1.Opened
-	(*ReportHandledRequest)(nil),  // 17: chorale.v1.ReportHandledRequest
-	(*ReportHandledResponse)(nil), // 18: chorale.v1.ReportHandledResponse
-	(*ExplainResponse)(nil),       // 19: chorale.v1.ExplainResponse
-	(*Amount)(nil),                // 20: chorale.v1.Amount
-	(*ExplainPart)(nil),           // 21: chorale.v1.ExplainPart
-	(*Store)(nil),                 // 22: chorale.v1.Store
-	(*ExplainTotal)(nil),          // 23: chorale.v1.ExplainTotal
-	(*TopicName)(nil),             // 24: chorale.v1.TopicName
-	(*ListTopicsRequest)(nil),     // 25: chorale.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),    // 26: chorale.v1.ListTopicsResponse
-	(*TopicStats)(nil),            // 27: chorale.v1.TopicStats
-	(*GetProducerRequest)(nil),    // 28: chorale.v1.GetProducerRequest
-	(*GetProducerResponse)(nil),   // 29: chorale.v1.GetProducerResponse
-	(*OpenProducerRequest)(nil),   // 30: chorale.v1.OpenProducerRequest
-	(*timestamppb.Timestamp)(nil), // 31: google.protobuf.Timestamp
-	(*Jump)(nil),                  // 32: chorale.v1.Jump
-	(*GetStatusRequest)(nil),      // 33: chorale.v1.GetStatusRequest
-	(*GetStatusResponse)(nil),     // 34: chorale.v1.GetStatusResponse
+	(*Deletion)(nil),              // 14: chorale.v1.Deletion
+	(*DeletedTopic)(nil),          // 15: chorale.v1.DeletedTopic
+	(*TrimPoint)(nil),             // 16: chorale.v1.TrimPoint
+	(*Opened)(nil),                // 17: chorale.v1.Opened
+	(*ReportHandledRequest)(nil),  // 18: chorale.v1.ReportHandledRequest
+	(*ReportHandledResponse)(nil), // 19: chorale.v1.ReportHandledResponse
+	(*ExplainResponse)(nil),       // 20: chorale.v1.ExplainResponse
+	(*Amount)(nil),                // 21: chorale.v1.Amount
+	(*ExplainPart)(nil),           // 22: chorale.v1.ExplainPart
+	(*Store)(nil),                 // 23: chorale.v1.Store
+	(*ExplainTotal)(nil),          // 24: chorale.v1.ExplainTotal
+	(*TopicName)(nil),             // 25: chorale.v1.TopicName
+	(*ListTopicsRequest)(nil),     // 26: chorale.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),    // 27: chorale.v1.ListTopicsResponse
+	(*TopicStats)(nil),            // 28: chorale.v1.TopicStats
+	(*GetProducerRequest)(nil),    // 29: chorale.v1.GetProducerRequest
+	(*GetProducerResponse)(nil),   // 30: chorale.v1.GetProducerResponse
+	(*OpenProducerRequest)(nil),   // 31: chorale.v1.OpenProducerRequest
+	(*timestamppb.Timestamp)(nil), // 32: google.protobuf.Timestamp
+	(*Jump)(nil),                  // 33: chorale.v1.Jump
+	(*GetStatusRequest)(nil),      // 34: chorale.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),     // 35: chorale.v1.GetStatusResponse
 }
 var file_chorale_v1_stream_proto_depIdxs = []int32{
 	5,  // 0: chorale.v1.PublishResponse.outcomes:type_name -> chorale.v1.Outcome
@@ -3014,46 +3167,48 @@ var file_chorale_v1_stream_proto_depIdxs = []int32{
 	9,  // 4: chorale.v1.SubscribeRequest.slot:type_name -> chorale.v1.Slot
 	8,  // 5: chorale.v1.SubscribeRequest.until:type_name -> chorale.v1.Moment
 	8,  // 6: chorale.v1.SubscribeRequest.since:type_name -> chorale.v1.Moment
-	31, // 7: chorale.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	32, // 7: chorale.v1.Moment.time:type_name -> google.protobuf.Timestamp
 	11, // 8: chorale.v1.Passed.floors:type_name -> chorale.v1.Floor
 	12, // 9: chorale.v1.Passed.skips:type_name -> chorale.v1.Skip
-	16, // 10: chorale.v1.SubscribeResponse.opened:type_name -> chorale.v1.Opened
-	24, // 11: chorale.v1.SubscribeResponse.topics:type_name -> chorale.v1.TopicName
-	15, // 12: chorale.v1.SubscribeResponse.trim_points:type_name -> chorale.v1.TrimPoint
-	14, // 13: chorale.v1.SubscribeResponse.deleted:type_name -> chorale.v1.DeletedTopic
-	32, // 14: chorale.v1.Opened.jumps:type_name -> chorale.v1.Jump
-	10, // 15: chorale.v1.Opened.passed:type_name -> chorale.v1.Passed
-	16, // 16: chorale.v1.ExplainResponse.opened:type_name -> chorale.v1.Opened
-	21, // 17: chorale.v1.ExplainResponse.parts:type_name -> chorale.v1.ExplainPart
-	23, // 18: chorale.v1.ExplainResponse.total:type_name -> chorale.v1.ExplainTotal
-	2,  // 19: chorale.v1.ExplainPart.source:type_name -> chorale.v1.ExplainPart.Source
-	20, // 20: chorale.v1.ExplainPart.bytes:type_name -> chorale.v1.Amount
-	20, // 21: chorale.v1.ExplainPart.messages:type_name -> chorale.v1.Amount
-	22, // 22: chorale.v1.ExplainPart.stores:type_name -> chorale.v1.Store
-	20, // 23: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
-	20, // 24: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
-	27, // 25: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
-	3,  // 26: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
-	7,  // 27: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
-	17, // 28: chorale.v1.Stream.ReportHandled:input_type -> chorale.v1.ReportHandledRequest
-	7,  // 29: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
-	25, // 30: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
-	33, // 31: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
-	28, // 32: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
-	30, // 33: chorale.v1.Stream.OpenProducer:input_type -> chorale.v1.OpenProducerRequest
-	4,  // 34: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
-	13, // 35: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
-	18, // 36: chorale.v1.Stream.ReportHandled:output_type -> chorale.v1.ReportHandledResponse
-	19, // 37: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
-	26, // 38: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
-	34, // 39: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
-	29, // 40: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
-	29, // 41: chorale.v1.Stream.OpenProducer:output_type -> chorale.v1.GetProducerResponse
-	34, // [34:42] is the sub-list for method output_type
-	26, // [26:34] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	17, // 10: chorale.v1.SubscribeResponse.opened:type_name -> chorale.v1.Opened
+	25, // 11: chorale.v1.SubscribeResponse.topics:type_name -> chorale.v1.TopicName
+	16, // 12: chorale.v1.SubscribeResponse.trim_points:type_name -> chorale.v1.TrimPoint
+	15, // 13: chorale.v1.SubscribeResponse.deleted:type_name -> chorale.v1.DeletedTopic
+	14, // 14: chorale.v1.SubscribeResponse.deletions:type_name -> chorale.v1.Deletion
+	32, // 15: chorale.v1.Deletion.time:type_name -> google.protobuf.Timestamp
+	33, // 16: chorale.v1.Opened.jumps:type_name -> chorale.v1.Jump
+	10, // 17: chorale.v1.Opened.passed:type_name -> chorale.v1.Passed
+	17, // 18: chorale.v1.ExplainResponse.opened:type_name -> chorale.v1.Opened
+	22, // 19: chorale.v1.ExplainResponse.parts:type_name -> chorale.v1.ExplainPart
+	24, // 20: chorale.v1.ExplainResponse.total:type_name -> chorale.v1.ExplainTotal
+	2,  // 21: chorale.v1.ExplainPart.source:type_name -> chorale.v1.ExplainPart.Source
+	21, // 22: chorale.v1.ExplainPart.bytes:type_name -> chorale.v1.Amount
+	21, // 23: chorale.v1.ExplainPart.messages:type_name -> chorale.v1.Amount
+	23, // 24: chorale.v1.ExplainPart.stores:type_name -> chorale.v1.Store
+	21, // 25: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
+	21, // 26: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
+	28, // 27: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
+	3,  // 28: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
+	7,  // 29: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
+	18, // 30: chorale.v1.Stream.ReportHandled:input_type -> chorale.v1.ReportHandledRequest
+	7,  // 31: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
+	26, // 32: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
+	34, // 33: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
+	29, // 34: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
+	31, // 35: chorale.v1.Stream.OpenProducer:input_type -> chorale.v1.OpenProducerRequest
+	4,  // 36: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
+	13, // 37: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
+	19, // 38: chorale.v1.Stream.ReportHandled:output_type -> chorale.v1.ReportHandledResponse
+	20, // 39: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
+	27, // 40: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
+	35, // 41: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
+	30, // 42: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
+	30, // 43: chorale.v1.Stream.OpenProducer:output_type -> chorale.v1.GetProducerResponse
+	36, // [36:44] is the sub-list for method output_type
+	28, // [28:36] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_stream_proto_init() }
@@ -3073,14 +3228,14 @@ func file_chorale_v1_stream_proto_init() {
 		(*Moment_Seq)(nil),
 		(*Moment_Time)(nil),
 	}
-	file_chorale_v1_stream_proto_msgTypes[13].OneofWrappers = []any{}
+	file_chorale_v1_stream_proto_msgTypes[14].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_stream_proto_rawDesc), len(file_chorale_v1_stream_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   28,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

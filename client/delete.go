@@ -35,23 +35,23 @@ func (a *Admin) PreviewDeletion(ctx context.Context, filter string) (DeletionPre
 	}, nil
 }
 
-// Deletion says what Delete has done.
-type Deletion struct {
+// DeleteResult says what Delete has done.
+type DeleteResult struct {
 	// Topics is how many topics were deleted. It can be 0 if the answer to a first attempt was lost.
 	Topics uint64
-	// Seq is the last seq of the stream at that moment.
+	// Seq is the seq of the deletion. If the call has changed nothing, it is the last seq of the stream.
 	Seq uint64
 	// Erasure is the number for Admin.Erasure. Only Erase sets it.
 	Erasure uint64
 }
 
 // Delete deletes the topics that match a filter, with all messages that they have now. They cannot be restored. The
-// names can be used again at once. Subscriptions that hadn't read the messages have a gap; see
-// SubscribeOptions.OnExpired. A wildcard on the first level doesn't match names that begin with "_".
+// names can be used again at once. Subscriptions continue, and get an event; see
+// SubscribeOptions.OnDeleted. A wildcard on the first level doesn't match names that begin with "_".
 //
 // The error is ErrDenied unless the client's token administers the filter. An attempt that arrives late doesn't delete
 // what was published after the deletion.
-func (a *Admin) Delete(ctx context.Context, filter string) (Deletion, error) {
+func (a *Admin) Delete(ctx context.Context, filter string) (DeleteResult, error) {
 	return a.delete(ctx, filter, false)
 }
 
@@ -60,18 +60,18 @@ func (a *Admin) Delete(ctx context.Context, filter string) (Deletion, error) {
 //
 // The cluster does that in the background, in batches; see Settings.EraseInterval. Call Erasure to see how far it is.
 // The error is ErrThrottled if too many erasures are waiting. Nothing is deleted then.
-func (a *Admin) Erase(ctx context.Context, filter string) (Deletion, error) {
+func (a *Admin) Erase(ctx context.Context, filter string) (DeleteResult, error) {
 	return a.delete(ctx, filter, true)
 }
 
-func (a *Admin) delete(ctx context.Context, filter string, erase bool) (Deletion, error) {
+func (a *Admin) delete(ctx context.Context, filter string, erase bool) (DeleteResult, error) {
 	now, err := administer(ctx, a, api.AdminClient.PreviewDeletion, &api.PreviewDeletionRequest{Filter: filter})
 	if err != nil {
-		return Deletion{}, err
+		return DeleteResult{}, err
 	}
 	r, err := administer(ctx, a, api.AdminClient.Delete, &api.DeleteRequest{Filter: filter, AsOf: &now.Seq, Erase: erase})
 	if err != nil {
-		return Deletion{}, err
+		return DeleteResult{}, err
 	}
-	return Deletion{Topics: r.Topics, Seq: r.Seq, Erasure: r.Erasure}, nil
+	return DeleteResult{Topics: r.Topics, Seq: r.Seq, Erasure: r.Erasure}, nil
 }

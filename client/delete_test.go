@@ -107,7 +107,7 @@ func (r *returningReader) visit(t *testing.T, c *client.Client, stream []publish
 
 func (r *returningReader) check(t *testing.T, stream []published) {
 	reports := func(e client.Expired, m published) bool {
-		return e.Deleted && topic.Covers(e.Topic, m.topic) && e.After < m.seq && m.seq <= e.Last
+		return e.Cause == client.CauseDeleted && topic.Covers(e.Topic, m.topic) && e.After < m.seq && m.seq <= e.Last
 	}
 	missed := slices.DeleteFunc(slices.Clone(stream), func(m published) bool {
 		return r.read[m.seq] || !topic.Covers(r.filter, m.topic)

@@ -10,6 +10,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/verify"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -55,7 +56,7 @@ var (
 	// the resume position.
 	ErrOutOfRange = errors.New("the start is not in the stream")
 	// ErrExpired: retention has deleted messages that the subscription asked for, before they could be
-	// delivered. To continue without them, see SubscribeOptions.OnExpired.
+	// delivered. A *GapError says which. To continue without them, see SubscribeOptions.OnExpired.
 	ErrExpired = errors.New("deleted before it was delivered")
 	// ErrNoMessage: the topic given to Get has no messages, or all of them have expired.
 	ErrNoMessage = errors.New("no message")
@@ -160,6 +161,7 @@ type nodeError struct {
 	noToken             bool          // the TokenSource has failed, or its JWT has expired
 	retryAfter          time.Duration // for ErrThrottled
 	condition           error         // set if a commit was refused for a condition
+	gap                 *GapError     // for ErrExpired; may be nil
 }
 
 // Error names the node and what it said.
@@ -170,8 +172,13 @@ func (e *nodeError) Error() string {
 	return "node " + e.node + ": " + e.text
 }
 
-// Unwrap returns the kind.
-func (e *nodeError) Unwrap() error { return e.kind }
+// Unwrap returns the gap or the kind.
+func (e *nodeError) Unwrap() error {
+	if e.gap != nil {
+		return e.gap
+	}
+	return e.kind
+}
 
 // full prefixes the error's text with its kind. Some kinds need no prefix.
 func (e *nodeError) full() error {
@@ -232,6 +239,9 @@ func (n *node) failure(err error) *nodeError {
 		e.kind, e.retry = ErrOutOfRange, false // don't retry: the leader has confirmed where the stream ends
 		if reason == api.ReasonExpired {
 			e.kind = ErrExpired
+		}
+		if gap, ok := verify.ExpiredIn(err); ok {
+			e.gap = &GapError{Expired: gap}
 		}
 	case codes.FailedPrecondition, codes.NotFound:
 		index, _ := strconv.Atoi(api.Detail(err, "index"))

@@ -123,7 +123,7 @@ func (f *feed) relay(s *source) error {
 		if f.request.Until == nil {
 			f.until = max(f.until, out.frame.DeletedAsOf)
 		}
-		f.request.Epoch, f.request.DeletionCount = out.frame.Epoch, out.frame.DeletionCount
+		f.request.Epoch, f.request.LastDeletion = out.frame.Epoch, out.frame.LastDeletion
 		for _, p := range out.frame.TrimPoints {
 			f.trimVersion = max(f.trimVersion, p.Version)
 		}
@@ -218,7 +218,7 @@ func (f *feed) try(ctx context.Context, n *node) (_ *source, err error) {
 		return nil, errors.New("the first response does not open the subscription")
 	}
 	if err = f.check(n, s.first.Opened); err == nil {
-		f.request.Epoch, f.request.DeletionCount = s.first.Epoch, s.first.DeletionCount
+		f.request.Epoch, f.request.LastDeletion = s.first.Epoch, s.first.LastDeletion
 	}
 	return s, err
 }

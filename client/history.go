@@ -6,12 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"strings"
 	"time"
 	"unicode/utf8"
 
 	"chorale/api"
 	"chorale/internal/topic"
+	"chorale/internal/verify"
 
 	"google.golang.org/grpc"
 )
@@ -38,9 +38,9 @@ func (m Moment) dependsOnEnd() bool {
 	return m.at != nil && !isSeq
 }
 
-// GetAt returns the last message of a topic at or before a moment. It returns ErrNoMessage if the topic had none, and
-// ErrExpired if that message is deleted. The other errors are those of Get, and ErrOutOfRange. For many topics,
-// subscribe with Latest and SubscribeOptions.Until.
+// GetAt returns the last message of a topic at or before a moment. It returns ErrNoMessage if the topic had none or
+// was deleted, and a *GapError if that message has expired or was replaced. The other errors are those of Get, and
+// ErrOutOfRange. For many topics, subscribe with Latest and SubscribeOptions.Until.
 func (c *Client) GetAt(ctx context.Context, name string, at Moment) (Delivery, error) {
 	d, _, err := c.latest(ctx, &api.GetLatestRequest{Topic: name, At: at.at})
 	return d, err
@@ -60,6 +60,9 @@ type BackwardOptions struct {
 	OnExpired func(Expired)
 	// OnReplaced, if set, is called instead of OnExpired for messages that were replaced.
 	OnReplaced func(Expired)
+	// OnDeleted is called for each deletion in the range, before the older messages. See SubscribeOptions for both fields.
+	OnDeleted     func(Deletion)
+	StopAtDeleted bool
 	// AllowStale lets a node that can't reach the leader deliver what it has. OnStale, if set, is called when one does.
 	AllowStale bool
 	OnStale    func()
@@ -78,13 +81,15 @@ func (c *Client) Backward(ctx context.Context, o BackwardOptions) iter.Seq2[Deli
 	return func(yield func(Delivery, error) bool) {
 		q := &api.ReadRequest{
 			Filters: o.Filters, Until: o.Until.at, Backward: true, AllowGaps: o.OnExpired != nil,
-			AllowStale: o.AllowStale, Compress: o.Compress, Where: o.Where,
+			AllowStale: o.AllowStale, Compress: o.Compress, Where: o.Where, StopAtDeleted: o.StopAtDeleted,
 		}
 		if err := setBackwardStart(q, o.From); err != nil {
 			yield(Delivery{}, err)
 			return
 		}
-		r := pastRead{client: c, request: q, onExpired: o.OnExpired, onReplaced: o.OnReplaced, onStale: o.OnStale}
+		r := pastRead{
+			client: c, request: q, onExpired: o.OnExpired, onReplaced: o.OnReplaced, onDeleted: o.OnDeleted, onStale: o.OnStale,
+		}
 		if err := r.run(ctx, func(m *api.Delivery) bool { return yield(deliveryOf(m), nil) }); err != nil {
 			yield(Delivery{}, err)
 		}
@@ -116,9 +121,14 @@ type DiffOptions struct {
 	Since, Until Moment
 	// Where selects the topics whose last message as of Until meets this condition; see SubscribeOptions.Where.
 	Where string
-	// OnExpired is called for each topic that may have changed, but whose last message as of Until is deleted. Without it,
-	// the read ends there with ErrExpired. A gap may be repeated after a failover.
+	// OnExpired is called for each topic that may have changed, but whose last message as of Until has expired. Without it,
+	// the read ends there with a *GapError. A gap may be repeated after a failover.
 	OnExpired func(Expired)
+	// OnReplaced, if set, is called instead of OnExpired if that message was replaced. Such a topic never ends the read.
+	OnReplaced func(Expired)
+	// OnDeleted is called for each deletion between the moments. See SubscribeOptions for both fields.
+	OnDeleted     func(Deletion)
+	StopAtDeleted bool
 }
 
 // Change is a topic that has a message between two moments. The Delivery is its last message as of the later one.
@@ -137,10 +147,11 @@ func (c *Client) Diff(ctx context.Context, o DiffOptions) iter.Seq2[Change, erro
 			yield(Change{}, invalid{errors.New("the first moment is missing: set DiffOptions.Since")})
 			return
 		}
-		r := pastRead{client: c, onExpired: o.OnExpired, request: &api.ReadRequest{
+		q := &api.ReadRequest{
 			Filters: o.Filters, Start: &api.ReadRequest_FromLatest{FromLatest: true}, AllowGaps: o.OnExpired != nil,
-			Since: o.Since.at, Until: cmp.Or(o.Until, AtTip()).at, Where: o.Where,
-		}}
+			Since: o.Since.at, Until: cmp.Or(o.Until, AtTip()).at, Where: o.Where, StopAtDeleted: o.StopAtDeleted,
+		}
+		r := pastRead{client: c, request: q, onExpired: o.OnExpired, onReplaced: o.OnReplaced, onDeleted: o.OnDeleted}
 		take := func(m *api.Delivery) bool { return yield(Change{deliveryOf(m), m.Appeared}, nil) }
 		if err := r.run(ctx, take); err != nil {
 			yield(Change{}, err)
@@ -156,6 +167,7 @@ type pastRead struct {
 	client                *Client
 	request               *api.ReadRequest // for the next node
 	onExpired, onReplaced func(Expired)
+	onDeleted             func(Deletion)
 	onStale               func() // nil once it was called
 
 	opened  *api.Opened // from the first node
@@ -190,19 +202,24 @@ func (r *pastRead) run(ctx context.Context, take func(*api.Delivery) bool) error
 			}
 			return err
 		})
+		if gap, ok := errors.AsType[*GapError](err); ok { // the node's text names the options of its own API
+			return gap
+		}
 		patient := r.client.connect < 0 || time.Now().Before(giveUp)
 		if e, ok := errors.AsType[*nodeError](err); !ok || !e.retry || !patient {
-			return cmp.Or(r.broken, r.explain(err))
+			return cmp.Or(r.broken, err)
 		}
 	}
 }
 
-// explain replaces the advice in a node's error with advice for Go.
-func (r *pastRead) explain(err error) error {
-	if e, ok := errors.AsType[*nodeError](err); ok && e.kind == ErrExpired {
-		e.text = strings.Replace(e.text, "set allow_gaps=true", "set OnExpired", 1)
+// reportEvents passes on the deletions that come before a message, and returns the others. A nil message comes last.
+func (r *pastRead) reportEvents(events []*api.Deletion, next *api.Delivery) []*api.Deletion {
+	for ; len(events) > 0 && (next == nil || events[0].Seq < next.Seq != r.request.Backward); events = events[1:] {
+		if r.onDeleted != nil {
+			r.onDeleted(newDeletion(events[0]))
+		}
 	}
-	return err
+	return events
 }
 
 // handle passes on the gaps and messages of a response, and moves r.request past them.
@@ -218,20 +235,21 @@ func (r *pastRead) handle(n *node, response *api.ReadResponse, take func(*api.De
 		r.onStale = nil
 	}
 	for _, g := range response.Expired {
-		e := Expired{
-			Topic: g.Topic, After: g.After, Last: g.Last, Forgotten: g.Forgotten, Replaced: g.Replaced, Deleted: g.Deleted,
-		}
-		if e.Replaced && r.onReplaced != nil {
+		e := verify.ExpiredOf(g)
+		if e.Cause == CauseReplaced && r.onReplaced != nil {
 			r.onReplaced(e)
 		} else if r.onExpired != nil {
 			r.onExpired(e)
 		}
 	}
+	events := response.Deletions
 	for _, m := range response.Messages {
+		events = r.reportEvents(events, m)
 		if r.done = !take(m); r.done {
 			return
 		}
 	}
+	r.reportEvents(events, nil)
 	r.scanned = response.ScannedSeq
 	q, o := r.request, r.opened
 	q.ClusterId, q.Epoch = o.ClusterId, response.Epoch

@@ -106,7 +106,8 @@ type SubscribeOptions struct {
 	// of a topic; see Expired.Forgotten.
 	//
 	// With Latest, the subscription delivers the state at that moment: each topic's last message at or before it. Each
-	// such message that is deleted is a gap, even if it was only replaced. A gap may be repeated after a failover.
+	// such message that has expired is a gap, and OnReplaced gets those that were replaced. Both may be repeated after a
+	// failover. Deleted topics are left out, even if they were deleted after the moment.
 	//
 	// Subscribe returns ErrExpired if a time is before the oldest message of the stream. It does the same with First and
 	// Last, if all matching messages up to the moment are deleted. A position doesn't include the end.
@@ -135,13 +136,23 @@ type SubscribeOptions struct {
 	// forgotten thousands of topics, a report may name a whole subtree instead of a topic. Such a report can be a false
 	// alarm: your topics may have had no messages in that range.
 	//
-	// Without OnExpired, the subscription ends with ErrExpired where it would have called OnExpired. Its position stays
+	// Without OnExpired, the subscription ends with a *GapError where it would have called OnExpired. Its position stays
 	// before the gap. There is one exception: if a topic keeps only its last messages, the subscription continues with the
-	// newer messages that have replaced the missing ones. See Expired.Replaced.
+	// newer messages that have replaced the missing ones. See CauseReplaced.
 	OnExpired func(Expired)
 	// OnReplaced, if set, is called instead of OnExpired for messages that were replaced. Use it to learn of them without
 	// accepting other gaps.
 	OnReplaced func(Expired)
+	// OnDeleted is called for each deletion that overlaps the filters, when the subscription passes its seq. Next and
+	// NextBatch call it in order between the messages, also while they wait. Meanwhile, Subscription.Position is just
+	// before the event, and Deletion.Position is just after it. OnDeleted may call Close, but not Next or NextBatch.
+	//
+	// With or without OnDeleted, the subscription continues. It leaves out the deleted messages that it hasn't read.
+	OnDeleted func(Deletion)
+	// StopAtDeleted ends the subscription with a *GapError before it would leave out a deleted message, even if OnExpired
+	// is set. The cluster knows only the filter and the range of those messages, so that can be a false alarm. With First
+	// and Last, the deletions before the call to Subscribe don't count.
+	StopAtDeleted bool
 	// OnLive is called once, when the subscription has caught up: it has delivered every matching message that the cluster
 	// acknowledged before the call to Subscribe, if there are any. The first call of Next or NextBatch after those
 	// messages calls OnLive, before it waits or returns a newer message. OnLive must not call Next or NextBatch.
@@ -159,13 +170,6 @@ type SubscribeOptions struct {
 	slot *api.Slot // set by Claim.Subscribe
 }
 
-// Expired says that messages of a topic were deleted before they could be delivered. The message with seq Last was
-// deleted. Other messages of the topic between After and Last may have been deleted too. If Forgotten is set, Topic is
-// a filter, and any matching messages between After and Last may have been deleted. If Replaced is set, the topic keeps
-// only its last messages, and newer ones have replaced these. If Deleted is set, so is Forgotten, and the cause is
-// Admin.Delete instead of retention.
-type Expired = verify.Expired
-
 // Subscription delivers exactly the messages that match its filters, in order, each once, whichever nodes
 // serve it. It verifies each message (see ViolationError). Any goroutine may call Position, TipSeq, Stale and Close at
 // any time. The other methods are not safe for concurrent use.
@@ -175,13 +179,15 @@ type Subscription struct {
 	verifier *verify.Verifier
 	expired  func(Expired)
 	replaced func(Expired)
+	deleted  func(Deletion)
 	onLive   func() // nil once it was called
 	tip      atomic.Uint64
-	stale    atomic.Bool  // the last frame was stale
-	staleEnd bool         // the end for UntilTip came from a node without contact with the leader
-	current  *Batch       // the batch that Next reads from
-	gaps     []verify.Gap // not reported to the program yet
-	err      error        // why the subscription ended
+	stale    atomic.Bool     // the last frame was stale
+	staleEnd bool            // the end for UntilTip came from a node without contact with the leader
+	current  *Batch          // the batch that Next reads from
+	gaps     []verify.Gap    // not reported to the program yet
+	events   []*api.Deletion // not reported yet; empty without OnDeleted
+	err      error           // why the subscription ended
 
 	mu       sync.Mutex
 	position verify.Position
@@ -222,12 +228,13 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 		f.until = first.Opened.UntilSeq
 	}
 	s := &Subscription{
-		feed: f, cancel: cancel, expired: o.OnExpired, replaced: o.OnReplaced, onLive: o.OnLive,
+		feed: f, cancel: cancel, expired: o.OnExpired, replaced: o.OnReplaced, deleted: o.OnDeleted, onLive: o.OnLive,
 		staleEnd: first.Stale && (o.UntilTip || o.Until.dependsOnEnd()),
 	}
 	s.stale.Store(first.Stale)
 	s.verifier, s.position = verify.Open(request, o.From.position.whole(), filters, first, f.until)
 	s.handled = s.position.Seq
+	request.HistorySeq = s.position.History.End // for the next node
 	f.reports = &reporter{client: c, ctx: whole, handled: s.handledSeq}
 	if o.OnExpired == nil {
 		s.verifier.StopAtGap()
@@ -276,7 +283,7 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 		Filters: filters.Canonical(), Start: o.From.request.GetStart(), UntilTip: o.UntilTip, AllowStale: o.AllowStale,
 		Hold: o.Hold, HeldAfterSeq: o.HeldAfter,
 		MaxBatchBytes: uint32(o.BatchBytes), Compress: o.Compress, ReportLive: o.OnLive != nil, Slot: o.slot,
-		Name: o.Name, ReportHandled: true, Where: o.Where, Until: o.Until.at,
+		Name: o.Name, ReportHandled: true, Where: o.Where, Until: o.Until.at, StopAtDeleted: o.StopAtDeleted,
 	}
 	if !utf8.ValidString(o.Where) {
 		return nil, nil, fmt.Errorf("%w: the condition %.80q is not valid UTF-8", ErrInvalid, o.Where)
@@ -305,7 +312,7 @@ func (s *Subscription) Next(ctx context.Context) (Delivery, error) {
 	}
 	position := r.Seq()
 	if b.count == 1 {
-		position = b.scanned
+		position = s.beforeEvent(b.scanned)
 	}
 	s.pass(position, true)
 	b.records, b.count = rest, b.count-1
@@ -332,9 +339,13 @@ func (s *Subscription) NextBatch(ctx context.Context) (*Batch, error) {
 	if err != nil {
 		return nil, err
 	}
-	if live := s.verifier.Live(); s.onLive != nil && live < b.scanned { // OnLive comes before the newer messages
-		old := b.upTo(live)
-		s.pass(live, true)
+	end := s.beforeEvent(b.scanned)
+	if s.onLive != nil { // it comes before the newer messages
+		end = min(end, s.verifier.Live())
+	}
+	if end < b.scanned {
+		old := b.upTo(end)
+		s.pass(end, true)
 		b.records, b.count = b.records[len(old.records):], b.count-old.count
 		return old, nil
 	}
@@ -343,12 +354,42 @@ func (s *Subscription) NextBatch(ctx context.Context) (*Batch, error) {
 	return b, nil
 }
 
+// beforeEvent returns the highest position up to seq that passes no unreported deletion.
+func (s *Subscription) beforeEvent(seq uint64) uint64 {
+	if len(s.events) > 0 {
+		return min(seq, s.events[0].Seq-1)
+	}
+	return seq
+}
+
+// eventIsNext reports whether a deletion comes before the next message, and before OnLive.
+func (s *Subscription) eventIsNext() bool {
+	if len(s.events) == 0 {
+		return false
+	}
+	seq, b := s.events[0].Seq, s.current
+	return (b == nil || b.count == 0 || seq <= b.firstSeq()) && (s.onLive == nil || seq <= s.verifier.Live())
+}
+
+// reportEvent calls OnDeleted, and then moves the position past the event.
+func (s *Subscription) reportEvent() {
+	d, after := newDeletion(s.events[0]), verify.AfterFirst(s.events)
+	if b := s.current; b != nil && b.firstSeq() == d.Seq { // the subscription also reads the record of the deletion
+		after = d.Seq - 1
+	}
+	s.pass(d.Seq-1, false)
+	d.position = new(newPosition(s.position.At(after)))
+	s.deleted(d)
+	s.events = s.events[1:]
+	s.pass(after, false)
+}
+
 // pass reports the gaps up to seq, and then moves the position there. A gap counts as reported when OnExpired
 // has returned. Set "delivers" if the program is about to get messages.
 func (s *Subscription) pass(seq uint64, delivers bool) {
 	for len(s.gaps) > 0 && s.gaps[0].At <= seq {
 		switch e := s.gaps[0].Expired; {
-		case e.Replaced && s.replaced != nil:
+		case e.Cause == CauseReplaced && s.replaced != nil:
 			s.replaced(e)
 		case s.expired != nil: // without it, the verifier stops at all gaps that aren't replacements
 			s.expired(e)
@@ -380,6 +421,10 @@ func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 			s.err = errSubscriptionClosed
 			break
 		}
+		if s.eventIsNext() {
+			s.reportEvent()
+			continue
+		}
 		if b := s.current; b != nil && b.count > 0 {
 			if s.onLive == nil || b.firstSeq() <= s.verifier.Live() {
 				return b, nil
@@ -388,13 +433,13 @@ func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 			s.goLive()
 			continue
 		}
-		s.pass(s.verifier.Scanned(), false)
+		s.pass(s.beforeEvent(s.verifier.Scanned()), false)
 		if s.onLive != nil && s.verifier.Scanned() >= s.verifier.Live() {
 			s.goLive()
 			continue
 		}
 		if gap, ok := s.verifier.Stopped(); ok {
-			s.err = fmt.Errorf("%w: %v; to continue without them, set SubscribeOptions.OnExpired", ErrExpired, gap)
+			s.err = &GapError{Expired: gap}
 			break
 		}
 		if s.verifier.Finished() {
@@ -436,6 +481,9 @@ func (s *Subscription) verify(in feedResult) *Batch {
 		return nil
 	}
 	s.gaps = append(s.gaps, s.verifier.Gaps()...)
+	if s.deleted != nil {
+		s.events = s.verifier.Deletions()
+	}
 	s.mu.Lock()
 	s.verifier.Update(&s.position, &in.frame)
 	position := s.position

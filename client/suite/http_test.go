@@ -43,13 +43,14 @@ type object struct {
 		Value       string
 		ValueBase64 []byte `json:"value_base64"`
 	}
-	Seq, Last, Instance        uint64
-	LastNumber                 uint64 `json:"last_number"`
-	Duplicate, Replaced, Retry bool
-	Code, Message              string
-	RetryAfter                 float64 `json:"retry_after"`
-	Slot, Claim                uint64
-	MemberID                   string `json:"member_id"`
+	Seq, Last, Instance uint64
+	LastNumber          uint64 `json:"last_number"`
+	Duplicate, Retry    bool
+	Cause               string
+	Code, Message       string
+	RetryAfter          float64 `json:"retry_after"`
+	Slot, Claim         uint64
+	MemberID            string `json:"member_id"`
 }
 
 func parse(text []byte) (o object) {
@@ -214,7 +215,7 @@ func (d *httpDriver) handle(o object, report func(event)) {
 	switch {
 	case o.Event == "message":
 		report(o.delivery())
-	case o.Event == "expired" && o.Replaced:
+	case o.Event == "expired" && o.Cause == "replaced":
 		report(event{Kind: replaced, message: message{Topic: o.Topic}, Seq: o.Last})
 	case o.Event == "expired":
 		report(event{Kind: gap, message: message{Topic: o.Topic}, Seq: o.Last})

@@ -75,7 +75,7 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	case d.erase:
 		return d.runErase(cmd, c, filter, due)
 	}
-	var done client.Deletion
+	var done client.DeleteResult
 	if due.Topics > 0 {
 		if err := printDeletionPreview(cmd.ErrOrStderr(), filter, due); err != nil {
 			return err

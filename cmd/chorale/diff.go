@@ -137,7 +137,7 @@ func (l *lostValues) report(e client.Expired) {
 	case l.count == most+1:
 		fmt.Fprintln(l.w, "chorale: more such topics follow, and are not listed")
 	case l.count > most:
-	case e.Deleted:
+	case e.Cause == client.CauseDeleted:
 		fmt.Fprintf(l.w, "chorale: %s: messages up to seq %d may have been deleted with their topic\n", e.Topic, e.Last)
 	case e.Forgotten:
 		fmt.Fprintf(l.w, "chorale: %s: messages up to seq %d are no longer kept, so topics may be missing\n", e.Topic, e.Last)

@@ -1,6 +1,59 @@
 package verify
 
-// deletionCounts holds values of api.Frame.DeletionCount; see Position.Deletions.
+import (
+	"slices"
+
+	"chorale/api"
+	"chorale/internal/topic"
+)
+
+// acceptDeletions verifies the events of a frame. A program may delete its own data because of one, so the event must
+// lie within the frame and within the subscription's filters.
+func (v *Verifier) acceptDeletions(f *api.Frame) *Finding {
+	v.deletions = nil
+	next := v.scanned + 1
+	for _, d := range f.Deletions {
+		covers := func(own string) bool { return topic.Covers(own, d.Filter) }
+		own := v.filters.Canonical()
+		_, listed := slices.BinarySearch(own, d.Filter)
+		switch {
+		case d.Seq < next || d.Seq > f.ScannedSeq:
+			return found(d.Seq, "a deletion has seq %d, but the next one must be from %d to %d", d.Seq, next, f.ScannedSeq)
+		case !listed && !slices.ContainsFunc(own, covers):
+			return found(d.Seq, "the deletion with seq %d is about %q, which no filter covers", d.Seq, d.Filter)
+		case d.Time.AsTime().UnixNano() >= v.from:
+			v.deletions = append(v.deletions, d)
+		}
+		next = d.Seq
+	}
+	return nil
+}
+
+// Deletions returns the events of the last frame that are to be delivered, in order.
+func (v *Verifier) Deletions() []*api.Deletion {
+	head, _ := SplitDeletions(v.deletions, v.scanned)
+	return head
+}
+
+// SplitDeletions divides events into those up to a seq, and the others.
+func SplitDeletions(list []*api.Deletion, seq uint64) (head, rest []*api.Deletion) {
+	n := 0
+	for n < len(list) && list[n].Seq <= seq {
+		n++
+	}
+	return list[:n:n], list[n:]
+}
+
+// AfterFirst returns the seq at which a subscriber can resume once it has handled the first of the events. It stays
+// before a deletion until it has handled all events with that seq.
+func AfterFirst(list []*api.Deletion) uint64 {
+	if len(list) > 1 && list[1].Seq == list[0].Seq {
+		return list[0].Seq - 1
+	}
+	return list[0].Seq
+}
+
+// deletionCounts holds values of api.Frame.LastDeletion; see Position.Deletions.
 type deletionCounts struct {
 	latest uint64 // from the last frame
 	start  uint64 // the last frame has reported no gap before this seq
@@ -37,7 +90,7 @@ func (v *Verifier) reportDeletion(filter string, first, last uint64) {
 		}
 	}
 	if after < v.until {
-		gap := Expired{Topic: filter, After: after, Last: last, Forgotten: true, Deleted: true}
+		gap := Expired{Topic: filter, After: after, Last: last, Forgotten: true, Cause: CauseDeleted}
 		v.gaps.found = append(v.gaps.found, Gap{at, gap})
 	}
 }

@@ -2,7 +2,6 @@ package verify
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -11,40 +10,6 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/retention"
 )
-
-// Expired says that messages of a topic were deleted before they could be delivered. The message with seq Last was
-// deleted. Other messages of the topic between After and Last may have been deleted too.
-//
-// A read of the state at a moment reports each topic whose last message as of that moment is deleted. That message may
-// have had a lower seq than Last.
-type Expired struct {
-	Topic       string
-	After, Last uint64
-	// Forgotten means that Topic is a filter. The cluster no longer knows the names of the affected topics. It only knows
-	// that matching messages in (After, Last] may have been deleted. A read that ends at a moment reports such a gap too,
-	// if only later messages could show which topics were affected.
-	Forgotten bool
-	// Replaced means that the topic keeps only its last messages, and that newer ones have replaced these.
-	Replaced bool
-	// Deleted means that the topics were deleted on request, not by retention. Forgotten is set too.
-	Deleted bool
-}
-
-// String describes the gap in a sentence.
-func (e Expired) String() string {
-	what := "have expired"
-	switch {
-	case e.Deleted:
-		what = "may have been deleted with their topic"
-	case e.Forgotten && e.Replaced:
-		what = "may have been replaced by newer ones"
-	case e.Forgotten:
-		what = "may have expired"
-	case e.Replaced:
-		what = "were replaced by newer ones"
-	}
-	return fmt.Sprintf("messages of %s after seq %d up to %d %s", e.Topic, e.After, e.Last, what)
-}
 
 // Gap describes deleted messages. It must be reported before the message with seq At is delivered.
 type Gap struct {
@@ -127,6 +92,19 @@ func (v *Verifier) Gaps() []Gap {
 // returns only the records before the gap, and Stopped returns the gap.
 func (v *Verifier) StopAtGap() { v.strict = true }
 
+// stopsAt reports whether a gap ends the subscription.
+func (v *Verifier) stopsAt(c Cause) bool {
+	return v.strict && c != CauseReplaced || v.stopAtDeleted && c == CauseDeleted
+}
+
+// retentionCause returns the cause of a gap that a policy has made.
+func retentionCause(replaced bool) Cause {
+	if replaced {
+		return CauseReplaced
+	}
+	return CauseExpired
+}
+
 // Stopped reports whether the subscription has reached the gap at which it ends. If so, don't call Accept again.
 func (v *Verifier) Stopped() (Expired, bool) {
 	if g := v.gaps.fatal; g != nil && g.lastBefore() <= v.scanned {
@@ -138,7 +116,7 @@ func (v *Verifier) Stopped() (Expired, bool) {
 // stop implements StopAtGap for the records of one frame, which began after the given seq.
 func (v *Verifier) stop(records []byte, count int, after uint64) ([]byte, int) {
 	for _, g := range v.gaps.found {
-		if !g.Replaced && (v.gaps.fatal == nil || g.lastBefore() < v.gaps.fatal.lastBefore()) {
+		if v.stopsAt(g.Cause) && (v.gaps.fatal == nil || g.lastBefore() < v.gaps.fatal.lastBefore()) {
 			v.gaps.fatal = &g
 		}
 	}
@@ -146,7 +124,7 @@ func (v *Verifier) stop(records []byte, count int, after uint64) ([]byte, int) {
 		return records, count
 	}
 	v.scanned = max(after, min(v.scanned, v.gaps.fatal.lastBefore()))
-	v.gaps.found = slices.DeleteFunc(v.gaps.found, func(g Gap) bool { return !g.Replaced || g.At > v.scanned })
+	v.gaps.found = slices.DeleteFunc(v.gaps.found, func(g Gap) bool { return v.stopsAt(g.Cause) || g.At > v.scanned })
 	return UpTo(records, v.scanned)
 }
 
@@ -182,7 +160,7 @@ func (v *Verifier) reportGap(at uint64, t *topicState, last uint64) {
 		}
 	}
 	v.gaps.found = append(v.gaps.found,
-		Gap{at, Expired{Topic: t.name, After: max(after, start-1), Last: last, Replaced: replaced}})
+		Gap{at, Expired{Topic: t.name, After: max(after, start-1), Last: last, Cause: retentionCause(replaced)}})
 }
 
 // reportForgotten records a gap for the forgotten topics that match a filter. The gap normally begins at the current

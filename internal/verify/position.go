@@ -29,7 +29,7 @@ type Position struct {
 	Epoch      uint64 // see api.SubscribeRequest.Epoch
 	Spans      []Span
 	History    History
-	Deletions  uint64 // see api.SubscribeRequest.DeletionCount
+	Deletions  uint64 // see api.SubscribeRequest.LastDeletion
 	// A gap at the very start of a frame is reported again to a subscriber that resumes there. So seqs below
 	// unpassed.before keep the previous count of deletions.
 	unpassed struct{ before, deletions uint64 }
@@ -54,7 +54,8 @@ func (p Position) Resume(q *api.SubscribeRequest) {
 	q.ClusterId = p.Cluster
 	q.LatestSeq = p.Latest
 	q.Epoch = p.Epoch
-	q.DeletionCount = p.Deletions
+	q.HistorySeq = p.History.End
+	q.LastDeletion = p.Deletions
 	q.TrimVersion = 0
 	for _, s := range p.Spans {
 		q.TrimVersion = max(q.TrimVersion, s.Version)

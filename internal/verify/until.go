@@ -22,7 +22,8 @@ func (v *Verifier) reportLostValue(d *api.DeletedTopic) *Finding {
 		return found(d.LastSeq, "the node reports the value of topic id %d as deleted, but that value wasn't requested",
 			d.TopicId)
 	}
-	v.gaps.found = append(v.gaps.found, Gap{v.scanned + 1, Expired{Topic: t.name, After: v.start, Last: d.LastSeq}})
+	gap := Expired{Topic: t.name, After: v.start, Last: d.LastSeq, Cause: retentionCause(d.Replaced)}
+	v.gaps.found = append(v.gaps.found, Gap{v.scanned + 1, gap})
 	return nil
 }
 
@@ -45,9 +46,8 @@ func (v *Verifier) reportOpenSpans(after uint64) {
 			*reported = map[string]uint64{}
 		}
 		(*reported)[s.Filter] = last
-		v.gaps.found = append(v.gaps.found, Gap{
-			max(s.After, after), Expired{Topic: filter, After: s.From, Last: last, Forgotten: true, Replaced: s.Version > 0},
-		})
+		gap := Expired{Topic: filter, After: s.From, Last: last, Forgotten: true, Cause: retentionCause(s.Version > 0)}
+		v.gaps.found = append(v.gaps.found, Gap{max(s.After, after), gap})
 	}
 }
 

@@ -35,6 +35,9 @@ type Verifier struct {
 	trimPoints *retention.TrimPoints // from all nodes so far
 	bounds     *retention.TrimPoints // like trimPoints, but for topics that keep only their last messages
 	gaps       gaps
+
+	deletions     []*api.Deletion // of the last frame
+	stopAtDeleted bool            // see api.ReadRequest.StopAtDeleted
 }
 
 // New returns the verifier of a subscription to the seqs in (after, until]. If the subscription has no end, pass
@@ -52,7 +55,7 @@ func Open(
 	p := Position{
 		Cluster: o.ClusterId, Seq: o.AfterSeq, Filters: filters.Canonical(), Latest: o.GetLatestSeq(),
 		Epoch: firstFrame.Epoch, NotBefore: cmp.Or(q.GetFromTime(), resumeAt.NotBefore),
-		Spans: resumeAt.Spans, History: resumeAt.History, Deletions: firstFrame.DeletionCount,
+		Spans: resumeAt.Spans, History: resumeAt.History, Deletions: firstFrame.LastDeletion,
 		WhereSum: whereSum(q),
 	}
 	if q.Start == nil || q.GetFromLast() > 0 {
@@ -64,6 +67,7 @@ func Open(
 	v := New(filters.InSlot(SlotOf(q)), p.Seq, until)
 	v.live = o.GetLiveSeq()
 	v.searches = q.Where != ""
+	v.stopAtDeleted = q.StopAtDeleted
 	v.OnlyLatest(p.Latest)
 	if q.Until != nil {
 		v.EndExactly(o.UntilSeq)
@@ -145,8 +149,11 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 	if bad := v.addTrimPoints(f); bad != nil {
 		return nil, 0, bad
 	}
-	v.countDeletions(f.DeletionCount)
+	v.countDeletions(f.LastDeletion)
 	if bad := v.reportEmptied(f); bad != nil {
+		return nil, 0, bad
+	}
+	if bad := v.acceptDeletions(f); bad != nil {
 		return nil, 0, bad
 	}
 	records = f.RecordBytes()
@@ -189,9 +196,8 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 	if v.exact {
 		v.reportOpenSpans(after)
 	}
-	if v.scanned = scanned; v.strict {
-		records, count = v.stop(records, count, after)
-	}
+	v.scanned = scanned
+	records, count = v.stop(records, count, after)
 	return records, count, nil
 }
 

@@ -188,7 +188,7 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	acknowledged := s.c.acknowledged()
 	o := client.SubscribeOptions{
 		Filters: s.filters, From: s.from, UntilTip: untilTip, AllowStale: s.stale, BatchBytes: pick(s.rng, 0, 4<<10, 16<<10),
-		OnReplaced: func(e client.Expired) { r.Expired = append(r.Expired, history.Expired(e)) },
+		OnReplaced: func(e client.Expired) { r.Expired = append(r.Expired, history.ExpiredOf(e)) },
 	}
 	if s.sessions++; s.sessions%2 == 0 { // the other sessions must stop at a gap, and leave it to the next one
 		o.OnExpired = o.OnReplaced

@@ -197,7 +197,7 @@ func (c *conn) noteGaps(gaps []verify.Gap) {
 		concerns := func(s *subscription) bool {
 			return g.Last > max(s.After, s.Since) && topic.Overlap(s.Filter, g.Topic) && !names.Hidden(s.Filter, g.Topic)
 		}
-		if !g.Replaced && slices.ContainsFunc(c.session.Subscriptions, concerns) {
+		if g.Cause != verify.CauseReplaced && slices.ContainsFunc(c.session.Subscriptions, concerns) {
 			c.noteGap()
 			return
 		}

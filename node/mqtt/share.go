@@ -204,7 +204,7 @@ func (m *member) handle(ctx context.Context, r *api.JoinGroupResponse) error {
 
 // deliver passes messages to the loop, and waits until the client has acknowledged them.
 func (m *member) deliver(ctx context.Context, slot uint32, r *api.ReadResponse) error {
-	if slices.ContainsFunc(r.Expired, func(e *api.Expired) bool { return !e.Replaced }) {
+	if slices.ContainsFunc(r.Expired, func(e *api.Expired) bool { return e.Cause != api.CauseReplaced }) {
 		m.conn.broker.counts.gaps.Add(1)
 	}
 	if len(r.Messages) == 0 {

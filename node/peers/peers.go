@@ -226,7 +226,7 @@ func (p *Peers) LeaderEnd(ctx context.Context, leader raft.ServerID) (end, delet
 		return 0, 0, err
 	}
 	r, err := api.NewPeerClient(n.conn).GetEnd(ctx, &api.GetEndRequest{})
-	return r.GetSeq(), r.GetDeletionCount(), err
+	return r.GetSeq(), r.GetLastDeletion(), err
 }
 
 // Others implements files.Peers.

@@ -63,7 +63,7 @@ func TestKeepLastAcrossReconnects(t *testing.T) {
 	for m, err := range must(c.Subscribe(ctx, o)).Messages(ctx) {
 		must(m, err)
 	}
-	if want := []client.Expired{{Topic: "a", After: 0, Last: 8, Replaced: true}}; !slices.Equal(gaps, want) {
+	if want := []client.Expired{{Topic: "a", After: 0, Last: 8, Cause: client.CauseReplaced}}; !slices.Equal(gaps, want) {
 		t.Errorf("got gaps %v, want %v", gaps, want)
 	}
 	for <-versions; len(versions) > 0; {

@@ -124,10 +124,7 @@ type batch struct {
 }
 
 // reportedGap identifies a gap that names a filter. Such a gap can reach into many pages, but is sent only once.
-type reportedGap struct {
-	filter            string
-	replaced, deleted bool
-}
+type reportedGap struct{ filter, cause string }
 
 // subscribe is like Session.subscribe. All subscriptions of a backward read count as one for the quotas.
 func (b *backward) subscribe(ctx context.Context, q *api.SubscribeRequest, send func(*api.Frame) error) error {
@@ -196,7 +193,7 @@ func (b *backward) readPage(ctx context.Context, after uint64, limit int64) erro
 // wants reports whether the caller must learn of a gap. Without a start, the read asks only for what the cluster keeps.
 func (b *backward) wants(g *api.Expired) bool {
 	hasStart := b.request.Start != nil && b.request.GetFromLast() == 0
-	return hasStart && !b.reported[reportedGap{g.Topic, g.Replaced, g.Deleted}]
+	return hasStart && !b.reported[reportedGap{g.Topic, g.Cause}]
 }
 
 // drop frees the page.
@@ -246,12 +243,12 @@ func (b *backward) sendGaps(seq uint64) error {
 	var fatal error
 	for ; len(b.gaps) > 0 && b.gaps[0].Last >= seq && fatal == nil; b.gaps = b.gaps[1:] {
 		switch g := b.gaps[0]; {
-		case !g.Replaced && !b.request.AllowGaps:
-			fatal = expiredError(gapOf(g))
+		case g.Cause == api.CauseDeleted, g.Cause == api.CauseExpired && !b.request.AllowGaps:
+			fatal = expiredError(verify.ExpiredOf(g))
 		case b.wants(g):
 			list = append(list, g)
 			if g.Forgotten {
-				b.reported[reportedGap{g.Topic, g.Replaced, g.Deleted}] = true
+				b.reported[reportedGap{g.Topic, g.Cause}] = true
 			}
 		}
 	}

@@ -151,8 +151,9 @@ func (s *core) toError(err error) error {
 	case errors.As(err, &beyond):
 		return newError(OutOfRange, "BEYOND_END", err.Error(), map[string]string{"end": strconv.FormatUint(beyond.End, 10)})
 	case errors.As(err, &expired):
-		gap := verify.Expired{Topic: "**", Last: expired.Oldest - 1, Forgotten: true}
-		return newError(OutOfRange, api.ReasonExpired, err.Error(), gapDetails(gap))
+		details := verify.Details(verify.Expired{Topic: "**", Last: expired.Oldest - 1, Forgotten: true})
+		delete(details, "cause") // it is no gap that an option could pass
+		return newError(OutOfRange, api.ReasonExpired, err.Error(), details)
 	case errors.Is(err, subscription.ErrPositionLost):
 		return newError(OutOfRange, "POSITION_LOST", err.Error(), nil)
 	case errors.Is(err, raftfsm.ErrPolicyChanged):

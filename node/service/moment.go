@@ -79,7 +79,8 @@ func (s *Session) getAt(ctx context.Context, q *api.GetLatestRequest) (*api.Deli
 	}
 	at := opened.Opened.UntilSeq
 	if gap == nil {
-		return nil, newError(NotFound, "NO_MESSAGE", fmt.Sprintf("topic %q had no message as of seq %d", q.Topic, at), nil)
+		text := fmt.Sprintf("topic %q had no message as of seq %d, or was deleted", q.Topic, at)
+		return nil, newError(NotFound, "NO_MESSAGE", text, nil)
 	}
 	what := "is no longer kept"
 	if gap.Forgotten {
@@ -87,12 +88,5 @@ func (s *Session) getAt(ctx context.Context, q *api.GetLatestRequest) (*api.Deli
 	}
 	return nil, newError(OutOfRange, api.ReasonExpired,
 		fmt.Sprintf("the last message of topic %q as of seq %d %s: choose a later moment", q.Topic, at, what),
-		gapDetails(gapOf(gap)))
-}
-
-// gapOf converts a gap of a ReadResponse.
-func gapOf(g *api.Expired) verify.Expired {
-	return verify.Expired{
-		Topic: g.Topic, After: g.After, Last: g.Last, Forgotten: g.Forgotten, Replaced: g.Replaced, Deleted: g.Deleted,
-	}
+		verify.Details(verify.ExpiredOf(gap)))
 }

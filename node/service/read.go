@@ -198,21 +198,14 @@ func (r *reader) decode(f *api.Frame) error {
 
 // expiredError returns the error of a read that has reached a gap.
 func expiredError(gap verify.Expired) error {
-	return newError(OutOfRange, api.ReasonExpired, gap.String()+"; to continue without them, set allow_gaps=true",
-		gapDetails(gap))
-}
-
-func gapDetails(gap verify.Expired) map[string]string {
-	return map[string]string{
-		"topic":     gap.Topic,
-		"after":     fmt.Sprint(gap.After),
-		"last":      fmt.Sprint(gap.Last),
-		"forgotten": fmt.Sprint(gap.Forgotten),
-		"deleted":   fmt.Sprint(gap.Deleted),
+	advice := "set allow_gaps=true"
+	if gap.Cause == verify.CauseDeleted {
+		advice = "leave out stop_at_deleted"
 	}
+	return newError(OutOfRange, api.ReasonExpired, gap.String()+"; to continue without them, "+advice, verify.Details(gap))
 }
 
-// advance sends gaps and records of a frame, and moves the position to seq.
+// advance sends gaps, records and deletions of a frame, and moves the position to seq.
 func (r *reader) advance(f *api.Frame, gaps []verify.Gap, records []byte, seq uint64) error {
 	var trimmed []*api.Trimmed
 	for _, span := range r.position.Spans {
@@ -235,18 +228,31 @@ func (r *reader) advance(f *api.Frame, gaps []verify.Gap, records []byte, seq ui
 			}
 		}
 		expired = append(expired, &api.Expired{
-			Topic: g.Topic, After: g.After, Last: g.Last, Forgotten: g.Forgotten, Replaced: g.Replaced, At: g.At,
-			Deleted: g.Deleted,
+			Topic: g.Topic, After: g.After, Last: g.Last, Forgotten: g.Forgotten, Cause: g.Cause.String(), At: g.At,
 		})
 	}
-	messages := r.messages(records)
+	messages, deletions := r.messages(records), r.deletions(seq)
 	r.position.Seq = seq
 	out := r.response(f)
 	out.Trimmed = trimmed
 	out.Expired = expired
 	out.Messages = messages
+	out.Deletions = deletions
 	out.Live = r.reachedLive()
 	return r.send(out)
+}
+
+// deletions returns the frame's events from the position up to seq, and gives each its position.
+func (r *reader) deletions(seq uint64) []*api.Deletion {
+	_, list := verify.SplitDeletions(r.verifier.Deletions(), r.position.Seq)
+	if list, _ = verify.SplitDeletions(list, seq); len(list) == 0 {
+		return nil
+	}
+	short := r.position.Short()
+	for i, d := range list {
+		d.Position = short.At(verify.AfterFirst(list[i:])).String()
+	}
+	return list
 }
 
 // messages decodes verified records, and gives each its position.

@@ -99,7 +99,7 @@ func (r *rig) readAll(q *api.ReadRequest) (messages []*api.Delivery, gaps []stri
 			if g.Forgotten { // the range of such a gap depends on the sizes of the frames
 				g.After, g.Last = 0, 0
 			}
-			gaps = append(gaps, fmt.Sprint(g.Topic, " ", g.After, g.Last, g.Replaced))
+			gaps = append(gaps, fmt.Sprint(g.Topic, " ", g.After, g.Last, g.Cause == api.CauseReplaced))
 		}
 		return nil
 	})

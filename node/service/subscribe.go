@@ -105,7 +105,7 @@ func (s *Session) subscribeAllowed(
 	}
 	first := &api.Frame{
 		Opened: opened, TipSeq: s.replica.State().End(), Stale: sub.Stale || d.stale(), Epoch: sub.Epoch(sub.After),
-		DeletionCount: sub.Deletions(),
+		LastDeletion: sub.Deletions(),
 	}
 	d.deletions = sub.Deletions()
 	if err := send(first); err != nil {
@@ -158,7 +158,7 @@ func (s *Session) openSubscription(
 		FindLive:    q.ReportLive,
 		AllowStale:  q.AllowStale,
 		TrimVersion: q.TrimVersion,
-		Deletions:   q.DeletionCount,
+		Deletions:   q.LastDeletion,
 		Epoch:       q.Epoch,
 		Owner:       owner,
 		AdmitSearch: func() (func(int64), error) { return allowed.search(ctx) },
@@ -430,7 +430,7 @@ func onGrid(t time.Time) time.Time { return t.Add(-time.Duration(t.UnixNano()) %
 func (d *delivery) sendFrame(frame *api.Frame) error {
 	frame.TrimPoints = d.trimPoints
 	frame.DeletedAsOf = d.asOf
-	frame.DeletionCount = d.deletions
+	frame.LastDeletion = d.deletions
 	d.trimPoints = nil
 	frame.Stale = d.stale()
 	frame.Epoch = d.sub.Epoch(frame.ScannedSeq)

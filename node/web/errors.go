@@ -33,7 +33,7 @@ type problem struct {
 	After     *uint64 `json:"after,omitempty"`
 	Last      *uint64 `json:"last,omitempty"`
 	Forgotten bool    `json:"forgotten,omitempty"`
-	Deleted   bool    `json:"deleted,omitempty"`
+	Cause     string  `json:"cause,omitempty"`
 }
 
 func (p *problem) Error() string { return p.Message }
@@ -83,7 +83,7 @@ func toProblem(err error) *problem {
 	if p.Code == api.ReasonExpired {
 		p.Topic = e.Details["topic"]
 		p.Forgotten = e.Details["forgotten"] == "true"
-		p.Deleted = e.Details["deleted"] == "true"
+		p.Cause = e.Details["cause"]
 		p.After, p.Last = detail(e, "after"), detail(e, "last")
 	}
 	if index := detail(e, "index"); index != nil { // the condition of a commit's message has failed

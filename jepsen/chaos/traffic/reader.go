@@ -66,7 +66,7 @@ func (r *Record) Session(ctx context.Context, s *Reader, untilTip bool, nodes ..
 	out.Now = out.Acknowledged
 	sub, err := l.subscribe(ctx, nodes, subscribeOptions{
 		Filters: s.Filters, From: s.from, UntilTip: untilTip,
-		onExpired: func(e client.Expired) { out.Expired = append(out.Expired, history.Expired(e)) },
+		onExpired: func(e client.Expired) { out.Expired = append(out.Expired, history.ExpiredOf(e)) },
 	})
 	if err == nil {
 		defer sub.Close()

@@ -1,0 +1,94 @@
+package client
+
+import (
+	"fmt"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/topic"
+	"chorale/internal/verify"
+)
+
+// Deletion is an event in the stream: the topics that match Filter have lost all their earlier messages. See
+// SubscribeOptions.OnDeleted.
+type Deletion struct {
+	Seq  uint64
+	Time time.Time
+	// Filter is the part of the deleted filter that one of the subscription's filters matches. If the deletion overlaps
+	// several of them, several events have the same Seq.
+	Filter string
+	// Erased means that the deletion is an erasure. Remove your own copies, too.
+	Erased bool
+	// Exact is false if the cluster no longer knows the filter, because it was erased, or because thousands of deletions
+	// have followed. The event then only says that some topics of Filter may be gone. Don't delete anything because of it.
+	Exact bool
+	// Via is set if a mirror has copied the deletion. It names the clusters that the deletion has passed.
+	Via string
+
+	position *Position
+}
+
+func newDeletion(d *api.Deletion) Deletion {
+	return Deletion{
+		Seq: d.Seq, Time: d.Time.AsTime().Local(), Filter: d.Filter, Erased: d.Erased, Exact: d.Exact, Via: d.Via,
+	}
+}
+
+// Matches reports whether Filter matches a topic, or the topic whose retained message it has. Check Exact first.
+func (d Deletion) Matches(name string) bool {
+	original, _ := topic.Original(name)
+	return topic.Covers(d.Filter, name) || topic.Covers(d.Filter, original)
+}
+
+// Position returns where a subscription can resume once the event is handled. That is still before Seq if another event
+// with the same Seq follows. For an event without a subscription, it returns the zero Position.
+func (d Deletion) Position() Position {
+	if d.position == nil {
+		return Position{}
+	}
+	return *d.position
+}
+
+// String describes the event in a sentence.
+func (d Deletion) String() string {
+	what := "deleted"
+	if d.Erased {
+		what = "erased"
+	}
+	if !d.Exact {
+		return fmt.Sprintf("some topics of %s may have been %s up to seq %d", d.Filter, what, d.Seq)
+	}
+	return fmt.Sprintf("%s was %s at seq %d", d.Filter, what, d.Seq)
+}
+
+// Expired says that messages of a topic were removed before they could be delivered, and its field Cause says why. The
+// message with seq Last was removed. Other messages of the topic between After and Last may have been removed too. If
+// Forgotten is set, Topic is a filter, and any matching messages between After and Last may have been removed.
+type Expired = verify.Expired
+
+// Cause says why messages are missing.
+type Cause = verify.Cause
+
+// The values of Expired.Cause.
+const (
+	// CauseExpired: a policy limits the age or the size of the messages.
+	CauseExpired = verify.CauseExpired
+	// CauseReplaced: the topic keeps only its last messages, and newer ones have replaced these.
+	CauseReplaced = verify.CauseReplaced
+	// CauseDeleted: the topics were deleted, and the reader can't do without them; see SubscribeOptions.StopAtDeleted.
+	CauseDeleted = verify.CauseDeleted
+)
+
+// GapError is the ErrExpired of a read that has reached missing messages. Its position stays before them.
+type GapError struct{ Expired }
+
+// Error describes the gap, and names the option that passes it.
+func (e *GapError) Error() string {
+	if e.Cause == CauseExpired {
+		return e.Expired.String() + "; to continue without them, set OnExpired"
+	}
+	return e.Expired.String()
+}
+
+// Unwrap makes errors.Is find ErrExpired.
+func (e *GapError) Unwrap() error { return ErrExpired }
