@@ -108,6 +108,7 @@ func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *searc
 		return fmt.Errorf("searching the data files: %w", err)
 	}
 	if len(job.Inputs) == 0 {
+		d.awaitWills(ctx, s.erased)
 		if err := d.forget(ctx, s.erased); err != nil {
 			return err
 		}

@@ -159,6 +159,10 @@ func (c *conn) step(ctx context.Context) error {
 	case c.batch = <-batches:
 	case <-c.woken():
 		c.needsFeed = true
+	case <-c.stalled():
+		c.postpone()
+	case <-c.retryDue:
+		c.retryPostponed()
 	case <-c.changed:
 	case <-c.saveDue:
 		return c.save(ctx, nil)

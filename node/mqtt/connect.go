@@ -173,7 +173,7 @@ func (c *conn) checkWill(ctx context.Context, p *packet.Will) (*will, error) {
 	}
 	w := &will{
 		Topic: name, Headers: headers(p.QoS, p.Retain, &p.Properties), Payload: p.Payload, Retain: p.Retain,
-		Delay: p.Properties.WillDelay, Certificate: c.identity.Certificate,
+		Delay: p.Properties.WillDelay, Since: c.broker.backend.End() + 1, Certificate: c.identity.Certificate,
 	}
 	if p.Properties.MessageExpiry.Set {
 		w.Expiry = new(p.Properties.MessageExpiry.Value)

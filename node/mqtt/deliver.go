@@ -26,10 +26,11 @@ const freeSteps = 128
 
 // flight says how a message is sent. If its QoS isn't 0, the session keeps it until the client has acknowledged it.
 type flight struct {
-	ID    uint16 `json:"id"`
-	Seq   uint64 `json:"seq"`
-	Topic string `json:"topic"` // in the stream
-	QoS   byte   `json:"qos"`
+	ID  uint16 `json:"id"`
+	Seq uint64 `json:"seq"`
+	QoS byte   `json:"qos"`
+	// Filter is that of a subscription that wants the message. The topic isn't stored, so an erasure needn't remove it.
+	Filter string `json:"filter"`
 	// Copy says that the message is the copy of a retained one, and is sent under the name of its original.
 	Copy            bool     `json:"copy,omitzero"`
 	Retain          bool     `json:"retain,omitzero"`
@@ -45,13 +46,14 @@ type flight struct {
 }
 
 // bytes returns about the size of the flight in a register.
-func (f *flight) bytes() int { return 100 + encodedBytes(f.Topic) + 10*len(f.SubscriptionIDs) }
+func (f *flight) bytes() int { return 100 + encodedBytes(f.Filter) + 10*len(f.SubscriptionIDs) }
 
 // lost reports whether the flight has no message, and only frees its ID; see conn.releaseLost.
 func (f *flight) lost() bool { return f.Seq == 0 }
 
 // add lets a flight serve a subscription. A message that matches several is sent once (section 3.3.4).
 func (f *flight) add(s *subscription, e *envelope) {
+	f.Filter = s.Filter
 	f.QoS = max(f.QoS, min(s.QoS, e.qos))
 	f.Retain = f.Retain || s.RetainAsPublished && e.retain
 	f.Replay = f.Replay || s.replays()
@@ -65,8 +67,9 @@ type sender struct {
 	feed      *feed // or nil
 	needsFeed bool
 	feedRetry retries
-	batches   chan *batch
-	batch     *batch // that the loop is working on, or nil
+	postponement
+	batches chan *batch
+	batch   *batch // that the loop is working on, or nil
 	// watcher is nil, or has the filters of all subscriptions that aren't shared. They are at watchedAfter, or beyond it.
 	watcher      service.Watcher
 	watchedAfter uint64
@@ -160,7 +163,7 @@ func (c *conn) pace(ctx context.Context) error {
 func (c *conn) endBatch(ctx context.Context, b *batch) error {
 	f := c.feed
 	if !b.last {
-		c.feedRetry = retries{}
+		c.feedRetry, f.stalled = retries{}, nil
 		if f.flight == nil && f.retained == nil {
 			f.advance(b.scanned)
 			if len(b.messages) > 0 {
@@ -220,7 +223,7 @@ func (c *conn) offer(b *batch) bool {
 	if b.handover == nil && c.feed.flight != nil {
 		return c.resend(c.feed.flight, m, &e)
 	}
-	f := flight{Seq: m.seq, Topic: m.topic, handover: b.handover, index: b.next}
+	f := flight{Seq: m.seq, handover: b.handover, index: b.next}
 	wanted := c.route(&f, m, &e)
 	if wanted && f.QoS > 0 && c.windowFull() {
 		return false

@@ -31,13 +31,14 @@ const (
 
 // feed is one read of the stream. A connection has one at a time, whatever the number of its subscriptions. It reads,
 // in this order: the flights of a resumed session, retained messages, replays that are behind, and then all filters.
-// Only messages that are older than a SUBSCRIBE can come before its retained messages.
+// Only messages that are older than a SUBSCRIBE can come before its retained messages, unless these are postponed.
 type feed struct {
 	stop context.CancelFunc
 	done chan struct{}
 	// If one of these is set, the feed reads only that flight, or the retained messages of that subscription.
 	flight   *flight
 	retained *subscription
+	stalled  <-chan time.Time // see conn.stalled
 	// Otherwise these have the subscriptions: by their filter if it has no wildcard.
 	exact map[string][]*subscription
 	wild  []*subscription
@@ -101,7 +102,11 @@ func (c *conn) subscriptionName() string {
 func (c *conn) plan(f *feed) *api.SubscribeRequest {
 	if at := slices.IndexFunc(c.session.Flights, func(f *flight) bool { return !f.sent }); at >= 0 {
 		f.flight = c.session.Flights[at]
-		return request([]string{f.flight.Topic}, f.flight.Seq-1, f.flight.Seq)
+		filter := f.flight.Filter
+		if f.flight.Copy {
+			filter = topic.Retained(filter)
+		}
+		return request([]string{filter}, f.flight.Seq-1, f.flight.Seq)
 	}
 	s := c.nextRetained()
 	if s == nil {
@@ -126,8 +131,12 @@ func (c *conn) plan(f *feed) *api.SubscribeRequest {
 // nextRetained returns the subscription that has waited longest for its retained messages, or nil.
 func (c *conn) nextRetained() (next *subscription) {
 	for _, s := range c.session.Subscriptions {
+		if s.RetainedAt == 0 || s.postponed {
+			continue
+		}
+		s.RetainedAt = max(s.RetainedAt, s.After) // a value must not follow a newer one
 		switch {
-		case s.RetainedAt == 0 || next != nil && next.RetainedAt <= s.RetainedAt:
+		case next != nil && next.RetainedAt <= s.RetainedAt:
 		case s.RetainedAfter >= s.RetainedAt,
 			topic.CheckFilters(topic.RetainedPrefix+s.Filter) != nil: // no copy has so long a name
 			s.RetainedAt, s.RetainedAfter = 0, 0

@@ -160,3 +160,57 @@ func TestSlowSubscriberGetsCopiesThatWereStoredAgain(t *testing.T) {
 		equal(r.t, got, []string{"a/2=old/1r", "a/3=old/1r", "a/replaced=new/1"})
 	})
 }
+
+func TestExpiredCopiesAreDeleted(t *testing.T) {
+	run(t, func(r *rig) {
+		c := r.connect(clean("c"))
+		for name, seconds := range map[string]uint32{"at-once": 1, "later": 25, "replaced": 25, "not-yet": 1000} {
+			m := retained(name, "x")
+			m.Properties.MessageExpiry = packet.Some(seconds)
+			c.publish(m)
+		}
+		elapse(15 * time.Second)
+		c.publish(retained("replaced", "lasting"))
+		elapse(30 * time.Second)
+		for name, want := range map[string]bool{"at-once": false, "later": false, "replaced": true, "not-yet": true} {
+			v := must(service.PreviewDeletion.Do(r.ctx, r.root, &api.PreviewDeletionRequest{Filter: topic.Retained(name)}))
+			if got := v.Topics > 0; got != want {
+				r.t.Errorf("%s has a copy: %v, want %v", name, got, want)
+			}
+		}
+	})
+}
+
+func TestErasureReachesSessions(t *testing.T) {
+	run(t, func(r *rig) {
+		withWill := func(id, name string, delay uint32) *client {
+			p := lasting(id, 1000)
+			p.Will = &packet.Will{Topic: name, Payload: []byte(id), QoS: 1, Properties: packet.Properties{WillDelay: delay}}
+			return r.connect(p)
+		}
+		reader := r.connect(lasting("reader", 1000))
+		reader.subscribe("c/#", 1)
+		r.Publish("x", "c/secret/flight")
+		reader.collect(false)
+		reader.vanish()
+		withWill("away", "c/secret/a", 30).vanish()
+		withWill("other", "c/other", 30).vanish()
+		connected, leaving := withWill("connected", "c/secret/b", 0), withWill("leaving", "c/secret/c", 0)
+
+		must(service.Delete.Do(r.ctx, r.root, &api.DeleteRequest{Filter: "c/secret/**", Erase: true}))
+		leaving.vanish() // before the sweep
+		r.Until("the files are rewritten", func() bool {
+			all, _ := r.State().Erasures()
+			return len(all.Queue) == 0
+		})
+		for key, register := range r.State().Registers().Below("") {
+			if strings.Contains(string(register.Value), "c/secret") {
+				r.t.Errorf("%s is %s", key, register.Value)
+			}
+		}
+		next[*packet.Disconnect](connected)
+		withWill("later", "c/secret/d", 0).vanish()
+		elapse(time.Minute)
+		r.connect(lasting("reader", 1000)).expect("c/secret/d=later/1", "c/other=other/1")
+	})
+}

@@ -47,6 +47,8 @@ type will struct {
 	Retain  bool             `json:"retain,omitzero"`
 	Delay   uint32           `json:"delay,omitzero"`  // in seconds
 	Expiry  *uint32          `json:"expiry,omitzero"` // of the message, in seconds
+	// Since is the seq that was next at the CONNECT. The will is erased like a message with that seq.
+	Since uint64 `json:"since"`
 	// Certificate is the fingerprint of the client's certificate, or "". Its revocation cancels the will.
 	Certificate string `json:"certificate,omitzero"`
 }
@@ -58,6 +60,9 @@ func (w *will) post(now time.Time) service.Post {
 	}
 	return service.Post{Topic: w.Topic, Draft: draft, Retain: w.Retain}
 }
+
+// erased reports whether there is a will, and an erasure covers it.
+func (b *Broker) erased(w *will) bool { return w != nil && b.backend.Erased(w.Topic, w.Since) }
 
 // encodedBytes returns at least the size of a topic or a filter in JSON, which escapes a few characters.
 func encodedBytes(s string) int {
@@ -143,7 +148,7 @@ func (b *Broker) update(
 		if bytes.Equal(u.Writes[0].Value, r.Value) {
 			return nil
 		}
-		if c.will != nil && !willRefused && !b.backend.CertificateRevoked(c.will.Certificate) {
+		if c.will != nil && !willRefused && !b.erased(c.will) && !b.backend.CertificateRevoked(c.will.Certificate) {
 			post := c.will.post(b.backend.Now())
 			if c.next != nil && c.next.hasNoLocal() {
 				post.Draft.Headers = append(post.Draft.Headers, senderHeader(name))
@@ -196,6 +201,9 @@ func (c *conn) owns(r service.Register) bool {
 func (c *conn) checkOwner() error {
 	r, changed := c.broker.backend.Register(registers.MQTTSessions + c.name)
 	if !c.owns(r) {
+		if c.broker.erased(c.session.Will) {
+			return errWillErased
+		}
 		return errTakenOver
 	}
 	c.stored, c.changed = r.Version, changed

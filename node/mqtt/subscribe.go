@@ -47,6 +47,8 @@ type subscription struct {
 	RetainedAfter uint64 `json:"retained_after,omitzero"`
 	// Share is nil unless the subscription is shared. Its group then has the position.
 	Share *membership `json:"share,omitzero"`
+
+	postponed bool // see conn.postpone
 }
 
 func (s *subscription) replays() bool { return strings.HasPrefix(s.Text, replayPrefix) }

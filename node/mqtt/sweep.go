@@ -28,14 +28,15 @@ const (
 
 // watch is what the sweep knows about a session.
 type watch struct {
-	session *session // without its subscriptions and flights, and with only the delay of its will
+	session *session // without its subscriptions and flights, and without the message of its will
 	version uint64
 	since   time.Time // from when its node seemed dead; zero if it doesn't
 	round   int       // in which the sweep has last seen it
 }
 
 // sweep does for sessions what no connection can do, until ctx ends. Each node releases its own sessions whose
-// connection has ended. The leader releases those of dead nodes, publishes delayed wills, and ends sessions.
+// connection has ended. The leader releases those of dead nodes, publishes delayed wills, drops erased ones, and ends
+// sessions.
 func (b *Broker) sweep(ctx context.Context) {
 	known := map[string]*watch{}
 	for round := 1; wait.Sleep(ctx, sweepEvery); round++ {
@@ -70,6 +71,8 @@ func (b *Broker) findDue(known map[string]*watch, round int) (due []string) {
 		w.round = round
 		var isDue bool
 		switch s := w.session; {
+		case leads && b.erased(s.Will):
+			isDue = true
 		case s.Connection == "":
 			isDue = leads && (s.waited(s.Expiry, now) || s.Will != nil && s.waited(s.Will.Delay, now) ||
 				b.backend.Revoked(s.Caller))
@@ -102,7 +105,7 @@ func summarize(r service.Register) *session {
 	}
 	s.ClientID, s.Subscriptions, s.Flights = "", nil, nil
 	if s.Will != nil {
-		s.Will = &will{Delay: s.Will.Delay}
+		s.Will = &will{Topic: s.Will.Topic, Since: s.Will.Since, Delay: s.Will.Delay}
 	}
 	return s
 }
@@ -120,9 +123,17 @@ func (b *Broker) sweepOne(ctx context.Context, name string, w *watch) error {
 	}
 	err := b.update(ctx, name, once, func(r service.Register) (*change, error) {
 		now := b.backend.Uptime()
-		s, err := decodeSession(r)
-		switch expires = false; {
-		case r.Version != w.version || err != nil:
+		s, _ := decodeSession(r) // nil if it is gone, or if this node must leave it alone
+		expires = false
+		switch {
+		case s == nil:
+			return nil, nil
+		case b.erased(s.Will): // a connection must end, or its client would rely on the will
+			s.Will = nil
+			if s.Connection != "" {
+				return s.leave(now), nil
+			}
+		case r.Version != w.version:
 			return nil, nil
 		case s.Connection == "" && b.backend.Revoked(s.Caller):
 			return &change{}, nil

@@ -14,6 +14,7 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
+	"chorale/internal/wait"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 
@@ -258,6 +259,31 @@ func (b Backend) Revoked(caller access.Credential) bool { return !b.s.policy().R
 
 // CertificateRevoked reports whether a value of Identity.Certificate is revoked.
 func (b Backend) CertificateRevoked(fingerprint string) bool { return b.s.isRevoked(fingerprint) }
+
+// Erased reports whether an erasure whose files aren't rewritten yet would cover a message with this topic and seq.
+func (b Backend) Erased(name string, seq uint64) bool {
+	all, changed := b.s.replica.State().Erasures()
+	if len(all.Queue) == 0 {
+		b.s.erased.Store(nil)
+		return false
+	}
+	e := b.s.erased.Load()
+	if e == nil || wait.Closed(e.outdated) {
+		e = &erasedCache{raftfsm.ErasedBy(all.Queue), changed}
+		b.s.erased.Store(e)
+	}
+	return seq < e.Before(name)
+}
+
+type erasedCache struct {
+	raftfsm.Erased
+	outdated <-chan struct{}
+}
+
+// HasObjects reports whether reads may depend on an object store.
+func (b Backend) HasObjects() bool {
+	return len(b.s.replica.Stream().Source().History.Manifest().Bucket.Objects) > 0
+}
 
 // SharedGroups returns the names of the groups that JoinShared has created.
 func (b Backend) SharedGroups() []string {

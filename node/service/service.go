@@ -109,6 +109,8 @@ type core struct {
 	stopping atomic.Bool
 	drained  atomic.Bool // the drain was accepted
 	draining sync.Mutex  // serializes calls of Drain
+
+	erased atomic.Pointer[erasedCache] // see Backend.Erased
 }
 
 // New returns the service of a node.

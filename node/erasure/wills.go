@@ -1,0 +1,33 @@
+package erasure
+
+import (
+	"context"
+	"encoding/json"
+
+	"chorale/internal/wait"
+	"chorale/node/registers"
+	"chorale/raftfsm"
+)
+
+// awaitWills waits until no MQTT session has a will that is erased, or ctx ends. The leader's sweep of sessions drops
+// them, and needs no client for that.
+func (d *Director) awaitWills(ctx context.Context, erased raftfsm.Erased) {
+	for key := range d.State.Registers().Below(registers.MQTTSessions) {
+		r, changed := d.State.Registers().Get(key)
+		for hasErasedWill(r, erased) && wait.For(ctx, changed) {
+			r, changed = d.State.Registers().Get(key)
+		}
+	}
+}
+
+// hasErasedWill decodes only a part of the session, which is safe because nothing is written back.
+func hasErasedWill(r raftfsm.Register, erased raftfsm.Erased) bool {
+	var session struct {
+		Will *struct {
+			Topic string `json:"topic"`
+			Since uint64 `json:"since"`
+		} `json:"will"`
+	}
+	return json.Unmarshal(r.Value, &session) == nil && session.Will != nil &&
+		session.Will.Since < erased.Before(session.Will.Topic)
+}
