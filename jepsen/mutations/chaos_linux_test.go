@@ -31,8 +31,8 @@ const (
 // chaosBugs says how chorale-chaos finds a bug, and which invariant it breaks.
 var chaosBugs = []struct{ bug, scenario, invariant string }{
 	// A node syncs its log when it starts. Without the kill, it would lose the cluster's configuration
-	// too. Nodes notice that their logs have gone back, and refuse to run. So there may be no stream to show the loss.
-	{"skipped-fsync", "rate 20\nat 0s kill all for=100ms\nat 20s power all for=200ms lose=drop", "crashes"},
+	// too. If the nodes notice that their logs have gone back, they refuse to run, and no stream shows the loss.
+	{"skipped-fsync", "rate 20\nat 0s kill all for=100ms\nat 20s power all for=200ms lose=drop", "durable or crashes"},
 	{"unsynced-files", powerCut, "crashes"},
 	{"unsynced-votes", powerCut, "crashes"},
 	{"page-cache-trusted", failedSync, "crashes"},
@@ -83,13 +83,17 @@ func TestChaos(t *testing.T) {
 			// A run may miss the bug, or break only another invariant. For example, if the leader builds a different file,
 			// the cluster just stalls.
 			var found map[string]string
-			for seed := 1; seed <= 5 && found[c.invariant] == ""; seed++ {
+			finding := ""
+			for seed := 1; seed <= 5 && finding == ""; seed++ {
 				found = runChaos(t, dir, c.bug, file, "--seed", strconv.Itoa(seed))
+				for invariant := range strings.SplitSeq(c.invariant, " or ") {
+					finding += found[invariant]
+				}
 			}
-			if found[c.invariant] == "" {
+			if finding == "" {
 				t.Errorf("got the findings %q, want one of %s", found, c.invariant)
 			} else {
-				t.Logf("%s: %s", c.invariant, found[c.invariant])
+				t.Logf("%s: %s", c.invariant, finding)
 			}
 			if repeated {
 				return
