@@ -74,11 +74,14 @@ func (f *FSM) reserve(unit []byte, n int, b *message.Batch) bool {
 	if len(f.state.usages) == 0 {
 		return true
 	}
-	fits := true
+	fits, allowance := true, uint64(1)
+	if clears(unit, n, b) {
+		allowance = 2
+	}
 	f.eachCharge(unit, n, b, func(u *Usage, bytes uint64) {
 		u.Bytes += bytes
 		u.Added += bytes
-		fits = fits && u.Bytes <= u.Limit
+		fits = fits && u.Bytes/allowance <= u.Limit
 	})
 	if fits = fits || carried(unit, n, b); !fits {
 		f.eachCharge(unit, n, b, func(u *Usage, bytes uint64) {
@@ -87,6 +90,22 @@ func (f *FSM) reserve(unit []byte, n int, b *message.Batch) bool {
 		})
 	}
 	return fits
+}
+
+// clears reports whether a unit only clears retained messages. That frees bytes, so it may use twice the limit.
+func clears(unit []byte, n int, b *message.Batch) bool {
+	copies := 0
+	for range n {
+		r := first(unit)
+		if len(r.Payload()) > 0 {
+			return false
+		}
+		if _, ok := topic.Original(string(b.Topics[r.Topic()])); ok {
+			copies++
+		}
+		unit = skip(unit, 1)
+	}
+	return 2*copies >= n // each may come with its original
 }
 
 // carried reports whether a unit is a retained copy that the leader stores again, because its file is about to expire.

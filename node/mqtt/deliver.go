@@ -172,6 +172,10 @@ func (c *conn) endBatch(ctx context.Context, b *batch) error {
 		}
 		return nil
 	}
+	if b.err != nil && !refused(b.err) && throttledFor(b.err) == 0 && c.canPostpone() {
+		c.postpone()
+		return nil
+	}
 	c.stopFeed()
 	switch {
 	case b.err != nil:

@@ -19,10 +19,15 @@ type postponement struct {
 	retryDue <-chan time.Time // nil unless a subscription is postponed
 }
 
+// canPostpone reports whether the feed reads retained messages that may be in the object store.
+func (c *conn) canPostpone() bool {
+	return c.feed != nil && c.feed.retained != nil && c.broker.backend.HasObjects()
+}
+
 // stalled returns a channel that gets a value if the feed waits too long for retained messages, or nil.
 func (c *conn) stalled() <-chan time.Time {
 	f := c.feed
-	if f == nil || f.retained == nil || c.batch != nil || !c.broker.backend.HasObjects() {
+	if c.batch != nil || !c.canPostpone() {
 		return nil
 	}
 	if f.stalled == nil {

@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"crypto/rand"
 	"fmt"
 	"slices"
 	"strings"
@@ -8,9 +9,13 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/disk"
 	"chorale/internal/topic"
 	"chorale/node/mqtt/packet"
 	"chorale/node/service"
+	"chorale/node/service/servicetest"
+	"chorale/segments/objects"
+	"chorale/segments/objects/faulty"
 )
 
 // expireAll has a policy for the whole stream delete all messages that exist now.
@@ -213,4 +218,35 @@ func TestErasureReachesSessions(t *testing.T) {
 		elapse(time.Minute)
 		r.connect(lasting("reader", 1000)).expect("c/secret/d=later/1", "c/other=other/1")
 	})
+}
+
+func TestLiveMessagesPassAColdRetainedOne(t *testing.T) {
+	for _, fault := range []faulty.Fault{faulty.Unreachable, faulty.Hanging, faulty.Empty} {
+		t.Run(string(fault), func(t *testing.T) {
+			store := &faulty.Store{Store: objects.Dir{FS: disk.NewMem(1), URL: "file:///bucket"}}
+			runOn(t, func(t *testing.T) *servicetest.Node { return servicetest.Cold(t, store) }, func(r *rig) {
+				p, c := r.connect(clean("p")), r.connect(clean("c"))
+				p.publish(retained("config/a", "old"))
+				p.publish(retained("config/b", "old"))
+				elapse(20 * time.Second)
+				filler := make([]byte, 64<<10)
+				for range 20 {
+					rand.Read(filler)
+					r.Publish(string(filler), "filler")
+				}
+				elapse(time.Minute)
+				store.Set(fault)
+
+				c.subscribe("command", 1)
+				c.subscribe("config/#", 1)
+				r.Publish("on", "command")
+				p.publish(retained("config/b", "new"))
+				elapse(3 * minPatience)
+				c.expect("command=on/1", "config/b=new/1")
+				store.Set(faulty.None)
+				elapse(2 * time.Minute)
+				c.expect("config/a=old/1r", "config/b=new/1r")
+			})
+		})
+	}
 }

@@ -34,9 +34,13 @@ type rig struct {
 }
 
 func run(t *testing.T, test func(*rig)) {
+	runOn(t, func(t *testing.T) *servicetest.Node { return servicetest.Solo(t, true) }, test)
+}
+
+func runOn(t *testing.T, start func(*testing.T) *servicetest.Node, test func(*rig)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := &rig{Node: servicetest.Solo(t, true), t: t, ctx: t.Context()}
+		r := &rig{Node: start(t), t: t, ctx: t.Context()}
 		r.service = service.New(service.Options{
 			Replica: r.Replica, Log: hclog.NewNullLogger(), ElectionTimeout: time.Second, Plaintext: true,
 			Members: func() []*api.MemberStatus { return nil },

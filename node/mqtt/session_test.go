@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/message"
 	"chorale/node/mqtt/packet"
+	"chorale/node/registers"
 	"chorale/node/service"
 )
 
@@ -533,5 +535,21 @@ func TestWillThatCouldNotBeStoredIsRefusedAtOnce(t *testing.T) {
 		for _, will := range []*packet.Will{{Topic: long, Retain: true}, {Topic: "_audit"}, {Topic: "_retained/a"}} {
 			equal(r.t, r.try(packet.Connect{Will: will}).connack.Reason, packet.ImplementationError)
 		}
+	})
+}
+
+func TestSessionOfANewerVersionIsLeftAlone(t *testing.T) {
+	run(t, func(r *rig) {
+		r.connect(lasting("c", 5)).disconnect()
+		elapse(time.Second)
+		var newer message.Write
+		for key, register := range r.broker.backend.Registers(registers.MQTTSessions) {
+			newer = message.Write{Key: key, Value: append([]byte(`{"future":1,`), register.Value[1:]...)}
+		}
+		must(service.Store.Do(r.ctx, r.root, &service.Unit{Writes: []message.Write{newer}}))
+		equal(r.t, r.try(clean("c")).connack.Reason, packet.ServerUnavailable)
+		elapse(time.Minute)
+		register, _ := r.broker.backend.Register(newer.Key)
+		equal(r.t, string(register.Value), string(newer.Value))
 	})
 }

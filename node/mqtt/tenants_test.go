@@ -224,3 +224,25 @@ func TestTeamPaysForManyFilters(t *testing.T) {
 		expectWait("600,000 comparisons")
 	})
 }
+
+func TestClearingWorksAtTheQuota(t *testing.T) {
+	run(t, func(r *rig) {
+		c := r.connect(packet.Connect{Password: r.token("a", &api.Rights{Publish: []string{"a/**"}})})
+		must(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "a", StoredBytes: 3000}))
+		c.publish(retained("a/large", strings.Repeat("x", 1000)))
+		untilRefused := func(p packet.Publish) (stored int) {
+			for ; stored < 100; stored++ {
+				p.ID = c.newID()
+				c.send(&p)
+				if next[*packet.Ack](c).Reason == packet.QuotaExceeded {
+					break
+				}
+			}
+			return stored
+		}
+		untilRefused(plain("a/filler", "", 1))
+		if stored := untilRefused(retained("a/large", "")); stored == 0 || stored == 100 {
+			r.t.Errorf("%d messages that clear were stored, want some, but not without a limit", stored)
+		}
+	})
+}

@@ -3,8 +3,10 @@ package expiry
 import (
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"chorale/internal/access"
@@ -32,9 +34,11 @@ const (
 	carryRate = 16 << 20
 )
 
-// RunRetained deletes the copies that newer ones have replaced, and the topics that were cleared, until ctx ends.
+// RunRetained deletes the copies that newer ones have replaced, and those that were cleared or have expired, until ctx
+// ends.
 func (e *Expirer) RunRetained(ctx context.Context) {
 	var position uint64
+	ending := map[string]copyEnd{} // by topic
 	for tick := time.Tick(retainedEvery); wait.For(ctx, tick); {
 		if !e.hasRetained() {
 			continue
@@ -45,26 +49,48 @@ func (e *Expirer) RunRetained(ctx context.Context) {
 			e.put(ctx, raftfsm.SetRules{By: access.Root.Credential(), Rules: []retention.Rule{rule}})
 		}
 		end := e.State.End()
-		drop := func(copies []retainedCopy) error { return e.dropCleared(ctx, copies) }
-		if e.readRetained(ctx, position, end, drop) == nil {
+		err := e.readRetained(ctx, position, end, func(copies []retainedCopy) error {
+			for _, c := range copies {
+				if at := c.ends(); at != math.MaxInt64 {
+					ending[strings.Clone(c.topic)] = copyEnd{seq: c.Seq(), at: at}
+				}
+			}
+			return nil
+		})
+		if err == nil {
 			position = end
 		}
+		e.dropEnded(ctx, ending)
 	}
 }
 
-// dropCleared deletes the topics of empty copies, unless they have got another message.
-func (e *Expirer) dropCleared(ctx context.Context, copies []retainedCopy) error {
-	for _, c := range copies {
-		if len(c.Payload()) > 0 {
-			continue
+// copyEnd is the result of retainedCopy.ends for the copy with a seq.
+type copyEnd struct {
+	seq uint64
+	at  int64
+}
+
+// dropEnded deletes the topics whose copies have ended, unless they have got another message. It removes both kinds
+// from the map.
+func (e *Expirer) dropEnded(ctx context.Context, ending map[string]copyEnd) {
+	var due []string
+	now := e.Now().UnixMilli()
+	for name, end := range ending {
+		if e.State.LastSeqOf(name) != end.seq {
+			delete(ending, name)
+		} else if end.at <= now {
+			due = append(due, name)
 		}
-		drop := raftfsm.Delete{By: access.Root.Credential(), Filter: c.topic, AsOf: c.Seq(), Unchanged: true}
-		if err := e.Propose(ctx, drop); err != nil {
-			return err
+	}
+	slices.Sort(due)
+	for _, name := range due {
+		drop := raftfsm.Delete{By: access.Root.Credential(), Filter: name, AsOf: ending[name].seq, Unchanged: true}
+		if e.Propose(ctx, drop) != nil {
+			return
 		}
+		delete(ending, name)
 		wait.Sleep(ctx, dropPause)
 	}
-	return nil
 }
 
 func (e *Expirer) hasRetained() bool {
@@ -114,18 +140,31 @@ type retainedCopy struct {
 // The result lacks message.RetainHeader. That tells a slow subscriber that no original comes with it.
 func (c retainedCopy) value(now time.Time) (d message.Draft, ok bool) {
 	d.Payload = c.Payload()
-	ok = len(d.Payload) > 0
 	c.EachHeader(func(key string, value []byte) bool {
 		if key != message.RetainHeader {
 			d.Headers = append(d.Headers, message.Header{Key: key, Value: value})
 		}
+		return true
+	})
+	return d, c.ends() > now.UnixMilli()
+}
+
+// ends returns from when on the copy is no value, in ms since 1970 UTC. That is 0 if it is empty, and math.MaxInt64 if
+// it doesn't expire.
+func (c retainedCopy) ends() (at int64) {
+	if len(c.Payload()) == 0 {
+		return 0
+	}
+	at = math.MaxInt64
+	c.EachHeader(func(key string, value []byte) bool {
 		if key == message.ExpiresHeader {
-			expires, err := strconv.ParseInt(string(value), 10, 64)
-			ok = ok && (err != nil || expires > now.UnixMilli())
+			if expires, err := strconv.ParseInt(string(value), 10, 64); err == nil {
+				at = min(at, expires)
+			}
 		}
 		return true
 	})
-	return d, ok
+	return at
 }
 
 // readRetained passes the copies with seqs in (after, until] to the callback, except those that were replaced. They are

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"chorale/compactor"
 	"chorale/internal/disk"
 	"chorale/internal/message"
 	"chorale/internal/wait"
@@ -18,6 +19,7 @@ import (
 	"chorale/node/replica"
 	"chorale/raftfsm"
 	"chorale/segments"
+	"chorale/segments/objects"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -52,6 +54,22 @@ func Solo(t testing.TB, bootstrap bool) *Node {
 // a cluster with them.
 func Start(t testing.TB, transport consensus.Transport, others replica.Peers, servers ...raft.Server) *Node {
 	t.Helper()
+	return start(t, transport, others, nil, servers...)
+}
+
+// Cold starts a cluster of one that moves each two segments to an object store, and waits until it is ready.
+func Cold(t testing.TB, store objects.Store) *Node {
+	t.Helper()
+	_, transport := raft.NewInmemTransport("solo")
+	n := start(t, transport, NoPeers{}, store, raft.Server{ID: "solo", Address: "solo"})
+	n.Until("it is ready", func() bool { return n.Readiness().Ready() })
+	return n
+}
+
+func start(
+	t testing.TB, transport consensus.Transport, others replica.Peers, bucket objects.Store, servers ...raft.Server,
+) *Node {
+	t.Helper()
 	config := consensus.DefaultConfig()
 	config.HeartbeatTimeout = 50 * time.Millisecond
 	config.ElectionTimeout = 50 * time.Millisecond
@@ -61,12 +79,19 @@ func Start(t testing.TB, transport consensus.Transport, others replica.Peers, se
 		Tuning: replica.Tuning{TipBytes: 1 << 20, SegmentBytes: 64 << 10, SnapshotBytes: 1 << 30},
 		Raft:   config,
 	}
+	if bucket != nil {
+		settings.Compact, settings.LocalHistory.Bytes = true, 1
+		settings.Compaction = compactor.Settings{
+			FanOut: 2, RangeBytes: 2 * settings.SegmentBytes, StoreBytes: 1 << 20, MaxStores: 3, MaxBacklog: 100,
+		}
+	}
 	n := &Node{t: t}
 	store := raft.NewInmemStore()
 	var err error
 	n.Replica, err = replica.Open(settings, replica.Environment{
 		Files: disk.NewMem(1), Logs: store, Stable: store, Snapshots: raft.NewInmemSnapshotStore(),
 		Transport: transport, Peers: others, Log: hclog.NewNullLogger(),
+		Objects: bucket, Location: disk.Location{Site: "test"},
 		LogShortage: func() error {
 			if f := n.BeforeReadiness.Load(); f != nil {
 				(*f)()
