@@ -123,7 +123,8 @@ type History struct {
 	quarantined map[string]bool // original names of files in quarantine
 	copies      map[string]bool // names that Import has added to orphans; see HasCopy
 
-	merging atomic.Uint64 // MergeOptions.Job while Merge runs, or 0
+	merging  atomic.Uint64 // MergeOptions.Job while Merge runs, or 0
+	detached atomic.Uint64 // counts the calls of DetachReaders
 
 	// installing keeps Evict from deleting a file that Install or Restore has found and is about to use.
 	installing disk.IOLock

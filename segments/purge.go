@@ -66,3 +66,7 @@ func (h *History) stillWriting(seq, index uint64) bool {
 
 // ClearCache drops the indexes and blocks that readers share in memory.
 func (h *History) ClearCache() { h.scanner.Cache.Clear() }
+
+// DetachReaders makes all readers give their files back: at their next Read, or when they have stalled. They continue
+// with the files of the current manifest. Otherwise a slow reader could keep a replaced file for hours.
+func (h *History) DetachReaders() { h.detached.Add(1) }

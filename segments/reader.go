@@ -28,6 +28,7 @@ type Reader struct {
 	fromMemory int64  // bytes examined in memtables
 	loaded     uint64 // last seq of the newest window
 	refunded   bool   // the last load didn't count; see BytesExamined
+	detached   uint64 // History.detached at the last Read
 
 	// mu guards the remaining fields. It is held during Read. Reader.checkStall is the only other user.
 	mu    sync.Mutex
@@ -99,6 +100,10 @@ func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	defer r.watchStall()
+	if n := r.h.detached.Load(); n != r.detached {
+		r.detached = n
+		r.detach()()
+	}
 	if r.q.Only == nil { // a reader with Only stops often, but skips no wanted block
 		r.q.Until = r.stop
 	}

@@ -206,6 +206,7 @@ func (p *Purger) awaitStrays(b raftfsm.ErasureBatch) func() error {
 			return nil
 		}
 		old = now
+		p.History.DetachReaders()
 		return fmt.Errorf("%d old files, such as %s, still have readers, or their replacements are missing", len(old), old[0])
 	}
 }
