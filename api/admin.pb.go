@@ -114,7 +114,7 @@ var File_chorale_v1_admin_proto protoreflect.FileDescriptor
 const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"\x16chorale/v1/admin.proto\x12\n" +
-	"chorale.v1\x1a\x19chorale/v1/deletion.proto\x1a\x17chorale/v1/access.proto\x1a\x1dchorale/v1/certificates.proto\x1a\x18chorale/v1/console.proto\x1a\x18chorale/v1/erasure.proto\x1a\x16chorale/v1/files.proto\x1a\x18chorale/v1/members.proto\x1a\x15chorale/v1/mqtt.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/status.proto\"\xa9\x02\n" +
+	"chorale.v1\x1a\x19chorale/v1/deletion.proto\x1a\x17chorale/v1/access.proto\x1a\x1dchorale/v1/certificates.proto\x1a\x18chorale/v1/console.proto\x1a\x18chorale/v1/erasure.proto\x1a\x16chorale/v1/files.proto\x1a\x16chorale/v1/harms.proto\x1a\x18chorale/v1/members.proto\x1a\x15chorale/v1/mqtt.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/status.proto\"\xa9\x02\n" +
 	"\x15ChangeSettingsRequest\x12#\n" +
 	"\rpayload_limit\x18\x01 \x01(\x04R\fpayloadLimit\x12#\n" +
 	"\rsegment_bytes\x18\x02 \x01(\x04R\fsegmentBytes\x12\x1f\n" +
@@ -123,7 +123,7 @@ const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\x14erase_interval_nanos\x18\x1e \x01(\x03R\x12eraseIntervalNanos\x12.\n" +
 	"\x10record_publisher\x18\x1f \x01(\bH\x00R\x0frecordPublisher\x88\x01\x01\x12.\n" +
 	"\x13hold_deadline_nanos\x18  \x01(\x03R\x11holdDeadlineNanosB\x13\n" +
-	"\x11_record_publisher2\xd9\x14\n" +
+	"\x11_record_publisher2\xb2\x15\n" +
 	"\x05Admin\x12Q\n" +
 	"\fGetRetention\x12\x1f.chorale.v1.GetRetentionRequest\x1a .chorale.v1.GetRetentionResponse\x12]\n" +
 	"\x10PreviewRetention\x12#.chorale.v1.PreviewRetentionRequest\x1a$.chorale.v1.PreviewRetentionResponse\x12Q\n" +
@@ -132,7 +132,8 @@ const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\x06Delete\x12\x19.chorale.v1.DeleteRequest\x1a\x1a.chorale.v1.DeleteResponse\x12Q\n" +
 	"\fListErasures\x12\x1f.chorale.v1.ListErasuresRequest\x1a .chorale.v1.ListErasuresResponse\x12T\n" +
 	"\rBeginErasures\x12 .chorale.v1.BeginErasuresRequest\x1a!.chorale.v1.BeginErasuresResponse\x12Q\n" +
-	"\fRecordBackup\x12\x1f.chorale.v1.RecordBackupRequest\x1a .chorale.v1.RecordBackupResponse\x12<\n" +
+	"\fRecordBackup\x12\x1f.chorale.v1.RecordBackupRequest\x1a .chorale.v1.RecordBackupResponse\x12W\n" +
+	"\x0ePreviewRemoval\x12!.chorale.v1.PreviewRemovalRequest\x1a\".chorale.v1.PreviewRemovalResponse\x12<\n" +
 	"\tGetCaller\x12\x1c.chorale.v1.GetCallerRequest\x1a\x11.chorale.v1.Token\x12F\n" +
 	"\vCreateToken\x12\x1e.chorale.v1.CreateTokenRequest\x1a\x17.chorale.v1.TokenSecret\x12=\n" +
 	"\vRotateToken\x12\x15.chorale.v1.TokenName\x1a\x17.chorale.v1.TokenSecret\x12E\n" +
@@ -184,61 +185,63 @@ var file_chorale_v1_admin_proto_goTypes = []any{
 	(*ListErasuresRequest)(nil),          // 6: chorale.v1.ListErasuresRequest
 	(*BeginErasuresRequest)(nil),         // 7: chorale.v1.BeginErasuresRequest
 	(*RecordBackupRequest)(nil),          // 8: chorale.v1.RecordBackupRequest
-	(*GetCallerRequest)(nil),             // 9: chorale.v1.GetCallerRequest
-	(*CreateTokenRequest)(nil),           // 10: chorale.v1.CreateTokenRequest
-	(*TokenName)(nil),                    // 11: chorale.v1.TokenName
-	(*ListTokensRequest)(nil),            // 12: chorale.v1.ListTokensRequest
-	(*Quota)(nil),                        // 13: chorale.v1.Quota
-	(*ListQuotasRequest)(nil),            // 14: chorale.v1.ListQuotasRequest
-	(*RevokeCertificatesRequest)(nil),    // 15: chorale.v1.RevokeCertificatesRequest
-	(*ReinstateCertificateRequest)(nil),  // 16: chorale.v1.ReinstateCertificateRequest
-	(*ListCertificatesRequest)(nil),      // 17: chorale.v1.ListCertificatesRequest
-	(*InitRequest)(nil),                  // 18: chorale.v1.InitRequest
-	(*ListMembersRequest)(nil),           // 19: chorale.v1.ListMembersRequest
-	(*ChangeMemberRequest)(nil),          // 20: chorale.v1.ChangeMemberRequest
-	(*DrainRequest)(nil),                 // 21: chorale.v1.DrainRequest
-	(*TransferLeadershipRequest)(nil),    // 22: chorale.v1.TransferLeadershipRequest
-	(*VerifyFilesRequest)(nil),           // 23: chorale.v1.VerifyFilesRequest
-	(*CheckObjectsRequest)(nil),          // 24: chorale.v1.CheckObjectsRequest
-	(*ReadStateRequest)(nil),             // 25: chorale.v1.ReadStateRequest
-	(*FetchFileRequest)(nil),             // 26: chorale.v1.FetchFileRequest
-	(*GetOverviewRequest)(nil),           // 27: chorale.v1.GetOverviewRequest
-	(*ListSubscriptionsRequest)(nil),     // 28: chorale.v1.ListSubscriptionsRequest
-	(*ListMQTTClientsRequest)(nil),       // 29: chorale.v1.ListMQTTClientsRequest
-	(*BrowseTopicsRequest)(nil),          // 30: chorale.v1.BrowseTopicsRequest
-	(*GetLayoutRequest)(nil),             // 31: chorale.v1.GetLayoutRequest
-	(*GetRetentionResponse)(nil),         // 32: chorale.v1.GetRetentionResponse
-	(*PreviewRetentionResponse)(nil),     // 33: chorale.v1.PreviewRetentionResponse
-	(*SetRetentionResponse)(nil),         // 34: chorale.v1.SetRetentionResponse
-	(*PreviewDeletionResponse)(nil),      // 35: chorale.v1.PreviewDeletionResponse
-	(*DeleteResponse)(nil),               // 36: chorale.v1.DeleteResponse
-	(*ListErasuresResponse)(nil),         // 37: chorale.v1.ListErasuresResponse
-	(*BeginErasuresResponse)(nil),        // 38: chorale.v1.BeginErasuresResponse
-	(*RecordBackupResponse)(nil),         // 39: chorale.v1.RecordBackupResponse
-	(*Token)(nil),                        // 40: chorale.v1.Token
-	(*TokenSecret)(nil),                  // 41: chorale.v1.TokenSecret
-	(*RevokeTokenResponse)(nil),          // 42: chorale.v1.RevokeTokenResponse
-	(*ListTokensResponse)(nil),           // 43: chorale.v1.ListTokensResponse
-	(*SetQuotaResponse)(nil),             // 44: chorale.v1.SetQuotaResponse
-	(*ListQuotasResponse)(nil),           // 45: chorale.v1.ListQuotasResponse
-	(*RevokeCertificatesResponse)(nil),   // 46: chorale.v1.RevokeCertificatesResponse
-	(*ReinstateCertificateResponse)(nil), // 47: chorale.v1.ReinstateCertificateResponse
-	(*ListCertificatesResponse)(nil),     // 48: chorale.v1.ListCertificatesResponse
-	(*InitResponse)(nil),                 // 49: chorale.v1.InitResponse
-	(*ListMembersResponse)(nil),          // 50: chorale.v1.ListMembersResponse
-	(*ChangeMemberResponse)(nil),         // 51: chorale.v1.ChangeMemberResponse
-	(*DrainResponse)(nil),                // 52: chorale.v1.DrainResponse
-	(*TransferLeadershipResponse)(nil),   // 53: chorale.v1.TransferLeadershipResponse
-	(*ClusterSettings)(nil),              // 54: chorale.v1.ClusterSettings
-	(*VerifyFilesResponse)(nil),          // 55: chorale.v1.VerifyFilesResponse
-	(*CheckObjectsResponse)(nil),         // 56: chorale.v1.CheckObjectsResponse
-	(*ReadStateResponse)(nil),            // 57: chorale.v1.ReadStateResponse
-	(*FetchFileResponse)(nil),            // 58: chorale.v1.FetchFileResponse
-	(*Overview)(nil),                     // 59: chorale.v1.Overview
-	(*ListSubscriptionsResponse)(nil),    // 60: chorale.v1.ListSubscriptionsResponse
-	(*ListMQTTClientsResponse)(nil),      // 61: chorale.v1.ListMQTTClientsResponse
-	(*BrowseTopicsResponse)(nil),         // 62: chorale.v1.BrowseTopicsResponse
-	(*Layout)(nil),                       // 63: chorale.v1.Layout
+	(*PreviewRemovalRequest)(nil),        // 9: chorale.v1.PreviewRemovalRequest
+	(*GetCallerRequest)(nil),             // 10: chorale.v1.GetCallerRequest
+	(*CreateTokenRequest)(nil),           // 11: chorale.v1.CreateTokenRequest
+	(*TokenName)(nil),                    // 12: chorale.v1.TokenName
+	(*ListTokensRequest)(nil),            // 13: chorale.v1.ListTokensRequest
+	(*Quota)(nil),                        // 14: chorale.v1.Quota
+	(*ListQuotasRequest)(nil),            // 15: chorale.v1.ListQuotasRequest
+	(*RevokeCertificatesRequest)(nil),    // 16: chorale.v1.RevokeCertificatesRequest
+	(*ReinstateCertificateRequest)(nil),  // 17: chorale.v1.ReinstateCertificateRequest
+	(*ListCertificatesRequest)(nil),      // 18: chorale.v1.ListCertificatesRequest
+	(*InitRequest)(nil),                  // 19: chorale.v1.InitRequest
+	(*ListMembersRequest)(nil),           // 20: chorale.v1.ListMembersRequest
+	(*ChangeMemberRequest)(nil),          // 21: chorale.v1.ChangeMemberRequest
+	(*DrainRequest)(nil),                 // 22: chorale.v1.DrainRequest
+	(*TransferLeadershipRequest)(nil),    // 23: chorale.v1.TransferLeadershipRequest
+	(*VerifyFilesRequest)(nil),           // 24: chorale.v1.VerifyFilesRequest
+	(*CheckObjectsRequest)(nil),          // 25: chorale.v1.CheckObjectsRequest
+	(*ReadStateRequest)(nil),             // 26: chorale.v1.ReadStateRequest
+	(*FetchFileRequest)(nil),             // 27: chorale.v1.FetchFileRequest
+	(*GetOverviewRequest)(nil),           // 28: chorale.v1.GetOverviewRequest
+	(*ListSubscriptionsRequest)(nil),     // 29: chorale.v1.ListSubscriptionsRequest
+	(*ListMQTTClientsRequest)(nil),       // 30: chorale.v1.ListMQTTClientsRequest
+	(*BrowseTopicsRequest)(nil),          // 31: chorale.v1.BrowseTopicsRequest
+	(*GetLayoutRequest)(nil),             // 32: chorale.v1.GetLayoutRequest
+	(*GetRetentionResponse)(nil),         // 33: chorale.v1.GetRetentionResponse
+	(*PreviewRetentionResponse)(nil),     // 34: chorale.v1.PreviewRetentionResponse
+	(*SetRetentionResponse)(nil),         // 35: chorale.v1.SetRetentionResponse
+	(*PreviewDeletionResponse)(nil),      // 36: chorale.v1.PreviewDeletionResponse
+	(*DeleteResponse)(nil),               // 37: chorale.v1.DeleteResponse
+	(*ListErasuresResponse)(nil),         // 38: chorale.v1.ListErasuresResponse
+	(*BeginErasuresResponse)(nil),        // 39: chorale.v1.BeginErasuresResponse
+	(*RecordBackupResponse)(nil),         // 40: chorale.v1.RecordBackupResponse
+	(*PreviewRemovalResponse)(nil),       // 41: chorale.v1.PreviewRemovalResponse
+	(*Token)(nil),                        // 42: chorale.v1.Token
+	(*TokenSecret)(nil),                  // 43: chorale.v1.TokenSecret
+	(*RevokeTokenResponse)(nil),          // 44: chorale.v1.RevokeTokenResponse
+	(*ListTokensResponse)(nil),           // 45: chorale.v1.ListTokensResponse
+	(*SetQuotaResponse)(nil),             // 46: chorale.v1.SetQuotaResponse
+	(*ListQuotasResponse)(nil),           // 47: chorale.v1.ListQuotasResponse
+	(*RevokeCertificatesResponse)(nil),   // 48: chorale.v1.RevokeCertificatesResponse
+	(*ReinstateCertificateResponse)(nil), // 49: chorale.v1.ReinstateCertificateResponse
+	(*ListCertificatesResponse)(nil),     // 50: chorale.v1.ListCertificatesResponse
+	(*InitResponse)(nil),                 // 51: chorale.v1.InitResponse
+	(*ListMembersResponse)(nil),          // 52: chorale.v1.ListMembersResponse
+	(*ChangeMemberResponse)(nil),         // 53: chorale.v1.ChangeMemberResponse
+	(*DrainResponse)(nil),                // 54: chorale.v1.DrainResponse
+	(*TransferLeadershipResponse)(nil),   // 55: chorale.v1.TransferLeadershipResponse
+	(*ClusterSettings)(nil),              // 56: chorale.v1.ClusterSettings
+	(*VerifyFilesResponse)(nil),          // 57: chorale.v1.VerifyFilesResponse
+	(*CheckObjectsResponse)(nil),         // 58: chorale.v1.CheckObjectsResponse
+	(*ReadStateResponse)(nil),            // 59: chorale.v1.ReadStateResponse
+	(*FetchFileResponse)(nil),            // 60: chorale.v1.FetchFileResponse
+	(*Overview)(nil),                     // 61: chorale.v1.Overview
+	(*ListSubscriptionsResponse)(nil),    // 62: chorale.v1.ListSubscriptionsResponse
+	(*ListMQTTClientsResponse)(nil),      // 63: chorale.v1.ListMQTTClientsResponse
+	(*BrowseTopicsResponse)(nil),         // 64: chorale.v1.BrowseTopicsResponse
+	(*Layout)(nil),                       // 65: chorale.v1.Layout
 }
 var file_chorale_v1_admin_proto_depIdxs = []int32{
 	1,  // 0: chorale.v1.Admin.GetRetention:input_type -> chorale.v1.GetRetentionRequest
@@ -249,66 +252,68 @@ var file_chorale_v1_admin_proto_depIdxs = []int32{
 	6,  // 5: chorale.v1.Admin.ListErasures:input_type -> chorale.v1.ListErasuresRequest
 	7,  // 6: chorale.v1.Admin.BeginErasures:input_type -> chorale.v1.BeginErasuresRequest
 	8,  // 7: chorale.v1.Admin.RecordBackup:input_type -> chorale.v1.RecordBackupRequest
-	9,  // 8: chorale.v1.Admin.GetCaller:input_type -> chorale.v1.GetCallerRequest
-	10, // 9: chorale.v1.Admin.CreateToken:input_type -> chorale.v1.CreateTokenRequest
-	11, // 10: chorale.v1.Admin.RotateToken:input_type -> chorale.v1.TokenName
-	11, // 11: chorale.v1.Admin.RevokeToken:input_type -> chorale.v1.TokenName
-	12, // 12: chorale.v1.Admin.ListTokens:input_type -> chorale.v1.ListTokensRequest
-	13, // 13: chorale.v1.Admin.SetQuota:input_type -> chorale.v1.Quota
-	14, // 14: chorale.v1.Admin.ListQuotas:input_type -> chorale.v1.ListQuotasRequest
-	15, // 15: chorale.v1.Admin.RevokeCertificates:input_type -> chorale.v1.RevokeCertificatesRequest
-	16, // 16: chorale.v1.Admin.ReinstateCertificate:input_type -> chorale.v1.ReinstateCertificateRequest
-	17, // 17: chorale.v1.Admin.ListCertificates:input_type -> chorale.v1.ListCertificatesRequest
-	18, // 18: chorale.v1.Admin.Init:input_type -> chorale.v1.InitRequest
-	19, // 19: chorale.v1.Admin.ListMembers:input_type -> chorale.v1.ListMembersRequest
-	20, // 20: chorale.v1.Admin.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
-	21, // 21: chorale.v1.Admin.Drain:input_type -> chorale.v1.DrainRequest
-	22, // 22: chorale.v1.Admin.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
-	0,  // 23: chorale.v1.Admin.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
-	23, // 24: chorale.v1.Admin.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
-	24, // 25: chorale.v1.Admin.CheckObjects:input_type -> chorale.v1.CheckObjectsRequest
-	25, // 26: chorale.v1.Admin.ReadState:input_type -> chorale.v1.ReadStateRequest
-	26, // 27: chorale.v1.Admin.ReadFile:input_type -> chorale.v1.FetchFileRequest
-	27, // 28: chorale.v1.Admin.GetOverview:input_type -> chorale.v1.GetOverviewRequest
-	28, // 29: chorale.v1.Admin.ListSubscriptions:input_type -> chorale.v1.ListSubscriptionsRequest
-	29, // 30: chorale.v1.Admin.ListMQTTClients:input_type -> chorale.v1.ListMQTTClientsRequest
-	30, // 31: chorale.v1.Admin.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
-	31, // 32: chorale.v1.Admin.GetLayout:input_type -> chorale.v1.GetLayoutRequest
-	32, // 33: chorale.v1.Admin.GetRetention:output_type -> chorale.v1.GetRetentionResponse
-	33, // 34: chorale.v1.Admin.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
-	34, // 35: chorale.v1.Admin.SetRetention:output_type -> chorale.v1.SetRetentionResponse
-	35, // 36: chorale.v1.Admin.PreviewDeletion:output_type -> chorale.v1.PreviewDeletionResponse
-	36, // 37: chorale.v1.Admin.Delete:output_type -> chorale.v1.DeleteResponse
-	37, // 38: chorale.v1.Admin.ListErasures:output_type -> chorale.v1.ListErasuresResponse
-	38, // 39: chorale.v1.Admin.BeginErasures:output_type -> chorale.v1.BeginErasuresResponse
-	39, // 40: chorale.v1.Admin.RecordBackup:output_type -> chorale.v1.RecordBackupResponse
-	40, // 41: chorale.v1.Admin.GetCaller:output_type -> chorale.v1.Token
-	41, // 42: chorale.v1.Admin.CreateToken:output_type -> chorale.v1.TokenSecret
-	41, // 43: chorale.v1.Admin.RotateToken:output_type -> chorale.v1.TokenSecret
-	42, // 44: chorale.v1.Admin.RevokeToken:output_type -> chorale.v1.RevokeTokenResponse
-	43, // 45: chorale.v1.Admin.ListTokens:output_type -> chorale.v1.ListTokensResponse
-	44, // 46: chorale.v1.Admin.SetQuota:output_type -> chorale.v1.SetQuotaResponse
-	45, // 47: chorale.v1.Admin.ListQuotas:output_type -> chorale.v1.ListQuotasResponse
-	46, // 48: chorale.v1.Admin.RevokeCertificates:output_type -> chorale.v1.RevokeCertificatesResponse
-	47, // 49: chorale.v1.Admin.ReinstateCertificate:output_type -> chorale.v1.ReinstateCertificateResponse
-	48, // 50: chorale.v1.Admin.ListCertificates:output_type -> chorale.v1.ListCertificatesResponse
-	49, // 51: chorale.v1.Admin.Init:output_type -> chorale.v1.InitResponse
-	50, // 52: chorale.v1.Admin.ListMembers:output_type -> chorale.v1.ListMembersResponse
-	51, // 53: chorale.v1.Admin.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
-	52, // 54: chorale.v1.Admin.Drain:output_type -> chorale.v1.DrainResponse
-	53, // 55: chorale.v1.Admin.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
-	54, // 56: chorale.v1.Admin.ChangeSettings:output_type -> chorale.v1.ClusterSettings
-	55, // 57: chorale.v1.Admin.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
-	56, // 58: chorale.v1.Admin.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
-	57, // 59: chorale.v1.Admin.ReadState:output_type -> chorale.v1.ReadStateResponse
-	58, // 60: chorale.v1.Admin.ReadFile:output_type -> chorale.v1.FetchFileResponse
-	59, // 61: chorale.v1.Admin.GetOverview:output_type -> chorale.v1.Overview
-	60, // 62: chorale.v1.Admin.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
-	61, // 63: chorale.v1.Admin.ListMQTTClients:output_type -> chorale.v1.ListMQTTClientsResponse
-	62, // 64: chorale.v1.Admin.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
-	63, // 65: chorale.v1.Admin.GetLayout:output_type -> chorale.v1.Layout
-	33, // [33:66] is the sub-list for method output_type
-	0,  // [0:33] is the sub-list for method input_type
+	9,  // 8: chorale.v1.Admin.PreviewRemoval:input_type -> chorale.v1.PreviewRemovalRequest
+	10, // 9: chorale.v1.Admin.GetCaller:input_type -> chorale.v1.GetCallerRequest
+	11, // 10: chorale.v1.Admin.CreateToken:input_type -> chorale.v1.CreateTokenRequest
+	12, // 11: chorale.v1.Admin.RotateToken:input_type -> chorale.v1.TokenName
+	12, // 12: chorale.v1.Admin.RevokeToken:input_type -> chorale.v1.TokenName
+	13, // 13: chorale.v1.Admin.ListTokens:input_type -> chorale.v1.ListTokensRequest
+	14, // 14: chorale.v1.Admin.SetQuota:input_type -> chorale.v1.Quota
+	15, // 15: chorale.v1.Admin.ListQuotas:input_type -> chorale.v1.ListQuotasRequest
+	16, // 16: chorale.v1.Admin.RevokeCertificates:input_type -> chorale.v1.RevokeCertificatesRequest
+	17, // 17: chorale.v1.Admin.ReinstateCertificate:input_type -> chorale.v1.ReinstateCertificateRequest
+	18, // 18: chorale.v1.Admin.ListCertificates:input_type -> chorale.v1.ListCertificatesRequest
+	19, // 19: chorale.v1.Admin.Init:input_type -> chorale.v1.InitRequest
+	20, // 20: chorale.v1.Admin.ListMembers:input_type -> chorale.v1.ListMembersRequest
+	21, // 21: chorale.v1.Admin.ChangeMember:input_type -> chorale.v1.ChangeMemberRequest
+	22, // 22: chorale.v1.Admin.Drain:input_type -> chorale.v1.DrainRequest
+	23, // 23: chorale.v1.Admin.TransferLeadership:input_type -> chorale.v1.TransferLeadershipRequest
+	0,  // 24: chorale.v1.Admin.ChangeSettings:input_type -> chorale.v1.ChangeSettingsRequest
+	24, // 25: chorale.v1.Admin.VerifyFiles:input_type -> chorale.v1.VerifyFilesRequest
+	25, // 26: chorale.v1.Admin.CheckObjects:input_type -> chorale.v1.CheckObjectsRequest
+	26, // 27: chorale.v1.Admin.ReadState:input_type -> chorale.v1.ReadStateRequest
+	27, // 28: chorale.v1.Admin.ReadFile:input_type -> chorale.v1.FetchFileRequest
+	28, // 29: chorale.v1.Admin.GetOverview:input_type -> chorale.v1.GetOverviewRequest
+	29, // 30: chorale.v1.Admin.ListSubscriptions:input_type -> chorale.v1.ListSubscriptionsRequest
+	30, // 31: chorale.v1.Admin.ListMQTTClients:input_type -> chorale.v1.ListMQTTClientsRequest
+	31, // 32: chorale.v1.Admin.BrowseTopics:input_type -> chorale.v1.BrowseTopicsRequest
+	32, // 33: chorale.v1.Admin.GetLayout:input_type -> chorale.v1.GetLayoutRequest
+	33, // 34: chorale.v1.Admin.GetRetention:output_type -> chorale.v1.GetRetentionResponse
+	34, // 35: chorale.v1.Admin.PreviewRetention:output_type -> chorale.v1.PreviewRetentionResponse
+	35, // 36: chorale.v1.Admin.SetRetention:output_type -> chorale.v1.SetRetentionResponse
+	36, // 37: chorale.v1.Admin.PreviewDeletion:output_type -> chorale.v1.PreviewDeletionResponse
+	37, // 38: chorale.v1.Admin.Delete:output_type -> chorale.v1.DeleteResponse
+	38, // 39: chorale.v1.Admin.ListErasures:output_type -> chorale.v1.ListErasuresResponse
+	39, // 40: chorale.v1.Admin.BeginErasures:output_type -> chorale.v1.BeginErasuresResponse
+	40, // 41: chorale.v1.Admin.RecordBackup:output_type -> chorale.v1.RecordBackupResponse
+	41, // 42: chorale.v1.Admin.PreviewRemoval:output_type -> chorale.v1.PreviewRemovalResponse
+	42, // 43: chorale.v1.Admin.GetCaller:output_type -> chorale.v1.Token
+	43, // 44: chorale.v1.Admin.CreateToken:output_type -> chorale.v1.TokenSecret
+	43, // 45: chorale.v1.Admin.RotateToken:output_type -> chorale.v1.TokenSecret
+	44, // 46: chorale.v1.Admin.RevokeToken:output_type -> chorale.v1.RevokeTokenResponse
+	45, // 47: chorale.v1.Admin.ListTokens:output_type -> chorale.v1.ListTokensResponse
+	46, // 48: chorale.v1.Admin.SetQuota:output_type -> chorale.v1.SetQuotaResponse
+	47, // 49: chorale.v1.Admin.ListQuotas:output_type -> chorale.v1.ListQuotasResponse
+	48, // 50: chorale.v1.Admin.RevokeCertificates:output_type -> chorale.v1.RevokeCertificatesResponse
+	49, // 51: chorale.v1.Admin.ReinstateCertificate:output_type -> chorale.v1.ReinstateCertificateResponse
+	50, // 52: chorale.v1.Admin.ListCertificates:output_type -> chorale.v1.ListCertificatesResponse
+	51, // 53: chorale.v1.Admin.Init:output_type -> chorale.v1.InitResponse
+	52, // 54: chorale.v1.Admin.ListMembers:output_type -> chorale.v1.ListMembersResponse
+	53, // 55: chorale.v1.Admin.ChangeMember:output_type -> chorale.v1.ChangeMemberResponse
+	54, // 56: chorale.v1.Admin.Drain:output_type -> chorale.v1.DrainResponse
+	55, // 57: chorale.v1.Admin.TransferLeadership:output_type -> chorale.v1.TransferLeadershipResponse
+	56, // 58: chorale.v1.Admin.ChangeSettings:output_type -> chorale.v1.ClusterSettings
+	57, // 59: chorale.v1.Admin.VerifyFiles:output_type -> chorale.v1.VerifyFilesResponse
+	58, // 60: chorale.v1.Admin.CheckObjects:output_type -> chorale.v1.CheckObjectsResponse
+	59, // 61: chorale.v1.Admin.ReadState:output_type -> chorale.v1.ReadStateResponse
+	60, // 62: chorale.v1.Admin.ReadFile:output_type -> chorale.v1.FetchFileResponse
+	61, // 63: chorale.v1.Admin.GetOverview:output_type -> chorale.v1.Overview
+	62, // 64: chorale.v1.Admin.ListSubscriptions:output_type -> chorale.v1.ListSubscriptionsResponse
+	63, // 65: chorale.v1.Admin.ListMQTTClients:output_type -> chorale.v1.ListMQTTClientsResponse
+	64, // 66: chorale.v1.Admin.BrowseTopics:output_type -> chorale.v1.BrowseTopicsResponse
+	65, // 67: chorale.v1.Admin.GetLayout:output_type -> chorale.v1.Layout
+	34, // [34:68] is the sub-list for method output_type
+	0,  // [0:34] is the sub-list for method input_type
 	0,  // [0:0] is the sub-list for extension type_name
 	0,  // [0:0] is the sub-list for extension extendee
 	0,  // [0:0] is the sub-list for field type_name
@@ -325,6 +330,7 @@ func file_chorale_v1_admin_proto_init() {
 	file_chorale_v1_console_proto_init()
 	file_chorale_v1_erasure_proto_init()
 	file_chorale_v1_files_proto_init()
+	file_chorale_v1_harms_proto_init()
 	file_chorale_v1_members_proto_init()
 	file_chorale_v1_mqtt_proto_init()
 	file_chorale_v1_retention_proto_init()

@@ -29,6 +29,7 @@ const (
 	Admin_ListErasures_FullMethodName         = "/chorale.v1.Admin/ListErasures"
 	Admin_BeginErasures_FullMethodName        = "/chorale.v1.Admin/BeginErasures"
 	Admin_RecordBackup_FullMethodName         = "/chorale.v1.Admin/RecordBackup"
+	Admin_PreviewRemoval_FullMethodName       = "/chorale.v1.Admin/PreviewRemoval"
 	Admin_GetCaller_FullMethodName            = "/chorale.v1.Admin/GetCaller"
 	Admin_CreateToken_FullMethodName          = "/chorale.v1.Admin/CreateToken"
 	Admin_RotateToken_FullMethodName          = "/chorale.v1.Admin/RotateToken"
@@ -86,6 +87,8 @@ type AdminClient interface {
 	BeginErasures(ctx context.Context, in *BeginErasuresRequest, opts ...grpc.CallOption) (*BeginErasuresResponse, error)
 	// RecordBackup tells the cluster where a backup is, so that ListErasures can name it. It is for operators.
 	RecordBackup(ctx context.Context, in *RecordBackupRequest, opts ...grpc.CallOption) (*RecordBackupResponse, error)
+	// PreviewRemoval says whom it would harm to delete a group, a mirror, a hold or a pin, or to revoke a token.
+	PreviewRemoval(ctx context.Context, in *PreviewRemovalRequest, opts ...grpc.CallOption) (*PreviewRemovalResponse, error)
 	// GetCaller returns the caller's token. Its name is empty if the caller needs no token.
 	GetCaller(ctx context.Context, in *GetCallerRequest, opts ...grpc.CallOption) (*Token, error)
 	// CreateToken creates a child of the caller's token. The caller must administer all filters that it grants.
@@ -234,6 +237,16 @@ func (c *adminClient) RecordBackup(ctx context.Context, in *RecordBackupRequest,
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RecordBackupResponse)
 	err := c.cc.Invoke(ctx, Admin_RecordBackup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) PreviewRemoval(ctx context.Context, in *PreviewRemovalRequest, opts ...grpc.CallOption) (*PreviewRemovalResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PreviewRemovalResponse)
+	err := c.cc.Invoke(ctx, Admin_PreviewRemoval_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -538,6 +551,8 @@ type AdminServer interface {
 	BeginErasures(context.Context, *BeginErasuresRequest) (*BeginErasuresResponse, error)
 	// RecordBackup tells the cluster where a backup is, so that ListErasures can name it. It is for operators.
 	RecordBackup(context.Context, *RecordBackupRequest) (*RecordBackupResponse, error)
+	// PreviewRemoval says whom it would harm to delete a group, a mirror, a hold or a pin, or to revoke a token.
+	PreviewRemoval(context.Context, *PreviewRemovalRequest) (*PreviewRemovalResponse, error)
 	// GetCaller returns the caller's token. Its name is empty if the caller needs no token.
 	GetCaller(context.Context, *GetCallerRequest) (*Token, error)
 	// CreateToken creates a child of the caller's token. The caller must administer all filters that it grants.
@@ -635,6 +650,9 @@ func (UnimplementedAdminServer) BeginErasures(context.Context, *BeginErasuresReq
 }
 func (UnimplementedAdminServer) RecordBackup(context.Context, *RecordBackupRequest) (*RecordBackupResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RecordBackup not implemented")
+}
+func (UnimplementedAdminServer) PreviewRemoval(context.Context, *PreviewRemovalRequest) (*PreviewRemovalResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method PreviewRemoval not implemented")
 }
 func (UnimplementedAdminServer) GetCaller(context.Context, *GetCallerRequest) (*Token, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetCaller not implemented")
@@ -872,6 +890,24 @@ func _Admin_RecordBackup_Handler(srv interface{}, ctx context.Context, dec func(
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).RecordBackup(ctx, req.(*RecordBackupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_PreviewRemoval_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PreviewRemovalRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).PreviewRemoval(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_PreviewRemoval_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).PreviewRemoval(ctx, req.(*PreviewRemovalRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1350,6 +1386,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RecordBackup",
 			Handler:    _Admin_RecordBackup_Handler,
+		},
+		{
+			MethodName: "PreviewRemoval",
+			Handler:    _Admin_PreviewRemoval_Handler,
 		},
 		{
 			MethodName: "GetCaller",

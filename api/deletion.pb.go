@@ -27,8 +27,10 @@ type PreviewDeletionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// See DeleteRequest.filter.
 	Filter string `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// Also look for consumer groups that haven't handled the messages.
-	Groups        bool `protobuf:"varint,2,opt,name=groups,proto3" json:"groups,omitempty"`
+	// Also find out whom it would harm.
+	Harms bool `protobuf:"varint,2,opt,name=harms,proto3" json:"harms,omitempty"`
+	// See DeleteRequest.erase.
+	Erase         bool `protobuf:"varint,3,opt,name=erase,proto3" json:"erase,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -70,9 +72,16 @@ func (x *PreviewDeletionRequest) GetFilter() string {
 	return ""
 }
 
-func (x *PreviewDeletionRequest) GetGroups() bool {
+func (x *PreviewDeletionRequest) GetHarms() bool {
 	if x != nil {
-		return x.Groups
+		return x.Harms
+	}
+	return false
+}
+
+func (x *PreviewDeletionRequest) GetErase() bool {
+	if x != nil {
+		return x.Erase
 	}
 	return false
 }
@@ -86,14 +95,8 @@ type PreviewDeletionResponse struct {
 	// Encoded records, including headers.
 	Bytes *Amount `protobuf:"bytes,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// The names of the first five topics, in the order of the tree.
-	Examples []string `protobuf:"bytes,5,rep,name=examples,proto3" json:"examples,omitempty"`
-	// As in PreviewRetentionResponse.
-	Groups          []*UnreadMessages `protobuf:"bytes,6,rep,name=groups,proto3" json:"groups,omitempty"`
-	OtherGroups     uint32            `protobuf:"varint,7,opt,name=other_groups,json=otherGroups,proto3" json:"other_groups,omitempty"`
-	UncheckedGroups uint32            `protobuf:"varint,8,opt,name=unchecked_groups,json=uncheckedGroups,proto3" json:"unchecked_groups,omitempty"`
-	// The backups that have left files in the object store. An erasure waits until they are taken again, but at most for
-	// --keep-old-objects. After that, they can't be restored.
-	BackupsAtRisk []*BackupRecord `protobuf:"bytes,9,rep,name=backups_at_risk,json=backupsAtRisk,proto3" json:"backups_at_risk,omitempty"`
+	Examples      []string `protobuf:"bytes,5,rep,name=examples,proto3" json:"examples,omitempty"`
+	Harms         []*Harm  `protobuf:"bytes,6,rep,name=harms,proto3" json:"harms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -163,30 +166,9 @@ func (x *PreviewDeletionResponse) GetExamples() []string {
 	return nil
 }
 
-func (x *PreviewDeletionResponse) GetGroups() []*UnreadMessages {
+func (x *PreviewDeletionResponse) GetHarms() []*Harm {
 	if x != nil {
-		return x.Groups
-	}
-	return nil
-}
-
-func (x *PreviewDeletionResponse) GetOtherGroups() uint32 {
-	if x != nil {
-		return x.OtherGroups
-	}
-	return 0
-}
-
-func (x *PreviewDeletionResponse) GetUncheckedGroups() uint32 {
-	if x != nil {
-		return x.UncheckedGroups
-	}
-	return 0
-}
-
-func (x *PreviewDeletionResponse) GetBackupsAtRisk() []*BackupRecord {
-	if x != nil {
-		return x.BackupsAtRisk
+		return x.Harms
 	}
 	return nil
 }
@@ -324,20 +306,18 @@ var File_chorale_v1_deletion_proto protoreflect.FileDescriptor
 const file_chorale_v1_deletion_proto_rawDesc = "" +
 	"\n" +
 	"\x19chorale/v1/deletion.proto\x12\n" +
-	"chorale.v1\x1a\x18chorale/v1/erasure.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/stream.proto\"H\n" +
+	"chorale.v1\x1a\x16chorale/v1/harms.proto\x1a\x17chorale/v1/stream.proto\"\\\n" +
 	"\x16PreviewDeletionRequest\x12\x16\n" +
-	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x16\n" +
-	"\x06groups\x18\x02 \x01(\bR\x06groups\"\xfd\x02\n" +
+	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x14\n" +
+	"\x05harms\x18\x02 \x01(\bR\x05harms\x12\x14\n" +
+	"\x05erase\x18\x03 \x01(\bR\x05erase\"\xe1\x01\n" +
 	"\x17PreviewDeletionResponse\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x16\n" +
 	"\x06topics\x18\x02 \x01(\x04R\x06topics\x12.\n" +
 	"\bmessages\x18\x03 \x01(\v2\x12.chorale.v1.AmountR\bmessages\x12(\n" +
 	"\x05bytes\x18\x04 \x01(\v2\x12.chorale.v1.AmountR\x05bytes\x12\x1a\n" +
-	"\bexamples\x18\x05 \x03(\tR\bexamples\x122\n" +
-	"\x06groups\x18\x06 \x03(\v2\x1a.chorale.v1.UnreadMessagesR\x06groups\x12!\n" +
-	"\fother_groups\x18\a \x01(\rR\votherGroups\x12)\n" +
-	"\x10unchecked_groups\x18\b \x01(\rR\x0funcheckedGroups\x12@\n" +
-	"\x0fbackups_at_risk\x18\t \x03(\v2\x18.chorale.v1.BackupRecordR\rbackupsAtRisk\"a\n" +
+	"\bexamples\x18\x05 \x03(\tR\bexamples\x12&\n" +
+	"\x05harms\x18\x06 \x03(\v2\x10.chorale.v1.HarmR\x05harms\"a\n" +
 	"\rDeleteRequest\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x18\n" +
 	"\x05as_of\x18\x02 \x01(\x04H\x00R\x04asOf\x88\x01\x01\x12\x14\n" +
@@ -367,19 +347,17 @@ var file_chorale_v1_deletion_proto_goTypes = []any{
 	(*DeleteRequest)(nil),           // 2: chorale.v1.DeleteRequest
 	(*DeleteResponse)(nil),          // 3: chorale.v1.DeleteResponse
 	(*Amount)(nil),                  // 4: chorale.v1.Amount
-	(*UnreadMessages)(nil),          // 5: chorale.v1.UnreadMessages
-	(*BackupRecord)(nil),            // 6: chorale.v1.BackupRecord
+	(*Harm)(nil),                    // 5: chorale.v1.Harm
 }
 var file_chorale_v1_deletion_proto_depIdxs = []int32{
 	4, // 0: chorale.v1.PreviewDeletionResponse.messages:type_name -> chorale.v1.Amount
 	4, // 1: chorale.v1.PreviewDeletionResponse.bytes:type_name -> chorale.v1.Amount
-	5, // 2: chorale.v1.PreviewDeletionResponse.groups:type_name -> chorale.v1.UnreadMessages
-	6, // 3: chorale.v1.PreviewDeletionResponse.backups_at_risk:type_name -> chorale.v1.BackupRecord
-	4, // [4:4] is the sub-list for method output_type
-	4, // [4:4] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	5, // 2: chorale.v1.PreviewDeletionResponse.harms:type_name -> chorale.v1.Harm
+	3, // [3:3] is the sub-list for method output_type
+	3, // [3:3] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_deletion_proto_init() }
@@ -387,8 +365,7 @@ func file_chorale_v1_deletion_proto_init() {
 	if File_chorale_v1_deletion_proto != nil {
 		return
 	}
-	file_chorale_v1_erasure_proto_init()
-	file_chorale_v1_retention_proto_init()
+	file_chorale_v1_harms_proto_init()
 	file_chorale_v1_stream_proto_init()
 	file_chorale_v1_deletion_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}

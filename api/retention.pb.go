@@ -274,15 +274,10 @@ type PreviewRetentionResponse struct {
 	BeforeSeq uint64  `protobuf:"varint,1,opt,name=before_seq,json=beforeSeq,proto3" json:"before_seq,omitempty"`
 	Messages  *Amount `protobuf:"bytes,2,opt,name=messages,proto3" json:"messages,omitempty"`
 	// Encoded records, including headers.
-	Bytes *Amount `protobuf:"bytes,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// Consumer groups that haven't handled some of these messages, sorted by name. At most 100.
-	Groups []*UnreadMessages `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`
-	// Counts further such groups, including those that the caller may not see.
-	OtherGroups uint32 `protobuf:"varint,5,opt,name=other_groups,json=otherGroups,proto3" json:"other_groups,omitempty"`
-	// Counts the groups that the node hasn't looked at, because of a quota or for lack of time.
-	UncheckedGroups uint32 `protobuf:"varint,6,opt,name=unchecked_groups,json=uncheckedGroups,proto3" json:"unchecked_groups,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	Bytes         *Amount `protobuf:"bytes,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Harms         []*Harm `protobuf:"bytes,4,rep,name=harms,proto3" json:"harms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PreviewRetentionResponse) Reset() {
@@ -336,76 +331,9 @@ func (x *PreviewRetentionResponse) GetBytes() *Amount {
 	return nil
 }
 
-func (x *PreviewRetentionResponse) GetGroups() []*UnreadMessages {
+func (x *PreviewRetentionResponse) GetHarms() []*Harm {
 	if x != nil {
-		return x.Groups
-	}
-	return nil
-}
-
-func (x *PreviewRetentionResponse) GetOtherGroups() uint32 {
-	if x != nil {
-		return x.OtherGroups
-	}
-	return 0
-}
-
-func (x *PreviewRetentionResponse) GetUncheckedGroups() uint32 {
-	if x != nil {
-		return x.UncheckedGroups
-	}
-	return 0
-}
-
-// UnreadMessages says how many messages a policy would delete before a group has handled them.
-type UnreadMessages struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	Messages      *Amount                `protobuf:"bytes,2,opt,name=messages,proto3" json:"messages,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UnreadMessages) Reset() {
-	*x = UnreadMessages{}
-	mi := &file_chorale_v1_retention_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UnreadMessages) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UnreadMessages) ProtoMessage() {}
-
-func (x *UnreadMessages) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_retention_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UnreadMessages.ProtoReflect.Descriptor instead.
-func (*UnreadMessages) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_retention_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *UnreadMessages) GetGroup() string {
-	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-func (x *UnreadMessages) GetMessages() *Amount {
-	if x != nil {
-		return x.Messages
+		return x.Harms
 	}
 	return nil
 }
@@ -426,7 +354,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_chorale_v1_retention_proto_msgTypes[6]
+	mi := &file_chorale_v1_retention_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -438,7 +366,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_retention_proto_msgTypes[6]
+	mi := &file_chorale_v1_retention_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -451,7 +379,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_retention_proto_rawDescGZIP(), []int{6}
+	return file_chorale_v1_retention_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *SetRetentionRequest) GetPolicy() *RetentionPolicy {
@@ -483,7 +411,7 @@ type SetRetentionResponse struct {
 
 func (x *SetRetentionResponse) Reset() {
 	*x = SetRetentionResponse{}
-	mi := &file_chorale_v1_retention_proto_msgTypes[7]
+	mi := &file_chorale_v1_retention_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -495,7 +423,7 @@ func (x *SetRetentionResponse) String() string {
 func (*SetRetentionResponse) ProtoMessage() {}
 
 func (x *SetRetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_retention_proto_msgTypes[7]
+	mi := &file_chorale_v1_retention_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -508,7 +436,7 @@ func (x *SetRetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionResponse.ProtoReflect.Descriptor instead.
 func (*SetRetentionResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_retention_proto_rawDescGZIP(), []int{7}
+	return file_chorale_v1_retention_proto_rawDescGZIP(), []int{6}
 }
 
 var File_chorale_v1_retention_proto protoreflect.FileDescriptor
@@ -516,7 +444,7 @@ var File_chorale_v1_retention_proto protoreflect.FileDescriptor
 const file_chorale_v1_retention_proto_rawDesc = "" +
 	"\n" +
 	"\x1achorale/v1/retention.proto\x12\n" +
-	"chorale.v1\x1a\x17chorale/v1/stream.proto\"|\n" +
+	"chorale.v1\x1a\x16chorale/v1/harms.proto\x1a\x17chorale/v1/stream.proto\"|\n" +
 	"\x0fRetentionPolicy\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x17\n" +
 	"\amax_age\x18\x02 \x01(\x03R\x06maxAge\x12\x1b\n" +
@@ -534,18 +462,13 @@ const file_chorale_v1_retention_proto_rawDesc = "" +
 	"trimPoints\x12\x18\n" +
 	"\aversion\x18\x06 \x01(\x04R\aversion\"N\n" +
 	"\x17PreviewRetentionRequest\x123\n" +
-	"\x06policy\x18\x01 \x01(\v2\x1b.chorale.v1.RetentionPolicyR\x06policy\"\x95\x02\n" +
+	"\x06policy\x18\x01 \x01(\v2\x1b.chorale.v1.RetentionPolicyR\x06policy\"\xbb\x01\n" +
 	"\x18PreviewRetentionResponse\x12\x1d\n" +
 	"\n" +
 	"before_seq\x18\x01 \x01(\x04R\tbeforeSeq\x12.\n" +
 	"\bmessages\x18\x02 \x01(\v2\x12.chorale.v1.AmountR\bmessages\x12(\n" +
-	"\x05bytes\x18\x03 \x01(\v2\x12.chorale.v1.AmountR\x05bytes\x122\n" +
-	"\x06groups\x18\x04 \x03(\v2\x1a.chorale.v1.UnreadMessagesR\x06groups\x12!\n" +
-	"\fother_groups\x18\x05 \x01(\rR\votherGroups\x12)\n" +
-	"\x10unchecked_groups\x18\x06 \x01(\rR\x0funcheckedGroups\"V\n" +
-	"\x0eUnreadMessages\x12\x14\n" +
-	"\x05group\x18\x01 \x01(\tR\x05group\x12.\n" +
-	"\bmessages\x18\x02 \x01(\v2\x12.chorale.v1.AmountR\bmessages\"\x81\x01\n" +
+	"\x05bytes\x18\x03 \x01(\v2\x12.chorale.v1.AmountR\x05bytes\x12&\n" +
+	"\x05harms\x18\x04 \x03(\v2\x10.chorale.v1.HarmR\x05harms\"\x81\x01\n" +
 	"\x13SetRetentionRequest\x123\n" +
 	"\x06policy\x18\x01 \x01(\v2\x1b.chorale.v1.RetentionPolicyR\x06policy\x12\x1b\n" +
 	"\tchange_id\x18\x02 \x01(\tR\bchangeId\x12\x18\n" +
@@ -564,33 +487,32 @@ func file_chorale_v1_retention_proto_rawDescGZIP() []byte {
 	return file_chorale_v1_retention_proto_rawDescData
 }
 
-var file_chorale_v1_retention_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_chorale_v1_retention_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_chorale_v1_retention_proto_goTypes = []any{
 	(*RetentionPolicy)(nil),          // 0: chorale.v1.RetentionPolicy
 	(*GetRetentionRequest)(nil),      // 1: chorale.v1.GetRetentionRequest
 	(*GetRetentionResponse)(nil),     // 2: chorale.v1.GetRetentionResponse
 	(*PreviewRetentionRequest)(nil),  // 3: chorale.v1.PreviewRetentionRequest
 	(*PreviewRetentionResponse)(nil), // 4: chorale.v1.PreviewRetentionResponse
-	(*UnreadMessages)(nil),           // 5: chorale.v1.UnreadMessages
-	(*SetRetentionRequest)(nil),      // 6: chorale.v1.SetRetentionRequest
-	(*SetRetentionResponse)(nil),     // 7: chorale.v1.SetRetentionResponse
-	(*TrimPoint)(nil),                // 8: chorale.v1.TrimPoint
-	(*Amount)(nil),                   // 9: chorale.v1.Amount
+	(*SetRetentionRequest)(nil),      // 5: chorale.v1.SetRetentionRequest
+	(*SetRetentionResponse)(nil),     // 6: chorale.v1.SetRetentionResponse
+	(*TrimPoint)(nil),                // 7: chorale.v1.TrimPoint
+	(*Amount)(nil),                   // 8: chorale.v1.Amount
+	(*Harm)(nil),                     // 9: chorale.v1.Harm
 }
 var file_chorale_v1_retention_proto_depIdxs = []int32{
 	0, // 0: chorale.v1.GetRetentionResponse.policies:type_name -> chorale.v1.RetentionPolicy
-	8, // 1: chorale.v1.GetRetentionResponse.trim_points:type_name -> chorale.v1.TrimPoint
+	7, // 1: chorale.v1.GetRetentionResponse.trim_points:type_name -> chorale.v1.TrimPoint
 	0, // 2: chorale.v1.PreviewRetentionRequest.policy:type_name -> chorale.v1.RetentionPolicy
-	9, // 3: chorale.v1.PreviewRetentionResponse.messages:type_name -> chorale.v1.Amount
-	9, // 4: chorale.v1.PreviewRetentionResponse.bytes:type_name -> chorale.v1.Amount
-	5, // 5: chorale.v1.PreviewRetentionResponse.groups:type_name -> chorale.v1.UnreadMessages
-	9, // 6: chorale.v1.UnreadMessages.messages:type_name -> chorale.v1.Amount
-	0, // 7: chorale.v1.SetRetentionRequest.policy:type_name -> chorale.v1.RetentionPolicy
-	8, // [8:8] is the sub-list for method output_type
-	8, // [8:8] is the sub-list for method input_type
-	8, // [8:8] is the sub-list for extension type_name
-	8, // [8:8] is the sub-list for extension extendee
-	0, // [0:8] is the sub-list for field type_name
+	8, // 3: chorale.v1.PreviewRetentionResponse.messages:type_name -> chorale.v1.Amount
+	8, // 4: chorale.v1.PreviewRetentionResponse.bytes:type_name -> chorale.v1.Amount
+	9, // 5: chorale.v1.PreviewRetentionResponse.harms:type_name -> chorale.v1.Harm
+	0, // 6: chorale.v1.SetRetentionRequest.policy:type_name -> chorale.v1.RetentionPolicy
+	7, // [7:7] is the sub-list for method output_type
+	7, // [7:7] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_retention_proto_init() }
@@ -598,6 +520,7 @@ func file_chorale_v1_retention_proto_init() {
 	if File_chorale_v1_retention_proto != nil {
 		return
 	}
+	file_chorale_v1_harms_proto_init()
 	file_chorale_v1_stream_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -605,7 +528,7 @@ func file_chorale_v1_retention_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_retention_proto_rawDesc), len(file_chorale_v1_retention_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -13,25 +13,27 @@ type DeletionPreview struct {
 	Bytes    Amount // of the encoded records, including headers
 	// Examples has the names of the first five topics.
 	Examples []string
-	// These fields are as in RetentionPreview.
-	Groups                       []UnreadMessages
-	OtherGroups, UncheckedGroups int
-	// BackupsAtRisk lists the backups that have left files in the object store. An erasure waits until they are taken
-	// again, but at most for the nodes' --keep-old-objects. After that, they can't be restored.
-	BackupsAtRisk []BackupRecord
+	Harms    []Harm
 }
 
 // PreviewDeletion returns what Delete would delete now.
 func (a *Admin) PreviewDeletion(ctx context.Context, filter string) (DeletionPreview, error) {
-	q := &api.PreviewDeletionRequest{Filter: filter, Groups: true}
+	return a.previewDeletion(ctx, &api.PreviewDeletionRequest{Filter: filter, Harms: true})
+}
+
+// PreviewErasure is like PreviewDeletion, for Erase.
+func (a *Admin) PreviewErasure(ctx context.Context, filter string) (DeletionPreview, error) {
+	return a.previewDeletion(ctx, &api.PreviewDeletionRequest{Filter: filter, Harms: true, Erase: true})
+}
+
+func (a *Admin) previewDeletion(ctx context.Context, q *api.PreviewDeletionRequest) (DeletionPreview, error) {
 	r, err := administer(ctx, a, api.AdminClient.PreviewDeletion, q)
 	if err != nil {
 		return DeletionPreview{}, err
 	}
 	return DeletionPreview{
 		Topics: r.Topics, Messages: newAmount(r.Messages), Bytes: newAmount(r.Bytes), Examples: r.Examples,
-		Groups: newUnread(r.Groups), OtherGroups: int(r.OtherGroups), UncheckedGroups: int(r.UncheckedGroups),
-		BackupsAtRisk: newBackupRecords(r.BackupsAtRisk),
+		Harms: newHarms(r.Harms),
 	}, nil
 }
 

@@ -131,6 +131,14 @@ func (a *Admin) BeginErasures(ctx context.Context) error {
 	return err
 }
 
+// ForceErasures is like BeginErasures, but also takes the messages of the erasures from first to last from the services
+// that need them, as the deadline would. These services can't restart by themselves any more.
+func (a *Admin) ForceErasures(ctx context.Context, first, last uint64) error {
+	q := &api.BeginErasuresRequest{ForceFirst: first, ForceLast: last}
+	_, err := administer(ctx, a, api.AdminClient.BeginErasures, q)
+	return err
+}
+
 // RecordBackup tells the cluster that a place has a backup whose state ends with a Raft index and a seq. Erasures then
 // name that backup if it may have their bytes. It is for operators, and chorale backup calls it. If the backup has
 // left files in the object store, pin is the name of its pin.

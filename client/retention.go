@@ -99,17 +99,7 @@ type RetentionPreview struct {
 	BeforeSeq uint64
 	Messages  Amount
 	Bytes     Amount // of the encoded records, including headers
-	// Groups lists up to 100 consumer groups that haven't handled some of these messages. OtherGroups counts further such
-	// groups, including those that the token may not see. UncheckedGroups counts those that the node hasn't looked at,
-	// because of a quota or for lack of time.
-	Groups                       []UnreadMessages
-	OtherGroups, UncheckedGroups int
-}
-
-// UnreadMessages says how many messages a policy would delete before a group has handled them.
-type UnreadMessages struct {
-	Group    string
-	Messages Amount
+	Harms     []Harm
 }
 
 // Amount is an estimate with bounds. It is exact if they are equal.
@@ -127,13 +117,6 @@ func (a *Admin) PreviewRetention(ctx context.Context, p RetentionPolicy) (Retent
 	}
 	return RetentionPreview{
 		BeforeSeq: r.BeforeSeq, Messages: newAmount(r.Messages), Bytes: newAmount(r.Bytes),
-		Groups: newUnread(r.Groups), OtherGroups: int(r.OtherGroups), UncheckedGroups: int(r.UncheckedGroups),
+		Harms: newHarms(r.Harms),
 	}, nil
-}
-
-func newUnread(groups []*api.UnreadMessages) (out []UnreadMessages) {
-	for _, g := range groups {
-		out = append(out, UnreadMessages{Group: g.Group, Messages: newAmount(g.Messages)})
-	}
-	return out
 }

@@ -59,7 +59,11 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if err := topic.CheckFilters(filter); err != nil {
 		return cli.Usagef("%w", err)
 	}
-	due, err := c.Admin().PreviewDeletion(cmd.Context(), filter)
+	preview := c.Admin().PreviewDeletion
+	if d.erase {
+		preview = c.Admin().PreviewErasure
+	}
+	due, err := preview(cmd.Context(), filter)
 	if err != nil {
 		return err
 	}
@@ -68,9 +72,6 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	case d.dryRun && d.json:
 		return cli.JSON(out, previewJSON(filter, due))
 	case d.dryRun:
-		if d.erase {
-			defer warnOfBackups(out, due.BackupsAtRisk)
-		}
 		return printDeletionPreview(out, filter, due)
 	case d.erase:
 		return d.runErase(cmd, c, filter, due)
@@ -103,25 +104,22 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 
 func previewJSON(filter string, due client.DeletionPreview) any {
 	return struct {
-		Filter    string           `json:"filter"`
-		Topics    uint64           `json:"topics"`
-		Messages  uint64           `json:"messages"`
-		Bytes     uint64           `json:"bytes"`
-		Examples  []string         `json:"examples"`
-		Groups    []map[string]any `json:"groups"`
-		Others    int              `json:"other_groups"`
-		Unchecked int              `json:"unchecked_groups"`
-		Backups   []map[string]any `json:"backups_at_risk"`
+		Filter   string           `json:"filter"`
+		Topics   uint64           `json:"topics"`
+		Messages uint64           `json:"messages"`
+		Bytes    uint64           `json:"bytes"`
+		Examples []string         `json:"examples"`
+		Harms    []map[string]any `json:"harms"`
 	}{
 		filter, due.Topics, due.Messages.Estimate, due.Bytes.Estimate, append([]string{}, due.Examples...),
-		unreadJSON(due.Groups), due.OtherGroups, due.UncheckedGroups, backupsJSON(due.BackupsAtRisk),
+		harmsJSON(due.Harms),
 	}
 }
 
 func printDeletionPreview(w io.Writer, filter string, due client.DeletionPreview) error {
 	if due.Topics == 0 {
-		_, err := fmt.Fprintf(w, "No topic with messages matches %s: there is nothing to delete. See chorale topics.\n",
-			filter)
+		_, err := fmt.Fprintf(w, "No topic with messages matches %s: there is nothing to delete. See chorale topics.\n%s",
+			filter, warnings(due.Harms))
 		return err
 	}
 	about := ""
@@ -136,9 +134,6 @@ func printDeletionPreview(w io.Writer, filter string, due client.DeletionPreview
 	if more := due.Topics - uint64(len(due.Examples)); more > 0 {
 		text += "\n  and " + cli.Count(more) + " more"
 	}
-	unread := client.RetentionPreview{
-		Groups: due.Groups, OtherGroups: due.OtherGroups, UncheckedGroups: due.UncheckedGroups,
-	}
-	_, err := fmt.Fprintln(w, text+unreadWarning(unread, false))
+	_, err := fmt.Fprint(w, text+"\n"+warnings(due.Harms))
 	return err
 }

@@ -19,13 +19,18 @@ import (
 
 const erasuresLong = `Show how far the erasures of chorale delete --erase are, or the one with a number.
 
-The cluster works off erasures in batches, and begins at most one batch per erase-interval (see
+The cluster works off erasures in batches, and begins with new ones once per erase-interval (see
 chorale settings). Use --now to begin at once. A batch has these states:
 
-  waiting    it hasn't begun, and takes further erasures
+  waiting    for its time, or for a service that needs the messages
   rewriting  the nodes are replacing the data files that have the messages
   purging    the nodes are deleting old files, caches, logs, snapshots and objects
-  done       no member of the cluster has the bytes or the names, nor has the object store
+  awaiting   the nodes are finished, but a service, mirror or group still has copies
+  done       nobody has the bytes or the names, except those whom the command names
+
+An erasure waits for services, mirrors and groups until the hold-deadline; see chorale holds. With
+--now, --wait gives them only some seconds, and then names those that still have copies. If a
+service still needs the messages, it asks whether to erase them anyway.
 
 A batch isn't done while a member is down. Start that node, or remove it and destroy its disk.
 It also waits while the object store is fenced, or a pin holds old objects: see chorale objects.
@@ -34,19 +39,22 @@ Backups keep the bytes until you run chorale backup to the same place again. The
 them. If you have destroyed a backup instead, say so with --forget-backup. That also removes the
 pin of a --leave-in backup.`
 
-// erasurePoll is how often --wait asks the cluster.
-const erasurePoll = 250 * time.Millisecond
+const (
+	// erasurePoll is how often --wait asks the cluster.
+	erasurePoll = 250 * time.Millisecond
+	// With --now, it waits this long for holders that have copies, and for services that need the messages.
+	copiesPatience, messagesPatience = 10 * time.Second, 25 * time.Second
+)
 
 // runErase is chorale delete --erase. It erases even if no topic matches, because files may have older messages.
 func (d *deleteCmd) runErase(cmd *cobra.Command, c *client.Client, filter string, due client.DeletionPreview) error {
 	question := "They cannot be restored. Erase them?"
 	if due.Topics == 0 {
-		fmt.Fprintf(cmd.ErrOrStderr(), "No topic with messages matches %s.\n", filter)
+		fmt.Fprintf(cmd.ErrOrStderr(), "No topic with messages matches %s.\n%s", filter, warnings(due.Harms))
 		question = "Erase what the disks still have of its deleted and expired messages?"
 	} else if err := printDeletionPreview(cmd.ErrOrStderr(), filter, due); err != nil {
 		return err
 	}
-	warnOfBackups(cmd.ErrOrStderr(), due.BackupsAtRisk)
 	if err := cli.Confirm(cmd, question); err != nil {
 		return err
 	}
@@ -66,19 +74,6 @@ func (d *deleteCmd) runErase(cmd *cobra.Command, c *client.Client, filter string
 		"To follow it: chorale delete status %[3]d --wait\n", cli.Plural(done.Topics, "topic"), cli.Count(done.Seq),
 		done.Erasure)
 	return err
-}
-
-// warnOfBackups names the backups that an erasure can make unusable.
-func warnOfBackups(w io.Writer, backups []client.BackupRecord) {
-	if len(backups) == 0 {
-		return
-	}
-	fmt.Fprintln(w, "Warning: these backups may need objects that the erasure deletes:")
-	for _, b := range backups {
-		fmt.Fprintf(w, "  %s\n", describeBackup(b))
-	}
-	fmt.Fprintln(w, "Take them again when the erasure is purging. It waits for that, but only for --keep-old-objects\n"+
-		"(7 days by default). After that, they can't be restored.")
 }
 
 func describeBackup(b client.BackupRecord) string {
@@ -104,7 +99,7 @@ func newErasuresCmd() *cobra.Command {
 	var e erasuresCmd
 	cmd := &cobra.Command{
 		Use:   "status [NUMBER]",
-		Short: "Show how far erasures are, and which backups still have the bytes",
+		Short: "Show how far erasures are, and who still has the bytes",
 		Long:  erasuresLong,
 		Args:  e.parseNumber,
 		Example: "  chorale delete status\n  chorale delete status 17 --wait\n" +
@@ -114,6 +109,7 @@ func newErasuresCmd() *cobra.Command {
 	cmd.Flags().BoolVar(&e.wait, "wait", false, "wait until the erasures so far are done")
 	cmd.Flags().BoolVar(&e.now, "now", false, "begin the waiting erasures at once")
 	cmd.Flags().StringVar(&e.forget, "forget-backup", "", "stop naming the destroyed backup at this `place`")
+	cli.AddYes(cmd)
 	return e.command(cmd, e.run)
 }
 
@@ -141,9 +137,7 @@ func (e *erasuresCmd) run(cmd *cobra.Command, c *client.Client, _ []string) erro
 	}
 	batches, err := e.list(ctx, admin)
 	if err == nil && e.wait && len(batches) > 0 {
-		if err = awaitErasure(ctx, admin, cmp.Or(e.number, batches[0].Last), cmd.ErrOrStderr()); err == nil {
-			batches, err = e.list(ctx, admin)
-		}
+		batches, err = e.await(cmd, admin, batches)
 	}
 	switch {
 	case err != nil:
@@ -163,24 +157,70 @@ func (e *erasuresCmd) list(ctx context.Context, admin *client.Admin) ([]client.E
 	return []client.ErasureBatch{b}, err
 }
 
-// awaitErasure waits until an erasure is done, and with it all earlier ones. It reports what it is waiting for.
-func awaitErasure(ctx context.Context, admin *client.Admin, number uint64, progress io.Writer) error {
-	for said := ""; ; {
-		b, err := admin.Erasure(ctx, number)
-		if err != nil || b.State == client.ErasureDone {
-			return err
-		}
-		b.Filters, b.Nodes = nil, slices.DeleteFunc(b.Nodes, func(n client.ErasingNode) bool {
-			return !n.Down && !strings.HasPrefix(n.Reason, "object store") // the other steps end by themselves
+// await waits until the erasures of the given batches are done, and returns the batches of that moment. It reports what
+// it is waiting for.
+func (e *erasuresCmd) await(
+	cmd *cobra.Command, admin *client.Admin, batches []client.ErasureBatch,
+) (_ []client.ErasureBatch, err error) {
+	ctx, start := cmd.Context(), time.Now()
+	last := slices.MaxFunc(batches, func(a, b client.ErasureBatch) int { return cmp.Compare(a.Last, b.Last) }).Last
+	for said := ""; err == nil; batches, err = e.list(ctx, admin) {
+		open := slices.DeleteFunc(slices.Clone(batches), func(b client.ErasureBatch) bool {
+			return b.First > last || b.State == client.ErasureDone ||
+				e.now && b.State == client.ErasureAwaiting && time.Since(start) > copiesPatience
 		})
-		if text := describeBatch(b); text != said {
+		if len(open) == 0 {
+			break
+		}
+		if text := describeProgress(open); text != said {
 			said = text
-			fmt.Fprint(progress, text)
+			fmt.Fprint(cmd.ErrOrStderr(), text)
+		}
+		if e.now && time.Since(start) > messagesPatience {
+			if err := e.force(cmd, admin, open, last); err != nil {
+				return nil, err
+			}
 		}
 		if !wait.Sleep(ctx, erasurePoll) {
-			return fmt.Errorf("erasure %d isn't done yet, and continues in the background: %w", number, context.Cause(ctx))
+			return nil, fmt.Errorf("erasure %d isn't done yet, and continues in the background: %w",
+				cmp.Or(e.number, open[0].First), context.Cause(ctx))
 		}
 	}
+	return batches, err
+}
+
+// force asks whether to take the messages of erasures up to a number from the services that need them, and does it.
+func (e *erasuresCmd) force(cmd *cobra.Command, admin *client.Admin, open []client.ErasureBatch, last uint64) error {
+	for _, b := range open {
+		var harms []client.Harm
+		for _, h := range b.Holds {
+			if h.NeedsMessages {
+				harms = append(harms, client.Harm{Text: "the service " + h.Name + " needs the messages to restart. " +
+					"Without them, it waits for chorale groups skip. Start it, or wait until " + localTime(h.Deadline)})
+			}
+		}
+		if len(harms) == 0 {
+			continue
+		}
+		fmt.Fprint(cmd.ErrOrStderr(), warnings(harms))
+		if err := cli.Confirm(cmd, "Erase the messages now?"); err != nil {
+			return err
+		}
+		return admin.ForceErasures(cmd.Context(), cmp.Or(e.number, b.First), cmp.Or(e.number, last))
+	}
+	return nil
+}
+
+// describeProgress leaves out the filters, and the steps that end by themselves.
+func describeProgress(batches []client.ErasureBatch) (text string) {
+	for _, b := range batches {
+		b.Filters = nil
+		b.Nodes = slices.DeleteFunc(slices.Clone(b.Nodes), func(n client.ErasingNode) bool {
+			return !n.Down && !strings.HasPrefix(n.Reason, "object store")
+		})
+		text += describeBatch(b)
+	}
+	return text
 }
 
 // describeErasures names each backup once, with the oldest erasure that it may have.
@@ -219,6 +259,12 @@ func describeBatch(b client.ErasureBatch) string {
 	written := fmt.Sprintf("%s (%s)", cli.Plural(b.RewrittenFiles, "file"), cli.Bytes(b.RewrittenBytes))
 	var lines []string
 	switch {
+	case slices.ContainsFunc(b.Holds, func(h client.ErasureHold) bool { return h.NeedsMessages }):
+		lines = []string{"waiting for services"}
+	case b.State == client.ErasureAwaiting:
+		lines = []string{"the nodes are finished, but others STILL HAVE COPIES"}
+	case b.State == client.ErasureDone && len(b.Holds) > 0:
+		lines = []string{fmt.Sprintf("done in the nodes at %s, but others STILL HAVE COPIES", localTime(b.Done))}
 	case b.State == client.ErasureWaiting && b.Due.IsZero():
 		lines = []string{"waiting, and about to begin"}
 	case b.State == client.ErasureWaiting:
@@ -241,7 +287,26 @@ func describeBatch(b client.ErasureBatch) string {
 			lines = append(lines, strings.TrimSuffix(fmt.Sprintf("node %s is still purging: %s", n.ID, n.Reason), ": "))
 		}
 	}
+	for _, h := range b.Holds {
+		lines = append(lines, describeHolder(h))
+	}
 	return name + ": " + strings.Join(append(lines, b.Filters...), "\n  ") + "\n"
+}
+
+func describeHolder(h client.ErasureHold) string {
+	text := "keeps its copies: erase them yourself"
+	switch {
+	case h.NeedsMessages:
+		text = "needs the messages, and is awaited until " + localTime(h.Deadline)
+	case h.State == client.HoldAwaited:
+		text = "may have copies, and is awaited until " + localTime(h.Deadline)
+	case h.State == client.HoldLate:
+		text = "has missed the deadline: it erases its copies when it continues"
+	}
+	if h.Problem != "" {
+		text += " (" + h.Problem + ")"
+	}
+	return fmt.Sprintf("the %s %s %s", h.Kind, h.Name, text)
 }
 
 // erasuresJSON has the same form as the answer to GET /v1/erasures.
@@ -252,10 +317,16 @@ func erasuresJSON(batches []client.ErasureBatch) any {
 		for _, n := range b.Nodes {
 			nodes = append(nodes, map[string]any{"node_id": n.ID, "down": n.Down, "reason": n.Reason})
 		}
+		holds := []map[string]any{}
+		for _, h := range b.Holds {
+			holds = append(holds, map[string]any{
+				"hold": holdJSON(h.Hold), "state": h.State, "needs_messages": h.NeedsMessages, "deadline_time": h.Deadline.UTC(),
+			})
+		}
 		x := map[string]any{
 			"first": b.First, "last": b.Last, "state": b.State, "filters": append([]string{}, b.Filters...),
 			"rewritten_files": b.RewrittenFiles, "rewritten_bytes": b.RewrittenBytes, "problem": b.Problem,
-			"nodes": nodes, "backups": backupsJSON(b.Backups),
+			"nodes": nodes, "backups": backupsJSON(b.Backups), "holds": holds, "seq": b.Seq,
 		}
 		for key, t := range map[string]time.Time{"due_time": b.Due, "begin_time": b.Begun, "done_time": b.Done} {
 			if !t.IsZero() {

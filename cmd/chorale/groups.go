@@ -337,8 +337,8 @@ func (g *groupsCmd) delete(cmd *cobra.Command, c *client.Client, args []string) 
 	if len(group.Members) > 0 {
 		fmt.Fprintf(errs, "%s has %s, which would stop.\n", group.Name, cli.Plural(len(group.Members), "member"))
 	}
-	fmt.Fprintln(errs, "A new group with this name would start over, and could repeat or skip messages.")
-	if err := cli.Confirm(cmd, "Delete "+group.Name+" with its positions?"); err != nil {
+	question := "Delete " + group.Name + " with its positions?"
+	if err := confirmRemoval(cmd, c, client.Removal{Group: group.Name}, question); err != nil {
 		return err
 	}
 	if _, err := c.DeleteGroup(cmd.Context(), group.Name); err != nil {

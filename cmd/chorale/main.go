@@ -107,7 +107,7 @@ func newRootCmd() *cobra.Command {
 		{"Messages:", []*cobra.Command{
 			newPublishCmd(), newSubscribeCmd(), newGetCmd(), newDiffCmd(), newGroupsCmd(),
 			newExportCmd(), newImportCmd(), newTopicsCmd(), newExplainCmd(),
-			newRetentionCmd(), newDeleteCmd(), newMirrorCmd(),
+			newRetentionCmd(), newDeleteCmd(), newHoldsCmd(), newMirrorCmd(),
 		}},
 		{"Security:", []*cobra.Command{newCertCmd(), newTokenCmd(), newQuotaCmd(), newLoginCmd(), newLogoutCmd()}},
 		{

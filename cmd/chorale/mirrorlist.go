@@ -85,7 +85,8 @@ func (m *mirrorAdminCmd) list(cmd *cobra.Command, c *client.Client, _ []string) 
 }
 
 func (m *mirrorAdminCmd) delete(cmd *cobra.Command, c *client.Client, args []string) error {
-	if err := cli.Confirm(cmd, fmt.Sprintf("Delete the mirror %s with its position?", args[0])); err != nil {
+	question := fmt.Sprintf("Delete the mirror %s with its position?", args[0])
+	if err := confirmRemoval(cmd, c, client.Removal{Mirror: args[0]}, question); err != nil {
 		return err
 	}
 	state, err := c.DeleteMirror(cmd.Context(), args[0])

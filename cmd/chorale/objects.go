@@ -61,7 +61,7 @@ func (o *objectsCmd) run(cmd *cobra.Command, all *client.Client, _ []string) err
 		return err
 	}
 	defer c.Close()
-	if err := o.confirm(cmd); err != nil {
+	if err := o.confirm(cmd, c); err != nil {
 		return err
 	}
 	r, err := c.Admin().CheckObjects(cmd.Context(), &api.CheckObjectsRequest{Claim: o.claim, Unpin: o.unpin})
@@ -88,15 +88,16 @@ func (o *objectsCmd) run(cmd *cobra.Command, all *client.Client, _ []string) err
 }
 
 // confirm says what --claim and --unpin can destroy, and asks for confirmation.
-func (o *objectsCmd) confirm(cmd *cobra.Command) error {
+func (o *objectsCmd) confirm(cmd *cobra.Command, c *client.Client) error {
 	if o.claim {
 		fmt.Fprintln(cmd.ErrOrStderr(), "This cluster will delete the objects that it doesn't need. "+
 			"If it is a copy, the original loses messages.")
 	}
 	if o.unpin != "" {
 		fmt.Fprintf(cmd.ErrOrStderr(), "The backup or the restored cluster that has the pin %s becomes unusable.\n", o.unpin)
+		return confirmRemoval(cmd, c, client.Removal{Pin: o.unpin}, "Continue?")
 	}
-	if !o.claim && o.unpin == "" {
+	if !o.claim {
 		return nil
 	}
 	return cli.Confirm(cmd, "Continue?")

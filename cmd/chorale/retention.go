@@ -149,6 +149,8 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 		if err := cli.Confirm(cmd, "They cannot be restored. Delete them?"); err != nil {
 			return err
 		}
+	} else {
+		fmt.Fprint(cmd.ErrOrStderr(), warnings(due.Harms))
 	}
 	if err := c.Admin().SetRetention(cmd.Context(), policy); err != nil {
 		return err
@@ -175,16 +177,13 @@ func (r *retentionCmd) clear(cmd *cobra.Command, c *client.Client, args []string
 
 func (r *retentionCmd) printPreview(w io.Writer, filter string, due client.RetentionPreview) error {
 	if r.json && r.dryRun {
-		groups := unreadJSON(due.Groups)
 		return cli.JSON(w, struct {
-			Filter    string           `json:"filter"`
-			Messages  uint64           `json:"messages"`
-			Bytes     uint64           `json:"bytes"`
-			Before    uint64           `json:"before_seq"`
-			Groups    []map[string]any `json:"groups"`
-			Others    int              `json:"other_groups"`
-			Unchecked int              `json:"unchecked_groups"`
-		}{filter, due.Messages.Estimate, due.Bytes.Estimate, due.BeforeSeq, groups, due.OtherGroups, due.UncheckedGroups})
+			Filter   string           `json:"filter"`
+			Messages uint64           `json:"messages"`
+			Bytes    uint64           `json:"bytes"`
+			Before   uint64           `json:"before_seq"`
+			Harms    []map[string]any `json:"harms"`
+		}{filter, due.Messages.Estimate, due.Bytes.Estimate, due.BeforeSeq, harmsJSON(due.Harms)})
 	}
 	text := "This policy would delete nothing now."
 	if due.BeforeSeq > 0 {
@@ -195,39 +194,8 @@ func (r *retentionCmd) printPreview(w io.Writer, filter string, due client.Reten
 		text = fmt.Sprintf("This policy would delete %s%s (%s) of %s now.",
 			about, cli.Plural(due.Messages.Estimate, "message"), cli.Bytes(due.Bytes.Estimate), filter)
 	}
-	_, err := fmt.Fprintln(w, text+unreadWarning(due, r.keepLast > 0))
+	_, err := fmt.Fprint(w, text+"\n"+warnings(due.Harms))
 	return err
-}
-
-func unreadJSON(groups []client.UnreadMessages) []map[string]any {
-	out := []map[string]any{}
-	for _, g := range groups {
-		out = append(out, map[string]any{"name": g.Group, "messages": g.Messages.Estimate})
-	}
-	return out
-}
-
-// unreadWarning returns lines about the groups that would lose messages, each after a newline. If partial is
-// true, only some of the previewed messages would be deleted.
-func unreadWarning(due client.RetentionPreview, partial bool) (text string) {
-	for _, g := range due.Groups {
-		count := cli.Count(g.Messages.Estimate)
-		if partial {
-			count = "up to " + cli.Count(min(g.Messages.High, due.Messages.High))
-		} else if g.Messages.Low != g.Messages.High {
-			count = "about " + count
-		}
-		text += fmt.Sprintf("\nWARNING: the group %s hasn't handled %s of them.", g.Group, count)
-	}
-	if due.OtherGroups > 0 {
-		text += fmt.Sprintf("\nWARNING: %s, not named here, would lose unhandled messages.",
-			cli.Plural(due.OtherGroups, "group"))
-	}
-	if due.UncheckedGroups > 0 {
-		text += fmt.Sprintf("\nWARNING: %s couldn't be checked for unhandled messages: see chorale groups list.",
-			cli.Plural(due.UncheckedGroups, "group"))
-	}
-	return text
 }
 
 // removePolicy removes the policy of a filter. It first looks whether there is one, so that a

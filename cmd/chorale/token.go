@@ -182,7 +182,8 @@ func (t *tokenCmd) revoke(cmd *cobra.Command, c *client.Client, args []string) e
 		return err
 	}
 	what := fmt.Sprintf("%s (%s)", cli.Plural(len(names), "token"), strings.Join(names, ", "))
-	if err := cli.Confirm(cmd, "Revoke "+what+" and disconnect the clients?"); err != nil {
+	question := "Revoke " + what + " and disconnect the clients?"
+	if err := confirmRemoval(cmd, c, client.Removal{Token: args[0]}, question); err != nil {
 		return err
 	}
 	if err := c.Admin().RevokeToken(cmd.Context(), args[0]); err != nil {

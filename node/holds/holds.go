@@ -73,6 +73,9 @@ func (h Hold) Write() message.Write {
 
 func (h Hold) removal() message.Write { return message.Write{Key: h.key(), Expected: &h.version} }
 
+// OfService reports whether the holder is a service.
+func (h Hold) OfService() bool { return h.Kind == Service }
+
 // Revoked reports whether the hold's token is revoked. No deletion waits for such a hold.
 func (h Hold) Revoked(p *access.Policy) bool { return p.ByID(h.Token) == nil }
 

@@ -68,6 +68,7 @@ var (
 	PreviewRetention = unary("PreviewRetention", admins, onLeader, (*Session).previewRetention)
 	SetRetention     = unary("SetRetention", admins, onLeader|audited, (*Session).setRetention)
 	PreviewDeletion  = unary("PreviewDeletion", admins, onLeader, (*Session).previewDeletion)
+	PreviewRemoval   = unary("PreviewRemoval", users, report, (*Session).previewRemoval)
 	Delete           = unary("Delete", admins, onLeader|audited, (*Session).delete)
 
 	ListErasures  = unary("ListErasures", overseers, onLeader, (*Session).listErasures)

@@ -42,16 +42,8 @@ func (s *Session) previewDeletion(
 	out := &api.PreviewDeletionResponse{
 		Seq: v.End, Topics: v.Topics, Messages: amount(v.Messages), Bytes: amount(v.Bytes), Examples: v.Examples,
 	}
-	erasures, _ := s.replica.State().Erasures()
-	for _, b := range erasures.Backups {
-		if b.Pin != "" {
-			out.BackupsAtRisk = append(out.BackupsAtRisk, s.backupRecord(b))
-		}
-	}
-	if q.Groups && v.Topics > 0 {
-		unread := &api.PreviewRetentionResponse{BeforeSeq: v.End + 1}
-		err = s.addUnread(ctx, retention.Rule{Filter: q.Filter}, unread)
-		out.Groups, out.OtherGroups, out.UncheckedGroups = unread.Groups, unread.OtherGroups, unread.UncheckedGroups
+	if q.Harms {
+		out.Harms, err = s.harmsOf(ctx, removal{filter: q.Filter, through: v.Last, deletes: true, erases: q.Erase})
 	}
 	return out, err
 }
@@ -99,7 +91,7 @@ func (s *Session) skipIdleSlots(ctx context.Context, c raftfsm.Delete, last uint
 		audience := retention.Audience{Filters: filters}
 		last = audience.Last(s.replica.State().TrimPoints().Deletions(), last)
 	}
-	ctx, cancel := context.WithTimeout(ctx, unreadWait)
+	ctx, cancel := context.WithTimeout(ctx, countWait)
 	defer cancel()
 	allowed := &allowance{session: s, token: s.token, filters: []string{c.Filter}}
 	s.groups.SkipIdle(ctx, c.Filter, last, func(g groups.Group, slot groups.Slot) bool {

@@ -4,18 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"chorale/api"
-	"chorale/internal/retention"
-	"chorale/internal/topic"
 	"chorale/node/groups"
 	"chorale/node/groups/lag"
 	"chorale/node/monitor"
 	"chorale/node/replica"
 	"chorale/node/service/quota"
-	"chorale/segments"
 
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -23,10 +19,6 @@ import (
 // This file has what the calls say about the messages that consumer groups haven't handled.
 
 const (
-	// unreadWait is how long the preview of a retention policy looks at groups.
-	unreadWait = 3 * time.Second
-	// unreadNames is how many groups that preview names.
-	unreadNames = 100
 	// maxMeasureCost limits the processor time that one measurement is charged. Beyond it, the measurement has probably
 	// waited for the disk.
 	maxMeasureCost = 100 * time.Millisecond
@@ -186,51 +178,4 @@ func (s *Session) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*ap
 		return nil, err
 	}
 	return &api.PreviewSeekResponse{Skipped: amount(skipped), Repeated: amount(repeated)}, nil
-}
-
-// addUnread adds to the preview of a policy the groups that haven't handled all messages that it would delete. The
-// caller must be an administrator of the policy's filter, and may therefore read these messages.
-func (s *Session) addUnread(ctx context.Context, policy retention.Rule, out *api.PreviewRetentionResponse) error {
-	if out.BeforeSeq == 0 {
-		return nil
-	}
-	v, err := s.survey(ctx, true)
-	if err != nil {
-		return err
-	}
-	defer v.end(ctx)
-	limited, cancel := context.WithTimeout(ctx, unreadWait)
-	defer cancel()
-	state := s.groups.State()
-	for _, name := range state.Names(func(string) bool { return true }) {
-		unread, err := v.unread(limited, state, name, policy.Filter, out.BeforeSeq-1)
-		switch {
-		case err != nil:
-			out.UncheckedGroups++
-		case unread.High == 0:
-		case s.seesGroup(name) && len(out.Groups) < unreadNames:
-			if policy.KeepLast > 0 { // it deletes only some of them
-				unread.Low = 0
-			}
-			out.Groups = append(out.Groups, &api.UnreadMessages{Group: name, Messages: amount(unread)})
-		default:
-			out.OtherGroups++
-		}
-	}
-	return ctx.Err()
-}
-
-// unread counts the unhandled messages of a group that match a filter, up to a seq.
-func (v *surveyor) unread(
-	ctx context.Context, state groups.State, name, filter string, until uint64,
-) (none segments.Amount, _ error) {
-	if err := ctx.Err(); err != nil {
-		return none, err
-	}
-	g, slots, err := state.WithSlots(name)
-	if err != nil || !slices.ContainsFunc(g.Filters, func(f string) bool { return topic.Overlap(f, filter) }) {
-		return none, err
-	}
-	untils := slices.Repeat([]uint64{until}, len(slots))
-	return v.Count(ctx, monitor.LagGroup(g, slots), filter, untils, v.admit(ctx, []string{filter}))
 }

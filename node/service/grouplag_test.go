@@ -99,9 +99,9 @@ func TestPreviewOfRetentionWarnsOfGroups(t *testing.T) {
 		p = must(PreviewRetention.Do(t.Context(), team, &api.PreviewRetentionRequest{
 			Policy: &api.RetentionPolicy{Filter: "a/x", MaxAge: 1},
 		}))
-		return p.Messages.Low == 2 && p.UncheckedGroups == 0
+		return p.Messages.Low == 2 && len(p.Harms) == 2 && p.Harms[0].Messages != nil
 	})
-	if len(p.Groups) != 1 || p.Groups[0].Group != "a/all" || p.Groups[0].Messages.Low != 2 || p.OtherGroups != 1 {
+	if p.Harms[0].Name != "a/all" || p.Harms[0].Messages.Low != 2 || p.Harms[1].Name != "" {
 		t.Errorf("got %v", p)
 	}
 }

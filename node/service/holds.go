@@ -72,15 +72,21 @@ func (s *Session) setHold(ctx context.Context, q *api.Hold) (*api.Hold, error) {
 	return s.describeHold(h), nil
 }
 
+// allHolds is holds.All, but charges the caller.
+func (s *Session) allHolds(ctx context.Context) ([]holds.Hold, error) {
+	all, err := holds.All(s.replica.State().Registers())
+	if err != nil {
+		return nil, err
+	}
+	return all, awaitWork(ctx, time.Duration(len(all))*slotCost)
+}
+
 func (s *Session) listHolds(ctx context.Context, _ *api.ListHoldsRequest, send func(*api.Hold) error) error {
 	if _, err := s.currentGroups(ctx); err != nil {
 		return err
 	}
-	all, err := holds.All(s.replica.State().Registers())
+	all, err := s.allHolds(ctx)
 	if err != nil {
-		return err
-	}
-	if err := awaitWork(ctx, time.Duration(len(all))*slotCost); err != nil {
 		return err
 	}
 	for _, h := range all {

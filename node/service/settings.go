@@ -115,7 +115,9 @@ func (s *Session) previewRetention(
 		return nil, err
 	}
 	out := &api.PreviewRetentionResponse{BeforeSeq: d.Before, Messages: amount(d.Messages), Bytes: amount(d.Bytes)}
-	return out, s.addUnread(ctx, rule, out)
+	r := removal{filter: rule.Filter, through: max(d.Before, 1) - 1, replaces: rule.KeepLast > 0}
+	out.Harms, err = s.harmsOf(ctx, r)
+	return out, err
 }
 
 // preview returns what a rule would delete. Previewing a KeepLast rule reads messages, so the caller's

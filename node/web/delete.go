@@ -9,11 +9,20 @@ import (
 
 func (x *exchange) previewDeletion() error {
 	filter, filterErr := x.onlyFilter()
-	groups, groupsErr := x.flag("groups")
-	if err := cmp.Or(filterErr, groupsErr); err != nil {
+	harms, harmsErr := x.flag("harms")
+	erase, eraseErr := x.flag("erase")
+	if err := cmp.Or(filterErr, harmsErr, eraseErr); err != nil {
 		return err
 	}
-	return x.replyObject(unary(x, service.PreviewDeletion, &api.PreviewDeletionRequest{Filter: filter, Groups: groups}))
+	q := &api.PreviewDeletionRequest{Filter: filter, Harms: harms, Erase: erase}
+	return x.replyObject(unary(x, service.PreviewDeletion, q))
+}
+
+func (x *exchange) previewRemoval() error {
+	get := x.query.Get
+	return x.replyObject(unary(x, service.PreviewRemoval, &api.PreviewRemovalRequest{
+		Group: get("group"), Mirror: get("mirror"), Hold: get("hold"), Token: get("token_name"), Pin: get("pin"),
+	}))
 }
 
 func (x *exchange) delete() error {
@@ -39,5 +48,10 @@ func (x *exchange) erasures() error {
 }
 
 func (x *exchange) beginErasures() error {
-	return x.replyObject(unary(x, service.BeginErasures, &api.BeginErasuresRequest{}))
+	first, firstErr := x.number("force_first", 1, unlimited)
+	last, lastErr := x.number("force_last", 1, unlimited)
+	if err := cmp.Or(firstErr, lastErr); err != nil {
+		return err
+	}
+	return x.replyObject(unary(x, service.BeginErasures, &api.BeginErasuresRequest{ForceFirst: first, ForceLast: last}))
 }

@@ -19,7 +19,7 @@ For asyncio, import chorale.aio.
 """
 
 from ._consumer import Consumer
-from ._deletion import Deletion, DeletionPreview, ErasureBatch
+from ._deletion import Deletion, DeletionPreview, ErasureBatch, ErasureHold, Harm
 from ._errors import (
     BatchError,
     ChangedError,
@@ -82,6 +82,7 @@ __all__ = [
     "Delivery",
     "DeniedError",
     "ErasureBatch",
+    "ErasureHold",
     "Error",
     "Expired",
     "ExpiredError",
@@ -90,6 +91,7 @@ __all__ = [
     "Group",
     "GroupMember",
     "GroupSlot",
+    "Harm",
     "Header",
     "Input",
     "InvalidError",

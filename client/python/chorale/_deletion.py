@@ -10,21 +10,46 @@ from ._io import Steps
 
 
 @dataclass(frozen=True, slots=True)
+class Harm:
+    """What a deletion would do to a reader or a backup. `text` says it in a sentence.
+
+    A harm without a `name` stands for all of its kind that you may not see.
+    """
+
+    kind: Literal["group", "service", "mirror", "backup"]
+    name: str
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class ErasureHold:
+    """A reader that still has copies of erased messages.
+
+    It is "awaited" until `deadline`, and then "late". One that "keeps" them will not erase them.
+    If a service `needs_messages` for a restart, the nodes keep them too.
+    """
+
+    kind: Literal["group", "service", "mirror"]
+    name: str
+    state: Literal["awaited", "late", "keeps"]
+    needs_messages: bool
+    deadline: datetime
+    problem: str
+
+
+@dataclass(frozen=True, slots=True)
 class DeletionPreview:
     """What `delete` would delete.
 
     `messages` and `bytes` are estimates if some messages of the topics have expired. `examples` has
-    the names of the first five topics. `groups` names consumer groups that haven't handled all of
-    the messages. `backups_at_risk` has the places of the `--leave-in` backups, as in
-    `ErasureBatch`. After an erasure, they must be taken again within `--keep-old-objects`.
+    the names of the first five topics.
     """
 
     topics: int
     messages: int
     bytes: int
     examples: tuple[str, ...]
-    groups: tuple[str, ...]
-    backups_at_risk: tuple[str, ...] = ()
+    harms: tuple[Harm, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,11 +73,12 @@ class ErasureBatch:
     `nodes` names the members that a purge waits for. `backups` has the places of the backups that
     may still have the bytes. These places and `problem` are empty strings unless you are an
     operator. `filters` is empty from "purging" on, because the cluster has erased them too.
+    `holds` names the readers that still have copies, also when the batch is "done".
     """
 
     first: int
     last: int
-    state: Literal["waiting", "rewriting", "purging", "done"]
+    state: Literal["waiting", "rewriting", "purging", "awaiting", "done"]
     filters: tuple[str, ...]
     due: datetime | None
     begun: datetime | None
@@ -61,14 +87,15 @@ class ErasureBatch:
     problem: str
     nodes: tuple[str, ...]
     backups: tuple[str, ...]
+    holds: tuple[ErasureHold, ...]
 
 
-def preview(cluster: Cluster, filter: str) -> Steps[DeletionPreview]:
-    p = yield from cluster.ask(_target("deletions/preview", filter, groups="true"))
-    groups = tuple(g["group"] for g in p["groups"])
+def preview(cluster: Cluster, filter: str, erase: bool) -> Steps[DeletionPreview]:
+    target = _target("deletions/preview", filter, harms="true", erase=str(bool(erase)).lower())
+    p = yield from cluster.ask(target)
+    harms = tuple(Harm(h["kind"], h["name"], h["text"]) for h in p["harms"])
     messages, size = p["messages"]["estimate"], p["bytes"]["estimate"]
-    backups = tuple(b["place"] for b in p["backups_at_risk"])
-    return DeletionPreview(p["topics"], messages, size, tuple(p["examples"]), groups, backups)
+    return DeletionPreview(p["topics"], messages, size, tuple(p["examples"]), harms)
 
 
 def delete(cluster: Cluster, filter: str, erase: bool) -> Steps[Deletion]:
@@ -108,6 +135,18 @@ def _batch(b: dict[str, Any]) -> ErasureBatch:
         problem=b["problem"],
         nodes=tuple(n["node_id"] for n in b["nodes"]),
         backups=tuple(x["place"] for x in b["backups"]),
+        holds=tuple(map(_hold, b["holds"])),
+    )
+
+
+def _hold(h: dict[str, Any]) -> ErasureHold:
+    return ErasureHold(
+        kind=h["hold"]["kind"],
+        name=h["hold"]["name"],
+        state=h["state"],
+        needs_messages=h["needs_messages"],
+        deadline=datetime.fromisoformat(h["deadline_time"]),
+        problem=h["hold"]["problem"],
     )
 
 

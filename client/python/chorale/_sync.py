@@ -287,9 +287,9 @@ class Client:
         """List topics by name. With `depth`, add up the topics that share that many levels."""
         return self._call(self._cluster.topics(filters, depth))
 
-    def preview_deletion(self, filter: str) -> DeletionPreview:
+    def preview_deletion(self, filter: str, *, erase: bool = False) -> DeletionPreview:
         """Return what `delete` would delete now."""
-        return self._call(_deletion.preview(self._cluster, filter))
+        return self._call(_deletion.preview(self._cluster, filter, erase))
 
     def delete(self, filter: str, *, erase: bool = False) -> Deletion:
         """Delete the topics that match a filter, with all messages that they have now.

@@ -332,9 +332,9 @@ class Client:
         """List topics by name. With `depth`, add up the topics that share that many levels."""
         return await self._call(self._cluster.topics(filters, depth))
 
-    async def preview_deletion(self, filter: str) -> DeletionPreview:
+    async def preview_deletion(self, filter: str, *, erase: bool = False) -> DeletionPreview:
         """Return what `delete` would delete now."""
-        return await self._call(_deletion.preview(self._cluster, filter))
+        return await self._call(_deletion.preview(self._cluster, filter, erase))
 
     async def delete(self, filter: str, *, erase: bool = False) -> Deletion:
         """Delete the topics that match a filter, with all messages that they have now.

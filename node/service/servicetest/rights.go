@@ -79,6 +79,7 @@ var Rights = map[string]struct {
 	"PreviewRetention":     {"noa", `{"policy":{"filter":"a/x","max_bytes":1}}`, false},
 	"SetRetention":         {"noa", `{"policy":{"filter":"a/x","max_bytes":1e9}}`, true},
 	"PreviewDeletion":      {"noa", `{"filter":"a/none"}`, false},
+	"PreviewRemoval":       {"noap", `{"group":"a/none"}`, false},
 	"Delete":               {"noa", `{"filter":"a/none"}`, true},
 	"ListErasures":         {"noabr", `{}`, false},
 	"BeginErasures":        {"nor", `{}`, true},

@@ -216,7 +216,7 @@ func (v visit) loss(t *testing.T) {
 	v.see("tbody tr", "logs/export...Stopped Messages expire soon")
 	v.click("logs/export")
 	v.see(".problems", "The policy for logs/** will delete")
-	v.limitLogs("Keep for", "1s", "1 consumer group would lose messages logs/export: ... unhandled")
+	v.limitLogs("Keep for", "1s", "The group logs/export hasn't handled")
 	v.open("consumers", "group", "logs/export")
 	v.see(".problems", "lost...deleted messages that the group hadn't handled")
 	v.audit("group-loss")

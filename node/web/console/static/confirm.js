@@ -1,6 +1,6 @@
 // The dialog that every change goes through.
 
-import { failure } from "./api.js";
+import { failure, get } from "./api.js";
 import { field, h, notice, textInput, update } from "./dom.js";
 
 // confirmChange shows the consequences of a change, and makes it if the user agrees.
@@ -48,3 +48,10 @@ export async function confirmChange({ title, action, consequences, run, typed })
     body.replaceChildren(failure(error));
   }
 }
+
+// harmNotice names the groups, services, mirrors and backups that a change would harm.
+export const harmNotice = (harms) => harms.length > 0 &&
+  notice("warn", h("strong", "This can do harm"), harms.map(({ text }) => h("div", `${text[0].toUpperCase()}${text.slice(1)}.`)));
+
+// removalNotice resolves to the harmNotice for removing a group, a hold or a token.
+export const removalNotice = async (what) => harmNotice((await get("removals/preview", what)).harms);

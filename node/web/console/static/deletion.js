@@ -1,10 +1,9 @@
 // Deletion and erasure on the Operate page.
 
-import { get, post, refreshing } from "./api.js";
-import { confirmChange } from "./confirm.js";
+import { get, post, refreshing, remove } from "./api.js";
+import { confirmChange, harmNotice, removalNotice } from "./confirm.js";
 import { badge, card, empty, field, form, h, notice, soft, table, textInput } from "./dom.js";
 import { ago, bytes, count, plural, timestamp } from "./format.js";
-import { unreadWarnings } from "./retention.js";
 
 export function deletionCard({ parameters, caller, signal }) {
   const refusal = caller.admin.length === 0 && notice("plain", "To delete topics, you need a token that administers them.");
@@ -17,6 +16,8 @@ export function deletionCard({ parameters, caller, signal }) {
         h("button", "Preview…"))),
     card("Erasures", "The cluster collects erasures, and carries them out in batches. A finished batch shows no filters, because the names are erased too.",
       refreshing(signal, async () => erasureTable(await get("erasures", {}, signal), caller))),
+    card("Holds", "Services and mirrors have copies of what they have read. Deletions wait for them, until the hold deadline.",
+      refreshing(signal, async () => holdTable(await get("holds", {}, signal)))),
   ];
 }
 
@@ -30,16 +31,15 @@ function askToDelete({ filter, erase }) {
     action: erase ? "Delete and erase" : "Delete",
     typed: erase ? "erase" : "delete",
     async consequences() {
-      const { seq, topics, messages, bytes: size, examples, backups_at_risk, ...unread } = await get("deletions/preview", { filter, groups: true });
+      const { seq, topics, messages, bytes: size, examples, harms } = await get("deletions/preview", { filter, harms: true, erase: Boolean(erase) || null });
       if (topics === 0 && !erase) throw new Error("no topic matches this filter. To delete a subtree, end the filter with /**");
       previewed = seq;
       return [
-        ...unreadWarnings(unread),
-        ...(erase ? backups_at_risk : []).map(({ place }) => h("strong", `${place ? `The backup at ${place}` : "A backup"} may need objects that the erasure deletes. Unless an operator takes it again within --keep-old-objects, it can't be restored.`)),
+        harmNotice(harms),
         topics === 0 ? "No topic matches now. This erases only what was deleted earlier." : [
           h("strong", `This deletes ${plural(topics, "topic")} with ${about(messages, (n) => plural(n, "message"))} (${bytes(size.estimate)}):`),
           examples.map((name) => h("div.topic", name)), topics > examples.length && soft(`and ${count(topics - examples.length)} more`)],
-        "Deleted messages can't be restored. Subscribers that haven't read them are told.",
+        "Deleted messages can't be restored. Subscribers get the deletion as an event.",
         "Messages that arrive in these topics before you confirm are deleted, too. Afterwards, publishers can begin the topics again.",
         erase ? "The bytes leave all nodes with the next batch of erasures. Existing backups keep them." : "The bytes stay on disk for some time, and in backups.",
       ];
@@ -57,7 +57,14 @@ const states = {
   waiting: { tone: "plain", label: "Waiting", detail: (batch) => (batch.due_time ? `It begins at ${minute(batch.due_time)}.` : "It begins as soon as possible.") },
   rewriting: { tone: "warn", label: "Rewriting", detail: () => "The nodes replace the data files that have the messages." },
   purging: { tone: "warn", label: "Purging", detail: () => "The nodes remove old files, logs and snapshots." },
+  awaiting: { tone: "warn", label: "Awaiting", detail: () => "The nodes are finished, but others still have copies." },
   done: { tone: "good", label: "Done", detail: (batch) => `No node has had the bytes since ${minute(batch.done_time)}.` },
+};
+
+const holdStates = {
+  awaited: (x) => `${x.needs_messages ? "needs the messages" : "may have copies"}, and is awaited until ${minute(x.deadline_time)}.`,
+  late: () => "has missed the deadline. It erases its copies when it continues.",
+  keeps: () => "keeps its copies. Erase them yourself.",
 };
 
 function erasureTable({ batches }, caller) {
@@ -69,6 +76,7 @@ function erasureTable({ batches }, caller) {
   const state = (batch) => [
     h("div", badge(states[batch.state].tone, states[batch.state].label), " ", soft(states[batch.state].detail(batch))),
     batch.problem && h("div.risky", batch.problem),
+    batch.holds.map((x) => h("div.risky", `The ${x.hold.kind} `, h("span.topic", x.hold.name), ` ${holdStates[x.state](x)} ${x.hold.problem}`)),
     batch.nodes.map((node) => h("div", h("strong", node.node_id), node.down ? " is down. Start it, or remove it from the cluster." : `: ${node.reason || "not done yet"}`)),
   ];
   const backups = (batch) => (batch.backups.length === 0 ? soft("none known")
@@ -94,5 +102,30 @@ function askToBegin({ first, last }) {
       "It rewrites the data files that have their messages. Each batch does that again, so frequent batches cost more.",
     ],
     run: () => post("erasures/begin").then(() => "The batch begins."),
+  });
+}
+
+function holdTable({ holds }) {
+  if (holds.length === 0) return empty("No service or mirror has a hold.");
+  const note = (hold) => (hold.revoked ? "Its token is revoked." : hold.problem || (hold.keeps ? "It keeps its copies." : ""));
+  return table([
+    { title: "Hold", cell: (hold) => [h("span.topic", hold.name), " ", soft(hold.kind)] },
+    { title: "Filters", kind: "wide", cell: (hold) => [h("div.topic", hold.filters.join(" ")), soft(note(hold))] },
+    { title: "Waiting deletions", kind: "number", cell: (hold) => count(hold.deletions) },
+    { title: "Actions", cell: (hold) => h("button", { onclick: () => askToDeleteHold(hold.name) }, "Delete…") },
+  ], holds);
+}
+
+function askToDeleteHold(name) {
+  confirmChange({
+    title: `Delete the hold ${name}`,
+    action: "Delete hold",
+    typed: "delete",
+    consequences: async () => [await removalNotice({ hold: name }), "Do this only if its holder will never run again, and destroy its copies."],
+    async run() {
+      const { deleted } = await (await remove(`holds/${encodeURIComponent(name)}`)).json();
+      if (!deleted) throw new Error("your team has no such hold. Ask an operator");
+      return `The hold ${name} was deleted.`;
+    },
   });
 }

@@ -1,7 +1,7 @@
 // One group on the Consumers page: its lag, members and slots, and the changes that an operator can make.
 
 import { get, post, refreshing, remove } from "./api.js";
-import { confirmChange } from "./confirm.js";
+import { confirmChange, removalNotice } from "./confirm.js";
 import { badge, card, empty, form, h, link, notice, soft, table, tiles, update } from "./dom.js";
 import { ago, compact, count, duration, plural, sum, timestamp } from "./format.js";
 import { age, history, messages, record, risk, stateOf, states, trend, waiting, waits } from "./lag.js";
@@ -223,7 +223,7 @@ function askToDelete(name) {
         members.length > 0 && notice("warn", h("strong", `The group is in use by ${plural(members.length, "member")}`), " They will stop with an error."),
         "Its positions are deleted, and can't be restored. No message is deleted.",
         waits(lag) && h("strong", `It hasn't handled ${messages(lag.messages)}.`),
-        "A program that joins later can create the group again. It then begins at its configured start, and may repeat or skip messages.",
+        await removalNotice({ group: name }),
       ];
     },
     run: () => remove(`groups/${encodeURIComponent(name)}`).then(() => `${name} was deleted.`),

@@ -17,7 +17,7 @@ export const states = {
 export const stateOf = (state) => badge(states[state].tone, states[state].label);
 
 // amount shows a number of messages that may be an estimate.
-export const amount = ({ estimate, low, high }) => `${low === high ? "" : "about "}${count(estimate)}`;
+const amount = ({ estimate, low, high }) => `${low === high ? "" : "about "}${count(estimate)}`;
 export const messages = (n) => `${amount(n)} message${n.estimate === 1 ? "" : "s"}`;
 
 export const waits = (lag) => lag?.messages?.high > 0;

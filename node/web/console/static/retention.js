@@ -1,10 +1,9 @@
 // The retention policies on the Operate page.
 
 import { get, post, refreshing, remove } from "./api.js";
-import { confirmChange } from "./confirm.js";
-import { card, empty, field, form, h, notice, soft, table, textInput } from "./dom.js";
+import { confirmChange, harmNotice } from "./confirm.js";
+import { card, empty, field, form, h, soft, table, textInput } from "./dom.js";
 import { bytes, count, duration, parseSize, plural } from "./format.js";
-import { amount } from "./lag.js";
 
 export function retentionCard({ caller, signal }) {
   const isAdmin = caller.admin.length > 0;
@@ -44,11 +43,11 @@ function askToSet({ filter, age, size, last }) {
     action: "Set policy",
     typed: "delete",
     async consequences() {
-      const { messages, bytes: freed, ...unread } = await get("retention/preview", policy());
+      const { messages, bytes: freed, harms } = await get("retention/preview", policy());
       const limits = [age && `are older than ${age}`, size && `exceed ${size}`, last && `aren't among the last ${last} of their topic`]
         .filter(Boolean).join(" or ");
       return [
-        ...unreadWarnings(unread),
+        harmNotice(harms),
         messages.high === 0 ? "No message would be deleted now."
           : h("strong", `About ${plural(messages.estimate, "message")} (${bytes(freed.estimate)}) would be deleted now.`),
         `From now on, the oldest messages of ${filter} are deleted when they ${limits}.`,
@@ -57,17 +56,6 @@ function askToSet({ filter, age, size, last }) {
     },
     run: () => change(post, policy()).then(() => `The policy for ${filter} is set.`),
   });
-}
-
-// unreadWarnings names the groups that haven't handled what a policy or a deletion would delete now.
-export function unreadWarnings({ groups, other_groups, unchecked_groups }) {
-  const named = groups.slice(0, 5), others = groups.length - named.length + other_groups;
-  const items = named.map(({ group, messages }) => h("div", h("span.topic", group), `: ${amount(messages)} unhandled`));
-  return [
-    named.length + others > 0 && notice("warn", h("strong", `${plural(named.length + others, "consumer group")} would lose messages`),
-      items, named.length > 0 && others > 0 && `and ${count(others)} more`),
-    unchecked_groups > 0 && `The node couldn't check whether ${plural(unchecked_groups, "consumer group")} would lose messages.`,
-  ];
 }
 
 function askToRemove(filter) {

@@ -1,7 +1,7 @@
 // The tokens on the Operate page.
 
 import { get, post, refreshing, remove } from "./api.js";
-import { confirmChange } from "./confirm.js";
+import { confirmChange, removalNotice } from "./confirm.js";
 import { card, empty, field, form, h, notice, select, soft, table, textArea, textInput } from "./dom.js";
 import { count, plural, timestamp } from "./format.js";
 
@@ -113,6 +113,7 @@ function askToRevoke(name, caller) {
       const descendants = [...lost].slice(1);
       return [
         caller.tokens.some((own) => lost.has(own)) && notice("warn", h("strong", "Your own token descends from it"), " You will be signed out."),
+        await removalNotice({ token_name: name }),
         descendants.length > 0 && h("strong", `This also revokes ${plural(descendants.length, "descendant")}: `, filterList(descendants), "."),
         "Its subscriptions and publishers end on all nodes. You can't undo this.",
       ];

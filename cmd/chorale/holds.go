@@ -1,0 +1,98 @@
+package main
+
+import (
+	"fmt"
+	"strings"
+
+	"chorale/client"
+	"chorale/cmd/internal/cli"
+
+	"github.com/spf13/cobra"
+)
+
+const holdsLong = `List and delete holds. Services and mirrors have copies of what they have read, so each of them
+keeps a hold in the cluster that it reads. A deletion waits for the holds that it concerns, at most
+for the hold-deadline (see chorale settings).
+
+Delete the hold of a service or mirror that will never run again, and destroy its copies.`
+
+type holdsCmd struct{ adminCmd }
+
+func newHoldsCmd() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "holds", Short: "List the services and mirrors that deletions wait for", Long: holdsLong,
+		Example: "  chorale holds list\n  chorale holds delete shop/billing",
+	}
+	var h holdsCmd
+	list := &cobra.Command{Use: "list", Short: "List the holds, and how many deletions wait for each", Args: cobra.NoArgs}
+	remove := &cobra.Command{
+		Use: "delete NAME", Short: "Stop waiting for a service or a mirror", Args: cobra.ExactArgs(1),
+		Example: "  chorale holds delete shop/billing", ValidArgsFunction: cobra.NoFileCompletions,
+	}
+	cli.AddYes(remove)
+	cmd.AddCommand(h.command(list, h.list), h.command(remove, h.delete))
+	return cmd
+}
+
+func (h *holdsCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {
+	out, objects := cmd.OutOrStdout(), []map[string]any{}
+	rows := "HOLD\tKIND\tPASSED\tDELETIONS\tFILTERS\tNOTE\n"
+	for x, err := range c.Holds(cmd.Context()) {
+		if err != nil {
+			return err
+		}
+		objects = append(objects, holdJSON(x))
+		rows += fmt.Sprintf("%s\t%s\t%d\t%d\t%s\t%s\n",
+			x.Name, x.Kind, x.Passed, x.Deletions, strings.Join(x.Filters, " "), holdNote(x))
+	}
+	if h.json {
+		return cli.JSON(out, map[string]any{"holds": objects})
+	}
+	if len(objects) == 0 {
+		rows = "No service or mirror has a hold in this cluster.\n"
+	}
+	t := cli.Table(out)
+	fmt.Fprint(t, rows)
+	return t.Flush()
+}
+
+func holdNote(h client.Hold) string {
+	switch {
+	case h.Revoked:
+		return "its token is revoked"
+	case h.Problem != "":
+		return h.Problem
+	case h.Keeps:
+		return "keeps its copies"
+	case h.HeldDeletions > 0:
+		return "needs the messages of " + cli.Plural(h.HeldDeletions, "deletion")
+	}
+	return "-"
+}
+
+// holdJSON has the same form as in the answer to GET /v1/holds.
+func holdJSON(h client.Hold) map[string]any {
+	return map[string]any{
+		"name": h.Name, "kind": h.Kind, "filters": append([]string{}, h.Filters...), "passed_seq": h.Passed,
+		"keeps": h.Keeps, "erasing_seqs": append([]uint64{}, h.Erasing...), "kept_seq": h.Kept, "problem": h.Problem,
+		"since_seq": h.Since, "lapsed_seq": h.Lapsed, "revoked": h.Revoked, "deletions": h.Deletions,
+		"held_deletions": h.HeldDeletions,
+	}
+}
+
+func (h *holdsCmd) delete(cmd *cobra.Command, c *client.Client, args []string) error {
+	name := args[0]
+	if err := confirmRemoval(cmd, c, client.Removal{Hold: name}, "Delete the hold "+name+"?"); err != nil {
+		return err
+	}
+	switch deleted, err := c.DeleteHold(cmd.Context(), client.Hold{Name: name}); {
+	case err != nil:
+		return err
+	case !deleted:
+		return fmt.Errorf("your team has no hold %s: see chorale holds list, or ask an operator", name)
+	case h.json:
+		return cli.JSON(cmd.OutOrStdout(), map[string]any{"name": name, "deleted": true})
+	}
+	_, err := fmt.Fprintf(cmd.OutOrStdout(), "Deleted the hold %s.\n", name)
+	return err
+}
