@@ -1303,8 +1303,7 @@ type SubscribeResponse struct {
 	Epoch uint64 `protobuf:"varint,10,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The deletions that concern the subscription, with seqs after the previous scanned_seq and up to this one, in order.
 	Deletions []*Deletion `protobuf:"bytes,11,rep,name=deletions,proto3" json:"deletions,omitempty"`
-	// The seq of the newest deletion that the node has applied, if that is after the position. See
-	// SubscribeRequest.last_deletion.
+	// The seq of the newest deletion that the node has applied. See SubscribeRequest.last_deletion.
 	LastDeletion uint64 `protobuf:"varint,14,opt,name=last_deletion,json=lastDeletion,proto3" json:"last_deletion,omitempty"`
 	// If not empty, a quota holds the next messages back. The text names the quota.
 	Throttled string `protobuf:"bytes,15,opt,name=throttled,proto3" json:"throttled,omitempty"`

@@ -11,13 +11,13 @@ import (
 type Clock struct {
 	// Time is the wall-clock time in ns since 1970 UTC. Messages are stamped with it. It also names epochs, but decides
 	// nothing, because a wall clock can be wrong.
-	Time int64
+	Time int64 `json:"time,omitzero"`
 	// Uptime is how long the cluster has been running, in ns. It decides what expires. Each leader starts from the
 	// previous leader's uptime and advances it with a monotonic clock, so a wrong wall clock doesn't matter. Time
 	// during which no node was running doesn't count.
-	Uptime int64
+	Uptime int64 `json:"uptime,omitzero"`
 	// Sure is true if a majority of the voters' clocks agrees with Time.
-	Sure bool
+	Sure bool `json:"sure,omitzero"`
 }
 
 const clockBytes = 20

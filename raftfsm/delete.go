@@ -1,69 +1,70 @@
 package raftfsm
 
 import (
-	"context"
 	"fmt"
 	"iter"
 	"slices"
-	"strings"
 
 	"chorale/internal/access"
+	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 )
 
-// Delete is the command that deletes topics with all their messages. If one of the names is used again, it counts as a
-// new topic. See docs/decisions/deletion.md.
+// Delete is the command that deletes all matching topics, with their messages and their retained messages. If one of the
+// names is used again, it counts as a new topic. The deletion takes a seq. See docs/decisions/deletion.md.
 type Delete struct {
 	By     access.Credential `json:"by,omitzero"`
 	Filter string            `json:"filter,omitzero"`
-	// Copies, if not empty, is the root of a subtree that has copies of messages. The copies of the topic a/b are in
-	// Copies/a/b. They are deleted too.
-	Copies string `json:"copies,omitzero"`
-	// AsOf spares the topics that began after this seq, or were deleted when the stream had reached it. So repeating the
-	// command changes nothing.
+	// Copies are filters for topics that have copies of the messages. They are deleted too, whatever rights By has.
+	Copies []string `json:"copies,omitempty"`
+	// AsOf makes the command safe to repeat. It does nothing if the topics that existed at this seq are already deleted.
+	// With Erase, it does nothing only if the filter was also erased since.
 	AsOf uint64 `json:"as_of,omitzero"`
-	// Unchanged also spares the topics that have a message after AsOf.
+	// Unchanged also makes the command do nothing if one of the topics has a message after AsOf.
 	Unchanged bool `json:"unchanged,omitzero"`
 	// Erase also queues an Erasure for the filter, even if no topic matches it any more.
 	Erase bool `json:"erase,omitzero"`
+	// Via is passed on to subscribers; see api.Deletion.Via.
+	Via string `json:"via,omitzero"`
+	// Clock has the same effect as in a publish entry. Without it, the stream's time stays.
+	Clock Clock `json:"clock,omitzero"`
 }
 
-// Removed says what a Delete has deleted, without the copies.
+// Removed says what a Delete has deleted, without retained messages and copies.
 type Removed struct {
 	Topics  uint64
-	End     uint64 // the last seq of the stream at that moment
+	End     uint64 // the seq of the deletion, or the last seq of the stream if the command did nothing
 	Erasure uint64 // its number, if Delete.Erase is set
 }
 
-// Targets returns the filters of the topics and of their copies. Its errors wrap topic.ErrFilter.
+// Targets returns the filters of all that c deletes, each as a set. The first is c.Filter. Its errors wrap
+// topic.ErrFilter.
 func (c Delete) Targets() ([]*topic.Filters, error) {
-	own, err := topic.ParseFilters(c.Filter)
-	if err != nil {
-		return nil, err
-	}
-	if topic.Within(c.Filter, access.AuditTopic) {
-		return nil, fmt.Errorf("%w: the audit log can't be deleted: give it a retention policy instead", topic.ErrFilter)
-	}
-	all := []*topic.Filters{own}
-	if c.Copies == "" || retention.Internal(c.Filter) {
-		return all, nil
-	}
-	// If the filter becomes too long, so would the name of any copy, except that of the root of a subtree.
-	for _, filter := range []string{c.Filter, strings.TrimSuffix(c.Filter, "/**")} {
-		if copies, err := topic.ParseFilters(c.Copies + "/" + filter); err == nil {
-			return append(all, copies), nil
+	return targetsOf(append([]string{c.Filter}, c.Copies...)...)
+}
+
+// targetsOf returns a set for each filter, followed by those for their retained messages.
+func targetsOf(filters ...string) (all []*topic.Filters, err error) {
+	for _, filter := range topic.WithRetained(filters) {
+		target, err := topic.ParseFilters(filter)
+		if err != nil {
+			return nil, err
 		}
+		if topic.Within(filter, topic.Audit) || topic.Within(filter, topic.Deletions) {
+			return nil, fmt.Errorf("%w: the audit log and the records of deletions can't be deleted: "+
+				"give them a retention policy instead", topic.ErrFilter)
+		}
+		all = append(all, target)
 	}
 	return all, nil
 }
 
-// Victims ranges over the topics that c deletes among those that match one of its Targets, by ascending ID. It leaves
-// out topics whose messages have all expired. The stats may be older than the other arguments.
-func (c Delete) Victims(
+// Victims ranges over the topics that a Delete removes among those that match one of its Targets, by ascending ID. It
+// leaves out topics whose messages have all expired. The stats may be older than the other arguments.
+func Victims(
 	target *topic.Filters, names *topic.View, stats *Pages[TopicStats], points *retention.TrimPoints,
 ) iter.Seq[retention.Deleted] {
-	internal := retention.Internal(target.Canonical()[0])
 	return func(yield func(retention.Deleted) bool) {
 		for id := range names.Matching(target) {
 			if id >= stats.Len() {
@@ -72,12 +73,53 @@ func (c Delete) Victims(
 			// First includes expired messages. A reader that has missed them can't learn that from the topic any more.
 			first := max(names.First(id), points.Deletions().Of(id))
 			t := retention.Deleted{ID: id, Name: names.Name(id), First: first, Last: stats.At(id).LastSeq}
-			newer := first > c.AsOf || c.Unchanged && t.Last > c.AsOf
-			if points.OfID(names, id) <= t.Last && !newer && retention.Internal(t.Name) == internal && !yield(t) {
+			if points.OfID(names, id) <= t.Last && !yield(t) {
 				return
 			}
 		}
 	}
+}
+
+// doomed is what one filter of a Delete removes.
+type doomed struct {
+	filter string // in canonical form
+	topics []retention.Deleted
+	own    int // how many of them aren't the retained messages of the others
+}
+
+// doomedBy returns what c.Filter and each of c.Copies remove. They must be valid.
+func (f *FSM) doomedBy(c Delete) (parts []doomed) {
+	points := f.AllTrimPoints()
+	for _, filter := range append([]string{c.Filter}, c.Copies...) {
+		var part doomed
+		targets, _ := targetsOf(filter)
+		for i, target := range targets {
+			part.topics = slices.AppendSeq(part.topics, Victims(target, f.topics.View(), &f.state.stats, points))
+			if i == 0 {
+				part.filter, part.own = target.Canonical()[0], len(part.topics)
+			}
+		}
+		parts = append(parts, part)
+	}
+	return parts
+}
+
+// needless reports whether c must do nothing because of its AsOf, and returns its result for that case.
+func (f *FSM) needless(c Delete, parts []doomed) (Removed, bool) {
+	var old, changed bool
+	for _, part := range parts {
+		for _, t := range part.topics {
+			old, changed = old || t.First <= c.AsOf, changed || t.Last > c.AsOf
+		}
+	}
+	if c.Erase && !old {
+		for _, n := range f.TrimPoints().Deletions().Since(c.AsOf) {
+			if n.Erasure > 0 && n.Has(parts[0].filter) {
+				return Removed{End: f.state.seq, Erasure: n.Erasure}, true
+			}
+		}
+	}
+	return Removed{End: f.state.seq}, !old && !c.Erase || c.Unchanged && changed
 }
 
 // delete checks the rights of c.By in log order. Its errors wrap topic.ErrFilter, access.ErrDenied or
@@ -95,60 +137,66 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 	if err := by.CheckAdmin(c.Filter); err != nil {
 		return err
 	}
-	if c.Erase {
-		if f.scratch.removed.Erasure, err = f.queueErasure(targets, by.PartToAdminister(c.Filter)); err != nil {
-			return err
-		}
-		defer f.maskNotices()
-	}
-	f.scratch.removed.End = s.seq
-	deletions, points := s.subtrees.TrimPoints.Deletions(), f.AllTrimPoints()
-	var all []retention.Deleted
-	for i, target := range targets {
-		before := len(all)
-		all = slices.AppendSeq(all, c.Victims(target, f.topics.View(), &s.stats, points))
-		if len(all) > before {
-			deletions = deletions.With(target.Canonical()[0], all[before:], s.seq)
-		}
-		if i == 0 {
-			f.scratch.removed.Topics = uint64(len(all))
-		}
-	}
-	if len(all) == 0 {
+	parts := f.doomedBy(c)
+	if result, ok := f.needless(c, parts); ok {
+		f.scratch.removed = result
 		return nil
 	}
+	notice := retention.Notice{Seq: s.seq + 1, Via: c.Via, Awaited: true}
+	if part := by.PartToAdminister(c.Filter); !part.Operator() {
+		notice.Team = uint64(s.policy.Team(part).ID)
+	}
+	if c.Erase {
+		if notice.Erasure, err = f.queueErasure(targets, notice); err != nil {
+			return err
+		}
+	}
+	f.scratch.removed = Removed{Topics: uint64(parts[0].own), End: notice.Seq, Erasure: notice.Erasure}
+	if err := f.storeDeletion(c.Clock, notice, parts); err != nil {
+		return f.stop(err).Err
+	}
+	if !c.Erase {
+		f.setDeletions(f.TrimPoints().Deletions().Settle([]uint64{notice.Seq}))
+	}
+	return nil
+}
+
+// storeDeletion removes the topics, and appends the record that gives the deletion its seq. The record names no topic,
+// so it can stay in the files after an erasure. Any error is a disk error.
+func (f *FSM) storeDeletion(now Clock, notice retention.Notice, parts []doomed) error {
+	if now != (Clock{}) {
+		if err := f.advance(now); err != nil {
+			return err
+		}
+	}
+	s, deletions := &f.state, f.TrimPoints().Deletions()
 	f.mu.Lock()
-	defer f.mu.Unlock()
-	for _, t := range all {
-		*s.stats.Edit(t.ID) = TopicStats{LastSeq: t.Last}
+	for i, part := range parts {
+		if i > 0 && len(part.topics) == 0 && notice.Erasure == 0 {
+			continue
+		}
+		notice.Filter, notice.Time = part.filter, s.clock.time
+		deletions = deletions.With(notice, part.topics)
+		for _, t := range part.topics {
+			*s.stats.Edit(t.ID) = TopicStats{LastSeq: t.Last}
+		}
+		f.tip.Alert(topic.WithRetained([]string{part.filter}))
 	}
 	s.subtrees.TrimPoints = s.subtrees.TrimPoints.WithDeletions(deletions)
-	f.trimPoints.Store(s.subtrees.TrimPoints)
-	f.announceDeletions()
-	return nil
+	f.trimPoints.Store(s.subtrees.TrimPoints) // before a reader can pass the seq
+	f.noteTerm(f.scratch.term, now)
+	name := []byte(topic.Deletions)
+	record := message.AppendPadded(nil, message.NewRecord(message.Draft{}, 0, 0, 0, 0))
+	f.store(record, 1, [][]byte{name}, []topicRef{f.find(name)})
+	s.ages.Add(s.seq, s.clock.uptime)
+	f.end.Store(s.seq)
+	f.mu.Unlock()
+	f.history.Publish()
+	f.tip.Publish()
+	return f.history.CutIfFull()
 }
 
-// announceDeletions wakes the callers of AwaitDeletions. The caller must hold f.mu.
-func (f *FSM) announceDeletions() {
-	close(f.deleted)
-	f.deleted = make(chan struct{})
-}
-
-// AwaitDeletions waits until the state has a number of deletions; see retention.Deletions.Count. Its error is that of
-// ctx.
-func (f *FSM) AwaitDeletions(ctx context.Context, count uint64) error {
-	for f.TrimPoints().Deletions().Count() < count {
-		f.mu.Lock()
-		changed, reached := f.deleted, f.TrimPoints().Deletions().Count() >= count
-		f.mu.Unlock()
-		if reached {
-			break
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-	return nil
+func (f *FSM) setDeletions(d *retention.Deletions) {
+	s := f.state.subtrees
+	f.setSubtrees(Subtrees{Rules: s.Rules, TrimPoints: s.TrimPoints.WithDeletions(d)})
 }

@@ -19,18 +19,21 @@ func (f *fixture) living(names ...string) []string {
 }
 
 func TestDeleteChoosesTopics(t *testing.T) {
-	names := []string{"a/x", "a/y", "b/x", "_copies/a/x", "_state/x", "_audit", "a/late"}
+	names := []string{"a/x", "a/y", "b/x", "_retained/a/x", "_services/x", "_audit", "a/late"}
 	for _, c := range []struct {
 		command Delete
 		deleted []string
 	}{
-		{Delete{Filter: "a/x", AsOf: 8}, []string{"a/x"}},
-		{Delete{Filter: "a/x", AsOf: 8, Copies: "_copies"}, []string{"a/x", "_copies/a/x"}},
-		{Delete{Filter: "*/x", AsOf: 8}, []string{"a/x", "b/x"}},
-		{Delete{Filter: "**", AsOf: 8}, []string{"a/x", "a/y", "b/x", "a/late"}},
-		{Delete{Filter: "_state/**", AsOf: 8}, []string{"_state/x"}},
-		{Delete{Filter: "a/**", AsOf: 6}, []string{"a/x", "a/y"}},
-		{Delete{Filter: "a/**", AsOf: 6, Unchanged: true}, []string{"a/y"}},
+		{Delete{Filter: "a/x", AsOf: 8}, []string{"a/x", "_retained/a/x"}},
+		{Delete{Filter: "a/y", AsOf: 8, Copies: []string{"b/*"}}, []string{"a/y", "b/x"}},
+		{Delete{Filter: "*/x", AsOf: 8}, []string{"a/x", "b/x", "_retained/a/x"}},
+		{Delete{Filter: "**", AsOf: 8}, []string{"a/x", "a/y", "b/x", "_retained/a/x", "a/late"}},
+		{Delete{Filter: "_services/**", AsOf: 8}, []string{"_services/x"}},
+		{Delete{Filter: "a/**", AsOf: 6}, []string{"a/x", "a/y", "_retained/a/x", "a/late"}},
+		{Delete{Filter: "a/late", AsOf: 6}, nil},
+		{Delete{Filter: "a/late", AsOf: 6, Erase: true}, []string{"a/late"}},
+		{Delete{Filter: "a/y", AsOf: 6, Unchanged: true}, []string{"a/y"}},
+		{Delete{Filter: "a/**", AsOf: 6, Unchanged: true}, nil},
 		{Delete{Filter: "c/**", AsOf: 8}, nil},
 	} {
 		f := newFixture(t, 1<<20)
@@ -70,14 +73,28 @@ func TestDeleteIsRefused(t *testing.T) {
 	}
 }
 
+// TestErasureIsRepeatedOnce erases a filter without topics. That takes a seq, and a late repeat doesn't.
+func TestErasureIsRepeatedOnce(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	command := Encode(Delete{Filter: "a", Erase: true, Clock: at(0)})
+	first := f.must(command).Removed
+	if first != (Removed{End: 1, Erasure: 1}) || len(f.fsm.Epochs()) != 1 {
+		t.Errorf("got %+v and the epochs %v, want seq 1 in an epoch", first, f.fsm.Epochs())
+	}
+	f.publishNames(0, "a")
+	if again := f.must(command).Removed; again != (Removed{End: 2, Erasure: 1}) || len(f.living("a")) != 1 {
+		t.Errorf("the repeat gave %+v", again)
+	}
+}
+
 // TestDeletedTopicIsNew checks what follows a deletion, whether or not the topic is forgotten in between.
 func TestDeletedTopicIsNew(t *testing.T) {
 	for _, forget := range []bool{false, true} {
 		f := newFixture(t, 1<<20)
 		f.publishNames(0, "a", "a", "b")
 		command := Encode(Delete{Filter: "a", AsOf: 3})
-		if got := f.must(command).Removed; got != (Removed{Topics: 1, End: 3}) {
-			t.Errorf("got %+v, want one topic at seq 3", got)
+		if got := f.must(command).Removed; got != (Removed{Topics: 1, End: 4}) {
+			t.Errorf("got %+v, want one topic at seq 4", got)
 		}
 		if forget {
 			f.must(Encode(Forget{Topics: []uint32{0, 1}}))
@@ -92,7 +109,7 @@ func TestDeletedTopicIsNew(t *testing.T) {
 		if again := f.must(command).Removed; again.Topics != 0 {
 			t.Errorf("forget %v: the repeated command has deleted the new message", forget)
 		}
-		if got, want := readLinks(t, f.cursor()), [][2]uint64{{3, 0}, {4, 0}}; !slices.Equal(got, want) {
+		if got, want := readLinks(t, f.cursor()), [][2]uint64{{3, 0}, {5, 0}}; !slices.Equal(got, want) {
 			t.Errorf("forget %v: got the seqs and prevs %v, want %v", forget, got, want)
 		}
 	}
@@ -118,7 +135,7 @@ func TestDeletedTopicStaysDeleted(t *testing.T) {
 			t.Errorf("node %d: got the seqs and prevs %v, want %v", i, got, want)
 		}
 	}
-	if f.fsm.Forgotten() != nil || len(f.fsm.TrimPoints().List()) > 0 {
+	if f.fsm.TrimPoints().Deletions().ExpiredEnds() != nil || len(f.fsm.TrimPoints().List()) > 0 {
 		t.Error("the deletion has used up a trim point")
 	}
 	for p := range f.fsm.TrimPoints().Deletions().Points {

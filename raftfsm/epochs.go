@@ -71,7 +71,7 @@ func (f *FSM) Epochs() Epochs {
 	return nil
 }
 
-// noteTerm begins an epoch if this is the first publish entry of its term. The caller must hold f.mu.
+// noteTerm begins an epoch if this is the first entry of its term that can take a seq. The caller must hold f.mu.
 func (f *FSM) noteTerm(term uint64, now Clock) {
 	e := Epoch{ID: uint64(max(now.Time/1000, 1)), Term: term, First: f.state.seq + 1}
 	if all, added := f.state.epochs.with(e); added {

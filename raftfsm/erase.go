@@ -57,13 +57,10 @@ func (s *queueSize) add(e Erasure) {
 }
 
 // queueErasure adds the erasure of a Delete to the queue, and returns its number. Its error wraps ErrErasuresFull.
-func (f *FSM) queueErasure(targets []*topic.Filters, by *access.Token) (uint64, error) {
-	all, e := f.state.erasures, Erasure{Seq: f.state.seq}
+func (f *FSM) queueErasure(targets []*topic.Filters, n retention.Notice) (uint64, error) {
+	all, e := f.state.erasures, Erasure{Seq: n.Seq, Team: access.ID(n.Team)}
 	for _, target := range targets {
 		e.Filters = append(e.Filters, target.Canonical()[0])
-	}
-	if !by.Operator() {
-		e.Team = f.state.policy.Team(by).ID
 	}
 	if f.queued.all+e.bytes() > maxQueueBytes ||
 		e.Team != 0 && f.queued.byTeam[e.Team]+e.bytes() > maxQueueBytes/teamShare {
@@ -78,16 +75,6 @@ func (f *FSM) queueErasure(targets []*topic.Filters, by *access.Token) (uint64, 
 	}
 	f.setErasures(all)
 	return all.Count, nil
-}
-
-// maskNotices removes the names of the newest erasure from the notices for subscribers.
-func (f *FSM) maskNotices() {
-	s, queue := f.state.subtrees, f.state.erasures.Queue
-	deletions := s.TrimPoints.Deletions()
-	for _, filter := range queue[len(queue)-1].Filters {
-		deletions = deletions.Masked(filter)
-	}
-	f.setSubtrees(Subtrees{s.Rules, s.TrimPoints.WithDeletions(deletions)})
 }
 
 // BeginErasures is the command that makes a batch of the waiting erasures. If the files of an earlier batch are still
@@ -159,6 +146,11 @@ func (f *FSM) endRewrite(index uint64, c EndRewrite) error {
 	if err := f.history.InstallObjectEdit(edit); err != nil {
 		return err
 	}
+	var seqs []uint64
+	for _, x := range batch {
+		seqs = append(seqs, x.Seq)
+	}
+	f.setDeletions(f.TrimPoints().Deletions().Settle(seqs))
 	f.dropNames(ErasedBy(batch))
 	e.Queue, e.Batches = append([]Erasure(nil), e.Waiting()...), slices.Clone(e.Batches)
 	e.Batches[len(e.Batches)-1].Index = index
@@ -171,34 +163,18 @@ func (f *FSM) endRewrite(index uint64, c EndRewrite) error {
 // that have neither a rule nor a topic any more.
 func (f *FSM) dropNames(erased Erased) {
 	s := f.state.subtrees
-	forgotten, ends := split(f.state.forgotten, func(filter string) bool { return erased.Before(filter) > 0 })
-	points, unused := split(s.TrimPoints, func(filter string) bool {
-		_, ruled := s.find(filter)
-		return erased.Before(filter) > 0 && !ruled && !f.hasTopic(filter)
+	deletions := s.TrimPoints.Deletions().WithoutExpired(func(n *retention.Notice) bool {
+		return n.Last < erased.Before(n.Filter)
 	})
-	if len(ends)+len(unused) == 0 {
-		return
+	unused := func(p retention.TrimPoint) bool {
+		_, ruled := s.find(p.Filter)
+		before := erased.Before(p.Filter)
+		// If the name was used again, the point still hides those newer messages.
+		return before > 0 && !ruled && !f.hasTopic(p.Filter) &&
+			(p.Seq <= before || deletions.ExpiredEnds().Reach(p.Name()) <= before)
 	}
-	deletions := s.TrimPoints.Deletions().Replacing(ends, unused, f.state.seq)
+	points := retention.NewTrimPoints(slices.DeleteFunc(slices.Clone(s.TrimPoints.List()), unused))
 	f.setSubtrees(Subtrees{s.Rules, points.WithPerTopic(s.TrimPoints.PerTopic()).WithDeletions(deletions)})
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.state.forgotten = forgotten
-	f.forgotten.Store(forgotten)
-	f.announceDeletions()
-}
-
-// split divides the list of a set of trim points by their filters.
-func split(all *retention.TrimPoints, drop func(string) bool) (_ *retention.TrimPoints, dropped []retention.TrimPoint) {
-	var kept []retention.TrimPoint
-	for _, p := range all.List() {
-		if drop(p.Filter) {
-			dropped = append(dropped, p)
-		} else {
-			kept = append(kept, p)
-		}
-	}
-	return retention.NewTrimPoints(kept), dropped
 }
 
 // hasTopic reports whether a topic matches the filter of a trim point.

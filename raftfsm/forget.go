@@ -3,7 +3,6 @@ package raftfsm
 import (
 	"errors"
 	"fmt"
-	"strings"
 
 	"chorale/internal/retention"
 	"chorale/internal/topic"
@@ -11,9 +10,6 @@ import (
 
 // ErrBadForget is returned if the IDs of a Forget aren't ascending.
 var ErrBadForget = errors.New("bad list of topics")
-
-// maxForgotten limits how many trim points the state keeps for forgotten topics; see FSM.Forgotten.
-const maxForgotten = 2000
 
 // Forget is the command that removes topics whose messages have all expired or were deleted. Their IDs become free.
 // If one of the names is used again, it counts as a new topic. docs/decisions/forgetting.md explains what readers see.
@@ -27,7 +23,7 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 	s, points := &f.state, f.AllTrimPoints()
 	var ids []uint32
 	var newest uint64
-	var ends []retention.TrimPoint
+	var expired []retention.Deleted
 	for i, id := range c.Topics {
 		if i > 0 && id <= c.Topics[i-1] {
 			return fmt.Errorf("%w: ID %d follows ID %d", ErrBadForget, id, c.Topics[i-1])
@@ -41,8 +37,7 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 			ids, newest = append(ids, id), max(newest, last)
 		case last < points.Of(name):
 			ids, newest = append(ids, id), max(newest, last)
-			// without the clone, name would pin a page of the topic table
-			ends = append(ends, retention.TrimPoint{Filter: strings.Clone(name), Seq: last + 1})
+			expired = append(expired, retention.Deleted{ID: id, Name: name, First: f.topics.View().First(id), Last: last})
 		}
 	}
 	if len(ids) == 0 {
@@ -54,10 +49,8 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 	for _, id := range ids {
 		f.countTopic(f.topics.Name(id), -1)
 	}
-	forgotten := s.forgotten.With(ends...).Coarsen(maxForgotten, points)
+	f.setDeletions(points.Deletions().WithExpired(expired, points)) // before readers can miss the topics in the table
 	f.mu.Lock()
-	s.forgotten = forgotten
-	f.forgotten.Store(forgotten)
 	clearItems(&s.stats, ids)
 	s.topics -= uint32(len(ids))
 	f.spare(ids)
@@ -68,12 +61,6 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 	f.forgot()
 	return nil
 }
-
-// Forgotten returns trim points that record where the messages of forgotten topics ended. For each forgotten
-// topic, there is a point whose filter matches the topic and whose seq is higher than the topic's last seq. Usually a
-// point covers one topic. If a subtree has too many forgotten topics, they share one point. The points are raised
-// before the topics are removed from the topic table. They cover only deleted messages. Forgotten takes no lock.
-func (f *FSM) Forgotten() *retention.TrimPoints { return f.forgotten.Load() }
 
 // Oldest returns the trim point of the whole stream. It takes no lock.
 func (f *FSM) Oldest() uint64 {

@@ -3,7 +3,6 @@ package raftfsm
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -73,14 +72,14 @@ func TestForgottenIsBounded(t *testing.T) {
 	f := newFixture(t, 1<<20)
 	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "a/**", Age: 1}}}))
 	names := []string{"a/quiet"}
-	for i := range maxForgotten {
+	for i := range retention.MaxNotices {
 		names = append(names, fmt.Sprint("a/random/", i))
 	}
 	f.publishNames(0, names...)
 	f.forgetAll(tick)
-	want := []retention.TrimPoint{{Filter: "a/quiet", Seq: 2}, {Filter: "a/random/**", Seq: maxForgotten + 2}}
-	if got := f.fsm.Forgotten().List(); !slices.Equal(got, want) {
-		t.Errorf("got %d points, want %v", len(got), want)
+	got := f.fsm.TrimPoints().Deletions().ExpiredSince(0)
+	if len(got) >= retention.MaxNotices || got[0].Filter != "a/quiet" || got[1].Filter != "a/random/*" || got[2].Merged {
+		t.Errorf("got %d notices that begin with %+v, %+v and %+v", len(got), got[0], got[1], got[2])
 	}
 }
 

@@ -73,15 +73,12 @@ type FSM struct {
 	halted     error // wraps ErrHalted; nil while running
 	state      state
 	jobChanged chan struct{} // closed and replaced when the active job changes
-	deleted    chan struct{} // closed and replaced when there are new deletions
 	// end mirrors state.seq after each entry; see End.
 	end atomic.Uint64
 	// members mirrors state.members, so that subscriptions can check without a lock that the node is ready.
 	members atomic.Pointer[membersVersion]
 	// trimPoints mirrors state.subtrees.TrimPoints, so that cursors can read it without a lock.
 	trimPoints atomic.Pointer[retention.TrimPoints]
-	// forgotten mirrors state.forgotten in the same way.
-	forgotten atomic.Pointer[retention.TrimPoints]
 	// epochs mirrors state.epochs in the same way.
 	epochs atomic.Pointer[Epochs]
 	// restoredOldest is the oldest seq of the last restored snapshot; see Oldest.
@@ -119,9 +116,8 @@ type state struct {
 	versions  filterVersions
 	policy    *access.Policy
 	usages    usages
-	topics    uint32                // how many exist
-	stats     Pages[TopicStats]     // by topic ID; zero for a free ID
-	forgotten *retention.TrimPoints // see FSM.Forgotten
+	topics    uint32            // how many exist
+	stats     Pages[TopicStats] // by topic ID; zero for a free ID
 	producers *producers
 	registers registers
 	erasures  Erasures
@@ -161,7 +157,6 @@ func New(o Options) *FSM {
 		forgot:     o.Forgot,
 		state:      newState(),
 		jobChanged: make(chan struct{}),
-		deleted:    make(chan struct{}),
 		window:     cmp.Or(o.OutcomeWindow, OutcomeWindow),
 	}
 	f.published = o.Published
@@ -208,6 +203,7 @@ func (f *FSM) Apply(l *raft.Log) any {
 	case e.kind == kindPublish:
 		r, failed = f.applyPublish(l.Term, e)
 	default:
+		f.scratch.term = l.Term
 		if r.Err = commands[e.kind].apply(f, l.Index, e.Command); errors.Is(r.Err, ErrNewer) {
 			failed = r.Err
 		} else if f.halted != nil {

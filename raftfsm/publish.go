@@ -19,6 +19,7 @@ type scratch struct {
 	topics  []topicRef        // the topic tables of all batches, concatenated
 	ids     []uint32
 	record  []byte  // copy of the record that is being stamped
+	term    uint64  // of the entry
 	removed Removed // for the result of the entry
 }
 

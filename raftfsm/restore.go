@@ -101,7 +101,7 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	t.versions = v.Versions
 	t.members = v.Members
 	t.job = v.Job
-	t.forgotten, t.epochs = retention.NewTrimPoints(v.Forgotten), v.Epochs
+	t.epochs = v.Epochs
 	t.policy, t.usages = cmp.Or(v.Policy, t.policy), newUsages(v.Usages)
 	if t.erasures = v.Erasures; !t.erasures.valid() {
 		r.Fail("the queue of erasures doesn't fit their batches")
@@ -312,10 +312,8 @@ func (f *FSM) install(s *restored) error {
 	points := s.state.subtrees.TrimPoints
 	f.trimPoints.Store(points.WithDeletions(points.Deletions().WithPointsOf(f.TrimPoints().Deletions())))
 	f.restoredOldest.Store(s.manifest.Oldest())
-	f.forgotten.Store(s.state.forgotten)
 	err := s.topics.apply(f.topics, before)
 	f.trimPoints.Store(points)
-	f.announceDeletions()
 	f.end.Store(s.state.seq)
 	f.mu.Unlock()
 	if err != nil {

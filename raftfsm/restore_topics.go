@@ -97,10 +97,11 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 
 // forgetKnown marks this node's topics with IDs in [from, to) as forgotten, because the snapshot doesn't have them.
 func (s *restored) forgetKnown(r *frames.Reader, known *topic.View, from, to uint32) {
+	gone := s.state.subtrees.TrimPoints.Deletions()
 	for id := from; id < min(to, known.Len()) && r.Err == nil; id++ {
 		switch name := known.Name(id); {
 		case name == "":
-		case known.First(id) >= max(s.state.forgotten.Of(name), s.state.subtrees.TrimPoints.Deletions().Before()):
+		case known.First(id) >= max(gone.ExpiredEnds().Of(name), gone.Before()):
 			r.Refuse("this node knows topic %d, %q, which the snapshot neither has nor has forgotten", id, name)
 		default:
 			s.topics.forgotten = append(s.topics.forgotten, id)

@@ -99,7 +99,8 @@ var sampleCommands = map[string]any{
 	"trim-topics": TrimTopics{Rule: sampleRule, Points: []retention.TopicPoint{{ID: 3, Seq: 4}}},
 	"trim-topic":  TrimTopic{By: access.Credential{ID: 1, Hash: "by"}, Topic: "a/_chunks", Seq: 4},
 	"delete": Delete{
-		By: access.Credential{ID: 1, Hash: "by"}, Filter: "a/**", Copies: "_copies", AsOf: 4, Unchanged: true, Erase: true,
+		By: access.Credential{ID: 1, Hash: "by"}, Filter: "a/**", Copies: []string{"dead/a/**"}, AsOf: 4,
+		Unchanged: true, Erase: true, Via: "other", Clock: Clock{Time: 1, Uptime: 2, Sure: true},
 	},
 	"store-edit": segments.ObjectEdit{
 		Version: 1, Uptime: 2, Add: []manifest.Upload{{File: sampleFile, Object: sampleObject}}, Deleted: []string{"old"},
@@ -116,8 +117,9 @@ var sampleCommands = map[string]any{
 func sampleSections(t tester) map[string]any {
 	points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a/**", Seq: 1}})
 	perTopic := points.PerTopic().With("b/**", []retention.TopicPoint{{ID: 1, Seq: 2}})
-	deletions := points.Deletions().With("d/**", []retention.Deleted{{ID: 0, Name: "d/e", First: 1, Last: 3}}, 3)
-	deletions.Since(0)[0].LastFirst = 2 // as after a merge
+	notice := retention.Notice{Seq: 4, Filter: "d/**", Merged: true, Time: 5, Erasure: 6, Team: 7, Via: "x", Awaited: true}
+	deletions := points.Deletions().With(notice, []retention.Deleted{{ID: 0, Name: "d/e", First: 1, Last: 3}}).
+		WithExpired([]retention.Deleted{{Name: "c", First: 1, Last: 2}}, points)
 	return map[string]any{
 		"snapshot-state": savedState{
 			Features: 1, Genesis: sampleGenesis, Index: 2, Seq: 3, Time: 4, Uptime: 5, SureTime: 6, Floor: 7,
@@ -134,10 +136,9 @@ func sampleSections(t tester) map[string]any {
 			Job: ActiveJob{
 				Index: 1, Job: sampleJob, TrimPoints: points, Spared: []retention.TopicPoint{{ID: 1, Seq: 2}},
 			},
-			Policy:    samplePolicy(t),
-			Usages:    []Usage{sampleUsage},
-			Forgotten: []retention.TrimPoint{{Filter: "c", Seq: 1}},
-			Epochs:    Epochs{{ID: 1, Term: 2, First: 3}},
+			Policy: samplePolicy(t),
+			Usages: []Usage{sampleUsage},
+			Epochs: Epochs{{ID: 1, Term: 2, First: 3}},
 			Erasures: Erasures{
 				Count: 3, Urgent: 2, Queue: []Erasure{{Filters: []string{"a/**"}, Seq: 1, Team: 2}},
 				Batches: []ErasureBatch{{First: 1, Last: 2, Seq: 3, Begun: 4, Files: 5, Bytes: 6, Index: 7, Done: 8}},

@@ -83,25 +83,24 @@ func (s *snapshot) Release() { *s = snapshot{} }
 // savedState is the State section of a snapshot, encoded as JSON. Topics, producers, files and messages have
 // their own sections, because there can be many of them.
 type savedState struct {
-	Features  FeatureLevel          `json:"features,omitzero"`
-	Genesis   Genesis               `json:"genesis,omitzero"`
-	Index     uint64                `json:"index,omitzero"`
-	Seq       uint64                `json:"seq,omitzero"`
-	Time      int64                 `json:"time,omitzero"`
-	Uptime    int64                 `json:"uptime,omitzero"`
-	SureTime  int64                 `json:"sure_time,omitzero"`
-	Ages      []retention.Mark      `json:"ages,omitempty"`
-	Retention Retention             `json:"retention,omitzero"`
-	Subtrees  Subtrees              `json:"subtrees,omitzero"`
-	Versions  filterVersions        `json:"policy_versions,omitempty"`
-	Members   members.List          `json:"members,omitempty"`
-	Job       ActiveJob             `json:"job,omitzero"`
-	Policy    *access.Policy        `json:"policy,omitzero"`
-	Usages    []Usage               `json:"usages,omitempty"`
-	Forgotten []retention.TrimPoint `json:"forgotten,omitempty"`
-	Epochs    Epochs                `json:"epochs,omitempty"`
-	Erasures  Erasures              `json:"erasures,omitzero"`
-	Floor     uint64                `json:"floor,omitzero"`
+	Features  FeatureLevel     `json:"features,omitzero"`
+	Genesis   Genesis          `json:"genesis,omitzero"`
+	Index     uint64           `json:"index,omitzero"`
+	Seq       uint64           `json:"seq,omitzero"`
+	Time      int64            `json:"time,omitzero"`
+	Uptime    int64            `json:"uptime,omitzero"`
+	SureTime  int64            `json:"sure_time,omitzero"`
+	Ages      []retention.Mark `json:"ages,omitempty"`
+	Retention Retention        `json:"retention,omitzero"`
+	Subtrees  Subtrees         `json:"subtrees,omitzero"`
+	Versions  filterVersions   `json:"policy_versions,omitempty"`
+	Members   members.List     `json:"members,omitempty"`
+	Job       ActiveJob        `json:"job,omitzero"`
+	Policy    *access.Policy   `json:"policy,omitzero"`
+	Usages    []Usage          `json:"usages,omitempty"`
+	Epochs    Epochs           `json:"epochs,omitempty"`
+	Erasures  Erasures         `json:"erasures,omitzero"`
+	Floor     uint64           `json:"floor,omitzero"`
 }
 
 func (s *snapshot) writeState(w *frames.Writer) error {
@@ -110,7 +109,7 @@ func (s *snapshot) writeState(w *frames.Writer) error {
 		Features: t.features, Genesis: t.genesis, Index: t.index, Seq: t.seq, Floor: t.registers.floor,
 		Time: t.clock.time, Uptime: t.clock.uptime, SureTime: t.clock.sure, Ages: t.ages.Marks(),
 		Retention: t.retention, Subtrees: t.subtrees, Versions: t.versions, Members: t.members, Job: t.job, Policy: t.policy,
-		Forgotten: t.forgotten.List(), Epochs: t.epochs, Usages: t.usages.list(), Erasures: t.erasures,
+		Epochs: t.epochs, Usages: t.usages.list(), Erasures: t.erasures,
 	})
 	w.Begin(frames.State)
 	w.Uvarint(uint64(len(b)))

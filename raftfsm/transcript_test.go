@@ -147,7 +147,8 @@ func (tr *transcript) run(t *testing.T, d *datadriven.TestData) string {
 		for i, arg := range d.CmdArgs {
 			fmt.Sscan(arg.Key, &c.Topics[i])
 		}
-		return tr.answer(tr.apply(Encode(c))) + fmt.Sprintf("forgotten: %v\n", tr.fsm.Forgotten().List())
+		return tr.answer(tr.apply(Encode(c))) +
+			fmt.Sprintf("forgotten: %v\n", tr.fsm.TrimPoints().Deletions().ExpiredEnds().List())
 	case "member":
 		return tr.answer(tr.apply(Encode(memberChange(t, d)))) + tr.members()
 	case "features":

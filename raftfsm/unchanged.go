@@ -89,7 +89,7 @@ func (f *FSM) newestMatch(filter string, since uint64) (seq uint64, ok bool) {
 	s := changeSearch{changes: f.changes, state: &f.state, view: f.topics.View(), filter: filter, since: since}
 	s.root, s.levels = topic.Root(filter), strings.Count(filter, "/")+1
 	s.steps += s.levels * (4 + len(filter)/bytesPerStep) // TrimPoints.Of looks up each level
-	forgotten := f.state.forgotten
+	forgotten := f.state.subtrees.TrimPoints.Deletions().ExpiredEnds()
 	if !strings.Contains(filter, "*") {
 		if id, exists := s.view.Lookup(filter); exists && s.lastSeq(id) > since {
 			return s.lastSeq(id), true

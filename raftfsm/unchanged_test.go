@@ -244,11 +244,11 @@ func TestUnchangedLimits(t *testing.T) {
 	}
 }
 
-// TestUnchangedAfterCoarsening forgets more topics than the state keeps by name.
-func TestUnchangedAfterCoarsening(t *testing.T) {
+// TestUnchangedAfterMerging forgets more topics than the state keeps by name.
+func TestUnchangedAfterMerging(t *testing.T) {
 	f := newFixture(t, 1<<20)
 	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "a/**", Age: 1}}}))
-	const end = maxForgotten + 1
+	const end = retention.MaxNotices + 1
 	f.fill("a/random/%d", end)
 	f.forgetAll(tick)
 	for _, filter := range []string{"a/random/7", "a/random/7/**", "a/*/7", "**"} {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"container/list"
 	"context"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -87,6 +88,9 @@ func (t *Tip) Watch(topics *topic.Table, f *topic.Filters) *Watcher {
 	return w
 }
 
+// Alert makes the next Publish also wake the watchers that overlap one of the filters, as if its messages matched them.
+func (t *Tip) Alert(filters []string) { t.watchers.alerts = append(t.watchers.alerts, filters...) }
+
 func (w *Watcher) join(n *filterNode, g *watchGroup) {
 	w.entries = append(w.entries, entry{n, g, g.PushBack(w)})
 }
@@ -149,6 +153,7 @@ func (w *Watcher) mark(first, last uint64) {
 type watchers struct {
 	head     atomic.Uint64 // watchers are marked for all messages up to this seq; written under mu
 	appended []uint32      // the topic of each message after head; only the writer uses it
+	alerts   []string      // see Tip.Alert; only the writer uses it
 
 	mu       sync.Mutex
 	topics   *topic.Table
@@ -170,7 +175,10 @@ func (all *watchers) publish() {
 			all.root.match(all.topics.Name(id), hit{all.round, first + uint64(i), last})
 		}
 	}
-	all.appended = all.appended[:0]
+	for _, filter := range all.alerts {
+		all.root.overlap(filter, hit{all.round, first, last})
+	}
+	all.appended, all.alerts = all.appended[:0], nil
 	all.head.Store(last)
 }
 
@@ -250,6 +258,29 @@ func (n *filterNode) match(rest string, h hit) {
 			if c := n.children[key]; c != nil {
 				c.match(rest, h)
 			}
+		}
+	}
+}
+
+// overlap is like match, for the rest of a filter.
+func (n *filterNode) overlap(filter string, h hit) {
+	n.below.mark(h)
+	level, rest, _ := strings.Cut(filter, "/")
+	keys := []string{level, "*"}
+	switch level {
+	case "":
+		n.here.mark(h)
+		return
+	case "**":
+		n.here.mark(h)
+		rest = level
+		fallthrough
+	case "*":
+		keys = slices.Sorted(maps.Keys(n.children)) // see watchGroup for the order
+	}
+	for _, key := range keys {
+		if c := n.children[key]; c != nil {
+			c.overlap(rest, h)
 		}
 	}
 }

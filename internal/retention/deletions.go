@@ -1,7 +1,6 @@
 package retention
 
 import (
-	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
@@ -9,22 +8,23 @@ import (
 	"slices"
 
 	"chorale/internal/strictjson"
-	"chorale/internal/topic"
 )
 
-// Deletions records the topics that were deleted on request. It is immutable, and nil is the empty record. Its size
-// doesn't grow with the number of deletions. See docs/decisions/deletion.md.
+// Deletions is the record of the topics that are gone: deleted on request, or forgotten after their messages had
+// expired. It is immutable, and nil is the empty record. Apart from awaited notices, its size doesn't grow with the
+// number of such topics. See docs/decisions/deletion.md.
 //
 // A deleted topic has a trim point until the cluster forgets it. From then on, topic.View.First says that the messages
 // with its ID are gone.
 type Deletions struct {
 	count   uint64
-	before  uint64
 	points  pages
-	notices []*Notice // sorted by Number
+	notices []*Notice   // of deletions, sorted by Seq
+	expired []*Notice   // see ExpiredSince
+	ends    *TrimPoints // derived from expired
 }
 
-// Deleted is a topic that a deletion removes. Its messages had seqs from First to Last.
+// Deleted is a topic that is removed. Its messages had seqs from First to Last.
 type Deleted struct {
 	ID          uint32
 	Name        string
@@ -34,8 +34,21 @@ type Deleted struct {
 // Count returns the number of deletions so far.
 func (d *Deletions) Count() uint64 { return d.copy().count }
 
-// Before returns a seq that is higher than those of all deleted messages, or 0 if there are none.
-func (d *Deletions) Before() uint64 { return d.copy().before }
+// Last returns the seq of the newest deletion, or 0.
+func (d *Deletions) Last() uint64 {
+	if d == nil || len(d.notices) == 0 {
+		return 0
+	}
+	return d.notices[len(d.notices)-1].Seq
+}
+
+// Before returns the highest trim point that a deletion has set, or 0. All deleted messages are before it.
+func (d *Deletions) Before() uint64 {
+	if last := d.Last(); last > 0 {
+		return last + 1
+	}
+	return 0
+}
 
 // Of returns the trim point of a topic that was deleted and isn't forgotten yet, or 0.
 func (d *Deletions) Of(id uint32) uint64 {
@@ -48,11 +61,13 @@ func (d *Deletions) Of(id uint32) uint64 {
 // Points ranges over the results of Of that aren't 0, by ascending ID.
 func (d *Deletions) Points(yield func(TopicPoint) bool) { d.copy().points.all(yield) }
 
-// Since returns the notices of the deletions after the first n. The caller must not change them.
-func (d *Deletions) Since(n uint64) []*Notice {
-	all := d.copy().notices
-	i, _ := slices.BinarySearchFunc(all, n+1, func(x *Notice, number uint64) int { return cmp.Compare(x.Number, number) })
-	return all[i:]
+// Since returns the notices of the deletions after a seq, sorted by Seq. A deletion has one notice for each of its
+// filters. The caller must not change them.
+func (d *Deletions) Since(seq uint64) []*Notice {
+	if d.Last() <= seq {
+		return nil
+	}
+	return since(d.notices, seq)
 }
 
 func (d *Deletions) copy() Deletions {
@@ -62,36 +77,53 @@ func (d *Deletions) copy() Deletions {
 	return *d
 }
 
-// With returns a record that has one more deletion. It has removed the given topics, which match the filter, when the
-// stream ended at the seq "end". There must be at least one topic.
-func (d *Deletions) With(filter string, topics []Deleted, end uint64) *Deletions {
+// With returns a record that has one more notice, whose Seq must be at least Last. The deletion has removed the given
+// topics, from which With takes the notice's First and Last. Only one goroutine may call With on related records.
+func (d *Deletions) With(n Notice, topics []Deleted) *Deletions {
 	next := d.copy()
-	next.count++
-	next.before = end + 1
-	next.points = next.points.with(func(yield func(TopicPoint) bool) {
-		for _, t := range topics {
-			if !yield(TopicPoint{t.ID, end + 1}) {
-				return
-			}
-		}
-	})
-	next.notices = Widen(slices.Concat(next.notices, noticesOf(next.count, end, filter, topics)))
+	if n.Seq > d.Last() {
+		next.count++
+	}
+	points := make([]TopicPoint, len(topics))
+	for i, t := range topics {
+		points[i] = TopicPoint{ID: t.ID, Seq: n.Seq + 1}
+		n.include(t.First, t.Last)
+	}
+	next.points = next.points.with(slices.Values(points))
+	// Older records don't see the new element, so the list is copied only if another record has taken its place.
+	if spare := next.notices[len(next.notices):cap(next.notices)]; len(spare) > 0 && spare[0] != nil {
+		next.notices = slices.Clip(next.notices)
+	}
+	next.notices = append(next.notices, &n)
 	return &next
 }
 
-// Masked returns a record in which no notice shows the name of a topic that the filter matches.
-func (d *Deletions) Masked(filter string) *Deletions {
+// Settle returns a record in which the deletions with the given seqs, which must be ascending, aren't awaited any more.
+// It masks the notices of the erasures among them, and the older notices that may show the same names. Its cost grows
+// with all notices, so settle many at once.
+func (d *Deletions) Settle(seqs []uint64) *Deletions {
 	if d == nil {
 		return nil
 	}
 	next := *d
 	next.notices = slices.Clone(d.notices)
-	for i, n := range d.notices {
-		if !n.Masked() && topic.Overlap(filter, n.Filter) {
-			next.notices[i] = new(*n)
-			next.notices[i].Filter = mask(n.Filter)
+	var erasures []*Notice
+	for i, old := range slices.Backward(d.notices) {
+		n := *old
+		if _, listed := slices.BinarySearch(seqs, n.Seq); listed && n.Awaited {
+			n.Awaited = false
+			if n.Erasure > 0 {
+				erasures = append(erasures, old)
+			}
+		}
+		if !n.Awaited && !n.Masked() && slices.ContainsFunc(erasures, func(e *Notice) bool { return e.Overlaps(n.Filter) }) {
+			n.Filter, n.Via = mask(n.Filter), ""
+		}
+		if n != *old {
+			next.notices[i] = new(n)
 		}
 	}
+	next.notices = bounded(next.notices, reservedRoot)
 	return &next
 }
 
@@ -117,16 +149,16 @@ func (d *Deletions) without(ids []uint32) *Deletions {
 
 // savedDeletions is the JSON form of Deletions.
 type savedDeletions struct {
-	Count  uint64 `json:"count,omitzero"`
-	Before uint64 `json:"before,omitzero"`
+	Count uint64 `json:"count,omitzero"`
 	// Points has two uvarints for each topic: how many IDs were skipped since the previous topic, and the seq.
 	Points  []byte    `json:"points,omitempty"`
 	Notices []*Notice `json:"notices,omitempty"`
+	Expired []*Notice `json:"expired,omitempty"`
 }
 
 // MarshalJSON implements json.Marshaler.
 func (d *Deletions) MarshalJSON() ([]byte, error) {
-	s, next := savedDeletions{Count: d.count, Before: d.before, Notices: d.notices}, uint32(0)
+	s, next := savedDeletions{Count: d.count, Notices: d.notices, Expired: d.expired}, uint32(0)
 	for p := range d.Points {
 		s.Points = binary.AppendUvarint(binary.AppendUvarint(s.Points, uint64(p.ID-next)), p.Seq)
 		next = p.ID + 1
@@ -140,28 +172,30 @@ func (d *Deletions) UnmarshalJSON(b []byte) error {
 	if err := strictjson.Unmarshal(b, &s); err != nil {
 		return err
 	}
+	for _, list := range [][]*Notice{s.Notices, s.Expired} {
+		for i, n := range list {
+			if n == nil || n.Filter == "" || n.Seq == 0 || n.First > n.Last || n.Last > n.Seq || i > 0 && n.Seq < list[i-1].Seq {
+				return fmt.Errorf("%w: notice %d is malformed or out of order", ErrBad, i)
+			}
+		}
+	}
+	*d = *(&Deletions{count: s.Count, notices: s.Notices}).withExpired(s.Expired)
 	var points []TopicPoint
 	for next := uint64(0); len(s.Points) > 0; {
 		skipped, n := binary.Uvarint(s.Points)
 		seq, m := binary.Uvarint(s.Points[max(n, 0):])
 		// The ID of a topic is less than the seq of its first message.
-		if id := next + skipped; n <= 0 || m <= 0 || skipped >= seq || id >= min(seq, math.MaxUint32) || seq > s.Before {
+		if id := next + skipped; n <= 0 || m <= 0 || skipped >= seq || id >= min(seq, math.MaxUint32) || seq > d.Before() {
 			return fmt.Errorf("%w: the trim point of deleted topic %d is malformed", ErrBad, id)
 		}
 		points = append(points, TopicPoint{uint32(next + skipped), seq})
 		next, s.Points = next+skipped+1, s.Points[n+m:]
 	}
-	for i, n := range s.Notices {
-		if n == nil || n.Filter == "" || n.First == 0 || n.First > n.Last || n.Last >= s.Before || n.Number > s.Count ||
-			i > 0 && n.Number < s.Notices[i-1].Number {
-			return fmt.Errorf("%w: notice %d of deletions is malformed or out of order", ErrBad, i)
-		}
-	}
-	*d = Deletions{count: s.Count, before: s.Before, points: pages(nil).with(slices.Values(points)), notices: s.Notices}
+	d.points = d.points.with(slices.Values(points))
 	return nil
 }
 
-// Deletions returns the record of the topics that were deleted on request.
+// Deletions returns the record of the topics that are gone.
 func (t *TrimPoints) Deletions() *Deletions {
 	if t == nil {
 		return nil

@@ -12,13 +12,14 @@ import (
 	"pgregory.net/rapid"
 )
 
-// deleteAll deletes the topics one by one. Topic i has the ID i, and the seqs 2i+1 and 2i+2.
-func deleteAll(names []string) (d *Deletions) {
+// deleteAll deletes the topics one by one, and returns the seqs of the deletions. Topic i has the ID i and the seq 2i+1.
+func deleteAll(names []string) (d *Deletions, seqs []uint64) {
 	for i, name := range names {
 		seq := uint64(2*i + 1)
-		d = d.With(name, []Deleted{{ID: uint32(i), Name: name, First: seq, Last: seq + 1}}, seq+1)
+		d = d.With(Notice{Seq: seq + 1, Filter: name, Awaited: true}, []Deleted{{ID: uint32(i), First: seq, Last: seq}})
+		seqs = append(seqs, seq+1)
 	}
-	return d
+	return d, seqs
 }
 
 func audienceOf(filters ...string) *Audience {
@@ -38,7 +39,7 @@ func TestWidenLosesNothing(t *testing.T) {
 			filter := strings.Join(levels.Draw(t, "levels"), "/") + rapid.SampledFrom([]string{"", "/*", "/**"}).Draw(t, "end")
 			first := rapid.Uint64Range(1, 50).Draw(t, "first")
 			last := rapid.Uint64Range(first, 50).Draw(t, "last")
-			list = append(list, &Notice{Number: uint64(i + 1), Filter: filter, First: first, Last: last})
+			list = append(list, &Notice{Seq: uint64(i + 1), Filter: filter, First: first, Last: last})
 		}
 		limit := rapid.IntRange(1, 10).Draw(t, "limit")
 		wide := widen(slices.Clone(list), 0, limit)
@@ -47,8 +48,8 @@ func TestWidenLosesNothing(t *testing.T) {
 		}
 		for _, n := range list {
 			if !slices.ContainsFunc(wide, func(w *Notice) bool {
-				return topic.Covers(w.Filter, n.Filter) && w.Number >= n.Number && w.First <= n.First && w.Last >= n.Last &&
-					w.BeginsAfter(n.First-1)
+				return topic.Covers(w.Filter, n.Filter) && w.Seq >= n.Seq && w.First <= n.First && w.Last >= n.Last &&
+					(w == n || !w.Exact())
 			}) {
 				t.Fatalf("no notice stands for %+v", n)
 			}
@@ -57,19 +58,45 @@ func TestWidenLosesNothing(t *testing.T) {
 }
 
 func TestBusyTeamWidensOnlyItsOwnNotices(t *testing.T) {
-	names := []string{"quiet/one", "quiet/two"}
-	for i := range 3 * MaxNotices {
+	names := []string{"quiet/one", "quiet/two", "busy/jobs/awaited"}
+	for i := range 2 * MaxNotices {
 		names = append(names, fmt.Sprint("busy/jobs/", i))
 	}
-	notices := deleteAll(names).Since(0)
+	d, seqs := deleteAll(names)
+	notices := d.Settle(slices.Delete(seqs, 2, 3)).Since(0)
 	var wide []string
 	for _, n := range notices {
-		if !slices.Contains(names, n.Filter) {
+		if !n.Exact() {
 			wide = append(wide, n.Filter)
 		}
 	}
-	if len(notices) > MaxNotices || !slices.Equal(wide, []string{"busy/jobs/**"}) || notices[1].Filter != "quiet/two" {
-		t.Errorf("got %d notices, of which %q are wide and the second is %+v", len(notices), wide, notices[1])
+	if len(notices) > MaxNotices || !slices.Equal(wide, []string{"busy/jobs/*"}) || !notices[2].Awaited {
+		t.Errorf("got %d notices, of which %q are wide and the third is %+v", len(notices), wide, notices[2])
+	}
+}
+
+// TestExpiredStaysWithinItsTrimPoint forgets so many siblings that they can't share the limit.
+func TestExpiredStaysWithinItsTrimPoint(t *testing.T) {
+	points := NewTrimPoints([]TrimPoint{{WholeStream, 8000}, {"a/**", 1e6}, {"b/**", 1e6}})
+	var topics []Deleted
+	for seq := uint64(1); seq < 4*MaxNotices; seq++ {
+		name := fmt.Sprint([]string{"a/", "b/", "top", "_retained/"}[seq%4], seq)
+		if seq < points.Of(name) {
+			topics = append(topics, Deleted{Name: name, First: seq, Last: seq})
+		}
+	}
+	d := new(Deletions).WithExpired(topics, points)
+	for _, n := range d.ExpiredSince(0) {
+		if n.Last >= points.Of(n.Filter) {
+			t.Errorf("%+v covers messages that haven't expired", n)
+		}
+	}
+	for i := 0; i < len(topics); i += 13 {
+		x := topics[i]
+		covers := func(n *Notice) bool { return n.First <= x.First && topic.Covers(n.Filter, x.Name) }
+		if !slices.ContainsFunc(d.ExpiredSince(x.Last-1), covers) || d.ExpiredEnds().Of(x.Name) <= x.Last {
+			t.Fatalf("no notice stands for %+v", x)
+		}
 	}
 }
 
@@ -82,25 +109,29 @@ func TestConcerned(t *testing.T) {
 		{"a/x", "a/** b", "a/x", "a/**"},
 		{"a/x", "a/y b/x", "", ""},
 		{"a/**", "*/x", "a/x", "*/x"},
-		{"a/**", "a/x/1 a/x/2 b", "a/x/**", "a/x/**"},
+		{"a/**", "a/x/1 a/x/2 b", "a/x/1 a/x/2", "a/x/1 a/x/2"},
+		{"a/x/*", "a/*/1 */x/1", "a/x/1", "*/x/1 a/*/1"},
+		{"a/x", "a/* _retained/a/*", "a/x", "a/*"},
+		{"a/x", "_retained/**", "_retained/a/x", "_retained/**"},
 		{"a/*/c", "a/b", "", ""},
-		{"_state/x", "_state/*", "_state/x", "_state/*"},
-		{"_state/x", "**", "", ""},
-		{"_state", "_state/**", "_state", "_state/**"},
-		{"_state/**", "_state", "_state", "_state"},
+		{"_services/x", "_services/*", "_services/x", "_services/*"},
+		{"_services/x", "**", "", ""},
+		{"_services", "_services/**", "_services", "_services"},
+		{"_services/**", "_services", "_services", "_services"},
 	} {
 		a := audienceOf(strings.Fields(c.filters)...)
-		if got := a.Concerned(&Notice{Filter: c.notice}); got != c.want {
+		if got := strings.Join(a.Deleted(&Notice{Filter: c.notice}), " "); got != c.want {
 			t.Errorf("%s concerns %q of %s, want %q", c.notice, got, c.filters, c.want)
 		}
-		if got := a.Concerned(&Notice{Filter: mask(c.notice)}); got != c.ifMasked {
+		if got := strings.Join(a.Deleted(&Notice{Filter: mask(c.notice)}), " "); got != c.ifMasked {
 			t.Errorf("the mask of %s concerns %q of %s, want %q", c.notice, got, c.filters, c.ifMasked)
 		}
 	}
 }
 
 func TestSavedDeletions(t *testing.T) {
-	d := deleteAll([]string{"customers/ada", "customers/grace", "other"}).without([]uint32{1}).Masked("*/ada")
+	d, seqs := deleteAll([]string{"customers/ada", "customers/grace", "_retained/customers/ada"})
+	d = d.With(Notice{Seq: 7, Filter: "*/ada", Erasure: 1, Awaited: true}, nil).without([]uint32{1}).Settle(append(seqs, 7))
 	saved, err := json.Marshal(d)
 	if err != nil || strings.Contains(string(saved), "ada") || !strings.Contains(string(saved), "grace") {
 		t.Fatalf("got %s, %v; want only one name hidden", saved, err)
@@ -113,8 +144,8 @@ func TestSavedDeletions(t *testing.T) {
 		t.Errorf("got the points %v, want %v", got, want)
 	}
 	for _, bad := range []string{
-		`{"before":9,"points":"AA=="}`, `{"before":2,"points":"AAM="}`, `{"before":9,"points":"CAM="}`,
-		`{"count":1,"before":9,"notices":[null]}`, `{"count":1,"before":2,"notices":[{"filter":"a","first":1,"last":2}]}`,
+		`{"points":"AA=="}`, `{"points":"AAM="}`, `{"notices":[{"seq":8,"filter":"a"}],"points":"CAM="}`,
+		`{"notices":[null]}`, `{"expired":[{"seq":1,"filter":"a","first":1,"last":2}]}`,
 	} {
 		if json.Unmarshal([]byte(bad), &back) == nil {
 			t.Errorf("%s was accepted", bad)

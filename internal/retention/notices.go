@@ -1,184 +1,88 @@
 package retention
 
 import (
-	"cmp"
 	"fmt"
 	"hash/crc32"
-	"maps"
-	"slices"
+	"sort"
 	"strings"
 
 	"chorale/internal/topic"
 )
 
-const (
-	// MaxNotices limits a list of notices. A longer list is reduced to fewerNotices, so that merges are rare.
-	MaxNotices, fewerNotices = 1000, 750
-	// NamedTopics is the number of topics up to which a deletion leaves an exact notice for each.
-	NamedTopics = 8
-)
-
-// Notice tells subscribers that topics were deleted. They match Filter, and their messages had seqs from First to Last.
-// If Filter has wildcards, it may also match topics that weren't deleted.
+// Notice says that topics which match Filter are gone. It is immutable.
+//
+// The notice of a deletion stands for all matching topics, and for their retained messages. The notice of an expiry
+// stands for one forgotten topic, and has only the fields up to Merged.
 type Notice struct {
-	Number uint64 `json:"number,omitzero"` // of the deletion, or of the newest one if several were merged
+	// Seq is the place in the stream: that of the deletion, or Last for an expiry.
+	Seq    uint64 `json:"seq,omitzero"`
 	Filter string `json:"filter,omitzero"`
-	First  uint64 `json:"first,omitzero"`
-	Last   uint64 `json:"last,omitzero"`
-	// LastFirst is the highest First of the notices that were merged into this one, or 0.
-	LastFirst uint64 `json:"last_first,omitzero"`
-	// At is where the stream ended at the time of the deletion, or of the newest one if several were merged.
-	At uint64 `json:"at,omitzero"`
+	// The messages had seqs from First to Last. Both are 0 if there were none.
+	First uint64 `json:"first,omitzero"`
+	Last  uint64 `json:"last,omitzero"`
+	// Merged means that the notice stands for several. It has the Seq of the newest, and its Filter may also match topics
+	// that aren't gone.
+	Merged bool `json:"merged,omitzero"`
+
+	Time    int64  `json:"time,omitzero"`    // in ns since 1970 UTC
+	Erasure uint64 `json:"erasure,omitzero"` // its number, if the deletion is one
+	Team    uint64 `json:"team,omitzero"`    // an access.ID; 0 for an operator
+	Via     string `json:"via,omitzero"`     // see api.Deletion.Via
+	// Awaited means that a reader may still need the exact event. Such a notice is neither merged nor masked.
+	Awaited bool `json:"awaited,omitzero"`
 }
 
-// BeginsAfter reports whether the notice, or one that was merged into it, has only messages after seq.
-func (n *Notice) BeginsAfter(seq uint64) bool { return max(n.First, n.LastFirst) > seq }
+// Exact reports whether the notice still has its own filter.
+func (n *Notice) Exact() bool { return !n.Merged && !n.Masked() }
 
-func noticesOf(number, at uint64, filter string, topics []Deleted) (out []*Notice) {
-	if len(topics) <= NamedTopics {
-		for _, t := range topics {
-			// without the clone, the name would pin a page of the topic table
-			out = append(out, &Notice{Number: number, Filter: strings.Clone(t.Name), First: t.First, Last: t.Last, At: at})
-		}
-		return out
-	}
-	all := &Notice{Number: number, Filter: filter, First: topics[0].First, At: at}
-	for _, t := range topics {
-		all.First, all.Last = min(all.First, t.First), max(all.Last, t.Last)
-	}
-	return []*Notice{all}
-}
-
-// Widen returns the list itself if it has at most MaxNotices. Otherwise it returns a shorter list, sorted by Number, in
-// which wider notices stand for several of the given ones. The result depends only on the argument.
-func Widen(list []*Notice) []*Notice {
-	if len(list) <= MaxNotices {
-		return list
-	}
-	out := widen(slices.Clone(list), 0, fewerNotices)
-	slices.SortStableFunc(out, func(a, b *Notice) int { return cmp.Compare(a.Number, b.Number) })
-	return out
-}
-
-// widen reduces the notices of one subtree, whose filters agree in the given number of levels. As in coarsen, the
-// children share the limit. So a team that deletes many topics doesn't make the notices of other teams less exact.
-func widen(list []*Notice, levels, limit int) (out []*Notice) {
-	if len(list) <= limit {
-		return list
-	}
-	children := map[string][]*Notice{}
-	for _, n := range list {
-		name := topic.Head(n.Filter, levels+1)
-		children[name] = append(children[name], n)
-	}
-	if len(children) > limit || levels > topic.MaxLevels {
-		return mergeOldest(list, limit)
-	}
-	smallestFirst := slices.SortedFunc(maps.Keys(children), func(a, b string) int {
-		return cmp.Or(cmp.Compare(len(children[a]), len(children[b])), strings.Compare(a, b))
-	})
-	for i, name := range smallestFirst {
-		kept := widen(children[name], levels+1, limit/(len(children)-i))
-		out = append(out, kept...)
-		limit -= len(kept)
-	}
-	return out
-}
-
-// mergeOldest merges the notices that end earliest, because the fewest subscribers are that far behind.
-func mergeOldest(list []*Notice, limit int) []*Notice {
-	slices.SortStableFunc(list, func(a, b *Notice) int { return cmp.Compare(a.Last, b.Last) })
-	oldest, rest := list[:len(list)-limit+1], list[len(list)-limit+1:]
-	all := *oldest[0]
-	for _, n := range oldest {
-		all = Notice{
-			Number: max(all.Number, n.Number), Filter: enclose(all.Filter, n.Filter),
-			First: min(all.First, n.First), Last: n.Last, LastFirst: max(all.LastFirst, n.First, n.LastFirst),
-			At: max(all.At, n.At),
-		}
-	}
-	return append([]*Notice{&all}, rest...)
-}
-
-// enclose returns a filter that matches all that two filters match.
-func enclose(f, g string) string {
-	if f == g {
-		return f
-	}
-	a, b := strings.Split(f, "/"), strings.Split(g, "/")
-	common := 0
-	for common < min(len(a), len(b)) && a[common] == b[common] {
-		common++
-	}
-	return strings.Join(append(a[:common], WholeStream), "/")
-}
-
-// maskMark begins each level of a masked filter. No topic can have this character.
-const maskMark = "\x01"
-
-// mask replaces each level of a filter that isn't a wildcard with 24 bits of its hash. That is enough to tell whom a
-// notice concerns, and too little to find the name. The result is Internal if the filter is.
-func mask(filter string) string {
-	levels := strings.Split(filter, "/")
-	for i, level := range levels {
-		if !strings.HasPrefix(level, "*") {
-			levels[i] = fmt.Sprintf("%s%06x", maskMark, crc32.ChecksumIEEE([]byte(level))>>8)
-		}
-	}
-	if Internal(filter) {
-		levels[0] = "_" + levels[0]
-	}
-	return strings.Join(levels, "/")
-}
-
-// Masked reports whether Filter has hashes instead of names; see Deletions.Masked.
+// Masked reports whether Filter has hashes instead of names; see Deletions.Settle.
 func (n *Notice) Masked() bool { return strings.Contains(n.Filter, maskMark) }
 
-// Internal reports whether a topic, or all that a filter matches, belongs to the cluster's own bookkeeping. A filter
-// that begins with a wildcard neither deletes such topics nor is told of their deletion.
-func Internal(filter string) bool { return strings.HasPrefix(filter, "_") }
-
-// Audience decides which notices concern a subscriber. It is not safe for concurrent use.
-type Audience struct {
-	Filters *topic.Filters
-
-	masked []string // the result of mask for each filter; filled on demand
+// Overlaps reports whether a deletion may concern a topic or a filter. It works for a masked notice, too.
+func (n *Notice) Overlaps(filter string) bool {
+	if !topic.Reserved(n.Filter) {
+		filter, _ = topic.Original(filter)
+	}
+	return overlap(n.Filter, n.spell(filter))
 }
 
-// Concerned returns a filter for the subscriber's topics that a notice may be about, or "" if there are none. The
-// result matches nothing that the subscriber's filters don't, unless several of them overlap the notice.
-func (a *Audience) Concerned(n *Notice) (filter string) {
-	own := a.Filters.Canonical()
-	if !n.Masked() && !strings.Contains(n.Filter, "*") && !a.Filters.Match(n.Filter) {
-		return ""
-	}
-	if n.Masked() && a.masked == nil {
-		for _, f := range own {
-			a.masked = append(a.masked, mask(f))
-		}
-	}
-	for i, f := range own {
-		var both string
-		switch {
-		case Internal(n.Filter) && !Internal(f):
-		case !n.Masked():
-			both = topic.Intersect(f, n.Filter)
-		case topic.Overlap(a.masked[i], n.Filter):
-			both = f
-		}
-		if both != "" {
-			filter = enclose(cmp.Or(filter, both), both)
-		}
+// Has reports whether this is the notice of one deletion with exactly that filter. It works for a masked notice, too.
+func (n *Notice) Has(filter string) bool { return !n.Merged && n.Filter == n.spell(filter) }
+
+// spell returns a filter in the form in which it can be compared with n.Filter.
+func (n *Notice) spell(filter string) string {
+	if n.Masked() {
+		return mask(filter)
 	}
 	return filter
 }
 
-// Last returns the highest Last of the notices that concern the subscriber, or the seq "after" if that is higher.
-func (a *Audience) Last(d *Deletions, after uint64) uint64 {
-	for _, n := range slices.Backward(d.Since(0)) {
-		if n.Last > after && a.Concerned(n) != "" {
-			after = n.Last
+// overlap is topic.Overlap, but faster for filters that differ before their first wildcard.
+func overlap(f, g string) bool {
+	for i := 0; i < min(len(f), len(g)) && f[i] != '*' && g[i] != '*'; i++ {
+		if f[i] != g[i] {
+			return false
 		}
 	}
-	return after
+	return topic.Overlap(f, g)
+}
+
+// since returns the part of a sorted list that comes after a seq.
+func since(list []*Notice, seq uint64) []*Notice {
+	return list[sort.Search(len(list), func(i int) bool { return list[i].Seq > seq }):len(list):len(list)]
+}
+
+// maskMark begins each masked level of a filter. No topic can have this character.
+const maskMark = "\x01"
+
+// mask replaces each level of a filter with 24 bits of its hash, except for wildcards and a reserved first level. That
+// is enough to tell whom a notice concerns, and too little to find the name.
+func mask(filter string) string {
+	levels := strings.Split(filter, "/")
+	for i, level := range levels {
+		if !strings.HasPrefix(level, "*") && (i > 0 || !topic.Reserved(level)) {
+			levels[i] = fmt.Sprintf("%s%06x", maskMark, crc32.ChecksumIEEE([]byte(level))>>8)
+		}
+	}
+	return strings.Join(levels, "/")
 }

@@ -27,6 +27,15 @@ func (s Slot) Has(name string) bool {
 	return s.whole() || SlotOf(name, s.Count, s.KeyLevels) == s.Number
 }
 
+// MayHave reports whether a topic that matches the filter can be in the slot.
+func (s Slot) MayHave(filter string) bool {
+	key := filter
+	if s.KeyLevels > 0 {
+		key = Head(filter, s.KeyLevels)
+	}
+	return Root(key) != key || s.Has(key)
+}
+
 // whole reports whether the slot has all topics.
 func (s Slot) whole() bool { return s.Count <= 1 }
 
@@ -55,6 +64,9 @@ func (s Slot) narrow(partition string, matched extent) extent {
 	}
 	return nothing
 }
+
+// Slot returns the argument of InSlot, or the zero value.
+func (f *Filters) Slot() Slot { return f.slot }
 
 // InSlot returns a set that matches only those of f's topics that are in the slot, which must be valid. The result of
 // Canonical stays the same.

@@ -53,32 +53,12 @@ func AfterFirst(list []*api.Deletion) uint64 {
 	return list[0].Seq
 }
 
-// deletionCounts holds values of api.Frame.LastDeletion; see Position.Deletions.
-type deletionCounts struct {
-	latest uint64 // from the last frame
-	start  uint64 // the last frame has reported no gap before this seq
-	passed uint64 // from the last frame whose gaps at its start the subscriber has passed
-}
-
-// countDeletions begins a frame.
-func (v *Verifier) countDeletions(count uint64) {
-	d := &v.gaps.deletions
-	start := max(v.scanned, v.after)
-	if start > d.start && start > v.after {
-		d.passed = d.latest
-	}
-	d.latest, d.start = count, start
-}
-
 // reportDeletion records a gap for topics that were deleted on request, and whose messages had the seqs first to last.
-// A subscription that asks for what the cluster keeps misses nothing if it hasn't reached these topics.
+// A node reports them only to a subscriber that can't do without those messages.
 //
 // A deleted topic loses all its messages, and its next message has no predecessor. So unlike a trim point, a deletion
 // needs no span.
 func (v *Verifier) reportDeletion(filter string, first, last uint64) {
-	if first > v.scanned && last <= v.historyEnd {
-		return
-	}
 	at := max(v.scanned, v.after, first-1)
 	after := at
 	if v.onlyValues() {

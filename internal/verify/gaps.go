@@ -55,7 +55,6 @@ type gaps struct {
 	version    uint64                // the highest trim point version received so far
 	emptied    []*api.DeletedTopic   // held back by reportEmptied
 	found      []Gap                 // not yet returned by Verifier.Gaps
-	deletions  deletionCounts
 	jumps      jump.List
 
 	reported, reportedBounds map[string]uint64 // how far reportOpenSpans has reported each filter

@@ -29,10 +29,8 @@ type Position struct {
 	Epoch      uint64 // see api.SubscribeRequest.Epoch
 	Spans      []Span
 	History    History
-	Deletions  uint64 // see api.SubscribeRequest.LastDeletion
-	// A gap at the very start of a frame is reported again to a subscriber that resumes there. So seqs below
-	// unpassed.before keep the previous count of deletions.
-	unpassed struct{ before, deletions uint64 }
+	// LastDeletion is 0 once Seq has reached it; see api.SubscribeRequest.LastDeletion.
+	LastDeletion uint64
 }
 
 // At returns the position at an earlier seq of the same frame, without the fields that no longer matter there.
@@ -41,10 +39,9 @@ func (p Position) At(seq uint64) Position {
 	if seq >= p.Latest {
 		p.Latest = 0
 	}
-	if seq < p.unpassed.before {
-		p.Deletions = p.unpassed.deletions
+	if seq >= p.LastDeletion {
+		p.LastDeletion = 0
 	}
-	p.unpassed.before, p.unpassed.deletions = 0, 0
 	return p
 }
 
@@ -55,7 +52,7 @@ func (p Position) Resume(q *api.SubscribeRequest) {
 	q.LatestSeq = p.Latest
 	q.Epoch = p.Epoch
 	q.HistorySeq = p.History.End
-	q.LastDeletion = p.Deletions
+	q.LastDeletion = p.LastDeletion
 	q.TrimVersion = 0
 	for _, s := range p.Spans {
 		q.TrimVersion = max(q.TrimVersion, s.Version)
@@ -167,7 +164,7 @@ func (p Position) String() string {
 		}
 		add("deleted", numbers+" "+s.Filter)
 	}
-	addNumber("deletions", p.Deletions)
+	addNumber("deletion", p.LastDeletion)
 	addNumber("epoch", p.Epoch)
 	for _, f := range p.Filters {
 		add("filter", f)
@@ -210,16 +207,16 @@ func ParsePosition(whole string) (Position, error) {
 	optional := func(key string) string { return cmp.Or(fields.Get(key), "0") }
 	notBefore, timeErr := strconv.ParseInt(optional("time"), 10, 64)
 	p := Position{
-		Cluster:    fields.Get("cluster"),
-		Seq:        number(fields.Get("seq")),
-		Filters:    fields["filter"],
-		FiltersSum: fields.Get("filters"),
-		WhereSum:   fields.Get("where"),
-		Latest:     number(optional("latest")),
-		NotBefore:  notBefore,
-		Deletions:  number(optional("deletions")),
-		Epoch:      number(optional("epoch")),
-		History:    History{End: number(optional("history"))},
+		Cluster:      fields.Get("cluster"),
+		Seq:          number(fields.Get("seq")),
+		Filters:      fields["filter"],
+		FiltersSum:   fields.Get("filters"),
+		WhereSum:     fields.Get("where"),
+		Latest:       number(optional("latest")),
+		NotBefore:    notBefore,
+		LastDeletion: number(optional("deletion")),
+		Epoch:        number(optional("epoch")),
+		History:      History{End: number(optional("history"))},
 	}
 	for _, filter := range fields["unread"] {
 		p.History.starts = append(p.History.starts, retention.TrimPoint{Filter: filter, Seq: p.Seq + 1})

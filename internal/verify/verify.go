@@ -55,7 +55,7 @@ func Open(
 	p := Position{
 		Cluster: o.ClusterId, Seq: o.AfterSeq, Filters: filters.Canonical(), Latest: o.GetLatestSeq(),
 		Epoch: firstFrame.Epoch, NotBefore: cmp.Or(q.GetFromTime(), resumeAt.NotBefore),
-		Spans: resumeAt.Spans, History: resumeAt.History, Deletions: firstFrame.LastDeletion,
+		Spans: resumeAt.Spans, History: resumeAt.History, LastDeletion: firstFrame.LastDeletion,
 		WhereSum: whereSum(q),
 	}
 	if q.Start == nil || q.GetFromLast() > 0 {
@@ -77,7 +77,6 @@ func Open(
 	}
 	v.gaps.spans = p.Spans
 	v.gaps.jumps = jump.ListOf(o.Jumps)
-	v.gaps.deletions = deletionCounts{passed: p.Deletions, latest: p.Deletions}
 	v.gaps.starts = retention.NewTrimPoints(p.History.starts)
 	v.historyEnd = p.History.End
 	return v, p
@@ -94,8 +93,7 @@ func (v *Verifier) Update(p *Position, f *api.Frame) {
 	p.Spans = v.gaps.spans
 	p.History.starts = v.gaps.starts.List()
 	p.Epoch = f.Epoch
-	d := v.gaps.deletions
-	p.Deletions, p.unpassed.before, p.unpassed.deletions = d.latest, d.start+1, d.passed
+	p.LastDeletion = max(p.LastDeletion, f.LastDeletion)
 }
 
 // StartAt makes Accept skip messages until the first one at or after the given time. This is needed for a start time in
@@ -149,7 +147,6 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 	if bad := v.addTrimPoints(f); bad != nil {
 		return nil, 0, bad
 	}
-	v.countDeletions(f.LastDeletion)
 	if bad := v.reportEmptied(f); bad != nil {
 		return nil, 0, bad
 	}

@@ -26,6 +26,7 @@ func (c *Calls) Delete(ctx context.Context, command raftfsm.Delete) (raftfsm.Rem
 	if err := c.raft.CheckLeader(); err != nil {
 		return raftfsm.Removed{}, err
 	}
+	command.Clock = c.duties.Clock.Now()
 	result, err := c.raft.Commit(ctx, raftfsm.Encode(command))
 	switch {
 	case err != nil:
@@ -36,4 +37,13 @@ func (c *Calls) Delete(ctx context.Context, command raftfsm.Delete) (raftfsm.Rem
 		return raftfsm.Removed{}, fmt.Errorf("%w: %w", failure.ErrUnavailable, result.Err)
 	}
 	return result.Removed, result.Err
+}
+
+// proposeNow is like Propose, but gives a deletion its time.
+func (d *Duties) proposeNow(ctx context.Context, command any) error {
+	if deletion, ok := command.(raftfsm.Delete); ok {
+		deletion.Clock = d.Clock.Now()
+		command = deletion
+	}
+	return d.Propose(ctx, command)
 }

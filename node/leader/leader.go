@@ -114,7 +114,7 @@ func (d *Duties) expirer() *expiry.Expirer {
 		History:     d.History,
 		Topics:      d.Source.Topics,
 		Source:      d.Source,
-		Propose:     d.Propose,
+		Propose:     d.proposeNow,
 		Publish:     d.publish,
 		Now:         d.Clock.Time,
 		Uptime:      func() int64 { return d.Clock.Now().Uptime },

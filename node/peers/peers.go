@@ -220,7 +220,7 @@ func (p *Peers) Health(ctx context.Context, id raft.ServerID, leader voters.Sent
 }
 
 // LeaderEnd implements replica.Peers.
-func (p *Peers) LeaderEnd(ctx context.Context, leader raft.ServerID) (end, deletions uint64, err error) {
+func (p *Peers) LeaderEnd(ctx context.Context, leader raft.ServerID) (end, lastDeletion uint64, err error) {
 	n, err := p.peer(leader)
 	if err != nil {
 		return 0, 0, err

@@ -76,8 +76,8 @@ type Peers interface {
 	repair.Peers
 	// Health returns the status of another node. If the caller is the leader, the call also carries the cluster's time.
 	Health(ctx context.Context, id raft.ServerID, leader voters.SentClock) (voters.Health, error)
-	// LeaderEnd calls leader.Calls.End on the leader. It also returns how many deletions the leader has applied.
-	LeaderEnd(ctx context.Context, leader raft.ServerID) (end, deletions uint64, err error)
+	// LeaderEnd calls leader.Calls.End on the leader. It also returns the seq of the newest deletion.
+	LeaderEnd(ctx context.Context, leader raft.ServerID) (end, lastDeletion uint64, err error)
 }
 
 // Replica is the Raft state machine of one node, with its log and files. It is safe for concurrent use.

@@ -38,9 +38,8 @@ type State interface {
 	Members() members.List
 	// Subtrees returns the retention rules of subtrees and their trim points.
 	Subtrees() raftfsm.Subtrees
-	// TrimPoints returns Subtrees().TrimPoints. AwaitDeletions waits until they have a number of deletions, or ctx ends.
+	// TrimPoints returns Subtrees().TrimPoints.
 	TrimPoints() *retention.TrimPoints
-	AwaitDeletions(ctx context.Context, count uint64) error
 	// Erasures returns the state of erasures, and a channel that is closed when it changes.
 	Erasures() (raftfsm.Erasures, <-chan struct{})
 	// Registers returns the current registers. AwaitRegisters waits until they have a version, or ctx ends.

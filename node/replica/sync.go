@@ -19,7 +19,7 @@ const (
 )
 
 // ClusterEnd asks the leader for the end of the stream, which includes every message acknowledged before the call.
-// Deletions don't move that end, so ClusterEnd waits until this node has applied them. Errors wrap ErrUnavailable.
+// Deletions hide earlier messages, so ClusterEnd waits until this node has applied them. Errors wrap ErrUnavailable.
 func (r *Replica) ClusterEnd(ctx context.Context) (end uint64, err error) {
 	leader, local := r.raft.AwaitLeader(ctx)
 	if leader == "" {
@@ -30,11 +30,11 @@ func (r *Replica) ClusterEnd(ctx context.Context) (end uint64, err error) {
 	if local {
 		return r.calls.End(ctx)
 	}
-	end, deletions, err := r.env.Peers.LeaderEnd(ctx, leader)
+	end, lastDeletion, err := r.env.Peers.LeaderEnd(ctx, leader)
 	if err != nil {
 		return 0, fmt.Errorf("%w: the leader did not say where the stream ends: %w", ErrUnavailable, err)
 	}
-	if r.fsm.AwaitDeletions(ctx, deletions) != nil {
+	if lastDeletion > r.fsm.End() && r.tip.Wait(ctx, lastDeletion-1) != nil {
 		return 0, fmt.Errorf("%w: this node is behind: it hasn't applied the latest deletion of topics", ErrUnavailable)
 	}
 	return end, nil

@@ -25,7 +25,7 @@ const (
 	firstPageSeqs, pageGrowth = 256, 4
 	// maxSearchPageSeqs limits a page if there is a condition. Otherwise rare matches would wait for huge pages.
 	maxSearchPageSeqs = 256 << 10
-	// gapBytes is about how much memory a gap takes, without its topic.
+	// gapBytes is about how much memory a gap or a deletion takes, without its topic.
 	gapBytes = 128
 )
 
@@ -113,6 +113,7 @@ type backward struct {
 	// The current page.
 	batches []batch
 	gaps    []*api.Expired
+	events  []*api.Deletion
 	held    int64 // its size, which the call counts
 	names   int64 // bytes of the table of its topics, which the call counts too
 }
@@ -128,6 +129,8 @@ type reportedGap struct{ filter, cause string }
 
 // subscribe is like Session.subscribe. All subscriptions of a backward read count as one for the quotas.
 func (b *backward) subscribe(ctx context.Context, q *api.SubscribeRequest, send func(*api.Frame) error) error {
+	q = proto.CloneOf(q)
+	q.StopAtDeleted = b.request.StopAtDeleted
 	return b.session.subscribeAllowed(ctx, q, b.allowed, send)
 }
 
@@ -155,6 +158,7 @@ func (b *backward) open(ctx context.Context) error {
 func (b *backward) readPage(ctx context.Context, after uint64, limit int64) error {
 	q := proto.CloneOf(b.request)
 	q.Start, q.Until, q.AllowGaps = &api.ReadRequest_AfterSeq{AfterSeq: after}, api.AtSeq(b.pos), true
+	q.StopAtDeleted = false // b.subscribe asks for these gaps, and sendGaps stops at them
 	var size int64
 	r := reader{
 		keep: func(records []byte, topics verify.Topics) {
@@ -168,6 +172,11 @@ func (b *backward) readPage(ctx context.Context, after uint64, limit int64) erro
 					b.gaps = append(b.gaps, g)
 					size += int64(len(g.Topic)) + gapBytes
 				}
+			}
+			for _, d := range part.Deletions {
+				d.Position = ""
+				b.events = append(b.events, d)
+				size += int64(len(d.Filter)) + gapBytes
 			}
 			if size > limit && b.jumps.Count(after, b.pos) > 1 {
 				return errPageFull
@@ -199,7 +208,7 @@ func (b *backward) wants(g *api.Expired) bool {
 // drop frees the page.
 func (b *backward) drop() {
 	b.call.Release(b.held + b.names)
-	b.batches, b.gaps, b.held, b.names = nil, nil, 0, 0
+	b.batches, b.gaps, b.events, b.held, b.names = nil, nil, nil, 0, 0
 }
 
 // sendPage sends the page, which has the seqs (after, b.pos]. Each gap comes before the messages that are older than
@@ -209,16 +218,18 @@ func (b *backward) sendPage(after uint64) error {
 		g.After, g.Last = b.after, min(g.Last, b.pos)
 		g.At = g.Last
 	}
+	slices.Reverse(b.events)
 	slices.SortStableFunc(b.gaps, func(x, y *api.Expired) int { return cmp.Compare(y.Last, x.Last) })
 	for _, batch := range slices.Backward(b.batches) {
 		messages := decodeRecords(batch.records, batch.topics, b.request.Text)
 		slices.Reverse(messages)
 		for len(messages) > 0 {
-			if err := b.sendGaps(messages[0].Seq); err != nil {
+			if err := b.sendReports(messages[0].Seq); err != nil {
 				return err
 			}
 			n := 1
-			for n < len(messages) && (len(b.gaps) == 0 || messages[n].Seq > b.gaps[0].Last) {
+			for n < len(messages) && (len(b.gaps) == 0 || messages[n].Seq > b.gaps[0].Last) &&
+				(len(b.events) == 0 || messages[n].Seq > b.events[0].Seq) {
 				n++
 			}
 			b.pos = messages[n-1].Seq - 1
@@ -228,13 +239,32 @@ func (b *backward) sendPage(after uint64) error {
 			messages = messages[n:]
 		}
 	}
-	if err := b.sendGaps(0); err != nil {
+	if err := b.sendReports(0); err != nil {
 		return err
 	}
 	if b.pos = after; b.pos == b.after {
 		return b.send(&api.ReadResponse{})
 	}
 	return nil
+}
+
+// sendReports sends the deletions and the gaps that come before the message with this seq.
+func (b *backward) sendReports(seq uint64) error {
+	for len(b.events) > 0 && b.events[0].Seq >= seq {
+		at := b.events[0].Seq
+		if err := b.sendGaps(at); err != nil {
+			return err
+		}
+		var events []*api.Deletion
+		for ; len(b.events) > 0 && b.events[0].Seq == at; b.events = b.events[1:] {
+			events = append(events, b.events[0])
+		}
+		b.pos = max(at-1, seq)
+		if err := b.send(&api.ReadResponse{Deletions: events}); err != nil {
+			return err
+		}
+	}
+	return b.sendGaps(seq)
 }
 
 // sendGaps sends the gaps that end at or after a seq. It returns an error at a gap that the request doesn't allow.

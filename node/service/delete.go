@@ -2,17 +2,15 @@ package service
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"time"
 
 	"chorale/api"
-	"chorale/internal/retention"
-	"chorale/internal/topic"
-	"chorale/node/groups"
+	"chorale/node/recovery/subscription"
 	"chorale/node/replica"
 	"chorale/raftfsm"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
 // After a team's costly deletion, the next one waits deletionRest times as long as it took. So teams can't make
@@ -21,7 +19,7 @@ const deletionRest = 9
 
 // deletion returns the command that deletes a filter for the caller, if the caller may do that.
 func (s *Session) deletion(filter string) (raftfsm.Delete, error) {
-	c := raftfsm.Delete{By: s.token.Credential(), Filter: filter, Copies: topic.RetainedRoot}
+	c := raftfsm.Delete{By: s.token.Credential(), Filter: filter}
 	if _, err := c.Targets(); err != nil {
 		return c, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
@@ -64,9 +62,7 @@ func (s *Session) delete(ctx context.Context, q *api.DeleteRequest) (*api.Delete
 	if q.AsOf != nil {
 		c.AsOf = *q.AsOf
 	}
-	if c.Erase = q.Erase; c.Erase || v.Topics > retention.NamedTopics {
-		s.skipIdleSlots(ctx, c, v.Last)
-	}
+	c.Erase = q.Erase
 	if v.Costly && !s.token.Operator() {
 		free, err := s.deleting.queue(ctx, s.policy().Team(s.token).ID, false)
 		if err != nil {
@@ -81,35 +77,11 @@ func (s *Session) delete(ctx context.Context, q *api.DeleteRequest) (*api.Delete
 	return &api.DeleteResponse{Seq: removed.End, Topics: removed.Topics, Erasure: removed.Erasure}, nil
 }
 
-// skipIdleSlots prepares for a deletion whose notice won't name its topics, and whose messages end at the seq "last".
-// Such a notice concerns all slots of a group. The position of a slot is that of its own last message, so most slots
-// would report a gap although the group has handled everything. Afterwards, nobody can tell that any more.
-//
-// The deletion goes ahead even if this fails or takes too long.
-func (s *Session) skipIdleSlots(ctx context.Context, c raftfsm.Delete, last uint64) {
-	if filters, err := topic.ParseFilters(c.Filter); err == nil && c.Erase { // it also masks the earlier notices
-		audience := retention.Audience{Filters: filters}
-		last = audience.Last(s.replica.State().TrimPoints().Deletions(), last)
+// deletionEvent converts an event of a subscription.
+func deletionEvent(e subscription.Deletion) *api.Deletion {
+	n := e.Notice
+	return &api.Deletion{
+		Seq: n.Seq, Time: timestamppb.New(time.Unix(0, n.Time)), Filter: e.Filter, Erased: n.Erasure > 0, Exact: n.Exact(),
+		Via: n.Via,
 	}
-	ctx, cancel := context.WithTimeout(ctx, countWait)
-	defer cancel()
-	allowed := &allowance{session: s, token: s.token, filters: []string{c.Filter}}
-	s.groups.SkipIdle(ctx, c.Filter, last, func(g groups.Group, slot groups.Slot) bool {
-		q := s.slotRequest(g, slot.Number, slot.Position)
-		q.Until = last
-		sub, err := s.replica.Stream().Subscribe(ctx, q)
-		if err != nil {
-			return false
-		}
-		defer sub.Close()
-		for {
-			found, err := readAny(ctx, sub, allowed)
-			if deleted, _ := sub.Deleted(); found || len(deleted)+len(sub.Forgotten()) > 0 {
-				return false
-			}
-			if err != nil || ctx.Err() != nil {
-				return errors.Is(err, io.EOF)
-			}
-		}
-	})
 }

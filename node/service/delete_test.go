@@ -2,65 +2,88 @@ package service
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	"chorale/api"
 	"chorale/internal/topic"
-	"chorale/node/recovery/subscription"
 )
 
-// TestDeletionStopsOnlySlotsThatMissSomething deletes topics of one slot, while the group has no members.
-func TestDeletionStopsOnlySlotsThatMissSomething(t *testing.T) {
+// readEvents returns the seqs of a read's messages and deletions, sorted within each response, and the deletions.
+func (r *rig) readEvents(t *testing.T, q *api.ReadRequest) (seqs []uint64, events []*api.Deletion) {
+	t.Helper()
+	err := r.root.read(t.Context(), q, func(response *api.ReadResponse) error {
+		start := len(seqs)
+		for _, m := range response.Messages {
+			seqs = append(seqs, m.Seq)
+		}
+		for _, d := range response.Deletions {
+			seqs = append(seqs, d.Seq)
+		}
+		slices.Sort(seqs[start:])
+		events = append(events, response.Deletions...)
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return seqs, events
+}
+
+func TestDeletionReachesItsSlot(t *testing.T) {
 	t.Parallel()
-	const slots = 4
+	const slots, name = 4, "c/42/orders"
 	r := newRig(t, true)
-	cluster := fmt.Sprintf("%x", r.State().Cluster())
-	for _, c := range []struct {
-		name     string
-		others   int    // topics that are deleted too, and that the group doesn't read
-		requests []bool // whether each is an erasure
-	}{
-		{"few", 0, []bool{false}},
-		{"many", 20, []bool{false}},
-		{"erased", 0, []bool{true}},
-		{"erased-later", 0, []bool{false, true}},
-	} {
-		filter, unread := c.name+"/*/orders", c.name+"/42/orders"
-		r.createGroup(c.name, slots, filter)
-		r.Publish("", unread)
-		for i := range c.others {
-			r.Publish("", fmt.Sprint(c.name, "/42/", i))
-		}
-		for _, erase := range c.requests {
-			must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: c.name + "/42/**", Erase: erase}))
-		}
-		state := r.root.groups.State()
-		for number := range slots {
-			position := must(state.Group(c.name)).Resume(must(state.Slot(c.name, number)), cluster)
-			_, gaps, _, err := r.readAll(&api.ReadRequest{
-				Filters: []string{filter}, Slot: &api.Slot{Number: uint32(number), Count: slots},
-				Start: &api.ReadRequest_Position{Position: position.String()}, UntilTip: true, AllowGaps: true,
-			})
-			if want := number == topic.SlotOf(unread, slots, 0); err != nil || len(gaps) > 0 != want {
-				t.Errorf("%s, slot %d: got the gaps %q and %v; want a gap: %v", c.name, number, gaps, err, want)
-			}
+	r.Publish("", name)
+	must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "c/42/**"}))
+	for number := range slots {
+		_, events := r.readEvents(t, &api.ReadRequest{
+			Filters: []string{"c/*/orders"}, Slot: &api.Slot{Number: uint32(number), Count: slots},
+			Start: &api.ReadRequest_AfterSeq{}, UntilTip: true,
+		})
+		if want := number == topic.SlotOf(name, slots, 0); len(events) == 1 != want || want && events[0].Filter != name {
+			t.Errorf("slot %d: got %v; want an event: %v", number, events, want)
 		}
 	}
 }
 
-// TestIdleSubscriptionKnowsThatItIsOvertaken deletes topics in a cluster that then stays quiet.
-func TestIdleSubscriptionKnowsThatItIsOvertaken(t *testing.T) {
+// TestEachReadGetsAllEvents has more events than fit into one response, with messages in between.
+func TestEachReadGetsAllEvents(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	r.Publish("", "a/1")
-	subscribe := func(filter string) *subscription.Subscription {
-		sub := must(r.root.replica.Stream().Subscribe(t.Context(), subscription.Request{Filters: []string{filter}}))
-		t.Cleanup(sub.Close)
-		return sub
+	filters := []string{"kept/*"}
+	for i := range 200 {
+		filters = append(filters, fmt.Sprint("c/*/", i))
 	}
-	a, b := subscribe("a/**"), subscribe("b/**")
-	must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "a/1"}))
-	if !a.Overtaken() || b.Overtaken() {
-		t.Errorf("got %v for the deleted subtree, and %v for another one", a.Overtaken(), b.Overtaken())
+	var want []uint64
+	for i := range 5 {
+		r.Publish("", fmt.Sprint("c/", i, "/0"))
+		done := must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: fmt.Sprint("c/", i, "/**")}))
+		r.Publish("", fmt.Sprint("kept/", i))
+		want = append(want, slices.Repeat([]uint64{done.Seq}, 200)...)
+		want = append(want, r.State().LastSeqOf(fmt.Sprint("kept/", i)))
+	}
+	for name, q := range map[string]*api.ReadRequest{
+		"plain":    {Start: &api.ReadRequest_AfterSeq{}},
+		"first":    {StopAtDeleted: true},
+		"search":   {Where: "seq > 0"},
+		"backward": {Start: &api.ReadRequest_AfterSeq{}, Backward: true},
+		"diff":     {Start: &api.ReadRequest_FromLatest{FromLatest: true}, Since: api.AtSeq(0)},
+	} {
+		q.Filters, q.Until = filters, &api.Moment{}
+		got, _ := r.readEvents(t, q)
+		if q.Backward {
+			slices.Reverse(got)
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("%s: got %d with the seqs %v, want %d", name, len(got), slices.Compact(got), len(want))
+		}
+	}
+	_, events := r.readEvents(t, &api.ReadRequest{Filters: filters, UntilTip: true})
+	for handled, left := range map[int]int{199: 1000, 200: 800} {
+		start := &api.ReadRequest_Position{Position: events[handled-1].Position}
+		if _, rest := r.readEvents(t, &api.ReadRequest{Filters: filters, Start: start, UntilTip: true}); len(rest) != left {
+			t.Errorf("after %d events, a resume gives %d more, want %d", handled, len(rest), left)
+		}
 	}
 }

@@ -232,7 +232,7 @@ func (s *Session) awaitMessage(
 		if time.Now().Before(due) {
 			continue
 		}
-		overtaken := sub.Overtaken() || trimPoints().DeletesAfter(after.Seq, g.Filters)
+		overtaken := trimPoints().DeletesAfter(after.Seq, g.Filters)
 		if !gap && sub.Position() >= max(after.Seq+1, revealedBy) && overtaken {
 			return sub.Position(), nil
 		}
@@ -244,7 +244,7 @@ func (s *Session) awaitMessage(
 // slotRequest asks for the messages of a slot after a position.
 func (s *Session) slotRequest(g groups.Group, slot int, after verify.Position) subscription.Request {
 	return subscription.Request{
-		Filters: g.Filters, Slot: g.Topics(slot), After: after.Seq, Latest: after.Latest, Deletions: after.Deletions,
+		Filters: g.Filters, Slot: g.Topics(slot), After: after.Seq, Latest: after.Latest,
 		Owner: segments.Owner{Team: uint64(s.policy().Team(s.token).ID)},
 	}
 }

@@ -77,7 +77,7 @@ func (s *Session) getEnd(ctx context.Context, _ *api.GetEndRequest) (*api.GetEnd
 		return nil, err
 	}
 	return &api.GetEndResponse{
-		Seq: end, RegistersVersion: state.Registers().Version(), LastDeletion: state.TrimPoints().Deletions().Count(),
+		Seq: end, RegistersVersion: state.Registers().Version(), LastDeletion: state.TrimPoints().Deletions().Last(),
 		ArrivalSeq: arrival,
 	}, nil
 }

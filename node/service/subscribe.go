@@ -105,9 +105,8 @@ func (s *Session) subscribeAllowed(
 	}
 	first := &api.Frame{
 		Opened: opened, TipSeq: s.replica.State().End(), Stale: sub.Stale || d.stale(), Epoch: sub.Epoch(sub.After),
-		LastDeletion: sub.Deletions(),
+		LastDeletion: sub.LastDeletion(),
 	}
-	d.deletions = sub.Deletions()
 	if err := send(first); err != nil {
 		return err
 	}
@@ -147,21 +146,23 @@ func (s *Session) openSubscription(
 	}
 	owner.Team = uint64(allowed.team())
 	r := subscription.Request{
-		Filters:     q.Filters,
-		Slot:        verify.SlotOf(q),
-		UntilTip:    q.UntilTip,
-		Until:       q.UntilSeq,
-		End:         momentOf(q.Until),
-		Since:       momentOf(q.Since),
-		Now:         s.replica.Clock().Time(),
-		Latest:      q.LatestSeq,
-		FindLive:    q.ReportLive,
-		AllowStale:  q.AllowStale,
-		TrimVersion: q.TrimVersion,
-		Deletions:   q.LastDeletion,
-		Epoch:       q.Epoch,
-		Owner:       owner,
-		AdmitSearch: func() (func(int64), error) { return allowed.search(ctx) },
+		Filters:       q.Filters,
+		Slot:          verify.SlotOf(q),
+		UntilTip:      q.UntilTip,
+		Until:         q.UntilSeq,
+		End:           momentOf(q.Until),
+		Since:         momentOf(q.Since),
+		Now:           s.replica.Clock().Time(),
+		Latest:        q.LatestSeq,
+		FindLive:      q.ReportLive,
+		AllowStale:    q.AllowStale,
+		TrimVersion:   q.TrimVersion,
+		LastDeletion:  q.LastDeletion,
+		StopAtDeleted: q.StopAtDeleted,
+		HistoryEnd:    q.HistorySeq,
+		Epoch:         q.Epoch,
+		Owner:         owner,
+		AdmitSearch:   func() (func(int64), error) { return allowed.search(ctx) },
 	}
 	switch start := q.Start.(type) {
 	case *api.SubscribeRequest_AfterSeq:
@@ -236,7 +237,7 @@ type delivery struct {
 	deleted    []subscription.Deleted
 	forgotten  []subscription.Forgotten
 	asOf       uint64
-	deletions  uint64
+	events     []*api.Deletion // each waits for the frame that passes its seq
 }
 
 // run delivers messages until the subscription ends. It returns nil if all requested messages were sent.
@@ -376,6 +377,9 @@ func (d *delivery) read(ctx context.Context) (*api.Frame, int, error) {
 		d.asOf = asOf
 	}
 	d.forgotten = append(d.forgotten, d.sub.Forgotten()...)
+	for _, e := range d.sub.Deletions() {
+		d.events = append(d.events, deletionEvent(e))
+	}
 	frame := &api.Frame{ScannedSeq: d.sub.Position(), TipSeq: d.session.replica.State().End()}
 	frame.SetRecords(buffer)
 	return frame, p.Count, err
@@ -389,8 +393,8 @@ func (d *delivery) deliver(frame *api.Frame, count int, last bool) error {
 	}
 	if count == 0 {
 		live := d.sent < d.sub.Live && frame.ScannedSeq >= d.sub.Live
-		if time.Now().Before(d.due) && len(d.trimPoints)+len(d.deleted)+len(d.forgotten) == 0 && !live &&
-			!(last && frame.ScannedSeq > d.sent) {
+		news := len(d.trimPoints)+len(d.deleted)+len(d.forgotten)+len(d.events) > 0
+		if time.Now().Before(d.due) && !news && !live && !(last && frame.ScannedSeq > d.sent) {
 			return nil
 		}
 		// the node may have been cut off while the subscription waited
@@ -415,7 +419,7 @@ func (d *delivery) send(frame *api.Frame) error {
 		return err
 	}
 	d.noteSent(frame.ScannedSeq)
-	d.deletions = d.sub.Deletions() // only now, because addTopics may have sent a part of the reports ahead
+	frame.Deletions, d.events = verify.SplitDeletions(d.events, frame.ScannedSeq)
 	return d.sendFrame(frame)
 }
 
@@ -430,7 +434,7 @@ func onGrid(t time.Time) time.Time { return t.Add(-time.Duration(t.UnixNano()) %
 func (d *delivery) sendFrame(frame *api.Frame) error {
 	frame.TrimPoints = d.trimPoints
 	frame.DeletedAsOf = d.asOf
-	frame.LastDeletion = d.deletions
+	frame.LastDeletion = d.sub.LastDeletion()
 	d.trimPoints = nil
 	frame.Stale = d.stale()
 	frame.Epoch = d.sub.Epoch(frame.ScannedSeq)
@@ -456,7 +460,9 @@ func (d *delivery) addTopics(frame *api.Frame) error {
 		if err := d.addName(frame, &room, t.Topic, nameHeadBytes); err != nil {
 			return err
 		}
-		frame.Deleted = append(frame.Deleted, &api.DeletedTopic{TopicId: t.Topic, LastSeq: t.Last, Value: t.Value})
+		frame.Deleted = append(frame.Deleted, &api.DeletedTopic{
+			TopicId: t.Topic, LastSeq: t.Last, Value: t.Value, Replaced: t.Replaced,
+		})
 	}
 	d.deleted, d.forgotten = nil, nil
 	d.prefetchNames(frame.RecordBytes())

@@ -97,7 +97,6 @@ func (j *job) tally(f *topic.Filters, parts []part) (end uint64, points *retenti
 		}
 	}
 	j.addForgotten(f, parts, after) // last, so that it covers the topics that were forgotten meanwhile
-	j.addDeleted(f, parts, after)
 	return end, points
 }
 
@@ -152,47 +151,17 @@ func (p *part) addTopic(t topicStats, points *retention.TrimPoints, jumps jump.L
 
 // addForgotten notes the losses in topics that the cluster has forgotten. For some of them, it only knows a subtree.
 func (j *job) addForgotten(f *topic.Filters, parts []part, after uint64) {
-	forgotten := j.o.State.Forgotten()
-	if !forgotten.DeletesAfter(after, f.Canonical()) {
-		return
-	}
-	for _, point := range forgotten.List() {
-		affected, loss := parts, PossibleLoss
-		switch subtree := strings.HasSuffix(point.Filter, retention.WholeStream); {
-		case point.Seq <= after+1:
-			continue
-		case !subtree && f.Match(point.Filter):
-			affected, loss = parts[topic.SlotOf(point.Filter, len(parts), j.group.KeyLevels):][:1], CertainLoss
-		case !subtree || !f.Reaches(point.Name()):
-			continue
-		}
-		for i := range affected {
-			if p := &affected[i]; point.Seq > p.owedAfter(point.Filter)+1 {
-				p.loss = max(p.loss, loss)
-			}
-		}
-	}
-}
-
-// addDeleted notes the losses in topics that were deleted on request. It follows the rules by which a subscription
-// reports them.
-func (j *job) addDeleted(f *topic.Filters, parts []part, after uint64) {
-	deletions, audience := j.o.State.TrimPoints().Deletions(), retention.Audience{Filters: f}
-	if deletions.Before() <= after+1 {
-		return
-	}
-	for _, n := range deletions.Since(0) {
-		if n.Last <= after || audience.Concerned(n) == "" {
+	audience := retention.Audience{Filters: f}
+	for _, n := range j.o.State.TrimPoints().Deletions().ExpiredSince(after) {
+		if len(audience.Expired(n)) == 0 {
 			continue
 		}
 		affected, loss := parts, PossibleLoss
-		if !n.Masked() && !strings.Contains(n.Filter, "*") {
+		if !strings.Contains(n.Filter, "*") {
 			affected, loss = parts[topic.SlotOf(n.Filter, len(parts), j.group.KeyLevels):][:1], CertainLoss
 		}
 		for i := range affected {
-			p := &affected[i]
-			begun := n.Number > p.position.Deletions && n.First <= p.position.Seq
-			if n.Last > p.start() && (begun || n.BeginsAfter(p.position.Seq) && n.Last > p.position.History.End) {
+			if p := &affected[i]; n.Last > p.owedAfter(n.Filter) {
 				p.loss = max(p.loss, loss)
 			}
 		}

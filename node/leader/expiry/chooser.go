@@ -159,11 +159,11 @@ func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 	}
 }
 
-// lastDeletionIn returns the number of the newest deletion that may have removed messages from a range, or 0.
+// lastDeletionIn returns the seq of the newest deletion that may have removed messages from a range, or 0.
 func lastDeletionIn(r segments.Range, p *retention.TrimPoints) uint64 {
-	for _, n := range slices.Backward(p.Deletions().Since(0)) {
+	for _, n := range slices.Backward(p.Deletions().Since(r.First)) {
 		if n.First <= r.Last && r.First <= n.Last {
-			return n.Number
+			return n.Seq
 		}
 	}
 	return 0
@@ -213,10 +213,11 @@ func trimsSome(f segments.FileMeta, p *retention.TrimPoints) bool {
 	}
 	deletes := func(n *retention.Notice) bool {
 		return n.First <= f.Last && f.First <= n.Last &&
-			(n.Masked() || overlaps(retention.TrimPoint{Filter: n.Filter, Seq: n.Last + 1}))
+			(n.Masked() || overlaps(retention.TrimPoint{Filter: n.Filter, Seq: n.Seq}) ||
+				overlaps(retention.TrimPoint{Filter: topic.Retained(n.Filter), Seq: n.Seq}))
 	}
 	return slices.ContainsFunc(p.List(), overlaps) || slices.ContainsFunc(p.PerTopic().Bounds().List(), overlaps) ||
-		slices.ContainsFunc(p.Deletions().Since(0), deletes)
+		slices.ContainsFunc(p.Deletions().Since(f.First), deletes)
 }
 
 // unreplaced estimates how many of a topic's messages and bytes in one file are at or after the given seq. KeepLast

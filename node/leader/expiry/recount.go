@@ -88,8 +88,8 @@ func deletionsIn(p *retention.TrimPoints, filters []string) string {
 		text = fmt.Append(text, p.PerTopic().Version())
 	}
 	for _, n := range slices.Backward(p.Deletions().Since(0)) {
-		if n.Masked() || affects(retention.TrimPoint{Filter: n.Filter}) {
-			return fmt.Sprintf("%s deletion %d", text, n.Number)
+		if n.Masked() || slices.ContainsFunc(filters, n.Overlaps) {
+			return fmt.Sprintf("%s deletion %d", text, n.Seq)
 		}
 	}
 	return string(text)

@@ -35,12 +35,12 @@ func (e *Expirer) PreviewDeletion(ctx context.Context, c raftfsm.Delete) (v Vict
 	}
 	stats, end := e.State.AllTopicStats()
 	names, points := e.Topics.View(), e.State.AllTrimPoints()
-	v.End, c.AsOf = end, end
+	v.End = end
 	for _, target := range targets {
 		_, cheap := names.Find(target, cheapLookups)
 		v.Costly = v.Costly || !cheap
 	}
-	for t := range c.Victims(targets[0], names, &stats, points) {
+	for t := range raftfsm.Victims(targets[0], names, &stats, points) {
 		s := stats.At(t.ID)
 		v.Topics++
 		v.Last = max(v.Last, t.Last)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"iter"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -16,24 +15,10 @@ import (
 // Deleted is a topic whose messages have all expired, or whose older messages were replaced under a rule with KeepLast.
 // Last is the seq of its last deleted message.
 type Deleted struct {
-	Topic uint32
-	Last  uint64
-	Value bool // see api.DeletedTopic.Value
+	Topic           uint32
+	Last            uint64
+	Value, Replaced bool // see api.DeletedTopic
 }
-
-// Forgotten describes all forgotten topics that match a filter. The cluster forgets a topic, and frees its ID, after
-// all of the topic's messages have expired. None of these topics had a message with a seq higher than Last.
-//
-// If First isn't 0, the topics were deleted on request instead, and their messages began at that seq.
-type Forgotten struct {
-	Filter      string
-	First, Last uint64
-}
-
-// maxIntersections limits the work and the memory of noteForgotten, which narrows subtrees only if
-//
-//	filters * trim points <= maxIntersections
-const maxIntersections = 20_000
 
 // emptiedCache keeps what all subscriptions need to know about expired messages.
 type emptiedCache struct {
@@ -98,7 +83,7 @@ func (st *Stream) DropTopics() {
 
 // emptiedBy returns the topics whose messages are all before their trim point, sorted by Last. It also returns a partly
 // deleted topic if a KeepLast rule (p.PerTopic) has trimmed it further than any other rule. It leaves out forgotten
-// topics. emptiedBy must check all topics that have a trim point, so it caches the result.
+// and deleted topics. emptiedBy must check all topics that have a trim point, so it caches the result.
 func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.View) []Deleted {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -118,10 +103,11 @@ func (t *topicSnapshot) emptiedAmong(ids iter.Seq[uint32], p *retention.TrimPoin
 		}
 		last := t.stats.At(id).LastSeq
 		own := p.PerTopic().Of(id)
-		if last >= p.ExpiredBefore() && own == 0 || last < names.First(id) {
+		first := max(names.First(id), p.Deletions().Of(id)) // a deletion is no gap, even if a trim point follows it
+		if last >= p.ExpiredBefore() && own == 0 || last < first {
 			continue
 		}
-		if shared := max(p.Of(names.Name(id)), names.First(id)); last < max(shared, own) {
+		if shared := max(p.Of(names.Name(id)), first); last < max(shared, own) {
 			list = append(list, Deleted{Topic: id, Last: last})
 		} else if own > shared {
 			list = append(list, Deleted{Topic: id, Last: own - 1})
@@ -157,7 +143,8 @@ func (s *Subscription) emptiedBy(t *topicSnapshot, p *retention.TrimPoints) []De
 	return own.list
 }
 
-// noteDeleted records the matching topics from emptiedBy whose last deleted seq is in (after, to].
+// noteDeleted records the matching topics from emptiedBy whose last deleted seq is in (after, to]. No matching
+// message was in (after, done]; see recovery.Cursor.Done.
 //
 // A topic that has only partly expired isn't recorded. Its oldest remaining message points back to a deleted one, which
 // tells the client about the deletion. But the subscription could end before that message. So noteDeleted extends the
@@ -168,7 +155,7 @@ func (s *Subscription) emptiedBy(t *topicSnapshot, p *retention.TrimPoints) []De
 // once: until the subscription reaches s.Latest, each new trim point can raise it. The reason is that the trim point
 // may have deleted a topic's latest value before the client has read it. The client then needs the newer message that
 // replaced that value.
-func (s *Subscription) noteDeleted(after, to uint64) {
+func (s *Subscription) noteDeleted(after, done, to uint64) {
 	p := s.cursor.TrimPoints()
 	if !p.DeletesAfter(after, s.Filters) {
 		return
@@ -207,32 +194,7 @@ func (s *Subscription) noteDeleted(after, to uint64) {
 			s.deleted = append(s.deleted, d)
 		}
 	}
-	s.noteForgotten(s.stream.state.Forgotten(), after) // last, so that it covers every topic that was left out above
-}
-
-// noteForgotten records the forgotten topics, or their subtrees, that may have had matching messages after the given
-// seq. It records a topic or subtree a second time only if its trim point has risen. It narrows a subtree to the
-// subscription's filters, unless there are too many combinations.
-func (s *Subscription) noteForgotten(points *retention.TrimPoints, after uint64) {
-	if points == s.forgottenFor {
-		return
-	}
-	narrow := len(points.List())*len(s.Filters) <= maxIntersections
-	for _, p := range points.List() {
-		if p.Seq <= after+1 || p.Seq <= s.forgottenFor.Of(p.Filter) {
-			continue
-		}
-		if subtree := strings.HasSuffix(p.Filter, retention.WholeStream); subtree && narrow {
-			for _, f := range s.Filters {
-				if both := retention.Narrow(p.Filter, f); both != "" {
-					s.forgotten = append(s.forgotten, Forgotten{Filter: both, Last: p.Seq - 1})
-				}
-			}
-		} else if subtree && s.filters.Reaches(p.Name()) || !subtree && s.filters.Match(p.Filter) {
-			s.forgotten = append(s.forgotten, Forgotten{Filter: p.Filter, Last: p.Seq - 1})
-		}
-	}
-	s.forgottenFor = points
+	s.noteForgotten(s.stream.gone(), max(after, done)) // last, so that it covers every topic that was left out above
 }
 
 // Forgotten is like Deleted, but for topics that the cluster has forgotten, and that therefore no longer have an ID. It

@@ -11,8 +11,8 @@ import (
 
 func TestNoteForgotten(t *testing.T) {
 	filters, _ := topic.ParseFilters("*/x", "quiet")
-	s := &Subscription{Filters: filters.Canonical(), filters: filters}
-	var points *retention.TrimPoints
+	s := &Subscription{notices: notices{audience: retention.Audience{Filters: filters}}, exact: true, Until: 20}
+	var gone *retention.Deletions
 	for _, c := range []struct {
 		filter string
 		last   uint64
@@ -24,9 +24,10 @@ func TestNoteForgotten(t *testing.T) {
 		{"crowded/**", 13, []Forgotten{{"crowded/x", 0, 13}}},
 		{"crowded/**", 14, []Forgotten{{"crowded/x", 0, 14}}},
 		{"b/other/**", 15, nil},
+		{"late/x", 21, nil},
 	} {
-		points = points.With(retention.TrimPoint{Filter: c.filter, Seq: c.last + 1})
-		s.noteForgotten(points, 10)
+		gone = gone.WithExpired([]retention.Deleted{{Name: c.filter, First: c.last, Last: c.last}}, nil)
+		s.noteForgotten(gone, 10)
 		if got := s.Forgotten(); !slices.Equal(got, c.want) {
 			t.Errorf("after %s up to seq %d: got %v, want %v", c.filter, c.last, got, c.want)
 		}
@@ -36,15 +37,15 @@ func TestNoteForgotten(t *testing.T) {
 // TestNoteForgottenIsBounded checks that a subscriber can't multiply the reports by the number of its filters.
 func TestNoteForgottenIsBounded(t *testing.T) {
 	var list []string
-	points := []retention.TrimPoint{{Filter: "other/team/**", Seq: 9}, {Filter: "a/deeper/than/filters/**", Seq: 9}}
+	var topics []retention.Deleted
 	for i := range 300 {
 		list = append(list, fmt.Sprint("a/*/", i))
-		points = append(points, retention.TrimPoint{Filter: fmt.Sprintf("a/%d/**", i), Seq: 9})
+		topics = append(topics, retention.Deleted{Name: fmt.Sprintf("a/%d/**", i), First: 1, Last: uint64(i + 1)})
 	}
 	filters, _ := topic.ParseFilters(list...)
-	s := &Subscription{Filters: filters.Canonical(), filters: filters}
-	s.noteForgotten(retention.NewTrimPoints(points), 0)
-	if got := s.Forgotten(); len(got) != 300 || got[0] != (Forgotten{"a/0/**", 0, 8}) {
-		t.Errorf("got %d reports, and the first is %v", len(got), got[0])
+	s := &Subscription{notices: notices{audience: retention.Audience{Filters: filters}}}
+	s.noteForgotten(new(retention.Deletions).WithExpired(topics, nil), 0)
+	if got := s.Forgotten(); len(got) > maxReports+300 || got[len(got)-1] != (Forgotten{"a/299/*", 0, 300}) {
+		t.Errorf("got %d reports, and the last is %v", len(got), got[len(got)-1])
 	}
 }

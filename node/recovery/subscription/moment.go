@@ -23,6 +23,9 @@ func (m *Moment) needsEnd() bool { return m != nil && m.Seq == nil }
 // futureMargin is how far a moment may be ahead of the cluster's clock. It allows for a client whose clock is fast.
 const futureMargin = 5 * time.Second
 
+// clockMargin is how far seekTime expects the time of a message to be ahead of the cluster's clock.
+const clockMargin = 2 * time.Second
+
 // ExpiredError says that a request is about a part of the stream that retention has deleted.
 type ExpiredError struct {
 	Oldest uint64 // all matching messages before this seq are deleted
@@ -56,7 +59,7 @@ func (st *Stream) seqsOf(ctx context.Context, q Request, m *Moment, end uint64) 
 	// Compare whole microseconds. Python and the command line show no more than that, and a moment that is copied from a
 	// message must include the message. Unlike UnixNano, Sub doesn't overflow.
 	later := int64(m.Time.Truncate(time.Microsecond).Add(time.Microsecond).Sub(time.Unix(0, 0)))
-	low, high, examined, err := st.source.History.SeekTimeBetween(later)
+	low, high, examined, err := st.seekTime(q, later)
 	done(examined)
 	if errors.Is(err, segments.ErrNotHere) {
 		return 0, 0, fmt.Errorf("%w: %w", failure.ErrUnavailable, st.reportMissing(err))
@@ -65,6 +68,16 @@ func (st *Stream) seqsOf(ctx context.Context, q Request, m *Moment, end uint64) 
 		return 0, 0, &ExpiredError{Oldest: files.Oldest(), moment: formatTime(*m.Time)}
 	}
 	return min(low, end), min(high, end), err
+}
+
+// seekTime is like segments.History.SeekTimeBetween. The times of removed messages are lost, but the state still knows
+// their ages. So a reader doesn't get a gap for messages that were published long before the time t.
+func (st *Stream) seekTime(q Request, t int64) (low, high uint64, examined int64, err error) {
+	low, high, examined, err = st.source.History.SeekTimeBetween(t)
+	if age := q.Now.Sub(time.Unix(0, t).Add(-clockMargin)); low < high && !q.Now.IsZero() {
+		low = min(max(low, st.state.Before(st.state.View().Uptime-int64(max(age, 0)))), high)
+	}
+	return low, high, examined, err
 }
 
 func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }
@@ -136,32 +149,24 @@ func (st *Stream) awaitMoment(ctx context.Context, seq uint64) error {
 }
 
 // noteLostValues replaces noteDeleted in a subscription that delivers only the values at its end. It records the
-// values that are deleted, and the forgotten topics that may have had one.
+// values that have expired or were replaced, and the forgotten topics that may have had one.
 func (s *Subscription) noteLostValues() {
 	sel := s.cursor.Selection()
+	points, newest := s.source.TrimPoints(), s.source.Topics.View()
 	for _, v := range s.cursor.LostValues() {
-		if v.Seq >= sel.View().First(v.Topic) && sel.Match(v.Topic) {
-			s.deleted = append(s.deleted, Deleted{Topic: v.Topic, Last: v.Seq, Value: true})
+		if v.Seq >= max(newest.First(v.Topic), points.Deletions().Of(v.Topic)) && sel.Match(v.Topic) {
+			replaced := v.Seq >= points.Of(sel.View().Name(v.Topic)) // no other policy explains it
+			s.deleted = append(s.deleted, Deleted{Topic: v.Topic, Last: v.Seq, Value: true, Replaced: replaced})
 		}
 	}
-	s.noteForgotten(s.stream.state.Forgotten(), s.After) // last, so that it covers every topic that was left out above
-	s.noteDeletedValues()
+	s.noteForgotten(s.stream.gone(), s.After) // last, so that it covers every topic that was left out above
+	// A topic that was deleted before the end has no value. But a diff would miss the messages that it had until then.
+	if s.diff {
+		s.noteNeeded(s.After, s.After, s.Until)
+	} else {
+		s.noteNeeded(s.Until, s.After, s.Until)
+	}
 	if len(s.deleted)+len(s.forgotten) > 0 {
 		s.deletedAsOf = s.Until
 	}
-}
-
-// noteDeletedValues records the deletions on request that may have removed a value. A topic that was deleted before the
-// end of the subscription has no value. But a diff would miss the messages that the topic had until then.
-func (s *Subscription) noteDeletedValues() {
-	d := s.stream.state.TrimPoints().Deletions()
-	for _, n := range d.Since(s.valueDeletions) {
-		if n.First > s.Until || n.Last <= s.After || n.At < s.Until && !s.diff {
-			continue
-		}
-		if filter := s.notices.audience.Concerned(n); filter != "" {
-			s.forgotten = append(s.forgotten, Forgotten{Filter: filter, First: n.First, Last: n.Last})
-		}
-	}
-	s.valueDeletions = d.Count()
 }

@@ -8,93 +8,157 @@ import (
 	"chorale/internal/topic"
 )
 
-// notices holds what a subscriber is yet to be told about topics that were deleted on request. A notice is due when the
-// subscription reaches its first message. See docs/decisions/deletion.md.
-type notices struct {
-	audience retention.Audience
-	seen     uint64 // how many deletions have been considered
-	// waiting has the notices that concern the subscriber and aren't due yet. Their filters are narrowed to its own.
-	waiting []*retention.Notice
-	// overtaken is the result of Overtaken for this number of deletions.
-	overtaken    bool
-	overtakenFor uint64
+// This file tells a subscriber of the topics that are gone. See docs/decisions/deletion.md.
+
+// One call of Next stops at the deletion with which it reaches one of these limits; see retention.Audience.Steps.
+const eventsPerRead, stepsPerRead = 256, 100_000
+
+// Deletion is an event for a subscriber. Filter is the part of the notice's filter that concerns it.
+type Deletion struct {
+	Notice *retention.Notice
+	Filter string
 }
 
-// noticesOf returns the notices of a new subscription that has read everything up to the seq "after".
-func (st *Stream) noticesOf(ctx context.Context, q Request, filters *topic.Filters, after uint64) (notices, error) {
-	if q.Deletions > st.state.TrimPoints().Deletions().Count() {
+// Forgotten describes all forgotten topics that match a filter. The cluster forgets a topic, and frees its ID, after
+// all of the topic's messages have expired. None of these topics had a message with a seq higher than Last.
+//
+// If First isn't 0, the topics were deleted on request instead, and their messages began at that seq.
+type Forgotten struct {
+	Filter      string
+	First, Last uint64
+}
+
+// notices is what a subscription knows about the record of the topics that are gone.
+type notices struct {
+	audience retention.Audience
+	// needs reports whether the subscriber can't do without the messages of a deletion. It is nil if there are no such
+	// deletions. The map has those that noteNeeded has handled.
+	needs  func(*retention.Notice) bool
+	needed map[*retention.Notice]bool
+	// expired has the notices that noteForgotten has handled, and expiredFor identifies their version.
+	expired    []*retention.Notice
+	expiredFor *retention.TrimPoints
+}
+
+// noticesOf returns the notices of a new subscription.
+func (st *Stream) noticesOf(ctx context.Context, q Request, filters *topic.Filters) (notices, error) {
+	if q.LastDeletion > st.gone().Last() {
 		// Without this, the node could deliver the rest of a topic of which another node has left out a part.
 		if err := st.node.Sync(ctx); err != nil {
 			return notices{}, err
 		}
 	}
-	d := st.state.TrimPoints().Deletions()
-	n := notices{audience: retention.Audience{Filters: filters}, seen: q.Deletions}
+	n := notices{audience: retention.Audience{Filters: filters}}
 	if q.FromOldest || q.Last > 0 { // it asks only for what the cluster keeps
-		n.seen = d.Count()
-		return n, nil
+		q.HistoryEnd = st.gone().Last()
 	}
-	if n.seen > d.Count() { // the cluster was restored from a backup
-		n.seen = 0
-	}
-	if d.Before() <= after+1 {
-		n.seen = d.Count()
-		return n, nil
-	}
-	for _, notice := range d.Since(0) {
-		if notice.Number <= n.seen && notice.BeginsAfter(after) { // it wasn't due before
-			n.add(notice, max(notice.First, after+1))
-		}
+	if q.StopAtDeleted {
+		n.needs = func(d *retention.Notice) bool { return d.Seq > q.HistoryEnd }
 	}
 	return n, nil
 }
 
-// add queues a notice if it concerns the subscriber.
-func (n *notices) add(notice *retention.Notice, first uint64) {
-	if filter := n.audience.Concerned(notice); filter != "" {
-		n.waiting = append(n.waiting, &retention.Notice{Filter: filter, First: first, Last: notice.Last})
+// gone returns the current record. It has all deletions up to the position of any cursor.
+func (st *Stream) gone() *retention.Deletions { return st.state.TrimPoints().Deletions() }
+
+// noteEvents records the events in (after, to]. It returns the seq that it has reached, which is lower than "to" if
+// there are too many. The latest values already reflect the deletions before them, so only a diff gets those.
+func (s *Subscription) noteEvents(after, to uint64) uint64 {
+	if !s.diff {
+		after = max(after, s.Latest)
 	}
+	audience := &s.notices.audience
+	maxEvents, maxSteps := len(s.events)+eventsPerRead, audience.Steps+stepsPerRead
+	for _, n := range s.stream.gone().Since(after) {
+		if n.Seq > to {
+			break
+		}
+		if n.Seq > after && (len(s.events) >= maxEvents || audience.Steps >= maxSteps) {
+			return after
+		}
+		for _, filter := range audience.Deleted(n) {
+			s.events = append(s.events, Deletion{Notice: n, Filter: filter})
+		}
+		after = n.Seq
+	}
+	return to
 }
 
-// follow queues the notices of new deletions that may have removed a message after the seq "done".
-func (n *notices) follow(d *retention.Deletions, done uint64) {
-	if d.Count() <= n.seen {
+// Deletions returns the events that Next has passed since the last call, in order.
+func (s *Subscription) Deletions() []Deletion {
+	events := s.events
+	s.events = nil
+	return events
+}
+
+// LastDeletion returns the value of Request.LastDeletion with which another subscription can continue where Next has
+// ended, or before.
+func (s *Subscription) LastDeletion() uint64 { return s.stream.gone().Last() }
+
+// noteNeeded records a gap for each deletion after the seq "since" that may have removed a message in (after, to], if
+// the subscriber can't do without that message.
+func (s *Subscription) noteNeeded(since, after, to uint64) {
+	if s.bounded {
+		to = min(to, s.Until)
+	}
+	if s.notices.needs == nil || to <= after {
 		return
 	}
-	for _, notice := range d.Since(n.seen) {
-		if notice.Last > done {
-			n.add(notice, notice.First)
+	needed := map[*retention.Notice]bool{}
+	for _, n := range s.stream.gone().Since(since) {
+		if n.First > to || n.Last <= after || !s.notices.needs(n) {
+			continue
+		}
+		needed[n] = true
+		if !s.notices.needed[n] {
+			s.addForgotten(s.notices.audience.Deleted(n), n.First, n.Last)
 		}
 	}
-	n.seen, n.waiting = d.Count(), retention.Widen(n.waiting)
+	s.notices.needed = needed
 }
 
-// noteDeletions records the notices that a read of the seqs (done, to] has made due.
-func (s *Subscription) noteDeletions(done, to uint64) {
-	done = max(done, s.Latest)
-	if s.bounded {
-		if to = min(to, s.Until); done >= s.Until {
-			return
-		}
+// noteForgotten records the forgotten topics that may have had matching messages after the given seq. It records a
+// topic a second time only if its notice was merged.
+func (s *Subscription) noteForgotten(gone *retention.Deletions, after uint64) {
+	if gone.ExpiredEnds() == s.notices.expiredFor {
+		return
 	}
-	s.notices.follow(s.cursor.TrimPoints().Deletions(), done)
-	s.notices.waiting = slices.DeleteFunc(s.notices.waiting, func(n *retention.Notice) bool {
-		if n.First <= to && n.Last > done {
-			s.forgotten = append(s.forgotten, Forgotten{Filter: n.Filter, First: n.First, Last: n.Last})
+	list, handled := gone.ExpiredSince(after), s.notices.expired
+	for _, n := range list {
+		for len(handled) > 0 && handled[0].Seq < n.Seq {
+			handled = handled[1:]
 		}
-		return n.First <= to || n.Last <= done
-	})
+		if len(handled) > 0 && *handled[0] == *n || s.exact && n.First > s.Until {
+			continue
+		}
+		filters := s.notices.audience.Expired(n)
+		if n.Merged {
+			filters = slices.DeleteFunc(filters, func(f string) bool { return s.outlives(f, max(after+1, n.First), n.Last) })
+		}
+		s.addForgotten(filters, 0, n.Last)
+	}
+	s.notices.expired, s.notices.expiredFor = list, gone.ExpiredEnds()
 }
 
-// Deletions returns the value of Request.Deletions with which another subscription can continue where Next has ended.
-// Pass on the result of Forgotten first.
-func (s *Subscription) Deletions() uint64 { return s.notices.seen }
+// outlives reports whether a filter is one topic that has existed from the seq "first" until after "last". So it wasn't
+// forgotten in between.
+func (s *Subscription) outlives(filter string, first, last uint64) bool {
+	names := s.source.Topics.View()
+	id, exists := names.Lookup(filter)
+	return exists && names.First(id) <= first && s.stream.state.LastSeqOf(filter) > last
+}
 
-// Overtaken reports whether a deletion could be a gap for a subscription that began at the same position now.
-func (s *Subscription) Overtaken() bool {
-	n := &s.notices
-	if d := s.stream.state.TrimPoints().Deletions(); d.Count() != n.overtakenFor {
-		n.overtaken, n.overtakenFor = n.audience.Last(d, s.After) > s.After, d.Count()
+// maxReports is the number of gaps in one read after which addForgotten saves memory.
+const maxReports = 20_000
+
+// addForgotten records the gaps of one notice. A client with many filters could make the node build millions of them.
+// So after maxReports, one wider gap stands for neighbouring filters.
+func (s *Subscription) addForgotten(filters []string, first, last uint64) {
+	for i, filter := range filters {
+		if n := len(s.forgotten); n >= maxReports && i > 0 && topic.Reserved(filter) == topic.Reserved(filters[i-1]) {
+			s.forgotten[n-1].Filter = retention.Enclose(s.forgotten[n-1].Filter, filter)
+		} else {
+			s.forgotten = append(s.forgotten, Forgotten{Filter: filter, First: first, Last: last})
+		}
 	}
-	return n.overtaken
 }

@@ -46,8 +46,11 @@ type Request struct {
 	// TrimVersion is the version of retention.TopicPoints that the subscriber has already seen. A node that hasn't
 	// applied that version yet refuses the request.
 	TrimVersion uint64
-	// Deletions is the last result of Subscription.Deletions that the subscriber has seen, or 0.
-	Deletions uint64
+	// LastDeletion is the last result of Subscription.LastDeletion that the subscriber has seen, or 0.
+	LastDeletion uint64
+	// StopAtDeleted makes deleted messages a gap, unless the deletion's seq is at most HistoryEnd.
+	StopAtDeleted bool
+	HistoryEnd    uint64
 }
 
 // ErrOtherCluster means that the resume position belongs to another cluster.

@@ -117,13 +117,13 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 		return nil, fmt.Errorf("%w: this node is behind: "+
 			"it hasn't applied deletions that the subscription has already seen", failure.ErrUnavailable)
 	}
-	notices, err := st.noticesOf(ctx, q, filters, max(after, latest))
+	notices, err := st.noticesOf(ctx, q, filters)
 	if err != nil {
 		return nil, err
 	}
 	s := &Subscription{
 		After: after, Oldest: oldest, Latest: latest, Filters: filters.Canonical(), Stale: stale,
-		stream: st, filters: filters, bounded: q.UntilTip || q.Until > 0, notices: notices,
+		stream: st, filters: filters, bounded: q.UntilTip || q.Until > 0, notices: notices, position: after,
 	}
 	if s.bounded {
 		s.Until = max(cmp.Or(q.Until, max(end, latest)), after)
@@ -209,7 +209,7 @@ func (st *Stream) startOf(ctx context.Context, q Request, filters *topic.Filters
 		if err != nil {
 			return 0, err
 		}
-		after, examined, err := st.source.History.SeekTime(q.FromTime)
+		after, _, examined, err := st.seekTime(q, q.FromTime)
 		done(examined)
 		if errors.Is(err, segments.ErrNotHere) {
 			return 0, fmt.Errorf("%w: %w", failure.ErrUnavailable, st.reportMissing(err))

@@ -36,21 +36,22 @@ type Subscription struct {
 	bounds        []retention.TrimPoint
 	boundsVersion uint64
 	// The next call of Deleted returns these two fields.
-	deleted      []Deleted
-	deletedAsOf  uint64
-	forgotten    []Forgotten           // what the method Forgotten returns next
-	forgottenFor *retention.TrimPoints // the points that noteForgotten has handled
-	notices      notices
-	// diff is true if the request has Since. valueDeletions counts the deletions that noteDeletedValues has handled.
-	diff           bool
-	valueDeletions uint64
+	deleted     []Deleted
+	deletedAsOf uint64
+	forgotten   []Forgotten // what the method Forgotten returns next
+	events      []Deletion  // what Deletions returns next
+	notices     notices
+	diff        bool // the request has Since
+	// position is behind the cursor if a read has passed too many deletions. The records in between wait in ahead.
+	position uint64
+	ahead    []byte
 }
 
 // Wait blocks until Next has something to return. It lets a subscriber wait without holding a buffer. Messages that
 // don't match may not wake it. If such messages have arrived by the time ctx ends, Wait returns nil, so that Next can
 // skip them. If none have arrived, it returns ctx.Err().
 func (s *Subscription) Wait(ctx context.Context) error {
-	if s.ended() {
+	if s.ended() || s.position < s.scanned() {
 		return nil
 	}
 	if err := s.cursor.AwaitMemory(ctx); err != nil {
@@ -62,30 +63,46 @@ func (s *Subscription) Wait(ctx context.Context) error {
 	return s.source.Tip.Wait(ctx, s.cursor.Position())
 }
 
-func (s *Subscription) ended() bool { return s.bounded && s.cursor.Position() >= s.Until }
+func (s *Subscription) ended() bool { return s.bounded && s.position >= s.Until }
 
 // onlyValues reports whether the subscription delivers the state at its end, and nothing else.
 func (s *Subscription) onlyValues() bool { return s.exact && s.Latest == s.Until }
 
 // Next appends padded records to dst, like recovery.Cursor.Next. It returns io.EOF once it has reached s.Until. It can
 // also fail with the error of ctx, segments.ErrNotHere or segments.ErrCorrupt.
-func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
+func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) (_ []byte, p message.Progress, err error) {
 	if s.ended() {
 		return dst, message.Progress{Scanned: s.Position()}, io.EOF
 	}
 	start := len(dst)
-	before, done := s.cursor.Position(), s.cursor.Done()
+	behind := s.position < s.scanned()
+	if behind {
+		dst, s.ahead = append(dst, s.ahead...), nil
+	} else {
+		dst, p, err = s.read(ctx, dst, limit)
+	}
+	s.position = s.noteEvents(s.position, s.scanned())
+	if behind || s.position < p.Scanned {
+		all := dst
+		dst, p.Count = cutAfter(all, start, s.position)
+		if !s.ended() {
+			s.ahead = append(s.ahead, all[len(dst):]...)
+		}
+	}
+	p.Scanned = s.position
+	return dst, p, err
+}
+
+// read advances the cursor, and notes what is missing from its records.
+func (s *Subscription) read(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
+	before, done := s.cursor.Position(), max(s.cursor.Done(), s.Latest)
 	s.cursor.EndAt(s.Until)
 	dst, p, err := s.cursor.Next(ctx, dst, limit)
 	if s.onlyValues() {
 		s.noteLostValues()
 	} else {
-		s.noteDeleted(before, p.Scanned)
-		s.noteDeletions(done, p.Scanned)
-	}
-	if s.bounded && p.Scanned > s.Until {
-		dst, p.Count = cutAfter(dst, start, s.Until)
-		p.Scanned = s.Until
+		s.noteDeleted(before, done, p.Scanned)
+		s.noteNeeded(done, done, p.Scanned)
 	}
 	return dst, p, s.stream.reportMissing(err)
 }
@@ -118,7 +135,10 @@ func (s *Subscription) Explain(take func(recovery.Part) error) error {
 func (s *Subscription) TrimPoints() []retention.TrimPoint { return s.cursor.NewTrimPoints() }
 
 // Position returns the last seq that the subscription has scanned. A new subscription can resume after that seq.
-func (s *Subscription) Position() uint64 {
+func (s *Subscription) Position() uint64 { return s.position }
+
+// scanned returns how far the cursor has read what the subscription asks for.
+func (s *Subscription) scanned() uint64 {
 	if s.bounded {
 		return min(s.cursor.Position(), s.Until)
 	}
@@ -137,7 +157,9 @@ func (s *Subscription) FindingValues() bool { return s.cursor.FindingValues() }
 func (s *Subscription) ValueBytes() int64 { return s.cursor.ValueBytes() }
 
 // BytesExamined returns how much the subscription has read so far; see recovery.Cursor.BytesExamined.
-func (s *Subscription) BytesExamined() int64 { return s.cursor.BytesExamined() }
+func (s *Subscription) BytesExamined() int64 {
+	return s.cursor.BytesExamined() + s.notices.audience.Steps
+}
 
 // Close releases the subscription's files.
 func (s *Subscription) Close() { s.cursor.Close() }

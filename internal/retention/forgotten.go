@@ -1,0 +1,66 @@
+package retention
+
+import (
+	"slices"
+	"strings"
+
+	"chorale/internal/topic"
+)
+
+// ExpiredSince returns the notices of the forgotten topics that had messages after a seq, sorted by Seq. They cover only
+// messages that have expired. The caller must not change them.
+func (d *Deletions) ExpiredSince(seq uint64) []*Notice { return since(d.copy().expired, seq) }
+
+// ExpiredEnds is an index of ExpiredSince by name. For each forgotten topic, it has a point above the topic's last seq.
+// The result stays the same as long as the notices do.
+func (d *Deletions) ExpiredEnds() *TrimPoints { return d.copy().ends }
+
+// WithExpired returns a record that also has topics which are being forgotten, because the trim points have passed all
+// their messages.
+func (d *Deletions) WithExpired(topics []Deleted, points *TrimPoints) *Deletions {
+	if len(topics) == 0 {
+		return d
+	}
+	list := slices.Clone(d.copy().expired)
+	for _, t := range topics {
+		// without the clone, the name would pin a page of the topic table
+		list = append(list, &Notice{Seq: t.Last, Filter: strings.Clone(t.Name), First: t.First, Last: t.Last})
+	}
+	// A notice that is wider than its trim point would be a gap in subtrees from which nothing has expired.
+	scope := func(n *Notice) string { return reservedRoot(n) + "/" + points.widest(n.Filter, n.Last) }
+	return d.withExpired(bounded(sorted(list), scope))
+}
+
+// WithoutExpired returns a record without the chosen notices of expiries. The event of an erasure takes their place.
+func (d *Deletions) WithoutExpired(erased func(*Notice) bool) *Deletions {
+	if !slices.ContainsFunc(d.copy().expired, erased) {
+		return d
+	}
+	return d.withExpired(slices.DeleteFunc(slices.Clone(d.expired), erased))
+}
+
+func (d *Deletions) withExpired(list []*Notice) *Deletions {
+	ends := make([]TrimPoint, len(list))
+	for i, n := range list {
+		ends[i] = TrimPoint{Filter: n.Filter, Seq: n.Last + 1}
+		if prefix, _, wild := strings.Cut(n.Filter, "*"); wild {
+			ends[i].Filter = prefix + "**"
+		}
+	}
+	next := d.copy()
+	next.expired, next.ends = list, NewTrimPoints(ends)
+	return &next
+}
+
+// widest returns the root of the largest subtree around a filter whose trim point is above a seq, or else the filter.
+func (t *TrimPoints) widest(filter string, seq uint64) string {
+	for name := topic.Root(filter); t != nil; name = parent(name) {
+		if t.below[name] > seq {
+			filter = name
+		}
+		if name == "" {
+			break
+		}
+	}
+	return filter
+}

@@ -1,0 +1,114 @@
+package retention
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+
+	"chorale/internal/topic"
+)
+
+const (
+	// MaxNotices limits the notices of deletions that aren't awaited, and those of expiries.
+	MaxNotices = 5000
+	// A longer list keeps its newestNotices, and reduces the others to olderNotices. So merges are rare.
+	newestNotices, olderNotices = 1000, 3000
+)
+
+// bounded returns a sorted list itself if it is within MaxNotices. Otherwise it returns a shorter one, in which wider
+// notices stand for several of the given ones. It merges only notices with the same scope, so each scope can add one
+// notice to the limit. The result depends only on the arguments.
+func bounded(list []*Notice, scope func(*Notice) string) []*Notice {
+	if len(list) <= MaxNotices {
+		return list
+	}
+	settled := slices.DeleteFunc(slices.Clone(list), func(n *Notice) bool { return n.Awaited })
+	if len(settled) <= MaxNotices {
+		return list
+	}
+	older, newest := settled[:len(settled)-newestNotices], settled[len(settled)-newestNotices:]
+	awaited := slices.DeleteFunc(slices.Clone(list), func(n *Notice) bool { return !n.Awaited })
+	return sorted(slices.Concat(share(groupBy(older, scope), 0, olderNotices), newest, awaited))
+}
+
+func sorted(list []*Notice) []*Notice {
+	slices.SortStableFunc(list, func(a, b *Notice) int { return cmp.Compare(a.Seq, b.Seq) })
+	return list
+}
+
+// reservedRoot is a scope for bounded. No filter can stand for both a reserved name and one with another first level.
+func reservedRoot(n *Notice) string {
+	if topic.Reserved(n.Filter) {
+		return topic.Head(n.Filter, 1)
+	}
+	return ""
+}
+
+func groupBy(list []*Notice, key func(*Notice) string) map[string][]*Notice {
+	groups := map[string][]*Notice{}
+	for _, n := range list {
+		k := key(n)
+		groups[k] = append(groups[k], n)
+	}
+	return groups
+}
+
+// share divides a limit equally among groups, which pass on what they don't need. So a team that removes many topics
+// doesn't make the notices of other teams less exact. The filters of a group agree in the given number of levels.
+func share(groups map[string][]*Notice, levels, limit int) (out []*Notice) {
+	smallestFirst := slices.SortedFunc(maps.Keys(groups), func(a, b string) int {
+		return cmp.Or(cmp.Compare(len(groups[a]), len(groups[b])), strings.Compare(a, b))
+	})
+	for i, name := range smallestFirst {
+		out = append(out, widen(groups[name], levels, max((limit-len(out))/(len(groups)-i), 1))...)
+	}
+	return out
+}
+
+// widen reduces the sorted notices of one subtree to a limit. If its children can't share the limit, it merges the
+// oldest notices, because the fewest subscribers are that far behind.
+func widen(list []*Notice, levels, limit int) []*Notice {
+	if len(list) <= limit {
+		return list
+	}
+	children := groupBy(list, func(n *Notice) string { return topic.Head(n.Filter, levels+1) })
+	if len(children) <= limit && levels <= topic.MaxLevels {
+		return share(children, levels+1, limit)
+	}
+	oldest, rest := list[:len(list)-limit+1], list[len(list)-limit+1:]
+	all := &Notice{Filter: oldest[0].Filter, Merged: true}
+	for _, n := range oldest {
+		all.Seq, all.Time, all.Filter = n.Seq, n.Time, Enclose(all.Filter, n.Filter)
+		all.Erasure = max(all.Erasure, n.Erasure)
+		all.include(n.First, n.Last)
+	}
+	return append([]*Notice{all}, rest...)
+}
+
+// include adds a range of messages to a notice that is being built.
+func (n *Notice) include(first, last uint64) {
+	if last > 0 {
+		n.First, n.Last = min(cmp.Or(n.First, first), first), max(n.Last, last)
+	}
+}
+
+// Enclose returns a filter that matches all that two filters match. If one is reserved, both must have the same first
+// level.
+func Enclose(f, g string) string {
+	if topic.Covers(f, g) {
+		return f
+	}
+	a, b := strings.Split(f, "/"), strings.Split(g, "/")
+	for i := range max(len(a), len(b)) {
+		switch ends := i == len(a) || i == len(b) || a[i] == "**" || b[i] == "**"; {
+		case ends && i == 1 && a[0] == "*":
+			return "**" // the canonical form of */**
+		case ends:
+			return strings.Join(append(a[:i], "**"), "/")
+		case a[i] != b[i]:
+			a[i] = "*"
+		}
+	}
+	return strings.Join(a, "/")
+}
