@@ -38,7 +38,7 @@ func checkUnit(entries []message.Entry, payloadLimit int) (size int, err error) 
 	}
 	for i := range entries {
 		e := &entries[i]
-		if err := topic.Validate(e.Topic); err != nil {
+		if err := topic.CheckPublishable(e.Topic); err != nil {
 			return 0, err
 		}
 		if err := e.Draft.Validate(payloadLimit); err != nil {

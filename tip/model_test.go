@@ -74,6 +74,9 @@ func (m *model) append() {
 	if m.rnd.IntN(8) == 0 {
 		name = fmt.Sprintf("s%d", m.rnd.IntN(3))
 	}
+	if m.rnd.IntN(40) == 0 {
+		name = topic.Retained(name)
+	}
 	size := m.rnd.IntN(60)
 	switch m.rnd.IntN(60) {
 	case 0:
@@ -90,7 +93,7 @@ func (m *model) append() {
 	id, _ := m.table.Intern([]byte(name))
 	r := message.NewRecord(message.Draft{Payload: payload}, id, m.next(), m.last[id], 1)
 	m.last[id] = r.Seq()
-	m.tip.Append(m.table.Partition(id), r, false)
+	m.tip.Append(m.table.Partition(id), r, topic.Reserved(name))
 	m.records = append(m.records, r)
 }
 
@@ -127,7 +130,7 @@ func (m *model) replace() {
 	from := m.first + m.rnd.Uint64N(m.next()-m.first+1)
 	other.Reset(from)
 	for _, r := range m.records[from-m.first:] {
-		other.Append(m.table.Partition(r.Topic()), r, false)
+		other.Append(m.table.Partition(r.Topic()), r, m.table.View().Reserved(r.Topic()))
 	}
 	other.Publish()
 	if m.rnd.IntN(4) == 0 {
@@ -147,7 +150,7 @@ func (m *model) replace() {
 
 var modelFilters = [][]string{
 	{"**"}, {"t/**"}, {"t/1/**"}, {"t/0/0"}, {"t/*/1"}, {"s1", "s2"}, {"t/0/**", "t/3/2", "s0"}, {"t/7/3", "t/9/**"},
-	{"none/at/all"},
+	{"none/at/all"}, {"*/t/**"}, {"**", "_retained/t/0/**"}, topic.Everything(),
 }
 
 func (m *model) subscribe() {

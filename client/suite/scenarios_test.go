@@ -380,10 +380,5 @@ func names(s *scene) {
 		s.expect(d.publisher(publishing{Producer: name})(s.message("t", name)), event{Kind: invalid})
 	}
 	events := follow(d, reading{Filter: "**", UntilTip: true})
-	first := <-events
-	for first.Topic == "_audit" {
-		first = <-events
-	}
-	s.expect(first, all[0])
-	s.receive(events, append(all[1:], event{Kind: end})...)
+	s.receive(events, append(all, event{Kind: end})...)
 }

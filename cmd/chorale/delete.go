@@ -55,7 +55,10 @@ func newDeleteCmd() *cobra.Command {
 }
 
 func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) error {
-	filter, out := args[0], cmd.OutOrStdout()
+	filter, out := topic.Unreserve(args[0]), cmd.OutOrStdout()
+	if filter != args[0] {
+		fmt.Fprintf(cmd.ErrOrStderr(), "chorale: only MQTT clients have such names; here they are spelled '%s'\n", filter)
+	}
 	if err := topic.CheckFilters(filter); err != nil {
 		return cli.Usagef("%w", err)
 	}

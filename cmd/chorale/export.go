@@ -16,13 +16,15 @@ import (
 
 	"chorale/client"
 	"chorale/cmd/internal/cli"
+	"chorale/internal/topic"
 
 	"github.com/klauspost/compress/zstd"
 	"github.com/spf13/cobra"
 )
 
 const exportLong = `Write the messages that match the filters to a file or to stdout, and stop at the newest one.
-chorale import reads the result. So do DuckDB, pandas and jq.
+chorale import reads the result. So do DuckDB, pandas and jq. The retained MQTT message of
+a topic comes along, as a message of _retained/TOPIC.
 
 The name of --file chooses the format, unless you set --format:
 
@@ -126,8 +128,8 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 		bar = cli.NewProgress(errs, 0, "seqs")
 	}
 	options := client.SubscribeOptions{
-		Filters: filters, From: e.from.Start, Until: e.until.Moment, UntilTip: e.until.IsZero(), Where: e.where,
-		AllowStale: e.Stale, Compress: e.compress, Name: "export", OnReplaced: printExpired(errs),
+		Filters: topic.WithRetained(filters), From: e.from.Start, Until: e.until.Moment, UntilTip: e.until.IsZero(),
+		Where: e.where, AllowStale: e.Stale, Compress: e.compress, Name: "export", OnReplaced: e.printReplaced(errs),
 		OnWait: func(w client.Wait) { bar.Close(); cli.Waiting(errs)(w) },
 	}
 	if e.allowGaps {
@@ -164,6 +166,16 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 	_, err = fmt.Fprintf(errs, "%s exported (%s) up to seq %d in %.1f s\n",
 		cli.Plural(result.Messages, "message"), cli.Bytes(result.Bytes), result.Until, result.Seconds)
 	return err
+}
+
+// printReplaced warns of replaced messages. A retained message needs no warning if the export has its successor.
+func (e *exportCmd) printReplaced(w io.Writer) func(client.Expired) {
+	warn := printExpired(w)
+	return func(gone client.Expired) {
+		if _, retained := topic.Original(gone.Topic); !retained || !e.until.IsZero() {
+			warn(gone)
+		}
+	}
 }
 
 // toOutput calls write with stdout, or with a temporary file that gets the name of --file if write succeeds.

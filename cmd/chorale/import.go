@@ -15,7 +15,6 @@ import (
 
 	"chorale/client"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/access"
 	"chorale/internal/tsv"
 
 	"github.com/spf13/cobra"
@@ -23,7 +22,8 @@ import (
 
 const importLong = `Publish the messages of a file that chorale export or chorale subscribe --json has written:
 Parquet, or JSON lines that are plain or compressed with gzip or zstd. The messages keep their
-order, topics, headers and payloads. They get new seqs and times. The audit log is left out.
+order, topics, headers and payloads. They get new seqs and times. Retained MQTT messages stay
+retained. Chorale's other own topics, such as the audit log, are left out.
 
 Other programs can write such a file, too. Each line or row needs a topic and a payload:
 
@@ -281,7 +281,7 @@ type importRun struct {
 	fits   func(topic string) bool
 	before uint64 // lines that earlier runs have stored
 
-	skipped, audit uint64 // malformed lines, and messages of the audit log
+	skipped, reserved uint64 // malformed lines, and messages that stay in their cluster
 	// Accessed only by callbacks, until the publisher is closed.
 	stored, bytes uint64
 	refusedTopic  string // of a line that the cluster has refused, although it has recorded the number
@@ -312,8 +312,8 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 		if err != nil {
 			return err
 		}
-		if line.Topic == access.AuditTopic {
-			r.audit++
+		if staysInCluster(line.Topic) {
+			r.reserved++
 			continue
 		}
 		number++
@@ -350,13 +350,13 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 	if r.json {
 		return cli.JSON(cmd.OutOrStdout(), struct {
-			Stored  uint64  `json:"stored"`
-			Bytes   uint64  `json:"bytes"`
-			Seconds float64 `json:"seconds"`
-			Before  uint64  `json:"stored_before"`
-			Skipped uint64  `json:"skipped_lines"`
-			Audit   uint64  `json:"audit_messages"`
-		}{r.stored, r.bytes, took.Seconds(), r.before, r.skipped, r.audit})
+			Stored   uint64  `json:"stored"`
+			Bytes    uint64  `json:"bytes"`
+			Seconds  float64 `json:"seconds"`
+			Before   uint64  `json:"stored_before"`
+			Skipped  uint64  `json:"skipped_lines"`
+			Reserved uint64  `json:"reserved_messages"`
+		}{r.stored, r.bytes, took.Seconds(), r.before, r.skipped, r.reserved})
 	}
 	text := cli.Plural(r.stored, "message") + " stored"
 	if r.stored > 0 {
@@ -369,8 +369,8 @@ func (r *importRun) report(cmd *cobra.Command, took time.Duration) error {
 	if r.skipped > 0 {
 		text += fmt.Sprintf("; %s skipped", cli.Plural(r.skipped, "bad line"))
 	}
-	if r.audit > 0 {
-		text += fmt.Sprintf("; %s of the audit log left out", cli.Plural(r.audit, "message"))
+	if r.reserved > 0 {
+		text += fmt.Sprintf("; %s of reserved topics left out", cli.Plural(r.reserved, "message"))
 	}
 	_, err := fmt.Fprintln(cmd.ErrOrStderr(), text)
 	return err

@@ -89,7 +89,17 @@ func (j *jsonMessage) decode() (m client.Message, err error) {
 		m.Headers, err = append(m.Headers, client.Header{Key: string(key), Value: value}), cmp.Or(err, badKey, badValue)
 	}
 	draft := message.Draft{Headers: m.Headers, Payload: m.Payload}
-	return m, cmp.Or(topic.Validate(m.Topic), err, draft.Validate(message.MaxPayloadBytes))
+	if !staysInCluster(m.Topic) {
+		err = cmp.Or(topic.CheckPublishable(m.Topic), err)
+	}
+	return m, cmp.Or(err, draft.Validate(message.MaxPayloadBytes))
+}
+
+// staysInCluster reports whether a topic has records that make sense only where they were written, such as the audit
+// log. Of Chorale's own topics, only retained messages can move.
+func staysInCluster(name string) bool {
+	_, retained := topic.Original(name)
+	return topic.Reserved(name) && !retained && topic.Unreserve(name) == name
 }
 
 // eitherForm is the inverse of jsonBytes.

@@ -17,7 +17,6 @@ import (
 
 	"chorale/client"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 
@@ -172,7 +171,7 @@ func (p *publishCmd) check(cmd *cobra.Command, args []string) (headers []client.
 	case len(args) > 0 && p.topic != "":
 		return nil, cli.Usagef("--topic is for lines of stdin. With payloads as arguments, the first argument is the topic")
 	case len(args) > 0 || cmd.Flags().Changed("topic"):
-		if err := topic.Validate(append(args, p.topic)[0]); err != nil {
+		if err := topic.CheckPublishable(append(args, p.topic)[0]); err != nil {
 			return nil, &cli.UsageError{Err: err}
 		}
 	}
@@ -256,7 +255,7 @@ func (p *publishCmd) parseLine(line string) (client.Message, error) {
 	switch isObject := strings.HasPrefix(line, "{"); {
 	case isObject && (!hasTab || json.Valid([]byte(line))):
 		m, err := parseJSON([]byte(line))
-		if err == nil && m.Topic == access.AuditTopic {
+		if err == nil && staysInCluster(m.Topic) {
 			err = errNoMessage
 		} else if err != nil && err != errNoMessage {
 			err = fmt.Errorf("%w. If the whole line is the payload, use --topic", err)
@@ -265,7 +264,7 @@ func (p *publishCmd) parseLine(line string) (client.Message, error) {
 	case !hasTab:
 		return client.Message{}, errors.New("no tab: want topic, tab, payload, or use --topic")
 	}
-	return client.Message{Topic: name, Payload: []byte(payload)}, topic.Validate(name)
+	return client.Message{Topic: name, Payload: []byte(payload)}, topic.CheckPublishable(name)
 }
 
 // lineOf returns the line of stdin that has message n. Both start at 1.

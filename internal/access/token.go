@@ -201,8 +201,18 @@ func (t *Token) Operator() bool { return covers(t.Admin, everything) }
 // Operates reports whether the token may operate the cluster. Unlike an Operator, it may have no right to any message.
 func (t *Token) Operates() bool { return t.Operate || t.Operator() }
 
-// Readable returns the filters that the token may subscribe to.
-func (t *Token) Readable() []string { return slices.Concat(t.Subscribe, t.Admin) }
+// Readable returns the filters that the token may subscribe to. They include reserved topics, unless that takes more
+// filters than a set can have.
+func (t *Token) Readable() []string {
+	if t.Operator() {
+		return topic.Everything()
+	}
+	granted := slices.Concat(t.Subscribe, t.Admin)
+	if all := topic.WithDependents(granted); topic.CheckFilters(all...) == nil {
+		return all
+	}
+	return granted
+}
 
 // Concerns reports whether a filter matches any topic that the token has a right to. A token sees only the retention
 // policies and quotas that concern it. All of them concern a token that operates the cluster.

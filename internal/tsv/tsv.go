@@ -102,7 +102,7 @@ func parse(s string) (l Line, reason string) {
 		return l, fmt.Sprintf("time %q is not a whole number of seconds", columns[0])
 	}
 	l.Topic = columns[1]
-	if err := topic.Validate(l.Topic); err != nil {
+	if err := topic.CheckPublishable(l.Topic); err != nil {
 		return l, err.Error()
 	}
 	if l.Size, err = strconv.ParseInt(columns[2], 10, 64); err != nil || l.Size < 0 {

@@ -94,6 +94,9 @@ func CheckName(name string) error {
 		return fmt.Errorf("%w: the group's name has %d bytes: at most %d are allowed",
 			failure.ErrInvalid, len(name), MaxNameBytes)
 	}
+	if topic.Reserved(name) && !topic.Within(name, topic.SharedRoot) {
+		return fmt.Errorf("%w: names that begin with '_' are reserved: choose another one than %q", failure.ErrInvalid, name)
+	}
 	if err := topic.Validate(name); err != nil {
 		return fmt.Errorf("%w: a group's name has the form of a topic, such as shop/billing: %w", failure.ErrInvalid, err)
 	}

@@ -67,8 +67,10 @@ func TestReplacedCopiesAreDeleted(t *testing.T) {
 		c.publish(retained("cleared", "x"))
 		c.publish(retained("cleared", ""))
 		elapse(20 * time.Second)
-		c.subscribe("$from/first/_retained/#", 1)
-		c.expect("_retained/a=2/1")
+		copies := must(r.Catalog().Topics("_retained/**"))
+		equal(r.t, len(copies), 1)
+		equal(r.t, copies[0].Name, "_retained/a")
+		equal(r.t, copies[0].TrimPoint > copies[0].LastSeq-2, true) // each copy follows its original
 	})
 }
 

@@ -339,7 +339,7 @@ func TestRights(t *testing.T) {
 		// A refused message doesn't take its neighbors with it.
 		topics := []string{"a/1", "b", "a/2", "_retained/a/3", strings.Repeat("a/", 40), "_registers/x", "a/4"}
 		reasons := []packet.Reason{
-			0, packet.NotAuthorized, 0, packet.ImplementationError, packet.TopicNameInvalid, packet.ImplementationError, 0,
+			0, packet.NotAuthorized, 0, packet.NotAuthorized, packet.TopicNameInvalid, packet.NotAuthorized, 0,
 		}
 		var packets []packet.Packet
 		for i, topic := range topics {
@@ -370,8 +370,8 @@ func TestOtherProtocolsCannotReachForeignState(t *testing.T) {
 		secret := r.token("a", &api.Rights{Publish: []string{"*/status", "own"}, Subscribe: []string{"own"}})
 		credentials := service.Credentials{Authorization: "Bearer " + string(secret)}
 		s := must(r.service.Authenticate(r.ctx, credentials, service.Send))
-		// The first would forge the retained message of "status". The second would escape the quotas of "own".
-		for _, name := range []string{"_retained/status", "_retained/own"} {
+		// A leading wildcard gives no right to the retained message of "status", nor to its service.
+		for _, name := range []string{"_retained/status", "_services/status/_x"} {
 			_, err := service.Send.Do(r.ctx, s, &api.SendRequest{Messages: []*api.Message{{Topic: name}}})
 			equal(r.t, kindOf(err), service.Denied)
 		}
@@ -532,9 +532,8 @@ func TestWillThatCouldNotBeStoredIsRefusedAtOnce(t *testing.T) {
 	run(t, func(r *rig) {
 		long := strings.Repeat("x", 1020)
 		r.connect(packet.Connect{Will: &packet.Will{Topic: long}})
-		for _, will := range []*packet.Will{{Topic: long, Retain: true}, {Topic: "_audit"}, {Topic: "_retained/a"}} {
-			equal(r.t, r.try(packet.Connect{Will: will}).connack.Reason, packet.ImplementationError)
-		}
+		will := &packet.Will{Topic: long, Retain: true}
+		equal(r.t, r.try(packet.Connect{Will: will}).connack.Reason, packet.ImplementationError)
 	})
 }
 

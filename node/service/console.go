@@ -173,11 +173,10 @@ func (s *Session) browseTopics(
 		}
 		subtree = q.Prefix + "/**"
 	}
-	by, filters := s.token, []string{subtree}
-	if by.CheckSubscribe(subtree) != nil && slices.ContainsFunc(by.Readable(), func(own string) bool {
-		return topic.Overlap(own, subtree)
-	}) {
-		filters = by.Readable()
+	filters, readable := []string{subtree}, s.token.Readable()
+	inside := func(own string) bool { return q.Prefix == "" || topic.Overlap(own, subtree) }
+	if (q.Prefix == "" || s.token.CheckSubscribe(subtree) != nil) && slices.ContainsFunc(readable, inside) {
+		filters = readable
 	}
 	allowed, err := s.admitRead(ctx, filters)
 	if err != nil {

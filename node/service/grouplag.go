@@ -119,7 +119,7 @@ func describeLag(l lag.Lag) *api.Lag {
 func (s *Session) groupMetrics() prometheus.Gatherer {
 	registry := prometheus.NewRegistry()
 	visible := func(g groups.Group) bool { return s.seesGroup(g.Name) && s.mayMeasure(g) == nil }
-	if !s.token.Operate && len(s.token.Readable()) == 0 { // the usual token of Prometheus; a refusal takes time to build
+	if !s.token.Operate && len(s.token.Subscribe)+len(s.token.Admin) == 0 { // as for Prometheus; a refusal takes time
 		visible = func(groups.Group) bool { return false }
 	}
 	registry.MustRegister(s.groupWatch.Collector(visible))

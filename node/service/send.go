@@ -126,7 +126,7 @@ func batchEntry(m *api.Message) (message.Entry, error) {
 		}
 		e.Unchanged = &message.Unchanged{Filters: u.Filters, Since: u.SinceSeq}
 	}
-	return e, errors.Join(topic.Validate(e.Topic), e.Draft.Validate(message.MaxPayloadBytes))
+	return e, errors.Join(topic.CheckPublishable(e.Topic), e.Draft.Validate(message.MaxPayloadBytes))
 }
 
 // acknowledge turns the outcomes of a batch into one Ack per unit, which is a group of messages that is stored

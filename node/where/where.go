@@ -14,6 +14,7 @@ import (
 	"unsafe"
 
 	"chorale/internal/message"
+	"chorale/internal/topic"
 
 	"cel.dev/cel-go/cel"
 	"cel.dev/cel-go/common/types"
@@ -116,9 +117,10 @@ func (c *Condition) Bytes() int64 { return c.bytes }
 
 // Match reports whether the condition is true for a valid record, and what that has cost. A message doesn't match if
 // the condition can't be applied to it, for example because a field is missing. The only error is ErrTooCostly.
-func (c *Condition) Match(topic string, r message.Record) (matches bool, cost int64, err error) {
+func (c *Condition) Match(name string, r message.Record) (matches bool, cost int64, err error) {
 	c.meter.spent = c.meter.pass
-	c.input.topic, c.input.record = topic, r
+	c.input.topic, _ = topic.Original(name) // a condition treats a retained copy like its original
+	c.input.record = r
 	result, _, _ := c.program.Eval(&c.input)
 	c.input = input{meter: &c.meter} // don't keep the record in memory
 	if c.meter.spent > MaxCost {

@@ -29,6 +29,8 @@ def check_topic(name: str) -> None:
             f"invalid topic {name!r:.100}: it must have 1 to 32 levels that aren't empty, at most "
             "1,024 bytes, and no * or control characters"
         )
+    if name.removeprefix("_retained/").startswith("_"):
+        raise InvalidError(f"invalid topic {name!r:.100}: names that begin with _ are reserved")
 
 
 def matches(filter: str, topic: str) -> bool:

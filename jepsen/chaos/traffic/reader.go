@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/jepsen/history"
 	"chorale/jepsen/procs"
@@ -38,6 +39,9 @@ type Reader struct {
 
 // FinalReader returns a reader for all of the record's messages. Use it with one node only.
 func (r *Record) FinalReader(id int) *Reader {
+	if r.root == OwnRoot {
+		return &Reader{ID: id, Filters: topic.Everything(), Final: true}
+	}
 	return &Reader{ID: id, Filters: r.everything(), Final: true}
 }
 

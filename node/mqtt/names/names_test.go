@@ -15,6 +15,10 @@ import (
 var pairs = map[string]string{
 	"a/b":        "a/b",
 	"$SYS/ä ö":   "$SYS/ä ö",
+	"_a/_b":      "%5Fa/_b",
+	"_audit":     "%5Faudit",
+	"%5F/%5F":    "%255F/%5F",
+	"%255F*":     "%25255F%2A",
 	"/":          "%/%",
 	"/a//b":      "%/a/%/b",
 	"%":          "%25",
@@ -61,13 +65,13 @@ func TestInvalid(t *testing.T) {
 
 // checkRoundTrip treats a string as a name of each side. If it is valid there, it must come back unchanged.
 func checkRoundTrip(t interface{ Fatalf(string, ...any) }, s string) {
-	if name, err := Topic(s); err == nil && (topic.Validate(name) != nil || MQTT(name) != s) {
+	if name, err := Topic(s); err == nil && (topic.CheckPublishable(name) != nil || MQTT(name) != s) {
 		t.Fatalf("%q in MQTT is the topic %q, and comes back as %q", s, name, MQTT(name))
 	} else if legal := s != "" && packet.ValidString(s) && !strings.ContainsAny(s, "+#"); err != nil && legal &&
 		len(s) < 300 && strings.Count(s, "/") < topic.MaxLevels {
 		t.Fatalf("%q is refused: %v", s, err)
 	}
-	if topic.Validate(s) != nil || MQTT(s) == "" && Hidden("**", s) {
+	if topic.Validate(s) != nil || topic.Reserved(s) || MQTT(s) == "" && Hidden("**", s) {
 		return
 	}
 	if back, err := Topic(MQTT(s)); back != s {
@@ -78,6 +82,7 @@ func checkRoundTrip(t interface{ Fatalf(string, ...any) }, s string) {
 func TestRoundTrip(t *testing.T) {
 	parts := rapid.SampledFrom([]string{
 		"a", "/", "%", "%", "25", "2", "5", "2A", "2B", "23", "*", "+", "#", "EFBBBF", "EFBFBF", "\uFEFF", "\uFFFF",
+		"_", "5F",
 	})
 	rapid.Check(t, func(t *rapid.T) { checkRoundTrip(t, strings.Join(rapid.SliceOf(parts).Draw(t, "parts"), "")) })
 }

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"chorale/internal/topic"
 	"chorale/node/failure"
 	"chorale/segments"
 )
@@ -121,7 +123,12 @@ func (st *Stream) resolveMoments(ctx context.Context, q Request, end uint64) (_ 
 }
 
 // checkKept returns an *ExpiredError if a request for whatever the cluster keeps ends before the oldest message.
-func checkKept(q Request, oldest uint64) error {
+// Retained copies outlive the history of their topics, so reserved topics count only if the request has no others.
+func (st *Stream) checkKept(q Request, filters []string) error {
+	if ordinary := slices.DeleteFunc(slices.Clone(filters), topic.Reserved); len(ordinary) > 0 {
+		filters = ordinary
+	}
+	oldest := st.trimPoints().Oldest(filters)
 	chosen := q.End != nil && (q.End.Seq != nil || q.End.Time != nil)
 	if chosen && (q.FromOldest || q.Last > 0) && q.Until > 0 && q.Until < oldest {
 		return &ExpiredError{Oldest: oldest, moment: fmt.Sprint("seq ", q.Until)}

@@ -98,7 +98,7 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 		return nil, err
 	}
 	oldest := max(st.trimPoints().Oldest(filters.Canonical()), 1)
-	if err := checkKept(q, oldest); err != nil {
+	if err := st.checkKept(q, filters.Canonical()); err != nil {
 		return nil, err
 	}
 	after, err := st.startOf(ctx, q, filters, oldest, end)

@@ -73,7 +73,8 @@ def fetch(nodes, after):
         for node in nodes:
             connection = http.client.HTTPSConnection(node, context=tls, timeout=30)
             try:
-                connection.request("GET", f"/v1/messages?filter=**&until=tip&after={after}", headers=headers)
+                query = f"filter=**&filter=_audit&until=tip&after={after}"
+                connection.request("GET", f"/v1/messages?{query}", headers=headers)
                 events = [json.loads(line) for line in connection.getresponse().read().splitlines()]
             except (OSError, http.client.HTTPException):
                 continue
@@ -144,7 +145,7 @@ class Model:
     def check_read(self, read):
         name = f"{read.reader} {read.filters} in ({read.after}, {read.to}]"
         want(self.end - len(self.stream) <= read.after <= read.to <= self.end, f"{name} is outside of the stream")
-        pattern = re.compile("|".join(read.filters).replace("**", ".+").replace("*", "[^/]+"))
+        pattern = re.compile("(?!_)(" + "|".join(read.filters).replace("**", ".+").replace("*", "[^/]+") + ")")
         matching = [m for m in self.stream if read.after < m[0] <= read.to and pattern.fullmatch(m[1])]
         if read.got != matching:
             missed, extra = (

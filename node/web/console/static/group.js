@@ -169,13 +169,14 @@ function slotCard(group, parameters) {
 
 // matches reports whether a filter matches a name.
 function matches(filter, name) {
+  if (filter.startsWith("*") && name.startsWith("_")) return false;
   const wanted = filter.split("/"), levels = name.split("/"), subtree = wanted.at(-1) === "**";
   if (subtree) wanted.pop();
   return (subtree ? levels.length >= wanted.length : levels.length === wanted.length) && wanted.every((level, i) => level === "*" || level === levels[i]);
 }
 
 function changesCard(name, caller) {
-  if (!caller.writable.some((filter) => matches(filter, name))) {
+  if (!caller.operator && !caller.writable.some((filter) => matches(filter, name))) {
     return card("Changes", "To seek or delete this group, you need a token that may publish to its name, and subscribe to its filters.");
   }
   return card("Changes", "Seek moves all slots, to handle messages again or to skip them. Each change shows its consequences first.",
