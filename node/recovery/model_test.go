@@ -215,7 +215,7 @@ func (w *world) next(ctx context.Context, s *subscriber, limit int) error {
 // gone reports whether the trim points delete a message, using only filter matching.
 func (w *world) gone(trimPoints []retention.TrimPoint, r message.Record) bool {
 	for _, f := range trimPoints {
-		if r.Seq() < f.Seq && w.parsed(f.Filter).Match(w.table.Name(r.Topic())) {
+		if r.Seq() < f.Seq && (f.Filter == retention.WholeStream || w.parsed(f.Filter).Match(w.table.Name(r.Topic()))) {
 			return true
 		}
 	}
