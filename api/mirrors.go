@@ -6,4 +6,6 @@ const (
 	ReasonNoMirror = "NO_MIRROR"
 	// ReasonMirrorDiffers means that the mirror exists with other settings. Its status code is codes.FailedPrecondition.
 	ReasonMirrorDiffers = "MIRROR_DIFFERS"
+	// ReasonCopiesKept means that the mirror may not repeat a deletion. Its status code is codes.PermissionDenied.
+	ReasonCopiesKept = "COPIES_KEPT"
 )

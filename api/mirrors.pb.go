@@ -45,9 +45,23 @@ type Mirror struct {
 	Instance string `protobuf:"bytes,9,opt,name=instance,proto3" json:"instance,omitempty"`
 	Owner    string `protobuf:"bytes,10,opt,name=owner,proto3" json:"owner,omitempty"`
 	// The ID of this cluster.
-	Target        string `protobuf:"bytes,11,opt,name=target,proto3" json:"target,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Target string `protobuf:"bytes,11,opt,name=target,proto3" json:"target,omitempty"`
+	// The end of the source when the mirror was created. It repeats only later deletions.
+	BeganSeq uint64 `protobuf:"varint,12,opt,name=began_seq,json=beganSeq,proto3" json:"began_seq,omitempty"`
+	// The name of its hold in the source.
+	Hold string `protobuf:"bytes,13,opt,name=hold,proto3" json:"hold,omitempty"`
+	// How many messages it has left out, because this cluster can't take them.
+	Omitted uint64 `protobuf:"varint,14,opt,name=omitted,proto3" json:"omitted,omitempty"`
+	// The source's seq of the newest erasure that it hasn't repeated, or 0.
+	KeptSeq uint64 `protobuf:"varint,15,opt,name=kept_seq,json=keptSeq,proto3" json:"kept_seq,omitempty"`
+	// The value for Hold.erasing in the source.
+	Erasing []uint64 `protobuf:"varint,16,rep,packed,name=erasing,proto3" json:"erasing,omitempty"`
+	// A filter of the copies that the caller doesn't administer, if there is one.
+	CannotDelete string `protobuf:"bytes,17,opt,name=cannot_delete,json=cannotDelete,proto3" json:"cannot_delete,omitempty"`
+	// This cluster adds the publisher to each copy, which needs room in the batch.
+	RecordsPublisher bool `protobuf:"varint,18,opt,name=records_publisher,json=recordsPublisher,proto3" json:"records_publisher,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Mirror) Reset() {
@@ -157,6 +171,55 @@ func (x *Mirror) GetTarget() string {
 	return ""
 }
 
+func (x *Mirror) GetBeganSeq() uint64 {
+	if x != nil {
+		return x.BeganSeq
+	}
+	return 0
+}
+
+func (x *Mirror) GetHold() string {
+	if x != nil {
+		return x.Hold
+	}
+	return ""
+}
+
+func (x *Mirror) GetOmitted() uint64 {
+	if x != nil {
+		return x.Omitted
+	}
+	return 0
+}
+
+func (x *Mirror) GetKeptSeq() uint64 {
+	if x != nil {
+		return x.KeptSeq
+	}
+	return 0
+}
+
+func (x *Mirror) GetErasing() []uint64 {
+	if x != nil {
+		return x.Erasing
+	}
+	return nil
+}
+
+func (x *Mirror) GetCannotDelete() string {
+	if x != nil {
+		return x.CannotDelete
+	}
+	return ""
+}
+
+func (x *Mirror) GetRecordsPublisher() bool {
+	if x != nil {
+		return x.RecordsPublisher
+	}
+	return false
+}
+
 type OpenMirrorRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A valid topic name of at most 200 bytes, such as eu/mirror.
@@ -172,7 +235,9 @@ type OpenMirrorRequest struct {
 	// from fencing a newer instance.
 	Replaces string `protobuf:"bytes,6,opt,name=replaces,proto3" json:"replaces,omitempty"`
 	// A name for people, such as a host name. It has at most 100 bytes.
-	Owner         string `protobuf:"bytes,7,opt,name=owner,proto3" json:"owner,omitempty"`
+	Owner string `protobuf:"bytes,7,opt,name=owner,proto3" json:"owner,omitempty"`
+	// The end of the source. It has no effect on an existing mirror.
+	BeganSeq      uint64 `protobuf:"varint,8,opt,name=began_seq,json=beganSeq,proto3" json:"began_seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -256,6 +321,13 @@ func (x *OpenMirrorRequest) GetOwner() string {
 	return ""
 }
 
+func (x *OpenMirrorRequest) GetBeganSeq() uint64 {
+	if x != nil {
+		return x.BeganSeq
+	}
+	return 0
+}
+
 type CommitMirrorRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -266,7 +338,9 @@ type CommitMirrorRequest struct {
 	Position string `protobuf:"bytes,4,opt,name=position,proto3" json:"position,omitempty"`
 	// An encoded batch with at most 65,000 messages, or nothing. It has no producer and no conditions on filters. All its
 	// messages are stored as one atomic unit.
-	Batch         []byte `protobuf:"bytes,5,opt,name=batch,proto3" json:"batch,omitempty"`
+	Batch []byte `protobuf:"bytes,5,opt,name=batch,proto3" json:"batch,omitempty"`
+	// How many messages the caller has left out, because their copies would be invalid.
+	Omitted       uint64 `protobuf:"varint,6,opt,name=omitted,proto3" json:"omitted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -336,8 +410,17 @@ func (x *CommitMirrorRequest) GetBatch() []byte {
 	return nil
 }
 
+func (x *CommitMirrorRequest) GetOmitted() uint64 {
+	if x != nil {
+		return x.Omitted
+	}
+	return 0
+}
+
 type CommitMirrorResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The indexes of the messages that were left out, because their payloads exceed this cluster's limit.
+	TooLarge      []uint32 `protobuf:"varint,1,rep,packed,name=too_large,json=tooLarge,proto3" json:"too_large,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -372,6 +455,144 @@ func (*CommitMirrorResponse) Descriptor() ([]byte, []int) {
 	return file_chorale_v1_mirrors_proto_rawDescGZIP(), []int{3}
 }
 
+func (x *CommitMirrorResponse) GetTooLarge() []uint32 {
+	if x != nil {
+		return x.TooLarge
+	}
+	return nil
+}
+
+type DeleteCopiesRequest struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Instance string                 `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
+	// The deletion's seq in the source. If it needs several requests, `part` counts them from 0.
+	Seq  uint64 `protobuf:"varint,3,opt,name=seq,proto3" json:"seq,omitempty"`
+	Part uint32 `protobuf:"varint,4,opt,name=part,proto3" json:"part,omitempty"`
+	// What to delete in this cluster. If it is empty, the request only records that the mirror keeps its copies.
+	Filter string `protobuf:"bytes,5,opt,name=filter,proto3" json:"filter,omitempty"`
+	Erase  bool   `protobuf:"varint,6,opt,name=erase,proto3" json:"erase,omitempty"`
+	// The 1 to 16 clusters that the deletion has passed, as in the header chorale-origin.
+	Via           string `protobuf:"bytes,7,opt,name=via,proto3" json:"via,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteCopiesRequest) Reset() {
+	*x = DeleteCopiesRequest{}
+	mi := &file_chorale_v1_mirrors_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteCopiesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteCopiesRequest) ProtoMessage() {}
+
+func (x *DeleteCopiesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_mirrors_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteCopiesRequest.ProtoReflect.Descriptor instead.
+func (*DeleteCopiesRequest) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_mirrors_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *DeleteCopiesRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DeleteCopiesRequest) GetInstance() string {
+	if x != nil {
+		return x.Instance
+	}
+	return ""
+}
+
+func (x *DeleteCopiesRequest) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
+func (x *DeleteCopiesRequest) GetPart() uint32 {
+	if x != nil {
+		return x.Part
+	}
+	return 0
+}
+
+func (x *DeleteCopiesRequest) GetFilter() string {
+	if x != nil {
+		return x.Filter
+	}
+	return ""
+}
+
+func (x *DeleteCopiesRequest) GetErase() bool {
+	if x != nil {
+		return x.Erase
+	}
+	return false
+}
+
+func (x *DeleteCopiesRequest) GetVia() string {
+	if x != nil {
+		return x.Via
+	}
+	return ""
+}
+
+type DeleteCopiesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteCopiesResponse) Reset() {
+	*x = DeleteCopiesResponse{}
+	mi := &file_chorale_v1_mirrors_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteCopiesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteCopiesResponse) ProtoMessage() {}
+
+func (x *DeleteCopiesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_mirrors_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteCopiesResponse.ProtoReflect.Descriptor instead.
+func (*DeleteCopiesResponse) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_mirrors_proto_rawDescGZIP(), []int{5}
+}
+
 type GetMirrorRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -381,7 +602,7 @@ type GetMirrorRequest struct {
 
 func (x *GetMirrorRequest) Reset() {
 	*x = GetMirrorRequest{}
-	mi := &file_chorale_v1_mirrors_proto_msgTypes[4]
+	mi := &file_chorale_v1_mirrors_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -393,7 +614,7 @@ func (x *GetMirrorRequest) String() string {
 func (*GetMirrorRequest) ProtoMessage() {}
 
 func (x *GetMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_mirrors_proto_msgTypes[4]
+	mi := &file_chorale_v1_mirrors_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -406,7 +627,7 @@ func (x *GetMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMirrorRequest.ProtoReflect.Descriptor instead.
 func (*GetMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_mirrors_proto_rawDescGZIP(), []int{4}
+	return file_chorale_v1_mirrors_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetMirrorRequest) GetName() string {
@@ -424,7 +645,7 @@ type ListMirrorsRequest struct {
 
 func (x *ListMirrorsRequest) Reset() {
 	*x = ListMirrorsRequest{}
-	mi := &file_chorale_v1_mirrors_proto_msgTypes[5]
+	mi := &file_chorale_v1_mirrors_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -436,7 +657,7 @@ func (x *ListMirrorsRequest) String() string {
 func (*ListMirrorsRequest) ProtoMessage() {}
 
 func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_mirrors_proto_msgTypes[5]
+	mi := &file_chorale_v1_mirrors_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -449,7 +670,7 @@ func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMirrorsRequest.ProtoReflect.Descriptor instead.
 func (*ListMirrorsRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_mirrors_proto_rawDescGZIP(), []int{5}
+	return file_chorale_v1_mirrors_proto_rawDescGZIP(), []int{7}
 }
 
 type DeleteMirrorRequest struct {
@@ -461,7 +682,7 @@ type DeleteMirrorRequest struct {
 
 func (x *DeleteMirrorRequest) Reset() {
 	*x = DeleteMirrorRequest{}
-	mi := &file_chorale_v1_mirrors_proto_msgTypes[6]
+	mi := &file_chorale_v1_mirrors_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -473,7 +694,7 @@ func (x *DeleteMirrorRequest) String() string {
 func (*DeleteMirrorRequest) ProtoMessage() {}
 
 func (x *DeleteMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_mirrors_proto_msgTypes[6]
+	mi := &file_chorale_v1_mirrors_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -486,7 +707,7 @@ func (x *DeleteMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMirrorRequest.ProtoReflect.Descriptor instead.
 func (*DeleteMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_mirrors_proto_rawDescGZIP(), []int{6}
+	return file_chorale_v1_mirrors_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DeleteMirrorRequest) GetName() string {
@@ -506,7 +727,7 @@ type DeleteMirrorResponse struct {
 
 func (x *DeleteMirrorResponse) Reset() {
 	*x = DeleteMirrorResponse{}
-	mi := &file_chorale_v1_mirrors_proto_msgTypes[7]
+	mi := &file_chorale_v1_mirrors_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -518,7 +739,7 @@ func (x *DeleteMirrorResponse) String() string {
 func (*DeleteMirrorResponse) ProtoMessage() {}
 
 func (x *DeleteMirrorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_mirrors_proto_msgTypes[7]
+	mi := &file_chorale_v1_mirrors_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -531,7 +752,7 @@ func (x *DeleteMirrorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMirrorResponse.ProtoReflect.Descriptor instead.
 func (*DeleteMirrorResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_mirrors_proto_rawDescGZIP(), []int{7}
+	return file_chorale_v1_mirrors_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DeleteMirrorResponse) GetDeleted() *Mirror {
@@ -546,7 +767,7 @@ var File_chorale_v1_mirrors_proto protoreflect.FileDescriptor
 const file_chorale_v1_mirrors_proto_rawDesc = "" +
 	"\n" +
 	"\x18chorale/v1/mirrors.proto\x12\n" +
-	"chorale.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xac\x02\n" +
+	"chorale.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xfe\x03\n" +
 	"\x06Mirror\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x18\n" +
@@ -559,7 +780,14 @@ const file_chorale_v1_mirrors_proto_rawDesc = "" +
 	"\binstance\x18\t \x01(\tR\binstance\x12\x14\n" +
 	"\x05owner\x18\n" +
 	" \x01(\tR\x05owner\x12\x16\n" +
-	"\x06target\x18\v \x01(\tR\x06target\"\xc3\x01\n" +
+	"\x06target\x18\v \x01(\tR\x06target\x12\x1b\n" +
+	"\tbegan_seq\x18\f \x01(\x04R\bbeganSeq\x12\x12\n" +
+	"\x04hold\x18\r \x01(\tR\x04hold\x12\x18\n" +
+	"\aomitted\x18\x0e \x01(\x04R\aomitted\x12\x19\n" +
+	"\bkept_seq\x18\x0f \x01(\x04R\akeptSeq\x12\x18\n" +
+	"\aerasing\x18\x10 \x03(\x04R\aerasing\x12#\n" +
+	"\rcannot_delete\x18\x11 \x01(\tR\fcannotDelete\x12+\n" +
+	"\x11records_publisher\x18\x12 \x01(\bR\x10recordsPublisher\"\xe0\x01\n" +
 	"\x11OpenMirrorRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\afilters\x18\x02 \x03(\tR\afilters\x12\x16\n" +
@@ -567,25 +795,38 @@ const file_chorale_v1_mirrors_proto_rawDesc = "" +
 	"\bposition\x18\x04 \x01(\tR\bposition\x12\x1a\n" +
 	"\binstance\x18\x05 \x01(\tR\binstance\x12\x1a\n" +
 	"\breplaces\x18\x06 \x01(\tR\breplaces\x12\x14\n" +
-	"\x05owner\x18\a \x01(\tR\x05owner\"\x94\x01\n" +
+	"\x05owner\x18\a \x01(\tR\x05owner\x12\x1b\n" +
+	"\tbegan_seq\x18\b \x01(\x04R\bbeganSeq\"\xae\x01\n" +
 	"\x13CommitMirrorRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\binstance\x18\x02 \x01(\tR\binstance\x12\x1b\n" +
 	"\tafter_seq\x18\x03 \x01(\x04R\bafterSeq\x12\x1a\n" +
 	"\bposition\x18\x04 \x01(\tR\bposition\x12\x14\n" +
-	"\x05batch\x18\x05 \x01(\fR\x05batch\"\x16\n" +
-	"\x14CommitMirrorResponse\"&\n" +
+	"\x05batch\x18\x05 \x01(\fR\x05batch\x12\x18\n" +
+	"\aomitted\x18\x06 \x01(\x04R\aomitted\"3\n" +
+	"\x14CommitMirrorResponse\x12\x1b\n" +
+	"\ttoo_large\x18\x01 \x03(\rR\btooLarge\"\xab\x01\n" +
+	"\x13DeleteCopiesRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\binstance\x18\x02 \x01(\tR\binstance\x12\x10\n" +
+	"\x03seq\x18\x03 \x01(\x04R\x03seq\x12\x12\n" +
+	"\x04part\x18\x04 \x01(\rR\x04part\x12\x16\n" +
+	"\x06filter\x18\x05 \x01(\tR\x06filter\x12\x14\n" +
+	"\x05erase\x18\x06 \x01(\bR\x05erase\x12\x10\n" +
+	"\x03via\x18\a \x01(\tR\x03via\"\x16\n" +
+	"\x14DeleteCopiesResponse\"&\n" +
 	"\x10GetMirrorRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x14\n" +
 	"\x12ListMirrorsRequest\")\n" +
 	"\x13DeleteMirrorRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"D\n" +
 	"\x14DeleteMirrorResponse\x12,\n" +
-	"\adeleted\x18\x01 \x01(\v2\x12.chorale.v1.MirrorR\adeleted2\xf8\x02\n" +
+	"\adeleted\x18\x01 \x01(\v2\x12.chorale.v1.MirrorR\adeleted2\xcb\x03\n" +
 	"\aMirrors\x12?\n" +
 	"\n" +
 	"OpenMirror\x12\x1d.chorale.v1.OpenMirrorRequest\x1a\x12.chorale.v1.Mirror\x12U\n" +
-	"\fCommitMirror\x12\x1f.chorale.v1.CommitMirrorRequest\x1a .chorale.v1.CommitMirrorResponse(\x010\x01\x12=\n" +
+	"\fCommitMirror\x12\x1f.chorale.v1.CommitMirrorRequest\x1a .chorale.v1.CommitMirrorResponse(\x010\x01\x12Q\n" +
+	"\fDeleteCopies\x12\x1f.chorale.v1.DeleteCopiesRequest\x1a .chorale.v1.DeleteCopiesResponse\x12=\n" +
 	"\tGetMirror\x12\x1c.chorale.v1.GetMirrorRequest\x1a\x12.chorale.v1.Mirror\x12C\n" +
 	"\vListMirrors\x12\x1e.chorale.v1.ListMirrorsRequest\x1a\x12.chorale.v1.Mirror0\x01\x12Q\n" +
 	"\fDeleteMirror\x12\x1f.chorale.v1.DeleteMirrorRequest\x1a .chorale.v1.DeleteMirrorResponseB\rZ\vchorale/apib\x06proto3"
@@ -602,36 +843,40 @@ func file_chorale_v1_mirrors_proto_rawDescGZIP() []byte {
 	return file_chorale_v1_mirrors_proto_rawDescData
 }
 
-var file_chorale_v1_mirrors_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_chorale_v1_mirrors_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_chorale_v1_mirrors_proto_goTypes = []any{
 	(*Mirror)(nil),                // 0: chorale.v1.Mirror
 	(*OpenMirrorRequest)(nil),     // 1: chorale.v1.OpenMirrorRequest
 	(*CommitMirrorRequest)(nil),   // 2: chorale.v1.CommitMirrorRequest
 	(*CommitMirrorResponse)(nil),  // 3: chorale.v1.CommitMirrorResponse
-	(*GetMirrorRequest)(nil),      // 4: chorale.v1.GetMirrorRequest
-	(*ListMirrorsRequest)(nil),    // 5: chorale.v1.ListMirrorsRequest
-	(*DeleteMirrorRequest)(nil),   // 6: chorale.v1.DeleteMirrorRequest
-	(*DeleteMirrorResponse)(nil),  // 7: chorale.v1.DeleteMirrorResponse
-	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
+	(*DeleteCopiesRequest)(nil),   // 4: chorale.v1.DeleteCopiesRequest
+	(*DeleteCopiesResponse)(nil),  // 5: chorale.v1.DeleteCopiesResponse
+	(*GetMirrorRequest)(nil),      // 6: chorale.v1.GetMirrorRequest
+	(*ListMirrorsRequest)(nil),    // 7: chorale.v1.ListMirrorsRequest
+	(*DeleteMirrorRequest)(nil),   // 8: chorale.v1.DeleteMirrorRequest
+	(*DeleteMirrorResponse)(nil),  // 9: chorale.v1.DeleteMirrorResponse
+	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
 }
 var file_chorale_v1_mirrors_proto_depIdxs = []int32{
-	8, // 0: chorale.v1.Mirror.moved:type_name -> google.protobuf.Timestamp
-	0, // 1: chorale.v1.DeleteMirrorResponse.deleted:type_name -> chorale.v1.Mirror
-	1, // 2: chorale.v1.Mirrors.OpenMirror:input_type -> chorale.v1.OpenMirrorRequest
-	2, // 3: chorale.v1.Mirrors.CommitMirror:input_type -> chorale.v1.CommitMirrorRequest
-	4, // 4: chorale.v1.Mirrors.GetMirror:input_type -> chorale.v1.GetMirrorRequest
-	5, // 5: chorale.v1.Mirrors.ListMirrors:input_type -> chorale.v1.ListMirrorsRequest
-	6, // 6: chorale.v1.Mirrors.DeleteMirror:input_type -> chorale.v1.DeleteMirrorRequest
-	0, // 7: chorale.v1.Mirrors.OpenMirror:output_type -> chorale.v1.Mirror
-	3, // 8: chorale.v1.Mirrors.CommitMirror:output_type -> chorale.v1.CommitMirrorResponse
-	0, // 9: chorale.v1.Mirrors.GetMirror:output_type -> chorale.v1.Mirror
-	0, // 10: chorale.v1.Mirrors.ListMirrors:output_type -> chorale.v1.Mirror
-	7, // 11: chorale.v1.Mirrors.DeleteMirror:output_type -> chorale.v1.DeleteMirrorResponse
-	7, // [7:12] is the sub-list for method output_type
-	2, // [2:7] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	10, // 0: chorale.v1.Mirror.moved:type_name -> google.protobuf.Timestamp
+	0,  // 1: chorale.v1.DeleteMirrorResponse.deleted:type_name -> chorale.v1.Mirror
+	1,  // 2: chorale.v1.Mirrors.OpenMirror:input_type -> chorale.v1.OpenMirrorRequest
+	2,  // 3: chorale.v1.Mirrors.CommitMirror:input_type -> chorale.v1.CommitMirrorRequest
+	4,  // 4: chorale.v1.Mirrors.DeleteCopies:input_type -> chorale.v1.DeleteCopiesRequest
+	6,  // 5: chorale.v1.Mirrors.GetMirror:input_type -> chorale.v1.GetMirrorRequest
+	7,  // 6: chorale.v1.Mirrors.ListMirrors:input_type -> chorale.v1.ListMirrorsRequest
+	8,  // 7: chorale.v1.Mirrors.DeleteMirror:input_type -> chorale.v1.DeleteMirrorRequest
+	0,  // 8: chorale.v1.Mirrors.OpenMirror:output_type -> chorale.v1.Mirror
+	3,  // 9: chorale.v1.Mirrors.CommitMirror:output_type -> chorale.v1.CommitMirrorResponse
+	5,  // 10: chorale.v1.Mirrors.DeleteCopies:output_type -> chorale.v1.DeleteCopiesResponse
+	0,  // 11: chorale.v1.Mirrors.GetMirror:output_type -> chorale.v1.Mirror
+	0,  // 12: chorale.v1.Mirrors.ListMirrors:output_type -> chorale.v1.Mirror
+	9,  // 13: chorale.v1.Mirrors.DeleteMirror:output_type -> chorale.v1.DeleteMirrorResponse
+	8,  // [8:14] is the sub-list for method output_type
+	2,  // [2:8] is the sub-list for method input_type
+	2,  // [2:2] is the sub-list for extension type_name
+	2,  // [2:2] is the sub-list for extension extendee
+	0,  // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_mirrors_proto_init() }
@@ -645,7 +890,7 @@ func file_chorale_v1_mirrors_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_mirrors_proto_rawDesc), len(file_chorale_v1_mirrors_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

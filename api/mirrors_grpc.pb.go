@@ -23,6 +23,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Mirrors_OpenMirror_FullMethodName   = "/chorale.v1.Mirrors/OpenMirror"
 	Mirrors_CommitMirror_FullMethodName = "/chorale.v1.Mirrors/CommitMirror"
+	Mirrors_DeleteCopies_FullMethodName = "/chorale.v1.Mirrors/DeleteCopies"
 	Mirrors_GetMirror_FullMethodName    = "/chorale.v1.Mirrors/GetMirror"
 	Mirrors_ListMirrors_FullMethodName  = "/chorale.v1.Mirrors/ListMirrors"
 	Mirrors_DeleteMirror_FullMethodName = "/chorale.v1.Mirrors/DeleteMirror"
@@ -49,6 +50,12 @@ type MirrorsClient interface {
 	//
 	// Codes: those of Groups.Commit. The reason CLAIM_LOST means that another instance has taken over.
 	CommitMirror(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[CommitMirrorRequest, CommitMirrorResponse], error)
+	// DeleteCopies repeats a deletion of the source, exactly once. Call it when all commits before the deletion are
+	// answered, and send no later one meanwhile. The caller must administer the filter.
+	//
+	// Codes: those of CommitMirror and Admin.Delete. PERMISSION_DENIED with the reason COPIES_KEPT means that the mirror
+	// has passed the deletion without deleting anything.
+	DeleteCopies(ctx context.Context, in *DeleteCopiesRequest, opts ...grpc.CallOption) (*DeleteCopiesResponse, error)
 	// GetMirror describes a mirror. It sees every change that the cluster acknowledged before the call.
 	GetMirror(ctx context.Context, in *GetMirrorRequest, opts ...grpc.CallOption) (*Mirror, error)
 	// ListMirrors lists the mirrors that the caller may see, sorted by name.
@@ -87,6 +94,16 @@ func (c *mirrorsClient) CommitMirror(ctx context.Context, opts ...grpc.CallOptio
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Mirrors_CommitMirrorClient = grpc.BidiStreamingClient[CommitMirrorRequest, CommitMirrorResponse]
+
+func (c *mirrorsClient) DeleteCopies(ctx context.Context, in *DeleteCopiesRequest, opts ...grpc.CallOption) (*DeleteCopiesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeleteCopiesResponse)
+	err := c.cc.Invoke(ctx, Mirrors_DeleteCopies_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
 
 func (c *mirrorsClient) GetMirror(ctx context.Context, in *GetMirrorRequest, opts ...grpc.CallOption) (*Mirror, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -148,6 +165,12 @@ type MirrorsServer interface {
 	//
 	// Codes: those of Groups.Commit. The reason CLAIM_LOST means that another instance has taken over.
 	CommitMirror(grpc.BidiStreamingServer[CommitMirrorRequest, CommitMirrorResponse]) error
+	// DeleteCopies repeats a deletion of the source, exactly once. Call it when all commits before the deletion are
+	// answered, and send no later one meanwhile. The caller must administer the filter.
+	//
+	// Codes: those of CommitMirror and Admin.Delete. PERMISSION_DENIED with the reason COPIES_KEPT means that the mirror
+	// has passed the deletion without deleting anything.
+	DeleteCopies(context.Context, *DeleteCopiesRequest) (*DeleteCopiesResponse, error)
 	// GetMirror describes a mirror. It sees every change that the cluster acknowledged before the call.
 	GetMirror(context.Context, *GetMirrorRequest) (*Mirror, error)
 	// ListMirrors lists the mirrors that the caller may see, sorted by name.
@@ -169,6 +192,9 @@ func (UnimplementedMirrorsServer) OpenMirror(context.Context, *OpenMirrorRequest
 }
 func (UnimplementedMirrorsServer) CommitMirror(grpc.BidiStreamingServer[CommitMirrorRequest, CommitMirrorResponse]) error {
 	return status.Error(codes.Unimplemented, "method CommitMirror not implemented")
+}
+func (UnimplementedMirrorsServer) DeleteCopies(context.Context, *DeleteCopiesRequest) (*DeleteCopiesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteCopies not implemented")
 }
 func (UnimplementedMirrorsServer) GetMirror(context.Context, *GetMirrorRequest) (*Mirror, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetMirror not implemented")
@@ -224,6 +250,24 @@ func _Mirrors_CommitMirror_Handler(srv interface{}, stream grpc.ServerStream) er
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Mirrors_CommitMirrorServer = grpc.BidiStreamingServer[CommitMirrorRequest, CommitMirrorResponse]
+
+func _Mirrors_DeleteCopies_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteCopiesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MirrorsServer).DeleteCopies(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Mirrors_DeleteCopies_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MirrorsServer).DeleteCopies(ctx, req.(*DeleteCopiesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
 
 func _Mirrors_GetMirror_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetMirrorRequest)
@@ -282,6 +326,10 @@ var Mirrors_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "OpenMirror",
 			Handler:    _Mirrors_OpenMirror_Handler,
+		},
+		{
+			MethodName: "DeleteCopies",
+			Handler:    _Mirrors_DeleteCopies_Handler,
 		},
 		{
 			MethodName: "GetMirror",

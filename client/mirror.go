@@ -6,12 +6,15 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
-	"strings"
+	"sync"
 	"time"
 
 	"chorale/api"
+	"chorale/internal/message"
 	"chorale/internal/topic"
+	"chorale/internal/wait"
 )
 
 // MirrorOptions say what a mirror copies.
@@ -19,8 +22,8 @@ type MirrorOptions struct {
 	// Name identifies the mirror in the target, which stores its position. It has the form of a topic, such as
 	// "eu/mirror". The target's token must be allowed to publish to this name.
 	Name string
-	// Filters selects the topics of the source. A topic that begins with _ is only copied if a filter begins with the same
-	// level. The filters and the Prefix of an existing mirror can't be changed.
+	// Filters selects the topics of the source, with their retained messages. The filters and the Prefix of an existing
+	// mirror can't be changed.
 	Filters []string
 	// Prefix, if set, is one or more levels. With "eu", the topic orders/1 becomes eu/orders/1.
 	Prefix string
@@ -28,36 +31,81 @@ type MirrorOptions struct {
 	From Start
 	// UntilTip ends the mirror once it has copied all messages that the source acknowledged before OpenMirror.
 	UntilTip bool
-	// LocalOnly skips the messages that other mirrors have stored in the source. Set it if several paths lead from one
-	// cluster to another. Messages that come from the target are skipped in any case.
+	// LocalOnly skips the messages and deletions that other mirrors have brought into the source. Set it if several paths
+	// lead from one cluster to another. Those that come from the target are skipped in any case, but see CopyBack.
 	LocalOnly bool
-	// AllowSplit lets the mirror divide an atomic group that doesn't fit into one commit; see ErrTooLarge. It then
-	// counts 512 more bytes for each message, in case the target records publishers.
-	AllowSplit bool
+	// CopyBack also copies the messages that come from the target, to bring back what was deleted there by mistake. It
+	// needs UntilTip, because two such mirrors would copy without end.
+	CopyBack bool
+	// KeepCopies makes the mirror pass deletions and erasures without repeating them in the target. The status of each
+	// erasure in the source then names the mirror.
+	KeepCopies bool
+	// NeverSplit ends the mirror with ErrTooLarge, instead of dividing an atomic group that doesn't fit into one commit.
+	NeverSplit bool
 	// Compress is as for SubscribeOptions. It applies to the connection to the source.
 	Compress bool
 
-	// OnExpired, if set, lets the mirror continue if the source has deleted messages before they were copied. OnReplaced
+	// OnExpired, if set, lets the mirror continue if messages have expired before they were copied. OnReplaced
 	// reports messages that newer ones have replaced, which never stop a mirror. See SubscribeOptions for both.
 	OnExpired, OnReplaced func(Expired)
 	// OnSourceWait and OnTargetWait are called when the mirror waits for the nodes or a quota of that cluster, and when it
 	// continues. See Wait.
 	OnSourceWait, OnTargetWait func(Wait)
+	// OnWarning is called if the mirror continues although the target differs from the source. It must be safe for
+	// concurrent use. The default logs the warning with package slog.
+	OnWarning func(MirrorWarning)
 }
+
+// MirrorWarning says in what way a target differs from its source. It never has the name of a topic, which may be
+// erased later.
+type MirrorWarning struct {
+	Kind MirrorWarningKind
+	Seq  uint64 // of the message or the deletion in the source, or 0
+	Text string // what has happened, and what to do
+}
+
+// MirrorWarningKind classifies a MirrorWarning.
+type MirrorWarningKind string
+
+// These are all kinds.
+const (
+	MirrorOmitted MirrorWarningKind = "omitted" // the target can't take a message
+	MirrorSplit   MirrorWarningKind = "split"   // an atomic group may have been divided
+	MirrorKept    MirrorWarningKind = "kept"    // the mirror can't repeat a deletion
+)
+
+func (o MirrorOptions) warn(kind MirrorWarningKind, seq uint64, format string, args ...any) {
+	w := MirrorWarning{Kind: kind, Seq: seq, Text: fmt.Sprintf(format, args...)}
+	if o.OnWarning == nil {
+		slog.Warn(w.Text, "mirror", o.Name)
+		return
+	}
+	o.OnWarning(w)
+}
+
+// The error of a mirror also wraps one of these, if it comes from a cluster.
+var (
+	ErrInSource = errors.New("source")
+	ErrInTarget = errors.New("target")
+)
 
 // ErrTooLarge ends a mirror at messages that may be one atomic group, and don't fit into one commit. A commit has at
 // most 65,000 messages and 16 MiB, including the headers that the mirror and the target add. See
-// MirrorOptions.AllowSplit.
+// MirrorOptions.NeverSplit.
 var ErrTooLarge = errors.New("too large for one commit")
 
 // Mirror is an instance of a mirror. It copies the matching messages of a source into a target: each once, in the same
 // order, and without dividing an atomic group. It keeps working when nodes of either cluster fail.
+//
+// It repeats the source's deletions and erasures in the target, if its token there administers the copies. It has a
+// Hold in the source, so that erasures await it.
 //
 // A copy has a new seq and a new time, and one more header; see Delivery.Origin. Safe for concurrent use.
 type Mirror struct {
 	state  MirrorState
 	reader *mirrorReader
 	writer *mirrorWriter
+	holder *mirrorHolder
 	outbox *outbox
 }
 
@@ -72,7 +120,45 @@ func OpenMirror(ctx context.Context, source, target *Client, o MirrorOptions) (*
 	if err != nil {
 		return nil, err
 	}
-	w := &mirrorWriter{client: target, name: o.Name, instance: rand.Text(), waits: newWaiter(o.OnTargetWait)}
+	o.Filters = filters
+	h := &mirrorHolder{source: source, target: target, options: o, instance: rand.Text(), moved: wait.NewSignal()}
+	w := &mirrorWriter{client: target, options: o, instance: h.instance, waits: newWaiter(o.OnTargetWait), holder: h}
+	opened, err := o.open(ctx, source, w)
+	if err != nil {
+		return nil, err
+	}
+	state, err := newMirrorState(opened)
+	if err != nil {
+		return nil, inTarget(err)
+	}
+	hold, err := h.tell(ctx, opened) // before it reads anything that an erasure must reach
+	if err != nil {
+		return nil, err
+	}
+	if hold.Problem != "" {
+		o.warn(MirrorKept, 0, "%s", hold.Problem)
+	}
+	if hold.Lapsed > opened.Seq && !o.KeepCopies {
+		o.warn(MirrorKept, hold.Lapsed, "the source has forgotten deletions up to seq %d, because too many awaited this "+
+			"mirror: the target may keep their copies", hold.Lapsed)
+	}
+	w.outbox = newOutbox(state.Position)
+	r := &mirrorReader{
+		options: o, outbox: w.outbox, copier: o.copier(opened), recordsPublisher: opened.RecordsPublisher,
+		began: opened.BeganSeq, awaitedAfter: max(hold.Since, hold.Passed), passed: state.Position.Seq,
+	}
+	r.sub, err = source.Subscribe(ctx, SubscribeOptions{
+		From: Resume(state.Position), Name: "mirror " + o.Name, Hold: opened.Hold, UntilTip: o.UntilTip, Compress: o.Compress,
+		OnWait: o.OnSourceWait, OnExpired: o.OnExpired, OnReplaced: o.OnReplaced, OnDeleted: r.noteDeletion,
+	})
+	if err != nil {
+		return nil, inSource(err)
+	}
+	return &Mirror{state: state, reader: r, writer: w, holder: h, outbox: w.outbox}, nil
+}
+
+// open makes the writer's instance the current one, after the source has accepted the mirror's position.
+func (o MirrorOptions) open(ctx context.Context, source *Client, w *mirrorWriter) (*api.Mirror, error) {
 	stored, err := w.ask(ctx, func(ctx context.Context, n *node) (*api.Mirror, error) {
 		return n.mirrors.GetMirror(ctx, &api.GetMirrorRequest{Name: o.Name})
 	})
@@ -81,47 +167,34 @@ func OpenMirror(ctx context.Context, source, target *Client, o MirrorOptions) (*
 	}
 	start := o.From
 	if stored != nil {
-		if start, err = o.resume(stored, filters); err != nil {
+		if start, err = o.resume(stored); err != nil {
 			return nil, err
 		}
 	}
-	sub, err := o.subscribe(ctx, source, start)
+	probe, err := source.Subscribe(ctx, SubscribeOptions{
+		Filters: o.Filters, From: start, OnWait: o.OnSourceWait, OnExpired: o.OnExpired, OnLive: func() {},
+	})
 	if err != nil {
-		return nil, err
+		return nil, inSource(err)
 	}
-	first := sub.Position()
+	probe.Close()
 	opened, err := w.ask(ctx, func(ctx context.Context, n *node) (*api.Mirror, error) {
 		return n.mirrors.OpenMirror(ctx, &api.OpenMirrorRequest{
-			Name: o.Name, Filters: filters, Prefix: o.Prefix, Position: first.short(),
-			Instance: w.instance, Replaces: stored.GetInstance(), Owner: processName(),
+			Name: o.Name, Filters: o.Filters, Prefix: o.Prefix, Position: probe.Position().short(),
+			BeganSeq: probe.feed.live, Instance: w.instance, Replaces: stored.GetInstance(), Owner: processName(),
 		})
 	})
-	var state MirrorState
-	if err == nil {
-		state, err = newMirrorState(opened)
-	}
 	if err != nil {
-		sub.Close()
 		return nil, inTarget(err)
 	}
-	if state.Position.Seq != first.Seq { // the former instance has moved on in the meantime
-		sub.Close()
-		if sub, err = o.subscribe(ctx, source, Resume(state.Position)); err != nil {
-			return nil, err
-		}
-	}
-	w.outbox = newOutbox(state.Position)
-	r := &mirrorReader{
-		sub: sub, outbox: w.outbox, copier: o.copier(opened), allowSplit: o.AllowSplit, passed: state.Position.Seq,
-	}
-	return &Mirror{state: state, reader: r, writer: w, outbox: w.outbox}, nil
+	return opened, nil
 }
 
-func inSource(err error) error { return fmt.Errorf("source: %w", err) }
+func inSource(err error) error { return fmt.Errorf("%w: %w", ErrInSource, err) }
 
-func inTarget(err error) error { return fmt.Errorf("target: %w", err) }
+func inTarget(err error) error { return fmt.Errorf("%w: %w", ErrInTarget, err) }
 
-// check returns the filters in their canonical form.
+// check returns the filters and those of their retained messages, in canonical form.
 func (o MirrorOptions) check() ([]string, error) {
 	if err := checkMirrorName(o.Name); err != nil {
 		return nil, err
@@ -129,7 +202,15 @@ func (o MirrorOptions) check() ([]string, error) {
 	if err := topic.Validate(cmp.Or(o.Prefix, "none")); err != nil {
 		return nil, invalid{fmt.Errorf("the prefix has the form of a topic, such as eu or sites/17: %w", err)}
 	}
-	filters, err := topic.ParseFilters(o.Filters...)
+	if o.CopyBack && !o.UntilTip {
+		return nil, invalid{errors.New("a mirror that copies back must end at the tip, or messages could circle forever")}
+	}
+	for _, f := range o.Filters {
+		if copies := topic.Prefixed(o.Prefix, f); topic.Reserved(cmp.Or(o.Prefix, topic.Subject(f))) {
+			return nil, invalid{fmt.Errorf("the names %s are reserved in the target: use a prefix such as eu", copies)}
+		}
+	}
+	filters, err := topic.ParseFilters(topic.WithRetained(o.Filters)...)
 	if err != nil {
 		return nil, invalid{err}
 	}
@@ -137,8 +218,8 @@ func (o MirrorOptions) check() ([]string, error) {
 }
 
 // resume returns where an existing mirror continues, if it agrees with the options.
-func (o MirrorOptions) resume(stored *api.Mirror, filters []string) (Start, error) {
-	if !slices.Equal(stored.Filters, filters) || stored.Prefix != o.Prefix {
+func (o MirrorOptions) resume(stored *api.Mirror) (Start, error) {
+	if !slices.Equal(stored.Filters, o.Filters) || stored.Prefix != o.Prefix {
 		return Start{}, fmt.Errorf("%w: the mirror %s exists with the filters %s and the prefix %q: "+
 			"use these or another name, or delete the mirror first", ErrRefused, o.Name, stored.Filters, stored.Prefix)
 	}
@@ -146,27 +227,11 @@ func (o MirrorOptions) resume(stored *api.Mirror, filters []string) (Start, erro
 	return Resume(state.Position), err
 }
 
-func (o MirrorOptions) subscribe(ctx context.Context, source *Client, from Start) (*Subscription, error) {
-	sub, err := source.Subscribe(ctx, SubscribeOptions{
-		Filters: o.Filters, From: from, Name: "mirror " + o.Name, UntilTip: o.UntilTip, Compress: o.Compress,
-		OnWait: o.OnSourceWait, OnExpired: o.OnExpired, OnReplaced: o.OnReplaced,
-	})
-	if err != nil {
-		return nil, inSource(err)
-	}
-	return sub, nil
-}
-
 func (o MirrorOptions) copier(m *api.Mirror) *copier {
-	c := &copier{source: originID(m.Source), target: originID(m.Target), localOnly: o.LocalOnly}
-	if o.Prefix != "" {
-		c.prefix = o.Prefix + "/"
+	return &copier{
+		source: message.OriginID(m.Source), target: message.OriginID(m.Target), prefix: o.Prefix,
+		localOnly: o.LocalOnly, copyBack: o.CopyBack,
 	}
-	named := slices.DeleteFunc(slices.Clone(o.Filters), func(f string) bool { return !strings.HasPrefix(f, "_") })
-	if len(named) > 0 {
-		c.reserved, _ = topic.ParseFilters(named...) // check has parsed them
-	}
-	return c
 }
 
 // State returns the mirror as this instance has found it.
@@ -179,28 +244,37 @@ func (m *Mirror) State() MirrorState { return m.state }
 //
 //   - ErrClaimLost: another instance has taken over. ErrNoMirror: the mirror was deleted.
 //   - ErrOtherCluster, ErrOutOfRange: a cluster was replaced, or the source has lost messages that were copied.
-//   - ErrExpired: the source has deleted messages before they were copied.
-//   - ErrTooLarge, ErrInvalid: the target can't take the next messages.
+//   - ErrExpired: messages have expired in the source before they were copied.
+//   - ErrTooLarge: see MirrorOptions.NeverSplit.
 //
-// The others are ErrDenied, ErrRefused, ErrClosed and *ViolationError. The text of a cluster's error begins with
-// "source: " or "target: ". Unless the target has failed, Run first stores the complete groups before the error.
+// The others are ErrDenied, ErrRefused, ErrInvalid, ErrClosed and *ViolationError. Unless the target has failed, Run
+// first stores the complete groups before the error.
+//
+// Run doesn't wait for the target's erasures at the end. The next instance tells the source when they are done.
 func (m *Mirror) Run(ctx context.Context) error {
 	defer m.reader.sub.Close()
 	reading, stop := context.WithCancel(ctx)
 	defer stop()
-	written := make(chan error, 1)
-	if err := m.writer.client.start(func() {
+	var tasks sync.WaitGroup
+	var writeErr, holdErr error
+	tasks.Go(func() {
 		defer stop()
-		written <- m.writer.run(reading)
-	}); err != nil {
-		return err
-	}
+		writeErr = m.writer.run(reading)
+	})
+	tasks.Go(func() {
+		defer stop()
+		holdErr = m.holder.run(reading)
+	})
 	err := m.reader.run(reading)
 	m.outbox.close()
-	if failure := <-written; failure != nil {
-		return cmp.Or(ctx.Err(), inTarget(failure))
+	tasks.Wait()
+	switch {
+	case writeErr != nil:
+		return cmp.Or(ctx.Err(), holdErr, inTarget(writeErr))
+	case err != nil:
+		return err
 	}
-	return err
+	return m.holder.update(ctx)
 }
 
 // MirrorStatus is the progress of an instance.
@@ -210,8 +284,12 @@ type MirrorStatus struct {
 	// SourceSeq is the newest seq of the source that the instance has heard of.
 	SourceSeq uint64
 	// Messages counts the copies that this instance has stored, and Bytes their payloads. Skipped counts the matching
-	// messages up to Position that it has left out on purpose.
-	Messages, Bytes, Skipped uint64
+	// messages up to Position that it has left out on purpose. Returned counts those of them that come from the target.
+	Messages, Bytes, Skipped, Returned uint64
+	// Omitted counts the messages that the target can't take, and Deletions the deletions that it has repeated.
+	Omitted, Deletions uint64
+	// Erasing says that the source awaits an erasure in the target.
+	Erasing bool
 	// Oldest is the source's time of the oldest message that was read, but isn't stored yet. It is zero if there is
 	// none. So it says nothing about a source that can't be reached.
 	Oldest time.Time
@@ -220,6 +298,7 @@ type MirrorStatus struct {
 // Status returns the progress.
 func (m *Mirror) Status() MirrorStatus {
 	s := m.outbox.status()
+	s.Erasing = m.holder.erasing.Load()
 	s.SourceSeq = max(m.reader.sub.TipSeq(), s.Position.Seq)
 	return s
 }

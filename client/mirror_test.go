@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -17,10 +18,22 @@ import (
 // site is a cluster for the tests of mirrors.
 type site struct {
 	*client.Client
-	t *testing.T
+	t       *testing.T
+	cluster *choraletest.Cluster
 }
 
-func newSite(t *testing.T) site { return site{choraletest.Start(t).Client(), t} }
+func newSite(t *testing.T) site {
+	c := choraletest.Start(t)
+	return site{Client: c.Client(), t: t, cluster: c}
+}
+
+// as returns the site with a new token.
+func (s site) as(rights client.Rights) site {
+	secret, err := s.Admin().CreateToken(s.t.Context(), "limited", client.TokenOptions{Rights: rights})
+	s.check(err)
+	s.Client = s.cluster.Dial(client.Options{Token: secret})
+	return s
+}
 
 func (s site) check(err error) {
 	s.t.Helper()
@@ -104,14 +117,14 @@ func TestMirrorCopiesOnce(t *testing.T) {
 	a, b := newSite(t), newSite(t)
 	headers := []client.Header{{Key: "k", Value: []byte("1")}, {Key: "\xff", Value: []byte{0}}, {Key: "k"}}
 	a.publish(client.Message{Topic: "in/1", Headers: headers, Payload: []byte{0, 255}})
-	a.add("out/1", "_kept/1", "_left/1")
-	o := client.MirrorOptions{Filters: []string{"in/**", "*/none", "_kept/**"}, Prefix: "from/a"}
+	a.add("out/1", "_services/kept/_1", "_services/left/_1")
+	o := client.MirrorOptions{Filters: []string{"in/**", "*/left/*", "_services/kept/*"}, Prefix: "from/a"}
 	b.check(b.copyFrom(a, o))
-	a.add("in/2", "_left/none")
+	a.add("in/2")
 	o.From = client.Tip() // it has no effect any more
 	b.check(b.copyFrom(a, o))
 	b.check(b.copyFrom(a, o))
-	b.want("from/a/in/1 from/a/_kept/1 from/a/in/2")
+	b.want("from/a/in/1 from/a/_services/kept/_1 from/a/in/2")
 
 	original, copied := a.read()[0], b.read()[0]
 	origin, ok := copied.Origin()
@@ -126,6 +139,7 @@ func TestMirrorCopiesOnce(t *testing.T) {
 	b.wantError(b.copyFrom(a, client.MirrorOptions{Filters: o.Filters}), client.ErrRefused, `the prefix "from/a"`)
 	b.wantError(b.copyFrom(a, client.MirrorOptions{Prefix: o.Prefix}), client.ErrRefused, "in/**")
 	b.wantError(b.copyFrom(a, client.MirrorOptions{Prefix: "a/*"}), client.ErrInvalid, "prefix")
+	b.wantError(b.copyFrom(a, client.MirrorOptions{Filters: []string{"_audit"}}), client.ErrInvalid, "use a prefix")
 	b.wantError(b.copyFrom(b, client.MirrorOptions{Name: "self"}), client.ErrInvalid, "the same cluster")
 
 	// A new mirror continues where a deleted one has stopped.
@@ -137,7 +151,7 @@ func TestMirrorCopiesOnce(t *testing.T) {
 	b.wantError(err, client.ErrNoMirror, "")
 	a.add("out/2")
 	b.check(b.copyFrom(a, client.MirrorOptions{From: client.AfterSeq(state.Position.Seq)}))
-	b.want("from/a/in/1 from/a/_kept/1 from/a/in/2 out/2")
+	b.want("from/a/in/1 from/a/_services/kept/_1 from/a/in/2 out/2")
 }
 
 func TestMirrorIsFenced(t *testing.T) {
@@ -190,27 +204,47 @@ func TestMirrorsInBothDirections(t *testing.T) {
 }
 
 func TestMirrorStopsAtAGap(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
 	t.Parallel()
 	a, b := newSite(t), newSite(t)
-	a.add("copied/1")
 	b.check(b.copyFrom(a, client.MirrorOptions{}))
-	_, err := a.Admin().Delete(t.Context(), "copied/**")
-	a.check(err)
-	b.check(b.copyFrom(a, client.MirrorOptions{}))
-
 	a.add("lost/1", "later/1")
-	_, err = a.Admin().Delete(t.Context(), "lost/**")
+	err := a.Admin().SetRetention(t.Context(), client.RetentionPolicy{Filter: "lost/**", MaxAge: time.Second})
 	a.check(err)
+	a.until("the message expires", func() bool {
+		_, err := a.Get(t.Context(), "lost/1")
+		return errors.Is(err, client.ErrNoMessage)
+	})
 	for range 2 {
 		b.wantError(b.copyFrom(a, client.MirrorOptions{}), client.ErrExpired, "lost/")
 	}
-	b.want("copied/1")
 	gaps := 0
 	b.check(b.copyFrom(a, client.MirrorOptions{OnExpired: func(client.Expired) { gaps++ }}))
 	b.check(b.copyFrom(a, client.MirrorOptions{}))
-	b.want("copied/1 later/1")
+	b.want("later/1")
 	if gaps == 0 {
 		t.Error("the gap wasn't reported")
+	}
+}
+
+// warnings collects the kinds of a mirror's warnings.
+type warnings struct {
+	mu    sync.Mutex
+	kinds []string
+}
+
+func (w *warnings) add(warning client.MirrorWarning) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.kinds = append(w.kinds, string(warning.Kind))
+}
+
+func (w *warnings) want(t *testing.T, kinds string) {
+	t.Helper()
+	if got := strings.Join(w.kinds, " "); got != kinds {
+		t.Errorf("the warnings are %q, want %q", got, kinds)
 	}
 }
 
@@ -223,12 +257,9 @@ func TestMirrorLeavesNoHole(t *testing.T) {
 		a.publish(client.Message{Topic: "large", Payload: large}, client.Message{Topic: "large", Payload: large})
 		a.add("small")
 	}
-	_, err := b.Admin().ChangeSettings(t.Context(), client.Settings{PayloadLimit: 64 << 10})
-	b.check(err)
-	b.wantError(b.copyFrom(a, client.MirrorOptions{}), client.ErrInvalid, "target: ")
+	b.wantError(b.as(client.Rights{Publish: []string{"m", "small"}}).copyFrom(a, client.MirrorOptions{}),
+		client.ErrDenied, "target: ")
 	b.want("")
-	_, err = b.Admin().ChangeSettings(t.Context(), client.Settings{PayloadLimit: 1 << 20})
-	b.check(err)
 	b.check(b.copyFrom(a, client.MirrorOptions{}))
 	b.want("large large small large large small")
 
@@ -236,11 +267,46 @@ func TestMirrorLeavesNoHole(t *testing.T) {
 	if all := b.read(); !all[0].Time.Equal(all[1].Time) || !all[3].Time.Equal(all[4].Time) {
 		t.Error("a group was divided")
 	}
-	long := strings.Repeat("x/", 31) + "x"
-	a.add("before", long)
-	err = b.copyFrom(a, client.MirrorOptions{Name: "deep", Filters: []string{"before", long}, Prefix: "p"})
-	b.wantError(err, client.ErrInvalid, "can't be copied")
-	b.want("large large small large large small p/before")
+}
+
+func TestMirrorPassesAnyMessage(t *testing.T) {
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	var w warnings
+	full := client.Header{Key: "k", Value: make([]byte, 65531)}
+	forged := client.Header{Key: client.HeaderOrigin, Value: make([]byte, 490)}
+	large := client.Message{Topic: "large", Payload: make([]byte, 64<<10+1)}
+	a.publish(client.Message{Topic: "full", Headers: []client.Header{full}, Payload: large.Payload[1:]})
+	a.publish(client.Message{Topic: "forged", Headers: []client.Header{full, forged}})
+	a.add(strings.Repeat("x/", 31)+"x", strings.Repeat("x", 1024))
+	a.publish(large, client.Message{Topic: "small"}, large)
+	_, err := b.Admin().ChangeSettings(t.Context(), client.Settings{PayloadLimit: 64 << 10})
+	b.check(err)
+	o := client.MirrorOptions{Prefix: "p", OnWarning: w.add}
+	b.check(b.copyFrom(a, o))
+	a.publish(large) // nothing is left of this commit
+	a.delete(strings.Repeat("x", 1024))
+	b.check(b.copyFrom(a, o))
+	b.want("p/full p/small")
+	w.want(t, "omitted omitted omitted omitted omitted omitted")
+	if state, err := b.DeleteMirror(t.Context(), "m"); state.Omitted != 6 || state.Messages != 2 {
+		t.Errorf("the target has counted %+v, %v", state, err)
+	}
+}
+
+func TestMirroredSeq(t *testing.T) {
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	for range 3 {
+		a.add("x/1", "other", "x/2")
+		b.add("p/x/own")
+		b.check(b.copyFrom(a, client.MirrorOptions{Filters: []string{"x/*"}, Prefix: "p"}))
+	}
+	for seq, want := range []uint64{0, 2, 2, 3, 5, 5, 6, 8, 8, 9, 9} {
+		if got, err := b.MirroredSeq(t.Context(), "m", uint64(seq)); got != want || err != nil {
+			t.Errorf("seq %d becomes %d, %v, want %d", seq, got, err, want)
+		}
+	}
 }
 
 func TestMirrorOfAHugeGroup(t *testing.T) {
@@ -251,9 +317,11 @@ func TestMirrorOfAHugeGroup(t *testing.T) {
 	a, b := newSite(t), newSite(t)
 	a.add("first")
 	a.publish(slices.Repeat([]client.Message{{Topic: "x"}}, 65_001)...)
-	b.wantError(b.copyFrom(a, client.MirrorOptions{}), client.ErrTooLarge, "seq 65002")
+	b.wantError(b.copyFrom(a, client.MirrorOptions{NeverSplit: true}), client.ErrTooLarge, "seq 65002")
 	b.want("first")
-	b.check(b.copyFrom(a, client.MirrorOptions{AllowSplit: true}))
+	var w warnings
+	b.check(b.copyFrom(a, client.MirrorOptions{OnWarning: w.add}))
+	w.want(t, "split")
 	if got := len(b.read()); got != 65_002 {
 		t.Errorf("the target has %d messages", got)
 	}
@@ -269,8 +337,10 @@ func TestMirrorToATargetThatRecordsPublishers(t *testing.T) {
 	_, err := b.Admin().ChangeSettings(t.Context(), client.Settings{RecordPublisher: client.On})
 	b.check(err)
 	a.publish(slices.Repeat([]client.Message{{Topic: "x", Payload: make([]byte, 4000)}}, 4090)...)
-	b.wantError(b.copyFrom(a, client.MirrorOptions{}), client.ErrTooLarge, "publisher")
-	b.check(b.copyFrom(a, client.MirrorOptions{AllowSplit: true}))
+	b.wantError(b.copyFrom(a, client.MirrorOptions{NeverSplit: true}), client.ErrTooLarge, "one atomic group")
+	var w warnings
+	b.check(b.copyFrom(a, client.MirrorOptions{OnWarning: w.add}))
+	w.want(t, "split")
 	if got := len(b.read()); got != 4090 {
 		t.Errorf("the target has %d messages", got)
 	}

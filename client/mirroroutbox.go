@@ -21,19 +21,37 @@ const (
 	mirrorCommitAge = time.Second
 )
 
-// mirrorCommit is copies with the position after them.
+// mirrorCommit is copies with the position after them, or a deletion.
 type mirrorCommit struct {
 	after    uint64 // the seq of the previous commit's position
 	position Position
-	batch    []byte // nil if there are no copies
-	check    bool   // it stores nothing, and only checks that the instance isn't fenced
+	batch    []byte                   // nil if there are no copies
+	check    bool                     // it stores nothing, and only checks that the instance isn't fenced
+	deletion *api.DeleteCopiesRequest // if set, the commit has no copies, and doesn't move the position
 
-	messages, bytes, skipped uint64
-	oldest                   time.Time // the source's time of the first copy
+	originals []original // of the copies
+	oldest    time.Time  // the source's time of the first copy
+	passedOver
+}
+
+// original is what a mirror remembers about a message while its copy is in flight.
+type original struct{ seq, payloadBytes uint64 }
+
+// passedOver describes what lies between copies. See MirrorStatus for the counts.
+type passedOver struct {
+	skipped, returned, omitted uint64
+	lastDeletion               uint64 // its seq, or 0
+}
+
+func (p *passedOver) add(more passedOver) {
+	p.skipped += more.skipped
+	p.returned += more.returned
+	p.omitted += more.omitted
+	p.lastDeletion = max(p.lastDeletion, more.lastDeletion)
 }
 
 func (c *mirrorCommit) request(name, instance string) *api.CommitMirrorRequest {
-	q := &api.CommitMirrorRequest{Name: name, Instance: instance, AfterSeq: c.after, Batch: c.batch}
+	q := &api.CommitMirrorRequest{Name: name, Instance: instance, AfterSeq: c.after, Batch: c.batch, Omitted: c.omitted}
 	if !c.check {
 		q.Position = c.position.short()
 	}
@@ -63,7 +81,24 @@ func newOutbox(p Position) *outbox {
 
 // add puts copies into the open commit, and moves its position. It waits for room. The error is that of ctx.
 func (o *outbox) add(ctx context.Context, c copies, p Position) error {
-	for !o.tryAdd(c, p) {
+	return o.fill(ctx, func() bool { return o.tryAdd(c, p) })
+}
+
+// addDeletion is like add, for a deletion.
+func (o *outbox) addDeletion(ctx context.Context, q *api.DeleteCopiesRequest) error {
+	return o.fill(ctx, func() bool {
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		if o.open != nil {
+			return false
+		}
+		o.open = &mirrorCommit{position: o.last, deletion: q}
+		return true
+	})
+}
+
+func (o *outbox) fill(ctx context.Context, try func() bool) error {
+	for !try() {
 		if !wait.For(ctx, o.emptied) {
 			return ctx.Err()
 		}
@@ -79,19 +114,16 @@ func (o *outbox) tryAdd(c copies, p Position) bool {
 	case o.open == nil:
 		o.open, o.opened = &mirrorCommit{after: o.last.Seq}, time.Now()
 	case o.builder.Bytes()+c.bytes > mirrorCommitBytes, o.builder.Count()+len(c.entries) > mirrorCommitMessages,
-		time.Since(o.opened) > mirrorCommitAge:
+		time.Since(o.opened) > mirrorCommitAge, o.open.deletion != nil:
 		o.held = c.oldest
 		return false
 	}
 	o.builder.Add(0, c.entries...)
-	for i := range c.entries {
-		o.open.bytes += uint64(len(c.entries[i].Draft.Payload))
-	}
-	if o.open.messages == 0 {
+	if len(o.open.originals) == 0 {
 		o.open.oldest = c.oldest
 	}
-	o.open.messages += uint64(len(c.entries))
-	o.open.skipped += c.skipped
+	o.open.originals = append(o.open.originals, c.originals...)
+	o.open.add(c.passedOver)
 	o.open.position, o.last, o.held = p, p, time.Time{}
 	return true
 }
@@ -146,15 +178,26 @@ func (o *outbox) addCheck() {
 }
 
 // confirm removes the oldest commit, which the target has stored.
-func (o *outbox) confirm() {
+func (o *outbox) confirm(a mirrorAnswer) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	c := o.sealed[0]
 	o.sealed = slices.Delete(o.sealed, 0, 1)
 	o.done.Position = c.position
-	o.done.Messages += c.messages
-	o.done.Bytes += c.bytes
+	o.done.Messages += uint64(len(c.originals))
+	for _, m := range c.originals {
+		o.done.Bytes += m.payloadBytes
+	}
+	for _, i := range a.tooLarge {
+		o.done.Messages--
+		o.done.Bytes -= c.originals[i].payloadBytes
+	}
 	o.done.Skipped += c.skipped
+	o.done.Returned += c.returned
+	o.done.Omitted += c.omitted + uint64(len(a.tooLarge))
+	if c.deletion.GetFilter() != "" && !a.kept {
+		o.done.Deletions++
+	}
 }
 
 func (o *outbox) status() MirrorStatus {
@@ -163,7 +206,7 @@ func (o *outbox) status() MirrorStatus {
 	s := o.done
 	s.Oldest = o.held
 	for _, c := range append(slices.Clone(o.sealed), o.open) {
-		if c != nil && c.messages > 0 {
+		if c != nil && len(c.originals) > 0 {
 			s.Oldest = c.oldest
 			break
 		}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strings"
 	"time"
 
 	"chorale/api"
@@ -25,10 +24,11 @@ const (
 
 // copies holds messages for the target.
 type copies struct {
-	entries []message.Entry
-	bytes   int       // an upper bound of their size in a batch
-	oldest  time.Time // the source's time of the first one
-	skipped uint64    // how many messages between them were left out
+	entries   []message.Entry
+	bytes     int       // an upper bound of their size in a batch
+	oldest    time.Time // the source's time of the first one
+	originals []original
+	passedOver
 }
 
 // mirrorReader reads the source, and passes copies to the outbox without dividing an atomic group.
@@ -37,10 +37,15 @@ type copies struct {
 // node reports is never in the middle of one. So the reader holds back a run of messages with the same time until a
 // message has another time, or until the subscription has reached a seq that was the newest.
 type mirrorReader struct {
-	sub        *Subscription
-	copier     *copier
-	outbox     *outbox
-	allowSplit bool
+	sub              *Subscription
+	copier           *copier
+	outbox           *outbox
+	options          MirrorOptions
+	recordsPublisher bool // the target adds it to each copy
+
+	began        uint64     // see api.Mirror.BeganSeq
+	awaitedAfter uint64     // later deletions await the mirror's hold
+	deletions    []Deletion // those that the current read has passed
 
 	held     copies
 	last     Delivery // the newest message that was read
@@ -56,6 +61,9 @@ func (r *mirrorReader) run(ctx context.Context) error {
 		look, cancel := context.WithTimeout(ctx, mirrorLookEvery)
 		b, err := r.sub.NextBatch(look)
 		cancel()
+		if err := r.takeDeletions(ctx); err != nil {
+			return err
+		}
 		switch {
 		case err == nil:
 			if err := r.take(ctx, b); err != nil {
@@ -83,15 +91,12 @@ func (r *mirrorReader) fail(ctx context.Context, cause error) error {
 			return err
 		}
 	}
-	if errors.Is(cause, ErrExpired) {
-		cause = &subkind{ErrExpired, strings.Replace(cause.Error(), "SubscribeOptions", "MirrorOptions", 1)}
-	}
 	return inSource(cause)
 }
 
 // due reports whether there is a reason for a commit.
 func (r *mirrorReader) due() bool {
-	return len(r.held.entries) > 0 || time.Since(r.passedAt) >= mirrorSaveEvery
+	return len(r.held.entries) > 0 || r.held.lastDeletion > 0 || time.Since(r.passedAt) >= mirrorSaveEvery
 }
 
 // take copies the messages of a batch.
@@ -115,28 +120,34 @@ func (r *mirrorReader) take(ctx context.Context, b *Batch) error {
 
 // hold adds the copy of a message to the held run.
 func (r *mirrorReader) hold(ctx context.Context, d Delivery) error {
-	e, ok := r.copier.copy(d)
-	if !ok {
+	e, route := r.copier.copy(d)
+	if route == routeReturned {
+		r.held.returned++
+	}
+	if route != routeCopy {
 		r.held.skipped++
 		return nil
 	}
 	err := e.Draft.Validate(message.MaxPayloadBytes)
-	if err == nil && r.copier.prefix != "" {
-		err = topic.Validate(e.Topic)
+	if r.copier.prefix != "" && topic.Validate(e.Topic) != nil {
+		err = errors.New("its name is too long with the prefix")
 	}
 	if err != nil {
-		return invalid{fmt.Errorf("the message with seq %d can't be copied: %w", d.Seq, err)}
+		r.held.omitted++
+		r.options.warn(MirrorOmitted, d.Seq, "left out the message with seq %d: %v", d.Seq, err)
+		return nil
 	}
 	size := e.Draft.EncodedBytes() + len(e.Topic) + 2
 	n, most := len(r.held.entries), maxRunBytes
-	if r.allowSplit { // the target may add the publisher to each message
+	if r.recordsPublisher {
 		most -= (n + 1) * message.MaxPublisherBytes
 	}
 	if n == api.MaxCommitMessages || n > 0 && r.held.bytes+size > most {
-		if !r.allowSplit {
+		if r.options.NeverSplit {
 			return fmt.Errorf("%w: the messages up to seq %d have the same time, so they may be one atomic group",
 				ErrTooLarge, d.Seq)
 		}
+		r.options.warn(MirrorSplit, d.Seq, "may have divided an atomic group before seq %d: it is %v", d.Seq, ErrTooLarge)
 		if err := r.pass(ctx, r.last.Position()); err != nil {
 			return err
 		}
@@ -145,20 +156,21 @@ func (r *mirrorReader) hold(ctx context.Context, d Delivery) error {
 		r.held.oldest = d.Time
 	}
 	r.held.entries = append(r.held.entries, e)
+	r.held.originals = append(r.held.originals, original{seq: d.Seq, payloadBytes: uint64(len(d.Payload))})
 	r.held.bytes += size
 	return nil
 }
 
 // pass gives the held copies to the outbox, with the position after them.
 func (r *mirrorReader) pass(ctx context.Context, p Position) error {
-	if p.Seq == r.passed {
+	if p.Seq <= r.passed {
 		return nil
 	}
 	if err := r.outbox.add(ctx, r.held, p); err != nil {
 		return err
 	}
 	clear(r.held.entries)
-	r.held = copies{entries: r.held.entries[:0]}
+	r.held = copies{entries: r.held.entries[:0], originals: r.held.originals[:0]}
 	r.passed, r.passedAt = p.Seq, time.Now()
 	return nil
 }

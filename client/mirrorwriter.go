@@ -5,12 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strings"
+	"slices"
 	"sync"
 	"time"
 
 	"chorale/api"
-	"chorale/internal/message"
 
 	"google.golang.org/grpc"
 )
@@ -27,10 +26,12 @@ const (
 // mirrorWriter sends the commits of an outbox to the target. If anything goes wrong, it sends all unconfirmed commits
 // again, unchanged, to any node. The position in the target shows which of them are stored already.
 type mirrorWriter struct {
-	client         *Client
-	name, instance string
-	outbox         *outbox
-	waits          *waiter
+	client   *Client
+	options  MirrorOptions
+	instance string
+	holder   *mirrorHolder
+	outbox   *outbox
+	waits    *waiter
 
 	window int // how many commits may be in flight
 	// patience is how long an answer may take. It grows after a stall, because the link may be slow.
@@ -75,8 +76,6 @@ func (w *mirrorWriter) handle(ctx context.Context, n *node, err error) error {
 		return nil
 	case e.retry, e.kind == ErrUncertain:
 		return w.client.failed(n, e, w.waits)
-	case e.kind == ErrInvalid && strings.Contains(e.text, message.ErrNoRoom.Error()):
-		return fmt.Errorf("%w: %w: they have the same time, so they may be one atomic group", ErrTooLarge, message.ErrNoRoom)
 	default:
 		w.client.nodes.worked(n)
 		return e.full()
@@ -105,6 +104,13 @@ func (w *mirrorWriter) run(ctx context.Context) error {
 
 type commitStream = grpc.BidiStreamingClient[api.CommitMirrorRequest, api.CommitMirrorResponse]
 
+// mirrorAnswer is the target's answer to a commit.
+type mirrorAnswer struct {
+	tooLarge []uint32 // the indexes of the copies that it has left out
+	kept     bool     // it has refused a deletion
+	err      error
+}
+
 // session sends commits to one node, until the outbox is finished or something fails.
 func (w *mirrorWriter) session(ctx context.Context, n *node) error {
 	var tasks sync.WaitGroup
@@ -112,11 +118,12 @@ func (w *mirrorWriter) session(ctx context.Context, n *node) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	// There is room for all commits in flight, so this goroutine never waits for the network.
-	commits, answers := make(chan *mirrorCommit, mirrorCommitsInFlight), make(chan error, mirrorCommitsInFlight+1)
+	commits := make(chan *mirrorCommit, mirrorCommitsInFlight)
+	answers := make(chan mirrorAnswer, mirrorCommitsInFlight+1)
 	tasks.Go(func() {
 		s, err := n.mirrors.CommitMirror(ctx)
 		if err != nil {
-			answers <- err
+			answers <- mirrorAnswer{err: err}
 			return
 		}
 		tasks.Go(func() { w.send(ctx, s, commits) })
@@ -126,13 +133,17 @@ func (w *mirrorWriter) session(ctx context.Context, n *node) error {
 	for !w.outbox.finished() {
 		for ; sent < w.window; sent++ {
 			c := w.outbox.commit(sent)
-			if c == nil {
+			if c == nil || sent > 0 && (c.deletion != nil || w.outbox.commit(0).deletion != nil) { // a deletion goes alone
 				break
 			}
 			if sent == 0 {
 				since = time.Now()
 			}
-			commits <- c
+			if c.deletion != nil {
+				tasks.Go(func() { answers <- w.deleteCopies(ctx, n, c.deletion) })
+			} else {
+				commits <- c
+			}
 		}
 		limit := w.patience
 		if sent == 0 {
@@ -140,14 +151,14 @@ func (w *mirrorWriter) session(ctx context.Context, n *node) error {
 		}
 		select {
 		case <-w.outbox.filled:
-		case err := <-answers:
-			if err == nil && sent == 0 {
-				err = errors.New("it has answered a commit that wasn't sent")
+		case a := <-answers:
+			if a.err == nil && sent == 0 {
+				a.err = errors.New("it has answered a commit that wasn't sent")
 			}
-			if err != nil {
+			if err := w.confirm(a); err != nil {
 				return err
 			}
-			w.confirm(n, time.Since(since))
+			w.served(n, time.Since(since))
 			sent, since = sent-1, time.Now()
 		case <-time.After(limit - time.Since(since)):
 			if sent > 0 {
@@ -162,9 +173,42 @@ func (w *mirrorWriter) session(ctx context.Context, n *node) error {
 	return nil
 }
 
-// confirm handles the answer for the oldest commit, which has taken this long.
-func (w *mirrorWriter) confirm(n *node, took time.Duration) {
-	w.outbox.confirm()
+func (w *mirrorWriter) deleteCopies(ctx context.Context, n *node, q *api.DeleteCopiesRequest) mirrorAnswer {
+	q.Name, q.Instance = w.options.Name, w.instance
+	_, err := n.mirrors.DeleteCopies(ctx, q)
+	if api.Reason(err) == api.ReasonCopiesKept {
+		return mirrorAnswer{kept: true}
+	}
+	return mirrorAnswer{err: err}
+}
+
+// confirm handles the answer for the oldest commit.
+func (w *mirrorWriter) confirm(a mirrorAnswer) error {
+	if a.err != nil {
+		return a.err
+	}
+	c := w.outbox.commit(0)
+	if len(a.tooLarge) > 0 && int(slices.Max(a.tooLarge)) >= len(c.originals) {
+		return errors.New("it has left out a message that wasn't sent")
+	}
+	for _, i := range a.tooLarge {
+		m := c.originals[i]
+		w.options.warn(MirrorOmitted, m.seq, "left out the message with seq %d: its payload of %d bytes exceeds the "+
+			"target's limit: raise that with chorale settings set payload-limit", m.seq, m.payloadBytes)
+	}
+	if a.kept {
+		w.options.warn(MirrorKept, c.deletion.Seq, "kept the copies of the deletion at seq %d, because the token doesn't "+
+			"administer them in the target: delete them there", c.deletion.Seq)
+	}
+	w.outbox.confirm(a)
+	if c.lastDeletion > 0 {
+		w.holder.passed(c.lastDeletion)
+	}
+	return nil
+}
+
+// served notes that a node has answered a commit after this time.
+func (w *mirrorWriter) served(n *node, took time.Duration) {
 	w.waits.serve(n.address)
 	w.client.nodes.worked(n)
 	w.window = min(w.window+1, mirrorCommitsInFlight)
@@ -178,7 +222,7 @@ func (w *mirrorWriter) send(ctx context.Context, s commitStream, commits <-chan 
 	for {
 		select {
 		case c := <-commits:
-			if s.Send(c.request(w.name, w.instance)) != nil {
+			if s.Send(c.request(w.options.Name, w.instance)) != nil {
 				return
 			}
 		case <-ctx.Done():
@@ -187,14 +231,15 @@ func (w *mirrorWriter) send(ctx context.Context, s commitStream, commits <-chan 
 	}
 }
 
-// receiveAnswers passes on nil for each answer, and then the error that ends the stream.
-func receiveAnswers(ctx context.Context, s commitStream, answers chan<- error) {
+// receiveAnswers passes on each answer, and then the error that ends the stream.
+func receiveAnswers(ctx context.Context, s commitStream, answers chan<- mirrorAnswer) {
 	for err := error(nil); err == nil; {
-		if _, err = s.Recv(); err == io.EOF {
+		var r *api.CommitMirrorResponse
+		if r, err = s.Recv(); err == io.EOF {
 			err = errors.New("the node ended the stream")
 		}
 		select {
-		case answers <- err:
+		case answers <- mirrorAnswer{tooLarge: r.GetTooLarge(), err: err}:
 		case <-ctx.Done():
 			return
 		}

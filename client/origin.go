@@ -2,27 +2,17 @@ package client
 
 import (
 	"bytes"
-	"encoding/binary"
-	"encoding/hex"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
-	"unsafe"
 
 	"chorale/internal/message"
 	"chorale/internal/topic"
 )
 
 // HeaderOrigin is the key of the header that a mirror adds to each copy. See Delivery.Origin.
-const HeaderOrigin = "chorale-origin"
-
-const (
-	// originIDBytes is how much of a cluster's ID the header has.
-	originIDBytes = 16
-	// originSumBytes is the size of the checksum at the end of the header, with the space before it.
-	originSumBytes = 9
-)
+const HeaderOrigin = message.OriginHeader
 
 // Origin says where a copied message was first published.
 type Origin struct {
@@ -54,45 +44,47 @@ func (d Delivery) Origin() (_ Origin, ok bool) {
 // "CLUSTER,CLUSTER SEQ TIME". It is nil if the message is no copy.
 func findOrigin(d Delivery) (value []byte, index int) {
 	for i, h := range slices.Backward(d.Headers) {
-		if h.Key != HeaderOrigin {
-			continue
+		if h.Key == HeaderOrigin {
+			return message.CutOriginSum(h.Value, d.Topic, d.Payload), i
 		}
-		var sum [originSumBytes]byte
-		if value, ok := bytes.CutSuffix(h.Value, appendOriginSum(sum[:0], d.Topic, d.Payload)); ok && len(value) > 0 {
-			return value, i
-		}
-		break
 	}
 	return nil, -1
 }
 
-func appendOriginSum(dst []byte, topic string, payload []byte) []byte {
-	sum := message.SumMore(message.Sum(unsafe.Slice(unsafe.StringData(topic), len(topic))), payload)
-	var raw [4]byte
-	binary.BigEndian.PutUint32(raw[:], sum)
-	return hex.AppendEncode(append(dst, ' '), raw[:])
-}
-
-// originID returns the form of a cluster's ID that the header has.
-func originID(cluster string) string { return cluster[:min(len(cluster), originIDBytes)] }
-
 // copier turns the messages of a source into those of a target. It isn't safe for concurrent use.
 type copier struct {
-	source, target string // from originID
-	prefix         string // "", or with a slash at the end
-	localOnly      bool
-	// reserved matches the topics beginning with _ that the filters name. It is nil if there are none.
-	reserved *topic.Filters
+	source, target      string // from message.OriginID
+	prefix              string
+	localOnly, copyBack bool
 
 	time     time.Time // that of the last message
 	timeText []byte
 }
 
-// copy returns the copy of a message, unless the mirror must skip the message. It may change d.Headers.
-func (c *copier) copy(d Delivery) (_ message.Entry, ok bool) {
-	if d.Topic[0] == '_' && (c.reserved == nil || !c.reserved.Match(d.Topic)) {
-		return message.Entry{}, false
+// route says whether a mirror passes on a message or a deletion.
+type route int
+
+const (
+	routeCopy     route = iota
+	routeReturned       // it comes from the target
+	routeForeign        // see MirrorOptions.LocalOnly
+)
+
+// route decides about what has passed the given clusters before the source.
+func (c *copier) route(via string) route {
+	switch {
+	case via == "":
+		return routeCopy
+	case strings.Contains(via, c.target):
+		return routeReturned
+	case c.localOnly:
+		return routeForeign
 	}
+	return routeCopy
+}
+
+// copy returns the copy of a message, if its route is routeCopy. It may change d.Headers.
+func (c *copier) copy(d Delivery) (message.Entry, route) {
 	origin, index := findOrigin(d)
 	value := make([]byte, 0, len(origin)+80)
 	if origin == nil {
@@ -104,14 +96,14 @@ func (c *copier) copy(d Delivery) (_ message.Entry, ok bool) {
 		value = append(value, c.timeText...)
 	} else {
 		clusters, _, _ := bytes.Cut(origin, []byte(" "))
-		if c.localOnly || bytes.Contains(clusters, []byte(c.target)) {
-			return message.Entry{}, false
+		if r := c.route(string(clusters)); r == routeForeign || r == routeReturned && !c.copyBack {
+			return message.Entry{}, r
 		}
 		value = append(append(value, clusters...), ',')
 		value = append(append(value, c.source...), origin[len(clusters):]...)
 		d.Headers = slices.Delete(d.Headers, index, index+1)
 	}
-	name := c.prefix + d.Topic
-	headers := append(d.Headers, Header{Key: HeaderOrigin, Value: appendOriginSum(value, name, d.Payload)})
-	return message.Entry{Topic: name, Draft: message.Draft{Headers: headers, Payload: d.Payload}}, true
+	name := topic.Prefixed(c.prefix, d.Topic)
+	headers := append(d.Headers, Header{Key: HeaderOrigin, Value: message.AppendOriginSum(value, name, d.Payload)})
+	return message.Entry{Topic: name, Draft: message.Draft{Headers: headers, Payload: d.Payload}}, routeCopy
 }

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"chorale/internal/message"
+
 	"pgregory.net/rapid"
 )
 
@@ -19,14 +21,14 @@ func TestCopiesFollowPaths(t *testing.T) {
 			copier   *copier
 		}
 		cluster := rapid.Custom(func(t *rapid.T) string {
-			return strings.Repeat(fmt.Sprint(rapid.IntRange(0, 4).Draw(t, "cluster")), originIDBytes)
+			return strings.Repeat(fmt.Sprint(rapid.IntRange(0, 4).Draw(t, "cluster")), message.OriginIDBytes)
 		})
 		var links []link
 		for range rapid.IntRange(1, 10).Draw(t, "mirrors") {
 			if from, to := cluster.Draw(t, "from"), cluster.Draw(t, "to"); from != to {
 				links = append(links, link{from, to, &copier{
 					source: from, target: to, localOnly: rapid.Bool().Draw(t, "local only"),
-					prefix: rapid.SampledFrom([]string{"", "p/"}).Draw(t, "prefix"),
+					prefix: rapid.SampledFrom([]string{"", "p"}).Draw(t, "prefix"),
 				}})
 			}
 		}
@@ -40,7 +42,8 @@ func TestCopiesFollowPaths(t *testing.T) {
 				if l.from != path[len(path)-1] {
 					continue
 				}
-				e, copied := l.copier.copy(d.Clone())
+				e, route := l.copier.copy(d.Clone())
+				copied := route == routeCopy
 				if want := !slices.Contains(path, l.to) && (len(path) == 1 || !l.copier.localOnly); copied != want {
 					t.Fatalf("after %s, the copy to %s is %v, want %v", path, l.to, copied, want)
 				}
@@ -66,14 +69,14 @@ func FuzzOrigin(f *testing.F) {
 		f.Add([]byte(value))
 	}
 	f.Fuzz(func(t *testing.T, value []byte) {
-		d := Delivery{Topic: "a", Headers: []Header{{Key: HeaderOrigin, Value: appendOriginSum(value, "a", nil)}}}
+		d := Delivery{Topic: "a", Headers: []Header{{Key: HeaderOrigin, Value: message.AppendOriginSum(value, "a", nil)}}}
 		d.Origin()
-		e, copied := (&copier{source: "source", target: "target"}).copy(d)
-		if !copied {
+		e, route := (&copier{source: "source", target: "target"}).copy(d)
+		if route != routeCopy {
 			return
 		}
 		d.Headers = e.Draft.Headers
-		if _, back := (&copier{source: "target", target: "source"}).copy(d); back {
+		if _, back := (&copier{source: "target", target: "source"}).copy(d); back == routeCopy {
 			t.Fatalf("%q returns to its source", e.Draft.Headers)
 		}
 	})

@@ -27,6 +27,9 @@ type Delete struct {
 	Erase bool `json:"erase,omitzero"`
 	// Via is passed on to subscribers; see api.Deletion.Via.
 	Via string `json:"via,omitzero"`
+	// Writes are stored together with the deletion, even if no topic matches. Their registers must exist. If a condition
+	// fails, nothing is deleted.
+	Writes []message.Write `json:"writes,omitempty"`
 	// Clock has the same effect as in a publish entry. Without it, the stream's time stays.
 	Clock Clock `json:"clock,omitzero"`
 }
@@ -122,9 +125,13 @@ func (f *FSM) needless(c Delete, parts []doomed) (Removed, bool) {
 	return Removed{End: f.state.seq}, !old && !c.Erase || c.Unchanged && changed
 }
 
-// delete checks the rights of c.By in log order. Its errors wrap topic.ErrFilter, access.ErrDenied or
-// ErrErasuresFull.
+// delete checks the rights of c.By in log order. Its errors wrap topic.ErrFilter, access.ErrDenied, ErrErasuresFull
+// or ErrRegisterChanged.
 func (f *FSM) delete(_ uint64, c Delete) error {
+	return f.withWrites(c.Writes, func() error { return f.deleteTopics(c) })
+}
+
+func (f *FSM) deleteTopics(c Delete) error {
 	s := &f.state
 	targets, err := c.Targets()
 	if err != nil {

@@ -3,6 +3,7 @@ package raftfsm
 import (
 	"bytes"
 	"context"
+	"errors"
 	"iter"
 	"math"
 
@@ -194,14 +195,41 @@ func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.
 		return Outcome{Kind: StorageFull}
 	}
 	f.store(b.Records, messages, b.Topics, topics)
+	r.write(writes, access.ID(b.Team))
+	return v
+}
+
+// write stores the writes of a unit whose conditions hold.
+func (r *registers) write(writes []message.Write, writer access.ID) {
 	r.version++
-	team, _ := r.payer(writes, access.ID(b.Team))
+	team, _ := r.payer(writes, writer)
 	for _, w := range writes {
 		if !w.CheckOnly {
 			r.set(w.Key, Register{Value: bytes.Clone(w.Value), Version: r.version, team: team})
 		}
 	}
-	return v
+}
+
+// ErrRegisterChanged is the refusal of a command with a write whose condition has failed.
+var ErrRegisterChanged = errors.New("a register has changed")
+
+// withWrites applies a command and conditional writes to existing registers, or neither.
+func (f *FSM) withWrites(writes []message.Write, apply func() error) error {
+	r := &f.state.registers
+	for _, w := range writes {
+		if now, _ := r.Get(w.Key); now.Version == 0 || w.Expected == nil || *w.Expected != now.Version {
+			return ErrRegisterChanged
+		}
+	}
+	if err := apply(); err != nil || len(writes) == 0 {
+		return err
+	}
+	f.mu.Lock()
+	r.begin()
+	r.write(writes, 0)
+	f.mu.Unlock()
+	f.publishRegisters()
+	return nil
 }
 
 // publishRegisters ends the open edit, if any, and wakes the readers of what it has changed.

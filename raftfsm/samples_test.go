@@ -99,7 +99,8 @@ var sampleCommands = map[string]any{
 	"trim-topics": TrimTopics{Rule: sampleRule, Points: []retention.TopicPoint{{ID: 3, Seq: 4}}},
 	"trim-topic":  TrimTopic{By: access.Credential{ID: 1, Hash: "by"}, Topic: "a/_chunks", Seq: 4},
 	"delete": Delete{
-		By: access.Credential{ID: 1, Hash: "by"}, Filter: "a/**", Copies: []string{"dead/a/**"}, AsOf: 4,
+		Writes: []message.Write{{Key: "k", Value: []byte("v"), Expected: new(uint64(5)), CheckOnly: true}},
+		By:     access.Credential{ID: 1, Hash: "by"}, Filter: "a/**", Copies: []string{"dead/a/**"}, AsOf: 4,
 		Unchanged: true, Erase: true, Via: "other", Clock: Clock{Time: 1, Uptime: 2, Sure: true},
 	},
 	"store-edit": segments.ObjectEdit{

@@ -30,16 +30,19 @@ must be allowed to publish to it. --from applies only to a new mirror; see "chor
 --source and --target each take a context or addresses. List all nodes: the mirror uses no others.
 The current context and CHORALE_TOKEN don't apply.
 
-A message never returns to a cluster that it comes from, so mirrors can run in both directions.
-Topics that begin with _ are only copied if a filter names their first level. Deletions aren't
-copied: delete in both clusters.
+Retained messages follow their topics. Deletions and erasures are repeated in the target, if its
+token administers the copies. Erasures in the source await the mirror, even while it doesn't run.
+For a standby against mistakes, use --keep-copies.
+
+Nothing returns to a cluster that it comes from, so mirrors can run in both directions. To bring
+messages back from a standby, use --copy-back. A message that the target can't take is left out
+with a warning.
 
 The mirror waits while a cluster is down. It exits with 3 if a restart wouldn't help:
 
   another instance has taken over, or the mirror was deleted
   the source was replaced or restored: delete the mirror, and run it again with --from
-  the source has deleted messages that weren't copied: run it again with --allow-gaps
-  the target can't take the next messages: the error says what to do
+  messages have expired before they were copied: run it again with --allow-gaps
 
 With --group, the mirror also reports its position to a consumer group in the source. "chorale
 groups list", the console and the alerts then show its lag there, even while it doesn't run.`
@@ -65,6 +68,7 @@ type mirrorCmd struct {
 	options        client.MirrorOptions
 	from           cli.From
 	allowGaps      bool
+	allowSplit     bool
 	group          string
 	metricsAddr    string
 	json           bool
@@ -85,8 +89,10 @@ func newMirrorCmd() *cobra.Command {
 	f.Var(&m.from, "from", "start at first, latest, tip, SEQ, TIME or -AGE")
 	f.BoolVar(&m.options.UntilTip, "until-tip", false, "stop at the source's current end")
 	f.BoolVar(&m.options.LocalOnly, "local-only", false, "skip what other mirrors have stored in the source")
-	f.BoolVar(&m.allowGaps, "allow-gaps", false, "continue with a warning if messages were deleted")
-	f.BoolVar(&m.options.AllowSplit, "allow-split", false, "divide an atomic group that is too large for one commit")
+	f.BoolVar(&m.allowGaps, "allow-gaps", false, "continue with a warning if messages have expired")
+	f.BoolVar(&m.allowSplit, "allow-split", true, "divide an atomic group that exceeds a commit")
+	f.BoolVar(&m.options.KeepCopies, "keep-copies", false, "don't repeat deletions and erasures in the target")
+	f.BoolVar(&m.options.CopyBack, "copy-back", false, "also copy what comes from the target, and stop at the tip")
 	f.BoolVar(&m.options.Compress, "compress", false, "compress the messages on their way from the source")
 	f.StringVar(&m.group, "group", "", "report the position to the source's group with this `name`")
 	f.StringVar(&m.metricsAddr, "metrics-addr", "", "serve /metrics for Prometheus at this `host:port`")
@@ -111,6 +117,7 @@ func checkMirrorArgs(cmd *cobra.Command, args []string) error {
 
 func (m *mirrorCmd) run(cmd *cobra.Command, args []string) error {
 	m.options.Name, m.options.Filters, m.options.From = args[0], args[1:], m.from.Start
+	m.options.NeverSplit, m.options.UntilTip = !m.allowSplit, m.options.UntilTip || m.options.CopyBack
 	source, err := m.source.Dial()
 	if err != nil {
 		return err
@@ -154,6 +161,10 @@ func (m *mirrorCmd) observe(errs io.Writer, metrics *mirrorMetrics) {
 		}
 	}
 	m.options.OnSourceWait, m.options.OnTargetWait = onWait("source"), onWait("target")
+	m.options.OnWarning = func(w client.MirrorWarning) {
+		metrics.warnings.WithLabelValues(string(w.Kind)).Inc()
+		fmt.Fprintf(errs, "chorale: warning: %s\n", w.Text)
+	}
 	printReplaced := printExpired(errs)
 	m.options.OnReplaced = func(e client.Expired) {
 		metrics.replaced.Inc()
@@ -170,7 +181,8 @@ func (m *mirrorCmd) observe(errs io.Writer, metrics *mirrorMetrics) {
 
 // copy runs the mirror, and reports its progress.
 func (m *mirrorCmd) copy(ctx context.Context, mirror *client.Mirror, source *client.Client, out, errs io.Writer) error {
-	group := client.GroupOptions{Name: m.group, Filters: m.options.Filters, From: client.Resume(mirror.State().Position)}
+	start := mirror.State().Position
+	group := client.GroupOptions{Name: m.group, Filters: start.Filters, From: client.Resume(start)}
 	if m.group != "" {
 		if _, err := source.CreateGroup(ctx, group); err != nil {
 			return fmt.Errorf("--group: source: %w", err)
@@ -188,7 +200,7 @@ func (m *mirrorCmd) copy(ctx context.Context, mirror *client.Mirror, source *cli
 	var helpers sync.WaitGroup
 	helpers.Go(func() {
 		for last := mirror.Status(); wait.Sleep(running, mirrorReportEvery); {
-			if now := mirror.Status(); now.Messages != last.Messages || !now.Oldest.IsZero() {
+			if now := mirror.Status(); now.Messages+now.Deletions != last.Messages+last.Deletions || !now.Oldest.IsZero() {
 				last = now
 				m.print(progress, "progress", mirror)
 			}
@@ -209,7 +221,21 @@ func (m *mirrorCmd) copy(ctx context.Context, mirror *client.Mirror, source *cli
 	} else {
 		m.print(out, "stopped", mirror)
 	}
+	m.explain(errs, mirror)
 	return err
+}
+
+// explain says at the end of a run what the user may not expect.
+func (m *mirrorCmd) explain(errs io.Writer, mirror *client.Mirror) {
+	s := mirror.Status()
+	if s.Returned > 0 && mirror.State().Messages == 0 {
+		fmt.Fprintf(errs, "Skipped %s that a mirror had copied from this target, so that nothing loops.\n"+
+			"To bring back deleted topics, run a mirror with a new name, only their filters, and --copy-back.\n",
+			cli.Plural(s.Returned, "message"))
+	}
+	if s.Erasing {
+		fmt.Fprintln(errs, "The target is still erasing. The source awaits that until a later run finds it done.")
+	}
 }
 
 // followMirror commits the position of a mirror to a group in its source, until ctx ends and then once more.
@@ -245,6 +271,8 @@ type mirrorEvent struct {
 	Messages   uint64  `json:"messages"`
 	Bytes      uint64  `json:"bytes"`
 	Skipped    uint64  `json:"skipped"`
+	Omitted    uint64  `json:"omitted"`
+	Deletions  uint64  `json:"deletions"`
 	LagSeconds float64 `json:"lag_seconds"`
 }
 
@@ -254,7 +282,8 @@ func (m *mirrorCmd) print(w io.Writer, event string, mirror *client.Mirror) {
 	if m.json {
 		_ = json.NewEncoder(w).Encode(mirrorEvent{
 			Event: event, Name: m.options.Name, Source: s.Position.Cluster, Seq: s.Position.Seq, SourceSeq: s.SourceSeq,
-			Messages: s.Messages, Bytes: s.Bytes, Skipped: s.Skipped, LagSeconds: mirrorLag(s).Seconds(),
+			Messages: s.Messages, Bytes: s.Bytes, Skipped: s.Skipped, Omitted: s.Omitted, Deletions: s.Deletions,
+			LagSeconds: mirrorLag(s).Seconds(),
 		})
 		return
 	}
@@ -266,6 +295,12 @@ func (m *mirrorCmd) print(w io.Writer, event string, mirror *client.Mirror) {
 		event, cli.Plural(s.Messages, "message"), cli.Bytes(s.Bytes), s.Position.Seq)
 	if s.Skipped > 0 {
 		text += ", skipped " + cli.Count(s.Skipped)
+	}
+	if s.Omitted > 0 {
+		text += ", left out " + cli.Count(s.Omitted)
+	}
+	if s.Deletions > 0 {
+		text += ", repeated " + cli.Plural(s.Deletions, "deletion")
 	}
 	if event == "progress" {
 		text += ", lag " + roughly(mirrorLag(s))
@@ -288,19 +323,16 @@ func (m *mirrorCmd) advise(err error) error {
 	}
 	again := fmt.Sprintf("run \"chorale mirror delete %s\" on the target, and start the mirror again with --from",
 		m.options.Name)
+	if gap, ok := errors.AsType[*client.GapError](err); ok {
+		return finalError{fmt.Errorf("source: %v\nTo continue without these messages, add --allow-gaps", gap.Expired)}
+	}
 	switch {
-	case is(client.ErrExpired):
-		text, _, _ := strings.Cut(err.Error(), "; to continue without them")
-		return finalError{fmt.Errorf("%s\nTo continue without these messages, add --allow-gaps", text)}
-	case is(client.ErrOtherCluster) && strings.HasPrefix(err.Error(), "target: "):
+	case is(client.ErrOtherCluster) && is(client.ErrInTarget):
 		return fmt.Errorf("%w\nCheck the addresses. If the target was restored, start the mirror again", err)
 	case is(client.ErrOtherCluster, client.ErrOutOfRange):
 		return finalError{fmt.Errorf("%w\nCheck the addresses. If the source was replaced or restored, %s", err, again)}
 	case is(client.ErrTooLarge):
-		return finalError{fmt.Errorf("%w\nTo copy them in several parts, add --allow-split", err)}
-	case is(client.ErrInvalid):
-		return finalError{fmt.Errorf("%w\nIf a payload is too large, raise the target's limit with chorale settings.\n"+
-			"To skip messages, %s", err, again)}
+		return finalError{fmt.Errorf("%w\nTo copy them in several parts, leave out --allow-split=false", err)}
 	case is(client.ErrClaimLost, client.ErrNoMirror):
 		return finalError{err}
 	case is(client.ErrTLS):

@@ -4,11 +4,14 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"chorale/client"
 	"chorale/cmd/internal/cli"
+	"chorale/internal/topic"
 
 	"github.com/spf13/cobra"
 )
@@ -16,7 +19,8 @@ import (
 const listMirrorsLong = `List the mirrors that copy into a cluster, whether they run or not. Connect to the target.
 
 SEQ says how far the source is copied, and MOVED how long ago that last changed. The target
-doesn't know the lag. See the mirror's metrics, or run the mirror with --group.`
+doesn't know the lag. See the mirror's metrics, or run the mirror with --group. OMITTED counts
+the messages that were too large for the target, or whose names were too long.`
 
 const deleteMirrorLong = `Delete a mirror with its position. Connect to the target. A running instance stops with an
 error. No message is deleted.
@@ -24,6 +28,12 @@ error. No message is deleted.
 If you run the mirror again, it is a new one: it copies everything once more, unless you give
 --from. The command prints where the mirror had stopped. It asks for confirmation; use --yes in
 scripts.`
+
+const translateLong = `Translate a seq of a mirror's source into one of its target, to move a consumer there. Connect
+to the target; the source needn't run.
+
+SEQ is the last one that the consumer has handled in the source. For a group, use the lowest
+position of its slots. The command prints the value for --from in the target.`
 
 // mirrorAdminCmd has the commands that work on the target alone.
 type mirrorAdminCmd struct{ adminCmd }
@@ -36,7 +46,12 @@ func newMirrorAdminCmds() []*cobra.Command {
 		Example: "  chorale mirror delete shop/copy --context staging", ValidArgsFunction: cobra.NoFileCompletions,
 	}
 	cli.AddYes(remove)
-	return []*cobra.Command{m.command(list, m.list), m.command(remove, m.delete)}
+	translate := &cobra.Command{
+		Use: "translate NAME SEQ", Short: "Find the target's position for one of the source", Long: translateLong,
+		Args: cobra.ExactArgs(2), ValidArgsFunction: cobra.NoFileCompletions,
+		Example: "  chorale mirror translate shop/copy 4711 --context staging",
+	}
+	return []*cobra.Command{m.command(list, m.list), m.command(translate, m.translate), m.command(remove, m.delete)}
 }
 
 // mirrorObject is a mirror in JSON.
@@ -48,6 +63,8 @@ type mirrorObject struct {
 	Seq      uint64    `json:"seq"`
 	Position string    `json:"position"`
 	Messages uint64    `json:"messages"`
+	Omitted  uint64    `json:"omitted"`
+	Hold     string    `json:"hold"`
 	Moved    time.Time `json:"moved"`
 	Owner    string    `json:"owner"`
 }
@@ -56,6 +73,7 @@ func newMirrorObject(m client.MirrorState) mirrorObject {
 	return mirrorObject{
 		Name: m.Name, Source: m.Position.Cluster, Filters: m.Position.Filters, Prefix: m.Prefix, Seq: m.Position.Seq,
 		Position: m.Position.String(), Messages: m.Messages, Moved: m.Moved.UTC(), Owner: m.Owner,
+		Omitted: m.Omitted, Hold: m.Hold,
 	}
 }
 
@@ -76,12 +94,32 @@ func (m *mirrorAdminCmd) list(cmd *cobra.Command, c *client.Client, _ []string) 
 		return err
 	}
 	t := cli.Table(out)
-	fmt.Fprintln(t, "MIRROR\tSOURCE\tSEQ\tMESSAGES\tMOVED\tPREFIX\tFILTERS")
+	fmt.Fprintln(t, "MIRROR\tSOURCE\tSEQ\tMESSAGES\tOMITTED\tMOVED\tPREFIX\tFILTERS")
 	for _, o := range mirrors {
-		fmt.Fprintf(t, "%s\t%.16s\t%d\t%s\t%s\t%s\t%s\n", o.Name, o.Source, o.Seq, cli.Count(o.Messages),
-			roughly(time.Since(o.Moved)), cmp.Or(o.Prefix, "-"), strings.Join(o.Filters, " "))
+		named := slices.DeleteFunc(slices.Clone(o.Filters), func(f string) bool {
+			original, retained := topic.Original(f)
+			return retained && slices.Contains(o.Filters, original)
+		})
+		fmt.Fprintf(t, "%s\t%.16s\t%d\t%s\t%s\t%s\t%s\t%s\n", o.Name, o.Source, o.Seq, cli.Count(o.Messages),
+			cli.Count(o.Omitted), roughly(time.Since(o.Moved)), cmp.Or(o.Prefix, "-"), strings.Join(named, " "))
 	}
 	return t.Flush()
+}
+
+func (m *mirrorAdminCmd) translate(cmd *cobra.Command, c *client.Client, args []string) error {
+	seq, err := strconv.ParseUint(args[1], 10, 64)
+	if err != nil {
+		return cli.Usagef("%q is no seq: want a number, such as 4711", args[1])
+	}
+	after, err := c.MirroredSeq(cmd.Context(), args[0], seq)
+	if err != nil {
+		return err
+	}
+	if m.json {
+		return cli.JSON(cmd.OutOrStdout(), map[string]any{"from": after + 1})
+	}
+	_, err = fmt.Fprintln(cmd.OutOrStdout(), after+1)
+	return err
 }
 
 func (m *mirrorAdminCmd) delete(cmd *cobra.Command, c *client.Client, args []string) error {
@@ -101,6 +139,8 @@ func (m *mirrorAdminCmd) delete(cmd *cobra.Command, c *client.Client, args []str
 	}
 	p := state.Position
 	_, err = fmt.Fprintf(cmd.OutOrStdout(), "Deleted the mirror %s. It had copied cluster %s up to seq %d.\n"+
-		"To continue there, start it again with --from %d.\n", state.Name, p.Cluster, p.Seq, p.Seq+1)
+		"To continue there, start it again with --from %d.\n"+
+		"Otherwise, erasures in the source await it until you run there: chorale holds delete %s\n",
+		state.Name, p.Cluster, p.Seq, p.Seq+1, state.Hold)
 	return err
 }

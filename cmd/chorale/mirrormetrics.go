@@ -19,6 +19,7 @@ type mirrorMetrics struct {
 	registry       *prometheus.Registry
 	add            promauto.Factory // adds the prefix and the mirror's name
 	waiting        *prometheus.GaugeVec
+	warnings       *prometheus.CounterVec
 	gaps, replaced prometheus.Counter
 }
 
@@ -33,11 +34,17 @@ func newMirrorMetrics(name string) *mirrorMetrics {
 	m.setWaiting("source", false)
 	m.setWaiting("target", false)
 	m.gaps = m.add.NewCounter(prometheus.CounterOpts{
-		Name: "gaps_total", Help: "Gaps that --allow-gaps has accepted: the source had deleted messages.",
+		Name: "gaps_total", Help: "Gaps that --allow-gaps has accepted: messages had expired in the source.",
 	})
 	m.replaced = m.add.NewCounter(prometheus.CounterOpts{
 		Name: "replaced_total", Help: "Gaps in topics that keep only their last messages.",
 	})
+	m.warnings = m.add.NewCounterVec(prometheus.CounterOpts{
+		Name: "warnings_total", Help: "Messages that were omitted, groups that were split, and copies that were kept.",
+	}, []string{"kind"})
+	for _, kind := range []client.MirrorWarningKind{client.MirrorOmitted, client.MirrorSplit, client.MirrorKept} {
+		m.warnings.WithLabelValues(string(kind))
+	}
 	return m
 }
 
@@ -63,6 +70,7 @@ func (m *mirrorMetrics) watch(mirror *client.Mirror) {
 	counter("bytes_total", "Bytes of their payloads.", func(s status) uint64 { return s.Bytes })
 	counter("skipped_total", "Messages that were left out on purpose, such as those that come from the target.",
 		func(s status) uint64 { return s.Skipped })
+	counter("deletions_total", "Deletions that the target has repeated.", func(s status) uint64 { return s.Deletions })
 	gauge("lag_seconds", "Age of the oldest message that was read, but isn't stored in the target yet.",
 		func(s status) float64 { return mirrorLag(s).Seconds() })
 	gauge("seq", "The source is copied up to this seq.", func(s status) float64 { return float64(s.Position.Seq) })

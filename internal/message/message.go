@@ -37,10 +37,10 @@ const (
 	HeadBytes = 40
 	// Align is the alignment of records.
 	Align = 8
-	// MaxHeaderBytes limits the encoded headers of a message. Those that name its publisher don't count; see
+	// MaxHeaderBytes limits the encoded headers of a message. Those that name its publisher or origin don't count; see
 	// countedBytes. maxStoredHeaderBytes includes them.
 	MaxHeaderBytes       = 64 << 10
-	maxStoredHeaderBytes = MaxHeaderBytes + 2*MaxPublisherBytes
+	maxStoredHeaderBytes = MaxHeaderBytes + 2*MaxPublisherBytes + maxOriginBytes
 	// MaxHeaderKeyBytes limits the key of a header.
 	MaxHeaderKeyBytes = 255
 	// MaxPayloadBytes is the largest payload limit that a cluster can set. DefaultPayloadLimit applies if no limit is set.

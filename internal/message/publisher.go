@@ -18,7 +18,7 @@ const (
 	MaxPublisherBytes = 512
 )
 
-// ErrNoRoom means that a batch is too large with its publisher. Mirrors recognize the text in the answer of a node.
+// ErrNoRoom means that a batch is too large with its publisher.
 var ErrNoRoom = errors.New("the messages are too large with the publisher that the cluster adds")
 
 // IsPublisherHeader reports whether a key is PublisherHeader in any case. Many programs that pass headers on ignore
@@ -35,10 +35,10 @@ func nextHeader(headers []byte) (key, value, rest []byte) {
 }
 
 // countedBytes returns how much of valid encoded headers counts toward MaxHeaderBytes. The PublisherHeader and the
-// ClaimedPublisherHeader have MaxPublisherBytes each for free. So every valid message has room for its publisher, and
-// so does every copy of it.
+// ClaimedPublisherHeader have MaxPublisherBytes each for free, and the OriginHeader maxOriginBytes. So every valid
+// message has room for its publisher, and can be copied.
 func countedBytes(headers []byte) int {
-	publisher, claimed := 0, 0
+	publisher, claimed, origin := 0, 0, 0
 	for rest := headers; len(rest) > 0; {
 		key, _, tail := nextHeader(rest)
 		switch string(key) {
@@ -46,10 +46,12 @@ func countedBytes(headers []byte) int {
 			publisher += len(rest) - len(tail)
 		case ClaimedPublisherHeader:
 			claimed += len(rest) - len(tail)
+		case OriginHeader:
+			origin += len(rest) - len(tail)
 		}
 		rest = tail
 	}
-	return len(headers) - min(publisher, MaxPublisherBytes) - min(claimed, MaxPublisherBytes)
+	return len(headers) - min(publisher, MaxPublisherBytes) - min(claimed, MaxPublisherBytes) - min(origin, maxOriginBytes)
 }
 
 // Publisher returns the value of the PublisherHeader, or nil, and the encoded headers before it.

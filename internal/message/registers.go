@@ -17,13 +17,13 @@ const (
 
 // Write is a change of a register.
 type Write struct {
-	Key string // has the form of a topic
+	Key string `json:"key,omitzero"` // has the form of a topic
 	// Value replaces the register's value. An empty value deletes the register.
-	Value []byte
+	Value []byte `json:"value,omitempty"`
 	// Expected, if not nil, is the version that the register must have. 0 means that it must not exist.
-	Expected *uint64
+	Expected *uint64 `json:"expected,omitzero"`
 	// CheckOnly leaves the register as it is, so that only Expected matters.
-	CheckOnly bool
+	CheckOnly bool `json:"check_only,omitzero"`
 }
 
 // Entry returns the write as the element of a unit. It must come after the unit's messages.

@@ -8,6 +8,7 @@ import (
 	"iter"
 	"slices"
 	"strings"
+	"unicode"
 
 	"chorale/internal/message"
 	"chorale/internal/topic"
@@ -42,6 +43,8 @@ type Mirror struct {
 	Prefix   string   `json:"prefix,omitzero"`
 	Instance string   `json:"instance"`
 	Owner    string   `json:"owner,omitzero"`
+	Began    uint64   `json:"began,omitzero"`
+	Hold     string   `json:"hold"`
 	Copied   Copied   `json:"-"`
 
 	version uint64 // of the register
@@ -53,6 +56,13 @@ type Copied struct {
 	Seq      uint64 `json:"seq"`      // of Position
 	Messages uint64 `json:"messages"`
 	Moved    int64  `json:"moved"` // ns since 1970 UTC
+	Omitted  uint64 `json:"omitted,omitzero"`
+
+	// Deleted is the source's seq of the newest deletion, and Part its last part that is stored.
+	Deleted  uint64             `json:"deleted,omitzero"`
+	Part     uint32             `json:"part,omitzero"`
+	Kept     uint64             `json:"kept,omitzero"`      // see api.Mirror.KeptSeq
+	Erasures []MirroredErasures `json:"erasures,omitempty"` // those that may not be done, oldest first
 
 	version uint64 // of the register
 }
@@ -74,8 +84,27 @@ func (m Mirror) move(p verify.Position, messages int, now int64) (message.Write,
 	if p.Cluster != m.Source {
 		return message.Write{}, fmt.Errorf("%w: the position isn't one of cluster %s", failure.ErrInvalid, m.Source)
 	}
-	next := Copied{Position: p.Short().String(), Seq: p.Seq, Messages: m.Copied.Messages + uint64(messages), Moved: now}
-	return message.Write{Key: copiedKey(m.Name), Value: encode(next), Expected: &m.Copied.version}, nil
+	m.Copied.Position, m.Copied.Seq, m.Copied.Moved = p.Short().String(), p.Seq, now
+	m.Copied.Messages += uint64(messages)
+	return m.writeCopied(), nil
+}
+
+func (m Mirror) writeCopied() message.Write {
+	return message.Write{Key: copiedKey(m.Name), Value: encode(m.Copied), Expected: &m.Copied.version}
+}
+
+// unchanged returns the write that fails if another instance has taken over.
+func (m Mirror) unchanged() message.Write {
+	return message.Write{Key: mirrorKey(m.Name), Expected: &m.version, CheckOnly: true}
+}
+
+// mirrorOf is like Mirror, but fails unless the instance is the current one.
+func (s State) mirrorOf(name, instance string) (Mirror, error) {
+	m, err := s.Mirror(name)
+	if err == nil && (m.Instance != instance || instance == "") {
+		return m, m.fenced()
+	}
+	return m, err
 }
 
 // Mirror returns the mirror with this name. The error wraps ErrNoMirror if there is none.
@@ -145,6 +174,10 @@ func (m Mirror) check() error {
 		return fmt.Errorf("%w: the instance must have 1 to %d bytes, and the owner and the source's ID at most as many",
 			failure.ErrInvalid, maxLabelBytes)
 	}
+	if !message.IsClusterID(m.Source) || strings.ContainsFunc(m.Instance+m.Owner, unicode.IsControl) {
+		return fmt.Errorf("%w: the source's ID can have only digits and small letters, and the instance and the owner "+
+			"no control characters", failure.ErrInvalid)
+	}
 	if m.Prefix == "" {
 		return nil
 	}
@@ -167,6 +200,7 @@ type MirrorCommit struct {
 	After          uint64
 	Position       *verify.Position // nil only checks the instance
 	Messages       int              // how many the Write function puts before the writes that it gets
+	Omitted        uint64
 }
 
 // CommitMirror stores the position and the messages in one unit. The outcome is zero if nothing had to be stored.
@@ -177,21 +211,19 @@ func (gs *Groups) CommitMirror(ctx context.Context, write Write, c MirrorCommit)
 			failure.ErrInvalid, c.After)
 	}
 	return gs.update(ctx, write, func(s State) (change, error) {
-		m, err := s.Mirror(c.Name)
+		m, err := s.mirrorOf(c.Name, c.Instance)
 		switch {
 		case err != nil:
 			return change{}, err
-		case m.Instance != c.Instance || c.Instance == "":
-			return change{}, m.fenced()
 		case c.Position == nil, c.Position.Seq <= m.Copied.Seq: // an earlier attempt has stored it
 			return change{}, nil
 		case c.After != m.Copied.Seq:
 			return change{}, fmt.Errorf("%w: the mirror %s is at seq %d, not %d: start it again, so that it continues there",
 				ErrPositionDiffers, c.Name, m.Copied.Seq, c.After)
 		}
+		m.Copied.Omitted += c.Omitted
 		moved, err := m.move(*c.Position, c.Messages, gs.o.Now().UnixNano())
-		unchanged := message.Write{Key: mirrorKey(m.Name), Expected: &m.version, CheckOnly: true}
-		return change{writes: []message.Write{moved, unchanged}, added: c.Messages}, err
+		return change{writes: []message.Write{moved, m.unchanged()}, added: c.Messages}, err
 	})
 }
 

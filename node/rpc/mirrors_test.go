@@ -17,7 +17,7 @@ import (
 func TestCommitMirror(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	ctx := r.token(t.Context(), "a", &api.Rights{Publish: []string{"a/**"}})
+	ctx := r.token(t.Context(), "a", &api.Rights{Publish: []string{"a/**"}, Admin: []string{"a/x"}})
 	mirrors := api.NewMirrorsClient(r.conn)
 	at := func(cluster string, seq uint64) string {
 		return verify.Position{Cluster: cluster, Seq: seq, Filters: []string{"in/**"}}.String()
@@ -44,6 +44,12 @@ func TestCommitMirror(t *testing.T) {
 		_, err := s.Recv()
 		return result(err)
 	}
+	remove := func(instance string, seq uint64, part uint32, filter string) string {
+		_, err := mirrors.DeleteCopies(ctx, &api.DeleteCopiesRequest{
+			Name: "a/m", Instance: instance, Seq: seq, Part: part, Filter: filter, Via: "far",
+		})
+		return result(err)
+	}
 	two := servicetest.Batch("x", "a/x", "a/x")
 	var numbered message.Builder
 	numbered.Add(1, message.Entry{Topic: "a/x"})
@@ -68,13 +74,19 @@ func TestCommitMirror(t *testing.T) {
 		{"a check of the old instance", commit("i", 5, "", nil), api.ReasonClaimLost},
 		{"a check of the new one", commit("j", 5, "", nil), "OK"},
 		{"only a position", commit("j", 5, at("far", 8), nil), "OK"},
+		{"a late deletion", remove("i", 20, 0, "a/x"), api.ReasonClaimLost},
+		{"a deletion without the right", remove("j", 20, 0, "a/**"), "PermissionDenied"},
+		{"its second part", remove("j", 20, 1, "a/x"), "OK"},
+		{"newer messages", commit("j", 8, at("far", 9), two), "OK"},
+		{"its retry spares them", remove("j", 20, 1, "a/x"), "OK"},
+		{"so does an older deletion", remove("j", 7, 2, "a/x"), "OK"},
 	} {
 		if step.got != step.want {
 			t.Errorf("%s: got %s, want %s", step.what, step.got, step.want)
 		}
 	}
 	m, topics := must(mirrors.GetMirror(ctx, &api.GetMirrorRequest{Name: "a/m"})), must(r.Catalog().Topics("a/**"))
-	if m.Seq != 8 || m.Messages != 2 || len(topics) != 1 || topics[0].Messages != 2 {
+	if m.Seq != 9 || m.Messages != 4 || len(topics) != 1 || topics[0].Messages != 2 {
 		t.Errorf("the mirror is %v, and the topics are %v", m, topics)
 	}
 	other := r.token(t.Context(), "b", adminOf("b/**"))

@@ -88,17 +88,14 @@ func (s *Session) audits(r *rule) bool {
 // a record. The exception is a Drain of this node, which runs even if its record can't be stored. This node may have
 // missed a revocation, so the leader checks the caller's credentials again before storing the request.
 func (s *Session) withAudit(ctx context.Context, action string, request any, call func(context.Context) error) error {
-	deletion, _ := request.(*api.DeleteRequest)
-	if deletion.GetErase() {
-		request = &api.DeleteRequest{AsOf: deletion.AsOf, Erase: true}
-	}
+	request, erases := withoutErasedFilter(request)
 	encoded, err := encodeRequest(request)
 	if err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
 	r := auditRecord{
 		ID: rand.Text(), Action: action, By: s.who, Person: s.person, Tokens: auditTokens(s.policy(), s.token),
-		From: s.address, Node: string(s.replica.ID()), Request: encoded, erases: deletion.GetErase(),
+		From: s.address, Node: string(s.replica.ID()), Request: encoded, erases: erases,
 		Certificate: s.key.Fingerprint,
 	}
 	switch err := s.record(ctx, r); {
@@ -119,6 +116,17 @@ func (s *Session) withAudit(ctx context.Context, action string, request any, cal
 	r.Request = nil
 	s.recordResult(ctx, r, err)
 	return err
+}
+
+// withoutErasedFilter returns what the audit log may keep of a request, and whether that is an erasure.
+func withoutErasedFilter(request any) (_ any, erases bool) {
+	if q, _ := request.(*api.DeleteRequest); q.GetErase() {
+		return &api.DeleteRequest{AsOf: q.AsOf, Erase: true}, true
+	}
+	if q, _ := request.(*api.DeleteCopiesRequest); q.GetErase() {
+		return &api.DeleteCopiesRequest{Name: q.Name, Seq: q.Seq, Part: q.Part, Via: q.Via, Erase: true}, true
+	}
+	return request, false
 }
 
 // recordResult stores the second record of a call, even if the caller has given up. The result is nil or an *Error.

@@ -50,6 +50,7 @@ var (
 var (
 	OpenMirror   = unary("OpenMirror", publishers, 0, (*Session).openMirror)
 	CommitMirror = sequential("CommitMirror", publishers, movesMessages, (*Session).commitMirror)
+	DeleteCopies = unary("DeleteCopies", publishers, onLeader|audited, (*Session).deleteCopies)
 	GetMirror    = unary("GetMirror", users, 0, (*Session).getMirror)
 	ListMirrors  = streaming("ListMirrors", users, report, (*Session).listMirrors)
 	DeleteMirror = unary("DeleteMirror", publishers, audited, (*Session).deleteMirror)

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -51,18 +52,21 @@ func (s *Session) delete(ctx context.Context, q *api.DeleteRequest) (*api.Delete
 	if err != nil {
 		return nil, err
 	}
+	c.Erase = q.Erase
+	return s.commitDeletion(ctx, c, q.AsOf)
+}
+
+// commitDeletion deletes as of a seq, which is the current end if it is nil.
+func (s *Session) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uint64) (*api.DeleteResponse, error) {
 	v, err := s.replica.AsLeader().PreviewDeletion(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	if c.AsOf = v.End; q.GetAsOf() > c.AsOf {
+	c.AsOf = *cmp.Or(asOf, &v.End)
+	if c.AsOf > v.End {
 		return nil, fmt.Errorf("%w: as_of is %d, but the stream ends at %d: pass the seq of a preview, or leave it out",
-			replica.ErrInvalid, q.GetAsOf(), c.AsOf)
+			replica.ErrInvalid, c.AsOf, v.End)
 	}
-	if q.AsOf != nil {
-		c.AsOf = *q.AsOf
-	}
-	c.Erase = q.Erase
 	if v.Costly && !s.token.Operator() {
 		free, err := s.deleting.queue(ctx, s.policy().Team(s.token).ID, false)
 		if err != nil {

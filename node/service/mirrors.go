@@ -65,12 +65,15 @@ func (s *Session) openMirror(ctx context.Context, q *api.OpenMirrorRequest) (*ap
 	if err != nil {
 		return nil, err
 	}
-	wanted := groups.Mirror{Name: q.Name, Filters: filters, Prefix: q.Prefix, Instance: q.Instance, Owner: q.Owner}
+	wanted := groups.Mirror{
+		Name: q.Name, Filters: filters, Prefix: q.Prefix, Instance: q.Instance, Owner: q.Owner, Began: q.BeganSeq,
+		Hold: q.Name + "@" + message.OriginID(s.cluster()),
+	}
 	m, err := s.groups.OpenMirror(ctx, s.writeUnit, wanted, q.Replaces, start)
 	if err != nil {
 		return nil, err
 	}
-	return s.describeMirror(m), nil
+	return s.describeForInstance(m), nil
 }
 
 // foreignPosition parses a position of another cluster.
@@ -102,22 +105,29 @@ func (s *Session) commitMirror(ctx context.Context, q *api.CommitMirrorRequest) 
 	if err != nil {
 		return nil, err
 	}
-	c.Messages = copies.Count
 	size := int64(batchCopies*len(q.Batch) + len(copies.Topics)*budget.ListEntryBytes)
 	if err := budget.From(ctx).Hold(size); err != nil {
 		return nil, err
 	}
 	defer budget.From(ctx).Release(size)
+	copies, tooLarge, err := copies.WithoutPayloadsAbove(int(s.replica.State().Settings().PayloadLimit))
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+	c.Messages, c.Omitted = copies.Count, q.Omitted+uint64(len(tooLarge))
 	outcome, err := s.groups.CommitMirror(quota.WithShortHold(ctx), s.writeAfter(copies), c)
+	if _, lowered := errors.AsType[*replica.PayloadError](err); lowered {
+		return nil, s.unavailable("the payload limit has just changed")
+	}
 	if err != nil {
 		return nil, err
 	}
-	if outcome.Kind == 0 { // no quota has applied
+	if outcome.Kind == 0 || len(tooLarge) > 0 { // no quota has applied
 		if err := awaitWork(ctx, budget.CallCost+time.Duration(len(q.Batch))*repeatedByteCost); err != nil {
 			return nil, err
 		}
 	}
-	return &api.CommitMirrorResponse{}, refusedOutputs(outcome)
+	return &api.CommitMirrorResponse{TooLarge: tooLarge}, refusedOutputs(outcome)
 }
 
 // readCopies decodes the batch of a mirror, which may be empty. The messages are checked when they are published.
@@ -165,7 +175,7 @@ func (s *Session) getMirror(ctx context.Context, q *api.GetMirrorRequest) (*api.
 	if err != nil {
 		return nil, err
 	}
-	return s.describeMirror(m), nil
+	return s.describeForInstance(m), nil
 }
 
 func (s *Session) listMirrors(ctx context.Context, _ *api.ListMirrorsRequest, send func(*api.Mirror) error) error {
@@ -212,5 +222,21 @@ func (s *Session) describeMirror(m groups.Mirror) *api.Mirror {
 		Name: m.Name, Source: m.Source, Target: s.cluster(), Filters: m.Filters, Prefix: m.Prefix,
 		Seq: m.Copied.Seq, Position: m.Copied.Position, Messages: m.Copied.Messages,
 		Moved: timestamppb.New(time.Unix(0, m.Copied.Moved)), Instance: m.Instance, Owner: m.Owner,
+		BeganSeq: m.Began, Hold: m.Hold, Omitted: m.Copied.Omitted, KeptSeq: m.Copied.Kept,
 	}
+}
+
+// describeForInstance adds what only a running mirror needs.
+func (s *Session) describeForInstance(m groups.Mirror) *api.Mirror {
+	out := s.describeMirror(m)
+	out.RecordsPublisher = s.replica.State().Settings().RecordPublisher == raftfsm.On
+	out.Erasing = s.unfinishedErasures(m)
+	for _, filter := range m.Filters {
+		for _, copies := range topic.PrefixedFilters(m.Prefix, filter) {
+			if s.token.CheckAdmin(copies) != nil {
+				out.CannotDelete = topic.Subject(copies)
+			}
+		}
+	}
+	return out
 }

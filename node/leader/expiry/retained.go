@@ -52,7 +52,7 @@ func (e *Expirer) RunRetained(ctx context.Context) {
 		err := e.readRetained(ctx, position, end, func(copies []retainedCopy) error {
 			for _, c := range copies {
 				if at := c.ends(); at != math.MaxInt64 {
-					ending[strings.Clone(c.topic)] = copyEnd{seq: c.Seq(), at: at}
+					ending[strings.Clone(c.topic)] = copyEnd{seq: c.Seq(), at: at, via: c.Via(c.topic)}
 				}
 			}
 			return nil
@@ -68,6 +68,7 @@ func (e *Expirer) RunRetained(ctx context.Context) {
 type copyEnd struct {
 	seq uint64
 	at  int64
+	via string // keeps mirrors from taking the deletion back to where the copy comes from
 }
 
 // dropEnded deletes the topics whose copies have ended, unless they have got another message. It removes both kinds
@@ -84,7 +85,8 @@ func (e *Expirer) dropEnded(ctx context.Context, ending map[string]copyEnd) {
 	}
 	slices.Sort(due)
 	for _, name := range due {
-		drop := raftfsm.Delete{By: access.Root.Credential(), Filter: name, AsOf: ending[name].seq, Unchanged: true}
+		end := ending[name]
+		drop := raftfsm.Delete{By: access.Root.Credential(), Filter: name, AsOf: end.seq, Unchanged: true, Via: end.via}
 		if e.Propose(ctx, drop) != nil {
 			return
 		}

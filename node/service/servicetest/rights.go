@@ -69,6 +69,7 @@ var Rights = map[string]struct {
 	"DeleteGroup":          {"noap", `{"name":"a/none"}`, true},
 	"OpenMirror":           {"noap", `{"name":"a/none"}`, false},
 	"CommitMirror":         {"noap", `{"name":"a/none"}`, false},
+	"DeleteCopies":         {"noap", `{"name":"a/none"}`, true},
 	"GetMirror":            {"noapscr", `{"name":"a/none"}`, false},
 	"ListMirrors":          {Allowed: AnyToken},
 	"DeleteMirror":         {"noap", `{"name":"a/none"}`, true},

@@ -1,0 +1,92 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+)
+
+func (r *mirrorReader) noteDeletion(d Deletion) { r.deletions = append(r.deletions, d) }
+
+// takeDeletions handles the events that came before the result of a read. One deletion can have an event for each of
+// the mirror's filters.
+func (r *mirrorReader) takeDeletions(ctx context.Context) error {
+	for len(r.deletions) > 0 {
+		n := 1
+		for n < len(r.deletions) && r.deletions[n].Seq == r.deletions[0].Seq {
+			n++
+		}
+		if err := r.takeDeletion(ctx, r.deletions[:n]); err != nil {
+			return err
+		}
+		r.deletions = r.deletions[n:]
+	}
+	return nil
+}
+
+// takeDeletion handles the events of one seq.
+func (r *mirrorReader) takeDeletion(ctx context.Context, events []Deletion) error {
+	if len(r.held.entries) > 0 { // no atomic group continues after a deletion
+		if err := r.pass(ctx, r.last.Position()); err != nil {
+			return err
+		}
+	}
+	d := events[len(events)-1]
+	via := strings.TrimPrefix(d.Via+","+r.copier.source, ",")
+	var filters []string
+	var kept bool
+	switch {
+	case d.Seq <= min(r.began, r.awaitedAfter), r.copier.route(d.Via) != routeCopy:
+	case !d.Exact: // it is wider than what was deleted, and didn't await this mirror, unless the hold has lapsed
+	case d.Seq > r.began && len(events) == 1 && clearsRetained(d):
+		if err := r.hold(ctx, emptyRetained(d)); err != nil {
+			return err
+		}
+	case r.options.KeepCopies:
+		kept = true
+	case d.Seq <= r.began:
+		kept = true
+		r.options.warn(MirrorKept, d.Seq, "didn't repeat the deletion at seq %d, which is older than the mirror: "+
+			"the target may have copies from an earlier mirror of this name", d.Seq)
+	case message.Hops(via) == 0:
+		kept = true
+		r.options.warn(MirrorKept, d.Seq, "didn't repeat the deletion at seq %d, which has passed too many mirrors", d.Seq)
+	default:
+		for _, e := range events {
+			filters = append(filters, topic.PrefixedFilters(r.copier.prefix, e.Filter)...)
+		}
+	}
+	if kept && d.Erased {
+		filters, via = []string{""}, r.copier.source // the target records it for the hold
+	}
+	for i, filter := range filters {
+		q := &api.DeleteCopiesRequest{Seq: d.Seq, Part: uint32(i), Filter: filter, Erase: d.Erased, Via: via}
+		if err := r.outbox.addDeletion(ctx, q); err != nil {
+			return err
+		}
+	}
+	r.held.lastDeletion = d.Seq
+	return r.pass(ctx, d.Position())
+}
+
+// clearsRetained reports whether a deletion removes a single retained message, as the source does when that was cleared
+// or has expired.
+func clearsRetained(d Deletion) bool {
+	_, retained := topic.Original(d.Filter)
+	return retained && !d.Erased && topic.Validate(d.Filter) == nil
+}
+
+// emptyRetained returns a message with the effect of such a deletion. Its copy needs only the right to publish.
+func emptyRetained(d Deletion) Delivery {
+	m := Delivery{Seq: d.Seq, Time: d.Time, Topic: d.Filter}
+	if d.Via != "" {
+		origin := fmt.Appendf(nil, "%s 0 %s", d.Via, d.Time.UTC().Format(time.RFC3339Nano))
+		m.Headers = []Header{{Key: HeaderOrigin, Value: message.AppendOriginSum(origin, m.Topic, nil)}}
+	}
+	return m
+}

@@ -1,0 +1,175 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"chorale/client"
+	"chorale/internal/topic"
+	"chorale/internal/wait"
+)
+
+func (s site) delete(filter string) {
+	s.t.Helper()
+	_, err := s.Admin().Delete(s.t.Context(), filter)
+	s.check(err)
+}
+
+func (s site) erase(filter string) (number uint64) {
+	s.t.Helper()
+	r, err := s.Admin().Erase(s.t.Context(), filter)
+	s.check(err)
+	return r.Erasure
+}
+
+func (s site) erasure(number uint64) client.ErasureBatch {
+	s.t.Helper()
+	b, err := s.Admin().Erasure(s.t.Context(), number)
+	s.check(err)
+	return b
+}
+
+func (s site) until(what string, reached func() bool) {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(s.t.Context(), 2*time.Minute)
+	defer cancel()
+	if wait.Until(ctx, 100*time.Millisecond, reached); ctx.Err() != nil {
+		s.t.Fatalf("it never happens that %s", what)
+	}
+}
+
+func (s site) wantRetained(name, payload string) {
+	s.t.Helper()
+	d, err := s.Get(s.t.Context(), topic.Retained(name))
+	if string(d.Payload) != payload || err != nil && !errors.Is(err, client.ErrNoMessage) {
+		s.t.Fatalf("%s retains %q, %v, want %q", name, d.Payload, err, payload)
+	}
+}
+
+func TestMirrorRepeatsDeletions(t *testing.T) {
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	a.add("c/2/x", "c/old/x")
+	a.delete("c/old/x") // before the mirror began
+	b.add("p/c/old/x", "p/c/1/own")
+	a.add("c/1/x", "c/1/y")
+	a.publish(client.Message{Topic: topic.Retained("c/1/y"), Payload: []byte("on")})
+	o := client.MirrorOptions{Filters: []string{"c/*/x", "c/*/y"}, Prefix: "p"}
+	b.check(b.copyFrom(a, o))
+	b.wantRetained("p/c/1/y", "on")
+
+	a.add("c/1/x", "c/3/x")
+	a.delete("c/1/**")
+	a.add("c/1/x")
+	fenced, err := b.open(a, o)
+	b.check(err)
+	b.check(b.copyFrom(a, o))
+	b.wantError(fenced.Run(t.Context()), client.ErrClaimLost, "")
+	b.check(b.copyFrom(a, o))
+	b.want("p/c/old/x p/c/1/own p/c/2/x p/c/3/x p/c/1/x")
+	b.wantRetained("p/c/1/y", "")
+}
+
+func TestMirrorKeepsCopies(t *testing.T) {
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	var w warnings
+	publisher := b.as(client.Rights{Publish: []string{"p/**"}})
+	both := func() {
+		b.check(b.copyFrom(a, client.MirrorOptions{KeepCopies: true, OnWarning: w.add}))
+		b.check(publisher.copyFrom(a, client.MirrorOptions{Name: "p/m", Prefix: "p", OnWarning: w.add}))
+	}
+	a.add("x")
+	a.publish(client.Message{Topic: topic.Retained("alarm"), Payload: []byte("on")})
+	both()
+	w.want(t, "kept")
+	b.wantRetained("p/alarm", "on")
+
+	a.delete(topic.Retained("alarm"))
+	number := a.erase("x")
+	a.add("y")
+	both()
+	w.want(t, "kept kept kept")
+	b.want("x p/x y p/y")
+	b.wantRetained("alarm", "")
+	b.wantRetained("p/alarm", "")
+	if h := a.erasure(number).Holds; len(h) != 2 || h[0].State != client.HoldKeeps || h[1].State != client.HoldKeeps {
+		t.Errorf("the erasure names %+v", h)
+	}
+
+	a.check(a.copyFrom(b, client.MirrorOptions{Filters: []string{"x"}, CopyBack: true}))
+	a.want("y x")
+}
+
+// TestErasuresInARing erases in three clusters at once. Each of them awaits the next one.
+func TestErasuresInARing(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
+	t.Parallel()
+	ring, names := []site{newSite(t), newSite(t), newSite(t)}, []string{"a", "b", "c"}
+	round := func() {
+		for i, s := range ring {
+			s.check(ring[(i+1)%3].copyFrom(s, client.MirrorOptions{}))
+		}
+	}
+	last := ring[2]
+	first := last.erase("none") // the next batch of this cluster needs BeginErasures
+	last.until("a batch begins", func() bool { return last.erasure(first).State != client.ErasureWaiting })
+	for i, s := range ring {
+		s.add(names[i])
+	}
+	round()
+	round()
+	var numbers []uint64
+	for i, s := range ring {
+		numbers = append(numbers, s.erase(names[i]))
+	}
+	ring[0].add("a") // an echo would delete it
+	last.until("the first two clusters have purged their disks", func() bool {
+		round()
+		purged := true
+		for _, s := range ring[:2] {
+			s.check(s.Admin().BeginErasures(t.Context()))
+			for n := range uint64(3) {
+				b, _ := s.Admin().Erasure(t.Context(), n+1)
+				purged = purged && (b.State == client.ErasureAwaiting || b.State == client.ErasureDone)
+			}
+		}
+		return purged
+	})
+	round()
+	if b := ring[0].erasure(numbers[0]); b.State != client.ErasureAwaiting {
+		t.Errorf("the last cluster has the bytes, but the first one says %+v", b)
+	}
+	for i, s := range ring {
+		s.until("the erasure is done", func() bool {
+			round()
+			last.check(last.Admin().BeginErasures(t.Context()))
+			return s.erasure(numbers[i]).State == client.ErasureDone
+		})
+		s.want("a")
+	}
+}
+
+// TestClearingDoesNotReturn checks that the target's removal of an empty copy spares a newer value in the source.
+func TestClearingDoesNotReturn(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	alarm := topic.Retained("alarm")
+	a.check(a.copyFrom(b, client.MirrorOptions{}))
+	a.add(alarm)
+	b.check(b.copyFrom(a, client.MirrorOptions{}))
+	a.publish(client.Message{Topic: alarm, Payload: []byte("on")})
+	b.until("the empty copy is removed", func() bool {
+		_, err := b.Get(t.Context(), alarm)
+		return errors.Is(err, client.ErrNoMessage)
+	})
+	a.check(a.copyFrom(b, client.MirrorOptions{}))
+	a.wantRetained("alarm", "on")
+}
