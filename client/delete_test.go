@@ -1,12 +1,12 @@
 package client_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"testing"
 
 	"chorale/client"
@@ -14,25 +14,24 @@ import (
 	"chorale/node/choraletest"
 )
 
-// published is a message of the model in TestDeletionsAgainstModel.
+// published is a message or a deletion of the model in TestDeletionsAgainstModel.
 type published struct {
-	seq     uint64
-	topic   string
-	deleted bool
+	seq       uint64
+	topic     string // or the filter of a deletion
+	event     bool
+	deletedAt uint64
 }
 
 // returningReader reads a few messages at a time, each time with a new subscription on any node.
 type returningReader struct {
 	filter    string
 	from      client.Start
-	next      int    // index of the first message that it hasn't passed
+	passed    uint64
 	keptUntil uint64 // it has asked only for what the cluster keeps up to this seq
-	gaps      []client.Expired
-	read      map[uint64]bool
 }
 
 // TestDeletionsAgainstModel publishes, deletes and reads at random. A reader must get exactly the messages that are
-// left, and be told of each deleted one that it hasn't read. A report that names a topic must be true.
+// left and the events, in order. With StopAtDeleted, it must pass no deleted message.
 func TestDeletionsAgainstModel(t *testing.T) {
 	t.Parallel()
 	cluster, random := choraletest.Start(t, choraletest.Nodes(3)), rand.New(rand.NewPCG(1, 2))
@@ -60,78 +59,98 @@ func TestDeletionsAgainstModel(t *testing.T) {
 			}
 		case step == 3:
 			filter := pick("a/1", "a/2", "b/1", "*/3", "*/4", "a/**")
-			sure(anyNode().Admin().Delete(t.Context(), filter))
+			done := sure(anyNode().Admin().Delete(t.Context(), filter))
 			for i, m := range stream {
-				stream[i].deleted = m.deleted || topic.Covers(filter, m.topic)
+				if !m.event && m.deletedAt == 0 && topic.Covers(filter, m.topic) {
+					stream[i].deletedAt = done.Seq
+				}
+			}
+			if done.Topics > 0 {
+				stream = append(stream, published{seq: done.Seq, topic: filter, event: true})
 			}
 		case step == 4 || len(readers) == 0:
-			r := &returningReader{filter: pick("**", "a/**", "a/1", "*/3"), from: client.AfterSeq(0), read: map[uint64]bool{}}
+			r := &returningReader{filter: pick("**", "a/**", "a/1", "*/3"), from: client.AfterSeq(0)}
 			if random.IntN(2) == 0 {
 				r.from, r.keptUntil = client.First(), uint64(len(stream))
 			}
-			r.visit(t, anyNode(), stream, 1, true)
+			r.visit(t, anyNode(), stream, 1, false)
 			readers = append(readers, r)
 		default:
 			readers[random.IntN(len(readers))].visit(t, anyNode(), stream, random.IntN(6), random.IntN(2) == 0)
 		}
 	}
 	for _, r := range readers {
-		r.visit(t, anyNode(), stream, len(stream)+1, true)
-		r.check(t, stream)
+		r.visit(t, anyNode(), stream, len(stream)+1, false)
 	}
 }
 
-// visit reads up to n messages.
-func (r *returningReader) visit(t *testing.T, c *client.Client, stream []published, n int, allowGaps bool) {
-	o := client.SubscribeOptions{Filters: []string{r.filter}, From: r.from, UntilTip: true}
-	if allowGaps {
-		o.OnExpired = func(e client.Expired) { r.gaps = append(r.gaps, e) }
+// visit reads up to n messages, or batches if n is odd.
+func (r *returningReader) visit(t *testing.T, c *client.Client, stream []published, n int, stop bool) {
+	pass := func(seq uint64) {
+		for _, m := range stream[r.passed:seq] {
+			if topic.Overlap(r.filter, m.topic) && (m.deletedAt == 0 || stop && m.deletedAt > r.keptUntil) {
+				t.Fatalf("%s has passed %+v", r.filter, m)
+			}
+		}
+		r.passed = seq
 	}
-	s := sure(c.Subscribe(t.Context(), o))
+	take := func(got published) {
+		pass(got.seq - 1)
+		want := stream[r.passed]
+		if want.topic = topic.Intersect(r.filter, want.topic); got != want {
+			t.Fatalf("%s: got %+v, want %+v", r.filter, got, want)
+		}
+		r.passed++
+	}
+	var s *client.Subscription
+	o := client.SubscribeOptions{Filters: []string{r.filter}, From: r.from, UntilTip: true, StopAtDeleted: stop}
+	o.OnDeleted = func(d client.Deletion) {
+		take(published{seq: d.Seq, topic: d.Filter, event: true})
+		if s.Position().Seq != d.Seq-1 || d.Position().Seq != d.Seq || !d.Exact {
+			t.Errorf("%v: got the positions %v and %v", d, s.Position(), d.Position())
+		}
+	}
+	s = sure(c.Subscribe(t.Context(), o))
 	defer s.Close()
-	defer func() { r.from = client.Resume(s.Position()) }()
-	for range n {
-		got, err := s.Next(t.Context())
-		i := slices.IndexFunc(stream[r.next:], func(m published) bool {
-			return !m.deleted && topic.Covers(r.filter, m.topic)
-		})
-		switch {
-		case errors.Is(err, client.ErrExpired) && !allowGaps, err == io.EOF && i < 0:
-			return
-		case err != nil || i < 0 || got.Seq != stream[r.next+i].seq:
-			t.Fatalf("%s: got seq %d and %v, want the first one left of %v", r.filter, got.Seq, err, stream[r.next:])
+	var err error
+	for i := 0; i < n && err == nil; i++ {
+		var messages []client.Delivery
+		messages, err = nextMessages(t.Context(), s, n%2 == 1)
+		for _, m := range messages {
+			take(published{seq: m.Seq, topic: m.Topic})
 		}
-		r.next, r.read[got.Seq] = r.next+i+1, true
 	}
+	gap, _ := errors.AsType[*client.GapError](err)
+	if err != nil && err != io.EOF && (!stop || gap == nil || gap.Cause != client.CauseDeleted) {
+		t.Fatal(err)
+	}
+	pass(s.Position().Seq)
+	r.from = client.Resume(s.Position())
 }
 
-func (r *returningReader) check(t *testing.T, stream []published) {
-	reports := func(e client.Expired, m published) bool {
-		return e.Cause == client.CauseDeleted && topic.Covers(e.Topic, m.topic) && e.After < m.seq && m.seq <= e.Last
-	}
-	missed := slices.DeleteFunc(slices.Clone(stream), func(m published) bool {
-		return r.read[m.seq] || !topic.Covers(r.filter, m.topic)
-	})
-	for _, m := range missed {
-		if m.seq > r.keptUntil && !slices.ContainsFunc(r.gaps, func(e client.Expired) bool { return reports(e, m) }) {
-			t.Errorf("%s wasn't told of %+v", r.filter, m)
+func nextMessages(ctx context.Context, s *client.Subscription, batch bool) ([]client.Delivery, error) {
+	if batch {
+		b, err := s.NextBatch(ctx)
+		if err != nil {
+			return nil, err
 		}
+		return slices.Collect(b.All()), nil
 	}
-	for _, e := range r.gaps {
-		if !strings.Contains(e.Topic, "*") && r.filter != e.Topic && r.filter != "*/3" &&
-			!slices.ContainsFunc(missed, func(m published) bool { return reports(e, m) }) {
-			t.Errorf("%s has a false alarm: %v", r.filter, e)
-		}
+	d, err := s.Next(ctx)
+	if err != nil {
+		return nil, err
 	}
+	return []client.Delivery{d}, nil
 }
 
-// TestDeletionSparesQuietSubscriber deletes too many topics to name each. The subscriber of one of them is waiting for
+// TestDeletionSparesQuietSubscriber deletes many topics at once. The subscriber of one of them is waiting for
 // a message, so it has missed nothing, however long ago its position last moved.
 func TestDeletionSparesQuietSubscriber(t *testing.T) {
 	t.Parallel()
 	c := choraletest.Start(t).Client()
 	p := sure(c.Publisher(client.PublisherOptions{}))
-	s := sure(c.Subscribe(t.Context(), client.SubscribeOptions{Filters: []string{"a/quiet"}, From: client.Tip()}))
+	o := client.SubscribeOptions{Filters: []string{"a/quiet"}, From: client.Tip(), StopAtDeleted: true}
+	s := sure(c.Subscribe(t.Context(), o))
 	defer s.Close()
 	for range 5 {
 		want := sure(p.Publish(t.Context(), client.Message{Topic: "a/quiet"}).Wait(t.Context())).Seq

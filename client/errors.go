@@ -22,6 +22,8 @@ var (
 	// ErrInvalid: a name, a filter, a message or an option is invalid. Nothing was stored, and a retry gives
 	// the same error.
 	ErrInvalid = errors.New("invalid")
+	// ErrWhere is an ErrInvalid: a node has refused the condition in the option Where.
+	ErrWhere = fmt.Errorf("%w", ErrInvalid)
 	// ErrUncertain: a message was sent, but its publisher ended before the answer came, so it may or may not be
 	// stored. A change of members or tokens that gets no answer also returns this error.
 	ErrUncertain = errors.New("outcome unknown")
@@ -183,7 +185,8 @@ func (e *nodeError) Unwrap() error {
 // full prefixes the error's text with its kind. Some kinds need no prefix.
 func (e *nodeError) full() error {
 	switch e.kind {
-	case ErrInvalid, ErrOutOfRange, ErrExpired, ErrNoMessage, ErrThrottled, ErrNoGroup, ErrNoMirror, ErrClaimLost:
+	case ErrInvalid, ErrWhere, ErrOutOfRange, ErrExpired, ErrNoMessage, ErrThrottled,
+		ErrNoGroup, ErrNoMirror, ErrClaimLost:
 		return e
 	}
 	return fmt.Errorf("%w: %w", e.kind, e)
@@ -235,6 +238,9 @@ func (n *node) failure(err error) *nodeError {
 		}
 	case codes.InvalidArgument:
 		e.kind, e.retry = ErrInvalid, false
+		if api.Detail(err, "field") == "where" {
+			e.kind = ErrWhere
+		}
 	case codes.OutOfRange:
 		e.kind, e.retry = ErrOutOfRange, false // don't retry: the leader has confirmed where the stream ends
 		if reason == api.ReasonExpired {

@@ -200,3 +200,19 @@ func TestWiden(t *testing.T) {
 		}
 	}
 }
+
+func TestAlertWakesOverlappingWatchers(t *testing.T) {
+	s := newWatched()
+	for _, own := range watchedFilters[1:] {
+		w, _ := s.watch(own)
+		for _, filter := range watchedFilters {
+			after := s.Head()
+			s.Alert([]string{filter})
+			s.publish("x/y")
+			if _, woken := w.Poll(after); woken != topic.Overlap(shorten(own, watchedLevels), filter) {
+				t.Errorf("%s, alert for %s: woken is %v", own, filter, woken)
+			}
+		}
+		w.Close()
+	}
+}

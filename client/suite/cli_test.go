@@ -29,7 +29,7 @@ var cliErrors = []struct {
 	{regexp.MustCompile(`^exit status 2|too much work`), invalid},
 	{regexp.MustCompile(`denied: `), denied},
 	{regexp.MustCompile(`--unchanged failed`), changed},
-	{regexp.MustCompile(`add --allow-gaps`), expired},
+	{regexp.MustCompile(`add --allow-gaps|leave out --stop-at-deleted`), expired},
 	{regexp.MustCompile(`fenced: `), fenced},
 	{regexp.MustCompile(`a number for a different message`), numberReused},
 	{regexp.MustCompile(`producer state differs`), numberGap},
@@ -41,8 +41,9 @@ var cliErrors = []struct {
 }
 
 var (
-	cliGap  = regexp.MustCompile(`^chorale: messages of (.*) after seq (\d+) up to (\d+) (have expired|were replaced)`)
-	cliWait = regexp.MustCompile(`^chorale: (waiting|continuing)`)
+	cliGap     = regexp.MustCompile(`^chorale: messages of (.*) after seq (\d+) up to (\d+) (have expired|were replaced)`)
+	cliDeleted = regexp.MustCompile(`^chorale: (.*) was deleted at seq (\d+)$`)
+	cliWait    = regexp.MustCompile(`^chorale: (waiting|continuing)`)
 )
 
 // run runs a command, and reports its JSON objects and its warnings about gaps. It returns how the command ended.
@@ -66,6 +67,10 @@ func (d *cliDriver) run(stdin *os.File, onObject func(object), onGap func(event)
 			e.Topic = m[1]
 			e.Seq, _ = strconv.ParseUint(m[3], 10, 64)
 			onGap(e)
+		case cliDeleted.MatchString(line):
+			m = cliDeleted.FindStringSubmatch(line)
+			seq, _ := strconv.ParseUint(m[2], 10, 64)
+			onGap(event{Kind: deleted, message: message{Topic: m[1]}, Seq: seq})
 		case !cliWait.MatchString(line):
 			text += "\n" + line
 		case strings.Contains(line, "quota"):
@@ -145,7 +150,7 @@ func (d *cliDriver) subscribe(o reading, report func(event)) event {
 	}
 	last := d.run(nil, func(o object) { report(o.delivery()) }, report, "subscribe", "--resume", file,
 		fmt.Sprint("--until-tip=", o.UntilTip), fmt.Sprint("--allow-gaps=", o.AllowGaps), "--where", o.Where,
-		"--", o.Filter)
+		fmt.Sprint("--stop-at-deleted=", o.StopAtDeleted), "--", o.Filter)
 	position, _ := os.ReadFile(file)
 	last.Position = strings.TrimSpace(string(position))
 	return last

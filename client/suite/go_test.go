@@ -97,7 +97,8 @@ func (d goDriver) subscribe(o reading, report func(event)) event {
 	}
 	options := client.SubscribeOptions{
 		Filters: []string{o.Filter}, UntilTip: o.UntilTip, OnWait: d.onWait, OnReplaced: onGap(replaced),
-		Where: o.Where,
+		Where: o.Where, StopAtDeleted: o.StopAtDeleted,
+		OnDeleted: func(d client.Deletion) { report(event{Kind: deleted, message: message{Topic: d.Filter}, Seq: d.Seq}) },
 	}
 	if o.AllowGaps {
 		options.OnExpired = onGap(gap)

@@ -46,7 +46,7 @@ type object struct {
 	Seq, Last, Instance uint64
 	LastNumber          uint64 `json:"last_number"`
 	Duplicate, Retry    bool
-	Cause               string
+	Cause, Filter       string
 	Code, Message       string
 	RetryAfter          float64 `json:"retry_after"`
 	Slot, Claim         uint64
@@ -201,6 +201,9 @@ func (o reading) target() string {
 	if o.Position != "" {
 		q.Set("position", o.Position)
 	}
+	if o.StopAtDeleted {
+		q.Set("stop_at_deleted", "true")
+	}
 	if o.Where != "" {
 		q.Set("where", o.Where)
 	}
@@ -217,6 +220,8 @@ func (d *httpDriver) handle(o object, report func(event)) {
 		report(o.delivery())
 	case o.Event == "expired" && o.Cause == "replaced":
 		report(event{Kind: replaced, message: message{Topic: o.Topic}, Seq: o.Last})
+	case o.Event == "deleted":
+		report(event{Kind: deleted, message: message{Topic: o.Filter}, Seq: o.Seq})
 	case o.Event == "expired":
 		report(event{Kind: gap, message: message{Topic: o.Topic}, Seq: o.Last})
 	case o.Throttled != "":

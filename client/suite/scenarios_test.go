@@ -24,6 +24,7 @@ var scenarios = []struct {
 	{name: "restore", run: restore, alone: true, slow: true},
 	{name: "gaps", run: gaps, slow: true},
 	{name: "replacements", run: replacements, slow: true},
+	{name: "deletions", run: deletions, calm: true},
 	{name: "retries", run: retries},
 	{name: "fencing", run: fencing},
 	{name: "numbers", run: numbers},
@@ -181,16 +182,24 @@ func replacements(s *scene) {
 	missed := event{Kind: replaced, message: message{Topic: old.Topic}, Seq: old.Seq}
 	o := reading{Filter: s.all(), Position: position, UntilTip: true, AllowGaps: true}
 	s.receive(follow(d, o), missed, newest, event{Kind: end})
+	s.read(d, position, missed, newest, event{Kind: end})
+}
 
-	// The libraries report a replacement only to a callback, and Python's one callback also allows gaps.
-	o.AllowGaps = false
-	events := follow(d, o)
-	first := <-events
-	if first.Kind == replaced {
-		first = <-events
-	}
-	s.expect(first, newest)
-	s.receive(events, event{Kind: end})
+// deletions deletes an unread message. That is an event, and ends only a read that asks for it.
+func deletions(s *scene) {
+	d := s.dial()
+	position := s.read(d, "", s.put(s.message("gone", "seen")), event{Kind: end})
+	unread, before := s.put(s.message("gone", "unread")), s.put(s.message("kept", "before"))
+	deletion := event{Kind: deleted, message: message{Topic: unread.Topic}}
+	s.admin(func(c *client.Client) error {
+		done, err := c.Admin().Delete(s.ctx, unread.Topic)
+		deletion.Seq = done.Seq
+		return err
+	})
+	after := s.put(s.message("gone", "after"))
+	strict := reading{Filter: s.all(), Position: position, UntilTip: true, AllowGaps: true, StopAtDeleted: true}
+	position = s.receive(follow(d, strict), event{Kind: expired})
+	s.read(d, s.read(d, position, before, deletion, after, event{Kind: end}), event{Kind: end})
 }
 
 // restore takes the cluster back twice: with a snapshot of its disk, and with a backup. The lost seqs are used again.

@@ -62,6 +62,7 @@ type publishing struct {
 type reading struct {
 	Filter, Where, Position string
 	UntilTip, AllowGaps     bool
+	StopAtDeleted           bool
 }
 
 type message struct {
@@ -88,6 +89,7 @@ const (
 	delivered = "delivered"
 	gap       = "gap"
 	replaced  = "replaced"
+	deleted   = "deleted"
 	end       = "end"
 
 	changed      = "changed"

@@ -3,9 +3,7 @@ package main
 import (
 	"bufio"
 	"cmp"
-	"errors"
 	"io"
-	"strings"
 	"sync"
 	"time"
 
@@ -20,6 +18,7 @@ func (s *subscribeCmd) runBackward(cmd *cobra.Command, c *client.Client, filters
 	options := client.BackwardOptions{
 		Filters: filters, From: s.from.Start, Until: s.until.Moment, AllowStale: s.Stale, Compress: s.compress,
 		Where: s.where, OnReplaced: printExpired(errs), OnStale: func() { printStale(errs, false, true) },
+		OnDeleted: printDeleted(errs), StopAtDeleted: s.stopAtDeleted,
 	}
 	if s.allowGaps {
 		options.OnExpired = printExpired(errs)
@@ -38,16 +37,6 @@ func (s *subscribeCmd) runBackward(cmd *cobra.Command, c *client.Client, filters
 		hintFilters(cmd.Context(), c, errs, filters)
 	}
 	return out.flush()
-}
-
-// adviseGaps replaces the Go client's advice in an ErrExpired.
-func adviseGaps(err error) error {
-	if !errors.Is(err, client.ErrExpired) {
-		return err
-	}
-	const advice = "add --allow-gaps"
-	return errors.New(strings.NewReplacer("set SubscribeOptions.OnExpired", advice, "set OnExpired", advice).
-		Replace(err.Error()))
 }
 
 // promptWriter is a buffered writer that flushes soon after each write. So the user sees a message even if the node

@@ -18,9 +18,8 @@ filter is a topic, a subtree such as 'customers/42/**', or a pattern such as
 The command shows what it would delete and asks for confirmation. Deleted messages cannot be
 restored. Use --dry-run to see what would be deleted, and --yes in scripts.
 
-A deleted name can be used again at once, and then counts as a new topic. Subscribers and groups
-that hadn't read the messages stop at the gap, unless they allow gaps. Those that start from
-"first" afterwards notice nothing.
+A deleted name can be used again at once, and then counts as a new topic. The deletion is an event
+in the stream, with a seq. Subscribers and groups get it, and continue without the messages.
 
 No reader gets the messages any more, but their bytes stay on the disks until their files are
 rewritten. With --erase, the bytes and the names leave all nodes and the object store. That also
@@ -101,7 +100,7 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	case due.Topics == 0:
 		return printDeletionPreview(out, filter, due)
 	}
-	_, err = fmt.Fprintf(out, "Deleted %s, up to seq %s.\n", cli.Plural(done.Topics, "topic"), cli.Count(done.Seq))
+	_, err = fmt.Fprintf(out, "Deleted %s at seq %s.\n", cli.Plural(done.Topics, "topic"), cli.Count(done.Seq))
 	return err
 }
 

@@ -3,9 +3,7 @@ package main
 import (
 	"bufio"
 	"cmp"
-	"errors"
 	"fmt"
-	"io"
 	"regexp"
 	"slices"
 
@@ -30,8 +28,9 @@ Each line has "appeared" or "changed", and the topic's last message as of B: seq
 payload. A new message counts as a change even if it repeats the payload. To see what a topic had
 before, use chorale get TOPIC --at A.
 
-If a topic may have changed, but its message has expired or was deleted, the command names the
-topic on stderr. It then exits with 1 unless you pass --allow-gaps.`
+Deleted topics are left out. The command lists the deletions between A and B on stderr. It also
+names each topic there that may have changed, but whose message was replaced or has expired. If one
+has expired, it exits with 1 unless you pass --allow-gaps.`
 
 const diffExample = `  chorale diff 'app/config/**' -1h
   chorale diff 'app/prices/**' '2026-01-31 09:00' '2026-01-31 17:00'
@@ -39,9 +38,10 @@ const diffExample = `  chorale diff 'app/config/**' -1h
 
 type diffCmd struct {
 	adminCmd
-	since, until cli.Moment
-	where        string
-	allowGaps    bool
+	since, until  cli.Moment
+	where         string
+	allowGaps     bool
+	stopAtDeleted bool
 }
 
 func newDiffCmd() *cobra.Command {
@@ -54,7 +54,8 @@ func newDiffCmd() *cobra.Command {
 		Args:    cobra.MatchAll(cobra.RangeArgs(2, 3), d.parse),
 	}, d.run)
 	cmd.Flags().Lookup("json").Usage = "print a JSON object for each topic"
-	cmd.Flags().BoolVar(&d.allowGaps, "allow-gaps", false, "succeed even if some messages are no longer kept")
+	cmd.Flags().BoolVar(&d.allowGaps, "allow-gaps", false, "succeed even if some messages have expired")
+	addStopFlag(cmd, &d.stopAtDeleted)
 	cmd.Flags().StringVar(&d.where, "where", "", "list only the topics whose message at B meets this `condition`")
 	cmd.ValidArgsFunction = cli.CompleteTopics(&d.Connection)
 	return cmd
@@ -95,6 +96,7 @@ func (d *diffCmd) run(cmd *cobra.Command, c *client.Client, args []string) error
 	out, lost := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10), lostValues{w: cmd.ErrOrStderr()}
 	options := client.DiffOptions{
 		Filters: args[:1], Since: d.since.Moment, Until: d.until.Moment, Where: d.where, OnExpired: lost.report,
+		OnDeleted: printDeleted(cmd.ErrOrStderr()), StopAtDeleted: d.stopAtDeleted,
 	}
 	changes := 0
 	for change, err := range c.Diff(cmd.Context(), options) {
@@ -102,11 +104,11 @@ func (d *diffCmd) run(cmd *cobra.Command, c *client.Client, args []string) error
 			err = d.print(out, change)
 		}
 		if err != nil {
-			return cmp.Or(out.Flush(), blameWhere(err))
+			return cmp.Or(out.Flush(), adviseGaps(blameWhere(err)))
 		}
 		changes++
 	}
-	if changes+lost.count == 0 {
+	if changes == 0 && lost.none() {
 		hintFilters(cmd.Context(), c, cmd.ErrOrStderr(), args[:1])
 	}
 	return cmp.Or(out.Flush(), lost.check(d.allowGaps))
@@ -122,35 +124,4 @@ func (d *diffCmd) print(w *bufio.Writer, c client.Change) error {
 	}
 	fmt.Fprint(w, kind, "\t")
 	return printText(w, c.Delivery)
-}
-
-// lostValues reports the topics whose last message as of a moment is deleted.
-type lostValues struct {
-	w     io.Writer
-	count int
-}
-
-// report prints a line for each of the first 10 gaps.
-func (l *lostValues) report(e client.Expired) {
-	const most = 10
-	switch l.count++; {
-	case l.count == most+1:
-		fmt.Fprintln(l.w, "chorale: more such topics follow, and are not listed")
-	case l.count > most:
-	case e.Cause == client.CauseDeleted:
-		fmt.Fprintf(l.w, "chorale: %s: messages up to seq %d may have been deleted with their topic\n", e.Topic, e.Last)
-	case e.Forgotten:
-		fmt.Fprintf(l.w, "chorale: %s: messages up to seq %d are no longer kept, so topics may be missing\n", e.Topic, e.Last)
-	default:
-		fmt.Fprintf(l.w, "chorale: %s: its last message as of that moment is no longer kept\n", e.Topic)
-	}
-}
-
-// check returns an error if there were gaps, unless they are allowed.
-func (l *lostValues) check(allowed bool) error {
-	if l.count == 0 || allowed {
-		return nil
-	}
-	return errors.New("the answer is incomplete, because messages have expired or were deleted: " +
-		"choose a later moment, or add --allow-gaps to accept it")
 }

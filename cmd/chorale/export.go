@@ -36,6 +36,8 @@ Add .gz or .zst to compress JSON lines. Any other extension needs --format.
 A payload that isn't UTF-8 is in payload_binary (Parquet) or payload_base64 (JSON). The file appears
 only when it is complete, and replaces an earlier one.
 
+Deleted topics are left out. The command lists the deletions in its range on stderr.
+
 --from, --until and --where work as in chorale subscribe. With --from latest, you get the last
 message of each topic. To copy a whole cluster with its seqs and times, use chorale backup.`
 
@@ -47,14 +49,15 @@ const formatParquet = "parquet"
 
 type exportCmd struct {
 	cli.Connection
-	file      string
-	format    cli.Choice
-	from      cli.From
-	until     cli.Moment
-	where     string
-	allowGaps bool
-	compress  bool
-	json      bool
+	file          string
+	format        cli.Choice
+	from          cli.From
+	until         cli.Moment
+	where         string
+	allowGaps     bool
+	stopAtDeleted bool
+	compress      bool
+	json          bool
 }
 
 func newExportCmd() *cobra.Command {
@@ -75,6 +78,7 @@ func newExportCmd() *cobra.Command {
 	f.Var(&e.until, "until", "stop at SEQ, TIME or -AGE")
 	f.StringVar(&e.where, "where", "", "export only the messages for which this `condition` is true")
 	f.BoolVar(&e.allowGaps, "allow-gaps", false, "continue with a warning if messages have expired")
+	addStopFlag(cmd, &e.stopAtDeleted)
 	f.BoolVar(&e.compress, "compress", false, "ask the node to compress the messages, for slow links")
 	f.BoolVar(&e.json, "json", false, "print what was written as a JSON object; needs --file")
 	e.AddStaleFlag(cmd)
@@ -130,6 +134,7 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 	options := client.SubscribeOptions{
 		Filters: topic.WithRetained(filters), From: e.from.Start, Until: e.until.Moment, UntilTip: e.until.IsZero(),
 		Where: e.where, AllowStale: e.Stale, Compress: e.compress, Name: "export", OnReplaced: e.printReplaced(errs),
+		OnDeleted: printDeleted(errs), StopAtDeleted: e.stopAtDeleted,
 		OnWait: func(w client.Wait) { bar.Close(); cli.Waiting(errs)(w) },
 	}
 	if e.allowGaps {

@@ -21,8 +21,9 @@ has no messages, or if all of them have expired.
 
 ` + momentHelp + `
 
-If that message has expired or was deleted, the command names the topic on stderr. It prints the
-other topics, and exits with 1 unless you pass --allow-gaps.
+If that message was replaced (--keep-last) or has expired, the command names the topic on stderr,
+and prints the other topics. If one has expired, it exits with 1 unless you pass --allow-gaps.
+Deleted topics are left out, even if they were deleted after that moment.
 
 With --stale, a node that can't reach the leader answers with what it has. The topic may then have
 a newer message, and the command says so on stderr.
@@ -37,10 +38,11 @@ const getExample = `  chorale get app/config --output raw
 
 type getCmd struct {
 	adminCmd
-	output    cli.Choice
-	at        cli.Moment
-	where     string
-	allowGaps bool
+	output        cli.Choice
+	at            cli.Moment
+	where         string
+	allowGaps     bool
+	stopAtDeleted bool
 }
 
 func newGetCmd() *cobra.Command {
@@ -54,7 +56,8 @@ func newGetCmd() *cobra.Command {
 	}, g.run)
 	cmd.Flags().VarP(&g.output, "output", "o", "output format")
 	cmd.Flags().Var(&g.at, "at", "print the state at SEQ, TIME or -AGE")
-	cmd.Flags().BoolVar(&g.allowGaps, "allow-gaps", false, "with --at, succeed even if some messages are no longer kept")
+	cmd.Flags().BoolVar(&g.allowGaps, "allow-gaps", false, "with --at, succeed even if some messages have expired")
+	addStopFlag(cmd, &g.stopAtDeleted)
 	cmd.Flags().StringVar(&g.where, "where", "", "print only the last messages for which this `condition` is true")
 	g.AddStaleFlag(cmd)
 	cmd.MarkFlagsMutuallyExclusive("json", "output")
@@ -68,6 +71,9 @@ func (g *getCmd) run(cmd *cobra.Command, c *client.Client, filters []string) err
 	}
 	if g.allowGaps && g.at.IsZero() {
 		return cli.Usagef("--allow-gaps only applies to an earlier moment: add --at")
+	}
+	if g.stopAtDeleted && g.at.IsZero() {
+		return cli.Usagef("--stop-at-deleted only applies to an earlier moment: add --at")
 	}
 	out := bufio.NewWriterSize(cmd.OutOrStdout(), 256<<10)
 	oneTopic := len(filters) == 1 && topic.Validate(filters[0]) == nil && g.where == ""
@@ -85,13 +91,15 @@ func (g *getCmd) run(cmd *cobra.Command, c *client.Client, filters []string) err
 	printed, err := g.printState(cmd, c, filters, out, &lost)
 	switch err = cmp.Or(err, out.Flush()); {
 	case err != nil:
-		return err
-	case printed == 0 && lost.count == 0 && oneTopic:
-		return fmt.Errorf("topic %q had no message at %s", filters[0], &g.at)
-	case printed == 0 && lost.count == 0 && !g.at.IsZero() && g.where == "":
+		return adviseGaps(err)
+	case printed == 0 && lost.replaced > 0 && oneTopic && !g.allowGaps:
+		return fmt.Errorf("topic %q keeps only its last messages: choose a later moment", filters[0])
+	case printed == 0 && lost.none() && oneTopic:
+		return fmt.Errorf("topic %q had no message at %s, or was deleted", filters[0], &g.at)
+	case printed == 0 && lost.none() && !g.at.IsZero() && g.where == "":
 		fmt.Fprintf(cmd.ErrOrStderr(), "chorale: no matching topic had a message at %s\n", &g.at)
 		hintFilters(cmd.Context(), c, cmd.ErrOrStderr(), filters)
-	case printed == 0 && lost.count == 0:
+	case printed == 0 && lost.none():
 		hintFilters(cmd.Context(), c, cmd.ErrOrStderr(), filters)
 	}
 	return lost.check(g.allowGaps)
@@ -104,7 +112,7 @@ func (g *getCmd) printState(
 	s := subscribeCmd{timeout: subscribeTimeout}
 	sub, err := s.open(cmd.Context(), c, client.SubscribeOptions{
 		Filters: filters, From: client.Latest(), Until: g.at.Moment, UntilTip: g.at.IsZero(), AllowStale: g.Stale,
-		Where: g.where, OnWait: cli.Waiting(cmd.ErrOrStderr()),
+		Where: g.where, OnWait: cli.Waiting(cmd.ErrOrStderr()), StopAtDeleted: g.stopAtDeleted,
 		OnExpired: func(e client.Expired) {
 			if !g.at.IsZero() { // the current state doesn't include what has expired
 				lost.report(e)

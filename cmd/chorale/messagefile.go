@@ -47,7 +47,7 @@ var errNoMessage = errors.New("the line has no message")
 
 // otherEvents are the events of a subscription that have no message. Data of other programs can have a field "event"
 // too, and must not be left out silently.
-var otherEvents = []string{"opened", "epoch", "trimmed", "expired", "progress", "live", "end"}
+var otherEvents = []string{"opened", "epoch", "trimmed", "expired", "deleted", "progress", "live", "end"}
 
 // parseJSON returns the message of a line. It refuses unknown fields, because a misspelled one would lose data.
 func parseJSON(text []byte) (m client.Message, err error) {

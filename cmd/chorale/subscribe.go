@@ -9,7 +9,6 @@ import (
 	"io"
 	"iter"
 	"slices"
-	"strings"
 	"time"
 
 	"chorale/api"
@@ -72,6 +71,9 @@ If messages that you asked for have expired (see chorale retention), the command
 With --allow-gaps, it prints a warning and continues. It always does so if newer messages have
 replaced the missing ones (--keep-last). "first" and --last ask only for what the cluster keeps.
 
+If topics are deleted (see chorale delete), the command says so on stderr, and continues without
+their messages. With --stop-at-deleted, it fails before it would leave one out.
+
 With --stale, a node that can't reach the leader delivers what it has, so you can read while the
 cluster has no majority. Newer messages may then be missing, and the command says so on stderr.
 
@@ -98,23 +100,24 @@ const subscribeTimeout = 15 * time.Second
 
 type subscribeCmd struct {
 	cli.Connection
-	from       cli.From
-	where      string
-	added      []string
-	name       string
-	last       uint64
-	untilTip   bool
-	until      cli.Moment
-	backward   bool
-	compress   bool
-	allowGaps  bool
-	reportLive bool
-	limit      uint64
-	output     cli.Choice
-	json       bool
-	resume     resumeFile
-	timeout    time.Duration
-	timeoutSet bool // by the user
+	from          cli.From
+	where         string
+	added         []string
+	name          string
+	last          uint64
+	untilTip      bool
+	until         cli.Moment
+	backward      bool
+	compress      bool
+	allowGaps     bool
+	stopAtDeleted bool
+	reportLive    bool
+	limit         uint64
+	output        cli.Choice
+	json          bool
+	resume        resumeFile
+	timeout       time.Duration
+	timeoutSet    bool // by the user
 }
 
 func newSubscribeCmd() *cobra.Command {
@@ -142,6 +145,7 @@ func newSubscribeCmd() *cobra.Command {
 	f.Var(&s.until, "until", "stop at SEQ, TIME or -AGE")
 	f.BoolVar(&s.backward, "backward", false, "print the newest message first")
 	f.BoolVar(&s.allowGaps, "allow-gaps", false, "continue with a warning if messages have expired")
+	addStopFlag(cmd, &s.stopAtDeleted)
 	f.BoolVar(&s.reportLive, "report-live", false, "say when the subscription has caught up")
 	f.BoolVar(&s.compress, "compress", false, "ask the node to compress the messages, for slow links")
 	f.Uint64VarP(&s.limit, "limit", "n", 0, "stop after this `number` of messages; 0 means never")
@@ -198,7 +202,7 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 		Filters: filters, From: s.from.Start, UntilTip: s.untilTip, AllowStale: s.Stale, Compress: s.compress,
 		AddFilters: s.added, Name: s.name, Where: s.where, Until: s.until.Moment,
 		OnWait:     func(w client.Wait) { bar.Close(); cli.Waiting(errs)(w) },
-		OnReplaced: printExpired(errs),
+		OnReplaced: printExpired(errs), OnDeleted: printDeleted(errs), StopAtDeleted: s.stopAtDeleted,
 	}
 	if s.allowGaps {
 		options.OnExpired = printExpired(errs)
@@ -251,15 +255,17 @@ func (s *subscribeCmd) open(
 		if errors.Is(err, client.ErrThrottled) {
 			what = errors.New("gave up waiting for a quota")
 		}
-		return nil, fmt.Errorf("%w after %s%s",
-			what, s.timeout, strings.Replace(strings.TrimPrefix(err.Error(), context.Canceled.Error()), ";", ":", 1))
+		if both, ok := err.(interface{ Unwrap() []error }); ok { // the context's error, and that of the last attempt
+			return nil, fmt.Errorf("%w after %s: last error: %v", what, s.timeout, errors.Join(both.Unwrap()[1:]...))
+		}
+		return nil, fmt.Errorf("%w after %s", what, s.timeout)
 	}
 	return sub, blameWhere(err)
 }
 
 // blameWhere turns the refusal of a condition into a usage error.
 func blameWhere(err error) error {
-	if errors.Is(err, client.ErrInvalid) && strings.Contains(err.Error(), "condition") {
+	if errors.Is(err, client.ErrWhere) {
 		return cli.Usagef("--where: %w", err)
 	}
 	return err
@@ -283,20 +289,6 @@ func printStale(w io.Writer, before, now bool) bool {
 		fmt.Fprintln(w, "chorale: the node has contact with the leader again")
 	}
 	return now
-}
-
-// printExpired returns a function that prints a line for each gap of expired messages, up to 10 lines.
-func printExpired(w io.Writer) func(client.Expired) {
-	const most = 10
-	topics := 0
-	return func(e client.Expired) {
-		switch topics++; {
-		case topics <= most:
-			fmt.Fprintln(w, "chorale:", e)
-		case topics == most+1:
-			fmt.Fprintln(w, "chorale: more gaps follow, and are not listed")
-		}
-	}
 }
 
 // silence is how long subscribe waits for a first message before it checks the filters.

@@ -174,7 +174,7 @@ func (b *backward) readPage(ctx context.Context, after uint64, limit int64) erro
 				}
 			}
 			for _, d := range part.Deletions {
-				d.Position = ""
+				d.Position, d.More = "", true
 				b.events = append(b.events, d)
 				size += int64(len(d.Filter)) + gapBytes
 			}
@@ -259,7 +259,7 @@ func (b *backward) sendReports(seq uint64) error {
 		for ; len(b.events) > 0 && b.events[0].Seq == at; b.events = b.events[1:] {
 			events = append(events, b.events[0])
 		}
-		b.pos = max(at-1, seq)
+		b.pos, events[len(events)-1].More = max(at-1, seq), at == seq
 		if err := b.send(&api.ReadResponse{Deletions: events}); err != nil {
 			return err
 		}

@@ -231,7 +231,8 @@ func (r *reader) advance(f *api.Frame, gaps []verify.Gap, records []byte, seq ui
 			Topic: g.Topic, After: g.After, Last: g.Last, Forgotten: g.Forgotten, Cause: g.Cause.String(), At: g.At,
 		})
 	}
-	messages, deletions := r.messages(records), r.deletions(seq)
+	messages := r.messages(records)
+	deletions := r.deletions(seq, messages)
 	r.position.Seq = seq
 	out := r.response(f)
 	out.Trimmed = trimmed
@@ -243,14 +244,18 @@ func (r *reader) advance(f *api.Frame, gaps []verify.Gap, records []byte, seq ui
 }
 
 // deletions returns the frame's events from the position up to seq, and gives each its position.
-func (r *reader) deletions(seq uint64) []*api.Deletion {
+func (r *reader) deletions(seq uint64, messages []*api.Delivery) []*api.Deletion {
 	_, list := verify.SplitDeletions(r.verifier.Deletions(), r.position.Seq)
 	if list, _ = verify.SplitDeletions(list, seq); len(list) == 0 {
 		return nil
 	}
 	short := r.position.Short()
 	for i, d := range list {
-		d.Position = short.At(verify.AfterFirst(list[i:])).String()
+		after := verify.AfterFirst(list[i:])
+		if slices.ContainsFunc(messages, func(m *api.Delivery) bool { return m.Seq == d.Seq }) { // see topic.Deletions
+			after = d.Seq - 1
+		}
+		d.Position, d.More = short.At(after).String(), after < d.Seq
 	}
 	return list
 }

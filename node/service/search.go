@@ -9,7 +9,6 @@ import (
 	"chorale/api"
 	"chorale/internal/message"
 	"chorale/node/budget"
-	"chorale/node/replica"
 	"chorale/node/where"
 )
 
@@ -38,8 +37,8 @@ func (s *Session) openSearch(ctx context.Context, q *api.SubscribeRequest, allow
 		return nil, nil
 	}
 	if q.GetFromLast() > 0 {
-		return nil, fmt.Errorf("%w: a condition can't be combined with the last N messages: "+
-			"read backward with a limit, or start at a time", replica.ErrInvalid)
+		return nil, invalidWhere("a condition can't be combined with the last N messages: " +
+			"read backward with a limit, or start at a time")
 	}
 	if err := awaitWork(ctx, time.Duration(min(len(q.Where), where.MaxBytes))*compileCost); err != nil {
 		return nil, err
@@ -54,10 +53,15 @@ func (s *Session) openSearch(ctx context.Context, q *api.SubscribeRequest, allow
 	defer endTurn()
 	condition, err := where.Compile(q.Where)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+		return nil, invalidWhere(err.Error())
 	}
 	allowed.charge(condition.Bytes())
 	return &search{condition: condition}, budget.From(ctx).Hold(condition.Bytes())
+}
+
+// invalidWhere returns the refusal of a condition.
+func invalidWhere(why string) error {
+	return newError(Invalid, "INVALID", "invalid: "+why, map[string]string{"field": "where"})
 }
 
 // close releases the memory of a search, which may be nil.

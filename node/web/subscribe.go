@@ -135,6 +135,9 @@ func (x *exchange) readRequest() (q *api.ReadRequest, err error) {
 	if q.AllowGaps, err = x.flag("allow_gaps"); err != nil {
 		return nil, err
 	}
+	if q.StopAtDeleted, err = x.flag("stop_at_deleted"); err != nil {
+		return nil, err
+	}
 	if q.ReportLive, err = x.flag("report_live"); err != nil {
 		return nil, err
 	}
@@ -256,9 +259,9 @@ func (f *feed) take(r *api.ReadResponse) bool {
 	for _, t := range r.Trimmed {
 		f.addObject("trimmed", api.Object(t))
 	}
-	gaps := r.Expired
+	pending := reports{gaps: r.Expired, deletions: r.Deletions}
 	for _, m := range r.Messages {
-		gaps = f.addGaps(gaps, m.Seq)
+		f.addReports(&pending, m.Seq)
 		f.count++
 		if f.backward {
 			f.moveTo(m.Seq-1, "")
@@ -270,7 +273,7 @@ func (f *feed) take(r *api.ReadResponse) bool {
 			return false
 		}
 	}
-	f.addGaps(gaps, math.MaxUint64)
+	f.addReports(&pending, math.MaxUint64)
 	if len(f.buffer) == 0 || r.ScannedSeq > f.seq || f.backward && r.ScannedSeq < f.seq {
 		f.moveTo(r.ScannedSeq, r.Position)
 		f.add("progress", progress{"progress", f.seq, &r.TipSeq, r.Stale, r.Position, r.Throttled})
@@ -295,14 +298,43 @@ func (f *feed) moveTo(seq uint64, position string) {
 	}
 }
 
-// addGaps adds the gaps that come before the message with this seq, and returns the others.
-func (f *feed) addGaps(gaps []*api.Expired, seq uint64) []*api.Expired {
-	for ; len(gaps) > 0 && gaps[0].At <= seq; gaps = gaps[1:] {
-		fields := api.Object(gaps[0])
-		delete(fields, "at")
-		f.addObject("expired", fields)
+// reports holds the gaps and deletions of a response that aren't written yet.
+type reports struct {
+	gaps      []*api.Expired
+	deletions []*api.Deletion
+}
+
+// next removes the first report that comes before the message with this seq, and returns its event. The fields are nil
+// if there is none. The last result is nil for a gap.
+func (r *reports) next(seq uint64) (event string, fields map[string]any, d *api.Deletion) {
+	if len(r.deletions) > 0 && r.deletions[0].Seq <= seq {
+		d = r.deletions[0]
+		seq = d.Seq
 	}
-	return gaps
+	switch {
+	case len(r.gaps) > 0 && r.gaps[0].At <= seq:
+		fields, r.gaps = api.Object(r.gaps[0]), r.gaps[1:]
+		delete(fields, "at")
+		return "expired", fields, nil
+	case d != nil:
+		fields, r.deletions = api.Object(d), r.deletions[1:]
+		delete(fields, "via") // only mirrors need it
+	}
+	return "deleted", fields, d
+}
+
+// addReports adds the gaps and deletions that come before the message with this seq.
+func (f *feed) addReports(r *reports, seq uint64) {
+	for event, fields, d := r.next(seq); fields != nil; event, fields, d = r.next(seq) {
+		switch {
+		case d == nil || d.More:
+		case f.backward:
+			f.moveTo(d.Seq-1, "")
+		default:
+			f.moveTo(d.Seq, d.Position)
+		}
+		f.addObject(event, fields)
+	}
 }
 
 // finish writes the last event. If an error must be reported as an HTTP status instead of an event, finish writes

@@ -63,6 +63,7 @@ var routes = []route{
 		"filter", "from", "after", "last", "until", "cluster", "stale", "trim_version", "epoch", "limit", "wait",
 		"compress", "position", "allow_gaps", "report_live", "where", "add_filter", "name", "report_handled",
 		"lastEventId", "slot", "slots", "key_levels", "since", "backward", "extend",
+		"stop_at_deleted",
 	}, (*exchange).subscribe},
 	{"POST", "/v1/handled/{id}", []string{"seq"}, (*exchange).reportHandled},
 	{"GET", "/v1/latest/{topic}", []string{"stale", "at"}, (*exchange).latest},

@@ -240,7 +240,7 @@ func TestExpired(t *testing.T) {
 		t.Errorf("a read from the first message has a gap: %s", body)
 	}
 	s.want(get+"&after=0",
-		`200..."trimmed"..."seq":2..."code":"EXPIRED"...allow_gaps=true..."topic":"a/y","after":0,"last":3}`)
+		`200..."trimmed"..."seq":2..."code":"EXPIRED"...allow_gaps=true..."topic":"a/y","after":0,"last":3,`)
 	s.want(get+"&after=0&allow_gaps=true", `200..."seq":2..."last":3,...:"a/y"..."last":1,...:"a/x"..."prev":1`)
 	// Only seq 4 reveals the gap in a/x. A reader that stops at seq 2 and resumes there must be told.
 	const two = "GET /v1/messages?filter=a/x&filter=b&after=0"

@@ -19,7 +19,7 @@ For asyncio, import chorale.aio.
 """
 
 from ._consumer import Consumer
-from ._deletion import Deletion, DeletionPreview, ErasureBatch, ErasureHold, Harm
+from ._deletion import DeleteResult, DeletionPreview, ErasureBatch, ErasureHold, Harm
 from ._errors import (
     BatchError,
     ChangedError,
@@ -50,6 +50,7 @@ from ._settings import Options
 from ._sync import Client, Publisher, Subscription, dial
 from ._types import (
     Ack,
+    Deletion,
     Delivery,
     Expired,
     Header,
@@ -77,6 +78,7 @@ __all__ = [
     "ConditionError",
     "Consumer",
     "ConsumerOptions",
+    "DeleteResult",
     "Deletion",
     "DeletionPreview",
     "Delivery",

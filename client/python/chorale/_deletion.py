@@ -53,8 +53,8 @@ class DeletionPreview:
 
 
 @dataclass(frozen=True, slots=True)
-class Deletion:
-    """What `delete` has done. `seq` is the last seq of the stream at that moment.
+class DeleteResult:
+    """What `delete` has done. `seq` is that of the deletion, or else the last one of the stream.
 
     `topics` can be 0 if the answer to a first attempt was lost. `erasure` is the number for
     `Client.erasure`, or 0 without `erase`.
@@ -98,11 +98,11 @@ def preview(cluster: Cluster, filter: str, erase: bool) -> Steps[DeletionPreview
     return DeletionPreview(p["topics"], messages, size, tuple(p["examples"]), harms)
 
 
-def delete(cluster: Cluster, filter: str, erase: bool) -> Steps[Deletion]:
+def delete(cluster: Cluster, filter: str, erase: bool) -> Steps[DeleteResult]:
     now = yield from cluster.ask(_target("deletions/preview", filter))
     target = _target("deletions", filter, as_of=now["seq"], erase=str(bool(erase)).lower())
     done = yield from cluster.ask(target, b"")
-    return Deletion(done["topics"], done["seq"], done["erasure"])
+    return DeleteResult(done["topics"], done["seq"], done["erasure"])
 
 
 def erasures(cluster: Cluster) -> Steps[list[ErasureBatch]]:

@@ -17,20 +17,24 @@ from ._http import Response
 from ._io import Broken, Scope, Step, Steps, Wait, sleep
 from ._settings import Node
 from ._types import (
+    Deletion,
     Delivery,
     Expired,
     Moment,
     Position,
     Start,
+    decode_deletion,
     decode_delivery,
     decode_gap,
     encode_moment,
 )
 
 OnExpired = Callable[[Expired], object]
+OnDeleted = Callable[[Deletion], object]
 OnLive = Callable[[], object]
 Query = list[tuple[str, str]]
 
+_WITH_SEQ = "message", "deleted"  # the events that have a place in the stream
 _NO_WAIT = Wait(0)  # lets other tasks run
 
 
@@ -47,6 +51,8 @@ class SubscribeOptions:
     backward: bool = False
     on_expired: OnExpired | None = None
     on_replaced: OnExpired | None = None
+    on_deleted: OnDeleted | None = None
+    stop_at_deleted: bool = False
     on_live: OnLive | None = None
     allow_stale: bool = False
     compress: bool = False
@@ -63,6 +69,7 @@ class Event:
     stale: bool
     gaps: tuple[Expired, ...] = ()  # they come before the message
     message: Delivery | None = None
+    deletion: Deletion | None = None  # instead of a message
     live: bool = False  # the subscription has caught up, here or earlier
     last: bool = False
     next: "Event | None" = None
@@ -88,6 +95,7 @@ class Source:
         self._name, self._added = options.name, tuple(options.add_filters)
         self._flags = {
             "allow_gaps": options.on_expired is not None,
+            "stop_at_deleted": options.stop_at_deleted,
             "report_live": options.on_live is not None,
             "stale": options.allow_stale,
             "compress": options.compress,
@@ -128,9 +136,9 @@ class Source:
         """Return the position after an event, given the one before it."""
         kind = e["event"]
         seq: int = e["after_seq" if kind == "opened" else "seq"]
-        if seq < old + (kind == "message") or kind == "opened" and seq != old:
+        if seq < old + (kind in _WITH_SEQ) or kind == "opened" and seq != old:
             raise errors.ViolationError(f"{kind} has seq {seq}, but the position is {old}")
-        return seq
+        return seq - 1 if e.get("more") else seq
 
     def _connect(self, start: Query, until: str, patience: float) -> Steps[tuple[Node, Response]]:
         query = [("filter", f) for f in self.filters] + [*start, *self._slot]
@@ -154,12 +162,13 @@ class Source:
     def follow(self, tail: Event, stream: tuple[Node, Response] | None = None) -> Steps[None]:
         """Append events to the list. Yield after each read, and end after the last event."""
         gaps: list[Expired] = []
+        same_seq: list[dict[str, Any]] = []  # wait for the rest, or a failover would repeat them
         until = tail.until
         while not (self.closed or tail.last):
             if not stream and self._reached(tail.seq, until):
                 return
             if not stream:
-                stream, gaps = (yield from self._reconnect(tail, until)), []
+                stream, gaps, same_seq = (yield from self._reconnect(tail, until)), [], []
                 continue
             node, response = stream
             try:
@@ -176,13 +185,17 @@ class Source:
                         gaps.append(decode_gap(e))
                     elif e["event"] == "trimmed" and not self._exact:
                         until = max(until, e["until"])  # only then are all gaps known
-                    elif e["event"] in ("opened", "message", "progress", "live", "end"):
+                    elif e.get("more"):
+                        same_seq.append(e)
+                    elif e["event"] in ("opened", "progress", "live", "end", *_WITH_SEQ):
                         if e["event"] == "message":
                             self.reporter.received = e["seq"]
                         elif e["event"] == "opened":
                             self.reporter = Reporter(self.cluster, node, e)
-                        tail.next = self._event(e, tail, until, tuple(gaps))
-                        tail, gaps = tail.next, []
+                        for one in (*same_seq, e):
+                            tail.next = self._event(one, tail, until, tuple(gaps))
+                            tail, gaps = tail.next, []
+                        same_seq.clear()
                         if quota := e.get("throttled"):
                             self.cluster.note(logging.INFO, f"{quota}; waiting")
                 yield _NO_WAIT
@@ -218,6 +231,8 @@ class Source:
         event.live = old.live or kind == "live"
         if kind == "message":
             event.message = decode_delivery(e)
+        elif kind == "deleted":
+            event.deletion = decode_deletion(e)
         elif kind != "end":
             event.stale = self._stale_end or e.get("stale", False)
         return event
@@ -243,7 +258,7 @@ class BackwardSource(Source):
         seq: int = e["until_seq" if kind == "opened" else "seq"]
         if seq > old or kind == "opened" and seq != old:
             raise errors.ViolationError(f"{kind} has seq {seq}, but the position is {old}")
-        return seq - 1 if kind == "message" else seq
+        return seq - 1 if kind in _WITH_SEQ and not e.get("more") else seq
 
 
 def parse_event(line: bytearray) -> dict[str, Any]:
@@ -262,10 +277,12 @@ def _error(event: dict[str, Any]) -> Exception:
     if event["code"] != "EXPIRED":
         return Broken(event["message"])  # fail over; a final error recurs on the next node
     gap = decode_gap(event)
-    cause = "an administrator" if gap.deleted else "retention"
+    cause, advice = "retention", "pass on_expired"
+    if gap.cause == "deleted":
+        cause, advice = "an administrator", "leave out stop_at_deleted"
     error = errors.ExpiredError(
         f"{cause} {'may have' if gap.forgotten else 'has'} deleted messages of {gap.topic} after "
-        f"seq {gap.after} up to {gap.last}: pass on_expired to continue without them"
+        f"seq {gap.after} up to {gap.last}: {advice} to continue without them"
     )
     error.code, error.gap = "EXPIRED", gap
     return error
@@ -282,7 +299,7 @@ class Subscription:
         self, source: Source, first: Event, steps: Steps[None], options: SubscribeOptions
     ) -> None:
         self._source, self._current, self._on_live = source, first, options.on_live
-        self._on_expired = options.on_expired
+        self._on_expired, self._on_deleted = options.on_expired, options.on_deleted
         self._on_replaced = options.on_replaced or options.on_expired
         self._steps: Steps[None] | None = steps
 
@@ -319,11 +336,13 @@ class Subscription:
                 while event.gaps:
                     gap = event.gaps[0]
                     # Without on_expired, all gaps are replaced messages.
-                    if report := self._on_replaced if gap.replaced else self._on_expired:
+                    if report := self._on_replaced if gap.cause == "replaced" else self._on_expired:
                         report(gap)
                     event.gaps = event.gaps[1:]
                 if event.message:
                     return event
+                if event.deletion and self._on_deleted:
+                    self._on_deleted(event.deletion)
                 self._current = event
                 continue
             steps, self._steps = self._steps, None  # if a step fails, the next call reconnects
@@ -361,7 +380,7 @@ def open_subscription(
     if isinstance(options.add_filters, str):
         raise errors.InvalidError('add_filters is a str: pass a list, such as ["a/**"]')
     check_filters((*filters, *options.add_filters))
-    for name in "on_expired", "on_replaced", "on_live":
+    for name in "on_expired", "on_replaced", "on_deleted", "on_live":
         if inspect.iscoroutinefunction(getattr(options, name)):
             raise errors.InvalidError(f"{name} is an async function: pass a plain function")
     kind = BackwardSource if options.backward else Source

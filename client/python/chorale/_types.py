@@ -5,7 +5,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import UTC, datetime
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 from urllib.parse import parse_qs, urlencode
 
 from ._errors import InvalidError
@@ -89,17 +89,49 @@ class Expired:
     """The messages of a topic with `after` < seq <= `last` were deleted before their delivery.
 
     If `forgotten` is set, `topic` is a filter. The cluster has forgotten topics, so it can only say
-    that matching messages may have been deleted. If `replaced` is set, the topic keeps only its
-    last messages, and newer ones follow. If `deleted` is set, so is `forgotten`, and the cause is
-    `Client.delete` instead of retention.
+    that matching messages may have been deleted. The `cause` is "expired" for a limit of age or
+    size, "replaced" if the topic keeps only its last messages, and "deleted" for `stop_at_deleted`.
     """
 
     topic: str
     after: int
     last: int
     forgotten: bool = False
-    replaced: bool = False
-    deleted: bool = False
+    cause: Literal["expired", "replaced", "deleted"] = "expired"
+
+
+@dataclass(frozen=True, slots=True)
+class Deletion:
+    """An event in the stream: the topics that match `filter` have lost all earlier messages.
+
+    `filter` is the part of the deleted filter that one of your filters matches, so several events
+    can have the same `seq`. If `erased` is set, remove your own copies, too.
+
+    Without `exact`, the cluster no longer knows the filter. The event then only says that some
+    matching topics may be gone. Don't delete anything because of it.
+    """
+
+    seq: int
+    time: datetime
+    filter: str
+    erased: bool = False
+    exact: bool = True
+
+    def matches(self, topic: str) -> bool:
+        """Whether `filter` matches a topic, or the topic whose retained message it has."""
+        return any(matches(self.filter, t) for t in (topic, topic.removeprefix("_retained/")))
+
+
+def matches(filter: str, topic: str) -> bool:
+    if filter.startswith("_") != topic.startswith("_"):  # no wildcard matches a reserved name
+        return False
+    levels = topic.split("/")
+    for wanted in filter.split("/"):
+        if wanted == "**":
+            return True
+        if not levels or wanted not in (levels.pop(0), "*"):
+            return False
+    return not levels
 
 
 @dataclass(frozen=True, slots=True)
@@ -288,8 +320,13 @@ def decode_delivery(m: dict[str, Any]) -> Delivery:
 
 
 def decode_gap(e: dict[str, Any]) -> Expired:
-    flags = e.get("forgotten", False), e.get("replaced", False), e.get("deleted", False)
-    return Expired(e["topic"], e["after"], e["last"], *flags)
+    forgotten, cause = e.get("forgotten", False), e.get("cause", "expired")
+    return Expired(e["topic"], e["after"], e["last"], forgotten, cause)
+
+
+def decode_deletion(e: dict[str, Any]) -> Deletion:
+    time = datetime.fromisoformat(e["time"])
+    return Deletion(e["seq"], time, e["filter"], e["erased"], e["exact"])
 
 
 def _base64(data: bytes | str) -> str:

@@ -17,13 +17,13 @@ from . import _errors as errors
 from . import _deletion, _groups, _loop, _member, _outputs, _publish, _subscribe
 from ._claim import Claim
 from ._cluster import Cluster
-from ._deletion import Deletion, DeletionPreview, ErasureBatch
+from ._deletion import DeleteResult, DeletionPreview, ErasureBatch
 from ._groups import Group, Input
 from ._io import Step, Steps
 from ._member import ConsumerOptions
 from ._outputs import Outputs
 from ._settings import Options
-from ._subscribe import OnExpired, OnLive
+from ._subscribe import OnDeleted, OnExpired, OnLive
 from ._types import (
     Ack,
     Delivery,
@@ -218,6 +218,8 @@ class Client:
         until: Moment | None = None,
         on_expired: OnExpired | None = None,
         on_replaced: OnExpired | None = None,
+        on_deleted: OnDeleted | None = None,
+        stop_at_deleted: bool = False,
         on_live: OnLive | None = None,
         allow_stale: bool = False,
         compress: bool = False,
@@ -236,14 +238,18 @@ class Client:
         `until_tip` ends the iteration after all messages that were acknowledged before the call.
 
         `until` ends it exactly at a seq or a datetime instead. With `start=latest()`, you get the
-        state at that moment: each topic's last message at or before it. Each such message that is
-        deleted is a gap.
+        state at that moment: each topic's last message at or before it. Each such message that has
+        expired is a gap. Deleted topics are left out.
 
         `on_expired` is a plain function. It's called for each gap that retention has left in a
         topic. Without it, the iteration raises ExpiredError at the first gap.
 
         `on_replaced` is called instead of `on_expired` for messages that newer ones have replaced.
         Use it to learn of them without accepting other gaps.
+
+        `on_deleted` is a plain function. It's called with each `Deletion` that overlaps the
+        filters, in order between the messages. With or without it, the iteration leaves out the
+        deleted messages and continues. `stop_at_deleted` raises ExpiredError before them instead.
 
         `on_live` is a plain function. The iteration calls it once, after all messages that were
         acknowledged before the call, and before it waits or returns a newer message.
@@ -261,6 +267,8 @@ class Client:
             until=until,
             on_expired=on_expired,
             on_replaced=on_replaced,
+            on_deleted=on_deleted,
+            stop_at_deleted=stop_at_deleted,
             on_live=on_live,
             allow_stale=allow_stale,
             compress=compress,
@@ -276,6 +284,8 @@ class Client:
         where: str = "",
         on_expired: OnExpired | None = None,
         on_replaced: OnExpired | None = None,
+        on_deleted: OnDeleted | None = None,
+        stop_at_deleted: bool = False,
         allow_stale: bool = False,
         compress: bool = False,
     ) -> Subscription:
@@ -290,6 +300,8 @@ class Client:
             until=until,
             on_expired=on_expired,
             on_replaced=on_replaced,
+            on_deleted=on_deleted,
+            stop_at_deleted=stop_at_deleted,
             allow_stale=allow_stale,
             compress=compress,
         )
@@ -303,15 +315,24 @@ class Client:
         until: Moment | None = None,
         where: str = "",
         on_expired: OnExpired | None = None,
+        on_replaced: OnExpired | None = None,
+        on_deleted: OnDeleted | None = None,
+        stop_at_deleted: bool = False,
     ) -> Subscription:
         """Iterate over the topics that appeared or changed between two seqs or datetimes.
 
         You get the last message of each as of `until`, which is now by default. See
-        `Delivery.appeared`. If such a message is deleted, that is a gap; see `subscribe`.
+        `Delivery.appeared`. If such a message has expired, that is a gap; see `subscribe`.
         `where` tests that message.
         """
         options = _subscribe.SubscribeOptions(
-            since=since, until=until, where=where, on_expired=on_expired
+            since=since,
+            until=until,
+            where=where,
+            on_expired=on_expired,
+            on_replaced=on_replaced,
+            on_deleted=on_deleted,
+            stop_at_deleted=stop_at_deleted,
         )
         steps = _subscribe.open_subscription(self._cluster, filters, latest(), options)
         return Subscription(*await self._call(steps), options)
@@ -320,7 +341,7 @@ class Client:
         """Return the last message of a topic, or None if it has none or all have expired.
 
         With `at`, return the last message at or before that seq or datetime, or None if there was
-        none. Raise ExpiredError if that message is deleted.
+        none. Raise ExpiredError if that message has expired or was replaced.
         """
         return await self._call(self._cluster.latest(topic, at))
 
@@ -336,10 +357,10 @@ class Client:
         """Return what `delete` would delete now."""
         return await self._call(_deletion.preview(self._cluster, filter, erase))
 
-    async def delete(self, filter: str, *, erase: bool = False) -> Deletion:
+    async def delete(self, filter: str, *, erase: bool = False) -> DeleteResult:
         """Delete the topics that match a filter, with all messages that they have now.
 
-        They can't be restored. Subscribers that hadn't read them have a gap; see `on_expired`. Your
+        They can't be restored. Subscribers continue, and get an event; see `on_deleted`. Your
         token must administer the filter.
 
         With `erase`, the cluster also removes the bytes and the names from all disks, in the
@@ -348,7 +369,7 @@ class Client:
         return await self._call(_deletion.delete(self._cluster, filter, erase))
 
     async def erasure(self, number: int) -> ErasureBatch:
-        """Return how far an erasure is, given `Deletion.erasure`."""
+        """Return how far an erasure is, given `DeleteResult.erasure`."""
         return await self._call(_deletion.erasure(self._cluster, number))
 
     async def erasures(self) -> list[ErasureBatch]:

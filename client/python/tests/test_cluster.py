@@ -221,7 +221,7 @@ class ClusterTest(unittest.TestCase):
         self.assertEqual(asyncio.run(backward()), everything[::-1])
 
     def test_delete(self):
-        p, gaps = self.client.publisher(), []
+        p = self.client.publisher()
         first, last = (p.publish(Message("gone/ü?&", b"x")).seq for _ in range(2))
         preview = self.client.preview_deletion("gone/**")
         self.assertEqual((preview.topics, preview.messages, preview.examples), (1, 2, ("gone/ü?&",)))
@@ -229,10 +229,22 @@ class ClusterTest(unittest.TestCase):
         self.assertIsNone(self.client.latest("gone/ü?&"))
         self.assertEqual(list(self.client.subscribe("gone/**", until_tip=True)), [])
         options = {"start": chorale.after_seq(first), "until_tip": True}
-        with self.assertRaisesRegex(chorale.ExpiredError, "an administrator"):
-            list(self.client.subscribe("gone/**", **options))
-        self.assertEqual(list(self.client.subscribe("gone/**", on_expired=gaps.append, **options)), [])
-        self.assertEqual(gaps, [chorale.Expired("gone/ü?&", first, last, forgotten=True, deleted=True)])
+        with self.assertRaisesRegex(chorale.ExpiredError, "an administrator") as stopped:
+            list(self.client.subscribe("gone/**", stop_at_deleted=True, **options))
+        self.assertEqual(stopped.exception.gap, chorale.Expired("gone/ü?&", first, last, True, "deleted"))
+        p.publish(Message("gone/a/x", b"x"))
+        seq = self.client.delete("gone/a/**").seq
+        kept = p.publish(Message("gone/b/x", b"x")).seq
+        for read, extra, want in (
+            (self.client.subscribe, options, [seq, seq, kept]),
+            (self.client.backward, {}, [kept, seq, seq]),
+            (self.client.diff, {"since": first}, [seq, seq, kept]),
+        ):
+            seen = []
+            for m in read("gone/*/x", "gone/*/y", on_deleted=seen.append, **extra):
+                seen.append(m)
+            self.assertEqual([x.seq for x in seen], want)
+        self.assertEqual([d.matches("_retained/gone/a/x") for d in seen[:2]], [True, False])
 
     def test_erase(self):
         self.client.publisher().publish(Message("erased/a", b"x"))

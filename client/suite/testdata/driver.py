@@ -78,8 +78,11 @@ async def publish(call):
 
 async def subscribe(call):
     def on_expired(gap):
-        kind = "replaced" if gap.replaced else "gap"
+        kind = "replaced" if gap.cause == "replaced" else "gap"
         emit(ID=call["ID"], More=True, Kind=kind, Topic=gap.topic, Seq=gap.last)
+
+    def on_deleted(deletion):
+        emit(ID=call["ID"], More=True, Kind="deleted", Topic=deletion.filter, Seq=deletion.seq)
 
     o = call["Reading"]
     subscription = await done(
@@ -89,6 +92,9 @@ async def subscribe(call):
             where=o["Where"],
             until_tip=o["UntilTip"],
             on_expired=on_expired if o["AllowGaps"] else None,
+            on_replaced=on_expired,
+            on_deleted=on_deleted,
+            stop_at_deleted=o["StopAtDeleted"],
         )
     )
     last = {"Kind": "end"}

@@ -12,11 +12,17 @@ const pageSize = 100;
 export const listing = (...lists) => h("div.listing",
   h("div.titles", { "aria-hidden": "true" }, h("span", "Seq"), h("span", `Time (${zoneName()})`), h("span", "Topic"), h("span", "Payload")), lists);
 
+// deletionText describes the event of a deletion in a sentence.
+function deletionText({ filter, seq, erased, exact }) {
+  const what = erased ? "erased" : "deleted";
+  return exact ? `${filter} was ${what} at #${seq}.` : `Some topics of ${filter} may have been ${what} up to #${seq}.`;
+}
+
 // row returns the list item for an event, or null if the event isn't shown. The details of a message are built when the user
 // first opens its item.
 export function row(event, onopen) {
   if (event.event === "trimmed") return h("li.gap", `Retention has deleted ${event.version > 0 ? "some" : "the"} messages of ${event.filter} up to #${event.last}.`);
-  if (event.event === "expired" && event.deleted) return h("li.gap", `${event.topic} was deleted, with its messages up to #${event.last}.`);
+  if (event.event === "deleted") return h("li.gap", deletionText(event));
   if (event.event !== "message") return null;
   const ontoggle = ({ target }) => {
     if (target.children.length === 1) target.append(messageView(event));
@@ -34,7 +40,8 @@ export function row(event, onopen) {
 export function pages(parameters, signal, { onopen } = {}) {
   const list = h("ol.messages"), footer = h("div.toolbar", { role: "status" }), { backward, where } = parameters;
   const noun = backward && !where ? "older message" : "message";
-  let start, shown, reading;
+  const mostDeletions = 10; // in a row
+  let start, shown, reading, deletions;
   // All states have a button at the same place, so it keeps the focus.
   const show = (state, label, onclick) => update(footer, state, label && h("button", { onclick }, label));
   const offer = (state, label) => show(state, label, () => (onopen?.(), load()));
@@ -42,16 +49,18 @@ export function pages(parameters, signal, { onopen } = {}) {
 
   function restart(parameters) {
     reading?.abort();
-    [start, shown, reading] = [parameters, 0, null];
+    [start, shown, reading, deletions] = [parameters, 0, null, 0];
     list.replaceChildren();
     offer(soft(), start.until !== 0 && "Read older");
   }
 
   function take(event) {
-    list.append(row(event, onopen) ?? "");
+    deletions = event.event === "message" ? 0 : deletions + (event.event === "deleted");
+    if (event.event !== "deleted" || deletions <= mostDeletions) list.append(row(event, onopen) ?? "");
+    else if (deletions === mostDeletions + 1) list.append(h("li.gap", "More deletions follow, and are not listed."));
     if (event.event === "message") shown++;
     if (!backward && event.position) start = { position: event.position, until: "tip" };
-    if (backward && event.event === "message") start = { until: event.seq - 1 };
+    if (backward && ["message", "deleted"].includes(event.event) && !event.more) start = { until: event.seq - 1 };
     if (backward && event.event === "progress") start = { until: event.seq };
   }
 

@@ -71,24 +71,25 @@ export function pastState(filter, { at, changes, search }, here, signal) {
 }
 
 async function readState(request, signal) {
-  const state = { messages: [], gaps: [], gapCount: 0 };
+  const state = { messages: [], gaps: [], gapCount: 0, deletions: [] };
   for await (const event of subscribe({ ...request, limit: mostTopics + 1, allow_gaps: true }, signal)) {
     if (event.event === "opened") state.seq = request.since ? event.after_seq : event.until_seq;
     if (event.event === "message") state.messages.push(event);
+    if (event.event === "deleted" && state.deletions.length < mostTopics) state.deletions.push(event);
     if (event.event === "expired" && ++state.gapCount <= 5) state.gaps.push(event.topic);
   }
   return state;
 }
 
-function stateView({ messages, seq, gaps, gapCount }, changes) {
+function stateView({ messages, seq, gaps, gapCount, deletions }, changes) {
   const shown = messages.slice(0, mostTopics).sort((a, b) => (a.topic < b.topic ? -1 : 1));
   const amount = messages.length > mostTopics ? `More than ${mostTopics} topics` : plural(messages.length, "topic");
   return [
     gapCount > 0 && notice("warn", h("strong", "This may be incomplete. "), "Messages were deleted in ", h("span.topic", gaps.join(", ")),
       gapCount > gaps.length && ` and ${count(gapCount - gaps.length)} more`, "."),
-    messages.length === 0 ? empty(changes ? "No topic here has changed since then." : "No topic here had a message then.")
+    messages.length === 0 ? empty(changes ? (deletions.length ? "Topics here were only deleted since then." : "No topic here has changed since then.") : "No topic here had a message then.")
       : h("p.about", changes ? `${amount} changed after #${seq}. Each row is the current value. ` : `${amount} had a message at #${seq}. Each row is the last one. `,
         messages.length > mostTopics && `These are the ${mostTopics} with the oldest values. Search, or open a smaller subtree, to find the others.`),
-    listing(h("ol.messages", shown.map((message) => row(message)))),
+    listing(h("ol.messages", [...shown, ...deletions].map((event) => row(event)))),
   ].filter(Boolean);
 }

@@ -1,0 +1,95 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+
+	"chorale/client"
+
+	"github.com/spf13/cobra"
+)
+
+// This file tells the user of removed messages. It writes only to stderr, so that piped data stays as it is.
+
+// mostReports is how many lines of one kind a command prints about the past.
+const mostReports = 10
+
+func addStopFlag(cmd *cobra.Command, stop *bool) {
+	cmd.Flags().BoolVar(stop, "stop-at-deleted", false, "fail instead of leaving out messages of deleted topics")
+}
+
+// adviseGaps gives a *client.GapError the advice for the command line.
+func adviseGaps(err error) error {
+	gap, ok := errors.AsType[*client.GapError](err)
+	switch {
+	case !ok:
+		return err
+	case gap.Cause == client.CauseDeleted:
+		return fmt.Errorf("%v; to continue without them, leave out --stop-at-deleted", gap.Expired)
+	}
+	return fmt.Errorf("%v; to continue without them, add --allow-gaps", gap.Expired)
+}
+
+// printDeleted returns a function that prints a line for each deletion. It limits the inexact ones, which all look alike.
+func printDeleted(w io.Writer) func(client.Deletion) {
+	inexact := 0
+	return func(d client.Deletion) {
+		if !d.Exact {
+			inexact++
+		}
+		switch {
+		case d.Exact || inexact <= mostReports:
+			fmt.Fprintln(w, "chorale:", d)
+		case inexact == mostReports+1:
+			fmt.Fprintln(w, "chorale: more deletions without a name follow, and are not listed")
+		}
+	}
+}
+
+// printExpired returns a function that prints a line for each gap of expired messages, up to mostReports.
+func printExpired(w io.Writer) func(client.Expired) {
+	topics := 0
+	return func(e client.Expired) {
+		switch topics++; {
+		case topics <= mostReports:
+			fmt.Fprintln(w, "chorale:", e)
+		case topics == mostReports+1:
+			fmt.Fprintln(w, "chorale: more gaps follow, and are not listed")
+		}
+	}
+}
+
+// lostValues reports the topics whose last message as of a moment has expired or was replaced.
+type lostValues struct {
+	w                 io.Writer
+	expired, replaced int
+}
+
+func (l *lostValues) none() bool { return l.expired+l.replaced == 0 }
+
+// report prints a line for each of the first gaps with each cause.
+func (l *lostValues) report(e client.Expired) {
+	count, what := &l.expired, "has expired"
+	if e.Cause == client.CauseReplaced {
+		count, what = &l.replaced, "was replaced by a newer one"
+	}
+	switch *count++; {
+	case *count == mostReports+1:
+		fmt.Fprintln(l.w, "chorale: more such topics follow, and are not listed")
+	case *count > mostReports:
+	case e.Forgotten:
+		fmt.Fprintf(l.w, "chorale: %s: messages up to seq %d are no longer kept, so topics may be missing\n", e.Topic, e.Last)
+	default:
+		fmt.Fprintf(l.w, "chorale: %s: its last message as of that moment %s\n", e.Topic, what)
+	}
+}
+
+// check returns an error if values have expired, unless that is allowed.
+func (l *lostValues) check(allowed bool) error {
+	if l.expired == 0 || allowed {
+		return nil
+	}
+	return errors.New("the answer is incomplete, because messages have expired: " +
+		"choose a later moment, or add --allow-gaps to accept it")
+}
