@@ -272,11 +272,13 @@ func TestChangeRunningGroup(t *testing.T) {
 	o.Group.From = client.Tip()
 	_, err := s.c.CreateGroup(s.ctx, o.Group)
 	s.must(err)
-	if err := s.c.Consume(s.ctx, billing(3), copyOrder); !errors.Is(err, client.ErrRefused) {
+	o.Group.Slots, o.Group.KeepLayout = 3, true
+	if err := s.c.Consume(s.ctx, o, copyOrder); !errors.Is(err, client.ErrRefused) {
 		t.Errorf("other slots: got %v", err)
 	}
 	ended := make(chan error, 1)
-	go func() { ended <- s.c.Consume(s.ctx, billing(2), copyOrder) }()
+	o.Group = client.GroupOptions{Name: "billing"}
+	go func() { ended <- s.c.Consume(s.ctx, o, copyOrder) }()
 	s.awaitOwners(1)
 	_, err = s.c.SeekGroup(s.ctx, "billing", client.First())
 	s.must(err)

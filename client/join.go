@@ -20,7 +20,8 @@ import (
 //
 // It calls work in a new goroutine for each slot that the member gets. work subscribes, handles messages and commits,
 // until Claim.Releasing is closed or its context ends. That context ends with ctx, or when the claim is lost. Two calls
-// for the same slot never overlap. JoinGroup keeps the claims alive, and continues on another node after a failure.
+// for the same slot overlap only if the first ignores the end of its context for GroupOptions.Timeout. JoinGroup
+// keeps the claims alive, and continues on another node after a failure.
 //
 // JoinGroup returns after all calls of work have returned. If ctx has ended, the result is nil, unless the member never
 // joined. If work fails, or returns before it was asked to, JoinGroup returns its result. The other errors are
@@ -171,7 +172,7 @@ func (m *groupMember) welcome(n *node, joined *api.Joined) error {
 	m.mu.Lock()
 	m.timeout = time.Duration(joined.TimeoutMillis) * time.Millisecond
 	m.mu.Unlock()
-	m.request.Group = &api.GroupConfig{Name: m.request.Group.Name} // a failover must not create a deleted group again
+	m.request.Again = true // a failover must not create a deleted group again
 	if m.onJoined != nil {
 		m.onJoined()
 	}
@@ -235,7 +236,10 @@ func (m *groupMember) begin(e *api.SlotEvent, former *Claim) error {
 		defer close(c.done)
 		defer c.end(nil)
 		if former != nil {
-			<-former.done
+			select {
+			case <-former.done:
+			case <-time.After(c.timeout): // work that hangs must not hold up the slot after a skip
+			}
 		}
 		m.run(c)
 	})

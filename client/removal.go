@@ -26,6 +26,8 @@ type Deletion struct {
 	Via string
 
 	position *Position
+	slot     topic.Slot
+	passed   *verify.Passed
 }
 
 func newDeletion(d *api.Deletion) Deletion {
@@ -35,7 +37,12 @@ func newDeletion(d *api.Deletion) Deletion {
 }
 
 // Matches reports whether Filter matches a topic, or the topic whose retained message it has. Check Exact first.
+//
+// In a group, each slot gets its own event, which matches only the topics that are at this point in that slot.
 func (d Deletion) Matches(name string) bool {
+	if !d.slot.Has(name) || d.passed != nil && d.passed.Has(name, d.Seq) {
+		return false
+	}
 	original, _ := topic.Original(name)
 	return topic.Covers(d.Filter, name) || topic.Covers(d.Filter, original)
 }

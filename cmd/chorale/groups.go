@@ -33,7 +33,7 @@ STATE is one of
   ok        the group has members, and no unhandled message is older than a minute
   idle      it has no members, and nothing to do
   behind    its members make progress, but a message is older than a minute
-  stuck     it has members, but a slot with messages hasn't moved for a minute
+  stuck     a message or a gap holds up a slot, or a member hasn't moved one for a minute
   stopped   it has unhandled messages, but no members
 
 The state also says if retention deletes unhandled messages; "chorale groups show" has the details.`
@@ -45,20 +45,23 @@ settings.
 With one slot, one member at a time gets all messages, in order. With more slots, several members
 can work at once. Topics with the same key are in the same slot, so their messages stay in order.
 With --key-levels 3, shop/orders/42/created and shop/orders/42/paid have the key shop/orders/42.
-By default, the whole name is the key. You can't change the slots or the key later.
+By default, the whole name is the key. To change a group later, deploy its program with other
+filters, slots or key levels.
 
 --from is first, latest, tip, SEQ, TIME or -AGE, as for "chorale subscribe".`
 
 const seekGroupLong = `Move all slots of a group to another place in the stream, or replace its filters, or both.
-Running members continue there at once. Restart a member whose handler hangs.
+Running members continue there at once. To get past one message or gap, use "chorale groups skip"
+instead. A service can't be moved.
 
 --from is the next message that the group gets: first, latest, tip, SEQ, TIME or -AGE, as for
 "chorale subscribe". If you move a group back, it handles messages again, and publishes their
 outputs again. If you move it forward, it skips messages. To skip everything, use tip: latest
 begins with the last message of each topic.
 
---filter replaces all filters, so repeat those that stay. Without --from, each slot keeps its
-position, and the group doesn't get the older messages of new topics.
+--filter replaces all filters, so repeat those that stay. Without --from, new topics begin at the
+end of the stream. You only need this for members that name no filters: a group follows the filters
+of its members whenever one joins or leaves. Until then, members with other filters stand by.
 
 The command shows what would be skipped or repeated, and asks for confirmation. Use --dry-run to
 see only that, and --yes in scripts.`
@@ -68,6 +71,7 @@ type groupsCmd struct {
 	groupFlags
 	filters []string
 	dryRun  bool
+	seq     uint64
 }
 
 // groupFlags are the settings of a new group.
@@ -142,7 +146,7 @@ func newGroupsCmd() *cobra.Command {
 	}
 	cli.AddYes(remove)
 	cmd.AddCommand(g.command(list, g.list), g.command(show, g.show), g.command(create, g.create),
-		g.command(seek, g.seek), g.command(remove, g.delete), newConsumeCmd())
+		g.newSkipCmd(), g.command(seek, g.seek), g.command(remove, g.delete), newConsumeCmd())
 	return cmd
 }
 
@@ -314,12 +318,17 @@ func describeSeek(g client.Group, moves bool, effect client.SeekPreview, filters
 		fmt.Fprintf(&b, "%s would go back by %s, handle them again, and publish any outputs again.\n", g.Name,
 			messagesText(effect.Repeated))
 	}
+	if moves && heldUp(g) > 0 {
+		b.WriteString("To pass only what holds it up, use chorale groups skip instead.\n")
+	}
 	if !moves {
 		b.WriteString("It keeps its position. It gets no more messages of removed topics, and no older ones of new topics.\n")
 	} else if effect == (client.SeekPreview{}) {
 		fmt.Fprintf(&b, "%s would neither skip nor repeat a message.\n", g.Name)
 	}
-	if len(g.Members) > 0 {
+	if len(g.Members) > 0 && len(filters) > 0 {
+		b.WriteString("Members that ask for other filters would stand by.\n")
+	} else if len(g.Members) > 0 {
 		fmt.Fprintf(&b, "Its %s would continue at once.\n", cli.Plural(len(g.Members), "member"))
 	}
 	return b.String()

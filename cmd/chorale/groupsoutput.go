@@ -17,6 +17,8 @@ const lateAfter = time.Minute
 // groupState returns one of the words that listGroupsLong explains.
 func groupState(g client.Group) string {
 	switch l := g.Lag; {
+	case heldUp(g) > 0:
+		return "stuck"
 	case l == nil:
 		return "unknown"
 	case len(g.Members) == 0 && l.Messages.High == 0:
@@ -96,6 +98,9 @@ func printGroups(w io.Writer, groups []client.Group) error {
 func printGroup(w io.Writer, g client.Group) error {
 	t := cli.Table(w)
 	fmt.Fprintf(t, "group\t%s\nfilters\t%s\n", g.Name, strings.Join(g.Filters, ", "))
+	if g.Kind == client.GroupOfService || g.Kind == client.GroupOfMQTT {
+		fmt.Fprintf(t, "kind\t%s\n", g.Kind)
+	}
 	if len(g.Slots) > 1 && g.KeyLevels > 0 {
 		fmt.Fprintf(t, "key\tthe first %s of a topic\n", cli.Plural(g.KeyLevels, "level"))
 	} else if len(g.Slots) > 1 {
@@ -109,6 +114,7 @@ func printGroup(w io.Writer, g client.Group) error {
 			fmt.Fprintf(t, "retention\t%s\n", line)
 		}
 	}
+	printObstacles(t, g)
 	names := map[string]string{}
 	for _, m := range g.Members {
 		names[m.ID] = cmp.Or(m.Name, m.ID)
@@ -123,6 +129,9 @@ func printGroup(w io.Writer, g client.Group) error {
 	}
 	for _, m := range g.Members {
 		slots := cmp.Or(strings.Trim(fmt.Sprint(m.Slots), "[]"), "standby")
+		if m.Differs {
+			slots += ": it asks for other filters or key levels"
+		}
 		fmt.Fprintf(t, "%s\t%s\t%s ago\t%s\n", names[m.ID], m.Node, roughly(time.Since(m.Joined)), slots)
 	}
 	return t.Flush()
@@ -136,6 +145,9 @@ func stateText(g client.Group) string {
 	case "stopped":
 		return "stopped: messages are waiting, but no member runs"
 	case "stuck":
+		if heldUp(g) > 0 {
+			return "stuck: fix the cause, or run chorale groups skip " + g.Name
+		}
 		return fmt.Sprintf("stuck: %s hasn't moved for %s; check its member", stalledSlot(g), roughly(g.Lag.Stalled))
 	case "behind":
 		return "behind: the members make progress, but haven't caught up"
@@ -170,12 +182,12 @@ func lagText(l client.Lag) string {
 
 // retentionLines says what retention does to the unhandled messages, and what the user can do.
 func retentionLines(l client.Lag) (lines []string) {
-	const skip = " To continue without them, use chorale groups seek --from first."
+	const skip = " To continue without them, use chorale groups skip."
 	switch l.Loss {
 	case client.LossCertain:
 		return []string{"WARNING: messages were deleted before the group handled them." + skip}
 	case client.LossPossible:
-		return []string{"WARNING: messages may have been deleted before the group handled them."}
+		return []string{"WARNING: messages may have been deleted before the group handled them." + skip}
 	case client.LossSoon:
 		lines = append(lines, fmt.Sprintf("WARNING: the policy for %s will soon delete unhandled messages. "+
 			"Let the group catch up, or raise the limit with chorale retention set.", l.Policy))
@@ -222,6 +234,7 @@ func newLagJSON(l *client.Lag) *lagJSON {
 
 type groupJSON struct {
 	Name      string            `json:"name"`
+	Kind      client.GroupKind  `json:"kind"`
 	Filters   []string          `json:"filters"`
 	KeyLevels int               `json:"key_levels"`
 	State     string            `json:"state"`
@@ -229,35 +242,46 @@ type groupJSON struct {
 	LagError  string            `json:"lag_error,omitempty"`
 	Slots     []groupSlotJSON   `json:"slots"`
 	Members   []groupMemberJSON `json:"members"`
+	Skips     []skipJSON        `json:"skips,omitempty"`
 }
 
 type groupSlotJSON struct {
-	Number int       `json:"number"`
-	Owner  string    `json:"owner,omitempty"`
-	Claim  uint64    `json:"claim"`
-	Seq    uint64    `json:"seq"`
-	Moved  time.Time `json:"moved"`
-	Lag    *lagJSON  `json:"lag,omitempty"`
+	Number  int          `json:"number"`
+	Owner   string       `json:"owner,omitempty"`
+	Claim   uint64       `json:"claim"`
+	Seq     uint64       `json:"seq"`
+	Moved   time.Time    `json:"moved"`
+	Failure *failureJSON `json:"failure,omitempty"`
+	Lag     *lagJSON     `json:"lag,omitempty"`
 }
 
 type groupMemberJSON struct {
-	ID     string    `json:"id"`
-	Name   string    `json:"name"`
-	Node   string    `json:"node_id"`
-	Joined time.Time `json:"joined"`
-	Slots  []int     `json:"slots"`
+	ID      string    `json:"id"`
+	Name    string    `json:"name"`
+	Node    string    `json:"node_id"`
+	Joined  time.Time `json:"joined"`
+	Slots   []int     `json:"slots"`
+	Differs bool      `json:"differs,omitempty"`
 }
 
 func newGroupJSON(g client.Group) groupJSON {
 	out := groupJSON{
 		Name: g.Name, Filters: g.Filters, KeyLevels: g.KeyLevels, State: groupState(g), Lag: newLagJSON(g.Lag),
-		LagError: g.LagError, Members: []groupMemberJSON{},
+		LagError: g.LagError, Members: []groupMemberJSON{}, Kind: g.Kind,
+	}
+	for _, s := range g.Skips {
+		out.Skips = append(out.Skips, skipJSON(s))
 	}
 	for i, s := range g.Slots {
-		out.Slots = append(out.Slots, groupSlotJSON{i, s.Owner, s.Claim, s.Position.Seq, s.Moved.UTC(), newLagJSON(s.Lag)})
+		out.Slots = append(out.Slots, groupSlotJSON{
+			Number: i, Owner: s.Owner, Claim: s.Claim, Seq: s.Position.Seq, Moved: s.Moved.UTC(), Lag: newLagJSON(s.Lag),
+			Failure: (*failureJSON)(s.Failure),
+		})
 	}
 	for _, m := range g.Members {
-		out.Members = append(out.Members, groupMemberJSON{m.ID, m.Name, m.Node, m.Joined.UTC(), append([]int{}, m.Slots...)})
+		out.Members = append(out.Members, groupMemberJSON{
+			ID: m.ID, Name: m.Name, Node: m.Node, Joined: m.Joined.UTC(), Slots: append([]int{}, m.Slots...), Differs: m.Differs,
+		})
 	}
 	return out
 }

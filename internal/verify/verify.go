@@ -38,6 +38,8 @@ type Verifier struct {
 
 	deletions     []*api.Deletion // of the last frame
 	stopAtDeleted bool            // see api.ReadRequest.StopAtDeleted
+	slot          topic.Slot
+	passed        *Passed // verified, but not delivered
 }
 
 // New returns the verifier of a subscription to the seqs in (after, until]. If the subscription has no end, pass
@@ -66,6 +68,7 @@ func Open(
 	}
 	v := New(filters.InSlot(SlotOf(q)), p.Seq, until)
 	v.live = o.GetLiveSeq()
+	v.slot, v.passed = SlotOf(q), NewPassed(o.Passed)
 	v.searches = q.Where != ""
 	v.stopAtDeleted = q.StopAtDeleted
 	v.OnlyLatest(p.Latest)
@@ -193,6 +196,7 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 	if v.exact {
 		v.reportOpenSpans(after)
 	}
+	records, count = v.leaveOutPassed(records, count)
 	v.scanned = scanned
 	records, count = v.stop(records, count, after)
 	return records, count, nil

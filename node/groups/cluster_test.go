@@ -38,7 +38,7 @@ type cluster struct {
 	leader, follower *Groups
 	unhandled        atomic.Bool   // all slots have unhandled messages
 	unreadable       atomic.Bool   // the nodes can't find that out
-	trimmed          atomic.Uint64 // retention has deleted the messages up to this seq, but none of the group's
+	end              atomic.Uint64 // of the stream
 
 	mu       sync.Mutex
 	state    *raftfsm.FSM // the leader's
@@ -81,6 +81,7 @@ func newFSM(t *testing.T) *raftfsm.FSM {
 func (c *cluster) node(id string, state *raftfsm.FSM) *Groups {
 	return New(Options{
 		Node: id, Write: c.write, Now: time.Now,
+		End: func(context.Context) (uint64, error) { return c.end.Load(), nil },
 		Registers: registers.Table{
 			Source:        state,
 			LeaderVersion: func(context.Context) (uint64, error) { return c.state.Registers().Version(), nil },
@@ -124,7 +125,8 @@ func (c *cluster) must(err error) {
 }
 
 func (c *cluster) create(slots int) {
-	c.must(c.leader.Ensure(c.t.Context(), c.write, anybody, Config{Name: name, Filters: filters, Slots: slots},
+	config := Config{Name: name, Layout: Layout{Filters: filters, Slots: slots}}
+	c.must(c.leader.Ensure(c.t.Context(), c.write, anybody, config,
 		func() (verify.Position, error) { return position(0), nil }))
 }
 
@@ -139,19 +141,20 @@ type client struct {
 
 func (c *cluster) join(at *Groups, id string, claims map[int]uint64) *client {
 	c.t.Helper()
-	m, err := at.Join(c.t.Context(), c.write, anybody, Join{
-		Group: name, ID: id, Timeout: DefaultTimeout, Claims: claims,
-		AwaitMessage: func(ctx context.Context, _ Group, _ int, after verify.Position) (uint64, error) {
-			if c.unreadable.Load() {
-				return 0, errors.New("unreadable")
-			}
-			wait.Until(ctx, 100*time.Millisecond, func() bool { return c.unhandled.Load() || c.trimmed.Load() > after.Seq })
-			if c.trimmed.Load() > after.Seq {
-				return c.trimmed.Load(), nil
-			}
-			return 0, ctx.Err()
-		},
-	})
+	return c.joinWith(at, Join{ID: id, Claims: claims})
+}
+
+func (c *cluster) joinWith(at *Groups, j Join) *client {
+	c.t.Helper()
+	j.Group, j.Timeout = name, DefaultTimeout
+	j.AwaitMessage = func(ctx context.Context, _ Group, _ int, _ verify.Position) error {
+		if c.unreadable.Load() {
+			return errors.New("unreadable")
+		}
+		wait.Until(ctx, 100*time.Millisecond, c.unhandled.Load)
+		return ctx.Err()
+	}
+	m, err := at.Join(c.t.Context(), c.write, anybody, j)
 	c.must(err)
 	ctx, stop := context.WithCancel(c.t.Context())
 	k := &client{Membership: m, c: c, claims: map[int]uint64{}, stop: stop, ended: make(chan error, 1)}
@@ -169,9 +172,8 @@ func (k *client) expect(after time.Duration, want string) {
 	k.c.t.Helper()
 	time.Sleep(after)
 	synctest.Wait()
-	bySlot := make([]string, k.slots)
-	for len(k.Events()) > 0 {
-		e := <-k.Events()
+	bySlot := make([]string, topic.MaxSlots)
+	for e, ok := k.NextEvent(); ok; e, ok = k.NextEvent() {
 		kind := []string{"", "Claimed", "Release", "Renew", "Lost"}[e.Kind]
 		bySlot[e.Slot.Number] += fmt.Sprintf(" %d:%s", e.Slot.Number, kind)
 		if e.Kind == Claimed {

@@ -28,6 +28,7 @@ type Commit struct {
 	After    *uint64
 	Messages []message.Entry
 	Release  bool
+	Failure  *Failure // nil changes nothing, and a Seq of 0 withdraws the failure
 }
 
 // Committed is the result of a commit.
@@ -69,6 +70,9 @@ func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Co
 			result.Seq = c.Position.Seq
 			next.messages = c.Messages
 		}
+		if c.Failure != nil {
+			slot.fail(g, *c.Failure, gs.o.Now())
+		}
 		if c.Release {
 			slot.owner = ""
 		}
@@ -100,13 +104,16 @@ func (c Commit) find(s State, allowed Allowed) (Group, Slot, error) {
 	if err != nil {
 		return Group{}, Slot{}, err
 	}
-	if err := allowed(g); err != nil {
-		return Group{}, Slot{}, err
+	if c.Slot >= g.Slots() && g.Generation > 0 { // a former layout may have had the slot
+		return g, Slot{}, nil
 	}
 	if err := g.Topics(c.Slot).Check(); err != nil {
 		return Group{}, Slot{}, fmt.Errorf("%w: %w", failure.ErrInvalid, err)
 	}
 	slot, err := s.Slot(c.Group, c.Slot)
+	if err == nil && slot.generation == g.Generation { // an older claim is lost, even if the filters are now forbidden
+		err = allowed(g)
+	}
 	return g, slot, err
 }
 

@@ -11,7 +11,7 @@ import (
 const (
 	// A node keeps up to decodedCount groups whose registers have at least decodedMinBytes.
 	decodedCount    = 128
-	decodedMinBytes = 2 << 10
+	decodedMinBytes = 512
 )
 
 // decodedGroups keeps the large groups that were used last. Each commit needs its group, and each member needs it after

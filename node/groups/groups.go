@@ -8,11 +8,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
+	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
@@ -33,6 +32,8 @@ var (
 	ErrNotFound = errors.New("no such group")
 	// ErrDiffers means that a group exists with another configuration.
 	ErrDiffers = errors.New("the group exists with other settings")
+	// ErrNoSeek means that a seek would have no effect on a group of this kind, or a wrong one.
+	ErrNoSeek = errors.New("a seek can't work")
 	// ErrFull means that there is no room for another group or member.
 	ErrFull = registers.ErrFull
 )
@@ -44,9 +45,11 @@ type Write = registers.Write
 type Options struct {
 	Node      string // its ID
 	Registers registers.Table
-	// Write writes with the rights of the node. It removes members.
+	// Write writes with the rights of the node. It removes members, and advances idle slots.
 	Write Write
-	// Now returns the cluster's time. It is only shown to people.
+	// End returns a seq that includes all messages acknowledged before the call.
+	End func(context.Context) (uint64, error)
+	// Now returns the cluster's time.
 	Now func() time.Time
 }
 
@@ -70,6 +73,11 @@ func (gs *Groups) State() State { return State{gs.o.Registers.Registers(), gs.de
 
 // Sync waits until State has all changes that were acknowledged before the call.
 func (gs *Groups) Sync(ctx context.Context) error { return gs.o.Registers.Sync(ctx) }
+
+// AwaitClaim waits until State has all changes that came before a claim.
+func (gs *Groups) AwaitClaim(ctx context.Context, claim uint64) error {
+	return gs.o.Registers.Await(ctx, claim)
+}
 
 // change is a unit for Groups.update. Its first write must change a register, and have a condition.
 type change struct {
@@ -120,48 +128,51 @@ func Canonical(filters []string) ([]string, error) {
 	return set.Canonical(), nil
 }
 
-// Config describes a group. A field that is zero agrees with any existing group.
+// Config describes a group. A field of the layout that is zero agrees with any existing group.
 type Config struct {
-	Name             string
-	Filters          []string // from Canonical
-	Slots, KeyLevels int
+	Name, Kind string
+	Layout
 }
 
-// check returns an error that wraps ErrDiffers unless the group agrees with c.
-func (c Config) check(g Group) error {
-	var differences []string
-	if c.Filters != nil && !slices.Equal(c.Filters, g.Filters) {
-		differences = append(differences, fmt.Sprintf("the filters %s, not %s", g.Filters, c.Filters))
+// Check returns an error that wraps failure.ErrInvalid if no group can have this configuration.
+func (c Config) Check() error {
+	if err := (topic.Slot{Count: c.Slots, KeyLevels: c.KeyLevels}).Check(); err != nil {
+		return fmt.Errorf("%w: %w", failure.ErrInvalid, err)
 	}
-	if c.Slots != 0 && c.Slots != g.Slots() {
-		differences = append(differences, fmt.Sprintf("%d slots, not %d", g.Slots(), c.Slots))
+	if c.Kind == api.KindService && c.Slots > 1 {
+		return fmt.Errorf("%w: a service has one slot", failure.ErrInvalid)
 	}
-	if c.KeyLevels != 0 && c.KeyLevels != g.KeyLevels {
-		differences = append(differences, fmt.Sprintf("%d key levels, not %d", g.KeyLevels, c.KeyLevels))
-	}
-	if differences == nil {
+	return nil
+}
+
+// Agrees returns an error that wraps ErrDiffers unless a group has this configuration.
+func (c Config) Agrees(g Group) error { return cmp.Or(g.checkKind(c.Kind), c.check(g)) }
+
+var users = map[string]string{
+	api.KindWorkers: "workers", api.KindService: "a service", api.KindMQTT: "a shared subscription of MQTT",
+}
+
+func (g Group) checkKind(kind string) error {
+	if kind == g.Kind {
 		return nil
 	}
-	return fmt.Errorf("%w: %s has %s. Use its settings or another name; chorale groups seek can change its filters",
-		ErrDiffers, g.Name, strings.Join(differences, ", and "))
+	return fmt.Errorf("%w: %s belongs to %s, so %s can't use it: choose another name, or subscribe to its filters",
+		ErrDiffers, g.Name, users[g.Kind], users[kind])
 }
 
 // Allowed returns an error if the caller may not use a group.
 type Allowed func(Group) error
 
-// Ensure returns nil once the group exists, and agrees with c. If the group is missing and c has filters, Ensure calls
+// Ensure returns nil once the group exists, and is allowed. If the group is missing and c has filters, Ensure calls
 // start, and creates the group with all slots at that position.
 func (gs *Groups) Ensure(
 	ctx context.Context, write Write, allowed Allowed, c Config, start func() (verify.Position, error),
 ) error {
-	if err := (topic.Slot{Count: c.Slots, KeyLevels: c.KeyLevels}).Check(); err != nil {
-		return fmt.Errorf("%w: %w", failure.ErrInvalid, err)
-	}
 	start = sync.OnceValues(start)
 	_, err := gs.update(ctx, write, func(s State) (change, error) {
 		g, err := s.Group(c.Name)
 		if err == nil {
-			return change{}, cmp.Or(allowed(g), c.check(g))
+			return change{}, allowed(g)
 		}
 		if !errors.Is(err, ErrNotFound) || c.Filters == nil {
 			return change{}, err
@@ -170,7 +181,10 @@ func (gs *Groups) Ensure(
 		if err != nil {
 			return change{}, err
 		}
-		g = Group{Name: c.Name, Filters: c.Filters, KeyLevels: c.KeyLevels, Assigned: make([]string, max(c.Slots, 1))}
+		g = Group{
+			Name: c.Name, Kind: c.Kind, Filters: c.Filters, KeyLevels: c.KeyLevels,
+			Assigned: make([]string, max(c.Slots, 1)),
+		}
 		return change{writes: append([]message.Write{g.write()}, gs.resetSlots(g, p)...)}, nil
 	})
 	return err
@@ -189,6 +203,18 @@ func (gs *Groups) resetSlots(g Group, p verify.Position) (writes []message.Write
 	return writes
 }
 
+// CheckSeek returns an error that wraps ErrNoSeek if the group can't be moved, or can't get other filters.
+func (g Group) CheckSeek(moves bool, filters []string) error {
+	switch {
+	case g.Kind == api.KindService && moves:
+		return fmt.Errorf("%w: %s is a service, whose state needs every input: "+
+			"to get past one message or gap, use chorale groups skip", ErrNoSeek, g.Name)
+	case g.Kind == api.KindMQTT && filters != nil:
+		return fmt.Errorf("%w: %s is a shared subscription, whose clients choose the filter", ErrNoSeek, g.Name)
+	}
+	return nil
+}
+
 // Seek ends all claims of a group. It replaces the filters unless they are nil; they must come from Canonical. Unless
 // start is nil, it moves all slots to the position that start returns for the changed group.
 func (gs *Groups) Seek(
@@ -200,21 +226,27 @@ func (gs *Groups) Seek(
 		if err != nil {
 			return change{}, err
 		}
-		if err := allowed(g); err != nil {
+		if err := cmp.Or(allowed(g), g.CheckSeek(start != nil, filters)); err != nil {
 			return change{}, err
 		}
 		g.Generation++
-		if filters != nil {
-			g.Filters = filters
-		}
-		writes := []message.Write{g.write()}
+		next := g.layout().with(Layout{Filters: filters})
 		if start == nil {
-			return change{writes: writes}, nil
+			g, err = gs.plan(ctx, s, g, next)
+			return change{writes: []message.Write{g.write()}}, cmp.Or(err, g.checkSize())
 		}
+		g.Filters, g.Floors, g.Skips = next.Filters, nil, nil
 		p, err := start(g)
-		return change{writes: append(writes, gs.resetSlots(g, p)...)}, err
+		if g.Next != nil {
+			g.useFloor(*g.Next, p.Seq, gs.o.Now())
+		}
+		g.reassign()
+		return change{writes: append([]message.Write{g.write()}, gs.resetSlots(g, p)...)}, cmp.Or(err, g.checkSize())
 	})
-	return err
+	if err != nil || start != nil {
+		return err
+	}
+	return gs.changeLayout(ctx, write, name)
 }
 
 // Delete deletes a group with its slots and members, and reports whether it existed.

@@ -131,13 +131,16 @@ func TestIdleGroupWritesNothing(t *testing.T) {
 	})
 }
 
-// TestIdleSlotFollowsRetention also checks that the owner, which doesn't know of the move, can go on.
-func TestIdleSlotFollowsRetention(t *testing.T) {
+// TestAdvance also checks that the owner, which doesn't know of the move, can go on.
+func TestAdvance(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
 		a := c.join(c.leader, "a", nil)
-		c.trimmed.Store(100)
 		a.expect(time.Minute, "0:Claimed@0")
-		_, err := a.commit(c.leader, 0, 0, 50, false)
+		g, slots, err := c.leader.State().WithSlots(name)
+		c.must(err)
+		c.must(c.leader.Advance(c.t.Context(), g, slots, 100))
+		c.must(c.leader.Advance(c.t.Context(), g, slots, 200)) // outdated
+		_, err = a.commit(c.leader, 0, 0, 50, false)
 		c.must(err)
 		c.wantOutputs(1)
 		a.hangUp(true)

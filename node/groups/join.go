@@ -1,6 +1,7 @@
 package groups
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -41,9 +42,13 @@ type Join struct {
 	ID, Name string
 	Timeout  time.Duration
 	Claims   map[int]uint64
-	// AwaitMessage returns 0 once a slot of the group has a message after the position. If retention passes the position
-	// first, and nothing of the slot was deleted, it returns a later seq up to which the slot has no messages.
-	AwaitMessage func(ctx context.Context, g Group, slot int, after verify.Position) (emptyUntil uint64, err error)
+	Kind     string
+	// Layout is what the member asks for. With KeepLayout, that never changes the group.
+	Layout     Layout
+	KeepLayout bool
+	Deletions  bool
+	// AwaitMessage returns once a slot of the group has something to handle after the position.
+	AwaitMessage func(ctx context.Context, g Group, slot int, after verify.Position) error
 }
 
 // Check returns an error that wraps failure.ErrInvalid if a field is out of range.
@@ -62,10 +67,14 @@ func (j Join) Check() error {
 
 // Join adds a member to a group, or moves it to this node. j must have passed Check. The caller must call Run and then
 // Close on the result. Run uses write for the claims.
+//
+// The caller must have checked the rights for the member's own filters. These are enough if the group knows its layout,
+// so that an old version can stand by for a new one that reads more.
 func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join) (*Membership, error) {
+	wish := newWish(j.Layout, j.KeepLayout)
 	me := Member{
 		ID: j.ID, Name: j.Name, Session: rand.Text()[:idLetters], Node: gs.o.Node, Joined: gs.o.Now().UnixNano(),
-		Timeout: j.Timeout,
+		Timeout: j.Timeout, Wish: wish.Sum, Deletions: j.Deletions,
 	}
 	if me.ID == "" {
 		me.ID = me.Session
@@ -86,7 +95,10 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 		if err != nil {
 			return change{}, err
 		}
-		if err := allowed(g); err != nil {
+		if j.Layout.Filters == nil || g.indexOfWish(wish.Sum) < 0 {
+			err = allowed(g)
+		}
+		if err = cmp.Or(err, g.checkKind(j.Kind)); err != nil {
 			return change{}, err
 		}
 		sessions := []message.Write{{Key: sessionPrefix + me.Session, Value: encode(session{me.Node, g.Name, me.ID})}}
@@ -101,9 +113,13 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 		default:
 			g.Members = append(g.Members, me)
 		}
-		g.Assigned = assign(g.Assigned, g.Members)
+		g.addWish(wish)
+		wanted := g.followMembers()
+		if g, err = gs.plan(ctx, s, g, wanted); err != nil {
+			return change{}, err
+		}
 		joined = g
-		return change{writes: append([]message.Write{g.write()}, sessions...)}, nil
+		return change{writes: append([]message.Write{g.write()}, sessions...)}, g.checkSize()
 	})
 	if err != nil {
 		gs.setServed(me.Session, false) // if the member was stored after all, Sweep removes it
@@ -141,8 +157,12 @@ func (gs *Groups) remove(ctx context.Context, group, session string) error {
 			return change{}, err
 		}
 		g.Members = slices.Delete(slices.Clone(g.Members), i, i+1)
-		g.Assigned = assign(g.Assigned, g.Members)
-		return change{writes: []message.Write{g.write(), {Key: sessionPrefix + session}}}, nil
+		wanted := g.followMembers()
+		next, err := gs.plan(ctx, s, g, wanted)
+		if errors.Is(cmp.Or(err, next.checkSize()), ErrFull) { // that must not keep the member in the group
+			next, err = gs.plan(ctx, s, g, g.layout())
+		}
+		return change{writes: []message.Write{next.write(), {Key: sessionPrefix + session}}}, err
 	})
 }
 

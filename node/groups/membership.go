@@ -1,12 +1,14 @@
 package groups
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"sync"
 	"time"
 
+	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/failure"
 )
@@ -42,27 +44,57 @@ type Membership struct {
 	groups *Groups
 	join   Join
 	write  Write // the member's own, so that its claims count toward its quotas
-	events chan Event
-	slots  int
+	told   wait.Signal
 	before uint64 // the version of the group's register that the join has replaced
 
 	mu      sync.Mutex
 	decoded Group // saves each slot from decoding the same register
+	events  []Event
+	slots   int // the most that the group has had
 }
 
 func newMembership(gs *Groups, g Group, me Member, j Join, write Write) *Membership {
-	const eventsPerSlot = 8
 	return &Membership{
-		Member: me, groups: gs, join: j, events: make(chan Event, eventsPerSlot*g.Slots()), slots: g.Slots(),
-		before: g.version, write: write,
+		Member: me, groups: gs, join: j, told: wait.NewSignal(), slots: g.Slots(), before: g.version, write: write,
 	}
 }
 
-// Events returns what the member must be told. The events of a slot are in order.
-func (m *Membership) Events() <-chan Event { return m.events }
+// Told returns a channel that is ready when NextEvent may have an event.
+func (m *Membership) Told() <-chan struct{} { return m.told }
+
+// NextEvent returns what the member must be told, without waiting. The events of a slot are in order.
+func (m *Membership) NextEvent() (e Event, ok bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(m.events) == 0 {
+		return e, false
+	}
+	e, m.events = m.events[0], m.events[1:]
+	if len(m.events) > 0 {
+		m.told.Notify()
+	}
+	return e, true
+}
+
+// tell queues an event.
+func (m *Membership) tell(e Event) error {
+	const eventsPerSlot = 8
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.slots = max(m.slots, e.Group.Slots(), len(m.join.Claims))
+	switch limit := eventsPerSlot * m.slots; {
+	case e.Kind == Renew && len(m.events) >= limit/2: // a member that reads slowly must renew without being asked
+	case len(m.events) >= limit:
+		return fmt.Errorf("%w, because it doesn't read its responses", ErrRemoved)
+	default:
+		m.events = append(m.events, e)
+		m.told.Notify()
+	}
+	return nil
+}
 
 // Run serves the member until ctx ends, or it is no longer in the group or has held up a slot for too long. The error
-// is that of ctx, or wraps ErrRemoved or ErrNotFound.
+// is that of ctx, or wraps ErrRemoved, ErrNotFound or ErrFull.
 func (m *Membership) Run(ctx context.Context) error {
 	if err := m.awaitJoin(ctx); err != nil {
 		return err
@@ -71,24 +103,50 @@ func (m *Membership) Run(ctx context.Context) error {
 	defer watchers.Wait()
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	watched := make([]bool, m.slots)
+	var watched [topic.MaxSlots]bool
+	var planned time.Time // since when the group has had a next layout
 	for first := true; ; first = false {
 		g, changed, err := m.group(m.groups.State())
 		if err != nil {
 			return err
 		}
-		for number := range g.Slots() {
+		for number := range watched {
 			claim := m.join.Claims[number]
-			if !watched[number] && (g.Assigned[number] == m.ID || claim != 0 || first && m.ownedBefore(g, number)) {
+			if !watched[number] && (g.assigns(number, m.ID) || claim != 0 || first && m.ownedBefore(g, number)) {
 				watched[number] = true
 				w := &slotWatcher{m: m, number: number, claim: claim}
 				watchers.Go(func() { stop(w.run(ctx)) })
+			}
+		}
+		if g.Next == nil {
+			planned = time.Time{}
+		} else {
+			planned = cmp.Or(planned, time.Now())
+			if err := m.finishChange(ctx, g, changed, planned); err != nil {
+				return err
 			}
 		}
 		if !wait.For(ctx, changed) {
 			return context.Cause(ctx)
 		}
 	}
+}
+
+// finishChange tries to give the group its next layout, until the group changes. If there is no room for the layout,
+// the members that ask for it fail, so that the others can continue.
+func (m *Membership) finishChange(ctx context.Context, g Group, changed <-chan struct{}, planned time.Time) error {
+	unchanged, cancel := until(ctx, changed, nil)
+	defer cancel()
+	for m.groups.awaitRelease(unchanged, g, planned) {
+		err := m.groups.changeLayout(ctx, m.write, g.Name)
+		if errors.Is(err, ErrFull) && m.join.Layout.check(g) != nil {
+			return err
+		}
+		if !wait.Sleep(unchanged, retryWait) {
+			break
+		}
+	}
+	return nil
 }
 
 // awaitJoin waits until this node has applied the join.
@@ -101,6 +159,9 @@ func (m *Membership) awaitJoin(ctx context.Context) error {
 
 // ownedBefore reports whether a returning member still owns a slot from an earlier session.
 func (m *Membership) ownedBefore(g Group, number int) bool {
+	if number >= g.Slots() {
+		return false
+	}
 	slot, err := m.groups.State().Slot(g.Name, number)
 	return err == nil && slot.owner == m.ID
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
@@ -34,11 +35,19 @@ type Group struct {
 	Name      string   `json:"name"`
 	Filters   []string `json:"filters"` // canonical
 	KeyLevels int      `json:"key_levels,omitzero"`
-	// Generation counts the seeks. A claim from an earlier generation is invalid.
+	Kind      string   `json:"kind,omitzero"` // one of the kinds in package api
+	// Generation counts the seeks and the changes of the layout. A claim from an earlier generation is invalid.
 	Generation uint64   `json:"generation,omitzero"`
 	Members    []Member `json:"members,omitempty"` // in the order in which they have joined
-	// Assigned has the ID of the member that should have each slot, or "" if there are no members.
+	// Assigned has the ID of the member that should have each slot, or "" if no member can have it.
 	Assigned []string `json:"assigned"`
+	// Deletions says that a member handles the events of deletions, or that the last one did.
+	Deletions bool `json:"deletions,omitzero"`
+
+	Wishes []Wish  `json:"wishes,omitempty"` // in the order in which they first appeared
+	Next   *Layout `json:"next,omitzero"`    // takes effect when all slots are released
+	Floors []Floor `json:"floors,omitempty"`
+	Skips  []Skip  `json:"skips,omitempty"`
 
 	version uint64 // of the register
 }
@@ -52,7 +61,9 @@ type Member struct {
 	Node    string `json:"node"`
 	Joined  int64  `json:"joined"` // ns since 1970 UTC
 	// Timeout is how long the member may hold up a slot.
-	Timeout time.Duration `json:"timeout"`
+	Timeout   time.Duration `json:"timeout"`
+	Wish      string        `json:"wish,omitzero"` // the Sum of its Wish; "" if it accepts any layout
+	Deletions bool          `json:"deletions,omitzero"`
 }
 
 // Slots returns the number of slots.
@@ -61,6 +72,14 @@ func (g Group) Slots() int { return len(g.Assigned) }
 // Topics returns what selects the topics of a slot among those that the filters match.
 func (g Group) Topics(number int) topic.Slot {
 	return topic.Slot{Number: number, Count: g.Slots(), KeyLevels: g.KeyLevels}
+}
+
+// HandlesDeletions reports whether the events of deletions are work for the group, like messages.
+func (g Group) HandlesDeletions() bool { return g.Deletions || g.Kind == api.KindService }
+
+// assigns reports whether the group has a slot, and the member with this ID should have it.
+func (g Group) assigns(number int, id string) bool {
+	return number < g.Slots() && g.Assigned[number] == id
 }
 
 // Member returns the member with this ID.
@@ -94,6 +113,16 @@ func (g Group) write() message.Write {
 	return message.Write{Key: groupKey(g.Name), Value: encode(g), Expected: &g.version}
 }
 
+// checkSize returns an error unless the group's register has room for the positions of one more layout.
+func (g Group) checkSize() error {
+	const reserve = 12 << 10
+	if len(encode(g)) > message.MaxRegisterBytes-reserve {
+		return fmt.Errorf("%w: %s has too many members, filters and skips: use fewer members, or wider filters",
+			ErrFull, g.Name)
+	}
+	return nil
+}
+
 // unchanged returns the condition that the group hasn't changed since it was read.
 func (g Group) unchanged() message.Write {
 	return message.Write{Key: groupKey(g.Name), Expected: &g.version, CheckOnly: true}
@@ -105,7 +134,8 @@ type Slot struct {
 	Claim  uint64 // the newest one; 0 before the first
 	// Position has neither a cluster, an epoch nor filters; see Group.Resume.
 	Position verify.Position
-	Moved    int64 // when a commit or a seek last changed the position, in ns since 1970 UTC
+	Moved    int64   // when a commit, a seek or a skip last made progress, in ns since 1970 UTC
+	Failure  Failure // zero unless the slot is held up
 
 	// committed is the seq of the last commit or claim. Position can be later, if no message lies between them.
 	committed  uint64
@@ -126,6 +156,9 @@ func (g Group) Resume(s Slot, cluster string) verify.Position {
 func (s *Slot) moveTo(p verify.Position, now time.Time) {
 	s.committed = p.Seq
 	s.Moved = now.UnixNano()
+	if p.Seq >= s.Failure.Seq {
+		s.Failure = Failure{}
+	}
 	if p.Seq < s.Position.Seq {
 		return
 	}
@@ -137,12 +170,13 @@ func (s *Slot) moveTo(p verify.Position, now time.Time) {
 }
 
 type storedSlot struct {
-	Owner      string `json:"owner,omitzero"`
-	Claim      uint64 `json:"claim,omitzero"`
-	Generation uint64 `json:"generation,omitzero"`
-	Position   string `json:"position"`
-	Committed  uint64 `json:"committed,omitzero"`
-	Moved      int64  `json:"moved"`
+	Owner      string  `json:"owner,omitzero"`
+	Claim      uint64  `json:"claim,omitzero"`
+	Generation uint64  `json:"generation,omitzero"`
+	Position   string  `json:"position"`
+	Committed  uint64  `json:"committed,omitzero"`
+	Moved      int64   `json:"moved"`
+	Failure    Failure `json:"failure,omitzero"`
 }
 
 // omitted stands for the cluster and the filters in a stored position, because the text form requires them.
@@ -153,7 +187,7 @@ func (s Slot) write(group string) message.Write {
 	p := s.Position
 	p.Cluster = omitted
 	p.FiltersSum = omitted
-	value := encode(storedSlot{s.owner, s.Claim, s.generation, p.String(), s.committed, s.Moved})
+	value := encode(storedSlot{s.owner, s.Claim, s.generation, p.String(), s.committed, s.Moved, s.Failure})
 	return message.Write{Key: slotKey(group, s.Number), Value: value, Expected: &s.version}
 }
 
@@ -211,7 +245,7 @@ func (s State) Slot(group string, number int) (Slot, error) {
 		v.Owner = ""
 	}
 	return Slot{
-		Number: number, Claim: v.Claim, Position: p, Moved: v.Moved,
+		Number: number, Claim: v.Claim, Position: p, Moved: v.Moved, Failure: v.Failure,
 		committed: v.Committed, owner: v.Owner, generation: v.Generation, version: r.Version,
 	}, nil
 }

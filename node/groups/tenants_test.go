@@ -58,7 +58,7 @@ func TestThrottledJoinsDoNotDelayRemovals(t *testing.T) {
 
 func TestLargeGroupIsDecodedOnce(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
-		idle := func(ctx context.Context, _ Group, _ int, _ verify.Position) (uint64, error) { return 0, ctx.Err() }
+		idle := func(ctx context.Context, _ Group, _ int, _ verify.Position) error { return ctx.Err() }
 		join := func(id string) *Membership {
 			m, err := c.leader.Join(c.t.Context(), c.write, anybody,
 				Join{Group: name, ID: id, Timeout: DefaultTimeout, AwaitMessage: idle})

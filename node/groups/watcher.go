@@ -40,12 +40,15 @@ func (w *slotWatcher) run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		slot, err := s.Slot(g.Name, w.number)
+		slot := Slot{Number: w.number}
+		if w.number < g.Slots() { // otherwise it belongs to a former layout
+			slot, err = s.Slot(g.Name, w.number)
+		}
 		if err != nil {
 			return err
 		}
 		_, slotChanged := s.registers.Get(slotKey(g.Name, w.number))
-		if w.claim == 0 && g.Assigned[w.number] != w.m.ID && slot.owner != w.m.ID {
+		if w.claim == 0 && !g.assigns(w.number, w.m.ID) && slot.owner != w.m.ID {
 			slotChanged = nil // the commits of other members don't matter
 		}
 		untilChange, cancel := until(ctx, groupChanged, slotChanged)
@@ -74,7 +77,7 @@ func until(ctx context.Context, a, b <-chan struct{}) (context.Context, context.
 
 // step takes one action, or waits until untilChange ends.
 func (w *slotWatcher) step(ctx, untilChange context.Context, g Group, slot Slot) error {
-	assigned := g.Assigned[w.number] == w.m.ID
+	assigned := g.assigns(w.number, w.m.ID)
 	owner, owned := g.Owner(slot)
 	mine := owned && owner.ID == w.m.ID
 	switch {
@@ -158,9 +161,7 @@ func (w *slotWatcher) checkProgress(ctx context.Context, g Group, slot Slot) err
 			return nil
 		}
 		w.evictAt = time.Now().Add(w.m.Timeout - patience)
-		if len(w.m.events) < cap(w.m.events)/2 { // a member that reads slowly must renew without being asked
-			return w.tell(Renew, g, slot)
-		}
+		return w.tell(Renew, g, slot)
 	}
 	if !wait.Sleep(ctx, time.Until(w.evictAt)) {
 		return nil
@@ -180,33 +181,18 @@ func (w *slotWatcher) checkProgress(ctx context.Context, g Group, slot Slot) err
 
 // awaitUnhandled waits until the slot has a message after its position, or can't be read. It returns false if ctx ends
 // first.
-//
-// It also returns false after it has moved the position of an idle slot past what retention has deleted. The cluster
-// doesn't remember all topics that have expired, so a subscription from the old position might report a gap that isn't
-// one.
 func (w *slotWatcher) awaitUnhandled(ctx context.Context, g Group, slot Slot) bool {
 	if w.unhandledAfter != nil && *w.unhandledAfter == slot.Position.Seq {
 		return true
 	}
-	emptyUntil, err := w.m.join.AwaitMessage(ctx, g, w.number, slot.Position)
-	switch {
-	case err != nil: // assume a message, or a member that is paused could keep the slot forever
-		return wait.Sleep(ctx, w.m.Timeout/5)
-	case emptyUntil == 0:
-		w.unhandledAfter = new(slot.Position.Seq)
-		return true
+	if w.m.join.AwaitMessage(ctx, g, w.number, slot.Position) != nil {
+		return wait.Sleep(ctx, w.m.Timeout/5) // assume a message, or a member that is paused could keep the slot forever
 	}
-	slot.Position = slot.Position.At(emptyUntil)
-	w.write(ctx, g, slot)
-	return false
+	w.unhandledAfter = new(slot.Position.Seq)
+	return true
 }
 
 // tell queues an event about w.claim.
 func (w *slotWatcher) tell(kind EventKind, g Group, slot Slot) error {
-	select {
-	case w.m.events <- Event{Kind: kind, Claim: w.claim, Group: g, Slot: slot}:
-		return nil
-	default:
-		return fmt.Errorf("%w, because it doesn't read its responses", ErrRemoved)
-	}
+	return w.m.tell(Event{Kind: kind, Claim: w.claim, Group: g, Slot: slot})
 }

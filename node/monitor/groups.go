@@ -39,6 +39,8 @@ type GroupWatch struct {
 	Meter  *lag.Meter
 	Leads  func() bool
 	Log    hclog.Logger
+	// Advance moves the slots forward in which a measurement has found nothing; see groups.Groups.Advance.
+	Advance func(context.Context, groups.Group, []groups.Slot, uint64) error
 
 	reports atomic.Pointer[[]groupReport] // the most urgent first
 
@@ -51,21 +53,26 @@ type GroupWatch struct {
 type groupReport struct {
 	group    *groups.Group
 	lag      lag.Lag
+	heldUp   int       // slots with a failure
 	measured time.Time // if there was no measurement yet: when the group was first seen
 	known    bool      // there was a measurement
 }
 
 type watchedGroup struct {
 	groupReport
-	slots   []groups.Slot
-	work    time.Duration // that the last measurement took
-	warning string        // the last one in the log
-	warned  time.Time
+	slots     []groups.Slot
+	idle      []groups.Slot // to be advanced to idleUntil after the round
+	idleUntil uint64
+	advanced  time.Time
+	work      time.Duration // that the last measurement took
+	warning   string        // the last one in the log
+	warned    time.Time
 }
 
 // LagGroup returns what a lag.Survey needs to know of a group.
 func LagGroup(g groups.Group, slots []groups.Slot) lag.Group {
 	out := lag.Group{Name: g.Name, Filters: g.Filters, KeyLevels: g.KeyLevels, Slots: make([]lag.Slot, len(slots))}
+	out.Passed = g.Passed(slots...)
 	for i, s := range slots {
 		out.Slots[i] = lag.Slot{Position: s.Position, Moved: s.Moved}
 	}
@@ -82,6 +89,7 @@ func (w *GroupWatch) Run(ctx context.Context) {
 		}
 		if w.Leads() {
 			pause = min(max(roundRest*w.round(ctx), minRoundPause), maxRoundPause)
+			w.advance(ctx)
 		} else {
 			pause, w.watched = minRoundPause, nil
 			w.reports.Store(nil)
@@ -153,8 +161,16 @@ func (w *GroupWatch) measure(ctx context.Context, survey *lag.Survey, name strin
 			return err
 		}
 		g.group, g.slots = &group, slots
+		g.heldUp = 0
+		for _, s := range slots {
+			g.heldUp += toInt(s.Failure.Seq != 0)
+		}
 	}
-	lags, err := survey.Measure(ctx, LagGroup(*g.group, g.slots), nil)
+	measured := LagGroup(*g.group, g.slots)
+	lags, err := survey.Measure(ctx, measured, nil)
+	if err == nil {
+		g.idle, g.idleUntil = w.findIdle(g, measured, lags, survey.End()), survey.End()
+	}
 	g.lag, g.measured, g.known = lag.Total(lags), time.Now(), true
 	return err
 }
@@ -175,7 +191,7 @@ func (r groupReport) urgency() int {
 	switch {
 	case r.lag.Soon || r.lag.Loss == lag.CertainLoss:
 		return 4 + active
-	case r.lag.Age >= maxRoundPause:
+	case r.lag.Age >= maxRoundPause || r.heldUp > 0:
 		return 2 + active
 	}
 	return active

@@ -34,6 +34,13 @@ func (s *Session) commit(ctx context.Context, q *api.CommitRequest) (*api.Commit
 			return nil, errRegisterTopic
 		}
 	}
+	if q.Failure != nil {
+		f, err := s.checkFailure(ctx, q.Failure)
+		if err != nil {
+			return nil, err
+		}
+		c.Failure = &f
+	}
 	if q.Position != "" {
 		p, err := s.checkPosition(ctx, q.Position)
 		if err != nil {

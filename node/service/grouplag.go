@@ -1,12 +1,14 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"time"
 
 	"chorale/api"
+	"chorale/internal/verify"
 	"chorale/node/groups"
 	"chorale/node/groups/lag"
 	"chorale/node/monitor"
@@ -145,10 +147,11 @@ func (s *Session) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*ap
 	if err != nil {
 		return nil, err
 	}
-	if err := s.mayRead(g); err != nil {
+	if err := cmp.Or(s.mayRead(g), g.CheckSeek(true, filters)); err != nil {
 		return nil, err
 	}
 	before, after := monitor.LagGroup(g, slots), monitor.LagGroup(g, slots)
+	after.Passed = nil
 	if filters != nil {
 		after.Filters = filters
 	}
@@ -156,10 +159,11 @@ func (s *Session) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*ap
 	if err != nil {
 		return nil, err
 	}
+	passed := verify.NewPassed(before.Passed).Highest()
 	var old, next []uint64
 	for i, slot := range slots {
 		after.Slots[i].Position = start
-		old, next = append(old, slot.Position.Seq), append(next, max(start.Seq, start.Latest))
+		old, next = append(old, max(slot.Position.Seq, passed)), append(next, max(start.Seq, start.Latest))
 	}
 	v, err := s.survey(ctx, true)
 	if err != nil {
@@ -176,6 +180,9 @@ func (s *Session) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*ap
 	repeated, err := v.Count(ctx, after, "", old, v.admit(ctx, after.Filters))
 	if err != nil {
 		return nil, err
+	}
+	if passed > 0 { // only some of the messages up to there are handled
+		repeated.Low = 0
 	}
 	return &api.PreviewSeekResponse{Skipped: amount(skipped), Repeated: amount(repeated)}, nil
 }

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,6 +37,7 @@ func (s *core) newGroups() *groups.Groups {
 		Node:      string(s.replica.ID()),
 		Registers: s.registers(),
 		Write:     s.asNode().writeUnit,
+		End:       s.replica.ClusterEnd,
 		Now:       s.replica.Clock().Time,
 	})
 }
@@ -95,27 +97,46 @@ func (s *Session) createGroup(ctx context.Context, q *api.GroupConfig) (*api.Gro
 	if len(q.Filters) == 0 {
 		return nil, fmt.Errorf("%w: a new group needs at least one filter, such as orders/**", replica.ErrInvalid)
 	}
-	if err := s.ensureGroup(ctx, q); err != nil {
+	config, err := s.groupConfig(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.ensureGroup(ctx, config, q.Start, true); err != nil {
 		return nil, err
 	}
 	return s.getGroup(ctx, &api.GetGroupRequest{Name: q.Name})
 }
 
-// ensureGroup returns nil if a group exists as q describes it, and the caller may use it. It may create the group.
-func (s *Session) ensureGroup(ctx context.Context, q *api.GroupConfig) error {
+// groupConfig checks a request, and that the caller may use its name and its filters.
+func (s *Session) groupConfig(ctx context.Context, q *api.GroupConfig) (c groups.Config, err error) {
 	if err := s.admitGroup(q.GetName()); err != nil {
-		return err
+		return c, err
 	}
-	filters, err := s.groupFilters(ctx, q.Filters)
-	if err != nil {
-		return err
+	c = groups.Config{Name: q.Name, Kind: cmp.Or(q.Kind, api.KindWorkers)}
+	if c.Kind != api.KindWorkers && c.Kind != api.KindService {
+		return c, fmt.Errorf("%w: the kind %.40q: want workers or service", replica.ErrInvalid, q.Kind)
 	}
-	config := groups.Config{Name: q.Name, Filters: filters, Slots: int(q.Slots), KeyLevels: int(q.KeyLevels)}
-	return s.groups.Ensure(ctx, s.writeUnit, s.mayRead, config, func() (verify.Position, error) {
-		if err := awaitWork(ctx, time.Duration(q.Slots)*slotCost); err != nil {
+	if s.shares {
+		c.Kind = api.KindMQTT
+	}
+	c.Slots, c.KeyLevels = int(q.Slots), int(q.KeyLevels)
+	c.Filters, err = s.groupFilters(ctx, q.Filters)
+	return c, cmp.Or(err, c.Check())
+}
+
+// ensureGroup creates a group unless it exists. If exact is true, an existing one must agree with the configuration.
+func (s *Session) ensureGroup(ctx context.Context, c groups.Config, start *api.GroupStart, exact bool) error {
+	allowed := func(g groups.Group) error {
+		if !exact {
+			return nil
+		}
+		return cmp.Or(s.mayRead(g), c.Agrees(g))
+	}
+	return s.groups.Ensure(ctx, s.writeUnit, allowed, c, func() (verify.Position, error) {
+		if err := awaitWork(ctx, time.Duration(c.Slots)*slotCost); err != nil {
 			return verify.Position{}, err
 		}
-		return s.findStart(ctx, filters, q.Start)
+		return s.findStart(ctx, c.Filters, start)
 	})
 }
 
@@ -263,7 +284,10 @@ func (s *Session) describeGroup(ctx context.Context, state groups.State, name st
 	if err := awaitWork(ctx, cost); err != nil {
 		return nil, err
 	}
-	out := &api.Group{Name: g.Name, Filters: g.Filters, KeyLevels: uint32(g.KeyLevels)}
+	out := &api.Group{Name: g.Name, Filters: g.Filters, KeyLevels: uint32(g.KeyLevels), Kind: g.Kind}
+	for _, skip := range g.Skips {
+		out.Skips = append(out.Skips, skip.Describe())
+	}
 	assigned, cluster := map[string][]uint32{}, s.cluster()
 	for number, id := range g.Assigned {
 		slot := slots[number]
@@ -275,12 +299,14 @@ func (s *Session) describeGroup(ctx context.Context, state groups.State, name st
 			Seq:      slot.Position.Seq,
 			Position: g.Resume(slot, cluster).String(),
 			Moved:    timestamppb.New(time.Unix(0, slot.Moved)),
+			Failure:  s.describeFailure(g, slot.Failure),
 		})
 		assigned[id] = append(assigned[id], uint32(number))
 	}
 	for _, m := range g.Members {
 		out.Members = append(out.Members, &api.GroupMember{
 			Id: m.ID, Name: m.Name, NodeId: m.Node, Joined: timestamppb.New(time.Unix(0, m.Joined)), Slots: assigned[m.ID],
+			Differs: g.Differs(m),
 		})
 	}
 	return out, v.addLag(ctx, g, slots, out)
@@ -291,8 +317,10 @@ func groupError(err error) error {
 	switch {
 	case errors.Is(err, groups.ErrNotFound):
 		return newError(NotFound, api.ReasonNoGroup, err.Error(), nil)
-	case errors.Is(err, groups.ErrDiffers):
+	case errors.Is(err, groups.ErrDiffers), errors.Is(err, groups.ErrNoSeek):
 		return newError(Refused, api.ReasonGroupDiffers, err.Error(), nil)
+	case errors.Is(err, groups.ErrNothingToSkip):
+		return newError(Refused, api.ReasonNothingToSkip, err.Error(), nil)
 	case errors.Is(err, groups.ErrNoMirror):
 		return newError(NotFound, api.ReasonNoMirror, err.Error(), nil)
 	case errors.Is(err, groups.ErrMirrorDiffers):

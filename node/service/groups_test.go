@@ -14,7 +14,6 @@ import (
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/internal/wait"
-	"chorale/node/groups"
 	"chorale/node/service/servicetest"
 )
 
@@ -210,28 +209,5 @@ func TestTeamsSeeOnlyTheirGroups(t *testing.T) {
 	_, err := SeekGroup.Do(t.Context(), team, &api.SeekGroupRequest{Name: "a/z", Filters: []string{"a/**"}})
 	if kindOf(err) != Denied {
 		t.Errorf("seek: got %v", err)
-	}
-}
-
-// TestIdleSlotSkipsOnlyOthersMessages lets the messages of two topics expire. It isn't parallel, because it changes a
-// variable.
-func TestIdleSlotSkipsOnlyOthersMessages(t *testing.T) {
-	defer func(old time.Duration) { idleSlotCheck = old }(idleSlotCheck)
-	idleSlotCheck = time.Millisecond
-	r := newRig(t, true)
-	r.Publish("", "jobs/1/done", "jobs/2/failed")
-	must(SetRetention.Do(t.Context(), r.root,
-		&api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "jobs/**", MaxAge: int64(time.Second)}}))
-	r.Until("the messages have expired", func() bool { return r.State().Subtrees().TrimPoints.Of("jobs/2/failed") > 2 })
-	await := func(filter string, limit time.Duration) (uint64, error) {
-		ctx, cancel := context.WithTimeout(t.Context(), limit)
-		defer cancel()
-		return r.root.awaitMessage(ctx, groups.Group{Filters: []string{filter}, Assigned: []string{""}}, 0, verify.Position{})
-	}
-	if seq, err := await("jobs/*/paused", servicetest.Timeout); seq != 2 || err != nil {
-		t.Errorf("a group that has lost nothing: got %d, %v", seq, err)
-	}
-	if seq, err := await("jobs/*/failed", 100*time.Millisecond); err == nil {
-		t.Errorf("a group that has lost a message: got %d", seq)
 	}
 }

@@ -3,6 +3,7 @@ package service
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"sync"
@@ -16,6 +17,8 @@ import (
 	"chorale/node/recovery/subscription"
 	"chorale/node/replica"
 	"chorale/segments"
+
+	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -26,9 +29,6 @@ const (
 	// decodedFactor is about how much more memory the messages of a batch take as a ReadResponse.
 	decodedFactor = 4
 )
-
-// idleSlotCheck is how often a node checks whether retention has passed the position of an idle slot. Tests lower it.
-var idleSlotCheck = 20 * time.Second
 
 func (s *Session) joinGroup(
 	ctx context.Context, q *api.JoinGroupRequest, send func(*api.JoinGroupResponse) error,
@@ -51,12 +51,17 @@ func (s *Session) joinGroup(
 			join.Claims[int(slot)] = claim
 		}
 	}
-	if err := s.ensureGroup(ctx, q.Group); err != nil {
+	config, err := s.configToJoin(ctx, q)
+	if err != nil {
 		return err
 	}
+	join.Kind, join.Layout, join.KeepLayout, join.Deletions = config.Kind, config.Layout, q.KeepLayout, q.Deletions
 	g, err := s.groups.State().Group(join.Group)
 	if err != nil {
 		return s.unavailable("this node hasn't applied the new group yet")
+	}
+	if config.Filters != nil {
+		g.Filters = config.Filters
 	}
 	allowed, err := s.admitRead(ctx, g.Filters) // a member counts as a subscription
 	if err != nil {
@@ -81,6 +86,18 @@ func (s *Session) joinGroup(
 	m.tasks.Wait()
 	budget.From(ctx).Release(int64(len(m.claims)) * claimBytes) // the call of an adapter can go on
 	return context.Cause(ctx)
+}
+
+// configToJoin returns what a member asks for, once its group exists.
+func (s *Session) configToJoin(ctx context.Context, q *api.JoinGroupRequest) (groups.Config, error) {
+	config, err := s.groupConfig(ctx, q.Group)
+	if err != nil {
+		return config, err
+	}
+	if q.Again {
+		return config, s.ensureGroup(ctx, groups.Config{Name: config.Name}, nil, false)
+	}
+	return config, s.ensureGroup(ctx, config, q.Group.Start, q.KeepLayout)
 }
 
 // guard runs code of a call in another goroutine than its handler, and turns a panic into an error.
@@ -118,8 +135,10 @@ func (m *member) run(ctx context.Context, membership *groups.Membership) error {
 		out = &api.JoinGroupResponse{}
 		var err error
 		select {
-		case e := <-membership.Events():
-			out.Event, err = m.follow(ctx, e)
+		case <-membership.Told():
+			if e, ok := membership.NextEvent(); ok {
+				out.Event, err = m.follow(ctx, e)
+			}
 		case out.Delivered = <-m.delivered:
 		case <-silence.C:
 			err = s.ready() // a node that is cut off can't claim slots, so it sends the member to another one
@@ -151,6 +170,7 @@ func (m *member) follow(ctx context.Context, e groups.Event) (*api.SlotEvent, er
 	if e.Kind != groups.Claimed {
 		return out, nil
 	}
+	out.Slot.Group, out.Slot.Claim = e.Group.Name, e.Claim
 	out.Filters = e.Group.Filters
 	out.Position = e.Group.Resume(e.Slot, m.session.cluster()).String()
 	out.Seq = e.Slot.Position.Seq
@@ -168,8 +188,13 @@ func (m *member) deliver(ctx context.Context, claimed *api.SlotEvent) (stop func
 		Filters: claimed.Filters, Slot: claimed.Slot, Start: &api.ReadRequest_Position{Position: claimed.Position},
 		Text: m.request.Text, AllowGaps: m.request.AllowGaps,
 	}
+	scanned := claimed.Seq
 	pass := func(r *api.ReadResponse) error {
-		if len(r.Messages)+len(r.Expired) == 0 && r.Throttled == "" {
+		scanned = r.ScannedSeq
+		if !m.request.Deletions {
+			r.Deletions = nil
+		}
+		if len(r.Messages)+len(r.Expired)+len(r.Deletions) == 0 && r.Throttled == "" {
 			return nil
 		}
 		select {
@@ -188,7 +213,10 @@ func (m *member) deliver(ctx context.Context, claimed *api.SlotEvent) (stop func
 		if err == nil {
 			err = m.session.guard(func() error { return m.session.readInBatches(ctx, q, size, pass) })
 		}
-		if ctx.Err() == nil {
+		if e, ok := errors.AsType[*Error](err); ok && e.Reason == api.ReasonExpired {
+			err = m.holdUp(ctx, claimed, scanned+1, e)
+		}
+		if err != nil && ctx.Err() == nil {
 			m.end(err)
 		}
 	})
@@ -198,47 +226,74 @@ func (m *member) deliver(ctx context.Context, claimed *api.SlotEvent) (stop func
 	}
 }
 
+// holdUp reports that a slot has reached a gap. The member's other slots continue.
+func (m *member) holdUp(ctx context.Context, claimed *api.SlotEvent, seq uint64, gap *Error) error {
+	f := &api.Failure{Seq: seq, Gap: true, Reason: "messages have expired before the group has handled them"}
+	f.Topic = gap.Details["topic"]
+	_, err := m.session.commit(ctx, &api.CommitRequest{
+		Group: claimed.Slot.Group, Slot: claimed.Slot.Number, Claim: claimed.Claim, Failure: f,
+	})
+	if errors.Is(err, groups.ErrClaimLost) {
+		return nil
+	}
+	return err
+}
+
+// passed returns the value of api.Opened.Passed.
+func (s *Session) passed(ctx context.Context, slot *api.Slot) (*api.Passed, error) {
+	if slot.GetGroup() == "" {
+		return nil, nil
+	}
+	if err := s.admitGroup(slot.Group); err != nil {
+		return nil, err
+	}
+	if err := s.groups.AwaitClaim(ctx, slot.Claim); err != nil {
+		return nil, err
+	}
+	g, err := s.groups.State().Group(slot.Group)
+	if err != nil {
+		return nil, err
+	}
+	passed := g.Passed(groups.Slot{}) // the subscription can begin before the slot's present position
+	var cost time.Duration
+	for _, f := range passed.GetFloors() {
+		cost += time.Duration(topic.CountLevels(f.Filters...)) * levelCost
+	}
+	return passed, awaitWork(ctx, cost)
+}
+
+// passedBytes returns the memory for leaving out what a group has passed.
+func passedBytes(p *api.Passed) (bytes int64) {
+	for _, f := range p.GetFloors() {
+		bytes += filtersBytes(f.Filters)
+	}
+	return bytes + int64(proto.Size(p))
+}
+
 // awaitMessage implements groups.Join.AwaitMessage. It sleeps like an idle subscription, but sends no positions.
-func (s *Session) awaitMessage(
-	ctx context.Context, g groups.Group, slot int, after verify.Position,
-) (emptyUntil uint64, err error) {
+func (s *Session) awaitMessage(ctx context.Context, g groups.Group, slot int, after verify.Position) (err error) {
 	defer s.recoverPanic("JoinGroup", &err) // each slot has its own goroutine
 	// Each slot builds its own set of filters.
 	if err := s.checkFilters(ctx, g.Filters); err != nil {
-		return 0, err
+		return err
 	}
 	defer budget.From(ctx).Release(filtersBytes(g.Filters))
 	sub, err := s.replica.Stream().Subscribe(ctx, s.slotRequest(g, slot, after))
 	if err != nil {
-		return 0, err
+		return err
 	}
 	defer sub.Close()
 	allowed := &allowance{session: s, token: s.token, filters: g.Filters}
-	trimPoints := s.replica.Stream().Source().TrimPoints
-	gap := false          // the member must learn of it, so the position stays
-	var revealedBy uint64 // any message up to this seq can reveal a gap
-	for due := time.Now().Add(idleSlotCheck); ctx.Err() == nil; {
-		untilDue, cancel := context.WithDeadline(ctx, due)
-		moved := sub.Wait(untilDue) == nil
-		cancel()
-		if moved {
-			if found, err := readAny(ctx, sub, allowed); found || err != nil {
-				return 0, err
-			}
-			deleted, asOf := sub.Deleted()
-			revealedBy = max(revealedBy, asOf)
-			gap = len(deleted)+len(sub.Forgotten()) > 0 || gap
+	for ctx.Err() == nil && sub.Wait(ctx) == nil {
+		if found, err := readAny(ctx, sub, allowed); found || err != nil {
+			return err
 		}
-		if time.Now().Before(due) {
-			continue
+		expired, _ := sub.Deleted()
+		if len(expired)+len(sub.Forgotten()) > 0 || len(sub.Deletions()) > 0 && g.HandlesDeletions() {
+			return nil
 		}
-		overtaken := trimPoints().DeletesAfter(after.Seq, g.Filters)
-		if !gap && sub.Position() >= max(after.Seq+1, revealedBy) && overtaken {
-			return sub.Position(), nil
-		}
-		due = time.Now().Add(idleSlotCheck)
 	}
-	return 0, ctx.Err()
+	return ctx.Err()
 }
 
 // slotRequest asks for the messages of a slot after a position.

@@ -134,6 +134,7 @@ func New(o Options) *Service {
 		_, leads := o.Replica.Raft().Leader()
 		return leads
 	}}
+	s.groupWatch.Advance = s.groups.Advance
 	waited := func(d time.Duration) { s.metrics.recoveryWait.Observe(d.Seconds()) }
 	s.recoveries = newLimiter(o.MaxRecoveries, o.Replica.State().LastPublish, waited)
 	if o.FairShare {

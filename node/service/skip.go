@@ -1,16 +1,295 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
 
 	"chorale/api"
+	"chorale/internal/topic"
+	"chorale/internal/verify"
+	"chorale/node/groups"
+	"chorale/node/groups/lag"
+	"chorale/node/monitor"
+	"chorale/node/replica"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-func (s *Session) previewSkip(context.Context, *api.SkipRequest) (*api.SkipResponse, error) {
-	return nil, errors.ErrUnsupported
+// This file has what holds up the slots of a group, and the calls that get past it.
+
+const (
+	maxPartBytes = 64
+	// stalledAfter is how long a slot must stand still before its next message is suspected without a member's report.
+	stalledAfter = 2 * time.Second
+	// namedSuspects limits the seqs in an error.
+	namedSuspects = 8
+)
+
+// checkFailure returns a member's report in a form that is safe to store and to print.
+func (s *Session) checkFailure(ctx context.Context, f *api.Failure) (groups.Failure, error) {
+	if len(f.Part) > maxPartBytes {
+		return groups.Failure{}, fmt.Errorf("%w: a failure's part has at most %d bytes", replica.ErrInvalid, maxPartBytes)
+	}
+	out := groups.Failure{
+		Seq: f.Seq, Topic: oneLine(f.Topic, topic.MaxBytes), Reason: oneLine(f.Reason, api.MaxReasonBytes), Gap: f.Gap,
+		Part: f.Part,
+	}
+	return out, s.replica.AwaitSeq(ctx, max(f.Seq, 1)-1)
 }
 
-func (s *Session) skipInGroup(context.Context, *api.SkipRequest) (*api.SkipResponse, error) {
-	return nil, errors.ErrUnsupported
+// oneLine shortens a text, and replaces its control characters.
+func oneLine(text string, bytes int) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return ' '
+		}
+		return r
+	}, strings.ToValidUTF8(text[:min(len(text), bytes)], ""))
+}
+
+func (s *Session) describeFailure(g groups.Group, f groups.Failure) *api.Failure {
+	if f.Seq == 0 {
+		return nil
+	}
+	out := &api.Failure{Seq: f.Seq, Gap: f.Gap, Since: timestamppb.New(time.Unix(0, f.Since))}
+	if s.mayRead(g) == nil {
+		out.Topic, out.Reason, out.Part = f.Topic, f.Reason, f.Part
+	}
+	return out
+}
+
+func (s *Session) previewSkip(ctx context.Context, q *api.SkipRequest) (*api.SkipResponse, error) {
+	if err := s.admitGroup(q.Name); err != nil {
+		return nil, err
+	}
+	state, err := s.currentGroups(ctx)
+	if err != nil {
+		return nil, err
+	}
+	g, slots, err := state.WithSlots(q.Name)
+	if err != nil {
+		return nil, err
+	}
+	return describeObstacle(s.findObstacle(ctx, q, g, slots))
+}
+
+func (s *Session) skipInGroup(ctx context.Context, q *api.SkipRequest) (*api.SkipResponse, error) {
+	if err := s.admitGroup(q.Name); err != nil {
+		return nil, err
+	}
+	if q.Seq == 0 {
+		return nil, fmt.Errorf("%w: missing seq: take it from the preview", replica.ErrInvalid)
+	}
+	if err := s.groups.Sync(ctx); err != nil { // a gap must be passed in all slots that have reported it
+		return nil, err
+	}
+	find := func(g groups.Group, slots []groups.Slot) (groups.Obstacle, error) {
+		return s.findObstacle(ctx, q, g, slots)
+	}
+	return describeObstacle(s.groups.Skip(ctx, s.writeUnit, q.Name, find))
+}
+
+func describeObstacle(o groups.Obstacle, err error) (*api.SkipResponse, error) {
+	if err != nil {
+		return nil, err
+	}
+	out := &api.SkipResponse{Skip: o.Skip.Describe(), Topic: o.Topic, Reason: o.Reason, Duplicate: o.Duplicate}
+	for _, number := range o.Slots {
+		out.Slots = append(out.Slots, uint32(number))
+	}
+	return out, nil
+}
+
+// inquiry finds what a request to skip refers to.
+type inquiry struct {
+	session  *Session
+	request  *api.SkipRequest
+	group    groups.Group
+	slots    []groups.Slot
+	measured lag.Group
+	lags     []lag.Lag
+	end      uint64
+}
+
+func (s *Session) findObstacle(
+	ctx context.Context, q *api.SkipRequest, g groups.Group, slots []groups.Slot,
+) (o groups.Obstacle, err error) {
+	if err := s.mayRead(g); err != nil {
+		return o, err
+	}
+	v, err := s.survey(ctx, true)
+	if err != nil {
+		return o, err
+	}
+	defer v.end(ctx)
+	in := inquiry{session: s, request: q, group: g, slots: slots, measured: monitor.LagGroup(g, slots), end: v.End()}
+	in.lags, err = v.Measure(ctx, in.measured, v.admit(ctx, g.Filters))
+	if err != nil {
+		return o, err
+	}
+	o, err = in.find(ctx)
+	o.Skip.End = cmp.Or(o.Skip.End, in.end)
+	return o, err
+}
+
+// find prefers what members have reported to what the node can see for itself.
+func (in inquiry) find(ctx context.Context) (groups.Obstacle, error) {
+	q := in.request
+	if o, ok := in.reported(); ok {
+		return o, nil
+	}
+	if gap := in.gap(q.Seq); len(gap.Slots) > 0 && (q.Gap || q.Seq == 0) {
+		return gap, nil
+	}
+	if q.Seq == 0 {
+		return in.stalled(ctx)
+	}
+	for _, skip := range slices.Backward(in.group.Skips) {
+		if in.means(skip.Seq, skip.GapThrough != 0, skip.Part) {
+			return groups.Obstacle{Skip: skip, Duplicate: true}, nil
+		}
+	}
+	if q.Gap || q.GetPart() != "" {
+		return in.nothing("is no longer held up at seq %d: see chorale groups show", q.Seq)
+	}
+	return in.unhandled(ctx, q.Seq)
+}
+
+func (in inquiry) nothing(format string, args ...any) (groups.Obstacle, error) {
+	return groups.Obstacle{}, fmt.Errorf("%w: %s %s", groups.ErrNothingToSkip, in.group.Name, fmt.Sprintf(format, args...))
+}
+
+// means reports whether the request refers to a failure or a skip. One that comes from a preview must match exactly.
+func (in inquiry) means(seq uint64, gap bool, part string) bool {
+	q := in.request
+	if q.Part != nil {
+		return q.Seq == seq && q.Gap == gap && *q.Part == part
+	}
+	return (q.Seq == 0 || q.Seq == seq) && (gap || !q.Gap)
+}
+
+// reported returns the oldest failure that the request refers to.
+func (in inquiry) reported() (o groups.Obstacle, ok bool) {
+	var oldest groups.Failure
+	for _, slot := range in.slots {
+		f := slot.Failure
+		if f.Seq != 0 && in.means(f.Seq, f.Gap, f.Part) && (!ok || f.Seq < oldest.Seq) {
+			oldest, ok = f, true
+		}
+	}
+	if oldest.Gap {
+		o = in.gap(oldest.Seq)
+	} else {
+		for _, slot := range in.slots { // the event of a deletion can hold up several
+			if slot.Failure.Seq == oldest.Seq && !slot.Failure.Gap {
+				o.Slots = append(o.Slots, slot.Number)
+			}
+		}
+	}
+	o.Skip.Seq, o.Skip.Part, o.Topic, o.Reason = oldest.Seq, oldest.Part, oldest.Topic, oldest.Reason
+	return o, ok
+}
+
+// gap returns what has expired so far, with the slots that it holds up. The seq can be 0.
+func (in inquiry) gap(seq uint64) groups.Obstacle {
+	o := groups.Obstacle{Skip: groups.Skip{Seq: seq, GapThrough: max(in.session.replica.Lag().GapsThrough(in.measured), 1)}}
+	for i, slot := range in.slots {
+		if slot.Failure.Gap || in.lags[i].Loss != lag.NoLoss {
+			o.Slots = append(o.Slots, i)
+			o.Skip.Seq = cmp.Or(o.Skip.Seq, slot.Position.Seq+1)
+		}
+		if slot.Failure.Gap && in.group.Kind == api.KindService { // it can also lack deleted or replaced inputs
+			o.Skip.GapThrough = max(o.Skip.GapThrough, slot.Failure.Seq)
+		}
+	}
+	return o
+}
+
+// stalled returns the next message of the one slot on which a member has got stuck or has ended.
+func (in inquiry) stalled(ctx context.Context) (groups.Obstacle, error) {
+	var waiting, suspects []uint64
+	for i, l := range in.lags {
+		if l.Oldest == 0 {
+			continue
+		}
+		waiting = append(waiting, l.Oldest)
+		if l.Stalled >= stalledAfter && in.slots[i].Attempted() {
+			suspects = append(suspects, l.Oldest)
+		}
+	}
+	switch {
+	case len(suspects) == 1:
+		o, err := in.unhandled(ctx, suspects[0])
+		o.Reason = "no member has reported it, but it is the next message of the only slot that doesn't move"
+		return o, err
+	case len(waiting) == 0:
+		return in.nothing("isn't held up")
+	}
+	slices.Sort(waiting)
+	return in.nothing("has reported no failure. To skip a message anyway, name its seq; the next ones of its slots are %v",
+		waiting[:min(len(waiting), namedSuspects)])
+}
+
+// unhandled returns the message or the event with a seq, if the group has yet to handle it. A service handles its
+// inputs again in each replay, and can have some that other readers no longer see.
+func (in inquiry) unhandled(ctx context.Context, seq uint64) (o groups.Obstacle, err error) {
+	if seq > in.end {
+		return in.nothing("has no message with seq %d: the stream ends at %d", seq, in.end)
+	}
+	o.Skip.Seq = seq
+	o.Topic, err = in.topicOf(ctx, seq)
+	if err != nil {
+		return o, err
+	}
+	number := topic.SlotOf(o.Topic, len(in.slots), in.group.KeyLevels)
+	switch {
+	case in.group.Kind == api.KindService:
+	case o.Topic == "":
+		return in.event(seq)
+	case seq <= in.slots[number].Position.Seq || verify.NewPassed(in.measured.Passed).Has(o.Topic, seq):
+		return in.nothing("has already handled seq %d", seq)
+	}
+	o.Slots = []int{number}
+	return o, nil
+}
+
+// event returns the deletion with a seq, if it is the next one of a slot.
+func (in inquiry) event(seq uint64) (groups.Obstacle, error) {
+	o := groups.Obstacle{Skip: groups.Skip{Seq: seq}, Reason: "it is the event of a deletion"}
+	events, _ := in.session.replica.Lag().NextDeletions(in.measured)
+	for number, next := range events {
+		if next == seq {
+			o.Slots = append(o.Slots, number)
+		}
+	}
+	if o.Slots == nil {
+		return in.nothing("has no message with seq %d: see chorale groups show", seq)
+	}
+	return o, nil
+}
+
+// topicOf returns the topic of the group's message with a seq, or "".
+func (in inquiry) topicOf(ctx context.Context, seq uint64) (name string, err error) {
+	q := &api.ReadRequest{
+		Filters: in.group.Filters, Start: &api.ReadRequest_AfterSeq{AfterSeq: seq - 1}, UntilSeq: seq, AllowGaps: true,
+	}
+	err = in.session.read(withSingleAnswer(ctx), q, func(r *api.ReadResponse) error {
+		if len(r.Messages) > 0 && r.Messages[0].Seq == seq {
+			name = r.Messages[0].Topic
+		}
+		if r.ScannedSeq >= seq {
+			return errEnough
+		}
+		return nil
+	})
+	if errors.Is(err, errEnough) {
+		err = nil
+	}
+	return name, err
 }

@@ -91,6 +91,15 @@ func (s *Session) subscribeAllowed(
 	d.allowStale = q.AllowStale
 	defer d.setRecovering(false)
 	opened := s.opened(sub)
+	opened.Passed, err = s.passed(ctx, q.Slot)
+	if err != nil {
+		return err
+	}
+	floorsBytes := passedBytes(opened.Passed)
+	defer d.call.Release(floorsBytes)
+	if err := d.call.Hold(floorsBytes); err != nil {
+		return err
+	}
 	d.progress = s.watchProgress(q, sub, opened)
 	defer s.console.subscriptions.Remove(d.progress)
 	d.noteSent(sub.After)

@@ -16,7 +16,7 @@ import (
 type consumerState string
 
 const (
-	stateStuck   consumerState = "stuck"   // messages wait, and the position doesn't move although there are members
+	stateStuck   consumerState = "stuck"   // a slot is held up, or doesn't move although there are members
 	stateStopped consumerState = "stopped" // there are no members, and messages wait
 	stateBehind  consumerState = "behind"
 	stateUnknown consumerState = "unknown" // the caller can't measure the lag
@@ -35,8 +35,10 @@ const (
 )
 
 // stateOf judges the lag of a group, or of one of its slots, as "chorale groups list" does.
-func stateOf(g *api.Group, lag *api.Lag) consumerState {
+func stateOf(g *api.Group, lag *api.Lag, slots ...*api.GroupSlot) consumerState {
 	switch {
+	case slices.ContainsFunc(slots, func(s *api.GroupSlot) bool { return s.Failure != nil }):
+		return stateStuck
 	case lag == nil:
 		return stateUnknown
 	case len(g.Members) == 0 && lag.Messages.GetHigh() == 0:
@@ -70,11 +72,11 @@ type groupSummary struct {
 func summarize(g *api.Group) *groupSummary {
 	s := &groupSummary{
 		Name: g.Name, Filters: g.Filters[:min(len(g.Filters), summaryFilters)], FilterCount: len(g.Filters),
-		State: stateOf(g, g.Lag), Slots: len(g.Slots), Members: len(g.Members),
+		State: stateOf(g, g.Lag, g.Slots...), Slots: len(g.Slots), Members: len(g.Members),
 		LagError: g.LagError, lag: g.Lag,
 	}
 	for _, slot := range g.Slots {
-		if stateOf(g, slot.Lag) == stateStuck {
+		if stateOf(g, slot.Lag, slot) == stateStuck {
 			s.StuckSlots++
 		}
 	}
@@ -179,7 +181,7 @@ func (x *exchange) consumer() error {
 	}
 	var states []consumerState
 	for _, slot := range g.Slots {
-		states = append(states, stateOf(g, slot.Lag))
+		states = append(states, stateOf(g, slot.Lag, slot))
 	}
 	return x.replyJSON(http.StatusOK, map[string]any{
 		"summary": summarize(g).withLag(), "group": api.Object(g), "slot_states": states,

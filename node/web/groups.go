@@ -5,6 +5,7 @@ import (
 	"io"
 	"math"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -16,8 +17,11 @@ import (
 
 var (
 	startParameters = []string{"from", "after", "last", "position"}
-	groupParameters = append([]string{"filter", "slots", "key_levels"}, startParameters...)
-	joinParameters  = []string{"member", "member_id", "claims", "timeout", "deliver", "allow_gaps", "compress"}
+	groupParameters = append([]string{"filter", "slots", "key_levels", "kind"}, startParameters...)
+	joinParameters  = []string{
+		"member", "member_id", "claims", "timeout", "deliver", "allow_gaps", "compress", "deletions", "keep_layout", "again",
+	}
+	commitParameters = []string{"slot", "claim", "position", "after", "release", "failed", "topic", "reason", "gap"}
 )
 
 type groupPage struct {
@@ -91,6 +95,23 @@ func (x *exchange) previewSeek() error {
 	return x.replyObject(unary(x, service.PreviewSeek, q))
 }
 
+func (x *exchange) previewSkip() error { return x.askSkip(service.PreviewSkip) }
+
+func (x *exchange) skip() error { return x.askSkip(service.SkipInGroup) }
+
+func (x *exchange) askSkip(call *service.Unary[api.SkipRequest, api.SkipResponse]) error {
+	seq, seqErr := x.number("seq", 1, unlimited)
+	gap, gapErr := x.flag("gap")
+	if err := cmp.Or(seqErr, gapErr); err != nil {
+		return err
+	}
+	q := &api.SkipRequest{Name: x.name, Seq: seq, Gap: gap}
+	if x.query.Has("part") {
+		q.Part = new(x.text("part"))
+	}
+	return x.replyObject(unary(x, call, q))
+}
+
 // groupConfig parses groupParameters. It refuses a body, because settings in it would be ignored.
 func (x *exchange) groupConfig() (*api.GroupConfig, error) {
 	if n, _ := io.ReadFull(x.r.Body, make([]byte, 1)); n > 0 {
@@ -101,6 +122,7 @@ func (x *exchange) groupConfig() (*api.GroupConfig, error) {
 	start, startErr := x.groupStart()
 	return &api.GroupConfig{
 		Name: x.name, Filters: x.query["filter"], Slots: uint32(slots), KeyLevels: uint32(levels), Start: start,
+		Kind: x.text("kind"),
 	}, cmp.Or(slotsErr, levelsErr, startErr)
 }
 
@@ -151,7 +173,7 @@ func toGroupStart(q *api.ReadRequest) *api.GroupStart {
 
 // slot parses the parameters that limit a subscription to one slot. It returns nil if there is none.
 func (x *exchange) slot() (*api.Slot, error) {
-	if !x.query.Has("slot") && !x.query.Has("slots") && !x.query.Has("key_levels") {
+	if !slices.ContainsFunc([]string{"slot", "slots", "key_levels", "group", "claim"}, x.query.Has) {
 		return nil, nil
 	}
 	if !x.query.Has("slot") || !x.query.Has("slots") {
@@ -160,8 +182,27 @@ func (x *exchange) slot() (*api.Slot, error) {
 	number, numberErr := x.number("slot", 0, math.MaxUint32)
 	count, countErr := x.number("slots", 1, math.MaxUint32)
 	levels, levelsErr := x.number("key_levels", 0, math.MaxUint32)
-	s := &api.Slot{Number: uint32(number), Count: uint32(count), KeyLevels: uint32(levels)}
-	return s, cmp.Or(numberErr, countErr, levelsErr)
+	claim, claimErr := x.number("claim", 1, unlimited)
+	if x.query.Has("group") != x.query.Has("claim") {
+		return nil, invalid("the slot is incomplete: give both group and claim")
+	}
+	s := &api.Slot{
+		Number: uint32(number), Count: uint32(count), KeyLevels: uint32(levels), Group: x.text("group"), Claim: claim,
+	}
+	return s, cmp.Or(numberErr, countErr, levelsErr, claimErr)
+}
+
+// failure parses the parameters with which a commit reports that its slot is held up. It returns nil if there is none.
+func (x *exchange) failure() (*api.Failure, error) {
+	if !x.query.Has("failed") {
+		if slices.ContainsFunc([]string{"topic", "reason", "gap"}, x.query.Has) {
+			return nil, invalid("topic, reason and gap describe a failure: add failed=SEQ")
+		}
+		return nil, nil
+	}
+	seq, seqErr := x.number("failed", 0, unlimited)
+	gap, gapErr := x.flag("gap")
+	return &api.Failure{Seq: seq, Topic: x.text("topic"), Reason: x.text("reason"), Gap: gap}, cmp.Or(seqErr, gapErr)
 }
 
 func (x *exchange) commit() error {
@@ -172,7 +213,8 @@ func (x *exchange) commit() error {
 	claim, claimErr := x.number("claim", 1, unlimited)
 	after, afterErr := x.number("after", 0, unlimited)
 	release, releaseErr := x.flag("release")
-	if err := cmp.Or(slotErr, claimErr, afterErr, releaseErr); err != nil {
+	failure, failureErr := x.failure()
+	if err := cmp.Or(slotErr, claimErr, afterErr, releaseErr, failureErr); err != nil {
 		return err
 	}
 	messages, err := x.batch(service.Commit)
@@ -181,7 +223,7 @@ func (x *exchange) commit() error {
 	}
 	q := &api.CommitRequest{
 		Group: x.name, Slot: uint32(slot), Claim: claim, Position: x.query.Get("position"), Messages: messages,
-		Release: release,
+		Release: release, Failure: failure,
 	}
 	if x.query.Has("after") {
 		q.AfterSeq = &after
@@ -214,7 +256,12 @@ func (x *exchange) joinRequest() (q *api.JoinGroupRequest, err error) {
 		}
 	}
 	q.Text = q.Deliver
-	if q.AllowGaps, err = x.flag("allow_gaps"); err != nil {
+	var errs [4]error
+	q.AllowGaps, errs[0] = x.flag("allow_gaps")
+	q.Deletions, errs[1] = x.flag("deletions")
+	q.KeepLayout, errs[2] = x.flag("keep_layout")
+	q.Again, errs[3] = x.flag("again")
+	if err := cmp.Or(errs[:]...); err != nil {
 		return nil, err
 	}
 	if q.AllowGaps && !q.Deliver {
@@ -281,7 +328,7 @@ func (f *feed) takeJoined(r *api.JoinGroupResponse) bool {
 	return !f.broken
 }
 
-// addDelivered adds the gaps and messages of a claim, and how far the node has read.
+// addDelivered adds the gaps, deletions and messages of a claim, and how far the node has read.
 func (f *feed) addDelivered(c ofClaim, r *api.ReadResponse) {
 	gaps, seq := r.Expired, uint64(0)
 	addGaps := func(until uint64) {
@@ -291,15 +338,23 @@ func (f *feed) addDelivered(c ofClaim, r *api.ReadResponse) {
 			f.addObject("expired", c.with(fields))
 		}
 	}
+	deletions := r.Deletions
+	addEvents := func(until uint64) {
+		for ; len(deletions) > 0 && deletions[0].Seq <= until; deletions = deletions[1:] {
+			addGaps(deletions[0].Seq)
+			f.addObject("deleted", c.with(api.Object(deletions[0])))
+		}
+		addGaps(until)
+	}
 	for _, m := range r.Messages {
 		seq = m.Seq
-		addGaps(seq)
+		addEvents(seq)
 		f.add("message", struct {
 			*delivery
 			ofClaim
 		}{toDelivery("message", m), c})
 	}
-	addGaps(math.MaxUint64)
+	addEvents(math.MaxUint64)
 	if len(r.Messages) == 0 || r.ScannedSeq > seq {
 		f.add("progress", struct {
 			progress

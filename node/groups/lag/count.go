@@ -51,6 +51,7 @@ type part struct {
 	// retention may have deleted a wanted message.
 	unseen, doubts int
 	unread         *retention.TrimPoints // see verify.History.Unread
+	passed         *verify.Passed
 }
 
 // count fills in the results of the parts, one for each slot. They include the messages up to the seq that it returns.
@@ -86,8 +87,10 @@ func (j *job) tally(f *topic.Filters, parts []part) (end uint64, points *retenti
 	}
 	points = j.o.Source.TrimPoints()
 	topics, end := j.changed(f, after)
+	passed := verify.NewPassed(j.group.Passed)
 	for i := range parts {
 		p := &parts[i]
+		p.passed = passed
 		p.until, p.first, p.firstValue, p.unread = min(p.until, end), noEnd, noEnd, p.position.History.Unread()
 	}
 	jumps := j.o.Source.History.Jumps()
@@ -105,15 +108,16 @@ func (p *part) start() uint64 { return max(p.after, p.position.Latest) }
 
 // owedAfter returns the seq after which a deleted message of a topic is a loss.
 func (p *part) owedAfter(name string) uint64 {
+	seq := max(p.start(), p.passed.Checked(name))
 	if p.unread.Of(name) > p.position.Seq {
-		return max(p.start(), p.position.History.End)
+		return max(seq, p.position.History.End)
 	}
-	return p.start()
+	return seq
 }
 
 func (p *part) addTopic(t topicStats, points *retention.TrimPoints, jumps jump.List) {
 	p.topics++
-	from := max(p.after+1, p.floor, t.first)
+	from := max(p.after+1, p.floor, t.first, p.passed.Handled(t.name)+1)
 	if points.Highest() > p.after+1 {
 		from = max(from, points.OfTopic(t.id, t.name))
 		switch owed, trim := p.owedAfter(t.name), points.Of(t.name); {
@@ -174,6 +178,7 @@ func (j *job) refine(f *topic.Filters, p *part, points *retention.TrimPoints) {
 	jumps := j.o.Source.History.Jumps()
 	seqs := jumps.Count(p.first-1, p.last)
 	p.high = min(p.high, seqs)
+	p.low -= min(p.low, p.passed.Skipped(p.first, p.last))
 	from := p.first - 1
 	if p.first < j.o.Source.Tip.First() {
 		from = min(max(from, j.survey.coldEnd()), p.last)
@@ -193,7 +198,11 @@ func (j *job) refine(f *topic.Filters, p *part, points *retention.TrimPoints) {
 		p.messages = scan.Exactly(p.low)
 		return
 	}
+	mayBePassed := at < p.passed.Highest()
 	indexed, at := j.explain(f, points, at, p.last)
+	if mayBePassed {
+		indexed.Low = 0
+	}
 	rest := skipped + jumps.Count(at, p.last)
 	share := float64(rest) / float64(seqs)
 	m := indexed.Plus(scan.Exactly(count)).Plus(segments.Amount{Estimate: uint64(p.estimate * share), High: rest})
@@ -236,10 +245,13 @@ func (j *job) read(
 			if r.Seq() > p.last {
 				break
 			}
+			p.note(r, names, points)
+			if r.Seq() <= p.passed.Highest() && p.passed.Has(names.Name(r.Topic()), r.Seq()) {
+				continue
+			}
 			if count++; count == 1 {
 				p.oldest, p.found, p.time = r.Seq(), true, r.Time()
 			}
-			p.note(r, names, points)
 		}
 		if err != nil {
 			return count, min(c.Position(), p.last)
@@ -250,7 +262,11 @@ func (j *job) read(
 
 // note learns from the link of a message to the previous one of its topic.
 func (p *part) note(r message.Record, names *topic.View, points *retention.TrimPoints) {
-	if r.Prev() <= p.start() {
+	start := p.start()
+	if p.passed != nil {
+		start = max(start, p.passed.Handled(names.Name(r.Topic())))
+	}
+	if r.Prev() <= start && r.Seq() > start {
 		p.unseen--
 	}
 	if p.doubts == 0 || r.Prev() == 0 || r.Prev() >= points.Highest() {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"chorale/api"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/segments"
@@ -19,6 +20,7 @@ type Group struct {
 	Filters   []string // valid and canonical
 	KeyLevels int
 	Slots     []Slot
+	Passed    *api.Passed // what doesn't count although it is after a position; can be nil
 }
 
 // Slot is the progress of a group in one part of its topics.

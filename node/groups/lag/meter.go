@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"chorale/api"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
@@ -14,6 +15,8 @@ import (
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/tip"
+
+	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -58,6 +61,7 @@ type memory struct {
 	dropped   bool // by Sweep
 	filters   []string
 	keyLevels int
+	passed    *api.Passed
 	slots     []backlog
 	// watcher is nil unless the group is quiet. It tells whether a message after the seq "checked" matches.
 	watcher *tip.Watcher
@@ -101,8 +105,10 @@ func (mt *Meter) lock(g Group) *memory {
 			m.mu.Unlock()
 			continue
 		}
-		if !slices.Equal(m.filters, g.Filters) || m.keyLevels != g.KeyLevels || len(m.slots) != len(g.Slots) {
+		if !slices.Equal(m.filters, g.Filters) || m.keyLevels != g.KeyLevels || len(m.slots) != len(g.Slots) ||
+			!proto.Equal(m.passed, g.Passed) {
 			mt.unwatch(m)
+			m.passed = g.Passed
 			m.filters, m.keyLevels, m.slots = g.Filters, g.KeyLevels, make([]backlog, len(g.Slots))
 		}
 		return m

@@ -37,6 +37,9 @@ type Survey struct {
 // Survey begins a survey.
 func (mt *Meter) Survey() *Survey { return &Survey{meter: mt, end: mt.o.State.End()} }
 
+// End returns a seq up to which each measurement of the survey knows the stream.
+func (s *Survey) End() uint64 { return s.end }
+
 // coldEnd returns the last seq of the newest file that this node reads from the object store, or 0.
 func (s *Survey) coldEnd() uint64 {
 	if s.cold == nil {

@@ -1,0 +1,88 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"chorale/client"
+	"chorale/internal/wait"
+)
+
+func (s *shop) untilGroup(what string, holds func(client.Group) bool) (g client.Group) {
+	s.t.Helper()
+	if !wait.Until(s.ctx, 10*time.Millisecond, func() bool {
+		g, _ = s.c.GroupLag(s.ctx, "billing")
+		return g.Lag != nil && holds(g)
+	}) {
+		s.t.Fatalf("never true: %s", what)
+	}
+	return g
+}
+
+// TestSkipAfterLayoutChanges lets one message hang through two changes of the layout and a rollback.
+func TestSkipAfterLayoutChanges(t *testing.T) {
+	s := newShop(t)
+	s.order(0, 50)
+	p, err := s.c.Publisher(client.PublisherOptions{})
+	s.must(err)
+	p.Publish(s.ctx, client.Message{Topic: "orders/3/bad"})
+	s.must(p.Close(s.ctx))
+	bad := s.read("orders/3/bad", 1)[0].Seq
+	handle := func(ctx context.Context, in client.Input) ([]client.Message, error) {
+		if in.Seq == bad {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		return copyOrder(ctx, in)
+	}
+	stop := func() error { return nil }
+	for i, slots := range []int{4, 7, 2, 4} {
+		s.order(50+50*i, 100+50*i)
+		stopNext := s.start(s.c, billing(slots), handle)
+		s.must(stop())
+		stop = stopNext
+		s.untilGroup("only one slot waits", func(g client.Group) bool {
+			waits := func(slot client.GroupSlot) bool { return slot.Lag.Messages.High > 0 && slot.Lag.OldestSeq != bad }
+			return len(g.Slots) == slots && !slices.ContainsFunc(g.Slots, waits)
+		})
+	}
+	for _, again := range []bool{false, true} {
+		got, err := s.c.Skip(s.ctx, "billing", client.Skip{Seq: bad})
+		if err != nil || got.Duplicate != again {
+			t.Fatalf("got %+v, %v", got, err)
+		}
+	}
+	s.untilGroup("no lag", func(g client.Group) bool { return g.Lag.Messages.High == 0 && len(g.Skips) == 1 })
+	s.wantCopies(250)
+	for _, seq := range []uint64{0, bad - 1, bad + 1, 1 << 40} {
+		if _, err := s.c.PreviewSkip(s.ctx, "billing", seq); !errors.Is(err, client.ErrRefused) {
+			t.Errorf("seq %d: got %v", seq, err)
+		}
+	}
+}
+
+func TestSkipForService(t *testing.T) {
+	s := newShop(t)
+	s.order(0, 3)
+	o := billing(1).Group
+	o.Kind = client.GroupOfService
+	for _, f := range []client.Failure{{Seq: 2, Part: "timer"}, {Seq: 2}, {Seq: 2, Gap: true}} {
+		f.Reason = "a\x1bb"
+		s.must(s.c.JoinGroup(s.ctx, o, func(ctx context.Context, claim *client.Claim) error { return claim.Fail(ctx, f) }))
+		preview, err := s.c.PreviewSkip(s.ctx, o.Name, 0)
+		s.must(err)
+		got, err := s.c.Skip(s.ctx, o.Name, preview.Skip)
+		if err != nil || got.Duplicate || got.Part != f.Part || (got.GapThrough == 2) != f.Gap || got.Reason != "a b" {
+			t.Fatalf("%+v: got %+v, %v", f, got, err)
+		}
+	}
+	if _, err := s.c.SeekGroup(s.ctx, o.Name, client.Tip()); !errors.Is(err, client.ErrRefused) {
+		t.Errorf("a seek: got %v", err)
+	}
+	if err := s.c.Consume(s.ctx, billing(1), copyOrder); !errors.Is(err, client.ErrRefused) {
+		t.Errorf("a worker: got %v", err)
+	}
+}

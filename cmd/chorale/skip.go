@@ -1,0 +1,148 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"time"
+
+	"chorale/client"
+	"chorale/cmd/internal/cli"
+
+	"github.com/spf13/cobra"
+)
+
+const skipLong = `Let a group or a service continue without one message, or without messages that have expired.
+Nothing else is skipped, and no output is repeated. Other readers still get the message.
+
+Without a seq, the command takes the oldest thing that holds up a slot; see "chorale groups show".
+With a seq, it can skip any unhandled message, also if no member runs. Use a seq in scripts:
+repeating that command changes nothing.
+
+The command shows what it would skip, and asks for confirmation. Use --dry-run to see only that,
+and --yes in scripts.`
+
+func (g *groupsCmd) newSkipCmd() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "skip NAME [SEQ]", Short: "Get a group past one message or gap", Long: skipLong,
+		Args: cobra.RangeArgs(1, 2), ValidArgsFunction: cli.FirstArg(completeGroups(&g.Connection)),
+		Example: "  chorale groups skip shop/billing\n  chorale groups skip shop/billing --seq 151003 --yes",
+	}
+	cmd.Flags().Uint64Var(&g.seq, "seq", 0, "skip the message with this `seq`; same as the argument")
+	cmd.Flags().BoolVar(&g.dryRun, "dry-run", false, "show what would be skipped, and change nothing")
+	cli.AddYes(cmd)
+	return g.command(cmd, g.skip)
+}
+
+func (g *groupsCmd) skip(cmd *cobra.Command, c *client.Client, args []string) error {
+	name, seq, given := args[0], g.seq, cmd.Flags().Changed("seq")
+	var err error
+	if len(args) > 1 {
+		if given {
+			return cli.Usagef("the seq is given twice: leave out --seq")
+		}
+		seq, err = strconv.ParseUint(strings.ReplaceAll(args[1], ",", ""), 10, 64)
+		given = true
+	}
+	if err != nil || given && seq == 0 {
+		return cli.Usagef("invalid seq: want a number from 1, as in chorale groups show")
+	}
+	s, err := c.PreviewSkip(cmd.Context(), name, seq)
+	if err != nil {
+		return err
+	}
+	text := fmt.Sprintf("%s would skip %s.\n", name, skippedText(s))
+	if s.Reason != "" {
+		text += "Reason: " + s.Reason + "\n"
+	}
+	switch {
+	case s.Duplicate:
+		text = fmt.Sprintf("%s has already skipped %s.\n", name, skippedText(s))
+	case !g.dryRun:
+		fmt.Fprint(cmd.ErrOrStderr(), text)
+		if err := cli.Confirm(cmd, "Skip it?"); err != nil {
+			return err
+		}
+		if s, err = c.Skip(cmd.Context(), name, s.Skip); err != nil {
+			return err
+		}
+		text = fmt.Sprintf("%s continues without %s.\n", name, skippedText(s))
+	}
+	if g.json {
+		return cli.JSON(cmd.OutOrStdout(), map[string]any{
+			"name": name, "skip": skipJSON(s.Skip), "slots": append([]int{}, s.Slots...), "topic": s.Topic,
+			"reason": s.Reason, "duplicate": s.Duplicate,
+		})
+	}
+	_, err = fmt.Fprint(cmd.OutOrStdout(), text)
+	return err
+}
+
+func skippedText(s client.Skipped) string {
+	text := fmt.Sprint("seq ", s.Seq)
+	switch {
+	case s.GapThrough != 0:
+		text = fmt.Sprint("the missing messages up to seq ", s.GapThrough)
+	case s.Part != "":
+		text = fmt.Sprintf("the step %q at %s", s.Part, text)
+	case s.Topic != "":
+		text += " of " + s.Topic
+	}
+	if len(s.Slots) == 1 {
+		text += fmt.Sprint(" in slot ", s.Slots[0])
+	} else if len(s.Slots) > 1 {
+		text += " in " + cli.Plural(len(s.Slots), "slot")
+	}
+	return text
+}
+
+// heldUp counts the slots that have a failure.
+func heldUp(g client.Group) (slots int) {
+	for _, s := range g.Slots {
+		if s.Failure != nil {
+			slots++
+		}
+	}
+	return slots
+}
+
+// printObstacles adds the failures and the last skip to the table of a group.
+func printObstacles(t io.Writer, g client.Group) {
+	for i, s := range g.Slots {
+		f := s.Failure
+		if f == nil {
+			continue
+		}
+		what := fmt.Sprint("seq ", f.Seq)
+		if f.Gap {
+			what = "a gap at " + what
+		}
+		if f.Topic != "" {
+			what += " of " + f.Topic
+		}
+		if f.Reason != "" {
+			what += ": " + f.Reason
+		}
+		fmt.Fprintf(t, "held up\tslot %d, for %s, by %s\n", i, roughly(time.Since(f.Since)), what)
+	}
+	if n := len(g.Skips); n > 0 {
+		fmt.Fprintf(t, "skips\t%d, most recently %s\n", n, skippedText(client.Skipped{Skip: g.Skips[n-1]}))
+	}
+}
+
+type skipJSON struct {
+	Seq        uint64 `json:"seq"`
+	Part       string `json:"part,omitempty"`
+	GapThrough uint64 `json:"gap_through,omitempty"`
+	End        uint64 `json:"end_seq"`
+}
+
+type failureJSON struct {
+	Seq    uint64    `json:"seq"`
+	Topic  string    `json:"topic,omitempty"`
+	Reason string    `json:"reason,omitempty"`
+	Gap    bool      `json:"gap"`
+	Part   string    `json:"part,omitempty"`
+	Since  time.Time `json:"since"`
+}

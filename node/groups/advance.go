@@ -1,0 +1,35 @@
+package groups
+
+import (
+	"context"
+
+	"chorale/internal/message"
+)
+
+// Advance moves slots forward to a seq, up to which they have nothing to handle. It leaves out those that have changed
+// since the caller has read them. Their owners needn't know: a commit continues from the previous commit.
+func (gs *Groups) Advance(ctx context.Context, seen Group, idle []Slot, until uint64) error {
+	_, err := gs.update(ctx, gs.o.Write, func(s State) (change, error) {
+		g, err := s.Group(seen.Name)
+		if err != nil || g.Generation != seen.Generation || g.Deletions != seen.Deletions {
+			return change{}, err
+		}
+		var writes []message.Write
+		for _, slot := range idle {
+			if s.Changed(g, []Slot{slot}) {
+				continue
+			}
+			if seq := slot.Failure.Seq; seq > slot.Position.Seq && seq <= until {
+				slot.Failure, slot.owner = Failure{}, "" // its cause is gone, so the member must start over
+			}
+			slot.Position.Spans = nil
+			slot.Position = slot.Position.At(until)
+			writes = append(writes, slot.write(g.Name))
+		}
+		if writes == nil {
+			return change{}, nil
+		}
+		return change{writes: append(writes, g.unchanged())}, nil
+	})
+	return err
+}

@@ -1,0 +1,136 @@
+package groups
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/topic"
+	"chorale/internal/verify"
+)
+
+const (
+	maxFloors = 16
+	// keepDropped is how long a group remembers where it has stopped in topics that it no longer reads.
+	keepDropped = 7 * 24 * time.Hour
+)
+
+// Floor says how far a group has got with one layout; see api.Floor.
+type Floor struct {
+	Layout  Layout   `json:"layout"`
+	Since   uint64   `json:"since,omitzero"`
+	Seqs    []uint64 `json:"seqs"`
+	Checked []uint64 `json:"checked,omitempty"`
+	Used    int64    `json:"used"` // when the group last had or planned the layout, in ns since 1970 UTC
+}
+
+func (f Floor) highest() uint64 { return max(f.Since, slices.Max(f.Seqs)) }
+
+func (f Floor) checked() []uint64 {
+	if f.Checked == nil {
+		return f.Seqs
+	}
+	return f.Checked
+}
+
+// useFloor returns the floor of a layout, which the caller may change. If there is none, it adds one.
+func (g *Group) useFloor(l Layout, since uint64, now time.Time) *Floor {
+	g.Floors = slices.Clone(g.Floors)
+	i := slices.IndexFunc(g.Floors, func(f Floor) bool { return f.Layout.equal(l) })
+	if i < 0 {
+		i = len(g.Floors)
+		g.Floors = append(g.Floors, Floor{Layout: l, Since: since, Seqs: make([]uint64, l.Slots)})
+	}
+	g.Floors[i].Used = now.UnixNano()
+	return &g.Floors[i]
+}
+
+// raiseFloor records the positions of the slots in the floor of the group's layout, and returns it.
+func (g *Group) raiseFloor(slots []Slot, now time.Time) Floor {
+	f := g.useFloor(g.layout(), 0, now)
+	f.Seqs, f.Checked = slices.Clone(f.Seqs), slices.Clone(f.checked())
+	for i, s := range slots {
+		f.Seqs[i] = max(f.Seqs[i], s.Position.Seq)
+		f.Checked[i] = max(f.Checked[i], s.Position.Checked())
+	}
+	if slices.Equal(f.Seqs, f.Checked) {
+		f.Checked = nil
+	}
+	return *f
+}
+
+// prepareFloors makes sure that the next layout has a floor, so that its new topics begin after the seq "end".
+func (g *Group) prepareFloors(slots []Slot, next Layout, end uint64, now time.Time) error {
+	g.dropFloors(g.raiseFloor(slots, now), now)
+	g.useFloor(next, end, now)
+	if len(g.Floors) > maxFloors {
+		return fmt.Errorf("%w: %s has had %d layouts without catching up: keep the layout, and see chorale groups show",
+			ErrFull, g.Name, maxFloors)
+	}
+	return nil
+}
+
+// dropFloors drops what the current floor makes needless, once it is above all others. The floors with topics that the
+// group no longer reads only go together: a lower one that stayed would repeat messages.
+func (g *Group) dropFloors(current Floor, now time.Time) {
+	low := slices.Min(current.checked())
+	former := func(f Floor) bool { return !f.Layout.equal(current.Layout) }
+	if current.Since > low || slices.ContainsFunc(g.Floors, func(f Floor) bool { return former(f) && f.highest() > low }) {
+		return
+	}
+	dropped := func(filter string) bool {
+		return !slices.ContainsFunc(g.Filters, func(own string) bool { return topic.Covers(own, filter) })
+	}
+	g.Floors = slices.DeleteFunc(g.Floors, func(f Floor) bool {
+		return former(f) && !slices.ContainsFunc(f.Layout.Filters, dropped)
+	})
+	recent := func(f Floor) bool { return former(f) && now.Sub(time.Unix(0, f.Used)) < keepDropped }
+	if len(g.Floors) >= maxFloors || !slices.ContainsFunc(g.Floors, recent) {
+		g.Floors = []Floor{current}
+	}
+}
+
+// startAfter returns the position at which all slots of a new layout begin.
+func (g Group) startAfter(former []Slot) verify.Position {
+	floors, seq := verify.NewPassed(&api.Passed{Floors: g.describeFloors()}), uint64(math.MaxUint64)
+	for _, filter := range g.Filters {
+		seq = min(seq, floors.Checked(filter))
+	}
+	p := slices.MinFunc(former, func(a, b Slot) int { return cmp.Compare(a.Position.Seq, b.Position.Seq) }).Position
+	p.Spans = nil // the slots find them again
+	return p.At(seq)
+}
+
+func (g Group) describeFloors() (out []*api.Floor) {
+	for _, f := range g.Floors {
+		out = append(out, &api.Floor{
+			Filters: f.Layout.Filters, KeyLevels: uint32(f.Layout.KeyLevels), Since: f.Since, Seqs: f.Seqs, Checked: f.Checked,
+		})
+	}
+	return out
+}
+
+// Passed returns what the group has dealt with after the positions of the given slots, or nil.
+func (g Group) Passed(slots ...Slot) *api.Passed {
+	after := uint64(math.MaxUint64)
+	for _, s := range slots {
+		after = min(after, s.Position.Checked())
+	}
+	var out api.Passed
+	if slices.ContainsFunc(g.Floors, func(f Floor) bool { return f.highest() > after }) {
+		out.Floors = g.describeFloors()
+	}
+	for _, s := range g.Skips {
+		// A service must still reach a skipped message, because timers can be due there.
+		if s.GapThrough > after || s.GapThrough == 0 && s.Seq > after && g.Kind != api.KindService {
+			out.Skips = append(out.Skips, s.Describe())
+		}
+	}
+	if out.Floors == nil && out.Skips == nil {
+		return nil
+	}
+	return &out
+}

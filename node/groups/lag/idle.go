@@ -1,0 +1,82 @@
+package lag
+
+import (
+	"time"
+
+	"chorale/internal/retention"
+	"chorale/internal/topic"
+	"chorale/internal/verify"
+)
+
+// Since returns how long ago a moment of the cluster's time was.
+func (mt *Meter) Since(nanos int64) time.Duration { return time.Duration(mt.o.Now().Time - nanos) }
+
+// noticeSteps limits the comparisons of filters with notices in one call. The result then errs on the safe side.
+const noticeSteps = 1 << 20
+
+// Overtaken reports whether retention has passed a seq, in or near the topics of a group. The cluster doesn't remember
+// all expired topics, so a subscription from there might one day report a gap that isn't one.
+func (mt *Meter) Overtaken(g Group, seq uint64) bool {
+	return mt.o.Source.TrimPoints().DeletesAfter(seq, g.Filters) || mt.lastForgotten(g, seq) > seq
+}
+
+// lastForgotten returns the highest seq that a forgotten topic of a group may have had, but at least the given one.
+func (mt *Meter) lastForgotten(g Group, seq uint64) uint64 {
+	notices := mt.o.State.TrimPoints().Deletions().ExpiredSince(seq)
+	if len(notices) == 0 {
+		return seq
+	}
+	audience := retention.Audience{Filters: parse(g.Filters)}
+	for _, n := range notices {
+		if n.Last > seq && (audience.Steps > noticeSteps || len(audience.Expired(n)) > 0) {
+			seq = n.Last
+		}
+	}
+	return seq
+}
+
+// GapsThrough returns a seq after which no message of a group has expired.
+func (mt *Meter) GapsThrough(g Group) (seq uint64) {
+	filters := parse(g.Filters)
+	for _, p := range mt.o.Source.TrimPoints().List() {
+		if p.Seq > seq && (p.Filter == retention.WholeStream || filters.Reaches(p.Name())) {
+			seq = p.Seq - 1
+		}
+	}
+	return mt.lastForgotten(g, seq)
+}
+
+// NextDeletions returns, for each slot, the seq of the first deletion's event after its position, or 0. It also returns
+// the seq of the last event that any slot hasn't passed, even if that slot doesn't get it.
+func (mt *Meter) NextDeletions(g Group) (next []uint64, last uint64) {
+	next = make([]uint64, len(g.Slots))
+	after := uint64(noEnd)
+	for _, s := range g.Slots {
+		after = min(after, s.Position.Seq)
+	}
+	notices := mt.o.State.TrimPoints().Deletions().Since(after)
+	if len(notices) == 0 {
+		return next, 0
+	}
+	audience, passed := retention.Audience{Filters: parse(g.Filters)}, verify.NewPassed(g.Passed)
+	for _, n := range notices {
+		events := []string{"**"}
+		if audience.Steps <= noticeSteps {
+			events = audience.Deleted(n)
+		}
+		for _, filter := range events {
+			last = n.Seq
+			if passed.Has(filter, n.Seq) {
+				continue
+			}
+			audience.Steps += int64(len(g.Slots))
+			for i, s := range g.Slots {
+				slot := topic.Slot{Number: i, Count: len(g.Slots), KeyLevels: g.KeyLevels}
+				if next[i] == 0 && n.Seq > s.Position.Seq && slot.MayHave(filter) {
+					next[i] = n.Seq
+				}
+			}
+		}
+	}
+	return next, last
+}

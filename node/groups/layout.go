@@ -1,0 +1,229 @@
+package groups
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/wait"
+)
+
+// This file decides which layout a group has, and changes it. floors.go carries the positions over.
+
+const (
+	// maxWishes is how many wishes a group remembers, unless its members have more.
+	maxWishes = 16
+	// releasePoll is how often a member's node checks whether all slots are released for the next layout.
+	releasePoll = 50 * time.Millisecond
+)
+
+// Layout says what a group reads, and how it divides that.
+type Layout struct {
+	Filters   []string `json:"filters,omitempty"` // from Canonical
+	Slots     int      `json:"slots,omitzero"`
+	KeyLevels int      `json:"key_levels,omitzero"`
+}
+
+func (g Group) layout() Layout {
+	return Layout{Filters: g.Filters, Slots: g.Slots(), KeyLevels: g.KeyLevels}
+}
+
+func (l Layout) equal(other Layout) bool {
+	return l.Slots == other.Slots && l.KeyLevels == other.KeyLevels && slices.Equal(l.Filters, other.Filters)
+}
+
+// with returns l with those fields of another layout that aren't zero.
+func (l Layout) with(other Layout) Layout {
+	if other.Filters != nil {
+		l.Filters = other.Filters
+	}
+	l.Slots = cmp.Or(other.Slots, l.Slots)
+	l.KeyLevels = cmp.Or(other.KeyLevels, l.KeyLevels)
+	return l
+}
+
+// check returns an error that wraps ErrDiffers unless the group agrees with the fields that aren't zero.
+func (l Layout) check(g Group) error {
+	var differences []string
+	if l.Filters != nil && !slices.Equal(l.Filters, g.Filters) {
+		differences = append(differences, fmt.Sprintf("the filters %s, not %s", g.Filters, l.Filters))
+	}
+	if l.Slots != 0 && l.Slots != g.Slots() {
+		differences = append(differences, fmt.Sprintf("%d slots, not %d", g.Slots(), l.Slots))
+	}
+	if l.KeyLevels != 0 && l.KeyLevels != g.KeyLevels {
+		differences = append(differences, fmt.Sprintf("%d key levels, not %d", g.KeyLevels, l.KeyLevels))
+	}
+	if differences == nil {
+		return nil
+	}
+	return fmt.Errorf("%w: %s has %s. Use its settings or another name; to change them, deploy its program with others",
+		ErrDiffers, g.Name, strings.Join(differences, ", and "))
+}
+
+// Wish is a layout that members ask for. When the last of them has left, only Sum stays. So an old version that
+// restarts isn't taken for a new one.
+type Wish struct {
+	Sum     string `json:"sum"`
+	Layout  Layout `json:"layout,omitzero"`  // a field that is zero agrees with any value
+	Passive bool   `json:"passive,omitzero"` // it never changes the group
+}
+
+func newWish(l Layout, passive bool) Wish {
+	w := Wish{Layout: l, Passive: passive}
+	if passive || !l.equal(Layout{}) {
+		sum := sha256.Sum256(encode(w))
+		w.Sum = hex.EncodeToString(sum[:8])
+	}
+	return w
+}
+
+func (g Group) indexOfWish(sum string) int {
+	return slices.IndexFunc(g.Wishes, func(w Wish) bool { return w.Sum == sum })
+}
+
+func (g Group) wishOf(m Member) Wish {
+	if i := g.indexOfWish(m.Wish); i >= 0 {
+		return g.Wishes[i]
+	}
+	return Wish{}
+}
+
+func (g *Group) addWish(w Wish) {
+	g.Wishes = slices.Clone(g.Wishes)
+	if i := g.indexOfWish(w.Sum); i >= 0 {
+		g.Wishes[i] = w
+	} else if w.Sum != "" {
+		g.Wishes = append(g.Wishes, w)
+	}
+}
+
+// Differs reports whether a member must stand by, because it asks for other filters or key levels.
+func (g Group) Differs(m Member) bool {
+	wanted := g.wishOf(m).Layout
+	wanted.Slots = 0
+	return !g.layout().with(wanted).equal(g.layout())
+}
+
+// followMembers updates what depends on the list of members, and returns the layout that they ask for.
+func (g *Group) followMembers() Layout {
+	wanted, surplus := g.layout(), len(g.Wishes)-maxWishes
+	var kept []Wish
+	for _, w := range g.Wishes {
+		switch used := slices.ContainsFunc(g.Members, func(m Member) bool { return m.Wish == w.Sum }); {
+		case used && w.Passive:
+			kept = append(kept, w)
+		case used:
+			kept, wanted = append(kept, w), wanted.with(w.Layout)
+		case w.Passive || surplus > 0:
+			surplus--
+		default:
+			kept = append(kept, Wish{Sum: w.Sum})
+		}
+	}
+	g.Wishes = kept
+	if slices.ContainsFunc(g.Members, func(m Member) bool { return m.Deletions || !g.wishOf(m).Passive }) {
+		g.Deletions = slices.ContainsFunc(g.Members, func(m Member) bool { return m.Deletions })
+	}
+	return wanted
+}
+
+// reassign divides the slots among the members that can work. Before a change of the layout, none can.
+func (g *Group) reassign() {
+	var able []Member
+	if g.Next == nil {
+		able = slices.DeleteFunc(slices.Clone(g.Members), g.Differs)
+	}
+	g.Assigned = assign(g.Assigned, able)
+}
+
+// plan returns the group on its way to a layout, which can be the one that it has.
+func (gs *Groups) plan(ctx context.Context, s State, g Group, next Layout) (Group, error) {
+	switch {
+	case next.equal(g.layout()):
+		g.Next = nil
+	case g.Next != nil && next.equal(*g.Next):
+	case g.Kind == api.KindService: // it replays its inputs itself, so it needs no floors
+		g.Next = &next
+	default:
+		_, slots, err := s.WithSlots(g.Name)
+		if err != nil {
+			return Group{}, err
+		}
+		end, err := gs.o.End(ctx)
+		if err != nil {
+			return Group{}, err
+		}
+		if err := g.prepareFloors(slots, next, end, gs.o.Now()); err != nil {
+			return Group{}, err
+		}
+		g.Next = &next
+	}
+	g.reassign()
+	return g, nil
+}
+
+// awaitRelease waits until no slot of a group has an owner, or the owners have used up their timeouts since a moment.
+// It returns false if ctx ends first.
+func (gs *Groups) awaitRelease(ctx context.Context, g Group, since time.Time) bool {
+	for number := 0; number < g.Slots(); {
+		slot, _ := gs.State().Slot(g.Name, number) // changeLayout reports the error
+		if owner, owned := g.Owner(slot); !owned || time.Since(since) >= owner.Timeout {
+			number++
+		} else if !wait.Sleep(ctx, releasePoll) {
+			return false
+		}
+	}
+	return true
+}
+
+// changeLayout gives a group its next layout, if it has one. It first ends the claims that are left, because their
+// commits could hold up the change for ever.
+func (gs *Groups) changeLayout(ctx context.Context, write Write, name string) error {
+	for again := true; again; {
+		err := gs.changeMembers(ctx, write, queue{group: name}, func(s State) (change, error) {
+			again = false
+			g, slots, err := s.WithSlots(name)
+			if err != nil || g.Next == nil {
+				return change{}, err
+			}
+			again = slices.ContainsFunc(slots, func(slot Slot) bool { return g.honors(slot, slot.Claim) })
+			g.Generation++
+			if again {
+				return change{writes: []message.Write{g.write()}}, nil
+			}
+			return change{writes: gs.layoutWrites(g, slots)}, nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// layoutWrites returns the writes that replace the layout with g.Next. No slot may have a valid claim, so none can
+// commit without a change of the group.
+func (gs *Groups) layoutWrites(g Group, slots []Slot) []message.Write {
+	next, movesSlots := *g.Next, g.Kind != api.KindService
+	if movesSlots {
+		g.raiseFloor(slots, gs.o.Now())
+	}
+	g.Filters, g.KeyLevels, g.Next = next.Filters, next.KeyLevels, nil
+	g.Assigned = make([]string, next.Slots)
+	g.reassign()
+	writes := []message.Write{g.write()}
+	if movesSlots {
+		writes = append(writes, gs.resetSlots(g, g.startAfter(slots))...)
+	}
+	for number := next.Slots; number < len(slots); number++ {
+		writes = append(writes, message.Write{Key: slotKey(g.Name, number)})
+	}
+	return writes
+}

@@ -1,0 +1,115 @@
+package groups
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/message"
+)
+
+// A group keeps keptSkips for its operators, and up to maxSkips that it still needs. A service needs all.
+const keptSkips, maxSkips = 100, 1000
+
+// ErrNothingToSkip means that a group isn't held up by what the caller has named.
+var ErrNothingToSkip = errors.New("nothing to skip")
+
+// Failure says why a slot is held up; see api.Failure.
+type Failure struct {
+	Seq    uint64 `json:"seq"`
+	Topic  string `json:"topic,omitzero"`
+	Reason string `json:"reason,omitzero"`
+	Gap    bool   `json:"gap,omitzero"`
+	Part   string `json:"part,omitzero"`
+	Since  int64  `json:"since"` // ns since 1970 UTC
+}
+
+// fail sets the failure of a slot. It ignores a report that a commit has overtaken. Only a service, which replays its
+// inputs, can fail before its position.
+func (s *Slot) fail(g Group, f Failure, now time.Time) {
+	switch {
+	case f.Seq == 0:
+		s.Failure = Failure{}
+	case f.Seq == s.Failure.Seq:
+		f.Since = s.Failure.Since
+		s.Failure = f
+	case f.Seq > s.Position.Seq || g.Kind == api.KindService:
+		f.Since = now.UnixNano()
+		s.Failure = f
+	case f.Seq > s.committed: // Advance has found that the cause is gone, so the member must start over
+		s.owner = ""
+	}
+}
+
+// Skip is a message, an event or a gap without which a group continues; see api.Skip.
+type Skip struct {
+	Seq        uint64 `json:"seq"`
+	GapThrough uint64 `json:"gap_through,omitzero"`
+	Part       string `json:"part,omitzero"`
+	End        uint64 `json:"end"`
+}
+
+// Describe returns the skip as the API has it.
+func (s Skip) Describe() *api.Skip {
+	return &api.Skip{Seq: s.Seq, GapThrough: s.GapThrough, Part: s.Part, EndSeq: s.End}
+}
+
+// Obstacle is what holds up some slots of a group.
+type Obstacle struct {
+	Skip          Skip
+	Slots         []int
+	Topic, Reason string
+	Duplicate     bool // it is skipped already
+}
+
+// Skip records the obstacle that find returns, and ends the claims of its slots. It moves no position, because earlier
+// messages may be uncommitted.
+func (gs *Groups) Skip(
+	ctx context.Context, write Write, name string, find func(Group, []Slot) (Obstacle, error),
+) (o Obstacle, err error) {
+	_, err = gs.update(ctx, write, func(s State) (change, error) {
+		g, slots, err := s.WithSlots(name)
+		if err != nil {
+			return change{}, err
+		}
+		if o, err = find(g, slots); err != nil || o.Duplicate {
+			return change{}, err
+		}
+		if err := g.addSkip(o.Skip, slots); err != nil {
+			return change{}, err
+		}
+		writes := []message.Write{g.write()}
+		for _, number := range o.Slots {
+			slot := slots[number]
+			slot.owner, slot.Moved = "", gs.o.Now().UnixNano()
+			if slot.Failure.Seq == o.Skip.Seq || slot.Failure.Gap && o.Skip.GapThrough != 0 {
+				slot.Failure = Failure{}
+			}
+			writes = append(writes, slot.write(name))
+		}
+		return change{writes: writes}, nil
+	})
+	return o, err
+}
+
+func (g *Group) addSkip(skip Skip, slots []Slot) error {
+	var kept []Skip
+	for i, s := range g.Skips {
+		needs := func(slot Slot) bool { return slot.Position.Checked() < max(s.Seq, s.GapThrough) }
+		if len(g.Skips)-i < keptSkips || g.Kind == api.KindService || slices.ContainsFunc(slots, needs) {
+			kept = append(kept, s)
+		}
+	}
+	if len(kept) >= maxSkips {
+		return fmt.Errorf("%w: %s has %d skips, and more aren't allowed: let its program handle such messages",
+			ErrFull, g.Name, maxSkips)
+	}
+	g.Skips = append(kept, skip)
+	return g.checkSize()
+}
+
+// Attempted reports whether a member has claimed the slot, and hasn't released it. The member may have ended since.
+func (s Slot) Attempted() bool { return s.owner != "" }
