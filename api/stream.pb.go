@@ -603,7 +603,7 @@ type SubscribeRequest struct {
 	Until *Moment `protobuf:"bytes,45,opt,name=until,proto3" json:"until,omitempty"`
 	// With from_latest and until: leave out the topics that have no message between the two moments.
 	Since *Moment `protobuf:"bytes,46,opt,name=since,proto3" json:"since,omitempty"`
-	// The name of the caller's hold, which must cover the filters. If the caller has a new token, the hold moves to it.
+	// The name of the caller's hold. If the caller has a new token, the hold moves to it.
 	Hold string `protobuf:"bytes,60,opt,name=hold,proto3" json:"hold,omitempty"`
 	// With the hold of a service: read as if no deletion after this seq had removed anything. If such a deletion doesn't
 	// keep its messages for the hold, they are a gap.

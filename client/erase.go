@@ -62,7 +62,7 @@ type ErasureBatch struct {
 	Nodes []ErasingNode
 	// Backups lists the backups that may still have the bytes.
 	Backups []BackupRecord
-	// Holds lists those who still have copies.
+	// Holds lists up to 250 of those who still have copies, without their filters.
 	Holds []ErasureHold
 }
 

@@ -159,8 +159,7 @@ type SubscribeOptions struct {
 	//
 	// As with UntilTip, Subscribe waits while there is no leader, and deleted messages can move the point to a later seq.
 	OnLive func()
-	// Hold is the name of the caller's hold, which must cover the filters; see Client.Hold. If the client has a new token,
-	// the hold moves to it.
+	// Hold is the name of the caller's hold; see Client.Hold. If the client has a new token, the hold moves to it.
 	//
 	// With the hold of a service, the subscription reads as if no deletion after the seq HeldAfter had removed anything.
 	// It still gets their events. If such a deletion doesn't keep its messages for the hold, they are a gap.

@@ -149,7 +149,9 @@ func (f *FSM) deleteTopics(c Delete) error {
 		f.scratch.removed = result
 		return nil
 	}
-	notice := retention.Notice{Seq: s.seq + 1, Via: c.Via, Awaited: true}
+	notice := retention.Notice{
+		Seq: s.seq + 1, Time: max(c.Clock.Time, s.clock.time), Via: c.Via, Awaited: true, Held: true,
+	}
 	if part := by.PartToAdminister(c.Filter); !part.Operator() {
 		notice.Team = uint64(s.policy.Team(part).ID)
 	}
@@ -161,9 +163,6 @@ func (f *FSM) deleteTopics(c Delete) error {
 	f.scratch.removed = Removed{Topics: uint64(parts[0].own), End: notice.Seq, Erasure: notice.Erasure}
 	if err := f.storeDeletion(c.Clock, notice, parts); err != nil {
 		return f.stop(err).Err
-	}
-	if !c.Erase {
-		f.setDeletions(f.TrimPoints().Deletions().Settle([]uint64{notice.Seq}))
 	}
 	return nil
 }
@@ -197,6 +196,8 @@ func (f *FSM) storeDeletion(now Clock, notice retention.Notice, parts []doomed) 
 	f.store(record, 1, [][]byte{name}, []topicRef{f.find(name)})
 	s.ages.Add(s.seq, s.clock.uptime)
 	f.end.Store(s.seq)
+	close(f.nextDeletion)
+	f.nextDeletion = make(chan struct{})
 	f.mu.Unlock()
 	f.history.Publish()
 	f.tip.Publish()

@@ -97,6 +97,7 @@ func TestDeletedTopicIsNew(t *testing.T) {
 			t.Errorf("got %+v, want one topic at seq 4", got)
 		}
 		if forget {
+			f.must(Encode(Release{Deletions: []Released{{Seq: 4}}}))
 			f.must(Encode(Forget{Topics: []uint32{0, 1}}))
 		}
 		var b message.Builder
@@ -124,7 +125,8 @@ func TestDeletedTopicStaysDeleted(t *testing.T) {
 		t.Fatal(err)
 	}
 	cursors := []*recovery.Cursor{f.cursor(), follower.cursor()}
-	for _, command := range []any{Delete{Filter: "a", AsOf: 3}, Forget{Topics: []uint32{0}}} {
+	release := Release{Deletions: []Released{{Seq: 4}}}
+	for _, command := range []any{Delete{Filter: "a", AsOf: 3}, release, Forget{Topics: []uint32{0}}} {
 		f.must(Encode(command))
 		if err := follower.restore(f.snapshot()); err != nil || !bytes.Equal(follower.snapshot(), f.snapshot()) {
 			t.Fatalf("after %T, the snapshot isn't restored exactly: %v", command, err)

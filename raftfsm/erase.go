@@ -58,7 +58,8 @@ func (s *queueSize) add(e Erasure) {
 
 // queueErasure adds the erasure of a Delete to the queue, and returns its number. Its error wraps ErrErasuresFull.
 func (f *FSM) queueErasure(targets []*topic.Filters, n retention.Notice) (uint64, error) {
-	all, e := f.state.erasures, Erasure{Seq: n.Seq, Team: access.ID(n.Team)}
+	all := f.state.erasures
+	e := Erasure{Number: all.Count + 1, Seq: n.Seq, Team: access.ID(n.Team), Time: n.Time, Held: true}
 	for _, target := range targets {
 		e.Filters = append(e.Filters, target.Canonical()[0])
 	}
@@ -71,32 +72,40 @@ func (f *FSM) queueErasure(targets []*topic.Filters, n retention.Notice) (uint64
 	all.Count++
 	all.Queue = append(all.Queue, e) // older versions of the queue don't see the new element
 	if f.queued.all > maxQueueBytes/2 {
-		all.Urgent = all.Count
+		all.Turn, all.TurnTime = all.Count, n.Time
 	}
 	f.setErasures(all)
 	return all.Count, nil
 }
 
-// BeginErasures is the command that makes a batch of the waiting erasures. If the files of an earlier batch are still
-// being rewritten, it makes them urgent instead. It does nothing if none is waiting.
+// BeginErasures is the command that gives all erasures so far their turn, and makes a batch of those that wait and
+// aren't held. It makes none while the files of an earlier batch are being rewritten.
 type BeginErasures struct {
 	Time int64 `json:"time,omitzero"` // ns since 1970 UTC
+	// Extra limits the command to the erasures that have had their turn.
+	Extra bool `json:"extra,omitzero"`
 }
 
 func (f *FSM) beginErasures(_ uint64, c BeginErasures) error {
 	e := f.state.erasures
-	waiting := e.Waiting()
-	switch {
-	case len(waiting) == 0:
-		return nil
-	case len(e.Rewriting()) > 0:
-		e.Urgent = e.Count
-	default:
-		b := ErasureBatch{First: e.Begun().Last + 1, Last: e.Count, Seq: waiting[len(waiting)-1].Seq, Begun: c.Time}
+	if !c.Extra && len(e.Waiting()) > 0 {
+		e.Turn, e.TurnTime = e.Count, c.Time
+	}
+	var ready, rest []Erasure
+	for _, x := range e.Waiting() {
+		if x.Held || x.Number > e.Turn {
+			rest = append(rest, x)
+		} else {
+			ready = append(ready, x)
+		}
+	}
+	if e.Active == 0 && len(ready) > 0 {
+		b := BatchFor(ready)
+		b.Number, b.Seq, b.Begun = e.Begun().Number+1, f.state.seq, c.Time
 		if err := f.history.CutIfOpen(b.Seq); err != nil { // only files can be rewritten
 			return f.stop(err).Err
 		}
-		e.Batches = appendBounded(e.Batches, b, maxBatches)
+		e.Queue, e.Active, e.Batches = append(ready, rest...), len(ready), appendBounded(e.Batches, b, maxBatches)
 	}
 	f.setErasures(e)
 	return nil
@@ -126,15 +135,15 @@ func (f *FSM) countRewrite(edit segments.Edit) {
 // EndRewrite is the command that says that no file of the manifest has messages of a batch any more. Only the leader
 // can check that. The state then forgets the batch's filters, and the nodes begin to purge.
 type EndRewrite struct {
-	Last uint64 `json:"last,omitzero"` // of the batch
+	Batch uint64 `json:"batch,omitzero"`
 }
 
 func (f *FSM) endRewrite(index uint64, c EndRewrite) error {
 	e, m := f.state.erasures, f.history.Manifest()
 	batch := e.Rewriting()
 	switch {
-	case len(batch) == 0 || e.Begun().Last != c.Last || m.End() < e.Begun().Seq:
-		return fmt.Errorf("%w: the rewrite for erasure %d can't end", ErrErasureStep, c.Last)
+	case len(batch) == 0 || e.Begun().Number != c.Batch || m.End() < e.Begun().Seq:
+		return fmt.Errorf("%w: the rewrite for batch %d can't end", ErrErasureStep, c.Batch)
 	case f.state.job.Index != 0: // it may have the names, in its cuts or its trim points
 		return fmt.Errorf("%w: the job from entry %d", ErrJobActive, f.state.job.Index)
 	}
@@ -146,14 +155,10 @@ func (f *FSM) endRewrite(index uint64, c EndRewrite) error {
 	if err := f.history.InstallObjectEdit(edit); err != nil {
 		return err
 	}
-	var seqs []uint64
-	for _, x := range batch {
-		seqs = append(seqs, x.Seq)
-	}
-	f.setDeletions(f.TrimPoints().Deletions().Settle(seqs))
 	f.dropNames(ErasedBy(batch))
 	e.Queue, e.Batches = append([]Erasure(nil), e.Waiting()...), slices.Clone(e.Batches)
 	e.Batches[len(e.Batches)-1].Index = index
+	e.Active = 0
 	f.queued = sizeOfQueue(e.Queue)
 	f.setErasures(e)
 	return nil
@@ -190,19 +195,20 @@ func (f *FSM) hasTopic(filter string) bool {
 
 // FinishErasures is the command that records that all members have purged their disks.
 type FinishErasures struct {
-	Last uint64 `json:"last,omitzero"` // the newest erasure that all have purged
-	Time int64  `json:"time,omitzero"` // ns since 1970 UTC
+	Batch uint64 `json:"batch,omitzero"` // the newest that all have purged
+	Time  int64  `json:"time,omitzero"`  // ns since 1970 UTC
 }
 
 func (f *FSM) finishErasures(_ uint64, c FinishErasures) error {
 	e := f.state.erasures
-	if c.Last > e.Rewritten().Last {
-		return fmt.Errorf("%w: erasure %d can't be done yet", ErrErasureStep, c.Last)
+	if c.Batch > e.Rewritten().Number {
+		return fmt.Errorf("%w: batch %d can't be done yet", ErrErasureStep, c.Batch)
 	}
 	e.Batches = slices.Clone(e.Batches)
 	for i, b := range e.Batches {
-		if b.Last <= c.Last {
+		if b.Number <= c.Batch {
 			e.Batches[i].Done = cmp.Or(b.Done, c.Time, 1)
+			e.Batches[i].Erasures = b.Erasures.Coarse()
 		}
 	}
 	f.setErasures(e)

@@ -42,6 +42,13 @@ func (f *fixture) compact() {
 	f.must(Encode(f.history.Manifest().Replace(job.Index, job.Inputs, f.merge())))
 }
 
+// delete deletes topics that no hold concerns.
+func (f *fixture) delete(c Delete) Result {
+	r := f.must(Encode(c))
+	f.must(Encode(Release{Deletions: []Released{{Seq: r.Removed.End}}}))
+	return r
+}
+
 func (f *fixture) erasures() Erasures {
 	e, _ := f.fsm.Erasures()
 	return e
@@ -54,7 +61,7 @@ func TestJobIgnoresLaterDeletions(t *testing.T) {
 	f.publishNames(0, "early", "late", "stays")
 	f.publishNames(0, "stays", "late", "early")
 	f.build()
-	f.must(Encode(Delete{Filter: "early", AsOf: 6}))
+	f.delete(Delete{Filter: "early", AsOf: 6})
 	f.must(Encode(Forget{Topics: []uint32{0}}))
 	f.startJob()
 	want := f.merge()
@@ -62,7 +69,7 @@ func TestJobIgnoresLaterDeletions(t *testing.T) {
 		t.Fatalf("got %+v, want one file without the topic early", want)
 	}
 	for i, step := range []func(){
-		func() { f.must(Encode(Delete{Filter: "late", AsOf: 6})) },
+		func() { f.delete(Delete{Filter: "late", AsOf: 6}) },
 		func() { f.must(Encode(Forget{Topics: []uint32{1}})) },
 		func() { f.must(Encode(Settings{SegmentBytes: 1 << 20})); f.publishNames(0, "new/a", "new/b") },
 		func() {
@@ -83,7 +90,7 @@ func TestRangeWithoutMessages(t *testing.T) {
 	f := newFixture(t, 1)
 	f.publishNames(0, "a", "a")
 	f.build()
-	f.must(Encode(Delete{Filter: "a", AsOf: 2}))
+	f.delete(Delete{Filter: "a", AsOf: 2})
 	for range 2 {
 		if f.compact(); !f.history.Manifest().Files[0].Placeholder() {
 			t.Fatalf("got the files %+v, want a placeholder", f.history.Manifest().Files)
@@ -91,8 +98,8 @@ func TestRangeWithoutMessages(t *testing.T) {
 	}
 	f.publishNames(0, "b")
 	f.build()
-	if f.compact(); f.history.Manifest().Files[0].Messages != 1 || f.history.Manifest().Files[0].FirstTopic != "b" {
-		t.Errorf("got the files %+v, want one with only the topic b", f.history.Manifest().Files)
+	if f.compact(); f.history.Manifest().Files[0].Messages != 2 || f.history.Manifest().Files[0].LastTopic != "b" {
+		t.Errorf("got the files %+v, want one with only the deletion and the topic b", f.history.Manifest().Files)
 	}
 }
 
@@ -105,25 +112,25 @@ func TestErasureLeavesNoNameInTheState(t *testing.T) {
 	f.publishNames(1, "SECRET/brief", "SECRET/deleted", "SECRET/erased", "other")
 	f.forgetAll(tick)
 	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: rule.Filter}}}))
-	f.must(Encode(Delete{Filter: "SECRET/deleted", AsOf: 4}))
+	f.delete(Delete{Filter: "SECRET/deleted", AsOf: 4})
 	f.publishNames(tick, "SECRET/erased")
-	if r := f.must(Encode(Delete{Filter: "SECRET/**", AsOf: 5, Erase: true})); r.Removed.Erasure != 1 {
+	if r := f.delete(Delete{Filter: "SECRET/**", AsOf: 5, Erase: true}); r.Removed.Erasure != 1 {
 		t.Fatalf("got %+v", r.Removed)
 	}
 	f.must(Encode(BeginErasures{Time: 1}))
-	if r := f.apply(Encode(EndRewrite{Last: 1})); !errors.Is(r.Err, ErrErasureStep) {
+	if r := f.apply(Encode(EndRewrite{Batch: 1})); !errors.Is(r.Err, ErrErasureStep) {
 		t.Errorf("the end of a rewrite, with messages in memory: got %v", r.Err)
 	}
 	f.build()
 	f.compact()
 	f.must(Encode(Forget{Topics: []uint32{1, 2}}))
 	f.startJob()
-	if r := f.apply(Encode(EndRewrite{Last: 1})); !errors.Is(r.Err, ErrJobActive) {
+	if r := f.apply(Encode(EndRewrite{Batch: 1})); !errors.Is(r.Err, ErrJobActive) {
 		t.Errorf("the end of a rewrite during a job: got %v", r.Err)
 	}
 	job, _ := f.fsm.Job()
 	f.must(Encode(CancelJob{Index: job.Index}))
-	f.must(Encode(EndRewrite{Last: 1}))
+	f.must(Encode(EndRewrite{Batch: 1}))
 	snapshot := f.snapshot()
 	if at := bytes.Index(snapshot, []byte("SECRET")); at >= 0 {
 		t.Errorf("the snapshot has the name: %q", snapshot[max(at-60, 0):at+10])
@@ -138,11 +145,13 @@ func TestErasureLeavesNoNameInTheState(t *testing.T) {
 
 func TestBatchesOfErasures(t *testing.T) {
 	f := newFixture(t, 1<<20)
-	erase := func() { f.must(Encode(Delete{Filter: "a", AsOf: f.fsm.End(), Erase: true})) }
+	erase := func() { f.delete(Delete{Filter: "a", AsOf: f.fsm.End(), Erase: true}) }
 	check := func(what string, rewriting, waiting int, due int64) {
 		t.Helper()
 		e := f.erasures()
-		if len(e.Rewriting()) != rewriting || len(e.Waiting()) != waiting || e.Due(Settings{EraseInterval: 100}) != due {
+		next := Erasure{Number: e.Count + uint64(1-min(waiting, 1))}
+		if len(e.Rewriting()) != rewriting || len(e.Waiting()) != waiting ||
+			e.Due(next, Settings{EraseInterval: 100}) != due {
 			t.Errorf("%s: got %+v, want %d rewriting, and %d waiting until %d", what, e, rewriting, waiting, due)
 		}
 	}
@@ -155,17 +164,17 @@ func TestBatchesOfErasures(t *testing.T) {
 	check("the next one waits", 2, 1, 105)
 	f.must(Encode(BeginErasures{Time: 6}))
 	check("it is urgent", 2, 1, 0)
-	if r := f.apply(Encode(FinishErasures{Last: 2, Time: 7})); !errors.Is(r.Err, ErrErasureStep) {
+	if r := f.apply(Encode(FinishErasures{Batch: 1, Time: 7})); !errors.Is(r.Err, ErrErasureStep) {
 		t.Errorf("done before the rewrite: got %v", r.Err)
 	}
 	f.build()
-	f.must(Encode(EndRewrite{Last: 2}))
+	f.must(Encode(EndRewrite{Batch: 1}))
 	f.must(Encode(RecordBackup{Backup{Place: "new", Index: f.index}}))
 	f.must(Encode(BeginErasures{Time: 8}))
 	check("it doesn't wait for the purge", 1, 0, 108)
-	f.must(Encode(FinishErasures{Last: 2, Time: 9}))
+	f.must(Encode(FinishErasures{Batch: 1, Time: 9}))
 	e := f.erasures()
-	if got := e.Keeping(e.Batches[0]); e.Batches[0].Done != 9 || e.Unfinished().First != 3 ||
+	if got := e.Keeping(e.Batches[0]); e.Batches[0].Done != 9 || e.Unfinished().Number != 2 ||
 		len(got) != 1 || got[0].Place != "old" || len(e.Keeping(e.Batches[1])) != 2 {
 		t.Errorf("got %+v", e)
 	}
@@ -184,8 +193,8 @@ func TestQueueOfErasuresIsShared(t *testing.T) {
 		return n
 	}
 	team := policy.BySecret("secret").Credential()
-	if n := fill(team); n < 100 || n > maxQueueBytes/patternBytes/teamShare || f.erasures().Urgent > 0 {
-		t.Errorf("the team has queued %d erasures, and number %d is urgent", n, f.erasures().Urgent)
+	if n := fill(team); n < 100 || n > maxQueueBytes/patternBytes/teamShare || f.erasures().Turn > 0 {
+		t.Errorf("the team has queued %d erasures, and number %d is urgent", n, f.erasures().Turn)
 	}
 	const name = "a/x/y"
 	f.publishNames(0, name)
@@ -193,7 +202,7 @@ func TestQueueOfErasuresIsShared(t *testing.T) {
 	if !errors.Is(r.Err, ErrErasuresFull) || f.fsm.LastSeqOf(name) == 0 {
 		t.Errorf("a refused erasure: got %v, and the last seq %d", r.Err, f.fsm.LastSeqOf(name))
 	}
-	if n := fill(access.Root.Credential()); n < 900 || f.erasures().Urgent == 0 {
-		t.Errorf("an operator has queued %d erasures, and number %d is urgent", n, f.erasures().Urgent)
+	if n := fill(access.Root.Credential()); n < 900 || f.erasures().Turn == 0 {
+		t.Errorf("an operator has queued %d erasures, and number %d is urgent", n, f.erasures().Turn)
 	}
 }

@@ -16,27 +16,37 @@ import (
 // After that, the state forgets the filters, and each node purges what it still has of the old files and the old log.
 type Erasures struct {
 	Count uint64 `json:"count,omitzero"` // the number of the newest erasure
-	// Queue has the erasures that wait, after those whose files are being rewritten. It ends with number Count.
-	Queue []Erasure `json:"queue,omitempty"`
-	// Urgent is the newest erasure that doesn't wait for Settings.EraseInterval.
-	Urgent  uint64         `json:"urgent,omitzero"`
-	Batches []ErasureBatch `json:"batches,omitempty"` // the newest maxBatches, oldest first
-	Backups []Backup       `json:"backups,omitempty"` // the newest maxBackups, oldest first
+	// Queue has the erasures that wait, after the Active ones, whose files are being rewritten.
+	Queue  []Erasure `json:"queue,omitempty"`
+	Active int       `json:"active,omitzero"`
+	// Turn is the newest erasure that doesn't wait for Settings.EraseInterval. The interval counts from TurnTime.
+	Turn     uint64         `json:"turn,omitzero"`
+	TurnTime int64          `json:"turn_time,omitzero"`
+	Batches  []ErasureBatch `json:"batches,omitempty"` // the newest maxBatches, oldest first
+	Backups  []Backup       `json:"backups,omitempty"` // the newest maxBackups, oldest first
 }
 
 // Erasure asks to remove the bytes of the deleted messages up to Seq whose topics match a filter.
 type Erasure struct {
-	Filters []string  `json:"filters,omitempty"` // the first is that of the Delete; a second matches the copies
+	Number  uint64    `json:"number,omitzero"`
+	Filters []string  `json:"filters,omitempty"` // the first is that of the Delete; the others match copies
 	Seq     uint64    `json:"seq,omitzero"`
 	Team    access.ID `json:"team,omitzero"` // 0 for an operator
+	Time    int64     `json:"time,omitzero"` // in ns since 1970 UTC
+	// Held means that no batch can take it before its Release.
+	Held bool `json:"held,omitzero"`
 }
 
 // ErasureBatch is a series of erasures that are worked off together. Its times are in ns since 1970 UTC.
 type ErasureBatch struct {
-	First uint64 `json:"first,omitzero"` // numbers of erasures, inclusive
-	Last  uint64 `json:"last,omitzero"`
-	Seq   uint64 `json:"seq,omitzero"` // the highest of their seqs
-	Begun int64  `json:"begun,omitzero"`
+	Number   uint64  `json:"number,omitzero"` // batches are numbered from 1
+	Erasures Numbers `json:"erasures,omitempty"`
+	// These fields describe the oldest and the newest of the erasures.
+	FirstSeq uint64 `json:"first_seq,omitzero"`
+	LastSeq  uint64 `json:"last_seq,omitzero"`
+	LastTime int64  `json:"last_time,omitzero"`
+	Seq      uint64 `json:"seq,omitzero"` // the end of the stream when the batch began
+	Begun    int64  `json:"begun,omitzero"`
 	// Files and Bytes count what was written to replace files.
 	Files int64 `json:"files,omitzero"`
 	Bytes int64 `json:"bytes,omitzero"`
@@ -82,17 +92,46 @@ func (e Erasures) Unfinished() ErasureBatch {
 }
 
 // Rewriting returns the erasures whose files are being rewritten. They belong to the batch Begun.
-func (e Erasures) Rewriting() []Erasure { return e.Queue[:len(e.Queue)-len(e.Waiting())] }
+func (e Erasures) Rewriting() []Erasure { return e.Queue[:e.Active:e.Active] }
 
-// Waiting returns the erasures that belong to no batch yet.
-func (e Erasures) Waiting() []Erasure { return e.Queue[len(e.Queue)-int(e.Count-e.Begun().Last):] }
+// Waiting returns the erasures that wait for a batch.
+func (e Erasures) Waiting() []Erasure { return e.Queue[e.Active:] }
 
-// Due returns from when on the next batch may begin, in ns since 1970 UTC.
-func (e Erasures) Due(s Settings) int64 {
-	if b := e.Begun(); b.Last > 0 && e.Urgent <= b.Last {
-		return b.Begun + s.EraseEvery()
+// BatchFor returns a batch that hasn't begun, for at least one erasure.
+func BatchFor(list []Erasure) ErasureBatch {
+	b := ErasureBatch{FirstSeq: list[0].Seq}
+	numbers := make([]uint64, len(list))
+	for i, x := range list {
+		numbers[i] = x.Number
+		b.FirstSeq, b.LastSeq, b.LastTime = min(b.FirstSeq, x.Seq), max(b.LastSeq, x.Seq), max(b.LastTime, x.Time)
 	}
-	return 0
+	b.Erasures = b.Erasures.With(numbers...)
+	return b
+}
+
+// BatchOf returns the newest batch that has an erasure, or the zero value. The erasure may get another; see Release.
+func (e Erasures) BatchOf(number uint64) ErasureBatch {
+	for _, b := range slices.Backward(e.Batches) {
+		if b.Erasures.Has(number) {
+			return b
+		}
+	}
+	return ErasureBatch{}
+}
+
+// Due returns from when on a batch may begin for a waiting erasure, in ns since 1970 UTC.
+//
+// One that has had its turn, but was held or awaited then, gets an extra batch. The pauses between these double, so
+// that a holder can't keep the disks busy.
+func (e Erasures) Due(x Erasure, s Settings) int64 {
+	begun := e.Begun().Begun
+	switch {
+	case e.Turn == 0, x.Number <= e.Turn && begun <= e.TurnTime:
+		return 0
+	case x.Number <= e.Turn:
+		return begun + min(begun-e.TurnTime, s.EraseEvery())
+	}
+	return e.TurnTime + s.EraseEvery()
 }
 
 // Keeping returns the backups that may have messages of a batch.
@@ -100,10 +139,9 @@ func (e Erasures) Keeping(b ErasureBatch) []Backup {
 	return slices.DeleteFunc(slices.Clone(e.Backups), func(x Backup) bool { return b.Index != 0 && x.Index >= b.Index })
 }
 
-// valid reports whether the queue has exactly the erasures that no batch has rewritten.
+// valid reports whether the queue fits the batches.
 func (e Erasures) valid() bool {
-	done := e.Rewritten().Last
-	return done <= e.Begun().Last && e.Begun().Last <= e.Count && e.Count-done == uint64(len(e.Queue)) &&
+	return e.Active >= 0 && e.Active <= len(e.Queue) && (e.Active > 0) == (e.Begun().Number != e.Rewritten().Number) &&
 		!slices.ContainsFunc(e.Queue, func(x Erasure) bool { return topic.CheckFilters(x.Filters...) != nil })
 }
 

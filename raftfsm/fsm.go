@@ -91,6 +91,7 @@ type FSM struct {
 	registers atomic.Pointer[registersVersion]
 
 	erasuresChanged chan struct{} // closed and replaced when state.erasures changes; guarded by mu
+	nextDeletion    chan struct{} // see NextDeletion; guarded by mu
 	queued          queueSize
 
 	counted topicCounts
@@ -161,6 +162,7 @@ func New(o Options) *FSM {
 	}
 	f.published = o.Published
 	f.erasuresChanged, f.queued = make(chan struct{}), sizeOfQueue(nil)
+	f.nextDeletion = make(chan struct{})
 	f.changes, f.checked = newChanges(), o.Checked
 	if f.forgot == nil {
 		f.forgot = func() {}

@@ -56,3 +56,30 @@ func (s Numbers) Coarse() Numbers {
 	out[0][0] = s[0][0]
 	return out
 }
+
+// Without returns the numbers that aren't in the other set.
+func (s Numbers) Without(other Numbers) (out Numbers) {
+	for _, run := range s {
+		for len(other) > 0 && other[0][1] < run[0] {
+			other = other[1:]
+		}
+		for i := 0; i < len(other) && other[i][0] <= run[1]; i++ {
+			if other[i][0] > run[0] {
+				out = append(out, [2]uint64{run[0], other[i][0] - 1})
+			}
+			run[0] = other[i][1] + 1
+		}
+		if run[0] <= run[1] {
+			out = append(out, run)
+		}
+	}
+	return out
+}
+
+// Count returns how many numbers the set has.
+func (s Numbers) Count() (n uint64) {
+	for _, run := range s {
+		n += run[1] - run[0] + 1
+	}
+	return n
+}

@@ -2,6 +2,8 @@ package raftfsm
 
 import (
 	"encoding/json"
+	"iter"
+	"slices"
 
 	"chorale/internal/access"
 	"chorale/internal/jump"
@@ -108,9 +110,10 @@ var sampleCommands = map[string]any{
 		Owner: "cluster",
 	},
 
-	"begin-erasures":  BeginErasures{Time: 1},
-	"end-rewrite":     EndRewrite{Last: 1},
-	"finish-erasures": FinishErasures{Last: 1, Time: 2},
+	"begin-erasures":  BeginErasures{Time: 1, Extra: true},
+	"release":         Release{Deletions: []Released{{Seq: 1, Awaited: true, Services: 2}}},
+	"end-rewrite":     EndRewrite{Batch: 1},
+	"finish-erasures": FinishErasures{Batch: 1, Time: 2},
 	"record-backup":   RecordBackup{Backup: sampleBackup},
 }
 
@@ -118,9 +121,13 @@ var sampleCommands = map[string]any{
 func sampleSections(t tester) map[string]any {
 	points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a/**", Seq: 1}})
 	perTopic := points.PerTopic().With("b/**", []retention.TopicPoint{{ID: 1, Seq: 2}})
-	notice := retention.Notice{Seq: 4, Filter: "d/**", Merged: true, Time: 5, Erasure: 6, Team: 7, Via: "x", Awaited: true}
+	notice := retention.Notice{
+		Seq: 4, Filter: "d/**", Merged: true, Time: 5, Erasure: 6, Team: 7, Via: "x", Awaited: true, Held: true,
+	}
 	deletions := points.Deletions().With(notice, []retention.Deleted{{ID: 0, Name: "d/e", First: 1, Last: 3}}).
-		WithExpired([]retention.Deleted{{Name: "c", First: 1, Last: 2}}, points)
+		WithExpired([]retention.Deleted{{Name: "c", First: 1, Last: 2}}, points).
+		Release(map[uint64]int{4: 1}, func(*retention.Notice) iter.Seq[uint32] { return slices.Values([]uint32{0}) }).
+		With(retention.Notice{Seq: 5, Filter: "e", Awaited: true, Held: true}, nil)
 	return map[string]any{
 		"snapshot-state": savedState{
 			Features: 1, Genesis: sampleGenesis, Index: 2, Seq: 3, Time: 4, Uptime: 5, SureTime: 6, Floor: 7,
@@ -141,8 +148,12 @@ func sampleSections(t tester) map[string]any {
 			Usages: []Usage{sampleUsage},
 			Epochs: Epochs{{ID: 1, Term: 2, First: 3}},
 			Erasures: Erasures{
-				Count: 3, Urgent: 2, Queue: []Erasure{{Filters: []string{"a/**"}, Seq: 1, Team: 2}},
-				Batches: []ErasureBatch{{First: 1, Last: 2, Seq: 3, Begun: 4, Files: 5, Bytes: 6, Index: 7, Done: 8}},
+				Count: 3, Active: 1, Turn: 2, TurnTime: 4,
+				Queue: []Erasure{{Number: 3, Filters: []string{"a/**"}, Seq: 1, Team: 2, Time: 4, Held: true}},
+				Batches: []ErasureBatch{{
+					Number: 1, Erasures: Numbers{{1, 2}}, FirstSeq: 1, LastSeq: 2, LastTime: 3, Seq: 3,
+					Begun: 4, Files: 5, Bytes: 6, Index: 7, Done: 8,
+				}},
 				Backups: []Backup{sampleBackup},
 			},
 		},

@@ -33,5 +33,5 @@ func ReadSaved(r io.Reader) (*Saved, error) {
 // Epochs returns the epochs of the stream.
 func (s *Saved) Epochs() Epochs { return s.state.state.epochs }
 
-// Erased returns the newest erasure whose messages are in none of the manifest's files.
-func (s *Saved) Erased() uint64 { return s.state.state.erasures.Rewritten().Last }
+// Erased returns the newest batch of erasures whose messages are in none of the manifest's files.
+func (s *Saved) Erased() uint64 { return s.state.state.erasures.Rewritten().Number }

@@ -228,6 +228,13 @@ groups:
           summary: "A batch of erasures began more than 12 hours ago, and isn't done."
           description: Run chorale delete status. See "Erasing" in /usr/share/doc/chorale/docs/how-to/deleting.md.
 
+      - alert: ChoraleHoldAwaited
+        expr: max by (job, kind, hold) (chorale_hold_wait_seconds) > 6 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "A deletion has waited for the {{ $labels.kind }} {{ $labels.hold }} for more than 6 hours."
+          description: Start it, or delete its hold. See "Holds" in /usr/share/doc/chorale/docs/how-to/deleting.md.
+
       - alert: ChoraleClockWrong
         expr: chorale_clock_wrong == 1
         for: 10m

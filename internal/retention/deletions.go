@@ -3,6 +3,7 @@ package retention
 import (
 	"encoding/binary"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -22,6 +23,9 @@ type Deletions struct {
 	notices []*Notice   // of deletions, sorted by Seq
 	expired []*Notice   // see ExpiredSince
 	ends    *TrimPoints // derived from expired
+
+	released pages // the points without the deletions that are held
+	releases uint64
 }
 
 // Deleted is a topic that is removed. Its messages had seqs from First to Last.
@@ -89,6 +93,7 @@ func (d *Deletions) With(n Notice, topics []Deleted) *Deletions {
 		points[i] = TopicPoint{ID: t.ID, Seq: n.Seq + 1}
 		n.include(t.First, t.Last)
 	}
+	d.includeHeld(&n)
 	next.points = next.points.with(slices.Values(points))
 	// Older records don't see the new element, so the list is copied only if another record has taken its place.
 	if spare := next.notices[len(next.notices):cap(next.notices)]; len(spare) > 0 && spare[0] != nil {
@@ -135,6 +140,7 @@ func (d *Deletions) WithPointsOf(older *Deletions) *Deletions {
 	}
 	next := *d
 	next.points = d.points.with(older.Points)
+	next.released = d.released.with(older.copy().released.all)
 	return &next
 }
 
@@ -144,6 +150,7 @@ func (d *Deletions) without(ids []uint32) *Deletions {
 	if next.points, changed = next.points.without(ids); !changed {
 		return d
 	}
+	next.released, _ = next.released.without(ids)
 	return &next
 }
 
@@ -154,16 +161,26 @@ type savedDeletions struct {
 	Points  []byte    `json:"points,omitempty"`
 	Notices []*Notice `json:"notices,omitempty"`
 	Expired []*Notice `json:"expired,omitempty"`
+	// Released has the same form as Points.
+	Released []byte `json:"released,omitempty"`
+	Releases uint64 `json:"releases,omitzero"`
 }
 
 // MarshalJSON implements json.Marshaler.
 func (d *Deletions) MarshalJSON() ([]byte, error) {
-	s, next := savedDeletions{Count: d.count, Notices: d.notices, Expired: d.expired}, uint32(0)
-	for p := range d.Points {
-		s.Points = binary.AppendUvarint(binary.AppendUvarint(s.Points, uint64(p.ID-next)), p.Seq)
+	return json.Marshal(savedDeletions{
+		Count: d.count, Points: encodePoints(d.points), Notices: d.notices, Expired: d.expired,
+		Released: encodePoints(d.released), Releases: d.releases,
+	})
+}
+
+func encodePoints(points pages) (b []byte) {
+	var next uint32
+	for p := range points.all {
+		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(p.ID-next)), p.Seq)
 		next = p.ID + 1
 	}
-	return json.Marshal(s)
+	return b
 }
 
 // UnmarshalJSON is the inverse of MarshalJSON.
@@ -180,19 +197,25 @@ func (d *Deletions) UnmarshalJSON(b []byte) error {
 		}
 	}
 	*d = *(&Deletions{count: s.Count, notices: s.Notices}).withExpired(s.Expired)
+	points, pointsErr := decodePoints(s.Points, d.Before())
+	released, releasedErr := decodePoints(s.Released, d.Before())
+	d.points, d.released, d.releases = points, released, s.Releases
+	return errors.Join(pointsErr, releasedErr)
+}
+
+func decodePoints(b []byte, highest uint64) (pages, error) {
 	var points []TopicPoint
-	for next := uint64(0); len(s.Points) > 0; {
-		skipped, n := binary.Uvarint(s.Points)
-		seq, m := binary.Uvarint(s.Points[max(n, 0):])
+	for next := uint64(0); len(b) > 0; {
+		skipped, n := binary.Uvarint(b)
+		seq, m := binary.Uvarint(b[max(n, 0):])
 		// The ID of a topic is less than the seq of its first message.
-		if id := next + skipped; n <= 0 || m <= 0 || skipped >= seq || id >= min(seq, math.MaxUint32) || seq > d.Before() {
-			return fmt.Errorf("%w: the trim point of deleted topic %d is malformed", ErrBad, id)
+		if id := next + skipped; n <= 0 || m <= 0 || skipped >= seq || id >= min(seq, math.MaxUint32) || seq > highest {
+			return nil, fmt.Errorf("%w: the trim point of deleted topic %d is malformed", ErrBad, id)
 		}
 		points = append(points, TopicPoint{uint32(next + skipped), seq})
-		next, s.Points = next+skipped+1, s.Points[n+m:]
+		next, b = next+skipped+1, b[n+m:]
 	}
-	d.points = d.points.with(slices.Values(points))
-	return nil
+	return pages(nil).with(slices.Values(points)), nil
 }
 
 // Deletions returns the record of the topics that are gone.

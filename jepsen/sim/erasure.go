@@ -148,11 +148,11 @@ func (c *cluster) finishErasures() {
 			return err
 		case len(s.Waiting()) > 0:
 			_ = beginErasures(ctx, e)
-		case s.Unfinished().Last == 0:
+		case s.Unfinished().Number == 0:
 			return nil
 		}
 		c.revealDamage()
-		return fmt.Errorf("%w: %+v, %q, %+v", errNotYet, s.Unfinished(), s.Problem, s.Holdouts(s.Unfinished().Last))
+		return fmt.Errorf("%w: %+v, %q, %+v", errNotYet, s.Unfinished(), s.Problem, s.Holdouts(s.Unfinished().Number))
 	})
 }
 
@@ -163,7 +163,7 @@ func (w *erasureWatch) look() {
 			continue
 		}
 		e, _ := p.replica.State().Erasures()
-		w.c.erasures.rewritten.Store(max(w.c.erasures.rewritten.Load(), e.Rewritten().Last))
+		w.c.erasures.rewritten.Store(max(w.c.erasures.rewritten.Load(), lastOf(e.Rewritten())))
 		if p.missed > 0 && !w.ready[p] && p.replica.CaughtUp() && p.replica.Status().Readiness.Ready() {
 			w.ready[p] = true
 			w.c.search(m, "when it is ready", p.missed)
@@ -178,15 +178,15 @@ func (w *erasureWatch) look() {
 // follow looks at the erasures of a leader.
 func (w *erasureWatch) follow(p *process, e raftfsm.Erasures) {
 	for _, b := range slices.Backward(e.Batches) {
-		if b.Done != 0 && b.Last > w.done {
-			w.done = b.Last
-			w.c.searchAll("after the erasure is done", b.Last)
+		if b.Done != 0 && lastOf(b) > w.done {
+			w.done = lastOf(b)
+			w.c.searchAll("after the erasure is done", lastOf(b))
 			w.c.sawIf(w.rng != nil, "an erasure was done during faults")
 		}
 	}
 	var event string
 	switch b := e.Begun(); {
-	case b.Last == 0 || b.Done != 0 || w.rng == nil:
+	case lastOf(b) == 0 || b.Done != 0 || w.rng == nil:
 		return
 	case b.Index != 0:
 		event = "a node crashed during a purge"
@@ -195,14 +195,14 @@ func (w *erasureWatch) follow(p *process, e raftfsm.Erasures) {
 	default:
 		event = "a node crashed while an erasure waited for its files"
 	}
-	step := fmt.Sprint(event, e.Begun().Last)
+	step := fmt.Sprint(event, e.Begun().Number)
 	if step == w.step {
 		return
 	}
 	w.step = step
 	if b := e.Begun(); b.Index == 0 && w.c.plan.stored {
 		stored := func(m marker) bool { return len(remains.Find(w.c.bucket, ".", m.text)) > 0 }
-		w.c.sawIf(slices.ContainsFunc(w.c.erasures.upTo(b.Last), stored), "an object was erased")
+		w.c.sawIf(slices.ContainsFunc(w.c.erasures.upTo(lastOf(b)), stored), "an object was erased")
 	}
 	if w.rng.IntN(3) == 0 {
 		victim := pick(w.rng, p.m, w.c.machines[w.rng.IntN(nodes)])
@@ -233,4 +233,9 @@ func (c *cluster) search(m *machine, when string, erasure uint64) {
 			c.found("not-erased", "%s has %+v %s, in %v", m.name, x, when, found)
 		}
 	}
+}
+
+func lastOf(b raftfsm.ErasureBatch) uint64 {
+	_, last := b.Erasures.Span()
+	return last
 }

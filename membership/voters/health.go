@@ -58,7 +58,8 @@ type Health struct {
 	JobSum, JobContent segments.Hash
 	Copied             CopiedStores `json:",omitzero"`
 	Disk               disk.SpaceStatus
-	// Erased is the newest erasure that the node has purged. Erasing says what keeps it from purging a later one.
+	// Erased is the newest batch of erasures that the node has purged.
+	// Erasing says what keeps it from purging a later one.
 	Erased  uint64
 	Erasing string
 	// Site tells the node's data directory from its copies; see disk.Location.

@@ -12,6 +12,7 @@ import (
 	"chorale/internal/wait"
 	"chorale/membership/voters"
 	"chorale/node/compaction"
+	"chorale/node/holds"
 	"chorale/raftfsm"
 	"chorale/segments"
 
@@ -28,9 +29,10 @@ const (
 	forgetAtOnce = 4096
 )
 
-// Director is the leader's part in erasures. It begins batches, proposes their compaction jobs, and records when all
-// members have purged. Set all exported fields before the first call. It is safe for concurrent use, and serves all
-// terms of a node.
+// Director is the leader's part in erasures. It releases deletions, begins batches, proposes their compaction jobs, and
+// records when all members have purged.
+//
+// Set all exported fields before the first call. It is safe for concurrent use, and serves all terms of a node.
 type Director struct {
 	State   *raftfsm.FSM
 	History *segments.History
@@ -39,11 +41,15 @@ type Director struct {
 	Space   *disk.SpaceMonitor
 	// Propose commits a command; see leader.Proposer.
 	Propose func(ctx context.Context, command any) error
+	// Publish commits a batch.
+	Publish func(ctx context.Context, batch []byte) ([]raftfsm.Outcome, error)
 	// Now returns the cluster's time.
 	Now func() time.Time
 	Log hclog.Logger
 
 	problem atomic.Pointer[string]
+	awaited atomic.Pointer[[]*holds.Holder]
+	led     atomic.Pointer[time.Time] // when this node first became the leader
 }
 
 // Problem says why the files of the current batch can't be rewritten at the moment, or returns "".
@@ -59,6 +65,14 @@ func (d *Director) Rewrite(ctx context.Context) {
 	for ctx.Err() == nil {
 		e, changed := d.State.Erasures()
 		now := d.Now().UnixNano()
+		wrongClock := now < max(e.Begun().Begun, e.TurnTime)
+		var turn, extra bool
+		settings := d.State.Settings()
+		for _, x := range e.Waiting() {
+			if !x.Held && (now >= e.Due(x, settings) || wrongClock) {
+				turn, extra = turn || x.Number > e.Turn, extra || x.Number <= e.Turn
+			}
+		}
 		switch {
 		case len(e.Rewriting()) > 0:
 			d.rewrite(ctx, e)
@@ -66,8 +80,8 @@ func (d *Director) Rewrite(ctx context.Context) {
 		case len(e.Waiting()) == 0:
 			wait.For(ctx, changed)
 			continue
-		case now >= e.Due(d.State.Settings()) || now < e.Begun().Begun: // or a clock was wrong
-			if d.Propose(ctx, raftfsm.BeginErasures{Time: now}) == nil {
+		case turn || extra:
+			if d.Propose(ctx, raftfsm.BeginErasures{Time: now, Extra: !turn}) == nil {
 				continue
 			}
 		}
@@ -78,12 +92,12 @@ func (d *Director) Rewrite(ctx context.Context) {
 // rewrite returns when the files of the current batch are rewritten, or ctx has ended.
 func (d *Director) rewrite(ctx context.Context, e raftfsm.Erasures) {
 	defer d.problem.Store(nil)
-	b, s := e.Begun(), newSearch(e.Rewriting(), d.State, d.History)
-	d.Log.Info("rewriting files for erasures", "first", b.First, "last", b.Last)
+	b, s := e.Begun(), newSearch(e, d.State, d.History)
+	d.Log.Info("rewriting files for erasures", "batch", b.Number, "erasures", e.Active)
 	for pause := minPause; ctx.Err() == nil; {
 		err := d.advance(ctx, b, s)
-		if now, _ := d.State.Erasures(); now.Rewritten().Last >= b.Last {
-			d.Log.Info("the files for erasures are rewritten", "last", b.Last, "bytes", now.Rewritten().Bytes)
+		if now, _ := d.State.Erasures(); now.Rewritten().Number >= b.Number {
+			d.Log.Info("the files for erasures are rewritten", "batch", b.Number, "bytes", now.Rewritten().Bytes)
 			return
 		}
 		if err == nil || errors.Is(err, raftfsm.ErrJobActive) {
@@ -113,7 +127,7 @@ func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *searc
 			return err
 		}
 		d.awaitNoJob(ctx)
-		return d.Propose(ctx, raftfsm.EndRewrite{Last: b.Last})
+		return d.Propose(ctx, raftfsm.EndRewrite{Batch: b.Number})
 	}
 	if d.awaitNoJob(ctx); !d.History.Manifest().Fits(job) {
 		return nil // another job has replaced the files
@@ -154,7 +168,7 @@ func (d *Director) yield(ctx context.Context) {
 // forget removes the erased topics from the topic table, unless they have new messages.
 func (d *Director) forget(ctx context.Context, erased raftfsm.Erased) error {
 	stats, _ := d.State.AllTopicStats()
-	points, topics := d.State.AllTrimPoints(), d.State.Topics()
+	points, topics := d.State.AllTrimPoints().Stored(), d.State.Topics()
 	var ids []uint32
 	for id := range stats.Len() {
 		last := stats.At(id).LastSeq
@@ -178,12 +192,13 @@ func (d *Director) Finish(ctx context.Context) {
 			wait.For(ctx, changed)
 			continue
 		}
-		last := e.Unfinished().Last
-		if len(d.Holdouts(last)) > 0 || d.Propose(ctx, raftfsm.FinishErasures{Last: last, Time: d.Now().UnixNano()}) != nil {
+		last := e.Unfinished().Number
+		finish := raftfsm.FinishErasures{Batch: last, Time: d.Now().UnixNano()}
+		if len(d.Holdouts(last)) > 0 || d.Propose(ctx, finish) != nil {
 			wait.Sleep(ctx, checkEvery)
 			continue
 		}
-		d.Log.Info("erasures are done", "last", last)
+		d.Log.Info("erasures are done", "batch", last)
 	}
 }
 
@@ -194,11 +209,11 @@ type Holdout struct {
 	Obstacle string // see Purger.Progress
 }
 
-// Holdouts returns the members that haven't told this leader that they have purged an erasure.
-func (d *Director) Holdouts(erasure uint64) (out []Holdout) {
+// Holdouts returns the members that haven't told this leader that they have purged a batch.
+func (d *Director) Holdouts(batch uint64) (out []Holdout) {
 	reports := d.Voters.Reports()
 	for _, s := range d.Voters.Raft.Servers() {
-		if r := reports[s.ID]; r.Erased < erasure {
+		if r := reports[s.ID]; r.Erased < batch {
 			out = append(out, Holdout{s.ID, !r.Fresh(time.Now()), r.Erasing})
 		}
 	}

@@ -24,7 +24,7 @@ import (
 )
 
 const (
-	// markFile records the newest erasure that this node has purged. Without the file, the node purges again.
+	// markFile records the newest batch that this node has purged. Without the file, the node purges again.
 	markFile = "erased.json"
 	// The pause before a step is tried again doubles from minPause to maxPause.
 	minPause, maxPause = 50 * time.Millisecond, 5 * time.Second
@@ -34,7 +34,7 @@ const (
 
 // mark is the contents of markFile.
 type mark struct {
-	Erasure uint64 `json:"erasure"`
+	Batch uint64 `json:"batch"`
 }
 
 // Purger removes what one node has of the erasures whose files are rewritten. Set all exported fields, and call Load
@@ -54,7 +54,7 @@ type Purger struct {
 	Log      hclog.Logger
 
 	mu       sync.Mutex
-	local    uint64 // the newest erasure that has left this node
+	local    uint64 // the newest batch that has left this node
 	purged   uint64 // the newest one that has also left the object store
 	obstacle string
 	current  bool // the node has had nothing to purge at some time since it caught up
@@ -64,7 +64,7 @@ type Purger struct {
 func (p *Purger) Load() {
 	var m mark
 	if disk.ReadFile(p.Root, markFile, func(r io.Reader) error { return json.NewDecoder(r).Decode(&m) }) == nil {
-		p.change(func() { p.local, p.purged = m.Erasure, m.Erasure })
+		p.change(func() { p.local, p.purged = m.Batch, m.Batch })
 	}
 }
 
@@ -74,7 +74,7 @@ func (p *Purger) change(edit func()) {
 	edit()
 }
 
-// Progress returns the newest erasure that this node has purged, and what keeps it from purging a later one, or "".
+// Progress returns the newest batch that this node has purged, and what keeps it from purging a later one, or "".
 func (p *Purger) Progress() (purged uint64, obstacle string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -90,7 +90,7 @@ func (p *Purger) Behind() bool {
 	e, _ := p.State.Erasures()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.current = p.current || p.local >= e.Rewritten().Last
+	p.current = p.current || p.local >= e.Rewritten().Number
 	return !p.current
 }
 
@@ -99,7 +99,7 @@ func (p *Purger) Run(ctx context.Context) error {
 	for wait.For(ctx, p.CaughtUp) && ctx.Err() == nil {
 		p.Behind() // even if nobody else asks
 		e, changed := p.State.Erasures()
-		if purged, _ := p.Progress(); purged < e.Rewritten().Last {
+		if purged, _ := p.Progress(); purged < e.Rewritten().Number {
 			p.purge(ctx, e.Rewritten())
 		} else {
 			wait.For(ctx, changed)
@@ -124,10 +124,10 @@ func (p *Purger) purge(ctx context.Context, b raftfsm.ErasureBatch) {
 	if !p.take(ctx, local) {
 		return
 	}
-	p.change(func() { p.local = b.Last })
+	p.change(func() { p.local = b.Number })
 	p.Behind()
 	if p.purgeObjects(ctx, b) {
-		p.finish(ctx, b.Last)
+		p.finish(ctx, b.Number)
 	}
 }
 
@@ -136,7 +136,7 @@ func (p *Purger) purge(ctx context.Context, b raftfsm.ErasureBatch) {
 func (p *Purger) purgeObjects(ctx context.Context, b raftfsm.ErasureBatch) bool {
 	for begun := time.Now(); ctx.Err() == nil; {
 		e, changed := p.State.Erasures() // it also changes after a backup
-		if e.Rewritten().Last > b.Last {
+		if e.Rewritten().Number > b.Number {
 			return false
 		}
 		err := p.Keeper.PurgeObjects(ctx)
@@ -144,7 +144,7 @@ func (p *Purger) purgeObjects(ctx context.Context, b raftfsm.ErasureBatch) bool 
 			return true
 		}
 		if pinned, ok := errors.AsType[*repair.PinnedError](err); ok {
-			p.finish(ctx, min(pinned.Erasure, b.First-1))
+			p.finish(ctx, min(pinned.Erasure, b.Number-1))
 		}
 		p.change(func() { p.obstacle = fmt.Sprintf("object store: %v", err) })
 		pause, cancel := context.WithTimeout(ctx, min(minPause+time.Since(begun)/4, maxObjectPause))
@@ -154,15 +154,15 @@ func (p *Purger) purgeObjects(ctx context.Context, b raftfsm.ErasureBatch) bool 
 	return false
 }
 
-// finish records that this node has purged all erasures up to a number.
-func (p *Purger) finish(ctx context.Context, erasure uint64) {
-	if purged, _ := p.Progress(); purged >= erasure {
+// finish records that this node has purged all batches up to a number.
+func (p *Purger) finish(ctx context.Context, batch uint64) {
+	if purged, _ := p.Progress(); purged >= batch {
 		return
 	}
-	save := func(w io.Writer) error { return json.NewEncoder(w).Encode(mark{erasure}) }
+	save := func(w io.Writer) error { return json.NewEncoder(w).Encode(mark{batch}) }
 	if p.take(ctx, []step{{markFile, func() error { return disk.WriteFile(p.Root, ".", markFile, save) }}}) {
-		p.change(func() { p.purged = erasure })
-		p.Log.Info("this node has purged erased messages", "erasure", erasure)
+		p.change(func() { p.purged = batch })
+		p.Log.Info("this node has purged erased messages", "batch", batch)
 	}
 }
 

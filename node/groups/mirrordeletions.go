@@ -87,7 +87,7 @@ func (c *Copied) add(d MirrorDeletion) {
 		return
 	}
 	all := d.Erasures()
-	if c.extend(d.Hops, all.Begun().Last) { // both will be in the next batch
+	if c.extend(d.Hops, all.Turn) { // both will be in the next batch
 		return
 	}
 	c.Erasures = slices.DeleteFunc(c.Erasures, d.Done)

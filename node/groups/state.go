@@ -206,6 +206,9 @@ type State struct {
 	decoded   decodedGroups
 }
 
+// StateOf returns the groups in a set of registers. Groups.State is faster for repeated use.
+func StateOf(all raftfsm.Registers) State { return State{all, newDecoded()} }
+
 // Group returns a group, whose slices must not be changed. The error wraps ErrNotFound, or says that the register can't
 // be decoded.
 func (s State) Group(name string) (Group, error) {

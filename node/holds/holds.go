@@ -76,8 +76,27 @@ func (h Hold) removal() message.Write { return message.Write{Key: h.key(), Expec
 // OfService reports whether the holder is a service.
 func (h Hold) OfService() bool { return h.Kind == Service }
 
+// covers reports whether each of the filters lies within one of the hold's.
+func (h Hold) covers(filters []string) bool {
+	return !slices.ContainsFunc(filters, func(f string) bool {
+		_, same := slices.BinarySearch(h.Filters, f)
+		return !same && !slices.ContainsFunc(h.Filters, func(own string) bool { return topic.Covers(own, f) })
+	})
+}
+
 // Revoked reports whether the hold's token is revoked. No deletion waits for such a hold.
 func (h Hold) Revoked(p *access.Policy) bool { return p.ByID(h.Token) == nil }
+
+// Current returns h as the registers have it now. The result is false if it was deleted, or can't be decoded.
+func (h Hold) Current(all raftfsm.Registers) (Hold, bool) {
+	r, _ := all.Get(h.key())
+	if r.Version == h.version {
+		return h, r.Version != 0
+	}
+	now := Hold{version: r.Version}
+	err := registers.Decode(r.Value, &now)
+	return now, err == nil
+}
 
 // Named returns the holds with a name. The error says that one can't be decoded.
 func Named(all raftfsm.Registers, name string) ([]Hold, error) { return below(all, prefixOf(name)) }
@@ -169,9 +188,7 @@ func (s Store) change(ctx context.Context, all raftfsm.Registers, wanted Hold) (
 	h := wanted
 	h.Passed = max(old.Passed, wanted.Passed)
 	h.Since, h.Lapsed, h.Concerned, h.Missed = old.Since, old.Lapsed, old.Concerned, old.Missed
-	h.Opening = slices.ContainsFunc(h.Filters, func(f string) bool {
-		return !slices.ContainsFunc(old.Filters, func(own string) bool { return topic.Covers(own, f) })
-	})
+	h.Opening = !old.covers(h.Filters)
 	if h.Opening || old.Opening {
 		h.Since = end
 	}

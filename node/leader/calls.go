@@ -193,7 +193,7 @@ func (c *Calls) Audit(ctx context.Context, record []byte) error {
 	if _, err := message.ParseBatch(batch); err != nil {
 		return fmt.Errorf("%w: audit record: %w", failure.ErrInvalid, err)
 	}
-	_, err := c.duties.publish(ctx, batch)
+	_, err := c.duties.Publish(ctx, batch)
 	return err
 }
 

@@ -2,18 +2,21 @@ package leader
 
 import (
 	"context"
+	"fmt"
 
 	"chorale/node/erasure"
+	"chorale/node/failure"
+	"chorale/node/holds"
 	"chorale/raftfsm"
 )
 
 // ErasureStatus describes all erasures.
 type ErasureStatus struct {
-	raftfsm.Erasures
+	erasure.Status
 	// Problem says why the files of the current batch can't be rewritten, or is "".
 	Problem string
-	// Holdouts returns the members that may still have the bytes of an erasure.
-	Holdouts func(erasure uint64) []erasure.Holdout
+	// Holdouts returns the members that may still have the bytes of a batch.
+	Holdouts func(batch uint64) []erasure.Holdout
 }
 
 // Erasures returns the status of erasures, including all that were accepted before the call.
@@ -21,14 +24,28 @@ func (c *Calls) Erasures(ctx context.Context) (ErasureStatus, error) {
 	if err := c.raft.ConfirmLeader(ctx); err != nil {
 		return ErasureStatus{}, err
 	}
-	all, _ := c.state.Erasures()
-	return ErasureStatus{all, c.duties.Erasures.Problem(), c.duties.Erasures.Holdouts}, nil
+	all, err := c.duties.Erasures.Status()
+	return ErasureStatus{all, c.duties.Erasures.Problem(), c.duties.Erasures.Holdouts}, err
 }
 
 // BeginErasures makes the waiting erasures begin as soon as possible.
 func (c *Calls) BeginErasures(ctx context.Context) error {
 	return c.configure(ctx, raftfsm.BeginErasures{Time: c.duties.Clock.Time().UnixNano()})
 }
+
+// ForceErasures releases the messages of erasures, even if services need them.
+func (c *Calls) ForceErasures(ctx context.Context, erasures raftfsm.Numbers) error {
+	if err := c.raft.ConfirmLeader(ctx); err != nil {
+		return err
+	}
+	if err := c.duties.Erasures.Force(ctx, erasures); err != nil {
+		return fmt.Errorf("%w: %w", failure.ErrUnavailable, err)
+	}
+	return nil
+}
+
+// AwaitedHolders returns those that deletions wait for. It returns nil unless this node leads.
+func (c *Calls) AwaitedHolders() []*holds.Holder { return c.duties.Erasures.Awaited() }
 
 // RecordBackup notes a backup, or forgets its place if it has no Index. It sets the time itself.
 func (c *Calls) RecordBackup(ctx context.Context, b raftfsm.Backup) error {

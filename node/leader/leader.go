@@ -73,6 +73,7 @@ func (d *Duties) all() []func(context.Context) {
 		d.expirer().RunTeams,
 		d.expirer().RunRetained,
 		d.Erasures.Rewrite,
+		d.Erasures.Release,
 		d.Erasures.Finish,
 		d.uploadFiles,
 		d.watchDisks,
@@ -115,7 +116,7 @@ func (d *Duties) expirer() *expiry.Expirer {
 		Topics:      d.Source.Topics,
 		Source:      d.Source,
 		Propose:     d.proposeNow,
-		Publish:     d.publish,
+		Publish:     d.Publish,
 		Now:         d.Clock.Time,
 		Uptime:      func() int64 { return d.Clock.Now().Uptime },
 		ForgetEvery: d.ForgetEvery,
@@ -123,8 +124,8 @@ func (d *Duties) expirer() *expiry.Expirer {
 	})
 }
 
-// publish commits a batch. It bypasses the limits on the messages of clients.
-func (d *Duties) publish(ctx context.Context, batch []byte) ([]raftfsm.Outcome, error) {
+// Publish commits a batch. It bypasses the limits on the messages of clients.
+func (d *Duties) Publish(ctx context.Context, batch []byte) ([]raftfsm.Outcome, error) {
 	var outcomes []raftfsm.Outcome
 	result := make(chan error, 1)
 	d.Submit(batch, func(all []raftfsm.Outcome, err error) {

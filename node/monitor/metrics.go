@@ -92,10 +92,13 @@ var statusMetrics = []statusMetric{
 	}),
 
 	number("erasures_unfinished", "Erasures that are waiting or running.", func(s stats) uint64 {
-		if b := s.Erasures.Unfinished(); b.First > 0 {
-			return s.Erasures.Count - b.First + 1
+		n := uint64(len(s.Erasures.Waiting()))
+		for _, b := range s.Erasures.Batches {
+			if b.Done == 0 {
+				n += b.Erasures.Count()
+			}
 		}
-		return uint64(len(s.Erasures.Waiting()))
+		return n
 	}),
 	number("erasure_begin_timestamp_seconds", "When the oldest unfinished batch of erasures began; 0 if there is none.",
 		func(s stats) int64 { return s.Erasures.Unfinished().Begun / 1e9 }),

@@ -30,6 +30,13 @@ type Source struct {
 	Lifetimes func(f *topic.Filters, limit int) (topics []Lifetime, endSeq uint64, ok bool)
 	// Owner says how the cursors share the node with others when they read files.
 	Owner segments.Owner
+	Held  Held
+}
+
+// Held makes cursors deliver the matching messages that the deletions after a seq still hold. The zero value adds none.
+type Held struct {
+	Filters *topic.Filters
+	After   uint64
 }
 
 // Cursor delivers the messages that match a set of filters, in order. It is not safe for concurrent use.
@@ -59,7 +66,8 @@ type Cursor struct {
 // NewCursor returns a cursor that starts at seq after+1.
 func NewCursor(s Source, f *topic.Filters, after uint64) *Cursor {
 	sel := topic.NewSelection(s.Topics, f)
-	return &Cursor{source: s, filters: f, sel: sel, trimmer: trimmer{topics: sel.View()}, pos: after}
+	t := trimmer{topics: sel.View(), held: s.Held}
+	return &Cursor{source: s, filters: f, sel: sel, trimmer: t, pos: after}
 }
 
 // Next appends padded records to dst, up to the byte limit. It leaves out deleted messages; see NewTrimPoints. It may

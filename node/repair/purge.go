@@ -88,7 +88,7 @@ const purgeTask = "finish an erasure"
 
 // PinnedError means that an erasure waits for pins.
 type PinnedError struct {
-	// Erasure is the newest erasure whose messages the pinned objects don't have.
+	// Erasure is the newest batch of erasures whose messages the pinned objects don't have.
 	Erasure uint64
 	pins    []string
 }

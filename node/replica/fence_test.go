@@ -32,7 +32,7 @@ func (c *cluster) eraseNow(filter string) {
 	c.succeeds(errors.Join(err, r.AsLeader().BeginErasures(c.t.Context())))
 	c.until("the files are rewritten", func() bool {
 		e, _ := r.State().Erasures()
-		return e.Rewritten().Last == removed.Erasure
+		return e.BatchOf(removed.Erasure).Index != 0
 	})
 }
 

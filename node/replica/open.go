@@ -257,6 +257,7 @@ func (r *Replica) createErasure() {
 	}
 	r.purger.Load()
 	r.duties.Erasures = &erasure.Director{
+		Publish: r.duties.Publish,
 		State:   r.fsm.FSM,
 		History: r.history,
 		Voters:  r.voters,

@@ -10,6 +10,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
+	"chorale/node/erasure"
 	"chorale/node/leader"
 	"chorale/node/repair"
 	"chorale/node/replica"
@@ -17,7 +18,7 @@ import (
 	"chorale/segments/objects/fence"
 )
 
-const maxListedFilters, maxPlaceBytes = 100, 1024
+const maxListedFilters, maxListedHolds, maxPlaceBytes = 100, 250, 1024
 
 func (s *Session) listErasures(ctx context.Context, q *api.ListErasuresRequest) (*api.ListErasuresResponse, error) {
 	all, err := s.replica.AsLeader().Erasures(ctx)
@@ -28,24 +29,18 @@ func (s *Session) listErasures(ctx context.Context, q *api.ListErasuresRequest) 
 		return nil, newError(NotFound, "NOT_FOUND",
 			fmt.Sprintf("there is no erasure %d: the cluster has had %d so far", q.Number, all.Count), nil)
 	}
-	batches := slices.Clone(all.Batches)
-	if len(all.Waiting()) > 0 {
-		batches = append(batches, raftfsm.ErasureBatch{First: all.Begun().Last + 1, Last: all.Count})
+	if err := awaitWork(ctx, all.Survey.Cost()); err != nil {
+		return nil, err
 	}
 	out := &api.ListErasuresResponse{}
-	for i, b := range slices.Backward(batches) {
-		if i == 0 {
-			b.First = 1
-		}
-		if q.Number == 0 || b.First <= q.Number && q.Number <= b.Last {
-			out.Batches = append(out.Batches, s.erasureBatch(all, b))
-		}
+	for _, r := range all.Reports(q.Number) {
+		out.Batches = append(out.Batches, s.erasureBatch(all, r))
 	}
 	return out, nil
 }
 
 // erasureBatch describes a batch, or the waiting erasures, as far as the caller may know.
-func (s *Session) erasureBatch(all leader.ErasureStatus, b raftfsm.ErasureBatch) *api.ErasureBatch {
+func (s *Session) erasureBatch(all leader.ErasureStatus, b erasure.Report) *api.ErasureBatch {
 	forOperators := func(text string) string {
 		if !s.token.Operates() {
 			return ""
@@ -53,25 +48,36 @@ func (s *Session) erasureBatch(all leader.ErasureStatus, b raftfsm.ErasureBatch)
 		return text
 	}
 	out := &api.ErasureBatch{
-		First: b.First, Last: b.Last, BeginTime: b.Begun, DoneTime: b.Done,
+		Seq: b.LastSeq, Filters: s.ownFilters(b.Queued), DueTime: b.Due, BeginTime: b.Begun, DoneTime: b.Done,
 		RewrittenFiles: uint64(b.Files), RewrittenBytes: uint64(b.Bytes),
 	}
+	out.First, out.Last = b.Erasures.Span()
+	for _, c := range b.Copies {
+		if s.seesHold(c.Hold) && len(out.Holds) < maxListedHolds {
+			c.Filters = nil // they can be long
+			out.Holds = append(out.Holds, &api.ErasureHold{
+				Hold: s.describeHold(c.Hold), State: api.ErasureHold_State(c.State), NeedsMessages: c.NeedsMessages,
+				DeadlineTime: c.Deadline,
+			})
+		}
+	}
 	switch {
-	case b.Last > all.Begun().Last:
-		out.State, out.Filters = api.ErasureBatch_WAITING, s.ownFilters(all.Waiting())
-		out.DueTime = all.Due(s.replica.State().Settings())
+	case b.Number == 0:
+		out.State = api.ErasureBatch_WAITING
 	case b.Index == 0:
-		out.State, out.Filters = api.ErasureBatch_REWRITING, s.ownFilters(all.Rewriting())
+		out.State = api.ErasureBatch_REWRITING
 		out.Problem = forOperators(all.Problem)
 	case b.Done == 0:
 		out.State = api.ErasureBatch_PURGING
-		for _, h := range all.Holdouts(b.Last) {
+		for _, h := range all.Holdouts(b.Number) {
 			out.Nodes = append(out.Nodes, &api.ErasingNode{NodeId: string(h.ID), Down: h.Down, Reason: forOperators(h.Obstacle)})
 		}
+	case b.Awaiting:
+		out.State = api.ErasureBatch_AWAITING
 	default:
 		out.State = api.ErasureBatch_DONE
 	}
-	for _, x := range all.Keeping(b) {
+	for _, x := range all.Keeping(b.ErasureBatch) {
 		out.Backups = append(out.Backups, s.backupRecord(x))
 	}
 	return out
@@ -96,7 +102,18 @@ func (s *Session) ownFilters(list []raftfsm.Erasure) (out []string) {
 	return out
 }
 
-func (s *Session) beginErasures(ctx context.Context, _ *api.BeginErasuresRequest) (*api.BeginErasuresResponse, error) {
+func (s *Session) beginErasures(ctx context.Context, q *api.BeginErasuresRequest) (*api.BeginErasuresResponse, error) {
+	if q.ForceFirst > q.ForceLast {
+		return nil, fmt.Errorf("%w: force_last must be at least force_first", replica.ErrInvalid)
+	}
+	if q.ForceLast > 0 {
+		if err := s.token.CheckAdmin("**"); err != nil {
+			return nil, err
+		}
+		if err := s.replica.AsLeader().ForceErasures(ctx, raftfsm.Numbers{{q.ForceFirst, q.ForceLast}}); err != nil {
+			return nil, err
+		}
+	}
 	return &api.BeginErasuresResponse{}, s.replica.AsLeader().BeginErasures(ctx)
 }
 

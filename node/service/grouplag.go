@@ -125,6 +125,7 @@ func (s *Session) groupMetrics() prometheus.Gatherer {
 		visible = func(groups.Group) bool { return false }
 	}
 	registry.MustRegister(s.groupWatch.Collector(visible))
+	registry.MustRegister(s.holdMetrics())
 	return registry
 }
 

@@ -14,6 +14,7 @@ import (
 	"chorale/internal/verify"
 	"chorale/node/budget"
 	"chorale/node/groups"
+	"chorale/node/holds"
 	"chorale/node/replica"
 
 	"google.golang.org/protobuf/proto"
@@ -184,6 +185,9 @@ func (s *Session) deleteGroup(ctx context.Context, q *api.DeleteGroupRequest) (*
 	}
 	deleted, err := s.groups.Delete(ctx, s.writeUnit, q.Name)
 	if err != nil {
+		return nil, uncertain(err)
+	}
+	if _, err := s.holdStore().Delete(ctx, q.Name, holds.Hold.OfService); err != nil {
 		return nil, uncertain(err)
 	}
 	return &api.DeleteGroupResponse{Deleted: deleted}, nil

@@ -1,7 +1,9 @@
 package service
 
 import (
+	"cmp"
 	"context"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -10,7 +12,13 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/topic"
 	"chorale/node/holds"
+	"chorale/node/recovery/subscription"
+
+	"github.com/prometheus/client_golang/prometheus"
 )
+
+// coverCost is the processor time for comparing two filters.
+const coverCost = 50 * time.Nanosecond
 
 func (s *Session) holdStore() holds.Store {
 	return holds.Store{
@@ -85,15 +93,20 @@ func (s *Session) listHolds(ctx context.Context, _ *api.ListHoldsRequest, send f
 	if _, err := s.currentGroups(ctx); err != nil {
 		return err
 	}
-	all, err := s.allHolds(ctx)
+	survey, err := holds.TakeSurvey(s.replica.State())
 	if err != nil {
 		return err
 	}
-	for _, h := range all {
-		if !s.seesHold(h) {
+	if err := awaitWork(ctx, survey.Cost()); err != nil {
+		return err
+	}
+	for _, h := range survey.Holders {
+		if h.Kind == holds.Group || !s.seesHold(h.Hold) {
 			continue
 		}
-		if err := send(s.describeHold(h)); err != nil {
+		out := s.describeHold(h.Hold)
+		out.Deletions, out.HeldDeletions = uint32(h.Deletions), uint32(h.Held)
+		if err := send(out); err != nil {
 			return err
 		}
 	}
@@ -122,4 +135,60 @@ func (s *Session) describeHold(h holds.Hold) *api.Hold {
 		ErasingSeqs: h.Erasing, KeptSeq: h.Kept, Problem: h.Problem, SinceSeq: h.Since, LapsedSeq: h.Lapsed,
 		Revoked: h.Revoked(s.policy()),
 	}
+}
+
+// useHold moves the hold of a subscription to the caller's token, and returns what the subscription may read with it.
+// A hold that was deleted lets it read nothing, so that it learns of all that it lacks.
+func (s *Session) useHold(ctx context.Context, q *api.SubscribeRequest) (*subscription.Hold, error) {
+	if q.Hold == "" {
+		return nil, nil
+	}
+	if err := cmp.Or(holds.CheckName(q.Hold), s.groups.Sync(ctx)); err != nil {
+		return nil, err
+	}
+	store, state := s.holdStore(), s.replica.State()
+	h, err := store.Find(state.Registers(), s.asHolder(holds.Hold{Name: q.Hold, Kind: holds.Mirror}))
+	if h.Kind == "" && s.token.CheckPublish(q.Hold) == nil || q.HeldAfterSeq > 0 {
+		h, err = store.Find(state.Registers(), holds.Hold{Name: q.Hold, Kind: holds.Service})
+	}
+	if err == nil && h.Kind != "" && h.Token != s.token.ID {
+		h, err = store.Set(ctx, s.asHolder(h))
+	}
+	if err != nil || !h.OfService() && q.HeldAfterSeq == 0 {
+		return nil, err
+	}
+	out := &subscription.Hold{Needs: q.HeldAfterSeq, Exact: func() uint64 {
+		now, exists := h.Current(state.Registers())
+		if !exists || now.Revoked(s.policy()) {
+			return math.MaxUint64
+		}
+		h = now // so that it is decoded only once
+		return max(h.Since, h.Passed, h.Lapsed)
+	}}
+	if h.OfService() {
+		out.Sees.After = max(q.HeldAfterSeq, h.Since, h.Passed)
+		out.Sees.Filters, err = topic.ParseFilters(h.Filters...)
+	}
+	return out, cmp.Or(err, awaitWork(ctx, time.Duration(len(q.Filters)*len(h.Filters))*coverCost))
+}
+
+// holdMetrics says how long deletions have waited. The label * stands for the holds that the caller may not see.
+func (s *Session) holdMetrics() prometheus.Collector {
+	const maxNamed = 100
+	waits := map[[2]string]float64{{"*", "*"}: 0}
+	for _, h := range s.replica.AsLeader().AwaitedHolders() {
+		labels := [2]string{"*", "*"}
+		if len(waits) <= maxNamed && s.seesHold(h.Hold) {
+			labels = [2]string{string(h.Kind), h.Name}
+		}
+		waits[labels] = max(waits[labels], s.replica.Clock().Time().Sub(time.Unix(0, h.Oldest)).Seconds())
+	}
+	gauge := prometheus.NewGaugeVec(prometheus.GaugeOpts{
+		Name: "chorale_hold_wait_seconds",
+		Help: "How long the oldest deletion has waited for a service, mirror or group. Only the leader knows it.",
+	}, []string{"kind", "hold"})
+	for labels, seconds := range waits {
+		gauge.WithLabelValues(labels[:]...).Set(seconds)
+	}
+	return gauge
 }

@@ -63,5 +63,5 @@ func (s *Session) unfinishedErasures(m groups.Mirror) (seqs []uint64) {
 func (s *Session) erasuresDone(e groups.MirroredErasures) bool {
 	all := s.erasures()
 	last := cmp.Or(e.Last, all.Count)
-	return last <= all.Begun().Last && (all.Unfinished().Last == 0 || last < all.Unfinished().First)
+	return all.BatchOf(last).Done != 0
 }

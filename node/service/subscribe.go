@@ -154,7 +154,12 @@ func (s *Session) openSubscription(
 		return nil, err
 	}
 	owner.Team = uint64(allowed.team())
+	hold, err := s.useHold(ctx, q)
+	if err != nil {
+		return nil, err
+	}
 	r := subscription.Request{
+		Hold:          hold,
 		Filters:       q.Filters,
 		Slot:          verify.SlotOf(q),
 		UntilTip:      q.UntilTip,

@@ -87,12 +87,9 @@ func deletionsIn(p *retention.TrimPoints, filters []string) string {
 	if slices.ContainsFunc(p.PerTopic().Bounds().List(), affects) { // a topic's point can rise below its bound
 		text = fmt.Append(text, p.PerTopic().Version())
 	}
-	for _, n := range slices.Backward(p.Deletions().Since(0)) {
-		if n.Masked() || slices.ContainsFunc(filters, n.Overlaps) {
-			return fmt.Sprintf("%s deletion %d", text, n.Seq)
-		}
-	}
-	return string(text)
+	return fmt.Sprintf("%s deletions %d", text, released(p.Deletions().Since(0), func(n *retention.Notice) bool {
+		return n.Masked() || slices.ContainsFunc(filters, n.Overlaps)
+	}))
 }
 
 // storedBytes returns the size of the matching records up to a seq that aren't deleted. The indexes have it, unless a
@@ -104,7 +101,7 @@ func (l *lane) storedBytes(ctx context.Context, filters []string, end uint64) (b
 	}
 	var inexact []segments.Plan
 	ok = l.read(ctx, filters[0], func() error {
-		points := l.byTopic(l.State.TrimPoints(), 0)
+		points := l.byTopic(l.State.TrimPoints().Stored(), 0) // or a team could fill the disks with held messages
 		after := max(l.History.Oldest(), 1) - 1
 		return l.History.Explain(topic.NewSelection(l.Topics, f), points, after, end, func(p segments.Plan) error {
 			if p.Bytes.Exact() {
@@ -127,7 +124,9 @@ func (l *lane) storedBytes(ctx context.Context, filters []string, end uint64) (b
 
 // readBytes adds up the matching records in the seqs (after, last].
 func (l *lane) readBytes(ctx context.Context, f *topic.Filters, after, last uint64) (bytes uint64, err error) {
-	cursor := recovery.NewCursor(l.Source, f, after)
+	source := l.Source
+	source.Held = recovery.Held{Filters: f}
+	cursor := recovery.NewCursor(source, f, after)
 	defer cursor.Close()
 	cursor.EndAt(last)
 	var records []byte

@@ -33,7 +33,7 @@ type notices struct {
 	audience retention.Audience
 	// needs reports whether the subscriber can't do without the messages of a deletion. It is nil if there are no such
 	// deletions. The map has those that noteNeeded has handled.
-	needs  func(*retention.Notice) bool
+	needs  func(n *retention.Notice, after uint64) bool
 	needed map[*retention.Notice]bool
 	// expired has the notices that noteForgotten has handled, and expiredFor identifies their version.
 	expired    []*retention.Notice
@@ -52,8 +52,10 @@ func (st *Stream) noticesOf(ctx context.Context, q Request, filters *topic.Filte
 	if q.FromOldest || q.Last > 0 { // it asks only for what the cluster keeps
 		q.HistoryEnd = st.gone().Last()
 	}
-	if q.StopAtDeleted {
-		n.needs = func(d *retention.Notice) bool { return d.Seq > q.HistoryEnd }
+	if q.Hold != nil {
+		n.needs = q.Hold.lacks(filters)
+	} else if q.StopAtDeleted {
+		n.needs = func(d *retention.Notice, _ uint64) bool { return d.Seq > q.HistoryEnd }
 	}
 	return n, nil
 }
@@ -106,7 +108,7 @@ func (s *Subscription) noteNeeded(since, after, to uint64) {
 	}
 	needed := map[*retention.Notice]bool{}
 	for _, n := range s.stream.gone().Since(since) {
-		if n.First > to || n.Last <= after || !s.notices.needs(n) {
+		if n.First > to || n.Last <= after || !s.notices.needs(n, after) {
 			continue
 		}
 		needed[n] = true

@@ -136,6 +136,9 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 		s.Live = end
 	}
 	s.source = st.sourceFor(q.Owner)
+	if q.Hold != nil {
+		s.source.Held = q.Hold.Sees
+	}
 	s.cursor = recovery.NewCursor(s.source, filters, after)
 	s.cursor.OnlyLatest(latest, lastSeqs)
 	if s.onlyValues() {

@@ -21,7 +21,7 @@ type Pin struct {
 	Name   string    `json:"-"`
 	Holder string    `json:"holder"` // for people, such as "the backup at host:/backup"
 	Time   time.Time `json:"time"`   // when the holder last replaced the pin
-	// Erasure is the newest erasure whose messages the objects are known not to have.
+	// Erasure is the newest batch of erasures whose messages the objects are known not to have.
 	Erasure uint64   `json:"erasure"`
 	Keys    []string `json:"keys"`
 }
