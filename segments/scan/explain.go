@@ -3,6 +3,7 @@ package scan
 import (
 	"slices"
 
+	"chorale/internal/topic"
 	"chorale/segments/format"
 )
 
@@ -15,6 +16,12 @@ func Exactly(n uint64) Amount { return Amount{n, n, n} }
 // Plus returns the sum of two amounts.
 func (a Amount) Plus(b Amount) Amount {
 	return Amount{a.Low + b.Low, a.Estimate + b.Estimate, a.High + b.High}
+}
+
+// minus returns what is left of an amount without a part of it.
+func (a Amount) minus(part Amount) Amount {
+	less := func(x, y uint64) uint64 { return x - min(x, y) }
+	return Amount{Low: less(a.Low, part.High), Estimate: less(a.Estimate, part.Estimate), High: less(a.High, part.Low)}
 }
 
 // Exact reports whether the amount is certain.
@@ -76,9 +83,12 @@ func (s *Scanner) Explain(q *Query, trims TrimPoints, r Range, pos, until uint64
 			continue
 		}
 		p.Touched++
-		if x.wanted == nil && trims.Highest <= p.First { // every message of these blocks counts
-			p.Messages, p.Bytes = p.Messages.Plus(totals[i].messages), p.Bytes.Plus(totals[i].bytes)
-		} else if err := p.addTopics(c, x, trims); err != nil {
+		if x.wanted == nil && trims.Highest <= p.First {
+			err = p.addTotals(c, x, totals[i])
+		} else {
+			err = p.addTopics(c, x, trims)
+		}
+		if err != nil {
 			return p, err
 		}
 	}
@@ -112,9 +122,27 @@ func (p *Plan) addBlocks(c *Scan, totals []blockTotals) {
 	c.blocks = c.blocks[:0]
 }
 
+// reservedTopics matches all that "**" doesn't.
+var reservedTopics, _ = topic.ParseFilters(topic.Everything()[1:]...)
+
+// addTotals adds the messages of a file that is read as a whole. Only reserved ones can be unwanted; see Query.covers.
+func (p *Plan) addTotals(c *Scan, x *part, all blockTotals) (err error) {
+	if !c.q.filters.CoversAll(x.file.Meta.FirstTopic, x.file.Meta.LastTopic) {
+		err = c.eachTopic(x, reservedTopics, func(t *format.Topic) error {
+			if !c.q.filters.Match(t.Name) {
+				all.messages = all.messages.minus(portion(t.Messages, t.First, t.Last, p.First, p.Last))
+				all.bytes = all.bytes.minus(portion(t.Bytes, t.First, t.Last, p.First, p.Last))
+			}
+			return nil
+		})
+	}
+	p.Messages, p.Bytes = p.Messages.Plus(all.messages), p.Bytes.Plus(all.bytes)
+	return err
+}
+
 // addTopics adds a file's wanted messages and their bytes to the plan. The numbers come from the file's topic index.
 func (p *Plan) addTopics(c *Scan, x *part, trims TrimPoints) error {
-	return c.eachTopic(x, func(t *format.Topic) error {
+	return c.eachTopic(x, c.q.filters, func(t *format.Topic) error {
 		from := p.First
 		if trims.Highest > from {
 			from = max(from, trims.Of(t.ID))

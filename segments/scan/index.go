@@ -4,6 +4,7 @@ import (
 	"math/bits"
 	"unsafe"
 
+	"chorale/internal/topic"
 	"chorale/segments/format"
 )
 
@@ -94,14 +95,14 @@ func (c *Scan) blockPage(p *part, page int) ([]format.Block, error) {
 
 // eachTopic passes the matching topics of a file to the callback, in tree order. It reads only the pages that may have
 // such topics. The cache holds these pages undecoded, because decoding makes them several times larger.
-func (c *Scan) eachTopic(p *part, use func(*format.Topic) error) error {
+func (c *Scan) eachTopic(p *part, f *topic.Filters, use func(*format.Topic) error) error {
 	var topics []format.Topic
-	pages := p.dir.Search(c.q.filters)
+	pages := p.dir.Search(f)
 	for i, page := range pages {
 		if i%pagesAhead == 0 {
 			c.prefetchTopics(p, pages[i:min(i+pagesAhead, len(pages))])
 		}
-		if err := c.eachTopicIn(p, page, &topics, use); err != nil {
+		if err := c.eachTopicIn(p, f, page, &topics, use); err != nil {
 			return err
 		}
 	}
@@ -109,7 +110,9 @@ func (c *Scan) eachTopic(p *part, use func(*format.Topic) error) error {
 }
 
 // eachTopicIn is like eachTopic, for one page. It decodes the page into *buffer.
-func (c *Scan) eachTopicIn(p *part, page int, buffer *[]format.Topic, use func(*format.Topic) error) error {
+func (c *Scan) eachTopicIn(
+	p *part, f *topic.Filters, page int, buffer *[]format.Topic, use func(*format.Topic) error,
+) error {
 	at := p.dir.TopicPages[page].Part
 	b, err := index(c, p, at, func() ([]byte, int64, error) {
 		b, err := p.file.ReadPart(p.handle, at)
@@ -123,9 +126,9 @@ func (c *Scan) eachTopicIn(p *part, page int, buffer *[]format.Topic, use func(*
 		return c.reportDamage(p.file, err)
 	}
 	*buffer = topics
-	all := c.q.filters.CoversAll(topics[0].Name, topics[len(topics)-1].Name)
+	all := f.CoversAll(topics[0].Name, topics[len(topics)-1].Name)
 	for k := range topics {
-		if all || c.q.filters.Match(topics[k].Name) {
+		if all || f.Match(topics[k].Name) {
 			if err := use(&topics[k]); err != nil {
 				return err
 			}
@@ -139,7 +142,7 @@ func (c *Scan) eachTopicIn(p *part, page int, buffer *[]format.Topic, use func(*
 func (c *Scan) search(p *part) error {
 	if !c.q.covers(&p.file.Meta) {
 		p.wanted = newBlockSet(p.dir)
-		if err := c.eachTopic(p, func(t *format.Topic) error { return c.want(p, t) }); err != nil {
+		if err := c.eachTopic(p, c.q.filters, func(t *format.Topic) error { return c.want(p, t) }); err != nil {
 			return err
 		}
 	}

@@ -56,7 +56,7 @@ func (s *Scanner) FindValues(q *Query, r Range, f *files.File, page int, v *Valu
 	limit += q.BytesExamined
 	c.prefetchTopics(x.part, pages[:min(len(pages), pagesAhead)])
 	for n := 0; n < pagesAhead && len(pages) > 0 && (n == 0 || q.BytesExamined < limit); n++ {
-		if err := c.eachTopicIn(x.part, pages[0], &v.topics, x.visit); err != nil {
+		if err := c.eachTopicIn(x.part, q.filters, pages[0], &v.topics, x.visit); err != nil {
 			return 0, err
 		}
 		pages = pages[1:]
