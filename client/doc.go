@@ -74,10 +74,12 @@
 // To resume after a restart, save the subscription's Position as text. Later, unmarshal it and pass it to Resume. A
 // position works on any node, since nodes keep no subscriber state.
 //
-// If retention deletes messages before they are delivered, the subscription ends with ErrExpired. To continue instead,
+// If retention deletes messages before they are delivered, the subscription ends with a GapError. To continue instead,
 // set SubscribeOptions.OnExpired. It reports each gap once, even if the program stops and resumes. There is one
 // exception: the cluster forgets a topic whose messages have all expired. The gap in such a topic may be reported
 // twice, or as a gap in a whole subtree.
+//
+// The deletion of topics is no gap. The subscription continues, and passes the event to SubscribeOptions.OnDeleted.
 //
 // Slow subscribers are never disconnected. Their memory use is bounded in both the client and the node. Use NextBatch
 // to read millions of messages per second.

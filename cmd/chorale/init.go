@@ -85,7 +85,7 @@ func (m *initCmd) create(ctx context.Context, c *client.Client, progress io.Writ
 		if !errors.Is(err, client.ErrUnavailable) {
 			return true
 		}
-		if why := strings.TrimPrefix(err.Error(), client.ErrUnavailable.Error()+": "); !printed[why] {
+		if why := err.Error(); !printed[why] {
 			printed[why] = true
 			fmt.Fprintf(progress, "chorale: waiting: %s\n", why)
 		}

@@ -44,6 +44,7 @@ func check(fsys fs.FS) ([]string, error) {
 	for _, f := range t.files {
 		t.checkImports(f)
 		t.checkCalls(f)
+		t.checkErrorTexts(f)
 		t.checkPublic(f)
 		t.checkReserved(f)
 	}

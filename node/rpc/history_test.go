@@ -43,7 +43,7 @@ type pastMessage struct {
 	topic     string
 	time      time.Time
 	deleted   bool
-	removedAt uint64 // where the stream ended when the topic was deleted on request, or 0
+	removedAt uint64 // the seq of the deletion of its topic, or 0
 	reborn    bool   // the topic was deleted, and used again before it was forgotten
 }
 
@@ -206,7 +206,10 @@ func (p *past) remove() {
 
 // deleteTopics deletes topics on request. It spares those whose messages have all expired.
 func (p *past) deleteTopics(filter string) {
-	must(p.access.Delete(p.t.Context(), &api.DeleteRequest{Filter: filter}))
+	if done := must(p.access.Delete(p.t.Context(), &api.DeleteRequest{Filter: filter})); done.Topics > 0 {
+		at := time.Unix(0, p.State().View().LastTime)
+		p.all = append(p.all, pastMessage{seq: done.Seq, topic: topic.Deletions, time: at})
+	}
 	victims := map[string]bool{}
 	for _, m := range p.all {
 		victims[m.topic] = victims[m.topic] || !m.deleted && topic.Covers(filter, m.topic)
@@ -290,7 +293,7 @@ func (p *past) checkReads() {
 			between = append(between, m)
 		}
 		if !slices.ContainsFunc(p.all[m.seq:high], func(x pastMessage) bool { return x.topic == m.topic }) {
-			if m.removedAt == 0 || m.removedAt >= high {
+			if m.removedAt == 0 || m.removedAt > high {
 				state = append(state, m)
 			}
 			if m.seq > low {
@@ -345,7 +348,9 @@ func (p *past) checkReads() {
 	if len(state) > 0 {
 		m := state[p.IntN(len(state))]
 		d, err := p.c.GetAt(ctx, m.topic, until)
-		if m.deleted && !errors.Is(err, client.ErrExpired) || !m.deleted && d.Seq != m.seq {
+		// The gap of a deleted topic can be that of an earlier one with its name.
+		missing := errors.Is(err, client.ErrExpired) || m.removedAt > 0 && errors.Is(err, client.ErrNoMessage)
+		if m.deleted && !missing || !m.deleted && d.Seq != m.seq {
 			p.t.Fatalf("%s at %d: seq %d, error %v; want %+v", m.topic, high, d.Seq, err, m)
 		}
 	}
@@ -354,7 +359,7 @@ func (p *past) checkReads() {
 // compare checks that a read has delivered the wanted messages that are kept, and has reported all others.
 func (p *past) compare(kind string, r result, want []pastMessage, strict bool) error {
 	values := kind == "state" || kind == "diff"
-	if strict && errors.Is(r.err, client.ErrExpired) && slices.ContainsFunc(p.all, isDeleted) {
+	if strict && errors.Is(r.err, client.ErrExpired) && p.Stream().Source().TrimPoints().ExpiredBefore() > 0 {
 		p.seen["refused at a gap"]++
 		want = slices.DeleteFunc(slices.Clone(want), isDeleted)
 		want = want[:min(len(want), len(r.seqs))]
@@ -367,11 +372,11 @@ func (p *past) compare(kind string, r result, want []pastMessage, strict bool) e
 		case !m.deleted:
 			kept = append(kept, m.seq)
 			p.seen["value"]++
-		case strict && !values && topic.Covers(pastKept.Filter, m.topic): // replaced messages don't end a read
+		case m.removedAt > 0: // a deletion is no gap
+			p.seen["deleted value"]++
+		case strict && topic.Covers(pastKept.Filter, m.topic): // replaced messages don't end a read
 		case !slices.ContainsFunc(r.gaps, func(e client.Expired) bool { return covers(e, m) }):
 			return fmt.Errorf("no gap covers %+v", m)
-		case values && m.removedAt > 0:
-			p.seen["deleted value"]++
 		case values:
 			p.seen["lost value"]++
 		default:
@@ -382,7 +387,8 @@ func (p *past) compare(kind string, r result, want []pastMessage, strict bool) e
 		return fmt.Errorf("want %v", kept)
 	}
 	for _, e := range r.gaps { // only a gap for a filter, or for a topic that may not have changed, can be a false alarm
-		if !e.Forgotten && kind != "diff" && !slices.ContainsFunc(want, func(m pastMessage) bool { return covers(e, m) }) {
+		if e.Cause == client.CauseDeleted ||
+			!e.Forgotten && kind != "diff" && !slices.ContainsFunc(want, func(m pastMessage) bool { return covers(e, m) }) {
 			return fmt.Errorf("nothing is missing in the gap %+v", e)
 		}
 	}
