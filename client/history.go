@@ -121,8 +121,8 @@ type DiffOptions struct {
 	Since, Until Moment
 	// Where selects the topics whose last message as of Until meets this condition; see SubscribeOptions.Where.
 	Where string
-	// OnExpired is called for each topic that may have changed, but whose last message as of Until has expired. Without it,
-	// the read ends there with a *GapError. A gap may be repeated after a failover.
+	// OnExpired is called for each topic that may have changed, but whose last message as of Until has expired. Without
+	// it, the read ends there with a *GapError. A gap may be repeated after a failover.
 	OnExpired func(Expired)
 	// OnReplaced, if set, is called instead of OnExpired if that message was replaced. Such a topic never ends the read.
 	OnReplaced func(Expired)

@@ -11,8 +11,8 @@ import (
 	"chorale/internal/topic"
 )
 
-// Delete is the command that deletes all matching topics, with their messages and their retained messages. If one of the
-// names is used again, it counts as a new topic. The deletion takes a seq. See docs/decisions/deletion.md.
+// Delete is the command that deletes all matching topics, with their messages and their retained messages. If one of
+// the names is used again, it counts as a new topic. The deletion takes a seq. See docs/decisions/deletion.md.
 type Delete struct {
 	By     access.Credential `json:"by,omitzero"`
 	Filter string            `json:"filter,omitzero"`

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -122,7 +121,7 @@ func (s *consumeCmd) run(cmd *cobra.Command, c *client.Client, args []string) er
 	helpers.Wait()
 	switch {
 	case errors.Is(err, client.ErrExpired):
-		return errors.New(strings.Replace(err.Error(), "set SubscribeOptions.OnExpired", "add --allow-gaps", 1))
+		return adviseGaps(err)
 	case stopped && errors.Is(err, context.Canceled):
 		err = nil
 	}

@@ -31,7 +31,7 @@ func adviseGaps(err error) error {
 	return fmt.Errorf("%v; to continue without them, add --allow-gaps", gap.Expired)
 }
 
-// printDeleted returns a function that prints a line for each deletion. It limits the inexact ones, which all look alike.
+// printDeleted returns a function that prints a line for each deletion. It limits the inexact ones, which look alike.
 func printDeleted(w io.Writer) func(client.Deletion) {
 	inexact := 0
 	return func(d client.Deletion) {

@@ -15,8 +15,8 @@ type Audience struct {
 	masked []string // the result of mask for each filter; filled on demand
 }
 
-// Deleted returns the filters of the events that the notice of a deletion has for the subscriber, in a fixed order. Each
-// is covered by one of the subscriber's filters. The event of a topic also stands for its retained message.
+// Deleted returns the filters of the events that the notice of a deletion has for the subscriber, in a fixed order.
+// Each is covered by one of the subscriber's filters. The event of a topic also stands for its retained message.
 func (a *Audience) Deleted(n *Notice) []string {
 	events := a.narrow(n.Filter, n.Masked())
 	if topic.Reserved(n.Filter) || !a.Filters.Reaches(topic.RetainedRoot) {

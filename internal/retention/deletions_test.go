@@ -12,7 +12,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// deleteAll deletes the topics one by one, and returns the seqs of the deletions. Topic i has the ID i and the seq 2i+1.
+// deleteAll deletes the topics one by one, and returns those seqs. Topic i has the ID i and the seq 2i+1.
 func deleteAll(names []string) (d *Deletions, seqs []uint64) {
 	for i, name := range names {
 		seq := uint64(2*i + 1)
@@ -131,7 +131,8 @@ func TestConcerned(t *testing.T) {
 
 func TestSavedDeletions(t *testing.T) {
 	d, seqs := deleteAll([]string{"customers/ada", "customers/grace", "_retained/customers/ada"})
-	d = d.With(Notice{Seq: 7, Filter: "*/ada", Erasure: 1, Awaited: true}, nil).without([]uint32{1}).Settle(append(seqs, 7))
+	d = d.With(Notice{Seq: 7, Filter: "*/ada", Erasure: 1, Awaited: true}, nil)
+	d = d.without([]uint32{1}).Settle(append(seqs, 7))
 	saved, err := json.Marshal(d)
 	if err != nil || strings.Contains(string(saved), "ada") || !strings.Contains(string(saved), "grace") {
 		t.Fatalf("got %s, %v; want only one name hidden", saved, err)

@@ -7,8 +7,8 @@ import (
 	"chorale/internal/topic"
 )
 
-// ExpiredSince returns the notices of the forgotten topics that had messages after a seq, sorted by Seq. They cover only
-// messages that have expired. The caller must not change them.
+// ExpiredSince returns the notices of the forgotten topics that had messages after a seq, sorted by Seq. They cover
+// only messages that have expired. The caller must not change them.
 func (d *Deletions) ExpiredSince(seq uint64) []*Notice { return since(d.copy().expired, seq) }
 
 // ExpiredEnds is an index of ExpiredSince by name. For each forgotten topic, it has a point above the topic's last seq.

@@ -330,21 +330,11 @@ func (f *feed) takeJoined(r *api.JoinGroupResponse) bool {
 
 // addDelivered adds the gaps, deletions and messages of a claim, and how far the node has read.
 func (f *feed) addDelivered(c ofClaim, r *api.ReadResponse) {
-	gaps, seq := r.Expired, uint64(0)
-	addGaps := func(until uint64) {
-		for ; len(gaps) > 0 && gaps[0].At <= until; gaps = gaps[1:] {
-			fields := api.Object(gaps[0])
-			delete(fields, "at")
-			f.addObject("expired", c.with(fields))
-		}
-	}
-	deletions := r.Deletions
+	pending, seq := reports{gaps: r.Expired, deletions: r.Deletions}, uint64(0)
 	addEvents := func(until uint64) {
-		for ; len(deletions) > 0 && deletions[0].Seq <= until; deletions = deletions[1:] {
-			addGaps(deletions[0].Seq)
-			f.addObject("deleted", c.with(api.Object(deletions[0])))
+		for event, fields, _ := pending.next(until); fields != nil; event, fields, _ = pending.next(until) {
+			f.addObject(event, c.with(fields))
 		}
-		addGaps(until)
 	}
 	for _, m := range r.Messages {
 		seq = m.Seq

@@ -61,9 +61,8 @@ var routes = []route{
 	{"POST", "/v1/messages", []string{"atomic"}, (*exchange).publishBatch},
 	{"GET", "/v1/messages", []string{
 		"filter", "from", "after", "last", "until", "cluster", "stale", "trim_version", "epoch", "limit", "wait",
-		"compress", "position", "allow_gaps", "report_live", "where", "add_filter", "name", "report_handled",
-		"lastEventId", "slot", "slots", "key_levels", "group", "claim", "since", "backward", "extend",
-		"stop_at_deleted",
+		"compress", "position", "allow_gaps", "stop_at_deleted", "report_live", "where", "add_filter", "name",
+		"report_handled", "lastEventId", "slot", "slots", "key_levels", "group", "claim", "since", "backward", "extend",
 	}, (*exchange).subscribe},
 	{"POST", "/v1/handled/{id}", []string{"seq"}, (*exchange).reportHandled},
 	{"GET", "/v1/latest/{topic}", []string{"stale", "at"}, (*exchange).latest},

@@ -83,7 +83,7 @@ func (st *Stream) DropTopics() {
 
 // emptiedBy returns the topics whose messages are all before their trim point, sorted by Last. It also returns a partly
 // deleted topic if a KeepLast rule (p.PerTopic) has trimmed it further than any other rule. It leaves out forgotten
-// and deleted topics. emptiedBy must check all topics that have a trim point, so it caches the result.
+// topics. emptiedBy must check all topics that have a trim point, so it caches the result.
 func (t *topicSnapshot) emptiedBy(p *retention.TrimPoints, names *topic.View) []Deleted {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -103,11 +103,10 @@ func (t *topicSnapshot) emptiedAmong(ids iter.Seq[uint32], p *retention.TrimPoin
 		}
 		last := t.stats.At(id).LastSeq
 		own := p.PerTopic().Of(id)
-		first := max(names.First(id), p.Deletions().Of(id)) // a deletion is no gap, even if a trim point follows it
-		if last >= p.ExpiredBefore() && own == 0 || last < first {
+		if last >= p.ExpiredBefore() && own == 0 || last < names.First(id) {
 			continue
 		}
-		if shared := max(p.Of(names.Name(id)), first); last < max(shared, own) {
+		if shared := max(p.Of(names.Name(id)), names.First(id)); last < max(shared, own) {
 			list = append(list, Deleted{Topic: id, Last: last})
 		} else if own > shared {
 			list = append(list, Deleted{Topic: id, Last: own - 1})
@@ -190,11 +189,23 @@ func (s *Subscription) noteDeleted(after, done, to uint64) {
 		if d.Last > to {
 			break
 		}
-		if d.Last >= sel.View().First(d.Topic) && sel.Match(d.Topic) {
+		if d.Last >= sel.View().First(d.Topic) && sel.Match(d.Topic) && !s.hidden(p.Deletions(), d) {
 			s.deleted = append(s.deleted, d)
 		}
 	}
 	s.noteForgotten(s.stream.gone(), max(after, done)) // last, so that it covers every topic that was left out above
+}
+
+// hidden reports whether a deletion hides the messages from the subscriber. They are then no gap, even if a trim point
+// has passed them. A service that reads held messages must still learn what retention has taken from those.
+func (s *Subscription) hidden(gone *retention.Deletions, d Deleted) bool {
+	point := gone.Of(d.Topic)
+	if held := s.source.Held; held.Filters != nil && d.Last < point {
+		if name := s.Topics().Name(d.Topic); held.Filters.Match(name) {
+			point = gone.OfHeld(d.Topic, name, held.After)
+		}
+	}
+	return d.Last < point
 }
 
 // Forgotten is like Deleted, but for topics that the cluster has forgotten, and that therefore no longer have an ID. It

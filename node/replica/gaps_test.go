@@ -1,0 +1,141 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/node/recovery/subscription"
+	"chorale/raftfsm"
+)
+
+// missing returns the topics and filters that a read up to the tip reports as gone.
+func (n *testNode) missing(q subscription.Request) string {
+	n.c.t.Helper()
+	q.UntilTip = true
+	s, err := n.subscribe(q)
+	for err == nil {
+		_, _, err = s.Next(context.Background(), nil, 4<<10)
+	}
+	if err != io.EOF {
+		n.c.t.Fatal(err)
+	}
+	defer s.Close()
+	var names []string
+	deleted, _ := s.Deleted()
+	for _, d := range deleted {
+		names = append(names, s.Topics().Name(d.Topic))
+	}
+	for _, f := range s.Forgotten() {
+		names = append(names, f.Filter)
+	}
+	return strings.Join(names, " ")
+}
+
+func (n *testNode) delete(filter string) (seq uint64) {
+	n.c.t.Helper()
+	command := raftfsm.Delete{Filter: filter, AsOf: n.replica.State().End()}
+	removed, err := n.replica.AsLeader().Delete(context.Background(), command)
+	if err != nil {
+		n.c.t.Fatal(err)
+	}
+	return removed.End
+}
+
+// TestExpiryNextToDeletion lets a trim point pass a deleted topic and its neighbour. Only the neighbour is a gap.
+func TestExpiryNextToDeletion(t *testing.T) {
+	inBubble(t, 1, func(s *Settings) { s.ForgetEvery = 10 * time.Second }, func(c *cluster) {
+		n := c.leader()
+		pass(2 * time.Second) // past the first round of forgetting
+		n.mustPublish("a/deleted", "")
+		n.mustPublish("a/expired", "")
+		n.delete("a/deleted")
+		c.rule(retention.Rule{Filter: "a/**", Age: 1})
+		for range 10 {
+			pass(3 * time.Second)
+			if got := n.missing(subscription.Request{Filters: []string{"a/*"}}); got != "a/expired" {
+				t.Fatalf("with %d topics, got gaps in %q", n.replica.Status().Topics, got)
+			}
+		}
+	})
+}
+
+// TestMergedNoticesSpareThoseWhoMissedNothing forgets more topics than the state keeps by name.
+func TestMergedNoticesSpareThoseWhoMissedNothing(t *testing.T) {
+	inBubble(t, 1, func(s *Settings) { s.ForgetEvery = time.Second }, func(c *cluster) {
+		const orders = retention.MaxNotices + 100
+		n := c.leader()
+		n.mustPublish("o/steady/paid", "")
+		var b message.Builder
+		for i := range orders {
+			b.Add(0, message.Entry{Topic: fmt.Sprint("o/", i, "/paid")})
+		}
+		if _, err := n.publish(b.Encode(nil, message.ProducerID{})); err != nil {
+			t.Fatal(err)
+		}
+		pass(30 * time.Second)
+		n.mustPublish("o/steady/paid", "")
+		c.rule(retention.Rule{Filter: "o/**", Age: int64(20 * time.Second)})
+		c.until("the orders are forgotten", func() bool { return n.replica.Status().Topics == 1 })
+		for _, x := range []struct {
+			filter string
+			after  uint64
+			want   string
+		}{
+			{"o/7/**", 1, "o/7/paid"},
+			{"o/*/refunded", 1, ""},
+			{"o/steady/paid", 1, ""},
+			{"o/7/**", orders - 3000, ""},
+			{"o/**", orders + 1, ""},
+		} {
+			if got := n.missing(subscription.Request{Filters: []string{x.filter}, After: x.after}); got != x.want {
+				t.Errorf("%s after seq %d: got gaps in %.80q, want %q", x.filter, x.after, got, x.want)
+			}
+		}
+	})
+}
+
+// TestStartByTimeAfterQuietSpell starts between expired messages, whose times have left the files, and the next one.
+func TestStartByTimeAfterQuietSpell(t *testing.T) {
+	inBubble(t, 1, compacting, func(c *cluster) {
+		n, begin := c.leader(), time.Now()
+		n.mustPublish("kept", "")
+		n.mustPublish("brief", strings.Repeat("x", 1000), "")
+		pass(20 * time.Second)
+		quiet := time.Now()
+		pass(time.Second)
+		c.rule(retention.Rule{Filter: "brief", Age: 1})
+		pass(2 * time.Second)
+		c.traffic(n, 9)
+		c.settled()
+		if low, high, _, _ := n.replica.Stream().Source().History.SeekTimeBetween(quiet.UnixNano()); low == high {
+			t.Fatal("the files still have the times")
+		}
+		for from, want := range map[time.Time]string{begin: "brief", quiet: ""} {
+			q := subscription.Request{Filters: []string{"brief"}, FromTime: from.UnixNano(), Now: time.Now()}
+			if got := n.missing(q); got != want {
+				t.Errorf("from %v: got gaps in %q, want %q", from.Sub(begin), got, want)
+			}
+		}
+	})
+}
+
+// TestNodeWithoutTheDeletionRefusesThePosition fails over in the middle of a topic that the first node has left out.
+func TestNodeWithoutTheDeletionRefusesThePosition(t *testing.T) {
+	inBubble(t, 3, nil, func(c *cluster) {
+		leader, behind := c.leader(), c.follower()
+		leader.mustPublish("a", "1", "2")
+		c.sameEverywhere()
+		behind.isolate()
+		q := subscription.Request{Filters: []string{"a"}, After: 1, LastDeletion: leader.delete("a")}
+		if _, err := behind.subscribe(q); !errors.Is(err, ErrUnavailable) {
+			t.Errorf("got %v, want %v", err, ErrUnavailable)
+		}
+	})
+}
