@@ -100,6 +100,22 @@ func TestStalledReaders(t *testing.T) {
 	})
 }
 
+func TestDetachReaders(t *testing.T) {
+	crowded(t, func(t *testing.T, s *stream) {
+		r := s.slowReader(t, "**")
+		r.step(t)
+		s.compact(t, 0, 1, nil)
+		s.log.DetachReaders()
+		r.step(t)
+		_, err := s.log.BuildOne() // deletes the inputs
+		check(t, err)
+		if left, _ := s.log.o.FS.List("data"); len(left) != 1 {
+			t.Errorf("%d files are left", len(left))
+		}
+		r.finish(t, "**", 0)
+	})
+}
+
 // TestTakingTurns has more readers than fit into the budget. Each is too fast to count as stalled, and too slow to
 // finish a window in its turn. All must get turns, and a reader of one topic must not need one.
 func TestTakingTurns(t *testing.T) {

@@ -23,13 +23,16 @@ const (
 	surveyRest = 9
 	// A node enforces no deadline until it has led for this fraction of one. The services may have had no cluster.
 	graceFraction = 1000
+	// A subscriber without a hold gets the exact event of an erasure only until its release. So that waits for
+	// minLinger, or for maxLinger if its batch isn't due anyway.
+	minLinger, maxLinger = time.Second, time.Minute
 )
 
 // Release ends the waiting of deletions for holds, until ctx ends.
 func (d *Director) Release(ctx context.Context) {
 	defer d.awaited.Store(nil)
 	d.led.CompareAndSwap(nil, new(time.Now()))
-	for pause := minPause; ctx.Err() == nil; pause = min(2*pause, maxSurveyPause) {
+	for pause := minPause; ctx.Err() == nil; pause = min(pause*5/4, maxSurveyPause) {
 		deleted := d.State.NextDeletion()
 		s, err := holds.TakeSurvey(d.State)
 		if err != nil {
@@ -77,16 +80,28 @@ func (d *Director) overdue(x holds.Deletion) bool {
 	return d.Now().UnixNano() >= x.Time+deadline && led != nil && time.Since(*led) >= time.Duration(deadline/graceFraction)
 }
 
+// lingers reports whether it is too early to release an erasure.
+func (d *Director) lingers(x holds.Deletion) bool {
+	if x.Erasure == 0 || !x.Held || d.overdue(x) {
+		return false
+	}
+	all, _ := d.State.Erasures()
+	now, due := d.Now().UnixNano(), all.Due(raftfsm.Erasure{Number: x.Erasure}, d.State.Settings())
+	age := time.Duration(now - x.Time).Abs() // a clock may have been wrong
+	return age < minLinger || age < maxLinger && now < due
+}
+
 // release proposes what a survey allows, and reports whether that was anything.
 func (d *Director) release(ctx context.Context, s *holds.Survey, forced raftfsm.Numbers) (bool, error) {
 	dropped := surplus(s.Deletions, teamAwaited, allAwaited)
 	unnoted := d.note(ctx, s, dropped)
 	var list []raftfsm.Released
 	for _, x := range s.Deletions {
+		urgent := dropped[x.Seq] || x.Erasure > 0 && forced.Has(x.Erasure)
+		if !urgent && (d.lingers(x) || len(x.Needs) > 0 && !d.overdue(x)) {
+			continue
+		}
 		if len(x.Needs) > 0 {
-			if !dropped[x.Seq] && !d.overdue(x) && (x.Erasure == 0 || !forced.Has(x.Erasure)) {
-				continue
-			}
 			d.Log.Warn("a deletion stops waiting for a service that needs its messages: see chorale holds list",
 				"seq", x.Seq, "service", x.Needs[0].Name, "other_services", len(x.Needs)-1)
 		}

@@ -196,6 +196,7 @@ func (s Store) change(ctx context.Context, all raftfsm.Registers, wanted Hold) (
 		h.Lapsed = end
 	}
 	if old.version != 0 && old.key() != h.key() {
+		h.version = 0
 		return h, []message.Write{h.Write(), old.removal()}, nil
 	}
 	h.version = old.version

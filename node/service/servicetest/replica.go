@@ -89,7 +89,8 @@ func start(
 	store := raft.NewInmemStore()
 	var err error
 	n.Replica, err = replica.Open(settings, replica.Environment{
-		Files: disk.NewMem(1), Logs: store, Stable: store, Snapshots: raft.NewInmemSnapshotStore(),
+		Files: disk.NewMem(1), Logs: memoryLog{store}, Stable: store,
+		Snapshots: oneSnapshot{raft.NewInmemSnapshotStore()},
 		Transport: transport, Peers: others, Log: hclog.NewNullLogger(),
 		Objects: bucket, Location: disk.Location{Site: "test"},
 		LogShortage: func() error {
@@ -119,6 +120,18 @@ func start(
 	})
 	return n
 }
+
+// memoryLog and oneSnapshot let erasures finish. They have no old files to delete.
+type (
+	memoryLog   struct{ *raft.InmemStore }
+	oneSnapshot struct{ raft.SnapshotStore }
+)
+
+// Rotate returns the last index.
+func (l memoryLog) Rotate() (uint64, error) { return l.LastIndex() }
+
+// DeleteBefore implements raftlog.Pruner.
+func (oneSnapshot) DeleteBefore(uint64) error { return nil }
 
 // Until waits for a condition, and fails the test after Timeout.
 func (n *Node) Until(what string, ok func() bool) {

@@ -1,0 +1,79 @@
+package service
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"chorale/api"
+	"chorale/internal/topic"
+	"chorale/internal/verify"
+	"chorale/raftfsm"
+)
+
+func TestPreviewsNameWhomTheyHarm(t *testing.T) {
+	t.Parallel()
+	r, ctx := newRig(t, true), t.Context()
+	team := r.token(r.root, "team", adminOf("a/**"))
+	worker := r.token(team, "worker", adminOf("a/**"))
+	r.Publish("", "a/x", "a/x", "b/x", topic.OfService("a/service", "snapshots"))
+	for _, root := range []string{"a", "b"} {
+		by, filters := map[string]*Session{"a": worker, "b": r.root}[root], []string{root + "/*"}
+		r.createGroup(root+"/group", 2, filters...)
+		r.createGroup(root+"/service", 1, filters...)
+		r.hold(by, api.Hold_SERVICE, root+"/service", 0, filters...)
+		r.hold(by, api.Hold_MIRROR, root+"/out", 0, filters...)
+		start := verify.Position{Cluster: strings.Repeat("1", 32), Filters: filters}
+		must(OpenMirror.Do(ctx, by, &api.OpenMirrorRequest{
+			Name: root + "/in", Filters: filters, Position: start.String(), Instance: "1",
+		}))
+	}
+	r.hold(r.root, api.Hold_SERVICE, "a/saved", r.State().End(), "a/*")
+	for _, b := range []raftfsm.Backup{{Place: "full", Index: 1}, {Place: "thin", Index: 1, Pin: "pin"}} {
+		if err := r.AsLeader().RecordBackup(ctx, b); err != nil {
+			t.Fatal(err)
+		}
+	}
+	deletion := func(by *Session, filter string, erase bool) []*api.Harm {
+		return must(PreviewDeletion.Do(ctx, by, &api.PreviewDeletionRequest{Filter: filter, Harms: true, Erase: erase})).Harms
+	}
+	policy := func(p *api.RetentionPolicy) (harms []*api.Harm) {
+		r.Until("the messages are old enough", func() bool {
+			due := must(PreviewRetention.Do(ctx, r.root, &api.PreviewRetentionRequest{Policy: p}))
+			harms = due.Harms
+			return due.Messages.High > 0
+		})
+		return harms
+	}
+	removal := func(q *api.PreviewRemovalRequest) []*api.Harm { return must(PreviewRemoval.Do(ctx, r.root, q)).Harms }
+	const readers = "MIRROR a/out, SERVICE a/service, GROUP a/group, MIRROR a/in"
+	for name, c := range map[string]struct {
+		harms []*api.Harm
+		want  string
+	}{
+		"delete":           {deletion(r.root, "a/x", false), readers},
+		"delete nothing":   {deletion(r.root, "a/y", false), ""},
+		"delete snapshots": {deletion(r.root, topic.OfService("a/service", "*"), false), "SERVICE a/service"},
+		"erase":            {deletion(r.root, "a/x", true), readers + ", BACKUP thin"},
+		"erase as a team":  {deletion(team, "a/x", true), readers + ", BACKUP "},
+		"erase nothing":    {deletion(r.root, "a/y", true), "MIRROR a/out, BACKUP thin"},
+		"age":              {policy(&api.RetentionPolicy{Filter: "a/**", MaxAge: 1}), readers},
+		"keep last": {
+			policy(&api.RetentionPolicy{Filter: "a/**", KeepLast: 1}), strings.Replace(readers, ",", ", SERVICE a/saved,", 1),
+		},
+		"group":   {removal(&api.PreviewRemovalRequest{Group: "a/group"}), "GROUP a/group"},
+		"service": {removal(&api.PreviewRemovalRequest{Group: "a/service"}), "SERVICE a/service"},
+		"mirror":  {removal(&api.PreviewRemovalRequest{Mirror: "a/in"}), "MIRROR a/in"},
+		"hold":    {removal(&api.PreviewRemovalRequest{Hold: "a/out"}), "MIRROR a/out"},
+		"token":   {removal(&api.PreviewRemovalRequest{Token: "team"}), "MIRROR a/out, SERVICE a/service"},
+		"pin":     {removal(&api.PreviewRemovalRequest{Pin: "pin"}), "BACKUP thin"},
+	} {
+		var got []string
+		for _, h := range c.harms {
+			got = append(got, fmt.Sprint(h.Kind, " ", h.Name))
+		}
+		if strings.Join(got, ", ") != c.want {
+			t.Errorf("%s: got %v, want %s", name, c.harms, c.want)
+		}
+	}
+}
