@@ -162,3 +162,21 @@ func (s Status) addKept(r *Report, about raftfsm.Numbers) {
 		}
 	}
 }
+
+// Outstanding reports whether a holder has yet to finish erasures that have come through a number of mirrors, even if
+// it is late. Of a mirror's unfinished erasures, only those with one more hop count. So no ring waits for itself.
+func (s Status) Outstanding(about raftfsm.Numbers, hops int) bool {
+	if slices.ContainsFunc(s.Survey.Deletions, func(x holds.Deletion) bool { return about.Has(x.Erasure) }) {
+		return true
+	}
+	var lastSeq uint64
+	for i, b := range s.Batches {
+		if i == 0 || b.Erasures.Overlaps(about) { // the first stands for the forgotten batches, too
+			lastSeq = max(lastSeq, b.LastSeq)
+		}
+	}
+	return slices.ContainsFunc(s.Survey.Holders, func(h *holds.Holder) bool {
+		return !h.Void && h.Concerned.Overlaps(about) &&
+			hops < len(h.Erasing) && h.Erasing[hops] > 0 && h.Erasing[hops] <= lastSeq
+	})
+}

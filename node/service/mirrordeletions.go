@@ -10,6 +10,8 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/node/groups"
+	"chorale/node/holds"
+	"chorale/node/erasure"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )
@@ -20,7 +22,7 @@ func (s *Session) deleteCopies(ctx context.Context, q *api.DeleteCopiesRequest) 
 	}
 	d := groups.MirrorDeletion{
 		Name: q.Name, Instance: q.Instance, Seq: q.Seq, Part: q.Part, Erase: q.Erase, Hops: message.Hops(q.Via),
-		Erasures: s.erasures, Done: s.erasuresDone,
+		Erasures: s.erasures, Done: s.erasuresDone(ctx),
 	}
 	if d.Hops == 0 {
 		return nil, fmt.Errorf("%w: via must list 1 to %d clusters", replica.ErrInvalid, message.MaxHops)
@@ -49,9 +51,10 @@ func (s *Session) erasures() raftfsm.Erasures {
 }
 
 // unfinishedErasures returns the value of api.Mirror.Erasing.
-func (s *Session) unfinishedErasures(m groups.Mirror) (seqs []uint64) {
+func (s *Session) unfinishedErasures(ctx context.Context, m groups.Mirror) (seqs []uint64) {
+	done := s.erasuresDone(ctx)
 	for _, e := range m.Copied.Erasures {
-		if !s.erasuresDone(e) {
+		if !done(e) {
 			seqs = append(seqs, make([]uint64, max(e.Hops-len(seqs), 0))...)
 			seqs[e.Hops-1] = cmp.Or(seqs[e.Hops-1], e.Seq)
 		}
@@ -59,9 +62,22 @@ func (s *Session) unfinishedErasures(m groups.Mirror) (seqs []uint64) {
 	return seqs
 }
 
-// erasuresDone reports whether the source of a mirror needn't await these erasures any more.
-func (s *Session) erasuresDone(e groups.MirroredErasures) bool {
-	all := s.erasures()
-	last := cmp.Or(e.Last, all.Count)
-	return all.BatchOf(last).Done != 0
+// erasuresDone returns a function that reports whether the source of a mirror needn't await erasures any more. If in
+// doubt, it reports false.
+func (s *Session) erasuresDone(ctx context.Context) func(groups.MirroredErasures) bool {
+	var status erasure.Status
+	return func(e groups.MirroredErasures) bool {
+		about := raftfsm.Numbers{{e.First, cmp.Or(e.Last, s.erasures().Count)}}
+		if s.erasures().Unpurged(about) {
+			return false
+		}
+		if status.Survey == nil {
+			survey, err := holds.TakeSurvey(s.replica.State())
+			if err != nil || awaitWork(ctx, survey.Cost()) != nil {
+				return false
+			}
+			status = erasure.Status{Survey: survey, Erasures: s.erasures()}
+		}
+		return !status.Unpurged(about) && !status.Outstanding(about, e.Hops)
+	}
 }

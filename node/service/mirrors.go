@@ -73,7 +73,7 @@ func (s *Session) openMirror(ctx context.Context, q *api.OpenMirrorRequest) (*ap
 	if err != nil {
 		return nil, err
 	}
-	return s.describeForInstance(m), nil
+	return s.describeForInstance(ctx, m), nil
 }
 
 // foreignPosition parses a position of another cluster.
@@ -175,7 +175,7 @@ func (s *Session) getMirror(ctx context.Context, q *api.GetMirrorRequest) (*api.
 	if err != nil {
 		return nil, err
 	}
-	return s.describeForInstance(m), nil
+	return s.describeForInstance(ctx, m), nil
 }
 
 func (s *Session) listMirrors(ctx context.Context, _ *api.ListMirrorsRequest, send func(*api.Mirror) error) error {
@@ -227,10 +227,10 @@ func (s *Session) describeMirror(m groups.Mirror) *api.Mirror {
 }
 
 // describeForInstance adds what only a running mirror needs.
-func (s *Session) describeForInstance(m groups.Mirror) *api.Mirror {
+func (s *Session) describeForInstance(ctx context.Context, m groups.Mirror) *api.Mirror {
 	out := s.describeMirror(m)
 	out.RecordsPublisher = s.replica.State().Settings().RecordPublisher == raftfsm.On
-	out.Erasing = s.unfinishedErasures(m)
+	out.Erasing = s.unfinishedErasures(ctx, m)
 	for _, filter := range m.Filters {
 		for _, copies := range topic.PrefixedFilters(m.Prefix, filter) {
 			if s.token.CheckAdmin(copies) != nil {
