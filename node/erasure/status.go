@@ -156,8 +156,14 @@ func (s Status) deadline(r *Report) int64 { return r.LastTime + s.Settings.HoldF
 
 // addKept adds the holders that will not apply some of the given erasures.
 func (s Status) addKept(r *Report, about raftfsm.Numbers) {
+	keeps := map[*holds.Holder]bool{} // the leader hasn't noted these in the holds yet
+	for _, x := range s.Survey.Deletions {
+		for _, h := range x.Mirrors {
+			keeps[h] = keeps[h] || about.Has(x.Erasure) && (h.Keeps || h.Kept >= x.Seq)
+		}
+	}
 	for _, h := range s.Survey.Holders {
-		if h.Missed.Overlaps(about) || h.Kept >= r.FirstSeq && h.Concerned.Overlaps(about) {
+		if keeps[h] || h.Missed.Overlaps(about) || h.Kept >= r.FirstSeq && h.Concerned.Overlaps(about) {
 			r.Copies = append(r.Copies, Copy{Hold: h.Hold, State: Kept, Deadline: s.deadline(r)})
 		}
 	}
