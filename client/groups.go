@@ -291,15 +291,15 @@ func (c *Client) DeleteGroup(ctx context.Context, name string) (deleted bool, er
 	return deleted, err
 }
 
-// TrimSnapshots deletes the messages up to a seq from the topic NAME/_chunks, if that topic has a later message.
-// Package machine keeps the snapshots of a service there, and calls this itself. The token must be allowed to use the
-// group, and to publish and to subscribe to that topic.
-func (c *Client) TrimSnapshots(ctx context.Context, name string, through uint64) error {
+// TrimSnapshots deletes the messages up to a seq from one of the topics with a service's snapshots, if that topic has a
+// later message. Package machine calls this itself. The token must be allowed to publish and to subscribe to the name.
+func (c *Client) TrimSnapshots(ctx context.Context, name string, shelf int, through uint64) error {
 	if err := checkGroupName(name); err != nil {
 		return err
 	}
 	return c.ask(ctx, func(ctx context.Context, n *node) error {
-		_, err := n.groups.TrimSnapshots(ctx, &api.TrimSnapshotsRequest{Group: name, ThroughSeq: through})
+		q := &api.TrimSnapshotsRequest{Group: name, Shelf: uint32(shelf), ThroughSeq: through}
+		_, err := n.groups.TrimSnapshots(ctx, q)
 		return err
 	})
 }

@@ -49,12 +49,14 @@ func (p Position) whole() verify.Position {
 	return out
 }
 
-// UncertainUntil returns 0 if the subscription has skipped no deleted range. Otherwise, matching messages before the
-// position may have been deleted without a report so far, because a gap shows only at the next message of its topic.
-// The subscription will have reported all those gaps when it passes the returned seq.
-func (p Position) UncertainUntil() (seq uint64) {
+// UncertainUntil returns 0 if the subscription has skipped no range in which messages have expired, or were replaced.
+// Otherwise, matching messages before the position may be missing for that cause without a report so far, because a gap
+// shows only at its end. The subscription will have reported all those gaps when it passes the returned seq.
+func (p Position) UncertainUntil(cause Cause) (seq uint64) {
 	for _, s := range p.rest.Spans {
-		seq = max(seq, s.Until)
+		if cause == CauseExpired && s.Version == 0 || cause == CauseReplaced && s.Version != 0 {
+			seq = max(seq, s.Until)
+		}
 	}
 	return seq
 }

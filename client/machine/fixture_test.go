@@ -1,6 +1,7 @@
 package machine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/choraletest"
 
@@ -37,6 +39,8 @@ type fixture struct {
 	publisher *client.Publisher
 	base      string
 	options   Options
+	removed   []client.Delivery // inputs that are no longer stored, and the events of deletions
+	skipped   []uint64
 	// These apply to the clients of new instances.
 	token       string
 	dialOptions []grpc.DialOption
@@ -181,7 +185,68 @@ func (f *fixture) read(filters ...string) (out []client.Delivery) {
 }
 
 // log returns what the service applies.
-func (f *fixture) log() []client.Delivery { return f.read(f.config().filters...) }
+func (f *fixture) log() []client.Delivery {
+	log := append(f.read(f.config().filters...), f.removed...)
+	slices.SortFunc(log, func(a, b client.Delivery) int { return cmp.Compare(a.Seq, b.Seq) })
+	return slices.DeleteFunc(log, func(d client.Delivery) bool { return slices.Contains(f.skipped, d.Seq) })
+}
+
+// sendAndDelete publishes inputs to a new topic, and deletes it. It returns the seq of the deletion.
+func (f *fixture) sendAndDelete(erase bool, commands ...string) uint64 {
+	name := fmt.Sprint(f.base, "/in/deleted", len(f.removed))
+	f.sendTo(name, commands...)
+	return f.delete(name, erase)
+}
+
+// delete deletes a topic of inputs, but keeps them for the model.
+func (f *fixture) delete(name string, erase bool) uint64 {
+	f.removed = append(f.removed, f.read(name)...)
+	call := f.client.Admin().Delete
+	if erase {
+		call = f.client.Admin().Erase
+	}
+	result, err := call(f.ctx, name)
+	must(f.t, err)
+	for _, d := range f.read(topic.Deletions) {
+		if d.Seq == result.Seq {
+			d.Topic, d.Payload = name, []byte(deletedCommand+name)
+			f.removed = append(f.removed, d)
+		}
+	}
+	return result.Seq
+}
+
+// awaitHold waits until the service has released the deletions up to a seq.
+func (f *fixture) awaitHold(seq uint64) {
+	f.t.Helper()
+	f.eventually("the hold to advance", func() bool {
+		hold, err := advanceHold(f.ctx, f.config(), 0)
+		return err == nil && hold.Passed >= seq
+	})
+}
+
+// failure waits until the group shows what holds up the service. The reason must have the text.
+func (f *fixture) failure(text string) (shown client.Failure) {
+	f.t.Helper()
+	f.eventually("a failure with "+text, func() bool {
+		if g, err := f.client.Group(f.ctx, f.options.Name); err == nil && g.Slots[0].Failure != nil {
+			shown = *g.Slots[0].Failure
+		}
+		return strings.Contains(shown.Reason, text)
+	})
+	return shown
+}
+
+// skip does what "chorale groups skip" does, when the group shows a failure with the text.
+func (f *fixture) skip(text string) client.Failure {
+	f.t.Helper()
+	shown := f.failure(text)
+	preview, err := f.client.PreviewSkip(f.ctx, f.options.Name, 0)
+	must(f.t, err)
+	_, err = f.client.Skip(f.ctx, f.options.Name, preview.Skip)
+	must(f.t, err)
+	return shown
+}
 
 func (f *fixture) outputs() (out []string) {
 	for _, d := range f.read(f.base+"/out", f.base+"/in/loop") {
@@ -191,9 +256,9 @@ func (f *fixture) outputs() (out []string) {
 }
 
 func (f *fixture) snapshots() []manifest {
-	list, err := listSnapshots(f.ctx, f.config())
+	list, err := readCatalog(f.ctx, f.config())
 	must(f.t, err)
-	return list
+	return list.Snapshots
 }
 
 // settle waits until all timers have fired, and the outputs of all inputs are committed. It returns a seq after them.
@@ -202,8 +267,8 @@ func (f *fixture) settle(i interface{ Status() Status }) (end uint64) {
 	f.eventually("the last output", func() bool {
 		end = f.send("nothing")
 		f.eventually("a commit", func() bool {
-			committed, err := committedSeq(f.ctx, f.config())
-			return err == nil && committed >= end && i.Status().Seq >= end
+			group, err := readGroup(f.ctx, f.config())
+			return err == nil && group.committed >= end && i.Status().Seq >= end
 		})
 		log := f.log()
 		return len(runModel(f.base, log, end).timers) == 0 &&
@@ -225,11 +290,17 @@ func (f *fixture) checkOutputs() {
 }
 
 // checkState compares the state of an instance with that of the model.
-func (f *fixture) checkState(i *instance[*journal]) {
+func (f *fixture) checkState(i interface{ check() }) {
+	f.t.Helper()
+	i.check()
+}
+
+func (i *instance[S]) check() {
+	f := i.f
 	f.t.Helper()
 	var got string
 	var at uint64
-	must(f.t, i.Read(f.ctx, 0, func(j *journal, seq uint64) { got, at = j.String(), seq }))
+	must(f.t, i.Read(f.ctx, 0, func(state S, seq uint64) { got, at = fmt.Sprint(state), seq }))
 	if want := runModel(f.base, f.log(), at).state.String(); got != want {
 		f.t.Fatalf("at seq %d:\ngot  %swant %s", at, got, want)
 	}

@@ -1,11 +1,11 @@
 package machine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"chorale/client"
 	"chorale/internal/wait"
@@ -15,7 +15,8 @@ import (
 func retry(ctx context.Context, call func() error) error {
 	for {
 		err := call()
-		if !errors.Is(err, client.ErrUnavailable) && !errors.Is(err, client.ErrUncertain) {
+		if !errors.Is(err, client.ErrUnavailable) && !errors.Is(err, client.ErrUncertain) &&
+			!errors.Is(err, client.ErrThrottled) {
 			return err
 		}
 		if !wait.Sleep(ctx, retryEvery) {
@@ -24,75 +25,131 @@ func retry(ctx context.Context, call func() error) error {
 	}
 }
 
-// createGroup creates the service's group if necessary, and returns its committed seq.
-func createGroup(ctx context.Context, c *config) (uint64, error) {
-	seq, err := committedSeq(ctx, c)
-	if !errors.Is(err, client.ErrNoGroup) {
-		return seq, err
+// standing is what the group says about a service.
+type standing struct {
+	committed    uint64 // the outputs up to this seq are stored
+	skips        skips
+	members      int
+	failed       bool // an instance has reported an obstacle
+	otherFilters bool // the group and the hold still have those of another version
+}
+
+// createGroup creates the service's group if necessary.
+func createGroup(ctx context.Context, c *config) error {
+	if _, err := readGroup(ctx, c); !errors.Is(err, client.ErrNoGroup) {
+		return err
 	}
-	err = retry(ctx, func() error {
+	return retry(ctx, func() error {
 		_, err := c.client.CreateGroup(ctx, c.group())
 		return err
 	})
-	if err != nil {
-		return 0, err
-	}
-	return committedSeq(ctx, c)
 }
 
-// committedSeq returns the seq up to which the outputs are stored.
-func committedSeq(ctx context.Context, c *config) (uint64, error) {
+func readGroup(ctx context.Context, c *config) (standing, error) {
 	var g client.Group
 	err := retry(ctx, func() (err error) {
 		g, err = c.client.Group(ctx, c.Name)
 		return err
 	})
 	if err != nil {
-		return 0, err
+		return standing{}, err
 	}
-	if len(g.Slots) != 1 {
-		return 0, fmt.Errorf("%w: the group %s has %d slots, so it belongs to another program: choose another name",
-			client.ErrRefused, c.Name, len(g.Slots))
+	if g.Kind != client.GroupOfService {
+		return standing{}, fmt.Errorf("%w: the group %s belongs to a program that is no service: choose another name",
+			client.ErrRefused, c.Name)
 	}
-	return g.Slots[0].Position.Seq, c.checkFilters(g.Filters)
+	slot := g.Slots[0]
+	return standing{
+		committed: slot.Position.Seq, skips: newSkips(g.Skips), members: len(g.Members), failed: slot.Failure != nil,
+		otherFilters: !slices.Equal(g.Filters, c.filters),
+	}, nil
 }
 
-func (c *config) checkFilters(ofGroup []string) error {
-	if slices.Equal(ofGroup, c.filters) {
-		return nil
+// rereadGroup is readGroup for an instance whose state has left out the given skips.
+func rereadGroup(ctx context.Context, c *config, known skips) (standing, error) {
+	now, err := readGroup(ctx, c)
+	if err == nil && !now.skips.equal(known) {
+		err = reload("an operator has skipped an event or a gap")
 	}
-	return fmt.Errorf("%w: the group %s has the filters %q, but this program has others. If it is a new version of the "+
-		"service, stop the old one, and run: chorale groups seek %[2]s --filter '%[4]s'. Otherwise choose another name",
-		client.ErrRefused, c.Name, ofGroup, strings.Join(c.filters, "' --filter '"))
+	return now, err
+}
+
+// advanceHold tells the cluster that the service needs no deleted message up to a seq. It creates the hold if
+// necessary.
+func advanceHold(ctx context.Context, c *config, passed uint64) (hold client.Hold, err error) {
+	err = retry(ctx, func() (err error) {
+		hold, err = c.client.Hold(ctx, client.Hold{
+			Name: c.Name, Kind: client.ServiceHold, Filters: c.Filters, Passed: passed,
+		})
+		return err
+	})
+	return hold, err
+}
+
+// findHold returns the zero Hold if the service has none.
+func findHold(ctx context.Context, c *config) (found client.Hold, err error) {
+	err = retry(ctx, func() error {
+		for hold, err := range c.client.Holds(ctx) {
+			if err != nil || hold.Name == c.Name && hold.Kind == client.ServiceHold {
+				found = hold
+				return err
+			}
+		}
+		return nil
+	})
+	return found, err
+}
+
+// openHold returns the service's hold. It leaves the filters of another version alone, which may be active.
+func openHold(ctx context.Context, c *config, group standing) (client.Hold, error) {
+	if group.otherFilters {
+		if hold, err := findHold(ctx, c); err != nil || hold.Name != "" {
+			return hold, err
+		}
+	}
+	return advanceHold(ctx, c, 0)
 }
 
 // watchCommits lets a standby drop the outputs that the active instance has committed. An idle standby asks nothing.
-func watchCommits(ctx context.Context, c *config, p *progress) error {
+func watchCommits(ctx context.Context, c *config, p *progress, known skips) error {
 	ahead := func(v *view) bool { return v.Claim == 0 && v.position.Seq > v.CommittedSeq }
 	for p.await(ctx, ahead) && wait.Sleep(ctx, retryEvery) {
 		p.awaitFor(ctx, pollEvery-retryEvery, p.full)
-		seq, err := committedSeq(ctx, c)
+		now, err := rereadGroup(ctx, c, known)
 		if err != nil {
 			return err
 		}
-		p.update(func(v *view) { v.committed(seq) })
+		p.update(func(v *view) {
+			if v.Claim == 0 { // otherwise the commits may be its own
+				err = v.inherit(now.committed)
+			}
+		})
+		if err != nil {
+			return err
+		}
 	}
 	return ctx.Err()
 }
 
 // join makes the instance a member of the group. It waits until the instance is live, so that one that is still
-// recovering doesn't take the place of a warm standby. Only an instance that can't go on without commits joins earlier.
-func join(ctx context.Context, c *config, p *progress) error {
-	if !p.await(ctx, func(v *view) bool { return v.Live || p.full(v) }) {
+// recovering doesn't take the place of a warm standby. Only an instance that can't go on joins earlier: it needs the
+// claim to commit, or to report an obstacle.
+func join(ctx context.Context, c *config, p *progress, known skips) error {
+	if !p.await(ctx, func(v *view) bool { return v.Live || p.full(v) || v.obstacle != nil }) {
 		return ctx.Err()
 	}
-	o := c.group()
-	o.Filters = nil // a group that was deleted meanwhile must not come back at its first position
-	err := c.client.JoinGroup(ctx, o, func(ctx context.Context, claim *client.Claim) error {
-		return (&active{config: c, progress: p, claim: claim}).run(ctx)
-	})
-	if err == nil {
-		return ctx.Err()
+	for {
+		group, err := rereadGroup(ctx, c, known) // a group that was deleted meanwhile must not come back
+		if err != nil {
+			return err
+		}
+		o := c.group()
+		o.From = client.AfterSeq(group.committed)
+		err = c.client.JoinGroup(ctx, o, func(ctx context.Context, claim *client.Claim) error {
+			return (&active{config: c, progress: p, claim: claim, skips: known}).run(ctx)
+		})
+		if !errors.Is(err, errStepAside) {
+			return cmp.Or(err, ctx.Err())
+		}
 	}
-	return err
 }

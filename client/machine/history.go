@@ -1,71 +1,158 @@
 package machine
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
-	"strings"
 
 	"chorale/client"
 )
 
-// history reads the messages of a service. It never returns a message that follows a deleted one.
-//
-// A subscription alone doesn't promise that. It reports a gap only at the topic's next message, and delivers the
-// messages of other topics until then. So when it enters a range with deletions, history reads ahead to look for gaps.
-type history struct {
-	config   *config
-	sub      *client.Subscription
-	replaced error  // set when a policy with KeepLast has deleted a message
-	checked  uint64 // reading ahead has found no gap up to here
+// reader is what a history delivers to.
+type reader interface {
+	// apply gets each entry, and the position after it.
+	apply(ctx context.Context, e *entry, after client.Position) error
+	// reach says that there are no more entries up to a seq. "live" is set once, as for SubscribeOptions.OnLive.
+	reach(seq uint64, live bool)
+	// missing returns nil if the reader can do without the messages. They all follow the seq "after".
+	missing(ctx context.Context, lost client.Expired, after uint64) error
+	// minds reports whether "missing" might refuse messages in (after, last] that were lost for a cause.
+	minds(cause client.Cause, after, last uint64) bool
 }
 
-// openHistory subscribes to the service's messages after a seq. It adds its own options to the given ones.
-func openHistory(ctx context.Context, c *config, after uint64, o client.SubscribeOptions) (*history, error) {
-	h := &history{config: c}
+// history reads the entries of a service. It tells its reader of missing messages before any entry that follows them.
+//
+// A subscription alone doesn't promise that. It reports a gap only at the topic's next message, and delivers the
+// messages of other topics until then. So when it enters a range with gaps, history reads ahead to look for them.
+type history struct {
+	config *config
+	reader reader
+	sub    *client.Subscription
+	err    error // of a callback
+
+	deletions []client.Deletion // the events of one seq so far
+	checked   uint64            // how far it has read ahead
+	certain   uint64            // the reader knows of all messages up to here that are missing
+}
+
+// readHistory delivers the entries after a seq, until ctx ends, the reader fails, or the options end the subscription.
+func readHistory(ctx context.Context, c *config, after uint64, o client.SubscribeOptions, r reader) (err error) {
+	h := &history{config: c, reader: r, certain: after}
 	o.Name = c.Name
 	o.Filters = c.filters
 	o.From = client.AfterSeq(after)
-	o.OnReplaced = h.onReplaced
-	var err error
+	o.OnExpired = func(lost client.Expired) { h.onMissing(ctx, lost) }
+	o.OnDeleted = func(d client.Deletion) { h.do(func() error { return h.onDeleted(ctx, d) }) }
+	o.OnLive = func() { h.do(func() error { return h.reach(ctx, true) }) }
 	h.sub, err = c.client.Subscribe(ctx, o)
-	return h, explainGap(err)
-}
-
-func (h *history) onReplaced(e client.Expired) {
-	if h.replaced == nil {
-		h.replaced = fmt.Errorf("%w: %v", client.ErrExpired, e)
-	}
-}
-
-// next is like Subscription.Next. "patience" limits only the wait for a message.
-func (h *history) next(ctx, patience context.Context) (client.Delivery, error) {
-	d, err := h.sub.Next(patience)
 	if err != nil {
-		return d, explainGap(err)
+		return err
 	}
-	return d, h.check(ctx, d.Position())
+	defer h.sub.Close()
+	for err == nil {
+		err = h.readAWhile(ctx)
+	}
+	return err
 }
 
-// check returns an error if a message before the position was deleted instead of being delivered.
-func (h *history) check(ctx context.Context, p client.Position) error {
-	if h.replaced == nil && p.UncertainUntil() > h.checked {
-		if err := h.readAhead(ctx, p); err != nil {
-			return explainGap(err)
+// do runs the work of a callback. A failure ends the subscription.
+func (h *history) do(work func() error) {
+	if h.err != nil {
+		return
+	}
+	if err := work(); err != nil {
+		h.err = err
+		h.sub.Close()
+	}
+}
+
+func (h *history) onMissing(ctx context.Context, lost client.Expired) {
+	h.do(func() error { return h.reader.missing(ctx, lost, max(lost.After, h.certain)) })
+}
+
+// readAWhile delivers entries until no message has arrived by the end of idleEvery.
+func (h *history) readAWhile(ctx context.Context) error {
+	patience, cancel := context.WithTimeout(ctx, idleEvery)
+	defer cancel()
+	var e entry
+	for ctx.Err() == nil {
+		d, err := h.sub.Next(patience)
+		switch {
+		case h.err != nil:
+			return h.err
+		case errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil:
+			return h.reach(ctx, false)
+		case err == io.EOF:
+			return cmp.Or(h.reach(ctx, false), err)
+		case err != nil:
+			return err
+		}
+		e = entry{Delivery: d, own: h.config.owns(d.Topic)}
+		if err := h.deliver(ctx, &e, d.Position()); err != nil {
+			return err
 		}
 	}
-	return explainGap(h.replaced)
+	return ctx.Err()
+}
+
+// onDeleted delivers the events of a deletion together, because a commit can't end between them.
+func (h *history) onDeleted(ctx context.Context, d client.Deletion) error {
+	h.deletions = append(h.deletions, d)
+	after := d.Position()
+	if after.Seq < d.Seq {
+		return nil
+	}
+	e := entry{Delivery: client.Delivery{Seq: d.Seq, Time: d.Time}, own: h.config.owns(d.Filter), deletions: h.deletions}
+	h.deletions = nil
+	return h.deliver(ctx, &e, after)
+}
+
+func (h *history) deliver(ctx context.Context, e *entry, after client.Position) error {
+	if err := h.check(ctx, after); err != nil {
+		return err
+	}
+	return h.reader.apply(ctx, e, after)
+}
+
+func (h *history) reach(ctx context.Context, live bool) error {
+	p := h.sub.Position()
+	if err := h.check(ctx, p); err != nil {
+		return err
+	}
+	h.reader.reach(p.Seq, live)
+	return nil
+}
+
+// check reads ahead if messages before the position may be missing, and the reader would mind.
+func (h *history) check(ctx context.Context, p client.Position) error {
+	certain := true
+	for _, cause := range [...]client.Cause{client.CauseExpired, client.CauseReplaced} {
+		switch {
+		case p.UncertainUntil(cause) <= h.checked:
+		case !h.reader.minds(cause, h.certain, p.Seq):
+			certain = false
+		default:
+			if err := h.readAhead(ctx, p); err != nil {
+				return err
+			}
+		}
+	}
+	if certain {
+		h.certain = p.Seq
+	}
+	return nil
 }
 
 func (h *history) readAhead(ctx context.Context, from client.Position) error {
-	o := client.SubscribeOptions{From: client.Resume(from), UntilTip: true, OnReplaced: h.onReplaced}
-	ahead, err := h.config.client.Subscribe(ctx, o)
+	ahead, err := h.config.client.Subscribe(ctx, client.SubscribeOptions{
+		From: client.Resume(from), UntilTip: true, OnExpired: func(lost client.Expired) { h.onMissing(ctx, lost) },
+	})
 	if err != nil {
 		return err
 	}
 	defer ahead.Close()
-	for h.replaced == nil {
+	for h.err == nil {
 		b, err := ahead.NextBatch(ctx)
 		if err == io.EOF {
 			break
@@ -76,60 +163,5 @@ func (h *history) readAhead(ctx context.Context, from client.Position) error {
 		b.Release()
 	}
 	h.checked = ahead.Position().Seq
-	return nil
-}
-
-// explainGap replaces the advice in a subscription's ErrExpired, which doesn't apply to a service.
-func explainGap(err error) error {
-	if !errors.Is(err, client.ErrExpired) {
-		return err
-	}
-	what, _, _ := strings.Cut(strings.TrimPrefix(err.Error(), client.ErrExpired.Error()+": "), "; to continue")
-	return fmt.Errorf("%w: %s, so the state can't be computed. Use a version that has a newer snapshot, list such a "+
-		"version in Options.Compatible, or begin with an empty state after Options.AfterSeq", client.ErrExpired, what)
-}
-
-// Replay returns the state of a service as of a seq: after the messages up to it, and the timers that they have fired.
-// It starts from a snapshot if one is old enough. It writes nothing, and the service needn't be running. The options
-// must be those of the service.
-//
-// The error is client.ErrExpired if retention has deleted messages that it needs, and client.ErrOutOfRange if the
-// stream hasn't reached the seq.
-func Replay[S State](ctx context.Context, c *client.Client, newState func() S, o Options, seq uint64) (S, error) {
-	var none S
-	cfg, err := newConfig(c, o)
-	if err != nil {
-		return none, err
-	}
-	r, err := restore(ctx, cfg, newState, func() (uint64, error) { return seq, nil })
-	if err != nil {
-		return none, err
-	}
-	if r.seq >= seq {
-		return r.state, nil
-	}
-	h, err := openHistory(ctx, cfg, r.seq, client.SubscribeOptions{UntilTip: true})
-	if err != nil {
-		return none, err
-	}
-	defer h.sub.Close()
-	for r.seq < seq {
-		d, err := h.next(ctx, ctx)
-		if err == io.EOF {
-			if end := h.sub.Position(); end.Seq < seq {
-				return none, fmt.Errorf("%w: can't replay to seq %d: the stream ends at %d", client.ErrOutOfRange, seq, end.Seq)
-			}
-			break
-		}
-		if err != nil {
-			return none, err
-		}
-		if d.Seq > seq {
-			break
-		}
-		if _, err := r.step(d); err != nil {
-			return none, err
-		}
-	}
-	return r.state, nil
+	return h.err
 }

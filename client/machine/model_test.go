@@ -47,7 +47,15 @@ type actions interface {
 	CancelTimer(string)
 }
 
-func (j *journal) Apply(e *Event) { j.handle(e, e.Delivery, e.Timer) }
+func (j *journal) Apply(e *Event) {
+	if e.Deleted != nil {
+		e.Payload = []byte(deletedCommand + e.Deleted.Filter)
+	}
+	j.handle(e, e.Delivery, e.Timer)
+}
+
+// deletedCommand, followed by the filter, is what a deletion means to a journal.
+const deletedCommand = "emit 1 for deleting "
 
 func (j *journal) handle(do actions, d client.Delivery, timer string) {
 	event := fmt.Sprintf("%d %s %s%s", d.Seq, d.Time.Format(time.RFC3339Nano), timer, d.Payload)
@@ -145,7 +153,7 @@ func TestReplicaMatchesModel(t *testing.T) {
 	must(t, err)
 	rapid.Check(t, func(t *rapid.T) {
 		intN := func(n int) int { return rapid.IntRange(0, n-1).Draw(t, "") }
-		r, unsaved := newReplica(cfg, journalOf("t")()), newReplica(cfg, journalOf("t")())
+		r, unsaved := &replica[*journal]{state: journalOf("t")()}, &replica[*journal]{state: journalOf("t")()}
 		now := time.Unix(1e9, 0).In(time.FixedZone("east", 3600))
 		var log []client.Delivery
 		var outputs []string
@@ -156,12 +164,13 @@ func TestReplicaMatchesModel(t *testing.T) {
 				d.Topic, d.Payload = "t/in/x", []byte(randomCommand(intN))
 			}
 			log = append(log, d)
-			step, err := r.step(d)
+			e := &entry{Delivery: d, own: cfg.owns(d.Topic)}
+			step, err := r.step(e)
 			must(t, err)
 			for _, m := range step {
 				outputs = append(outputs, text(m.Topic, m.Payload))
 			}
-			_, err = unsaved.step(d)
+			_, err = unsaved.step(e)
 			must(t, err)
 			if intN(4) == 0 {
 				var saved, other bytes.Buffer
@@ -169,7 +178,7 @@ func TestReplicaMatchesModel(t *testing.T) {
 				if !bytes.Equal(saved.Bytes(), other.Bytes()) {
 					t.Fatalf("a replica that was loaded saves\n%q, and one that wasn't\n%q", &saved, &other)
 				}
-				r = newReplica(cfg, journalOf("")())
+				r = &replica[*journal]{state: journalOf("")()}
 				must(t, r.load(&saved))
 			}
 		}
@@ -180,8 +189,8 @@ func TestReplicaMatchesModel(t *testing.T) {
 	})
 }
 
-// TestHistories publishes random commands while instances start, stop, crash, take over and store snapshots. The
-// outputs, and each state that Read or Replay has shown, must be those of the model.
+// TestHistories publishes and deletes random commands while instances start, stop, crash, take over and store
+// snapshots. The outputs, and each state that Read or Replay has shown, must be those of the model.
 func TestHistories(t *testing.T) {
 	t.Parallel()
 	cluster, count := choraletest.Start(t), *histories
@@ -192,6 +201,7 @@ func TestHistories(t *testing.T) {
 	for seed := range count {
 		t.Run(fmt.Sprint("seed", seed), func(t *testing.T) {
 			h := &randomHistory{fixture: fixtureIn(t, cluster), rng: rand.New(rand.NewPCG(uint64(seed), 0))}
+			h.deletes = seed%2 == 1
 			h.run()
 			loaded, claims = loaded+h.loaded, claims+len(h.claims)
 		})
@@ -206,12 +216,17 @@ type randomHistory struct {
 	seen    map[uint64][]string // states by seq
 	claims  map[uint64]bool
 	loaded  int
+	deletes bool
 }
 
 func (h *randomHistory) run() {
 	h.seen, h.claims = map[uint64][]string{}, map[uint64]bool{}
 	h.options.SnapshotInputs = 1 + h.rng.IntN(10)
 	h.options.MaxOutputBytes = []int{1, 2000, 0}[h.rng.IntN(3)]
+	if h.deletes { // a service never sees what was deleted before it existed
+		h.running = append(h.running, h.start())
+		h.running[0].awaitLive()
+	}
 	var last uint64
 	for range 40 {
 		switch n := h.rng.IntN(10); {
@@ -222,7 +237,11 @@ func (h *randomHistory) run() {
 			for range 1 + h.rng.IntN(5) {
 				commands = append(commands, randomCommand(h.rng.IntN))
 			}
-			last = h.send(commands...)
+			if h.deletes && h.rng.IntN(2) == 0 {
+				last = h.sendAndDelete(h.rng.IntN(2) == 0, commands...)
+			} else {
+				last = h.send(commands...)
+			}
 		case n == 6:
 			h.stopOne()
 		case n == 7:
@@ -291,7 +310,7 @@ func (h *randomHistory) observe(i *instance[*journal], minSeq uint64) {
 func (h *randomHistory) check(end uint64) {
 	log := h.log()
 	h.checkOutputs()
-	for range 4 {
+	for i := 0; i < 4 && !h.deletes; i++ { // Replay gets no deleted messages
 		seq := end - h.rng.Uint64N(end-log[0].Seq+1)
 		state, err := Replay(h.ctx, h.client, journalOf(h.base), h.options, seq)
 		must(h.t, err)

@@ -1,6 +1,7 @@
 package machine
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"slices"
@@ -25,16 +26,26 @@ type view struct {
 	nextTick int64     // the time at which the replica needs a message: the next deadline, atOnce or never
 	tickTime time.Time // of the last tick that was applied
 
+	// inherited is the seq up to which other instances have committed. The state must have what they had applied. It may
+	// lack replaced values after missedAfter, unless that is 0.
+	inherited, missedAfter uint64
+	obstacle               *obstacle // why no more messages are applied
+
+	lineage        lineage
+	wanted         uint64    // the seq of the last deletion, or of the last request for a snapshot
+	endangered     uint64    // the seq of a snapshot that retention will soon make useless
 	image          *image    // for the active instance to store
 	images         []image   // of the last marks, without their bytes; only appended to
 	snapshotEvents int       // the value of "events" at SnapshotSeq
+	catalogSeq     uint64    // where that snapshot ends
+	snapshotBase   string    // see lineage.Base
 	snapshotTime   time.Time // when that snapshot was stored, on the local clock
 }
 
 // stepOutputs has the outputs that belong to one message.
 type stepOutputs struct {
 	position client.Position
-	messages []client.Message
+	messages []output
 	bytes    int
 }
 
@@ -42,14 +53,14 @@ type stepOutputs struct {
 const stepOverhead = 256
 
 // applied notes a message. It keeps the outputs, unless they are already committed.
-func (v *view) applied(d client.Delivery, outputs []client.Message) {
-	v.Seq, v.position = d.Seq, d.Position()
-	if len(outputs) == 0 || d.Seq <= v.CommittedSeq {
+func (v *view) applied(p client.Position, outputs []output) {
+	v.Seq, v.position = p.Seq, p
+	if len(outputs) == 0 || p.Seq <= v.CommittedSeq {
 		return
 	}
 	step := stepOutputs{position: v.position, messages: outputs, bytes: stepOverhead}
 	for _, m := range outputs {
-		step.bytes += outputBytes(m)
+		step.bytes += outputBytes(m.Message)
 	}
 	v.pending = append(v.pending, step)
 	v.pendingBytes += step.bytes
@@ -67,21 +78,47 @@ func (v *view) committed(seq uint64) {
 	}
 }
 
-// nextCommit returns as many of the pending outputs as fit into a commit, and the position after them.
-func (v *view) nextCommit() (p client.Position, outputs []client.Message) {
-	size := 0
-	for i, step := range v.pending {
-		if size += step.bytes; i > 0 && (size > maxStepBytes || len(outputs)+len(step.messages) > maxStepOutputs) {
-			return v.pending[i-1].position, outputs
-		}
-		outputs = append(outputs, step.messages...)
+// inherit is like committed, for a position that the cluster has reported.
+func (v *view) inherit(seq uint64) error {
+	if seq > v.CommittedSeq {
+		v.inherited = seq
 	}
-	return v.position, outputs
+	v.committed(seq)
+	if v.missedAfter != 0 && v.missedAfter < v.inherited {
+		return reload("another instance may have applied values that were replaced before this one got them")
+	}
+	return nil
 }
 
-func (v *view) noteSnapshot(seq uint64, events int, stored time.Time) {
-	if seq > v.SnapshotSeq {
-		v.SnapshotSeq, v.snapshotEvents, v.snapshotTime = seq, events, stored
+// nextCommit returns as many of the pending steps as fit into a commit, but no more than "most", and the position
+// after them.
+func (v *view) nextCommit(most int) (p client.Position, steps []stepOutputs) {
+	size, count := 0, 0
+	for i, step := range v.pending {
+		size, count = size+step.bytes, count+len(step.messages)
+		if i > 0 && (size > maxStepBytes || count > maxStepOutputs || i == most) {
+			return v.pending[i-1].position, slices.Clone(v.pending[:i])
+		}
+	}
+	return v.position, slices.Clone(v.pending)
+}
+
+func (v *view) noteSnapshot(list catalog, events int, stored time.Time) {
+	v.SnapshotSeq, v.snapshotBase, v.catalogSeq = list.newest().Seq, list.newest().Base, list.seq
+	v.snapshotEvents, v.snapshotTime = events, stored
+}
+
+// snapshotUrgent reports whether a deletion or another instance waits for a snapshot, or a restart might not
+// compute this state.
+func (v *view) snapshotUrgent() bool {
+	return v.wanted > v.SnapshotSeq || v.lineage.Base != v.snapshotBase || v.endangered == v.SnapshotSeq
+}
+
+// show puts an obstacle into the status. With nil, the status shows only what keeps messages from being applied.
+func (v *view) show(o *obstacle) {
+	v.Problem, v.ProblemSeq = "", 0
+	if o := cmp.Or(o, v.obstacle); o != nil {
+		v.Problem, v.ProblemSeq = o.Error(), o.seq
 	}
 }
 
@@ -155,7 +192,8 @@ func (p *progress) report(onChange func(Status)) (stop func()) {
 	running.Go(func() {
 		var last Status
 		changed := func(v *view) bool {
-			return v.Live != last.Live || v.Claim != last.Claim || v.SnapshotSeq != last.SnapshotSeq
+			return v.Live != last.Live || v.Claim != last.Claim || v.SnapshotSeq != last.SnapshotSeq ||
+				v.Problem != last.Problem
 		}
 		for more := true; more; {
 			more = p.await(ctx, changed)

@@ -3,6 +3,7 @@ package machine
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -41,13 +42,11 @@ func TestService(t *testing.T) {
 		"incomplete snapshots are unused": incompleteSnapshots,
 		"old snapshots are deleted":       oldSnapshotsAreDeleted,
 		"an idle service refreshes":       idleServiceRefreshes,
-		"a seek repeats outputs":          seekRepeatsOutputs,
 		"versions":                        versions,
 		"other filters":                   otherFilters,
 		"divergence":                      divergence,
 		"a failing Save or Load":          failingSaveOrLoad,
 		"an endless Save":                 endlessSave,
-		"mistakes of Apply":               mistakes,
 		"a standby is bounded":            standbyIsBounded,
 		"the life of an instance":         life,
 	})
@@ -58,11 +57,8 @@ func TestSlowService(t *testing.T) {
 		t.Skip("waits for retention, and publishes many outputs")
 	}
 	scenarios(t, map[string]func(*fixture){
-		"deleted inputs":               deletedInputs,
-		"replaced inputs":              replacedInputs,
 		"a mark in a backlog":          markInBacklog,
 		"a snapshot awaits the commit": snapshotAwaitsCommit,
-		"deleted snapshots":            deletedSnapshots,
 		"more outputs than a commit":   manyOutputs,
 	})
 }
@@ -115,7 +111,7 @@ func timerFiresWithoutInputs(f *fixture) {
 	}
 }
 
-// incompleteSnapshots publishes manifests whose chunks are missing, foreign or different, after a good snapshot.
+// incompleteSnapshots publishes manifests whose chunks are missing or different, after a good snapshot.
 func incompleteSnapshots(f *fixture) {
 	f.send("emit 1")
 	first := f.startHooked(hooked{save: padding})
@@ -123,27 +119,19 @@ func incompleteSnapshots(f *fixture) {
 	end := f.settle(first)
 	first.stop()
 	cfg := f.config()
-	chunk := func(seq uint64, index int, payload string) uint64 {
-		part := client.Header{Key: partHeader, Value: []byte(partName(seq, index))}
-		m := client.Message{Topic: cfg.chunks, Headers: []client.Header{part}, Payload: []byte(payload)}
-		ack, err := f.publisher.Publish(f.ctx, m).Wait(f.ctx)
-		must(f.t, err)
-		return ack.Seq
+	list := catalog{Format: snapshotFormat, Snapshots: f.snapshots()}
+	describe := func(first, last uint64) {
+		m := list.newest()
+		m.Seq, m.First, m.Last = end, first, last
+		list.Snapshots = slices.Insert(list.Snapshots, 0, m)
 	}
-	const wrong = "\x00" + `{"Events":["wrong"]}`
-	describe := func(seq, first, last uint64) {
-		f.sendTo(cfg.manifests, fmt.Sprintf(
-			`{"format":1,"version":"1","inputs":%q,"seq":%d,"first_chunk":%d,"last_chunk":%d,"sha256":%q}`,
-			cfg.inputs, seq, first, last, f.snapshots()[0].SHA256))
-	}
-	whole := chunk(end, 0, wrong)
-	describe(end, whole, whole)                              // another checksum
-	describe(end, chunk(end, 0, wrong), chunk(end, 2, " "))  // a chunk is missing
-	describe(end, chunk(end, 0, wrong), chunk(good, 1, " ")) // the last chunk is foreign
-	describe(end, whole, 1<<40)                              // the last chunk doesn't exist
-	describe(end, 1<<40, 1<<40)                              // no chunk exists
-	chunk(end, 0, wrong)                                     // no manifest
-	f.sendTo(cfg.manifests, "no JSON")
+	wrong := f.sendTo(cfg.chunks(0), "\x00"+`{"Events":["wrong"]}`)
+	describe(wrong, wrong) // another checksum
+	describe(wrong, 1<<40) // the last chunk doesn't exist
+	describe(1<<40, 1<<40) // no chunk exists
+	payload, err := json.Marshal(list)
+	must(f.t, err)
+	f.sendTo(cfg.catalogs, string(payload))
 
 	i := f.start()
 	if f.checkState(i); i.Status().LoadedSeq != good {
@@ -153,25 +141,25 @@ func incompleteSnapshots(f *fixture) {
 
 func oldSnapshotsAreDeleted(f *fixture) {
 	f.options.SnapshotInputs = 1
-	f.sendTo(api.ChunksTopic(f.options.Name), "of a snapshot that was never completed")
+	f.sendTo(f.config().chunks(0), "of a snapshot that was never completed")
 	i := f.startHooked(hooked{save: padding})
 	for range 4 {
 		i.awaitSnapshot(f.send("emit 1"))
 	}
 	f.eventually("two snapshots to remain", func() bool {
-		list, chunks := f.snapshots(), f.read(f.config().chunks)
+		list, chunks := f.snapshots(), f.read(f.config().chunks(0))
 		return len(chunks) == 6 && chunks[0].Seq == list[1].First && chunks[5].Seq == list[0].Last
 	})
 	i.stop()
 	list := f.snapshots()
-	for _, m := range list { // also those whose chunks are deleted
+	for _, m := range list {
 		state, err := Replay(f.ctx, f.client, journalOf(f.base), f.options, m.Seq)
 		if want := runModel(f.base, f.log(), m.Seq).state; err != nil || state.String() != want.String() {
 			f.t.Errorf("a replay to seq %d: got %v, %v, want %v", m.Seq, state, err, want)
 		}
 	}
-	must(f.t, f.client.TrimSnapshots(f.ctx, f.options.Name, f.send("nothing")))
-	if got := f.read(f.config().chunks); len(got) != 6 {
+	must(f.t, f.client.TrimSnapshots(f.ctx, f.options.Name, 0, f.send("nothing")))
+	if got := f.read(f.config().chunks(0)); len(got) != 6 {
 		f.t.Errorf("a trim without newer chunks has left %d, want all 6", len(got))
 	}
 }
@@ -180,23 +168,6 @@ func idleServiceRefreshes(f *fixture) {
 	f.options.SnapshotRefresh = 20 * time.Millisecond
 	i := f.start()
 	i.awaitSnapshot(i.awaitSnapshot(i.awaitSnapshot(0)))
-}
-
-// seekRepeatsOutputs moves the group to a position before the snapshots, so that an instance must not use them.
-func seekRepeatsOutputs(f *fixture) {
-	f.options.SnapshotInputs = 1
-	i := f.start()
-	first := f.send("emit 1")
-	i.awaitSnapshot(f.send("emit 2"))
-	once := f.outputs()
-	_, err := f.client.SeekGroup(f.ctx, f.options.Name, client.AfterSeq(first))
-	must(f.t, err)
-	f.eventually("the repeated outputs", func() bool { return len(f.outputs()) >= 5 })
-	f.settle(i)
-	if got, want := f.outputs(), append(once, once[1:]...); !slices.Equal(got, want) {
-		f.t.Errorf("got %q, want %q", got, want)
-	}
-	f.checkState(i)
 }
 
 func versions(f *fixture) {
@@ -229,13 +200,15 @@ func otherFilters(f *fixture) {
 	old := f.start()
 	old.awaitSnapshot(0)
 	f.options.Filters = append(f.options.Filters, f.base+"/more")
-	f.start().fails(client.ErrRefused, "--filter '"+f.base+"/more'")
-
-	_, err := f.client.SetGroupFilters(f.ctx, f.options.Name, f.config().filters...)
-	must(f.t, err)
-	old.fails(client.ErrRefused, "has the filters")
-	must(f.t, f.start().Read(f.ctx, 0, func(j *journal, _ uint64) {
-		if len(j.Events) != 1 {
+	next := f.start()
+	next.awaitSnapshot(0)
+	f.sendTo(f.base+"/more", "emit 1")
+	f.eventually("the output of the new topic", func() bool { return len(f.outputs()) == 1 })
+	if hold, err := findHold(f.ctx, f.config()); len(hold.Filters) != 2 {
+		f.t.Errorf("got the hold %+v, %v, want the new filters", hold, err)
+	}
+	must(f.t, next.Read(f.ctx, 0, func(j *journal, _ uint64) {
+		if len(j.Events) != 2 {
 			f.t.Errorf("got the events %q: the snapshot for the old filters must be ignored", j.Events)
 		}
 	}))
@@ -270,25 +243,6 @@ func failingSaveOrLoad(f *fixture) {
 	}
 	unreadable := errors.New("unreadable")
 	f.startHooked(hooked{load: unreadable}).fails(unreadable, "change Options.Version")
-}
-
-func mistakes(f *fixture) {
-	seq := f.send("emit 1")
-	for text, apply := range map[string]func(*Event){
-		"Publish":         func(e *Event) { e.Publish(client.Message{Topic: "a//b"}) },
-		"reserved":        func(e *Event) { e.Publish(client.Message{Topic: f.options.Name + "/_ticks"}) },
-		"condition":       func(e *Event) { e.Publish(client.Message{Topic: "a", ExpectedLastSeq: new(uint64)}) },
-		"has a condition": func(e *Event) { e.Publish(client.Message{Topic: "a", Unchanged: new(client.Unchanged)}) },
-		"SetTimer":        func(e *Event) { e.SetTimer("", e.Time) },
-	} {
-		i := f.startHooked(hooked{apply: apply})
-		i.fails(client.ErrInvalid, text)
-		i.fails(client.ErrInvalid, fmt.Sprint("seq ", seq))
-	}
-	tooLarge := func(e *Event) { e.Publish(client.Message{Topic: "a", Payload: make([]byte, 2<<20)}) }
-	f.startHooked(hooked{apply: tooLarge}).fails(client.ErrInvalid, "committing")
-	f.settle(f.start())
-	f.checkOutputs()
 }
 
 // standbyIsBounded lets a member hold the claim without committing.
@@ -355,66 +309,6 @@ func life(f *fixture) {
 	}
 }
 
-// deletedInputs deletes a message whose topic continues only much later. The inputs in between must not be applied.
-func deletedInputs(f *fixture) {
-	gone := f.sendTo(f.base+"/in/gone", "emit 1")
-	f.send("emit 1")
-	f.expire(f.base + "/in/gone")
-	f.sendTo(f.base+"/in/gone", "emit 1")
-	f.refusesHistory()
-
-	f.options.Name, f.options.AfterSeq = f.base+"/later", gone
-	f.settle(f.start())
-	f.checkOutputs()
-}
-
-func replacedInputs(f *fixture) {
-	replaced := f.base + "/in/replaced"
-	f.sendTo(replaced, "emit 1")
-	f.send("emit 1")
-	f.sendTo(replaced, "emit 1", "emit 1")
-	must(f.t, f.client.Admin().SetRetention(f.ctx, client.RetentionPolicy{Filter: replaced, KeepLast: 1}))
-	f.eventually("the replacement", func() bool { return len(f.read(replaced)) == 1 })
-	f.refusesHistory()
-}
-
-func (f *fixture) refusesHistory() {
-	f.t.Helper()
-	i := f.startHooked(hooked{apply: func(e *Event) { f.t.Errorf("seq %d was applied after a deleted message", e.Seq) }})
-	i.fails(client.ErrExpired, "Options.AfterSeq")
-	if strings.Contains(i.err.Error(), "OnExpired") {
-		f.t.Errorf("the error has advice for subscriptions: %v", i.err)
-	}
-	_, err := Replay(f.ctx, f.client, journalOf(f.base), f.options, f.log()[0].Seq)
-	if !errors.Is(err, client.ErrExpired) {
-		f.t.Errorf("Replay has returned %v", err)
-	}
-}
-
-// deletedSnapshots shows that a service needs either its snapshot or its history.
-func deletedSnapshots(f *fixture) {
-	f.send("emit 1", "set far 3600000 0")
-	i := f.start()
-	i.awaitSnapshot(0)
-	i.stop()
-	f.expire(f.config().chunks)
-	i = f.start()
-	f.checkState(i)
-	i.awaitSnapshot(0)
-	i.stop()
-
-	f.expire(f.base + "/in/**")
-	i = f.start()
-	must(f.t, i.Read(f.ctx, 0, func(j *journal, _ uint64) {
-		if len(j.Events) != 2 {
-			f.t.Errorf("got the events %q", j.Events)
-		}
-	}))
-	i.stop()
-	f.expire(f.config().chunks)
-	f.start().fails(client.ErrExpired, "can't be computed")
-}
-
 // manyOutputs restarts the service while it publishes the outputs of one input, with snapshots due all the time.
 func manyOutputs(f *fixture) {
 	f.options.SnapshotEvery, f.options.MaxOutputBytes = time.Millisecond, 1
@@ -435,7 +329,7 @@ func markInBacklog(f *fixture) {
 	i.awaitSnapshot(0)
 	_, err := f.publisher.PublishAtomic(f.ctx,
 		client.Message{Topic: f.base + "/in/x", Payload: fmt.Append(nil, "emit ", 2*maxStepOutputs+1)},
-		client.Message{Topic: f.config().ticks, Payload: []byte(`{"version":"1"}`)},
+		client.Message{Topic: f.config().marks, Payload: []byte(`{"version":"1"}`)},
 	).Wait(f.ctx)
 	must(f.t, err)
 	if f.settle(i); saves.Load() != 1 {
@@ -479,7 +373,7 @@ func endlessSave(f *fixture) {
 	<-saving
 	must(f.t, i.Read(f.ctx, 0, func(*hooked, uint64) {}))
 	i.stop()
-	if chunks := f.read(f.config().chunks); len(chunks) > 0 || f.ctx.Err() != nil {
+	if chunks := f.read(f.config().chunks(0)); len(chunks) > 0 || f.ctx.Err() != nil {
 		f.t.Errorf("%d chunks are stored, and the test's context has the error %v", len(chunks), f.ctx.Err())
 	}
 	f.settle(f.start())
@@ -510,7 +404,7 @@ func TestLeaderFails(t *testing.T) {
 	f.settle(second)
 	f.checkOutputs()
 	f.checkState(second)
-	f.eventually("old snapshots to be deleted", func() bool { return len(f.read(f.config().chunks)) == keptSnapshots })
+	f.eventually("old snapshots to be deleted", func() bool { return len(f.read(f.config().chunks(0))) == keptSnapshots })
 }
 
 // TestRightsAndLimits runs a service with the rights that the documentation lists, and a small limit for payloads.
@@ -519,7 +413,7 @@ func TestRightsAndLimits(t *testing.T) {
 	f := fixtureIn(t, choraletest.Start(t))
 	_, err := f.client.Admin().ChangeSettings(f.ctx, client.Settings{PayloadLimit: 1000})
 	must(t, err)
-	own := f.options.Name + "/**"
+	own := f.options.Name
 	f.token, err = f.client.Admin().CreateToken(f.ctx, "svc", client.TokenOptions{
 		Rights: client.Rights{Publish: []string{own, f.base + "/out"}, Subscribe: []string{own, f.base + "/in/*"}},
 	})
@@ -530,13 +424,13 @@ func TestRightsAndLimits(t *testing.T) {
 		i.awaitSnapshot(f.send(strings.Repeat("long ", 150)))
 	}
 	f.eventually("old snapshots to be deleted", func() bool {
-		return f.read(f.config().chunks)[0].Seq == f.snapshots()[1].First
+		return f.read(f.config().chunks(0))[0].Seq == f.snapshots()[1].First
 	})
 	second := f.start()
 	if f.checkState(second); second.Status().LoadedSeq == 0 {
 		t.Errorf("got %+v, want a start from a snapshot", second.Status())
 	}
-	if err := i.client.TrimSnapshots(f.ctx, "other/svc", 1); !errors.Is(err, client.ErrDenied) {
+	if err := i.client.TrimSnapshots(f.ctx, "other/svc", 0, 1); !errors.Is(err, client.ErrDenied) {
 		t.Errorf("trimming the snapshots of another service: %v", err)
 	}
 }
@@ -544,14 +438,12 @@ func TestRightsAndLimits(t *testing.T) {
 func TestInvalidOptions(t *testing.T) {
 	in := []string{"in/**"}
 	for want, o := range map[string]Options{
-		"the name":          {Filters: in},
-		"filter":            {Name: "svc"},
-		"own topic svc/_t":  {Name: "svc", Filters: []string{"**"}},
-		"own topic in/s/_t": {Name: "in/s", Filters: in},
-		"own topic svc/_c":  {Name: "svc", Filters: []string{"*/_chunks"}},
-		"at most 100":       {Name: "svc", Filters: in, Version: strings.Repeat("v", 101)},
-		"Compatible":        {Name: "svc", Filters: in, Version: "1", Compatible: []string{"1"}},
-		"negative":          {Name: "svc", Filters: in, SnapshotEvery: -1},
+		"the name":    {Filters: in},
+		"filter":      {Name: "svc"},
+		"own topic":   {Name: "svc", Filters: []string{"_services/**"}},
+		"at most 100": {Name: "svc", Filters: in, Version: strings.Repeat("v", 101)},
+		"Compatible":  {Name: "svc", Filters: in, Version: "1", Compatible: []string{"1"}},
+		"negative":    {Name: "svc", Filters: in, SnapshotEvery: -1},
 	} {
 		if _, err := New(nil, journalOf(""), o); !errors.Is(err, client.ErrInvalid) || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: got %v, want ErrInvalid with %q", o, err, want)

@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"runtime/debug"
 	"slices"
 	"time"
 
@@ -14,7 +15,8 @@ import (
 
 // State is the part of a service that the program supplies. It must follow the rules in the package's documentation.
 type State interface {
-	// Apply handles an input or a timer. It can't fail: skip an input that you don't understand, or publish a copy of it.
+	// Apply handles an input, a timer or a deletion. Skip an input that you don't understand, or publish a copy of it. A
+	// panic holds up the service until an operator skips the event.
 	// Don't keep the event. If you keep a part of its payload, clone it; see client.Delivery.
 	Apply(e *Event)
 	// Save writes the state, without changing it. No event is applied meanwhile, but Service.Read goes on. The writer
@@ -25,14 +27,18 @@ type State interface {
 	Load(r io.Reader) error
 }
 
-// Event is an input, or a timer that has fired. Its methods may be called only during State.Apply. If they get an
-// invalid argument, Service.Run ends with client.ErrInvalid.
+// Event is an input, a timer that has fired, or a deletion. Its methods may be called only during State.Apply. An
+// invalid argument has the same effect as a panic. To test Apply, use package machinetest.
 type Event struct {
 	// Delivery is the input. Its Time is in UTC. For a timer, only two fields are set: Time is the timer's deadline, and
-	// Seq belongs to the message that has fired it.
+	// Seq belongs to the message that has fired it. A deletion has Seq, Time and Topic, which is the part of its filter
+	// before the first wildcard.
 	client.Delivery
-	// Timer is the name of the timer, or "" for an input.
+	// Timer is the name of the timer, or "" for other events.
 	Timer string
+	// Deleted is set if inputs were deleted. Forget the topics that it matches, and cancel their timers. It is always
+	// exact, and no wider than the service's filters. It can match topics that the state has never seen.
+	Deleted *client.Deletion
 
 	effects *effects
 	now     time.Time // Time, which Apply may overwrite
@@ -46,8 +52,8 @@ func (e *Event) Publish(m client.Message) {
 	switch err := topic.Validate(m.Topic); {
 	case err != nil:
 		x.fail("Publish: %v", err)
-	case x.config.owns(m.Topic):
-		x.fail("Publish: the topic %s is reserved for the service itself", m.Topic)
+	case topic.Reserved(m.Topic):
+		x.fail("Publish: the topic %s is reserved", m.Topic)
 	case m.ExpectedLastSeq != nil || m.Unchanged != nil:
 		x.fail("Publish: the output to %s has a condition", m.Topic)
 	default:
@@ -56,7 +62,8 @@ func (e *Event) Publish(m client.Message) {
 		for i := range m.Headers {
 			m.Headers[i].Value = bytes.Clone(m.Headers[i].Value)
 		}
-		x.backlog = append(x.backlog, m)
+		m.Input = x.input
+		x.backlog = append(x.backlog, output{Message: m, cause: x.cause})
 	}
 }
 
@@ -90,12 +97,21 @@ const (
 	maxStepBytes   = 4 << 20
 )
 
+// output is a message, and the event that has published it.
+type output struct {
+	client.Message
+	cause cause
+}
+
 // effects has what events change besides the program's state.
 type effects struct {
-	config  *config
 	timers  timers
-	backlog []client.Message // outputs that don't belong to a seq yet
-	mistake string           // the program's first invalid call
+	backlog []output // those that don't belong to a seq yet
+	mistake string   // the program's first invalid call
+
+	// These describe the event that is being applied.
+	cause cause
+	input client.InputID
 }
 
 func (x *effects) fail(format string, args ...any) {
@@ -104,58 +120,97 @@ func (x *effects) fail(format string, args ...any) {
 	}
 }
 
+// entry is a step in the history of a service: a message, or the events of one deletion.
+type entry struct {
+	client.Delivery      // a deletion has only Seq and Time
+	own             bool // it is about one of the service's own topics
+	deletions       []client.Deletion
+}
+
 // replica is the deterministic part of an instance. It reads no clock, and is not safe for concurrent use.
 type replica[S State] struct {
 	effects
 	state  S
+	skips  skips
 	seq    uint64 // all messages up to here are applied
 	events int    // since the replica was created
 	event  Event  // reused
 }
 
-func newReplica[S State](c *config, state S) *replica[S] {
-	return &replica[S]{effects: effects{config: c}, state: state, seq: c.AfterSeq}
+// step fires the timers that are due at an entry, and then applies it. It returns the outputs that belong to the
+// entry's seq. Its error is an *obstacle, after which the state may be half changed, and must not be used.
+func (r *replica[S]) step(e *entry) ([]output, error) {
+	for now := e.Time.UnixNano(); r.timers.next() <= now; {
+		t := r.timers.pop()
+		fired := Event{Delivery: client.Delivery{Seq: e.Seq, Time: time.Unix(0, t.deadline)}, Timer: t.name}
+		if err := r.apply(fired, client.InputID{Seq: e.Seq - 1}); err != nil { // it comes before an erasure at e.Seq
+			return nil, err
+		}
+	}
+	for _, d := range e.deletions {
+		d.Time = d.Time.UTC()
+		deleted := Event{Delivery: client.Delivery{Seq: e.Seq, Time: e.Time, Topic: topic.Root(d.Filter)}, Deleted: &d}
+		if err := r.apply(deleted, client.InputID{Seq: e.Seq}); err != nil {
+			return nil, err
+		}
+	}
+	if !e.own && e.deletions == nil {
+		if err := r.apply(Event{Delivery: e.Delivery}, client.InputID{Topic: e.Topic, Seq: e.Seq}); err != nil {
+			return nil, err
+		}
+	}
+	r.seq = e.Seq
+	return r.takeOutputs(), nil
 }
 
-// step fires the timers that are due at a message, and then applies it, unless it is one of the service's own. It
-// returns the outputs that belong to the message's seq.
-func (r *replica[S]) step(d client.Delivery) ([]client.Message, error) {
-	for now := d.Time.UnixNano(); r.timers.next() <= now; {
-		t := r.timers.pop()
-		r.apply(client.Delivery{Seq: d.Seq, Time: time.Unix(0, t.deadline)}, t.name)
+// apply calls the program, unless an operator has skipped the event.
+func (r *replica[S]) apply(e Event, input client.InputID) (err error) {
+	r.cause, r.input = cause{seq: e.Seq, topic: input.Topic, timer: e.Timer}, input
+	if r.skips.has(e.Seq, r.cause) {
+		return nil
 	}
-	if !r.config.owns(d.Topic) {
-		r.apply(d, "")
-	}
-	r.seq = d.Seq
+	e.Time = e.Time.UTC() // the local time zone would make the state depend on the machine
+	e.effects, e.now = &r.effects, e.Time
+	r.event = e
+	r.events++
+	defer func() {
+		if value := recover(); value != nil {
+			o := r.cause.failure(e.Seq, fmt.Errorf("a panic in Apply: %v", value))
+			o.stack = string(debug.Stack())
+			err = o
+		}
+	}()
+	r.state.Apply(&r.event)
 	if r.mistake != "" {
-		return nil, fmt.Errorf("%w: Apply at seq %d: %s", client.ErrInvalid, d.Seq, r.mistake)
+		return r.cause.failure(e.Seq, fmt.Errorf("%w: %s", client.ErrInvalid, r.mistake))
+	}
+	return nil
+}
+
+// takeOutputs removes as many outputs from the backlog as one seq may have.
+func (r *replica[S]) takeOutputs() []output {
+	if r.skips.at(r.seq) {
+		r.backlog = slices.DeleteFunc(r.backlog, func(o output) bool { return r.skips.has(r.seq, o.cause) })
 	}
 	n, size := 0, 0
 	for n < min(len(r.backlog), maxStepOutputs) {
-		if size += outputBytes(r.backlog[n]); n > 0 && size > maxStepBytes {
+		if size += outputBytes(r.backlog[n].Message); n > 0 && size > maxStepBytes {
 			break
 		}
 		n++
 	}
 	outputs := r.backlog[:n:n]
-	if r.backlog = r.backlog[n:]; len(r.backlog) == 0 {
+	r.backlog = r.backlog[n:]
+	if len(r.backlog) == 0 {
 		r.backlog = nil
 	}
-	return outputs, nil
-}
-
-func (r *replica[S]) apply(d client.Delivery, timer string) {
-	d.Time = d.Time.UTC() // the local time zone would make the state depend on the machine
-	r.event = Event{Delivery: d, Timer: timer, effects: &r.effects, now: d.Time}
-	r.events++
-	r.state.Apply(&r.event)
+	return outputs
 }
 
 // outputBytes returns an upper bound for the size of a message in a commit.
 func outputBytes(m client.Message) int {
 	const messageOverhead, headerOverhead = 128, 16
-	size := messageOverhead + len(m.Topic) + len(m.Payload)
+	size := messageOverhead + len(m.Topic) + len(m.Input.Topic) + len(m.Payload)
 	for _, h := range m.Headers {
 		size += headerOverhead + len(h.Key) + len(h.Value)
 	}

@@ -24,6 +24,7 @@ var layers = [][]string{
 	{"segments/objects/cold", "segments/scan"},
 	{"segments/objects/fence", "client", "segments", "tip"},
 	{"client/machine"},
+	{"client/machine/machinetest"},
 
 	{"raftfsm/frames", "raftfsm/members"},
 	{"compactor", "raftfsm"},

@@ -3,9 +3,12 @@ package service
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/node/replica"
 	"chorale/raftfsm"
 )
 
@@ -15,7 +18,10 @@ func (s *Session) trimSnapshots(ctx context.Context, q *api.TrimSnapshotsRequest
 	if err := s.admitGroup(q.Group); err != nil {
 		return nil, err
 	}
-	name := api.ChunksTopic(q.Group)
+	if q.Shelf >= api.Shelves {
+		return nil, fmt.Errorf("%w: shelf %d: 0 to %d are allowed", replica.ErrInvalid, q.Shelf, api.Shelves-1)
+	}
+	name := topic.OfService(q.Group, api.ShelfPart(int(q.Shelf)))
 	if err := s.token.CheckPublish(name); err != nil {
 		return nil, err
 	}

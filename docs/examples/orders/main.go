@@ -36,19 +36,28 @@ type Shop struct {
 	payWithin time.Duration
 }
 
-// Apply handles a message about an order, or its timer.
+// Apply handles a message about an order, its timer, or its deletion.
 func (s *Shop) Apply(e *machine.Event) {
+	if e.Deleted != nil {
+		for id := range s.Orders { // in any order, because this publishes nothing
+			if e.Deleted.Matches("shop/orders/" + id) {
+				delete(s.Orders, id)
+				e.CancelTimer(id)
+			}
+		}
+		return
+	}
 	if id := e.Timer; id != "" {
 		s.Orders[id] = Order{Status: "cancelled", Cents: s.Orders[id].Cents}
 		publish(e, "shop/orders/"+id, Event{Type: "cancelled"})
 		return
 	}
+	id := strings.TrimPrefix(e.Topic, "shop/orders/")
 	var in Event
 	if err := json.Unmarshal(e.Payload, &in); err != nil {
-		e.Publish(client.Message{Topic: "shop/invalid", Payload: e.Payload})
+		e.Publish(client.Message{Topic: "shop/invalid/" + id, Payload: e.Payload})
 		return
 	}
-	id := strings.TrimPrefix(e.Topic, "shop/orders/")
 	switch order, known := s.Orders[id]; {
 	case !known && in.Type == "created":
 		s.Orders[id] = Order{Status: "created", Cents: in.Cents}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"slices"
 	"sync"
@@ -9,6 +10,7 @@ import (
 
 	"chorale/client"
 	"chorale/client/machine"
+	"chorale/client/machine/machinetest"
 	"chorale/node/choraletest"
 )
 
@@ -17,7 +19,7 @@ func TestFailover(t *testing.T) {
 	c := choraletest.Start(t).Client()
 	stops := map[*machine.Service[*Shop]]func(){}
 	for range 3 {
-		service, stop := start(t, c, time.Hour)
+		service, stop := start(t, c)
 		stops[service] = stop
 	}
 	for _, id := range []string{"a", "b", "c"} {
@@ -34,7 +36,7 @@ func TestFailover(t *testing.T) {
 			return false
 		})
 	}
-	service, _ := start(t, c, time.Hour)
+	service, _ := start(t, c)
 	var status string
 	err := service.Read(t.Context(), 0, func(s *Shop, _ uint64) { status = s.Orders["c"].Status })
 	if err != nil || status != "paid" || service.Status().LoadedSeq == 0 {
@@ -47,22 +49,34 @@ func TestFailover(t *testing.T) {
 	}
 }
 
+func newShop() *Shop { return &Shop{Orders: map[string]Order{}, payWithin: time.Hour} }
+
 func TestTimeout(t *testing.T) {
-	c := choraletest.Start(t).Client()
-	service, _ := start(t, c, 50*time.Millisecond)
-	send(t, c, "a", `{"type":"created","cents":5}`)
-	const cancelled = `shop/orders/a {"type":"cancelled"}`
-	eventually(t, func() bool { return slices.Contains(read(t, c, "shop/orders/a"), cancelled) })
-	late := send(t, c, "a", `{"type":"paid"}`)
-	eventually(t, func() bool { return service.Status().CommittedSeq >= late })
-	if got := read(t, c, "shop/invoices/*"); len(got) > 0 {
-		t.Errorf("a late payment has caused %q", got)
+	s := machinetest.New(t, newShop, "shop/orders/*")
+	s.Send("shop/orders/a", `{"type":"created","cents":5}`)
+	s.Advance(59 * time.Minute)
+	s.Expect()
+	s.Advance(time.Minute)
+	s.Expect(`shop/orders/a {"type":"cancelled"}`)
+	s.Send("shop/orders/a", `{"type":"paid"}`) // too late for an invoice
+	s.Expect()
+}
+
+func TestErasure(t *testing.T) {
+	s := machinetest.New(t, newShop, "shop/orders/*")
+	s.Send("shop/orders/alice", `{"type":"created","cents":5}`)
+	s.Send("shop/orders/bob", `{"type":"created","cents":7}`)
+	s.Erase("shop/*/alice")
+	if bytes.Contains(s.Snapshot(), []byte("alice")) {
+		t.Errorf("the snapshot is %q", s.Snapshot())
 	}
+	s.Advance(time.Hour)
+	s.Expect(`shop/orders/bob {"type":"cancelled"}`)
 }
 
 // start runs an instance until stop is called, or the test ends.
-func start(t *testing.T, c *client.Client, payWithin time.Duration) (_ *machine.Service[*Shop], stop func()) {
-	service, err := newService(c, payWithin, 20*time.Millisecond)
+func start(t *testing.T, c *client.Client) (_ *machine.Service[*Shop], stop func()) {
+	service, err := newService(c, time.Hour, 20*time.Millisecond)
 	if err != nil {
 		t.Fatal(err)
 	}

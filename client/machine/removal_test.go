@@ -1,0 +1,331 @@
+package machine
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"chorale/api"
+	"chorale/client"
+	"chorale/internal/topic"
+	"chorale/internal/wait"
+	"chorale/node/choraletest"
+)
+
+func TestRemoval(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for retention")
+	}
+	scenarios(t, map[string]func(*fixture){
+		"a new service takes what is left":   newServiceTakesWhatIsLeft,
+		"versions, and an erasure":           rollbackAndErasure,
+		"instances of a version converge":    instancesConverge,
+		"a standby lags behind the hold":     laggingStandby("1"),
+		"a new version lags behind the hold": laggingStandby("2"),
+		"deletions share snapshots":          deletionsShareSnapshots,
+		"held inputs bring nothing back":     nothingComesBack,
+		"expired inputs":                     expiredInputs,
+		"replaced inputs":                    replacedInputs,
+		"lost snapshots":                     lostSnapshots,
+		"snapshots stay ahead of retention":  aheadOfRetention,
+		"a late snapshot is refused":         lateSnapshot,
+		"a deleted service leaves no topics": deletedService,
+	})
+}
+
+// replace lets a topic keep only its last message.
+func (f *fixture) replace(name string) {
+	must(f.t, f.client.Admin().SetRetention(f.ctx, client.RetentionPolicy{Filter: name, KeepLast: 1}))
+	f.eventually("the replacement", func() bool { return len(f.read(name)) == 1 })
+}
+
+// runOnce leaves a snapshot of all inputs so far, and no instance. It returns the snapshot's seq.
+func (f *fixture) runOnce() uint64 {
+	i := f.start()
+	defer i.stop()
+	seq := i.awaitSnapshot(0)
+	f.awaitHold(seq)
+	return seq
+}
+
+func newServiceTakesWhatIsLeft(f *fixture) {
+	f.sendTo(f.base+"/in/expired", "emit 1")
+	f.sendTo(f.base+"/in/replaced", "emit 1", "emit 2")
+	f.sendAndDelete(false, "emit 1")
+	f.sendAndDelete(true, "emit 1")
+	f.send("emit 1")
+	f.expire(f.base + "/in/expired")
+	f.replace(f.base + "/in/replaced")
+	f.removed = nil
+	i := f.start()
+	i.awaitSnapshot(0)
+	f.checkOutputs()
+	f.checkState(i)
+	f.options.Version = "2"
+	f.checkState(f.start())
+}
+
+func rollbackAndErasure(f *fixture) {
+	f.sendTo(f.base+"/in/old", "emit 1")
+	first := f.runOnce()
+	f.options.Version, f.options.Compatible, f.options.SnapshotInputs = "2", []string{"1"}, 1
+	i := f.start()
+	f.delete(f.base+"/in/old", false)
+	for range 3 {
+		i.awaitSnapshot(f.send("emit 1"))
+	}
+	i.stop()
+
+	f.options.Version, f.options.Compatible = "1", nil
+	i = f.start()
+	f.checkState(i)
+	if s := i.Status(); s.LoadedSeq != first {
+		f.t.Errorf("got %+v, want a start from seq %d", s, first)
+	}
+	erased := f.sendAndDelete(true, "emit 1")
+	f.awaitHold(erased)
+	for shelf := range api.Shelves {
+		for _, d := range f.read(f.config().chunks(shelf)) {
+			if len(d.Payload) > 0 && !bytes.Contains(d.Payload, []byte("/in/deleted")) {
+				f.t.Errorf("%s has a state from before the erasure: %s", d.Topic, d.Payload)
+			}
+		}
+	}
+	f.checkOutputs()
+}
+
+// instancesConverge starts a new version before and after a deletion. The first instance to be active decides.
+func instancesConverge(f *fixture) {
+	f.sendTo(f.base+"/in/old", "emit 1")
+	old := f.start()
+	old.awaitSnapshot(0)
+	f.options.Version = "2"
+	early := f.start()
+	early.awaitLive()
+	f.awaitHold(f.delete(f.base+"/in/old", false))
+	late := f.start()
+	late.awaitLive()
+	old.stop()
+	var states []string
+	for _, i := range []*instance[*journal]{early, late} {
+		i.awaitSnapshot(0)
+		must(f.t, i.Read(f.ctx, 0, func(j *journal, _ uint64) { states = append(states, j.String()) }))
+	}
+	if states[0] != states[1] {
+		f.t.Errorf("the states differ: %q", states)
+	}
+}
+
+// laggingStandby pauses a standby while an erasure comes and goes.
+func laggingStandby(version string) func(*fixture) {
+	return func(f *fixture) {
+		f.start().awaitSnapshot(0)
+		f.options.Version = version
+		resume := make(chan struct{})
+		standby := f.startHooked(hooked{apply: func(*Event) { wait.For(f.ctx, resume) }})
+		standby.awaitLive()
+		for range 64 { // more than the buffers of a subscription
+			ballast := client.Message{Topic: f.config().ticks, Payload: make([]byte, 512<<10)}
+			f.publisher.Publish(f.ctx, ballast)
+			f.send("nothing")
+		}
+		erased := f.sendAndDelete(true, "emit 1")
+		f.eventually("the release", func() bool {
+			hold, err := findHold(f.ctx, f.config())
+			return err == nil && hold.Passed > erased && !f.isExact(erased)
+		})
+		close(resume)
+		must(f.t, standby.Read(f.ctx, erased, func(*hooked, uint64) {}))
+		if version != "1" { // it has only the event
+			f.removed = f.removed[1:]
+		}
+		f.checkState(standby)
+	}
+}
+
+func (f *fixture) isExact(seq uint64) (exact bool) {
+	sub, err := f.client.Subscribe(f.ctx, client.SubscribeOptions{
+		Filters: f.options.Filters, From: client.AfterSeq(seq - 1), UntilTip: true,
+		OnDeleted: func(d client.Deletion) { exact = exact || d.Seq == seq && d.Exact },
+	})
+	must(f.t, err)
+	for _, err := range sub.Messages(f.ctx) {
+		must(f.t, err)
+	}
+	return exact
+}
+
+func deletionsShareSnapshots(f *fixture) {
+	f.runOnce()
+	var last uint64
+	for n := range 10 {
+		last = f.sendAndDelete(n%2 == 0, "emit 1")
+	}
+	i := f.start()
+	f.awaitHold(last)
+	f.checkOutputs()
+	f.checkState(i)
+	if got := len(f.read(f.config().catalogs)); got != 2 {
+		f.t.Errorf("got %d snapshots, want one before the deletions and one after them", got)
+	}
+}
+
+// nothingComesBack erases a customer before the service has handled the inputs that mention it.
+func nothingComesBack(f *fixture) {
+	f.runOnce()
+	f.sendTo(f.base+"/in/alice", "alice")
+	f.send("alice", "bob")
+	result, err := f.client.Admin().Erase(f.ctx, f.base+"/*/alice")
+	must(f.t, err)
+	f.startHooked(hooked{apply: func(e *Event) {
+		if e.Deleted == nil {
+			e.Publish(client.Message{Topic: f.base + "/copies/" + string(e.Payload)})
+		}
+	}})
+	f.awaitHold(result.Seq)
+	if got := f.read(f.base + "/copies/*"); len(got) != 1 || !strings.HasSuffix(got[0].Topic, "bob") {
+		f.t.Errorf("got %v, want only the copy of bob", got)
+	}
+}
+
+// waitsForSkip starts two instances, which must apply nothing until one skip lets both go on.
+func (f *fixture) waitsForSkip() {
+	f.t.Helper()
+	applied := make(chan struct{})
+	once := sync.OnceFunc(func() { close(applied) })
+	state := hooked{apply: func(*Event) { once() }}
+	both := []*instance[*hooked]{f.startHooked(state), f.startHooked(state)}
+	for _, i := range both {
+		i.await("the problem", func(s Status) bool { return s.Problem != "" && !s.Live })
+	}
+	if wait.Closed(applied) {
+		f.t.Error("an input was applied after a missing one")
+	}
+	end := f.send("nothing")
+	f.skip("can't be computed")
+	for _, i := range both {
+		i.awaitSnapshot(end)
+		f.checkState(i)
+	}
+	f.checkState(f.start())
+}
+
+// expiredInputs loses a message whose topic continues only later. The inputs in between must not be applied.
+func expiredInputs(f *fixture) {
+	f.runOnce()
+	f.sendTo(f.base+"/in/gone", "emit 1")
+	seq := f.send("emit 1")
+	f.expire(f.base + "/in/gone")
+	f.sendTo(f.base+"/in/gone", "emit 1")
+	if _, err := Replay(f.ctx, f.client, journalOf(f.base), f.options, seq); !errors.Is(err, client.ErrExpired) {
+		f.t.Errorf("Replay has returned %v", err)
+	}
+	f.waitsForSkip()
+	f.checkOutputs()
+}
+
+func replacedInputs(f *fixture) {
+	first := f.start()
+	first.awaitSnapshot(0)
+	replace := func(name string) (old client.Delivery) {
+		f.sendTo(name, "old")
+		old = f.read(name)[0]
+		f.sendTo(name, "new")
+		f.settle(first)
+		f.replace(name)
+		return old
+	}
+	f.removed = append(f.removed, replace(f.base+"/in/a"))
+	second := f.start() // it gets a snapshot from the first one
+	f.checkState(second)
+	second.stop()
+
+	replace(f.base + "/in/b")
+	f.options.AcceptReplaced = true
+	accepting := f.start()
+	f.checkState(accepting)
+	accepting.stop()
+	first.stop()
+	f.options.AcceptReplaced = false
+	f.waitsForSkip()
+}
+
+// lostSnapshots shows that a service needs either its snapshot or its history. It must not pass for a new one.
+func lostSnapshots(f *fixture) {
+	f.sendTo(f.base+"/in/gone", "emit 1")
+	f.runOnce()
+	f.expire(f.config().chunks(0))
+	f.runOnce()
+	f.expire(f.base + "/in/gone")
+	f.expire(f.config().catalogs)
+	f.waitsForSkip()
+}
+
+func aheadOfRetention(f *fixture) {
+	i := f.start()
+	first := i.awaitSnapshot(0)
+	must(f.t, f.client.Admin().SetRetention(f.ctx, client.RetentionPolicy{Filter: f.base + "/in/**", MaxAge: time.Second}))
+	i.awaitSnapshot(first)
+}
+
+func lateSnapshot(f *fixture) {
+	late := &image{seq: f.sendTo(f.config().marks, ""), blocks: [][]byte{[]byte("late")}}
+	f.runOnce()
+	_, err := upload(f.ctx, f.config(), late)
+	if chunks := f.read(f.config().chunks(0)); !errors.As(err, new(*client.ChangedError)) || len(chunks) != 1 {
+		f.t.Errorf("got %v and %d chunks", err, len(chunks))
+	}
+}
+
+func deletedService(f *fixture) {
+	f.send("emit 1")
+	f.runOnce()
+	_, err := f.client.DeleteGroup(f.ctx, f.options.Name)
+	must(f.t, err)
+	if left := f.read(topic.OfService(f.options.Name, "*")); len(left) > 0 {
+		f.t.Errorf("%s still has messages", left[0].Topic)
+	}
+	f.runOnce()
+	if got := f.outputs(); len(got) != 2 {
+		f.t.Errorf("got %q, want the output once from each service", got)
+	}
+}
+
+// TestDeadline keeps a service away for longer than a deletion waits.
+func TestDeadline(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the deadline")
+	}
+	t.Parallel()
+	f := fixtureIn(t, choraletest.Start(t))
+	_, err := f.client.Admin().ChangeSettings(f.ctx, client.Settings{HoldDeadline: time.Second})
+	must(t, err)
+	f.runOnce()
+	f.sendAndDelete(true, "emit 1")
+	f.eventually("the deadline", func() bool {
+		hold, err := findHold(f.ctx, f.config())
+		return err == nil && hold.HeldDeletions == 0
+	})
+	f.removed = f.removed[1:] // the event still comes
+	f.waitsForSkip()
+	f.checkOutputs()
+}
+
+func TestCatalogKeepsVersions(t *testing.T) {
+	var list catalog
+	for i, version := range strings.Fields("a a b b b c a d d d") {
+		list = list.with(manifest{Version: version, Seq: uint64(i + 1), Shelf: list.shelfFor(version)}, 0)
+	}
+	var got []string
+	for _, m := range list.Snapshots {
+		got = append(got, fmt.Sprint(m.Version, m.Seq, " on ", m.Shelf))
+	}
+	if want := []string{"d10 on 1", "d9 on 1", "a7 on 0", "c6 on 2"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
