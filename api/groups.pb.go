@@ -2007,7 +2007,9 @@ type TrimSnapshotsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// The messages up to this seq are deleted. If the topic has no later message, nothing is.
-	ThroughSeq    uint64 `protobuf:"varint,2,opt,name=through_seq,json=throughSeq,proto3" json:"through_seq,omitempty"`
+	ThroughSeq uint64 `protobuf:"varint,2,opt,name=through_seq,json=throughSeq,proto3" json:"through_seq,omitempty"`
+	// 0 to 2.
+	Shelf         uint32 `protobuf:"varint,3,opt,name=shelf,proto3" json:"shelf,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2052,6 +2054,13 @@ func (x *TrimSnapshotsRequest) GetGroup() string {
 func (x *TrimSnapshotsRequest) GetThroughSeq() uint64 {
 	if x != nil {
 		return x.ThroughSeq
+	}
+	return 0
+}
+
+func (x *TrimSnapshotsRequest) GetShelf() uint32 {
+	if x != nil {
+		return x.Shelf
 	}
 	return 0
 }
@@ -2260,11 +2269,12 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\x12DeleteGroupRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"/\n" +
 	"\x13DeleteGroupResponse\x12\x18\n" +
-	"\adeleted\x18\x01 \x01(\bR\adeleted\"M\n" +
+	"\adeleted\x18\x01 \x01(\bR\adeleted\"c\n" +
 	"\x14TrimSnapshotsRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1f\n" +
 	"\vthrough_seq\x18\x02 \x01(\x04R\n" +
-	"throughSeq\"\x17\n" +
+	"throughSeq\x12\x14\n" +
+	"\x05shelf\x18\x03 \x01(\rR\x05shelf\"\x17\n" +
 	"\x15TrimSnapshotsResponse2\xcc\a\n" +
 	"\x06Groups\x129\n" +
 	"\vCreateGroup\x12\x17.chorale.v1.GroupConfig\x1a\x11.chorale.v1.Group\x12J\n" +

@@ -80,8 +80,8 @@ type GroupsClient interface {
 	PreviewSkip(ctx context.Context, in *SkipRequest, opts ...grpc.CallOption) (*SkipResponse, error)
 	// DeleteGroup deletes a group with its positions, and ends the calls of its members. It deletes no messages.
 	DeleteGroup(ctx context.Context, in *DeleteGroupRequest, opts ...grpc.CallOption) (*DeleteGroupResponse, error)
-	// TrimSnapshots deletes old messages of the topic GROUP/_chunks, where a stateful service keeps its snapshots. The
-	// caller must also be allowed to publish and to subscribe to that topic. The group needn't exist.
+	// TrimSnapshots deletes old messages of the topic _services/GROUP/_chunksSHELF, where a stateful service keeps its
+	// snapshots. The token must be allowed to publish and to subscribe to the group's name. Only the leader answers.
 	TrimSnapshots(ctx context.Context, in *TrimSnapshotsRequest, opts ...grpc.CallOption) (*TrimSnapshotsResponse, error)
 	// SetHold creates or changes a hold, and returns it as it is stored.
 	SetHold(ctx context.Context, in *Hold, opts ...grpc.CallOption) (*Hold, error)
@@ -309,8 +309,8 @@ type GroupsServer interface {
 	PreviewSkip(context.Context, *SkipRequest) (*SkipResponse, error)
 	// DeleteGroup deletes a group with its positions, and ends the calls of its members. It deletes no messages.
 	DeleteGroup(context.Context, *DeleteGroupRequest) (*DeleteGroupResponse, error)
-	// TrimSnapshots deletes old messages of the topic GROUP/_chunks, where a stateful service keeps its snapshots. The
-	// caller must also be allowed to publish and to subscribe to that topic. The group needn't exist.
+	// TrimSnapshots deletes old messages of the topic _services/GROUP/_chunksSHELF, where a stateful service keeps its
+	// snapshots. The token must be allowed to publish and to subscribe to the group's name. Only the leader answers.
 	TrimSnapshots(context.Context, *TrimSnapshotsRequest) (*TrimSnapshotsResponse, error)
 	// SetHold creates or changes a hold, and returns it as it is stored.
 	SetHold(context.Context, *Hold) (*Hold, error)

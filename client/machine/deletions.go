@@ -31,14 +31,19 @@ func (f *follower[S]) admit(ctx context.Context, e *entry) (bool, error) {
 		f.progress.update(func(v *view) { v.wanted = e.Seq })
 		return false, nil
 	}
-	if early := f.scout.take(e.Seq); early != nil && !e.deletions[0].Exact {
+	if early := f.scout.take(e.Seq); early != nil && slices.ContainsFunc(e.deletions, isInexact) {
 		e.deletions = early
 	}
-	d := e.deletions[0]
-	if !d.Exact {
-		return false, f.checkInexact(ctx, d)
+	if i := slices.IndexFunc(e.deletions, isInexact); i >= 0 {
+		if err := f.checkInexact(ctx, e.deletions[i]); err != nil {
+			return false, err
+		}
 	}
-	if d.Erased {
+	e.deletions = slices.DeleteFunc(e.deletions, isInexact)
+	if len(e.deletions) == 0 {
+		return false, nil
+	}
+	if e.deletions[0].Erased {
 		f.erased = e.Seq
 	}
 	f.progress.update(func(v *view) {
@@ -47,6 +52,8 @@ func (f *follower[S]) admit(ctx context.Context, e *entry) (bool, error) {
 	})
 	return true, nil
 }
+
+func isInexact(d client.Deletion) bool { return !d.Exact }
 
 // checkInexact returns an error if the state may have something that the event stands for.
 func (f *follower[S]) checkInexact(ctx context.Context, d client.Deletion) error {

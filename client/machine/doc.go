@@ -8,7 +8,8 @@
 //	...
 //	err = service.Run(ctx)
 //
-// docs/tutorials/build-a-service.md is the guide, and docs/examples/orders is a complete program.
+// docs/tutorials/build-a-service.md is the guide, and docs/examples/orders is a complete program. Package
+// machinetest tests a state without a cluster.
 //
 // # Rules for the state
 //
@@ -23,8 +24,16 @@
 //
 // At each snapshot, the standbys compare their state with it. If it differs, Run returns [ErrDiverged].
 //
+// # Deleted, missing and bad inputs
+//
+// A deletion is an event: Apply gets the messages, and then an Event with Deleted set, also after a restart. The
+// service soon stores a snapshot. An erasure waits for that, and removes the older snapshots.
+//
+// If Apply panics, an output is refused, or inputs are missing that the state needs, the service is held up. Its log,
+// Status.Problem and "chorale groups show" say why. "chorale groups skip" lets all instances go on with the same state.
+//
 // # Topics and rights
 //
-// A service named N is the consumer group N, and uses the topics N/_ticks, N/_snapshots and N/_chunks. Its token must
-// be allowed to publish to N/** and to the outputs' topics, and to subscribe to N/** and to the filters.
+// A service named N is the consumer group N, and uses the topics _services/N/*. Deleting the group erases them. Its
+// token must be allowed to publish to N and to the outputs' topics, and to subscribe to N and to the filters.
 package machine

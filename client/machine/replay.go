@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"chorale/client"
 )
@@ -58,7 +59,9 @@ type replayer[S State] struct {
 }
 
 func (r *replayer[S]) apply(_ context.Context, e *entry, _ client.Position) error {
-	if e.Seq <= r.until && (e.deletions == nil || !e.own && e.deletions[0].Exact && e.Seq > r.since) {
+	isMessage := e.deletions == nil
+	e.deletions = slices.DeleteFunc(e.deletions, isInexact)
+	if e.Seq <= r.until && (isMessage || !e.own && len(e.deletions) > 0 && e.Seq > r.since) {
 		if _, err := r.replica.step(e); err != nil {
 			return err
 		}
