@@ -278,7 +278,7 @@ func (c *Client) SetGroupFilters(ctx context.Context, name string, filters ...st
 }
 
 // DeleteGroup deletes a group with its positions, and reports whether it existed. Its members end with ErrNoGroup. No
-// message is deleted. If no answer comes, the error is ErrUncertain.
+// message is deleted, except a service's ticks and snapshots. If no answer comes, the error is ErrUncertain.
 func (c *Client) DeleteGroup(ctx context.Context, name string) (deleted bool, err error) {
 	if err := checkGroupName(name); err != nil {
 		return false, err

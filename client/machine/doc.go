@@ -34,6 +34,6 @@
 //
 // # Topics and rights
 //
-// A service named N is the consumer group N, and uses the topics _services/N/*. Deleting the group erases them. Its
+// A service named N is the consumer group N, and uses the topics _services/N/*. Deleting the group deletes them. Its
 // token must be allowed to publish to N and to the outputs' topics, and to subscribe to N and to the filters.
 package machine

@@ -115,6 +115,8 @@ func (c *config) check() error {
 		return fmt.Errorf("the filters match its own topic %s: use narrower filters", own)
 	}
 	switch {
+	case topic.Reserved(c.Name):
+		return fmt.Errorf("the name must not begin with an underscore")
 	case len(c.Version) > maxVersionBytes || !utf8.ValidString(c.Version):
 		return fmt.Errorf("version %q: want at most %d bytes of UTF-8", c.Version, maxVersionBytes)
 	case slices.Contains(c.Compatible, c.Version):

@@ -41,7 +41,7 @@ var (
 	PreviewSeek = unary("PreviewSeek", publishers, 0, (*Session).previewSeek)
 	SkipInGroup = unary("SkipInGroup", publishers, audited, (*Session).skipInGroup)
 	PreviewSkip = unary("PreviewSkip", publishers, 0, (*Session).previewSkip)
-	DeleteGroup = unary("DeleteGroup", publishers, audited, (*Session).deleteGroup)
+	DeleteGroup = unary("DeleteGroup", publishers, onLeader|audited, (*Session).deleteGroup)
 
 	TrimSnapshots = unary("TrimSnapshots", publishers, onLeader|audited, (*Session).trimSnapshots)
 )

@@ -183,7 +183,13 @@ func (s *Session) deleteGroup(ctx context.Context, q *api.DeleteGroupRequest) (*
 	if err := s.admitGroup(q.Name); err != nil {
 		return nil, err
 	}
+	if err := s.deleteSnapshots(ctx, q.Name); err != nil { // before the hold goes, for which an erasure may wait
+		return nil, err
+	}
 	deleted, err := s.groups.Delete(ctx, s.writeUnit, q.Name)
+	if err == nil {
+		err = s.deleteSnapshots(ctx, q.Name) // an instance may have stored another one
+	}
 	if err != nil {
 		return nil, uncertain(err)
 	}

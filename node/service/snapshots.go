@@ -36,6 +36,22 @@ func (s *Session) trimSnapshots(ctx context.Context, q *api.TrimSnapshotsRequest
 	return &api.TrimSnapshotsResponse{}, s.replica.AsLeader().TrimTopic(ctx, trim)
 }
 
+// deleteSnapshots deletes the topics of a service, if there are any. The right to use its group is enough for that. The
+// next erasure removes their bytes.
+func (s *Session) deleteSnapshots(ctx context.Context, name string) error {
+	c := raftfsm.Delete{Filter: topic.OfService(name, "*")}
+	if topic.CheckFilters(c.Filter) != nil { // the name is too long for a service
+		return nil
+	}
+	v, err := s.replica.AsLeader().PreviewDeletion(ctx, c)
+	if err != nil || v.Topics == 0 {
+		return err
+	}
+	c.AsOf = v.End
+	_, err = s.replica.AsLeader().Delete(ctx, c)
+	return err
+}
+
 // prevOfNext returns the seq of the message that precedes a topic's first message after a seq, or 0.
 func (s *Session) prevOfNext(ctx context.Context, name string, after uint64) (prev uint64, err error) {
 	request := &api.SubscribeRequest{
