@@ -16,7 +16,9 @@ import (
 )
 
 // promisedPackages are the packages whose API doesn't break. The list "protobuf" covers the generated part of api.
-var promisedPackages = []string{"./client", "./client/machine", "./node", "./node/choraletest"}
+var promisedPackages = []string{
+	"./client", "./client/machine", "./client/machine/machinetest", "./node", "./node/choraletest",
+}
 
 func load(t *testing.T, mode packages.LoadMode, patterns ...string) []*packages.Package {
 	loaded, err := packages.Load(&packages.Config{Dir: root, Mode: mode | packages.NeedName}, patterns...)
