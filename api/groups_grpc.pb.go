@@ -78,7 +78,8 @@ type GroupsClient interface {
 	SkipInGroup(ctx context.Context, in *SkipRequest, opts ...grpc.CallOption) (*SkipResponse, error)
 	// PreviewSkip says what SkipInGroup would do now. Without a seq, it finds the oldest thing that holds up a slot.
 	PreviewSkip(ctx context.Context, in *SkipRequest, opts ...grpc.CallOption) (*SkipResponse, error)
-	// DeleteGroup deletes a group with its positions, and ends the calls of its members. It deletes no messages.
+	// DeleteGroup deletes a group with its positions, and ends the calls of its members. It deletes no messages,
+	// except the ticks and snapshots of a service.
 	DeleteGroup(ctx context.Context, in *DeleteGroupRequest, opts ...grpc.CallOption) (*DeleteGroupResponse, error)
 	// TrimSnapshots deletes old messages of the topic _services/GROUP/_chunksSHELF, where a stateful service keeps its
 	// snapshots. The token must be allowed to publish and to subscribe to the group's name. Only the leader answers.
@@ -307,7 +308,8 @@ type GroupsServer interface {
 	SkipInGroup(context.Context, *SkipRequest) (*SkipResponse, error)
 	// PreviewSkip says what SkipInGroup would do now. Without a seq, it finds the oldest thing that holds up a slot.
 	PreviewSkip(context.Context, *SkipRequest) (*SkipResponse, error)
-	// DeleteGroup deletes a group with its positions, and ends the calls of its members. It deletes no messages.
+	// DeleteGroup deletes a group with its positions, and ends the calls of its members. It deletes no messages,
+	// except the ticks and snapshots of a service.
 	DeleteGroup(context.Context, *DeleteGroupRequest) (*DeleteGroupResponse, error)
 	// TrimSnapshots deletes old messages of the topic _services/GROUP/_chunksSHELF, where a stateful service keeps its
 	// snapshots. The token must be allowed to publish and to subscribe to the group's name. Only the leader answers.
