@@ -115,7 +115,9 @@ func (a *active) blame(ctx context.Context, step stepOutputs, refusal error) *ob
 // report shows an obstacle to operators.
 func (a *active) report(ctx context.Context, o *obstacle) error {
 	a.reported = true
-	return a.claim.Fail(ctx, client.Failure{Seq: o.seq, Topic: o.topic, Part: o.part, Gap: o.gap, Reason: o.reason.Error()})
+	return a.claim.Fail(ctx, client.Failure{
+		Seq: o.seq, Topic: o.topic, Part: o.part, Gap: o.gap, Reason: o.reason.Error(),
+	})
 }
 
 // stall reports why the instance can apply nothing more. If there are other instances, it then lets them try: one may

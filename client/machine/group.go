@@ -15,14 +15,19 @@ import (
 func retry(ctx context.Context, call func() error) error {
 	for {
 		err := call()
-		if !errors.Is(err, client.ErrUnavailable) && !errors.Is(err, client.ErrUncertain) &&
-			!errors.Is(err, client.ErrThrottled) {
+		if !passes(err) {
 			return err
 		}
 		if !wait.Sleep(ctx, retryEvery) {
 			return ctx.Err()
 		}
 	}
+}
+
+// passes reports whether an error will go away by itself.
+func passes(err error) bool {
+	return errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrUncertain) ||
+		errors.Is(err, client.ErrThrottled)
 }
 
 // standing is what the group says about a service.

@@ -45,7 +45,11 @@ func (k *keeper) run(ctx context.Context) error {
 		took, err := k.snapshot(ctx)
 		rest := saveRest * took
 		if err != nil && ctx.Err() == nil && !errors.As(err, new(*client.ChangedError)) {
-			rest = max(rest, min(k.SnapshotEvery, k.SnapshotRefresh))
+			pause := min(k.SnapshotEvery, k.SnapshotRefresh)
+			if passes(err) {
+				pause = min(pause, maxSpacing)
+			}
+			rest = max(rest, pause)
 			k.Logger.Error("the snapshot has failed, so recoveries need older messages, and erasures wait",
 				"error", err, "retry_in", rest)
 		}
