@@ -19,8 +19,8 @@ import (
 // cluster gives it to another member. The member may learn of that late, but its commits fail from that moment on.
 type Claim struct {
 	Slot int
-	// Token is higher than that of all earlier claims on the slot. Use it as a fencing token: another system that keeps
-	// the highest token per slot can refuse the writes of a former owner.
+	// Token is higher than that of all earlier claims on the slot's topics. Use it as a fencing token: another system
+	// that keeps the highest token per topic can refuse the writes of a former owner.
 	Token uint64
 	// Position is what was committed when the claim began. Filters are those of the group.
 	Position Position
@@ -45,7 +45,7 @@ type Claim struct {
 func (c *Claim) Releasing() <-chan struct{} { return c.releasing }
 
 // Subscribe subscribes to the slot's messages after c.Position. It ignores the Filters, AddFilters and From of the
-// options. The default Name is that of the group.
+// options. The default Name is that of the group. It leaves out what was skipped, or handled with a former layout.
 func (c *Claim) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscription, error) {
 	if o.Where != "" {
 		return nil, fmt.Errorf("%w: a group can't have a condition: skip the messages in your handler", ErrInvalid)

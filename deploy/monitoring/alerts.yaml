@@ -103,12 +103,14 @@ groups:
   - name: chorale-groups
     rules:
       - alert: ChoraleGroupStuck
-        expr: max by (job, group) (last_over_time(chorale_group_stalled_seconds[1m])) > 60
+        expr: |
+          max by (job, group) (last_over_time(chorale_group_stalled_seconds[1m])) > 60
+            or max by (job, group) (min_over_time(chorale_group_held_up_slots[1m])) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The group {{ $labels.group }} of {{ $labels.job }} has members, but a slot with messages doesn't move."
-          description: A member hangs, or a message keeps failing. chorale groups show names the slot and its member.
+          summary: "The group {{ $labels.group }} of {{ $labels.job }} has a slot that doesn't move."
+          description: A member hangs, or a message keeps failing. chorale groups show says which. Fix the cause, or run chorale groups skip.
 
       - alert: ChoraleGroupStopped
         expr: max by (job, group) (last_over_time(chorale_group_stopped[1m])) > 0
@@ -142,7 +144,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Retention has deleted messages that the group {{ $labels.group }} of {{ $labels.job }} hasn't handled."
-          description: To continue without them, move the group. See "Retention" in /usr/share/doc/chorale/docs/reference/groups.md.
+          description: To continue without them, run chorale groups skip. See "Retention" in /usr/share/doc/chorale/docs/reference/groups.md.
 
       - alert: ChoraleGroupMetricsLate
         expr: max by (job) (chorale_groups_measure_delay_seconds) > 600

@@ -164,6 +164,7 @@ tests:
       - {series: 'chorale_group_lag_seconds{job="c",group="slow-message"}', values: 0x18 70 0}
       - {series: 'chorale_group_stalled_seconds{job="c",group="slow-message"}', values: 0x18 70 0}
       - {series: 'chorale_group_lag_seconds{job="c",group="hung"}', values: 400+60x20}
+      - {series: 'chorale_group_held_up_slots{job="c",group="held"}', values: 1x20}
       - {series: 'chorale_group_stalled_seconds{job="c",group="hung"}', values: 400+60x20}
       - {series: 'chorale_group_stopped{job="c",group="restart"}', values: 0x15 1x5}
       - {series: 'chorale_group_lag_seconds{job="c",group="replay"}', values: 0x10 90000x10}
@@ -182,6 +183,7 @@ tests:
       - expr: &groups count by (alertname, job, group) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples:
+          - {value: 1, labels: '{alertname="ChoraleGroupStuck",job="c",group="held"}'}
           - {value: 1, labels: '{alertname="ChoraleGroupStuck",job="c",group="hung"}'}
           - {value: 1, labels: '{alertname="ChoraleGroupBehind",job="c",group="slow"}'}
           - {value: 1, labels: '{alertname="ChoraleGroupMessagesExpireSoon",job="c",group="slow"}'}

@@ -901,7 +901,7 @@ var notInSoak = []string{
 // conditions on filters, mirrors, publishers, other moments than seqs, DialEnv and TokenFile, which have their own
 // tests.
 var testedElsewhere = regexp.MustCompile(`Mirror|Origin|Delivery\)\.Publisher|AtTime|AtTip|Moment|TokenFile|` +
-	`Hold|PreviewErasure|PreviewRemoval|ForceErasures|Deletion\)|GapError|` +
+	`Skip|Hold|PreviewErasure|PreviewRemoval|ForceErasures|Deletion\)|GapError|` +
 	`Group|Consume|Claim|HandlerError|PreviewSeek|Loss|TrimSnapshots|Delivery\)\.Position|UncertainUntil|Changed|DialEnv`)
 
 // checkSoakUsesAll fails if this file doesn't use an exported function or method of package client.

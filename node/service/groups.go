@@ -29,6 +29,8 @@ const (
 	groupsPageBytes = 256 << 10
 	// slotCost is the processor time for describing or creating a slot, or for describing a member.
 	slotCost = 20 * time.Microsecond
+	// pairCost is the processor time for comparing two filters.
+	pairCost = 50 * time.Nanosecond
 	// nameCost is the processor time for deciding whether a listing includes a group.
 	nameCost = 2 * time.Microsecond
 )
@@ -163,6 +165,10 @@ func (s *Session) seekGroup(ctx context.Context, q *api.SeekGroupRequest) (*api.
 	}
 	filters, err := s.groupFilters(ctx, q.Filters)
 	if err != nil {
+		return nil, err
+	}
+	current, _ := s.groups.State().Group(q.Name) // Seek reports the error
+	if err := awaitWork(ctx, time.Duration(current.Comparisons(groups.Layout{Filters: filters}))*pairCost); err != nil {
 		return nil, err
 	}
 	var start func(groups.Group) (verify.Position, error)

@@ -211,3 +211,53 @@ func TestTeamsSeeOnlyTheirGroups(t *testing.T) {
 		t.Errorf("seek: got %v", err)
 	}
 }
+
+// TestGapHoldsUpOneSlot lets a message of one slot expire. The other slot must move, with or without a member.
+func TestGapHoldsUpOneSlot(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it waits for retention")
+	}
+	t.Parallel()
+	r := newRig(t, true)
+	var watching sync.WaitGroup
+	t.Cleanup(watching.Wait)
+	watching.Go(func() { r.root.groupWatch.Run(t.Context()) })
+	config := &api.GroupConfig{Name: "g", Filters: []string{"jobs/**", "kept/**"}, Slots: 2}
+	must(CreateGroup.Do(t.Context(), r.root, config))
+	r.Publish("", "jobs/1", "other")
+	must(SetRetention.Do(t.Context(), r.root,
+		&api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "jobs/**", MaxAge: int64(time.Second)}}))
+	held := topic.SlotOf("jobs/1", 2, 0)
+	slots := func() []*api.GroupSlot {
+		return must(GetGroup.Do(t.Context(), r.root, &api.GetGroupRequest{Name: "g"})).Slots
+	}
+	r.Until("the idle slot has moved", func() bool { return slots()[1-held].Seq > 0 })
+	preview := must(PreviewSkip.Do(t.Context(), r.root, &api.SkipRequest{Name: "g"}))
+	if preview.Skip.GapThrough == 0 || len(preview.Slots) != 1 || slots()[held].Seq != 0 {
+		t.Fatalf("got %v and %v", preview, slots())
+	}
+
+	stream := open(r, JoinGroup, r.root,
+		&api.JoinGroupRequest{Group: config, Deliver: true, Deletions: true, TimeoutMillis: 600_000})
+	must(stream.Recv())
+	must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "kept/**", Erase: true}))
+	wantEvent := func(slot int) {
+		for {
+			if d := must(stream.Recv()).Delivered; len(d.GetRead().GetDeletions()) > 0 {
+				if int(d.Slot) != slot {
+					t.Fatalf("slot %d got the deletion, want slot %d", d.Slot, slot)
+				}
+				return
+			}
+		}
+	}
+	wantEvent(1 - held)
+	skipped := make(chan struct{})
+	go func() { // the node may need the stream to be read
+		defer close(skipped)
+		r.Until("the gap is reported", func() bool { return slots()[held].Failure.GetGap() })
+		must(SkipInGroup.Do(t.Context(), r.root, &api.SkipRequest{Name: "g", Seq: slots()[held].Failure.Seq}))
+	}()
+	wantEvent(held)
+	<-skipped
+}

@@ -60,6 +60,9 @@ func (s *Session) joinGroup(
 	if err != nil {
 		return s.unavailable("this node hasn't applied the new group yet")
 	}
+	if err := awaitWork(ctx, time.Duration(g.Comparisons(config.Layout))*pairCost); err != nil {
+		return err
+	}
 	if config.Filters != nil {
 		g.Filters = config.Filters
 	}

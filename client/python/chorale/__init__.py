@@ -44,7 +44,7 @@ from ._errors import (
     UncertainError,
     ViolationError,
 )
-from ._groups import Group, GroupMember, GroupSlot, Input, Lag
+from ._groups import Failure, Group, GroupMember, GroupSlot, Input, Lag, Skip, Skipped
 from ._member import ConsumerOptions
 from ._settings import Options
 from ._sync import Client, Publisher, Subscription, dial
@@ -88,6 +88,7 @@ __all__ = [
     "Error",
     "Expired",
     "ExpiredError",
+    "Failure",
     "FencedError",
     "ForgottenError",
     "Group",
@@ -110,6 +111,8 @@ __all__ = [
     "Publisher",
     "QuotaError",
     "RefusedError",
+    "Skip",
+    "Skipped",
     "Start",
     "Subscription",
     "TLSError",

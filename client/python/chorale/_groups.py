@@ -50,6 +50,43 @@ class Lag:
 
 
 @dataclass(frozen=True, slots=True)
+class Failure:
+    """Why a slot is held up: a message, the event of a deletion, or a `gap`.
+
+    `topic` and `reason` are empty unless the token may subscribe to the group's filters.
+    """
+
+    seq: int
+    topic: str
+    reason: str
+    gap: bool
+    since: datetime
+
+
+@dataclass(frozen=True, slots=True)
+class Skip:
+    """A message without which a group continues, or all gaps up to the seq `gap_through`.
+
+    For a service, `part` can name one of several steps that belong to the seq.
+    """
+
+    seq: int
+    gap_through: int
+    part: str
+
+
+@dataclass(frozen=True, slots=True)
+class Skipped:
+    """What a skip passes, and in which slots. `duplicate` means that it was skipped before."""
+
+    skip: Skip
+    slots: tuple[int, ...]
+    topic: str
+    reason: str
+    duplicate: bool
+
+
+@dataclass(frozen=True, slots=True)
 class GroupSlot:
     """A part of a group's topics. Its messages up to `position` were handled.
 
@@ -62,17 +99,22 @@ class GroupSlot:
     position: Position
     moved: datetime
     lag: Lag | None
+    failure: Failure | None
 
 
 @dataclass(frozen=True, slots=True)
 class GroupMember:
-    """A running consumer. If it has no `slots`, it is a standby."""
+    """A running consumer. If it has no `slots`, it is a standby.
+
+    `differs` means that it asks for other filters or key levels than the group has.
+    """
 
     id: str
     name: str
     node: str
     joined: datetime
     slots: tuple[int, ...]
+    differs: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +122,7 @@ class Group:
     """A consumer group. `slots` is indexed by the number of the slot.
 
     If you ask for the lag, the group and its slots have one, or else `lag_error` says why not.
+    `kind` is "workers", "service" or "mqtt".
     """
 
     name: str
@@ -89,6 +132,8 @@ class Group:
     members: tuple[GroupMember, ...]
     lag: Lag | None
     lag_error: str
+    kind: str
+    skips: tuple[Skip, ...]
 
 
 def target(path: str, query: Query) -> str:
@@ -139,6 +184,17 @@ def seek(cluster: Cluster, name: str, query: Query) -> Steps[Group]:
     return _group(json.loads(response.lines[0]))
 
 
+def preview_skip(cluster: Cluster, name: str, seq: int | None) -> Steps[Skipped]:
+    return _skipped((yield from cluster.ask(target("skip/" + escape(name), {"seq": seq}))))
+
+
+def skip(cluster: Cluster, name: str, what: Skip | int) -> Steps[Skipped]:
+    if isinstance(what, int):  # a retry must not meet the next failure at the same seq
+        what = (yield from preview_skip(cluster, name, what)).skip
+    query = {"seq": what.seq, "gap": what.gap_through > 0, "part": what.part}
+    return _skipped((yield from cluster.ask(target("skip/" + escape(name), query), b"")))
+
+
 def delete(cluster: Cluster, name: str) -> Steps[bool]:
     request = Request("groups/" + escape(name), method="DELETE", once=True)
     _, response = yield from cluster.call(request)
@@ -152,17 +208,42 @@ def commit(cluster: Cluster, name: str, query: Query, lines: Sequence[bytes]) ->
 def _group(g: dict[str, Any]) -> Group:
     slots, members = tuple(map(_slot, g["slots"])), tuple(map(_member, g["members"]))
     filters = tuple(g["filters"])
-    return Group(g["name"], filters, g["key_levels"], slots, members, _lag(g), g["lag_error"])
+    return Group(
+        name=g["name"],
+        filters=filters,
+        key_levels=g["key_levels"],
+        slots=slots,
+        members=members,
+        lag=_lag(g),
+        lag_error=g["lag_error"],
+        kind=g["kind"],
+        skips=tuple(map(_skip, g["skips"])),
+    )
 
 
 def _slot(s: dict[str, Any]) -> GroupSlot:
     moved = datetime.fromisoformat(s["moved"])
-    return GroupSlot(s["owner"], s["claim"], Position.parse(s["position"]), moved, _lag(s))
+    position = Position.parse(s["position"])
+    return GroupSlot(s["owner"], s["claim"], position, moved, _lag(s), _failure(s))
+
+
+def _failure(slot: dict[str, Any]) -> Failure | None:
+    if (f := slot.get("failure")) is None:
+        return None
+    return Failure(f["seq"], f["topic"], f["reason"], f["gap"], datetime.fromisoformat(f["since"]))
+
+
+def _skip(s: dict[str, Any]) -> Skip:
+    return Skip(s["seq"], s["gap_through"], s["part"])
+
+
+def _skipped(s: dict[str, Any]) -> Skipped:
+    return Skipped(_skip(s["skip"]), tuple(s["slots"]), s["topic"], s["reason"], s["duplicate"])
 
 
 def _member(m: dict[str, Any]) -> GroupMember:
     joined = datetime.fromisoformat(m["joined"])
-    return GroupMember(m["id"], m["name"], m["node_id"], joined, tuple(m["slots"]))
+    return GroupMember(m["id"], m["name"], m["node_id"], joined, tuple(m["slots"]), m["differs"])
 
 
 def _lag(parent: dict[str, Any]) -> Lag | None:

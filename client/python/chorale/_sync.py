@@ -371,6 +371,20 @@ class Client:
         """List the groups whose names match one of these filters, or all that you may see."""
         return self._call(_groups.find(self._cluster, names, lag))
 
+    def preview_skip(self, name: str, seq: int | None = None) -> _groups.Skipped:
+        """Say what skipping a seq would do. By default, find the oldest thing that holds up a slot.
+
+        Raise RefusedError if there is nothing to skip.
+        """
+        return self._call(_groups.preview_skip(self._cluster, name, seq))
+
+    def skip(self, name: str, what: _groups.Skip | int) -> _groups.Skipped:
+        """Let a group continue without one message or gap. It is safe to repeat.
+
+        Pass a seq, or the `skip` of a preview.
+        """
+        return self._call(_groups.skip(self._cluster, name, what))
+
     def seek_group(self, name: str, to: Start) -> Group:
         """Move all slots of a group. Running members continue there.
 
@@ -381,7 +395,7 @@ class Client:
         return self._call(_groups.seek(self._cluster, name, config))
 
     def set_group_filters(self, name: str, *filters: str) -> Group:
-        """Replace the filters of a group. Each slot keeps its position. See `seek_group`."""
+        """Replace the filters of a group. Members that ask for others stand by."""
         config = _groups.config(filters, None, None, None)
         return self._call(_groups.seek(self._cluster, name, config))
 

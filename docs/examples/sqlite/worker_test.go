@@ -163,7 +163,7 @@ func TestWorker(t *testing.T) {
 	}
 
 	// A worker must not write if the database has seen a newer claim.
-	b.query("UPDATE slots SET claim = claim + 1000000")
+	b.query("UPDATE handled SET claim = claim + 1000000")
 	b.publisher.Publish(b.ctx, client.Message{Topic: "bank/payments/account0", Payload: []byte("1")})
 	w := b.worker()
 	stderr, err := w.StderrPipe()

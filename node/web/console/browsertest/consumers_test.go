@@ -149,19 +149,13 @@ func (v visit) states(t *testing.T) {
 	v.audit("group-standby")
 }
 
-// stuck answers: which member hangs, and at which message?
+// stuck answers: which slot hangs, and at which message?
 func (v visit) stuck(t *testing.T) {
 	v.open("consumers", "search", "BILLING-1")
 	v.see(".choices", "All: 1")
 	v.click("shop/billing")
 	slot := topic.SlotOf(poison, 8, 3)
-	g, err := v.client.Group(t.Context(), "shop/billing")
-	must(t, err)
-	for _, m := range g.Members {
-		if m.ID == g.Slots[slot].Owner {
-			v.see(".problems", fmt.Sprintf("Stuck Slot %d hasn't moved for ... The member %s hangs", slot, m.Name))
-		}
-	}
+	v.see(".problems", fmt.Sprintf("Stuck Slot %d is held up by #... of %s", slot, poison))
 	v.see(".slot.bad", fmt.Sprint(slot))
 	v.see(".tiles", "growing")
 	v.until("two lines", func() bool { return len(v.MustElements(".curve[d*=L]")) == 2 })
@@ -169,10 +163,10 @@ func (v visit) stuck(t *testing.T) {
 	if *pictures != "" {
 		must(t, os.WriteFile(filepath.Join(*pictures, "console-consumers.png"), v.MustScreenshotFullPage(), 0o644))
 	}
-	v.click("See the next message")
+	v.click("See the message")
 	v.see(".messages summary", "shop/orders/")
-	if first := v.text(".messages summary .topic"); topic.SlotOf(first, 8, 3) != slot {
-		t.Errorf("the next message has the topic %s, which isn't in slot %d", first, slot)
+	if first := v.text(".messages summary .topic"); first != poison {
+		t.Errorf("the message has the topic %s, want %s", first, poison)
 	}
 }
 
@@ -276,7 +270,7 @@ func (v visit) groupChanges(t *testing.T) {
 	v.open("consumers", "group", "shop/archive")
 	v.control("Continue from").MustSelect("A sequence number")
 	v.fill("Sequence number", "100")
-	v.ask("Seek", "continue from message #100...will skip ... messages...repeat no message...seek to #1.")
+	v.ask("Seek", "continue from message #100...will skip ... messages...repeat no message...use Skip.")
 	v.audit("seek")
 	if v.click("Cancel"); position() != 0 {
 		t.Errorf("the position is %d after a cancelled seek", position())

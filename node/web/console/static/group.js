@@ -2,7 +2,7 @@
 
 import { get, post, refreshing, remove } from "./api.js";
 import { confirmChange, removalNotice } from "./confirm.js";
-import { badge, card, empty, form, h, link, notice, soft, table, tiles, update } from "./dom.js";
+import { badge, card, empty, field, form, h, link, notice, soft, table, textInput, tiles, update } from "./dom.js";
 import { ago, compact, count, duration, plural, sum, timestamp } from "./format.js";
 import { age, history, messages, record, risk, stateOf, states, trend, waiting, waits } from "./lag.js";
 import { plot } from "./plot.js";
@@ -84,7 +84,7 @@ function verdict(group) {
   const scale = members.length < slots.length ? "If the lag keeps growing, start more members."
     : "Each slot has its own member, so more members wouldn't help.";
   const advice = {
-    stuck: () => stuckAdvice(group),
+    stuck: () => (slots.some((slot) => slot.failure) ? failureAdvice(group) : stuckAdvice(group)),
     stopped: () => "No member is connected. Start one, and it continues at the stored position.",
     behind: () => `The members are working, but the oldest message has waited for ${age(lag)}. ${scale}`,
     unknown: () => (members.length > 0 ? "Members are connected." : "No member is connected."),
@@ -97,6 +97,17 @@ function verdict(group) {
   ];
 }
 
+// failureAdvice describes the oldest failure that a member has reported.
+function failureAdvice(group) {
+  const held = group.slots.filter((slot) => slot.failure).sort((a, b) => a.failure.seq - b.failure.seq), [{ number, failure }] = held;
+  return [
+    `Slot ${number} is held up by ${failure.gap ? "a gap" : `#${failure.seq}`}`, failure.topic && ` of ${failure.topic}`, failure.reason && `: ${failure.reason}`, ". ",
+    held.length > 1 && `${count(held.length)} slots are held up. `,
+    "Fix the cause, or skip it below. ",
+    !failure.gap && h("a", { href: nextMessage(group, held[0]) }, "See the message"),
+  ];
+}
+
 function stuckAdvice(group) {
   const stuck = group.slots.filter((slot) => slot.state === "stuck").sort((a, b) => b.lag.stalled_millis - a.lag.stalled_millis), [worst] = stuck;
   return [
@@ -104,19 +115,23 @@ function stuckAdvice(group) {
     ` hasn't moved for ${duration(worst.lag.stalled_millis / 1000)}`,
     stuck.length > 1 ? `, and ${plural(stuck.length - 1, "more slot")} ${stuck.length > 2 ? "are" : "is"} stuck. ` : ". ",
     worst.member ? `The member ${nameOf(worst.member)} hangs, or keeps failing at a message. Check its log, or restart it. ` : "No member has claimed it. Check the members' logs. ",
-    worst.lag.oldest_seq > 0 && h("a", { href: nextMessage(group, worst) }, "See the next message"),
+    stuck.length > 1 ? "One message can block all slots of a member. The table of slots has the next message of each."
+      : worst.lag.oldest_seq > 0 && h("a", { href: nextMessage(group, worst) }, "See the next message"),
   ];
 }
 
 const nameOf = (member) => member.name || member.id;
 
-// nextMessage links to the oldest message that waits in a slot. The Messages page takes one filter, so the link has the
+// nextSeq is the message that holds up a slot, or else the oldest one that waits.
+const nextSeq = ({ failure, lag }) => (failure && !failure.gap ? failure.seq : lag?.oldest_seq);
+
+// nextMessage links to that message. The Messages page takes one filter, so the link has the
 // smallest subtree that covers all filters of the group.
-function nextMessage({ filters }, { lag }) {
+function nextMessage({ filters }, slot) {
   const all = filters.map((filter) => filter.split("/"));
   const differs = all[0].findIndex((level, i) => all.some((other) => other[i] !== level));
   const filter = filters.length === 1 ? filters[0] : [...all[0].slice(0, differs < 0 ? undefined : differs), "**"].join("/");
-  return link("messages", { filter, from: lag.oldest_seq });
+  return link("messages", { filter, from: nextSeq(slot) });
 }
 
 function totals({ name, state, lag, slots, members, standbys }) {
@@ -133,7 +148,7 @@ function memberCard({ members, slots }) {
   if (members.length === 0) return null;
   const square = ({ number, state }) =>
     h(`span.slot.${states[state].tone}`, { title: `Slot ${number}: ${states[state].label}` }, slots.length <= numberedSlots && number);
-  const own = (m) => (m.slots.length === 0 ? soft("none: it takes over if another member leaves") : [
+  const own = (m) => (m.slots.length === 0 ? soft(m.differs ? "none: it asks for other filters or key levels" : "none: it takes over if another member leaves") : [
     slots.length > numberedSlots && soft(`${m.slots.length} of ${slots.length}`),
     h("div.slots", { role: "img", "aria-label": `Slots ${m.slots.map((slot) => slot.number).join(", ")}` }, m.slots.map(square)),
   ]);
@@ -152,7 +167,7 @@ function memberCard({ members, slots }) {
 function slotCard(group, parameters) {
   const sorted = group.slots.toSorted(byUrgency), troubled = sorted.filter((slot) => states[slot.state].tone !== "good").length;
   const shown = parameters.slots === "all" || sorted.length <= fewSlots ? sorted : sorted.slice(0, Math.min(troubled + 2, fewSlots));
-  const next = (slot) => (slot.lag?.oldest_seq > 0 ? h("a", { href: nextMessage(group, slot) }, `#${slot.lag.oldest_seq}`) : soft("–"));
+  const next = (slot) => (nextSeq(slot) > 0 ? h("a", { href: nextMessage(group, slot) }, `#${nextSeq(slot)}`) : soft("–"));
   return card("Slots", "Each slot has its own position, and at most one member works on it.",
     table([
       { title: "Slot", cell: (slot) => h("div.buttons", h("strong", `Slot ${slot.number}`), stateOf(slot.state)) },
@@ -179,7 +194,9 @@ function changesCard(name, caller) {
   if (!caller.operator && !caller.writable.some((filter) => matches(filter, name))) {
     return card("Changes", "To seek or delete this group, you need a token that may publish to its name, and subscribe to its filters.");
   }
-  return card("Changes", "Seek moves all slots, to handle messages again or to skip them. Each change shows its consequences first.",
+  return card("Changes", "Skip passes one message or gap. Seek moves all slots. Each change shows its consequences first.",
+    h("div.toolbar", form(({ skipped }) => askToSkip(name, skipped.replace(/[#,\s]/g, "")),
+      field("Seq to skip", textInput("skipped", "", "what holds it up")), h("button", "Skip…"))),
     h("div.toolbar.ends",
       form((values) => askToSeek(name, chosenStart(values)),
         startFields("Continue from", "-1h", { tip: "Now: skip all that wait" }), h("button", "Seek…")),
@@ -191,6 +208,27 @@ function describeStart(from) {
   return { tip: "the next new message", first: "the oldest message", "-5m": "5 minutes ago", "-1h": "an hour ago", "-1d": "a day ago" }[from] ?? timestamp(from).slice(0, 19);
 }
 
+function askToSkip(name, seq) {
+  const path = `skip/${encodeURIComponent(name)}`;
+  let skip, what;
+  confirmChange({
+    title: `Skip: ${name}`,
+    action: "Skip",
+    typed: "skip",
+    async consequences() {
+      const preview = await get(path, seq ? { seq } : {});
+      skip = preview.skip;
+      what = skip.gap_through > 0 ? `the missing messages up to #${skip.gap_through}` : `#${skip.seq}${preview.topic && ` of ${preview.topic}`}`;
+      return [
+        h("strong", preview.duplicate ? `The group has already skipped ${what}.` : `The group will never handle ${what}.`),
+        preview.reason && `Reason: ${preview.reason}`,
+        "Nothing else is skipped, and no output is repeated.",
+      ];
+    },
+    run: () => post(path, { seq: skip.seq, gap: skip.gap_through > 0, part: skip.part }).then(() => `The group continues without ${what}.`),
+  });
+}
+
 function askToSeek(name, from) {
   const path = `seek/${encodeURIComponent(name)}`;
   confirmChange({
@@ -198,15 +236,14 @@ function askToSeek(name, from) {
     action: "Seek",
     typed: "seek",
     async consequences() {
-      const [{ slots, members }, { skipped, repeated }] = await Promise.all([load(name), get(path, { from })]);
-      const lowest = Math.min(...slots.map((slot) => slot.seq));
+      const [{ members }, { skipped, repeated }] = await Promise.all([load(name), get(path, { from })]);
       return [
         `The group will continue from ${describeStart(from)}.`,
         skipped.high > 0 ? h("strong", `It will skip ${messages(skipped)} that it hasn't handled.`) : "It will skip no message.",
         repeated.high > 0 ? [h("strong", `It will get ${messages(repeated)} from before its position.`), " If it has handled them, their outputs and other effects are repeated."]
           : "It will repeat no message.",
         members.length > 0 && "Its members drop the work that they haven't committed, and continue at the new position.",
-        `To go back without skipping anything, seek to #${lowest + 1}.`,
+        "The slots lose their own positions, so a seek can't be undone. To pass one message or gap, use Skip.",
       ];
     },
     run: () => post(path, { from }).then(() => `The group continues from ${describeStart(from)}.`),

@@ -28,7 +28,7 @@ export const age = (lag) => (waits(lag) ? `${lag.age_estimated ? "up to " : ""}$
 export function risk(lag) {
   const policy = lag?.policy ? `The policy for ${lag.policy}` : "A retention policy";
   const when = lag?.expires_in_millis > 0 ? `in ${duration(lag.expires_in_millis / 1000)}` : "soon";
-  const afterwards = "Raise its limit to keep the others. To continue without the deleted messages, seek to the beginning.";
+  const afterwards = "Raise its limit to keep the others. To continue without the deleted messages, skip them.";
   return {
     soon: { tone: "warn", label: `Messages expire ${when}`,
       advice: `${policy} will delete messages that the group hasn't handled. Let the group catch up, or raise the limit.` },
@@ -62,7 +62,7 @@ function groupProblems({ states: counts, at_risk }) {
     n > 0 && { tone, title: `${plural(n, "consumer group")} ${n > 1 ? "are" : "is"} ${what}`, advice, href: link("consumers", { state }) };
   return [
     problem(at_risk, "bad", "at risk", "Retention has deleted unhandled messages, or will soon."),
-    problem(counts.stuck, "warn", "stuck", "Members are connected, but make no progress.", "stuck"),
+    problem(counts.stuck, "warn", "stuck", "A slot is held up, or its member makes no progress.", "stuck"),
     problem(counts.stopped, "warn", "stopped", "Messages wait, and no member is connected.", "stopped"),
   ].filter(Boolean);
 }
