@@ -198,7 +198,8 @@ func (in inquiry) reported() (o groups.Obstacle, ok bool) {
 
 // gap returns what has expired so far, with the slots that it holds up. The seq can be 0.
 func (in inquiry) gap(seq uint64) groups.Obstacle {
-	o := groups.Obstacle{Skip: groups.Skip{Seq: seq, GapThrough: max(in.session.replica.Lag().GapsThrough(in.measured), 1)}}
+	through := max(in.session.replica.Lag().GapsThrough(in.measured), 1) // 0 would stand for a message
+	o := groups.Obstacle{Skip: groups.Skip{Seq: seq, GapThrough: through}}
 	for i, slot := range in.slots {
 		if slot.Failure.Gap || in.lags[i].Loss != lag.NoLoss {
 			o.Slots = append(o.Slots, i)
