@@ -10,6 +10,7 @@ import (
 	"reflect"
 	"testing"
 
+	"chorale/internal/disk"
 	"chorale/node/registers"
 )
 
@@ -23,7 +24,7 @@ func Golden[T any](t *testing.T, name string) {
 	fill(t, reflect.ValueOf(&sample).Elem())
 	got, file := append(registers.Encode(sample), '\n'), filepath.Join("testdata", "registers", name+".json")
 	if *rewrite {
-		if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, got, 0o644)); err != nil {
+		if err := errors.Join(disk.OS(".").MkdirAll("testdata/registers"), os.WriteFile(file, got, 0o644)); err != nil {
 			t.Fatal(err)
 		}
 	}
