@@ -11,14 +11,17 @@ import (
 	"chorale/internal/bom"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 )
 
 // TokenSource returns a token's secret or a JWT. The client calls it before each call to a node, also concurrently. So
 // it should keep its JWT, and get a new one a little before that expires, as the sources of golang.org/x/oauth2 do.
 //
 // When a JWT expires, the node ends its publishers and subscriptions. They ask the source again and continue, without
-// losing or repeating a message. If the source fails or has only the expired JWT, they wait as in an outage.
+// losing or repeating a message. If the source fails or has only the expired JWT, they wait as in an outage. They
+// also continue if their token is revoked, provided that the source has another one by then.
 type TokenSource func(ctx context.Context) (string, error)
 
 // TokenFile returns a TokenSource that reads a file each time. To renew the token, write a new file and rename it, so
@@ -56,8 +59,8 @@ func (o Options) tokenSource() (TokenSource, error) {
 }
 
 // authorize adds the token to the metadata of a call.
-func (source TokenSource) authorize(ctx context.Context) (context.Context, error) {
-	token, err := source(ctx)
+func (source TokenSource) authorize(ctx context.Context) (_ context.Context, token string, err error) {
+	token, err = source(ctx)
 	if err == nil && token == "" { // without a token, a call might get the rights of an anonymous caller
 		err = errors.New("the source returned an empty token")
 	}
@@ -65,9 +68,39 @@ func (source TokenSource) authorize(ctx context.Context) (context.Context, error
 		err = checkToken(token)
 	}
 	if err != nil {
-		return nil, &nodeError{kind: ErrUnavailable, text: "can't get a token: " + err.Error(), retry: true, noToken: true}
+		return nil, "", needsToken("can't get a token: " + err.Error())
 	}
-	return metadata.AppendToOutgoingContext(ctx, api.AuthorizationKey, "Bearer "+token), nil
+	return metadata.AppendToOutgoingContext(ctx, api.AuthorizationKey, "Bearer "+token), token, nil
+}
+
+func needsToken(text string) error {
+	return &nodeError{kind: ErrUnavailable, text: text, retry: true, noToken: true}
+}
+
+// authorizedStream is a stream that was opened with a token, which the source may have replaced since.
+type authorizedStream struct {
+	grpc.ClientStream
+	ctx    context.Context
+	source TokenSource
+	token  string
+}
+
+// RecvMsg makes the refusal of a replaced token an error after which the client tries again.
+func (s authorizedStream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	if s.source.hasReplaced(s.ctx, s.token, err) {
+		return needsToken(status.Convert(err).Message())
+	}
+	return err
+}
+
+// hasReplaced reports whether a call has failed for a revoked token, and the source has another one.
+func (source TokenSource) hasReplaced(ctx context.Context, token string, failure error) bool {
+	if status.Code(failure) != codes.Unauthenticated || api.Reason(failure) == api.ReasonTokenExpired {
+		return false
+	}
+	next, err := source(ctx)
+	return err == nil && next != token
 }
 
 // dialOptions returns interceptors that add the token to each call.
@@ -76,20 +109,28 @@ func (source TokenSource) dialOptions() []grpc.DialOption {
 		grpc.WithChainUnaryInterceptor(func(
 			ctx context.Context, method string, q, answer any, c *grpc.ClientConn, call grpc.UnaryInvoker, o ...grpc.CallOption,
 		) error {
-			ctx, err := source.authorize(ctx)
-			if err != nil {
-				return err
+			for again := false; ; again = true {
+				authorized, token, err := source.authorize(ctx)
+				if err != nil {
+					return err
+				}
+				if err = call(authorized, method, q, answer, c, o...); again || !source.hasReplaced(ctx, token, err) {
+					return err
+				}
 			}
-			return call(ctx, method, q, answer, c, o...)
 		}),
 		grpc.WithChainStreamInterceptor(func(
 			ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer, o ...grpc.CallOption,
 		) (grpc.ClientStream, error) {
-			ctx, err := source.authorize(ctx)
+			authorized, token, err := source.authorize(ctx)
 			if err != nil {
 				return nil, err
 			}
-			return open(ctx, d, c, method, o...)
+			s, err := open(authorized, d, c, method, o...)
+			if err != nil {
+				return nil, err
+			}
+			return authorizedStream{ClientStream: s, ctx: ctx, source: source, token: token}, nil
 		}),
 	}
 }

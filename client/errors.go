@@ -160,7 +160,7 @@ type nodeError struct {
 	retry bool // another node may succeed
 	// answered is true if the text comes from the node. unreached is true if connecting failed.
 	answered, unreached bool
-	noToken             bool          // the TokenSource has failed, or its JWT has expired
+	noToken             bool          // the TokenSource has failed, or its token has expired or was replaced
 	retryAfter          time.Duration // for ErrThrottled
 	condition           error         // set if a commit was refused for a condition
 	gap                 *GapError     // for ErrExpired; may be nil
