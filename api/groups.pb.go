@@ -396,7 +396,9 @@ type Group struct {
 	// "workers", "service", or "mqtt" for a shared subscription.
 	Kind string `protobuf:"bytes,8,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The oldest comes first. A service keeps all of them, and other groups the last 100.
-	Skips         []*Skip `protobuf:"bytes,9,rep,name=skips,proto3" json:"skips,omitempty"`
+	Skips []*Skip `protobuf:"bytes,9,rep,name=skips,proto3" json:"skips,omitempty"`
+	// Set if a member has ever named a dead-letter topic.
+	DeadLetters   *DeadLetterCounts `protobuf:"bytes,20,opt,name=dead_letters,json=deadLetters,proto3" json:"dead_letters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -490,6 +492,13 @@ func (x *Group) GetKind() string {
 func (x *Group) GetSkips() []*Skip {
 	if x != nil {
 		return x.Skips
+	}
+	return nil
+}
+
+func (x *Group) GetDeadLetters() *DeadLetterCounts {
+	if x != nil {
+		return x.DeadLetters
 	}
 	return nil
 }
@@ -920,7 +929,10 @@ type JoinGroupRequest struct {
 	// Never change the group's layout. If it differs, the call fails with GROUP_DIFFERS, unless `again` is set.
 	KeepLayout bool `protobuf:"varint,11,opt,name=keep_layout,json=keepLayout,proto3" json:"keep_layout,omitempty"`
 	// Set this when you join again. A group that was deleted meanwhile is then not created.
-	Again         bool `protobuf:"varint,12,opt,name=again,proto3" json:"again,omitempty"`
+	Again bool `protobuf:"varint,12,opt,name=again,proto3" json:"again,omitempty"`
+	// The topic below which the member stores dead letters, with at most 200 bytes. The caller must be allowed to publish to
+	// that subtree, and the group must not read the letters.
+	DeadLetter    string `protobuf:"bytes,20,opt,name=dead_letter,json=deadLetter,proto3" json:"dead_letter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1039,6 +1051,13 @@ func (x *JoinGroupRequest) GetAgain() bool {
 	return false
 }
 
+func (x *JoinGroupRequest) GetDeadLetter() string {
+	if x != nil {
+		return x.DeadLetter
+	}
+	return ""
+}
+
 // A response has at most one field. An empty one only shows that the node is alive.
 type JoinGroupResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1046,6 +1065,7 @@ type JoinGroupResponse struct {
 	Joined        *Joined       `protobuf:"bytes,1,opt,name=joined,proto3" json:"joined,omitempty"`
 	Event         *SlotEvent    `protobuf:"bytes,2,opt,name=event,proto3" json:"event,omitempty"`
 	Delivered     *SlotMessages `protobuf:"bytes,3,opt,name=delivered,proto3" json:"delivered,omitempty"`
+	Retry         *Retry        `protobuf:"bytes,20,opt,name=retry,proto3" json:"retry,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1097,6 +1117,13 @@ func (x *JoinGroupResponse) GetEvent() *SlotEvent {
 func (x *JoinGroupResponse) GetDelivered() *SlotMessages {
 	if x != nil {
 		return x.Delivered
+	}
+	return nil
+}
+
+func (x *JoinGroupResponse) GetRetry() *Retry {
+	if x != nil {
+		return x.Retry
 	}
 	return nil
 }
@@ -1333,7 +1360,12 @@ type CommitRequest struct {
 	// Give up the claim.
 	Release bool `protobuf:"varint,7,opt,name=release,proto3" json:"release,omitempty"`
 	// Report that the slot is held up. A failure without a seq withdraws the report.
-	Failure       *Failure `protobuf:"bytes,8,opt,name=failure,proto3" json:"failure,omitempty"`
+	Failure *Failure `protobuf:"bytes,8,opt,name=failure,proto3" json:"failure,omitempty"`
+	// See JoinGroupRequest.dead_letter and Message.failure. The default is the newest such topic of the group.
+	DeadLetter string `protobuf:"bytes,20,opt,name=dead_letter,json=deadLetter,proto3" json:"dead_letter,omitempty"`
+	// Instead of a position: the messages were derived from this dead letter; see Retry. If it is no longer due, the call is
+	// a duplicate.
+	Letter        uint64 `protobuf:"varint,21,opt,name=letter,proto3" json:"letter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1422,6 +1454,20 @@ func (x *CommitRequest) GetFailure() *Failure {
 		return x.Failure
 	}
 	return nil
+}
+
+func (x *CommitRequest) GetDeadLetter() string {
+	if x != nil {
+		return x.DeadLetter
+	}
+	return ""
+}
+
+func (x *CommitRequest) GetLetter() uint64 {
+	if x != nil {
+		return x.Letter
+	}
+	return 0
 }
 
 type CommitResponse struct {
@@ -2106,7 +2152,7 @@ var File_chorale_v1_groups_proto protoreflect.FileDescriptor
 const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\n" +
 	"\x17chorale/v1/groups.proto\x12\n" +
-	"chorale.v1\x1a\x16chorale/v1/holds.proto\x1a\x19chorale/v1/messages.proto\x1a\x17chorale/v1/stream.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb2\x01\n" +
+	"chorale.v1\x1a\x16chorale/v1/holds.proto\x1a\x1cchorale/v1/deadletters.proto\x1a\x19chorale/v1/messages.proto\x1a\x17chorale/v1/stream.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb2\x01\n" +
 	"\vGroupConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\afilters\x18\x02 \x03(\tR\afilters\x12\x14\n" +
@@ -2124,7 +2170,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\vfrom_latest\x18\x05 \x01(\bH\x00R\n" +
 	"fromLatest\x12\x1c\n" +
 	"\bposition\x18\x06 \x01(\tH\x00R\bpositionB\a\n" +
-	"\x05start\"\xb0\x02\n" +
+	"\x05start\"\xf1\x02\n" +
 	"\x05Group\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\afilters\x18\x02 \x03(\tR\afilters\x12\x1d\n" +
@@ -2135,7 +2181,8 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\x03lag\x18\x06 \x01(\v2\x0f.chorale.v1.LagR\x03lag\x12\x1b\n" +
 	"\tlag_error\x18\a \x01(\tR\blagError\x12\x12\n" +
 	"\x04kind\x18\b \x01(\tR\x04kind\x12&\n" +
-	"\x05skips\x18\t \x03(\v2\x10.chorale.v1.SkipR\x05skips\"\xa1\x01\n" +
+	"\x05skips\x18\t \x03(\v2\x10.chorale.v1.SkipR\x05skips\x12?\n" +
+	"\fdead_letters\x18\x14 \x01(\v2\x1c.chorale.v1.DeadLetterCountsR\vdeadLetters\"\xa1\x01\n" +
 	"\aFailure\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x16\n" +
@@ -2175,7 +2222,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\anode_id\x18\x03 \x01(\tR\x06nodeId\x122\n" +
 	"\x06joined\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x06joined\x12\x14\n" +
 	"\x05slots\x18\x05 \x03(\rR\x05slots\x12\x18\n" +
-	"\adiffers\x18\x06 \x01(\bR\adiffers\"\xf3\x03\n" +
+	"\adiffers\x18\x06 \x01(\bR\adiffers\"\x94\x04\n" +
 	"\x10JoinGroupRequest\x12-\n" +
 	"\x05group\x18\x01 \x01(\v2\x17.chorale.v1.GroupConfigR\x05group\x12\x1f\n" +
 	"\vmember_name\x18\x02 \x01(\tR\n" +
@@ -2192,14 +2239,17 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	" \x01(\bR\tdeletions\x12\x1f\n" +
 	"\vkeep_layout\x18\v \x01(\bR\n" +
 	"keepLayout\x12\x14\n" +
-	"\x05again\x18\f \x01(\bR\x05again\x1a9\n" +
+	"\x05again\x18\f \x01(\bR\x05again\x12\x1f\n" +
+	"\vdead_letter\x18\x14 \x01(\tR\n" +
+	"deadLetter\x1a9\n" +
 	"\vClaimsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xa4\x01\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xcd\x01\n" +
 	"\x11JoinGroupResponse\x12*\n" +
 	"\x06joined\x18\x01 \x01(\v2\x12.chorale.v1.JoinedR\x06joined\x12+\n" +
 	"\x05event\x18\x02 \x01(\v2\x15.chorale.v1.SlotEventR\x05event\x126\n" +
-	"\tdelivered\x18\x03 \x01(\v2\x18.chorale.v1.SlotMessagesR\tdelivered\"\x84\x01\n" +
+	"\tdelivered\x18\x03 \x01(\v2\x18.chorale.v1.SlotMessagesR\tdelivered\x12'\n" +
+	"\x05retry\x18\x14 \x01(\v2\x11.chorale.v1.RetryR\x05retry\"\x84\x01\n" +
 	"\x06Joined\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x17\n" +
@@ -2222,7 +2272,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\fSlotMessages\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\rR\x04slot\x12\x14\n" +
 	"\x05claim\x18\x02 \x01(\x04R\x05claim\x12,\n" +
-	"\x04read\x18\x03 \x01(\v2\x18.chorale.v1.ReadResponseR\x04read\"\x95\x02\n" +
+	"\x04read\x18\x03 \x01(\v2\x18.chorale.v1.ReadResponseR\x04read\"\xce\x02\n" +
 	"\rCommitRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\rR\x04slot\x12\x14\n" +
@@ -2231,7 +2281,10 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\bmessages\x18\x05 \x03(\v2\x13.chorale.v1.MessageR\bmessages\x12 \n" +
 	"\tafter_seq\x18\x06 \x01(\x04H\x00R\bafterSeq\x88\x01\x01\x12\x18\n" +
 	"\arelease\x18\a \x01(\bR\arelease\x12-\n" +
-	"\afailure\x18\b \x01(\v2\x13.chorale.v1.FailureR\afailureB\f\n" +
+	"\afailure\x18\b \x01(\v2\x13.chorale.v1.FailureR\afailure\x12\x1f\n" +
+	"\vdead_letter\x18\x14 \x01(\tR\n" +
+	"deadLetter\x12\x16\n" +
+	"\x06letter\x18\x15 \x01(\x04R\x06letterB\f\n" +
 	"\n" +
 	"_after_seq\"]\n" +
 	"\x0eCommitResponse\x12\x10\n" +
@@ -2275,7 +2328,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\vthrough_seq\x18\x02 \x01(\x04R\n" +
 	"throughSeq\x12\x14\n" +
 	"\x05shelf\x18\x03 \x01(\rR\x05shelf\"\x17\n" +
-	"\x15TrimSnapshotsResponse2\xcc\a\n" +
+	"\x15TrimSnapshotsResponse2\xd1\t\n" +
 	"\x06Groups\x129\n" +
 	"\vCreateGroup\x12\x17.chorale.v1.GroupConfig\x1a\x11.chorale.v1.Group\x12J\n" +
 	"\tJoinGroup\x12\x1c.chorale.v1.JoinGroupRequest\x1a\x1d.chorale.v1.JoinGroupResponse0\x01\x12?\n" +
@@ -2286,7 +2339,10 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\tSeekGroup\x12\x1c.chorale.v1.SeekGroupRequest\x1a\x11.chorale.v1.Group\x12L\n" +
 	"\vPreviewSeek\x12\x1c.chorale.v1.SeekGroupRequest\x1a\x1f.chorale.v1.PreviewSeekResponse\x12@\n" +
 	"\vSkipInGroup\x12\x17.chorale.v1.SkipRequest\x1a\x18.chorale.v1.SkipResponse\x12@\n" +
-	"\vPreviewSkip\x12\x17.chorale.v1.SkipRequest\x1a\x18.chorale.v1.SkipResponse\x12N\n" +
+	"\vPreviewSkip\x12\x17.chorale.v1.SkipRequest\x1a\x18.chorale.v1.SkipResponse\x12Z\n" +
+	"\x0fListDeadLetters\x12\".chorale.v1.ListDeadLettersRequest\x1a#.chorale.v1.ListDeadLettersResponse\x12S\n" +
+	"\x10RetryDeadLetters\x12\x1e.chorale.v1.DeadLettersRequest\x1a\x1f.chorale.v1.DeadLettersResponse\x12R\n" +
+	"\x0fDropDeadLetters\x12\x1e.chorale.v1.DeadLettersRequest\x1a\x1f.chorale.v1.DeadLettersResponse\x12N\n" +
 	"\vDeleteGroup\x12\x1e.chorale.v1.DeleteGroupRequest\x1a\x1f.chorale.v1.DeleteGroupResponse\x12T\n" +
 	"\rTrimSnapshots\x12 .chorale.v1.TrimSnapshotsRequest\x1a!.chorale.v1.TrimSnapshotsResponse\x12-\n" +
 	"\aSetHold\x12\x10.chorale.v1.Hold\x1a\x10.chorale.v1.Hold\x12=\n" +
@@ -2309,44 +2365,50 @@ func file_chorale_v1_groups_proto_rawDescGZIP() []byte {
 var file_chorale_v1_groups_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_chorale_v1_groups_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_chorale_v1_groups_proto_goTypes = []any{
-	(Lag_Loss)(0),                 // 0: chorale.v1.Lag.Loss
-	(SlotEvent_Kind)(0),           // 1: chorale.v1.SlotEvent.Kind
-	(*GroupConfig)(nil),           // 2: chorale.v1.GroupConfig
-	(*GroupStart)(nil),            // 3: chorale.v1.GroupStart
-	(*Group)(nil),                 // 4: chorale.v1.Group
-	(*Failure)(nil),               // 5: chorale.v1.Failure
-	(*Lag)(nil),                   // 6: chorale.v1.Lag
-	(*GroupSlot)(nil),             // 7: chorale.v1.GroupSlot
-	(*GroupMember)(nil),           // 8: chorale.v1.GroupMember
-	(*JoinGroupRequest)(nil),      // 9: chorale.v1.JoinGroupRequest
-	(*JoinGroupResponse)(nil),     // 10: chorale.v1.JoinGroupResponse
-	(*Joined)(nil),                // 11: chorale.v1.Joined
-	(*SlotEvent)(nil),             // 12: chorale.v1.SlotEvent
-	(*SlotMessages)(nil),          // 13: chorale.v1.SlotMessages
-	(*CommitRequest)(nil),         // 14: chorale.v1.CommitRequest
-	(*CommitResponse)(nil),        // 15: chorale.v1.CommitResponse
-	(*GetGroupRequest)(nil),       // 16: chorale.v1.GetGroupRequest
-	(*ListGroupsRequest)(nil),     // 17: chorale.v1.ListGroupsRequest
-	(*ListGroupsResponse)(nil),    // 18: chorale.v1.ListGroupsResponse
-	(*SeekGroupRequest)(nil),      // 19: chorale.v1.SeekGroupRequest
-	(*PreviewSeekResponse)(nil),   // 20: chorale.v1.PreviewSeekResponse
-	(*SkipRequest)(nil),           // 21: chorale.v1.SkipRequest
-	(*SkipResponse)(nil),          // 22: chorale.v1.SkipResponse
-	(*DeleteGroupRequest)(nil),    // 23: chorale.v1.DeleteGroupRequest
-	(*DeleteGroupResponse)(nil),   // 24: chorale.v1.DeleteGroupResponse
-	(*TrimSnapshotsRequest)(nil),  // 25: chorale.v1.TrimSnapshotsRequest
-	(*TrimSnapshotsResponse)(nil), // 26: chorale.v1.TrimSnapshotsResponse
-	nil,                           // 27: chorale.v1.JoinGroupRequest.ClaimsEntry
-	(*timestamppb.Timestamp)(nil), // 28: google.protobuf.Timestamp
-	(*Skip)(nil),                  // 29: chorale.v1.Skip
-	(*Amount)(nil),                // 30: chorale.v1.Amount
-	(*Slot)(nil),                  // 31: chorale.v1.Slot
-	(*ReadResponse)(nil),          // 32: chorale.v1.ReadResponse
-	(*Message)(nil),               // 33: chorale.v1.Message
-	(*Hold)(nil),                  // 34: chorale.v1.Hold
-	(*ListHoldsRequest)(nil),      // 35: chorale.v1.ListHoldsRequest
-	(*DeleteHoldRequest)(nil),     // 36: chorale.v1.DeleteHoldRequest
-	(*DeleteHoldResponse)(nil),    // 37: chorale.v1.DeleteHoldResponse
+	(Lag_Loss)(0),                   // 0: chorale.v1.Lag.Loss
+	(SlotEvent_Kind)(0),             // 1: chorale.v1.SlotEvent.Kind
+	(*GroupConfig)(nil),             // 2: chorale.v1.GroupConfig
+	(*GroupStart)(nil),              // 3: chorale.v1.GroupStart
+	(*Group)(nil),                   // 4: chorale.v1.Group
+	(*Failure)(nil),                 // 5: chorale.v1.Failure
+	(*Lag)(nil),                     // 6: chorale.v1.Lag
+	(*GroupSlot)(nil),               // 7: chorale.v1.GroupSlot
+	(*GroupMember)(nil),             // 8: chorale.v1.GroupMember
+	(*JoinGroupRequest)(nil),        // 9: chorale.v1.JoinGroupRequest
+	(*JoinGroupResponse)(nil),       // 10: chorale.v1.JoinGroupResponse
+	(*Joined)(nil),                  // 11: chorale.v1.Joined
+	(*SlotEvent)(nil),               // 12: chorale.v1.SlotEvent
+	(*SlotMessages)(nil),            // 13: chorale.v1.SlotMessages
+	(*CommitRequest)(nil),           // 14: chorale.v1.CommitRequest
+	(*CommitResponse)(nil),          // 15: chorale.v1.CommitResponse
+	(*GetGroupRequest)(nil),         // 16: chorale.v1.GetGroupRequest
+	(*ListGroupsRequest)(nil),       // 17: chorale.v1.ListGroupsRequest
+	(*ListGroupsResponse)(nil),      // 18: chorale.v1.ListGroupsResponse
+	(*SeekGroupRequest)(nil),        // 19: chorale.v1.SeekGroupRequest
+	(*PreviewSeekResponse)(nil),     // 20: chorale.v1.PreviewSeekResponse
+	(*SkipRequest)(nil),             // 21: chorale.v1.SkipRequest
+	(*SkipResponse)(nil),            // 22: chorale.v1.SkipResponse
+	(*DeleteGroupRequest)(nil),      // 23: chorale.v1.DeleteGroupRequest
+	(*DeleteGroupResponse)(nil),     // 24: chorale.v1.DeleteGroupResponse
+	(*TrimSnapshotsRequest)(nil),    // 25: chorale.v1.TrimSnapshotsRequest
+	(*TrimSnapshotsResponse)(nil),   // 26: chorale.v1.TrimSnapshotsResponse
+	nil,                             // 27: chorale.v1.JoinGroupRequest.ClaimsEntry
+	(*timestamppb.Timestamp)(nil),   // 28: google.protobuf.Timestamp
+	(*Skip)(nil),                    // 29: chorale.v1.Skip
+	(*DeadLetterCounts)(nil),        // 30: chorale.v1.DeadLetterCounts
+	(*Amount)(nil),                  // 31: chorale.v1.Amount
+	(*Retry)(nil),                   // 32: chorale.v1.Retry
+	(*Slot)(nil),                    // 33: chorale.v1.Slot
+	(*ReadResponse)(nil),            // 34: chorale.v1.ReadResponse
+	(*Message)(nil),                 // 35: chorale.v1.Message
+	(*ListDeadLettersRequest)(nil),  // 36: chorale.v1.ListDeadLettersRequest
+	(*DeadLettersRequest)(nil),      // 37: chorale.v1.DeadLettersRequest
+	(*Hold)(nil),                    // 38: chorale.v1.Hold
+	(*ListHoldsRequest)(nil),        // 39: chorale.v1.ListHoldsRequest
+	(*DeleteHoldRequest)(nil),       // 40: chorale.v1.DeleteHoldRequest
+	(*ListDeadLettersResponse)(nil), // 41: chorale.v1.ListDeadLettersResponse
+	(*DeadLettersResponse)(nil),     // 42: chorale.v1.DeadLettersResponse
+	(*DeleteHoldResponse)(nil),      // 43: chorale.v1.DeleteHoldResponse
 }
 var file_chorale_v1_groups_proto_depIdxs = []int32{
 	3,  // 0: chorale.v1.GroupConfig.start:type_name -> chorale.v1.GroupStart
@@ -2355,61 +2417,69 @@ var file_chorale_v1_groups_proto_depIdxs = []int32{
 	8,  // 3: chorale.v1.Group.members:type_name -> chorale.v1.GroupMember
 	6,  // 4: chorale.v1.Group.lag:type_name -> chorale.v1.Lag
 	29, // 5: chorale.v1.Group.skips:type_name -> chorale.v1.Skip
-	28, // 6: chorale.v1.Failure.since:type_name -> google.protobuf.Timestamp
-	30, // 7: chorale.v1.Lag.messages:type_name -> chorale.v1.Amount
-	0,  // 8: chorale.v1.Lag.loss:type_name -> chorale.v1.Lag.Loss
-	28, // 9: chorale.v1.GroupSlot.moved:type_name -> google.protobuf.Timestamp
-	6,  // 10: chorale.v1.GroupSlot.lag:type_name -> chorale.v1.Lag
-	5,  // 11: chorale.v1.GroupSlot.failure:type_name -> chorale.v1.Failure
-	28, // 12: chorale.v1.GroupMember.joined:type_name -> google.protobuf.Timestamp
-	2,  // 13: chorale.v1.JoinGroupRequest.group:type_name -> chorale.v1.GroupConfig
-	27, // 14: chorale.v1.JoinGroupRequest.claims:type_name -> chorale.v1.JoinGroupRequest.ClaimsEntry
-	11, // 15: chorale.v1.JoinGroupResponse.joined:type_name -> chorale.v1.Joined
-	12, // 16: chorale.v1.JoinGroupResponse.event:type_name -> chorale.v1.SlotEvent
-	13, // 17: chorale.v1.JoinGroupResponse.delivered:type_name -> chorale.v1.SlotMessages
-	1,  // 18: chorale.v1.SlotEvent.kind:type_name -> chorale.v1.SlotEvent.Kind
-	31, // 19: chorale.v1.SlotEvent.slot:type_name -> chorale.v1.Slot
-	32, // 20: chorale.v1.SlotMessages.read:type_name -> chorale.v1.ReadResponse
-	33, // 21: chorale.v1.CommitRequest.messages:type_name -> chorale.v1.Message
-	5,  // 22: chorale.v1.CommitRequest.failure:type_name -> chorale.v1.Failure
-	4,  // 23: chorale.v1.ListGroupsResponse.groups:type_name -> chorale.v1.Group
-	3,  // 24: chorale.v1.SeekGroupRequest.start:type_name -> chorale.v1.GroupStart
-	30, // 25: chorale.v1.PreviewSeekResponse.skipped:type_name -> chorale.v1.Amount
-	30, // 26: chorale.v1.PreviewSeekResponse.repeated:type_name -> chorale.v1.Amount
-	29, // 27: chorale.v1.SkipResponse.skip:type_name -> chorale.v1.Skip
-	2,  // 28: chorale.v1.Groups.CreateGroup:input_type -> chorale.v1.GroupConfig
-	9,  // 29: chorale.v1.Groups.JoinGroup:input_type -> chorale.v1.JoinGroupRequest
-	14, // 30: chorale.v1.Groups.Commit:input_type -> chorale.v1.CommitRequest
-	16, // 31: chorale.v1.Groups.GetGroup:input_type -> chorale.v1.GetGroupRequest
-	17, // 32: chorale.v1.Groups.ListGroups:input_type -> chorale.v1.ListGroupsRequest
-	19, // 33: chorale.v1.Groups.SeekGroup:input_type -> chorale.v1.SeekGroupRequest
-	19, // 34: chorale.v1.Groups.PreviewSeek:input_type -> chorale.v1.SeekGroupRequest
-	21, // 35: chorale.v1.Groups.SkipInGroup:input_type -> chorale.v1.SkipRequest
-	21, // 36: chorale.v1.Groups.PreviewSkip:input_type -> chorale.v1.SkipRequest
-	23, // 37: chorale.v1.Groups.DeleteGroup:input_type -> chorale.v1.DeleteGroupRequest
-	25, // 38: chorale.v1.Groups.TrimSnapshots:input_type -> chorale.v1.TrimSnapshotsRequest
-	34, // 39: chorale.v1.Groups.SetHold:input_type -> chorale.v1.Hold
-	35, // 40: chorale.v1.Groups.ListHolds:input_type -> chorale.v1.ListHoldsRequest
-	36, // 41: chorale.v1.Groups.DeleteHold:input_type -> chorale.v1.DeleteHoldRequest
-	4,  // 42: chorale.v1.Groups.CreateGroup:output_type -> chorale.v1.Group
-	10, // 43: chorale.v1.Groups.JoinGroup:output_type -> chorale.v1.JoinGroupResponse
-	15, // 44: chorale.v1.Groups.Commit:output_type -> chorale.v1.CommitResponse
-	4,  // 45: chorale.v1.Groups.GetGroup:output_type -> chorale.v1.Group
-	18, // 46: chorale.v1.Groups.ListGroups:output_type -> chorale.v1.ListGroupsResponse
-	4,  // 47: chorale.v1.Groups.SeekGroup:output_type -> chorale.v1.Group
-	20, // 48: chorale.v1.Groups.PreviewSeek:output_type -> chorale.v1.PreviewSeekResponse
-	22, // 49: chorale.v1.Groups.SkipInGroup:output_type -> chorale.v1.SkipResponse
-	22, // 50: chorale.v1.Groups.PreviewSkip:output_type -> chorale.v1.SkipResponse
-	24, // 51: chorale.v1.Groups.DeleteGroup:output_type -> chorale.v1.DeleteGroupResponse
-	26, // 52: chorale.v1.Groups.TrimSnapshots:output_type -> chorale.v1.TrimSnapshotsResponse
-	34, // 53: chorale.v1.Groups.SetHold:output_type -> chorale.v1.Hold
-	34, // 54: chorale.v1.Groups.ListHolds:output_type -> chorale.v1.Hold
-	37, // 55: chorale.v1.Groups.DeleteHold:output_type -> chorale.v1.DeleteHoldResponse
-	42, // [42:56] is the sub-list for method output_type
-	28, // [28:42] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	30, // 6: chorale.v1.Group.dead_letters:type_name -> chorale.v1.DeadLetterCounts
+	28, // 7: chorale.v1.Failure.since:type_name -> google.protobuf.Timestamp
+	31, // 8: chorale.v1.Lag.messages:type_name -> chorale.v1.Amount
+	0,  // 9: chorale.v1.Lag.loss:type_name -> chorale.v1.Lag.Loss
+	28, // 10: chorale.v1.GroupSlot.moved:type_name -> google.protobuf.Timestamp
+	6,  // 11: chorale.v1.GroupSlot.lag:type_name -> chorale.v1.Lag
+	5,  // 12: chorale.v1.GroupSlot.failure:type_name -> chorale.v1.Failure
+	28, // 13: chorale.v1.GroupMember.joined:type_name -> google.protobuf.Timestamp
+	2,  // 14: chorale.v1.JoinGroupRequest.group:type_name -> chorale.v1.GroupConfig
+	27, // 15: chorale.v1.JoinGroupRequest.claims:type_name -> chorale.v1.JoinGroupRequest.ClaimsEntry
+	11, // 16: chorale.v1.JoinGroupResponse.joined:type_name -> chorale.v1.Joined
+	12, // 17: chorale.v1.JoinGroupResponse.event:type_name -> chorale.v1.SlotEvent
+	13, // 18: chorale.v1.JoinGroupResponse.delivered:type_name -> chorale.v1.SlotMessages
+	32, // 19: chorale.v1.JoinGroupResponse.retry:type_name -> chorale.v1.Retry
+	1,  // 20: chorale.v1.SlotEvent.kind:type_name -> chorale.v1.SlotEvent.Kind
+	33, // 21: chorale.v1.SlotEvent.slot:type_name -> chorale.v1.Slot
+	34, // 22: chorale.v1.SlotMessages.read:type_name -> chorale.v1.ReadResponse
+	35, // 23: chorale.v1.CommitRequest.messages:type_name -> chorale.v1.Message
+	5,  // 24: chorale.v1.CommitRequest.failure:type_name -> chorale.v1.Failure
+	4,  // 25: chorale.v1.ListGroupsResponse.groups:type_name -> chorale.v1.Group
+	3,  // 26: chorale.v1.SeekGroupRequest.start:type_name -> chorale.v1.GroupStart
+	31, // 27: chorale.v1.PreviewSeekResponse.skipped:type_name -> chorale.v1.Amount
+	31, // 28: chorale.v1.PreviewSeekResponse.repeated:type_name -> chorale.v1.Amount
+	29, // 29: chorale.v1.SkipResponse.skip:type_name -> chorale.v1.Skip
+	2,  // 30: chorale.v1.Groups.CreateGroup:input_type -> chorale.v1.GroupConfig
+	9,  // 31: chorale.v1.Groups.JoinGroup:input_type -> chorale.v1.JoinGroupRequest
+	14, // 32: chorale.v1.Groups.Commit:input_type -> chorale.v1.CommitRequest
+	16, // 33: chorale.v1.Groups.GetGroup:input_type -> chorale.v1.GetGroupRequest
+	17, // 34: chorale.v1.Groups.ListGroups:input_type -> chorale.v1.ListGroupsRequest
+	19, // 35: chorale.v1.Groups.SeekGroup:input_type -> chorale.v1.SeekGroupRequest
+	19, // 36: chorale.v1.Groups.PreviewSeek:input_type -> chorale.v1.SeekGroupRequest
+	21, // 37: chorale.v1.Groups.SkipInGroup:input_type -> chorale.v1.SkipRequest
+	21, // 38: chorale.v1.Groups.PreviewSkip:input_type -> chorale.v1.SkipRequest
+	36, // 39: chorale.v1.Groups.ListDeadLetters:input_type -> chorale.v1.ListDeadLettersRequest
+	37, // 40: chorale.v1.Groups.RetryDeadLetters:input_type -> chorale.v1.DeadLettersRequest
+	37, // 41: chorale.v1.Groups.DropDeadLetters:input_type -> chorale.v1.DeadLettersRequest
+	23, // 42: chorale.v1.Groups.DeleteGroup:input_type -> chorale.v1.DeleteGroupRequest
+	25, // 43: chorale.v1.Groups.TrimSnapshots:input_type -> chorale.v1.TrimSnapshotsRequest
+	38, // 44: chorale.v1.Groups.SetHold:input_type -> chorale.v1.Hold
+	39, // 45: chorale.v1.Groups.ListHolds:input_type -> chorale.v1.ListHoldsRequest
+	40, // 46: chorale.v1.Groups.DeleteHold:input_type -> chorale.v1.DeleteHoldRequest
+	4,  // 47: chorale.v1.Groups.CreateGroup:output_type -> chorale.v1.Group
+	10, // 48: chorale.v1.Groups.JoinGroup:output_type -> chorale.v1.JoinGroupResponse
+	15, // 49: chorale.v1.Groups.Commit:output_type -> chorale.v1.CommitResponse
+	4,  // 50: chorale.v1.Groups.GetGroup:output_type -> chorale.v1.Group
+	18, // 51: chorale.v1.Groups.ListGroups:output_type -> chorale.v1.ListGroupsResponse
+	4,  // 52: chorale.v1.Groups.SeekGroup:output_type -> chorale.v1.Group
+	20, // 53: chorale.v1.Groups.PreviewSeek:output_type -> chorale.v1.PreviewSeekResponse
+	22, // 54: chorale.v1.Groups.SkipInGroup:output_type -> chorale.v1.SkipResponse
+	22, // 55: chorale.v1.Groups.PreviewSkip:output_type -> chorale.v1.SkipResponse
+	41, // 56: chorale.v1.Groups.ListDeadLetters:output_type -> chorale.v1.ListDeadLettersResponse
+	42, // 57: chorale.v1.Groups.RetryDeadLetters:output_type -> chorale.v1.DeadLettersResponse
+	42, // 58: chorale.v1.Groups.DropDeadLetters:output_type -> chorale.v1.DeadLettersResponse
+	24, // 59: chorale.v1.Groups.DeleteGroup:output_type -> chorale.v1.DeleteGroupResponse
+	26, // 60: chorale.v1.Groups.TrimSnapshots:output_type -> chorale.v1.TrimSnapshotsResponse
+	38, // 61: chorale.v1.Groups.SetHold:output_type -> chorale.v1.Hold
+	38, // 62: chorale.v1.Groups.ListHolds:output_type -> chorale.v1.Hold
+	43, // 63: chorale.v1.Groups.DeleteHold:output_type -> chorale.v1.DeleteHoldResponse
+	47, // [47:64] is the sub-list for method output_type
+	30, // [30:47] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_groups_proto_init() }
@@ -2418,6 +2488,7 @@ func file_chorale_v1_groups_proto_init() {
 		return
 	}
 	file_chorale_v1_holds_proto_init()
+	file_chorale_v1_deadletters_proto_init()
 	file_chorale_v1_messages_proto_init()
 	file_chorale_v1_stream_proto_init()
 	file_chorale_v1_groups_proto_msgTypes[1].OneofWrappers = []any{

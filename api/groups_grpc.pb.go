@@ -21,20 +21,23 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Groups_CreateGroup_FullMethodName   = "/chorale.v1.Groups/CreateGroup"
-	Groups_JoinGroup_FullMethodName     = "/chorale.v1.Groups/JoinGroup"
-	Groups_Commit_FullMethodName        = "/chorale.v1.Groups/Commit"
-	Groups_GetGroup_FullMethodName      = "/chorale.v1.Groups/GetGroup"
-	Groups_ListGroups_FullMethodName    = "/chorale.v1.Groups/ListGroups"
-	Groups_SeekGroup_FullMethodName     = "/chorale.v1.Groups/SeekGroup"
-	Groups_PreviewSeek_FullMethodName   = "/chorale.v1.Groups/PreviewSeek"
-	Groups_SkipInGroup_FullMethodName   = "/chorale.v1.Groups/SkipInGroup"
-	Groups_PreviewSkip_FullMethodName   = "/chorale.v1.Groups/PreviewSkip"
-	Groups_DeleteGroup_FullMethodName   = "/chorale.v1.Groups/DeleteGroup"
-	Groups_TrimSnapshots_FullMethodName = "/chorale.v1.Groups/TrimSnapshots"
-	Groups_SetHold_FullMethodName       = "/chorale.v1.Groups/SetHold"
-	Groups_ListHolds_FullMethodName     = "/chorale.v1.Groups/ListHolds"
-	Groups_DeleteHold_FullMethodName    = "/chorale.v1.Groups/DeleteHold"
+	Groups_CreateGroup_FullMethodName      = "/chorale.v1.Groups/CreateGroup"
+	Groups_JoinGroup_FullMethodName        = "/chorale.v1.Groups/JoinGroup"
+	Groups_Commit_FullMethodName           = "/chorale.v1.Groups/Commit"
+	Groups_GetGroup_FullMethodName         = "/chorale.v1.Groups/GetGroup"
+	Groups_ListGroups_FullMethodName       = "/chorale.v1.Groups/ListGroups"
+	Groups_SeekGroup_FullMethodName        = "/chorale.v1.Groups/SeekGroup"
+	Groups_PreviewSeek_FullMethodName      = "/chorale.v1.Groups/PreviewSeek"
+	Groups_SkipInGroup_FullMethodName      = "/chorale.v1.Groups/SkipInGroup"
+	Groups_PreviewSkip_FullMethodName      = "/chorale.v1.Groups/PreviewSkip"
+	Groups_ListDeadLetters_FullMethodName  = "/chorale.v1.Groups/ListDeadLetters"
+	Groups_RetryDeadLetters_FullMethodName = "/chorale.v1.Groups/RetryDeadLetters"
+	Groups_DropDeadLetters_FullMethodName  = "/chorale.v1.Groups/DropDeadLetters"
+	Groups_DeleteGroup_FullMethodName      = "/chorale.v1.Groups/DeleteGroup"
+	Groups_TrimSnapshots_FullMethodName    = "/chorale.v1.Groups/TrimSnapshots"
+	Groups_SetHold_FullMethodName          = "/chorale.v1.Groups/SetHold"
+	Groups_ListHolds_FullMethodName        = "/chorale.v1.Groups/ListHolds"
+	Groups_DeleteHold_FullMethodName       = "/chorale.v1.Groups/DeleteHold"
 )
 
 // GroupsClient is the client API for Groups service.
@@ -42,7 +45,8 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Groups keeps the positions of consumers in the cluster, and divides topics among the members of a group. Any node
-// accepts these calls. If an answer is lost, all are safe to repeat, except SeekGroup and DeleteGroup.
+// accepts these calls. If an answer is lost, all are safe to repeat, except SeekGroup, DeleteGroup, and a
+// retry or drop of all dead letters.
 //
 // A group's name has the form of a topic. To use a group, the caller must be allowed to publish to that name, and to
 // subscribe to the group's filters. To see a group, it is enough to be allowed to subscribe to the name.
@@ -78,6 +82,12 @@ type GroupsClient interface {
 	SkipInGroup(ctx context.Context, in *SkipRequest, opts ...grpc.CallOption) (*SkipResponse, error)
 	// PreviewSkip says what SkipInGroup would do now. Without a seq, it finds the oldest thing that holds up a slot.
 	PreviewSkip(ctx context.Context, in *SkipRequest, opts ...grpc.CallOption) (*SkipResponse, error)
+	// ListDeadLetters lists the dead letters of a group that were neither retried nor dropped, oldest first.
+	ListDeadLetters(ctx context.Context, in *ListDeadLettersRequest, opts ...grpc.CallOption) (*ListDeadLettersResponse, error)
+	// RetryDeadLetters has the group's members handle dead letters again. It doesn't wait for them.
+	RetryDeadLetters(ctx context.Context, in *DeadLettersRequest, opts ...grpc.CallOption) (*DeadLettersResponse, error)
+	// DropDeadLetters gives up on dead letters. It deletes no messages.
+	DropDeadLetters(ctx context.Context, in *DeadLettersRequest, opts ...grpc.CallOption) (*DeadLettersResponse, error)
 	// DeleteGroup deletes a group with its positions, and ends the calls of its members. It deletes no messages,
 	// except the ticks and snapshots of a service.
 	DeleteGroup(ctx context.Context, in *DeleteGroupRequest, opts ...grpc.CallOption) (*DeleteGroupResponse, error)
@@ -208,6 +218,36 @@ func (c *groupsClient) PreviewSkip(ctx context.Context, in *SkipRequest, opts ..
 	return out, nil
 }
 
+func (c *groupsClient) ListDeadLetters(ctx context.Context, in *ListDeadLettersRequest, opts ...grpc.CallOption) (*ListDeadLettersResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListDeadLettersResponse)
+	err := c.cc.Invoke(ctx, Groups_ListDeadLetters_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *groupsClient) RetryDeadLetters(ctx context.Context, in *DeadLettersRequest, opts ...grpc.CallOption) (*DeadLettersResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeadLettersResponse)
+	err := c.cc.Invoke(ctx, Groups_RetryDeadLetters_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *groupsClient) DropDeadLetters(ctx context.Context, in *DeadLettersRequest, opts ...grpc.CallOption) (*DeadLettersResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeadLettersResponse)
+	err := c.cc.Invoke(ctx, Groups_DropDeadLetters_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *groupsClient) DeleteGroup(ctx context.Context, in *DeleteGroupRequest, opts ...grpc.CallOption) (*DeleteGroupResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteGroupResponse)
@@ -272,7 +312,8 @@ func (c *groupsClient) DeleteHold(ctx context.Context, in *DeleteHoldRequest, op
 // for forward compatibility.
 //
 // Groups keeps the positions of consumers in the cluster, and divides topics among the members of a group. Any node
-// accepts these calls. If an answer is lost, all are safe to repeat, except SeekGroup and DeleteGroup.
+// accepts these calls. If an answer is lost, all are safe to repeat, except SeekGroup, DeleteGroup, and a
+// retry or drop of all dead letters.
 //
 // A group's name has the form of a topic. To use a group, the caller must be allowed to publish to that name, and to
 // subscribe to the group's filters. To see a group, it is enough to be allowed to subscribe to the name.
@@ -308,6 +349,12 @@ type GroupsServer interface {
 	SkipInGroup(context.Context, *SkipRequest) (*SkipResponse, error)
 	// PreviewSkip says what SkipInGroup would do now. Without a seq, it finds the oldest thing that holds up a slot.
 	PreviewSkip(context.Context, *SkipRequest) (*SkipResponse, error)
+	// ListDeadLetters lists the dead letters of a group that were neither retried nor dropped, oldest first.
+	ListDeadLetters(context.Context, *ListDeadLettersRequest) (*ListDeadLettersResponse, error)
+	// RetryDeadLetters has the group's members handle dead letters again. It doesn't wait for them.
+	RetryDeadLetters(context.Context, *DeadLettersRequest) (*DeadLettersResponse, error)
+	// DropDeadLetters gives up on dead letters. It deletes no messages.
+	DropDeadLetters(context.Context, *DeadLettersRequest) (*DeadLettersResponse, error)
 	// DeleteGroup deletes a group with its positions, and ends the calls of its members. It deletes no messages,
 	// except the ticks and snapshots of a service.
 	DeleteGroup(context.Context, *DeleteGroupRequest) (*DeleteGroupResponse, error)
@@ -356,6 +403,15 @@ func (UnimplementedGroupsServer) SkipInGroup(context.Context, *SkipRequest) (*Sk
 }
 func (UnimplementedGroupsServer) PreviewSkip(context.Context, *SkipRequest) (*SkipResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PreviewSkip not implemented")
+}
+func (UnimplementedGroupsServer) ListDeadLetters(context.Context, *ListDeadLettersRequest) (*ListDeadLettersResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListDeadLetters not implemented")
+}
+func (UnimplementedGroupsServer) RetryDeadLetters(context.Context, *DeadLettersRequest) (*DeadLettersResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RetryDeadLetters not implemented")
+}
+func (UnimplementedGroupsServer) DropDeadLetters(context.Context, *DeadLettersRequest) (*DeadLettersResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DropDeadLetters not implemented")
 }
 func (UnimplementedGroupsServer) DeleteGroup(context.Context, *DeleteGroupRequest) (*DeleteGroupResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteGroup not implemented")
@@ -541,6 +597,60 @@ func _Groups_PreviewSkip_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Groups_ListDeadLetters_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListDeadLettersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(GroupsServer).ListDeadLetters(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Groups_ListDeadLetters_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(GroupsServer).ListDeadLetters(ctx, req.(*ListDeadLettersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Groups_RetryDeadLetters_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeadLettersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(GroupsServer).RetryDeadLetters(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Groups_RetryDeadLetters_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(GroupsServer).RetryDeadLetters(ctx, req.(*DeadLettersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Groups_DropDeadLetters_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeadLettersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(GroupsServer).DropDeadLetters(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Groups_DropDeadLetters_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(GroupsServer).DropDeadLetters(ctx, req.(*DeadLettersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Groups_DeleteGroup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DeleteGroupRequest)
 	if err := dec(in); err != nil {
@@ -658,6 +768,18 @@ var Groups_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "PreviewSkip",
 			Handler:    _Groups_PreviewSkip_Handler,
+		},
+		{
+			MethodName: "ListDeadLetters",
+			Handler:    _Groups_ListDeadLetters_Handler,
+		},
+		{
+			MethodName: "RetryDeadLetters",
+			Handler:    _Groups_RetryDeadLetters_Handler,
+		},
+		{
+			MethodName: "DropDeadLetters",
+			Handler:    _Groups_DropDeadLetters_Handler,
 		},
 		{
 			MethodName: "DeleteGroup",

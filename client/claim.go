@@ -38,6 +38,10 @@ type Claim struct {
 	releasing chan struct{}
 	renew     wait.Signal
 	done      chan struct{} // closed when the work has returned
+
+	deadLetter string          // see ConsumeOptions
+	retries    chan *api.Retry // holds the newest one
+	retried    uint64          // its letter
 }
 
 // Releasing returns a channel that is closed when another member needs the slot. Then commit, and return nil. If that
@@ -98,21 +102,25 @@ func encodeOutputs(outputs []Message) (messages []*api.Message, size int, err er
 		return nil, 0, invalid{err}
 	}
 	for _, m := range outputs {
-		out := &api.Message{Topic: m.Topic, Payload: bytes.Clone(m.Payload), ExpectedLastSeq: m.ExpectedLastSeq}
-		out.InputTopic, out.InputSeq = m.Input.Topic, m.Input.Seq
-		if u := m.Unchanged; u != nil {
-			out.Unchanged = &api.Unchanged{Filters: slices.Clone(u.Filters), SinceSeq: u.Since}
-		}
-		for _, h := range m.Headers {
-			header := &api.Header{Key: h.Key, Value: bytes.Clone(h.Value)}
-			if !utf8.ValidString(h.Key) {
-				header.Key, header.BinaryKey = "", []byte(h.Key)
-			}
-			out.Headers = append(out.Headers, header)
-		}
-		messages = append(messages, out)
+		messages = append(messages, encodeOutput(m))
 	}
 	return messages, size, nil
+}
+
+func encodeOutput(m Message) *api.Message {
+	out := &api.Message{Topic: m.Topic, Payload: bytes.Clone(m.Payload), ExpectedLastSeq: m.ExpectedLastSeq}
+	out.InputTopic, out.InputSeq = m.Input.Topic, m.Input.Seq
+	if u := m.Unchanged; u != nil {
+		out.Unchanged = &api.Unchanged{Filters: slices.Clone(u.Filters), SinceSeq: u.Since}
+	}
+	for _, h := range m.Headers {
+		header := &api.Header{Key: h.Key, Value: bytes.Clone(h.Value)}
+		if !utf8.ValidString(h.Key) {
+			header.Key, header.BinaryKey = "", []byte(h.Key)
+		}
+		out.Headers = append(out.Headers, header)
+	}
+	return out
 }
 
 // call repeats a commit until a node decides it. The first attempt gives up early enough for another one to keep the
@@ -121,6 +129,7 @@ func (c *Claim) call(ctx context.Context, q *api.CommitRequest) error {
 	q.Group = c.group
 	q.Slot = uint32(c.Slot)
 	q.Claim = c.Token
+	q.DeadLetter = c.deadLetter
 	for patience := min(c.timeout/3, c.client.stall); ; {
 		n, err := c.client.nodes.next(ctx)
 		if err != nil {

@@ -6,22 +6,27 @@ import (
 	"sync"
 	"time"
 
-	"chorale/api"
 	"chorale/internal/wait"
 )
 
 const (
 	// The handler waits when the outputs for the next commit have reached commitBytes.
 	commitBytes = 1 << 20
+	// The inputs stay in memory too, in case an output is refused. A byte of an output counts like inputWeight of them.
+	inputWeight = 32
+	// A call of the handler is reported to operators after one to two times slowCall.
+	slowCall = 5 * time.Second
 	// commitLinger is how long a position without outputs waits for later ones. Nobody is waiting for it.
 	commitLinger = 50 * time.Millisecond
 	// lastCommitWait is how long Consume tries to commit after its context has ended.
 	lastCommitWait = 5 * time.Second
 )
 
-// committer commits the progress of a claim in the background. It has one commit in flight, and collects the next.
+// committer commits the progress of a claim in the background. It has one commit in flight, and collects the next. It
+// also reports what holds up the slot, after it has committed all that came before.
 type committer struct {
 	claim   *Claim
+	store   func(context.Context, []step) error
 	added   wait.Signal
 	urgent  wait.Signal // outputs were added
 	taken   wait.Signal
@@ -29,21 +34,28 @@ type committer struct {
 	done    chan struct{}
 	err     error // valid once done is closed
 
-	mu   sync.Mutex
-	next progress
+	mu      sync.Mutex
+	next    []step // for the next commit
+	size    int
+	heldUp  bool        // the cluster refuses an earlier step
+	failure Failure     // to report after the next commit, unless it is zero
+	running call        // zero between calls
+	watch   *time.Timer // nil unless it will check whether the call is still running
 }
 
-// progress is the content of a commit. Its position is zero if there is nothing to commit.
-type progress struct {
-	position Position
-	outputs  []*api.Message
-	size     int
+// call is a call of the handler.
+type call struct {
+	seq    uint64 // of its first input
+	topic  string
+	inputs int
 }
 
 // startCommitter starts a committer, which calls failed if a commit fails. It outlives ctx by up to lastCommitWait.
-func startCommitter(ctx context.Context, claim *Claim, failed func(error)) *committer {
+func startCommitter(
+	ctx context.Context, claim *Claim, store func(context.Context, []step) error, failed func(),
+) *committer {
 	c := &committer{
-		claim: claim, added: wait.NewSignal(), urgent: wait.NewSignal(), taken: wait.NewSignal(),
+		claim: claim, store: store, added: wait.NewSignal(), urgent: wait.NewSignal(), taken: wait.NewSignal(),
 		closing: make(chan struct{}), done: make(chan struct{}),
 	}
 	committing, cancel := context.WithCancel(claim.held)
@@ -68,7 +80,7 @@ func startCommitter(ctx context.Context, claim *Claim, failed func(error)) *comm
 			c.err = fmt.Errorf("%w: the last commit got no answer, so the next owner of slot %d may handle messages again",
 				ErrUncertain, claim.Slot)
 		}
-		failed(c.err)
+		failed()
 	}()
 	return c
 }
@@ -76,6 +88,7 @@ func startCommitter(ctx context.Context, claim *Claim, failed func(error)) *comm
 func (c *committer) run(ctx context.Context) error {
 	linger := time.NewTimer(commitLinger)
 	defer linger.Stop()
+	var steps []step
 	for {
 		select {
 		case <-c.added:
@@ -89,12 +102,19 @@ func (c *committer) run(ctx context.Context) error {
 		}
 		last := wait.Closed(c.closing)
 		c.mu.Lock()
-		p := c.next
-		c.next = progress{}
+		steps, c.next = c.next, steps[:0]
+		failure := c.failure
+		c.size, c.failure = 0, Failure{}
 		c.mu.Unlock()
 		c.taken.Notify()
-		if p.position.Seq != 0 {
-			if err := c.claim.commit(ctx, p.position, p.outputs); err != nil {
+		if len(steps) > 0 {
+			if err := c.store(ctx, steps); err != nil {
+				return err
+			}
+			clear(steps)
+		}
+		if failure.Seq != 0 {
+			if err := c.claim.Fail(ctx, failure); err != nil {
 				return err
 			}
 		}
@@ -104,34 +124,92 @@ func (c *committer) run(ctx context.Context) error {
 	}
 }
 
-// add notes that the messages up to a position are handled, and takes their outputs. It waits while the next commit is
-// full. The error is that of an earlier commit.
-func (c *committer) add(p Position, outputs []*api.Message, size int) error {
-	for !c.tryAdd(p, outputs, size) {
+// add notes that the messages up to a step are handled. It waits while the next commit is full. The error is that of an
+// earlier commit.
+func (c *committer) add(s *step) error {
+	for !c.tryAdd(s) {
 		select {
 		case <-c.taken:
 		case <-c.done:
 			return c.err
 		}
 	}
-	if len(outputs) > 0 {
+	if len(s.outputs) > 0 {
 		c.urgent.Notify()
 	}
 	c.added.Notify()
 	return nil
 }
 
-func (c *committer) tryAdd(p Position, outputs []*api.Message, size int) bool {
+func (c *committer) tryAdd(s *step) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.running, c.failure = call{}, Failure{}
+	size := s.size
+	if size > 0 || c.size > 0 {
+		size += len(s.Payload) / inputWeight
+	}
 	// commitBytes is too small for more than api.MaxCommitMessages
-	if size > 0 && c.next.size > 0 && c.next.size+size > commitBytes {
+	if c.heldUp || size > 0 && c.size > 0 && c.size+size > commitBytes {
 		return false
 	}
-	c.next.position = p
-	c.next.outputs = append(c.next.outputs, outputs...)
-	c.next.size += size
+	c.size += size
+	if n := len(c.next); n > 0 && s.size == 0 && c.next[n-1].size == 0 {
+		c.next[n-1].position = s.position
+	} else {
+		c.next = append(c.next, *s)
+	}
 	return true
+}
+
+// holdUp makes add wait until resume is called.
+func (c *committer) holdUp() (resume func()) {
+	set := func(heldUp bool) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.heldUp = heldUp
+		c.taken.Notify()
+	}
+	set(true)
+	return func() { set(false) }
+}
+
+// report says why the slot is held up after the last step.
+func (c *committer) report(f Failure) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.running, c.failure = call{}, f
+	c.added.Notify()
+}
+
+// begin notes the start of a call, which lasts until the next add or report.
+func (c *committer) begin(first *Input, inputs int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.running = call{seq: first.Seq, topic: first.Topic, inputs: inputs}
+	if c.watch == nil {
+		c.watchCall(c.running)
+	}
+}
+
+// watchCall reports a call if it is still running after slowCall. The caller holds the lock.
+func (c *committer) watchCall(watched call) {
+	c.watch = time.AfterFunc(slowCall, func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.watch = nil
+		switch c.running {
+		case call{}:
+		case watched:
+			c.failure = Failure{Seq: watched.seq, Topic: watched.topic, Reason: "the handler hasn't returned yet"}
+			if watched.inputs > 1 {
+				c.failure.Reason += fmt.Sprintf(" from a batch of %d messages, and any of them can be the cause", watched.inputs)
+			}
+			c.added.Notify()
+		default:
+			c.watchCall(c.running)
+		}
+	})
 }
 
 // close commits what was added, and returns the error of the commit that has failed, if any.

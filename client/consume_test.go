@@ -216,52 +216,15 @@ func TestInterruptedHandlerLosesNothing(t *testing.T) {
 // TestErrorOfAnotherClaim checks that a member doesn't abandon a slot that it still has.
 func TestErrorOfAnotherClaim(t *testing.T) {
 	s := newShop(t)
-	s.order(0, 1)
-	o := billing(1)
-	o.Attempts = 1
 	var calls atomic.Int32
-	err := s.c.Consume(s.ctx, o, func(context.Context, client.Input) ([]client.Message, error) {
+	err := s.c.JoinGroup(s.ctx, billing(1).Group, func(context.Context, *client.Claim) error {
 		if calls.Add(1) > 1 {
-			return nil, errors.New("the member has hidden the first error")
+			return errors.New("the member has hidden the first error")
 		}
-		return nil, client.ErrClaimLost
+		return client.ErrClaimLost
 	})
 	if !errors.Is(err, client.ErrClaimLost) {
 		t.Errorf("got %v", err)
-	}
-}
-
-func TestFailingMessage(t *testing.T) {
-	s := newShop(t)
-	s.order(0, 5)
-	errPoison := errors.New("poison")
-	var attempts []int
-	handle := func(ctx context.Context, in client.Input) ([]client.Message, error) {
-		outputs, _ := copyOrder(ctx, in)
-		if string(in.Payload) == "2" {
-			attempts = append(attempts, in.Attempt)
-			return outputs, errPoison
-		}
-		return outputs, nil
-	}
-	o := billing(1)
-	o.Attempts = 2
-	if err := s.c.Consume(s.ctx, o, handle); !errors.Is(err, errPoison) {
-		t.Fatalf("without a dead-letter topic: got %v", err)
-	}
-	s.wantCopies(2)
-	o.DeadLetter = "orders/dead"
-	if err := s.c.Consume(s.ctx, o, handle); !errors.Is(err, client.ErrInvalid) {
-		t.Fatalf("with a dead-letter topic that the group reads: got %v", err)
-	}
-	o.DeadLetter = "dead"
-	stop := s.start(s.c, o, handle)
-	outputs, dead := s.read("out", 4), s.read("dead", 1)
-	s.must(stop())
-	got := fmt.Sprintf("%d %d %s %s %v", len(outputs), len(dead), dead[0].Payload, dead[0].Headers, attempts)
-	want := "4 1 2 [{chorale-error poison} {chorale-group billing} {chorale-topic orders/2/2} {chorale-seq 3}] [1 2 1 2]"
-	if got != want {
-		t.Errorf("got  %s\nwant %s", got, want)
 	}
 }
 
@@ -336,9 +299,11 @@ func TestRetentionKeepsThePosition(t *testing.T) {
 		_, err := s.c.Get(s.ctx, "orders/0/1")
 		return errors.Is(err, client.ErrNoMessage)
 	})
-	if err := s.c.Consume(s.ctx, billing(1), copyOrder); !errors.Is(err, client.ErrExpired) {
-		t.Fatalf("got %v", err)
+	stop = s.start(s.c, billing(1), copyOrder)
+	if f := s.heldUpBy(""); !f.Gap {
+		t.Fatalf("got %v", f)
 	}
+	s.must(stop())
 	o, gaps := billing(1), make(chan client.Expired, 100)
 	o.OnExpired = func(e client.Expired) { gaps <- e }
 	s.start(s.c, o, copyOrder)
@@ -380,7 +345,7 @@ func TestCopiesHaveRoomForThePublisher(t *testing.T) {
 		return []client.Message{{Topic: "copies", Headers: in.Headers}}, nil
 	})
 	for i, want := range []int{6, 2, 3, 3} { // the later inputs have a publisher, which becomes a claim
-		if d := s.read("copies", 4)[i]; d.Publisher() != "root" || len(d.Headers) != want {
+		if d := s.read("copies/**", 4)[i]; d.Publisher() != "root" || len(d.Headers) != want {
 			t.Errorf("copy %d has %d headers and the publisher %q", i, len(d.Headers), d.Publisher())
 		}
 	}

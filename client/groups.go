@@ -62,6 +62,8 @@ type GroupOptions struct {
 	OnJoined func()
 	// OnWait is called when the member waits for nodes, and when it continues. See Wait.
 	OnWait func(Wait)
+
+	deadLetter string // set by Consume
 }
 
 func (o GroupOptions) config() (*api.GroupConfig, error) {
@@ -125,6 +127,8 @@ type Group struct {
 	// may not subscribe to the filters, or has used up a quota.
 	Lag      *Lag
 	LagError string
+
+	DeadLetters DeadLetterCounts
 }
 
 // GroupSlot is the progress of a group in one part of its topics.
@@ -160,6 +164,7 @@ func newGroup(g *api.Group) (Group, error) {
 	for _, s := range g.Skips {
 		out.Skips = append(out.Skips, newSkip(s))
 	}
+	out.DeadLetters = newDeadLetterCounts(g.DeadLetters)
 	for _, s := range g.Slots {
 		p, err := groupPosition(s.Position, g.Filters)
 		if err != nil {

@@ -78,6 +78,7 @@ func (c *Client) joinRequest(o GroupOptions) (*api.JoinGroupRequest, error) {
 	return &api.JoinGroupRequest{
 		Group: config, MemberName: o.Member, MemberId: rand.Text()[:16], TimeoutMillis: uint64(o.Timeout.Milliseconds()),
 		StallAfterMillis: uint64(c.stall.Milliseconds()), Deletions: o.Deletions, KeepLayout: o.KeepLayout,
+		DeadLetter: o.deadLetter,
 	}, nil
 }
 
@@ -156,6 +157,8 @@ func (m *groupMember) join(ctx context.Context, n *node) error {
 			refusal = m.welcome(n, r.Joined)
 		case r.Event != nil:
 			refusal = m.follow(r.Event)
+		case r.Retry != nil:
+			m.retry(r.Retry)
 		}
 		return refusal == nil
 	})
@@ -229,6 +232,7 @@ func (m *groupMember) begin(e *api.SlotEvent, former *Claim) error {
 		client: m.client, group: m.request.Group.Name, topics: e.Slot, timeout: m.timeout, waits: m.waits,
 		committed: position.Seq, releasing: make(chan struct{}), renew: wait.NewSignal(), done: make(chan struct{}),
 	}
+	c.deadLetter, c.retries = m.request.DeadLetter, make(chan *api.Retry, 1)
 	c.held, c.end = context.WithCancelCause(m.client.ctx)
 	m.claims[c.Slot] = c
 	m.tasks.Go(c.keepAlive)

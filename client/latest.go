@@ -53,8 +53,9 @@ func (c *Client) latest(ctx context.Context, q *api.GetLatestRequest) (d Deliver
 // deliveryOf converts a message of the Messages service.
 func deliveryOf(m *api.Delivery) Delivery {
 	d := Delivery{Seq: m.Seq, Prev: m.Prev, Time: m.Time.AsTime().Local(), Topic: m.Topic, Payload: m.Payload}
+	d.Payload = append(d.Payload, m.Text...)
 	for _, h := range m.Headers {
-		d.Headers = append(d.Headers, Header{Key: cmp.Or(h.Key, string(h.BinaryKey)), Value: h.Value})
+		d.Headers = append(d.Headers, Header{Key: cmp.Or(h.Key, string(h.BinaryKey)), Value: append(h.Value, h.Text...)})
 	}
 	return d
 }

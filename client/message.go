@@ -36,8 +36,8 @@ type Message struct {
 // InputID identifies the input of an output. If that input was deleted, and a later erasure matches the output's topic,
 // a commit leaves the output out. So a slow member doesn't bring erased data back.
 //
-// Without Topic, the input counts as deleted if the erasure overlaps the group's filters. The default of Seq is the
-// position of the commit.
+// Without Topic, and for a service, it is enough that the erasure may have removed inputs of the group. The default of
+// Seq is the position of the commit.
 type InputID struct {
 	Topic string
 	Seq   uint64

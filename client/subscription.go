@@ -318,6 +318,9 @@ func (s *Subscription) Next(ctx context.Context) (Delivery, error) {
 	return delivery(r, b.topics.Name(r.Topic()), b.position), nil
 }
 
+// buffered reports whether Next can return a message without waiting.
+func (s *Subscription) buffered() bool { return s.current != nil && s.current.count > 0 }
+
 // Messages ranges over the messages as Next returns them. The loop ends at io.EOF without yielding it. Any other
 // error is yielded, and then the loop ends.
 func (s *Subscription) Messages(ctx context.Context) iter.Seq2[Delivery, error] {

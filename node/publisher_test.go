@@ -130,7 +130,8 @@ func (r *publisherRig) forge(prefix string, config *tls.Config, publisher string
 	})
 	d.Close()
 
-	for _, name := range []string{"/in", "/unit1", "/unit2", "/http", "/out", "/dead", "/mqtt", "/will"} {
+	dead := "/dead/" + prefix + "/unit1"
+	for _, name := range []string{"/in", "/unit1", "/unit2", "/http", "/out", dead, "/mqtt", "/will"} {
 		r.expect(prefix+name, publisher, forged)
 	}
 	r.expect("_retained/"+prefix+"/mqtt", publisher, forged)

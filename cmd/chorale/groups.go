@@ -33,6 +33,7 @@ STATE is one of
   ok        the group has members, and no unhandled message is older than a minute
   idle      it has no members, and nothing to do
   behind    its members make progress, but a message is older than a minute
+  failed    it has given up on messages: see "chorale groups dead-letters"
   stuck     a message or a gap holds up a slot, or a member hasn't moved one for a minute
   stopped   it has unhandled messages, but no members
 
@@ -147,6 +148,7 @@ func newGroupsCmd() *cobra.Command {
 	cli.AddYes(remove)
 	cmd.AddCommand(g.command(list, g.list), g.command(show, g.show), g.command(create, g.create),
 		g.newSkipCmd(), g.command(seek, g.seek), g.command(remove, g.delete), newConsumeCmd())
+	cmd.AddCommand(newDeadLettersCmd())
 	return cmd
 }
 

@@ -16,6 +16,14 @@ const lateAfter = time.Minute
 
 // groupState returns one of the words that listGroupsLong explains.
 func groupState(g client.Group) string {
+	state := slotsState(g)
+	if g.DeadLetters.Waiting > 0 && state != "stuck" && state != "stopped" {
+		return "failed"
+	}
+	return state
+}
+
+func slotsState(g client.Group) string {
 	switch l := g.Lag; {
 	case heldUp(g) > 0:
 		return "stuck"
@@ -114,6 +122,9 @@ func printGroup(w io.Writer, g client.Group) error {
 			fmt.Fprintf(t, "retention\t%s\n", line)
 		}
 	}
+	if len(g.DeadLetters.Topics) > 0 {
+		fmt.Fprintf(t, "dead letters\t%s\n", deadLettersText(g.DeadLetters))
+	}
 	printObstacles(t, g)
 	names := map[string]string{}
 	for _, m := range g.Members {
@@ -149,6 +160,8 @@ func stateText(g client.Group) string {
 			return "stuck: fix the cause, or run chorale groups skip " + g.Name
 		}
 		return fmt.Sprintf("stuck: %s hasn't moved for %s; check its member", stalledSlot(g), roughly(g.Lag.Stalled))
+	case "failed":
+		return "failed: the group has given up on messages; see chorale groups dead-letters list " + g.Name
 	case "behind":
 		return "behind: the members make progress, but haven't caught up"
 	default:
@@ -243,6 +256,8 @@ type groupJSON struct {
 	Slots     []groupSlotJSON   `json:"slots"`
 	Members   []groupMemberJSON `json:"members"`
 	Skips     []skipJSON        `json:"skips,omitempty"`
+
+	DeadLetters deadLetterCountsJSON `json:"dead_letters,omitzero"`
 }
 
 type groupSlotJSON struct {
@@ -267,7 +282,7 @@ type groupMemberJSON struct {
 func newGroupJSON(g client.Group) groupJSON {
 	out := groupJSON{
 		Name: g.Name, Filters: g.Filters, KeyLevels: g.KeyLevels, State: groupState(g), Lag: newLagJSON(g.Lag),
-		LagError: g.LagError, Members: []groupMemberJSON{}, Kind: g.Kind,
+		LagError: g.LagError, Members: []groupMemberJSON{}, Kind: g.Kind, DeadLetters: deadLetterCountsJSON(g.DeadLetters),
 	}
 	for _, s := range g.Skips {
 		out.Skips = append(out.Skips, skipJSON(s))

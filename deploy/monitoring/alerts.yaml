@@ -120,6 +120,13 @@ groups:
           summary: "The group {{ $labels.group }} of {{ $labels.job }} has unhandled messages, but no members."
           description: Start its program. If the group is no longer needed, run chorale groups delete. See chorale groups list.
 
+      - alert: ChoraleGroupDeadLetters
+        expr: max by (job, group) (last_over_time(chorale_group_dead_letters[1m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The group {{ $labels.group }} of {{ $labels.job }} has given up on messages."
+          description: chorale groups dead-letters lists them with their reasons. Fix the cause and retry them, or drop them.
+
       - alert: ChoraleGroupBehind
         # A group that is stuck or stopped has its own alert.
         expr: |

@@ -172,6 +172,8 @@ tests:
       - {series: 'chorale_group_stalled_seconds{job="c",group="slow"}', values: 1x20}
       - {series: 'chorale_group_stopped{job="c",group="slow"}', values: 0x20}
       - {series: 'chorale_group_expires_soon{job="c",group="slow"}', values: 0x19 1}
+      - {series: 'chorale_group_dead_letters{job="c",group="slow"}', values: 0x19 1}
+      - {series: 'chorale_group_dead_letters{job="c",group="retried"}', values: 3x10 0x10}
       - {series: 'chorale_group_expired{job="c",group="slow"}', values: 0x20}
       - {series: 'chorale_group_lag_seconds{job="c",group="*"}', values: 400+60x20}
       - {series: 'chorale_group_stopped{job="c",group="*"}', values: 2x20}
@@ -186,6 +188,7 @@ tests:
           - {value: 1, labels: '{alertname="ChoraleGroupStuck",job="c",group="held"}'}
           - {value: 1, labels: '{alertname="ChoraleGroupStuck",job="c",group="hung"}'}
           - {value: 1, labels: '{alertname="ChoraleGroupBehind",job="c",group="slow"}'}
+          - {value: 1, labels: '{alertname="ChoraleGroupDeadLetters",job="c",group="slow"}'}
           - {value: 1, labels: '{alertname="ChoraleGroupMessagesExpireSoon",job="c",group="slow"}'}
           - {value: 1, labels: '{alertname="ChoraleGroupStopped",job="c",group="*"}'}
           - {value: 1, labels: '{alertname="ChoraleGroupMessagesExpired",job="c",group="*"}'}

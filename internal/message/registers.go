@@ -24,6 +24,9 @@ type Write struct {
 	Expected *uint64 `json:"expected,omitzero"`
 	// CheckOnly leaves the register as it is, so that only Expected matters.
 	CheckOnly bool `json:"check_only,omitzero"`
+	// UndeletedSince is a further condition for a write with CheckOnly: no deletion after this seq matches a topic of the
+	// unit's messages. For a unit without messages, there must be no such deletion at all.
+	UndeletedSince *uint64 `json:"-"`
 }
 
 // Entry returns the write as the element of a unit. It must come after the unit's messages.
@@ -31,6 +34,9 @@ func (w Write) Entry() Entry {
 	e := Entry{Topic: RegisterPrefix + w.Key, Draft: Draft{Payload: w.Value}, Expected: w.Expected}
 	if w.CheckOnly {
 		e.Draft.Headers = []Header{{Key: "check"}}
+		if w.UndeletedSince != nil {
+			e.Draft.Headers[0].Value = binary.AppendUvarint(nil, *w.UndeletedSince)
+		}
 	}
 	return e
 }
@@ -82,8 +88,11 @@ func (v Batch) Writes() (writes []Write, err error) {
 		if version, ok := r.Expected(); ok {
 			w.Expected = &version
 		}
-		r.EachHeader(func(string, []byte) bool {
+		r.EachHeader(func(_ string, value []byte) bool {
 			w.CheckOnly = true
+			if seq, n := binary.Uvarint(value); n > 0 {
+				w.UndeletedSince = &seq
+			}
 			return false
 		})
 		writes = append(writes, w)

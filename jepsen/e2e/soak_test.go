@@ -902,7 +902,7 @@ var notInSoak = []string{
 // tests.
 var testedElsewhere = regexp.MustCompile(`Mirror|Origin|Delivery\)\.Publisher|AtTime|AtTip|Moment|TokenFile|` +
 	`Skip|Hold|PreviewErasure|PreviewRemoval|ForceErasures|Deletion\)|GapError|` +
-	`Group|Consume|Claim|HandlerError|PreviewSeek|Loss|TrimSnapshots|Delivery\)\.Position|UncertainUntil|Changed|DialEnv`)
+	`Group|Consume|Claim|DeadLetters|PreviewSeek|Loss|TrimSnapshots|Delivery\)\.Position|UncertainUntil|Changed|DialEnv`)
 
 // checkSoakUsesAll fails if this file doesn't use an exported function or method of package client.
 func checkSoakUsesAll(t *testing.T) {

@@ -123,6 +123,7 @@ func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *searc
 	}
 	if len(job.Inputs) == 0 {
 		d.awaitWills(ctx, s.erased)
+		d.awaitFailures(ctx, s.erased)
 		if err := d.forget(ctx, s.erased); err != nil {
 			return err
 		}

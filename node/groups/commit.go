@@ -29,6 +29,12 @@ type Commit struct {
 	Messages []message.Entry
 	Release  bool
 	Failure  *Failure // nil changes nothing, and a Seq of 0 withdraws the failure
+	Letter   uint64   // the dead letter from which the messages were derived; there is then no position
+
+	// Deletions, if not nil, keeps the commit from storing what a deletion has removed. Sift then returns the messages
+	// that are left, and how many of them are dead letters. It is called again if another deletion comes first.
+	Deletions Deletions
+	Sift      func(Group) (kept []message.Entry, letters int)
 }
 
 // Committed is the result of a commit.
@@ -43,6 +49,9 @@ type Committed struct {
 // Commit stores the position and the messages in one unit, on the condition that the slot and the group are as they
 // were when it checked the claim.
 func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Commit) (result Committed, err error) {
+	if c.Letter != 0 {
+		return gs.commitRetry(ctx, write, allowed, c)
+	}
 	if err := c.check(); err != nil {
 		return result, err
 	}
@@ -61,14 +70,12 @@ func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Co
 			return change{}, fmt.Errorf("%w: slot %d of %s was released or claimed again, or the group was moved: "+
 				"drop what isn't committed", ErrClaimLost, c.Slot, c.Group)
 		}
-		var next change
 		if moves {
 			if err := c.checkMove(g, at); err != nil {
 				return change{}, err
 			}
 			slot.moveTo(*c.Position, gs.o.Now())
 			result.Seq = c.Position.Seq
-			next.messages = c.Messages
 		}
 		if c.Failure != nil {
 			slot.fail(g, *c.Failure, gs.o.Now())
@@ -76,12 +83,34 @@ func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Co
 		if c.Release {
 			slot.owner = ""
 		}
-		// Even a write that changes nothing gives the register a new version. That renews the claim.
-		next.writes = []message.Write{slot.write(g.Name), g.unchanged()}
-		return next, nil
+		return c.change(s, g, slot, moves)
 	})
 	result.Outcome = outcome
 	return result, err
+}
+
+// change returns the unit that stores a slot, with or without the commit's messages.
+func (c Commit) change(s State, g Group, slot Slot, withMessages bool) (next change, err error) {
+	if withMessages {
+		next.messages = c.Messages
+	}
+	unchanged, letters := g.unchanged(), 0
+	if c.Deletions != nil && (len(next.messages) > 0 || slot.Failure.Topic != "") {
+		unchanged.UndeletedSince = new(c.Deletions.TrimPoints().Deletions().Last())
+		slot.forgetDeleted(g, c.Deletions)
+		if withMessages {
+			next.messages, letters = c.Sift(g)
+		}
+	}
+	// Even a write that changes nothing gives the register a new version. That renews the claim.
+	next.writes = []message.Write{slot.write(g.Name), unchanged}
+	if letters == 0 && c.Letter == 0 {
+		return next, nil
+	}
+	l, err := s.Letters(g.Name)
+	l.commit(c.Letter, letters)
+	next.writes = append(next.writes, l.write(g.Name))
+	return next, err
 }
 
 // check applies the rules that don't depend on the state.

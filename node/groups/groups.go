@@ -260,6 +260,7 @@ func (gs *Groups) Delete(ctx context.Context, write Write, name string) (deleted
 		for number := range g.Slots() {
 			writes = append(writes, message.Write{Key: slotKey(name, number)})
 		}
+		writes = append(writes, message.Write{Key: lettersKey(name)})
 		for _, m := range g.Members {
 			writes = append(writes, message.Write{Key: sessionPrefix + m.Session})
 		}

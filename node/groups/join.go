@@ -171,6 +171,7 @@ func (gs *Groups) remove(ctx context.Context, group, session string) error {
 type queue struct {
 	group    string
 	removals bool
+	letters  bool // it has commits of dead letters instead
 }
 
 // changeMembers is like update, but this node makes one change of a queue at a time. Otherwise n members that join at

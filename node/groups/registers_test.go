@@ -10,6 +10,8 @@ func TestGoldenRegisters(t *testing.T) {
 	registerstest.Golden[Group](t, "group")
 	registerstest.Golden[storedSlot](t, "slot")
 	registerstest.Golden[session](t, "member")
+	registerstest.Golden[Letters](t, "letters")
+	registerstest.Golden[deadRoot](t, "letterroot")
 	registerstest.Golden[Mirror](t, "mirror")
 	registerstest.Golden[Copied](t, "copied")
 }

@@ -47,6 +47,8 @@ var groupMetrics = []groupMetric{
 		func(r groupReport) float64 {
 			return float64(toInt(r.lag.Messages.High > 0 && len(r.group.Members) == 0))
 		}),
+	perGroup("dead_letters", "Messages on which a consumer group has given up, and that weren't retried or dropped.", true,
+		func(r groupReport) float64 { return float64(r.letters.Waiting) }),
 	perGroup("expires_soon",
 		"1 if the unhandled messages of a consumer group have used three quarters of a retention limit.", true,
 		func(r groupReport) float64 { return float64(toInt(r.lag.Soon)) }),

@@ -53,7 +53,8 @@ type GroupWatch struct {
 type groupReport struct {
 	group    *groups.Group
 	lag      lag.Lag
-	heldUp   int       // slots with a failure
+	heldUp   int // slots with a failure
+	letters  groups.Letters
 	measured time.Time // if there was no measurement yet: when the group was first seen
 	known    bool      // there was a measurement
 }
@@ -166,6 +167,9 @@ func (w *GroupWatch) measure(ctx context.Context, survey *lag.Survey, name strin
 			g.heldUp += toInt(s.Failure.Seq != 0)
 		}
 	}
+	if letters, err := w.Groups().Letters(name); err == nil {
+		g.letters = letters
+	}
 	measured := LagGroup(*g.group, g.slots)
 	lags, err := survey.Measure(ctx, measured, nil)
 	if err == nil {
@@ -191,7 +195,7 @@ func (r groupReport) urgency() int {
 	switch {
 	case r.lag.Soon || r.lag.Loss == lag.CertainLoss:
 		return 4 + active
-	case r.lag.Age >= maxRoundPause || r.heldUp > 0:
+	case r.lag.Age >= maxRoundPause || r.heldUp > 0 || r.letters.Waiting > 0:
 		return 2 + active
 	}
 	return active

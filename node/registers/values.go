@@ -22,6 +22,9 @@ const (
 	Slots   = "slots/"
 	Members = "sessions/"
 
+	DeadLetters = "letters/"
+	DeadRoots   = "letterroots/"
+
 	Mirrors = "mirrors/"
 	Copied  = "copied/"
 

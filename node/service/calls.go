@@ -43,6 +43,10 @@ var (
 	PreviewSkip = unary("PreviewSkip", publishers, 0, (*Session).previewSkip)
 	DeleteGroup = unary("DeleteGroup", publishers, onLeader|audited, (*Session).deleteGroup)
 
+	ListDeadLetters  = unary("ListDeadLetters", publishers, report, (*Session).listDeadLetters)
+	RetryDeadLetters = unary("RetryDeadLetters", publishers, audited, (*Session).retryDeadLetters)
+	DropDeadLetters  = unary("DropDeadLetters", publishers, audited, (*Session).dropDeadLetters)
+
 	TrimSnapshots = unary("TrimSnapshots", publishers, onLeader|audited, (*Session).trimSnapshots)
 )
 

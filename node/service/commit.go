@@ -19,20 +19,13 @@ func (s *Session) commit(ctx context.Context, q *api.CommitRequest) (*api.Commit
 	if err := s.admitGroup(q.Group); err != nil {
 		return nil, err
 	}
-	if len(q.Messages) > api.MaxCommitMessages {
-		return nil, fmt.Errorf("%w: %d messages: at most %d are allowed",
-			replica.ErrInvalid, len(q.Messages), api.MaxCommitMessages)
+	outputs, err := s.readOutputs(ctx, q)
+	if err != nil {
+		return nil, err
 	}
-	c := groups.Commit{Group: q.Group, Slot: int(q.Slot), Claim: q.Claim, After: q.AfterSeq, Release: q.Release}
-	c.Messages = make([]message.Entry, len(q.Messages))
-	for i, m := range q.Messages {
-		var err error
-		if c.Messages[i], err = batchEntry(m); err != nil {
-			return nil, fmt.Errorf("%w: message %d: %w", replica.ErrInvalid, i, err)
-		}
-		if message.IsRegister([]byte(m.Topic)) {
-			return nil, errRegisterTopic
-		}
+	c := groups.Commit{
+		Group: q.Group, Slot: int(q.Slot), Claim: q.Claim, After: q.AfterSeq, Release: q.Release, Letter: q.Letter,
+		Messages: outputs.entries, Deletions: s.replica.State(), Sift: outputs.sift,
 	}
 	if q.Failure != nil {
 		f, err := s.checkFailure(ctx, q.Failure)
@@ -46,18 +39,26 @@ func (s *Session) commit(ctx context.Context, q *api.CommitRequest) (*api.Commit
 		if err != nil {
 			return nil, err
 		}
-		c.Position = &p
+		c.Position, outputs.through = &p, p.Seq
+	}
+	if outputs.hasLetters {
+		done, err := s.groups.TakeLetterTurn(ctx, q.Group)
+		if err != nil {
+			return nil, err
+		}
+		defer done()
 	}
 	// A commit that waited here for a quota would be overtaken by a renewal, and would have to pay and wait again.
 	result, err := s.groups.Commit(quota.WithShortHold(ctx), s.writeUnit, s.mayRead, c)
 	if err != nil {
 		return nil, err
 	}
+	result.Outcome.Index = outputs.requestIndex(result.Outcome.Index)
 	if err := refusedOutputs(result.Outcome); err != nil {
 		return nil, err
 	}
 	out := &api.CommitResponse{Seq: result.Seq, Duplicate: result.Duplicate}
-	if len(q.Messages) > 0 && !result.Duplicate {
+	if len(q.Messages) > len(outputs.omitted) && !result.Duplicate {
 		out.FirstSeq = result.Outcome.Seq
 	}
 	return out, nil

@@ -74,9 +74,18 @@ func (s *Session) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *ui
 		}
 		defer func(start time.Time) { time.AfterFunc(deletionRest*time.Since(start), free) }(time.Now())
 	}
+	letters, recount, err := s.lettersOf(ctx, c.Filter)
+	if err != nil {
+		return nil, err
+	}
+	c.Copies = letters
 	removed, err := s.replica.AsLeader().Delete(ctx, c)
 	if err != nil {
 		return nil, err
+	}
+	recount()
+	if c.Erase {
+		_ = s.groups.ForgetRoots(ctx, c.Filter) // that only makes room
 	}
 	return &api.DeleteResponse{Seq: removed.End, Topics: removed.Topics, Erasure: removed.Erasure}, nil
 }

@@ -52,6 +52,7 @@ func (s *Service) Run(ctx context.Context) error {
 	defer watching.Wait()
 	watching.Go(func() { s.groupWatch.Run(ctx) })
 	watching.Go(func() { s.sweepSignIns(ctx) })
+	watching.Go(func() { s.groups.ForgetFailures(ctx, s.replica.State(), s.groupWatch.Leads) })
 	s.groups.Sweep(ctx, s.Backend().FindDead)
 	return nil
 }
@@ -325,6 +326,11 @@ func (s *Session) describeGroup(ctx context.Context, state groups.State, name st
 			Differs: g.Differs(m),
 		})
 	}
+	letters, err := s.describeLetters(state, name)
+	if err != nil {
+		return nil, err
+	}
+	out.DeadLetters = letters
 	return out, v.addLag(ctx, g, slots, out)
 }
 

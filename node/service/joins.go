@@ -71,6 +71,11 @@ func (s *Session) joinGroup(
 		return err
 	}
 	defer allowed.release()
+	if q.DeadLetter != "" {
+		if err := s.useRoot(ctx, g.Name, q.DeadLetter, g.Filters); err != nil {
+			return err
+		}
+	}
 	membership, err := s.groups.Join(ctx, s.writeUnit, s.mayRead, join)
 	if err != nil {
 		return err
@@ -79,8 +84,9 @@ func (s *Session) joinGroup(
 	defer s.metrics.groupMembers.Add(-1)
 	m := &member{
 		session: s, request: q, send: send, end: end, delivered: make(chan *api.SlotMessages),
-		claims: map[int]context.CancelFunc{},
+		claims: map[int]context.CancelFunc{}, retrier: newRetrier(s, join, membership.ID),
 	}
+	m.tasks.Go(func() { end(s.guard(func() error { return m.retrier.run(ctx) })) })
 	m.tasks.Go(func() { // a client that doesn't read can block the handler, but must still lose its slots
 		end(s.guard(func() error { return membership.Run(ctx) }))
 		membership.Close(ctx, s.life.Err() == nil && s.ready() == nil)
@@ -96,6 +102,11 @@ func (s *Session) configToJoin(ctx context.Context, q *api.JoinGroupRequest) (gr
 	config, err := s.groupConfig(ctx, q.Group)
 	if err != nil {
 		return config, err
+	}
+	if q.DeadLetter != "" { // a member that is refused must not create a group
+		if err := s.admitRoot(ctx, q.DeadLetter, config.Filters); err != nil {
+			return config, err
+		}
 	}
 	if q.Again {
 		return config, s.ensureGroup(ctx, groups.Config{Name: config.Name}, nil, false)
@@ -117,6 +128,7 @@ type member struct {
 	end       context.CancelCauseFunc
 	tasks     sync.WaitGroup
 	delivered chan *api.SlotMessages
+	retrier   *retrier
 	// claims has an entry for each slot that the member has ever claimed. The function ends the delivery.
 	claims map[int]context.CancelFunc
 }
@@ -143,6 +155,7 @@ func (m *member) run(ctx context.Context, membership *groups.Membership) error {
 				out.Event, err = m.follow(ctx, e)
 			}
 		case out.Delivered = <-m.delivered:
+		case out.Retry = <-m.retrier.offers:
 		case <-silence.C:
 			err = s.ready() // a node that is cut off can't claim slots, so it sends the member to another one
 		case <-ctx.Done():
@@ -174,6 +187,7 @@ func (m *member) follow(ctx context.Context, e groups.Event) (*api.SlotEvent, er
 		return out, nil
 	}
 	out.Slot.Group, out.Slot.Claim = e.Group.Name, e.Claim
+	m.retrier.told.Store(number, e.Claim)
 	out.Filters = e.Group.Filters
 	out.Position = e.Group.Resume(e.Slot, m.session.cluster()).String()
 	out.Seq = e.Slot.Position.Seq

@@ -18,6 +18,7 @@ type consumerState string
 const (
 	stateStuck   consumerState = "stuck"   // a slot is held up, or doesn't move although there are members
 	stateStopped consumerState = "stopped" // there are no members, and messages wait
+	stateFailed  consumerState = "failed"  // dead letters wait
 	stateBehind  consumerState = "behind"
 	stateUnknown consumerState = "unknown" // the caller can't measure the lag
 	stateIdle    consumerState = "idle"    // there are no members, and no messages wait
@@ -25,7 +26,9 @@ const (
 )
 
 // consumerStates has the worst state first.
-var consumerStates = []consumerState{stateStuck, stateStopped, stateBehind, stateUnknown, stateIdle, stateOK}
+var consumerStates = []consumerState{
+	stateStuck, stateStopped, stateFailed, stateBehind, stateUnknown, stateIdle, stateOK,
+}
 
 func (s consumerState) rank() int { return slices.Index(consumerStates, s) }
 
@@ -63,6 +66,7 @@ type groupSummary struct {
 	StuckSlots  int            `json:"stuck_slots"`
 	Members     int            `json:"members"`
 	Standbys    int            `json:"standbys"`
+	DeadLetters uint64         `json:"dead_letters,omitempty"`
 	Lag         map[string]any `json:"lag,omitempty"`
 	LagError    string         `json:"lag_error,omitempty"`
 
@@ -73,7 +77,10 @@ func summarize(g *api.Group) *groupSummary {
 	s := &groupSummary{
 		Name: g.Name, Filters: g.Filters[:min(len(g.Filters), summaryFilters)], FilterCount: len(g.Filters),
 		State: stateOf(g, g.Lag, g.Slots...), Slots: len(g.Slots), Members: len(g.Members),
-		LagError: g.LagError, lag: g.Lag,
+		LagError: g.LagError, lag: g.Lag, DeadLetters: g.DeadLetters.GetWaiting(),
+	}
+	if s.DeadLetters > 0 && s.State.rank() > stateFailed.rank() {
+		s.State = stateFailed
 	}
 	for _, slot := range g.Slots {
 		if stateOf(g, slot.Lag, slot) == stateStuck {

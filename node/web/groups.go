@@ -20,8 +20,11 @@ var (
 	groupParameters = append([]string{"filter", "slots", "key_levels", "kind"}, startParameters...)
 	joinParameters  = []string{
 		"member", "member_id", "claims", "timeout", "deliver", "allow_gaps", "compress", "deletions", "keep_layout", "again",
+		"dead_letter",
 	}
-	commitParameters = []string{"slot", "claim", "position", "after", "release", "failed", "topic", "reason", "gap"}
+	commitParameters = []string{
+		"slot", "claim", "position", "after", "release", "failed", "topic", "reason", "gap", "dead_letter", "letter",
+	}
 )
 
 type groupPage struct {
@@ -214,7 +217,8 @@ func (x *exchange) commit() error {
 	after, afterErr := x.number("after", 0, unlimited)
 	release, releaseErr := x.flag("release")
 	failure, failureErr := x.failure()
-	if err := cmp.Or(slotErr, claimErr, afterErr, releaseErr, failureErr); err != nil {
+	letter, letterErr := x.number("letter", 1, unlimited)
+	if err := cmp.Or(slotErr, claimErr, afterErr, releaseErr, failureErr, letterErr); err != nil {
 		return err
 	}
 	messages, err := x.batch(service.Commit)
@@ -223,7 +227,7 @@ func (x *exchange) commit() error {
 	}
 	q := &api.CommitRequest{
 		Group: x.name, Slot: uint32(slot), Claim: claim, Position: x.query.Get("position"), Messages: messages,
-		Release: release, Failure: failure,
+		Release: release, Failure: failure, DeadLetter: x.query.Get("dead_letter"), Letter: letter,
 	}
 	if x.query.Has("after") {
 		q.AfterSeq = &after
@@ -255,7 +259,7 @@ func (x *exchange) joinRequest() (q *api.JoinGroupRequest, err error) {
 			return nil, err
 		}
 	}
-	q.Text = q.Deliver
+	q.Text, q.DeadLetter = q.Deliver, x.query.Get("dead_letter")
 	var errs [4]error
 	q.AllowGaps, errs[0] = x.flag("allow_gaps")
 	q.Deletions, errs[1] = x.flag("deletions")
@@ -319,6 +323,8 @@ func (f *feed) takeJoined(r *api.JoinGroupResponse) bool {
 			}
 		}
 		f.addObject(strings.ToLower(e.Kind.String()), ofClaim{e.Slot.GetNumber(), e.Claim}.with(fields))
+	case r.Retry != nil:
+		f.addRetry(r.Retry)
 	case r.Delivered != nil:
 		f.addDelivered(ofClaim{r.Delivered.Slot, r.Delivered.Claim}, r.Delivered.Read)
 	default:

@@ -114,6 +114,9 @@ type line struct {
 	Expect        *uint64         `json:"expect"`
 	Unchanged     filterList      `json:"unchanged"`
 	Since         *uint64         `json:"since"`
+	InputTopic    string          `json:"input_topic"`
+	InputSeq      uint64          `json:"input_seq"`
+	Failure       string          `json:"failure"`
 }
 
 // filterList holds the filters of a condition. Like headers, they can need far more memory than their JSON.
@@ -148,6 +151,7 @@ func decodeMessage(d *json.Decoder) (*api.Message, error) {
 			message.Size(message.MaxHeaderBytes))
 	}
 	m := &api.Message{Topic: in.Topic, Text: in.Payload, Payload: in.PayloadBase64, ExpectedLastSeq: in.Expect}
+	m.InputTopic, m.InputSeq, m.Failure = in.InputTopic, in.InputSeq, in.Failure
 	var err error
 	if m.Unchanged, err = unchanged(in.Unchanged, in.Since); err != nil {
 		return nil, err

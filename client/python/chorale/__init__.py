@@ -45,6 +45,7 @@ from ._errors import (
     ViolationError,
 )
 from ._groups import Failure, Group, GroupMember, GroupSlot, Input, Lag, Skip, Skipped
+from ._letters import DeadLetter
 from ._member import ConsumerOptions
 from ._settings import Options
 from ._sync import Client, Publisher, Subscription, dial
@@ -78,6 +79,7 @@ __all__ = [
     "ConditionError",
     "Consumer",
     "ConsumerOptions",
+    "DeadLetter",
     "DeleteResult",
     "Deletion",
     "DeletionPreview",

@@ -1,21 +1,24 @@
 """The work of a group's member on one slot: reading, handling and committing."""
 
 import asyncio
+import itertools
 import logging
 import math
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
+from datetime import UTC, datetime
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from . import _errors as errors
 from . import _groups, _loop, _outputs
+from ._calls import Call, Handler
 from ._cluster import Cluster, chance
 from ._groups import Input, Query
 from ._io import Steps, process
-from ._subscribe import Event, OnExpired, Source, SubscribeOptions
-from ._types import Delivery, resume
+from ._subscribe import Event, OnDeleted, OnExpired, Source, SubscribeOptions
+from ._types import Delivery, decode_delivery, resume
 
 T = TypeVar("T")
 OnFailure: TypeAlias = Callable[[Input, Exception], object]
@@ -26,7 +29,10 @@ _LINGER_SECONDS = 0.02  # a position without outputs waits this long for later o
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.1, 10.0  # seconds between two attempts
 # The handler waits while it is this far ahead of the commit in flight.
 _AHEAD_MESSAGES, _AHEAD_BYTES = 10_000, 1 << 20
+_INPUT_WEIGHT = 32  # inputs stay in memory too; this many of their bytes count as one
+_SLOW_SECONDS = 5  # after this long, a call is reported to operators
 _DELIVERY_FIELDS = [f.name for f in fields(Delivery)]
+DEFAULT_ATTEMPTS = 3
 
 _log = logging.getLogger("chorale")
 
@@ -41,7 +47,26 @@ class Settings:
     dead_letter: str | None
     on_failure: OnFailure | None
     on_expired: OnExpired | None
+    on_deleted: OnDeleted | None
     stopped: bool = False
+
+    def gives_up(self, m: Input) -> bool:
+        """Whether an input that has just failed becomes a dead letter."""
+        if m.letter:  # it must not hold up the other letters
+            return m.attempt >= (self.attempts or 1)
+        return bool(self.dead_letter and m.topic) and m.attempt >= (self.attempts or math.inf)
+
+    def failed(self, m: Input, error: Exception) -> None:
+        """Tell the program of a failed attempt."""
+        if self.on_failure:
+            self.on_failure(m, error)
+            return
+        text = "group %s: attempt %d for seq %d (%s) has failed, and "
+        if self.gives_up(m):
+            text += "it becomes a dead letter: see chorale groups dead-letters"
+        else:
+            text += "it holds up its slot: fix the cause, or use chorale groups skip"
+        _log.warning(text, self.group, m.attempt, m.seq, m.topic or "no message", exc_info=error)
 
     async def persist(self, steps: Callable[[], Steps[T]]) -> T:
         """Repeat a call until a node gives a final answer."""
@@ -58,15 +83,27 @@ class Settings:
 
 
 class _Handled(NamedTuple):
-    event: Event
+    seq: int
+    position: str
     outputs: list[bytes]
+    size: int
+    input: Input | None  # kept for outputs, and for a dead letter
+
+
+def _pause_after(attempt: int) -> float:
+    return min(_FIRST_PAUSE * (1 << min(attempt - 1, 10)), _LONGEST_PAUSE)
+
+
+def _failure(m: Input, reason: str) -> Query:
+    return {"failed": m.seq, "topic": m.topic or None, "reason": reason[:300]}
 
 
 class Claim:
     """One task reads messages and has them handled. Others commit, and renew the claim.
 
-    `inputs`, `succeeded` and `failed` belong to the handler, and may run in another thread. They
-    pass their results on through `_uncommitted`. Everything else runs in the event loop.
+    `calls`, `succeeded` and `failed` belong to the handler, and may run in another thread. They
+    pass their results on through `_uncommitted` and `_failure`. Everything else runs in the event
+    loop.
     """
 
     _handled: Event  # all events up to this one were handled
@@ -81,8 +118,16 @@ class Claim:
         self._settings, self._process = settings, process()
         self._loop = asyncio.get_running_loop()
         self.ended: asyncio.Future[None] = self._loop.create_future()  # handle no more messages
-        self._aborted = self._releasing = False
+        self._aborted = self._releasing = self._at_gap = False
+        self.lost = False  # the cluster has ended the claim
         self._attempt, self._pause = 1, 0.0
+        self._narrowed = 0, 0  # up to this seq, a batch has at most this many messages
+        self._call: Call | None = None  # the one that is running
+        self._failure: deque[Query] = deque(maxlen=1)  # to report after the commits
+        self._refused = False  # the cluster refuses outputs, so the handler waits
+        self._letters: deque[Input] = deque()  # to retry
+        self._last_letter = 0
+        self._offered: asyncio.Future[None] = self._loop.create_future()
         self._uncommitted: deque[_Handled] = deque()
         self._bytes_added = self._bytes_taken = 0  # each thread writes only one of them
         self._committed: int = claimed["seq"]
@@ -92,55 +137,115 @@ class Claim:
         self.worker.add_done_callback(lambda _: self._added.set())
         self.task = asyncio.create_task(self._run())  # it ends last
 
-    def inputs(self) -> Iterator[Input]:
-        """Yield the messages of one turn. Call `succeeded` or `failed` after each."""
+    def calls(self, handler: Handler) -> Iterator[Call]:
+        """Yield the calls of one turn. Call `succeeded` or `failed` after each."""
         until = time.monotonic() + _TURN_SECONDS
-        while self._may_continue() and (event := self._handled.next):
+        while self._may_continue() and (call := self._next_call(handler)):
+            self._call = call
+            yield call
+            self._call = None
+            if time.monotonic() >= until:
+                return
+
+    def _next_call(self, handler: Handler) -> Call | None:
+        if self._letters:
+            inputs, events = [self._letters[0]], [self._handled]
+        else:
+            if not (event := self._next_event()):
+                return None
+            if event.deletion and self._settings.on_deleted:
+                m = self._no_message(event.deletion.seq)
+                return Call(self._settings.on_deleted, event.deletion, [m], [event])
+            through, narrowed = self._narrowed
+            limit = narrowed if event.seq <= through else handler.max_batch or 1
+            inputs, events = [], []
+            while event and len(events) < limit and not (event.gaps or event.deletion):
+                if event.message:
+                    inputs.append(self._input(event.message))
+                    events.append(event)
+                event = event.next
+        return Call(handler.function, inputs[:] if handler.max_batch else inputs[0], inputs, events)
+
+    def _next_event(self) -> Event | None:
+        """Pass all events that need no call, and return the next one."""
+        while event := self._handled.next:
             if event.gaps:
                 self._report_gap(event)
-            elif event.message is None:
-                self._handled = event
+            elif self._needs_call(event):
+                return event
             else:
-                message = {name: getattr(event.message, name) for name in _DELIVERY_FIELDS}
-                yield Input(**message, slot=self.slot, claim=self.token, attempt=self._attempt)
-                if time.monotonic() >= until:
-                    return
+                self._handled = event
+        return None
 
-    def succeeded(self, outputs: list[bytes]) -> None:
-        """Mark the next event as handled."""
-        event = self._handled.next
-        assert event
-        self._bytes_added += sum(map(len, outputs))
-        self._uncommitted.append(_Handled(event, outputs))
-        self._handled, self._attempt = event, 1
+    def _needs_call(self, event: Event) -> bool:
+        return bool(event.message or event.deletion and self._settings.on_deleted)
+
+    def _input(self, d: Delivery) -> Input:
+        message = {name: getattr(d, name) for name in _DELIVERY_FIELDS}
+        return Input(**message, slot=self.slot, claim=self.token, attempt=self._attempt)
+
+    def _no_message(self, seq: int) -> Input:
+        """Return what on_failure gets for a gap or a deletion."""
+        return self._input(Delivery(seq, 0, datetime.now(UTC), "", (), b""))
+
+    def succeeded(self, call: Call, outputs: list[list[bytes]]) -> None:
+        """Mark the inputs of a call as handled."""
+        for m, event, lines in zip(call.inputs, call.events, outputs):
+            self._add(event, lines, m if lines or m.letter else None)
+        if call.inputs[0].letter:
+            self._letters.popleft()
+        else:
+            self._attempt = 1
+
+    def _add(self, event: Event, outputs: list[bytes], m: Input | None = None) -> None:
+        size = sum(map(len, outputs)) + len(m.payload) // _INPUT_WEIGHT if m else 0
+        self._bytes_added += size
+        self._uncommitted.append(_Handled(event.seq, event.position, outputs, size, m))
+        self._handled = event
         if len(self._uncommitted) == 1:  # otherwise the commits are still under way
             _loop.call_soon(self._loop, self._added.set)
 
-    def failed(self, m: Input, error: Exception) -> None:
-        """Plan another attempt, or give up on the message. That raises the error, or stores it."""
-        s = self._settings
+    def failed(self, call: Call, error: Exception) -> None:
+        """Halve a batch, plan another attempt, or give up on the message."""
+        s, m = self._settings, call.inputs[-1]
         if self._aborted:  # the handler was interrupted, so the message isn't to blame
             return
-        if s.on_failure:
-            s.on_failure(m, error)
-        else:
-            text = "group %s: attempt %d for message %d of %s has failed"
-            _log.warning(text, s.group, m.attempt, m.seq, m.topic, exc_info=error)
-        if m.attempt != s.attempts:
-            self._attempt += 1
-            self._pause = min(_FIRST_PAUSE * 2 ** min(m.attempt - 1, 10), _LONGEST_PAUSE)
-        elif s.dead_letter:
-            self.succeeded(_outputs.encode(_outputs.dead_letter(s.dead_letter, s.group, m, error)))
-        else:
-            error.add_note(f"Message {m.seq} of {m.topic} keeps failing. See dead_letter.")
-            raise error
+        if not m.letter:
+            self._narrowed = m.seq, max(len(call.inputs) // 2, 1)
+        if len(call.inputs) > 1:
+            return
+        s.failed(m, error)
+        if s.gives_up(m):
+            self.succeeded(call, [_outputs.dead_letter(m, error)])
+            return
+        self._pause = _pause_after(m.attempt)
+        if m.letter:
+            self._letters[0] = replace(m, attempt=m.attempt + 1)
+            return
+        self._attempt += 1
+        if not m.topic:  # the error may name what was erased
+            self._report(_failure(m, "the member can't handle a deletion: see its log"))
+        elif not s.dead_letter or m.attempt >= DEFAULT_ATTEMPTS:
+            self._report(_failure(m, _outputs.reason(error)))
+
+    def _report(self, failure: Query) -> None:
+        self._failure.append(failure)
+        _loop.call_soon(self._loop, self._added.set)
+
+    def offer(self, retry: dict[str, Any]) -> None:
+        """Take a dead letter that the node has sent."""
+        if retry["letter"] != self._last_letter:
+            self._last_letter = retry["letter"]
+            m = self._input(decode_delivery(retry["input"]))
+            self._letters.append(replace(m, attempt=1, letter=self._last_letter))
+            _loop.wake(self._offered)
 
     def _report_gap(self, event: Event) -> None:
         if self._settings.on_expired:  # without it, all gaps are replaced messages
             self._settings.on_expired(event.gaps[0])
         event.gaps = event.gaps[1:]
-        if not event.gaps and event.message is None:
-            self.succeeded([])
+        if not event.gaps and not self._needs_call(event):
+            self._add(event, [])
 
     def _may_continue(self) -> bool:
         return self._process == process() and not (self._stops() or self._pause or self._is_ahead())
@@ -150,66 +255,116 @@ class Claim:
 
     def _is_ahead(self) -> bool:
         size = self._bytes_added - self._bytes_taken
-        return len(self._uncommitted) >= _AHEAD_MESSAGES or size >= _AHEAD_BYTES
+        return self._refused or len(self._uncommitted) >= _AHEAD_MESSAGES or size >= _AHEAD_BYTES
 
     def end(self, release: bool = False) -> None:
         """Let the handler finish its message, and commit."""
         self._releasing |= release
         _loop.wake(self.ended)
 
-    def abort(self) -> None:
+    def abort(self, lost: bool = False) -> None:
         """Cancel the handler if that is possible, and commit what it has finished."""
+        self.lost |= lost
         self.end()
         if not self._aborted:
             self._aborted = True
             self.worker.cancel()
 
     async def _work(self, claimed: dict[str, Any], turn: TakeTurn) -> None:
-        if self._former:
-            await asyncio.wait(self._former)
+        if self._former:  # a handler that ignores its cancellation must not hold up the slot
+            await asyncio.wait(self._former, timeout=_LONGEST_PAUSE)
         s, start = self._settings, resume(claimed["position"])
-        if s.dead_letter and any(_outputs.matches(f, s.dead_letter) for f in claimed["filters"]):
-            raise errors.InvalidError(
-                f"the group would read its own dead-letter topic {s.dead_letter}: "
-                f"choose a topic outside of {', '.join(claimed['filters'])}"
-            )
         slot = tuple((key, str(claimed[key])) for key in ("slot", "slots", "key_levels"))
-        options = SubscribeOptions(name=s.group, on_expired=s.on_expired, slot=slot)
+        slot += ("group", s.group), ("claim", str(self.token))
+        options = SubscribeOptions(
+            name=s.group, on_expired=s.on_expired, on_deleted=s.on_deleted, slot=slot
+        )
         source = Source(s.cluster, tuple(claimed["filters"]), options)
 
         async def subscribe() -> None:
-            self._handled, self._reading = await s.persist(lambda: source.open(start))
+            try:
+                self._handled, self._reading = await s.persist(lambda: source.open(start))
+            except errors.ExpiredError as e:
+                self._handled = Event(claimed["seq"], claimed["position"], 0, False)
+                self._stop_at_gap(e)
 
         try:
             await self._unless_ended(subscribe())
             while not self._stops():
-                await self._unless_ended(self._prepare(source))
+                if self._pause or self._is_ahead():
+                    await self._unless_ended(self._rest())
+                if not self._letters:
+                    self._offered = self._loop.create_future()
+                    await self._unless_ended(self._read(source), self._offered)
                 if not self._stops():
-                    await turn(self)
+                    await self._watched(turn)
         finally:
             source.scope.close()
 
-    async def _unless_ended(self, work: Coroutine[None, None, None]) -> None:
+    async def _watched(self, turn: TakeTurn) -> None:
+        """Take a turn, and report a call that doesn't return."""
+
+        def check(before: Call | None, seen: int) -> None:
+            nonlocal timer
+            call = self._call
+            seen = seen + 1 if call is before else 0
+            timer = self._loop.call_later(1, check, call, seen)
+            if call and seen == _SLOW_SECONDS and (m := call.inputs[0]).attempt == 1:
+                reason = "the handler hasn't returned yet"
+                if (n := len(call.inputs)) > 1:
+                    reason += f" from a batch of {n} messages, and any of them can be the cause"
+                if not m.letter:
+                    self._report(_failure(m, reason))
+
+        timer = self._loop.call_later(1, check, None, 0)
+        try:
+            await turn(self)
+        finally:
+            timer.cancel()
+
+    async def _unless_ended(
+        self, work: Coroutine[None, None, None], *others: "asyncio.Future[None]"
+    ) -> None:
         task = asyncio.create_task(work)
         try:
-            await asyncio.wait([task, self.ended], return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait([task, self.ended, *others], return_when=asyncio.FIRST_COMPLETED)
             if task.done():
                 task.result()
         finally:
             task.cancel()
 
-    async def _prepare(self, source: Source) -> None:
-        """Wait until the handler has something to do."""
+    async def _rest(self) -> None:
+        """Wait until the handler may continue."""
         await asyncio.sleep(self._pause)
         self._pause = 0
         while self._is_ahead():
             self._taken.clear()
             await self._taken.wait()
+
+    async def _read(self, source: Source) -> None:
+        """Wait until the handler has something to do. After a gap, that is never the case."""
+        if not self._at_gap:
+            try:
+                return await self._read_event(source)
+            except errors.ExpiredError as e:
+                self._stop_at_gap(e)
+        await asyncio.wait([self.ended])
+
+    def _stop_at_gap(self, error: errors.ExpiredError) -> None:
+        self._at_gap = True
+        m = self._no_message(self._handled.seq + 1)
+        self._settings.failed(m, error)
+        self._add(self._handled, [])
+        failure = _failure(m, "retention has deleted messages before the group handled them")
+        topic = None if error.gap.forgotten else error.gap.topic
+        self._report(failure | {"gap": "true", "topic": topic})
+
+    async def _read_event(self, source: Source) -> None:
         while True:
             if step := source.reporter.step(self._handled.seq, math.inf):
                 await _loop.wait(step)
             elif event := self._handled.next:
-                if event.message or event.gaps:
+                if event.gaps or self._needs_call(event):
                     return
                 self._handled = event  # an idle group commits nothing
             elif step := next(self._reading, None):
@@ -224,6 +379,9 @@ class Claim:
             while self._uncommitted or not self.worker.done():
                 if self._uncommitted:
                     await self._commit()
+                elif self._failure and not self._refused:
+                    if (failure := self._failure.pop())["failed"] > self._committed:
+                        await self._send(failure, [])
                 else:
                     await self._added.wait()
                     self._added.clear()
@@ -236,6 +394,7 @@ class Claim:
         except errors.RefusedError as e:
             if e.code != "CLAIM_LOST":
                 raise
+            self.lost = True
         finally:
             self.abort()
             keeper.cancel()
@@ -251,21 +410,58 @@ class Claim:
         if self._bytes_added == self._bytes_taken:
             await asyncio.wait([self.worker], timeout=_LINGER_SECONDS)
         batch = [self._uncommitted.popleft() for _ in range(len(self._uncommitted))]
-        self._bytes_taken += sum(len(line) for h in batch for line in h.outputs)
+        self._bytes_taken += sum(h.size for h in batch)
         self._taken.set()
-        try:
-            await self._store(batch)
-        except (errors.InvalidError, errors.DeniedError):
-            if len(batch) == 1:
-                raise
-            for one in batch:  # they may be too large together, or only one of them is refused
-                await self._store([one])
+        for _, part in itertools.groupby(batch, lambda h: h.input.letter if h.input else 0):
+            await self._store(list(part))
 
     async def _store(self, batch: list[_Handled]) -> None:
-        last = batch[-1].event
-        query = {"position": last.position, "after": self._committed}
-        await self._send(query, [line for h in batch for line in h.outputs])
-        self._committed = last.seq
+        """Commit. If the cluster refuses outputs, find their input, and commit what came before."""
+        if self._refused:  # the claim has ended at an earlier input
+            return
+        outputs = [line for h in batch for line in h.outputs]
+        if not (refusal := await self._try_commit(batch[-1], outputs)):
+            return
+        if half := len(batch) // 2:
+            await self._store(batch[:half])
+            await self._store(batch[half:])
+        else:
+            self._refused = True
+            self._refused = not await self._insist(batch[0], refusal)
+            self._taken.set()
+
+    async def _insist(self, h: _Handled, refusal: errors.Error | None) -> bool:
+        """Repeat a refused commit, or store a dead letter. Return False if the claim ends first."""
+        s, m = self._settings, h.input
+        while m and refusal:
+            s.failed(m, refusal)
+            if s.gives_up(m) and not await self._try_commit(h, _outputs.dead_letter(m, refusal)):
+                break
+            if not m.letter:
+                reason = f"the outputs of message {m.seq} were refused: {refusal}"
+                await self._send(_failure(m, reason), [])
+            await asyncio.wait([self.ended], timeout=_pause_after(m.attempt))
+            if self.ended.done():
+                return False
+            m = replace(m, attempt=m.attempt + 1)
+            refusal = await self._try_commit(h, h.outputs)
+        return True
+
+    async def _try_commit(self, last: _Handled, outputs: list[bytes]) -> errors.Error | None:
+        """Return an error that the outputs may have caused, and raise any other."""
+        query: Query = {"dead_letter": self._settings.dead_letter}
+        try:
+            if last.input and last.input.letter:
+                await self._send(query | {"letter": last.input.letter}, outputs)
+            else:
+                query |= {"position": last.position, "after": self._committed}
+                await self._send(query, outputs)
+                self._committed = last.seq
+        except (errors.InvalidError, errors.DeniedError, errors.RefusedError) as e:
+            if not outputs or e.code in ("CLAIM_LOST", "NO_GROUP"):
+                raise
+            return e
+        return None
 
     async def _send(self, query: Query, outputs: list[bytes]) -> None:
         s, query = self._settings, {"slot": self.slot, "claim": self.token} | query

@@ -3,17 +3,24 @@
 import asyncio
 import inspect
 import queue
+import signal
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 
 from . import _errors as errors
-from . import _loop, _member, _outputs
+from . import _loop, _member
+from ._calls import Handler
 from ._claim import Claim
 from ._groups import Input
 from ._io import process
 from ._outputs import Outputs
 
-Handler = Callable[[Input], Outputs]
+_GRACE_SECONDS = 2.0  # how long a handler may continue after its claim has ended
+
+
+class _Abandoned(BaseException):
+    """Interrupts a handler whose claim has ended, for example because its message was skipped."""
 
 
 class _Turn:
@@ -22,6 +29,7 @@ class _Turn:
     def __init__(self, claim: Claim) -> None:
         self.claim = claim
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.handling = False  # the program's code is running
         self._lock = threading.Lock()
 
     def take(self) -> bool:
@@ -31,13 +39,17 @@ class _Turn:
     def run(self, handler: Handler) -> None:
         if not self.take():
             return
-        for m in self.claim.inputs():
-            try:
-                outputs = _outputs.encode(handler(m))
-            except Exception as e:
-                self.claim.failed(m, e)
-            else:
-                self.claim.succeeded(outputs)
+        with suppress(_Abandoned):
+            for call in self.claim.calls(handler):
+                try:
+                    self.handling = True
+                    outputs = call.encode(call.function(call.argument))
+                except Exception as e:
+                    self.handling = False
+                    self.claim.failed(call, e)
+                else:
+                    self.handling = False
+                    self.claim.succeeded(call, outputs)
         _loop.call_soon(self.done.get_loop(), lambda: _loop.wake(self.done))
 
 
@@ -49,6 +61,8 @@ class _Background(threading.Thread):
         self.member = member
         self.turns: queue.SimpleQueue[_Turn | None] = queue.SimpleQueue()  # None comes last
         self.error: BaseException | None = None
+        self._caller: int | None = None  # the handler's thread, if a signal can interrupt it
+        self._abandoned: _Turn | None = None
 
     def run(self) -> None:
         try:
@@ -59,15 +73,44 @@ class _Background(threading.Thread):
 
     async def _request(self, claim: Claim) -> None:
         self.turns.put(turn := _Turn(claim))
-        await asyncio.wait([turn.done, claim.ended], return_when=asyncio.FIRST_COMPLETED)
-        if not turn.take():
-            await turn.done
+        try:
+            await asyncio.wait([turn.done, claim.ended], return_when=asyncio.FIRST_COMPLETED)
+            if not turn.take():
+                await turn.done
+        finally:
+            if claim.lost:
+                asyncio.get_running_loop().call_later(_GRACE_SECONDS, self._abandon, turn)
+
+    def _abandon(self, turn: _Turn) -> None:
+        if turn.handling and (caller := self._caller):
+            self._abandoned = turn
+            signal.pthread_kill(caller, signal.SIGURG)
+
+    def _interrupt(self, *_: object) -> None:
+        if (turn := self._abandoned) and turn.handling:
+            turn.handling = False
+            raise _Abandoned
+
+    @contextmanager
+    def interrupting(self) -> Iterator[None]:
+        """Let this thread interrupt the caller's. Python allows that only for the main thread."""
+        free = hasattr(signal, "SIGURG") and signal.getsignal(signal.SIGURG) == signal.SIG_DFL
+        if not free or threading.current_thread() is not threading.main_thread():
+            yield
+            return
+        try:
+            signal.signal(signal.SIGURG, self._interrupt)
+            self._caller = threading.get_ident()
+            yield
+        finally:
+            self._caller = None
+            signal.signal(signal.SIGURG, signal.SIG_DFL)  # which ignores it
 
 
 class Consumer(_member.Consumer):
     """Handles the messages of a group, together with the group's other members."""
 
-    def run(self, handler: Handler) -> None:
+    def run(self, handler: Callable[[Input], Outputs]) -> None:
         """Join the group, and call `handler` for each message of this member's slots until `stop`.
 
         The handler returns or yields messages, or returns None. These outputs are stored exactly
@@ -75,29 +118,35 @@ class Consumer(_member.Consumer):
         message again; see `ConsumerOptions`. Its other effects happen at least once.
 
         The handler runs in the caller's thread, so it gets one message at a time. It may take as
-        long as it needs. Several threads can call `run`, and each is a member of its own.
+        long as it needs. Several threads can call `run`, and each is a member of its own. In the
+        main thread, a handler is interrupted if its message is skipped or its slot is lost.
 
         If an exception such as KeyboardInterrupt ends the call, the handled messages are committed
         first. The call raises NoGroupError if the group is deleted, and ClosedError if the client
         is closed.
         """
-        if inspect.iscoroutinefunction(handler) or inspect.isasyncgenfunction(handler):
-            raise errors.InvalidError("the handler is an async function: use chorale.aio")
-        if not callable(handler):
-            raise errors.InvalidError(f"the handler is a {type(handler).__name__}: pass a function")
-        background, parent = _Background(self._member()), process()
+        self._run(Handler(handler))
+
+    def run_batches(
+        self, handler: Callable[[list[Input]], Iterable[Outputs] | None], *, max_batch: int = 500
+    ) -> None:
+        """Like `run`, but pass the messages of a slot that have arrived, at most `max_batch`.
+
+        The handler returns None, or a list with the outputs of each input. If it raises an
+        Exception, it gets smaller batches until the bad message is alone. Only those attempts
+        count. A batch that hangs can't be narrowed, so give your calls a timeout.
+        """
+        self._run(Handler(handler, max_batch or 0))
+
+    def _run(self, handler: Handler) -> None:
+        for f in handler.function, self._settings.on_deleted:
+            if inspect.iscoroutinefunction(f) or inspect.isasyncgenfunction(f):
+                raise errors.InvalidError("a handler is an async function: use chorale.aio")
+        background = _Background(self._member())
         try:
             background.start()
-            while process() == parent:
-                try:
-                    turn = background.turns.get(timeout=1)  # the other thread may get a signal
-                except queue.Empty:
-                    continue
-                if turn is None:
-                    break
-                turn.run(handler)
-            else:
-                raise errors.ClosedError("run belongs to the process that has forked this one")
+            with background.interrupting():
+                _take_turns(background, handler)
         finally:
             background.member.interrupted = True  # no signal handler can run before this line
             background.member.wake()
@@ -105,3 +154,16 @@ class Consumer(_member.Consumer):
                 background.join()
         if background.error:
             raise background.error
+
+
+def _take_turns(background: _Background, handler: Handler) -> None:
+    parent = process()
+    while process() == parent:
+        try:
+            turn = background.turns.get(timeout=1)  # the other thread may get a signal
+        except queue.Empty:
+            continue
+        if turn is None:
+            return
+        turn.run(handler)
+    raise errors.ClosedError("run belongs to the process that has forked this one")

@@ -20,12 +20,14 @@ class Input(Delivery):
     """A message that a consumer passes to its handler.
 
     `claim` is higher than all earlier claims of the slot, so other systems can use it as a fencing
-    token. `attempt` counts from 1, and starts again with each claim.
+    token. `attempt` counts from 1, and starts again with each claim. `letter` is 0, or the ID of
+    the dead letter that is being retried. Such a message comes after later ones of its topic.
     """
 
     slot: int
     claim: int
     attempt: int
+    letter: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,7 +124,7 @@ class Group:
     """A consumer group. `slots` is indexed by the number of the slot.
 
     If you ask for the lag, the group and its slots have one, or else `lag_error` says why not.
-    `kind` is "workers", "service" or "mqtt".
+    `kind` is "workers", "service" or "mqtt". `dead_letters` counts those that wait.
     """
 
     name: str
@@ -134,6 +136,7 @@ class Group:
     lag_error: str
     kind: str
     skips: tuple[Skip, ...]
+    dead_letters: int
 
 
 def target(path: str, query: Query) -> str:
@@ -218,6 +221,7 @@ def _group(g: dict[str, Any]) -> Group:
         lag_error=g["lag_error"],
         kind=g["kind"],
         skips=tuple(map(_skip, g["skips"])),
+        dead_letters=g.get("dead_letters", {}).get("waiting", 0),
     )
 
 

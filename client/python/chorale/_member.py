@@ -9,13 +9,13 @@ from typing import Any, TypedDict
 
 from . import _errors as errors
 from . import _groups, _loop, _outputs
-from ._claim import Claim, OnFailure, Settings, TakeTurn
+from ._claim import DEFAULT_ATTEMPTS, Claim, OnFailure, Settings, TakeTurn
 from ._cluster import Cluster, Request, chance, escape
 from ._groups import Query
 from ._http import Response
 from ._io import Broken, Scope, Steps
 from ._settings import Node
-from ._subscribe import OnExpired, parse_event
+from ._subscribe import OnDeleted, OnExpired, parse_event
 from ._types import Start
 
 
@@ -26,13 +26,18 @@ class ConsumerOptions(TypedDict, total=False):
     member: a name for people. The default is host:pid.
     timeout: after how many seconds a paused member loses its slots, 1 to 600. It is also the time
         to finish a message when another member needs the slot. The default is 10.
-    attempts: how often the handler is called for a message. The default is 3, and None means no
-        limit. The pause begins with 0.1 s, and doubles up to 10 s. The slot waits meanwhile.
-    dead_letter: the topic that gets a copy of a message after its last attempt. Without it, `run`
-        raises the handler's exception, and the message stays the next one of its slot.
-    on_failure: a plain function that gets the Input and the exception of each failed attempt.
-        Without it, the logger `chorale` warns.
-    on_expired: see `Client.subscribe`. Without it, `run` raises ExpiredError at a gap.
+    dead_letter: lets a slot continue after a message has failed `attempts` times. The message is
+        copied to the topic dead_letter/TOPIC; see `Client.retry_dead_letters`. Without it, the
+        message holds up its slot until it succeeds, or an operator skips it.
+    attempts: the default is 3, and None means no limit. The pause after a failure begins with
+        0.1 s, and doubles up to 10 s.
+    on_failure: a plain function that gets the Input and the exception of each failed attempt, from
+        any thread. For a gap or a deletion, the topic is empty. Without it, the logger `chorale`
+        warns.
+    on_expired: see `Client.subscribe`. Without it, a gap holds up its slot until it is skipped.
+    on_deleted: gets each Deletion like a handler, so that you can remove your own copies. Each slot
+        that may have such topics calls it. Remove only what came from messages before its seq.
+        Erasures wait for groups that have this option.
     """
 
     slots: int
@@ -44,6 +49,7 @@ class ConsumerOptions(TypedDict, total=False):
     dead_letter: str | None
     on_failure: OnFailure | None
     on_expired: OnExpired | None
+    on_deleted: OnDeleted | None
 
 
 class Consumer:
@@ -57,10 +63,11 @@ class Consumer:
         self._settings = Settings(
             cluster,
             group,
-            get("attempts", 3),
+            get("attempts", DEFAULT_ATTEMPTS),
             get("dead_letter"),
             get("on_failure"),
             get("on_expired"),
+            get("on_deleted"),
         )
         self._config = _groups.config(filters, get("start"), get("slots"), get("key_levels"))
         self._options = options
@@ -78,6 +85,8 @@ class Consumer:
     def _member(self) -> "Member":
         name = self._options.get("member") or f"{socket.gethostname():.64}:{os.getpid()}"
         query: Query = {"member": name, "member_id": uuid.uuid4().hex[:16], "deliver": "false"}
+        query["dead_letter"] = self._settings.dead_letter
+        query["deletions"] = "true" if self._settings.on_deleted else None
         if (timeout := self._options.get("timeout")) is not None:
             query["timeout"] = f"{timeout:f}s"
         return Member(self._settings, self._config, query, self._members)
@@ -88,7 +97,7 @@ def _check(options: ConsumerOptions) -> None:
         if key not in ConsumerOptions.__annotations__:
             known = ", ".join(ConsumerOptions.__annotations__)
             raise errors.InvalidError(f"unknown option {key}: use {known}")
-        if inspect.iscoroutinefunction(value):
+        if inspect.iscoroutinefunction(value) and key != "on_deleted":
             raise errors.InvalidError(f"{key} is an async function: pass a plain function")
     attempts = options.get("attempts")
     if attempts is not None and not (isinstance(attempts, int) and attempts >= 1):
@@ -189,7 +198,7 @@ class Member:
     async def _stay_joined(self, turn: TakeTurn) -> None:
         cluster = self._settings.cluster
         node, response = await _loop.run(self._join())
-        self._config = {}  # a failover must not create a deleted group again
+        self._query["again"] = "true"  # a failover must not create a deleted group again
         while True:
             try:
                 while True:
@@ -220,7 +229,7 @@ class Member:
             self._cluster_id = e["cluster_id"]
         elif kind == "claimed":
             if claim:
-                claim.abort()
+                claim.abort(lost=True)
             if not self._ending.is_set():
                 self._claims[e["slot"]] = claim = Claim(self._settings, e, turn, claim)
                 self._tasks.add(claim.task)
@@ -231,5 +240,7 @@ class Member:
             claim.end(release=True)
         elif kind == "renew":
             claim.renew.set()
+        elif kind == "retry":
+            claim.offer(e)
         elif kind == "lost":
-            claim.abort()
+            claim.abort(lost=True)

@@ -4,13 +4,14 @@ The client checks outputs itself, because a node could refuse them only after th
 on. So an input that leads to an invalid output fails like any other.
 """
 
+import json
 import re
 from collections.abc import Iterable, Mapping
 from typing import TypeAlias
 
 from ._errors import InvalidError
 from ._groups import Input
-from ._types import Header, Message, encode_messages
+from ._types import Message, encode_messages
 
 Outputs: TypeAlias = Iterable[Message] | Message | None
 
@@ -33,17 +34,7 @@ def check_topic(name: str) -> None:
         raise InvalidError(f"invalid topic {name!r:.100}: names that begin with _ are reserved")
 
 
-def matches(filter: str, topic: str) -> bool:
-    levels = topic.split("/")
-    for wanted in filter.split("/"):
-        if wanted == "**":
-            return True
-        if not levels or wanted not in (levels.pop(0), "*"):
-            return False
-    return not levels
-
-
-def encode(outputs: Outputs) -> list[bytes]:
+def encode(outputs: Outputs, source: Input) -> list[bytes]:
     """Return a line of JSON for each output. If the handler is a generator, this runs it."""
     if outputs is None:
         return []
@@ -60,23 +51,20 @@ def encode(outputs: Outputs) -> list[bytes]:
         size += _size(m.topic) + _header_bytes(m) + _size(m.payload)
     if len(messages) > _MAX_MESSAGES or size > _MAX_BYTES:
         raise InvalidError("the outputs are too large: at most 65,000 with 16 MiB are allowed")
-    return lines
+    origin = f', "input_seq": {source.seq}, "input_topic": {json.dumps(source.topic)}}}'.encode()
+    return [line[:-1] + origin for line in lines]
 
 
-def dead_letter(topic: str, group: str, m: Input, error: Exception) -> Message:
-    """Copy a message. If its own headers don't fit after the new ones, leave out the last ones."""
+def dead_letter(m: Input, error: Exception) -> list[bytes]:
+    """Return the output that asks the node to store an input as a dead letter."""
+    [line] = encode_messages([Message(m.topic, m.payload, headers=m.headers)])
+    failure = f', "input_seq": {m.seq}, "failure": {json.dumps(reason(error))}}}'
+    return [line[:-1] + failure.encode()]
+
+
+def reason(error: Exception) -> str:
     text = f"{type(error).__name__}: {error}".encode(errors="replace")
-    headers = [
-        Header("chorale-error", text[:_MAX_ERROR_BYTES]),
-        Header("chorale-group", group.encode()),
-        Header("chorale-topic", m.topic.encode()),
-        Header("chorale-seq", b"%d" % m.seq),
-        *m.headers,
-    ]
-    copy = Message(topic, m.payload, headers=headers)
-    while not _fit(copy):
-        headers.pop()
-    return copy
+    return text[:_MAX_ERROR_BYTES].decode(errors="ignore")
 
 
 def _pairs(m: Message) -> Iterable[tuple[str, bytes | str]]:

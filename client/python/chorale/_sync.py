@@ -6,12 +6,13 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Self, TypeVar, Unpack, cast
 
-from . import _deletion, _groups, _publish, _subscribe
+from . import _deletion, _groups, _letters, _publish, _subscribe
 from ._cluster import Cluster
 from ._consumer import Consumer
 from ._deletion import DeleteResult, DeletionPreview, ErasureBatch
 from ._groups import Group
 from ._io import Lookup, Step, Steps
+from ._letters import DeadLetter
 from ._member import ConsumerOptions
 from ._settings import Options
 from ._subscribe import Event, OnDeleted, OnExpired, OnLive
@@ -402,6 +403,26 @@ class Client:
     def delete_group(self, name: str) -> bool:
         """Delete a group with its positions, and report whether it existed. See `seek_group`."""
         return self._call(_groups.delete(self._cluster, name))
+
+    def dead_letters(self, name: str, *, after: int = 0, limit: int = 100) -> list[DeadLetter]:
+        """List the oldest dead letters of a group that wait, and whose IDs are above `after`."""
+        return self._call(_letters.find(self._cluster, name, after, limit))
+
+    def retry_dead_letters(
+        self, name: str, *, id: int | None = None, through: int | None = None
+    ) -> int:
+        """Have a group's members handle dead letters again, and return their number.
+
+        Select one `id`, those up to the ID `through`, or by default all. The call doesn't wait for
+        the members. No other reader gets the messages again, and outputs are stored exactly once.
+        """
+        return self._call(_letters.retry(self._cluster, name, id, through))
+
+    def drop_dead_letters(
+        self, name: str, *, id: int | None = None, through: int | None = None
+    ) -> int:
+        """Give up on dead letters for good, and return their number. See `retry_dead_letters`."""
+        return self._call(_letters.drop(self._cluster, name, id, through))
 
     def status(self) -> dict[str, Any]:
         """Return the state of one node. The schema Status in /v1/openapi.json lists the fields."""

@@ -14,12 +14,14 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, Self, TypeVar, Unpack
 
 from . import _errors as errors
-from . import _deletion, _groups, _loop, _member, _outputs, _publish, _subscribe
+from . import _deletion, _groups, _letters, _loop, _member, _publish, _subscribe
+from ._calls import Handler
 from ._claim import Claim
 from ._cluster import Cluster
 from ._deletion import DeleteResult, DeletionPreview, ErasureBatch
 from ._groups import Group, Input
 from ._io import Step, Steps
+from ._letters import DeadLetter
 from ._member import ConsumerOptions
 from ._outputs import Outputs
 from ._settings import Options
@@ -158,26 +160,40 @@ class Consumer(_member.Consumer):
         `ConsumerOptions`. Its other effects happen at least once.
 
         Each slot has its own task. The handler may take as long as it needs, unless it blocks the
-        event loop. It is canceled if its slot is lost.
+        event loop. It is canceled if its slot is lost, or its message is skipped.
 
         If you cancel the call, it cancels the handlers, and commits the handled messages. It raises
         NoGroupError if the group is deleted, and ClosedError if the client is closed.
         """
-        if not callable(handler):
-            raise errors.InvalidError(f"the handler is a {type(handler).__name__}: pass a function")
+        await self._run(Handler(handler))
 
+    async def run_batches(
+        self,
+        handler: Callable[[list[Input]], Awaitable[Iterable[Outputs] | None]],
+        *,
+        max_batch: int = 500,
+    ) -> None:
+        """Like `run`, but pass the messages of a slot that have arrived, at most `max_batch`.
+
+        The handler returns None, or a list with the outputs of each input. If it raises an
+        Exception, it gets smaller batches until the bad message is alone. Only those attempts
+        count. A batch that hangs can't be narrowed, so give your calls a timeout.
+        """
+        await self._run(Handler(handler, max_batch or 0))
+
+    async def _run(self, handler: Handler) -> None:
         async def turn(claim: Claim) -> None:
-            for m in claim.inputs():
+            for call in claim.calls(handler):
                 try:
-                    result = handler(m)
-                    if is_async := inspect.isawaitable(result):
-                        outputs = _outputs.encode(await result)
+                    result = call.function(call.argument)
+                    is_async = inspect.isawaitable(result)
+                    outputs = call.encode(await result if is_async else None)
                 except Exception as e:
-                    claim.failed(m, e)
+                    claim.failed(call, e)
                 else:
-                    if not is_async:
+                    if not is_async and call.function is handler.function:
                         raise errors.InvalidError("the handler must be async, and must not yield")
-                    claim.succeeded(outputs)
+                    claim.succeeded(call, outputs)
                 await asyncio.sleep(0)  # a handler that never waits would hold up the commits
 
         await self._member().run(turn)
@@ -447,6 +463,28 @@ class Client:
     async def delete_group(self, name: str) -> bool:
         """Delete a group with its positions, and report whether it existed. See `seek_group`."""
         return await self._call(_groups.delete(self._cluster, name))
+
+    async def dead_letters(
+        self, name: str, *, after: int = 0, limit: int = 100
+    ) -> list[DeadLetter]:
+        """List the oldest dead letters of a group that wait, and whose IDs are above `after`."""
+        return await self._call(_letters.find(self._cluster, name, after, limit))
+
+    async def retry_dead_letters(
+        self, name: str, *, id: int | None = None, through: int | None = None
+    ) -> int:
+        """Have a group's members handle dead letters again, and return their number.
+
+        Select one `id`, those up to the ID `through`, or by default all. The call doesn't wait for
+        the members. No other reader gets the messages again, and outputs are stored exactly once.
+        """
+        return await self._call(_letters.retry(self._cluster, name, id, through))
+
+    async def drop_dead_letters(
+        self, name: str, *, id: int | None = None, through: int | None = None
+    ) -> int:
+        """Give up on dead letters for good, and return their number. See `retry_dead_letters`."""
+        return await self._call(_letters.drop(self._cluster, name, id, through))
 
     async def status(self) -> dict[str, Any]:
         """Return the state of one node. The schema Status in /v1/openapi.json lists the fields."""

@@ -1,6 +1,7 @@
 """Tests of consumer groups on a real cluster. client/interop/groups_test.go adds faults."""
 
 import asyncio
+import functools
 import itertools
 import os
 import queue
@@ -81,6 +82,17 @@ class Scenarios:
         consumer = self.consumer(**options)
         self.consume(consumer, handle)
 
+    def held_up(self, seq=None):
+        """Wait until a slot has a failure, and return that."""
+
+        def failures():
+            found[:] = [s.failure for g in self.client.groups(self.name) for s in g.slots]
+            return [f for f in found if f and seq in (None, f.seq)]
+
+        found = []
+        until(failures)
+        return next(f for f in found if f)
+
     def test_stop_and_continue(self):
         seqs = self.publish(*range(2000))
         self.drain(b"700")
@@ -100,12 +112,11 @@ class Scenarios:
         headers = [("small", b"\xff"), ("large", b"x" * 65500)]
         _, bad, invalid, _ = self.publish("flaky", "bad", "invalid output", "end", headers=headers)
         options = dict(attempts=2, on_failure=lambda m, e: failures.append(type(e)))
-        self.assertRaises(KeyError, self.drain, b"end", handle, **options)
-        self.assertEqual(calls, [(b"flaky", 1), (b"flaky", 2), (b"bad", 1), (b"bad", 2)])
         self.drain(b"end", handle, dead_letter=dead, **options)
-        self.assertEqual(failures, [KeyError] * 5 + [chorale.InvalidError] * 2)
+        self.assertEqual(calls[:4], [(b"flaky", 1), (b"flaky", 2), (b"bad", 1), (b"bad", 2)])
+        self.assertEqual(failures, [KeyError] * 3 + [chorale.InvalidError] * 2)
         self.assertEqual(self.outputs(), ["flaky", "end"])
-        first, second = self.client.subscribe(dead, until_tip=True)
+        first, second = self.client.subscribe(f"{dead}/{self.root}/in/a", until_tip=True)
         want = {
             "chorale-error": b"KeyError: 'no'",
             "chorale-group": self.name.encode(),
@@ -118,6 +129,16 @@ class Scenarios:
         with self.assertRaisesRegex(chorale.InvalidError, "its own dead-letter topic"):
             self.drain(b"", dead_letter=self.root + "/in/dead")
 
+        own, call = self.own, self.call
+        letters = call(own.dead_letters, self.name)
+        self.assertEqual([letter.input.seq for letter in letters], [bad, invalid])
+        self.assertEqual(call(own.drop_dead_letters, self.name, id=letters[1].id), 1)
+        self.start(self.consumer(), self.echo)
+        self.assertEqual(call(own.retry_dead_letters, self.name), 1)
+        until(lambda: self.client.group(self.name).dead_letters == 0)
+        self.publish("next")
+        until(lambda: self.outputs() == ["flaky", "end", "bad", "next"])
+
     def test_a_claim_has_room(self):
         """A handler can pass on the headers of any message, including those about its publisher."""
         headers = [("k", b"x" * ((64 << 10) - 5)), ("claimed-publisher", b"root")]
@@ -125,15 +146,75 @@ class Scenarios:
         self.drain(b"end", lambda m: Message(self.out, m.payload, headers=m.headers))
         self.assertEqual(self.outputs(), ["end"])
 
-    def test_refused_output(self):
-        """Only the node knows its limit for payloads. The outputs before that one are stored."""
+    def misbehave(self, m):
+        """Only the node knows its limit for payloads."""
+        if m.payload == b"error":
+            raise KeyError("no")
+        return Message(self.out, bytes(2 << 20) if m.payload == b"refused" else m.payload)
 
+    def test_failure_holds_up_only_its_slot(self):
+        want = []
+        self.start(self.consumer(slots=4, on_failure=lambda m, e: None), self.misbehave)
+        for kind in "error", "refused":
+            _, seq, _ = self.publish("before", kind, "after")
+            self.held_up(seq)
+            self.assertEqual([o for o in self.outputs() if o != "other"], want + ["before"])
+            count = len(self.outputs())
+            others = [Message(f"{self.root}/in/{key}", "other") for key in range(30)]
+            self.client.publisher().publish_many(others)
+            until(lambda: len(self.outputs()) > count)
+            self.client.skip(self.name, seq)
+            until(lambda: len(self.outputs()) == count + 31)
+            want += "before", "after"
+
+    def test_batches(self):
+        def handle(inputs):
+            sizes.append(len(inputs))
+            return [self.misbehave(m) for m in inputs]
+
+        sizes = []
+        self.publish(*range(20), "error", *range(20, 40), "refused", *range(40, 60))
+        options = dict(attempts=1, dead_letter=self.root + "/dead", on_failure=lambda m, e: None)
+        consumer = self.consumer(**options)
+        consumer.run = functools.partial(consumer.run_batches, max_batch=16)
+        self.start(consumer, handle)
+        until(lambda: self.outputs() == [str(i) for i in range(60)])
+        letters = [letter.input.payload for letter in self.client.dead_letters(self.name)]
+        self.assertEqual(letters, [b"error", b"refused"])
+        self.assertIn(max(sizes), range(2, 17))
+
+    def test_erasure_overtakes_a_handler(self):
         def handle(m):
-            return Message(self.out, m.payload * (2 << 20 if m.payload == b"3" else 1))
+            if m.payload == b"secret":
+                self.client.delete(self.root + "/*/a", erase=True)
+                self.publish("end")
+            seen.append(m.payload)
+            return self.echo(m)
 
-        self.publish(*range(5))
-        self.assertRaises(chorale.InvalidError, self.drain, b"4", handle)
-        self.assertEqual(self.outputs(), ["0", "1", "2"])
+        def forget(deletion):
+            seen.append(deletion.erased)
+            if len(seen) == 2:
+                raise KeyError("no")
+
+        self.out, seen = self.root + "/out/a", []
+        self.publish("secret")
+        self.drain(b"end", handle, on_deleted=forget, on_failure=lambda m, e: None)
+        self.assertEqual((seen, self.outputs()), ([b"secret", True, True, b"end"], ["end"]))
+
+    def test_rolling_deploy(self):
+        old = self.start(self.consumer(slots=4), self.echo)
+        self.publish("old")
+        until(self.outputs)
+        new = self.own.consumer(self.name, self.root + "/in/**", slots=2, timeout=600)
+        run = self.start(new, lambda m: Message(self.out, b"new " + m.payload))
+        until(lambda: len(self.client.group(self.name).slots) == 2)
+        self.publish("deep", key="a/b")
+        until(lambda: self.outputs() == ["old", "new deep"])
+        new.stop()
+        run.result(PATIENCE)
+        self.publish("back")
+        until(lambda: self.outputs() == ["old", "new deep", "back"])
+        self.assertFalse(old.done())
 
     def test_slow_handler_keeps_its_claim(self):
         """Otherwise the standby would get the slot, and the message."""
@@ -254,7 +335,10 @@ class Scenarios:
         self.client.create_group(self.name, topic, start=chorale.tip())
         ack = self.client.publisher().publish(Message(topic))
         until(lambda: not self.client.latest(topic))
-        self.assertRaises(chorale.ExpiredError, self.consume, self.own.consumer(self.name), print)
+        consumer = self.own.consumer(self.name, on_failure=lambda m, e: None)
+        self.start(consumer, print)
+        self.assertTrue(self.held_up().gap)
+        consumer.stop()
         run = self.start(consumer := self.own.consumer(self.name, on_expired=gaps.append), print)
         until(lambda: self.client.group(self.name).slots[0].position.seq >= ack.seq)
         consumer.stop()
@@ -270,10 +354,9 @@ class Scenarios:
             Message(self.out, headers={"": "no key"}),
         ):
             failures = []
-            with self.assertRaises(chorale.InvalidError):
-                options = dict(attempts=1, on_failure=lambda m, e: failures.append(e))
-                self.drain(b"", lambda m: outputs, **options)
-            self.assertEqual(len(failures), 1)
+            consumer = self.consumer(on_failure=lambda m, e: failures.append(e) or consumer.stop())
+            self.consume(consumer, lambda m: outputs)
+            self.assertEqual([type(e) for e in failures], [chorale.InvalidError])
 
     def test_invalid_options(self):
         for options in dict(attempts=0), dict(slot=1), dict(dead_letter="a/*"), dict(start=0):
@@ -335,6 +418,19 @@ class BlockingTest(Scenarios, unittest.TestCase):
             if os.getpid() != parent:
                 os._exit(status)
         self.assertEqual((statuses, self.outputs()), ([0], ["fork", "end"]))
+
+    def test_skip_interrupts_a_handler(self):
+        def handle(m):
+            if m.payload == b"hang":
+                self.client.skip(self.name, m.seq)
+                time.sleep(PATIENCE)
+                raise KeyboardInterrupt
+            return self.echo(m)
+
+        self.publish("before", "hang", "after")
+        with mock.patch("chorale._consumer._GRACE_SECONDS", 0.1):
+            self.drain(b"after", handle)
+        self.assertEqual(self.outputs(), ["before", "after"])
 
     def test_async_handler(self):
         self.assertRaises(chorale.InvalidError, self.consumer().run, asyncio.sleep)

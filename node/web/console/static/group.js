@@ -5,6 +5,7 @@ import { confirmChange, removalNotice } from "./confirm.js";
 import { badge, card, empty, field, form, h, link, notice, soft, table, textInput, tiles, update } from "./dom.js";
 import { ago, compact, count, duration, plural, sum, timestamp } from "./format.js";
 import { age, history, messages, record, risk, stateOf, states, trend, waiting, waits } from "./lag.js";
+import { lettersCard } from "./letters.js";
 import { plot } from "./plot.js";
 import { chosenStart, startFields } from "./start.js";
 
@@ -37,7 +38,8 @@ export function groupPage(name, { parameters, caller, signal }) {
     record([group]);
     pictures.hidden = !group.lag;
     charts.forEach((chart) => chart.draw(history(name)));
-    update(details, memberCard(group), slotCard(group, parameters));
+    const letters = await lettersCard(group, caller.writable.some((filter) => matches(filter, name)), signal);
+    update(details, letters, memberCard(group), slotCard(group, parameters));
     return [heading(group), h("div.problems", verdict(group)), totals(group)];
   };
   return [
@@ -86,6 +88,7 @@ function verdict(group) {
   const advice = {
     stuck: () => (slots.some((slot) => slot.failure) ? failureAdvice(group) : stuckAdvice(group)),
     stopped: () => "No member is connected. Start one, and it continues at the stored position.",
+    failed: () => "The group has given up on messages. Fix the cause and retry its dead letters, or drop them.",
     behind: () => `The members are working, but the oldest message has waited for ${age(lag)}. ${scale}`,
     unknown: () => (members.length > 0 ? "Members are connected." : "No member is connected."),
     idle: () => "No member is connected, and no message waits.",

@@ -1,0 +1,366 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/wait"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// The pause after a failed attempt begins with retryMin, and doubles up to retryMax.
+const retryMin, retryMax = 100 * time.Millisecond, 10 * time.Second
+
+// errStopped ends the work on a slot that is lost or released, or whose member stops.
+var errStopped = errors.New("the work on the slot has stopped")
+
+// worker handles the messages of one claim for Consume. Other goroutines commit, and retry dead letters.
+type worker struct {
+	*consumer
+	claim *Claim
+	// A call of the handler that is running when "reading" ends can finish, unless ctx ends too.
+	ctx, reading context.Context
+	commits      *committer
+
+	turn    sync.Mutex // held during each call of the handler or of OnDeleted
+	inputs  []Input    // these two are reused under that lock
+	outputs [][]Message
+}
+
+// step is an input with the result of handling it.
+type step struct {
+	Input
+	position Position // after the input
+	outputs  []*api.Message
+	size     int // of the outputs
+}
+
+func (c *consumer) work(ctx context.Context, claim *Claim) error {
+	reading, stop := context.WithCancel(ctx)
+	defer stop()
+	go func() {
+		if wait.For(reading, claim.Releasing()) {
+			stop()
+		}
+	}()
+	w := &worker{consumer: c, claim: claim, ctx: ctx, reading: reading}
+	w.commits = startCommitter(ctx, claim, w.store, stop)
+	retried := make(chan error, 1)
+	go func() {
+		defer stop()
+		retried <- w.retryLetters()
+	}()
+	err := w.read()
+	stop()
+	for _, err := range []error{w.commits.close(), err, <-retried} {
+		if err != nil && err != errStopped {
+			return err
+		}
+	}
+	return nil
+}
+
+// read handles the slot's messages and events until the work stops or fails.
+func (w *worker) read() error {
+	// An event interrupts the wait for the next message, and is handled after the messages before it.
+	var events []func() error
+	next := wait.Interruptible{Parent: w.reading}
+	s, err := w.subscribe(func(handle func() error) {
+		events = append(events, handle)
+		next.Interrupt()
+	})
+	if err != nil {
+		return w.stopAt(w.claim.Position, err)
+	}
+	defer s.Close()
+	var batch []step
+	flush := func() error {
+		err := w.process(batch)
+		for i := 0; i < len(events) && err == nil; i++ {
+			err = events[i]()
+		}
+		clear(batch)
+		batch, events = batch[:0], nil
+		return err
+	}
+	for err == nil && w.reading.Err() == nil {
+		d, readErr := s.Next(next.Context())
+		if readErr != nil || len(events) > 0 {
+			err = flush()
+		}
+		switch {
+		case err != nil:
+		case readErr == nil:
+			batch = append(batch, step{Input: w.input(d), position: s.Position()})
+			if len(batch) == w.MaxBatch || !s.buffered() {
+				err = flush()
+			}
+		case errors.Is(readErr, context.Canceled) && w.reading.Err() == nil:
+			err = w.commits.add(&step{position: s.Position()})
+		default:
+			err = w.stopAt(s.Position(), readErr)
+		}
+	}
+	return err
+}
+
+func (w *worker) input(d Delivery) Input {
+	return Input{Delivery: d, Slot: w.claim.Slot, Claim: w.claim.Token, Attempt: 1}
+}
+
+func (w *worker) subscribe(queue func(handle func() error)) (*Subscription, error) {
+	o := SubscribeOptions{OnWait: w.Group.OnWait}
+	if w.OnExpired != nil {
+		o.OnExpired = func(e Expired) {
+			queue(func() error {
+				w.OnExpired(e)
+				return nil
+			})
+		}
+	}
+	if w.OnDeleted != nil {
+		o.OnDeleted = func(d Deletion) { queue(func() error { return w.forget(d) }) }
+	}
+	return w.claim.Subscribe(w.reading, o)
+}
+
+// stopAt acts on the error of the subscription. A gap holds up the slot until a skip ends the claim.
+func (w *worker) stopAt(p Position, err error) error {
+	if w.reading.Err() != nil {
+		return errStopped
+	}
+	if !errors.Is(err, ErrExpired) {
+		return err
+	}
+	f := Failure{Seq: p.Seq + 1, Gap: true, Reason: "retention has deleted messages before the group handled them"}
+	what := f.Reason
+	if gap, ok := errors.AsType[*GapError](err); ok {
+		what = gap.Expired.String()
+		if !gap.Forgotten {
+			f.Topic = gap.Topic
+		}
+	}
+	w.failed(w.input(Delivery{Seq: f.Seq}), &subkind{kind: err, text: what +
+		"; to continue without them, run chorale groups skip, or set ConsumeOptions.OnExpired"})
+	if err := w.commits.add(&step{position: p}); err != nil {
+		return err
+	}
+	w.commits.report(f)
+	<-w.reading.Done()
+	return errStopped
+}
+
+// forget calls OnDeleted until it succeeds.
+func (w *worker) forget(d Deletion) error {
+	for in := w.input(Delivery{Seq: d.Seq}); ; in.Attempt++ {
+		err := w.call(&in, 1, func() error { return w.OnDeleted(w.ctx, d) })
+		switch err {
+		case nil:
+			return w.commits.add(&step{position: d.Position()})
+		case errStopped:
+			return err
+		}
+		w.failed(in, err)
+		// The error may name what was erased.
+		w.commits.report(Failure{Seq: d.Seq, Reason: "the member can't handle a deletion: see its log"})
+		if !w.pause(in.Attempt) {
+			return errStopped
+		}
+	}
+}
+
+// process handles a batch, and passes the results to the committer. It halves a batch that fails.
+func (w *worker) process(batch []step) (err error) {
+	switch {
+	case len(batch) == 1:
+		err = w.persist(batch)
+	case len(batch) > 1:
+		if err = w.attempt(batch); err != nil && err != errStopped {
+			return inHalves(batch, w.process)
+		}
+	}
+	for i := 0; i < len(batch) && err == nil; i++ {
+		err = w.commits.add(&batch[i])
+	}
+	return err
+}
+
+func inHalves(steps []step, do func([]step) error) error {
+	if err := do(steps[:len(steps)/2]); err != nil {
+		return err
+	}
+	return do(steps[len(steps)/2:])
+}
+
+// persist calls the handler for a batch of one message, until that has outputs or a dead letter.
+func (w *worker) persist(batch []step) error {
+	for s := &batch[0]; ; s.Attempt++ {
+		err := w.attempt(batch)
+		if err == nil || err == errStopped {
+			return err
+		}
+		w.failed(s.Input, err)
+		if w.givesUp(s.Input) {
+			s.giveUp(err)
+			return nil
+		}
+		if s.Letter == 0 && (w.DeadLetter == "" || s.Attempt >= defaultAttempts) {
+			w.commits.report(s.failure(err))
+		}
+		if !w.pause(s.Attempt) {
+			return errStopped
+		}
+	}
+}
+
+// attempt calls the handler once, and sets the outputs of each step.
+func (w *worker) attempt(batch []step) error {
+	return w.call(&batch[0].Input, len(batch), func() error {
+		w.inputs, w.outputs = w.inputs[:0], w.outputs[:0]
+		for i := range batch {
+			w.inputs, w.outputs = append(w.inputs, batch[i].Input), append(w.outputs, nil)
+		}
+		defer clear(w.inputs)
+		defer clear(w.outputs)
+		err := w.handle(w.ctx, w.inputs, w.outputs)
+		for i := 0; i < len(batch) && err == nil; i++ {
+			err = batch[i].setOutputs(w.outputs[i])
+		}
+		return err
+	})
+}
+
+// call runs the program's code for n inputs. It turns a panic into an error. If the code was interrupted, the input
+// isn't to blame, and the error is errStopped.
+func (w *worker) call(first *Input, n int, code func() error) (err error) {
+	w.turn.Lock()
+	defer w.turn.Unlock()
+	if w.reading.Err() != nil {
+		return errStopped
+	}
+	if first.Attempt == 1 && first.Letter == 0 {
+		w.commits.begin(first, n)
+	}
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("panic: %v\n\n%s", p, debug.Stack())
+		}
+		if err != nil && w.ctx.Err() != nil { // w.reading can still be alive, because a child ends after its parent
+			err = errStopped
+		}
+	}()
+	return code()
+}
+
+// pause waits after a failed attempt. It returns false if the work stops first.
+func (w *worker) pause(attempt int) bool {
+	return wait.Sleep(w.reading, min(retryMin<<min(attempt-1, 10), retryMax))
+}
+
+// retryLetters handles the dead letters that the node sends, until the work stops or fails.
+func (w *worker) retryLetters() error {
+	for {
+		select {
+		case <-w.reading.Done():
+			return nil
+		case r := <-w.claim.retries:
+			batch := []step{{Input: w.input(deliveryOf(r.Input))}}
+			batch[0].Letter = r.Letter
+			if err := w.persist(batch); err != nil {
+				return err
+			}
+			if err := w.store(w.ctx, batch); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// store commits steps. If the cluster refuses outputs, store finds their input, and commits what came before it.
+func (w *worker) store(ctx context.Context, steps []step) error {
+	refused, err := w.commit(ctx, steps...)
+	if !refused {
+		return err
+	}
+	if len(steps) > 1 {
+		return inHalves(steps, func(half []step) error { return w.store(ctx, half) })
+	}
+	s := steps[0]
+	if s.Letter == 0 {
+		defer w.commits.holdUp()()
+	}
+	for ; refused; s.Attempt++ {
+		err = fmt.Errorf("the outputs of message %d were refused: %w", s.Seq, err)
+		w.failed(s.Input, err)
+		if letter := s; w.givesUp(s.Input) && s.outputs[0].Failure == "" {
+			letter.giveUp(err)
+			if refused, err := w.commit(ctx, letter); !refused {
+				return err
+			}
+		}
+		if s.Letter == 0 {
+			if err := w.claim.Fail(ctx, s.failure(err)); err != nil {
+				return err
+			}
+		}
+		if !w.pause(s.Attempt) {
+			return errStopped
+		}
+		refused, err = w.commit(ctx, s)
+	}
+	return err
+}
+
+// commit makes one commit. It reports whether the outputs may be the cause of an error.
+func (w *worker) commit(ctx context.Context, steps ...step) (refused bool, err error) {
+	outputs := make([]*api.Message, 0, len(steps))
+	for i := range steps {
+		outputs = append(outputs, steps[i].outputs...)
+	}
+	if last := &steps[len(steps)-1]; last.Letter != 0 {
+		err = w.claim.call(ctx, &api.CommitRequest{Letter: last.Letter, Messages: outputs})
+	} else {
+		err = w.claim.commit(ctx, last.position, outputs)
+	}
+	return len(outputs) > 0 && (errors.Is(err, ErrInvalid) || errors.Is(err, ErrDenied) || errors.Is(err, ErrRefused)), err
+}
+
+func (s *step) setOutputs(outputs []Message) (err error) {
+	if slices.ContainsFunc(outputs, Message.conditional) {
+		return fmt.Errorf("%w: an output has a condition, which would apply to the outputs of other inputs too: "+
+			"use JoinGroup and Claim.Commit", ErrInvalid)
+	}
+	s.outputs, s.size, err = encodeOutputs(outputs)
+	for _, m := range s.outputs {
+		m.InputTopic, m.InputSeq = s.Topic, s.Seq
+		s.size += len(s.Topic)
+	}
+	if s.size > api.MaxMessageBytes-commitBytes {
+		return fmt.Errorf("%w: %d outputs are too many for an input with such a long name", ErrInvalid, len(outputs))
+	}
+	return err
+}
+
+func (m Message) conditional() bool { return m.ExpectedLastSeq != nil || m.Unchanged != nil }
+
+// giveUp replaces the outputs with the request for a dead letter.
+func (s *step) giveUp(cause error) {
+	m := encodeOutput(Message{Topic: s.Topic, Headers: s.Headers, Payload: s.Payload, Input: InputID{Seq: s.Seq}})
+	reason := s.failure(cause).Reason
+	m.Failure = strings.ToValidUTF8(reason[:min(len(reason), api.MaxLetterReasonBytes)], "?")
+	s.outputs, s.size = []*api.Message{m}, proto.Size(m)+api.MaxLetterReasonBytes
+}
+
+func (s *step) failure(cause error) Failure {
+	reason, _, _ := strings.Cut(cause.Error(), "\n\n") // without the stack of a panic
+	return Failure{Seq: s.Seq, Topic: s.Topic, Reason: cmp.Or(reason, "the handler has failed")}
+}

@@ -1,0 +1,189 @@
+package groups
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/url"
+	"slices"
+
+	"chorale/internal/message"
+	"chorale/node/failure"
+	"chorale/node/registers"
+	"chorale/raftfsm"
+)
+
+const (
+	// maxRoots limits the dead-letter topics in which the letters of one group wait.
+	maxRoots = 8
+	// maxSingles limits the letters that were retried or dropped ahead of older ones.
+	maxSingles = 1000
+)
+
+func lettersKey(group string) string { return registers.DeadLetters + url.PathEscape(group) }
+
+// Letters says which dead letters of a group still wait for an operator. The letters themselves are messages, and their
+// seqs identify them. A letter is closed once it was retried or dropped.
+type Letters struct {
+	Roots []string `json:"roots,omitempty"` // the dead-letter topics; the newest is the last
+	Total uint64   `json:"total,omitzero"`  // how many were ever stored
+	// Waiting counts the letters that aren't closed. Until the next retry or drop, that includes expired ones.
+	Waiting uint64 `json:"waiting,omitzero"`
+	// All letters up to ClosedThrough are closed, and so are those in Closed.
+	ClosedThrough uint64   `json:"closed_through,omitzero"`
+	Closed        []uint64 `json:"closed,omitempty"`
+	// The members must retry the waiting letters up to DueThrough, oldest first, and those in Due.
+	DueThrough uint64   `json:"due_through,omitzero"`
+	Due        []uint64 `json:"due,omitempty"`
+
+	version uint64 // of the register
+}
+
+// Letters returns the record of a group's dead letters. It is zero if no member has ever named a topic for them.
+func (s State) Letters(group string) (Letters, error) {
+	r, _ := s.registers.Get(lettersKey(group))
+	l := Letters{version: r.Version}
+	if r.Version == 0 {
+		return l, nil
+	}
+	if err := registers.Decode(r.Value, &l); err != nil {
+		return Letters{}, fmt.Errorf("read the dead letters of group %s: %w", group, err)
+	}
+	return l, nil
+}
+
+// LettersChanged returns a channel that is closed when the result of Letters changes.
+func (s State) LettersChanged(group string) <-chan struct{} {
+	_, changed := s.registers.Get(lettersKey(group))
+	return changed
+}
+
+func (l Letters) write(group string) message.Write {
+	return message.Write{Key: lettersKey(group), Value: registers.Encode(l), Expected: &l.version}
+}
+
+// Waits reports whether a letter isn't closed.
+func (l Letters) Waits(seq uint64) bool {
+	return seq > l.ClosedThrough && !slices.Contains(l.Closed, seq)
+}
+
+// IsDue reports whether a member must retry a letter.
+func (l Letters) IsDue(seq uint64) bool {
+	return l.Waits(seq) && (seq <= l.DueThrough || slices.Contains(l.Due, seq))
+}
+
+// DueRange returns the seqs (after, through] that have all letters that are due.
+func (l Letters) DueRange() (after, through uint64) {
+	after = l.ClosedThrough
+	if l.DueThrough <= after && len(l.Due) > 0 {
+		after = slices.Min(l.Due) - 1
+	}
+	return after, slices.Max(append(slices.Clip(l.Due), l.DueThrough))
+}
+
+// Retrying reports whether letters are due.
+func (l Letters) Retrying() bool { return l.DueThrough > l.ClosedThrough || len(l.Due) > 0 }
+
+// Selection is one letter, or all letters up to it.
+type Selection struct {
+	Seq  uint64
+	Only bool
+}
+
+// Retry makes letters due.
+func (l *Letters) Retry(s Selection) {
+	if !s.Only {
+		l.DueThrough = max(l.DueThrough, s.Seq)
+	} else if l.Waits(s.Seq) && !l.IsDue(s.Seq) {
+		l.Due = append(l.Due, s.Seq)
+	}
+}
+
+// Close closes letters. It doesn't change Waiting.
+func (l *Letters) Close(s Selection) {
+	if !s.Only {
+		l.ClosedThrough = max(l.ClosedThrough, s.Seq)
+	} else if l.Waits(s.Seq) {
+		l.Closed = append(l.Closed, s.Seq)
+	}
+	l.Closed = slices.DeleteFunc(l.Closed, func(seq uint64) bool { return seq <= l.ClosedThrough })
+	l.Due = slices.DeleteFunc(l.Due, func(seq uint64) bool { return !l.Waits(seq) })
+}
+
+// ChangeLetters edits the record of a group's dead letters. It may call edit several times.
+func (gs *Groups) ChangeLetters(ctx context.Context, write Write, group string, edit func(*Letters) error) error {
+	_, err := gs.update(ctx, write, func(s State) (change, error) {
+		g, groupErr := s.Group(group)
+		l, err := s.Letters(group)
+		if err = cmp.Or(groupErr, err); err != nil {
+			return change{}, err
+		}
+		before := registers.Encode(l)
+		if err := edit(&l); err != nil || slices.Equal(before, registers.Encode(l)) {
+			return change{}, err
+		}
+		if len(l.Closed)+len(l.Due) > maxSingles {
+			return change{}, fmt.Errorf("%w: %d dead letters were retried or dropped ahead of older ones: "+
+				"retry or drop the oldest ones first", ErrFull, maxSingles)
+		}
+		return change{writes: []message.Write{l.write(group), g.unchanged()}}, nil
+	})
+	return err
+}
+
+// addRoot notes that the group stores letters below a topic, after the seq "end".
+func (l *Letters) addRoot(root string, end uint64) error {
+	if slices.Contains(l.Roots, root) {
+		return nil
+	}
+	if len(l.Roots) == 0 { // older letters belong to a deleted group with the same name
+		l.ClosedThrough = end
+	}
+	if len(l.Roots) == maxRoots {
+		if l.Waiting > 0 {
+			return fmt.Errorf("%w: the group has had %d dead-letter topics: retry or drop its dead letters first",
+				ErrFull, maxRoots)
+		}
+		l.Roots = l.Roots[1:]
+	}
+	l.Roots = append(l.Roots, root)
+	return nil
+}
+
+// commit closes the retried letter, unless that is 0, and counts new ones.
+func (l *Letters) commit(retried uint64, added int) {
+	if retried != 0 {
+		l.Close(Selection{Seq: retried, Only: slices.Contains(l.Due, retried)})
+		l.Waiting -= min(l.Waiting, 1)
+	}
+	l.Total += uint64(added)
+	l.Waiting += uint64(added)
+}
+
+// TakeLetterTurn waits until no other commit of this node stores dead letters of a group. They would all conflict.
+func (gs *Groups) TakeLetterTurn(ctx context.Context, group string) (done func(), err error) {
+	return gs.takeTurn(ctx, queue{group: group, letters: true})
+}
+
+// commitRetry closes a letter that is due, and stores its outputs in the same unit.
+func (gs *Groups) commitRetry(ctx context.Context, write Write, allowed Allowed, c Commit) (Committed, error) {
+	if c.Position != nil || c.Release || c.Failure != nil {
+		return Committed{}, fmt.Errorf("%w: the commit of a dead letter can have only messages", failure.ErrInvalid)
+	}
+	var at uint64
+	outcome, err := gs.update(ctx, write, func(s State) (next change, _ error) {
+		g, slot, err := c.find(s, allowed)
+		if err != nil {
+			return next, err
+		}
+		if !g.honors(slot, c.Claim) {
+			return next, fmt.Errorf("%w: the next owner of slot %d gets the dead letter", ErrClaimLost, c.Slot)
+		}
+		at = slot.committed
+		if l, err := s.Letters(g.Name); err != nil || !l.IsDue(c.Letter) {
+			return next, err
+		}
+		return c.change(s, g, slot, true)
+	})
+	return Committed{Seq: at, Duplicate: outcome == raftfsm.Outcome{}, Outcome: outcome}, err
+}

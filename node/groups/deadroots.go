@@ -1,0 +1,190 @@
+package groups
+
+import (
+	"context"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+
+	"chorale/internal/access"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/node/failure"
+	"chorale/node/registers"
+)
+
+// This file records where dead letters are, so that a deletion finds them. The records outlive their groups.
+
+// maxTeamRoots limits the dead-letter topics of a team, because each can add work to the deletions of other teams.
+const maxTeamRoots = 256
+
+// deadRoot says that Root/TOPIC may have dead letters of each TOPIC that the filters match.
+type deadRoot struct {
+	Root    string   `json:"root"`
+	Filters []string `json:"filters"`
+}
+
+// below returns the filter for the letters of a filter's topics, or "" if all their names would be too long.
+func below(root, filter string) string {
+	for _, f := range []string{filter, strings.TrimSuffix(filter, "/**")} {
+		if topic.CheckFilters(root+"/"+f) == nil {
+			return root + "/" + f
+		}
+	}
+	return ""
+}
+
+// LetterFilters returns the filters that match the dead letters of some filters' topics.
+func LetterFilters(filters []string, roots ...string) (all []string) {
+	for _, root := range roots {
+		all = append(all, root)
+		for _, f := range filters {
+			if f = below(root, f); f != "" {
+				all = append(all, f)
+			}
+		}
+	}
+	return all
+}
+
+// CheckRoot returns an error that wraps failure.ErrInvalid unless a group with these filters can have this dead-letter
+// topic.
+func CheckRoot(root string, filters []string) error {
+	if err := topic.Validate(root); err != nil {
+		return fmt.Errorf("%w: the dead-letter topic: %w", failure.ErrInvalid, err)
+	}
+	if len(root) > MaxNameBytes || topic.Reserved(root) {
+		return fmt.Errorf("%w: the dead-letter topic must have at most %d bytes, and must not begin with _",
+			failure.ErrInvalid, MaxNameBytes)
+	}
+	letters := LetterFilters(filters, root)
+	for _, f := range filters {
+		if topic.Overlap(f, root+"/**") && slices.ContainsFunc(letters, func(l string) bool { return topic.Overlap(f, l) }) {
+			return fmt.Errorf("%w: the group would read its own dead-letter topic %s: choose a topic outside of %s",
+				failure.ErrInvalid, root, f)
+		}
+	}
+	return nil
+}
+
+// RootUse says that a group is about to store dead letters.
+type RootUse struct {
+	Group, Root string
+	Filters     []string
+	Team        access.ID // 0 for an operator, who has no limit
+	End         uint64    // of the stream
+}
+
+// UseRoot records a use. It asks no other node if the use is known.
+func (gs *Groups) UseRoot(ctx context.Context, write Write, u RootUse) error {
+	if c, err := u.record(gs.State()); err != nil || len(c.writes) > 0 {
+		if _, err := gs.update(ctx, write, u.record); err != nil {
+			return err
+		}
+	}
+	if l, err := gs.State().Letters(u.Group); err != nil || slices.Contains(l.Roots, u.Root) {
+		return err
+	}
+	return gs.ChangeLetters(ctx, write, u.Group, func(l *Letters) error { return l.addRoot(u.Root, u.End) })
+}
+
+func (u RootUse) record(s State) (none change, _ error) {
+	prefix := fmt.Sprintf("%s%d/", registers.DeadRoots, u.Team)
+	key, known := prefix+url.PathEscape(u.Root), deadRoot{Root: u.Root}
+	r, _ := s.registers.Get(key)
+	if r.Version != 0 {
+		if err := registers.Decode(r.Value, &known); err != nil {
+			return none, err
+		}
+	} else if u.Team != 0 && s.countBelow(prefix) >= maxTeamRoots {
+		return none, fmt.Errorf("%w: your team has had %d dead-letter topics: let groups share one, or remove that of a "+
+			"deleted group with chorale delete 'TOPIC/**' --erase", ErrFull, maxTeamRoots)
+	}
+	all := slices.Concat(known.Filters, u.Filters)
+	filters, err := Canonical(all)
+	if err != nil { // there are too many
+		for i, f := range all {
+			all[i] = strings.TrimPrefix(topic.Head(f, 1)+"/**", "**/")
+		}
+		slices.Sort(all)
+		filters, err = Canonical(slices.Compact(all))
+	}
+	if err != nil || slices.Equal(filters, known.Filters) {
+		return none, err
+	}
+	known.Filters = filters
+	return change{writes: []message.Write{{Key: key, Value: registers.Encode(known), Expected: &r.Version}}}, nil
+}
+
+func (s State) countBelow(prefix string) (n int) {
+	for range s.registers.Below(prefix) {
+		n++
+	}
+	return n
+}
+
+// LettersOf returns filters for the dead letters that any group may have made of a filter's topics, and for the dead
+// letters of those. It leaves out what the filter matches itself.
+func (s State) LettersOf(filter string) ([]string, error) {
+	var roots []deadRoot
+	for key, r := range s.registers.Below(registers.DeadRoots) {
+		var root deadRoot
+		if err := registers.Decode(r.Value, &root); err != nil {
+			return nil, fmt.Errorf("read %s: %w", key, err)
+		}
+		roots = append(roots, root)
+	}
+	const maxPerRoot = 4 // groups can read each other's letters in a circle
+	all, found := topic.WithRetained([]string{filter}), make([]int, len(roots))
+	own := len(all)
+	for next := 0; next < len(all); next++ {
+		for i, root := range roots {
+			f := root.lettersOf(all[next])
+			if f != "" && found[i] < maxPerRoot && !topic.Covers(filter, f) && !slices.Contains(all, f) {
+				all = append(all, f)
+				found[i]++
+			}
+		}
+	}
+	return all[own:], nil
+}
+
+// lettersOf returns one filter for the letters of a filter's topics, or "" if there can be none.
+func (r deadRoot) lettersOf(filter string) (letters string) {
+	for _, f := range r.Filters {
+		switch both := topic.Intersect(f, filter); {
+		case both == "":
+		case letters != "":
+			return below(r.Root, filter)
+		default:
+			letters = below(r.Root, both)
+		}
+	}
+	return letters
+}
+
+// ForgetRoots deletes the records of the dead-letter topics that an erasure has emptied, unless a group has them.
+func (gs *Groups) ForgetRoots(ctx context.Context, erased string) error {
+	s := gs.State()
+	for key, r := range s.registers.Below(registers.DeadRoots) {
+		var root deadRoot
+		if registers.Decode(r.Value, &root) != nil || !topic.Covers(erased, root.Root+"/**") || s.usesRoot(root.Root) {
+			continue
+		}
+		if _, err := gs.o.Write(ctx, []message.Entry{message.Write{Key: key, Expected: &r.Version}.Entry()}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s State) usesRoot(root string) bool {
+	for _, r := range s.registers.Below(registers.DeadLetters) {
+		var l Letters
+		if registers.Decode(r.Value, &l) != nil || slices.Contains(l.Roots, root) {
+			return true
+		}
+	}
+	return false
+}

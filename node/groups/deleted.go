@@ -1,0 +1,114 @@
+package groups
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/retention"
+	"chorale/internal/wait"
+	"chorale/node/registers"
+	"chorale/raftfsm"
+)
+
+// This file removes the failures of deleted messages. They have the topic's name, and their reasons may quote the
+// payload. A member that retries such a message from its memory would also hold up its slot for nothing.
+
+// Deletions tells which messages were deleted; see raftfsm.FSM.
+type Deletions interface {
+	TrimPoints() *retention.TrimPoints
+	Deleted(topic string, seq uint64) bool
+}
+
+// forgetDeleted reports whether it has changed the slot. A gap and the input of a service still hold it up.
+func (s *Slot) forgetDeleted(g Group, d Deletions) bool {
+	switch {
+	case !d.Deleted(s.Failure.Topic, s.Failure.Seq):
+		return false
+	case s.Failure.Gap || g.Kind == api.KindService:
+		s.Failure.Topic, s.Failure.Reason = "", "its topic was deleted: see the member's log"
+	default:
+		s.Failure, s.owner = Failure{}, ""
+	}
+	return true
+}
+
+// DeletedFailures ranges over the groups and the numbers of the slots that have the failure of a deleted message.
+func DeletedFailures(all raftfsm.Registers, deleted func(topic string, seq uint64) bool) iter.Seq2[string, int] {
+	return func(yield func(string, int) bool) {
+		for key, r := range all.Below(registers.Slots) {
+			var s storedSlot
+			if !bytes.Contains(r.Value, []byte(`"topic"`)) || registers.Decode(r.Value, &s) != nil {
+				continue
+			}
+			escaped, digits, _ := strings.Cut(strings.TrimPrefix(key, registers.Slots), "/")
+			name, _ := url.PathUnescape(escaped) // slotKey has made both
+			number, _ := strconv.Atoi(digits)
+			if deleted(s.Failure.Topic, s.Failure.Seq) && !yield(name, number) {
+				return
+			}
+		}
+	}
+}
+
+// ForgetFailures removes such failures after each deletion, while the node leads. It returns when ctx ends.
+func (gs *Groups) ForgetFailures(ctx context.Context, d Deletions, leads func() bool) {
+	var done uint64
+	var doneAt time.Time // the result of Deleted can also change by expiry
+	for wait.Sleep(ctx, time.Second) {
+		last := d.TrimPoints().Deletions().Last()
+		if last == done && time.Since(doneAt) < time.Minute || !leads() {
+			continue
+		}
+		var err error
+		for name, number := range DeletedFailures(gs.State().registers, d.Deleted) {
+			forget := func(g Group, s *Slot) bool { return s.forgetDeleted(g, d) }
+			err = errors.Join(err, gs.changeSlot(ctx, gs.o.Write, name, number, forget))
+		}
+		if err == nil {
+			done, doneAt = last, time.Now()
+		}
+	}
+}
+
+// changeSlot stores a slot if edit returns true.
+func (gs *Groups) changeSlot(ctx context.Context, w Write, name string, n int, edit func(Group, *Slot) bool) error {
+	_, err := gs.update(ctx, w, func(s State) (change, error) {
+		g, err := s.Group(name)
+		if err != nil {
+			return change{}, err
+		}
+		slot, err := s.Slot(name, n)
+		if err != nil || !edit(g, &slot) {
+			return change{}, err
+		}
+		return change{writes: []message.Write{slot.write(name), g.unchanged()}}, nil
+	})
+	return err
+}
+
+// EndClaim makes the owner of a slot start over, which cancels its handler.
+func (gs *Groups) EndClaim(ctx context.Context, write Write, name string, number int, claim uint64) error {
+	return gs.changeSlot(ctx, write, name, number, func(g Group, s *Slot) bool {
+		valid := g.honors(*s, claim)
+		s.owner = ""
+		return valid
+	})
+}
+
+// CheckClaim returns an error that wraps ErrClaimLost if a claim can't commit.
+func (s State) CheckClaim(group string, number int, claim uint64) error {
+	g, slot, err := Commit{Group: group, Slot: number}.find(s, func(Group) error { return nil })
+	if err == nil && !g.honors(slot, claim) {
+		return fmt.Errorf("%w: slot %d of %s was released or claimed again", ErrClaimLost, number, group)
+	}
+	return err
+}

@@ -1,0 +1,208 @@
+package service
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/access"
+	"chorale/node/groups"
+	"chorale/node/replica"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// This file has the calls for the dead letters of a group, and deletes letters with their topics.
+
+const (
+	defaultListedLetters, maxListedLetters = 100, 1000
+	// checkedLetters is how many messages of a dead-letter topic a deletion looks at.
+	checkedLetters = 10_000
+	// overlapCost is the processor time for comparing two filters.
+	overlapCost = 50 * time.Nanosecond
+)
+
+// admitRoot checks that the caller may store the dead letters of some filters' topics below a root.
+func (s *Session) admitRoot(ctx context.Context, root string, filters []string) error {
+	if len(filters) > freeLevels {
+		if err := awaitWork(ctx, time.Duration(len(filters)*len(filters))*overlapCost); err != nil {
+			return err
+		}
+	}
+	if err := groups.CheckRoot(root, filters); err != nil {
+		return err
+	}
+	if s.token.CheckPublish(root+"/**") != nil {
+		return fmt.Errorf("%w: token %s may not store dead letters below %s: use a token with --publish '%[3]s/**'",
+			access.ErrDenied, s.token.Name, root)
+	}
+	return nil
+}
+
+// useRoot admits a dead-letter topic, and records it. A join does that early, so that a deletion which runs at the same
+// time as the first commit of a letter knows the topic.
+func (s *Session) useRoot(ctx context.Context, group, root string, filters []string) error {
+	if err := s.admitRoot(ctx, root, filters); err != nil {
+		return err
+	}
+	use := groups.RootUse{Group: group, Root: root, Filters: filters, End: s.replica.State().End()}
+	if !s.token.Operator() {
+		use.Team = s.policy().Team(s.token).ID
+	}
+	return s.groups.UseRoot(ctx, s.writeUnit, use)
+}
+
+// currentMailbox returns a mailbox that has all letters that were acknowledged before the call.
+func (s *Session) currentMailbox(ctx context.Context, name string) (mailbox, error) {
+	if err := s.admitGroup(name); err != nil {
+		return mailbox{}, err
+	}
+	state, err := s.currentGroups(ctx)
+	if err != nil {
+		return mailbox{}, err
+	}
+	return s.mailbox(state, name)
+}
+
+func (s *Session) listDeadLetters(
+	ctx context.Context, q *api.ListDeadLettersRequest,
+) (*api.ListDeadLettersResponse, error) {
+	b, err := s.currentMailbox(ctx, q.Group)
+	if err != nil {
+		return nil, err
+	}
+	out, size := &api.ListDeadLettersResponse{}, 0
+	limit := int(min(cmp.Or(q.Limit, defaultListedLetters), maxListedLetters))
+	err = b.each(ctx, q.After, b.end, func(l *api.DeadLetter) error {
+		if len(out.Letters) == limit || size >= groupsPageBytes {
+			out.More = true
+			return errEnough
+		}
+		out.Letters = append(out.Letters, l)
+		size += proto.Size(l)
+		return nil
+	})
+	size = 0
+	for i, l := range out.Letters {
+		if size >= groupsPageBytes {
+			out.Letters, out.More = out.Letters[:i], true
+			break
+		}
+		if err == nil && l.Input.Topic == "" {
+			err = b.restore(ctx, l)
+		}
+		size += proto.Size(l)
+	}
+	return out, cmp.Or(err, s.checkValid())
+}
+
+// selectLetters returns what a request selects, and how many waiting letters that is.
+func (b mailbox) selectLetters(ctx context.Context, q *api.DeadLettersRequest) (groups.Selection, uint64, error) {
+	if q.Id != 0 && q.Through != 0 {
+		return groups.Selection{}, 0, fmt.Errorf("%w: both id and through are given: leave out one", replica.ErrInvalid)
+	}
+	if q.Id == 0 {
+		through := min(cmp.Or(q.Through, b.end), b.end)
+		later, _, err := b.count(ctx, through, b.end)
+		return groups.Selection{Seq: through}, b.Waiting - min(later, b.Waiting), err
+	}
+	n, _, err := b.count(ctx, q.Id-1, q.Id)
+	if err == nil && n == 0 {
+		err = newError(NotFound, "NO_MESSAGE", fmt.Sprintf("no dead letter with the ID %d waits in %s: "+
+			"see chorale groups dead-letters list", q.Id, q.Group), nil)
+	}
+	return groups.Selection{Seq: q.Id, Only: true}, n, err
+}
+
+func (s *Session) retryDeadLetters(ctx context.Context, q *api.DeadLettersRequest) (*api.DeadLettersResponse, error) {
+	return s.changeLetters(ctx, q, func(b mailbox, selected groups.Selection) error {
+		return s.groups.ChangeLetters(ctx, s.writeUnit, q.Group, func(l *groups.Letters) error {
+			l.Retry(selected)
+			return nil
+		})
+	})
+}
+
+func (s *Session) dropDeadLetters(ctx context.Context, q *api.DeadLettersRequest) (*api.DeadLettersResponse, error) {
+	return s.changeLetters(ctx, q, func(b mailbox, selected groups.Selection) error { return b.drop(ctx, selected) })
+}
+
+func (s *Session) changeLetters(
+	ctx context.Context, q *api.DeadLettersRequest, change func(mailbox, groups.Selection) error,
+) (*api.DeadLettersResponse, error) {
+	b, err := s.currentMailbox(ctx, q.Group)
+	if err != nil {
+		return nil, err
+	}
+	selected, n, err := b.selectLetters(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	if len(b.Roots) > 0 {
+		if err := change(b, selected); err != nil {
+			return nil, uncertain(err)
+		}
+	}
+	return &api.DeadLettersResponse{Letters: n}, nil
+}
+
+// describeLetters returns nil if no member of the group has ever named a dead-letter topic.
+func (s *Session) describeLetters(state groups.State, name string) (*api.DeadLetterCounts, error) {
+	l, err := state.Letters(name)
+	if err != nil || len(l.Roots) == 0 {
+		return nil, err
+	}
+	return &api.DeadLetterCounts{
+		Topics: l.Roots, Waiting: l.Waiting, Total: l.Total, End: s.replica.State().End(), Retrying: l.Retrying(),
+	}, nil
+}
+
+// lettersOf returns filters for the dead letters that go with the deletion of a filter. Call recount after it.
+//
+// A member needs only the right to publish to its dead-letter topic. So a filter is left out if it has other messages.
+// Otherwise the choice of that topic could make a deletion remove what neither the member nor the caller may delete.
+func (s *Session) lettersOf(ctx context.Context, filter string) (letters []string, recount func(), _ error) {
+	candidates, err := s.groups.State().LettersOf(filter)
+	if err != nil {
+		return nil, nil, err
+	}
+	node, owners := s.asNode(), map[string]bool{}
+	for _, f := range candidates {
+		seen, foreign := 0, false
+		err := node.scan(ctx, []string{f}, 0, s.replica.State().End(), func(d *api.Delivery) error {
+			l, group := parseLetter(d)
+			foreign = l == nil
+			seen++
+			if foreign || seen > checkedLetters {
+				return errEnough
+			}
+			owners[group[:min(len(group), groups.MaxNameBytes)]] = true
+			return nil
+		})
+		if err != nil {
+			return nil, nil, err
+		}
+		if foreign {
+			s.log.Warn("a deletion has spared a part of a dead-letter topic, because it has other messages: " +
+				"give dead letters a subtree of their own")
+			continue
+		}
+		letters = append(letters, f)
+	}
+	return letters, func() { node.recountLetters(ctx, slices.Sorted(maps.Keys(owners))) }, nil
+}
+
+// recountLetters corrects the numbers of some groups' dead letters. If that fails, the next retry or drop does it.
+func (s *Session) recountLetters(ctx context.Context, names []string) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	for _, name := range names {
+		if b, err := s.mailbox(s.groups.State(), name); err == nil && b.Waiting > 0 && ctx.Err() == nil {
+			_ = b.close(ctx)
+		}
+	}
+}

@@ -1,0 +1,186 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/node/groups"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// This file writes and reads dead letters; docs/reference/groups.md describes them.
+
+// letterHeaders begin the headers of each dead letter, in this order.
+var letterHeaders = []string{api.HeaderError, api.HeaderGroup, api.HeaderTopic, api.HeaderSeq}
+
+// newLetter returns the dead letter for an input. If the input's headers don't fit after those of the letter, the last
+// ones are left out.
+//
+// If the input's name doesn't fit below the root, no deletion could find the letter. So it gets nothing of the input
+// but the seq.
+func newLetter(root, group string, input message.Entry, seq uint64, reason string) message.Entry {
+	name := root + "/" + input.Topic
+	if topic.Validate(name) != nil {
+		name, input = root, message.Entry{}
+		reason = "see the member's log: the topic's name is too long for a copy"
+	}
+	reason = strings.ToValidUTF8(reason[:min(len(reason), api.MaxLetterReasonBytes)], "")
+	var headers []message.Header
+	for i, value := range []string{reason, group, input.Topic, strconv.FormatUint(seq, 10)} {
+		headers = append(headers, message.Header{Key: letterHeaders[i], Value: []byte(value)})
+	}
+	d := message.Draft{Headers: append(headers, input.Draft.Headers...), Payload: input.Draft.Payload}
+	for d.Validate(message.MaxPayloadBytes) != nil {
+		d.Headers = d.Headers[:len(d.Headers)-1-len(d.Headers)/64] // there can be thousands
+	}
+	return message.Entry{Topic: name, Draft: d}
+}
+
+// parseLetter returns nil unless a message is a dead letter.
+func parseLetter(d *api.Delivery) (_ *api.DeadLetter, group string) {
+	var values []string
+	for i, key := range letterHeaders {
+		if i == len(d.Headers) || d.Headers[i].Key != key {
+			return nil, ""
+		}
+		values = append(values, strings.ToValidUTF8(d.Headers[i].Text+string(d.Headers[i].Value), ""))
+	}
+	reason, group, name := values[0], values[1], values[2]
+	seq, err := strconv.ParseUint(values[3], 10, 64)
+	if err != nil || seq == 0 || seq >= d.Seq || name != "" && !strings.HasSuffix(d.Topic, "/"+name) {
+		return nil, ""
+	}
+	// The publisher of a letter is the member, and not that of the input.
+	headers := slices.DeleteFunc(slices.Clone(d.Headers[len(letterHeaders):]), func(h *api.Header) bool {
+		return h.Key == message.PublisherHeader
+	})
+	input := &api.Delivery{Seq: seq, Time: d.Time, Topic: name, Headers: headers, Payload: d.Payload, Text: d.Text}
+	return &api.DeadLetter{Id: d.Seq, Time: d.Time, Reason: reason, Input: input}, group
+}
+
+// scan calls take for the messages with seqs in (after, through] that are left, until take fails or returns errEnough.
+// It reads with the rights of the node, and charges the caller's quota.
+func (s *Session) scan(
+	ctx context.Context, filters []string, after, through uint64, take func(*api.Delivery) error,
+) error {
+	if after >= through || len(filters) == 0 {
+		return nil
+	}
+	allowed := &allowance{session: s, token: s.token, filters: filters}
+	q := &api.ReadRequest{
+		Filters: filters, Start: &api.ReadRequest_AfterSeq{AfterSeq: after}, UntilSeq: through, AllowGaps: true, Text: true,
+	}
+	err := s.asNode().read(ctx, q, func(r *api.ReadResponse) error {
+		for _, d := range r.Messages {
+			if d.Seq > through {
+				return errEnough
+			}
+			if err := allowed.take(ctx, int64(proto.Size(d)), ctx.Err); err != nil {
+				return err
+			}
+			if err := take(d); err != nil {
+				return err
+			}
+		}
+		if r.ScannedSeq >= through {
+			return errEnough
+		}
+		return nil
+	})
+	if errors.Is(err, errEnough) {
+		return nil
+	}
+	return err
+}
+
+// mailbox reads the dead letters of a group for a caller that may read the group's topics.
+type mailbox struct {
+	groups.Letters
+	session *Session
+	group   groups.Group
+	end     uint64 // of the stream on this node, just after Letters was read
+}
+
+func (s *Session) mailbox(state groups.State, name string) (mailbox, error) {
+	b := mailbox{session: s, end: s.replica.State().End()}
+	var err error
+	if b.group, err = state.Group(name); err != nil {
+		return b, err
+	}
+	if err := s.mayRead(b.group); err != nil {
+		return b, err
+	}
+	b.Letters, err = state.Letters(name)
+	return b, err
+}
+
+// each is like scan, for the waiting letters of the topics that the group reads.
+func (b mailbox) each(ctx context.Context, after, through uint64, take func(*api.DeadLetter) error) error {
+	reads, err := topic.ParseFilters(b.group.Filters...)
+	if err != nil {
+		return err
+	}
+	filters := groups.LetterFilters(b.group.Filters, b.Roots...)
+	return b.session.scan(ctx, filters, max(after, b.ClosedThrough), min(through, b.end), func(d *api.Delivery) error {
+		l, group := parseLetter(d)
+		if l == nil || group != b.group.Name || !b.Waits(l.Id) || l.Input.Topic != "" && !reads.Match(l.Input.Topic) {
+			return nil
+		}
+		l.Due = b.IsDue(l.Id)
+		return take(l)
+	})
+}
+
+// restore replaces the input of a letter with the original, if the stream still has that. Unlike the copy, it has its
+// time, its publisher and all headers.
+func (b mailbox) restore(ctx context.Context, l *api.DeadLetter) error {
+	filters := b.group.Filters
+	if l.Input.Topic != "" {
+		filters = []string{l.Input.Topic}
+	}
+	return b.session.scan(ctx, filters, l.Input.Seq-1, l.Input.Seq, func(d *api.Delivery) error {
+		d.Position = ""
+		l.Input = d
+		return errEnough
+	})
+}
+
+// count returns the number of waiting letters in (after, through], and the seq before the first one.
+func (b mailbox) count(ctx context.Context, after, through uint64) (n, before uint64, err error) {
+	before = through
+	err = b.each(ctx, after, through, func(l *api.DeadLetter) error {
+		before = min(before, l.Id-1)
+		n++
+		return nil
+	})
+	return n, before, err
+}
+
+// close closes letters, and counts those that are left. That also corrects the number for deleted and expired ones.
+func (b mailbox) close(ctx context.Context, letters ...groups.Selection) error {
+	for _, selected := range letters {
+		b.Close(selected)
+	}
+	left, before, err := b.count(ctx, 0, b.end)
+	if err != nil {
+		return err
+	}
+	return b.session.groups.ChangeLetters(ctx, b.session.writeUnit, b.group.Name, func(l *groups.Letters) error {
+		for _, selected := range letters {
+			l.Close(selected)
+		}
+		if len(letters) > 0 {
+			l.Close(groups.Selection{Seq: before})
+		}
+		added := l.Total - min(b.Total, l.Total)
+		l.Waiting = min(l.Waiting, left+added)
+		return nil
+	})
+}

@@ -1,0 +1,132 @@
+package service
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/topic"
+	"chorale/node/groups"
+)
+
+// retryCheck is how often a node looks for the next dead letter while a retry makes no progress. The letter may have
+// been deleted, or its slot may have a new owner.
+const retryCheck = time.Second
+
+// retrier offers a member the dead letters that are due. The whole group retries one letter at a time, oldest first. So
+// the progress is one seq, whatever happens to the slots.
+type retrier struct {
+	session       *Session
+	group, member string
+	offers        chan *api.Retry
+	told          sync.Map // by the number of a slot, the newest claim that the member knows
+
+	letter, claim uint64 // of the last offer
+}
+
+func newRetrier(s *Session, join groups.Join, member string) *retrier {
+	r := &retrier{session: s, group: join.Group, member: member, offers: make(chan *api.Retry)}
+	for number, claim := range join.Claims {
+		r.told.Store(number, claim)
+	}
+	return r
+}
+
+// run returns when ctx ends. It sleeps while no letter is due.
+func (r *retrier) run(ctx context.Context) error {
+	for ctx.Err() == nil {
+		state := r.session.groups.State()
+		var again <-chan time.Time
+		if l, err := state.Letters(r.group); err == nil && l.Retrying() {
+			if err := r.step(ctx, state); err != nil && ctx.Err() == nil {
+				r.session.log.Debug("can't retry a dead letter yet", "group", r.group, "error", err)
+			}
+			again = time.After(retryCheck)
+		}
+		select {
+		case <-state.LettersChanged(r.group):
+		case <-again:
+		case <-ctx.Done():
+		}
+	}
+	return ctx.Err()
+}
+
+// step offers the next letter if it is for this member. If there is none, it ends the retry.
+func (r *retrier) step(ctx context.Context, state groups.State) error {
+	b, err := r.session.mailbox(state, r.group)
+	if err != nil || !slices.Contains(b.group.Assigned, r.member) {
+		return err
+	}
+	l, err := b.nextDue(ctx)
+	if err != nil {
+		return err
+	}
+	if l == nil {
+		done := []groups.Selection{{Seq: b.DueThrough}}
+		for _, id := range b.Due {
+			done = append(done, groups.Selection{Seq: id, Only: true})
+		}
+		return b.close(ctx, done...)
+	}
+	slot, err := b.slotOf(state, l)
+	if known, _ := r.told.Load(slot.Number); err != nil || known != slot.Claim {
+		return err
+	}
+	if l.Id == r.letter && slot.Claim == r.claim {
+		return nil
+	}
+	if err := b.restore(ctx, l); err != nil {
+		return err
+	}
+	select {
+	case r.offers <- &api.Retry{Slot: uint32(slot.Number), Claim: slot.Claim, Letter: l.Id, Input: l.Input}:
+		r.letter, r.claim = l.Id, slot.Claim
+	case <-ctx.Done():
+	}
+	return nil
+}
+
+func (b mailbox) slotOf(state groups.State, l *api.DeadLetter) (groups.Slot, error) {
+	return state.Slot(b.group.Name, topic.SlotOf(l.Input.Topic, b.group.Slots(), b.group.KeyLevels))
+}
+
+// drop closes letters. If one of them is being retried, it also cancels that call, which may hang.
+func (b mailbox) drop(ctx context.Context, selected groups.Selection) error {
+	current, err := b.nextDue(ctx)
+	if err == nil {
+		err = b.close(ctx, selected)
+	}
+	if err != nil || current == nil || current.Id > selected.Seq || selected.Only && current.Id != selected.Seq {
+		return err
+	}
+	s := b.session
+	slot, err := b.slotOf(s.groups.State(), current)
+	if err != nil {
+		return err
+	}
+	return s.groups.EndClaim(ctx, s.writeUnit, b.group.Name, slot.Number, slot.Claim)
+}
+
+// nextDue returns the oldest letter that is due and has an input, or nil.
+func (b mailbox) nextDue(ctx context.Context) (*api.DeadLetter, error) {
+	for after, through := b.DueRange(); ; {
+		var next *api.DeadLetter
+		err := b.each(ctx, after, through, func(l *api.DeadLetter) error {
+			if !l.Due {
+				return nil
+			}
+			next = l
+			return errEnough
+		})
+		if err == nil && next != nil && next.Input.Topic == "" {
+			err = b.restore(ctx, next)
+		}
+		if err != nil || next == nil || next.Input.Topic != "" {
+			return next, err
+		}
+		after = next.Id
+	}
+}

@@ -1,0 +1,51 @@
+package web
+
+import (
+	"cmp"
+	"math"
+	"net/http"
+
+	"chorale/api"
+	"chorale/node/service"
+)
+
+func (x *exchange) deadLetters() error {
+	after, afterErr := x.number("after", 0, unlimited)
+	limit, err := x.number("limit", 1, math.MaxUint32)
+	if err = cmp.Or(err, afterErr); err != nil {
+		return err
+	}
+	q := &api.ListDeadLettersRequest{Group: x.name, After: after, Limit: uint32(limit)}
+	r, err := unary(x, service.ListDeadLetters, q)
+	if err != nil {
+		return err
+	}
+	letters := []map[string]any{}
+	for _, l := range r.Letters {
+		letters = append(letters, map[string]any{
+			"id": l.Id, "time": l.Time.AsTime(), "reason": l.Reason, "due": l.Due, "input": toDelivery("", l.Input),
+		})
+	}
+	return x.replyJSON(http.StatusOK, map[string]any{"letters": letters, "more": r.More})
+}
+
+func (x *exchange) retryDeadLetters() error { return x.changeLetters(service.RetryDeadLetters) }
+
+func (x *exchange) dropDeadLetters() error { return x.changeLetters(service.DropDeadLetters) }
+
+func (x *exchange) changeLetters(call *service.Unary[api.DeadLettersRequest, api.DeadLettersResponse]) error {
+	id, idErr := x.number("id", 1, unlimited)
+	through, err := x.number("through", 1, unlimited)
+	if err = cmp.Or(err, idErr); err != nil {
+		return err
+	}
+	if x.r.ContentLength != 0 { // an ID in it would be ignored, and the request would select all letters
+		return invalid("this request must have no body: put the parameters into the URL")
+	}
+	return x.replyObject(unary(x, call, &api.DeadLettersRequest{Group: x.name, Id: id, Through: through}))
+}
+
+func (f *feed) addRetry(r *api.Retry) {
+	fields := map[string]any{"letter": r.Letter, "input": toDelivery("", r.Input)}
+	f.addObject("retry", ofClaim{Slot: r.Slot, Claim: r.Claim}.with(fields))
+}

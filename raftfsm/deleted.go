@@ -1,0 +1,39 @@
+package raftfsm
+
+import (
+	"chorale/internal/message"
+	"chorale/internal/retention"
+)
+
+// Deleted reports whether a deletion has removed the message with this topic and seq. For one that has expired, the
+// answer can be true as well.
+func (f *FSM) Deleted(name string, seq uint64) bool {
+	points := f.TrimPoints()
+	later := points.Deletions().Since(seq)
+	if name == "" || len(later) == 0 {
+		return false
+	}
+	// Notices can be inexact, but the table of topics isn't.
+	names := f.Topics()
+	if id, ok := names.Lookup(name); ok && seq >= max(points.OfID(names, id), f.Oldest()) {
+		return false
+	}
+	for range retention.Matching(later, name) {
+		return true
+	}
+	return false
+}
+
+// deletedSince reports whether the condition message.Write.UndeletedSince fails for a batch with this table of topics.
+func (f *FSM) deletedSince(seq uint64, names [][]byte) bool {
+	later := f.TrimPoints().Deletions().Since(seq)
+	if len(later) == 0 {
+		return false
+	}
+	for _, name := range names {
+		for range retention.Matching(later, string(name)) {
+			return true
+		}
+	}
+	return message.IsRegister(names[0])
+}
