@@ -48,8 +48,8 @@ func (d *Director) Status() (Status, error) {
 	return Status{Erasures: all, Survey: survey, Settings: d.State.Settings(), Now: d.Now().UnixNano()}, err
 }
 
-// Reports describes each erasure once: first the waiting ones, then the batches from the newest on. If a number isn't 0,
-// there is only the report that has this erasure, with only its copies.
+// Reports describes each erasure once: first the waiting ones, then the batches from the newest on. If a number
+// isn't 0, there is only the report that has this erasure, with only its copies.
 func (s Status) Reports(number uint64) []Report {
 	all := s.waiting()
 	for i, b := range slices.Backward(s.Batches) {

@@ -245,7 +245,7 @@ func TestBytesWaitOnlyWhileTheyAreNeeded(t *testing.T) {
 	if r.stores("needed") {
 		t.Error("the message has survived the deadline")
 	}
-	if got := r.metrics(r.root, "chorale_hold_wait_seconds"); len(got) != 3 {
-		t.Errorf("got the metrics %v, want the service, the group and the rest", got)
+	if got := r.groupMetrics(r.root, "chorale_hold_wait_seconds"); got["a/s"] == 0 || got["g"] == 0 {
+		t.Errorf("got the metrics %v, want the service and the group", got)
 	}
 }

@@ -166,8 +166,8 @@ func releasedIn(r segments.Range, p *retention.TrimPoints) uint64 {
 	})
 }
 
-// released returns a number that changes when one of the wanted deletions is released, or 0 if none is. Deletions aren't
-// released in order, so it depends on the newest one, and on those that this one has overtaken.
+// released returns a number that changes when one of the wanted deletions is released, or 0 if none is. Deletions
+// aren't released in order, so it depends on the newest one, and on those that this one has overtaken.
 func released(notices []*retention.Notice, wanted func(*retention.Notice) bool) (version uint64) {
 	const mix = 0x9e3779b97f4a7c15
 	for _, n := range slices.Backward(notices) {
