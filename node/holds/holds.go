@@ -22,6 +22,10 @@ import (
 
 const maxNameBytes, maxProblemBytes, maxHops = 255, 300, 16
 
+// PerTeam limits the holds of a team, because the leader compares each with all awaited deletions. It doesn't apply to
+// operators.
+const PerTeam = 400
+
 // Kind says who has a hold.
 type Kind string
 
@@ -174,6 +178,9 @@ func (s Store) Set(ctx context.Context, wanted Hold) (h Hold, err error) {
 // change returns the next value of a hold, and the writes that store it.
 func (s Store) change(ctx context.Context, all raftfsm.Registers, wanted Hold) (Hold, []message.Write, error) {
 	old, err := s.Find(all, wanted)
+	if err == nil && old.version == 0 {
+		err = s.checkRoom(all, wanted.Team)
+	}
 	if err != nil {
 		return Hold{}, nil, err
 	}
@@ -204,6 +211,19 @@ func (s Store) change(ctx context.Context, all raftfsm.Registers, wanted Hold) (
 		return h, nil, nil
 	}
 	return h, []message.Write{h.Write()}, nil
+}
+
+// checkRoom returns an error that wraps registers.ErrFull if a team can't have another hold.
+func (s Store) checkRoom(all raftfsm.Registers, team access.ID) error {
+	if t := s.Policy().ByID(team); t != nil && t.Operator() {
+		return nil
+	}
+	list, err := All(all)
+	if len(slices.DeleteFunc(list, func(h Hold) bool { return h.Team != team })) >= PerTeam {
+		return fmt.Errorf("%w: your team has %d holds: delete unused ones with chorale holds delete",
+			registers.ErrFull, PerTeam)
+	}
+	return err
 }
 
 // Find returns the hold that Set would change for the name, kind and team of "wanted", or the zero value. If a mirror

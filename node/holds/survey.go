@@ -53,8 +53,12 @@ type Survey struct {
 // Cost estimates the processor time that the survey has taken.
 func (s *Survey) Cost() time.Duration { return time.Duration(s.steps) * 50 * time.Nanosecond }
 
-// decodeSteps is the work for a register.
-const decodeSteps = 50
+const (
+	// decodeSteps is the work for a register.
+	decodeSteps = 50
+	// A deletion that awaits enoughHolders isn't compared with further groups, of which there can be very many.
+	enoughHolders = 250
+)
 
 // State is what a survey reads; see raftfsm.FSM.
 type State interface {
@@ -141,7 +145,7 @@ func (s *Survey) compare(h *Holder, parts []part) {
 	audience := retention.Audience{Filters: filters}
 	for i := range s.Deletions {
 		d := &s.Deletions[i]
-		if d.Seq <= passed && (h.Kind != Mirror || d.Seq <= h.Since) {
+		if d.Seq <= passed && (h.Kind != Mirror || d.Seq <= h.Since) || h.Kind == Group && len(d.Awaits) >= enoughHolders {
 			continue
 		}
 		last, concerned := s.concerns(i, &audience)

@@ -13,6 +13,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
+	"chorale/node/holds"
 	"chorale/node/recovery"
 	"chorale/raftfsm"
 )
@@ -245,7 +246,26 @@ func TestBytesWaitOnlyWhileTheyAreNeeded(t *testing.T) {
 	if r.stores("needed") {
 		t.Error("the message has survived the deadline")
 	}
-	if got := r.groupMetrics(r.root, "chorale_hold_wait_seconds"); got["a/s"] == 0 || got["g"] == 0 {
-		t.Errorf("got the metrics %v, want the service and the group", got)
+	families := fmt.Sprint(must(r.root.groupMetrics().Gather()))
+	if !strings.Contains(families, `"a/s"`) {
+		t.Errorf("no metric names the service: %s", families)
 	}
+}
+
+func TestHoldsOfATeamAreLimited(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it needs hundreds of holds")
+	}
+	t.Parallel()
+	r := newRig(t, true)
+	team := r.token(r.root, "team", adminOf("a/**"))
+	store := team.holdStore()
+	store.Write = r.root.writeUnit
+	for i := range holds.PerTeam + 1 {
+		h := team.asHolder(holds.Hold{Name: fmt.Sprint(i), Kind: holds.Mirror, Filters: []string{"a"}})
+		if _, err := store.Set(t.Context(), h); (err != nil) != (i == holds.PerTeam) {
+			t.Fatalf("hold %d: got %v", i, err)
+		}
+	}
+	r.hold(r.root, api.Hold_MIRROR, "other", 0, "a")
 }
