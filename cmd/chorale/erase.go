@@ -167,7 +167,7 @@ func (e *erasuresCmd) await(
 	for said := ""; err == nil; batches, err = e.list(ctx, admin) {
 		open := slices.DeleteFunc(slices.Clone(batches), func(b client.ErasureBatch) bool {
 			return b.First > last || b.State == client.ErasureDone ||
-				e.now && b.State == client.ErasureAwaiting && time.Since(start) > copiesPatience
+				e.now && b.State == client.ErasureAwaiting && len(b.Holds) > 0 && time.Since(start) > copiesPatience
 		})
 		if len(open) == 0 {
 			break
