@@ -83,7 +83,7 @@ type SubscribeOptions struct {
 	// doesn't match if it lacks a field that the condition needs. The subscription still verifies that the node has left
 	// out no message untested, and it reports all gaps in the topics of its filters. Resume needs the same text.
 	//
-	// An invalid condition gives ErrInvalid, and so does a start with Last. If the condition takes too much work for a
+	// An invalid condition gives ErrWhere, and so does a start with Last. If the condition takes too much work for a
 	// message, the subscription ends before that message with ErrInvalid.
 	Where string
 	// AddFilters are more filters, which the position of Resume may lack. They begin at that position, like the others:

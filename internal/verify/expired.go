@@ -23,6 +23,15 @@ var causes = []string{api.CauseExpired, api.CauseReplaced, api.CauseDeleted}
 // String returns "expired", "replaced" or "deleted".
 func (c Cause) String() string { return causes[c] }
 
+// MarshalText returns the result of String.
+func (c Cause) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
+
+// UnmarshalText is the inverse of MarshalText.
+func (c *Cause) UnmarshalText(text []byte) error {
+	*c = causeOf(string(text))
+	return nil
+}
+
 // causeOf is the inverse of Cause.String. An unknown cause counts as a loss.
 func causeOf(text string) Cause { return Cause(max(slices.Index(causes, text), 0)) }
 

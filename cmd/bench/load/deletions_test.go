@@ -55,7 +55,8 @@ func BenchmarkDeletions(b *testing.B) {
 		sure(0, g.Wait())
 		b.ReportMetric(float64(*deletedTopics)/time.Since(start).Seconds(), "deletions/s")
 		wait.Until(ctx, time.Second, func() bool {
-			return bytes.Count(scrape(with), fmt.Appendf(nil, "\nchorale_topics %d\n", *keptTopics)) == len(with.Nodes)
+			left := *keptTopics + 1 // and the topic that gives deletions their seqs
+			return bytes.Count(scrape(with), fmt.Appendf(nil, "\nchorale_topics %d\n", left)) == len(with.Nodes)
 		})
 		policy := client.RetentionPolicy{Filter: "logs/**", MaxAge: time.Hour}
 		sure(0, used.conn.Admin().SetRetention(ctx, policy)) // deletions must not use up the room for policies
