@@ -26,9 +26,9 @@ func adviseGaps(err error) error {
 	case !ok:
 		return err
 	case gap.Cause == client.CauseDeleted:
-		return fmt.Errorf("%v; to continue without them, leave out --stop-at-deleted", gap.Expired)
+		return fmt.Errorf("stopped: %v; to continue without them, leave out --stop-at-deleted", gap.Expired)
 	}
-	return fmt.Errorf("%v; to continue without them, add --allow-gaps", gap.Expired)
+	return fmt.Errorf("stopped: %v; to continue without them, add --allow-gaps", gap.Expired)
 }
 
 // printDeleted returns a function that prints a line for each deletion. It limits the inexact ones, which look alike.
