@@ -177,6 +177,9 @@ func (s *Subscription) noteDeleted(after, done, to uint64) {
 		s.Live = max(s.Live, snapshot.seq)
 	}
 	s.deletedAsOf = snapshot.seq
+	if s.exact && after < s.Until && s.Until < snapshot.seq && !s.straddlesEnd(snapshot, p, after) {
+		s.deletedAsOf = s.Until
+	}
 	if to <= after {
 		return
 	}
@@ -206,6 +209,31 @@ func (s *Subscription) hidden(gone *retention.Deletions, d Deleted) bool {
 		}
 	}
 	return d.Last < point
+}
+
+// straddling caches a result of straddlesEnd.
+type straddling struct {
+	snapshot *topicSnapshot
+	below    uint64 // the highest trim point of the topics that straddle the end
+}
+
+// straddlesEnd reports whether a matching topic may have lost a message between a seq and the subscription's exact end,
+// and continues after that end. Only then can a gap remain that the subscription doesn't reveal.
+func (s *Subscription) straddlesEnd(t *topicSnapshot, p *retention.TrimPoints, after uint64) bool {
+	if s.straddling.snapshot != t {
+		s.straddling = straddling{snapshot: t}
+		names := s.source.Topics.View()
+		for id := range names.Matching(s.filters) {
+			if id >= t.stats.Len() || s.straddling.below > s.Until {
+				break
+			}
+			first, point := max(names.First(id), p.Deletions().Of(id)), p.OfID(names, id)
+			if first < point && first <= s.Until && s.Until < t.stats.At(id).LastSeq {
+				s.straddling.below = max(s.straddling.below, point)
+			}
+		}
+	}
+	return s.straddling.below > after+1
 }
 
 // Forgotten is like Deleted, but for topics that the cluster has forgotten, and that therefore no longer have an ID. It

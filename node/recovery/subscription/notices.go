@@ -125,7 +125,7 @@ func (s *Subscription) noteForgotten(gone *retention.Deletions, after uint64) {
 	if gone.ExpiredEnds() == s.notices.expiredFor {
 		return
 	}
-	list, handled := gone.ExpiredSince(after), s.notices.expired
+	list, handled, budget := gone.ExpiredSince(after), s.notices.expired, stepsPerRead
 	for _, n := range list {
 		for len(handled) > 0 && handled[0].Seq < n.Seq {
 			handled = handled[1:]
@@ -137,9 +137,25 @@ func (s *Subscription) noteForgotten(gone *retention.Deletions, after uint64) {
 		if n.Merged {
 			filters = slices.DeleteFunc(filters, func(f string) bool { return s.outlives(f, max(after+1, n.First), n.Last) })
 		}
+		if len(filters) > 0 && s.onlyValues() && !n.Merged && s.superseded(n, gone, &budget) {
+			continue
+		}
 		s.addForgotten(filters, 0, n.Last)
 	}
 	s.notices.expired, s.notices.expiredFor = list, gone.ExpiredEnds()
+}
+
+// superseded reports whether the state at the subscription's end doesn't need the last value of a forgotten topic,
+// because the name was used again by then, or was deleted. Each deletion that it looks at uses up some of the budget.
+func (s *Subscription) superseded(n *retention.Notice, gone *retention.Deletions, budget *int) bool {
+	names := s.source.Topics.View()
+	if id, exists := names.Lookup(n.Filter); exists && n.Last < names.First(id) && names.First(id) <= s.Until {
+		return true
+	}
+	later := gone.Since(n.Last)
+	*budget -= len(later)
+	return *budget >= 0 && s.notices.needs == nil &&
+		slices.ContainsFunc(later, func(d *retention.Notice) bool { return !d.Merged && d.Overlaps(n.Filter) })
 }
 
 // outlives reports whether a filter is one topic that has existed from the seq "first" until after "last". So it wasn't

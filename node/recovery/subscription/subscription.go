@@ -24,14 +24,15 @@ type Subscription struct {
 	// position.
 	Stale bool
 
-	stream  *Stream
-	bounded bool // the subscription ends at Until
-	exact   bool // Until never changes
-	filters *topic.Filters
-	source  recovery.Source
-	cursor  *recovery.Cursor
-	atEnd   *topicSnapshot // the topics at seq Until, or nil; see noteDeleted
-	emptied ownEmptied
+	stream     *Stream
+	bounded    bool // the subscription ends at Until
+	exact      bool // Until never changes
+	filters    *topic.Filters
+	source     recovery.Source
+	cursor     *recovery.Cursor
+	atEnd      *topicSnapshot // the topics at seq Until, or nil; see noteDeleted
+	emptied    ownEmptied
+	straddling straddling
 	// The next call of Bounds returns these two fields.
 	bounds        []retention.TrimPoint
 	boundsVersion uint64
