@@ -96,7 +96,7 @@ demo: build ## start three nodes, import a stream, kill the leader, compact, rec
 	@$(GO) build -o bin/demo ./cmd/demo && exec bin/demo
 
 .PHONY: sim
-sim: ## simulate HISTORIES=10000 clusters, from seed FROM=1; each finding prints how to repeat it; ARGS=-mqtt
+sim: ## simulate HISTORIES=10000 clusters, from seed FROM=1; prints which features met, and how to repeat each finding
 	$(GO) test -count=1 -timeout 0 -v -run 'TestSim$$' ./jepsen/sim -histories $(HISTORIES) -from $(FROM) $(ARGS)
 
 .PHONY: bin/chorale-chaos

@@ -51,7 +51,7 @@ var layers = [][]string{
 	{"node/choraletest"},
 
 	{"jepsen/history", "jepsen/procs", "jepsen/remains"},
-	{"jepsen/check/model", "jepsen/procs/procstest"},
+	{"jepsen/check/model", "jepsen/history/record", "jepsen/procs/procstest"},
 	{"jepsen/check", "jepsen/consumers", "jepsen/devices"},
 	{"jepsen/check/judge"},
 	{"jepsen/chaos/admin", "jepsen/chaos/faultfs", "jepsen/chaos/netns", "jepsen/chaos/wallclock"},

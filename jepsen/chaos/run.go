@@ -257,7 +257,7 @@ func (r *run) finish(ctx context.Context) {
 	})
 	if r.fleet != nil {
 		r.await(ctx, 0, "let the MQTT clients finish", func(ctx context.Context) error {
-			return errors.Join(r.fleet.Finish(ctx, r.cluster.Client), r.fleet.ReadRetained(ctx))
+			return errors.Join(r.fleet.Finish(ctx, devices.Wills(r.cluster.Client)), r.fleet.ReadRetained(ctx))
 		})
 	}
 	r.await(ctx, 0, "answer all publishes", r.traffic.Stop)

@@ -97,7 +97,8 @@ func TestDeletedMessages(t *testing.T) {
 		h, stream := good()
 		h.Reads[0].Messages = h.Reads[0].Messages[1:]
 		c.change(h)
-		if found := All(h, stream, history.TrimPoint{Filter: "a/x/**", Seq: 2}); (len(found) == 0) != c.fine {
+		stream[0].Expired = 1
+		if found := All(h, stream); (len(found) == 0) != c.fine {
 			t.Errorf("%s: %v", c.what, found)
 		}
 	}
@@ -211,7 +212,7 @@ func TestAnomalies(t *testing.T) {
 			h.Reads[0].Expired = []history.Expired{{Topic: "a/y", Last: 1}}
 			h.Reads[0].Messages = h.Reads[0].Messages[:1]
 			return s
-		}, []string{"wrong-read"}},
+		}, []string{"false-gap", "wrong-read"}},
 		{"a reader gets a message twice", func(h *history.History, s []history.Message) []history.Message {
 			h.Reads[1].Messages = append(h.Reads[1].Messages, s[2])
 			return s

@@ -9,11 +9,11 @@ import (
 
 // MQTT runs the checkers for the MQTT clients of a history, if it has any. They know nothing about how nodes store
 // sessions, and need all messages below history.MQTTRoot, even deleted ones.
-func MQTT(h *history.MQTT, stream []history.Message, deleted ...history.TrimPoint) []Finding {
-	if h == nil {
+func MQTT(h *history.History, stream []history.Message) []Finding {
+	if h.MQTT == nil {
 		return nil
 	}
-	t := newTraffic(h, stream, deleted...)
+	t := newTraffic(h, stream)
 	return slices.Concat(t.publishes(), t.wills(), t.owners(), t.sessions(), t.deliveries(), t.retained())
 }
 
@@ -21,6 +21,7 @@ func MQTT(h *history.MQTT, stream []history.Message, deleted ...history.TrimPoin
 type traffic struct {
 	*history.MQTT
 	stream    []stored
+	deletions []history.Message
 	byPayload map[string]*history.Publish
 	seqs      map[string][]uint64 // by payload
 }
@@ -30,25 +31,43 @@ type stored struct {
 	seq            uint64
 	topic, payload string
 	origin         *history.Publish // nil if the payload is empty, or if no client has sent it
-	deleted        bool
+	native         bool             // a unit of the history has the message
+	history.Fate
 }
 
-func newTraffic(h *history.MQTT, stream []history.Message, deleted ...history.TrimPoint) *traffic {
-	t := &traffic{MQTT: h, byPayload: map[string]*history.Publish{}, seqs: map[string][]uint64{}}
-	for i, p := range h.Publishes {
+func newTraffic(h *history.History, stream []history.Message) *traffic {
+	t := &traffic{MQTT: h.MQTT, byPayload: map[string]*history.Publish{}, seqs: map[string][]uint64{}}
+	for i, p := range t.Publishes {
 		if p.Payload != "" {
-			t.byPayload[p.Payload] = &h.Publishes[i]
+			t.byPayload[p.Payload] = &t.Publishes[i]
+		}
+	}
+	native := map[string]bool{} // by body
+	for _, u := range h.Units {
+		for _, d := range u.Messages {
+			if strings.HasPrefix(d.Topic, history.MQTTRoot) {
+				native[string(d.Body)] = true
+			}
 		}
 	}
 	for _, m := range stream {
+		if m.Deletion != nil {
+			t.deletions = append(t.deletions, m)
+		}
 		if strings.HasPrefix(m.Topic, history.MQTTRoot) {
 			payload := string(m.Payload())
-			t.stream = append(t.stream, stored{m.Seq, m.Topic, payload, t.byPayload[payload], Deleted(deleted, m)})
+			t.stream = append(t.stream, stored{
+				seq: m.Seq, topic: m.Topic, payload: payload, origin: t.byPayload[payload], native: native[string(m.Body)],
+				Fate: m.Fate,
+			})
 			t.seqs[payload] = append(t.seqs[payload], m.Seq)
 		}
 	}
 	return t
 }
+
+// retains reports whether the message sets or clears the retained message of its topic.
+func (m stored) retains() bool { return m.payload == "" || m.origin != nil && m.origin.Retain }
 
 // publishes checks that each acknowledged message is stored. With QoS 2, it may be stored only once. With QoS 1, it may
 // be stored once for each time that it was sent. Empty messages can't be told apart, so they are only counted.
@@ -57,6 +76,7 @@ func (t *traffic) publishes() []Finding {
 	empty := map[string]int{} // by topic: how many are stored, and not yet matched with an acknowledgement
 	for _, m := range t.stream {
 		switch {
+		case m.native:
 		case m.payload == "":
 			empty[m.topic]++
 		case m.origin == nil || m.origin.Topic != m.topic:

@@ -12,7 +12,7 @@ import (
 type mqttRun struct {
 	history.MQTT
 	stream  []string
-	deleted []history.TrimPoint
+	expired int // how many of the oldest messages
 }
 
 // The connections of goodRun.
@@ -27,7 +27,7 @@ const (
 
 // goodRun has a publisher and a subscriber that both reconnect, and an observer of retained messages.
 func goodRun() *mqttRun {
-	const data, state, wills = "mqtt/data", "mqtt/state", "mqtt/wills"
+	const data, state, wills = "app/mqtt/data", "app/mqtt/state", "app/mqtt/wills"
 	on := func(connection int, at uint64) history.Send { return history.Send{Connection: connection, At: at} }
 	sends := func(s ...history.Send) []history.Send { return s }
 	r := &mqttRun{stream: []string{
@@ -103,7 +103,10 @@ func (r *mqttRun) check() string {
 		body := append([]byte{3, 'a', 'b', 'c'}, p...)
 		stream = append(stream, history.Message{Seq: uint64(i + 1), Topic: r.publish(p).Topic, Body: body})
 	}
-	for _, f := range MQTT(&r.MQTT, stream, r.deleted...) {
+	for i := range r.expired {
+		stream[i].Expired = stream[i].Seq
+	}
+	for _, f := range MQTT(&history.History{MQTT: &r.MQTT}, stream) {
 		names = append(names, f.Check)
 	}
 	return strings.Join(slices.Compact(names), " ")
@@ -129,7 +132,7 @@ func TestMQTT(t *testing.T) {
 				r.publish("will 3").Delayed = true
 			},
 			"a deleted message is skipped": func(r *mqttRun) {
-				r.deleted = []history.TrimPoint{{Filter: "**", Seq: 7}}
+				r.expired = 6
 				receive("three")(r)
 			},
 			"retained, and then live":  observe("newer", "newer", "marker"),
@@ -158,7 +161,7 @@ func TestMQTT(t *testing.T) {
 			"a message after its will":    func(r *mqttRun) { r.lose("will 1"); r.storeBefore("old", "will 1") },
 			"a will after the next owner": func(r *mqttRun) { r.lose("will 1"); r.storeBefore("three", "will 1") },
 			"sent after the takeover": func(r *mqttRun) {
-				r.publish("too late").Topic = "mqtt/other"
+				r.publish("too late").Topic = "app/mqtt/other"
 				r.storeBefore("will 1", "too late")
 			},
 		},
@@ -219,7 +222,10 @@ func TestMQTTCopies(t *testing.T) {
 		var stream []stored
 		for i, letter := range strings.Split(c.stream, "") {
 			payload := strings.ToLower(letter)
-			stream = append(stream, stored{seq: uint64(i + 1), topic: "t", payload: payload, deleted: payload != letter})
+			stream = append(stream, stored{seq: uint64(i + 1), topic: "t", payload: payload})
+			if payload != letter {
+				stream[i].Expired = 1
+			}
 		}
 		var s subscriber
 		s.subscribe(history.Subscription{Filters: []string{"t"}, QoS: 1}, stream)

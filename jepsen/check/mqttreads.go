@@ -1,6 +1,7 @@
 package check
 
 import (
+	"math"
 	"slices"
 
 	"chorale/jepsen/check/model"
@@ -103,7 +104,7 @@ func (s *subscriber) deliver(d history.Delivery) (problem string, about stored) 
 // missed returns the first message of s.matching[from:to] that the session must get.
 func (s *subscriber) missed(from, to int) (_ stored, ok bool) {
 	for _, m := range s.matching[min(max(from, s.due), to):to] {
-		if !m.deleted {
+		if !m.Removed() {
 			return m, true
 		}
 	}
@@ -148,7 +149,7 @@ func (t *traffic) retained() []Finding {
 			}
 		}
 		for _, topic := range topics {
-			if want := states(stream[topic], live[topic], c.Subscription.Invoke); !slices.Contains(want, got[topic]) {
+			if want := t.states(stream[topic], live[topic], c); !slices.Contains(want, got[topic]) {
 				f.add("connection %d on %s got the retained message %q of %s, want one of %q", i, c.Node, got[topic], topic, want)
 			}
 		}
@@ -156,20 +157,50 @@ func (t *traffic) retained() []Finding {
 	return f.list
 }
 
-// states returns the retained payloads that a topic may have had for a subscriber, with "" for none. The subscriber got
-// the last messages of the topic live, and had sent its SUBSCRIBE at the given time.
-func states(topic []stored, live int, subscribed uint64) []string {
-	state, allowed := "", []string{""}
-	seen := map[string]bool{} // only the first copy of a message is sure to precede its acknowledgement
-	for i, m := range topic {
-		if m.origin == nil || m.origin.Retain {
-			state = m.payload
+// states returns the retained payloads that a topic may have had for a connection, with "" for none. The connection got
+// the last messages of the topic live, unless they were removed.
+func (t *traffic) states(topic []stored, live int, c history.Connection) []string {
+	var known uint64 // the newest seq that was acknowledged before the SUBSCRIBE
+	for _, m := range t.stream {
+		// Only the first copy of a message is sure to precede its acknowledgement.
+		if p := m.origin; p != nil && p.Return != 0 && p.Return < c.Subscription.Invoke && t.seqs[m.payload][0] == m.seq {
+			known = m.seq
 		}
-		acknowledged := m.origin != nil && m.origin.Return != 0 && m.origin.Return < subscribed && !seen[m.payload]
-		if seen[m.payload] = true; acknowledged || i < len(topic)-live {
-			allowed = allowed[:0]
+	}
+	for _, m := range slices.Backward(topic) {
+		if !m.By(c.Horizon).Removed() {
+			live--
 		}
-		allowed = append(allowed, state)
+		if live < 0 {
+			known = max(known, m.seq)
+			break
+		}
+	}
+	allowed := []string{""}
+	for _, m := range topic {
+		if !m.retains() {
+			continue
+		}
+		if m.seq <= known {
+			allowed = nil
+		}
+		deleted := t.deletionAfter(m)
+		if deleted > known {
+			allowed = append(allowed, m.payload)
+		}
+		if deleted <= c.Horizon || c.Postponed {
+			allowed = append(allowed, "")
+		}
 	}
 	return allowed
+}
+
+// deletionAfter returns the seq of the next deletion that matches the topic of a message, or the highest seq.
+func (t *traffic) deletionAfter(m stored) uint64 {
+	for _, d := range t.deletions {
+		if d.Seq > m.seq && model.Match(d.Deletion.Filters, m.topic) {
+			return d.Seq
+		}
+	}
+	return math.MaxUint64
 }

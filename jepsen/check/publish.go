@@ -46,8 +46,8 @@ func Place(h *history.History, stream []history.Message) (*Placed, []Finding) {
 		b, ok := origins[string(m.Body)]
 		switch {
 		case h.Work != nil && strings.HasPrefix(m.Topic, history.WorkRoot): // see Work
-		case h.Work != nil && m.Topic == "_audit": // the cluster records each seek of a group
-		case h.MQTT != nil && (strings.HasPrefix(m.Topic, history.MQTTRoot) || m.IsRetainedCopy()): // see MQTT
+		case m.Reserved():
+		case h.MQTT != nil && !ok && strings.HasPrefix(m.Topic, history.MQTTRoot): // see MQTT
 		case !ok:
 			foreign.add("%v was never published", m)
 		case h.Units[b.unit].Messages[b.message].Topic != m.Topic:

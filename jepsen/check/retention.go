@@ -12,8 +12,7 @@ import (
 
 // Expiry says what retention has deleted from a final stream.
 type Expiry struct {
-	Stream  []history.Message   // the final stream, with the deleted messages put back
-	Points  []history.TrimPoint // one for each topic with deleted messages
+	Stream  []history.Message // the final stream, with the deleted messages put back
 	Deleted int
 	// Incomplete means that a deleted message can't be put back, because no client has learned its seq.
 	Incomplete bool
@@ -74,7 +73,7 @@ func Undelete(h *history.History, stream []history.Message, endSeq uint64) *Expi
 			}
 		}
 	}
-	for _, m := range retainedCopies(h.MQTT, stream) {
+	for _, m := range retainedCopies(h, stream) {
 		unread[m.Seq] = add(m) || unread[m.Seq]
 	}
 	x.link(all, unread, rounded)
@@ -98,24 +97,23 @@ func Undelete(h *history.History, stream []history.Message, endSeq uint64) *Expi
 }
 
 // retainedCopies returns the copies that the cluster has stored of retained messages. Each follows its original.
-func retainedCopies(h *history.MQTT, stream []history.Message) (copies []history.Message) {
-	if h == nil {
+func retainedCopies(h *history.History, stream []history.Message) (copies []history.Message) {
+	if h.MQTT == nil {
 		return nil
 	}
 	for _, m := range newTraffic(h, stream).stream {
-		if m.payload == "" || m.origin != nil && m.origin.Retain {
+		if m.retains() {
 			copies = append(copies, history.Message{Seq: m.seq + 1, Topic: history.RetainedPrefix + m.topic})
 		}
 	}
 	return copies
 }
 
-// link builds the stream and the trim points. A message that no reader has received gets the time of its predecessor.
+// link builds the stream with its fates. A message that no reader has received gets the time of its predecessor.
 // So does a message with a rounded time, if its predecessor is from the same microsecond.
 func (x *Expiry) link(all map[uint64]history.Message, unread, rounded map[uint64]bool) {
 	x.Stream, x.Deleted = nil, len(x.deleted)
 	last := map[string]uint64{}
-	points := map[string]uint64{}
 	now := int64(0)
 	for _, seq := range slices.Sorted(maps.Keys(all)) {
 		m := all[seq]
@@ -126,12 +124,12 @@ func (x *Expiry) link(all map[uint64]history.Message, unread, rounded map[uint64
 			m.Time = now
 		}
 		if x.deleted[seq] {
-			points[m.Topic] = seq + 1
+			if m.IsRetainedCopy() {
+				m.Deleted = seq
+			}
+			m.Expired = seq // clients can't see when or why
 		}
 		x.Stream, last[m.Topic], now = append(x.Stream, m), seq, m.Time
-	}
-	for _, topic := range slices.Sorted(maps.Keys(points)) {
-		x.Points = append(x.Points, history.TrimPoint{Filter: topic, Seq: points[topic]})
 	}
 	// The cluster may forget a topic whose messages have all expired by age. Clients can't see when that happens, except
 	// that the topic's next message has no predecessor.
@@ -166,8 +164,8 @@ func Kept(x *Expiry) []Finding {
 	for _, m := range x.Stream {
 		topics[m.Topic] = append(topics[m.Topic], m)
 	}
-	for _, point := range x.Points {
-		list := topics[point.Filter]
+	for _, topic := range slices.Sorted(maps.Keys(topics)) {
+		list := topics[topic]
 		for i, m := range list {
 			allows := func(p history.Policy) bool {
 				old := p.Age > 0 && sent[string(m.Body)] <= p.Until-p.Age

@@ -1,7 +1,9 @@
 package check
 
 import (
+	"bytes"
 	"cmp"
+	"math"
 	"slices"
 
 	"chorale/jepsen/check/model"
@@ -9,11 +11,11 @@ import (
 )
 
 // Work runs the checkers for the consumers of a history, if it has any.
-func Work(h *history.History, stream []history.Message, deleted ...history.TrimPoint) []Finding {
+func Work(h *history.History, stream []history.Message) []Finding {
 	if h.Work == nil {
 		return nil
 	}
-	return slices.Concat(Copies(*h.Work, stream, deleted...), Claims(h.Claims, stream), Sums(*h.Work, h.States, stream))
+	return slices.Concat(Copies(h, stream), Claims(h.Claims, stream), Sums(h, stream))
 }
 
 // selectAll returns all messages that match the filters.
@@ -21,40 +23,120 @@ func selectAll(stream []history.Message, filters ...string) []history.Message {
 	return model.Select(stream, filters, 0, ^uint64(0))
 }
 
-// Copies checks that the group has copied each input exactly once, and the inputs of each key in their order. An input
-// needs no copy if retention may have deleted it, or if the group hasn't reached it.
-func Copies(w history.Work, stream []history.Message, deleted ...history.TrimPoint) []Finding {
-	f := findings{name: "wrong-output"}
-	inputs := selectAll(stream, w.Inputs...)
-	copied := make([]uint64, len(inputs)) // the seq of each input's copy
-	newest := map[string]uint64{}         // by key: the newest input that has a copy
-	for _, m := range selectAll(stream, history.CopyPrefix+"*") {
-		c, ok := m.Copy()
-		i, found := slices.BinarySearchFunc(inputs, c.Input, func(in history.Message, seq uint64) int {
-			return cmp.Compare(in.Seq, seq)
-		})
-		if !ok || !found || inputs[i].Checksum() != c.Checksum {
-			f.add("%v is a copy of none of the inputs: %q", m, m.Body)
+// group is what the stream shows of the group's work.
+type group struct {
+	*history.History
+	inputs      []history.Message
+	handled     map[uint64][]uint64 // by input: the seqs of its copies and dead letters
+	newest      map[string]output   // by key
+	oldestAdded uint64              // the first handled input that only the next version asks for
+}
+
+// output is a copy or a dead letter.
+type output struct{ seq, input uint64 }
+
+// Copies checks that the group has one copy or dead letter for each input, and those of each key in their order. Only a
+// seek may repeat some. An input may be left out if it was deleted or replaced, or if an operator has said so.
+// The group may need an operator only for a bad input, or if retention took one.
+func Copies(h *history.History, stream []history.Message) []Finding {
+	f, alarms := findings{name: "wrong-output"}, findings{name: "false-gap"}
+	g := newGroup(&f, h, stream)
+	for _, in := range g.inputs {
+		switch outputs := g.handled[in.Seq]; {
+		case len(outputs) == 0 && g.due(in) && !g.excused(in):
+			f.add("%v has no copy: %+v", in, in.Fate)
+		case len(outputs) > 0 && in.Deleted != 0 && g.due(history.Message{Seq: in.Deleted, Topic: in.Topic}) && !g.heard(in):
+			f.add("%v was handled, but no member got its deletion at seq %d", in, in.Deleted)
+		}
+	}
+	for _, s := range h.Skips {
+		explains := func(in history.Message) bool {
+			if s.GapThrough == 0 {
+				return in.Seq == s.Seq && h.Work.Fails(in)
+			}
+			needed := len(g.handled[in.Seq]) == 0 || g.rewound(in.Seq, g.handled[in.Seq][0], s.End+1)
+			return in.Seq <= s.GapThrough && in.By(s.End).Lost() && needed
+		}
+		if !s.Service && !slices.ContainsFunc(g.inputs, explains) {
+			alarms.add("the group needed the skip %+v, although that input isn't bad, and retention took none", s)
+		}
+	}
+	return append(f.list, alarms.list...)
+}
+
+// newGroup checks the outputs that are in the stream.
+func newGroup(f *findings, h *history.History, stream []history.Message) *group {
+	w := h.Work
+	g := &group{
+		History: h, inputs: selectAll(stream, slices.Concat(w.Inputs, w.Added)...), handled: map[uint64][]uint64{},
+		newest: map[string]output{}, oldestAdded: math.MaxUint64,
+	}
+	for _, m := range selectAll(stream, history.CopyPrefix+"*", history.DeadLetters+"/**") {
+		c, isCopy := m.Copy()
+		in := model.At(g.inputs, cmp.Or(m.DeadLetter(), c.Input))
+		if in == nil || isCopy == w.Fails(*in) || isCopy && in.Checksum() != c.Checksum {
+			f.add("%v is the output of none of the inputs: %q", m, m.Body)
 			continue
 		}
-		key := model.Key(inputs[i].Topic, w.KeyLevels)
-		switch {
-		case copied[i] != 0:
-			f.add("%v has two copies: %d, and %d by %s with claim %d", inputs[i], copied[i], m.Seq, c.Member, c.Claim)
-		case c.Input < newest[key]:
-			f.add("the copy %d of %v follows that of the later input %d with the same key", m.Seq, inputs[i], newest[key])
-		case c.Slot != model.Slot(key, w.Slots):
-			f.add("%v was handled in slot %d, but belongs to slot %d", inputs[i], c.Slot, model.Slot(key, w.Slots))
+		key := model.Key(in.Topic, w.KeyLevels)
+		switch last := g.newest[key]; {
+		case in.Seq <= last.input && !g.rewound(in.Seq, last.seq, m.Seq):
+			f.add("the output %d of %v follows the output %d of input %d with the same key", m.Seq, in, last.seq, last.input)
+		case isCopy && c.Slot != model.Slot(key, w.Slots) && c.Slot != model.Slot(key, cmp.Or(w.NextSlots, w.Slots)):
+			f.add("%v was handled in slot %d, but belongs to slot %d", in, c.Slot, model.Slot(key, w.Slots))
+		case !isCopy && (m.Topic != history.DeadLetters+"/"+in.Topic || !bytes.Equal(m.Payload(), in.Payload())):
+			f.add("the dead letter %v differs from its input %v", m, in)
+		case !isCopy && (in.Erased != 0 && m.Erased == 0 || in.Deleted > m.Seq && m.Deleted == 0):
+			f.add("the dead letter %v has outlasted its input %v: %+v", m, in, in.Fate)
 		}
-		copied[i] = m.Seq
-		newest[key] = max(newest[key], c.Input)
-	}
-	for i, in := range inputs {
-		if copied[i] == 0 && in.Seq <= max(w.Done, newest[model.Key(in.Topic, w.KeyLevels)]) && !Deleted(deleted, in) {
-			f.add("%v has no copy", in)
+		g.handled[in.Seq], g.newest[key] = append(g.handled[in.Seq], m.Seq), output{seq: m.Seq, input: in.Seq}
+		if !model.Match(w.Inputs, in.Topic) {
+			g.oldestAdded = min(g.oldestAdded, in.Seq)
 		}
 	}
-	return f.list
+	return g
+}
+
+// rewound reports whether a seek may have gone back to before an input, between two seqs.
+func (g *group) rewound(input, after, before uint64) bool {
+	return slices.ContainsFunc(g.Seeks, func(s history.Seek) bool {
+		return s.To < input && s.Latest >= after && s.Earliest < before
+	})
+}
+
+// due reports whether the group has passed an input, and no seek has jumped over it.
+func (g *group) due(in history.Message) bool {
+	w, done := g.Work, g.Work.Done
+	jumps := func(s history.Seek) bool { return s.From < in.Seq && in.Seq <= s.To }
+	if !model.Match(w.Inputs, in.Topic) {
+		// After a seek, filters that the group doesn't have at the moment begin anew.
+		if in.Seq < g.oldestAdded || len(g.Seeks) > 0 {
+			return false
+		}
+		if !w.Upgraded {
+			done = 0
+		}
+	}
+	return in.Seq <= max(done, g.newest[model.Key(in.Topic, w.KeyLevels)].input) && !slices.ContainsFunc(g.Seeks, jumps)
+}
+
+// excused reports whether an input needs no output.
+func (g *group) excused(in history.Message) bool {
+	return in.Deleted != 0 || in.Replaced != 0 || in.Expired != 0 && g.Work.AcceptsGaps || skipped(g.Skips, false, in)
+}
+
+// skipped reports whether an operator has let the group or the service continue without a message.
+func skipped(skips []history.Skip, service bool, m history.Message) bool {
+	return slices.ContainsFunc(skips, func(s history.Skip) bool {
+		return s.Service == service && (s.GapThrough == 0 && s.Seq == m.Seq || m.Seq <= s.GapThrough && m.Removed())
+	})
+}
+
+// heard reports whether a member got the event that has deleted an input.
+func (g *group) heard(in history.Message) bool {
+	return slices.ContainsFunc(g.Heard, func(e history.Event) bool {
+		return e.Seq == in.Deleted && model.Match([]string{e.Filter}, in.Topic)
+	})
 }
 
 // Claims checks that no commit follows a newer claim of its slot, and that no two members have the same claim. A claim
@@ -74,7 +156,7 @@ func Claims(claims []history.Claim, stream []history.Message) []Finding {
 	}
 	ahead := map[int][]history.Claim{} // by slot: the claims that the copies haven't reached yet, the nearest first
 	for _, c := range slices.SortedStableFunc(slices.Values(claims), func(a, b history.Claim) int {
-		return cmp.Compare(a.After, b.After)
+		return cmp.Or(cmp.Compare(a.Horizon, b.Horizon), cmp.Compare(a.After, b.After))
 	}) {
 		own(claim{c.Slot, c.Number}, c.Member)
 		ahead[c.Slot] = append(ahead[c.Slot], c)
@@ -86,7 +168,8 @@ func Claims(claims []history.Claim, stream []history.Message) []Finding {
 			continue
 		}
 		own(claim{c.Slot, c.Claim}, c.Member)
-		for len(ahead[c.Slot]) > 0 && ahead[c.Slot][0].After < c.Input {
+		precedes := func(k history.Claim) bool { return k.Horizon < m.Seq && (k.Horizon != 0 || k.After < c.Input) }
+		for len(ahead[c.Slot]) > 0 && precedes(ahead[c.Slot][0]) {
 			newest[c.Slot] = max(newest[c.Slot], ahead[c.Slot][0].Number)
 			ahead[c.Slot] = ahead[c.Slot][1:]
 		}
@@ -97,55 +180,4 @@ func Claims(claims []history.Claim, stream []history.Message) []Finding {
 		newest[c.Slot] = max(newest[c.Slot], c.Claim)
 	}
 	return f.list
-}
-
-// Sums replays the inputs of the service. Every instance must have had the state of that replay, whether it was active
-// or a standby, and wherever it started. The service must have published each state once, and in order.
-func Sums(w history.Work, states []history.State, stream []history.Message) []Finding {
-	state, output := findings{name: "wrong-state"}, findings{name: "wrong-output"}
-	replay, due := replaySums(w, stream)
-	reported := map[string]bool{} // a wrong state makes all later ones wrong
-	for _, s := range states {
-		i, found := slices.BinarySearchFunc(replay, s.Input, func(s history.Sum, seq uint64) int {
-			return cmp.Compare(s.Input, seq)
-		})
-		if reported[s.Member] || found && replay[i] == s.Sum {
-			continue
-		}
-		reported[s.Member] = true
-		if found {
-			state.add("%s had the state %+v, but a replay has %+v", s.Member, s.Sum, replay[i])
-		} else {
-			state.add("%s has applied seq %d, which is no input of the service", s.Member, s.Input)
-		}
-	}
-	published := selectAll(stream, history.SumTopic)
-	for i, m := range published {
-		if got, _ := m.Sum(); i >= len(replay) || got != replay[i] {
-			output.add("%v has the sum %+v, but a replay has %+v", m, got, replay[min(i, len(replay)):min(i+1, len(replay))])
-			break
-		}
-	}
-	if len(published) < due {
-		output.add("the service has published %d sums for %d inputs", len(published), due)
-	}
-	return append(state.list, output.list...)
-}
-
-// replaySums returns the state after each input of the service, and how many of them it must have published.
-func replaySums(w history.Work, stream []history.Message) (replay []history.Sum, due int) {
-	var sum history.Sum
-	fired := false
-	for _, m := range selectAll(stream, append([]string{history.TickTopic, history.SnapshotTopic}, w.Summed...)...) {
-		fired = fired || sum.Count > 0 && m.Time >= sum.Due
-		c, isInput := m.Copy()
-		if !isInput {
-			continue
-		}
-		sum, fired = sum.Add(m, fired), false
-		if replay = append(replay, sum); c.Input <= w.Done {
-			due = len(replay)
-		}
-	}
-	return replay, due
 }

@@ -11,10 +11,9 @@ import (
 
 // workshop builds a stream with the messages of consumers. The group has one slot.
 type workshop struct {
-	h       history.History
-	stream  []history.Message
-	deleted []history.TrimPoint
-	sum     history.Sum
+	h      history.History
+	stream []history.Message
+	sum    history.Sum
 }
 
 // newWorkshop has the inputs 1 to 3. The first two have the same key.
@@ -47,6 +46,7 @@ func (s *workshop) claim(member string, number, after uint64) {
 func (s *workshop) serve(applied ...uint64) {
 	s.copy("a", 1, 1, 2, 3)
 	s.h.Work.Summed = []string{history.CopyPrefix + "*"}
+	s.h.Work.SumsDone = 6
 	for _, seq := range applied {
 		s.sum = s.sum.Add(s.stream[seq-1], false)
 		s.h.States = append(s.h.States, history.State{Member: "a", Sum: s.sum})
@@ -67,8 +67,30 @@ func TestWork(t *testing.T) {
 		{"the group isn't done", "", func(s *workshop) { s.h.Work.Done = 0; s.copy("a", 1, 1) }},
 		{"a gap before it is done", "wrong-output", func(s *workshop) { s.h.Work.Done = 0; s.copy("a", 1, 2) }},
 		{"a deleted input has no copy", "", func(s *workshop) {
-			s.deleted = []history.TrimPoint{{Filter: "in/**", Seq: 2}}
+			s.stream[0].Deleted = 3
 			s.copy("a", 1, 2, 3)
+		}},
+		{"a silent gap", "wrong-output", func(s *workshop) { s.stream[0].Expired = 3; s.copy("a", 1, 2, 3) }},
+		{"a skipped gap", "", func(s *workshop) {
+			s.stream[0].Expired, s.h.Skips = 3, []history.Skip{{Seq: 1, GapThrough: 1, End: 3}}
+			s.copy("a", 1, 2, 3)
+		}},
+		{"a deletion needs a skip", "false-gap", func(s *workshop) {
+			s.stream[0].Deleted, s.h.Skips = 3, []history.Skip{{Seq: 1, GapThrough: 1, End: 3}}
+			s.copy("a", 1, 2, 3)
+		}},
+		{"no member gets an event", "wrong-output", func(s *workshop) { s.stream[0].Deleted = 3; s.copy("a", 1, 1, 2, 3) }},
+		{"a seek repeats an input", "", func(s *workshop) {
+			s.h.Seeks = []history.Seek{{From: 2, To: 1, Earliest: 5, Latest: 5}}
+			s.copy("a", 1, 1, 2, 2, 3)
+		}},
+		{"a seek repeats too much", "wrong-output", func(s *workshop) {
+			s.h.Seeks = []history.Seek{{From: 2, To: 1, Earliest: 5, Latest: 5}}
+			s.copy("a", 1, 1, 2, 1, 2, 3)
+		}},
+		{"a service lacks a deleted input", "wrong-output wrong-state", func(s *workshop) {
+			s.serve(4, 6)
+			s.stream[4].Deleted = 7
 		}},
 		{"a copy differs", "wrong-output", func(s *workshop) { s.copy("a", 1, 1, 2, 3); s.stream[0].Body = []byte{0, 1} }},
 		{"a copy of a copy", "wrong-output", func(s *workshop) { s.copy("a", 1, 1, 2, 3, 4) }},
@@ -96,7 +118,7 @@ func TestWork(t *testing.T) {
 	} {
 		s := newWorkshop()
 		c.build(s)
-		found := Work(&s.h, s.stream, s.deleted...)
+		found := Work(&s.h, s.stream)
 		var names []string
 		for _, f := range found {
 			names = append(names, f.Check)

@@ -3,15 +3,20 @@
 package consumers
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
 	"chorale/client"
-	"chorale/internal/message"
+	"chorale/internal/wait"
+	"chorale/jepsen/check/model"
 	"chorale/jepsen/history"
+	"chorale/jepsen/history/record"
 
 	"golang.org/x/sync/errgroup"
 )
@@ -29,6 +34,12 @@ type Member struct {
 	Timeout time.Duration // see client.GroupOptions
 	// Manual makes the member use JoinGroup instead of Consume. It then commits even if it knows that its claim is lost.
 	Manual bool
+	// Next makes the member the next version of the program; see history.Work.
+	Next bool
+	// DeadLetters lets a member that uses Consume put bad inputs aside. Otherwise they hold up their slot.
+	DeadLetters bool
+	// Logger, if not nil, gets the log of the service.
+	Logger *slog.Logger `json:"-"`
 
 	// Report is called before the member commits anything that depends on the event. It and Delay must be safe for
 	// concurrent use.
@@ -41,6 +52,7 @@ type Member struct {
 type Event struct {
 	Claim  *history.Claim `json:",omitempty"`
 	State  *history.State `json:",omitempty"`
+	Heard  *history.Event `json:",omitempty"`
 	Loaded bool           `json:",omitempty"` // the instance has loaded a snapshot
 }
 
@@ -51,6 +63,8 @@ func (e Event) Record(r *history.Recorder) {
 		r.Claim(*e.Claim)
 	case e.State != nil:
 		r.State(*e.State)
+	case e.Heard != nil:
+		r.Heard(*e.Heard)
 	}
 }
 
@@ -80,37 +94,57 @@ func (m Member) Run(ctx context.Context, c *client.Client) error {
 }
 
 func (m Member) options() client.GroupOptions {
-	return client.GroupOptions{
+	o := client.GroupOptions{
 		Name: Group, Filters: m.Work.Inputs, From: client.AfterSeq(0), Slots: m.Work.Slots, KeyLevels: m.Work.KeyLevels,
-		Member: m.Name, Timeout: m.Timeout,
+		Member: m.Name, Timeout: m.Timeout, Deletions: true,
 	}
+	if m.Next {
+		o.Filters, o.Slots = slices.Concat(o.Filters, m.Work.Added), m.Work.NextSlots
+	}
+	return o
 }
 
-// recorded returns a delivery as a history has it.
-func recorded(d client.Delivery) history.Message {
-	record := message.NewRecord(message.Draft{Headers: d.Headers, Payload: d.Payload}, 0, 1, 0, 0)
-	return history.Message{Seq: d.Seq, Time: d.Time.UnixNano(), Topic: d.Topic, Body: record.Body()}
+var errBadInput = errors.New("the input is bad")
+
+// handle returns the copy of an input.
+func (m Member) handle(d client.Delivery, slot int, claim uint64) ([]client.Message, error) {
+	in := record.Message(d)
+	if !model.Match(m.options().Filters, d.Topic) {
+		return nil, fmt.Errorf("%s hasn't asked for %v", m.Name, in) // the checker finds the skip or the dead letter
+	}
+	if m.Work.Fails(in) {
+		return nil, errBadInput
+	}
+	c := history.Copy{Input: d.Seq, Checksum: in.Checksum(), Slot: slot, Claim: claim, Member: m.Name}
+	return []client.Message{{Topic: fmt.Sprint(history.CopyPrefix, slot), Payload: c.Payload()}}, nil
 }
 
-func copyTopic(slot int) string { return fmt.Sprint(history.CopyPrefix, slot) }
+func (m Member) onDeleted(d client.Deletion) { m.Report(Event{Heard: new(record.Event(d, 0))}) }
 
-func (m Member) copyOf(d client.Delivery, slot int, claim uint64) client.Message {
-	c := history.Copy{Input: d.Seq, Checksum: recorded(d).Checksum(), Slot: slot, Claim: claim, Member: m.Name}
-	return client.Message{Topic: copyTopic(slot), Payload: c.Payload()}
+// onExpired returns the callback for gaps, or nil.
+func (m Member) onExpired() func(client.Expired) {
+	if !m.Work.AcceptsGaps {
+		return nil
+	}
+	return func(client.Expired) {}
 }
-
-// ignoreGap lets the group continue after retention has deleted inputs.
-func ignoreGap(client.Expired) {}
 
 func (m Member) consume(ctx context.Context, c *client.Client) error {
 	var claims sync.Map // by slot: the claim that was reported last
-	o := client.ConsumeOptions{Group: m.options(), OnExpired: ignoreGap}
+	o := client.ConsumeOptions{Group: m.options(), OnExpired: m.onExpired(), OnFailure: func(client.Input, error) {}}
+	o.OnDeleted = func(_ context.Context, d client.Deletion) error {
+		m.onDeleted(d)
+		return nil
+	}
+	if m.DeadLetters {
+		o.DeadLetter = history.DeadLetters
+	}
 	return c.Consume(ctx, o, func(_ context.Context, in client.Input) ([]client.Message, error) {
 		if last, _ := claims.Swap(in.Slot, in.Claim); last != in.Claim {
 			m.Report(Event{Claim: &history.Claim{Member: m.Name, Slot: in.Slot, Number: in.Claim, After: in.Seq - 1}})
 		}
 		m.Delay()
-		return []client.Message{m.copyOf(in.Delivery, in.Slot, in.Claim)}, nil
+		return m.handle(in.Delivery, in.Slot, in.Claim)
 	})
 }
 
@@ -138,26 +172,64 @@ func (m Member) join(running context.Context, c *client.Client) error {
 
 // copyAll reads for a moment and commits, in turn. The contexts end the reads and the commits.
 func (m Member) copyAll(reading, committing context.Context, claim *client.Claim) error {
-	sub, err := claim.Subscribe(reading, client.SubscribeOptions{OnExpired: ignoreGap})
+	next := wait.Interruptible{Parent: reading} // an event must be committed even if no message follows
+	sub, err := claim.Subscribe(reading, client.SubscribeOptions{
+		OnExpired: m.onExpired(),
+		OnDeleted: func(d client.Deletion) {
+			m.onDeleted(d)
+			next.Interrupt()
+		},
+	})
 	if err != nil {
 		return err
 	}
 	defer sub.Close()
 	for reading.Err() == nil {
-		d, err := sub.Next(reading)
-		if err != nil {
+		b, err := m.gather(next.Context(), sub, claim)
+		if err := cmp.Or(err, reading.Err()); err != nil && len(b.copies) == 0 {
 			return err
 		}
-		var copies []client.Message
-		moment, cancel := context.WithTimeout(reading, gatherTime)
-		for ; err == nil; d, err = sub.Next(moment) { // an error of the subscription comes again after the commit
-			copies = append(copies, m.copyOf(d, claim.Slot, claim.Token))
-		}
-		cancel()
 		m.Delay()
-		if err := claim.Commit(committing, sub.Position(), copies...); err != nil {
+		if err := claim.Commit(committing, b.position, b.copies...); err != nil {
 			return err
+		}
+		if b.failure.Seq != 0 {
+			if err := claim.Fail(reading, b.failure); err != nil {
+				return err
+			}
+			<-reading.Done()
 		}
 	}
 	return nil
+}
+
+// batch is what a manual member commits at once, and what holds it up after that.
+type batch struct {
+	copies   []client.Message
+	position client.Position
+	failure  client.Failure
+}
+
+// gather waits for an input, and then handles inputs for a moment. The end of ctx is no error.
+func (m Member) gather(ctx context.Context, sub *client.Subscription, claim *client.Claim) (b batch, _ error) {
+	b.position = sub.Position()
+	d, err := sub.Next(ctx)
+	moment, cancel := context.WithTimeout(ctx, gatherTime)
+	defer cancel()
+	for ; err == nil; d, err = sub.Next(moment) {
+		copies, err := m.handle(d, claim.Slot, claim.Token)
+		if err != nil {
+			b.failure = client.Failure{Seq: d.Seq, Topic: d.Topic, Reason: err.Error()}
+			return b, nil
+		}
+		b.copies, b.position = append(b.copies, copies...), sub.Position()
+	}
+	b.position = sub.Position()
+	switch {
+	case errors.Is(err, client.ErrExpired):
+		b.failure = client.Failure{Seq: b.position.Seq + 1, Gap: true, Reason: err.Error()}
+	case moment.Err() == nil:
+		return b, err
+	}
+	return b, nil
 }

@@ -18,6 +18,7 @@ import (
 	"chorale/client"
 	"chorale/internal/wait"
 	"chorale/jepsen/history"
+	"chorale/jepsen/history/record"
 	"chorale/node/mqtt/packet"
 )
 
@@ -31,8 +32,6 @@ const (
 const (
 	// visitors is how many clients are only there for their wills at any time.
 	visitors = 2
-	// willsWithin is how long Finish waits for wills that may have been published and deleted.
-	willsWithin = 20 * time.Second
 	// A node that was cut off may still handle a CONNECT that its client has given up. The will follows within lateWills.
 	lateWills  = 3 * time.Second
 	retryEvery = 100 * time.Millisecond
@@ -45,9 +44,10 @@ type Options struct {
 	Pause    time.Duration // the mean time between two messages of a device
 	Nodes    []string      // their names
 	Recorder *history.Recorder
-	// Expiring says that the whole stream has a retention policy until Finish. No client then reads the retained messages
-	// before, because it could miss one that the leader is just publishing again.
-	Expiring bool
+	// Horizon, if not nil, returns a seq that no node has passed. It is needed if messages can be removed.
+	Horizon func() uint64
+	// FaultyStore says that the cluster has an object store, which may fail until Finish.
+	FaultyStore bool
 	// Dial opens a connection to the MQTT port of a node. It must be safe for concurrent use.
 	Dial func(ctx context.Context, node string) (net.Conn, error)
 }
@@ -64,6 +64,9 @@ type Fleet struct {
 
 // Start starts the clients. Call Finish to end them.
 func Start(o Options) *Fleet {
+	if o.Horizon == nil {
+		o.Horizon = func() uint64 { return 0 }
+	}
 	ctx, abort := context.WithCancel(context.Background())
 	f := &Fleet{Options: o, calmed: make(chan struct{}), abort: abort, errs: make([]error, o.Devices+visitors)}
 	o.Recorder.MQTT(func(*history.MQTT, uint64) {})
@@ -75,9 +78,7 @@ func Start(o Options) *Fleet {
 	for i := o.Devices; i < len(f.errs); i++ {
 		f.running.Go(func() { f.errs[i] = f.visit(ctx, fmt.Sprint("visitor", i-o.Devices+1), random(i)) })
 	}
-	if !o.Expiring {
-		f.running.Go(func() { f.observe(ctx, random(len(f.errs))) })
-	}
+	f.running.Go(func() { f.observe(ctx, random(len(f.errs))) })
 	return f
 }
 
@@ -96,8 +97,8 @@ func (f *Fleet) newDevice(i int, rng *rand.Rand) *device {
 func (f *Fleet) calm() bool { return wait.Closed(f.calmed) }
 
 // Finish ends the clients. Call it once, when a majority of the nodes works again. It waits until each device has all
-// its answers and messages, and c finds all due wills in the stream. If ctx ends first, the error wraps ctx.Err().
-func (f *Fleet) Finish(ctx context.Context, c *client.Client) error {
+// its answers and messages, and the stream has all due wills. If ctx ends first, the error wraps ctx.Err().
+func (f *Fleet) Finish(ctx context.Context, read Stream) error {
 	defer f.abort()
 	defer context.AfterFunc(ctx, f.abort)()
 	close(f.calmed)
@@ -105,7 +106,7 @@ func (f *Fleet) Finish(ctx context.Context, c *client.Client) error {
 	if err := errors.Join(f.errs...); err != nil {
 		return fmt.Errorf("%v: %w", err, ctx.Err())
 	}
-	return f.awaitWills(ctx, c)
+	return f.awaitWills(ctx, read)
 }
 
 // ReadRetained gets the retained messages from each node. Call it after Finish, when all nodes work again. The cluster
@@ -120,37 +121,42 @@ func (f *Fleet) ReadRetained(ctx context.Context) error {
 	return ctx.Err()
 }
 
-func (f *Fleet) awaitWills(ctx context.Context, c *client.Client) error {
+// Stream returns at least the wills that the cluster has stored so far.
+type Stream func(context.Context) ([]history.Message, error)
+
+// Wills returns the Stream for a cluster that removes no wills.
+func Wills(c *client.Client) Stream {
+	return func(ctx context.Context) (wills []history.Message, err error) {
+		for d, err := range c.Backward(ctx, client.BackwardOptions{Filters: []string{willTopics + "**"}}) {
+			if err != nil {
+				return nil, err
+			}
+			wills = append(wills, record.Message(d))
+		}
+		return wills, nil
+	}
+}
+
+func (f *Fleet) awaitWills(ctx context.Context, read Stream) error {
 	missing := map[string]bool{}
 	f.Recorder.MQTT(func(m *history.MQTT, _ uint64) {
 		for _, will := range m.DueWills() {
 			missing[will.Payload] = true
 		}
 	})
-	sub, err := c.Subscribe(ctx, client.SubscribeOptions{
-		Filters: []string{willTopics + "**"}, From: client.First(), OnExpired: func(client.Expired) {},
-	})
-	if err != nil {
-		return fmt.Errorf("read the wills: %w", err)
-	}
-	defer sub.Close()
 	defer f.Recorder.MQTT(func(m *history.MQTT, _ uint64) { m.Awaited = true })
-	reading, cancel := context.WithCancel(ctx)
-	defer cancel()
-	if f.Expiring {
-		defer time.AfterFunc(willsWithin, cancel).Stop()
-	}
-	for len(missing) > 0 {
-		d, err := sub.Next(reading)
-		if errors.Is(err, context.Canceled) && ctx.Err() == nil {
-			break
+	for {
+		stream, err := read(ctx)
+		for _, m := range stream {
+			delete(missing, string(m.Payload()))
 		}
-		if err != nil {
-			return fmt.Errorf("%d wills are missing: %w", len(missing), err)
+		if len(missing) == 0 {
+			return nil
 		}
-		delete(missing, string(d.Payload))
+		if !wait.Sleep(ctx, 5*retryEvery) {
+			return fmt.Errorf("%d wills are missing: %w", len(missing), errors.Join(err, ctx.Err()))
+		}
 	}
-	return nil
 }
 
 func pick[T any](rng *rand.Rand, from ...T) T { return from[rng.IntN(len(from))] }

@@ -69,6 +69,7 @@ func (f *Fleet) look(ctx context.Context, node string, version packet.Version) b
 	marker := &outgoing{Publish: packet.Publish{
 		Topic: stateTopics + "marker", QoS: 1, ID: 1, Payload: fmt.Append(nil, "marker ", l.index),
 	}}
+	l.record(func(c *history.Connection, _ uint64) { c.Postponed = f.FaultyStore && !f.calm() })
 	l.subscribe(1, stateTopics)
 	for p := range l.packets {
 		switch p := p.(type) {
@@ -78,11 +79,33 @@ func (f *Fleet) look(ctx context.Context, node string, version packet.Version) b
 		case *packet.Publish:
 			l.deliver(p)
 			if string(p.Payload) == string(marker.Payload) {
-				l.record(func(c *history.Connection, _ uint64) { c.Marker = string(p.Payload) })
+				horizon := f.Horizon()
+				l.record(func(c *history.Connection, _ uint64) { c.Marker, c.Horizon = string(p.Payload), horizon })
 				return true
 			}
 			l.send(&packet.Ack{Kind: packet.TypePuback, ID: p.ID})
 		}
 	}
 	return false
+}
+
+// Confide stores a text in a topic as a retained message, and as a will that is delayed beyond the end of the run. It
+// reports whether the node has confirmed both. The topic must be below history.MQTTRoot.
+func (f *Fleet) Confide(ctx context.Context, node, topic, text string) bool {
+	will := &packet.Will{Topic: topic, Payload: []byte("will " + text), QoS: 1}
+	will.Properties.WillDelay = sessionExpiry
+	id := fmt.Sprint("confidant-", f.looks.Add(1))
+	l := f.connect(ctx, node, profile{id: id, version: packet.V5, persistent: true, sleeper: will})
+	if l == nil {
+		return false
+	}
+	defer l.close()
+	o := &outgoing{Publish: packet.Publish{Topic: topic, QoS: 1, ID: 1, Retain: true, Payload: []byte(text)}}
+	l.publish(o)
+	ack, ok := (<-l.packets).(*packet.Ack)
+	if !ok || ack.Reason.Failed() {
+		return false
+	}
+	l.acknowledged(o)
+	return true
 }

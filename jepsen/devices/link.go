@@ -25,9 +25,10 @@ type profile struct {
 	id         string
 	version    packet.Version
 	persistent bool
-	willQoS    byte   // 0 for no will
-	willDelay  uint32 // in seconds; it needs a persistent session and version 5
-	window     uint16 // the Receive Maximum in version 5, or 0
+	willQoS    byte         // 0 for no will
+	willDelay  uint32       // in seconds; it needs a persistent session and version 5
+	window     uint16       // the Receive Maximum in version 5, or 0
+	sleeper    *packet.Will // a will that is never due, and isn't recorded
 }
 
 // link is a connection that records what happens on it. Use it from one goroutine.
@@ -50,6 +51,7 @@ func (f *Fleet) connect(ctx context.Context, node string, p profile) *link {
 	}
 	hello := &packet.Connect{Version: p.version, ClientID: p.id, CleanStart: !p.persistent, KeepAlive: keepAlive}
 	hello.Properties.ReceiveMaximum = p.window
+	hello.Will = p.sleeper
 	if p.persistent {
 		hello.Properties.SessionExpiry = packet.Some[uint32](sessionExpiry)
 	}

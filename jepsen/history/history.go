@@ -91,10 +91,9 @@ type Message struct {
 	Time  int64  `json:"time"` // ns since 1970 UTC
 	Topic string `json:"topic"`
 	Body  []byte `json:"body"`
-	// Forgotten is the last seq of the stream at the time the message's topic was forgotten, or 0. Clients never see it.
-	Forgotten uint64 `json:"forgotten,omitempty"`
-	// Deleted means that the topic was deleted on request at that time.
-	Deleted bool `json:"deleted,omitempty"`
+	Fate
+	// Deletion is set if the message is the record that gives a deletion its seq. Clients don't see it.
+	Deletion *Deletion `json:"-"`
 }
 
 // String describes the message briefly, for findings.
@@ -114,6 +113,17 @@ type Read struct {
 	To       uint64    `json:"to"` // the reader's position when the session ended
 	Messages []Message `json:"messages"`
 	Expired  []Expired `json:"expired,omitempty"`
+	Events   []Event   `json:"events,omitempty"`
+	// Listens means that the reader has asked for Events.
+	Listens bool `json:"listens,omitempty"`
+	// Stopped is the gap that ended the session, if the reader accepts none.
+	Stopped *Expired `json:"stopped,omitempty"`
+	// Search, if not "", selects the messages whose payload contains this text.
+	Search string `json:"search,omitempty"`
+	// Shared is a seq that all nodes had reached when the session began. It must not get what was deleted by then.
+	Shared uint64 `json:"shared,omitempty"`
+	// Horizon, if not 0, is a seq that no node had passed when the session ended. Later removals excuse nothing.
+	Horizon uint64 `json:"horizon,omitempty"`
 	// Latest, if not 0, is the seq up to which the reader wants only the last message of each topic.
 	Latest uint64 `json:"latest,omitempty"`
 	// History, if not 0, is the seq up to which the reader wants only the messages that the cluster still has.
@@ -137,8 +147,8 @@ type Read struct {
 // RoundTime rounds the time of a message down to microseconds.
 func RoundTime(ns int64) int64 { return time.Unix(0, ns).Truncate(time.Microsecond).UnixNano() }
 
-// Expired tells a reader that a topic's messages in the range (After, Last] were deleted. Last is
-// the newest such message.
+// Expired tells a reader that a topic's messages in the range (After, Last] have expired or were replaced.
+// Last is the newest such message.
 type Expired struct {
 	Topic string `json:"topic"`
 	After uint64 `json:"after"`
@@ -147,14 +157,6 @@ type Expired struct {
 	Forgotten bool `json:"forgotten,omitempty"`
 	// Replaced means that the topic keeps only its last messages.
 	Replaced bool `json:"replaced,omitempty"`
-	// Deleted means that the topics were deleted on request.
-	Deleted bool `json:"deleted,omitempty"`
-}
-
-// TrimPoint says that messages before Seq may be deleted if their topic matches Filter.
-type TrimPoint struct {
-	Filter string `json:"filter"`
-	Seq    uint64 `json:"seq"`
 }
 
 // Policy is a retention policy that an operator has asked for. It may have been in force at any time before Until.
@@ -183,12 +185,16 @@ type History struct {
 	Attempts []Attempt `json:"attempts"`
 	Reads    []Read    `json:"reads"`
 	Gets     []Get     `json:"gets,omitempty"`
+	Looks    []Look    `json:"looks,omitempty"`
 	Policies []Policy  `json:"policies,omitempty"`
 	Faults   []Fault   `json:"faults"`
 
 	Work   *Work   `json:"work,omitempty"` // nil if the run has no consumers
 	Claims []Claim `json:"claims,omitempty"`
 	States []State `json:"states,omitempty"`
+	Skips  []Skip  `json:"skips,omitempty"`
+	Seeks  []Seek  `json:"seeks,omitempty"`
+	Heard  []Event `json:"heard,omitempty"` // by the members of the group
 
 	MQTT *MQTT `json:"mqtt,omitempty"` // nil if the run has no MQTT clients
 }

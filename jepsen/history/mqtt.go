@@ -5,8 +5,9 @@ import (
 	"strings"
 )
 
-// MQTTRoot is the subtree to which the MQTT clients of a run publish. No unit of the history has these messages.
-const MQTTRoot = "mqtt/"
+// MQTTRoot is the subtree to which the MQTT clients of a run publish. Other clients may publish there too, if their
+// payloads are unique.
+const MQTTRoot = "app/mqtt/"
 
 // RetainedPrefix and a topic are the topic in which the cluster keeps copies of its retained messages.
 const RetainedPrefix = "_retained/"
@@ -34,6 +35,10 @@ type Connection struct {
 	// Marker, if not "", is the payload of the last delivery. The client has published it after its SUBACK, to know that
 	// it has got all retained messages.
 	Marker string `json:"marker,omitempty"`
+	// Horizon is as in Read, for the moment at which the marker came.
+	Horizon uint64 `json:"horizon,omitempty"`
+	// Postponed means that retained messages may follow the marker, because the object store wasn't working.
+	Postponed bool `json:"postponed,omitempty"`
 	// Violation describes a packet that the node should never have sent.
 	Violation string `json:"violation,omitempty"`
 }
@@ -97,6 +102,23 @@ func (m Message) IsRetainedCopy() bool { return strings.HasPrefix(m.Topic, Retai
 func (m Message) Payload() []byte {
 	headers, size := binary.Uvarint(m.Body)
 	return m.Body[size+int(headers):]
+}
+
+// Header returns the value of the last header with a key, or "".
+func (m Message) Header(key string) (value string) {
+	field := func(b []byte) (field, rest []byte) {
+		n, size := binary.Uvarint(b)
+		return b[size : size+int(n)], b[size+int(n):]
+	}
+	for rest, _ := field(m.Body); len(rest) > 0; {
+		var k, v []byte
+		k, rest = field(rest)
+		v, rest = field(rest)
+		if string(k) == key {
+			value = string(v)
+		}
+	}
+	return value
 }
 
 // MQTT calls use with the record of the MQTT clients, which it may read and change, and with a new logical time.

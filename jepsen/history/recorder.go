@@ -111,6 +111,38 @@ func (r *Recorder) State(s State) {
 	r.h.States = append(r.h.States, s)
 }
 
+// Skip records a skip, unless it is known.
+func (r *Recorder) Skip(s Skip) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !slices.Contains(r.h.Skips, s) {
+		r.h.Skips = append(r.h.Skips, s)
+	}
+}
+
+// Seek records an attempt to move the group.
+func (r *Recorder) Seek(s Seek) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.h.Seeks = append(r.h.Seeks, s)
+}
+
+// Heard records that a member of the group got an event.
+func (r *Recorder) Heard(e Event) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.h.Heard = append(r.h.Heard, e)
+}
+
+// Inherit begins the history of a restored cluster with what the consumers had done when the backup ended at a seq.
+func (r *Recorder) Inherit(old *History, end uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.h.Seeks = slices.DeleteFunc(slices.Clone(old.Seeks), func(s Seek) bool { return s.Earliest > end })
+	r.h.Skips = slices.DeleteFunc(slices.Clone(old.Skips), func(s Skip) bool { return s.End > end })
+	r.h.Heard = slices.Clone(old.Heard)
+}
+
 // LastState returns the state that was recorded last for a member, or the zero value.
 func (r *Recorder) LastState(member string) Sum {
 	r.mu.Lock()

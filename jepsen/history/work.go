@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"hash/crc32"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -16,22 +17,78 @@ const (
 	CopyPrefix = WorkRoot + "copies/"
 	// SumTopic has a Sum for each input of the service.
 	SumTopic = WorkRoot + "sums"
-	// Service is the name of the service. Package machine publishes to these topics below it, and deletes old chunks.
-	Service       = WorkRoot + "adder"
-	TickTopic     = Service + "/_ticks"
-	SnapshotTopic = Service + "/_snapshots"
-	ChunkTopic    = Service + "/_chunks"
+	// LastTopic gets the last input of the service.
+	LastTopic = WorkRoot + "last"
+	// DeadLetters is the root of the group's dead letters.
+	DeadLetters = WorkRoot + "dead"
+	// Service is the name of the service.
+	Service = WorkRoot + "adder"
+)
+
+// Package machine publishes to these topics, and removes old messages from them.
+const (
+	ServicePrefix = "_services/" + Service + "/"
+	TickTopic     = ServicePrefix + "_ticks"
+	ChunkTopic    = ServicePrefix + "_chunks0"
 )
 
 // Work says what the consumers of a run do. The members of a group publish a Copy of each input. The instances of a
-// stateful service add up some of the copies, and the active one publishes each Sum.
+// stateful service add up messages and deletions, and the active one publishes each Sum.
 type Work struct {
 	Inputs    []string `json:"inputs"` // the filters of the group
 	Slots     int      `json:"slots"`
 	KeyLevels int      `json:"keyLevels"`        // at least 2
 	Summed    []string `json:"summed,omitempty"` // the filters of the service; none if it doesn't run
-	// Done is a seq up to which the group has claimed to have handled all inputs, and the service all of their copies.
-	Done uint64 `json:"done,omitempty"`
+	// The next version of the program asks for NextSlots, and also for the Added filters.
+	NextSlots int      `json:"nextSlots,omitempty"`
+	Added     []string `json:"added,omitempty"`
+	// FailOneIn, if not 0, says how rare bad inputs are; see Fails and Panics.
+	FailOneIn uint32 `json:"failOneIn,omitempty"`
+	// AcceptsGaps lets the group continue by itself after retention has taken inputs.
+	AcceptsGaps bool `json:"acceptsGaps,omitempty"`
+	// Impatient means that deletions wait so briefly that the service can miss their deadline.
+	Impatient bool `json:"impatient,omitempty"`
+
+	// Done is a seq up to which the group has claimed to have handled all inputs. That includes the Added ones if
+	// Upgraded is set. SumsDone is the same for the service.
+	Done     uint64 `json:"done,omitempty"`
+	Upgraded bool   `json:"upgraded,omitempty"`
+	SumsDone uint64 `json:"sumsDone,omitempty"`
+	// Since is where the stream ended when the service got its hold.
+	Since uint64 `json:"since,omitempty"`
+}
+
+// Poison is a text that the group's handler can't cope with.
+const Poison = "poison"
+
+// Fails reports whether the group's handler fails for an input.
+func (w Work) Fails(m Message) bool {
+	return w.bad(m, 1) || w.FailOneIn > 0 && bytes.Contains(m.Body, []byte(Poison))
+}
+
+// Panics reports whether the service panics at an input.
+func (w Work) Panics(m Message) bool { return w.bad(m, 4) }
+
+func (w Work) bad(m Message, rarer uint32) bool {
+	return w.FailOneIn > 0 && m.Checksum()%(rarer*w.FailOneIn) == 0 && !strings.HasPrefix(m.Topic, WorkRoot) &&
+		!m.Reserved()
+}
+
+// Skip is what the cluster has recorded when an operator passed a failure of the group or the service.
+type Skip struct {
+	Service    bool   `json:"service,omitempty"`
+	Seq        uint64 `json:"seq"`
+	GapThrough uint64 `json:"gapThrough,omitempty"` // 0 unless it is a gap
+	End        uint64 `json:"end"`                  // of the stream at that time
+}
+
+// Seek is an attempt to move the group to the position To. If it had an effect, then while the stream ended between
+// Earliest and Latest. No slot was before the position From.
+type Seek struct {
+	From     uint64 `json:"from"`
+	To       uint64 `json:"to"`
+	Earliest uint64 `json:"earliest"`
+	Latest   uint64 `json:"latest"`
 }
 
 // Claim says that a member of the group had the claim with this number, and got the slot's inputs after a seq.
@@ -40,6 +97,8 @@ type Claim struct {
 	Slot   int    `json:"slot"`
 	Number uint64 `json:"number"`
 	After  uint64 `json:"after"`
+	// Horizon is as in Read, for the moment at which the member reported the claim. It is needed if positions can fall.
+	Horizon uint64 `json:"horizon,omitempty"`
 }
 
 // Copy is what a member of the group publishes for an input.
@@ -64,10 +123,19 @@ func (m Message) Copy() (c Copy, ok bool) {
 	return c, ok
 }
 
+// DeadLetter returns the seq of the input if the message is a dead letter, and otherwise 0.
+func (m Message) DeadLetter() (input uint64) {
+	if strings.HasPrefix(m.Topic, DeadLetters+"/") {
+		input, _ = strconv.ParseUint(m.Header("chorale-seq"), 10, 64)
+	}
+	return input
+}
+
 // Sum is the state of the service after an input. It depends on all inputs so far, on their order, and on where a timer
 // has fired between them.
 type Sum struct {
 	Input uint64 `json:"input"` // the seq of the last input
+	After uint64 `json:"after"` // that of the input before it
 	Count uint64 `json:"count"`
 	Hash  uint64 `json:"hash"`
 	Due   int64  `json:"due"` // when the timer fires, in ns since 1970 UTC
@@ -81,20 +149,22 @@ func (s Sum) Add(input Message, fired bool) Sum {
 		s.Hash++
 		s.Due = input.Time + int64(time.Second)
 	}
-	s.Input = input.Seq
+	s.After, s.Input = s.Input, input.Seq
 	s.Count++
 	s.Hash = (s.Hash*prime+input.Seq)*prime + uint64(input.Checksum())
 	return s
 }
 
-const sumFormat = "%d %d %x %d"
+const sumFormat = "%d %d %d %x %d"
 
 // Payload returns the encoded sum.
-func (s Sum) Payload() []byte { return fmt.Appendf(nil, sumFormat, s.Input, s.Count, s.Hash, s.Due) }
+func (s Sum) Payload() []byte {
+	return fmt.Appendf(nil, sumFormat, s.Input, s.After, s.Count, s.Hash, s.Due)
+}
 
 // Sum decodes the message. It returns false if the message isn't a sum.
 func (m Message) Sum() (s Sum, ok bool) {
-	ok = m.Topic == SumTopic && m.scan(sumFormat, &s.Input, &s.Count, &s.Hash, &s.Due)
+	ok = m.Topic == SumTopic && m.scan(sumFormat, &s.Input, &s.After, &s.Count, &s.Hash, &s.Due)
 	return s, ok
 }
 

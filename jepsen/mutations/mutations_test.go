@@ -34,8 +34,6 @@ const (
 	realOnly = "real"
 	// slowOnly is the directory with bugs that take so many histories that TestBugsAreFound needs -slow for them.
 	slowOnly = "slow"
-	// withMQTT begins the names of the bugs that only MQTT clients find. All their histories have such clients.
-	withMQTT = "mqtt-"
 )
 
 var withSlow = flag.Bool("slow", false, "let TestBugsAreFound also look for the bugs in "+slowOnly)
@@ -89,13 +87,12 @@ func TestBugsAreFound(t *testing.T) {
 			t.Parallel()
 			p := packageTests[name]
 			simulated := p.test == ""
-			mqtt := fmt.Sprint("-mqtt=", strings.HasPrefix(name, withMQTT))
 			run := func(seed uint64, bug string) (string, error) {
 				if !simulated {
 					return fixed.Run(t.Context(), binaries[p.pkg], seed, 5*time.Minute, "-test.run", p.test, bug)
 				}
 				return fixed.Run(t.Context(), sim, seed, 5*time.Minute, "-test.run", "TestHistory$", "-test.v", "-first",
-					"-history", fmt.Sprint(seed), mqtt, bug)
+					"-history", fmt.Sprint(seed), bug)
 			}
 			for seed := uint64(1); seed <= maxHistories; seed++ {
 				out, err := run(seed, name)
@@ -106,13 +103,13 @@ func TestBugsAreFound(t *testing.T) {
 					t.Fatalf("seed %d: %v\n%s", seed, err, out)
 				}
 				t.Logf("found by seed %d: %s", seed, firstFinding(out))
-				if _, ok := passed.Load(fmt.Sprint(seed, mqtt)); ok && simulated {
+				if _, ok := passed.Load(seed); ok && simulated {
 					return
 				}
 				if out, err := run(seed, "none"); err != nil {
 					t.Errorf("seed %d also fails without the bug: %v\n%s", seed, err, out)
 				} else if simulated {
-					passed.Store(fmt.Sprint(seed, mqtt), true)
+					passed.Store(seed, true)
 				}
 				return
 			}
@@ -163,7 +160,8 @@ func plant(t *testing.T, patches map[string][]fixed.Edit) (all []fixed.Edit, fla
 func firstFinding(out string) string {
 	for line := range strings.Lines(out) {
 		line = strings.TrimSpace(line)
-		ordinary := strings.Contains(line, ": seed ") || strings.Contains(line, ": seen: ")
+		ordinary := strings.Contains(line, ": seed ") || strings.Contains(line, ": seen: ") ||
+			strings.Contains(line, ": met: ")
 		if strings.HasPrefix(line, "panic: ") || strings.HasPrefix(line, "sim_test.go:") && !ordinary {
 			return line
 		}

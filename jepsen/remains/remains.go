@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"io/fs"
 	"path"
+	"slices"
 
 	"github.com/klauspost/compress/zstd"
 )
@@ -13,9 +14,12 @@ import (
 // frameMagic begins each zstd frame.
 var frameMagic = []byte{0x28, 0xb5, 0x2f, 0xfd}
 
-// Has reports whether b has the marker, as it is or in a zstd frame that begins anywhere in b.
-func Has(b []byte, marker string) bool {
-	if bytes.Contains(b, []byte(marker)) {
+// Has reports whether b has a marker, as it is or in a zstd frame that begins anywhere in b.
+func Has(b []byte, markers ...string) bool {
+	contains := func(b []byte) bool {
+		return slices.ContainsFunc(markers, func(m string) bool { return bytes.Contains(b, []byte(m)) })
+	}
+	if contains(b) {
 		return true
 	}
 	decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(1<<30))
@@ -26,7 +30,7 @@ func Has(b []byte, marker string) bool {
 	var plain []byte
 	for at := bytes.Index(b, frameMagic); at >= 0; at = bytes.Index(b, frameMagic) {
 		plain, _ = decoder.DecodeAll(b[at:], plain[:0]) // it fails at the bytes after the frame
-		if bytes.Contains(plain, []byte(marker)) {
+		if contains(plain) {
 			return true
 		}
 		b = b[at+1:]
@@ -40,15 +44,15 @@ type Tree interface {
 	ReadFile(name string) ([]byte, error)
 }
 
-// Find returns the files below a directory whose name or contents have the marker. It skips what it can't read, such as
+// Find returns the files below a directory whose name or contents have a marker. It skips what it can't read, such as
 // files that are deleted meanwhile.
-func Find(t Tree, dir, marker string) (found []string) {
+func Find(t Tree, dir string, markers ...string) (found []string) {
 	entries, _ := t.List(dir)
 	for _, e := range entries {
 		name := path.Join(dir, e.Name())
 		if e.IsDir() {
-			found = append(found, Find(t, name, marker)...)
-		} else if b, _ := t.ReadFile(name); Has(append(b, name...), marker) {
+			found = append(found, Find(t, name, markers...)...)
+		} else if b, _ := t.ReadFile(name); Has(append(b, name...), markers...) {
 			found = append(found, name)
 		}
 	}

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,6 +33,7 @@ import (
 	"chorale/node/rpc"
 	"chorale/node/service"
 	"chorale/node/transport/handshake"
+	"chorale/raftfsm"
 	"chorale/segments/objects"
 	"chorale/segments/objects/faulty"
 
@@ -41,10 +43,26 @@ import (
 
 func serverID(name string) raft.ServerID { return raft.ServerID(name) }
 
-// cluster holds the simulated machines and records everything that happens to them.
-type cluster struct {
+// world is what the clusters of a run share.
+type world struct {
 	failFast bool
 	seed     uint64
+	begin    time.Time
+	log      *log.Logger
+	verbose  bool // the nodes write to the log, too
+	clusters byte // how many there have been
+
+	mu       sync.Mutex
+	findings []check.Finding
+	seen     map[string]bool // the events that have happened; see seen.go
+}
+
+// cluster holds the simulated machines and records everything that happens to them. A run has a main cluster. The
+// target of its mirror, and what is restored from its backups, are further clusters with one machine each.
+type cluster struct {
+	*world
+	site     string // where the machines are
+	number   byte   // the first byte of its ID
 	plan     plan
 	net      *wire.Network
 	gossip   gossip
@@ -55,10 +73,7 @@ type cluster struct {
 	erasures erasures
 	rec      history.Recorder
 	ledger   *ledger.Ledger
-	begin    time.Time
 	stormEnd time.Time
-	log      *log.Logger
-	verbose  bool   // the nodes write to the log, too
 	applied  uint64 // highest applied index on any node, as of the last call to sameTrimPoints
 
 	booting   sync.WaitGroup // goroutines that end a fault after a delay, for example by rebooting a machine
@@ -66,11 +81,11 @@ type cluster struct {
 
 	deadline atomic.Int64 // when clients give up, in Unix ns; 0 for never
 	damaged  sync.Map     // names of the data files that were damaged on one machine
+	boots    atomic.Int64 // counts the starts of processes
 
-	mu       sync.Mutex
-	findings []check.Finding
-	known    map[string]uint64 // by topic: the newest seq that was reported to a publisher
-	seen     map[string]bool   // the events that have happened; see seen.go
+	// mu guards these.
+	reached uint64            // see horizon
+	known   map[string]uint64 // by topic: the newest seq that was reported to a publisher
 }
 
 // machine is a simulated computer. Its disk keeps its contents when the node's process ends.
@@ -101,13 +116,14 @@ type machine struct {
 	// garbled is true while log entries are damaged on their way to this machine.
 	garbled atomic.Bool
 	live    atomic.Pointer[process] // nil while down
+	newest  atomic.Pointer[process] // the same, but it stays when the process ends
 }
 
 // process is one run of a node on a machine.
 type process struct {
 	m       *machine
-	start   int    // counts the starts of the machine
-	missed  uint64 // the newest erasure whose files were rewritten before the start
+	start   int      // counts the starts of the machine
+	missed  []marker // of the erasures whose files were rewritten before the start
 	drive   *power.Drive
 	log     *raftlog.Store
 	replica *replica.Replica
@@ -136,29 +152,75 @@ type process struct {
 	err   error
 }
 
+// mainSite is the site of a run's main cluster.
+const mainSite = "main"
+
+// newCluster returns the main cluster of a run.
 func newCluster(o Options) *cluster {
-	c := &cluster{
-		seed: o.Seed, plan: newPlan(rand.New(rand.NewPCG(o.Seed, 0))), net: wire.New(nodes, o.Seed), begin: time.Now(),
-		ledger: ledger.New(nodes), log: log.New(io.Discard, "", 0), known: map[string]uint64{}, seen: map[string]bool{},
+	w := &world{
+		failFast: o.FailFast, seed: o.Seed, begin: time.Now(), log: log.New(cmp.Or(o.Log, io.Discard), "", 0),
+		verbose: o.Log != nil, seen: map[string]bool{},
 	}
-	c.plan = c.plan.withDevices(c.rng("devices", 0), o.MQTT)
+	return w.cluster(mainSite, nodes, newPlan(rand.New(rand.NewPCG(o.Seed, 0))))
+}
+
+// cluster returns a cluster with a network of its own. Its machines are off, and have empty disks.
+func (w *world) cluster(site string, machines int, p plan) *cluster {
+	w.clusters++
+	c := &cluster{
+		world: w, site: site, number: w.clusters, plan: p, net: wire.New(nodes, w.seed),
+		ledger: ledger.New(machines, p.outcomes), known: map[string]uint64{},
+	}
 	c.clients = c.net.Clients()
 	c.gossip.changed = make(chan struct{})
-	c.bucket = disk.NewMem(o.Seed)
+	c.bucket = disk.NewMem(w.seed)
 	c.store = &faulty.Store{Store: objects.Dir{FS: c.bucket, URL: "file:///objects"}}
-	c.failFast = o.FailFast
-	if o.Log != nil {
-		c.log.SetOutput(o.Log)
-		c.verbose = true
-	}
-	for i := range nodes {
+	for i := range machines {
 		m := &machine{
-			c: c, index: i, name: ledger.Name(i), disk: disk.NewMem(o.Seed*nodes + uint64(i)), starting: make(chan struct{}, 1),
+			c: c, index: i, name: ledger.Name(i), disk: disk.NewMem(w.seed*nodes + uint64(i)), starting: make(chan struct{}, 1),
 		}
 		m.incarnation.Store(1)
 		c.machines = append(c.machines, m)
 	}
 	return c
+}
+
+// horizon returns the highest seq that any node has ever reached.
+func (c *cluster) horizon() uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, m := range c.machines {
+		if p := m.newest.Load(); p != nil {
+			c.reached = max(c.reached, p.replica.State().End())
+		}
+	}
+	return c.reached
+}
+
+// shared returns a seq that all nodes have reached. It holds until a process starts.
+func (c *cluster) shared() uint64 {
+	seq := c.horizon()
+	for _, m := range c.machines {
+		if p := m.newest.Load(); p != nil {
+			seq = min(seq, p.replica.State().End())
+		}
+	}
+	return seq
+}
+
+// truth applies what the nodes have applied to the model. It returns false after a finding. Call it from one goroutine.
+func (c *cluster) truth() (*ledger.Truth, bool) {
+	var applied uint64
+	var erasures raftfsm.Erasures
+	for _, m := range c.machines {
+		if p := m.newest.Load(); p != nil && p.replica.State().View().Index > applied {
+			applied = p.replica.State().View().Index
+			erasures, _ = p.replica.State().Erasures()
+		}
+	}
+	t, findings := c.ledger.Replay(applied, erasures)
+	c.report(findings)
+	return t, len(findings) == 0
 }
 
 // rng returns a random source for one actor, such as a publisher. It depends only on the seed and the arguments.
@@ -175,10 +237,17 @@ func (c *cluster) found(what, format string, args ...any) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.findings = append(c.findings, check.Finding{
-		Check: what, Text: fmt.Sprintf("after %v: ", time.Since(c.begin)) + fmt.Sprintf(format, args...),
+		Check: what, Text: fmt.Sprintf("%s, after %v: ", c.site, time.Since(c.begin)) + fmt.Sprintf(format, args...),
 	})
 	if c.failFast {
 		panic(c.findings[0])
+	}
+}
+
+// report records the findings of checkers.
+func (c *cluster) report(findings ...[]check.Finding) {
+	for _, f := range slices.Concat(findings...) {
+		c.found(f.Check, "%s", f.Text)
 	}
 }
 
@@ -215,6 +284,17 @@ func (c *cluster) note(format string, args ...any) {
 	fmt.Fprintf(logWriter{c, "nemesis"}, format, args...)
 }
 
+// noteStream adds the model's stream to the log.
+func (c *cluster) noteStream(stream []history.Message) {
+	if !c.verbose {
+		return
+	}
+	for _, m := range stream {
+		payload := bytes.TrimRight(m.Payload(), "\x00")
+		fmt.Fprintf(logWriter{c, "model"}, "%d %s %.40q %+v %v", m.Seq, m.Topic, payload, m.Fate, m.Deletion)
+	}
+}
+
 // logWriter writes log lines with their virtual time.
 type logWriter struct {
 	c    *cluster
@@ -222,7 +302,7 @@ type logWriter struct {
 }
 
 func (w logWriter) Write(line []byte) (int, error) {
-	w.c.log.Printf("%12v %s %s", time.Since(w.c.begin), w.name, bytes.TrimSpace(line))
+	w.c.log.Printf("%12v %s %s %s", time.Since(w.c.begin), w.c.site, w.name, bytes.TrimSpace(line))
 	return len(line), nil
 }
 
@@ -265,19 +345,21 @@ func (m *machine) bootNow() {
 		m.c.found("no-start", "%s does not start: %v", m.name, err)
 		return
 	}
+	m.c.horizon() // the new process begins further back
+	m.newest.Store(p)
+	m.c.boots.Add(1)
 	m.live.Store(p)
 }
 
-// boot assembles a node as package node does, but with a simulated network and disk.
-func (m *machine) boot() (*process, error) {
-	drive := power.NewDrive(m.disk.Mount(), m.c.seed+uint64(m.starts*nodes+m.index))
+// openLog opens Raft's files.
+func (m *machine) openLog(drive *power.Drive) (*raftlog.Store, raft.SnapshotStore, error) {
 	written, err := wal.Open(drive, "raft", limits)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	stable, err := power.OpenStable(drive, "raft")
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	inner := struct {
 		ledger.Log
@@ -286,23 +368,30 @@ func (m *machine) boot() (*process, error) {
 	}{written, stable, written}
 	if !m.copied { // entries on a copied disk don't count toward a majority
 		if inner.Log, err = m.c.ledger.Witness(written, m.index); err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 	}
 	log, err := raftlog.Wrap(inner, m.name)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	files, err := power.OpenSnapshots(drive)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	snapshots := log.Snapshots(files)
-	if err := log.Reconcile(snapshots); err != nil {
+	return log, snapshots, log.Reconcile(snapshots)
+}
+
+// boot assembles a node as package node does, but with a simulated network and disk.
+func (m *machine) boot() (*process, error) {
+	drive := power.NewDrive(m.disk.Mount(), m.c.seed+uint64(m.starts*nodes+m.index))
+	log, snapshots, err := m.openLog(drive)
+	if err != nil {
 		return nil, err
 	}
 	p := &process{
-		m: m, start: m.starts, drive: drive, log: log, missed: m.c.erasures.rewritten.Load(),
+		m: m, start: m.starts, drive: drive, log: log, missed: m.c.erasures.at(rewritten),
 		recheck: wait.NewSignal(), down: make(chan struct{}), ended: make(chan struct{}),
 	}
 	first, err := p.beginRun(snapshots)
@@ -330,7 +419,7 @@ func (m *machine) boot() (*process, error) {
 		Log:         logger,
 		Objects:     store,
 		Compressor:  m.compressor(),
-		Location:    disk.Location{Site: "original"}, // see runCopy
+		Location:    disk.Location{Site: m.c.site}, // see runCopy
 		Wall:        func() time.Time { return time.Now().Add(time.Duration(m.ahead.Load())) },
 	})
 	if err == nil {
@@ -450,7 +539,7 @@ func (m *machine) crash(power bool) {
 	}
 	p.host.Close(power)
 	p.kill()
-	if !slices.ContainsFunc(m.c.machines, func(m *machine) bool { return m.process() != nil }) {
+	if m.c.site == mainSite && !slices.ContainsFunc(m.c.machines, func(m *machine) bool { return m.process() != nil }) {
 		m.c.saw("all machines were down at once")
 	}
 }
@@ -485,5 +574,5 @@ func (c *cluster) leader(rng *rand.Rand) int {
 			return i
 		}
 	}
-	return rng.IntN(nodes)
+	return rng.IntN(len(c.machines))
 }

@@ -3,8 +3,8 @@ package sim
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -12,24 +12,10 @@ import (
 	"chorale/client"
 	"chorale/internal/wait"
 	"chorale/jepsen/consumers"
-	"chorale/jepsen/history"
 	"chorale/jepsen/sim/wire"
 
 	"google.golang.org/grpc"
 )
-
-// withConsumers enables those in some runs, because their commits take much CPU time.
-func (p plan) withConsumers(rng *rand.Rand) plan {
-	p.consumers = pick(rng, 0, 0, 0, 2, 3)
-	inputs := pick(rng, []string{"app/orders/**", "sys/**"}, []string{"app/prices/**", "app/rare/*"}, []string{"app/**"})
-	p.work = history.Work{
-		Inputs: append(inputs, consumers.Probes), Slots: pick(rng, 1, 3, 4), KeyLevels: pick(rng, 2, 3),
-	}
-	if !p.retained { // the service needs all its inputs
-		p.work.Summed = []string{history.CopyPrefix + "*"}
-	}
-	return p
-}
 
 // consumer is a machine that runs the program of package consumers. Use it from one goroutine.
 type consumer struct {
@@ -55,49 +41,10 @@ type pause struct {
 	over    chan struct{}
 }
 
-// startConsumers starts the consumers, and harms them until ctx ends. Call the returned function when all inputs are
-// stored. It waits until the consumers have caught up, and stops them.
-func (c *cluster) startConsumers(ctx context.Context) (finish func()) {
-	if c.plan.consumers == 0 {
-		return func() {}
-	}
-	c.rec.Work(c.plan.work)
-	var all []*consumer
-	for i := range c.plan.consumers {
-		k := &consumer{c: c, name: fmt.Sprint("c", i+1), rng: c.rng("consumer", i), claimed: wait.NewSignal()}
-		for _, other := range all {
-			k.others, other.others = append(k.others, other), append(other.others, k)
-		}
-		all = append(all, k)
-	}
-	var harm sync.WaitGroup
-	for _, k := range all {
-		harm.Go(func() { k.run(ctx) })
-	}
-	return func() {
-		harm.Wait()
-		var running []string
-		for _, k := range all {
-			running = append(running, k.member)
-		}
-		cl := c.dial(c.rng("last inputs", 0))
-		defer cl.Close()
-		ctx, cancel := context.WithTimeout(context.Background(), settleWithin)
-		defer cancel()
-		if err := consumers.Await(ctx, cl, &c.rec, c.plan.work, running); err != nil {
-			c.found("stuck", "the consumers haven't caught up %v after all faults ended: %v", settleWithin, err)
-		}
-		for _, k := range all {
-			k.end()
-		}
-	}
-}
-
 // run starts the process, and injects faults until ctx ends. The process is running afterwards.
 func (k *consumer) run(ctx context.Context) {
-	upTo := func(most time.Duration) time.Duration { return time.Duration(k.rng.Int64N(int64(most))) }
-	for k.start(); wait.Sleep(ctx, upTo(5*time.Second)); {
-		length := upTo(4 * time.Second)
+	for k.start(); wait.Sleep(ctx, upTo(k.rng, 5*time.Second)); {
+		length := upTo(k.rng, 4*time.Second)
 		switch k.rng.IntN(8) {
 		case 0, 1:
 			power := k.rng.IntN(3) == 0
@@ -107,7 +54,7 @@ func (k *consumer) run(ctx context.Context) {
 			k.end()
 			wait.Sleep(ctx, length/2)
 			k.start()
-		case 2:
+		case 2, 7:
 			k.c.fault("restart %s", k.member)
 			k.end()
 			k.start()
@@ -118,12 +65,6 @@ func (k *consumer) run(ctx context.Context) {
 			k.host.Unplug(false)
 		case 5, 6:
 			k.freeze(ctx)
-		case 7:
-			k.c.fault("end all claims")
-			limited, cancel := context.WithTimeout(ctx, time.Second)
-			_, err := k.client.SetGroupFilters(limited, consumers.Group, k.c.plan.work.Inputs...)
-			k.c.sawIf(err == nil, "a seek ended the claims of a group")
-			cancel()
 		}
 	}
 }
@@ -154,14 +95,18 @@ func (k *consumer) start() {
 	k.starts++
 	k.member = fmt.Sprintf("%s.%d", k.name, k.starts)
 	k.host = k.c.net.Clients()
-	k.client = dialFrom(k.host, k.rng, nil, grpc.WithChainUnaryInterceptor(k.c.lookAtCommit))
+	k.client = k.c.dialFrom(k.host, k.rng, nil, grpc.WithChainUnaryInterceptor(k.c.lookAtCommit))
 	paused := new(atomic.Pointer[pause])
 	// A member that is slow to begin leaves time for a commit of its predecessor.
 	warmUp := pick(k.rng, 0, 50*time.Millisecond, 400*time.Millisecond)
 	work := pick(k.rng, 0, 0, 10*time.Millisecond)
 	m := consumers.Member{
 		Name: k.member, Work: k.c.plan.work, Timeout: pick(k.rng, time.Second, 2*time.Second), Manual: k.rng.IntN(2) == 0,
+		Next: k.rng.IntN(k.starts+1) > 0, DeadLetters: k.rng.IntN(3) > 0,
 		Report: func(e consumers.Event) {
+			if e.Claim != nil {
+				e.Claim.Horizon = k.c.horizon()
+			}
 			e.Record(&k.c.rec)
 			k.c.sawIf(e.Loaded, "a service started from a snapshot")
 			if e.Claim != nil {
@@ -181,6 +126,9 @@ func (k *consumer) start() {
 				<-p.over
 			}
 		},
+	}
+	if k.c.verbose {
+		m.Logger = slog.New(slog.NewTextHandler(logWriter{k.c, k.member}, nil))
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	cl, host, ended := k.client, k.host, make(chan struct{})
@@ -216,15 +164,4 @@ func (c *cluster) lookAtCommit(
 		c.sawIf(err != nil && api.Reason(err) == api.ReasonClaimLost, "a commit was fenced")
 	}
 	return err
-}
-
-// lookAtCopies records whether a member has continued the work of another.
-func (c *cluster) lookAtCopies(stream []history.Message) {
-	owners := map[int]string{}
-	for _, m := range stream {
-		if output, ok := m.Copy(); ok {
-			c.sawIf(owners[output.Slot] != "" && owners[output.Slot] != output.Member, "a member took over a slot")
-			owners[output.Slot] = output.Member
-		}
-	}
 }

@@ -11,7 +11,6 @@ import (
 
 	"chorale/jepsen/devices"
 	"chorale/jepsen/history"
-	"chorale/jepsen/sim/wire"
 	"chorale/node/mqtt"
 	"chorale/node/service"
 
@@ -24,19 +23,8 @@ const (
 	lastPublishers = 110
 )
 
-// withDevices gives some runs MQTT clients.
-func (p plan) withDevices(rng *rand.Rand, always bool) plan {
-	if rng.IntN(6) == 0 || always {
-		p.devices = pick(rng, 3, 4)
-	}
-	return p
-}
-
 // serveMQTT accepts MQTT clients until ctx ends. The returned function ends their connections, and waits for that.
 func (p *process) serveMQTT(ctx context.Context, log hclog.Logger) (stop func()) {
-	if p.m.c.plan.devices == 0 {
-		return func() {}
-	}
 	var serving sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx)
 	broker, listener := mqtt.New(mqtt.Options{Service: p.service, Log: log}), p.host.Listen(mqttPort)
@@ -53,40 +41,39 @@ func (p *process) serveMQTT(ctx context.Context, log hclog.Logger) (stop func())
 	}
 }
 
-// startDevices starts the MQTT clients. Call the returned function when all faults have ended.
-func (c *cluster) startDevices() (finish func()) {
-	if c.plan.devices == 0 {
-		return func() {}
-	}
+// startDevices starts the MQTT clients.
+func (c *cluster) startDevices() *devices.Fleet {
 	var names []string
 	for _, m := range c.machines {
 		names = append(names, m.name)
 	}
-	fleet := devices.Start(devices.Options{
+	return devices.Start(devices.Options{
 		Seed: c.seed, Devices: c.plan.devices, Pause: max(2*c.plan.meanPause, 100*time.Millisecond), Nodes: names,
-		Recorder: &c.rec, Expiring: c.plan.retained,
+		Recorder: &c.rec, Horizon: c.horizon, FaultyStore: c.plan.stored,
 		Dial: func(ctx context.Context, node string) (net.Conn, error) {
 			return c.clients.Dial(ctx, c.net.Find(nodes, slices.Index(names, node))+mqttPort)
 		},
 	})
-	return func() {
-		rng := c.rng("end of devices", 0)
-		cl := dialFrom(c.clients, rng, c.apiAddresses())
-		defer cl.Close()
-		ctx, cancel := context.WithTimeout(context.Background(), 2*settleWithin)
-		defer cancel()
-		back, begin := c.loseNode(rng), time.Now()
-		err := fleet.Finish(ctx, cl)
-		if back != nil {
-			c.sawIf(time.Since(begin) > 6*time.Second && !c.plan.retained, "a will waited for a dead node")
-			back()
-		}
-		// While consumers work through a backlog, the node that was lost may catch up only slowly.
-		reading, cancel := context.WithTimeout(context.Background(), 4*settleWithin)
-		defer cancel()
-		if err := errors.Join(err, fleet.ReadRetained(reading)); err != nil {
-			c.found("stuck", "the MQTT clients haven't finished after all faults ended: %v", err)
-		}
+}
+
+// finishDevices ends the MQTT clients. Call it when all faults have ended.
+func (c *cluster) finishDevices(fleet *devices.Fleet) {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*settleWithin)
+	defer cancel()
+	back, begin := c.loseNode(c.rng("end of devices", 0)), time.Now()
+	err := fleet.Finish(ctx, func(context.Context) ([]history.Message, error) {
+		truth, _ := c.truth() // unlike a subscription, it has the wills that were removed
+		return truth.Stream, nil
+	})
+	if back != nil {
+		c.sawIf(time.Since(begin) > 6*time.Second, "a will waited for a dead node")
+		back()
+	}
+	// While consumers work through a backlog, the node that was lost may catch up only slowly.
+	reading, cancel := context.WithTimeout(context.Background(), 4*settleWithin)
+	defer cancel()
+	if err := errors.Join(err, fleet.ReadRetained(reading)); err != nil {
+		c.found("stuck", "the MQTT clients haven't finished after all faults ended: %v", err)
 	}
 }
 
@@ -94,7 +81,7 @@ func (c *cluster) startDevices() (finish func()) {
 // of the nemesis are too short for that. It returns nil, or the function that brings the node back.
 func (c *cluster) loseNode(rng *rand.Rand) (back func()) {
 	m := c.machines[rng.IntN(nodes)]
-	switch n := rng.IntN(3); {
+	switch n := rng.IntN(8); {
 	case c.plan.replaced: // the others may not be a majority yet
 	case n == 0:
 		c.settle(lastPublishers)
@@ -109,18 +96,8 @@ func (c *cluster) loseNode(rng *rand.Rand) (back func()) {
 	return nil
 }
 
-func (c *cluster) apiAddresses() (all []string) {
-	for i := range nodes {
-		all = append(all, wire.Address(i)+apiPort)
-	}
-	return all
-}
-
 // lookAtDevices records the events that the MQTT clients saw.
 func (c *cluster) lookAtDevices(h *history.MQTT) {
-	if h == nil {
-		return
-	}
 	node, delivered := map[string]string{}, map[[2]string]bool{}
 	for _, k := range h.Connections {
 		c.sawIf(k.Present && node[k.Client] != k.Node, "an MQTT session moved to another node")

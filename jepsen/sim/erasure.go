@@ -6,12 +6,13 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
-	"chorale/internal/access"
+	"chorale/client"
 	"chorale/internal/message"
+	"chorale/internal/retention"
 	"chorale/internal/wait"
+	"chorale/jepsen/devices"
 	"chorale/jepsen/history"
 	"chorale/jepsen/remains"
 	"chorale/node/replica"
@@ -25,15 +26,20 @@ const (
 	eraseWithin = compactWithin + settleWithin
 )
 
-func (p plan) withDeletions(rng *rand.Rand) plan {
-	p.deletes = rng.IntN(3) == 0
-	return p
-}
+// secrets begins the names of the topics whose bytes the simulation looks for. All kinds of readers get them.
+const secrets = history.MQTTRoot + "secrets/"
+
+// stage says how far an erasure is.
+type stage int
+
+const (
+	requested stage = iota
+	rewritten       // any node has said that its files are rewritten
+	finished        // its status has said "done", and has named no one who is late
+)
 
 // erasures records what must leave the disks. It is safe for concurrent use.
 type erasures struct {
-	rewritten atomic.Uint64 // the newest erasure whose files are rewritten, according to any node
-
 	mu      sync.Mutex
 	markers []marker
 }
@@ -42,68 +48,76 @@ type erasures struct {
 type marker struct {
 	text    string
 	erasure uint64
+	stage   stage
 }
 
-// upTo returns the markers of the erasures up to a number.
-func (e *erasures) upTo(erasure uint64) []marker {
+// at returns the markers that have reached a stage.
+func (e *erasures) at(s stage) []marker {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(e.markers), func(m marker) bool { return m.erasure > erasure })
+	return slices.DeleteFunc(slices.Clone(e.markers), func(m marker) bool { return m.stage < s })
 }
 
-var deletedFilters = []string{"app/prices/a", "app/orders/**", "app/*/created", "app/rare/**", "sys/log/**", "x/**"}
+// note adds a marker, or advances it.
+func (e *erasures) note(m marker, s stage) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	i := slices.IndexFunc(e.markers, func(other marker) bool { return other.text == m.text })
+	if i < 0 {
+		i, e.markers = len(e.markers), append(e.markers, m)
+	}
+	e.markers[i].stage = max(e.markers[i].stage, s)
+}
 
-// deleteTopics deletes topics of other clients, and publishes and erases secrets, until ctx ends.
-func (c *cluster) deleteTopics(ctx context.Context) {
+var deletedFilters = []string{
+	"app/prices/a", "app/orders/**", "app/*/created", "app/rare/**", "sys/log/**", "x/**", "app/mqtt/state/*",
+	"app/mqtt/data/**", "app/mqtt/*/0",
+}
+
+// deleteTopics deletes and erases topics of other clients, and publishes and erases secrets, until ctx ends.
+func (c *cluster) deleteTopics(ctx context.Context, fleet *devices.Fleet) {
 	p := c.publisher(eraser, false)
-	pause := func() bool { return wait.Sleep(ctx, time.Duration(p.rng.Int64N(int64(time.Second)))) }
+	cl := c.dial(p.rng)
+	defer cl.Close()
+	remove := func(filter string, how func(context.Context, string) (client.DeleteResult, error)) (erasure uint64) {
+		ctx, cancel := context.WithTimeout(context.Background(), operatorWait)
+		defer cancel()
+		result, err := how(ctx, filter) // without a leader nothing is deleted
+		c.note("delete %s: %+v, %v", filter, result, err)
+		return result.Erasure
+	}
+	pause := func() bool { return wait.Sleep(ctx, upTo(p.rng, c.plan.deleteEvery)) }
+	admin := cl.Admin()
+	if c.plan.work.Impatient {
+		_, err := admin.ChangeSettings(ctx, client.Settings{HoldDeadline: time.Second})
+		c.sawIf(err == nil, "holds had a short deadline")
+	}
 	for n := 0; pause(); n++ {
-		// The model doesn't know that an erasure also changes the answer to conditions on expired topics.
-		erase := p.rng.IntN(2) == 0 && !c.plan.retained && !c.plan.ruled
-		_, _ = c.delete(pick(p.rng, deletedFilters...), erase) // without a leader nothing is deleted
-
 		// An index stores only the part of a name that the previous name doesn't have. So the marker comes after that.
 		text := fmt.Sprintf("QX%dZ-secret-%dJ", n, n)
-		root := fmt.Sprintf("secrets/%d/%s", n, text)
-		sure := true
+		root := fmt.Sprintf("%s%d/%s", secrets, n, text)
+		confided := p.rng.IntN(2) == 0
+		sure := !confided || fleet.Confide(ctx, c.machines[c.leader(p.rng)].name, root+"/0", text)
 		for i := range 1 + p.rng.IntN(3) {
-			sure = p.publishSecret(fmt.Sprintf("%s/%d", root, i%2), fmt.Sprintf("%s #%d", text, i)) && sure
-			pause()
+			payload := fmt.Sprintf("%s #%d %s", text, i, pick(p.rng, "", "", "", history.Poison))
+			sure = p.publishSecret(fmt.Sprintf("%s/%d", root, i%2), payload) && sure
 		}
+		remove(pick(p.rng, deletedFilters...), pick(p.rng, admin.Delete, admin.Delete, admin.Erase))
+		pause()
 		if p.rng.IntN(3) == 0 {
-			_, _ = c.delete(root+"/**", false)
+			remove(fmt.Sprintf("%s%d/**", secrets, n), admin.Delete) // the audit log keeps the filter of a plain deletion
 			pause()
 		}
 		// A publish without an answer may still be on its way.
-		if number, err := c.delete(root+"/**", true); err == nil && sure {
-			c.erasures.mu.Lock()
-			c.erasures.markers = append(c.erasures.markers, marker{text, number})
-			c.erasures.mu.Unlock()
-		}
-		if p.rng.IntN(3) > 0 {
-			_ = c.lead(beginErasures)
+		if number := remove(root+"/**", admin.Erase); number > 0 && sure {
+			c.erasures.note(marker{text: text, erasure: number}, requested)
+			c.sawIf(confided, "a will and a retained message were erased")
 		}
 	}
 }
 
 func beginErasures(ctx context.Context, e *replica.Replica) error {
 	return e.AsLeader().BeginErasures(ctx)
-}
-
-// delete deletes topics as package service does. It returns the number of the erasure.
-func (c *cluster) delete(filter string, erase bool) (erasure uint64, err error) {
-	err = c.lead(func(ctx context.Context, e *replica.Replica) error {
-		end, err := e.AsLeader().End(ctx)
-		if err != nil {
-			return err
-		}
-		command := raftfsm.Delete{By: access.Root.Credential(), Filter: filter, AsOf: end, Erase: erase}
-		removed, err := e.AsLeader().Delete(ctx, command)
-		c.note("delete %s: %+v, %v", filter, removed, err)
-		erasure = removed.Erasure
-		return err
-	})
-	return erasure, err
 }
 
 // publishSecret publishes a message with a text in its header and its payload, and reports whether it is stored.
@@ -122,38 +136,81 @@ type erasureWatch struct {
 	c     *cluster
 	rng   *rand.Rand // nil if no node may crash
 	step  string
-	done  uint64
 	ready map[*process]bool // processes whose disks have been searched
 }
 
 // watchErasures crashes nodes at the steps of erasures, and searches the disks when they must be clean, until ctx ends.
-func (c *cluster) watchErasures(ctx context.Context) {
+func (c *cluster) watchErasures(ctx context.Context, m *mirror) {
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	asking.Go(func() {
+		rng := c.rng("status of erasures", 0)
+		cl := c.dial(rng)
+		defer cl.Close()
+		for wait.Sleep(ctx, upTo(rng, 2*c.plan.deleteEvery)) {
+			_ = c.pushErasures(ctx, cl, m) // finishErasures insists
+		}
+	})
 	w := erasureWatch{c: c, rng: c.rng("erasures", 0), ready: map[*process]bool{}}
-	for wait.Sleep(ctx, time.Duration(w.rng.Int64N(int64(40*time.Millisecond)))) {
+	for wait.Sleep(ctx, upTo(w.rng, 40*time.Millisecond)) {
 		w.look()
 	}
 }
 
 // finishErasures waits until all erasures are done.
-func (c *cluster) finishErasures() {
-	if !c.plan.deletes {
-		return
-	}
+func (c *cluster) finishErasures(m *mirror) {
 	w := erasureWatch{c: c, ready: map[*process]bool{}}
+	cl := c.dial(c.rng("end of erasures", 0))
+	defer cl.Close()
 	c.setDeadline(time.Now().Add(eraseWithin))
-	c.insist("the end of the erasures", func(ctx context.Context, e *replica.Replica) error {
-		s, err := e.AsLeader().Erasures(ctx)
-		switch w.look(); {
-		case err != nil:
-			return err
-		case len(s.Waiting()) > 0:
-			_ = beginErasures(ctx, e)
-		case s.Unfinished().Number == 0:
-			return nil
+	reveal := time.Tick(operatorWait)
+	c.insist("the end of the erasures", func(ctx context.Context, _ *replica.Replica) error {
+		w.look()
+		select {
+		case <-reveal:
+			c.revealDamage()
+		default:
 		}
-		c.revealDamage()
-		return fmt.Errorf("%w: %+v, %q, %+v", errNotYet, s.Unfinished(), s.Problem, s.Holdouts(s.Unfinished().Number))
+		return c.pushErasures(ctx, cl, m)
 	})
+}
+
+// pushErasures does what an impatient operator does: it begins the waiting erasures, and asks for their status. If one
+// is done, neither cluster may have its marker. The error describes an unfinished erasure.
+func (c *cluster) pushErasures(ctx context.Context, cl *client.Client, m *mirror) error {
+	for _, site := range []*cluster{c, m.target} {
+		_ = site.lead(beginErasures) // the next call tries again
+	}
+	done := func(b client.ErasureBatch) bool {
+		return b.State == client.ErasureDone && !slices.ContainsFunc(b.Holds, func(h client.ErasureHold) bool {
+			return h.State != client.HoldKeeps || !m.Keeps
+		})
+	}
+	batches, err := cl.Admin().Erasures(ctx)
+	if err != nil {
+		return err
+	}
+	batches = slices.DeleteFunc(batches, done)
+	var clean []marker
+	for _, x := range c.erasures.at(requested) {
+		mayHave := func(b client.ErasureBatch) bool { return b.First <= x.erasure && x.erasure <= b.Last }
+		if x.stage == finished || slices.ContainsFunc(batches, mayHave) {
+			continue
+		}
+		if b, err := cl.Admin().Erasure(ctx, x.erasure); err == nil && done(b) {
+			clean = append(clean, x)
+			c.erasures.note(x, finished)
+			c.sawIf(c.storming(), "an erasure was done during faults")
+			if len(b.Holds) == 0 {
+				m.target.searchAll("after the source's erasure is done", []marker{x})
+			}
+		}
+	}
+	c.searchAll("after the erasure is done", clean)
+	if len(batches) > 0 {
+		return fmt.Errorf("%w: %+v", errNotYet, batches)
+	}
+	return nil
 }
 
 func (w *erasureWatch) look() {
@@ -163,10 +220,14 @@ func (w *erasureWatch) look() {
 			continue
 		}
 		e, _ := p.replica.State().Erasures()
-		w.c.erasures.rewritten.Store(max(w.c.erasures.rewritten.Load(), lastOf(e.Rewritten())))
-		if p.missed > 0 && !w.ready[p] && p.replica.CaughtUp() && p.replica.Status().Readiness.Ready() {
+		for _, x := range w.c.erasures.at(requested) {
+			if x.stage == requested && isRewritten(p.replica.State(), x.erasure) {
+				w.c.erasures.note(x, rewritten)
+			}
+		}
+		if len(p.missed) > 0 && !w.ready[p] && p.replica.CaughtUp() && p.replica.Status().Readiness.Ready() {
 			w.ready[p] = true
-			w.c.search(m, "when it is ready", p.missed)
+			w.c.search(m.name, m.disk, "when it is ready", p.missed)
 			w.c.sawIf(e.Unfinished().Index != 0, "a node that had missed an erasure became ready")
 		}
 		if p.replica.Raft().IsElected() {
@@ -175,18 +236,21 @@ func (w *erasureWatch) look() {
 	}
 }
 
+// isRewritten reports whether the last batch of an erasure has rewritten its files. An awaited one gets another.
+func isRewritten(state replica.State, number uint64) bool {
+	awaited := slices.ContainsFunc(state.TrimPoints().Deletions().Since(0), func(n *retention.Notice) bool {
+		return n.Erasure == number && n.Awaited
+	})
+	e, _ := state.Erasures()
+	queued := slices.ContainsFunc(e.Queue, func(x raftfsm.Erasure) bool { return x.Number == number })
+	return !awaited && !queued && e.BatchOf(number).Index != 0
+}
+
 // follow looks at the erasures of a leader.
 func (w *erasureWatch) follow(p *process, e raftfsm.Erasures) {
-	for _, b := range slices.Backward(e.Batches) {
-		if b.Done != 0 && lastOf(b) > w.done {
-			w.done = lastOf(b)
-			w.c.searchAll("after the erasure is done", lastOf(b))
-			w.c.sawIf(w.rng != nil, "an erasure was done during faults")
-		}
-	}
 	var event string
 	switch b := e.Begun(); {
-	case lastOf(b) == 0 || b.Done != 0 || w.rng == nil:
+	case b.Number == 0 || b.Done != 0 || w.rng == nil:
 		return
 	case b.Index != 0:
 		event = "a node crashed during a purge"
@@ -202,7 +266,7 @@ func (w *erasureWatch) follow(p *process, e raftfsm.Erasures) {
 	w.step = step
 	if b := e.Begun(); b.Index == 0 && w.c.plan.stored {
 		stored := func(m marker) bool { return len(remains.Find(w.c.bucket, ".", m.text)) > 0 }
-		w.c.sawIf(slices.ContainsFunc(w.c.erasures.upTo(lastOf(b)), stored), "an object was erased")
+		w.c.sawIf(slices.ContainsFunc(w.c.erasures.at(requested), stored), "an object was erased")
 	}
 	if w.rng.IntN(3) == 0 {
 		victim := pick(w.rng, p.m, w.c.machines[w.rng.IntN(nodes)])
@@ -213,29 +277,27 @@ func (w *erasureWatch) follow(p *process, e raftfsm.Erasures) {
 	}
 }
 
-// searchAll searches the object store and the disks of the members for the markers of the erasures up to a number.
-func (c *cluster) searchAll(when string, erasure uint64) {
+// searchAll searches the object store and the disks of the members for markers.
+func (c *cluster) searchAll(when string, markers []marker) {
 	for _, m := range c.machines {
 		if !m.leaving.Load() && !m.held.Load() { // the disk of a removed node is the operator's problem
-			c.search(m, when, erasure)
+			c.search(m.name, m.disk, when, markers)
 		}
 	}
-	for _, x := range c.erasures.upTo(erasure) {
-		if found := remains.Find(c.bucket, ".", x.text); len(found) > 0 {
-			c.found("not-erased", "the object store has %+v %s, in %v", x, when, found)
-		}
-	}
+	c.search("the object store", c.bucket, when, markers)
 }
 
-func (c *cluster) search(m *machine, when string, erasure uint64) {
-	for _, x := range c.erasures.upTo(erasure) {
-		if found := remains.Find(m.disk, ".", x.text); len(found) > 0 {
-			c.found("not-erased", "%s has %+v %s, in %v", m.name, x, when, found)
+func (c *cluster) search(name string, files remains.Tree, when string, markers []marker) {
+	var texts []string
+	for _, x := range markers {
+		texts = append(texts, x.text)
+	}
+	if len(texts) == 0 || len(remains.Find(files, ".", texts...)) == 0 {
+		return
+	}
+	for _, x := range markers {
+		if found := remains.Find(files, ".", x.text); len(found) > 0 {
+			c.found("not-erased", "%s has %+v %s, in %v", name, x, when, found)
 		}
 	}
-}
-
-func lastOf(b raftfsm.ErasureBatch) uint64 {
-	_, last := b.Erasures.Span()
-	return last
 }

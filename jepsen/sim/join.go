@@ -31,9 +31,9 @@ func (p *process) beginRun(snapshots raft.SnapshotStore) (s membership.State, er
 	m := p.m
 	s.Settings = membership.Settings{
 		ID:         m.name,
-		Expect:     nodes,
+		Expect:     len(m.c.machines),
 		Features:   m.version(),
-		NewCluster: raftfsm.ClusterID{1, byte(m.c.seed), byte(p.start)},
+		NewCluster: raftfsm.ClusterID{m.c.number, byte(m.c.seed), byte(p.start)},
 	}
 	if err := p.log.UndoBootstrap(); err != nil {
 		return s, err

@@ -60,7 +60,7 @@ func (d directory) Hello(to raft.ServerID) handshake.Hello {
 
 // Others implements peers.Directory.
 func (d directory) Others() (out []raft.ServerID) {
-	for i := 1; i < nodes; i++ {
+	for i := 1; i < len(d.c.machines); i++ {
 		out = append(out, serverID(d.c.machines[(d.index+i)%nodes].name))
 	}
 	return out

@@ -4,12 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"time"
 
-	"chorale/internal/access"
 	"chorale/internal/wait"
+	"chorale/jepsen/consumers"
 	"chorale/node/repair"
 	"chorale/node/replica"
 	"chorale/node/status"
@@ -20,23 +19,11 @@ import (
 	"chorale/segments/objects/fence"
 )
 
-// withStore gives a third of the plans an object store. In these plans, compaction produces small files, so that many
-// files move to the store.
-func (p plan) withStore(rng *rand.Rand) plan {
-	if p.stored = rng.IntN(3) == 0; p.stored {
-		p.compaction.RangeBytes = pick(rng, int64(3<<10), 12<<10)
-		if rng.IntN(3) > 0 { // package backup refuses the state of a future version
-			p.earliest, p.latest = raftfsm.NewestFeatures(), raftfsm.NewestFeatures()
-		}
-	}
-	return p
-}
-
 // useStore configures the object store for one start of a machine. Each start gets a new random policy. One machine
 // sometimes starts without the store, as during a rolling restart that adds or removes the flag.
 func (m *machine) useStore(s *replica.Settings) objects.Store {
 	rng := m.c.rng("store of "+m.name, m.starts)
-	if !m.c.plan.stored || m.index == 0 && rng.IntN(4) == 0 {
+	if !m.c.plan.stored || m.c.site == mainSite && m.index == 0 && rng.IntN(4) == 0 {
 		return nil
 	}
 	s.LocalHistory = pick(rng, repair.LocalHistory{Bytes: 1}, repair.LocalHistory{Bytes: 1},
@@ -44,6 +31,9 @@ func (m *machine) useStore(s *replica.Settings) objects.Store {
 	s.ObjectCacheBytes = pick(rng, int64(4<<10), 1<<20)
 	s.ListObjectsEvery = 5 * time.Second
 	s.DeleteObjectsAfter = pick(rng, 3*time.Second, 10*time.Second)
+	if m.c.site != mainSite { // it should soon delete whatever it believes that it may
+		s.LocalHistory, s.DeleteObjectsAfter = repair.LocalHistory{Bytes: 1}, time.Millisecond
+	}
 	return storeOf{m.c.store, m}
 }
 
@@ -85,8 +75,8 @@ func (c *cluster) harmStore(ctx context.Context) {
 // runCopy runs a copy of the cluster with the same object store, as in a drill with disk snapshots. The copy has the
 // original's ID, state and files on one node, but another site. It is fresh, and the original can't reach the store
 // meanwhile, so the copy acts first. It erases everything, and must delete no object that the original needs.
-func (c *cluster) runCopy(source *machine) error {
-	twin, _, err := c.restore(source, raftfsm.ClusterID{})
+func (c *cluster) runCopy() error {
+	a, err := c.leaveIn()
 	if err != nil {
 		return err
 	}
@@ -102,7 +92,11 @@ func (c *cluster) runCopy(source *machine) error {
 	if err != nil || len(pins) == 0 {
 		return err
 	}
-	if err := twin.run(c.store.Store, c.eraseInCopy); err != nil {
+	twin, err := c.restore(a, "copy", raftfsm.ClusterID{}, faulty.None)
+	if err != nil {
+		return err
+	}
+	if err := twin.eraseAll(); err != nil {
 		return err
 	}
 	sizes, err := store.List(ctx, ".")
@@ -114,18 +108,32 @@ func (c *cluster) runCopy(source *machine) error {
 	return err
 }
 
-// eraseInCopy erases all topics, gives the node time to purge, and has it delete orphans.
-func (c *cluster) eraseInCopy(ctx context.Context, node *replica.Replica) error {
-	if !wait.Until(ctx, operatorPause, func() bool { return node.Readiness().Ready() }) {
-		return fmt.Errorf("the copy isn't ready: %s", node.Readiness().Text)
+// eraseAll erases all topics of a copy, gives its node time to purge, has it delete orphans, and stops it.
+func (c *cluster) eraseAll() error {
+	defer c.machines[0].stop()
+	c.settle(restoredPublisher)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*settleWithin)
+	defer cancel()
+	cl := c.dial(c.rng("copy", 0))
+	defer cl.Close()
+	for h, err := range cl.Holds(ctx) { // the erasure would wait for them, and for the group
+		if err == nil {
+			_, err = cl.DeleteHold(ctx, h)
+		}
+		if err != nil {
+			return fmt.Errorf("delete the holds of the copy: %w", err)
+		}
 	}
-	all := raftfsm.Delete{By: access.Root.Credential(), Filter: "**", AsOf: node.State().End(), Erase: true}
-	removed, err := node.AsLeader().Delete(ctx, all)
+	if _, err := cl.DeleteGroup(ctx, consumers.Group); err != nil {
+		return fmt.Errorf("delete the group of the copy: %w", err)
+	}
+	removed, err := cl.Admin().Erase(ctx, "**")
 	if err != nil {
 		return fmt.Errorf("erase in the copy: %w", err)
 	}
-	_ = beginErasures(ctx, node)
+	node := c.machines[0].newest.Load().replica
 	wait.Until(ctx, time.Second, func() bool {
+		_ = beginErasures(ctx, node)
 		h := node.Health()
 		return h.Erased >= removed.Erasure || strings.Contains(h.Erasing, repair.ErrFenced.Error())
 	})

@@ -25,11 +25,10 @@ type Options struct {
 	Log io.Writer
 	// FailFast makes the run panic at its first finding.
 	FailFast bool
-	// MQTT makes the run have MQTT clients, whatever its seed is.
-	MQTT bool
 }
 
-// plan holds the parameters of a run. They are derived from the seed before the run starts.
+// plan holds the parameters of a run. They are derived from the seed before the run starts. Each run uses
+// all features of the product, on the same topics. The plan only says how much, and with which faults.
 type plan struct {
 	tipBytes, segmentBytes    int64
 	append                    int           // entries per AppendEntries request
@@ -55,10 +54,10 @@ type plan struct {
 	replaced                  bool // machines are removed, wiped, and join again
 	// at the end, the leader is removed from a two-voter cluster while the network drops its responses
 	leaderLeaves bool
-	copied       bool                 // at the end, a process starts on a copy of a data directory
-	retained     bool                 // the retention of the stream changes now and then
-	ruled        bool                 // the retention of subtrees changes now and then
-	deletes      bool                 // topics are deleted and erased
+	copied       bool          // at the end, a process starts on a copy of a data directory
+	retainEvery  time.Duration // the longest time between two changes of the retention
+	deleteEvery  time.Duration // the longest time between two steps of cluster.deleteTopics
+	mirror       history.Mirror
 	forgetEvery  time.Duration        // see replica.Settings
 	earliest     raftfsm.FeatureLevel // feature level of the version that the machines start with
 	latest       raftfsm.FeatureLevel // feature level of the version that they can be upgraded to
@@ -81,9 +80,13 @@ const (
 
 func pick[T any](rng *rand.Rand, from ...T) T { return from[rng.IntN(len(from))] }
 
+func upTo(rng *rand.Rand, most time.Duration) time.Duration {
+	return time.Duration(rng.Int64N(int64(most)))
+}
+
 func newPlan(rng *rand.Rand) plan {
 	replaced := rng.IntN(3) == 0
-	return plan{
+	p := plan{
 		tipBytes:        pick(rng, int64(8<<10), 24<<10, 96<<10, 256<<10),
 		segmentBytes:    pick(rng, int64(2<<10), 6<<10, 24<<10),
 		append:          pick(rng, 1, 4, 16),
@@ -111,38 +114,38 @@ func newPlan(rng *rand.Rand) plan {
 		replaced:     replaced,
 		leaderLeaves: replaced && rng.IntN(2) == 0,
 		copied:       rng.IntN(4) == 0,
-		retained:     rng.IntN(4) == 0,
-		ruled:        rng.IntN(2) == 0,
+		retainEvery:  pick(rng, 2*time.Second, 4*time.Second, 12*time.Second),
+		deleteEvery:  pick(rng, time.Second, 2*time.Second, 6*time.Second),
 		clocks:       pick(rng, noClock, oneClock, anyClock),
-		earliest:     pick(rng, nextVersion, nextVersion, raftfsm.NewestFeatures()),
-		latest:       nextVersion,
+		earliest:     raftfsm.NewestFeatures(),
+		latest:       pick(rng, nextVersion, raftfsm.NewestFeatures(), raftfsm.NewestFeatures(), raftfsm.NewestFeatures()),
 		forgetEvery:  pick(rng, time.Millisecond, time.Millisecond, 2*time.Second, time.Hour),
-	}.withStore(rng).withStandbys(rng).withTenants(rng).withEarlyFaults(rng).withAccess(rng).withConsumers(rng).
-		withDeletions(rng)
-}
-
-func (p plan) withAccess(rng *rand.Rand) plan {
+		stored:       rng.IntN(3) == 0,
+		standbys:     rng.IntN(3) > 0,
+		outcomes:     pick(rng, uint64(4), 32, raftfsm.OutcomeWindow),
+		tenants:      pick(rng, 0, 0, 2, 2),
+		guests:       rng.IntN(3) > 0,
+		earlyFaults:  rng.IntN(4) == 0, // they can keep the cluster from working for much of the storm
+		consumers:    pick(rng, 1, 2, 2),
+		work:         newWork(rng),
+		devices:      pick(rng, 1, 2, 3),
+		mirror: history.Mirror{
+			Filters: pick(rng, []string{"**"}, []string{"app/**"}, []string{"app/mqtt/**", "app/*/created", "sys/**"}),
+			Prefix:  pick(rng, "", "eu/"), Keeps: rng.IntN(8) == 0,
+		},
+	}
+	if p.stored { // compaction produces small files, so that many move to the store
+		p.compaction.RangeBytes = pick(rng, int64(3<<10), 12<<10)
+	}
 	for range p.tenants {
 		p.quotas = append(p.quotas, pick(rng, uint64(noQuota), noQuota, 4<<10, 16<<10))
 	}
-	p.guests = rng.IntN(2) == 0
 	return p
 }
 
-// withEarlyFaults enables those in few runs, because they can keep the cluster from working for much of the storm.
-func (p plan) withEarlyFaults(rng *rand.Rand) plan {
-	p.earlyFaults = rng.IntN(4) == 0
-	return p
-}
-
-func (p plan) withTenants(rng *rand.Rand) plan {
-	p.tenants = pick(rng, 0, 2, 2, 3)
-	return p
-}
-
-func (p plan) withStandbys(rng *rand.Rand) plan {
-	p.standbys = rng.IntN(3) > 0
-	p.outcomes = pick(rng, uint64(4), 32, raftfsm.OutcomeWindow)
+// forTarget returns the plan for the target of the mirror. Its files and its log are larger, which saves time.
+func (p plan) forTarget() plan {
+	p.stored, p.segmentBytes, p.threshold = false, 128<<10, 1024
 	return p
 }
 

@@ -6,18 +6,18 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"time"
 
 	"chorale/api"
+	"chorale/client"
 	"chorale/internal/disk"
-	"chorale/internal/message"
 	"chorale/internal/wait"
+	"chorale/jepsen/check"
 	"chorale/jepsen/history"
+	"chorale/jepsen/sim/power"
+	"chorale/membership"
 	"chorale/node/backup"
-	"chorale/node/peers"
-	"chorale/node/recovery/subscription"
-	"chorale/node/repair"
+	"chorale/node/datadir"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 	"chorale/segments/objects"
@@ -26,60 +26,52 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// restoreFromStore takes a backup and restores it to a new cluster of one node. The backup only refers to the
-// files that are in the object store, without copying them. The new cluster must deliver the stream, and the
-// old cluster must lose no object.
-func (c *cluster) restoreFromStore(stream []history.Message) {
-	if !c.plan.stored || c.plan.latest == nextVersion {
-		return
-	}
-	source := c.machines[nodes-1] // it always has the store
-	if err := c.runCopy(source); err != nil {
-		c.found("copy", "%v", err)
-	}
-	to, taken, err := c.restore(source, raftfsm.ClusterID{2})
-	if err == nil {
-		store := &faulty.Store{Store: c.store.Store}
-		store.Set(pick(c.rng("restore", 0), faulty.Faults...))
-		err = to.run(store, func(ctx context.Context, node *replica.Replica) error {
-			return checkRestored(ctx, node, store, stream)
-		})
-	}
-	if err != nil {
-		c.found("restore", "%v", err)
-	}
-	if p := source.process(); p != nil {
-		if x, err := p.replica.Keeper().Inventory(context.Background(), false); len(x.Lost) > 0 || err != nil {
-			c.found("restore", "the old cluster has lost the objects %v: %v", x.Lost, err)
-		}
-	}
-	c.sawIf(taken.LeftOutFiles > 0, "a backup was restored from the object store")
+const (
+	// restoredFirstSeq is the first seq that a restored cluster assigns.
+	restoredFirstSeq = 1 << 50
+	// restoredPublisher is the ID of the publisher that gets that seq.
+	restoredPublisher = 300
+)
+
+// archive is a directory with a backup.
+type archive struct {
+	dir   *disk.Mem
+	store objects.Store // nil for a full backup
+	taken backup.Taken  // the last run that has succeeded
 }
 
-// restore restores a backup of a node as a cluster with the given ID. With the zero ID, the cluster keeps its own.
-func (c *cluster) restore(source *machine, id raftfsm.ClusterID) (to *restored, taken backup.Taken, err error) {
+// update brings the backup up to date. It fails if the node sends a damaged file, if compaction retires an object
+// meanwhile, or if the cluster has a future version.
+func (a *archive) update(ctx context.Context, source *machine) error {
+	p := source.process()
+	if p == nil {
+		return errNotYet
+	}
+	taken, err := backup.Take{Source: p, To: a.dir, ObjectStore: a.store}.Run(ctx)
+	if err == nil {
+		source.c.sawIf(taken.Kept > 0 && taken.Removed > 0, "a backup was brought up to date")
+		a.taken = taken
+	}
+	return err
+}
+
+// takeBackups updates a backup from random nodes until ctx ends. A run that fails must leave the last one usable.
+func (c *cluster) takeBackups(ctx context.Context, a *archive) {
+	for rng := c.rng("backups", 0); wait.Sleep(ctx, upTo(rng, c.plan.storm*2/3)); {
+		err := a.update(ctx, pick(rng, c.machines...))
+		c.note("backup at index %d: %v", a.taken.Index, err)
+	}
+}
+
+// leaveIn returns a new backup that only refers to the files that are in the object store.
+func (c *cluster) leaveIn() (*archive, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), settleWithin)
 	defer cancel()
-	// The backup fails if a node sends a damaged file, or if compaction retires an object meanwhile.
-	err = wait.Retry(ctx, time.Second, func() (err error) {
-		p, dir := source.process(), disk.NewMem(c.seed)
-		if p == nil {
-			return errNotYet
-		}
-		_, _, _ = p.replica.Keeper().Checks(ctx, 0, nil, true)
-		if taken, err = (backup.Take{Source: p, To: dir, ObjectStore: c.store}).Run(context.Background()); err != nil {
-			return err
-		}
-		to = &restored{c: c, fs: disk.NewMem(c.seed), log: raft.NewInmemStore(), snapshots: raft.NewInmemSnapshotStore()}
-		to.id = id
-		_, to.transport = raft.NewInmemTransport(restoredID)
-		_, _, err = backup.Restore{
-			From: dir, Open: func(string) (backup.Target, error) { return to, nil },
-			OpenObjectStore: func(string) (objects.Store, error) { return c.store, nil },
-		}.Run(context.Background())
-		return err
+	a := &archive{dir: disk.NewMem(c.seed), store: c.store}
+	return a, wait.Retry(ctx, time.Second, func() error {
+		c.revealDamage()
+		return a.update(ctx, c.machines[nodes-1]) // it always has the store
 	})
-	return to, taken, err
 }
 
 // ReadState implements backup.Source. It doesn't use the API, which would add an audit record to the stream.
@@ -110,138 +102,135 @@ func (p *process) ReadFile(_ context.Context, hash [32]byte, w io.Writer) error 
 	return err
 }
 
-// restored is the only node of a restored cluster. It implements backup.Target.
-type restored struct {
-	c         *cluster
-	id        raftfsm.ClusterID
-	fs        disk.FS
-	log       *raft.InmemStore
-	snapshots *raft.InmemSnapshotStore
-	transport *raft.InmemTransport
+// restore starts a cluster of one node from a backup. It shares the object store, which begins with the given fault.
+// With the zero ID, the cluster keeps that of the original.
+func (c *cluster) restore(a *archive, site string, id raftfsm.ClusterID, fault faulty.Fault) (*cluster, error) {
+	to := c.cluster(site, 1, c.plan)
+	to.ledger = c.ledger.Fork(a.taken.Index, restoredFirstSeq)
+	to.bucket, to.store = c.bucket, &faulty.Store{Store: c.store.Store}
+	m := to.machines[0]
+	_, _, err := backup.Restore{
+		From: a.dir, Open: func(string) (backup.Target, error) { return emptyDisk{m: m, id: id}, nil },
+		OpenObjectStore: func(string) (objects.Store, error) { return to.store, nil },
+	}.Run(context.Background())
+	if err != nil {
+		return nil, err
+	}
+	to.store.Set(fault)
+	m.start()
+	to.setDeadline(time.Now().Add(2 * settleWithin))
+	return to, nil
 }
 
-const restoredID = "restored"
-
-func (r *restored) Files() disk.FS { return r.fs }
-func (r *restored) Dir() string    { return replica.Dir }
-func (r *restored) Close() error   { return nil }
-
-func (r *restored) Bootstrap(s *raftfsm.Saved) (raftfsm.ClusterID, error) {
-	id := cmp.Or(r.id, s.Genesis.Cluster)
-	voter := raft.Configuration{Servers: []raft.Server{{ID: restoredID, Address: restoredID}}}
-	sink, err := r.snapshots.Create(raft.SnapshotVersionMax, s.Index, 1, voter, s.Index, r.transport)
-	if err != nil {
-		return id, err
-	}
-	state, err := s.ForNewCluster(raftfsm.NewCluster{ID: id, FirstSeq: 1 << 50}, r.Files(), r.Dir())
-	if err != nil {
-		return id, err
-	}
-	return id, errors.Join(state.Persist(sink), r.log.SetUint64([]byte("CurrentTerm"), 1))
+// emptyDisk implements backup.Target, as package datadir does for a real disk.
+type emptyDisk struct {
+	m  *machine
+	id raftfsm.ClusterID
 }
 
-// alone is the peers.Directory of a node without peers.
-type alone struct{ peers.Directory }
+func (d emptyDisk) Files() disk.FS { return d.m.disk }
+func (d emptyDisk) Dir() string    { return replica.Dir }
+func (d emptyDisk) Close() error   { return nil }
 
-func (alone) Others() []raft.ServerID { return nil }
-
-// run starts the node, calls check, and then stops the node.
-func (r *restored) run(store objects.Store, check func(context.Context, *replica.Replica) error) error {
-	s := r.c.plan.settings(restoredID)
-	s.LocalHistory = repair.LocalHistory{Bytes: 1}
-	s.DeleteObjectsAfter = time.Millisecond
-	s.ListObjectsEvery = 5 * time.Second
-	others := peers.New(alone{})
-	defer others.Close()
-	node, err := replica.Open(s, replica.Environment{
-		Files:     r.fs,
-		Logs:      r.log,
-		Stable:    r.log,
-		Snapshots: r.snapshots,
-		Transport: r.transport,
-		Peers:     others,
-		Objects:   store,
-		Location:  disk.Location{Site: "elsewhere"},
-		Log:       r.c.logger(restoredID),
-	})
+func (d emptyDisk) Bootstrap(s *raftfsm.Saved) (raftfsm.ClusterID, error) {
+	id := membership.Identity{Node: d.m.name, Cluster: cmp.Or(d.id, s.Genesis.Cluster), Features: s.Features}
+	id.Incarnation = 1
+	state, err := s.ForNewCluster(raftfsm.NewCluster{ID: id.Cluster, FirstSeq: restoredFirstSeq}, d.Files(), d.Dir())
 	if err != nil {
-		return err
+		return id.Cluster, err
 	}
+	log, snapshots, err := d.m.openLog(power.NewDrive(d.m.disk.Mount(), d.m.c.seed))
+	if err != nil {
+		return id.Cluster, err
+	}
+	address, transport := raft.NewInmemTransport(raft.ServerAddress(d.m.name))
+	voter := raft.Configuration{Servers: []raft.Server{{ID: serverID(d.m.name), Address: address}}}
+	sink, err := snapshots.Create(raft.SnapshotVersionMax, s.Index, 1, voter, s.Index, transport)
+	if err != nil {
+		return id.Cluster, err
+	}
+	return id.Cluster, errors.Join(state.Persist(sink), log.SetUint64([]byte("CurrentTerm"), 1), log.Close(),
+		disk.WriteBytes(d.Files(), ".", identityFile, datadir.EncodeIdentity(id)))
+}
+
+// drill restores a backup, and lets the clients continue in the new cluster. It uses the backup from the time of the
+// faults, or a new one that depends on the object store. The main cluster must lose no object.
+func (c *cluster) drill(a *archive, m *mirror) (restored check.Run, err error) {
+	rng := c.rng("restore", 0)
+	if c.plan.stored && c.plan.latest != nextVersion { // package backup refuses the state of a future version
+		if err := c.runCopy(); err != nil {
+			return restored, err
+		}
+		if rng.IntN(3) > 0 {
+			if a, err = c.leaveIn(); err != nil {
+				return restored, err
+			}
+		}
+	}
+	if a.taken.Index == 0 {
+		return restored, nil
+	}
+	to, err := c.restore(a, "restored", raftfsm.ClusterID{0xff}, pick(rng, faulty.Faults...))
+	if err != nil {
+		return restored, err
+	}
+	to.rec.Inherit(c.rec.History(), a.taken.Seq)
+	to.resume(a.taken.Seq, m)
+	to.machines[0].stop()
+	if truth, ok := to.truth(); ok {
+		restored = check.Run{History: to.rec.History(), Stream: truth.Stream}
+		to.noteStream(truth.Stream)
+		to.report(check.Chain(truth.Stream), check.Readers(restored.History, truth.Stream))
+	}
+	c.sawIf(a.taken.LeftOutFiles > 0, "a backup was restored from the object store")
+	c.sawIf(a.store == nil, "a backup from the time of the faults was restored")
+	if p := c.machines[nodes-1].process(); p != nil && c.plan.stored {
+		if x, err := p.replica.Keeper().Inventory(context.Background(), false); len(x.Lost) > 0 || err != nil {
+			return restored, fmt.Errorf("the old cluster has lost the objects %v: %v", x.Lost, err)
+		}
+	}
+	return restored, nil
+}
+
+// resume uses a restored cluster whose backup has ended at a seq. It must store messages although the object store has
+// a fault. It must serve all kinds of readers, also after it has copied the objects of the old cluster.
+func (c *cluster) resume(end uint64, m *mirror) {
+	c.settle(restoredPublisher)
+	c.store.Set(faulty.None)
+	c.endRetention()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*settleWithin)
-	ended := make(chan error, 1)
-	go func() { ended <- node.Run(ctx) }()
-	err = check(ctx, node)
-	cancel()
-	return errors.Join(err, <-ended)
+	defer cancel()
+	m.refuses(ctx, c)
+	t := c.traveller()
+	defer t.client.Close()
+	if _, err := t.client.Admin().Delete(ctx, pick(t.rng, deletedFilters...)); err != nil {
+		c.found("restore", "delete: %v", err)
+	}
+	for range 4 {
+		t.look(ctx, end)
+	}
+	s := c.subscriber(1, []string{"**", history.RetainedPrefix + "**"})
+	defer s.client.Close()
+	s.from = client.AfterSeq(0)
+	s.finish()
+
+	cancel() // the consumer gets no faults
+	team := c.startConsumers(ctx, 1)
+	team.await()
+	team.end()
+	if c.plan.stored {
+		c.setDeadline(time.Now().Add(2 * settleWithin))
+		c.insist("the copying of the old cluster's objects", ownObjects)
+		c.readAll(finals)
+	}
 }
 
-// checkRestored checks that the node stores a message although the object store has a fault. It then ends
-// the fault. The node must deliver the stream and the new message, both before and after it has copied the
-// objects of the old cluster.
-func checkRestored(ctx context.Context, node *replica.Replica, store *faulty.Store, stream []history.Message) error {
-	if !wait.Until(ctx, operatorPause, func() bool { return node.Readiness().Ready() }) {
-		return fmt.Errorf("the new cluster isn't ready: %s", node.Readiness().Text)
+// ownObjects fails while a restored cluster needs objects of the old one. Then it deletes what it considers unused.
+func ownObjects(ctx context.Context, e *replica.Replica) error {
+	if s := e.Status().Objects; s.BorrowedBytes > 0 {
+		return fmt.Errorf("%w: %q", errNotYet, s.Problems)
 	}
-	var b message.Builder
-	b.Add(0, message.Entry{Topic: restoredID})
-	answer := make(chan error, 1)
-	node.Submit(ctx, replica.Root, b.Encode(nil, message.ProducerID{}), func(_ []raftfsm.Outcome, err error) {
-		answer <- err
-	})
-	if err := <-answer; err != nil {
-		return fmt.Errorf("publish to the new cluster: %w", err)
-	}
-	store.Set(faulty.None)
-	if err := delivers(ctx, node, stream); err != nil {
-		return err
-	}
-	if !wait.Until(ctx, operatorPause, func() bool { return node.Status().Objects.BorrowedBytes == 0 }) {
-		return fmt.Errorf("the new cluster hasn't copied its objects: %q", node.Status().Objects.Problems)
-	}
-	time.Sleep(3 * time.Second) // give the node time to delete objects that it considers unused
-	if _, err := node.Keeper().Inventory(ctx, true); err != nil {
-		return err
-	}
-	return delivers(ctx, node, stream)
-}
-
-// delivers returns an error unless the node has the stream, followed by one new message.
-func delivers(ctx context.Context, node *replica.Replica, stream []history.Message) error {
-	var records []byte
-	err := wait.Retry(ctx, operatorPause, func() error { // reads fail until the node notices that the store works
-		s, err := node.Stream().Subscribe(ctx, subscription.Request{Filters: []string{"**"}, UntilTip: true})
-		if err != nil {
-			return err
-		}
-		defer s.Close()
-		for records = nil; err == nil; {
-			records, _, err = s.Next(ctx, records, 1<<20)
-		}
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		return err
-	})
-	if err != nil {
-		return fmt.Errorf("read from the new cluster: %w", err)
-	}
-	copies := map[uint64]bool{} // the new cluster may have deleted some
-	for _, m := range stream {
-		copies[m.Seq] = m.IsRetainedCopy()
-	}
-	stream = slices.DeleteFunc(slices.Clone(stream), history.Message.IsRetainedCopy)
-	n := 0
-	for r := range message.Records(records) {
-		if copies[r.Seq()] {
-			continue
-		}
-		if n < len(stream) && (r.Seq() != stream[n].Seq || string(r.Body()) != string(stream[n].Body)) {
-			return fmt.Errorf("the new cluster delivers message %d with %q, want %v", r.Seq(), r.Body(), stream[n])
-		}
-		n++
-	}
-	if n != len(stream)+1 {
-		return fmt.Errorf("the new cluster delivers %d messages, want %d", n, len(stream)+1)
-	}
-	return nil
+	time.Sleep(operatorWait / 2)
+	_, err := e.Keeper().Inventory(ctx, true)
+	return err
 }

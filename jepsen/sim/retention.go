@@ -19,22 +19,21 @@ import (
 // messages expire while the nodes' streams are compared.
 func (c *cluster) retain(ctx context.Context) {
 	rng := c.rng("retainer", 0)
-	for ctx.Err() == nil {
-		wait.Sleep(ctx, time.Duration(rng.Int64N(int64(3*time.Second))))
-		change := setRetention(raftfsm.Retention{
-			Age: int64(pick(rng, 0, time.Second, 4*time.Second)), Bytes: pick(rng, 0, int64(4<<10), 64<<10),
-		})
-		if c.plan.ruled && (!c.plan.retained || rng.IntN(2) == 0) {
-			change = setRules(access.Root.Credential(), ruleFilters, randomRules(rng, ruleFilters))
+	for wait.Sleep(ctx, upTo(rng, c.plan.retainEvery)) {
+		change := setRules(access.Root.Credential(), ruleFilters, randomRules(rng, ruleFilters))
+		if rng.IntN(5) == 0 {
+			change = setRetention(raftfsm.Retention{
+				Age: int64(pick(rng, 0, time.Second, 4*time.Second)), Bytes: pick(rng, 0, int64(4<<10), 64<<10),
+			})
 		}
 		_ = c.lead(change) // without a leader the old limits stay
 	}
-	if c.plan.ruled {
-		c.insist("the end of the retention of subtrees", setRules(access.Root.Credential(), ruleFilters, nil))
-	}
-	if c.plan.retained {
-		c.insist("the end of the retention", setRetention(raftfsm.Retention{}))
-	}
+	c.endRetention()
+}
+
+func (c *cluster) endRetention() {
+	c.insist("the end of the retention of subtrees", setRules(access.Root.Credential(), ruleFilters, nil))
+	c.insist("the end of the retention", setRetention(raftfsm.Retention{}))
 }
 
 func setRetention(r raftfsm.Retention) leaderCall {
@@ -46,7 +45,7 @@ func setRetention(r raftfsm.Retention) leaderCall {
 // ruleFilters lists the single topics and the subtrees of different depths that can get a rule.
 var ruleFilters = []string{
 	"app/**", "app/orders", "app/orders/**", "app/orders/created", "app/prices/**", "app/rare/**", "sys/**",
-	"sys/log/n1/warn", "x/**",
+	"sys/log/n1/warn", "x/**", "app/mqtt/data/**", "app/mqtt/state/**",
 }
 
 // setRules sets the given rules, and removes those of the other filters.

@@ -46,6 +46,12 @@ var events = []string{
 	"a commit was fenced", "a commit was a duplicate", "a service started from a snapshot",
 	"an MQTT session moved to another node", "a QoS 2 message was sent again", "a QoS 1 message was delivered again",
 	"a will waited for a dead node", "a retained message was delivered",
+	"a reader got an event without its name", "a read of the past stopped at a gap", "a mirror stopped at a gap",
+	"a backup was brought up to date", "a backup from the time of the faults was restored",
+	"an input became a dead letter", "a dead letter was erased", "a topic moved to another slot",
+	"the filters of a group were rolled back", "a group skipped a message", "a group skipped a gap",
+	"a service skipped a message", "a service skipped a gap", "a will and a retained message were erased",
+	"holds had a short deadline",
 }
 
 // saw records an event.
@@ -84,14 +90,19 @@ func (c *cluster) lookAtHistory(h *history.History) {
 		c.sawIf(len(r.Messages) > 1000 && r.Reader < finals, "a reader passed 1000 messages")
 		c.sawIf(slices.ContainsFunc(r.Expired, func(e history.Expired) bool { return e.Forgotten }),
 			"a reader was told of forgotten topics")
-		c.sawIf(slices.ContainsFunc(r.Expired, func(e history.Expired) bool { return e.Deleted }),
-			"a reader was told of a deletion")
+		for _, e := range r.Events {
+			c.sawIf(e.Exact, "a reader was told of a deletion")
+			c.sawIf(!e.Exact, "a reader got an event without its name")
+		}
+	}
+	for _, l := range h.Looks {
+		c.sawIf(l.Stopped != nil, "a read of the past stopped at a gap")
 	}
 }
 
 // lookAtLog records the events that the committed log shows.
-func (c *cluster) lookAtLog(t ledger.Truth) {
-	c.sawIf(len(t.TrimPoints) > 0, "messages of a subtree expired")
+func (c *cluster) lookAtLog(t *ledger.Truth) {
+	c.sawIf(t.Trims > 0, "messages of a subtree expired")
 	c.sawIf(t.Replaced > 0, "a topic kept only its last messages")
 	c.sawIf(t.Drops > 0, "a file without remaining messages was deleted")
 	c.sawIf(t.Rewrites > 0, "a range was rewritten in place")
@@ -100,8 +111,8 @@ func (c *cluster) lookAtLog(t ledger.Truth) {
 	last := map[string]history.Message{}
 	for _, m := range t.Stream {
 		before, known := last[m.Topic]
-		c.sawIf(m.Prev == 0 && known && !before.Deleted, "a forgotten topic was used again")
-		c.sawIf(before.Deleted, "a deleted topic was used again")
+		c.sawIf(m.Prev == 0 && known && before.Deleted == 0, "a forgotten topic was used again")
+		c.sawIf(before.Deleted != 0, "a deleted topic was used again")
 		last[m.Topic] = m
 	}
 }

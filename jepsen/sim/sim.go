@@ -10,6 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"chorale/internal/disk"
+	names "chorale/internal/topic"
 	"chorale/jepsen/check"
 	"chorale/jepsen/history"
 	"chorale/jepsen/sim/fixed"
@@ -35,6 +37,8 @@ type Report struct {
 	Stream []history.Message
 	// Seen lists the events from seen.go that happened in this run.
 	Seen string
+	// Met lists the pairs of features that have met in this run.
+	Met []check.Pair
 	// Virtual is how much virtual time passed.
 	Virtual time.Duration
 }
@@ -49,9 +53,8 @@ func Run(o Options) Report {
 	if !c.plan.earlyFaults {
 		c.awaitFormation()
 	}
-	c.storm()
-	c.settle(100)
-	c.finishErasures()
+	backups := &archive{dir: disk.NewMem(c.seed)}
+	mirror := c.storm(backups)
 	c.copyDirectory()
 	streams := c.readAll(finals)
 	align(streams)
@@ -64,23 +67,52 @@ func Run(o Options) Report {
 		for i, again := range c.readAll(finals + nodes) {
 			both := [][]history.Message{streams[i], again}
 			align(both)
-			findings := check.Same(c.machines[i].name, both[0], c.machines[i].name+" after a restart", both[1])
-			c.findings = append(c.findings, findings...)
+			c.report(check.Same(c.machines[i].name, both[0], c.machines[i].name+" after a restart", both[1]))
 		}
 	}
-	c.restoreFromStore(longest(streams))
+	for i, s := range streams[1:] {
+		c.report(check.Same(c.machines[0].name, streams[0], c.machines[i+1].name, s))
+	}
+	c.searchAll("at the end", c.erasures.at(requested)) // a restore can bring erased bytes back
+	if !mirror.Keeps {
+		mirror.target.searchAll("at the end", c.erasures.at(requested))
+	}
+	restored, err := c.drill(backups, mirror)
+	if err != nil {
+		c.found("restore", "%v", err)
+	}
+	mirror.target.machines[0].stop()
 	c.compareFiles()
 	c.checkCompaction()
 	c.checkFeatures()
 	c.checkIdentities()
-	c.searchAll("at the end", c.erasures.rewritten.Load())
-	var applied, oldest uint64
-	var views []raftfsm.View
+	views, oldest := c.shutDown()
+	r := Report{History: c.rec.History(), Virtual: time.Since(c.begin)}
+	// After this sleep, synctest reports any remaining goroutine as a leak.
+	time.Sleep(2 * lingering)
+	c.lookAtHistory(r.History)
+	c.lookAtDevices(r.History.MQTT)
+	truth, ok := c.truth()
+	if target, targetOK := mirror.target.truth(); ok && targetOK { // the other checks need the whole log
+		r.Stream = truth.Stream
+		c.noteStream(truth.Stream)
+		mirror.target.noteStream(target.Stream)
+		c.lookAtLog(truth)
+		c.lookAtWork(r.History, r.Stream)
+		c.report(truth.Clocks.Compare(c.plan.clocks != anyClock), truth.Compare(r.History, oldest),
+			truth.CompareTopics(views), check.All(r.History, r.Stream), check.Mirror(mirror.Mirror, r.Stream, target.Stream))
+		r.Met = check.Met(check.Run{History: r.History, Stream: r.Stream}, restored, mirror.Mirror, target.Stream)
+	}
+	r.Findings, r.Seen = c.findings, c.sawList()
+	return r
+}
+
+// shutDown stops the nodes. It returns their last states, and the highest trim point of the stream.
+func (c *cluster) shutDown() (views []raftfsm.View, oldest uint64) {
 	for _, m := range c.machines {
 		if p := m.process(); p != nil {
 			s := p.replica.Status()
-			applied, oldest = max(applied, s.Applied), max(oldest, s.History.Oldest)
-			views = append(views, s.View)
+			views, oldest = append(views, s.View), max(oldest, s.History.Oldest)
 			c.sawIf(s.History.Merged > 0, "segments became stores")
 			c.lookAtStore(s)
 			c.lookAtFiles(segments.Manifest{Files: p.replica.Catalog().Files()})
@@ -88,33 +120,8 @@ func Run(o Options) Report {
 		}
 		m.stop()
 	}
-	// After this sleep, synctest reports any remaining goroutine as a leak.
-	time.Sleep(2 * lingering)
-	r := Report{History: c.rec.History(), Stream: longest(streams), Virtual: time.Since(c.begin)}
-	c.lookAtHistory(r.History)
-	c.lookAtDevices(r.History.MQTT)
-	r.Findings = c.findings
-	for i, s := range streams[1:] {
-		r.Findings = append(r.Findings, check.Same(c.machines[0].name, streams[0], c.machines[i+1].name, s)...)
-	}
-	truth, findings := c.ledger.Replay(applied, c.plan.outcomes)
-	if len(findings) > 0 { // the other checks need the whole log
-		r.Findings = append(r.Findings, findings...)
-		r.Seen = c.sawList()
-		return r
-	}
-	c.lookAtLog(truth)
-	c.lookAtCopies(truth.Stream)
-	r.Findings = append(r.Findings, truth.Clocks.Compare(c.plan.clocks != anyClock)...)
-	r.Findings = append(r.Findings, truth.Compare(r.History, r.Stream, oldest)...)
-	r.Findings = append(r.Findings, truth.CompareTopics(views)...)
 	c.sawIf(oldest > 1, "messages expired")
-	if len(r.Stream) < len(truth.Stream) {
-		r.Stream = truth.Stream
-	}
-	r.Findings = append(r.Findings, check.All(r.History, r.Stream, truth.Deleted()...)...)
-	r.Seen = c.sawList()
-	return r
+	return views, oldest
 }
 
 // align drops messages from the front of the streams until all streams start at the same seq. This is needed because a
@@ -138,8 +145,8 @@ func longest(streams [][]history.Message) []history.Message {
 	return slices.MaxFunc(streams, func(a, b []history.Message) int { return len(a) - len(b) })
 }
 
-// storm runs clients and faults. Then it repairs everything and waits until the publishers have all their answers.
-func (c *cluster) storm() {
+// storm runs clients and faults. Then it repairs everything and waits until all clients and erasures are done.
+func (c *cluster) storm(backups *archive) *mirror {
 	c.stormEnd = time.Now().Add(c.plan.storm)
 	ctx, cancel := context.WithDeadline(context.Background(), c.stormEnd)
 	defer cancel()
@@ -160,20 +167,17 @@ func (c *cluster) storm() {
 	for i := range c.plan.probes {
 		clients.Go(func() { c.probe(ctx, i) })
 	}
-	finishConsumers := c.startConsumers(ctx)
-	finishDevices := c.startDevices()
+	clients.Go(func() { c.traveller().run(ctx) })
+	clients.Go(func() { c.takeBackups(ctx, backups) })
+	team, fleet, mirror := c.startConsumers(ctx, c.plan.consumers), c.startDevices(), c.startMirror(ctx)
 	harm.Go(func() { (&nemesis{c, c.rng("nemesis", 0)}).run(ctx) })
 	harm.Go(func() { c.harmStore(ctx) })
 	if c.plan.replaced {
 		c.operating.Go(func() { (&operator{c, c.rng("operator", 0)}).run(ctx) })
 	}
-	if c.plan.retained || c.plan.ruled {
-		c.operating.Go(func() { c.retain(ctx) })
-	}
-	if c.plan.deletes {
-		c.operating.Go(func() { c.deleteTopics(ctx) })
-		harm.Go(func() { c.watchErasures(ctx) })
-	}
+	c.operating.Go(func() { c.retain(ctx) })
+	c.operating.Go(func() { c.deleteTopics(ctx, fleet) })
+	harm.Go(func() { c.watchErasures(ctx, mirror) })
 	for i := range c.plan.tenants {
 		c.operating.Go(func() { c.runTenant(ctx, tenants+i, &clients) })
 	}
@@ -195,8 +199,13 @@ func (c *cluster) storm() {
 	if c.expired() {
 		c.found("stuck", "publishers are still waiting for answers %v after all faults ended", settleWithin)
 	}
-	finishDevices()
-	finishConsumers()
+	c.finishDevices(fleet)
+	c.settle(100)
+	team.await()
+	c.finishErasures(mirror)
+	team.end()
+	mirror.finish()
+	return mirror
 }
 
 // settle waits for all packets in flight and then publishes through each node. Afterwards the stream is complete, and
@@ -222,11 +231,11 @@ const finals = 100
 // readAll reads the whole stream from each node. The argument is the ID of the first reader.
 func (c *cluster) readAll(reader int) [][]history.Message {
 	c.sameTrimPoints()
-	streams := make([][]history.Message, nodes)
+	streams := make([][]history.Message, len(c.machines))
 	var all sync.WaitGroup
 	for i, m := range c.machines {
 		all.Go(func() {
-			s := &subscriber{c: c, id: reader + i, node: m.name, rng: c.rng("final", i), filters: []string{"**"}}
+			s := &subscriber{c: c, id: reader + i, node: m.name, rng: c.rng("final", i), filters: names.Everything()}
 			s.client = c.dial(s.rng, c.net.Find(nodes, i)+apiPort)
 			defer s.client.Close()
 			s.finish()

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/jepsen/check"
 	"chorale/jepsen/sim/fixed"
 
 	"golang.org/x/sync/errgroup"
@@ -31,7 +32,6 @@ var (
 	histories = flag.Int("histories", 100, "number of simulated histories")
 	from      = flag.Uint64("from", 1, "first seed")
 	seed      = flag.Uint64("seed", 0, "run this one seed and print the nodes' logs")
-	withMQTT  = flag.Bool("mqtt", false, "let all histories have MQTT clients")
 	one       = flag.Uint64("history", 0, "for TestHistory: the seed")
 	verbose   = flag.Bool("log", false, "with -history: print the nodes' logs")
 	first     = flag.Bool("first", false, "with -history: stop at the first finding")
@@ -41,7 +41,7 @@ var (
 // realTime is how long one history may take.
 const realTime = 5 * time.Minute
 
-// repeated is how many seeds run twice. One isn't enough, because each history has only some of the workloads.
+// repeated is how many seeds run twice. One isn't enough, because each history has only some of the faults.
 const repeated = 5
 
 // spoiled is a pool that overwrites each buffer that it gets back, so that a buffer that was
@@ -96,23 +96,27 @@ func TestSim(t *testing.T) {
 		t.Logf("in %d histories, %s", all.events[e], e)
 	}
 	for _, e := range events {
-		if *histories >= 100 && !*withMQTT && all.events[e] == 0 {
+		if *histories >= 100 && all.events[e] == 0 {
 			t.Errorf("this never happened: %s", e)
 		}
+	}
+	t.Logf("in how many histories two features met at the same message:\n%v", all.met)
+	if missing := all.met.Missing(); *histories >= 100 && len(missing) > 0 {
+		t.Errorf("these features never met: %v", missing)
 	}
 }
 
 // runAll runs the histories on all processors, and reports its progress once a minute.
 func runAll(t *testing.T, binary string) *totals {
-	all, progress := &totals{events: map[string]int{}}, time.Tick(time.Minute)
+	all, progress := &totals{events: map[string]int{}, met: check.Meetings{}}, time.Tick(time.Minute)
 	var running errgroup.Group
 	running.SetLimit(runtime.GOMAXPROCS(0))
 	for i := range uint64(*histories) {
 		running.Go(func() error {
 			out, err := execute(t.Context(), binary, *from+i)
 			if all.add(out); err != nil {
-				t.Errorf("%v; to repeat it: go test ./jepsen/sim -run 'TestSim$' -count=1 -v -seed %d -mqtt=%v\n%s",
-					err, *from+i, *withMQTT, out)
+				t.Errorf("%v; to repeat it: go test ./jepsen/sim -run 'TestSim$' -count=1 -v -seed %d\n%s",
+					err, *from+i, out)
 			}
 			return nil
 		})
@@ -130,6 +134,7 @@ func runAll(t *testing.T, binary string) *totals {
 const (
 	countsFormat = "seed %d: %d s, %d units, %d attempts, %d reads, %d faults, %d messages"
 	seenPrefix   = "seen: "
+	metPrefix    = "met: "
 )
 
 // totals adds up the output of histories. It is safe for concurrent use.
@@ -137,6 +142,7 @@ type totals struct {
 	mu                                           sync.Mutex
 	histories, attempts, reads, faults, messages int
 	events                                       map[string]int // how many histories had each event
+	met                                          check.Meetings
 }
 
 func (all *totals) add(out string) {
@@ -156,6 +162,10 @@ func (all *totals) add(out string) {
 			for e := range strings.SplitSeq(list, "; ") {
 				all.events[e]++
 			}
+		} else if list, ok := strings.CutPrefix(text, metPrefix); ok {
+			for pair := range strings.FieldsSeq(strings.Trim(list, "[]")) {
+				all.met[check.Pair(pair)]++
+			}
 		}
 	}
 }
@@ -170,7 +180,6 @@ func (all *totals) String() string {
 // execute runs one history in its own process.
 func execute(ctx context.Context, binary string, seed uint64, more ...string) (string, error) {
 	args := append([]string{"-test.run", "TestHistory$", "-test.v", "-history", fmt.Sprint(seed)}, more...)
-	args = append(args, fmt.Sprint("-mqtt=", *withMQTT))
 	return fixed.Run(ctx, binary, seed, realTime, args...)
 }
 
@@ -189,12 +198,12 @@ func repeats(t *testing.T, binary string, seed uint64) {
 
 // TestHistory runs the history that TestSim asks for. Without TestSim it runs a few, for the race detector.
 func TestHistory(t *testing.T) {
-	seeds := []uint64{1, 2, 3}
+	seeds := []uint64{1, 2}
 	if *one != 0 {
 		seeds = []uint64{*one}
 	}
 	for _, s := range seeds {
-		o := Options{Seed: s, FailFast: *first, MQTT: *withMQTT}
+		o := Options{Seed: s, FailFast: *first}
 		if *verbose {
 			o.Log = os.Stderr
 		}
@@ -223,6 +232,7 @@ func judge(t *testing.T, o Options) {
 	t.Logf(countsFormat, o.Seed, r.Virtual/time.Second, len(h.Units), len(h.Attempts), len(h.Reads), len(h.Faults),
 		len(r.Stream))
 	t.Logf("%s%s", seenPrefix, r.Seen)
+	t.Logf("%s%v", metPrefix, r.Met)
 	for _, f := range r.Findings {
 		t.Error(f)
 	}

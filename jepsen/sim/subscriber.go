@@ -2,7 +2,6 @@ package sim
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"math"
@@ -12,8 +11,8 @@ import (
 
 	"chorale/api"
 	"chorale/client"
-	"chorale/internal/message"
 	"chorale/jepsen/history"
+	"chorale/jepsen/history/record"
 	"chorale/jepsen/sim/wire"
 
 	"google.golang.org/grpc"
@@ -31,21 +30,34 @@ func (c *cluster) dialWith(token string, rng *rand.Rand, addresses ...string) *c
 	if token != "" {
 		options = append(options, api.WithCallContext(withToken(token))...)
 	}
-	return dialFrom(c.clients, rng, addresses, options...)
+	return c.dialFrom(c.clients, rng, addresses, options...)
 }
 
 // dialFrom is like cluster.dial, for a client on the given host.
-func dialFrom(host *wire.Host, rng *rand.Rand, addresses []string, options ...grpc.DialOption) *client.Client {
+func (c *cluster) dialFrom(
+	host *wire.Host, rng *rand.Rand, addresses []string, options ...grpc.DialOption,
+) *client.Client {
 	o := client.Options{Fixed: len(addresses) > 0, ConnectTimeout: -1}
 	o.DialOptions = append(options, grpc.WithContextDialer(host.Dial))
 	if !o.Fixed {
-		addresses = []string{wire.Address(rng.IntN(nodes)) + apiPort}
+		addresses = []string{wire.Address(rng.IntN(len(c.machines))) + apiPort}
 	}
 	out, err := client.Dial(addresses, o)
 	if err != nil {
 		panic(err)
 	}
 	return out
+}
+
+// searches has the texts that readers look for in payloads. Most readers want all messages.
+var searches = []string{"", "", "", "", "1", "#2"}
+
+// where returns the condition for a search.
+func where(search string) string {
+	if search == "" {
+		return ""
+	}
+	return fmt.Sprintf("payload.contains(%q)", search)
 }
 
 // subscriber reads in sessions. Each session resumes where the last one ended. Use it from one goroutine.
@@ -56,6 +68,7 @@ type subscriber struct {
 	rng      *rand.Rand
 	client   *client.Client
 	filters  []string
+	search   string // see history.Read
 	from     client.Start
 	time     int64  // start time in Unix ns; 0 unless the reader starts at a time
 	fromNow  bool   // the next session starts at client.Tip or client.Latest
@@ -64,8 +77,9 @@ type subscriber struct {
 	stale    bool   // the next session allows stale reads
 	slow     time.Duration
 	sessions int
-	ended    bool // the last session came to the end of the stream
-	broken   bool // this reader has reported a finding
+	kept     []client.Delivery // what the session has got
+	ended    bool              // the last session came to the end of the stream
+	broken   bool              // this reader has reported a finding
 }
 
 func (s *subscriber) found(what, format string, args ...any) {
@@ -75,7 +89,7 @@ func (s *subscriber) found(what, format string, args ...any) {
 
 func (c *cluster) subscriber(id int, filters []string) *subscriber {
 	s := &subscriber{c: c, id: id, rng: c.rng("subscriber", id), filters: filters}
-	s.client = c.dial(s.rng)
+	s.client, s.search = c.dial(s.rng), pick(s.rng, searches...)
 	return s
 }
 
@@ -85,6 +99,7 @@ func (s *subscriber) start() {
 	case 0:
 		s.from, s.fromNow = client.Tip(), true
 	case 1:
+		s.search = "" // the checker finds the start by the first delivery
 		s.time = s.c.begin.Add(time.Duration(s.rng.IntN(20)) * time.Second).UnixNano()
 		s.from = client.FromTime(time.Unix(0, s.time))
 	case 2:
@@ -184,11 +199,17 @@ func (s *subscriber) readStale(ctx context.Context, p *process) {
 func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip bool) {
 	ctx, cancel := context.WithTimeout(ctx, length)
 	defer cancel()
-	r := history.Read{Reader: s.id, Node: s.node, Filters: s.filters, FromTime: s.time}
-	acknowledged := s.c.acknowledged()
+	r := history.Read{
+		Reader: s.id, Node: s.node, Filters: s.filters, FromTime: s.time, Search: s.search, Listens: s.rng.IntN(4) > 0,
+	}
+	acknowledged, shared, boots := s.c.acknowledged(), s.c.shared(), s.c.boots.Load()
 	o := client.SubscribeOptions{
 		Filters: s.filters, From: s.from, UntilTip: untilTip, AllowStale: s.stale, BatchBytes: pick(s.rng, 0, 4<<10, 16<<10),
-		OnReplaced: func(e client.Expired) { r.Expired = append(r.Expired, history.ExpiredOf(e)) },
+		Where: where(s.search), OnReplaced: func(e client.Expired) { r.Expired = append(r.Expired, record.Expired(e)) },
+	}
+	s.kept = nil
+	if r.Listens {
+		o.OnDeleted = func(d client.Deletion) { r.Events = append(r.Events, record.Event(d, len(s.kept))) }
 	}
 	if s.sessions++; s.sessions%2 == 0 { // the other sessions must stop at a gap, and leave it to the next one
 		o.OnExpired = o.OnReplaced
@@ -218,20 +239,25 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 	if now := max(r.After, r.Latest); s.fromNow && now < acknowledged {
 		s.found("wrong-now", "starts after %d, but %d was acknowledged before the call", now, acknowledged)
 	}
-	kept, err := s.read(ctx, sub)
-	stopped := o.OnExpired == nil && errors.Is(err, client.ErrExpired)
-	s.c.sawIf(stopped, "a reader stopped at a gap")
-	if s.ended = err == io.EOF; err != nil && !s.ended && !stopped && ctx.Err() == nil {
+	err = s.read(ctx, sub)
+	if o.OnExpired == nil {
+		r.Stopped = record.Gap(err)
+	}
+	s.c.sawIf(r.Stopped != nil, "a reader stopped at a gap")
+	s.ended = err == io.EOF
+	if err != nil && !s.ended && r.Stopped == nil && ctx.Err() == nil {
 		s.found("bad-read", "after %d: %v", sub.Position().Seq, err)
 	}
-	r.To, r.Ended = sub.Position().Seq, s.ended
+	r.To, r.Ended, r.Horizon = sub.Position().Seq, s.ended, s.c.horizon()
+	if boots == s.c.boots.Load() {
+		r.Shared = shared
+	}
 	if s.ended && r.To < acknowledged {
 		s.found("wrong-now", "ends at %d, but %d was acknowledged before the call", r.To, acknowledged)
 	}
-	r.Messages = slices.Grow(r.Messages, len(kept))
-	for _, d := range kept { // copy the messages only now, to detect buffers that were reused too early
-		r.Messages = append(r.Messages, history.Message{Seq: d.Seq, Prev: d.Prev, Time: d.Time.UnixNano(), Topic: d.Topic,
-			Body: message.NewRecord(message.Draft{Headers: d.Headers, Payload: d.Payload}, 0, 1, 0, 0).Body()})
+	r.Messages = slices.Grow(r.Messages, len(s.kept))
+	for _, d := range s.kept { // copy the messages only now, to detect buffers that were reused too early
+		r.Messages = append(r.Messages, record.Message(d))
 	}
 	s.c.rec.Read(r)
 	s.c.lookAtValues(r)
@@ -240,33 +266,33 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 		s.found("bad-position", "%v", err)
 	}
 	s.from, s.fromNow = client.Resume(resume), false
-	if len(kept) > 0 {
+	if len(s.kept) > 0 {
 		s.time = 0 // the start time only selects the first message
 	}
 	s.c.sawIf(len(r.Expired) > 0, "a reader was told of deleted messages")
 }
 
-// read calls Next and NextBatch in a random mix and returns all messages that it got. It may stop early.
-func (s *subscriber) read(ctx context.Context, sub *client.Subscription) (kept []client.Delivery, err error) {
+// read calls Next and NextBatch in a random mix and adds the messages to s.kept. It may stop early.
+func (s *subscriber) read(ctx context.Context, sub *client.Subscription) (err error) {
 	var held []*client.Batch
 	batches := s.rng.IntN(4) // how many of every four reads use NextBatch
 	for left := pick(s.rng, 1, 10, 100, math.MaxInt); left > 0 && ctx.Err() == nil; left-- {
 		if s.rng.IntN(4) >= batches {
 			var d client.Delivery
 			if d, err = sub.Next(ctx); err == nil {
-				kept = append(kept, d)
+				s.kept = append(s.kept, d)
 			}
 		} else {
 			var b *client.Batch
 			if b, err = sub.NextBatch(ctx); err == nil {
 				for d := range b.All() {
-					kept = append(kept, d.Clone())
+					s.kept = append(s.kept, d.Clone())
 				}
 				held = append(held, b)
 			}
 		}
 		if err != nil {
-			return kept, err
+			return err
 		}
 		if i := s.rng.IntN(len(held) + 1); i < len(held) {
 			held[i].Release() // some batches are released twice, and some are never released
@@ -276,5 +302,5 @@ func (s *subscriber) read(ctx context.Context, sub *client.Subscription) (kept [
 			time.Sleep(time.Duration(s.rng.Int64N(int64(s.slow))))
 		}
 	}
-	return kept, ctx.Err()
+	return ctx.Err()
 }

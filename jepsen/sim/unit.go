@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 
 	"chorale/internal/message"
 	"chorale/jepsen/history"
@@ -22,12 +23,13 @@ type outgoing struct {
 var topics = []string{
 	"app/orders/created", "app/orders/created/eu", "app/orders/filled", "app/orders",
 	"app/prices/a", "app/prices/b", "app/prices/c/bid", "app/prices/c/ask", "sys", "sys/log", "sys/log/n1/warn",
-	"x/y/z/deep/er",
+	"app/mqtt/data/device1", "app/mqtt/state/0", "x/y/z/deep/er",
 }
 
 var filterSets = [][]string{
 	{"**"}, {"app/**"}, {"app/orders"}, {"app/orders/**"}, {"app/*/created"}, {"sys", "sys/log/**"},
 	{"app/prices/c/**", "app/prices/a"}, {"x/**"}, {"*/log"}, {"none/of/this"}, {"app/**", "app/orders/**", "sys/**"},
+	{"app/mqtt/**", "_retained/app/**"},
 }
 
 // topic picks a random topic. It favors the start of the list, and occasionally generates a name that isn't listed.
@@ -54,15 +56,16 @@ func (c *cluster) drawFor(rng *rand.Rand, unit history.Unit, tag string) outgoin
 	o := outgoing{unit: unit}
 	for i := range 1 + rng.IntN(c.plan.maxUnitMessages) {
 		d := message.Draft{Payload: fmt.Appendf(nil, "%s.%d ", tag, i)}
-		switch rng.IntN(12) {
-		case 0:
+		name := tenantPrefix(unit.Client) + topic(rng)
+		switch n := rng.IntN(12); {
+		case n == 0 && !strings.HasPrefix(name, history.MQTTRoot): // devices know a message by its payload
 			d.Headers, d.Payload = []message.Header{{Key: "id", Value: d.Payload}}, nil
-		case 1:
+		case n == 1:
 			d.Payload = append(d.Payload, make([]byte, rng.IntN(20*c.plan.payload))...)
 		default:
 			d.Payload = append(d.Payload, make([]byte, rng.IntN(c.plan.payload))...)
 		}
-		m := history.Draft{Topic: tenantPrefix(unit.Client) + topic(rng), Body: message.NewRecord(d, 0, 1, 0, 0).Body()}
+		m := history.Draft{Topic: name, Body: message.NewRecord(d, 0, 1, 0, 0).Body()}
 		if rng.IntN(100*(i+1)) < c.plan.conditional {
 			expected := c.expectation(rng, m.Topic)
 			m.Expected = &expected

@@ -13,6 +13,7 @@ import (
 	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/jepsen/history"
+	"chorale/jepsen/history/record"
 	"chorale/jepsen/procs"
 )
 
@@ -70,7 +71,7 @@ func (r *Record) Session(ctx context.Context, s *Reader, untilTip bool, nodes ..
 	out.Now = out.Acknowledged
 	sub, err := l.subscribe(ctx, nodes, subscribeOptions{
 		Filters: s.Filters, From: s.from, UntilTip: untilTip,
-		onExpired: func(e client.Expired) { out.Expired = append(out.Expired, history.ExpiredOf(e)) },
+		onExpired: func(e client.Expired) { out.Expired = append(out.Expired, record.Expired(e)) },
 	})
 	if err == nil {
 		defer sub.Close()

@@ -42,7 +42,10 @@ var Invariants = []Invariant{
 		"conditions", "Conditional publishes and gets are linearizable.", "operations", []string{"wrong-condition"},
 		conditions,
 	},
-	{"reads", "Subscribers get exactly their messages, also after resuming.", "deliveries", []string{"wrong-read"}, reads},
+	{
+		"reads", "Subscribers get exactly their messages, also after resuming.", "deliveries",
+		[]string{"wrong-read", "false-gap"}, reads,
+	},
 	{"fresh", "A read to the end includes all acknowledged messages.", "reads to the end", []string{"stale-read"}, fresh},
 	{
 		"retention", "Retention deletes only what a policy allows.", "deleted messages", []string{"expired-early"}, retention,

@@ -217,7 +217,7 @@ func (t *trial) replay() []check.Finding {
 	stream := t.expiry.Stream
 	t.placed, _ = check.Place(t.History, stream)
 	if !t.Attached && t.Application == nil {
-		return append(check.All(t.History, stream, t.expiry.Points...), check.Kept(t.expiry)...)
+		return append(check.All(t.History, stream), check.Kept(t.expiry)...)
 	}
 	// A reader's position also advances over the messages of other clients, so it can be after the last message of the
 	// run. Cap the positions at that message.
@@ -230,5 +230,5 @@ func (t *trial) replay() []check.Finding {
 		r := &h.Reads[i]
 		r.After, r.To, r.Latest = min(r.After, end), min(r.To, end), min(r.Latest, end)
 	}
-	return append(check.Subtree(&h, stream, t.expiry.Points...), check.Kept(t.expiry)...)
+	return append(check.Subtree(&h, stream), check.Kept(t.expiry)...)
 }

@@ -20,8 +20,8 @@ func sound() Evidence {
 	}
 	read := func(id int, node string, final bool) history.Read {
 		return history.Read{
-			Reader: id, Node: node, Filters: []string{"**"}, To: 5, Messages: slices.Clone(stream), Ended: true, Final: final,
-			Expired: []history.Expired{{Topic: "old/x", Last: 4}},
+			Reader: id, Node: node, Filters: []string{"**", "_services/**"}, To: 5, Messages: slices.Clone(stream),
+			Ended: true, Final: final, Expired: []history.Expired{{Topic: "old/x", Last: 4}},
 		}
 	}
 	leads := Sample{Node: "n1", State: "leader", Term: 2}
@@ -145,7 +145,7 @@ var anomalies = []struct {
 		func(_ *Evidence, h *H) { h.Attempts[3].Seq = 3 },
 	},
 	{"a subscriber isn't told of a deletion", "reads", "", func(_ *Evidence, h *H) { h.Reads[2].Expired = nil }},
-	{"a subscriber is told that a kept message is deleted", "retention", "", func(_ *Evidence, h *H) {
+	{"a subscriber is told that a kept message is deleted", "reads retention", "", func(_ *Evidence, h *H) {
 		h.Reads[2].Messages, h.Reads[2].Expired[0].Last = h.Reads[2].Messages[:3], 5
 	}},
 	{"a subscriber got a message before it was deleted", "", "", early("4")},

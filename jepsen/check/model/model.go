@@ -14,12 +14,16 @@ import (
 )
 
 // Match reports whether any filter matches the topic. "*" matches one level. "a/**" matches "a" and
-// all topics below "a".
+// all topics below "a". A leading wildcard matches no name that begins with "_".
 func Match(filters []string, topic string) bool {
 	return slices.ContainsFunc(filters, func(f string) bool { return match(f, topic) })
 }
 
 func match(filter, topic string) bool {
+	return !(strings.HasPrefix(filter, "*") && strings.HasPrefix(topic, "_")) && matchLevels(filter, topic)
+}
+
+func matchLevels(filter, topic string) bool {
 	want, filterRest, filterGoesOn := strings.Cut(filter, "/")
 	level, topicRest, topicGoesOn := strings.Cut(topic, "/")
 	switch {
@@ -28,20 +32,85 @@ func match(filter, topic string) bool {
 	case want != "*" && want != level:
 		return false
 	case filterGoesOn && topicGoesOn:
-		return match(filterRest, topicRest)
+		return matchLevels(filterRest, topicRest)
 	}
 	return filterGoesOn == topicGoesOn || filterRest == "**"
+}
+
+// Intersect returns the filter for the topics that match both, or "" if there are none.
+func Intersect(a, b string) string {
+	if strings.HasPrefix(a, "_") != strings.HasPrefix(b, "_") {
+		return ""
+	}
+	var both []string
+	for x, y := strings.Split(a, "/"), strings.Split(b, "/"); len(x)+len(y) > 0; x, y = x[1:], y[1:] {
+		switch {
+		case len(x) > 0 && x[0] == "**":
+			return strings.Join(append(both, y...), "/")
+		case len(y) > 0 && y[0] == "**":
+			return strings.Join(append(both, x...), "/")
+		case len(x) == 0 || len(y) == 0 || x[0] != y[0] && x[0] != "*" && y[0] != "*":
+			return ""
+		case x[0] == "*":
+			both = append(both, y[0])
+		default:
+			both = append(both, x[0])
+		}
+	}
+	return strings.Join(both, "/")
+}
+
+// Intersections returns the distinct intersections of two lists of filters.
+func Intersections(as, bs []string) (out []string) {
+	for _, a := range as {
+		for _, b := range bs {
+			if both := Intersect(a, b); both != "" && !slices.Contains(out, both) {
+				out = append(out, both)
+			}
+		}
+	}
+	return out
+}
+
+// Covered reports whether one of the filters matches all topics that the last argument matches.
+func Covered(filters []string, part string) bool {
+	return slices.ContainsFunc(filters, func(f string) bool { return Intersect(f, part) == part })
+}
+
+// WithRetained adds the filters for the retained messages of the matching topics.
+func WithRetained(filters []string) []string {
+	out := slices.Clone(filters)
+	for _, f := range filters {
+		if !strings.HasPrefix(f, "_") {
+			out = append(out, history.RetainedPrefix+f)
+		}
+	}
+	return out
+}
+
+// count returns how many messages have a seq up to the given one.
+func count(stream []history.Message, seq uint64) int {
+	return sort.Search(len(stream), func(i int) bool { return stream[i].Seq > seq })
+}
+
+// Between returns the part of the stream in (after, to]. It is no copy.
+func Between(stream []history.Message, after, to uint64) []history.Message {
+	return stream[count(stream, min(after, to)):count(stream, to)]
+}
+
+// At returns the message with a seq, or nil.
+func At(stream []history.Message, seq uint64) *history.Message {
+	if one := Between(stream, seq-1, seq); len(one) > 0 {
+		return &one[0]
+	}
+	return nil
 }
 
 // Select returns the messages in (after, to] that a subscription must deliver.
 func Select(stream []history.Message, filters []string, after, to uint64) []history.Message {
 	var out []history.Message
 	wanted := map[string]bool{}
-	first := sort.Search(len(stream), func(i int) bool { return stream[i].Seq > after })
-	for _, m := range stream[first:] {
-		if m.Seq > to {
-			break
-		}
+	for _, m := range Between(stream, after, to) {
 		match, asked := wanted[m.Topic]
 		if !asked {
 			match = Match(filters, m.Topic)
@@ -82,6 +151,8 @@ type Clock struct {
 // State is a stream with its producers. The zero value is empty.
 type State struct {
 	Stream []history.Message
+	// End is the last seq that is used.
+	End uint64
 	// Window, if not 0, is how many of a producer's last outcomes are remembered.
 	Window uint64
 	// Reserve, if not nil, is called for each unit whose conditions are true. It returns false if a quota refuses
@@ -94,6 +165,8 @@ type State struct {
 	last      map[string]uint64 // 0 for a topic that is deleted, but not yet forgotten
 	began     map[string]uint64 // the first seq of each topic, or the seq after its deletion
 	ids       []string          // the topic of each ID, or ""
+	traceless map[uint64]bool   // by seq: conditions on filters ignore the message
+	erasures  []uint64          // their seqs
 	producers map[int]*producer
 	registers map[string]uint64 // the version of each register that exists
 	version   uint64            // counts the units that have written registers
@@ -108,45 +181,9 @@ type producer struct {
 // Topics returns the number of topics.
 func (s *State) Topics() int { return len(s.last) }
 
-// Forget removes the topic with the given ID, if that topic exists and its last message is deleted.
-func (s *State) Forget(id uint32, deleted func(history.Message) bool) {
-	if int(id) >= len(s.ids) || s.ids[id] == "" {
-		return
-	}
-	if last := s.last[s.ids[id]]; last > 0 && !deleted(s.Stream[last-1]) {
-		return
-	}
-	for seq := s.last[s.ids[id]]; seq > 0; seq = s.Stream[seq-1].Prev {
-		s.Stream[seq-1].Forgotten = uint64(len(s.Stream))
-	}
-	delete(s.last, s.ids[id])
-	s.ids[id] = ""
-}
-
-// Delete deletes the matching topics that began up to the seq asOf and still have a message. It returns their names.
-// With unchanged, it spares those that have a later message.
-func (s *State) Delete(filter string, asOf uint64, unchanged bool, deleted func(history.Message) bool) (
-	topics []string,
-) {
-	end := uint64(len(s.Stream))
-	for _, topic := range s.ids {
-		last := s.last[topic]
-		if last == 0 || !match(filter, topic) || s.began[topic] > asOf || deleted(s.Stream[last-1]) ||
-			unchanged && last > asOf {
-			continue
-		}
-		for seq := last; seq > 0; seq = s.Stream[seq-1].Prev {
-			s.Stream[seq-1].Forgotten, s.Stream[seq-1].Deleted = end, true
-		}
-		s.last[topic], s.began[topic] = 0, end+1
-		topics = append(topics, topic)
-	}
-	return topics
-}
-
 // create gives a topic the lowest free ID.
 func (s *State) create(topic string) {
-	s.began[topic] = uint64(len(s.Stream)) + 1
+	s.began[topic] = s.End + 1
 	if id := slices.Index(s.ids, ""); id >= 0 {
 		s.ids[id] = topic
 	} else {
@@ -158,7 +195,7 @@ func (s *State) create(topic string) {
 func (s *State) Advance(now int64) { s.clock.Uptime = max(s.clock.Uptime, now) }
 
 // Age returns the age of a message in ns of uptime.
-func (s *State) Age(seq uint64) int64 { return s.clock.Uptime - s.stored[seq-1] }
+func (s *State) Age(seq uint64) int64 { return s.clock.Uptime - s.stored[count(s.Stream, seq)-1] }
 
 // tick updates the stream's time from a leader's clock. The time goes back only if the clock is more than a
 // minute behind. Exception: if that clock is also behind s.sure and no majority confirms it, tick ignores it
@@ -193,15 +230,19 @@ func (s *State) producer(client int) *producer {
 	return s.producers[client]
 }
 
+func (s *State) init() {
+	if s.last == nil {
+		s.last, s.began, s.registers = map[string]uint64{}, map[string]uint64{}, map[string]uint64{}
+		s.traceless = map[uint64]bool{}
+	}
+}
+
 // Step applies a batch of one unit, from a producer that was never opened.
 func (s *State) Step(now Clock, u history.Unit) Outcome { return s.Batch(now, 0, []history.Unit{u})[0] }
 
 // Batch applies the units of a batch, which have one client and consecutive numbers. Producers are never forgotten.
 func (s *State) Batch(now Clock, instance uint64, units []history.Unit) (out []Outcome) {
-	if s.last == nil {
-		s.last, s.began = map[string]uint64{}, map[string]uint64{}
-		s.registers = map[string]uint64{}
-	}
+	s.init()
 	p := s.producer(units[0].Client)
 	oldest := uint64(1) // the first number that is remembered
 	if used := uint64(len(p.units)); s.Window > 0 && used > s.Window {
@@ -277,7 +318,7 @@ func (s *State) write(u history.Unit) Outcome {
 			return Outcome{Result: history.Refused, Seq: s.version, Index: uint32(first + i)}
 		}
 	}
-	o := Outcome{Result: history.Stored, Seq: uint64(len(s.Stream)) + 1}
+	o := Outcome{Result: history.Stored, Seq: s.End + 1}
 	if first > 0 {
 		u.Messages = u.Messages[:first]
 		if o = s.store(u); o.Result != history.Stored {
@@ -314,9 +355,9 @@ func (s *State) store(u history.Unit) Outcome {
 	if s.Reserve != nil && !s.Reserve(u) {
 		return Outcome{Result: history.OverQuota}
 	}
-	first := uint64(len(s.Stream)) + 1
+	first := s.End + 1
 	for _, m := range u.Messages {
-		seq := uint64(len(s.Stream)) + 1
+		seq := s.End + 1
 		if _, exists := s.last[m.Topic]; !exists {
 			s.create(m.Topic)
 		}
@@ -324,7 +365,7 @@ func (s *State) store(u history.Unit) Outcome {
 			Seq: seq, Prev: s.last[m.Topic], Time: s.clock.Time, Topic: m.Topic, Body: m.Body,
 		})
 		s.stored = append(s.stored, s.clock.Uptime)
-		s.last[m.Topic] = seq
+		s.last[m.Topic], s.End = seq, seq
 	}
 	return Outcome{Result: history.Stored, Seq: first}
 }

@@ -9,16 +9,16 @@ import (
 // unchanged returns why a condition fails, or the zero value. It assumes that there are too few topics to reach a limit
 // of the state machine.
 func (s *State) unchanged(u history.Unchanged) (o Outcome) {
-	if u.Since > uint64(len(s.Stream)) {
+	if u.Since > s.End {
 		return Outcome{Result: history.Changed}
 	}
 	subtree := u.Filter
 	if root, _, wildcard := strings.Cut(u.Filter, "*"); wildcard {
 		subtree = root + "**"
 	}
-	for _, m := range s.Stream[u.Since:] {
+	for _, m := range Between(s.Stream, u.Since, s.End) {
 		switch {
-		case m.Deleted:
+		case s.traceless[m.Seq]:
 		case m.Forgotten == 0 && match(u.Filter, m.Topic):
 			o = Outcome{Result: history.Changed, Seq: m.Seq}
 		case m.Forgotten != 0 && o.Result == "" && match(subtree, m.Topic):

@@ -20,18 +20,34 @@ type Ledger struct {
 	// alone holds the entries that a node stored while it was the only voter. They are committed without a second node.
 	alone map[uint64]raft.Log
 	sole  []bool // by node: true if the node is the only voter in its newest configuration
+
+	truth  *Truth
+	backup backup // zero unless the cluster was restored
+}
+
+// backup is the part of another cluster's log with which a restored cluster begins.
+type backup struct {
+	of              *Ledger
+	index, firstSeq uint64
 }
 
 // Name returns the ID of a node.
 func Name(node int) string { return fmt.Sprintf("n%d", node+1) }
 
-// New returns an empty ledger.
-func New(nodes int) *Ledger {
-	l := &Ledger{alone: map[uint64]raft.Log{}, sole: make([]bool, nodes)}
+// New returns an empty ledger. See model.State.Window for the last argument.
+func New(nodes int, window uint64) *Ledger {
+	l := &Ledger{alone: map[uint64]raft.Log{}, sole: make([]bool, nodes), truth: newTruth(window)}
 	for range nodes {
 		l.last = append(l.last, map[uint64]raft.Log{})
 	}
 	return l
+}
+
+// Fork returns the ledger of a single node that was restored from the state at an index, and continues with firstSeq.
+func (l *Ledger) Fork(index, firstSeq uint64) *Ledger {
+	fork := New(1, l.truth.Window)
+	fork.backup = backup{of: l, index: index, firstSeq: firstSeq}
+	return fork
 }
 
 func (l *Ledger) note(node int, e raft.Log) {
@@ -59,6 +75,11 @@ func (l *Ledger) note(node int, e raft.Log) {
 
 // committed returns the committed entry at an index.
 func (l *Ledger) committed(index uint64) (raft.Log, bool) {
+	if index <= l.backup.index {
+		return l.backup.of.committed(index)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	for i := range l.last {
 		e, ok := l.last[i][index]
 		held := 0

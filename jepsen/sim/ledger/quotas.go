@@ -5,8 +5,6 @@ import (
 	"strings"
 
 	"chorale/internal/message"
-	"chorale/jepsen/check"
-	"chorale/jepsen/check/model"
 	"chorale/jepsen/history"
 	"chorale/raftfsm"
 )
@@ -49,7 +47,7 @@ func (t *Truth) reserve(u history.Unit) bool {
 
 // recount adopts the leader's count, and adds what was stored while the leader counted. It returns an error if the
 // result is less than what the tenant still has, because the tenant could then exceed its quota.
-func (t *Truth) recount(s *model.State, c raftfsm.Recount) error {
+func (t *Truth) recount(c raftfsm.Recount) error {
 	tenant := c.Usage.Scope.Token
 	q := t.quotas[tenant]
 	if q == nil || c.Usage.Added > q.added {
@@ -62,9 +60,8 @@ func (t *Truth) recount(s *model.State, c raftfsm.Recount) error {
 	q.refused = false
 
 	var left uint64
-	points := t.Deleted()
-	for _, m := range s.Stream {
-		if TenantOf(m.Topic) == tenant && !check.Deleted(points, m) {
+	for _, m := range t.Stream {
+		if TenantOf(m.Topic) == tenant && !m.Removed() {
 			left += StoredBytes(m.Body)
 		}
 	}

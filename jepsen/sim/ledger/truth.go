@@ -21,17 +21,16 @@ import (
 
 // Truth is the expected state, derived from the committed log.
 type Truth struct {
-	// Stream has every message, including expired ones.
-	Stream []history.Message
+	// State has every message, including removed ones.
+	model.State
 	// Oldest is the trim point of the stream: the first seq that must still exist.
 	Oldest uint64
-
-	// TrimPoints maps the filter of each subtree to its trim point.
-	TrimPoints map[string]uint64
 
 	// Clocks compares the leaders' clocks with the simulation's true time.
 	Clocks Clocks
 
+	// Trims counts the trim points of subtrees.
+	Trims int
 	// Replaced counts the trim points of topics that keep only their last messages.
 	Replaced int
 	// Drops counts the commands that deleted fully expired files.
@@ -41,6 +40,7 @@ type Truth struct {
 	// Reliefs counts the recounts of quotas that had refused a unit.
 	Reliefs int
 
+	applied   uint64                     // the last Raft index
 	topics    map[uint64]int             // number of topics after each command, by Raft index
 	ranges    map[[2]uint64]bool         // first and last seq of every range that was ever added to the manifest
 	rules     map[string]retention.Rule  // by filter
@@ -50,39 +50,42 @@ type Truth struct {
 	retention raftfsm.Retention
 }
 
-// Replay applies the log to the model, up to the given index. It reports entries that lack a majority or can't be
-// decoded. See model.State.Window for the last argument.
-func (l *Ledger) Replay(applied, window uint64) (Truth, []check.Finding) {
-	t := Truth{
-		Oldest:     1,
-		topics:     map[uint64]int{},
-		TrimPoints: map[string]uint64{},
-		outcomes:   map[string][]model.Outcome{},
-		ranges:     map[[2]uint64]bool{},
+func newTruth(window uint64) *Truth {
+	t := &Truth{
+		Oldest: 1, topics: map[uint64]int{}, outcomes: map[string][]model.Outcome{}, ranges: map[[2]uint64]bool{},
+		rules: map[string]retention.Rule{}, tenants: map[access.ID]string{}, quotas: map[string]*quota{},
 	}
-	t.rules, t.tenants = map[string]retention.Rule{}, map[access.ID]string{}
-	t.quotas = map[string]*quota{}
-	s := model.State{Window: window, Reserve: t.reserve}
-	for index := uint64(1); index <= applied; index++ {
+	t.Window, t.Reserve = window, t.reserve
+	return t
+}
+
+// Replay applies more of the log to the model, up to the given index. It reports entries that lack a majority or can't
+// be decoded. The model doesn't decide which erasures share a batch, so it needs those of a node that has applied the
+// index. Call Replay from one goroutine.
+func (l *Ledger) Replay(applied uint64, erasures raftfsm.Erasures) (*Truth, []check.Finding) {
+	t := l.truth
+	for ; t.applied < applied; t.applied++ {
+		index := t.applied + 1
 		e, ok := l.committed(index)
 		if !ok {
 			return t, []check.Finding{
 				{Check: "no-majority", Text: fmt.Sprintf("applied up to %d, no majority holds index %d", applied, index)},
 			}
 		}
-		if e.Type != raft.LogCommand {
-			continue
+		if e.Type == raft.LogCommand {
+			if err := t.step(e, erasures); err != nil {
+				return t, []check.Finding{{Check: "bad-entry", Text: fmt.Sprintf("index %d: %v", index, err)}}
+			}
+			t.topics[index] = t.Topics()
 		}
-		if err := t.step(&s, e); err != nil {
-			return t, []check.Finding{{Check: "bad-entry", Text: fmt.Sprintf("index %d: %v", index, err)}}
+		if index == l.backup.index {
+			t.Restore(l.backup.firstSeq)
 		}
-		t.topics[index] = s.Topics()
 	}
-	t.Stream = s.Stream
 	return t, nil
 }
 
-func (t *Truth) step(s *model.State, entry raft.Log) error {
+func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures) error {
 	e, err := raftfsm.DecodeEntry(entry.Data)
 	if err != nil {
 		return err
@@ -94,12 +97,12 @@ func (t *Truth) step(s *model.State, entry raft.Log) error {
 		t.retention = c.Retention
 	case raftfsm.Expire:
 		t.Clocks.note(entry, c.Uptime)
-		s.Advance(c.Uptime)
-		t.expire(s, c)
+		t.Advance(c.Uptime)
+		t.expire(c)
 	case raftfsm.OpenProducer:
 		t.Clocks.note(entry, c.Uptime)
-		s.Advance(c.Uptime)
-		s.Open(clientOf(c.Producer), c.Instance)
+		t.Advance(c.Uptime)
+		t.Open(clientOf(c.Producer), c.Instance)
 	case raftfsm.SetRules:
 		t.setRules(c)
 	case access.Change:
@@ -110,26 +113,27 @@ func (t *Truth) step(s *model.State, entry raft.Log) error {
 			t.quotas[c.Limit.Token] = &quota{limit: c.Limit.StoredBytes}
 		}
 	case raftfsm.Recount:
-		return t.recount(s, c)
+		return t.recount(c)
 	case raftfsm.Trim:
 		t.Clocks.note(entry, c.Uptime)
-		s.Advance(c.Uptime)
-		t.rise(s, c)
+		t.Advance(c.Uptime)
+		t.rise(c)
 	case raftfsm.Forget:
-		points := t.Deleted()
 		for _, id := range c.Topics {
-			s.Forget(id, func(m history.Message) bool { return check.Deleted(points, m) })
+			t.Forget(id)
 		}
 	case raftfsm.Delete:
-		points := t.Deleted()
-		deleted := func(m history.Message) bool { return check.Deleted(points, m) }
-		for _, name := range s.Delete(c.Filter, c.AsOf, c.Unchanged, deleted) {
-			t.TrimPoints[name] = uint64(len(s.Stream)) + 1
+		t.Delete(requestOf(c))
+	case raftfsm.EndRewrite:
+		for _, b := range erasures.Batches {
+			if b.Index == entry.Index {
+				t.DropNames(b.Erasures.Has)
+			}
 		}
 	case raftfsm.TrimTopics:
-		t.keepLast(s, c)
+		t.keepLast(c)
 	case raftfsm.TrimTopic:
-		t.trimTopic(s, c)
+		t.trimTopic(c)
 	case raftfsm.DropFiles: // deletes only messages that are already below a trim point
 		t.Drops++
 	case segments.Edit:
@@ -141,19 +145,32 @@ func (t *Truth) step(s *model.State, entry raft.Log) error {
 			t.ranges[r] = true
 		}
 	}
-	before := len(s.Stream)
+	before := len(t.Stream)
 	for _, raw := range e.Batches {
 		units, instance, err := unitsOf(bytes.Clone(raw))
 		if err != nil {
 			return err
 		}
-		for i, o := range s.Batch(model.Clock(e.Clock), instance, units) {
+		for i, o := range t.Batch(model.Clock(e.Clock), instance, units) {
 			first := string(units[i].Messages[0].Body)
 			t.outcomes[first] = append(t.outcomes[first], o)
 		}
 	}
-	t.Clocks.messages(entry, e.Clock.Sure, s, before)
+	t.Clocks.messages(entry, e.Clock.Sure, &t.State, before)
 	return nil
+}
+
+func requestOf(c raftfsm.Delete) model.Request {
+	q := model.Request{
+		Filters: append([]string{c.Filter}, c.Copies...), Erase: c.Erase, AsOf: c.AsOf, Unchanged: c.Unchanged,
+		Clock: model.Clock(c.Clock),
+	}
+	for _, w := range c.Writes {
+		e := w.Entry()
+		body := message.NewRecord(e.Draft, 0, 1, 0, 0).Body()
+		q.Writes = append(q.Writes, history.Draft{Topic: e.Topic, Body: body, Expected: e.Expected})
+	}
+	return q
 }
 
 // setRules ignores the change of a tenant unless all filters lie below its subtree. The rule of that
@@ -172,123 +189,77 @@ func (t *Truth) setRules(c raftfsm.SetRules) {
 }
 
 // expire raises the trim point of the stream, unless the expiry would delete messages that are too young. Nodes must
-// refuse such an expiry. If they don't, Compare finds that messages are missing.
-func (t *Truth) expire(s *model.State, x raftfsm.Expire) {
-	if t.retention == (raftfsm.Retention{}) || x.Oldest <= t.Oldest || x.Oldest > uint64(len(s.Stream)) {
+// refuse such an expiry. If they don't, the readers miss messages.
+func (t *Truth) expire(x raftfsm.Expire) {
+	if t.retention == (raftfsm.Retention{}) || x.Oldest <= t.Oldest || x.Oldest > t.End {
 		return
 	}
-	if t.retention.Bytes == 0 {
-		for _, m := range s.Stream[t.Oldest-1 : x.Oldest-1] {
-			if s.Age(m.Seq) <= t.retention.Age {
-				return
-			}
-		}
+	covered := model.Between(t.Stream, t.Oldest-1, x.Oldest-1)
+	young := func(m history.Message) bool { return t.Age(m.Seq) <= t.retention.Age }
+	if t.retention.Bytes == 0 && slices.ContainsFunc(covered, young) {
+		return
+	}
+	for i := range covered {
+		t.Expire(&covered[i])
 	}
 	t.Oldest = x.Oldest
 }
 
 // rise raises the trim points of subtrees, with the same age check as Truth.expire. It ignores
 // points with outdated rules.
-func (t *Truth) rise(s *model.State, x raftfsm.Trim) {
-	already := t.trimPoints()
+func (t *Truth) rise(x raftfsm.Trim) {
 	for _, f := range x.Points {
-		rule := f.Rule
-		if t.rules[rule.Filter].Loosens(rule) {
-			continue
-		}
-		below := []history.TrimPoint{{Filter: rule.Filter, Seq: f.Seq}}
-		young := slices.ContainsFunc(s.Stream, func(m history.Message) bool {
-			return check.Deleted(below, m) && s.Age(m.Seq) <= rule.Age && !check.Deleted(already, m)
-		})
-		if !young || rule.Bytes > 0 {
-			t.TrimPoints[rule.Filter] = max(t.TrimPoints[rule.Filter], f.Seq)
+		rule, filters, young := f.Rule, []string{f.Rule.Filter}, false
+		t.Before(f.Seq, filters, func(m *history.Message) { young = young || t.Age(m.Seq) <= rule.Age && !m.Removed() })
+		if !t.rules[rule.Filter].Loosens(rule) && (!young || rule.Bytes > 0) {
+			t.Before(f.Seq, filters, t.Expire)
+			t.Trims++
 		}
 	}
 }
 
 // keepLast raises the trim points of topics that have enough newer messages. It finds each topic by the seq of its last
-// deleted message, so it doesn't depend on topic IDs.
-func (t *Truth) keepLast(s *model.State, x raftfsm.TrimTopics) {
+// replaced message, so it doesn't depend on topic IDs.
+func (t *Truth) keepLast(x raftfsm.TrimTopics) {
 	rule := x.Rule
 	if t.rules[rule.Filter].Loosens(rule) {
 		return
 	}
 	for _, p := range x.Points {
-		name := s.Stream[p.Seq-2].Topic
-		newer := model.Select(s.Stream, []string{name}, p.Seq-1, uint64(len(s.Stream)))
+		name := t.topicAt(p.Seq - 1)
+		newer := model.Select(t.Stream, []string{name}, p.Seq-1, t.End)
 		if rule.KeepLast > 0 && int64(len(newer)) >= rule.KeepLast && model.Match([]string{rule.Filter}, name) {
-			t.TrimPoints[name] = max(t.TrimPoints[name], p.Seq)
+			t.Replace(name, p.Seq)
 			t.Replaced++
 		}
 	}
 }
 
 // trimTopic raises a topic's trim point if it follows a message of the topic, and leaves a newer one.
-func (t *Truth) trimTopic(s *model.State, x raftfsm.TrimTopic) {
-	newer := model.Select(s.Stream, []string{x.Topic}, x.Seq-1, uint64(len(s.Stream)))
-	if len(newer) > 0 && s.Stream[x.Seq-2].Topic == x.Topic {
-		t.TrimPoints[x.Topic] = max(t.TrimPoints[x.Topic], x.Seq)
+func (t *Truth) trimTopic(x raftfsm.TrimTopic) {
+	newer := model.Select(t.Stream, []string{x.Topic}, x.Seq-1, t.End)
+	if len(newer) > 0 && t.topicAt(x.Seq-1) == x.Topic {
+		t.Replace(x.Topic, x.Seq)
 	}
 }
 
-func (t Truth) trimPoints() (out []history.TrimPoint) {
-	for filter, seq := range t.TrimPoints {
-		out = append(out, history.TrimPoint{Filter: filter, Seq: seq})
+// topicAt returns the topic of a message, or "" if the model has none with that seq. The checkers report that.
+func (t *Truth) topicAt(seq uint64) string {
+	if m := model.At(t.Stream, seq); m != nil {
+		return m.Topic
 	}
-	return out
+	return ""
 }
 
-// Deleted returns the trim points of subtrees and of the whole stream.
-func (t Truth) Deleted() []history.TrimPoint {
-	return append(t.trimPoints(), history.TrimPoint{Filter: retention.WholeStream, Seq: t.Oldest})
-}
-
-// Left returns the messages that remain after the trim points of subtrees are applied. It ignores t.Oldest.
-func (t Truth) Left(stream []history.Message) (out []history.Message) {
-	points := t.trimPoints()
-	for _, m := range stream {
-		if !check.Deleted(points, m) {
-			out = append(out, m)
-		}
-	}
-	return out
-}
-
-// tooEarly finds messages that were reported to a reader as deleted, although the committed log doesn't delete them.
-func (t Truth) tooEarly(h *history.History) (out []check.Finding) {
-	points := t.Deleted()
-	for _, r := range h.Reads {
-		for _, e := range r.Expired {
-			if e.Deleted { // the filter can be wider than the deletion, and the last message can be outside of it
-				e.Topic = t.Stream[e.Last-1].Topic
-			}
-			if !check.Deleted(points, history.Message{Seq: e.Last, Topic: e.Topic}) ||
-				e.Forgotten && t.Stream[e.Last-1].Forgotten == 0 {
-				out = append(out, check.Finding{Check: "expired-too-early", Text: fmt.Sprintf(
-					"reader %d on %s was told that messages of %s up to %d are deleted, but the log doesn't say that",
-					r.Reader, r.Node, e.Topic, e.Last)})
-			}
-		}
-	}
-	return out
-}
-
-// Compare checks the stream and all answers to publishers against the model. The last argument is the
-// cluster's oldest seq.
-func (t Truth) Compare(h *history.History, stream []history.Message, oldest uint64) []check.Finding {
+// Compare checks all answers to publishers against the model, and the cluster's oldest seq. The readers' part is left
+// to check.Reads.
+func (t *Truth) Compare(h *history.History, oldest uint64) (out []check.Finding) {
 	if oldest > t.Oldest {
-		return []check.Finding{
-			{
-				Check: "expired-too-early",
-				Text:  fmt.Sprintf("the oldest message is %d, but messages from %d on must exist", oldest, t.Oldest),
-			},
-		}
+		out = append(out, check.Finding{
+			Check: "expired-too-early",
+			Text:  fmt.Sprintf("the oldest message is %d, but messages from %d on must exist", oldest, t.Oldest),
+		})
 	}
-	left := t.Stream[min(max(oldest, 1)-1, uint64(len(t.Stream))):]
-	for len(stream) > 0 && stream[0].Seq < oldest {
-		stream = stream[1:]
-	}
-	out := append(t.tooEarly(h), check.Same("the model", t.Left(left), "the cluster", t.Left(stream))...)
 	for _, a := range h.Attempts {
 		u := h.Units[a.Unit]
 		got := model.Outcome{Result: a.Result, Seq: a.Seq, Index: a.Index}
@@ -302,7 +273,7 @@ func (t Truth) Compare(h *history.History, stream []history.Message, oldest uint
 }
 
 // CompareTopics checks that each node has as many topics as the model had after the same entry.
-func (t Truth) CompareTopics(nodes []raftfsm.View) (out []check.Finding) {
+func (t *Truth) CompareTopics(nodes []raftfsm.View) (out []check.Finding) {
 	for _, v := range nodes {
 		if want, ok := t.topics[v.Index]; ok && want != int(v.Topics) {
 			out = append(out, check.Finding{

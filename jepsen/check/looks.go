@@ -1,0 +1,64 @@
+package check
+
+import (
+	"fmt"
+	"slices"
+
+	"chorale/jepsen/check/model"
+	"chorale/jepsen/history"
+)
+
+// Looks checks the reads of the past. A look leaves out what is deleted, and what it says is replaced. It stops if
+// retention has taken one of its messages, and only if it may have.
+func Looks(looks []history.Look, stream []history.Message) []Finding {
+	f, alarms := findings{name: "wrong-read"}, findings{name: "false-gap"}
+	for _, l := range looks {
+		name := fmt.Sprintf("the %s of %q in (%d, %d] at seq %d", l.Kind, l.Filters, l.Since, l.Until, l.Horizon)
+		got, lost := l.Messages, false
+		for _, m := range asked(l, stream) {
+			fate := m.By(l.Horizon)
+			if len(got) > 0 && equal(m, got[0]) && selected(l.Search, m) {
+				got = got[1:]
+				if m.Deleted != 0 && m.Deleted <= l.Until && l.Kind != history.Forward {
+					f.add("%s has %v, which was deleted at seq %d", name, m, m.Deleted)
+				}
+				continue
+			}
+			lost = lost || fate.Lost()
+			told := slices.ContainsFunc(l.Replaced, func(e history.Expired) bool { return covers(e, m) })
+			switch {
+			case !selected(l.Search, m), fate.Deleted != 0, fate.Replaced != 0 && told:
+			case l.Stopped != nil && (len(got) == 0 || fate.Removed()):
+			default:
+				f.add("%s lacks %v: %+v", name, m, fate)
+			}
+		}
+		if len(got) > 0 {
+			f.add("%s has %v, which is wrong or wasn't asked for", name, got[0])
+		}
+		if l.Stopped != nil && !lost && !undecidable(l, stream) {
+			alarms.add("%s stopped at %+v, although retention took nothing from it", name, *l.Stopped)
+		}
+	}
+	return append(f.list, alarms.list...)
+}
+
+// undecidable reports whether a look begins between an expired message and the next one of its topic. The seqs of
+// expired messages are gone with them, so no node can know whether that topic had another one in the look's range.
+func undecidable(l history.Look, stream []history.Message) bool {
+	return slices.ContainsFunc(lastOfEach(model.Select(stream, l.Filters, 0, l.Since)), func(m history.Message) bool {
+		return m.By(l.Horizon).Lost() && len(model.Select(stream, []string{m.Topic}, l.Until, l.Horizon)) > 0
+	})
+}
+
+// asked returns what a look would deliver without removals and without its search.
+func asked(l history.Look, stream []history.Message) []history.Message {
+	all := model.Select(stream, l.Filters, l.Since, l.Until)
+	switch l.Kind {
+	case history.Backward:
+		slices.Reverse(all)
+	case history.Values:
+		all = lastOfEach(all)
+	}
+	return all
+}

@@ -1,0 +1,255 @@
+package check
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"chorale/jepsen/check/model"
+	"chorale/jepsen/history"
+)
+
+// features is a set of the product's features.
+type features uint16
+
+const (
+	publishing features = 1 << iota
+	retention
+	keepLast
+	deletion
+	erasure
+	groups
+	failures // of a handler or of the service, with a skip or a dead letter
+	seeks
+	services
+	mirrors
+	searches
+	timeTravel
+	mqtt
+	restores
+)
+
+var featureNames = []string{
+	"publish", "retention", "keep-last", "deletion", "erasure", "group", "failure", "seek", "service", "mirror", "search",
+	"past", "mqtt", "restore",
+}
+
+// Pair names two features.
+type Pair string
+
+func pairOf(i, k int) Pair { return Pair(featureNames[k] + "+" + featureNames[i]) }
+
+// Run is a history with the whole stream of its cluster.
+type Run struct {
+	History *history.History
+	Stream  []history.Message
+}
+
+// meetings collects the sets of features that have met.
+type meetings struct {
+	handled map[uint64]features // by seq
+	sets    map[features]bool
+}
+
+// Met returns the pairs of features that have met in a run. It isn't enough that both were in use: they must have met
+// at one message.
+//
+//   - Two features that publish or read meet if both have handled the message.
+//   - A removal meets a reader if the reader had to pass the message without getting it. A deletion or an erasure also
+//     meets a service that has applied the message and then the event, and a mirror that has deleted its copy.
+//   - A removal meets publishing, a failure or another removal if it covers their message.
+//
+// The history of the restored cluster may be nil.
+func Met(main, restored Run, mirror history.Mirror, target []history.Message) (pairs []Pair) {
+	x := meetings{handled: map[uint64]features{}, sets: map[features]bool{}}
+	x.readers(main, 0)
+	x.consumers(main)
+	x.devices(main)
+	x.mirror(mirror, main.Stream, target)
+	if restored.History != nil {
+		x.readers(restored, restores)
+	}
+	placed, _ := Place(main.History, main.Stream)
+	for _, seq := range slices.Concat(placed.seqs...) {
+		x.handled[seq] |= publishing
+	}
+	for _, m := range selectAll(main.Stream, "**") {
+		x.sets[x.handled[m.Seq]] = true
+		x.sets[x.handled[m.Seq]&(publishing|failures)|removals(m.Fate)] = true
+	}
+	for i := range featureNames {
+		for k := range i {
+			for set := range x.sets {
+				if both := features(1<<i | 1<<k); set&both == both {
+					pairs = append(pairs, pairOf(i, k))
+					break
+				}
+			}
+		}
+	}
+	return pairs
+}
+
+// removals returns the features that have covered a message.
+func removals(f history.Fate) (set features) {
+	if f.Expired != 0 {
+		set |= retention
+	}
+	if f.Replaced != 0 {
+		set |= keepLast
+	}
+	if f.Deleted != f.Erased {
+		set |= deletion
+	}
+	if f.Erased != 0 {
+		set |= erasure
+	}
+	return set
+}
+
+// read notes that a reader has got a message, or has passed it. Only the first removal of a message counts.
+func (x meetings) read(reader features, m history.Message, got bool) {
+	switch {
+	case got:
+		x.handled[m.Seq] |= reader
+	case m.Removed() && !m.Reserved():
+		first := min(m.Expired-1, m.Replaced-1, m.Deleted-1) + 1 // 0 wraps around
+		x.sets[reader|removals(m.By(first))] = true
+	}
+}
+
+func (x meetings) readers(r Run, as features) {
+	note := func(reader features, search string, want, got []history.Message) {
+		if search != "" {
+			reader |= searches
+		}
+		for _, m := range want {
+			if selected(search, m) {
+				x.read(reader, m, model.At(got, m.Seq) != nil)
+			}
+		}
+	}
+	for _, s := range r.History.Reads {
+		if s.Search != "" || as != 0 {
+			note(as, s.Search, model.Select(r.Stream, s.Filters, max(s.After, s.Latest), s.To), s.Messages)
+		}
+	}
+	for _, l := range r.History.Looks {
+		got := slices.Clone(l.Messages)
+		if l.Kind == history.Backward {
+			slices.Reverse(got)
+		}
+		if l.Stopped == nil {
+			note(as|timeTravel, l.Search, asked(l, r.Stream), got)
+		} else if slices.ContainsFunc(asked(l, r.Stream), func(m history.Message) bool { return m.By(l.Horizon).Lost() }) {
+			x.sets[timeTravel|retention] = true
+		}
+	}
+}
+
+func (x meetings) consumers(r Run) {
+	w, g, s := r.History.Work, newGroup(new(findings), r.History, r.Stream), newService(r.History, r.Stream)
+	for _, in := range selectAll(g.inputs, w.Inputs...) {
+		outputs := g.handled[in.Seq]
+		switch passed := func(k history.Skip) bool { return k.Seq == in.Seq && k.GapThrough == 0 && !k.Service }; {
+		case w.Fails(in) && (len(outputs) > 0 || slices.ContainsFunc(g.Skips, passed)):
+			x.read(groups|failures, in, true)
+		case g.due(in):
+			x.read(groups, in, len(outputs) > 0)
+		}
+		repeats := func(k history.Seek) bool { return k.To < in.Seq && in.Seq <= k.From && k.Latest != ^uint64(0) }
+		if len(outputs) > 1 || len(outputs) == 1 && len(g.Seeks) == 1 && repeats(g.Seeks[0]) {
+			x.read(seeks, in, len(outputs) > 1)
+		}
+	}
+	for _, in := range model.Between(s.inputs, 0, w.SumsDone) {
+		applied := len(s.states[in.Seq]) > 0
+		x.read(services, in, applied)
+		if applied && in.Deleted != 0 && len(s.states[in.Deleted]) > 0 {
+			x.sets[services|removals(in.By(in.Deleted))&(deletion|erasure)] = true
+		}
+	}
+	for _, k := range s.Skips {
+		if k.Service && k.GapThrough == 0 {
+			x.handled[k.Seq] |= services | failures
+		}
+	}
+}
+
+// devices notes what MQTT clients have published, and what persistent sessions have got or passed.
+func (x meetings) devices(r Run) {
+	t := newTraffic(r.History, r.Stream)
+	for _, m := range t.stream {
+		if m.origin != nil {
+			x.handled[m.seq] |= mqtt
+		}
+	}
+	filters, newest := map[string][]string{}, map[string]uint64{} // by client
+	for _, c := range t.Connections {
+		if c.Subscription.Invoke != 0 {
+			filters[c.Client] = c.Subscription.Filters
+		}
+		for _, d := range c.Deliveries {
+			seqs := t.seqs[d.Payload]
+			if !c.Persistent || len(seqs) == 0 {
+				continue
+			}
+			for _, m := range model.Select(r.Stream, filters[c.Client], cmp.Or(newest[c.Client], seqs[0]-1), seqs[0]) {
+				if len(t.seqs[string(m.Payload())]) == 1 { // a delivery doesn't say which of several copies it is
+					x.read(mqtt, m, m.Seq == seqs[0])
+				}
+			}
+			newest[c.Client] = max(newest[c.Client], seqs[0])
+		}
+	}
+}
+
+func (x meetings) mirror(m history.Mirror, source, target []history.Message) {
+	copied := map[uint64]bool{}
+	for _, c := range selectAll(target, "**") {
+		copied[originOf(c)] = true
+		x.sets[mirrors|removals(c.Fate)] = true
+	}
+	for _, o := range model.Select(source, m.Filters, 0, m.Done) {
+		x.read(mirrors, o, copied[o.Seq])
+	}
+}
+
+// Meetings counts in how many runs each pair has met.
+type Meetings map[Pair]int
+
+// Missing returns the pairs that have never met.
+func (m Meetings) Missing() (pairs []Pair) {
+	for i := range featureNames {
+		for k := range i {
+			if m[pairOf(i, k)] == 0 {
+				pairs = append(pairs, pairOf(i, k))
+			}
+		}
+	}
+	return pairs
+}
+
+// String returns a table in Markdown.
+func (m Meetings) String() string {
+	var b strings.Builder
+	row := func(title string, cell func(column int) any) {
+		fmt.Fprintf(&b, "| %-9s |", title)
+		for k, name := range featureNames[:len(featureNames)-1] {
+			fmt.Fprintf(&b, " %*v |", len(name), cell(k))
+		}
+		b.WriteByte('\n')
+	}
+	row("", func(k int) any { return featureNames[k] })
+	row("---", func(int) any { return "--:" })
+	for i := 1; i < len(featureNames); i++ {
+		row(featureNames[i], func(k int) any {
+			if k >= i {
+				return ""
+			}
+			return m[pairOf(i, k)]
+		})
+	}
+	return b.String()
+}

@@ -1,0 +1,71 @@
+package check
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"chorale/jepsen/check/model"
+	"chorale/jepsen/history"
+)
+
+// originOf returns the seq that the copy of a mirror has in its source, or 0.
+func originOf(m history.Message) (seq uint64) {
+	_, _ = fmt.Sscanf(m.Header("chorale-origin"), "%s %d", new(string), &seq)
+	return seq
+}
+
+// Mirror checks all that a mirror's target has ever stored. Each message must be copied once and in order, unless the
+// source has removed it. A copy must be deleted or erased if its original is, and only then. Both clusters must end
+// with the same retained messages.
+func Mirror(m history.Mirror, source, target []history.Message) []Finding {
+	f, alarms := findings{name: "wrong-copy"}, findings{name: "false-gap"}
+	wanted := selectAll(source, m.Filters...)
+	copied, newest := map[uint64]bool{}, uint64(0)
+	for _, c := range selectAll(target, "**") {
+		o := model.At(wanted, originOf(c))
+		if o == nil || c.Topic != m.Prefix+o.Topic || !bytes.Equal(c.Payload(), o.Payload()) || o.Seq <= newest {
+			f.add("the target's %v is no copy of the next message after seq %d", c, newest)
+			continue
+		}
+		copied[o.Seq], newest = true, o.Seq
+		want := o.Fate
+		if m.Keeps {
+			want = history.Fate{}
+		}
+		if (c.Deleted != 0) != (want.Deleted != 0) || (c.Erased != 0) != (want.Erased != 0) {
+			f.add("the target's %v has the fate %+v, but its original %d has %+v", c, c.Fate, o.Seq, o.Fate)
+		}
+	}
+	for _, o := range model.Between(wanted, 0, m.Done) {
+		told := o.Expired != 0 && slices.ContainsFunc(m.Gaps, func(e history.Expired) bool { return covers(e, o) })
+		if !copied[o.Seq] && o.Deleted == 0 && o.Replaced == 0 && !told {
+			f.add("%v has no copy, and the mirror hasn't said so: %+v", o, o.Fate)
+		}
+	}
+	for _, e := range m.Gaps {
+		taken := func(o history.Message) bool { return o.Lost() && covers(e, o) }
+		if !slices.ContainsFunc(selectAll(source, model.WithRetained(m.Filters)...), taken) {
+			alarms.add("the mirror of %q stopped at %+v, although retention took nothing from it", m.Filters, e)
+		}
+	}
+	want, got := retainedValues(source, "", m.Filters), retainedValues(target, m.Prefix, m.Filters)
+	if m.Done > 0 && !m.Keeps && !maps.Equal(want, got) {
+		f.add("the target has the retained messages %q, but the source has %q", got, want)
+	}
+	return append(f.list, alarms.list...)
+}
+
+// retainedValues returns the retained payloads at the end of a stream, by topic without the prefix.
+func retainedValues(stream []history.Message, prefix string, filters []string) map[string]string {
+	out := map[string]string{}
+	for _, m := range lastOfEach(selectAll(stream, history.RetainedPrefix+"**")) {
+		topic := strings.TrimPrefix(m.Topic, history.RetainedPrefix+prefix)
+		if !m.Removed() && len(m.Payload()) > 0 && model.Match(filters, topic) {
+			out[topic] = string(m.Payload())
+		}
+	}
+	return out
+}

@@ -1,0 +1,136 @@
+package model
+
+import (
+	"cmp"
+	"iter"
+	"slices"
+
+	"chorale/jepsen/history"
+)
+
+// Before calls the function for each matching message before a seq. It may change the message's fate.
+func (s *State) Before(seq uint64, filters []string, f func(*history.Message)) {
+	for i := range count(s.Stream, seq-1) {
+		if Match(filters, s.Stream[i].Topic) {
+			f(&s.Stream[i])
+		}
+	}
+}
+
+// Expire notes that a limit on age or size covers a message.
+func (s *State) Expire(m *history.Message) { m.Expired = cmp.Or(m.Expired, s.End) }
+
+// Replace notes that newer messages stand for those of a topic before a seq.
+func (s *State) Replace(topic string, seq uint64) {
+	for m := range s.chain(topic) {
+		if m.Seq < seq {
+			m.Replaced = cmp.Or(m.Replaced, s.End)
+		}
+	}
+}
+
+// chain ranges over the messages of a topic since it was last deleted or forgotten, newest first.
+func (s *State) chain(topic string) iter.Seq[*history.Message] {
+	return func(yield func(*history.Message) bool) {
+		for m := At(s.Stream, s.last[topic]); m != nil && yield(m); {
+			m = At(s.Stream, m.Prev)
+		}
+	}
+}
+
+// exists reports whether a topic still has a message.
+func (s *State) exists(topic string) bool {
+	m := At(s.Stream, s.last[topic])
+	return m != nil && !m.Removed()
+}
+
+// Forget removes the topic with the given ID, unless it still has a message.
+func (s *State) Forget(id uint32) {
+	if int(id) >= len(s.ids) || s.ids[id] == "" || s.exists(s.ids[id]) {
+		return
+	}
+	for m := range s.chain(s.ids[id]) {
+		m.Forgotten = s.End
+	}
+	delete(s.last, s.ids[id])
+	s.ids[id] = ""
+}
+
+// Request asks for a deletion.
+type Request struct {
+	Filters []string // the first one was asked for, and the others have copies
+	Erase   bool
+	// Nothing happens if the topics that existed at AsOf are deleted, and erased if that is wanted. With Unchanged,
+	// nothing happens either if a topic has a later message.
+	AsOf      uint64
+	Unchanged bool
+	Clock     Clock
+	// Writes go to registers. Nothing happens if one of their conditions is false.
+	Writes []history.Draft
+}
+
+// Delete deletes all matching topics with their retained messages, and gives that a seq.
+func (s *State) Delete(q Request) {
+	s.init()
+	if len(q.Writes) > 0 && s.write(history.Unit{Messages: q.Writes}).Result != history.Stored {
+		return
+	}
+	d := &history.Deletion{Filters: WithRetained(q.Filters), Erase: q.Erase}
+	victims := slices.DeleteFunc(slices.Clone(s.ids), func(t string) bool { return !s.exists(t) || !Match(d.Filters, t) })
+	if s.needless(q, victims) {
+		return
+	}
+	for i, f := range q.Filters {
+		if i == 0 || q.Erase || slices.ContainsFunc(victims, func(t string) bool { return match(f, t) }) {
+			d.Announced = append(d.Announced, f)
+		}
+	}
+	if q.Clock != (Clock{}) {
+		s.tick(q.Clock)
+	}
+	seq := s.store(history.Unit{Messages: []history.Draft{{Topic: history.DeletionTopic, Body: []byte{0}}}}).Seq
+	At(s.Stream, seq).Deletion = d
+	for _, topic := range victims {
+		for m := range s.chain(topic) {
+			m.Forgotten, s.traceless[m.Seq] = seq, true
+		}
+		s.last[topic], s.began[topic] = 0, seq+1
+	}
+	s.Before(seq, WithRetained(d.Announced), func(m *history.Message) {
+		m.Deleted = cmp.Or(m.Deleted, seq)
+		if q.Erase {
+			m.Erased = cmp.Or(m.Erased, seq)
+		}
+	})
+	if q.Erase {
+		s.erasures = append(s.erasures, seq)
+		s.Before(seq+1, []string{history.DeletionTopic}, func(m *history.Message) {
+			if len(Intersections(m.Deletion.Filters, d.Filters)) > 0 {
+				m.Deletion.Masked = cmp.Or(m.Deletion.Masked, seq)
+			}
+		})
+	}
+}
+
+func (s *State) needless(q Request, victims []string) bool {
+	old := slices.ContainsFunc(victims, func(t string) bool { return s.began[t] <= q.AsOf })
+	changed := slices.ContainsFunc(victims, func(t string) bool { return s.last[t] > q.AsOf })
+	erased := slices.ContainsFunc(s.erasures, func(seq uint64) bool {
+		return seq > q.AsOf && slices.Contains(At(s.Stream, seq).Deletion.Announced, q.Filters[0])
+	})
+	return !old && (erased || !q.Erase) || q.Unchanged && changed
+}
+
+// DropNames forgets that the expired topics of some erasures have ever existed. Erasures count from 1.
+func (s *State) DropNames(of func(erasure uint64) bool) {
+	for i, seq := range s.erasures {
+		if of(uint64(i) + 1) {
+			s.Before(seq, At(s.Stream, seq).Deletion.Filters, func(m *history.Message) {
+				s.traceless[m.Seq] = m.Forgotten != 0
+			})
+		}
+	}
+}
+
+// Restore makes the state that of a restored cluster, whose next message gets the given seq.
+func (s *State) Restore(firstSeq uint64) { s.End, s.version = firstSeq-1, firstSeq-1 }

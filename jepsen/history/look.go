@@ -1,0 +1,32 @@
+package history
+
+// LookKind says what a Look asks for.
+type LookKind string
+
+// The kinds of looks.
+const (
+	Forward  LookKind = "range"    // all messages, as in an export
+	Backward LookKind = "backward" // the same, newest first
+	Values   LookKind = "state"    // the last message of each topic; with Since, only of those that have changed
+)
+
+// Look is a complete read of the past, with default options: of the messages in (Since, Until].
+type Look struct {
+	Kind    LookKind `json:"kind"`
+	Filters []string `json:"filters"`
+	Since   uint64   `json:"since"`
+	Until   uint64   `json:"until"`
+	// Search, Horizon and Stopped are as in Read.
+	Search   string    `json:"search,omitempty"`
+	Horizon  uint64    `json:"horizon"`
+	Stopped  *Expired  `json:"stopped,omitempty"`
+	Messages []Message `json:"messages"`
+	Replaced []Expired `json:"replaced,omitempty"`
+}
+
+// Look records a look.
+func (r *Recorder) Look(l Look) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.h.Looks = append(r.h.Looks, l)
+}

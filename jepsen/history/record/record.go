@@ -1,0 +1,36 @@
+// Package record converts what the Go client returns to the forms of package history, which knows nothing of Chorale.
+package record
+
+import (
+	"errors"
+
+	"chorale/client"
+	"chorale/internal/message"
+	"chorale/jepsen/history"
+)
+
+// Message converts a delivery, and copies its body.
+func Message(d client.Delivery) history.Message {
+	r := message.NewRecord(message.Draft{Headers: d.Headers, Payload: d.Payload}, 0, 1, 0, 0)
+	return history.Message{Seq: d.Seq, Prev: d.Prev, Time: d.Time.UnixNano(), Topic: d.Topic, Body: r.Body()}
+}
+
+// Expired converts a report of missing messages.
+func Expired(e client.Expired) history.Expired {
+	return history.Expired{
+		Topic: e.Topic, After: e.After, Last: e.Last, Forgotten: e.Forgotten, Replaced: e.Cause == client.CauseReplaced,
+	}
+}
+
+// Gap returns the gap that has caused an error, or nil.
+func Gap(err error) *history.Expired {
+	if gap, ok := errors.AsType[*client.GapError](err); ok {
+		return new(Expired(gap.Expired))
+	}
+	return nil
+}
+
+// Event converts a deletion that follows a number of messages.
+func Event(d client.Deletion, follows int) history.Event {
+	return history.Event{Seq: d.Seq, Filter: d.Filter, Erased: d.Erased, Exact: d.Exact, Follows: follows}
+}

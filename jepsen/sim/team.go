@@ -1,0 +1,169 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"sync"
+
+	"chorale/client"
+	"chorale/internal/wait"
+	"chorale/jepsen/check/model"
+	"chorale/jepsen/consumers"
+	"chorale/jepsen/history"
+)
+
+// newWork lets the group and the service read topics that all other clients use too.
+func newWork(rng *rand.Rand) history.Work {
+	inputs := func() []string {
+		return pick(rng, []string{"app/orders/filled", "app/mqtt/**"},
+			[]string{"app/prices/**", "app/rare/*", secrets + "**"},
+			[]string{"app/*/created", "sys/**", secrets + "**"}, []string{"app/mqtt/**", "app/prices/a"})
+	}
+	return history.Work{
+		Inputs: append(inputs(), consumers.Probes), Slots: pick(rng, 1, 3, 4), KeyLevels: pick(rng, 2, 3),
+		NextSlots: pick(rng, 2, 3), Added: pick(rng, nil, []string{"x/**"}),
+		Summed:    append(inputs(), history.CopyPrefix+"1", history.LastTopic),
+		FailOneIn: pick[uint32](rng, 60, 200, 1000), AcceptsGaps: rng.IntN(4) == 0, Impatient: rng.IntN(6) == 0,
+	}
+}
+
+// team is the consumers of a cluster, and the person who looks after them.
+type team struct {
+	c          *cluster
+	client     *client.Client
+	all        []*consumer
+	harm, care sync.WaitGroup
+	stopCaring context.CancelFunc
+}
+
+// startConsumers starts the consumers, and harms them until ctx ends.
+func (c *cluster) startConsumers(ctx context.Context, count int) *team {
+	c.rec.Work(c.plan.work)
+	caring, stop := context.WithCancel(context.Background())
+	t := &team{c: c, client: c.dial(c.rng("team", 0)), stopCaring: stop}
+	for i := range count {
+		name := fmt.Sprintf("%s-c%d", c.site, i+1)
+		k := &consumer{c: c, name: name, rng: c.rng(name, 0), claimed: wait.NewSignal()}
+		for _, other := range t.all {
+			k.others, other.others = append(k.others, other), append(other.others, k)
+		}
+		t.all = append(t.all, k)
+	}
+	for _, k := range t.all {
+		t.harm.Go(func() { k.run(ctx) })
+	}
+	t.harm.Go(func() { t.seek(ctx) })
+	t.care.Go(func() {
+		for wait.Sleep(caring, 2*operatorPause) {
+			_ = t.skipFailures(caring) // it tries again
+		}
+	})
+	return t
+}
+
+// skipFailures records the skips so far, and skips whatever holds up the group or the service. The checkers decide
+// later whether that should have been necessary.
+func (t *team) skipFailures(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, operatorWait)
+	defer cancel()
+	for g, err := range t.client.Groups(ctx) {
+		if err != nil {
+			return err
+		}
+		note := func(s client.Skip) {
+			t.c.rec.Skip(history.Skip{Service: g.Name == history.Service, Seq: s.Seq, GapThrough: s.GapThrough, End: s.End})
+		}
+		for _, s := range g.Skips {
+			note(s)
+		}
+		for _, s := range g.Slots {
+			if s.Failure == nil {
+				continue
+			}
+			preview, err := t.client.PreviewSkip(ctx, g.Name, 0)
+			if err == nil {
+				note(preview.Skip) // a seek can drop it before the next look
+				_, err = t.client.Skip(ctx, g.Name, preview.Skip)
+			}
+			t.c.note("skip in %s: %+v, %v", g.Name, preview, err)
+		}
+	}
+	return nil
+}
+
+// seek moves the group to a recent seq now and then, until ctx ends. That is ahead of a slot that lags.
+func (t *team) seek(ctx context.Context) {
+	for rng := t.c.rng("seeks", 0); wait.Sleep(ctx, upTo(rng, 2*t.c.plan.storm)); {
+		g, err := t.client.Group(ctx, consumers.Group)
+		if err != nil {
+			continue
+		}
+		end := t.c.acknowledged()
+		s := history.Seek{From: math.MaxUint64, To: end - rng.Uint64N(min(end, 400)+1), Earliest: end}
+		for _, slot := range g.Slots {
+			s.From = min(s.From, slot.Position.Seq)
+		}
+		_, err = t.client.SeekGroup(ctx, consumers.Group, client.AfterSeq(s.To))
+		t.c.note("seek to %d: %v", s.To, err)
+		t.c.sawIf(err == nil, "a seek ended the claims of a group")
+		s.Latest = t.c.horizon()
+		if err != nil {
+			s.Latest = math.MaxUint64
+		}
+		t.c.rec.Seek(s)
+	}
+}
+
+// await waits until the consumers have caught up. Call it when all inputs are stored.
+func (t *team) await() {
+	t.harm.Wait()
+	var running []string
+	for _, k := range t.all {
+		running = append(running, k.member)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), settleWithin)
+	defer cancel()
+	if err := consumers.Await(ctx, t.client, &t.c.rec, t.c.plan.work, running); err != nil {
+		t.c.found("stuck", "the consumers haven't caught up %v after all faults ended: %v", settleWithin, err)
+	}
+}
+
+// end stops the consumers.
+func (t *team) end() {
+	defer t.client.Close()
+	t.stopCaring()
+	t.care.Wait()
+	ctx, cancel := context.WithTimeout(context.Background(), settleWithin)
+	defer cancel()
+	if err := wait.Retry(ctx, operatorPause, func() error { return t.skipFailures(ctx) }); err != nil {
+		t.c.found("stuck", "list the groups: %v", err)
+	}
+	for _, k := range t.all {
+		k.end()
+	}
+}
+
+// lookAtWork records the events among what the consumers have done.
+func (c *cluster) lookAtWork(h *history.History, stream []history.Message) {
+	owners, slots := map[int]string{}, map[string]int{}
+	for _, m := range stream {
+		c.sawIf(m.DeadLetter() != 0, "an input became a dead letter")
+		c.sawIf(m.DeadLetter() != 0 && m.Erased != 0, "a dead letter was erased")
+		output, _ := m.Copy()
+		if in := model.At(stream, output.Input); in != nil {
+			slot, known := slots[in.Topic]
+			c.sawIf(owners[output.Slot] != "" && owners[output.Slot] != output.Member, "a member took over a slot")
+			c.sawIf(known && slot != output.Slot, "a topic moved to another slot")
+			c.sawIf(!h.Work.Upgraded && model.Match(h.Work.Added, in.Topic), "the filters of a group were rolled back")
+			owners[output.Slot], slots[in.Topic] = output.Member, output.Slot
+		}
+	}
+	for _, s := range h.Skips {
+		c.sawIf(!s.Service && s.GapThrough == 0, "a group skipped a message")
+		c.sawIf(!s.Service && s.GapThrough != 0, "a group skipped a gap")
+		c.sawIf(s.Service && s.GapThrough == 0, "a service skipped a message")
+		c.sawIf(s.Service && s.GapThrough != 0, "a service skipped a gap")
+	}
+}
