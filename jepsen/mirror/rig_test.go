@@ -36,11 +36,16 @@ type site struct {
 
 // startSites starts two clusters, and returns the binary.
 func startSites(t testing.TB, flags ...string) (source, target site, chorale string) {
+	return startSitesWith(t, procstest.Options{Flags: flags})
+}
+
+func startSitesWith(t testing.TB, o procstest.Options) (source, target site, chorale string) {
 	if chorale = *binary; chorale == "" {
 		chorale = procstest.Build(t)
 	}
+	o.Binary = chorale
 	start := func() site {
-		s := site{Cluster: procstest.Start(t, procstest.Options{Binary: chorale, Flags: flags})}
+		s := site{Cluster: procstest.Start(t, o)}
 		var err error
 		s.client, err = procs.Dial(s.Nodes...)
 		must(t, err)
@@ -55,17 +60,21 @@ func startSites(t testing.TB, flags ...string) (source, target site, chorale str
 	return start(), start(), chorale
 }
 
-// process is a running chorale mirror.
+// process is a running program.
 type process struct {
 	*exec.Cmd
 	log    string
 	exited chan struct{}
 }
 
-// startMirror runs chorale mirror. It is killed when the test ends.
 func startMirror(t testing.TB, chorale string, args ...string) *process {
+	return startProcess(t, chorale, append([]string{"mirror"}, args...)...)
+}
+
+// startProcess runs a program. It is killed when the test ends.
+func startProcess(t testing.TB, program string, args ...string) *process {
 	p := &process{
-		Cmd: exec.Command(chorale, append([]string{"mirror"}, args...)...),
+		Cmd: exec.Command(program, args...),
 		log: filepath.Join(t.TempDir(), "log"), exited: make(chan struct{}),
 	}
 	log, err := os.Create(p.log)
