@@ -148,6 +148,14 @@ func (b *Broker) update(
 		if bytes.Equal(u.Writes[0].Value, r.Value) {
 			return nil
 		}
+		if c.will != nil {
+			if _, err := b.backend.Sync(ctx); err != nil { // this node must know all acknowledged erasures
+				if !retry.await(ctx, err) {
+					return err
+				}
+				continue
+			}
+		}
 		if c.will != nil && !willRefused && !b.erased(c.will) && !b.backend.CertificateRevoked(c.will.Certificate) {
 			post := c.will.post(b.backend.Now())
 			if c.next != nil && c.next.hasNoLocal() {
