@@ -33,7 +33,7 @@ type follower[S State] struct {
 
 // run always returns an error.
 func (f *follower[S]) run(ctx context.Context) error {
-	if f.judge.building && f.judge.hold.Passed > 0 {
+	if f.judge.building {
 		f.scout = startScout(ctx, f.config, f.heldAfter())
 		defer f.scout.stop()
 	}

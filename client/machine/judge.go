@@ -13,30 +13,36 @@ type judge struct {
 	config   *config
 	progress *progress
 	hold     client.Hold // as it was at the start
-	// building is set while the instance computes the first state of a service, or of a version that takes over from
-	// another. No earlier state has to be matched then, so it uses what is left of the history.
+	// building is set while the instance computes the first state of a version that takes over from another. No earlier
+	// state has to be matched then, so it uses what is left of the inputs that are already handled.
 	building bool
-	skipped  uint64 // see skips.gaps
-	past     uint64 // the history ends here: earlier inputs are handled, or older than the service
+	handled  uint64
+	excused  uint64 // inputs up to here may be missing: an operator has skipped them, or they are older than a new service
 	logged   map[client.Cause]bool
 }
 
 func newJudge(c *config, p *progress, from origin, hold client.Hold, group standing) *judge {
-	building := !c.canLoad(from.catalog.newest())
-	if len(from.catalog.Snapshots) == 0 {
-		building = hold.Passed == 0 // otherwise the service has lost its snapshots
+	j := &judge{
+		config: c, progress: p, hold: hold, handled: group.committed, excused: group.skips.gaps,
+		logged: map[client.Cause]bool{},
 	}
-	return &judge{
-		config: c, progress: p, hold: hold, building: building, skipped: group.skips.gaps,
-		past: max(hold.Since, group.committed), logged: map[client.Cause]bool{},
+	switch {
+	case len(from.catalog.Snapshots) > 0:
+		j.building = !c.canLoad(from.catalog.newest())
+	case hold.Passed == 0: // otherwise the service isn't new, but has lost its snapshots
+		j.excused = max(j.excused, hold.Since)
 	}
+	return j
 }
 
 func (j *judge) minds(cause client.Cause, after, last uint64) bool {
-	if cause != client.CauseReplaced {
-		return last > j.skipped && (!j.building || last > j.past)
+	switch {
+	case last <= j.excused:
+		return false
+	case cause == client.CauseReplaced:
+		return j.needsReplaced() && max(after, j.excused) < j.progress.snapshot().inherited
 	}
-	return j.needsReplaced() && max(after, j.skipped) < j.progress.snapshot().inherited
+	return !j.building || last > j.handled
 }
 
 // needsReplaced reports whether the state must have the replaced values that another instance has applied.
@@ -48,7 +54,7 @@ func (j *judge) missing(ctx context.Context, lost client.Expired, after uint64) 
 		if err != nil {
 			return err
 		}
-		j.past = max(j.past, group.committed)
+		j.handled = group.committed
 	}
 	if j.minds(lost.Cause, after, lost.Last) {
 		return gap(after+1, lost.String())
@@ -59,8 +65,8 @@ func (j *judge) missing(ctx context.Context, lost client.Expired, after uint64) 
 	}
 	j.progress.update(func(v *view) {
 		v.lineage = newLineage()
-		if lost.Cause == client.CauseReplaced && j.needsReplaced() {
-			v.missedAfter = cmp.Or(v.missedAfter, max(after, j.skipped))
+		if lost.Cause == client.CauseReplaced && j.needsReplaced() && lost.Last > j.excused {
+			v.missedAfter = cmp.Or(v.missedAfter, max(after, j.excused, 1))
 		}
 	})
 	return nil

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"sync"
@@ -31,6 +32,7 @@ func TestRemoval(t *testing.T) {
 		"held inputs bring nothing back":     nothingComesBack,
 		"expired inputs":                     expiredInputs,
 		"replaced inputs":                    replacedInputs,
+		"a loss before the first snapshot":   lossBeforeFirstSnapshot,
 		"lost snapshots":                     lostSnapshots,
 		"snapshots stay ahead of retention":  aheadOfRetention,
 		"a late snapshot is refused":         lateSnapshot,
@@ -263,6 +265,16 @@ func lostSnapshots(f *fixture) {
 	f.runOnce()
 	f.expire(f.base + "/in/gone")
 	f.expire(f.config().catalogs)
+	f.waitsForSkip()
+}
+
+func lossBeforeFirstSnapshot(f *fixture) {
+	i := f.startHooked(hooked{save: func(io.Writer) error { return errors.New("not now") }})
+	i.awaitLive()
+	f.sendTo(f.base+"/in/gone", "emit 1")
+	f.settle(i)
+	i.stop()
+	f.expire(f.base + "/in/gone")
 	f.waitsForSkip()
 }
 
