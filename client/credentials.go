@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"time"
 
 	"chorale/api"
 	"chorale/internal/bom"
@@ -21,7 +22,8 @@ import (
 //
 // When a JWT expires, the node ends its publishers and subscriptions. They ask the source again and continue, without
 // losing or repeating a message. If the source fails or has only the expired JWT, they wait as in an outage. They
-// also continue if their token is revoked, provided that the source has another one by then.
+// also continue if their token is revoked, provided that the source has had another one for a second. A publisher with
+// PublisherOptions.Producer can continue only with a new secret of the same token.
 type TokenSource func(ctx context.Context) (string, error)
 
 // TokenFile returns a TokenSource that reads a file each time. To renew the token, write a new file and rename it, so
@@ -101,6 +103,24 @@ func (source TokenSource) hasReplaced(ctx context.Context, token string, failure
 	}
 	next, err := source(ctx)
 	return err == nil && next != token
+}
+
+// watch returns a function that reports whether the source, which can be nil, has another token than now. It asks at
+// most once per second.
+func (source TokenSource) watch(ctx context.Context) (replaced func() bool) {
+	if source == nil {
+		return func() bool { return false }
+	}
+	first, _ := source(ctx)
+	asked := time.Now()
+	return func() bool {
+		if time.Since(asked) < time.Second {
+			return false
+		}
+		token, err := source(ctx)
+		asked = time.Now()
+		return err == nil && token != first
+	}
 }
 
 // dialOptions returns interceptors that add the token to each call.

@@ -46,7 +46,7 @@ const (
 type node struct {
 	address string
 	learned bool // the address came from the cluster, not from the program
-	renews  bool // a copy of nodes.renews
+	renews  bool // the client has a TokenSource
 	conn    *grpc.ClientConn
 	stream  api.StreamClient
 	groups  api.GroupsClient
@@ -64,9 +64,9 @@ func (n *node) resting() bool { return !n.rest.IsZero() }
 // nodes is the list of nodes that a client knows. The client sends calls to the working nodes in round-robin order.
 type nodes struct {
 	client  *Client
-	fixed   bool // use only the addresses that the program gave
-	spreads bool // the program gave one address, and lets the client spread over the other nodes
-	renews  bool // the client has a TokenSource
+	fixed   bool        // use only the addresses that the program gave
+	spreads bool        // the program gave one address, and lets the client spread over the other nodes
+	source  TokenSource // that of the options, or nil
 	options []grpc.DialOption
 	// learnedFirst calls learnFirst once, and returns its result.
 	learnedFirst func() <-chan struct{}
@@ -85,7 +85,7 @@ func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 	if len(addresses) == 0 {
 		return nil, errors.New("no node address given")
 	}
-	s := &nodes{client: c, fixed: o.Fixed, renews: o.TokenSource != nil, turn: rand.IntN(len(addresses))}
+	s := &nodes{client: c, fixed: o.Fixed, source: o.TokenSource, turn: rand.IntN(len(addresses))}
 	s.spreads = len(addresses) == 1 && !o.Fixed && !o.Stay
 	s.learnedFirst = sync.OnceValue(s.learnFirst)
 	s.options = append(api.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -128,7 +128,7 @@ var hostPort = regexp.MustCompile(`^[\w.-]+:\d+$`)
 
 // add makes the node's connection and adds it to the list.
 func (s *nodes) add(n *node) (err error) {
-	n.renews = s.renews
+	n.renews = s.source != nil
 	target := n.address
 	if hostPort.MatchString(target) {
 		// Resolve the host name again for each connection. If a node moves, gRPC's resolver would keep its old address for

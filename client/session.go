@@ -15,6 +15,9 @@ import (
 
 var errCallback = errors.New("a callback ended the goroutine that receives answers")
 
+// errNewToken ends a session in which no batch is in flight.
+var errNewToken = errors.New("the token was replaced")
+
 // run is the publisher's goroutine. While there is something to send, it picks a node and runs a session with it.
 func (p *Publisher) run() {
 	defer close(p.ended)
@@ -24,7 +27,7 @@ func (p *Publisher) run() {
 		if err != nil {
 			break
 		}
-		for again := true; again; again = p.slowDown(n, err) {
+		for again := true; again; again = err == errNewToken || p.slowDown(n, err) {
 			err = p.session(n)
 			p.rewind(err)
 		}
@@ -56,6 +59,7 @@ func (p *Publisher) session(n *node) error {
 	p.mu.Lock()
 	p.stall = time.AfterFunc(p.client.stall, func() { cancel(errStalled) }) // also covers opening the stream
 	p.mu.Unlock()
+	replaced := p.client.nodes.source.watch(ctx)
 	s, err := p.connect(ctx, n)
 	if err == nil && !p.isOpen() {
 		err = p.takeOver(ctx, n)
@@ -70,9 +74,12 @@ func (p *Publisher) session(n *node) error {
 			}()
 			err = p.receive(n, s)
 		})
-		p.send(ctx, s)
+		renew := p.send(ctx, s, replaced)
 		cancel(nil)
 		err = <-received // the receiver has the most specific error
+		if renew && err != errCallback {
+			err = errNewToken
+		}
 	}
 	if errors.Is(context.Cause(ctx), errStalled) {
 		err = errStalled
@@ -105,22 +112,40 @@ func (p *Publisher) connect(ctx context.Context, n *node) (publishStream, error)
 	return s, nil
 }
 
-// send sends batches until the context or the stream ends.
-func (p *Publisher) send(ctx context.Context, s publishStream) {
+// send sends batches until the context or the stream ends, or until the session must be renewed for another token.
+//
+// Each token has its own producers. So the outcome of a batch would stay unknown if its token was revoked while it was
+// in flight. A given producer can't change its token, and uses the old one for as long as it can.
+func (p *Publisher) send(ctx context.Context, s publishStream, replaced func() bool) (renew bool) {
 	for id := uint64(1); ; {
+		if !p.given() && replaced() {
+			return p.awaitAnswers(ctx)
+		}
 		b := p.take()
 		if b == nil {
 			select {
 			case <-p.wake:
 				continue
 			case <-ctx.Done():
-				return
+				return false
 			}
 		}
 		b.frame.ID = id
 		id++
 		if s.SendMsg(&b.frame) != nil {
-			return
+			return false
+		}
+	}
+}
+
+// awaitAnswers waits until no batch is in flight. It returns false if ctx ends first.
+func (p *Publisher) awaitAnswers(ctx context.Context) bool {
+	for {
+		p.mu.Lock()
+		answered := p.sent == 0
+		p.mu.Unlock()
+		if answered || !wait.For(ctx, p.wake) {
+			return answered
 		}
 	}
 }

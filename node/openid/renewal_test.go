@@ -110,6 +110,48 @@ func TestGoClientRenewsItsJWT(t *testing.T) {
 	wantNumbers(t, "the cluster", c.readAll("a/n"), n)
 }
 
+func TestStreamsOutliveARevokedToken(t *testing.T) {
+	if testing.Short() {
+		t.Skip("the publisher checks its token once per second")
+	}
+	t.Parallel()
+	c := startCluster(t, openidtest.Start(t), 1)
+	ctx, admin := t.Context(), c.Client().Admin()
+	var current atomic.Value
+	use := func(name string) {
+		secret, err := admin.CreateToken(ctx, name, client.TokenOptions{Rights: client.Rights{Admin: []string{"a/**"}}})
+		must(t, err)
+		current.Store(secret)
+	}
+	use("first")
+	app := c.Dial(client.Options{TokenSource: func(context.Context) (string, error) {
+		return current.Load().(string), nil
+	}})
+	s, err := app.Subscribe(ctx, client.SubscribeOptions{Filters: []string{"a/n"}})
+	must(t, err)
+	p, err := app.Publisher(client.PublisherOptions{})
+	must(t, err)
+	echo := func() {
+		_, err = p.Publish(ctx, client.Message{Topic: "a/n"}).Wait(ctx)
+		must(t, err)
+		_, err = s.Next(ctx)
+		must(t, err)
+	}
+	echo()
+	use("second")
+	first := p.Producer()
+	c.until("the publisher has changed its token", func() bool {
+		echo()
+		return p.Producer() != first
+	})
+	must(t, admin.RevokeToken(ctx, "first"))
+	echo()
+	must(t, admin.RevokeToken(ctx, "second"))
+	if _, err := s.Next(ctx); !errors.Is(err, client.ErrDenied) {
+		t.Errorf("without a replacement: got %v", err)
+	}
+}
+
 func TestSourceThatNeverWorks(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, openidtest.Start(t), 1)
