@@ -134,10 +134,6 @@ func (c *committer) add(s *step) error {
 			return c.err
 		}
 	}
-	if len(s.outputs) > 0 {
-		c.urgent.Notify()
-	}
-	c.added.Notify()
 	return nil
 }
 
@@ -153,9 +149,15 @@ func (c *committer) tryAdd(s *step) bool {
 	if c.heldUp || size > 0 && c.size > 0 && c.size+size > commitBytes {
 		return false
 	}
+	if len(c.next) == 0 {
+		c.added.Notify()
+	}
+	if size > 0 && c.size == 0 {
+		c.urgent.Notify()
+	}
 	c.size += size
 	if n := len(c.next); n > 0 && s.size == 0 && c.next[n-1].size == 0 {
-		c.next[n-1].position = s.position
+		c.next[n-1] = *s
 	} else {
 		c.next = append(c.next, *s)
 	}

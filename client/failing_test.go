@@ -214,17 +214,19 @@ func TestRetryDeadLetters(t *testing.T) {
 
 func TestDeadLettersGoWithTheirTopic(t *testing.T) {
 	s := newShop(t)
-	for _, name := range []string{"orders/1", "orders/2", "orders/3"} {
+	for _, name := range []string{"orders/1", "orders/2", "orders/3", "orders/4"} {
 		s.put(name, "error")
 	}
 	s.put("dead/orders/3", "foreign")
 	o := quiet(1)
 	o.DeadLetter = "dead"
 	stop := s.start(s.c, o, misbehave)
-	s.letters(3, 3)
+	s.letters(4, 4)
 	s.must(stop())
 	s.eraseNow("*/1")
-	s.letters(2, 3)
+	s.letters(3, 4)
+	s.eraseNow("dead/orders/4")
+	s.letters(2, 4)
 	_, err := s.c.DeleteGroup(s.ctx, "billing")
 	s.must(err)
 	s.eraseNow("orders/2/**")

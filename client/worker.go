@@ -39,7 +39,7 @@ type worker struct {
 // step is an input with the result of handling it.
 type step struct {
 	Input
-	position Position // after the input
+	position *Position // nil stands for that of the input, which is computed only for a commit
 	outputs  []*api.Message
 	size     int // of the outputs
 }
@@ -100,12 +100,15 @@ func (w *worker) read() error {
 		switch {
 		case err != nil:
 		case readErr == nil:
-			batch = append(batch, step{Input: w.input(d), position: s.Position()})
+			batch = append(batch, step{Input: w.input(d)})
+			if !s.buffered() { // the subscription may have passed other topics' messages too
+				batch[len(batch)-1].position = new(s.Position())
+			}
 			if len(batch) == w.MaxBatch || !s.buffered() {
 				err = flush()
 			}
 		case errors.Is(readErr, context.Canceled) && w.reading.Err() == nil:
-			err = w.commits.add(&step{position: s.Position()})
+			err = w.commits.add(&step{position: new(s.Position())})
 		default:
 			err = w.stopAt(s.Position(), readErr)
 		}
@@ -151,7 +154,7 @@ func (w *worker) stopAt(p Position, err error) error {
 	}
 	w.failed(w.input(Delivery{Seq: f.Seq}), &subkind{kind: err, text: what +
 		"; to continue without them, run chorale groups skip, or set ConsumeOptions.OnExpired"})
-	if err := w.commits.add(&step{position: p}); err != nil {
+	if err := w.commits.add(&step{position: &p}); err != nil {
 		return err
 	}
 	w.commits.report(f)
@@ -165,7 +168,7 @@ func (w *worker) forget(d Deletion) error {
 		err := w.call(&in, 1, func() error { return w.OnDeleted(w.ctx, d) })
 		switch err {
 		case nil:
-			return w.commits.add(&step{position: d.Position()})
+			return w.commits.add(&step{position: new(d.Position())})
 		case errStopped:
 			return err
 		}
@@ -329,7 +332,7 @@ func (w *worker) commit(ctx context.Context, steps ...step) (refused bool, err e
 	if last := &steps[len(steps)-1]; last.Letter != 0 {
 		err = w.claim.call(ctx, &api.CommitRequest{Letter: last.Letter, Messages: outputs})
 	} else {
-		err = w.claim.commit(ctx, last.position, outputs)
+		err = w.claim.commit(ctx, *cmp.Or(last.position, new(last.Position())), outputs)
 	}
 	return len(outputs) > 0 && (errors.Is(err, ErrInvalid) || errors.Is(err, ErrDenied) || errors.Is(err, ErrRefused)), err
 }

@@ -92,7 +92,8 @@ func (d *deadLettersCmd) list(cmd *cobra.Command, c *client.Client, args []strin
 	case d.json:
 		return cli.JSON(cmd.OutOrStdout(), map[string]any{"letters": letters, "more": more})
 	case len(letters) == 0:
-		fmt.Fprintf(cmd.ErrOrStderr(), "No dead letter of %s is left to retry.\n", args[0])
+		fmt.Fprintf(cmd.ErrOrStderr(), "No dead letter of %s is left to retry. "+
+			"If the group still counts some, they have expired, or it no longer reads their topics: drop them.\n", args[0])
 		return nil
 	case more:
 		defer fmt.Fprintln(cmd.ErrOrStderr(), "There are more. Use --limit 0 to list all.")

@@ -188,3 +188,16 @@ func (s State) usesRoot(root string) bool {
 	}
 	return false
 }
+
+// WaitingIn returns the set of groups whose waiting letters a filter itself may match.
+func (s State) WaitingIn(filter string) map[string]bool {
+	names, overlaps := map[string]bool{}, func(root string) bool { return topic.Overlap(filter, root+"/**") }
+	for key, r := range s.registers.Below(registers.DeadLetters) {
+		var l Letters
+		if registers.Decode(r.Value, &l) == nil && l.Waiting > 0 && slices.ContainsFunc(l.Roots, overlaps) {
+			name, _ := url.PathUnescape(strings.TrimPrefix(key, registers.DeadLetters)) // lettersKey has made it
+			names[name] = true
+		}
+	}
+	return names
+}

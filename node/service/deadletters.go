@@ -170,7 +170,7 @@ func (s *Session) lettersOf(ctx context.Context, filter string) (letters []strin
 	if err != nil {
 		return nil, nil, err
 	}
-	node, owners := s.asNode(), map[string]bool{}
+	node, owners := s.asNode(), s.groups.State().WaitingIn(filter)
 	for _, f := range candidates {
 		seen, foreign := 0, false
 		err := node.scan(ctx, []string{f}, 0, s.replica.State().End(), func(d *api.Delivery) error {

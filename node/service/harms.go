@@ -125,6 +125,7 @@ func (s *Session) harmsOf(ctx context.Context, r removal) ([]*api.Harm, error) {
 		}
 		p := party{api.Harm_GROUP, name, s.seesGroup(name)}
 		a.addUnread(limited, p, monitor.LagGroup(g, slots), "hasn't handled %s of them")
+		a.addLetters(limited, p, state, g)
 	}
 	a.addIncoming(state)
 	if r.erases {
@@ -159,6 +160,21 @@ func (a *assessment) addUnread(ctx context.Context, p party, g lag.Group, effect
 		a.add(p, fmt.Sprintf(effect, fmt.Sprint(n.Estimate)), amount(n))
 	}
 	return true
+}
+
+// addLetters adds a group whose waiting dead letters the removal may take.
+func (a *assessment) addLetters(ctx context.Context, p party, state groups.State, g groups.Group) {
+	l, err := state.Letters(g.Name)
+	if err != nil || l.Waiting == 0 {
+		return
+	}
+	waiting := lag.Group{
+		Filters: groups.LetterFilters(g.Filters, l.Roots...),
+		Slots:   []lag.Slot{{Position: verify.Position{Seq: l.ClosedThrough}}},
+	}
+	if !a.addUnread(ctx, p, waiting, "may lose %s of its waiting dead letters") && a.deletes && a.concerns(g.Filters) {
+		a.add(p, "has dead letters, and loses any that are of these topics", nil)
+	}
 }
 
 // afterPassed returns a group that has handled what a holder no longer needs.
@@ -258,6 +274,9 @@ func (s *Session) addDeletedGroup(out *harms, state groups.State, name string) e
 	}
 	if _, err := state.Group(name); err != nil {
 		return err
+	}
+	if l, _ := state.Letters(name); l.Waiting > 0 {
+		out.add(party{api.Harm_GROUP, name, true}, "has dead letters, which can't be retried afterwards", nil)
 	}
 	list, err := holds.Named(s.replica.State().Registers(), name)
 	if slices.ContainsFunc(list, holds.Hold.OfService) {

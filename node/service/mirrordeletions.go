@@ -9,9 +9,9 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/message"
+	"chorale/node/erasure"
 	"chorale/node/groups"
 	"chorale/node/holds"
-	"chorale/node/erasure"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )

@@ -23,7 +23,7 @@ var (
 		"dead_letter",
 	}
 	commitParameters = []string{
-		"slot", "claim", "position", "after", "release", "failed", "topic", "reason", "gap", "dead_letter", "letter",
+		"dead_letter", "letter", "slot", "claim", "position", "after", "release", "failed", "topic", "reason", "gap",
 	}
 )
 

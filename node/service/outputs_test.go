@@ -1,0 +1,77 @@
+package service
+
+import (
+	"context"
+	"testing"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/verify"
+	"chorale/node/groups"
+	"chorale/raftfsm"
+)
+
+// TestErasureOvertakesACommit erases after the node has checked the outputs, and before it stores them.
+func TestErasureOvertakesACommit(t *testing.T) {
+	t.Parallel()
+	r, ctx := newRig(t, true), t.Context()
+	r.Publish("", "in/42")
+	claim, inputs := r.claimed(r.root, &api.GroupConfig{Name: "g", Filters: []string{"in/*"}})
+	in := inputs[0]
+	outputs := must(r.root.readOutputs(ctx, &api.CommitRequest{Messages: []*api.Message{
+		{Topic: "named/42", InputTopic: in.Topic, InputSeq: in.Seq}, {Topic: "unnamed/42"}, {Topic: "total"},
+	}}))
+	outputs.through = in.Seq
+	erased := false
+	write := func(ctx context.Context, unit []message.Entry) (raftfsm.Outcome, error) {
+		if !erased {
+			must(Delete.Do(ctx, r.root, &api.DeleteRequest{Filter: "*/42", Erase: true}))
+			erased = true
+		}
+		return r.root.writeUnit(ctx, unit)
+	}
+	state := r.root.replica.State()
+	must(r.root.groups.Commit(ctx, write, r.root.mayRead, groups.Commit{
+		Group: "g", Claim: claim.Claim, Position: new(must(verify.ParsePosition(in.Position))), After: &claim.Seq,
+		Messages: outputs.entries, Deletions: state, Sift: outputs.sift,
+	}))
+	for name, want := range map[string]bool{"named/42": false, "unnamed/42": false, "total": true} {
+		if stored := state.LastSeqOf(name) != 0; stored != want {
+			t.Errorf("%s is stored: %v", name, stored)
+		}
+	}
+}
+
+func TestRightsToDeadLetters(t *testing.T) {
+	t.Parallel()
+	r, ctx := newRig(t, true), t.Context()
+	r.Publish("", "in/42")
+	worker := r.token(r.root, "worker", &api.Rights{Publish: []string{"w/**"}, Subscribe: []string{"in/*"}})
+	claim, inputs := r.claimed(worker, &api.GroupConfig{Name: "w/g", Filters: []string{"in/*"}})
+	giveUp := func(root, name string) error {
+		_, err := Commit.Do(ctx, worker, &api.CommitRequest{
+			Group: "w/g", Claim: claim.Claim, Position: inputs[0].Position, AfterSeq: &claim.Seq, DeadLetter: root,
+			Messages: []*api.Message{{Topic: name, InputSeq: inputs[0].Seq, Failure: "no"}},
+		})
+		return err
+	}
+	if root, name := giveUp("other", "in/42"), giveUp("w/dead", "x"); kindOf(root) != Denied || kindOf(name) != Invalid {
+		t.Errorf("another team's root: %v; a topic that the group doesn't read: %v", root, name)
+	}
+	must(0, giveUp("w/dead", "in/42"))
+	list := &api.ListDeadLettersRequest{Group: "w/g"}
+	if _, err := ListDeadLetters.Do(ctx, r.token(r.root, "w", adminOf("w/g")), list); kindOf(err) != Denied {
+		t.Errorf("without the right to the inputs: got %v", err)
+	}
+	before := must(ListDeadLetters.Do(ctx, worker, list))
+	for _, filter := range []string{"in/42", "w/dead/**"} {
+		p := must(PreviewDeletion.Do(ctx, r.root, &api.PreviewDeletionRequest{Filter: filter, Harms: true}))
+		if len(p.Harms) != 1 {
+			t.Errorf("deleting %s has the harms %v", filter, p.Harms)
+		}
+	}
+	must(Delete.Do(ctx, r.token(r.root, "owner", adminOf("in/**")), &api.DeleteRequest{Filter: "in/42"}))
+	if after := must(ListDeadLetters.Do(ctx, worker, list)); len(before.Letters) != 1 || len(after.Letters) != 0 {
+		t.Errorf("got %v, and after the deletion %v", before, after)
+	}
+}
