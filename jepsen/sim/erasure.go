@@ -77,7 +77,7 @@ var deletedFilters = []string{
 // deleteTopics deletes and erases topics of other clients, and publishes and erases secrets, until ctx ends.
 func (c *cluster) deleteTopics(ctx context.Context, fleet *devices.Fleet) {
 	p := c.publisher(eraser, false)
-	cl := c.dial(p.rng)
+	cl := c.dialAll()
 	defer cl.Close()
 	remove := func(filter string, how func(context.Context, string) (client.DeleteResult, error)) (erasure uint64) {
 		ctx, cancel := context.WithTimeout(context.Background(), operatorWait)
@@ -145,7 +145,7 @@ func (c *cluster) watchErasures(ctx context.Context, m *mirror) {
 	defer asking.Wait()
 	asking.Go(func() {
 		rng := c.rng("status of erasures", 0)
-		cl := c.dial(rng)
+		cl := c.dialAll()
 		defer cl.Close()
 		for wait.Sleep(ctx, upTo(rng, 2*c.plan.deleteEvery)) {
 			_ = c.pushErasures(ctx, cl, m) // finishErasures insists
@@ -160,7 +160,7 @@ func (c *cluster) watchErasures(ctx context.Context, m *mirror) {
 // finishErasures waits until all erasures are done.
 func (c *cluster) finishErasures(m *mirror) {
 	w := erasureWatch{c: c, ready: map[*process]bool{}}
-	cl := c.dial(c.rng("end of erasures", 0))
+	cl := c.dialAll()
 	defer cl.Close()
 	c.setDeadline(time.Now().Add(eraseWithin))
 	reveal := time.Tick(operatorWait)

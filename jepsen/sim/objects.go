@@ -114,7 +114,7 @@ func (c *cluster) eraseAll() error {
 	c.settle(restoredPublisher)
 	ctx, cancel := context.WithTimeout(context.Background(), 2*settleWithin)
 	defer cancel()
-	cl := c.dial(c.rng("copy", 0))
+	cl := c.dialAll()
 	defer cl.Close()
 	for h, err := range cl.Holds(ctx) { // the erasure would wait for them, and for the group
 		if err == nil {

@@ -24,6 +24,15 @@ func (c *cluster) dial(rng *rand.Rand, addresses ...string) *client.Client {
 	return c.dialWith("", rng, addresses...)
 }
 
+// dialAll returns a client for an operator, who knows all addresses.
+func (c *cluster) dialAll() *client.Client {
+	var addresses []string
+	for i := range c.machines {
+		addresses = append(addresses, wire.Address(i)+apiPort)
+	}
+	return c.dial(nil, addresses...)
+}
+
 // dialWith is like dial, with the secret of a token if it isn't "".
 func (c *cluster) dialWith(token string, rng *rand.Rand, addresses ...string) *client.Client {
 	options := []grpc.DialOption{grpc.WithChainStreamInterceptor(c.interruptValues)}

@@ -42,7 +42,7 @@ type team struct {
 func (c *cluster) startConsumers(ctx context.Context, count int) *team {
 	c.rec.Work(c.plan.work)
 	caring, stop := context.WithCancel(context.Background())
-	t := &team{c: c, client: c.dial(c.rng("team", 0)), stopCaring: stop}
+	t := &team{c: c, client: c.dialAll(), stopCaring: stop}
 	for i := range count {
 		name := fmt.Sprintf("%s-c%d", c.site, i+1)
 		k := &consumer{c: c, name: name, rng: c.rng(name, 0), claimed: wait.NewSignal()}

@@ -2,7 +2,9 @@ package model
 
 import (
 	"cmp"
+	"encoding/binary"
 	"iter"
+	"maps"
 	"slices"
 
 	"chorale/jepsen/history"
@@ -44,9 +46,10 @@ func (s *State) exists(topic string) bool {
 	return m != nil && !m.Removed()
 }
 
-// Forget removes the topic with the given ID, unless it still has a message.
+// Forget removes the topic with the given ID, unless it still has a message, or a deletion holds its last one.
 func (s *State) Forget(id uint32) {
-	if int(id) >= len(s.ids) || s.ids[id] == "" || s.exists(s.ids[id]) {
+	if int(id) >= len(s.ids) || s.ids[id] == "" || s.exists(s.ids[id]) ||
+		s.last[s.ids[id]] == 0 && s.held[s.ids[id]] != 0 {
 		return
 	}
 	for m := range s.chain(s.ids[id]) {
@@ -94,8 +97,9 @@ func (s *State) Delete(q Request) {
 		for m := range s.chain(topic) {
 			m.Forgotten, s.traceless[m.Seq] = seq, true
 		}
-		s.last[topic], s.began[topic] = 0, seq+1
+		s.last[topic], s.began[topic], s.held[topic] = 0, seq+1, seq
 	}
+	d.Empty = len(victims) == 0
 	s.Before(seq, WithRetained(d.Announced), func(m *history.Message) {
 		m.Deleted = cmp.Or(m.Deleted, seq)
 		if q.Erase {
@@ -119,6 +123,24 @@ func (s *State) needless(q Request, victims []string) bool {
 		return seq > q.AsOf && slices.Contains(At(s.Stream, seq).Deletion.Announced, q.Filters[0])
 	})
 	return !old && (erased || !q.Erase) || q.Unchanged && changed
+}
+
+// Release lets the cluster forget the topics of the deletion at a seq.
+func (s *State) Release(seq uint64) {
+	if m := At(s.Stream, seq); m != nil && m.Deletion != nil && !m.Deletion.Empty {
+		maps.DeleteFunc(s.held, func(topic string, by uint64) bool { return by <= seq && Match(m.Deletion.Filters, topic) })
+	}
+}
+
+// overtaken reports whether the check of a register names a seq after which a deletion has matched one of the unit's
+// messages. Without messages, any deletion counts.
+func (s *State) overtaken(check history.Draft, messages []history.Draft) bool {
+	since, n := binary.Uvarint([]byte(history.Message{Body: check.Body}.Header("check")))
+	return n > 0 && slices.ContainsFunc(Between(s.Stream, since, s.End), func(m history.Message) bool {
+		return m.Deletion != nil && (len(messages) == 0 || slices.ContainsFunc(messages, func(d history.Draft) bool {
+			return Match(WithRetained(m.Deletion.Announced), d.Topic)
+		}))
+	})
 }
 
 // DropNames forgets that the expired topics of some erasures have ever existed. Erasures count from 1.

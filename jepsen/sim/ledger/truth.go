@@ -124,6 +124,10 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures) error {
 		}
 	case raftfsm.Delete:
 		t.Delete(requestOf(c))
+	case raftfsm.Release:
+		for _, d := range c.Deletions {
+			t.Release(d.Seq)
+		}
 	case raftfsm.EndRewrite:
 		for _, b := range erasures.Batches {
 			if b.Index == entry.Index {
