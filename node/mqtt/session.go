@@ -148,20 +148,14 @@ func (b *Broker) update(
 		if bytes.Equal(u.Writes[0].Value, r.Value) {
 			return nil
 		}
-		if c.will != nil {
-			if _, err := b.backend.Sync(ctx); err != nil { // this node must know all acknowledged erasures
-				if !retry.await(ctx, err) {
-					return err
-				}
-				continue
-			}
-		}
+		known := b.backend.End() // an erasure of the will that this node hasn't applied yet causes a conflict
 		if c.will != nil && !willRefused && !b.erased(c.will) && !b.backend.CertificateRevoked(c.will.Certificate) {
 			post := c.will.post(b.backend.Now())
 			if c.next != nil && c.next.hasNoLocal() {
 				post.Draft.Headers = append(post.Draft.Headers, senderHeader(name))
 			}
 			u.Messages = []service.Post{post}
+			u.Writes = append(u.Writes, message.Write{Key: u.Writes[0].Key, CheckOnly: true, UndeletedSince: &known})
 		}
 		switch err := store(ctx, u); {
 		case err == nil:
