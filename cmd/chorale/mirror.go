@@ -233,7 +233,7 @@ func (m *mirrorCmd) explain(errs io.Writer, mirror *client.Mirror) {
 			"To bring back deleted topics, run a mirror with a new name, only their filters, and --copy-back.\n",
 			cli.Plural(s.Returned, "message"))
 	}
-	if s.Erasing {
+	if s.Erasing && m.options.UntilTip {
 		fmt.Fprintln(errs, "The target is still erasing. The source awaits that until a later run finds it done.")
 	}
 }
