@@ -240,7 +240,7 @@ func (x ExplainPart_Source) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ExplainPart_Source.Descriptor instead.
 func (ExplainPart_Source) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{19, 0}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{20, 0}
 }
 
 type PublishRequest struct {
@@ -1128,9 +1128,8 @@ type Floor struct {
 	KeyLevels uint32                 `protobuf:"varint,2,opt,name=key_levels,json=keyLevels,proto3" json:"key_levels,omitempty"`
 	Since     uint64                 `protobuf:"varint,3,opt,name=since,proto3" json:"since,omitempty"`
 	// One for each slot.
-	Seqs []uint64 `protobuf:"varint,4,rep,packed,name=seqs,proto3" json:"seqs,omitempty"`
-	// Like seqs, but for gaps. If it is empty, seqs apply.
-	Checked       []uint64 `protobuf:"varint,5,rep,packed,name=checked,proto3" json:"checked,omitempty"`
+	Seqs          []uint64 `protobuf:"varint,4,rep,packed,name=seqs,proto3" json:"seqs,omitempty"`
+	Doubts        []*Doubt `protobuf:"bytes,5,rep,name=doubts,proto3" json:"doubts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1193,11 +1192,82 @@ func (x *Floor) GetSeqs() []uint64 {
 	return nil
 }
 
-func (x *Floor) GetChecked() []uint64 {
+func (x *Floor) GetDoubts() []*Doubt {
 	if x != nil {
-		return x.Checked
+		return x.Doubts
 	}
 	return nil
+}
+
+// Doubt is an expired range that a slot has passed before it knew whether it has missed messages there. A gap that ends
+// in (after, last] is still reported.
+type Doubt struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Not set for all slots.
+	Slot          *uint32 `protobuf:"varint,1,opt,name=slot,proto3,oneof" json:"slot,omitempty"`
+	Filter        string  `protobuf:"bytes,2,opt,name=filter,proto3" json:"filter,omitempty"`
+	After         uint64  `protobuf:"varint,3,opt,name=after,proto3" json:"after,omitempty"`
+	Last          uint64  `protobuf:"varint,4,opt,name=last,proto3" json:"last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Doubt) Reset() {
+	*x = Doubt{}
+	mi := &file_chorale_v1_stream_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Doubt) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Doubt) ProtoMessage() {}
+
+func (x *Doubt) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_stream_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Doubt.ProtoReflect.Descriptor instead.
+func (*Doubt) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *Doubt) GetSlot() uint32 {
+	if x != nil && x.Slot != nil {
+		return *x.Slot
+	}
+	return 0
+}
+
+func (x *Doubt) GetFilter() string {
+	if x != nil {
+		return x.Filter
+	}
+	return ""
+}
+
+func (x *Doubt) GetAfter() uint64 {
+	if x != nil {
+		return x.After
+	}
+	return 0
+}
+
+func (x *Doubt) GetLast() uint64 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
 }
 
 // Skip records that a group was told to continue without a message, a deletion's event, or a gap.
@@ -1217,7 +1287,7 @@ type Skip struct {
 
 func (x *Skip) Reset() {
 	*x = Skip{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[9]
+	mi := &file_chorale_v1_stream_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1229,7 +1299,7 @@ func (x *Skip) String() string {
 func (*Skip) ProtoMessage() {}
 
 func (x *Skip) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[9]
+	mi := &file_chorale_v1_stream_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1242,7 +1312,7 @@ func (x *Skip) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Skip.ProtoReflect.Descriptor instead.
 func (*Skip) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{9}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Skip) GetSeq() uint64 {
@@ -1316,7 +1386,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[10]
+	mi := &file_chorale_v1_stream_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1328,7 +1398,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[10]
+	mi := &file_chorale_v1_stream_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1341,7 +1411,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{10}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SubscribeResponse) GetOpened() *Opened {
@@ -1466,7 +1536,7 @@ type Deletion struct {
 
 func (x *Deletion) Reset() {
 	*x = Deletion{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[11]
+	mi := &file_chorale_v1_stream_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1478,7 +1548,7 @@ func (x *Deletion) String() string {
 func (*Deletion) ProtoMessage() {}
 
 func (x *Deletion) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[11]
+	mi := &file_chorale_v1_stream_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1491,7 +1561,7 @@ func (x *Deletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deletion.ProtoReflect.Descriptor instead.
 func (*Deletion) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{11}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Deletion) GetSeq() uint64 {
@@ -1573,7 +1643,7 @@ type DeletedTopic struct {
 
 func (x *DeletedTopic) Reset() {
 	*x = DeletedTopic{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[12]
+	mi := &file_chorale_v1_stream_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1585,7 +1655,7 @@ func (x *DeletedTopic) String() string {
 func (*DeletedTopic) ProtoMessage() {}
 
 func (x *DeletedTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[12]
+	mi := &file_chorale_v1_stream_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1598,7 +1668,7 @@ func (x *DeletedTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletedTopic.ProtoReflect.Descriptor instead.
 func (*DeletedTopic) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{12}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DeletedTopic) GetTopicId() uint32 {
@@ -1658,7 +1728,7 @@ type TrimPoint struct {
 
 func (x *TrimPoint) Reset() {
 	*x = TrimPoint{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[13]
+	mi := &file_chorale_v1_stream_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1670,7 +1740,7 @@ func (x *TrimPoint) String() string {
 func (*TrimPoint) ProtoMessage() {}
 
 func (x *TrimPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[13]
+	mi := &file_chorale_v1_stream_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1683,7 +1753,7 @@ func (x *TrimPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrimPoint.ProtoReflect.Descriptor instead.
 func (*TrimPoint) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{13}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TrimPoint) GetFilter() string {
@@ -1741,7 +1811,7 @@ type Opened struct {
 
 func (x *Opened) Reset() {
 	*x = Opened{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[14]
+	mi := &file_chorale_v1_stream_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1753,7 +1823,7 @@ func (x *Opened) String() string {
 func (*Opened) ProtoMessage() {}
 
 func (x *Opened) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[14]
+	mi := &file_chorale_v1_stream_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1766,7 +1836,7 @@ func (x *Opened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Opened.ProtoReflect.Descriptor instead.
 func (*Opened) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{14}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Opened) GetClusterId() string {
@@ -1873,7 +1943,7 @@ type ReportHandledRequest struct {
 
 func (x *ReportHandledRequest) Reset() {
 	*x = ReportHandledRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[15]
+	mi := &file_chorale_v1_stream_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1885,7 +1955,7 @@ func (x *ReportHandledRequest) String() string {
 func (*ReportHandledRequest) ProtoMessage() {}
 
 func (x *ReportHandledRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[15]
+	mi := &file_chorale_v1_stream_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1898,7 +1968,7 @@ func (x *ReportHandledRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHandledRequest.ProtoReflect.Descriptor instead.
 func (*ReportHandledRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{15}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ReportHandledRequest) GetSubscriptionId() string {
@@ -1925,7 +1995,7 @@ type ReportHandledResponse struct {
 
 func (x *ReportHandledResponse) Reset() {
 	*x = ReportHandledResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[16]
+	mi := &file_chorale_v1_stream_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1937,7 +2007,7 @@ func (x *ReportHandledResponse) String() string {
 func (*ReportHandledResponse) ProtoMessage() {}
 
 func (x *ReportHandledResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[16]
+	mi := &file_chorale_v1_stream_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1950,7 +2020,7 @@ func (x *ReportHandledResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHandledResponse.ProtoReflect.Descriptor instead.
 func (*ReportHandledResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{16}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ReportHandledResponse) GetReportEveryMillis() uint64 {
@@ -1972,7 +2042,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[17]
+	mi := &file_chorale_v1_stream_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1984,7 +2054,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[17]
+	mi := &file_chorale_v1_stream_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1997,7 +2067,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{17}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ExplainResponse) GetOpened() *Opened {
@@ -2033,7 +2103,7 @@ type Amount struct {
 
 func (x *Amount) Reset() {
 	*x = Amount{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[18]
+	mi := &file_chorale_v1_stream_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2045,7 +2115,7 @@ func (x *Amount) String() string {
 func (*Amount) ProtoMessage() {}
 
 func (x *Amount) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[18]
+	mi := &file_chorale_v1_stream_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2058,7 +2128,7 @@ func (x *Amount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amount.ProtoReflect.Descriptor instead.
 func (*Amount) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{18}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Amount) GetEstimate() uint64 {
@@ -2118,7 +2188,7 @@ type ExplainPart struct {
 
 func (x *ExplainPart) Reset() {
 	*x = ExplainPart{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[19]
+	mi := &file_chorale_v1_stream_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2130,7 +2200,7 @@ func (x *ExplainPart) String() string {
 func (*ExplainPart) ProtoMessage() {}
 
 func (x *ExplainPart) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[19]
+	mi := &file_chorale_v1_stream_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2143,7 +2213,7 @@ func (x *ExplainPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPart.ProtoReflect.Descriptor instead.
 func (*ExplainPart) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{19}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ExplainPart) GetSource() ExplainPart_Source {
@@ -2289,7 +2359,7 @@ type Store struct {
 
 func (x *Store) Reset() {
 	*x = Store{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[20]
+	mi := &file_chorale_v1_stream_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2301,7 +2371,7 @@ func (x *Store) String() string {
 func (*Store) ProtoMessage() {}
 
 func (x *Store) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[20]
+	mi := &file_chorale_v1_stream_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2314,7 +2384,7 @@ func (x *Store) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Store.ProtoReflect.Descriptor instead.
 func (*Store) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{20}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Store) GetFirstTopic() string {
@@ -2373,7 +2443,7 @@ type ExplainTotal struct {
 
 func (x *ExplainTotal) Reset() {
 	*x = ExplainTotal{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[21]
+	mi := &file_chorale_v1_stream_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2385,7 +2455,7 @@ func (x *ExplainTotal) String() string {
 func (*ExplainTotal) ProtoMessage() {}
 
 func (x *ExplainTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[21]
+	mi := &file_chorale_v1_stream_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2398,7 +2468,7 @@ func (x *ExplainTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainTotal.ProtoReflect.Descriptor instead.
 func (*ExplainTotal) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{21}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ExplainTotal) GetReadBytes() uint64 {
@@ -2474,7 +2544,7 @@ type TopicName struct {
 
 func (x *TopicName) Reset() {
 	*x = TopicName{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[22]
+	mi := &file_chorale_v1_stream_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2486,7 +2556,7 @@ func (x *TopicName) String() string {
 func (*TopicName) ProtoMessage() {}
 
 func (x *TopicName) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[22]
+	mi := &file_chorale_v1_stream_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2499,7 +2569,7 @@ func (x *TopicName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicName.ProtoReflect.Descriptor instead.
 func (*TopicName) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{22}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TopicName) GetId() uint32 {
@@ -2526,7 +2596,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[23]
+	mi := &file_chorale_v1_stream_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2538,7 +2608,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[23]
+	mi := &file_chorale_v1_stream_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2551,7 +2621,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{23}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListTopicsRequest) GetFilters() []string {
@@ -2570,7 +2640,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[24]
+	mi := &file_chorale_v1_stream_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2582,7 +2652,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[24]
+	mi := &file_chorale_v1_stream_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2595,7 +2665,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{24}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*TopicStats {
@@ -2620,7 +2690,7 @@ type TopicStats struct {
 
 func (x *TopicStats) Reset() {
 	*x = TopicStats{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[25]
+	mi := &file_chorale_v1_stream_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2632,7 +2702,7 @@ func (x *TopicStats) String() string {
 func (*TopicStats) ProtoMessage() {}
 
 func (x *TopicStats) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[25]
+	mi := &file_chorale_v1_stream_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2645,7 +2715,7 @@ func (x *TopicStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicStats.ProtoReflect.Descriptor instead.
 func (*TopicStats) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{25}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TopicStats) GetName() string {
@@ -2692,7 +2762,7 @@ type GetProducerRequest struct {
 
 func (x *GetProducerRequest) Reset() {
 	*x = GetProducerRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[26]
+	mi := &file_chorale_v1_stream_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2704,7 +2774,7 @@ func (x *GetProducerRequest) String() string {
 func (*GetProducerRequest) ProtoMessage() {}
 
 func (x *GetProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[26]
+	mi := &file_chorale_v1_stream_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2717,7 +2787,7 @@ func (x *GetProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProducerRequest.ProtoReflect.Descriptor instead.
 func (*GetProducerRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{26}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetProducerRequest) GetProducerId() []byte {
@@ -2740,7 +2810,7 @@ type GetProducerResponse struct {
 
 func (x *GetProducerResponse) Reset() {
 	*x = GetProducerResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[27]
+	mi := &file_chorale_v1_stream_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2752,7 +2822,7 @@ func (x *GetProducerResponse) String() string {
 func (*GetProducerResponse) ProtoMessage() {}
 
 func (x *GetProducerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[27]
+	mi := &file_chorale_v1_stream_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2765,7 +2835,7 @@ func (x *GetProducerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProducerResponse.ProtoReflect.Descriptor instead.
 func (*GetProducerResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{27}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetProducerResponse) GetLastNumber() uint64 {
@@ -2793,7 +2863,7 @@ type OpenProducerRequest struct {
 
 func (x *OpenProducerRequest) Reset() {
 	*x = OpenProducerRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[28]
+	mi := &file_chorale_v1_stream_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2805,7 +2875,7 @@ func (x *OpenProducerRequest) String() string {
 func (*OpenProducerRequest) ProtoMessage() {}
 
 func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[28]
+	mi := &file_chorale_v1_stream_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2818,7 +2888,7 @@ func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerRequest.ProtoReflect.Descriptor instead.
 func (*OpenProducerRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{28}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *OpenProducerRequest) GetProducerId() []byte {
@@ -2938,14 +3008,20 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x05claim\x18\x05 \x01(\x04R\x05claim\"[\n" +
 	"\x06Passed\x12)\n" +
 	"\x06floors\x18\x01 \x03(\v2\x11.chorale.v1.FloorR\x06floors\x12&\n" +
-	"\x05skips\x18\x02 \x03(\v2\x10.chorale.v1.SkipR\x05skips\"\x84\x01\n" +
+	"\x05skips\x18\x02 \x03(\v2\x10.chorale.v1.SkipR\x05skips\"\x95\x01\n" +
 	"\x05Floor\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\n" +
 	"key_levels\x18\x02 \x01(\rR\tkeyLevels\x12\x14\n" +
 	"\x05since\x18\x03 \x01(\x04R\x05since\x12\x12\n" +
-	"\x04seqs\x18\x04 \x03(\x04R\x04seqs\x12\x18\n" +
-	"\achecked\x18\x05 \x03(\x04R\achecked\"f\n" +
+	"\x04seqs\x18\x04 \x03(\x04R\x04seqs\x12)\n" +
+	"\x06doubts\x18\x05 \x03(\v2\x11.chorale.v1.DoubtR\x06doubts\"k\n" +
+	"\x05Doubt\x12\x17\n" +
+	"\x04slot\x18\x01 \x01(\rH\x00R\x04slot\x88\x01\x01\x12\x16\n" +
+	"\x06filter\x18\x02 \x01(\tR\x06filter\x12\x14\n" +
+	"\x05after\x18\x03 \x01(\x04R\x05after\x12\x12\n" +
+	"\x04last\x18\x04 \x01(\x04R\x04lastB\a\n" +
+	"\x05_slot\"f\n" +
 	"\x04Skip\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1f\n" +
 	"\vgap_through\x18\x02 \x01(\x04R\n" +
@@ -3129,7 +3205,7 @@ func file_chorale_v1_stream_proto_rawDescGZIP() []byte {
 }
 
 var file_chorale_v1_stream_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_chorale_v1_stream_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_chorale_v1_stream_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_chorale_v1_stream_proto_goTypes = []any{
 	(Outcome_Kind)(0),             // 0: chorale.v1.Outcome.Kind
 	(PublishError_Kind)(0),        // 1: chorale.v1.PublishError.Kind
@@ -3143,30 +3219,31 @@ var file_chorale_v1_stream_proto_goTypes = []any{
 	(*Slot)(nil),                  // 9: chorale.v1.Slot
 	(*Passed)(nil),                // 10: chorale.v1.Passed
 	(*Floor)(nil),                 // 11: chorale.v1.Floor
-	(*Skip)(nil),                  // 12: chorale.v1.Skip
-	(*SubscribeResponse)(nil),     // 13: chorale.v1.SubscribeResponse
-	(*Deletion)(nil),              // 14: chorale.v1.Deletion
-	(*DeletedTopic)(nil),          // 15: chorale.v1.DeletedTopic
-	(*TrimPoint)(nil),             // 16: chorale.v1.TrimPoint
-	(*Opened)(nil),                // 17: chorale.v1.Opened
-	(*ReportHandledRequest)(nil),  // 18: chorale.v1.ReportHandledRequest
-	(*ReportHandledResponse)(nil), // 19: chorale.v1.ReportHandledResponse
-	(*ExplainResponse)(nil),       // 20: chorale.v1.ExplainResponse
-	(*Amount)(nil),                // 21: chorale.v1.Amount
-	(*ExplainPart)(nil),           // 22: chorale.v1.ExplainPart
-	(*Store)(nil),                 // 23: chorale.v1.Store
-	(*ExplainTotal)(nil),          // 24: chorale.v1.ExplainTotal
-	(*TopicName)(nil),             // 25: chorale.v1.TopicName
-	(*ListTopicsRequest)(nil),     // 26: chorale.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),    // 27: chorale.v1.ListTopicsResponse
-	(*TopicStats)(nil),            // 28: chorale.v1.TopicStats
-	(*GetProducerRequest)(nil),    // 29: chorale.v1.GetProducerRequest
-	(*GetProducerResponse)(nil),   // 30: chorale.v1.GetProducerResponse
-	(*OpenProducerRequest)(nil),   // 31: chorale.v1.OpenProducerRequest
-	(*timestamppb.Timestamp)(nil), // 32: google.protobuf.Timestamp
-	(*Jump)(nil),                  // 33: chorale.v1.Jump
-	(*GetStatusRequest)(nil),      // 34: chorale.v1.GetStatusRequest
-	(*GetStatusResponse)(nil),     // 35: chorale.v1.GetStatusResponse
+	(*Doubt)(nil),                 // 12: chorale.v1.Doubt
+	(*Skip)(nil),                  // 13: chorale.v1.Skip
+	(*SubscribeResponse)(nil),     // 14: chorale.v1.SubscribeResponse
+	(*Deletion)(nil),              // 15: chorale.v1.Deletion
+	(*DeletedTopic)(nil),          // 16: chorale.v1.DeletedTopic
+	(*TrimPoint)(nil),             // 17: chorale.v1.TrimPoint
+	(*Opened)(nil),                // 18: chorale.v1.Opened
+	(*ReportHandledRequest)(nil),  // 19: chorale.v1.ReportHandledRequest
+	(*ReportHandledResponse)(nil), // 20: chorale.v1.ReportHandledResponse
+	(*ExplainResponse)(nil),       // 21: chorale.v1.ExplainResponse
+	(*Amount)(nil),                // 22: chorale.v1.Amount
+	(*ExplainPart)(nil),           // 23: chorale.v1.ExplainPart
+	(*Store)(nil),                 // 24: chorale.v1.Store
+	(*ExplainTotal)(nil),          // 25: chorale.v1.ExplainTotal
+	(*TopicName)(nil),             // 26: chorale.v1.TopicName
+	(*ListTopicsRequest)(nil),     // 27: chorale.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),    // 28: chorale.v1.ListTopicsResponse
+	(*TopicStats)(nil),            // 29: chorale.v1.TopicStats
+	(*GetProducerRequest)(nil),    // 30: chorale.v1.GetProducerRequest
+	(*GetProducerResponse)(nil),   // 31: chorale.v1.GetProducerResponse
+	(*OpenProducerRequest)(nil),   // 32: chorale.v1.OpenProducerRequest
+	(*timestamppb.Timestamp)(nil), // 33: google.protobuf.Timestamp
+	(*Jump)(nil),                  // 34: chorale.v1.Jump
+	(*GetStatusRequest)(nil),      // 35: chorale.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),     // 36: chorale.v1.GetStatusResponse
 }
 var file_chorale_v1_stream_proto_depIdxs = []int32{
 	5,  // 0: chorale.v1.PublishResponse.outcomes:type_name -> chorale.v1.Outcome
@@ -3176,48 +3253,49 @@ var file_chorale_v1_stream_proto_depIdxs = []int32{
 	9,  // 4: chorale.v1.SubscribeRequest.slot:type_name -> chorale.v1.Slot
 	8,  // 5: chorale.v1.SubscribeRequest.until:type_name -> chorale.v1.Moment
 	8,  // 6: chorale.v1.SubscribeRequest.since:type_name -> chorale.v1.Moment
-	32, // 7: chorale.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	33, // 7: chorale.v1.Moment.time:type_name -> google.protobuf.Timestamp
 	11, // 8: chorale.v1.Passed.floors:type_name -> chorale.v1.Floor
-	12, // 9: chorale.v1.Passed.skips:type_name -> chorale.v1.Skip
-	17, // 10: chorale.v1.SubscribeResponse.opened:type_name -> chorale.v1.Opened
-	25, // 11: chorale.v1.SubscribeResponse.topics:type_name -> chorale.v1.TopicName
-	16, // 12: chorale.v1.SubscribeResponse.trim_points:type_name -> chorale.v1.TrimPoint
-	15, // 13: chorale.v1.SubscribeResponse.deleted:type_name -> chorale.v1.DeletedTopic
-	14, // 14: chorale.v1.SubscribeResponse.deletions:type_name -> chorale.v1.Deletion
-	32, // 15: chorale.v1.Deletion.time:type_name -> google.protobuf.Timestamp
-	33, // 16: chorale.v1.Opened.jumps:type_name -> chorale.v1.Jump
-	10, // 17: chorale.v1.Opened.passed:type_name -> chorale.v1.Passed
-	17, // 18: chorale.v1.ExplainResponse.opened:type_name -> chorale.v1.Opened
-	22, // 19: chorale.v1.ExplainResponse.parts:type_name -> chorale.v1.ExplainPart
-	24, // 20: chorale.v1.ExplainResponse.total:type_name -> chorale.v1.ExplainTotal
-	2,  // 21: chorale.v1.ExplainPart.source:type_name -> chorale.v1.ExplainPart.Source
-	21, // 22: chorale.v1.ExplainPart.bytes:type_name -> chorale.v1.Amount
-	21, // 23: chorale.v1.ExplainPart.messages:type_name -> chorale.v1.Amount
-	23, // 24: chorale.v1.ExplainPart.stores:type_name -> chorale.v1.Store
-	21, // 25: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
-	21, // 26: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
-	28, // 27: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
-	3,  // 28: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
-	7,  // 29: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
-	18, // 30: chorale.v1.Stream.ReportHandled:input_type -> chorale.v1.ReportHandledRequest
-	7,  // 31: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
-	26, // 32: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
-	34, // 33: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
-	29, // 34: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
-	31, // 35: chorale.v1.Stream.OpenProducer:input_type -> chorale.v1.OpenProducerRequest
-	4,  // 36: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
-	13, // 37: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
-	19, // 38: chorale.v1.Stream.ReportHandled:output_type -> chorale.v1.ReportHandledResponse
-	20, // 39: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
-	27, // 40: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
-	35, // 41: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
-	30, // 42: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
-	30, // 43: chorale.v1.Stream.OpenProducer:output_type -> chorale.v1.GetProducerResponse
-	36, // [36:44] is the sub-list for method output_type
-	28, // [28:36] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	13, // 9: chorale.v1.Passed.skips:type_name -> chorale.v1.Skip
+	12, // 10: chorale.v1.Floor.doubts:type_name -> chorale.v1.Doubt
+	18, // 11: chorale.v1.SubscribeResponse.opened:type_name -> chorale.v1.Opened
+	26, // 12: chorale.v1.SubscribeResponse.topics:type_name -> chorale.v1.TopicName
+	17, // 13: chorale.v1.SubscribeResponse.trim_points:type_name -> chorale.v1.TrimPoint
+	16, // 14: chorale.v1.SubscribeResponse.deleted:type_name -> chorale.v1.DeletedTopic
+	15, // 15: chorale.v1.SubscribeResponse.deletions:type_name -> chorale.v1.Deletion
+	33, // 16: chorale.v1.Deletion.time:type_name -> google.protobuf.Timestamp
+	34, // 17: chorale.v1.Opened.jumps:type_name -> chorale.v1.Jump
+	10, // 18: chorale.v1.Opened.passed:type_name -> chorale.v1.Passed
+	18, // 19: chorale.v1.ExplainResponse.opened:type_name -> chorale.v1.Opened
+	23, // 20: chorale.v1.ExplainResponse.parts:type_name -> chorale.v1.ExplainPart
+	25, // 21: chorale.v1.ExplainResponse.total:type_name -> chorale.v1.ExplainTotal
+	2,  // 22: chorale.v1.ExplainPart.source:type_name -> chorale.v1.ExplainPart.Source
+	22, // 23: chorale.v1.ExplainPart.bytes:type_name -> chorale.v1.Amount
+	22, // 24: chorale.v1.ExplainPart.messages:type_name -> chorale.v1.Amount
+	24, // 25: chorale.v1.ExplainPart.stores:type_name -> chorale.v1.Store
+	22, // 26: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
+	22, // 27: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
+	29, // 28: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
+	3,  // 29: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
+	7,  // 30: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
+	19, // 31: chorale.v1.Stream.ReportHandled:input_type -> chorale.v1.ReportHandledRequest
+	7,  // 32: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
+	27, // 33: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
+	35, // 34: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
+	30, // 35: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
+	32, // 36: chorale.v1.Stream.OpenProducer:input_type -> chorale.v1.OpenProducerRequest
+	4,  // 37: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
+	14, // 38: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
+	20, // 39: chorale.v1.Stream.ReportHandled:output_type -> chorale.v1.ReportHandledResponse
+	21, // 40: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
+	28, // 41: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
+	36, // 42: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
+	31, // 43: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
+	31, // 44: chorale.v1.Stream.OpenProducer:output_type -> chorale.v1.GetProducerResponse
+	37, // [37:45] is the sub-list for method output_type
+	29, // [29:37] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_stream_proto_init() }
@@ -3237,14 +3315,15 @@ func file_chorale_v1_stream_proto_init() {
 		(*Moment_Seq)(nil),
 		(*Moment_Time)(nil),
 	}
-	file_chorale_v1_stream_proto_msgTypes[14].OneofWrappers = []any{}
+	file_chorale_v1_stream_proto_msgTypes[9].OneofWrappers = []any{}
+	file_chorale_v1_stream_proto_msgTypes[15].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_stream_proto_rawDesc), len(file_chorale_v1_stream_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   29,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

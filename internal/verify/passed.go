@@ -77,23 +77,29 @@ func (p *Passed) Handled(filter string) uint64 {
 	if p == nil {
 		return 0
 	}
-	return p.lowest(filter, func(f floor) []uint64 { return f.Seqs })
+	return p.lowest(filter, func(*api.Doubt) bool { return false })
 }
 
-// Checked is like Handled, but returns the seq up to which expired messages are no gap.
+// Checked is like Handled, but stays before the ranges in which a gap may be unreported.
 func (p *Passed) Checked(filter string) uint64 {
+	return p.lowest(filter, func(*api.Doubt) bool { return true })
+}
+
+// Waived is like Handled, but also includes the gaps that were skipped.
+func (p *Passed) Waived(filter string) uint64 {
 	if p == nil {
 		return 0
 	}
-	return max(p.gapThrough, p.lowest(filter, func(f floor) []uint64 {
-		if len(f.Checked) == 0 {
-			return f.Seqs
-		}
-		return f.Checked
-	}))
+	return max(p.gapThrough, p.Handled(filter))
 }
 
-func (p *Passed) lowest(filter string, seqsOf func(floor) []uint64) (seq uint64) {
+// hasGap reports whether a gap was skipped, or its messages were handled before they expired.
+func (p *Passed) hasGap(g Gap) bool {
+	inexact := strings.Contains(g.Topic, "*")
+	return g.Last <= max(p.gapThrough, p.lowest(g.Topic, func(d *api.Doubt) bool { return inexact || g.Last <= d.Last }))
+}
+
+func (p *Passed) lowest(filter string, counts func(*api.Doubt) bool) (seq uint64) {
 	first := uint64(math.MaxUint64) // the lowest value that a topic gets from the first floor that matches it
 	covered := false
 	for _, f := range p.floors {
@@ -101,7 +107,7 @@ func (p *Passed) lowest(filter string, seqsOf func(floor) []uint64) (seq uint64)
 		if !some {
 			continue
 		}
-		reached := f.reached(filter, seqsOf(f))
+		reached := f.reached(filter, counts)
 		if !covered {
 			first = min(first, max(f.Since, reached))
 		}
@@ -130,25 +136,35 @@ func (f floor) match(filter string) (some, all bool) {
 	return some, false
 }
 
-// reached returns the lowest seq of the slots that can have topics of a filter.
-func (f floor) reached(filter string, seqs []uint64) uint64 {
+// reached returns the lowest seq of the slots that can have topics of a filter, and of their doubts that count.
+func (f floor) reached(filter string, counts func(*api.Doubt) bool) uint64 {
 	key := filter
 	if f.KeyLevels > 0 {
 		key = topic.Head(filter, int(f.KeyLevels))
 	}
-	if strings.Contains(key, "*") {
-		return slices.Min(seqs)
+	slot, anySlot := topic.SlotOf(key, len(f.Seqs), 0), strings.Contains(key, "*")
+	seq := f.Seqs[slot]
+	if anySlot {
+		seq = slices.Min(f.Seqs)
 	}
-	return seqs[topic.SlotOf(key, len(seqs), 0)]
+	for _, d := range f.Doubts {
+		if counts(d) && (anySlot || d.Slot == nil || int(*d.Slot) == slot) && overlap(d.Filter, filter) {
+			seq = min(seq, d.After)
+		}
+	}
+	return seq
+}
+
+// Doubts returns the spans in which a later message can still reveal a gap.
+func (p Position) Doubts() []Span {
+	return slices.DeleteFunc(slices.Clone(p.Spans), func(s Span) bool { return s.Version > 0 || s.Until <= p.Seq })
 }
 
 // Checked returns the seq up to which all gaps have been reported. It is before Seq while a span is open.
 func (p Position) Checked() uint64 {
 	seq := p.Seq
-	for _, s := range p.Spans {
-		if s.Version == 0 && s.Until > p.Seq {
-			seq = min(seq, s.From)
-		}
+	for _, s := range p.Doubts() {
+		seq = min(seq, s.After)
 	}
 	return seq
 }
@@ -161,7 +177,7 @@ func (v *Verifier) leaveOutPassed(records []byte, count int) ([]byte, int) {
 	if v.passed == nil {
 		return records, count
 	}
-	v.gaps.found = slices.DeleteFunc(v.gaps.found, func(g Gap) bool { return g.Last <= v.passed.Checked(g.Topic) })
+	v.gaps.found = slices.DeleteFunc(v.gaps.found, v.passed.hasGap)
 	if v.scanned >= v.passed.highest {
 		return records, count
 	}

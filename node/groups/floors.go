@@ -8,32 +8,58 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 )
 
 const (
 	maxFloors = 16
+	// maxDoubtsBytes limits the doubts of a floor. Beyond it, one stands for all.
+	maxDoubtsBytes = 6 << 10
 	// keepDropped is how long a group remembers where it has stopped in topics that it no longer reads.
 	keepDropped = 7 * 24 * time.Hour
 )
 
 // Floor says how far a group has got with one layout; see api.Floor.
 type Floor struct {
-	Layout  Layout   `json:"layout"`
-	Since   uint64   `json:"since,omitzero"`
-	Seqs    []uint64 `json:"seqs"`
-	Checked []uint64 `json:"checked,omitempty"`
-	Used    int64    `json:"used"` // when the group last had or planned the layout, in ns since 1970 UTC
+	Layout Layout   `json:"layout"`
+	Since  uint64   `json:"since,omitzero"`
+	Seqs   []uint64 `json:"seqs"`
+	Doubts []Doubt  `json:"doubts,omitempty"`
+	Used   int64    `json:"used"` // when the group last had or planned the layout, in ns since 1970 UTC
 }
 
 func (f Floor) highest() uint64 { return max(f.Since, slices.Max(f.Seqs)) }
 
-func (f Floor) checked() []uint64 {
-	if f.Checked == nil {
-		return f.Seqs
+// lowest returns the seq up to which all slots have dealt with all messages and gaps.
+func (f Floor) lowest() uint64 {
+	seq := slices.Min(f.Seqs)
+	for _, d := range f.Doubts {
+		seq = min(seq, d.After)
 	}
-	return f.Checked
+	return seq
+}
+
+// Doubt is a range in which a gap may be unreported; see api.Doubt.
+type Doubt struct {
+	Slot   *uint32 `json:"slot,omitzero"`
+	Filter string  `json:"filter"`
+	After  uint64  `json:"after"`
+	Last   uint64  `json:"last"`
+}
+
+// merge returns a doubt that covers all.
+func merge(doubts []Doubt) Doubt {
+	all := doubts[0]
+	all.Slot = nil
+	for _, d := range doubts {
+		all.After, all.Last = min(all.After, d.After), max(all.Last, d.Last)
+		if d.Filter != all.Filter {
+			all.Filter = retention.WholeStream
+		}
+	}
+	return all
 }
 
 // useFloor returns the floor of a layout, which the caller may change. If there is none, it adds one.
@@ -51,13 +77,24 @@ func (g *Group) useFloor(l Layout, since uint64, now time.Time) *Floor {
 // raiseFloor records the positions of the slots in the floor of the group's layout, and returns it.
 func (g *Group) raiseFloor(slots []Slot, now time.Time) Floor {
 	f := g.useFloor(g.layout(), 0, now)
-	f.Seqs, f.Checked = slices.Clone(f.Seqs), slices.Clone(f.checked())
+	f.Seqs = slices.Clone(f.Seqs)
+	f.Doubts = slices.DeleteFunc(slices.Clone(f.Doubts), func(d Doubt) bool {
+		concerned := slots
+		if d.Slot != nil {
+			concerned = slots[*d.Slot:][:1]
+		}
+		return !slices.ContainsFunc(concerned, func(s Slot) bool { return s.Position.Checked() < d.Last })
+	})
 	for i, s := range slots {
+		for _, span := range s.Position.Doubts() {
+			if after := max(span.After, f.Seqs[i]); after < span.Last {
+				f.Doubts = append(f.Doubts, Doubt{Slot: new(uint32(i)), Filter: span.Filter, After: after, Last: span.Last})
+			}
+		}
 		f.Seqs[i] = max(f.Seqs[i], s.Position.Seq)
-		f.Checked[i] = max(f.Checked[i], s.Position.Checked())
 	}
-	if slices.Equal(f.Seqs, f.Checked) {
-		f.Checked = nil
+	if len(encode(f.Doubts)) > maxDoubtsBytes {
+		f.Doubts = []Doubt{merge(f.Doubts)}
 	}
 	return *f
 }
@@ -76,7 +113,7 @@ func (g *Group) prepareFloors(slots []Slot, next Layout, end uint64, now time.Ti
 // dropFloors drops what the current floor makes needless, once it is above all others. The floors with topics that the
 // group no longer reads only go together: a lower one that stayed would repeat messages.
 func (g *Group) dropFloors(current Floor, now time.Time) {
-	low := slices.Min(current.checked())
+	low := current.lowest()
 	former := func(f Floor) bool { return !f.Layout.equal(current.Layout) }
 	if current.Since > low || slices.ContainsFunc(g.Floors, func(f Floor) bool { return former(f) && f.highest() > low }) {
 		return
@@ -106,9 +143,11 @@ func (g Group) startAfter(former []Slot) verify.Position {
 
 func (g Group) describeFloors() (out []*api.Floor) {
 	for _, f := range g.Floors {
-		out = append(out, &api.Floor{
-			Filters: f.Layout.Filters, KeyLevels: uint32(f.Layout.KeyLevels), Since: f.Since, Seqs: f.Seqs, Checked: f.Checked,
-		})
+		one := &api.Floor{Filters: f.Layout.Filters, KeyLevels: uint32(f.Layout.KeyLevels), Since: f.Since, Seqs: f.Seqs}
+		for _, d := range f.Doubts {
+			one.Doubts = append(one.Doubts, &api.Doubt{Slot: d.Slot, Filter: d.Filter, After: d.After, Last: d.Last})
+		}
+		out = append(out, one)
 	}
 	return out
 }

@@ -170,7 +170,16 @@ func TestGapOfMember(t *testing.T) {
 	s.want("POST /v1/messages/in/a", "201")
 	s.want("POST /v1/retention?filter=in/**&age=1ns", "204")
 	until(t, "in/a expires", func() bool { return strings.Contains(s.want("GET /v1/latest/in/a", ""), "NO_MESSAGE") })
-	s.want("POST /v1/join/g", `200..."claimed"..."code":"EXPIRED"`)
+	strict := s.join("h?filter=in/**&after=0&timeout=10m")
+	strict.next("joined")
+	strict.next("claimed")
+	until(t, "the slot is held up", func() bool { return strings.Contains(s.want("GET /v1/groups/h", ""), `"gap":true`) })
+	s.want("GET /v1/skip/h", `200..."gap_through":1..."topic":"in/a"`)
+	s.want("POST /v1/skip/h?seq=1&gap=true", `200..."duplicate":false`)
+	s.want("POST /v1/skip/h?seq=1&gap=true", `200..."duplicate":true`)
+	strict.next("lost")
+	strict.next("claimed")
+
 	member := s.join("g?allow_gaps=true&timeout=10m")
 	member.next("joined")
 	claim := member.next("claimed").Claim
@@ -185,6 +194,7 @@ func TestOtherSitesCantChangeGroups(t *testing.T) {
 	s := newSite(t, nil, false)
 	for _, request := range []string{
 		"POST /v1/groups/g", "DELETE /v1/groups/g", "POST /v1/seek/g", "POST /v1/join/g", "POST /v1/commit/g",
+		"POST /v1/skip/g",
 	} {
 		s.want(request, "403...FOREIGN_ORIGIN", "Origin: https://evil.example")
 		s.want(request, "403...FOREIGN_ORIGIN", "Sec-Fetch-Site: same-site")

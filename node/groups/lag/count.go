@@ -108,7 +108,7 @@ func (p *part) start() uint64 { return max(p.after, p.position.Latest) }
 
 // owedAfter returns the seq after which a deleted message of a topic is a loss.
 func (p *part) owedAfter(name string) uint64 {
-	seq := max(p.start(), p.passed.Checked(name))
+	seq := max(p.start(), p.passed.Waived(name))
 	if p.unread.Of(name) > p.position.Seq {
 		return max(seq, p.position.History.End)
 	}

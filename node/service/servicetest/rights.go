@@ -64,6 +64,8 @@ var Rights = map[string]struct {
 	"GetGroup":             {"noapscr", `{"name":"a/none"}`, false},
 	"ListGroups":           {Allowed: AnyToken},
 	"SeekGroup":            {"noa", `{"name":"a/none","filters":["a/**"]}`, true},
+	"PreviewSkip":          {"noap", `{"name":"a/none"}`, false},
+	"SkipInGroup":          {"noap", `{"name":"a/none","seq":1}`, true},
 	"TrimSnapshots":        {"noa", `{"group":"a/g"}`, true},
 	"PreviewSeek":          {"noa", `{"name":"a/none","filters":["a/**"],"start":{}}`, false},
 	"ListDeadLetters":      {"noap", `{"group":"a/none"}`, false},
