@@ -255,7 +255,7 @@ func (w *worker) call(first *Input, n int, code func() error) (err error) {
 	}
 	defer func() {
 		if p := recover(); p != nil {
-			err = fmt.Errorf("panic: %v\n\n%s", p, debug.Stack())
+			err = &panicError{text: fmt.Sprint("panic: ", p), stack: debug.Stack()}
 		}
 		if err != nil && w.ctx.Err() != nil { // w.reading can still be alive, because a child ends after its parent
 			err = errStopped
@@ -364,6 +364,18 @@ func (s *step) giveUp(cause error) {
 }
 
 func (s *step) failure(cause error) Failure {
-	reason, _, _ := strings.Cut(cause.Error(), "\n\n") // without the stack of a panic
+	reason := cause.Error()
+	if p, ok := errors.AsType[*panicError](cause); ok {
+		reason = p.text
+	}
 	return Failure{Seq: s.Seq, Topic: s.Topic, Reason: cmp.Or(reason, "the handler has failed")}
 }
+
+// panicError is a panic of the program's code.
+type panicError struct {
+	text  string
+	stack []byte
+}
+
+// Error includes the stack.
+func (e *panicError) Error() string { return fmt.Sprintf("%s\n\n%s", e.text, e.stack) }

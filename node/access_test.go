@@ -100,6 +100,9 @@ var httpRights = map[string]string{
 	"GET /v1/consumers/a/none":                         "noapscr",
 	"POST /v1/seek/a/none?filter=a/**":                 "noa",
 	"POST /v1/join/a/none?filter=a/**&after=999999999": "noa", // the wrong start ends the response
+	"GET /v1/dead-letters/a/none":                      "noap",
+	"DELETE /v1/dead-letters/a/none":                   "noap",
+	"POST /v1/retry/a/none":                            "noap",
 	"POST /v1/commit/a/none?slot=0&claim=1":            "noap",
 }
 

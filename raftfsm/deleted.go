@@ -24,7 +24,7 @@ func (f *FSM) Deleted(name string, seq uint64) bool {
 	return false
 }
 
-// deletedSince reports whether the condition message.Write.UndeletedSince fails for a batch with this table of topics.
+// deletedSince reports whether the condition message.Write.UnlessDeleted fails for a batch with this table of topics.
 func (f *FSM) deletedSince(seq uint64, names [][]byte) bool {
 	later := f.TrimPoints().Deletions().Since(seq)
 	if len(later) == 0 {

@@ -180,7 +180,7 @@ func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.
 	r, messages := &f.state.registers, b.Count-len(writes)
 	r.begin()
 	for i, w := range writes {
-		overtaken := w.UndeletedSince != nil && f.deletedSince(*w.UndeletedSince, b.Topics)
+		overtaken := w.UndeletedSince() != nil && f.deletedSince(*w.UndeletedSince(), b.Topics)
 		if overtaken || w.Expected != nil && *w.Expected != r.get(w.Key).Version {
 			return Outcome{Kind: ConditionFailed, Seq: r.version, Index: uint32(messages + i)}
 		}

@@ -24,18 +24,27 @@ type Write struct {
 	Expected *uint64 `json:"expected,omitzero"`
 	// CheckOnly leaves the register as it is, so that only Expected matters.
 	CheckOnly bool `json:"check_only,omitzero"`
-	// UndeletedSince is a further condition for a write with CheckOnly: no deletion after this seq matches a topic of the
-	// unit's messages. For a unit without messages, there must be no such deletion at all.
-	UndeletedSince *uint64 `json:"-"`
+
+	undeletedSince *uint64 // only a batch can have it
 }
+
+// UnlessDeleted adds a condition to a write with CheckOnly: no deletion after a seq matches a topic of the unit's
+// messages. For a unit without messages, there must be no such deletion at all.
+func (w Write) UnlessDeleted(since uint64) Write {
+	w.undeletedSince = &since
+	return w
+}
+
+// UndeletedSince returns the argument of UnlessDeleted, or nil.
+func (w Write) UndeletedSince() *uint64 { return w.undeletedSince }
 
 // Entry returns the write as the element of a unit. It must come after the unit's messages.
 func (w Write) Entry() Entry {
 	e := Entry{Topic: RegisterPrefix + w.Key, Draft: Draft{Payload: w.Value}, Expected: w.Expected}
 	if w.CheckOnly {
 		e.Draft.Headers = []Header{{Key: "check"}}
-		if w.UndeletedSince != nil {
-			e.Draft.Headers[0].Value = binary.AppendUvarint(nil, *w.UndeletedSince)
+		if w.undeletedSince != nil {
+			e.Draft.Headers[0].Value = binary.AppendUvarint(nil, *w.undeletedSince)
 		}
 	}
 	return e
@@ -91,7 +100,7 @@ func (v Batch) Writes() (writes []Write, err error) {
 		r.EachHeader(func(_ string, value []byte) bool {
 			w.CheckOnly = true
 			if seq, n := binary.Uvarint(value); n > 0 {
-				w.UndeletedSince = &seq
+				w.undeletedSince = &seq
 			}
 			return false
 		})

@@ -96,7 +96,7 @@ func (c Commit) change(s State, g Group, slot Slot, withMessages bool) (next cha
 	}
 	unchanged, letters := g.unchanged(), 0
 	if c.Deletions != nil && (len(next.messages) > 0 || slot.Failure.Topic != "") {
-		unchanged.UndeletedSince = new(c.Deletions.TrimPoints().Deletions().Last())
+		unchanged = unchanged.UnlessDeleted(c.Deletions.TrimPoints().Deletions().Last())
 		slot.forgetDeleted(g, c.Deletions)
 		if withMessages {
 			next.messages, letters = c.Sift(g)
