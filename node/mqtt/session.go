@@ -155,7 +155,7 @@ func (b *Broker) update(
 				post.Draft.Headers = append(post.Draft.Headers, senderHeader(name))
 			}
 			u.Messages = []service.Post{post}
-			u.Writes = append(u.Writes, message.Write{Key: u.Writes[0].Key, CheckOnly: true, UndeletedSince: &known})
+			u.Writes = append(u.Writes, message.Write{Key: u.Writes[0].Key, CheckOnly: true}.UnlessDeleted(known))
 		}
 		switch err := store(ctx, u); {
 		case err == nil:
