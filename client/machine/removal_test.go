@@ -137,10 +137,9 @@ func laggingStandby(version string) func(*fixture) {
 			f.send("nothing")
 		}
 		erased := f.sendAndDelete(true, "emit 1")
-		f.eventually("the release", func() bool {
-			hold, err := findHold(f.ctx, f.config())
-			return err == nil && hold.Passed > erased && !f.isExact(erased)
-		})
+		f.awaitHold(erased)
+		must(f.t, f.client.Admin().BeginErasures(f.ctx))
+		f.eventually("the event to lose its name", func() bool { return !f.isExact(erased) })
 		close(resume)
 		must(f.t, standby.Read(f.ctx, erased, func(*hooked, uint64) {}))
 		if version != "1" { // it has only the event

@@ -400,7 +400,11 @@ func TestLeaderFails(t *testing.T) {
 			first.crash()
 		}
 	}
-	second.awaitSnapshot(f.send(slices.Repeat([]string{"nothing"}, 5)...) - 5)
+	for range keptSnapshots { // they push out one that the crash has left incomplete
+		before := f.send("nothing")
+		f.send(slices.Repeat([]string{"nothing"}, 5)...)
+		second.awaitSnapshot(before)
+	}
 	f.settle(second)
 	f.checkOutputs()
 	f.checkState(second)
