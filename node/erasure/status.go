@@ -138,7 +138,7 @@ func (s Status) addAwaited(r *Report, about raftfsm.Numbers) {
 		c, awaited := copies[h]
 		erasing := func(seq uint64) bool { return seq > 0 && seq <= r.LastSeq }
 		if !awaited && h.Concerned.Overlaps(about) && slices.ContainsFunc(h.Erasing, erasing) && !h.Void {
-			c, awaited = Copy{Hold: h.Hold, Deadline: s.deadline(r)}, true
+			c, awaited = Copy{Hold: h.Hold, Deadline: s.targetDeadline(r)}, true
 		}
 		if !awaited {
 			continue
@@ -153,6 +153,12 @@ func (s Status) addAwaited(r *Report, about raftfsm.Numbers) {
 
 // deadline returns that of the newest erasure of a report.
 func (s Status) deadline(r *Report) int64 { return r.LastTime + s.Settings.HoldFor() }
+
+// targetDeadline applies to a mirror that has passed the erasures on. Its target waits for a batch, presumably as long
+// as this cluster does. The mirror then has as much time to report the end as it had to begin.
+func (s Status) targetDeadline(r *Report) int64 {
+	return s.deadline(r) + s.Settings.EraseEvery() + s.Settings.HoldFor()
+}
 
 // addKept adds the holders that will not apply some of the given erasures.
 func (s Status) addKept(r *Report, about raftfsm.Numbers) {
