@@ -73,6 +73,9 @@ func (t *team) skipFailures(ctx context.Context) error {
 			return err
 		}
 		note := func(s client.Skip) {
+			if g.Name == history.Service && s.GapThrough != 0 {
+				s.GapThrough = s.End // one skip lets a service pass all that it lacks by then
+			}
 			t.c.rec.Skip(history.Skip{Service: g.Name == history.Service, Seq: s.Seq, GapThrough: s.GapThrough, End: s.End})
 		}
 		for _, s := range g.Skips {
