@@ -80,7 +80,7 @@ func newFSM(t *testing.T) *raftfsm.FSM {
 
 func (c *cluster) node(id string, state *raftfsm.FSM) *Groups {
 	return New(Options{
-		Node: id, Write: c.write, Now: time.Now,
+		Node: id, Write: c.write, Now: time.Now, Deletions: state,
 		End: func(context.Context) (uint64, error) { return c.end.Load(), nil },
 		Registers: registers.Table{
 			Source:        state,

@@ -31,10 +31,9 @@ type Commit struct {
 	Failure  *Failure // nil changes nothing, and a Seq of 0 withdraws the failure
 	Letter   uint64   // the dead letter from which the messages were derived; there is then no position
 
-	// Deletions, if not nil, keeps the commit from storing what a deletion has removed. Sift then returns the messages
-	// that are left, and how many of them are dead letters. It is called again if another deletion comes first.
-	Deletions Deletions
-	Sift      func(Group) (kept []message.Entry, letters int)
+	// Sift, if not nil, returns the messages that no deletion has overtaken, and how many of them are dead letters. It
+	// gets the seq of the last deletion before the claim, and is called again if another one comes first.
+	Sift func(g Group, deletion uint64) (kept []message.Entry, letters int, err error)
 }
 
 // Committed is the result of a commit.
@@ -83,23 +82,25 @@ func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Co
 		if c.Release {
 			slot.owner = ""
 		}
-		return c.change(s, g, slot, moves)
+		return gs.unit(s, c, g, slot, moves)
 	})
 	result.Outcome = outcome
 	return result, err
 }
 
-// change returns the unit that stores a slot, with or without the commit's messages.
-func (c Commit) change(s State, g Group, slot Slot, withMessages bool) (next change, err error) {
+// unit returns the change that stores a slot, with or without the commit's messages.
+func (gs *Groups) unit(s State, c Commit, g Group, slot Slot, withMessages bool) (next change, err error) {
 	if withMessages {
 		next.messages = c.Messages
 	}
 	unchanged, letters := g.unchanged(), 0
-	if c.Deletions != nil && (len(next.messages) > 0 || slot.Failure.Topic != "") {
-		unchanged = unchanged.UnlessDeleted(c.Deletions.TrimPoints().Deletions().Last())
-		slot.forgetDeleted(g, c.Deletions)
-		if withMessages {
-			next.messages, letters = c.Sift(g)
+	if len(next.messages) > 0 || slot.Failure.Topic != "" {
+		unchanged = unchanged.UnlessDeleted(gs.lastDeletion())
+		slot.forgetDeleted(g, gs.o.Deletions)
+	}
+	if len(next.messages) > 0 && c.Sift != nil {
+		if next.messages, letters, err = c.Sift(g, slot.deletion); err != nil {
+			return change{}, err
 		}
 	}
 	// Even a write that changes nothing gives the register a new version. That renews the claim.

@@ -183,7 +183,7 @@ func (gs *Groups) commitRetry(ctx context.Context, write Write, allowed Allowed,
 		if l, err := s.Letters(g.Name); err != nil || !l.IsDue(c.Letter) {
 			return next, err
 		}
-		return c.change(s, g, slot, true)
+		return gs.unit(s, c, g, slot, true)
 	})
 	return Committed{Seq: at, Duplicate: outcome == raftfsm.Outcome{}, Outcome: outcome}, err
 }

@@ -28,6 +28,8 @@ type Deletions interface {
 	Deleted(topic string, seq uint64) bool
 }
 
+func (gs *Groups) lastDeletion() uint64 { return gs.o.Deletions.TrimPoints().Deletions().Last() }
+
 // forgetDeleted reports whether it has changed the slot. A gap and the input of a service still hold it up.
 func (s *Slot) forgetDeleted(g Group, d Deletions) bool {
 	switch {
@@ -60,11 +62,12 @@ func DeletedFailures(all raftfsm.Registers, deleted func(topic string, seq uint6
 }
 
 // ForgetFailures removes such failures after each deletion, while the node leads. It returns when ctx ends.
-func (gs *Groups) ForgetFailures(ctx context.Context, d Deletions, leads func() bool) {
+func (gs *Groups) ForgetFailures(ctx context.Context, leads func() bool) {
+	d := gs.o.Deletions
 	var done uint64
 	var doneAt time.Time // the result of Deleted can also change by expiry
 	for wait.Sleep(ctx, time.Second) {
-		last := d.TrimPoints().Deletions().Last()
+		last := gs.lastDeletion()
 		if last == done && time.Since(doneAt) < time.Minute || !leads() {
 			continue
 		}

@@ -45,6 +45,7 @@ type Write = registers.Write
 type Options struct {
 	Node      string // its ID
 	Registers registers.Table
+	Deletions Deletions
 	// Write writes with the rights of the node. It removes members, and advances idle slots.
 	Write Write
 	// End returns a seq that includes all messages acknowledged before the call.

@@ -141,6 +141,7 @@ type Slot struct {
 	committed  uint64
 	owner      string // ID of the member that has made the claim; "" after a release
 	generation uint64 // of the group, at the time of the claim
+	deletion   uint64 // the seq of the last one before the claim
 	version    uint64 // of the register
 }
 
@@ -173,6 +174,7 @@ type storedSlot struct {
 	Owner      string  `json:"owner,omitzero"`
 	Claim      uint64  `json:"claim,omitzero"`
 	Generation uint64  `json:"generation,omitzero"`
+	Deletion   uint64  `json:"deletion,omitzero"`
 	Position   string  `json:"position"`
 	Committed  uint64  `json:"committed,omitzero"`
 	Moved      int64   `json:"moved"`
@@ -187,7 +189,10 @@ func (s Slot) write(group string) message.Write {
 	p := s.Position
 	p.Cluster = omitted
 	p.FiltersSum = omitted
-	value := encode(storedSlot{s.owner, s.Claim, s.generation, p.String(), s.committed, s.Moved, s.Failure})
+	value := encode(storedSlot{
+		Owner: s.owner, Claim: s.Claim, Generation: s.generation, Deletion: s.deletion, Position: p.String(),
+		Committed: s.committed, Moved: s.Moved, Failure: s.Failure,
+	})
 	return message.Write{Key: slotKey(group, s.Number), Value: value, Expected: &s.version}
 }
 
@@ -249,7 +254,7 @@ func (s State) Slot(group string, number int) (Slot, error) {
 	}
 	return Slot{
 		Number: number, Claim: v.Claim, Position: p, Moved: v.Moved, Failure: v.Failure,
-		committed: v.Committed, owner: v.Owner, generation: v.Generation, version: r.Version,
+		committed: v.Committed, owner: v.Owner, generation: v.Generation, deletion: v.Deletion, version: r.Version,
 	}, nil
 }
 

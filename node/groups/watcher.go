@@ -118,6 +118,7 @@ func (w *slotWatcher) take(ctx context.Context, g Group, slot Slot) error {
 	slot.owner = w.m.ID
 	slot.generation = g.Generation
 	slot.committed = slot.Position.Seq
+	slot.deletion = w.m.groups.lastDeletion() // first, so that AwaitClaim waits for it
 	slot.Claim = w.m.groups.State().registers.Version() + 1
 	if !w.write(ctx, g, slot) {
 		return nil

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,7 +26,7 @@ func (s *Session) commit(ctx context.Context, q *api.CommitRequest) (*api.Commit
 	}
 	c := groups.Commit{
 		Group: q.Group, Slot: int(q.Slot), Claim: q.Claim, After: q.AfterSeq, Release: q.Release, Letter: q.Letter,
-		Messages: outputs.entries, Deletions: s.replica.State(), Sift: outputs.sift,
+		Messages: outputs.entries, Sift: outputs.sift,
 	}
 	if q.Failure != nil {
 		f, err := s.checkFailure(ctx, q.Failure)
@@ -50,6 +51,9 @@ func (s *Session) commit(ctx context.Context, q *api.CommitRequest) (*api.Commit
 	}
 	// A commit that waited here for a quota would be overtaken by a renewal, and would have to pay and wait again.
 	result, err := s.groups.Commit(quota.WithShortHold(ctx), s.writeUnit, s.mayRead, c)
+	if errors.Is(err, errReadAgain) {
+		err = cmp.Or(s.groups.EndClaim(ctx, s.writeUnit, c.Group, c.Slot, c.Claim), err)
+	}
 	if err != nil {
 		return nil, err
 	}

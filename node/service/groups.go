@@ -39,6 +39,7 @@ func (s *core) newGroups() *groups.Groups {
 	return groups.New(groups.Options{
 		Node:      string(s.replica.ID()),
 		Registers: s.registers(),
+		Deletions: s.replica.State(),
 		Write:     s.asNode().writeUnit,
 		End:       s.replica.ClusterEnd,
 		Now:       s.replica.Clock().Time,
@@ -52,7 +53,7 @@ func (s *Service) Run(ctx context.Context) error {
 	defer watching.Wait()
 	watching.Go(func() { s.groupWatch.Run(ctx) })
 	watching.Go(func() { s.sweepSignIns(ctx) })
-	watching.Go(func() { s.groups.ForgetFailures(ctx, s.replica.State(), s.groupWatch.Leads) })
+	watching.Go(func() { s.groups.ForgetFailures(ctx, s.groupWatch.Leads) })
 	s.groups.Sweep(ctx, s.Backend().FindDead)
 	return nil
 }

@@ -14,6 +14,11 @@ import (
 	"chorale/node/replica"
 )
 
+// errReadAgain ends a claim if only an inexact notice says that outputs must be left out. They may be innocent, and the
+// next claim gets exactly the inputs that are left.
+var errReadAgain = fmt.Errorf("%w: inputs of this commit may have been deleted: drop what isn't committed",
+	groups.ErrClaimLost)
+
 // outputs decides which messages of a commit are stored. An erasure doesn't wait for a member that has already read a
 // message. So it is the commit that keeps erased data from coming back.
 type outputs struct {
@@ -104,44 +109,60 @@ func (b *outbox) letter(m *api.Message) (message.Entry, error) {
 }
 
 // sift implements groups.Commit.Sift.
-func (o *outputs) sift(g groups.Group) (kept []message.Entry, letters int) {
+func (o *outputs) sift(g groups.Group, deletion uint64) (kept []message.Entry, letters int, err error) {
 	o.group, o.reads = g, map[*retention.Notice]bool{}
 	kept, o.omitted = o.entries[:0:0], nil
+	if g.Kind == api.KindService { // it reads deleted messages, and also before its claim
+		deletion = 0
+	}
+	notices := o.state.TrimPoints().Deletions()
 	for i, m := range o.request.Messages {
-		switch {
-		case o.bringsBack(m):
+		seq := cmp.Or(m.InputSeq, o.through)
+		if later := notices.Since(max(seq, deletion)); len(later) > 0 && o.bringsBack(m, seq, later, false) {
+			if g.Kind != api.KindService && !o.bringsBack(m, seq, later, true) {
+				return nil, 0, errReadAgain
+			}
 			o.omitted = append(o.omitted, uint32(i))
 			continue
-		case o.omitted == nil:
+		}
+		if o.omitted == nil {
 			kept = o.entries[: i+1 : i+1]
-		default:
+		} else {
 			kept = append(kept, o.entries[i])
 		}
 		if m.Failure != "" {
 			letters++
 		}
 	}
-	return kept, letters
+	return kept, letters, nil
 }
 
-// bringsBack reports whether a message must be left out; see api.Message.InputTopic.
-func (o *outputs) bringsBack(m *api.Message) bool {
-	seq := cmp.Or(m.InputSeq, o.through)
-	later := o.state.TrimPoints().Deletions().Since(seq)
-	if len(later) == 0 {
-		return false
-	}
+// bringsBack reports whether some notices forbid a message whose input has this seq; see api.Message.InputTopic.
+func (o *outputs) bringsBack(m *api.Message, seq uint64, later []*retention.Notice, onlyExact bool) bool {
+	input, stateful := m.InputTopic, o.group.Kind == api.KindService
 	if m.Failure != "" {
-		return o.state.Deleted(m.Topic, seq)
+		input = m.Topic
 	}
-	deleted, stateful := o.state.Deleted(m.InputTopic, seq), o.group.Kind == api.KindService
-	if !deleted && !stateful && m.InputTopic != "" {
+	counts := func(n *retention.Notice) bool { return !onlyExact || n.Exact() }
+	deleted := o.state.Deleted(input, seq) && anyNotice(later, input, counts)
+	switch {
+	case m.Failure != "":
+		return deleted
+	case !deleted && !stateful && input != "":
 		return false
 	}
-	for n := range retention.Matching(later, m.Topic) {
-		// The state of a service can have data from any earlier input. Other members have only the commit's inputs.
-		suspect := stateful && n.Exact() || m.InputTopic == "" && !n.Merged && n.Last > o.request.GetAfterSeq()
-		if n.Erasure > 0 && (deleted || suspect && n.First <= seq && o.groupReads(n)) {
+	return anyNotice(later, m.Topic, func(n *retention.Notice) bool {
+		suspect := n.Last > o.request.GetAfterSeq()
+		if stateful { // it can have data from any earlier input, and its hold keeps the notices of those exact
+			suspect = n.Exact()
+		}
+		return n.Erasure > 0 && counts(n) && (deleted || suspect && n.First <= seq && o.groupReads(n))
+	})
+}
+
+func anyNotice(list []*retention.Notice, name string, wanted func(*retention.Notice) bool) bool {
+	for n := range retention.Matching(list, name) {
+		if wanted(n) {
 			return true
 		}
 	}

@@ -33,12 +33,46 @@ func TestErasureOvertakesACommit(t *testing.T) {
 	state := r.root.replica.State()
 	must(r.root.groups.Commit(ctx, write, r.root.mayRead, groups.Commit{
 		Group: "g", Claim: claim.Claim, Position: new(must(verify.ParsePosition(in.Position))), After: &claim.Seq,
-		Messages: outputs.entries, Deletions: state, Sift: outputs.sift,
+		Messages: outputs.entries, Sift: outputs.sift,
 	}))
 	for name, want := range map[string]bool{"named/42": false, "unnamed/42": false, "total": true} {
 		if stored := state.LastSeqOf(name) != 0; stored != want {
 			t.Errorf("%s is stored: %v", name, stored)
 		}
+	}
+}
+
+// TestInexactNoticeDropsNothing uses two names with the same mask.
+func TestInexactNoticeDropsNothing(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it takes seconds until an erasure loses its name")
+	}
+	t.Parallel()
+	r, ctx := newRig(t, true), t.Context()
+	r.Publish("", "in/plumless", "in/buckeroo")
+	config := &api.GroupConfig{Name: "g", Filters: []string{"in/*"}}
+	stream := open(r, JoinGroup, r.root, &api.JoinGroupRequest{Group: config, Deliver: true})
+	copyInputs := func() *api.CommitRequest {
+		var d *api.SlotMessages
+		for d == nil {
+			d = must(stream.Recv()).Delivered
+		}
+		q := &api.CommitRequest{Group: "g", Claim: d.Claim, AfterSeq: new(uint64)}
+		for _, in := range d.Read.Messages {
+			q.Position, q.Messages = in.Position, append(q.Messages, &api.Message{Topic: "out" + in.Topic[2:]})
+		}
+		return q
+	}
+	late := copyInputs()
+	erased := r.remove("*/plumless", true)
+	r.awaitErasure(erased.Erasure, "DONE")
+	r.awaitSettled(erased.Seq)
+	if _, err := Commit.Do(ctx, r.root, late); kindOf(err) != Refused {
+		t.Fatalf("a commit with an erased input: got %v", err)
+	}
+	must(Commit.Do(ctx, r.root, copyInputs()))
+	if back, kept := r.State().LastSeqOf("out/plumless"), r.State().LastSeqOf("out/buckeroo"); back != 0 || kept == 0 {
+		t.Errorf("the erased output has seq %d, and the innocent one %d", back, kept)
 	}
 }
 
