@@ -213,6 +213,32 @@ func TestRetryDeadLetters(t *testing.T) {
 	s.wantPayloads("out", "picked long deep full")
 }
 
+func TestDeadLettersOutlastARollback(t *testing.T) {
+	s := newShop(t)
+	s.put("refunds/1", "error")
+	s.put("orders/1", "panic")
+	wide := quiet(1)
+	wide.DeadLetter, wide.Group.Filters = "dead", []string{"orders/**", "refunds/**"}
+	stop := s.start(s.c, wide, misbehave)
+	s.letters(2, 2)
+	s.must(stop())
+	retry := func() error {
+		_, err := s.c.RetryDeadLetters(s.ctx, "billing", client.Letters{})
+		return err
+	}
+	s.must(retry())
+	stop = s.start(s.c, quiet(1), copyOrder)
+	s.letters(2, 2)
+	if err := retry(); !errors.Is(err, client.ErrRefused) {
+		t.Errorf("without the filter: got %v", err)
+	}
+	s.must(stop())
+	s.start(s.c, wide, copyOrder)
+	s.groupUntil("both filters", func(g client.Group) bool { return len(g.Filters) == 2 })
+	s.must(retry())
+	s.wantPayloads("out", "error panic")
+}
+
 func TestDeadLettersGoWithTheirTopic(t *testing.T) {
 	s := newShop(t)
 	for _, name := range []string{"orders/1", "orders/2", "orders/3", "orders/4"} {

@@ -99,6 +99,12 @@ func (l *Letters) Retry(s Selection) {
 	}
 }
 
+// Postpone ends a retry before a letter, which then waits again.
+func (l *Letters) Postpone(seq uint64) {
+	l.DueThrough = min(l.DueThrough, seq-1)
+	l.Due = slices.DeleteFunc(l.Due, func(due uint64) bool { return due == seq })
+}
+
 // Close closes letters. It doesn't change Waiting.
 func (l *Letters) Close(s Selection) {
 	if !s.Only {

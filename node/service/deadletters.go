@@ -20,7 +20,7 @@ import (
 
 const (
 	defaultListedLetters, maxListedLetters = 100, 1000
-	// checkedLetters is how many messages of a dead-letter topic a deletion looks at.
+	// checkedLetters is how many messages of a dead-letter topic a deletion or a retry looks at.
 	checkedLetters = 10_000
 	// overlapCost is the processor time for comparing two filters.
 	overlapCost = 50 * time.Nanosecond
@@ -82,6 +82,9 @@ func (s *Session) listDeadLetters(
 			out.More = true
 			return errEnough
 		}
+		if !b.reads(l) && s.token.CheckSubscribe(l.Input.Topic) != nil {
+			l.Input, l.Reason = &api.Delivery{Seq: l.Input.Seq, Time: l.Time}, "neither the group nor your token reads its topic"
+		}
 		out.Letters = append(out.Letters, l)
 		size += proto.Size(l)
 		return nil
@@ -119,12 +122,7 @@ func (b mailbox) selectLetters(ctx context.Context, q *api.DeadLettersRequest) (
 }
 
 func (s *Session) retryDeadLetters(ctx context.Context, q *api.DeadLettersRequest) (*api.DeadLettersResponse, error) {
-	return s.changeLetters(ctx, q, func(b mailbox, selected groups.Selection) error {
-		return s.groups.ChangeLetters(ctx, s.writeUnit, q.Group, func(l *groups.Letters) error {
-			l.Retry(selected)
-			return nil
-		})
-	})
+	return s.changeLetters(ctx, q, func(b mailbox, selected groups.Selection) error { return b.retry(ctx, selected) })
 }
 
 func (s *Session) dropDeadLetters(ctx context.Context, q *api.DeadLettersRequest) (*api.DeadLettersResponse, error) {

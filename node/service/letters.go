@@ -105,7 +105,8 @@ type mailbox struct {
 	groups.Letters
 	session *Session
 	group   groups.Group
-	end     uint64 // of the stream on this node, just after Letters was read
+	filters *topic.Filters // of the group
+	end     uint64         // of the stream on this node, just after Letters was read
 }
 
 func (s *Session) mailbox(state groups.State, name string) (mailbox, error) {
@@ -117,20 +118,24 @@ func (s *Session) mailbox(state groups.State, name string) (mailbox, error) {
 	if err := s.mayRead(b.group); err != nil {
 		return b, err
 	}
+	if b.filters, err = topic.ParseFilters(b.group.Filters...); err != nil {
+		return b, err
+	}
 	b.Letters, err = state.Letters(name)
 	return b, err
 }
 
-// each is like scan, for the waiting letters of the topics that the group reads.
+// reads reports whether the group still has a filter for the input of a letter.
+func (b mailbox) reads(l *api.DeadLetter) bool {
+	return l.Input.Topic == "" || b.filters.Match(l.Input.Topic)
+}
+
+// each is like scan, for the waiting letters. The caller may lack the right to those that the group no longer reads.
 func (b mailbox) each(ctx context.Context, after, through uint64, take func(*api.DeadLetter) error) error {
-	reads, err := topic.ParseFilters(b.group.Filters...)
-	if err != nil {
-		return err
-	}
-	filters := groups.LetterFilters(b.group.Filters, b.Roots...)
+	filters := groups.LetterFilters([]string{"**"}, b.Roots...)
 	return b.session.scan(ctx, filters, max(after, b.ClosedThrough), min(through, b.end), func(d *api.Delivery) error {
 		l, group := parseLetter(d)
-		if l == nil || group != b.group.Name || !b.Waits(l.Id) || l.Input.Topic != "" && !reads.Match(l.Input.Topic) {
+		if l == nil || group != b.group.Name || !b.Waits(l.Id) {
 			return nil
 		}
 		l.Due = b.IsDue(l.Id)
@@ -172,7 +177,7 @@ func (b mailbox) close(ctx context.Context, letters ...groups.Selection) error {
 	if err != nil {
 		return err
 	}
-	return b.session.groups.ChangeLetters(ctx, b.session.writeUnit, b.group.Name, func(l *groups.Letters) error {
+	return b.change(ctx, func(l *groups.Letters) {
 		for _, selected := range letters {
 			l.Close(selected)
 		}
@@ -181,6 +186,12 @@ func (b mailbox) close(ctx context.Context, letters ...groups.Selection) error {
 		}
 		added := l.Total - min(b.Total, l.Total)
 		l.Waiting = min(l.Waiting, left+added)
+	})
+}
+
+func (b mailbox) change(ctx context.Context, edit func(*groups.Letters)) error {
+	return b.session.groups.ChangeLetters(ctx, b.session.writeUnit, b.group.Name, func(l *groups.Letters) error {
+		edit(l)
 		return nil
 	})
 }

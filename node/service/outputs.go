@@ -85,12 +85,9 @@ func (s *Session) openOutbox(ctx context.Context, q *api.CommitRequest) (*outbox
 	if err != nil {
 		return nil, err
 	}
-	box := &outbox{root: q.DeadLetter, group: q.Group}
+	box := &outbox{root: q.DeadLetter, group: q.Group, reads: b.filters}
 	if box.root == "" && len(b.Roots) > 0 {
 		box.root = b.Roots[len(b.Roots)-1]
-	}
-	if box.reads, err = topic.ParseFilters(b.group.Filters...); err != nil {
-		return nil, err
 	}
 	return box, s.useRoot(ctx, q.Group, box.root, b.group.Filters)
 }

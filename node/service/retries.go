@@ -2,6 +2,7 @@ package service
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -71,6 +72,9 @@ func (r *retrier) step(ctx context.Context, state groups.State) error {
 		}
 		return b.close(ctx, done...)
 	}
+	if !b.reads(l) { // the commit of a later letter would close this one
+		return b.change(ctx, func(all *groups.Letters) { all.Postpone(l.Id) })
+	}
 	slot, err := b.slotOf(state, l)
 	if known, _ := r.told.Load(slot.Number); err != nil || known != slot.Claim {
 		return err
@@ -91,6 +95,32 @@ func (r *retrier) step(ctx context.Context, state groups.State) error {
 
 func (b mailbox) slotOf(state groups.State, l *api.DeadLetter) (groups.Slot, error) {
 	return state.Slot(b.group.Name, topic.SlotOf(l.Input.Topic, b.group.Slots(), b.group.KeyLevels))
+}
+
+// retry makes letters due. It refuses if it finds one that no member would get.
+func (b mailbox) retry(ctx context.Context, selected groups.Selection) error {
+	var closed groups.Selection // all before the first letter that waits, so that single ones needn't be remembered
+	seen := 0
+	err := b.each(ctx, 0, selected.Seq, func(l *api.DeadLetter) error {
+		seen++
+		switch {
+		case !b.reads(l) && (!selected.Only || l.Id == selected.Seq):
+			return newError(Refused, api.ReasonGroupDiffers, fmt.Sprintf("%s no longer reads the topic of dead letter %d: "+
+				"give it that filter again, drop the letter, or retry others by their IDs", b.group.Name, l.Id), nil)
+		case seen == 1:
+			closed.Seq = l.Id - 1
+		case seen == checkedLetters:
+			return errEnough
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return b.change(ctx, func(l *groups.Letters) {
+		l.Close(closed)
+		l.Retry(selected)
+	})
 }
 
 // drop closes letters. If one of them is being retried, it also cancels that call, which may hang.
