@@ -64,6 +64,24 @@ func TestSkipAfterLayoutChanges(t *testing.T) {
 	}
 }
 
+func TestSkipOfAnEventNamesAllItsSlots(t *testing.T) {
+	s := newShop(t)
+	o := quiet(16)
+	o.OnDeleted = func(_ context.Context, d client.Deletion) error {
+		if d.Matches("orders/3/x") {
+			return errors.New("down")
+		}
+		return nil
+	}
+	s.put("orders/1", "error") // this slot doesn't reach the event
+	s.start(s.c, o, misbehave)
+	s.heldUpBy("an error")
+	s.eraseNow("orders/*/x")
+	if got, err := s.c.PreviewSkip(s.ctx, "billing", s.heldUpBy("deletion").Seq); err != nil || len(got.Slots) < 2 {
+		t.Errorf("got %+v, %v", got, err)
+	}
+}
+
 func TestSkipForService(t *testing.T) {
 	s := newShop(t)
 	s.order(0, 3)

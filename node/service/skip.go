@@ -183,17 +183,33 @@ func (in inquiry) reported() (o groups.Obstacle, ok bool) {
 			oldest, ok = f, true
 		}
 	}
-	if oldest.Gap {
+	switch {
+	case !ok:
+		return o, false
+	case oldest.Gap:
 		o = in.gap(oldest.Seq)
-	} else {
-		for _, slot := range in.slots { // the event of a deletion can hold up several
-			if slot.Failure.Seq == oldest.Seq && !slot.Failure.Gap {
-				o.Slots = append(o.Slots, slot.Number)
-			}
-		}
+	default:
+		o.Slots = in.slotsAt(oldest.Seq)
 	}
 	o.Skip.Seq, o.Skip.Part, o.Topic, o.Reason = oldest.Seq, oldest.Part, oldest.Topic, oldest.Reason
-	return o, ok
+	return o, true
+}
+
+// slotsAt returns the slots that have failed at a seq. For a deletion, it adds all that have yet to get its event,
+// because a skip passes it in those too.
+func (in inquiry) slotsAt(seq uint64) (numbers []int) {
+	ahead := in.measured
+	ahead.Slots = make([]lag.Slot, len(in.slots))
+	for i, slot := range in.slots {
+		ahead.Slots[i].Position.Seq = max(slot.Position.Seq, seq-1)
+	}
+	events, _ := in.session.replica.Lag().NextDeletions(ahead)
+	for i, slot := range in.slots {
+		if events[i] == seq || slot.Failure.Seq == seq && !slot.Failure.Gap {
+			numbers = append(numbers, i)
+		}
+	}
+	return numbers
 }
 
 // gap returns what has expired so far, with the slots that it holds up. The seq can be 0.
@@ -260,15 +276,9 @@ func (in inquiry) unhandled(ctx context.Context, seq uint64) (o groups.Obstacle,
 	return o, nil
 }
 
-// event returns the deletion with a seq, if it is the next one of a slot.
+// event returns the deletion with a seq, if a slot has yet to get it.
 func (in inquiry) event(seq uint64) (groups.Obstacle, error) {
-	o := groups.Obstacle{Skip: groups.Skip{Seq: seq}, Reason: "it is the event of a deletion"}
-	events, _ := in.session.replica.Lag().NextDeletions(in.measured)
-	for number, next := range events {
-		if next == seq {
-			o.Slots = append(o.Slots, number)
-		}
-	}
+	o := groups.Obstacle{Skip: groups.Skip{Seq: seq}, Slots: in.slotsAt(seq), Reason: "it is the event of a deletion"}
 	if o.Slots == nil {
 		return in.nothing("has no message with seq %d: see chorale groups show", seq)
 	}
