@@ -4,15 +4,16 @@ import (
 	"context"
 
 	"chorale/internal/message"
+	"chorale/node/registers"
 )
 
 // Advance moves slots forward to a seq, up to which they have nothing to handle. It leaves out those that have changed
 // since the caller has read them. Their owners needn't know: a commit continues from the previous commit.
 func (gs *Groups) Advance(ctx context.Context, seen Group, idle []Slot, until uint64) error {
-	_, err := gs.update(ctx, gs.o.Write, func(s State) (change, error) {
+	_, err := gs.update(ctx, gs.o.Write, func(s State) (registers.Change, error) {
 		g, err := s.Group(seen.Name)
 		if err != nil || g.Generation != seen.Generation || g.Deletions != seen.Deletions {
-			return change{}, err
+			return registers.Change{}, err
 		}
 		var writes []message.Write
 		for _, slot := range idle {
@@ -27,9 +28,9 @@ func (gs *Groups) Advance(ctx context.Context, seen Group, idle []Slot, until ui
 			writes = append(writes, slot.write(g.Name))
 		}
 		if writes == nil {
-			return change{}, nil
+			return registers.Change{}, nil
 		}
-		return change{writes: append(writes, g.unchanged())}, nil
+		return registers.Change{Writes: append(writes, g.unchanged())}, nil
 	})
 	return err
 }

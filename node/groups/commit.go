@@ -8,6 +8,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/verify"
 	"chorale/node/failure"
+	"chorale/node/registers"
 	"chorale/raftfsm"
 )
 
@@ -54,24 +55,24 @@ func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Co
 	if err := c.check(); err != nil {
 		return result, err
 	}
-	outcome, err := gs.update(ctx, write, func(s State) (change, error) {
+	outcome, err := gs.update(ctx, write, func(s State) (registers.Change, error) {
 		g, slot, err := c.find(s, allowed)
 		if err != nil {
-			return change{}, err
+			return registers.Change{}, err
 		}
 		at := slot.committed
 		moves := c.Position != nil && c.Position.Seq > at
 		result = Committed{Seq: at, Duplicate: c.Position != nil && !moves}
 		if !g.honors(slot, c.Claim) {
 			if c.Release && !moves && slot.Claim == c.Claim && slot.owner == "" { // an earlier attempt has released it
-				return change{}, nil
+				return registers.Change{}, nil
 			}
-			return change{}, fmt.Errorf("%w: slot %d of %s was released or claimed again, or the group was moved: "+
+			return registers.Change{}, fmt.Errorf("%w: slot %d of %s was released or claimed again, or the group was moved: "+
 				"drop what isn't committed", ErrClaimLost, c.Slot, c.Group)
 		}
 		if moves {
 			if err := c.checkMove(g, at); err != nil {
-				return change{}, err
+				return registers.Change{}, err
 			}
 			slot.moveTo(*c.Position, gs.o.Now())
 			result.Seq = c.Position.Seq
@@ -89,28 +90,28 @@ func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Co
 }
 
 // unit returns the change that stores a slot, with or without the commit's messages.
-func (gs *Groups) unit(s State, c Commit, g Group, slot Slot, withMessages bool) (next change, err error) {
+func (gs *Groups) unit(s State, c Commit, g Group, slot Slot, withMessages bool) (next registers.Change, err error) {
 	if withMessages {
-		next.messages = c.Messages
+		next.Messages = c.Messages
 	}
 	unchanged, letters := g.unchanged(), 0
-	if len(next.messages) > 0 || slot.Failure.Topic != "" {
+	if len(next.Messages) > 0 || slot.Failure.Topic != "" {
 		unchanged = unchanged.UnlessDeleted(gs.lastDeletion())
 		slot.forgetDeleted(g, gs.o.Deletions)
 	}
-	if len(next.messages) > 0 && c.Sift != nil {
-		if next.messages, letters, err = c.Sift(g, slot.deletion); err != nil {
-			return change{}, err
+	if len(next.Messages) > 0 && c.Sift != nil {
+		if next.Messages, letters, err = c.Sift(g, slot.deletion); err != nil {
+			return registers.Change{}, err
 		}
 	}
 	// Even a write that changes nothing gives the register a new version. That renews the claim.
-	next.writes = []message.Write{slot.write(g.Name), unchanged}
+	next.Writes = []message.Write{slot.write(g.Name), unchanged}
 	if letters == 0 && c.Letter == 0 {
 		return next, nil
 	}
 	l, err := s.Letters(g.Name)
 	l.commit(c.Letter, letters)
-	next.writes = append(next.writes, l.write(g.Name))
+	next.Writes = append(next.Writes, l.write(g.Name))
 	return next, err
 }
 

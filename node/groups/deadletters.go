@@ -118,21 +118,21 @@ func (l *Letters) Close(s Selection) {
 
 // ChangeLetters edits the record of a group's dead letters. It may call edit several times.
 func (gs *Groups) ChangeLetters(ctx context.Context, write Write, group string, edit func(*Letters) error) error {
-	_, err := gs.update(ctx, write, func(s State) (change, error) {
+	_, err := gs.update(ctx, write, func(s State) (registers.Change, error) {
 		g, groupErr := s.Group(group)
 		l, err := s.Letters(group)
 		if err = cmp.Or(groupErr, err); err != nil {
-			return change{}, err
+			return registers.Change{}, err
 		}
 		before := registers.Encode(l)
 		if err := edit(&l); err != nil || slices.Equal(before, registers.Encode(l)) {
-			return change{}, err
+			return registers.Change{}, err
 		}
 		if len(l.Closed)+len(l.Due) > maxSingles {
-			return change{}, fmt.Errorf("%w: %d dead letters were retried or dropped ahead of older ones: "+
+			return registers.Change{}, fmt.Errorf("%w: %d dead letters were retried or dropped ahead of older ones: "+
 				"retry or drop the oldest ones first", ErrFull, maxSingles)
 		}
-		return change{writes: []message.Write{l.write(group), g.unchanged()}}, nil
+		return registers.Change{Writes: []message.Write{l.write(group), g.unchanged()}}, nil
 	})
 	return err
 }
@@ -177,7 +177,7 @@ func (gs *Groups) commitRetry(ctx context.Context, write Write, allowed Allowed,
 		return Committed{}, fmt.Errorf("%w: the commit of a dead letter can have only messages", failure.ErrInvalid)
 	}
 	var at uint64
-	outcome, err := gs.update(ctx, write, func(s State) (next change, _ error) {
+	outcome, err := gs.update(ctx, write, func(s State) (next registers.Change, _ error) {
 		g, slot, err := c.find(s, allowed)
 		if err != nil {
 			return next, err

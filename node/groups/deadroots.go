@@ -78,7 +78,7 @@ type RootUse struct {
 
 // UseRoot records a use. It asks no other node if the use is known.
 func (gs *Groups) UseRoot(ctx context.Context, write Write, u RootUse) error {
-	if c, err := u.record(gs.State()); err != nil || len(c.writes) > 0 {
+	if c, err := u.record(gs.State()); err != nil || len(c.Writes) > 0 {
 		if _, err := gs.update(ctx, write, u.record); err != nil {
 			return err
 		}
@@ -89,7 +89,7 @@ func (gs *Groups) UseRoot(ctx context.Context, write Write, u RootUse) error {
 	return gs.ChangeLetters(ctx, write, u.Group, func(l *Letters) error { return l.addRoot(u.Root, u.End) })
 }
 
-func (u RootUse) record(s State) (none change, _ error) {
+func (u RootUse) record(s State) (none registers.Change, _ error) {
 	prefix := fmt.Sprintf("%s%d/", registers.DeadRoots, u.Team)
 	key, known := prefix+url.PathEscape(u.Root), deadRoot{Root: u.Root}
 	r, _ := s.registers.Get(key)
@@ -114,7 +114,7 @@ func (u RootUse) record(s State) (none change, _ error) {
 		return none, err
 	}
 	known.Filters = filters
-	return change{writes: []message.Write{{Key: key, Value: registers.Encode(known), Expected: &r.Version}}}, nil
+	return registers.Change{Writes: []message.Write{{Key: key, Value: registers.Encode(known), Expected: &r.Version}}}, nil
 }
 
 func (s State) countBelow(prefix string) (n int) {

@@ -84,16 +84,16 @@ func (gs *Groups) ForgetFailures(ctx context.Context, leads func() bool) {
 
 // changeSlot stores a slot if edit returns true.
 func (gs *Groups) changeSlot(ctx context.Context, w Write, name string, n int, edit func(Group, *Slot) bool) error {
-	_, err := gs.update(ctx, w, func(s State) (change, error) {
+	_, err := gs.update(ctx, w, func(s State) (registers.Change, error) {
 		g, err := s.Group(name)
 		if err != nil {
-			return change{}, err
+			return registers.Change{}, err
 		}
 		slot, err := s.Slot(name, n)
 		if err != nil || !edit(g, &slot) {
-			return change{}, err
+			return registers.Change{}, err
 		}
-		return change{writes: []message.Write{slot.write(name), g.unchanged()}}, nil
+		return registers.Change{Writes: []message.Write{slot.write(name), g.unchanged()}}, nil
 	})
 	return err
 }

@@ -11,6 +11,7 @@ import (
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
+	"chorale/node/registers"
 )
 
 const (
@@ -93,7 +94,7 @@ func (g *Group) raiseFloor(slots []Slot, now time.Time) Floor {
 		}
 		f.Seqs[i] = max(f.Seqs[i], s.Position.Seq)
 	}
-	if len(encode(f.Doubts)) > maxDoubtsBytes {
+	if len(registers.Encode(f.Doubts)) > maxDoubtsBytes {
 		f.Doubts = []Doubt{merge(f.Doubts)}
 	}
 	return *f

@@ -80,20 +80,12 @@ func (gs *Groups) AwaitClaim(ctx context.Context, claim uint64) error {
 	return gs.o.Registers.Await(ctx, claim)
 }
 
-// change is a unit for Groups.update. Its first write must change a register, and have a condition.
-type change struct {
-	writes   []message.Write
-	messages []message.Entry
-	added    int // how many messages the Write function itself puts before them
-}
-
 // update is like registers.Table.Update.
 func (gs *Groups) update(
-	ctx context.Context, write Write, decide func(State) (change, error),
+	ctx context.Context, write Write, decide func(State) (registers.Change, error),
 ) (raftfsm.Outcome, error) {
 	return gs.o.Registers.Update(ctx, write, func(all raftfsm.Registers) (registers.Change, error) {
-		c, err := decide(State{all, gs.decoded})
-		return registers.Change{Writes: c.writes, Messages: c.messages, Added: c.added}, err
+		return decide(State{all, gs.decoded})
 	})
 }
 
@@ -116,7 +108,7 @@ func CheckName(name string) error {
 func Canonical(filters []string) ([]string, error) {
 	size := 0
 	for _, f := range filters {
-		size += len(encode(f))
+		size += len(registers.Encode(f))
 	}
 	if size > MaxFiltersBytes {
 		return nil, fmt.Errorf("%w: the filters of a group can have at most %s in total: use wider filters",
@@ -170,23 +162,23 @@ func (gs *Groups) Ensure(
 	ctx context.Context, write Write, allowed Allowed, c Config, start func() (verify.Position, error),
 ) error {
 	start = sync.OnceValues(start)
-	_, err := gs.update(ctx, write, func(s State) (change, error) {
+	_, err := gs.update(ctx, write, func(s State) (registers.Change, error) {
 		g, err := s.Group(c.Name)
 		if err == nil {
-			return change{}, allowed(g)
+			return registers.Change{}, allowed(g)
 		}
 		if !errors.Is(err, ErrNotFound) || c.Filters == nil {
-			return change{}, err
+			return registers.Change{}, err
 		}
 		p, err := start()
 		if err != nil {
-			return change{}, err
+			return registers.Change{}, err
 		}
 		g = Group{
 			Name: c.Name, Kind: c.Kind, Filters: c.Filters, KeyLevels: c.KeyLevels,
 			Assigned: make([]string, max(c.Slots, 1)),
 		}
-		return change{writes: append([]message.Write{g.write()}, gs.resetSlots(g, p)...)}, nil
+		return registers.Change{Writes: append([]message.Write{g.write()}, gs.resetSlots(g, p)...)}, nil
 	})
 	return err
 }
@@ -222,19 +214,19 @@ func (gs *Groups) Seek(
 	ctx context.Context, write Write, allowed Allowed, name string, filters []string,
 	start func(Group) (verify.Position, error),
 ) error {
-	_, err := gs.update(ctx, write, func(s State) (change, error) {
+	_, err := gs.update(ctx, write, func(s State) (registers.Change, error) {
 		g, err := s.Group(name)
 		if err != nil {
-			return change{}, err
+			return registers.Change{}, err
 		}
 		if err := cmp.Or(allowed(g), g.CheckSeek(start != nil, filters)); err != nil {
-			return change{}, err
+			return registers.Change{}, err
 		}
 		g.Generation++
 		next := g.layout().with(Layout{Filters: filters})
 		if start == nil {
 			g, err = gs.plan(ctx, s, g, next)
-			return change{writes: []message.Write{g.write()}}, cmp.Or(err, g.checkSize())
+			return registers.Change{Writes: []message.Write{g.write()}}, cmp.Or(err, g.checkSize())
 		}
 		g.Filters, g.Floors, g.Skips = next.Filters, nil, nil
 		p, err := start(g)
@@ -242,7 +234,8 @@ func (gs *Groups) Seek(
 			g.useFloor(*g.Next, p.Seq, gs.o.Now())
 		}
 		g.reassign()
-		return change{writes: append([]message.Write{g.write()}, gs.resetSlots(g, p)...)}, cmp.Or(err, g.checkSize())
+		writes := append([]message.Write{g.write()}, gs.resetSlots(g, p)...)
+		return registers.Change{Writes: writes}, cmp.Or(err, g.checkSize())
 	})
 	if err != nil || start != nil {
 		return err
@@ -252,10 +245,10 @@ func (gs *Groups) Seek(
 
 // Delete deletes a group with its slots and members, and reports whether it existed.
 func (gs *Groups) Delete(ctx context.Context, write Write, name string) (deleted bool, err error) {
-	o, err := gs.update(ctx, write, func(s State) (change, error) {
+	o, err := gs.update(ctx, write, func(s State) (registers.Change, error) {
 		g, err := s.Group(name)
 		if errors.Is(err, ErrNotFound) {
-			return change{}, nil
+			return registers.Change{}, nil
 		}
 		writes := []message.Write{{Key: groupKey(name), Expected: &g.version}}
 		for number := range g.Slots() {
@@ -263,9 +256,9 @@ func (gs *Groups) Delete(ctx context.Context, write Write, name string) (deleted
 		}
 		writes = append(writes, message.Write{Key: lettersKey(name)})
 		for _, m := range g.Members {
-			writes = append(writes, message.Write{Key: sessionPrefix + m.Session})
+			writes = append(writes, message.Write{Key: registers.Members + m.Session})
 		}
-		return change{writes: writes}, err
+		return registers.Change{Writes: writes}, err
 	})
 	return o.Kind == raftfsm.Stored, err
 }

@@ -16,6 +16,7 @@ import (
 	"chorale/internal/verify"
 	"chorale/internal/wait"
 	"chorale/node/failure"
+	"chorale/node/registers"
 	"chorale/raftfsm"
 )
 
@@ -56,7 +57,7 @@ func (j Join) Check() error {
 	switch {
 	case !memberID.MatchString(j.ID):
 		return fmt.Errorf("%w: a member's ID has at most 32 letters and digits", failure.ErrInvalid)
-	case len(encode(j.Name)) > maxMemberNameBytes+len(`""`) || strings.ContainsFunc(j.Name, unicode.IsControl):
+	case len(registers.Encode(j.Name)) > maxMemberNameBytes+len(`""`) || strings.ContainsFunc(j.Name, unicode.IsControl):
 		return fmt.Errorf("%w: a member's name has at most %d bytes, and no control characters",
 			failure.ErrInvalid, maxMemberNameBytes)
 	case j.Timeout < MinTimeout || j.Timeout > MaxTimeout:
@@ -90,36 +91,37 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 		defer cancel()
 		return write(ctx, unit)
 	}
-	err := gs.changeMembers(ctx, finish, queue{group: j.Group}, func(s State) (change, error) {
+	err := gs.changeMembers(ctx, finish, queue{group: j.Group}, func(s State) (registers.Change, error) {
 		g, err := s.Group(j.Group)
 		if err != nil {
-			return change{}, err
+			return registers.Change{}, err
 		}
 		if j.Layout.Filters == nil || g.indexOfWish(wish.Sum) < 0 {
 			err = allowed(g)
 		}
 		if err = cmp.Or(err, g.checkKind(j.Kind)); err != nil {
-			return change{}, err
+			return registers.Change{}, err
 		}
-		sessions := []message.Write{{Key: sessionPrefix + me.Session, Value: encode(session{me.Node, g.Name, me.ID})}}
+		index := registers.Encode(session{Node: me.Node, Group: g.Name, Member: me.ID})
+		sessions := []message.Write{{Key: registers.Members + me.Session, Value: index}}
 		g.Members = slices.Clone(g.Members)
 		switch i := g.indexOf(me.ID); {
 		case i >= 0:
-			sessions = append(sessions, message.Write{Key: sessionPrefix + g.Members[i].Session})
+			sessions = append(sessions, message.Write{Key: registers.Members + g.Members[i].Session})
 			me.Joined = g.Members[i].Joined
 			g.Members[i] = me
 		case len(g.Members) >= MaxMembers:
-			return change{}, fmt.Errorf("%w: %s has %d members, and more aren't allowed", ErrFull, g.Name, MaxMembers)
+			return registers.Change{}, fmt.Errorf("%w: %s has %d members, and more aren't allowed", ErrFull, g.Name, MaxMembers)
 		default:
 			g.Members = append(g.Members, me)
 		}
 		g.addWish(wish)
 		wanted := g.followMembers()
 		if g, err = gs.plan(ctx, s, g, wanted); err != nil {
-			return change{}, err
+			return registers.Change{}, err
 		}
 		joined = g
-		return change{writes: append([]message.Write{g.write()}, sessions...)}, g.checkSize()
+		return registers.Change{Writes: append([]message.Write{g.write()}, sessions...)}, g.checkSize()
 	})
 	if err != nil {
 		gs.setServed(me.Session, false) // if the member was stored after all, Sweep removes it
@@ -147,14 +149,14 @@ func (gs *Groups) serves(session string) bool {
 // remove removes the member with this session from a group, and assigns its slots to the others. It does nothing if
 // the member has left, or has joined again with another session.
 func (gs *Groups) remove(ctx context.Context, group, session string) error {
-	return gs.changeMembers(ctx, gs.o.Write, queue{group: group, removals: true}, func(s State) (change, error) {
+	return gs.changeMembers(ctx, gs.o.Write, queue{group: group, removals: true}, func(s State) (registers.Change, error) {
 		g, err := s.Group(group)
 		if errors.Is(err, ErrNotFound) {
-			return change{}, nil
+			return registers.Change{}, nil
 		}
 		i := slices.IndexFunc(g.Members, func(m Member) bool { return m.Session == session })
 		if i < 0 {
-			return change{}, err
+			return registers.Change{}, err
 		}
 		g.Members = slices.Delete(slices.Clone(g.Members), i, i+1)
 		wanted := g.followMembers()
@@ -162,7 +164,7 @@ func (gs *Groups) remove(ctx context.Context, group, session string) error {
 		if errors.Is(cmp.Or(err, next.checkSize()), ErrFull) { // that must not keep the member in the group
 			next, err = gs.plan(ctx, s, g, g.layout())
 		}
-		return change{writes: []message.Write{next.write(), {Key: sessionPrefix + session}}}, err
+		return registers.Change{Writes: []message.Write{next.write(), {Key: registers.Members + session}}}, err
 	})
 }
 
@@ -176,7 +178,9 @@ type queue struct {
 
 // changeMembers is like update, but this node makes one change of a queue at a time. Otherwise n members that join at
 // once would need n² attempts.
-func (gs *Groups) changeMembers(ctx context.Context, write Write, q queue, decide func(State) (change, error)) error {
+func (gs *Groups) changeMembers(
+	ctx context.Context, write Write, q queue, decide func(State) (registers.Change, error),
+) error {
 	done, err := gs.takeTurn(ctx, q)
 	if err != nil {
 		return err

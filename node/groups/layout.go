@@ -13,6 +13,7 @@ import (
 	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/wait"
+	"chorale/node/registers"
 )
 
 // This file decides which layout a group has, and changes it. floors.go carries the positions over.
@@ -79,7 +80,7 @@ type Wish struct {
 func newWish(l Layout, passive bool) Wish {
 	w := Wish{Layout: l, Passive: passive}
 	if passive || !l.equal(Layout{}) {
-		sum := sha256.Sum256(encode(w))
+		sum := sha256.Sum256(registers.Encode(w))
 		w.Sum = hex.EncodeToString(sum[:8])
 	}
 	return w
@@ -188,18 +189,18 @@ func (gs *Groups) awaitRelease(ctx context.Context, g Group, since time.Time) bo
 // commits could hold up the change for ever.
 func (gs *Groups) changeLayout(ctx context.Context, write Write, name string) error {
 	for again := true; again; {
-		err := gs.changeMembers(ctx, write, queue{group: name}, func(s State) (change, error) {
+		err := gs.changeMembers(ctx, write, queue{group: name}, func(s State) (registers.Change, error) {
 			again = false
 			g, slots, err := s.WithSlots(name)
 			if err != nil || g.Next == nil {
-				return change{}, err
+				return registers.Change{}, err
 			}
 			again = slices.ContainsFunc(slots, func(slot Slot) bool { return g.honors(slot, slot.Claim) })
 			g.Generation++
 			if again {
-				return change{writes: []message.Write{g.write()}}, nil
+				return registers.Change{Writes: []message.Write{g.write()}}, nil
 			}
-			return change{writes: gs.layoutWrites(g, slots)}, nil
+			return registers.Change{Writes: gs.layoutWrites(g, slots)}, nil
 		})
 		if err != nil {
 			return err

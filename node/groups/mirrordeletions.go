@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"chorale/internal/message"
+	"chorale/node/registers"
 	"chorale/raftfsm"
 )
 
@@ -55,20 +56,20 @@ func (gs *Groups) DeleteCopies(ctx context.Context, write Write, d MirrorDeletio
 			return err
 		}
 	}
-	_, err := gs.update(ctx, write, func(s State) (change, error) {
+	_, err := gs.update(ctx, write, func(s State) (registers.Change, error) {
 		m, err := s.mirrorOf(d.Name, d.Instance)
 		open := slices.IndexFunc(m.Copied.Erasures, func(e MirroredErasures) bool { return e.Last == 0 })
 		switch {
 		case err != nil:
-			return change{}, err
+			return registers.Change{}, err
 		case !m.Copied.has(d):
 			m.Copied.add(d)
 		case open >= 0:
 			m.Copied.Erasures[open].Last = d.Erasures().Count
 		default:
-			return change{}, nil
+			return registers.Change{}, nil
 		}
-		return change{writes: []message.Write{m.writeCopied(), m.unchanged()}}, nil
+		return registers.Change{Writes: []message.Write{m.writeCopied(), m.unchanged()}}, nil
 	})
 	return err
 }

@@ -21,10 +21,6 @@ import (
 // A mirror is like a group with one slot, but its position belongs to another cluster. It has two registers, so that
 // the commits of a busy instance can't keep another one from taking over. Their keys end with the mirror's name in
 // hexadecimal, which keeps the order of the names.
-const (
-	mirrorPrefix = registers.Mirrors
-	copiedPrefix = registers.Copied
-)
 
 // maxLabelBytes limits the ID and the name of an instance, and the ID of a source.
 const maxLabelBytes = 100
@@ -67,12 +63,12 @@ type Copied struct {
 	version uint64 // of the register
 }
 
-func mirrorKey(name string) string { return mirrorPrefix + hex.EncodeToString([]byte(name)) }
+func mirrorKey(name string) string { return registers.Mirrors + hex.EncodeToString([]byte(name)) }
 
-func copiedKey(name string) string { return copiedPrefix + hex.EncodeToString([]byte(name)) }
+func copiedKey(name string) string { return registers.Copied + hex.EncodeToString([]byte(name)) }
 
 func (m Mirror) write() message.Write {
-	return message.Write{Key: mirrorKey(m.Name), Value: encode(m), Expected: &m.version}
+	return message.Write{Key: mirrorKey(m.Name), Value: registers.Encode(m), Expected: &m.version}
 }
 
 // move returns the write that stores a position and counts messages. The position must belong to the mirror's source
@@ -90,7 +86,7 @@ func (m Mirror) move(p verify.Position, messages int, now int64) (message.Write,
 }
 
 func (m Mirror) writeCopied() message.Write {
-	return message.Write{Key: copiedKey(m.Name), Value: encode(m.Copied), Expected: &m.Copied.version}
+	return message.Write{Key: copiedKey(m.Name), Value: registers.Encode(m.Copied), Expected: &m.Copied.version}
 }
 
 // unchanged returns the write that fails if another instance has taken over.
@@ -124,8 +120,8 @@ func (s State) Mirror(name string) (Mirror, error) {
 // MirrorNames ranges over the names of all mirrors, in order.
 func (s State) MirrorNames() iter.Seq[string] {
 	return func(yield func(string) bool) {
-		for key := range s.registers.Below(mirrorPrefix) {
-			name, err := hex.DecodeString(strings.TrimPrefix(key, mirrorPrefix))
+		for key := range s.registers.Below(registers.Mirrors) {
+			name, err := hex.DecodeString(strings.TrimPrefix(key, registers.Mirrors))
 			if err == nil && !yield(string(name)) {
 				return
 			}
@@ -142,24 +138,24 @@ func (gs *Groups) OpenMirror(
 	if err := wanted.check(); err != nil {
 		return m, err
 	}
-	decide := func(s State) (change, error) {
+	decide := func(s State) (registers.Change, error) {
 		m, err = s.Mirror(wanted.Name)
 		switch {
 		case errors.Is(err, ErrNoMirror) && replaces == "":
 			first, err := wanted.move(start, 0, gs.o.Now().UnixNano())
-			return change{writes: []message.Write{wanted.write(), first}}, err
+			return registers.Change{Writes: []message.Write{wanted.write(), first}}, err
 		case err != nil:
-			return change{}, err
+			return registers.Change{}, err
 		case m.Source != wanted.Source || !slices.Equal(m.Filters, wanted.Filters) || m.Prefix != wanted.Prefix:
-			return change{}, fmt.Errorf("%w: %s has the source %s, the filters %s and the prefix %q",
+			return registers.Change{}, fmt.Errorf("%w: %s has the source %s, the filters %s and the prefix %q",
 				ErrMirrorDiffers, m.Name, m.Source, m.Filters, m.Prefix)
 		case m.Instance == wanted.Instance:
-			return change{}, nil
+			return registers.Change{}, nil
 		case m.Instance != replaces:
-			return change{}, m.fenced()
+			return registers.Change{}, m.fenced()
 		}
 		m.Instance, m.Owner = wanted.Instance, wanted.Owner
-		return change{writes: []message.Write{m.write()}}, nil
+		return registers.Change{Writes: []message.Write{m.write()}}, nil
 	}
 	if _, err := gs.update(ctx, write, decide); err != nil {
 		return Mirror{}, err
@@ -210,36 +206,38 @@ func (gs *Groups) CommitMirror(ctx context.Context, write Write, c MirrorCommit)
 		return raftfsm.Outcome{}, fmt.Errorf("%w: a commit with messages needs a position after seq %d",
 			failure.ErrInvalid, c.After)
 	}
-	return gs.update(ctx, write, func(s State) (change, error) {
+	return gs.update(ctx, write, func(s State) (registers.Change, error) {
 		m, err := s.mirrorOf(c.Name, c.Instance)
 		switch {
 		case err != nil:
-			return change{}, err
+			return registers.Change{}, err
 		case c.Position == nil, c.Position.Seq <= m.Copied.Seq: // an earlier attempt has stored it
-			return change{}, nil
+			return registers.Change{}, nil
 		case c.After != m.Copied.Seq:
-			return change{}, fmt.Errorf("%w: the mirror %s is at seq %d, not %d: start it again, so that it continues there",
+			return registers.Change{}, fmt.Errorf(
+				"%w: the mirror %s is at seq %d, not %d: start it again, so that it continues there",
 				ErrPositionDiffers, c.Name, m.Copied.Seq, c.After)
 		}
 		m.Copied.Omitted += c.Omitted
 		moved, err := m.move(*c.Position, c.Messages, gs.o.Now().UnixNano())
-		return change{writes: []message.Write{moved, m.unchanged()}, added: c.Messages}, err
+		return registers.Change{Writes: []message.Write{moved, m.unchanged()}, Added: c.Messages}, err
 	})
 }
 
 // DeleteMirror deletes a mirror, and returns it as it was at the end. The error wraps ErrNoMirror if there is none.
 func (gs *Groups) DeleteMirror(ctx context.Context, write Write, name string) (m Mirror, err error) {
 	for deleted := false; !deleted && err == nil; {
-		_, err = gs.update(ctx, write, func(s State) (change, error) {
+		_, err = gs.update(ctx, write, func(s State) (registers.Change, error) {
 			if m, err = s.Mirror(name); err != nil {
-				return change{}, err
+				return registers.Change{}, err
 			}
 			// Fence the instance first, so that the position in the result is final.
 			if deleted = m.Instance == ""; !deleted {
 				m.Instance = ""
-				return change{writes: []message.Write{m.write()}}, nil
+				return registers.Change{Writes: []message.Write{m.write()}}, nil
 			}
-			return change{writes: []message.Write{{Key: mirrorKey(name), Expected: &m.version}, {Key: copiedKey(name)}}}, nil
+			writes := []message.Write{{Key: mirrorKey(name), Expected: &m.version}, {Key: copiedKey(name)}}
+			return registers.Change{Writes: writes}, nil
 		})
 	}
 	return m, err

@@ -9,6 +9,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/node/registers"
 )
 
 // A group keeps keptSkips for its operators, and up to maxSkips that it still needs. A service needs all.
@@ -70,16 +71,16 @@ type Obstacle struct {
 func (gs *Groups) Skip(
 	ctx context.Context, write Write, name string, find func(Group, []Slot) (Obstacle, error),
 ) (o Obstacle, err error) {
-	_, err = gs.update(ctx, write, func(s State) (change, error) {
+	_, err = gs.update(ctx, write, func(s State) (registers.Change, error) {
 		g, slots, err := s.WithSlots(name)
 		if err != nil {
-			return change{}, err
+			return registers.Change{}, err
 		}
 		if o, err = find(g, slots); err != nil || o.Duplicate {
-			return change{}, err
+			return registers.Change{}, err
 		}
 		if err := g.addSkip(o.Skip, slots); err != nil {
-			return change{}, err
+			return registers.Change{}, err
 		}
 		writes := []message.Write{g.write()}
 		for _, number := range o.Slots {
@@ -90,7 +91,7 @@ func (gs *Groups) Skip(
 			}
 			writes = append(writes, slot.write(name))
 		}
-		return change{writes: writes}, nil
+		return registers.Change{Writes: writes}, nil
 	})
 	return o, err
 }

@@ -18,16 +18,11 @@ import (
 )
 
 // This file has the registers of groups. Their values are JSON, and docs/reference/formats.md describes them.
-const (
-	groupPrefix   = registers.Groups  // then the group's name
-	slotPrefix    = registers.Slots   // then the group's name and the slot's number
-	sessionPrefix = registers.Members // then Member.Session
-)
 
-func groupKey(name string) string { return groupPrefix + url.PathEscape(name) }
+func groupKey(name string) string { return registers.Groups + url.PathEscape(name) }
 
 func slotKey(name string, number int) string {
-	return slotPrefix + url.PathEscape(name) + "/" + strconv.Itoa(number)
+	return registers.Slots + url.PathEscape(name) + "/" + strconv.Itoa(number)
 }
 
 // Group is what a group reads, and who works on it.
@@ -110,13 +105,13 @@ func (g Group) honors(s Slot, claim uint64) bool {
 
 // write returns the write that stores g, unless the group has changed since it was read.
 func (g Group) write() message.Write {
-	return message.Write{Key: groupKey(g.Name), Value: encode(g), Expected: &g.version}
+	return message.Write{Key: groupKey(g.Name), Value: registers.Encode(g), Expected: &g.version}
 }
 
 // checkSize returns an error unless the group's register has room for the positions of one more layout.
 func (g Group) checkSize() error {
 	const reserve = 12 << 10
-	if len(encode(g)) > message.MaxRegisterBytes-reserve {
+	if len(registers.Encode(g)) > message.MaxRegisterBytes-reserve {
 		return fmt.Errorf("%w: %s has too many members, filters and skips: use fewer members, or wider filters",
 			ErrFull, g.Name)
 	}
@@ -189,7 +184,7 @@ func (s Slot) write(group string) message.Write {
 	p := s.Position
 	p.Cluster = omitted
 	p.FiltersSum = omitted
-	value := encode(storedSlot{
+	value := registers.Encode(storedSlot{
 		Owner: s.owner, Claim: s.Claim, Generation: s.generation, Deletion: s.deletion, Position: p.String(),
 		Committed: s.committed, Moved: s.Moved, Failure: s.Failure,
 	})
@@ -202,8 +197,6 @@ type session struct {
 	Group  string `json:"group"`
 	Member string `json:"member"`
 }
-
-func encode(v any) []byte { return registers.Encode(v) }
 
 // State holds all groups as one node had them at one moment. It is immutable and safe for concurrent use.
 type State struct {
@@ -281,8 +274,8 @@ func (s State) Changed(g Group, slots []Slot) bool {
 
 // Names returns the sorted names of the groups for which wanted returns true.
 func (s State) Names(wanted func(name string) bool) (names []string) {
-	for key := range s.registers.Below(groupPrefix) {
-		if name, err := url.PathUnescape(strings.TrimPrefix(key, groupPrefix)); err == nil && wanted(name) {
+	for key := range s.registers.Below(registers.Groups) {
+		if name, err := url.PathUnescape(strings.TrimPrefix(key, registers.Groups)); err == nil && wanted(name) {
 			names = append(names, name)
 		}
 	}
@@ -293,8 +286,8 @@ func (s State) Names(wanted func(name string) bool) (names []string) {
 // sessions ranges over the IDs and registers of the sessions of all members.
 func (s State) sessions() iter.Seq2[string, raftfsm.Register] {
 	return func(yield func(string, raftfsm.Register) bool) {
-		for key, r := range s.registers.Below(sessionPrefix) {
-			if !yield(strings.TrimPrefix(key, sessionPrefix), r) {
+		for key, r := range s.registers.Below(registers.Members) {
+			if !yield(strings.TrimPrefix(key, registers.Members), r) {
 				return
 			}
 		}
