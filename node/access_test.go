@@ -98,6 +98,8 @@ var httpRights = map[string]string{
 	"DELETE /v1/groups/a/none":                         "noap",
 	"GET /v1/seek/a/none?from=tip":                     "noap",
 	"GET /v1/consumers/a/none":                         "noapscr",
+	"GET /v1/skip/a/none":                              "noap",
+	"POST /v1/skip/a/none?seq=1":                       "noap",
 	"POST /v1/seek/a/none?filter=a/**":                 "noa",
 	"POST /v1/join/a/none?filter=a/**&after=999999999": "noa", // the wrong start ends the response
 	"GET /v1/dead-letters/a/none":                      "noap",
