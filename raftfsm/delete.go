@@ -1,9 +1,9 @@
 package raftfsm
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
-	"slices"
 
 	"chorale/internal/access"
 	"chorale/internal/message"
@@ -34,7 +34,7 @@ type Delete struct {
 	Clock Clock `json:"clock,omitzero"`
 }
 
-// Removed says what a Delete has deleted, without retained messages and copies.
+// Removed says what a Delete has deleted. Retained messages and copies count only if nothing else was left.
 type Removed struct {
 	Topics  uint64
 	End     uint64 // the seq of the deletion, or the last seq of the stream if the command did nothing
@@ -73,14 +73,21 @@ func Victims(
 			if id >= stats.Len() {
 				return
 			}
-			// First includes expired messages. A reader that has missed them can't learn that from the topic any more.
-			first := max(names.First(id), points.Deletions().Of(id))
-			t := retention.Deleted{ID: id, Name: names.Name(id), First: first, Last: stats.At(id).LastSeq}
-			if points.OfID(names, id) <= t.Last && !yield(t) {
+			if t, ok := victim(id, names, stats, points); ok && !yield(t) {
 				return
 			}
 		}
 	}
+}
+
+// victim describes a topic, and reports whether it has a message left.
+func victim(
+	id uint32, names *topic.View, stats *Pages[TopicStats], points *retention.TrimPoints,
+) (retention.Deleted, bool) {
+	// First includes expired messages. A reader that has missed them can't learn that from the topic any more.
+	first := max(names.First(id), points.Deletions().Of(id))
+	t := retention.Deleted{ID: id, Name: names.Name(id), First: first, Last: stats.At(id).LastSeq}
+	return t, points.OfID(names, id) <= t.Last
 }
 
 // doomed is what one filter of a Delete removes.
@@ -88,23 +95,36 @@ type doomed struct {
 	filter string // in canonical form
 	topics []retention.Deleted
 	own    int // how many of them aren't the retained messages of the others
+	// besides has the range of the older messages that the notice must stand for, too. Its release takes those that
+	// earlier deletions hold. And an erasure takes the names that show a reader which messages have expired.
+	besides retention.Notice
 }
 
-// doomedBy returns what c.Filter and each of c.Copies remove. They must be valid.
-func (f *FSM) doomedBy(c Delete) (parts []doomed) {
-	points := f.AllTrimPoints()
-	for _, filter := range append([]string{c.Filter}, c.Copies...) {
-		var part doomed
-		targets, _ := targetsOf(filter)
-		for i, target := range targets {
-			part.topics = slices.AppendSeq(part.topics, Victims(target, f.topics.View(), &f.state.stats, points))
-			if i == 0 {
-				part.filter, part.own = target.Canonical()[0], len(part.topics)
+// doomedBy returns what a valid filter removes.
+func (f *FSM) doomedBy(filter string, erase bool) (part doomed) {
+	names, points := f.topics.View(), f.AllTrimPoints()
+	gone, released := points.Deletions(), points.Stored().Deletions()
+	targets, _ := targetsOf(filter)
+	for i, target := range targets {
+		for id := range names.Matching(target) {
+			t, ok := victim(id, names, &f.state.stats, points)
+			if ok {
+				part.topics = append(part.topics, t)
+			}
+			if erase || gone.Holds(id) {
+				part.besides.Include(max(names.First(id), released.Of(id)), t.Last)
 			}
 		}
-		parts = append(parts, part)
+		if i == 0 {
+			part.filter, part.own = target.Canonical()[0], len(part.topics)
+		}
+		if erase {
+			for n := range gone.ExpiredWithin(target.Canonical()[0]) {
+				part.besides.Include(n.First, n.Last)
+			}
+		}
 	}
-	return parts
+	return part
 }
 
 // needless reports whether c must do nothing because of its AsOf, and returns its result for that case.
@@ -144,7 +164,12 @@ func (f *FSM) deleteTopics(c Delete) error {
 	if err := by.CheckAdmin(c.Filter); err != nil {
 		return err
 	}
-	parts := f.doomedBy(c)
+	var parts []doomed
+	var topics int
+	for _, filter := range append([]string{c.Filter}, c.Copies...) {
+		part := f.doomedBy(filter, c.Erase)
+		parts, topics = append(parts, part), topics+len(part.topics)
+	}
 	if result, ok := f.needless(c, parts); ok {
 		f.scratch.removed = result
 		return nil
@@ -160,7 +185,7 @@ func (f *FSM) deleteTopics(c Delete) error {
 			return err
 		}
 	}
-	f.scratch.removed = Removed{Topics: uint64(parts[0].own), End: notice.Seq, Erasure: notice.Erasure}
+	f.scratch.removed = Removed{Topics: uint64(cmp.Or(parts[0].own, topics)), End: notice.Seq, Erasure: notice.Erasure}
 	if err := f.storeDeletion(c.Clock, notice, parts); err != nil {
 		return f.stop(err).Err
 	}
@@ -182,6 +207,7 @@ func (f *FSM) storeDeletion(now Clock, notice retention.Notice, parts []doomed) 
 			continue
 		}
 		notice.Filter, notice.Time = part.filter, s.clock.time
+		notice.First, notice.Last = part.besides.First, part.besides.Last
 		deletions = deletions.With(notice, part.topics)
 		for _, t := range part.topics {
 			*s.stats.Edit(t.ID) = TopicStats{LastSeq: t.Last}

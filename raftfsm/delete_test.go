@@ -176,3 +176,21 @@ func TestNoticeCoversExpiredMessages(t *testing.T) {
 		t.Errorf("got the notice %+v, want one for the seqs 2 to 4", n)
 	}
 }
+
+// TestNoticeCoversAllThatItHides is for services, which learn from that range that they lack an input.
+func TestNoticeCoversAllThatItHides(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	rule := retention.Rule{Filter: "a/**", Age: 1}
+	f.must(Encode(SetRules{Rules: []retention.Rule{rule}}))
+	f.publishNames(1, "a/forgotten", "a/expired", "b/neighbour", "b/held", "released")
+	f.must(Encode(Trim{Uptime: tick, Points: []RulePoint{{Rule: rule, Seq: 3}}}))
+	f.must(Encode(Forget{Topics: []uint32{0}}))
+	f.must(Encode(Delete{Filter: "b/*", AsOf: 5}))
+	f.delete(Delete{Filter: "released", AsOf: 5})
+	for filter, want := range map[string]uint64{"a/forgotten": 1, "a/expired": 2, "b/held": 4, "released": 0} {
+		seq := f.must(Encode(Delete{Filter: filter, Erase: true})).Removed.End
+		if n := f.fsm.TrimPoints().Deletions().At(seq)[0]; n.First != want || n.Last != want {
+			t.Errorf("got the notice %+v, want one for seq %d", n, want)
+		}
+	}
+}

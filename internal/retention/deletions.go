@@ -82,7 +82,7 @@ func (d *Deletions) copy() Deletions {
 }
 
 // With returns a record that has one more notice, whose Seq must be at least Last. The deletion has removed the given
-// topics, from which With takes the notice's First and Last. Only one goroutine may call With on related records.
+// topics, whose messages With includes in the notice. Only one goroutine may call With on related records.
 func (d *Deletions) With(n Notice, topics []Deleted) *Deletions {
 	next := d.copy()
 	if n.Seq > d.Last() {
@@ -91,9 +91,8 @@ func (d *Deletions) With(n Notice, topics []Deleted) *Deletions {
 	points := make([]TopicPoint, len(topics))
 	for i, t := range topics {
 		points[i] = TopicPoint{ID: t.ID, Seq: n.Seq + 1}
-		n.include(t.First, t.Last)
+		n.Include(t.First, t.Last)
 	}
-	d.includeHeld(&n)
 	next.points = next.points.with(slices.Values(points))
 	// Older records don't see the new element, so the list is copied only if another record has taken its place.
 	if spare := next.notices[len(next.notices):cap(next.notices)]; len(spare) > 0 && spare[0] != nil {

@@ -1,6 +1,7 @@
 package retention
 
 import (
+	"iter"
 	"slices"
 	"strings"
 
@@ -10,6 +11,17 @@ import (
 // ExpiredSince returns the notices of the forgotten topics that had messages after a seq, sorted by Seq. They cover
 // only messages that have expired. The caller must not change them.
 func (d *Deletions) ExpiredSince(seq uint64) []*Notice { return since(d.copy().expired, seq) }
+
+// ExpiredWithin ranges over the notices of the forgotten topics that a filter covers.
+func (d *Deletions) ExpiredWithin(filter string) iter.Seq[*Notice] {
+	return func(yield func(*Notice) bool) {
+		for _, n := range d.ExpiredSince(0) {
+			if overlap(filter, n.Filter) && topic.Covers(filter, n.Filter) && !yield(n) {
+				return
+			}
+		}
+	}
+}
 
 // ExpiredEnds is an index of ExpiredSince by name. For each forgotten topic, it has a point above the topic's last seq.
 // The result stays the same as long as the notices do.

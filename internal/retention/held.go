@@ -41,16 +41,6 @@ func (d *Deletions) OfHeld(id uint32, name string, after uint64) uint64 {
 	return point
 }
 
-// includeHeld widens a new notice to the messages that earlier deletions of its topics hold. A topic loses its messages
-// from the beginning, so the release of the new deletion takes those, too.
-func (d *Deletions) includeHeld(n *Notice) {
-	for _, old := range d.Since(0) {
-		if old.Held && old.Last > 0 && (old.Overlaps(n.Filter) || n.Overlaps(old.Filter)) {
-			n.include(old.First, old.Last)
-		}
-	}
-}
-
 // At returns the notices of the awaited deletion with a seq, or nil.
 func (d *Deletions) At(seq uint64) (list []*Notice) {
 	for _, n := range d.Since(seq - 1) {

@@ -81,14 +81,14 @@ func widen(list []*Notice, levels, limit int) []*Notice {
 	for _, n := range oldest {
 		all.Seq, all.Time, all.Filter = n.Seq, n.Time, Enclose(all.Filter, n.Filter)
 		all.Erasure = max(all.Erasure, n.Erasure)
-		all.include(n.First, n.Last)
+		all.Include(n.First, n.Last)
 	}
 	return append([]*Notice{all}, rest...)
 }
 
-// include adds a range of messages to a notice that is being built.
-func (n *Notice) include(first, last uint64) {
-	if last > 0 {
+// Include adds a range of messages to a notice that is being built. It ignores an empty range.
+func (n *Notice) Include(first, last uint64) {
+	if last >= max(first, 1) {
 		n.First, n.Last = min(cmp.Or(n.First, first), first), max(n.Last, last)
 	}
 }
