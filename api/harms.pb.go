@@ -160,7 +160,7 @@ type PreviewRemovalRequest struct {
 	Hold   string `protobuf:"bytes,3,opt,name=hold,proto3" json:"hold,omitempty"`
 	// For RevokeToken.
 	Token string `protobuf:"bytes,4,opt,name=token,proto3" json:"token,omitempty"`
-	// For CheckObjectsRequest.unpin.
+	// For CheckObjectsRequest.unpin. The place of a backup stands for its pin.
 	Pin           string `protobuf:"bytes,5,opt,name=pin,proto3" json:"pin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

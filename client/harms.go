@@ -27,7 +27,7 @@ func newHarms(list []*api.Harm) (out []Harm) {
 	return out
 }
 
-// Removal names something to delete or to revoke. Set one field.
+// Removal names something to delete or to revoke. Set one field. The place of a backup stands for its pin.
 type Removal struct{ Group, Mirror, Hold, Token, Pin string }
 
 // PreviewRemoval returns whom it would harm to delete a group, a mirror, a hold or a pin, or to revoke a token.

@@ -123,10 +123,22 @@ func (e *erasuresCmd) parseNumber(cmd *cobra.Command, args []string) (err error)
 	return nil
 }
 
+// forgetBackup asks first if the backup would lose its pin.
+func forgetBackup(cmd *cobra.Command, admin *client.Admin, place string) error {
+	harms, err := admin.PreviewRemoval(cmd.Context(), client.Removal{Pin: place})
+	if len(harms) > 0 {
+		err = cli.Confirm(cmd, warnings(harms)+"Forget it?")
+	}
+	if err != nil {
+		return err
+	}
+	return admin.ForgetBackup(cmd.Context(), place)
+}
+
 func (e *erasuresCmd) run(cmd *cobra.Command, c *client.Client, _ []string) error {
 	ctx, admin := cmd.Context(), c.Admin()
 	if e.forget != "" {
-		if err := admin.ForgetBackup(ctx, e.forget); err != nil {
+		if err := forgetBackup(cmd, admin, e.forget); err != nil {
 			return err
 		}
 	}

@@ -325,6 +325,8 @@ func describeSeek(g client.Group, moves bool, effect client.SeekPreview, filters
 	}
 	if !moves {
 		b.WriteString("It keeps its position. It gets no more messages of removed topics, and no older ones of new topics.\n")
+	} else if len(filters) > 0 {
+		b.WriteString("It gets no more messages of removed topics, even those that it hasn't handled.\n")
 	} else if effect == (client.SeekPreview{}) {
 		fmt.Fprintf(&b, "%s would neither skip nor repeat a message.\n", g.Name)
 	}

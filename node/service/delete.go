@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"chorale/api"
@@ -35,6 +36,13 @@ func (s *Session) previewDeletion(
 		return nil, err
 	}
 	v, err := s.replica.AsLeader().PreviewDeletion(ctx, c)
+	if err == nil && v.Topics == 0 { // dead letters can outlive their topics
+		c.Copies, _, err = s.lettersOf(ctx, c.Filter)
+	}
+	if len(c.Copies) > 0 {
+		v, err = s.replica.AsLeader().PreviewDeletion(ctx, c)
+		v.Examples = slices.DeleteFunc(v.Examples, func(name string) bool { return s.token.CheckSubscribe(name) != nil })
+	}
 	if err != nil {
 		return nil, err
 	}

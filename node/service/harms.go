@@ -260,7 +260,8 @@ func (s *Session) previewRemoval(
 	case q.Token != "":
 		err = s.addRevoked(ctx, &out, q.Token)
 	case s.token.Operates():
-		s.addBackups(&out, func(b raftfsm.Backup) bool { return b.Pin == q.Pin }, "becomes unusable")
+		pinned := func(b raftfsm.Backup) bool { return b.Pin == q.Pin || b.Pin != "" && b.Place == q.Pin }
+		s.addBackups(&out, pinned, "becomes unusable")
 	}
 	if err != nil && !errors.Is(err, groups.ErrNotFound) && !errors.Is(err, groups.ErrNoMirror) {
 		return nil, err

@@ -67,6 +67,8 @@ func TestPreviewsNameWhomTheyHarm(t *testing.T) {
 		"hold":    {removal(&api.PreviewRemovalRequest{Hold: "a/out"}), "MIRROR a/out"},
 		"token":   {removal(&api.PreviewRemovalRequest{Token: "team"}), "MIRROR a/out, SERVICE a/service"},
 		"pin":     {removal(&api.PreviewRemovalRequest{Pin: "pin"}), "BACKUP thin"},
+		"thin":    {removal(&api.PreviewRemovalRequest{Pin: "thin"}), "BACKUP thin"},
+		"full":    {removal(&api.PreviewRemovalRequest{Pin: "full"}), ""},
 	} {
 		var got []string
 		for _, h := range c.harms {
@@ -74,6 +76,19 @@ func TestPreviewsNameWhomTheyHarm(t *testing.T) {
 		}
 		if strings.Join(got, ", ") != c.want {
 			t.Errorf("%s: got %v, want %s", name, c.harms, c.want)
+		}
+	}
+}
+
+// The command line and the console delete nothing if the preview has no topic.
+func TestPreviewFindsCopiesThatOutliveTheirTopics(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	r.Publish("on", "both", topic.Retained("both"), topic.Retained("copy"))
+	for filter, want := range map[string]string{"both": "both", "copy": topic.Retained("copy")} {
+		due := must(PreviewDeletion.Do(t.Context(), r.root, &api.PreviewDeletionRequest{Filter: filter}))
+		if done := r.remove(filter, false); due.Topics != 1 || due.Examples[0] != want || done.Topics != 1 {
+			t.Errorf("%s: got the preview %v, and the result %v", filter, due, done)
 		}
 	}
 }

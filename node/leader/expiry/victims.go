@@ -15,7 +15,7 @@ const examples = 5
 // cheapLookups is the number of names up to which a search takes well under a millisecond.
 const cheapLookups = 4096
 
-// Victims describes the topics that a raftfsm.Delete would delete, without their copies.
+// Victims describes the topics that a raftfsm.Delete would delete. Their copies count only if nothing else is left.
 type Victims struct {
 	End             uint64 // the last seq of the stream
 	Last            uint64 // the seq of their newest message
@@ -40,19 +40,24 @@ func (e *Expirer) PreviewDeletion(ctx context.Context, c raftfsm.Delete) (v Vict
 		_, cheap := names.Find(target, cheapLookups)
 		v.Costly = v.Costly || !cheap
 	}
-	for t := range raftfsm.Victims(targets[0], names, &stats, points) {
-		s := stats.At(t.ID)
-		v.Topics++
-		v.Last = max(v.Last, t.Last)
-		v.Messages.High, v.Bytes.High = v.Messages.High+s.Messages, v.Bytes.High+s.Bytes
-		if t.First == points.OfID(names, t.ID) { // none of its messages has expired
-			v.Messages.Low, v.Bytes.Low = v.Messages.Low+s.Messages, v.Bytes.Low+s.Bytes
-		} else {
-			v.Messages.Low++
+	for n, target := range targets {
+		for t := range raftfsm.Victims(target, names, &stats, points) {
+			s := stats.At(t.ID)
+			v.Topics++
+			v.Last = max(v.Last, t.Last)
+			v.Messages.High, v.Bytes.High = v.Messages.High+s.Messages, v.Bytes.High+s.Bytes
+			if t.First == points.OfID(names, t.ID) { // none of its messages has expired
+				v.Messages.Low, v.Bytes.Low = v.Messages.Low+s.Messages, v.Bytes.Low+s.Bytes
+			} else {
+				v.Messages.Low++
+			}
+			if i, _ := slices.BinarySearchFunc(v.Examples, t.Name, topic.Compare); i < examples {
+				v.Examples = slices.Insert(v.Examples, i, t.Name)
+				v.Examples = v.Examples[:min(len(v.Examples), examples)]
+			}
 		}
-		if i, _ := slices.BinarySearchFunc(v.Examples, t.Name, topic.Compare); i < examples {
-			v.Examples = slices.Insert(v.Examples, i, t.Name)
-			v.Examples = v.Examples[:min(len(v.Examples), examples)]
+		if n == 0 && v.Topics > 0 {
+			break
 		}
 	}
 	v.Costly = v.Costly || v.Topics > cheapLookups
