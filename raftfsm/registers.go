@@ -32,6 +32,9 @@ type Register struct {
 	team    access.ID // whose share it uses; see registers.payer
 }
 
+// Team returns the team whose share the register uses.
+func (r Register) Team() access.ID { return r.team }
+
 func (r Register) bytes(key string) int64 {
 	if len(r.Value) == 0 {
 		return 0

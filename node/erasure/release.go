@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/holds"
 	"chorale/raftfsm"
@@ -121,8 +122,21 @@ func (d *Director) release(ctx context.Context, s *holds.Survey, forced raftfsm.
 	return len(list) > 0, nil
 }
 
+// The results of worth. Any device can cause housekeeping, which uses the share of the operators.
+const housekeeping, deletion, erasure = 0, 1, 2
+
+func worth(x holds.Deletion) int {
+	switch {
+	case x.Erasure > 0:
+		return erasure
+	case topic.Reserved(x.Filter):
+		return housekeeping
+	}
+	return deletion
+}
+
 // surplus returns the seqs of the deletions that exceed the limits. Those are the oldest of the teams that have the
-// most, and erasures come last.
+// most, in the order of their worth.
 func surplus(all []holds.Deletion, perTeam, total int) map[uint64]bool {
 	counts := map[uint64]int{}
 	for _, x := range all {
@@ -138,9 +152,9 @@ func surplus(all []holds.Deletion, perTeam, total int) map[uint64]bool {
 		total -= n
 	}
 	dropped := map[uint64]bool{}
-	for _, erasures := range []bool{false, true} {
+	for _, kind := range []int{housekeeping, deletion, erasure} {
 		for _, x := range all {
-			if len(x.Awaits) > 0 && (x.Erasure > 0) == erasures && counts[x.Team] > perTeam {
+			if len(x.Awaits) > 0 && worth(x) == kind && counts[x.Team] > perTeam {
 				dropped[x.Seq] = true
 				counts[x.Team]--
 			}

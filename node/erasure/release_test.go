@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"chorale/internal/retention"
+	"chorale/internal/topic"
 	"chorale/node/holds"
 )
 
@@ -21,6 +22,10 @@ func TestSurplusSparesOtherTeamsAndErasures(t *testing.T) {
 		if got := slices.Sorted(maps.Keys(surplus(s.Deletions, limits[0], limits[1]))); !slices.Equal(got, want) {
 			t.Errorf("with the limits %v: got %v, want %v", limits, got, want)
 		}
+	}
+	s.Deletions[4].Filter = topic.Retained("cleared")
+	if got := surplus(s.Deletions, 3, 7); !got[5] {
+		t.Errorf("a cleared retained message has displaced the deletions %v", got)
 	}
 	if n := notesOf(&s, map[uint64]bool{2: true, 3: true})[holder]; n.lapsed != 3 || !slices.Equal(n.missed, []uint64{9}) {
 		t.Errorf("the hold doesn't record what it has missed: %+v", n)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
@@ -216,6 +217,12 @@ func (s State) Group(name string) (Group, error) {
 			ErrNotFound, name)
 	}
 	return s.decoded.get(name, r)
+}
+
+// Team returns the team that has created a group.
+func (s State) Team(name string) access.ID {
+	r, _ := s.registers.Get(groupKey(name))
+	return r.Team()
 }
 
 func decodeGroup(name string, r raftfsm.Register) (Group, error) {

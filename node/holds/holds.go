@@ -23,8 +23,8 @@ import (
 const maxNameBytes, maxProblemBytes, maxHops = 255, 300, 16
 
 // PerTeam limits the holds of a team, because the leader compares each with all awaited deletions. It doesn't apply to
-// operators.
-const PerTeam = 400
+// operators. A hold counts once more for each weightBytes of its filters, and each of these adds filterBytes.
+const PerTeam, weightBytes, filterBytes = 400, 512, 32
 
 // Kind says who has a hold.
 type Kind string
@@ -178,8 +178,8 @@ func (s Store) Set(ctx context.Context, wanted Hold) (h Hold, err error) {
 // change returns the next value of a hold, and the writes that store it.
 func (s Store) change(ctx context.Context, all raftfsm.Registers, wanted Hold) (Hold, []message.Write, error) {
 	old, err := s.Find(all, wanted)
-	if err == nil && old.version == 0 {
-		err = s.checkRoom(all, wanted.Team)
+	if err == nil && (old.version == 0 || wanted.weight() > old.weight()) {
+		err = s.checkRoom(all, wanted)
 	}
 	if err != nil {
 		return Hold{}, nil, err
@@ -213,15 +213,26 @@ func (s Store) change(ctx context.Context, all raftfsm.Registers, wanted Hold) (
 	return h, []message.Write{h.Write()}, nil
 }
 
-// checkRoom returns an error that wraps registers.ErrFull if a team can't have another hold.
-func (s Store) checkRoom(all raftfsm.Registers, team access.ID) error {
-	if t := s.Policy().ByID(team); t != nil && t.Operator() {
+// weight returns how much of PerTeam a hold uses.
+func (h Hold) weight() int {
+	return 1 + (len(strings.Join(h.Filters, ""))+len(h.Filters)*filterBytes)/weightBytes
+}
+
+// checkRoom returns an error that wraps registers.ErrFull if a hold doesn't fit into the share of its team.
+func (s Store) checkRoom(all raftfsm.Registers, wanted Hold) error {
+	if t := s.Policy().ByID(wanted.Team); t != nil && t.Operator() {
 		return nil
 	}
 	list, err := All(all)
-	if len(slices.DeleteFunc(list, func(h Hold) bool { return h.Team != team })) >= PerTeam {
-		return fmt.Errorf("%w: your team has %d holds: delete unused ones with chorale holds delete",
-			registers.ErrFull, PerTeam)
+	used := wanted.weight()
+	for _, h := range list {
+		if h.Team == wanted.Team && h.key() != wanted.key() {
+			used += h.weight()
+		}
+	}
+	if used > PerTeam {
+		return fmt.Errorf("%w: your team can have %d holds, or fewer with many filters: "+
+			"delete unused ones with chorale holds delete", registers.ErrFull, PerTeam)
 	}
 	return err
 }

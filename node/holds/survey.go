@@ -1,6 +1,7 @@
 package holds
 
 import (
+	"math"
 	"slices"
 	"time"
 
@@ -58,6 +59,8 @@ const (
 	decodeSteps = 50
 	// A deletion that awaits enoughHolders isn't compared with further groups, of which there can be very many.
 	enoughHolders = 250
+	// The groups of a team aren't compared further when they have taken groupSteps. That doesn't apply to operators.
+	groupSteps = 40_000_000
 )
 
 // State is what a survey reads; see raftfsm.FSM.
@@ -88,13 +91,13 @@ func TakeSurvey(state State) (*Survey, error) {
 		holder := s.add(h)
 		holder.Void = h.Revoked(policy)
 		if !holder.Void {
-			s.compare(holder, nil)
+			s.compare(holder, nil, math.MaxInt)
 		}
 	}
 	if len(s.Deletions) == 0 {
 		return s, nil
 	}
-	return s, s.addGroups(groups.StateOf(state.Registers()), services)
+	return s, s.addGroups(groups.StateOf(state.Registers()), policy, services)
 }
 
 func (s *Survey) add(h Hold) *Holder {
@@ -110,7 +113,8 @@ type part struct {
 }
 
 // addGroups adds the groups whose members handle deletions.
-func (s *Survey) addGroups(state groups.State, except map[string]bool) error {
+func (s *Survey) addGroups(state groups.State, policy *access.Policy, except map[string]bool) error {
+	spent := map[access.ID]int{}
 	for _, name := range state.Names(func(name string) bool { return !except[name] }) {
 		s.steps += decodeSteps
 		if g, err := state.Group(name); err == nil && !g.Deletions {
@@ -127,13 +131,18 @@ func (s *Survey) addGroups(state groups.State, except map[string]bool) error {
 			parts = append(parts, part{g.Topics(slot.Number), slot.Position.Seq})
 		}
 		s.steps += len(slots) * decodeSteps
-		s.compare(s.add(h), parts)
+		team, before := state.Team(name), s.steps
+		s.compare(s.add(h), parts, before+groupSteps-spent[team])
+		if t := policy.ByID(team); t == nil || !t.Operator() {
+			spent[team] += s.steps - before
+		}
 	}
 	return nil
 }
 
-// compare adds a holder to the deletions that concern it. Those are exactly the ones whose events it gets.
-func (s *Survey) compare(h *Holder, parts []part) {
+// compare adds a holder to the deletions that concern it. Those are exactly the ones whose events it gets. It
+// stops when s.steps reaches maxSteps.
+func (s *Survey) compare(h *Holder, parts []part, maxSteps int) {
 	filters, err := topic.ParseFilters(h.Filters...)
 	if err != nil { // they were checked before they were stored
 		return
@@ -143,7 +152,7 @@ func (s *Survey) compare(h *Holder, parts []part) {
 		passed = h.Since
 	}
 	audience := retention.Audience{Filters: filters}
-	for i := range s.Deletions {
+	for i := 0; i < len(s.Deletions) && s.steps < maxSteps; i++ {
 		d := &s.Deletions[i]
 		if d.Seq <= passed && (h.Kind != Mirror || d.Seq <= h.Since) || h.Kind == Group && len(d.Awaits) >= enoughHolders {
 			continue

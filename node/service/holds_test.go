@@ -267,5 +267,9 @@ func TestHoldsOfATeamAreLimited(t *testing.T) {
 			t.Fatalf("hold %d: got %v", i, err)
 		}
 	}
+	grown := holds.Hold{Name: "0", Kind: holds.Mirror, Filters: slices.Repeat([]string{"a"}, 100)}
+	if _, err := store.Set(t.Context(), team.asHolder(grown)); err == nil {
+		t.Error("a hold has grown beyond the limit")
+	}
 	r.hold(r.root, api.Hold_MIRROR, "other", 0, "a")
 }

@@ -18,13 +18,20 @@ type Hold struct {
 	Exact func() uint64
 }
 
-// lacks returns the value of notices.needs for a subscriber with these filters.
-func (h *Hold) lacks(filters *topic.Filters) func(n *retention.Notice, after uint64) bool {
-	others := slices.DeleteFunc(slices.Clone(filters.Canonical()), h.covers)
+// lacks returns the value of notices.needs for a subscriber. Its work counts in the steps of that audience.
+func (h *Hold) lacks(reader *retention.Audience) func(n *retention.Notice, after uint64) bool {
+	var others retention.Audience // the subscriber's filters that the hold doesn't cover
+	if list := slices.DeleteFunc(slices.Clone(reader.Filters.Canonical()), h.covers); len(list) > 0 {
+		others.Filters, _ = topic.ParseFilters(list...) // they are a part of a valid set
+	}
 	beyondHold := func(n *retention.Notice) bool {
-		return slices.ContainsFunc(others, func(f string) bool {
-			return n.Overlaps(f) && !(n.Exact() && h.covers(topic.Intersect(f, n.Filter)))
-		})
+		if others.Filters == nil {
+			return false
+		}
+		others.Steps = 0
+		events := others.Deleted(n)
+		reader.Steps += others.Steps
+		return slices.ContainsFunc(events, func(filter string) bool { return !n.Exact() || !h.covers(filter) })
 	}
 	return func(n *retention.Notice, after uint64) bool {
 		switch {
@@ -41,6 +48,6 @@ func (h *Hold) lacks(filters *topic.Filters) func(n *retention.Notice, after uin
 }
 
 func (h *Hold) covers(filter string) bool {
-	return h.Sees.Filters != nil && filter != "" &&
+	return h.Sees.Filters != nil &&
 		slices.ContainsFunc(h.Sees.Filters.Canonical(), func(own string) bool { return topic.Covers(own, filter) })
 }

@@ -30,7 +30,7 @@ type Forgotten struct {
 
 // notices is what a subscription knows about the record of the topics that are gone.
 type notices struct {
-	audience retention.Audience
+	audience *retention.Audience
 	// needs reports whether the subscriber can't do without the messages of a deletion. It is nil if there are no such
 	// deletions. The map has those that noteNeeded has handled.
 	needs  func(n *retention.Notice, after uint64) bool
@@ -48,12 +48,12 @@ func (st *Stream) noticesOf(ctx context.Context, q Request, filters *topic.Filte
 			return notices{}, err
 		}
 	}
-	n := notices{audience: retention.Audience{Filters: filters}}
+	n := notices{audience: &retention.Audience{Filters: filters}}
 	if q.FromOldest || q.Last > 0 { // it asks only for what the cluster keeps
 		q.HistoryEnd = st.gone().Last()
 	}
 	if q.Hold != nil {
-		n.needs = q.Hold.lacks(filters)
+		n.needs = q.Hold.lacks(n.audience)
 	} else if q.StopAtDeleted {
 		n.needs = func(d *retention.Notice, _ uint64) bool { return d.Seq > q.HistoryEnd }
 	}
@@ -69,7 +69,7 @@ func (s *Subscription) noteEvents(after, to uint64) uint64 {
 	if !s.diff {
 		after = max(after, s.Latest)
 	}
-	audience := &s.notices.audience
+	audience := s.notices.audience
 	maxEvents, maxSteps := len(s.events)+eventsPerRead, audience.Steps+stepsPerRead
 	for _, n := range s.stream.gone().Since(after) {
 		if n.Seq > to {
