@@ -30,7 +30,8 @@ chorale settings). Use --now to begin at once. A batch has these states:
 
 An erasure waits for services, mirrors and groups until the hold-deadline; see chorale holds. With
 --now, --wait gives them only some seconds, and then names those that still have copies. If a
-service still needs the messages, it asks whether to erase them anyway.
+service still needs the messages, it asks whether to erase them anyway. Copies don't make the
+command fail, so a script must check that "holds" is empty in the output of --json.
 
 A batch isn't done while a member is down. Start that node, or remove it and destroy its disk.
 It also waits while the object store is fenced, or a pin holds old objects: see chorale objects.
@@ -302,7 +303,7 @@ func describeBatch(b client.ErasureBatch) string {
 	for _, h := range b.Holds {
 		lines = append(lines, describeHolder(h))
 	}
-	return name + ": " + strings.Join(append(lines, b.Filters...), "\n  ") + "\n"
+	return name + ": " + strings.Join(slices.Insert(lines, 1, b.Filters...), "\n  ") + "\n"
 }
 
 func describeHolder(h client.ErasureHold) string {
@@ -315,8 +316,11 @@ func describeHolder(h client.ErasureHold) string {
 	case h.State == client.HoldLate:
 		text = "has missed the deadline: it erases its copies when it continues"
 	}
-	if h.Problem != "" {
+	switch {
+	case h.Problem != "":
 		text += " (" + h.Problem + ")"
+	case h.State != client.HoldKeeps && cmp.Or(h.Erasing...) != 0:
+		text += "\n    its target is still erasing: see chorale delete status there, which also has --now"
 	}
 	return fmt.Sprintf("the %s %s %s", h.Kind, h.Name, text)
 }

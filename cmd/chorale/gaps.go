@@ -33,15 +33,17 @@ func adviseGaps(err error) error {
 
 // printDeleted returns a function that prints a line for each deletion. It limits the inexact ones, which look alike.
 func printDeleted(w io.Writer) func(client.Deletion) {
-	inexact := 0
+	inexact := map[string]bool{}
 	return func(d client.Deletion) {
 		if !d.Exact {
-			inexact++
+			if inexact[d.String()] || len(inexact) > mostReports { // erased dead letters have an event of their own
+				return
+			}
+			inexact[d.String()] = true
 		}
-		switch {
-		case d.Exact || inexact <= mostReports:
+		if d.Exact || len(inexact) <= mostReports {
 			fmt.Fprintln(w, "chorale:", d)
-		case inexact == mostReports+1:
+		} else {
 			fmt.Fprintln(w, "chorale: more deletions without a name follow, and are not listed")
 		}
 	}

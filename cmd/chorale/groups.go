@@ -140,7 +140,8 @@ func newGroupsCmd() *cobra.Command {
 	cli.AddYes(seek)
 	remove := &cobra.Command{
 		Use: "delete NAME", Short: "Delete a group with its positions", Args: cobra.ExactArgs(1),
-		Long: "Delete a group with its positions. Its members stop with an error. No message is deleted.\n" +
+		Long: "Delete a group with its positions. Its members stop with an error. Its inputs and outputs stay,\n" +
+			"but its dead letters can't be retried any more. A service also loses its snapshots and its hold.\n" +
 			"A program that names its filters creates the group again when it restarts, and then starts over.\n\n" +
 			"The command shows what the group hasn't handled, and asks for confirmation. Use --yes in scripts.",
 		Example: "  chorale groups delete shop/billing", ValidArgsFunction: name,

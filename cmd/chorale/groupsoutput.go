@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
 	"chorale/client"
 	"chorale/cmd/internal/cli"
+	"chorale/internal/topic"
 )
 
 // lateAfter is the lag from which on a group is behind or stuck.
@@ -105,7 +107,9 @@ func printGroups(w io.Writer, groups []client.Group) error {
 
 func printGroup(w io.Writer, g client.Group) error {
 	t := cli.Table(w)
-	fmt.Fprintf(t, "group\t%s\nfilters\t%s\n", g.Name, strings.Join(g.Filters, ", "))
+	own := func(filter string) bool { return topic.Covers(topic.OfService(g.Name, "*"), filter) }
+	inputs := slices.DeleteFunc(slices.Clone(g.Filters), own)
+	fmt.Fprintf(t, "group\t%s\nfilters\t%s\n", g.Name, strings.Join(inputs, ", "))
 	if g.Kind == client.GroupOfService || g.Kind == client.GroupOfMQTT {
 		fmt.Fprintf(t, "kind\t%s\n", g.Kind)
 	}
@@ -161,7 +165,7 @@ func stateText(g client.Group) string {
 		}
 		return fmt.Sprintf("stuck: %s hasn't moved for %s; check its member", stalledSlot(g), roughly(g.Lag.Stalled))
 	case "failed":
-		return "failed: the group has given up on messages; see chorale groups dead-letters list " + g.Name
+		return "failed: see chorale groups dead-letters list " + g.Name
 	case "behind":
 		return "behind: the members make progress, but haven't caught up"
 	default:

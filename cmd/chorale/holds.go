@@ -14,20 +14,26 @@ const holdsLong = `List and delete holds. Services and mirrors have copies of wh
 keeps a hold in the cluster that it reads. A deletion waits for the holds that it concerns, at most
 for the hold-deadline (see chorale settings).
 
-Delete the hold of a service or mirror that will never run again, and destroy its copies.`
+If a mirror will never run again, destroy its copies and delete its hold. That has the name of the
+mirror, "@", and the start of its target's ID. For a service, use chorale groups delete, which also
+deletes its snapshots.`
 
 type holdsCmd struct{ adminCmd }
 
 func newHoldsCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "holds", Short: "List the services and mirrors that deletions wait for", Long: holdsLong,
-		Example: "  chorale holds list\n  chorale holds delete shop/billing",
+		Example: "  chorale holds list\n  chorale holds delete shop/copy@f3fb943b2da3f228",
 	}
 	var h holdsCmd
-	list := &cobra.Command{Use: "list", Short: "List the holds, and how many deletions wait for each", Args: cobra.NoArgs}
+	list := &cobra.Command{
+		Use: "list", Short: "List the holds, and how many deletions wait for each", Args: cobra.NoArgs,
+		Long: "List the holds. Each holder has dealt with all deletions up to the seq PASSED. DELETIONS counts\n" +
+			"those that wait for it.",
+	}
 	remove := &cobra.Command{
 		Use: "delete NAME", Short: "Stop waiting for a service or a mirror", Args: cobra.ExactArgs(1),
-		Example: "  chorale holds delete shop/billing", ValidArgsFunction: cobra.NoFileCompletions,
+		Example: "  chorale holds delete shop/copy@f3fb943b2da3f228", ValidArgsFunction: cobra.NoFileCompletions,
 	}
 	cli.AddYes(remove)
 	cmd.AddCommand(h.command(list, h.list), h.command(remove, h.delete))

@@ -1,0 +1,38 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"chorale/client"
+	"chorale/internal/topic"
+)
+
+func TestInexactDeletionsArePrintedOnce(t *testing.T) {
+	var out strings.Builder
+	report := printDeleted(&out)
+	for seq := range uint64(4 * mostReports) {
+		report(client.Deletion{Seq: seq / 2, Filter: "a/**", Erased: true})
+	}
+	report(client.Deletion{Seq: 100, Filter: "a/b", Exact: true})
+	if lines := strings.Split(strings.TrimSpace(out.String()), "\n"); len(lines) != mostReports+2 || lines[0] == lines[1] {
+		t.Errorf("got:\n%s", &out)
+	}
+}
+
+func TestAwaitedMirrorPointsToItsTarget(t *testing.T) {
+	for seq, want := range map[uint64]bool{0: false, 7: true} {
+		h := client.ErasureHold{Hold: client.Hold{Erasing: []uint64{0, seq}}, State: client.HoldAwaited}
+		if text := describeHolder(h); strings.Contains(text, "delete status there") != want {
+			t.Errorf("erasing %d: %s", seq, text)
+		}
+	}
+}
+
+func TestServiceShowsOnlyItsInputs(t *testing.T) {
+	var out strings.Builder
+	g := client.Group{Name: "s", Kind: client.GroupOfService, Filters: []string{topic.OfService("s", "ticks"), "a/*"}}
+	if err := printGroup(&out, g); err != nil || !strings.Contains(out.String(), "filters  a/*\n") {
+		t.Errorf("got %v:\n%s", err, &out)
+	}
+}
