@@ -133,6 +133,8 @@ func (c *consumer) failed(in Input, err error) {
 	text := "a slot is held up: fix the cause, or use chorale groups skip"
 	if c.givesUp(in) {
 		text = "a message becomes a dead letter: see chorale groups dead-letters"
+	} else if c.DeadLetter != "" && in.Topic != "" && c.Attempts > 0 {
+		text = "a message has failed, and is tried again"
 	}
 	slog.Warn(text, "group", c.Group.Name, "slot", in.Slot, "seq", in.Seq, "topic", in.Topic, "attempt", in.Attempt,
 		"error", err)

@@ -64,6 +64,8 @@ class Settings:
         text = "group %s: attempt %d for seq %d (%s) has failed, and "
         if self.gives_up(m):
             text += "it becomes a dead letter: see chorale groups dead-letters"
+        elif self.dead_letter and m.topic and self.attempts:
+            text += "it is tried again"
         else:
             text += "it holds up its slot: fix the cause, or use chorale groups skip"
         _log.warning(text, self.group, m.attempt, m.seq, m.topic or "no message", exc_info=error)
