@@ -49,7 +49,7 @@ func AfterSeq(seq uint64) Start {
 // FromTime begins with the first message whose time is t or later. If there is no such message yet, the subscription
 // waits for one. If you stop before it arrives and then use Resume, the new subscription keeps waiting.
 //
-// If messages since t are deleted, that is a gap. The times of a subtree's deleted messages are lost once
+// If messages since t have expired, that is a gap. The times of a subtree's expired messages are lost once
 // their space is freed. So if t lies between the two messages that are left around them, the subscription
 // reports a gap in any case.
 func FromTime(t time.Time) Start {
