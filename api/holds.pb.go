@@ -94,11 +94,11 @@ type Hold struct {
 	// The seqs of the oldest erasures that a mirror has applied, but that its target hasn't finished, by the number of
 	// mirrors in between. 0 means none. At most 16.
 	ErasingSeqs []uint64 `protobuf:"varint,6,rep,packed,name=erasing_seqs,json=erasingSeqs,proto3" json:"erasing_seqs,omitempty"`
-	// The seq of the newest erasure that a mirror has passed without applying it.
+	// The seq of the newest erasure that the holder has passed without applying it. It never falls.
 	KeptSeq uint64 `protobuf:"varint,7,opt,name=kept_seq,json=keptSeq,proto3" json:"kept_seq,omitempty"`
 	// What the holder wants operators to know. At most 300 printable bytes.
 	Problem string `protobuf:"bytes,8,opt,name=problem,proto3" json:"problem,omitempty"`
-	// The end of the stream when the hold was created, or got wider filters. It can't read what was deleted until then.
+	// The stream's end when the hold was created, or a service widened it. It can't read what was deleted until then.
 	SinceSeq uint64 `protobuf:"varint,9,opt,name=since_seq,json=sinceSeq,proto3" json:"since_seq,omitempty"`
 	// Deletions up to this seq may not have waited for the hold, because its token was revoked, or there were too many.
 	LapsedSeq uint64 `protobuf:"varint,10,opt,name=lapsed_seq,json=lapsedSeq,proto3" json:"lapsed_seq,omitempty"`

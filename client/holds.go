@@ -36,15 +36,15 @@ type Hold struct {
 	// Erasing has the seqs of the oldest erasures that a mirror has applied, but that its target hasn't finished, by the
 	// number of mirrors in between. 0 means none.
 	Erasing []uint64
-	// Kept is the seq of the newest erasure that a mirror has passed without applying it.
+	// Kept is the seq of the newest erasure that the holder has passed without applying it. It never falls.
 	Kept uint64
 	// Problem is shown to operators. It has at most 300 printable bytes.
 	Problem string
 
 	// The cluster sets the other fields.
 
-	// Since is the end of the stream when the hold was created, or got wider filters. It can't read what was deleted
-	// until then.
+	// Since is the end of the stream when the hold was created, or a service's got wider filters. It can't read what was
+	// deleted until then.
 	Since uint64
 	// Lapsed is a seq up to which deletions may not have waited for the hold, because its token was revoked, or there
 	// were too many.

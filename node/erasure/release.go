@@ -184,7 +184,7 @@ func notesOf(s *holds.Survey, dropped map[uint64]bool) map[*holds.Holder]*notes 
 		return n
 	}
 	for _, x := range s.Deletions {
-		for _, h := range x.Mirrors {
+		for _, h := range x.Copiers {
 			if x.Erasure > 0 && (!h.Concerned.Has(x.Erasure) || h.Keeps && !h.Missed.Has(x.Erasure)) {
 				n := of(h, x, h.Keeps)
 				n.concerned = append(n.concerned, x.Erasure)

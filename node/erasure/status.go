@@ -164,7 +164,7 @@ func (s Status) targetDeadline(r *Report) int64 {
 func (s Status) addKept(r *Report, about raftfsm.Numbers) {
 	keeps := map[*holds.Holder]bool{} // the leader hasn't noted these in the holds yet
 	for _, x := range s.Survey.Deletions {
-		for _, h := range x.Mirrors {
+		for _, h := range x.Copiers {
 			keeps[h] = keeps[h] || about.Has(x.Erasure) && (h.Keeps || h.Kept >= x.Seq)
 		}
 	}

@@ -51,8 +51,8 @@ type Hold struct {
 	// Opening means that Since isn't final; see Store.Set.
 	Opening bool   `json:"opening,omitzero"`
 	Lapsed  uint64 `json:"lapsed,omitzero"`
-	// The leader notes erasures here before it forgets their filters. Concerned has those that overlap a mirror's
-	// filters. Missed has those that have stopped waiting for the holder, which hadn't applied them.
+	// The leader notes erasures here before it forgets their filters. Concerned has those whose Copiers have the
+	// holder. Missed has those that have stopped waiting for the holder, which hadn't applied them.
 	Concerned raftfsm.Numbers `json:"concerned,omitempty"`
 	Missed    raftfsm.Numbers `json:"missed,omitempty"`
 
@@ -133,8 +133,8 @@ func (h Hold) check() error {
 		problem = "a hold belongs to a service or a mirror"
 	case len(h.Filters) == 0:
 		problem = "a hold needs at least one filter"
-	case h.Kind != Mirror && (h.Keeps || h.Kept > 0 || len(h.Erasing) > 0):
-		problem = "only a mirror can keep copies, or erase them in a target"
+	case h.Kind != Mirror && (h.Keeps || len(h.Erasing) > 0):
+		problem = "only a mirror can keep all copies, or erase them in a target"
 	case len(h.Erasing) > maxHops:
 		problem = fmt.Sprintf("a hold can have at most %d seqs of unfinished erasures", maxHops)
 	case len(h.Problem) > maxProblemBytes || strings.ContainsFunc(h.Problem, unicode.IsControl):
@@ -193,9 +193,9 @@ func (s Store) change(ctx context.Context, all raftfsm.Registers, wanted Hold) (
 			failure.ErrInvalid, wanted.Passed, end)
 	}
 	h := wanted
-	h.Passed = max(old.Passed, wanted.Passed)
+	h.Passed, h.Kept = max(old.Passed, wanted.Passed), max(old.Kept, wanted.Kept)
 	h.Since, h.Lapsed, h.Concerned, h.Missed = old.Since, old.Lapsed, old.Concerned, old.Missed
-	h.Opening = !old.covers(h.Filters)
+	h.Opening = old.version == 0 || h.OfService() && !old.covers(h.Filters) // a mirror reads no held messages
 	if h.Opening || old.Opening {
 		h.Since = end
 	}

@@ -17,8 +17,8 @@ type Deletion struct {
 	*retention.Notice // the first of its notices
 	// Awaits has the holders that haven't passed it, and Needs those of them that need its messages for a restart.
 	Awaits, Needs []*Holder
-	// Mirrors has all mirrors that may have copied its messages, whether or not they are awaited.
-	Mirrors []*Holder
+	// Copiers may have its messages even after they have passed it: mirrors, and services that may have skipped it.
+	Copiers []*Holder
 }
 
 // AwaitedServices counts the services in d.Awaits.
@@ -154,12 +154,13 @@ func (s *Survey) compare(h *Holder, parts []part, maxSteps int) {
 	audience := retention.Audience{Filters: filters}
 	for i := 0; i < len(s.Deletions) && s.steps < maxSteps; i++ {
 		d := &s.Deletions[i]
-		if d.Seq <= passed && (h.Kind != Mirror || d.Seq <= h.Since) || h.Kind == Group && len(d.Awaits) >= enoughHolders {
+		copier := h.Kind == Mirror && d.Seq > min(passed, h.Since) || h.OfService() && d.Seq <= h.Kept
+		if d.Seq <= passed && !copier || h.Kind == Group && len(d.Awaits) >= enoughHolders {
 			continue
 		}
 		last, concerned := s.concerns(i, &audience)
-		if concerned && h.Kind == Mirror {
-			d.Mirrors = append(d.Mirrors, h)
+		if concerned && copier {
+			d.Copiers = append(d.Copiers, h)
 		}
 		if !concerned || d.Seq <= passed || h.Keeps || parts != nil && !s.awaitsPart(i, filters, parts) {
 			continue
