@@ -37,7 +37,8 @@ type manifest struct {
 	Inputs  string `json:"inputs"` // see config.inputs
 	Seq     uint64 `json:"seq"`    // of the mark
 	lineage
-	Shelf  int    `json:"shelf"` // which topic has the chunks; each version has its own
+	Kept   uint64 `json:"kept,omitzero"` // see erasures
+	Shelf  int    `json:"shelf"`         // which topic has the chunks; each version has its own
 	First  uint64 `json:"first_chunk"`
 	Last   uint64 `json:"last_chunk"`
 	Bytes  int64  `json:"bytes"`

@@ -10,6 +10,9 @@ import (
 	"chorale/client"
 )
 
+// erasures has the seq of the last erasure that a replica has passed, and of the last one that an operator has skipped.
+type erasures struct{ last, kept uint64 }
+
 // heldAfter returns the seq after which deletions don't hide their messages from the replica.
 func (f *follower[S]) heldAfter() uint64 {
 	switch hold := f.judge.hold; {
@@ -44,7 +47,10 @@ func (f *follower[S]) admit(ctx context.Context, e *entry) (bool, error) {
 		return false, nil
 	}
 	if e.deletions[0].Erased {
-		f.erased = e.Seq
+		f.erasures.last = e.Seq
+		if f.replica.skips.has(e.Seq, cause{seq: e.Seq}) {
+			f.erasures.kept = e.Seq
+		}
 	}
 	f.progress.update(func(v *view) {
 		v.wanted = e.Seq
@@ -76,7 +82,7 @@ func (f *follower[S]) checkInexact(ctx context.Context, d client.Deletion) error
 	case d.Seq > max(hold.Passed, hold.Lapsed): // it would be exact if it concerned the service
 		return nil
 	case d.Seq <= f.judge.excused:
-		f.erased = d.Seq
+		f.erasures.last = d.Seq
 		f.progress.update(func(v *view) { v.lineage = newLineage() })
 		return nil
 	}

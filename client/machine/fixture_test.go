@@ -220,7 +220,7 @@ func (f *fixture) delete(name string, erase bool) uint64 {
 func (f *fixture) awaitHold(seq uint64) {
 	f.t.Helper()
 	f.eventually("the hold to advance", func() bool {
-		hold, err := advanceHold(f.ctx, f.config(), 0)
+		hold, err := findHold(f.ctx, f.config())
 		return err == nil && hold.Passed >= seq
 	})
 }

@@ -24,11 +24,11 @@ const (
 // follower applies the history to the replica of a service. It implements reader.
 type follower[S State] struct {
 	*Service[S]
-	judge  *judge
-	origin origin
-	begin  time.Time
-	scout  *scout // nil unless another version may be active
-	erased uint64 // the seq of the last erasure
+	judge    *judge
+	origin   origin
+	begin    time.Time
+	scout    *scout // nil unless another version may be active
+	erasures erasures
 }
 
 // run always returns an error.
@@ -146,7 +146,7 @@ func (f *follower[S]) onMark(ctx context.Context, d client.Delivery) {
 		f.config.Logger.Error("Save has failed, so the state isn't compared with the snapshot", "error", img.err)
 	}
 	f.progress.update(func(v *view) {
-		img.lineage, img.erased = v.lineage, f.erased
+		img.lineage, img.erasures = v.lineage, f.erasures
 		if mine && v.Claim == m.Claim {
 			v.image = img
 		}
@@ -162,7 +162,11 @@ func (f *follower[S]) onMark(ctx context.Context, d client.Delivery) {
 // computed from other events, the snapshot wins.
 func (f *follower[S]) onCatalog(list catalog) error {
 	m := list.newest()
-	if list.seq <= f.origin.catalog.seq || !f.config.isOwn(m) {
+	if list.seq <= f.origin.catalog.seq {
+		return nil
+	}
+	if !f.config.isOwn(m) { // if this instance takes over, a restart must not take it for a new version
+		f.progress.update(func(v *view) { v.wanted = list.seq })
 		return nil
 	}
 	now := f.progress.snapshot()

@@ -36,7 +36,7 @@ type standing struct {
 	skips        skips
 	members      int
 	failed       bool // an instance has reported an obstacle
-	otherFilters bool // the group and the hold still have those of another version
+	otherFilters bool // the group has those of another version
 }
 
 // createGroup creates the service's group if necessary.
@@ -79,13 +79,20 @@ func rereadGroup(ctx context.Context, c *config, known skips) (standing, error) 
 	return now, err
 }
 
-// advanceHold tells the cluster that the service needs no deleted message up to a seq. It creates the hold if
-// necessary.
-func advanceHold(ctx context.Context, c *config, passed uint64) (hold client.Hold, err error) {
+// advanceHold tells the cluster that the service needs no deleted message before its newest snapshot, if any.
+// If that has other inputs, their erasures must still wait, so the hold also keeps its filters.
+func advanceHold(ctx context.Context, c *config, newest manifest) (hold client.Hold, err error) {
+	if newest.Seq > 0 && newest.Inputs != c.inputs {
+		if hold, err = findHold(ctx, c); err != nil {
+			return hold, err
+		}
+	}
+	wanted := client.Hold{
+		Name: c.Name, Kind: client.ServiceHold, Filters: append(hold.Filters, c.Filters...),
+		Passed: newest.Seq, Kept: newest.Kept,
+	}
 	err = retry(ctx, func() (err error) {
-		hold, err = c.client.Hold(ctx, client.Hold{
-			Name: c.Name, Kind: client.ServiceHold, Filters: c.Filters, Passed: passed,
-		})
+		hold, err = c.client.Hold(ctx, wanted)
 		return err
 	})
 	return hold, err
@@ -105,14 +112,12 @@ func findHold(ctx context.Context, c *config) (found client.Hold, err error) {
 	return found, err
 }
 
-// openHold returns the service's hold. It leaves the filters of another version alone, which may be active.
-func openHold(ctx context.Context, c *config, group standing) (client.Hold, error) {
-	if group.otherFilters {
-		if hold, err := findHold(ctx, c); err != nil || hold.Name != "" {
-			return hold, err
-		}
+// openHold finds or creates the service's hold. Only the active instance changes it.
+func openHold(ctx context.Context, c *config) (client.Hold, error) {
+	if hold, err := findHold(ctx, c); err != nil || hold.Name != "" {
+		return hold, err
 	}
-	return advanceHold(ctx, c, 0)
+	return advanceHold(ctx, c, manifest{})
 }
 
 // watchCommits lets a standby drop the outputs that the active instance has committed. An idle standby asks nothing.
@@ -138,7 +143,8 @@ func watchCommits(ctx context.Context, c *config, p *progress, known skips) erro
 
 // join makes the instance a member of the group. It waits until the instance is live, so that one that is still
 // recovering doesn't take the place of a warm standby. Only an instance that can't go on joins earlier: it needs the
-// claim to commit, or to report an obstacle.
+// claim to commit, or to report an obstacle. But with other filters it would displace all members, so then it waits
+// until there are none.
 func join(ctx context.Context, c *config, p *progress, known skips) error {
 	if !p.await(ctx, func(v *view) bool { return v.Live || p.full(v) || v.obstacle != nil }) {
 		return ctx.Err()
@@ -147,6 +153,12 @@ func join(ctx context.Context, c *config, p *progress, known skips) error {
 		group, err := rereadGroup(ctx, c, known) // a group that was deleted meanwhile must not come back
 		if err != nil {
 			return err
+		}
+		if group.otherFilters && group.members > 0 && p.snapshot().obstacle != nil {
+			if !wait.Sleep(ctx, pollEvery) {
+				return ctx.Err()
+			}
+			continue
 		}
 		o := c.group()
 		o.From = client.AfterSeq(group.committed)

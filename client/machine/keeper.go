@@ -119,7 +119,7 @@ func (k *keeper) release(ctx context.Context, list catalog) {
 		err = errors.Join(err, k.trim(ctx, list, shelf))
 	}
 	if err == nil {
-		_, err = advanceHold(ctx, k.config, list.newest().Seq)
+		_, err = advanceHold(ctx, k.config, list.newest())
 	}
 	if err != nil && ctx.Err() == nil {
 		k.Logger.Error("can't delete old snapshots, so erasures wait for the next one", "error", err)

@@ -32,7 +32,7 @@ type view struct {
 	obstacle               *obstacle // why no more messages are applied
 
 	lineage        lineage
-	wanted         uint64    // the seq of the last deletion, or of the last request for a snapshot
+	wanted         uint64    // the seq of the last deletion, request for a snapshot, or catalog of another version
 	endangered     uint64    // the seq of a snapshot that retention will soon make useless
 	image          *image    // for the active instance to store
 	images         []image   // of the last marks, without their bytes; only appended to

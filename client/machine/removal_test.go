@@ -23,20 +23,24 @@ func TestRemoval(t *testing.T) {
 		t.Skip("waits for retention")
 	}
 	scenarios(t, map[string]func(*fixture){
-		"a new service takes what is left":   newServiceTakesWhatIsLeft,
-		"versions, and an erasure":           rollbackAndErasure,
-		"instances of a version converge":    instancesConverge,
-		"a standby lags behind the hold":     laggingStandby("1"),
-		"a new version lags behind the hold": laggingStandby("2"),
-		"deletions share snapshots":          deletionsShareSnapshots,
-		"held inputs bring nothing back":     nothingComesBack,
-		"expired inputs":                     expiredInputs,
-		"replaced inputs":                    replacedInputs,
-		"a loss before the first snapshot":   lossBeforeFirstSnapshot,
-		"lost snapshots":                     lostSnapshots,
-		"snapshots stay ahead of retention":  aheadOfRetention,
-		"a late snapshot is refused":         lateSnapshot,
-		"a deleted service leaves no topics": deletedService,
+		"a new service takes what is left":    newServiceTakesWhatIsLeft,
+		"versions, and an erasure":            rollbackAndErasure,
+		"instances of a version converge":     instancesConverge,
+		"a standby lags behind the hold":      laggingStandby("1"),
+		"a new version lags behind the hold":  laggingStandby("2"),
+		"deletions share snapshots":           deletionsShareSnapshots,
+		"held inputs bring nothing back":      nothingComesBack,
+		"expired inputs":                      expiredInputs,
+		"replaced inputs":                     replacedInputs,
+		"a loss before the first snapshot":    lossBeforeFirstSnapshot,
+		"a skipped erasure names the service": skippedErasure,
+		"a version takes over again":          versionReturns,
+		"a broken version displaces nobody":   brokenVersion,
+		"erasures await former inputs":        formerInputs,
+		"lost snapshots":                      lostSnapshots,
+		"snapshots stay ahead of retention":   aheadOfRetention,
+		"a late snapshot is refused":          lateSnapshot,
+		"a deleted service leaves no topics":  deletedService,
 	})
 }
 
@@ -99,6 +103,67 @@ func rollbackAndErasure(f *fixture) {
 		}
 	}
 	f.checkOutputs()
+}
+
+func skippedErasure(f *fixture) {
+	f.startHooked(hooked{apply: func(*Event) { panic("no payload") }}).awaitSnapshot(0)
+	result, err := f.client.Admin().Erase(f.ctx, f.base+"/in/alice")
+	must(f.t, err)
+	f.skip("no payload")
+	f.awaitHold(result.Seq)
+	f.eventually("the release", func() bool {
+		must(f.t, f.client.Admin().BeginErasures(f.ctx))
+		return !f.isExact(result.Seq)
+	})
+	status, err := f.client.Admin().Erasure(f.ctx, result.Erasure)
+	if h := status.Holds; len(h) != 1 || h[0].State != client.HoldKeeps {
+		f.t.Errorf("the erasure names %+v, %v", h, err)
+	}
+}
+
+// versionReturns rolls back to a standby, whose snapshots the other version has dropped.
+func versionReturns(f *fixture) {
+	old := f.start()
+	old.awaitSnapshot(0)
+	f.options.Filters = append(f.options.Filters, f.base+"/more")
+	next := f.start()
+	seq := next.awaitSnapshot(0)
+	next.stop()
+	old.awaitSnapshot(seq)
+}
+
+func brokenVersion(f *fixture) {
+	f.sendTo(f.base+"/more", "nothing")
+	old := f.start()
+	old.awaitSnapshot(0)
+	claim, end := old.Status().Claim, f.settle(old)
+	f.options.Filters = append(f.options.Filters, f.base+"/more")
+	f.startHooked(hooked{apply: func(*Event) { panic("a bug") }})
+	old.awaitSnapshot(end) // which the new version asks for
+	if f.settle(old); old.Status().Claim != claim {
+		f.t.Error("the working version has lost its claim")
+	}
+	old.stop()
+	f.failure("a bug")
+}
+
+// formerInputs erases what only the snapshots of the previous version have.
+func formerInputs(f *fixture) {
+	f.runOnce()
+	f.options.Filters = []string{f.base + "/more"}
+	saving, resume := wait.NewSignal(), make(chan struct{})
+	defer close(resume)
+	f.startHooked(hooked{save: func(io.Writer) error {
+		saving.Notify()
+		<-resume
+		return nil
+	}})
+	wait.For(f.ctx, saving)
+	f.start().awaitLive()
+	f.sendAndDelete(true, "nothing")
+	if hold, err := findHold(f.ctx, f.config()); hold.Deletions != 1 {
+		f.t.Errorf("the erasure doesn't await %+v, %v", hold, err)
+	}
 }
 
 // instancesConverge starts a new version before and after a deletion. The first instance to be active decides.

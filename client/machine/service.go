@@ -185,7 +185,7 @@ func (s *Service[S]) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	hold, err := openHold(ctx, c, group) // before the catalog is read, so the newest snapshot isn't behind it
+	hold, err := openHold(ctx, c) // before the catalog is read, so the newest snapshot isn't behind it
 	if err != nil {
 		return err
 	}

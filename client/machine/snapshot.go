@@ -141,15 +141,15 @@ func (r *chunkReader) nextChunk() error {
 
 // image is the result of Save at a mark. Only the instance that will store it keeps the bytes.
 type image struct {
-	seq     uint64
-	events  int // see replica.events
-	lineage lineage
-	erased  uint64 // the seq of the last erasure, if the replica has seen it
-	sha256  string
-	bytes   int64
-	blocks  [][]byte
-	took    time.Duration
-	err     error
+	seq      uint64
+	events   int // see replica.events
+	lineage  lineage
+	erasures erasures
+	sha256   string
+	bytes    int64
+	blocks   [][]byte
+	took     time.Duration
+	err      error
 }
 
 func takeImage[S State](ctx context.Context, r *replica[S], keep bool) *image {
@@ -210,7 +210,7 @@ func upload(ctx context.Context, c *config, img *image) (catalog, error) {
 	defer p.Close(ctx)
 	m := manifest{
 		Version: c.Version, Inputs: c.inputs, Seq: img.seq, lineage: img.lineage, Shelf: old.shelfFor(c.Version),
-		Bytes: img.bytes, SHA256: img.sha256,
+		Bytes: img.bytes, SHA256: img.sha256, Kept: img.erasures.kept,
 	}
 	fence := &client.Unchanged{Filters: []string{c.marks}, Since: img.seq}
 	var results []*client.Result
@@ -227,7 +227,7 @@ func upload(ctx context.Context, c *config, img *image) (catalog, error) {
 		}
 		m.First, m.Last = cmp.Or(m.First, ack.Seq), ack.Seq
 	}
-	next := old.with(m, img.erased)
+	next := old.with(m, img.erasures.last)
 	payload, err := json.Marshal(next)
 	if err != nil {
 		return catalog{}, err
