@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -35,7 +36,7 @@ type MirrorOptions struct {
 	// lead from one cluster to another. Those that come from the target are skipped in any case, but see CopyBack.
 	LocalOnly bool
 	// CopyBack also copies the messages that come from the target, to bring back what was deleted there by mistake. It
-	// needs UntilTip, because two such mirrors would copy without end.
+	// needs UntilTip, because two such mirrors would copy without end. It implies KeepCopies.
 	CopyBack bool
 	// KeepCopies makes the mirror pass deletions and erasures without repeating them in the target. The status of each
 	// erasure in the source then names the mirror.
@@ -120,7 +121,7 @@ func OpenMirror(ctx context.Context, source, target *Client, o MirrorOptions) (*
 	if err != nil {
 		return nil, err
 	}
-	o.Filters = filters
+	o.Filters, o.KeepCopies = filters, o.KeepCopies || o.CopyBack
 	h := &mirrorHolder{source: source, target: target, options: o, instance: rand.Text(), moved: wait.NewSignal()}
 	w := &mirrorWriter{client: target, options: o, instance: h.instance, waits: newWaiter(o.OnTargetWait), holder: h}
 	opened, err := o.open(ctx, source, w)
@@ -139,13 +140,14 @@ func OpenMirror(ctx context.Context, source, target *Client, o MirrorOptions) (*
 		o.warn(MirrorKept, 0, "%s", hold.Problem)
 	}
 	if hold.Lapsed > opened.Seq && !o.KeepCopies {
-		o.warn(MirrorKept, hold.Lapsed, "the source has forgotten deletions up to seq %d, because too many awaited this "+
-			"mirror: the target may keep their copies", hold.Lapsed)
+		o.warn(MirrorKept, hold.Lapsed, "the source may have forgotten deletions up to seq %d, because too many awaited "+
+			"this mirror, or its token was revoked: the target may keep their copies", hold.Lapsed)
 	}
 	w.outbox = newOutbox(state.Position)
 	r := &mirrorReader{
 		options: o, outbox: w.outbox, copier: o.copier(opened), recordsPublisher: opened.RecordsPublisher,
 		began: opened.BeganSeq, awaitedAfter: max(hold.Since, hold.Passed), passed: state.Position.Seq,
+		firstTarget: opened.Hold[strings.LastIndex(opened.Hold, "@")+1:],
 	}
 	r.sub, err = source.Subscribe(ctx, SubscribeOptions{
 		From: Resume(state.Position), Name: "mirror " + o.Name, Hold: opened.Hold, UntilTip: o.UntilTip, Compress: o.Compress,

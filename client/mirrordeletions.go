@@ -40,22 +40,19 @@ func (r *mirrorReader) takeDeletion(ctx context.Context, events []Deletion) erro
 	via := strings.TrimPrefix(d.Via+","+r.copier.source, ",")
 	var filters []string
 	var kept bool
-	switch {
+	switch objection := r.objection(d, via); {
 	case d.Seq <= min(r.began, r.awaitedAfter), r.copier.route(d.Via) != routeCopy:
-	case !d.Exact: // it is wider than what was deleted, and didn't await this mirror, unless the hold has lapsed
-	case d.Seq > r.began && len(events) == 1 && clearsRetained(d):
+	case !d.Exact && d.Seq > r.awaitedAfter: // it would be exact if it concerned this mirror, unless the hold has lapsed
+	case objection == "" && len(events) == 1 && clearsRetained(d):
 		if err := r.hold(ctx, emptyRetained(d)); err != nil {
 			return err
 		}
 	case r.options.KeepCopies:
 		kept = true
-	case d.Seq <= r.began:
+	case objection != "":
 		kept = true
-		r.options.warn(MirrorKept, d.Seq, "didn't repeat the deletion at seq %d, which is older than the mirror: "+
-			"the target may have copies from an earlier mirror of this name", d.Seq)
-	case message.Hops(via) == 0:
-		kept = true
-		r.options.warn(MirrorKept, d.Seq, "didn't repeat the deletion at seq %d, which has passed too many mirrors", d.Seq)
+		r.options.warn(MirrorKept, d.Seq, "didn't repeat the deletion at seq %d, which %s: "+
+			"if the target has its topics, decide there whether to delete them", d.Seq, objection)
 	default:
 		for _, e := range events {
 			filters = append(filters, topic.PrefixedFilters(r.copier.prefix, e.Filter)...)
@@ -72,6 +69,21 @@ func (r *mirrorReader) takeDeletion(ctx context.Context, events []Deletion) erro
 	}
 	r.held.lastDeletion = d.Seq
 	return r.pass(ctx, d.Position())
+}
+
+// objection says why a deletion must not be repeated, or returns "".
+func (r *mirrorReader) objection(d Deletion, via string) string {
+	switch {
+	case !d.Exact:
+		return "the source no longer knows exactly, because the target was restored or the hold was deleted"
+	case d.Seq <= r.began:
+		return "has awaited an earlier mirror of this name"
+	case strings.Contains(d.Via, r.firstTarget): // it may be the reason for the restore
+		return "was made in the target before that was restored"
+	case message.Hops(via) == 0:
+		return "has passed too many mirrors"
+	}
+	return ""
 }
 
 // clearsRetained reports whether a deletion removes a single retained message, as the source does when that was cleared

@@ -3,6 +3,8 @@ package client_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -172,4 +174,71 @@ func TestClearingDoesNotReturn(t *testing.T) {
 	})
 	a.check(a.copyFrom(b, client.MirrorOptions{}))
 	a.wantRetained("alarm", "on")
+}
+
+func TestCopyBackDeletesNothing(t *testing.T) {
+	t.Parallel()
+	prod, standby := newSite(t), newSite(t)
+	standby.add("x")
+	prod.check(prod.copyFrom(standby, client.MirrorOptions{CopyBack: true}))
+	standby.delete("x")
+	prod.check(prod.copyFrom(standby, client.MirrorOptions{CopyBack: true}))
+	prod.want("x")
+}
+
+func TestMirrorReportsMissedErasures(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	var w warnings
+	a.add("x", "y")
+	b.check(b.copyFrom(a, client.MirrorOptions{Filters: []string{"x", "y"}}))
+	number := a.erase("x")
+	var hold string
+	for range 2 { // the first new mirror has wider filters
+		old, err := b.DeleteMirror(t.Context(), "m")
+		b.check(err)
+		hold = old.Hold
+		b.check(b.copyFrom(a, client.MirrorOptions{From: client.AfterSeq(old.Position.Seq), OnWarning: w.add}))
+		if h := a.erasure(number).Holds; len(h) != 1 || h[0].State != client.HoldKeeps {
+			t.Errorf("the erasure names %+v", h)
+		}
+	}
+	w.want(t, "kept")
+
+	_, err := a.DeleteHold(t.Context(), client.Hold{Name: hold})
+	a.check(err)
+	number = a.erase("y")
+	a.until("the erasure has lost its name", func() bool {
+		a.check(a.Admin().BeginErasures(t.Context()))
+		return a.erasure(number).State == client.ErasureDone
+	})
+	b.check(b.copyFrom(a, client.MirrorOptions{OnWarning: w.add}))
+	w.want(t, "kept kept")
+	b.want("x y")
+}
+
+func TestMirrorWaitsForRoomToErase(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	first := b.erase("none") // the next batch is far away
+	b.until("a batch begins", func() bool { return b.erasure(first).State != client.ErasureWaiting })
+	team := b.as(client.Rights{Admin: []string{"p/**"}})
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	m, err := team.open(a, client.MirrorOptions{Name: "p/m", Prefix: "p", OnTargetWait: func(w client.Wait) {
+		if strings.Contains(fmt.Sprint(w.Err), "too many erasures") {
+			cancel()
+		}
+	}})
+	b.check(err)
+	for n := range 110 {
+		a.erase(fmt.Sprint("*/", n))
+	}
+	b.wantError(m.Run(ctx), context.Canceled, "")
 }

@@ -45,6 +45,7 @@ type mirrorReader struct {
 
 	began        uint64     // see api.Mirror.BeganSeq
 	awaitedAfter uint64     // later deletions await the mirror's hold
+	firstTarget  string     // the target's ID when the mirror began; a restore gives it another one
 	deletions    []Deletion // those that the current read has passed
 
 	held     copies

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"chorale/api"
 	"chorale/internal/access"
@@ -13,8 +14,12 @@ import (
 	"chorale/node/groups"
 	"chorale/node/holds"
 	"chorale/node/replica"
+	"chorale/node/service/quota"
 	"chorale/raftfsm"
 )
+
+// fullQueuePause is how long a mirror waits before it tries an erasure again for which there was no room.
+const fullQueuePause = 10 * time.Second
 
 func (s *Session) deleteCopies(ctx context.Context, q *api.DeleteCopiesRequest) (*api.DeleteCopiesResponse, error) {
 	if err := cmp.Or(s.admitMirror(q.Name), s.replica.Raft().CheckLeader()); err != nil {
@@ -39,6 +44,9 @@ func (s *Session) deleteCopies(ctx context.Context, q *api.DeleteCopiesRequest) 
 		d.Delete = func(writes []message.Write) error {
 			c.Erase, c.Via, c.Writes = q.Erase, q.Via, writes
 			_, err := s.commitDeletion(ctx, c, nil)
+			if errors.Is(err, raftfsm.ErrErasuresFull) { // the next batch makes room, so the mirror waits
+				return &quota.Throttled{Text: err.Error(), RetryAfter: fullQueuePause}
+			}
 			return err
 		}
 	}
