@@ -158,9 +158,11 @@ func (x meetings) consumers(r Run) {
 		case g.due(in):
 			x.read(groups, in, len(outputs) > 0)
 		}
-		repeats := func(k history.Seek) bool { return k.To < in.Seq && in.Seq <= k.From && k.Latest != ^uint64(0) }
-		if len(outputs) > 1 || len(outputs) == 1 && len(g.Seeks) == 1 && repeats(g.Seeks[0]) {
-			x.read(seeks, in, len(outputs) > 1)
+		if n := len(g.Seeks); n > 0 && len(outputs) > 0 {
+			k := g.Seeks[n-1]
+			if len(outputs) > 1 || k.To < in.Seq && outputs[0] <= k.Earliest && k.Latest != ^uint64(0) {
+				x.read(seeks, in, len(outputs) > 1)
+			}
 		}
 	}
 	for _, in := range model.Between(s.inputs, 0, w.SumsDone) {

@@ -58,8 +58,9 @@ func (d *device) run(ctx context.Context) error {
 			return nil
 		case n == 0:
 			l.disconnect()
-		case n == 1:
+		case n == 1: // meanwhile, messages can be removed before the session gets them
 			l.close()
+			d.stayAway()
 		default:
 			old = l
 		}
@@ -69,6 +70,14 @@ func (d *device) run(ctx context.Context) error {
 	}
 	return fmt.Errorf("%s has %d messages in flight; subscribed: %v; received its last message: %v",
 		d.id, len(d.inFlight), d.subscribed, d.ended)
+}
+
+// stayAway waits for a while, or until the faults end.
+func (d *device) stayAway() {
+	select {
+	case <-time.After(upTo(d.rng, longestStay)):
+	case <-d.fleet.calmed:
+	}
 }
 
 func (d *device) done() bool {

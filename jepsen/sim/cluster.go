@@ -562,7 +562,7 @@ func (m *machine) stop() {
 	if p.log.Err() != nil && m.incarnation.Load() == incarnation {
 		m.disk.Recover() // see machine.handleExit
 	}
-	if p.err != nil && !m.wasRemoved(p.err) && !m.excused.Load() && m.incarnation.Load() == incarnation {
+	if p.err != nil && m.incarnation.Load() == incarnation && !m.wasRemoved(p.err) && !m.excused.Load() {
 		m.c.found("bad-stop", "%s was stopped gracefully and says: %v", m.name, p.err)
 	}
 }

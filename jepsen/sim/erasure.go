@@ -89,7 +89,10 @@ func (c *cluster) deleteTopics(ctx context.Context, fleet *devices.Fleet) {
 	pause := func() bool { return wait.Sleep(ctx, upTo(p.rng, c.plan.deleteEvery)) }
 	admin := cl.Admin()
 	if c.plan.work.Impatient {
-		_, err := admin.ChangeSettings(ctx, client.Settings{HoldDeadline: time.Second})
+		err := wait.Retry(ctx, operatorPause, func() error {
+			_, err := admin.ChangeSettings(ctx, client.Settings{HoldDeadline: time.Second})
+			return err
+		})
 		c.sawIf(err == nil, "holds had a short deadline")
 	}
 	for n := 0; pause(); n++ {
@@ -99,10 +102,10 @@ func (c *cluster) deleteTopics(ctx context.Context, fleet *devices.Fleet) {
 		confided := p.rng.IntN(2) == 0
 		sure := !confided || fleet.Confide(ctx, c.machines[c.leader(p.rng)].name, root+"/0", text)
 		for i := range 1 + p.rng.IntN(3) {
-			payload := fmt.Sprintf("%s #%d %s", text, i, pick(p.rng, "", "", "", history.Poison))
+			payload := fmt.Sprintf("%s #%d %s", text, i, pick(p.rng, "", "", history.Poison))
 			sure = p.publishSecret(fmt.Sprintf("%s/%d", root, i%2), payload) && sure
 		}
-		remove(pick(p.rng, deletedFilters...), pick(p.rng, admin.Delete, admin.Delete, admin.Erase))
+		remove(pick(p.rng, deletedFilters...), pick(p.rng, admin.Delete, admin.Erase))
 		pause()
 		if p.rng.IntN(3) == 0 {
 			remove(fmt.Sprintf("%s%d/**", secrets, n), admin.Delete) // the audit log keeps the filter of a plain deletion
@@ -147,7 +150,7 @@ func (c *cluster) watchErasures(ctx context.Context, m *mirror) {
 		rng := c.rng("status of erasures", 0)
 		cl := c.dialAll()
 		defer cl.Close()
-		for wait.Sleep(ctx, upTo(rng, 2*c.plan.deleteEvery)) {
+		for wait.Sleep(ctx, upTo(rng, c.plan.deleteEvery)) {
 			_ = c.pushErasures(ctx, cl, m) // finishErasures insists
 		}
 	})

@@ -57,6 +57,7 @@ type plan struct {
 	copied       bool          // at the end, a process starts on a copy of a data directory
 	retainEvery  time.Duration // the longest time between two changes of the retention
 	deleteEvery  time.Duration // the longest time between two steps of cluster.deleteTopics
+	keepLast     int64         // if not 0, all rules of the operator keep this many messages
 	mirror       history.Mirror
 	forgetEvery  time.Duration        // see replica.Settings
 	earliest     raftfsm.FeatureLevel // feature level of the version that the machines start with
@@ -115,7 +116,8 @@ func newPlan(rng *rand.Rand) plan {
 		leaderLeaves: replaced && rng.IntN(2) == 0,
 		copied:       rng.IntN(4) == 0,
 		retainEvery:  pick(rng, 2*time.Second, 4*time.Second, 12*time.Second),
-		deleteEvery:  pick(rng, time.Second, 2*time.Second, 6*time.Second),
+		keepLast:     pick[int64](rng, 0, 0, 0, 0, 1, 3),
+		deleteEvery:  pick(rng, time.Second, 2*time.Second, 4*time.Second),
 		clocks:       pick(rng, noClock, oneClock, anyClock),
 		earliest:     raftfsm.NewestFeatures(),
 		latest:       pick(rng, nextVersion, raftfsm.NewestFeatures(), raftfsm.NewestFeatures(), raftfsm.NewestFeatures()),

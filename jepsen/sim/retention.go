@@ -19,8 +19,14 @@ import (
 // messages expire while the nodes' streams are compared.
 func (c *cluster) retain(ctx context.Context) {
 	rng := c.rng("retainer", 0)
-	for wait.Sleep(ctx, upTo(rng, c.plan.retainEvery)) {
-		change := setRules(access.Root.Credential(), ruleFilters, randomRules(rng, ruleFilters))
+	for pause := 2 * time.Second; wait.Sleep(ctx, upTo(rng, pause)); pause = c.plan.retainEvery {
+		rules := randomRules(rng, ruleFilters)
+		if c.plan.keepLast > 0 { // limits on age would usually come first
+			for i, r := range rules {
+				rules[i] = retention.Rule{Filter: r.Filter, KeepLast: c.plan.keepLast}
+			}
+		}
+		change := setRules(access.Root.Credential(), ruleFilters, rules)
 		if rng.IntN(5) == 0 {
 			change = setRetention(raftfsm.Retention{
 				Age: int64(pick(rng, 0, time.Second, 4*time.Second)), Bytes: pick(rng, 0, int64(4<<10), 64<<10),
@@ -45,7 +51,7 @@ func setRetention(r raftfsm.Retention) leaderCall {
 // ruleFilters lists the single topics and the subtrees of different depths that can get a rule.
 var ruleFilters = []string{
 	"app/**", "app/orders", "app/orders/**", "app/orders/created", "app/prices/**", "app/rare/**", "sys/**",
-	"sys/log/n1/warn", "x/**", "app/mqtt/data/**", "app/mqtt/state/**",
+	"sys/log/n1/warn", "x/**", "app/mqtt/**", "app/mqtt/data/**", "app/mqtt/state/**",
 }
 
 // setRules sets the given rules, and removes those of the other filters.

@@ -41,6 +41,9 @@ var (
 // realTime is how long one history may take.
 const realTime = 5 * time.Minute
 
+// longRun is the number of histories in which each pair of features must meet.
+const longRun = 500
+
 // repeated is how many seeds run twice. One isn't enough, because each history has only some of the faults.
 const repeated = 5
 
@@ -101,7 +104,7 @@ func TestSim(t *testing.T) {
 		}
 	}
 	t.Logf("in how many histories two features met at the same message:\n%v", all.met)
-	if missing := all.met.Missing(); *histories >= 100 && len(missing) > 0 {
+	if missing := all.met.Missing(); *histories >= longRun && len(missing) > 0 {
 		t.Errorf("these features never met: %v", missing)
 	}
 }

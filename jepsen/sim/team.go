@@ -98,13 +98,13 @@ func (t *team) skipFailures(ctx context.Context) error {
 
 // seek moves the group to a recent seq now and then, until ctx ends. That is ahead of a slot that lags.
 func (t *team) seek(ctx context.Context) {
-	for rng := t.c.rng("seeks", 0); wait.Sleep(ctx, upTo(rng, 2*t.c.plan.storm)); {
+	for rng := t.c.rng("seeks", 0); wait.Sleep(ctx, upTo(rng, t.c.plan.storm*5/4)); {
 		g, err := t.client.Group(ctx, consumers.Group)
 		if err != nil {
 			continue
 		}
 		end := t.c.acknowledged()
-		s := history.Seek{From: math.MaxUint64, To: end - rng.Uint64N(min(end, 400)+1), Earliest: end}
+		s := history.Seek{From: math.MaxUint64, To: end - rng.Uint64N(min(end, pick[uint64](rng, 200, 2000))+1), Earliest: end}
 		for _, slot := range g.Slots {
 			s.From = min(s.From, slot.Position.Seq)
 		}
