@@ -22,11 +22,16 @@ func (s *State) Before(seq uint64, filters []string, f func(*history.Message)) {
 // Expire notes that a limit on age or size covers a message.
 func (s *State) Expire(m *history.Message) { m.Expired = cmp.Or(m.Expired, s.End) }
 
-// Replace notes that newer messages stand for those of a topic before a seq.
+// Replace notes that newer messages stand for those of a topic before a seq. That includes the ones that a deletion
+// still holds for a service.
 func (s *State) Replace(topic string, seq uint64) {
-	for m := range s.chain(topic) {
-		if m.Seq < seq {
-			m.Replaced = cmp.Or(m.Replaced, s.End)
+	for i := count(s.Stream, seq-1) - 1; i >= 0; i-- {
+		switch m := &s.Stream[i]; {
+		case m.Topic != topic:
+		case m.Replaced != 0 || m.Forgotten != 0 && s.held[topic] == 0:
+			return
+		default:
+			m.Replaced = s.End
 		}
 	}
 }
