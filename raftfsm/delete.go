@@ -23,6 +23,8 @@ type Delete struct {
 	AsOf uint64 `json:"as_of,omitzero"`
 	// Unchanged also makes the command do nothing if one of the topics has a message after AsOf.
 	Unchanged bool `json:"unchanged,omitzero"`
+	// Announce makes the deletion an event even if no topic matches. Others can have copies of what has expired here.
+	Announce bool `json:"announce,omitzero"`
 	// Erase also queues an Erasure for the filter, even if no topic matches it any more.
 	Erase bool `json:"erase,omitzero"`
 	// Via is passed on to subscribers; see api.Deletion.Via.
@@ -142,7 +144,8 @@ func (f *FSM) needless(c Delete, parts []doomed) (Removed, bool) {
 			}
 		}
 	}
-	return Removed{End: f.state.seq}, !old && !c.Erase || c.Unchanged && changed
+	needed := old || c.Erase || c.Announce && !changed
+	return Removed{End: f.state.seq}, !needed || c.Unchanged && changed
 }
 
 // delete checks the rights of c.By in log order. Its errors wrap topic.ErrFilter, access.ErrDenied, ErrErasuresFull

@@ -103,7 +103,7 @@ var sampleCommands = map[string]any{
 	"delete": Delete{
 		Writes: []message.Write{{Key: "k", Value: []byte("v"), Expected: new(uint64(5)), CheckOnly: true}},
 		By:     access.Credential{ID: 1, Hash: "by"}, Filter: "a/**", Copies: []string{"dead/a/**"}, AsOf: 4,
-		Unchanged: true, Erase: true, Via: "other", Clock: Clock{Time: 1, Uptime: 2, Sure: true},
+		Unchanged: true, Announce: true, Erase: true, Via: "other", Clock: Clock{Time: 1, Uptime: 2, Sure: true},
 	},
 	"store-edit": segments.ObjectEdit{
 		Version: 1, Uptime: 2, Add: []manifest.Upload{{File: sampleFile, Object: sampleObject}}, Deleted: []string{"old"},

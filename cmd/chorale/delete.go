@@ -79,7 +79,7 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 		return d.runErase(cmd, c, filter, due)
 	}
 	var done client.DeleteResult
-	if due.Topics > 0 {
+	if !needless(due) {
 		if err := printDeletionPreview(cmd.ErrOrStderr(), filter, due); err != nil {
 			return err
 		}
@@ -97,12 +97,15 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 			Topics uint64 `json:"topics"`
 			Seq    uint64 `json:"seq,omitempty"`
 		}{filter, done.Topics, done.Seq})
-	case due.Topics == 0:
+	case needless(due):
 		return printDeletionPreview(out, filter, due)
 	}
 	_, err = fmt.Fprintf(out, "Deleted %s at seq %s.\n", cli.Plural(done.Topics, "topic"), cli.Count(done.Seq))
 	return err
 }
+
+// needless reports whether a deletion has neither topics nor copies to remove.
+func needless(due client.DeletionPreview) bool { return due.Topics == 0 && len(due.Harms) == 0 }
 
 func previewJSON(filter string, due client.DeletionPreview) any {
 	return struct {
@@ -120,8 +123,11 @@ func previewJSON(filter string, due client.DeletionPreview) any {
 
 func printDeletionPreview(w io.Writer, filter string, due client.DeletionPreview) error {
 	if due.Topics == 0 {
-		_, err := fmt.Fprintf(w, "No topic with messages matches %s: there is nothing to delete. See chorale topics.\n%s",
-			filter, warnings(due.Harms))
+		rest := ", but others may have copies."
+		if needless(due) {
+			rest = ": there is nothing to delete. See chorale topics."
+		}
+		_, err := fmt.Fprintf(w, "No topic with messages matches %s%s\n%s", filter, rest, warnings(due.Harms))
 		return err
 	}
 	about := ""

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/topic"
 	"chorale/node/recovery/subscription"
 	"chorale/node/replica"
 	"chorale/raftfsm"
@@ -18,6 +19,9 @@ import (
 // After a team's costly deletion, the next one waits deletionRest times as long as it took. So teams can't make
 // publishers wait for more than a tenth of the time.
 const deletionRest = 9
+
+// decodeGroupCost is the processor time for decoding a group.
+const decodeGroupCost = 3 * time.Microsecond
 
 // deletion returns the command that deletes a filter for the caller, if the caller may do that.
 func (s *Session) deletion(filter string) (raftfsm.Delete, error) {
@@ -49,7 +53,10 @@ func (s *Session) previewDeletion(
 	out := &api.PreviewDeletionResponse{
 		Seq: v.End, Topics: v.Topics, Messages: amount(v.Messages), Bytes: amount(v.Bytes), Examples: v.Examples,
 	}
-	if q.Harms {
+	switch {
+	case q.Harms && v.Topics == 0 && !q.Erase:
+		out.Harms, err = s.harmsOfEvent(ctx, q.Filter)
+	case q.Harms:
 		out.Harms, err = s.harmsOf(ctx, removal{filter: q.Filter, through: v.Last, deletes: true, erases: q.Erase})
 	}
 	return out, err
@@ -87,6 +94,13 @@ func (s *Session) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *ui
 		return nil, err
 	}
 	c.Copies = letters
+	if v.Topics == 0 && !c.Erase && !s.repeats(c) {
+		holders, err := s.holdersOf(ctx, c.Filter)
+		if err != nil {
+			return nil, err
+		}
+		c.Announce = len(holders) > 0
+	}
 	removed, err := s.replica.AsLeader().Delete(ctx, c)
 	if err != nil {
 		return nil, err
@@ -96,6 +110,37 @@ func (s *Session) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *ui
 		_ = s.groups.ForgetRoots(ctx, c.Filter) // that only makes room
 	}
 	return &api.DeleteResponse{Seq: removed.End, Topics: removed.Topics, Erasure: removed.Erasure}, nil
+}
+
+// repeats reports whether the filter of a deletion has been deleted after its AsOf.
+func (s *Session) repeats(c raftfsm.Delete) bool {
+	for _, n := range s.replica.State().TrimPoints().Deletions().Since(c.AsOf) {
+		if n.Has(c.Filter) {
+			return true
+		}
+	}
+	return false
+}
+
+// holdersOf returns who would remove its own copies at the deletion of a filter.
+func (s *Session) holdersOf(ctx context.Context, filter string) (out []party, _ error) {
+	all, err := s.allHolds(ctx)
+	if err != nil || topic.Reserved(filter) {
+		return nil, err
+	}
+	r, state := removal{filter: filter, deletes: true}, s.groups.State()
+	for _, h := range all {
+		if !h.Keeps && r.concerns(h.Filters) {
+			out = append(out, s.holder(h))
+		}
+	}
+	names := state.Names(func(string) bool { return true })
+	for _, name := range names {
+		if g, err := state.Group(name); err == nil && g.Deletions && g.Kind != api.KindService && r.concerns(g.Filters) {
+			out = append(out, party{api.Harm_GROUP, name, s.seesGroup(name)})
+		}
+	}
+	return out, awaitWork(ctx, time.Duration(len(names))*decodeGroupCost)
 }
 
 // deletionEvent converts an event of a subscription.

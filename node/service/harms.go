@@ -135,6 +135,16 @@ func (s *Session) harmsOf(ctx context.Context, r removal) ([]*api.Harm, error) {
 	return a.list(), ctx.Err()
 }
 
+// harmsOfEvent is like harmsOf, for a deletion that matches no topic.
+func (s *Session) harmsOfEvent(ctx context.Context, filter string) ([]*api.Harm, error) {
+	var out harms
+	holders, err := s.holdersOf(ctx, filter)
+	for _, p := range holders {
+		out.add(p, "gets the deletion, and removes any copies that it still has", nil)
+	}
+	return out.list(), err
+}
+
 // addUnread adds a reader if the removal takes messages after its positions, and reports whether it does. The effect
 // has a %s for their number.
 func (a *assessment) addUnread(ctx context.Context, p party, g lag.Group, effect string) bool {

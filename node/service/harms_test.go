@@ -52,7 +52,7 @@ func TestPreviewsNameWhomTheyHarm(t *testing.T) {
 		want  string
 	}{
 		"delete":           {deletion(r.root, "a/x", false), readers},
-		"delete nothing":   {deletion(r.root, "a/y", false), ""},
+		"delete nothing":   {deletion(r.root, "a/y", false), "MIRROR a/out, SERVICE a/saved, SERVICE a/service"},
 		"delete snapshots": {deletion(r.root, topic.OfService("a/service", "*"), false), "SERVICE a/service"},
 		"erase":            {deletion(r.root, "a/x", true), readers + ", BACKUP thin"},
 		"erase as a team":  {deletion(team, "a/x", true), readers + ", BACKUP "},

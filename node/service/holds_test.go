@@ -82,6 +82,29 @@ func (r *rig) awaitSettled(seq uint64) {
 	r.Until("the deletion awaits nobody", func() bool { return r.State().TrimPoints().Deletions().At(seq) == nil })
 }
 
+// TestDeletionWithoutTopics stands for topics that have expired, but of which holders have copies.
+func TestDeletionWithoutTopics(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	r.Publish("", "other")
+	r.hold(r.root, api.Hold_SERVICE, "s", 0, "a/**")
+	r.hold(r.root, api.Hold_MIRROR, "m", 0, "b/*")
+	for filter, want := range map[string]int{"a/x": 1, "b/**": 1, "c/x": 0} {
+		due := must(PreviewDeletion.Do(t.Context(), r.root, &api.PreviewDeletionRequest{Filter: filter, Harms: true}))
+		for range 2 {
+			must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: filter, AsOf: &due.Seq}))
+		}
+		if events := r.State().TrimPoints().Deletions().Since(due.Seq); len(events) != want || len(due.Harms) != want {
+			t.Errorf("%s: got %d events and the harms %v, want %d", filter, len(events), due.Harms, want)
+		}
+	}
+	before := r.State().End()
+	r.Publish("new", "a/y")
+	if done := must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "a/y", AsOf: &before})); done.Topics > 0 {
+		t.Error("a late request has deleted a newer topic")
+	}
+}
+
 func TestWhoReadsHeldMessages(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)

@@ -72,6 +72,7 @@ type Request struct {
 	// nothing happens either if a topic has a later message.
 	AsOf      uint64
 	Unchanged bool
+	Announce  bool // it also happens if no topic matches
 	Clock     Clock
 	// Writes go to registers. Nothing happens if one of their conditions is false.
 	Writes []history.Draft
@@ -122,6 +123,9 @@ func (s *State) Delete(q Request) {
 }
 
 func (s *State) needless(q Request, victims []string) bool {
+	if q.Announce && len(victims) == 0 {
+		return false
+	}
 	old := slices.ContainsFunc(victims, func(t string) bool { return s.began[t] <= q.AsOf })
 	changed := slices.ContainsFunc(victims, func(t string) bool { return s.last[t] > q.AsOf })
 	erased := slices.ContainsFunc(s.erasures, func(seq uint64) bool {

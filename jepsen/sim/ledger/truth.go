@@ -167,7 +167,7 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures) error {
 func requestOf(c raftfsm.Delete) model.Request {
 	q := model.Request{
 		Filters: append([]string{c.Filter}, c.Copies...), Erase: c.Erase, AsOf: c.AsOf, Unchanged: c.Unchanged,
-		Clock: model.Clock(c.Clock),
+		Announce: c.Announce, Clock: model.Clock(c.Clock),
 	}
 	for _, w := range c.Writes {
 		e := w.Entry()

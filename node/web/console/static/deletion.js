@@ -32,11 +32,11 @@ function askToDelete({ filter, erase }) {
     typed: erase ? "erase" : "delete",
     async consequences() {
       const { seq, topics, messages, bytes: size, examples, harms } = await get("deletions/preview", { filter, harms: true, erase: Boolean(erase) || null });
-      if (topics === 0 && !erase) throw new Error("no topic matches this filter. To delete a subtree, end the filter with /**");
+      if (topics === 0 && !erase && !harms?.length) throw new Error("no topic matches this filter. To delete a subtree, end the filter with /**");
       previewed = seq;
       return [
         harmNotice(harms),
-        topics === 0 ? "No topic matches now. This erases only what was deleted earlier." : [
+        topics === 0 ? `No topic matches now. This ${erase ? "erases only what was deleted earlier" : "deletes only copies"}.` : [
           h("strong", `This deletes ${plural(topics, "topic")} with ${about(messages, (n) => plural(n, "message"))} (${bytes(size.estimate)}):`),
           examples.map((name) => h("div.topic", name)), topics > examples.length && soft(`and ${count(topics - examples.length)} more`)],
         "Deleted messages can't be restored. Subscribers get the deletion as an event.",
