@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/retention"
+	"chorale/internal/topic"
 	"chorale/node/leader/expiry"
 	"chorale/node/replica"
 	"chorale/raftfsm"
@@ -99,7 +101,7 @@ func (s *Session) previewRetention(
 ) (*api.PreviewRetentionResponse, error) {
 	p := q.GetPolicy()
 	if p.GetFilter() != retention.WholeStream {
-		if err := retention.CheckFilter(p.GetFilter()); err != nil {
+		if err := cmp.Or(retention.CheckFilter(p.GetFilter()), topic.CheckFilters(p.GetFilter())); err != nil {
 			return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 		}
 	}
