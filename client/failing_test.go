@@ -239,6 +239,22 @@ func TestDeadLettersOutlastARollback(t *testing.T) {
 	s.wantPayloads("out", "error panic")
 }
 
+func TestExpiredDeadLettersAreNotPromised(t *testing.T) {
+	s := newShop(t)
+	s.put("orders/1", "error")
+	s.put("orders/2", "error")
+	o := quiet(1)
+	o.DeadLetter = "dead"
+	stop := s.start(s.c, o, misbehave)
+	s.letters(2, 2)
+	s.must(stop())
+	s.must(s.c.Admin().SetRetention(s.ctx, client.RetentionPolicy{Filter: "dead/orders/1", MaxAge: time.Millisecond}))
+	s.groupUntil("a retry of one letter", func(client.Group) bool {
+		n, err := s.c.RetryDeadLetters(s.ctx, "billing", client.Letters{})
+		return n == 1 && err == nil
+	})
+}
+
 func TestDeadLettersGoWithTheirTopic(t *testing.T) {
 	s := newShop(t)
 	for _, name := range []string{"orders/1", "orders/2", "orders/3", "orders/4"} {

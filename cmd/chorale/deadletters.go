@@ -142,6 +142,10 @@ func (d *deadLettersCmd) change(
 	if err != nil {
 		return err
 	}
+	if waiting := g.DeadLetters.Waiting; d.which == (client.Letters{}) && n < waiting {
+		fmt.Fprintf(cmd.ErrOrStderr(), "WARNING: %s of %s can't be found any more. If they have expired, "+
+			"keep them longer: see chorale retention.\n", cli.Count(waiting-n), cli.Plural(waiting, "dead letter"))
+	}
 	if d.json {
 		return cli.JSON(cmd.OutOrStdout(), map[string]any{"name": name, "letters": n})
 	}

@@ -110,6 +110,17 @@ func (b mailbox) selectLetters(ctx context.Context, q *api.DeadLettersRequest) (
 	}
 	if q.Id == 0 {
 		through := min(cmp.Or(q.Through, b.end), b.end)
+		kept := uint64(0) // b.Waiting also counts those that have expired
+		err := b.each(ctx, 0, through, func(*api.DeadLetter) error {
+			kept++
+			if kept == checkedLetters {
+				return errEnough
+			}
+			return nil
+		})
+		if err != nil || kept < checkedLetters {
+			return groups.Selection{Seq: through}, kept, err
+		}
 		later, _, err := b.count(ctx, through, b.end)
 		return groups.Selection{Seq: through}, b.Waiting - min(later, b.Waiting), err
 	}
