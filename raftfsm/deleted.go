@@ -24,6 +24,15 @@ func (f *FSM) Deleted(name string, seq uint64) bool {
 	return false
 }
 
+// SurelyDeleted is like Deleted, but false if expiry may have removed the message.
+func (f *FSM) SurelyDeleted(name string, seq uint64) bool {
+	names, points := f.Topics(), f.TrimPoints()
+	if id, ok := names.Lookup(name); ok && seq >= names.First(id) {
+		return seq < points.Deletions().Of(id)
+	}
+	return seq >= points.Of(name) // the topic was forgotten, and not because it expired
+}
+
 // deletedSince reports whether the condition message.Write.UnlessDeleted fails for a batch with this table of topics.
 func (f *FSM) deletedSince(seq uint64, names [][]byte) bool {
 	later := f.TrimPoints().Deletions().Since(seq)

@@ -28,6 +28,7 @@ type State interface {
 	// LastSeqOf returns the seq of a topic's last message, or 0. The message may have expired.
 	LastSeqOf(name string) uint64
 	Deleted(topic string, seq uint64) bool
+	SurelyDeleted(topic string, seq uint64) bool
 	// LastPublish returns when this node last applied a message, or the zero time. Unlike the message's timestamp, it
 	// is a reading of this node's monotonic clock. So time.Since is right even if the clocks of the nodes differ.
 	LastPublish() time.Time

@@ -22,7 +22,7 @@ var errReadAgain = fmt.Errorf("%w: inputs of this commit may have been deleted: 
 // outputs decides which messages of a commit are stored. An erasure doesn't wait for a member that has already read a
 // message. So it is the commit that keeps erased data from coming back.
 type outputs struct {
-	state   groups.Deletions
+	state   replica.State
 	request *api.CommitRequest
 	entries []message.Entry // for each message of the request
 	through uint64          // the seq of the commit's position or letter
@@ -139,6 +139,9 @@ func (o *outputs) bringsBack(m *api.Message, seq uint64, later []*retention.Noti
 	input, stateful := m.InputTopic, o.group.Kind == api.KindService
 	if m.Failure != "" {
 		input = m.Topic
+	}
+	if onlyExact && input != "" && o.state.SurelyDeleted(input, seq) { // then the message isn't innocent
+		onlyExact = false
 	}
 	counts := func(n *retention.Notice) bool { return !onlyExact || n.Exact() }
 	deleted := o.state.Deleted(input, seq) && anyNotice(later, input, counts)

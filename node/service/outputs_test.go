@@ -67,6 +67,9 @@ func TestInexactNoticeDropsNothing(t *testing.T) {
 	erased := r.remove("*/plumless", true)
 	r.awaitErasure(erased.Erasure, "DONE")
 	r.awaitSettled(erased.Seq)
+	if s := r.State(); !s.SurelyDeleted("in/plumless", erased.Seq-2) || s.SurelyDeleted("in/buckeroo", erased.Seq-1) {
+		t.Error("the table of topics doesn't tell the inputs apart")
+	}
 	if _, err := Commit.Do(ctx, r.root, late); kindOf(err) != Refused {
 		t.Fatalf("a commit with an erased input: got %v", err)
 	}
