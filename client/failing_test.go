@@ -273,7 +273,10 @@ func TestDeadLettersGoWithTheirTopic(t *testing.T) {
 	_, err := s.c.DeleteGroup(s.ctx, "billing")
 	s.must(err)
 	s.eraseNow("orders/2/**")
-	s.eraseNow("orders/3") // the choice of a dead-letter topic must not delete other messages
+	// The choice of a dead-letter topic must not delete other messages.
+	if done, err := s.c.Admin().Erase(s.ctx, "orders/3"); !strings.Contains(done.Warning, "dead/orders/3") {
+		t.Errorf("got %+v, %v", done, err)
+	}
 	s.wantPayloads("dead/**", "foreign error")
 }
 

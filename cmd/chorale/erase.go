@@ -63,6 +63,7 @@ func (d *deleteCmd) runErase(cmd *cobra.Command, c *client.Client, filter string
 	if err != nil {
 		return err
 	}
+	warnOfSpared(cmd, done)
 	if d.json {
 		return cli.JSON(cmd.OutOrStdout(), struct {
 			Filter  string `json:"filter"`

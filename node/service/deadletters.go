@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"chorale/api"
@@ -22,6 +23,8 @@ const (
 	defaultListedLetters, maxListedLetters = 100, 1000
 	// checkedLetters is how many messages of a dead-letter topic a deletion or a retry looks at.
 	checkedLetters = 10_000
+	// namedSpared limits the filters in a warning.
+	namedSpared = 16
 	// overlapCost is the processor time for comparing two filters.
 	overlapCost = 50 * time.Nanosecond
 )
@@ -170,16 +173,32 @@ func (s *Session) describeLetters(state groups.State, name string) (*api.DeadLet
 	}, nil
 }
 
-// lettersOf returns filters for the dead letters that go with the deletion of a filter. Call recount after it.
+// copies are the dead letters of the topics of a deletion.
+type copies struct {
+	filters, spared []string
+	groups          map[string]bool // whose letters must be counted again
+}
+
+// warning returns the value of api.DeleteResponse.Warning.
+func (c copies) warning() string {
+	if len(c.spared) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("any dead letters in %s stay, because other messages are there too: "+
+		"delete or erase them separately, and give dead letters a subtree of their own",
+		strings.Join(c.spared[:min(len(c.spared), namedSpared)], ", "))
+}
+
+// lettersOf finds the dead letters that go with the deletion of a filter.
 //
-// A member needs only the right to publish to its dead-letter topic. So a filter is left out if it has other messages.
+// A member needs only the right to publish to its dead-letter topic. So a filter is spared if it has other messages.
 // Otherwise the choice of that topic could make a deletion remove what neither the member nor the caller may delete.
-func (s *Session) lettersOf(ctx context.Context, filter string) (letters []string, recount func(), _ error) {
+func (s *Session) lettersOf(ctx context.Context, filter string) (copies, error) {
 	candidates, err := s.groups.State().LettersOf(filter)
 	if err != nil {
-		return nil, nil, err
+		return copies{}, err
 	}
-	node, owners := s.asNode(), s.groups.State().WaitingIn(filter)
+	node, found := s.asNode(), copies{groups: s.groups.State().WaitingIn(filter)}
 	for _, f := range candidates {
 		seen, foreign := 0, false
 		err := node.scan(ctx, []string{f}, 0, s.replica.State().End(), func(d *api.Delivery) error {
@@ -189,27 +208,28 @@ func (s *Session) lettersOf(ctx context.Context, filter string) (letters []strin
 			if foreign || seen > checkedLetters {
 				return errEnough
 			}
-			owners[group[:min(len(group), groups.MaxNameBytes)]] = true
+			found.groups[group[:min(len(group), groups.MaxNameBytes)]] = true
 			return nil
 		})
 		if err != nil {
-			return nil, nil, err
+			return copies{}, err
 		}
 		if foreign {
 			s.log.Warn("a deletion has spared a part of a dead-letter topic, because it has other messages: " +
 				"give dead letters a subtree of their own")
-			continue
+			found.spared = append(found.spared, f)
+		} else {
+			found.filters = append(found.filters, f)
 		}
-		letters = append(letters, f)
 	}
-	return letters, func() { node.recountLetters(ctx, slices.Sorted(maps.Keys(owners))) }, nil
+	return found, nil
 }
 
 // recountLetters corrects the numbers of some groups' dead letters. If that fails, the next retry or drop does it.
-func (s *Session) recountLetters(ctx context.Context, names []string) {
+func (s *Session) recountLetters(ctx context.Context, names map[string]bool) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	for _, name := range names {
+	for _, name := range slices.Sorted(maps.Keys(names)) {
 		if b, err := s.mailbox(s.groups.State(), name); err == nil && b.Waiting > 0 && ctx.Err() == nil {
 			_ = b.close(ctx)
 		}

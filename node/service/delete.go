@@ -41,7 +41,9 @@ func (s *Session) previewDeletion(
 	}
 	v, err := s.replica.AsLeader().PreviewDeletion(ctx, c)
 	if err == nil && v.Topics == 0 { // dead letters can outlive their topics
-		c.Copies, _, err = s.lettersOf(ctx, c.Filter)
+		var letters copies
+		letters, err = s.lettersOf(ctx, c.Filter)
+		c.Copies = letters.filters
 	}
 	if len(c.Copies) > 0 {
 		v, err = s.replica.AsLeader().PreviewDeletion(ctx, c)
@@ -89,11 +91,11 @@ func (s *Session) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *ui
 		}
 		defer func(start time.Time) { time.AfterFunc(deletionRest*time.Since(start), free) }(time.Now())
 	}
-	letters, recount, err := s.lettersOf(ctx, c.Filter)
+	letters, err := s.lettersOf(ctx, c.Filter)
 	if err != nil {
 		return nil, err
 	}
-	c.Copies = letters
+	c.Copies = letters.filters
 	if v.Topics == 0 && !c.Erase && !s.repeats(c) {
 		holders, err := s.holdersOf(ctx, c.Filter)
 		if err != nil {
@@ -105,11 +107,13 @@ func (s *Session) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *ui
 	if err != nil {
 		return nil, err
 	}
-	recount()
+	s.asNode().recountLetters(ctx, letters.groups)
 	if c.Erase {
 		_ = s.groups.ForgetRoots(ctx, c.Filter) // that only makes room
 	}
-	return &api.DeleteResponse{Seq: removed.End, Topics: removed.Topics, Erasure: removed.Erasure}, nil
+	return &api.DeleteResponse{
+		Seq: removed.End, Topics: removed.Topics, Erasure: removed.Erasure, Warning: letters.warning(),
+	}, nil
 }
 
 // repeats reports whether the filter of a deletion has been deleted after its AsOf.
