@@ -285,10 +285,10 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 		Name: o.Name, ReportHandled: true, Where: o.Where, Until: o.Until.at, StopAtDeleted: o.StopAtDeleted,
 	}
 	if !utf8.ValidString(o.Where) {
-		return nil, nil, fmt.Errorf("%w: the condition %.80q is not valid UTF-8", ErrInvalid, o.Where)
+		return nil, nil, fmt.Errorf("%w: the condition %.80q is not valid UTF-8", ErrWhere, o.Where)
 	}
 	if err := position.CheckWhere(request); err != nil {
-		return nil, nil, invalid{err}
+		return nil, nil, fmt.Errorf("%w: %w", ErrWhere, err)
 	}
 	if o.From.resumes {
 		position.Resume(request)
