@@ -111,6 +111,3 @@ func (g *Group) addSkip(skip Skip, slots []Slot) error {
 	g.Skips = append(kept, skip)
 	return g.checkSize()
 }
-
-// Attempted reports whether a member has claimed the slot, and hasn't released it. The member may have ended since.
-func (s Slot) Attempted() bool { return s.owner != "" }

@@ -25,8 +25,6 @@ import (
 
 const (
 	maxPartBytes = 64
-	// stalledAfter is how long a slot must stand still before its next message is suspected without a member's report.
-	stalledAfter = 2 * time.Second
 	// namedSuspects limits the seqs in an error.
 	namedSuspects = 8
 )
@@ -148,7 +146,7 @@ func (in inquiry) find(ctx context.Context) (groups.Obstacle, error) {
 		return gap, nil
 	}
 	if q.Seq == 0 {
-		return in.stalled(ctx)
+		return in.unreported()
 	}
 	for _, skip := range slices.Backward(in.group.Skips) {
 		if in.means(skip.Seq, skip.GapThrough != 0, skip.Part) {
@@ -228,24 +226,16 @@ func (in inquiry) gap(seq uint64) groups.Obstacle {
 	return o
 }
 
-// stalled returns the next message of the one slot on which a member has got stuck or has ended.
-func (in inquiry) stalled(ctx context.Context) (groups.Obstacle, error) {
-	var waiting, suspects []uint64
-	for i, l := range in.lags {
-		if l.Oldest == 0 {
-			continue
-		}
-		waiting = append(waiting, l.Oldest)
-		if l.Stalled >= stalledAfter && in.slots[i].Attempted() {
-			suspects = append(suspects, l.Oldest)
+// unreported returns the error for a request without a seq, if nothing is known to hold up a slot. It doesn't guess,
+// because the next message of a slot that stands still may be a good one.
+func (in inquiry) unreported() (groups.Obstacle, error) {
+	var waiting []uint64
+	for _, l := range in.lags {
+		if l.Oldest != 0 {
+			waiting = append(waiting, l.Oldest)
 		}
 	}
-	switch {
-	case len(suspects) == 1:
-		o, err := in.unhandled(ctx, suspects[0])
-		o.Reason = "no member has reported it, but it is the next message of the only slot that doesn't move"
-		return o, err
-	case len(waiting) == 0:
+	if len(waiting) == 0 {
 		return in.nothing("isn't held up")
 	}
 	slices.Sort(waiting)
