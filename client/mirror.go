@@ -73,6 +73,7 @@ const (
 	MirrorOmitted MirrorWarningKind = "omitted" // the target can't take a message
 	MirrorSplit   MirrorWarningKind = "split"   // an atomic group may have been divided
 	MirrorKept    MirrorWarningKind = "kept"    // the mirror can't repeat a deletion
+	MirrorShared  MirrorWarningKind = "shared"  // its deletions also reach the copies from another source
 )
 
 func (o MirrorOptions) warn(kind MirrorWarningKind, seq uint64, format string, args ...any) {
@@ -131,6 +132,9 @@ func OpenMirror(ctx context.Context, source, target *Client, o MirrorOptions) (*
 	state, err := newMirrorState(opened)
 	if err != nil {
 		return nil, inTarget(err)
+	}
+	if err := cmp.Or(o.warnOfSharing(ctx, target, opened), h.inherit(ctx, opened)); err != nil {
+		return nil, err
 	}
 	hold, err := h.tell(ctx, opened) // before it reads anything that an erasure must reach
 	if err != nil {

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -101,4 +102,33 @@ func emptyRetained(d Deletion) Delivery {
 		m.Headers = []Header{{Key: HeaderOrigin, Value: message.AppendOriginSum(origin, m.Topic, nil)}}
 	}
 	return m
+}
+
+// warnOfSharing warns if the deletions of a mirror can reach what a mirror of another source has copied.
+func (o MirrorOptions) warnOfSharing(ctx context.Context, target *Client, m *api.Mirror) error {
+	if o.KeepCopies || m.CannotDelete != "" {
+		return nil
+	}
+	own := prefixedFilters(m.Prefix, m.Filters)
+	overlaps := func(filter string) bool {
+		return slices.ContainsFunc(own, func(f string) bool { return topic.Overlap(f, filter) })
+	}
+	other, err := findIn(ctx, target.Mirrors, func(s MirrorState) bool {
+		return s.Position.Cluster != m.Source && slices.ContainsFunc(prefixedFilters(s.Prefix, s.Position.Filters), overlaps)
+	})
+	if err != nil {
+		return inTarget(err)
+	}
+	if other.Name != "" {
+		o.warn(MirrorShared, 0, "a deletion in this source also deletes the matching topics that the mirror %s has copied "+
+			"from another one: unless you want that, give each source its own --prefix, or use --keep-copies", other.Name)
+	}
+	return nil
+}
+
+func prefixedFilters(prefix string, filters []string) (out []string) {
+	for _, f := range filters {
+		out = append(out, topic.PrefixedFilters(prefix, f)...)
+	}
+	return out
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -206,7 +207,7 @@ func TestMirrorReportsMissedErasures(t *testing.T) {
 			t.Errorf("the erasure names %+v", h)
 		}
 	}
-	w.want(t, "kept")
+	w.want(t, "kept kept") // at the start, and at the erasure
 
 	_, err := a.DeleteHold(t.Context(), client.Hold{Name: hold})
 	a.check(err)
@@ -216,8 +217,55 @@ func TestMirrorReportsMissedErasures(t *testing.T) {
 		return a.erasure(number).State == client.ErasureDone
 	})
 	b.check(b.copyFrom(a, client.MirrorOptions{OnWarning: w.add}))
-	w.want(t, "kept kept")
+	w.want(t, "kept kept kept")
 	b.want("x y")
+}
+
+func TestNewMirrorReportsWhatItSkips(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	a.add("x", "y")
+	mirrors := []client.MirrorOptions{
+		{Name: "tip", From: client.Tip()}, {Name: "latest", From: client.Latest()}, {Name: "narrow", Filters: []string{"y"}},
+	}
+	for _, o := range mirrors {
+		b.check(b.copyFrom(a, client.MirrorOptions{Name: o.Name}))
+		_, err := b.DeleteMirror(t.Context(), o.Name)
+		b.check(err)
+	}
+	number := a.erase("x")
+	a.until("a batch begins", func() bool { return a.erasure(number).State != client.ErasureWaiting })
+	var w warnings
+	for _, o := range slices.Repeat(mirrors, 2) {
+		o.OnWarning = w.add
+		b.check(b.copyFrom(a, o))
+	}
+	w.want(t, "kept kept kept kept") // the last one is about the dropped filter
+	var keeping int
+	for _, h := range a.erasure(number).Holds {
+		if h.State == client.HoldKeeps {
+			keeping++
+		}
+	}
+	if keeping != len(mirrors) {
+		t.Errorf("the erasure names %+v", a.erasure(number).Holds)
+	}
+}
+
+func TestMirrorWarnsOfSharedTopics(t *testing.T) {
+	t.Parallel()
+	a, b, hub := newSite(t), newSite(t), newSite(t)
+	var w warnings
+	plant := []string{"plant/**"}
+	hub.check(hub.copyFrom(a, client.MirrorOptions{Name: "a", Prefix: "plant", OnWarning: w.add}))
+	hub.check(hub.copyFrom(b, client.MirrorOptions{Name: "own", Filters: plant, Prefix: "b", OnWarning: w.add}))
+	hub.check(hub.copyFrom(b, client.MirrorOptions{Filters: plant, KeepCopies: true, OnWarning: w.add}))
+	w.want(t, "")
+	hub.check(hub.copyFrom(b, client.MirrorOptions{Filters: plant, OnWarning: w.add}))
+	w.want(t, "shared")
 }
 
 func TestMirrorWaitsForRoomToErase(t *testing.T) {

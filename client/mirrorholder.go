@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"chorale/api"
+	"chorale/internal/topic"
 	"chorale/internal/wait"
 )
 
@@ -26,6 +28,34 @@ type mirrorHolder struct {
 	deletion atomic.Uint64 // the seq of the newest deletion that the target's position has passed
 	erasing  atomic.Bool
 	told     Hold
+	skipped  uint64 // see inherit
+}
+
+// inherit looks at the hold that an earlier mirror of the same name has left. A new mirror repeats no deletion from
+// before its beginning, and may not even get its event. So the erasures that await that hold must name it from now on.
+func (h *mirrorHolder) inherit(ctx context.Context, m *api.Mirror) error {
+	if m.Messages > 0 {
+		return nil
+	}
+	old, err := findIn(ctx, h.source.Holds, func(old Hold) bool {
+		return old.Kind == MirrorHold && old.Name == m.Hold && old.Since <= m.BeganSeq
+	})
+	if err != nil {
+		return inSource(err)
+	}
+	if old.Deletions > 0 && max(old.Since, old.Passed, old.Kept) < m.BeganSeq {
+		h.skipped = m.BeganSeq
+		h.options.warn(MirrorKept, m.BeganSeq, "won't repeat the deletions up to seq %d that have awaited an earlier "+
+			"mirror of this name: if the target has their topics, decide there whether to delete them", m.BeganSeq)
+	}
+	dropped := func(filter string) bool {
+		return !slices.ContainsFunc(m.Filters, func(own string) bool { return topic.Covers(own, filter) })
+	}
+	if slices.ContainsFunc(old.Filters, dropped) {
+		h.options.warn(MirrorKept, 0, "an earlier mirror of this name has copied more topics, whose erasures no longer "+
+			"reach the target: delete those copies there")
+	}
+	return nil
 }
 
 // passed says that the target's position has passed a deletion.
@@ -67,7 +97,7 @@ func (h *mirrorHolder) update(ctx context.Context) error {
 func (h *mirrorHolder) tell(ctx context.Context, m *api.Mirror) (Hold, error) {
 	hold := Hold{
 		Name: m.Hold, Kind: MirrorHold, Filters: m.Filters, Passed: m.Seq, Keeps: h.options.KeepCopies,
-		Erasing: m.Erasing, Kept: m.KeptSeq,
+		Erasing: m.Erasing, Kept: max(m.KeptSeq, h.skipped),
 	}
 	if m.CannotDelete != "" && !hold.Keeps {
 		hold.Problem = fmt.Sprintf("the mirror can't delete or erase its copies: "+
@@ -93,4 +123,16 @@ func insist[T any](ctx context.Context, call func() (T, error)) (T, error) {
 			return result, fmt.Errorf("%w: %w", ctx.Err(), err)
 		}
 	}
+}
+
+// findIn insists on a list, and returns its first match, or the zero value.
+func findIn[T any](ctx context.Context, list func(context.Context) iter.Seq2[T, error], match func(T) bool) (T, error) {
+	return insist(ctx, func() (none T, _ error) {
+		for item, err := range list(ctx) {
+			if err != nil || match(item) {
+				return item, err
+			}
+		}
+		return none, nil
+	})
 }

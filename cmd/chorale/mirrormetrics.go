@@ -42,7 +42,8 @@ func newMirrorMetrics(name string) *mirrorMetrics {
 	m.warnings = m.add.NewCounterVec(prometheus.CounterOpts{
 		Name: "warnings_total", Help: "Messages that were omitted, groups that were split, and copies that were kept.",
 	}, []string{"kind"})
-	for _, kind := range []client.MirrorWarningKind{client.MirrorOmitted, client.MirrorSplit, client.MirrorKept} {
+	kinds := []client.MirrorWarningKind{client.MirrorOmitted, client.MirrorSplit, client.MirrorKept, client.MirrorShared}
+	for _, kind := range kinds {
 		m.warnings.WithLabelValues(string(kind))
 	}
 	return m
