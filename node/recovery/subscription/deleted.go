@@ -196,6 +196,7 @@ func (s *Subscription) noteDeleted(after, done, to uint64) {
 			s.deleted = append(s.deleted, d)
 		}
 	}
+	s.noteHeldExpired(p, snapshot, max(after, done))
 	s.noteForgotten(s.stream.gone(), max(after, done)) // last, so that it covers every topic that was left out above
 }
 

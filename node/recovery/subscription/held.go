@@ -51,3 +51,34 @@ func (h *Hold) covers(filter string) bool {
 	return h.Sees.Filters != nil &&
 		slices.ContainsFunc(h.Sees.Filters.Canonical(), func(own string) bool { return topic.Covers(own, filter) })
 }
+
+// noteHeldExpired records a gap for each topic whose held messages after a seq may have expired, if its name was used
+// again. Nothing else reveals these: the topic's stats describe the new messages, and the first of them points to none.
+func (s *Subscription) noteHeldExpired(p *retention.TrimPoints, t *topicSnapshot, after uint64) {
+	held, names, reader := s.source.Held, s.source.Topics.View(), s.notices.audience
+	if held.Filters == nil || s.notices.heldFor == p {
+		return
+	}
+	s.notices.heldFor = p
+	reported := map[uint32]bool{}
+	for _, n := range slices.Backward(p.Deletions().Since(max(after, held.After))) {
+		if !n.Held || n.Last <= after || n.First >= p.ExpiredBefore() {
+			continue
+		}
+		deleted, err := topic.ParseFilters(reader.Deleted(n)...)
+		if err != nil { // the deletion doesn't concern the subscriber
+			continue
+		}
+		for id := range names.Matching(deleted) {
+			reader.Steps++
+			if id >= t.stats.Len() || reported[id] || !p.Deletions().Holds(id) || t.stats.At(id).LastSeq < n.Seq {
+				continue
+			}
+			name := names.Name(id)
+			if end := min(p.Of(name), n.Last+1); end > max(after+1, n.First, names.First(id)) {
+				s.addForgotten([]string{name}, 0, end-1)
+				reported[id] = true
+			}
+		}
+	}
+}

@@ -38,6 +38,7 @@ type notices struct {
 	// expired has the notices that noteForgotten has handled, and expiredFor identifies their version.
 	expired    []*retention.Notice
 	expiredFor *retention.TrimPoints
+	heldFor    *retention.TrimPoints // those that noteHeldExpired has handled
 }
 
 // noticesOf returns the notices of a new subscription.
