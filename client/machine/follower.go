@@ -149,6 +149,9 @@ func (f *follower[S]) onMark(ctx context.Context, d client.Delivery) {
 		img.lineage, img.erasures = v.lineage, f.erasures
 		if mine && v.Claim == m.Claim {
 			v.image = img
+			if v.stop == stopWanted {
+				v.stop = stopMarked
+			}
 		}
 		if img.err == nil {
 			summary := *img

@@ -80,15 +80,20 @@ func rereadGroup(ctx context.Context, c *config, known skips) (standing, error) 
 }
 
 // advanceHold tells the cluster that the service needs no deleted message before its newest snapshot, if any.
-// If that has other inputs, their erasures must still wait, so the hold also keeps its filters.
+// If that has other inputs, their erasures must still wait, so the hold also keeps its filters. It gets no new ones
+// while that snapshot needs deleted messages, because a hold that is widened releases them.
 func advanceHold(ctx context.Context, c *config, newest manifest) (hold client.Hold, err error) {
+	added := c.Filters
 	if newest.Seq > 0 && newest.Inputs != c.inputs {
 		if hold, err = findHold(ctx, c); err != nil {
 			return hold, err
 		}
+		if hold.HeldDeletions > 0 {
+			added = nil
+		}
 	}
 	wanted := client.Hold{
-		Name: c.Name, Kind: client.ServiceHold, Filters: append(hold.Filters, c.Filters...),
+		Name: c.Name, Kind: client.ServiceHold, Filters: append(hold.Filters, added...),
 		Passed: newest.Seq, Kept: newest.Kept,
 	}
 	err = retry(ctx, func() (err error) {

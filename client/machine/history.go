@@ -31,6 +31,9 @@ type history struct {
 	sub    *client.Subscription
 	err    error // of a callback
 
+	hold      string // with heldAfter, as in the options of sub
+	heldAfter uint64
+
 	deletions []client.Deletion // the events of one seq so far
 	checked   uint64            // how far it has read ahead
 	certain   uint64            // the reader knows of all messages up to here that are missing
@@ -38,7 +41,7 @@ type history struct {
 
 // readHistory delivers the entries after a seq, until ctx ends, the reader fails, or the options end the subscription.
 func readHistory(ctx context.Context, c *config, after uint64, o client.SubscribeOptions, r reader) (err error) {
-	h := &history{config: c, reader: r, certain: after}
+	h := &history{config: c, reader: r, hold: o.Hold, heldAfter: o.HeldAfter, certain: after}
 	o.Name = c.Name
 	o.Filters = c.filters
 	o.From = client.AfterSeq(after)
@@ -147,6 +150,7 @@ func (h *history) check(ctx context.Context, p client.Position) error {
 func (h *history) readAhead(ctx context.Context, from client.Position) error {
 	ahead, err := h.config.client.Subscribe(ctx, client.SubscribeOptions{
 		From: client.Resume(from), UntilTip: true, OnExpired: func(lost client.Expired) { h.onMissing(ctx, lost) },
+		Hold: h.hold, HeldAfter: h.heldAfter,
 	})
 	if err != nil {
 		return err

@@ -53,7 +53,11 @@ func (k *keeper) run(ctx context.Context) error {
 			k.Logger.Error("the snapshot has failed, so recoveries need older messages, and erasures wait",
 				"error", err, "retry_in", rest)
 		}
-		wait.Sleep(ctx, rest)
+		if k.progress.snapshot().stop == stopMarked {
+			k.progress.update(func(v *view) { v.stop = stopDone })
+			return nil
+		}
+		k.progress.awaitFor(ctx, rest, func(v *view) bool { return err == nil && v.stop == stopWanted })
 	}
 	return ctx.Err()
 }
@@ -68,8 +72,8 @@ func (k *keeper) awaitDue(ctx context.Context) bool {
 		return true
 	}
 	every := min(k.SnapshotEvery, k.SnapshotRefresh)
-	many := func(v *view) bool { return v.events-v.snapshotEvents >= k.SnapshotInputs }
-	some := func(v *view) bool { return v.events > v.snapshotEvents || v.snapshotUrgent() }
+	many := func(v *view) bool { return v.events-v.snapshotEvents >= k.SnapshotInputs || v.stop == stopWanted }
+	some := func(v *view) bool { return v.events > v.snapshotEvents || many(v) || v.snapshotUrgent() }
 	if !p.awaitFor(ctx, every-time.Since(last), func(v *view) bool { return many(v) || v.snapshotUrgent() }) {
 		p.awaitFor(ctx, k.SnapshotRefresh-time.Since(last), some)
 	}
@@ -109,7 +113,8 @@ func (k *keeper) snapshot(ctx context.Context) (time.Duration, error) {
 	}
 	k.release(ctx, list)
 	k.Logger.Info("stored a snapshot", "seq", img.seq, "bytes", img.bytes, "save_took", img.took)
-	return img.took, k.awaitApplied(ctx, list.seq)
+	k.progress.await(ctx, func(v *view) bool { return v.Seq >= list.seq || v.stop == stopMarked })
+	return img.took, ctx.Err()
 }
 
 // release deletes the chunks that a catalog doesn't name. Only then does it advance the hold, which lets erasures end.

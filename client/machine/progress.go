@@ -30,6 +30,7 @@ type view struct {
 	// lack replaced values after missedAfter, unless that is 0.
 	inherited, missedAfter uint64
 	obstacle               *obstacle // why no more messages are applied
+	stop                   stopStage // 0 until the instance stops
 
 	lineage        lineage
 	wanted         uint64    // the seq of the last deletion, request for a snapshot, or catalog of another version
@@ -137,7 +138,8 @@ type waiter struct {
 	met   chan struct{}
 }
 
-func (p *progress) full(v *view) bool { return v.pendingBytes >= p.maxBytes }
+// full reports whether the instance must apply nothing more for now.
+func (p *progress) full(v *view) bool { return v.pendingBytes >= p.maxBytes || v.stop >= stopMarked }
 
 // update calls "change" with the lock held.
 func (p *progress) update(change func(*view)) {

@@ -31,6 +31,10 @@ func TestRemoval(t *testing.T) {
 		"deletions share snapshots":           deletionsShareSnapshots,
 		"held inputs bring nothing back":      nothingComesBack,
 		"expired inputs":                      expiredInputs,
+		"held inputs expire":                  heldInputsExpire(false),
+		"held inputs of a reused name expire": heldInputsExpire(true),
+		"wider filters keep held inputs":      widerFilters,
+		"inputs are replaced after a stop":    replacedAfterStop,
 		"replaced inputs":                     replacedInputs,
 		"a loss before the first snapshot":    lossBeforeFirstSnapshot,
 		"a skipped erasure names the service": skippedErasure,
@@ -295,6 +299,72 @@ func expiredInputs(f *fixture) {
 	f.checkOutputs()
 }
 
+func heldInputsExpire(reuse bool) func(*fixture) {
+	return func(f *fixture) {
+		f.runOnce()
+		name := f.base + "/in/gone"
+		f.sendTo(name, "emit 1")
+		f.send("emit 1")
+		f.sendTo(f.config().ticks, slices.Repeat([]string{strings.Repeat("x", 512<<10)}, 10)...) // several responses
+		f.sendTo(name, "emit 1")
+		f.delete(name, false)
+		f.removed = f.removed[2:] // the event still comes
+		f.sendTo(name+"/witness", "")
+		f.expire(name + "/**")
+		if reuse {
+			f.sendTo(name, "emit 1")
+		}
+		f.waitsForSkip()
+	}
+}
+
+// widerFilters ends a new version before its first snapshot.
+func widerFilters(f *fixture) {
+	f.runOnce()
+	f.sendAndDelete(false, "emit 1")
+	f.options.Version, f.options.Compatible = "2", []string{"1"}
+	f.options.Filters = append(f.options.Filters, f.base+"/more")
+	saving := wait.NewSignal()
+	first := f.startHooked(hooked{save: func(io.Writer) error {
+		saving.Notify()
+		return errors.New("not now")
+	}})
+	wait.For(f.ctx, saving)
+	first.stop()
+	f.awaitHold(f.startsUnaided())
+	if hold, err := findHold(f.ctx, f.config()); len(hold.Filters) != 2 {
+		f.t.Errorf("got %+v, %v, want both filters", hold, err)
+	}
+}
+
+// startsUnaided starts an instance that must need no skip, and returns the seq of its first snapshot.
+func (f *fixture) startsUnaided() uint64 {
+	f.t.Helper()
+	i := f.start()
+	i.await("a snapshot", func(s Status) bool { return s.SnapshotSeq > s.LoadedSeq || s.Problem != "" })
+	if problem := i.Status().Problem; problem != "" {
+		f.t.Fatal(problem)
+	}
+	f.checkState(i)
+	f.checkOutputs()
+	return i.Status().SnapshotSeq
+}
+
+// replacedAfterStop replaces values that the service has applied, and one that it hasn't.
+func replacedAfterStop(f *fixture) {
+	first, name := f.start(), f.base+"/in/a"
+	first.awaitSnapshot(0)
+	f.sendTo(name, "emit 1", "emit 2")
+	f.settle(first)
+	applied := f.read(name)
+	f.replace(name)
+	first.stop()
+	f.sendTo(name, "emit 3", "emit 4")
+	f.replace(name)
+	f.removed = applied
+	f.startsUnaided()
+}
+
 func replacedInputs(f *fixture) {
 	first := f.start()
 	first.awaitSnapshot(0)
@@ -316,7 +386,7 @@ func replacedInputs(f *fixture) {
 	accepting := f.start()
 	f.checkState(accepting)
 	accepting.stop()
-	first.stop()
+	first.crash()
 	f.options.AcceptReplaced = false
 	f.waitsForSkip()
 }

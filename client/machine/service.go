@@ -94,6 +94,8 @@ func New[S State](c *client.Client, newState func() S, o Options) (*Service[S], 
 // instance publishes the outputs that were not committed. Otherwise the error is ErrDiverged, the error of Load, or an
 // error of package client, such as ErrDenied or ErrNoGroup. Nothing is lost in any of these cases. Bad and missing
 // inputs don't end Run; see Status.Problem.
+//
+// If inputs have a policy with KeepLast, the active instance takes up to 10 s to store a snapshot before it stops.
 func (s *Service[S]) Run(ctx context.Context) error {
 	if s.started.Swap(true) {
 		return fmt.Errorf("%w: Run was called twice: create a new Service", client.ErrInvalid)
@@ -102,7 +104,14 @@ func (s *Service[S]) Run(ctx context.Context) error {
 	if s.config.OnChange != nil {
 		defer s.progress.report(s.config.OnChange)()
 	}
-	if err := s.runAndReload(ctx); ctx.Err() == nil {
+	running, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	detach := context.AfterFunc(ctx, func() {
+		storeLastSnapshot(running, s.config, s.progress)
+		cancel()
+	})
+	defer detach()
+	if err := s.runAndReload(running); ctx.Err() == nil {
 		return fmt.Errorf("service %s: %w", s.config.Name, err)
 	}
 	return nil
