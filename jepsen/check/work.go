@@ -107,7 +107,9 @@ func (g *group) rewound(input, after, before uint64) bool {
 // due reports whether the group has passed an input, and no seek has jumped over it.
 func (g *group) due(in history.Message) bool {
 	w, done := g.Work, g.Work.Done
-	jumps := func(s history.Seek) bool { return s.From < in.Seq && in.Seq <= s.To }
+	jumps := func(s history.Seek) bool {
+		return in.Seq <= s.To && (s.From < in.Seq || s.Doubtful && in.By(s.Latest).Expired != 0)
+	}
 	if !model.Match(w.Inputs, in.Topic) {
 		// After a seek, filters that the group doesn't have at the moment begin anew.
 		if in.Seq < g.oldestAdded || len(g.Seeks) > 0 {

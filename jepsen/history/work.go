@@ -89,6 +89,8 @@ type Seek struct {
 	To       uint64 `json:"to"`
 	Earliest uint64 `json:"earliest"`
 	Latest   uint64 `json:"latest"`
+	// Doubtful means that a slot had passed expired messages, and had yet to find out whether they were its own.
+	Doubtful bool `json:"doubtful,omitempty"`
 }
 
 // Claim says that a member of the group had the claim with this number, and got the slot's inputs after a seq.

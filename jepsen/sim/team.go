@@ -107,6 +107,7 @@ func (t *team) seek(ctx context.Context) {
 		s := history.Seek{From: math.MaxUint64, To: end - rng.Uint64N(min(end, pick[uint64](rng, 200, 2000))+1), Earliest: end}
 		for _, slot := range g.Slots {
 			s.From = min(s.From, slot.Position.Seq)
+			s.Doubtful = s.Doubtful || slot.Position.UncertainUntil(client.CauseExpired) > slot.Position.Seq
 		}
 		_, err = t.client.SeekGroup(ctx, consumers.Group, client.AfterSeq(s.To))
 		t.c.note("seek to %d: %v", s.To, err)
