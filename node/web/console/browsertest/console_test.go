@@ -134,7 +134,12 @@ func (v visit) messages(t *testing.T) {
 
 // recovery answers: which client is behind, and what would a filter cost?
 func (v visit) recovery(t *testing.T) {
-	v.subscribeAs(t, v.Nodes[1], v.token(t, "billing", client.Rights{Subscribe: []string{"**"}}), "shop/orders/**")
+	billing := v.token(t, "billing", client.Rights{Subscribe: []string{"**"}})
+	live := v.subscribeAs(t, v.Nodes[1], billing, "shop/orders/**")
+	go func() {
+		for range live.Messages(t.Context()) { // otherwise it would soon be behind, too
+		}
+	}()
 	v.subscribeAs(t, v.Nodes[1], v.slowToken(t, "archive"), "**")
 
 	v.open("cluster")

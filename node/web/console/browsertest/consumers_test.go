@@ -41,6 +41,8 @@ func TestConsumers(t *testing.T) {
 	v.step(t, "loss", v.loss)
 	v.step(t, "rights", v.groupRights)
 	v.step(t, "changes", v.groupChanges)
+	v.step(t, "skip", v.skip)
+	v.step(t, "letters", v.deadLetters)
 	v.step(t, "many", v.manyGroups)
 }
 
@@ -284,7 +286,7 @@ func (v visit) groupChanges(t *testing.T) {
 	v.click("Close")
 	v.see("tbody", "#99")
 
-	v.ask("Delete group", "No message is deleted...It hasn't handled")
+	v.ask("Delete group", "Its inputs and outputs stay...It hasn't handled")
 	v.fill("Type delete", "delete")
 	v.click("Delete group")
 	v.see("dialog", "shop/archive was deleted")
@@ -293,6 +295,49 @@ func (v visit) groupChanges(t *testing.T) {
 	if _, err := v.client.Group(t.Context(), "shop/archive"); !errors.Is(err, client.ErrNoGroup) {
 		t.Errorf("the deleted group: %v", err)
 	}
+}
+
+func (v visit) skip(t *testing.T) {
+	v.open("consumers", "group", "shop/billing")
+	v.ask("Skip…", "will never handle #... of "+poison)
+	v.audit("skip")
+	v.fill("Type skip", "skip")
+	v.click("Skip")
+	v.see("dialog .notice.good", "continues without")
+	if g, err := v.client.Group(t.Context(), "shop/billing"); err != nil || len(g.Skips) != 1 {
+		t.Errorf("the group has the skips %v: %v", g.Skips, err)
+	}
+}
+
+// deadLetters drops one letter, and retries the other.
+func (v visit) deadLetters(t *testing.T) {
+	v.publish(t, "bank/payments/1", "x")
+	v.publish(t, "bank/payments/2", "x")
+	o := client.ConsumeOptions{
+		Group:      client.GroupOptions{Name: "bank/cashier", Filters: []string{"bank/payments/*"}},
+		DeadLetter: "bank/failed",
+		Attempts:   1,
+	}
+	go v.client.Consume(t.Context(), o, func(_ context.Context, in client.Input) ([]client.Message, error) {
+		if in.Letter == 0 {
+			return nil, errors.New(markup)
+		}
+		return nil, nil
+	})
+	v.open("consumers", "group", o.Group.Name)
+	v.see("main", "Dead letters...2 waiting...bank/payments/1...bank/payments/2")
+	v.seeMarkup("tbody")
+	v.audit("group-letters")
+	v.ask("Drop…", "will never handle message")
+	v.fill("Type drop", "drop")
+	v.click("Drop")
+	v.see("dialog", "has dropped 1 dead letter")
+	v.click("Close")
+	v.see("main", "1 waiting")
+	v.ask("Retry all", "will handle 1 dead letter again")
+	v.click("Retry")
+	v.click("Close")
+	v.see(".problems", "The members keep up")
 }
 
 // manyGroups creates idle groups whose names sort before those with problems.
@@ -312,7 +357,7 @@ func (v visit) manyGroups(t *testing.T) {
 	}
 	creating.Wait()
 	v.open("consumers")
-	v.see("main", "logs/export...Stuck...Stuck...accounts/00000...20 of "+grouped(*groupCount+7))
+	v.see("main", "logs/export...Stuck...Stuck...accounts/00000...20 of "+grouped(*groupCount+8))
 	t.Logf("the list took %d ms", v.MustEval(`() => Math.round(performance.getEntriesByType("resource").find(
 		(e) => e.name.includes("v1/consumers")).duration)`).Int())
 	v.audit("consumers-many")

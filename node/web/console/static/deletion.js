@@ -76,7 +76,7 @@ function erasureTable({ batches }, caller) {
   const state = (batch) => [
     h("div", badge(states[batch.state].tone, states[batch.state].label), " ", soft(states[batch.state].detail(batch))),
     batch.problem && h("div.risky", batch.problem),
-    batch.holds.map((x) => h("div.risky", `The ${x.hold.kind} `, h("span.topic", x.hold.name), ` ${holdStates[x.state](x)} ${x.hold.problem}`)),
+    batch.holds.map((x) => h("div.risky", `The ${x.hold.kind} `, h("span.topic", x.hold.name), ` ${holdStates[x.state](x)} ${x.hold.problem || (x.hold.erasing_seqs.some(Boolean) ? "Its target is still erasing." : "")}`)),
     batch.nodes.map((node) => h("div", h("strong", node.node_id), node.down ? " is down. Start it, or remove it from the cluster." : `: ${node.reason || "not done yet"}`)),
   ];
   const backups = (batch) => (batch.backups.length === 0 ? soft("none known")

@@ -52,5 +52,5 @@ async function exportMessages(parameters, signal, report) {
   if (messages === 0) return "No message matches, so there is no file.";
   download(new Blob(chunks), "messages.jsonl");
   return [`messages.jsonl has ${plural(messages, "message")} (${bytes(size)}).`,
-    gaps > 0 && h("strong", ` It has ${plural(gaps, "gap")} where messages were deleted.`)];
+    gaps > 0 && h("strong", ` It has ${plural(gaps, "gap")} where retention has removed messages.`)];
 }

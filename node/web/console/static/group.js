@@ -16,7 +16,7 @@ const rank = (state) => Object.keys(states).indexOf(state);
 const byUrgency = (a, b) => rank(a.state) - rank(b.state);
 
 // load returns the summary of a group, and the group. Each slot and member gets a state. Each slot gets its member, and
-// each member its slots.
+// each member its slots. The filters of a service are only those of its inputs.
 async function load(name, signal) {
   const { summary, group, slot_states } = await get(`consumers/${encodeURIComponent(name)}`, {}, signal);
   const slots = group.slots.map((slot, i) => ({ ...slot, state: slot_states[i], member: group.members.find((m) => m.id === slot.owner) }));
@@ -24,7 +24,8 @@ async function load(name, signal) {
     const own = member.slots.map((number) => slots[number]);
     return { ...member, slots: own, state: own.toSorted(byUrgency)[0]?.state };
   });
-  return { ...summary, ...group, slots, members };
+  const filters = group.filters.filter((filter) => group.kind !== "service" || !matches(`_services/${name}/*`, filter));
+  return { ...summary, ...group, filters, slots, members };
 }
 
 export function groupPage(name, { parameters, caller, signal }) {
@@ -131,6 +132,7 @@ const nextSeq = ({ failure, lag }) => (failure && !failure.gap ? failure.seq : l
 // nextMessage links to that message. The Messages page takes one filter, so the link has the
 // smallest subtree that covers all filters of the group.
 function nextMessage({ filters }, slot) {
+  if (slot.failure?.topic && !slot.failure.gap) filters = [slot.failure.topic]; // a narrow token can read that
   const all = filters.map((filter) => filter.split("/"));
   const differs = all[0].findIndex((level, i) => all.some((other) => other[i] !== level));
   const filter = filters.length === 1 ? filters[0] : [...all[0].slice(0, differs < 0 ? undefined : differs), "**"].join("/");
@@ -195,7 +197,7 @@ function matches(filter, name) {
 
 function changesCard(name, caller) {
   if (!caller.operator && !caller.writable.some((filter) => matches(filter, name))) {
-    return card("Changes", "To seek or delete this group, you need a token that may publish to its name, and subscribe to its filters.");
+    return card("Changes", "To change this group, you need a token that may publish to its name, and subscribe to its filters.");
   }
   return card("Changes", "Skip passes one message or gap. Seek moves all slots. Each change shows its consequences first.",
     h("div.toolbar", form(({ skipped }) => askToSkip(name, skipped.replace(/[#,\s]/g, "")),
@@ -259,10 +261,10 @@ function askToDelete(name) {
     action: "Delete group",
     typed: "delete",
     async consequences() {
-      const { members, lag } = await load(name);
+      const { kind, members, lag } = await load(name);
       return [
         members.length > 0 && notice("warn", h("strong", `The group is in use by ${plural(members.length, "member")}`), " They will stop with an error."),
-        "Its positions are deleted, and can't be restored. No message is deleted.",
+        `Its ${kind === "service" ? "position, snapshots and hold" : "positions"} are deleted, and can't be restored. Its inputs and outputs stay.`,
         waits(lag) && h("strong", `It hasn't handled ${messages(lag.messages)}.`),
         await removalNotice({ group: name }),
       ];

@@ -85,7 +85,7 @@ function stateView({ messages, seq, gaps, gapCount, deletions }, changes) {
   const shown = messages.slice(0, mostTopics).sort((a, b) => (a.topic < b.topic ? -1 : 1));
   const amount = messages.length > mostTopics ? `More than ${mostTopics} topics` : plural(messages.length, "topic");
   return [
-    gapCount > 0 && notice("warn", h("strong", "This may be incomplete. "), "Messages were deleted in ", h("span.topic", gaps.join(", ")),
+    gapCount > 0 && notice("warn", h("strong", "This may be incomplete. "), "Retention has removed messages of ", h("span.topic", gaps.join(", ")),
       gapCount > gaps.length && ` and ${count(gapCount - gaps.length)} more`, "."),
     messages.length === 0 ? empty(changes ? (deletions.length ? "Topics here were only deleted since then." : "No topic here has changed since then.") : "No topic here had a message then.")
       : h("p.about", changes ? `${amount} changed after #${seq}. Each row is the current value. ` : `${amount} had a message at #${seq}. Each row is the last one. `,
