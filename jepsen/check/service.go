@@ -143,7 +143,9 @@ func (s *service) needs(k history.Skip) bool {
 	expired := func(m history.Message) bool { return m.By(k.End).Expired != 0 }
 	return slices.ContainsFunc(s.own, expired) ||
 		slices.ContainsFunc(model.Between(s.inputs, 0, k.GapThrough), func(m history.Message) bool {
-			fate := m.By(k.End)
-			return m.Deletion == nil && (expired(m) || fate.Replaced != 0 || fate.Deleted != 0 && s.Work.Impatient)
+			if m.Deletion != nil { // after the deadline, only its filter is left to say whether it took an input
+				return s.Work.Impatient
+			}
+			return expired(m) || m.By(k.End).Replaced != 0
 		})
 }
