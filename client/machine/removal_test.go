@@ -35,6 +35,7 @@ func TestRemoval(t *testing.T) {
 		"held inputs of a reused name expire": heldInputsExpire(true),
 		"wider filters keep held inputs":      widerFilters,
 		"inputs are replaced after a stop":    replacedAfterStop,
+		"inputs expire after a stop":          expiredAfterStop,
 		"replaced inputs":                     replacedInputs,
 		"a loss before the first snapshot":    lossBeforeFirstSnapshot,
 		"a skipped erasure names the service": skippedErasure,
@@ -362,6 +363,20 @@ func replacedAfterStop(f *fixture) {
 	f.sendTo(name, "emit 3", "emit 4")
 	f.replace(name)
 	f.removed = applied
+	f.startsUnaided()
+}
+
+func expiredAfterStop(f *fixture) {
+	first, inputs := f.start(), f.base+"/in/**"
+	must(f.t, f.client.Admin().SetRetention(f.ctx, client.RetentionPolicy{Filter: inputs, MaxAge: time.Hour}))
+	first.awaitSnapshot(0)
+	f.send("emit 1")
+	f.settle(first)
+	first.stop()
+	f.removed = f.read(inputs)
+	f.expire(inputs)
+	f.options.SnapshotInputs = 1
+	f.send("nothing")
 	f.startsUnaided()
 }
 

@@ -95,7 +95,7 @@ func New[S State](c *client.Client, newState func() S, o Options) (*Service[S], 
 // error of package client, such as ErrDenied or ErrNoGroup. Nothing is lost in any of these cases. Bad and missing
 // inputs don't end Run; see Status.Problem.
 //
-// If inputs have a policy with KeepLast, the active instance takes up to 10 s to store a snapshot before it stops.
+// If inputs have a retention policy, the active instance takes up to 10 s to store a snapshot before it stops.
 func (s *Service[S]) Run(ctx context.Context) error {
 	if s.started.Swap(true) {
 		return fmt.Errorf("%w: Run was called twice: create a new Service", client.ErrInvalid)

@@ -12,7 +12,7 @@ import (
 
 func TestNoteForgotten(t *testing.T) {
 	filters, _ := topic.ParseFilters("*/x", "quiet")
-	s := &Subscription{notices: notices{audience: retention.Audience{Filters: filters}}, exact: true, Until: 20}
+	s := &Subscription{notices: notices{audience: &retention.Audience{Filters: filters}}, exact: true, Until: 20}
 	var gone *retention.Deletions
 	for _, c := range []struct {
 		filter string
@@ -44,7 +44,7 @@ func TestNoteForgottenIsBounded(t *testing.T) {
 		topics = append(topics, retention.Deleted{Name: fmt.Sprintf("a/%d/**", i), First: 1, Last: uint64(i + 1)})
 	}
 	filters, _ := topic.ParseFilters(list...)
-	s := &Subscription{notices: notices{audience: retention.Audience{Filters: filters}}}
+	s := &Subscription{notices: notices{audience: &retention.Audience{Filters: filters}}}
 	s.noteForgotten(new(retention.Deletions).WithExpired(topics, nil), 0)
 	if got := s.Forgotten(); len(got) > maxReports+300 || got[len(got)-1] != (Forgotten{"a/299/*", 0, 300}) {
 		t.Errorf("got %d reports, and the last is %v", len(got), got[len(got)-1])
