@@ -239,7 +239,7 @@ func (v visit) groupRights(t *testing.T) {
 	}))
 	v.see("#caller", "shop")
 	v.open("consumers")
-	v.see(".choices", "All: 4 Lag unknown: 3 Idle: 1")
+	v.see(".choices", "All: 4 Stuck: 1 Lag unknown: 2 Idle: 1") // a reported failure needs no lag
 	for _, hidden := range []string{"fraud", "indexer", "logs", "img"} {
 		if v.has("main", hidden) {
 			t.Errorf("the token sees %s: %s", hidden, v.text("main"))
