@@ -57,7 +57,8 @@ type meetings struct {
 //
 //   - Two features that publish or read meet if both have handled the message.
 //   - A removal meets a reader if the reader had to pass the message without getting it. A deletion or an erasure also
-//     meets a service that has applied the message and then the event, and a mirror that has deleted its copy.
+//     meets a service that has applied the message and then the event, a mirror that has deleted its copy, and MQTT
+//     if it took a retained copy along.
 //   - A removal meets publishing, a failure or another removal if it covers their message.
 //
 // The history of the restored cluster may be nil.
@@ -185,6 +186,12 @@ func (x meetings) devices(r Run) {
 	for _, m := range t.stream {
 		if m.origin != nil {
 			x.handled[m.seq] |= mqtt
+		}
+	}
+	for _, m := range selectAll(r.Stream, history.RetainedPrefix+"**") {
+		d := model.At(r.Stream, m.Deleted)
+		if d != nil && !m.By(d.Seq-1).Removed() && !strings.HasPrefix(d.Deletion.Announced[0], "_") {
+			x.sets[mqtt|removals(m.By(d.Seq))] = true
 		}
 	}
 	filters, newest := map[string][]string{}, map[string]uint64{} // by client

@@ -129,8 +129,9 @@ func (g *group) excused(in history.Message) bool {
 
 // skipped reports whether an operator has let the group or the service continue without a message.
 func skipped(skips []history.Skip, service bool, m history.Message) bool {
+	gone := m.Removed() || m.Deletion != nil && m.Deletion.Masked != 0 // an event may have lost its name
 	return slices.ContainsFunc(skips, func(s history.Skip) bool {
-		return s.Service == service && (s.GapThrough == 0 && s.Seq == m.Seq || m.Seq <= s.GapThrough && m.Removed())
+		return s.Service == service && (s.GapThrough == 0 && s.Seq == m.Seq || m.Seq <= s.GapThrough && gone)
 	})
 }
 

@@ -203,7 +203,6 @@ func (c *cluster) pushErasures(ctx context.Context, cl *client.Client, m *mirror
 		if b, err := cl.Admin().Erasure(ctx, x.erasure); err == nil && done(b) {
 			clean = append(clean, x)
 			c.erasures.note(x, finished)
-			c.sawIf(c.storming(), "an erasure was done during faults")
 			if len(b.Holds) == 0 {
 				m.target.searchAll("after the source's erasure is done", []marker{x})
 			}
@@ -251,6 +250,7 @@ func isRewritten(state replica.State, number uint64) bool {
 
 // follow looks at the erasures of a leader.
 func (w *erasureWatch) follow(p *process, e raftfsm.Erasures) {
+	w.c.sawIf(w.rng != nil && e.Begun().Done != 0, "an erasure was done during faults")
 	var event string
 	switch b := e.Begun(); {
 	case b.Number == 0 || b.Done != 0 || w.rng == nil:
