@@ -212,6 +212,22 @@ func (s *Subscription) hidden(gone *retention.Deletions, d Deleted) bool {
 	return d.Last < point
 }
 
+// explainsNothing reports whether no matching topic is older than a trim point. Before an exact end, the client could
+// take such a point for a gap.
+func (s *Subscription) explainsNothing(p retention.TrimPoint) bool {
+	covered, err := topic.ParseFilters(p.Filter)
+	if err != nil || p.Filter == retention.WholeStream {
+		return false
+	}
+	names := s.source.Topics.View()
+	for id := range names.Matching(covered) {
+		if names.First(id) < p.Seq && s.filters.Match(names.Name(id)) {
+			return false
+		}
+	}
+	return names == s.Topics() && s.stream.gone().ExpiredEnds().Reach(p.Name()) <= s.After+1
+}
+
 // straddling caches a result of straddlesEnd.
 type straddling struct {
 	snapshot *topicSnapshot

@@ -3,6 +3,7 @@ package subscription
 import (
 	"context"
 	"io"
+	"slices"
 
 	"chorale/internal/message"
 	"chorale/internal/retention"
@@ -133,7 +134,13 @@ func (s *Subscription) Explain(take func(recovery.Part) error) error {
 }
 
 // TrimPoints returns the trim points that are new since its last call. They explain why Next skipped messages.
-func (s *Subscription) TrimPoints() []retention.TrimPoint { return s.cursor.NewTrimPoints() }
+func (s *Subscription) TrimPoints() []retention.TrimPoint {
+	points := s.cursor.NewTrimPoints()
+	if !s.exact || s.filters.All() {
+		return points
+	}
+	return slices.DeleteFunc(slices.Clone(points), s.explainsNothing)
+}
 
 // Position returns the last seq that the subscription has scanned. A new subscription can resume after that seq.
 func (s *Subscription) Position() uint64 { return s.position }
