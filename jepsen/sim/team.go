@@ -104,7 +104,8 @@ func (t *team) seek(ctx context.Context) {
 			continue
 		}
 		end := t.c.acknowledged()
-		s := history.Seek{From: math.MaxUint64, To: end - rng.Uint64N(min(end, pick[uint64](rng, 200, 2000))+1), Earliest: end}
+		back := rng.Uint64N(min(end, pick[uint64](rng, 200, 2000)) + 1)
+		s := history.Seek{From: math.MaxUint64, To: end - back, Earliest: end}
 		for _, slot := range g.Slots {
 			s.From = min(s.From, slot.Position.Seq)
 			s.Doubtful = s.Doubtful || slot.Position.UncertainUntil(client.CauseExpired) > slot.Position.Seq
