@@ -159,6 +159,9 @@ func (x meetings) consumers(r Run) {
 		case g.due(in):
 			x.read(groups, in, len(outputs) > 0)
 		}
+		if w.Fails(in) && g.failsAgain(in) {
+			x.sets[failures|seeks] = true
+		}
 		if n := len(g.Seeks); n > 0 && len(outputs) > 0 {
 			k := g.Seeks[n-1]
 			if len(outputs) > 1 || k.To < in.Seq && outputs[0] <= k.Earliest && k.Latest != ^uint64(0) {
@@ -178,6 +181,19 @@ func (x meetings) consumers(r Run) {
 			x.handled[k.Seq] |= services | failures
 		}
 	}
+}
+
+// failsAgain reports whether a bad input was skipped or put aside both before and after a seek.
+func (g *group) failsAgain(in history.Message) bool {
+	at := slices.Clone(g.handled[in.Seq])
+	for _, k := range g.Skips {
+		if k.Seq == in.Seq && k.GapThrough == 0 && !k.Service {
+			at = append(at, k.End)
+		}
+	}
+	return len(at) > 1 && slices.ContainsFunc(g.Seeks, func(s history.Seek) bool {
+		return s.To < in.Seq && slices.Min(at) <= s.Earliest && s.Latest < slices.Max(at)
+	})
 }
 
 // devices notes what MQTT clients have published, and what persistent sessions have got or passed.
