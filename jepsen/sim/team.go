@@ -106,6 +106,9 @@ func (t *team) seek(ctx context.Context) {
 		end := t.c.acknowledged()
 		back := rng.Uint64N(min(end, pick[uint64](rng, 200, 2000)) + 1)
 		s := history.Seek{From: math.MaxUint64, To: end - back, Earliest: end}
+		if n := len(g.Skips); n > 0 && g.Skips[n-1].GapThrough == 0 { // give the bad input another try
+			s.To = min(s.To, g.Skips[n-1].Seq-1)
+		}
 		for _, slot := range g.Slots {
 			s.From = min(s.From, slot.Position.Seq)
 			s.Doubtful = s.Doubtful || slot.Position.UncertainUntil(client.CauseExpired) > slot.Position.Seq
