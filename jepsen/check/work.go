@@ -86,7 +86,7 @@ func newGroup(f *findings, h *history.History, stream []history.Message) *group 
 			f.add("%v was handled in slot %d, but belongs to slot %d", in, c.Slot, model.Slot(key, w.Slots))
 		case !isCopy && (m.Topic != history.DeadLetters+"/"+in.Topic || !bytes.Equal(m.Payload(), in.Payload())):
 			f.add("the dead letter %v differs from its input %v", m, in)
-		case !isCopy && (in.Erased != 0 && m.Erased == 0 || in.Deleted > m.Seq && m.Deleted == 0):
+		case !isCopy && (in.Erased != 0 && m.Erased == 0 || in.Deleted > m.Seq && !m.By(in.Deleted).Removed()):
 			f.add("the dead letter %v has outlasted its input %v: %+v", m, in, in.Fate)
 		}
 		g.handled[in.Seq], g.newest[key] = append(g.handled[in.Seq], m.Seq), output{seq: m.Seq, input: in.Seq}
