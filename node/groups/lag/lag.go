@@ -101,16 +101,19 @@ type Admit func() (done func(examined int64), err error)
 // file can't be read, the result has estimates.
 func (s *Survey) Measure(ctx context.Context, g Group, admit Admit) ([]Lag, error) {
 	lags := make([]Lag, len(g.Slots))
-	if s.isIdle(g) {
-		return lags, nil
+	if idle, err := s.isIdle(ctx, g); idle || err != nil {
+		return lags, err
 	}
 	j, err := s.begin(ctx, g, admit) // without the group's lock, so that nobody waits for this caller's quota
 	if err != nil {
 		return nil, err
 	}
 	defer j.end()
-	m := s.meter.lock(g)
-	defer m.mu.Unlock()
+	m, err := s.meter.lock(ctx, g)
+	if err != nil {
+		return nil, err
+	}
+	defer m.unlock()
 	m.follow(g, s.meter.o.Source.TrimPoints, s.end)
 	s.update(j, m)
 	now := s.meter.o.Now()
@@ -131,10 +134,13 @@ func (s *Survey) Measure(ctx context.Context, g Group, admit Admit) ([]Lag, erro
 }
 
 // isIdle reports whether a group is known to have no lag and no loss.
-func (s *Survey) isIdle(g Group) bool {
-	m := s.meter.lock(g)
-	defer m.mu.Unlock()
-	return m.follow(g, s.meter.o.Source.TrimPoints, s.end)
+func (s *Survey) isIdle(ctx context.Context, g Group) (bool, error) {
+	m, err := s.meter.lock(ctx, g)
+	if err != nil {
+		return false, err
+	}
+	defer m.unlock()
+	return m.follow(g, s.meter.o.Source.TrimPoints, s.end), nil
 }
 
 // update counts the messages that m doesn't know yet.

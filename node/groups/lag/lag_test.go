@@ -433,3 +433,18 @@ func TestWaitingCallerHoldsUpNobody(t *testing.T) {
 		t.Errorf("got %+v, want 1 message", m)
 	}
 }
+
+// A measurement can wait for the object store. Those behind it must still end with their own context.
+func TestWaitForAnotherMeasurementEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, g := &Survey{meter: New(Options{})}, Group{Name: "busy"}
+		if _, err := s.meter.lock(t.Context(), g); err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := s.Measure(ctx, g, nil); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got %v, want the error of the context", err)
+		}
+	})
+}

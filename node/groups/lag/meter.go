@@ -11,6 +11,7 @@ import (
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
+	"chorale/internal/wait"
 	"chorale/node/recovery"
 	"chorale/raftfsm"
 	"chorale/segments"
@@ -57,7 +58,8 @@ func New(o Options) *Meter {
 type memory struct {
 	used time.Time // guarded by Meter.mu
 
-	mu        sync.Mutex
+	// free has a signal unless the rest is locked. The holder may read files, so others must be able to give up.
+	free      wait.Signal
 	dropped   bool // by Sweep
 	filters   []string
 	keyLevels int
@@ -89,20 +91,23 @@ type place struct{ seq, latest, history uint64 }
 
 func placeOf(p verify.Position) place { return place{p.Seq, p.Latest, p.History.End} }
 
-// lock returns the memory of a group, and locks it.
-func (mt *Meter) lock(g Group) *memory {
+// lock returns the memory of a group, and locks it. The error is that of ctx.
+func (mt *Meter) lock(ctx context.Context, g Group) (*memory, error) {
 	for {
 		mt.mu.Lock()
 		m := mt.groups[g.Name]
 		if m == nil {
-			m = new(memory)
+			m = &memory{free: wait.NewSignal()}
+			m.unlock()
 			mt.groups[g.Name] = m
 		}
 		m.used = time.Now()
 		mt.mu.Unlock()
-		m.mu.Lock()
+		if !wait.For(ctx, m.free) {
+			return nil, ctx.Err()
+		}
 		if m.dropped {
-			m.mu.Unlock()
+			m.unlock()
 			continue
 		}
 		if !slices.Equal(m.filters, g.Filters) || m.keyLevels != g.KeyLevels || len(m.slots) != len(g.Slots) ||
@@ -111,9 +116,11 @@ func (mt *Meter) lock(g Group) *memory {
 			m.passed = g.Passed
 			m.filters, m.keyLevels, m.slots = g.Filters, g.KeyLevels, make([]backlog, len(g.Slots))
 		}
-		return m
+		return m, nil
 	}
 }
+
+func (m *memory) unlock() { m.free.Notify() }
 
 // Sweep forgets the groups that weren't measured for the time Keep.
 func (mt *Meter) Sweep() {
@@ -131,10 +138,10 @@ func (mt *Meter) Sweep() {
 	}
 	mt.mu.Unlock()
 	for _, m := range unused {
-		m.mu.Lock()
+		<-m.free
 		m.dropped = true
 		mt.unwatch(m)
-		m.mu.Unlock()
+		m.unlock()
 	}
 }
 
