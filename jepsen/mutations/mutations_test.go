@@ -39,11 +39,12 @@ const (
 var withSlow = flag.Bool("slow", false, "let TestBugsAreFound also look for the bugs in "+slowOnly)
 
 // packageTests has the tests that find the bugs that the simulation can't, by the name of the patch. The simulation
-// doesn't damage the Raft log, and all its nodes run one version. It loses the answer to an MQTT claim at the right
-// moment too rarely.
+// doesn't damage the Raft log, and all its nodes run one version. It too rarely loses the answer to an MQTT claim,
+// or crashes during a delivery, at the right moment.
 var packageTests = map[string]struct{ pkg, test string }{
 	"damage-taken-for-torn-write": {"node/consensus/raftlog/wal", "^TestDamage$"},
 	"mqtt-claim-repeated":         {"node/mqtt", "^TestClaimWithoutAnswerIsNotRepeated$"},
+	"mqtt-flight-not-saved":       {"node/mqtt", "^TestQoS2SurvivesACrashAtEachStep$"},
 	"outcomes-without-shares":     {"raftfsm", "^TestNeighbourKeepsOutcomes$"},
 	"recent-topics-not-restored":  {"raftfsm", "^TestUnchangedLimits$"},
 	"undecodable-entry-skipped":   {"raftfsm", "^TestUndecodableEntry$"},
