@@ -29,6 +29,7 @@ const (
 const (
 	ServicePrefix = "_services/" + Service + "/"
 	TickTopic     = ServicePrefix + "_ticks"
+	CatalogTopic  = ServicePrefix + "_snapshots"
 	ChunkTopic    = ServicePrefix + "_chunks0"
 )
 
