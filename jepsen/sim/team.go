@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"strings"
 	"sync"
 
 	"chorale/client"
@@ -86,6 +87,9 @@ func (t *team) skipFailures(ctx context.Context) error {
 				continue
 			}
 			preview, err := t.client.PreviewSkip(ctx, g.Name, 0)
+			if strings.Contains(preview.Reason, "hasn't returned yet") { // a paused member must get on by itself
+				continue
+			}
 			if err == nil {
 				note(preview.Skip) // a seek can drop it before the next look
 				_, err = t.client.Skip(ctx, g.Name, preview.Skip)
