@@ -19,7 +19,7 @@ func originOf(m history.Message) (seq uint64) {
 
 // Mirror checks all that a mirror's target has ever stored. Each message must be copied once and in order, unless the
 // source has removed it. A copy must be deleted or erased if its original is, and only then. Both clusters must end
-// with the same retained messages.
+// with the same retained messages, unless one was cleared in a gap.
 func Mirror(m history.Mirror, source, target []history.Message) []Finding {
 	f, alarms := findings{name: "wrong-copy"}, findings{name: "false-gap"}
 	wanted := selectAll(source, m.Filters...)
@@ -39,9 +39,11 @@ func Mirror(m history.Mirror, source, target []history.Message) []Finding {
 			f.add("the target's %v has the fate %+v, but its original %d has %+v", c, c.Fate, o.Seq, o.Fate)
 		}
 	}
+	told := func(o history.Message) bool {
+		return o.Expired != 0 && slices.ContainsFunc(m.Gaps, func(e history.Expired) bool { return covers(e, o) })
+	}
 	for _, o := range model.Between(wanted, 0, m.Done) {
-		told := o.Expired != 0 && slices.ContainsFunc(m.Gaps, func(e history.Expired) bool { return covers(e, o) })
-		if !copied[o.Seq] && o.Deleted == 0 && o.Replaced == 0 && !told {
+		if !copied[o.Seq] && o.Deleted == 0 && o.Replaced == 0 && !told(o) {
 			f.add("%v has no copy, and the mirror hasn't said so: %+v", o, o.Fate)
 		}
 	}
@@ -52,6 +54,11 @@ func Mirror(m history.Mirror, source, target []history.Message) []Finding {
 		}
 	}
 	want, got := retainedValues(source, "", m.Filters), retainedValues(target, m.Prefix, m.Filters)
+	for _, o := range lastOfEach(selectAll(source, history.RetainedPrefix+"**")) {
+		if len(o.Payload()) == 0 && o.Deleted == 0 && told(o) {
+			delete(got, strings.TrimPrefix(o.Topic, history.RetainedPrefix))
+		}
+	}
 	if m.Done > 0 && !m.Keeps && !maps.Equal(want, got) {
 		f.add("the target has the retained messages %q, but the source has %q", got, want)
 	}
