@@ -46,7 +46,7 @@ type Mirror struct {
 	Owner    string `protobuf:"bytes,10,opt,name=owner,proto3" json:"owner,omitempty"`
 	// The ID of this cluster.
 	Target string `protobuf:"bytes,11,opt,name=target,proto3" json:"target,omitempty"`
-	// The end of the source when the mirror was created. It repeats only later deletions.
+	// The end of the source when the mirror and its hold were created. It repeats only later deletions.
 	BeganSeq uint64 `protobuf:"varint,12,opt,name=began_seq,json=beganSeq,proto3" json:"began_seq,omitempty"`
 	// The name of its hold in the source.
 	Hold string `protobuf:"bytes,13,opt,name=hold,proto3" json:"hold,omitempty"`
@@ -236,7 +236,7 @@ type OpenMirrorRequest struct {
 	Replaces string `protobuf:"bytes,6,opt,name=replaces,proto3" json:"replaces,omitempty"`
 	// A name for people, such as a host name. It has at most 100 bytes.
 	Owner string `protobuf:"bytes,7,opt,name=owner,proto3" json:"owner,omitempty"`
-	// The end of the source. It has no effect on an existing mirror.
+	// The end of the source. An existing mirror takes it once: when it has a hold, its instance replaces itself.
 	BeganSeq      uint64 `protobuf:"varint,8,opt,name=began_seq,json=beganSeq,proto3" json:"began_seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -140,6 +140,11 @@ func OpenMirror(ctx context.Context, source, target *Client, o MirrorOptions) (*
 	if err != nil {
 		return nil, err
 	}
+	if opened.Messages == 0 {
+		if opened, err = w.beginAt(ctx, opened, hold.Since); err != nil {
+			return nil, inTarget(err)
+		}
+	}
 	if hold.Problem != "" {
 		o.warn(MirrorKept, 0, "%s", hold.Problem)
 	}
@@ -194,6 +199,17 @@ func (o MirrorOptions) open(ctx context.Context, source *Client, w *mirrorWriter
 		return nil, inTarget(err)
 	}
 	return opened, nil
+}
+
+// beginAt lets a new mirror begin with its first hold. Earlier erasures haven't awaited it, so their events may
+// be inexact, and it would report that it keeps copies of them.
+func (w *mirrorWriter) beginAt(ctx context.Context, m *api.Mirror, seq uint64) (*api.Mirror, error) {
+	return w.ask(ctx, func(ctx context.Context, n *node) (*api.Mirror, error) {
+		return n.mirrors.OpenMirror(ctx, &api.OpenMirrorRequest{
+			Name: m.Name, Filters: m.Filters, Prefix: m.Prefix, Position: m.Position,
+			BeganSeq: seq, Instance: w.instance, Replaces: w.instance, Owner: m.Owner,
+		})
+	})
 }
 
 func inSource(err error) error { return fmt.Errorf("%w: %w", ErrInSource, err) }

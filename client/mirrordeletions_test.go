@@ -221,6 +221,34 @@ func TestMirrorReportsMissedErasures(t *testing.T) {
 	b.want("x y")
 }
 
+// The first instance of a mirror can die before it has a hold.
+func TestMirrorBeginsWithItsHold(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow")
+	}
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	b.check(b.copyFrom(newSite(t), client.MirrorOptions{Name: "other"})) // causes a warning at that moment
+	ctx, die := context.WithCancel(t.Context())
+	defer die()
+	_, err := client.OpenMirror(ctx, a.Client, b.Client, client.MirrorOptions{
+		Name: "m", Filters: []string{"**"}, OnWarning: func(client.MirrorWarning) { die() },
+	})
+	b.wantError(err, context.Canceled, "")
+	a.add("x", "y", "z")
+	number := a.erase("x")
+	a.until("the erasure has lost its name", func() bool { return a.erasure(number).State == client.ErasureDone })
+	var w warnings
+	b.check(b.copyFrom(a, client.MirrorOptions{OnWarning: w.add}))
+	a.delete("y")
+	b.check(b.copyFrom(a, client.MirrorOptions{OnWarning: w.add}))
+	w.want(t, "shared shared")
+	b.want("z")
+	if holds := a.erasure(number).Holds; len(holds) > 0 {
+		t.Errorf("the erasure names %+v", holds)
+	}
+}
+
 func TestNewMirrorReportsWhatItSkips(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow")

@@ -40,6 +40,7 @@ type Mirror struct {
 	Instance string   `json:"instance"`
 	Owner    string   `json:"owner,omitzero"`
 	Began    uint64   `json:"began,omitzero"`
+	Held     bool     `json:"held,omitzero"` // it has had a hold, so Began is final
 	Hold     string   `json:"hold"`
 	Copied   Copied   `json:"-"`
 
@@ -131,6 +132,7 @@ func (s State) MirrorNames() iter.Seq[string] {
 
 // OpenMirror makes wanted.Instance the only instance that can commit, if the current one is "replaces". If there is no
 // mirror and replaces is "", it creates the mirror at the start. It returns the mirror as the new instance finds it.
+// An instance that replaces itself says that the hold exists. The first time, that can raise Began.
 func (gs *Groups) OpenMirror(
 	ctx context.Context, write Write, wanted Mirror, replaces string, start verify.Position,
 ) (m Mirror, err error) {
@@ -149,6 +151,8 @@ func (gs *Groups) OpenMirror(
 		case m.Source != wanted.Source || !slices.Equal(m.Filters, wanted.Filters) || m.Prefix != wanted.Prefix:
 			return registers.Change{}, fmt.Errorf("%w: %s has the source %s, the filters %s and the prefix %q",
 				ErrMirrorDiffers, m.Name, m.Source, m.Filters, m.Prefix)
+		case m.Instance == wanted.Instance && m.Instance == replaces && !m.Held:
+			m.Began, m.Held = max(m.Began, wanted.Began), true
 		case m.Instance == wanted.Instance:
 			return registers.Change{}, nil
 		case m.Instance != replaces:
