@@ -43,15 +43,16 @@ func Looks(looks []history.Look, stream []history.Message) []Finding {
 	return append(f.list, alarms.list...)
 }
 
-// undecidable reports whether a look begins or ends between two messages of a topic: after an expired one, or
-// between a deleted and an expired one. The seqs of expired messages are gone with them, so the state of a node doesn't
-// say whether one was in the range.
+// undecidable reports whether a look begins or ends between two messages of a topic: after one that retention has
+// passed, or between a deleted and an expired one. The state of a node has neither the seqs of expired messages, nor
+// the one at which a deleted name was used again. So it doesn't say whether a message was in the range.
 func undecidable(l history.Look, stream []history.Message) bool {
 	lost := func(m history.Message) bool { return m.By(l.Horizon).Lost() }
 	before := func(seq uint64) []history.Message { return lastOfEach(model.Select(stream, l.Filters, 0, seq)) }
 	return slices.ContainsFunc(append(before(l.Since), before(l.Until)...), func(m history.Message) bool {
 		later := model.Select(stream, []string{m.Topic}, l.Until, l.Horizon)
-		return lost(m) && len(later) > 0 || m.By(l.Horizon).Deleted != 0 && slices.ContainsFunc(later, lost)
+		fate := m.By(l.Horizon)
+		return fate.Expired != 0 && len(later) > 0 || fate.Deleted != 0 && slices.ContainsFunc(later, lost)
 	})
 }
 
