@@ -225,7 +225,14 @@ func (s *Subscription) explainsNothing(p retention.TrimPoint) bool {
 			return false
 		}
 	}
-	return names == s.Topics() && s.stream.gone().ExpiredEnds().Reach(p.Name()) <= s.After+1
+	return names == s.Topics() && !s.mayLackForgotten(s.stream.gone(), p)
+}
+
+// mayLackForgotten reports whether a forgotten topic under a trim point may have had a message for the subscriber.
+func (s *Subscription) mayLackForgotten(gone *retention.Deletions, p retention.TrimPoint) bool {
+	reaches := func(filter string) bool { return filter != "" && gone.ExpiredEnds().Reach(topic.Root(filter)) > s.After+1 }
+	return reaches(p.Filter) &&
+		slices.ContainsFunc(s.Filters, func(own string) bool { return reaches(topic.Intersect(own, p.Filter)) })
 }
 
 // straddling caches a result of straddlesEnd.

@@ -66,3 +66,15 @@ func TestHeldReaderLearnsOfExpiry(t *testing.T) {
 		}
 	}
 }
+
+// A trim point is no gap for a read of the past just because other topics under it were forgotten.
+func TestMayLackForgotten(t *testing.T) {
+	gone := new(retention.Deletions).WithExpired([]retention.Deleted{{Name: "app/rare/1", First: 5, Last: 5}}, nil)
+	for filter, want := range map[string]bool{"*/log": false, "sys/**": false, "*/rare/*": true, "app/rare/1": true} {
+		var s Subscription
+		s.Filters = []string{filter}
+		if got := s.mayLackForgotten(gone, retention.TrimPoint{Filter: "app/**", Seq: 9}); got != want {
+			t.Errorf("%s: got %v, want %v", filter, got, want)
+		}
+	}
+}
