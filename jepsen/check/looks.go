@@ -50,7 +50,11 @@ func undecidable(l history.Look, stream []history.Message) bool {
 	lost := func(m history.Message) bool { return m.By(l.Horizon).Lost() }
 	before := func(seq uint64) []history.Message { return lastOfEach(model.Select(stream, l.Filters, 0, seq)) }
 	return slices.ContainsFunc(append(before(l.Since), before(l.Until)...), func(m history.Message) bool {
-		later := model.Select(stream, []string{m.Topic}, l.Until, l.Horizon)
+		end := l.Until
+		if l.Kind == history.Backward { // it reads pages, which can end anywhere
+			end = m.Seq
+		}
+		later := model.Select(stream, []string{m.Topic}, end, l.Horizon)
 		fate := m.By(l.Horizon)
 		return fate.Expired != 0 && len(later) > 0 || fate.Deleted != 0 && slices.ContainsFunc(later, lost)
 	})
