@@ -87,6 +87,7 @@ func (j *job) tally(f *topic.Filters, parts []part) (end uint64, points *retenti
 	}
 	points = j.o.Source.TrimPoints()
 	topics, end := j.changed(f, after)
+	gone := j.o.State.TrimPoints().Deletions() // after the statistics, which each deletion resets
 	passed := verify.NewPassed(j.group.Passed)
 	for i := range parts {
 		p := &parts[i]
@@ -96,7 +97,7 @@ func (j *job) tally(f *topic.Filters, parts []part) (end uint64, points *retenti
 	jumps := j.o.Source.History.Jumps()
 	for t := range topics {
 		if p := &parts[topic.SlotOf(t.name, len(parts), j.group.KeyLevels)]; t.LastSeq > p.after {
-			p.addTopic(t, points, jumps)
+			p.addTopic(t, gone.Of(t.id), points, jumps)
 		}
 	}
 	j.addForgotten(f, parts, after) // last, so that it covers the topics that were forgotten meanwhile
@@ -115,14 +116,19 @@ func (p *part) owedAfter(name string) uint64 {
 	return seq
 }
 
-func (p *part) addTopic(t topicStats, points *retention.TrimPoints, jumps jump.List) {
+// addTopic adds a topic whose messages before the seq "deleted" were deleted on request.
+func (p *part) addTopic(t topicStats, deleted uint64, points *retention.TrimPoints, jumps jump.List) {
 	p.topics++
+	atFirst := uint64(1) // how many messages are known to be at t.first
+	if t.first < deleted && deleted <= t.LastSeq {
+		t.first, atFirst = deleted, 0 // the name is used again, and the statistics count only the new messages
+	}
 	from := max(p.after+1, p.floor, t.first, p.passed.Handled(t.name)+1)
 	if points.Highest() > p.after+1 {
 		from = max(from, points.OfTopic(t.id, t.name))
 		switch owed, trim := p.owedAfter(t.name), points.Of(t.name); {
 		case trim <= max(owed+1, t.first) || t.LastSeq <= owed:
-		case t.LastSeq < trim || t.first > owed:
+		case t.LastSeq < trim || t.first > owed && atFirst > 0:
 			p.loss = CertainLoss
 		default:
 			p.doubts++
@@ -143,10 +149,10 @@ func (p *part) addTopic(t topicStats, points *retention.TrimPoints, jumps jump.L
 	}
 	p.unseen++
 	p.first, p.last = min(p.first, from), max(p.last, to)
-	// The topic's first and last seq have a message. Each other seq has at most one.
+	// The topic's last seq has a message. Each other seq has at most one.
 	earlier, later := jumps.Count(t.first-1, from-1), jumps.Count(to, t.LastSeq)
-	low, high := t.Messages-min(t.Messages, earlier+later), min(t.Messages-min(earlier, 1)-min(later, 1), seqs)
-	if earlier == 0 || later == 0 {
+	low, high := t.Messages-min(t.Messages, earlier+later), min(t.Messages-min(earlier, atFirst)-min(later, 1), seqs)
+	if earlier == 0 && atFirst > 0 || later == 0 {
 		low = max(low, 1)
 	}
 	even := float64(t.Messages) * float64(seqs) / float64(earlier+seqs+later)

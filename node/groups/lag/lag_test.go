@@ -448,3 +448,22 @@ func TestWaitForAnotherMeasurementEnds(t *testing.T) {
 		}
 	})
 }
+
+// A slot without lag may be moved forward. So no message of a name that was deleted and used again may be overlooked.
+func TestReusedName(t *testing.T) {
+	for count := range uint64(3) {
+		for position := range uint64(5) {
+			w, g := newWorld(t, 1<<20), group("a")
+			w.publish("a", "a")
+			w.check(w.command(raftfsm.Delete{Filter: "a", AsOf: 2}))
+			w.publish("b", "b")
+			for range count {
+				w.publish("a")
+			}
+			g.Slots[0].Position.Seq = position
+			if got := w.total(g).Messages; got.Low != count || got.High != count {
+				t.Errorf("after seq %d: got %+v, want %d", position, got, count)
+			}
+		}
+	}
+}
