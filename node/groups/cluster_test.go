@@ -36,6 +36,7 @@ var filters = []string{"orders/**"}
 type cluster struct {
 	t                *testing.T
 	leader, follower *Groups
+	jump             atomic.Int64  // of the clocks, in ns
 	unhandled        atomic.Bool   // all slots have unhandled messages
 	unreadable       atomic.Bool   // the nodes can't find that out
 	end              atomic.Uint64 // of the stream
@@ -80,8 +81,10 @@ func newFSM(t *testing.T) *raftfsm.FSM {
 
 func (c *cluster) node(id string, state *raftfsm.FSM) *Groups {
 	return New(Options{
-		Node: id, Write: c.write, Now: time.Now, Deletions: state,
-		End: func(context.Context) (uint64, error) { return c.end.Load(), nil },
+		Node: id, Write: c.write, Deletions: state,
+		Now:    func() time.Time { return time.Now().Add(time.Duration(c.jump.Load())) },
+		Uptime: func() time.Duration { return 0 },
+		End:    func(context.Context) (uint64, error) { return c.end.Load(), nil },
 		Registers: registers.Table{
 			Source:        state,
 			LeaderVersion: func(context.Context) (uint64, error) { return c.state.Registers().Version(), nil },

@@ -24,11 +24,11 @@ const (
 
 // Floor says how far a group has got with one layout; see api.Floor.
 type Floor struct {
-	Layout Layout   `json:"layout"`
-	Since  uint64   `json:"since,omitzero"`
-	Seqs   []uint64 `json:"seqs"`
-	Doubts []Doubt  `json:"doubts,omitempty"`
-	Used   int64    `json:"used"` // when the group last had or planned the layout, in ns since 1970 UTC
+	Layout Layout        `json:"layout"`
+	Since  uint64        `json:"since,omitzero"`
+	Seqs   []uint64      `json:"seqs"`
+	Doubts []Doubt       `json:"doubts,omitempty"`
+	Used   time.Duration `json:"used"` // the cluster's uptime when the group last had or planned the layout
 }
 
 func (f Floor) highest() uint64 { return max(f.Since, slices.Max(f.Seqs)) }
@@ -64,19 +64,19 @@ func merge(doubts []Doubt) Doubt {
 }
 
 // useFloor returns the floor of a layout, which the caller may change. If there is none, it adds one.
-func (g *Group) useFloor(l Layout, since uint64, now time.Time) *Floor {
+func (g *Group) useFloor(l Layout, since uint64, now time.Duration) *Floor {
 	g.Floors = slices.Clone(g.Floors)
 	i := slices.IndexFunc(g.Floors, func(f Floor) bool { return f.Layout.equal(l) })
 	if i < 0 {
 		i = len(g.Floors)
 		g.Floors = append(g.Floors, Floor{Layout: l, Since: since, Seqs: make([]uint64, l.Slots)})
 	}
-	g.Floors[i].Used = now.UnixNano()
+	g.Floors[i].Used = now
 	return &g.Floors[i]
 }
 
 // raiseFloor records the positions of the slots in the floor of the group's layout, and returns it.
-func (g *Group) raiseFloor(slots []Slot, now time.Time) Floor {
+func (g *Group) raiseFloor(slots []Slot, now time.Duration) Floor {
 	f := g.useFloor(g.layout(), 0, now)
 	f.Seqs = slices.Clone(f.Seqs)
 	f.Doubts = slices.DeleteFunc(slices.Clone(f.Doubts), func(d Doubt) bool {
@@ -101,7 +101,7 @@ func (g *Group) raiseFloor(slots []Slot, now time.Time) Floor {
 }
 
 // prepareFloors makes sure that the next layout has a floor, so that its new topics begin after the seq "end".
-func (g *Group) prepareFloors(slots []Slot, next Layout, end uint64, now time.Time) error {
+func (g *Group) prepareFloors(slots []Slot, next Layout, end uint64, now time.Duration) error {
 	g.dropFloors(g.raiseFloor(slots, now), now)
 	g.useFloor(next, end, now)
 	if len(g.Floors) > maxFloors {
@@ -113,7 +113,7 @@ func (g *Group) prepareFloors(slots []Slot, next Layout, end uint64, now time.Ti
 
 // dropFloors drops what the current floor makes needless, once it is above all others. The floors with topics that the
 // group no longer reads only go together: a lower one that stayed would repeat messages.
-func (g *Group) dropFloors(current Floor, now time.Time) {
+func (g *Group) dropFloors(current Floor, now time.Duration) {
 	low := current.lowest()
 	former := func(f Floor) bool { return !f.Layout.equal(current.Layout) }
 	if current.Since > low || slices.ContainsFunc(g.Floors, func(f Floor) bool { return former(f) && f.highest() > low }) {
@@ -125,7 +125,7 @@ func (g *Group) dropFloors(current Floor, now time.Time) {
 	g.Floors = slices.DeleteFunc(g.Floors, func(f Floor) bool {
 		return former(f) && !slices.ContainsFunc(f.Layout.Filters, dropped)
 	})
-	recent := func(f Floor) bool { return former(f) && now.Sub(time.Unix(0, f.Used)) < keepDropped }
+	recent := func(f Floor) bool { return former(f) && now-f.Used < keepDropped }
 	if len(g.Floors) >= maxFloors || !slices.ContainsFunc(g.Floors, recent) {
 		g.Floors = []Floor{current}
 	}

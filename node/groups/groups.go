@@ -52,6 +52,8 @@ type Options struct {
 	End func(context.Context) (uint64, error)
 	// Now returns the cluster's time.
 	Now func() time.Time
+	// Uptime returns the cluster's uptime, which doesn't jump with the clocks.
+	Uptime func() time.Duration
 }
 
 // Groups is one node's access to the groups of its cluster. It is safe for concurrent use.
@@ -231,7 +233,7 @@ func (gs *Groups) Seek(
 		g.Filters, g.Floors, g.Skips = next.Filters, nil, nil
 		p, err := start(g)
 		if g.Next != nil {
-			g.useFloor(*g.Next, p.Seq, gs.o.Now())
+			g.useFloor(*g.Next, p.Seq, gs.o.Uptime())
 		}
 		g.reassign()
 		writes := append([]message.Write{g.write()}, gs.resetSlots(g, p)...)

@@ -162,7 +162,7 @@ func (gs *Groups) plan(ctx context.Context, s State, g Group, next Layout) (Grou
 		if err != nil {
 			return Group{}, err
 		}
-		if err := g.prepareFloors(slots, next, end, gs.o.Now()); err != nil {
+		if err := g.prepareFloors(slots, next, end, gs.o.Uptime()); err != nil {
 			return Group{}, err
 		}
 		g.Next = &next
@@ -214,7 +214,7 @@ func (gs *Groups) changeLayout(ctx context.Context, write Write, name string) er
 func (gs *Groups) layoutWrites(g Group, slots []Slot) []message.Write {
 	next, movesSlots := *g.Next, g.Kind != api.KindService
 	if movesSlots {
-		g.raiseFloor(slots, gs.o.Now())
+		g.raiseFloor(slots, gs.o.Uptime())
 	}
 	g.Filters, g.KeyLevels, g.Next = next.Filters, next.KeyLevels, nil
 	g.Assigned = make([]string, next.Slots)

@@ -36,6 +36,7 @@ func TestRollingDeploy(t *testing.T) {
 		_, err = old.commit(c.leader, 0, 5, 20, false)
 		c.must(err)
 
+		c.jump.Store(int64(2 * keepDropped))
 		c.end.Store(30) // the refunds since seq 9 have waited, and the old member hangs
 		next = c.joinWith(c.follower, Join{ID: "next", Layout: v2})
 		next.expect(DefaultTimeout+time.Second, "0:Claimed@9 1:Claimed@9")
@@ -51,7 +52,7 @@ func TestRollingDeploy(t *testing.T) {
 func TestFloors(t *testing.T) {
 	choices := [][]string{{"a/**"}, {"a/**", "b/**"}, {"*/1/*"}, {"b/*/x"}, {"**"}, {"a/1/x", "c/**"}}
 	for seed := range uint64(300) {
-		r, now := rand.New(rand.NewPCG(seed, 0)), time.Unix(0, 0)
+		r, now := rand.New(rand.NewPCG(seed, 0)), time.Hour
 		g, slots := Group{Filters: choices[0], Assigned: []string{""}}, make([]Slot, 1)
 		asked, stream, owed := slices.Clone(g.Filters), []string{""}, map[string][]uint64{}
 		matches := func(filters []string, name string) bool {

@@ -43,6 +43,12 @@ func (s *core) newGroups() *groups.Groups {
 		Write:     s.asNode().writeUnit,
 		End:       s.replica.ClusterEnd,
 		Now:       s.replica.Clock().Time,
+		Uptime: func() time.Duration {
+			if clock := s.replica.Clock(); clock.Known() {
+				return time.Duration(clock.Now().Uptime)
+			}
+			return time.Duration(s.replica.State().View().Uptime)
+		},
 	})
 }
 
