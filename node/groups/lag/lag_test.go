@@ -122,6 +122,21 @@ func (w *world) trim(filter string, seq uint64) {
 	w.setRule(retention.Rule{Filter: filter})
 }
 
+// delete deletes a topic, if it has a message left. In w.all, its messages move to a topic that no group reads.
+func (w *world) delete(name string) {
+	end := w.state.End()
+	w.check(w.command(raftfsm.Delete{Filter: name, AsOf: end}))
+	if w.state.End() == end {
+		return
+	}
+	w.all = append(w.all, stored{topic.Deletions, w.now})
+	for i := range w.all {
+		if w.all[i].topic == name {
+			w.all[i].topic = topic.Deletions
+		}
+	}
+}
+
 // forget forgets the topics whose messages are all deleted.
 func (w *world) forget() {
 	var c raftfsm.Forget
@@ -211,6 +226,7 @@ func TestAgainstModel(t *testing.T) {
 			"trim": func(rt *rapid.T) {
 				w.trim(rapid.SampledFrom([]string{"**", "a/**", "a/x/**", "b/x"}).Draw(rt, "rule"), seq()+1)
 			},
+			"delete": func(rt *rapid.T) { w.delete(names.Draw(rt, "topic")) },
 			"forget": func(*rapid.T) { w.forget() },
 			"estimate": func(rt *rapid.T) {
 				if exact {
@@ -243,7 +259,9 @@ func (w *world) compare(g Group, exact bool) {
 	for i, got := range slots {
 		seqs, lost := w.unhandled(g, i, uint64(len(w.all)))
 		w.compareAmount(got.Messages, len(seqs), exact)
-		if got.Loss == map[bool]Loss{true: NoLoss, false: CertainLoss}[lost] || exact && got.Loss == PossibleLoss {
+		alarm := !lost && got.Loss == CertainLoss || exact && got.Loss == PossibleLoss
+		deleted := w.state.TrimPoints().Deletions().Count() > 0 // w.all no longer shows what had expired before that
+		if lost && got.Loss == NoLoss || alarm && !deleted {
 			w.t.Fatalf("slot %d: got loss %d, but lost is %v", i, got.Loss, lost)
 		}
 		if len(seqs) == 0 {
