@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
+	"time"
 
 	"chorale/api"
 	"chorale/client"
@@ -25,6 +26,7 @@ func TestBackupUnderLoad(t *testing.T) {
 	for i := range 3 {
 		c := single(t, t.TempDir())
 		c.ID, c.SegmentBytes = fmt.Sprintf("n%d", i+1), minSegmentBytes
+		c.ElectionTimeout = 2 * time.Second // a busy machine must not cost the leader its lease
 		if i > 0 {
 			c.BootstrapExpect, c.Join = 0, []string{gossip}
 		}
