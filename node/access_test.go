@@ -260,6 +260,9 @@ func TestHTTPRightsAreComplete(t *testing.T) {
 // TestWhoMayDoWhat makes every call as every caller, through both adapters.
 // TestTLSListeners and TestForgedGossip cover who can connect at all.
 func TestWhoMayDoWhat(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	t.Parallel()
 	w, visitors := securedCluster(t)
 	var seen strings.Builder // all responses, including errors, metrics and the audit log

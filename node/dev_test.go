@@ -57,6 +57,9 @@ func TestDevExpect(t *testing.T) {
 // TestDevMembersChange checks that the cluster continues without a node that was drained or removed, and that
 // new nodes can join it in the same directory.
 func TestDevMembersChange(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	t.Parallel()
 	dir := t.TempDir()
 	seq := 0

@@ -51,6 +51,9 @@ func (l *testLog) says(what string) bool {
 // TestJoinOneOfTwoClusters checks that an empty node joins the cluster that its --join names, even if gossip
 // connects it with another one.
 func TestJoinOneOfTwoClusters(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	t.Parallel()
 	seeds := freeAddresses(t, 2)
 	w := emptyCluster(t)

@@ -41,6 +41,9 @@ func recoverNode(t *testing.T, dir string) {
 // Neither cluster may affect the other, although IDs and addresses are the same. With empty data directories, the
 // two nodes join the recovered one.
 func TestLostNodesReturn(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	t.Parallel()
 	w := newTestCluster(t)
 	publish(t, w.nodes["n1"].client, "a", "x")

@@ -231,6 +231,9 @@ func checkRefusalsRecorded(t *testing.T, root visitor, fingerprint string) {
 // TestRevokedNode cuts off a running member, and later removes it. Its certificate can then neither read, nor join,
 // nor vote, nor administer.
 func TestRevokedNode(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	t.Parallel()
 	d, ctx := certs.Dir(t.TempDir()), t.Context()
 	ca := sure(d.CreateCA(testValidity))

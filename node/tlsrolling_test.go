@@ -88,6 +88,9 @@ func (l *steadyLoad) end() {
 // TestRollingTLS follows docs/how-to/tls.md under load: it moves a cluster to TLS, and then changes the CA and the
 // gossip key.
 func TestRollingTLS(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	t.Parallel()
 	dirs, hangups := map[string]certs.Dir{}, map[string]chan os.Signal{}
 	oldCA := sure(certs.NewCA(testValidity))

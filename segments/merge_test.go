@@ -43,6 +43,9 @@ func (f handle) Close() error {
 
 // TestThousandsOfStores: a merge needs two open files at a time, however many it reads and writes.
 func TestThousandsOfStores(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	h := &handles{FS: disk.NewMem(1).Mount()}
 	s := newStream(t, h)
 	s.log.SetTarget(1)

@@ -93,6 +93,9 @@ func TestPagesAgainstModel(t *testing.T) {
 // TestHundredThousandPartitions: one sequential write, and one partition is read
 // without the others.
 func TestHundredThousandPartitions(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	const partitions = 100_000
 	s := newStream(t, disk.NewMem(1).Mount())
 	s.log.SetTarget(1)

@@ -210,6 +210,9 @@ func encryptedTo(t *testing.T, key *age.X25519Identity, content []byte) []byte {
 
 // TestEncryptedInterrupted crashes a backup that changes the recipients. One of the two keys must still work.
 func TestEncryptedInterrupted(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	old, next := newKey(t), newKey(t)
 	for calls, failed := 0, errors.New("not begun"); failed != nil; calls++ {
 		c, m := newCluster(t, 1), disk.NewMem(uint64(calls))

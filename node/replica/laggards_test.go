@@ -61,6 +61,9 @@ func TestFollowerCatchesUpUnderLoad(t *testing.T) {
 
 // TestLogIsNotKeptForever checks that a follower that is down keeps nothing, and one that hangs only up to the limits.
 func TestLogIsNotKeptForever(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow: use make test-all")
+	}
 	const usual, perEntry = 2 * perSecond, payloadBytes + consensus.EntryPadding
 	for _, x := range []struct {
 		name string
