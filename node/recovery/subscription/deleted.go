@@ -230,7 +230,9 @@ func (s *Subscription) explainsNothing(p retention.TrimPoint) bool {
 
 // mayLackForgotten reports whether a forgotten topic under a trim point may have had a message for the subscriber.
 func (s *Subscription) mayLackForgotten(gone *retention.Deletions, p retention.TrimPoint) bool {
-	reaches := func(filter string) bool { return filter != "" && gone.ExpiredEnds().Reach(topic.Root(filter)) > s.After+1 }
+	reaches := func(filter string) bool {
+		return filter != "" && gone.ExpiredEnds().Reach(topic.Root(filter)) > s.After+1
+	}
 	return reaches(p.Filter) &&
 		slices.ContainsFunc(s.Filters, func(own string) bool { return reaches(topic.Intersect(own, p.Filter)) })
 }
