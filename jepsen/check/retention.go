@@ -91,9 +91,20 @@ func Undelete(h *history.History, stream []history.Message, endSeq uint64) *Expi
 				unread[seq] = add(history.Message{Seq: seq, Topic: history.ChunkTopic}) || unread[seq]
 			}
 			x.link(all, unread, rounded)
+			x.Incomplete = x.Incomplete && !whole(all, endSeq)
 		}
 	}
 	return x
+}
+
+// whole reports whether no seq is missing, and no message points to one of another topic.
+func whole(all map[uint64]history.Message, endSeq uint64) bool {
+	for _, m := range all {
+		if m.Prev != 0 && all[m.Prev].Topic != m.Topic {
+			return false
+		}
+	}
+	return uint64(len(all)) == endSeq
 }
 
 // retainedCopies returns the copies that the cluster has stored of retained messages. Each follows its original.
