@@ -30,14 +30,14 @@ var lightModules = []string{
 
 func TestClientBringsFewModules(t *testing.T) {
 	t.Parallel()
-	own := goList(t, "{{if .Module.Main}}{{.ImportPath}}{{end}}", "..", "../admin", "../mirror")
-	if len(own) < 3 {
+	own := goList(t, "{{if .Module.Main}}{{.ImportPath}}{{end}}", "..", "../admin", "../mirror", "../machine/machinetest")
+	if len(own) < 5 {
 		t.Fatalf("got only the packages %q", own)
 	}
 	withTests := append([]string{"-test"}, own...)
 	for _, module := range goList(t, "{{if not .Module.Main}}{{.Module.Path}}{{end}}", withTests...) {
 		if !slices.Contains(lightModules, module) {
-			t.Errorf("a program that imports the client gets %s: move the test that needs it to client/integration", module)
+			t.Errorf("a program that imports the client gets %s: move the test that needs it to package integration", module)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package machine
+package integration
 
 import (
 	"context"
@@ -8,10 +8,12 @@ import (
 	"io"
 	"log/slog"
 	"math/rand/v2"
+	"sync"
 	"testing"
 	"time"
 
 	"chorale/client"
+	"chorale/client/machine"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 	"chorale/jepsen/procs/procstest"
@@ -21,12 +23,13 @@ var (
 	binaryFlag   = flag.String("chorale", "", "the binary for BenchmarkRestart, which is skipped without it")
 	messagesFlag = flag.Int("messages", 10_000_000, "how many inputs the service has behind it")
 	stateFlag    = flag.Int("state", 100, "the size of its state in MB")
-	tailFlag     = flag.Int("tail", defaultSnapshotInputs/2, "how many of the inputs come after the snapshot")
+	tailFlag     = flag.Int("tail", 500_000, "how many of the inputs come after the snapshot")
 )
 
 const (
 	recordBytes = 128 // of an input, and of an entry in the state with its key
 	benchTopics = 10_000
+	forever     = 1000 * time.Hour
 )
 
 // table is a map of random records. An input replaces one of them.
@@ -42,7 +45,7 @@ func (t *table) put(record []byte) {
 }
 
 // Apply publishes an output for each hundredth input.
-func (t *table) Apply(e *Event) {
+func (t *table) Apply(e *machine.Event) {
 	t.put(e.Payload)
 	t.inputs++
 	if t.inputs%100 == 0 {
@@ -91,7 +94,7 @@ func BenchmarkRestart(b *testing.B) {
 	c, err := procs.Dial(cluster.Nodes...)
 	must(b, err)
 	defer c.Close()
-	o := Options{
+	o := machine.Options{
 		Name: "bench/service", Filters: []string{"bench/in/**"}, Logger: slog.New(slog.DiscardHandler),
 		SnapshotEvery: forever, SnapshotRefresh: forever, SnapshotInputs: *messagesFlag + 1,
 	}
@@ -101,13 +104,13 @@ func BenchmarkRestart(b *testing.B) {
 	first, stop := runTable(b, c, o)
 	must(b, first.Read(b.Context(), 0, func(*table, uint64) {}))
 	withoutSnapshot := time.Since(begin)
-	await := func(until func(Status) bool) {
-		done := func() bool { return until(first.Status()) || wait.Closed(first.stopped) }
+	await := func(until func(machine.Status) bool) {
+		done := func() bool { return until(first.Status()) || b.Failed() }
 		wait.Until(b.Context(), 10*time.Millisecond, done)
 	}
-	await(func(s Status) bool { return s.SnapshotSeq > 0 })
+	await(func(s machine.Status) bool { return s.SnapshotSeq > 0 })
 	end := fill(b, c, head, *messagesFlag, keys)
-	await(func(s Status) bool { return s.CommittedSeq >= end })
+	await(func(s machine.Status) bool { return s.CommittedSeq >= end })
 	stop()
 
 	var slowest time.Duration
@@ -157,14 +160,18 @@ func fill(b *testing.B, c *client.Client, from, to, keys int) (last uint64) {
 	return last
 }
 
-func runTable(b *testing.B, c *client.Client, o Options) (_ *Service[*table], stop func()) {
-	service, err := New(c, newTable, o)
+func runTable(b *testing.B, c *client.Client, o machine.Options) (_ *machine.Service[*table], stop func()) {
+	service, err := machine.New(c, newTable, o)
 	must(b, err)
 	ctx, cancel := context.WithCancel(b.Context())
-	ended := make(chan error, 1)
-	go func() { ended <- service.Run(ctx) }()
+	var running sync.WaitGroup
+	running.Go(func() {
+		if err := service.Run(ctx); err != nil {
+			b.Error(err)
+		}
+	})
 	return service, func() {
 		cancel()
-		must(b, <-ended)
+		running.Wait()
 	}
 }

@@ -1,4 +1,4 @@
-package machine
+package integration
 
 import (
 	"fmt"
@@ -7,12 +7,13 @@ import (
 	"testing"
 
 	"chorale/client"
+	"chorale/client/machine"
 )
 
 func TestObstacles(t *testing.T) {
 	tests := map[string]func(*fixture){"a panic": badInput("a bug", bug)}
 	if !testing.Short() {
-		tests["an invalid output"] = badInput("Publish", func(e *Event) { e.Publish(client.Message{Topic: "a//b"}) })
+		tests["an invalid output"] = badInput("Publish", func(e *machine.Event) { e.Publish(client.Message{Topic: "a//b"}) })
 		tests["a refused output"] = badInput("refused", tooLarge)
 		tests["a timer that panics"] = badTimer(bug)
 		tests["a timer's refused output"] = badTimer(tooLarge)
@@ -23,20 +24,20 @@ func TestObstacles(t *testing.T) {
 	scenarios(t, tests)
 }
 
-func bug(*Event) { panic("a bug") }
+func bug(*machine.Event) { panic("a bug") }
 
-func tooLarge(e *Event) { e.Publish(client.Message{Topic: "a", Payload: make([]byte, 2<<20)}) }
+func tooLarge(e *machine.Event) { e.Publish(client.Message{Topic: "a", Payload: make([]byte, 2<<20)}) }
 
 // failingAt returns a state that fails at inputs, timers and deletions with the word, after it has applied them.
-func failingAt(word string, fail func(*Event)) hooked {
-	return hooked{apply: func(e *Event) {
+func failingAt(word string, fail func(*machine.Event)) hooked {
+	return hooked{apply: func(e *machine.Event) {
 		if e.Timer == word || slices.Contains(strings.Fields(string(e.Payload)), word) && e.Payload[0] == 'e' {
 			fail(e)
 		}
 	}}
 }
 
-func badInput(reason string, fail func(*Event)) func(*fixture) {
+func badInput(reason string, fail func(*machine.Event)) func(*fixture) {
 	return func(f *fixture) {
 		state := failingAt("bad", fail)
 		active := f.startHooked(state)
@@ -63,11 +64,11 @@ func badInput(reason string, fail func(*Event)) func(*fixture) {
 }
 
 // badTimer lets one input fire three timers. A skip must lose only the one that fails.
-func badTimer(fail func(*Event)) func(*fixture) {
+func badTimer(fail func(*machine.Event)) func(*fixture) {
 	return func(f *fixture) {
 		state := failingAt("bad", fail)
 		failing := state.apply
-		state.apply = func(e *Event) {
+		state.apply = func(e *machine.Event) {
 			failing(e)
 			for _, name := range []string{"a", "bad", "c"} {
 				if string(e.Payload) == "three" {
@@ -88,7 +89,7 @@ func badTimer(fail func(*Event)) func(*fixture) {
 // refusedInBacklog fails at an event of which some outputs are stored already. So the state must keep it.
 func refusedInBacklog(f *fixture) {
 	f.send("emit 1 bad", "emit 1")
-	i := f.startHooked(failingAt("bad", func(e *Event) {
+	i := f.startHooked(failingAt("bad", func(e *machine.Event) {
 		e.Publish(client.Message{Topic: "a", Payload: make([]byte, maxStepBytes)})
 	}))
 	f.skip("refused")
@@ -115,20 +116,21 @@ func correctedProgram(f *fixture) {
 	f.options.Version = "2"
 	f.settle(f.start())
 	f.checkOutputs()
-	if group, err := readGroup(f.ctx, f.config()); err != nil || group.failed {
-		f.t.Errorf("got %+v, %v, want no failure", group, err)
+	if slot, err := f.slot(); err != nil || slot.Failure != nil {
+		f.t.Errorf("got %+v, %v, want no failure", slot, err)
 	}
 }
 
 func TestMistakes(t *testing.T) {
-	for text, apply := range map[string]func(*Event){
-		"Publish":         func(e *Event) { e.Publish(client.Message{Topic: "a//b"}) },
-		"reserved":        func(e *Event) { e.Publish(client.Message{Topic: "_services/a/_ticks"}) },
-		"condition":       func(e *Event) { e.Publish(client.Message{Topic: "a", ExpectedLastSeq: new(uint64)}) },
-		"has a condition": func(e *Event) { e.Publish(client.Message{Topic: "a", Unchanged: new(client.Unchanged)}) },
-		"SetTimer":        func(e *Event) { e.SetTimer("", e.Time) },
+	for text, apply := range map[string]func(*machine.Event){
+		"Publish":         func(e *machine.Event) { e.Publish(client.Message{Topic: "a//b"}) },
+		"reserved":        func(e *machine.Event) { e.Publish(client.Message{Topic: "_services/a/_ticks"}) },
+		"condition":       func(e *machine.Event) { e.Publish(client.Message{Topic: "a", ExpectedLastSeq: new(uint64)}) },
+		"has a condition": func(e *machine.Event) { e.Publish(client.Message{Topic: "a", Unchanged: new(client.Unchanged)}) },
+		"SetTimer":        func(e *machine.Event) { e.SetTimer("", e.Time) },
 	} {
-		_, err := NewOffline(&hooked{journal: journalOf("t")(), apply: apply}).Step(client.Delivery{Seq: 7, Topic: "t/in"})
+		o := machine.NewOffline(&hooked{journal: journalOf("t")(), apply: apply})
+		_, err := o.Step(client.Delivery{Seq: 7, Topic: "t/in"})
 		if got := fmt.Sprint(err); !strings.Contains(got, text) || !strings.Contains(got, "seq 7 of t/in") {
 			t.Errorf("got %v, want an error with %q", err, text)
 		}

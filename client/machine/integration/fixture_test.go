@@ -1,8 +1,11 @@
-package machine
+// Package integration tests package machine with real nodes. The tests aren't in that package, because the go.sum of a
+// program also gets the modules that the tests of its dependencies import.
+package integration
 
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -13,8 +16,10 @@ import (
 	"testing"
 	"time"
 
+	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/client/machine"
 	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/choraletest"
@@ -39,7 +44,7 @@ type fixture struct {
 	client    *client.Client
 	publisher *client.Publisher
 	base      string
-	options   Options
+	options   machine.Options
 	removed   []client.Delivery // inputs that are no longer stored, and the events of deletions
 	skipped   []uint64
 	// These apply to the clients of new instances.
@@ -58,22 +63,55 @@ func fixtureIn(t *testing.T, cluster *choraletest.Cluster) *fixture {
 	t.Cleanup(func() { p.Close(ctx) })
 	return &fixture{
 		t: t, ctx: ctx, cluster: cluster, client: cluster.Client(), publisher: p, base: base,
-		options: Options{
+		options: machine.Options{
 			Name: base + "/svc", Filters: []string{base + "/in/*"}, Version: "1",
 			Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
 		},
 	}
 }
 
-func (f *fixture) config() *config {
-	c, err := newConfig(f.client, f.options)
-	must(f.t, err)
-	return c
+// These are limits of package machine.
+const chunkBytes, keptSnapshots, maxStepBytes, maxStepOutputs = 256 << 10, 2, 4 << 20, 16_384
+
+// own returns one of the service's topics; see docs/reference/formats.md.
+func (f *fixture) own(part string) string { return topic.OfService(f.options.Name, part) }
+
+func (f *fixture) chunks(shelf int) string { return f.own(api.ShelfPart(shelf)) }
+
+// filters returns those of the service's group.
+func (f *fixture) filters() []string {
+	return append([]string{f.own("ticks"), f.own("marks"), f.own("snapshots")}, f.options.Filters...)
+}
+
+// slot fails before the service has created its group.
+func (f *fixture) slot() (client.GroupSlot, error) {
+	g, err := f.client.Group(f.ctx, f.options.Name, client.DescribeOptions{})
+	if err != nil {
+		return client.GroupSlot{}, err
+	}
+	return g.Slots[0], nil
+}
+
+// hold returns the zero Hold if the service has none.
+func (f *fixture) hold() (client.Hold, error) {
+	for hold, err := range f.client.Holds(f.ctx) {
+		if err != nil || hold.Name == f.options.Name {
+			return hold, err
+		}
+	}
+	return client.Hold{}, nil
+}
+
+// trim tries to delete all chunks on the first shelf of a service.
+func (f *fixture) trim(c *client.Client, name string) error {
+	q := &api.TrimSnapshotsRequest{Group: name, ThroughSeq: f.send("nothing")}
+	_, err := api.NewGroupsClient(c.Conn()).TrimSnapshots(f.ctx, q)
+	return err
 }
 
 // instance is a running service with its own client.
-type instance[S State] struct {
-	*Service[S]
+type instance[S machine.State] struct {
+	*machine.Service[S]
 	f      *fixture
 	client *client.Client
 	cancel context.CancelFunc
@@ -84,11 +122,11 @@ type instance[S State] struct {
 
 func (f *fixture) start() *instance[*journal] { return startWith(f, journalOf(f.base)) }
 
-func startWith[S State](f *fixture, newState func() S) *instance[S] {
+func startWith[S machine.State](f *fixture, newState func() S) *instance[S] {
 	o := client.Options{Token: f.token, DialOptions: f.dialOptions, ConnectTimeout: -1}
 	c, err := client.Dial(f.cluster.Addresses(), o)
 	must(f.t, err)
-	service, err := New(c, newState, f.options)
+	service, err := machine.New(c, newState, f.options)
 	must(f.t, err)
 	ctx, cancel := context.WithCancel(f.ctx)
 	i := &instance[S]{Service: service, f: f, client: c, cancel: cancel, ended: make(chan struct{})}
@@ -127,7 +165,7 @@ func (i *instance[S]) fails(kind error, text string) {
 	}
 }
 
-func (i *instance[S]) await(what string, until func(Status) bool) {
+func (i *instance[S]) await(what string, until func(machine.Status) bool) {
 	i.f.t.Helper()
 	i.f.eventually(what, func() bool {
 		if wait.Closed(i.ended) {
@@ -139,18 +177,18 @@ func (i *instance[S]) await(what string, until func(Status) bool) {
 
 func (i *instance[S]) awaitActive() {
 	i.f.t.Helper()
-	i.await("the claim", func(s Status) bool { return s.Claim != 0 })
+	i.await("the claim", func(s machine.Status) bool { return s.Claim != 0 })
 }
 
 func (i *instance[S]) awaitLive() {
 	i.f.t.Helper()
-	i.await("the end of the recovery", func(s Status) bool { return s.Live })
+	i.await("the end of the recovery", func(s machine.Status) bool { return s.Live })
 }
 
 // awaitSnapshot returns the seq of a snapshot that includes the given seq.
 func (i *instance[S]) awaitSnapshot(seq uint64) uint64 {
 	i.f.t.Helper()
-	i.await("a snapshot", func(s Status) bool { return s.SnapshotSeq > seq })
+	i.await("a snapshot", func(s machine.Status) bool { return s.SnapshotSeq > seq })
 	return i.Status().SnapshotSeq
 }
 
@@ -191,7 +229,7 @@ func (f *fixture) read(filters ...string) (out []client.Delivery) {
 
 // log returns what the service applies.
 func (f *fixture) log() []client.Delivery {
-	log := append(f.read(f.config().filters...), f.removed...)
+	log := append(f.read(f.filters()...), f.removed...)
 	slices.SortFunc(log, func(a, b client.Delivery) int { return cmp.Compare(a.Seq, b.Seq) })
 	return slices.DeleteFunc(log, func(d client.Delivery) bool { return slices.Contains(f.skipped, d.Seq) })
 }
@@ -225,7 +263,7 @@ func (f *fixture) delete(name string, erase bool) uint64 {
 func (f *fixture) awaitHold(seq uint64) {
 	f.t.Helper()
 	f.eventually("the hold to advance", func() bool {
-		hold, err := findHold(f.ctx, f.config())
+		hold, err := f.hold()
 		return err == nil && hold.Passed >= seq
 	})
 }
@@ -234,9 +272,8 @@ func (f *fixture) awaitHold(seq uint64) {
 func (f *fixture) failure(text string) (shown client.Failure) {
 	f.t.Helper()
 	f.eventually("a failure with "+text, func() bool {
-		g, err := f.client.Group(f.ctx, f.options.Name, client.DescribeOptions{})
-		if err == nil && g.Slots[0].Failure != nil {
-			shown = *g.Slots[0].Failure
+		if slot, err := f.slot(); err == nil && slot.Failure != nil {
+			shown = *slot.Failure
 		}
 		return strings.Contains(shown.Reason, text)
 	})
@@ -261,20 +298,39 @@ func (f *fixture) outputs() (out []string) {
 	return out
 }
 
+// catalog and manifest have the format of docs/reference/formats.md.
+type catalog struct {
+	Format    int        `json:"format"`
+	Snapshots []manifest `json:"snapshots"`
+}
+
+type manifest struct {
+	Version string `json:"version"`
+	Inputs  string `json:"inputs"`
+	Seq     uint64 `json:"seq"`
+	Base    string `json:"base"`
+	First   uint64 `json:"first_chunk"`
+	Last    uint64 `json:"last_chunk"`
+	Bytes   int64  `json:"bytes"`
+	SHA256  string `json:"sha256"`
+}
+
 func (f *fixture) snapshots() []manifest {
-	list, err := readCatalog(f.ctx, f.config())
-	must(f.t, err)
+	var list catalog
+	if all := f.read(f.own("snapshots")); len(all) > 0 {
+		must(f.t, json.Unmarshal(all[len(all)-1].Payload, &list))
+	}
 	return list.Snapshots
 }
 
 // settle waits until all timers have fired, and the outputs of all inputs are committed. It returns a seq after them.
-func (f *fixture) settle(i interface{ Status() Status }) (end uint64) {
+func (f *fixture) settle(i interface{ Status() machine.Status }) (end uint64) {
 	f.t.Helper()
 	f.eventually("the last output", func() bool {
 		end = f.send("nothing")
 		f.eventually("a commit", func() bool {
-			group, err := readGroup(f.ctx, f.config())
-			return err == nil && group.committed >= end && i.Status().Seq >= end
+			slot, err := f.slot()
+			return err == nil && slot.Position.Seq() >= end && i.Status().Seq >= end
 		})
 		log := f.log()
 		return len(runModel(f.base, log, end).timers) == 0 &&

@@ -1,4 +1,4 @@
-package machine
+package integration
 
 import (
 	"bytes"
@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/client/machine"
 	"chorale/node/choraletest"
 
 	"pgregory.net/rapid"
@@ -47,7 +48,7 @@ type actions interface {
 	CancelTimer(string)
 }
 
-func (j *journal) Apply(e *Event) {
+func (j *journal) Apply(e *machine.Event) {
 	if e.Deleted != nil {
 		e.Payload = []byte(deletedCommand + e.Deleted.Filter)
 	}
@@ -151,42 +152,39 @@ func runModel(base string, log []client.Delivery, until uint64) *model {
 
 // TestReplicaMatchesModel needs no cluster, so it can try many orders of deadlines, and times that go back.
 func TestReplicaMatchesModel(t *testing.T) {
-	cfg, err := newConfig(nil, Options{Name: "t/svc", Filters: []string{"t/in/*"}})
-	must(t, err)
 	rapid.Check(t, func(t *rapid.T) {
 		intN := func(n int) int { return rapid.IntRange(0, n-1).Draw(t, "") }
-		r, unsaved := &replica[*journal]{state: journalOf("t")()}, &replica[*journal]{state: journalOf("t")()}
+		r, unsaved := machine.NewOffline(journalOf("t")()), machine.NewOffline(journalOf("t")())
 		now := time.Unix(1e9, 0).In(time.FixedZone("east", 3600))
 		var log []client.Delivery
 		var outputs []string
 		for seq := range uint64(intN(60)) {
 			now = now.Add(time.Duration(5*intN(4)-5) * time.Millisecond)
-			d := client.Delivery{Seq: seq + 1, Time: now, Topic: cfg.ticks}
+			d := client.Delivery{Seq: seq + 1, Time: now} // a tick
 			if intN(4) > 0 {
 				d.Topic, d.Payload = "t/in/x", []byte(randomCommand(intN))
 			}
 			log = append(log, d)
-			e := &entry{Delivery: d, own: cfg.owns(d.Topic)}
-			step, err := r.step(e)
+			step, err := r.Step(d)
 			must(t, err)
 			for _, m := range step {
 				outputs = append(outputs, text(m.Topic, m.Payload))
 			}
-			_, err = unsaved.step(e)
+			_, err = unsaved.Step(d)
 			must(t, err)
 			if intN(4) == 0 {
 				var saved, other bytes.Buffer
-				must(t, cmp.Or(r.save(&saved), unsaved.save(&other)))
+				must(t, cmp.Or(r.Save(&saved), unsaved.Save(&other)))
 				if !bytes.Equal(saved.Bytes(), other.Bytes()) {
 					t.Fatalf("a replica that was loaded saves\n%q, and one that wasn't\n%q", &saved, &other)
 				}
-				r = &replica[*journal]{state: journalOf("")()}
-				must(t, r.load(&saved))
+				r = machine.NewOffline(journalOf("")())
+				must(t, r.Load(&saved))
 			}
 		}
 		want := runModel("t", log, uint64(len(log)))
-		if r.state.String() != want.state.String() || !slices.Equal(outputs, want.outputs) {
-			t.Fatalf("got %v with outputs %q\nwant %v with %q", r.state, outputs, want.state, want.outputs)
+		if r.State().String() != want.state.String() || !slices.Equal(outputs, want.outputs) {
+			t.Fatalf("got %v with outputs %q\nwant %v with %q", r.State(), outputs, want.state, want.outputs)
 		}
 	})
 }
@@ -251,7 +249,7 @@ func (h *randomHistory) run() {
 		default:
 			i := h.running[h.rng.IntN(len(h.running))]
 			timers := i.Status().Timers
-			i.await("a timer", func(s Status) bool { return s.Timers == 0 || s.Timers != timers })
+			i.await("a timer", func(s machine.Status) bool { return s.Timers == 0 || s.Timers != timers })
 		}
 	}
 	// Whatever the timing was, each history has a takeover and a start from a snapshot.
@@ -316,7 +314,7 @@ func (h *randomHistory) check(end uint64) {
 	h.checkOutputs()
 	for i := 0; i < 4 && !h.deletes; i++ { // Replay gets no deleted messages
 		seq := end - h.rng.Uint64N(end-log[0].Seq+1)
-		state, err := Replay(h.ctx, h.client, journalOf(h.base), h.options, seq)
+		state, err := machine.Replay(h.ctx, h.client, journalOf(h.base), h.options, seq)
 		must(h.t, err)
 		h.seen[seq] = append(h.seen[seq], state.String())
 	}

@@ -1,10 +1,9 @@
-package machine
+package integration
 
 import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/client/machine"
 	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/choraletest"
@@ -106,7 +106,7 @@ func (s openingHolds) RecvMsg(m any) error {
 func deletionWhileHoldOpens(f *fixture) {
 	deletion := f.sendAndDelete(false, "emit 1")
 	f.removed = nil
-	_, err := openHold(f.ctx, f.config())
+	_, err := f.client.Hold(f.ctx, client.Hold{Name: f.options.Name, Kind: client.ServiceHold, Filters: f.options.Filters})
 	must(f.t, err)
 	f.dialOptions = []grpc.DialOption{grpc.WithChainStreamInterceptor(func(
 		ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer,
@@ -138,7 +138,7 @@ func rollbackAndErasure(f *fixture) {
 	erased := f.sendAndDelete(true, "emit 1")
 	f.awaitHold(erased)
 	for shelf := range api.Shelves {
-		for _, d := range f.read(f.config().chunks(shelf)) {
+		for _, d := range f.read(f.chunks(shelf)) {
 			if len(d.Payload) > 0 && !bytes.Contains(d.Payload, []byte("/in/deleted")) {
 				f.t.Errorf("%s has a state from before the erasure: %s", d.Topic, d.Payload)
 			}
@@ -148,7 +148,7 @@ func rollbackAndErasure(f *fixture) {
 }
 
 func skippedErasure(f *fixture) {
-	f.startHooked(hooked{apply: func(*Event) { panic("no payload") }}).awaitSnapshot(0)
+	f.startHooked(hooked{apply: func(*machine.Event) { panic("no payload") }}).awaitSnapshot(0)
 	result, err := admin.New(f.client).Erase(f.ctx, f.base+"/in/alice")
 	must(f.t, err)
 	f.skip("no payload")
@@ -180,7 +180,7 @@ func brokenVersion(f *fixture) {
 	old.awaitSnapshot(0)
 	claim, end := old.Status().Claim, f.settle(old)
 	f.options.Filters = append(f.options.Filters, f.base+"/more")
-	f.startHooked(hooked{apply: func(*Event) { panic("a bug") }})
+	f.startHooked(hooked{apply: func(*machine.Event) { panic("a bug") }})
 	old.awaitSnapshot(end) // which the new version asks for
 	f.settle(old)
 	if old.Status().Claim != claim {
@@ -204,7 +204,7 @@ func formerInputs(f *fixture) {
 	wait.For(f.ctx, saving)
 	f.start().awaitLive()
 	f.sendAndDelete(true, "nothing")
-	if hold, err := findHold(f.ctx, f.config()); hold.Deletions != 1 {
+	if hold, err := f.hold(); hold.Deletions != 1 {
 		f.t.Errorf("the erasure doesn't await %+v, %v", hold, err)
 	}
 }
@@ -237,10 +237,10 @@ func laggingStandby(version string) func(*fixture) {
 		f.start().awaitSnapshot(0)
 		f.options.Version = version
 		resume := make(chan struct{})
-		standby := f.startHooked(hooked{apply: func(*Event) { wait.For(f.ctx, resume) }})
+		standby := f.startHooked(hooked{apply: func(*machine.Event) { wait.For(f.ctx, resume) }})
 		standby.awaitLive()
 		for range 64 { // more than the buffers of a subscription
-			ballast := client.Message{Topic: f.config().ticks, Payload: make([]byte, 512<<10)}
+			ballast := client.Message{Topic: f.own("ticks"), Payload: make([]byte, 512<<10)}
 			f.publisher.Publish(f.ctx, ballast)
 			f.send("nothing")
 		}
@@ -284,7 +284,7 @@ func deletionsShareSnapshots(f *fixture) {
 	f.awaitHold(last)
 	f.checkOutputs()
 	f.checkState(i)
-	if got := len(f.read(f.config().catalogs)); got != 2 {
+	if got := len(f.read(f.own("snapshots"))); got != 2 {
 		f.t.Errorf("got %d snapshots, want one before the deletions and one after them", got)
 	}
 }
@@ -296,7 +296,7 @@ func nothingComesBack(f *fixture) {
 	f.send("alice", "bob")
 	result, err := admin.New(f.client).Erase(f.ctx, f.base+"/*/alice")
 	must(f.t, err)
-	f.startHooked(hooked{apply: func(e *Event) {
+	f.startHooked(hooked{apply: func(e *machine.Event) {
 		if e.Deleted == nil {
 			e.Publish(client.Message{Topic: f.base + "/copies/" + string(e.Payload)})
 		}
@@ -312,10 +312,10 @@ func (f *fixture) waitsForSkip() {
 	f.t.Helper()
 	applied := make(chan struct{})
 	once := sync.OnceFunc(func() { close(applied) })
-	state := hooked{apply: func(*Event) { once() }}
+	state := hooked{apply: func(*machine.Event) { once() }}
 	both := []*instance[*hooked]{f.startHooked(state), f.startHooked(state)}
 	for _, i := range both {
-		i.await("the problem", func(s Status) bool { return s.Problem != "" && !s.Live })
+		i.await("the problem", func(s machine.Status) bool { return s.Problem != "" && !s.Live })
 	}
 	if wait.Closed(applied) {
 		f.t.Error("an input was applied after a missing one")
@@ -336,7 +336,7 @@ func expiredInputs(f *fixture) {
 	seq := f.send("emit 1")
 	f.expire(f.base + "/in/gone")
 	f.sendTo(f.base+"/in/gone", "emit 1")
-	if _, err := Replay(f.ctx, f.client, journalOf(f.base), f.options, seq); !errors.Is(err, client.ErrExpired) {
+	if _, err := machine.Replay(f.ctx, f.client, journalOf(f.base), f.options, seq); !errors.Is(err, client.ErrExpired) {
 		f.t.Errorf("Replay has returned %v", err)
 	}
 	f.waitsForSkip()
@@ -349,7 +349,7 @@ func heldInputsExpire(reuse bool) func(*fixture) {
 		name := f.base + "/in/gone"
 		f.sendTo(name, "emit 1")
 		f.send("emit 1")
-		f.sendTo(f.config().ticks, slices.Repeat([]string{strings.Repeat("x", 512<<10)}, 10)...) // several responses
+		f.sendTo(f.own("ticks"), slices.Repeat([]string{strings.Repeat("x", 512<<10)}, 10)...) // several responses
 		f.sendTo(name, "emit 1")
 		f.delete(name, false)
 		f.removed = f.removed[2:] // the event still comes
@@ -376,7 +376,7 @@ func widerFilters(f *fixture) {
 	wait.For(f.ctx, saving)
 	first.stop()
 	f.awaitHold(f.startsUnaided())
-	if hold, err := findHold(f.ctx, f.config()); len(hold.Filters) != 2 {
+	if hold, err := f.hold(); len(hold.Filters) != 2 {
 		f.t.Errorf("got %+v, %v, want both filters", hold, err)
 	}
 }
@@ -385,7 +385,7 @@ func widerFilters(f *fixture) {
 func (f *fixture) startsUnaided() uint64 {
 	f.t.Helper()
 	i := f.start()
-	i.await("a snapshot", func(s Status) bool { return s.SnapshotSeq > s.LoadedSeq || s.Problem != "" })
+	i.await("a snapshot", func(s machine.Status) bool { return s.SnapshotSeq > s.LoadedSeq || s.Problem != "" })
 	if problem := i.Status().Problem; problem != "" {
 		f.t.Fatal(problem)
 	}
@@ -453,10 +453,10 @@ func replacedInputs(f *fixture) {
 func lostSnapshots(f *fixture) {
 	f.sendTo(f.base+"/in/gone", "emit 1")
 	f.runOnce()
-	f.expire(f.config().chunks(0))
+	f.expire(f.chunks(0))
 	f.runOnce()
 	f.expire(f.base + "/in/gone")
-	f.expire(f.config().catalogs)
+	f.expire(f.own("snapshots"))
 	f.waitsForSkip()
 }
 
@@ -499,12 +499,21 @@ func aheadOfRetention(f *fixture) {
 	i.awaitSnapshot(first)
 }
 
+// lateSnapshot publishes a newer mark while Save runs. When Save is called again, nothing may be stored yet.
 func lateSnapshot(f *fixture) {
-	late := &image{seq: f.sendTo(f.config().marks, ""), blocks: [][]byte{[]byte("late")}}
-	f.runOnce()
-	_, err := upload(f.ctx, f.config(), late)
-	if chunks := f.read(f.config().chunks(0)); !errors.As(err, new(*client.ChangedError)) || len(chunks) != 1 {
-		f.t.Errorf("got %v and %d chunks", err, len(chunks))
+	saving, resume := wait.NewSignal(), make(chan struct{})
+	defer close(resume)
+	f.startHooked(hooked{save: func(io.Writer) error {
+		saving.Notify()
+		<-resume
+		return nil
+	}})
+	wait.For(f.ctx, saving)
+	f.sendTo(f.own("marks"), "")
+	resume <- struct{}{}
+	wait.For(f.ctx, saving)
+	if stored := f.read(f.chunks(0), f.own("snapshots")); len(stored) > 0 {
+		f.t.Errorf("got %v", stored)
 	}
 }
 
@@ -534,24 +543,10 @@ func TestDeadline(t *testing.T) {
 	f.runOnce()
 	f.sendAndDelete(true, "emit 1")
 	f.eventually("the deadline", func() bool {
-		hold, err := findHold(f.ctx, f.config())
+		hold, err := f.hold()
 		return err == nil && hold.HeldDeletions == 0
 	})
 	f.removed = f.removed[1:] // the event still comes
 	f.waitsForSkip()
 	f.checkOutputs()
-}
-
-func TestCatalogKeepsVersions(t *testing.T) {
-	var list catalog
-	for i, version := range strings.Fields("a a b b b c a d d d") {
-		list = list.with(manifest{Version: version, Seq: uint64(i + 1), Shelf: list.shelfFor(version)}, 0)
-	}
-	var got []string
-	for _, m := range list.Snapshots {
-		got = append(got, fmt.Sprint(m.Version, m.Seq, " on ", m.Shelf))
-	}
-	if want := []string{"d10 on 1", "d9 on 1", "a7 on 0", "c6 on 2"}; !slices.Equal(got, want) {
-		t.Errorf("got %q, want %q", got, want)
-	}
 }

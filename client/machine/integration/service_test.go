@@ -1,4 +1,4 @@
-package machine
+package integration
 
 import (
 	"bytes"
@@ -16,6 +16,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/client/machine"
 	"chorale/internal/wait"
 	"chorale/node/choraletest"
 
@@ -67,7 +68,7 @@ func TestSlowService(t *testing.T) {
 // hooked is a journal with additional behaviour.
 type hooked struct {
 	*journal
-	apply func(*Event)
+	apply func(*machine.Event)
 	save  func(io.Writer) error
 	load  error
 }
@@ -80,7 +81,7 @@ func (f *fixture) startHooked(h hooked) *instance[*hooked] {
 	})
 }
 
-func (h *hooked) Apply(e *Event) {
+func (h *hooked) Apply(e *machine.Event) {
 	h.journal.Apply(e)
 	if h.apply != nil {
 		h.apply(e)
@@ -120,20 +121,19 @@ func incompleteSnapshots(f *fixture) {
 	good := first.awaitSnapshot(0)
 	end := f.settle(first)
 	first.stop()
-	cfg := f.config()
-	list := catalog{Format: snapshotFormat, Snapshots: f.snapshots()}
+	list := catalog{Format: 1, Snapshots: f.snapshots()}
 	describe := func(first, last uint64) {
-		m := list.newest()
+		m := list.Snapshots[0]
 		m.Seq, m.First, m.Last = end, first, last
 		list.Snapshots = slices.Insert(list.Snapshots, 0, m)
 	}
-	wrong := f.sendTo(cfg.chunks(0), "\x00"+`{"Events":["wrong"]}`)
+	wrong := f.sendTo(f.chunks(0), "\x00"+`{"Events":["wrong"]}`)
 	describe(wrong, wrong) // another checksum
 	describe(wrong, 1<<40) // the last chunk doesn't exist
 	describe(1<<40, 1<<40) // no chunk exists
 	payload, err := json.Marshal(list)
 	must(f.t, err)
-	f.sendTo(cfg.catalogs, string(payload))
+	f.sendTo(f.own("snapshots"), string(payload))
 
 	i := f.start()
 	f.checkState(i)
@@ -144,25 +144,25 @@ func incompleteSnapshots(f *fixture) {
 
 func oldSnapshotsAreDeleted(f *fixture) {
 	f.options.SnapshotInputs = 1
-	f.sendTo(f.config().chunks(0), "of a snapshot that was never completed")
+	f.sendTo(f.chunks(0), "of a snapshot that was never completed")
 	i := f.startHooked(hooked{save: padding})
 	for range 4 {
 		i.awaitSnapshot(f.send("emit 1"))
 	}
 	f.eventually("two snapshots to remain", func() bool {
-		list, chunks := f.snapshots(), f.read(f.config().chunks(0))
+		list, chunks := f.snapshots(), f.read(f.chunks(0))
 		return len(chunks) == 6 && chunks[0].Seq == list[1].First && chunks[5].Seq == list[0].Last
 	})
 	i.stop()
 	list := f.snapshots()
 	for _, m := range list {
-		state, err := Replay(f.ctx, f.client, journalOf(f.base), f.options, m.Seq)
+		state, err := machine.Replay(f.ctx, f.client, journalOf(f.base), f.options, m.Seq)
 		if want := runModel(f.base, f.log(), m.Seq).state; err != nil || state.String() != want.String() {
 			f.t.Errorf("a replay to seq %d: got %v, %v, want %v", m.Seq, state, err, want)
 		}
 	}
-	must(f.t, trimSnapshots(f.ctx, f.client, f.options.Name, 0, f.send("nothing")))
-	if got := f.read(f.config().chunks(0)); len(got) != 6 {
+	must(f.t, f.trim(f.client, f.options.Name))
+	if got := f.read(f.chunks(0)); len(got) != 6 {
 		f.t.Errorf("a trim without newer chunks has left %d, want all 6", len(got))
 	}
 }
@@ -208,7 +208,7 @@ func otherFilters(f *fixture) {
 	next.awaitSnapshot(0)
 	f.sendTo(f.base+"/more", "emit 1")
 	f.eventually("the output of the new topic", func() bool { return len(f.outputs()) == 1 })
-	if hold, err := findHold(f.ctx, f.config()); len(hold.Filters) != 2 {
+	if hold, err := f.hold(); len(hold.Filters) != 2 {
 		f.t.Errorf("got the hold %+v, %v, want the new filters", hold, err)
 	}
 	must(f.t, next.Read(f.ctx, 0, func(j *journal, _ uint64) {
@@ -223,12 +223,13 @@ func divergence(f *fixture) {
 	active := f.start()
 	active.awaitSnapshot(0)
 	honest := f.start()
-	wrong := f.startHooked(hooked{apply: func(e *Event) { e.SetTimer("local", time.Now().Add(time.Hour)) }})
+	wrong := f.startHooked(hooked{apply: func(e *machine.Event) { e.SetTimer("local", time.Now().Add(time.Hour)) }})
 	honest.awaitLive()
 	wrong.awaitLive()
 	honest.awaitSnapshot(f.send("emit 1"))
-	wrong.fails(ErrDiverged, "deterministic")
-	if err := wrong.Read(f.ctx, 0, func(*hooked, uint64) { f.t.Error("the wrong state was read") }); err != ErrStopped {
+	wrong.fails(machine.ErrDiverged, "deterministic")
+	err := wrong.Read(f.ctx, 0, func(*hooked, uint64) { f.t.Error("the wrong state was read") })
+	if err != machine.ErrStopped {
 		f.t.Errorf("Read has returned %v", err)
 	}
 }
@@ -252,11 +253,12 @@ func failingSaveOrLoad(f *fixture) {
 
 // standbyIsBounded lets a member hold the claim without committing.
 func standbyIsBounded(f *fixture) {
-	f.options.MaxOutputBytes = 10 * stepOverhead
+	f.options.MaxOutputBytes = 2560 // too little for more than 10 outputs
 	ctx, leave := context.WithCancel(f.ctx)
 	claimed, left := make(chan struct{}, 1), make(chan error)
 	go func() {
-		left <- f.client.JoinGroup(ctx, f.config().group(), func(ctx context.Context, _ *client.Claim) error {
+		o := client.GroupOptions{Name: f.options.Name, Filters: f.filters(), Slots: 1, Kind: client.GroupOfService}
+		left <- f.client.JoinGroup(ctx, o, func(ctx context.Context, _ *client.Claim) error {
 			claimed <- struct{}{}
 			<-ctx.Done()
 			return nil
@@ -279,8 +281,8 @@ func standbyIsBounded(f *fixture) {
 }
 
 func life(f *fixture) {
-	var last atomic.Pointer[Status]
-	f.options.OnChange = func(s Status) { last.Store(&s) }
+	var last atomic.Pointer[machine.Status]
+	f.options.OnChange = func(s machine.Status) { last.Store(&s) }
 	f.options.AfterSeq = f.send("emit 5")
 	f.send("emit 1")
 	i := f.start()
@@ -298,7 +300,8 @@ func life(f *fixture) {
 	if err := i.Read(impatient, 1<<40, nil); !errors.Is(err, context.DeadlineExceeded) {
 		f.t.Errorf("a Read in the future has returned %v", err)
 	}
-	if _, err := Replay(f.ctx, f.client, journalOf(f.base), f.options, 1<<40); !errors.Is(err, client.ErrOutOfRange) {
+	_, err := machine.Replay(f.ctx, f.client, journalOf(f.base), f.options, 1<<40)
+	if !errors.Is(err, client.ErrOutOfRange) {
 		f.t.Errorf("a Replay into the future has returned %v", err)
 	}
 	if err := i.Run(f.ctx); !errors.Is(err, client.ErrInvalid) {
@@ -306,10 +309,10 @@ func life(f *fixture) {
 	}
 	waiting := make(chan error)
 	go func() { waiting <- i.Read(f.ctx, 1<<40, nil) }()
-	_, err := f.client.DeleteGroup(f.ctx, f.options.Name)
+	_, err = f.client.DeleteGroup(f.ctx, f.options.Name)
 	must(f.t, err)
 	i.fails(client.ErrNoGroup, "")
-	if err := <-waiting; err != ErrStopped || *last.Load() != (Status{}) {
+	if err := <-waiting; err != machine.ErrStopped || *last.Load() != (machine.Status{}) {
 		f.t.Errorf("after Run, Read has returned %v, and the last change is %+v", err, last.Load())
 	}
 }
@@ -320,7 +323,7 @@ func manyOutputs(f *fixture) {
 	const count = api.MaxCommitMessages + 1000
 	seq := f.send(fmt.Sprint("emit ", count))
 	i := f.start()
-	i.await("the first commit", func(s Status) bool { return s.CommittedSeq >= seq })
+	i.await("the first commit", func(s machine.Status) bool { return s.CommittedSeq >= seq })
 	i.crash()
 	i = f.start()
 	i.awaitSnapshot(seq)
@@ -334,7 +337,7 @@ func markInBacklog(f *fixture) {
 	i.awaitSnapshot(0)
 	_, err := f.publisher.PublishAtomic(f.ctx,
 		client.Message{Topic: f.base + "/in/x", Payload: fmt.Append(nil, "emit ", 2*maxStepOutputs+1)},
-		client.Message{Topic: f.config().marks, Payload: []byte(`{"version":"1"}`)},
+		client.Message{Topic: f.own("marks"), Payload: []byte(`{"version":"1"}`)},
 	).Wait(f.ctx)
 	must(f.t, err)
 	f.settle(i)
@@ -379,7 +382,7 @@ func endlessSave(f *fixture) {
 	<-saving
 	must(f.t, i.Read(f.ctx, 0, func(*hooked, uint64) {}))
 	i.stop()
-	if chunks := f.read(f.config().chunks(0)); len(chunks) > 0 || f.ctx.Err() != nil {
+	if chunks := f.read(f.chunks(0)); len(chunks) > 0 || f.ctx.Err() != nil {
 		f.t.Errorf("%d chunks are stored, and the test's context has the error %v", len(chunks), f.ctx.Err())
 	}
 	f.settle(f.start())
@@ -414,7 +417,7 @@ func TestLeaderFails(t *testing.T) {
 	f.settle(second)
 	f.checkOutputs()
 	f.checkState(second)
-	f.eventually("old snapshots to be deleted", func() bool { return len(f.read(f.config().chunks(0))) == keptSnapshots })
+	f.eventually("old snapshots to be deleted", func() bool { return len(f.read(f.chunks(0))) == keptSnapshots })
 }
 
 // TestRightsAndLimits runs a service with the rights that the documentation lists, and a small limit for payloads.
@@ -434,21 +437,21 @@ func TestRightsAndLimits(t *testing.T) {
 		i.awaitSnapshot(f.send(strings.Repeat("long ", 150)))
 	}
 	f.eventually("old snapshots to be deleted", func() bool {
-		return f.read(f.config().chunks(0))[0].Seq == f.snapshots()[1].First
+		return f.read(f.chunks(0))[0].Seq == f.snapshots()[1].First
 	})
 	second := f.start()
 	f.checkState(second)
 	if second.Status().LoadedSeq == 0 {
 		t.Errorf("got %+v, want a start from a snapshot", second.Status())
 	}
-	if err := trimSnapshots(f.ctx, i.client, "other/svc", 0, 1); !errors.Is(err, client.ErrDenied) {
+	if err := f.trim(i.client, "other/svc"); !errors.Is(err, client.ErrDenied) {
 		t.Errorf("trimming the snapshots of another service: %v", err)
 	}
 }
 
 func TestInvalidOptions(t *testing.T) {
 	in := []string{"in/**"}
-	for want, o := range map[string]Options{
+	for want, o := range map[string]machine.Options{
 		"the name":    {Filters: in},
 		"filter":      {Name: "svc"},
 		"own topic":   {Name: "svc", Filters: []string{"_services/**"}},
@@ -456,7 +459,8 @@ func TestInvalidOptions(t *testing.T) {
 		"Compatible":  {Name: "svc", Filters: in, Version: "1", Compatible: []string{"1"}},
 		"negative":    {Name: "svc", Filters: in, SnapshotEvery: -1},
 	} {
-		if _, err := New(nil, journalOf(""), o); !errors.Is(err, client.ErrInvalid) || !strings.Contains(err.Error(), want) {
+		_, err := machine.New(nil, journalOf(""), o)
+		if !errors.Is(err, client.ErrInvalid) || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: got %v, want ErrInvalid with %q", o, err, want)
 		}
 	}
