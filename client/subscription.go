@@ -50,9 +50,8 @@ func AfterSeq(seq uint64) Start {
 // FromTime begins with the first message whose time is t or later. If there is no such message yet, the subscription
 // waits for one. If you stop before it arrives and then use Resume, the new subscription keeps waiting.
 //
-// If messages since t have expired, that is a gap. The times of a subtree's expired messages are lost once
-// their space is freed. So if t lies between the two messages that are left around them, the subscription
-// reports a gap in any case.
+// If messages since t have expired, that is a gap. The exact times of expired messages are lost once their space is
+// freed. So one from shortly before t can count, too: by about 3% of its age, plus the time that the cluster was down.
 func FromTime(t time.Time) Start {
 	nanos := t.UnixNano()
 	switch { // int64 nanoseconds cover the years 1677 to 2262

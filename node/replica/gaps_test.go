@@ -126,6 +126,29 @@ func TestStartByTimeAfterQuietSpell(t *testing.T) {
 	})
 }
 
+// TestStartByTimeInExpiredFiles starts between the times of topics whose files are deleted.
+func TestStartByTimeInExpiredFiles(t *testing.T) {
+	inBubble(t, 1, compacting, func(c *cluster) {
+		n, names := c.leader(), []string{"t/a", "t/b", "t/c"}
+		var times []time.Time
+		for _, name := range names {
+			times = append(times, time.Now())
+			n.mustPublish(name, "")
+			pass(5 * time.Second)
+		}
+		times = append(times, time.Now())
+		c.traffic(n, 9)
+		c.retain(raftfsm.Retention{Bytes: 1})
+		c.until("the topics have expired", func() bool { return n.replica.history.Oldest() > 3 })
+		for i, from := range times {
+			q := subscription.Request{Filters: []string{"t/*"}, FromTime: from.UnixNano(), Now: time.Now()}
+			if got, want := n.missing(q), strings.Join(names[i:], " "); got != want {
+				t.Errorf("from %v: got gaps in %q, want %q", from.Sub(times[0]), got, want)
+			}
+		}
+	})
+}
+
 // TestNodeWithoutTheDeletionRefusesThePosition fails over in the middle of a topic that the first node has left out.
 func TestNodeWithoutTheDeletionRefusesThePosition(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {

@@ -76,10 +76,19 @@ func (st *Stream) seqsOf(ctx context.Context, q Request, m *Moment, end uint64) 
 // their ages. So a reader doesn't get a gap for messages that were published long before the time t.
 func (st *Stream) seekTime(q Request, t int64) (low, high uint64, examined int64, err error) {
 	low, high, examined, err = st.source.History.SeekTimeBetween(t)
-	if age := q.Now.Sub(time.Unix(0, t).Add(-clockMargin)); low < high && !q.Now.IsZero() {
-		low = min(max(low, st.state.Before(st.state.View().Uptime-int64(max(age, 0)))), high)
+	if low < high {
+		low = min(max(low, st.storedBefore(q, t)), high)
 	}
 	return low, high, examined, err
+}
+
+// storedBefore returns a seq up to which the ages of all messages say that they were stored before the time t, or 0.
+func (st *Stream) storedBefore(q Request, t int64) uint64 {
+	if q.Now.IsZero() {
+		return 0
+	}
+	age := q.Now.Sub(time.Unix(0, t).Add(-clockMargin))
+	return st.state.Before(st.state.View().Uptime - int64(max(age, 0)))
 }
 
 func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }

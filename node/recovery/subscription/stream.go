@@ -222,7 +222,11 @@ func (st *Stream) startOf(ctx context.Context, q Request, filters *topic.Filters
 			return 0, fmt.Errorf("%w: %w", failure.ErrUnavailable, st.reportMissing(err))
 		}
 		if m := st.source.History.Manifest(); after < m.Oldest() && q.FromTime <= m.ExpiredTime {
-			after = 0 // messages since the requested time are deleted
+			// Messages since the requested time are deleted. If their ages deny that, a clock was set back.
+			after = st.storedBefore(q, q.FromTime)
+			if after+1 >= m.Oldest() {
+				after = 0
+			}
 		}
 		return after, err
 	}
