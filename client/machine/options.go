@@ -32,9 +32,10 @@ type Options struct {
 	// AfterSeq is where the history of the service begins. With the default of 0, a new service handles all existing
 	// messages, and publishes their outputs. Set it to skip those messages.
 	AfterSeq uint64
-	// AcceptReplaced says that the state depends only on the last values of inputs that have a policy with KeepLast. An
-	// instance then goes on if values were replaced that the service may have applied. Otherwise it needs a snapshot
-	// from a running instance, or "chorale groups skip".
+	// AcceptReplaced says that the state depends only on the last values of inputs that have a policy with KeepLast. The
+	// cluster keeps replaced values for a service until its newest snapshot is older than the hold-deadline. With this
+	// option, an instance goes on even after that. Otherwise it needs a snapshot from a running instance, or "chorale
+	// groups skip". Replay needs the option to pass replaced values.
 	AcceptReplaced bool
 
 	// Version names the meaning and the format of the state, in at most 100 bytes. An instance ignores the snapshots of

@@ -18,7 +18,7 @@ const settingsLong = `Show and change the settings that all nodes of the cluster
 effect on all nodes at once and survives restarts.
 
   erase-interval    the shortest time between two batches of erasures; 1d in a new cluster
-  hold-deadline     how long a deletion waits for services and mirrors; 1d in a new cluster
+  hold-deadline     how long deletions and --keep-last wait for holds; 1d in a new cluster
   payload-limit     the largest payload of a message, up to 16MiB
   record-publisher  on adds the authenticated caller to each new message; off in a new cluster
   segment-size      the size of the messages in a segment before compression, 64KiB to 4GiB

@@ -80,6 +80,9 @@ func (h Hold) removal() message.Write { return message.Write{Key: h.key(), Expec
 // OfService reports whether the holder is a service.
 func (h Hold) OfService() bool { return h.Kind == Service }
 
+// after returns the seq after which deletions await the holder. It had read nothing before its creation.
+func (h Hold) after() uint64 { return cmp.Or(h.Passed, h.Since) }
+
 // covers reports whether each of the filters lies within one of the hold's.
 func (h Hold) covers(filters []string) bool {
 	return !slices.ContainsFunc(filters, func(f string) bool {

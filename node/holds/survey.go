@@ -146,10 +146,7 @@ func (s *Survey) compare(h *Holder, parts []part, maxSteps int) {
 	if err != nil { // they were checked before they were stored
 		return
 	}
-	passed := h.Passed
-	if passed == 0 { // it had read nothing before its creation
-		passed = h.Since
-	}
+	passed := h.after()
 	audience := retention.Audience{Filters: filters}
 	for i := 0; i < len(s.Deletions) && s.steps < maxSteps; i++ {
 		d := &s.Deletions[i]

@@ -196,9 +196,13 @@ func afterPassed(h holds.Hold) lag.Group {
 
 func (a *assessment) addService(ctx context.Context, h holds.Hold) {
 	p, effect := a.caller.holder(h), "needs %s of them to restart, and would then wait for chorale groups skip"
-	if a.deletes && !h.Revoked(a.caller.policy()) {
+	switch {
+	case h.Revoked(a.caller.policy()):
+	case a.deletes:
 		effect = "needs %s of them to restart. They are kept for it until it has applied the deletion, " +
 			"but not beyond the hold-deadline"
+	case a.replaces:
+		effect = "needs %s of them to restart. Replaced ones are kept for it, but not beyond the hold-deadline"
 	}
 	switch {
 	case a.through > 0 && topic.Overlap(a.filter, topic.OfService(h.Name, "*")),
@@ -206,7 +210,7 @@ func (a *assessment) addService(ctx context.Context, h holds.Hold) {
 		a.add(p, "may lose its snapshots, and with them its state", nil)
 	case a.addUnread(ctx, p, afterPassed(h), effect):
 	case a.replaces && a.concerns(h.Filters):
-		a.add(p, "reads these topics. It can't restart by itself if an input after its last snapshot was replaced", nil)
+		a.add(p, "reads these topics. Replaced messages stay until its snapshots have passed them", nil)
 	}
 }
 

@@ -17,7 +17,6 @@ import (
 	"chorale/client/machine"
 	"chorale/internal/topic"
 	"chorale/internal/wait"
-	"chorale/node/choraletest"
 
 	"google.golang.org/grpc"
 )
@@ -39,9 +38,9 @@ func TestRemoval(t *testing.T) {
 		"held inputs expire":                  heldInputsExpire(false),
 		"held inputs of a reused name expire": heldInputsExpire(true),
 		"wider filters keep held inputs":      widerFilters,
-		"inputs are replaced after a stop":    replacedAfterStop,
+		"replaced inputs outlast a crash":     replacedAndCrash(true),
+		"also before the first snapshot":      replacedAndCrash(false),
 		"inputs expire after a stop":          expiredAfterStop,
-		"replaced inputs":                     replacedInputs,
 		"a loss before the first snapshot":    lossBeforeFirstSnapshot,
 		"a skipped erasure names the service": skippedErasure,
 		"a version takes over again":          versionReturns,
@@ -394,6 +393,38 @@ func (f *fixture) startsUnaided() uint64 {
 	return i.Status().SnapshotSeq
 }
 
+// replacedAndCrash kills the only instance after it has applied values that a policy replaces. Only its own policy may
+// wait for the service, and only until the next snapshot.
+func replacedAndCrash(saves bool) func(*fixture) {
+	return func(f *fixture) {
+		name, witness := f.base+"/in/a", f.base+"/witness"
+		must(f.t, admin.New(f.client).SetRetention(f.ctx, admin.RetentionPolicy{Filter: f.base + "/in/**", KeepLast: 1}))
+		if saves {
+			f.runOnce()
+		}
+		first := f.startHooked(hooked{save: func(io.Writer) error { return errors.New("not now") }})
+		first.awaitLive()
+		f.sendTo(name, "emit 1", "emit 2", "emit 3")
+		applied := f.read(name)
+		f.settle(first)
+		first.crash()
+		for range 2 { // the leader has then applied all policies since the inputs
+			f.sendTo(witness, "old", "new")
+			f.replace(witness)
+		}
+		f.options.SnapshotInputs = 1
+		i := f.start()
+		i.await("a snapshot", func(s machine.Status) bool { return s.SnapshotSeq > s.LoadedSeq || s.Problem != "" })
+		if problem := i.Status().Problem; problem != "" {
+			f.t.Fatal(problem)
+		}
+		f.replace(name)
+		f.removed = applied[:2]
+		f.checkState(i)
+		f.checkOutputs()
+	}
+}
+
 // replacedAfterStop replaces values that the service has applied, and one that it hasn't.
 func replacedAfterStop(f *fixture) {
 	first, name := f.start(), f.base+"/in/a"
@@ -531,15 +562,19 @@ func deletedService(f *fixture) {
 	}
 }
 
-// TestDeadline keeps a service away for longer than a deletion waits.
+// TestDeadline has services whose holds are older than the deadline.
 func TestDeadline(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for the deadline")
 	}
-	t.Parallel()
-	f := fixtureIn(t, choraletest.Start(t))
-	_, err := admin.New(f.client).ChangeSettings(f.ctx, admin.Settings{HoldDeadline: time.Second})
-	must(t, err)
+	scenariosWith(t, admin.Settings{HoldDeadline: time.Second}, map[string]func(*fixture){
+		"erased inputs":                    erasedInputs,
+		"replaced inputs":                  replacedInputs,
+		"inputs are replaced after a stop": replacedAfterStop,
+	})
+}
+
+func erasedInputs(f *fixture) {
 	f.runOnce()
 	f.sendAndDelete(true, "emit 1")
 	f.eventually("the deadline", func() bool {

@@ -26,9 +26,13 @@ import (
 // scenarios runs tests side by side in one cluster. They mostly wait. The cluster adds a header to each message, which
 // must not confuse a service.
 func scenarios(t *testing.T, tests map[string]func(*fixture)) {
+	scenariosWith(t, admin.Settings{RecordPublisher: admin.On}, tests)
+}
+
+func scenariosWith(t *testing.T, settings admin.Settings, tests map[string]func(*fixture)) {
 	t.Parallel()
 	cluster := choraletest.Start(t)
-	_, err := admin.New(cluster.Client()).ChangeSettings(t.Context(), admin.Settings{RecordPublisher: admin.On})
+	_, err := admin.New(cluster.Client()).ChangeSettings(t.Context(), settings)
 	must(t, err)
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {

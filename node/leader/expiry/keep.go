@@ -10,6 +10,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
+	"chorale/node/holds"
 	"chorale/node/recovery"
 	"chorale/raftfsm"
 )
@@ -30,7 +31,7 @@ const (
 // keepLast applies the worker's rules with KeepLast. It first reads all existing messages that a rule matches, and
 // then follows the stream. One call examines about budget bytes. The rules that are up to date come first, and
 // leave the rest to the others.
-func (wk *worker) keepLast(ctx context.Context, rules []retention.Rule, budget int64) {
+func (wk *worker) keepLast(ctx context.Context, rules []retention.Rule, budget int64, needs func() holds.Needs) {
 	var counted []retention.Rule
 	for _, r := range rules {
 		if r.KeepLast > 0 { // a change of the other limits doesn't affect the count
@@ -55,7 +56,34 @@ func (wk *worker) keepLast(ctx context.Context, rules []retention.Rule, budget i
 			budget -= examined
 			return err
 		})
-		wk.trimTopics(ctx, raftfsm.TrimTopics{Rule: r}, c.due)
+		if len(c.due) > 0 {
+			c.release(wk.Topics.View(), needs())
+		}
+		wk.trimTopics(ctx, raftfsm.TrimTopics{Rule: r}, c.released)
+	}
+}
+
+// needs returns the replaced messages that must stay, so that services can restart.
+func (e *Expirer) needs() holds.Needs {
+	all, _ := holds.All(e.State.Registers()) // the leader logs this error when it releases deletions
+	policy, _ := e.State.Policy()
+	return holds.NeedsOf(all, policy, e.State.Before(e.Uptime()-e.State.Settings().HoldFor()))
+}
+
+// release moves the due trim points that no service minds to c.released. The due point of a busy topic is always ahead
+// of its service. So such a topic also remembers an earlier point, which the service's next snapshot passes.
+func (c *counter) release(topics *topic.View, needs holds.Needs) {
+	for id, seq := range c.due {
+		switch first, earlier := needs.First(topics.Name(id)), c.earlier[id]; {
+		case seq <= first:
+			c.released[id] = seq
+			delete(c.due, id)
+			delete(c.earlier, id)
+		case earlier == 0:
+			c.earlier[id] = seq
+		case earlier <= first:
+			c.released[id], c.earlier[id] = earlier, seq
+		}
 	}
 }
 
@@ -82,11 +110,12 @@ type counter struct {
 	keep    int
 	before  uint64 // messages before this seq count as replaced, regardless of KeepLast
 
-	view            *topic.View              // as of the last call of dropForgotten
-	position        uint64                   // the last seq that was counted
-	newest          map[uint32][]keptMessage // by topic, oldest first
-	due             map[uint32]uint64        // by topic: the trim point that deletes the replaced messages
-	messages, bytes uint64                   // of all replaced messages
+	view              *topic.View              // as of the last call of dropForgotten
+	position          uint64                   // the last seq that was counted
+	newest            map[uint32][]keptMessage // by topic, oldest first
+	due               map[uint32]uint64        // by topic: the trim point that deletes the replaced messages
+	earlier, released map[uint32]uint64        // see release
+	messages, bytes   uint64                   // of all replaced messages
 }
 
 type keptMessage struct{ seq, bytes uint64 }
@@ -99,6 +128,7 @@ func newCounter(s recovery.Source, rule retention.Rule) *counter {
 	}
 	return &counter{
 		source: s, filters: filters, keep: int(rule.KeepLast), newest: map[uint32][]keptMessage{}, due: map[uint32]uint64{},
+		earlier: map[uint32]uint64{}, released: map[uint32]uint64{},
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
+	"chorale/node/holds"
 	"chorale/node/recovery"
 	"chorale/segments"
 	"chorale/segments/format"
@@ -56,6 +57,25 @@ func TestCounterDropsForgotten(t *testing.T) {
 	c.dropForgotten(table.View())
 	if len(c.newest) != 1 || len(c.newest[0]) != 1 {
 		t.Errorf("the counter has %v, want only the message of topic 0", c.newest)
+	}
+}
+
+// TestCounterWaitsForService has two busy topics, and a service that reads one and takes a snapshot every 10 seqs.
+func TestCounterWaitsForService(t *testing.T) {
+	table := topic.NewTable()
+	c := newCounter(recovery.Source{}, retention.Rule{Filter: "**", KeepLast: 1})
+	var last [2]uint64
+	for seq := uint64(1); seq < 100; seq++ {
+		id, _ := table.InternAt([]byte([]string{"other", "input"}[seq%2]), seq)
+		c.add(message.NewRecord(message.Draft{}, id, seq, last[id], 0))
+		last[id] = seq
+		passed := max(seq/10*10, 5) - 5
+		service := holds.Hold{Kind: holds.Service, Filters: []string{"input"}, Passed: passed}
+		c.release(table.View(), holds.NeedsOf([]holds.Hold{service}, nil, 0))
+		input, other := c.released[0], c.released[1]
+		if input > passed+1 || input+20 < passed || other+3 < seq {
+			t.Fatalf("at seq %d, with a snapshot at %d, the trim points are %d and %d", seq, passed, input, other)
+		}
 	}
 }
 

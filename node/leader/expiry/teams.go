@@ -9,6 +9,7 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/retention"
 	"chorale/internal/wait"
+	"chorale/node/holds"
 	"chorale/raftfsm"
 
 	"golang.org/x/sync/semaphore"
@@ -56,7 +57,7 @@ func (e *Expirer) RunTeams(ctx context.Context) {
 			budget = checks * countBudget
 			checks = 0
 		}
-		idle := workers
+		idle, needs := workers, sync.OnceValue(e.needs)
 		workers = map[workerKey]*worker{}
 		for _, w := range e.divideWork() {
 			wk := idle[w.key]
@@ -67,7 +68,7 @@ func (e *Expirer) RunTeams(ctx context.Context) {
 			if wk.busy.CompareAndSwap(false, true) {
 				running.Go(func() {
 					defer wk.busy.Store(false)
-					wk.check(ctx, w, budget)
+					wk.check(ctx, w, budget, needs)
 				})
 			}
 		}
@@ -108,10 +109,10 @@ func (e *Expirer) divideWork() (all []*work) {
 	return all
 }
 
-func (wk *worker) check(ctx context.Context, w *work, budget int64) {
+func (wk *worker) check(ctx context.Context, w *work, budget int64, needs func() holds.Needs) {
 	wk.trimByBytes(ctx, w.rules)
 	if budget > 0 {
-		wk.keepLast(ctx, w.rules, budget)
+		wk.keepLast(ctx, w.rules, budget, needs)
 	}
 	wk.recountAll(ctx, w.quotas, w.end)
 }
