@@ -26,6 +26,7 @@ import (
 type Deletions interface {
 	TrimPoints() *retention.TrimPoints
 	Deleted(topic string, seq uint64) bool
+	SurelyDeleted(topic string, seq uint64) bool
 }
 
 func (gs *Groups) lastDeletion() uint64 { return gs.o.Deletions.TrimPoints().Deletions().Last() }

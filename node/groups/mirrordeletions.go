@@ -1,6 +1,7 @@
 package groups
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -106,4 +107,15 @@ func (c *Copied) extend(hops int, after uint64) bool {
 		}
 	}
 	return false
+}
+
+// Erasing returns the value of api.Mirror.Erasing.
+func (m Mirror) Erasing(done func(MirroredErasures) bool) (seqs []uint64) {
+	for _, e := range m.Copied.Erasures {
+		if !done(e) {
+			seqs = append(seqs, make([]uint64, max(e.Hops-len(seqs), 0))...)
+			seqs[e.Hops-1] = cmp.Or(seqs[e.Hops-1], e.Seq)
+		}
+	}
+	return seqs
 }

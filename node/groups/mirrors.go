@@ -8,8 +8,10 @@ import (
 	"iter"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 
+	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
@@ -17,6 +19,8 @@ import (
 	"chorale/node/failure"
 	"chorale/node/registers"
 	"chorale/raftfsm"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
 // A mirror is like a group with one slot, but its position belongs to another cluster. It has two registers, so that
@@ -260,4 +264,26 @@ func (gs *Groups) DeleteMirror(
 		})
 	}
 	return m, err
+}
+
+// CheckMirrorName is like CheckName, for a mirror.
+func CheckMirrorName(name string) error {
+	if len(name) > MaxNameBytes {
+		return fmt.Errorf("%w: the mirror's name has %d bytes: at most %d are allowed",
+			failure.ErrInvalid, len(name), MaxNameBytes)
+	}
+	if err := topic.Validate(name); err != nil {
+		return fmt.Errorf("%w: a mirror's name has the form of a topic, such as eu/mirror: %w", failure.ErrInvalid, err)
+	}
+	return nil
+}
+
+// Describe returns a mirror for the API. The target is the ID of this cluster.
+func (m Mirror) Describe(target string) *api.Mirror {
+	return &api.Mirror{
+		Name: m.Name, Source: m.Source, Target: target, Filters: m.Filters, Prefix: m.Prefix,
+		Seq: m.Copied.Seq, Position: m.Copied.Position, Messages: m.Copied.Messages,
+		Moved: timestamppb.New(time.Unix(0, m.Copied.Moved)), Instance: m.Instance, Owner: m.Owner,
+		BeganSeq: m.Began, Hold: m.Hold, Omitted: m.Copied.Omitted, KeptSeq: m.Copied.Kept,
+	}
 }

@@ -5,12 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
+	"unicode"
 
 	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
+	"chorale/node/failure"
 	"chorale/node/registers"
 	"chorale/raftfsm"
 )
@@ -139,4 +142,27 @@ func (g *Group) addSkip(skip Skip, slots []Slot) error {
 	}
 	g.Skips = append(kept, skip)
 	return g.checkSize()
+}
+
+const maxPartBytes = 64
+
+// ParseFailure returns a member's report in a form that is safe to store and to print.
+func ParseFailure(f *api.Failure) (Failure, error) {
+	if len(f.Part) > maxPartBytes {
+		return Failure{}, fmt.Errorf("%w: a failure's part has at most %d bytes", failure.ErrInvalid, maxPartBytes)
+	}
+	return Failure{
+		Seq: f.Seq, Topic: oneLine(f.Topic, topic.MaxBytes), Reason: oneLine(f.Reason, api.MaxReasonBytes), Gap: f.Gap,
+		Part: f.Part,
+	}, nil
+}
+
+// oneLine shortens a text, and replaces its control characters.
+func oneLine(text string, bytes int) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return ' '
+		}
+		return r
+	}, strings.ToValidUTF8(text[:min(len(text), bytes)], ""))
 }

@@ -5,11 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"unsafe"
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/node/budget"
 	"chorale/node/delivery"
@@ -27,17 +29,20 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 	if err != nil {
 		return nil, err
 	}
-	// Each message has an entry before and after outputs.sift.
+	// Each message has an entry before and after outputs.Sift.
 	if err := budget.From(ctx).Hold(int64(2*len(q.Messages)) * int64(unsafe.Sizeof(message.Entry{}))); err != nil {
 		return nil, err
 	}
 	c := groups.Commit{
 		Group: q.Group, Slot: int(q.Slot), Claim: q.Claim, After: q.AfterSeq, Release: q.Release, Letter: q.Letter,
-		Messages: outputs.entries, Sift: outputs.sift,
+		Messages: outputs.Entries, Sift: outputs.Sift,
 	}
 	if q.Failure != nil {
-		f, err := s.checkFailure(ctx, q.Failure)
+		f, err := groups.ParseFailure(q.Failure)
 		if err != nil {
+			return nil, err
+		}
+		if err := s.replica.AwaitSeq(ctx, max(f.Seq, 1)-1); err != nil {
 			return nil, err
 		}
 		c.Failure = &f
@@ -47,9 +52,9 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 		if err != nil {
 			return nil, err
 		}
-		c.Position, outputs.through = &p, p.Seq
+		c.Position, outputs.Through = &p, p.Seq
 	}
-	if outputs.hasLetters {
+	if slices.ContainsFunc(q.Messages, func(m *api.Message) bool { return m.Failure != "" }) {
 		done, err := s.groups.TakeLetterTurn(ctx, q.Group)
 		if err != nil {
 			return nil, err
@@ -58,21 +63,94 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 	}
 	// A commit that waited here for a quota would be overtaken by a renewal, and would have to pay and wait again.
 	result, err := s.groups.Commit(quota.WithShortHold(ctx), s.writeUnit, s.mayRead, c)
-	if errors.Is(err, errReadAgain) {
+	if errors.Is(err, groups.ErrReadAgain) {
 		err = cmp.Or(s.groups.EndClaim(ctx, s.writeUnit, c.Group, c.Slot, c.Claim), err)
 	}
 	if err != nil {
 		return nil, err
 	}
-	result.Outcome.Index = outputs.requestIndex(result.Outcome.Index)
+	result.Outcome.Index = outputs.RequestIndex(result.Outcome.Index)
 	if err := refusedOutputs(result.Outcome); err != nil {
 		return nil, err
 	}
 	out := &api.CommitResponse{Seq: result.Seq, Duplicate: result.Duplicate}
-	if len(q.Messages) > len(outputs.omitted) && !result.Duplicate {
+	if len(q.Messages) > len(outputs.Omitted) && !result.Duplicate {
 		out.FirstSeq = result.Outcome.Seq
 	}
 	return out, nil
+}
+
+// readOutputs checks the messages of a commit, and turns its failures into dead letters.
+func (s *Caller) readOutputs(ctx context.Context, q *api.CommitRequest) (*groups.Outputs, error) {
+	if len(q.Messages) > api.MaxCommitMessages {
+		return nil, fmt.Errorf("%w: %d messages: at most %d are allowed",
+			replica.ErrInvalid, len(q.Messages), api.MaxCommitMessages)
+	}
+	o := &groups.Outputs{Deletions: s.replica.State(), Request: q, Through: q.Letter}
+	o.Entries = make([]message.Entry, len(q.Messages))
+	var box *outbox
+	for i, m := range q.Messages {
+		if message.IsRegister([]byte(m.Topic)) {
+			return nil, errRegisterTopic
+		}
+		var err error
+		if m.Failure != "" && box == nil {
+			if box, err = s.openOutbox(ctx, q); err != nil {
+				return nil, err
+			}
+		}
+		if m.Failure != "" {
+			o.Entries[i], err = box.letter(m)
+		} else {
+			o.Entries[i], err = batchEntry(m)
+			o.Entries[i].DisownLetter()
+		}
+		if err == nil && len(m.InputTopic) > topic.MaxBytes {
+			err = topic.Validate(m.InputTopic)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("%w: message %d: %w", replica.ErrInvalid, i, err)
+		}
+	}
+	return o, nil
+}
+
+// outbox makes the dead letters of a commit.
+type outbox struct {
+	root, group string
+	reads       *topic.Filters
+}
+
+func (s *Caller) openOutbox(ctx context.Context, q *api.CommitRequest) (*outbox, error) {
+	state, err := s.currentGroups(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := state.CheckClaim(q.Group, int(q.Slot), q.Claim); err != nil { // the filters may have changed
+		return nil, err
+	}
+	b, err := s.mailbox(state, q.Group)
+	if err != nil {
+		return nil, err
+	}
+	box := &outbox{root: q.DeadLetter, group: q.Group, reads: b.Filters}
+	if box.root == "" && len(b.Roots) > 0 {
+		box.root = b.Roots[len(b.Roots)-1]
+	}
+	return box, s.useRoot(ctx, q.Group, box.root, b.Group.Filters)
+}
+
+func (b *outbox) letter(m *api.Message) (message.Entry, error) {
+	if topic.Validate(m.Topic) != nil || !b.reads.Match(m.Topic) || m.InputSeq == 0 {
+		return message.Entry{}, fmt.Errorf("a failure needs input_seq, and a topic that %s reads", b.group)
+	}
+	// The input's own topic may be one to which nobody can publish.
+	input, err := batchEntry(&api.Message{Topic: b.root, Headers: m.Headers, Payload: m.Payload, Text: m.Text})
+	if err != nil {
+		return message.Entry{}, err
+	}
+	input.Topic = m.Topic
+	return groups.NewLetter(b.root, b.group, input, m.InputSeq, m.Failure), nil
 }
 
 // checkPosition parses a position, and checks that it lies in this cluster's stream.

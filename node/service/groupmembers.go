@@ -79,9 +79,9 @@ func (s *Caller) joinGroup(
 	defer s.metrics.GroupMembers.Add(-1)
 	m := &member{
 		caller: s, request: q, send: send, end: end, delivered: make(chan *api.SlotMessages),
-		claims: map[int]context.CancelFunc{}, retrier: newRetrier(s, join, membership.ID),
+		claims: map[int]context.CancelFunc{}, retrier: s.groups.Retrier(join, membership.ID, s.mailbox),
 	}
-	m.tasks.Go(func() { end(s.guard(func() error { return m.retrier.run(ctx) })) })
+	m.tasks.Go(func() { end(s.guard(func() error { return m.retrier.Run(ctx, s.log) })) })
 	m.tasks.Go(func() { // a client that doesn't read can block the handler, but must still lose its slots
 		end(s.guard(func() error { return membership.Run(ctx) }))
 		membership.Close(ctx, s.life.Err() == nil && s.ready() == nil)
@@ -123,7 +123,7 @@ type member struct {
 	end       context.CancelCauseFunc
 	tasks     sync.WaitGroup
 	delivered chan *api.SlotMessages
-	retrier   *retrier
+	retrier   *groups.Retrier
 	// claims has an entry for each slot that the member has ever claimed. The function ends the delivery.
 	claims map[int]context.CancelFunc
 }
@@ -150,7 +150,7 @@ func (m *member) run(ctx context.Context, membership *groups.Membership) error {
 				out.Event, err = m.follow(ctx, e)
 			}
 		case out.Delivered = <-m.delivered:
-		case out.Retry = <-m.retrier.offers:
+		case out.Retry = <-m.retrier.Offers:
 		case <-silence.C:
 			err = s.ready() // a node that is cut off can't claim slots, so it sends the member to another one
 		case <-ctx.Done():
@@ -182,7 +182,7 @@ func (m *member) follow(ctx context.Context, e groups.Event) (*api.SlotEvent, er
 		return out, nil
 	}
 	out.Slot.Group, out.Slot.Claim = e.Group.Name, e.Claim
-	m.retrier.told.Store(number, e.Claim)
+	m.retrier.Told(number, e.Claim)
 	out.Filters = e.Group.Filters
 	out.Position = e.Group.Resume(e.Slot, m.caller.cluster()).String()
 	out.Seq = e.Slot.Position.Seq

@@ -19,12 +19,9 @@ import (
 	"chorale/node/replica"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
 const (
-	// groupsPageBytes is the size at which ListGroups ends a response.
-	groupsPageBytes = 256 << 10
 	// slotCost is the processor time for describing or creating a slot, or for describing a member.
 	slotCost = 20 * time.Microsecond
 	// pairCost is the processor time for comparing two filters.
@@ -295,7 +292,7 @@ func (s *Caller) listGroups(
 			return err
 		}
 		page.Groups = append(page.Groups, g)
-		if size += proto.Size(g); size >= groupsPageBytes || time.Since(sent) >= delivery.KeepAlive {
+		if size += proto.Size(g); size >= groups.PageBytes || time.Since(sent) >= delivery.KeepAlive {
 			if err := send(page); err != nil {
 				return err
 			}
@@ -315,40 +312,14 @@ func (s *Caller) describeGroup(ctx context.Context, state groups.State, name str
 	if err := budget.Pay(ctx, cost); err != nil {
 		return nil, err
 	}
-	out := &api.Group{Name: g.Name, Filters: g.Filters, KeyLevels: uint32(g.KeyLevels), Kind: g.Kind}
-	for _, skip := range g.Skips {
-		out.Skips = append(out.Skips, skip.Describe())
-	}
-	assigned, cluster := map[string][]uint32{}, s.cluster()
-	for number, id := range g.Assigned {
-		slot := slots[number]
-		owner, _ := g.Owner(slot)
-		out.Slots = append(out.Slots, &api.GroupSlot{
-			Number:   uint32(number),
-			Owner:    owner.ID,
-			Claim:    slot.Claim,
-			Seq:      slot.Position.Seq,
-			Position: g.Resume(slot, cluster).String(),
-			Moved:    timestamppb.New(time.Unix(0, slot.Moved)),
-			Failure:  s.describeFailure(g, slot.Failure),
-		})
-		assigned[id] = append(assigned[id], uint32(number))
-	}
-	for _, m := range g.Members {
-		out.Members = append(out.Members, &api.GroupMember{
-			Id: m.ID, Name: m.Name, NodeId: m.Node, Joined: timestamppb.New(time.Unix(0, m.Joined)), Slots: assigned[m.ID],
-			Differs: g.Differs(m),
-		})
-	}
-	letters, err := s.describeLetters(state, name)
+	out, err := state.Describe(g, slots, s.cluster(), s.replica.State().End(), s.mayRead(g) == nil)
 	if err != nil {
 		return nil, err
 	}
-	out.DeadLetters = letters
 	if err := v.addLag(ctx, g, slots, out); err != nil {
 		return nil, err
 	}
-	setStates(out)
+	groups.SetStates(out)
 	return out, nil
 }
 
@@ -357,10 +328,12 @@ func groupError(err error) error {
 	switch {
 	case errors.Is(err, groups.ErrNotFound):
 		return newError(NotFound, api.ReasonNoGroup, err.Error(), nil)
-	case errors.Is(err, groups.ErrDiffers), errors.Is(err, groups.ErrNoSeek):
+	case errors.Is(err, groups.ErrDiffers), errors.Is(err, groups.ErrNoSeek), errors.Is(err, groups.ErrUnread):
 		return newError(Refused, api.ReasonGroupDiffers, err.Error(), nil)
 	case errors.Is(err, groups.ErrNothingToSkip):
 		return newError(Refused, api.ReasonNothingToSkip, err.Error(), nil)
+	case errors.Is(err, groups.ErrNoLetter):
+		return newError(NotFound, "NO_MESSAGE", err.Error(), nil)
 	case errors.Is(err, groups.ErrNoMirror):
 		return newError(NotFound, api.ReasonNoMirror, err.Error(), nil)
 	case errors.Is(err, groups.ErrMirrorDiffers):

@@ -59,18 +59,6 @@ func (s *Caller) erasures() raftfsm.Erasures {
 	return all
 }
 
-// unfinishedErasures returns the value of api.Mirror.Erasing.
-func (s *Caller) unfinishedErasures(ctx context.Context, m groups.Mirror) (seqs []uint64) {
-	done := s.erasuresDone(ctx)
-	for _, e := range m.Copied.Erasures {
-		if !done(e) {
-			seqs = append(seqs, make([]uint64, max(e.Hops-len(seqs), 0))...)
-			seqs[e.Hops-1] = cmp.Or(seqs[e.Hops-1], e.Seq)
-		}
-	}
-	return seqs
-}
-
 // erasuresDone returns a function that reports whether the source of a mirror needn't await erasures any more. If in
 // doubt, it reports false.
 func (s *Caller) erasuresDone(ctx context.Context) func(groups.MirroredErasures) bool {

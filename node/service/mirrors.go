@@ -17,8 +17,6 @@ import (
 	"chorale/node/quota"
 	"chorale/node/replica"
 	"chorale/raftfsm"
-
-	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
 const (
@@ -28,20 +26,9 @@ const (
 	repeatedByteCost = 5 * time.Nanosecond
 )
 
-func checkMirrorName(name string) error {
-	if len(name) > groups.MaxNameBytes {
-		return fmt.Errorf("%w: the mirror's name has %d bytes: at most %d are allowed",
-			replica.ErrInvalid, len(name), groups.MaxNameBytes)
-	}
-	if err := topic.Validate(name); err != nil {
-		return fmt.Errorf("%w: a mirror's name has the form of a topic, such as eu/mirror: %w", replica.ErrInvalid, err)
-	}
-	return nil
-}
-
 // admitMirror checks a name, and that the caller may change the mirror with this name.
 func (s *Caller) admitMirror(name string) error {
-	if err := checkMirrorName(name); err != nil {
+	if err := groups.CheckMirrorName(name); err != nil {
 		return err
 	}
 	if s.token.CheckPublish(name) != nil {
@@ -165,7 +152,7 @@ func (s *Caller) writeAfter(b message.Batch) groups.Write {
 }
 
 func (s *Caller) getMirror(ctx context.Context, q *api.GetMirrorRequest) (*api.Mirror, error) {
-	if err := checkMirrorName(q.Name); err != nil {
+	if err := groups.CheckMirrorName(q.Name); err != nil {
 		return nil, err
 	}
 	if !s.seesGroup(q.Name) {
@@ -201,7 +188,7 @@ func (s *Caller) listMirrors(ctx context.Context, _ *api.ListMirrorsRequest, sen
 			return err
 		}
 		cost = 0
-		if err := send(s.describeMirror(m)); err != nil {
+		if err := send(m.Describe(s.cluster())); err != nil {
 			return err
 		}
 	}
@@ -222,23 +209,14 @@ func (s *Caller) deleteMirror(ctx context.Context, q *api.DeleteMirrorRequest) (
 	case err != nil:
 		return nil, uncertain(err)
 	}
-	return &api.DeleteMirrorResponse{Deleted: s.describeMirror(m)}, nil
-}
-
-func (s *Caller) describeMirror(m groups.Mirror) *api.Mirror {
-	return &api.Mirror{
-		Name: m.Name, Source: m.Source, Target: s.cluster(), Filters: m.Filters, Prefix: m.Prefix,
-		Seq: m.Copied.Seq, Position: m.Copied.Position, Messages: m.Copied.Messages,
-		Moved: timestamppb.New(time.Unix(0, m.Copied.Moved)), Instance: m.Instance, Owner: m.Owner,
-		BeganSeq: m.Began, Hold: m.Hold, Omitted: m.Copied.Omitted, KeptSeq: m.Copied.Kept,
-	}
+	return &api.DeleteMirrorResponse{Deleted: m.Describe(s.cluster())}, nil
 }
 
 // describeForInstance adds what only a running mirror needs.
 func (s *Caller) describeForInstance(ctx context.Context, m groups.Mirror) *api.Mirror {
-	out := s.describeMirror(m)
+	out := m.Describe(s.cluster())
 	out.RecordsPublisher = s.replica.State().Settings().RecordPublisher == raftfsm.On
-	out.Erasing = s.unfinishedErasures(ctx, m)
+	out.Erasing = m.Erasing(s.erasuresDone(ctx))
 	for _, copies := range m.Copies() {
 		if s.token.CheckAdmin(copies) != nil {
 			out.CannotDelete = topic.Subject(copies)

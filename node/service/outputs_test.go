@@ -21,7 +21,7 @@ func TestErasureOvertakesACommit(t *testing.T) {
 	outputs := must(r.root.readOutputs(ctx, &api.CommitRequest{Messages: []*api.Message{
 		{Topic: "named/42", InputTopic: in.Topic, InputSeq: in.Seq}, {Topic: "unnamed/42"}, {Topic: "total"},
 	}}))
-	outputs.through = in.Seq
+	outputs.Through = in.Seq
 	erased := false
 	write := func(ctx context.Context, unit []message.Entry) (raftfsm.Outcome, error) {
 		if !erased {
@@ -33,7 +33,7 @@ func TestErasureOvertakesACommit(t *testing.T) {
 	state := r.root.replica.State()
 	must(r.root.groups.Commit(ctx, write, r.root.mayRead, groups.Commit{
 		Group: "g", Claim: claim.Claim, Position: new(must(verify.ParsePosition(in.Position))), After: &claim.Seq,
-		Messages: outputs.entries, Sift: outputs.sift,
+		Messages: outputs.Entries, Sift: outputs.Sift,
 	}))
 	for name, want := range map[string]bool{"named/42": false, "unnamed/42": false, "total": true} {
 		if stored := state.LastSeqOf(name) != 0; stored != want {

@@ -6,9 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
-	"time"
-	"unicode"
 
 	"chorale/api"
 	"chorale/internal/topic"
@@ -18,48 +15,12 @@ import (
 	"chorale/node/groups/lag"
 	"chorale/node/monitor"
 	"chorale/node/replica"
-
-	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
 const (
-	maxPartBytes = 64
 	// namedSuspects limits the seqs in an error.
 	namedSuspects = 8
 )
-
-// checkFailure returns a member's report in a form that is safe to store and to print.
-func (s *Caller) checkFailure(ctx context.Context, f *api.Failure) (groups.Failure, error) {
-	if len(f.Part) > maxPartBytes {
-		return groups.Failure{}, fmt.Errorf("%w: a failure's part has at most %d bytes", replica.ErrInvalid, maxPartBytes)
-	}
-	out := groups.Failure{
-		Seq: f.Seq, Topic: oneLine(f.Topic, topic.MaxBytes), Reason: oneLine(f.Reason, api.MaxReasonBytes), Gap: f.Gap,
-		Part: f.Part,
-	}
-	return out, s.replica.AwaitSeq(ctx, max(f.Seq, 1)-1)
-}
-
-// oneLine shortens a text, and replaces its control characters.
-func oneLine(text string, bytes int) string {
-	return strings.Map(func(r rune) rune {
-		if unicode.IsControl(r) {
-			return ' '
-		}
-		return r
-	}, strings.ToValidUTF8(text[:min(len(text), bytes)], ""))
-}
-
-func (s *Caller) describeFailure(g groups.Group, f groups.Failure) *api.Failure {
-	if f.Seq == 0 {
-		return nil
-	}
-	out := &api.Failure{Seq: f.Seq, Gap: f.Gap, Since: timestamppb.New(time.Unix(0, f.Since))}
-	if s.mayRead(g) == nil {
-		out.Topic, out.Reason, out.Part = f.Topic, f.Reason, f.Part
-	}
-	return out
-}
 
 func (s *Caller) previewSkip(ctx context.Context, q *api.SkipRequest) (*api.SkipResponse, error) {
 	if err := s.admitGroup(q.Name); err != nil {

@@ -1,4 +1,4 @@
-package service
+package groups
 
 import (
 	"testing"
@@ -31,7 +31,7 @@ func TestGroupStates(t *testing.T) {
 			Members: make([]*api.GroupMember, c.members), Lag: c.lag, DeadLetters: &api.DeadLetterCounts{Waiting: c.letters},
 			Slots: []*api.GroupSlot{{Lag: c.lag, Failure: c.failure}},
 		}
-		setStates(g)
+		SetStates(g)
 		if g.State != c.group || g.Slots[0].State != c.slot {
 			t.Errorf("%s: the group is %v and its slot %v, want %v and %v", name, g.State, g.Slots[0].State, c.group, c.slot)
 		}

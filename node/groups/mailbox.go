@@ -1,0 +1,344 @@
+package groups
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/node/budget"
+	"chorale/node/failure"
+
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	defaultListedLetters, maxListedLetters = 100, 1000
+	// checkedLetters is how many letters a retry or a drop looks at.
+	checkedLetters = 10_000
+)
+
+// Refusals of a Mailbox.
+var (
+	ErrNoLetter = errors.New("no dead letter")
+	ErrUnread   = errors.New("no longer reads the topic")
+)
+
+// letterHeaders begin the headers of each dead letter, in this order; see docs/reference/groups.md.
+var letterHeaders = []string{api.HeaderError, api.HeaderGroup, api.HeaderTopic, api.HeaderSeq}
+
+// NewLetter returns the dead letter for an input. If the input's headers don't fit after those of the letter, the last
+// ones are left out.
+//
+// If the input's name doesn't fit below the root, no deletion could find the letter. So it gets nothing of the input
+// but the seq.
+func NewLetter(root, group string, input message.Entry, seq uint64, reason string) message.Entry {
+	name := message.Letters(root) + "/" + input.Topic
+	if topic.Validate(name) != nil {
+		name, input = message.Letters(root), message.Entry{}
+		reason = "see the member's log: the topic's name is too long for a copy"
+	}
+	reason = strings.ToValidUTF8(reason[:min(len(reason), api.MaxLetterReasonBytes)], "")
+	var headers []message.Header
+	for i, value := range []string{reason, group, input.Topic, strconv.FormatUint(seq, 10)} {
+		headers = append(headers, message.Header{Key: letterHeaders[i], Value: []byte(value)})
+	}
+	d := message.Draft{Headers: append(headers, input.Draft.Headers...), Payload: input.Draft.Payload}
+	for d.Validate(message.MaxPayloadBytes) != nil {
+		d.Headers = d.Headers[:len(d.Headers)-1-len(d.Headers)/64] // there can be thousands
+	}
+	return message.Entry{Topic: name, Draft: d}
+}
+
+// parseLetter returns nil unless a message is a dead letter.
+func parseLetter(d *api.Delivery) (_ *api.DeadLetter, group string) {
+	var values []string
+	for i, key := range letterHeaders {
+		if i == len(d.Headers) || d.Headers[i].Key != key {
+			return nil, ""
+		}
+		values = append(values, strings.ToValidUTF8(d.Headers[i].Text+string(d.Headers[i].Value), ""))
+	}
+	reason, group, name := values[0], values[1], values[2]
+	seq, err := strconv.ParseUint(values[3], 10, 64)
+	if err != nil || seq == 0 || seq >= d.Seq || name != "" && !strings.HasSuffix(d.Topic, "/"+name) {
+		return nil, ""
+	}
+	// The publisher of a letter is the member, and not that of the input.
+	headers := slices.DeleteFunc(slices.Clone(d.Headers[len(letterHeaders):]), func(h *api.Header) bool {
+		return h.Key == message.PublisherHeader
+	})
+	input := &api.Delivery{Seq: seq, Time: d.Time, Topic: name, Headers: headers, Payload: d.Payload, Text: d.Text}
+	return &api.DeadLetter{Id: d.Seq, Time: d.Time, Reason: reason, Input: input}, group
+}
+
+// Reader is how a Mailbox reads and writes for its caller.
+type Reader struct {
+	Write   Write
+	Allowed Allowed
+	// Scan calls take for the messages with seqs in (after, through] that are left, until take fails.
+	Scan func(ctx context.Context, filters []string, after, through uint64, take func(*api.Delivery) error) error
+	End  uint64 // of the stream on this node, just after the State was read
+}
+
+// Mailbox reads, retries and drops the dead letters of a group.
+type Mailbox struct {
+	Letters
+	Group   Group
+	Filters *topic.Filters // of the group
+	groups  *Groups
+	reader  Reader
+}
+
+// Mailbox returns the dead letters of a group, if the reader is allowed to use the group.
+func (gs *Groups) Mailbox(state State, name string, r Reader) (b Mailbox, err error) {
+	b = Mailbox{groups: gs, reader: r}
+	b.Group, err = state.Group(name)
+	if err != nil {
+		return b, err
+	}
+	if err := r.Allowed(b.Group); err != nil {
+		return b, err
+	}
+	b.Filters, err = topic.ParseFilters(b.Group.Filters...)
+	if err != nil {
+		return b, err
+	}
+	b.Letters, err = state.Letters(name)
+	return b, err
+}
+
+// errEnough ends a scan early.
+var errEnough = errors.New("no more messages are needed")
+
+// scan is like Reader.Scan, but take can return errEnough.
+func (b Mailbox) scan(
+	ctx context.Context, filters []string, after, through uint64, take func(*api.Delivery) error,
+) error {
+	if after >= through || len(filters) == 0 {
+		return nil
+	}
+	if err := b.reader.Scan(ctx, filters, after, through, take); !errors.Is(err, errEnough) {
+		return err
+	}
+	return nil
+}
+
+// reads reports whether the group still has a filter for the input of a letter.
+func (b Mailbox) reads(l *api.DeadLetter) bool {
+	return l.Input.Topic == "" || b.Filters.Match(l.Input.Topic)
+}
+
+// each is like scan, for the waiting letters. The caller may lack the right to those that the group no longer reads.
+func (b Mailbox) each(ctx context.Context, after, through uint64, take func(*api.DeadLetter) error) error {
+	filters := LetterFilters([]string{"**"}, b.Roots...)
+	return b.scan(ctx, filters, max(after, b.ClosedThrough), min(through, b.reader.End), func(d *api.Delivery) error {
+		l, group := parseLetter(d)
+		if l == nil || group != b.Group.Name || !b.Waits(l.Id) {
+			return nil
+		}
+		l.Due = b.IsDue(l.Id)
+		return take(l)
+	})
+}
+
+// restore replaces the input of a letter with the original, if the stream still has that. Unlike the copy, it has its
+// time, its publisher and all headers.
+func (b Mailbox) restore(ctx context.Context, l *api.DeadLetter) error {
+	filters := b.Group.Filters
+	if l.Input.Topic != "" {
+		filters = []string{l.Input.Topic}
+	}
+	return b.scan(ctx, filters, l.Input.Seq-1, l.Input.Seq, func(d *api.Delivery) error {
+		d.Position = ""
+		l.Input = d
+		return errEnough
+	})
+}
+
+// count returns the number of waiting letters in (after, through].
+func (b Mailbox) count(ctx context.Context, after, through uint64) (n uint64, err error) {
+	err = b.each(ctx, after, through, func(*api.DeadLetter) error {
+		n++
+		return nil
+	})
+	return n, err
+}
+
+// Recount closes the letters up to a seq, and counts those that are left. Deleted and expired ones no longer count.
+func (b Mailbox) Recount(ctx context.Context, through uint64) error {
+	left, err := b.count(ctx, through, b.reader.End)
+	if err != nil {
+		return err
+	}
+	return b.change(ctx, func(l *Letters) {
+		l.Close(Selection{Seq: through})
+		added := l.Total - min(b.Total, l.Total)
+		l.Waiting = min(l.Waiting, left+added)
+	})
+}
+
+// dropOne closes a letter that waits. It also closes all before the oldest one, so that they needn't be remembered.
+func (b Mailbox) dropOne(ctx context.Context, id uint64) error {
+	var before Selection
+	err := b.each(ctx, 0, id, func(l *api.DeadLetter) error {
+		before.Seq = l.Id - 1
+		return errEnough
+	})
+	if err != nil {
+		return err
+	}
+	return b.change(ctx, func(l *Letters) {
+		if l.Waits(id) {
+			l.Waiting -= min(l.Waiting, 1)
+		}
+		l.Close(before)
+		l.Close(Selection{Seq: id, Only: true})
+	})
+}
+
+func (b Mailbox) change(ctx context.Context, edit func(*Letters)) error {
+	return b.groups.ChangeLetters(ctx, b.reader.Write, b.Group.Name, func(l *Letters) error {
+		edit(l)
+		return nil
+	})
+}
+
+// List returns a page of the waiting letters. If the group no longer reads the topic of one, its input is left out
+// unless that topic is readable.
+func (b Mailbox) List(
+	ctx context.Context, q *api.ListDeadLettersRequest, readable func(topic string) bool,
+) (*api.ListDeadLettersResponse, error) {
+	out, size := &api.ListDeadLettersResponse{}, 0
+	limit := int(min(cmp.Or(q.Limit, defaultListedLetters), maxListedLetters))
+	err := b.each(ctx, q.After, b.reader.End, func(l *api.DeadLetter) error {
+		if len(out.Letters) == limit || size >= PageBytes {
+			out.More = true
+			return errEnough
+		}
+		if !b.reads(l) && !readable(l.Input.Topic) {
+			l.Input, l.Reason = &api.Delivery{Seq: l.Input.Seq, Time: l.Time}, "neither the group nor your token reads its topic"
+		}
+		out.Letters = append(out.Letters, l)
+		size += proto.Size(l)
+		return budget.From(ctx).Hold(budget.Size(l))
+	})
+	size = 0
+	for i, l := range out.Letters {
+		if size >= PageBytes {
+			out.Letters, out.More = out.Letters[:i], true
+			break
+		}
+		if err == nil && l.Input.Topic == "" {
+			err = b.restore(ctx, l)
+		}
+		size += proto.Size(l)
+	}
+	return out, err
+}
+
+// Select returns what a request selects, and how many waiting letters that is.
+func (b Mailbox) Select(ctx context.Context, q *api.DeadLettersRequest) (Selection, uint64, error) {
+	if q.Id != 0 && q.Through != 0 {
+		return Selection{}, 0, fmt.Errorf("%w: both id and through are given: leave out one", failure.ErrInvalid)
+	}
+	if q.Id == 0 {
+		through := min(cmp.Or(q.Through, b.reader.End), b.reader.End)
+		kept := uint64(0) // b.Waiting also counts those that have expired
+		err := b.each(ctx, 0, through, func(*api.DeadLetter) error {
+			kept++
+			if kept == checkedLetters {
+				return errEnough
+			}
+			return nil
+		})
+		if err != nil || kept < checkedLetters {
+			return Selection{Seq: through}, kept, err
+		}
+		later, err := b.count(ctx, through, b.reader.End)
+		return Selection{Seq: through}, b.Waiting - min(later, b.Waiting), err
+	}
+	n, err := b.count(ctx, q.Id-1, q.Id)
+	if err == nil && n == 0 {
+		err = fmt.Errorf("%w with the ID %d waits in %s: see chorale groups dead-letters list", ErrNoLetter, q.Id, q.Group)
+	}
+	return Selection{Seq: q.Id, Only: true}, n, err
+}
+
+func (b Mailbox) slotOf(state State, l *api.DeadLetter) (Slot, error) {
+	return state.Slot(b.Group.Name, topic.SlotOf(l.Input.Topic, b.Group.Slots(), b.Group.KeyLevels))
+}
+
+// RetryLetters makes letters due. It refuses if it finds one that no member would get.
+func (b Mailbox) RetryLetters(ctx context.Context, selected Selection) error {
+	var closed Selection // all before the first letter that waits, so that single ones needn't be remembered
+	seen := 0
+	err := b.each(ctx, 0, selected.Seq, func(l *api.DeadLetter) error {
+		seen++
+		switch {
+		case !b.reads(l) && (!selected.Only || l.Id == selected.Seq):
+			return fmt.Errorf("%s %w of dead letter %d: "+
+				"give it that filter again, drop the letter, or retry others by their IDs", b.Group.Name, ErrUnread, l.Id)
+		case seen == 1:
+			closed.Seq = l.Id - 1
+		case seen == checkedLetters:
+			return errEnough
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return b.change(ctx, func(l *Letters) {
+		l.Close(closed)
+		l.Retry(selected)
+	})
+}
+
+// DropLetters closes letters. If one of them is being retried, it also cancels that call, which may hang.
+func (b Mailbox) DropLetters(ctx context.Context, selected Selection) error {
+	current, err := b.nextDue(ctx)
+	if err != nil {
+		return err
+	}
+	if selected.Only {
+		err = b.dropOne(ctx, selected.Seq)
+	} else {
+		err = b.Recount(ctx, selected.Seq)
+	}
+	if err != nil || current == nil || current.Id > selected.Seq || selected.Only && current.Id != selected.Seq {
+		return err
+	}
+	slot, err := b.slotOf(b.groups.State(), current)
+	if err != nil {
+		return err
+	}
+	return b.groups.EndClaim(ctx, b.reader.Write, b.Group.Name, slot.Number, slot.Claim)
+}
+
+// nextDue returns the oldest letter that is due and has an input, or nil.
+func (b Mailbox) nextDue(ctx context.Context) (*api.DeadLetter, error) {
+	for after, through := b.DueRange(); ; {
+		var next *api.DeadLetter
+		err := b.each(ctx, after, through, func(l *api.DeadLetter) error {
+			if !l.Due {
+				return nil
+			}
+			next = l
+			return errEnough
+		})
+		if err == nil && next != nil && next.Input.Topic == "" {
+			err = b.restore(ctx, next)
+		}
+		if err != nil || next == nil || next.Input.Topic != "" {
+			return next, err
+		}
+		after = next.Id
+	}
+}

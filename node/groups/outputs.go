@@ -1,0 +1,110 @@
+package groups
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/retention"
+)
+
+// ErrReadAgain ends a claim if only an inexact notice says that outputs must be left out. They may be innocent, and the
+// next claim gets exactly the inputs that are left.
+var ErrReadAgain = fmt.Errorf("%w: inputs of this commit may have been deleted: drop what isn't committed",
+	ErrClaimLost)
+
+// Outputs decides which messages of a commit are stored. An erasure doesn't wait for a member that has already read a
+// message. So it is the commit that keeps erased data from coming back.
+type Outputs struct {
+	Deletions Deletions
+	Request   *api.CommitRequest
+	Entries   []message.Entry // for each message of the request
+	Through   uint64          // the seq of the commit's position or letter
+	Omitted   []uint32        // the indexes of the messages that Sift has left out
+
+	group   Group
+	notices retention.NoticeIndex      // of the deletions after the oldest input
+	reads   map[*retention.Notice]bool // whether a deletion overlaps the filters of the group
+}
+
+// Sift implements Commit.Sift.
+func (o *Outputs) Sift(g Group, deletion uint64) (kept []message.Entry, letters int, err error) {
+	o.group, o.reads = g, map[*retention.Notice]bool{}
+	kept, o.Omitted = o.Entries[:0:0], nil
+	if g.Kind == api.KindService { // it reads deleted messages, and also before its claim
+		deletion = 0
+	}
+	notices := o.Deletions.TrimPoints().Deletions()
+	oldest := notices.Last()
+	for _, m := range o.Request.Messages {
+		oldest = min(oldest, cmp.Or(m.InputSeq, o.Through))
+	}
+	o.notices = retention.IndexNotices(notices.Since(max(oldest, deletion)))
+	for i, m := range o.Request.Messages {
+		seq := cmp.Or(m.InputSeq, o.Through)
+		if max(seq, deletion) < notices.Last() && o.bringsBack(m, seq, false) {
+			if g.Kind != api.KindService && !o.bringsBack(m, seq, true) {
+				return nil, 0, ErrReadAgain
+			}
+			o.Omitted = append(o.Omitted, uint32(i))
+			continue
+		}
+		if o.Omitted == nil {
+			kept = o.Entries[: i+1 : i+1]
+		} else {
+			kept = append(kept, o.Entries[i])
+		}
+		if m.Failure != "" {
+			letters++
+		}
+	}
+	return kept, letters, nil
+}
+
+// bringsBack reports whether later notices forbid a message whose input has this seq; see api.Message.InputTopic.
+func (o *Outputs) bringsBack(m *api.Message, seq uint64, onlyExact bool) bool {
+	if m.Failure == "" && !o.notices.Any(m.Topic, seq, func(n *retention.Notice) bool { return n.Erasure > 0 }) {
+		return false
+	}
+	input, stateful := m.InputTopic, o.group.Kind == api.KindService
+	if m.Failure != "" {
+		input = m.Topic
+	}
+	if onlyExact && input != "" && o.Deletions.SurelyDeleted(input, seq) { // then the message isn't innocent
+		onlyExact = false
+	}
+	counts := func(n *retention.Notice) bool { return !onlyExact || n.Exact() }
+	deleted := o.Deletions.Deleted(input, seq) && o.notices.Any(input, seq, counts)
+	switch {
+	case m.Failure != "":
+		return deleted
+	case !deleted && !stateful && input != "":
+		return false
+	}
+	return o.notices.Any(m.Topic, seq, func(n *retention.Notice) bool {
+		suspect := n.Last > o.Request.GetAfterSeq()
+		if stateful { // it can have data from any earlier input, and its hold keeps the notices of those exact
+			suspect = n.Exact()
+		}
+		return n.Erasure > 0 && counts(n) && (deleted || suspect && n.First <= seq && o.groupReads(n))
+	})
+}
+
+func (o *Outputs) groupReads(n *retention.Notice) bool {
+	if _, known := o.reads[n]; !known {
+		o.reads[n] = slices.ContainsFunc(o.group.Filters, n.Overlaps)
+	}
+	return o.reads[n]
+}
+
+// RequestIndex converts the index of a message that Sift has kept.
+func (o *Outputs) RequestIndex(i uint32) uint32 {
+	for _, omitted := range o.Omitted {
+		if omitted <= i {
+			i++
+		}
+	}
+	return i
+}

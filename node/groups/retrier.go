@@ -1,0 +1,104 @@
+package groups
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"chorale/api"
+	"chorale/node/budget"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// retryCheck is how often a node looks for the next dead letter while a retry makes no progress. The letter may have
+// been deleted, or its slot may have a new owner.
+const retryCheck = time.Second
+
+// Retrier offers a member the dead letters that are due. The whole group retries one letter at a time, oldest first. So
+// the progress is one seq, whatever happens to the slots.
+type Retrier struct {
+	Offers chan *api.Retry
+
+	groups        *Groups
+	open          func(State, string) (Mailbox, error)
+	group, member string
+	told          sync.Map // by the number of a slot, the newest claim that the member knows
+
+	letter, claim uint64 // of the last offer
+}
+
+// Retrier returns the retrier of a member that has joined. The function opens a mailbox with the member's rights.
+func (gs *Groups) Retrier(j Join, member string, open func(s State, group string) (Mailbox, error)) *Retrier {
+	r := &Retrier{Offers: make(chan *api.Retry), groups: gs, open: open, group: j.Group, member: member}
+	for number, claim := range j.Claims {
+		r.Told(number, claim)
+	}
+	return r
+}
+
+// Told notes that the member knows a claim.
+func (r *Retrier) Told(slot int, claim uint64) { r.told.Store(slot, claim) }
+
+// Run returns when ctx ends. It sleeps while no letter is due.
+func (r *Retrier) Run(ctx context.Context, log hclog.Logger) error {
+	for ctx.Err() == nil {
+		state := r.groups.State()
+		var again <-chan time.Time
+		if l, err := state.Letters(r.group); err == nil && l.Retrying() {
+			if err := r.step(ctx, state); err != nil && ctx.Err() == nil {
+				log.Debug("can't retry a dead letter yet", "group", r.group, "error", err)
+			}
+			again = time.After(retryCheck)
+		}
+		select {
+		case <-state.LettersChanged(r.group):
+		case <-again:
+		case <-ctx.Done():
+		}
+	}
+	return ctx.Err()
+}
+
+// step offers the next letter if it is for this member. If there is none, it ends the retry.
+func (r *Retrier) step(ctx context.Context, state State) error {
+	b, err := r.open(state, r.group)
+	if err != nil || !slices.Contains(b.Group.Assigned, r.member) {
+		return err
+	}
+	l, err := b.nextDue(ctx)
+	if err != nil {
+		return err
+	}
+	if l == nil { // any that have expired still count, so that an operator sees the loss
+		return b.change(ctx, func(all *Letters) {
+			all.Close(Selection{Seq: b.DueThrough})
+			for _, id := range b.Due {
+				all.Close(Selection{Seq: id, Only: true})
+			}
+		})
+	}
+	if !b.reads(l) { // the commit of a later letter would close this one
+		return b.change(ctx, func(all *Letters) { all.Postpone(l.Id) })
+	}
+	slot, err := b.slotOf(state, l)
+	if known, _ := r.told.Load(slot.Number); err != nil || known != slot.Claim {
+		return err
+	}
+	if l.Id == r.letter && slot.Claim == r.claim {
+		return nil
+	}
+	if err := b.restore(ctx, l); err != nil {
+		return err
+	}
+	offer := &api.Retry{Slot: uint32(slot.Number), Claim: slot.Claim, Letter: l.Id, Input: l.Input}
+	return budget.From(ctx).While(budget.Size(offer), func() error {
+		select {
+		case r.Offers <- offer:
+			r.letter, r.claim = l.Id, slot.Claim
+		case <-ctx.Done():
+		}
+		return nil
+	})
+}
