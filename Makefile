@@ -135,7 +135,7 @@ table: build ## run each variant of each fault RUNS=10 times, and print the verd
 	bin/chorale-chaos table --out bin/chaos-runs --other bin/chorale-next --runs $(RUNS) $(ARGS)
 
 long: ## run three packaged nodes under mixed load for FOR=2h (Linux; needs dpkg-deb, prometheus, python3)
-	jepsen/suite.sh tools
+	jepsen/suite.sh tools versitygw
 	rm -rf bin/long-package
 	$(MAKE) release TARGETS=linux/$$($(GO) env GOARCH) ARTIFACTS=deb OUT=bin/long-package
 	$(GO) build -o bin/long ./jepsen/long

@@ -106,8 +106,7 @@ case $name in
     wait $! || failed="$failed planted"
     [ -z "$failed" ] || { echo "FAILED suites:$failed"; exit 1; } ;;
   tools) ## no test: installs grpcurl and the S3 server versitygw in bin/tools
-    tool grpcurl
-    tool versitygw ;;
+    for program in ${*:-grpcurl versitygw}; do tool "$program"; done ;;
   *)
     echo "Usage: make suite NAME=... [ARGS='...']"
     awk -F '[)] ## ' '/^  [a-z-]+[)] ## / { printf "%-13s %s\n", $1, $2 }' "$0"
