@@ -25,8 +25,8 @@ type child struct {
 
 // spawn starts a process, and appends its output to a file in the run's directory. The lines of a file whose name ends
 // with ".log" go into the journal. If the process ends before stop is called, that ends the run.
-func (w *week) spawn(file string, cmd *exec.Cmd) (*child, error) {
-	log, err := os.OpenFile(filepath.Join(w.dir, file), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+func (r *rig) spawn(file string, cmd *exec.Cmd) (*child, error) {
+	log, err := os.OpenFile(filepath.Join(r.dir, file), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return nil, err
 	}
@@ -42,7 +42,7 @@ func (w *week) spawn(file string, cmd *exec.Cmd) (*child, error) {
 	go func() {
 		defer close(c.exited)
 		if err := cmd.Wait(); !c.stopping.Load() {
-			w.abort(fmt.Errorf("%s has exited (%v): see %s", filepath.Base(cmd.Path), err, file))
+			r.abort(fmt.Errorf("%s has exited (%v): see %s", filepath.Base(cmd.Path), err, file))
 		}
 	}()
 	return c, nil
@@ -60,9 +60,9 @@ func (c *child) stop() {
 }
 
 // environment returns the variables for a client with a token.
-func (w *week) environment(token string) []string {
+func (r *rig) environment(token string) []string {
 	env := slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
-	return append(env, "CHORALE_TOKEN="+w.tokens[token], "CHORALE_TLS_CA="+caOf(w.cluster))
+	return append(env, "CHORALE_TOKEN="+r.tokens[token], "CHORALE_TLS_CA="+caOf(r.cluster))
 }
 
 func caOf(c *procs.Cluster) string { return c.Certs.Files("").CA }
@@ -79,9 +79,9 @@ func apiOf(n *procs.Node) string  { return n.API }
 func httpOf(n *procs.Node) string { return n.HTTP }
 
 // chorale runs a command as the operator.
-func (w *week) chorale(ctx context.Context, args ...string) error {
-	cmd := exec.CommandContext(ctx, w.binary, args...)
-	cmd.Env = append(w.environment("operator"), "CHORALE_ADDR="+strings.Join(addresses(w.cluster, apiOf), ","))
+func (r *rig) chorale(ctx context.Context, args ...string) error {
+	cmd := exec.CommandContext(ctx, r.binary, args...)
+	cmd.Env = append(r.environment("operator"), "CHORALE_ADDR="+strings.Join(addresses(r.cluster, apiOf), ","))
 	var output bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &output, &output
 	err := launch(cmd)

@@ -12,7 +12,7 @@ import zlib
 
 import chorale
 
-LIVE = "week/live/"
+LIVE = "long/live/"
 PER_TICK = 4
 
 
@@ -38,9 +38,9 @@ def read(client: chorale.Client) -> None:
 
 
 def consume(client: chorale.Client) -> None:
-    consumer = client.consumer("week/groups/python", LIVE + "**", slots=2, key_levels=3)
+    consumer = client.consumer("long/groups/python", LIVE + "**", slots=2, key_levels=3)
     signal.signal(signal.SIGTERM, lambda *_: consumer.stop())
-    consumer.run(lambda m: chorale.Message("week/out/python/" + m.topic.removeprefix(LIVE), m.payload))
+    consumer.run(lambda m: chorale.Message("long/out/python/" + m.topic.removeprefix(LIVE), m.payload))
 
 
 if __name__ == "__main__":

@@ -42,19 +42,19 @@ type customer struct {
 }
 
 // serveCustomer lets a new customer order, and erases old ones. Every fifth customer also has a device.
-func (w *week) serveCustomer(ctx context.Context, i int) error {
-	if err := w.eraseAllBut(ctx, present); err != nil {
+func (r *rig) serveCustomer(ctx context.Context, i int) error {
+	if err := r.eraseAllBut(ctx, present); err != nil {
 		return err
 	}
-	w.customers.list = append(w.customers.list, customer{root: fmt.Sprint(customerTopics, i, "-", marker)})
-	c := &w.customers.list[len(w.customers.list)-1]
-	if err := w.writeAndRead(ctx, w.operator, c.root+"/orders"); err != nil || i%5 != 0 {
+	r.customers.list = append(r.customers.list, customer{root: fmt.Sprint(customerTopics, i, "-", marker)})
+	c := &r.customers.list[len(r.customers.list)-1]
+	if err := r.writeAndRead(ctx, r.operator, c.root+"/orders"); err != nil || i%5 != 0 {
 		return err
 	}
 	will := &packet.Will{Topic: c.root + "/device", Payload: []byte(marker), Retain: true}
 	hello := &packet.Connect{Version: packet.V311, ClientID: fmt.Sprint("customer", i), CleanStart: true, Will: will}
 	var err error
-	c.device, _, err = w.connectMQTT(ctx, i, hello)
+	c.device, _, err = r.connectMQTT(ctx, i, hello)
 	if err != nil {
 		return err
 	}
@@ -63,15 +63,15 @@ func (w *week) serveCustomer(ctx context.Context, i int) error {
 }
 
 // eraseAllBut erases the oldest customers, until the given number is left.
-func (w *week) eraseAllBut(ctx context.Context, left int) error {
-	for ; len(w.customers.list) > left; w.customers.list = w.customers.list[1:] {
-		c := w.customers.list[0]
-		d, err := admin.New(w.operator).Erase(ctx, c.root+"/**")
+func (r *rig) eraseAllBut(ctx context.Context, left int) error {
+	for ; len(r.customers.list) > left; r.customers.list = r.customers.list[1:] {
+		c := r.customers.list[0]
+		d, err := admin.New(r.operator).Erase(ctx, c.root+"/**")
 		if err != nil {
 			return err
 		}
-		w.customers.lastErasure.Store(d.Erasure)
-		w.did("erased customer", 1)
+		r.customers.lastErasure.Store(d.Erasure)
+		r.did("erased customer", 1)
 		if c.device != nil {
 			c.device.Close() // its will must not appear
 		}
@@ -81,39 +81,39 @@ func (w *week) eraseAllBut(ctx context.Context, left int) error {
 
 // finishErasures stands for the day that passes between two batches. It asks only the source, whose "done" must cover
 // the mirror's target.
-func (w *week) finishErasures(ctx context.Context, _ int) error {
-	if !wait.Until(ctx, retryEvery, func() bool { return w.customers.lastErasure.Load() > 0 }) {
+func (r *rig) finishErasures(ctx context.Context, _ int) error {
+	if !wait.Until(ctx, retryEvery, func() bool { return r.customers.lastErasure.Load() > 0 }) {
 		return errors.New("no customer was erased")
 	}
-	target, err := w.dial(w.target, w.tokens["target"])
+	target, err := r.dial(r.target, r.tokens["target"])
 	if err != nil {
 		return err
 	}
 	defer target.Close()
-	last, began := w.customers.lastErasure.Load(), time.Now()
+	last, began := r.customers.lastErasure.Load(), time.Now()
 	return wait.Retry(ctx, time.Second, func() error {
-		batch, err := admin.New(w.operator).Erasure(ctx, last)
+		batch, err := admin.New(r.operator).Erasure(ctx, last)
 		if err != nil {
 			return err
 		}
 		if batch.State == admin.ErasureDone && len(batch.Holds) == 0 {
-			w.say("the erasures up to %d are done after %v", last, time.Since(began).Round(time.Second))
+			r.say("the erasures up to %d are done after %v", last, time.Since(began).Round(time.Second))
 			return nil
 		}
 		if batch.State == admin.ErasureWaiting {
-			err = admin.New(w.operator).BeginErasures(ctx)
+			err = admin.New(r.operator).BeginErasures(ctx)
 		}
 		return errors.Join(fmt.Errorf("the erasure isn't done: %+v", batch), err, admin.New(target).BeginErasures(ctx))
 	})
 }
 
 // eraseEverybody erases the remaining customers. Afterwards, no file may have a trace of any customer.
-func (w *week) eraseEverybody(ctx context.Context) error {
-	if err := w.serveCustomer(ctx, 0); err != nil {
+func (r *rig) eraseEverybody(ctx context.Context) error {
+	if err := r.serveCustomer(ctx, 0); err != nil {
 		return err
 	}
 	if err := wait.Retry(ctx, time.Second, func() error {
-		for _, dir := range []string{w.cluster.Nodes[0].Dir, w.target.Nodes[0].Dir} {
+		for _, dir := range []string{r.cluster.Nodes[0].Dir, r.target.Nodes[0].Dir} {
 			if len(remains.Find(remains.Dir(dir), ".", marker)) == 0 {
 				return fmt.Errorf("%s has no customer before the erasure, so the search proves nothing", dir)
 			}
@@ -122,17 +122,17 @@ func (w *week) eraseEverybody(ctx context.Context) error {
 	}); err != nil {
 		return err
 	}
-	if err := w.eraseAllBut(ctx, 0); err != nil {
+	if err := r.eraseAllBut(ctx, 0); err != nil {
 		return err
 	}
-	if err := w.finishErasures(ctx, 0); err != nil {
+	if err := r.finishErasures(ctx, 0); err != nil {
 		return err
 	}
 	var found []string
 	for _, dir := range []string{"main", "target", "s3"} {
-		found = append(found, remains.Find(remains.Dir(w.data), dir, marker)...)
+		found = append(found, remains.Find(remains.Dir(r.data), dir, marker)...)
 	}
-	for _, n := range append(w.someNodes(3), w.target.Nodes...) {
+	for _, n := range append(r.someNodes(3), r.target.Nodes...) {
 		log, err := n.Log()
 		if err != nil {
 			return err
@@ -148,13 +148,13 @@ func (w *week) eraseEverybody(ctx context.Context) error {
 }
 
 // runService runs a service whose state, snapshots and outputs have the names of customers.
-func (w *week) runService(ctx context.Context) error {
-	c, err := w.dial(w.cluster, w.tokens["go"])
+func (r *rig) runService(ctx context.Context) error {
+	c, err := r.dial(r.cluster, r.tokens["go"])
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	o := machine.Options{Name: "week/billing", Filters: []string{orders}, Version: "1"}
+	o := machine.Options{Name: "long/billing", Filters: []string{orders}, Version: "1"}
 	o.Logger = slog.New(slog.DiscardHandler)
 	s, err := machine.New(c, func() *billing { return &billing{orders: map[string]int{}} }, o)
 	if err != nil {

@@ -14,40 +14,40 @@ import (
 
 // injectFaults injects each fault once, and then more until the time for faults is over. After each fault, all
 // publishers and readers must go on by themselves.
-func (w *week) injectFaults(ctx context.Context) error {
+func (r *rig) injectFaults(ctx context.Context) error {
 	faults := []struct {
 		name   string
 		inject func(context.Context) error
 	}{
-		{"kill a node", func(ctx context.Context) error { return killAndStart(ctx, w.someNodes(1)) }},
-		{"kill two nodes", func(ctx context.Context) error { return killAndStart(ctx, w.someNodes(2)) }},
-		{"kill all nodes", func(ctx context.Context) error { return killAndStart(ctx, w.someNodes(3)) }},
-		{"kill the mirror's target", func(ctx context.Context) error { return killAndStart(ctx, w.target.Nodes) }},
-		{"pause the leader", w.pauseLeader},
-		{"kill the mirror", w.killMirror},
-		{"start a second mirror", func(ctx context.Context) error { return w.replaceMirror(ctx, false) }},
-		{"pause the mirror while another takes over", func(ctx context.Context) error { return w.replaceMirror(ctx, true) }},
+		{"kill a node", func(ctx context.Context) error { return killAndStart(ctx, r.someNodes(1)) }},
+		{"kill two nodes", func(ctx context.Context) error { return killAndStart(ctx, r.someNodes(2)) }},
+		{"kill all nodes", func(ctx context.Context) error { return killAndStart(ctx, r.someNodes(3)) }},
+		{"kill the mirror's target", func(ctx context.Context) error { return killAndStart(ctx, r.target.Nodes) }},
+		{"pause the leader", r.pauseLeader},
+		{"kill the mirror", r.killMirror},
+		{"start a second mirror", func(ctx context.Context) error { return r.replaceMirror(ctx, false) }},
+		{"pause the mirror while another takes over", func(ctx context.Context) error { return r.replaceMirror(ctx, true) }},
 	}
-	w.faulty.Store(true)
-	defer w.faulty.Store(false)
+	r.faulty.Store(true)
+	defer r.faulty.Store(false)
 	order := rand.Perm(len(faults))
-	for i := 0; i < len(faults) || w.now() < w.Calm; i++ {
+	for i := 0; i < len(faults) || r.now() < r.Calm; i++ {
 		f := faults[order[i%len(order)]]
-		w.say("%s", f.name)
-		if err := w.survive(ctx, f.inject); err != nil {
+		r.say("%s", f.name)
+		if err := r.survive(ctx, f.inject); err != nil {
 			return fmt.Errorf("%s: %w", f.name, err)
 		}
-		w.did(f.name, 1)
-		wait.Sleep(ctx, rand.N(w.Duration/500))
+		r.did(f.name, 1)
+		wait.Sleep(ctx, rand.N(r.Duration/500))
 	}
 	return nil
 }
 
 // survive does something to the nodes or to the mirror. All clients must make progress before and after that.
-func (w *week) survive(ctx context.Context, disturb func(context.Context) error) error {
+func (r *rig) survive(ctx context.Context, disturb func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*patience)
 	defer cancel()
-	for _, step := range []func(context.Context) error{w.awaitProgress, disturb, w.awaitProgress} {
+	for _, step := range []func(context.Context) error{r.awaitProgress, disturb, r.awaitProgress} {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -55,8 +55,8 @@ func (w *week) survive(ctx context.Context, disturb func(context.Context) error)
 	return nil
 }
 
-func (w *week) someNodes(count int) []*procs.Node {
-	nodes := slices.Clone(w.cluster.Nodes)
+func (r *rig) someNodes(count int) []*procs.Node {
+	nodes := slices.Clone(r.cluster.Nodes)
 	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 	return nodes[:count]
 }
@@ -82,8 +82,8 @@ func killAndStart(ctx context.Context, nodes []*procs.Node) error {
 }
 
 // pauseLeader stops the leader for longer than an election takes. Then it continues, and still believes that it leads.
-func (w *week) pauseLeader(ctx context.Context) error {
-	n, err := w.cluster.Leader(ctx)
+func (r *rig) pauseLeader(ctx context.Context) error {
+	n, err := r.cluster.Leader(ctx)
 	if err != nil {
 		return err
 	}
@@ -96,10 +96,10 @@ func (w *week) pauseLeader(ctx context.Context) error {
 
 // awaitProgress waits until each live source has published messages that it hadn't sent before the call, and until all
 // readers have got them.
-func (w *week) awaitProgress(ctx context.Context) error {
-	goal := w.ledger.acknowledged()
+func (r *rig) awaitProgress(ctx context.Context) error {
+	goal := r.ledger.acknowledged()
 	for _, s := range liveSources {
 		goal[s] += livePerTick + 1
 	}
-	return wait.Retry(ctx, retryEvery, func() error { return w.ledger.reached(goal) })
+	return wait.Retry(ctx, retryEvery, func() error { return r.ledger.reached(goal) })
 }

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	gapTopics = "week/gaps/"
+	gapTopics = "long/gaps/"
 	// briefTopics keep only briefBytes. The other topics below gapTopics expire with the whole stream.
 	briefTopics = gapTopics + "brief/"
 	briefBytes  = 4 << 10
@@ -38,8 +38,8 @@ type stored struct {
 
 // readGaps publishes to topics whose messages expire, and reads them from places in the past. It knows each message of
 // these topics, so it is stricter than check.Reads: a gap must end at a missing message of its topic.
-func (w *week) readGaps(ctx context.Context) error {
-	c, err := w.dial(w.cluster, w.tokens["operator"])
+func (r *rig) readGaps(ctx context.Context) error {
+	c, err := r.dial(r.cluster, r.tokens["operator"])
 	if err != nil {
 		return err
 	}
@@ -49,14 +49,14 @@ func (w *week) readGaps(ctx context.Context) error {
 		return err
 	}
 	var stream []stored
-	remembered := int(w.Retention*3/2/gapsEvery) * gapsPerRound
-	w.did("exact gap", 0)
+	remembered := int(r.Retention*3/2/gapsEvery) * gapsPerRound
+	r.did("exact gap", 0)
 	for tick := time.Tick(gapsEvery); wait.For(ctx, tick); {
 		unit := make([]client.Message, gapsPerRound)
 		for i := range unit {
 			unit[i] = client.Message{Topic: gapTopics + gapNames[rand.IntN(len(gapNames))], Payload: make([]byte, 100)}
 		}
-		ack, err := p.PublishAtomic(w.alive, unit...).Wait(w.alive)
+		ack, err := p.PublishAtomic(r.alive, unit...).Wait(r.alive)
 		if err != nil {
 			return err
 		}
@@ -68,22 +68,22 @@ func (w *week) readGaps(ctx context.Context) error {
 		if rand.IntN(10) == 0 {
 			back = len(stream)
 		}
-		if err := w.readPast(c, stream[len(stream)-1-rand.IntN(back):]); err != nil {
+		if err := r.readPast(c, stream[len(stream)-1-rand.IntN(back):]); err != nil {
 			return err
 		}
 	}
-	return p.Close(w.alive)
+	return p.Close(r.alive)
 }
 
 // readPast reads the given end of the stream with random filters, and checks the result.
-func (w *week) readPast(c *client.Client, stream []stored) error {
-	ctx, cancel := context.WithTimeout(w.alive, patience)
+func (r *rig) readPast(c *client.Client, stream []stored) error {
+	ctx, cancel := context.WithTimeout(r.alive, patience)
 	defer cancel()
-	var r reading
+	var past reading
 	for range 2 {
-		r.filters = append(r.filters, gapTopics+gapFilters[rand.IntN(len(gapFilters))])
+		past.filters = append(past.filters, gapTopics+gapFilters[rand.IntN(len(gapFilters))])
 	}
-	if err := r.read(ctx, c, stream[0].seq-1); err != nil {
+	if err := past.read(ctx, c, stream[0].seq-1); err != nil {
 		return err
 	}
 	var kept admin.Retention
@@ -98,10 +98,10 @@ func (w *week) readPast(c *client.Client, stream []stored) error {
 			return m.seq < p.Seq && strings.HasPrefix(m.topic, briefTopics) && model.Match([]string{p.Filter}, m.topic)
 		})
 	}
-	if err := r.check(stream, expired); err != nil {
-		w.note(kindWrong, "gaps", fmt.Sprintf("%s from seq %d: %v", r.filters, stream[0].seq, err), w.now())
+	if err := past.check(stream, expired); err != nil {
+		r.note(kindWrong, "gaps", fmt.Sprintf("%s from seq %d: %v", past.filters, stream[0].seq, err), r.now())
 	}
-	w.did("exact gap", len(r.gaps))
+	r.did("exact gap", len(past.gaps))
 	return nil
 }
 

@@ -24,15 +24,15 @@ const (
 	// All live messages have this header. Without it, MQTT would deliver them with QoS 1, which allows repeats.
 	qosHeader = "mqtt-qos"
 
-	visitTopics    = "week/visits/"
-	priceTopics    = "week/prices/"
-	largeTopics    = "week/large/"
-	customerTopics = "week/customers/"
+	visitTopics    = "long/visits/"
+	priceTopics    = "long/prices/"
+	largeTopics    = "long/large/"
+	customerTopics = "long/customers/"
 )
 
 // publishTicks publishes atomic groups until ctx ends. It calls acked with the seq of each group's last message.
-func (w *week) publishTicks(ctx context.Context, token string, next func() []client.Message, acked func(uint64)) error {
-	c, err := w.dial(w.cluster, w.tokens[token])
+func (r *rig) publishTicks(ctx context.Context, token string, next func() []client.Message, acked func(uint64)) error {
+	c, err := r.dial(r.cluster, r.tokens[token])
 	if err != nil {
 		return err
 	}
@@ -43,25 +43,25 @@ func (w *week) publishTicks(ctx context.Context, token string, next func() []cli
 	}
 	for tick := time.Tick(tickEvery); wait.For(ctx, tick); {
 		unit, began := next(), time.Now()
-		ack, err := p.PublishAtomic(w.alive, unit...).Wait(w.alive)
+		ack, err := p.PublishAtomic(r.alive, unit...).Wait(r.alive)
 		if err != nil {
 			return err
 		}
-		w.meter.acknowledged(time.Since(began))
+		r.meter.acknowledged(time.Since(began))
 		acked(ack.Seq + uint64(len(unit)) - 1)
 	}
-	return p.Close(w.alive)
+	return p.Close(r.alive)
 }
 
 // planted maps the numbers of the Go publisher to those that it sends with -plant.
 var planted = map[uint64][]uint64{10: {}, 20: {20, 20}, 30: {31}, 31: {30}}
 
-func (w *week) publishGo(ctx context.Context) error {
+func (r *rig) publishGo(ctx context.Context) error {
 	var last uint64
-	return w.publishTicks(ctx, "go", func() (unit []client.Message) {
+	return r.publishTicks(ctx, "go", func() (unit []client.Message) {
 		headers := []client.Header{{Key: qosHeader, Value: []byte("2")}, {Key: groupHeader, Value: fmt.Append(nil, last)}}
 		// Some groups are larger than a response of a subscription. The mirror must not divide them.
-		if w.faulty.Load() && last%(25*livePerTick) == 0 {
+		if r.faulty.Load() && last%(25*livePerTick) == 0 {
 			for i := range 100 {
 				large := client.Message{Topic: fmt.Sprint(largeTopics, i), Headers: headers, Payload: make([]byte, 6000)}
 				unit = append(unit, large)
@@ -70,7 +70,7 @@ func (w *week) publishGo(ctx context.Context) error {
 		for range livePerTick {
 			last++
 			send, wrong := planted[last]
-			if !wrong || !w.plant {
+			if !wrong || !r.plant {
 				send = []uint64{last}
 			}
 			for _, n := range send {
@@ -80,13 +80,13 @@ func (w *week) publishGo(ctx context.Context) error {
 			}
 		}
 		return append(unit, client.Message{Topic: fmt.Sprint(priceTopics, rand.IntN(100)), Payload: fmt.Append(nil, last)})
-	}, func(uint64) { w.ledger.acknowledge("go", last) })
+	}, func(uint64) { r.ledger.acknowledge("go", last) })
 }
 
-func (w *week) publishBulk(ctx context.Context) error {
+func (r *rig) publishBulk(ctx context.Context) error {
 	var last uint64
-	sources, began, perSecond := bulkNames(), time.Now(), float64(w.plan.rate)/bulkSources
-	return w.publishTicks(ctx, "bulk", func() (unit []client.Message) {
+	sources, began, perSecond := bulkNames(), time.Now(), float64(r.plan.rate)/bulkSources
+	return r.publishTicks(ctx, "bulk", func() (unit []client.Message) {
 		// The rate must not depend on the latency. Otherwise, a machine that gets faster would look like a leak.
 		due := time.Since(began).Seconds()*perSecond - float64(last)
 		for range int(max(1, min(due, 2*perSecond))) {
@@ -98,9 +98,9 @@ func (w *week) publishBulk(ctx context.Context) error {
 		return unit
 	}, func(seq uint64) {
 		for _, s := range sources {
-			w.ledger.acknowledge(s, last)
+			r.ledger.acknowledge(s, last)
 		}
-		w.marks.add(mark{time.Now(), seq, last}, w.Retention*2/3)
+		r.marks.add(mark{time.Now(), seq, last}, r.Retention*2/3)
 	})
 }
 
@@ -135,13 +135,13 @@ func (m *marks) random() mark {
 }
 
 // recover reads one bulk source from a random place in the past up to the tip.
-func (w *week) recover(ctx context.Context, i int) error {
-	c, err := w.dial(w.cluster, w.tokens["visitor"])
+func (r *rig) recover(ctx context.Context, i int) error {
+	c, err := r.dial(r.cluster, r.tokens["visitor"])
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	source, from, acked := bulkNames()[i%bulkSources], w.marks.random(), w.ledger.acknowledged()
+	source, from, acked := bulkNames()[i%bulkSources], r.marks.random(), r.ledger.acknowledged()
 	t := newTally("recovery")
 	t.expect(source, from.number)
 	o := client.SubscribeOptions{
@@ -153,9 +153,9 @@ func (w *week) recover(ctx context.Context, i int) error {
 	}
 	got := t.count(acked)
 	if got.wrong()+got.Behind > 0 {
-		w.note(kindWrong, "recovery", fmt.Sprintf("%s after seq %d: %v", source, from.seq, got), w.now())
+		r.note(kindWrong, "recovery", fmt.Sprintf("%s after seq %d: %v", source, from.seq, got), r.now())
 	}
-	w.did("recovered message", int(got.Received))
+	r.did("recovered message", int(got.Received))
 	return nil
 }
 
@@ -175,8 +175,8 @@ func each(ctx context.Context, c *client.Client, o client.SubscribeOptions, hand
 	return nil
 }
 
-func (w *week) readGo(ctx context.Context, filter string, t *tally) error {
-	c, err := w.dial(w.cluster, w.tokens["go"])
+func (r *rig) readGo(ctx context.Context, filter string, t *tally) error {
+	c, err := r.dial(r.cluster, r.tokens["go"])
 	if err != nil {
 		return err
 	}
@@ -187,13 +187,13 @@ func (w *week) readGo(ctx context.Context, filter string, t *tally) error {
 		rest, live := strings.CutPrefix(d.Topic, liveTopics)
 		source, _, _ := strings.Cut(rest, "/")
 		if live && !strings.HasSuffix(d.Publisher(), ":"+source) {
-			w.note(kindWrong, "the Go reader", fmt.Sprintf("%s has the publisher %q", d.Topic, d.Publisher()), w.now())
+			r.note(kindWrong, "the Go reader", fmt.Sprintf("%s has the publisher %q", d.Topic, d.Publisher()), r.now())
 		}
 	})
 }
 
 // consumeGo runs a group that copies the live messages and the orders. One member stays, and others come and go.
-func (w *week) consumeGo(ctx context.Context) error {
+func (r *rig) consumeGo(ctx context.Context) error {
 	var guests sync.WaitGroup
 	defer guests.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -201,28 +201,28 @@ func (w *week) consumeGo(ctx context.Context) error {
 	guests.Go(func() {
 		for i := 1; wait.Sleep(ctx, 10*time.Second); i++ {
 			stay, leave := context.WithTimeout(ctx, 10*time.Second)
-			began := w.now()
-			if err := w.member(stay, fmt.Sprint("guest", i)); err != nil && stay.Err() == nil {
-				w.note(kindClient, "a guest of the Go group", err.Error(), began)
+			began := r.now()
+			if err := r.member(stay, fmt.Sprint("guest", i)); err != nil && stay.Err() == nil {
+				r.note(kindClient, "a guest of the Go group", err.Error(), began)
 			}
 			leave()
 		}
 	})
-	return w.member(ctx, "resident")
+	return r.member(ctx, "resident")
 }
 
-func (w *week) member(ctx context.Context, name string) error {
-	c, err := w.dial(w.cluster, w.tokens["go"])
+func (r *rig) member(ctx context.Context, name string) error {
+	c, err := r.dial(r.cluster, r.tokens["go"])
 	if err != nil {
 		return err
 	}
 	defer c.Close()
 	o := client.ConsumeOptions{Group: client.GroupOptions{
-		Name: "week/groups/go", Filters: []string{liveTopics + "**", orders}, Slots: 4, KeyLevels: 3, Member: name,
+		Name: "long/groups/go", Filters: []string{liveTopics + "**", orders}, Slots: 4, KeyLevels: 3, Member: name,
 	}}
 	return c.Consume(ctx, o, func(_ context.Context, in client.Input) ([]client.Message, error) {
 		if rest, live := strings.CutPrefix(in.Topic, liveTopics); live {
-			return []client.Message{{Topic: "week/out/go/" + rest, Payload: in.Payload}}, nil
+			return []client.Message{{Topic: "long/out/go/" + rest, Payload: in.Payload}}, nil
 		}
 		return []client.Message{{Topic: in.Topic + "/shipped", Payload: in.Payload}}, nil
 	})
@@ -230,17 +230,17 @@ func (w *week) member(ctx context.Context, name string) error {
 
 // visit is a client that connects, writes to a new topic, reads that back, and leaves. Some visitors get a token of
 // their own, and some a group.
-func (w *week) visit(ctx context.Context, i int) (err error) {
-	secret, name := w.tokens["visitor"], fmt.Sprint(visitTopics, "go/", i)
+func (r *rig) visit(ctx context.Context, i int) (err error) {
+	secret, name := r.tokens["visitor"], fmt.Sprint(visitTopics, "go/", i)
 	if i%10 == 0 {
 		own, token := []string{visitTopics + "**"}, fmt.Sprint("visitor", i)
 		o := admin.TokenOptions{Rights: admin.Rights{Publish: own, Subscribe: own}, TTL: 2 * patience}
-		if secret, err = admin.New(w.operator).CreateToken(ctx, token, o); err != nil {
+		if secret, err = admin.New(r.operator).CreateToken(ctx, token, o); err != nil {
 			return err
 		}
-		defer func() { err = errors.Join(err, admin.New(w.operator).RevokeToken(ctx, token)) }()
+		defer func() { err = errors.Join(err, admin.New(r.operator).RevokeToken(ctx, token)) }()
 	}
-	c, err := w.dial(w.cluster, secret)
+	c, err := r.dial(r.cluster, secret)
 	if err != nil {
 		return err
 	}
@@ -255,10 +255,10 @@ func (w *week) visit(ctx context.Context, i int) (err error) {
 			err = errors.Join(err, failed)
 		}()
 	}
-	return w.writeAndRead(ctx, c, name)
+	return r.writeAndRead(ctx, c, name)
 }
 
-func (w *week) writeAndRead(ctx context.Context, c *client.Client, topic string) error {
+func (r *rig) writeAndRead(ctx context.Context, c *client.Client, topic string) error {
 	p, err := c.Publisher(client.PublisherOptions{})
 	if err != nil {
 		return err
@@ -273,7 +273,7 @@ func (w *week) writeAndRead(ctx context.Context, c *client.Client, topic string)
 		return err
 	}
 	if !slices.Equal(got, []string{topic}) {
-		w.note(kindWrong, "visit", fmt.Sprintf("%s has the messages %q", topic, got), w.now())
+		r.note(kindWrong, "visit", fmt.Sprintf("%s has the messages %q", topic, got), r.now())
 	}
 	return nil
 }

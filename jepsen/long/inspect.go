@@ -14,79 +14,79 @@ import (
 )
 
 // inspect runs the checks that need a quiet cluster.
-func (w *week) inspect(ctx context.Context) {
-	verify := func(ctx context.Context) error { return w.chorale(ctx, "verify", "--deep") }
-	w.check(ctx, "comparison of the nodes' files", verify)
-	w.check(ctx, "check of the bucket", w.checkBucket)
-	w.check(ctx, "comparison with a restored backup", w.restore)
+func (r *rig) inspect(ctx context.Context) {
+	verify := func(ctx context.Context) error { return r.chorale(ctx, "verify", "--deep") }
+	r.check(ctx, "comparison of the nodes' files", verify)
+	r.check(ctx, "check of the bucket", r.checkBucket)
+	r.check(ctx, "comparison with a restored backup", r.restore)
 }
 
 // check runs one of the final checks, unless the run has ended early.
-func (w *week) check(ctx context.Context, name string, run func(context.Context) error) {
-	if ctx.Err() != nil || w.alive.Err() != nil {
+func (r *rig) check(ctx context.Context, name string, run func(context.Context) error) {
+	if ctx.Err() != nil || r.alive.Err() != nil {
 		return
 	}
-	w.say("%s", name)
+	r.say("%s", name)
 	limited, cancel := context.WithTimeout(ctx, 3*patience)
 	defer cancel()
 	if err := run(limited); err == nil {
-		w.did(name, 1)
+		r.did(name, 1)
 	} else if ctx.Err() == nil {
-		w.note(kindWrong, name, err.Error(), w.now())
+		r.note(kindWrong, name, err.Error(), r.now())
 	}
 }
 
 // checkBucket looks for lost objects and for orphans. Erasures have deleted the orphans of the planned events.
-func (w *week) checkBucket(ctx context.Context) error {
-	r, err := api.NewAdminClient(w.operator.Conn()).CheckObjects(ctx, &api.CheckObjectsRequest{})
-	if err == nil && len(r.Lost)+len(r.Orphans) > 0 {
-		return fmt.Errorf("the bucket has lost the objects %v, and has the orphans %v", r.Lost, r.Orphans)
+func (r *rig) checkBucket(ctx context.Context) error {
+	objects, err := api.NewAdminClient(r.operator.Conn()).CheckObjects(ctx, &api.CheckObjectsRequest{})
+	if err == nil && len(objects.Lost)+len(objects.Orphans) > 0 {
+		return fmt.Errorf("the bucket has lost the objects %v, and has the orphans %v", objects.Lost, objects.Orphans)
 	}
 	return err
 }
 
 // restore updates the backup, restores it to a new cluster, and compares the messages of both clusters.
-func (w *week) restore(ctx context.Context) error {
-	r, err := admin.New(w.operator).Retention(ctx)
+func (r *rig) restore(ctx context.Context) error {
+	kept, err := admin.New(r.operator).Retention(ctx)
 	if err != nil {
 		return err
 	}
-	if r.OldestSeq <= 1 && w.Duration > 2*w.Retention {
+	if kept.OldestSeq <= 1 && r.Duration > 2*r.Retention {
 		return errors.New("retention has deleted nothing")
 	}
 	// Otherwise, both clusters would keep deleting.
 	for _, filter := range []string{"**", priceTopics + "**"} {
-		if err := admin.New(w.operator).SetRetention(ctx, admin.RetentionPolicy{Filter: filter}); err != nil {
+		if err := admin.New(r.operator).SetRetention(ctx, admin.RetentionPolicy{Filter: filter}); err != nil {
 			return err
 		}
 	}
-	if err := w.backUp(ctx, 0); err != nil {
+	if err := r.backUp(ctx, 0); err != nil {
 		return err
 	}
-	defer w.begin("restore")()
-	restored, err := w.newCluster("restored", nil, "restored")
+	defer r.begin("restore")()
+	restored, err := r.newCluster("restored", nil, "restored")
 	if err != nil {
 		return err
 	}
 	n := restored.Nodes[0]
 	n.Rejoin()
-	key := filepath.Join(w.data, "backup.key")
-	if err := os.WriteFile(key, []byte(w.backupKey.String()+"\n"), 0o600); err != nil {
+	key := filepath.Join(r.data, "backup.key")
+	if err := os.WriteFile(key, []byte(r.backupKey.String()+"\n"), 0o600); err != nil {
 		return err
 	}
-	if err := w.chorale(ctx, "restore", w.backupDir(), "--identity", key, "--id", n.Name, "--data", n.Dir); err != nil {
+	if err := r.chorale(ctx, "restore", r.backupDir(), "--identity", key, "--id", n.Name, "--data", n.Dir); err != nil {
 		return err
 	}
 	defer restored.Stop()
 	if err := restored.Start(ctx); err != nil {
 		return err
 	}
-	c, err := w.dial(restored, w.tokens["operator"])
+	c, err := r.dial(restored, r.tokens["operator"])
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	want, err := digestOf(ctx, w.operator)
+	want, err := digestOf(ctx, r.operator)
 	if err != nil {
 		return err
 	}
@@ -97,7 +97,7 @@ func (w *week) restore(ctx context.Context) error {
 	if got != want || want.messages == 0 {
 		return fmt.Errorf("the restored cluster has %+v, and the original has %+v", got, want)
 	}
-	w.did("restored message", got.messages)
+	r.did("restored message", got.messages)
 	return nil
 }
 
@@ -109,7 +109,7 @@ type digest struct {
 // digestOf reads the topics that no longer change. Wills and retention still change those of the visitors.
 func digestOf(ctx context.Context, c *client.Client) (d digest, err error) {
 	h := crc64.New(crc64.MakeTable(crc64.ECMA))
-	filters := []string{liveTopics + "**", bulkTopics + "**", priceTopics + "**", "week/out/**"}
+	filters := []string{liveTopics + "**", bulkTopics + "**", priceTopics + "**", "long/out/**"}
 	err = each(ctx, c, client.SubscribeOptions{Filters: filters, Until: client.AtTip()}, func(m client.Delivery) {
 		d.messages++
 		fmt.Fprintf(h, "%d %d %s %s\n", m.Seq, m.Time.UnixNano(), m.Topic, m.Payload)

@@ -16,8 +16,8 @@ import (
 var liveSources = []string{"go", "python", "http", "mqtt"}
 
 const (
-	liveTopics  = "week/live/"
-	bulkTopics  = "week/bulk/"
+	liveTopics  = "long/live/"
+	bulkTopics  = "long/bulk/"
 	bulkSources = 8
 	liveBytes   = 100
 	bulkBytes   = 1024

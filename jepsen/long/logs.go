@@ -14,18 +14,18 @@ import (
 )
 
 // readLogs passes the new lines of the logs to the journal. Call it from one goroutine at a time.
-func (w *week) readLogs() {
-	names, _ := filepath.Glob(filepath.Join(w.dir, "*.log")) // the pattern is valid
+func (r *rig) readLogs() {
+	names, _ := filepath.Glob(filepath.Join(r.dir, "*.log")) // the pattern is valid
 	for _, name := range names {
 		source := strings.TrimSuffix(filepath.Base(name), ".log")
-		fresh, err := readFrom(name, w.meter.logOffsets[name])
+		fresh, err := readFrom(name, r.meter.logOffsets[name])
 		if err != nil {
-			w.note(kindWrong, source, err.Error(), w.now())
+			r.note(kindWrong, source, err.Error(), r.now())
 		}
 		fresh = fresh[:bytes.LastIndexByte(fresh, '\n')+1]
-		w.meter.logOffsets[name] += int64(len(fresh))
+		r.meter.logOffsets[name] += int64(len(fresh))
 		for line := range strings.Lines(string(fresh)) {
-			w.logLine(source, strings.TrimSpace(line))
+			r.logLine(source, strings.TrimSpace(line))
 		}
 	}
 }

@@ -68,20 +68,20 @@ func run(o options) error {
 	defer restore()
 	context.AfterFunc(interrupted, restore) // a second signal ends the process
 
-	w := newWeek(o, dir)
-	r, err := w.run(interrupted)
+	r := newRig(o, dir)
+	result, err := r.run(interrupted)
 	if err != nil {
 		return fmt.Errorf("%w\nThe logs are in %s", err, dir)
 	}
-	if err := r.save(dir); err != nil {
+	if err := result.save(dir); err != nil {
 		return err
 	}
-	fmt.Printf("\n%s\nThe report, the plot and the logs are in %s\n", r.text(), dir)
-	if !r.Passed {
+	fmt.Printf("\n%s\nThe report, the plot and the logs are in %s\n", result.text(), dir)
+	if !result.Passed {
 		return errors.New("the run hasn't passed")
 	}
 	if o.keep {
 		return nil
 	}
-	return os.RemoveAll(w.data)
+	return os.RemoveAll(r.data)
 }

@@ -85,92 +85,92 @@ func (m *meter) all() (out []series) {
 	return out
 }
 
-func (w *week) put(measure, of string, value float64) {
-	w.meter.add(measure, of, point{w.now().Round(100 * time.Millisecond).Seconds(), value})
+func (r *rig) put(measure, of string, value float64) {
+	r.meter.add(measure, of, point{r.now().Round(100 * time.Millisecond).Seconds(), value})
 }
 
 // putRate records how fast a counter has risen since the previous call.
-func (w *week) putRate(measure, of string, counter float64) {
-	before, known := w.meter.counters[measure+of]
-	now := point{w.now().Seconds(), counter}
-	w.meter.counters[measure+of] = now
+func (r *rig) putRate(measure, of string, counter float64) {
+	before, known := r.meter.counters[measure+of]
+	now := point{r.now().Seconds(), counter}
+	r.meter.counters[measure+of] = now
 	if known && counter >= before[1] {
-		w.put(measure, of, (now[1]-before[1])/(now[0]-before[0]))
+		r.put(measure, of, (now[1]-before[1])/(now[0]-before[0]))
 	}
 }
 
 // measure takes samples until ctx ends. Now and then it prints the progress, and saves the report so far.
-func (w *week) measure(ctx context.Context) error {
-	config, err := client.TLSFiles{CA: caOf(w.target)}.Config()
+func (r *rig) measure(ctx context.Context) error {
+	config, err := client.TLSFiles{CA: caOf(r.target)}.Config()
 	if err != nil {
 		return err
 	}
-	w.did("sample after a read from the bucket", 0)
+	r.did("sample after a read from the bucket", 0)
 	target := &http.Client{Transport: &http.Transport{TLSClientConfig: config}}
-	tick := time.Tick(max(w.Duration/samplesInRun, 3*time.Second))
-	progress, steady := time.Tick(min(w.Day, time.Minute)), time.After(w.Steady-w.now())
+	tick := time.Tick(max(r.Duration/samplesInRun, 3*time.Second))
+	progress, steady := time.Tick(min(r.Day, time.Minute)), time.After(r.Steady-r.now())
 	for {
 		select {
 		case <-tick:
-			for _, n := range w.cluster.Nodes {
-				w.sampleNode(n, w.web, w.tokens["operator"])
+			for _, n := range r.cluster.Nodes {
+				r.sampleNode(n, r.web, r.tokens["operator"])
 			}
-			w.sampleNode(w.target.Nodes[0], target, w.tokens["target"])
-			w.sampleRest()
-			w.readLogs()
-			if err := w.readAlerts(w.alive); err != nil {
-				w.note(kindClient, "Prometheus", err.Error(), w.now())
+			r.sampleNode(r.target.Nodes[0], target, r.tokens["target"])
+			r.sampleRest()
+			r.readLogs()
+			if err := r.readAlerts(r.alive); err != nil {
+				r.note(kindClient, "Prometheus", err.Error(), r.now())
 			}
 		case <-progress:
-			r := w.report(false)
-			w.say("%s", r.progress())
-			if err := r.save(w.dir); err != nil {
+			partial := r.report(false)
+			r.say("%s", partial.progress())
+			if err := partial.save(r.dir); err != nil {
 				return err
 			}
 		case <-steady:
-			w.saveProfiles("steady")
+			r.saveProfiles("steady")
 		case <-ctx.Done():
-			if w.alive.Err() == nil {
-				w.saveProfiles("end")
+			if r.alive.Err() == nil {
+				r.saveProfiles("end")
 			}
 			return nil
 		}
 	}
 }
 
-func (w *week) sampleNode(n *procs.Node, c *http.Client, secret string) {
-	began := w.now()
-	body, err := fetch(w.alive, c, "https://"+n.HTTP+"/metrics", secret)
+func (r *rig) sampleNode(n *procs.Node, c *http.Client, secret string) {
+	began := r.now()
+	body, err := fetch(r.alive, c, "https://"+n.HTTP+"/metrics", secret)
 	if err != nil {
-		w.note(kindClient, "the metrics of "+n.Name, err.Error(), began)
+		r.note(kindClient, "the metrics of "+n.Name, err.Error(), began)
 		return
 	}
 	sums, count := parseMetrics(string(body))
-	profile, err := fetch(w.alive, c, "https://"+n.HTTP+"/debug/pprof/goroutine?debug=1", secret)
+	profile, err := fetch(r.alive, c, "https://"+n.HTTP+"/debug/pprof/goroutine?debug=1", secret)
 	if err != nil {
-		w.note(kindClient, "the metrics of "+n.Name, err.Error(), began)
+		r.note(kindClient, "the metrics of "+n.Name, err.Error(), began)
 		return
 	}
 	// The pool of connections to the bucket swells after each recovery, and that would hide a small leak.
 	all, pooled := parseGoroutines(string(profile))
-	w.put(bucketConnections, n.Name, pooled)
-	w.put(goroutines, n.Name, all-2*pooled)
-	w.put(openFiles, n.Name, sums["process_open_fds"]-pooled)
-	w.put(metricSeries, n.Name, float64(count))
+	r.put(bucketConnections, n.Name, pooled)
+	r.put(goroutines, n.Name, all-2*pooled)
+	r.put(openFiles, n.Name, sums["process_open_fds"]-pooled)
+	r.put(metricSeries, n.Name, float64(count))
 	for _, m := range measures {
 		if value, ok := sums[m.metric]; ok {
-			w.put(m.name, n.Name, value/max(m.unit, 1))
+			r.put(m.name, n.Name, value/max(m.unit, 1))
 		}
 	}
-	w.putRate(processors, n.Name, sums["process_cpu_seconds_total"])
+	r.putRate(processors, n.Name, sums["process_cpu_seconds_total"])
 	// A large tip is outside the heap, and a small one is full for most of a day.
-	w.put(otherHeap, n.Name, (sums["go_gc_heap_live_bytes"]-sums["chorale_cache_bytes"])/mib)
+	r.put(otherHeap, n.Name, (sums["go_gc_heap_live_bytes"]-sums["chorale_cache_bytes"])/mib)
 	if sums["chorale_object_store_fetched_bytes_total"] > 0 {
-		w.did("sample after a read from the bucket", 1)
+		r.did("sample after a read from the bucket", 1)
 	}
 	files, bytes := usage(n.Dir)
-	w.put(diskFiles, n.Name, files)
-	w.put(diskBytes, n.Name, bytes/mib)
+	r.put(diskFiles, n.Name, files)
+	r.put(diskBytes, n.Name, bytes/mib)
 }
 
 // parseMetrics returns the sum of each metric over all its labels, and the number of series.
@@ -214,17 +214,17 @@ func usage(dir string) (files, bytes float64) {
 }
 
 // sampleRest measures the bucket, the backup, the clients and the machine.
-func (w *week) sampleRest() {
-	for name, dir := range map[string]string{"bucket": w.bucket(), "backup": w.backupDir()} {
+func (r *rig) sampleRest() {
+	for name, dir := range map[string]string{"bucket": r.bucket(), "backup": r.backupDir()} {
 		files, bytes := usage(dir)
-		w.put(storedFiles, name, files)
-		w.put(storedBytes, name, bytes/mib)
+		r.put(storedFiles, name, files)
+		r.put(storedBytes, name, bytes/mib)
 	}
-	w.meter.mu.Lock()
-	pids, slowest, stall := maps.Clone(w.meter.pids), w.meter.slowest, w.meter.stall
-	w.meter.slowest, w.meter.stall = 0, 0
-	w.meter.mu.Unlock()
-	w.put(slowestAck, goClients, slowest.Seconds())
+	r.meter.mu.Lock()
+	pids, slowest, stall := maps.Clone(r.meter.pids), r.meter.slowest, r.meter.stall
+	r.meter.slowest, r.meter.stall = 0, 0
+	r.meter.mu.Unlock()
+	r.put(slowestAck, goClients, slowest.Seconds())
 	pids[goClients] = os.Getpid()
 	for name, pid := range pids {
 		p, err := procfs.NewProc(pid)
@@ -232,18 +232,18 @@ func (w *week) sampleRest() {
 			continue // it has just been stopped
 		}
 		if stat, err := p.Stat(); err == nil && stat.RSS > 0 {
-			w.put(clientMemory, name, float64(stat.ResidentMemory())/mib)
-			w.putRate(processors, name, stat.CPUTime())
+			r.put(clientMemory, name, float64(stat.ResidentMemory())/mib)
+			r.putRate(processors, name, stat.CPUTime())
 		}
 		if files, err := p.FileDescriptorsLen(); err == nil {
-			w.put(openFiles, name, float64(files))
+			r.put(openFiles, name, float64(files))
 		}
 	}
 	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	metrics.Read(live)
-	w.put(liveHeap, goClients, float64(live[0].Value.Uint64())/mib)
-	w.put(goroutines, goClients, float64(runtime.NumGoroutine()))
-	w.put(machineStall, "machine", stall.Seconds())
+	r.put(liveHeap, goClients, float64(live[0].Value.Uint64())/mib)
+	r.put(goroutines, goClients, float64(runtime.NumGoroutine()))
+	r.put(machineStall, "machine", stall.Seconds())
 }
 
 // watchMachine measures how late a timer fires, until ctx ends. If the machine stalls for longer than a leader's lease,
@@ -259,18 +259,18 @@ func (m *meter) watchMachine(ctx context.Context) error {
 }
 
 // saveProfiles saves what shows the cause of a leak. Compare two heaps with "go tool pprof -base".
-func (w *week) saveProfiles(moment string) {
-	for i, n := range w.cluster.Nodes {
+func (r *rig) saveProfiles(moment string) {
+	for i, n := range r.cluster.Nodes {
 		for file, path := range map[string]string{
 			"heap.pprof": "/debug/pprof/heap?gc=1", "goroutines.txt": "/debug/pprof/goroutine?debug=1",
 			"metrics.txt": "/metrics",
 		} {
-			body, err := w.get(w.alive, w.url(i, path), w.tokens["operator"])
+			body, err := r.get(r.alive, r.url(i, path), r.tokens["operator"])
 			if err == nil {
-				err = os.WriteFile(filepath.Join(w.dir, fmt.Sprint(n.Name, "-", moment, "-", file)), body, 0o600)
+				err = os.WriteFile(filepath.Join(r.dir, fmt.Sprint(n.Name, "-", moment, "-", file)), body, 0o600)
 			}
 			if err != nil {
-				w.note(kindClient, "the profiles of "+n.Name, err.Error(), w.now())
+				r.note(kindClient, "the profiles of "+n.Name, err.Error(), r.now())
 			}
 		}
 	}

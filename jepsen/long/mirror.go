@@ -31,45 +31,45 @@ const (
 // comparedFilters match the copies that nobody erases.
 var comparedFilters = []string{liveTopics + "**", largeTopics + "**"}
 
-func (w *week) linkTarget(context.Context) (err error) {
-	w.link, err = net.Listen("tcp", "127.0.0.1:0")
+func (r *rig) linkTarget(context.Context) (err error) {
+	r.link, err = net.Listen("tcp", "127.0.0.1:0")
 	if err == nil {
-		go procs.Delay(w.link, w.target.Nodes[0].API, mirrorDelay)
+		go procs.Delay(r.link, r.target.Nodes[0].API, mirrorDelay)
 	}
 	return err
 }
 
 // startMirror starts a mirror, which takes over from any other one.
-func (w *week) startMirror(context.Context) error {
-	cmd := exec.Command(w.binary, slices.Concat([]string{"mirror", "week/mirror"}, comparedFilters, []string{
-		customerTopics + "**", "--group", "week/mirror", "--json",
-		"--source", strings.Join(addresses(w.cluster, apiOf), ","), "--source-tls-ca", caOf(w.cluster),
-		"--target", w.link.Addr().String(), "--target-tls-ca", caOf(w.target),
+func (r *rig) startMirror(context.Context) error {
+	cmd := exec.Command(r.binary, slices.Concat([]string{"mirror", "long/mirror"}, comparedFilters, []string{
+		customerTopics + "**", "--group", "long/mirror", "--json",
+		"--source", strings.Join(addresses(r.cluster, apiOf), ","), "--source-tls-ca", caOf(r.cluster),
+		"--target", r.link.Addr().String(), "--target-tls-ca", caOf(r.target),
 	})...)
-	cmd.Env = append(w.environment(""),
-		"CHORALE_SOURCE_TOKEN="+w.tokens["mirror"], "CHORALE_TARGET_TOKEN="+w.tokens["target"])
-	c, err := w.spawn("mirror.log", cmd)
+	cmd.Env = append(r.environment(""),
+		"CHORALE_SOURCE_TOKEN="+r.tokens["mirror"], "CHORALE_TARGET_TOKEN="+r.tokens["target"])
+	c, err := r.spawn("mirror.log", cmd)
 	if err != nil {
 		return err
 	}
-	w.mirror = c
-	w.meter.watch("mirror", cmd.Process.Pid)
+	r.mirror = c
+	r.meter.watch("mirror", cmd.Process.Pid)
 	return nil
 }
 
-func (w *week) killMirror(ctx context.Context) error {
-	w.mirror.stopping.Store(true)
-	if err := w.mirror.cmd.Process.Kill(); err != nil {
+func (r *rig) killMirror(ctx context.Context) error {
+	r.mirror.stopping.Store(true)
+	if err := r.mirror.cmd.Process.Kill(); err != nil {
 		return err
 	}
-	<-w.mirror.exited
-	return w.startMirror(ctx)
+	<-r.mirror.exited
+	return r.startMirror(ctx)
 }
 
 // replaceMirror starts a second mirror, and waits until the first has noticed that. A paused one continues only after
 // the second has stored messages.
-func (w *week) replaceMirror(ctx context.Context, paused bool) error {
-	old := w.mirror
+func (r *rig) replaceMirror(ctx context.Context, paused bool) error {
+	old := r.mirror
 	defer old.cmd.Process.Kill()
 	old.stopping.Store(true)
 	if paused {
@@ -77,11 +77,11 @@ func (w *week) replaceMirror(ctx context.Context, paused bool) error {
 			return err
 		}
 	}
-	if err := w.startMirror(ctx); err != nil {
+	if err := r.startMirror(ctx); err != nil {
 		return err
 	}
 	if paused {
-		if err := errors.Join(w.awaitProgress(ctx), old.cmd.Process.Signal(syscall.SIGCONT)); err != nil {
+		if err := errors.Join(r.awaitProgress(ctx), old.cmd.Process.Signal(syscall.SIGCONT)); err != nil {
 			return err
 		}
 	}
@@ -96,13 +96,13 @@ func (w *week) replaceMirror(ctx context.Context, paused bool) error {
 }
 
 // compareMirror reads both clusters side by side. The target must have exactly the matching messages, in order.
-func (w *week) compareMirror(ctx context.Context, t *tally) error {
-	source, err := w.dial(w.cluster, w.tokens["mirror"])
+func (r *rig) compareMirror(ctx context.Context, t *tally) error {
+	source, err := r.dial(r.cluster, r.tokens["mirror"])
 	if err != nil {
 		return err
 	}
 	defer source.Close()
-	target, err := w.dial(w.target, w.tokens["target"])
+	target, err := r.dial(r.target, r.tokens["target"])
 	if err != nil {
 		return err
 	}
@@ -132,7 +132,7 @@ func (w *week) compareMirror(ctx context.Context, t *tally) error {
 		if previous = copied; strings.HasPrefix(copied.Topic, liveTopics) {
 			t.add(copied.Payload)
 		} else {
-			w.did("copy of a large group's message", 1)
+			r.did("copy of a large group's message", 1)
 		}
 	}
 }

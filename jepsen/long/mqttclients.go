@@ -13,14 +13,14 @@ import (
 )
 
 // connectMQTT connects to a node, modulo the number of nodes. It reports whether the node had the session.
-func (w *week) connectMQTT(ctx context.Context, node int, hello *packet.Connect) (*devices.Conn, bool, error) {
+func (r *rig) connectMQTT(ctx context.Context, node int, hello *packet.Connect) (*devices.Conn, bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, stallAfter)
 	defer cancel()
-	raw, err := (&tls.Dialer{Config: w.tls}).DialContext(ctx, "tcp", w.cluster.Nodes[node%len(w.cluster.Nodes)].MQTT)
+	raw, err := (&tls.Dialer{Config: r.tls}).DialContext(ctx, "tcp", r.cluster.Nodes[node%len(r.cluster.Nodes)].MQTT)
 	if err != nil {
 		return nil, false, err
 	}
-	hello.Username, hello.Password = packet.Some("week"), []byte(w.tokens["mqtt"])
+	hello.Username, hello.Password = packet.Some("long"), []byte(r.tokens["mqtt"])
 	conn, ack, err := devices.Connect(ctx, raw, hello)
 	if err != nil {
 		return nil, false, err
@@ -42,17 +42,17 @@ func exchange(conn *devices.Conn, p packet.Packet, want packet.Type) error {
 }
 
 // publishMQTT publishes with QoS 2 in a persistent session of MQTT 3.1.1, one message at a time.
-func (w *week) publishMQTT(ctx context.Context) error {
+func (r *rig) publishMQTT(ctx context.Context) error {
 	var conn *devices.Conn
 	node := 2
 	// step repeats an exchange on the next node until it succeeds.
 	step := func(p packet.Packet, want packet.Type) error {
-		limited, cancel := context.WithTimeout(w.alive, patience)
+		limited, cancel := context.WithTimeout(r.alive, patience)
 		defer cancel()
 		return wait.Retry(limited, retryEvery, func() (err error) {
-			began := w.now()
+			began := r.now()
 			if conn == nil {
-				conn, _, err = w.connectMQTT(limited, node, &packet.Connect{Version: packet.V311, ClientID: "publisher"})
+				conn, _, err = r.connectMQTT(limited, node, &packet.Connect{Version: packet.V311, ClientID: "publisher"})
 			}
 			if err == nil {
 				if err = exchange(conn, p, want); err == nil {
@@ -64,7 +64,7 @@ func (w *week) publishMQTT(ctx context.Context) error {
 				again.Dup = true
 			}
 			conn, node = nil, node+1
-			w.note(kindClient, "the MQTT publisher", err.Error(), began)
+			r.note(kindClient, "the MQTT publisher", err.Error(), began)
 			return err
 		})
 	}
@@ -75,7 +75,7 @@ func (w *week) publishMQTT(ctx context.Context) error {
 		if err := step(p, packet.TypePubrec); err != nil {
 			return err
 		}
-		w.ledger.acknowledge("mqtt", n)
+		r.ledger.acknowledge("mqtt", n)
 		if err := step(&packet.Ack{Kind: packet.TypePubrel, ID: id}, packet.TypePubcomp); err != nil {
 			return err
 		}
@@ -87,21 +87,21 @@ func (w *week) publishMQTT(ctx context.Context) error {
 }
 
 // readMQTT follows the live messages with QoS 2 in a persistent session of MQTT 5.
-func (w *week) readMQTT(ctx context.Context, t *tally) error {
-	r := mqttReader{tally: t, unreleased: map[uint16]bool{}}
+func (r *rig) readMQTT(ctx context.Context, t *tally) error {
+	reader := mqttReader{tally: t, unreleased: map[uint16]bool{}}
 	for node := 0; wait.Sleep(ctx, retryEvery); node++ {
 		hello := &packet.Connect{Version: packet.V5, ClientID: "reader"}
 		hello.Properties.SessionExpiry = packet.Some[uint32](3600)
-		conn, present, err := w.connectMQTT(ctx, node, hello)
+		conn, present, err := r.connectMQTT(ctx, node, hello)
 		if err == nil {
-			if r.subscribed && !present {
+			if reader.subscribed && !present {
 				conn.Close()
 				return errors.New("the cluster has lost the session")
 			}
-			err = r.serve(ctx, conn)
+			err = reader.serve(ctx, conn)
 		}
 		if ctx.Err() == nil {
-			w.note(kindClient, "the MQTT reader", err.Error(), w.now())
+			r.note(kindClient, "the MQTT reader", err.Error(), r.now())
 		}
 	}
 	return nil
@@ -155,21 +155,21 @@ func (r *mqttReader) serve(ctx context.Context, conn *devices.Conn) (err error) 
 
 // visitMQTT is a device with a new client ID that publishes a message and leaves. Some devices leave a session behind
 // that expires. Some vanish, so that their will is published.
-func (w *week) visitMQTT(ctx context.Context, i int) error {
+func (r *rig) visitMQTT(ctx context.Context, i int) error {
 	topic := fmt.Sprint(visitTopics, "mqtt/", i)
 	hello := &packet.Connect{Version: packet.V5, ClientID: fmt.Sprint("visitor", i), CleanStart: true, KeepAlive: 60}
 	hello.Will = &packet.Will{Topic: topic + "/will", Payload: []byte("vanished"), QoS: 1}
 	if i%4 == 0 {
 		hello.Properties.SessionExpiry = packet.Some[uint32](30)
 	}
-	conn, _, err := w.connectMQTT(ctx, i, hello)
+	conn, _, err := r.connectMQTT(ctx, i, hello)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 	p := &packet.Publish{QoS: 1, ID: 1, Topic: topic, Payload: []byte(topic)}
 	if i%5 == 0 {
-		p.Topic, p.Retain = fmt.Sprint("week/state/", i%100), true
+		p.Topic, p.Retain = fmt.Sprint("long/state/", i%100), true
 	}
 	if err := exchange(conn, p, packet.TypePuback); err != nil {
 		return err

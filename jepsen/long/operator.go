@@ -18,40 +18,40 @@ import (
 )
 
 // maintain does the planned work on the nodes, and fails if a node exits at any other time.
-func (w *week) maintain(ctx context.Context) error {
-	for _, n := range w.cluster.Nodes {
-		n.Rejoin(w.cluster.Nodes...) // without bootstrap-expect, as in a real deployment
+func (r *rig) maintain(ctx context.Context) error {
+	for _, n := range r.cluster.Nodes {
+		n.Rejoin(r.cluster.Nodes...) // without bootstrap-expect, as in a real deployment
 	}
 	for _, step := range []struct {
 		at   time.Duration
 		name string
 		do   func(context.Context) error
 	}{
-		{w.Restart, "rolling restart", func(ctx context.Context) error { return w.survive(ctx, w.restartAll) }},
-		{w.Replace, "replacement", func(ctx context.Context) error { return w.survive(ctx, w.replaceLeader) }},
-		{0, "time of faults", w.injectFaults},
+		{r.Restart, "rolling restart", func(ctx context.Context) error { return r.survive(ctx, r.restartAll) }},
+		{r.Replace, "replacement", func(ctx context.Context) error { return r.survive(ctx, r.replaceLeader) }},
+		{0, "time of faults", r.injectFaults},
 	} {
-		w.did(step.name, 0)
-		if err := w.watchNodes(ctx, step.at); err != nil {
+		r.did(step.name, 0)
+		if err := r.watchNodes(ctx, step.at); err != nil {
 			return err
 		}
-		end := w.begin(step.name)
+		end := r.begin(step.name)
 		err := step.do(ctx)
 		end()
 		if err != nil && ctx.Err() == nil {
 			return fmt.Errorf("the %s failed: %v", step.name, err)
 		}
-		w.say("the %s is done", step.name)
-		w.did(step.name, 1)
+		r.say("the %s is done", step.name)
+		r.did(step.name, 1)
 	}
-	w.maintained.Store(true)
-	return w.watchNodes(ctx, math.MaxInt64)
+	r.maintained.Store(true)
+	return r.watchNodes(ctx, math.MaxInt64)
 }
 
 // watchNodes waits until a time of the run. It fails if a node exits, or ctx ends.
-func (w *week) watchNodes(ctx context.Context, until time.Duration) error {
-	for w.now() < until && wait.Sleep(ctx, retryEvery) {
-		for _, n := range slices.Concat(w.cluster.Nodes, w.target.Nodes) {
+func (r *rig) watchNodes(ctx context.Context, until time.Duration) error {
+	for r.now() < until && wait.Sleep(ctx, retryEvery) {
+		for _, n := range slices.Concat(r.cluster.Nodes, r.target.Nodes) {
 			if wait.Closed(n.Exited()) {
 				return fmt.Errorf("node %s has exited: see %s", n.Name, n.LogFile)
 			}
@@ -61,14 +61,14 @@ func (w *week) watchNodes(ctx context.Context, until time.Duration) error {
 }
 
 // restartAll restarts one node after the other, as docs/how-to/operating.md describes.
-func (w *week) restartAll(ctx context.Context) error {
-	for _, n := range w.cluster.Nodes {
+func (r *rig) restartAll(ctx context.Context) error {
+	for _, n := range r.cluster.Nodes {
 		// The command refuses until the others have noticed that the previous node is back.
 		err := wait.Retry(ctx, time.Second, func() error {
 			if wait.Closed(n.Exited()) {
 				return nil
 			}
-			return w.chorale(ctx, "drain", n.Name)
+			return r.chorale(ctx, "drain", n.Name)
 		})
 		if err != nil {
 			return err
@@ -76,7 +76,7 @@ func (w *week) restartAll(ctx context.Context) error {
 		if _, err := n.AwaitExit(ctx); err != nil {
 			return err
 		}
-		if err := w.bringUp(ctx, n); err != nil {
+		if err := r.bringUp(ctx, n); err != nil {
 			return err
 		}
 	}
@@ -84,34 +84,34 @@ func (w *week) restartAll(ctx context.Context) error {
 }
 
 // replaceLeader kills the leader and destroys its disk. It then follows docs/how-to/runbooks/lost-node.md.
-func (w *week) replaceLeader(ctx context.Context) error {
-	n, err := w.cluster.Leader(ctx)
+func (r *rig) replaceLeader(ctx context.Context) error {
+	n, err := r.cluster.Leader(ctx)
 	if err != nil {
 		return err
 	}
-	w.say("killing %s", n.Name)
+	r.say("killing %s", n.Name)
 	if err := errors.Join(n.Kill(), os.RemoveAll(n.Dir)); err != nil {
 		return err
 	}
-	wait.Sleep(ctx, w.Duration/200) // the operator needs time to notice
+	wait.Sleep(ctx, r.Duration/200) // the operator needs time to notice
 	if err := wait.Retry(ctx, time.Second, func() error {
-		err := w.chorale(ctx, "members", "delete", n.Name, "--revoke", "--yes")
+		err := r.chorale(ctx, "members", "delete", n.Name, "--revoke", "--yes")
 		if err != nil && strings.Contains(err.Error(), "was removed") { // the cluster refuses to remove it again
-			return w.chorale(ctx, "certs", "revoke", "--node", n.Name, "--yes")
+			return r.chorale(ctx, "certs", "revoke", "--node", n.Name, "--yes")
 		}
 		return err
 	}); err != nil {
 		return err
 	}
-	old := w.cluster.Certs.Files(n.Name)
+	old := r.cluster.Certs.Files(n.Name)
 	if err := errors.Join(os.Remove(old.Cert), os.Remove(old.Key)); err != nil { // Start creates new ones
 		return err
 	}
-	return w.bringUp(ctx, n)
+	return r.bringUp(ctx, n)
 }
 
 // bringUp starts a node, and waits until it is ready and votes.
-func (w *week) bringUp(ctx context.Context, n *procs.Node) error {
+func (r *rig) bringUp(ctx context.Context, n *procs.Node) error {
 	if err := n.Start(); err != nil {
 		return err
 	}
@@ -119,7 +119,7 @@ func (w *week) bringUp(ctx context.Context, n *procs.Node) error {
 		return err
 	}
 	return wait.Retry(ctx, retryEvery, func() error {
-		list, err := inspect.Members(ctx, w.operator)
+		list, err := inspect.Members(ctx, r.operator)
 		if err == nil && !slices.ContainsFunc(list.Members, func(m *api.Member) bool {
 			return m.NodeId == n.Name && m.Role == api.Member_VOTER && m.Gossip == "alive"
 		}) {
@@ -129,8 +129,8 @@ func (w *week) bringUp(ctx context.Context, n *procs.Node) error {
 	})
 }
 
-func (w *week) backupDir() string { return filepath.Join(w.data, "backup") }
+func (r *rig) backupDir() string { return filepath.Join(r.data, "backup") }
 
-func (w *week) backUp(ctx context.Context, _ int) error {
-	return w.chorale(ctx, "backup", w.backupDir(), "--recipient", w.backupKey.Recipient().String())
+func (r *rig) backUp(ctx context.Context, _ int) error {
+	return r.chorale(ctx, "backup", r.backupDir(), "--recipient", r.backupKey.Recipient().String())
 }

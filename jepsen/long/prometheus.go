@@ -18,58 +18,58 @@ import (
 )
 
 // startPrometheus starts a Prometheus that scrapes both clusters, and evaluates the unchanged alert rules.
-func (w *week) startPrometheus(ctx context.Context) error {
-	if w.alerts == "" {
+func (r *rig) startPrometheus(ctx context.Context) error {
+	if r.alerts == "" {
 		return nil
 	}
 	type object = map[string]any
 	job := func(name string, c *procs.Cluster, token string) object {
 		return object{
 			"job_name": name, "scheme": "https", "tls_config": object{"ca_file": caOf(c)},
-			"authorization":  object{"credentials": w.tokens[token]},
+			"authorization":  object{"credentials": r.tokens[token]},
 			"static_configs": []object{{"targets": addresses(c, httpOf)}},
 		}
 	}
-	rules, err := os.ReadFile(w.alerts)
+	rules, err := os.ReadFile(r.alerts)
 	if err != nil {
 		return err
 	}
 	config, err := json.Marshal(object{ // JSON is YAML
 		"global":         object{"scrape_interval": "15s", "evaluation_interval": "15s"},
 		"rule_files":     []string{"alerts.yaml"},
-		"scrape_configs": []object{job("chorale", w.cluster, "prometheus"), job("chorale-target", w.target, "target")},
+		"scrape_configs": []object{job("chorale", r.cluster, "prometheus"), job("chorale-target", r.target, "target")},
 	})
 	if err != nil {
 		return err
 	}
-	file := filepath.Join(w.data, "prometheus.yaml")
+	file := filepath.Join(r.data, "prometheus.yaml")
 	ports, err := procs.FreePorts(1)
 	err = errors.Join(err, os.WriteFile(file, config, 0o600),
-		os.WriteFile(filepath.Join(w.data, "alerts.yaml"), rules, 0o600))
+		os.WriteFile(filepath.Join(r.data, "alerts.yaml"), rules, 0o600))
 	if err != nil {
 		return err
 	}
-	w.alertsURL = "http://" + ports[0] + "/api/v1/rules"
+	r.alertsURL = "http://" + ports[0] + "/api/v1/rules"
 	cmd := exec.Command("prometheus", "--config.file", file, "--web.listen-address", ports[0],
-		"--storage.tsdb.path", filepath.Join(w.data, "prometheus"))
-	w.prometheus, err = w.spawn("prometheus.out", cmd)
+		"--storage.tsdb.path", filepath.Join(r.data, "prometheus"))
+	r.prometheus, err = r.spawn("prometheus.out", cmd)
 	if err != nil {
 		return err
 	}
-	w.say("Prometheus is at http://%s", ports[0])
-	return wait.Retry(ctx, retryEvery, func() error { return w.readAlerts(ctx) })
+	r.say("Prometheus is at http://%s", ports[0])
+	return wait.Retry(ctx, retryEvery, func() error { return r.readAlerts(ctx) })
 }
 
 // readAlerts passes the pending and the firing alerts to the journal.
-func (w *week) readAlerts(ctx context.Context) error {
-	if w.prometheus == nil {
+func (r *rig) readAlerts(ctx context.Context) error {
+	if r.prometheus == nil {
 		return nil
 	}
-	body, err := w.get(ctx, w.alertsURL, "")
+	body, err := r.get(ctx, r.alertsURL, "")
 	if err != nil {
 		return err
 	}
-	return w.noteAlerts(body)
+	return r.noteAlerts(body)
 }
 
 // looksBack has the alerts that the planned faults may cause, and for how long their rules remember a fault.
@@ -120,8 +120,8 @@ func (j *journal) noteAlerts(body []byte) error {
 }
 
 // get returns the body of a successful response.
-func (w *week) get(ctx context.Context, url, secret string) ([]byte, error) {
-	return fetch(ctx, w.web, url, secret)
+func (r *rig) get(ctx context.Context, url, secret string) ([]byte, error) {
+	return fetch(ctx, r.web, url, secret)
 }
 
 func fetch(ctx context.Context, c *http.Client, url, secret string) ([]byte, error) {

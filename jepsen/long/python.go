@@ -16,28 +16,28 @@ import (
 //go:embed clients.py
 var pythonClients []byte
 
-func (w *week) pythonScript() string { return filepath.Join(w.data, "python", "clients.py") }
+func (r *rig) pythonScript() string { return filepath.Join(r.data, "python", "clients.py") }
 
-func (w *week) installPython(context.Context) error {
-	return errors.Join(os.CopyFS(filepath.Dir(w.pythonScript()), python.Source),
-		os.WriteFile(w.pythonScript(), pythonClients, 0o600))
+func (r *rig) installPython(context.Context) error {
+	return errors.Join(os.CopyFS(filepath.Dir(r.pythonScript()), python.Source),
+		os.WriteFile(r.pythonScript(), pythonClients, 0o600))
 }
 
 // python runs a Python client until ctx ends, and passes the lines that it prints to handle.
-func (w *week) python(ctx context.Context, role string, handle func(line []byte)) error {
-	cmd := exec.Command("python3", append([]string{w.pythonScript(), role}, addresses(w.cluster, httpOf)...)...)
+func (r *rig) python(ctx context.Context, role string, handle func(line []byte)) error {
+	cmd := exec.Command("python3", append([]string{r.pythonScript(), role}, addresses(r.cluster, httpOf)...)...)
 	output, input, err := os.Pipe()
 	if err != nil {
 		return err
 	}
 	defer output.Close()
-	cmd.Env, cmd.Stdout = w.environment("python"), input
-	c, err := w.spawn("python-"+role+".log", cmd)
+	cmd.Env, cmd.Stdout = r.environment("python"), input
+	c, err := r.spawn("python-"+role+".log", cmd)
 	input.Close()
 	if err != nil {
 		return err
 	}
-	w.meter.watch("py "+role, cmd.Process.Pid)
+	r.meter.watch("py "+role, cmd.Process.Pid)
 	defer context.AfterFunc(ctx, c.stop)()
 	lines := bufio.NewScanner(output)
 	for lines.Scan() {
@@ -46,15 +46,15 @@ func (w *week) python(ctx context.Context, role string, handle func(line []byte)
 	return lines.Err()
 }
 
-func (w *week) publishPython(ctx context.Context) error {
-	return w.python(ctx, "publish", func(line []byte) {
+func (r *rig) publishPython(ctx context.Context) error {
+	return r.python(ctx, "publish", func(line []byte) {
 		number, _ := strconv.ParseUint(string(line), 10, 64) // 0 acknowledges nothing
-		w.ledger.acknowledge("python", number)
+		r.ledger.acknowledge("python", number)
 	})
 }
 
-func (w *week) readPython(ctx context.Context, t *tally) error { return w.python(ctx, "read", t.add) }
+func (r *rig) readPython(ctx context.Context, t *tally) error { return r.python(ctx, "read", t.add) }
 
-func (w *week) consumePython(ctx context.Context) error {
-	return w.python(ctx, "consume", func([]byte) {})
+func (r *rig) consumePython(ctx context.Context) error {
+	return r.python(ctx, "consume", func([]byte) {})
 }

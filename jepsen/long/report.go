@@ -43,19 +43,19 @@ type report struct {
 }
 
 // report judges the run so far. It is final after tearDown.
-func (w *week) report(final bool) *report {
-	r := &report{
-		Version: w.version, Package: w.deb, NodeFlags: append(w.plan.nodeFlags(), w.options.nodeFlags...),
-		Began: w.start, Took: w.now(), Plan: w.plan,
-		Published: w.ledger.acknowledged(), Readers: w.ledger.counts(), Series: w.meter.all(),
+func (r *rig) report(final bool) *report {
+	out := &report{
+		Version: r.version, Package: r.deb, NodeFlags: append(r.plan.nodeFlags(), r.options.nodeFlags...),
+		Began: r.start, Took: r.now(), Plan: r.plan,
+		Published: r.ledger.acknowledged(), Readers: r.ledger.counts(), Series: r.meter.all(),
 	}
-	r.Events, r.Notes, r.Activities = w.contents()
+	out.Events, out.Notes, out.Activities = r.contents()
 	ended := "it is still running"
 	if final {
-		ended = w.ended
+		ended = r.ended
 	}
-	r.judge(ended)
-	return r
+	out.judge(ended)
+	return out
 }
 
 // judge fills in the verdicts. Its argument says why the run isn't complete, or is empty.

@@ -18,7 +18,7 @@ func TestShortRun(t *testing.T) {
 	o := options{
 		duration: 20 * time.Second, rate: 200, binary: procstest.Build(t), nodeFlags: []string{"--election-timeout", "2s"},
 	}
-	r, err := newWeek(o, t.TempDir()).run(t.Context())
+	r, err := newRig(o, t.TempDir()).run(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -25,8 +25,8 @@ const (
 	retryEvery = 200 * time.Millisecond
 )
 
-// week is one run.
-type week struct {
+// rig has the servers and the clients of one run, and what they have seen.
+type rig struct {
 	options
 	plan
 	dir  string // for the report and the logs
@@ -57,140 +57,140 @@ type week struct {
 	ended string // why the run ended early
 }
 
-func newWeek(o options, dir string) *week {
-	w := &week{
+func newRig(o options, dir string) *rig {
+	r := &rig{
 		options: o, plan: newPlan(o), dir: dir, data: filepath.Join(dir, "data"),
 		journal: newJournal(), ledger: newLedger(), meter: newMeter(), tokens: map[string]string{},
 	}
-	w.alive, w.abort = context.WithCancelCause(context.Background())
-	return w
+	r.alive, r.abort = context.WithCancelCause(context.Background())
+	return r
 }
 
 // run returns an error only if it couldn't start the servers.
-func (w *week) run(interrupted context.Context) (*report, error) {
-	if err := w.setUp(interrupted); err != nil {
-		w.tearDown()
+func (r *rig) run(interrupted context.Context) (*report, error) {
+	if err := r.setUp(interrupted); err != nil {
+		r.tearDown()
 		return nil, err
 	}
-	w.live(interrupted)
-	w.tearDown()
-	return w.report(true), nil
+	r.live(interrupted)
+	r.tearDown()
+	return r.report(true), nil
 }
 
 // live runs the load and the operator's schedule, and then the final checks.
-func (w *week) live(interrupted context.Context) {
-	working, stop := context.WithCancel(w.alive)
+func (r *rig) live(interrupted context.Context) {
+	working, stop := context.WithCancel(r.alive)
 	defer stop()
 	defer context.AfterFunc(interrupted, stop)()
-	reading, stopReading := context.WithCancel(w.alive)
+	reading, stopReading := context.WithCancel(r.alive)
 	defer stopReading()
 
 	var workers, readers sync.WaitGroup
-	for name, read := range w.readers() {
-		readers.Go(func() { w.must(reading, name, read) })
+	for name, read := range r.readers() {
+		readers.Go(func() { r.must(reading, name, read) })
 	}
-	for name, work := range w.workers() {
-		workers.Go(func() { w.must(working, name, work) })
+	for name, work := range r.workers() {
+		workers.Go(func() { r.must(working, name, work) })
 	}
 	// The load of a short run goes on until everything has happened.
-	wait.Sleep(working, w.Duration-w.now())
-	wait.Until(working, retryEvery, w.maintained.Load)
-	w.await(working, func() bool { return len(w.report(false).missing()) == 0 })
+	wait.Sleep(working, r.Duration-r.now())
+	wait.Until(working, retryEvery, r.maintained.Load)
+	r.await(working, func() bool { return len(r.report(false).missing()) == 0 })
 	stop()
 	workers.Wait()
-	w.say("the load has ended; waiting for the readers")
-	w.await(w.alive, func() bool { return w.ledger.reached(w.ledger.acknowledged()) == nil })
-	w.check(interrupted, "search for erased customers", w.eraseEverybody) // erasures wait for the readers
+	r.say("the load has ended; waiting for the readers")
+	r.await(r.alive, func() bool { return r.ledger.reached(r.ledger.acknowledged()) == nil })
+	r.check(interrupted, "search for erased customers", r.eraseEverybody) // erasures wait for the readers
 	stopReading()
 	readers.Wait()
-	w.inspect(interrupted)
+	r.inspect(interrupted)
 
-	if w.alive.Err() != nil {
-		w.ended = context.Cause(w.alive).Error()
+	if r.alive.Err() != nil {
+		r.ended = context.Cause(r.alive).Error()
 	} else if interrupted.Err() != nil {
-		w.ended = "interrupted"
+		r.ended = "interrupted"
 	}
 }
 
 // await waits for a condition, but not forever. The report shows if it never held.
-func (w *week) await(ctx context.Context, condition func() bool) {
+func (r *rig) await(ctx context.Context, condition func() bool) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	wait.Until(ctx, retryEvery, condition)
 }
 
 // must runs a part of the load that should last until ctx ends. If it fails earlier, that ends the run.
-func (w *week) must(ctx context.Context, name string, work func(context.Context) error) {
+func (r *rig) must(ctx context.Context, name string, work func(context.Context) error) {
 	if err := work(ctx); err != nil && !errors.Is(err, ctx.Err()) {
-		w.abort(fmt.Errorf("%s: %w", name, err))
+		r.abort(fmt.Errorf("%s: %w", name, err))
 	}
 }
 
 // workers returns everything that runs for the planned duration.
-func (w *week) workers() map[string]func(context.Context) error {
+func (r *rig) workers() map[string]func(context.Context) error {
 	return map[string]func(context.Context) error{
-		"the Go publisher":     w.publishGo,
-		"the bulk publisher":   w.publishBulk,
-		"the Python publisher": w.publishPython,
-		"the HTTP publisher":   w.publishHTTP,
-		"the MQTT publisher":   w.publishMQTT,
-		"the operator":         w.maintain,
-		"the meter":            w.measure,
-		"the machine's meter":  w.meter.watchMachine,
-		"visitors":             w.chore("visit", time.Second, w.visit),
-		"MQTT visitors":        w.chore("MQTT visit", time.Second, w.visitMQTT),
-		"HTTP visitors":        w.chore("HTTP visit", 2*time.Second, w.visitHTTP),
-		"strangers":            w.chore("refusal", 10*time.Second, w.intrude),
-		"recoveries":           w.chore("recovery", 5*time.Second, w.recover),
-		"erasures":             w.chore("batch of erasures", w.Day, w.finishErasures),
-		"customers":            w.chore("customer", w.CustomerEvery, w.serveCustomer),
-		"the reader of gaps":   w.readGaps,
-		"backups":              w.chore("backup", w.Day/2, w.backUp),
+		"the Go publisher":     r.publishGo,
+		"the bulk publisher":   r.publishBulk,
+		"the Python publisher": r.publishPython,
+		"the HTTP publisher":   r.publishHTTP,
+		"the MQTT publisher":   r.publishMQTT,
+		"the operator":         r.maintain,
+		"the meter":            r.measure,
+		"the machine's meter":  r.meter.watchMachine,
+		"visitors":             r.chore("visit", time.Second, r.visit),
+		"MQTT visitors":        r.chore("MQTT visit", time.Second, r.visitMQTT),
+		"HTTP visitors":        r.chore("HTTP visit", 2*time.Second, r.visitHTTP),
+		"strangers":            r.chore("refusal", 10*time.Second, r.intrude),
+		"recoveries":           r.chore("recovery", 5*time.Second, r.recover),
+		"erasures":             r.chore("batch of erasures", r.Day, r.finishErasures),
+		"customers":            r.chore("customer", r.CustomerEvery, r.serveCustomer),
+		"the reader of gaps":   r.readGaps,
+		"backups":              r.chore("backup", r.Day/2, r.backUp),
 	}
 }
 
 // readers returns everything that runs until all messages have arrived.
-func (w *week) readers() map[string]func(context.Context) error {
+func (r *rig) readers() map[string]func(context.Context) error {
 	follow := func(reader, filter string, sources []string) func(context.Context) error {
-		t := w.ledger.reader(reader, sources)
-		return func(ctx context.Context) error { return w.readGo(ctx, filter, t) }
+		t := r.ledger.reader(reader, sources)
+		return func(ctx context.Context) error { return r.readGo(ctx, filter, t) }
 	}
 	with := func(reader string, read func(context.Context, *tally) error) func(context.Context) error {
-		t := w.ledger.reader(reader, liveSources)
+		t := r.ledger.reader(reader, liveSources)
 		return func(ctx context.Context) error { return read(ctx, t) }
 	}
 	return map[string]func(context.Context) error{
 		"the Go reader":          follow("Go", liveTopics+"**", liveSources),
 		"the bulk reader":        follow("Go, bulk", bulkTopics+"**", bulkNames()),
-		"the Go group's output":  follow("Go group", "week/out/go/**", liveSources),
-		"the Python group's out": follow("Python group", "week/out/python/**", liveSources),
-		"the mirror's copies":    with("mirror", w.compareMirror),
-		"the Python reader":      with("Python", w.readPython),
-		"the HTTP reader":        with("HTTP", w.readHTTP),
-		"the MQTT reader":        with("MQTT", w.readMQTT),
-		"the Go group":           w.consumeGo,
-		"the Python group":       w.consumePython,
-		"the service":            w.runService,
+		"the Go group's output":  follow("Go group", "long/out/go/**", liveSources),
+		"the Python group's out": follow("Python group", "long/out/python/**", liveSources),
+		"the mirror's copies":    with("mirror", r.compareMirror),
+		"the Python reader":      with("Python", r.readPython),
+		"the HTTP reader":        with("HTTP", r.readHTTP),
+		"the MQTT reader":        with("MQTT", r.readMQTT),
+		"the Go group":           r.consumeGo,
+		"the Python group":       r.consumePython,
+		"the service":            r.runService,
 	}
 }
 
 // chore returns a worker that repeats a job. The job gets a new number each time. Its errors go into the journal.
-func (w *week) chore(
+func (r *rig) chore(
 	name string, every time.Duration, job func(context.Context, int) error,
 ) func(context.Context) error {
-	w.did(name, 0)
+	r.did(name, 0)
 	return func(ctx context.Context) error {
 		tick := time.Tick(every)
 		for i := 1; wait.For(ctx, tick); i++ {
 			// The end of the load doesn't interrupt a job, because the nodes could warn about that.
-			limited, cancel := context.WithTimeout(w.alive, patience+every)
-			began := w.now()
+			limited, cancel := context.WithTimeout(r.alive, patience+every)
+			began := r.now()
 			err := job(limited, i)
 			cancel()
 			if err == nil {
-				w.did(name, 1)
-			} else if w.alive.Err() == nil {
-				w.note(kindClient, name, err.Error(), began)
+				r.did(name, 1)
+			} else if r.alive.Err() == nil {
+				r.note(kindClient, name, err.Error(), began)
 			}
 		}
 		return nil
