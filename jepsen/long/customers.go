@@ -109,7 +109,7 @@ func (r *rig) finishErasures(ctx context.Context, _ int) error {
 
 // eraseEverybody erases the remaining customers. Afterwards, no file may have a trace of any customer.
 func (r *rig) eraseEverybody(ctx context.Context) error {
-	if err := r.serveCustomer(ctx, 0); err != nil {
+	if err := wait.Retry(ctx, time.Second, func() error { return r.serveCustomer(ctx, 0) }); err != nil {
 		return err
 	}
 	if err := wait.Retry(ctx, time.Second, func() error {

@@ -29,7 +29,7 @@ func (r *rig) check(ctx context.Context, name string, run func(context.Context) 
 	r.say("%s", name)
 	limited, cancel := context.WithTimeout(ctx, 3*patience)
 	defer cancel()
-	if err := run(limited); err == nil {
+	if err := insist(limited, run); err == nil {
 		r.did(name, 1)
 	} else if ctx.Err() == nil {
 		r.note(kindWrong, name, err.Error(), r.now())

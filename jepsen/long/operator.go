@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/client"
 	"chorale/internal/inspect"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
@@ -46,6 +47,15 @@ func (r *rig) maintain(ctx context.Context) error {
 	}
 	r.maintained.Store(true)
 	return r.watchNodes(ctx, math.MaxInt64)
+}
+
+// insist repeats a step while an election can explain its error, as an operator would.
+func insist(ctx context.Context, step func(context.Context) error) (err error) {
+	wait.Until(ctx, time.Second, func() bool {
+		err = step(ctx)
+		return !errors.Is(err, client.ErrUnavailable) && !errors.Is(err, client.ErrUncertain)
+	})
+	return err
 }
 
 // watchNodes waits until a time of the run. It fails if a node exits, or ctx ends.

@@ -30,9 +30,9 @@ func (r *rig) setUp(ctx context.Context) error {
 	defer cancel()
 	defer r.begin("start")()
 	for _, step := range []func(context.Context) error{
-		r.unpack, r.startClusters, r.configure, r.linkTarget, r.startMirror, r.startPrometheus, r.installPython,
+		r.unpack, r.startClusters, r.connect, r.configure, r.linkTarget, r.startMirror, r.startPrometheus, r.installPython,
 	} {
-		if err := step(ctx); err != nil {
+		if err := insist(ctx, step); err != nil {
 			return errors.Join(err, context.Cause(r.alive))
 		}
 	}
@@ -119,8 +119,8 @@ func (r *rig) startClusters(ctx context.Context) error {
 	return errors.Join(r.cluster.Start(ctx), r.target.Start(ctx))
 }
 
-// configure creates the keys, the tokens and the retention policies.
-func (r *rig) configure(ctx context.Context) (err error) {
+// connect creates the keys and the operator's tokens, and connects with them.
+func (r *rig) connect(ctx context.Context) (err error) {
 	r.tls, err = (client.TLSFiles{CA: caOf(r.cluster)}).Config()
 	if err != nil {
 		return err
@@ -139,22 +139,21 @@ func (r *rig) configure(ctx context.Context) (err error) {
 		return err
 	}
 	r.operator, err = r.dial(r.cluster, r.tokens["operator"])
-	if err != nil {
-		return err
-	}
+	return err
+}
+
+// configure creates the other tokens and the retention policies. It is safe to repeat.
+func (r *rig) configure(ctx context.Context) error {
 	if _, err := admin.New(r.operator).ChangeSettings(ctx, admin.Settings{RecordPublisher: admin.On}); err != nil {
 		return err
 	}
 	own := []string{"long/**"}
 	for _, name := range append([]string{"bulk", "mirror", "visitor"}, liveSources...) {
-		o := admin.TokenOptions{Rights: admin.Rights{Publish: own, Subscribe: own}}
-		r.tokens[name], err = admin.New(r.operator).CreateToken(ctx, name, o)
-		if err != nil {
+		if err := r.createToken(ctx, name, admin.Rights{Publish: own, Subscribe: own}); err != nil {
 			return err
 		}
 	}
-	r.tokens["prometheus"], err = admin.New(r.operator).CreateToken(ctx, "prometheus", admin.TokenOptions{})
-	if err != nil {
+	if err := r.createToken(ctx, "prometheus", admin.Rights{}); err != nil {
 		return err
 	}
 	for _, p := range r.policies() {
@@ -168,6 +167,15 @@ func (r *rig) configure(ctx context.Context) (err error) {
 	}
 	defer target.Close()
 	return admin.New(target).SetRetention(ctx, admin.RetentionPolicy{Filter: "**", MaxAge: r.Retention})
+}
+
+// createToken rotates the token if an earlier attempt has created it.
+func (r *rig) createToken(ctx context.Context, name string, rights admin.Rights) (err error) {
+	r.tokens[name], err = admin.New(r.operator).CreateToken(ctx, name, admin.TokenOptions{Rights: rights})
+	if errors.Is(err, client.ErrRefused) {
+		r.tokens[name], err = admin.New(r.operator).RotateToken(ctx, name)
+	}
+	return err
 }
 
 func (r *rig) policies() []admin.RetentionPolicy {
