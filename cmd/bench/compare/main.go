@@ -36,7 +36,6 @@ func main() {
 	backlog := flag.Int("backlog", 500_000, "messages for each group")
 	only := flag.String("only", "", "in publish, live, groups and mqtt, run only the loads whose name contains this")
 	binary := flag.String("chorale", "../../../bin/chorale", "the binary to compare")
-	report := flag.String("report", "compare.html", "write a page with the results to this file")
 	var c crowd
 	c.flags()
 	flag.Parse()
@@ -46,13 +45,13 @@ func main() {
 	if *backlog < 1 {
 		log.Fatal("-backlog must be at least 1")
 	}
-	if err := compare(strings.Split(*scenarios, ","), strings.Split(*systems, ","), *rounds, *binary, *report,
+	if err := compare(strings.Split(*scenarios, ","), strings.Split(*systems, ","), *rounds, *binary,
 		run{busy: *busy, total: *total, backlog: *backlog, seed: 1, only: *only}, c); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func compare(scenarios, systems []string, rounds int, binary, page string, r run, c crowd) error {
+func compare(scenarios, systems []string, rounds int, binary string, r run, c crowd) error {
 	if _, err := os.Stat(binary); err != nil {
 		return fmt.Errorf("%w (run make build first)", err)
 	}
@@ -111,10 +110,6 @@ func compare(scenarios, systems []string, rounds int, binary, page string, r run
 			}
 		}
 	}
-	if err := results.writePage(page); err != nil {
-		return err
-	}
-	log.Printf("wrote the results to %s", page)
 	if c.plot != "" {
 		failures = append(failures, c.writePlot(results))
 	}

@@ -1,18 +1,12 @@
 package main
 
 import (
-	_ "embed"
 	"fmt"
-	"html/template"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"text/tabwriter"
 )
-
-//go:embed report.html
-var page string
 
 // results has the values of all rounds.
 type results struct {
@@ -90,21 +84,4 @@ func (r *results) writeTable(out io.Writer) error {
 		fmt.Fprintln(t)
 	}
 	return t.Flush()
-}
-
-// writePage writes the results as an HTML page with a bar for each median.
-func (r *results) writePage(file string) error {
-	t, err := template.New("").Funcs(template.FuncMap{"format": format}).Parse(page)
-	if err != nil {
-		return err
-	}
-	out, err := os.Create(file)
-	if err != nil {
-		return err
-	}
-	if err := t.Execute(out, r); err != nil {
-		out.Close()
-		return err
-	}
-	return out.Close()
 }

@@ -15,7 +15,7 @@ import (
 // spaceEvery is the number of bytes that are published between two checks of the free space.
 const spaceEvery = 8 << 20
 
-// grow publishes the messages (after, until], or fewer if space or time runs out. Then it waits for compaction.
+// grow publishes the messages (after, until], or fewer if space runs out. Then it waits for compaction.
 func (b *bench) grow(ctx context.Context, after, until uint64) (s step, err error) {
 	before, err := b.node.resetPeak()
 	if err != nil {
@@ -78,14 +78,11 @@ func (b *bench) publish(ctx context.Context, after, until uint64) (seq, bytes ui
 			commas(now), commas(until), commas(uint64(rate)))
 	})()
 	var m client.Message
-	unchecked, begin := spaceEvery, time.Now()
+	unchecked := spaceEvery
 	for seq = after; seq < until && err == nil; seq++ {
 		if unchecked >= spaceEvery {
 			var space disk.Space
 			if space, err = disk.SpaceOf(b.work); err != nil || ctx.Err() != nil || space.Free>>30 < int64(b.freeGiB) {
-				break
-			}
-			if b.publishFor > 0 && time.Since(begin) > b.publishFor {
 				break
 			}
 			unchecked = 0

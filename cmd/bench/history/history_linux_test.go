@@ -40,7 +40,7 @@ func TestHistory(t *testing.T) {
 		t.Fatalf("continued with another stream: %v", err)
 	}
 	// No disk has this much space, so the run must only measure again.
-	if err := history("-steps", "1lap,1G", "-keep-free", "1000000000", "-baseline", file); err != nil {
+	if err := history("-steps", "1lap,1G", "-keep-free", "1000000000"); err != nil {
 		t.Fatal(err)
 	}
 	t.Log(out.String())
@@ -61,7 +61,7 @@ func TestHistory(t *testing.T) {
 	}
 	picture, err := os.ReadFile(svg)
 	if err != nil || xml.Unmarshal(picture, new(struct{})) != nil || strings.Contains(string(picture), "NaN") ||
-		!strings.Contains(string(picture), `r="3" fill="`+plot.Orange) {
+		!strings.Contains(string(picture), `r="3" fill="`+plot.Blue) {
 		t.Errorf("bad plot: %v\n%s", err, picture)
 	}
 }

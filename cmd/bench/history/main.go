@@ -28,14 +28,12 @@ import (
 
 type options struct {
 	laps.Source
-	binary, work, steps        string
-	serve                      []string // flags for the node
-	clients, stalled, freeGiB  int
-	only                       *regexp.Regexp // nil for the default recoveries
-	growOnly                   bool
-	publishFor                 time.Duration
-	timeout, stallFor          time.Duration
-	json, plot, baseline, show string
+	binary, work, steps       string
+	serve                     []string // flags for the node
+	clients, stalled, freeGiB int
+	only                      *regexp.Regexp // nil for the default recoveries
+	timeout, stallFor         time.Duration
+	json, plot, show          string
 }
 
 func parse(args []string) (o options, err error) {
@@ -54,26 +52,18 @@ func parse(args []string) (o options, err error) {
 		o.only, err = regexp.Compile(s)
 		return err
 	})
-	f.BoolVar(&o.growOnly, "grow-only", false, "publish and wait for compaction, but measure no recovery")
-	f.DurationVar(&o.publishFor, "publish-for", 0, "end a step, and the run, after publishing for this `time`")
 	f.IntVar(&o.stalled, "stalled", 0, "measure the memory for this `number` of readers that stop reading")
 	f.DurationVar(&o.stallFor, "stall-for", 15*time.Second, "how long these readers stall")
 	f.DurationVar(&o.timeout, "timeout", 30*time.Minute, "give up on a recovery after this time")
 	f.StringVar(&o.json, "json", "", "write the results to this `file`")
 	f.StringVar(&o.plot, "plot", "", "write a plot to this SVG `file`")
-	f.StringVar(&o.baseline, "baseline", "", "add the results in this JSON `file` to the plot")
 	f.StringVar(&o.show, "show", "", "measure nothing; print and plot the results in this JSON `file`")
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
 	o.serve = f.Args()
-	switch {
-	case o.growOnly && (o.only != nil || o.stalled > 0):
-		return o, errors.New("-grow-only measures nothing: remove it, or remove -only and -stalled")
-	case o.clients < 1 || o.stalled < 0:
+	if o.clients < 1 || o.stalled < 0 {
 		return o, errors.New("-clients must be at least 1, and -stalled at least 0")
-	case o.baseline != "" && o.plot == "":
-		return o, errors.New("-baseline only affects the plot: add -plot FILE.svg")
 	}
 	return o, nil
 }
@@ -96,7 +86,6 @@ type bench struct {
 	subtrees func() laps.BySize
 	node     *node
 	results  results
-	earlier  results // the baseline
 }
 
 func run(ctx context.Context, args []string, out io.Writer) (err error) {
@@ -104,12 +93,6 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 	b.options, err = parse(args)
 	if err != nil {
 		return err
-	}
-	if b.baseline != "" {
-		b.earlier, err = readResults(b.baseline)
-		if err != nil {
-			return err
-		}
 	}
 	if b.show != "" {
 		b.results, err = readResults(b.show)
@@ -209,7 +192,7 @@ func (b *bench) runSteps(ctx context.Context, lengths []uint64) error {
 			return err
 		}
 		if end = s.Messages; end < length {
-			fmt.Fprintf(b.out, "\nStopped before %s messages: see -keep-free and -publish-for.\n", commas(length))
+			fmt.Fprintf(b.out, "\nStopped before %s messages: see -keep-free.\n", commas(length))
 			break
 		}
 	}
@@ -226,10 +209,7 @@ func (b *bench) export() error {
 	if b.plot == "" {
 		return nil
 	}
-	if b.baseline != "" && b.earlier.Stream != b.results.Stream {
-		log.Printf("warning: the baseline has another stream: %s", b.earlier.Stream)
-	}
-	return os.WriteFile(b.plot, draw(b.results, b.earlier), 0o644)
+	return os.WriteFile(b.plot, draw(b.results), 0o644)
 }
 
 // progress calls report every 10 seconds and logs its result, until stop is called.

@@ -107,20 +107,14 @@ func columns(r results) (names, titles []string) {
 }
 
 // draw plots the bytes read and the time of some recoveries against the length of the history, as SVG.
-func draw(now, baseline results) []byte {
+func draw(now results) []byte {
 	own := plot.Curve{Name: "Chorale", Color: plot.Blue, Dots: true}
-	old := plot.Curve{Name: "baseline", Color: plot.Orange, Dots: true}
 	least := plot.Curve{Name: "bytes delivered", Color: plot.Grey, Dots: true, Dashed: true}
 	if n := len(now.Steps); n > 0 {
 		own.Name += " " + now.Steps[n-1].Version
 	}
-	legend := []plot.Curve{own, least}
-	if n := len(baseline.Steps); n > 0 {
-		old.Name += " " + baseline.Steps[n-1].Version
-		legend = append(legend, old)
-	}
 	p := plot.New("The cost of recovery against the length of the history", plotWidth, plotHeight)
-	p.Legend(plotLeft, 28, legend...)
+	p.Legend(plotLeft, 28, own, least)
 
 	names, titles := columns(now)
 	read := func(x recovery) float64 { return float64(x.ReadBytes) }
@@ -128,15 +122,12 @@ func draw(now, baseline results) []byte {
 	millis := func(x recovery) float64 { return max(1000*x.Seconds, 0.1) }
 	var reads, times [][]plot.Curve
 	for _, name := range names {
-		reads = append(reads, []plot.Curve{
-			withValues(least, now, name, delivered), withValues(old, baseline, name, read), withValues(own, now, name, read),
-		})
-		times = append(times, []plot.Curve{withValues(old, baseline, name, millis), withValues(own, now, name, millis)})
+		reads = append(reads, []plot.Curve{withValues(least, now, name, delivered), withValues(own, now, name, read)})
+		times = append(times, []plot.Curve{withValues(own, now, name, millis)})
 	}
-	steps := slices.Concat(now.Steps, baseline.Steps)
 	upper := plot.Chart{
 		Left: plotLeft, Top: plotTop, Width: (plotWidth-plotLeft)/float64(max(len(names), 1)) - panelGap, Height: panelHeight,
-		X: lengths(steps), Y: decades(reads, " B", " kB", " MB", " GB", " TB"),
+		X: lengths(now.Steps), Y: decades(reads, " B", " kB", " MB", " GB", " TB"),
 	}
 	lower := upper
 	lower.Top, lower.Y = plotTop+panelHeight+panelGap, decades(times, " ms", " s")
@@ -148,7 +139,7 @@ func draw(now, baseline results) []byte {
 	}
 	note := "messages in the history; both axes are logarithmic"
 	timedOut := func(x recovery) bool { return x.TimedOut }
-	if slices.ContainsFunc(steps, func(s step) bool { return slices.ContainsFunc(s.Recoveries, timedOut) }) {
+	if slices.ContainsFunc(now.Steps, func(s step) bool { return slices.ContainsFunc(s.Recoveries, timedOut) }) {
 		note += "; a ring is a recovery that didn't finish"
 	}
 	p.Text((plotLeft+plotWidth-panelGap)/2, lower.Top+panelHeight+44, plot.Middle, note)
