@@ -1,4 +1,4 @@
-"""The Python clients of make long. Usage: clients.py publish|read|consume ADDRESS...
+"""The Python clients of make long. Usage: clients.py ADDRESS,... publish | read | consume GROUP SLOTS BAD_TOPIC
 
 The publisher prints the number of its last acknowledged message, and the reader prints each payload.
 SIGTERM stops them.
@@ -37,12 +37,17 @@ def read(client: chorale.Client) -> None:
         print(m.payload.decode(errors="replace"), flush=True)
 
 
-def consume(client: chorale.Client) -> None:
-    consumer = client.consumer("long/groups/python", LIVE + "**", slots=2, key_levels=3)
+def consume(client: chorale.Client, group: str, slots: str, bad: str) -> None:
+    def copy(m):
+        if m.topic == bad:
+            raise ValueError("the message is bad")
+        return chorale.Message("long/out/python/" + m.topic.removeprefix(LIVE), m.payload)
+
+    consumer = client.consumer(group, LIVE + "**", bad, slots=int(slots), key_levels=3)
     signal.signal(signal.SIGTERM, lambda *_: consumer.stop())
-    consumer.run(lambda m: chorale.Message("long/out/python/" + m.topic.removeprefix(LIVE), m.payload))
+    consumer.run(copy)
 
 
 if __name__ == "__main__":
-    with chorale.dial(*sys.argv[2:], connect_timeout=180) as connected:
-        {"publish": publish, "read": read, "consume": consume}[sys.argv[1]](connected)
+    with chorale.dial(*sys.argv[1].split(","), connect_timeout=180) as connected:
+        {"publish": publish, "read": read, "consume": consume}[sys.argv[2]](connected, *sys.argv[3:])

@@ -2,20 +2,13 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"log/slog"
-	"maps"
 	"path/filepath"
-	"strings"
 	"sync/atomic"
 	"time"
 
-	"chorale/client"
 	"chorale/client/admin"
-	"chorale/client/machine"
 	"chorale/internal/wait"
 	"chorale/jepsen/devices"
 	"chorale/jepsen/remains"
@@ -146,35 +139,3 @@ func (r *rig) eraseEverybody(ctx context.Context) error {
 	}
 	return nil
 }
-
-// runService runs a service whose state, snapshots and outputs have the names of customers.
-func (r *rig) runService(ctx context.Context) error {
-	c, err := r.dial(r.cluster, r.tokens["go"])
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	o := machine.Options{Name: "long/billing", Filters: []string{orders}, Version: "1"}
-	o.Logger = slog.New(slog.DiscardHandler)
-	s, err := machine.New(c, func() *billing { return &billing{orders: map[string]int{}} }, o)
-	if err != nil {
-		return err
-	}
-	return s.Run(ctx)
-}
-
-// billing implements machine.State. It counts the orders of each customer.
-type billing struct{ orders map[string]int }
-
-func (b *billing) Apply(e *machine.Event) {
-	if e.Deleted != nil {
-		maps.DeleteFunc(b.orders, func(topic string, _ int) bool { return e.Deleted.Matches(topic) })
-		return
-	}
-	b.orders[strings.Clone(e.Topic)]++
-	e.Publish(client.Message{Topic: e.Topic + "/bill", Payload: fmt.Appendf(nil, "%s #%d", e.Payload, b.orders[e.Topic])})
-}
-
-func (b *billing) Save(w io.Writer) error { return json.NewEncoder(w).Encode(b.orders) }
-
-func (b *billing) Load(r io.Reader) error { return json.NewDecoder(r).Decode(&b.orders) }

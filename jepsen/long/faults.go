@@ -24,6 +24,7 @@ func (r *rig) injectFaults(ctx context.Context) error {
 		{"kill all nodes", func(ctx context.Context) error { return killAndStart(ctx, r.someNodes(3)) }},
 		{"kill the mirror's target", func(ctx context.Context) error { return killAndStart(ctx, r.target.Nodes) }},
 		{"pause the leader", r.pauseLeader},
+		{"redeploy, and skip a bad message", r.redeploy},
 		{"kill the mirror", r.killMirror},
 		{"start a second mirror", func(ctx context.Context) error { return r.replaceMirror(ctx, false) }},
 		{"pause the mirror while another takes over", func(ctx context.Context) error { return r.replaceMirror(ctx, true) }},

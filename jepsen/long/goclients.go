@@ -192,42 +192,6 @@ func (r *rig) readGo(ctx context.Context, filter string, t *tally) error {
 	})
 }
 
-// consumeGo runs a group that copies the live messages and the orders. One member stays, and others come and go.
-func (r *rig) consumeGo(ctx context.Context) error {
-	var guests sync.WaitGroup
-	defer guests.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	guests.Go(func() {
-		for i := 1; wait.Sleep(ctx, 10*time.Second); i++ {
-			stay, leave := context.WithTimeout(ctx, 10*time.Second)
-			began := r.now()
-			if err := r.member(stay, fmt.Sprint("guest", i)); err != nil && stay.Err() == nil {
-				r.note(kindClient, "a guest of the Go group", err.Error(), began)
-			}
-			leave()
-		}
-	})
-	return r.member(ctx, "resident")
-}
-
-func (r *rig) member(ctx context.Context, name string) error {
-	c, err := r.dial(r.cluster, r.tokens["go"])
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	o := client.ConsumeOptions{Group: client.GroupOptions{
-		Name: "long/groups/go", Filters: []string{liveTopics + "**", orders}, Slots: 4, KeyLevels: 3, Member: name,
-	}}
-	return c.Consume(ctx, o, func(_ context.Context, in client.Input) ([]client.Message, error) {
-		if rest, live := strings.CutPrefix(in.Topic, liveTopics); live {
-			return []client.Message{{Topic: "long/out/go/" + rest, Payload: in.Payload}}, nil
-		}
-		return []client.Message{{Topic: in.Topic + "/shipped", Payload: in.Payload}}, nil
-	})
-}
-
 // visit is a client that connects, writes to a new topic, reads that back, and leaves. Some visitors get a token of
 // their own, and some a group.
 func (r *rig) visit(ctx context.Context, i int) (err error) {
@@ -258,17 +222,23 @@ func (r *rig) visit(ctx context.Context, i int) (err error) {
 	return r.writeAndRead(ctx, c, name)
 }
 
+// publish stores a message with a new publisher, and returns its seq.
+func publish(ctx context.Context, c *client.Client, o client.PublisherOptions, m client.Message) (uint64, error) {
+	p, err := c.Publisher(o)
+	if err != nil {
+		return 0, err
+	}
+	ack, err := p.Publish(ctx, m).Wait(ctx)
+	return ack.Seq, errors.Join(err, p.Close(ctx))
+}
+
 func (r *rig) writeAndRead(ctx context.Context, c *client.Client, topic string) error {
-	p, err := c.Publisher(client.PublisherOptions{})
+	seq, err := publish(ctx, c, client.PublisherOptions{}, client.Message{Topic: topic, Payload: []byte(topic)})
 	if err != nil {
 		return err
 	}
-	ack, err := p.Publish(ctx, client.Message{Topic: topic, Payload: []byte(topic)}).Wait(ctx)
-	if err := errors.Join(err, p.Close(ctx)); err != nil {
-		return err
-	}
 	var got []string
-	o := client.SubscribeOptions{Filters: []string{topic}, From: client.AfterSeq(ack.Seq - 1), Until: client.AtTip()}
+	o := client.SubscribeOptions{Filters: []string{topic}, From: client.AfterSeq(seq - 1), Until: client.AtTip()}
 	if err := each(ctx, c, o, func(d client.Delivery) { got = append(got, string(d.Payload)) }); err != nil {
 		return err
 	}

@@ -129,7 +129,7 @@ func (r *rig) intrude(ctx context.Context, i int) error {
 func (r *rig) visitHTTP(ctx context.Context, i int) error {
 	paths := []string{
 		"/v1/topics?filter=long/**&depth=2",
-		"/v1/groups/long/groups/go?lag=true",
+		"/v1/groups/" + goGroup + "?lag=true",
 		"/v1/messages?filter=" + priceTopics + "**&from=latest&until=tip",
 		"/v1/messages?filter=" + liveTopics + "**&last=10&until=tip",
 		"/v1/messages?filter=" + liveTopics + "**&from=-20s&until=tip&where=" + url.QueryEscape("seq < 0"),

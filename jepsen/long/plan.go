@@ -29,6 +29,9 @@ func newPlan(o options) plan {
 	}
 }
 
+// visitRetention is how long the messages of visitors are kept.
+func (p plan) visitRetention() time.Duration { return max(p.Retention/3, time.Minute) }
+
 // nodeFlags returns the settings that differ from those of the package. With the default sizes, the tip wouldn't be
 // full, and no file would be cold, before a large part of the run is over.
 func (p plan) nodeFlags() []string {

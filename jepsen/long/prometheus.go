@@ -75,6 +75,7 @@ func (r *rig) readAlerts(ctx context.Context) error {
 // looksBack has the alerts that the planned faults may cause, and for how long their rules remember a fault.
 var looksBack = map[string]time.Duration{
 	"ChoraleFrequentElections": 30 * time.Minute,
+	"ChoraleGroupStuck":        time.Minute,
 	"ChoralePublishesFail":     5 * time.Minute,
 	"ChoralePublishesSlow":     5 * time.Minute,
 }

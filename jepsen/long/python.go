@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strconv"
+	"strings"
 
 	"chorale/client/python"
 )
@@ -24,8 +25,9 @@ func (r *rig) installPython(context.Context) error {
 }
 
 // python runs a Python client until ctx ends, and passes the lines that it prints to handle.
-func (r *rig) python(ctx context.Context, role string, handle func(line []byte)) error {
-	cmd := exec.Command("python3", append([]string{r.pythonScript(), role}, addresses(r.cluster, httpOf)...)...)
+func (r *rig) python(ctx context.Context, role string, handle func(line []byte), args ...string) error {
+	nodes := strings.Join(addresses(r.cluster, httpOf), ",")
+	cmd := exec.Command("python3", append([]string{r.pythonScript(), nodes, role}, args...)...)
 	output, input, err := os.Pipe()
 	if err != nil {
 		return err
@@ -55,6 +57,7 @@ func (r *rig) publishPython(ctx context.Context) error {
 
 func (r *rig) readPython(ctx context.Context, t *tally) error { return r.python(ctx, "read", t.add) }
 
-func (r *rig) consumePython(ctx context.Context) error {
-	return r.python(ctx, "consume", func([]byte) {})
+func (r *rig) consumePython(ctx context.Context, release int) error {
+	slots, bad := layoutOf(release)
+	return r.python(ctx, "consume", func([]byte) {}, pythonGroup, strconv.Itoa(slots), bad)
 }

@@ -48,8 +48,9 @@ type rig struct {
 	link                      net.Listener // from the mirror to its target
 	marks                     marks
 	customers                 customers
-	faulty                    atomic.Bool // faults are being injected
-	maintained                atomic.Bool // all planned events are over
+	release                   atomic.Int64 // of the groups and the service
+	faulty                    atomic.Bool  // faults are being injected
+	maintained                atomic.Bool  // all planned events are over
 
 	// alive ends when the run can't go on. Its cause says why.
 	alive context.Context
@@ -144,6 +145,8 @@ func (r *rig) workers() map[string]func(context.Context) error {
 		"recoveries":           r.chore("recovery", 5*time.Second, r.recover),
 		"erasures":             r.chore("batch of erasures", r.Day, r.finishErasures),
 		"customers":            r.chore("customer", r.CustomerEvery, r.serveCustomer),
+		"sweeps":               r.chore("sweep of the API", 5*time.Second, r.sweep),
+		"the idle producer":    r.watchProducers,
 		"the reader of gaps":   r.readGaps,
 		"backups":              r.chore("backup", r.Day/2, r.backUp),
 	}
@@ -164,13 +167,14 @@ func (r *rig) readers() map[string]func(context.Context) error {
 		"the bulk reader":        follow("Go, bulk", bulkTopics+"**", bulkNames()),
 		"the Go group's output":  follow("Go group", "long/out/go/**", liveSources),
 		"the Python group's out": follow("Python group", "long/out/python/**", liveSources),
+		"the service's output":   follow("service", "long/out/service/**", liveSources),
 		"the mirror's copies":    with("mirror", r.compareMirror),
 		"the Python reader":      with("Python", r.readPython),
 		"the HTTP reader":        with("HTTP", r.readHTTP),
 		"the MQTT reader":        with("MQTT", r.readMQTT),
-		"the Go group":           r.consumeGo,
-		"the Python group":       r.consumePython,
-		"the service":            r.runService,
+		"the Go group":           r.deployed(r.consumeGo),
+		"the Python group":       r.deployed(r.consumePython),
+		"the service":            r.deployed(r.runService),
 	}
 }
 

@@ -172,7 +172,7 @@ func (r *rig) configure(ctx context.Context) error {
 // createToken rotates the token if an earlier attempt has created it.
 func (r *rig) createToken(ctx context.Context, name string, rights admin.Rights) (err error) {
 	r.tokens[name], err = admin.New(r.operator).CreateToken(ctx, name, admin.TokenOptions{Rights: rights})
-	if errors.Is(err, client.ErrRefused) {
+	if errors.Is(err, client.ErrInvalid) {
 		r.tokens[name], err = admin.New(r.operator).RotateToken(ctx, name)
 	}
 	return err
@@ -181,7 +181,7 @@ func (r *rig) createToken(ctx context.Context, name string, rights admin.Rights)
 func (r *rig) policies() []admin.RetentionPolicy {
 	return []admin.RetentionPolicy{
 		{Filter: "**", MaxAge: r.Retention},
-		{Filter: visitTopics + "**", MaxAge: max(r.Retention/3, time.Minute)},
+		{Filter: visitTopics + "**", MaxAge: r.visitRetention()},
 		{Filter: priceTopics + "**", KeepLast: 1},
 		{Filter: briefTopics + "**", MaxBytes: briefBytes},
 	}
