@@ -42,7 +42,7 @@ var measures = []measure{
 	{name: clientMemory, share: 0.1, slack: 4},
 	{name: goroutines, share: 0.1, slack: 10},
 	{name: openFiles, share: 0.1, slack: 10},
-	{name: metricSeries, slack: 40}, // a leader has about 30 more
+	{name: metricSeries, slack: 60}, // a leader has about 50 more
 	{name: diskFiles, share: 0.15, slack: 20},
 	{name: diskBytes, share: 0.1, slack: 64}, // the size of one file of the Raft log
 	{name: "topics", metric: "chorale_topics", share: 0.1, slack: 50},
