@@ -163,7 +163,7 @@ func (k *Keeper) evict(ctx context.Context, f segments.FileMeta, key string) err
 	if err == nil {
 		k.o.History.Evict(f, key)
 	}
-	return err
+	return k.unlessReplaced(f, err)
 }
 
 // ensure verifies the object of a local file, and uploads the file again if the object is lost or damaged. The key and

@@ -132,12 +132,21 @@ func (k *Keeper) uploadAll(
 			} else {
 				added = append(added, manifest.Upload{File: f, Object: o})
 			}
-			return err
+			return k.unlessReplaced(f, err)
 		})
 	}
 	err = g.Wait()
 	slices.SortFunc(added, func(a, b manifest.Upload) int { return cmp.Compare(a.Key, b.Key) })
 	return added, err
+}
+
+// unlessReplaced returns errTryAgain instead of the error of a transfer if its file has left the manifest meanwhile. A
+// merge, an erasure or retention can do that at any time.
+func (k *Keeper) unlessReplaced(f segments.FileMeta, err error) error {
+	if err != nil && k.o.History.Manifest().Index(f) < 0 {
+		return errTryAgain
+	}
+	return err
 }
 
 // upload writes a file to the store and verifies the object. If the local file is damaged, Repair replaces it.

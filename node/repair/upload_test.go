@@ -73,3 +73,22 @@ func TestUploadIsOvertaken(t *testing.T) {
 		}
 	})
 }
+
+// TestTransferIsOvertaken checks that a file is no problem if it is replaced while it waits for its transfer.
+func TestTransferIsOvertaken(t *testing.T) {
+	inBubble(t, func(t *testing.T, w *fixture) {
+		k, client := w.keeper(0, 0), cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
+		defer client.Close()
+		k.o.Objects = objectOptions(client)
+		replaced, bucket := w.files[2:4], w.log.Manifest().Bucket
+		w.compact(replaced)
+		w.build()
+		_, upload := k.uploadAll(t.Context(), bucket, replaced, map[segments.Hash]time.Time{})
+		evict := k.evict(t.Context(), replaced[0], bucket.Key(k.o.Objects.Cluster(), replaced[0]))
+		for task, err := range map[string]error{"upload": upload, "evict": evict} {
+			if k.noteProblem(task, err) {
+				t.Errorf("%s: %v", task, err)
+			}
+		}
+	})
+}
