@@ -117,6 +117,7 @@ func (r *rig) member(ctx context.Context, name string, release int) error {
 	o := client.ConsumeOptions{Group: client.GroupOptions{
 		Name: goGroup, Filters: []string{liveTopics + "**", orders, bad}, Slots: slots, KeyLevels: 3, Member: name,
 	}}
+	o.OnFailure = func(client.Input, error) {} // redeploy looks for the failure
 	return c.Consume(ctx, o, func(_ context.Context, in client.Input) ([]client.Message, error) {
 		if in.Topic == bad {
 			return nil, errors.New("the message is bad")
