@@ -87,7 +87,7 @@ type Node struct {
 	joinIndex uint64 // see SetJoinIndex
 	// previousEnd is the last index of the log at startup. Earlier runs applied no entry after this index.
 	previousEnd   uint64
-	leaderCommit  atomic.Uint64 // see inbox.leaderCommit
+	leaderCommit  leaderCommit
 	reconfiguring sync.Mutex    // held by reconfigure
 	answered      chan struct{} // closed when the committer has given its last result
 

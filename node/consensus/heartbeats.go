@@ -24,8 +24,24 @@ type inbox struct {
 	joinIndex uint64
 	unique    <-chan struct{}      // see Options.Unique
 	check     func(raft.RPC) error // see Node.checkHistory
-	// leaderCommit is the highest commit index that a leader has sent. It can be far beyond the end of this node's log.
-	leaderCommit *atomic.Uint64
+	// leaderCommit is where the inbox notes the commit indexes that it gets.
+	leaderCommit *leaderCommit
+}
+
+// leaderCommit is the highest commit index that a leader has sent since this node started. It leaves out the first
+// request of each leader: that one may have been made long ago, and have waited for a connection. The leader makes the
+// next request only after the answer.
+type leaderCommit struct {
+	index atomic.Uint64
+	term  uint64 // of the previous request
+}
+
+// note takes the commit index of a request. It isn't safe for concurrent use, but loading the index is.
+func (c *leaderCommit) note(q *raft.AppendEntriesRequest) {
+	if q.Term == c.term {
+		c.index.Store(max(c.index.Load(), q.LeaderCommitIndex))
+	}
+	c.term = q.Term
 }
 
 // newInbox returns an inbox. Raft must use inbox.terms as the stable store.
@@ -37,7 +53,7 @@ func newInbox(t *raftTransport, stable raft.StableStore, running func() *raft.Ra
 		running:       running,
 		check:         func(raft.RPC) error { return nil },
 		calls:         make(chan raft.RPC),
-		leaderCommit:  new(atomic.Uint64),
+		leaderCommit:  new(leaderCommit),
 	}
 }
 
@@ -88,7 +104,7 @@ func (in inbox) pass(call raft.RPC) {
 	}
 	if q, ok := call.Command.(*raft.AppendEntriesRequest); ok && q.LeaderCommitIndex > 0 {
 		// Heartbeats have no commit index.
-		in.leaderCommit.Store(max(in.leaderCommit.Load(), q.LeaderCommitIndex)) // only one goroutine gets here
+		in.leaderCommit.note(q) // only one goroutine gets here
 		in.holdings.record(q.RPCHeader, q.LeaderCommitIndex)
 		if verified := q.PrevLogEntry + uint64(len(q.Entries)); q.LeaderCommitIndex > verified {
 			limited := *q

@@ -126,18 +126,27 @@ func TestCommitOnlyVerified(t *testing.T) {
 	})
 }
 
-// TestLeaderCommitNeverFalls checks that neither a heartbeat nor a former leader lowers the index that a
-// starting node must reach.
-func TestLeaderCommitNeverFalls(t *testing.T) {
+// TestLeaderCommit checks the index that a starting node must reach.
+func TestLeaderCommit(t *testing.T) {
 	_, network := raft.NewInmemTransport("follower")
 	in := newInbox(newRaftTransport(network), raft.NewInmemStore(), func() *raft.Raft { return nil })
-	in.calls = make(chan raft.RPC, 3)
-	for _, q := range []*raft.AppendEntriesRequest{
-		{Term: 2, LeaderCommitIndex: 900}, {Term: 2}, {Term: 1, LeaderCommitIndex: 100},
+	in.calls = make(chan raft.RPC, 1)
+	for _, step := range []struct {
+		what               string
+		term, commit, want uint64
+	}{
+		{"a heartbeat", 1, 0, 0},
+		{"a request that may be older than the node", 1, 100, 0},
+		{"such a request of the next leader", 2, 200, 0},
+		{"the request that follows the answer", 2, 900, 900},
+		{"a heartbeat", 2, 0, 900},
+		{"a former leader", 1, 100, 900},
+		{"the former leader again", 1, 100, 900},
 	} {
-		in.pass(raft.RPC{Command: q})
-		if got := in.leaderCommit.Load(); got != 900 {
-			t.Errorf("after term %d with commit index %d: got %d, want 900", q.Term, q.LeaderCommitIndex, got)
+		in.pass(raft.RPC{Command: &raft.AppendEntriesRequest{Term: step.term, LeaderCommitIndex: step.commit}})
+		<-in.calls
+		if got := in.leaderCommit.index.Load(); got != step.want {
+			t.Errorf("after %s: got %d, want %d", step.what, got, step.want)
 		}
 	}
 }

@@ -37,9 +37,9 @@ func (n *Node) HasLog() bool { return n.Progress().Last > 0 }
 // CommitIndex returns the index of the newest committed entry that has arrived on this node.
 func (n *Node) CommitIndex() uint64 { return n.Progress().Commit }
 
-// LeaderCommit returns the highest commit index that a leader has sent. It can be far beyond the end of this node's
-// log.
-func (n *Node) LeaderCommit() uint64 { return n.leaderCommit.Load() }
+// LeaderCommit returns the highest commit index that a leader is known to have had since this node started, or 0. It
+// can be far beyond the end of this node's log.
+func (n *Node) LeaderCommit() uint64 { return n.leaderCommit.index.Load() }
 
 // Elected returns the node that Raft takes for the leader, or "". Unlike Leader, it doesn't wait for a takeover.
 func (n *Node) Elected() raft.ServerID {

@@ -167,11 +167,11 @@ func (r *Replica) catchUp(ctx context.Context) error {
 		if r.raft.Elected() == "" || !r.raft.AppliedAll() || r.replayed.Err() == nil {
 			continue
 		}
-		if time.Since(goalTime) > catchUpLag {
+		if goal == 0 || time.Since(goalTime) > catchUpLag {
 			goal = r.raft.LeaderCommit()
 			goalTime = time.Now()
 		}
-		if commit >= goal && !r.files.Progressing() && !r.raft.Passive() {
+		if goal > 0 && commit >= goal && !r.files.Progressing() && !r.raft.Passive() {
 			r.setCaughtUp()
 		}
 	}
