@@ -85,6 +85,50 @@ func TestHistoryAgainstModel(t *testing.T) {
 	}
 }
 
+// TestHistoryBesideExpiredTopics reads a range in which a subtree had no topics. That retention has emptied the subtree
+// is no gap, although the read can't close its spans, because another topic has lost messages around its end.
+func TestHistoryBesideExpiredTopics(t *testing.T) {
+	t.Parallel()
+	p := newPast(t, 0, nil)
+	p.Publish("x", "a/early", "b/1", "k/0", "b/1", "k/0", "a/late", "k/0")
+	newest := func() uint64 {
+		if files := p.Catalog().Files(); len(files) > 0 {
+			return files[len(files)-1].First
+		}
+		return 0
+	}
+	for newest() <= 7 {
+		p.Publish(strings.Repeat("x", 6000), "b/2")
+	}
+	id := func(name string) uint32 {
+		id, _ := p.Stream().Source().Topics.Lookup(name)
+		return id
+	}
+	p.propose(raftfsm.TrimTopics{Rule: pastKept, Points: []retention.TopicPoint{{ID: id("k/0"), Seq: 6}}})
+	for _, command := range []any{
+		raftfsm.Trim{Points: []raftfsm.RulePoint{{Rule: pastTrimmed, Seq: newest()}}},
+		raftfsm.Forget{Topics: []uint32{id("a/early"), id("a/late")}},
+	} {
+		if !p.propose(command) {
+			t.Fatalf("%T was rejected", command)
+		}
+		for _, c := range []struct {
+			from  client.Start
+			until uint64
+			gap   bool
+		}{
+			{client.AfterSeq(1), 4, false}, {client.First(), 4, false}, {client.First(), 6, false},
+			{client.AfterSeq(0), 4, true}, {client.AfterSeq(1), 6, true},
+		} {
+			var r result
+			p.subscribe(&r, client.SubscribeOptions{Filters: []string{"**"}, From: c.from, Until: client.AtSeq(c.until)})
+			if c.gap != errors.Is(r.err, client.ErrExpired) || !c.gap && !slices.Equal(r.seqs, []uint64{2, 4}) {
+				t.Errorf("after %T, the read from %v to %d has %v and the error %v", command, c.from, c.until, r.seqs, r.err)
+			}
+		}
+	}
+}
+
 func newPast(t *testing.T, seed uint64, seen map[string]int) *past {
 	p := &past{rig: newRig(t, true), Rand: rand.New(rand.NewPCG(seed, 1)), born: map[string]uint64{}, seen: seen}
 	p.kept = map[string]bool{}

@@ -212,16 +212,18 @@ func (s *Subscription) hidden(gone *retention.Deletions, d Deleted) bool {
 	return d.Last < point
 }
 
-// explainsNothing reports whether no matching topic is older than a trim point. Before an exact end, the client could
-// take such a point for a gap.
+// explainsNothing reports whether a trim point can't have deleted a message that a subscription with an exact end asks
+// for. The client could take such a point for a gap.
 func (s *Subscription) explainsNothing(p retention.TrimPoint) bool {
 	covered, err := topic.ParseFilters(p.Filter)
 	if err != nil || p.Filter == retention.WholeStream {
 		return false
 	}
-	names := s.source.Topics.View()
+	stats := s.stream.topicsAt(s.cursor.TrimPoints()).stats
+	names := s.source.Topics.View() // after the stats, so that it shows whether they lack a forgotten topic
 	for id := range names.Matching(covered) {
-		if names.First(id) < p.Seq && s.filters.Match(names.Name(id)) {
+		began := names.First(id) < p.Seq && names.First(id) <= s.Until
+		if began && id < stats.Len() && stats.At(id).LastSeq > s.After && s.filters.Match(names.Name(id)) {
 			return false
 		}
 	}
@@ -230,11 +232,12 @@ func (s *Subscription) explainsNothing(p retention.TrimPoint) bool {
 
 // mayLackForgotten reports whether a forgotten topic under a trim point may have had a message for the subscriber.
 func (s *Subscription) mayLackForgotten(gone *retention.Deletions, p retention.TrimPoint) bool {
-	reaches := func(filter string) bool {
-		return filter != "" && gone.ExpiredEnds().Reach(topic.Root(filter)) > s.After+1
+	if gone.ExpiredEnds().Reach(p.Name()) <= s.After+1 {
+		return false
 	}
-	return reaches(p.Filter) &&
-		slices.ContainsFunc(s.Filters, func(own string) bool { return reaches(topic.Intersect(own, p.Filter)) })
+	return slices.ContainsFunc(gone.ExpiredSince(s.After), func(n *retention.Notice) bool {
+		return n.First <= s.Until && n.Overlaps(p.Filter) && len(s.notices.audience.Expired(n)) > 0
+	})
 }
 
 // straddling caches a result of straddlesEnd.

@@ -71,8 +71,8 @@ func TestHeldReaderLearnsOfExpiry(t *testing.T) {
 func TestMayLackForgotten(t *testing.T) {
 	gone := new(retention.Deletions).WithExpired([]retention.Deleted{{Name: "app/rare/1", First: 5, Last: 5}}, nil)
 	for filter, want := range map[string]bool{"*/log": false, "sys/**": false, "*/rare/*": true, "app/rare/1": true} {
-		var s Subscription
-		s.Filters = []string{filter}
+		filters, _ := topic.ParseFilters(filter)
+		s := Subscription{Until: 7, notices: notices{audience: &retention.Audience{Filters: filters}}}
 		if got := s.mayLackForgotten(gone, retention.TrimPoint{Filter: "app/**", Seq: 9}); got != want {
 			t.Errorf("%s: got %v, want %v", filter, got, want)
 		}
