@@ -26,7 +26,7 @@ type Allowance struct {
 	reader  *budget.Reader // nil unless the read is for a slot of a member
 	// throttled names the quota that holds the read back, or is "".
 	throttled string
-	permit    *permit   // between BeginRead and EndRead
+	permit    *permit   // between beginRead and endRead
 	began     time.Time // see stopClock
 }
 
@@ -105,9 +105,9 @@ func (a *Allowance) Admit(ctx context.Context, bytes int64) error {
 
 type singleAnswerKey struct{}
 
-// WithSingleAnswer marks the reads of a call that can't send keep-alives. They are refused if a quota
+// withSingleAnswer marks the reads of a call that can't send keep-alives. They are refused if a quota
 // would hold them for long.
-func WithSingleAnswer(ctx context.Context) context.Context {
+func withSingleAnswer(ctx context.Context) context.Context {
 	return context.WithValue(ctx, singleAnswerKey{}, true)
 }
 
@@ -164,20 +164,20 @@ func (a *Allowance) readRate() (lowest uint64) {
 // Team returns the ID of the token's team. The limiter queues by team, because a team can create more tokens.
 func (a *Allowance) Team() access.ID { return a.node.policy().Team(a.token).ID }
 
-// SearchBytes is what a search pays in advance, so that the searches of one token take turns.
-const SearchBytes = defaultBatchBytes
+// searchBytes is what a search pays in advance, so that the searches of one token take turns.
+const searchBytes = defaultBatchBytes
 
 // Search admits a read that sends no response before it has finished. It waits only briefly for the quota.
 // Call done after the read.
 func (a *Allowance) Search(ctx context.Context) (done func(examined int64), err error) {
-	if err := a.Admit(ctx, SearchBytes); err != nil {
+	if err := a.Admit(ctx, searchBytes); err != nil {
 		return nil, err
 	}
-	return func(examined int64) { a.EndRead(ctx); a.Charge(examined - SearchBytes) }, a.BeginRead(ctx, false)
+	return func(examined int64) { a.endRead(ctx); a.Charge(examined - searchBytes) }, a.beginRead(ctx, false)
 }
 
-// BeginRead waits until the team may read old messages; see Limiter.acquire. Call EndRead afterwards.
-func (a *Allowance) BeginRead(ctx context.Context, unhurried bool) (err error) {
+// beginRead waits until the team may read old messages; see Limiter.acquire. Call endRead afterwards.
+func (a *Allowance) beginRead(ctx context.Context, unhurried bool) (err error) {
 	a.permit, err = a.node.Recoveries.acquire(ctx, a.Team(), unhurried)
 	a.began = time.Now()
 	return err
@@ -191,7 +191,7 @@ func (a *Allowance) owner(ctx context.Context) segments.Owner {
 	}}
 }
 
-// stopClock counts the time since BeginRead for the team, unless it has done that already.
+// stopClock counts the time since beginRead for the team, unless it has done that already.
 func (a *Allowance) stopClock(ctx context.Context) {
 	if !a.began.IsZero() {
 		budget.From(ctx).Spent(min(time.Since(a.began), maxRenewal))
@@ -199,11 +199,11 @@ func (a *Allowance) stopClock(ctx context.Context) {
 	}
 }
 
-// ForgetClock keeps the time since BeginRead from being counted, for a caller that counts it itself.
+// ForgetClock keeps the time since beginRead from being counted, for a caller that counts it itself.
 func (a *Allowance) ForgetClock() { a.began = time.Time{} }
 
-// EndRead ends what BeginRead has begun, if anything.
-func (a *Allowance) EndRead(ctx context.Context) {
+// endRead ends what beginRead has begun, if anything.
+func (a *Allowance) endRead(ctx context.Context) {
 	a.stopClock(ctx)
 	a.permit.release()
 	a.permit = nil

@@ -47,6 +47,8 @@ type Client interface {
 	// CheckFilters returns an error unless the client may read what the filters match. Otherwise it makes the call hold
 	// their FiltersBytes.
 	CheckFilters(ctx context.Context, filters []string) error
+	// CheckValid returns an error if the client's credentials are no longer valid.
+	CheckValid() error
 	// UseHold returns the hold that a request names, or nil.
 	UseHold(context.Context, *api.SubscribeRequest) (*subscription.Hold, error)
 	// Passed returns the value of api.Opened.Passed. The slot may be nil.

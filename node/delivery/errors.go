@@ -1,10 +1,22 @@
 package delivery
 
 import (
+	"errors"
 	"fmt"
 
 	"chorale/internal/verify"
 )
+
+// ErrEnough ends a read early, if the function that takes the responses returns it.
+var ErrEnough = errors.New("no more frames are needed")
+
+// UnlessEnough returns nil for ErrEnough, and other errors as they are.
+func UnlessEnough(err error) error {
+	if errors.Is(err, ErrEnough) {
+		return nil
+	}
+	return err
+}
 
 // GapError ends a read that has reached a gap which its request doesn't allow.
 type GapError struct{ Gap verify.Expired }
@@ -18,11 +30,17 @@ func (e *GapError) Error() string {
 }
 
 // DamageError ends a read whose messages don't pass verification.
-type DamageError struct{ Reason string }
+type DamageError struct{ Text string }
 
-func (e *DamageError) Error() string {
-	return "this node read wrong data: " + e.Reason + "; resume on another node"
+func (e *DamageError) Error() string { return e.Text }
+
+// NoMessageError says that Get has found no message. Gap is nil unless retention may have removed one.
+type NoMessageError struct {
+	Text string
+	Gap  *verify.Expired
 }
+
+func (e *NoMessageError) Error() string { return e.Text }
 
 // WhereError refuses the predicate of a search.
 type WhereError struct{ Reason string }

@@ -53,7 +53,7 @@ func (a *Allowance) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 	d.sub = sub
 	d.allowStale = q.AllowStale
 	defer d.setRecovering(false)
-	opened := n.Opened(sub)
+	opened := n.opened(sub)
 	opened.Passed, err = a.client.Passed(ctx, q.Slot)
 	if err != nil {
 		return err
@@ -169,8 +169,8 @@ func momentOf(m *api.Moment) *subscription.Moment {
 	return &subscription.Moment{}
 }
 
-// Opened describes where a subscription begins and ends.
-func (n *Node) Opened(sub *subscription.Subscription) *api.Opened {
+// opened describes where a subscription begins and ends.
+func (n *Node) opened(sub *subscription.Subscription) *api.Opened {
 	return &api.Opened{
 		ClusterId: n.Cluster(),
 		NodeId:    string(n.Replica.ID()),

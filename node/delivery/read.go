@@ -36,11 +36,11 @@ func (n *Node) Read(ctx context.Context, c Client, q *api.ReadRequest, send func
 	if q.Backward {
 		return n.readBackward(ctx, c, q, send)
 	}
-	return n.ReadInBatches(ctx, c, q, readBatchBytes, send)
+	return n.readInBatches(ctx, c, q, readBatchBytes, send)
 }
 
-// ReadInBatches reads forwards, in batches of the given size.
-func (n *Node) ReadInBatches(
+// readInBatches reads forwards, in batches of the given size.
+func (n *Node) readInBatches(
 	ctx context.Context, c Client, q *api.ReadRequest, bytes int, send func(*api.ReadResponse) error,
 ) (err error) {
 	if q.Where != "" {
@@ -194,7 +194,7 @@ func (r *reader) decode(f *api.Frame) error {
 	v := r.verifier
 	records, _, bad := v.Accept(f)
 	if bad != nil {
-		return &DamageError{Reason: bad.Reason}
+		return &DamageError{"this node read wrong data: " + bad.Reason + "; resume on another node"}
 	}
 	if err := r.call.Resize(&r.held, v.Topics().Bytes()); err != nil {
 		return err
@@ -292,17 +292,17 @@ func (r *reader) messages(records []byte) (out []*api.Delivery) {
 	return out
 }
 
-// decodeRecords calls DecodeRecord for each of the padded records.
+// decodeRecords calls decodeRecord for each of the padded records.
 func decodeRecords(records []byte, topics verify.Topics, text bool) (out []*api.Delivery) {
 	for record := range message.Records(records) {
-		out = append(out, DecodeRecord(record, topics.Name(record.Topic()), text))
+		out = append(out, decodeRecord(record, topics.Name(record.Topic()), text))
 	}
 	return out
 }
 
-// DecodeRecord returns a copy of a record. If text is true, a payload or header value that is valid UTF-8 goes into the
+// decodeRecord returns a copy of a record. If text is true, a payload or header value that is valid UTF-8 goes into the
 // Text field instead of the bytes field.
-func DecodeRecord(r message.Record, name string, text bool) *api.Delivery {
+func decodeRecord(r message.Record, name string, text bool) *api.Delivery {
 	split := func(b []byte, text bool) (string, []byte) {
 		if text && utf8.Valid(b) {
 			return string(b), nil

@@ -42,6 +42,7 @@ type root struct{}
 func (root) Token() *access.Token                                     { return access.Root }
 func (root) Name() (who, address string)                              { return "root", "" }
 func (root) CheckFilters(context.Context, []string) error             { return nil }
+func (root) CheckValid() error                                        { return nil }
 func (root) Passed(context.Context, *api.Slot) (*api.Passed, error)   { return nil, nil }
 func (root) ReportHandled(context.Context, *api.ReportHandledRequest) {}
 

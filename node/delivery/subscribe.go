@@ -125,7 +125,7 @@ func (d *stream) run(ctx context.Context) error {
 		if recovering {
 			d.progress.Begin(api.SubscriptionStatus_QUEUED)
 			d.queued.Store(true)
-			err := d.allowed.BeginRead(ctx, d.allowed.readRate() > 0)
+			err := d.allowed.beginRead(ctx, d.allowed.readRate() > 0)
 			d.queued.Store(false)
 			if err != nil {
 				return err
@@ -147,7 +147,7 @@ func (d *stream) run(ctx context.Context) error {
 		d.allowed.reader.End()
 		d.progress.Sent(count, frame.ScannedSeq)
 		frame.Release()
-		d.allowed.EndRead(ctx)
+		d.allowed.endRead(ctx)
 		switch {
 		case sendErr != nil:
 			return sendErr
@@ -322,7 +322,7 @@ func (d *stream) awaitRoom(ctx context.Context) error {
 	if d.call.TryReserve() {
 		return nil
 	}
-	d.allowed.EndRead(ctx)
+	d.allowed.endRead(ctx)
 	d.progress.Begin(api.SubscriptionStatus_SENDING)
 	for {
 		untilDue, cancel := context.WithDeadline(ctx, d.due)

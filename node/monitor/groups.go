@@ -70,16 +70,6 @@ type watchedGroup struct {
 	warned    time.Time
 }
 
-// LagGroup returns what a lag.Survey needs to know of a group.
-func LagGroup(g groups.Group, slots []groups.Slot) lag.Group {
-	out := lag.Group{Name: g.Name, Filters: g.Filters, KeyLevels: g.KeyLevels, Slots: make([]lag.Slot, len(slots))}
-	out.Passed = g.Passed(slots...)
-	for i, s := range slots {
-		out.Slots[i] = lag.Slot{Position: s.Position, Moved: s.Moved}
-	}
-	return out
-}
-
 // Run measures until ctx ends. On all nodes, it also sweeps the measurer.
 func (w *GroupWatch) Run(ctx context.Context) {
 	swept := time.Now()
@@ -170,7 +160,7 @@ func (w *GroupWatch) measure(ctx context.Context, survey *lag.Survey, name strin
 	if letters, err := w.Groups().Letters(name); err == nil {
 		g.letters = letters
 	}
-	measured := LagGroup(*g.group, g.slots)
+	measured := lag.GroupOf(*g.group, g.slots)
 	lags, err := survey.Measure(ctx, measured, nil)
 	if err == nil {
 		g.idle, g.idleUntil = w.findIdle(g, measured, lags, survey.End()), survey.End()

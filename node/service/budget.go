@@ -18,8 +18,6 @@ const (
 	freeLevels = 64
 	// reportCost is the processor time for a call that describes the node or the cluster.
 	reportCost = 5 * time.Millisecond
-	// listedTopicBytes is the memory for one topic of a listing.
-	listedTopicBytes = 64
 	// publishStreamBytes is the memory for the queue of a publish stream, and for its second goroutine.
 	publishStreamBytes = 8*maxPending + 8<<10
 )

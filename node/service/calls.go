@@ -16,7 +16,7 @@ var (
 	Subscribe = streaming("Subscribe", users, movesMessages|allowsStale, (*Caller).subscribe)
 	Send      = unary("Send", publishers, movesMessages, (*Caller).send)
 	Read      = streaming("Read", users, movesMessages|allowsStale, (*Caller).read)
-	Get       = unary("Get", users, movesMessages|allowsStale, (*Caller).getLatest)
+	Get       = unary("Get", users, movesMessages|allowsStale, (*Caller).get)
 
 	ReportHandled = unary("ReportHandled", users, allowsStale, (*Caller).reportHandled)
 

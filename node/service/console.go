@@ -163,7 +163,7 @@ func (s *Caller) listSubscriptions(
 func (s *Caller) browseTopics(
 	ctx context.Context, q *api.BrowseTopicsRequest,
 ) (_ *api.BrowseTopicsResponse, err error) {
-	if err := s.ready(); err != nil && !s.replica.CaughtUp() {
+	if err := s.caughtUp(); err != nil {
 		return nil, err
 	}
 	q.Limit, err = checkList(q.Search, q.Limit)
@@ -247,7 +247,7 @@ func (p *pacedTopics) At(id uint32) (replica.Topic, bool) {
 // getLayout handles GetLayout. The measurement continues even if the caller gives up, so a later call can
 // use the result. If it fails, the layout has no waste: an operator needs the layout most when a file is damaged.
 func (s *Caller) getLayout(ctx context.Context, q *api.GetLayoutRequest) (*api.Layout, error) {
-	if err := s.ready(); err != nil && !s.replica.CaughtUp() {
+	if err := s.caughtUp(); err != nil {
 		return nil, err
 	}
 	result := s.console.layouts.DoChan("", func() (_ any, err error) {

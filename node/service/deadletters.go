@@ -10,6 +10,7 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/node/budget"
+	"chorale/node/delivery"
 	"chorale/node/groups"
 
 	"google.golang.org/protobuf/proto"
@@ -68,7 +69,7 @@ func (s *Caller) letterReader(stopAtLoss bool) groups.Reader {
 			}
 			for _, d := range r.Messages {
 				if d.Seq > through {
-					return errEnough
+					return delivery.ErrEnough
 				}
 				if err := allowed.Take(ctx, int64(proto.Size(d)), ctx.Err); err != nil {
 					return err
@@ -78,14 +79,11 @@ func (s *Caller) letterReader(stopAtLoss bool) groups.Reader {
 				}
 			}
 			if r.ScannedSeq >= through {
-				return errEnough
+				return delivery.ErrEnough
 			}
 			return nil
 		}))
-		if errors.Is(err, errEnough) {
-			return nil
-		}
-		return err
+		return delivery.UnlessEnough(err)
 	}
 	return groups.Reader{Write: s.writeUnit, Allowed: s.mayRead, Scan: scan, End: s.replica.State().End()}
 }

@@ -10,6 +10,7 @@ import (
 	"chorale/api"
 	"chorale/internal/topic"
 	"chorale/node/budget"
+	"chorale/node/groups/lag"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )
@@ -49,7 +50,7 @@ func (s *Caller) previewDeletion(
 		return nil, err
 	}
 	out := &api.PreviewDeletionResponse{
-		Seq: v.End, Topics: v.Topics, Messages: amount(v.Messages), Bytes: amount(v.Bytes), Examples: v.Examples,
+		Seq: v.End, Topics: v.Topics, Messages: lag.DescribeAmount(v.Messages), Bytes: lag.DescribeAmount(v.Bytes), Examples: v.Examples,
 	}
 	if v.Topics == 0 {
 		out.Warning = s.deletionWarning(q.Filter)

@@ -8,16 +8,12 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/verify"
 	"chorale/node/budget"
 	"chorale/node/groups"
 	"chorale/node/groups/lag"
 	"chorale/node/holds"
-	"chorale/node/monitor"
 	"chorale/node/quota"
 	"chorale/node/replica"
-
-	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 const (
@@ -86,7 +82,7 @@ func (v *surveyor) addLag(ctx context.Context, g groups.Group, slots []groups.Sl
 		out.LagError = err.Error()
 		return nil
 	}
-	lags, err := v.Measure(ctx, monitor.LagGroup(g, slots), v.admit(ctx, g.Filters))
+	lags, err := v.Measure(ctx, lag.GroupOf(g, slots), v.admit(ctx, g.Filters))
 	if errors.Is(err, quota.ErrExceeded) {
 		out.LagError = err.Error()
 		return nil
@@ -94,9 +90,9 @@ func (v *surveyor) addLag(ctx context.Context, g groups.Group, slots []groups.Sl
 		return err
 	}
 	for i, l := range lags {
-		out.Slots[i].Lag = describeLag(l)
+		out.Slots[i].Lag = l.Describe()
 	}
-	out.Lag = describeLag(lag.Total(lags))
+	out.Lag = lag.Total(lags).Describe()
 	if len(out.Members) == 0 && g.HandlesDeletions() {
 		out.Lag.Deletions, err = v.deletionsAwaiting(g.Name)
 	}
@@ -118,26 +114,6 @@ func (v *surveyor) deletionsAwaiting(group string) (uint64, error) {
 		}
 	}
 	return uint64(v.awaited[group]), nil
-}
-
-func describeLag(l lag.Lag) *api.Lag {
-	millis := func(d time.Duration) *durationpb.Duration { return durationpb.New(d.Truncate(time.Millisecond)) }
-	out := &api.Lag{
-		Messages: amount(l.Messages), Age: millis(l.Age), AgeEstimated: l.AgeEstimated,
-		OldestSeq: l.Oldest, Stalled: millis(l.Stalled), Policy: l.Policy,
-	}
-	if l.Expires {
-		out.ExpiresIn = millis(l.ExpiresIn)
-	}
-	switch {
-	case l.Loss == lag.CertainLoss:
-		out.Loss = api.Lag_CERTAIN
-	case l.Loss == lag.PossibleLoss:
-		out.Loss = api.Lag_POSSIBLE
-	case l.Soon:
-		out.Loss = api.Lag_SOON
-	}
-	return out
 }
 
 func (s *Caller) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*api.PreviewSeekResponse, error) {
@@ -162,39 +138,17 @@ func (s *Caller) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*api
 	if err := cmp.Or(s.mayRead(g), g.CheckSeek(true, filters)); err != nil {
 		return nil, err
 	}
-	before, after := monitor.LagGroup(g, slots), monitor.LagGroup(g, slots)
-	after.Passed = nil
-	if filters != nil {
-		after.Filters = filters
+	if filters == nil {
+		filters = g.Filters
 	}
-	start, err := s.findStart(ctx, after.Filters, q.Start)
+	start, err := s.delivery.FindStart(ctx, reading{s}, filters, q.Start)
 	if err != nil {
 		return nil, err
-	}
-	passed := verify.NewPassed(before.Passed).Highest()
-	var old, next []uint64
-	for i, slot := range slots {
-		after.Slots[i].Position = start
-		old, next = append(old, max(slot.Position.Seq, passed)), append(next, max(start.Seq, start.Latest))
 	}
 	v, err := s.survey(ctx, true)
 	if err != nil {
 		return nil, err
 	}
 	defer v.end(ctx)
-	skipped, err := v.Count(ctx, before, "", next, v.admit(ctx, before.Filters))
-	if err != nil {
-		return nil, err
-	}
-	if start.Latest > 0 { // the latest values among them are still delivered
-		skipped.Low = 0
-	}
-	repeated, err := v.Count(ctx, after, "", old, v.admit(ctx, after.Filters))
-	if err != nil {
-		return nil, err
-	}
-	if passed > 0 { // only some of the messages up to there are handled
-		repeated.Low = 0
-	}
-	return &api.PreviewSeekResponse{Skipped: amount(skipped), Repeated: amount(repeated)}, nil
+	return v.PreviewSeek(ctx, lag.GroupOf(g, slots), filters, start, v.admit)
 }

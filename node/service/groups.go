@@ -142,21 +142,8 @@ func (s *Caller) ensureGroup(ctx context.Context, c groups.Config, start *api.Gr
 		if err := budget.Pay(ctx, time.Duration(c.Slots)*slotCost); err != nil {
 			return verify.Position{}, err
 		}
-		return s.findStart(ctx, c.Filters, start)
+		return s.delivery.FindStart(ctx, reading{s}, c.Filters, start)
 	})
-}
-
-// findStart returns the first position of a subscription that begins at start.
-func (s *Caller) findStart(ctx context.Context, filters []string, start *api.GroupStart) (verify.Position, error) {
-	var text string
-	err := s.read(delivery.WithSingleAnswer(ctx), start.Read(filters), func(r *api.ReadResponse) error {
-		text = r.Position
-		return errEnough
-	})
-	if !errors.Is(err, errEnough) {
-		return verify.Position{}, err
-	}
-	return verify.ParsePosition(text)
 }
 
 func (s *Caller) seekGroup(ctx context.Context, q *api.SeekGroupRequest) (*api.Group, error) {
@@ -176,7 +163,9 @@ func (s *Caller) seekGroup(ctx context.Context, q *api.SeekGroupRequest) (*api.G
 	}
 	var start func(groups.Group) (verify.Position, error)
 	if q.Start != nil {
-		start = func(g groups.Group) (verify.Position, error) { return s.findStart(ctx, g.Filters, q.Start) }
+		start = func(g groups.Group) (verify.Position, error) {
+			return s.delivery.FindStart(ctx, reading{s}, g.Filters, q.Start)
+		}
 	}
 	if err := s.groups.Seek(ctx, s.writeUnit, s.mayRead, q.Name, filters, start); err != nil {
 		return nil, uncertain(err)
@@ -274,7 +263,7 @@ func (s *Caller) listGroups(
 	if err := budget.Pay(ctx, cost); err != nil {
 		return err
 	}
-	if err := budget.From(ctx).Hold(int64(len(names)) * listedTopicBytes); err != nil {
+	if err := budget.From(ctx).Hold(int64(len(names)) * delivery.ListedBytes); err != nil {
 		return err
 	}
 	v, err := s.survey(ctx, q.Lag)

@@ -18,7 +18,6 @@ import (
 	"chorale/node/groups"
 	"chorale/node/groups/lag"
 	"chorale/node/holds"
-	"chorale/node/monitor"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )
@@ -126,7 +125,7 @@ func (s *Caller) harmsOf(ctx context.Context, r removal) ([]*api.Harm, error) {
 			return nil, err
 		}
 		p := party{api.Harm_GROUP, name, s.seesGroup(name)}
-		a.addUnread(limited, p, monitor.LagGroup(g, slots), "hasn't handled %s of them")
+		a.addUnread(limited, p, lag.GroupOf(g, slots), "hasn't handled %s of them")
 		a.addLetters(limited, p, state, g)
 	}
 	a.addIncoming(state)
@@ -165,11 +164,11 @@ func (a *assessment) addUnread(ctx context.Context, p party, g lag.Group, effect
 		return false
 	case a.replaces:
 		n.Low = 0
-		a.add(p, fmt.Sprintf(effect, fmt.Sprint("up to ", n.High)), amount(n))
+		a.add(p, fmt.Sprintf(effect, fmt.Sprint("up to ", n.High)), lag.DescribeAmount(n))
 	case n.Low != n.High:
-		a.add(p, fmt.Sprintf(effect, fmt.Sprint("about ", n.Estimate)), amount(n))
+		a.add(p, fmt.Sprintf(effect, fmt.Sprint("about ", n.Estimate)), lag.DescribeAmount(n))
 	default:
-		a.add(p, fmt.Sprintf(effect, fmt.Sprint(n.Estimate)), amount(n))
+		a.add(p, fmt.Sprintf(effect, fmt.Sprint(n.Estimate)), lag.DescribeAmount(n))
 	}
 	return true
 }

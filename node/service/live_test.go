@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/node/delivery"
 )
 
 // TestReadLive publishes between the start of a read and its first frame, which then has old and new messages.
@@ -25,7 +26,7 @@ func TestReadLive(t *testing.T) {
 			got = append(got, "live")
 		}
 		if response.ScannedSeq == 3 {
-			return errEnough
+			return delivery.ErrEnough
 		}
 		return nil
 	})

@@ -19,6 +19,8 @@ type reading struct{ s *Caller }
 func (r reading) Token() *access.Token        { return r.s.token }
 func (r reading) Name() (who, address string) { return r.s.who, r.s.address }
 
+func (r reading) CheckValid() error { return r.s.checkValid() }
+
 func (r reading) CheckFilters(ctx context.Context, filters []string) error {
 	return r.s.checkFilters(ctx, filters)
 }
@@ -57,13 +59,33 @@ func (s *Caller) read(ctx context.Context, q *api.ReadRequest, send func(*api.Re
 	return s.delivery.Read(ctx, reading{s}, q, send)
 }
 
-// errEnough ends a subscription early.
-var errEnough = errors.New("no more frames are needed")
+func (s *Caller) get(ctx context.Context, q *api.GetRequest) (*api.Delivery, error) {
+	return s.delivery.Get(ctx, reading{s}, q)
+}
+
+func (s *Caller) explain(ctx context.Context, q *api.SubscribeRequest, send func(*api.ExplainResponse) error) error {
+	return s.delivery.Explain(ctx, reading{s}, q, seesSizes(s.token), send)
+}
+
+func (s *Caller) listTopics(
+	ctx context.Context, q *api.ListTopicsRequest, send func(*api.ListTopicsResponse) error,
+) error {
+	if err := s.caughtUp(); err != nil {
+		return err
+	}
+	return s.delivery.ListTopics(ctx, reading{s}, q.Filters, send)
+}
 
 // readError converts an error of package delivery. It returns nil for all others.
 func readError(err error) error {
 	if e, ok := errors.AsType[*delivery.GapError](err); ok {
 		return newError(OutOfRange, api.ReasonExpired, e.Error(), verify.Details(e.Gap))
+	}
+	if e, ok := errors.AsType[*delivery.NoMessageError](err); ok {
+		if e.Gap == nil {
+			return newError(NotFound, "NO_MESSAGE", e.Text, nil)
+		}
+		return newError(OutOfRange, api.ReasonExpired, e.Text, verify.Details(*e.Gap))
 	}
 	if e, ok := errors.AsType[*delivery.DamageError](err); ok {
 		return newError(Damaged, "DAMAGED", e.Error(), nil)

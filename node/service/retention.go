@@ -11,6 +11,7 @@ import (
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/node/delivery"
+	"chorale/node/groups/lag"
 	"chorale/node/leader/expiry"
 	"chorale/node/replica"
 	"chorale/raftfsm"
@@ -66,7 +67,7 @@ func (s *Caller) previewRetention(
 	if err != nil {
 		return nil, err
 	}
-	out := &api.PreviewRetentionResponse{BeforeSeq: d.Before, Messages: amount(d.Messages), Bytes: amount(d.Bytes)}
+	out := &api.PreviewRetentionResponse{BeforeSeq: d.Before, Messages: lag.DescribeAmount(d.Messages), Bytes: lag.DescribeAmount(d.Bytes)}
 	out.Warning = s.policyWarning(rule)
 	r := removal{filter: rule.Filter, through: max(d.Before, 1) - 1, replaces: rule.KeepLast > 0}
 	out.Harms, err = s.harmsOf(ctx, r)

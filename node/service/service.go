@@ -167,6 +167,15 @@ func (s *core) ready() error {
 	return nil
 }
 
+// caughtUp is like ready, but passes once the node has caught up for the first time. Its lists are then complete, even
+// without a leader.
+func (s *core) caughtUp() error {
+	if s.replica.CaughtUp() {
+		return nil
+	}
+	return s.ready()
+}
+
 // readable is like ready, but needs no leader if the reader accepts outdated results.
 func (s *core) readable(allowStale bool) error {
 	if allowStale && s.replica.ServesStale() {

@@ -2,13 +2,10 @@ package service
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"chorale/api"
-	"chorale/internal/message"
 	"chorale/internal/topic"
-	"chorale/node/delivery"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )
@@ -29,7 +26,7 @@ func (s *Caller) trimSnapshots(ctx context.Context, q *api.TrimSnapshotsRequest)
 	if err := s.replica.Raft().CheckLeader(); err != nil {
 		return nil, err
 	}
-	last, err := s.prevOfNext(ctx, name, q.ThroughSeq)
+	last, err := s.delivery.PrevOfNext(ctx, reading{s}, name, q.ThroughSeq)
 	if err != nil || last == 0 {
 		return &api.TrimSnapshotsResponse{}, err
 	}
@@ -51,28 +48,4 @@ func (s *Caller) deleteSnapshots(ctx context.Context, name string) error {
 	c.AsOf = v.End
 	_, err = s.replica.AsLeader().Delete(ctx, c)
 	return err
-}
-
-// prevOfNext returns the seq of the message that precedes a topic's first message after a seq, or 0.
-func (s *Caller) prevOfNext(ctx context.Context, name string, after uint64) (prev uint64, err error) {
-	request := &api.SubscribeRequest{
-		Filters:       []string{name},
-		Start:         &api.SubscribeRequest_AfterSeq{AfterSeq: after},
-		UntilTip:      true,
-		MaxBatchBytes: delivery.MinBatchBytes,
-	}
-	err = s.subscribe(delivery.WithSingleAnswer(ctx), request, func(f *api.Frame) error {
-		for r := range message.Records(f.RecordBytes()) {
-			if err := r.Check(); err != nil {
-				return newError(Damaged, "DAMAGED", err.Error()+"; try again", nil)
-			}
-			prev = r.Prev()
-			return errEnough
-		}
-		return nil
-	})
-	if errors.Is(err, errEnough) {
-		err = nil
-	}
-	return prev, err
 }

@@ -1,25 +1,12 @@
 package service
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"slices"
 
 	"chorale/api"
-	"chorale/internal/topic"
-	"chorale/internal/verify"
-	"chorale/node/delivery"
 	"chorale/node/groups"
-	"chorale/node/groups/lag"
-	"chorale/node/monitor"
 	"chorale/node/replica"
-)
-
-const (
-	// namedSuspects limits the seqs in an error.
-	namedSuspects = 8
 )
 
 func (s *Caller) previewSkip(ctx context.Context, q *api.SkipRequest) (*api.SkipResponse, error) {
@@ -64,196 +51,17 @@ func describeObstacle(o groups.Obstacle, err error) (*api.SkipResponse, error) {
 	return out, nil
 }
 
-// inquiry finds what a request to skip refers to.
-type inquiry struct {
-	caller   *Caller
-	request  *api.SkipRequest
-	group    groups.Group
-	slots    []groups.Slot
-	measured lag.Group
-	lags     []lag.Lag
-	end      uint64
-}
-
 func (s *Caller) findObstacle(
 	ctx context.Context, q *api.SkipRequest, g groups.Group, slots []groups.Slot,
-) (o groups.Obstacle, err error) {
+) (groups.Obstacle, error) {
 	if err := s.mayRead(g); err != nil {
-		return o, err
+		return groups.Obstacle{}, err
 	}
 	v, err := s.survey(ctx, true)
 	if err != nil {
-		return o, err
+		return groups.Obstacle{}, err
 	}
 	defer v.end(ctx)
-	in := inquiry{caller: s, request: q, group: g, slots: slots, measured: monitor.LagGroup(g, slots), end: v.End()}
-	in.lags, err = v.Measure(ctx, in.measured, v.admit(ctx, g.Filters))
-	if err != nil {
-		return o, err
-	}
-	o, err = in.find(ctx)
-	o.Skip.End = cmp.Or(o.Skip.End, in.end)
-	return o, err
-}
-
-// find prefers what members have reported to what the node can see for itself.
-func (in inquiry) find(ctx context.Context) (groups.Obstacle, error) {
-	q := in.request
-	if o, ok := in.reported(); ok {
-		return o, nil
-	}
-	if gap := in.gap(q.Seq); len(gap.Slots) > 0 && (q.Gap || q.Seq == 0) {
-		return gap, nil
-	}
-	if q.Seq == 0 {
-		return in.unreported()
-	}
-	for _, skip := range slices.Backward(in.group.Skips) {
-		if in.means(skip.Seq, skip.GapThrough != 0, skip.Part) {
-			return groups.Obstacle{Skip: skip, Duplicate: true}, nil
-		}
-	}
-	if q.Gap || q.GetPart() != "" {
-		return in.nothing("is no longer held up at seq %d: see chorale groups show", q.Seq)
-	}
-	return in.unhandled(ctx, q.Seq)
-}
-
-func (in inquiry) nothing(format string, args ...any) (groups.Obstacle, error) {
-	return groups.Obstacle{}, fmt.Errorf("%w: %s %s", groups.ErrNothingToSkip, in.group.Name, fmt.Sprintf(format, args...))
-}
-
-// means reports whether the request refers to a failure or a skip. One that comes from a preview must match exactly.
-func (in inquiry) means(seq uint64, gap bool, part string) bool {
-	q := in.request
-	if q.Part != nil {
-		return q.Seq == seq && q.Gap == gap && *q.Part == part
-	}
-	return (q.Seq == 0 || q.Seq == seq) && (gap || !q.Gap)
-}
-
-// reported returns the oldest failure that the request refers to.
-func (in inquiry) reported() (o groups.Obstacle, ok bool) {
-	var oldest groups.Failure
-	for _, slot := range in.slots {
-		f := slot.Failure
-		if f.Seq != 0 && in.means(f.Seq, f.Gap, f.Part) && (!ok || f.Seq < oldest.Seq) {
-			oldest, ok = f, true
-		}
-	}
-	switch {
-	case !ok:
-		return o, false
-	case oldest.Gap:
-		o = in.gap(oldest.Seq)
-	default:
-		o.Slots = in.slotsAt(oldest.Seq)
-	}
-	o.Skip.Seq, o.Skip.Part, o.Topic, o.Reason = oldest.Seq, oldest.Part, oldest.Topic, oldest.Reason
-	return o, true
-}
-
-// slotsAt returns the slots that have failed at a seq. For a deletion, it adds all that have yet to get its event,
-// because a skip passes it in those too.
-func (in inquiry) slotsAt(seq uint64) (numbers []int) {
-	ahead := in.measured
-	ahead.Slots = make([]lag.Slot, len(in.slots))
-	for i, slot := range in.slots {
-		ahead.Slots[i].Position.Seq = max(slot.Position.Seq, seq-1)
-	}
-	events, _ := in.caller.replica.Lag().NextDeletions(ahead)
-	for i, slot := range in.slots {
-		if events[i] == seq || slot.Failure.Seq == seq && !slot.Failure.Gap {
-			numbers = append(numbers, i)
-		}
-	}
-	return numbers
-}
-
-// gap returns what has expired so far, with the slots that it holds up. The seq can be 0.
-func (in inquiry) gap(seq uint64) groups.Obstacle {
-	through := max(in.caller.replica.Lag().GapsThrough(in.measured), 1) // 0 would stand for a message
-	o := groups.Obstacle{Skip: groups.Skip{Seq: seq, GapThrough: through}}
-	if in.group.Kind == api.KindService {
-		o.Skip.Committed = in.slots[0].Position.Seq
-	}
-	for i, slot := range in.slots {
-		if slot.Failure.Gap || in.lags[i].Loss != lag.NoLoss {
-			o.Slots = append(o.Slots, i)
-			o.Skip.Seq = cmp.Or(o.Skip.Seq, slot.Position.Seq+1)
-		}
-		if slot.Failure.Gap && in.group.Kind == api.KindService { // it can also lack deleted or replaced inputs
-			o.Skip.GapThrough = max(o.Skip.GapThrough, slot.Failure.Seq)
-		}
-	}
-	return o
-}
-
-// unreported returns the error for a request without a seq, if nothing is known to hold up a slot. It doesn't guess,
-// because the next message of a slot that stands still may be a good one.
-func (in inquiry) unreported() (groups.Obstacle, error) {
-	var waiting []uint64
-	for _, l := range in.lags {
-		if l.Oldest != 0 {
-			waiting = append(waiting, l.Oldest)
-		}
-	}
-	if len(waiting) == 0 {
-		return in.nothing("isn't held up")
-	}
-	slices.Sort(waiting)
-	return in.nothing("has reported no failure. To skip a message anyway, name its seq; the next ones of its slots are %v",
-		waiting[:min(len(waiting), namedSuspects)])
-}
-
-// unhandled returns the message or the event with a seq, if the group has yet to handle it. A service handles its
-// inputs again in each replay, and can have some that other readers no longer see.
-func (in inquiry) unhandled(ctx context.Context, seq uint64) (o groups.Obstacle, err error) {
-	if seq > in.end {
-		return in.nothing("has no message with seq %d: the stream ends at %d", seq, in.end)
-	}
-	o.Skip.Seq = seq
-	o.Topic, err = in.topicOf(ctx, seq)
-	if err != nil {
-		return o, err
-	}
-	number := topic.SlotOf(o.Topic, len(in.slots), in.group.KeyLevels)
-	switch {
-	case in.group.Kind == api.KindService:
-	case o.Topic == "":
-		return in.event(seq)
-	case seq <= in.slots[number].Position.Seq || verify.NewPassed(in.measured.Passed).Has(o.Topic, seq):
-		return in.nothing("has already handled seq %d", seq)
-	}
-	o.Slots = []int{number}
-	return o, nil
-}
-
-// event returns the deletion with a seq, if a slot has yet to get it.
-func (in inquiry) event(seq uint64) (groups.Obstacle, error) {
-	o := groups.Obstacle{Skip: groups.Skip{Seq: seq}, Slots: in.slotsAt(seq), Reason: "it is the event of a deletion"}
-	if o.Slots == nil {
-		return in.nothing("has no message with seq %d: see chorale groups show", seq)
-	}
-	return o, nil
-}
-
-// topicOf returns the topic of the group's message with a seq, or "".
-func (in inquiry) topicOf(ctx context.Context, seq uint64) (name string, err error) {
-	q := &api.ReadRequest{
-		Filters: in.group.Filters, Start: &api.ReadRequest_AfterSeq{AfterSeq: seq - 1}, UntilSeq: seq, AllowGaps: true,
-	}
-	err = in.caller.read(delivery.WithSingleAnswer(ctx), q, func(r *api.ReadResponse) error {
-		if len(r.Messages) > 0 && r.Messages[0].Seq == seq {
-			name = r.Messages[0].Topic
-		}
-		if r.ScannedSeq >= seq {
-			return errEnough
-		}
-		return nil
-	})
-	if errors.Is(err, errEnough) {
-		err = nil
-	}
-	return name, err
+	topicOf := func(seq uint64) (string, error) { return s.delivery.TopicOf(ctx, reading{s}, g.Filters, seq) }
+	return v.FindObstacle(ctx, q, g, slots, v.admit(ctx, g.Filters), topicOf)
 }

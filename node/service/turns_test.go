@@ -100,11 +100,11 @@ func TestWorkEndsWithItsCaller(t *testing.T) {
 			sub := must(allowed.Open(ctx, &api.SubscribeRequest{Filters: all, UntilTip: true}, nil))
 			defer sub.Close()
 			*ctx.(leaving).looks = 0
-			return sub.Explain(func(recovery.Part) error { return errEnough })
+			return sub.Explain(func(recovery.Part) error { return delivery.ErrEnough })
 		},
 		"listing": func(ctx context.Context, allowed *delivery.Allowance) error {
 			*ctx.(leaving).looks = 3
-			_, err := r.root.sortedTopics(ctx, allowed, all)
+			_, err := allowed.SortedTopics(ctx)
 			return err
 		},
 	} {

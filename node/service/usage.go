@@ -17,7 +17,7 @@ import (
 const operatorsTeam, revokedTeams = "(operators)", "(revoked)"
 
 func (s *Caller) listUsage(context.Context, *api.ListUsageRequest) (*api.ListUsageResponse, error) {
-	if err := s.ready(); err != nil && !s.replica.CaughtUp() {
+	if err := s.caughtUp(); err != nil {
 		return nil, err
 	}
 	out, p := new(api.ListUsageResponse), s.policy()

@@ -15,6 +15,7 @@ import (
 	"chorale/api"
 	"chorale/internal/message"
 	"chorale/node/budget"
+	"chorale/node/delivery"
 	"chorale/node/service/servicetest"
 	"chorale/node/status"
 
@@ -36,7 +37,7 @@ func TestUsageOfTheNode(t *testing.T) {
 		team.identify(ctx)
 		budget.From(ctx).Spent(5 * time.Second)
 		for q := (&api.ReadRequest{Filters: []string{"a"}, Where: "true"}); ctx.Err() == nil; {
-			_ = Read.Do(ctx, team, q, func(*api.ReadResponse) error { return errEnough })
+			_ = Read.Do(ctx, team, q, func(*api.ReadResponse) error { return delivery.ErrEnough })
 		}
 	}
 	var searching sync.WaitGroup

@@ -11,7 +11,10 @@ import (
 	"chorale/api"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
+	"chorale/node/groups"
 	"chorale/segments"
+
+	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 // Group is what a measurement needs to know of a consumer group.
@@ -21,6 +24,16 @@ type Group struct {
 	KeyLevels int
 	Slots     []Slot
 	Passed    *api.Passed // what doesn't count although it is after a position; can be nil
+}
+
+// GroupOf returns the Group for a stored group.
+func GroupOf(g groups.Group, slots []groups.Slot) Group {
+	out := Group{Name: g.Name, Filters: g.Filters, KeyLevels: g.KeyLevels, Slots: make([]Slot, len(slots))}
+	out.Passed = g.Passed(slots...)
+	for i, s := range slots {
+		out.Slots[i] = Slot{Position: s.Position, Moved: s.Moved}
+	}
+	return out
 }
 
 // Slot is the progress of a group in one part of its topics.
@@ -91,6 +104,32 @@ func (l *Lag) addRisk(other Lag) {
 		l.Expires, l.ExpiresIn = true, other.ExpiresIn
 	}
 	l.Soon = l.Soon || other.Soon
+}
+
+// Describe returns a lag for the API.
+func (l Lag) Describe() *api.Lag {
+	millis := func(d time.Duration) *durationpb.Duration { return durationpb.New(d.Truncate(time.Millisecond)) }
+	out := &api.Lag{
+		Messages: DescribeAmount(l.Messages), Age: millis(l.Age), AgeEstimated: l.AgeEstimated,
+		OldestSeq: l.Oldest, Stalled: millis(l.Stalled), Policy: l.Policy,
+	}
+	if l.Expires {
+		out.ExpiresIn = millis(l.ExpiresIn)
+	}
+	switch {
+	case l.Loss == CertainLoss:
+		out.Loss = api.Lag_CERTAIN
+	case l.Loss == PossibleLoss:
+		out.Loss = api.Lag_POSSIBLE
+	case l.Soon:
+		out.Loss = api.Lag_SOON
+	}
+	return out
+}
+
+// DescribeAmount returns an amount for the API.
+func DescribeAmount(a segments.Amount) *api.Amount {
+	return &api.Amount{Estimate: a.Estimate, Low: a.Low, High: a.High}
 }
 
 // Admit is called before work that grows with topics or messages. If it returns an error, the work isn't done.
@@ -245,4 +284,34 @@ func intersect(list []string, other string) (both []string) {
 		}
 	}
 	return both
+}
+
+// PreviewSeek counts what a group would skip and repeat if it continued at a position, with some filters.
+func (s *Survey) PreviewSeek(
+	ctx context.Context, before Group, filters []string, start verify.Position,
+	admit func(ctx context.Context, filters []string) Admit,
+) (*api.PreviewSeekResponse, error) {
+	after := before
+	after.Filters, after.Passed, after.Slots = filters, nil, slices.Clone(before.Slots)
+	passed := verify.NewPassed(before.Passed).Highest()
+	var old, next []uint64
+	for i, slot := range before.Slots {
+		after.Slots[i].Position = start
+		old, next = append(old, max(slot.Position.Seq, passed)), append(next, max(start.Seq, start.Latest))
+	}
+	skipped, err := s.Count(ctx, before, "", next, admit(ctx, before.Filters))
+	if err != nil {
+		return nil, err
+	}
+	if start.Latest > 0 { // the latest values among them are still delivered
+		skipped.Low = 0
+	}
+	repeated, err := s.Count(ctx, after, "", old, admit(ctx, after.Filters))
+	if err != nil {
+		return nil, err
+	}
+	if passed > 0 { // only some of the messages up to there are handled
+		repeated.Low = 0
+	}
+	return &api.PreviewSeekResponse{Skipped: DescribeAmount(skipped), Repeated: DescribeAmount(repeated)}, nil
 }

@@ -1,4 +1,4 @@
-package service
+package delivery
 
 import (
 	"cmp"
@@ -9,7 +9,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/topic"
-	"chorale/node/delivery"
+	"chorale/node/groups/lag"
 	"chorale/node/monitor"
 	"chorale/node/recovery"
 	"chorale/node/replica"
@@ -22,7 +22,10 @@ const (
 	explainInterval = time.Second
 )
 
-func (s *Caller) explain(ctx context.Context, q *api.SubscribeRequest, send func(*api.ExplainResponse) error) error {
+// Explain describes what a subscription would read. Only withSizes does it show the sizes of blocks and files.
+func (n *Node) Explain(
+	ctx context.Context, c Client, q *api.SubscribeRequest, withSizes bool, send func(*api.ExplainResponse) error,
+) error {
 	if q.WantsLatest() {
 		return fmt.Errorf("%w: explain can't estimate a read of the latest values: choose another start", replica.ErrInvalid)
 	}
@@ -31,7 +34,7 @@ func (s *Caller) explain(ctx context.Context, q *api.SubscribeRequest, send func
 			replica.ErrInvalid)
 	}
 	q.UntilTip = true
-	allowed, err := s.delivery.Admit(ctx, reading{s}, q.Filters)
+	allowed, err := n.Admit(ctx, c, q.Filters)
 	if err != nil {
 		return err
 	}
@@ -41,15 +44,15 @@ func (s *Caller) explain(ctx context.Context, q *api.SubscribeRequest, send func
 		return err
 	}
 	defer sub.Close()
-	defer allowed.EndRead(ctx)
+	defer allowed.endRead(ctx)
 	x := explanation{
-		caller:  s,
-		allowed: allowed,
-		ctx:     ctx,
-		send:    send,
-		until:   sub.Until,
-		next:    &api.ExplainResponse{Opened: s.delivery.Opened(sub)},
-		sent:    time.Now(),
+		withSizes: withSizes,
+		allowed:   allowed,
+		ctx:       ctx,
+		send:      send,
+		until:     sub.Until,
+		next:      &api.ExplainResponse{Opened: n.opened(sub)},
+		sent:      time.Now(),
 	}
 	x.filters, err = topic.ParseFilters(sub.Filters...)
 	if err != nil {
@@ -69,15 +72,15 @@ func (s *Caller) explain(ctx context.Context, q *api.SubscribeRequest, send func
 
 // explanation collects parts into responses and adds them up.
 type explanation struct {
-	caller  *Caller
-	allowed *delivery.Allowance
-	ctx     context.Context // of the call
-	send    func(*api.ExplainResponse) error
-	until   uint64 // the last seq to explain
-	filters *topic.Filters
-	next    *api.ExplainResponse
-	entries int // parts and stores in x.next
-	sent    time.Time
+	withSizes bool
+	allowed   *Allowance
+	ctx       context.Context // of the call
+	send      func(*api.ExplainResponse) error
+	until     uint64 // the last seq to explain
+	filters   *topic.Filters
+	next      *api.ExplainResponse
+	entries   int // parts and stores in x.next
+	sent      time.Time
 
 	read, decoded, cached uint64
 	requests, fetched     uint64
@@ -85,12 +88,12 @@ type explanation struct {
 }
 
 func (x *explanation) add(p recovery.Part) error {
-	x.allowed.EndRead(x.ctx)
+	x.allowed.endRead(x.ctx)
 	cost := p.IndexBytes
 	if p.Files == 0 { // messages in memory are counted one by one
 		cost = p.Bytes.Estimate
 	}
-	if !seesSizes(x.caller.token) {
+	if !x.withSizes {
 		p.IndexBytes = 0
 		p.Stored = 0
 		p.Cached = 0
@@ -110,10 +113,10 @@ func (x *explanation) add(p recovery.Part) error {
 		Source: sourceOf(p), FirstSeq: p.First, LastSeq: p.Last,
 		Files: uint32(p.Files), FilesAsked: uint32(p.Asked), FilesRead: uint32(p.Touched),
 		Blocks: p.Blocks, TableBytes: p.IndexBytes, ReadBytes: p.Read(), CachedBytes: p.Cached,
-		DecodedBytes: p.Decoded, Bytes: amount(p.Bytes), Messages: amount(p.Messages), Tier: tier,
+		DecodedBytes: p.Decoded, Bytes: lag.DescribeAmount(p.Bytes), Messages: lag.DescribeAmount(p.Messages), Tier: tier,
 		ColdFiles: uint32(p.Remote), ColdRequests: p.Requests, ColdBytes: p.Fetched, Stores: stores,
 	})
-	x.allowed.Charge(int64(cost) - delivery.SearchBytes)
+	x.allowed.Charge(int64(cost) - searchBytes)
 	if x.entries >= explainEntries || time.Since(x.sent) >= explainInterval {
 		if err := x.flush(); err != nil {
 			return err
@@ -128,16 +131,16 @@ func (x *explanation) add(p recovery.Part) error {
 // prepay waits for the read quota and the team's turn, and charges the quota in advance. Call it before doing the work
 // for a part. Otherwise a client could get the work for free by canceling the call during the wait.
 func (x *explanation) prepay() error {
-	if err := cmp.Or(x.caller.life.Err(), x.allowed.Take(x.ctx, delivery.SearchBytes, x.flush)); err != nil {
+	if err := cmp.Or(x.allowed.node.Life.Err(), x.allowed.Take(x.ctx, searchBytes, x.flush)); err != nil {
 		return err
 	}
-	return x.allowed.BeginRead(x.ctx, false)
+	return x.allowed.beginRead(x.ctx, false)
 }
 
 // run returns the tier of the files that hold a part, and those of them that the filters overlap. It
 // returns nothing if the part is in memory.
 func (x *explanation) run(p recovery.Part) (tier uint32, stores []*api.Store) {
-	files := x.caller.replica.Catalog().Files()
+	files := x.allowed.node.Replica.Catalog().Files()
 	files = files[sort.Search(len(files), func(i int) bool { return files[i].Last >= p.Last }):]
 	for _, f := range files {
 		if p.Files == 0 || f.First > p.Last {
@@ -153,7 +156,7 @@ func (x *explanation) run(p recovery.Part) (tier uint32, stores []*api.Store) {
 
 // store describes a file. Its figures can include the messages of other teams, even if the caller may see both names.
 func (x *explanation) store(f segments.FileMeta) *api.Store {
-	if !seesSizes(x.caller.token) {
+	if !x.withSizes {
 		return &api.Store{FirstTopic: x.visible(f.FirstTopic), LastTopic: x.visible(f.LastTopic)}
 	}
 	return monitor.Store(f)
@@ -162,7 +165,7 @@ func (x *explanation) store(f segments.FileMeta) *api.Store {
 // visible returns the name of a topic, or "" if the caller may not see it. A store can begin or end with another team's
 // topic.
 func (x *explanation) visible(name string) string {
-	if x.caller.token.CheckSubscribe(name) != nil {
+	if x.allowed.token.CheckSubscribe(name) != nil {
 		return ""
 	}
 	return name
@@ -181,12 +184,12 @@ func (x *explanation) total() *api.ExplainTotal {
 		ReadBytes:    x.read,
 		CachedBytes:  x.cached,
 		DecodedBytes: x.decoded,
-		Bytes:        amount(x.bytes),
-		Messages:     amount(x.messages),
+		Bytes:        lag.DescribeAmount(x.bytes),
+		Messages:     lag.DescribeAmount(x.messages),
 		ColdRequests: x.requests,
 		ColdBytes:    x.fetched,
-		Cold:         api.Duration(x.caller.replica.Keeper().EstimateRequests(x.requests)),
-		SizesHidden:  !seesSizes(x.caller.token),
+		Cold:         api.Duration(x.allowed.node.Replica.Keeper().EstimateRequests(x.requests)),
+		SizesHidden:  !x.withSizes,
 	}
 }
 
@@ -198,8 +201,4 @@ func sourceOf(p recovery.Part) api.ExplainPart_Source {
 		return api.ExplainPart_FILES
 	}
 	return api.ExplainPart_MEMORY
-}
-
-func amount(a segments.Amount) *api.Amount {
-	return &api.Amount{Estimate: a.Estimate, Low: a.Low, High: a.High}
 }

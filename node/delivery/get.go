@@ -1,0 +1,183 @@
+package delivery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/internal/verify"
+	"chorale/node/replica"
+)
+
+// This file has the reads that give a single answer.
+
+// Get returns the last message of a topic, now or at a moment.
+func (n *Node) Get(ctx context.Context, c Client, q *api.GetRequest) (*api.Delivery, error) {
+	if err := topic.Validate(q.Topic); err != nil {
+		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+	ctx = withSingleAnswer(ctx)
+	if q.At != nil {
+		return n.getAt(ctx, c, q)
+	}
+	// An empty subscription checks the caller's rights, and waits until this node has all acknowledged messages.
+	empty := &api.SubscribeRequest{
+		Filters:    []string{q.Topic},
+		Start:      &api.SubscribeRequest_FromTip{FromTip: true},
+		UntilTip:   true,
+		AllowStale: q.AllowStale,
+	}
+	stale := false
+	if err := n.Subscribe(ctx, c, empty, func(f *api.Frame) error { stale = stale || f.Stale; return nil }); err != nil {
+		return nil, err
+	}
+	for expired := uint64(0); ; {
+		last := n.Replica.State().LastSeqOf(q.Topic)
+		if err := c.CheckValid(); err != nil { // the node may have applied a revocation meanwhile
+			return nil, err
+		}
+		if last == 0 || last == expired {
+			return nil, noMessage(q.Topic, stale)
+		}
+		d, err := n.readOne(ctx, c, q, last)
+		if err != nil {
+			return nil, err
+		}
+		if d != nil {
+			d.Stale = stale
+			return d, nil
+		}
+		expired = last // look again: a newer message may have replaced this one
+	}
+}
+
+func noMessage(name string, stale bool) error {
+	text := fmt.Sprintf("topic %q has no messages, or all of them have expired or were deleted", name)
+	if stale {
+		text += "; this node has no contact with the leader, and may lack newer messages"
+	}
+	return &NoMessageError{Text: text}
+}
+
+// readOne returns the topic's message with this seq, or nil if it has expired.
+func (n *Node) readOne(ctx context.Context, c Client, q *api.GetRequest, seq uint64) (out *api.Delivery, err error) {
+	request := &api.SubscribeRequest{
+		Filters:       []string{q.Topic},
+		Start:         &api.SubscribeRequest_AfterSeq{AfterSeq: seq - 1},
+		UntilSeq:      seq,
+		MaxBatchBytes: MinBatchBytes,
+		AllowStale:    q.AllowStale,
+	}
+	err = n.Subscribe(ctx, c, request, func(f *api.Frame) error {
+		for r := range message.Records(f.RecordBytes()) {
+			if err := r.Check(); err != nil {
+				return &DamageError{err.Error() + "; ask another node"}
+			}
+			if r.Seq() == seq {
+				out = decodeRecord(r, q.Topic, q.Text)
+			}
+		}
+		if f.ScannedSeq >= seq || f.Opened.GetOldestSeq() > seq {
+			return ErrEnough
+		}
+		return nil
+	})
+	return out, UnlessEnough(err)
+}
+
+// getAt handles a Get that has a moment.
+func (n *Node) getAt(ctx context.Context, c Client, q *api.GetRequest) (*api.Delivery, error) {
+	request := &api.ReadRequest{
+		Filters: []string{q.Topic}, Start: &api.ReadRequest_FromLatest{FromLatest: true}, Until: q.At,
+		Text: q.Text, AllowStale: q.AllowStale, AllowGaps: true,
+	}
+	var opened *api.ReadResponse
+	var value *api.Delivery
+	var gap *api.Expired
+	err := n.readInBatches(ctx, c, request, MinBatchBytes, func(r *api.ReadResponse) error {
+		if r.Opened != nil {
+			opened = r
+		}
+		if len(r.Messages) > 0 {
+			value = r.Messages[0]
+		}
+		if len(r.Expired) > 0 && gap == nil {
+			gap = r.Expired[0]
+		}
+		return nil
+	})
+	switch {
+	case err != nil:
+		return nil, err
+	case value != nil: // any gap is about an earlier topic with the same name
+		value.Stale, value.Position = opened.Stale, ""
+		return value, nil
+	}
+	at := opened.Opened.UntilSeq
+	if gap == nil {
+		text := fmt.Sprintf("topic %q had no message as of seq %d, or was deleted", q.Topic, at)
+		return nil, &NoMessageError{Text: text}
+	}
+	what := "is no longer kept"
+	if gap.Forgotten {
+		what = "is no longer kept, if there was one"
+	}
+	text := fmt.Sprintf("the last message of topic %q as of seq %d %s: choose a later moment", q.Topic, at, what)
+	return nil, &NoMessageError{Text: text, Gap: new(verify.ExpiredOf(gap))}
+}
+
+// PrevOfNext returns the seq of the message that precedes a topic's first message after a seq, or 0.
+func (n *Node) PrevOfNext(ctx context.Context, c Client, name string, after uint64) (prev uint64, err error) {
+	request := &api.SubscribeRequest{
+		Filters:       []string{name},
+		Start:         &api.SubscribeRequest_AfterSeq{AfterSeq: after},
+		UntilTip:      true,
+		MaxBatchBytes: MinBatchBytes,
+	}
+	err = n.Subscribe(withSingleAnswer(ctx), c, request, func(f *api.Frame) error {
+		for r := range message.Records(f.RecordBytes()) {
+			if err := r.Check(); err != nil {
+				return &DamageError{err.Error() + "; try again"}
+			}
+			prev = r.Prev()
+			return ErrEnough
+		}
+		return nil
+	})
+	return prev, UnlessEnough(err)
+}
+
+// TopicOf returns the topic of the message with a seq if it matches the filters, or "".
+func (n *Node) TopicOf(ctx context.Context, c Client, filters []string, seq uint64) (name string, err error) {
+	q := &api.ReadRequest{
+		Filters: filters, Start: &api.ReadRequest_AfterSeq{AfterSeq: seq - 1}, UntilSeq: seq, AllowGaps: true,
+	}
+	err = n.Read(withSingleAnswer(ctx), c, q, func(r *api.ReadResponse) error {
+		if len(r.Messages) > 0 && r.Messages[0].Seq == seq {
+			name = r.Messages[0].Topic
+		}
+		if r.ScannedSeq >= seq {
+			return ErrEnough
+		}
+		return nil
+	})
+	return name, UnlessEnough(err)
+}
+
+// FindStart returns the first position of a subscription that begins at start.
+func (n *Node) FindStart(
+	ctx context.Context, c Client, filters []string, start *api.GroupStart,
+) (verify.Position, error) {
+	var text string
+	err := n.Read(withSingleAnswer(ctx), c, start.Read(filters), func(r *api.ReadResponse) error {
+		text = r.Position
+		return ErrEnough
+	})
+	if !errors.Is(err, ErrEnough) {
+		return verify.Position{}, err
+	}
+	return verify.ParsePosition(text)
+}

@@ -1,0 +1,74 @@
+package delivery
+
+import (
+	"context"
+
+	"chorale/api"
+	"chorale/node/budget"
+	"chorale/node/replica"
+
+	"google.golang.org/protobuf/proto"
+)
+
+const topicsPerPage = 1000
+
+// ListedBytes is the memory for one name in a listing.
+const ListedBytes = 64
+
+// ListTopics sends the topics that match some filters. Without filters, it sends all that the client may read.
+func (n *Node) ListTopics(
+	ctx context.Context, c Client, filters []string, send func(*api.ListTopicsResponse) error,
+) error {
+	if len(filters) == 0 {
+		filters = c.Token().Readable()
+		if len(filters) == 0 {
+			return nil
+		}
+	}
+	allowed, err := n.Admit(ctx, c, filters)
+	if err != nil {
+		return err
+	}
+	defer allowed.Release()
+	topics, err := allowed.SortedTopics(ctx)
+	if err != nil {
+		return err
+	}
+	if err := budget.From(ctx).Hold(int64(len(topics)) * ListedBytes); err != nil {
+		return err
+	}
+	for len(topics) > 0 {
+		page := &api.ListTopicsResponse{}
+		for _, t := range topics[:min(topicsPerPage, len(topics))] {
+			page.Topics = append(page.Topics, &api.TopicStats{
+				Name: t.Name, Messages: t.Messages, Bytes: t.Bytes, LastSeq: t.LastSeq, TrimSeq: t.TrimPoint,
+			})
+		}
+		topics = topics[len(page.Topics):]
+		allowed.Charge(int64(proto.Size(page)))
+		if err := send(page); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// SortedTopics returns the topics of a read. It charges the quota one byte for each topic that it may have to check.
+func (a *Allowance) SortedTopics(ctx context.Context) ([]replica.Topic, error) {
+	cost := a.node.Replica.Catalog().ListingCost(a.filters...)
+	if err := a.Admit(ctx, cost); err != nil {
+		return nil, err
+	}
+	work := a.Compute(ctx)
+	defer work.End()
+	if cost > replica.FewTopics {
+		if err := work.BeginSoon(); err != nil {
+			return nil, err
+		}
+	}
+	list, err := a.node.Replica.Catalog().TopicList(a.filters...)
+	if err != nil {
+		return nil, err
+	}
+	return list.Sorted(work.Step)
+}
