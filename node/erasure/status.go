@@ -1,8 +1,12 @@
 package erasure
 
 import (
+	"cmp"
+	"context"
 	"slices"
 
+	"chorale/node/budget"
+	"chorale/node/groups"
 	"chorale/node/holds"
 	"chorale/raftfsm"
 )
@@ -192,4 +196,26 @@ func (s Status) Outstanding(about raftfsm.Numbers, hops int) bool {
 		return !h.Void && h.Concerned.Overlaps(about) &&
 			hops < len(h.Erasing) && h.Erasing[hops] > 0 && h.Erasing[hops] <= lastSeq
 	})
+}
+
+// MirroredDone returns a function that reports whether the source of a mirror needn't await erasures any more. If in
+// doubt, it reports false. It charges the call of ctx.
+func MirroredDone(
+	ctx context.Context, state holds.State, erasures func() raftfsm.Erasures,
+) func(groups.MirroredErasures) bool {
+	var status Status
+	return func(e groups.MirroredErasures) bool {
+		about := raftfsm.Numbers{{e.First, cmp.Or(e.Last, erasures().Count)}}
+		if erasures().Unpurged(about) {
+			return false
+		}
+		if status.Survey == nil {
+			survey, err := holds.TakeSurvey(state)
+			if err != nil || budget.Pay(ctx, survey.Cost()) != nil {
+				return false
+			}
+			status = Status{Survey: survey, Erasures: erasures()}
+		}
+		return !status.Unpurged(about) && !status.Outstanding(about, e.Hops)
+	}
 }

@@ -8,14 +8,17 @@ import (
 	"context"
 	"encoding/hex"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"unicode"
 
+	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/node/failure"
+	"chorale/node/recovery/subscription"
 	"chorale/node/registers"
 	"chorale/raftfsm"
 )
@@ -271,3 +274,34 @@ func (s Store) Delete(ctx context.Context, name string, chosen func(Hold) bool) 
 
 // All returns the holds of all services and mirrors, sorted by name. The error says that one can't be decoded.
 func All(all raftfsm.Registers) ([]Hold, error) { return below(all, registers.Holds) }
+
+// Describe returns a hold for the API. It leaves out the filters that don't concern a token.
+func (h Hold) Describe(p *access.Policy, to *access.Token) *api.Hold {
+	foreign := func(filter string) bool { return !to.Concerns(filter) }
+	return &api.Hold{
+		Name: h.Name, Kind: api.Hold_Kind(api.Hold_Kind_value[strings.ToUpper(string(h.Kind))]),
+		Filters: slices.DeleteFunc(slices.Clone(h.Filters), foreign), PassedSeq: h.Passed, Keeps: h.Keeps,
+		ErasingSeqs: h.Erasing, KeptSeq: h.Kept, Problem: h.Problem, SinceSeq: h.Since, LapsedSeq: h.Lapsed,
+		Revoked: h.Revoked(p),
+	}
+}
+
+// KindOf converts the kind of the API.
+func KindOf(k api.Hold_Kind) Kind { return Kind(strings.ToLower(k.String())) }
+
+// Grant returns what a subscription may read with a hold, if it needs the messages after a seq.
+func (s Store) Grant(h Hold, after uint64) (_ *subscription.Hold, err error) {
+	out := &subscription.Hold{Needs: after, Exact: func() uint64 {
+		now, exists := h.Current(s.Table.Registers())
+		if !exists || now.Revoked(s.Policy()) {
+			return math.MaxUint64
+		}
+		h = now // so that it is decoded only once
+		return max(h.Since, h.Passed, h.Lapsed)
+	}}
+	if h.OfService() {
+		out.Sees.After = max(after, h.Since, h.Passed)
+		out.Sees.Filters, err = topic.ParseFilters(h.Filters...)
+	}
+	return out, err
+}

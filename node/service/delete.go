@@ -8,9 +8,8 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/topic"
-	"chorale/node/budget"
 	"chorale/node/groups/lag"
+	"chorale/node/harms"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )
@@ -18,9 +17,6 @@ import (
 // After a team's costly deletion, the next one waits deletionRest times as long as it took. So teams can't make
 // publishers wait for more than a tenth of the time.
 const deletionRest = 9
-
-// decodeGroupCost is the processor time for decoding a group.
-const decodeGroupCost = 3 * time.Microsecond
 
 // deletion returns the command that deletes a filter for the caller, if the caller may do that.
 func (s *Caller) deletion(filter string) (raftfsm.Delete, error) {
@@ -59,7 +55,7 @@ func (s *Caller) previewDeletion(
 	case q.Harms && v.Topics == 0 && !q.Erase:
 		out.Harms, err = s.harmsOfEvent(ctx, q.Filter)
 	case q.Harms:
-		out.Harms, err = s.harmsOf(ctx, removal{filter: q.Filter, through: v.Last, deletes: true, erases: q.Erase})
+		out.Harms, err = s.harmsOf(ctx, harms.Removal{Filter: q.Filter, Through: v.Last, Deletes: true, Erases: q.Erase})
 	}
 	return out, err
 }
@@ -100,7 +96,7 @@ func (s *Caller) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uin
 		return nil, err
 	}
 	if v.Topics == 0 && !c.Erase && !s.repeats(c) {
-		holders, err := s.holdersOf(ctx, c.Filter)
+		holders, err := s.harmsOfEvent(ctx, c.Filter)
 		if err != nil {
 			return nil, err
 		}
@@ -125,25 +121,4 @@ func (s *Caller) repeats(c raftfsm.Delete) bool {
 		}
 	}
 	return false
-}
-
-// holdersOf returns who would remove its own copies at the deletion of a filter.
-func (s *Caller) holdersOf(ctx context.Context, filter string) (out []party, _ error) {
-	all, err := s.allHolds(ctx)
-	if err != nil || topic.Reserved(filter) {
-		return nil, err
-	}
-	r, state := removal{filter: filter, deletes: true}, s.groups.State()
-	for _, h := range all {
-		if !h.Keeps && r.concerns(h.Filters) {
-			out = append(out, s.holder(h))
-		}
-	}
-	names := state.Names(func(string) bool { return true })
-	for _, name := range names {
-		if g, err := state.Group(name); err == nil && g.Deletions && g.Kind != api.KindService && r.concerns(g.Filters) {
-			out = append(out, party{api.Harm_GROUP, name, s.seesGroup(name)})
-		}
-	}
-	return out, budget.Pay(ctx, time.Duration(len(names))*decodeGroupCost)
 }

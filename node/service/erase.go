@@ -57,8 +57,8 @@ func (s *Caller) erasureBatch(all leader.ErasureStatus, b erasure.Report) *api.E
 		if s.seesHold(c.Hold) && len(out.Holds) < maxListedHolds {
 			c.Filters = nil // they can be long
 			out.Holds = append(out.Holds, &api.ErasureHold{
-				Hold: s.describeHold(c.Hold), State: api.ErasureHold_State(c.State), NeedsMessages: c.NeedsMessages,
-				DeadlineTime: api.Timestamp(c.Deadline),
+				Hold: c.Describe(s.policy(), s.token), State: api.ErasureHold_State(c.State),
+				NeedsMessages: c.NeedsMessages, DeadlineTime: api.Timestamp(c.Deadline),
 			})
 		}
 	}
@@ -79,15 +79,8 @@ func (s *Caller) erasureBatch(all leader.ErasureStatus, b erasure.Report) *api.E
 		out.State = api.ErasureBatch_DONE
 	}
 	for _, x := range all.Keeping(b.ErasureBatch) {
-		out.Backups = append(out.Backups, s.backupRecord(x))
-	}
-	return out
-}
-
-func (s *Caller) backupRecord(b raftfsm.Backup) *api.BackupRecord {
-	out := &api.BackupRecord{TakenTime: api.Timestamp(b.Time), Seq: b.Seq}
-	if s.token.Operates() {
-		out.Place = b.Place
+		out.Backups = append(out.Backups,
+			&api.BackupRecord{TakenTime: api.Timestamp(x.Time), Seq: x.Seq, Place: forOperators(x.Place)})
 	}
 	return out
 }

@@ -3,9 +3,7 @@ package service
 import (
 	"cmp"
 	"context"
-	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"chorale/api"
@@ -60,8 +58,6 @@ func (s *Caller) asHolder(h holds.Hold) holds.Hold {
 	return h
 }
 
-func holdKind(k api.Hold_Kind) holds.Kind { return holds.Kind(strings.ToLower(k.String())) }
-
 func (s *Caller) setHold(ctx context.Context, q *api.Hold) (*api.Hold, error) {
 	filters, err := s.groupFilters(ctx, q.Filters)
 	if err != nil {
@@ -71,22 +67,13 @@ func (s *Caller) setHold(ctx context.Context, q *api.Hold) (*api.Hold, error) {
 		return nil, err
 	}
 	h, err := s.holdStore().Set(ctx, s.asHolder(holds.Hold{
-		Name: q.Name, Kind: holdKind(q.Kind), Filters: filters, Passed: q.PassedSeq, Keeps: q.Keeps,
+		Name: q.Name, Kind: holds.KindOf(q.Kind), Filters: filters, Passed: q.PassedSeq, Keeps: q.Keeps,
 		Erasing: q.ErasingSeqs, Kept: q.KeptSeq, Problem: q.Problem,
 	}))
 	if err != nil {
 		return nil, err
 	}
-	return s.describeHold(h), nil
-}
-
-// allHolds is holds.All, but charges the caller.
-func (s *Caller) allHolds(ctx context.Context) ([]holds.Hold, error) {
-	all, err := holds.All(s.replica.State().Registers())
-	if err != nil {
-		return nil, err
-	}
-	return all, budget.Pay(ctx, time.Duration(len(all))*slotCost)
+	return h.Describe(s.policy(), s.token), nil
 }
 
 func (s *Caller) listHolds(ctx context.Context, _ *api.ListHoldsRequest, send func(*api.Hold) error) error {
@@ -104,7 +91,7 @@ func (s *Caller) listHolds(ctx context.Context, _ *api.ListHoldsRequest, send fu
 		if h.Kind == holds.Group || !s.seesHold(h.Hold) {
 			continue
 		}
-		out := s.describeHold(h.Hold)
+		out := h.Describe(s.policy(), s.token)
 		out.Deletions, out.HeldDeletions = uint32(h.Deletions), uint32(h.Held)
 		if err := send(out); err != nil {
 			return err
@@ -121,20 +108,9 @@ func (s *Caller) deleteHold(ctx context.Context, q *api.DeleteHoldRequest) (*api
 		return nil, err
 	}
 	deleted, err := s.holdStore().Delete(ctx, q.Name, func(h holds.Hold) bool {
-		return (q.Kind == api.Hold_KIND_UNSPECIFIED || holdKind(q.Kind) == h.Kind) && s.controls(h)
+		return (q.Kind == api.Hold_KIND_UNSPECIFIED || holds.KindOf(q.Kind) == h.Kind) && s.controls(h)
 	})
 	return &api.DeleteHoldResponse{Deleted: deleted}, err
-}
-
-// describeHold leaves out the filters that concern only other teams.
-func (s *Caller) describeHold(h holds.Hold) *api.Hold {
-	foreign := func(filter string) bool { return !s.token.Concerns(filter) }
-	return &api.Hold{
-		Name: h.Name, Kind: api.Hold_Kind(api.Hold_Kind_value[strings.ToUpper(string(h.Kind))]),
-		Filters: slices.DeleteFunc(slices.Clone(h.Filters), foreign), PassedSeq: h.Passed, Keeps: h.Keeps,
-		ErasingSeqs: h.Erasing, KeptSeq: h.Kept, Problem: h.Problem, SinceSeq: h.Since, LapsedSeq: h.Lapsed,
-		Revoked: h.Revoked(s.policy()),
-	}
 }
 
 // useHold moves the hold of a subscription to the caller's token, and returns what the subscription may read with it.
@@ -157,17 +133,6 @@ func (s *Caller) useHold(ctx context.Context, q *api.SubscribeRequest) (*subscri
 	if err != nil || !h.OfService() && q.HeldAfterSeq == 0 {
 		return nil, err
 	}
-	out := &subscription.Hold{Needs: q.HeldAfterSeq, Exact: func() uint64 {
-		now, exists := h.Current(state.Registers())
-		if !exists || now.Revoked(s.policy()) {
-			return math.MaxUint64
-		}
-		h = now // so that it is decoded only once
-		return max(h.Since, h.Passed, h.Lapsed)
-	}}
-	if h.OfService() {
-		out.Sees.After = max(q.HeldAfterSeq, h.Since, h.Passed)
-		out.Sees.Filters, err = topic.ParseFilters(h.Filters...)
-	}
+	out, err := store.Grant(h, q.HeldAfterSeq)
 	return out, cmp.Or(err, budget.Pay(ctx, time.Duration(len(q.Filters)*len(h.Filters))*coverCost))
 }

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"chorale/internal/verify"
 	"chorale/node/budget"
 	"chorale/node/delivery"
+	"chorale/node/erasure"
 	"chorale/node/groups"
 	"chorale/node/quota"
 	"chorale/node/replica"
@@ -216,11 +218,51 @@ func (s *Caller) deleteMirror(ctx context.Context, q *api.DeleteMirrorRequest) (
 func (s *Caller) describeForInstance(ctx context.Context, m groups.Mirror) *api.Mirror {
 	out := m.Describe(s.cluster())
 	out.RecordsPublisher = s.replica.State().Settings().RecordPublisher == raftfsm.On
-	out.Erasing = m.Erasing(s.erasuresDone(ctx))
+	out.Erasing = m.Erasing(erasure.MirroredDone(ctx, s.replica.State(), s.erasures))
 	for _, copies := range m.Copies() {
 		if s.token.CheckAdmin(copies) != nil {
 			out.CannotDelete = topic.Subject(copies)
 		}
 	}
 	return out
+}
+
+// fullQueuePause is how long a mirror waits before it tries an erasure again for which there was no room.
+const fullQueuePause = 10 * time.Second
+
+func (s *Caller) deleteCopies(ctx context.Context, q *api.DeleteCopiesRequest) (*api.DeleteCopiesResponse, error) {
+	if err := cmp.Or(s.admitMirror(q.Name), s.replica.Raft().CheckLeader()); err != nil {
+		return nil, err
+	}
+	d := groups.MirrorDeletion{
+		Name: q.Name, Instance: q.Instance, Seq: q.Seq, Part: q.Part, Erase: q.Erase, Hops: message.Hops(q.Via),
+		Erasures: s.erasures, Done: erasure.MirroredDone(ctx, s.replica.State(), s.erasures),
+	}
+	if d.Hops == 0 {
+		return nil, fmt.Errorf("%w: via must list 1 to %d clusters", replica.ErrInvalid, message.MaxHops)
+	}
+	var kept error
+	switch c, err := s.deletion(q.Filter); {
+	case q.Filter == "":
+	case errors.Is(err, access.ErrDenied):
+		kept = newError(Denied, api.ReasonCopiesKept,
+			fmt.Sprintf("the mirror keeps its copies, because token %s doesn't administer them", s.token.Name), nil)
+	case err != nil:
+		return nil, err
+	default:
+		d.Delete = func(writes []message.Write) error {
+			c.Erase, c.Via, c.Writes = q.Erase, q.Via, writes
+			_, err := s.commitDeletion(ctx, c, nil)
+			if errors.Is(err, raftfsm.ErrErasuresFull) { // the next batch makes room, so the mirror waits
+				return &quota.Throttled{Text: err.Error(), RetryAfter: fullQueuePause}
+			}
+			return err
+		}
+	}
+	return &api.DeleteCopiesResponse{}, cmp.Or(s.groups.DeleteCopies(ctx, s.writeUnit, d), kept)
+}
+
+func (s *core) erasures() raftfsm.Erasures {
+	all, _ := s.replica.State().Erasures()
+	return all
 }

@@ -12,6 +12,7 @@ import (
 	"chorale/internal/topic"
 	"chorale/node/delivery"
 	"chorale/node/groups/lag"
+	"chorale/node/harms"
 	"chorale/node/leader/expiry"
 	"chorale/node/replica"
 	"chorale/raftfsm"
@@ -69,7 +70,7 @@ func (s *Caller) previewRetention(
 	}
 	out := &api.PreviewRetentionResponse{BeforeSeq: d.Before, Messages: lag.DescribeAmount(d.Messages), Bytes: lag.DescribeAmount(d.Bytes)}
 	out.Warning = s.policyWarning(rule)
-	r := removal{filter: rule.Filter, through: max(d.Before, 1) - 1, replaces: rule.KeepLast > 0}
+	r := harms.Removal{Filter: rule.Filter, Through: max(d.Before, 1) - 1, Replaces: rule.KeepLast > 0}
 	out.Harms, err = s.harmsOf(ctx, r)
 	return out, err
 }

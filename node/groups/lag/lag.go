@@ -136,6 +136,9 @@ func DescribeAmount(a segments.Amount) *api.Amount {
 // Otherwise done is called afterwards, with the bytes that were examined. A nil Admit admits everything.
 type Admit func() (done func(examined int64), err error)
 
+// Admitter returns the Admit for reading some filters.
+type Admitter func(ctx context.Context, filters []string) Admit
+
 func (a Admit) call() (done func(examined int64), err error) {
 	if a == nil {
 		return func(int64) {}, nil
@@ -288,8 +291,7 @@ func intersect(list []string, other string) (both []string) {
 
 // PreviewSeek counts what a group would skip and repeat if it continued at a position, with some filters.
 func (s *Survey) PreviewSeek(
-	ctx context.Context, before Group, filters []string, start verify.Position,
-	admit func(ctx context.Context, filters []string) Admit,
+	ctx context.Context, before Group, filters []string, start verify.Position, admit Admitter,
 ) (*api.PreviewSeekResponse, error) {
 	after := before
 	after.Filters, after.Passed, after.Slots = filters, nil, slices.Clone(before.Slots)

@@ -1,0 +1,90 @@
+package service
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"chorale/api"
+	"chorale/node/groups"
+	"chorale/node/harms"
+	"chorale/node/replica"
+)
+
+// newPreview returns an empty list of harms for the caller.
+func (s *Caller) newPreview() *harms.Preview {
+	return &harms.Preview{
+		Groups: s.groups.State(), Registers: s.replica.State().Registers(), Backups: s.erasures().Backups,
+		Policy: s.policy(), Token: s.token, SeesGroup: s.seesGroup, SeesHold: s.seesHold,
+	}
+}
+
+// harmsOf returns whom a removal would harm.
+func (s *Caller) harmsOf(ctx context.Context, r harms.Removal) ([]*api.Harm, error) {
+	v, err := s.survey(ctx, true)
+	if err != nil {
+		return nil, err
+	}
+	defer v.end(ctx)
+	out := s.newPreview()
+	err = out.AddRemoval(ctx, r, v.Survey, v.admit)
+	return out.List(), err
+}
+
+// harmsOfEvent is like harmsOf, for a deletion that matches no topic.
+func (s *Caller) harmsOfEvent(ctx context.Context, filter string) ([]*api.Harm, error) {
+	out := s.newPreview()
+	err := out.AddEvent(ctx, filter)
+	return out.List(), err
+}
+
+func (s *Caller) previewRemoval(
+	ctx context.Context, q *api.PreviewRemovalRequest,
+) (*api.PreviewRemovalResponse, error) {
+	fields := []string{q.Group, q.Mirror, q.Hold, q.Token, q.Rotation, q.Certificate, q.Pin}
+	if len(slices.DeleteFunc(fields, func(f string) bool { return f == "" })) != 1 {
+		return nil, fmt.Errorf("%w: name one group, mirror, hold, token, rotation, certificate or pin", replica.ErrInvalid)
+	}
+	if _, err := s.currentGroups(ctx); err != nil {
+		return nil, err
+	}
+	out := s.newPreview()
+	err := s.addRemoved(ctx, out, q)
+	if err != nil && !errors.Is(err, groups.ErrNotFound) && !errors.Is(err, groups.ErrNoMirror) {
+		return nil, err
+	}
+	return &api.PreviewRemovalResponse{Harms: out.List()}, nil
+}
+
+// addRemoved checks the caller's right to what a request names, and adds the harms of its removal.
+func (s *Caller) addRemoved(ctx context.Context, out *harms.Preview, q *api.PreviewRemovalRequest) error {
+	switch {
+	case q.Group != "":
+		if err := s.admitGroup(q.Group); err != nil {
+			return err
+		}
+		g, err := out.Groups.Group(q.Group)
+		if err := cmp.Or(err, s.mayRead(g)); err != nil {
+			return err
+		}
+		return out.AddDeletedGroup(g)
+	case q.Mirror != "":
+		if err := s.admitMirror(q.Mirror); err != nil {
+			return err
+		}
+		m, err := out.Groups.Mirror(q.Mirror)
+		if err := cmp.Or(err, s.mayReadCopies(m)); err != nil {
+			return err
+		}
+		out.AddDeletedMirror(m)
+	case q.Hold != "":
+		return out.AddDeletedHolds(q.Hold, s.controls)
+	case q.Pin == "":
+		return out.AddLockedOut(ctx, q)
+	case s.token.Operates():
+		out.AddUnpinned(q.Pin)
+	}
+	return nil
+}
