@@ -12,7 +12,6 @@ import (
 	"chorale/node/budget"
 	"chorale/node/datadir"
 	"chorale/node/rpc"
-	"chorale/node/service"
 	"chorale/node/status"
 	"chorale/node/transport/secure"
 
@@ -61,7 +60,7 @@ func (p *process) refuse(r *datadir.Refusal) error {
 	id := p.config.ID
 	problem := status.Refused(id, r.Text)
 	server := rpc.NewRefused(p.tls.Credentials(), &api.GetStatusResponse{
-		NodeId: id, State: string(status.RoleRefused), NotReady: r.Text, Problems: service.Problems(problem),
+		NodeId: id, State: string(status.RoleRefused), NotReady: r.Text, Problems: status.Problems(problem),
 	})
 	p.http = newHTTPServer(refusedHandler(problem), p.log.Named("http"))
 	budget.CountRequests(p.http)

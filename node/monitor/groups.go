@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	bursts "chorale/internal/pace"
+	"chorale/internal/pace"
 	"chorale/internal/wait"
 	"chorale/node/groups"
 	"chorale/node/groups/lag"
@@ -90,7 +90,7 @@ func (w *GroupWatch) Run(ctx context.Context) {
 
 // round measures the groups that are due, publishes the reports, and returns how long the measurements took.
 func (w *GroupWatch) round(ctx context.Context) (worked time.Duration) {
-	yield := bursts.New(func() int { return burstRest })
+	yield := pace.New(func() int { return burstRest })
 	survey, begun := w.Measurer.Survey(), time.Now()
 	for _, name := range w.due() {
 		if worked >= roundWork || ctx.Err() != nil {

@@ -43,11 +43,11 @@ type Subscription struct {
 	id                 uint64
 	activity           atomic.Int32
 	position, messages atomic.Uint64
-	pace               pace // guarded by Subscriptions.mu
+	trend              trend // guarded by Subscriptions.mu
 }
 
-// pace is the state of a subscription at the last call of Measure, and how it has changed since the call before.
-type pace struct {
+// trend is the state of a subscription at the last call of Measure, and how it has changed since the call before.
+type trend struct {
 	time                    time.Time
 	position, end, messages uint64
 	rate, gain              float64       // rate is messages sent per second; gain is how much the lag shrinks per second
@@ -84,8 +84,8 @@ func (s *Subscription) end(streamEnd uint64) uint64 {
 }
 
 func (s *Subscription) measure(now time.Time, streamEnd uint64) {
-	old := s.pace
-	p := pace{time: now, position: s.position.Load(), end: s.end(streamEnd), messages: s.messages.Load()}
+	old := s.trend
+	p := trend{time: now, position: s.position.Load(), end: s.end(streamEnd), messages: s.messages.Load()}
 	if seconds := now.Sub(old.time).Seconds(); seconds > 0 && !old.time.IsZero() {
 		p.rate = float64(p.messages-old.messages) / seconds
 		p.gain = (float64(s.Jumps.Count(old.position, p.position)) - float64(s.Jumps.Count(old.end, p.end))) / seconds
@@ -93,7 +93,7 @@ func (s *Subscription) measure(now time.Time, streamEnd uint64) {
 			p.stuck = old.stuck + now.Sub(old.time)
 		}
 	}
-	s.pace = p
+	s.trend = p
 }
 
 func (s *Subscription) status(streamEnd uint64) *api.SubscriptionStatus {
@@ -101,13 +101,13 @@ func (s *Subscription) status(streamEnd uint64) *api.SubscriptionStatus {
 		Name: s.Name, Client: s.Client, Address: s.Address, OpenTime: timestamppb.New(s.Opened),
 		Filters: s.Filters[:min(len(s.Filters), listedFilters)], FilterCount: uint32(len(s.Filters)),
 		Activity: api.SubscriptionStatus_Activity(s.activity.Load()),
-		Position: s.position.Load(), Messages: s.messages.Load(), Rate: s.pace.rate,
+		Position: s.position.Load(), Messages: s.messages.Load(), Rate: s.trend.rate,
 	}
 	// The position of an idle subscription trails the stream, because messages of other topics don't wake it.
 	lag := s.Jumps.Count(out.Position, s.end(streamEnd))
 	var stuck time.Duration
-	if out.Position == s.pace.position {
-		stuck = s.pace.stuck
+	if out.Position == s.trend.position {
+		stuck = s.trend.stuck
 	}
 	behind := out.Activity != api.SubscriptionStatus_IDLE && (lag > behindLag || stuck > 0)
 	if s.Reports {
@@ -122,8 +122,8 @@ func (s *Subscription) status(streamEnd uint64) *api.SubscriptionStatus {
 		out.Lag = &lag
 		out.Stuck = api.Duration(stuck)
 	}
-	if s.pace.gain >= 1 {
-		out.Left = api.Duration(int64(min(float64(out.GetLag())/s.pace.gain*1e9, 1<<62)))
+	if s.trend.gain >= 1 {
+		out.Left = api.Duration(int64(min(float64(out.GetLag())/s.trend.gain*1e9, 1<<62)))
 	}
 	return out
 }
@@ -183,7 +183,7 @@ func (all *Subscriptions) Measure(now time.Time, streamEnd uint64) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	for _, s := range all.open {
-		if now.Sub(s.pace.time) >= time.Second { // skip new subscriptions: a rate over less than a second is unreliable
+		if now.Sub(s.trend.time) >= time.Second { // skip new subscriptions: a rate over less than a second is unreliable
 			s.measure(now, streamEnd)
 		}
 	}

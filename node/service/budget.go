@@ -56,7 +56,7 @@ func (s *core) queues() map[string]*quota.Turns {
 	all := map[string]*quota.Turns{
 		"publish": s.replica.Share().Batches, "condition": s.replica.Share().Conditions,
 		"recovery": s.delivery.Recoveries.Turns, "compute": s.delivery.Computing,
-		"browse": s.console.browsing, "preview": s.previewing, "deletion": s.deleting,
+		"browse": s.browsing, "preview": s.previewing, "deletion": s.deleting,
 	}
 	if s.options.Budget != nil {
 		all["start"] = s.options.Budget.Starts

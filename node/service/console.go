@@ -9,67 +9,20 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/pace"
 	"chorale/internal/topic"
-	"chorale/internal/wait"
-	"chorale/node/budget"
 	"chorale/node/monitor"
-	"chorale/node/quota"
 	"chorale/node/replica"
-
-	"golang.org/x/sync/singleflight"
 )
 
 const (
 	defaultListed, maxListed = 100, 1000
 	// nodeTimeout limits how long a call waits for the other nodes.
 	nodeTimeout = 2 * time.Second
-	// A costly result is reused for reuseFactor times as long as it took to compute.
-	reuseFactor = 20
 )
-
-// consoleState is what the console's reports keep between calls.
-type consoleState struct {
-	history       monitor.History
-	subscriptions monitor.Subscriptions
-	// browsing allows one scan of the topics at a time, so that these scans use at most one processor.
-	browsing *quota.Turns
-	traffic  costly[monitor.Traffic] // guarded by browsing
-	layouts  singleflight.Group
-	waste    costly[*api.Waste] // guarded by layouts
-}
-
-// costly caches a result that is expensive to compute. All callers share it, because no quota limits that work. It
-// isn't safe for concurrent use.
-type costly[T any] struct {
-	value   T
-	expires time.Time
-}
-
-// get returns the result, and computes it first if it has expired.
-func (c *costly[T]) get(compute func() (T, error)) (_ T, err error) {
-	if start := time.Now(); !start.Before(c.expires) {
-		c.value, err = compute()
-		if err == nil {
-			c.expires = time.Now().Add(reuseFactor * time.Since(start))
-		}
-	}
-	return c.value, err
-}
 
 // Sample records the node's rates and latencies until ctx ends.
 func (s *Service) Sample(ctx context.Context) error {
-	for wait.Sleep(ctx, time.Until(time.Now().Add(monitor.Interval*3/2).Truncate(monitor.Interval))) {
-		if !s.replica.CaughtUp() { // replaying the log isn't publishing
-			continue
-		}
-		r := s.metrics.Reading()
-		r.Time = time.Now()
-		r.LastSeq = s.replica.State().End()
-		r.Files = s.replica.Catalog().Files()
-		s.console.history.Add(r)
-		s.console.subscriptions.Measure(r.Time, r.LastSeq)
-	}
+	s.console.Sample(ctx, s.metrics)
 	return nil
 }
 
@@ -85,7 +38,7 @@ func (s *Caller) getCaller(_ context.Context, _ *api.GetCallerRequest) (*api.Tok
 func (s *Caller) getOverview(ctx context.Context, q *api.GetOverviewRequest) (*api.Overview, error) {
 	own, _ := s.getStatus(ctx, nil)
 	self := &api.NodeOverview{
-		Status: own, Samples: s.console.history.Since(time.Now().Add(-q.MaxAge.AsDuration())),
+		Status: own, Samples: s.console.History.Since(time.Now().Add(-q.MaxAge.AsDuration())),
 	}
 	if s.forwarded {
 		return &api.Overview{Nodes: []*api.NodeOverview{self}}, nil
@@ -138,7 +91,7 @@ func (s *Caller) listSubscriptions(
 		return nil, err
 	}
 	sees := s.policy().Oversees(s.token)
-	out := s.console.subscriptions.List(func(sub *monitor.Subscription) bool {
+	out := s.console.Subscriptions.List(func(sub *monitor.Subscription) bool {
 		return sees(sub.Identity) && !(q.Plain && sub.InSlot)
 	}, q.Search, int(limit), s.replica.State().End())
 	for _, sub := range out.Subscriptions {
@@ -190,7 +143,7 @@ func (s *Caller) browseTopics(
 	if err := allowed.Admit(ctx, s.replica.Catalog().ListingCost(filters...)); err != nil { // as in ListTopics
 		return nil, err
 	}
-	turn, err := s.console.browsing.Take(ctx, allowed.Team(), 1)
+	turn, err := s.browsing.Take(ctx, allowed.Team(), 1)
 	if err != nil {
 		return nil, err
 	}
@@ -198,50 +151,7 @@ func (s *Caller) browseTopics(
 	if err := s.checkValid(); err != nil { // the call may have waited for a long time
 		return nil, err
 	}
-	// Finish counting the traffic even if the caller gives up. Otherwise callers that cancel early could keep the node
-	// from ever having a result to reuse.
-	yield := pace.New(s.consoleRest)
-	traffic, err := s.console.traffic.get(func() (monitor.Traffic, error) {
-		return monitor.RecentTraffic(s.life, s.replica, s.replica.Clock().Time(), yield)
-	})
-	if err != nil {
-		return nil, err
-	}
-	topics, err := s.replica.Catalog().TopicList(filters...)
-	if err != nil {
-		return nil, err
-	}
-	defer func(start time.Time) { budget.From(ctx).Spent(time.Since(start)) }(time.Now())
-	out, err := monitor.Browse(q, &pacedTopics{Topics: topics, ctx: ctx, yield: yield}, traffic)
-	return out, cmp.Or(ctx.Err(), err)
-}
-
-// consoleRest makes scans of all topics take three times as long while messages are being published; see package pace.
-func (s *core) consoleRest() int {
-	if s.delivery.Recoveries.Publishing() {
-		return 2
-	}
-	return 0
-}
-
-// pacedTopics yields after every 256th topic. It has no more topics once its context has ended.
-type pacedTopics struct {
-	monitor.Topics
-	ctx   context.Context
-	yield func()
-	calls uint8
-}
-
-// At implements monitor.Topics.
-func (p *pacedTopics) At(id uint32) (replica.Topic, bool) {
-	if p.ctx.Err() != nil {
-		return replica.Topic{}, false
-	}
-	p.calls++
-	if p.calls == 0 {
-		p.yield()
-	}
-	return p.Topics.At(id)
+	return s.console.Browse(ctx, q, filters)
 }
 
 // getLayout handles GetLayout. The measurement continues even if the caller gives up, so a later call can
@@ -250,9 +160,9 @@ func (s *Caller) getLayout(ctx context.Context, q *api.GetLayoutRequest) (*api.L
 	if err := s.caughtUp(); err != nil {
 		return nil, err
 	}
-	result := s.console.layouts.DoChan("", func() (_ any, err error) {
+	result := s.layouts.DoChan("", func() (_ any, err error) {
 		defer s.recoverPanic("GetLayout", &err)
-		return s.console.waste.get(s.measureWaste)
+		return s.console.Waste()
 	})
 	select {
 	case r := <-result:
@@ -269,12 +179,4 @@ func (s *Caller) getLayout(ctx context.Context, q *api.GetLayoutRequest) (*api.L
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-}
-
-func (s *core) measureWaste() (*api.Waste, error) {
-	topics, err := s.replica.Catalog().TopicList(topic.Everything()...)
-	if err != nil {
-		return nil, err
-	}
-	return monitor.MeasureWaste(s.life, s.replica.Catalog(), topics, pace.New(s.consoleRest))
 }

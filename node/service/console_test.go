@@ -58,7 +58,7 @@ func TestConsoleLimits(t *testing.T) {
 	team := r.token(root, "team", adminOf("a/**"))
 	r.Publish("x", "a/old")
 	must(team.browseTopics(t.Context(), &api.BrowseTopicsRequest{}))
-	r.service.console.traffic.expires = r.service.console.traffic.expires.Add(time.Hour)
+	r.service.console.Traffic.Expires = r.service.console.Traffic.Expires.Add(time.Hour)
 	r.Publish("x", "a/new")
 	if got := must(team.browseTopics(t.Context(), &api.BrowseTopicsRequest{})); got.Total.Topics != 2 ||
 		len(got.Fastest) != 1 {
@@ -78,7 +78,7 @@ func TestLayoutWithoutSample(t *testing.T) {
 	r.Until("there are files", func() bool { return len(r.Catalog().Files()) > 0 })
 	// The call joins a measurement that fails.
 	ctx := &failOnDone{Context: t.Context(), fail: make(chan struct{})}
-	r.service.console.layouts.DoChan("", func() (any, error) {
+	r.service.layouts.DoChan("", func() (any, error) {
 		<-ctx.fail
 		return nil, errors.New("damaged index")
 	})

@@ -25,7 +25,7 @@ func (s *Caller) reportHandled(ctx context.Context, q *api.ReportHandledRequest)
 	}
 	owner := raft.ServerID(node)
 	if owner == s.replica.ID() {
-		interval, ok := s.console.subscriptions.Report(s.token.Identity(), id, q.Seq)
+		interval, ok := s.console.Subscriptions.Report(s.token.Identity(), id, q.Seq)
 		if !ok {
 			return nil, errNoSubscription
 		}

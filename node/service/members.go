@@ -5,17 +5,15 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/membership"
 	"chorale/membership/voters"
+	"chorale/node/monitor"
 	"chorale/node/replica"
-	"chorale/node/status"
 	"chorale/raftfsm/members"
 
 	"github.com/hashicorp/raft"
@@ -185,81 +183,8 @@ func (s *Caller) listMembers(ctx context.Context, q *api.ListMembersRequest) (*a
 		s.log.Debug("the leader didn't list the members", "leader", leader, "error", err)
 		leader = ""
 	}
-	list := s.memberList(leader)
-	if local {
-		s.addReports(list)
-	}
 	return &api.ListMembersResponse{
-		Members: slices.SortedFunc(maps.Values(list), func(a, b *api.Member) int {
-			return strings.Compare(a.NodeId, b.NodeId)
-		}),
-		LeaderId: string(leader), NodeId: string(s.replica.ID()), FeatureLevel: featureLevel(s.replica.Status()),
+		Members:  monitor.Members(s.replica, s.options.Members(), leader, local),
+		LeaderId: string(leader), NodeId: string(s.replica.ID()), FeatureLevel: s.replica.Status().FeatureLevel(),
 	}, nil
-}
-
-// memberList combines Raft's configuration, the replicated list of members, and gossip.
-func (s *Caller) memberList(leader raft.ServerID) map[string]*api.Member {
-	list := map[string]*api.Member{}
-	get := func(id string) *api.Member {
-		if list[id] == nil {
-			list[id] = &api.Member{NodeId: id, Gossip: "unknown"}
-		}
-		return list[id]
-	}
-	for _, c := range s.replica.Raft().Servers() {
-		m := get(string(c.ID))
-		m.Role = memberRole(c.Suffrage == raft.Voter)
-		m.DesiredRole = api.Member_VOTER
-		m.Leader = c.ID == leader
-	}
-	for _, r := range s.replica.State().Members() {
-		m := get(r.ID)
-		m.DesiredRole = memberRole(r.Voter)
-		m.Invited = r.Invited
-		if r.Removed && !r.Invited {
-			m.DesiredRole = api.Member_NONE
-		}
-	}
-	for _, g := range s.options.Members() {
-		if m := list[g.NodeId]; m != nil {
-			m.Gossip = g.Gossip
-			m.ApiAddress = g.ApiAddress
-			m.HttpAddress = g.HttpAddress
-			m.RaftAddress = g.RaftAddress
-			m.Version = g.Version
-			m.Refused = g.Refused
-		}
-	}
-	return list
-}
-
-// addReports adds what the members have reported to this node, the leader.
-func (s *Caller) addReports(list map[string]*api.Member) {
-	for id, r := range s.replica.Voters().Reports() {
-		m := list[string(id)]
-		if m == nil || r.Heard.IsZero() {
-			continue
-		}
-		m.HeardTime = api.Timestamp(r.Heard.UnixNano())
-		m.LastSeq = r.LastSeq
-		if r.Fresh(time.Now()) {
-			m.Heard = true
-			m.LogLag = r.Lag
-			m.MissingFiles = uint64(r.MissingFiles)
-			m.MissingBytes = uint64(r.MissingBytes)
-			m.CaughtUp = !r.CaughtUpSince.IsZero()
-			m.Version = r.Version
-		}
-	}
-}
-
-func featureLevel(st status.Status) *api.FeatureLevel {
-	return &api.FeatureLevel{InUse: uint32(st.View.Features), Newest: uint32(st.NewestFeatures), Held: st.FeaturesHeld}
-}
-
-func memberRole(voter bool) api.Member_Role {
-	if voter {
-		return api.Member_VOTER
-	}
-	return api.Member_NON_VOTER
 }

@@ -4,10 +4,8 @@ import (
 	"context"
 	"errors"
 	"strings"
-	"time"
 
 	"chorale/api"
-	"chorale/internal/access"
 	"chorale/node/groups"
 	"chorale/node/monitor"
 
@@ -34,7 +32,8 @@ func (s *core) addMetrics() {
 	m.AddGauge("revoked_certificates", "Certificates that the cluster has revoked.",
 		func() float64 { return float64(len(s.policy().Revocations().List())) })
 	m.AddGauge("storage_quotas_nearly_full",
-		"Tokens and subtrees that use at least 90 % of their quota --stored-bytes.", s.nearlyFullQuotas)
+		"Tokens and subtrees that use at least 90 % of their quota --stored-bytes.",
+		func() float64 { return monitor.NearlyFullQuotas(s.replica.State().Usage()) })
 }
 
 // countRefusal counts an *Error if it is about credentials, rights or quotas.
@@ -52,7 +51,7 @@ func (s *Caller) getMetrics(context.Context, *struct{}) (*prometheus.Gatherers, 
 	if seesSizes(s.token) {
 		shared = s.metrics.Registry
 	}
-	all := prometheus.Gatherers{shared, s.quotaMetrics(s.token), s.groupMetrics()}
+	all := prometheus.Gatherers{shared, monitor.QuotaMetrics(s.quotas()), s.groupMetrics()}
 	return &prometheus.Gatherers{monitor.MarkExperimental(all)}, nil
 }
 
@@ -75,37 +74,6 @@ func (s *Caller) gatherRounded() ([]*dto.MetricFamily, error) {
 	return families, err
 }
 
-// nearlyFullQuotas counts the quotas for stored bytes of which at least 90 % are used.
-func (s *core) nearlyFullQuotas() (n float64) {
-	for _, u := range s.replica.State().Usage() {
-		if u.Bytes >= u.Limit-u.Limit/10 {
-			n++
-		}
-	}
-	return n
-}
-
-// quotaMetrics returns the metrics of the quotas for stored bytes that a token may see. Their labels name tokens and
-// subtrees, so they can't be in the registry that all tokens read.
-func (s *Caller) quotaMetrics(by *access.Token) prometheus.Gatherer {
-	registry := prometheus.NewRegistry()
-	gauge := func(name, help string) *prometheus.GaugeVec {
-		g := prometheus.NewGaugeVec(prometheus.GaugeOpts{Namespace: monitor.Namespace, Name: name, Help: help},
-			[]string{"token", "subtree"})
-		registry.MustRegister(g)
-		return g
-	}
-	used := gauge("quota_stored_bytes", "Bytes that count toward the quota --stored-bytes of a token or a subtree.")
-	limit := gauge("quota_stored_limit_bytes", "The quota --stored-bytes of a token or a subtree.")
-	for _, q := range s.quotas(by) {
-		if q.StoredBytes > 0 && !q.Default {
-			used.WithLabelValues(q.Token, q.Subtree).Set(float64(q.StoredBytesUsed))
-			limit.WithLabelValues(q.Token, q.Subtree).Set(float64(q.StoredBytes))
-		}
-	}
-	return registry
-}
-
 // groupMetrics returns the metrics of the groups. Their labels name only the groups whose lag the caller may see.
 func (s *Caller) groupMetrics() prometheus.Gatherer {
 	registry := prometheus.NewRegistry()
@@ -114,27 +82,6 @@ func (s *Caller) groupMetrics() prometheus.Gatherer {
 		visible = func(groups.Group) bool { return false }
 	}
 	registry.MustRegister(s.groupWatch.Collector(visible))
-	registry.MustRegister(s.holdMetrics())
+	registry.MustRegister(monitor.HoldMetrics(s.replica, s.seesHold))
 	return registry
-}
-
-// holdMetrics says how long deletions have waited. The label * stands for the holds that the caller may not see.
-func (s *Caller) holdMetrics() prometheus.Collector {
-	const maxNamed = 100
-	waits := map[[2]string]float64{{"*", "*"}: 0}
-	for _, h := range s.replica.AsLeader().AwaitedHolders() {
-		labels := [2]string{"*", "*"}
-		if len(waits) <= maxNamed && s.seesHold(h.Hold) {
-			labels = [2]string{string(h.Kind), h.Name}
-		}
-		waits[labels] = max(waits[labels], s.replica.Clock().Time().Sub(time.Unix(0, h.Oldest)).Seconds())
-	}
-	gauge := prometheus.NewGaugeVec(prometheus.GaugeOpts{
-		Name: "chorale_hold_wait_seconds",
-		Help: "How long the oldest deletion has waited for a service, mirror or group. Only the leader knows it.",
-	}, []string{"kind", "hold"})
-	for labels, seconds := range waits {
-		gauge.WithLabelValues(labels[:]...).Set(seconds)
-	}
-	return gauge
 }

@@ -8,7 +8,6 @@ import (
 
 	"chorale/api"
 	"chorale/node/repair"
-	"chorale/node/status"
 )
 
 func (s *Caller) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) (*api.CheckObjectsResponse, error) {
@@ -36,7 +35,7 @@ func (s *Caller) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) (
 		return nil, s.objectsError(err)
 	}
 	out := &api.CheckObjectsResponse{
-		Store:   storeStatus(s.replica.Status()),
+		Store:   s.replica.Status().ObjectStore(),
 		Lost:    objectList(x.Lost),
 		Orphans: objectList(x.Orphans),
 		Foreign: objectList(x.Foreign),
@@ -67,26 +66,4 @@ func objectList(sizes map[string]int64) (list []*api.StoredObject) {
 		list = append(list, &api.StoredObject{Key: key, Bytes: uint64(sizes[key])})
 	}
 	return list
-}
-
-// storeStatus returns nil if the node has no object store.
-func storeStatus(st status.Status) *api.ObjectStoreStatus {
-	s := st.Objects
-	if s.URL == "" {
-		return nil
-	}
-	return &api.ObjectStoreStatus{
-		Url:           s.URL,
-		Objects:       uint64(s.Objects),
-		Bytes:         uint64(s.Bytes),
-		RetiredBytes:  uint64(s.RetiredBytes),
-		BorrowedBytes: uint64(s.BorrowedBytes),
-		ColdBytes:     uint64(st.History.ColdBytes),
-		CacheBytes:    uint64(s.CacheBytes),
-		NeededBytes:   uint64(s.Needed),
-		FetchedBytes:  uint64(s.Fetched),
-		Requests:      uint64(s.Gets + s.Others),
-		Errors:        uint64(s.Errors),
-		Problems:      s.Problems,
-	}
 }

@@ -41,22 +41,22 @@ func (s *Caller) listQuotas(ctx context.Context, _ *api.ListQuotasRequest) (*api
 	if _, err := s.replica.AsLeader().End(ctx); err != nil {
 		return nil, err
 	}
-	return &api.ListQuotasResponse{Quotas: s.quotas(s.token)}, nil
+	return &api.ListQuotasResponse{Quotas: s.quotas()}, nil
 }
 
-// quotas returns the quotas that a token may see.
-func (s *Caller) quotas(by *access.Token) (out []*api.Quota) {
+// quotas returns the quotas that the caller may see.
+func (s *Caller) quotas() (out []*api.Quota) {
 	p, used := s.policy(), map[access.Scope]uint64{}
 	for _, u := range s.replica.State().Usage() {
 		used[u.Scope] = u.Bytes
 	}
-	for _, l := range p.Limits(by) {
+	for _, l := range p.Limits(s.token) {
 		q := &api.Quota{
 			Token: l.Token, Subtree: l.Subtree, Default: l.Default, MessagesPerSecond: l.Messages, BytesPerSecond: l.Bytes,
 			ReadBytesPerSecond: l.ReadBytes, Subscriptions: l.Subscriptions, Topics: l.Topics,
 			StoredBytes: l.StoredBytes, StoredBytesUsed: used[l.Scope], StateBytes: l.StateBytes,
 		}
-		if by.CheckSubscribe(p.StoredIn(l.Scope)...) != nil {
+		if s.token.CheckSubscribe(p.StoredIn(l.Scope)...) != nil {
 			q.StoredBytesUsed = roundSize(q.StoredBytesUsed)
 		}
 		out = append(out, q)

@@ -40,7 +40,7 @@ func (r reading) ReportHandled(ctx context.Context, q *api.ReportHandledRequest)
 func (s *core) newDelivery() *delivery.Node {
 	processors := delivery.SpareProcessors()
 	n := &delivery.Node{
-		Replica: s.replica, Metrics: s.metrics, Traces: s.options.Traces, Subscriptions: &s.console.subscriptions,
+		Replica: s.replica, Metrics: s.metrics, Traces: s.options.Traces, Subscriptions: &s.console.Subscriptions,
 		Meter: &s.meter, Life: s.life, Readable: s.readable, Cluster: s.cluster,
 		Recoveries: delivery.NewLimiter(s.options.MaxRecoveries, s.replica.State().LastPublish),
 		Computing:  quota.NewTurns(quota.Room{PerTeam: processors, Places: processors}),

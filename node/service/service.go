@@ -94,7 +94,7 @@ type core struct {
 	syncs      singleflight.Group // see syncPolicy
 	watching   sync.Mutex         // guards watches
 	watches    map[watched]*tokenWatch
-	console    consoleState
+	console    *monitor.Console
 	groups     *groups.Groups
 	groupWatch *monitor.GroupWatch
 
@@ -106,6 +106,9 @@ type core struct {
 	end  context.CancelFunc
 	// reading allows only one ReadState call at a time.
 	reading *semaphore.Weighted
+	// browsing allows one scan of the topics at a time, so that these scans use at most one processor.
+	browsing *quota.Turns
+	layouts  singleflight.Group // see getLayout
 	// previewing allows only one preview of KeepLast at a time, because each can take hundreds of MiB on the leader.
 	previewing *quota.Turns
 	// deleting makes the costly deletions of teams take turns.
@@ -127,7 +130,7 @@ func New(o Options) *Service {
 		log:        o.Log,
 		metrics:    monitor.NewMetrics(string(o.Replica.ID()), o.Version),
 		watches:    map[watched]*tokenWatch{},
-		console:    consoleState{browsing: quota.NewTurns(oneAtATime)},
+		browsing:   quota.NewTurns(oneAtATime),
 		reading:    semaphore.NewWeighted(1),
 		previewing: quota.NewTurns(oneAtATime),
 		deleting:   quota.NewTurns(oneAtATime),
@@ -141,7 +144,9 @@ func New(o Options) *Service {
 			return leads
 		},
 	}
+	s.console = &monitor.Console{Replica: o.Replica, Life: s.life}
 	s.delivery = s.newDelivery()
+	s.console.Publishing = s.delivery.Recoveries.Publishing
 	s.addMetrics()
 	return s
 }
