@@ -77,7 +77,7 @@ const (
 var errRegisterTopic = fmt.Errorf("%w: topics below %s are reserved", replica.ErrInvalid, message.RegisterPrefix)
 
 // admitBatch checks that the caller may publish a batch, and waits for its quotas. It changes the batch's producer; see
-// Caller.producer.
+// ownProducer.
 func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) error {
 	if (kind == splittable || kind == unsplittable) && message.NamesRegister(batch) {
 		return errRegisterTopic
@@ -106,10 +106,10 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 			return err
 		}
 	}
-	if err := s.checkConditions(&b); err != nil {
+	if err := checkConditions(s.token, &b); err != nil {
 		return err
 	}
-	costs, payers := subtreeCosts(p, b), s.payers(&b)
+	costs, payers := subtreeCosts(p, b), payersOf(s.token, &b)
 	for _, l := range p.TokenLimits(payers...) {
 		if message.IsRegister(b.Topics[0]) { // there are no messages
 			costs = groupCosts(costs, l, b.Count, len(batch))
@@ -130,24 +130,24 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 			return err
 		}
 	}
-	if id, team := s.producer(b.Producer), uint64(s.storingTeam(p, payers)); id != b.Producer || team != b.Team {
+	if id, team := ownProducer(s.token, b.Producer), uint64(s.storingTeam(p, payers)); id != b.Producer || team != b.Team {
 		message.SetProducer(batch, id, team)
 	}
 	return s.checkValid()
 }
 
-// payers returns the tokens whose quotas apply to a batch. Only a person can have several; see access.Token.Part.
-func (s *Caller) payers(b *message.Batch) []access.ID {
+// payersOf returns the tokens whose quotas apply to a batch. Only a person can have several; see access.Token.Part.
+func payersOf(t *access.Token, b *message.Batch) []access.ID {
 	var ids []access.ID
-	if s.token.Subject() != "" {
+	if t.Subject() != "" {
 		for _, name := range b.Topics {
-			if id := s.token.PartToPublish(borrow(name)).ID; !message.IsRegister(name) && !slices.Contains(ids, id) {
+			if id := t.PartToPublish(borrow(name)).ID; !message.IsRegister(name) && !slices.Contains(ids, id) {
 				ids = append(ids, id)
 			}
 		}
 	}
 	if ids == nil {
-		return []access.ID{s.token.ID}
+		return []access.ID{t.ID}
 	}
 	return ids
 }
@@ -183,14 +183,14 @@ func withoutRegisters(b message.Batch) (messages, bytes int) {
 // borrow returns a string that shares its memory with b. The caller must not keep it.
 func borrow(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
 
-// producer returns the ID under which the cluster knows one of the caller's producers. Each token has its own IDs.
+// ownProducer returns the ID under which the cluster knows one of the caller's producers. Each token has its own IDs.
 // Otherwise a client could publish with the producer ID and numbers of another team. That team's messages would
 // then be dropped as retries.
-func (s *Caller) producer(id message.ProducerID) message.ProducerID {
-	if s.token == access.Root || id == (message.ProducerID{}) {
+func ownProducer(t *access.Token, id message.ProducerID) message.ProducerID {
+	if t == access.Root || id == (message.ProducerID{}) {
 		return id
 	}
-	sum := sha256.Sum256(append(id[:], s.token.Identity()...))
+	sum := sha256.Sum256(append(id[:], t.Identity()...))
 	return message.ProducerID(sum[:])
 }
 
@@ -237,11 +237,11 @@ func subtreeCosts(p *access.Policy, b message.Batch) (costs []quota.Cost) {
 
 // checkFilters checks the syntax of filters and the caller's rights, without building their set. It first waits until
 // the caller's team can pay for a large set, and then counts the memory that the set will take.
-func (s *Caller) checkFilters(ctx context.Context, filters []string) error {
+func checkFilters(ctx context.Context, t *access.Token, filters []string) error {
 	if err := topic.CheckFilters(filters[:min(1, len(filters))]...); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	if err := s.token.CheckSubscribe(filters[0]); err != nil { // most refusals need no wait
+	if err := t.CheckSubscribe(filters[0]); err != nil { // most refusals need no wait
 		return err
 	}
 	levels := topic.CountLevels(filters...)
@@ -253,7 +253,7 @@ func (s *Caller) checkFilters(ctx context.Context, filters []string) error {
 	if err := topic.CheckFilters(filters...); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	if err := s.token.CheckSubscribe(filters[1:]...); err != nil {
+	if err := t.CheckSubscribe(filters[1:]...); err != nil {
 		return err
 	}
 	return budget.From(ctx).Hold(delivery.FiltersBytes(filters))
@@ -261,12 +261,12 @@ func (s *Caller) checkFilters(ctx context.Context, filters []string) error {
 
 // checkConditions checks that the caller may subscribe to the filters in a batch's conditions, because an outcome
 // reveals whether matching topics have changed.
-func (s *Caller) checkConditions(b *message.Batch) error {
+func checkConditions(t *access.Token, b *message.Batch) error {
 	if err := replica.CheckConditions(b); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
 	for _, u := range b.Conditions {
-		if err := s.token.CheckSubscribe(u.Filters...); err != nil {
+		if err := t.CheckSubscribe(u.Filters...); err != nil {
 			return fmt.Errorf("%w (a condition needs the right to subscribe to its filters)", err)
 		}
 	}

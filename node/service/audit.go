@@ -87,7 +87,7 @@ func (s *Caller) auditedTeam() access.ID {
 	if s.token.Operator() {
 		return raftfsm.Operators
 	}
-	return s.policy().Team(s.token).ID
+	return s.team()
 }
 
 // keepsAudit reports whether there is an audit log. A cluster with neither TLS nor tokens has none.
@@ -96,6 +96,14 @@ func (s *core) keepsAudit() bool { return !s.options.Plaintext || s.policy().Has
 // audits reports whether this node records a call.
 func (s *Caller) audits(r *rule) bool {
 	return r.has(audited) && (s.keepsAudit() || r.has(changesAccess)) && !s.forwarded
+}
+
+// newRecord returns a record that names the caller.
+func (s *Caller) newRecord(action string) auditRecord {
+	return auditRecord{
+		ID: rand.Text(), Action: action, By: s.who, Person: s.person, Tokens: auditTokens(s.policy(), s.token),
+		From: s.address, Node: string(s.replica.ID()), Certificate: s.key.Fingerprint,
+	}
 }
 
 // withAudit makes a call, and records it in the audit log. The request is stored first, so no call takes effect without
@@ -107,11 +115,8 @@ func (s *Caller) withAudit(ctx context.Context, action string, request any, call
 	if err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	r := auditRecord{
-		ID: rand.Text(), Action: action, By: s.who, Person: s.person, Tokens: auditTokens(s.policy(), s.token),
-		From: s.address, Node: string(s.replica.ID()), Request: encoded, erases: erases,
-		Certificate: s.key.Fingerprint, payer: s.auditedTeam(),
-	}
+	r := s.newRecord(action)
+	r.Request, r.erases, r.payer = encoded, erases, s.auditedTeam()
 	switch err := s.record(ctx, r); {
 	case err == nil:
 	case isKind(err, Unauthenticated):
@@ -144,7 +149,7 @@ func withoutErasedFilter(request any) (_ any, erases bool) {
 }
 
 // recordResult stores the second record of a call, even if the caller has given up. The result is nil or an *Error.
-func (s *Caller) recordResult(ctx context.Context, r auditRecord, result error) {
+func (s *core) recordResult(ctx context.Context, r auditRecord, result error) {
 	r.Result = "OK"
 	if e, ok := errors.AsType[*Error](result); ok {
 		r.Result = string(e.Kind)
@@ -205,7 +210,7 @@ func (s *Caller) record(ctx context.Context, r auditRecord) error {
 	}
 }
 
-func (s *Caller) audit(ctx context.Context, q *api.AuditRequest) (*api.AuditResponse, error) {
+func (s *core) audit(ctx context.Context, q *api.AuditRequest) (*api.AuditResponse, error) {
 	if len(q.Record) > message.MaxPayloadBytes {
 		return nil, fmt.Errorf("%w: the audit record is too large: %d bytes", replica.ErrInvalid, len(q.Record))
 	}

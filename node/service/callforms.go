@@ -153,12 +153,7 @@ func (c *Sequential[Q, R]) Serve(ctx context.Context, s *Caller, receive, send f
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		requests, ended := make(chan *Q), make(chan error, 1)
-		go func() {
-			var err error
-			defer func() { ended <- err }()
-			defer s.recoverPanic(c.name, &err)
-			err = relay(ctx, receive, requests)
-		}()
+		go func() { ended <- s.guard(c.name, func() error { return relay(ctx, receive, requests) }) }()
 		answer := guarded(s, counted(ctx, func(response *R) error { return send(response) }))
 		for {
 			select {
@@ -298,8 +293,11 @@ func (s *core) recoverPanic(method string, err *error) {
 	}
 }
 
-// Guard runs an adapter's own code for a request. If that panics, Guard returns an *Error, as a call does.
-func (s *Service) Guard(method string, f func() error) (err error) {
+// guard runs code of a call outside of its handler's goroutine, and turns a panic into an *Error.
+func (s *core) guard(method string, f func() error) (err error) {
 	defer s.recoverPanic(method, &err)
 	return f()
 }
+
+// Guard runs an adapter's own code for a request. If that panics, Guard returns an *Error, as a call does.
+func (s *Service) Guard(method string, f func() error) error { return s.guard(method, f) }

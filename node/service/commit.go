@@ -154,7 +154,7 @@ func (b *outbox) letter(m *api.Message) (message.Entry, error) {
 }
 
 // checkPosition parses a position, and checks that it lies in this cluster's stream.
-func (s *Caller) checkPosition(ctx context.Context, text string) (verify.Position, error) {
+func (s *core) checkPosition(ctx context.Context, text string) (verify.Position, error) {
 	p, err := delivery.ParsePosition(text)
 	var cluster raftfsm.ClusterID
 	if p.WhereSum != "" {
@@ -194,25 +194,4 @@ func refusedOutputs(o raftfsm.Outcome) error {
 		why = "a message was refused: " + o.Kind.String()
 	}
 	return newError(Refused, api.Outcome_Kind(o.Kind).String(), "the commit stored nothing: "+why, details)
-}
-
-// writeUnit implements groups.Write with the rights and quotas of the session.
-func (s *Caller) writeUnit(ctx context.Context, unit []message.Entry) (raftfsm.Outcome, error) {
-	var b message.Builder
-	if err := b.FiltersWith(unit...).Check(); err != nil {
-		return raftfsm.Outcome{}, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
-	}
-	b.Add(0, unit...)
-	if err := checkBatchBytes(&b); err != nil {
-		return raftfsm.Outcome{}, err
-	}
-	batch := b.Encode(nil, message.ProducerID{})
-	outcomes, err := s.submitAndWait(ctx, batch, fromGroups)
-	if err != nil {
-		return raftfsm.Outcome{}, err
-	}
-	if o := outcomes[0]; o.Kind == raftfsm.StateFull && message.IsRegister([]byte(unit[o.Index].Topic)) {
-		return o, fmt.Errorf("%w: %s", groups.ErrFull, s.whyStateFull(batch))
-	}
-	return outcomes[0], nil
 }

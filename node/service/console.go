@@ -20,20 +20,6 @@ const (
 	nodeTimeout = 2 * time.Second
 )
 
-// Sample records the node's rates and latencies until ctx ends.
-func (s *Service) Sample(ctx context.Context) error {
-	s.console.Sample(ctx, s.metrics)
-	return nil
-}
-
-func (s *Caller) getCaller(_ context.Context, _ *api.GetCallerRequest) (*api.Token, error) {
-	caller := describeToken(s.policy(), s.token)
-	if s.person != nil {
-		caller.Subject, caller.Person = s.person.Subject, s.person.Name
-	}
-	return caller, nil
-}
-
 // getOverview handles GetOverview. If another node asks, the answer describes only this one.
 func (s *Caller) getOverview(ctx context.Context, q *api.GetOverviewRequest) (*api.Overview, error) {
 	own, _ := s.getStatus(ctx, nil)
@@ -156,7 +142,7 @@ func (s *Caller) browseTopics(
 
 // getLayout handles GetLayout. The measurement continues even if the caller gives up, so a later call can
 // use the result. If it fails, the layout has no waste: an operator needs the layout most when a file is damaged.
-func (s *Caller) getLayout(ctx context.Context, q *api.GetLayoutRequest) (*api.Layout, error) {
+func (s *core) getLayout(ctx context.Context, q *api.GetLayoutRequest) (*api.Layout, error) {
 	if err := s.caughtUp(); err != nil {
 		return nil, err
 	}

@@ -16,24 +16,19 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-const (
-	// overlapCost is the processor time for comparing two filters.
-	overlapCost = 50 * time.Nanosecond
-)
-
 // admitRoot checks that the caller may store the dead letters of some filters' topics below a root.
-func (s *Caller) admitRoot(ctx context.Context, root string, filters []string) error {
+func admitRoot(ctx context.Context, t *access.Token, root string, filters []string) error {
 	if len(filters) > freeLevels {
-		if err := budget.Pay(ctx, time.Duration(len(filters)*len(filters))*overlapCost); err != nil {
+		if err := budget.Pay(ctx, time.Duration(len(filters)*len(filters))*pairCost); err != nil {
 			return err
 		}
 	}
 	if err := groups.CheckRoot(root, filters); err != nil {
 		return err
 	}
-	if s.token.CheckPublish(root+"/**") != nil {
+	if t.CheckPublish(root+"/**") != nil {
 		return fmt.Errorf("%w: token %s may not store dead letters below %s: use a token with --publish '%[3]s/**'",
-			access.ErrDenied, s.token.Name, root)
+			access.ErrDenied, t.Name, root)
 	}
 	return nil
 }
@@ -41,12 +36,12 @@ func (s *Caller) admitRoot(ctx context.Context, root string, filters []string) e
 // useRoot admits a dead-letter topic, and records it. A join does that early, so that a deletion which runs at the same
 // time as the first commit of a letter knows the topic.
 func (s *Caller) useRoot(ctx context.Context, group, root string, filters []string) error {
-	if err := s.admitRoot(ctx, root, filters); err != nil {
+	if err := admitRoot(ctx, s.token, root, filters); err != nil {
 		return err
 	}
 	use := groups.RootUse{Group: group, Root: root, Filters: filters, End: s.replica.State().End()}
 	if !s.token.Operator() {
-		use.Team = s.policy().Team(s.token).ID
+		use.Team = s.team()
 	}
 	return s.groups.UseRoot(ctx, s.writeUnit, use)
 }

@@ -46,7 +46,8 @@ func (s *Caller) previewDeletion(
 		return nil, err
 	}
 	out := &api.PreviewDeletionResponse{
-		Seq: v.End, Topics: v.Topics, Messages: lag.DescribeAmount(v.Messages), Bytes: lag.DescribeAmount(v.Bytes), Examples: v.Examples,
+		Seq: v.End, Topics: v.Topics, Examples: v.Examples,
+		Messages: lag.DescribeAmount(v.Messages), Bytes: lag.DescribeAmount(v.Bytes),
 	}
 	if v.Topics == 0 {
 		out.Warning = s.deletionWarning(q.Filter)
@@ -85,7 +86,7 @@ func (s *Caller) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uin
 			replica.ErrInvalid, c.AsOf, v.End)
 	}
 	if v.Costly && !s.token.Operator() {
-		turn, err := s.deleting.Take(ctx, s.policy().Team(s.token).ID, 1)
+		turn, err := s.deleting.Take(ctx, s.team(), 1)
 		if err != nil {
 			return nil, err
 		}
@@ -114,7 +115,7 @@ func (s *Caller) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uin
 }
 
 // repeats reports whether the filter of a deletion has been deleted after its AsOf.
-func (s *Caller) repeats(c raftfsm.Delete) bool {
+func (s *core) repeats(c raftfsm.Delete) bool {
 	for _, n := range s.replica.State().TrimPoints().Deletions().Since(c.AsOf) {
 		if n.Has(c.Filter) {
 			return true

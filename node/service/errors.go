@@ -14,6 +14,8 @@ import (
 	"chorale/internal/verify"
 	"chorale/membership/voters"
 	"chorale/node/budget"
+	"chorale/node/delivery"
+	"chorale/node/groups"
 	"chorale/node/quota"
 	"chorale/node/recovery/subscription"
 	"chorale/node/replica"
@@ -185,4 +187,52 @@ func (s *core) toError(err error) error {
 // notLeading reports whether a call failed because this node isn't the leader.
 func notLeading(err error) bool {
 	return errors.Is(err, replica.ErrNotLeader) || errors.Is(err, raft.ErrNotLeader)
+}
+
+// groupError returns the *Error for a refusal of package groups, or nil.
+func groupError(err error) error {
+	switch {
+	case errors.Is(err, groups.ErrNotFound):
+		return newError(NotFound, api.ReasonNoGroup, err.Error(), nil)
+	case errors.Is(err, groups.ErrDiffers), errors.Is(err, groups.ErrNoSeek), errors.Is(err, groups.ErrUnread):
+		return newError(Refused, api.ReasonGroupDiffers, err.Error(), nil)
+	case errors.Is(err, groups.ErrNothingToSkip):
+		return newError(Refused, api.ReasonNothingToSkip, err.Error(), nil)
+	case errors.Is(err, groups.ErrNoLetter):
+		return newError(NotFound, "NO_MESSAGE", err.Error(), nil)
+	case errors.Is(err, groups.ErrNoMirror):
+		return newError(NotFound, api.ReasonNoMirror, err.Error(), nil)
+	case errors.Is(err, groups.ErrMirrorDiffers):
+		return newError(Refused, api.ReasonMirrorDiffers, err.Error(), nil)
+	case errors.Is(err, groups.ErrFull):
+		return newError(Refused, api.ReasonGroupsFull, err.Error(), nil)
+	case errors.Is(err, groups.ErrClaimLost):
+		return newError(Refused, api.ReasonClaimLost, err.Error(), nil)
+	case errors.Is(err, groups.ErrPositionDiffers):
+		return newError(Refused, api.ReasonPositionDiffers, err.Error(), nil)
+	}
+	return nil
+}
+
+// readError converts an error of package delivery. It returns nil for all others.
+func readError(err error) error {
+	if e, ok := errors.AsType[*delivery.GapError](err); ok {
+		return newError(OutOfRange, api.ReasonExpired, e.Error(), verify.Details(e.Gap))
+	}
+	if e, ok := errors.AsType[*delivery.NoMessageError](err); ok {
+		if e.Gap == nil {
+			return newError(NotFound, "NO_MESSAGE", e.Text, nil)
+		}
+		return newError(OutOfRange, api.ReasonExpired, e.Text, verify.Details(*e.Gap))
+	}
+	if e, ok := errors.AsType[*delivery.DamageError](err); ok {
+		return newError(Damaged, "DAMAGED", e.Error(), nil)
+	}
+	if e, ok := errors.AsType[*delivery.WhereError](err); ok {
+		return newError(Invalid, "INVALID", e.Error(), map[string]string{"field": "where"})
+	}
+	if e, ok := errors.AsType[*delivery.CostError](err); ok {
+		return newError(Invalid, api.ReasonTooCostly, e.Error(), map[string]string{"seq": fmt.Sprint(e.Seq)})
+	}
+	return nil
 }

@@ -11,6 +11,7 @@ import (
 
 	"chorale/api"
 	"chorale/node/replica"
+	"chorale/raftfsm"
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"
@@ -24,7 +25,7 @@ const fileChunkBytes, fileReadBytes = 256 << 10, 4 << 20
 // must be shorter than their timeout of one minute.
 const stateStall = 30 * time.Second
 
-func (s *Caller) fetchFile(_ context.Context, q *api.FetchFileRequest, send func(*api.FetchFileResponse) error) error {
+func (s *core) fetchFile(_ context.Context, q *api.FetchFileRequest, send func(*api.FetchFileResponse) error) error {
 	if len(q.Hash) != len(segments.Hash{}) {
 		return fmt.Errorf("%w: hash of %d bytes: want %d", replica.ErrInvalid, len(q.Hash), len(segments.Hash{}))
 	}
@@ -65,7 +66,7 @@ func (s *Caller) fetchFile(_ context.Context, q *api.FetchFileRequest, send func
 	}
 }
 
-func (s *Caller) verifyFiles(ctx context.Context, q *api.VerifyFilesRequest) (*api.VerifyFilesResponse, error) {
+func (s *core) verifyFiles(ctx context.Context, q *api.VerifyFilesRequest) (*api.VerifyFilesResponse, error) {
 	checks, more, err := s.replica.Keeper().Checks(ctx, q.AfterSeq, q.AfterHash, q.Deep)
 	if err != nil {
 		return nil, err
@@ -101,7 +102,7 @@ func (s *Caller) verifyFiles(ctx context.Context, q *api.VerifyFilesRequest) (*a
 
 // readState handles ReadState. Only one call runs at a time, because each call holds a copy-on-write snapshot of
 // the state, which can take a lot of memory.
-func (s *Caller) readState(
+func (s *core) readState(
 	ctx context.Context, _ *api.ReadStateRequest, send func(*api.ReadStateResponse) error,
 ) error {
 	if err := s.ready(); err != nil {
@@ -110,10 +111,11 @@ func (s *Caller) readState(
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.life, cancel)()
-	if err := s.reading.Acquire(ctx, 1); err != nil {
+	turn, err := s.reading.Take(ctx, raftfsm.Operators, 1)
+	if err != nil {
 		return err
 	}
-	defer s.reading.Release(1)
+	defer turn.End()
 	state, err := s.replica.Snapshot(ctx)
 	if err != nil {
 		return s.unavailable(err.Error())

@@ -123,7 +123,7 @@ func (s *Caller) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*api
 	if q.Start == nil {
 		return nil, fmt.Errorf("%w: give a new start", replica.ErrInvalid)
 	}
-	filters, err := s.groupFilters(ctx, q.Filters)
+	filters, err := groupFilters(ctx, s.token, q.Filters)
 	if err != nil {
 		return nil, err
 	}

@@ -81,9 +81,9 @@ func (s *Caller) joinGroup(
 		caller: s, request: q, send: send, end: end, delivered: make(chan *api.SlotMessages),
 		claims: map[int]context.CancelFunc{}, retrier: s.groups.Retrier(join, membership.ID, s.mailbox),
 	}
-	m.tasks.Go(func() { end(s.guard(func() error { return m.retrier.Run(ctx, s.log) })) })
+	m.tasks.Go(func() { end(s.guard("JoinGroup", func() error { return m.retrier.Run(ctx, s.log) })) })
 	m.tasks.Go(func() { // a client that doesn't read can block the handler, but must still lose its slots
-		end(s.guard(func() error { return membership.Run(ctx) }))
+		end(s.guard("JoinGroup", func() error { return membership.Run(ctx) }))
 		membership.Close(ctx, s.life.Err() == nil && s.ready() == nil)
 	})
 	end(m.run(ctx, membership))
@@ -99,7 +99,7 @@ func (s *Caller) configToJoin(ctx context.Context, q *api.JoinGroupRequest) (gro
 		return config, err
 	}
 	if q.DeadLetter != "" { // a member that is refused must not create a group
-		if err := s.admitRoot(ctx, q.DeadLetter, config.Filters); err != nil {
+		if err := admitRoot(ctx, s.token, q.DeadLetter, config.Filters); err != nil {
 			return config, err
 		}
 	}
@@ -107,12 +107,6 @@ func (s *Caller) configToJoin(ctx context.Context, q *api.JoinGroupRequest) (gro
 		return config, s.ensureGroup(ctx, groups.Config{Name: config.Name}, nil, false)
 	}
 	return config, s.ensureGroup(ctx, config, q.Group.Start, q.KeepLayout)
-}
-
-// guard runs code of a call in another goroutine than its handler, and turns a panic into an error.
-func (s *Caller) guard(f func() error) (err error) {
-	defer s.recoverPanic("JoinGroup", &err)
-	return f()
 }
 
 // member sends the responses of a JoinGroup call. Only the handler's goroutine sends.
@@ -223,7 +217,7 @@ func (m *member) deliver(ctx context.Context, claimed *api.SlotEvent) (stop func
 	m.tasks.Go(func() {
 		defer close(done)
 		err := call.While(slotReadBytes, func() error {
-			return s.guard(func() error { return s.delivery.ReadSlot(ctx, reading{s}, q, turns, pass) })
+			return s.guard("JoinGroup", func() error { return s.delivery.ReadSlot(ctx, reading{s}, q, turns, pass) })
 		})
 		if e, ok := errors.AsType[*Error](s.toError(err)); ok && e.Reason == api.ReasonExpired {
 			err = m.holdUp(ctx, claimed, scanned+1, e)
@@ -276,5 +270,5 @@ func (s *Caller) passed(ctx context.Context, slot *api.Slot) (*api.Passed, error
 
 // awaitMessage implements groups.Join.AwaitMessage. Each slot has its own goroutine.
 func (s *Caller) awaitMessage(ctx context.Context, g groups.Group, slot int, after verify.Position) error {
-	return s.guard(func() error { return s.delivery.AwaitMessage(ctx, reading{s}, g, slot, after) })
+	return s.guard("JoinGroup", func() error { return s.delivery.AwaitMessage(ctx, reading{s}, g, slot, after) })
 }

@@ -3,9 +3,7 @@ package service
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"chorale/api"
@@ -19,15 +17,6 @@ import (
 	"chorale/node/replica"
 
 	"google.golang.org/protobuf/proto"
-)
-
-const (
-	// slotCost is the processor time for describing or creating a slot, or for describing a member.
-	slotCost = 20 * time.Microsecond
-	// pairCost is the processor time for comparing two filters.
-	pairCost = 50 * time.Nanosecond
-	// nameCost is the processor time for deciding whether a listing includes a group.
-	nameCost = 2 * time.Microsecond
 )
 
 func (s *core) newGroups() *groups.Groups {
@@ -47,53 +36,12 @@ func (s *core) newGroups() *groups.Groups {
 	})
 }
 
-// Run does the background work of the service until ctx ends: it removes the members of groups that no node serves,
-// measures the lag of groups, and deletes ended sign-ins.
-func (s *Service) Run(ctx context.Context) error {
-	var watching sync.WaitGroup
-	defer watching.Wait()
-	watching.Go(func() { s.groupWatch.Run(ctx) })
-	watching.Go(func() { s.sweepSignIns(ctx) })
-	watching.Go(func() { s.groups.ForgetFailures(ctx, s.groupWatch.Leads) })
-	s.groups.Sweep(ctx, s.Backend().FindDead)
-	return nil
-}
-
-// admitGroup checks a name, and that the caller may change the group with this name.
-func (s *Caller) admitGroup(name string) error {
-	if err := groups.CheckName(name); err != nil {
-		return err
-	}
-	if s.token.CheckPublish(name) != nil && !s.sharesGroup(name) {
-		return fmt.Errorf("%w: token %s may not use the group %s, because it may not publish to that name: "+
-			"choose a name in a subtree that it may publish to, or use a token with --publish %[3]s",
-			access.ErrDenied, s.token.Name, name)
-	}
-	return s.ready()
-}
-
-// mayRead implements groups.Allowed.
-func (s *Caller) mayRead(g groups.Group) error { return s.token.CheckSubscribe(g.Filters...) }
-
-// mayMeasure returns an error unless the caller may see the lag of a group.
-func (s *Caller) mayMeasure(g groups.Group) error {
-	if s.token.Operate {
-		return nil
-	}
-	return s.mayRead(g)
-}
-
-// seesGroup reports whether the caller may know of the group with this name.
-func (s *Caller) seesGroup(name string) bool {
-	return s.token.Operate || s.token.CheckPublish(name) == nil || s.token.CheckSubscribe(name) == nil
-}
-
 // groupFilters admits the filters of a request, and returns them in the form that a group stores. They can be empty.
-func (s *Caller) groupFilters(ctx context.Context, filters []string) ([]string, error) {
+func groupFilters(ctx context.Context, t *access.Token, filters []string) ([]string, error) {
 	if len(filters) == 0 {
 		return nil, nil
 	}
-	if err := s.checkFilters(ctx, filters); err != nil {
+	if err := checkFilters(ctx, t, filters); err != nil {
 		return nil, err
 	}
 	return groups.Canonical(filters)
@@ -126,7 +74,7 @@ func (s *Caller) groupConfig(ctx context.Context, q *api.GroupConfig) (c groups.
 		c.Kind = api.KindMQTT
 	}
 	c.Slots, c.KeyLevels = int(q.Slots), int(q.KeyLevels)
-	c.Filters, err = s.groupFilters(ctx, q.Filters)
+	c.Filters, err = groupFilters(ctx, s.token, q.Filters)
 	return c, cmp.Or(err, c.Check())
 }
 
@@ -153,7 +101,7 @@ func (s *Caller) seekGroup(ctx context.Context, q *api.SeekGroupRequest) (*api.G
 	if q.Start == nil && len(q.Filters) == 0 {
 		return nil, fmt.Errorf("%w: give a new start, new filters, or both", replica.ErrInvalid)
 	}
-	filters, err := s.groupFilters(ctx, q.Filters)
+	filters, err := groupFilters(ctx, s.token, q.Filters)
 	if err != nil {
 		return nil, err
 	}
@@ -210,9 +158,8 @@ func (s *Caller) getGroup(ctx context.Context, q *api.GetGroupRequest) (*api.Gro
 	if err := groups.CheckName(q.Name); err != nil {
 		return nil, err
 	}
-	if !s.seesGroup(q.Name) {
-		return nil, fmt.Errorf("%w: token %s may not see the group %s, because it may neither publish nor subscribe to "+
-			"that name", access.ErrDenied, s.token.Name, q.Name)
+	if err := s.checkSees("group", q.Name); err != nil {
+		return nil, err
 	}
 	state, err := s.currentGroups(ctx)
 	if err != nil {
@@ -310,29 +257,4 @@ func (s *Caller) describeGroup(ctx context.Context, state groups.State, name str
 	}
 	groups.SetStates(out)
 	return out, nil
-}
-
-// groupError returns the *Error for a refusal of package groups, or nil.
-func groupError(err error) error {
-	switch {
-	case errors.Is(err, groups.ErrNotFound):
-		return newError(NotFound, api.ReasonNoGroup, err.Error(), nil)
-	case errors.Is(err, groups.ErrDiffers), errors.Is(err, groups.ErrNoSeek), errors.Is(err, groups.ErrUnread):
-		return newError(Refused, api.ReasonGroupDiffers, err.Error(), nil)
-	case errors.Is(err, groups.ErrNothingToSkip):
-		return newError(Refused, api.ReasonNothingToSkip, err.Error(), nil)
-	case errors.Is(err, groups.ErrNoLetter):
-		return newError(NotFound, "NO_MESSAGE", err.Error(), nil)
-	case errors.Is(err, groups.ErrNoMirror):
-		return newError(NotFound, api.ReasonNoMirror, err.Error(), nil)
-	case errors.Is(err, groups.ErrMirrorDiffers):
-		return newError(Refused, api.ReasonMirrorDiffers, err.Error(), nil)
-	case errors.Is(err, groups.ErrFull):
-		return newError(Refused, api.ReasonGroupsFull, err.Error(), nil)
-	case errors.Is(err, groups.ErrClaimLost):
-		return newError(Refused, api.ReasonClaimLost, err.Error(), nil)
-	case errors.Is(err, groups.ErrPositionDiffers):
-		return newError(Refused, api.ReasonPositionDiffers, err.Error(), nil)
-	}
-	return nil
 }

@@ -3,19 +3,13 @@ package service
 import (
 	"cmp"
 	"context"
-	"slices"
 	"time"
 
 	"chorale/api"
-	"chorale/internal/access"
-	"chorale/internal/topic"
 	"chorale/node/budget"
 	"chorale/node/holds"
 	"chorale/node/recovery/subscription"
 )
-
-// coverCost is the processor time for comparing two filters.
-const coverCost = 50 * time.Nanosecond
 
 func (s *Caller) holdStore() holds.Store {
 	return holds.Store{
@@ -23,43 +17,14 @@ func (s *Caller) holdStore() holds.Store {
 	}
 }
 
-// mayHold implements holds.Store.Allowed.
-func (s *Caller) mayHold(h holds.Hold) error {
-	if h.Kind == holds.Service {
-		if err := s.admitGroup(h.Name); err != nil {
-			return err
-		}
-	}
-	return s.token.CheckSubscribe(h.Filters...)
-}
-
-// controls reports whether the caller may delete a hold.
-func (s *Caller) controls(h holds.Hold) bool {
-	if h.Kind != holds.Mirror { // as for deleting its group
-		return s.token.CheckPublish(h.Name) == nil && s.token.CheckSubscribe(h.Filters...) == nil
-	}
-	ownTeam := func(t *access.Token) bool { return s.policy().Team(t).ID == h.Team }
-	return s.token.Operator() ||
-		s.mayHold(h) == nil && (slices.ContainsFunc(s.token.Parts(), ownTeam) || h.Revoked(s.policy()))
-}
-
-// seesHold reports whether the caller may know of a hold. Administrators must know who has copies of their topics.
-func (s *Caller) seesHold(h holds.Hold) bool {
-	administers := func(filter string) bool {
-		return slices.ContainsFunc(s.token.Admin, func(own string) bool { return topic.Overlap(own, filter) })
-	}
-	return s.token.Operate || slices.ContainsFunc(h.Filters, administers) || s.controls(h) ||
-		h.Kind != holds.Mirror && s.token.CheckPublish(h.Name) == nil
-}
-
 // asHolder returns a hold with the caller's token and team.
 func (s *Caller) asHolder(h holds.Hold) holds.Hold {
-	h.Token, h.Team = s.token.ID, s.policy().Team(s.token).ID
+	h.Token, h.Team = s.token.ID, s.team()
 	return h
 }
 
 func (s *Caller) setHold(ctx context.Context, q *api.Hold) (*api.Hold, error) {
-	filters, err := s.groupFilters(ctx, q.Filters)
+	filters, err := groupFilters(ctx, s.token, q.Filters)
 	if err != nil {
 		return nil, err
 	}
@@ -134,5 +99,5 @@ func (s *Caller) useHold(ctx context.Context, q *api.SubscribeRequest) (*subscri
 		return nil, err
 	}
 	out, err := store.Grant(h, q.HeldAfterSeq)
-	return out, cmp.Or(err, budget.Pay(ctx, time.Duration(len(q.Filters)*len(h.Filters))*coverCost))
+	return out, cmp.Or(err, budget.Pay(ctx, time.Duration(len(q.Filters)*len(h.Filters))*pairCost))
 }

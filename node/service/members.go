@@ -45,7 +45,7 @@ func (s *Caller) initCluster(ctx context.Context, q *api.InitRequest) (*api.Init
 	return nil, newError(Unavailable, "NODES_NOT_READY", "no cluster was created: "+d.Why, nil)
 }
 
-func (s *Caller) changeMember(ctx context.Context, q *api.ChangeMemberRequest) (*api.ChangeMemberResponse, error) {
+func (s *core) changeMember(ctx context.Context, q *api.ChangeMemberRequest) (*api.ChangeMemberResponse, error) {
 	switch {
 	case !members.ValidID(q.NodeId):
 		return nil, fmt.Errorf("%w: node ID %q: want 1 to 63 letters, digits, dots, dashes and underscores",
@@ -62,7 +62,7 @@ func (s *Caller) changeMember(ctx context.Context, q *api.ChangeMemberRequest) (
 	return &api.ChangeMemberResponse{}, nil
 }
 
-func (s *Caller) applyMemberChange(ctx context.Context, q *api.ChangeMemberRequest) error {
+func (s *core) applyMemberChange(ctx context.Context, q *api.ChangeMemberRequest) error {
 	r, id := s.replica.Voters(), raft.ServerID(q.NodeId)
 	switch q.Change {
 	case api.ChangeMemberRequest_ADD, api.ChangeMemberRequest_ADD_NON_VOTER:
@@ -89,7 +89,7 @@ func uncertain(err error) error {
 	return err
 }
 
-func (s *Caller) transferLeadership(
+func (s *core) transferLeadership(
 	ctx context.Context, q *api.TransferLeadershipRequest,
 ) (*api.TransferLeadershipResponse, error) {
 	if err := s.sameCluster(q.ClusterId); err != nil {
@@ -121,7 +121,7 @@ func (s *Caller) drain(ctx context.Context, q *api.DrainRequest) (*api.DrainResp
 	if err := s.replica.Voters().MayStop(ctx); err != nil {
 		return nil, err
 	}
-	if _, leads := s.replica.Raft().Leader(); leads {
+	if s.leads() {
 		// Raft can report a failure although there is a new leader. It is enough that this node no longer leads.
 		if _, err := s.replica.Voters().Transfer(ctx, ""); err != nil && !notLeading(err) {
 			return nil, err
@@ -134,7 +134,7 @@ func (s *Caller) drain(ctx context.Context, q *api.DrainRequest) (*api.DrainResp
 }
 
 // drainsItself reports whether a request is a Drain of this node.
-func (s *Caller) drainsItself(request any) bool {
+func (s *core) drainsItself(request any) bool {
 	q, ok := request.(*api.DrainRequest)
 	return ok && q.NodeId == string(s.replica.ID())
 }
@@ -153,7 +153,7 @@ func (s *Caller) drainOther(ctx context.Context, q *api.DrainRequest) (*api.Drai
 	return out, s.forward(ctx, id, "Drain", q, out)
 }
 
-func (s *Caller) join(ctx context.Context, q *api.JoinRequest) (*api.JoinResponse, error) {
+func (s *core) join(ctx context.Context, q *api.JoinRequest) (*api.JoinResponse, error) {
 	var r voters.JoinRequest
 	if err := json.Unmarshal(q.Request, &r); err != nil || !members.ValidID(string(r.ID)) || r.Incarnation == 0 {
 		return nil, fmt.Errorf("%w: request to join %s", replica.ErrInvalid, q.Request)

@@ -55,7 +55,7 @@ func (s *Caller) getMetrics(context.Context, *struct{}) (*prometheus.Gatherers, 
 	return &prometheus.Gatherers{monitor.MarkExperimental(all)}, nil
 }
 
-func (s *Caller) gatherRounded() ([]*dto.MetricFamily, error) {
+func (s *core) gatherRounded() ([]*dto.MetricFamily, error) {
 	families, err := s.metrics.Registry.Gather()
 	for _, family := range families {
 		if !strings.Contains(family.GetName(), "bytes") { // by the convention of Prometheus, a name has its unit

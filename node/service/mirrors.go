@@ -28,25 +28,6 @@ const (
 	repeatedByteCost = 5 * time.Nanosecond
 )
 
-// admitMirror checks a name, and that the caller may change the mirror with this name.
-func (s *Caller) admitMirror(name string) error {
-	if err := groups.CheckMirrorName(name); err != nil {
-		return err
-	}
-	if s.token.CheckPublish(name) != nil {
-		return fmt.Errorf("%w: token %s may not use the mirror %s, because it may not publish to that name: "+
-			"choose a name in a subtree that it may publish to, or use a token with --publish %[3]s",
-			access.ErrDenied, s.token.Name, name)
-	}
-	// An instance can move the position past messages, so taking over needs as much as deleting does.
-	if m, err := s.groups.State().Mirror(name); err == nil && m.Token != s.token.ID {
-		if err := s.mayReadCopies(m); err != nil {
-			return fmt.Errorf("the mirror %s runs with another token, so this one needs the right to its copies: %w", name, err)
-		}
-	}
-	return s.ready()
-}
-
 func (s *Caller) openMirror(ctx context.Context, q *api.OpenMirrorRequest) (*api.Mirror, error) {
 	if err := s.admitMirror(q.Name); err != nil {
 		return nil, err
@@ -71,7 +52,7 @@ func (s *Caller) openMirror(ctx context.Context, q *api.OpenMirrorRequest) (*api
 }
 
 // foreignPosition parses a position of another cluster.
-func (s *Caller) foreignPosition(text string) (verify.Position, error) {
+func (s *core) foreignPosition(text string) (verify.Position, error) {
 	p, err := delivery.ParsePosition(text)
 	if err != nil {
 		return p, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
@@ -142,24 +123,12 @@ func readCopies(encoded []byte) (b message.Batch, err error) {
 	return b, nil
 }
 
-// writeAfter is like writeUnit, but its units begin with the messages of a batch.
-func (s *Caller) writeAfter(b message.Batch) groups.Write {
-	return func(ctx context.Context, writes []message.Entry) (raftfsm.Outcome, error) {
-		outcomes, err := s.submitAndWait(ctx, b.WithWrites(writes...), withRegisters)
-		if err != nil {
-			return raftfsm.Outcome{}, err
-		}
-		return outcomes[0], nil
-	}
-}
-
 func (s *Caller) getMirror(ctx context.Context, q *api.GetMirrorRequest) (*api.Mirror, error) {
 	if err := groups.CheckMirrorName(q.Name); err != nil {
 		return nil, err
 	}
-	if !s.seesGroup(q.Name) {
-		return nil, fmt.Errorf("%w: token %s may not see the mirror %s, because it may neither publish nor subscribe to "+
-			"that name", access.ErrDenied, s.token.Name, q.Name)
+	if err := s.checkSees("mirror", q.Name); err != nil {
+		return nil, err
 	}
 	state, err := s.currentGroups(ctx)
 	if err != nil {
@@ -196,9 +165,6 @@ func (s *Caller) listMirrors(ctx context.Context, _ *api.ListMirrorsRequest, sen
 	}
 	return budget.Pay(ctx, cost)
 }
-
-// mayReadCopies is like mayRead, for a mirror.
-func (s *Caller) mayReadCopies(m groups.Mirror) error { return s.token.CheckSubscribe(m.Copies()...) }
 
 func (s *Caller) deleteMirror(ctx context.Context, q *api.DeleteMirrorRequest) (*api.DeleteMirrorResponse, error) {
 	if err := s.admitMirror(q.Name); err != nil {

@@ -55,7 +55,7 @@ type Identity struct {
 func (s *Caller) getIdentity(context.Context, *struct{}) (*Identity, error) {
 	return &Identity{
 		Owner: s.token.Identity(), Who: s.who, Credential: s.token.Credential(), Certificate: s.key.Fingerprint,
-		Team:   s.policy().Team(s.token).ID,
+		Team:   s.team(),
 		Groups: func(filter string) string { return s.sharedGroups(s.token.PartToSubscribe(filter)) },
 	}, s.ready()
 }
@@ -81,7 +81,7 @@ func (s *Caller) checkIntent(ctx context.Context, q *Intent) (_ *struct{}, err e
 		err = cmp.Or(err, s.token.CheckSubscribe(q.Subscribe))
 	}
 	if q.Persist && err == nil {
-		if a := s.replica.State().Account(s.policy().Team(s.token).ID); a.Used() > a.Limit {
+		if a := s.replica.State().Account(s.team()); a.Used() > a.Limit {
 			err = fmt.Errorf("%w: %s. chorale mqtt end removes sessions, and a clean session may still connect",
 				quota.ErrExceeded, a.WhyFull())
 		}
@@ -159,16 +159,10 @@ func (m *Post) check(payloadLimit int) error {
 }
 
 func (s *Caller) store(ctx context.Context, u *Unit) (*struct{}, error) {
-	entries, err := u.entries()
+	batch, err := u.encode()
 	if err != nil {
 		return nil, err
 	}
-	var b message.Builder
-	b.Add(0, entries...)
-	if err := checkBatchBytes(&b); err != nil {
-		return nil, err
-	}
-	batch := b.Encode(nil, message.ProducerID{})
 	var outcomes []raftfsm.Outcome
 	err = budget.From(ctx).While(int64(len(batch)), func() (err error) {
 		outcomes, err = s.submitAndWait(ctx, batch, fromAdapter)
@@ -195,7 +189,7 @@ func (s *Caller) store(ctx context.Context, u *Unit) (*struct{}, error) {
 	return nil, newError(Exhausted, api.ReasonQuota, "the quota for stored bytes is used up", nil)
 }
 
-func (u *Unit) entries() ([]message.Entry, error) {
+func (u *Unit) encode() ([]byte, error) {
 	entries := make([]message.Entry, 0, len(u.Messages)+len(u.Writes))
 	for _, m := range u.Messages {
 		if err := m.check(message.MaxPayloadBytes); err != nil {
@@ -209,7 +203,7 @@ func (u *Unit) entries() ([]message.Entry, error) {
 	for _, w := range u.Writes {
 		entries = append(entries, w.Entry())
 	}
-	return entries, nil
+	return encodeUnit(entries)
 }
 
 // sharedGroups returns the prefix of a token's team; see Identity.Groups. Other teams can't take messages away from
@@ -394,10 +388,7 @@ func (b Backend) SessionExpiry() time.Duration {
 func (b Backend) Ready() error { return b.s.ready() }
 
 // Leads reports whether this node is the leader.
-func (b Backend) Leads() bool {
-	_, leads := b.s.replica.Raft().Leader()
-	return leads
-}
+func (b Backend) Leads() bool { return b.s.leads() }
 
 // FindDead returns a function that reports whether another node was dead at the time of this call. Only the leader
 // finds dead nodes.

@@ -2,7 +2,6 @@ package service
 
 import (
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"slices"
 	"time"
@@ -61,17 +60,14 @@ func (d *Drops) Messages() uint64 {
 
 // recordDrops writes even in a cluster that keeps no audit log otherwise.
 func (s *Caller) recordDrops(ctx context.Context, d *Drops) (*struct{}, error) {
-	p := s.policy()
-	r := auditRecord{
-		ID: rand.Text(), Action: "Drop", By: s.who, Person: s.person, Tokens: auditTokens(p, s.token), From: s.address,
-		Node: string(s.replica.ID()), Certificate: s.key.Fingerprint, Error: Excerpt(d.Error), Refused: true,
-		Protocol: s.protocol, Time: time.Now().UTC(), Client: Excerpt(d.Client), Dropped: d.topics, Suppressed: d.others,
-	}
+	r := s.newRecord("Drop")
+	r.Refused, r.Error, r.Protocol, r.Time = true, Excerpt(d.Error), s.protocol, time.Now().UTC()
+	r.Client, r.Dropped, r.Suppressed = Excerpt(d.Client), d.topics, d.others
 	encoded, err := json.Marshal(r)
 	if err != nil {
 		return nil, err
 	}
-	team := access.Scope{Token: p.Team(s.token).Name + " (records of dropped messages)"}
+	team := access.Scope{Token: s.policy().Team(s.token).Name + " (records of dropped messages)"}
 	costs := publishCosts(nil, access.Limit{Scope: team, Quota: dropQuota}, 1, len(encoded))
 	if err := s.meter.Admit(ctx, costs); err != nil {
 		return nil, err

@@ -49,7 +49,7 @@ func (s *Caller) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) (
 	return out, nil
 }
 
-func (s *Caller) objectsError(err error) error {
+func (s *core) objectsError(err error) error {
 	switch {
 	case errors.Is(err, repair.ErrNoObjectStore):
 		return newError(Refused, "NO_OBJECT_STORE", err.Error(), nil)

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"chorale/api"
 	"chorale/internal/access"
 	"chorale/node/budget"
 	"chorale/node/openid"
@@ -101,48 +100,4 @@ func ProviderError(err error) error {
 		return newError(Unavailable, "PROVIDER_UNAVAILABLE", err.Error(), nil)
 	}
 	return err
-}
-
-// lease limits a caller more than its token does.
-type lease struct {
-	ends time.Time // by the cluster's clock
-	// signIn is the key of the sign-in that must still exist. It is "" for a JWT.
-	signIn string
-}
-
-// checkLease returns an error if a lease has ended. A nil lease never ends.
-func (s *core) checkLease(l *lease) error {
-	switch {
-	case l == nil:
-		return nil
-	case l.signIn != "" && s.signInValue(l.signIn) == nil:
-		return unauthenticated(sessionEnded)
-	case s.replica.Clock().Time().Before(l.ends):
-		return nil
-	case l.signIn != "":
-		return s.byClock("UNAUTHENTICATED", "the session ended at "+l.ends.UTC().Format(time.RFC3339), "sign in again")
-	}
-	return s.byClock(api.ReasonTokenExpired, "the JWT expired at "+l.ends.UTC().Format(time.RFC3339),
-		"connect again with a new one")
-}
-
-// byClock refuses a caller because of the time. If this node isn't sure of the time, the client must try another.
-func (s *core) byClock(reason, problem, advice string) error {
-	if !s.replica.Clock().Known() {
-		return s.unavailable(problem + " by this node's clock, but no leader has confirmed the time")
-	}
-	return newError(Unauthenticated, reason, problem+": "+advice, nil)
-}
-
-// onLeaseEnd calls f when a lease has ended, unless ctx ends first. It notices a sign-out within expiryCheck.
-func (s *core) onLeaseEnd(ctx context.Context, l *lease, f func()) {
-	time.AfterFunc(min(l.ends.Sub(s.replica.Clock().Time()), expiryCheck), func() {
-		switch {
-		case ctx.Err() != nil:
-		case s.checkLease(l) != nil:
-			f()
-		default:
-			s.onLeaseEnd(ctx, l, f)
-		}
-	})
 }

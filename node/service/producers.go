@@ -14,7 +14,7 @@ import (
 )
 
 func (s *Caller) getProducer(ctx context.Context, q *api.GetProducerRequest) (*api.GetProducerResponse, error) {
-	id, err := s.producerID(q.ProducerId, q.Producer)
+	id, err := producerID(s.token, q.ProducerId, q.Producer)
 	if err != nil {
 		return nil, err
 	}
@@ -28,7 +28,7 @@ func (s *Caller) getProducer(ctx context.Context, q *api.GetProducerRequest) (*a
 }
 
 func (s *Caller) openProducer(ctx context.Context, q *api.OpenProducerRequest) (*api.GetProducerResponse, error) {
-	id, err := s.producerID(q.ProducerId, q.Producer)
+	id, err := producerID(s.token, q.ProducerId, q.Producer)
 	switch {
 	case err != nil:
 		return nil, err
@@ -46,7 +46,7 @@ func (s *Caller) openProducer(ctx context.Context, q *api.OpenProducerRequest) (
 		}
 		q.Instance = api.NextInstance(now.Instance)
 	}
-	if _, leads := s.replica.Raft().Leader(); !leads { // only the leader charges the quota
+	if !s.leads() { // only the leader charges the quota
 		return nil, replica.ErrNotLeader
 	}
 	var costs []quota.Cost
@@ -56,7 +56,7 @@ func (s *Caller) openProducer(ctx context.Context, q *api.OpenProducerRequest) (
 	if err := s.meter.Admit(ctx, costs); err != nil {
 		return nil, err
 	}
-	last, err := s.replica.AsLeader().OpenProducer(ctx, id, s.policy().Team(s.token).ID, q.Instance)
+	last, err := s.replica.AsLeader().OpenProducer(ctx, id, s.team(), q.Instance)
 	if errors.Is(err, raftfsm.ErrFenced) {
 		return nil, errFenced
 	} else if err != nil {
@@ -69,10 +69,10 @@ var errFenced = newError(Refused, api.Outcome_FENCED.String(),
 	"another instance of the producer has taken over: stop publishing, or open the producer to take over again", nil)
 
 // producerID returns the ID under which the cluster knows the producer in a request.
-func (s *Caller) producerID(id []byte, name string) (message.ProducerID, error) {
+func producerID(t *access.Token, id []byte, name string) (message.ProducerID, error) {
 	if len(id) == 0 {
 		named, err := namedProducer(name)
-		return s.producer(named), err
+		return ownProducer(t, named), err
 	}
 	if name != "" {
 		return message.ProducerID{}, fmt.Errorf("%w: the request has a producer's ID and a name: set one", replica.ErrInvalid)
@@ -80,7 +80,7 @@ func (s *Caller) producerID(id []byte, name string) (message.ProducerID, error) 
 	if want := len(message.ProducerID{}); len(id) != want {
 		return message.ProducerID{}, fmt.Errorf("%w: producer ID of %d bytes: want %d", replica.ErrInvalid, len(id), want)
 	}
-	return s.producer(message.ProducerID(id)), nil
+	return ownProducer(t, message.ProducerID(id)), nil
 }
 
 func namedProducer(name string) (message.ProducerID, error) {

@@ -150,7 +150,7 @@ func (s *Caller) submit(ctx context.Context, batch []byte, kind batchKind, done 
 		_, throttled = errors.AsType[*quota.Throttled](err)
 		return throttled
 	}
-	release, err := s.replica.Share().Admit(ctx, s.policy().Team(s.token).ID, batch, s.options.FairShare && !s.absent)
+	release, err := s.replica.Share().Admit(ctx, s.team(), batch, s.options.FairShare && !s.absent)
 	if err != nil {
 		traced(nil, fmt.Errorf("%w: the call ended while the batch waited for its team's turn: %w",
 			replica.ErrUnavailable, err))

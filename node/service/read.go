@@ -2,15 +2,18 @@ package service
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"slices"
+	"strconv"
+	"strings"
 
 	"chorale/api"
 	"chorale/internal/access"
-	"chorale/internal/verify"
 	"chorale/node/delivery"
 	"chorale/node/quota"
 	"chorale/node/recovery/subscription"
+
+	"github.com/hashicorp/raft"
 )
 
 // reading is a Caller as package delivery sees it. It is a type of its own, because a Caller must export nothing.
@@ -22,7 +25,7 @@ func (r reading) Name() (who, address string) { return r.s.who, r.s.address }
 func (r reading) CheckValid() error { return r.s.checkValid() }
 
 func (r reading) CheckFilters(ctx context.Context, filters []string) error {
-	return r.s.checkFilters(ctx, filters)
+	return checkFilters(ctx, r.s.token, filters)
 }
 
 func (r reading) UseHold(ctx context.Context, q *api.SubscribeRequest) (*subscription.Hold, error) {
@@ -76,25 +79,31 @@ func (s *Caller) listTopics(
 	return s.delivery.ListTopics(ctx, reading{s}, q.Filters, send)
 }
 
-// readError converts an error of package delivery. It returns nil for all others.
-func readError(err error) error {
-	if e, ok := errors.AsType[*delivery.GapError](err); ok {
-		return newError(OutOfRange, api.ReasonExpired, e.Error(), verify.Details(e.Gap))
+var errNoSubscription = newError(NotFound, "NOT_FOUND",
+	"this token has no open subscription with that ID: use the subscription_id of the current stream", nil)
+
+// reportHandled handles ReportHandled. Behind a load balancer, the call can arrive at another node than the
+// subscription, so the ID names the node.
+func (s *Caller) reportHandled(ctx context.Context, q *api.ReportHandledRequest) (*api.ReportHandledResponse, error) {
+	number, node, _ := strings.Cut(q.SubscriptionId, ".")
+	id, err := strconv.ParseUint(number, 10, 64)
+	if err != nil {
+		return nil, errNoSubscription
 	}
-	if e, ok := errors.AsType[*delivery.NoMessageError](err); ok {
-		if e.Gap == nil {
-			return newError(NotFound, "NO_MESSAGE", e.Text, nil)
+	owner := raft.ServerID(node)
+	if owner == s.replica.ID() {
+		interval, ok := s.console.Subscriptions.Report(s.token.Identity(), id, q.Seq)
+		if !ok {
+			return nil, errNoSubscription
 		}
-		return newError(OutOfRange, api.ReasonExpired, e.Text, verify.Details(*e.Gap))
+		return &api.ReportHandledResponse{ReportEvery: api.Duration(interval)}, nil
 	}
-	if e, ok := errors.AsType[*delivery.DamageError](err); ok {
-		return newError(Damaged, "DAMAGED", e.Error(), nil)
+	if s.forwarded || !slices.ContainsFunc(s.replica.Raft().Servers(), func(m raft.Server) bool { return m.ID == owner }) {
+		return nil, errNoSubscription
 	}
-	if e, ok := errors.AsType[*delivery.WhereError](err); ok {
-		return newError(Invalid, "INVALID", e.Error(), map[string]string{"field": "where"})
-	}
-	if e, ok := errors.AsType[*delivery.CostError](err); ok {
-		return newError(Invalid, api.ReasonTooCostly, e.Error(), map[string]string{"seq": fmt.Sprint(e.Seq)})
-	}
-	return nil
+	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
+	defer cancel()
+	answer := new(api.ReportHandledResponse)
+	q = &api.ReportHandledRequest{SubscriptionId: fmt.Sprintf("%d.%s", id, owner), Seq: q.Seq} // without unknown fields
+	return answer, s.forward(ctx, owner, "ReportHandled", q, answer)
 }

@@ -8,6 +8,7 @@ import (
 	"math"
 
 	"chorale/api"
+	"chorale/internal/access"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/node/delivery"
@@ -68,7 +69,9 @@ func (s *Caller) previewRetention(
 	if err != nil {
 		return nil, err
 	}
-	out := &api.PreviewRetentionResponse{BeforeSeq: d.Before, Messages: lag.DescribeAmount(d.Messages), Bytes: lag.DescribeAmount(d.Bytes)}
+	out := &api.PreviewRetentionResponse{
+		BeforeSeq: d.Before, Messages: lag.DescribeAmount(d.Messages), Bytes: lag.DescribeAmount(d.Bytes),
+	}
 	out.Warning = s.policyWarning(rule)
 	r := harms.Removal{Filter: rule.Filter, Through: max(d.Before, 1) - 1, Replaces: rule.KeepLast > 0}
 	out.Harms, err = s.harmsOf(ctx, r)
@@ -106,7 +109,7 @@ func (s *Caller) setRetention(ctx context.Context, q *api.SetRetentionRequest) (
 	if err != nil {
 		return nil, err
 	}
-	id, out := s.changeID(q.ChangeId), &api.SetRetentionResponse{Warning: s.policyWarning(rule)}
+	id, out := changeID(s.token, q.ChangeId), &api.SetRetentionResponse{Warning: s.policyWarning(rule)}
 	if rule.Filter != retention.WholeStream { // the state machine checks the filter and the caller's rights
 		change := raftfsm.SetRules{ID: id, By: s.token.Credential(), Rules: []retention.Rule{rule}, Version: q.Version}
 		return out, s.replica.AsLeader().SetRules(ctx, change)
@@ -122,11 +125,11 @@ func (s *Caller) setRetention(ctx context.Context, q *api.SetRetentionRequest) (
 
 // changeID returns the ID under which the cluster remembers one of the caller's changes, or zero if
 // the request has none.
-func (s *Caller) changeID(text string) raftfsm.ChangeID {
+func changeID(t *access.Token, text string) raftfsm.ChangeID {
 	if text == "" {
 		return raftfsm.ChangeID{}
 	}
-	sum := sha256.Sum256(fmt.Appendf(nil, "change %s %s", s.token.Identity(), text))
+	sum := sha256.Sum256(fmt.Appendf(nil, "change %s %s", t.Identity(), text))
 	return raftfsm.ChangeID(sum[:])
 }
 

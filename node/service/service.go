@@ -1,5 +1,5 @@
-// Package service decides what a caller may do, and does it. It identifies callers, checks their rights and quotas,
-// writes the audit log, and forwards calls to the leader. Package delivery sends the messages of the reads.
+// Package service decides what a caller may do. It identifies callers, checks their rights and quotas,
+// writes the audit log, and forwards calls to the leader. Packages such as delivery and groups do the work.
 //
 // It knows no protocol. An adapter, such as package rpc or web, gets a Caller from Service.Authenticate, and passes it
 // to the calls in calls.go. Requests and responses are the messages of package api. Each failure is an *Error.
@@ -28,7 +28,6 @@ import (
 	"chorale/node/replica"
 
 	"github.com/hashicorp/go-hclog"
-	"golang.org/x/sync/semaphore"
 	"golang.org/x/sync/singleflight"
 )
 
@@ -105,7 +104,7 @@ type core struct {
 	life context.Context
 	end  context.CancelFunc
 	// reading allows only one ReadState call at a time.
-	reading *semaphore.Weighted
+	reading *quota.Turns
 	// browsing allows one scan of the topics at a time, so that these scans use at most one processor.
 	browsing *quota.Turns
 	layouts  singleflight.Group // see getLayout
@@ -131,24 +130,38 @@ func New(o Options) *Service {
 		metrics:    monitor.NewMetrics(string(o.Replica.ID()), o.Version),
 		watches:    map[watched]*tokenWatch{},
 		browsing:   quota.NewTurns(oneAtATime),
-		reading:    semaphore.NewWeighted(1),
+		reading:    quota.NewTurns(oneAtATime),
 		previewing: quota.NewTurns(oneAtATime),
 		deleting:   quota.NewTurns(oneAtATime),
 	}}
 	s.life, s.end = context.WithCancel(context.Background())
 	s.groups = s.newGroups()
 	s.groupWatch = &monitor.GroupWatch{
-		Groups: s.groups.State, Advance: s.groups.Advance, Measurer: o.Replica.Lag(), Log: o.Log,
-		Leads: func() bool {
-			_, leads := o.Replica.Raft().Leader()
-			return leads
-		},
+		Groups: s.groups.State, Advance: s.groups.Advance, Measurer: o.Replica.Lag(), Log: o.Log, Leads: s.leads,
 	}
 	s.console = &monitor.Console{Replica: o.Replica, Life: s.life}
 	s.delivery = s.newDelivery()
 	s.console.Publishing = s.delivery.Recoveries.Publishing
 	s.addMetrics()
 	return s
+}
+
+// Run does the background work of the service until ctx ends: it removes the members of groups that no node serves,
+// measures the lag of groups, and deletes ended sign-ins.
+func (s *Service) Run(ctx context.Context) error {
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	watching.Go(func() { s.groupWatch.Run(ctx) })
+	watching.Go(func() { s.sweepSignIns(ctx) })
+	watching.Go(func() { s.groups.ForgetFailures(ctx, s.leads) })
+	s.groups.Sweep(ctx, s.Backend().FindDead)
+	return nil
+}
+
+// Sample records the node's rates and latencies until ctx ends.
+func (s *Service) Sample(ctx context.Context) error {
+	s.console.Sample(ctx, s.metrics)
+	return nil
 }
 
 // Health returns why clients should prefer other nodes, and a warning for operators. Either can be "". Anybody may see
@@ -188,6 +201,9 @@ func (s *core) readable(allowStale bool) error {
 	}
 	return s.ready()
 }
+
+// leads reports whether this node is the leader.
+func (s *core) leads() bool { return s.replica.Raft().CheckLeader() == nil }
 
 // cluster returns the ID of the cluster, or "" if there is none yet.
 func (s *core) cluster() string {

@@ -36,7 +36,7 @@ func (s *Caller) trimSnapshots(ctx context.Context, q *api.TrimSnapshotsRequest)
 
 // deleteSnapshots deletes the topics of a service, if there are any. The right to use its group is enough for that. The
 // next erasure removes their bytes.
-func (s *Caller) deleteSnapshots(ctx context.Context, name string) error {
+func (s *core) deleteSnapshots(ctx context.Context, name string) error {
 	c := raftfsm.Delete{Filter: topic.OfService(name, "*")}
 	if topic.CheckFilters(c.Filter) != nil { // the name is too long for a service
 		return nil

@@ -171,9 +171,10 @@ func (s *Caller) writeSignIns(ctx context.Context, writes ...message.Write) erro
 	for _, w := range writes {
 		entries = append(entries, w.Entry())
 	}
-	var b message.Builder
-	b.Add(0, entries...)
-	batch := b.Encode(nil, message.ProducerID{})
+	batch, err := encodeUnit(entries)
+	if err != nil {
+		return err
+	}
 	outcomes, err := s.submitAndWait(ctx, batch, withRegisters)
 	if err == nil && outcomes[0].Kind != raftfsm.Stored {
 		return s.unavailable(s.whyStateFull(batch)) // signIn then uses a local one
@@ -184,7 +185,7 @@ func (s *Caller) writeSignIns(ctx context.Context, writes ...message.Write) erro
 // sweepSignIns deletes the registers of ended sign-ins while this node leads, until ctx ends.
 func (s *core) sweepSignIns(ctx context.Context) {
 	for wait.Sleep(ctx, sweepSignInsEvery) {
-		if _, leads := s.replica.Raft().Leader(); leads {
+		if s.leads() {
 			s.deleteEndedSignIns(ctx)
 		}
 	}

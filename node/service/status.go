@@ -11,7 +11,7 @@ import (
 	"chorale/node/status"
 )
 
-func (s *Caller) getEnd(ctx context.Context, _ *api.GetEndRequest) (*api.GetEndResponse, error) {
+func (s *core) getEnd(ctx context.Context, _ *api.GetEndRequest) (*api.GetEndResponse, error) {
 	if err := s.replica.Raft().CheckLeader(); err != nil {
 		return nil, err
 	}
@@ -27,7 +27,7 @@ func (s *Caller) getEnd(ctx context.Context, _ *api.GetEndRequest) (*api.GetEndR
 	}, nil
 }
 
-func (s *Caller) getHealth(_ context.Context, q *api.GetHealthRequest) (*api.GetHealthResponse, error) {
+func (s *core) getHealth(_ context.Context, q *api.GetHealthRequest) (*api.GetHealthResponse, error) {
 	var leader voters.SentClock
 	if err := json.Unmarshal(q.Clock, &leader); err != nil {
 		return nil, fmt.Errorf("%w: clock: %w", replica.ErrInvalid, err)
@@ -42,7 +42,7 @@ func (s *Caller) getHealth(_ context.Context, q *api.GetHealthRequest) (*api.Get
 }
 
 // getStatus handles GetStatus. It also works if the node isn't ready.
-func (s *Caller) getStatus(_ context.Context, q *api.GetStatusRequest) (*api.GetStatusResponse, error) {
+func (s *core) getStatus(_ context.Context, q *api.GetStatusRequest) (*api.GetStatusResponse, error) {
 	if q.GetMembersOnly() {
 		return &api.GetStatusResponse{
 			NodeId: string(s.replica.ID()), ClusterId: s.cluster(), Members: s.options.Members(),

@@ -112,3 +112,11 @@ func describeToken(p *access.Policy, t *access.Token) *api.Token {
 		Id:          uint64(t.ID),
 	}
 }
+
+func (s *Caller) getCaller(_ context.Context, _ *api.GetCallerRequest) (*api.Token, error) {
+	caller := describeToken(s.policy(), s.token)
+	if s.person != nil {
+		caller.Subject, caller.Person = s.person.Subject, s.person.Name
+	}
+	return caller, nil
+}

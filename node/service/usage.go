@@ -8,7 +8,6 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
-	"chorale/internal/message"
 	"chorale/node/budget"
 	"chorale/raftfsm"
 )
@@ -93,10 +92,4 @@ func (s *Caller) teamUsage(a raftfsm.Account, local budget.Usage) *api.TeamUsage
 	}
 	u.StateLimitBytes = uint64(a.Limit)
 	return u
-}
-
-// whyStateFull explains the outcome raftfsm.StateFull of a batch that admitBatch has accepted.
-func (s *Caller) whyStateFull(batch []byte) string {
-	b, _ := message.ReadBatch(batch) // it was valid for the leader
-	return s.replica.State().Account(access.ID(b.Team)).WhyFull()
 }

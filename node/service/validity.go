@@ -3,9 +3,9 @@ package service
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"time"
 
+	"chorale/api"
 	"chorale/internal/access"
 )
 
@@ -21,11 +21,15 @@ func (s *core) checkExpiry(t *access.Token) error {
 		return nil
 	}
 	end := time.Unix(0, t.Expires).UTC().Format(time.RFC3339)
-	if !s.replica.Clock().Known() { // the client must try another node
-		return s.unavailable(fmt.Sprintf("token %s expired at %s by this node's clock, but no leader has confirmed the time",
-			t.Name, end))
+	return s.byClock("UNAUTHENTICATED", "token "+t.Name+" expired at "+end, "ask an administrator for a new one")
+}
+
+// byClock refuses a caller because of the time. If this node isn't sure of the time, the client must try another.
+func (s *core) byClock(reason, problem, advice string) error {
+	if !s.replica.Clock().Known() {
+		return s.unavailable(problem + " by this node's clock, but no leader has confirmed the time")
 	}
-	return unauthenticated("token %s expired at %s: ask an administrator for a new one", t.Name, end)
+	return newError(Unauthenticated, reason, problem+": "+advice, nil)
 }
 
 // checkToken returns an error if a token has expired, or was revoked or rotated.
@@ -37,6 +41,42 @@ func (s *core) checkToken(p *access.Policy, t *access.Token) error {
 		return unauthenticated("token %s was revoked, or its secret was replaced", t.Name)
 	}
 	return s.checkExpiry(t)
+}
+
+// lease limits a caller more than its token does.
+type lease struct {
+	ends time.Time // by the cluster's clock
+	// signIn is the key of the sign-in that must still exist. It is "" for a JWT.
+	signIn string
+}
+
+// checkLease returns an error if a lease has ended. A nil lease never ends.
+func (s *core) checkLease(l *lease) error {
+	switch {
+	case l == nil:
+		return nil
+	case l.signIn != "" && s.signInValue(l.signIn) == nil:
+		return unauthenticated(sessionEnded)
+	case s.replica.Clock().Time().Before(l.ends):
+		return nil
+	case l.signIn != "":
+		return s.byClock("UNAUTHENTICATED", "the session ended at "+l.ends.UTC().Format(time.RFC3339), "sign in again")
+	}
+	return s.byClock(api.ReasonTokenExpired, "the JWT expired at "+l.ends.UTC().Format(time.RFC3339),
+		"connect again with a new one")
+}
+
+// onLeaseEnd calls f when a lease has ended, unless ctx ends first. It notices a sign-out within expiryCheck.
+func (s *core) onLeaseEnd(ctx context.Context, l *lease, f func()) {
+	time.AfterFunc(min(l.ends.Sub(s.replica.Clock().Time()), expiryCheck), func() {
+		switch {
+		case ctx.Err() != nil:
+		case s.checkLease(l) != nil:
+			f()
+		default:
+			s.onLeaseEnd(ctx, l, f)
+		}
+	})
 }
 
 // watched is a token, and the fingerprint of the caller's certificate or "".

@@ -16,6 +16,12 @@ const (
 	// freeLevels is how many levels a read may have without paying. So an ordinary subscription never
 	// waits for processor time.
 	freeLevels = 64
+	// slotCost is the processor time for describing or creating a slot, or for describing a member.
+	slotCost = 20 * time.Microsecond
+	// pairCost is the processor time for comparing two filters.
+	pairCost = 50 * time.Nanosecond
+	// nameCost is the processor time for deciding whether a listing includes a group.
+	nameCost = 2 * time.Microsecond
 	// reportCost is the processor time for a call that describes the node or the cluster.
 	reportCost = 5 * time.Millisecond
 	// publishStreamBytes is the memory for the queue of a publish stream, and for its second goroutine.

@@ -111,7 +111,7 @@ func (s *Caller) beginErasures(ctx context.Context, q *api.BeginErasuresRequest)
 	return &api.BeginErasuresResponse{}, s.replica.AsLeader().BeginErasures(ctx)
 }
 
-func (s *Caller) recordBackup(ctx context.Context, q *api.RecordBackupRequest) (*api.RecordBackupResponse, error) {
+func (s *core) recordBackup(ctx context.Context, q *api.RecordBackupRequest) (*api.RecordBackupResponse, error) {
 	if q.Place == "" || len(q.Place) > maxPlaceBytes || strings.ContainsFunc(q.Place, unicode.IsControl) {
 		return nil, fmt.Errorf("%w: the place of a backup must have 1 to %d bytes, and no control characters",
 			replica.ErrInvalid, maxPlaceBytes)
