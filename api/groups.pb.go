@@ -2113,7 +2113,9 @@ func (x *DeleteGroupRequest) GetName() string {
 type DeleteGroupResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// False if there was no such group.
-	Deleted       bool `protobuf:"varint,1,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	Deleted bool `protobuf:"varint,1,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// Set if the request has missed its target.
+	Warning       *string `protobuf:"bytes,2,opt,name=warning,proto3,oneof" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2153,6 +2155,13 @@ func (x *DeleteGroupResponse) GetDeleted() bool {
 		return x.Deleted
 	}
 	return false
+}
+
+func (x *DeleteGroupResponse) GetWarning() string {
+	if x != nil && x.Warning != nil {
+		return *x.Warning
+	}
+	return ""
 }
 
 type TrimSnapshotsRequest struct {
@@ -2442,9 +2451,12 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x1c\n" +
 	"\tduplicate\x18\x05 \x01(\bR\tduplicate\"(\n" +
 	"\x12DeleteGroupRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"/\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"Z\n" +
 	"\x13DeleteGroupResponse\x12\x18\n" +
-	"\adeleted\x18\x01 \x01(\bR\adeleted\"c\n" +
+	"\adeleted\x18\x01 \x01(\bR\adeleted\x12\x1d\n" +
+	"\awarning\x18\x02 \x01(\tH\x00R\awarning\x88\x01\x01B\n" +
+	"\n" +
+	"\b_warning\"c\n" +
 	"\x14TrimSnapshotsRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1f\n" +
 	"\vthrough_seq\x18\x02 \x01(\x04R\n" +
@@ -2637,6 +2649,7 @@ func file_chorale_v1_groups_proto_init() {
 	file_chorale_v1_groups_proto_msgTypes[12].OneofWrappers = []any{}
 	file_chorale_v1_groups_proto_msgTypes[16].OneofWrappers = []any{}
 	file_chorale_v1_groups_proto_msgTypes[19].OneofWrappers = []any{}
+	file_chorale_v1_groups_proto_msgTypes[22].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -369,7 +369,9 @@ func (x *DeleteHoldRequest) GetKind() Hold_Kind {
 type DeleteHoldResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// False if there was no such hold that the caller may delete.
-	Deleted       bool `protobuf:"varint,1,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	Deleted bool `protobuf:"varint,1,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// Set if the request has missed its target.
+	Warning       *string `protobuf:"bytes,2,opt,name=warning,proto3,oneof" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -411,6 +413,13 @@ func (x *DeleteHoldResponse) GetDeleted() bool {
 	return false
 }
 
+func (x *DeleteHoldResponse) GetWarning() string {
+	if x != nil && x.Warning != nil {
+		return *x.Warning
+	}
+	return ""
+}
+
 var File_chorale_v1_holds_proto protoreflect.FileDescriptor
 
 const file_chorale_v1_holds_proto_rawDesc = "" +
@@ -445,9 +454,12 @@ const file_chorale_v1_holds_proto_rawDesc = "" +
 	"\x05holds\x18\x01 \x03(\v2\x10.chorale.v1.HoldR\x05holds\"R\n" +
 	"\x11DeleteHoldRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
-	"\x04kind\x18\x02 \x01(\x0e2\x15.chorale.v1.Hold.KindR\x04kind\".\n" +
+	"\x04kind\x18\x02 \x01(\x0e2\x15.chorale.v1.Hold.KindR\x04kind\"Y\n" +
 	"\x12DeleteHoldResponse\x12\x18\n" +
-	"\adeleted\x18\x01 \x01(\bR\adeletedB4\n" +
+	"\adeleted\x18\x01 \x01(\bR\adeleted\x12\x1d\n" +
+	"\awarning\x18\x02 \x01(\tH\x00R\awarning\x88\x01\x01B\n" +
+	"\n" +
+	"\b_warningB4\n" +
 	"\n" +
 	"chorale.v1B\n" +
 	"HoldsProtoP\x01Z\vchorale/api\xaa\x02\n" +
@@ -491,6 +503,7 @@ func file_chorale_v1_holds_proto_init() {
 	if File_chorale_v1_holds_proto != nil {
 		return
 	}
+	file_chorale_v1_holds_proto_msgTypes[4].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

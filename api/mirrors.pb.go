@@ -765,7 +765,9 @@ func (x *DeleteMirrorRequest) GetName() string {
 type DeleteMirrorResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The mirror as it was at the end. Not set if there was no such mirror.
-	Deleted       *Mirror `protobuf:"bytes,1,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	Deleted *Mirror `protobuf:"bytes,1,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// Set if the request has missed its target.
+	Warning       *string `protobuf:"bytes,2,opt,name=warning,proto3,oneof" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -805,6 +807,13 @@ func (x *DeleteMirrorResponse) GetDeleted() *Mirror {
 		return x.Deleted
 	}
 	return nil
+}
+
+func (x *DeleteMirrorResponse) GetWarning() string {
+	if x != nil && x.Warning != nil {
+		return *x.Warning
+	}
+	return ""
 }
 
 var File_chorale_v1_mirrors_proto protoreflect.FileDescriptor
@@ -867,9 +876,12 @@ const file_chorale_v1_mirrors_proto_rawDesc = "" +
 	"MirrorList\x12,\n" +
 	"\amirrors\x18\x01 \x03(\v2\x12.chorale.v1.MirrorR\amirrors\")\n" +
 	"\x13DeleteMirrorRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"D\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"o\n" +
 	"\x14DeleteMirrorResponse\x12,\n" +
-	"\adeleted\x18\x01 \x01(\v2\x12.chorale.v1.MirrorR\adeleted2\xcb\x03\n" +
+	"\adeleted\x18\x01 \x01(\v2\x12.chorale.v1.MirrorR\adeleted\x12\x1d\n" +
+	"\awarning\x18\x02 \x01(\tH\x00R\awarning\x88\x01\x01B\n" +
+	"\n" +
+	"\b_warning2\xcb\x03\n" +
 	"\aMirrors\x12?\n" +
 	"\n" +
 	"OpenMirror\x12\x1d.chorale.v1.OpenMirrorRequest\x1a\x12.chorale.v1.Mirror\x12U\n" +
@@ -937,6 +949,7 @@ func file_chorale_v1_mirrors_proto_init() {
 	if File_chorale_v1_mirrors_proto != nil {
 		return
 	}
+	file_chorale_v1_mirrors_proto_msgTypes[10].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -415,7 +415,9 @@ type EndMQTTSessionsResponse struct {
 	// Up to ten of their client IDs.
 	ClientIds []string `protobuf:"bytes,3,rep,name=client_ids,json=clientIds,proto3" json:"client_ids,omitempty"`
 	// One call ends at most 1,000 sessions. If this isn't empty, call again with it as after.
-	Next          string `protobuf:"bytes,4,opt,name=next,proto3" json:"next,omitempty"`
+	Next string `protobuf:"bytes,4,opt,name=next,proto3" json:"next,omitempty"`
+	// Set if the request has probably missed its target: no session matches.
+	Warning       *string `protobuf:"bytes,5,opt,name=warning,proto3,oneof" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -478,6 +480,13 @@ func (x *EndMQTTSessionsResponse) GetNext() string {
 	return ""
 }
 
+func (x *EndMQTTSessionsResponse) GetWarning() string {
+	if x != nil && x.Warning != nil {
+		return *x.Warning
+	}
+	return ""
+}
+
 var File_chorale_v1_mqtt_proto protoreflect.FileDescriptor
 
 const file_chorale_v1_mqtt_proto_rawDesc = "" +
@@ -518,13 +527,16 @@ const file_chorale_v1_mqtt_proto_rawDesc = "" +
 	"\x06search\x18\x02 \x01(\tR\x06search\x12-\n" +
 	"\x04away\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04away\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x14\n" +
-	"\x05after\x18\x05 \x01(\tR\x05after\"\x86\x01\n" +
+	"\x05after\x18\x05 \x01(\tR\x05after\"\xb1\x01\n" +
 	"\x17EndMQTTSessionsResponse\x12\x1a\n" +
 	"\bsessions\x18\x01 \x01(\x04R\bsessions\x12\x1c\n" +
 	"\tconnected\x18\x02 \x01(\x04R\tconnected\x12\x1d\n" +
 	"\n" +
 	"client_ids\x18\x03 \x03(\tR\tclientIds\x12\x12\n" +
-	"\x04next\x18\x04 \x01(\tR\x04nextB3\n" +
+	"\x04next\x18\x04 \x01(\tR\x04next\x12\x1d\n" +
+	"\awarning\x18\x05 \x01(\tH\x00R\awarning\x88\x01\x01B\n" +
+	"\n" +
+	"\b_warningB3\n" +
 	"\n" +
 	"chorale.v1B\tMqttProtoP\x01Z\vchorale/api\xaa\x02\n" +
 	"Chorale.V1b\x06proto3"
@@ -569,6 +581,7 @@ func file_chorale_v1_mqtt_proto_init() {
 	if File_chorale_v1_mqtt_proto != nil {
 		return
 	}
+	file_chorale_v1_mqtt_proto_msgTypes[4].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

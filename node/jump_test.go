@@ -322,7 +322,7 @@ func (m *jumpModel) eraseAndExpire() {
 	m.restore(m.backUp())
 	first := sure(m.publish(client.Message{Topic: "t/1/1", Payload: make([]byte, minSegmentBytes)}))
 	sure(m.publish(client.Message{Topic: "t/1/2"}))
-	m.must(admin.New(m.Client).SetRetention(ctx, admin.RetentionPolicy{Filter: "**", MaxBytes: 1}))
+	sure(admin.New(m.Client).SetRetention(ctx, admin.RetentionPolicy{Filter: "**", MaxBytes: 1}))
 	m.until("the jumps have expired", func() bool { return m.status().OldestSeq == first })
 	m.expect("an expired jump is no gap", m.read("t/**", client.AfterSeq(end), first), []uint64{first})
 	m.refusesLost()

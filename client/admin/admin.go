@@ -1,7 +1,7 @@
 // Package admin administers a Chorale cluster, or a subtree of it: retention, deletion, tokens, quotas, members and
 // settings.
 //
-//	err := admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: "app/debug/**", MaxAge: 7 * 24 * time.Hour})
+//	warning, err := admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: "app/debug/**", MaxAge: time.Hour})
 //
 // The errors are those of package client. For the reports that diagnose a cluster, see client.Client.Conn.
 package admin

@@ -67,8 +67,8 @@ func TestLostAnswers(t *testing.T) {
 		"RevokeToken":        {func() error { return a.RevokeToken(ctx, "x") }, false},
 		"ChangeMember":       {func() error { return a.ChangeMember(ctx, "n1", RemoveMember) }, false},
 		"TransferLeadership": {func() error { return errorOf(a.TransferLeadership(ctx, "")) }, false},
-		"SetRetention":       {func() error { return a.SetRetention(ctx, RetentionPolicy{Filter: "**"}) }, true},
-		"SetQuota":           {func() error { return a.SetQuota(ctx, Quota{Default: true}) }, true},
+		"SetRetention":       {func() error { return errorOf(a.SetRetention(ctx, RetentionPolicy{})) }, true},
+		"SetQuota":           {func() error { return errorOf(a.SetQuota(ctx, Quota{Default: true})) }, true},
 		"ChangeSettings":     {func() error { return errorOf(a.ChangeSettings(ctx, Settings{})) }, true},
 		"Init":               {func() error { return errorOf(a.Init(ctx, 1)) }, true},
 		"Drain":              {func() error { return errorOf(a.Drain(ctx, "n1")) }, true},
@@ -95,7 +95,7 @@ func TestRetriesShareChangeID(t *testing.T) {
 		return nil, status.Error(codes.Unavailable, "error reading from server: EOF")
 	})
 	for range 2 {
-		_ = a.SetRetention(ctx, RetentionPolicy{Filter: "a/**", MaxAge: time.Hour}) // fails at both nodes
+		_, _ = a.SetRetention(ctx, RetentionPolicy{Filter: "a/**", MaxAge: time.Hour}) // fails at both nodes
 	}
 	if len(ids) != 4 {
 		t.Fatalf("%d attempts, want 4", len(ids))
@@ -117,7 +117,7 @@ func TestRetentionVersion(t *testing.T) {
 		}
 		return &api.SetRetentionResponse{}, nil
 	})
-	if err := a.SetRetention(ctx, RetentionPolicy{Filter: "a"}); err != nil || version.Load() != 2 {
+	if _, err := a.SetRetention(ctx, RetentionPolicy{Filter: "a"}); err != nil || version.Load() != 2 {
 		t.Errorf("got %v after %d reads, want success after 2", err, version.Load())
 	}
 }
@@ -128,7 +128,7 @@ func TestQuotaLimits(t *testing.T) {
 		requests <- q.(*api.Quota)
 		return &api.SetQuotaResponse{}, nil
 	})
-	if err := a.SetQuota(ctx, Quota{Token: "x", BytesPerSecond: 5, StoredBytes: NoLimit}); err != nil {
+	if _, err := a.SetQuota(ctx, Quota{Token: "x", BytesPerSecond: 5, StoredBytes: NoLimit}); err != nil {
 		t.Fatal(err)
 	}
 	want := &api.Quota{Token: "x", BytesPerSecond: 5, Remove: []string{"stored_bytes"}}

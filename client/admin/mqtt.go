@@ -24,6 +24,7 @@ type EndedMQTTSessions struct {
 	Sessions  uint64
 	Connected uint64   // how many of them had a connection
 	ClientIDs []string // up to ten
+	Warning   string   // says that no session matches
 }
 
 // EndMQTTSessions deletes sessions with their subscriptions, closes their connections, and publishes their wills. An
@@ -40,7 +41,7 @@ func (a *Admin) EndMQTTSessions(ctx context.Context, o EndMQTTSessionsOptions) (
 		out.Sessions += r.Sessions
 		out.Connected += r.Connected
 		if out.ClientIDs == nil {
-			out.ClientIDs = r.ClientIds
+			out.ClientIDs, out.Warning = r.ClientIds, r.GetWarning()
 		}
 		q.After = r.Next
 		if q.After == "" {

@@ -37,7 +37,9 @@ type Quota struct {
 
 // SetQuota changes the limits that aren't 0 in q. The other limits stay. If all limits are 0, it removes the quota. The
 // error is ErrDenied if the change would loosen a quota that a wider administrator has set.
-func (a *Admin) SetQuota(ctx context.Context, q Quota) error {
+//
+// A warning says that the call has probably missed its target: no topic matches, or there was no quota to remove.
+func (a *Admin) SetQuota(ctx context.Context, q Quota) (warning string, err error) {
 	change := &api.Quota{Token: q.Token, Subtree: q.Subtree, Default: q.Default}
 	limit := func(field string, value uint64) uint64 {
 		if value == NoLimit {
@@ -53,8 +55,8 @@ func (a *Admin) SetQuota(ctx context.Context, q Quota) error {
 	change.Topics = limit("topics", q.Topics)
 	change.StoredBytes = limit("stored_bytes", q.StoredBytes)
 	change.StateBytes = limit("state_bytes", q.StateBytes)
-	_, err := a.stub.SetQuota(ctx, change)
-	return err
+	r, err := a.stub.SetQuota(ctx, change)
+	return r.GetWarning(), err
 }
 
 // Quotas returns the quotas that apply to the client's token, and those that it can change.

@@ -71,17 +71,19 @@ func (a *Admin) Retention(ctx context.Context) (Retention, error) {
 //
 // Messages beyond the limits are deleted at once and cannot be restored. If the call ends without an answer, the change
 // can still take effect, but never after a newer change of the same filter.
-func (a *Admin) SetRetention(ctx context.Context, p RetentionPolicy) error {
+//
+// A warning says that the call has probably missed its target: no topic matches, or there was no policy to remove.
+func (a *Admin) SetRetention(ctx context.Context, p RetentionPolicy) (warning string, err error) {
 	q := &api.SetRetentionRequest{Policy: p.encode(), ChangeId: rand.Text()}
 	for {
 		now, err := a.stub.GetRetention(ctx, &api.GetRetentionRequest{})
 		if err != nil {
-			return err
+			return "", err
 		}
 		q.Version = now.Version
 		// If another change came in between, this one is the newer one: its caller is still waiting.
-		if _, err = a.stub.SetRetention(ctx, q); api.Reason(err) != api.ReasonPolicyChanged {
-			return err
+		if r, err := a.stub.SetRetention(ctx, q); api.Reason(err) != api.ReasonPolicyChanged {
+			return r.GetWarning(), err
 		}
 	}
 }

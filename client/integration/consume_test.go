@@ -295,7 +295,8 @@ func TestRetentionKeepsThePosition(t *testing.T) {
 	s.wantCopies(10)
 	s.must(stop())
 	s.order(10, 11)
-	s.must(admin.New(s.c).SetRetention(s.ctx, admin.RetentionPolicy{Filter: "orders/**", MaxAge: time.Second}))
+	_, err := admin.New(s.c).SetRetention(s.ctx, admin.RetentionPolicy{Filter: "orders/**", MaxAge: time.Second})
+	s.must(err)
 	wait.Until(s.ctx, 50*time.Millisecond, func() bool {
 		_, err := s.c.Get(s.ctx, "orders/0/1", client.GetOptions{})
 		return errors.Is(err, client.ErrNoMessage)

@@ -136,7 +136,8 @@ func TestBatchIsNarrowed(t *testing.T) {
 	s.order(50, 100)
 	s.put("orders/1", "new topic")
 	s.order(100, 150)
-	s.must(admin.New(s.c).SetQuota(s.ctx, admin.Quota{Subtree: "full/**", Topics: 1}))
+	_, err := admin.New(s.c).SetQuota(s.ctx, admin.Quota{Subtree: "full/**", Topics: 1})
+	s.must(err)
 	s.put("full/1", "")
 	o, largest := quiet(1), 0
 	o.DeadLetter, o.MaxBatch = "dead", 64
@@ -250,7 +251,8 @@ func TestExpiredDeadLettersAreNotPromised(t *testing.T) {
 	s.letters(2, 2)
 	s.must(stop())
 	brief := admin.RetentionPolicy{Filter: "dead/_dead/orders/1", MaxAge: time.Millisecond}
-	s.must(admin.New(s.c).SetRetention(s.ctx, brief))
+	_, err := admin.New(s.c).SetRetention(s.ctx, brief)
+	s.must(err)
 	s.groupUntil("a retry of one letter", func(client.Group) bool {
 		n, err := s.c.RetryDeadLetters(s.ctx, "billing", client.Letters{})
 		return n == 1 && err == nil
@@ -259,7 +261,7 @@ func TestExpiredDeadLettersAreNotPromised(t *testing.T) {
 	s.groupUntil("only the expired letter counts", func(g client.Group) bool {
 		return !g.DeadLetters.Retrying && g.DeadLetters.Waiting == 1
 	})
-	_, err := s.c.DropDeadLetters(s.ctx, "billing", client.Letters{})
+	_, err = s.c.DropDeadLetters(s.ctx, "billing", client.Letters{})
 	s.must(err)
 	s.letters(0, 2)
 }

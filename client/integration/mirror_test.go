@@ -215,7 +215,7 @@ func TestMirrorStopsAtAGap(t *testing.T) {
 	a, b := newSite(t), newSite(t)
 	b.check(b.copyFrom(a, mirror.Options{}))
 	a.add("lost/1", "later/1")
-	err := admin.New(a.Client).SetRetention(t.Context(), admin.RetentionPolicy{Filter: "lost/**", MaxAge: time.Second})
+	_, err := admin.New(a.Client).SetRetention(t.Context(), admin.RetentionPolicy{Filter: "lost/**", MaxAge: time.Second})
 	a.check(err)
 	a.until("the message expires", func() bool {
 		_, err := a.Get(t.Context(), "lost/1", client.GetOptions{})

@@ -38,7 +38,8 @@ func startCluster(ctx context.Context, t *testing.T, flags ...string) (*procs.Cl
 	must(t, err)
 	defer c.Close()
 	must(t, wait.Retry(ctx, 100*time.Millisecond, func() error {
-		return admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: "brief/**", MaxAge: 1})
+		_, err := admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: "brief/**", MaxAge: 1})
+		return err
 	}))
 	nodes := "TEST_NODES="
 	for _, n := range cluster.Nodes {

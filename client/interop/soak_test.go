@@ -45,8 +45,9 @@ func TestPythonSoak(t *testing.T) {
 	defer endSetup()
 	must(t, wait.Retry(setup, 100*time.Millisecond, func() error { // a round takes far less time
 		age := 15 * time.Minute
-		return cmp.Or(admin.New(c).SetRetention(setup, admin.RetentionPolicy{Filter: "a/**", MaxAge: age}),
-			admin.New(c).SetRetention(setup, admin.RetentionPolicy{Filter: "b/**", MaxAge: age}))
+		_, errA := admin.New(c).SetRetention(setup, admin.RetentionPolicy{Filter: "a/**", MaxAge: age})
+		_, errB := admin.New(c).SetRetention(setup, admin.RetentionPolicy{Filter: "b/**", MaxAge: age})
+		return cmp.Or(errA, errB)
 	}))
 	must(t, c.Close())
 

@@ -189,7 +189,8 @@ func TestOnLiveAfterGap(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	store(t, c, "brief/a", "other")
-	must(t, admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: "brief/**", MaxAge: 1}))
+	_, err := admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: "brief/**", MaxAge: 1})
+	must(t, err)
 	wait.Until(ctx, pollEvery, func() bool {
 		_, err := c.Get(ctx, "brief/a", client.GetOptions{})
 		return errors.Is(err, client.ErrNoMessage)

@@ -115,7 +115,10 @@ func positions(s *scene) {
 }
 
 func (s *scene) setPolicy(p admin.RetentionPolicy) {
-	s.admin(func(c *client.Client) error { return admin.New(c).SetRetention(s.ctx, p) })
+	s.admin(func(c *client.Client) error {
+		_, err := admin.New(c).SetRetention(s.ctx, p)
+		return err
+	})
 }
 
 // expire deletes the messages of a topic with a policy for only that topic.
@@ -319,7 +322,10 @@ func throttling(s *scene) {
 	const hold = 11 * time.Second // clients leave a node that is silent for 10 s
 	limit := func(bytes uint64) {
 		quota := admin.Quota{Token: s.tokenName, BytesPerSecond: bytes, ReadBytesPerSecond: bytes}
-		s.admin(func(c *client.Client) error { return admin.New(c).SetQuota(s.ctx, quota) })
+		s.admin(func(c *client.Client) error {
+			_, err := admin.New(c).SetQuota(s.ctx, quota)
+			return err
+		})
 	}
 	limit(100)
 	reader := &settings{t: s.t, ctx: s.ctx, binary: s.binary, api: s.api, http: s.http, token: s.token, tls: s.tls}

@@ -67,7 +67,7 @@ func (d *deleteCmd) runErase(
 	if err != nil {
 		return err
 	}
-	warnIfMissed(cmd, done.Warning)
+	warnIfMissed(cmd, done.GetWarning())
 	if d.json {
 		return printObject(cmd, done)
 	}
@@ -85,7 +85,6 @@ type erasuresCmd struct {
 	adminCmd
 	number    uint64 // 0 for all
 	wait, now bool
-	forget    string
 }
 
 func newErasuresCmd() *cobra.Command {
@@ -108,17 +107,12 @@ func newErasuresCmd() *cobra.Command {
 	}
 	cli.AddYes(begin)
 	cli.AddYes(forget)
-	cmd.AddCommand(e.command(list, e.run), e.command(begin, e.begin), e.command(forget, e.forgetPlace))
+	cmd.AddCommand(e.command(list, e.run), e.command(begin, e.begin), e.command(forget, e.forgetBackup))
 	return cmd
 }
 
 func (e *erasuresCmd) begin(cmd *cobra.Command, c *client.Client, _ []string) error {
 	e.now = true
-	return e.run(cmd, c, nil)
-}
-
-func (e *erasuresCmd) forgetPlace(cmd *cobra.Command, c *client.Client, args []string) error {
-	e.forget = args[0]
 	return e.run(cmd, c, nil)
 }
 
@@ -134,25 +128,22 @@ func (e *erasuresCmd) parseNumber(cmd *cobra.Command, args []string) (err error)
 }
 
 // forgetBackup asks first if the backup would lose its pin.
-func forgetBackup(cmd *cobra.Command, a api.AdminClient, place string) error {
-	preview, err := a.PreviewRemoval(cmd.Context(), &api.PreviewRemovalRequest{Pin: place})
+func (e *erasuresCmd) forgetBackup(cmd *cobra.Command, c *client.Client, args []string) error {
+	preview, err := adminStub(c).PreviewRemoval(cmd.Context(), &api.PreviewRemovalRequest{Pin: args[0]})
 	if harms := preview.GetHarms(); len(harms) > 0 {
 		err = cli.Confirm(cmd, warnings(harms)+"Forget it?")
 	}
 	if err != nil {
 		return err
 	}
-	_, err = a.RecordBackup(cmd.Context(), &api.RecordBackupRequest{Place: place})
-	return err
+	if _, err := adminStub(c).RecordBackup(cmd.Context(), &api.RecordBackupRequest{Place: args[0]}); err != nil {
+		return err
+	}
+	return e.run(cmd, c, nil)
 }
 
 func (e *erasuresCmd) run(cmd *cobra.Command, c *client.Client, _ []string) error {
 	ctx, a := cmd.Context(), adminStub(c)
-	if e.forget != "" {
-		if err := forgetBackup(cmd, a, e.forget); err != nil {
-			return err
-		}
-	}
 	if e.now {
 		if _, err := a.BeginErasures(ctx, &api.BeginErasuresRequest{}); err != nil {
 			return err

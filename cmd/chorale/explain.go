@@ -100,6 +100,7 @@ func (x *explainCmd) run(cmd *cobra.Command, c *client.Client, filters []string)
 			return cli.Usagef("--resume %s: the file is missing or empty: name that of chorale subscribe", x.resume.path)
 		}
 	}
+	hintFilters(cmd.Context(), c, cmd.ErrOrStderr(), filters)
 	var all api.ExplainResponse
 	for r, err := range inspect.Explain(cmd.Context(), c, client.SubscribeOptions{Filters: filters, From: x.from.Start}) {
 		if err != nil {

@@ -255,6 +255,7 @@ func (g *groupsCmd) create(cmd *cobra.Command, c *client.Client, args []string) 
 	if _, err := c.CreateGroup(cmd.Context(), g.options(args)); err != nil {
 		return err
 	}
+	hintFilters(cmd.Context(), c, cmd.ErrOrStderr(), args[1:])
 	if existed {
 		fmt.Fprintln(cmd.ErrOrStderr(), "The group exists, and keeps its position. To move it, use chorale groups seek.")
 	}
@@ -273,6 +274,7 @@ func (g *groupsCmd) seek(cmd *cobra.Command, c *client.Client, args []string) er
 	if err != nil {
 		return err
 	}
+	hintFilters(ctx, c, cmd.ErrOrStderr(), g.filters)
 	var preview client.SeekPreview
 	if moves { // only package client can encode a start
 		if preview, err = c.PreviewSeek(ctx, group.Name, g.from.Start, g.filters...); err != nil {
@@ -356,7 +358,7 @@ func (g *groupsCmd) delete(cmd *cobra.Command, c *client.Client, args []string) 
 		return err
 	}
 	done, err := groupsStub(c).DeleteGroup(cmd.Context(), &api.DeleteGroupRequest{Name: group.Name})
-	if err != nil {
+	if err := failIfMissed(done.GetWarning(), err); err != nil {
 		return err
 	}
 	if g.json {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 
 	"chorale/api"
@@ -19,10 +20,18 @@ func warnings(harms []*api.Harm) (text string) {
 }
 
 // warnIfMissed prints the node's warning that a request has probably missed its target, if there is one.
-func warnIfMissed(cmd *cobra.Command, warning *string) {
-	if warning != nil {
-		fmt.Fprintf(cmd.ErrOrStderr(), "WARNING: %s.\n", *warning)
+func warnIfMissed(cmd *cobra.Command, warning string) {
+	if warning != "" {
+		fmt.Fprintf(cmd.ErrOrStderr(), "WARNING: %s.\n", warning)
 	}
+}
+
+// failIfMissed makes an error of such a warning. Use it if the request names one thing that must exist.
+func failIfMissed(warning string, err error) error {
+	if err == nil && warning != "" {
+		return errors.New(warning)
+	}
+	return err
 }
 
 // confirmRemoval says whom a removal would harm, and asks for confirmation.

@@ -81,14 +81,13 @@ func (h *holdsCmd) delete(cmd *cobra.Command, c *client.Client, args []string) e
 	if err := confirmRemoval(cmd, c, &api.PreviewRemovalRequest{Hold: name}, "Delete the hold "+name+"?"); err != nil {
 		return err
 	}
-	switch done, err := groupsStub(c).DeleteHold(cmd.Context(), &api.DeleteHoldRequest{Name: name}); {
-	case err != nil:
+	done, err := groupsStub(c).DeleteHold(cmd.Context(), &api.DeleteHoldRequest{Name: name})
+	if err := failIfMissed(done.GetWarning(), err); err != nil {
 		return err
-	case !done.Deleted:
-		return fmt.Errorf("your team has no hold %s: see chorale holds list, or ask an operator", name)
-	case h.json:
+	}
+	if h.json {
 		return printObject(cmd, done)
 	}
-	_, err := fmt.Fprintf(cmd.OutOrStdout(), "Deleted the hold %s.\n", name)
+	_, err = fmt.Fprintf(cmd.OutOrStdout(), "Deleted the hold %s.\n", name)
 	return err
 }

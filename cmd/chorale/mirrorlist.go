@@ -106,12 +106,10 @@ func (m *mirrorAdminCmd) delete(cmd *cobra.Command, c *client.Client, args []str
 		return err
 	}
 	done, err := api.NewMirrorsClient(c.Conn()).DeleteMirror(cmd.Context(), &api.DeleteMirrorRequest{Name: args[0]})
-	switch {
-	case err != nil:
+	if err := failIfMissed(done.GetWarning(), err); err != nil {
 		return err
-	case done.Deleted == nil:
-		return fmt.Errorf("there is no mirror %s: connect to its target, and see chorale mirrors list", args[0])
-	case m.json:
+	}
+	if m.json {
 		return printObject(cmd, done)
 	}
 	was := done.Deleted

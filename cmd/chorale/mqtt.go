@@ -135,14 +135,21 @@ func (m *mqttCmd) end(cmd *cobra.Command, c *client.Client, args []string) error
 		o.DryRun = false
 		ended, err = admin.New(c).EndMQTTSessions(cmd.Context(), o)
 	}
+	if o.ClientID != "" {
+		err = failIfMissed(ended.Warning, err)
+	}
+	var warning *string
+	if ended.Warning != "" {
+		warning = &ended.Warning
+	}
 	switch {
 	case err != nil:
 	case m.json:
 		err = printObject(cmd, &api.EndMQTTSessionsResponse{
-			Sessions: ended.Sessions, Connected: ended.Connected, ClientIds: ended.ClientIDs,
+			Sessions: ended.Sessions, Connected: ended.Connected, ClientIds: ended.ClientIDs, Warning: warning,
 		})
 	case ended.Sessions == 0:
-		_, err = fmt.Fprintln(cmd.OutOrStdout(), "There are no such MQTT sessions that your token may end.")
+		warnIfMissed(cmd, ended.Warning)
 	case m.dryRun:
 		_, err = fmt.Fprintf(cmd.OutOrStdout(), "This would end %s.\n", describeSessions(ended))
 	default:

@@ -117,23 +117,27 @@ func (q *quotaCmd) set(cmd *cobra.Command, c *client.Client, args []string) erro
 	quota.Topics = limit("max-topics", "topics", q.topics)
 	quota.StoredBytes = limit("stored-bytes", "stored_bytes", uint64(q.stored))
 	quota.StateBytes = limit("state-bytes", "state_bytes", uint64(q.state))
-	return q.change(cmd, c, quota)
+	warning, err := changeQuota(cmd, c, quota)
+	if err != nil {
+		return err
+	}
+	warnIfMissed(cmd, warning)
+	return q.list(cmd, c, nil)
 }
 
 func (q *quotaCmd) clear(cmd *cobra.Command, c *client.Client, args []string) error {
-	return q.change(cmd, c, q.emptyQuota(args))
-}
-
-func (q *quotaCmd) change(cmd *cobra.Command, c *client.Client, quota *api.Quota) error {
-	done, err := adminStub(c).SetQuota(cmd.Context(), quota)
-	if err != nil {
-		if strings.Contains(quota.Token, "/") {
-			return fmt.Errorf("%w\nIf you mean a subtree, end it with /**", err)
-		}
+	if err := failIfMissed(changeQuota(cmd, c, q.emptyQuota(args))); err != nil {
 		return err
 	}
-	warnIfMissed(cmd, done.Warning)
 	return q.list(cmd, c, nil)
+}
+
+func changeQuota(cmd *cobra.Command, c *client.Client, quota *api.Quota) (warning string, err error) {
+	done, err := adminStub(c).SetQuota(cmd.Context(), quota)
+	if err != nil && strings.Contains(quota.Token, "/") {
+		err = fmt.Errorf("%w\nIf you mean a subtree, end it with /**", err)
+	}
+	return done.GetWarning(), err
 }
 
 func (q *quotaCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {

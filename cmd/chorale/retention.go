@@ -12,7 +12,6 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/retention"
 
 	"github.com/spf13/cobra"
 )
@@ -127,7 +126,7 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 	if err != nil {
 		return err
 	}
-	warnIfMissed(cmd, due.Warning)
+	warnIfMissed(cmd, due.GetWarning())
 	if r.dryRun && r.json {
 		return printObject(cmd, due)
 	}
@@ -144,7 +143,7 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 	} else {
 		fmt.Fprint(cmd.ErrOrStderr(), warnings(due.Harms))
 	}
-	if err := admin.New(c).SetRetention(cmd.Context(), policy); err != nil {
+	if _, err := admin.New(c).SetRetention(cmd.Context(), policy); err != nil {
 		return err
 	}
 	// The leader deletes in the background. Wait a little, so that the list shows the deletion.
@@ -161,7 +160,8 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 }
 
 func (r *retentionCmd) clear(cmd *cobra.Command, c *client.Client, args []string) error {
-	if err := removePolicy(cmd.Context(), c, args[0]); err != nil {
+	warning, err := admin.New(c).SetRetention(cmd.Context(), admin.RetentionPolicy{Filter: args[0]})
+	if err := failIfMissed(warning, err); err != nil {
 		return err
 	}
 	return r.list(cmd, c, nil)
@@ -178,24 +178,6 @@ func printRetentionPreview(w io.Writer, filter string, due *api.PreviewRetention
 			about, cli.Plural(due.Messages.Estimate, "message"), cli.Bytes(due.Bytes.Estimate), filter)
 	}
 	_, err := fmt.Fprint(w, text+"\n"+warnings(due.Harms))
-	return err
-}
-
-// removePolicy removes the policy of a filter. It first looks whether there is one, so that a
-// mistyped filter is an error. It sends the removal anyway, which stops an earlier change that is still on its way.
-func removePolicy(ctx context.Context, c *client.Client, filter string) error {
-	if filter == retention.WholeStream {
-		return admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: filter})
-	}
-	kept, err := admin.New(c).Retention(ctx)
-	if err != nil {
-		return err
-	}
-	exists := slices.ContainsFunc(kept.Policies, func(p admin.RetentionPolicy) bool { return p.Filter == filter })
-	err = admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: filter})
-	if !exists && (err == nil || errors.Is(err, client.ErrInvalid) || errors.Is(err, client.ErrDenied)) {
-		return cli.Usagef("there is no policy for %q: see chorale retention list", filter)
-	}
 	return err
 }
 

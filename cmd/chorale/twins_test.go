@@ -61,7 +61,7 @@ var twins = []twin{
 	{command: "holds list", request: "GET holds"},
 	{command: "holds delete one --yes", request: "DELETE holds/two", alike: true},
 	{command: "mqtt list", request: "GET mqtt/clients"},
-	{command: "mqtt end oven --dry-run", request: "DELETE mqtt/clients?client_id=oven&dry_run=true"},
+	{command: "mqtt end --search oven --dry-run", request: "DELETE mqtt/clients?search=oven&dry_run=true"},
 
 	{command: "retention set in/** --age 1h --dry-run", request: "GET retention/preview?filter=in/**&age=1h"},
 	{command: "retention set in/** --age 1h --yes", request: "GET retention"},

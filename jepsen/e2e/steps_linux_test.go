@@ -201,13 +201,14 @@ func (s *stepTest) setRetention(st setup) {
 			return err
 		}
 		defer c.Close()
-		if err := admin.New(c).SetRetention(ctx, rule); err != nil {
+		if _, err := admin.New(c).SetRetention(ctx, rule); err != nil {
 			return err
 		}
 		if limit == s.retention {
 			return nil
 		}
-		return admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: "**", MaxBytes: limit})
+		_, err = admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: "**", MaxBytes: limit})
+		return err
 	})
 	s.retention = limit
 }

@@ -56,7 +56,7 @@ func (r *rig) restore(ctx context.Context) error {
 	}
 	// Otherwise, both clusters would keep deleting.
 	for _, filter := range []string{"**", priceTopics + "**"} {
-		if err := admin.New(r.operator).SetRetention(ctx, admin.RetentionPolicy{Filter: filter}); err != nil {
+		if _, err := admin.New(r.operator).SetRetention(ctx, admin.RetentionPolicy{Filter: filter}); err != nil {
 			return err
 		}
 	}

@@ -157,7 +157,7 @@ func (r *rig) configure(ctx context.Context) error {
 		return err
 	}
 	for _, p := range r.policies() {
-		if err := admin.New(r.operator).SetRetention(ctx, p); err != nil {
+		if _, err := admin.New(r.operator).SetRetention(ctx, p); err != nil {
 			return err
 		}
 	}
@@ -166,7 +166,8 @@ func (r *rig) configure(ctx context.Context) error {
 		return err
 	}
 	defer target.Close()
-	return admin.New(target).SetRetention(ctx, admin.RetentionPolicy{Filter: "**", MaxAge: r.Retention})
+	_, err = admin.New(target).SetRetention(ctx, admin.RetentionPolicy{Filter: "**", MaxAge: r.Retention})
+	return err
 }
 
 // createToken rotates the token if an earlier attempt has created it.

@@ -173,7 +173,8 @@ func (f *fortress) plan(ctx context.Context) (p plan, err error) {
 		}
 	}
 	quota := admin.Quota{Token: "hostile", BytesPerSecond: hostileBytes}
-	return p, errors.Join(publisher.Close(ctx), admin.New(f.root).SetQuota(ctx, quota))
+	_, err = admin.New(f.root).SetQuota(ctx, quota)
+	return p, errors.Join(publisher.Close(ctx), err)
 }
 
 // term returns the highest term of Raft that a node reports.

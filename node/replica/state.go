@@ -8,6 +8,7 @@ import (
 
 	"chorale/internal/access"
 	"chorale/internal/jump"
+	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/raftfsm"
@@ -35,6 +36,8 @@ type State interface {
 	// LastPublish returns when this node last applied a message, or the zero time. Unlike the message's timestamp, it
 	// is a reading of this node's monotonic clock. So time.Since is right even if the clocks of the nodes differ.
 	LastPublish() time.Time
+	// Producer also finds the ID of a change that was made.
+	Producer(message.ProducerID) (raftfsm.Producer, bool)
 	// Policy returns the tokens and quotas, and a channel that is closed when they change.
 	Policy() (*access.Policy, <-chan struct{})
 	// Usage returns how much of each quota for stored bytes is used.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"testing"
 
+	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
 
@@ -25,19 +26,31 @@ func TestLatePolicyChange(t *testing.T) {
 	o := client.Options{Nodes: client.GivenOnly, DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(keep)}}
 	c := must(client.Dial([]string{r.conn.Target()}, o))
 	defer c.Close()
-	for _, err := range []error{
-		admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: "a/**", MaxAge: 1}),
-		admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: "**", MaxAge: 1}),
-		admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: "a/**"}),
-		admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: "**"}),
-		copies[0](),
-		copies[1](),
+	for _, p := range []admin.RetentionPolicy{
+		{Filter: "a/**", MaxAge: 1}, {Filter: "**", MaxAge: 1}, {Filter: "a/**"}, {Filter: "**"},
 	} {
+		must(admin.New(c).SetRetention(ctx, p))
+	}
+	for _, err := range []error{copies[0](), copies[1]()} {
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
 	if now := must(admin.New(c).Retention(ctx)); len(now.Policies) > 0 {
 		t.Errorf("removed policies are back: %v", now)
+	}
+}
+
+// TestRepeatedRemovalOfPolicy checks that a retry after a lost answer doesn't seem to have missed its target.
+func TestRepeatedRemovalOfPolicy(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	policy := &api.RetentionPolicy{Filter: "a", MaxBytes: 1}
+	must(r.access.SetRetention(t.Context(), &api.SetRetentionRequest{Policy: policy}))
+	for _, id := range []string{"removal", "removal", "another"} {
+		q := &api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a"}, ChangeId: id}
+		if warning := must(r.access.SetRetention(t.Context(), q)).GetWarning(); (warning != "") != (id == "another") {
+			t.Errorf("%s: got the warning %q", id, warning)
+		}
 	}
 }

@@ -104,6 +104,9 @@ func (s *Caller) beginErasures(ctx context.Context, q *api.BeginErasuresRequest)
 		if err := s.token.CheckAdmin("**"); err != nil {
 			return nil, err
 		}
+		if _, err := s.listErasures(ctx, &api.ListErasuresRequest{Number: q.ForceFirst}); err != nil { // it must exist
+			return nil, err
+		}
 		if err := s.replica.AsLeader().ForceErasures(ctx, raftfsm.Numbers{{q.ForceFirst, q.ForceLast}}); err != nil {
 			return nil, err
 		}

@@ -151,7 +151,8 @@ func (s *Caller) deleteGroup(ctx context.Context, q *api.DeleteGroupRequest) (*a
 	if _, err := s.holdStore().Delete(ctx, q.Name, own); err != nil {
 		return nil, uncertain(err)
 	}
-	return &api.DeleteGroupResponse{Deleted: deleted}, nil
+	warning := warnUnless(deleted, "there is no group %s: see chorale groups list", q.Name)
+	return &api.DeleteGroupResponse{Deleted: deleted, Warning: warning}, nil
 }
 
 func (s *Caller) getGroup(ctx context.Context, q *api.GetGroupRequest) (*api.Group, error) {

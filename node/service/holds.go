@@ -75,7 +75,8 @@ func (s *Caller) deleteHold(ctx context.Context, q *api.DeleteHoldRequest) (*api
 	deleted, err := s.holdStore().Delete(ctx, q.Name, func(h holds.Hold) bool {
 		return (q.Kind == api.Hold_KIND_UNSPECIFIED || holds.KindOf(q.Kind) == h.Kind) && s.controls(h)
 	})
-	return &api.DeleteHoldResponse{Deleted: deleted}, err
+	warning := warnUnless(deleted, "your team has no hold %s: see chorale holds list, or ask an operator", q.Name)
+	return &api.DeleteHoldResponse{Deleted: deleted, Warning: warning}, err
 }
 
 // useHold moves the hold of a subscription to the caller's token, and returns what the subscription may read with it.

@@ -173,7 +173,8 @@ func (s *Caller) deleteMirror(ctx context.Context, q *api.DeleteMirrorRequest) (
 	m, err := s.groups.DeleteMirror(ctx, s.writeUnit, s.mayReadCopies, q.Name)
 	switch {
 	case errors.Is(err, groups.ErrNoMirror):
-		return &api.DeleteMirrorResponse{}, nil
+		const text = "there is no mirror %s: connect to its target, and see chorale mirrors list"
+		return &api.DeleteMirrorResponse{Warning: new(fmt.Sprintf(text, q.Name))}, nil
 	case err != nil:
 		return nil, uncertain(err)
 	}

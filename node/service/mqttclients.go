@@ -218,5 +218,7 @@ func (s *Caller) endMQTTSessions(
 	}
 	err = tasks.Wait()
 	slices.Sort(out.ClientIds)
+	out.Warning = warnUnless(out.Sessions > 0 || q.After != "" || out.Next != "",
+		"no session matches that your token may end: see chorale mqtt list")
 	return out, err
 }

@@ -72,7 +72,7 @@ func (s *Caller) previewRetention(
 	out := &api.PreviewRetentionResponse{
 		BeforeSeq: d.Before, Messages: lag.DescribeAmount(d.Messages), Bytes: lag.DescribeAmount(d.Bytes),
 	}
-	out.Warning = s.policyWarning(rule)
+	out.Warning = s.policyWarning(rule, raftfsm.ChangeID{})
 	r := harms.Removal{Filter: rule.Filter, Through: max(d.Before, 1) - 1, Replaces: rule.KeepLast > 0}
 	out.Harms, err = s.harmsOf(ctx, r)
 	return out, err
@@ -109,7 +109,8 @@ func (s *Caller) setRetention(ctx context.Context, q *api.SetRetentionRequest) (
 	if err != nil {
 		return nil, err
 	}
-	id, out := changeID(s.token, q.ChangeId), &api.SetRetentionResponse{Warning: s.policyWarning(rule)}
+	id := changeID(s.token, q.ChangeId)
+	out := &api.SetRetentionResponse{Warning: s.policyWarning(rule, id)}
 	if rule.Filter != retention.WholeStream { // the state machine checks the filter and the caller's rights
 		change := raftfsm.SetRules{ID: id, By: s.token.Credential(), Rules: []retention.Rule{rule}, Version: q.Version}
 		return out, s.replica.AsLeader().SetRules(ctx, change)

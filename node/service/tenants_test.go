@@ -206,7 +206,7 @@ func TestWarningsStayInTheSubtree(t *testing.T) {
 	r := newRig(t, true)
 	team := r.token(r.root, "team", adminOf("a/**"))
 	for filter, want := range map[string]bool{"a/x/**": true, "b/**": false, "*/x/**": false} {
-		policy := team.policyWarning(retention.Rule{Filter: filter, Age: 1})
+		policy := team.policyWarning(retention.Rule{Filter: filter, Age: 1}, [16]byte{})
 		quota := team.quotaWarning(access.Change{
 			Limit: &access.Limit{Scope: access.Scope{Subtree: filter}, Quota: access.Quota{Topics: 1}},
 		})

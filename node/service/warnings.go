@@ -30,18 +30,18 @@ func (s *Caller) deletionWarning(filter string) *string {
 	return s.unmatched(filter)
 }
 
-// policyWarning judges a change of a retention policy. Call it before the change.
-func (s *Caller) policyWarning(rule retention.Rule) *string {
+// policyWarning judges a change of a retention policy. Call it before the change. The ID can be zero.
+func (s *Caller) policyWarning(rule retention.Rule, id raftfsm.ChangeID) *string {
 	same := func(r raftfsm.OwnedRule) bool { return r.Filter == rule.Filter }
-	switch {
-	case rule.Filter == retention.WholeStream:
-		return nil
-	case rule.Age > 0 || rule.Bytes > 0 || rule.KeepLast > 0:
-		return s.unmatched(rule.Filter)
-	case slices.ContainsFunc(s.replica.State().Subtrees().Rules, same):
+	state, whole := s.replica.State(), rule.Filter == retention.WholeStream
+	switch _, repeated := state.Producer(id); {
+	case rule.Age == 0 && rule.Bytes == 0 && rule.KeepLast == 0:
+		found := slices.ContainsFunc(state.Subtrees().Rules, same) || whole && state.View().Retention != raftfsm.Retention{}
+		return warnUnless(found || repeated, "there is no policy for %q: see chorale retention list", rule.Filter)
+	case whole:
 		return nil
 	}
-	return new(fmt.Sprintf("there is no policy for %q: see chorale retention list", rule.Filter))
+	return s.unmatched(rule.Filter)
 }
 
 // quotaWarning judges a change of a quota. Call it before the change.
@@ -54,6 +54,14 @@ func (s *Caller) quotaWarning(c access.Change) *string {
 		return nil
 	}
 	return new("there is no such quota: see chorale quotas list")
+}
+
+// warnUnless judges a request for things that it names exactly.
+func warnUnless(found bool, format string, args ...any) *string {
+	if found {
+		return nil
+	}
+	return new(fmt.Sprintf(format, args...))
 }
 
 // unmatched warns if a filter matches no topic, not even one without messages.

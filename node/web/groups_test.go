@@ -81,7 +81,7 @@ func TestManageGroups(t *testing.T) {
 	s.want("GET /v1/groups?limit=1&after=a/g", `200..."name":"b"...}],"state":"stopped"}]}`)
 	s.want("GET /v1/groups?name=a/g&name=b&limit=1", `200..."next":"a/g"`)
 	s.want("DELETE /v1/groups/b", `200...{"deleted":true}`)
-	s.want("DELETE /v1/groups/b", `200...{"deleted":false}`)
+	s.want("DELETE /v1/groups/b", `200...{"deleted":false,"warning"`)
 
 	for _, request := range []string{
 		"GET /v1/groups/", "GET /v1/groups/%ff", "GET /v1/groups?name=%ff", "GET /v1/groups?limit=0",

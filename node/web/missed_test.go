@@ -59,12 +59,19 @@ func TestMissedTargets(t *testing.T) {
 		{"POST /v1/quotas?subtree=b/**&topics=1", ""},
 		{"DELETE /v1/quotas?subtree=d/**", "no such quota"},
 		{"DELETE /v1/quotas?subtree=c/**", ""},
+
+		{"DELETE /v1/retention?filter=**", "no policy"},
+		{"DELETE /v1/groups/none", "no group"},
+		{"DELETE /v1/holds/none", "no hold"},
+		{"DELETE /v1/mirrors/none", "no mirror"},
+		{"DELETE /v1/mqtt/clients?client_id=none", "no session"},
 	} {
 		_, warning, warned := strings.Cut(s.want(c.request, "200"), `"warning":`)
 		if warned != (c.warning != "") || !strings.Contains(warning, c.warning) {
 			t.Errorf("%s: got the warning %q, want %q", c.request, warning, c.warning)
 		}
 	}
+	s.want("POST /v1/erasures/begin?force_first=99&force_last=99", "404")
 }
 
 func TestWrongTypesInBatch(t *testing.T) {

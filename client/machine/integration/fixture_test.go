@@ -370,8 +370,12 @@ func (i *instance[S]) check() {
 
 // expire deletes the messages of a topic or subtree.
 func (f *fixture) expire(filter string) {
-	a := admin.New(f.client)
-	must(f.t, a.SetRetention(f.ctx, admin.RetentionPolicy{Filter: filter, MaxAge: time.Millisecond}))
+	f.setPolicy(admin.RetentionPolicy{Filter: filter, MaxAge: time.Millisecond})
 	f.eventually("the expiry of "+filter, func() bool { return len(f.read(filter)) == 0 })
-	must(f.t, a.SetRetention(f.ctx, admin.RetentionPolicy{Filter: filter}))
+	f.setPolicy(admin.RetentionPolicy{Filter: filter})
+}
+
+func (f *fixture) setPolicy(p admin.RetentionPolicy) {
+	_, err := admin.New(f.client).SetRetention(f.ctx, p)
+	must(f.t, err)
 }

@@ -57,7 +57,7 @@ func TestRemoval(t *testing.T) {
 
 // replace lets a topic keep only its last message.
 func (f *fixture) replace(name string) {
-	must(f.t, admin.New(f.client).SetRetention(f.ctx, admin.RetentionPolicy{Filter: name, KeepLast: 1}))
+	f.setPolicy(admin.RetentionPolicy{Filter: name, KeepLast: 1})
 	f.eventually("the replacement", func() bool { return len(f.read(name)) == 1 })
 }
 
@@ -398,7 +398,7 @@ func (f *fixture) startsUnaided() uint64 {
 func replacedAndCrash(saves bool) func(*fixture) {
 	return func(f *fixture) {
 		name, witness := f.base+"/in/a", f.base+"/witness"
-		must(f.t, admin.New(f.client).SetRetention(f.ctx, admin.RetentionPolicy{Filter: f.base + "/in/**", KeepLast: 1}))
+		f.setPolicy(admin.RetentionPolicy{Filter: f.base + "/in/**", KeepLast: 1})
 		if saves {
 			f.runOnce()
 		}
@@ -442,7 +442,7 @@ func replacedAfterStop(f *fixture) {
 
 func expiredAfterStop(f *fixture) {
 	first, inputs := f.start(), f.base+"/in/**"
-	must(f.t, admin.New(f.client).SetRetention(f.ctx, admin.RetentionPolicy{Filter: inputs, MaxAge: time.Hour}))
+	f.setPolicy(admin.RetentionPolicy{Filter: inputs, MaxAge: time.Hour})
 	first.awaitSnapshot(0)
 	f.send("emit 1")
 	f.settle(first)
@@ -526,7 +526,7 @@ func aheadOfRetention(f *fixture) {
 	i := f.start()
 	first := i.awaitSnapshot(0)
 	brief := admin.RetentionPolicy{Filter: f.base + "/in/**", MaxAge: time.Second}
-	must(f.t, admin.New(f.client).SetRetention(f.ctx, brief))
+	f.setPolicy(brief)
 	i.awaitSnapshot(first)
 }
 

@@ -61,8 +61,8 @@ func BenchmarkDeletions(b *testing.B) {
 			return bytes.Count(scrape(with), fmt.Appendf(nil, "\nchorale_topics %d\n", left)) == len(with.Nodes)
 		})
 		policy := admin.RetentionPolicy{Filter: "logs/**", MaxAge: time.Hour}
-		sure(0, admin.New(used.conn).SetRetention(ctx, policy)) // deletions must not use up the room for policies
-		sure(0, admin.New(clean.conn).SetRetention(ctx, policy))
+		sure(admin.New(used.conn).SetRetention(ctx, policy)) // deletions must not use up the room for policies
+		sure(admin.New(clean.conn).SetRetention(ctx, policy))
 
 		// The tip frees a chunk only when all of its messages have left, so deleted messages use memory for a while.
 		b.ReportMetric(liveHeap(with)/liveHeap(without), "early-heap-ratio")

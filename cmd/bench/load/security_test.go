@@ -184,7 +184,7 @@ func BenchmarkNoisyTenant(b *testing.B) {
 		{},
 	} {
 		q.Token = name
-		sure(0, admin.New(operator).SetQuota(ctx, q))
+		sure(admin.New(operator).SetQuota(ctx, q))
 		b.Run(fmt.Sprintf("quota=%dmsg,%dMiB", q.MessagesPerSecond, q.ReadBytesPerSecond>>20), func(b *testing.B) {
 			s := samples{}
 			for b.Loop() {

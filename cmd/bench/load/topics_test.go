@@ -84,7 +84,7 @@ func BenchmarkRandomNames(b *testing.B) {
 		ctx := b.Context()
 		n := *topicCount
 		good, bad := newTenant(b, c, "good", ""), newTenant(b, c, "bad", "")
-		sure(0, admin.New(good.conn).SetQuota(ctx, admin.Quota{Subtree: "bad/**", Topics: uint64(n)}))
+		sure(admin.New(good.conn).SetQuota(ctx, admin.Quota{Subtree: "bad/**", Topics: uint64(n)}))
 		// The same traffic fills the tip and the caches before each measurement. Its files are counted apart.
 		usual := func() (m nodeUsage, written float64) {
 			before := measureNodes(c).files
@@ -102,7 +102,7 @@ func BenchmarkRandomNames(b *testing.B) {
 		}
 		probe(b, newTenant(b, c, "other", ""))()
 		full, start := measureNodes(c), time.Now()
-		sure(0, admin.New(good.conn).SetRetention(ctx, admin.RetentionPolicy{Filter: "bad/**", MaxAge: time.Second}))
+		sure(admin.New(good.conn).SetRetention(ctx, admin.RetentionPolicy{Filter: "bad/**", MaxAge: time.Second}))
 		wait.Until(ctx, time.Second, func() bool { return sure(inspect.Status(ctx, good.conn, "")).Topics < 2000 })
 		b.ReportMetric(time.Since(start).Seconds(), "forgotten-s")
 		after, _ := usual()

@@ -51,7 +51,7 @@ func prepare(cmd *cobra.Command) {
 			check = cobra.ArbitraryArgs
 		}
 		cmd.Args = func(cmd *cobra.Command, args []string) error {
-			return cmp.Or(argsError(cmd, args, check(cmd, args)), checkPathArgs(cmd, args))
+			return cmp.Or(argsError(cmd, args, check(cmd, args)), checkPathArgs(cmd, args), refuseEmpty(cmd, args))
 		}
 		before := cmd.PreRunE
 		cmd.PreRunE = func(cmd *cobra.Command, args []string) error { // by now, Apply has set the flags
@@ -76,6 +76,15 @@ func prepare(cmd *cobra.Command) {
 	for _, sub := range cmd.Commands() {
 		prepare(sub)
 	}
+}
+
+// refuseEmpty refuses an empty argument, which usually comes from a variable that isn't set. A command could take it
+// for a missing one, and act on something else.
+func refuseEmpty(cmd *cobra.Command, args []string) error {
+	if i := slices.Index(args, ""); i >= 0 && !strings.Contains(cmd.Use, "PAYLOAD") {
+		return Usagef("argument %d is empty. Usage: %s", i+1, strings.TrimSuffix(cmd.UseLine(), " [flags]"))
+	}
+	return nil
 }
 
 // wantSubcommand returns the usage error for a missing or unknown subcommand.

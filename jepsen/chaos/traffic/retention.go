@@ -55,7 +55,7 @@ func (t *Traffic) setPolicies(ctx context.Context, policies []history.Policy) er
 	confirm := t.rec.Policies(policies)
 	return admin.Eventually(ctx, func() error {
 		for _, rule := range rules {
-			if err := clientadmin.New(c).SetRetention(ctx, rule); err != nil {
+			if _, err := clientadmin.New(c).SetRetention(ctx, rule); err != nil {
 				return err
 			}
 		}

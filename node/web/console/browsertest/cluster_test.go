@@ -133,7 +133,8 @@ func (c *cluster) token(t testing.TB, name string, rights admin.Rights) (secret 
 // slowToken creates a token that may read everything, but only 1,000 bytes per second.
 func (c *cluster) slowToken(t testing.TB, name string) (secret string) {
 	secret = c.token(t, name, admin.Rights{Subscribe: []string{"**"}})
-	must(t, admin.New(c.client).SetQuota(t.Context(), admin.Quota{Token: name, ReadBytesPerSecond: 1000}))
+	_, err := admin.New(c.client).SetQuota(t.Context(), admin.Quota{Token: name, ReadBytesPerSecond: 1000})
+	must(t, err)
 	return secret
 }
 

@@ -59,6 +59,9 @@ export const harmNotice = (harms) => harms.length > 0 &&
   notice("warn", h("strong", "This can do harm"),
     harms.map(({text}) => h("div", `${text[0].toUpperCase()}${text.slice(1)}.`)));
 
+// removed returns the report of a removal, or the node's warning that there was nothing to remove.
+export const removed = (report) => async (response) => missNotice((await response.json()).warning) ?? report;
+
 // missNotice shows the node's warning that a request has probably missed its target.
 export const missNotice = (warning) => warning && notice("warn", `${warning[0].toUpperCase()}${warning.slice(1)}.`);
 

@@ -1,7 +1,7 @@
 // Deletion and erasure on the Operate page.
 
 import {get, post, refreshing, remove} from "./api.js";
-import {confirmChange, harmNotice, missNotice, removalNotice} from "./confirm.js";
+import {confirmChange, harmNotice, missNotice, removalNotice, removed} from "./confirm.js";
 import {badge, card, empty, field, form, h, notice, soft, table, textInput} from "./dom.js";
 import {ago, bytes, count, plural, timestamp} from "./format.js";
 
@@ -166,10 +166,6 @@ function askToDeleteHold(name) {
     typed: "delete",
     consequences: async () => [await removalNotice({hold: name}),
       "Do this only if its holder will never run again, and destroy its copies."],
-    async run() {
-      const {deleted} = await (await remove(`holds/${encodeURIComponent(name)}`)).json();
-      if (!deleted) throw new Error("your team has no such hold. Ask an operator");
-      return `The hold ${name} was deleted.`;
-    },
+    run: () => remove(`holds/${encodeURIComponent(name)}`).then(removed(`The hold ${name} was deleted.`)),
   });
 }

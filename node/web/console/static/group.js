@@ -1,7 +1,7 @@
 // One group on the Consumers page: its lag, members and slots, and the changes that an operator can make.
 
 import {get, post, refreshing, remove} from "./api.js";
-import {confirmChange, removalNotice} from "./confirm.js";
+import {confirmChange, removalNotice, removed} from "./confirm.js";
 import {badge, card, empty, field, form, h, link, notice, soft, table, textInput, tiles, update} from "./dom.js";
 import {ago, compact, count, duration, plural, sum, timestamp} from "./format.js";
 import {age, history, messages, record, risk, stateOf, states, trend, waiting, waits} from "./lag.js";
@@ -327,6 +327,6 @@ function askToDelete(name) {
         await removalNotice({group: name}),
       ];
     },
-    run: () => remove(`groups/${encodeURIComponent(name)}`).then(() => `${name} was deleted.`),
+    run: () => remove(`groups/${encodeURIComponent(name)}`).then(removed(`${name} was deleted.`)),
   });
 }

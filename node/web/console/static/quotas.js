@@ -1,7 +1,7 @@
 // The quotas on the Operate page.
 
 import {get, post, refreshing, remove} from "./api.js";
-import {confirmChange} from "./confirm.js";
+import {confirmChange, removed} from "./confirm.js";
 import {card, empty, field, form, h, meter, notice, select, soft, table, textInput} from "./dom.js";
 import {bytes, count} from "./format.js";
 import {changedLimits, changeParameters, counts, describeChange, limitFields, limitText, sizes} from "./limits.js";
@@ -129,6 +129,6 @@ function askToRemove(quota) {
     action: "Remove quota",
     consequences: () => limits.filter(({name}) => quota[name])
                           .map((limit) => describeChange({...limit, before: quota[limit.name], after: 0})),
-    run: () => remove("quotas", scopeOf(quota)).then(() => `The quota of ${owner(quota)} was removed.`),
+    run: () => remove("quotas", scopeOf(quota)).then(removed(`The quota of ${owner(quota)} was removed.`)),
   });
 }

@@ -1,7 +1,7 @@
 // The retention policies on the Operate page.
 
 import {get, post, refreshing, remove} from "./api.js";
-import {confirmChange, harmNotice, missNotice} from "./confirm.js";
+import {confirmChange, harmNotice, missNotice, removed} from "./confirm.js";
 import {card, empty, field, form, h, soft, table, textInput} from "./dom.js";
 import {bytes, count, duration, parseSize, plural} from "./format.js";
 
@@ -76,6 +76,6 @@ function askToRemove(filter) {
       () => ["Its messages are kept from now on, unless another policy deletes them. They need more disk space.",
         "Deleted messages don't come back.",
   ],
-    run: () => change(remove, {filter}).then(() => `The policy for ${filter} was removed.`),
+    run: () => change(remove, {filter}).then(removed(`The policy for ${filter} was removed.`)),
   });
 }
