@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"chorale/raftfsm"
+	"chorale/segments"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -58,6 +59,9 @@ type SentClock struct {
 	Offer   Offer `json:",omitzero"`
 	// ListFiles asks the node to look for deleted data files before it answers.
 	ListFiles bool `json:",omitzero"`
+	// Listing is the manifest after the entry ListingIndex. Only a node that lags and is low on disk space gets it.
+	Listing      *segments.Listing `json:",omitempty"`
+	ListingIndex uint64            `json:",omitzero"`
 	// Due is an index that was committed some seconds ago. A node that hasn't applied it lags.
 	Due uint64
 	// The remaining fields let every node report the health of the cluster. HeldKind and HeldText say why the leader

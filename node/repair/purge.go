@@ -36,6 +36,17 @@ func (k *Keeper) PurgeDownloads() error {
 	return k.o.Root.SyncDir(files.DownloadsDir)
 }
 
+// Shed is like segments.History.Shed, and also deletes the unfinished downloads of obsolete files.
+func (k *Keeper) Shed(l segments.Listing) error {
+	errs := []error{k.o.History.Shed(l)}
+	for name := range k.fetcher.downloads.Names() {
+		if l.Obsolete(name) {
+			errs = append(errs, k.fetcher.discard(name))
+		}
+	}
+	return errors.Join(errs...)
+}
+
 // PurgeCache durably deletes the cache of the object store, also if an earlier start of the node has left it.
 func (k *Keeper) PurgeCache() error {
 	if k.o.Objects.Client == nil {

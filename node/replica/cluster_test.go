@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -77,6 +78,7 @@ type testNode struct {
 	stingy      atomic.Bool                // other nodes can't copy its files
 	ahead       atomic.Int64               // of its wall clock, in ns
 	free        atomic.Int64               // bytes on its disk
+	capacity    atomic.Int64               // if not 0, its disk is full when its data files have this size
 	deviant     atomic.Bool                // the files that other nodes build seem to differ from its own
 	voteless    atomic.Bool                // answers to its vote requests are lost
 	nextSync    atomic.Pointer[chan error] // if set, the next write to the log waits for its result here
@@ -187,6 +189,9 @@ const syncTime = 300 * time.Microsecond
 // StoreLogs implements raft.LogStore.
 func (s syncedLog) StoreLogs(logs []*raft.Log) error {
 	time.Sleep(syncTime + time.Duration(s.node.slowSync.Load()))
+	if s.node.overflows() {
+		return syscall.ENOSPC
+	}
 	if sync := s.node.nextSync.Swap(nil); sync != nil {
 		if err := <-*sync; err != nil {
 			return err

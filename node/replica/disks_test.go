@@ -2,7 +2,9 @@ package replica
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -10,9 +12,11 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/retention"
 	"chorale/node/consensus"
 	"chorale/node/repair"
 	"chorale/raftfsm"
+	"chorale/segments"
 )
 
 // full makes the node's disk nearly full, or frees space again.
@@ -24,7 +28,22 @@ func (n *testNode) full(is bool) {
 	n.free.Store(free)
 }
 
+// used returns the size of the node's data files.
+func (n *testNode) used() (bytes int64) {
+	list, _ := n.files.List(Dir)
+	for _, info := range list {
+		bytes += info.Size()
+	}
+	return bytes
+}
+
+// overflows reports whether the data files leave no space for the log.
+func (n *testNode) overflows() bool { return n.capacity.Load() > 0 && n.used() >= n.capacity.Load() }
+
 func (n *testNode) space() (disk.Space, error) {
+	if n.overflows() {
+		return disk.Space{Total: 100 << 20}, nil
+	}
 	return disk.Space{Free: n.free.Load(), Total: 100 << 20}, nil
 }
 
@@ -56,6 +75,66 @@ func TestFullDisks(t *testing.T) {
 		c.leader().mustPublish("a", "two")
 		second.full(false)
 		c.sameEverywhere()
+	})
+}
+
+// TestFollowerWithoutSpace checks that retention frees the disk of a follower that can't store the change, and that the
+// follower keeps its files until then.
+func TestFollowerWithoutSpace(t *testing.T) {
+	uncompacted := func(s *Settings) { s.SegmentBytes = 2 << 10 }
+	whole := func(c *cluster) {
+		change := raftfsm.SetRetention{Retention: raftfsm.Retention{Bytes: 1}}
+		c.succeeds(c.leader().replica.AsLeader().SetRetention(c.t.Context(), change))
+	}
+	subtree := func(c *cluster) { c.rule(retention.Rule{Filter: "big/**", Age: int64(time.Second)}) }
+	for name, test := range map[string]struct {
+		tune    func(*Settings)
+		shorten func(*cluster)
+	}{"segments": {uncompacted, whole}, "stores": {compacting, whole}, "subtree": {compacting, subtree}} {
+		for _, restart := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, ",restart=", restart), func(t *testing.T) {
+				inBubble(t, 3, test.tune, func(c *cluster) {
+					leader, n := c.leader(), c.follower()
+					fill := func(segments int) {
+						for range 4 * segments {
+							leader.mustPublish("big/a", strings.Repeat(rand.Text(), 21))
+						}
+						pass(20 * time.Second)
+					}
+					leader.mustPublish("kept", "this stays under a policy for a subtree")
+					fill(32)
+					before := n.folder()
+					n.capacity.Store(n.used() * 3 / 4)
+					fill(1)
+					if n.replica.State().End() == leader.replica.State().End() || !slices.Equal(n.folder(), before) {
+						t.Fatalf("the follower isn't stuck with its files: it has %q, and had %q", n.folder(), before)
+					}
+					if restart {
+						c.succeeds(n.stop())
+						n.start()
+					}
+					test.shorten(c)
+					pass(time.Minute)
+					leader.mustPublish("kept", "new")
+					c.untilWell()
+					c.leftEverywhere("**")
+				})
+			})
+		}
+	}
+}
+
+// TestOldListing checks that a node ignores a listing unless it is newer than its log.
+func TestOldListing(t *testing.T) {
+	inBubble(t, 3, nil, func(c *cluster) {
+		n := c.follower()
+		c.traffic(c.leader(), 20)
+		pass(5 * time.Second)
+		before := n.folder()
+		n.replica.shed(&segments.Listing{End: n.replica.State().End()}, n.replica.Raft().Progress().Last)
+		if len(before) == 0 || !slices.Equal(n.folder(), before) {
+			t.Errorf("the node has %q, and had %q", n.folder(), before)
+		}
 	})
 }
 

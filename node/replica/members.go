@@ -21,6 +21,7 @@ func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock)
 	sent := m.ownWord()
 	sent.Clock, sent.Stored = leader, m.fsm.View().Uptime
 	sent.Offer = m.offerFor(id)
+	sent.Listing, sent.ListingIndex = m.listingFor(id)
 	return m.env.Peers.Health(ctx, id, sent)
 }
 
@@ -44,6 +45,7 @@ func (r *Replica) ReportHealth(sent voters.SentClock) voters.Health {
 		r.pressure.Backlog.Store(sent.Backlog)
 		r.progress.word.Store(&heardWord{sent, time.Now()})
 		r.progress.unasked.Store(0)
+		r.shed(sent.Listing, sent.ListingIndex)
 	}
 	h := r.Health()
 	leader, _ := r.raft.Leader()

@@ -1,0 +1,85 @@
+package segments
+
+import (
+	"errors"
+	"hash/crc32"
+	"io/fs"
+	"slices"
+
+	"chorale/segments/format"
+)
+
+// Listing is a short form of a committed manifest. It tells a node that is behind which files are obsolete.
+type Listing struct {
+	// Names has the checksum of each file's name, sorted. A collision only keeps a file longer.
+	Names []uint32
+	// The next edits can add files that a node has built already. These are the files after End, and the outputs of the
+	// active compaction job, which have the range from JobFirst to JobLast.
+	End, JobFirst, JobLast uint64
+}
+
+// NewListing returns the listing of a manifest. first and last are as for History.DeleteUnneeded.
+func NewListing(m Manifest, first, last uint64) Listing {
+	l := Listing{End: m.End(), JobFirst: first, JobLast: last}
+	for _, f := range m.Files {
+		l.Names = append(l.Names, crc32.ChecksumIEEE([]byte(f.Name())))
+	}
+	slices.Sort(l.Names)
+	return l
+}
+
+// Obsolete reports whether the cluster has no use for the data file with this name.
+func (l Listing) Obsolete(name string) bool {
+	first, last, ok := format.RangeOf(name)
+	_, listed := slices.BinarySearch(l.Names, crc32.ChecksumIEEE([]byte(name)))
+	return ok && !listed && last <= l.End && (first != l.JobFirst || last != l.JobLast)
+}
+
+// Shed deletes the files that are obsolete in a listing, which must be newer than every entry that this node has ever
+// applied. The files count as missing until the node applies the edits that have removed them.
+func (h *History) Shed(l Listing) error {
+	h.installing.Lock()
+	defer h.installing.Unlock()
+	obsolete := func(f *file) bool { return l.Obsolete(f.Meta.Name()) }
+	var removed []*file
+	var orphans []string
+	h.mu.Lock()
+	h.change(func(v *view) {
+		for i, f := range v.files {
+			if f != nil && obsolete(f) && !v.inMemory(f.Meta) { // reconcile would take the file from its memtable again
+				v.files[i] = nil
+				h.removed = append(h.removed, f)
+			}
+		}
+		v.superseded = slices.DeleteFunc(v.superseded, func(x fileRange) bool {
+			done := slices.ContainsFunc(x.files, obsolete)
+			if done {
+				h.remove(v, x.files)
+			}
+			return done
+		})
+	})
+	for _, f := range h.removed {
+		if obsolete(f) {
+			removed = append(removed, f) // Build would keep it until the log is replayed
+		}
+	}
+	h.removed = slices.DeleteFunc(h.removed, obsolete)
+	for name := range h.orphans {
+		if l.Obsolete(name) {
+			orphans = append(orphans, name)
+			delete(h.orphans, name)
+		}
+	}
+	h.mu.Unlock()
+	var errs []error
+	for _, f := range removed {
+		errs = append(errs, f.Drop())
+	}
+	for _, name := range orphans {
+		if err := h.o.FS.Remove(h.path(name)); !errors.Is(err, fs.ErrNotExist) {
+			errs = append(errs, err)
+		}
+	}
+	return errors.Join(errs...)
+}
