@@ -245,8 +245,10 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} can't read or write objects."
-          description: Run chorale status. See "If the store fails" in /usr/share/doc/chorale/docs/how-to/object-store.md.
+          summary: "{{ $labels.instance }} can't read, write or delete objects."
+          description: >-
+            Run chorale status. If all machines have rebooted, the cluster is fenced, and erasures wait for chorale objects --claim.
+            See "Copies of a cluster" and "If the store fails" in /usr/share/doc/chorale/docs/how-to/object-store.md.
 
       - alert: ChoraleErasureStuck
         expr: max by (job) (time() - (chorale_erasure_begin_timestamp_seconds > 0)) > 12 * 3600

@@ -297,6 +297,7 @@ type ObjectStatus struct {
 	RetiredBytes  int64 // of the objects that wait to be deleted
 	BorrowedBytes int64 // the part of Bytes that the leader has yet to copy after a restore
 	Problems      []string
+	Fenced        bool // one of the problems is ErrFenced
 }
 
 // ObjectStatus returns the state of the object store.
@@ -329,6 +330,7 @@ func (k *Keeper) ObjectStatus() (s ObjectStatus) {
 	defer k.mu.Unlock()
 	for _, task := range slices.Sorted(maps.Keys(k.problems)) {
 		s.Problems = append(s.Problems, fmt.Sprintf("can't %s %v", task, k.problems[task]))
+		s.Fenced = s.Fenced || errors.Is(k.problems[task].Err, ErrFenced)
 	}
 	return s
 }

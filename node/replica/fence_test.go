@@ -85,6 +85,9 @@ func TestFence(t *testing.T) {
 		if c.left(store, before) != len(before)-1 || !strings.Contains(c.objectProblems(), "--claim") {
 			t.Errorf("%d of %d objects are left; problems: %s", c.left(store, before), len(before)-1, c.objectProblems())
 		}
+		if problems := fmt.Sprint(c.leader().replica.Status().Problems); !strings.Contains(problems, "is fenced, so") {
+			t.Errorf("no summary says that the cluster is fenced: %s", problems)
+		}
 		c.succeeds(c.follower().replica.Keeper().Claim(ctx))
 		c.until("all nodes are owners", func() bool { return allOwn() && !strings.Contains(c.objectProblems(), "--claim") })
 		_, err := c.leader().replica.Keeper().Inventory(ctx, true)

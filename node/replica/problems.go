@@ -42,8 +42,11 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 			fmt.Sprintf("%s at %s: %s. Check its disk", bad.File, bad.Time.UTC().Format(time.RFC3339), bad.Why))
 	}
 	if len(s.Objects.Problems) > 0 {
-		add(status.KindObjectStore, status.Warning, "has trouble with the object store",
-			strings.Join(s.Objects.Problems, "; "))
+		summary := "has trouble with the object store"
+		if s.Objects.Fenced {
+			summary = "is fenced, so old objects stay and erasures wait"
+		}
+		add(status.KindObjectStore, status.Warning, summary, strings.Join(s.Objects.Problems, "; "))
 	}
 	if most := r.settings.HeapBytes / memtableShare / minMemtables; r.fsm.Settings().SegmentBytes > most {
 		add(status.KindLowMemory, status.Warning, "has too little memory for the cluster's segments", fmt.Sprintf(
