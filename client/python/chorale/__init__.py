@@ -44,7 +44,7 @@ from ._errors import (
     UncertainError,
     ViolationError,
 )
-from ._groups import Failure, Group, GroupMember, GroupSlot, Input, Lag, Skip, Skipped
+from ._groups import Failure, Group, GroupMember, GroupSlot, Input, Lag, SeekPreview, Skip, Skipped
 from ._letters import DeadLetter
 from ._member import ConsumerOptions
 from ._settings import Options
@@ -115,6 +115,7 @@ __all__ = [
     "Publisher",
     "QuotaError",
     "RefusedError",
+    "SeekPreview",
     "Skip",
     "Skipped",
     "Start",

@@ -89,6 +89,14 @@ class Skipped:
 
 
 @dataclass(frozen=True, slots=True)
+class SeekPreview:
+    """About how many unhandled messages a seek would skip, and how many it would repeat."""
+
+    skipped: int
+    repeated: int
+
+
+@dataclass(frozen=True, slots=True)
 class GroupSlot:
     """A part of a group's topics. Its messages up to `position` were handled.
 
@@ -184,6 +192,11 @@ def seek(cluster: Cluster, name: str, query: Query) -> Steps[Group]:
     request = Request(target("seek/" + escape(name), query), b"", once=True)
     _, response = yield from cluster.call(request)
     return _group(json.loads(response.lines[0]))
+
+
+def preview_seek(cluster: Cluster, name: str, query: Query) -> Steps[SeekPreview]:
+    counts = yield from cluster.ask(target("seek/" + escape(name), query))
+    return SeekPreview(counts["skipped"]["estimate"], counts["repeated"]["estimate"])
 
 
 def preview_skip(cluster: Cluster, name: str, seq: int | None) -> Steps[Skipped]:

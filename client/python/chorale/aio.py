@@ -447,6 +447,11 @@ class Client:
         """
         return await self._call(_groups.skip(self._cluster, name, what))
 
+    async def preview_seek(self, name: str, to: Start) -> _groups.SeekPreview:
+        """Say what `seek_group` would do now, and change nothing."""
+        config = _groups.config((), to, None, None)
+        return await self._call(_groups.preview_seek(self._cluster, name, config))
+
     async def seek_group(self, name: str, to: Start) -> Group:
         """Move all slots of a group. Running members continue there.
 

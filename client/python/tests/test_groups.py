@@ -280,6 +280,7 @@ class Scenarios:
         (bad,) = self.publish("bad")
         self.assertEqual([call(own.skip, self.name, bad).duplicate for _ in "12"], [False, True])
         self.assertEqual(call(own.group, self.name).skips, (chorale.Skip(bad, 0, ""),))
+        self.assertEqual(call(own.preview_seek, self.name, chorale.first()).repeated, 2)
 
         run = self.start(own.consumer(self.name), self.echo)
         self.publish("new")
