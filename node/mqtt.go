@@ -17,6 +17,7 @@ import (
 	"chorale/node/monitor"
 	"chorale/node/mqtt"
 	"chorale/node/service"
+	"chorale/node/status"
 	"chorale/node/transport/secure"
 	"chorale/node/transport/websocket"
 
@@ -152,6 +153,22 @@ func (c Config) mqttWait() time.Duration {
 		return 0
 	}
 	return c.ShutdownTimeout / 5
+}
+
+// dropShown is how long a dropped message counts as a problem. Its client has got an acknowledgement, so only the
+// operator can notice.
+const dropShown = time.Hour
+
+func (p *process) mqttDrops() []status.Problem {
+	last := p.broker.LastDrop()
+	if last == nil || time.Since(*last) > dropShown {
+		return nil
+	}
+	return []status.Problem{{
+		Kind: status.KindMQTTDrops, Severity: status.Warning, Summary: p.config.ID + " has dropped MQTT messages",
+		Text: "it could never store them. The last one came at " + last.UTC().Format(time.RFC3339) +
+			". The records with the action Drop name the clients and the reasons: see chorale subscribe _audit",
+	}}
 }
 
 // addMQTTMetrics also applies to a node without an MQTT port. If it leads, it ends sessions and publishes wills.

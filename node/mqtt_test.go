@@ -3,6 +3,7 @@ package node
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -18,6 +19,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/certs"
+	"chorale/internal/wait"
 	"chorale/node/mqtt/packet"
 )
 
@@ -95,6 +97,23 @@ func TestMQTTIsOffByDefault(t *testing.T) {
 	c := withMQTT(t)
 	c.MQTT, c.Advertise = ":0", "localhost"
 	wants(t, refused(t, c), "mqtt-addr", "would have all rights")
+}
+
+func TestStatusShowsMQTTDrops(t *testing.T) {
+	t.Parallel()
+	at, _ := boot(t, withMQTT(t))
+	shown := func() bool { return strings.Contains(get(at.HTTP, "/v1/status"), `"kind":"mqtt_drops"`) }
+	d := dialDevice(t, at.MQTT, nil, packet.V311)
+	d.connect("oven", "")
+	if shown() {
+		t.Error("the problem comes before the drop")
+	}
+	d.ask(&packet.Publish{ID: 1, QoS: 1, Dup: true, Topic: "a/#"})
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	if !wait.Until(ctx, 10*time.Millisecond, shown) {
+		t.Error("the status doesn't show the drop")
+	}
 }
 
 // TestMQTTRights checks who gets in, and who sees whom.

@@ -64,6 +64,7 @@ func (p *process) watch(ctx context.Context) error {
 			p.warnOfUnusedFlags()
 		}
 		p.replica.Obstacles().SetProblems(status.KindEmptyVoter, p.emptyVoters()...)
+		p.replica.Obstacles().SetProblems(status.KindMQTTDrops, p.mqttDrops()...)
 		starting := time.Since(started) < startWindow
 		nodes := p.memberStatus()
 		p.logFilter.reportNodes(nodes, !starting, p.log)

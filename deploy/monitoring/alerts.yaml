@@ -43,7 +43,7 @@ groups:
         expr: |
           max by (job, kind, severity) (chorale_problem{severity!="note",
             kind!~"held_.*|no_majority|no_spare_voter|refused|compaction_behind|topic_limit",
-            kind!~"not_ready|disk_full|files_damaged|object_store|clock_wrong"})
+            kind!~"not_ready|disk_full|files_damaged|object_store|clock_wrong|mqtt_drops"})
         for: 15m
         annotations:
           summary: "{{ $labels.job }} reports the problem {{ $labels.kind }}."

@@ -3,6 +3,7 @@ package mqtt
 import (
 	"context"
 	"errors"
+	"time"
 
 	"chorale/node/mqtt/packet"
 	"chorale/node/service"
@@ -32,6 +33,7 @@ func (c *conn) recordDrops(ctx context.Context) error {
 	for retry := (retries{}); c.drops != nil; {
 		if _, err := service.RecordDrops.Do(ctx, c.caller, c.drops); err == nil {
 			c.broker.counts.dropped.Add(c.drops.Messages())
+			c.broker.counts.lastDrop.Store(new(time.Now()))
 			c.drops = nil
 		} else if !retry.await(ctx, err) {
 			return err

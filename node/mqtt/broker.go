@@ -148,7 +148,11 @@ type counters struct {
 	connects, takeovers, wills, expired, gaps, skipped, dropped atomic.Uint64
 	refused                                                     [causes]atomic.Uint64
 	received, sent                                              [3]atomic.Uint64
+	lastDrop                                                    atomic.Pointer[time.Time]
 }
+
+// LastDrop returns when this node last dropped a message, or nil.
+func (b *Broker) LastDrop() *time.Time { return b.counts.lastDrop.Load() }
 
 // Stats returns the current figures.
 func (b *Broker) Stats() Stats {

@@ -85,4 +85,5 @@ const (
 	KindOldData      Kind = "old_data"
 	KindClockWrong   Kind = "clock_wrong"
 	KindObjectStore  Kind = "object_store"
+	KindMQTTDrops    Kind = "mqtt_drops"
 )
