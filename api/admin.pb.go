@@ -28,7 +28,7 @@ const (
 type ChangeSettingsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	PayloadLimit  uint64                 `protobuf:"varint,1,opt,name=payload_limit,json=payloadLimit,proto3" json:"payload_limit,omitempty"`
-	SegmentBytes  uint64                 `protobuf:"varint,2,opt,name=segment_bytes,json=segmentBytes,proto3" json:"segment_bytes,omitempty"`
+	SegmentSize   uint64                 `protobuf:"varint,2,opt,name=segment_size,json=segmentSize,proto3" json:"segment_size,omitempty"`
 	TopicLimit    uint64                 `protobuf:"varint,3,opt,name=topic_limit,json=topicLimit,proto3" json:"topic_limit,omitempty"`
 	EraseInterval *durationpb.Duration   `protobuf:"bytes,30,opt,name=erase_interval,json=eraseInterval,proto3" json:"erase_interval,omitempty"`
 	// Without a value, the setting stays as it is.
@@ -76,9 +76,9 @@ func (x *ChangeSettingsRequest) GetPayloadLimit() uint64 {
 	return 0
 }
 
-func (x *ChangeSettingsRequest) GetSegmentBytes() uint64 {
+func (x *ChangeSettingsRequest) GetSegmentSize() uint64 {
 	if x != nil {
-		return x.SegmentBytes
+		return x.SegmentSize
 	}
 	return 0
 }
@@ -123,10 +123,10 @@ var File_chorale_v1_admin_proto protoreflect.FileDescriptor
 const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"\x16chorale/v1/admin.proto\x12\n" +
-	"chorale.v1\x1a\x17chorale/v1/access.proto\x1a\x1dchorale/v1/certificates.proto\x1a\x18chorale/v1/console.proto\x1a\x19chorale/v1/deletion.proto\x1a\x18chorale/v1/erasure.proto\x1a\x16chorale/v1/files.proto\x1a\x16chorale/v1/harms.proto\x1a\x18chorale/v1/members.proto\x1a\x15chorale/v1/mqtt.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/status.proto\x1a\x1egoogle/protobuf/duration.proto\"\x8b\x03\n" +
+	"chorale.v1\x1a\x17chorale/v1/access.proto\x1a\x1dchorale/v1/certificates.proto\x1a\x18chorale/v1/console.proto\x1a\x19chorale/v1/deletion.proto\x1a\x18chorale/v1/erasure.proto\x1a\x16chorale/v1/files.proto\x1a\x16chorale/v1/harms.proto\x1a\x18chorale/v1/members.proto\x1a\x15chorale/v1/mqtt.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/status.proto\x1a\x1egoogle/protobuf/duration.proto\"\x89\x03\n" +
 	"\x15ChangeSettingsRequest\x12#\n" +
-	"\rpayload_limit\x18\x01 \x01(\x04R\fpayloadLimit\x12#\n" +
-	"\rsegment_bytes\x18\x02 \x01(\x04R\fsegmentBytes\x12\x1f\n" +
+	"\rpayload_limit\x18\x01 \x01(\x04R\fpayloadLimit\x12!\n" +
+	"\fsegment_size\x18\x02 \x01(\x04R\vsegmentSize\x12\x1f\n" +
 	"\vtopic_limit\x18\x03 \x01(\x04R\n" +
 	"topicLimit\x12@\n" +
 	"\x0eerase_interval\x18\x1e \x01(\v2\x19.google.protobuf.DurationR\reraseInterval\x12.\n" +

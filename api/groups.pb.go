@@ -35,7 +35,7 @@ const (
 	// There are no members, and messages or deletions wait.
 	Group_STOPPED Group_State = 2
 	// Dead letters wait. A slot never has this state.
-	Group_FAILED Group_State = 3
+	Group_DEAD_LETTERS Group_State = 3
 	// The members make progress, but a message has waited for a minute.
 	Group_BEHIND Group_State = 4
 	// The node hasn't measured the lag.
@@ -51,7 +51,7 @@ var (
 		0: "STATE_UNSPECIFIED",
 		1: "STUCK",
 		2: "STOPPED",
-		3: "FAILED",
+		3: "DEAD_LETTERS",
 		4: "BEHIND",
 		5: "UNKNOWN",
 		6: "IDLE",
@@ -61,7 +61,7 @@ var (
 		"STATE_UNSPECIFIED": 0,
 		"STUCK":             1,
 		"STOPPED":           2,
-		"FAILED":            3,
+		"DEAD_LETTERS":      3,
 		"BEHIND":            4,
 		"UNKNOWN":           5,
 		"IDLE":              6,
@@ -2285,7 +2285,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\vfrom_latest\x18\x05 \x01(\bH\x00R\n" +
 	"fromLatest\x12\x1c\n" +
 	"\bposition\x18\x06 \x01(\tH\x00R\bpositionB\a\n" +
-	"\x05start\"\x8f\x04\n" +
+	"\x05start\"\x95\x04\n" +
 	"\x05Group\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\afilters\x18\x02 \x03(\tR\afilters\x12\x1d\n" +
@@ -2298,13 +2298,12 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\x04kind\x18\b \x01(\tR\x04kind\x12&\n" +
 	"\x05skips\x18\t \x03(\v2\x10.chorale.v1.SkipR\x05skips\x12?\n" +
 	"\fdead_letters\x18\x14 \x01(\v2\x1c.chorale.v1.DeadLetterCountsR\vdeadLetters\x12-\n" +
-	"\x05state\x18\x15 \x01(\x0e2\x17.chorale.v1.Group.StateR\x05state\"m\n" +
+	"\x05state\x18\x15 \x01(\x0e2\x17.chorale.v1.Group.StateR\x05state\"s\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\t\n" +
 	"\x05STUCK\x10\x01\x12\v\n" +
-	"\aSTOPPED\x10\x02\x12\n" +
-	"\n" +
-	"\x06FAILED\x10\x03\x12\n" +
+	"\aSTOPPED\x10\x02\x12\x10\n" +
+	"\fDEAD_LETTERS\x10\x03\x12\n" +
 	"\n" +
 	"\x06BEHIND\x10\x04\x12\v\n" +
 	"\aUNKNOWN\x10\x05\x12\b\n" +

@@ -1169,7 +1169,7 @@ type ClusterSettings struct {
 	// The largest payload of a message in bytes.
 	PayloadLimit uint64 `protobuf:"varint,1,opt,name=payload_limit,json=payloadLimit,proto3" json:"payload_limit,omitempty"`
 	// The size of a segment in bytes.
-	SegmentBytes uint64 `protobuf:"varint,2,opt,name=segment_bytes,json=segmentBytes,proto3" json:"segment_bytes,omitempty"`
+	SegmentSize uint64 `protobuf:"varint,2,opt,name=segment_size,json=segmentSize,proto3" json:"segment_size,omitempty"`
 	// The largest number of topics.
 	TopicLimit uint64 `protobuf:"varint,3,opt,name=topic_limit,json=topicLimit,proto3" json:"topic_limit,omitempty"`
 	// The shortest time between two batches of erasures.
@@ -1221,9 +1221,9 @@ func (x *ClusterSettings) GetPayloadLimit() uint64 {
 	return 0
 }
 
-func (x *ClusterSettings) GetSegmentBytes() uint64 {
+func (x *ClusterSettings) GetSegmentSize() uint64 {
 	if x != nil {
-		return x.SegmentBytes
+		return x.SegmentSize
 	}
 	return 0
 }
@@ -1599,10 +1599,10 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\fFeatureLevel\x12\x15\n" +
 	"\x06in_use\x18\x01 \x01(\rR\x05inUse\x12\x16\n" +
 	"\x06newest\x18\x02 \x01(\rR\x06newest\x12\x12\n" +
-	"\x04held\x18\x03 \x01(\tR\x04held\"\xeb\x02\n" +
+	"\x04held\x18\x03 \x01(\tR\x04held\"\xe9\x02\n" +
 	"\x0fClusterSettings\x12#\n" +
-	"\rpayload_limit\x18\x01 \x01(\x04R\fpayloadLimit\x12#\n" +
-	"\rsegment_bytes\x18\x02 \x01(\x04R\fsegmentBytes\x12\x1f\n" +
+	"\rpayload_limit\x18\x01 \x01(\x04R\fpayloadLimit\x12!\n" +
+	"\fsegment_size\x18\x02 \x01(\x04R\vsegmentSize\x12\x1f\n" +
 	"\vtopic_limit\x18\x03 \x01(\x04R\n" +
 	"topicLimit\x12@\n" +
 	"\x0eerase_interval\x18\x1e \x01(\v2\x19.google.protobuf.DurationR\reraseInterval\x12)\n" +

@@ -127,7 +127,7 @@ type Group struct {
 	// may not subscribe to the filters, or has used up a quota.
 	Lag      *Lag
 	LagError string
-	// State is the node's judgement: "stuck", "stopped", "failed" (dead letters wait), "behind", "idle" or "ok". Without
+	// State is the node's judgement: "stuck", "stopped", "dead_letters", "behind", "idle" or "ok". Without
 	// a Lag, it can also be "unknown".
 	State string
 

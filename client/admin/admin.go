@@ -34,7 +34,7 @@ func New(c *client.Client) *Admin {
 // Settings are shared by all nodes of a cluster.
 type Settings struct {
 	PayloadLimit uint64 // the largest payload of a message, in bytes
-	SegmentBytes uint64 // the size of the messages in a segment, before compression
+	SegmentSize  uint64 // the size of the messages in a segment, before compression
 	TopicLimit   uint64 // the largest number of topics
 	// EraseInterval is the shortest time between two batches of erasures; see Admin.Erase.
 	EraseInterval time.Duration
@@ -60,7 +60,7 @@ func newSettings(s *api.ClusterSettings) Settings {
 		record = On
 	}
 	return Settings{
-		PayloadLimit: s.GetPayloadLimit(), SegmentBytes: s.GetSegmentBytes(), TopicLimit: s.GetTopicLimit(),
+		PayloadLimit: s.GetPayloadLimit(), SegmentSize: s.GetSegmentSize(), TopicLimit: s.GetTopicLimit(),
 		EraseInterval: s.GetEraseInterval().AsDuration(), RecordPublisher: record,
 		HoldDeadline: s.GetHoldDeadline().AsDuration(), SessionExpiry: s.GetSessionExpiry().AsDuration(),
 	}
@@ -100,7 +100,7 @@ func (a *Admin) ChangeSettings(ctx context.Context, change Settings) (Settings, 
 	}
 	r, err := a.stub.ChangeSettings(ctx, &api.ChangeSettingsRequest{
 		PayloadLimit:    change.PayloadLimit,
-		SegmentBytes:    change.SegmentBytes,
+		SegmentSize:     change.SegmentSize,
 		TopicLimit:      change.TopicLimit,
 		EraseInterval:   api.Duration(change.EraseInterval),
 		HoldDeadline:    api.Duration(change.HoldDeadline),

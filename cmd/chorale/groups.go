@@ -31,12 +31,12 @@ Both count from the stored position, also while no member runs. A ~ marks an est
 
 STATE is one of
 
-  ok        the group has members, and no unhandled message is older than a minute
-  idle      it has no members, and nothing to do
-  behind    its members make progress, but a message is older than a minute
-  failed    it has given up on messages: see "chorale groups dead-letters"
-  stuck     a message or a gap holds up a slot, or a member hasn't moved one for a minute
-  stopped   it has unhandled messages or deletions, but no members
+  ok            the group has members, and no unhandled message is older than a minute
+  idle          it has no members, and nothing to do
+  behind        its members make progress, but a message is older than a minute
+  dead_letters  it has given up on messages: see "chorale groups dead-letters"
+  stuck         a message or a gap holds up a slot, or a member hasn't moved one for a minute
+  stopped       it has unhandled messages or deletions, but no members
 
 The state also says if retention deletes unhandled messages; "chorale groups show" has the details.`
 

@@ -135,8 +135,8 @@ func stateText(g *api.Group) string {
 		}
 		return fmt.Sprintf("stuck: %s hasn't moved for %s; check its member",
 			stalledSlot(g), roughly(g.Lag.Stalled.AsDuration()))
-	case api.Group_FAILED:
-		return "failed: see chorale groups dead-letters list " + g.Name
+	case api.Group_DEAD_LETTERS:
+		return "dead_letters: see chorale groups dead-letters list " + g.Name
 	case api.Group_BEHIND:
 		return "behind: the members make progress, but haven't caught up"
 	default:

@@ -78,6 +78,10 @@ var habits = cli.Habits{
 		"--yes":     "", // for a command that asks nothing
 		"-y":        "",
 
+		"--publish-rate":  "--messages-per-second",
+		"--publish-bytes": "--bytes-per-second",
+		"--read-bytes":    "--read-bytes-per-second",
+
 		"--partitions": "--slots",
 		"--max-age":    "--age",
 		"--max-bytes":  "--bytes",

@@ -23,7 +23,7 @@ var unknownNames = []string{
 	"holds delete none --yes", "members delete none --yes", "members demote none", "members promote none",
 	"members transfer-leadership none", "mirrors delete none --yes", "mirrors translate none 1", "mqtt end none --yes",
 	"mqtt end none --dry-run", "quotas delete none/**", "quotas delete none", "quotas delete --default",
-	"quotas set none --publish-rate 1", "retention delete none/**", "retention delete **", "settings set none 1",
+	"quotas set none --stored-bytes 1", "retention delete none/**", "retention delete **", "settings set none 1",
 	"tokens revoke none --yes", "tokens rotate none --yes",
 }
 

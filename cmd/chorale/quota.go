@@ -45,7 +45,7 @@ type quotaCmd struct {
 }
 
 func newQuotaCmd() *cobra.Command {
-	const example = "  chorale quotas set shop --publish-rate 5000 --read-bytes 20MiB\n" +
+	const example = "  chorale quotas set shop --messages-per-second 5000 --read-bytes-per-second 20MiB\n" +
 		"  chorale quotas set 'app/orders/**' --max-topics 100000" +
 		"\n  chorale quotas set --default --stored-bytes 100GiB"
 	cmd := &cobra.Command{
@@ -60,15 +60,15 @@ func newQuotaCmd() *cobra.Command {
 		ValidArgsFunction: completeTokens(&q.Connection),
 	}
 	f := set.Flags()
-	f.Uint64Var(&q.messages, "publish-rate", 0, "`number` of messages published per second")
-	f.Var(&q.bytes, "publish-bytes", "bytes published per second")
-	f.Var(&q.readBytes, "read-bytes", "bytes read per second, including those filtered out")
+	f.Uint64Var(&q.messages, "messages-per-second", 0, "`number` of messages published per second")
+	f.Var(&q.bytes, "bytes-per-second", "bytes published per second")
+	f.Var(&q.readBytes, "read-bytes-per-second", "bytes read per second, including those filtered out")
 	f.Uint64Var(&q.subscriptions, "max-subscriptions", 0, "`number` of open subscriptions")
 	f.Uint64Var(&q.topics, "max-topics", 0, "`number` of topics in a subtree")
 	f.Var(&q.stored, "stored-bytes", "bytes of the messages that retention hasn't deleted")
-	f.Var(&q.state, "state-bytes", "a team's room for topics, retained messages, sessions and groups")
-	set.MarkFlagsOneRequired("publish-rate", "publish-bytes", "read-bytes", "max-subscriptions", "max-topics",
-		"stored-bytes", "state-bytes")
+	f.Var(&q.state, "state-bytes", "a team's room for topics, retained messages, sessions, groups")
+	set.MarkFlagsOneRequired("messages-per-second", "bytes-per-second", "read-bytes-per-second", "max-subscriptions",
+		"max-topics", "stored-bytes", "state-bytes")
 	unset := &cobra.Command{
 		Use: "delete TOKEN|SUBTREE", Short: "Remove all limits of a token or a subtree", Args: q.checkArgs,
 		ValidArgsFunction: completeTokens(&q.Connection),
@@ -110,9 +110,9 @@ func (q *quotaCmd) set(cmd *cobra.Command, c *client.Client, args []string) erro
 		}
 		return value
 	}
-	quota.MessagesPerSecond = limit("publish-rate", "messages_per_second", q.messages)
-	quota.BytesPerSecond = limit("publish-bytes", "bytes_per_second", uint64(q.bytes))
-	quota.ReadBytesPerSecond = limit("read-bytes", "read_bytes_per_second", uint64(q.readBytes))
+	quota.MessagesPerSecond = limit("messages-per-second", "messages_per_second", q.messages)
+	quota.BytesPerSecond = limit("bytes-per-second", "bytes_per_second", uint64(q.bytes))
+	quota.ReadBytesPerSecond = limit("read-bytes-per-second", "read_bytes_per_second", uint64(q.readBytes))
 	quota.Subscriptions = limit("max-subscriptions", "subscriptions", q.subscriptions)
 	quota.Topics = limit("max-topics", "topics", q.topics)
 	quota.StoredBytes = limit("stored-bytes", "stored_bytes", uint64(q.stored))

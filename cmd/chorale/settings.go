@@ -97,7 +97,7 @@ func settingChange(args []string) (*api.ChangeSettingsRequest, error) {
 	case args[0] == "payload-limit":
 		return &api.ChangeSettingsRequest{PayloadLimit: uint64(size)}, nil
 	case args[0] == "segment-size":
-		return &api.ChangeSettingsRequest{SegmentBytes: uint64(size)}, nil
+		return &api.ChangeSettingsRequest{SegmentSize: uint64(size)}, nil
 	}
 	return nil, cli.Usagef("unknown setting %q: want erase-interval, hold-deadline, "+
 		"payload-limit, record-publisher, segment-size, session-expiry or topic-limit", args[0])
@@ -139,7 +139,7 @@ func (s *settingsCmd) print(cmd *cobra.Command, current *api.ClusterSettings) er
 		"erase-interval   %s\nhold-deadline    %s\n"+
 			"payload-limit    %s\nrecord-publisher %s\nsegment-size     %s\nsession-expiry   %s\ntopic-limit      %s\n",
 		cli.DurationString(current.EraseInterval.AsDuration()), cli.DurationString(current.HoldDeadline.AsDuration()),
-		cli.Bytes(current.PayloadLimit), record, cli.Bytes(current.SegmentBytes),
+		cli.Bytes(current.PayloadLimit), record, cli.Bytes(current.SegmentSize),
 		cli.DurationString(current.SessionExpiry.AsDuration()), cli.Count(current.TopicLimit))
 	return err
 }

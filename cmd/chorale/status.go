@@ -125,11 +125,11 @@ func printTroubledGroups(ctx context.Context, w io.Writer, c *client.Client) {
 			names[g.State] = append(names[g.State], g.Name)
 		}
 	}
-	for _, state := range []api.Group_State{api.Group_STUCK, api.Group_STOPPED, api.Group_FAILED} {
+	for _, state := range []api.Group_State{api.Group_STUCK, api.Group_STOPPED, api.Group_DEAD_LETTERS} {
 		if n := len(names[state]); n > 0 {
 			what := strings.ToLower(state.String())
-			if state == api.Group_FAILED {
-				what = "with dead letters" // "1 group failed" sounds as if it had stopped
+			if state == api.Group_DEAD_LETTERS {
+				what = "with dead letters"
 			}
 			fmt.Fprintf(w, "\nwarning: %s %s: see chorale groups show %s\n", cli.Plural(n, "group"), what, names[state][0])
 		}
@@ -386,7 +386,7 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 	}
 	if c := s.Settings; c != nil {
 		fmt.Fprintf(t, "settings\tpayload-limit %s, segment-size %s, topic-limit %s\n",
-			cli.Bytes(c.PayloadLimit), cli.Bytes(c.SegmentBytes), cli.Count(c.TopicLimit))
+			cli.Bytes(c.PayloadLimit), cli.Bytes(c.SegmentSize), cli.Count(c.TopicLimit))
 		if c.RecordPublisher {
 			fmt.Fprintln(t, "\trecord-publisher on")
 		}

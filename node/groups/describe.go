@@ -70,7 +70,7 @@ func SetStates(g *api.Group) {
 	}
 	g.State = stateOf(g, g.Lag, g.Slots...)
 	if g.DeadLetters.GetWaiting() > 0 {
-		g.State = min(g.State, api.Group_FAILED) // the worst state has the lowest number
+		g.State = min(g.State, api.Group_DEAD_LETTERS) // the worst state has the lowest number
 	}
 }
 

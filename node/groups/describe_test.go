@@ -25,7 +25,7 @@ func TestGroupStates(t *testing.T) {
 		"hung":          {members: 2, lag: lag(time.Minute, time.Minute), group: api.Group_STUCK, slot: api.Group_STUCK},
 		"held up":       {failure: &api.Failure{}, letters: 1, group: api.Group_STUCK, slot: api.Group_STUCK},
 		"down":          {lag: lag(time.Second, 0), letters: 1, group: api.Group_STOPPED, slot: api.Group_STOPPED},
-		"gave up":       {members: 1, lag: lag(0, 0), letters: 1, group: api.Group_FAILED, slot: api.Group_OK},
+		"gave up":       {members: 1, lag: lag(0, 0), letters: 1, group: api.Group_DEAD_LETTERS, slot: api.Group_OK},
 	} {
 		g := &api.Group{
 			Members: make([]*api.GroupMember, c.members), Lag: c.lag, DeadLetters: &api.DeadLetterCounts{Waiting: c.letters},

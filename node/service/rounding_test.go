@@ -12,7 +12,7 @@ import (
 func TestAllSizesAreRounded(t *testing.T) {
 	harmless := []protoreflect.FullName{
 		// limits that an administrator has set
-		"chorale.v1.ClusterSettings.segment_bytes", "chorale.v1.RetentionPolicy.max_bytes",
+		"chorale.v1.ClusterSettings.segment_size", "chorale.v1.RetentionPolicy.max_bytes",
 		// sizes before compression
 		"chorale.v1.ReaderCost.decoded_bytes", "chorale.v1.ReaderCost.wanted_bytes", "chorale.v1.ReaderCost.waste_bytes",
 	}

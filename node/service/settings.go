@@ -14,7 +14,7 @@ import (
 
 func (s *Caller) changeSettings(ctx context.Context, q *api.ChangeSettingsRequest) (*api.ClusterSettings, error) {
 	change := raftfsm.Settings{
-		SegmentBytes:  int64(min(q.SegmentBytes, math.MaxInt64)),
+		SegmentBytes:  int64(min(q.SegmentSize, math.MaxInt64)),
 		PayloadLimit:  int64(min(q.PayloadLimit, math.MaxInt64)),
 		TopicLimit:    int64(min(q.TopicLimit, math.MaxInt64)),
 		EraseInterval: int64(q.EraseInterval.AsDuration()),
@@ -51,7 +51,7 @@ func clusterSettings(s raftfsm.Settings) *api.ClusterSettings {
 		return nil
 	}
 	return &api.ClusterSettings{
-		SegmentBytes: uint64(s.SegmentBytes), PayloadLimit: uint64(s.PayloadLimit), TopicLimit: uint64(s.TopicLimit),
+		SegmentSize: uint64(s.SegmentBytes), PayloadLimit: uint64(s.PayloadLimit), TopicLimit: uint64(s.TopicLimit),
 		EraseInterval: api.Duration(s.EraseEvery()), HoldDeadline: api.Duration(s.HoldFor()),
 		SessionExpiry: api.Duration(s.SessionsLast()), RecordPublisher: s.RecordPublisher == raftfsm.On,
 	}

@@ -120,7 +120,7 @@ func (x *exchange) settings() error {
 
 func (x *exchange) changeSettings() error {
 	payload, payloadErr := x.number("payload_limit", 1, unlimited)
-	segment, segmentErr := x.number("segment_bytes", 1, unlimited)
+	segment, segmentErr := x.number("segment_size", 1, unlimited)
 	topics, topicsErr := x.number("topic_limit", 1, unlimited)
 	interval, intervalErr := x.duration("erase_interval")
 	deadline, deadlineErr := x.duration("hold_deadline")
@@ -132,10 +132,10 @@ func (x *exchange) changeSettings() error {
 	case cmp.Or(payload, segment, topics) == 0 && cmp.Or(interval, deadline, expiry) == 0 &&
 		!x.query.Has("record_publisher"):
 		return invalid("the request changes nothing: " +
-			"add erase_interval, hold_deadline, payload_limit, record_publisher, segment_bytes, session_expiry or topic_limit")
+			"add erase_interval, hold_deadline, payload_limit, record_publisher, segment_size, session_expiry or topic_limit")
 	}
 	q := &api.ChangeSettingsRequest{
-		PayloadLimit: payload, SegmentBytes: segment, TopicLimit: topics, EraseInterval: api.Duration(interval),
+		PayloadLimit: payload, SegmentSize: segment, TopicLimit: topics, EraseInterval: api.Duration(interval),
 		HoldDeadline: api.Duration(deadline), SessionExpiry: api.Duration(expiry),
 	}
 	if x.query.Has("record_publisher") {

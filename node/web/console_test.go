@@ -127,12 +127,12 @@ func TestSettings(t *testing.T) {
 	s := newSite(t, newNode(t), false)
 	s.want("POST /v1/settings?payload_limit=2048&topic_limit=1", `200..."payload_limit":2048..."topic_limit":1}`)
 	s.want("POST /v1/settings?record_publisher=true", `200..."record_publisher":true`)
-	s.want("POST /v1/settings?segment_bytes=131072",
-		`200..."payload_limit":2048,"record_publisher":true,"segment_bytes":131072`)
+	s.want("POST /v1/settings?segment_size=131072",
+		`200..."payload_limit":2048,"record_publisher":true,"segment_size":131072`)
 	s.want("POST /v1/settings?record_publisher=false", `200..."record_publisher":false`)
 	s.want("GET /v1/settings", `200..."payload_limit":2048`)
 	s.want("POST /v1/messages/a "+strings.Repeat("x", 2049), "413")
-	for _, query := range []string{"", "?topic_limit=0", "?segment_bytes=1", "?payload_limit=99999999999"} {
+	for _, query := range []string{"", "?topic_limit=0", "?segment_size=1", "?payload_limit=99999999999"} {
 		s.want("POST /v1/settings"+query, "400...INVALID")
 	}
 }

@@ -49,7 +49,7 @@ func (x *exchange) groupSummaries() error {
 	text := x.query.Get("state")
 	state := api.Group_State(api.Group_State_value[strings.ToUpper(text)])
 	if text != "" && state == api.Group_STATE_UNSPECIFIED {
-		return invalid("state = %.40q: want stuck, stopped, failed, behind, unknown, idle or ok", text)
+		return invalid("state = %.40q: want stuck, stopped, dead_letters, behind, unknown, idle or ok", text)
 	}
 	list := &api.GroupSummaries{States: map[string]uint64{}}
 	err = x.searchGroups(x.text("search"), func(g *api.Group) {

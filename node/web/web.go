@@ -136,7 +136,7 @@ var routes = []route{
 	{"DELETE", "/v1/revocations/{fingerprint}", nil, (*exchange).reinstateCertificate},
 	{"GET", "/v1/settings", nil, (*exchange).settings},
 	{"POST", "/v1/settings", []string{
-		"erase_interval", "hold_deadline", "payload_limit", "record_publisher", "segment_bytes", "session_expiry",
+		"erase_interval", "hold_deadline", "payload_limit", "record_publisher", "segment_size", "session_expiry",
 		"topic_limit",
 	}, (*exchange).changeSettings},
 	{"GET", "/v1/session", nil, (*exchange).whoami},

@@ -101,7 +101,7 @@ func (t tenant) publishTo(b *testing.B, n int, topic func(i int) string) {
 // snapshotBytes moves all messages into files, and returns the size of a snapshot without them.
 func (t tenant) snapshotBytes(b *testing.B) int {
 	ctx := b.Context()
-	sure(admin.New(t.conn).ChangeSettings(ctx, admin.Settings{SegmentBytes: 64 << 10}))
+	sure(admin.New(t.conn).ChangeSettings(ctx, admin.Settings{SegmentSize: 64 << 10}))
 	p := sure(t.conn.Publisher(client.PublisherOptions{}))
 	last := client.Message{Topic: "end", Payload: bytes.Repeat([]byte("ends the segment"), 4<<10)}
 	sure(p.Publish(ctx, last).Wait(ctx))

@@ -95,7 +95,7 @@ function verdict(group) {
   const advice = {
     stuck: () => (slots.some((slot) => slot.failure) ? failureAdvice(group) : stuckAdvice(group)),
     stopped: () => "No member is connected. Start one, and it continues at the stored position.",
-    failed: () => "The group has given up on messages. Fix the cause and retry its dead letters, or drop them.",
+    dead_letters: () => "The group has given up on messages. Fix the cause and retry its dead letters, or drop them.",
     behind: () => `The members are working, but the oldest message has waited for ${age(lag)}. ${scale}`,
     unknown: () => (members.length > 0 ? "Members are connected." : "No member is connected."),
     idle: () => "No member is connected, and no message waits.",

@@ -8,7 +8,7 @@ import {count, duration, plural} from "./format.js";
 export const states = {
   stuck: {tone: "bad", label: "Stuck"},
   stopped: {tone: "bad", label: "Stopped"},
-  failed: {tone: "warn", label: "Dead letters"},
+  dead_letters: {tone: "warn", label: "Dead letters"},
   behind: {tone: "warn", label: "Behind"},
   unknown: {tone: "plain", label: "Lag unknown"},
   idle: {tone: "plain", label: "Idle"},
@@ -82,7 +82,8 @@ function groupProblems({states: counts, at_risk}) {
     problem(at_risk, "bad", "at risk", "Retention has deleted unhandled messages, or will soon."),
     problem(counts.stuck, "warn", "stuck", "A slot is held up, or its member makes no progress.", "stuck"),
     problem(counts.stopped, "warn", "stopped", "Messages or deletions wait, and no member is connected.", "stopped"),
-    problem(counts.failed, "warn", "left with dead letters", "Members have given up on messages.", "failed"),
+    problem(counts.dead_letters, "warn", "left with dead letters", "Members have given up on messages.",
+      "dead_letters"),
   ].filter(Boolean);
 }
 

@@ -22,7 +22,7 @@ const settings = [
     about: "Larger payloads are refused. The limit can be up to 16 MiB."
   },
   {
-    name: "segment_bytes",
+    name: "segment_size",
     label: "Segment size",
     unit: sizes,
     about: "Each new segment holds this much before compression, from 64 KiB to 4 GiB."
