@@ -22,6 +22,9 @@ const (
 	KindMQTT    = "mqtt"
 )
 
+// PartBatch is the Failure.Part of a batch that hangs.
+const PartBatch = "batch"
+
 // Read returns the request that starts at the same place.
 func (s *GroupStart) Read(filters []string) *ReadRequest {
 	q := &ReadRequest{Filters: filters}

@@ -594,7 +594,9 @@ type Failure struct {
 	// The node keeps the first 300 bytes.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	Gap    bool   `protobuf:"varint,4,opt,name=gap,proto3" json:"gap,omitempty"`
-	// A service can name one of several steps that belong to the seq, with at most 64 bytes.
+	// A service can name one of several steps that belong to the seq, with at most 64 bytes. "batch" says that a call
+	// with several messages hangs, and `seq` is the first. A skip with that part skips nothing, and only ends the claim.
+	// See SlotEvent.one_by_one.
 	Part string `protobuf:"bytes,5,opt,name=part,proto3" json:"part,omitempty"`
 	// When it was first reported. The node sets it.
 	Since         *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
@@ -1302,9 +1304,12 @@ type SlotEvent struct {
 	// Each claim of a slot has a higher number than all earlier ones. So other systems can use it as a fencing token.
 	Claim uint64 `protobuf:"varint,3,opt,name=claim,proto3" json:"claim,omitempty"`
 	// For CLAIMED: what to subscribe to, together with `slot`. `seq` is the seq of `position`.
-	Filters       []string `protobuf:"bytes,4,rep,name=filters,proto3" json:"filters,omitempty"`
-	Position      string   `protobuf:"bytes,5,opt,name=position,proto3" json:"position,omitempty"`
-	Seq           uint64   `protobuf:"varint,6,opt,name=seq,proto3" json:"seq,omitempty"`
+	Filters  []string `protobuf:"bytes,4,rep,name=filters,proto3" json:"filters,omitempty"`
+	Position string   `protobuf:"bytes,5,opt,name=position,proto3" json:"position,omitempty"`
+	Seq      uint64   `protobuf:"varint,6,opt,name=seq,proto3" json:"seq,omitempty"`
+	// For CLAIMED: an earlier claim has reported a batch that hangs. Handle as many messages as a batch can have one by
+	// one, so that the next failure names the bad message.
+	OneByOne      bool `protobuf:"varint,7,opt,name=one_by_one,json=oneByOne,proto3" json:"one_by_one,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1379,6 +1384,13 @@ func (x *SlotEvent) GetSeq() uint64 {
 		return x.Seq
 	}
 	return 0
+}
+
+func (x *SlotEvent) GetOneByOne() bool {
+	if x != nil {
+		return x.OneByOne
+	}
+	return false
 }
 
 // SlotMessages continues the messages of a claim.
@@ -1923,7 +1935,7 @@ type SkipRequest struct {
 	Seq uint64 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`
 	// Skip a gap, and never a message. Copy it from the preview.
 	Gap bool `protobuf:"varint,3,opt,name=gap,proto3" json:"gap,omitempty"`
-	// For a service: skip only a failure with this part. Copy it from the preview.
+	// Skip only a failure with this part. Copy it from the preview.
 	Part          *string `protobuf:"bytes,4,opt,name=part,proto3,oneof" json:"part,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2383,14 +2395,16 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x1b\n" +
 	"\tmember_id\x18\x03 \x01(\tR\bmemberId\x123\n" +
-	"\atimeout\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\atimeout\"\x87\x02\n" +
+	"\atimeout\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\atimeout\"\xa5\x02\n" +
 	"\tSlotEvent\x12.\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x1a.chorale.v1.SlotEvent.KindR\x04kind\x12$\n" +
 	"\x04slot\x18\x02 \x01(\v2\x10.chorale.v1.SlotR\x04slot\x12\x14\n" +
 	"\x05claim\x18\x03 \x01(\x04R\x05claim\x12\x18\n" +
 	"\afilters\x18\x04 \x03(\tR\afilters\x12\x1a\n" +
 	"\bposition\x18\x05 \x01(\tR\bposition\x12\x10\n" +
-	"\x03seq\x18\x06 \x01(\x04R\x03seq\"F\n" +
+	"\x03seq\x18\x06 \x01(\x04R\x03seq\x12\x1c\n" +
+	"\n" +
+	"one_by_one\x18\a \x01(\bR\boneByOne\"F\n" +
 	"\x04Kind\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\v\n" +
 	"\aCLAIMED\x10\x01\x12\v\n" +

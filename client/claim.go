@@ -32,6 +32,7 @@ type Claim struct {
 	timeout   time.Duration // see GroupOptions.Timeout
 	waits     *waiter
 	committed uint64 // the seq of the slot's position
+	oneByOne  bool   // see api.SlotEvent
 
 	held      context.Context // ends when the claim is lost, or the work on it has ended
 	end       context.CancelCauseFunc

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"chorale/api"
 	"chorale/internal/wait"
 )
 
@@ -206,7 +207,8 @@ func (c *committer) watchCall(watched call) {
 		case watched:
 			c.failure = Failure{Seq: watched.seq, Topic: watched.topic, Reason: "the handler hasn't returned yet"}
 			if watched.inputs > 1 {
-				c.failure.Reason += fmt.Sprintf(" from a batch of %d messages, and any of them can be the cause", watched.inputs)
+				c.failure.Reason += fmt.Sprintf(" from a batch of %d messages: a skip repeats them one by one", watched.inputs)
+				c.failure.Part = api.PartBatch
 			}
 			c.added.Notify()
 		default:

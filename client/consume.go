@@ -84,7 +84,8 @@ func (c *Client) Consume(
 // at the index of that input.
 //
 // If handle fails, it gets each half of the batch, and so on until the bad message is alone. Only those attempts count.
-// A batch that hangs can't be narrowed, so give your calls a timeout.
+// If a batch hangs, a first skip cancels it, and handle gets its messages one by one. A second one skips the bad
+// message.
 func (c *Client) ConsumeBatches(
 	ctx context.Context, o ConsumeOptions, handle func(context.Context, []Input) ([][]Message, error),
 ) error {

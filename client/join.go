@@ -231,6 +231,7 @@ func (m *groupMember) begin(e *api.SlotEvent, former *Claim) error {
 		Slot: int(e.Slot.GetNumber()), Token: e.Claim, Position: position, Filters: e.Filters,
 		client: m.client, group: m.request.Group.Name, topics: e.Slot, timeout: m.timeout, waits: m.waits,
 		committed: position.Seq(), releasing: make(chan struct{}), renew: wait.NewSignal(), done: make(chan struct{}),
+		oneByOne: e.OneByOne,
 	}
 	c.deadLetter, c.retries = m.request.DeadLetter, make(chan *api.Retry, 1)
 	c.held, c.end = context.WithCancelCause(m.client.ctx)

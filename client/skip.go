@@ -19,7 +19,8 @@ type Failure struct {
 	// 300 bytes of Reason.
 	Topic, Reason string
 	Gap           bool
-	// Part lets a service name one of several steps that belong to the seq. It has at most 64 bytes.
+	// Part lets a service name one of several steps that belong to the seq. It has at most 64 bytes. It is "batch"
+	// if a call of ConsumeBatches hangs. A Skip with that part skips nothing, but narrows the batch.
 	Part string
 	// Since is when it was first reported. Claim.Fail ignores it.
 	Since time.Time

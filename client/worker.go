@@ -83,6 +83,10 @@ func (w *worker) read() error {
 	}
 	defer s.Close()
 	var batch []step
+	suspects := 0 // how many messages are still handled one by one
+	if w.claim.oneByOne {
+		suspects = w.MaxBatch
+	}
 	flush := func() error {
 		err := w.process(batch)
 		for i := 0; i < len(events) && err == nil; i++ {
@@ -104,7 +108,8 @@ func (w *worker) read() error {
 			if !s.buffered() { // the subscription may have passed other topics' messages too
 				batch[len(batch)-1].position = new(s.Position())
 			}
-			if len(batch) == w.MaxBatch || !s.buffered() {
+			if len(batch) == w.MaxBatch || !s.buffered() || suspects > 0 {
+				suspects = max(suspects-1, 0)
 				err = flush()
 			}
 		case errors.Is(readErr, context.Canceled) && w.reading.Err() == nil:

@@ -165,6 +165,53 @@ func TestBatchIsNarrowed(t *testing.T) {
 	}
 }
 
+// TestHungBatchIsNarrowed has a message that hangs at each end of a batch, and one in the middle.
+func TestHungBatchIsNarrowed(t *testing.T) {
+	if testing.Short() {
+		t.Skip("each report takes seconds")
+	}
+	for _, before := range []int{0, 10, 20} {
+		t.Run(fmt.Sprint("after ", before), func(t *testing.T) {
+			s := newShop(t)
+			s.order(0, before)
+			bad := s.put("orders/1", "returned")
+			s.order(before, 20)
+			ctx, stop := context.WithCancel(s.ctx)
+			defer stop()
+			handle := func(ctx context.Context, all []client.Input) (out [][]client.Message, _ error) {
+				for _, in := range all {
+					outputs, _ := misbehave(ctx, in)
+					out = append(out, outputs)
+				}
+				return out, ctx.Err()
+			}
+			o, ended := quiet(1), make(chan error, 1)
+			o.MaxBatch = 30
+			go func() { ended <- s.c.ConsumeBatches(ctx, o, handle) }()
+			first := s.heldUpBy("a batch of").Seq
+			if named, err := s.c.PreviewSkip(s.ctx, "billing", first); err != nil || named.Part != "" {
+				t.Errorf("a seq must name its message: got %+v, %v", named, err)
+			}
+			for _, part := range []string{"batch", ""} {
+				s.groupUntil("the part "+part, func(g client.Group) bool {
+					return g.Slots[0].Failure != nil && g.Slots[0].Failure.Part == part
+				})
+				preview, err := s.c.PreviewSkip(s.ctx, "billing", 0)
+				s.must(err)
+				_, err = s.c.Skip(s.ctx, "billing", preview.Skip)
+				s.must(err)
+			}
+			s.wantCopies(20)
+			g := s.groupUntil("no failure", func(g client.Group) bool { return g.Slots[0].Failure == nil })
+			if len(g.Skips) != 1 || g.Skips[0].Seq != bad {
+				t.Errorf("got the skips %+v, want only seq %d", g.Skips, bad)
+			}
+			stop()
+			s.must(<-ended)
+		})
+	}
+}
+
 func TestRetryDeadLetters(t *testing.T) {
 	s := newShop(t)
 	full := client.Header{Key: "k", Value: make([]byte, 64<<10-5)}

@@ -18,6 +18,7 @@ const skipLong = `Let a group or a service continue without one message, or with
 Nothing else is skipped, and no output is repeated. Other readers still get the message.
 
 Without a seq, the command takes the oldest thing that holds up a slot; see "chorale groups show".
+If that is a batch that hangs, it skips nothing yet, but has the messages handled one by one.
 With a seq, it can skip any unhandled message, also if no member runs. Use a seq in scripts:
 repeating that command changes nothing.`
 
@@ -45,7 +46,12 @@ func (g *groupsCmd) skip(cmd *cobra.Command, c *client.Client, args []string) er
 	if err != nil {
 		return err
 	}
-	text := fmt.Sprintf("%s would skip %s.\n", name, skippedText(s))
+	plan, question, result := "%s would skip %s.\n", "Skip it?", "%s continues without %s.\n"
+	if s.Skip.Part == api.PartBatch {
+		plan, question = "%s would skip nothing yet, but repeat %s one message at a time.\n", "Repeat it?"
+		result = "%s repeats %s one message at a time. When one of them hangs, run this command again.\n"
+	}
+	text := fmt.Sprintf(plan, name, skippedText(s))
 	if s.Reason != "" {
 		text += "Reason: " + s.Reason + "\n"
 	}
@@ -54,14 +60,14 @@ func (g *groupsCmd) skip(cmd *cobra.Command, c *client.Client, args []string) er
 		text = fmt.Sprintf("%s has already skipped %s.\n", name, skippedText(s))
 	case !g.dryRun:
 		fmt.Fprint(cmd.ErrOrStderr(), text)
-		if err := cli.Confirm(cmd, "Skip it?"); err != nil {
+		if err := cli.Confirm(cmd, question); err != nil {
 			return err
 		}
 		q := &api.SkipRequest{Name: name, Seq: s.Skip.Seq, Gap: s.Skip.GapThrough != 0, Part: &s.Skip.Part}
 		if s, err = groupsStub(c).SkipInGroup(cmd.Context(), q); err != nil {
 			return err
 		}
-		text = fmt.Sprintf("%s continues without %s.\n", name, skippedText(s))
+		text = fmt.Sprintf(result, name, skippedText(s))
 	}
 	if g.json {
 		return printObject(cmd, s)
@@ -75,6 +81,8 @@ func skippedText(s *api.SkipResponse) string {
 	switch {
 	case s.Skip.GapThrough != 0:
 		text = fmt.Sprint("the missing messages up to seq ", s.Skip.GapThrough)
+	case s.Skip.Part == api.PartBatch:
+		text = "the batch from " + text
 	case s.Skip.Part != "":
 		text = fmt.Sprintf("the step %q at %s", s.Skip.Part, text)
 	case s.Topic != "":

@@ -74,7 +74,7 @@ type Obstacle struct {
 }
 
 // Skip records the obstacle that find returns, and ends the claims of its slots. It moves no position, because earlier
-// messages may be uncommitted.
+// messages may be uncommitted. For a batch, it only ends the claim. The failure then tells the next owner to narrow it.
 func (gs *Groups) Skip(
 	ctx context.Context, write Write, name string, find func(Group, []Slot) (Obstacle, error),
 ) (o Obstacle, err error) {
@@ -85,6 +85,11 @@ func (gs *Groups) Skip(
 		}
 		if o, err = find(g, slots); err != nil || o.Duplicate {
 			return registers.Change{}, err
+		}
+		if o.Skip.Part == api.PartBatch {
+			slot := slots[o.Slots[0]]
+			slot.owner = ""
+			return registers.Change{Writes: []message.Write{slot.write(name), g.unchanged()}}, nil
 		}
 		if err := g.addSkip(o.Skip, slots); err != nil {
 			return registers.Change{}, err

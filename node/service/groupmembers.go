@@ -180,6 +180,7 @@ func (m *member) follow(ctx context.Context, e groups.Event) (*api.SlotEvent, er
 	out.Filters = e.Group.Filters
 	out.Position = e.Group.Resume(e.Slot, m.caller.cluster()).String()
 	out.Seq = e.Slot.Position.Seq
+	out.OneByOne = e.Slot.Failure.Part == api.PartBatch
 	if m.request.Deliver {
 		m.claims[number] = m.deliver(ctx, out)
 	}

@@ -23,7 +23,8 @@ var (
 		"dead_letter",
 	}
 	commitParameters = []string{
-		"dead_letter", "letter", "slot", "claim", "position", "after", "release", "failed", "topic", "reason", "gap",
+		"dead_letter", "letter", "slot", "claim", "position", "after", "release", "failed", "topic", "reason", "part",
+		"gap",
 	}
 )
 
@@ -196,14 +197,15 @@ func (x *exchange) slot() (*api.Slot, error) {
 // failure parses the parameters with which a commit reports that its slot is held up. It returns nil if there is none.
 func (x *exchange) failure() (*api.Failure, error) {
 	if !x.query.Has("failed") {
-		if slices.ContainsFunc([]string{"topic", "reason", "gap"}, x.query.Has) {
-			return nil, invalid("topic, reason and gap describe a failure: add failed=SEQ")
+		if slices.ContainsFunc([]string{"topic", "reason", "gap", "part"}, x.query.Has) {
+			return nil, invalid("topic, reason, gap and part describe a failure: add failed=SEQ")
 		}
 		return nil, nil
 	}
 	seq, seqErr := x.number("failed", 0, unlimited)
 	gap, gapErr := x.flag("gap")
-	return &api.Failure{Seq: seq, Topic: x.text("topic"), Reason: x.text("reason"), Gap: gap}, cmp.Or(seqErr, gapErr)
+	f := &api.Failure{Seq: seq, Topic: x.text("topic"), Reason: x.text("reason"), Gap: gap, Part: x.text("part")}
+	return f, cmp.Or(seqErr, gapErr)
 }
 
 func (x *exchange) commit() error {
@@ -322,6 +324,9 @@ func (f *feed) takeJoined(r *api.JoinGroupResponse) bool {
 				"slots": e.Slot.GetCount(), "key_levels": e.Slot.GetKeyLevels(),
 				"filters": e.Filters, "position": e.Position, "seq": e.Seq,
 			}
+		}
+		if e.OneByOne {
+			fields["one_by_one"] = true
 		}
 		f.addObject(strings.ToLower(e.Kind.String()), ofClaim{e.Slot.GetNumber(), e.Claim}.with(fields))
 	case r.Retry != nil:

@@ -122,6 +122,8 @@ class Claim:
         self.lost = False  # the cluster has ended the claim
         self._attempt, self._pause = 1, 0.0
         self._narrowed = 0, 0  # up to this seq, a batch has at most this many messages
+        self._one_by_one: bool = claimed.get("one_by_one", False)  # for the first max_batch messages
+        self._count = 0  # of the messages that were handled
         self._call: Call | None = None  # the one that is running
         self._failure: deque[Query] = deque(maxlen=1)  # to report after the commits
         self._refused = False  # the cluster refuses outputs, so the handler waits
@@ -158,6 +160,8 @@ class Claim:
                 return Call(self._settings.on_deleted, event.deletion, [m], [event])
             through, narrowed = self._narrowed
             limit = narrowed if event.seq <= through else handler.max_batch or 1
+            if self._one_by_one and self._count < (handler.max_batch or 1):
+                limit = 1
             inputs, events = [], []
             while event and len(events) < limit and not (event.gaps or event.deletion):
                 if event.message:
@@ -196,6 +200,7 @@ class Claim:
             self._letters.popleft()
         else:
             self._attempt = 1
+            self._count += sum(bool(m.topic) for m in call.inputs)
 
     def _add(self, event: Event, outputs: list[bytes], m: Input | None = None) -> None:
         size = sum(map(len, outputs)) + len(m.payload) // _INPUT_WEIGHT if m else 0
@@ -308,11 +313,12 @@ class Claim:
             seen = seen + 1 if call is before else 0
             timer = self._loop.call_later(1, check, call, seen)
             if call and seen == _SLOW_SECONDS and (m := call.inputs[0]).attempt == 1:
-                reason = "the handler hasn't returned yet"
+                reason, part = "the handler hasn't returned yet", None
                 if (n := len(call.inputs)) > 1:
-                    reason += f" from a batch of {n} messages, and any of them can be the cause"
+                    reason += f" from a batch of {n} messages: a skip repeats them one by one"
+                    part = "batch"
                 if not m.letter:
-                    self._report(_failure(m, reason))
+                    self._report(_failure(m, reason) | {"part": part})
 
         timer = self._loop.call_later(1, check, None, 0)
         try:

@@ -69,7 +69,8 @@ class Failure:
 class Skip:
     """A message without which a group continues, or all gaps up to the seq `gap_through`.
 
-    For a service, `part` can name one of several steps that belong to the seq.
+    For a service, `part` can name one of several steps that belong to the seq. If it is
+    "batch", nothing is skipped, but a batch that hangs is repeated one message at a time.
     """
 
     seq: int

@@ -181,7 +181,8 @@ class Consumer(_member.Consumer):
 
         The handler returns None, or a list with the outputs of each input. If it raises an
         Exception, it gets smaller batches until the bad message is alone. Only those attempts
-        count. A batch that hangs can't be narrowed, so give your calls a timeout.
+        count. If a batch hangs, a first skip has its messages handled one by one, and a second one
+        skips the bad message.
         """
         await self._run(Handler(handler, max_batch or 0))
 

@@ -435,6 +435,31 @@ class BlockingTest(Scenarios, unittest.TestCase):
             self.drain(b"after", handle)
         self.assertEqual(self.outputs(), ["before", "after"])
 
+    def test_hung_batch_is_narrowed(self):
+        def operate():
+            for part in "batch", "":
+                self.held_up(bad if not part else None)
+                preview = self.client.preview_skip(self.name)
+                parts.append(preview.skip.part)
+                self.client.skip(self.name, preview.skip)
+
+        def handle(inputs):
+            sizes.append(len(inputs))
+            if any(m.seq == bad for m in inputs):
+                time.sleep(PATIENCE)
+                raise KeyboardInterrupt
+            if inputs[-1].payload == b"39":
+                consumer.stop()
+            return [self.echo(m) for m in inputs]
+
+        parts, sizes, consumer = [], [], self.consumer()
+        bad = self.publish(*range(5), "hang", *range(5, 40))[5]
+        threading.Thread(target=operate, daemon=True).start()
+        with mock.patch("chorale._consumer._GRACE_SECONDS", 0.1):
+            consumer.run_batches(handle, max_batch=10)
+        self.assertEqual((parts, self.outputs()), (["batch", ""], [str(i) for i in range(40)]))
+        self.assertGreater(max(sizes[-3:]), 1)
+
     def test_async_handler(self):
         self.assertRaises(chorale.InvalidError, self.consumer().run, asyncio.sleep)
 

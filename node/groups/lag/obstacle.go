@@ -70,12 +70,13 @@ func (in inquiry) nothing(format string, args ...any) (groups.Obstacle, error) {
 }
 
 // means reports whether the request refers to a failure or a skip. One that comes from a preview must match exactly.
+// A seq alone names a message, and not the batch that begins with it.
 func (in inquiry) means(seq uint64, gap bool, part string) bool {
 	q := in.request
 	if q.Part != nil {
 		return q.Seq == seq && q.Gap == gap && *q.Part == part
 	}
-	return (q.Seq == 0 || q.Seq == seq) && (gap || !q.Gap)
+	return (q.Seq == 0 || q.Seq == seq && part != api.PartBatch) && (gap || !q.Gap)
 }
 
 // reported returns the oldest failure that the request refers to.

@@ -263,6 +263,7 @@ function describeStart(from) {
 
 function askToSkip(name, seq) {
   const path = `skip/${encodeURIComponent(name)}`;
+  const repeats = "Nothing is skipped yet. The group repeats the batch one message at a time, to find the bad one.";
   let skip, what;
   confirmChange({
     title: `Skip: ${name}`,
@@ -271,6 +272,7 @@ function askToSkip(name, seq) {
     async consequences() {
       const preview = await get(path, seq ? {seq} : {});
       skip = preview.skip;
+      if (skip.part === "batch") return [h("strong", repeats), `Reason: ${preview.reason}`];
       what = skip.gap_through > 0 ? `the missing messages up to #${skip.gap_through}`
                                   : `#${skip.seq}${preview.topic && ` of ${preview.topic}`}`;
       return [
@@ -281,7 +283,7 @@ function askToSkip(name, seq) {
       ];
     },
     run: () => post(path, {seq: skip.seq, gap: skip.gap_through > 0, part: skip.part})
-                 .then(() => `The group continues without ${what}.`),
+                 .then(() => skip.part === "batch" ? repeats : `The group continues without ${what}.`),
   });
 }
 
