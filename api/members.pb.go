@@ -529,10 +529,8 @@ type ChangeMemberRequest struct {
 	state  protoimpl.MessageState     `protogen:"open.v1"`
 	Change ChangeMemberRequest_Change `protobuf:"varint,1,opt,name=change,proto3,enum=chorale.v1.ChangeMemberRequest_Change" json:"change,omitempty"`
 	NodeId string                     `protobuf:"bytes,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	// If set, other clusters refuse the call.
-	ClusterId string `protobuf:"bytes,3,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// Only check whether a REMOVE would be refused.
-	DryRun        bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -577,13 +575,6 @@ func (x *ChangeMemberRequest) GetChange() ChangeMemberRequest_Change {
 func (x *ChangeMemberRequest) GetNodeId() string {
 	if x != nil {
 		return x.NodeId
-	}
-	return ""
-}
-
-func (x *ChangeMemberRequest) GetClusterId() string {
-	if x != nil {
-		return x.ClusterId
 	}
 	return ""
 }
@@ -724,9 +715,7 @@ func (x *DrainResponse) GetGossipAddress() string {
 type TransferLeadershipRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty for the voter with the newest log.
-	NodeId string `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	// If set, other clusters refuse the call.
-	ClusterId     string `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	NodeId        string `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -764,13 +753,6 @@ func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
 func (x *TransferLeadershipRequest) GetNodeId() string {
 	if x != nil {
 		return x.NodeId
-	}
-	return ""
-}
-
-func (x *TransferLeadershipRequest) GetClusterId() string {
-	if x != nil {
-		return x.ClusterId
 	}
 	return ""
 }
@@ -860,13 +842,11 @@ const file_chorale_v1_members_proto_rawDesc = "" +
 	"\x04Role\x12\b\n" +
 	"\x04NONE\x10\x00\x12\r\n" +
 	"\tNON_VOTER\x10\x01\x12\t\n" +
-	"\x05VOTER\x10\x02\"\x94\x02\n" +
+	"\x05VOTER\x10\x02\"\xf5\x01\n" +
 	"\x13ChangeMemberRequest\x12>\n" +
 	"\x06change\x18\x01 \x01(\x0e2&.chorale.v1.ChangeMemberRequest.ChangeR\x06change\x12\x17\n" +
-	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x1d\n" +
-	"\n" +
-	"cluster_id\x18\x03 \x01(\tR\tclusterId\x12\x17\n" +
-	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"l\n" +
+	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x17\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"l\n" +
 	"\x06Change\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\a\n" +
 	"\x03ADD\x10\x01\x12\x11\n" +
@@ -881,11 +861,9 @@ const file_chorale_v1_members_proto_rawDesc = "" +
 	"\fDrainRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\"6\n" +
 	"\rDrainResponse\x12%\n" +
-	"\x0egossip_address\x18\x01 \x01(\tR\rgossipAddress\"S\n" +
+	"\x0egossip_address\x18\x01 \x01(\tR\rgossipAddress\"4\n" +
 	"\x19TransferLeadershipRequest\x12\x17\n" +
-	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1d\n" +
-	"\n" +
-	"cluster_id\x18\x02 \x01(\tR\tclusterId\"9\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\"9\n" +
 	"\x1aTransferLeadershipResponse\x12\x1b\n" +
 	"\tleader_id\x18\x01 \x01(\tR\bleaderIdB6\n" +
 	"\n" +

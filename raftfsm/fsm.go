@@ -290,7 +290,6 @@ type View struct {
 	SureTime  int64 // the newest time that a majority confirmed; see Clock
 	Uptime    int64
 	Topics    uint32
-	Deletions uint64 // see retention.Deletions.Count
 	Producers int
 	Retention Retention
 	Features  FeatureLevel
@@ -309,7 +308,6 @@ func (f *FSM) View() View {
 		SureTime:  s.clock.sure,
 		Uptime:    s.clock.uptime,
 		Topics:    s.topics,
-		Deletions: s.subtrees.TrimPoints.Deletions().Count(),
 		Producers: len(s.producers.index),
 		Retention: s.retention,
 		Features:  s.features,

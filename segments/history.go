@@ -52,8 +52,6 @@ var (
 	ErrCorrupt = format.ErrCorrupt
 	// ErrForeign is returned for a file that isn't a data file of Chorale.
 	ErrForeign = format.ErrForeign
-	// ErrNewer is returned for data that a newer version of Chorale wrote.
-	ErrNewer = format.ErrNewer
 )
 
 // Options of a history.
@@ -318,21 +316,20 @@ func (h *History) Changed() <-chan struct{} {
 
 // Stats describes a history.
 type Stats struct {
-	Files        int   // in the manifest
-	Merged       int   // manifest files that were written by compaction
-	Bytes        int64 // size of all files in the manifest
-	Missing      int   // manifest files that this node must fetch
-	MissingBytes int64
-	ColdBytes    int64 // of manifest files that this node leaves in the object store
-	Superseded   int   // replaced files that are still read because a replacement is missing
-	Orphans      int   // unused data files that aren't in the manifest
-	Memtables    int   // including the open one
-	MemoryBytes  int64 // of memtables
-	CacheBytes   int64 // of the cache that readers share
-	WindowBytes  int64 // of the messages that readers have loaded; see Options.WindowBytes
-	Waiting      int   // readers that wait for such memory
-	Oldest, End  uint64
-	DurableEnd   uint64
+	Files       int   // in the manifest
+	Merged      int   // manifest files that were written by compaction
+	Bytes       int64 // size of all files in the manifest
+	Missing     int   // manifest files that this node must fetch
+	ColdBytes   int64 // of manifest files that this node leaves in the object store
+	Superseded  int   // replaced files that are still read because a replacement is missing
+	Orphans     int   // unused data files that aren't in the manifest
+	Memtables   int   // including the open one
+	MemoryBytes int64 // of memtables
+	CacheBytes  int64 // of the cache that readers share
+	WindowBytes int64 // of the messages that readers have loaded; see Options.WindowBytes
+	Waiting     int   // readers that wait for such memory
+	Oldest, End uint64
+	DurableEnd  uint64
 }
 
 func (h *History) Stats() Stats {
@@ -352,7 +349,6 @@ func (h *History) Stats() Stats {
 		}
 		if v.lacks(i) {
 			s.Missing++
-			s.MissingBytes += m.Bytes
 		} else if v.cold(i) {
 			s.ColdBytes += m.Bytes
 		}

@@ -247,7 +247,7 @@ func TestFileOfANewerVersion(t *testing.T) {
 	d.reset(t)
 	check(t, d.fsys.PutFile(name, b))
 	d.restart(t)
-	if len(d.log.Missing()) != 1 || len(d.warns) != 1 || !errors.Is(d.warns[0], ErrNewer) {
+	if len(d.log.Missing()) != 1 || len(d.warns) != 1 || !errors.Is(d.warns[0], format.ErrNewer) {
 		t.Fatalf("missing %v, warnings %v", d.log.Missing(), d.warns)
 	}
 	if after, err := d.fsys.ReadFile(name); err != nil || !bytes.Equal(after, b) {

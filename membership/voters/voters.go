@@ -78,9 +78,8 @@ type Options struct {
 	Node
 	Raft Raft
 	ID   raft.ServerID
-	// Incarnation identifies the data directory, and Run identifies this start of the node. Both can be 0 in tests.
+	// Incarnation identifies the data directory. It can be 0 in tests.
 	Incarnation members.Incarnation
-	Run         members.Run
 	// Features is the highest feature level that this version supports.
 	Features raftfsm.FeatureLevel
 	Clock    *Clock

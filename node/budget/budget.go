@@ -223,7 +223,7 @@ type Status struct {
 	Limits
 	// Connections and their bytes, without those of other nodes. The totals include the strangers.
 	Open, OpenStrangers      int
-	HeldBytes, StrangerBytes int64
+	HeldBytes                int64
 	UnsentBytes, UnreadBytes int64
 	Calls                    int
 	// Closed counts the connections that the budget has closed.
@@ -235,7 +235,7 @@ type Status struct {
 // Status visits all connections.
 func (b *Budget) Status() Status {
 	s := Status{Limits: b.limits, Closed: map[Reason]uint64{}, Waited: time.Duration(b.waited.Load())}
-	s.HeldBytes, s.StrangerBytes = b.held.Load(), b.strangers.total.Load()
+	s.HeldBytes = b.held.Load()
 	for r, n := range b.closed {
 		s.Closed[r] = n.Load()
 	}

@@ -177,7 +177,6 @@ type Client struct {
 	Who                  string // the caller, such as "token sensors"
 	Identity             string // see access.Token.Identity
 	Connected            time.Time
-	KeepAlive            time.Duration
 	Persistent           bool     // the session outlives the connection
 	Filters              []string // as the client wrote them; must not be changed
 	Received, Sent       uint64   // messages from and to the client

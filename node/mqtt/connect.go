@@ -124,8 +124,7 @@ func (c *conn) attend(ctx context.Context, p *packet.Connect) error {
 	defer b.counts.connections.Add(-1)
 	c.describe(Client{
 		ID: c.session.ClientID, Version: c.version.String(), Address: c.address, Who: c.identity.Who,
-		Identity: c.identity.Owner, Connected: time.Now(), KeepAlive: time.Duration(p.KeepAlive) * time.Second,
-		Persistent: c.persistent(),
+		Identity: c.identity.Owner, Connected: time.Now(), Persistent: c.persistent(),
 	})
 	*p = packet.Connect{} // the budget no longer counts it, but the callers still refer to it
 	err := c.run(ctx)

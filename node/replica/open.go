@@ -195,7 +195,6 @@ func (r *Replica) createDuties() {
 		Raft:        r.raft,
 		ID:          s.ID,
 		Incarnation: s.Incarnation,
-		Run:         s.Run,
 		Features:    s.Features,
 		Clock:       r.clock,
 		Steady:      s.Steady,

@@ -53,9 +53,6 @@ func (s *core) changeMember(ctx context.Context, q *api.ChangeMemberRequest) (*a
 	case q.DryRun && q.Change != api.ChangeMemberRequest_REMOVE:
 		return nil, fmt.Errorf("%w: dry_run is for removals, not for %v", replica.ErrInvalid, q.Change)
 	}
-	if err := s.sameCluster(q.ClusterId); err != nil {
-		return nil, err
-	}
 	if err := s.applyMemberChange(ctx, q); err != nil {
 		return nil, uncertain(err)
 	}
@@ -92,9 +89,6 @@ func uncertain(err error) error {
 func (s *core) transferLeadership(
 	ctx context.Context, q *api.TransferLeadershipRequest,
 ) (*api.TransferLeadershipResponse, error) {
-	if err := s.sameCluster(q.ClusterId); err != nil {
-		return nil, err
-	}
 	id, err := s.replica.Voters().Transfer(ctx, raft.ServerID(q.NodeId))
 	if err != nil {
 		return nil, uncertain(err)

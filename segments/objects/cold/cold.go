@@ -80,7 +80,7 @@ func (f Failure) Error() string {
 type Stats struct {
 	Gets, Others    int64 // requests that read an object, and all other requests
 	Errors          int64 // requests that failed or returned wrong bytes
-	Received, Sent  int64 // bytes
+	Sent            int64 // bytes
 	Needed, Fetched int64 // bytes of indexes and blocks: what readers have asked for, and what was fetched for them
 	CacheBytes      int64
 	Latency         time.Duration // moving average of the duration of a read
@@ -230,8 +230,7 @@ func (c *Client) get(ctx context.Context, key string, off, n int64, w io.Writer)
 		return err
 	}
 	defer body.Close()
-	got, err := io.CopyN(w, body, n)
-	c.count(func(s *Stats) { s.Received += got })
+	_, err = io.CopyN(w, body, n)
 	if err == io.EOF {
 		return fmt.Errorf("%w: it ends before byte %d", ErrDamaged, off+n)
 	}
