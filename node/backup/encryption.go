@@ -40,7 +40,7 @@ var (
 )
 
 // Encryption says to which keys the state and the data files of a backup are encrypted. A nil *Encryption stands for a
-// backup in clear text.
+// backup in clear text. The keys are public, so that the machine that takes backups can't read the old ones.
 type Encryption struct {
 	// ID is a hash of all recipients. It is part of each file's name, so a backup to other recipients reuses no file.
 	ID string `json:"id"`

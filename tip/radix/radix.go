@@ -1,5 +1,6 @@
 // Package radix sorts the positions of records with a radix sort. The tip uses it to merge many partition indexes. The
-// cost per message is a few nanoseconds and doesn't depend on the number of indexes.
+// cost per message is a few nanoseconds and doesn't depend on the number of indexes. A heap takes longer than copying
+// the messages, because the processor predicts only half of its comparisons; see chorale bench merge.
 package radix
 
 const (
