@@ -47,7 +47,11 @@ var roundedFields = map[protoreflect.Name][]protoreflect.Name{
 	"ScrubStatus":  {"bytes"},
 	"Store":        {"bytes"},
 	"StoredObject": {"bytes"},
-	"TipStatus":    {"bytes", "capacity_bytes"},
+	"TeamUsage": {
+		"state_bytes", "topic_bytes", "retained_bytes", "register_bytes", "token_bytes", "producer_bytes", "audit_bytes",
+		"memory_bytes",
+	},
+	"TipStatus": {"bytes", "capacity_bytes"},
 }
 
 // reportsWithSizes lists the responses that have such fields.

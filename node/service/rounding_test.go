@@ -13,6 +13,7 @@ func TestAllSizesAreRounded(t *testing.T) {
 	harmless := []protoreflect.FullName{
 		// limits that an administrator has set
 		"chorale.v1.ClusterSettings.segment_size", "chorale.v1.RetentionPolicy.max_bytes",
+		"chorale.v1.TeamUsage.state_limit_bytes",
 		// sizes before compression
 		"chorale.v1.ReaderCost.decoded_bytes", "chorale.v1.ReaderCost.wanted_bytes", "chorale.v1.ReaderCost.waste_bytes",
 	}
@@ -32,7 +33,7 @@ func TestAllSizesAreRounded(t *testing.T) {
 		}
 	}
 	const root protoreflect.FullName = "chorale.v1"
-	for _, name := range reportsWithSizes {
+	for _, name := range append(reportsWithSizes, "TeamUsage") { // teamUsage decides for each team
 		visit(must(protoregistry.GlobalTypes.FindMessageByName(root.Append(name))).Descriptor())
 	}
 	for message, fields := range roundedFields {

@@ -83,13 +83,12 @@ func (s *Caller) teamUsage(a raftfsm.Account, local budget.Usage) *api.TeamUsage
 	u := &api.TeamUsage{
 		Team: cmp.Or(a.Name, operatorsTeam), StateBytes: uint64(a.Used()), TopicBytes: uint64(a.Topics),
 		RetainedBytes: uint64(a.Retained), RegisterBytes: uint64(a.Registers), TokenBytes: uint64(a.Tokens),
-		ProducerBytes: uint64(a.Producers), AuditBytes: uint64(a.Audit),
+		ProducerBytes: uint64(a.Producers), AuditBytes: uint64(a.Audit), StateLimitBytes: uint64(a.Limit),
 		NodeId: string(s.replica.ID()), MemoryBytes: uint64(local.HeldBytes),
 		ProcessorPercent: uint64(math.Round(100 * local.Processors)), Waiting: uint64(local.Waiting),
 	}
 	if !seesSizes(s.token) && (s.token.ID != a.Team || s.token.Holder() != "") {
 		roundFields(u.ProtoReflect())
 	}
-	u.StateLimitBytes = uint64(a.Limit)
 	return u
 }

@@ -104,6 +104,9 @@ func TestTeamWithoutRoom(t *testing.T) {
 			if u.Team == "team" && (u.AuditBytes == 0 || u.TokenBytes == 0 || u.StateLimitBytes != 1000) {
 				t.Errorf("%s sees %v", caller.who, u)
 			}
+			if rounded := u.TokenBytes%sizeStep == 0; u.Team == "team" && rounded != (caller == operate) {
+				t.Errorf("%s sees %d bytes: only the team's top token gets exact sizes", caller.who, u.TokenBytes)
+			}
 		}
 		slices.Sort(got)
 		if !slices.Equal(got, want) {
