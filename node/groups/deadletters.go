@@ -52,8 +52,8 @@ func (s State) Letters(group string) (Letters, error) {
 	return l, nil
 }
 
-// LettersChanged returns a channel that is closed when the result of Letters changes.
-func (s State) LettersChanged(group string) <-chan struct{} {
+// lettersChanged returns a channel that is closed when the result of Letters changes.
+func (s State) lettersChanged(group string) <-chan struct{} {
 	_, changed := s.registers.Get(lettersKey(group))
 	return changed
 }
@@ -62,18 +62,18 @@ func (l Letters) write(group string) message.Write {
 	return message.Write{Key: lettersKey(group), Value: registers.Encode(l), Expected: &l.version}
 }
 
-// Waits reports whether a letter isn't closed.
-func (l Letters) Waits(seq uint64) bool {
+// waits reports whether a letter isn't closed.
+func (l Letters) waits(seq uint64) bool {
 	return seq > l.ClosedThrough && !slices.Contains(l.Closed, seq)
 }
 
-// IsDue reports whether a member must retry a letter.
-func (l Letters) IsDue(seq uint64) bool {
-	return l.Waits(seq) && (seq <= l.DueThrough || slices.Contains(l.Due, seq))
+// isDue reports whether a member must retry a letter.
+func (l Letters) isDue(seq uint64) bool {
+	return l.waits(seq) && (seq <= l.DueThrough || slices.Contains(l.Due, seq))
 }
 
-// DueRange returns the seqs (after, through] that have all letters that are due.
-func (l Letters) DueRange() (after, through uint64) {
+// dueRange returns the seqs (after, through] that have all letters that are due.
+func (l Letters) dueRange() (after, through uint64) {
 	after = l.ClosedThrough
 	if l.DueThrough <= after && len(l.Due) > 0 {
 		after = slices.Min(l.Due) - 1
@@ -90,34 +90,34 @@ type Selection struct {
 	Only bool
 }
 
-// Retry makes letters due.
-func (l *Letters) Retry(s Selection) {
+// retry makes letters due.
+func (l *Letters) retry(s Selection) {
 	if !s.Only {
 		l.DueThrough = max(l.DueThrough, s.Seq)
-	} else if l.Waits(s.Seq) && !l.IsDue(s.Seq) {
+	} else if l.waits(s.Seq) && !l.isDue(s.Seq) {
 		l.Due = append(l.Due, s.Seq)
 	}
 }
 
-// Postpone ends a retry before a letter, which then waits again.
-func (l *Letters) Postpone(seq uint64) {
+// postpone ends a retry before a letter, which then waits again.
+func (l *Letters) postpone(seq uint64) {
 	l.DueThrough = min(l.DueThrough, seq-1)
 	l.Due = slices.DeleteFunc(l.Due, func(due uint64) bool { return due == seq })
 }
 
-// Close closes letters. It doesn't change Waiting.
-func (l *Letters) Close(s Selection) {
+// close closes letters. It doesn't change Waiting.
+func (l *Letters) close(s Selection) {
 	if !s.Only {
 		l.ClosedThrough = max(l.ClosedThrough, s.Seq)
-	} else if l.Waits(s.Seq) {
+	} else if l.waits(s.Seq) {
 		l.Closed = append(l.Closed, s.Seq)
 	}
 	l.Closed = slices.DeleteFunc(l.Closed, func(seq uint64) bool { return seq <= l.ClosedThrough })
-	l.Due = slices.DeleteFunc(l.Due, func(seq uint64) bool { return !l.Waits(seq) })
+	l.Due = slices.DeleteFunc(l.Due, func(seq uint64) bool { return !l.waits(seq) })
 }
 
-// ChangeLetters edits the record of a group's dead letters. It may call edit several times.
-func (gs *Groups) ChangeLetters(ctx context.Context, write Write, group string, edit func(*Letters) error) error {
+// changeLetters edits the record of a group's dead letters. It may call edit several times.
+func (gs *Groups) changeLetters(ctx context.Context, write Write, group string, edit func(*Letters) error) error {
 	_, err := gs.update(ctx, write, func(s State) (registers.Change, error) {
 		g, groupErr := s.Group(group)
 		l, err := s.Letters(group)
@@ -159,7 +159,7 @@ func (l *Letters) addRoot(root string, end uint64) error {
 // commit closes the retried letter, unless that is 0, and counts new ones.
 func (l *Letters) commit(retried uint64, added int) {
 	if retried != 0 {
-		l.Close(Selection{Seq: retried, Only: slices.Contains(l.Due, retried)})
+		l.close(Selection{Seq: retried, Only: slices.Contains(l.Due, retried)})
 		l.Waiting -= min(l.Waiting, 1)
 	}
 	l.Total += uint64(added)
@@ -186,7 +186,7 @@ func (gs *Groups) commitRetry(ctx context.Context, write Write, allowed Allowed,
 			return next, fmt.Errorf("%w: the next owner of slot %d gets the dead letter", ErrClaimLost, c.Slot)
 		}
 		at = slot.committed
-		if l, err := s.Letters(g.Name); err != nil || !l.IsDue(c.Letter) {
+		if l, err := s.Letters(g.Name); err != nil || !l.isDue(c.Letter) {
 			return next, err
 		}
 		return gs.unit(s, c, g, slot, true)

@@ -88,7 +88,7 @@ func (gs *Groups) UseRoot(ctx context.Context, write Write, u RootUse) error {
 	if l, err := gs.State().Letters(u.Group); err != nil || slices.Contains(l.Roots, u.Root) {
 		return err
 	}
-	return gs.ChangeLetters(ctx, write, u.Group, func(l *Letters) error { return l.addRoot(u.Root, u.End) })
+	return gs.changeLetters(ctx, write, u.Group, func(l *Letters) error { return l.addRoot(u.Root, u.End) })
 }
 
 func (u RootUse) record(s State) (none registers.Change, _ error) {

@@ -140,10 +140,10 @@ func (b Mailbox) each(ctx context.Context, after, through uint64, take func(*api
 	filters := LetterFilters([]string{"**"}, b.Roots...)
 	return b.scan(ctx, filters, max(after, b.ClosedThrough), min(through, b.reader.End), func(d *api.Delivery) error {
 		l, group := parseLetter(d)
-		if l == nil || group != b.Group.Name || !b.Waits(l.Id) {
+		if l == nil || group != b.Group.Name || !b.waits(l.Id) {
 			return nil
 		}
-		l.Due = b.IsDue(l.Id)
+		l.Due = b.isDue(l.Id)
 		return take(l)
 	})
 }
@@ -178,7 +178,7 @@ func (b Mailbox) Recount(ctx context.Context, through uint64) error {
 		return err
 	}
 	return b.change(ctx, func(l *Letters) {
-		l.Close(Selection{Seq: through})
+		l.close(Selection{Seq: through})
 		added := l.Total - min(b.Total, l.Total)
 		l.Waiting = min(l.Waiting, left+added)
 	})
@@ -195,16 +195,16 @@ func (b Mailbox) dropOne(ctx context.Context, id uint64) error {
 		return err
 	}
 	return b.change(ctx, func(l *Letters) {
-		if l.Waits(id) {
+		if l.waits(id) {
 			l.Waiting -= min(l.Waiting, 1)
 		}
-		l.Close(before)
-		l.Close(Selection{Seq: id, Only: true})
+		l.close(before)
+		l.close(Selection{Seq: id, Only: true})
 	})
 }
 
 func (b Mailbox) change(ctx context.Context, edit func(*Letters)) error {
-	return b.groups.ChangeLetters(ctx, b.reader.Write, b.Group.Name, func(l *Letters) error {
+	return b.groups.changeLetters(ctx, b.reader.Write, b.Group.Name, func(l *Letters) error {
 		edit(l)
 		return nil
 	})
@@ -275,8 +275,8 @@ func (b Mailbox) slotOf(state State, l *api.DeadLetter) (Slot, error) {
 	return state.Slot(b.Group.Name, topic.SlotOf(l.Input.Topic, b.Group.Slots(), b.Group.KeyLevels))
 }
 
-// RetryLetters makes letters due. It refuses if it finds one that no member would get.
-func (b Mailbox) RetryLetters(ctx context.Context, selected Selection) error {
+// Retry makes letters due. It refuses if it finds one that no member would get.
+func (b Mailbox) Retry(ctx context.Context, selected Selection) error {
 	var closed Selection // all before the first letter that waits, so that single ones needn't be remembered
 	seen := 0
 	err := b.each(ctx, 0, selected.Seq, func(l *api.DeadLetter) error {
@@ -296,13 +296,13 @@ func (b Mailbox) RetryLetters(ctx context.Context, selected Selection) error {
 		return err
 	}
 	return b.change(ctx, func(l *Letters) {
-		l.Close(closed)
-		l.Retry(selected)
+		l.close(closed)
+		l.retry(selected)
 	})
 }
 
-// DropLetters closes letters. If one of them is being retried, it also cancels that call, which may hang.
-func (b Mailbox) DropLetters(ctx context.Context, selected Selection) error {
+// Drop closes letters. If one of them is being retried, it also cancels that call, which may hang.
+func (b Mailbox) Drop(ctx context.Context, selected Selection) error {
 	current, err := b.nextDue(ctx)
 	if err != nil {
 		return err
@@ -324,7 +324,7 @@ func (b Mailbox) DropLetters(ctx context.Context, selected Selection) error {
 
 // nextDue returns the oldest letter that is due and has an input, or nil.
 func (b Mailbox) nextDue(ctx context.Context) (*api.DeadLetter, error) {
-	for after, through := b.DueRange(); ; {
+	for after, through := b.dueRange(); ; {
 		var next *api.DeadLetter
 		err := b.each(ctx, after, through, func(l *api.DeadLetter) error {
 			if !l.Due {

@@ -53,7 +53,7 @@ func (r *Retrier) Run(ctx context.Context, log hclog.Logger) error {
 			again = time.After(retryCheck)
 		}
 		select {
-		case <-state.LettersChanged(r.group):
+		case <-state.lettersChanged(r.group):
 		case <-again:
 		case <-ctx.Done():
 		}
@@ -73,14 +73,14 @@ func (r *Retrier) step(ctx context.Context, state State) error {
 	}
 	if l == nil { // any that have expired still count, so that an operator sees the loss
 		return b.change(ctx, func(all *Letters) {
-			all.Close(Selection{Seq: b.DueThrough})
+			all.close(Selection{Seq: b.DueThrough})
 			for _, id := range b.Due {
-				all.Close(Selection{Seq: id, Only: true})
+				all.close(Selection{Seq: id, Only: true})
 			}
 		})
 	}
 	if !b.reads(l) { // the commit of a later letter would close this one
-		return b.change(ctx, func(all *Letters) { all.Postpone(l.Id) })
+		return b.change(ctx, func(all *Letters) { all.postpone(l.Id) })
 	}
 	slot, err := b.slotOf(state, l)
 	if known, _ := r.told.Load(slot.Number); err != nil || known != slot.Claim {

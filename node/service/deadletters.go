@@ -107,11 +107,11 @@ func (s *Caller) listDeadLetters(
 }
 
 func (s *Caller) retryDeadLetters(ctx context.Context, q *api.DeadLettersRequest) (*api.DeadLettersResponse, error) {
-	return s.changeLetters(ctx, q, groups.Mailbox.RetryLetters)
+	return s.changeLetters(ctx, q, groups.Mailbox.Retry)
 }
 
 func (s *Caller) dropDeadLetters(ctx context.Context, q *api.DeadLettersRequest) (*api.DeadLettersResponse, error) {
-	return s.changeLetters(ctx, q, groups.Mailbox.DropLetters)
+	return s.changeLetters(ctx, q, groups.Mailbox.Drop)
 }
 
 func (s *Caller) changeLetters(
