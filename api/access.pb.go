@@ -143,7 +143,7 @@ type CreateTokenRequest struct {
 	// begin like it. The level {name} in its rights then stands for the name of each certificate.
 	Certificate bool `protobuf:"varint,4,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	// Give the rights to the callers whose JWT names this group of the OpenID Connect provider, instead of creating a
-	// secret. Only the administrator of ** may do that. The rights of a caller's groups add up.
+	// secret. Only the administrator of ** may do that. The rights of a caller's groups add up. Experimental.
 	Group         string `protobuf:"bytes,5,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -439,12 +439,12 @@ type Token struct {
 	Certificate bool                   `protobuf:"varint,5,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	// Identifies the token in the audit log. Unlike the name, it is never used again.
 	Id uint64 `protobuf:"varint,6,opt,name=id,proto3" json:"id,omitempty"`
-	// See CreateTokenRequest.
+	// See CreateTokenRequest. Experimental.
 	Group string `protobuf:"bytes,7,opt,name=group,proto3" json:"group,omitempty"`
 	// The provider's ID of the caller. Only GetCaller sets it, for a caller with a JWT. `name` then lists the tokens of
-	// all the caller's groups, as in a+b.
+	// all the caller's groups, as in a+b. Experimental.
 	Subject string `protobuf:"bytes,8,opt,name=subject,proto3" json:"subject,omitempty"`
-	// A readable name for `subject`, such as an email address.
+	// A readable name for `subject`, such as an email address. Experimental.
 	Person        string `protobuf:"bytes,9,opt,name=person,proto3" json:"person,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -83,11 +83,13 @@ type AdminClient interface {
 	// Delete deletes the topics that match a filter, with all their messages. They can't be restored. The caller must
 	// administer the filter.
 	Delete(ctx context.Context, in *DeleteRequest, opts ...grpc.CallOption) (*DeleteResponse, error)
-	// ListErasures says how far the erasures are that Delete has queued.
+	// ListErasures says how far the erasures are that Delete has queued. Experimental.
 	ListErasures(ctx context.Context, in *ListErasuresRequest, opts ...grpc.CallOption) (*ListErasuresResponse, error)
 	// BeginErasures makes the waiting erasures begin without regard to the setting erase_interval. It is for operators.
+	// Experimental.
 	BeginErasures(ctx context.Context, in *BeginErasuresRequest, opts ...grpc.CallOption) (*BeginErasuresResponse, error)
 	// RecordBackup tells the cluster where a backup is, so that ListErasures can name it. It is for operators.
+	// Experimental.
 	RecordBackup(ctx context.Context, in *RecordBackupRequest, opts ...grpc.CallOption) (*RecordBackupResponse, error)
 	// PreviewRemoval says whom it would harm to delete a group, a mirror, a hold or a pin, or to revoke a token.
 	// Experimental.
@@ -104,18 +106,20 @@ type AdminClient interface {
 	ListTokens(ctx context.Context, in *ListTokensRequest, opts ...grpc.CallOption) (*ListTokensResponse, error)
 	// SetQuota sets the limits that aren't 0, and removes those named in `remove`. The other limits stay. If the request
 	// names no limit at all, it removes the quota. A caller can only tighten a quota that a wider administrator has set.
+	// Experimental.
 	SetQuota(ctx context.Context, in *Quota, opts ...grpc.CallOption) (*SetQuotaResponse, error)
-	// ListQuotas returns the quotas that apply to the caller, and those that it can change.
+	// ListQuotas returns the quotas that apply to the caller, and those that it can change. Experimental.
 	ListQuotas(ctx context.Context, in *ListQuotasRequest, opts ...grpc.CallOption) (*ListQuotasResponse, error)
 	// ListUsage returns what the caller's team uses, as this node knows it. A token that operates the cluster gets all
 	// teams. Experimental.
 	ListUsage(ctx context.Context, in *ListUsageRequest, opts ...grpc.CallOption) (*ListUsageResponse, error)
 	// RevokeCertificates makes all nodes refuse the certificates with these keys, and ends their open calls. It is
-	// refused if a member or the caller uses one of them, unless `force` is set.
+	// refused if a member or the caller uses one of them, unless `force` is set. Experimental.
 	RevokeCertificates(ctx context.Context, in *RevokeCertificatesRequest, opts ...grpc.CallOption) (*RevokeCertificatesResponse, error)
-	// ReinstateCertificate undoes a revocation. The error is NOT_FOUND if the certificate isn't revoked.
+	// ReinstateCertificate undoes a revocation. The error is NOT_FOUND if the certificate isn't revoked. Experimental.
 	ReinstateCertificate(ctx context.Context, in *ReinstateCertificateRequest, opts ...grpc.CallOption) (*ReinstateCertificateResponse, error)
 	// ListCertificates returns the certificates of nodes, the revoked ones, and those that clients have connected with.
+	// Experimental.
 	ListCertificates(ctx context.Context, in *ListCertificatesRequest, opts ...grpc.CallOption) (*ListCertificatesResponse, error)
 	// Init creates a cluster from empty nodes that have found each other. It returns before they have elected a leader.
 	// The call is refused if a node has data, and UNAVAILABLE while the number of nodes is wrong. Neither has an effect.
@@ -141,9 +145,9 @@ type AdminClient interface {
 	// cluster will never use. Experimental.
 	CheckObjects(ctx context.Context, in *CheckObjectsRequest, opts ...grpc.CallOption) (*CheckObjectsResponse, error)
 	// ReadState streams the replicated state of the called node for a backup. Use ReadFile to download the data files
-	// that the state lists. A node serves one caller at a time.
+	// that the state lists. A node serves one caller at a time. Experimental.
 	ReadState(ctx context.Context, in *ReadStateRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadStateResponse], error)
-	// ReadFile streams a data file of the called node for a backup.
+	// ReadFile streams a data file of the called node for a backup. Experimental.
 	ReadFile(ctx context.Context, in *FetchFileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchFileResponse], error)
 	// GetOverview returns the status and the recent samples of each member. Experimental.
 	GetOverview(ctx context.Context, in *GetOverviewRequest, opts ...grpc.CallOption) (*Overview, error)
@@ -155,7 +159,7 @@ type AdminClient interface {
 	// the same as in ListSubscriptions. Experimental.
 	ListMQTTClients(ctx context.Context, in *ListMQTTClientsRequest, opts ...grpc.CallOption) (*ListMQTTClientsResponse, error)
 	// EndMQTTSessions deletes sessions, closes their connections, and publishes their wills. An administrator can end
-	// those of its token and its descendants. The administrator of ** can end all.
+	// those of its token and its descendants. The administrator of ** can end all. Experimental.
 	EndMQTTSessions(ctx context.Context, in *EndMQTTSessionsRequest, opts ...grpc.CallOption) (*EndMQTTSessionsResponse, error)
 	// BrowseTopics returns one level of the topic tree, or the result of a search. It counts only topics that the caller
 	// may subscribe to. Experimental.
@@ -576,11 +580,13 @@ type AdminServer interface {
 	// Delete deletes the topics that match a filter, with all their messages. They can't be restored. The caller must
 	// administer the filter.
 	Delete(context.Context, *DeleteRequest) (*DeleteResponse, error)
-	// ListErasures says how far the erasures are that Delete has queued.
+	// ListErasures says how far the erasures are that Delete has queued. Experimental.
 	ListErasures(context.Context, *ListErasuresRequest) (*ListErasuresResponse, error)
 	// BeginErasures makes the waiting erasures begin without regard to the setting erase_interval. It is for operators.
+	// Experimental.
 	BeginErasures(context.Context, *BeginErasuresRequest) (*BeginErasuresResponse, error)
 	// RecordBackup tells the cluster where a backup is, so that ListErasures can name it. It is for operators.
+	// Experimental.
 	RecordBackup(context.Context, *RecordBackupRequest) (*RecordBackupResponse, error)
 	// PreviewRemoval says whom it would harm to delete a group, a mirror, a hold or a pin, or to revoke a token.
 	// Experimental.
@@ -597,18 +603,20 @@ type AdminServer interface {
 	ListTokens(context.Context, *ListTokensRequest) (*ListTokensResponse, error)
 	// SetQuota sets the limits that aren't 0, and removes those named in `remove`. The other limits stay. If the request
 	// names no limit at all, it removes the quota. A caller can only tighten a quota that a wider administrator has set.
+	// Experimental.
 	SetQuota(context.Context, *Quota) (*SetQuotaResponse, error)
-	// ListQuotas returns the quotas that apply to the caller, and those that it can change.
+	// ListQuotas returns the quotas that apply to the caller, and those that it can change. Experimental.
 	ListQuotas(context.Context, *ListQuotasRequest) (*ListQuotasResponse, error)
 	// ListUsage returns what the caller's team uses, as this node knows it. A token that operates the cluster gets all
 	// teams. Experimental.
 	ListUsage(context.Context, *ListUsageRequest) (*ListUsageResponse, error)
 	// RevokeCertificates makes all nodes refuse the certificates with these keys, and ends their open calls. It is
-	// refused if a member or the caller uses one of them, unless `force` is set.
+	// refused if a member or the caller uses one of them, unless `force` is set. Experimental.
 	RevokeCertificates(context.Context, *RevokeCertificatesRequest) (*RevokeCertificatesResponse, error)
-	// ReinstateCertificate undoes a revocation. The error is NOT_FOUND if the certificate isn't revoked.
+	// ReinstateCertificate undoes a revocation. The error is NOT_FOUND if the certificate isn't revoked. Experimental.
 	ReinstateCertificate(context.Context, *ReinstateCertificateRequest) (*ReinstateCertificateResponse, error)
 	// ListCertificates returns the certificates of nodes, the revoked ones, and those that clients have connected with.
+	// Experimental.
 	ListCertificates(context.Context, *ListCertificatesRequest) (*ListCertificatesResponse, error)
 	// Init creates a cluster from empty nodes that have found each other. It returns before they have elected a leader.
 	// The call is refused if a node has data, and UNAVAILABLE while the number of nodes is wrong. Neither has an effect.
@@ -634,9 +642,9 @@ type AdminServer interface {
 	// cluster will never use. Experimental.
 	CheckObjects(context.Context, *CheckObjectsRequest) (*CheckObjectsResponse, error)
 	// ReadState streams the replicated state of the called node for a backup. Use ReadFile to download the data files
-	// that the state lists. A node serves one caller at a time.
+	// that the state lists. A node serves one caller at a time. Experimental.
 	ReadState(*ReadStateRequest, grpc.ServerStreamingServer[ReadStateResponse]) error
-	// ReadFile streams a data file of the called node for a backup.
+	// ReadFile streams a data file of the called node for a backup. Experimental.
 	ReadFile(*FetchFileRequest, grpc.ServerStreamingServer[FetchFileResponse]) error
 	// GetOverview returns the status and the recent samples of each member. Experimental.
 	GetOverview(context.Context, *GetOverviewRequest) (*Overview, error)
@@ -648,7 +656,7 @@ type AdminServer interface {
 	// the same as in ListSubscriptions. Experimental.
 	ListMQTTClients(context.Context, *ListMQTTClientsRequest) (*ListMQTTClientsResponse, error)
 	// EndMQTTSessions deletes sessions, closes their connections, and publishes their wills. An administrator can end
-	// those of its token and its descendants. The administrator of ** can end all.
+	// those of its token and its descendants. The administrator of ** can end all. Experimental.
 	EndMQTTSessions(context.Context, *EndMQTTSessionsRequest) (*EndMQTTSessionsResponse, error)
 	// BrowseTopics returns one level of the topic tree, or the result of a search. It counts only topics that the caller
 	// may subscribe to. Experimental.

@@ -27,7 +27,7 @@ type PreviewDeletionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// See DeleteRequest.filter.
 	Filter string `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// Also find out whom it would harm.
+	// Also find out whom it would harm. Experimental.
 	Harms bool `protobuf:"varint,2,opt,name=harms,proto3" json:"harms,omitempty"`
 	// See DeleteRequest.erase.
 	Erase         bool `protobuf:"varint,3,opt,name=erase,proto3" json:"erase,omitempty"`
@@ -96,7 +96,8 @@ type PreviewDeletionResponse struct {
 	Bytes *Amount `protobuf:"bytes,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// The names of the first five topics, in the order of the tree.
 	Examples []string `protobuf:"bytes,5,rep,name=examples,proto3" json:"examples,omitempty"`
-	Harms    []*Harm  `protobuf:"bytes,6,rep,name=harms,proto3" json:"harms,omitempty"`
+	// Experimental.
+	Harms []*Harm `protobuf:"bytes,6,rep,name=harms,proto3" json:"harms,omitempty"`
 	// See DeleteResponse.
 	Warning       *string `protobuf:"bytes,7,opt,name=warning,proto3,oneof" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields

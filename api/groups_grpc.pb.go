@@ -93,12 +93,13 @@ type GroupsClient interface {
 	DeleteGroup(ctx context.Context, in *DeleteGroupRequest, opts ...grpc.CallOption) (*DeleteGroupResponse, error)
 	// TrimSnapshots deletes old messages of the topic _services/GROUP/_chunksSHELF, where a stateful service keeps its
 	// snapshots. The token must be allowed to publish and to subscribe to the group's name. Only the leader answers.
+	// Experimental.
 	TrimSnapshots(ctx context.Context, in *TrimSnapshotsRequest, opts ...grpc.CallOption) (*TrimSnapshotsResponse, error)
-	// SetHold creates or changes a hold, and returns it as it is stored.
+	// SetHold creates or changes a hold, and returns it as it is stored. Experimental.
 	SetHold(ctx context.Context, in *Hold, opts ...grpc.CallOption) (*Hold, error)
-	// ListHolds lists the holds of services and mirrors that the caller may see, sorted by name.
+	// ListHolds lists the holds of services and mirrors that the caller may see, sorted by name. Experimental.
 	ListHolds(ctx context.Context, in *ListHoldsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[Hold], error)
-	// DeleteHold deletes holds. Deletions then neither wait for their holders nor name them.
+	// DeleteHold deletes holds. Deletions then neither wait for their holders nor name them. Experimental.
 	DeleteHold(ctx context.Context, in *DeleteHoldRequest, opts ...grpc.CallOption) (*DeleteHoldResponse, error)
 }
 
@@ -360,12 +361,13 @@ type GroupsServer interface {
 	DeleteGroup(context.Context, *DeleteGroupRequest) (*DeleteGroupResponse, error)
 	// TrimSnapshots deletes old messages of the topic _services/GROUP/_chunksSHELF, where a stateful service keeps its
 	// snapshots. The token must be allowed to publish and to subscribe to the group's name. Only the leader answers.
+	// Experimental.
 	TrimSnapshots(context.Context, *TrimSnapshotsRequest) (*TrimSnapshotsResponse, error)
-	// SetHold creates or changes a hold, and returns it as it is stored.
+	// SetHold creates or changes a hold, and returns it as it is stored. Experimental.
 	SetHold(context.Context, *Hold) (*Hold, error)
-	// ListHolds lists the holds of services and mirrors that the caller may see, sorted by name.
+	// ListHolds lists the holds of services and mirrors that the caller may see, sorted by name. Experimental.
 	ListHolds(*ListHoldsRequest, grpc.ServerStreamingServer[Hold]) error
-	// DeleteHold deletes holds. Deletions then neither wait for their holders nor name them.
+	// DeleteHold deletes holds. Deletions then neither wait for their holders nor name them. Experimental.
 	DeleteHold(context.Context, *DeleteHoldRequest) (*DeleteHoldResponse, error)
 	mustEmbedUnimplementedGroupsServer()
 }

@@ -77,9 +77,9 @@ type ChangeMemberRequest_Change int32
 
 const (
 	ChangeMemberRequest_UNSPECIFIED ChangeMemberRequest_Change = 0
-	// The node may join, as a voter.
+	// The node may join, as a voter. Experimental.
 	ChangeMemberRequest_ADD ChangeMemberRequest_Change = 1
-	// The node may join as a read replica.
+	// The node may join as a read replica. Experimental.
 	ChangeMemberRequest_ADD_NON_VOTER ChangeMemberRequest_Change = 2
 	ChangeMemberRequest_REMOVE        ChangeMemberRequest_Change = 3
 	ChangeMemberRequest_PROMOTE       ChangeMemberRequest_Change = 4

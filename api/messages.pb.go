@@ -517,17 +517,19 @@ type ReadRequest struct {
 	// End with the reason EXPIRED, even with allow_gaps, if a deletion may have removed messages before they were
 	// delivered. See SubscribeRequest.stop_at_deleted.
 	StopAtDeleted bool `protobuf:"varint,22,opt,name=stop_at_deleted,json=stopAtDeleted,proto3" json:"stop_at_deleted,omitempty"`
-	// See SubscribeRequest.where. A position of such a read needs the same condition.
+	// See SubscribeRequest.where. A position of such a read needs the same condition. Experimental.
 	Where string `protobuf:"bytes,40,opt,name=where,proto3" json:"where,omitempty"`
 	// See SubscribeRequest.until. A gap near this end can name a filter instead of a topic; see Expired.forgotten.
 	Until *Moment `protobuf:"bytes,45,opt,name=until,proto3" json:"until,omitempty"`
 	// See SubscribeRequest.since, and Delivery.appeared. When you resume, pass Opened.since_seq and Opened.until_seq.
+	// Experimental.
 	Since *Moment `protobuf:"bytes,46,opt,name=since,proto3" json:"since,omitempty"`
 	// Deliver the same messages newest first. The default for `until` is then the end of the stream. The start can't be
 	// from_latest or a position.
 	//
 	// The responses have no position. Every matching message after their scanned_seq was delivered. The read is complete
 	// when scanned_seq reaches Opened.after_seq. To resume, set `until` to scanned_seq, and pass cluster_id and epoch.
+	// Experimental.
 	Backward      bool `protobuf:"varint,47,opt,name=backward,proto3" json:"backward,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -969,7 +971,7 @@ type Delivery struct {
 	Stale bool `protobuf:"varint,8,opt,name=stale,proto3" json:"stale,omitempty"`
 	// Only in the responses of Read: where to resume once you have handled this message.
 	Position string `protobuf:"bytes,9,opt,name=position,proto3" json:"position,omitempty"`
-	// Only if the request has `since`: the topic's first message came after that moment.
+	// Only if the request has `since`: the topic's first message came after that moment. Experimental.
 	Appeared      bool `protobuf:"varint,45,opt,name=appeared,proto3" json:"appeared,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

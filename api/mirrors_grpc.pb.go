@@ -37,7 +37,7 @@ const (
 // calls. If an answer is lost, all are safe to repeat, except DeleteMirror.
 //
 // A mirror's name has the form of a topic. To use a mirror, the caller must be allowed to publish to that name, and to
-// the topics of the copies. To see a mirror, it is enough to be allowed to subscribe to the name.
+// the topics of the copies. To see a mirror, it is enough to be allowed to subscribe to the name. Experimental.
 type MirrorsClient interface {
 	// OpenMirror makes an instance the only one that can commit. It creates the mirror if necessary. The position that it
 	// returns is final: the cluster refuses whatever earlier instances still have in flight.
@@ -152,7 +152,7 @@ func (c *mirrorsClient) DeleteMirror(ctx context.Context, in *DeleteMirrorReques
 // calls. If an answer is lost, all are safe to repeat, except DeleteMirror.
 //
 // A mirror's name has the form of a topic. To use a mirror, the caller must be allowed to publish to that name, and to
-// the topics of the copies. To see a mirror, it is enough to be allowed to subscribe to the name.
+// the topics of the copies. To see a mirror, it is enough to be allowed to subscribe to the name. Experimental.
 type MirrorsServer interface {
 	// OpenMirror makes an instance the only one that can commit. It creates the mirror if necessary. The position that it
 	// returns is final: the cluster refuses whatever earlier instances still have in flight.

@@ -295,6 +295,7 @@ type PreviewRetentionResponse struct {
 	Messages  *Amount `protobuf:"bytes,2,opt,name=messages,proto3" json:"messages,omitempty"`
 	// Encoded records, including headers.
 	Bytes *Amount `protobuf:"bytes,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// Experimental.
 	Harms []*Harm `protobuf:"bytes,4,rep,name=harms,proto3" json:"harms,omitempty"`
 	// See SetRetentionResponse.
 	Warning       *string `protobuf:"bytes,5,opt,name=warning,proto3,oneof" json:"warning,omitempty"`

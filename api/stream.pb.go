@@ -256,8 +256,9 @@ type PublishRequest struct {
 	// One encoded batch.
 	Batch []byte `protobuf:"bytes,2,opt,name=batch,proto3" json:"batch,omitempty"`
 	// A node that forwards a batch identifies the publisher's token here, so that the leader can check that it is still
-	// valid. Nodes ignore these fields in the requests of clients.
-	TokenId       uint64 `protobuf:"varint,3,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
+	// valid. Nodes ignore these fields in the requests of clients. Experimental.
+	TokenId uint64 `protobuf:"varint,3,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
+	// Experimental.
 	TokenHash     []byte `protobuf:"bytes,4,opt,name=token_hash,json=tokenHash,proto3" json:"token_hash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -596,7 +597,7 @@ type SubscribeRequest struct {
 	HistorySeq uint64 `protobuf:"varint,23,opt,name=history_seq,json=historySeq,proto3" json:"history_seq,omitempty"`
 	// Deliver only the messages for which this condition is true. It is an expression in CEL of up to 4,096 bytes; see
 	// docs/reference/search.md. It can't be combined with from_last, and Explain refuses it. If it takes too much work
-	// for a message, the call ends before that message with INVALID_ARGUMENT and the reason TOO_COSTLY.
+	// for a message, the call ends before that message with INVALID_ARGUMENT and the reason TOO_COSTLY. Experimental.
 	Where string `protobuf:"bytes,40,opt,name=where,proto3" json:"where,omitempty"`
 	// End exactly at this moment. Unlike until_tip and until_seq, deletions never move this end. Opened.until_seq has its
 	// seq: pass that when you resume. The node waits for a seq that is beyond the end of the stream.
@@ -607,12 +608,12 @@ type SubscribeRequest struct {
 	// The call fails with OUT_OF_RANGE and the reason EXPIRED if a time is before the oldest message of the stream. The
 	// same happens without a start or with from_last, if all matching messages up to the moment are deleted.
 	Until *Moment `protobuf:"bytes,45,opt,name=until,proto3" json:"until,omitempty"`
-	// With from_latest and until: leave out the topics that have no message between the two moments.
+	// With from_latest and until: leave out the topics that have no message between the two moments. Experimental.
 	Since *Moment `protobuf:"bytes,46,opt,name=since,proto3" json:"since,omitempty"`
-	// The name of the caller's hold. If the caller has a new token, the hold moves to it.
+	// The name of the caller's hold. If the caller has a new token, the hold moves to it. Experimental.
 	Hold string `protobuf:"bytes,60,opt,name=hold,proto3" json:"hold,omitempty"`
 	// With the hold of a service: read as if no deletion after this seq had removed anything. If such a deletion doesn't
-	// keep its messages for the hold, they are a gap.
+	// keep its messages for the hold, they are a gap. Experimental.
 	HeldAfterSeq  uint64 `protobuf:"varint,61,opt,name=held_after_seq,json=heldAfterSeq,proto3" json:"held_after_seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1393,7 +1394,7 @@ type SubscribeResponse struct {
 	// If not empty, a quota holds the next messages back. The text names the quota.
 	Throttled string `protobuf:"bytes,15,opt,name=throttled,proto3" json:"throttled,omitempty"`
 	// The messages that match the filters, but not SubscribeRequest.where: only the seq, topic ID and prev of each. With
-	// them, the client can check that nothing is missing. docs/reference/formats.md has the encoding.
+	// them, the client can check that nothing is missing. docs/reference/formats.md has the encoding. Experimental.
 	Skipped       []byte `protobuf:"bytes,40,opt,name=skipped,proto3" json:"skipped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1814,7 +1815,7 @@ type Opened struct {
 	// Set if the request has report_handled.
 	SubscriptionId *string              `protobuf:"bytes,9,opt,name=subscription_id,json=subscriptionId,proto3,oneof" json:"subscription_id,omitempty"`
 	ReportEvery    *durationpb.Duration `protobuf:"bytes,10,opt,name=report_every,json=reportEvery,proto3,oneof" json:"report_every,omitempty"`
-	// The seq of SubscribeRequest.since, if that is set.
+	// The seq of SubscribeRequest.since, if that is set. Experimental.
 	SinceSeq *uint64 `protobuf:"varint,45,opt,name=since_seq,json=sinceSeq,proto3,oneof" json:"since_seq,omitempty"`
 	// The jumps of the stream, oldest first. A client needs them only to count the messages between two seqs.
 	Jumps []*Jump `protobuf:"bytes,40,rep,name=jumps,proto3" json:"jumps,omitempty"`

@@ -40,7 +40,7 @@ func (m Moment) dependsOnEnd() bool {
 	return m.at != nil && !isSeq
 }
 
-// BackwardOptions say what Backward delivers.
+// BackwardOptions say what Backward delivers. Experimental.
 type BackwardOptions struct {
 	// Filters is one or more of a/b, a/b/**, a/*/c, **.
 	Filters []string
@@ -70,7 +70,7 @@ type BackwardOptions struct {
 //
 // An error is yielded, and then the loop ends. The errors are ErrInvalid, ErrOutOfRange, ErrExpired, ErrOtherCluster,
 // ErrDenied, *ViolationError, ErrClosed, the context's error, or ErrUnavailable. Backward waits for a first node as
-// long as Options.ConnectTimeout says, and 30 s for each later one.
+// long as Options.ConnectTimeout says, and 30 s for each later one. Experimental.
 func (c *Client) Backward(ctx context.Context, o BackwardOptions) iter.Seq2[Delivery, error] {
 	return func(yield func(Delivery, error) bool) {
 		q := &api.ReadRequest{
@@ -107,7 +107,7 @@ func setBackwardStart(q *api.ReadRequest, from Start) error {
 	return nil
 }
 
-// DiffOptions say what Diff compares.
+// DiffOptions say what Diff compares. Experimental.
 type DiffOptions struct {
 	// Filters is one or more of a/b, a/b/**, a/*/c, **.
 	Filters []string
@@ -126,6 +126,7 @@ type DiffOptions struct {
 }
 
 // Change is a topic that has a message between two moments. The Delivery is its last message as of the later one.
+// Experimental.
 type Change struct {
 	Delivery
 	// Appeared is true if the topic had no message at the earlier moment. A topic that the cluster had forgotten counts as
@@ -134,7 +135,7 @@ type Change struct {
 }
 
 // Diff ranges over the topics that appeared or changed between two moments, in the order of their last messages. A
-// message counts as a change even if it repeats the payload. For failover and errors, see Backward.
+// message counts as a change even if it repeats the payload. For failover and errors, see Backward. Experimental.
 func (c *Client) Diff(ctx context.Context, o DiffOptions) iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
 		if o.Since.IsZero() {

@@ -10,7 +10,7 @@ import (
 	"chorale/internal/topic"
 )
 
-// HoldKind says who has a hold.
+// HoldKind says who has a hold. Experimental.
 type HoldKind string
 
 // The kinds of holds.
@@ -21,7 +21,7 @@ const (
 )
 
 // Hold makes deletions wait for a reader that has copies of the messages. Services and mirrors keep their holds
-// themselves. See docs/explanation/removal.md.
+// themselves. See docs/explanation/removal.md. Experimental.
 type Hold struct {
 	Name    string // has the form of a topic
 	Kind    HoldKind
@@ -76,6 +76,7 @@ func (h Hold) check() (api.Hold_Kind, error) {
 
 // Hold creates or changes a hold, and returns it as the cluster has it. The token must be allowed to subscribe to the
 // filters, and for a service also to publish to the name. The hold of a mirror belongs to the token's team.
+// Experimental.
 func (c *Client) Hold(ctx context.Context, h Hold) (Hold, error) {
 	kind, err := h.check()
 	if err != nil {
@@ -96,6 +97,7 @@ func (c *Client) Hold(ctx context.Context, h Hold) (Hold, error) {
 }
 
 // Holds ranges over the holds of mirrors and services that the token may see. It stops after yielding an error.
+// Experimental.
 func (c *Client) Holds(ctx context.Context) iter.Seq2[Hold, error] {
 	return func(yield func(Hold, error) bool) {
 		for h, err := range api.Responses(ctx, c.groups().ListHolds, &api.ListHoldsRequest{}) {
@@ -112,7 +114,7 @@ func (c *Client) Holds(ctx context.Context) iter.Seq2[Hold, error] {
 
 // DeleteHold deletes the holds with h.Name, and with h.Kind unless that is empty. Deletions then neither wait for their
 // holders nor name them. It reports whether there was one that the token may delete. Only operators can delete
-// another team's hold.
+// another team's hold. Experimental.
 func (c *Client) DeleteHold(ctx context.Context, h Hold) (deleted bool, err error) {
 	kind, err := h.check()
 	if err != nil {

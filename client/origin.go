@@ -11,7 +11,7 @@ import (
 // HeaderOrigin is the key of the header that a mirror adds to each copy. See Delivery.Origin.
 const HeaderOrigin = "chorale-origin"
 
-// Origin says where a copied message was first published.
+// Origin says where a copied message was first published. Experimental.
 type Origin struct {
 	// Clusters has the first 16 digits of the ID of each cluster that the message was copied from. It begins with the
 	// one in which the message was published.
@@ -22,7 +22,7 @@ type Origin struct {
 }
 
 // Origin returns where the message comes from, if a mirror has stored it. The header has a checksum of the topic and
-// the payload. So a program's own message doesn't count as a copy, even if it has the headers of one.
+// the payload. So a program's own message doesn't count as a copy, even if it has the headers of one. Experimental.
 func (d Delivery) Origin() (_ Origin, ok bool) {
 	value, _ := message.FindOrigin(d.Headers, d.Topic, d.Payload)
 	fields := strings.Split(string(value), " ")

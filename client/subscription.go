@@ -84,7 +84,7 @@ type SubscribeOptions struct {
 	// out no message untested, and it reports all gaps in the topics of its filters. Resume needs the same text.
 	//
 	// An invalid condition gives ErrWhere, and so does a start with Last. If the condition takes too much work for a
-	// message, the subscription ends before that message with ErrInvalid.
+	// message, the subscription ends before that message with ErrInvalid. Experimental.
 	Where string
 	// AddFilters are more filters, which the position of Resume may lack. They begin at that position, like the others:
 	// their earlier messages aren't delivered. You can pass the same filters at every start. With any other Start, they
@@ -161,8 +161,9 @@ type SubscribeOptions struct {
 	//
 	// With the hold of a service, the subscription reads as if no deletion after the seq HeldAfter had removed anything.
 	// It still gets their events. If such a deletion doesn't keep its messages for the hold, they are a gap.
+	// Experimental.
 	Hold      string
-	HeldAfter uint64
+	HeldAfter uint64 // (experimental)
 
 	slot *api.Slot // set by Claim.Subscribe
 }

@@ -11,8 +11,6 @@ import (
 // This file names the types of the fields of Config. So a program needs no package that may change in any version.
 
 // Tuning is the part of Config with the sizes and rates of a node's storage.
-//
-// Experimental: any version can change it.
 type Tuning = replica.Tuning
 
 // TLSMode says which connections use TLS. Two nodes can work together if their modes are the same, or neighbours in the

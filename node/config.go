@@ -71,26 +71,26 @@ type Config struct {
 	// Insecure lets the node accept plain text on addresses other than loopback.
 	Insecure bool
 
-	// Experimental. If Tuning.TipBytes is 0, the node chooses it: 256 MiB, or less if it has less than 1 GiB of memory.
+	// If Tuning.TipBytes is 0, the node chooses it: 256 MiB, or less if it has less than 1 GiB of memory.
 	replica.Tuning
 	// ObjectStore, if not nil, receives old data files. All nodes must use the same store. See OpenObjectStore.
 	ObjectStore objects.Store
 	// StoreBytes is the target size of a store (a compacted file). Compaction writes about one store per
-	// StoreBytes of input. Experimental.
+	// StoreBytes of input.
 	StoreBytes int64
 	// RunBytes limits the size of a sorted run. FanOut is how many segments or runs are merged at a time.
-	RunBytes int64 // (experimental)
-	FanOut   int   // (experimental)
+	RunBytes int64
+	FanOut   int
 	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
-	// being published. 0 means the number of processors minus one. Experimental.
+	// being published. 0 means the number of processors minus one.
 	MaxRecoveries int
 	// ConnectionBytes limits the memory that the connections of clients and strangers hold together. 0 means a third of
-	// the heap that the node plans with. Experimental.
+	// the heap that the node plans with.
 	ConnectionBytes int64
 	// LimitHeap sets the memory limit of the Go runtime in a container, unless GOMEMLIMIT is set. Use it if the process
-	// runs nothing but this node. Experimental.
+	// runs nothing but this node.
 	LimitHeap bool
-	// FairShare slows down a busy team while other teams publish. Experimental.
+	// FairShare slows down a busy team while other teams publish.
 	FairShare bool
 
 	// AllowAnonymous gives clients without credentials the rights of an operator, even if the node requires TLS.
@@ -100,9 +100,9 @@ type Config struct {
 	// SessionLifetime is how long a browser stays signed in, if it signs in at this node.
 	SessionLifetime time.Duration
 
-	// ElectionTimeout is how long a follower waits for a silent leader before it starts an election. Experimental.
+	// ElectionTimeout is how long a follower waits for a silent leader before it starts an election.
 	ElectionTimeout time.Duration
-	// ShutdownTimeout limits how long the node waits for clients, disks and other nodes when it stops. Experimental.
+	// ShutdownTimeout limits how long the node waits for clients, disks and other nodes when it stops.
 	ShutdownTimeout time.Duration
 
 	// OTLPEndpoint is the base URL of an OTLP receiver for traces. Tracing is off unless this field or
@@ -113,11 +113,11 @@ type Config struct {
 
 	LogLevel string // trace, debug, info, warn, error
 	// A signal on Reload makes the node read its TLS files, and call Reread to get a new log level. Other
-	// settings need a restart. Experimental.
+	// settings need a restart.
 	Reload  <-chan os.Signal
-	Reread  func() (logLevel string, err error) // (experimental)
+	Reread  func() (logLevel string, err error)
 	LogJSON bool
-	Pprof   bool   // serve /debug/pprof (experimental)
+	Pprof   bool   // serve /debug/pprof
 	Version string // of the program
 	// LogOutput must not block, because that would block the node. Nil means standard error.
 	LogOutput io.Writer

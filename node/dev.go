@@ -26,7 +26,7 @@ type Dev struct {
 	Nodes    int    // 1 to 9
 	Dir      string // contains one data directory per node
 	Port     int    // API port of the first node; node i uses Port+10i to Port+10i+4
-	TipBytes int64  // tip size of each node; 0 means 16 MiB (experimental)
+	TipBytes int64  // tip size of each node; 0 means 16 MiB
 	LogLevel string
 	LogJSON  bool
 	Version  string

@@ -1,5 +1,7 @@
 // Package node is the server process of Chorale. It opens the data directory, bootstraps or joins a
 // cluster, and runs a replica behind the API.
+//
+// Experimental: any minor version can change this package.
 package node
 
 import (

@@ -4,6 +4,8 @@
 //	warning, err := admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: "app/debug/**", MaxAge: time.Hour})
 //
 // The errors are those of package client. For the reports that diagnose a cluster, see client.Client.Conn.
+//
+// Experimental: any minor version can change this package.
 package admin
 
 import (

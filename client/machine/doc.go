@@ -1,5 +1,7 @@
 // Package machine runs a service that builds its state from a part of the stream.
 //
+// Experimental: any minor version can change this package. It still loads the snapshots of earlier ones.
+//
 // The program supplies a [State] with the methods Apply, Save and Load. Start the same program on several machines.
 // Each instance loads the newest snapshot, and applies the messages after it. One instance is active: it publishes the
 // outputs, exactly once, and stores snapshots in the cluster. The others are standbys with the same state.

@@ -4,6 +4,8 @@
 //	err = m.Run(ctx)
 //
 // Most errors are those of package client. docs/how-to/mirrors.md is the guide.
+//
+// Experimental: any minor version can change this package.
 package mirror
 
 import (

@@ -87,7 +87,9 @@ func newCertCmd() *cobra.Command {
 			Example: "  chorale certs client billing --ttl 90d", RunE: client.client,
 		}),
 		newGossipKeyCmd())
-	cmd.AddCommand(newRevokeCmds()...)
+	for _, sub := range newRevokeCmds() {
+		cmd.AddCommand(cli.Experimental(sub))
+	}
 	return cmd
 }
 

@@ -57,6 +57,7 @@ func newGetCmd() *cobra.Command {
 	cmd.Flags().BoolVar(&g.allowGaps, "allow-gaps", false, "with --at, succeed even if some messages have expired")
 	addStopFlag(cmd, &g.stopAtDeleted)
 	cmd.Flags().StringVar(&g.where, "where", "", "print only the last messages for which this `condition` is true")
+	cli.ExperimentalFlags(cmd, "where")
 	g.AddStaleFlag(cmd)
 	cmd.MarkFlagsMutuallyExclusive("json", "output")
 	cmd.ValidArgsFunction = cli.CompleteTopics(&g.Connection)

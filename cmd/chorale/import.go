@@ -78,6 +78,7 @@ func newImportCmd() *cobra.Command {
 	f.StringVar(&p.name, "name", "", "count as another import than those with a different `name`")
 	f.BoolVar(&p.sample, "sample", false, "read a sample stream, and generate its payloads")
 	f.Var(&p.cap, "cap", "with --sample, pad payloads up to this size")
+	cli.ExperimentalFlags(cmd, "sample", "cap")
 	f.BoolVar(&p.skipBad, "skip-bad", false, "leave out malformed lines, and count them")
 	f.BoolVar(&p.json, "json", false, "print what was stored as a JSON object")
 	f.Var(cli.PositiveDuration(&p.timeout), "timeout", "give up if no message is acknowledged for this long")

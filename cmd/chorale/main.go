@@ -80,9 +80,10 @@ const rootLong = `Chorale is a replicated publish/subscribe log. A cluster keeps
 order. Topics form a tree, like a file system. Subscribers choose topics or subtrees and
 get exactly their messages, in order, from any point in the past, from any node.
 
-Filters:  a/b  one topic    a/b/**  a subtree    a/*/c  any one level    **  everything
+Filters:  a/b  one topic    a/b/**  a subtree    a/*/c  any one level    **  everything`
 
-The verbs are the same after each noun: list (ls), show (describe), create (add), set, and
+// rootRules follow the list of commands.
+const rootRules = `The verbs are the same after each noun: list (ls), show (describe), create (add), set, and
 delete (rm). A noun alone lists. Habits from other tools work too, such as ls, tail -f and --topic.
 
 You can also set flags with an environment variable (CHORALE_LOG_LEVEL=warn) or a line in
@@ -92,12 +93,17 @@ file. For several clusters, see "chorale contexts".
 A command that destroys something shows what it would do, and asks for confirmation. Use --dry-run
 to see only that, and --yes in scripts. --yes works only on the command line.
 
+An experimental command is as well tested as the rest, but a later version can change it.
+
 With --json or -o json, sizes are in bytes, durations in seconds, and times RFC 3339 in UTC.
 
 Exit codes: 0 success, 1 failure, 2 wrong usage. A mirror exits with 3 if a restart wouldn't help.
 
 To begin, run "chorale dev". The guides are listed in docs/README.md, which is in the archive
 and in the source. The packages install it in /usr/share/doc/chorale.`
+
+// diagnosisTitle names the commands that the reference doesn't describe.
+const diagnosisTitle = "Diagnosis:"
 
 func newRootCmd() *cobra.Command {
 	root := &cobra.Command{
@@ -107,36 +113,40 @@ func newRootCmd() *cobra.Command {
 	root.SetVersionTemplate("chorale {{.Version}}\n")
 	root.PersistentFlags().String("config", "", "read settings from this `file`")
 	for _, group := range []struct {
-		title    string
-		commands []*cobra.Command
+		title        string
+		experimental bool
+		commands     []*cobra.Command
 	}{
-		{"Messages:", []*cobra.Command{
-			newPublishCmd(), newSubscribeCmd(), newGetCmd(), newDiffCmd(), newTopicsCmd(), newGroupsCmd(), newExportCmd(),
-			newImportCmd(),
+		{"Start here:", false, []*cobra.Command{
+			newDevCmd(), newPublishCmd(), newSubscribeCmd(), newGetCmd(), newTopicsCmd(), newGroupsCmd(), newStatusCmd(),
 		}},
-		{"Nodes:", []*cobra.Command{
-			newServeCmd(), newInitCmd(), newDevCmd(), newStatusCmd(), newMembersCmd(), newDrainCmd(), newSettingsCmd(),
-			newMQTTCmd(),
+		{"Run a cluster:", false, []*cobra.Command{
+			newServeCmd(), newInitCmd(), newMembersCmd(), newDrainCmd(), newSettingsCmd(), newCertCmd(), newTokenCmd(),
 		}},
-		{"Keeping and removing data:", []*cobra.Command{
-			newRetentionCmd(), newDeleteCmd(), newErasuresCmd(), newHoldsCmd(), newMirrorCmd(), newBackupCmd(),
-			newRestoreCmd(),
+		{"Keep, move and remove data:", false, []*cobra.Command{
+			newRetentionCmd(), newDeleteCmd(), newBackupCmd(), newRestoreCmd(), newExportCmd(), newImportCmd(),
 		}},
-		{"Security:", []*cobra.Command{newCertCmd(), newTokenCmd(), newQuotaCmd(), newLoginCmd(), newLogoutCmd()}},
-		{"Repair:", []*cobra.Command{newVerifyCmd(), newObjectsCmd(), newResetCmd(), newRecoverQuorumCmd()}},
-		{"Diagnosis:", []*cobra.Command{
-			cli.Experimental(newExplainCmd()), cli.Experimental(newInspectCmd()), cli.Experimental(newSplitCmd()),
-			cli.Experimental(bench.NewCommand()),
+		{"Your shell:", false, []*cobra.Command{newContextCmd(), newCompletionCmd(), newVersionCmd()}},
+		{"More features:", true, []*cobra.Command{
+			newDiffCmd(), newErasuresCmd(), newHoldsCmd(), newMirrorCmd(), newMQTTCmd(), newQuotaCmd(), newLoginCmd(),
+			newLogoutCmd(),
 		}},
+		{"Repair:", true, []*cobra.Command{newVerifyCmd(), newObjectsCmd(), newResetCmd(), newRecoverQuorumCmd()}},
+		{diagnosisTitle, true, []*cobra.Command{newExplainCmd(), newInspectCmd(), newSplitCmd(), bench.NewCommand()}},
 	} {
 		root.AddGroup(&cobra.Group{ID: group.title, Title: group.title})
 		for _, cmd := range group.commands {
 			cmd.GroupID = group.title
+			if group.experimental {
+				cli.Experimental(cmd)
+			}
 			root.AddCommand(cmd)
 		}
 	}
-	root.AddCommand(newChartCmd(), newCompletionCmd(), newContextCmd(), newManCmd(), newVersionCmd())
+	root.SetHelpCommandGroupID("Your shell:")
+	root.AddCommand(newChartCmd(), newManCmd())
 	cli.Prepare(root)
+	root.SetUsageTemplate(root.UsageTemplate() + "{{if not .HasParent}}\n" + rootRules + "\n{{end}}")
 	return root
 }
 

@@ -77,8 +77,7 @@ func newQuotaCmd() *cobra.Command {
 		c.Flags().BoolVar(&q.isDefault, "default", false, "change the quota that new teams get, instead of an existing one")
 	}
 	usage := &cobra.Command{Use: "usage", Short: "Show what each team uses", Long: usageLong, Args: cobra.NoArgs}
-	cmd.AddCommand(q.command(list, q.list), cli.Experimental(q.command(usage, q.usage)), q.command(set, q.set),
-		q.command(unset, q.clear))
+	cmd.AddCommand(q.command(list, q.list), q.command(usage, q.usage), q.command(set, q.set), q.command(unset, q.clear))
 	return cmd
 }
 

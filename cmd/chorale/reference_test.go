@@ -48,7 +48,7 @@ func referencePage(root *cobra.Command) string {
 		}
 	}
 	status, _, _ := root.Find([]string{"status"})
-	page.WriteString("\n## All commands\n" + fenced(root.Long, root.PersistentFlags().FlagUsages()))
+	page.WriteString("\n## All commands\n" + fenced(root.Long, rootRules, root.PersistentFlags().FlagUsages()))
 	page.WriteString("\nThe sections below leave out three things. Each command with a result has `--json`. " +
 		"Each one that asks for confirmation has `-y, --yes`. Each one that talks to a cluster has these flags:\n" +
 		fenced(cli.FlagHelp(status, cli.ConnectionFlags)))
@@ -64,9 +64,12 @@ func describeCommand(page *strings.Builder, cmd *cobra.Command, heading string) 
 		return
 	}
 	fmt.Fprintf(page, "\n%s %s\n", heading, cmd.CommandPath())
-	if cli.IsExperimental(cmd) {
+	if cmd.GroupID == diagnosisTitle {
 		fmt.Fprintf(page, "\n%s. See `%s --help`.\n", cmd.Short, cmd.CommandPath())
 		return
+	}
+	if cli.IsExperimental(cmd) {
+		page.WriteString("\nThis command is experimental.\n")
 	}
 	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
 		f.Hidden = f.Hidden || f.Name == "yes" || f.Name == "json"
@@ -80,7 +83,7 @@ func describeCommand(page *strings.Builder, cmd *cobra.Command, heading string) 
 		examples = "Examples:\n" + cmd.Example
 	}
 	page.WriteString(fenced(usage, cmp.Or(cmd.Long, cmd.Short+"."), examples,
-		cli.FlagHelp(cmd, cli.OwnFlags, cli.TuningFlags)))
+		cli.FlagHelp(cmd, cli.OwnFlags, cli.OtherFlags, cli.TuningFlags)))
 	for _, sub := range cmd.Commands() {
 		describeCommand(page, sub, "###")
 	}

@@ -129,6 +129,8 @@ func newServeCmd() *cobra.Command {
 	f.BoolVar(&c.Pprof, "pprof", false, "serve /debug/pprof on the HTTP address")
 	addNodeFlags(cmd, &c.TipBytes, &c.LogLevel, &c.LogJSON)
 	f.Lookup("tip-size").Usage += "; 0 follows the memory limit"
+	cli.ExperimentalFlags(cmd, "oidc-audiences", "oidc-ca", "oidc-client-id", "oidc-groups-claim", "oidc-issuer",
+		"oidc-scopes", "oidc-secret-file", "otlp-endpoint", "session-lifetime")
 	cli.Tuning(cmd, "compact", "compact-fan-out", "compact-rate", "connection-memory", "disk-reserve",
 		"election-timeout", "fair-share", "fetch-rate", "producer-expiry", "max-recoveries", "object-cache-size",
 		"pprof", "run-size", "scrub-every", "scrub-rate", "segment-size", "shutdown-timeout", "snapshot-size", "store-size")

@@ -135,6 +135,7 @@ func newSubscribeCmd() *cobra.Command {
 	f.BoolVar(&s.untilTip, "until-tip", false, "stop at the current end of the stream")
 	f.Var(&s.until, "until", "stop at SEQ, TIME or -AGE")
 	f.BoolVar(&s.backward, "backward", false, "print the newest message first")
+	cli.ExperimentalFlags(cmd, "where", "backward")
 	f.BoolVar(&s.allowGaps, "allow-gaps", false, "continue with a warning if messages have expired")
 	addStopFlag(cmd, &s.stopAtDeleted)
 	f.BoolVar(&s.reportLive, "report-live", false, "say when the subscription has caught up")

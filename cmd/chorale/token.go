@@ -81,6 +81,7 @@ func newTokenCmd() *cobra.Command {
 	f.BoolVar(&t.options.Certificate, "certificate", false,
 		"create no secret; give the rights to client certificates named NAME")
 	f.StringVar(&t.options.Group, "group", "", "create no secret; give the rights to this OpenID Connect `group`")
+	cli.ExperimentalFlags(create, "group")
 	create.MarkFlagsMutuallyExclusive("certificate", "group")
 	list := &cobra.Command{Use: "list", Short: "Show your token and the tokens that you manage", Args: cobra.NoArgs}
 	rotate := &cobra.Command{

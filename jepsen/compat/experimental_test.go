@@ -94,10 +94,15 @@ service B {
 message R {
   repeated S inner = 1; // (experimental)
   string plain = 2;
+  enum E {
+    // Experimental.
+    NEW = 0;
+  }
 }`
 	const source = `
 // Experimental.
 type Tuning struct{ Size int }
+var Default Tuning
 type Config struct {
 	// Experimental.
 	Tuning
@@ -115,9 +120,10 @@ func (*Config) Tune()`
 		"a": {"type": "string"}, "b": {"type": "string", "x-experimental": true}}}`), &object))
 	names, subcommands := namesOfHelp("c", help)
 	for want, got := range map[string][]string{
-		"A; B.Report; R.inner":        slices.Sorted(maps.Keys(marksOfProto(proto))),
+		"A; B.Report; R.NEW; R.inner": slices.Sorted(maps.Keys(marksOfProto(proto))),
 		"c --data VALUE; get":         append(names, subcommands...),
 		"S always has a; S.a: string": object.names("S"),
+		"":                            namesOfFile(t, "// Experimental.\npackage p; func F()"),
 		"chorale_a gauge":             metricNames(metrics),
 		"p: type Config is comparable; p: type Config struct; p: field Config.Dir string": namesOfSource(t, source),
 	} {

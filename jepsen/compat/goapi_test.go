@@ -15,8 +15,8 @@ import (
 	"golang.org/x/tools/go/packages"
 )
 
-// promisedPackages are the packages whose API doesn't break. The list "protobuf" covers the generated part of api.
-var promisedPackages = []string{
+// publicPackages are the packages for users. The list "protobuf" covers the generated part of api.
+var publicPackages = []string{
 	"./client", "./client/admin", "./client/machine", "./client/machine/machinetest", "./client/mirror",
 	"./node", "./node/choraletest",
 }
@@ -31,7 +31,7 @@ func load(t *testing.T, mode packages.LoadMode, patterns ...string) []*packages.
 }
 
 func goNames(t *testing.T) (out []string) {
-	for _, p := range load(t, packages.NeedTypes|packages.NeedSyntax, promisedPackages...) {
+	for _, p := range load(t, packages.NeedTypes|packages.NeedSyntax, publicPackages...) {
 		out = append(out, namesOfPackage(p.Types, p.Syntax)...)
 	}
 	return out
@@ -40,6 +40,9 @@ func goNames(t *testing.T) (out []string) {
 // namesOfPackage lists an API, much like the files api/go1*.txt of Go itself. The lines have neither the module's path
 // nor the names of parameters.
 func namesOfPackage(p *types.Package, files []*ast.File) []string {
+	if slices.ContainsFunc(files, func(f *ast.File) bool { return experimental.MatchString(f.Doc.Text()) }) {
+		return nil
+	}
 	l := lister{pkg: p, aliases: map[string]string{}, experimental: experimentalGo(files)}
 	var exported []types.Object
 	for _, name := range p.Scope().Names() {
@@ -73,7 +76,11 @@ type lister struct {
 	experimental map[token.Pos]bool
 }
 
-func (l *lister) promised(o types.Object) bool { return o.Exported() && !l.experimental[o.Pos()] }
+// promised reports whether an object is exported, and neither it nor its type is experimental.
+func (l *lister) promised(o types.Object) bool {
+	named, ok := o.Type().(*types.Named)
+	return o.Exported() && !l.experimental[o.Pos()] && !(ok && l.experimental[named.Obj().Pos()])
+}
 
 func (l *lister) add(format string, args ...any) {
 	l.lines = append(l.lines, l.pkg.Name()+": "+fmt.Sprintf(format, args...))
@@ -206,9 +213,11 @@ func TestGoChanges(t *testing.T) {
 	}
 }
 
-func namesOfSource(t *testing.T, source string) []string {
+func namesOfSource(t *testing.T, source string) []string { return namesOfFile(t, "package p; "+source) }
+
+func namesOfFile(t *testing.T, source string) []string {
 	files := token.NewFileSet()
-	file, err := parser.ParseFile(files, "p.go", "package p; "+source, parser.ParseComments)
+	file, err := parser.ParseFile(files, "p.go", source, parser.ParseComments)
 	must(t, err)
 	p, err := (&types.Config{IgnoreFuncBodies: true}).Check("p", files, []*ast.File{file}, nil)
 	must(t, err)

@@ -19,7 +19,10 @@ import (
 var printers = []string{"JSON", "Encode", "printJSONLine"}
 
 // reports are the files of cmd/chorale that print the output of experimental commands.
-var reports = []string{"explain", "inspect", "layout", "split", "usage"}
+var reports = []string{
+	"diff", "explain", "inspect", "layout", "login", "mirror", "mirrorlist", "objects", "quorum", "reset", "split",
+	"usage", "verify",
+}
 
 // jsonNames lists the objects that the commands print, each as the set of its fields. It reads the source, so it also
 // finds the fields that are rarely printed. A line doesn't name its command: the scripts check that for the main ones.

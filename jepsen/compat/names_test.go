@@ -114,7 +114,9 @@ func namesOfHelp(name, help string) (out, subcommands []string) {
 			}
 		case flag != nil && flag[2] == "--help":
 		case flag != nil && section != "Flags:":
-			out = append(out, name+" has the "+section)
+			if section != "Global Flags:" {
+				out = append(out, name+" has the "+section)
+			}
 			out = append(out, namesOfFlag(section+" "+flag[2], flag[1], flag[3])...)
 		case flag != nil:
 			out = append(out, namesOfFlag(name+" "+flag[2], flag[1], flag[3])...)

@@ -79,8 +79,9 @@ func (l *protobufLister) addEnum(e protoreflect.EnumDescriptor) {
 		return
 	}
 	for i := range e.Values().Len() {
-		value := e.Values().Get(i)
-		l.add(e, "enum %s %s = %d", e.FullName(), value.Name(), value.Number())
+		if value := e.Values().Get(i); l.visit(value) {
+			l.add(e, "enum %s %s = %d", e.FullName(), value.Name(), value.Number())
+		}
 	}
 }
 
@@ -117,10 +118,11 @@ type schema struct {
 }
 
 type parameter struct {
-	Ref      string `json:"$ref"`
-	Name, In string
-	Required bool
-	Schema   schema
+	Ref          string `json:"$ref"`
+	Experimental bool   `json:"x-experimental"`
+	Name, In     string
+	Required     bool
+	Schema       schema
 }
 
 // body is the body of a request or a response.
@@ -163,6 +165,9 @@ func httpNames(t *testing.T) (out []string) {
 	return out
 }
 
+// commonStatuses mean the same for all routes, so they are listed once.
+var commonStatuses = []string{"400", "401", "403", "429", "503", "504"}
+
 func (spec openAPI) namesOf(route string, o operation) (out []string) {
 	var required []string
 	for _, p := range o.Parameters {
@@ -172,7 +177,9 @@ func (spec openAPI) namesOf(route string, o operation) (out []string) {
 		if p.Required {
 			required = append(required, p.Name)
 		}
-		out = append(out, p.Schema.names(route+" "+p.In+" "+p.Name)...)
+		if !p.Experimental {
+			out = append(out, p.Schema.names(route+" "+p.In+" "+p.Name)...)
+		}
 	}
 	slices.Sort(required)
 	out = append(out, fmt.Sprintf("%s requires %v", route, required)) // one line, so that an addition changes it
@@ -181,7 +188,11 @@ func (spec openAPI) namesOf(route string, o operation) (out []string) {
 		if response.Ref != "" {
 			response = spec.Components.Responses[target(response.Ref)]
 		}
-		out = append(out, route+" "+status)
+		if slices.Contains(commonStatuses, status) {
+			out = append(out, "a route can answer "+status)
+		} else {
+			out = append(out, route+" "+status)
+		}
 		if status < "400" { // all errors have the same schema
 			out = append(out, response.names(route+" "+status)...)
 		}

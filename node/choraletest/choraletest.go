@@ -50,6 +50,7 @@ type options struct {
 func Nodes(n int) Option { return func(o *options) { o.nodes = n } }
 
 // Configure calls edit with the configuration of each node, before its first start. Don't change the addresses.
+// Experimental.
 func Configure(edit func(*node.Config)) Option {
 	return func(o *options) { o.edits = append(o.edits, edit) }
 }

@@ -8,6 +8,8 @@
 // Each event goes to two states. One never stops, and the other is saved and loaded before each event. The test fails
 // if their outputs or their snapshots differ. That finds a field that Save leaves out, and most uses of the clock or of
 // the order of a map. It also fails if Apply panics, or makes an invalid call.
+//
+// Experimental: any minor version can change this package.
 package machinetest
 
 import (

@@ -11,7 +11,7 @@ from ._io import Steps
 
 @dataclass(frozen=True, slots=True)
 class Harm:
-    """What a deletion would do to a reader or a backup. `text` says it in a sentence.
+    """Experimental. What a deletion would do to a reader or a backup. `text` says it in a sentence.
 
     A harm without a `name` stands for all of its kind that you may not see.
     """
@@ -23,7 +23,7 @@ class Harm:
 
 @dataclass(frozen=True, slots=True)
 class ErasureHold:
-    """A reader that still has copies of erased messages.
+    """Experimental. A reader that still has copies of erased messages.
 
     It is "awaited" until `deadline`, and then "late". One that "keeps" them will not erase them.
     If a service `needs_messages` for a restart, the nodes keep them too.
@@ -42,7 +42,7 @@ class DeletionPreview:
     """What `delete` would delete.
 
     `messages` and `bytes` are estimates if some messages of the topics have expired. `examples` has
-    the names of the first five topics.
+    the names of the first five topics. `harms` is experimental.
     """
 
     topics: int
@@ -69,7 +69,7 @@ class DeleteResult:
 
 @dataclass(frozen=True, slots=True)
 class ErasureBatch:
-    """The erasures with the numbers `first` to `last`, which the cluster works off together.
+    """Experimental. The erasures with the numbers `first` to `last`, which the cluster works off together.
 
     A batch waits until `due`. Then the nodes rewrite data files, and purge what else has the bytes.
     `nodes` names the members that a purge waits for. `backups` has the places of the backups that

@@ -81,7 +81,7 @@ class Ack:
 class Delivery:
     """A stored message. `prev` is the seq of the topic's previous message, or 0.
 
-    `appeared` is only set by `Client.diff`: the topic had no message at the earlier moment.
+    `appeared` is experimental. Only `Client.diff` sets it: the topic had no message at the earlier moment.
     """
 
     seq: int

@@ -254,6 +254,7 @@ class Client:
 
         `where` selects the messages for which a condition in CEL is true, such as
         `json.total > 100`. The node evaluates it. `resume` needs the same text.
+        `where` is experimental.
 
         `name` identifies the subscription in the console. The lag shown there counts a message as
         handled once you ask for the next one.
@@ -315,7 +316,7 @@ class Client:
         allow_stale: bool = False,
         compress: bool = False,
     ) -> Subscription:
-        """Iterate over the messages that `subscribe` would deliver, but newest first.
+        """Experimental. Iterate over the messages that `subscribe` would deliver, but newest first.
 
         The iteration begins at `until`, or at the end of the stream, and ends at `start`. That
         can't be `latest` or `resume`. The result has no `position`.
@@ -345,7 +346,7 @@ class Client:
         on_deleted: OnDeleted | None = None,
         stop_at_deleted: bool = False,
     ) -> Subscription:
-        """Iterate over the topics that appeared or changed between two seqs or datetimes.
+        """Experimental. Iterate over the topics that appeared or changed between two seqs or datetimes.
 
         You get the last message of each as of `until`, which is now by default. See
         `Delivery.appeared`. If such a message has expired, that is a gap; see `subscribe`.
@@ -395,7 +396,7 @@ class Client:
         return await self._call(_deletion.delete(self._cluster, filter, erase))
 
     async def erasure(self, number: int) -> ErasureBatch:
-        """Return how far an erasure is, given `DeleteResult.erasure`."""
+        """Experimental. Return how far an erasure is, given `DeleteResult.erasure`."""
         return await self._call(_deletion.erasure(self._cluster, number))
 
     def consumer(self, group: str, *filters: str, **options: Unpack[ConsumerOptions]) -> Consumer:

@@ -13,6 +13,7 @@ import (
 const (
 	OwnFlags        = "Flags"
 	ConnectionFlags = "Connection flags"
+	OtherFlags      = "Other flags" + experimentalMark
 	TuningFlags     = "Tuning flags" + experimentalMark
 )
 
@@ -34,6 +35,9 @@ func IsExperimental(cmd *cobra.Command) bool {
 
 // Tuning marks flags that few people need. The help lists them apart, and they are experimental.
 func Tuning(cmd *cobra.Command, flags ...string) { moveFlags(cmd, TuningFlags, flags...) }
+
+// ExperimentalFlags marks the flags with which a stable command uses an experimental feature.
+func ExperimentalFlags(cmd *cobra.Command, flags ...string) { moveFlags(cmd, OtherFlags, flags...) }
 
 func moveFlags(cmd *cobra.Command, section string, flags ...string) {
 	for _, name := range flags {
@@ -75,6 +79,6 @@ func prepareHelp(root *cobra.Command) {
 func init() {
 	cobra.AddTemplateFunc("experimental", IsExperimental)
 	cobra.AddTemplateFunc("flagHelp", func(cmd *cobra.Command) string {
-		return FlagHelp(cmd, OwnFlags, ConnectionFlags, TuningFlags)
+		return FlagHelp(cmd, OwnFlags, ConnectionFlags, OtherFlags, TuningFlags)
 	})
 }

@@ -14,10 +14,20 @@ PROTOCOLS = [f"__{name}__" for name in "aenter aexit aiter anext enter exit iter
 POSITIONAL = Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD
 
 
+def experimental(value, part=None):
+    """Report whether the docstring of a function or class marks it, or one of its parameters or attributes."""
+    text = value.__doc__ or ""
+    return f"`{part}` is experimental" in text if part else text.startswith("Experimental.")
+
+
 def function(name, f):
+    if experimental(f):
+        return
     print(name, "is a coroutine" if inspect.iscoroutinefunction(f) else "is a function")
     parameters = [p for p in inspect.signature(f).parameters.values() if p.name != "self"]
     for position, p in enumerate(parameters):
+        if experimental(f, p.name):
+            continue
         if p.kind in POSITIONAL:
             print(name, "takes", p.name, "at position", position)
         if p.kind in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY):
@@ -49,6 +59,8 @@ def members(name, cls):
         if code := getattr(vars(base).get("__init__"), "__code__", None):  # it sets self.NAME
             attributes += [i.argval for i in dis.get_instructions(code) if i.opname == "STORE_ATTR"]
         for attribute in attributes:
+            if experimental(base, attribute):
+                continue
             value, public = getattr(cls, attribute, None), not attribute.startswith("_")
             if public and (inspect.isfunction(value) or inspect.ismethod(value)):
                 function(f"{name}.{attribute}", value)
@@ -60,6 +72,8 @@ sys.path.insert(0, sys.argv[1])
 for module in map(importlib.import_module, MODULES):
     for public in module.__all__:
         value, name = getattr(module, public), f"{module.__name__}.{public}"
+        if experimental(value):
+            continue
         print(name)
         if inspect.isfunction(value):
             function(name, value)
