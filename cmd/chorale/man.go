@@ -16,7 +16,7 @@ func newManCmd() *cobra.Command {
 	return &cobra.Command{
 		Use:               "man DIR",
 		Short:             "Write a man page for each command",
-		Example:           "  chorale man ~/.local/share/man/man1\n  man chorale-subscribe",
+		Hidden:            true, // the packages have the pages
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: cli.FirstArg(cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs)),
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -24,6 +24,7 @@ func newManCmd() *cobra.Command {
 				return err
 			}
 			root := newRootCmd()
+			root.Long += "\n\n" + rootRules
 			toMarkdown(root)
 			return doc.GenManTree(root, &doc.GenManHeader{Source: "Chorale", Manual: "Chorale Manual"}, args[0])
 		},

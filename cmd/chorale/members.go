@@ -23,8 +23,7 @@ import (
 const membersLong = `Show and change which nodes belong to the cluster.
 
 To add a node, start it with an empty data directory and --join. It copies the data and
-then becomes a voter. With --non-voter it stays a read replica. You can also choose the role before
-you start the node, with "chorale members create".
+then becomes a voter. With --non-voter it stays a read replica.
 
 The cluster doesn't remove unresponsive nodes, unless the leader was started with
 --remove-dead-after. The cluster refuses changes that would leave it without a running
@@ -44,10 +43,9 @@ With TLS, the node's certificate keeps all rights. Add --revoke unless a new nod
 
 type membersCmd struct {
 	adminCmd
-	dryRun   bool
-	nonVoter bool
-	revoke   bool
-	force    bool
+	dryRun bool
+	revoke bool
+	force  bool
 }
 
 func newMembersCmd() *cobra.Command {
@@ -61,13 +59,6 @@ func newMembersCmd() *cobra.Command {
 	add(&cobra.Command{
 		Use: "list", Short: "Show the role, health and progress of each node", Long: listMembersLong, Args: cobra.NoArgs,
 	}, m.list)
-	join := &cobra.Command{
-		Use: "create ID", Short: "Choose the role of a node before it joins", ValidArgsFunction: cobra.NoFileCompletions,
-		Long: "Choose the role of a node before it joins. Then start it with an empty data directory and\n--join. " +
-			"Without this command, a node joins as a voter, unless you start it with --non-voter.",
-	}
-	add(join, m.add)
-	join.Flags().BoolVar(&m.nonVoter, "non-voter", false, "the node will be a read replica, which never votes")
 	remove := &cobra.Command{Use: "delete ID", Short: "Remove a node permanently", Long: removeLong}
 	add(remove, m.remove)
 	remove.Flags().BoolVar(&m.dryRun, "dry-run", false, "show what would happen, and change nothing")
@@ -120,15 +111,6 @@ func (m *membersCmd) list(cmd *cobra.Command, c *client.Client, _ []string) erro
 		return printObject(cmd, list)
 	}
 	return printMembers(cmd.OutOrStdout(), list)
-}
-
-func (m *membersCmd) add(cmd *cobra.Command, c *client.Client, args []string) error {
-	what, role := admin.AddVoter, "voter"
-	if m.nonVoter {
-		what = admin.AddNonVoter
-		role = "read replica"
-	}
-	return m.change(what, "can join as a "+role+": start it with an empty data directory and --join")(cmd, c, args)
 }
 
 // change returns a handler that applies a membership change to the node in args[0]. done is the success message.

@@ -38,7 +38,7 @@ var unmatchedFilters = []string{
 // withoutTarget lists the other commands that have arguments, by the reason.
 var withoutTarget = map[string][]string{
 	"it creates what it names": {
-		"backup", "certs client", "certs node", "man", "members create", "mirrors run", "publish", "tokens create",
+		"backup", "certs client", "certs node", "mirrors run", "publish", "tokens create",
 	},
 	"it names nothing in the cluster": {
 		"backup verify", "bench recover", "bench subscribe", "completion", "contexts create", "contexts delete",

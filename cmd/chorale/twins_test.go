@@ -96,7 +96,7 @@ var withoutTwin = map[string][]string{
 		"diff", "export", "groups consume", "import", "mirrors run", "publish", "subscribe",
 	},
 	"HTTP has no such operation": {
-		"backup", "erasures forget-backup", "init", "members create", "mirrors translate", "objects", "verify",
+		"backup", "erasures forget-backup", "init", "mirrors translate", "objects", "verify",
 	},
 	"the HTTP answer has no body": {
 		"certs reinstate", "drain", "members delete", "members demote", "members promote", "members transfer-leadership",

@@ -82,8 +82,8 @@ function groupProblems({states: counts, at_risk}) {
     problem(at_risk, "bad", "at risk", "Retention has deleted unhandled messages, or will soon."),
     problem(counts.stuck, "warn", "stuck", "A slot is held up, or its member makes no progress.", "stuck"),
     problem(counts.stopped, "warn", "stopped", "Messages or deletions wait, and no member is connected.", "stopped"),
-    problem(counts.dead_letters, "warn", "left with dead letters", "Members have given up on messages.",
-      "dead_letters"),
+    problem(
+      counts.dead_letters, "warn", "left with dead letters", "Members have given up on messages.", "dead_letters"),
   ].filter(Boolean);
 }
 
