@@ -54,11 +54,11 @@ func (wk *worker) keepLast(ctx context.Context, rules []retention.Rule, budget i
 			c.dropForgotten(wk.Topics.View())
 			examined, err := c.count(ctx, end, max(budget/int64(len(counted)-i), countBytes))
 			budget -= examined
+			if len(c.due) > 0 {
+				c.release(ctx, wk.Topics.View(), needs())
+			}
 			return err
 		})
-		if len(c.due) > 0 {
-			c.release(wk.Topics.View(), needs())
-		}
 		wk.trimTopics(ctx, raftfsm.TrimTopics{Rule: r}, c.released)
 	}
 }
@@ -72,8 +72,11 @@ func (e *Expirer) needs() holds.Needs {
 
 // release moves the due trim points that no service minds to c.released. The due point of a busy topic is always ahead
 // of its service. So such a topic also remembers an earlier point, which the service's next snapshot passes.
-func (c *counter) release(topics *topic.View, needs holds.Needs) {
+func (c *counter) release(ctx context.Context, topics *topic.View, needs holds.Needs) {
 	for id, seq := range c.due {
+		if ctx.Err() != nil { // many topics times many filters can take seconds
+			return
+		}
 		switch first, earlier := needs.First(topics.Name(id)), c.earlier[id]; {
 		case seq <= first:
 			c.released[id] = seq

@@ -1,6 +1,7 @@
 package expiry
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"time"
@@ -12,6 +13,8 @@ import (
 	"chorale/node/recovery"
 	"chorale/segments"
 	"chorale/segments/format"
+
+	"golang.org/x/sync/semaphore"
 )
 
 // TestChooserTakesTurns has more ranges than one call counts, and points that change before each call. Each range has
@@ -71,11 +74,37 @@ func TestCounterWaitsForService(t *testing.T) {
 		last[id] = seq
 		passed := max(seq/10*10, 5) - 5
 		service := holds.Hold{Kind: holds.Service, Filters: []string{"input"}, Passed: passed}
-		c.release(table.View(), holds.NeedsOf([]holds.Hold{service}, nil, 0))
+		c.release(t.Context(), table.View(), holds.NeedsOf([]holds.Hold{service}, nil, 0))
 		input, other := c.released[0], c.released[1]
 		if input > passed+1 || input+20 < passed || other+3 < seq {
 			t.Fatalf("at seq %d, with a snapshot at %d, the trim points are %d and %d", seq, passed, input, other)
 		}
+	}
+}
+
+// TestReleaseTakesTurns checks the comparison of topics with holds, which a team can make costly. Like a read, it must
+// use one of the shared turns, and must not delay the end of a term.
+func TestReleaseTakesTurns(t *testing.T) {
+	l, rule := newLeader(t), retention.Rule{Filter: "a/**", KeepLast: 1}
+	l.publish("a/x", 1)
+	l.publish("a/x", 1)
+	c := newCounter(l.Source, rule)
+	if _, err := c.count(t.Context(), l.History.End(), countBytes); err != nil {
+		t.Fatal(err)
+	}
+	wk := &worker{Expirer: Expirer{Options: l.Options}, reading: semaphore.NewWeighted(1)}
+	wk.counters = map[retention.Rule]*counter{rule: c}
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	wk.keepLast(ctx, []retention.Rule{rule}, countBytes, func() holds.Needs {
+		if wk.reading.TryAcquire(1) {
+			t.Error("the worker has no turn")
+		}
+		cancel()
+		return nil
+	})
+	if ctx.Err() == nil || len(c.due) != 1 {
+		t.Errorf("the term has ended with %v, and %v is due, want the topic", ctx.Err(), c.due)
 	}
 }
 
