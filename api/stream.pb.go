@@ -595,6 +595,9 @@ type SubscribeRequest struct {
 	// With stop_at_deleted: the deletions up to this seq are no gap. When you resume a subscription that had no start or
 	// from_last, pass the tip_seq of its first response.
 	HistorySeq uint64 `protobuf:"varint,23,opt,name=history_seq,json=historySeq,proto3" json:"history_seq,omitempty"`
+	// List all trim points in the first response, at least as high as any node has sent them.
+	// The node must ask the leader for that.
+	AllTrimPoints bool `protobuf:"varint,24,opt,name=all_trim_points,json=allTrimPoints,proto3" json:"all_trim_points,omitempty"`
 	// Deliver only the messages for which this condition is true. It is an expression in CEL of up to 4,096 bytes; see
 	// docs/reference/search.md. It can't be combined with from_last, and Explain refuses it. If it takes too much work
 	// for a message, the call ends before that message with INVALID_ARGUMENT and the reason TOO_COSTLY. Experimental.
@@ -825,6 +828,13 @@ func (x *SubscribeRequest) GetHistorySeq() uint64 {
 		return x.HistorySeq
 	}
 	return 0
+}
+
+func (x *SubscribeRequest) GetAllTrimPoints() bool {
+	if x != nil {
+		return x.AllTrimPoints
+	}
+	return false
 }
 
 func (x *SubscribeRequest) GetWhere() string {
@@ -3012,7 +3022,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\aUNKNOWN\x10\x03\x12\n" +
 	"\n" +
 	"\x06DENIED\x10\x04\x12\r\n" +
-	"\tTHROTTLED\x10\x05\"\xaa\a\n" +
+	"\tTHROTTLED\x10\x05\"\xd2\a\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x12\x1d\n" +
@@ -3043,7 +3053,8 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\rlast_deletion\x18\x15 \x01(\x04R\flastDeletion\x12&\n" +
 	"\x0fstop_at_deleted\x18\x16 \x01(\bR\rstopAtDeleted\x12\x1f\n" +
 	"\vhistory_seq\x18\x17 \x01(\x04R\n" +
-	"historySeq\x12\x14\n" +
+	"historySeq\x12&\n" +
+	"\x0fall_trim_points\x18\x18 \x01(\bR\rallTrimPoints\x12\x14\n" +
 	"\x05where\x18( \x01(\tR\x05where\x12(\n" +
 	"\x05until\x18- \x01(\v2\x12.chorale.v1.MomentR\x05until\x12(\n" +
 	"\x05since\x18. \x01(\v2\x12.chorale.v1.MomentR\x05since\x12\x12\n" +

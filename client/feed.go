@@ -98,6 +98,7 @@ func (f *feed) run(s *source) {
 		// always returns nil, because the client has reached this node before
 		_ = f.client.failed(s.node, s.node.failure(err), f.waits)
 		f.request.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: f.scanned}
+		f.request.AllTrimPoints = false
 		f.request.TrimVersion = max(f.request.TrimVersion, f.trimVersion)
 		f.request.LatestSeq = s.first.Opened.GetLatestSeq()
 		if f.scanned >= f.request.LatestSeq {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -352,4 +353,53 @@ func TestCopiesHaveRoomForThePublisher(t *testing.T) {
 		}
 	}
 	s.must(stop())
+}
+
+// TestSlotBehindManyPolicies resumes after each message, behind more trim points than a slot's position has room for.
+// The slot must stop only at a topic that has lost a message.
+func TestSlotBehindManyPolicies(t *testing.T) {
+	s, want := newShop(t), []string{"a", "b", "c", "d", "messages of orders/7/x after seq 0 up to 2 have expired"}
+	var last uint64
+	for i, payload := range want[:4] {
+		last = s.put("orders/kept", payload)
+		if i == 0 {
+			s.put("orders/7/x", "lost")
+		}
+	}
+	a := admin.New(s.c)
+	for _, age := range []time.Duration{time.Millisecond, 0} {
+		for i := range 40 {
+			_, err := a.SetRetention(s.ctx, admin.RetentionPolicy{Filter: fmt.Sprintf("orders/%d/**", i), MaxAge: age})
+			s.must(err)
+		}
+		wait.Until(s.ctx, 10*time.Millisecond, func() bool {
+			r, _ := a.Retention(s.ctx)
+			return len(r.TrimPoints) == 40 && r.TrimPoints[0].Seq > last
+		})
+	}
+	s.put("orders/7/x", "after the gap")
+	o := billing(1).Group
+	o.From = client.AfterSeq(0)
+	var got []string
+	for range want {
+		s.must(s.c.JoinGroup(s.ctx, o, func(ctx context.Context, claim *client.Claim) error {
+			sub, err := claim.Subscribe(ctx, client.SubscribeOptions{})
+			if err != nil {
+				return err
+			}
+			defer sub.Close()
+			d, err := sub.Next(ctx)
+			if lost, ok := errors.AsType[*client.GapError](err); ok {
+				got = append(got, lost.Gap.String())
+				return nil
+			} else if err != nil {
+				return err
+			}
+			got = append(got, string(d.Payload))
+			return claim.Commit(ctx, d.Position())
+		}))
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
 }

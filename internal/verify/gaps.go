@@ -39,10 +39,14 @@ func (g Gap) lastBefore() uint64 {
 // If Version isn't 0, only some messages of the span are deleted, because their topics keep only their last messages.
 // The node then reports each gap when the subscription reaches the end of that gap. After a failover, the new node can
 // do that only if its trim points have at least this version; see api.TrimPoint.
+//
+// A Merged span stands for those of many subtrees, and so also covers messages that were delivered. Only those that are
+// deleted when the subscription resumes can be missing.
 type Span struct {
 	Filter                   string
 	From, After, Last, Until uint64
 	Version                  uint64
+	Merged                   bool
 }
 
 // gaps finds messages that were deleted before they could be delivered.
@@ -51,6 +55,7 @@ type gaps struct {
 	trimPoints *retention.TrimPoints // sent by the current node
 	bounds     *retention.TrimPoints // like trimPoints, but for topics that keep only their last messages
 	starts     *retention.TrimPoints // see History
+	atStart    *retention.TrimPoints // all trim points, or nil; see api.SubscribeRequest.AllTrimPoints
 	fatal      *Gap                  // the gap at which the subscription ends; see StopAtGap
 	version    uint64                // the highest trim point version received so far
 	emptied    []*api.DeletedTopic   // held back by reportEmptied
@@ -184,8 +189,16 @@ func (v *Verifier) reportForgotten(filter string, last uint64) {
 // inSpan reports whether a message reveals a gap: its predecessor, prev, lies in a span that is still open at seq.
 func (g *gaps) inSpan(topic string, prev, seq uint64) bool {
 	return slices.ContainsFunc(g.spans, func(s Span) bool {
-		return s.Version == 0 && prev > s.After && prev <= s.Last && seq <= s.Until && s.covers(topic)
+		return s.Version == 0 && prev > s.After && prev <= s.Last && seq <= s.Until && s.covers(topic) &&
+			!(s.Merged && g.neverDeleted(topic, prev))
 	})
+}
+
+// neverDeleted reports whether a message is known to have been there until the subscription resumed. A restore can
+// bring deleted messages back.
+func (g *gaps) neverDeleted(topic string, seq uint64) bool {
+	restored := slices.ContainsFunc(g.jumps, func(j jump.Jump) bool { return j.After >= seq })
+	return g.atStart != nil && seq >= g.atStart.Of(topic) && !restored
 }
 
 func (s Span) covers(topic string) bool {
@@ -245,7 +258,7 @@ func (g *gaps) advance(filters []string, after, to, asOf uint64) {
 		for _, f := range points.List() {
 			from := max(after+1, g.starts.Of(f.Filter)) - 1
 			if last := min(to, f.Seq-1); g.jumps.Count(from, last) > 0 && overlap(f.Filter, filters...) {
-				spans = addSpan(spans, Span{f.Filter, from, from, last, asOf, version})
+				spans = addSpan(spans, Span{f.Filter, from, from, last, asOf, version, false})
 			}
 		}
 	}

@@ -53,6 +53,7 @@ func (p Position) Resume(q *api.SubscribeRequest) {
 	q.Epoch = p.Epoch
 	q.HistorySeq = p.History.End
 	q.LastDeletion = p.LastDeletion
+	q.AllTrimPoints = slices.ContainsFunc(p.Doubts(), func(s Span) bool { return s.Merged })
 	q.TrimVersion = 0
 	for _, s := range p.Spans {
 		q.TrimVersion = max(q.TrimVersion, s.Version)
@@ -159,10 +160,14 @@ func widen(spans []Span, chosen func(Span) bool) []Span {
 		all = Span{
 			Filter: retention.WholeStream, From: min(all.From, s.From), After: min(all.After, s.After),
 			Last: max(all.Last, s.Last), Until: max(all.Until, s.Until), Version: max(all.Version, s.Version),
+			Merged: s.Version == 0,
 		}
 	}
 	return append(out, all)
 }
+
+// mergedMark precedes the numbers of a Merged span.
+const mergedMark = "~"
 
 // PositionPrefix is the version of the text form.
 const PositionPrefix = "chorale1:"
@@ -184,6 +189,9 @@ func (p Position) String() string {
 		numbers := fmt.Sprintf("%d-%d-%d-%d", s.From, s.After, s.Last, s.Until)
 		if s.Version > 0 {
 			numbers += fmt.Sprint("-", s.Version)
+		}
+		if s.Merged {
+			numbers = mergedMark + numbers
 		}
 		add("deleted", numbers+" "+s.Filter)
 	}
@@ -246,7 +254,8 @@ func ParsePosition(whole string) (Position, error) {
 	}
 	for _, text := range fields["deleted"] {
 		numbers, filter, _ := strings.Cut(text, " ") // the filter may contain spaces
-		s := Span{Filter: filter}
+		numbers, merged := strings.CutPrefix(numbers, mergedMark)
+		s := Span{Filter: filter, Merged: merged}
 		// the version is optional
 		_, bad := fmt.Sscanf(numbers+"-0", "%d-%d-%d-%d-%d", &s.From, &s.After, &s.Last, &s.Until, &s.Version)
 		if filter == "" {

@@ -19,7 +19,7 @@ func TestShortPosition(t *testing.T) {
 	}
 	text := p.Short().String()
 	short, err := ParsePosition(text)
-	want := []Span{{"**", 1, 1, 1009, 9000, 999}, {"**", 0, 0, 1008, 9000, 0}}
+	want := []Span{{"**", 1, 1, 1009, 9000, 999, false}, {"**", 0, 0, 1008, 9000, 0, true}}
 	if err != nil || len(text) > maxShortBytes || !slices.Equal(short.Spans, want) || short.String() != text {
 		t.Errorf("%s: %v", text, err)
 	}
@@ -31,14 +31,17 @@ func TestShortPosition(t *testing.T) {
 // TestShortPositionAfterManyResumes is about a subscriber that lags, and resumes again and again inside the deleted
 // part of two subtrees. Its position must not claim that any other messages are deleted.
 func TestShortPositionAfterManyResumes(t *testing.T) {
-	p := Position{Cluster: "c", Seq: 1000, Spans: []Span{{"a/**", 10, 10, 20, 5000, 0}}}
+	p := Position{Cluster: "c", Seq: 1000, Spans: []Span{{"a/**", 10, 10, 20, 5000, 0, false}}}
 	for seq := uint64(100); seq < p.Seq; seq += 10 {
 		for _, filter := range []string{"a/**", "b/**"} {
-			p.Spans = addSpan(p.Spans, Span{filter, seq, seq, seq + 10, 5000 + seq, 0})
+			p.Spans = addSpan(p.Spans, Span{filter, seq, seq, seq + 10, 5000 + seq, 0, false})
 		}
 	}
 	before := slices.Clone(p.Spans)
-	want := []Span{{"a/**", 10, 10, 20, 5000, 0}, {"a/**", 10, 100, 1000, 5990, 0}, {"b/**", 100, 100, 1000, 5990, 0}}
+	want := []Span{
+		{"a/**", 10, 10, 20, 5000, 0, false}, {"a/**", 10, 100, 1000, 5990, 0, false},
+		{"b/**", 100, 100, 1000, 5990, 0, false},
+	}
 	if got := p.Short().Spans; !slices.Equal(got, want) {
 		t.Errorf("the spans are %v, want %v", got, want)
 	}

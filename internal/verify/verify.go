@@ -79,6 +79,11 @@ func Open(
 		v.StartAt(p.NotBefore)
 	}
 	v.gaps.spans = p.Spans
+	var points []retention.TrimPoint
+	for _, t := range firstFrame.TrimPoints {
+		points = append(points, retention.TrimPoint{Filter: t.Filter, Seq: t.Seq})
+	}
+	v.gaps.atStart = retention.NewTrimPoints(points)
 	v.gaps.jumps = jump.ListOf(o.Jumps)
 	v.gaps.starts = retention.NewTrimPoints(p.History.starts)
 	v.historyEnd = p.History.End

@@ -77,7 +77,7 @@ func (a *Allowance) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 	}
 	first := &api.Frame{
 		Opened: opened, TipSeq: n.Replica.State().End(), Stale: sub.Stale || d.stale(), Epoch: sub.Epoch(sub.After),
-		LastDeletion: sub.LastDeletion(),
+		LastDeletion: sub.LastDeletion(), TrimPoints: TrimPoints(a.token, sub.AllTrimPoints, 0),
 	}
 	if err := send(first); err != nil {
 		return err
@@ -122,6 +122,7 @@ func (a *Allowance) Open(
 		FindLive:      q.ReportLive,
 		AllowStale:    q.AllowStale,
 		TrimVersion:   q.TrimVersion,
+		AllTrimPoints: q.AllTrimPoints,
 		LastDeletion:  q.LastDeletion,
 		StopAtDeleted: q.StopAtDeleted,
 		HistoryEnd:    q.HistorySeq,

@@ -220,13 +220,13 @@ func (p *Peers) Health(ctx context.Context, id raft.ServerID, leader voters.Sent
 }
 
 // LeaderEnd implements replica.Peers.
-func (p *Peers) LeaderEnd(ctx context.Context, leader raft.ServerID) (end, lastDeletion uint64, err error) {
+func (p *Peers) LeaderEnd(ctx context.Context, leader raft.ServerID) (end, deletion, index uint64, err error) {
 	n, err := p.peer(leader)
 	if err != nil {
-		return 0, 0, err
+		return 0, 0, 0, err
 	}
 	r, err := api.NewPeerClient(n.conn).GetEnd(ctx, &api.GetEndRequest{})
-	return r.GetSeq(), r.GetLastDeletion(), err
+	return r.GetSeq(), r.GetLastDeletion(), r.GetIndex(), err
 }
 
 // Others implements files.Peers.

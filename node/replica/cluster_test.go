@@ -392,14 +392,14 @@ func (n *testNode) Health(_ context.Context, id raft.ServerID, leader voters.Sen
 }
 
 // LeaderEnd implements Peers.
-func (n *testNode) LeaderEnd(ctx context.Context, leader raft.ServerID) (end, lastDeletion uint64, err error) {
+func (n *testNode) LeaderEnd(ctx context.Context, leader raft.ServerID) (end, deletion, index uint64, err error) {
 	for _, m := range n.c.machines() {
 		if m.id == leader && m.replica != nil {
 			end, err = m.replica.AsLeader().End(ctx)
-			return end, m.replica.State().TrimPoints().Deletions().Last(), err
+			return end, m.replica.State().TrimPoints().Deletions().Last(), m.replica.State().View().Index, err
 		}
 	}
-	return 0, 0, fmt.Errorf("%w: %s is down", ErrUnavailable, leader)
+	return 0, 0, 0, fmt.Errorf("%w: %s is down", ErrUnavailable, leader)
 }
 
 // leader waits for a node that leads and serves.

@@ -162,3 +162,22 @@ func TestNodeWithoutTheDeletionRefusesThePosition(t *testing.T) {
 		}
 	})
 }
+
+// TestNodeThatIsBehindListsNoTrimPoints has a follower that has all messages, but not the last command.
+func TestNodeThatIsBehindListsNoTrimPoints(t *testing.T) {
+	inBubble(t, 3, nil, func(c *cluster) {
+		leader, behind := c.leader(), c.follower()
+		leader.mustPublish("a", "1")
+		q := subscription.Request{Filters: []string{"a"}, After: 1, AllTrimPoints: true}
+		s, err := behind.subscribe(q)
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.Close()
+		behind.isolate()
+		c.rule(retention.Rule{Filter: "a", Age: 1})
+		if _, err := behind.subscribe(q); !errors.Is(err, ErrUnavailable) {
+			t.Errorf("got %v, want %v", err, ErrUnavailable)
+		}
+	})
+}

@@ -76,8 +76,9 @@ type Peers interface {
 	repair.Peers
 	// Health returns the status of another node. If the caller is the leader, the call also carries the cluster's time.
 	Health(ctx context.Context, id raft.ServerID, leader voters.SentClock) (voters.Health, error)
-	// LeaderEnd calls leader.Calls.End on the leader. It also returns the seq of the newest deletion.
-	LeaderEnd(ctx context.Context, leader raft.ServerID) (end, lastDeletion uint64, err error)
+	// LeaderEnd calls leader.Calls.End on the leader. It also returns the seq of the newest deletion, and the
+	// index of the last applied command.
+	LeaderEnd(ctx context.Context, leader raft.ServerID) (end, deletion, index uint64, err error)
 }
 
 // Replica is the Raft state machine of one node, with its log and files. It is safe for concurrent use.

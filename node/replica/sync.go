@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"chorale/internal/wait"
 	"chorale/node/recovery/subscription"
 
 	"github.com/hashicorp/raft"
@@ -21,23 +22,44 @@ const (
 // ClusterEnd asks the leader for the end of the stream, which includes every message acknowledged before the call.
 // Deletions hide earlier messages, so ClusterEnd waits until this node has applied them. Errors wrap ErrUnavailable.
 func (r *Replica) ClusterEnd(ctx context.Context) (end uint64, err error) {
+	end, _, err = r.askLeader(ctx)
+	return end, err
+}
+
+// askLeader is ClusterEnd. On a follower, it also returns the index of the leader's last command.
+func (r *Replica) askLeader(ctx context.Context) (end, index uint64, err error) {
 	leader, local := r.raft.AwaitLeader(ctx)
 	if leader == "" {
-		return 0, errNoLeader
+		return 0, 0, errNoLeader
 	}
 	ctx, cancel := context.WithTimeout(ctx, endWait)
 	defer cancel()
 	if local {
-		return r.calls.End(ctx)
+		end, err = r.calls.End(ctx)
+		return end, 0, err
 	}
-	end, lastDeletion, err := r.env.Peers.LeaderEnd(ctx, leader)
+	end, lastDeletion, index, err := r.env.Peers.LeaderEnd(ctx, leader)
 	if err != nil {
-		return 0, fmt.Errorf("%w: the leader did not say where the stream ends: %w", ErrUnavailable, err)
+		return 0, 0, fmt.Errorf("%w: the leader did not say where the stream ends: %w", ErrUnavailable, err)
 	}
 	if lastDeletion > r.fsm.End() && r.tip.Wait(ctx, lastDeletion-1) != nil {
-		return 0, fmt.Errorf("%w: this node is behind: it hasn't applied the latest deletion of topics", ErrUnavailable)
+		return 0, 0, fmt.Errorf("%w: this node is behind: it hasn't applied the latest deletion of topics", ErrUnavailable)
 	}
-	return end, nil
+	return end, index, nil
+}
+
+// SyncCommands is like Sync, but also waits for the commands after the last message.
+func (r *Replica) SyncCommands(ctx context.Context) error {
+	_, index, err := r.askLeader(ctx)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, arrivalWait)
+	defer cancel()
+	if !wait.Until(ctx, 10*time.Millisecond, func() bool { return r.fsm.View().Index >= index }) {
+		return fmt.Errorf("%w: this node is behind: it hasn't applied the leader's last command", ErrUnavailable)
+	}
+	return nil
 }
 
 // AwaitSeq waits until this node has applied seq. It returns a *subscription.BeyondEndError if the stream ends before

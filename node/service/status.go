@@ -23,7 +23,7 @@ func (s *core) getEnd(ctx context.Context, _ *api.GetEndRequest) (*api.GetEndRes
 	}
 	return &api.GetEndResponse{
 		Seq: end, RegistersVersion: state.Registers().Version(), LastDeletion: state.TrimPoints().Deletions().Last(),
-		ArrivalSeq: arrival,
+		ArrivalSeq: arrival, Index: state.View().Index,
 	}, nil
 }
 

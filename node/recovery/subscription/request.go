@@ -51,6 +51,8 @@ type Request struct {
 	// TrimVersion is the version of retention.TopicPoints that the subscriber has already seen. A node that hasn't
 	// applied that version yet refuses the request.
 	TrimVersion uint64
+	// AllTrimPoints asks for Subscription.AllTrimPoints.
+	AllTrimPoints bool
 	// LastDeletion is the last result of Subscription.LastDeletion that the subscriber has seen, or 0.
 	LastDeletion uint64
 	// StopAtDeleted makes deleted messages a gap, unless the deletion's seq is at most HistoryEnd.

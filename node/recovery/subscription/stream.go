@@ -24,6 +24,8 @@ type Node interface {
 	AwaitSeq(ctx context.Context, seq uint64) error
 	// Sync waits until the node has applied all messages that were acknowledged before the call.
 	Sync(ctx context.Context) error
+	// SyncCommands waits until the node has applied all commands that any node had applied before the call.
+	SyncCommands(ctx context.Context) error
 	// ClusterReadiness says whether the node is an up-to-date member of its cluster.
 	ClusterReadiness() status.Readiness
 }
@@ -137,6 +139,12 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	}
 	if q.FindLive {
 		s.Live = end
+	}
+	if q.AllTrimPoints {
+		if err := st.node.SyncCommands(ctx); err != nil {
+			return nil, err
+		}
+		s.AllTrimPoints = st.trimPoints().List()
 	}
 	s.source = st.sourceFor(q.Owner)
 	if q.Hold != nil {

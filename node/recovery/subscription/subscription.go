@@ -24,6 +24,8 @@ type Subscription struct {
 	// Stale is true if the subscription needed to know where the stream ends, and the leader didn't confirm that
 	// position.
 	Stale bool
+	// AllTrimPoints are at least as high as those that any node has used before. Only set if the request asks for them.
+	AllTrimPoints []retention.TrimPoint
 
 	stream     *Stream
 	bounded    bool // the subscription ends at Until

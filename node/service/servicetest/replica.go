@@ -203,6 +203,6 @@ func (NoPeers) Health(context.Context, raft.ServerID, voters.SentClock) (voters.
 }
 
 // LeaderEnd implements replica.Peers.
-func (NoPeers) LeaderEnd(context.Context, raft.ServerID) (uint64, uint64, error) {
-	return 0, 0, errAlone
+func (NoPeers) LeaderEnd(context.Context, raft.ServerID) (uint64, uint64, uint64, error) {
+	return 0, 0, 0, errAlone
 }
