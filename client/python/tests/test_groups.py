@@ -276,11 +276,11 @@ class Scenarios:
         g = call(own.create_group, self.name, inputs, slots=3, key_levels=3, start=chorale.tip())
         self.assertEqual((g.filters, len(g.slots), g.key_levels, g.members), ((inputs,), 3, 3, ()))
         self.assertEqual(call(own.groups, self.root + "/**"), [g])
+        self.assertEqual(call(own.preview_seek, self.name, chorale.first()), chorale.SeekPreview(0, 2))
         self.assertRaises(chorale.RefusedError, call, own.preview_skip, self.name)
         (bad,) = self.publish("bad")
         self.assertEqual([call(own.skip, self.name, bad).duplicate for _ in "12"], [False, True])
         self.assertEqual(call(own.group, self.name).skips, (chorale.Skip(bad, 0, ""),))
-        self.assertEqual(call(own.preview_seek, self.name, chorale.first()).repeated, 2)
 
         run = self.start(own.consumer(self.name), self.echo)
         self.publish("new")
