@@ -117,10 +117,13 @@ func TestStartByTimeAfterQuietSpell(t *testing.T) {
 		if low, high, _, _ := n.replica.Stream().Source().History.SeekTimeBetween(quiet.UnixNano()); low == high {
 			t.Fatal("the files still have the times")
 		}
-		for from, want := range map[time.Time]string{begin: "brief", quiet: ""} {
-			q := subscription.Request{Filters: []string{"brief"}, FromTime: from.UnixNano(), Now: time.Now()}
-			if got := n.missing(q); got != want {
-				t.Errorf("from %v: got gaps in %q, want %q", from.Sub(begin), got, want)
+		for _, idle := range []time.Duration{0, 20 * time.Second} {
+			pass(idle)
+			for from, want := range map[time.Time]string{begin: "brief", quiet: ""} {
+				q := subscription.Request{Filters: []string{"brief"}, FromTime: from.UnixNano()}
+				if got := n.missing(q); got != want {
+					t.Errorf("from %v, idle for %v: got gaps in %q, want %q", from.Sub(begin), idle, got, want)
+				}
 			}
 		}
 	})
@@ -140,10 +143,13 @@ func TestStartByTimeInExpiredFiles(t *testing.T) {
 		c.traffic(n, 9)
 		c.retain(raftfsm.Retention{Bytes: 1})
 		c.until("the topics have expired", func() bool { return n.replica.history.Oldest() > 3 })
-		for i, from := range times {
-			q := subscription.Request{Filters: []string{"t/*"}, FromTime: from.UnixNano(), Now: time.Now()}
-			if got, want := n.missing(q), strings.Join(names[i:], " "); got != want {
-				t.Errorf("from %v: got gaps in %q, want %q", from.Sub(times[0]), got, want)
+		for _, idle := range []time.Duration{0, 20 * time.Second} {
+			pass(idle)
+			for i, from := range times {
+				q := subscription.Request{Filters: []string{"t/*"}, FromTime: from.UnixNano()}
+				if got, want := n.missing(q), strings.Join(names[i:], " "); got != want {
+					t.Errorf("from %v, idle for %v: got gaps in %q, want %q", from.Sub(times[0]), idle, got, want)
+				}
 			}
 		}
 	})

@@ -61,7 +61,7 @@ func (st *Stream) seqsOf(ctx context.Context, q Request, m *Moment, end uint64) 
 	// Compare whole microseconds. Python and the command line show no more than that, and a moment that is copied from a
 	// message must include the message. Unlike UnixNano, Sub doesn't overflow.
 	later := int64(m.Time.Truncate(time.Microsecond).Add(time.Microsecond).Sub(time.Unix(0, 0)))
-	low, high, examined, err := st.seekTime(q, later)
+	low, high, examined, err := st.seekTime(later)
 	done(examined)
 	if errors.Is(err, segments.ErrNotHere) {
 		return 0, 0, fmt.Errorf("%w: %w", failure.ErrUnavailable, st.reportMissing(err))
@@ -74,21 +74,20 @@ func (st *Stream) seqsOf(ctx context.Context, q Request, m *Moment, end uint64) 
 
 // seekTime is like segments.History.SeekTimeBetween. The times of removed messages are lost, but the state still knows
 // their ages. So a reader doesn't get a gap for messages that were published long before the time t.
-func (st *Stream) seekTime(q Request, t int64) (low, high uint64, examined int64, err error) {
+func (st *Stream) seekTime(t int64) (low, high uint64, examined int64, err error) {
 	low, high, examined, err = st.source.History.SeekTimeBetween(t)
 	if low < high {
-		low = min(max(low, st.storedBefore(q, t)), high)
+		low = min(max(low, st.storedBefore(t)), high)
 	}
 	return low, high, examined, err
 }
 
 // storedBefore returns a seq up to which the ages of all messages say that they were stored before the time t, or 0.
-func (st *Stream) storedBefore(q Request, t int64) uint64 {
-	if q.Now.IsZero() {
-		return 0
-	}
-	age := q.Now.Sub(time.Unix(0, t).Add(-clockMargin))
-	return st.state.Before(st.state.View().Uptime - int64(max(age, 0)))
+// The uptime in the state isn't enough, because it stands still while nobody publishes.
+func (st *Stream) storedBefore(t int64) uint64 {
+	stored, now := st.state.View().Uptime, st.now()
+	age := time.Unix(0, now.Time).Sub(time.Unix(0, t).Add(-clockMargin))
+	return st.state.Before(max(stored, now.Uptime) - int64(max(age, 0)))
 }
 
 func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }

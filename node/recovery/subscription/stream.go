@@ -36,6 +36,7 @@ type Stream struct {
 	node          Node
 	state         *raftfsm.FSM
 	source        recovery.Source
+	now           func() raftfsm.Clock // of the cluster
 	reportMissing func(error) error
 	emptied       emptiedCache
 	convoys       *recovery.Convoys
@@ -44,9 +45,10 @@ type Stream struct {
 // NewStream returns the stream of a node. It reads from source, and takes the trim points and lifetimes from state.
 // Each error of a read passes through reportMissing; see repair.Keeper.ReportMissing.
 func NewStream(
-	node Node, state *raftfsm.FSM, source recovery.Source, convoys *recovery.Convoys, reportMissing func(error) error,
+	node Node, state *raftfsm.FSM, source recovery.Source, convoys *recovery.Convoys, now func() raftfsm.Clock,
+	reportMissing func(error) error,
 ) *Stream {
-	st := &Stream{node: node, state: state, source: source, convoys: convoys, reportMissing: reportMissing}
+	st := &Stream{node: node, state: state, source: source, convoys: convoys, now: now, reportMissing: reportMissing}
 	st.source.TrimPoints = st.trimPoints
 	st.source.Lifetimes = st.lifetimes
 	return st
@@ -224,14 +226,14 @@ func (st *Stream) startOf(ctx context.Context, q Request, filters *topic.Filters
 		if err != nil {
 			return 0, err
 		}
-		after, _, examined, err := st.seekTime(q, q.FromTime)
+		after, _, examined, err := st.seekTime(q.FromTime)
 		done(examined)
 		if errors.Is(err, segments.ErrNotHere) {
 			return 0, fmt.Errorf("%w: %w", failure.ErrUnavailable, st.reportMissing(err))
 		}
 		if m := st.source.History.Manifest(); after < m.Oldest() && q.FromTime <= m.ExpiredTime {
 			// Messages since the requested time are deleted. If their ages deny that, a clock was set back.
-			after = st.storedBefore(q, q.FromTime)
+			after = st.storedBefore(q.FromTime)
 			if after+1 >= m.Oldest() {
 				after = 0
 			}
