@@ -170,3 +170,12 @@ func TestSameWordsEverywhere(t *testing.T) {
 		})
 	})
 }
+
+// TestUnknownVerbBeforeAName checks that the error is about the verb, and not about one that the user didn't type.
+func TestUnknownVerbBeforeAName(t *testing.T) {
+	for _, noun := range []string{"groups", "erasures", "holds", "quotas", "retention", "tokens"} {
+		if err := checkUsage(noun, "redo", "a/b"); err == nil || !strings.Contains(err.Error(), `unknown command "redo"`) {
+			t.Errorf("%s redo a/b: %v", noun, err)
+		}
+	}
+}

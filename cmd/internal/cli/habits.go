@@ -125,6 +125,9 @@ func impliedVerb(noun *cobra.Command, words []string) *cobra.Command {
 	}
 	for _, verb := range []string{"run", "show", "list"} {
 		if sub := subcommand(noun, verb); sub != nil && sub.Use != verb {
+			if !likeName.MatchString(words[0]) && sub.ValidateArgs(words) != nil {
+				return nil // the first word is more likely an unknown verb
+			}
 			return sub
 		}
 	}
