@@ -128,7 +128,7 @@ type AdminClient interface {
 	// ListMembers returns the members and their replication progress. Without a leader, the node returns what it knows
 	// itself. Experimental.
 	ListMembers(ctx context.Context, in *ListMembersRequest, opts ...grpc.CallOption) (*ListMembersResponse, error)
-	// ChangeMember adds, removes, promotes or demotes a node. It returns when the change is committed. Raft's
+	// ChangeMember removes, promotes or demotes a node. It returns when the change is committed. Raft's
 	// configuration follows within seconds.
 	ChangeMember(ctx context.Context, in *ChangeMemberRequest, opts ...grpc.CallOption) (*ChangeMemberResponse, error)
 	// Drain stops a node gracefully. The node hands over the leadership, answers accepted batches, and sends its
@@ -625,7 +625,7 @@ type AdminServer interface {
 	// ListMembers returns the members and their replication progress. Without a leader, the node returns what it knows
 	// itself. Experimental.
 	ListMembers(context.Context, *ListMembersRequest) (*ListMembersResponse, error)
-	// ChangeMember adds, removes, promotes or demotes a node. It returns when the change is committed. Raft's
+	// ChangeMember removes, promotes or demotes a node. It returns when the change is committed. Raft's
 	// configuration follows within seconds.
 	ChangeMember(context.Context, *ChangeMemberRequest) (*ChangeMemberResponse, error)
 	// Drain stops a node gracefully. The node hands over the leadership, answers accepted batches, and sends its

@@ -77,36 +77,28 @@ type ChangeMemberRequest_Change int32
 
 const (
 	ChangeMemberRequest_UNSPECIFIED ChangeMemberRequest_Change = 0
-	// The node may join, as a voter. Experimental.
-	ChangeMemberRequest_ADD ChangeMemberRequest_Change = 1
-	// The node may join as a read replica. Experimental.
-	ChangeMemberRequest_ADD_NON_VOTER ChangeMemberRequest_Change = 2
-	ChangeMemberRequest_REMOVE        ChangeMemberRequest_Change = 3
-	ChangeMemberRequest_PROMOTE       ChangeMemberRequest_Change = 4
-	ChangeMemberRequest_DEMOTE        ChangeMemberRequest_Change = 5
+	ChangeMemberRequest_REMOVE      ChangeMemberRequest_Change = 1
+	ChangeMemberRequest_PROMOTE     ChangeMemberRequest_Change = 2
+	ChangeMemberRequest_DEMOTE      ChangeMemberRequest_Change = 3
 	// Like REMOVE, but also if the node is stopped and may have the last copy of a file.
-	ChangeMemberRequest_FORCE_REMOVE ChangeMemberRequest_Change = 6
+	ChangeMemberRequest_FORCE_REMOVE ChangeMemberRequest_Change = 4
 )
 
 // Enum value maps for ChangeMemberRequest_Change.
 var (
 	ChangeMemberRequest_Change_name = map[int32]string{
 		0: "UNSPECIFIED",
-		1: "ADD",
-		2: "ADD_NON_VOTER",
-		3: "REMOVE",
-		4: "PROMOTE",
-		5: "DEMOTE",
-		6: "FORCE_REMOVE",
+		1: "REMOVE",
+		2: "PROMOTE",
+		3: "DEMOTE",
+		4: "FORCE_REMOVE",
 	}
 	ChangeMemberRequest_Change_value = map[string]int32{
-		"UNSPECIFIED":   0,
-		"ADD":           1,
-		"ADD_NON_VOTER": 2,
-		"REMOVE":        3,
-		"PROMOTE":       4,
-		"DEMOTE":        5,
-		"FORCE_REMOVE":  6,
+		"UNSPECIFIED":  0,
+		"REMOVE":       1,
+		"PROMOTE":      2,
+		"DEMOTE":       3,
+		"FORCE_REMOVE": 4,
 	}
 )
 
@@ -139,7 +131,7 @@ func (ChangeMemberRequest_Change) EnumDescriptor() ([]byte, []int) {
 
 type InitRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The number of voters, 1 to 9. Exactly so many empty nodes must run, not counting read replicas.
+	// The number of voters, 1 to 9. Exactly so many empty nodes must run, not counting non-voters.
 	Nodes         int32 `protobuf:"varint,1,opt,name=nodes,proto3" json:"nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -333,7 +325,7 @@ func (x *ListMembersResponse) GetFeatureLevel() *FeatureLevel {
 	return nil
 }
 
-// Member is a node of the cluster, or one that was removed or invited.
+// Member is a node of the cluster, or one that was removed.
 type Member struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -347,24 +339,22 @@ type Member struct {
 	ApiAddress  string `protobuf:"bytes,6,opt,name=api_address,json=apiAddress,proto3" json:"api_address,omitempty"`
 	HttpAddress string `protobuf:"bytes,7,opt,name=http_address,json=httpAddress,proto3" json:"http_address,omitempty"`
 	RaftAddress string `protobuf:"bytes,8,opt,name=raft_address,json=raftAddress,proto3" json:"raft_address,omitempty"`
-	// The node is allowed to join, but hasn't joined yet.
-	Invited bool `protobuf:"varint,9,opt,name=invited,proto3" json:"invited,omitempty"`
 	// The leader has a recent answer from this node. The fields below come from that answer.
-	Heard bool `protobuf:"varint,10,opt,name=heard,proto3" json:"heard,omitempty"`
+	Heard bool `protobuf:"varint,9,opt,name=heard,proto3" json:"heard,omitempty"`
 	// Committed entries that the node hasn't applied.
-	LogLag       uint64 `protobuf:"varint,11,opt,name=log_lag,json=logLag,proto3" json:"log_lag,omitempty"`
-	MissingFiles uint64 `protobuf:"varint,12,opt,name=missing_files,json=missingFiles,proto3" json:"missing_files,omitempty"`
-	MissingBytes uint64 `protobuf:"varint,13,opt,name=missing_bytes,json=missingBytes,proto3" json:"missing_bytes,omitempty"`
+	LogLag       uint64 `protobuf:"varint,10,opt,name=log_lag,json=logLag,proto3" json:"log_lag,omitempty"`
+	MissingFiles uint64 `protobuf:"varint,11,opt,name=missing_files,json=missingFiles,proto3" json:"missing_files,omitempty"`
+	MissingBytes uint64 `protobuf:"varint,12,opt,name=missing_bytes,json=missingBytes,proto3" json:"missing_bytes,omitempty"`
 	// The node has all files, and its log_lag is small.
-	CaughtUp bool `protobuf:"varint,14,opt,name=caught_up,json=caughtUp,proto3" json:"caught_up,omitempty"`
+	CaughtUp bool `protobuf:"varint,13,opt,name=caught_up,json=caughtUp,proto3" json:"caught_up,omitempty"`
 	// Empty if unknown.
-	Version string `protobuf:"bytes,15,opt,name=version,proto3" json:"version,omitempty"`
+	Version string `protobuf:"bytes,14,opt,name=version,proto3" json:"version,omitempty"`
 	// When the leader last had an answer from this node, and the newest seq that the node had then.
 	// These two are set even if the answer isn't recent. They are unset if the node hasn't answered the current leader.
-	HeardTime *timestamppb.Timestamp `protobuf:"bytes,16,opt,name=heard_time,json=heardTime,proto3" json:"heard_time,omitempty"`
-	LastSeq   uint64                 `protobuf:"varint,17,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
+	HeardTime *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=heard_time,json=heardTime,proto3" json:"heard_time,omitempty"`
+	LastSeq   uint64                 `protobuf:"varint,16,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
 	// Why the node runs but takes no part in the cluster, and what to do next. Empty for other nodes.
-	Refused       string `protobuf:"bytes,18,opt,name=refused,proto3" json:"refused,omitempty"`
+	Refused       string `protobuf:"bytes,17,opt,name=refused,proto3" json:"refused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -453,13 +443,6 @@ func (x *Member) GetRaftAddress() string {
 		return x.RaftAddress
 	}
 	return ""
-}
-
-func (x *Member) GetInvited() bool {
-	if x != nil {
-		return x.Invited
-	}
-	return false
 }
 
 func (x *Member) GetHeard() bool {
@@ -816,7 +799,7 @@ const file_chorale_v1_members_proto_rawDesc = "" +
 	"\amembers\x18\x01 \x03(\v2\x12.chorale.v1.MemberR\amembers\x12\x1b\n" +
 	"\tleader_id\x18\x02 \x01(\tR\bleaderId\x12\x17\n" +
 	"\anode_id\x18\x03 \x01(\tR\x06nodeId\x12=\n" +
-	"\rfeature_level\x18\x04 \x01(\v2\x18.chorale.v1.FeatureLevelR\ffeatureLevel\"\x87\x05\n" +
+	"\rfeature_level\x18\x04 \x01(\v2\x18.chorale.v1.FeatureLevelR\ffeatureLevel\"\xed\x04\n" +
 	"\x06Member\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12+\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x17.chorale.v1.Member.RoleR\x04role\x12:\n" +
@@ -826,37 +809,34 @@ const file_chorale_v1_members_proto_rawDesc = "" +
 	"\vapi_address\x18\x06 \x01(\tR\n" +
 	"apiAddress\x12!\n" +
 	"\fhttp_address\x18\a \x01(\tR\vhttpAddress\x12!\n" +
-	"\fraft_address\x18\b \x01(\tR\vraftAddress\x12\x18\n" +
-	"\ainvited\x18\t \x01(\bR\ainvited\x12\x14\n" +
-	"\x05heard\x18\n" +
-	" \x01(\bR\x05heard\x12\x17\n" +
-	"\alog_lag\x18\v \x01(\x04R\x06logLag\x12#\n" +
-	"\rmissing_files\x18\f \x01(\x04R\fmissingFiles\x12#\n" +
-	"\rmissing_bytes\x18\r \x01(\x04R\fmissingBytes\x12\x1b\n" +
-	"\tcaught_up\x18\x0e \x01(\bR\bcaughtUp\x12\x18\n" +
-	"\aversion\x18\x0f \x01(\tR\aversion\x129\n" +
+	"\fraft_address\x18\b \x01(\tR\vraftAddress\x12\x14\n" +
+	"\x05heard\x18\t \x01(\bR\x05heard\x12\x17\n" +
+	"\alog_lag\x18\n" +
+	" \x01(\x04R\x06logLag\x12#\n" +
+	"\rmissing_files\x18\v \x01(\x04R\fmissingFiles\x12#\n" +
+	"\rmissing_bytes\x18\f \x01(\x04R\fmissingBytes\x12\x1b\n" +
+	"\tcaught_up\x18\r \x01(\bR\bcaughtUp\x12\x18\n" +
+	"\aversion\x18\x0e \x01(\tR\aversion\x129\n" +
 	"\n" +
-	"heard_time\x18\x10 \x01(\v2\x1a.google.protobuf.TimestampR\theardTime\x12\x19\n" +
-	"\blast_seq\x18\x11 \x01(\x04R\alastSeq\x12\x18\n" +
-	"\arefused\x18\x12 \x01(\tR\arefused\"*\n" +
+	"heard_time\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\theardTime\x12\x19\n" +
+	"\blast_seq\x18\x10 \x01(\x04R\alastSeq\x12\x18\n" +
+	"\arefused\x18\x11 \x01(\tR\arefused\"*\n" +
 	"\x04Role\x12\b\n" +
 	"\x04NONE\x10\x00\x12\r\n" +
 	"\tNON_VOTER\x10\x01\x12\t\n" +
-	"\x05VOTER\x10\x02\"\xf5\x01\n" +
+	"\x05VOTER\x10\x02\"\xd9\x01\n" +
 	"\x13ChangeMemberRequest\x12>\n" +
 	"\x06change\x18\x01 \x01(\x0e2&.chorale.v1.ChangeMemberRequest.ChangeR\x06change\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"l\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"P\n" +
 	"\x06Change\x12\x0f\n" +
-	"\vUNSPECIFIED\x10\x00\x12\a\n" +
-	"\x03ADD\x10\x01\x12\x11\n" +
-	"\rADD_NON_VOTER\x10\x02\x12\n" +
+	"\vUNSPECIFIED\x10\x00\x12\n" +
 	"\n" +
-	"\x06REMOVE\x10\x03\x12\v\n" +
-	"\aPROMOTE\x10\x04\x12\n" +
+	"\x06REMOVE\x10\x01\x12\v\n" +
+	"\aPROMOTE\x10\x02\x12\n" +
 	"\n" +
-	"\x06DEMOTE\x10\x05\x12\x10\n" +
-	"\fFORCE_REMOVE\x10\x06\"\x16\n" +
+	"\x06DEMOTE\x10\x03\x12\x10\n" +
+	"\fFORCE_REMOVE\x10\x04\"\x16\n" +
 	"\x14ChangeMemberResponse\"'\n" +
 	"\fDrainRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\"6\n" +

@@ -73,7 +73,6 @@ var sampleCommands = map[string]any{
 	"member-join": members.Change{
 		Op: members.Join, ID: "n1", Incarnation: 1<<64 - 1, Run: 2, After: 3, HasData: true,
 	},
-	"member-invite":    members.Change{Op: members.Invite, ID: "n1"},
 	"member-remove":    members.Change{Op: members.Remove, ID: "n1"},
 	"member-set-voter": members.Change{Op: members.SetVoter, ID: "n1", Voter: true},
 
@@ -142,7 +141,7 @@ func sampleSections(t tester) map[string]any {
 				TrimPoints: points.WithPerTopic(perTopic).WithDeletions(deletions),
 			},
 			Members: members.List{
-				{ID: "n1", Incarnation: 1, Run: 2, Voter: true, Changed: 3}, {ID: "n2", Removed: true}, {ID: "n3", Invited: true},
+				{ID: "n1", Incarnation: 1, Run: 2, Voter: true, Changed: 3}, {ID: "n2", Removed: true},
 			},
 			Job: ActiveJob{
 				Index: 1, Job: sampleJob, TrimPoints: points, Spared: []retention.TopicPoint{{ID: 1, Seq: 2}},

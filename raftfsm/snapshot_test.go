@@ -431,7 +431,7 @@ func FuzzDecodeEntry(f *testing.F) {
 // publishes, and this test would deadlock.
 func TestReadsWithoutLock(t *testing.T) {
 	f := newFixture(t, 1<<20)
-	f.must(Encode(members.Change{Op: members.Invite, ID: "n1"}))
+	f.must(Encode(members.Change{Op: members.Join, ID: "n1", Incarnation: 1}))
 	f.publishNames(1, "a", "b")
 	restored := newFixture(t, 0)
 	if err := restored.restore(f.snapshot()); err != nil {

@@ -220,8 +220,8 @@ func (tr *transcript) members() string {
 	var b strings.Builder
 	list, _ := tr.fsm.Members()
 	for _, m := range list {
-		fmt.Fprintf(&b, "%s: folder %d, voter %v, removed %v, invited %v, changed %d\n",
-			m.ID, m.Incarnation, m.Voter, m.Removed, m.Invited, m.Changed)
+		fmt.Fprintf(&b, "%s: folder %d, voter %v, removed %v, changed %d\n",
+			m.ID, m.Incarnation, m.Voter, m.Removed, m.Changed)
 	}
 	return b.String()
 }

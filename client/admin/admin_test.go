@@ -158,8 +158,6 @@ func TestMembers(t *testing.T) {
 		t.Errorf("got %+v and %v, want %+v", got, err, want)
 	}
 	for change, want := range map[MemberChange]api.ChangeMemberRequest_Change{
-		AddVoter:          api.ChangeMemberRequest_ADD,
-		AddNonVoter:       api.ChangeMemberRequest_ADD_NON_VOTER,
 		PromoteMember:     api.ChangeMemberRequest_PROMOTE,
 		DemoteMember:      api.ChangeMemberRequest_DEMOTE,
 		RemoveMember:      api.ChangeMemberRequest_REMOVE,

@@ -11,10 +11,6 @@ import (
 type MemberChange string
 
 const (
-	// AddVoter lets a node join as a voter.
-	AddVoter MemberChange = "add"
-	// AddNonVoter lets a node join as a read replica.
-	AddNonVoter MemberChange = "add_non_voter"
 	// PromoteMember makes a read replica a voter, as soon as it has caught up.
 	PromoteMember MemberChange = "promote"
 	// DemoteMember makes a voter a read replica.
@@ -43,7 +39,7 @@ const (
 	NoRole   Role = "none"      // it was removed, or hasn't joined yet
 )
 
-// Member is a node of the cluster, or one that was removed or invited.
+// Member is a node of the cluster, or one that was removed.
 type Member struct {
 	ID string
 	// Address is the one for client.Dial.

@@ -261,7 +261,7 @@ func worthHolding(id string, list []*api.Member) bool {
 	voters, others, votes := 0, 0, false
 	wanted := 0 // includes a node that has lost its volume, and doesn't vote again yet
 	for _, m := range list {
-		if m.DesiredRole == api.Member_VOTER && !m.Invited {
+		if m.DesiredRole == api.Member_VOTER {
 			wanted++
 		}
 		if m.Role != api.Member_VOTER {

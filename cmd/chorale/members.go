@@ -315,14 +315,10 @@ func roleOf(m *api.Member) string {
 }
 
 func wantedRole(m *api.Member) string {
-	switch {
-	case m.Invited:
-		return roleName(m.DesiredRole) + ", has not joined"
-	case m.DesiredRole == api.Member_NONE:
+	if m.DesiredRole == api.Member_NONE {
 		return "removed"
-	default:
-		return roleName(m.DesiredRole)
 	}
+	return roleName(m.DesiredRole)
 }
 
 func caughtUp(m *api.Member, led bool) string {

@@ -73,7 +73,6 @@ func (c *cluster) join(n *procs.Node) {
 // joinAndPromote adds a node without a vote and then gives it one.
 func (c *cluster) joinAndPromote(n *procs.Node) {
 	c.t.Helper()
-	c.changeMember(n, clientadmin.AddNonVoter, api.Member_NON_VOTER)
 	n.Flags = append(n.Flags, "--non-voter")
 	n.Join(c.Nodes...)
 	c.must(n.Start())

@@ -49,18 +49,6 @@ const (
 	ReasonUnfinished = "UNFINISHED"
 )
 
-// Invite allows a node to join with an empty data directory, as a voter or as a non-voter.
-func (vs *Voters) Invite(ctx context.Context, id raft.ServerID, voter bool) error {
-	return vs.change(ctx, members.Change{Op: members.Invite, ID: string(id), Voter: voter}, func(v view) error {
-		if _, listed := v.list.Find(string(id)); !listed {
-			if _, ok := v.find(id); ok {
-				return vs.explain(members.ErrMember, id)
-			}
-		}
-		return nil
-	})
-}
-
 // Remove removes a node permanently. It returns when the other nodes no longer need the node's vote. The node
 // can then be switched off.
 func (vs *Voters) Remove(ctx context.Context, id raft.ServerID) error {
@@ -256,10 +244,6 @@ func (vs *Voters) explain(err error, id raft.ServerID) error {
 				"stop it, run chorale reset, and start it again", id)}
 	case errors.Is(err, members.ErrOtherRun):
 		return Superseded(id)
-	case errors.Is(err, members.ErrMember):
-		return &Refusal{
-			ReasonMember, fmt.Sprintf("node %s is already a member: use promote or demote to change its role", id),
-		}
 	case errors.Is(err, members.ErrFull):
 		return &Refusal{ReasonFull, err.Error() + ": remove a member that isn't needed"}
 	}

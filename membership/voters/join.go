@@ -73,7 +73,7 @@ func (vs *Voters) admit(ctx context.Context, q JoinRequest) (registered uint64, 
 		// An upgrade wouldn't help. The commit below refuses the node.
 	case err != nil:
 		return 0, &Refusal{ReasonFeatures, fmt.Sprintf("node %s runs version %s: %v", q.ID, q.Version, err)}
-	case !q.HasData && (known || configured) && !m.Removed && !m.Invited && m.Incarnation != q.Incarnation:
+	case !q.HasData && (known || configured) && !m.Removed && m.Incarnation != q.Incarnation:
 		if err := vs.removeLost(ctx, q); err != nil {
 			return 0, err
 		}

@@ -254,7 +254,7 @@ func (v view) successor(id raft.ServerID) (raft.Server, error) {
 	r := v.reports[id]
 	m, listed := v.list.Find(string(id))
 	switch {
-	case !ok && listed && (!m.Removed || m.Invited):
+	case !ok && listed && !m.Removed:
 		return s, &Refusal{
 			ReasonNotVoter,
 			fmt.Sprintf(
@@ -315,7 +315,7 @@ func (v view) unknown(id raft.ServerID) error {
 		ids = append(ids, string(s.ID))
 	}
 	for _, m := range v.list {
-		if !m.Removed || m.Invited {
+		if !m.Removed {
 			ids = append(ids, m.ID)
 		}
 	}

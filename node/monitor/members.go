@@ -40,8 +40,7 @@ func memberList(node *replica.Replica, gossip []*api.MemberStatus, leader raft.S
 	for _, r := range node.State().Members() {
 		m := get(r.ID)
 		m.DesiredRole = memberRole(r.Voter)
-		m.Invited = r.Invited
-		if r.Removed && !r.Invited {
+		if r.Removed {
 			m.DesiredRole = api.Member_NONE
 		}
 	}

@@ -362,8 +362,9 @@ func TestChangeUnknown(t *testing.T) {
 		pass(2 * time.Second)
 		leader := c.leader()
 		leader.isolate()
-		if err := leader.replica.Voters().Invite(context.Background(), "n9", true); !errors.Is(err, ErrUnknown) {
-			t.Errorf("inviting a node without a majority: got %v", err)
+		err := leader.replica.Voters().SetVoter(context.Background(), leader.replica.ID(), true)
+		if !errors.Is(err, ErrUnknown) {
+			t.Errorf("promoting a node without a majority: got %v", err)
 		}
 		leader.connect()
 		pass(5 * time.Second)

@@ -234,7 +234,7 @@ func (s *core) knownCertificates() certificateSet {
 // isMember also counts a removed node that is still in Raft's configuration, because the others may need its vote.
 func (s *core) isMember(id string) bool {
 	m, listed := s.replica.State().Members().Find(id)
-	return listed && !m.Removed && !m.Invited ||
+	return listed && !m.Removed ||
 		slices.ContainsFunc(s.replica.Raft().Servers(), func(r raft.Server) bool { return string(r.ID) == id })
 }
 

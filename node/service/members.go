@@ -62,8 +62,6 @@ func (s *core) changeMember(ctx context.Context, q *api.ChangeMemberRequest) (*a
 func (s *core) applyMemberChange(ctx context.Context, q *api.ChangeMemberRequest) error {
 	r, id := s.replica.Voters(), raft.ServerID(q.NodeId)
 	switch q.Change {
-	case api.ChangeMemberRequest_ADD, api.ChangeMemberRequest_ADD_NON_VOTER:
-		return r.Invite(ctx, id, q.Change == api.ChangeMemberRequest_ADD)
 	case api.ChangeMemberRequest_PROMOTE, api.ChangeMemberRequest_DEMOTE:
 		return r.SetVoter(ctx, id, q.Change == api.ChangeMemberRequest_PROMOTE)
 	case api.ChangeMemberRequest_REMOVE:
@@ -74,7 +72,7 @@ func (s *core) applyMemberChange(ctx context.Context, q *api.ChangeMemberRequest
 	case api.ChangeMemberRequest_FORCE_REMOVE:
 		return r.ForceRemove(ctx, id)
 	}
-	return fmt.Errorf("%w: change %v: want add, add-non-voter, remove, promote or demote", replica.ErrInvalid, q.Change)
+	return fmt.Errorf("%w: change %v: want remove, promote or demote", replica.ErrInvalid, q.Change)
 }
 
 // uncertain returns an error of the kind Unknown if the change may still be committed, so that clients

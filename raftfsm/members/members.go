@@ -22,8 +22,6 @@ var (
 	// ErrOtherRun is returned if a node joins with an outdated copy of a member's data directory. Once the node has been
 	// started from one copy of the directory, all other copies are outdated.
 	ErrOtherRun = errors.New("another copy of the data directory is the member")
-	// ErrMember is returned if an invited node is already a member.
-	ErrMember = errors.New("the node is already a member")
 	// ErrBad is returned for an invalid change.
 	ErrBad = errors.New("invalid membership change")
 	// ErrFull is returned if there would be more than MaxLive members.
@@ -57,8 +55,8 @@ type Incarnation uint64
 // Member is the list's record for one node ID.
 type Member struct {
 	ID string `json:"id,omitzero"`
-	// Incarnation identifies the node's data directory. For a newly invited node, it is 0 until the node joins. For an
-	// initial member, it is 0 until the member contacts the leader.
+	// Incarnation identifies the node's data directory. For an initial member, it is 0 until the member contacts the
+	// leader.
 	Incarnation Incarnation `json:"incarnation,omitzero"`
 	// Each time the node starts, it picks a random ID and registers it with the cluster. Run is the latest registered ID.
 	// It is 0 if none is registered.
@@ -67,8 +65,6 @@ type Member struct {
 	Voter bool `json:"voter,omitzero"`
 	// Removed: the node can't come back with this data directory.
 	Removed bool `json:"removed,omitzero"`
-	// Invited: the node may join with an empty data directory.
-	Invited bool `json:"invited,omitzero"`
 	// Changed is the index of the Raft entry that last changed the record.
 	Changed uint64 `json:"changed,omitzero"`
 }
@@ -96,8 +92,6 @@ type Op uint8
 const (
 	// Join: a node asks to become a member, or a member registers its start.
 	Join Op = iota + 1
-	// Invite: a node with this ID may join.
-	Invite
 	// Remove: a node is no longer a member.
 	Remove
 	// SetVoter: a member should vote, or should not vote.
@@ -118,7 +112,7 @@ func (o *Op) UnmarshalText(text []byte) error {
 }
 
 // opNames are stored in the log, so they must not change.
-var opNames = [...]string{Join: "join", Invite: "invite", Remove: "remove", SetVoter: "set-voter"}
+var opNames = [...]string{Join: "join", Remove: "remove", SetVoter: "set-voter"}
 
 // String returns the name used in error messages.
 func (o Op) String() string {
@@ -139,7 +133,7 @@ type Change struct {
 	// run must equal Run or After. Otherwise the Join is refused.
 	Run   Run `json:"run,omitzero"`
 	After Run `json:"after,omitzero"`
-	// Voter is for Join, Invite and SetVoter.
+	// Voter is for Join and SetVoter.
 	Voter bool `json:"voter,omitzero"`
 	// HasData is only set for Join. It is true if the data directory already holds data of the cluster.
 	HasData bool `json:"has_data,omitzero"`
@@ -169,22 +163,14 @@ func (l List) Apply(index uint64, c Change) (List, error) {
 }
 
 func (m Member) apply(known bool, c Change) (Member, error) {
-	switch c.Op {
-	case Join:
+	if c.Op == Join {
 		return m.join(known, c)
-	case Invite:
-		if known && !m.Removed && !m.Invited {
-			return m, fmt.Errorf("%w: %s", ErrMember, m.ID)
-		}
-		m.Invited, m.Voter = true, c.Voter
-		return m, nil
 	}
-	if m.Removed && !m.Invited {
+	if m.Removed {
 		return m, fmt.Errorf("%w: %s", ErrRemoved, m.ID)
 	}
 	if c.Op == Remove {
 		m.Removed = true
-		m.Invited = false
 		m.Voter = false
 	} else {
 		m.Voter = c.Voter
@@ -198,7 +184,6 @@ func (m Member) apply(known bool, c Change) (Member, error) {
 //	none                       becomes a member      becomes a member (an initial member)
 //	removed, this directory    refused               refused
 //	removed, another directory becomes a member      refused
-//	invited                    becomes a member      refused
 //	member, this directory     stays a member        stays a member; refused if it is an outdated copy
 //	member, directory unknown  refused               stays a member with this directory
 //	member, another directory  refused               refused
@@ -206,21 +191,20 @@ func (m Member) apply(known bool, c Change) (Member, error) {
 // A node with an empty directory can't use a member's ID. The node may be a member that has lost its disk, including
 // the record of its votes. If it were let in, it could vote twice in one term.
 func (m Member) join(known bool, c Change) (Member, error) {
-	voter := c.Voter && (!m.Invited || m.Voter)
-	fresh := Member{ID: c.ID, Incarnation: c.Incarnation, Run: c.Run, Voter: voter}
+	fresh := Member{ID: c.ID, Incarnation: c.Incarnation, Run: c.Run, Voter: c.Voter}
 	switch {
 	case !known:
 		return fresh, nil
 	case m.Removed && (c.HasData || c.Incarnation == m.Incarnation):
 		return m, fmt.Errorf("%w: %s", ErrRemoved, m.ID)
-	case m.Removed || m.Invited && !c.HasData:
+	case m.Removed:
 		return fresh, nil
 	case m.Incarnation == c.Incarnation && m.Run != 0 && m.Run != c.Run && m.Run != c.After:
 		return m, fmt.Errorf("%w: %s", ErrOtherRun, m.ID)
 	case m.Incarnation == c.Incarnation:
 		m.Run = c.Run
 		return m, nil
-	case m.Incarnation == 0 && !m.Invited && c.HasData:
+	case m.Incarnation == 0 && c.HasData:
 		m.Incarnation, m.Run = c.Incarnation, c.Run
 		return m, nil
 	}
@@ -231,11 +215,11 @@ func (m Member) join(known bool, c Change) (Member, error) {
 func (l List) put(m Member) (List, error) {
 	live := 0
 	for _, other := range l {
-		if other.ID != m.ID && other.live() {
+		if other.ID != m.ID && !other.Removed {
 			live++
 		}
 	}
-	if m.live() && live >= MaxLive {
+	if !m.Removed && live >= MaxLive {
 		return l, fmt.Errorf("%w: it has %d members, which is the maximum", ErrFull, live)
 	}
 	out := slices.Clone(l)
@@ -253,19 +237,19 @@ func (l List) put(m Member) (List, error) {
 
 // Alone returns the list for a cluster that has lost all nodes except id. That node becomes a voter with the given data
 // directory. Alone marks all other members as removed. This includes nodes that have no record but are in Raft's
-// configuration (the argument "configured"). Invitations are kept. Alone returns an error if the node was removed, or
-// if its ID belongs to another data directory.
+// configuration (the argument "configured"). Alone returns an error if the node was removed, or if its ID belongs to
+// another data directory.
 func (l List) Alone(index uint64, id string, directory Incarnation, configured []string) (List, error) {
 	others := slices.Clone(configured)
 	for _, m := range l {
-		if m.live() && !m.Invited {
+		if !m.Removed {
 			others = append(others, m.ID)
 		}
 	}
 	var steps []Change
 	slices.Sort(others)
 	for _, other := range slices.Compact(others) {
-		if m, _ := l.Find(other); other != id && (!m.Removed || m.Invited) {
+		if m, _ := l.Find(other); other != id && !m.Removed {
 			steps = append(steps, Change{Op: Remove, ID: other})
 		}
 	}
@@ -282,15 +266,12 @@ func (l List) Alone(index uint64, id string, directory Incarnation, configured [
 	return l, nil
 }
 
-// live reports whether a record counts towards MaxLive.
-func (m Member) live() bool { return !m.Removed || m.Invited }
-
 // forget drops the record of the member that was removed first. Since MaxLive < MaxRecords, a full list always
 // contains a removed member.
 func (l List) forget() List {
 	oldest := -1
 	for i, m := range l {
-		if !m.live() && (oldest < 0 || m.Changed < l[oldest].Changed) {
+		if m.Removed && (oldest < 0 || m.Changed < l[oldest].Changed) {
 			oldest = i
 		}
 	}

@@ -12,12 +12,11 @@ import (
 
 // life is the history of a node ID in the model.
 type life struct {
-	holder  Incarnation // the folder that stands for the id, 0: none or not known
-	member  bool        // somebody does
-	gone    bool        // somebody was removed, once
-	last    Incarnation // the folder that was removed last
-	invited bool        // and not joined since
-	wish    bool        // of the member, or of the invitation
+	holder Incarnation // the folder that stands for the id, 0: none or not known
+	member bool        // somebody does
+	gone   bool        // somebody was removed, once
+	last   Incarnation // the folder that was removed last
+	wish   bool        // of the member
 }
 
 // world is the model: the rules as a person would say them, one after the other.
@@ -39,38 +38,23 @@ func (w world) apply(c Change) error {
 			return nil
 		case l.member:
 			return ErrOtherDirectory
-		case c.HasData && !nobodyEver && !l.gone:
-			return ErrOtherDirectory // somebody else was invited
 		case c.HasData && !nobodyEver, l.gone && l.last == c.Incarnation:
 			return ErrRemoved
 		}
-		if l.invited {
-			l.wish = l.wish && c.Voter
-		} else {
-			l.wish = c.Voter
-		}
+		l.wish = c.Voter
 		l.member = true
 		l.holder = c.Incarnation
-		l.invited = false
-	case Invite:
-		if l.member {
-			return ErrMember
-		}
-		l.invited, l.wish = true, c.Voter
 	case Remove, SetVoter:
-		if !l.member && !l.invited && !nobodyEver {
+		if !l.member && !nobodyEver {
 			return ErrRemoved
 		}
 		if c.Op == SetVoter {
 			l.member, l.wish = l.member || nobodyEver, c.Voter
 			break
 		}
-		if !l.invited {
-			l.last = l.holder
-		}
+		l.last = l.holder
 		l.gone = true
 		l.member = false
-		l.invited = false
 		l.holder = 0
 	}
 	w[c.ID] = l
@@ -80,9 +64,8 @@ func (w world) apply(c Change) error {
 func (w world) String() string {
 	var lines []string
 	for id, l := range w {
-		if l.member || l.invited {
-			lines = append(lines,
-				fmt.Sprintf("%s folder %d member %v invited %v voter %v", id, l.holder, l.member, l.invited, l.wish))
+		if l.member {
+			lines = append(lines, fmt.Sprintf("%s folder %d voter %v", id, l.holder, l.wish))
 		}
 	}
 	slices.Sort(lines)
@@ -93,15 +76,9 @@ func (w world) String() string {
 func show(list List) string {
 	var lines []string
 	for _, m := range list {
-		if !m.live() {
-			continue
+		if !m.Removed {
+			lines = append(lines, fmt.Sprintf("%s folder %d voter %v", m.ID, m.Incarnation, m.Voter))
 		}
-		holder, member := m.Incarnation, !m.Removed && !m.Invited
-		if !member {
-			holder = 0
-		}
-		lines = append(lines,
-			fmt.Sprintf("%s folder %d member %v invited %v voter %v", m.ID, holder, member, m.Invited, m.Voter))
 	}
 	return strings.Join(lines, "\n")
 }
@@ -115,7 +92,7 @@ func TestModel(t *testing.T) {
 		removed := map[string]bool{} // id and folder
 		for index := uint64(1); index < 60; index++ {
 			c := Change{
-				Op: Op(rapid.IntRange(1, 4).Draw(t, "op")), ID: rapid.SampledFrom([]string{"a", "b", "b.c", "d-1"}).Draw(t, "id"),
+				Op: Op(rapid.IntRange(1, 3).Draw(t, "op")), ID: rapid.SampledFrom([]string{"a", "b", "b.c", "d-1"}).Draw(t, "id"),
 				Voter: rapid.Bool().Draw(t, "voter"),
 			}
 			switch c.Op {
@@ -197,8 +174,8 @@ func TestValidID(t *testing.T) {
 	}
 }
 
-// TestAlone checks that Alone removes all other nodes but keeps invitations. The survivor must not be a
-// removed node or have another data directory.
+// TestAlone checks that Alone removes all other nodes. The survivor must not be a removed node or have another data
+// directory.
 func TestAlone(t *testing.T) {
 	l := List{}
 	for i, c := range []Change{
@@ -207,7 +184,6 @@ func TestAlone(t *testing.T) {
 		{Op: Join, ID: "r", Incarnation: 3},
 		{Op: Join, ID: "x", Incarnation: 4},
 		{Op: Remove, ID: "x"},
-		{Op: Invite, ID: "y", Voter: true},
 	} {
 		var err error
 		if l, err = l.Apply(uint64(i+1), c); err != nil {
@@ -224,7 +200,6 @@ func TestAlone(t *testing.T) {
 		{ID: "c", Removed: true, Changed: 9},
 		{ID: "r", Incarnation: 3, Voter: true, Changed: 9},
 		{ID: "x", Incarnation: 4, Removed: true, Changed: 5},
-		{ID: "y", Voter: true, Invited: true, Changed: 6},
 	}
 	if !slices.Equal(alone, want) {
 		t.Errorf("%v, want %v", alone, want)

@@ -121,15 +121,12 @@ func (n *Node) Reset(ctx context.Context) error {
 
 // Join is like Start for an empty node, and waits until it is a voter. With promote, the node joins without a vote and
 // is promoted later.
-func (n *Node) Join(ctx context.Context, promote bool) (err error) {
+func (n *Node) Join(ctx context.Context, promote bool) error {
 	c := n.cluster
-	if promote {
-		err = admin.Change(ctx, c.Client, n.ID(), clientadmin.AddNonVoter, api.Member_NON_VOTER)
-	}
 	n.mu.Lock()
 	n.proc.Flags = append(n.proc.Flags, fmt.Sprint("--non-voter=", promote))
 	n.mu.Unlock()
-	err = errors.Join(err, n.Start())
+	err := n.Start()
 	if err == nil {
 		err = n.AwaitReady(ctx) // until then, the list of members may describe its former data directory
 	}
