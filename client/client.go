@@ -52,7 +52,7 @@ type NodeChoice int
 
 const (
 	// AllNodes makes a client with one address spread its publishers and subscriptions over all voters. It never does so
-	// if the address leads to a read replica, or isn't the one that the node advertises, as with a proxy. A client with
+	// if the address leads to a non-voter, or isn't the one that the node advertises, as with a proxy. A client with
 	// several addresses spreads over these. Any client uses the other nodes when those fail.
 	AllNodes NodeChoice = iota
 	// GivenFirst uses the other nodes only when the given addresses fail.

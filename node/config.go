@@ -59,7 +59,7 @@ type Config struct {
 	// throw-away clusters, because it also does so after all nodes have lost their disks. A node ignores it if that
 	// node or another one has data.
 	BootstrapExpect int
-	// NonVoter makes the node join its cluster as a read replica. An operator can promote it later.
+	// NonVoter makes the node join its cluster as a non-voter. An operator can promote it later.
 	NonVoter bool
 	// Join lists the gossip addresses of other nodes, as host:port.
 	Join []string

@@ -422,7 +422,7 @@ func TestDrainTwo(t *testing.T) {
 	}
 }
 
-// TestBootstrapNonVoter checks that a read replica can't bootstrap a cluster.
+// TestBootstrapNonVoter checks that a non-voter can't bootstrap a cluster.
 func TestBootstrapNonVoter(t *testing.T) {
 	t.Parallel()
 	c := single(t, t.TempDir())

@@ -97,7 +97,7 @@ func TestLostNodesReturn(t *testing.T) {
 	}
 }
 
-// TestRecoverReplica recovers a read replica, which becomes a voter. Old positions must be refused, because they may
+// TestRecoverReplica recovers a non-voter, which becomes a voter. Old positions must be refused, because they may
 // belong to lost messages.
 func TestRecoverReplica(t *testing.T) {
 	t.Parallel()

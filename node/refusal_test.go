@@ -87,7 +87,7 @@ func TestStaysUp(t *testing.T) {
 	boot(t, c)
 }
 
-// TestOtherHistory lets a voter go back to an old copy, in which it uses the same term again. A read replica that has
+// TestOtherHistory lets a voter go back to an old copy, in which it uses the same term again. A non-voter that has
 // the lost messages must keep them, whether the voter's log is shorter or longer, or has become a snapshot.
 func TestOtherHistory(t *testing.T) {
 	if testing.Short() {

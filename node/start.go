@@ -342,7 +342,7 @@ func (p *process) checkIdentity(hasData bool) error {
 	case !hasData && c.NonVoter && c.BootstrapExpect > 0:
 		return &ConfigError{
 			"non-voter", "true",
-			"a node that bootstraps a cluster must vote: leave out bootstrap-expect to join one as a read replica",
+			"a node that bootstraps a cluster must vote: leave out bootstrap-expect to join one as a non-voter",
 		}
 	case id.Node != c.ID && (hasData || id.Bootstrapping()):
 		return &ConfigError{"id", c.ID, fmt.Sprintf("the data directory %s belongs to node %q", c.Dir, id.Node)}

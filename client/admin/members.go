@@ -11,9 +11,9 @@ import (
 type MemberChange string
 
 const (
-	// PromoteMember makes a read replica a voter, as soon as it has caught up.
+	// PromoteMember makes a non-voter a voter, as soon as it has caught up.
 	PromoteMember MemberChange = "promote"
-	// DemoteMember makes a voter a read replica.
+	// DemoteMember makes a voter a non-voter.
 	DemoteMember MemberChange = "demote"
 	// RemoveMember stops a node for good. The cluster never accepts its data directory again.
 	RemoveMember MemberChange = "remove"
@@ -35,8 +35,8 @@ type Role string
 // The roles of members.
 const (
 	Voter    Role = "voter"
-	NonVoter Role = "non_voter" // a read replica
-	NoRole   Role = "none"      // it was removed, or hasn't joined yet
+	NonVoter Role = "non_voter"
+	NoRole   Role = "none" // it was removed, or hasn't joined yet
 )
 
 // Member is a node of the cluster, or one that was removed.

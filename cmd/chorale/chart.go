@@ -25,7 +25,7 @@ import (
 const chartLong = `The Helm chart runs these commands, because its image has no shell. They change with the chart.
 
 SERVICE is RELEASE.NAMESPACE.svc.DOMAIN. VOTERS and READERS are the chart's values replicas and
-readReplicas. The commands learn about pods from DNS, so they need no rights in Kubernetes.`
+nonVoters. The commands learn about pods from DNS, so they need no rights in Kubernetes.`
 
 const (
 	hookEvery     = time.Second      // how often a hook asks again
@@ -184,7 +184,7 @@ func isRemoved(m *api.Member) bool {
 func (r *release) prepare(ctx context.Context, pod, dir string) error {
 	if r.unwanted(pod) {
 		return fmt.Errorf("pod %s can't start, because the chart's values don't include it: "+
-			"raise replicas or readReplicas with helm upgrade, not with kubectl scale", pod)
+			"raise replicas or nonVoters with helm upgrade, not with kubectl scale", pod)
 	}
 	refusal, refused := errors.AsType[*datadir.Refusal](datadir.CheckRefusal(dir))
 	knows := refused && refusal.Reason == datadir.Removed

@@ -23,7 +23,7 @@ import (
 const membersLong = `Show and change which nodes belong to the cluster.
 
 To add a node, start it with an empty data directory and --join. It copies the data and
-then becomes a voter. With --non-voter it stays a read replica.
+then becomes a voter. With --non-voter it gets no vote.
 
 The cluster doesn't remove unresponsive nodes, unless the leader was started with
 --remove-dead-after. The cluster refuses changes that would leave it without a running
@@ -66,14 +66,14 @@ func newMembersCmd() *cobra.Command {
 	remove.Flags().BoolVar(&m.force, "force", false, "remove a stopped node that may have the last copy of a file")
 	cli.AddYes(remove)
 	add(&cobra.Command{
-		Use: "promote ID", Short: "Turn a read replica into a voter",
-		Long: "Turn a read replica into a voter. It votes as soon as it has caught up.",
+		Use: "promote ID", Short: "Turn a non-voter into a voter",
+		Long: "Turn a non-voter into a voter. It votes as soon as it has caught up.",
 	}, m.change(admin.PromoteMember, "votes as soon as it has caught up"))
 	add(&cobra.Command{
-		Use: "demote ID", Short: "Turn a voter into a read replica",
-		Long: "Turn a voter into a read replica. It keeps its data and serves subscriptions, but it no longer\n" +
+		Use: "demote ID", Short: "Turn a voter into a non-voter",
+		Long: "Turn a voter into a non-voter. It keeps its data and serves subscriptions, but it no longer\n" +
 			"votes or leads.",
-	}, m.change(admin.DemoteMember, "becomes a read replica"))
+	}, m.change(admin.DemoteMember, "becomes a non-voter"))
 	add(&cobra.Command{
 		Use: "transfer-leadership [ID]", Short: "Make another voter the leader", Args: cobra.MaximumNArgs(1),
 		Long: "Make another voter the leader. Without an ID, the most up-to-date voter is chosen.\n" +

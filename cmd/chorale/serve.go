@@ -24,7 +24,7 @@ cluster, --bootstrap-expect does that whenever all nodes are empty. --payload-li
 --segment-size only apply to a new cluster; change them later with "chorale settings".
 
 To add a node, start it with an empty data directory and --join. It copies the data and
-then becomes a voter. With --non-voter, it stays a read replica. A member that has lost its
+then becomes a voter. With --non-voter, it gets no vote. A member that has lost its
 data comes back in the same way. Keep --join afterwards, in case all addresses change.
 
 With --object-store, the leader copies old data files to a bucket or a shared directory. Give all
@@ -98,7 +98,7 @@ func newServeCmd() *cobra.Command {
 	f.StringVar(&c.Advertise, "advertise", "", "`host` by which other nodes and clients reach this node")
 	f.Var(&cli.Addresses{List: &c.Join}, "join", "gossip addresses of other nodes")
 	f.IntVar(&c.BootstrapExpect, "bootstrap-expect", 0, "create a throw-away cluster of this `number` of nodes")
-	f.BoolVar(&c.NonVoter, "non-voter", false, "join as a read replica that never votes")
+	f.BoolVar(&c.NonVoter, "non-voter", false, "join as a node that serves clients but doesn't vote")
 	addTLSFlags(cmd, &c)
 	addSignInFlags(cmd, &c)
 	openObjectStore = addObjectStoreFlags(cmd, &c)

@@ -132,7 +132,7 @@ func TestManifests(t *testing.T) {
 			}
 		}
 		if selects(m.budget.Spec.Selector.MatchLabels, m.readers.Spec.Template) {
-			t.Error("the disruption budget counts read replicas")
+			t.Error("the disruption budget counts non-voters")
 		}
 		if !selects(rules[1].From[0].PodSelector.MatchLabels, m.hook.Spec.Template) {
 			t.Error("the network policy shuts out the Jobs")

@@ -55,7 +55,7 @@ func TestFeatureLevel(t *testing.T) {
 	})
 }
 
-// TestFeatureLevelOfReplica checks that a read replica holds the level back, and that a version that doesn't know
+// TestFeatureLevelOfReplica checks that a non-voter holds the level back, and that a version that doesn't know
 // the level in use can't join.
 func TestFeatureLevelOfReplica(t *testing.T) {
 	inBubble(t, 1, knowing(2), func(c *cluster) {
@@ -75,7 +75,7 @@ func TestFeatureLevelOfReplica(t *testing.T) {
 		replica.stop()
 		pass(10 * time.Second)
 		if got := c.leader().replica.State().View().Features; got != 2 {
-			t.Errorf("while the read replica is away: got level %d", got)
+			t.Errorf("while the non-voter is away: got level %d", got)
 		}
 		replica.settings.Features = 3
 		replica.start()

@@ -1,7 +1,7 @@
 # Turns on everything in the chart.
 image: {repository: my-repository, tag: my-tag, pullSecrets: [my-pull-secret]}
 replicas: 5
-readReplicas: 2
+nonVoters: 2
 user: 1000680000
 clusterDomain: my-domain
 tls: {secret: my-certificates, gossipSecret: my-gossip, clientCAs: my-client-cas}

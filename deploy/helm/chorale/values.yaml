@@ -9,7 +9,7 @@ image:
 # The number of voters, from 1 to 9: usually 3 or 5. If you lower it, the upgrade removes nodes from the cluster.
 replicas: 3
 # The number of further nodes that serve clients, but never vote.
-readReplicas: 0
+nonVoters: 0
 
 # Stops all nodes, and keeps their data. It also adds the templates of the Jobs for a restore or a lost majority.
 stopped: false

@@ -16,7 +16,7 @@
 {{/* The StatefulSets, by role. */}}
 {{- define "chorale.sets" -}}
 voter: {name: {{ .Release.Name }}, size: {{ .Values.replicas }}}
-{{- with .Values.readReplicas }}
+{{- with .Values.nonVoters }}
 reader: {name: {{ $.Release.Name }}-reader, size: {{ . }}}
 {{- end }}
 {{- end }}

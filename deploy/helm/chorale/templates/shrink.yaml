@@ -12,6 +12,6 @@ metadata:
 spec:
   # The Job must not begin its work after Helm has given up.
   activeDeadlineSeconds: 280
-  {{- $args := list "chart" "shrink" (include "chorale.service" .) .Values.replicas .Values.readReplicas }}
+  {{- $args := list "chart" "shrink" (include "chorale.service" .) .Values.replicas .Values.nonVoters }}
   {{- include "chorale.job" (list . (dict "args" $args)) | nindent 2 }}
 {{- end }}

@@ -1,5 +1,5 @@
 {{- if or (lt (int .Values.replicas) 1) (gt (int .Values.replicas) 9) }}
-{{- fail "replicas must be 1 to 9: set stopped=true to stop all nodes, or readReplicas for more of them" }}
+{{- fail "replicas must be 1 to 9: set stopped=true to stop all nodes, or nonVoters for more of them" }}
 {{- end }}
 {{- $store := .Values.objectStore }}
 {{- if and (not $store.url) (or $store.localHistory $store.credentialsSecret) }}
@@ -13,7 +13,7 @@ metadata:
   labels: {{ include "chorale.labels" . }}
 data:
   VOTERS: {{ quote .Values.replicas }}
-  READERS: {{ quote .Values.readReplicas }}
+  READERS: {{ quote .Values.nonVoters }}
 {{- range $role, $set := include "chorale.sets" . | fromYaml }}
 {{- $labels := include "chorale.roleLabels" (list $ $role) }}
 {{- with $ }}

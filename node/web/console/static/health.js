@@ -43,7 +43,7 @@ export function messagesAfter(cluster, seq) {
 
 export function role({member}) {
   if (member.role === "voter") return member.leader ? "Leader" : "Voter";
-  return member.role === "none" || member.desired_role === "voter" ? "Joining" : "Read replica";
+  return member.role === "none" || member.desired_role === "voter" ? "Joining" : "Non-voter";
 }
 
 export function stateBadge(cluster, node) {

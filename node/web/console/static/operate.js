@@ -103,7 +103,7 @@ const changes = [
     consequences: (cluster, id, node) => votes(node)
       ? [
         wrongNode(cluster, node),
-        `${id} becomes a read replica. It keeps all messages and serves clients, but it doesn't vote. You ` +
+        `${id} becomes a non-voter. It keeps all messages and serves clients, but it doesn't vote. You ` +
           "can promote it again.",
         tolerance(otherVoters(cluster, id)),
       ]
