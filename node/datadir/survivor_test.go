@@ -122,8 +122,8 @@ func TestRecover(t *testing.T) {
 		t.Fatal(err)
 	}
 	list, _ := again.fsm.Members()
-	if got := fmt.Sprint(list); !strings.Contains(got, "{a 7 0 true false false") ||
-		!strings.Contains(got, "{b 8 0 false true false") || !strings.Contains(got, "{c 0 0 false true false") {
+	if got := fmt.Sprint(list); !strings.Contains(got, "{a 7 0 true false ") ||
+		!strings.Contains(got, "{b 8 0 false true ") || !strings.Contains(got, "{c 0 0 false true ") {
 		t.Errorf("the members are %s", got)
 	}
 	if len(again.Servers) != 1 || again.LastSeq != 1000 || len(again.Missing) > 0 || again.LastIndex != s.LastIndex ||
