@@ -28,14 +28,12 @@ func needBinary(t *testing.T) {
 	}
 }
 
-// keptVersions returns the directories of the releases.
-func keptVersions() []string {
+// eachVersion runs a subtest with the directory of each frozen version.
+func eachVersion(t *testing.T, test func(t *testing.T, dir string)) {
 	dirs, _ := filepath.Glob("testdata/v*")
-	return dirs
-}
-
-// eachVersion runs a subtest with the directory of each version.
-func eachVersion(t *testing.T, dirs []string, test func(t *testing.T, dir string)) {
+	if len(dirs) == 0 {
+		t.Fatal("testdata has no version: restore it with git")
+	}
 	for _, dir := range dirs {
 		t.Run(filepath.Base(dir), func(t *testing.T) { test(t, absolute(t, dir)) })
 	}

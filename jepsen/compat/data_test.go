@@ -21,11 +21,7 @@ import (
 // version's questions, and wants the answers that the version gave.
 func TestData(t *testing.T) {
 	needBinary(t)
-	versions := keptVersions()
-	if len(versions) == 0 { // this tree stands in for the first release, so that the scripts keep working
-		versions = []string{record(t)}
-	}
-	eachVersion(t, versions, func(t *testing.T, dir string) {
+	eachVersion(t, func(t *testing.T, dir string) {
 		ways, _ := filepath.Glob(filepath.Join(dir, "scripts", "open-*.txt"))
 		if len(ways) == 0 {
 			t.Fatalf("%s has no scripts", dir)

@@ -43,7 +43,7 @@ func TestNames(t *testing.T) {
 		t.Run(l.name, func(t *testing.T) {
 			current := l.current(t)
 			t.Logf("%d facts", len(current))
-			eachVersion(t, keptVersions(), func(t *testing.T, dir string) {
+			eachVersion(t, func(t *testing.T, dir string) {
 				promised := splitLines(readFile(t, dir, "names", l.name+".txt"))
 				if lost := l.missing(promised, current); len(lost) > 0 {
 					t.Errorf("%s has promised these lines, and this tree lacks them:\n%s\n%s",
