@@ -2,12 +2,14 @@ package raftfsm
 
 import (
 	"encoding/binary"
+	"slices"
 	"strings"
 	"time"
 
 	"chorale/internal/access"
 	"chorale/internal/jump"
 	"chorale/internal/message"
+	"chorale/internal/retention"
 	"chorale/internal/topic"
 
 	"github.com/cespare/xxhash/v2"
@@ -106,7 +108,7 @@ func (f *FSM) newestMatch(filter string, since uint64) (seq uint64, ok bool) {
 	}
 	if ok && seq == 0 && forgotten.Highest() > since+1 {
 		s.steps += len(forgotten.List()) * s.nameSteps() / 4 // they are adjacent in memory
-		ok = forgotten.Reach(s.root) <= since+1
+		ok = !s.mayMiss(forgotten)
 	}
 	return seq, ok
 }
@@ -134,6 +136,16 @@ func (s *changeSearch) nameSteps() int { return 1 + len(s.root)/bytesPerStep }
 func (s *changeSearch) matches(name string) bool {
 	s.steps += s.levels + len(name)/bytesPerStep
 	return topic.Covers(s.filter, name)
+}
+
+// mayMiss reports whether a forgotten topic below the root may have had a message after s.since.
+func (s *changeSearch) mayMiss(forgotten *retention.TrimPoints) bool {
+	if s.root != "" {
+		return forgotten.Reach(s.root) > s.since+1
+	}
+	return slices.ContainsFunc(forgotten.List(), func(p retention.TrimPoint) bool {
+		return p.Seq > s.since+1 && !topic.Reserved(p.Filter)
+	})
 }
 
 // bySubtree checks each topic below the root. It gives up if there are too many.

@@ -244,6 +244,19 @@ func TestUnchangedLimits(t *testing.T) {
 	}
 }
 
+// TestUnchangedIgnoresReserved forgets a reserved topic, which no leading wildcard matches.
+func TestUnchangedIgnoresReserved(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "_retained/**", Age: 1}}}))
+	f.fill("_retained/%d/log", 2)
+	f.forgetAll(tick)
+	for filter, want := range map[string]OutcomeKind{"**": 0, "*/*/log": 0, "_retained/*/log": TooOld} {
+		if got := f.probe(0, filter); got.Kind != want {
+			t.Errorf("%s: got %v, want %v", filter, got.Kind, want)
+		}
+	}
+}
+
 // TestUnchangedAfterMerging forgets more topics than the state keeps by name.
 func TestUnchangedAfterMerging(t *testing.T) {
 	f := newFixture(t, 1<<20)
