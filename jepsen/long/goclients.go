@@ -47,7 +47,7 @@ func (r *rig) publishTicks(ctx context.Context, token string, next func() []clie
 		if err != nil {
 			return err
 		}
-		r.meter.acknowledged(time.Since(began))
+		r.sampler.acknowledged(time.Since(began))
 		acked(ack.Seq + uint64(len(unit)) - 1)
 	}
 	return p.Close(r.alive)

@@ -18,12 +18,12 @@ func (r *rig) readLogs() {
 	names, _ := filepath.Glob(filepath.Join(r.dir, "*.log")) // the pattern is valid
 	for _, name := range names {
 		source := strings.TrimSuffix(filepath.Base(name), ".log")
-		fresh, err := readFrom(name, r.meter.logOffsets[name])
+		fresh, err := readFrom(name, r.sampler.logOffsets[name])
 		if err != nil {
 			r.note(kindWrong, source, err.Error(), r.now())
 		}
 		fresh = fresh[:bytes.LastIndexByte(fresh, '\n')+1]
-		r.meter.logOffsets[name] += int64(len(fresh))
+		r.sampler.logOffsets[name] += int64(len(fresh))
 		for line := range strings.Lines(string(fresh)) {
 			r.logLine(source, strings.TrimSpace(line))
 		}

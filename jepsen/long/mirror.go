@@ -53,7 +53,7 @@ func (r *rig) startMirror(context.Context) error {
 		return err
 	}
 	r.mirror = c
-	r.meter.watch("mirror", cmd.Process.Pid)
+	r.sampler.watch("mirror", cmd.Process.Pid)
 	return nil
 }
 

@@ -39,7 +39,7 @@ func (r *rig) python(ctx context.Context, role string, handle func(line []byte),
 	if err != nil {
 		return err
 	}
-	r.meter.watch("py "+role, cmd.Process.Pid)
+	r.sampler.watch("py "+role, cmd.Process.Pid)
 	defer context.AfterFunc(ctx, c.stop)()
 	lines := bufio.NewScanner(output)
 	for lines.Scan() {

@@ -47,7 +47,7 @@ func (r *rig) report(final bool) *report {
 	out := &report{
 		Version: r.version, Package: r.deb, NodeFlags: append(r.plan.nodeFlags(), r.options.nodeFlags...),
 		Began: r.start, Took: r.now(), Plan: r.plan,
-		Published: r.ledger.acknowledged(), Readers: r.ledger.counts(), Series: r.meter.all(),
+		Published: r.ledger.acknowledged(), Readers: r.ledger.counts(), Series: r.sampler.all(),
 	}
 	out.Events, out.Notes, out.Activities = r.contents()
 	ended := "it is still running"

@@ -33,8 +33,8 @@ type rig struct {
 	data string // for the nodes, the bucket and the backup
 
 	*journal
-	ledger *ledger
-	meter  *meter
+	ledger  *ledger
+	sampler *sampler
 
 	cluster, target           *procs.Cluster // target gets the mirror's copies
 	version                   string
@@ -61,7 +61,7 @@ type rig struct {
 func newRig(o options, dir string) *rig {
 	r := &rig{
 		options: o, plan: newPlan(o), dir: dir, data: filepath.Join(dir, "data"),
-		journal: newJournal(), ledger: newLedger(), meter: newMeter(), tokens: map[string]string{},
+		journal: newJournal(), ledger: newLedger(), sampler: newSampler(), tokens: map[string]string{},
 	}
 	r.alive, r.abort = context.WithCancelCause(context.Background())
 	return r
@@ -130,25 +130,25 @@ func (r *rig) must(ctx context.Context, name string, work func(context.Context) 
 // workers returns everything that runs for the planned duration.
 func (r *rig) workers() map[string]func(context.Context) error {
 	return map[string]func(context.Context) error{
-		"the Go publisher":     r.publishGo,
-		"the bulk publisher":   r.publishBulk,
-		"the Python publisher": r.publishPython,
-		"the HTTP publisher":   r.publishHTTP,
-		"the MQTT publisher":   r.publishMQTT,
-		"the operator":         r.maintain,
-		"the meter":            r.measure,
-		"the machine's meter":  r.meter.watchMachine,
-		"visitors":             r.chore("visit", time.Second, r.visit),
-		"MQTT visitors":        r.chore("MQTT visit", time.Second, r.visitMQTT),
-		"HTTP visitors":        r.chore("HTTP visit", 2*time.Second, r.visitHTTP),
-		"strangers":            r.chore("refusal", 10*time.Second, r.intrude),
-		"recoveries":           r.chore("recovery", 5*time.Second, r.recover),
-		"erasures":             r.chore("batch of erasures", r.Day, r.finishErasures),
-		"customers":            r.chore("customer", r.CustomerEvery, r.serveCustomer),
-		"sweeps":               r.chore("sweep of the API", 5*time.Second, r.sweep),
-		"the idle producer":    r.watchProducers,
-		"the reader of gaps":   r.readGaps,
-		"backups":              r.chore("backup", r.Day/2, r.backUp),
+		"the Go publisher":      r.publishGo,
+		"the bulk publisher":    r.publishBulk,
+		"the Python publisher":  r.publishPython,
+		"the HTTP publisher":    r.publishHTTP,
+		"the MQTT publisher":    r.publishMQTT,
+		"the operator":          r.maintain,
+		"the sampler":           r.measure,
+		"the machine's sampler": r.sampler.watchMachine,
+		"visitors":              r.chore("visit", time.Second, r.visit),
+		"MQTT visitors":         r.chore("MQTT visit", time.Second, r.visitMQTT),
+		"HTTP visitors":         r.chore("HTTP visit", 2*time.Second, r.visitHTTP),
+		"strangers":             r.chore("refusal", 10*time.Second, r.intrude),
+		"recoveries":            r.chore("recovery", 5*time.Second, r.recover),
+		"erasures":              r.chore("batch of erasures", r.Day, r.finishErasures),
+		"customers":             r.chore("customer", r.CustomerEvery, r.serveCustomer),
+		"sweeps":                r.chore("sweep of the API", 5*time.Second, r.sweep),
+		"the idle producer":     r.watchProducers,
+		"the reader of gaps":    r.readGaps,
+		"backups":               r.chore("backup", r.Day/2, r.backUp),
 	}
 }
 

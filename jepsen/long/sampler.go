@@ -37,8 +37,8 @@ type series struct {
 	Points      []point
 }
 
-// meter collects the series. Its methods are safe for concurrent use.
-type meter struct {
+// sampler collects the series. Its methods are safe for concurrent use.
+type sampler struct {
 	mu      sync.Mutex
 	series  []*series
 	pids    map[string]int // of the clients
@@ -50,50 +50,50 @@ type meter struct {
 	counters   map[string]point // their previous values
 }
 
-func newMeter() *meter {
-	return &meter{pids: map[string]int{}, logOffsets: map[string]int64{}, counters: map[string]point{}}
+func newSampler() *sampler {
+	return &sampler{pids: map[string]int{}, logOffsets: map[string]int64{}, counters: map[string]point{}}
 }
 
-func (m *meter) watch(name string, pid int) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.pids[name] = pid
+func (s *sampler) watch(name string, pid int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.pids[name] = pid
 }
 
-func (m *meter) acknowledged(took time.Duration) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.slowest = max(m.slowest, took)
+func (s *sampler) acknowledged(took time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.slowest = max(s.slowest, took)
 }
 
-func (m *meter) add(measure, of string, p point) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	i := slices.IndexFunc(m.series, func(s *series) bool { return s.Measure == measure && s.Of == of })
+func (s *sampler) add(measure, of string, p point) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	i := slices.IndexFunc(s.series, func(one *series) bool { return one.Measure == measure && one.Of == of })
 	if i < 0 {
-		i, m.series = len(m.series), append(m.series, &series{Measure: measure, Of: of})
+		i, s.series = len(s.series), append(s.series, &series{Measure: measure, Of: of})
 	}
-	m.series[i].Points = append(m.series[i].Points, p)
+	s.series[i].Points = append(s.series[i].Points, p)
 }
 
-func (m *meter) all() (out []series) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, s := range m.series {
-		out = append(out, *s)
+func (s *sampler) all() (out []series) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, one := range s.series {
+		out = append(out, *one)
 	}
 	return out
 }
 
 func (r *rig) put(measure, of string, value float64) {
-	r.meter.add(measure, of, point{r.now().Round(100 * time.Millisecond).Seconds(), value})
+	r.sampler.add(measure, of, point{r.now().Round(100 * time.Millisecond).Seconds(), value})
 }
 
 // putRate records how fast a counter has risen since the previous call.
 func (r *rig) putRate(measure, of string, counter float64) {
-	before, known := r.meter.counters[measure+of]
+	before, known := r.sampler.counters[measure+of]
 	now := point{r.now().Seconds(), counter}
-	r.meter.counters[measure+of] = now
+	r.sampler.counters[measure+of] = now
 	if known && counter >= before[1] {
 		r.put(measure, of, (now[1]-before[1])/(now[0]-before[0]))
 	}
@@ -220,10 +220,10 @@ func (r *rig) sampleRest() {
 		r.put(storedFiles, name, files)
 		r.put(storedBytes, name, bytes/mib)
 	}
-	r.meter.mu.Lock()
-	pids, slowest, stall := maps.Clone(r.meter.pids), r.meter.slowest, r.meter.stall
-	r.meter.slowest, r.meter.stall = 0, 0
-	r.meter.mu.Unlock()
+	r.sampler.mu.Lock()
+	pids, slowest, stall := maps.Clone(r.sampler.pids), r.sampler.slowest, r.sampler.stall
+	r.sampler.slowest, r.sampler.stall = 0, 0
+	r.sampler.mu.Unlock()
 	r.put(slowestAck, goClients, slowest.Seconds())
 	pids[goClients] = os.Getpid()
 	for name, pid := range pids {
@@ -248,12 +248,12 @@ func (r *rig) sampleRest() {
 
 // watchMachine measures how late a timer fires, until ctx ends. If the machine stalls for longer than a leader's lease,
 // that explains an election.
-func (m *meter) watchMachine(ctx context.Context) error {
+func (s *sampler) watchMachine(ctx context.Context) error {
 	const every = 50 * time.Millisecond
 	for began := time.Now(); wait.Sleep(ctx, every); began = time.Now() {
-		m.mu.Lock()
-		m.stall = max(m.stall, time.Since(began)-every)
-		m.mu.Unlock()
+		s.mu.Lock()
+		s.stall = max(s.stall, time.Since(began)-every)
+		s.mu.Unlock()
 	}
 	return nil
 }
