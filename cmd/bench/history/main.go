@@ -32,6 +32,7 @@ type options struct {
 	serve                     []string // flags for the node
 	clients, stalled, freeGiB int
 	only                      *regexp.Regexp // nil for the default recoveries
+	growOnly                  bool
 	timeout, stallFor         time.Duration
 	json, plot, show          string
 }
@@ -52,6 +53,7 @@ func parse(args []string) (o options, err error) {
 		o.only, err = regexp.Compile(s)
 		return err
 	})
+	f.BoolVar(&o.growOnly, "grow-only", false, "publish and wait for compaction, but measure no recovery")
 	f.IntVar(&o.stalled, "stalled", 0, "measure the memory for this `number` of readers that stop reading")
 	f.DurationVar(&o.stallFor, "stall-for", 15*time.Second, "how long these readers stall")
 	f.DurationVar(&o.timeout, "timeout", 30*time.Minute, "give up on a recovery after this time")
@@ -62,7 +64,10 @@ func parse(args []string) (o options, err error) {
 		return o, err
 	}
 	o.serve = f.Args()
-	if o.clients < 1 || o.stalled < 0 {
+	switch {
+	case o.growOnly && (o.only != nil || o.stalled > 0):
+		return o, errors.New("-grow-only measures nothing: remove it, or remove -only and -stalled")
+	case o.clients < 1 || o.stalled < 0:
 		return o, errors.New("-clients must be at least 1, and -stalled at least 0")
 	}
 	return o, nil

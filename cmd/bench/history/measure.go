@@ -26,6 +26,9 @@ const explainedReaders = 10
 
 // measure restarts the node, and adds the files, the recoveries and the stalled readers to a step.
 func (b *bench) measure(ctx context.Context, s *step) error {
+	if b.growOnly {
+		return b.describe(ctx, s)
+	}
 	tasks, err := b.tasks(ctx, s.Messages)
 	if err != nil {
 		return err
