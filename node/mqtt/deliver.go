@@ -192,6 +192,7 @@ func (c *conn) endBatch(ctx context.Context, b *batch) error {
 	case f.flight != nil && !f.flight.sent && slices.Contains(c.session.Flights, f.flight): // its message was deleted
 		c.noteGap()
 		c.abandon(f.flight)
+		c.findCopyAgain(f.flight)
 	}
 	c.feedRetry = retries{}
 	return nil

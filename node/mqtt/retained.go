@@ -83,15 +83,35 @@ func (c *conn) postponeFlights() {
 		}
 		c.abandon(f)
 		for _, s := range c.session.Subscriptions {
-			if s.Filter != f.Filter || s.Share != nil || s.replays() {
-				continue
+			if s.gotRetained(f) {
+				s.rewindRetained(f.Seq)
+				s.postponed = true
 			}
-			if s.RetainedAt == 0 || s.RetainedAfter >= f.Seq {
-				s.RetainedAfter = f.Seq - 1
-			}
-			s.RetainedAt, s.postponed = max(s.RetainedAt, f.Seq), true
 		}
 	}
+}
+
+// findCopyAgain follows the end of a flight whose message was deleted. If that was a retained message, the leader may
+// have stored it again, so its subscription looks for it. That can repeat other retained messages, which QoS 2 forbids.
+func (c *conn) findCopyAgain(f *flight) {
+	for _, s := range c.session.Subscriptions {
+		if s.gotRetained(f) && s.QoS < 2 {
+			s.rewindRetained(f.Seq)
+		}
+	}
+}
+
+// gotRetained reports whether a flight has one of the retained messages of the subscription.
+func (s *subscription) gotRetained(f *flight) bool {
+	return f.Copy && s.Filter == f.Filter && s.Share == nil && !s.replays()
+}
+
+// rewindRetained makes the subscription read its retained messages again, from the copy with a seq.
+func (s *subscription) rewindRetained(seq uint64) {
+	if s.RetainedAt == 0 || s.RetainedAfter >= seq {
+		s.RetainedAfter = seq - 1
+	}
+	s.RetainedAt = max(s.RetainedAt, seq)
 }
 
 // retryPostponed undoes postpone.

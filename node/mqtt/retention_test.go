@@ -148,26 +148,31 @@ func TestNarrowTokenLearnsOfReplacedCopies(t *testing.T) {
 	})
 }
 
+// TestSlowSubscriberGetsCopiesThatWereStoredAgain lets a client leave while retained messages are in flight.
 func TestSlowSubscriberGetsCopiesThatWereStoredAgain(t *testing.T) {
-	run(t, func(r *rig) {
-		p := r.connect(clean("p"))
-		for _, name := range []string{"a/1", "a/2", "a/replaced", "a/3"} {
-			p.publish(retained(name, "old"))
+	for window := uint16(1); window <= 3; window++ {
+		test := func(r *rig) {
+			p := r.connect(clean("p"))
+			for _, name := range []string{"a/1", "a/2", "a/replaced", "a/3"} {
+				p.publish(retained(name, "old"))
+			}
+			connect := lasting("c", 1000)
+			connect.Properties.ReceiveMaximum = window
+			c := r.connect(connect)
+			c.subscribe("a/#", 1)
+			c.send(&packet.Ack{Kind: packet.TypePuback, ID: c.collect(false)[0].ID})
+			c.collect(false)
+			c.send(&packet.Disconnect{})
+			elapse(time.Second)
+			r.expireAll()
+			p.publish(retained("a/replaced", "new"))
+			got := slices.DeleteFunc(show(r.connect(connect).collect(true)), func(m string) bool {
+				return m == "a/replaced=old/1r" // unless the new one has replaced it already
+			})
+			equal(r.t, got, []string{"a/2=old/1r", "a/3=old/1r", "a/replaced=new/1"})
 		}
-		connect := lasting("c", 1000)
-		connect.Properties.ReceiveMaximum = 1
-		c := r.connect(connect)
-		c.subscribe("a/#", 1)
-		first := next[*packet.Publish](c)
-		c.send(&packet.Ack{Kind: packet.TypePuback, ID: first.ID}, &packet.Disconnect{})
-		elapse(time.Second)
-		r.expireAll()
-		p.publish(retained("a/replaced", "new"))
-		got := slices.DeleteFunc(show(r.connect(connect).collect(true)), func(m string) bool {
-			return m == "a/replaced=old/1r" // unless the new one has replaced it already
-		})
-		equal(r.t, got, []string{"a/2=old/1r", "a/3=old/1r", "a/replaced=new/1"})
-	})
+		t.Run(fmt.Sprint(window, " in flight"), func(t *testing.T) { run(t, test) })
+	}
 }
 
 func TestExpiredCopiesAreDeleted(t *testing.T) {
