@@ -129,7 +129,8 @@ func TestTakingTurns(t *testing.T) {
 				if time.Since(begin) > (turnChecks+2)*stallCheck {
 					t.Errorf("a reader has waited for %v", time.Since(begin))
 				}
-				r.finish(t, "**", stallCheck*9/10)
+				// A check that meets a step doesn't count, so the two must never have the same virtual time.
+				r.finish(t, "**", stallCheck*9/10+time.Microsecond)
 			})
 		}
 		synctest.Wait()
