@@ -11,6 +11,7 @@ require (
 	github.com/goreleaser/nfpm/v2 v2.48.0
 	golang.org/x/mod v0.42.0
 	golang.org/x/sync v0.24.0
+	google.golang.org/protobuf v1.36.12
 )
 
 require (

@@ -6,7 +6,6 @@ package main
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"flag"
 	"fmt"
@@ -17,7 +16,7 @@ import (
 	"path"
 	"path/filepath"
 	"regexp"
-	"strconv"
+	"slices"
 	"strings"
 
 	"golang.org/x/mod/modfile"
@@ -123,12 +122,9 @@ func (r *renamer) rewrite(name string, before []byte) ([]byte, error) {
 	if bytes.IndexByte(before, 0) >= 0 || !bytes.Contains(before, []byte(r.from)) {
 		return before, nil
 	}
-	if strings.HasSuffix(name, ".pb.go") && bytes.Contains(before, []byte("_rawDesc = ")) {
-		from, to := fileOptions(r.from+"/"+path.Dir(name)), fileOptions(r.to+"/"+path.Dir(name))
-		if !bytes.Contains(before, from) {
-			return nil, errors.New("go_package isn't the only option of the file. Run make generate, or extend set-module")
-		}
-		return bytes.Replace(before, from, to, 1), nil
+	if at := descriptor.FindSubmatchIndex(before); at != nil && strings.HasSuffix(name, ".pb.go") {
+		literals, err := setGoPackage(before[at[2]:at[3]], r.to+"/"+path.Dir(name))
+		return slices.Concat(before[:at[2]], literals, before[at[3]:]), err
 	}
 	text := before
 	if path.Ext(name) == ".md" {
@@ -151,15 +147,4 @@ func (r *renamer) rewrite(name string, before []byte) ([]byte, error) {
 		return f.Format()
 	}
 	return text, nil
-}
-
-// fileOptions returns the option go_package as it appears in the descriptor of a generated file. The descriptor is a
-// protobuf message in a Go string, so two lengths precede the path.
-func fileOptions(goPackage string) []byte {
-	field := func(tag byte, value []byte) []byte {
-		return append(binary.AppendUvarint([]byte{tag}, uint64(len(value))), value...)
-	}
-	const options, goPackageOption = 8<<3 | 2, 11<<3 | 2
-	quoted := strconv.Quote(string(field(options, field(goPackageOption, []byte(goPackage)))))
-	return []byte(quoted[1 : len(quoted)-1])
 }

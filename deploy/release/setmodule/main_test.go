@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"os"
 	"path/filepath"
 	"strings"
@@ -50,14 +51,34 @@ func TestInstructions(t *testing.T) {
 	}
 }
 
-func TestDescriptor(t *testing.T) {
-	r := newRenamer("chorale", "example.com/chorale", []string{"api/a.pb.go"})
-	got, err := r.rewrite("api/a.pb.go", []byte(`const a_rawDesc = "B\rZ\vchorale/apib\x06proto3"`))
-	if want := `const a_rawDesc = "B\x19Z\x17example.com/chorale/apib\x06proto3"`; err != nil || string(got) != want {
-		t.Errorf("got %s, %v; want %s", got, err, want)
+// TestDescriptors changes the path in the real generated files, and then changes it back.
+func TestDescriptors(t *testing.T) {
+	names, _ := filepath.Glob("../../../api/*.pb.go")
+	mod, err := os.ReadFile("../../../go.mod")
+	if err != nil || len(names) == 0 {
+		t.Fatalf("%d generated files, %v", len(names), err)
 	}
-	if _, err := r.rewrite("api/a.pb.go", []byte(`const a_rawDesc = "B\x0fP\x01Z\vchorale/api"`)); err == nil {
-		t.Error("a descriptor with another option was accepted")
+	const name = "api/a.pb.go"
+	from, to := modfile.ModulePath(mod), "example.com/"+strings.Repeat("a", 128) // its length takes two bytes
+	for _, generated := range names {
+		if strings.HasSuffix(generated, "_grpc.pb.go") {
+			continue
+		}
+		before, err := os.ReadFile(generated)
+		if err != nil {
+			t.Fatal(err)
+		}
+		after, err := newRenamer(from, to, []string{name}).rewrite(name, before)
+		if err != nil {
+			t.Fatalf("%s: %v", generated, err)
+		}
+		file, err := parseDescriptor(descriptor.FindSubmatch(after)[1])
+		if got := file.GetOptions().GetGoPackage(); err != nil || got != to+"/api" {
+			t.Errorf("%s has the package %q, %v", generated, got, err)
+		}
+		if back, err := newRenamer(to, from, []string{name}).rewrite(name, after); !bytes.Equal(back, before) {
+			t.Errorf("%s differs after the change back, %v", generated, err)
+		}
 	}
 }
 
