@@ -63,6 +63,8 @@ var habits = cli.Habits{
 		"groups seek --to-latest":   "--from=tip",
 		"--tail":                    "--last",
 		"tail -n":                   "--last",
+		"tail -N":                   "--last",
+		"head -N":                   "--limit",
 		"--count":                   "--limit",
 		"--max-messages":            "--limit",
 		"--follow":                  "--until-tip=false --watch",

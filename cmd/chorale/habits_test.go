@@ -26,6 +26,8 @@ var guesses = map[string]string{
 	"cat a/b --raw":            "subscribe --until-tip --output=raw a/b",
 	"head -n3 a/b":             "subscribe --until-tip --limit=10 --limit=3 a/b",
 	"tail -fn 3 a/b":           "subscribe --until-tip --last=10 --until-tip=false --last=3 a/b",
+	"head -3 a/b":              "subscribe --until-tip --limit=10 --limit=3 a/b",
+	"tail -3 a/b":              "subscribe --until-tip --last=10 --last=3 a/b",
 	"rm -f a/b":                "delete --yes a/b",
 	"delete groups":            "delete groups",
 	"erase a/b -y":             "delete --erase --yes a/b",
@@ -93,6 +95,8 @@ func TestGuesses(t *testing.T) {
 	for _, line := range []string{
 		"status -o yaml", "sub a/b --from", "sub a/b --to 5", "groups seek g a/**", "groups seek g --topic a/b", "certs rm x",
 		"tail a/** --group g",
+		// A payload must not become a flag.
+		"pub a/b hello -test", "pub a/b -minus",
 		// The value of a flag must not become another argument.
 		"pub -m hello", "pub -t a/b -t a/c", "groups skip --seq 7", "groups consume --topic a/b",
 		"groups create --filter a/b --filter a/c", "mirrors run --filter a/b --filter a/c --source s --target t",

@@ -29,7 +29,8 @@ type Habits struct {
 	Commands map[string]string
 	// Flags maps a flag to its meanings, separated by spaces. The first one that the command has applies. A meaning is a
 	// flag, a flag with its value, or an argument in the usage line, such as FILTER. A flag without any is ignored.
-	// A key that begins with a command applies only to that command and its subcommands.
+	// A key that begins with a command applies only to that command and its subcommands. After a habit, -N stands for
+	// a number, as in "head -3".
 	Flags map[string]string
 }
 
@@ -143,6 +144,9 @@ func (h Habits) translateFlags(m match, args []string) ([]string, error) {
 			words = append(words, args...)
 			break
 		}
+		if means, ok := h.Flags[m.habit+" -N"]; ok && countShape.MatchString(arg) {
+			arg = means + "=" + arg[1:]
+		}
 		if !isFlag(arg) {
 			words = append(words, arg)
 			continue
@@ -152,6 +156,9 @@ func (h Habits) translateFlags(m match, args []string) ([]string, error) {
 		switch takesValue := needsValue(m.cmd, means); {
 		case !known, takesValue && !hasValue && len(args) == 0:
 			return append(flags, arg), nil
+		case slices.Contains(argumentsOf(m.cmd), means) && hasValue && !strings.HasPrefix(arg, name+"="):
+			return nil, Usagef("%s is ambiguous: write %s %s for the %s, or put -- before an argument that begins with a dash",
+				arg, name, value, means)
 		case takesValue && !hasValue:
 			value, hasValue, args = args[0], true, args[1:]
 		case !takesValue && hasValue && !strings.HasPrefix(arg, name+"="): // as in -qy
@@ -235,7 +242,7 @@ func isSwitch(cmd *cobra.Command, flag string) bool {
 		slices.ContainsFunc(cmd.Commands(), func(sub *cobra.Command) bool { return isSwitch(sub, flag) })
 }
 
-var flagShape = regexp.MustCompile(`^-[^0-9]`)
+var flagShape, countShape = regexp.MustCompile(`^-[^0-9]`), regexp.MustCompile(`^-[0-9]+$`)
 
 func isFlag(arg string) bool { return flagShape.MatchString(arg) }
 
