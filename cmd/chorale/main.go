@@ -90,8 +90,8 @@ You can also set flags with an environment variable (CHORALE_LOG_LEVEL=warn) or 
 the --config file (log-level = warn). Flags override the environment, which overrides the
 file. For several clusters, see "chorale contexts".
 
-A command that destroys something shows what it would do, and asks for confirmation. Use --dry-run
-to see only that, and --yes in scripts. --yes works only on the command line.
+A command that destroys something shows what it would do, and asks for confirmation. Many have
+--dry-run, which shows only that. Use --yes in scripts; it works only on the command line.
 
 An experimental command is as well tested as the rest, but a later version can change it.
 

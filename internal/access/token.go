@@ -230,6 +230,7 @@ func (t *Token) deny(verb, filter string, rights []string) error {
 		return fmt.Errorf("%w: token %s may not %s any topic: ask an administrator for another token",
 			ErrDenied, t.Name, verb)
 	}
+	slices.Sort(rights)
 	return fmt.Errorf("%w: token %s may not %s %.200q: it may only %s %.300s",
-		ErrDenied, t.Name, verb, filter, verb, strings.Join(rights, ", "))
+		ErrDenied, t.Name, verb, filter, verb, strings.Join(slices.Compact(rights), ", "))
 }
