@@ -28,9 +28,6 @@ func (x *exchange) changeLetters(call *service.Unary[api.DeadLettersRequest, api
 	if err = cmp.Or(err, idErr); err != nil {
 		return err
 	}
-	if x.r.ContentLength != 0 { // an ID in it would be ignored, and the request would select all letters
-		return invalid("this request must have no body: put the parameters into the URL")
-	}
 	return x.replyObject(unary(x, call, &api.DeadLettersRequest{Group: x.name, Id: id, Through: through}))
 }
 

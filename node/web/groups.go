@@ -2,7 +2,6 @@ package web
 
 import (
 	"cmp"
-	"io"
 	"math"
 	"slices"
 	"strconv"
@@ -114,11 +113,8 @@ func (x *exchange) askSkip(call *service.Unary[api.SkipRequest, api.SkipResponse
 	return x.replyObject(unary(x, call, q))
 }
 
-// groupConfig parses groupParameters. It refuses a body, because settings in it would be ignored.
+// groupConfig parses groupParameters.
 func (x *exchange) groupConfig() (*api.GroupConfig, error) {
-	if n, _ := io.ReadFull(x.r.Body, make([]byte, 1)); n > 0 {
-		return nil, invalid("this request must have no body: put the parameters into the URL")
-	}
 	slots, slotsErr := x.number("slots", 1, math.MaxUint32)
 	levels, levelsErr := x.number("key_levels", 0, math.MaxUint32)
 	start, startErr := x.groupStart()

@@ -192,7 +192,7 @@ func readComments(t *testing.T) map[protoreflect.FullName]string {
 func TestOpenAPIHasAllRoutes(t *testing.T) {
 	var served, described []string
 	for _, r := range routes {
-		served = append(served, fmt.Sprintln(r.method, r.path, r.parameters))
+		served = append(served, fmt.Sprintln(r.method, r.path, r.parameters, r.readsBody()))
 	}
 	for path, item := range at(spec(), "paths") {
 		for method, operation := range at(item) {
@@ -203,7 +203,8 @@ func TestOpenAPIHasAllRoutes(t *testing.T) {
 					names = append(names, at(p)["name"])
 				}
 			}
-			described = append(described, fmt.Sprintln(strings.ToUpper(method), path, names))
+			_, hasBody := at(operation)["requestBody"]
+			described = append(described, fmt.Sprintln(strings.ToUpper(method), path, names, hasBody))
 		}
 	}
 	slices.Sort(served)

@@ -8,6 +8,7 @@ import (
 	"context"
 	_ "embed"
 	"fmt"
+	"io"
 	"net/http"
 	"net/url"
 	"path"
@@ -147,6 +148,11 @@ var routes = []route{
 	{"GET", "/v1/openapi.json", nil, func(x *exchange) error { return x.reply(http.StatusOK, jsonType, openAPI) }},
 }
 
+// withBody lists the paths whose POST has a body.
+var withBody = []string{"/v1/messages/{topic}", "/v1/messages", "/v1/commit/{group}", "/v1/session", "/v1/login"}
+
+func (r route) readsBody() bool { return r.method == "POST" && slices.Contains(withBody, r.path) }
+
 // exchange is a request and its response.
 type exchange struct {
 	*Handler
@@ -234,6 +240,9 @@ func (x *exchange) dispatch() error {
 		if err := x.parseQuery(r.parameters); err != nil {
 			return err
 		}
+		if !r.readsBody() && x.hasBody() { // erase=true or ttl=1h in it would be ignored
+			return invalid("this request must have no body: put the parameters into the URL")
+		}
 		return r.serve(x)
 	}
 	if allowed == nil {
@@ -242,6 +251,15 @@ func (x *exchange) dispatch() error {
 	x.w.Header().Set("Allow", strings.Join(allowed, ", "))
 	return refuse(http.StatusMethodNotAllowed, "WRONG_METHOD", "wrong method for this path: use %s",
 		strings.Join(allowed, " or "))
+}
+
+// hasBody consumes the start of the body, and reports whether it says anything. Many clients send {} for nothing.
+func (x *exchange) hasBody() bool {
+	if x.r.ContentLength == 0 {
+		return false
+	}
+	start, err := io.ReadAll(io.LimitReader(x.r.Body, 3))
+	return err != nil || len(start) > 0 && string(start) != "{}"
 }
 
 func (x *exchange) parseQuery(known []string) (err error) {
