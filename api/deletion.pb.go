@@ -258,6 +258,7 @@ type DeleteResponse struct {
 	Erasure uint64 `protobuf:"varint,30,opt,name=erasure,proto3" json:"erasure,omitempty"`
 	// Set if the request has probably missed its target: no topic matches the filter, and the cluster remembers none that
 	// did. An erasure runs all the same, because files can have messages of topics that the cluster has forgotten.
+	// It is also set if topics stay because they are below the filter, or because all began after as_of.
 	Warning       *string `protobuf:"bytes,3,opt,name=warning,proto3,oneof" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -49,6 +49,7 @@ type DeleteResult struct {
 	Erasure uint64
 	// Warning, unless it is empty, says that the call has probably missed its target: no topic matches the filter, and
 	// the cluster remembers none that did. It is empty if the topics were deleted before, or by a first attempt.
+	// It also says if the filter leaves out topics below it.
 	Warning string
 }
 

@@ -48,9 +48,7 @@ func (s *Caller) previewDeletion(
 	out := &api.PreviewDeletionResponse{
 		Seq: v.End, Topics: v.Topics, Examples: v.Examples,
 		Messages: lag.DescribeAmount(v.Messages), Bytes: lag.DescribeAmount(v.Bytes),
-	}
-	if v.Topics == 0 {
-		out.Warning = s.deletionWarning(q.Filter)
+		Warning: s.deletionWarning(q.Filter, v.Topics),
 	}
 	switch {
 	case q.Harms && v.Topics == 0 && !q.Erase:
@@ -68,10 +66,14 @@ func (s *Caller) delete(ctx context.Context, q *api.DeleteRequest) (*api.DeleteR
 	}
 	c.Erase = q.Erase
 	out, err := s.commitDeletion(ctx, c, q.AsOf)
-	if err == nil && out.Topics == 0 {
-		out.Warning = s.deletionWarning(q.Filter)
+	if err != nil {
+		return nil, err
 	}
-	return out, err
+	out.Warning = s.deletionWarning(q.Filter, out.Topics)
+	if out.Warning == nil && out.Topics == 0 && q.AsOf != nil {
+		out.Warning = s.asOfWarning(q.Filter, *q.AsOf)
+	}
+	return out, nil
 }
 
 // commitDeletion deletes as of a seq, which is the current end if it is nil.

@@ -15,9 +15,16 @@ import (
 // come before its topics, and files can have messages of topics that the cluster has forgotten. Each function returns
 // nil if there is nothing to say.
 
-// deletionWarning judges a deletion or an erasure that has found no messages. It says nothing if the cluster remembers
-// matching topics, as after an attempt whose answer was lost.
-func (s *Caller) deletionWarning(filter string) *string {
+// deletionWarning judges a deletion or an erasure that has found a number of topics. People expect a name to include
+// the topics below it, as a directory does. Finding none is no mistake if the cluster remembers matching topics, as
+// after an attempt whose answer was lost.
+func (s *Caller) deletionWarning(filter string, topics uint64) *string {
+	if !strings.HasSuffix(filter, "**") && s.inUse(filter+"/*/**") {
+		return new(fmt.Sprintf("%q doesn't match the topics below it: to include them, write %q", filter, filter+"/**"))
+	}
+	if topics > 0 {
+		return nil
+	}
 	gone := s.replica.State().TrimPoints().Deletions()
 	for _, n := range gone.Since(0) {
 		if n.Last > 0 && (n.Has(filter) || n.Exact() && topic.Covers(filter, n.Filter)) {
@@ -28,6 +35,12 @@ func (s *Caller) deletionWarning(filter string) *string {
 		return nil
 	}
 	return s.unmatched(filter)
+}
+
+// asOfWarning judges a deletion as of a seq that has found no topics.
+func (s *Caller) asOfWarning(filter string, asOf uint64) *string {
+	done := s.repeats(raftfsm.Delete{Filter: filter, AsOf: asOf}) || !s.inUse(filter)
+	return warnUnless(done, "the topics that match %q began after seq %d, and stay: leave out as_of", filter, asOf)
 }
 
 // policyWarning judges a change of a retention policy. Call it before the change. The ID can be zero.
@@ -62,6 +75,22 @@ func warnUnless(found bool, format string, args ...any) *string {
 		return nil
 	}
 	return new(fmt.Sprintf(format, args...))
+}
+
+// inUse reports whether the caller administers a filter, and it matches a topic that hasn't been deleted.
+func (s *Caller) inUse(filter string) bool {
+	wanted, err := topic.ParseFilters(filter)
+	if err != nil || s.token.CheckAdmin(filter) != nil {
+		return false
+	}
+	state := s.replica.State()
+	topics := state.Topics()
+	for id := range topics.Matching(wanted) {
+		if state.LastSeqOf(topics.Name(id)) != 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // unmatched warns if a filter matches no topic, not even one without messages.

@@ -35,9 +35,25 @@ func TestPlusInQuery(t *testing.T) {
 	s.want("GET /v1/messages?until=tip&filter=sms/*&from=2000-01-01T00:00:00+01:00", `200..."plus"`)
 }
 
+// TestParametersInBody checks that no route ignores what curl -d sends.
+func TestParametersInBody(t *testing.T) {
+	s := newSite(t, newNode(t), false)
+	for _, r := range routes {
+		path, _, named := strings.Cut(r.path, "{")
+		if named {
+			path += "a"
+		}
+		if !r.readsBody() {
+			s.want(fmt.Sprint(r.method, " ", path, " erase=true"), "400...no body")
+		}
+	}
+	s.want("POST /v1/deletions?filter=a {}", "200")
+}
+
 func TestMissedTargets(t *testing.T) {
 	s := newSite(t, newNode(t), false)
 	s.want(`POST /v1/messages {"topic":"+49"}{"topic":"a/1"}{"topic":"b/1"}`, "201")
+	s.want(`POST /v1/messages {"topic":"u"}{"topic":"u/mail"}`, "201")
 	for _, c := range []struct{ request, warning string }{
 		{"GET /v1/deletions/preview?filter=+49", "%2B"},
 		{"POST /v1/deletions?filter=+49&erase=true", "%2B"},
@@ -48,6 +64,12 @@ func TestMissedTargets(t *testing.T) {
 		{"GET /v1/deletions/preview?filter=a/1&erase=true", ""},
 		{"POST /v1/deletions?filter=a/**&erase=true", ""},
 		{"POST /v1/deletions?filter=a/**&erase=true", ""},
+		{"POST /v1/deletions?filter=b/1&as_of=1", "as_of"},
+		{"GET /v1/deletions/preview?filter=u", "u/**"},
+		{"POST /v1/deletions?filter=u", "u/**"},
+		{"POST /v1/deletions?filter=u&erase=true", "u/**"},
+		{"POST /v1/deletions?filter=u/mail", ""},
+		{"POST /v1/deletions?filter=u&erase=true", ""},
 
 		{"GET /v1/retention/preview?filter=c/**&age=1h", "no topic matches"},
 		{"POST /v1/retention?filter=c/**&age=1h", "no topic matches"},

@@ -42,7 +42,7 @@ class DeletionPreview:
     """What `delete` would delete.
 
     `messages` and `bytes` are estimates if some messages of the topics have expired. `examples` has
-    the names of the first five topics. `harms` is experimental.
+    the names of the first five topics. `harms` is experimental. For `warning`, see `DeleteResult`.
     """
 
     topics: int
@@ -50,6 +50,7 @@ class DeletionPreview:
     bytes: int
     examples: tuple[str, ...]
     harms: tuple[Harm, ...]
+    warning: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +59,7 @@ class DeleteResult:
 
     `topics` can be 0 if the answer to a first attempt was lost. `erasure` is the number for
     `Client.erasure`, or 0 without `erase`. A `warning` says that the call has probably missed its
-    target: no topic matches, and the cluster remembers none that did.
+    target: no topic matches, and the cluster remembers none that did, or topics below the filter stay.
     """
 
     topics: int
@@ -97,7 +98,7 @@ def preview(cluster: Cluster, filter: str, erase: bool) -> Steps[DeletionPreview
     p = yield from cluster.ask(target)
     harms = tuple(Harm(h["kind"], h["name"], h["text"]) for h in p["harms"])
     messages, size = p["messages"]["estimate"], p["bytes"]["estimate"]
-    return DeletionPreview(p["topics"], messages, size, tuple(p["examples"]), harms)
+    return DeletionPreview(p["topics"], messages, size, tuple(p["examples"]), harms, p.get("warning", ""))
 
 
 def delete(cluster: Cluster, filter: str, erase: bool) -> Steps[DeleteResult]:

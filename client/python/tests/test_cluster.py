@@ -225,6 +225,7 @@ class ClusterTest(unittest.TestCase):
         first, last = (p.publish(Message("gone/ü?&", b"x")).seq for _ in range(2))
         preview = self.client.preview_deletion("gone/**")
         self.assertEqual((preview.topics, preview.messages, preview.examples), (1, 2, ("gone/ü?&",)))
+        self.assertIn("no topic matches", self.client.preview_deletion("gone/misspelled").warning)
         self.assertIn("no topic matches", self.client.delete("gone/misspelled").warning)
         self.assertEqual(self.client.delete("gone/ü?&").topics, 1)
         self.assertIsNone(self.client.get("gone/ü?&"))
