@@ -27,6 +27,9 @@ type dependency struct {
 	licenses      []string // the SPDX identifiers of the texts, sorted
 }
 
+// pythonLicense is the copy of our own licence that make set-license gives the Python package.
+const pythonLicense = "client/python/LICENSE"
+
 // listedPackage is a part of the output of go list.
 type listedPackage struct {
 	Dir        string
@@ -83,7 +86,7 @@ func (p *project) dependencies(b *binary, info *debug.BuildInfo) ([]*dependency,
 		return nil, err
 	}
 	for _, text := range copied {
-		if dir, name := filepath.Split(text.name); dir != "" {
+		if dir, name := filepath.Split(text.name); dir != "" && text.name != pythonLicense {
 			d := &dependency{path: p.module + "/" + text.name, version: "v" + p.version}
 			d.texts = []file{{name: name, data: text.data}}
 			d.licenses, err = identify(d.texts)
