@@ -33,14 +33,13 @@ type recount struct {
 }
 
 // recountAll corrects the usage of the quotas that are new to this leader, or whose topics have lost messages.
-func (wk *worker) recountAll(ctx context.Context, quotas []raftfsm.Usage, end uint64) {
+func (wk *worker) recountAll(ctx context.Context, w *work) {
 	previous := wk.recounts
 	wk.recounts = map[uint64]recount{}
 	policy, _ := wk.State.Policy()
-	points := wk.State.AllTrimPoints()
-	for _, u := range quotas {
+	for _, u := range w.quotas {
 		filters := policy.StoredIn(u.Scope)
-		now := recount{at: time.Now(), deletions: deletionsIn(points, filters), end: end}
+		now := recount{at: time.Now(), deletions: deletionsIn(w.points, filters), end: w.end}
 		last, known := previous[u.ID]
 		if known {
 			wk.recounts[u.ID] = last
@@ -49,7 +48,7 @@ func (wk *worker) recountAll(ctx context.Context, quotas []raftfsm.Usage, end ui
 			continue
 		}
 		worked := wk.worked
-		bytes, ok := wk.storedBytes(ctx, filters, end)
+		bytes, ok := wk.storedBytes(ctx, filters, w.end)
 		if ok && bytes != u.Bytes {
 			u.Bytes = bytes
 			ok = wk.put(ctx, raftfsm.Recount{Usage: u})

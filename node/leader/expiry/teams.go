@@ -32,6 +32,9 @@ type work struct {
 	rules  []retention.Rule
 	quotas []raftfsm.Usage
 	end    uint64 // the stream's last seq when the quotas were copied
+	// points are from before that. A later one must cause another count: a retained message that the leader has stored
+	// again is after end, and its old copy may be deleted by the time of this count.
+	points *retention.TrimPoints
 }
 
 // worker does the work of one team that needs to read files. Only the goroutine that has set busy may use it.
@@ -100,11 +103,12 @@ func (e *Expirer) divideWork() (all []*work) {
 			w.rules = append(w.rules, r.Rule)
 		}
 	}
+	points := e.State.AllTrimPoints()
 	quotas, end := e.State.Usage()
 	for _, u := range quotas {
 		w := of(u.Team, u.Scope.String())
 		w.quotas = append(w.quotas, u)
-		w.end = end
+		w.end, w.points = end, points
 	}
 	return all
 }
@@ -114,7 +118,7 @@ func (wk *worker) check(ctx context.Context, w *work, budget int64, needs func()
 	if budget > 0 {
 		wk.keepLast(ctx, w.rules, budget, needs)
 	}
-	wk.recountAll(ctx, w.quotas, w.end)
+	wk.recountAll(ctx, w)
 }
 
 // read runs a function that reads files, and reports whether it succeeded. Workers take turns in the

@@ -19,6 +19,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	"golang.org/x/sync/semaphore"
 )
 
 // leader is a state machine with the options for its Expirer, but without Raft. Use it in a synctest bubble.
@@ -153,5 +154,31 @@ func TestRetentionFreesQuota(t *testing.T) {
 		fill("a trim point within a file", 3, 7)
 		l.must(raftfsm.SetRules{Rules: []retention.Rule{{Filter: "a/x", Age: 1}}})
 		fill("everything has expired", 0, 10)
+	})
+}
+
+// TestMessageMovesBeforeCount stores a team's message again and deletes the old one, as the leader does with a retained
+// message. That happens after the worker has got its work, so its count has neither of them.
+func TestMessageMovesBeforeCount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLeader(t)
+		l.team("a")
+		l.must(access.Change{Limit: &access.Limit{Scope: access.Scope{Token: "a"}, Quota: access.Quota{StoredBytes: 9000}}})
+		l.publish("a/x", 1000)
+		wk := &worker{
+			Expirer: Expirer{Options: l.Options}, reading: semaphore.NewWeighted(1), counters: map[retention.Rule]*counter{},
+		}
+		late := wk.divideWork()[0]
+		l.publish("a/x", 1000)
+		l.must(raftfsm.SetRules{Rules: []retention.Rule{{Filter: "a/x", KeepLast: 1}}})
+		time.Sleep(time.Hour)
+		l.publish("b", 1) // moves the clock of the stream
+		trim := wk.divideWork()[0]
+		wk.check(t.Context(), trim, countBudget, wk.needs)
+		wk.recountAll(t.Context(), late)
+		wk.recountAll(t.Context(), wk.divideWork()[1])
+		if got, _ := l.State.Usage(); got[0].Bytes/1000 != 1 {
+			t.Errorf("%d bytes are used, want those of one message", got[0].Bytes)
+		}
 	})
 }
