@@ -47,6 +47,9 @@ func Sums(h *history.History, stream []history.Message) []Finding {
 	}
 	reported := map[string]bool{} // a wrong state makes all later ones wrong
 	for _, x := range h.States {
+		if s.overtaken(x.Input) {
+			continue
+		}
 		problem := s.derive(x.Sum, s.states[x.After]...)
 		if want := published[x.Input]; problem == "" && len(want) > 0 && want[0] != x.Sum && !s.mayDiffer(x.Input) {
 			problem = fmt.Sprintf("but the service has published %+v", want[0])
@@ -109,6 +112,14 @@ func (s *service) lacks(after, before uint64) (problem string) {
 // of a deletion. A new service takes what is left of such inputs.
 func (s *service) lostOld(m history.Message) bool {
 	return m.Seq <= s.Work.Since && (m.Expired != 0 || s.Work.Impatient && m.Deleted > s.Work.Since)
+}
+
+// overtaken reports whether a state may lack an input from before the service, because the hold has passed its deletion
+// while the instance was still loading. The instance loads again, and must publish nothing from that state.
+func (s *service) overtaken(input uint64) bool {
+	return slices.ContainsFunc(model.Between(s.inputs, 0, min(input, s.Work.Since)), func(m history.Message) bool {
+		return m.Deleted > max(input, s.Work.Since)
+	})
 }
 
 // fires reports whether the timer of a state must fire before the next input, and whether it may. That only differs if

@@ -92,6 +92,10 @@ func TestWork(t *testing.T) {
 			s.serve(4, 6)
 			s.stream[4].Deleted = 7
 		}},
+		{"a new service publishes without an older input that was deleted", "wrong-output", func(s *workshop) {
+			s.serve(4, 6)
+			s.h.Work.Since, s.stream[4].Deleted = 5, 7
+		}},
 		{"a copy differs", "wrong-output", func(s *workshop) { s.copy("a", 1, 1, 2, 3); s.stream[0].Body = []byte{0, 1} }},
 		{"a copy of a copy", "wrong-output", func(s *workshop) { s.copy("a", 1, 1, 2, 3, 4) }},
 		{"the wrong slot", "wrong-output", func(s *workshop) { s.h.Work.Slots = 256; s.copy("a", 1, 1, 2, 3) }},
