@@ -34,8 +34,9 @@ import (
 const slackBytes = 256 << 10
 
 // mostBytes limits the charge for a visit. It is far less than a large message for each slot of a member, because an
-// honest member would then lose its connection.
-const mostBytes = 80 << 20
+// honest member would then lose its connection. That would be 225 MiB. How many messages 16 members have on their way
+// depends on the scheduler, and has reached 83 MiB.
+const mostBytes = 128 << 20
 
 // rig is a node in memory, with all three protocols. It runs in virtual time, so a test knows when the node has done
 // all that it can. The tests measure the heap of the process, and must not be parallel.
