@@ -15,7 +15,7 @@ measure() {
 }
 
 case $name in
-  compare) ## one workload on Chorale, NATS JetStream, etcd and Mosquitto (15 minutes); ARGS='-scenarios publish -rounds 1'
+  compare) ## one workload on Chorale, NATS JetStream, etcd and Mosquitto (50 minutes); ARGS='-scenarios publish -rounds 1'
     # This is a separate module, so that Chorale doesn't depend on NATS and etcd.
     $GO run -C cmd/bench/compare . -chorale "$bin/chorale" "$@" ;;
   history) ## recoveries while the history of a node grows (Linux); ARGS='-steps 10M,100M -stream FILE'
