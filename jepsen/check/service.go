@@ -47,7 +47,7 @@ func Sums(h *history.History, stream []history.Message) []Finding {
 	}
 	reported := map[string]bool{} // a wrong state makes all later ones wrong
 	for _, x := range h.States {
-		if s.overtaken(x.Input) {
+		if s.overtaken(x.Input) && s.follows(x.Sum, s.states[x.After]...) == "" {
 			continue
 		}
 		problem := s.derive(x.Sum, s.states[x.After]...)
@@ -82,8 +82,16 @@ func Sums(h *history.History, stream []history.Message) []Finding {
 	return slices.Concat(state.list, output.list, alarms.list)
 }
 
-// derive says why a state follows from none of the earlier ones, or returns "".
-func (s *service) derive(sum history.Sum, earlier ...history.Sum) (problem string) {
+// derive is like follows, but the state must also have left out no input.
+func (s *service) derive(sum history.Sum, earlier ...history.Sum) string {
+	if problem := s.follows(sum, earlier...); problem != "" {
+		return problem
+	}
+	return s.lacks(sum.After, sum.Input)
+}
+
+// follows says why a state follows from none of the earlier ones, or returns "".
+func (s *service) follows(sum history.Sum, earlier ...history.Sum) (problem string) {
 	in := model.At(s.inputs, sum.Input)
 	if in == nil || sum.After >= sum.Input {
 		return "which doesn't come from a new input"
@@ -91,7 +99,7 @@ func (s *service) derive(sum history.Sum, earlier ...history.Sum) (problem strin
 	for _, before := range earlier {
 		must, may := s.fires(before, *in)
 		if before.Add(*in, must) == sum || before.Add(*in, may) == sum {
-			return s.lacks(sum.After, sum.Input)
+			return ""
 		}
 	}
 	return "which doesn't follow from the state before it"

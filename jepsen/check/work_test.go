@@ -96,6 +96,11 @@ func TestWork(t *testing.T) {
 			s.serve(4, 6)
 			s.h.Work.Since, s.stream[4].Deleted = 5, 7
 		}},
+		{"a standby miscounts before the deletion of an older input", "wrong-state", func(s *workshop) {
+			s.serve(4, 5, 6)
+			s.h.Work.Since, s.stream[3].Deleted = 4, 7
+			s.h.States = append(s.h.States, history.State{Member: "b", Sum: history.Sum{Input: 5, Count: 2}})
+		}},
 		{"a copy differs", "wrong-output", func(s *workshop) { s.copy("a", 1, 1, 2, 3); s.stream[0].Body = []byte{0, 1} }},
 		{"a copy of a copy", "wrong-output", func(s *workshop) { s.copy("a", 1, 1, 2, 3, 4) }},
 		{"the wrong slot", "wrong-output", func(s *workshop) { s.h.Work.Slots = 256; s.copy("a", 1, 1, 2, 3) }},
