@@ -259,7 +259,7 @@ func describeErasures(batches []*api.ErasureBatch) (text string) {
 	}
 	if len(named) > 0 {
 		text += "When an erasure is purging or done, run chorale backup to the same places again, or destroy them.\n" +
-			"If one no longer exists, or has been taken again since, run chorale erasures forget-backup PLACE.\n"
+			"If one no longer exists, run chorale erasures forget-backup PLACE.\n"
 	}
 	return text
 }
