@@ -3,6 +3,8 @@ package traffic
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
+	"fmt"
 	"strings"
 	"time"
 
@@ -33,7 +35,7 @@ type producerOptions struct {
 // producer is a client with a publisher. It returns the errors of package client.
 type producer interface {
 	// publish sends one atomic unit, and returns a function that waits for the answer. It blocks while too many units
-	// are unanswered. If ctx ends meanwhile, the unit isn't sent.
+	// are unanswered. If ctx ends meanwhile, the unit isn't sent, and its error wraps client.ErrUnpublished.
 	publish(ctx context.Context, messages []client.Message) (await func() (client.Ack, error))
 	// get returns the last seq of a topic.
 	get(ctx context.Context, topic string) (uint64, error)
@@ -115,7 +117,13 @@ type goProducer struct {
 
 func (p goProducer) publish(ctx context.Context, messages []client.Message) func() (client.Ack, error) {
 	result := p.publisher.PublishAtomic(ctx, messages...)
-	return func() (client.Ack, error) { return result.Wait(context.Background()) } // closing the client ends the wait
+	return func() (client.Ack, error) {
+		ack, err := result.Wait(context.Background()) // closing the client ends the wait
+		if err != nil && errors.Is(err, ctx.Err()) && !errors.Is(err, client.ErrUncertain) {
+			err = fmt.Errorf("%w: %w", client.ErrUnpublished, err)
+		}
+		return ack, err
+	}
 }
 
 func (p goProducer) get(ctx context.Context, topic string) (uint64, error) {
