@@ -171,6 +171,51 @@ func TestSilentMemberIsRemoved(t *testing.T) {
 	})
 }
 
+// TestMemberBehindItsMessages is about a member that commits one slot, and hasn't yet read that it has another one.
+func TestMemberBehindItsMessages(t *testing.T) {
+	renew := func(c *cluster, a *client) error {
+		_, err := c.leader.Commit(c.t.Context(), c.write, anybody, Commit{Group: name, Claim: a.claims[0]})
+		return err
+	}
+	move := func(c *cluster, a *client) error {
+		to := c.end.Add(1)
+		_, err := a.commit(c.leader, 0, to-1, to, false)
+		return err
+	}
+	advance := func(c *cluster, _ *client) error {
+		g, slots, err := c.leader.State().WithSlots(name)
+		c.must(err)
+		return c.leader.Advance(c.t.Context(), g, slots[:1], c.end.Add(1))
+	}
+	for what, test := range map[string]struct {
+		write          func(*cluster, *client) error
+		deliver, stays bool
+	}{
+		"it renews":                       {renew, true, true},
+		"it moves":                        {move, true, true},
+		"only the leader writes the slot": {advance, true, false},
+		"its events don't wait":           {renew, false, false},
+	} {
+		inCluster(t, 2, func(c *cluster) {
+			a := c.joinWith(c.follower, Join{ID: "a", Deliver: test.deliver})
+			a.expect(time.Minute, "0:Claimed@0 1:Claimed@0")
+			c.unhandled.Store(true)
+			for range 10 {
+				time.Sleep(DefaultTimeout / 2)
+				c.must(test.write(c, a))
+			}
+			if stays := len(a.ended) == 0; stays != test.stays {
+				t.Errorf("%s: the member stays: %v", what, stays)
+			}
+			silent := time.Now()
+			c.wantError("the member", <-a.ended, ErrRemoved)
+			if took := time.Since(silent); took > DefaultTimeout+moment {
+				t.Errorf("%s: it was removed after %v", what, took)
+			}
+		})
+	}
+}
+
 // TestRareMessagesNeedNoRenewal matters because a renewal would conflict with the member's commit, and delay it.
 func TestRareMessagesNeedNoRenewal(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {

@@ -49,6 +49,7 @@ type Join struct {
 	Layout     Layout
 	KeepLayout bool
 	Deletions  bool
+	Deliver    bool      // its events wait behind its messages
 	Token      access.ID // the caller's
 	// AwaitMessage returns once a slot of the group has something to handle after the position.
 	AwaitMessage func(ctx context.Context, g Group, slot int, after verify.Position) error

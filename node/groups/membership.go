@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"chorale/internal/topic"
@@ -46,6 +47,8 @@ type Membership struct {
 	write  Write // the member's own, so that its claims count toward its quotas
 	told   wait.Signal
 	before uint64 // the version of the group's register that the join has replaced
+	// lastCommit is when this node last saw a commit for any of the member's slots, or nil.
+	lastCommit atomic.Pointer[time.Time]
 
 	mu      sync.Mutex
 	decoded Group // saves each slot from decoding the same register

@@ -25,8 +25,8 @@ type slotWatcher struct {
 	takeAt  time.Time
 	// unhandledAfter, if not nil, is a seq after which the slot is known to have a message.
 	unhandledAfter *uint64
-	// quiet is the version of the slot's register when the member was last heard from, and quietSince is that time.
-	quiet      uint64
+	// quiet is the slot as it was when the member was last heard from, and quietSince is that time.
+	quiet      Slot
 	quietSince time.Time
 	// evictAt is zero unless the member has been asked to renew its claim.
 	evictAt time.Time
@@ -146,8 +146,12 @@ func (w *slotWatcher) write(ctx context.Context, g Group, slot Slot) (stored boo
 // checkProgress waits until ctx ends, unless the member holds up the slot. That is the case if the slot has unhandled
 // messages, and the member doesn't commit although it was asked to.
 func (w *slotWatcher) checkProgress(ctx context.Context, g Group, slot Slot) error {
-	if w.quiet != slot.version {
-		w.quiet = slot.version
+	if w.quiet.version != slot.version {
+		advanced := slot.committed == w.quiet.committed && slot.Position.Seq != w.quiet.Position.Seq // see Groups.Advance
+		if slot.Claim == w.quiet.Claim && !advanced {
+			w.m.lastCommit.Store(new(time.Now()))
+		}
+		w.quiet = slot
 		w.quietSince = time.Now()
 		w.evictAt = time.Time{}
 	}
@@ -174,6 +178,11 @@ func (w *slotWatcher) checkProgress(ctx context.Context, g Group, slot Slot) err
 		return nil
 	}
 	if r, _ := w.m.groups.State().registers.Get(slotKey(g.Name, w.number)); r.Version != slot.version {
+		return nil
+	}
+	// A member that works through the messages of its other slots may not even have read that it has this one.
+	if last := w.m.lastCommit.Load(); w.m.join.Deliver && last != nil && time.Since(*last) < w.m.Timeout {
+		w.evictAt = last.Add(w.m.Timeout)
 		return nil
 	}
 	return fmt.Errorf("%w, because it made no commit for %v while slot %d had unhandled messages",

@@ -376,7 +376,6 @@ func TestSlowMemberKeepsItsSlots(t *testing.T) {
 		slow.Properties.ReceiveMaximum = 2
 		c := r.connect(slow)
 		c.subscribe("$share/g/a/#", 1)
-		elapse(time.Second) // a claim that arrives behind messages can expire unseen; see docs/reference/limitations.md
 		for i := range messages {
 			r.Publish("x", fmt.Sprint("a/", i))
 		}
