@@ -19,6 +19,9 @@ var habits = cli.Habits{
 		"tail":    "subscribe --until-tip --last=10",
 		"watch":   "subscribe --from=latest",
 
+		"tail --from":  "subscribe --until-tip",
+		"tail --since": "subscribe --until-tip",
+
 		"consumer":                   "groups",
 		"consumers":                  "groups",
 		"lag":                        "groups list",

@@ -27,6 +27,8 @@ var guesses = map[string]string{
 	"head -n3 a/b":             "subscribe --until-tip --limit=10 --limit=3 a/b",
 	"tail -fn 3 a/b":           "subscribe --until-tip --last=10 --until-tip=false --last=3 a/b",
 	"head -3 a/b":              "subscribe --until-tip --limit=10 --limit=3 a/b",
+	"tail --since 1h a/b":      "subscribe --until-tip --from=1h a/b",
+	"tail --from 7 a/b":        "subscribe --until-tip --from=7 a/b",
 	"tail -3 a/b":              "subscribe --until-tip --last=10 --last=3 a/b",
 	"rm -f a/b":                "delete --yes a/b",
 	"delete groups":            "delete groups",
@@ -63,7 +65,6 @@ var guesses = map[string]string{
 	"topics describe --topic a/b":                           "topics a/b",
 	"produce --topic a/b":                                   "publish a/b",
 	"consume --topic a/b --from-beginning --max-messages 5": "subscribe --from=first --limit=5 a/b",
-	"head a/** --group shop/mail":                           "groups consume --until-tip --limit=10 shop/mail a/**",
 	"consume --topic a/** --group shop/mail":                "groups consume shop/mail a/**",
 	"groups describe --group shop/mail":                     "groups show shop/mail",
 	"groups create g --filter a/** --partitions 4":          "groups create --slots=4 g a/**",
@@ -95,6 +96,8 @@ func TestGuesses(t *testing.T) {
 	for _, line := range []string{
 		"status -o yaml", "sub a/b --from", "sub a/b --to 5", "groups seek g a/**", "groups seek g --topic a/b", "certs rm x",
 		"tail a/** --group g",
+		"head a/** --group g",
+		"cat a/** --group g",
 		// A payload must not become a flag.
 		"pub a/b hello -test", "pub a/b -minus",
 		// The value of a flag must not become another argument.

@@ -57,7 +57,7 @@ func (h Habits) Translate(root *cobra.Command, args []string) ([]string, error) 
 	}
 	for _, arg := range rest {
 		if name, _, _ := strings.Cut(arg, "="); isFlag(name) {
-			found.follow(h.Commands, name)
+			found.followFlag(h.Commands, name)
 		}
 	}
 	if !slices.Contains(rest, "--help") && !slices.Contains(rest, "-h") {
@@ -84,6 +84,16 @@ func (m *match) follow(habits map[string]string, word string) bool {
 		m.cmd, m.habit, m.flags = cmd, key, append(m.flags, flags...)
 	}
 	return ok
+}
+
+// followFlag is like follow, for a flag. A habit that has added flags leads on only under its own name. Otherwise
+// "head --group", which seems to look at messages, would consume them.
+func (m *match) followFlag(habits map[string]string, flag string) {
+	if len(m.flags) == 0 {
+		m.follow(habits, flag)
+	} else if means, ok := habits[m.habit+" "+flag]; ok {
+		m.cmd, m.flags, _ = m.cmd.Root().Find(strings.Fields(means))
+	}
 }
 
 func (h Habits) find(root *cobra.Command, words []string) match {
