@@ -43,8 +43,9 @@ func TestErase(t *testing.T) {
 	x.cluster = start(t, procstest.Options{Binary: chorale, Secure: true, Flags: []string{
 		"--segment-size", "64KiB", "--compact-fan-out", "4", "--store-size", "16KiB", "--tip-size", "1MiB",
 		"--snapshot-size", "1MiB", "--object-store", "file://" + x.bucket, "--local-history", "64KiB", "--log-level", "debug",
+		"--election-timeout", "2s", // each command runs once, so a busy machine must not cost the leader its lease
 	}})
-	ctx, cancel := x.context()
+	ctx, cancel := context.WithTimeout(t.Context(), 5*timeout)
 	defer cancel()
 	var err error
 	_, x.token, err = x.CreateToken(ctx, "**")

@@ -25,7 +25,7 @@ func TestFlips(t *testing.T) {
 	c.publishAndWait(1)
 	c.Stop()
 	for _, n := range c.Nodes { // the files must stay as they are
-		n.Flags = append(n.Flags, "--compact=false")
+		n.Flags = append(n.Flags, "--compact=false", "--scrub-every=0")
 	}
 	ctx, cancel := c.context()
 	defer cancel()

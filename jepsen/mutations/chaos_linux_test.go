@@ -26,6 +26,8 @@ const (
 		"at 3s drain follower for=100ms\nat 4s power all for=200ms lose=drop before=sync file=*.wal"
 	// noFaults lasts until the tip has overflowed, so that readers use files.
 	noFaults = "payload 4000\nrate 50\nduration 15s"
+	// steadyLeader ends each scenario, so that a busy machine causes no elections.
+	steadyLeader = "\nflags --election-timeout 1s"
 )
 
 // chaosBugs says how chorale-chaos finds a bug, and which invariant it breaks.
@@ -77,7 +79,7 @@ func TestChaos(t *testing.T) {
 		t.Run(c.bug, func(t *testing.T) {
 			t.Parallel() // each run has its own network, and waits most of the time
 			file := filepath.Join(dir, c.bug+".chaos")
-			if err := os.WriteFile(file, []byte(c.scenario+"\nflags --election-timeout 1s"), 0o600); err != nil {
+			if err := os.WriteFile(file, []byte(c.scenario+steadyLeader), 0o600); err != nil {
 				t.Fatal(err)
 			}
 			// A run may miss the bug, or break only another invariant. For example, if the leader builds a different file,
@@ -109,9 +111,9 @@ func TestChaos(t *testing.T) {
 func testShrink(t *testing.T, dir string) {
 	const (
 		bug    = "ack-before-commit"
-		needed = "partition leader for=2s shape=apart\n"
+		needed = "partition leader for=4s shape=apart\n"
 		text   = "rate 50\nat 500ms client for=100ms\nat 1s pause follower for=100ms\nat 3s " + needed +
-			"at 6s client for=100ms"
+			"at 8s client for=100ms" + steadyLeader
 	)
 	file, out := filepath.Join(dir, "shrink.chaos"), filepath.Join(dir, bug)
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {

@@ -61,7 +61,7 @@ func TestMissedTargets(t *testing.T) {
 		{"POST /v1/deletions?filter=a", "/**"},
 		{"POST /v1/deletions?filter=a/**&as_of=3", ""},
 		{"POST /v1/deletions?filter=a/**&as_of=3", ""}, // as after a lost answer
-		{"GET /v1/deletions/preview?filter=a/1&erase=true", ""},
+		{"GET /v1/deletions/preview?filter=a/**&erase=true", ""},
 		{"POST /v1/deletions?filter=a/**&erase=true", ""},
 		{"POST /v1/deletions?filter=a/**&erase=true", ""},
 		{"POST /v1/deletions?filter=b/1&as_of=1", "as_of"},

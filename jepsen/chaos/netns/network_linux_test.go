@@ -286,8 +286,10 @@ func TestKilled(t *testing.T) {
 		b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", sleeper))
 		return string(b)
 	}
-	if !strings.HasPrefix(name(), "sleep") {
-		t.Fatalf("process %d: got %q, want sleep", sleeper, name())
+	for limit := time.Now().Add(timeout); !strings.HasPrefix(name(), "sleep"); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(limit) {
+			t.Fatalf("process %d: got %q, want sleep", sleeper, name())
+		}
 	}
 	must(t, program.Process.Kill())
 	for lines.Scan() { // until all processes have closed the pipe

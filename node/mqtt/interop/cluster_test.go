@@ -32,7 +32,8 @@ type cluster struct {
 }
 
 func startCluster(t *testing.T) *cluster {
-	c := &cluster{Cluster: procstest.Start(t, procstest.Options{Binary: *binary, Secure: true, MQTT: true})}
+	flags := []string{"--election-timeout", "1s"}
+	c := &cluster{Cluster: procstest.Start(t, procstest.Options{Binary: *binary, Secure: true, MQTT: true, Flags: flags})}
 	for _, n := range c.Nodes {
 		c.mqtt = append(c.mqtt, n.MQTT)
 	}
