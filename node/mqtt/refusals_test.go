@@ -3,7 +3,6 @@ package mqtt
 import (
 	"fmt"
 	"strings"
-	"sync"
 	"testing"
 
 	"chorale/api"
@@ -14,22 +13,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// watchLog gives the rig a broker with a log. The result returns the lines since its last call.
-func (r *rig) watchLog() func() string {
-	var mu sync.Mutex
-	var out strings.Builder
-	r.broker = New(Options{Service: r.service, Log: hclog.New(&hclog.LoggerOptions{Output: &out, Mutex: &mu})})
-	return func() string {
-		mu.Lock()
-		defer mu.Unlock()
-		defer out.Reset()
-		return out.String()
-	}
-}
-
 func TestEachRefusalIsLoggedAndCounted(t *testing.T) {
 	run(t, func(r *rig) {
-		log, base := r.watchLog(), r.tenant()
+		base := r.tenant()
 		base.Version, base.Username, base.CleanStart = packet.V311, packet.Some(""), true
 		must(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "a", StoredBytes: 10}))
 		five := func(c *packet.Connect) { c.Version = packet.V5 }
@@ -72,17 +58,17 @@ func TestEachRefusalIsLoggedAndCounted(t *testing.T) {
 			if c.topic != "" {
 				fields += fmt.Sprintf("topic=%q ", c.topic)
 			}
-			if got := log(); !strings.Contains(got, fields) || strings.Count(got, "\n") != 1 {
+			if got := r.takeLog(); !strings.Contains(got, fields) || strings.Count(got, "\n") != 1 {
 				t.Errorf("got %q, want one line with %s", got, fields)
 			}
 		}
 
 		r.connect(base).disconnect()
 		r.connect(base).vanish()
-		equal(t, log(), "")
+		equal(t, r.takeLog(), "")
 
 		r.try(packet.Connect{ClientID: string(base.Password), Password: []byte("chorale_wrong")}).vanish()
-		if got := log(); !strings.Contains(got, `client="[secret]"`) {
+		if got := r.takeLog(); !strings.Contains(got, `client="[secret]"`) {
 			t.Errorf("a secret as the client ID: got %q", got)
 		}
 	})
@@ -90,13 +76,13 @@ func TestEachRefusalIsLoggedAndCounted(t *testing.T) {
 
 func TestEvictionIsLogged(t *testing.T) {
 	run(t, func(r *rig) {
-		log, connect := r.watchLog(), r.tenant()
+		connect := r.tenant()
 		r.budget = budget.New(budget.Limits{Bytes: 1 << 20, Connections: 100, Processors: 1}, hclog.NewNullLogger())
 		connect.ClientID = "large"
 		c := r.connect(connect)
 		c.send(&packet.Publish{Topic: "a", Payload: make([]byte, 1<<20)})
 		c.vanish()
-		if got := log(); !strings.Contains(got, `reason=evicted client="large"`) {
+		if got := r.takeLog(); !strings.Contains(got, `reason=evicted client="large"`) {
 			t.Errorf("got %q", got)
 		}
 	})
@@ -104,7 +90,6 @@ func TestEvictionIsLogged(t *testing.T) {
 
 func TestNoClientOrTeamDrownsOutAnother(t *testing.T) {
 	run(t, func(r *rig) {
-		log := r.watchLog()
 		rights := &api.Rights{Publish: []string{"a"}}
 		loud, quiet := r.token("loud", rights), r.token("quiet", rights)
 		lines := func(secret []byte, clients, topics int) int {
@@ -114,7 +99,7 @@ func TestNoClientOrTeamDrownsOutAnother(t *testing.T) {
 					c.ask(packet.Subscription{Filter: fmt.Sprint(i / 2)})
 				}
 			}
-			return strings.Count(log(), "\n")
+			return strings.Count(r.takeLog(), "\n")
 		}
 		equal(t, lines(loud, 1, 2), 2)
 		equal(t, lines(loud, 1, 30), linesPerClient)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -31,6 +32,9 @@ type rig struct {
 	budget  *budget.Budget  // of the connections, or nil
 	ctx     context.Context // of the connections
 	tasks   sync.WaitGroup
+
+	logMu sync.Mutex
+	log   strings.Builder
 }
 
 func run(t *testing.T, test func(*rig)) {
@@ -60,7 +64,15 @@ func runOn(t *testing.T, start func(*testing.T) *servicetest.Node, test func(*ri
 
 // newBroker returns a broker that shares nothing but the cluster with the others.
 func (r *rig) newBroker() *Broker {
-	return New(Options{Service: r.service, Log: hclog.NewNullLogger()})
+	return New(Options{Service: r.service, Log: hclog.New(&hclog.LoggerOptions{Output: &r.log, Mutex: &r.logMu})})
+}
+
+// takeLog returns what the brokers have logged since its last call.
+func (r *rig) takeLog() string {
+	r.logMu.Lock()
+	defer r.logMu.Unlock()
+	defer r.log.Reset()
+	return r.log.String()
 }
 
 func must[T any](v T, err error) T {
