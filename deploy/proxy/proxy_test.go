@@ -139,7 +139,9 @@ func TestProxies(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow: use make test-all")
 	}
-	flags := []string{"--tip-size", "16MiB", "--http-prefix", "/chorale", "--http-origins", page, "--election-timeout", "1s"}
+	flags := []string{
+		"--tip-size", "16MiB", "--http-prefix", "/chorale", "--http-origins", page, "--election-timeout", "1s",
+	}
 	cluster := procstest.Start(t, procstest.Options{Secure: true, Flags: flags})
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()

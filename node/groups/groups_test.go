@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"chorale/internal/message"
@@ -204,6 +205,7 @@ func TestMemberBehindItsMessages(t *testing.T) {
 				time.Sleep(DefaultTimeout / 2)
 				c.must(test.write(c, a))
 			}
+			synctest.Wait()
 			if stays := len(a.ended) == 0; stays != test.stays {
 				t.Errorf("%s: the member stays: %v", what, stays)
 			}

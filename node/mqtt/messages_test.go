@@ -391,6 +391,32 @@ func TestSlowMemberKeepsItsSlots(t *testing.T) {
 	})
 }
 
+func TestSlowMemberInheritsSlots(t *testing.T) {
+	run(t, func(r *rig) {
+		const messages = 200
+		slow := clean("slow")
+		slow.Properties.ReceiveMaximum = 1
+		c, other := r.connect(slow), r.connect(clean("other"))
+		c.subscribe("$share/g/a/#", 1)
+		other.subscribe("$share/g/a/#", 1)
+		elapse(time.Second)
+		for i := range messages {
+			r.Publish("x", fmt.Sprint("a/", i))
+		}
+		elapse(time.Second)
+		other.vanish() // the claims for its slots wait behind the backlog
+		seen := map[string]bool{}
+		for range messages {
+			m := next[*packet.Publish](c)
+			seen[m.Topic] = true
+			elapse(shareTimeout / 2)
+			c.send(&packet.Ack{Kind: packet.TypePuback, ID: m.ID})
+		}
+		equal(r.t, len(seen), messages)
+		c.expect()
+	})
+}
+
 func TestMemberThatHoldsUpItsTopicsIsDisconnected(t *testing.T) {
 	run(t, func(r *rig) {
 		stuck, other := r.connect(clean("stuck")), r.connect(clean("other"))
