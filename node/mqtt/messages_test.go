@@ -369,6 +369,20 @@ func TestSharedSubscriptionFillsTheWindow(t *testing.T) {
 	})
 }
 
+// expectSlowly wants a number of messages with different topics, and no more. It takes long to acknowledge each.
+func (c *client) expectSlowly(messages int) {
+	c.t.Helper()
+	seen := map[string]bool{}
+	for range messages {
+		m := next[*packet.Publish](c)
+		seen[m.Topic] = true
+		elapse(shareTimeout / 2)
+		c.send(&packet.Ack{Kind: packet.TypePuback, ID: m.ID})
+	}
+	equal(c.t, len(seen), messages)
+	c.expect()
+}
+
 func TestSlowMemberKeepsItsSlots(t *testing.T) {
 	run(t, func(r *rig) {
 		const messages = 40
@@ -379,15 +393,7 @@ func TestSlowMemberKeepsItsSlots(t *testing.T) {
 		for i := range messages {
 			r.Publish("x", fmt.Sprint("a/", i))
 		}
-		seen := map[string]bool{}
-		for range messages {
-			m := next[*packet.Publish](c)
-			seen[m.Topic] = true
-			elapse(shareTimeout / 2)
-			c.send(&packet.Ack{Kind: packet.TypePuback, ID: m.ID})
-		}
-		equal(r.t, len(seen), messages)
-		c.expect()
+		c.expectSlowly(messages)
 	})
 }
 
@@ -405,15 +411,7 @@ func TestSlowMemberInheritsSlots(t *testing.T) {
 		}
 		elapse(time.Second)
 		other.vanish() // the claims for its slots wait behind the backlog
-		seen := map[string]bool{}
-		for range messages {
-			m := next[*packet.Publish](c)
-			seen[m.Topic] = true
-			elapse(shareTimeout / 2)
-			c.send(&packet.Ack{Kind: packet.TypePuback, ID: m.ID})
-		}
-		equal(r.t, len(seen), messages)
-		c.expect()
+		c.expectSlowly(messages)
 	})
 }
 
