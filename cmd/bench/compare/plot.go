@@ -32,7 +32,7 @@ func (c crowd) writePlot(r *results) error {
 	title := fmt.Sprintf("1,000 clients recover one account each from %g million messages", float64(c.messages)/1e6)
 	p := plot.New(title, plotWidth, plotTop+len(systems)*barStep+10)
 	p.Text(20, 32, plot.Title, title)
-	p.Text(20, 52, "", "Time until the last client is done. One server, cold caches.")
+	p.Text(20, 52, "", "Time until the last client is done. One server, cold caches, nobody publishes.")
 	for i, s := range systems {
 		y, width, color := float64(plotTop+i*barStep), longestBar*times.Percent(s)/100, plot.Grey
 		if s == "chorale" {

@@ -24,15 +24,16 @@ import (
 const poolSize = 50
 
 var postgresSettings = []string{
-	// For the readers. A bitmap scan reads ahead, and a plain index scan doesn't.
-	"shared_buffers=256MB", "effective_io_concurrency=200", "enable_indexscan=off", "jit=off",
+	// For the readers.
+	"shared_buffers=256MB", "effective_io_concurrency=200", "jit=off",
 	"max_parallel_workers_per_gather=0", "autovacuum=off",
 	// For the load, which isn't measured.
 	"maintenance_work_mem=2GB", "wal_level=minimal", "max_wal_senders=0", "fsync=off",
 	"unix_socket_directories=", "log_min_messages=panic",
 }
 
-// postgres is a table in the order of arrival, with an index on (topic, seq).
+// postgres is a table in the order of arrival, with a covering index on (topic, seq). The index includes the payload,
+// so a reader finds the messages of an account side by side, and never visits the table.
 type postgres struct {
 	url    string
 	server *exec.Cmd
@@ -119,7 +120,12 @@ func (p *postgres) Load(ctx context.Context, s *laps.Stream, messages uint64) er
 	if _, err := conn.CopyFrom(ctx, rows, "copy m from stdin (freeze)"); err != nil {
 		return err
 	}
-	return conn.Exec(ctx, "create index on m (topic, seq); analyze m; commit").Close()
+	if err := conn.Exec(ctx, "create index on m (topic, seq) include (payload); commit").Close(); err != nil {
+		return err
+	}
+
+	// An index-only scan needs a current visibility map.
+	return conn.Exec(ctx, "vacuum analyze m").Close()
 }
 
 func writeRows(out io.Writer, s *laps.Stream, messages uint64) error {
