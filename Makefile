@@ -18,7 +18,7 @@ export GO
 export CGO_ENABLED := 0
 export GOFLAGS := $(shell $(GO) env GOFLAGS) -trimpath -gcflags=all=-dwarf=false
 
-.PHONY: help build demo image clean test test-all suite lint format generate sim chaos table long siege fuzz bench
+.PHONY: help build demo image clean test test-all suite lint format generate sim chaos table siege fuzz bench
 .PHONY: freeze release reproducible set-license set-module
 
 ##@ Build and try
@@ -133,13 +133,6 @@ table: build ## run each variant of each fault RUNS=10 times, and print the verd
 	$(GO) build -mod=mod -modfile bin/next.mod -o bin/chorale-next \
 	  -ldflags '-s -w -X main.version=next -X chorale/raftfsm.featureLevel=255' ./cmd/chorale
 	bin/chorale-chaos table --out bin/chaos-runs --other bin/chorale-next --runs $(RUNS) $(ARGS)
-
-long: ## run three packaged nodes under mixed load for FOR=2h (Linux; needs dpkg-deb, prometheus, python3)
-	jepsen/suite.sh tools versitygw
-	rm -rf bin/long-package
-	$(MAKE) release TARGETS=linux/$$($(GO) env GOARCH) ARTIFACTS=deb OUT=bin/long-package
-	$(GO) build -o bin/long ./jepsen/long
-	bin/long -for $(or $(FOR),2h) -deb bin/long-package/*.deb $(ARGS)
 
 siege: build ## attack three nodes for FOR=10m, while an honest tenant uses them (Linux); ARGS='-attacks tenant'
 	$(GO) build -o bin/siege ./jepsen/siege

@@ -1,4 +1,4 @@
-// Package plot draws the charts of the benchmarks and of the long run, as SVG. All sizes are in pixels.
+// Package plot draws the charts of the benchmarks as SVG. All sizes are in pixels.
 package plot
 
 import (

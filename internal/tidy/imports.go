@@ -62,7 +62,6 @@ var layers = [][]string{
 	{"jepsen/chaos/faults"},
 	{"jepsen/sim/fixed", "jepsen/sim/ledger", "jepsen/sim/power", "jepsen/sim/wire"},
 	{"docs/doctest", "docs/examples/orders", "jepsen/chaos", "jepsen/siege", "jepsen/sim"},
-	{"jepsen/long"},
 
 	{"cmd/bench/laps", "cmd/bench/load", "cmd/bench/tipbench", "cmd/internal/cli"},
 	{"cmd/bench", "cmd/bench/compare", "cmd/bench/history", "cmd/bench/splits"},
