@@ -18,10 +18,12 @@ func TestLagReadsNoObjects(t *testing.T) {
 		c.evicted(n)
 		n.restartWith(store, n.settings.LocalHistory) // empties the caches
 		pass(time.Second)
+		r := n.replica
+		measurer := lag.New(lag.Options{State: r.State(), Source: r.Stream().Source(), Now: r.Clock().Now})
 		before := n.replica.Status().Objects.Needed
 		for _, seq := range []uint64{0, 5} {
 			g := lag.Group{Name: "g", Filters: []string{"**"}, Slots: []lag.Slot{{Position: verify.Position{Seq: seq}}}}
-			slots, err := n.replica.Lag().Survey().Measure(context.Background(), g, nil)
+			slots, err := measurer.Survey().Measure(context.Background(), g, nil)
 			if err != nil {
 				c.t.Fatal(err)
 			}

@@ -14,7 +14,6 @@ import (
 	"chorale/node/consensus"
 	"chorale/node/consensus/raftlog"
 	"chorale/node/erasure"
-	"chorale/node/groups/lag"
 	"chorale/node/leader"
 	"chorale/node/quota"
 	"chorale/node/recovery"
@@ -182,7 +181,6 @@ func (r *Replica) createState() {
 	source := recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics}
 	convoys := &recovery.Convoys{Now: time.Now, After: time.After}
 	r.stream = subscription.NewStream(r, fsm, source, convoys, r.clock.Now, r.files.ReportMissing)
-	r.lag = lag.New(lag.Options{State: fsm, Source: r.stream.Source(), Now: r.clock.Now})
 	r.catalog = &Catalog{fsm: fsm, topics: r.topics, tip: r.tip, history: r.history}
 	r.warmUp = newWarmUp(source, r.raft.Pause, r.caughtUp.Done(), r.log.Named("tip"))
 }

@@ -18,7 +18,6 @@ import (
 	"chorale/node/consensus"
 	"chorale/node/consensus/raftlog"
 	"chorale/node/erasure"
-	"chorale/node/groups/lag"
 	"chorale/node/leader"
 	"chorale/node/quota"
 	"chorale/node/recovery/subscription"
@@ -102,7 +101,6 @@ type Replica struct {
 	pressure compaction.Pressure
 	stream   *subscription.Stream
 	catalog  *Catalog
-	lag      *lag.Measurer
 
 	// This node's files.
 	files      *repair.Keeper
@@ -182,9 +180,6 @@ func (r *Replica) AsLeader() *leader.Calls { return r.calls }
 
 // Stream returns the stream, for subscriptions.
 func (r *Replica) Stream() *subscription.Stream { return r.stream }
-
-// Lag returns the component that measures how far consumer groups are behind.
-func (r *Replica) Lag() *lag.Measurer { return r.lag }
 
 // Catalog returns the lists of this node's topics and files.
 func (r *Replica) Catalog() *Catalog { return r.catalog }

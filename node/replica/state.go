@@ -29,6 +29,11 @@ type State interface {
 	Jumps() jump.List
 	// Topics returns the names of the topics.
 	Topics() *topic.View
+	// AllTopicStats and TopicStatsOf return the counts of all topics, or of a few.
+	AllTopicStats() (stats raftfsm.Pages[raftfsm.TopicStats], end uint64)
+	TopicStatsOf(v *topic.View, ids []uint32) (stats []raftfsm.TopicStats, ok bool)
+	// StoredBy returns the uptime from which retention counts the age of a message.
+	StoredBy(seq uint64) int64
 	// LastSeqOf returns the seq of a topic's last message, or 0. The message may have expired.
 	LastSeqOf(name string) uint64
 	Deleted(topic string, seq uint64) bool

@@ -39,7 +39,7 @@ func (s *Caller) survey(ctx context.Context, wanted bool) (*surveyor, error) {
 	if err := s.replica.Sync(ctx); err != nil {
 		return nil, err
 	}
-	return &surveyor{Survey: s.replica.Lag().Survey(), caller: s}, nil
+	return &surveyor{Survey: s.lag.Survey(), caller: s}, nil
 }
 
 // end charges the last measurement. The caller gets its result even if that takes too long.

@@ -21,6 +21,7 @@ import (
 	"chorale/node/budget"
 	"chorale/node/delivery"
 	"chorale/node/groups"
+	"chorale/node/groups/lag"
 	"chorale/node/monitor"
 	"chorale/node/monitor/traces"
 	"chorale/node/openid"
@@ -95,6 +96,7 @@ type core struct {
 	watches    map[watched]*tokenWatch
 	console    *monitor.Console
 	groups     *groups.Groups
+	lag        *lag.Measurer
 	groupWatch *monitor.GroupWatch
 
 	localSignIns localSignIns
@@ -136,8 +138,9 @@ func New(o Options) *Service {
 	}}
 	s.life, s.end = context.WithCancel(context.Background())
 	s.groups = s.newGroups()
+	s.lag = lag.New(lag.Options{State: o.Replica.State(), Source: o.Replica.Stream().Source(), Now: o.Replica.Clock().Now})
 	s.groupWatch = &monitor.GroupWatch{
-		Groups: s.groups.State, Advance: s.groups.Advance, Measurer: o.Replica.Lag(), Log: o.Log, Leads: s.leads,
+		Groups: s.groups.State, Advance: s.groups.Advance, Measurer: s.lag, Log: o.Log, Leads: s.leads,
 	}
 	s.console = &monitor.Console{Replica: o.Replica, Life: s.life}
 	s.delivery = s.newDelivery()

@@ -27,9 +27,20 @@ const (
 	groupLevels, allLevels = 256, 256 << 10
 )
 
+// State is what a Measurer reads of the replicated state. See raftfsm.FSM for the methods.
+type State interface {
+	End() uint64
+	View() raftfsm.View
+	StoredBy(seq uint64) int64
+	Subtrees() raftfsm.Subtrees
+	TrimPoints() *retention.TrimPoints
+	AllTopicStats() (stats raftfsm.Pages[raftfsm.TopicStats], end uint64)
+	TopicStatsOf(v *topic.View, ids []uint32) (stats []raftfsm.TopicStats, ok bool)
+}
+
 // Options are what a Measurer needs from its node.
 type Options struct {
-	State  *raftfsm.FSM
+	State  State
 	Source recovery.Source // must have TrimPoints
 	// Now returns the cluster's time and uptime.
 	Now func() raftfsm.Clock
