@@ -634,10 +634,8 @@ type ReadStateResponse struct {
 	ClusterId string                 `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// The next part of a snapshot; see docs/reference/formats.md.
 	Data []byte `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
-	// Identifies the node's data directory, in two parts with a slash. A copy of its files differs only in the second.
-	DirectoryId string `protobuf:"bytes,4,opt,name=directory_id,json=directoryId,proto3" json:"directory_id,omitempty"`
-	// The object store lists other nodes as the owner of the cluster's objects.
-	Fenced        bool `protobuf:"varint,5,opt,name=fenced,proto3" json:"fenced,omitempty"`
+	// The object store lists other nodes as the owner of the cluster's objects. A backup then unpins no objects.
+	Fenced        bool `protobuf:"varint,4,opt,name=fenced,proto3" json:"fenced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -691,13 +689,6 @@ func (x *ReadStateResponse) GetData() []byte {
 		return x.Data
 	}
 	return nil
-}
-
-func (x *ReadStateResponse) GetDirectoryId() string {
-	if x != nil {
-		return x.DirectoryId
-	}
-	return ""
 }
 
 func (x *ReadStateResponse) GetFenced() bool {
@@ -873,14 +864,13 @@ const file_chorale_v1_files_proto_rawDesc = "" +
 	"\fStoredObject\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\"\x12\n" +
-	"\x10ReadStateRequest\"\x9a\x01\n" +
+	"\x10ReadStateRequest\"w\n" +
 	"\x11ReadStateResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12\x12\n" +
-	"\x04data\x18\x03 \x01(\fR\x04data\x12!\n" +
-	"\fdirectory_id\x18\x04 \x01(\tR\vdirectoryId\x12\x16\n" +
-	"\x06fenced\x18\x05 \x01(\bR\x06fenced\"V\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\x12\x16\n" +
+	"\x06fenced\x18\x04 \x01(\bR\x06fenced\"V\n" +
 	"\x10FetchFileRequest\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x16\n" +

@@ -135,7 +135,7 @@ func (p *process) open() error {
 
 func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.NetworkTransport) (err error) {
 	id := p.dir.Identity()
-	location, err := disk.Locate(p.config.Dir)
+	site, err := disk.Site(p.config.Dir)
 	if err != nil {
 		return err
 	}
@@ -163,7 +163,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 		Peers:       p.peers,
 		Unique:      p.unique,
 		Objects:     p.config.ObjectStore,
-		Location:    location,
+		Site:        site,
 		Space:       func() (disk.Space, error) { return datadir.Space(p.config.Dir, disk.SpaceOf) },
 		Log:         p.log,
 	})

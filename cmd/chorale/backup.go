@@ -31,8 +31,10 @@ node, while messages are being published.
 If DIR has an earlier backup of the same cluster, only new files are copied. Files that are
 already in DIR are read and checked. Files that the new backup doesn't need are removed at the
 end. If the command fails, the earlier backup is still there, and the next run continues where
-this one stopped. If the cluster may be a copy of the one that made the earlier backup, the
-command asks for confirmation. Don't use --yes in a scheduled job, because a copy runs it too.
+this one stopped.
+
+Each run replaces the backup in DIR. So a scheduled job should keep several generations, such as
+one directory per day of the week. Each is a complete backup.
 
 In place of DIR, you can give s3://BUCKET/PREFIX or gs://BUCKET/PREFIX, with the same parameters
 and credentials as for --object-store in "chorale serve". Each file then passes through TMPDIR.
@@ -99,6 +101,7 @@ func newBackupCmd() *cobra.Command {
 		Short: "Copy the cluster into a directory or an object store",
 		Long:  backupLong,
 		Example: "  chorale backup /backup/chorale --addr n1.example.org:7070\n  chorale backup s3://my-bucket/backup\n" +
+			"  chorale backup /backup/daily/$(date +%u)\n" +
 			"  chorale backup /backup/encrypted --recipients-file recipients.txt\n  chorale backup verify /backup/chorale",
 		RunE: b.Connected(b.run),
 	}
@@ -109,7 +112,6 @@ func newBackupCmd() *cobra.Command {
 	}
 	cmd.AddCommand(verify)
 	b.addFlags(cmd)
-	cli.AddYes(cmd)
 	v.addFlags(verify)
 	b.keys.addRecipientFlags(cmd)
 	v.keys.addIdentityFlag(verify)
@@ -182,14 +184,6 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	taken, err := backup.Take{
 		To: to.files, Source: plumbing.BackupSource{Client: c}, ObjectStore: store, Space: to.space,
 		Version: versionString(), Progress: bar.SetOf, Outage: client.ErrUnavailable, Recipients: recipients, Place: to.name,
-		Confirm: func(why error) error {
-			err := cli.Confirm(cmd, fmt.Sprintf("Warning: %v.\nReplace the backup that is there?", why))
-			if errors.Is(err, cli.ErrNoAnswer) {
-				return fmt.Errorf("%w: %v. To confirm, run this command by hand: "+
-					"don't add --yes to a scheduled job, because a copy runs it too", cli.ErrNoAnswer, why)
-			}
-			return err
-		},
 	}.Run(cmd.Context())
 	bar.Close()
 	if err != nil {

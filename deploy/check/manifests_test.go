@@ -175,13 +175,46 @@ func TestStopped(t *testing.T) {
 	if *m.set.Spec.Replicas+*m.readers.Spec.Replicas != 0 || m.hook.Name != "" {
 		t.Error("nodes or the hook would run")
 	}
-	if want := 3*(5+2) + 1; len(m.cronJobs) != want {
+	if want := 3*(5+2) + 2*2; len(m.cronJobs) != want {
 		t.Errorf("got %d templates of Jobs, want %d", len(m.cronJobs), want)
 	}
 	for _, c := range m.cronJobs {
 		user := c.Spec.JobTemplate.Spec.Template.Spec.SecurityContext
 		if !*c.Spec.Suspend || !reflect.DeepEqual(user, m.set.Spec.Template.Spec.SecurityContext) {
 			t.Errorf("%s would run by itself, or as another user than the nodes", c.Name)
+		}
+	}
+}
+
+// TestBackupGenerations checks that each day of the week has its own backup, which can be verified and restored.
+func TestBackupGenerations(t *testing.T) {
+	for values, place := range map[string]string{
+		"backup.claim=backups,backup.to=first":  "/backups/first/%d",
+		"backup.to=s3://bucket/daily":           "s3://bucket/daily/%d",
+		"backup.to=s3://bucket/daily/?region=x": "s3://bucket/daily/%d?region=x",
+	} {
+		jobs := map[string]batch.CronJobSpec{}
+		for _, stopped := range []string{"--set=stopped=false", "--set=stopped=true"} {
+			rendered := mustRunHelm(t, "template", "events", chart, leastValues, "--set="+values, stopped)
+			for _, c := range decode(rendered).cronJobs {
+				jobs[c.Name] = c.Spec
+			}
+		}
+
+		for day := 1; day <= 7; day++ {
+			want := fmt.Sprintf(place, day)
+			for _, action := range []string{"backup", "verify", "restore"} {
+				name := fmt.Sprintf("events-%s-%d", action, day)
+				containers := jobs[name].JobTemplate.Spec.Template.Spec.Containers
+				if len(containers) != 1 || !slices.Contains(containers[0].Args, want) {
+					t.Errorf("%s: %s doesn't use %s", values, name, want)
+				}
+			}
+
+			backup := jobs[fmt.Sprint("events-backup-", day)]
+			if backup.Schedule != fmt.Sprint("0 3 * * ", day%7) || backup.StartingDeadlineSeconds == nil {
+				t.Errorf("%s: generation %d can be replaced on another day", values, day)
+			}
 		}
 	}
 }

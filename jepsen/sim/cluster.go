@@ -420,7 +420,7 @@ func (m *machine) boot() (*process, error) {
 		Log:         logger,
 		Objects:     store,
 		Compressor:  m.compressor(),
-		Location:    disk.Location{Site: m.c.site}, // see runCopy
+		Site:        m.c.site, // see runCopy
 		Wall:        func() time.Time { return time.Now().Add(time.Duration(m.ahead.Load())) },
 	})
 	if err == nil {

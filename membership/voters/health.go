@@ -62,7 +62,7 @@ type Health struct {
 	// Erasing says what keeps it from purging a later one.
 	Erased  uint64
 	Erasing string
-	// Site tells the node's data directory from its copies; see disk.Location.
+	// Site tells the node's data directory from its copies; see disk.Site.
 	Site string
 
 	Version string

@@ -89,8 +89,6 @@ type Description struct {
 	Taken   time.Time `json:"taken_at"`
 	Node    string    `json:"taken_from"`
 	Version string    `json:"taken_by"`
-	// Directories lists the data directories of the last nodes from which a backup came here.
-	Directories []Directory `json:"directories,omitempty"`
 	// Sum is the SHA-256 of backup.json, computed with this field empty.
 	Sum string `json:"sum"`
 }
@@ -305,7 +303,6 @@ func complete(fsys disk.FS, identities []age.Identity) (Description, *raftfsm.Sa
 	own.Node = d.Node
 	own.Epoch = d.Epoch
 	own.Pin = d.Pin
-	own.Directories = d.Directories
 	own.Version = d.Version
 	if !bytes.Equal(own.encode(), d.encode()) {
 		return *d, nil, fmt.Errorf("%w: %s is not the state that %s describes", ErrDamaged, d.State.Name, descriptionFile)

@@ -22,8 +22,7 @@ import (
 
 // cluster is a state machine and its history, without Raft: a Source.
 type cluster struct {
-	directory string // for api.ReadStateResponse
-	fenced    bool
+	fenced bool // for api.ReadStateResponse
 
 	t       *testing.T
 	disk    *disk.Mem
@@ -120,7 +119,7 @@ func (c *cluster) ReadState(_ context.Context, w io.Writer) (*api.ReadStateRespo
 	if c.afterState != nil {
 		c.afterState()
 	}
-	return &api.ReadStateResponse{NodeId: "n1", DirectoryId: c.directory, Fenced: c.fenced}, nil
+	return &api.ReadStateResponse{NodeId: "n1", Fenced: c.fenced}, nil
 }
 
 func (c *cluster) ReadFile(_ context.Context, h [32]byte, w io.Writer) error {

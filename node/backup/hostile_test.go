@@ -57,25 +57,8 @@ func TestPlantedFiles(t *testing.T) {
 	}
 }
 
-// TestBackupFromACopy checks that a copy of the cluster doesn't replace the original's backup without asking.
-func TestBackupFromACopy(t *testing.T) {
-	for _, x := range []struct {
-		directory string
-		fenced    bool
-		asks      bool
-	}{{"1/a", false, false}, {"2/b", false, false}, {"1/b", false, true}, {"1/a", true, true}} {
-		c, dir := newCluster(t, 1), disk.NewMem(1)
-		c.directory = "1/a"
-		c.mustTake(dir)
-		c.directory, c.fenced = x.directory, x.fenced
-		c.publish(1)
-		if _, err := c.take(dir); (err != nil) != x.asks || (sound(t, dir) == 0) != x.asks {
-			t.Errorf("%+v: got %v", x, err)
-		}
-		if _, err := (Take{Source: c, To: dir, Confirm: func(error) error { return nil }}).Run(t.Context()); err != nil {
-			t.Errorf("%+v: got %v after the confirmation", x, err)
-		}
-	}
+// TestDivergedHistory checks that a cluster doesn't replace a backup that has messages which the cluster never had.
+func TestDivergedHistory(t *testing.T) {
 	original, fork, dir := newCluster(t, 1), newCluster(t, 1), disk.NewMem(1)
 	fork.later = 1e9
 	original.publish(1)

@@ -96,7 +96,14 @@ func (x *takeRun) widenPin(ctx context.Context, saved *raftfsm.Saved) error {
 }
 
 // narrowPin releases the objects that only the previous backup needed.
+//
+// The backup of a fenced cluster releases nothing. If a machine was cloned together with its backup, both backups have
+// the same pin, and the original's still needs the old objects.
 func (x *takeRun) narrowPin(ctx context.Context, saved *raftfsm.Saved) error {
+	if x.fenced {
+		return nil
+	}
+
 	if err := changePin(ctx, x.ObjectStore, x.pin(saved).Replace); err != nil {
 		return fmt.Errorf("the backup is complete, but still pins old objects; the next one tries again: %w", err)
 	}

@@ -16,6 +16,7 @@ import (
 	"chorale/segments/objects"
 	"chorale/segments/objects/cold"
 	"chorale/segments/objects/faulty"
+	"chorale/segments/objects/fence"
 )
 
 // upload puts the oldest file into a new object store.
@@ -62,6 +63,34 @@ func TestFullBackupStaysFull(t *testing.T) {
 	if took := c.mustTake(thin); took.Files != before.Files {
 		t.Errorf("%d files, want %d", took.Files, before.Files)
 	}
+}
+
+// TestFencedBackupUnpinsNothing checks that a fenced cluster can update a backup, but that only the owner releases the
+// objects of the previous one.
+func TestFencedBackupUnpinsNothing(t *testing.T) {
+	c := newCluster(t, 1)
+	c.publish(30)
+	take := Take{To: disk.NewMem(1), Source: c, ObjectStore: c.upload()}
+	client := cold.Uncached(take.ObjectStore)
+	defer client.Close()
+
+	backUp := func(wantPinned int) {
+		t.Helper()
+		if _, err := take.Run(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if pins, err := fence.Pins(t.Context(), client); err != nil || len(fence.Held(pins)) != wantPinned {
+			t.Fatalf("got the pins %v, %v; want %d pinned objects", pins, err, wantPinned)
+		}
+	}
+	backUp(1)
+
+	c.expire() // the uploaded file
+	c.fenced = true
+	backUp(1)
+
+	c.fenced = false
+	backUp(0)
 }
 
 // TestObjectStoreFaults checks that a hanging store ends each command, and that Verify blames an object only if it is

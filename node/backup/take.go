@@ -7,10 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"maps"
 	"math"
-	"path"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -54,9 +51,6 @@ type Take struct {
 	Version     string // chorale's version, for the description
 	// Place names the backup for people. It goes into the pin that keeps the files in the ObjectStore.
 	Place string
-	// Confirm is called with the reason before a cluster that may be a copy replaces a backup. Run fails if Confirm
-	// fails or is nil.
-	Confirm func(why error) error
 	// Recipients, if there are any, are the keys from ParseRecipient that the backup is encrypted to. Nothing is then
 	// written in clear text except the description. Files that the backup leaves in the ObjectStore stay as they are.
 	Recipients []age.Recipient
@@ -94,6 +88,7 @@ type takeRun struct {
 	encryption *Encryption
 	out        Taken
 	pinName    string          // "" without an ObjectStore
+	fenced     bool            // the cluster doesn't own its objects; see narrowPin
 	done       map[string]bool // data files that this run has checked or copied
 }
 
@@ -252,7 +247,8 @@ func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 	d := describe(saved, file, store)
 	d.Node, d.Version, d.Encryption = node, x.Version, x.encryption
 	d.Epoch = saved.Epochs().Of(d.Seq)
-	if d.LeftOutFiles > 0 {
+	x.fenced = from.GetFenced()
+	if pinRemains := d.LeftOutFiles > 0 || x.fenced; pinRemains {
 		d.Pin = x.pinName
 	}
 	x.out.Description, x.out.Index = d, saved.Index
@@ -271,52 +267,7 @@ func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 		return nil, fmt.Errorf("the backup has another message %d than node %s, so one of them comes from a copy or "+
 			"a disk snapshot of the cluster: keep this backup, and name another directory", x.old.Seq, node)
 	}
-	return saved, x.checkOrigin(from)
-}
-
-// Directory identifies the data directory of a node.
-type Directory struct {
-	Node string `json:"node_id"`
-	ID   string `json:"directory_id"`
-}
-
-// maxDirectories limits Description.Directories.
-const maxDirectories = 32
-
-// checkOrigin asks for confirmation if the node may belong to a copy of the cluster that made the previous backup. It
-// adds the node to the description.
-func (x *takeRun) checkOrigin(from *api.ReadStateResponse) error {
-	node, known := from.GetNodeId(), map[string]string{}
-	if x.old != nil {
-		for _, d := range x.old.Directories {
-			known[d.Node] = d.ID
-		}
-	}
-	var why error
-	switch before, now := known[node], from.GetDirectoryId(); {
-	case x.old != nil && from.GetFenced():
-		why = fmt.Errorf("node %s may belong to a copy of the cluster: the object store is fenced. "+
-			"If this is the only cluster, run chorale objects --claim, and take the backup again. "+
-			"Never do that in a copy whose original is still needed", node)
-	case before != now && path.Dir(before) == path.Dir(now):
-		why = fmt.Errorf("node %s runs on a copy of the data directory from which the backup was taken", node)
-	}
-	if why != nil || len(known) >= maxDirectories {
-		clear(known)
-	}
-	if from.GetDirectoryId() != "" {
-		known[node] = from.GetDirectoryId()
-		x.out.Directories = nil
-		for _, id := range slices.Sorted(maps.Keys(known)) {
-			x.out.Directories = append(x.out.Directories, Directory{id, known[id]})
-		}
-	}
-	if why == nil || x.Confirm == nil {
-		return why
-	}
-	confirm := x.Confirm
-	x.Confirm = func(error) error { return nil } // once is enough
-	return confirm(why)
+	return saved, nil
 }
 
 // receiveState writes the state of a node to newStateFile, and decodes it.

@@ -73,7 +73,7 @@ type ObjectOptions struct {
 	ListEvery time.Duration
 	// Cluster returns the cluster's ID as 32 hexadecimal digits.
 	Cluster func() string
-	// Node is this node's ID, and Site is the site of its data directory; see disk.Location.
+	// Node is this node's ID, and Site is the site of its data directory; see disk.Site.
 	Node, Site string
 	// Sites returns the site of each member, or "" for one that doesn't follow this node. Only a leader calls it.
 	Sites func() map[string]string

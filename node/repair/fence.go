@@ -50,7 +50,7 @@ func (k *Keeper) CheckOwner(ctx context.Context) error {
 }
 
 // HasOtherOwner reports whether the store lists other nodes as the owner. It gives the leader vouchTime to add this
-// node. It returns false if the store fails or has lost its record, because backups must work then.
+// node. It returns false if the store fails or has lost its record.
 func (k *Keeper) HasOtherOwner(ctx context.Context) (other bool) {
 	s := k.o.Objects
 	if s.Client == nil {

@@ -282,7 +282,7 @@ func (n *testNode) start() {
 		Peers:       n,
 		Objects:     n.objects,
 		Compressor:  n.compress,
-		Location:    disk.Location{Site: fmt.Sprint(n.id, "_", n.boots)},
+		Site:        fmt.Sprint(n.id, "_", n.boots),
 		Space:       n.space,
 		Wall:        func() time.Time { return time.Now().Add(time.Duration(n.ahead.Load())) },
 		Log:         hclog.New(&hclog.LoggerOptions{Name: string(n.id), Level: hclog.Debug, Output: n.c}),

@@ -78,7 +78,7 @@ func (r *Replica) Health() voters.Health {
 			h.MissingBytes += m.Bytes
 		}
 	}
-	h.Site = r.env.Location.Site
+	h.Site = r.env.Site
 	h.Erased, h.Erasing = r.purger.Progress()
 	h.Applied = r.raft.Progress().Applied
 	h.Voters = voters.Of(r.raft.Servers())

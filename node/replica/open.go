@@ -125,7 +125,7 @@ func (r *Replica) openFiles() (err error) {
 			ListEvery:   s.ListObjectsEvery,
 			Cluster:     func() string { return fmt.Sprintf("%x", r.fsm.Cluster()) },
 			Node:        string(s.ID),
-			Site:        r.env.Location.Site,
+			Site:        r.env.Site,
 			Sites:       r.sites,
 			Clock: func() (now, uptime int64) {
 				c := r.clock.Now()

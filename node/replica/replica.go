@@ -53,8 +53,8 @@ type Environment struct {
 	Objects objects.Store
 	// Compressor is nil, unless a test lets the replica act as another build.
 	Compressor segments.Compressor
-	// Location is that of the data directory. A replica with an object store needs its Site.
-	Location disk.Location
+	// Site is the disk.Site of the data directory. A replica with an object store needs it.
+	Site string
 	// Wall is the wall clock, time.Now if nil.
 	Wall func() time.Time
 	// Space returns the space on the disk that holds the files, log and snapshots. If Space is nil, the disk is never

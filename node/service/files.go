@@ -122,8 +122,7 @@ func (s *core) readState(
 	}
 	defer state.Release()
 	first := &api.ReadStateResponse{
-		NodeId: string(s.replica.ID()), ClusterId: s.cluster(), DirectoryId: s.replica.Directory(),
-		Fenced: s.replica.Keeper().HasOtherOwner(ctx),
+		NodeId: string(s.replica.ID()), ClusterId: s.cluster(), Fenced: s.replica.Keeper().HasOtherOwner(ctx),
 	}
 	if err := send(first); err != nil {
 		return err

@@ -86,9 +86,6 @@ func AddYes(cmd *cobra.Command) {
 	cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
 }
 
-// ErrNoAnswer means that stdin has ended before a question was answered.
-var ErrNoAnswer = errors.New("no answer on stdin: nothing was changed")
-
 // Confirm asks a question on stderr. It returns nil if the first line of stdin is y or yes.
 func Confirm(cmd *cobra.Command, question string) error {
 	return ask(cmd, question+" [y/N] ", func(answer string) bool {
@@ -109,7 +106,7 @@ func ask(cmd *cobra.Command, prompt string, confirms func(answer string) bool) e
 		fmt.Fprintf(cmd.ErrOrStderr(), "You are using context %s (%s).\n", name, cmd.Flag("addr").Value)
 	}
 	fmt.Fprint(cmd.ErrOrStderr(), prompt)
-	answer, err := "", fmt.Errorf("%w; use --yes to skip the prompt", ErrNoAnswer)
+	answer, err := "", errors.New("no answer on stdin: nothing was changed; use --yes to skip the prompt")
 	for line, bad := range Lines(cmd.Context(), cmd.InOrStdin()) {
 		answer, err = strings.TrimSpace(line), bad
 		break

@@ -12,7 +12,7 @@ objectStore: {url: "s3://my-bucket/a?region=b", localHistory: my-history, creden
 backup:
   to: my-backup
   claim: my-backup-claim
-  schedule: my-schedule
+  schedules: [my-schedule, my-other-schedule]
   credentialsSecret: my-backup-credentials
   recipients: [my-recipient]
   identitySecret: my-identity

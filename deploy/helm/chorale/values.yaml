@@ -53,8 +53,9 @@ backup:
   to: ""
   # A persistent volume claim of yours, if the backup doesn't go to a bucket.
   claim: ""
-  # As for cron. If it is empty, backups run only when you start them.
-  schedule: "0 3 * * *"
+  # One schedule per generation, as for cron. The first writes to TO/1, the second to TO/2, and so on. Each generation
+  # needs the space of a complete backup. One with the schedule "" runs only when you start it.
+  schedules: ["0 3 * * 1", "0 3 * * 2", "0 3 * * 3", "0 3 * * 4", "0 3 * * 5", "0 3 * * 6", "0 3 * * 0"]
   # A secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Leave it empty if the service account has a role.
   credentialsSecret: ""
   # Public keys of age, to which the backup is encrypted.

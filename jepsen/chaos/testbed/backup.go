@@ -61,7 +61,7 @@ func (c *Cluster) backUp(ctx context.Context) error {
 	for _, n := range c.Nodes {
 		addresses = append(addresses, n.proc.API)
 	}
-	_, failed := c.command(ctx, "backup", c.backupDir(), "--yes", "--addr", strings.Join(addresses, ","))
+	_, failed := c.command(ctx, "backup", c.backupDir(), "--addr", strings.Join(addresses, ","))
 	if failed != nil && len(c.backups) == 0 {
 		return failed
 	}

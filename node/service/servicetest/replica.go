@@ -96,7 +96,7 @@ func start(
 		Files: n.Files, Logs: memoryLog{store, n}, Stable: store,
 		Snapshots: oneSnapshot{raft.NewInmemSnapshotStore()},
 		Transport: transport, Peers: others, Log: hclog.NewNullLogger(),
-		Objects: bucket, Location: disk.Location{Site: "test"},
+		Objects: bucket, Site: "test",
 		LogShortage: func() error {
 			if f := n.BeforeReadiness.Load(); f != nil {
 				(*f)()

@@ -22,7 +22,7 @@ const Dir = "fence"
 const maxRecordBytes, maxPinBytes = 256 << 10, 256 << 20
 
 // Owner lists the nodes that may delete and replace the objects of a cluster. It has the site of each, by node ID. A
-// copy of a data directory has another site than the original; see disk.Location.
+// copy of a data directory has another site than the original; see disk.Site.
 type Owner map[string]string
 
 func ownerKey(cluster string) string { return Dir + "/" + cluster + ".owner" }

@@ -76,6 +76,8 @@ spec:
   schedule: {{ $job.schedule | default "0 0 31 2 *" | quote }}
   suspend: {{ not $job.schedule }}
   concurrencyPolicy: Forbid
+  # Without a deadline, all missed backups would start after an outage, and replace their generations at once.
+  startingDeadlineSeconds: 3600
   jobTemplate:
     spec:
       {{- include "chorale.job" . | nindent 6 }}

@@ -1,15 +1,6 @@
 package replica
 
-import (
-	"fmt"
-	"time"
-)
-
-// Directory identifies the data directory, as INCARNATION/INODE. A copy of its files has the same first part and
-// another second part; see disk.Location.
-func (r *Replica) Directory() string {
-	return fmt.Sprintf("%016x/%s", uint64(r.settings.Incarnation), r.env.Location.Directory)
-}
+import "time"
 
 // sites implements repair.ObjectOptions.Sites.
 func (r *Replica) sites() map[string]string {
@@ -20,6 +11,6 @@ func (r *Replica) sites() map[string]string {
 			sites[string(s.ID)] = report.Site
 		}
 	}
-	sites[string(r.ID())] = r.env.Location.Site
+	sites[string(r.ID())] = r.env.Site
 	return sites
 }
