@@ -95,9 +95,8 @@
 //		})
 //
 // The messages that the handler returns are stored exactly once. Client.JoinGroup gives you control over each commit,
-// and Client.Group says how far a group is behind. For a service with a state in memory and timers, use package
-// client/machine. Package node/choraletest runs a cluster inside a test. docs/tutorials/build-a-service.md is the
-// guide.
+// and Client.Group says how far a group is behind. For a program with a state in memory, see
+// docs/tutorials/snapshot.md. Package node/choraletest runs a cluster inside a test.
 //
 // # Waiting
 //

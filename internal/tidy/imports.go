@@ -50,7 +50,7 @@ var layers = [][]string{
 	{"node/joining", "node/service", "node/service/servicetest"},
 	{"node/mqtt", "node/rpc", "node/web", "node/web/console"},
 	{"node"},
-	{"node/choraletest"},
+	{"docs/examples/snapshot", "node/choraletest"},
 
 	{"jepsen/history", "jepsen/procs", "jepsen/remains"},
 	{"jepsen/check/model", "jepsen/history/record", "jepsen/procs/procstest"},
