@@ -27,10 +27,6 @@ func checkUsage(args ...string) error {
 			cmd.RunE = func(*cobra.Command, []string) error { return nil }
 		}
 	})
-	args, err := habits.Translate(root, args)
-	if err != nil {
-		return err
-	}
 	root.SetArgs(args)
 	root.SetOut(io.Discard)
 	return root.Execute()

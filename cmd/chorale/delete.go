@@ -42,7 +42,7 @@ func newDeleteCmd() *cobra.Command {
 			"  chorale delete jobs/run/7 --yes\n  chorale delete 'customers/42/**' --erase",
 		ValidArgsFunction: cli.FirstArg(cli.CompleteTopics(&d.Connection)),
 	}
-	cmd.SuggestFor = []string{"purge"}
+	cmd.SuggestFor = []string{"erase", "purge"}
 	cmd.Flags().BoolVar(&d.dryRun, "dry-run", false, "show what would be deleted, and change nothing")
 	cmd.Flags().BoolVar(&d.erase, "erase", false, "also remove the bytes and the names from all disks")
 	cli.AddYes(cmd)

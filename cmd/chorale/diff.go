@@ -14,7 +14,7 @@ import (
 // momentHelp lists the forms of a cli.Moment.
 const momentHelp = `  SEQ     after the message with this sequence number
   TIME    2026-01-31T09:00:00Z, or in local time 2026-01-31 09:00 or 2026-01-31
-  -AGE    this long ago: -90s, -2h, -3d
+  AGE     this long ago: 90s, 2h, 3d
   now     after the newest message`
 
 const diffLong = `List the topics that appeared or changed between the moments A and B. Without B, the command
@@ -30,7 +30,7 @@ Deleted topics are left out. The command lists the deletions between A and B on 
 names each topic there that may have changed, but whose message was replaced or has expired. If one
 has expired, it exits with 1 unless you pass --allow-gaps.`
 
-const diffExample = `  chorale diff 'app/config/**' -1h
+const diffExample = `  chorale diff 'app/config/**' 1h
   chorale diff 'app/prices/**' '2026-01-31 09:00' '2026-01-31 17:00'
   chorale diff '**' 1200 1300 --json`
 

@@ -31,7 +31,7 @@ The output formats and the conditions of --where are those of chorale subscribe.
 const getExample = `  chorale get app/config --output raw
   chorale get 'app/prices/**'
   chorale get 'app/prices/**' --at '2026-01-31 09:00'
-  chorale get app/config --at -2h
+  chorale get app/config --at 2h
   chorale get 'devices/**' --where 'json.state == "offline"'`
 
 type getCmd struct {

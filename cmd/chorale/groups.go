@@ -96,6 +96,7 @@ func newGroupsCmd() *cobra.Command {
 		Short: "Show and manage consumer groups, or consume as a member",
 		Long:  groupsLong,
 	}
+	cmd.SuggestFor = []string{"consumer", "consumers", "lag"}
 	var g groupsCmd
 	name := cli.FirstArg(completeGroups(&g.Connection))
 	list := &cobra.Command{

@@ -40,11 +40,6 @@ func run(args []string, in io.Reader, out, errs io.Writer) int {
 	context.AfterFunc(ctx, stop)
 
 	root := newRootCmd()
-	args, err := habits.Translate(root, args)
-	if err != nil {
-		fmt.Fprintf(errs, "chorale: %v\n", err)
-		return exitUsage
-	}
 	root.SetArgs(args)
 	root.SetIn(in)
 	stdout := cli.Watch(out)
@@ -84,7 +79,7 @@ Filters:  a/b  one topic    a/b/**  a subtree    a/*/c  any one level    **  eve
 
 // rootRules follow the list of commands.
 const rootRules = `The verbs are the same after each noun: list (ls), show (describe), create (add), set, and
-delete (rm). A noun alone lists. Habits from other tools work too, such as ls, tail -f and --topic.
+delete (rm). Put -- before arguments that begin with a dash: chorale publish a/b -- -5.
 
 You can also set flags with an environment variable (CHORALE_LOG_LEVEL=warn) or a line in
 the --config file (log-level = warn). Flags override the environment, which overrides the
@@ -95,7 +90,7 @@ A command that destroys something shows what it would do, and asks for confirmat
 
 An experimental command is as well tested as the rest, but a later version can change it.
 
-With --json or -o json, sizes are in bytes, durations in seconds, and times RFC 3339 in UTC.
+With --json, sizes are in bytes, durations in seconds, and times RFC 3339 in UTC.
 
 Exit codes: 0 success, 1 failure, 2 wrong usage. A mirror exits with 3 if a restart wouldn't help.
 

@@ -54,6 +54,7 @@ func newMembersCmd() *cobra.Command {
 		Short: "Show and change which nodes belong to the cluster",
 		Long:  membersLong,
 	}
+	cmd.SuggestFor = []string{"nodes"}
 	var m membersCmd
 	add := func(sub *cobra.Command, run cli.ClientFunc) { cmd.AddCommand(m.nodeCommand(sub, run)) }
 	add(&cobra.Command{

@@ -95,6 +95,7 @@ func newPublishCmd() *cobra.Command {
 		Example: publishExample,
 		RunE:    p.run,
 	}
+	cmd.SuggestFor = []string{"produce", "put"}
 	f := cmd.Flags()
 	p.AddFlags(cmd)
 	f.StringArrayVarP(&p.header, "header", "H", nil, "add the header `key=value` to each message; can be repeated")

@@ -188,9 +188,7 @@ func handleSignals(c *node.Config) (restore func()) {
 
 // rereadLogLevel returns the log level that the node would have if it started now.
 func rereadLogLevel() (string, error) {
-	root := newRootCmd()
-	args, _ := habits.Translate(root, os.Args[1:]) // that has worked at the start
-	cmd, args, err := root.Find(args)
+	cmd, args, err := newRootCmd().Find(os.Args[1:])
 	if err != nil {
 		return "", err
 	}

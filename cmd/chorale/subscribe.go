@@ -125,7 +125,7 @@ func newSubscribeCmd() *cobra.Command {
 		Args:    cli.Filters(1),
 		RunE:    s.Connected(s.run),
 	}
-	cmd.SuggestFor = []string{"find", "grep", "search"}
+	cmd.SuggestFor = []string{"cat", "consume", "find", "grep", "head", "search", "tail", "watch"}
 	s.AddFlags(cmd)
 	f := cmd.Flags()
 	f.Var(&s.from, "from", "start at first, latest, tip, SEQ, TIME or -AGE")

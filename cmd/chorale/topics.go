@@ -43,6 +43,7 @@ func newTopicsCmd() *cobra.Command {
 		Args:    checkTopicsArgs,
 		RunE:    t.Connected(t.run),
 	}
+	cmd.SuggestFor = []string{"du", "list"}
 	t.AddFlags(cmd)
 	f := cmd.Flags()
 	f.IntVar(&t.depth, "depth", 0, "`levels` to show; 0 means all (default: 2, or 1 below a name)")
@@ -55,7 +56,8 @@ func newTopicsCmd() *cobra.Command {
 }
 
 // onlyLists is the advice for someone who has tried another subcommand of chorale topics.
-const onlyLists = "A topic begins with its first message, and chorale delete ends it. To list a subtree, write '%s/'"
+const onlyLists = "chorale topics alone lists them. " +
+	"A topic begins with its first message, and chorale delete ends it. To list a subtree, write '%s/'"
 
 func checkTopicsArgs(cmd *cobra.Command, args []string) error {
 	for _, word := range args {

@@ -93,7 +93,7 @@ func TestArtifacts(t *testing.T) {
 			"-e CHORALE_ADVERTISE=127.0.0.1 chorale:"+version+" 2>/dev/null")
 		defer out.run(t, "docker rm -f -v "+id)
 		client := "docker exec -i " + id + " /chorale "
-		out.run(t, client+"status --ready --wait 2m; echo hello | "+client+"publish --topic a")
+		out.run(t, client+"status --ready --wait 2m; echo hello | "+client+"publish a")
 		out.run(t, client+"get a", "hello")
 		out.run(t, "docker inspect -f '{{.Config.User}} {{.Config.Healthcheck.Test}}' "+id, "65532:65532 [CMD /chorale")
 	})

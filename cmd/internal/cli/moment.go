@@ -45,5 +45,5 @@ func parseMoment(s string, now time.Time) (client.Moment, error) {
 		}
 	}
 	return client.Moment{}, errors.New("want a sequence number, a time such as 2026-01-31T09:00:00Z or 2026-01-31, " +
-		"an age such as -2h or -3d, or now")
+		"an age such as 2h or 3d, or now")
 }

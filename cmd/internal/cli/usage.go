@@ -23,6 +23,24 @@ func Usagef(format string, args ...any) error {
 	return &UsageError{fmt.Errorf(format, args...)}
 }
 
+// Verbs are the subcommands that mean the same after each noun, with their aliases.
+var Verbs = map[string][]string{
+	"list":   {"ls"},
+	"show":   {"describe", "info", "get"},
+	"create": {"add"},
+	"delete": {"rm", "remove"},
+}
+
+// verbOf returns the verb of which a word is an alias, or else the word.
+func verbOf(word string) string {
+	for verb, aliases := range Verbs {
+		if slices.Contains(aliases, word) {
+			return verb
+		}
+	}
+	return word
+}
+
 // Prepare replaces cobra's argument and flag errors with clearer ones, in root and all its subcommands. It also adds
 // shell completion to every Choice flag, its aliases to each of the Verbs, and the singular to each plural noun.
 //
@@ -42,6 +60,8 @@ func prepare(cmd *cobra.Command) {
 	switch check := cmd.Args; {
 	case cmd.HasParent() && cmd.HasSubCommands() && !cmd.Runnable():
 		cmd.Args = wantSubcommand
+		// In "groups --json", the mistake is the missing subcommand, not the flag.
+		cmd.FParseErrWhitelist.UnknownFlags = true
 		// never called, but without it cobra ignores Args
 		cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 	case cmd.Runnable():
@@ -151,6 +171,11 @@ func flagError(cmd *cobra.Command, err error) error {
 	if !errors.As(err, &unknown) {
 		return &UsageError{err}
 	}
+
+	if negativeNumber := strings.ContainsAny(unknown.GetSpecifiedShortnames(), "0123456789"); negativeNumber {
+		return Usagef("%w. If it is an argument, put -- before it", err)
+	}
+
 	var names []string
 	cmd.Flags().VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
 	return Usagef("%w%s", err, didYouMean(unknown.GetSpecifiedName(), names, "--"))
