@@ -14,9 +14,9 @@ import (
 )
 
 // Conn returns a connection to the cluster for the generated stubs of package api. Use it for calls that this package
-// lacks, such as the reports for diagnosis:
+// and package admin lack:
 //
-//	members, err := api.NewAdminClient(c.Conn()).ListMembers(ctx, &api.ListMembersRequest{})
+//	overview, err := api.NewAdminClient(c.Conn()).GetOverview(ctx, &api.GetOverviewRequest{})
 //
 // A call has the client's credentials, and tries the nodes in turn until one answers. It waits for quotas, and repeats
 // no change that must not be made twice. Each response must come within Options.StallAfter. The errors are those of
@@ -34,10 +34,24 @@ type onNode struct {
 	address string
 }
 
-// conn is the result of Client.Conn. It also implements plumbing.Conn.
+// conn is the result of Client.Conn. Only package admin uses WithStallAfter, Nodes and Request.
 type conn struct {
 	client *Client
 	stall  time.Duration
+}
+
+// WithStallAfter returns the connection with another value of Options.StallAfter.
+func (c conn) WithStallAfter(stall time.Duration) grpc.ClientConnInterface {
+	return conn{client: c.client, stall: stall}
+}
+
+// Nodes returns all addresses for OnNode, including the learned ones. The working nodes come first.
+func (c conn) Nodes() []string { return c.client.nodes.inTurn() }
+
+// Request returns what Subscribe would send to a node.
+func (conn) Request(o SubscribeOptions) (*api.SubscribeRequest, error) {
+	q, _, err := o.request()
+	return q, err
 }
 
 // try is Client.try, unless the options choose a node.

@@ -110,8 +110,8 @@
 //
 // # Other packages
 //
-// Package client/admin has the calls for retention, deletion, tokens, quotas, members and settings. For the reports
-// that diagnose a cluster, such as the status of a node, call the generated stubs of package api on Client.Conn.
+// Package client/admin has the calls for retention, deletion, tokens, quotas, members and settings, and the reports
+// that diagnose a cluster, such as the status of a node.
 // Package client/mirror copies subtrees from one cluster into another, exactly once.
 //
 // # Errors

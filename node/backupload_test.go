@@ -10,9 +10,9 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/internal/disk"
 	"chorale/internal/message"
-	"chorale/internal/plumbing"
 	"chorale/node/backup"
 )
 
@@ -68,7 +68,7 @@ func TestBackupUnderLoad(t *testing.T) {
 		for len(allowed) < cap(allowed) {
 			allowed <- struct{}{}
 		}
-		took, err := backup.Take{To: disk.OS(dir), Source: plumbing.BackupSource{Client: from}}.Run(t.Context())
+		took, err := backup.Take{To: disk.OS(dir), Source: admin.New(from)}.Run(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -16,7 +16,6 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
-	"chorale/internal/inspect"
 	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/mqtt/packet"
@@ -75,7 +74,7 @@ func (l *lineage) publish(unit ...client.Message) (first uint64, err error) {
 }
 
 func (l *lineage) status() *api.GetStatusResponse {
-	return sure(inspect.Status(l.t.Context(), l.Client, l.at.API))
+	return sure(admin.New(l.Client).Status(l.t.Context(), l.at.API))
 }
 
 func (l *lineage) until(what string, ok func() bool) {
@@ -270,7 +269,7 @@ func (m *jumpModel) compareCounts(filter string, after uint64) {
 
 	o := client.SubscribeOptions{Filters: filters, From: client.AfterSeq(after)}
 	var explained uint64
-	for r, err := range inspect.Explain(ctx, m.Client, o) {
+	for r, err := range admin.New(m.Client).Explain(ctx, o) {
 		m.must(err)
 		for _, p := range r.Parts {
 			explained += p.LastSeq - p.FirstSeq + 1
@@ -315,7 +314,7 @@ func (m *jumpModel) eraseAndExpire() {
 	ctx, a := m.t.Context(), admin.New(m.Client)
 	number := sure(a.Erase(ctx, "t/0/**")).Erasure
 	m.must(a.BeginErasures(ctx))
-	m.until("the erasure is done", func() bool { return sure(a.Erasure(ctx, number)).State == admin.ErasureDone })
+	m.until("the erasure is done", func() bool { return sure(a.Erasure(ctx, number)).State == api.ErasureBatch_DONE })
 	end := m.status().LastSeq
 	m.expect("after the erasure", m.read("t/1/**", client.First(), end), m.between("t/1/**", 0, end))
 

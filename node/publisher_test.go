@@ -67,7 +67,7 @@ func (r *publisherRig) grant(name string) uint64 {
 
 func (r *publisherRig) record(value admin.Switch) {
 	got := sure(admin.New(r.root).ChangeSettings(r.Context(), admin.Settings{RecordPublisher: value}))
-	if got.RecordPublisher != value {
+	if got.RecordPublisher != (value == admin.On) {
 		r.Fatalf("the settings are %+v", got)
 	}
 }

@@ -11,8 +11,8 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/internal/certs"
-	"chorale/internal/inspect"
 	"chorale/membership"
 	"chorale/node/datadir"
 )
@@ -65,7 +65,7 @@ func TestStaysUp(t *testing.T) {
 		within(t, "the node refuses: "+row.want, func() bool {
 			caller := sure(client.Dial([]string{c.API}, client.Options{TLS: stranger, Nodes: client.GivenOnly}))
 			defer caller.Close()
-			s, _ = inspect.Status(t.Context(), caller, c.API)
+			s, _ = admin.New(caller).Status(t.Context(), c.API)
 			return s.GetState() == "refused"
 		})
 		wants(t, s.NotReady, row.want)

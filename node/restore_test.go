@@ -11,9 +11,9 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/internal/disk"
 	"chorale/internal/message"
-	"chorale/internal/plumbing"
 	"chorale/internal/verify"
 	"chorale/node/backup"
 	"chorale/node/datadir"
@@ -27,7 +27,7 @@ func backUp(t *testing.T, address, dir string) backup.Taken {
 		t.Fatal(err)
 	}
 	defer from.Close()
-	cluster := plumbing.BackupSource{Client: from}
+	cluster := admin.New(from)
 	took, err := backup.Take{To: disk.OS(dir), Source: cluster, Version: "test"}.Run(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -116,7 +116,11 @@ func refusesPositions(t *testing.T, a, fresh Addresses, took backup.Taken) {
 	}
 	defer c.Close()
 	for _, seq := range []uint64{100, 202} {
-		position := sure(plumbing.Pack(verify.Position{Cluster: took.Cluster, Seq: seq, Filters: []string{"**"}}))
+		text := verify.Position{Cluster: took.Cluster, Seq: seq, Filters: []string{"**"}}.String()
+		var position client.Position
+		if err := position.UnmarshalText([]byte(text)); err != nil {
+			t.Fatal(err)
+		}
 		sub, err := c.Subscribe(t.Context(), client.SubscribeOptions{From: client.Resume(position)})
 		if err == nil {
 			for _, err = range sub.Messages(t.Context()) {

@@ -253,7 +253,7 @@ func TestRevokedNode(t *testing.T) {
 	known := func(id string, n int) {
 		w.until("the cluster knows the certificates of "+id, func() bool {
 			list, _ := ops.Certificates(ctx, id, 0)
-			return len(slices.DeleteFunc(list.Certificates, func(c admin.Certificate) bool {
+			return len(slices.DeleteFunc(list.GetCertificates(), func(c *api.Certificate) bool {
 				return !slices.Contains(slices.Concat(c.Members, c.FormerNodes), id)
 			})) == n
 		})
@@ -296,7 +296,7 @@ func TestRevokedNode(t *testing.T) {
 	wants(t, exchangeBytes(at.Raft, stolen, []byte(hello)), "but this is node n1") // the removal alone changes nothing
 	w.until("its certificates are revoked", func() bool {
 		list, _ := ops.RevokeCertificates(ctx, admin.Revocation{Node: "n3"})
-		return len(list) == 2
+		return len(list.GetCertificates()) == 2
 	})
 	for _, id := range []string{"n1", "n2"} {
 		w.until(id+" has saved the list", func() bool {
@@ -403,14 +403,15 @@ func TestRenewAndRevoke(t *testing.T) {
 	renew("admin")
 	config, id := sure(d.Files("admin").ClientConfig()), "n1"
 	operator := adminAt(t, client.Options{TLS: config}, w.nodes["n1"].at.API, w.nodes["n2"].at.API)
-	if slices.ContainsFunc(sure(operator.Members(ctx)), func(m admin.Member) bool { return m.ID == id && m.Leader }) {
+	leads := func(m *api.Member) bool { return m.NodeId == id && m.Leader }
+	if slices.ContainsFunc(sure(operator.Members(ctx)).Members, leads) {
 		id = "n2"
 	}
 	reported := func() string {
 		fingerprint := certs.Fingerprint(sure(certs.ParseLeaf(sure(os.ReadFile(d.Files(id).Cert)))))
 		w.until("the cluster knows the certificate", func() bool {
 			list, _ := operator.Certificates(ctx, fingerprint, 0)
-			return len(list.Certificates) == 1 && len(list.Certificates[0].Members) == 1
+			return len(list.GetCertificates()) == 1 && len(list.GetCertificates()[0].Members) == 1
 		})
 		return fingerprint
 	}

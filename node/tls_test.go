@@ -22,8 +22,8 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/internal/certs"
-	"chorale/internal/inspect"
 	"chorale/node/mqtt/packet"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
@@ -79,7 +79,7 @@ func (n tlsNode) callAPI(t *testing.T, config *tls.Config) string {
 	defer c.Close()
 	var err error
 	within(t, "the API answers or refuses", func() bool {
-		_, err = inspect.Status(t.Context(), c, "")
+		_, err = admin.New(c).Status(t.Context(), "")
 		return err == nil || errors.Is(err, client.ErrDenied) || errors.Is(err, client.ErrTLS)
 	})
 	if errors.Is(err, client.ErrTLS) {

@@ -1,9 +1,10 @@
-// Package admin administers a Chorale cluster, or a subtree of it: retention, deletion, tokens, quotas, members and
-// settings.
+// Package admin administers a Chorale cluster, or a subtree of it: retention, deletion, tokens, quotas, members,
+// settings and backups. It also has the reports that diagnose a cluster. The chorale command is built on it.
 //
 //	warning, err := admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: "app/debug/**", MaxAge: time.Hour})
 //
-// The errors are those of package client. For the reports that diagnose a cluster, see client.Client.Conn.
+// Results are the messages of package api, which documents their fields. The HTTP API and --json show the same
+// messages. A message is nil after an error, and the errors are those of package client.
 //
 // Experimental: any minor version can change this package.
 package admin
@@ -15,6 +16,8 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+
+	"google.golang.org/grpc"
 )
 
 // Admin administers a subtree or the whole cluster, as far as the client's token allows. A call without the right fails
@@ -24,16 +27,26 @@ import (
 // that they are never repeated. If the answer to such a change is lost, the error is ErrUncertain. If ctx ends first,
 // any change may have been made, too.
 type Admin struct {
+	conn   conn
 	stub   api.AdminClient
 	stream api.StreamClient
 }
 
-// New returns an Admin that uses the connections and the credentials of a client.
-func New(c *client.Client) *Admin {
-	return &Admin{stub: api.NewAdminClient(c.Conn()), stream: api.NewStreamClient(c.Conn())}
+// conn is the result of client.Client.Conn. It has three methods for this package, which applications don't need.
+type conn interface {
+	grpc.ClientConnInterface
+	WithStallAfter(time.Duration) grpc.ClientConnInterface
+	Nodes() []string
+	Request(client.SubscribeOptions) (*api.SubscribeRequest, error)
 }
 
-// Settings are shared by all nodes of a cluster.
+// New returns an Admin that uses the connections and the credentials of a client.
+func New(c *client.Client) *Admin {
+	conn := c.Conn().(conn)
+	return &Admin{conn: conn, stub: api.NewAdminClient(conn), stream: api.NewStreamClient(conn)}
+}
+
+// Settings is a change of the settings that all nodes of a cluster share.
 type Settings struct {
 	PayloadLimit uint64 // the largest payload of a message, in bytes
 	SegmentSize  uint64 // the size of the messages in a segment, before compression
@@ -56,29 +69,17 @@ type Switch string
 // The values of a Switch.
 const On, Off Switch = "on", "off"
 
-func newSettings(s *api.ClusterSettings) Settings {
-	record := Off
-	if s.GetRecordPublisher() {
-		record = On
-	}
-	return Settings{
-		PayloadLimit: s.GetPayloadLimit(), SegmentSize: s.GetSegmentSize(), TopicLimit: s.GetTopicLimit(),
-		EraseInterval: s.GetEraseInterval().AsDuration(), RecordPublisher: record,
-		HoldDeadline: s.GetHoldDeadline().AsDuration(), SessionExpiry: s.GetSessionExpiry().AsDuration(),
-	}
-}
-
 // Settings returns the settings of the cluster. The error is ErrRefused if the node that answers has no cluster yet.
-func (a *Admin) Settings(ctx context.Context) (Settings, error) {
-	status, err := a.stream.GetStatus(ctx, &api.GetStatusRequest{})
+func (a *Admin) Settings(ctx context.Context) (*api.ClusterSettings, error) {
+	status, err := a.Status(ctx, "")
 	if err != nil {
-		return Settings{}, err
+		return nil, err
 	}
 	if status.Settings == nil {
 		const text = "node %s doesn't belong to a cluster yet: chorale status shows what it is waiting for"
-		return Settings{}, refusal(fmt.Sprintf(text, status.NodeId))
+		return nil, refusal(fmt.Sprintf(text, status.NodeId))
 	}
-	return newSettings(status.Settings), nil
+	return status.Settings, nil
 }
 
 // refusal is an ErrRefused whose text needs no prefix.
@@ -91,16 +92,17 @@ func (r refusal) Error() string { return string(r) }
 func (refusal) Unwrap() error { return client.ErrRefused }
 
 // ChangeSettings changes the settings that aren't 0 in its argument, and returns all settings.
-func (a *Admin) ChangeSettings(ctx context.Context, change Settings) (Settings, error) {
+func (a *Admin) ChangeSettings(ctx context.Context, change Settings) (*api.ClusterSettings, error) {
 	var record *bool
 	switch change.RecordPublisher {
 	case "":
 	case On, Off:
 		record = new(change.RecordPublisher == On)
 	default:
-		return Settings{}, fmt.Errorf("%w: RecordPublisher is %q: want On or Off", client.ErrInvalid, change.RecordPublisher)
+		return nil, fmt.Errorf("%w: RecordPublisher is %q: want On or Off", client.ErrInvalid, change.RecordPublisher)
 	}
-	r, err := a.stub.ChangeSettings(ctx, &api.ChangeSettingsRequest{
+
+	return a.stub.ChangeSettings(ctx, &api.ChangeSettingsRequest{
 		PayloadLimit:    change.PayloadLimit,
 		SegmentSize:     change.SegmentSize,
 		TopicLimit:      change.TopicLimit,
@@ -109,8 +111,4 @@ func (a *Admin) ChangeSettings(ctx context.Context, change Settings) (Settings, 
 		RecordPublisher: record,
 		SessionExpiry:   api.Duration(change.SessionExpiry),
 	})
-	if err != nil {
-		return Settings{}, err
-	}
-	return newSettings(r), nil
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -64,7 +63,7 @@ func TestLostAnswers(t *testing.T) {
 	}{
 		"CreateToken":        {func() error { return errorOf(a.CreateToken(ctx, "x", TokenOptions{})) }, false},
 		"RotateToken":        {func() error { return errorOf(a.RotateToken(ctx, "x")) }, false},
-		"RevokeToken":        {func() error { return a.RevokeToken(ctx, "x") }, false},
+		"RevokeToken":        {func() error { return errorOf(a.RevokeToken(ctx, "x")) }, false},
 		"ChangeMember":       {func() error { return a.ChangeMember(ctx, "n1", RemoveMember) }, false},
 		"TransferLeadership": {func() error { return errorOf(a.TransferLeadership(ctx, "")) }, false},
 		"SetRetention":       {func() error { return errorOf(a.SetRetention(ctx, RetentionPolicy{})) }, true},
@@ -137,26 +136,13 @@ func TestQuotaLimits(t *testing.T) {
 	}
 }
 
-// TestMembers checks the names of roles and changes, which are those of the protocol in lower case.
-func TestMembers(t *testing.T) {
+// TestMemberChanges checks the names of changes, which are those of the protocol in lower case.
+func TestMemberChanges(t *testing.T) {
 	changes := make(chan api.ChangeMemberRequest_Change, 1)
 	a := fakeAdmin(t, func(q any) (any, error) {
-		if change, ok := q.(*api.ChangeMemberRequest); ok {
-			changes <- change.Change
-			return &api.ChangeMemberResponse{}, nil
-		}
-		return &api.ListMembersResponse{Members: []*api.Member{
-			{NodeId: "n1", Role: api.Member_VOTER, DesiredRole: api.Member_NON_VOTER, Gossip: "alive", Leader: true},
-			{NodeId: "n2", Gossip: "left"},
-		}}, nil
+		changes <- q.(*api.ChangeMemberRequest).Change
+		return &api.ChangeMemberResponse{}, nil
 	})
-	want := []Member{
-		{ID: "n1", Role: Voter, DesiredRole: NonVoter, Alive: true, Leader: true},
-		{ID: "n2", Role: NoRole, DesiredRole: NoRole},
-	}
-	if got, err := a.Members(ctx); err != nil || !slices.Equal(got, want) {
-		t.Errorf("got %+v and %v, want %+v", got, err, want)
-	}
 	for change, want := range map[MemberChange]api.ChangeMemberRequest_Change{
 		PromoteMember:     api.ChangeMemberRequest_PROMOTE,
 		DemoteMember:      api.ChangeMemberRequest_DEMOTE,

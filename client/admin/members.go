@@ -29,43 +29,9 @@ func (a *Admin) Init(ctx context.Context, nodes int32) (voters []string, err err
 	return r.GetNodeIds(), err
 }
 
-// Role is the part that a member takes in Raft.
-type Role string
-
-// The roles of members.
-const (
-	Voter    Role = "voter"
-	NonVoter Role = "non_voter"
-	NoRole   Role = "none" // it was removed, or hasn't joined yet
-)
-
-// Member is a node of the cluster, or one that was removed.
-type Member struct {
-	ID string
-	// Address is the one for client.Dial.
-	Address string
-	// Role becomes DesiredRole soon after a change.
-	Role, DesiredRole Role
-	Leader            bool
-	// Alive means that the other nodes hear its gossip.
-	Alive bool
-	// CaughtUp means that it has all files and nearly all of the log. Without a leader, it is false.
-	CaughtUp bool
-	Version  string // "" if unknown
-}
-
-// Members lists the members. Without a leader, a node lists those that it knows itself.
-func (a *Admin) Members(ctx context.Context) ([]Member, error) {
-	list, err := a.stub.ListMembers(ctx, &api.ListMembersRequest{})
-	role := func(r api.Member_Role) Role { return Role(strings.ToLower(r.String())) }
-	var out []Member
-	for _, m := range list.GetMembers() {
-		out = append(out, Member{
-			ID: m.NodeId, Address: m.ApiAddress, Role: role(m.Role), DesiredRole: role(m.DesiredRole), Leader: m.Leader,
-			Alive: m.Gossip == "alive", CaughtUp: m.CaughtUp, Version: m.Version,
-		})
-	}
-	return out, err
+// Members reports the role, health and progress of each member. Without a leader, a node reports what it knows itself.
+func (a *Admin) Members(ctx context.Context) (*api.ListMembersResponse, error) {
+	return a.stub.ListMembers(ctx, &api.ListMembersRequest{})
 }
 
 // ChangeMember returns when the change is committed. Raft's configuration follows within seconds. The error is

@@ -19,33 +19,30 @@ type EndMQTTSessionsOptions struct {
 	DryRun bool
 }
 
-// EndedMQTTSessions is the result of Admin.EndMQTTSessions.
-type EndedMQTTSessions struct {
-	Sessions  uint64
-	Connected uint64   // how many of them had a connection
-	ClientIDs []string // up to ten
-	Warning   string   // says that no session matches
-}
-
 // EndMQTTSessions deletes sessions with their subscriptions, closes their connections, and publishes their wills. An
-// administrator can end those of its token and its descendants. After an error or a change of the node, more sessions
-// may have ended than the result says.
-func (a *Admin) EndMQTTSessions(ctx context.Context, o EndMQTTSessionsOptions) (EndedMQTTSessions, error) {
+// administrator can end those of its token and its descendants. After an error, some sessions may have ended. After a
+// change of the node, more may have ended than the result says.
+func (a *Admin) EndMQTTSessions(ctx context.Context, o EndMQTTSessionsOptions) (*api.EndMQTTSessionsResponse, error) {
 	q := &api.EndMQTTSessionsRequest{ClientId: o.ClientID, Search: o.Search, Away: api.Duration(o.Away), DryRun: o.DryRun}
-	var out EndedMQTTSessions
+	out := new(api.EndMQTTSessionsResponse)
 	for {
 		r, err := a.stub.EndMQTTSessions(ctx, q)
 		if err != nil {
-			return out, err
+			return nil, err
 		}
 		out.Sessions += r.Sessions
 		out.Connected += r.Connected
-		if out.ClientIDs == nil {
-			out.ClientIDs, out.Warning = r.ClientIds, r.GetWarning()
+		if out.ClientIds == nil {
+			out.ClientIds, out.Warning = r.ClientIds, r.Warning
 		}
 		q.After = r.Next
 		if q.After == "" {
 			return out, nil
 		}
 	}
+}
+
+// MQTTClients lists the MQTT clients and sessions that the request selects.
+func (a *Admin) MQTTClients(ctx context.Context, q *api.ListMQTTClientsRequest) (*api.ListMQTTClientsResponse, error) {
+	return a.stub.ListMQTTClients(ctx, q)
 }

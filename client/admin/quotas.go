@@ -29,10 +29,6 @@ type Quota struct {
 	StoredBytes uint64
 	// StateBytes limits a team's part of the replicated state; see TeamUsage. Without it, a default applies.
 	StateBytes uint64
-
-	// StoredBytesUsed is how much of StoredBytes is used. It is rounded up to MiB, unless the client may read all that
-	// it counts. SetQuota ignores it.
-	StoredBytesUsed uint64
 }
 
 // SetQuota changes the limits that aren't 0 in q. The other limits stay. If all limits are 0, it removes the quota. The
@@ -60,25 +56,8 @@ func (a *Admin) SetQuota(ctx context.Context, q Quota) (warning string, err erro
 }
 
 // Quotas returns the quotas that apply to the client's token, and those that it can change.
-func (a *Admin) Quotas(ctx context.Context) ([]Quota, error) {
-	r, err := a.stub.ListQuotas(ctx, &api.ListQuotasRequest{})
-	var out []Quota
-	for _, q := range r.GetQuotas() {
-		out = append(out, Quota{
-			Token:              q.Token,
-			Subtree:            q.Subtree,
-			Default:            q.Default,
-			MessagesPerSecond:  q.MessagesPerSecond,
-			BytesPerSecond:     q.BytesPerSecond,
-			ReadBytesPerSecond: q.ReadBytesPerSecond,
-			Subscriptions:      q.Subscriptions,
-			Topics:             q.Topics,
-			StoredBytes:        q.StoredBytes,
-			StateBytes:         q.StateBytes,
-			StoredBytesUsed:    q.StoredBytesUsed,
-		})
-	}
-	return out, err
+func (a *Admin) Quotas(ctx context.Context) (*api.ListQuotasResponse, error) {
+	return a.stub.ListQuotas(ctx, &api.ListQuotasRequest{})
 }
 
 // TeamUsage says what a team uses. Sizes are rounded up to MiB, unless the client has the team's top token or may read

@@ -33,19 +33,6 @@ type TokenOptions struct {
 	Group string
 }
 
-// Token describes a token, without its secret.
-type Token struct {
-	// ID identifies the token in the audit log. Unlike the name, it is never used again.
-	ID   uint64
-	Name string
-	// Parent is the name of the token that created this one. It is empty if this one was created without a token.
-	Parent      string
-	Rights      Rights
-	Expires     time.Time // zero for never
-	Certificate bool      // see TokenOptions
-	Group       string    // see TokenOptions
-}
-
 // CreateToken creates a child of the client's token, and returns its secret. The cluster can't show the secret again.
 // It is empty for a certificate or a group. The call is never repeated: after ErrUncertain, rotate the token if it
 // exists.
@@ -69,28 +56,11 @@ func (a *Admin) RotateToken(ctx context.Context, name string) (secret string, er
 }
 
 // RevokeToken deletes a token and its descendants, and ends their open calls. The call is never repeated.
-func (a *Admin) RevokeToken(ctx context.Context, name string) error {
-	_, err := a.stub.RevokeToken(ctx, &api.TokenName{Name: name})
-	return err
+func (a *Admin) RevokeToken(ctx context.Context, name string) (*api.RevokeTokenResponse, error) {
+	return a.stub.RevokeToken(ctx, &api.TokenName{Name: name})
 }
 
 // Tokens returns the client's token and its descendants, oldest first. The administrator of ** gets all tokens.
-func (a *Admin) Tokens(ctx context.Context) ([]Token, error) {
-	list, err := a.stub.ListTokens(ctx, &api.ListTokensRequest{})
-	var out []Token
-	for _, t := range list.GetTokens() {
-		r := t.GetRights()
-		out = append(out, Token{
-			ID:     t.Id,
-			Name:   t.Name,
-			Parent: t.Parent,
-			Rights: Rights{
-				Publish: r.GetPublish(), Subscribe: r.GetSubscribe(), Admin: r.GetAdmin(), Operate: r.GetOperate(),
-			},
-			Expires:     api.Time(t.ExpireTime),
-			Certificate: t.Certificate,
-			Group:       t.Group,
-		})
-	}
-	return out, err
+func (a *Admin) Tokens(ctx context.Context) (*api.ListTokensResponse, error) {
+	return a.stub.ListTokens(ctx, &api.ListTokensRequest{})
 }

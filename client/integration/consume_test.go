@@ -374,7 +374,7 @@ func TestSlotBehindManyPolicies(t *testing.T) {
 		}
 		wait.Until(s.ctx, 10*time.Millisecond, func() bool {
 			r, _ := a.Retention(s.ctx)
-			return len(r.TrimPoints) == 40 && r.TrimPoints[0].Seq > last
+			return len(r.GetTrimPoints()) == 40 && r.TrimPoints[0].Seq > last
 		})
 	}
 	s.put("orders/7/x", "after the gap")

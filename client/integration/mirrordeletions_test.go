@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/client/mirror"
@@ -29,7 +30,7 @@ func (s site) erase(filter string) (number uint64) {
 	return r.Erasure
 }
 
-func (s site) erasure(number uint64) admin.ErasureBatch {
+func (s site) erasure(number uint64) *api.ErasureBatch {
 	s.t.Helper()
 	b, err := admin.New(s.Client).Erasure(s.t.Context(), number)
 	s.check(err)
@@ -101,7 +102,7 @@ func TestMirrorKeepsCopies(t *testing.T) {
 	b.want("x p/x y p/y")
 	b.wantRetained("alarm", "")
 	b.wantRetained("p/alarm", "")
-	if h := a.erasure(number).Holds; len(h) != 2 || h[0].State != admin.HoldKeeps || h[1].State != admin.HoldKeeps {
+	if h := a.erasure(number).Holds; len(h) != 2 || h[0].State != api.ErasureHold_KEEPS || h[1].State != api.ErasureHold_KEEPS {
 		t.Errorf("the erasure names %+v", h)
 	}
 
@@ -123,7 +124,7 @@ func TestErasuresInARing(t *testing.T) {
 	}
 	last := ring[2]
 	first := last.erase("none") // the next batch of this cluster needs BeginErasures
-	last.until("a batch begins", func() bool { return last.erasure(first).State != admin.ErasureWaiting })
+	last.until("a batch begins", func() bool { return last.erasure(first).State != api.ErasureBatch_WAITING })
 	for i, s := range ring {
 		s.add(names[i])
 	}
@@ -141,20 +142,20 @@ func TestErasuresInARing(t *testing.T) {
 			s.check(admin.New(s.Client).BeginErasures(t.Context()))
 			for n := range uint64(3) {
 				b, _ := admin.New(s.Client).Erasure(t.Context(), n+1)
-				purged = purged && (b.State == admin.ErasureAwaiting || b.State == admin.ErasureDone)
+				purged = purged && (b.GetState() == api.ErasureBatch_AWAITING || b.GetState() == api.ErasureBatch_DONE)
 			}
 		}
 		return purged
 	})
 	round()
-	if b := ring[0].erasure(numbers[0]); b.State != admin.ErasureAwaiting {
+	if b := ring[0].erasure(numbers[0]); b.State != api.ErasureBatch_AWAITING {
 		t.Errorf("the last cluster has the bytes, but the first one says %+v", b)
 	}
 	for i, s := range ring {
 		s.until("the erasure is done", func() bool {
 			round()
 			last.check(admin.New(last.Client).BeginErasures(t.Context()))
-			return s.erasure(numbers[i]).State == admin.ErasureDone
+			return s.erasure(numbers[i]).State == api.ErasureBatch_DONE
 		})
 		s.want("a")
 	}
@@ -206,7 +207,7 @@ func TestMirrorReportsMissedErasures(t *testing.T) {
 		b.check(err)
 		hold = old.Hold
 		b.check(b.copyFrom(a, mirror.Options{From: client.AfterSeq(old.Position.Seq()), OnWarning: w.add}))
-		if h := a.erasure(number).Holds; len(h) != 1 || h[0].State != admin.HoldKeeps {
+		if h := a.erasure(number).Holds; len(h) != 1 || h[0].State != api.ErasureHold_KEEPS {
 			t.Errorf("the erasure names %+v", h)
 		}
 	}
@@ -217,7 +218,7 @@ func TestMirrorReportsMissedErasures(t *testing.T) {
 	number = a.erase("y")
 	a.until("the erasure has lost its name", func() bool {
 		a.check(admin.New(a.Client).BeginErasures(t.Context()))
-		return a.erasure(number).State == admin.ErasureDone
+		return a.erasure(number).State == api.ErasureBatch_DONE
 	})
 	b.check(b.copyFrom(a, mirror.Options{OnWarning: w.add}))
 	w.want(t, "kept kept kept")
@@ -240,7 +241,7 @@ func TestMirrorBeginsWithItsHold(t *testing.T) {
 	b.wantError(err, context.Canceled, "")
 	a.add("x", "y", "z")
 	number := a.erase("x")
-	a.until("the erasure has lost its name", func() bool { return a.erasure(number).State == admin.ErasureDone })
+	a.until("the erasure has lost its name", func() bool { return a.erasure(number).State == api.ErasureBatch_DONE })
 	var w warnings
 	b.check(b.copyFrom(a, mirror.Options{OnWarning: w.add}))
 	a.delete("y")
@@ -268,7 +269,7 @@ func TestNewMirrorReportsWhatItSkips(t *testing.T) {
 		b.check(err)
 	}
 	number := a.erase("x")
-	a.until("a batch begins", func() bool { return a.erasure(number).State != admin.ErasureWaiting })
+	a.until("a batch begins", func() bool { return a.erasure(number).State != api.ErasureBatch_WAITING })
 	var w warnings
 	for _, o := range slices.Repeat(mirrors, 2) {
 		o.OnWarning = w.add
@@ -277,7 +278,7 @@ func TestNewMirrorReportsWhatItSkips(t *testing.T) {
 	w.want(t, "kept kept kept kept") // the last one is about the dropped filter
 	var keeping int
 	for _, h := range a.erasure(number).Holds {
-		if h.State == admin.HoldKeeps {
+		if h.State == api.ErasureHold_KEEPS {
 			keeping++
 		}
 	}
@@ -306,7 +307,7 @@ func TestMirrorWaitsForRoomToErase(t *testing.T) {
 	t.Parallel()
 	a, b := newSite(t), newSite(t)
 	first := b.erase("none") // the next batch is far away
-	b.until("a batch begins", func() bool { return b.erasure(first).State != admin.ErasureWaiting })
+	b.until("a batch begins", func() bool { return b.erasure(first).State != api.ErasureBatch_WAITING })
 	team := b.as(admin.Rights{Admin: []string{"p/**"}})
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

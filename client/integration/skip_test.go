@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/internal/wait"
@@ -99,7 +100,7 @@ func TestErasureNamesAGroupThatPassedItsEvent(t *testing.T) {
 		}
 		s.must(err)
 		b, err := admin.New(s.c).Erasure(s.ctx, done.Erasure)
-		if !slices.ContainsFunc(b.Holds, func(h admin.ErasureHold) bool { return h.State == admin.HoldKeeps }) {
+		if !slices.ContainsFunc(b.GetHolds(), func(h *api.ErasureHold) bool { return h.State == api.ErasureHold_KEEPS }) {
 			t.Errorf("after a %s: got %+v, %v", how, b, err)
 		}
 	}

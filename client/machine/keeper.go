@@ -171,7 +171,7 @@ func trimSnapshots(ctx context.Context, c *client.Client, name string, shelf int
 // watchRetention asks for a snapshot before retention deletes the last one, or the inputs after it. It asks the cluster
 // nothing while the stream stands still.
 func (a *active) watchRetention(ctx context.Context) error {
-	var kept admin.Retention
+	var kept *api.GetRetentionResponse
 	var asOf uint64
 	for wait.Sleep(ctx, retentionEvery) {
 		v := a.progress.snapshot()
@@ -191,8 +191,8 @@ func (a *active) watchRetention(ctx context.Context) error {
 
 // endangers reports whether the last snapshot has used up a third of the time that a policy allows, or half of the
 // messages that fit into its size.
-func (c *config) endangers(kept admin.Retention, v *view) bool {
-	return slices.ContainsFunc(kept.Policies, func(p admin.RetentionPolicy) bool {
+func (c *config) endangers(kept *api.GetRetentionResponse, v *view) bool {
+	return slices.ContainsFunc(kept.Policies, func(p *api.RetentionPolicy) bool {
 		oldest := kept.OldestSeq
 		if p.Filter != retention.WholeStream {
 			overlaps := func(filter string) bool { return topic.Intersect(filter, p.Filter) != "" }
@@ -200,12 +200,12 @@ func (c *config) endangers(kept admin.Retention, v *view) bool {
 				return false
 			}
 			for _, t := range kept.TrimPoints {
-				if t.Filter == p.Filter && !t.Partial {
+				if t.Filter == p.Filter && t.Version == 0 {
 					oldest = max(oldest, t.Seq)
 				}
 			}
 		}
-		old := p.MaxAge > 0 && time.Since(v.snapshotTime) > p.MaxAge/3
+		old := p.MaxAge.AsDuration() > 0 && time.Since(v.snapshotTime) > p.MaxAge.AsDuration()/3
 		return old || p.MaxBytes > 0 && v.catalogSeq < (oldest+v.Seq)/2
 	})
 }

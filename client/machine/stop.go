@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"chorale/api"
 	"chorale/client/admin"
 	"chorale/internal/topic"
 )
@@ -39,8 +40,8 @@ func inputsAtRisk(ctx context.Context, c *config) bool {
 	ctx, cancel := context.WithTimeout(ctx, policyWait)
 	defer cancel()
 	kept, err := admin.New(c.client).Retention(ctx)
-	return err == nil && slices.ContainsFunc(kept.Policies, func(p admin.RetentionPolicy) bool {
-		removes := p.MaxAge > 0 || p.MaxBytes > 0 || p.KeepLast > 0 && !c.AcceptReplaced
+	return err == nil && slices.ContainsFunc(kept.Policies, func(p *api.RetentionPolicy) bool {
+		removes := p.MaxAge.AsDuration() > 0 || p.MaxBytes > 0 || p.KeepLast > 0 && !c.AcceptReplaced
 		return removes && slices.ContainsFunc(c.Filters, func(f string) bool { return topic.Overlap(f, p.Filter) })
 	})
 }

@@ -197,7 +197,7 @@ func deletions(s *scene) {
 	deletion := event{Kind: deleted, message: message{Topic: unread.Topic}}
 	s.admin(func(c *client.Client) error {
 		done, err := admin.New(c).Delete(s.ctx, unread.Topic)
-		deletion.Seq = done.Seq
+		deletion.Seq = done.GetSeq()
 		return err
 	})
 	after := s.put(s.message("gone", "after"))
@@ -263,7 +263,10 @@ func revocation(s *scene) {
 	s.expect(d.publisher(publishing{})(message{Topic: "foreign"}), event{Kind: denied})
 	s.receive(follow(d, reading{Filter: "foreign"}), event{Kind: denied})
 
-	s.admin(func(c *client.Client) error { return admin.New(c).RevokeToken(s.ctx, s.tokenName) })
+	s.admin(func(c *client.Client) error {
+		_, err := admin.New(c).RevokeToken(s.ctx, s.tokenName)
+		return err
+	})
 	secret := s.put(s.message("t", "secret"))
 	s.receive(events, event{Kind: denied})
 	for _, n := range s.cluster.Nodes { // a node that lags behind may still serve older messages

@@ -14,7 +14,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
-	"chorale/internal/inspect"
+	"chorale/client/admin"
 	"chorale/internal/wait"
 	"chorale/node/choraletest"
 
@@ -108,7 +108,7 @@ func TestSeveralNodes(t *testing.T) {
 		for range 20 {
 			one, err := client.Dial([]string{address}, o)
 			must(t, err)
-			status, err := inspect.Status(t.Context(), one, "")
+			status, err := admin.New(one).Status(t.Context(), "")
 			must(t, errors.Join(err, one.Close()))
 			nodes[status.NodeId] = true
 		}
@@ -207,7 +207,7 @@ func TestDialEnv(t *testing.T) {
 		t.Setenv(test.variable, test.value)
 		conn, err := client.DialEnv(client.Options{})
 		if err == nil {
-			_, err = inspect.Status(t.Context(), conn, "")
+			_, err = admin.New(conn).Status(t.Context(), "")
 			conn.Close()
 		}
 		if !errors.Is(err, test.want) {

@@ -13,9 +13,9 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 	"chorale/internal/disk"
-	"chorale/internal/plumbing"
 	"chorale/node"
 	"chorale/node/backup"
 	"chorale/node/datadir"
@@ -182,21 +182,21 @@ func (b *backupCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	defer to.close()
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "B")
 	taken, err := backup.Take{
-		To: to.files, Source: plumbing.BackupSource{Client: c}, ObjectStore: store, Space: to.space,
+		To: to.files, Source: admin.New(c), ObjectStore: store, Space: to.space,
 		Version: versionString(), Progress: bar.SetOf, Outage: client.ErrUnavailable, Recipients: recipients, Place: to.name,
 	}.Run(cmd.Context())
 	bar.Close()
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", dir, diskFull(err))
 	}
-	stub := adminStub(c)
+	a := admin.New(c)
 	if taken.OldPin != "" {
-		if _, err := stub.CheckObjects(cmd.Context(), &api.CheckObjectsRequest{Unpin: taken.OldPin}); err != nil {
+		if _, err := a.CheckObjects(cmd.Context(), &api.CheckObjectsRequest{Unpin: taken.OldPin}); err != nil {
 			fmt.Fprintf(cmd.ErrOrStderr(), "The backup is complete, but its old pin %s wasn't removed: %v\n", taken.OldPin, err)
 		}
 	}
 	record := &api.RecordBackupRequest{Place: to.name, Index: taken.Index, Seq: taken.Seq, Pin: taken.Pin}
-	if _, err := stub.RecordBackup(cmd.Context(), record); err != nil {
+	if err := a.RecordBackup(cmd.Context(), record); err != nil {
 		fmt.Fprintf(cmd.ErrOrStderr(), "The backup is complete, but chorale erasures list won't know about it: %v\n", err)
 	}
 	if b.json {

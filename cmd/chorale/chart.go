@@ -12,10 +12,8 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/client"
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/inspect"
 	"chorale/internal/wait"
 	"chorale/node/datadir"
 
@@ -48,17 +46,6 @@ type release struct {
 type memberAdmin interface {
 	Members(context.Context) (*api.ListMembersResponse, error)
 	ChangeMember(context.Context, string, admin.MemberChange) error
-}
-
-// clusterMembers is the memberAdmin of a real cluster.
-type clusterMembers struct {
-	*admin.Admin
-	client *client.Client
-}
-
-// Members returns the whole report.
-func (m clusterMembers) Members(ctx context.Context) (*api.ListMembersResponse, error) {
-	return inspect.Members(ctx, m.client)
 }
 
 func newChartCmd() *cobra.Command {
@@ -98,7 +85,7 @@ func newHookCmd(use, short string, run func(context.Context, *release) error) *c
 			return err
 		}
 		defer c.Close()
-		r.admin = clusterMembers{admin.New(c), c}
+		r.admin = admin.New(c)
 		return run(cmd.Context(), r)
 	}
 	return cmd

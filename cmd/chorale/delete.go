@@ -6,6 +6,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 	"chorale/internal/topic"
 
@@ -57,8 +58,12 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 	if err := topic.CheckFilters(filter); err != nil {
 		return cli.Usagef("%w", err)
 	}
-	q := &api.PreviewDeletionRequest{Filter: filter, Harms: true, Erase: d.erase}
-	due, err := adminStub(c).PreviewDeletion(cmd.Context(), q)
+
+	preview := admin.New(c).PreviewDeletion
+	if d.erase {
+		preview = admin.New(c).PreviewErasure
+	}
+	due, err := preview(cmd.Context(), filter)
 	if err != nil {
 		return err
 	}
@@ -79,7 +84,7 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 		if err := cli.Confirm(cmd, "They cannot be restored. Delete them?"); err != nil {
 			return err
 		}
-		if done, err = adminStub(c).Delete(cmd.Context(), &api.DeleteRequest{Filter: filter, AsOf: &due.Seq}); err != nil {
+		if done, err = admin.New(c).Delete(cmd.Context(), filter); err != nil {
 			return err
 		}
 	}

@@ -13,7 +13,6 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/inspect"
 	"chorale/internal/wait"
 
 	"github.com/spf13/cobra"
@@ -54,7 +53,7 @@ const endTimeout = 30 * time.Second
 // drain finds the node's address in the list of members, sends the request directly to that node, and
 // waits for it to exit.
 func (m *drainCmd) drain(cmd *cobra.Command, c *client.Client, args []string) error {
-	list, err := inspect.Members(cmd.Context(), c)
+	list, err := admin.New(c).Members(cmd.Context())
 	if err != nil {
 		return err
 	}
@@ -127,7 +126,7 @@ func hasEnded(ctx context.Context, c *client.Client, id, gossip string) bool {
 	closed := errors.Is(err, syscall.ECONNREFUSED)
 	listCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	list, err := inspect.Members(listCtx, c)
+	list, err := admin.New(c).Members(listCtx)
 	if err != nil {
 		return closed || inTime(listCtx)
 	}

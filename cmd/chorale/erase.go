@@ -12,6 +12,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 	"chorale/internal/wait"
 
@@ -63,7 +64,7 @@ func (d *deleteCmd) runErase(
 	if err := cli.Confirm(cmd, question); err != nil {
 		return err
 	}
-	done, err := adminStub(c).Delete(cmd.Context(), &api.DeleteRequest{Filter: filter, AsOf: &due.Seq, Erase: true})
+	done, err := admin.New(c).Erase(cmd.Context(), filter)
 	if err != nil {
 		return err
 	}
@@ -129,23 +130,23 @@ func (e *erasuresCmd) parseNumber(cmd *cobra.Command, args []string) (err error)
 
 // forgetBackup asks first if the backup would lose its pin.
 func (e *erasuresCmd) forgetBackup(cmd *cobra.Command, c *client.Client, args []string) error {
-	preview, err := adminStub(c).PreviewRemoval(cmd.Context(), &api.PreviewRemovalRequest{Pin: args[0]})
-	if harms := preview.GetHarms(); len(harms) > 0 {
+	harms, err := admin.New(c).PreviewRemoval(cmd.Context(), admin.Removal{Pin: args[0]})
+	if len(harms) > 0 {
 		err = cli.Confirm(cmd, warnings(harms)+"Forget it?")
 	}
 	if err != nil {
 		return err
 	}
-	if _, err := adminStub(c).RecordBackup(cmd.Context(), &api.RecordBackupRequest{Place: args[0]}); err != nil {
+	if err := admin.New(c).ForgetBackup(cmd.Context(), args[0]); err != nil {
 		return err
 	}
 	return e.run(cmd, c, nil)
 }
 
 func (e *erasuresCmd) run(cmd *cobra.Command, c *client.Client, _ []string) error {
-	ctx, a := cmd.Context(), adminStub(c)
+	ctx, a := cmd.Context(), admin.New(c)
 	if e.now {
-		if _, err := a.BeginErasures(ctx, &api.BeginErasuresRequest{}); err != nil {
+		if err := a.BeginErasures(ctx); err != nil {
 			return err
 		}
 	}
@@ -163,15 +164,22 @@ func (e *erasuresCmd) run(cmd *cobra.Command, c *client.Client, _ []string) erro
 	return err
 }
 
-func (e *erasuresCmd) list(ctx context.Context, a api.AdminClient) ([]*api.ErasureBatch, error) {
-	r, err := a.ListErasures(ctx, &api.ListErasuresRequest{Number: e.number})
-	return r.GetBatches(), err
+func (e *erasuresCmd) list(ctx context.Context, a *admin.Admin) ([]*api.ErasureBatch, error) {
+	if e.number == 0 {
+		return a.Erasures(ctx)
+	}
+
+	batch, err := a.Erasure(ctx, e.number)
+	if err != nil {
+		return nil, err
+	}
+	return []*api.ErasureBatch{batch}, nil
 }
 
 // await waits until the erasures of the given batches are done, and returns the batches of that moment. It reports what
 // it is waiting for.
 func (e *erasuresCmd) await(
-	cmd *cobra.Command, a api.AdminClient, batches []*api.ErasureBatch,
+	cmd *cobra.Command, a *admin.Admin, batches []*api.ErasureBatch,
 ) (_ []*api.ErasureBatch, err error) {
 	ctx, start := cmd.Context(), time.Now()
 	last := slices.MaxFunc(batches, func(a, b *api.ErasureBatch) int { return cmp.Compare(a.Last, b.Last) }).Last
@@ -201,7 +209,7 @@ func (e *erasuresCmd) await(
 }
 
 // force asks whether to take the messages of erasures up to a number from the services that need them, and does it.
-func (e *erasuresCmd) force(cmd *cobra.Command, a api.AdminClient, open []*api.ErasureBatch, last uint64) error {
+func (e *erasuresCmd) force(cmd *cobra.Command, a *admin.Admin, open []*api.ErasureBatch, last uint64) error {
 	for _, b := range open {
 		var harms []*api.Harm
 		for _, h := range b.Holds {
@@ -217,9 +225,7 @@ func (e *erasuresCmd) force(cmd *cobra.Command, a api.AdminClient, open []*api.E
 		if err := cli.Confirm(cmd, "Erase the messages now?"); err != nil {
 			return err
 		}
-		q := &api.BeginErasuresRequest{ForceFirst: cmp.Or(e.number, b.First), ForceLast: cmp.Or(e.number, last)}
-		_, err := a.BeginErasures(cmd.Context(), q)
-		return err
+		return a.ForceErasures(cmd.Context(), cmp.Or(e.number, b.First), cmp.Or(e.number, last))
 	}
 	return nil
 }

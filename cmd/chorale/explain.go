@@ -8,8 +8,8 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/inspect"
 
 	"github.com/spf13/cobra"
 )
@@ -102,7 +102,8 @@ func (x *explainCmd) run(cmd *cobra.Command, c *client.Client, filters []string)
 	}
 	hintFilters(cmd.Context(), c, cmd.ErrOrStderr(), filters)
 	var all api.ExplainResponse
-	for r, err := range inspect.Explain(cmd.Context(), c, client.SubscribeOptions{Filters: filters, From: x.from.Start}) {
+	options := client.SubscribeOptions{Filters: filters, From: x.from.Start}
+	for r, err := range admin.New(c).Explain(cmd.Context(), options) {
 		if err != nil {
 			return x.resume.advise(err)
 		}

@@ -10,6 +10,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 
 	"github.com/spf13/cobra"
@@ -355,7 +356,7 @@ func (g *groupsCmd) delete(cmd *cobra.Command, c *client.Client, args []string) 
 		fmt.Fprintf(errs, "%s has %s, which would stop.\n", group.Name, cli.Plural(len(group.Members), "member"))
 	}
 	question := "Delete " + group.Name + " with its positions?"
-	if err := confirmRemoval(cmd, c, &api.PreviewRemovalRequest{Group: group.Name}, question); err != nil {
+	if err := confirmRemoval(cmd, c, admin.Removal{Group: group.Name}, question); err != nil {
 		return err
 	}
 	done, err := groupsStub(c).DeleteGroup(cmd.Context(), &api.DeleteGroupRequest{Name: group.Name})

@@ -6,6 +6,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 
 	"github.com/spf13/cobra"
@@ -35,11 +36,11 @@ func failIfMissed(warning string, err error) error {
 }
 
 // confirmRemoval says whom a removal would harm, and asks for confirmation.
-func confirmRemoval(cmd *cobra.Command, c *client.Client, of *api.PreviewRemovalRequest, question string) error {
-	preview, err := adminStub(c).PreviewRemoval(cmd.Context(), of)
+func confirmRemoval(cmd *cobra.Command, c *client.Client, of admin.Removal, question string) error {
+	harms, err := admin.New(c).PreviewRemoval(cmd.Context(), of)
 	if err != nil {
 		return err
 	}
-	fmt.Fprint(cmd.ErrOrStderr(), warnings(preview.Harms))
+	fmt.Fprint(cmd.ErrOrStderr(), warnings(harms))
 	return cli.Confirm(cmd, question)
 }

@@ -6,6 +6,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 
 	"github.com/spf13/cobra"
@@ -78,7 +79,7 @@ func holdNote(h *api.Hold) string {
 
 func (h *holdsCmd) delete(cmd *cobra.Command, c *client.Client, args []string) error {
 	name := args[0]
-	if err := confirmRemoval(cmd, c, &api.PreviewRemovalRequest{Hold: name}, "Delete the hold "+name+"?"); err != nil {
+	if err := confirmRemoval(cmd, c, admin.Removal{Hold: name}, "Delete the hold "+name+"?"); err != nil {
 		return err
 	}
 	done, err := groupsStub(c).DeleteHold(cmd.Context(), &api.DeleteHoldRequest{Name: name})

@@ -15,8 +15,8 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/inspect"
 	"chorale/internal/tsv"
 
 	"github.com/spf13/cobra"
@@ -258,7 +258,7 @@ func (p *importCmd) survey(cmd *cobra.Command, f *os.File, source entries) (id c
 // new topic that it accepts. The import must check the limit before it sends a line. Otherwise the cluster would refuse
 // the line but still record its number, and the next run would skip that line.
 func topicBudget(ctx context.Context, c *client.Client, lines uint64) (func(string) bool, error) {
-	status, err := inspect.Status(ctx, c, "")
+	status, err := admin.New(c).Status(ctx, "")
 	limit := status.GetSettings().GetTopicLimit()
 	if err != nil || limit == 0 || status.Topics+lines <= limit {
 		return func(string) bool { return true }, err

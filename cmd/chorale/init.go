@@ -12,7 +12,6 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/inspect"
 	"chorale/membership"
 
 	"github.com/spf13/cobra"
@@ -102,7 +101,7 @@ func (m *initCmd) create(ctx context.Context, c *client.Client, progress io.Writ
 // voting returns the number of voters that the leader knows to have its log. CaughtUp wouldn't show that, because it
 // allows a lag that is longer than the log of a new cluster.
 func voting(ctx context.Context, c *client.Client) (n int) {
-	list, _ := inspect.Members(ctx, c) // empty after an error
+	list, _ := admin.New(c).Members(ctx) // empty after an error
 	for _, m := range list.GetMembers() {
 		if m.Role == api.Member_VOTER && m.Heard && (m.LogLag == 0 || m.LastSeq > 0) {
 			n++

@@ -9,6 +9,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 
 	"github.com/spf13/cobra"
@@ -16,7 +17,7 @@ import (
 
 // showLayout runs "chorale explain --layout".
 func (x *explainCmd) showLayout(cmd *cobra.Command, c *client.Client) error {
-	l, err := adminStub(c).GetLayout(cmd.Context(), &api.GetLayoutRequest{Seq: x.runSeq})
+	l, err := admin.New(c).Layout(cmd.Context(), x.runSeq)
 	switch {
 	case err != nil:
 		return err

@@ -14,7 +14,6 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/inspect"
 	"chorale/internal/wait"
 
 	"github.com/spf13/cobra"
@@ -91,7 +90,7 @@ func (m *membersCmd) nodeCommand(cmd *cobra.Command, run cli.ClientFunc) *cobra.
 	if cmd.ValidArgsFunction == nil {
 		cmd.ValidArgsFunction = cli.FirstArg(cli.Complete(&m.Connection,
 			func(ctx context.Context, c *client.Client, _ string) (ids []string, err error) {
-				list, err := inspect.Members(ctx, c)
+				list, err := admin.New(c).Members(ctx)
 				for _, n := range list.GetMembers() {
 					if n.DesiredRole != api.Member_NONE {
 						ids = append(ids, n.NodeId)
@@ -104,7 +103,7 @@ func (m *membersCmd) nodeCommand(cmd *cobra.Command, run cli.ClientFunc) *cobra.
 }
 
 func (m *membersCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {
-	list, err := inspect.Members(cmd.Context(), c)
+	list, err := admin.New(c).Members(cmd.Context())
 	if err != nil {
 		return err
 	}
@@ -197,7 +196,7 @@ func (m *membersCmd) remove(cmd *cobra.Command, c *client.Client, args []string)
 			return err
 		}
 	}
-	list, err := inspect.Members(cmd.Context(), c)
+	list, err := admin.New(c).Members(cmd.Context())
 	if err != nil {
 		return err
 	}
@@ -238,7 +237,7 @@ func (m *membersCmd) transfer(cmd *cobra.Command, c *client.Client, args []strin
 	}
 	// The node was told to start an election. Wait until it leads, so that the next command sees the new leader.
 	err = poll(cmd.Context(), leadTimeout, func(ctx context.Context) bool {
-		list, err := inspect.Members(ctx, c)
+		list, err := admin.New(c).Members(ctx)
 		return err == nil && list.LeaderId == leader
 	})
 	if errors.Is(err, errTimeout) {

@@ -10,6 +10,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/client/mirror"
 	"chorale/cmd/internal/cli"
 	"chorale/internal/topic"
@@ -102,7 +103,7 @@ func (m *mirrorAdminCmd) translate(cmd *cobra.Command, c *client.Client, args []
 
 func (m *mirrorAdminCmd) delete(cmd *cobra.Command, c *client.Client, args []string) error {
 	question := fmt.Sprintf("Delete the mirror %s with its position?", args[0])
-	if err := confirmRemoval(cmd, c, &api.PreviewRemovalRequest{Mirror: args[0]}, question); err != nil {
+	if err := confirmRemoval(cmd, c, admin.Removal{Mirror: args[0]}, question); err != nil {
 		return err
 	}
 	done, err := api.NewMirrorsClient(c.Conn()).DeleteMirror(cmd.Context(), &api.DeleteMirrorRequest{Name: args[0]})

@@ -110,7 +110,8 @@ func TestAdminReportsMissedTargets(t *testing.T) {
 		quota, quotaErr := a.SetQuota(ctx, admin.Quota{Subtree: filter, Topics: 1})
 		erased, eraseErr := a.Erase(ctx, filter)
 		n.check(nil, cmp.Or(policyErr, quotaErr, eraseErr))
-		for call, warning := range map[string]string{"SetRetention": policy, "SetQuota": quota, "Erase": erased.Warning} {
+		byCall := map[string]string{"SetRetention": policy, "SetQuota": quota, "Erase": erased.GetWarning()}
+		for call, warning := range byCall {
 			if (warning != "") != missed {
 				t.Errorf("%s of %s: got the warning %q; want one: %v", call, filter, warning, missed)
 			}

@@ -78,7 +78,7 @@ func newMQTTCmd() *cobra.Command {
 
 func (m *mqttCmd) clients(cmd *cobra.Command, c *client.Client, _ []string) error {
 	q := &api.ListMQTTClientsRequest{Search: m.search, Away: api.Duration(m.away), Limit: m.limit}
-	list, err := adminStub(c).ListMQTTClients(cmd.Context(), q)
+	list, err := admin.New(c).MQTTClients(cmd.Context(), q)
 	if err != nil {
 		return err
 	}
@@ -136,20 +136,14 @@ func (m *mqttCmd) end(cmd *cobra.Command, c *client.Client, args []string) error
 		ended, err = admin.New(c).EndMQTTSessions(cmd.Context(), o)
 	}
 	if o.ClientID != "" {
-		err = failIfMissed(ended.Warning, err)
-	}
-	var warning *string
-	if ended.Warning != "" {
-		warning = &ended.Warning
+		err = failIfMissed(ended.GetWarning(), err)
 	}
 	switch {
 	case err != nil:
 	case m.json:
-		err = printObject(cmd, &api.EndMQTTSessionsResponse{
-			Sessions: ended.Sessions, Connected: ended.Connected, ClientIds: ended.ClientIDs, Warning: warning,
-		})
+		err = printObject(cmd, ended)
 	case ended.Sessions == 0:
-		warnIfMissed(cmd, ended.Warning)
+		warnIfMissed(cmd, ended.GetWarning())
 	case m.dryRun:
 		_, err = fmt.Fprintf(cmd.OutOrStdout(), "This would end %s.\n", describeSessions(ended))
 	default:
@@ -158,9 +152,9 @@ func (m *mqttCmd) end(cmd *cobra.Command, c *client.Client, args []string) error
 	return err
 }
 
-func describeSessions(s admin.EndedMQTTSessions) string {
+func describeSessions(s *api.EndMQTTSessionsResponse) string {
 	var ids []string
-	for _, id := range s.ClientIDs {
+	for _, id := range s.ClientIds {
 		ids = append(ids, fmt.Sprintf("%.40q", id))
 	}
 	if uint64(len(ids)) < s.Sessions {

@@ -9,6 +9,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 	"chorale/node"
 	"chorale/node/repair"
@@ -65,7 +66,7 @@ func (o *objectsCmd) run(cmd *cobra.Command, all *client.Client, _ []string) err
 		return err
 	}
 	q := &api.CheckObjectsRequest{Claim: o.claim, Unpin: o.unpin}
-	r, err := adminStub(c).CheckObjects(cmd.Context(), q)
+	r, err := admin.New(c).CheckObjects(cmd.Context(), q)
 	if err == nil && o.deleteOrphans && r.Fenced {
 		err = repair.ErrFenced
 	}
@@ -96,7 +97,7 @@ func (o *objectsCmd) confirm(cmd *cobra.Command, c *client.Client) error {
 	}
 	if o.unpin != "" {
 		fmt.Fprintf(cmd.ErrOrStderr(), "The backup or the restored cluster that has the pin %s becomes unusable.\n", o.unpin)
-		return confirmRemoval(cmd, c, &api.PreviewRemovalRequest{Pin: o.unpin}, "Continue?")
+		return confirmRemoval(cmd, c, admin.Removal{Pin: o.unpin}, "Continue?")
 	}
 	if !o.claim {
 		return nil
@@ -113,7 +114,7 @@ func deleteOrphans(cmd *cobra.Command, c *client.Client, known []*api.StoredObje
 	if err := cli.Confirm(cmd, fmt.Sprintf("Delete %s?", cli.Plural(len(known), "orphan"))); err != nil {
 		return nil, err
 	}
-	return adminStub(c).CheckObjects(cmd.Context(), &api.CheckObjectsRequest{DeleteOrphans: true})
+	return admin.New(c).CheckObjects(cmd.Context(), &api.CheckObjectsRequest{DeleteOrphans: true})
 }
 
 func (o *objectsCmd) print(w io.Writer, r *api.CheckObjectsResponse) error {

@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/inspect"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 
@@ -382,7 +382,7 @@ func (p *publishCmd) howToContinue(stored, last int, args []string, uncertain bo
 func (p *publishCmd) publishUnit(
 	cmd *cobra.Command, c *client.Client, pub *publisher, args []string, headers []client.Header,
 ) error {
-	status, err := inspect.Status(cmd.Context(), c, "")
+	status, err := admin.New(c).Status(cmd.Context(), "")
 	if err != nil {
 		return err
 	}

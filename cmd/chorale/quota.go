@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
-	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 
 	"github.com/spf13/cobra"
@@ -91,31 +91,31 @@ func (q *quotaCmd) checkArgs(cmd *cobra.Command, args []string) error {
 }
 
 // emptyQuota returns a quota without limits. The argument is a token's name or a filter.
-func (q *quotaCmd) emptyQuota(args []string) *api.Quota {
+func (q *quotaCmd) emptyQuota(args []string) admin.Quota {
 	switch {
 	case q.isDefault:
-		return &api.Quota{Default: true}
+		return admin.Quota{Default: true}
 	case strings.HasSuffix("/"+args[0], "/**"): // the name of a certificate can have slashes and stars, too
-		return &api.Quota{Subtree: args[0]}
+		return admin.Quota{Subtree: args[0]}
 	}
-	return &api.Quota{Token: args[0]}
+	return admin.Quota{Token: args[0]}
 }
 
 func (q *quotaCmd) set(cmd *cobra.Command, c *client.Client, args []string) error {
 	quota := q.emptyQuota(args)
-	limit := func(flag, field string, value uint64) uint64 {
+	limit := func(flag string, value uint64) uint64 {
 		if cmd.Flags().Changed(flag) && value == 0 {
-			quota.Remove = append(quota.Remove, field)
+			return admin.NoLimit
 		}
 		return value
 	}
-	quota.MessagesPerSecond = limit("messages-per-second", "messages_per_second", q.messages)
-	quota.BytesPerSecond = limit("bytes-per-second", "bytes_per_second", uint64(q.bytes))
-	quota.ReadBytesPerSecond = limit("read-bytes-per-second", "read_bytes_per_second", uint64(q.readBytes))
-	quota.Subscriptions = limit("max-subscriptions", "subscriptions", q.subscriptions)
-	quota.Topics = limit("max-topics", "topics", q.topics)
-	quota.StoredBytes = limit("stored-bytes", "stored_bytes", uint64(q.stored))
-	quota.StateBytes = limit("state-bytes", "state_bytes", uint64(q.state))
+	quota.MessagesPerSecond = limit("messages-per-second", q.messages)
+	quota.BytesPerSecond = limit("bytes-per-second", uint64(q.bytes))
+	quota.ReadBytesPerSecond = limit("read-bytes-per-second", uint64(q.readBytes))
+	quota.Subscriptions = limit("max-subscriptions", q.subscriptions)
+	quota.Topics = limit("max-topics", q.topics)
+	quota.StoredBytes = limit("stored-bytes", uint64(q.stored))
+	quota.StateBytes = limit("state-bytes", uint64(q.state))
 	warning, err := changeQuota(cmd, c, quota)
 	if err != nil {
 		return err
@@ -131,16 +131,16 @@ func (q *quotaCmd) clear(cmd *cobra.Command, c *client.Client, args []string) er
 	return q.list(cmd, c, nil)
 }
 
-func changeQuota(cmd *cobra.Command, c *client.Client, quota *api.Quota) (warning string, err error) {
-	done, err := adminStub(c).SetQuota(cmd.Context(), quota)
+func changeQuota(cmd *cobra.Command, c *client.Client, quota admin.Quota) (warning string, err error) {
+	warning, err = admin.New(c).SetQuota(cmd.Context(), quota)
 	if err != nil && strings.Contains(quota.Token, "/") {
 		err = fmt.Errorf("%w\nIf you mean a subtree, end it with /**", err)
 	}
-	return done.GetWarning(), err
+	return warning, err
 }
 
 func (q *quotaCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {
-	list, err := adminStub(c).ListQuotas(cmd.Context(), &api.ListQuotasRequest{})
+	list, err := admin.New(c).Quotas(cmd.Context())
 	if err != nil {
 		return err
 	}

@@ -104,7 +104,7 @@ func newRetentionCmd() *cobra.Command {
 		ValidArgsFunction: cli.FirstArg(cli.Complete(&r.Connection,
 			func(ctx context.Context, c *client.Client, _ string) (filters []string, err error) {
 				kept, err := admin.New(c).Retention(ctx)
-				for _, p := range kept.Policies {
+				for _, p := range kept.GetPolicies() {
 					filters = append(filters, p.Filter)
 				}
 				return filters, err
@@ -121,9 +121,7 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 	policy := admin.RetentionPolicy{
 		Filter: args[0], MaxAge: r.age, MaxBytes: uint64(r.bytes.Size), KeepLast: r.keepLast,
 	}
-	due, err := adminStub(c).PreviewRetention(cmd.Context(), &api.PreviewRetentionRequest{Policy: &api.RetentionPolicy{
-		Filter: policy.Filter, MaxAge: api.Duration(policy.MaxAge), MaxBytes: policy.MaxBytes, KeepLast: policy.KeepLast,
-	}})
+	due, err := admin.New(c).PreviewRetention(cmd.Context(), policy)
 	if err != nil {
 		return err
 	}
@@ -149,7 +147,7 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 	}
 	// The leader deletes in the background. Wait a little, so that the list shows the deletion.
 	err = poll(cmd.Context(), 10*time.Second, func(ctx context.Context) bool {
-		kept, err := adminStub(c).GetRetention(ctx, &api.GetRetentionRequest{})
+		kept, err := admin.New(c).Retention(ctx)
 		return due.BeforeSeq == 0 || err == nil && slices.ContainsFunc(kept.Policies, func(p *api.RetentionPolicy) bool {
 			return p.Filter == policy.Filter && max(p.DeletedBefore, p.ReplacedBefore) >= due.BeforeSeq
 		})
@@ -183,7 +181,7 @@ func printRetentionPreview(w io.Writer, filter string, due *api.PreviewRetention
 }
 
 func (r *retentionCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {
-	kept, err := adminStub(c).GetRetention(cmd.Context(), &api.GetRetentionRequest{})
+	kept, err := admin.New(c).Retention(cmd.Context())
 	if err != nil {
 		return err
 	}

@@ -18,11 +18,9 @@ import (
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 	"chorale/internal/certs"
-	"chorale/internal/inspect"
 	"chorale/internal/wait"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/proto"
 )
 
 const certRevokeLong = `Make all nodes refuse a certificate, and end its open calls and connections. This revokes the
@@ -48,7 +46,7 @@ expired certificate from the list, which holds at most 10,000.`
 // revokeCmd holds the flags of the subcommands of "chorale certs" that contact a cluster.
 type revokeCmd struct {
 	adminCmd
-	revocation api.RevokeCertificatesRequest
+	revocation admin.Revocation
 	search     string
 	limit      int
 }
@@ -60,7 +58,7 @@ func newRevokeCmds() []*cobra.Command {
 		Example: certRevokeExample, Args: cobra.ArbitraryArgs, PreRunE: r.parseCertificates,
 	}
 	f := revoke.Flags()
-	f.StringVar(&r.revocation.NodeId, "node", "", "revoke all certificates that the node with this `ID` has used")
+	f.StringVar(&r.revocation.Node, "node", "", "revoke all certificates that the node with this `ID` has used")
 	f.BoolVar(&r.revocation.Force, "force", false, "revoke a certificate even if a member or this command uses it")
 	f.BoolVar(&r.revocation.DryRun, "dry-run", false, "show what would be revoked, and change nothing")
 	cli.AddYes(revoke)
@@ -82,13 +80,13 @@ var hashLike = regexp.MustCompile(`^(key-)?[0-9A-Fa-f:]{16,}$`)
 
 // parseCertificates adds the arguments to r.revocation.
 func (r *revokeCmd) parseCertificates(_ *cobra.Command, args []string) error {
-	if len(args) == 0 && r.revocation.NodeId == "" {
+	if len(args) == 0 && r.revocation.Node == "" {
 		return cli.Usagef("missing certificate: give its file or fingerprint, or use --node. See chorale certs list")
 	}
 	for _, arg := range args {
 		text, err := os.ReadFile(arg)
 		if err != nil && hashLike.MatchString(arg) {
-			r.revocation.Certificates = append(r.revocation.Certificates, &api.Certificate{Fingerprint: arg})
+			r.revocation.Fingerprints = append(r.revocation.Fingerprints, arg)
 			continue
 		} else if err != nil {
 			return cli.Usagef("%w: give the file of a certificate, or its fingerprint. "+
@@ -98,15 +96,15 @@ func (r *revokeCmd) parseCertificates(_ *cobra.Command, args []string) error {
 		if err != nil {
 			return cli.Usagef("%s: %w", arg, err)
 		}
-		r.revocation.Certificates = append(r.revocation.Certificates, certs.Describe(c))
+		r.revocation.Certificates = append(r.revocation.Certificates, c)
 	}
 	return nil
 }
 
 func (r *revokeCmd) revoke(cmd *cobra.Command, c *client.Client, _ []string) error {
-	q := proto.CloneOf(&r.revocation)
+	q := r.revocation
 	q.DryRun = true
-	due, err := adminStub(c).RevokeCertificates(cmd.Context(), q)
+	due, err := admin.New(c).RevokeCertificates(cmd.Context(), q)
 	if err != nil {
 		return err
 	}
@@ -115,11 +113,11 @@ func (r *revokeCmd) revoke(cmd *cobra.Command, c *client.Client, _ []string) err
 		if certificate.Name == "" { // no node has seen it
 			continue
 		}
-		preview, err := adminStub(c).PreviewRemoval(cmd.Context(), &api.PreviewRemovalRequest{Certificate: certificate.Name})
+		harms, err := admin.New(c).PreviewRemoval(cmd.Context(), admin.Removal{Certificate: certificate.Name})
 		if err != nil {
 			return err
 		}
-		fmt.Fprint(cmd.ErrOrStderr(), warnings(preview.Harms))
+		fmt.Fprint(cmd.ErrOrStderr(), warnings(harms))
 	}
 	switch {
 	case r.revocation.DryRun && r.json:
@@ -134,7 +132,7 @@ func (r *revokeCmd) revoke(cmd *cobra.Command, c *client.Client, _ []string) err
 	if err := cli.Confirm(cmd, "Revoke "+what+" and end the connections?"); err != nil {
 		return err
 	}
-	done, err := adminStub(c).RevokeCertificates(cmd.Context(), &r.revocation)
+	done, err := admin.New(c).RevokeCertificates(cmd.Context(), r.revocation)
 	if err != nil {
 		return err
 	}
@@ -177,8 +175,7 @@ func (r *revokeCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error
 	if r.limit < 1 || r.limit > 1000 {
 		return cli.Usagef("--limit %d: want 1 to 1000", r.limit)
 	}
-	q := &api.ListCertificatesRequest{Search: r.search, Limit: uint32(r.limit)}
-	list, err := adminStub(c).ListCertificates(cmd.Context(), q)
+	list, err := admin.New(c).Certificates(cmd.Context(), r.search, r.limit)
 	if err != nil {
 		return err
 	}
@@ -241,7 +238,7 @@ func certificateState(c *api.Certificate) string {
 
 // validCertificatesOf returns the certificates that a node has used, and that still work.
 func validCertificatesOf(ctx context.Context, c *client.Client, node string) (valid []*api.Certificate, err error) {
-	list, err := adminStub(c).ListCertificates(ctx, &api.ListCertificatesRequest{Search: node, Limit: 1})
+	list, err := admin.New(c).Certificates(ctx, node, 1)
 	for _, c := range list.GetCertificates() {
 		if c.RevokeTime == nil && api.Time(c.ExpireTime).After(time.Now()) &&
 			(slices.Contains(c.Members, node) || slices.Contains(c.FormerNodes, node)) {
@@ -278,7 +275,7 @@ func revokeRemoved(ctx context.Context, c *client.Client, node string) error {
 	stopping, cancel := context.WithTimeout(ctx, stopWait)
 	defer cancel()
 	wait.Until(stopping, 100*time.Millisecond, func() bool {
-		list, err := inspect.Members(stopping, c)
+		list, err := admin.New(c).Members(stopping)
 		return err == nil && !slices.ContainsFunc(list.Members, func(m *api.Member) bool {
 			return m.NodeId == node && (m.Gossip == "alive" || m.Role != api.Member_NONE)
 		})

@@ -7,11 +7,10 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/inspect"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 const settingsLong = `Show and change the settings that all nodes of the cluster share. A change takes
@@ -60,46 +59,44 @@ func checkSetting(cmd *cobra.Command, args []string) error {
 }
 
 // settingChange parses NAME VALUE.
-func settingChange(args []string) (*api.ChangeSettingsRequest, error) {
+func settingChange(args []string) (admin.Settings, error) {
 	if args[0] == "topic-limit" {
 		n, err := strconv.ParseUint(args[1], 10, 64)
 		if err != nil || n == 0 {
-			return nil, cli.Usagef("topic-limit = %q: want a number above 0", args[1])
+			return admin.Settings{}, cli.Usagef("topic-limit = %q: want a number above 0", args[1])
 		}
-		return &api.ChangeSettingsRequest{TopicLimit: n}, nil
+		return admin.Settings{TopicLimit: n}, nil
 	}
-	change := new(api.ChangeSettingsRequest)
-	durations := map[string]**durationpb.Duration{
+	var change admin.Settings
+	durations := map[string]*time.Duration{
 		"erase-interval": &change.EraseInterval, "hold-deadline": &change.HoldDeadline,
 		"session-expiry": &change.SessionExpiry,
 	}
 	if field := durations[args[0]]; field != nil {
-		var d time.Duration
-		if err := cli.PositiveDuration(&d).Set(args[1]); err != nil {
-			return nil, cli.Usagef("%s = %q: %w", args[0], args[1], err)
+		if err := cli.PositiveDuration(field).Set(args[1]); err != nil {
+			return admin.Settings{}, cli.Usagef("%s = %q: %w", args[0], args[1], err)
 		}
-		*field = api.Duration(d)
 		return change, nil
 	}
 	if args[0] == "record-publisher" {
 		if args[1] != "on" && args[1] != "off" {
-			return nil, cli.Usagef("record-publisher = %q: want on or off", args[1])
+			return admin.Settings{}, cli.Usagef("record-publisher = %q: want on or off", args[1])
 		}
-		return &api.ChangeSettingsRequest{RecordPublisher: new(args[1] == "on")}, nil
+		return admin.Settings{RecordPublisher: admin.Switch(args[1])}, nil
 	}
 	var size cli.Size
 	if err := size.Set(args[1]); err != nil {
-		return nil, cli.Usagef("%s = %q: %w", args[0], args[1], err)
+		return admin.Settings{}, cli.Usagef("%s = %q: %w", args[0], args[1], err)
 	}
 	switch {
 	case size == 0:
-		return nil, cli.Usagef("%s can't be 0", args[0])
+		return admin.Settings{}, cli.Usagef("%s can't be 0", args[0])
 	case args[0] == "payload-limit":
-		return &api.ChangeSettingsRequest{PayloadLimit: uint64(size)}, nil
+		return admin.Settings{PayloadLimit: uint64(size)}, nil
 	case args[0] == "segment-size":
-		return &api.ChangeSettingsRequest{SegmentSize: uint64(size)}, nil
+		return admin.Settings{SegmentSize: uint64(size)}, nil
 	}
-	return nil, cli.Usagef("unknown setting %q: want erase-interval, hold-deadline, "+
+	return admin.Settings{}, cli.Usagef("unknown setting %q: want erase-interval, hold-deadline, "+
 		"payload-limit, record-publisher, segment-size, session-expiry or topic-limit", args[0])
 }
 
@@ -108,7 +105,7 @@ func (s *settingsCmd) set(cmd *cobra.Command, c *client.Client, args []string) e
 	if err != nil {
 		return err
 	}
-	current, err := adminStub(c).ChangeSettings(cmd.Context(), change)
+	current, err := admin.New(c).ChangeSettings(cmd.Context(), change)
 	if err != nil {
 		return err
 	}
@@ -116,15 +113,11 @@ func (s *settingsCmd) set(cmd *cobra.Command, c *client.Client, args []string) e
 }
 
 func (s *settingsCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {
-	status, err := inspect.Status(cmd.Context(), c, "")
+	current, err := admin.New(c).Settings(cmd.Context())
 	if err != nil {
 		return err
 	}
-	if status.Settings == nil {
-		return fmt.Errorf("node %s doesn't belong to a cluster yet: chorale status shows what it is waiting for",
-			status.NodeId)
-	}
-	return s.print(cmd, status.Settings)
+	return s.print(cmd, current)
 }
 
 func (s *settingsCmd) print(cmd *cobra.Command, current *api.ClusterSettings) error {

@@ -10,11 +10,11 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 	"chorale/compactor"
 	"chorale/compactor/layout"
 	"chorale/internal/disk"
-	"chorale/internal/inspect"
 	"chorale/internal/message"
 	"chorale/node"
 	"chorale/node/web/console"
@@ -176,7 +176,7 @@ func (p *splitCmd) ofNode(cmd *cobra.Command) (l layout.Layout, err error) {
 
 // partsInFiles explains a subscription, without the parts that it reads from memory.
 func partsInFiles(ctx context.Context, c *client.Client, o client.SubscribeOptions) (out []*api.ExplainPart, _ error) {
-	for response, err := range inspect.Explain(ctx, c, o) {
+	for response, err := range admin.New(c).Explain(ctx, o) {
 		if err != nil {
 			return nil, err
 		}

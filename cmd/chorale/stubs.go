@@ -12,14 +12,11 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A command that prints an object of the cluster calls the generated stubs. It makes its table and its JSON from the
-// same message, so that --json is what the HTTP API answers.
-
-func adminStub(c *client.Client) api.AdminClient { return api.NewAdminClient(c.Conn()) }
+// groupsStub is for the commands that print the messages of the protocol, which package client hides.
 
 func groupsStub(c *client.Client) api.GroupsClient { return api.NewGroupsClient(c.Conn()) }
 
-// printObject prints a message for --json.
+// printObject prints a message for --json, exactly as the HTTP API answers it.
 func printObject(cmd *cobra.Command, m proto.Message) error {
 	return cli.JSON(cmd.OutOrStdout(), api.Object(m))
 }

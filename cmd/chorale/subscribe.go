@@ -14,8 +14,8 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/plumbing"
 	"chorale/internal/topic"
+	"chorale/internal/verify"
 
 	"github.com/spf13/cobra"
 )
@@ -219,7 +219,8 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 	}
 	if errors.Is(err, context.Canceled) && cmd.Context().Err() != nil && !ends && s.limit == 0 {
 		// Ctrl-C is the normal end of a live subscription.
-		if cli.IsTerminal(errs) && s.resume.path == "" && plumbing.Unpack(sub.Position()).Latest == 0 {
+		position, _ := verify.ParsePosition(sub.Position().String()) // always valid
+		if cli.IsTerminal(errs) && s.resume.path == "" && position.Latest == 0 {
 			fmt.Fprintf(errs, "\nto continue: --from %d\n", sub.Position().Seq()+1)
 		}
 		return nil

@@ -106,8 +106,8 @@ func newTokenCmd() *cobra.Command {
 
 func completeTokens(n *cli.Connection) cobra.CompletionFunc {
 	return cli.FirstArg(cli.Complete(n, func(ctx context.Context, c *client.Client, _ string) (names []string, err error) {
-		tokens, err := admin.New(c).Tokens(ctx)
-		for _, t := range tokens {
+		list, err := admin.New(c).Tokens(ctx)
+		for _, t := range list.GetTokens() {
 			names = append(names, t.Name)
 		}
 		return names, err
@@ -116,8 +116,8 @@ func completeTokens(n *cli.Connection) cobra.CompletionFunc {
 
 // family returns the names of a token and its descendants.
 func family(ctx context.Context, c *client.Client, name string) (names []string, err error) {
-	tokens, err := admin.New(c).Tokens(ctx)
-	for _, t := range tokens { // parents come first
+	list, err := admin.New(c).Tokens(ctx)
+	for _, t := range list.GetTokens() { // parents come first
 		if t.Name == name || slices.Contains(names, t.Parent) {
 			names = append(names, t.Name)
 		}
@@ -152,7 +152,7 @@ func (t *tokenCmd) rotate(cmd *cobra.Command, c *client.Client, args []string) e
 		return err
 	}
 	question := fmt.Sprintf("Clients with the old secret will be disconnected. Rotate token %s?", args[0])
-	if err := confirmRemoval(cmd, c, &api.PreviewRemovalRequest{Rotation: args[0]}, question); err != nil {
+	if err := confirmRemoval(cmd, c, admin.Removal{Rotation: args[0]}, question); err != nil {
 		return err
 	}
 	secret, err := admin.New(c).RotateToken(cmd.Context(), args[0])
@@ -193,10 +193,10 @@ func (t *tokenCmd) revoke(cmd *cobra.Command, c *client.Client, args []string) e
 	}
 	what := fmt.Sprintf("%s (%s)", cli.Plural(len(names), "token"), strings.Join(names, ", "))
 	question := "Revoke " + what + " and disconnect the clients?"
-	if err := confirmRemoval(cmd, c, &api.PreviewRemovalRequest{Token: args[0]}, question); err != nil {
+	if err := confirmRemoval(cmd, c, admin.Removal{Token: args[0]}, question); err != nil {
 		return err
 	}
-	done, err := adminStub(c).RevokeToken(cmd.Context(), &api.TokenName{Name: args[0]})
+	done, err := admin.New(c).RevokeToken(cmd.Context(), args[0])
 	if err != nil {
 		return maybeChanged(err)
 	}
@@ -208,7 +208,7 @@ func (t *tokenCmd) revoke(cmd *cobra.Command, c *client.Client, args []string) e
 }
 
 func (t *tokenCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error {
-	list, err := adminStub(c).ListTokens(cmd.Context(), &api.ListTokensRequest{})
+	list, err := admin.New(c).Tokens(cmd.Context())
 	if err != nil {
 		return err
 	}

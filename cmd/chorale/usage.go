@@ -39,7 +39,7 @@ var usageColumns = []struct {
 }
 
 func (q *quotaCmd) usage(cmd *cobra.Command, c *client.Client, _ []string) error {
-	usage, err := adminStub(c).ListUsage(cmd.Context(), &api.ListUsageRequest{})
+	usage, err := api.NewAdminClient(c.Conn()).ListUsage(cmd.Context(), &api.ListUsageRequest{})
 	if err != nil {
 		return err
 	}

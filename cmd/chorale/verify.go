@@ -11,8 +11,8 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/inspect"
 
 	"github.com/spf13/cobra"
 )
@@ -170,7 +170,7 @@ func (v *verifyCmd) listFiles(ctx context.Context, n cli.NodeStatus, deep bool, 
 		return out
 	}
 	defer c.Close()
-	r, err := inspect.VerifyFiles(ctx, c, deep)
+	r, err := admin.New(c).VerifyFiles(ctx, deep)
 	if err != nil {
 		out.Err = err
 		return out

@@ -8,7 +8,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
-	"chorale/internal/inspect"
+	"chorale/client/admin"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 )
@@ -24,7 +24,7 @@ func awaitCompaction(ctx context.Context, n *procs.Node) (l *api.Layout, err err
 	}
 	defer c.Close()
 	settled := func() bool {
-		st, err := inspect.Status(ctx, c, "")
+		st, err := admin.New(c).Status(ctx, "")
 		h := st.GetHistory()
 		return err == nil && h.Stores > 0 && h.Backlog == 0 && h.Job == 0 && h.MissingFiles == 0
 	}
@@ -69,7 +69,7 @@ func shorten(name string) string {
 func describeReads(ctx context.Context, c *client.Client, filter string) (string, error) {
 	var stores, skipped uint32
 	var total *api.ExplainTotal
-	for r, err := range inspect.Explain(ctx, c, client.SubscribeOptions{Filters: []string{filter}}) {
+	for r, err := range admin.New(c).Explain(ctx, client.SubscribeOptions{Filters: []string{filter}}) {
 		if err != nil {
 			return "", err
 		}

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"chorale/client"
-	"chorale/internal/inspect"
+	"chorale/client/admin"
 	"chorale/jepsen/procs"
 	"chorale/jepsen/procs/procstest"
 
@@ -57,7 +57,7 @@ func testTraces(t *testing.T, protocol string) {
 			client.Carrier{Headers: &d.Headers})); !got.Equal(parent) {
 			t.Errorf("the subscriber got %v, want %v", got, parent)
 		}
-		status := must(inspect.Status(ctx, c, ""))
+		status := must(admin.New(c).Status(ctx, ""))
 		expect("publish", status.NodeId)
 		expect("deliver", status.NodeId)
 	}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"time"
 
-	"chorale/api"
 	"chorale/client"
 
 	"google.golang.org/grpc"
@@ -14,12 +13,6 @@ import (
 // Conn is the result of client.Client.Conn, with all its methods.
 type Conn interface {
 	grpc.ClientConnInterface
-	// Patient returns the connection with another value of Options.StallAfter.
-	Patient(stall time.Duration) grpc.ClientConnInterface
-	// Nodes returns all addresses for client.OnNode, including the learned ones. The working nodes come first.
-	Nodes() []string
-	// Request returns what Subscribe would send to a node.
-	Request(client.SubscribeOptions) (*api.SubscribeRequest, error)
 	// LiveSeq returns where the stream ended when a subscription with OnLive was opened.
 	LiveSeq(*client.Subscription) uint64
 	// StallAfter returns Options.StallAfter.

@@ -24,7 +24,7 @@ var layers = [][]string{
 	{"segments/objects/cold", "segments/scan"},
 	{"segments/objects/fence", "client", "segments", "tip"},
 	{"client/admin", "internal/plumbing"},
-	{"client/machine", "client/mirror", "internal/inspect"},
+	{"client/machine", "client/mirror"},
 	{"client/machine/machinetest"},
 
 	{"raftfsm/frames", "raftfsm/members"},

@@ -17,7 +17,7 @@ var public = []string{
 
 // checkPublic reports the types of internal packages that a public package exposes without an alias, and examples that
 // import an internal package. The client's packages must show no internal or generated name at all, because their
-// documentation can't explain it.
+// documentation can't explain it. Only client/admin shows generated names: copies of its reports would fall behind.
 func (t *tree) checkPublic(f file) {
 	example := path.Base(f.path) == "example_test.go"
 	if !slices.Contains(public, f.pkg) || f.test && !example {
@@ -27,7 +27,7 @@ func (t *tree) checkPublic(f file) {
 	var internal []string // package names
 	for _, spec := range f.ast.Imports {
 		imported, _ := strconv.Unquote(spec.Path.Value)
-		if strict && !example && imported == module+"api" {
+		if strict && !example && f.pkg != "client/admin" && imported == module+"api" {
 			internal = append(internal, "api")
 		}
 		if !strings.HasPrefix(imported, module+"internal/") {

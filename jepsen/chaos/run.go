@@ -17,7 +17,7 @@ import (
 	"sync"
 	"time"
 
-	"chorale/internal/inspect"
+	"chorale/client/admin"
 	"chorale/jepsen/chaos/faults"
 	"chorale/jepsen/chaos/report"
 	"chorale/jepsen/chaos/scenario"
@@ -143,7 +143,7 @@ func (r *run) progress(format string, args ...any) {
 
 // describe records the environment of the run, for the report.
 func (r *run) describe(ctx context.Context) {
-	status, _ := inspect.Status(ctx, r.cluster.Client, "")
+	status, _ := admin.New(r.cluster.Client).Status(ctx, "")
 	kernel, _ := os.ReadFile("/proc/sys/kernel/osrelease")
 	where := []string{"chorale " + status.GetVersion()}
 	switch {

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/jepsen/procs"
@@ -61,7 +62,7 @@ func TestErase(t *testing.T) {
 	x.must(down.Kill())
 	x.run(ctx, running[1], "delete", erasedRoot+"/**", "--erase", "--yes")
 	x.eventually("the first erasure begins", func(ctx context.Context) error {
-		if b, err := admin.New(x.client).Erasure(ctx, 1); err != nil || b.State == admin.ErasureWaiting {
+		if b, err := admin.New(x.client).Erasure(ctx, 1); err != nil || b.State == api.ErasureBatch_WAITING {
 			return fmt.Errorf("%+v: %w", b, err)
 		}
 		return nil
@@ -71,7 +72,7 @@ func TestErase(t *testing.T) {
 	x.run(ctx, running[1], "erasures", "begin")
 	x.eventually("only the node that is down is missing", func(ctx context.Context) error {
 		b, err := admin.New(x.client).Erasure(ctx, 2)
-		if err == nil && (b.State != admin.ErasurePurging || len(b.Nodes) != 1 || !b.Nodes[0].Down) {
+		if err == nil && (b.State != api.ErasureBatch_PURGING || len(b.Nodes) != 1 || !b.Nodes[0].Down) {
 			err = fmt.Errorf("%+v", b)
 		}
 		return err
@@ -113,7 +114,7 @@ func (x *erasureTest) fill(ctx context.Context) {
 	x.run(ctx, x.leader(), "retention", "set", "trials/**", "--age", "1s", "--yes")
 	x.eventually("the trial expires", func(ctx context.Context) error {
 		if due, err := admin.New(x.client).PreviewDeletion(ctx, expiredTopic); err != nil || due.Topics > 0 {
-			return fmt.Errorf("%d topics: %w", due.Topics, err)
+			return fmt.Errorf("%d topics: %w", due.GetTopics(), err)
 		}
 		return nil
 	})

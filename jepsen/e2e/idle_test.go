@@ -12,8 +12,8 @@ import (
 	"strings"
 
 	"chorale/api"
+	clientadmin "chorale/client/admin"
 	"chorale/internal/disk"
-	"chorale/internal/inspect"
 	"chorale/jepsen/chaos/admin"
 	"chorale/jepsen/procs"
 	"chorale/segments/files"
@@ -110,7 +110,7 @@ func checkStatus(ctx context.Context, n *procs.Node) error {
 		return err
 	}
 	defer c.Close()
-	s, err := inspect.Status(ctx, c, n.API)
+	s, err := clientadmin.New(c).Status(ctx, n.API)
 	if err == nil && s.NotReady != "" {
 		err = errors.New(s.NotReady)
 	}

@@ -11,7 +11,6 @@ import (
 
 	"chorale/api"
 	clientadmin "chorale/client/admin"
-	"chorale/internal/inspect"
 	"chorale/jepsen/chaos/admin"
 	"chorale/jepsen/procs"
 )
@@ -156,7 +155,7 @@ func localMembers(ctx context.Context, n *procs.Node) (members []string, leader 
 		return nil, "", err
 	}
 	defer c.Close()
-	status, err := inspect.Status(ctx, c, n.API)
+	status, err := clientadmin.New(c).Status(ctx, n.API)
 	if err != nil {
 		return nil, "", err
 	}

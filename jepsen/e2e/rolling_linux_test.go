@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"chorale/client"
-	"chorale/internal/inspect"
+	"chorale/client/admin"
 	"chorale/internal/wait"
 	"chorale/jepsen/chaos/netns"
 	"chorale/jepsen/chaos/traffic"
@@ -189,7 +189,7 @@ func notReady(ctx context.Context, n *procs.Node) string {
 		return err.Error()
 	}
 	defer c.Close()
-	switch s, err := inspect.Status(ctx, c, n.API); {
+	switch s, err := admin.New(c).Status(ctx, n.API); {
 	case err != nil:
 		return "no answer"
 	case s.NotReady != "":

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/inspect"
+	"chorale/client/admin"
 	"chorale/jepsen/procs"
 )
 
@@ -123,7 +123,7 @@ func (c *cluster) featureLevel(n *procs.Node) *api.FeatureLevel {
 	cl, err := procs.Dial(n)
 	c.must(err)
 	defer cl.Close()
-	s, err := inspect.Status(c.t.Context(), cl, n.API)
+	s, err := admin.New(cl).Status(c.t.Context(), n.API)
 	c.must(err)
 	return s.FeatureLevel
 }
@@ -162,7 +162,7 @@ func (c *cluster) refuses(n *procs.Node, want string) {
 	cl := c.dial(n)
 	defer cl.Close()
 	c.eventually("refusal of "+n.Name, func(ctx context.Context) error {
-		s, err := inspect.Status(ctx, cl, n.API)
+		s, err := admin.New(cl).Status(ctx, n.API)
 		if err == nil && (s.State != "refused" || !strings.Contains(s.NotReady, want)) {
 			return fmt.Errorf("got %v, want %q", s, want)
 		}

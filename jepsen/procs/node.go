@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"time"
 
+	"chorale/client/admin"
 	"chorale/internal/certs"
-	"chorale/internal/inspect"
 )
 
 // stopTimeout is how long a node may take to stop before it is killed.
@@ -157,7 +157,7 @@ func (n *Node) AwaitReady(ctx context.Context, seq uint64) error {
 	defer c.Close()
 	tick := time.Tick(pollEvery)
 	for {
-		s, err := inspect.Status(ctx, c, n.API)
+		s, err := admin.New(c).Status(ctx, n.API)
 		if err == nil && s.NotReady == "" && s.LastSeq >= seq {
 			return nil
 		}

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/internal/certs"
-	"chorale/internal/inspect"
 	"chorale/internal/wait"
 
 	"github.com/gofrs/flock"
@@ -181,7 +181,7 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, error) {
 			if !n.Running() {
 				continue
 			}
-			if s, err := inspect.Status(ctx, all, n.API); err == nil && s.State == "leader" {
+			if s, err := admin.New(all).Status(ctx, n.API); err == nil && s.State == "leader" {
 				return n, nil
 			}
 		}

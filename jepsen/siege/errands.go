@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/internal/wait"
@@ -123,7 +124,7 @@ func (h *honest) awaitErasure(ctx context.Context, a *admin.Admin, filter string
 	}
 	for {
 		batch, err := a.Erasure(ctx, erased.Erasure)
-		if err != nil || batch.State == admin.ErasureDone {
+		if err != nil || batch.State == api.ErasureBatch_DONE {
 			return err
 		}
 		if !wait.Sleep(ctx, time.Second) {

@@ -17,7 +17,6 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
-	"chorale/internal/inspect"
 	"chorale/jepsen/procs"
 
 	"github.com/prometheus/procfs"
@@ -180,7 +179,7 @@ func (f *fortress) plan(ctx context.Context) (p plan, err error) {
 // term returns the highest term of Raft that a node reports.
 func (f *fortress) term(ctx context.Context) (term int64) {
 	for _, n := range f.Nodes {
-		s, _ := inspect.Status(ctx, f.root, n.API) // report says if a node has ended
+		s, _ := admin.New(f.root).Status(ctx, n.API) // report says if a node has ended
 		term = max(term, int64(s.GetRaftTerm()))
 	}
 	return term

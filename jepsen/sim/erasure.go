@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/internal/message"
@@ -81,12 +82,13 @@ func (c *cluster) deleteTopics(ctx context.Context, fleet *devices.Fleet) {
 	p := c.publisher(eraser, false)
 	cl := c.dialAll()
 	defer cl.Close()
-	remove := func(filter string, how func(context.Context, string) (admin.DeleteResult, error)) (erasure uint64) {
+	remove := func(filter string, how func(context.Context, string) (*api.DeleteResponse, error)) (erasure uint64) {
 		ctx, cancel := context.WithTimeout(context.Background(), operatorWait)
 		defer cancel()
 		result, err := how(ctx, filter) // without a leader nothing is deleted
-		c.note("delete %s: %+v, %v", filter, result, err)
-		return result.Erasure
+		c.note("delete %s: %d topics at seq %d, erasure %d, %v",
+			filter, result.GetTopics(), result.GetSeq(), result.GetErasure(), err)
+		return result.GetErasure()
 	}
 	pause := func() bool { return wait.Sleep(ctx, upTo(p.rng, c.plan.deleteEvery)) }
 	operator := admin.New(cl)
@@ -186,9 +188,9 @@ func (c *cluster) pushErasures(ctx context.Context, cl *client.Client, m *mirror
 	for _, site := range []*cluster{c, m.target} {
 		_ = site.lead(beginErasures) // the next call tries again
 	}
-	done := func(b admin.ErasureBatch) bool {
-		return b.State == admin.ErasureDone && !slices.ContainsFunc(b.Holds, func(h admin.ErasureHold) bool {
-			return h.State != admin.HoldKeeps || !m.Keeps && h.Name != consumers.Group // a seek can pass the event
+	done := func(b *api.ErasureBatch) bool {
+		return b.State == api.ErasureBatch_DONE && !slices.ContainsFunc(b.Holds, func(h *api.ErasureHold) bool {
+			return h.State != api.ErasureHold_KEEPS || !m.Keeps && h.Hold.Name != consumers.Group // a seek can pass the event
 		})
 	}
 	batches, err := admin.New(cl).Erasures(ctx)
@@ -198,14 +200,14 @@ func (c *cluster) pushErasures(ctx context.Context, cl *client.Client, m *mirror
 	batches = slices.DeleteFunc(batches, done)
 	var clean []marker
 	for _, x := range c.erasures.at(requested) {
-		mayHave := func(b admin.ErasureBatch) bool { return b.First <= x.erasure && x.erasure <= b.Last }
+		mayHave := func(b *api.ErasureBatch) bool { return b.First <= x.erasure && x.erasure <= b.Last }
 		if x.stage == finished || slices.ContainsFunc(batches, mayHave) {
 			continue
 		}
 		if b, err := admin.New(cl).Erasure(ctx, x.erasure); err == nil && done(b) {
 			clean = append(clean, x)
 			c.erasures.note(x, finished)
-			if !slices.ContainsFunc(b.Holds, func(h admin.ErasureHold) bool { return h.Name != consumers.Group }) {
+			if !slices.ContainsFunc(b.Holds, func(h *api.ErasureHold) bool { return h.Hold.Name != consumers.Group }) {
 				m.target.searchAll("after the source's erasure is done", []marker{x})
 			}
 		}

@@ -11,7 +11,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
-	"chorale/internal/plumbing"
+	"chorale/internal/verify"
 	"chorale/jepsen/history"
 	"chorale/jepsen/history/record"
 	"chorale/jepsen/sim/wire"
@@ -242,12 +242,13 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 		s.c.saw("a read was stale")
 		acknowledged = 0 // a stale read may miss acknowledged messages
 	}
-	r.After, r.History = sub.Position().Seq(), plumbing.Unpack(sub.Position()).History.End
+	opened, _ := verify.ParsePosition(sub.Position().String()) // always valid
+	r.After, r.History = opened.Seq, opened.History.End
 	if s.last > 0 {
 		r.Last, r.Now, s.last = s.last, acknowledged, 0
 	}
 	if s.fromNow {
-		s.latest = plumbing.Unpack(sub.Position()).Latest
+		s.latest = opened.Latest
 	}
 	r.Latest = s.latest
 	s.c.sawIf(r.After > 0 && r.After < r.Latest && r.Latest < acknowledged,

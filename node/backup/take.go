@@ -33,7 +33,7 @@ var (
 		"the cluster sent a damaged file: run chorale verify --deep to repair it, and then chorale backup again")
 )
 
-// Source is the cluster to back up. plumbing.BackupSource implements it.
+// Source is the cluster to back up. admin.Admin implements it.
 type Source interface {
 	// ReadState writes the replicated state of a node to w, and describes the node.
 	ReadState(ctx context.Context, w io.Writer) (*api.ReadStateResponse, error)

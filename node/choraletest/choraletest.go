@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"chorale/client"
-	"chorale/internal/inspect"
+	"chorale/client/admin"
 	"chorale/internal/ports"
 	"chorale/internal/wait"
 	"chorale/node"
@@ -151,7 +151,7 @@ func (c *Cluster) Leader() int {
 		if m.kill == nil {
 			return false
 		}
-		status, err := inspect.Status(ctx, c.client, m.config.API)
+		status, err := admin.New(c.client).Status(ctx, m.config.API)
 		return err == nil && status.LeaderId == m.config.ID
 	}
 	for {

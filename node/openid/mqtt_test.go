@@ -90,7 +90,9 @@ func TestMQTTSessionsWhenGroupsChange(t *testing.T) {
 			return func() bool { return strings.Contains(text(c.request(0, "GET /metrics")), "\nchorale_mqtt_sessions "+n) }
 		}
 		c.until("the sweep knows both sessions", sessions("2"))
-		must(t, admin.New(c.Client()).RevokeToken(t.Context(), "writers"))
+		if _, err := admin.New(c.Client()).RevokeToken(t.Context(), "writers"); err != nil {
+			t.Fatal(err)
+		}
 		c.until("the session without any token has ended", func() bool { return !sessions("2")() })
 		wantMessage(c.device("d", "team"))
 	})

@@ -360,7 +360,9 @@ func TestPeopleInACluster(t *testing.T) {
 		return s
 	}
 	goesOn, ends := subscribe("a/2"), subscribe("b/**")
-	must(t, admin.New(c.Client()).RevokeToken(t.Context(), "team"))
+	if _, err := admin.New(c.Client()).RevokeToken(t.Context(), "team"); err != nil {
+		t.Fatal(err)
+	}
 	if _, err := ends.Next(t.Context()); !errors.Is(err, client.ErrDenied) {
 		t.Errorf("after the revocation: %v", err)
 	}

@@ -146,9 +146,13 @@ func TestStreamsOutliveARevokedToken(t *testing.T) {
 		echo()
 		return p.Producer() != first
 	})
-	must(t, operator.RevokeToken(ctx, "first"))
+	if _, err := operator.RevokeToken(ctx, "first"); err != nil {
+		t.Fatal(err)
+	}
 	echo()
-	must(t, operator.RevokeToken(ctx, "second"))
+	if _, err := operator.RevokeToken(ctx, "second"); err != nil {
+		t.Fatal(err)
+	}
 	if _, err := s.Next(ctx); !errors.Is(err, client.ErrDenied) {
 		t.Errorf("without a replacement: got %v", err)
 	}

@@ -157,7 +157,7 @@ func skippedErasure(f *fixture) {
 		return !f.isExact(result.Seq)
 	})
 	status, err := admin.New(f.client).Erasure(f.ctx, result.Erasure)
-	if h := status.Holds; len(h) != 1 || h[0].State != admin.HoldKeeps {
+	if h := status.Holds; len(h) != 1 || h[0].State != api.ErasureHold_KEEPS {
 		f.t.Errorf("the erasure names %+v, %v", h, err)
 	}
 }

@@ -14,7 +14,6 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/cmd/bench/laps"
-	"chorale/internal/inspect"
 	"chorale/internal/wait"
 
 	"golang.org/x/sync/errgroup"
@@ -92,7 +91,7 @@ func (b *bench) explain(ctx context.Context, t task, r *recovery) error {
 	n := min(len(t.readers), explainedReaders)
 	for i := range n {
 		middle := (2*i + 1) * len(t.readers) / (2 * n)
-		for response, err := range inspect.Explain(ctx, b.node.client, t.readers[middle].SubscribeOptions) {
+		for response, err := range admin.New(b.node.client).Explain(ctx, t.readers[middle].SubscribeOptions) {
 			if err != nil {
 				return err
 			}

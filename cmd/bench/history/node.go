@@ -10,8 +10,8 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/internal/disk"
-	"chorale/internal/inspect"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 
@@ -67,7 +67,7 @@ func (n *node) restart(ctx context.Context) (err error) {
 }
 
 func (n *node) status(ctx context.Context) (*api.GetStatusResponse, error) {
-	return inspect.Status(ctx, n.client, n.API)
+	return admin.New(n.client).Status(ctx, n.API)
 }
 
 // await polls until idle has returned true calmPolls times in a row. idle also gets the usage since the previous poll.
@@ -145,7 +145,7 @@ func (n *node) watchBacklog(ctx context.Context) (stop func() uint64) {
 
 // layout describes the data files.
 func (n *node) layout(ctx context.Context) (layout, error) {
-	report, err := inspect.VerifyFiles(ctx, n.client, false)
+	report, err := admin.New(n.client).VerifyFiles(ctx, false)
 	if err != nil {
 		return layout{}, fmt.Errorf("list the data files: %w", err)
 	}

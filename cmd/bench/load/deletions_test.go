@@ -13,7 +13,6 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
-	"chorale/internal/plumbing"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 
@@ -109,7 +108,7 @@ func (t tenant) snapshotBytes(b *testing.B) int {
 	var snapshot bytes.Buffer
 	wait.Until(ctx, time.Second, func() bool {
 		snapshot.Reset()
-		sure(plumbing.BackupSource{Client: t.conn}.ReadState(ctx, &snapshot))
+		sure(admin.New(t.conn).ReadState(ctx, &snapshot))
 		return !bytes.Contains(snapshot.Bytes(), last.Payload[:64])
 	})
 	t.settle(b)

@@ -14,7 +14,6 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
-	"chorale/internal/inspect"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 	"chorale/jepsen/procs/procstest"
@@ -88,7 +87,7 @@ func (t tenant) recover(ctx context.Context, clients int) (*Report, error) {
 func (t tenant) settle(b *testing.B) {
 	<-time.After(300 * time.Millisecond) // for the last segment
 	wait.Until(b.Context(), 100*time.Millisecond, func() bool {
-		return sure(inspect.Status(b.Context(), t.conn, "")).History.Job == 0
+		return sure(admin.New(t.conn).Status(b.Context(), "")).History.Job == 0
 	})
 }
 

@@ -14,7 +14,6 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
-	"chorale/internal/inspect"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 
@@ -103,7 +102,7 @@ func BenchmarkRandomNames(b *testing.B) {
 		probe(b, newTenant(b, c, "other", ""))()
 		full, start := measureNodes(c), time.Now()
 		sure(admin.New(good.conn).SetRetention(ctx, admin.RetentionPolicy{Filter: "bad/**", MaxAge: time.Second}))
-		wait.Until(ctx, time.Second, func() bool { return sure(inspect.Status(ctx, good.conn, "")).Topics < 2000 })
+		wait.Until(ctx, time.Second, func() bool { return sure(admin.New(good.conn).Status(ctx, "")).Topics < 2000 })
 		b.ReportMetric(time.Since(start).Seconds(), "forgotten-s")
 		after, _ := usual()
 		if create(b, bad, 1, func(int) string { return "bad/again" }) > 0 {
@@ -186,7 +185,7 @@ func measureNodes(c *procs.Cluster) (m nodeUsage) {
 
 // restartFollower kills a follower, and returns how long it takes until it serves all messages again.
 func restartFollower(b *testing.B, c *procs.Cluster, t tenant) time.Duration {
-	n, last := c.Nodes[0], sure(inspect.Status(b.Context(), t.conn, "")).LastSeq
+	n, last := c.Nodes[0], sure(admin.New(t.conn).Status(b.Context(), "")).LastSeq
 	if n == sure(c.Leader(b.Context())) {
 		n = c.Nodes[1]
 	}

@@ -24,8 +24,8 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/internal/disk"
-	"chorale/internal/inspect"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 
@@ -126,7 +126,7 @@ func (r *run) dial(nodes ...*procs.Node) *client.Client {
 func (r *run) status(n *procs.Node) *api.GetStatusResponse {
 	c := r.dial(n)
 	defer c.Close()
-	s, err := inspect.Status(r.Context(), c, n.API)
+	s, err := admin.New(c).Status(r.Context(), n.API)
 	r.check(err)
 	return s
 }
@@ -295,7 +295,7 @@ func (r *run) outage(n *procs.Node) {
 	ctx, cancel := context.WithTimeout(r.Context(), 15*time.Second)
 	defer cancel()
 	var failed error
-	for _, failed = range inspect.Explain(ctx, r.dial(n), client.SubscribeOptions{Filters: []string{"app/s60/**"}}) {
+	for _, failed = range admin.New(r.dial(n)).Explain(ctx, client.SubscribeOptions{Filters: []string{"app/s60/**"}}) {
 	}
 	problems := r.status(n).ObjectStore.Problems
 	r.Logf("during an outage: %v; %q", failed, problems)

@@ -12,8 +12,8 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/client/admin"
 	"chorale/internal/certs"
-	"chorale/internal/inspect"
 
 	"github.com/spf13/cobra"
 )
@@ -68,7 +68,7 @@ func (n *Connection) Connect(ctx context.Context) (*client.Client, error) {
 	// A node that isn't ready may refuse to show its status, and still serve stale reads.
 	usable := func(s NodeStatus) bool { return s.Err == nil || n.Stale && errors.Is(s.Err, client.ErrNotReady) }
 	if err == nil && !slices.ContainsFunc(nodes, usable) {
-		if _, err = inspect.Status(ctx, c, ""); err != nil { // try again with the client's longer timeout
+		if _, err = admin.New(c).Status(ctx, ""); err != nil { // try again with the client's longer timeout
 			err = n.Unreachable(append([]NodeStatus{{Err: err}}, nodes...))
 		}
 	}
@@ -129,7 +129,7 @@ func AskAll(ctx context.Context, c *client.Client, timeout time.Duration) []Node
 	var g sync.WaitGroup
 	for i, address := range c.Addresses() {
 		g.Go(func() {
-			st, err := inspect.Status(ctx, c, address)
+			st, err := admin.New(c).Status(ctx, address)
 			if errors.Is(err, context.DeadlineExceeded) {
 				err = fmt.Errorf("node %s didn't answer within %v: %w", address, timeout, err)
 			}

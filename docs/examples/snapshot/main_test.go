@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/node/choraletest"
@@ -60,7 +61,7 @@ func TestErasureWhileStopped(t *testing.T) {
 	f.waitUntil(func() bool { // from then on, the cluster can't name the account
 		batch, err := f.admin.Erasure(t.Context(), erased.Erasure)
 		f.check(err)
-		return batch.State == admin.ErasureDone
+		return batch.State == api.ErasureBatch_DONE
 	})
 
 	f.wantAfterRestart(balances{"bank/bob": 20})
@@ -127,8 +128,9 @@ func (f fixture) check(err error) {
 }
 
 func (f fixture) waitUntil(done func() bool) {
+	poll := time.Tick(50 * time.Millisecond)
 	for !done() {
-		time.Sleep(50 * time.Millisecond)
+		<-poll
 	}
 }
 

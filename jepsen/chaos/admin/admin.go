@@ -12,7 +12,6 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
-	"chorale/internal/inspect"
 	"chorale/internal/wait"
 
 	"google.golang.org/grpc/metadata"
@@ -45,7 +44,7 @@ func (t timeout) Unwrap() error { return t.cause }
 // Files returns the files in a node's manifest and their state. If deep is set, the node reads the files to check them.
 // The client must be connected to that node only.
 func Files(ctx context.Context, c *client.Client, deep bool) ([]*api.FileCheck, error) {
-	report, err := inspect.VerifyFiles(ctx, c, deep)
+	report, err := admin.New(c).VerifyFiles(ctx, deep)
 	return report.GetFiles(), err
 }
 
@@ -53,7 +52,7 @@ func Files(ctx context.Context, c *client.Client, deep bool) ([]*api.FileCheck, 
 // connected to that node only.
 func LocalMembers(ctx context.Context, c *client.Client) (members []string, err error) {
 	// Mark the call as forwarded, so that the node answers it without asking the leader.
-	list, err := inspect.Members(metadata.AppendToOutgoingContext(ctx, api.ForwardedKey, "1"), c)
+	list, err := admin.New(c).Members(metadata.AppendToOutgoingContext(ctx, api.ForwardedKey, "1"))
 	for _, m := range list.GetMembers() {
 		if m.Role != api.Member_NONE || m.DesiredRole != api.Member_NONE {
 			members = append(members, fmt.Sprintf("%s %v %v", m.NodeId, m.Role, m.DesiredRole))
@@ -94,7 +93,7 @@ func AwaitRole(ctx context.Context, c *client.Client, node string, role api.Memb
 
 // member returns what the leader knows about a node, or nil if it doesn't know the node.
 func member(ctx context.Context, c *client.Client, node string) (*api.Member, error) {
-	list, err := inspect.Members(ctx, c)
+	list, err := admin.New(c).Members(ctx)
 	if err != nil {
 		return nil, err
 	}

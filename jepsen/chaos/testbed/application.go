@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"chorale/client"
-	"chorale/internal/inspect"
+	clientadmin "chorale/client/admin"
 	"chorale/internal/wait"
 	"chorale/jepsen/chaos/admin"
 	"chorale/jepsen/check/judge"
@@ -78,7 +78,7 @@ func (c *Cluster) StartApplication(
 ) (*RunningApplication, error) {
 	config := c.config.Application
 	a := &RunningApplication{cluster: c, notef: notef}
-	status, err := inspect.Status(ctx, c.Client, "")
+	status, err := clientadmin.New(c.Client).Status(ctx, "")
 	a.before = status.GetLastSeq()
 	for i, name := range c.config.Programs() {
 		err = errors.Join(err, a.add(name, config.Exec[i]))

@@ -16,7 +16,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
-	"chorale/internal/inspect"
+	clientadmin "chorale/client/admin"
 	"chorale/internal/wait"
 	"chorale/jepsen/chaos/admin"
 	"chorale/jepsen/chaos/netns"
@@ -128,9 +128,9 @@ func (c *Cluster) attach(ctx context.Context) error {
 	}
 	defer all.Close()
 	for _, address := range a.Addresses {
-		s, err := inspect.Status(ctx, all, address)
+		s, err := clientadmin.New(all).Status(ctx, address)
 		for tries := 1; err != nil && tries < attachTries; tries++ {
-			s, err = inspect.Status(ctx, all, address)
+			s, err = clientadmin.New(all).Status(ctx, address)
 		}
 		if err != nil {
 			return err
@@ -324,14 +324,14 @@ func (n *Node) status(ctx context.Context) (*api.GetStatusResponse, error) {
 	hidden := n.hidden
 	n.mu.Unlock()
 	if hidden == "" {
-		return inspect.Status(ctx, n.client, n.proc.API)
+		return clientadmin.New(n.client).Status(ctx, n.proc.API)
 	}
 	c, err := n.cluster.config.Dialer()(hidden)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
-	return inspect.Status(ctx, c, hidden)
+	return clientadmin.New(c).Status(ctx, hidden)
 }
 
 func (n *Node) ready(ctx context.Context) error {
@@ -351,7 +351,7 @@ func (c *Cluster) sample(ctx context.Context, n *Node) {
 		limited, cancel := context.WithTimeout(ctx, sampleTimeout)
 		defer cancel()
 		allowed := n.mayRefuse.Load()
-		status, err := inspect.Status(limited, n.client, n.proc.API)
+		status, err := clientadmin.New(n.client).Status(limited, n.proc.API)
 		if status.GetState() == refused && !allowed && !n.mayRefuse.Load() && !reported {
 			reported = true
 			c.recordExit(fmt.Sprintf("%s refuses to run: %s", n.Name, status.NotReady), false)

@@ -15,7 +15,6 @@ import (
 	"chorale/api"
 	"chorale/client"
 	clientadmin "chorale/client/admin"
-	"chorale/internal/inspect"
 	"chorale/internal/wait"
 	"chorale/jepsen/chaos/admin"
 	"chorale/jepsen/chaos/traffic"
@@ -237,7 +236,7 @@ func (n *Node) CatchUp(ctx context.Context) error {
 	}
 	sub.Close()
 	return admin.Eventually(ctx, func() error {
-		s, err := inspect.Status(ctx, n.client, n.proc.API)
+		s, err := clientadmin.New(n.client).Status(ctx, n.proc.API)
 		if end := sub.Position().Seq(); err == nil && s.LastSeq < end {
 			err = fmt.Errorf("it is at seq %d of %d", s.LastSeq, end)
 		}

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"chorale/client"
-	"chorale/internal/plumbing"
 	"chorale/internal/topic"
+	"chorale/internal/verify"
 	"chorale/internal/wait"
 	"chorale/jepsen/history"
 	"chorale/jepsen/history/record"
@@ -76,12 +76,13 @@ func (r *Record) Session(ctx context.Context, s *Reader, untilTip bool, nodes ..
 	})
 	if err == nil {
 		defer sub.Close()
+		opened, _ := verify.ParsePosition(sub.Position().String()) // always valid
 		if out.FromNow {
-			s.latest = plumbing.Unpack(sub.Position()).Latest
+			s.latest = opened.Latest
 		}
 		out.After = sub.Position().Seq()
 		out.Latest = s.latest
-		out.History = plumbing.Unpack(sub.Position()).History.End
+		out.History = opened.History.End
 		out.Messages, err = r.receive(ctx, s, sub)
 		out.To, out.Ended = sub.Position().Seq(), errors.Is(err, io.EOF)
 		r.Read(out)

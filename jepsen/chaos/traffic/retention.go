@@ -74,7 +74,7 @@ func (t *Traffic) endRetention(ctx context.Context) error {
 	defer c.Close()
 	deleted := func() bool {
 		now, _ := clientadmin.New(c).Retention(ctx)
-		return len(now.TrimPoints) > 0
+		return len(now.GetTrimPoints()) > 0
 	}
 	if !deleted() && t.setPolicies(ctx, t.strictest()) == nil { // the faults left no time for a deletion
 		limited, cancel := context.WithTimeout(ctx, policyTime)

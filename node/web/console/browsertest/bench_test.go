@@ -9,7 +9,6 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/cmd/bench/load"
-	"chorale/internal/inspect"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 
@@ -126,7 +125,7 @@ func (v visit) benchLayout(b *testing.B, conn *client.Client) {
 func (v visit) settle(b *testing.B) {
 	v.MustNavigate("about:blank")
 	wait.Until(b.Context(), 100*time.Millisecond, func() bool {
-		status, err := inspect.Status(b.Context(), v.client, "")
+		status, err := admin.New(v.client).Status(b.Context(), "")
 		must(b, err)
 		return status.History.Job == 0
 	})

@@ -377,7 +377,9 @@ func (v visit) team(t *testing.T) {
 	v.see("main", "Stopped...may only subscribe to shop/**")
 
 	v.click("Cluster")
-	must(t, admin.New(v.client).RevokeToken(t.Context(), "shop"))
+	if _, err := admin.New(v.client).RevokeToken(t.Context(), "shop"); err != nil {
+		t.Fatal(err)
+	}
 	v.see("main", "Sign in...Your session has ended")
 	v.signIn(v.operator)
 	v.see("#caller", "ops")

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/jepsen/procs/procstest"
@@ -222,11 +223,11 @@ func (v visit) tokens(t *testing.T) {
 
 func (v visit) quotas(t *testing.T) {
 	subtree := markup + "/**"
-	check := func(want ...admin.Quota) {
+	check := func(want ...*api.Quota) {
 		t.Helper()
 		got, err := admin.New(v.client).Quotas(t.Context())
 		must(t, err)
-		if !slices.EqualFunc(got, want, func(a, b admin.Quota) bool { return reflect.DeepEqual(a, b) }) {
+		if !slices.EqualFunc(got.Quotas, want, func(a, b *api.Quota) bool { return proto.Equal(a, b) }) {
 			t.Errorf("the quotas are %+v, want %+v", got, want)
 		}
 	}
@@ -253,7 +254,7 @@ func (v visit) quotas(t *testing.T) {
 	v.set("topics", "0")
 	v.ask("Preview", "Topics: from 1,000 to no limit. A client") // the stored bytes aren't rounded
 	confirm("Set quota")
-	check(admin.Quota{Subtree: subtree, StoredBytes: 1234567})
+	check(&api.Quota{Subtree: subtree, StoredBytes: 1234567})
 	v.ask("Remove the quota", "Stored bytes: from 1.18 MiB to no limit")
 	confirm("Remove quota")
 	check()
@@ -272,9 +273,9 @@ func (v visit) settings(t *testing.T) {
 	v.click("Close")
 	v.see("tbody", "Payload limit 2 MiB")
 	v.audit("settings")
-	want.PayloadLimit, want.EraseInterval, want.RecordPublisher = 2<<20, 36*time.Hour, admin.On
+	want.PayloadLimit, want.EraseInterval, want.RecordPublisher = 2<<20, api.Duration(36*time.Hour), true
 	v.until("the new settings", func() bool {
 		got, err := admin.New(v.client).Settings(t.Context())
-		return err == nil && got == want
+		return err == nil && proto.Equal(got, want)
 	})
 }

@@ -53,9 +53,9 @@ func (v visit) operating(t *testing.T) {
 	v.see("dialog", "It may change members and settings")
 	v.click("Create token")
 	v.see("dialog", "Save the secret")
-	tokens, err := admin.New(v.client).Tokens(t.Context())
+	list, err := admin.New(v.client).Tokens(t.Context())
 	must(t, err)
-	if !tokens[len(tokens)-1].Rights.Operate {
+	if tokens := list.Tokens; !tokens[len(tokens)-1].Rights.Operate {
 		t.Errorf("the new token is %+v", tokens[len(tokens)-1])
 	}
 

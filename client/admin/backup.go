@@ -1,4 +1,4 @@
-package plumbing
+package admin
 
 import (
 	"context"
@@ -18,12 +18,9 @@ import (
 // stateTimeout is how long a node may take to capture its state.
 const stateTimeout = time.Minute
 
-// BackupSource reads a cluster for a backup. It implements backup.Source.
-type BackupSource struct{ Client *client.Client }
-
 // ReadState writes the replicated state of a node to w. It returns the first response, which describes the node.
-func (b BackupSource) ReadState(ctx context.Context, w io.Writer) (from *api.ReadStateResponse, _ error) {
-	stub := api.NewAdminClient(Of(b.Client).Patient(stateTimeout))
+func (a *Admin) ReadState(ctx context.Context, w io.Writer) (from *api.ReadStateResponse, _ error) {
+	stub := api.NewAdminClient(a.conn.WithStallAfter(stateTimeout))
 	for r, err := range api.Responses(ctx, stub.ReadState, &api.ReadStateRequest{}) {
 		if err != nil {
 			return from, err
@@ -41,11 +38,11 @@ func (b BackupSource) ReadState(ctx context.Context, w io.Writer) (from *api.Rea
 // ReadFile writes a data file to w. The file is identified by its SHA-256, and the caller must check the data against
 // it. If a node fails, the download continues from the next node. The error is fs.ErrNotExist if no running node has
 // the file.
-func (b BackupSource) ReadFile(ctx context.Context, hash [32]byte, w io.Writer) error {
-	d := download{stub: api.NewAdminClient(b.Client.Conn()), hash: hash[:], to: w}
+func (a *Admin) ReadFile(ctx context.Context, hash [32]byte, w io.Writer) error {
+	d := download{stub: a.stub, hash: hash[:], to: w}
 	var failure, unreached error
 	lacking := false
-	for _, address := range Of(b.Client).Nodes() {
+	for _, address := range a.conn.Nodes() {
 		switch err := d.continueAt(ctx, address); {
 		case d.failed != nil:
 			return d.failed
@@ -95,4 +92,16 @@ func (d *download) continueAt(ctx context.Context, address string) error {
 		return fmt.Errorf("%w: node %s: %w", client.ErrUnavailable, address, io.ErrUnexpectedEOF)
 	}
 	return nil
+}
+
+// RecordBackup tells the cluster about a finished backup, so that erasures can name the backups that have their bytes.
+func (a *Admin) RecordBackup(ctx context.Context, record *api.RecordBackupRequest) error {
+	_, err := a.stub.RecordBackup(ctx, record)
+	return err
+}
+
+// ForgetBackup tells the cluster that the backup at a place was destroyed. The error is ErrRefused if the cluster
+// knows no such place. The cluster removes the backup's pin.
+func (a *Admin) ForgetBackup(ctx context.Context, place string) error {
+	return a.RecordBackup(ctx, &api.RecordBackupRequest{Place: place})
 }

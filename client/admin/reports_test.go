@@ -1,4 +1,4 @@
-package inspect
+package admin
 
 import (
 	"context"
@@ -25,7 +25,7 @@ func (p pager) VerifyFiles(_ context.Context, q *api.VerifyFilesRequest) (*api.V
 	return &api.VerifyFilesResponse{NodeId: p.ids[q.AfterSeq], Files: files, EndSeq: seq, More: seq < 3}, nil
 }
 
-func serve(t *testing.T, p pager) *client.Client {
+func servePages(t *testing.T, p pager) *Admin {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -39,11 +39,11 @@ func serve(t *testing.T, p pager) *client.Client {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
-	return c
+	return New(c)
 }
 
 func TestVerifyFilesJoinsPages(t *testing.T) {
-	report, err := VerifyFiles(t.Context(), serve(t, pager{ids: [3]string{"a", "a", "a"}}), false)
+	report, err := servePages(t, pager{ids: [3]string{"a", "a", "a"}}).VerifyFiles(t.Context(), false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,8 +54,8 @@ func TestVerifyFilesJoinsPages(t *testing.T) {
 	if !slices.Equal(seqs, []uint64{1, 2, 3}) || report.EndSeq != 3 || report.More {
 		t.Errorf("got %v", report)
 	}
-	mixed := serve(t, pager{ids: [3]string{"a", "a", "b"}})
-	if report, err := VerifyFiles(t.Context(), mixed, false); !errors.Is(err, client.ErrUnavailable) {
+	mixed := servePages(t, pager{ids: [3]string{"a", "a", "b"}})
+	if report, err := mixed.VerifyFiles(t.Context(), false); !errors.Is(err, client.ErrUnavailable) {
 		t.Errorf("the pages of two nodes gave %v and %v", report, err)
 	}
 }

@@ -1,6 +1,4 @@
-// Package inspect asks a cluster for its reports for diagnosis, as the commands and the test rigs do. The messages of
-// package api document each figure.
-package inspect
+package admin
 
 import (
 	"context"
@@ -9,45 +7,39 @@ import (
 
 	"chorale/api"
 	"chorale/client"
-	"chorale/internal/plumbing"
 
 	"google.golang.org/grpc"
 )
 
-// Status reports what a node knows about itself and its cluster. The address must be one of c.Addresses, or empty for
-// any node.
-func Status(ctx context.Context, c *client.Client, address string) (*api.GetStatusResponse, error) {
+// Status reports what a node knows about itself and its cluster. The address must be one of Client.Addresses, or empty
+// for any node.
+func (a *Admin) Status(ctx context.Context, address string) (*api.GetStatusResponse, error) {
 	var options []grpc.CallOption
 	if address != "" {
 		options = append(options, client.OnNode(address))
 	}
-	return api.NewStreamClient(c.Conn()).GetStatus(ctx, &api.GetStatusRequest{}, options...)
-}
-
-// Members reports the role, health and progress of each member. Without a leader, a node reports what it knows itself.
-func Members(ctx context.Context, c *client.Client) (*api.ListMembersResponse, error) {
-	return api.NewAdminClient(c.Conn()).ListMembers(ctx, &api.ListMembersRequest{})
+	return a.stream.GetStatus(ctx, &api.GetStatusRequest{}, options...)
 }
 
 // Explain yields the parts of the stream that a subscription would read, up to the newest message. The last response
 // has the total. After an error, the loop ends. Explain returns the same errors as Subscribe.
-func Explain(ctx context.Context, c *client.Client, o client.SubscribeOptions) iter.Seq2[*api.ExplainResponse, error] {
-	q, err := plumbing.Of(c).Request(o)
+func (a *Admin) Explain(ctx context.Context, o client.SubscribeOptions) iter.Seq2[*api.ExplainResponse, error] {
+	q, err := a.conn.Request(o)
 	if err != nil {
 		return func(yield func(*api.ExplainResponse, error) bool) { yield(nil, err) }
 	}
-	return api.Responses(ctx, api.NewStreamClient(c.Conn()).Explain, q)
+	return api.Responses(ctx, a.stream.Explain, q)
 }
 
 // VerifyFiles reports the state of each data file of a node. The client must be connected to that node only. If deep is
 // true, the node first reads each file, and repairs those that are damaged. The node sends the list in pages, and
 // Options.StallAfter applies to each page.
-func VerifyFiles(ctx context.Context, c *client.Client, deep bool) (*api.VerifyFilesResponse, error) {
+func (a *Admin) VerifyFiles(ctx context.Context, deep bool) (*api.VerifyFilesResponse, error) {
 	var files []*api.FileCheck
 	node := ""
 	q := &api.VerifyFilesRequest{Deep: deep}
 	for {
-		page, err := api.NewAdminClient(c.Conn()).VerifyFiles(ctx, q)
+		page, err := a.stub.VerifyFiles(ctx, q)
 		if err != nil {
 			return nil, err
 		}
@@ -63,4 +55,14 @@ func VerifyFiles(ctx context.Context, c *client.Client, deep bool) (*api.VerifyF
 		last := files[len(files)-1]
 		q.AfterSeq, q.AfterHash = last.FirstSeq, last.Hash
 	}
+}
+
+// Layout describes a node's files, with the details of the sorted run that contains a seq.
+func (a *Admin) Layout(ctx context.Context, seq uint64) (*api.Layout, error) {
+	return a.stub.GetLayout(ctx, &api.GetLayoutRequest{Seq: seq})
+}
+
+// CheckObjects compares the object store with the cluster's files, and makes the changes that the request asks for.
+func (a *Admin) CheckObjects(ctx context.Context, q *api.CheckObjectsRequest) (*api.CheckObjectsResponse, error) {
+	return a.stub.CheckObjects(ctx, q)
 }

@@ -1,4 +1,4 @@
-package plumbing
+package admin
 
 import (
 	"bytes"
@@ -26,6 +26,7 @@ type store struct {
 	file    string
 	breaks  int // a file breaks off before this byte, if it is above 0
 	asked   int
+	address string // set by serve
 }
 
 func (n *store) ReadState(_ *api.ReadStateRequest, s grpc.ServerStreamingServer[api.ReadStateResponse]) error {
@@ -63,8 +64,8 @@ func (n *store) ReadFile(q *api.FetchFileRequest, s grpc.ServerStreamingServer[a
 	return nil
 }
 
-// serve runs the nodes, and returns a source that reads them.
-func serve(t *testing.T, all ...*store) BackupSource {
+// serve runs the nodes, and returns an Admin that reads them.
+func serve(t *testing.T, all ...*store) *Admin {
 	t.Helper()
 	var addresses []string
 	for _, n := range all {
@@ -77,14 +78,15 @@ func serve(t *testing.T, all ...*store) BackupSource {
 		ended := make(chan error, 1)
 		go func() { ended <- s.Serve(l) }()
 		t.Cleanup(func() { s.Stop(); <-ended })
-		addresses = append(addresses, l.Addr().String())
+		n.address = l.Addr().String()
+		addresses = append(addresses, n.address)
 	}
 	from, err := client.Dial(addresses, client.Options{Nodes: client.GivenOnly})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { from.Close() })
-	return BackupSource{from}
+	return New(from)
 }
 
 // TestReadState: the state comes from one node. Another node is asked only if the first one sent nothing.
@@ -140,7 +142,7 @@ func TestReadFile(t *testing.T) {
 	// The node that broke off has a backoff now, so it is asked last.
 	resting := serve(t, without, breaks)
 	_ = resting.ReadFile(t.Context(), [32]byte{1}, &w)
-	if last := Of(resting.Client).Nodes()[1]; last != resting.Client.Addresses()[1] {
+	if last := resting.conn.Nodes()[1]; last != breaks.address {
 		t.Errorf("%s comes last, although it only lacks a file", last)
 	}
 	if err := serve(t, without, breaks).ReadFile(t.Context(), [32]byte{1}, &w); errors.Is(err, fs.ErrNotExist) ||
