@@ -134,7 +134,7 @@ table: build ## run each variant of each fault RUNS=10 times, and print the verd
 	  -ldflags '-s -w -X main.version=next -X chorale/raftfsm.featureLevel=255' ./cmd/chorale
 	bin/chorale-chaos table --out bin/chaos-runs --other bin/chorale-next --runs $(RUNS) $(ARGS)
 
-siege: build ## attack three nodes for FOR=10m, while an honest tenant uses them (Linux); ARGS='-attacks tenant'
+siege: build ## attack three nodes for FOR=10m, while an honest tenant uses them (Linux); ARGS='-attacks stuck'
 	$(GO) build -o bin/siege ./jepsen/siege
 	bin/siege -for $(or $(FOR),10m) $(ARGS)
 

@@ -543,8 +543,8 @@ func (x *Token) GetPerson() string {
 	return ""
 }
 
-// Quota limits a token with its descendants, or a subtree. 0 means no limit. `topics`, `stored_bytes` and
-// `state_bytes` apply to the cluster, and the other limits to each node.
+// Quota limits a token with its descendants, or a subtree. 0 means no limit. `topics` and `stored_bytes` apply to
+// the cluster, and the other limits to each node.
 type Quota struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Set either the name of a token, or a filter such as a/b/**, or `default`.
@@ -564,14 +564,10 @@ type Quota struct {
 	Default bool `protobuf:"varint,9,opt,name=default,proto3" json:"default,omitempty"`
 	// For SetQuota only: the field names of the limits to remove, such as "stored_bytes".
 	Remove []string `protobuf:"bytes,10,rep,name=remove,proto3" json:"remove,omitempty"`
-	// For ListQuotas only: how much of `stored_bytes` is used. It is rounded up to MiB unless the caller may read all
-	// that it counts.
+	// For ListQuotas only: how much of `stored_bytes` is used.
 	StoredBytesUsed uint64 `protobuf:"varint,11,opt,name=stored_bytes_used,json=storedBytesUsed,proto3" json:"stored_bytes_used,omitempty"`
-	// A team's room in the replicated state; see TeamUsage. Only a token that an operator has created can have this
-	// limit. With 0, the team shares a default with the other teams that have none.
-	StateBytes    uint64 `protobuf:"varint,12,opt,name=state_bytes,json=stateBytes,proto3" json:"state_bytes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Quota) Reset() {
@@ -677,13 +673,6 @@ func (x *Quota) GetRemove() []string {
 func (x *Quota) GetStoredBytesUsed() uint64 {
 	if x != nil {
 		return x.StoredBytesUsed
-	}
-	return 0
-}
-
-func (x *Quota) GetStateBytes() uint64 {
-	if x != nil {
-		return x.StateBytes
 	}
 	return 0
 }
@@ -813,242 +802,6 @@ func (x *ListQuotasResponse) GetQuotas() []*Quota {
 	return nil
 }
 
-type ListUsageRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListUsageRequest) Reset() {
-	*x = ListUsageRequest{}
-	mi := &file_chorale_v1_access_proto_msgTypes[13]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListUsageRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListUsageRequest) ProtoMessage() {}
-
-func (x *ListUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListUsageRequest.ProtoReflect.Descriptor instead.
-func (*ListUsageRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{13}
-}
-
-type ListUsageResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The team with the most state comes first.
-	Teams         []*TeamUsage `protobuf:"bytes,1,rep,name=teams,proto3" json:"teams,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListUsageResponse) Reset() {
-	*x = ListUsageResponse{}
-	mi := &file_chorale_v1_access_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListUsageResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListUsageResponse) ProtoMessage() {}
-
-func (x *ListUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListUsageResponse.ProtoReflect.Descriptor instead.
-func (*ListUsageResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *ListUsageResponse) GetTeams() []*TeamUsage {
-	if x != nil {
-		return x.Teams
-	}
-	return nil
-}
-
-// TeamUsage says what a team uses. Sizes are rounded up to MiB, unless the caller has the team's top token or may read
-// all messages.
-type TeamUsage struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The name of the team's top token, or "(operators)", or "(revoked)" for what all revoked teams have left.
-	Team string `protobuf:"bytes,1,opt,name=team,proto3" json:"team,omitempty"`
-	// The sum of the next four sizes. For operators, only `register_bytes` count.
-	StateBytes uint64 `protobuf:"varint,2,opt,name=state_bytes,json=stateBytes,proto3" json:"state_bytes,omitempty"`
-	// The names of the topics that the team has created. Those of operators aren't counted.
-	TopicBytes uint64 `protobuf:"varint,3,opt,name=topic_bytes,json=topicBytes,proto3" json:"topic_bytes,omitempty"`
-	// Retained MQTT messages.
-	RetainedBytes uint64 `protobuf:"varint,4,opt,name=retained_bytes,json=retainedBytes,proto3" json:"retained_bytes,omitempty"`
-	// Sessions, groups, mirrors and holds.
-	RegisterBytes uint64 `protobuf:"varint,5,opt,name=register_bytes,json=registerBytes,proto3" json:"register_bytes,omitempty"`
-	TokenBytes    uint64 `protobuf:"varint,6,opt,name=token_bytes,json=tokenBytes,proto3" json:"token_bytes,omitempty"`
-	// The limit for `state_bytes`. It also applies to the audit log, and a quarter of it to producers.
-	StateLimitBytes uint64 `protobuf:"varint,7,opt,name=state_limit_bytes,json=stateLimitBytes,proto3" json:"state_limit_bytes,omitempty"`
-	// At the limit, a new producer replaces the team's longest idle one.
-	ProducerBytes uint64 `protobuf:"varint,8,opt,name=producer_bytes,json=producerBytes,proto3" json:"producer_bytes,omitempty"`
-	// The team's records in the audit log. Beyond the limit, its audited calls slow down.
-	AuditBytes uint64 `protobuf:"varint,9,opt,name=audit_bytes,json=auditBytes,proto3" json:"audit_bytes,omitempty"`
-	// The node that has answered. The remaining fields describe only that node.
-	NodeId string `protobuf:"bytes,10,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	// The memory of the team's connections, with their calls, requests and responses.
-	MemoryBytes uint64 `protobuf:"varint,11,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
-	// The time that its calls have worked in about the last 10 s, in percent of one processor. Publishing and the
-	// delivery of new messages don't count.
-	ProcessorPercent uint64 `protobuf:"varint,12,opt,name=processor_percent,json=processorPercent,proto3" json:"processor_percent,omitempty"`
-	// How many of its calls and batches wait for their turn, or for the team's share of the node.
-	Waiting       uint64 `protobuf:"varint,13,opt,name=waiting,proto3" json:"waiting,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TeamUsage) Reset() {
-	*x = TeamUsage{}
-	mi := &file_chorale_v1_access_proto_msgTypes[15]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TeamUsage) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TeamUsage) ProtoMessage() {}
-
-func (x *TeamUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_access_proto_msgTypes[15]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TeamUsage.ProtoReflect.Descriptor instead.
-func (*TeamUsage) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_access_proto_rawDescGZIP(), []int{15}
-}
-
-func (x *TeamUsage) GetTeam() string {
-	if x != nil {
-		return x.Team
-	}
-	return ""
-}
-
-func (x *TeamUsage) GetStateBytes() uint64 {
-	if x != nil {
-		return x.StateBytes
-	}
-	return 0
-}
-
-func (x *TeamUsage) GetTopicBytes() uint64 {
-	if x != nil {
-		return x.TopicBytes
-	}
-	return 0
-}
-
-func (x *TeamUsage) GetRetainedBytes() uint64 {
-	if x != nil {
-		return x.RetainedBytes
-	}
-	return 0
-}
-
-func (x *TeamUsage) GetRegisterBytes() uint64 {
-	if x != nil {
-		return x.RegisterBytes
-	}
-	return 0
-}
-
-func (x *TeamUsage) GetTokenBytes() uint64 {
-	if x != nil {
-		return x.TokenBytes
-	}
-	return 0
-}
-
-func (x *TeamUsage) GetStateLimitBytes() uint64 {
-	if x != nil {
-		return x.StateLimitBytes
-	}
-	return 0
-}
-
-func (x *TeamUsage) GetProducerBytes() uint64 {
-	if x != nil {
-		return x.ProducerBytes
-	}
-	return 0
-}
-
-func (x *TeamUsage) GetAuditBytes() uint64 {
-	if x != nil {
-		return x.AuditBytes
-	}
-	return 0
-}
-
-func (x *TeamUsage) GetNodeId() string {
-	if x != nil {
-		return x.NodeId
-	}
-	return ""
-}
-
-func (x *TeamUsage) GetMemoryBytes() uint64 {
-	if x != nil {
-		return x.MemoryBytes
-	}
-	return 0
-}
-
-func (x *TeamUsage) GetProcessorPercent() uint64 {
-	if x != nil {
-		return x.ProcessorPercent
-	}
-	return 0
-}
-
-func (x *TeamUsage) GetWaiting() uint64 {
-	if x != nil {
-		return x.Waiting
-	}
-	return 0
-}
-
 var File_chorale_v1_access_proto protoreflect.FileDescriptor
 
 const file_chorale_v1_access_proto_rawDesc = "" +
@@ -1086,7 +839,7 @@ const file_chorale_v1_access_proto_rawDesc = "" +
 	"\x02id\x18\x06 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05group\x18\a \x01(\tR\x05group\x12\x18\n" +
 	"\asubject\x18\b \x01(\tR\asubject\x12\x16\n" +
-	"\x06person\x18\t \x01(\tR\x06person\"\xa4\x03\n" +
+	"\x06person\x18\t \x01(\tR\x06person\"\x83\x03\n" +
 	"\x05Quota\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x18\n" +
 	"\asubtree\x18\x02 \x01(\tR\asubtree\x12.\n" +
@@ -1099,38 +852,14 @@ const file_chorale_v1_access_proto_rawDesc = "" +
 	"\adefault\x18\t \x01(\bR\adefault\x12\x16\n" +
 	"\x06remove\x18\n" +
 	" \x03(\tR\x06remove\x12*\n" +
-	"\x11stored_bytes_used\x18\v \x01(\x04R\x0fstoredBytesUsed\x12\x1f\n" +
-	"\vstate_bytes\x18\f \x01(\x04R\n" +
-	"stateBytes\"=\n" +
+	"\x11stored_bytes_used\x18\v \x01(\x04R\x0fstoredBytesUsed\"=\n" +
 	"\x10SetQuotaResponse\x12\x1d\n" +
 	"\awarning\x18\x01 \x01(\tH\x00R\awarning\x88\x01\x01B\n" +
 	"\n" +
 	"\b_warning\"\x13\n" +
 	"\x11ListQuotasRequest\"?\n" +
 	"\x12ListQuotasResponse\x12)\n" +
-	"\x06quotas\x18\x01 \x03(\v2\x11.chorale.v1.QuotaR\x06quotas\"\x12\n" +
-	"\x10ListUsageRequest\"@\n" +
-	"\x11ListUsageResponse\x12+\n" +
-	"\x05teams\x18\x01 \x03(\v2\x15.chorale.v1.TeamUsageR\x05teams\"\xc7\x03\n" +
-	"\tTeamUsage\x12\x12\n" +
-	"\x04team\x18\x01 \x01(\tR\x04team\x12\x1f\n" +
-	"\vstate_bytes\x18\x02 \x01(\x04R\n" +
-	"stateBytes\x12\x1f\n" +
-	"\vtopic_bytes\x18\x03 \x01(\x04R\n" +
-	"topicBytes\x12%\n" +
-	"\x0eretained_bytes\x18\x04 \x01(\x04R\rretainedBytes\x12%\n" +
-	"\x0eregister_bytes\x18\x05 \x01(\x04R\rregisterBytes\x12\x1f\n" +
-	"\vtoken_bytes\x18\x06 \x01(\x04R\n" +
-	"tokenBytes\x12*\n" +
-	"\x11state_limit_bytes\x18\a \x01(\x04R\x0fstateLimitBytes\x12%\n" +
-	"\x0eproducer_bytes\x18\b \x01(\x04R\rproducerBytes\x12\x1f\n" +
-	"\vaudit_bytes\x18\t \x01(\x04R\n" +
-	"auditBytes\x12\x17\n" +
-	"\anode_id\x18\n" +
-	" \x01(\tR\x06nodeId\x12!\n" +
-	"\fmemory_bytes\x18\v \x01(\x04R\vmemoryBytes\x12+\n" +
-	"\x11processor_percent\x18\f \x01(\x04R\x10processorPercent\x12\x18\n" +
-	"\awaiting\x18\r \x01(\x04R\awaitingB5\n" +
+	"\x06quotas\x18\x01 \x03(\v2\x11.chorale.v1.QuotaR\x06quotasB5\n" +
 	"\n" +
 	"chorale.v1B\vAccessProtoP\x01Z\vchorale/api\xaa\x02\n" +
 	"Chorale.V1b\x06proto3"
@@ -1147,7 +876,7 @@ func file_chorale_v1_access_proto_rawDescGZIP() []byte {
 	return file_chorale_v1_access_proto_rawDescData
 }
 
-var file_chorale_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_chorale_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_chorale_v1_access_proto_goTypes = []any{
 	(*GetCallerRequest)(nil),      // 0: chorale.v1.GetCallerRequest
 	(*Rights)(nil),                // 1: chorale.v1.Rights
@@ -1162,25 +891,21 @@ var file_chorale_v1_access_proto_goTypes = []any{
 	(*SetQuotaResponse)(nil),      // 10: chorale.v1.SetQuotaResponse
 	(*ListQuotasRequest)(nil),     // 11: chorale.v1.ListQuotasRequest
 	(*ListQuotasResponse)(nil),    // 12: chorale.v1.ListQuotasResponse
-	(*ListUsageRequest)(nil),      // 13: chorale.v1.ListUsageRequest
-	(*ListUsageResponse)(nil),     // 14: chorale.v1.ListUsageResponse
-	(*TeamUsage)(nil),             // 15: chorale.v1.TeamUsage
-	(*durationpb.Duration)(nil),   // 16: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 13: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 14: google.protobuf.Timestamp
 }
 var file_chorale_v1_access_proto_depIdxs = []int32{
 	1,  // 0: chorale.v1.CreateTokenRequest.rights:type_name -> chorale.v1.Rights
-	16, // 1: chorale.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	13, // 1: chorale.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
 	8,  // 2: chorale.v1.ListTokensResponse.tokens:type_name -> chorale.v1.Token
 	1,  // 3: chorale.v1.Token.rights:type_name -> chorale.v1.Rights
-	17, // 4: chorale.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
+	14, // 4: chorale.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
 	9,  // 5: chorale.v1.ListQuotasResponse.quotas:type_name -> chorale.v1.Quota
-	15, // 6: chorale.v1.ListUsageResponse.teams:type_name -> chorale.v1.TeamUsage
-	7,  // [7:7] is the sub-list for method output_type
-	7,  // [7:7] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	6,  // [6:6] is the sub-list for method output_type
+	6,  // [6:6] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_access_proto_init() }
@@ -1195,7 +920,7 @@ func file_chorale_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_access_proto_rawDesc), len(file_chorale_v1_access_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -37,7 +37,6 @@ const (
 	Admin_ListTokens_FullMethodName           = "/chorale.v1.Admin/ListTokens"
 	Admin_SetQuota_FullMethodName             = "/chorale.v1.Admin/SetQuota"
 	Admin_ListQuotas_FullMethodName           = "/chorale.v1.Admin/ListQuotas"
-	Admin_ListUsage_FullMethodName            = "/chorale.v1.Admin/ListUsage"
 	Admin_RevokeCertificates_FullMethodName   = "/chorale.v1.Admin/RevokeCertificates"
 	Admin_ReinstateCertificate_FullMethodName = "/chorale.v1.Admin/ReinstateCertificate"
 	Admin_ListCertificates_FullMethodName     = "/chorale.v1.Admin/ListCertificates"
@@ -110,9 +109,6 @@ type AdminClient interface {
 	SetQuota(ctx context.Context, in *Quota, opts ...grpc.CallOption) (*SetQuotaResponse, error)
 	// ListQuotas returns the quotas that apply to the caller, and those that it can change. Experimental.
 	ListQuotas(ctx context.Context, in *ListQuotasRequest, opts ...grpc.CallOption) (*ListQuotasResponse, error)
-	// ListUsage returns what the caller's team uses, as this node knows it. A token that operates the cluster gets all
-	// teams. Experimental.
-	ListUsage(ctx context.Context, in *ListUsageRequest, opts ...grpc.CallOption) (*ListUsageResponse, error)
 	// RevokeCertificates makes all nodes refuse the certificates with these keys, and ends their open calls. It is
 	// refused if a member or the caller uses one of them, unless `force` is set. Experimental.
 	RevokeCertificates(ctx context.Context, in *RevokeCertificatesRequest, opts ...grpc.CallOption) (*RevokeCertificatesResponse, error)
@@ -332,16 +328,6 @@ func (c *adminClient) ListQuotas(ctx context.Context, in *ListQuotasRequest, opt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListQuotasResponse)
 	err := c.cc.Invoke(ctx, Admin_ListQuotas_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *adminClient) ListUsage(ctx context.Context, in *ListUsageRequest, opts ...grpc.CallOption) (*ListUsageResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ListUsageResponse)
-	err := c.cc.Invoke(ctx, Admin_ListUsage_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -607,9 +593,6 @@ type AdminServer interface {
 	SetQuota(context.Context, *Quota) (*SetQuotaResponse, error)
 	// ListQuotas returns the quotas that apply to the caller, and those that it can change. Experimental.
 	ListQuotas(context.Context, *ListQuotasRequest) (*ListQuotasResponse, error)
-	// ListUsage returns what the caller's team uses, as this node knows it. A token that operates the cluster gets all
-	// teams. Experimental.
-	ListUsage(context.Context, *ListUsageRequest) (*ListUsageResponse, error)
 	// RevokeCertificates makes all nodes refuse the certificates with these keys, and ends their open calls. It is
 	// refused if a member or the caller uses one of them, unless `force` is set. Experimental.
 	RevokeCertificates(context.Context, *RevokeCertificatesRequest) (*RevokeCertificatesResponse, error)
@@ -722,9 +705,6 @@ func (UnimplementedAdminServer) SetQuota(context.Context, *Quota) (*SetQuotaResp
 }
 func (UnimplementedAdminServer) ListQuotas(context.Context, *ListQuotasRequest) (*ListQuotasResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListQuotas not implemented")
-}
-func (UnimplementedAdminServer) ListUsage(context.Context, *ListUsageRequest) (*ListUsageResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ListUsage not implemented")
 }
 func (UnimplementedAdminServer) RevokeCertificates(context.Context, *RevokeCertificatesRequest) (*RevokeCertificatesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RevokeCertificates not implemented")
@@ -1088,24 +1068,6 @@ func _Admin_ListQuotas_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).ListQuotas(ctx, req.(*ListQuotasRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Admin_ListUsage_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ListUsageRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(AdminServer).ListUsage(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Admin_ListUsage_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(AdminServer).ListUsage(ctx, req.(*ListUsageRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1508,10 +1470,6 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListQuotas",
 			Handler:    _Admin_ListQuotas_Handler,
-		},
-		{
-			MethodName: "ListUsage",
-			Handler:    _Admin_ListUsage_Handler,
 		},
 		{
 			MethodName: "RevokeCertificates",

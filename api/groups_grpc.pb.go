@@ -63,7 +63,7 @@ type GroupsClient interface {
 	// again.
 	//
 	// Codes: FAILED_PRECONDITION with the reason CLAIM_LOST if the slot has a newer claim, or POSITION_DIFFERS if
-	// after_seq is wrong. The reasons CONDITION_FAILED, CHANGED, TOO_OLD, TOO_MANY_TOPICS, STORAGE_FULL and STATE_FULL
+	// after_seq is wrong. The reasons CONDITION_FAILED, CHANGED, TOO_OLD, TOO_MANY_TOPICS and STORAGE_FULL
 	// are about the messages. The other codes are those of Messages.Send.
 	Commit(ctx context.Context, in *CommitRequest, opts ...grpc.CallOption) (*CommitResponse, error)
 	// GetGroup describes a group. It sees every change that the cluster acknowledged before the call.
@@ -331,7 +331,7 @@ type GroupsServer interface {
 	// again.
 	//
 	// Codes: FAILED_PRECONDITION with the reason CLAIM_LOST if the slot has a newer claim, or POSITION_DIFFERS if
-	// after_seq is wrong. The reasons CONDITION_FAILED, CHANGED, TOO_OLD, TOO_MANY_TOPICS, STORAGE_FULL and STATE_FULL
+	// after_seq is wrong. The reasons CONDITION_FAILED, CHANGED, TOO_OLD, TOO_MANY_TOPICS and STORAGE_FULL
 	// are about the messages. The other codes are those of Messages.Send.
 	Commit(context.Context, *CommitRequest) (*CommitResponse, error)
 	// GetGroup describes a group. It sees every change that the cluster acknowledged before the call.

@@ -399,7 +399,7 @@ func (x *SendResponse) GetAcks() []*Ack {
 // Ack is the outcome of a message or an atomic group.
 type Ack struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// STORED, DUPLICATE, CONDITION_FAILED, CHANGED, TOO_OLD, TOO_MANY_TOPICS, STORAGE_FULL, STATE_FULL or
+	// STORED, DUPLICATE, CONDITION_FAILED, CHANGED, TOO_OLD, TOO_MANY_TOPICS, STORAGE_FULL or
 	// OUTCOME_FORGOTTEN. Only the first two mean success.
 	Outcome Outcome_Kind `protobuf:"varint,1,opt,name=outcome,proto3,enum=chorale.v1.Outcome_Kind" json:"outcome,omitempty"`
 	// For STORED and DUPLICATE: the seq of the message, or of the group's first message.

@@ -63,11 +63,6 @@ const FingerprintKey = "fingerprint"
 // ReasonQuota means that a quota has refused a call, so the call had no effect.
 const ReasonQuota = "QUOTA_EXCEEDED"
 
-// StateFullText explains Outcome_STATE_FULL.
-const StateFullText = "your team has used up its room for topics, retained messages, sessions and groups: " +
-	"remove some (see chorale quotas usage; deleted topics count for up to 30 s more), " +
-	"or ask an operator to run chorale quotas set TEAM --state-bytes SIZE"
-
 // RetryAfterKey is the metadata of an error that says how many milliseconds to wait.
 const RetryAfterKey = "retry_after_millis"
 

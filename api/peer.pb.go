@@ -346,9 +346,7 @@ type AuditRequest struct {
 	// the record if the certificate is revoked.
 	Fingerprint string `protobuf:"bytes,2,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
 	// The record must not use the disk reserve.
-	Dispensable bool `protobuf:"varint,3,opt,name=dispensable,proto3" json:"dispensable,omitempty"`
-	// The ID of the team that has caused the record.
-	Team          uint64 `protobuf:"varint,4,opt,name=team,proto3" json:"team,omitempty"`
+	Dispensable   bool `protobuf:"varint,3,opt,name=dispensable,proto3" json:"dispensable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -402,13 +400,6 @@ func (x *AuditRequest) GetDispensable() bool {
 		return x.Dispensable
 	}
 	return false
-}
-
-func (x *AuditRequest) GetTeam() uint64 {
-	if x != nil {
-		return x.Team
-	}
-	return 0
 }
 
 type AuditResponse struct {
@@ -474,12 +465,11 @@ const file_chorale_v1_peer_proto_rawDesc = "" +
 	"\rlast_deletion\x18\x03 \x01(\x04R\flastDeletion\x12\x14\n" +
 	"\x05index\x18\x04 \x01(\x04R\x05index\x12\x1f\n" +
 	"\varrival_seq\x18< \x01(\x04R\n" +
-	"arrivalSeq\"~\n" +
+	"arrivalSeq\"j\n" +
 	"\fAuditRequest\x12\x16\n" +
 	"\x06record\x18\x01 \x01(\fR\x06record\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\tR\vfingerprint\x12 \n" +
-	"\vdispensable\x18\x03 \x01(\bR\vdispensable\x12\x12\n" +
-	"\x04team\x18\x04 \x01(\x04R\x04team\"\x0f\n" +
+	"\vdispensable\x18\x03 \x01(\bR\vdispensable\"\x0f\n" +
 	"\rAuditResponse2\xb8\x03\n" +
 	"\x04Peer\x12J\n" +
 	"\tFetchFile\x12\x1c.chorale.v1.FetchFileRequest\x1a\x1d.chorale.v1.FetchFileResponse0\x01\x129\n" +

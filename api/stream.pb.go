@@ -62,9 +62,6 @@ const (
 	// The cluster can't tell whether a message's condition on filters holds, because its seq is too old. `index` is the
 	// message's position in the unit. Nothing was stored. A retry gets the same answer.
 	Outcome_TOO_OLD Outcome_Kind = 12
-	// The unit needs a new topic or a larger retained message, but its team has used up its room in the replicated
-	// state; see Quota.state_bytes. Nothing was stored. A retry gets the same answer.
-	Outcome_STATE_FULL Outcome_Kind = 13
 )
 
 // Enum value maps for Outcome_Kind.
@@ -83,7 +80,6 @@ var (
 		10: "STORAGE_FULL",
 		11: "CHANGED",
 		12: "TOO_OLD",
-		13: "STATE_FULL",
 	}
 	Outcome_Kind_value = map[string]int32{
 		"UNSPECIFIED":       0,
@@ -99,7 +95,6 @@ var (
 		"STORAGE_FULL":      10,
 		"CHANGED":           11,
 		"TOO_OLD":           12,
-		"STATE_FULL":        13,
 	}
 )
 
@@ -2983,12 +2978,12 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x0fPublishResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12/\n" +
 	"\boutcomes\x18\x02 \x03(\v2\x13.chorale.v1.OutcomeR\boutcomes\x12.\n" +
-	"\x05error\x18\x03 \x01(\v2\x18.chorale.v1.PublishErrorR\x05error\"\xed\x02\n" +
+	"\x05error\x18\x03 \x01(\v2\x18.chorale.v1.PublishErrorR\x05error\"\xdd\x02\n" +
 	"\aOutcome\x12,\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x18.chorale.v1.Outcome.KindR\x04kind\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x14\n" +
 	"\x05units\x18\x03 \x01(\rR\x05units\x12\x14\n" +
-	"\x05index\x18\x04 \x01(\rR\x05index\"\xf5\x01\n" +
+	"\x05index\x18\x04 \x01(\rR\x05index\"\xe5\x01\n" +
 	"\x04Kind\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\n" +
 	"\n" +
@@ -3006,9 +3001,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\fSTORAGE_FULL\x10\n" +
 	"\x12\v\n" +
 	"\aCHANGED\x10\v\x12\v\n" +
-	"\aTOO_OLD\x10\f\x12\x0e\n" +
-	"\n" +
-	"STATE_FULL\x10\r\"\xa3\x02\n" +
+	"\aTOO_OLD\x10\f\"\xa3\x02\n" +
 	"\fPublishError\x121\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x1d.chorale.v1.PublishError.KindR\x04kind\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12#\n" +

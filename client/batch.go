@@ -163,7 +163,7 @@ func (b *batch) decided(r *api.PublishResponse) *undecided {
 		switch o.Kind {
 		case api.Outcome_STORED, api.Outcome_DUPLICATE, api.Outcome_OUTCOME_FORGOTTEN,
 			api.Outcome_CONDITION_FAILED, api.Outcome_TOO_MANY_TOPICS, api.Outcome_STORAGE_FULL,
-			api.Outcome_STATE_FULL, api.Outcome_CHANGED, api.Outcome_TOO_OLD:
+			api.Outcome_CHANGED, api.Outcome_TOO_OLD:
 			units += uint64(o.Units)
 		case api.Outcome_NUMBER_GAP:
 			return &undecided{text: fmt.Sprintf("the producer's next number is %d", o.Seq), nothing: true, next: o.Seq}
@@ -207,8 +207,6 @@ func (b *batch) resolve(r *api.PublishResponse) {
 			u.resolve(Ack{}, ErrTooManyTopics)
 		case api.Outcome_STORAGE_FULL:
 			u.resolve(Ack{}, ErrStorageFull)
-		case api.Outcome_STATE_FULL:
-			u.resolve(Ack{}, ErrStateFull)
 		case api.Outcome_OUTCOME_FORGOTTEN:
 			u.resolve(Ack{}, ErrForgotten)
 		default:

@@ -74,9 +74,6 @@ var (
 	// Later messages are stored again when retention has made room.
 	ErrStorageFull = fmt.Errorf("%w: the quota for stored bytes is used up (see chorale quotas list): "+
 		"delete messages with a retention policy, or ask for a higher quota", ErrRefused)
-	// ErrStateFull is an ErrRefused: the topic of a message is new, or its retained message grows, and its team has used
-	// up its room; see admin.Quota. Messages to existing topics are still stored.
-	ErrStateFull = fmt.Errorf("%w: %s", ErrRefused, api.StateFullText)
 	// ErrNoGroup: the consumer group doesn't exist, or was deleted.
 	ErrNoGroup = errors.New("no such group")
 	// ErrLastCopy is an ErrRefused: a stopped node may have the last copy of a file. See admin.ForceRemoveMember.
@@ -275,8 +272,6 @@ func (n *node) failure(err error) *nodeError {
 			e.kind = ErrTooManyTopics
 		case api.Outcome_STORAGE_FULL.String():
 			e.kind = ErrStorageFull
-		case api.Outcome_STATE_FULL.String():
-			e.kind = ErrStateFull
 		case api.Outcome_CONDITION_FAILED.String():
 			e.condition = &ConditionError{Index: index, LastSeq: seq}
 		case api.Outcome_CHANGED.String(), api.Outcome_TOO_OLD.String():

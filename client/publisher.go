@@ -309,7 +309,7 @@ func (r *Result) Done() <-chan struct{} { return r.done }
 
 // Wait returns the outcome, or the context's error if ctx ends first. In that case the publish continues, and you may
 // call Wait again. A failed publish returns *ConditionError, *ChangedError, ErrInvalid, ErrDenied, ErrTooManyTopics,
-// ErrStorageFull, ErrStateFull, ErrUncertain or ErrUnpublished. The last two also wrap the error that ended the
+// ErrStorageFull, ErrUncertain or ErrUnpublished. The last two also wrap the error that ended the
 // publisher, such as ErrFenced. If the publisher didn't accept the message, the error can also be ErrClosed or the
 // error of Publish's context.
 func (r *Result) Wait(ctx context.Context) (Ack, error) {

@@ -70,7 +70,6 @@ var httpRights = map[string]string{
 	"POST /v1/deletions?filter=a/none":            "noa",
 	"GET /v1/erasures":                            "noabr",
 	"POST /v1/erasures/begin":                     "nor",
-	"GET /v1/quotas/usage":                        anyToken,
 	"GET /v1/quotas":                              anyToken,
 	"POST /v1/quotas?subtree=a/z/**&topics=9":     "noa",
 	"DELETE /v1/quotas?default=true":              "no",

@@ -15,11 +15,6 @@ func (f *FSM) changeAccess(index uint64, c access.Change) error {
 	if err != nil {
 		return err
 	}
-	if c.Create != nil {
-		if err := f.checkToken(next, next.ByID(access.ID(index))); err != nil {
-			return err
-		}
-	}
 	if c.Limit != nil && c.Limit.Topics > 0 {
 		f.mu.Lock()
 		f.counted = nil

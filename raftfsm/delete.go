@@ -215,7 +215,7 @@ func (f *FSM) storeDeletion(now Clock, notice retention.Notice, parts []doomed) 
 		deletions = deletions.With(notice, part.topics)
 		for _, t := range part.topics {
 			*s.stats.Edit(t.ID) = TopicStats{LastSeq: t.Last}
-			f.chargeCopy(t.ID, Operators, 0)
+			s.reserved.set(t.ID, 0)
 		}
 		f.tip.Alert(topic.WithRetained([]string{part.filter}))
 	}
@@ -224,7 +224,7 @@ func (f *FSM) storeDeletion(now Clock, notice retention.Notice, parts []doomed) 
 	f.noteTerm(f.scratch.term, now)
 	name := []byte(topic.Deletions)
 	record := message.AppendPadded(nil, message.NewRecord(message.Draft{}, 0, 0, 0, 0))
-	f.store(record, 1, [][]byte{name}, []topicRef{f.find(name)}, Operators)
+	f.store(record, 1, [][]byte{name}, []topicRef{f.find(name)})
 	s.ages.Add(s.seq, s.clock.uptime)
 	f.end.Store(s.seq)
 	close(f.nextDeletion)

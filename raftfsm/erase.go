@@ -21,11 +21,8 @@ var (
 
 const (
 	maxBatches, maxBackups = 100, 100
-	// maxQueueBytes limits the queue; see Erasure.bytes. A team can use a tenth of it. When half of it is used, the next
-	// batch is urgent. A team can't cause that alone.
+	// maxQueueBytes limits the queue; see Erasure.bytes. When half of it is used, the next batch is urgent.
 	maxQueueBytes = 32 << 20
-	// maxTeamsQueueBytes leaves the rest of the queue to operators.
-	maxTeamsQueueBytes = maxQueueBytes / 4 * 3
 	// A filter takes filterBytes besides its text. A pattern counts as patternBytes, because each is checked separately.
 	filterBytes, patternBytes = 64, 16 << 10
 )
@@ -39,23 +36,11 @@ func (e Erasure) bytes() (n int) {
 	return n
 }
 
-// queueSize has the bytes of the queue. It is derived from the state.
-type queueSize struct {
-	all    int
-	byTeam map[access.ID]int
-}
-
-func sizeOfQueue(queue []Erasure) queueSize {
-	s := queueSize{byTeam: map[access.ID]int{}}
+func sizeOfQueue(queue []Erasure) (bytes int) {
 	for _, e := range queue {
-		s.add(e)
+		bytes += e.bytes()
 	}
-	return s
-}
-
-func (s *queueSize) add(e Erasure) {
-	s.all += e.bytes()
-	s.byTeam[e.Team] += e.bytes()
+	return bytes
 }
 
 // queueErasure adds the erasure of a Delete to the queue, and returns its number. Its error wraps ErrErasuresFull.
@@ -65,15 +50,14 @@ func (f *FSM) queueErasure(targets []*topic.Filters, n retention.Notice) (uint64
 	for _, target := range targets {
 		e.Filters = append(e.Filters, target.Canonical()[0])
 	}
-	if total := f.queued.all + e.bytes(); total > maxQueueBytes ||
-		e.Team != 0 && (f.queued.byTeam[e.Team]+e.bytes() > maxQueueBytes/teamShare || total > maxTeamsQueueBytes) {
+	if f.queued+e.bytes() > maxQueueBytes {
 		return 0, fmt.Errorf("%w: try again after the next batch, which an operator can begin with "+
 			"chorale erasures begin", ErrErasuresFull)
 	}
-	f.queued.add(e)
+	f.queued += e.bytes()
 	all.Count++
 	all.Queue = append(all.Queue, e) // older versions of the queue don't see the new element
-	if f.queued.all > maxQueueBytes/2 {
+	if f.queued > maxQueueBytes/2 {
 		all.Turn, all.TurnTime = all.Count, n.Time
 	}
 	f.setErasures(all)

@@ -184,32 +184,23 @@ func TestBatchesOfErasures(t *testing.T) {
 	}
 }
 
-// TestQueueOfErasuresIsShared checks that a team can't make a batch urgent, and that all can't fill the queue.
-func TestQueueOfErasuresIsShared(t *testing.T) {
+func TestQueueOfErasuresIsLimited(t *testing.T) {
 	f := newFixture(t, 1<<20)
-	f.must(Encode(access.Change{Create: &access.Token{
-		Name: "team", Hash: access.HashSecret("secret"), Rights: access.Rights{Admin: []string{"a/**"}},
-	}}))
-	policy, _ := f.fsm.Policy()
-	fill := func(by access.Credential) (n int) {
-		for ; f.apply(Encode(Delete{By: by, Filter: fmt.Sprint("a/*/", n), Erase: true})).Err == nil; n++ {
-		}
-		return n
+	team := f.token(access.Credential{}, "team", "a/**")
+
+	for n := 0; f.apply(Encode(Delete{By: team, Filter: fmt.Sprint("a/*/", n), Erase: true})).Err == nil; n++ {
 	}
-	team := policy.BySecret("secret").Credential()
-	if n := fill(team); n < 100 || n > maxQueueBytes/patternBytes/teamShare || f.erasures().Turn > 0 {
-		t.Errorf("the team has queued %d erasures, and number %d is urgent", n, f.erasures().Turn)
+	if bytes := sizeOfQueue(f.erasures().Queue); bytes < maxQueueBytes*9/10 || bytes > maxQueueBytes {
+		t.Errorf("the team has queued %d bytes, want almost %d", bytes, maxQueueBytes)
 	}
+	if f.erasures().Turn == 0 {
+		t.Error("the next batch isn't urgent")
+	}
+
 	const name = "a/x/y"
 	f.publishNames(0, name)
 	r := f.apply(Encode(Delete{By: team, Filter: "a/*/y", AsOf: 1, Erase: true}))
 	if !errors.Is(r.Err, ErrErasuresFull) || f.fsm.LastSeqOf(name) == 0 {
 		t.Errorf("a refused erasure: got %v, and the last seq %d", r.Err, f.fsm.LastSeqOf(name))
-	}
-	for i := range teamShare {
-		fill(f.token(access.Credential{}, fmt.Sprint("team", i), "a/**"))
-	}
-	if n := fill(access.Root.Credential()); n < 200 || f.erasures().Turn == 0 {
-		t.Errorf("an operator has queued %d erasures, and number %d is urgent", n, f.erasures().Turn)
 	}
 }

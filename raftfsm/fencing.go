@@ -41,6 +41,11 @@ func (f *FSM) openProducer(_ uint64, c OpenProducer) error {
 	return nil
 }
 
+// addProducer adds a producer that is active now. The caller must hold f.mu.
+func (f *FSM) addProducer(id message.ProducerID, team access.ID) (slot uint32) {
+	return f.state.producers.add(producer{id: id, team: team, seen: f.state.clock.uptime})
+}
+
 // Producer describes a producer.
 type Producer struct {
 	Last     uint64 // number of the last unit that was applied

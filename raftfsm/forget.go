@@ -50,8 +50,9 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 	f.mu.Lock()
 	for _, id := range ids {
 		f.countTopic(f.topics.Name(id), -1)
+		s.reserved.set(id, 0)
 	}
-	f.refundTopics(ids)
+	clearItems(&s.reserved.byTopic, ids)
 	clearItems(&s.stats, ids)
 	s.topics -= uint32(len(ids))
 	f.spare(ids)

@@ -44,7 +44,8 @@ type Options struct {
 	Mismatch func(error)
 	// Forgot, if not nil, is called when topics may have been forgotten.
 	Forgot func()
-	// Published, if not nil, is called with the team of each batch, except for the audit log. It must not block.
+	// Published, if not nil, is called with the team of each batch, except for the audit log and for ExemptTeam. It
+	// must not block.
 	Published func(access.ID)
 	// Checked, if not nil, is called with an estimate of the time that a batch's conditions on filters have taken. It must
 	// not block.
@@ -53,6 +54,8 @@ type Options struct {
 	Features FeatureLevel
 	// OutcomeWindow, if not 0, replaces the constant with a lower value, for tests. It must be the same on all nodes.
 	OutcomeWindow uint64
+	// RegistersLimit does the same for the constant of that name.
+	RegistersLimit int64
 }
 
 // FSM implements raft.FSM. Any goroutine may call the methods that aren't part of that interface.
@@ -92,7 +95,7 @@ type FSM struct {
 
 	erasuresChanged chan struct{} // closed and replaced when state.erasures changes; guarded by mu
 	nextDeletion    chan struct{} // see NextDeletion; guarded by mu
-	queued          queueSize
+	queued          int           // the bytes of state.erasures.Queue
 
 	counted topicCounts
 	scratch scratch
@@ -119,9 +122,7 @@ type state struct {
 	usages    usages
 	topics    uint32            // how many exist
 	stats     Pages[TopicStats] // by topic ID; zero for a free ID
-	owners    Pages[access.ID]  // by topic ID: the team that has created it
-	copies    Pages[charge]     // by topic ID: for its retained message
-	accounts  *accounts
+	reserved  lastSizes
 	producers *producers
 	registers registers
 	erasures  Erasures
@@ -130,15 +131,13 @@ type state struct {
 func newState() state {
 	return state{
 		features: 1, policy: new(access.Policy), producers: newProducers(), registers: newRegisters(),
-		accounts: newAccounts(nil),
 	}
 }
 
 // growTopics makes room for n more topic IDs.
 func (s *state) growTopics(n uint32) {
 	s.stats.Grow(n)
-	s.owners.Grow(n)
-	s.copies.Grow(n)
+	s.reserved.byTopic.Grow(n)
 }
 
 // TopicStats holds the message count, total size and last seq of a topic.
@@ -174,8 +173,8 @@ func New(o Options) *FSM {
 		window:     cmp.Or(o.OutcomeWindow, OutcomeWindow),
 	}
 	f.published = o.Published
-	f.state.producers.counted = f.state.accounts.countProducers
-	f.erasuresChanged, f.queued = make(chan struct{}), sizeOfQueue(nil)
+	f.state.registers.limit = cmp.Or(o.RegistersLimit, RegistersLimit)
+	f.erasuresChanged = make(chan struct{})
 	f.nextDeletion = make(chan struct{})
 	f.changes, f.checked = newChanges(), o.Checked
 	if f.forgot == nil {

@@ -65,8 +65,7 @@ func (f *FSM) trimTopic(_ uint64, c TrimTopic) error {
 	}
 	next, point := old, []retention.TopicPoint{{ID: id, Seq: c.Seq}}
 	next.TrimPoints = old.TrimPoints.WithPerTopic(old.TrimPoints.PerTopic().With(c.Topic, point))
-	team := f.state.policy.Team(by.PartToPublish(c.Topic))
-	if err := checkUsedFilters(team, team.Owns, old, next); err != nil {
+	if err := next.checkLimits(old); err != nil {
 		return err
 	}
 	f.setSubtrees(next)

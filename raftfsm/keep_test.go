@@ -2,7 +2,6 @@ package raftfsm
 
 import (
 	"errors"
-	"fmt"
 	"testing"
 
 	"chorale/internal/access"
@@ -86,42 +85,4 @@ func TestTrimTopic(t *testing.T) {
 			t.Errorf("%s: got %v and trim point %d, want %v and %d", c.what, err, got, c.err, c.point)
 		}
 	}
-}
-
-// TestTrimTopicLeavesRoom checks that a team which may only publish can't use up the cluster's trim points.
-func TestTrimTopicLeavesRoom(t *testing.T) {
-	writes, reads := access.Rights{Publish: []string{"a/**"}}, access.Rights{Subscribe: []string{"news"}}
-	t.Run("token", func(t *testing.T) {
-		f := newFixture(t, 1<<20)
-		f.must(Encode(access.Change{Create: &access.Token{Name: "team", Hash: access.HashSecret("team"), Rights: writes}}))
-		policy, _ := f.fsm.Policy()
-		trimUntilRefused(t, f, policy.BySecret("team").Credential())
-	})
-	t.Run("person whose oldest token has other topics", func(t *testing.T) {
-		f := newFixture(t, 1<<20)
-		f.must(Encode(access.Change{Create: &access.Token{Name: "staff", Group: "staff", Rights: reads}}))
-		f.must(Encode(access.Change{Create: &access.Token{Name: "team", Group: "team", Rights: writes}}))
-		policy, _ := f.fsm.Policy()
-		person, err := policy.ByGroups("alice", []string{"staff", "team"}, 0)
-		if err != nil {
-			t.Fatal(err)
-		}
-		trimUntilRefused(t, f, person.Credential())
-	})
-}
-
-func trimUntilRefused(t *testing.T, f *fixture, team access.Credential) {
-	const share = retention.MaxTrimPoints / teamShare
-	var b message.Builder
-	for i := range 3 * (share + 1) {
-		b.Add(0, message.Entry{Topic: fmt.Sprint("a/", i/3)})
-	}
-	f.must(EncodePublish(at(1), [][]byte{b.Encode(nil, message.ProducerID{})}))
-	for i := range share + 1 {
-		err := f.apply(Encode(TrimTopic{team, fmt.Sprint("a/", i), uint64(3*i + 2)})).Err
-		if i < share && err != nil || i == share && !errors.Is(err, access.ErrDenied) {
-			t.Fatalf("topic %d with a share of %d: %v", i, share, err)
-		}
-	}
-	f.must(Encode(TrimTopic{team, "a/0", 3})) // needs no more room
 }

@@ -20,7 +20,8 @@ const (
 	StorageFull
 	Changed
 	TooOld
-	StateFull
+	// RegistersFull refuses only units that write registers. Clients can't send those, so api.Outcome lacks it.
+	RegistersFull
 )
 
 // String returns the name used in error messages.
@@ -28,7 +29,7 @@ func (k OutcomeKind) String() string {
 	names := [...]string{
 		"", "stored", "duplicate", "outcome-forgotten", "condition-failed", "number-gap", "producer-unknown",
 		"too-many-topics",
-		"fenced", "number-reused", "storage-full", "changed", "too-old", "state-full",
+		"fenced", "number-reused", "storage-full", "changed", "too-old", "registers-full",
 	}
 	if k == 0 || int(k) >= len(names) {
 		return fmt.Sprintf("outcome %d", uint8(k))

@@ -50,9 +50,6 @@ type producers struct {
 	teams                map[access.ID]*team
 	byProducers, byBytes ranking[*team] // the team that holds the most comes first
 
-	// counted is called when the number of a team's producers has changed.
-	counted func(team access.ID, producers int)
-
 	maxProducers, maxBytes int // limits are fields so that tests can make them small
 }
 
@@ -69,7 +66,6 @@ func newProducers() *producers {
 			before: func(a, b *team) bool { return cmp.Or(b.bytes-a.bytes, cmp.Compare(a.id, b.id)) < 0 },
 			place:  func(m *team) *int32 { return &m.placeByBytes },
 		},
-		counted:      func(access.ID, int) {},
 		maxProducers: MaxProducers, maxBytes: MaxOutcomeBytes,
 	}
 }
@@ -114,7 +110,6 @@ func (t *producers) add(p producer) (slot uint32) {
 	t.index[p.id] = slot
 	m := t.team(p.team)
 	m.producers++
-	t.counted(m.id, m.producers)
 	t.byProducers.set(m)
 	t.link(&t.active, slot)
 	t.link(&m.active, slot)
@@ -159,7 +154,6 @@ func (t *producers) remove(slot uint32) {
 	*p = producer{}
 	t.free = append(t.free, slot)
 	m.producers--
-	t.counted(m.id, m.producers)
 	if m.producers > 0 {
 		t.byProducers.set(m)
 		return

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"unsafe"
 
 	"chorale/internal/access"
 	"chorale/internal/message"
@@ -53,7 +54,7 @@ func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
 		r.Outcomes = append(r.Outcomes, out.batch())
 		topics = topics[len(b.Topics):]
 		f.reportChecks(b.Team)
-		if f.published != nil && string(b.Topics[0]) != access.AuditTopic {
+		if f.published != nil && access.ID(b.Team) != ExemptTeam && string(b.Topics[0]) != access.AuditTopic {
 			f.published(access.ID(b.Team))
 		}
 	}
@@ -132,7 +133,6 @@ func (f *FSM) applyBatch(b *message.Batch, topics []topicRef, out *outcomeList) 
 		p = f.state.producers.slots.Edit(slot)
 		defer f.state.producers.enforceLimits(slot, p.bytes(), f.window)
 	}
-	team, mayGrow := access.ID(b.Team), f.mayGrow(b, topics)
 	for rest := b.Records; len(rest) > 0; {
 		unit, r := rest, first(rest)
 		n := r.UnitLeft()
@@ -142,15 +142,11 @@ func (f *FSM) applyBatch(b *message.Batch, topics []topicRef, out *outcomeList) 
 			continue
 		}
 		v := f.check(rest, n, b, topics)
-		if v.Kind == Stored && mayGrow && !f.state.accounts.affords(team, growth{messages: f.growthOf(rest, n, b, topics)}) &&
-			!f.clears(rest, n, b) {
-			v = Outcome{Kind: StateFull}
-		}
-		if v.Kind == Stored && !f.reserve(rest, n, b, false) {
+		if v.Kind == Stored && !f.reserve(rest, n, b) {
 			v = Outcome{Kind: StorageFull}
 		}
 		if v.Kind == Stored {
-			rest = f.store(rest, n, b.Topics, topics, team)
+			rest = f.store(rest, n, b.Topics, topics)
 		} else {
 			rest = skip(rest, n)
 		}
@@ -208,7 +204,7 @@ func (f *FSM) check(unit []byte, n int, b *message.Batch, topics []topicRef) Out
 		}
 		rest = skip(rest, 1)
 	}
-	if f.tooManyTopics(unit, n, names, topics) && !f.clears(unit, n, b) {
+	if f.tooManyTopics(unit, n, names, topics) && access.ID(b.Team) != ExemptTeam {
 		return Outcome{Kind: TooManyTopics}
 	}
 	return Outcome{Kind: Stored, Seq: f.state.seq + 1}
@@ -247,13 +243,13 @@ func (f *FSM) topicOf(i uint32, names [][]byte, topics []topicRef) topicRef {
 
 // store appends the first n records to the stream and returns the rest. It copies each record before stamping
 // it, because Raft may still be sending the original bytes to followers.
-func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef, team access.ID) []byte {
+func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef) []byte {
 	s := &f.state
 	for range n {
 		r := first(records)
 		p := &topics[r.Topic()]
 		if p.id == topic.Unknown {
-			*p = f.intern(names[r.Topic()], team)
+			*p = f.intern(names[r.Topic()])
 		}
 		s.seq++
 		stats := s.stats.Edit(p.id)
@@ -264,7 +260,7 @@ func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef, te
 		reserved := f.topics.View().Reserved(p.id)
 		f.tip.Append(p.partition, stamped, reserved)
 		if reserved {
-			f.chargeReserved(stamped, team)
+			s.reserved.note(f.topics.Name(p.id), stamped)
 		}
 		f.changes.note(s.seq, p.id)
 		stats.LastSeq = s.seq
@@ -276,7 +272,7 @@ func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef, te
 }
 
 // intern creates a topic when its first message is stored. A refused message never creates a topic.
-func (f *FSM) intern(name []byte, team access.ID) topicRef {
+func (f *FSM) intern(name []byte) topicRef {
 	id, fresh := f.topics.InternAt(name, f.state.seq+1)
 	if id == f.state.stats.Len() {
 		f.state.growTopics(1)
@@ -284,7 +280,6 @@ func (f *FSM) intern(name []byte, team access.ID) topicRef {
 	if fresh {
 		f.state.topics++
 		f.countTopic(f.topics.Name(id), 1)
-		f.chargeTopic(id, team)
 	}
 	return topicRef{id: id, partition: f.topics.Partition(id)}
 }
@@ -301,3 +296,6 @@ func skip(records []byte, n int) []byte {
 	}
 	return records
 }
+
+// borrow returns a string that shares its memory with b. The caller must not keep it.
+func borrow(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }

@@ -15,19 +15,24 @@ import (
 	iradix "github.com/hashicorp/go-immutable-radix/v2"
 )
 
+const (
+	// RegistersLimit is how many bytes all registers of a cluster may take together. Every node keeps them in memory.
+	RegistersLimit = 256 << 20
+	// registerOverhead is about what a register takes in memory besides its key and its value, in bytes.
+	registerOverhead = 400
+)
+
 // Register is a small value in the replicated state; see message.Write. Unlike a message, it has no history, and
 // retention never deletes it.
 type Register struct {
 	Value []byte // must not be changed
 	// Version is what Registers.Version was after the last write. It is 0 if the register doesn't exist.
 	Version uint64
-	team    access.ID // that pays for it; see charge.replaced
+	team    access.ID
 }
 
-// Team returns the team that pays for the register: the last one that has enlarged it, or Operators.
+// Team returns the team that has created the register.
 func (r Register) Team() access.ID { return r.team }
-
-func (r Register) charge(key string) charge { return charge{r.team, registerBytes(key, r.Value)} }
 
 func registerBytes(key string, value []byte) int64 {
 	if len(value) == 0 {
@@ -41,7 +46,12 @@ type Registers struct {
 	tree    *iradix.Tree[Register]
 	version uint64
 	floor   uint64
+	bytes   int64 // the sum of registerBytes
+	limit   int64
 }
+
+// Used returns how much of RegistersLimit the registers take. 1 means all of it.
+func (r Registers) Used() float64 { return float64(r.bytes) / float64(r.limit) }
 
 // Version grows by one with each unit that writes registers.
 func (r Registers) Version() uint64 { return r.version }
@@ -115,6 +125,7 @@ func (r *registers) get(key string) Register {
 
 // set replaces a register, or deletes it if the value is empty.
 func (r *registers) set(key string, next Register) {
+	r.bytes += r.growth(key, next.Value)
 	if len(next.Value) == 0 {
 		r.edit.Delete([]byte(key))
 	} else {
@@ -122,30 +133,26 @@ func (r *registers) set(key string, next Register) {
 	}
 }
 
-// affordsWrites returns Stored if a team has room for a batch that ends with writes, and otherwise StateFull. Its Index
-// is that of the first write, unless the messages need room.
-func (f *FSM) affordsWrites(b *message.Batch, topics []topicRef, writes []message.Write) Outcome {
-	r, team, messages := &f.state.registers, f.payer(access.ID(b.Team)), b.Count-len(writes)
-	head := r.get(writes[0].Key)
-	g := growth{continues: head.Version != 0}
-	if team == Operators && head.team != Operators { // nodes and operators must be able to repair what a team has
-		return Outcome{Kind: Stored}
-	}
+// growth returns how many more bytes the registers take after a write. It is negative if the write frees some.
+func (r *registers) growth(key string, value []byte) int64 {
+	return registerBytes(key, value) - registerBytes(key, r.get(key).Value)
+}
+
+// fits reports whether the writes of a unit stay within RegistersLimit. A unit whose first register exists may exceed
+// the limit by an eighth, so that existing groups and sessions keep working while new ones are refused.
+func (r *registers) fits(writes []message.Write) bool {
+	var growth int64
 	for _, w := range writes {
 		if !w.CheckOnly {
-			g.registers += r.get(w.Key).charge(w.Key).growth(team, registerBytes(w.Key, w.Value))
+			growth += r.growth(w.Key, w.Value)
 		}
 	}
-	if f.mayGrow(b, topics) && !message.Prepaid(writes) {
-		g.messages = f.growthOf(b.Records, messages, b, topics)
+
+	limit := r.limit
+	if exists := r.get(writes[0].Key).Version != 0; exists {
+		limit += limit / 8
 	}
-	switch {
-	case f.state.accounts.affords(team, g), g.registers <= maxClearGrowth && f.clears(b.Records, messages, b):
-		return Outcome{Kind: Stored}
-	case g.messages > 0:
-		return Outcome{Kind: StateFull}
-	}
-	return Outcome{Kind: StateFull, Index: uint32(messages)}
+	return growth <= 0 || r.bytes+growth <= limit
 }
 
 // applyWrites applies a batch that ends with writes to registers. For a write whose condition fails, Outcome.Seq is the
@@ -159,40 +166,36 @@ func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.
 			return Outcome{Kind: ConditionFailed, Seq: r.version, Index: uint32(messages + i)}
 		}
 	}
-	if v := f.affordsWrites(b, topics, writes); v.Kind != Stored {
-		return v
+	if !r.fits(writes) {
+		return Outcome{Kind: RegistersFull}
 	}
 	v := f.check(b.Records, messages, b, topics)
-	prepaid := message.Prepaid(writes)
-	if v.Kind == TooManyTopics && prepaid && int64(f.state.topics)+int64(messages) <= MaxTopicLimit {
-		v = Outcome{Kind: Stored, Seq: f.state.seq + 1}
-	}
 	if v.Kind != Stored {
 		return v
 	}
-	if !f.reserve(b.Records, messages, b, prepaid) {
+	if !f.reserve(b.Records, messages, b) {
 		return Outcome{Kind: StorageFull}
 	}
-	f.store(b.Records, messages, b.Topics, topics, access.ID(b.Team))
+	f.store(b.Records, messages, b.Topics, topics)
 	f.write(writes, access.ID(b.Team))
 	return v
 }
 
-// write stores the writes of a unit whose conditions hold. If an operator or a node changes a team's register, the team
-// pays for the whole unit.
+// write stores the writes of a unit whose conditions hold.
 func (f *FSM) write(writes []message.Write, by access.ID) {
 	r := &f.state.registers
 	r.version++
-	if by = f.payer(by); by == Operators {
-		by = r.get(writes[0].Key).team
-	}
+
 	for _, w := range writes {
-		if !w.CheckOnly {
-			old := r.get(w.Key).charge(w.Key)
-			next := old.replaced(by, registerBytes(w.Key, w.Value))
-			f.state.accounts.move(old, next, (*account).addRegister)
-			r.set(w.Key, Register{Value: bytes.Clone(w.Value), Version: r.version, team: next.team})
+		if w.CheckOnly {
+			continue
 		}
+
+		creator := by
+		if old := r.get(w.Key); old.Version != 0 {
+			creator = old.team
+		}
+		r.set(w.Key, Register{Value: bytes.Clone(w.Value), Version: r.version, team: creator})
 	}
 }
 
@@ -212,7 +215,7 @@ func (f *FSM) withWrites(writes []message.Write, apply func() error) error {
 	}
 	f.mu.Lock()
 	r.begin()
-	f.write(writes, Operators)
+	f.write(writes, access.Root.ID)
 	f.mu.Unlock()
 	f.publishRegisters()
 	return nil

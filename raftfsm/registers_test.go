@@ -129,10 +129,38 @@ func TestRegistersAgainstModel(t *testing.T) {
 						rt.Fatal(err)
 					}
 				})
-				if got, want := behind.fsm.Account(Operators).Registers, f.fsm.Account(Operators).Registers; got != want {
+				if got, want := behind.fsm.Registers().bytes, f.fsm.Registers().bytes; got != want {
 					rt.Fatalf("the restored registers count %d bytes, want %d", got, want)
 				}
 			},
 		})
 	})
+}
+
+func TestRegistersAreLimited(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	f.fsm.state.registers.limit = 80_000
+
+	for _, step := range []struct {
+		what, key string
+		bytes     int
+		want      OutcomeKind
+	}{
+		{"one team takes almost all", "a", 79_000, Stored},
+		{"a new register", "b", 1000, RegistersFull},
+		{"an existing one grows beyond the limit", "a", 89_000, Stored},
+		{"but not by more than an eighth", "a", 90_000, RegistersFull},
+		{"deleting what doesn't exist", "b", 0, Stored},
+		{"a deletion", "a", 0, Stored},
+		{"it has freed the space", "b", 79_000, Stored},
+	} {
+		write := message.Write{Key: step.key, Value: make([]byte, step.bytes)}
+		if got := f.outcomes(1, batchWithWrites(7, nil, write))[0].Kind; got != step.want {
+			t.Errorf("%s: got %v, want %v", step.what, got, step.want)
+		}
+
+		if err := f.restore(f.snapshot()); err != nil {
+			t.Fatal(err)
+		}
+	}
 }

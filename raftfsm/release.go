@@ -90,7 +90,7 @@ func (f *FSM) readyErasures(list []Erasure) {
 			e.Queue[i].Held = false
 		} else {
 			e.Queue = append(e.Queue, x)
-			f.queued.add(x)
+			f.queued += x.bytes()
 		}
 	}
 	f.setErasures(e)

@@ -103,7 +103,6 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	t.members = v.Members
 	t.job = v.Job
 	t.epochs = v.Epochs
-	t.accounts = newAccounts(v.Accounts)
 	t.policy, t.usages = cmp.Or(v.Policy, t.policy), newUsages(v.Usages)
 	t.erasures = v.Erasures
 	if !t.erasures.valid() {
@@ -177,14 +176,14 @@ func (s *restored) readOutcomes(r *frames.Reader, p *producer) {
 
 func (s *restored) readRun(r *frames.Reader, seen int64) run {
 	v := run{
-		kind:   OutcomeKind(r.UpTo(uint64(StateFull))),
+		kind:   OutcomeKind(r.UpTo(uint64(TooOld))),
 		units:  uint32(r.UpTo(maxRunUnits)),
 		seq:    r.UpTo(s.state.seq),
 		detail: uint32(r.UpTo(message.MaxBatchMessages)),
 		at:     seen - int64(r.UpTo(uint64(seen))),
 	}
 	stored := v.kind == Stored && v.detail > 0 && v.seq > 0
-	refusals := []OutcomeKind{ConditionFailed, TooManyTopics, StorageFull, Changed, TooOld, StateFull}
+	refusals := []OutcomeKind{ConditionFailed, TooManyTopics, StorageFull, Changed, TooOld}
 	refused := slices.Contains(refusals, v.kind)
 	if r.Err == nil && (v.units == 0 || !stored && !refused) {
 		r.Fail("run of %d units of outcome %v", v.units, v.kind)
@@ -319,9 +318,6 @@ func (f *FSM) install(s *restored) error {
 	f.trimPoints.Store(points.WithDeletions(points.Deletions().WithPointsOf(f.TrimPoints().Deletions())))
 	f.restoredOldest.Store(s.manifest.Oldest())
 	err := s.topics.apply(f.topics, before)
-	if err == nil {
-		f.restoreAccounts(s.state.registers.Registers)
-	}
 	f.trimPoints.Store(points)
 	f.end.Store(s.state.seq)
 	f.mu.Unlock()

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"unsafe"
 
-	"chorale/internal/access"
 	"chorale/internal/topic"
 	"chorale/raftfsm/frames"
 	"chorale/segments"
@@ -74,10 +73,7 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 		id, name := readTopic(r, next, &buf)
 		t := TopicStats{Messages: r.Uvarint(), Bytes: r.Uvarint(), LastSeq: r.UpTo(s.state.seq)}
 		first := t.LastSeq - r.UpTo(t.LastSeq)
-		owner, retained := access.ID(r.Uvarint()), charge{bytes: int64(r.UpTo(math.MaxInt32))}
-		if retained.bytes > 0 {
-			retained.team = access.ID(r.Uvarint())
-		}
+		lastSize := uint32(r.UpTo(math.MaxInt32))
 		if r.Err != nil {
 			return
 		}
@@ -97,12 +93,7 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 		}
 		s.state.growTopics(id + 1 - next)
 		*stats.Edit(id) = t
-		if owner != Operators { // pages of zeros take no memory
-			*s.state.owners.Edit(id) = owner
-		}
-		if retained.bytes > 0 {
-			*s.state.copies.Edit(id) = retained
-		}
+		s.state.reserved.set(id, lastSize)
 	}
 	s.forgetKnown(r, known, stats.Len(), known.Len())
 }

@@ -9,9 +9,6 @@ import (
 	"chorale/internal/retention"
 )
 
-// teamShare says how much of a limit on rules a team may use: a tenth of what all others leave free.
-const teamShare = 10
-
 // OwnedRule is a retention rule that is in force.
 type OwnedRule struct {
 	retention.Rule `json:"rule,omitzero"`
@@ -62,11 +59,7 @@ func (f *FSM) changeRules(index uint64, c SetRules, by, team *access.Token) erro
 		}
 		filters = append(filters, r.Filter)
 	}
-	owns := func(filter string) bool { return team.Authority(filter) != "" }
-	if err := checkRoom(team, owns, "policies", retention.MaxRules, old.ruleFilters(), next.ruleFilters()); err != nil {
-		return err
-	}
-	if err := checkUsedFilters(team, owns, old, next); err != nil {
+	if err := next.checkLimits(old); err != nil {
 		return err
 	}
 	if len(next.Rules) == 0 {
@@ -104,24 +97,16 @@ func (s *Subtrees) set(r retention.Rule, by, team *access.Token) error {
 	return nil
 }
 
-func checkUsedFilters(team *access.Token, owns func(string) bool, old, next Subtrees) error {
-	const what = "filters that have a policy or have lost messages to one"
-	return checkRoom(team, owns, what, retention.MaxTrimPoints, old.usedFilters(), next.usedFilters())
-}
+// checkLimits returns an error if there are more rules or trim points than a cluster can have.
+func (s Subtrees) checkLimits(old Subtrees) error {
+	if len(s.Rules) > retention.MaxRules {
+		return fmt.Errorf("%w: the cluster can have at most %d policies: use wider filters",
+			retention.ErrBad, retention.MaxRules)
+	}
 
-// checkRoom refuses a change that makes a list of filters longer than the cluster's limit, or than
-// the team's share of it. "owns" says which filters count as the team's.
-func checkRoom(team *access.Token, owns func(string) bool, what string, limit int, before, after []string) error {
-	if len(after) <= len(before) {
-		return nil
-	}
-	if len(after) > limit {
-		return fmt.Errorf("%w: the cluster can have at most %d %s: use wider filters", retention.ErrBad, limit, what)
-	}
-	others := len(slices.DeleteFunc(slices.Clone(after), owns))
-	if share := max((limit-others)/teamShare, 1); !team.Operator() && len(after)-others > share {
-		return fmt.Errorf("%w: your team can have at most %d %s: use wider filters, or ask an operator",
-			access.ErrDenied, share, what)
+	if used := len(s.usedFilters()); used > retention.MaxTrimPoints && used > len(old.usedFilters()) {
+		return fmt.Errorf("%w: the cluster can have at most %d filters that have a policy or have lost messages to one: "+
+			"use wider filters", retention.ErrBad, retention.MaxTrimPoints)
 	}
 	return nil
 }

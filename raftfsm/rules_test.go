@@ -60,21 +60,16 @@ func TestOnlyOwnersLoosenRules(t *testing.T) {
 	}
 }
 
-// TestTeamsLeaveRoomForRules lets more teams take all they can than a fixed share for each would allow.
-func TestTeamsLeaveRoomForRules(t *testing.T) {
+func TestTeamCanHaveAllRules(t *testing.T) {
 	f := newFixture(t, 1<<20)
-	for i := range 12 {
-		name := fmt.Sprint("t", i)
-		team := f.token(access.Credential{}, name, name+"/**")
-		c := SetRules{By: f.token(team, name+"-child", name+"/**")}
-		share := (retention.MaxRules - len(f.fsm.Subtrees().Rules)) / teamShare
-		for k := range share {
-			c.Rules = append(c.Rules, retention.Rule{Filter: fmt.Sprint(name, "/", k), Age: 1})
-		}
-		f.must(Encode(c))
-		err := f.apply(Encode(SetRules{By: team, Rules: []retention.Rule{{Filter: name + "/more", Age: 1}}})).Err
-		if share < 10 || !errors.Is(err, access.ErrDenied) {
-			t.Fatalf("team %d has %d rules, and gets %v for another", i, share, err)
-		}
+	c := SetRules{By: f.token(access.Credential{}, "team", "a/**")}
+	for i := range retention.MaxRules {
+		c.Rules = append(c.Rules, retention.Rule{Filter: fmt.Sprint("a/", i), Age: 1})
+	}
+	f.must(Encode(c))
+
+	c.Rules = []retention.Rule{{Filter: "a/more", Age: 1}}
+	if err := f.apply(Encode(c)).Err; !errors.Is(err, retention.ErrBad) {
+		t.Errorf("one rule too many: got %v", err)
 	}
 }

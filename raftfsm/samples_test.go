@@ -31,7 +31,7 @@ var (
 	sampleObject = manifest.Object{Key: "key", Footer: []byte{1, 2, 3}}
 	sampleRule   = retention.Rule{Filter: "a/**", Age: 1, Bytes: 2, KeepLast: 3}
 	sampleQuota  = access.Quota{
-		Messages: 1, Bytes: 2, ReadBytes: 3, Subscriptions: 4, Topics: 5, StoredBytes: 6, StateBytes: 7,
+		Messages: 1, Bytes: 2, ReadBytes: 3, Subscriptions: 4, Topics: 5, StoredBytes: 6,
 	}
 	sampleKey        = access.Certificate{Fingerprint: "key-" + access.HashSecret("key"), Name: "n1", Expires: 1}
 	sampleRevocation = access.Revocation{Certificate: sampleKey, Time: 2}
@@ -146,10 +146,9 @@ func sampleSections(t tester) map[string]any {
 			Job: ActiveJob{
 				Index: 1, Job: sampleJob, TrimPoints: points, Spared: []retention.TopicPoint{{ID: 1, Seq: 2}},
 			},
-			Policy:   samplePolicy(t),
-			Usages:   []Usage{sampleUsage},
-			Accounts: []savedAccount{{Team: 1, Granted: 2, Audit: []auditMark{{Seq: 3, Bytes: 4}}}},
-			Epochs:   Epochs{{ID: 1, Term: 2, First: 3}},
+			Policy: samplePolicy(t),
+			Usages: []Usage{sampleUsage},
+			Epochs: Epochs{{ID: 1, Term: 2, First: 3}},
 			Erasures: Erasures{
 				Count: 3, Active: 1, Turn: 2, TurnTime: 4,
 				Queue: []Erasure{{Number: 3, Filters: []string{"a/**"}, Seq: 1, Team: 2, Time: 4, Held: true}},

@@ -25,7 +25,6 @@ type snapshot struct {
 	names     *topic.View // may also have topics that are newer than the snapshot
 	oldest    uint32      // slot of the producer that has been idle the longest
 	producers int         // number of producers
-	accounts  []savedAccount
 	manifest  segments.Manifest
 	memtables []segments.Memtable
 }
@@ -42,7 +41,6 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 		names:     f.topics.View(),
 		oldest:    f.state.producers.active.oldest,
 		producers: len(f.state.producers.index),
-		accounts:  f.state.accounts.save(),
 		manifest:  f.history.Manifest(),
 		memtables: f.history.Pending(),
 	}
@@ -51,7 +49,7 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	s.memtables = slices.DeleteFunc(s.memtables, func(t segments.Memtable) bool { return t.First <= erased })
 	s.state.usages = newUsages(f.state.usages.list())
 	s.state.stats = f.state.stats.Capture()
-	s.state.owners, s.state.copies = f.state.owners.Capture(), f.state.copies.Capture()
+	s.state.reserved.byTopic = f.state.reserved.byTopic.Capture()
 	s.state.producers = &producers{slots: f.state.producers.slots.Capture()}
 	return s, nil
 }
@@ -101,7 +99,6 @@ type savedState struct {
 	Job       ActiveJob        `json:"job,omitzero"`
 	Policy    *access.Policy   `json:"policy,omitzero"`
 	Usages    []Usage          `json:"usages,omitempty"`
-	Accounts  []savedAccount   `json:"accounts,omitempty"`
 	Epochs    Epochs           `json:"epochs,omitempty"`
 	Erasures  Erasures         `json:"erasures,omitzero"`
 	Floor     uint64           `json:"floor,omitzero"`
@@ -113,7 +110,7 @@ func (s *snapshot) writeState(w *frames.Writer) error {
 		Features: t.features, Genesis: t.genesis, Index: t.index, Seq: t.seq, Floor: t.registers.floor,
 		Time: t.clock.time, Uptime: t.clock.uptime, SureTime: t.clock.sure, Ages: t.ages.Marks(),
 		Retention: t.retention, Subtrees: t.subtrees, Versions: t.versions, Members: t.members, Job: t.job, Policy: t.policy,
-		Epochs: t.epochs, Usages: t.usages.list(), Accounts: s.accounts, Erasures: t.erasures,
+		Epochs: t.epochs, Usages: t.usages.list(), Erasures: t.erasures,
 	})
 	w.Begin(frames.State)
 	w.Uvarint(uint64(len(b)))
@@ -135,12 +132,7 @@ func (s *snapshot) writeTopics(w *frames.Writer) {
 		w.Uvarint(t.Bytes)
 		w.Uvarint(t.LastSeq)
 		w.Uvarint(t.LastSeq - s.names.First(id))
-		w.Uvarint(uint64(*s.state.owners.At(id)))
-		c := s.state.copies.At(id)
-		w.Uvarint(uint64(c.bytes))
-		if c.bytes > 0 {
-			w.Uvarint(uint64(c.team))
-		}
+		w.Uvarint(uint64(*s.state.reserved.byTopic.At(id)))
 		next = id + 1
 	}
 }

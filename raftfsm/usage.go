@@ -1,19 +1,22 @@
 package raftfsm
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 
 	"chorale/internal/access"
 	"chorale/internal/message"
-	"chorale/internal/topic"
 )
 
 // ErrOutdatedCount is returned for a Recount whose quota was removed in the meantime.
 var ErrOutdatedCount = errors.New("the count is outdated")
+
+// ExemptTeam takes the place of the team in a batch that no limit on stored bytes or on topics may refuse. Nodes use it
+// for messages that free space, or that replace a message which a quota has admitted before.
+const ExemptTeam access.ID = math.MaxUint64
 
 // Usage says how much of a quota for stored bytes is used. The state machine adds each message that it stores. It can't
 // tell how many bytes retention has deleted, so the leader counts what is left, and proposes a Recount.
@@ -46,7 +49,7 @@ func (all usages) list() (out []Usage) {
 	return out
 }
 
-// followPolicy updates the usages and the accounts after a token has changed the policy. One change adds at most
+// followPolicy updates the usages after a token has changed the policy. One change adds at most
 // one quota.
 func (f *FSM) followPolicy(index uint64, team *access.Token) {
 	f.mu.Lock()
@@ -66,12 +69,11 @@ func (f *FSM) followPolicy(index uint64, team *access.Token) {
 		u.Limit, next[l.Scope] = l.StoredBytes, u
 	}
 	f.state.usages = next
-	f.state.accounts.followPolicy(f.state.policy)
 }
 
 // reserve adds a unit of n messages to the quotas of its team and of its subtrees. If the unit exceeds any of them,
-// and isn't prepaid, reserve changes nothing and returns false. The caller must hold f.mu.
-func (f *FSM) reserve(unit []byte, n int, b *message.Batch, prepaid bool) bool {
+// reserve changes nothing and returns false. The caller must hold f.mu.
+func (f *FSM) reserve(unit []byte, n int, b *message.Batch) bool {
 	if len(f.state.usages) == 0 {
 		return true
 	}
@@ -81,22 +83,14 @@ func (f *FSM) reserve(unit []byte, n int, b *message.Batch, prepaid bool) bool {
 		u.Added += bytes
 		fits = fits && u.Bytes <= u.Limit
 	})
-	if fits = fits || prepaid || carried(unit, n, b) || f.clears(unit, n, b); !fits {
+	fits = fits || access.ID(b.Team) == ExemptTeam
+	if !fits {
 		f.eachCharge(unit, n, b, func(u *Usage, bytes uint64) {
 			u.Bytes -= bytes
 			u.Added -= bytes
 		})
 	}
 	return fits
-}
-
-// carried reports whether a unit is a retained copy that the leader stores again, because its file is about to expire.
-// Refusing it would lose a message that the quota has admitted before.
-func carried(unit []byte, n int, b *message.Batch) bool {
-	r := first(unit)
-	_, replaces := r.Expected()
-	return n == 1 && replaces && access.ID(b.Team) == access.Root.ID &&
-		bytes.HasPrefix(b.Topics[r.Topic()], []byte(topic.RetainedPrefix))
 }
 
 // eachCharge calls charge for each message of a unit and each quota that it counts toward. The audit log is exempt.

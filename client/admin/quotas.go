@@ -10,7 +10,7 @@ import (
 // NoLimit is the value with which Admin.SetQuota removes one limit of a Quota.
 const NoLimit uint64 = math.MaxUint64
 
-// Quota limits a token with its descendants, or a subtree. Topics, StoredBytes and StateBytes apply to the cluster,
+// Quota limits a token with its descendants, or a subtree. Topics and StoredBytes apply to the cluster,
 // and the other limits to each node. A limit of 0 isn't set.
 type Quota struct {
 	// Set one of these three. Token is the name of a token, and Subtree is a filter such as a/b/**. Default is the
@@ -27,8 +27,6 @@ type Quota struct {
 	// StoredBytes limits the size of the records that retention hasn't deleted. For a token, it counts all topics that
 	// the token may publish to.
 	StoredBytes uint64
-	// StateBytes limits a team's part of the replicated state; see TeamUsage. Without it, a default applies.
-	StateBytes uint64
 }
 
 // SetQuota changes the limits that aren't 0 in q. The other limits stay. If all limits are 0, it removes the quota. The
@@ -50,7 +48,6 @@ func (a *Admin) SetQuota(ctx context.Context, q Quota) (warning string, err erro
 	change.Subscriptions = limit("subscriptions", q.Subscriptions)
 	change.Topics = limit("topics", q.Topics)
 	change.StoredBytes = limit("stored_bytes", q.StoredBytes)
-	change.StateBytes = limit("state_bytes", q.StateBytes)
 	r, err := a.stub.SetQuota(ctx, change)
 	return r.GetWarning(), err
 }
@@ -58,56 +55,4 @@ func (a *Admin) SetQuota(ctx context.Context, q Quota) (warning string, err erro
 // Quotas returns the quotas that apply to the client's token, and those that it can change.
 func (a *Admin) Quotas(ctx context.Context) (*api.ListQuotasResponse, error) {
 	return a.stub.ListQuotas(ctx, &api.ListQuotasRequest{})
-}
-
-// TeamUsage says what a team uses. Sizes are rounded up to MiB, unless the client has the team's top token or may read
-// all messages.
-type TeamUsage struct {
-	// Team is the name of the team's top token, or "(operators)", or "(revoked)" for what all revoked teams have left.
-	Team string
-
-	// StateBytes is the sum of the next four sizes. For operators, only RegisterBytes count.
-	StateBytes    uint64
-	TopicBytes    uint64 // the names of the topics that the team has created
-	RetainedBytes uint64 // retained MQTT messages
-	RegisterBytes uint64 // sessions, groups, mirrors and holds
-	TokenBytes    uint64
-
-	// StateLimitBytes is the limit for StateBytes. It also applies to the audit log, and a quarter of it to producers.
-	StateLimitBytes uint64
-	ProducerBytes   uint64 // at the limit, a new producer replaces the team's longest idle one
-	AuditBytes      uint64 // beyond the limit, the team's audited calls slow down
-
-	// Node is the ID of the node that has answered. The remaining fields describe only that node.
-	Node        string
-	MemoryBytes uint64 // the team's connections, with their calls, requests and responses
-	// ProcessorPercent is the time that its calls have worked in about the last 10 s, in percent of one processor.
-	// Publishing and the delivery of new messages don't count.
-	ProcessorPercent uint64
-	Waiting          uint64 // calls and batches that wait for their turn, or for the team's share of the node
-}
-
-// Usage returns what the client's team uses. A token that operates the cluster gets all teams, the largest first.
-func (a *Admin) Usage(ctx context.Context) ([]TeamUsage, error) {
-	r, err := a.stub.ListUsage(ctx, &api.ListUsageRequest{})
-	var out []TeamUsage
-	for _, u := range r.GetTeams() {
-		out = append(out, TeamUsage{
-			Team:            u.Team,
-			StateBytes:      u.StateBytes,
-			TopicBytes:      u.TopicBytes,
-			RetainedBytes:   u.RetainedBytes,
-			RegisterBytes:   u.RegisterBytes,
-			TokenBytes:      u.TokenBytes,
-			StateLimitBytes: u.StateLimitBytes,
-			ProducerBytes:   u.ProducerBytes,
-			AuditBytes:      u.AuditBytes,
-
-			Node:             u.NodeId,
-			MemoryBytes:      u.MemoryBytes,
-			ProcessorPercent: u.ProcessorPercent,
-			Waiting:          u.Waiting,
-		})
-	}
-	return out, err
 }

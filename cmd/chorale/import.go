@@ -332,8 +332,7 @@ func (r *importRun) send(ctx context.Context, stop context.CancelCauseFunc, pub 
 		size, name, place := uint64(len(line.Payload)), line.Topic, line.number // the callback must not keep the payload
 		err = pub.PublishFunc(ctx, line.Message, func(_ client.Ack, err error) {
 			// ErrTooManyTopics means that the topics or the limit have changed since topicBudget.
-			if errors.Is(err, client.ErrTooManyTopics) || errors.Is(err, client.ErrStorageFull) ||
-				errors.Is(err, client.ErrStateFull) {
+			if errors.Is(err, client.ErrTooManyTopics) || errors.Is(err, client.ErrStorageFull) {
 				r.refusedTopic = name
 				err = fmt.Errorf("%w\nRepeating the import skips this line and any later refused lines, "+
 					"and counts them as stored. Use chorale publish for them", err)

@@ -13,20 +13,18 @@ import (
 )
 
 const quotaLong = `Limit what a token or a subtree can use, so that one team can't slow down the others.
+Without a quota, a team can use the whole cluster.
 
 The quota of a token also covers all tokens that were created with that token. The quota of a
 subtree covers the messages published there. It also covers a subscription if all its filters lie
 inside the subtree. If several quotas apply, a client must stay within all of them.
 
 Clients that exceed a rate are slowed down. Each node counts separately, so clients that use
-three nodes can reach three times the limit. --max-topics, --stored-bytes and --state-bytes apply
-to the whole cluster, and messages that exceed them are refused.
+three nodes can reach three times the limit. --max-topics and --stored-bytes apply to the
+whole cluster, and messages that exceed them are refused.
 
 --stored-bytes counts the messages that retention hasn't deleted, before compression. For a token,
 it counts all topics that the token may publish to.
-
---state-bytes is a team's room for topics, retained messages, sessions and groups. Every node keeps
-most of that in memory. Without this limit, a team gets up to 16 MiB.
 
 Use --default to give a quota to each token that an operator creates from now on.
 
@@ -40,7 +38,7 @@ type quotaCmd struct {
 	adminCmd
 	messages, subscriptions, topics uint64
 	bytes, readBytes                cli.Size
-	stored, state                   cli.Size
+	stored                          cli.Size
 	isDefault                       bool
 }
 
@@ -66,9 +64,8 @@ func newQuotaCmd() *cobra.Command {
 	f.Uint64Var(&q.subscriptions, "max-subscriptions", 0, "`number` of open subscriptions")
 	f.Uint64Var(&q.topics, "max-topics", 0, "`number` of topics in a subtree")
 	f.Var(&q.stored, "stored-bytes", "bytes of the messages that retention hasn't deleted")
-	f.Var(&q.state, "state-bytes", "a team's room for topics, retained messages, sessions, groups")
 	set.MarkFlagsOneRequired("messages-per-second", "bytes-per-second", "read-bytes-per-second", "max-subscriptions",
-		"max-topics", "stored-bytes", "state-bytes")
+		"max-topics", "stored-bytes")
 	unset := &cobra.Command{
 		Use: "delete TOKEN|SUBTREE", Short: "Remove all limits of a token or a subtree", Args: q.checkArgs,
 		ValidArgsFunction: completeTokens(&q.Connection),
@@ -76,8 +73,7 @@ func newQuotaCmd() *cobra.Command {
 	for _, c := range []*cobra.Command{set, unset} {
 		c.Flags().BoolVar(&q.isDefault, "default", false, "change the quota that new teams get, instead of an existing one")
 	}
-	usage := &cobra.Command{Use: "usage", Short: "Show what each team uses", Long: usageLong, Args: cobra.NoArgs}
-	cmd.AddCommand(q.command(list, q.list), q.command(usage, q.usage), q.command(set, q.set), q.command(unset, q.clear))
+	cmd.AddCommand(q.command(list, q.list), q.command(set, q.set), q.command(unset, q.clear))
 	return cmd
 }
 
@@ -115,7 +111,6 @@ func (q *quotaCmd) set(cmd *cobra.Command, c *client.Client, args []string) erro
 	quota.Subscriptions = limit("max-subscriptions", q.subscriptions)
 	quota.Topics = limit("max-topics", q.topics)
 	quota.StoredBytes = limit("stored-bytes", uint64(q.stored))
-	quota.StateBytes = limit("state-bytes", uint64(q.state))
 	warning, err := changeQuota(cmd, c, quota)
 	if err != nil {
 		return err
@@ -151,7 +146,7 @@ func (q *quotaCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error 
 	if len(list.Quotas) == 0 {
 		fmt.Fprintln(w, "There are no quotas.")
 	} else {
-		fmt.Fprintln(w, "TOKEN OR SUBTREE\tMESSAGES/S\tPUBLISHED/S\tREAD/S\tSUBSCRIPTIONS\tTOPICS\tSTORED\tSTATE")
+		fmt.Fprintln(w, "TOKEN OR SUBTREE\tMESSAGES/S\tPUBLISHED/S\tREAD/S\tSUBSCRIPTIONS\tTOPICS\tSTORED")
 	}
 	limit := func(n uint64, format func(uint64) string) string {
 		if n == 0 {
@@ -164,9 +159,9 @@ func (q *quotaCmd) list(cmd *cobra.Command, c *client.Client, _ []string) error 
 		if o.StoredBytes > 0 && !o.Default {
 			stored = cli.Bytes(o.StoredBytesUsed) + " of " + stored
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", cmp.Or(o.Token, o.Subtree, "(default)"),
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", cmp.Or(o.Token, o.Subtree, "(default)"),
 			limit(o.MessagesPerSecond, cli.Count), limit(o.BytesPerSecond, cli.Bytes), limit(o.ReadBytesPerSecond, cli.Bytes),
-			limit(o.Subscriptions, cli.Count), limit(o.Topics, cli.Count), stored, limit(o.StateBytes, cli.Bytes))
+			limit(o.Subscriptions, cli.Count), limit(o.Topics, cli.Count), stored)
 	}
 	if len(list.Quotas) > 0 {
 		fmt.Fprintln(w, "\n"+perNode)

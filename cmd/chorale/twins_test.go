@@ -69,7 +69,6 @@ var twins = []twin{
 	{command: "retention delete in/**", request: "GET retention", alike: true},
 	{command: "quotas set in/** --max-topics 9", request: "GET quotas"},
 	{command: "quotas list", request: "GET quotas"},
-	{command: "quotas usage", request: "GET quotas/usage"},
 	{command: "quotas delete in/**", request: "GET quotas"},
 
 	{command: "delete in/** --dry-run", request: "GET deletions/preview?filter=in/**&harms=true"},

@@ -10,12 +10,8 @@ import (
 )
 
 const (
-	// maxEntries limits the number of tokens in a cluster, and separately the number of subtrees with a
-	// quota. maxDelegated is the same limit for one team (see Policy.Team), so that a single team can't
-	// use up the cluster's limit.
-	maxEntries, maxDelegated = 10_000, 1_000
-	// reservedEntries of the cluster's limits are for operators.
-	reservedEntries = 1_000
+	// maxEntries limits the number of tokens in a cluster, and separately the number of subtrees with a quota.
+	maxEntries = 10_000
 	// maxDepth limits the number of ancestors of a token, including Root.
 	maxDepth = 8
 )
@@ -104,7 +100,7 @@ func (p *Policy) create(by *Token, id ID, t Token) (*Policy, error) {
 			"%w: tokens can be nested at most %d levels deep: create this one with an ancestor of token %s",
 			ErrInvalid, maxDepth, by.Name)
 	}
-	if len(p.tokens) >= entriesFor(by) || !by.Operator() && len(p.Tokens(p.Team(by))) > maxDelegated {
+	if len(p.tokens) >= maxEntries {
 		return nil, tooMany("tokens")
 	}
 	t.ID, t.Parent = id, by.ID
@@ -117,18 +113,8 @@ func (p *Policy) create(by *Token, id ID, t Token) (*Policy, error) {
 	return p.with(append(slices.Clone(p.tokens), &t), p.subtrees, p.defaults), nil
 }
 
-// entriesFor returns the cluster's limit on tokens, and on quotas of subtrees, for a token that adds one.
-func entriesFor(by *Token) int {
-	if by.Operator() {
-		return maxEntries
-	}
-	return maxEntries - reservedEntries
-}
-
 func tooMany(what string) error {
-	return fmt.Errorf("%w: too many %s: the limit is %d per team and %d per cluster, "+
-		"of which the last %d are for operators: remove unused ones",
-		ErrInvalid, what, maxDelegated, maxEntries, reservedEntries)
+	return fmt.Errorf("%w: too many %s: a cluster can have %d: remove unused ones", ErrInvalid, what, maxEntries)
 }
 
 // managed returns a copy of the named token, if manager manages it. The error omits the name, because the user
@@ -177,9 +163,6 @@ func (p *Policy) rotate(by *Token, r Rotation) (*Policy, error) {
 var errTopicsOfToken = fmt.Errorf("%w: topics don't belong to a token: limit the topics of its subtree instead",
 	ErrInvalid)
 
-var errStateOfTeam = fmt.Errorf("%w: only a team has a limit on state bytes: "+
-	"name a token that chorale quotas usage lists", ErrInvalid)
-
 func (p *Policy) limitNewTeams(by *Token, l Limit, remove Quota) (*Policy, error) {
 	switch {
 	case !by.Operator():
@@ -208,8 +191,6 @@ func (p *Policy) limitToken(by *Token, l Limit, remove Quota) (*Policy, error) {
 	case l.StoredBytes != 0 && p.Team(&t).ID != t.ID:
 		return nil, fmt.Errorf(
 			"%w: token %s shares the stored bytes of its team: limit the stored bytes of a subtree instead", ErrInvalid, t.Name)
-	case l.StateBytes != 0 && (p.Team(&t).ID != t.ID || t.Operator()):
-		return nil, errStateOfTeam
 	}
 	next, loosens := t.Quota.with(l.Quota, remove)
 	switch {
@@ -231,9 +212,6 @@ func (p *Policy) limitSubtree(by *Token, l Limit, remove Quota) (*Policy, error)
 	if !ok || topic.Validate(root) != nil {
 		return nil, fmt.Errorf("%w: quota for %.200q: want a subtree such as app/orders/**", ErrInvalid, l.Subtree)
 	}
-	if l.StateBytes != 0 {
-		return nil, errStateOfTeam
-	}
 	if err := by.CheckAdmin(l.Subtree); err != nil {
 		return nil, err
 	}
@@ -254,18 +232,8 @@ func (p *Policy) limitSubtree(by *Token, l Limit, remove Quota) (*Policy, error)
 	if l.Quota == (Quota{}) {
 		delete(subtrees, root)
 	}
-	if len(subtrees) > len(p.subtrees) && !p.roomForLimit(by) {
+	if len(subtrees) > maxEntries {
 		return nil, tooMany("quotas")
 	}
 	return p.with(p.tokens, subtrees, p.defaults), nil
-}
-
-func (p *Policy) roomForLimit(by *Token) bool {
-	team, used := p.Team(by), 0
-	for _, l := range p.subtrees {
-		if team.Authority(l.Subtree) != "" {
-			used++
-		}
-	}
-	return len(p.subtrees) < entriesFor(by) && (team.Operator() || used < maxDelegated)
 }

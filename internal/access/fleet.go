@@ -159,11 +159,3 @@ func (p *Policy) Manages(by *Token) func(identity string) bool {
 
 // writable returns the filters that any holder of the token may publish to.
 func (t *Token) writable() []string { return fill(slices.Concat(t.Publish, t.Admin), "*") }
-
-// Owns reports whether the topics of a filter count toward the limits of the team whose top token is t.
-func (t *Token) Owns(filter string) bool {
-	if t.isFleet() {
-		return covers(t.writable(), topic.Subject(filter))
-	}
-	return t.CheckPublish(filter) == nil
-}

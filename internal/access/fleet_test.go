@@ -110,7 +110,8 @@ func TestHostileNames(t *testing.T) {
 			strings.Contains("_$", level[:1]) {
 			t.Errorf("%q becomes %q, which isn't one ordinary level", name, level)
 		}
-		if token.CheckPublish(level+"/x") != nil || token.CheckSubscribe(level+"/**") != nil || token.Owns("other/x") {
+		if token.CheckPublish(level+"/x") != nil || token.CheckSubscribe(level+"/**") != nil ||
+			token.CheckPublish("other/x") == nil {
 			t.Errorf("%q has the rights %v", name, token.Rights)
 		}
 		if strings.ContainsFunc(c.Hash, func(r rune) bool { return r <= ' ' || r > '~' }) ||
@@ -137,7 +138,7 @@ func TestFleetIsOneTeam(t *testing.T) {
 	if sees := p.Oversees(a); !sees(a.Identity()) || sees(b.Identity()) {
 		t.Error("a device must see its own connections, and no others")
 	}
-	if team := p.Team(a); team != p.Team(b) || !team.Owns("d/b/x") || team.Owns("e/b") {
+	if team := p.Team(a); team != p.Team(b) {
 		t.Errorf("the team is %+v", team)
 	}
 	if got := p.StoredIn(Scope{Token: "*"}); len(got) != 3 || got[0] != "d/*/**" || got[1] != "_retained/d/*/**" {

@@ -10,7 +10,7 @@ import (
 	"chorale/internal/topic"
 )
 
-// Quota limits a token or a subtree. 0 means no limit. Topics, StoredBytes and StateBytes are limits for the whole
+// Quota limits a token or a subtree. 0 means no limit. Topics and StoredBytes are limits for the whole
 // cluster. The other limits apply to each node separately.
 type Quota struct {
 	Messages uint64 `json:"messages,omitzero"` // published per second
@@ -22,13 +22,10 @@ type Quota struct {
 	// StoredBytes limits the records that retention hasn't deleted. For a token, it counts all topics that the token may
 	// publish to, and only the top token of a team can have it.
 	StoredBytes uint64 `json:"stored_bytes,omitzero"`
-	// StateBytes limits a team's part of the replicated state; see raftfsm.Account. Only the top token of a team can have
-	// it. Unlike the other limits, it has a default.
-	StateBytes uint64 `json:"state_bytes,omitzero"`
 }
 
 func (q *Quota) limits() []*uint64 {
-	return []*uint64{&q.Messages, &q.Bytes, &q.ReadBytes, &q.Subscriptions, &q.Topics, &q.StoredBytes, &q.StateBytes}
+	return []*uint64{&q.Messages, &q.Bytes, &q.ReadBytes, &q.Subscriptions, &q.Topics, &q.StoredBytes}
 }
 
 // with returns q after a change; see Change.Limit. It reports whether the change raises or removes a limit.

@@ -28,7 +28,7 @@ type Write struct {
 
 	// Only a batch can have these.
 	undeletedSince *uint64
-	prepaid        bool
+	deferred       bool
 }
 
 // UnlessDeleted adds a condition to a write with CheckOnly: no deletion after a seq matches a topic of the unit's
@@ -41,16 +41,17 @@ func (w Write) UnlessDeleted(since uint64) Write {
 // UndeletedSince returns the argument of UnlessDeleted, or nil.
 func (w Write) UndeletedSince() *uint64 { return w.undeletedSince }
 
-// AsPrepaid marks a write with CheckOnly. It says that the cluster has promised earlier to store the unit's messages.
-// They count toward quotas, but no quota or setting refuses them, nor the expiry of their token.
-func (w Write) AsPrepaid() Write {
-	w.prepaid = true
+// AsDeferred marks a write with CheckOnly. It says that the client has handed in the unit's messages earlier, and that
+// a node has checked them then. So the leader accepts them even if the token has expired, or if the payload limit
+// has fallen since.
+func (w Write) AsDeferred() Write {
+	w.deferred = true
 	return w
 }
 
-// Prepaid reports whether one of a unit's writes has the mark of AsPrepaid.
-func Prepaid(writes []Write) bool {
-	return slices.ContainsFunc(writes, func(w Write) bool { return w.prepaid })
+// Deferred reports whether one of a unit's writes has the mark of AsDeferred.
+func Deferred(writes []Write) bool {
+	return slices.ContainsFunc(writes, func(w Write) bool { return w.deferred })
 }
 
 // Entry returns the write as the element of a unit. It must come after the unit's messages.
@@ -58,8 +59,8 @@ func (w Write) Entry() Entry {
 	e := Entry{Topic: RegisterPrefix + w.Key, Draft: Draft{Payload: w.Value}, Expected: w.Expected}
 	if w.CheckOnly {
 		e.Draft.Headers = []Header{{Key: "check"}}
-		if w.prepaid {
-			e.Draft.Headers[0].Key = "prepaid"
+		if w.deferred {
+			e.Draft.Headers[0].Key = "deferred"
 		}
 		if w.undeletedSince != nil {
 			e.Draft.Headers[0].Value = binary.AppendUvarint(nil, *w.undeletedSince)
@@ -116,7 +117,7 @@ func (v Batch) Writes() (writes []Write, err error) {
 			w.Expected = &version
 		}
 		r.EachHeader(func(key string, value []byte) bool {
-			w.CheckOnly, w.prepaid = true, key == "prepaid"
+			w.CheckOnly, w.deferred = true, key == "deferred"
 			if seq, n := binary.Uvarint(value); n > 0 {
 				w.undeletedSince = &seq
 			}

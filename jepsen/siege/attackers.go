@@ -23,12 +23,11 @@ import (
 
 // plan is what the attackers know.
 type plan struct {
-	Nodes              []ports
-	Hostile, Rightless string            // secrets of tokens
-	Greedy             map[string]string // more secrets, by team
-	Duration           time.Duration
-	Sources            int
-	Only               string
+	Nodes    []ports
+	Secrets  map[string]string // of the stuckTeams, by name
+	Duration time.Duration
+	Sources  int
+	Only     string
 }
 
 // ports has the addresses of a node, indexed by the constants below.

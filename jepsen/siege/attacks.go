@@ -9,28 +9,17 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/message"
 	"chorale/internal/wait"
 
 	"golang.org/x/net/http2"
 	health "google.golang.org/grpc/health/grpc_health_v1"
-	reflection "google.golang.org/grpc/reflection/grpc_reflection_v1"
 	"google.golang.org/protobuf/proto"
 )
-
-// largeTopic has messages of 1 MiB.
-const largeTopic = "hostile/large"
 
 // endless is a number of requests that no attack reaches.
 const endless = 1 << 29
 
-func attacks(p plan) []maneuver {
-	list := append(strangerAttacks(), tenantAttacks(p)...)
-	for _, t := range greedyTeams {
-		list = append(list, maneuver{t.attackName(), t.port, t.connections, t.attack(p.Greedy[t.name])})
-	}
-	return list
-}
+func attacks(p plan) []maneuver { return append(strangerAttacks(), stuckClients(p)...) }
 
 // encode returns a gRPC message.
 func encode(m proto.Message) []byte {
@@ -178,73 +167,4 @@ func strangerAttacks() (list []maneuver) {
 func post(path, token string, length int, body []byte) []byte {
 	const head = "POST %s HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n"
 	return append(fmt.Appendf(nil, head, path, token, length), body...)
-}
-
-func tenantAttacks(p plan) []maneuver {
-	grpc := func(method string) []byte { return headers("POST", method, p.Hostile) }
-	subscribe := grpc(api.Stream_Subscribe_FullMethodName)
-	latest := grpc(api.Messages_Get_FullMethodName)
-	send := grpc(api.Messages_Send_FullMethodName)
-	publish := grpc(api.Stream_Publish_FullMethodName)
-	status := grpc(api.Stream_GetStatus_FullMethodName)
-	rightless := headers("POST", api.Stream_Subscribe_FullMethodName, p.Rightless)
-	heavy := &api.SubscribeRequest{}
-	for i := range 3125 {
-		heavy.Filters = append(heavy.Filters, fmt.Sprint("hostile/", i, strings.Repeat("/a", 30)))
-	}
-	read := func(name string) []byte {
-		return encode(&api.SubscribeRequest{Filters: []string{name}, MaxBatchBytes: 4 << 20})
-	}
-	ask := encode(&api.GetRequest{Topic: largeTopic})
-	nothing := encode(&api.GetStatusRequest{})
-	large := encode(&api.SendRequest{Messages: []*api.Message{{Topic: "hostile/a", Payload: make([]byte, 7<<20)}}})
-	lists := &api.Message{Topic: "hostile/a"}
-	lists.ProtoReflect().SetUnknown(bytes.Repeat([]byte{0x12, 0}, 500_000)) // empty headers
-	var b message.Builder
-	b.Add(0, message.Entry{Topic: "hostile/flood", Draft: message.Draft{Payload: make([]byte, 500<<10)}})
-	batches := bytes.Repeat(encode(&api.PublishRequest{Batch: b.Encode(nil, message.ProducerID{})}), 15)
-	emptyRead := encode(&api.SubscribeRequest{Filters: []string{"hostile/idle"}, UntilTip: true})
-	emptyLookup := encode(&api.GetRequest{Topic: "hostile/idle"})
-	describe := grpc(reflection.ServerReflection_ServerReflectionInfo_FullMethodName)
-	question := &reflection.ServerReflectionRequest_FileContainingSymbol{FileContainingSymbol: "chorale.v1.Stream"}
-	questions := bytes.Repeat(encode(&reflection.ServerReflectionRequest{MessageRequest: question}), 100)
-	junk := bytes.Repeat([]byte(`{"topic":"honest/a"}`+"\n"), 50_000)
-	return []maneuver{
-		{"tenant: heavy filters without rights", apiPort, 2, calls(endless, maxWindow, rightless, encode(heavy), true)},
-		{"tenant: heavy filters", apiPort, 2, calls(endless, maxWindow, subscribe, encode(heavy), true)},
-		{"tenant: unread responses", apiPort, 4, calls(400, 0, latest, ask, true)},
-		{"tenant: unread subscriptions", apiPort, 4, calls(400, 0, subscribe, read(largeTopic), true)},
-		{"tenant: responses, socket unread", apiPort, 20, deaf(100, latest, ask)},
-		{"tenant: idle subscriptions", apiPort, 2, calls(endless, maxWindow, subscribe, read("hostile/idle"), true)},
-		{"tenant: calls without requests", apiPort, 2, calls(endless, maxWindow, send, nil, false)},
-		{"tenant: half requests", apiPort, 2, calls(100, maxWindow, send, large[:len(large)-1], false)},
-		{
-			"tenant: long lists", apiPort, 2,
-			calls(endless, maxWindow, send, encode(&api.SendRequest{Messages: []*api.Message{lists}}), true),
-		},
-		{"tenant: publish flood", apiPort, 2, calls(endless, maxWindow, publish, batches, true)},
-		{"tenant: empty batches", apiPort, 2, calls(endless, 0, publish, make([]byte, 5<<20), false)},
-		{"tenant: empty publish streams", apiPort, 2, calls(endless, maxWindow, publish, nil, true)},
-		{"tenant: empty reads", apiPort, 2, calls(endless, maxWindow, subscribe, emptyRead, true)},
-		{"tenant: empty lookups", apiPort, 2, calls(endless, maxWindow, latest, emptyLookup, true)},
-		{"tenant: reflection flood", apiPort, 2, calls(endless, maxWindow, describe, questions, true)},
-		{"tenant: rapid reset", apiPort, 2, rapidReset(subscribe, read(largeTopic))},
-		{"tenant: frame flood", apiPort, 2, frameFlood(status, nothing)},
-		{"tenant: status flood", apiPort, 2, calls(endless, maxWindow, status, nothing, true)},
-		{"tenant: idle connections", apiPort, 300, calls(1, maxWindow, status, nothing, true)},
-		{"tenant: handshake flood", httpPort, 20, func(l *line) {
-			l.secure("http/1.1")
-			l.count(1)
-			l.send([]byte("GET /v1/status HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nAuthorization: Bearer " +
-				p.Hostile + "\r\n\r\n"))
-			l.drain()
-		}},
-		{
-			"tenant: unread feeds", httpPort, 4,
-			calls(250, 0, headers("GET", "/v1/messages?filter="+largeTopic, p.Hostile), nil, true),
-		},
-		{"tenant: metrics flood", httpPort, 2, calls(endless, maxWindow, headers("GET", "/metrics", p.Hostile), nil, true)},
-		{"tenant: slow large bodies", httpPort, 10, slowly(post("/v1/messages", p.Hostile, 32<<20, make([]byte, 30<<20)))},
-		{"tenant: refused batches", httpPort, 2, pipelined(post("/v1/messages", p.Hostile, len(junk), junk), true)},
-	}
 }

@@ -11,7 +11,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"time"
 
@@ -138,26 +137,17 @@ func (f *fortress) dial(token string, nodes ...*procs.Node) (*client.Client, err
 	return client.Dial(addresses, client.Options{TLS: f.tls, Token: token, Nodes: client.GivenOnly, ConnectTimeout: -1})
 }
 
-// hostileBytes is the only quota of the hostile tenant, per second and node. Without it, the test would fill the disk.
-const hostileBytes = 2 << 20
+// stuckBytes is the only quota of the team "stuck", per second and node. Without it, the test would fill the disk.
+const stuckBytes = 2 << 20
 
-// plan creates the hostile tenants, and costly messages for them to ask for.
+// plan creates the stuckTeams, and costly messages for them to ask for.
 func (f *fortress) plan(ctx context.Context) (p plan, err error) {
-	p = plan{Duration: *duration, Sources: *sources, Only: *only, Greedy: map[string]string{}}
+	p = plan{Duration: *duration, Sources: *sources, Only: *only, Secrets: map[string]string{}}
 	for _, n := range f.Nodes {
 		p.Nodes = append(p.Nodes, ports{n.API, n.HTTP, n.MQTT, n.Raft, n.Gossip})
 	}
-	p.Hostile, err = f.token(ctx, "hostile", "hostile/**")
-	if err != nil {
-		return p, err
-	}
-	p.Rightless, err = f.token(ctx, "rightless")
-	if err != nil {
-		return p, err
-	}
-	messages := slices.Repeat([]client.Message{{Topic: largeTopic, Payload: make([]byte, 1<<20)}}, 16)
-	for _, t := range greedyTeams {
-		p.Greedy[t.name], err = f.token(ctx, t.name, t.name+"/**", costlyFilter)
+	for _, team := range stuckTeams {
+		p.Secrets[team], err = f.token(ctx, team, team+"/**", costlyFilter)
 		if err != nil {
 			return p, err
 		}
@@ -166,12 +156,12 @@ func (f *fortress) plan(ctx context.Context) (p plan, err error) {
 	if err != nil {
 		return p, err
 	}
-	for _, m := range append(messages, costlyMessages()...) {
+	for _, m := range costlyMessages() {
 		if _, err := publisher.Publish(ctx, m).Wait(ctx); err != nil {
 			return p, err
 		}
 	}
-	quota := admin.Quota{Token: "hostile", BytesPerSecond: hostileBytes}
+	quota := admin.Quota{Token: "stuck", BytesPerSecond: stuckBytes}
 	_, err = admin.New(f.root).SetQuota(ctx, quota)
 	return p, errors.Join(publisher.Close(ctx), err)
 }

@@ -7,9 +7,10 @@ import (
 	"chorale/node/quota"
 )
 
-// Pay waits until the caller's team can pay for processor time.
-func Pay(ctx context.Context, cost time.Duration) error {
-	return Await(ctx, func(held context.Context) error { return From(ctx).Work(held, cost) })
+// ThrottleStranger waits until the strangers may take this much processor time. It returns at once if the call's
+// connection has shown valid credentials.
+func ThrottleStranger(ctx context.Context, cost time.Duration) error {
+	return Await(ctx, func(held context.Context) error { return From(ctx).awaitWork(held, cost) })
 }
 
 // Await calls await, and refuses the call like a quota if that takes long. Otherwise the client would take the
@@ -21,6 +22,6 @@ func Await(ctx context.Context, await func(context.Context) error) error {
 		return ctx.Err()
 	}
 	return &quota.Throttled{
-		Text: "your team's calls and filters use up its share of this node: slow down", RetryAfter: time.Second,
+		Text: "too many calls are waiting at this node: slow down", RetryAfter: time.Second,
 	}
 }

@@ -1,4 +1,5 @@
-// Package budget bounds what connections can take from a node: memory, file descriptors and processor time.
+// Package budget bounds what connections can take from a node: memory, file descriptors, and the processor time of
+// callers without credentials.
 //
 // Every accepted connection has an owner. It belongs to the strangers until it makes a call with valid credentials, and
 // then to the team of that token, or to the other nodes. An owner that takes much has to wait. If waiting isn't enough,
@@ -24,7 +25,7 @@ import (
 type Limits struct {
 	Bytes       int64
 	Connections int
-	Processors  int // of the node; each owner gets a share of their time
+	Processors  int // of the node
 }
 
 // maxShareBytes limits the shares of Limits.Bytes on a large machine, where more buffers wouldn't make anything faster.
@@ -36,15 +37,12 @@ func (l Limits) strangerBytes() int64 { return min(l.Bytes/2, maxShareBytes) }
 // bufferBytes is how many bytes a team may have unsent, and how many unread, before its calls wait.
 func (l Limits) bufferBytes() int64 { return min(l.Bytes/4, maxShareBytes) }
 
-// The strangers together, and each team, may use workShare of the processors for overhead. An idle owner saves up
-// workBurst. A longer burst would fill the scheduler's queues, and Raft's heartbeats would wait behind it.
+// The strangers together may use workShare of the processors. While they are idle, they save up for workBurst. A longer
+// burst would fill the scheduler's queues, and Raft's heartbeats would wait behind it.
 const workShare, workBurst = 0.05, 2 * time.Second
 
 // Strangers from familiar hosts have regularShare for their first regularPayments, which is enough to show credentials.
 const regularShare, regularPayments = 0.1, 2
-
-// Besides, a team may open crowdConnections at once, and then connectionRate per second and processor.
-const crowdConnections, connectionRate = 20_000, 100
 
 // Budget accounts for the connections of one node. It is safe for concurrent use.
 type Budget struct {
@@ -57,13 +55,13 @@ type Budget struct {
 
 	held             atomic.Int64 // bytes of all owners but the other nodes
 	strangers, peers *account
-	// Strangers from a familiar host have their own throttle. So a flood from many addresses doesn't delay other nodes and
-	// regular clients when they reconnect.
-	regulars *throttle
-	familiar familiarHosts
-	closed   map[Reason]*atomic.Uint64
-	waited   atomic.Int64 // nanoseconds
-	evicting sync.Mutex
+	// These throttles are for strangers. Those from a familiar host begin at regulars. So a flood from many addresses
+	// doesn't delay other nodes and regular clients when they reconnect.
+	unknown, regulars *throttle
+	familiar          familiarHosts
+	closed            map[Reason]*atomic.Uint64
+	waited            atomic.Int64 // nanoseconds
+	evicting          sync.Mutex
 
 	// Never take mu while holding the mutex of a Conn.
 	mu       sync.Mutex
@@ -78,25 +76,25 @@ func New(l Limits, log hclog.Logger) *Budget {
 		limits: l, log: log, warn: rate.Sometimes{Interval: time.Minute},
 		closed: map[Reason]*atomic.Uint64{}, conns: map[*Conn]struct{}{}, teams: map[uint64]*account{},
 	}
-	b.strangers, b.peers = newAccount(b.newThrottle(workShare, true)), newAccount(nil)
+	b.strangers, b.peers = newAccount(), newAccount()
 	b.Starts = quota.NewTurns(quota.Room{PerTeam: startsPerProcessor * l.Processors, MaxHold: maxStart})
-	b.regulars = b.newThrottle(regularShare, true)
+	b.unknown, b.regulars = b.newThrottle(workShare), b.newThrottle(regularShare)
 	for _, r := range Reasons {
 		b.closed[r] = new(atomic.Uint64)
 	}
 	return b
 }
 
-func (b *Budget) newThrottle(share float64, newestFirst bool) *throttle {
+func (b *Budget) newThrottle(share float64) *throttle {
 	share *= float64(b.limits.Processors)
-	return newThrottle(share, time.Duration(share*float64(workBurst)), newestFirst)
+	return newThrottle(share, time.Duration(share*float64(workBurst)))
 }
 
 // Owner is a caller with valid credentials.
 type Owner struct {
 	Team, Token uint64
 	Name        string // for the log
-	// Operator exempts the team from the limit on processor time.
+	// Operator exempts the team from the queue of Call.Start.
 	Operator bool
 	// Valid reports whether the credentials still work. It must be safe for concurrent use.
 	Valid func() bool
@@ -117,14 +115,8 @@ func (h *holding) add(d holding) {
 
 // account is what a team holds, or all strangers, or all other nodes.
 type account struct {
-	total, unsent, unread atomic.Int64  // unsent includes what is reserved
-	largest               atomic.Int64  // the bytes of the largest recent response; each sweep takes an eighth off
-	spent                 atomic.Int64  // nanoseconds of recent work; each sweep takes 1/spentSweeps off
-	work                  *throttle     // nil means no limit
-	handshakes            *rate.Limiter // for a team that has a throttle
-	// calls is the throttle of Call.Work. It is separate, so that calls that wait for their turn don't hold up
-	// connections.
-	calls *throttle
+	total, unsent, unread atomic.Int64 // unsent includes what is reserved
+	largest               atomic.Int64 // the bytes of the largest recent response; each sweep takes an eighth off
 
 	// Calls that wait for room take turns. The one that has the turn waits for sentSignal.
 	waiting    atomic.Int64
@@ -132,15 +124,8 @@ type account struct {
 	sentSignal wait.Signal
 }
 
-func newAccount(work *throttle) *account {
-	return &account{work: work, calls: work, turn: make(chan struct{}, 1), sentSignal: wait.NewSignal()}
-}
-
-// idle reports whether a team's account is as good as new.
-func (a *account) idle() bool {
-	rested := func(m *throttle) bool { return m.left() == m.burst }
-	return a.total.Load() == 0 && a.spent.Load() < int64(time.Millisecond) &&
-		(a.work == nil || rested(a.work) && rested(a.calls) && a.handshakes.Tokens() == crowdConnections)
+func newAccount() *account {
+	return &account{turn: make(chan struct{}, 1), sentSignal: wait.NewSignal()}
 }
 
 // team returns the account of an owner.
@@ -149,11 +134,7 @@ func (b *Budget) team(o *Owner) *account {
 	defer b.mu.Unlock()
 	a := b.teams[o.Team]
 	if a == nil {
-		if a = newAccount(nil); !o.Operator {
-			a.work = b.newThrottle(workShare, false)
-			a.handshakes = rate.NewLimiter(rate.Limit(connectionRate*b.limits.Processors), crowdConnections)
-			a.calls = b.newThrottle(workShare, false)
-		}
+		a = newAccount()
 		b.teams[o.Team] = a
 	}
 	return a
@@ -191,33 +172,6 @@ func (b *Budget) Run(ctx context.Context) error {
 	return nil
 }
 
-// spentSweeps is about how many sweeps Usage.Processors averages over.
-const spentSweeps = 10
-
-// Usage is what a team takes from the node.
-type Usage struct {
-	HeldBytes int64
-	// Processors is the recent processor time of its calls, in seconds per second.
-	Processors float64
-	// Waiting counts the calls that wait in Call.Work or Call.Reserve.
-	Waiting int
-}
-
-// Usage returns what the teams use now. It leaves out those that are idle.
-func (b *Budget) Usage() map[uint64]Usage {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	all := map[uint64]Usage{}
-	for team, a := range b.teams {
-		u := Usage{a.total.Load(), float64(a.spent.Load()) / float64(spentSweeps*sweepEvery), int(a.waiting.Load())}
-		if a.calls != nil {
-			u.Waiting += a.calls.queued()
-		}
-		all[team] = u
-	}
-	return all
-}
-
 // Status describes the use of a budget.
 type Status struct {
 	Limits
@@ -228,7 +182,7 @@ type Status struct {
 	Calls                    int
 	// Closed counts the connections that the budget has closed.
 	Closed map[Reason]uint64
-	// Waited is the total time that connections and calls have waited for their owners' shares.
+	// Waited is the total time that strangers have waited for processor time, and calls for memory.
 	Waited time.Duration
 }
 

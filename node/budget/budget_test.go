@@ -146,40 +146,47 @@ func TestHandshakesOfStrangersAreLimited(t *testing.T) {
 func TestCrowdIsNoFlood(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBudget(1<<40, 1<<20)
-		crowd := func(team uint64, n int) (total time.Duration) {
+		crowd := func(n int) (total time.Duration) {
 			for range n {
 				c, waited := greet(b, "10.0.0.1")
-				call(c, owner(team, team))
+				call(c, owner(1, 1))
 				c.Close()
 				total += waited
 			}
 			return total
 		}
-		if waited := crowd(1, crowdConnections); waited > 0 {
+		if waited := crowd(25_000); waited > 0 {
 			t.Errorf("a crowd waited %v", waited)
-		}
-		if waited := crowd(1, 1000); waited < time.Second {
-			t.Errorf("a flood waited %v", waited)
 		}
 	})
 }
 
-func TestWorkIsLimitedPerTeam(t *testing.T) {
+func TestOnlyStrangersWaitForProcessorTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBudget(1<<30, 100)
-		work := func(o *Owner) time.Duration {
-			k, start := call(b.Add(&script{from: "10.0.0.1"}), o), time.Now()
-			for range 25 {
-				k.Work(t.Context(), 4*time.Millisecond)
+		s := &script{from: "10.0.0.1"}
+		c := b.Add(s)
+		k := c.beginHandler()
+
+		measure := func() (working, reading time.Duration) { // in virtual time
+			start := time.Now()
+			for range 50 {
+				k.awaitWork(t.Context(), 4*time.Millisecond)
 			}
-			return time.Since(start)
+			working = time.Since(start)
+
+			s.in.Write(make([]byte, 1<<20))
+			io.Copy(io.Discard, c)
+			return working, time.Since(start) - working
 		}
-		first := work(owner(1, 1))
-		sibling := work(owner(1, 2))
-		other := work(owner(2, 3))
-		node := work(nil)
-		if first > 0 || sibling < 900*time.Millisecond || other > 0 || node > 0 {
-			t.Errorf("waited %v, %v, %v and %v", first, sibling, other, node)
+
+		if working, reading := measure(); working < time.Second || reading < time.Second {
+			t.Errorf("a stranger waited only %v for work, and %v for its bytes", working, reading)
+		}
+
+		k.Identify(owner(1, 1))
+		if working, reading := measure(); working > 0 || reading > 0 {
+			t.Errorf("a token waited %v for work, and %v for its bytes", working, reading)
 		}
 	})
 }
@@ -265,8 +272,8 @@ func TestStrangerIsNotReadAhead(t *testing.T) {
 		}
 		c.newest.Identify(owner(1, 1))
 		synctest.Wait()
-		if s := b.Status(); s.UnreadBytes < 1<<20 || c.account.work.left() < c.account.work.burst-10*time.Millisecond {
-			t.Errorf("with credentials: %+v, and %v are left", s, c.account.work.left())
+		if s := b.Status(); s.UnreadBytes < 1<<20 {
+			t.Errorf("with credentials: %+v", s)
 		}
 	})
 }
@@ -415,23 +422,6 @@ func TestCrowdDoesNotDisplaceItsTeam(t *testing.T) {
 	if b.Status().Closed[Memory] == 0 {
 		t.Error("the crowd has fitted")
 	}
-}
-
-func TestWaitingCallsHoldUpNoNewcomer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		b := newBudget(1<<40, 1<<20)
-		start := time.Now()
-		for range 1000 {
-			c, _ := greet(b, "10.0.0.1")
-			go call(c, owner(1, 1)).Work(t.Context(), 2*time.Millisecond)
-			synctest.Wait()
-			c.Read(make([]byte, 1))
-		}
-		call(b.Add(&script{from: "10.0.0.1"}), owner(1, 1)).Work(t.Context(), CallCost)
-		if waited := time.Since(start); waited > time.Second {
-			t.Errorf("connections and a small call waited %v", waited)
-		}
-	})
 }
 
 func TestHealthCheckKeepsNoRevokedConnectionInItsTeam(t *testing.T) {

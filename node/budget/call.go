@@ -97,7 +97,7 @@ func (k *Call) finish() {
 	delete(c.calls, k)
 	if !k.identified {
 		c.unidentified--
-		c.credit -= CallCost
+		c.credit -= callCost
 	}
 	if k.public {
 		c.public--
@@ -150,7 +150,6 @@ func (k *Call) Identify(o *Owner) {
 	if !k.identified && !k.ended() {
 		k.identified = true
 		c.unidentified--
-		c.useful(framingPerCall)
 		c.changed.Notify()
 	}
 }
@@ -225,71 +224,36 @@ func (k *Call) Keep(release func()) {
 	}
 }
 
-// Refused charges the work for a request that had no result. The argument is the size of the request. The connection
-// pays before it reads on.
-func (k *Call) Refused(bytes int) {
-	if k == nil {
-		return
-	}
-	c, cost := k.conn, CallCost+time.Duration(bytes)*refusedCost
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.credit -= cost
-	if c.closed && c.credit < 0 && c.account.work != nil {
-		c.account.work.charge(min(cost, -c.credit))
-	}
-}
-
-// Throttled is like Refused, for a request that a quota has refused. That happens to honest clients
-// too, so it costs less.
-func (k *Call) Throttled(bytes int) { k.Refused(bytes / throttledDiscount) }
-
-// Work waits until the owner can pay for work that the handler is about to do. It fails only if ctx ends.
-func (k *Call) Work(ctx context.Context, cost time.Duration) error {
-	if k == nil || cost == 0 {
+// awaitWork waits until the strangers can pay for work that the handler is about to do. It fails only if ctx ends.
+func (k *Call) awaitWork(ctx context.Context, cost time.Duration) error {
+	if k == nil || k.conn.known.Load() {
 		return nil
 	}
-	err := k.awaitWork(ctx, cost)
-	if err == nil {
-		k.Spent(cost)
-	}
-	return err
-}
 
-func (k *Call) awaitWork(ctx context.Context, cost time.Duration) error {
 	c := k.conn
 	c.mu.Lock()
-	m := c.account.calls
-	if m == nil || cost <= max(c.credit, 0) {
+	covered := cost <= c.credit
+	if covered {
 		c.credit -= cost
-		c.mu.Unlock()
-		return nil
-	}
-	line := c.line()
-	if cost > CallCost { // a token's small calls don't queue behind its large ones
-		line += " large"
 	}
 	c.mu.Unlock()
-	t := m.take(line, cost)
+	if covered {
+		return nil
+	}
+
+	// This work has its own line, so that it doesn't hold up the handshakes from the same source.
+	t := c.budget.unknown.take(c.source+" work", cost)
 	if t == nil {
 		return nil
 	}
+
 	defer c.budget.countWait(time.Now())
 	select {
 	case <-t.granted:
 		return nil
 	case <-ctx.Done():
-		m.cancel(t)
+		c.budget.unknown.cancel(t)
 		return ctx.Err()
-	}
-}
-
-// Spent adds processor time to the team's Usage. Unlike Work, it never waits.
-func (k *Call) Spent(d time.Duration) {
-	if k != nil {
-		k.conn.mu.Lock()
-		defer k.conn.mu.Unlock()
-		k.conn.account.spent.Add(int64(d))
 	}
 }
 

@@ -2,7 +2,6 @@ package budget
 
 import (
 	"net"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -13,8 +12,8 @@ import (
 // maxStrangerWait is how long a stranger's connection waits for processor time before it is closed.
 const maxStrangerWait = 10 * time.Second
 
-// Conn is an accepted connection. Its reads wait while its owner has used up its processor time, even beyond their
-// deadline. It is safe for concurrent use, but only one goroutine may read at a time.
+// Conn is an accepted connection. While the strangers have used up their processor time, their reads wait, even beyond
+// their deadline. It is safe for concurrent use, but only one goroutine may read at a time.
 type Conn struct {
 	net.Conn
 	budget  *Budget
@@ -39,8 +38,9 @@ type Conn struct {
 	unidentified, public, backlog int
 	spoke                         bool  // the caller has sent something
 	preamble                      int64 // bytes; see preambleFactor
-	waste                         int64 // bytes that were read, less those that were useful or are paid
+	unpaid                        int64 // bytes that were read, but not paid for
 	// credit is processor time that the connection has paid for, but not used. If it is negative, the next read pays.
+	// Only a stranger pays.
 	credit   time.Duration
 	paid     time.Duration // as a stranger
 	payments int
@@ -81,7 +81,7 @@ func (b *Budget) Add(raw net.Conn) *Conn {
 }
 
 // Flooded reports whether strangers are queuing for processor time.
-func (b *Budget) Flooded() bool { return b.strangers.work.queued()+b.regulars.queued() > 0 }
+func (b *Budget) Flooded() bool { return b.unknown.queued()+b.regulars.queued() > 0 }
 
 // address is a remote address that leads back to its connection, through any layers such as TLS.
 type address struct {
@@ -115,13 +115,6 @@ func (c *Conn) park(bytes int64) {
 	}
 }
 
-// useful notes that bytes were no waste. The caller holds c.mu.
-func (c *Conn) useful(bytes int) {
-	if c.account != c.budget.strangers {
-		c.waste = max(c.waste-int64(bytes), -maxUsefulBytes)
-	}
-}
-
 // Trust says that the caller is another node. From then on, no limit applies to the connection. c may be nil.
 func (c *Conn) Trust() {
 	if c != nil {
@@ -141,7 +134,7 @@ func (c *Conn) transfer(to *account, o *Owner) {
 	if from == to {
 		return
 	}
-	queue := b.strangers.work
+	queue := b.unknown
 	if c.regular {
 		queue = b.regulars
 	}
@@ -150,16 +143,11 @@ func (c *Conn) transfer(to *account, o *Owner) {
 	c.account = to
 	c.known.Store(to != b.strangers)
 	if from == b.strangers {
-		// The strangers get their time back, so an honest crowd isn't held to their share. A team that is in debt, or opens
-		// too many connections, gets no such help, and pays before the connection is read again.
-		c.credit = -handshakeCost
-		if to.work == nil || to.work.left() > 0 && to.handshakes.Allow() {
-			queue.reward(c.source, c.paid)
-			b.familiar.add(c.host)
-			c.credit = advance
-		}
-		c.paid, c.waste = 0, 0
+		// The strangers get their time back, so an honest crowd isn't held to their share.
+		queue.reward(c.source, c.paid)
+		b.familiar.add(c.host)
 	}
+	c.credit, c.paid, c.unpaid = 0, 0, 0
 	c.changed.Notify()
 }
 
@@ -177,7 +165,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 	}
 	c.mu.Lock()
 	first := !c.spoke
-	c.spoke, c.waste = true, c.waste+int64(n)
+	c.spoke, c.unpaid = true, c.unpaid+int64(n)
 	if first {
 		c.credit -= handshakeCost
 	}
@@ -201,48 +189,38 @@ func (c *Conn) Read(b []byte) (int, error) {
 
 // debt returns the processor time that the connection must pay before it reads on. The caller holds c.mu.
 func (c *Conn) debt(buffered bool) time.Duration {
-	if c.account.work == nil {
-		c.credit, c.waste = 0, 0
+	if c.account != c.budget.strangers {
+		return 0
 	}
-	if !buffered && (c.waste > wasteSlack || c.account == c.budget.strangers) {
-		c.credit -= time.Duration(c.waste) * wasteCost
-		c.waste = 0
+	if !buffered {
+		c.credit -= time.Duration(c.unpaid) * byteCost
+		c.unpaid = 0
 	}
 	return max(-c.credit, 0)
 }
 
-// throttle returns the throttle that the connection pays, or nil. The caller holds c.mu.
+// throttle returns the throttle that a stranger's connection pays. The caller holds c.mu.
 func (c *Conn) throttle() *throttle {
-	if c.regular && c.payments < regularPayments && c.account == c.budget.strangers {
+	if c.regular && c.payments < regularPayments {
 		return c.budget.regulars
 	}
-	return c.account.work
+	return c.budget.unknown
 }
 
-// line returns the connection's line in its owner's throttle: one for each token, or for each source. The caller holds
-// c.mu.
-func (c *Conn) line() string {
-	if c.owner != nil {
-		return strconv.FormatUint(c.owner.Token, 10)
-	}
-	return c.source
-}
-
-// pay waits until the owner has paid the connection's debt. If bytes may still be buffered, it's too
-// early to call them waste.
+// pay waits until a stranger's connection has paid its debt. While bytes are still buffered, they aren't charged: they
+// may contain credentials.
 func (c *Conn) pay(buffered bool) error {
 	for {
 		c.mu.Lock()
 		debt := min(c.debt(buffered), maxPayment)
-		from := c.account
 		m := c.throttle()
 		if debt == 0 {
 			c.mu.Unlock()
 			return nil
 		}
-		t := m.take(c.line(), debt+advance)
+		t := m.take(c.source, debt+advance)
 		c.mu.Unlock()
-		if t != nil && !c.await(from, m, t) {
+		if t != nil && !c.await(m, t) {
 			if c.isClosed() {
 				return net.ErrClosed
 			}
@@ -259,12 +237,9 @@ func (c *Conn) pay(buffered bool) error {
 }
 
 // await waits for a ticket. It returns false if the connection is closed or gets another owner first.
-func (c *Conn) await(from *account, m *throttle, t *ticket) bool {
+func (c *Conn) await(m *throttle, t *ticket) bool {
 	defer c.budget.countWait(time.Now())
-	var late <-chan time.Time
-	if from == c.budget.strangers {
-		late = time.After(maxStrangerWait)
-	}
+	late := time.After(maxStrangerWait)
 	for same := true; same; {
 		select {
 		case <-t.granted:
@@ -275,7 +250,7 @@ func (c *Conn) await(from *account, m *throttle, t *ticket) bool {
 		case <-c.done:
 		}
 		c.mu.Lock()
-		same = c.account == from && !c.closed
+		same = c.account == c.budget.strangers && !c.closed
 		c.mu.Unlock()
 	}
 	return !m.cancel(t)
@@ -308,10 +283,7 @@ func (c *Conn) release() bool {
 	for k := range c.calls {
 		k.closeStream()
 	}
-	if c.owner != nil && c.account.work != nil { // closing doesn't cancel a debt
-		c.account.work.charge(max(time.Duration(max(c.waste, 0))*wasteCost-c.credit, 0))
-	}
-	if unused := min(c.credit-time.Duration(c.waste)*wasteCost, c.paid); c.account == c.budget.strangers && unused > 0 {
+	if unused := min(c.credit-time.Duration(c.unpaid)*byteCost, c.paid); c.account == c.budget.strangers && unused > 0 {
 		c.throttle().refund(unused)
 	}
 	c.add(c.held.negated())

@@ -17,16 +17,14 @@ const (
 	preambleFactor, maxPreambleBytes = 8, 1 << 20
 )
 
-// These are estimates of processor time. Measuring it wouldn't do: on a busy machine, honest callers
-// would pay for their waits.
+// These are estimates of the processor time that a stranger takes. Measuring it wouldn't do: on a busy machine, honest
+// callers would pay for their waits.
 const (
 	handshakeCost = 400 * time.Microsecond
-	// CallCost is what it takes to begin and end a call.
-	CallCost = 100 * time.Microsecond
-	// wasteCost applies to each byte that carries no request. Tiny HTTP/2 frames are the most expensive kind.
-	wasteCost = 100 * time.Nanosecond
-	// refusedCost applies to each byte of a request that the node has read and then refused.
-	refusedCost, throttledDiscount = 5 * time.Nanosecond, 5
+	// callCost is what it takes to begin, refuse and end a call.
+	callCost = 200 * time.Microsecond
+	// byteCost applies to each byte that is read. Tiny HTTP/2 frames are the most expensive kind.
+	byteCost = 100 * time.Nanosecond
 	// droppedCost applies to each byte of a response that the node has produced in vain.
 	droppedCost = time.Nanosecond
 	// A connection that pays also buys this much in advance. So a newcomer queues once, for its
@@ -35,17 +33,6 @@ const (
 	// A connection pays a larger debt in several turns, so that others don't wait for all of it.
 	maxPayment = 2 * time.Millisecond
 )
-
-// A team doesn't pay for bytes that carry requests, nor for the framing that goes with its requests and responses.
-const (
-	framingPerCall, framingPerMessage = 2 << 10, 128
-	framingShare                      = 64 // one byte for this many bytes of a message
-	// Bytes are read before they turn out to be useful. So a team pays only if the difference exceeds wasteSlack. Useful
-	// bytes count in advance for up to maxUsefulBytes.
-	wasteSlack, maxUsefulBytes = 32 << 10, 2 << 20
-)
-
-func framing(message int) int { return framingPerMessage + message/framingShare }
 
 // HeaderBytes estimates the memory of the headers of a request.
 func HeaderBytes(headers map[string][]string) (n int64) {

@@ -190,9 +190,8 @@ func (b *Budget) Sweep() {
 	defer b.mu.Unlock()
 	for _, a := range b.teams {
 		a.largest.Store(a.largest.Load() / 8 * 7)
-		a.spent.Add(-a.spent.Load() / spentSweeps)
 	}
-	maps.DeleteFunc(b.teams, func(_ uint64, a *account) bool { return a.idle() })
+	maps.DeleteFunc(b.teams, func(_ uint64, a *account) bool { return a.total.Load() == 0 })
 }
 
 // sweep returns why the connection must be closed, or "".

@@ -161,7 +161,7 @@ func (w *watchedConn) Read(b []byte) (int, error) {
 	n, err := w.Conn.Read(b[:min(len(b), w.in.rest())])
 	c.mu.Lock()
 	w.in.scan(b[:n], &w.in)
-	w.in.paused, w.in.owes = w.in.mustPause(), c.credit < 0
+	w.in.paused, w.in.owes = w.in.mustPause(), c.debt(true) > 0
 	c.mu.Unlock()
 	if w.in.oversized {
 		c.evict(Oversized)
@@ -262,13 +262,11 @@ func (in *incoming) data(b []byte) {
 		b = b[n:]
 		k.partialFor = 0
 		k.arriving(int64(n))
-		in.conn.useful(n + n/framingShare)
 		if whole {
 			k.arriving(fieldBytes)
 			k.arrived = append(k.arrived, k.partial)
 			k.partial = 0
 			in.conn.backlog++
-			in.conn.useful(framingPerMessage)
 		}
 		if k.public && k.in.left+k.held.unread > MaxPublicBytes {
 			in.oversized = true
@@ -303,7 +301,6 @@ func (out *outgoing) data(b []byte) {
 		n, whole := k.out.next(b)
 		b = b[n:]
 		k.progress()
-		out.conn.useful(framing(n))
 		if whole && len(k.sending) > 0 {
 			var bytes int64
 			bytes, k.sending = pop(k.sending)

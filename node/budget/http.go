@@ -11,8 +11,6 @@ import (
 const (
 	// An HTTP handler has a body, its decoded form and its encoded form in memory at the same time.
 	copies = 3
-	// JSON takes textFactor times as long to decode as protobuf.
-	textFactor = 10
 	// writeStepBytes is how much of a response is written at a time, so that a slow reader doesn't look stalled.
 	writeStepBytes = 64 << 10
 	// receiveWindowBytes is how much of its requests' bodies an HTTP/2 connection can send before handlers read them.
@@ -78,15 +76,6 @@ func (c *Conn) serve(next http.Handler, w http.ResponseWriter, r *http.Request) 
 	if r.ProtoMajor > 1 && out.buffered { // otherwise the server would wait for the caller after the call has ended
 		out.Flush()
 	}
-	switch size := in.bytes + len(r.RequestURI); {
-	case out.status == http.StatusTooManyRequests:
-		k.Throttled(size)
-	case r.Context().Err() != nil:
-		k.Refused(size)
-	case out.status == http.StatusNotFound, out.status == http.StatusPreconditionFailed: // these are results
-	case out.status >= http.StatusBadRequest && out.status < http.StatusInternalServerError:
-		k.Refused(size * textFactor)
-	}
 }
 
 // body counts what a handler reads, until the call ends.
@@ -94,7 +83,6 @@ type body struct {
 	io.ReadCloser
 	call    *Call
 	prepaid int64
-	bytes   int
 }
 
 func (b *body) Read(p []byte) (int, error) {
@@ -104,11 +92,9 @@ func (b *body) Read(p []byte) (int, error) {
 	c.mu.Unlock()
 	n, err := b.ReadCloser.Read(p)
 	covered := min(int64(n)*copies, b.prepaid)
-	b.bytes += n
 	b.prepaid -= covered
 	c.mu.Lock()
 	k.expected = err == nil
-	c.useful(n + framing(n))
 	c.mu.Unlock()
 	if closed := k.Hold(int64(n)*copies - covered); closed != nil {
 		return 0, closed
@@ -120,17 +106,11 @@ func (b *body) Read(p []byte) (int, error) {
 type response struct {
 	http.ResponseWriter
 	call     *Call
-	status   int
 	buffered bool // something was written since the last flush
 }
 
 // Unwrap is for http.ResponseController.
 func (r *response) Unwrap() http.ResponseWriter { return r.ResponseWriter }
-
-func (r *response) WriteHeader(status int) {
-	r.status = status
-	r.ResponseWriter.WriteHeader(status)
-}
 
 // unsent changes the count of unsent bytes.
 func (k *Call) unsent(bytes int64) {
@@ -159,7 +139,6 @@ func (r *response) Write(b []byte) (written int, err error) {
 		c := r.call.conn
 		c.mu.Lock()
 		r.call.progress()
-		c.useful(framing(n))
 		c.mu.Unlock()
 	}
 	return written, nil

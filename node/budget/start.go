@@ -24,7 +24,7 @@ func (k *Call) Start(ctx context.Context) error {
 	c := k.conn
 	c.mu.Lock()
 	owner := k.owner
-	exempt := owner == nil || c.account.work == nil || k.started != nil
+	exempt := owner == nil || owner.Operator || c.account == c.budget.peers || k.started != nil
 	c.mu.Unlock()
 	if exempt {
 		return nil

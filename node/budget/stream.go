@@ -7,21 +7,11 @@ import (
 
 // Serve counts a whole connection as one call, for a protocol that has no requests, such as MQTT. The connection must
 // run on one from Budget.Add. The handler gets a context with the call, and a connection to use in place of conn. It
-// must count what it keeps with Call.Hold, and its messages with Call.Useful.
+// must count what it keeps with Call.Hold.
 func Serve(ctx context.Context, conn net.Conn, handle func(context.Context, net.Conn)) {
 	k := Of(conn.RemoteAddr()).beginHandler()
 	defer k.endHandler()
 	handle(context.WithValue(ctx, callKey{}, k), &stream{Conn: conn, call: k})
-}
-
-// Useful notes a message in either direction, with the bytes that were read for it. They are no waste, and neither are
-// its framing and its acknowledgements.
-func (k *Call) Useful(bytes int) {
-	if k != nil {
-		k.conn.mu.Lock()
-		defer k.conn.mu.Unlock()
-		k.conn.useful(bytes + framing(bytes))
-	}
 }
 
 // stream counts what a stranger has sent, until the first answer, and what is being written.

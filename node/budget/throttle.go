@@ -6,17 +6,12 @@ import (
 	"time"
 )
 
-// maxDebt limits how long an owner pays for connections that are already closed.
-const maxDebt = 5 * time.Second
-
 // throttle hands out processor time at a fixed rate. Work of any size may begin if the throttle has no debt. Waiting
-// work is queued in lines, which take turns. A new line goes first. A throttle is safe for concurrent use.
+// work is queued in lines, which take turns. A new line goes first, and so does the newest work in a line: in a flood,
+// the oldest has waited so long that an honest caller has given up. A throttle is safe for concurrent use.
 type throttle struct {
 	rate  float64 // seconds per second
 	burst time.Duration
-	// newestFirst reverses the order within a line. In a flood, the oldest have waited so long that honest
-	// callers have given up.
-	newestFirst bool
 
 	mu      sync.Mutex
 	balance time.Duration
@@ -41,9 +36,9 @@ type ticket struct {
 	place   *list.Element
 }
 
-func newThrottle(rate float64, burst time.Duration, newestFirst bool) *throttle {
+func newThrottle(rate float64, burst time.Duration) *throttle {
 	return &throttle{
-		rate: rate, burst: burst, newestFirst: newestFirst, balance: burst, at: time.Now(), lines: map[string]*line{},
+		rate: rate, burst: burst, balance: burst, at: time.Now(), lines: map[string]*line{},
 	}
 }
 
@@ -70,11 +65,7 @@ func (th *throttle) take(key string, cost time.Duration) *ticket {
 	}
 	t := &ticket{granted: make(chan struct{}), cost: cost, line: l}
 	th.tickets++
-	if th.newestFirst {
-		t.place = l.tickets.PushFront(t)
-	} else {
-		t.place = l.tickets.PushBack(t)
-	}
+	t.place = l.tickets.PushFront(t)
 	th.grant()
 	return t
 }
@@ -99,15 +90,6 @@ func (th *throttle) remove(t *ticket) {
 		delete(th.lines, l.key)
 	}
 	t.line = nil
-}
-
-// charge charges work that is already done. It causes no wait above maxDebt.
-func (th *throttle) charge(cost time.Duration) {
-	th.mu.Lock()
-	defer th.mu.Unlock()
-	th.refill()
-	th.balance = max(th.balance-cost, min(th.balance, -time.Duration(th.rate*float64(maxDebt))))
-	th.grant()
 }
 
 // refund returns time that was paid for, but not used.
@@ -142,14 +124,6 @@ func (th *throttle) begin(t *ticket) {
 	close(t.granted)
 }
 
-// left returns the balance, which is negative if the throttle is in debt.
-func (th *throttle) left() time.Duration {
-	th.mu.Lock()
-	defer th.mu.Unlock()
-	th.refill()
-	return th.balance
-}
-
 // queued counts the tickets that wait.
 func (th *throttle) queued() int {
 	th.mu.Lock()
@@ -167,7 +141,7 @@ func (th *throttle) grant() {
 	}
 	paid := time.Duration(float64(-th.balance)/th.rate) + time.Microsecond
 	if th.timer == nil {
-		th.timer = time.AfterFunc(paid, func() { th.charge(0) })
+		th.timer = time.AfterFunc(paid, func() { th.refund(0) })
 	} else {
 		th.timer.Reset(paid)
 	}

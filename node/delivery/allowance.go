@@ -26,8 +26,7 @@ type Allowance struct {
 	reader  *budget.Reader // nil unless the read is for a slot of a member
 	// throttled names the quota that holds the read back, or is "".
 	throttled string
-	permit    *permit   // between beginRead and endRead
-	began     time.Time // see stopClock
+	permit    *permit // between beginRead and endRead
 }
 
 // Allow returns the allowance for a client's read. It checks no rights, and doesn't count the read as a subscription.
@@ -173,13 +172,12 @@ func (a *Allowance) Search(ctx context.Context) (done func(examined int64), err 
 	if err := a.Admit(ctx, searchBytes); err != nil {
 		return nil, err
 	}
-	return func(examined int64) { a.endRead(ctx); a.Charge(examined - searchBytes) }, a.beginRead(ctx, false)
+	return func(examined int64) { a.endRead(); a.Charge(examined - searchBytes) }, a.beginRead(ctx, false)
 }
 
 // beginRead waits until the team may read old messages; see Limiter.acquire. Call endRead afterwards.
 func (a *Allowance) beginRead(ctx context.Context, unhurried bool) (err error) {
 	a.permit, err = a.node.Recoveries.acquire(ctx, a.Team(), unhurried)
-	a.began = time.Now()
 	return err
 }
 
@@ -191,20 +189,8 @@ func (a *Allowance) owner(ctx context.Context) segments.Owner {
 	}}
 }
 
-// stopClock counts the time since beginRead for the team, unless it has done that already.
-func (a *Allowance) stopClock(ctx context.Context) {
-	if !a.began.IsZero() {
-		budget.From(ctx).Spent(min(time.Since(a.began), maxRenewal))
-		a.began = time.Time{}
-	}
-}
-
-// ForgetClock keeps the time since beginRead from being counted, for a caller that counts it itself.
-func (a *Allowance) ForgetClock() { a.began = time.Time{} }
-
 // endRead ends what beginRead has begun, if anything.
-func (a *Allowance) endRead(ctx context.Context) {
-	a.stopClock(ctx)
+func (a *Allowance) endRead() {
 	a.permit.release()
 	a.permit = nil
 }

@@ -81,5 +81,4 @@ func (c *Computation) pay() {
 	due := max(c.counted, int64(c.spent/turnTime)*turnBytes)
 	c.allowed.Charge(due - c.paid)
 	c.paid = due
-	budget.From(c.ctx).Spent(c.held)
 }

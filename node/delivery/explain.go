@@ -44,7 +44,7 @@ func (n *Node) Explain(
 		return err
 	}
 	defer sub.Close()
-	defer allowed.endRead(ctx)
+	defer allowed.endRead()
 	x := explanation{
 		withSizes: withSizes,
 		allowed:   allowed,
@@ -88,7 +88,7 @@ type explanation struct {
 }
 
 func (x *explanation) add(p recovery.Part) error {
-	x.allowed.endRead(x.ctx)
+	x.allowed.endRead()
 	cost := p.IndexBytes
 	if p.Files == 0 { // messages in memory are counted one by one
 		cost = p.Bytes.Estimate

@@ -17,8 +17,6 @@ const (
 	searchTurnCost = 4 << 20
 	// searchProgressInterval is how often Read reports the progress of a search that finds nothing.
 	searchProgressInterval = 200 * time.Millisecond
-	// compileCost is what a predicate costs its team in advance, for each byte of its text.
-	compileCost = 5 * time.Microsecond
 )
 
 // search applies the predicate of a subscription to the records that it has read.
@@ -39,9 +37,6 @@ func (a *Allowance) openSearch(ctx context.Context, q *api.SubscribeRequest) (*s
 	if q.GetFromLast() > 0 {
 		return nil, &WhereError{"a condition can't be combined with the last N messages: " +
 			"read backward with a limit, or start at a time"}
-	}
-	if err := budget.Pay(ctx, time.Duration(min(len(q.Where), where.MaxBytes))*compileCost); err != nil {
-		return nil, err
 	}
 	work := a.Compute(ctx)
 	defer work.End()
@@ -103,7 +98,6 @@ func (d *stream) next(ctx context.Context) (*api.Frame, int, error) {
 			return new(api.Frame), 0, err
 		}
 	}
-	d.allowed.stopClock(ctx)
 	if err := d.awaitTurn(ctx); err != nil {
 		return new(api.Frame), 0, err
 	}

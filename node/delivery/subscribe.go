@@ -136,7 +136,6 @@ func (d *stream) run(ctx context.Context) error {
 		}
 		d.progress.Begin(api.SubscriptionStatus_READING)
 		frame, count, err := d.next(ctx)
-		d.allowed.stopClock(ctx)
 		d.allowed.Charge(d.sub.BytesExamined() - examined - prepaid)
 		d.progress.Begin(api.SubscriptionStatus_SENDING)
 		pause := spacing(len(frame.RecordBytes()), d.allowed.readRate())
@@ -147,7 +146,7 @@ func (d *stream) run(ctx context.Context) error {
 		d.allowed.reader.End()
 		d.progress.Sent(count, frame.ScannedSeq)
 		frame.Release()
-		d.allowed.endRead(ctx)
+		d.allowed.endRead()
 		switch {
 		case sendErr != nil:
 			return sendErr
@@ -322,7 +321,7 @@ func (d *stream) awaitRoom(ctx context.Context) error {
 	if d.call.TryReserve() {
 		return nil
 	}
-	d.allowed.endRead(ctx)
+	d.allowed.endRead()
 	d.progress.Begin(api.SubscriptionStatus_SENDING)
 	for {
 		untilDue, cancel := context.WithDeadline(ctx, d.due)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"slices"
 
-	"chorale/node/budget"
 	"chorale/node/groups"
 	"chorale/node/holds"
 	"chorale/raftfsm"
@@ -199,7 +198,7 @@ func (s Status) Outstanding(about raftfsm.Numbers, hops int) bool {
 }
 
 // MirroredDone returns a function that reports whether the source of a mirror needn't await erasures any more. If in
-// doubt, it reports false. It charges the call of ctx.
+// doubt, it reports false.
 func MirroredDone(
 	ctx context.Context, state holds.State, erasures func() raftfsm.Erasures,
 ) func(groups.MirroredErasures) bool {
@@ -211,7 +210,7 @@ func MirroredDone(
 		}
 		if status.Survey == nil {
 			survey, err := holds.TakeSurvey(state)
-			if err != nil || budget.Pay(ctx, survey.Cost()) != nil {
+			if err != nil {
 				return false
 			}
 			status = Status{Survey: survey, Erasures: erasures()}

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
@@ -17,9 +16,6 @@ import (
 )
 
 // This file records where dead letters are, so that a deletion finds them. The records outlive their groups.
-
-// maxTeamRoots limits the dead-letter topics of a team, because each can add work to the deletions of other teams.
-const maxTeamRoots = 256
 
 // deadRoot says that Root/_dead/TOPIC may have dead letters of each TOPIC that the filters match.
 type deadRoot struct {
@@ -74,8 +70,7 @@ func CheckRoot(root string, filters []string) error {
 type RootUse struct {
 	Group, Root string
 	Filters     []string
-	Team        access.ID // 0 for an operator, who has no limit
-	End         uint64    // of the stream
+	End         uint64 // of the stream
 }
 
 // UseRoot records a use. It asks no other node if the use is known.
@@ -92,16 +87,12 @@ func (gs *Groups) UseRoot(ctx context.Context, write Write, u RootUse) error {
 }
 
 func (u RootUse) record(s State) (none registers.Change, _ error) {
-	prefix := fmt.Sprintf("%s%d/", registers.DeadRoots, u.Team)
-	key, known := prefix+url.PathEscape(u.Root), deadRoot{Root: u.Root}
+	key, known := registers.DeadRoots+url.PathEscape(u.Root), deadRoot{Root: u.Root}
 	r, _ := s.registers.Get(key)
 	if r.Version != 0 {
 		if err := registers.Decode(r.Value, &known); err != nil {
 			return none, err
 		}
-	} else if u.Team != 0 && s.countBelow(prefix) >= maxTeamRoots {
-		return none, fmt.Errorf("%w: your team has had %d dead-letter topics: let groups share one, or remove that of a "+
-			"deleted group with chorale delete 'TOPIC/**' --erase", ErrFull, maxTeamRoots)
 	}
 	all := slices.Concat(known.Filters, u.Filters)
 	filters, err := Canonical(all)
@@ -117,13 +108,6 @@ func (u RootUse) record(s State) (none registers.Change, _ error) {
 	}
 	known.Filters = filters
 	return registers.Change{Writes: []message.Write{{Key: key, Value: registers.Encode(known), Expected: &r.Version}}}, nil
-}
-
-func (s State) countBelow(prefix string) (n int) {
-	for range s.registers.Below(prefix) {
-		n++
-	}
-	return n
 }
 
 // LettersOf returns filters for the dead letters that any group may have made of a filter's topics, and for the dead

@@ -174,17 +174,3 @@ func (g Group) Passed(slots ...Slot) *api.Passed {
 	}
 	return &out
 }
-
-// Comparisons returns about how many pairs of filters a change to a layout compares. Its zero fields stay as they are.
-func (g Group) Comparisons(l Layout) int {
-	next := g.layout().with(l)
-	if next.equal(g.layout()) {
-		return 0
-	}
-	both := len(g.Filters) + len(next.Filters)
-	all := both
-	for _, f := range g.Floors {
-		all += len(f.Layout.Filters)
-	}
-	return both * all
-}

@@ -224,7 +224,7 @@ func (s State) Group(name string) (Group, error) {
 	return s.decoded.get(name, r)
 }
 
-// Team returns the team that pays for a group.
+// Team returns the team that has created a group.
 func (s State) Team(name string) access.ID {
 	r, _ := s.registers.Get(groupKey(name))
 	return r.Team()

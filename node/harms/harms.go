@@ -14,7 +14,6 @@ import (
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/node/budget"
 	"chorale/node/groups"
 	"chorale/node/groups/lag"
 	"chorale/node/holds"
@@ -26,8 +25,6 @@ const (
 	countWait = 3 * time.Second
 	// maxHarms is how many harms a preview names.
 	maxHarms = 1000
-	// These are the processor times for decoding a group and a hold.
-	groupCost, holdCost = 3 * time.Microsecond, 20 * time.Microsecond
 )
 
 // Preview collects the harms of one call. Set its exported fields, call one of its Add methods, and then List.
@@ -63,7 +60,7 @@ func (v *Preview) allHolds(ctx context.Context) ([]holds.Hold, error) {
 	if err != nil {
 		return nil, err
 	}
-	return all, budget.Pay(ctx, time.Duration(len(all))*holdCost)
+	return all, nil
 }
 
 // add notes a harm. The effect completes a sentence that begins with the party. The messages can be nil.
@@ -170,7 +167,7 @@ func (v *Preview) AddEvent(ctx context.Context, filter string) error {
 			v.add(party{api.Harm_GROUP, name, v.SeesGroup(name)}, effect, nil)
 		}
 	}
-	return budget.Pay(ctx, time.Duration(len(names))*groupCost)
+	return nil
 }
 
 // addUnread adds a reader if the removal takes messages after its positions, and reports whether it does. The effect
@@ -388,5 +385,5 @@ func (v *Preview) AddLockedOut(ctx context.Context, q *api.PreviewRemovalRequest
 			v.add(party{api.Harm_MIRROR, name, v.SeesGroup(name)}, effect, nil)
 		}
 	}
-	return budget.Pay(ctx, time.Duration(len(names))*groupCost)
+	return nil
 }

@@ -182,15 +182,14 @@ func (c *Calls) ChangeAccess(ctx context.Context, change access.Change) error {
 }
 
 // Audit appends a record to the audit log. It bypasses the limits on other messages, so that an operator can act when
-// the disks or the queues are full. The record is charged to the team.
-func (c *Calls) Audit(ctx context.Context, team access.ID, record []byte) error {
+// the disks or the queues are full.
+func (c *Calls) Audit(ctx context.Context, record []byte) error {
 	if err := c.raft.CheckLeader(); err != nil {
 		return err
 	}
 	var b message.Builder
 	b.Add(0, message.Entry{Topic: access.AuditTopic, Draft: message.Draft{Payload: record}})
 	batch := b.Encode(nil, message.ProducerID{})
-	message.SetProducer(batch, message.ProducerID{}, uint64(team))
 	if _, err := message.ParseBatch(batch); err != nil {
 		return fmt.Errorf("%w: audit record: %w", failure.ErrInvalid, err)
 	}

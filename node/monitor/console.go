@@ -9,7 +9,6 @@ import (
 	"chorale/internal/pace"
 	"chorale/internal/topic"
 	"chorale/internal/wait"
-	"chorale/node/budget"
 	"chorale/node/replica"
 )
 
@@ -80,7 +79,6 @@ func (c *Console) Browse(
 	if err != nil {
 		return nil, err
 	}
-	defer func(start time.Time) { budget.From(ctx).Spent(time.Since(start)) }(time.Now())
 	out, err := Browse(q, &pacedTopics{Topics: topics, ctx: ctx, yield: yield}, traffic)
 	return out, cmp.Or(ctx.Err(), err)
 }

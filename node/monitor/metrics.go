@@ -250,8 +250,7 @@ func (c BudgetCollector) Collect(out chan<- prometheus.Metric) {
 	gauge("connection_memory_limit_bytes", "The limit of chorale_connection_memory_bytes; see --connection-memory.",
 		s.Bytes)
 	emit(prometheus.CounterValue, "connection_wait_seconds_total",
-		"Time that connections and calls have waited because their owners had used up their share of memory or processor "+
-			"time.", s.Waited.Seconds(), nil)
+		"Time that strangers have waited for processor time, and calls for memory.", s.Waited.Seconds(), nil)
 	for reason, n := range s.Closed {
 		emit(prometheus.CounterValue, "connections_closed_total",
 			"Connections that this node closed to protect itself, by reason: memory, descriptors, stalled, revoked, "+

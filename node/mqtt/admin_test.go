@@ -8,6 +8,7 @@ import (
 	"chorale/api"
 	"chorale/node/mqtt/packet"
 	"chorale/node/service"
+	"chorale/node/service/servicetest"
 )
 
 // as returns the session of a token's secret.
@@ -135,7 +136,8 @@ func TestTeamsTakeTurnsInTheSweep(t *testing.T) {
 }
 
 func TestAbandonedSessionsLeaveRoomForOthers(t *testing.T) {
-	run(t, func(r *rig) {
+	small := func(t *testing.T) *servicetest.Node { return servicetest.WithRegistersLimit(t, 64<<10) }
+	runOn(t, small, func(r *rig) {
 		secret := r.token("a", &api.Rights{Admin: []string{"a/**"}})
 		try := func(p packet.Connect) packet.Reason {
 			p.Password = secret
@@ -143,7 +145,6 @@ func TestAbandonedSessionsLeaveRoomForOthers(t *testing.T) {
 			c.vanish()
 			return c.connack.Reason
 		}
-		must(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "a", StateBytes: 64 << 10}))
 		for i := 0; try(lasting(fmt.Sprint("app-", i), 1000)) == packet.Success; {
 			i++
 		}

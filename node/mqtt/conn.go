@@ -25,9 +25,6 @@ const (
 	writeBytes    = 64 << 10
 	writeWait     = time.Minute
 	lastWriteWait = time.Second
-	// maxOwed is the processor time that a connection may use before it pays. So a crowd of devices needn't wait for
-	// its first subscriptions.
-	maxOwed = time.Millisecond
 )
 
 // conn is the connection of one client. One goroutine, the loop in conn.run, owns its state and does all writes to the
@@ -63,7 +60,6 @@ type conn struct {
 
 	receiver
 	sender
-	owed time.Duration // see conn.pay
 
 	out    *[]byte // queued packets, or nil
 	held   int64   // the bytes of a large conn.out
@@ -102,16 +98,6 @@ func (c *conn) spawn(task func() error) {
 			c.stop(err)
 		}
 	})
-}
-
-// pay waits until the caller's team has paid for the processor time that the connection owes, if that is much.
-func (c *conn) pay(ctx context.Context) error {
-	if c.owed <= maxOwed {
-		return nil
-	}
-	cost := c.owed
-	c.owed = 0
-	return c.call.Work(ctx, cost)
 }
 
 // run is the loop of an accepted connection. It returns why the connection must end.

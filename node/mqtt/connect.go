@@ -185,7 +185,7 @@ func (c *conn) checkWill(ctx context.Context, p *packet.Will) (*will, error) {
 	if _, err := service.CheckIntent.Do(ctx, c.caller, intent); err != nil {
 		return nil, err
 	}
-	bytes := max(len(registers.Encode(w)), w.room())
+	bytes := len(registers.Encode(w))
 	if bytes > maxWillBytes*4/3 { // JSON has bytes in base64
 		return nil, packet.Errorf(packet.PacketTooLarge, "the will is too large: about %d bytes are allowed", maxWillBytes)
 	}

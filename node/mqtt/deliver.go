@@ -20,10 +20,6 @@ import (
 // These limit the flights of a connection, so that they fit into the session's register. See flight.bytes.
 const maxWindow, maxWindowBytes = 256, 40 << 10
 
-// A message costs pairCost for each of its headers, and for each filter that it is compared with. The first freeSteps
-// of these are part of any delivery.
-const freeSteps = 128
-
 // flight says how a message is sent. If its QoS isn't 0, the session keeps it until the client has acknowledged it.
 type flight struct {
 	ID  uint16 `json:"id"`
@@ -151,11 +147,9 @@ func (c *conn) deliver(ctx context.Context) error {
 // times larger than its records.
 func (c *conn) pace(ctx context.Context) error {
 	if c.out != nil && len(*c.out) >= 2*writeBytes {
-		if err := c.flush(ctx); err != nil {
-			return err
-		}
+		return c.flush(ctx)
 	}
-	return c.pay(ctx)
+	return nil
 }
 
 // endBatch notes that the loop has handled a batch of the feed.
@@ -222,11 +216,7 @@ func (c *conn) noteGap() {
 // offer handles the next message of a batch. It returns false if the message must wait for an acknowledgement.
 func (c *conn) offer(b *batch) bool {
 	m := &b.messages[b.next]
-	e, steps := m.open(), len(m.headers)
-	if b.claim == nil {
-		steps += len(c.feed.wild) + len(c.feed.exact[m.topic])
-	}
-	c.owed += time.Duration(max(steps-freeSteps, 0)) * pairCost
+	e := m.open()
 	if b.claim == nil && c.feed.flight != nil {
 		return c.resend(c.feed.flight, m, &e)
 	}
@@ -389,7 +379,6 @@ func (c *conn) publish(f *flight, m *stored, e *envelope, again bool) bool {
 		return false
 	}
 	c.missed = false
-	c.call.Useful(0)
 	c.sent.Add(1)
 	c.broker.counts.sent[f.QoS].Add(1)
 	return true

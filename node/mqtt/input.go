@@ -106,9 +106,6 @@ func (in *input) next(v packet.Version) (packet.Packet, int64, error) {
 	if err := in.call.Hold(bytes); err != nil {
 		return nil, bytes, err
 	}
-	if h.Type == packet.TypePublish {
-		in.call.Useful(size)
-	}
 	p, err := in.body(h, v)
 	if err != nil {
 		return nil, bytes, err
@@ -140,13 +137,8 @@ func (in *input) body(h packet.Header, v packet.Version) (packet.Packet, error) 
 	if !lenient {
 		return nil, topicError{h.TooLarge(in.maxPacket), p.Topic}
 	}
-	for left := unread; left > 0; left -= skipBytes {
-		n := min(left, skipBytes)
-		in.call.Useful(n) // as waste, a large message could take longer than the client's keep-alive
-		in.call.Refused(n)
-		if _, err := io.CopyN(io.Discard, in.buffer, int64(n)); err != nil {
-			return nil, err
-		}
+	if _, err := io.CopyN(io.Discard, in.buffer, int64(unread)); err != nil {
+		return nil, err
 	}
 	return oversized{p, unread, h.TooLarge(in.maxPacket)}, nil
 }

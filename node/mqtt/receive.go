@@ -229,7 +229,6 @@ func (c *conn) rejectInOrder(ctx context.Context, a arrival, why error) error {
 // reject tells the client that a message was refused. If no acknowledgement can say so, and the message can't be
 // dropped, it returns the error, which ends the connection. Otherwise the message would be lost silently.
 func (c *conn) reject(a arrival, why error) error {
-	c.call.Refused(len(a.post.Draft.Payload))
 	switch cause := causeOf(why); {
 	case c.isNotification(a.topic, why):
 		c.report(ignoredNotification, a.topic, errNotification)

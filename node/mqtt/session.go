@@ -61,28 +61,6 @@ func (w *will) post(now time.Time) service.Post {
 	return service.Post{Topic: w.Topic, Draft: draft, Retain: w.Retain}
 }
 
-// laterHeaderBytes is enough for the headers that a will gets when it is published: its publisher, expiry and sender.
-const laterHeaderBytes = message.MaxPublisherBytes + 80
-
-// room returns how much of its team's room a will must take in its session, so that it takes no more when it is stored.
-func (w *will) room() int {
-	post := service.Post{Topic: w.Topic, Draft: message.Draft{Headers: w.Headers, Payload: w.Payload}, Retain: w.Retain}
-	if w.Retain {
-		return int(post.MaxGrowth()) + laterHeaderBytes
-	}
-	return int(post.MaxGrowth())
-}
-
-// encode returns the value of the session's register. A team pays for a register by its size, and nothing can refuse a
-// will later. So spaces after the JSON reserve the room of the will.
-func (s *session) encode() []byte {
-	value := registers.Encode(s)
-	if s.Will == nil {
-		return value
-	}
-	return append(value, bytes.Repeat([]byte(" "), max(s.Will.room()-len(registers.Encode(s.Will)), 0))...)
-}
-
 // erased reports whether there is a will, and an erasure covers it.
 func (b *Broker) erased(w *will) bool { return w != nil && b.backend.Erased(w.Topic, w.Since) }
 
@@ -192,7 +170,7 @@ func (b *Broker) update(
 			}
 			u.Messages = []service.Post{post}
 			check := message.Write{Key: u.Writes[0].Key, CheckOnly: true}
-			u.Writes = append(u.Writes, check.UnlessDeleted(known).AsPrepaid())
+			u.Writes = append(u.Writes, check.UnlessDeleted(known).AsDeferred())
 		}
 		switch err := store(ctx, u); {
 		case err == nil:
@@ -212,7 +190,7 @@ func (b *Broker) update(
 func (c *change) unit(name string, version uint64) *service.Unit {
 	writes := []message.Write{{Key: registers.MQTTSessions + name, Expected: &version}}
 	if c.next != nil {
-		writes[0].Value = c.next.encode()
+		writes[0].Value = registers.Encode(c.next)
 	}
 	if version != 0 && (c.next == nil || c.fresh) {
 		writes = append(writes, message.Write{Key: registers.MQTTInboxes + name})
@@ -384,7 +362,7 @@ func (c *conn) release(ctx context.Context) error {
 	grows := func(r service.Register) bool {
 		s := c.snapshot()
 		s.Connection, s.Node, s.Left = "", "", b.backend.Uptime().Milliseconds()
-		return s.Expiry != 0 && len(s.encode()) > len(r.Value)
+		return s.Expiry != 0 && len(registers.Encode(s)) > len(r.Value)
 	}
 	if r, _ := b.backend.Register(registers.MQTTSessions + c.name); c.owns(r) && grows(r) {
 		briefly, cancel := context.WithTimeout(ctx, releaseWait/2)

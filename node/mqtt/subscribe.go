@@ -23,8 +23,6 @@ const (
 	maxStoredBytes, storedBytes = 56 << 10, 140
 	// maxWild limits the subscriptions with wildcards in a session, because each message is compared with all of them.
 	maxWild = 1000
-	// filterCost is the processor time for a filter of a packet, and pairCost for comparing it with a subscription.
-	filterCost, pairCost = 50 * time.Microsecond, 20 * time.Nanosecond
 	// heldBytes is about the memory of a subscription without its filters.
 	heldBytes = 2 * budget.ListEntryBytes
 )
@@ -62,17 +60,8 @@ func (s *subscription) heldBytes() int64 { return int64(heldBytes + len(s.Text) 
 
 func (s *subscription) wild() bool { return strings.Contains(s.Filter, "*") }
 
-// payForFilters waits until the caller's team can pay for a packet with filters.
-func (c *conn) payForFilters(ctx context.Context, n int) error {
-	c.owed += time.Duration(n) * (filterCost + time.Duration(n+len(c.session.Subscriptions))*pairCost)
-	return c.pay(ctx)
-}
-
 // subscribe handles a SUBSCRIBE. A new subscription begins after all messages that were acknowledged before.
 func (c *conn) subscribe(ctx context.Context, p *packet.Subscribe) error {
-	if err := c.payForFilters(ctx, len(p.Subscriptions)); err != nil {
-		return err
-	}
 	end, err := c.broker.backend.Sync(ctx)
 	for retry := (retries{}); err != nil; end, err = c.broker.backend.Sync(ctx) {
 		if !retry.await(ctx, err) {
@@ -267,9 +256,6 @@ func parseTime(text string, now time.Time) (_ time.Time, ok bool) {
 
 // unsubscribe handles an UNSUBSCRIBE. Flights are still completed.
 func (c *conn) unsubscribe(ctx context.Context, p *packet.Unsubscribe) error {
-	if err := c.payForFilters(ctx, len(p.Filters)); err != nil {
-		return err
-	}
 	c.stopReading()
 	answer := &packet.Unsuback{ID: p.ID}
 	for _, text := range p.Filters {

@@ -43,7 +43,7 @@ func TestWillEndsWithItsSecret(t *testing.T) {
 	})
 }
 
-// TestEndOfAConnectionDoesNotEscapeTheQuotas uses a rate, because filling a team's share of the registers takes long.
+// TestEndOfAConnectionDoesNotEscapeTheQuotas uses a rate, because filling the registers takes long.
 func TestEndOfAConnectionDoesNotEscapeTheQuotas(t *testing.T) {
 	run(t, func(r *rig) {
 		watcher := r.connect(clean("watcher"))
@@ -194,34 +194,6 @@ func TestClientThatDoesNotReadHasFewQueuedPackets(t *testing.T) {
 		if queued := len(*r.broker.connections()[0].out); queued > 3*writeBytes {
 			t.Errorf("%d bytes are queued", queued)
 		}
-	})
-}
-
-func TestTeamPaysForManyFilters(t *testing.T) {
-	run(t, func(r *rig) {
-		c, waited := r.connect(r.tenant()), time.Duration(0)
-		expectWait := func(what string) {
-			before := waited
-			if waited = r.budget.Status().Waited; waited == before {
-				t.Errorf("%s were free", what)
-			}
-		}
-		many := &packet.Subscribe{ID: 1}
-		for i := range maxWild {
-			many.Subscriptions = append(many.Subscriptions, packet.Subscription{Filter: fmt.Sprint("a/", i, "/+")})
-		}
-		c.send(many)
-		next[*packet.Suback](c)
-		c.send(slices.Repeat([]packet.Packet{&packet.Unsubscribe{ID: 2, Filters: []string{"b"}}}, 600)...)
-		for range 600 {
-			next[*packet.Unsuback](c)
-		}
-		expectWait("many small packets")
-		r.Publish("", slices.Repeat([]string{"a/0/x"}, 600)...)
-		for range 600 {
-			next[*packet.Publish](c)
-		}
-		expectWait("600,000 comparisons")
 	})
 }
 

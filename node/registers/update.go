@@ -17,7 +17,7 @@ import (
 const applyWait, writeWait = 2 * time.Second, 5 * time.Second
 
 var (
-	// ErrFull means that the registers of a team have no room; see raftfsm.Account.
+	// ErrFull means that a limit on registers is reached, such as raftfsm.RegistersLimit.
 	ErrFull = errors.New("no room")
 
 	errBehind = fmt.Errorf("%w: this node is behind: it hasn't applied the last change of a group or a session",

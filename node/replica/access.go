@@ -39,7 +39,7 @@ func (r *Replica) checkPublisher(by Publisher, found findings) error {
 		return fmt.Errorf("%w: the batch names no publisher", ErrInvalid)
 	case by != Root && (t == access.Root || !p.Accepts(access.Credential(by))):
 		return errRevoked
-	case t.Expires != 0 && !found.prepaid && t.Expired(r.clock.Time().UnixNano()):
+	case t.Expires != 0 && !found.deferred && t.Expired(r.clock.Time().UnixNano()):
 		return fmt.Errorf("%w: the token has expired", ErrUnavailable)
 	}
 	return nil

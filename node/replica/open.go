@@ -140,15 +140,16 @@ func (r *Replica) openFiles() (err error) {
 func (r *Replica) createState() {
 	s, env := r.settings, r.env
 	fsm := raftfsm.New(raftfsm.Options{
-		Topics:        r.topics,
-		Tip:           r.tip,
-		History:       r.history,
-		Features:      s.Features,
-		OutcomeWindow: s.OutcomeWindow,
-		Halt:          r.Fail,
-		Forgot:        func() { r.stream.DropTopics() },
-		Published:     r.share.Note,
-		Checked:       r.share.Checked,
+		Topics:         r.topics,
+		Tip:            r.tip,
+		History:        r.history,
+		Features:       s.Features,
+		OutcomeWindow:  s.OutcomeWindow,
+		RegistersLimit: s.RegistersLimit,
+		Halt:           r.Fail,
+		Forgot:         func() { r.stream.DropTopics() },
+		Published:      r.share.Note,
+		Checked:        r.share.Checked,
 		Mismatch: func(err error) {
 			r.mismatches.Add(1)
 			r.log.Error("a file built here differs from the cluster's: fetching the right one", "error", err)

@@ -9,7 +9,6 @@ import (
 
 	"chorale/membership/voters"
 	"chorale/node/status"
-	"chorale/raftfsm"
 )
 
 // damageShown is how long a damaged file counts as a problem. The node repairs the file, but the disk may be failing.
@@ -116,12 +115,10 @@ func (r *Replica) publishProblems(s *status.Status) (list []status.Problem) {
 			fmt.Sprintf("it has %d, and refuses messages to new topics at %d. "+
 				"Raise the limit with chorale settings set topic-limit", s.Topics, limit))
 	}
-	// Every token sees the problems, so this one names no team.
-	nearlyFull := func(a raftfsm.Account) bool { return a.NearlyFull() && (a.Name != "" || a.Team == raftfsm.Operators) }
-	if slices.ContainsFunc(r.fsm.Accounts(), nearlyFull) {
-		add(status.KindStateLimit, status.Warning, "a team is running out of room for topics, sessions and groups",
-			"chorale quotas usage shows which, and what takes the room. Remove what it doesn't need, "+
-				"or run chorale quotas set TEAM --state-bytes SIZE")
+	if used := r.fsm.Registers().Used(); used > 0.8 {
+		add(status.KindStateLimit, status.Warning, "the cluster is running out of memory for sessions and groups",
+			fmt.Sprintf("they take %.0f %% of their limit. Remove unused ones with chorale mqtt end and chorale groups delete",
+				100*used))
 	}
 	return list
 }

@@ -115,7 +115,7 @@ type payload struct{ index, bytes int }
 type findings struct {
 	largest         payload // the leader compares it with the cluster's limit
 	claimsPublisher bool    // see message.Batch.ClaimsPublisher
-	prepaid         bool    // see message.Write.AsPrepaid
+	deferred        bool    // see message.Write.AsDeferred
 }
 
 // check applies the rules that don't depend on the state of the cluster.
@@ -149,7 +149,7 @@ func check(batch []byte) (found findings, err error) {
 			found.largest = payload{i, n}
 		}
 	}
-	found.claimsPublisher, found.prepaid = b.ClaimsPublisher(), message.Prepaid(writes)
+	found.claimsPublisher, found.deferred = b.ClaimsPublisher(), message.Deferred(writes)
 	return found, nil
 }
 
@@ -157,7 +157,7 @@ func check(batch []byte) (found findings, err error) {
 func (r *Replica) propose(
 	ctx context.Context, by Publisher, batch []byte, found findings, done func([]raftfsm.Outcome, error),
 ) {
-	if limit := int(r.fsm.Settings().PayloadLimit); found.largest.bytes > limit && !found.prepaid {
+	if limit := int(r.fsm.Settings().PayloadLimit); found.largest.bytes > limit && !found.deferred {
 		done(nil, fmt.Errorf("%w: %w", ErrInvalid, newPayloadError(found.largest, limit)))
 		return
 	}

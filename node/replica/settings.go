@@ -87,8 +87,9 @@ type Settings struct {
 	// ForgetEvery is how often the leader looks for topics without messages. It forgets a topic that is empty in two
 	// checks in a row.
 	ForgetEvery time.Duration
-	// OutcomeWindow is for tests; see raftfsm.Options.
-	OutcomeWindow uint64
+	// OutcomeWindow and RegistersLimit are for tests; see raftfsm.Options.
+	OutcomeWindow  uint64
+	RegistersLimit int64
 	// ListObjectsEvery is how often the node looks for objects that the object store has lost.
 	ListObjectsEvery time.Duration
 	// StopWait limits the whole shutdown. A longer one is stuck in disk I/O.

@@ -47,11 +47,9 @@ type State interface {
 	Policy() (*access.Policy, <-chan struct{})
 	// Usage returns how much of each quota for stored bytes is used.
 	Usage() []raftfsm.Usage
-	// Account and Accounts return how much of the state teams use.
-	Account(team access.ID) raftfsm.Account
-	Accounts() []raftfsm.Account
-	// CheckCredit says whether this node may promise to store messages later.
-	CheckCredit(team access.ID, topics []string) raftfsm.OutcomeKind
+	// ReservedBytes and ReservedBytesOf return the size of the last messages of reserved topics.
+	ReservedBytes() int64
+	ReservedBytesOf(topic string) int64
 	// Members returns the list of members. The caller must not change it.
 	Members() members.List
 	// Subtrees returns the retention rules of subtrees and their trim points.

@@ -30,7 +30,6 @@ type boundedCodec struct{ encoding.CodecV2 }
 
 func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	in := v.(*counted)
-	in.bytes.Store(int64(data.Len()))
 	m, ok := in.message.(proto.Message)
 	if !ok || data.Len() <= smallRequestBytes {
 		if err := in.call.Decoding(0); err != nil {
@@ -42,12 +41,11 @@ func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	defer whole.Free()
 	b := whole.ReadOnlyData()
 	n := listEntries(b, m.ProtoReflect().Descriptor())
-	in.bytes.Add(int64(n) * budget.ListEntryBytes)
 	if n > maxListEntries {
 		return fmt.Errorf("the request has %d messages, headers or other list entries: send at most %d at a time",
 			n, maxListEntries)
 	}
-	if err := in.call.Decoding(in.bytes.Load()); err != nil {
+	if err := in.call.Decoding(int64(data.Len()) + int64(n)*budget.ListEntryBytes); err != nil {
 		return err
 	}
 	return proto.Unmarshal(b, m)

@@ -2,13 +2,10 @@ package rpc
 
 import (
 	"context"
-	"sync/atomic"
 
-	"chorale/api"
 	"chorale/node/budget"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	health "google.golang.org/grpc/health/grpc_health_v1"
@@ -42,7 +39,6 @@ func isPublic(method string) bool {
 type counted struct {
 	call    *budget.Call
 	message any
-	bytes   atomic.Int64 // of the last request
 }
 
 // runCounted runs the handler of a gRPC call, and returns a status. The handler must decode its requests through the
@@ -53,15 +49,7 @@ func (s *Server) runCounted(ctx context.Context, method string, handle func(in *
 		return status.FromContextError(context.Canceled).Err()
 	}
 	defer in.call.Leave()
-	err := toStatus(s.service.Guard(method, func() error { return handle(in) }))
-	switch status.Code(err) {
-	case codes.OK, codes.NotFound, codes.Unavailable: // a result, or not the caller's fault
-	case codes.ResourceExhausted:
-		in.call.Throttled(int(in.bytes.Load()))
-	default:
-		in.call.Refused(int(in.bytes.Load()))
-	}
-	return err
+	return toStatus(s.service.Guard(method, func() error { return handle(in) }))
 }
 
 // receive decodes the next request into m.
@@ -115,12 +103,6 @@ type countedStream struct {
 func (c *countedStream) RecvMsg(m any) error { return c.in.receive(c.ServerStream.RecvMsg, m) }
 
 func (c *countedStream) SendMsg(m any) error {
-	switch r, _ := m.(*api.PublishResponse); r.GetError().GetKind() {
-	case api.PublishError_THROTTLED:
-		c.in.call.Throttled(int(c.in.bytes.Load()))
-	case api.PublishError_INVALID, api.PublishError_DENIED:
-		c.in.call.Refused(int(c.in.bytes.Load()))
-	}
 	c.out.message = m
 	defer func() { c.out.message = nil }()
 	return c.ServerStream.SendMsg(&c.out)

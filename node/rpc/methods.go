@@ -104,20 +104,20 @@ func (s *Server) guardReflection(
 	if err != nil {
 		return err
 	}
-	return service.Describe.Do(stream.Context(), caller, func(_ context.Context, pay func() error) error {
-		return fromStatus(handle(impl, paidStream{stream, pay}))
+	return service.Describe.Do(stream.Context(), caller, func(_ context.Context, check func() error) error {
+		return fromStatus(handle(impl, checkedStream{stream, check}))
 	})
 }
 
-// paidStream pays for each response. No quota applies to reflection, so its responses count as overhead.
-type paidStream struct {
+// checkedStream checks before each response that the caller's token is still valid.
+type checkedStream struct {
 	grpc.ServerStream
-	pay func() error
+	check func() error
 }
 
-func (p paidStream) SendMsg(m any) error {
-	if err := p.pay(); err != nil {
+func (c checkedStream) SendMsg(m any) error {
+	if err := c.check(); err != nil {
 		return err
 	}
-	return p.ServerStream.SendMsg(m)
+	return c.ServerStream.SendMsg(m)
 }

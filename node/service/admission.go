@@ -4,13 +4,10 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"errors"
 	"fmt"
 	"slices"
-	"time"
 	"unsafe"
 
-	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
@@ -18,50 +15,11 @@ import (
 	"chorale/node/delivery"
 	"chorale/node/quota"
 	"chorale/node/replica"
-
-	"google.golang.org/protobuf/proto"
+	"chorale/raftfsm"
 )
 
 // This file admits work. Admission is the check of what a call asks for: of its topics against the caller's rights,
 // and of its size against the quotas. Whether the caller may make the call at all is decided earlier, by its rule.
-
-// adminQuota limits the rate and size of audited calls, and of others by subtree administrators. Each call adds
-// to the audit log or keeps the leader busy.
-var adminQuota = access.Quota{Messages: 20, Bytes: 8 << 10}
-
-// An audited call counts as overdrawnCalls if the team's records in the audit log exceed its limit. It isn't refused,
-// because the team must be able to delete topics and to revoke tokens.
-const overdrawnCalls = 10
-
-// A call that scans all topics uses more of adminQuota: it counts as one extra call for every topicsPerCall topics.
-const topicsPerCall = 20_000
-
-// admitAdmin waits for adminQuota. Each level of a team's token tree has its own quota. Otherwise a token could use up
-// the quota that its parent needs to revoke it.
-func (s *Caller) admitAdmin(ctx context.Context, r *rule, request any) error {
-	if r.audience != admins && r.audience != overseers && !r.has(audited) || s.token.Operator() || s.node {
-		return nil
-	}
-	calls, weight := 1, 1
-	text := "your team makes too many administrative calls: try again later"
-	if a := s.replica.State().Account(s.auditedTeam()); r.has(audited) && a.Audit > a.Limit {
-		weight = overdrawnCalls
-		text = "your team's records in the audit log exceed its room, so its administrative calls are slowed down: " +
-			"try again later, or ask an operator to raise its --state-bytes, or to set a retention policy for _audit"
-	}
-	if q, _ := request.(*api.Quota); q.GetTopics() > 0 { // every node will count the topics again
-		calls += int(s.replica.Catalog().TopicCount() / topicsPerCall)
-	}
-	p, t := s.policy(), s.token.Part(func(own *access.Token) bool { return len(own.Admin) > 0 || own.Operate })
-	team := access.Scope{Token: fmt.Sprintf("%s (administration at depth %d)", p.Team(t).Name, p.Depth(t))}
-	m, _ := request.(proto.Message) // a stream has no request yet
-	costs := publishCosts(nil, access.Limit{Scope: team, Quota: adminQuota}, weight*calls, weight*proto.Size(m))
-	err := s.meter.Admit(ctx, costs)
-	if refusal, ok := errors.AsType[*quota.Throttled](err); ok {
-		refusal.Text = text
-	}
-	return err
-}
 
 // batchKind says where a batch comes from.
 type batchKind int
@@ -72,6 +30,7 @@ const (
 	withRegisters                  // this node has added writes to registers
 	fromGroups                     // like withRegisters, and this node has made all its dead letters
 	fromAdapter                    // this node has added writes to registers, and copies of retained messages
+	clearing                       // like fromAdapter, and all its messages clear retained ones
 )
 
 var errRegisterTopic = fmt.Errorf("%w: topics below %s are reserved", replica.ErrInvalid, message.RegisterPrefix)
@@ -88,7 +47,7 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 		}
 	}
 	p := s.policy()
-	if s.token == access.Root && !p.HasSubtreeLimits() {
+	if s.token == access.Root && !p.HasSubtreeLimits() && kind != clearing {
 		return nil
 	}
 	if r := s.replica.Readiness(); !r.Ready() { // this node may have missed a revocation
@@ -113,7 +72,7 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 	for _, l := range p.TokenLimits(payers...) {
 		if message.IsRegister(b.Topics[0]) { // there are no messages
 			costs = groupCosts(costs, l, b.Count, len(batch))
-		} else if kind == fromAdapter {
+		} else if kind == fromAdapter || kind == clearing {
 			messages, bytes := withoutRegisters(b)
 			costs = publishCosts(costs, l, messages, bytes)
 		} else {
@@ -125,13 +84,18 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 			return err
 		}
 	}
-	if !s.absent {
-		if err := s.meter.Admit(ctx, costs); err != nil {
-			return err
-		}
+	if s.absent {
+		s.meter.Charge(costs)
+	} else if err := s.meter.Admit(ctx, costs); err != nil {
+		return err
 	}
-	if id, team := ownProducer(s.token, b.Producer), uint64(s.storingTeam(p, payers)); id != b.Producer || team != b.Team {
-		message.SetProducer(batch, id, team)
+
+	team := s.storingTeam(p, payers)
+	if kind == clearing { // that frees space, so it must work when a quota is full
+		team = raftfsm.ExemptTeam
+	}
+	if id := ownProducer(s.token, b.Producer); id != b.Producer || uint64(team) != b.Team {
+		message.SetProducer(batch, id, uint64(team))
 	}
 	return s.checkValid()
 }
@@ -235,20 +199,14 @@ func subtreeCosts(p *access.Policy, b message.Batch) (costs []quota.Cost) {
 	return costs
 }
 
-// checkFilters checks the syntax of filters and the caller's rights, without building their set. It first waits until
-// the caller's team can pay for a large set, and then counts the memory that the set will take.
+// checkFilters checks the syntax of filters and the caller's rights, without building their set. It counts
+// the memory that the set will take.
 func checkFilters(ctx context.Context, t *access.Token, filters []string) error {
 	if err := topic.CheckFilters(filters[:min(1, len(filters))]...); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	if err := t.CheckSubscribe(filters[0]); err != nil { // most refusals need no wait
+	if err := t.CheckSubscribe(filters[0]); err != nil { // most refusals needn't parse all filters
 		return err
-	}
-	levels := topic.CountLevels(filters...)
-	if levels > freeLevels {
-		if err := budget.Pay(ctx, time.Duration(levels)*levelCost); err != nil {
-			return err
-		}
 	}
 	if err := topic.CheckFilters(filters...); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)

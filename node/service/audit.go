@@ -2,7 +2,6 @@ package service
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -16,7 +15,6 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/node/replica"
-	"chorale/raftfsm"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -61,8 +59,7 @@ type auditRecord struct {
 	Client  string `json:"client,omitempty"`
 	Dropped []Drop `json:"dropped,omitempty"`
 
-	payer  access.ID // the team that pays for the record, unless it is that of the caller that stores it
-	erases bool      // the record must not show the filter, not even in the text of an error
+	erases bool // the record must not show the filter, not even in the text of an error
 }
 
 type auditToken struct {
@@ -80,14 +77,6 @@ func auditTokens(p *access.Policy, t *access.Token) (out []auditToken) {
 		}
 	}
 	return out
-}
-
-// auditedTeam returns the team that pays for the caller's records.
-func (s *Caller) auditedTeam() access.ID {
-	if s.token.Operator() {
-		return raftfsm.Operators
-	}
-	return s.team()
 }
 
 // keepsAudit reports whether there is an audit log. A cluster with neither TLS nor tokens has none.
@@ -116,7 +105,7 @@ func (s *Caller) withAudit(ctx context.Context, action string, request any, call
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
 	r := s.newRecord(action)
-	r.Request, r.erases, r.payer = encoded, erases, s.auditedTeam()
+	r.Request, r.erases = encoded, erases
 	switch err := s.record(ctx, r); {
 	case err == nil:
 	case isKind(err, Unauthenticated):
@@ -197,7 +186,6 @@ func (s *Caller) record(ctx context.Context, r auditRecord) error {
 	}
 	q := &api.AuditRequest{
 		Record: bytes.TrimSpace(b.Bytes()), Fingerprint: s.key.Fingerprint, Dispensable: r.Refused,
-		Team: uint64(cmp.Or(r.payer, s.auditedTeam())),
 	}
 	for deadline := s.electionDeadline(); ; {
 		_, err := s.audit(ctx, q)
@@ -222,5 +210,5 @@ func (s *core) audit(ctx context.Context, q *api.AuditRequest) (*api.AuditRespon
 			return nil, err
 		}
 	}
-	return &api.AuditResponse{}, s.replica.AsLeader().Audit(ctx, access.ID(q.Team), q.Record)
+	return &api.AuditResponse{}, s.replica.AsLeader().Audit(ctx, q.Record)
 }

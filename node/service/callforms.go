@@ -75,9 +75,6 @@ func (c *Unary[Q, R]) Do(ctx context.Context, s *Caller, q *Q) (*R, error) {
 		} else {
 			answer, err = c.handle(s, ctx, q)
 		}
-		if err == nil {
-			answer = roundTotals(s.token, answer).(*R)
-		}
 		return err
 	})
 	if err != nil {
@@ -210,15 +207,10 @@ func (c *Pipelined) Do(ctx context.Context, s *Caller, p Pipeline) error {
 type Permit struct{ rule }
 
 // Do runs the work if the caller may have it done, and cancels its context when the caller's token becomes invalid. If
-// the caller can ask for any number of responses, the work must call pay before each of them. The error is an *Error.
-func (c *Permit) Do(ctx context.Context, s *Caller, work func(ctx context.Context, pay func() error) error) error {
+// the caller can ask for any number of responses, the work must call check before each one. The error is an *Error.
+func (c *Permit) Do(ctx context.Context, s *Caller, work func(ctx context.Context, check func() error) error) error {
 	return s.runStream(ctx, &c.rule, func(ctx context.Context) error {
-		return work(ctx, func() error {
-			if err := s.checkValid(); err != nil {
-				return err
-			}
-			return s.toError(budget.Pay(ctx, reportCost))
-		})
+		return work(ctx, s.checkValid)
 	})
 }
 
@@ -243,9 +235,6 @@ func (s *Caller) run(ctx context.Context, r *rule, request any, handle func(cont
 		s.metrics.Anonymous.Inc()
 	}
 	if err := awaitStart(ctx, r); err != nil {
-		return err
-	}
-	if err := s.admitAdmin(ctx, r, request); err != nil {
 		return err
 	}
 	if s.audits(r) {

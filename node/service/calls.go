@@ -34,14 +34,14 @@ var (
 	JoinGroup   = streaming("JoinGroup", publishers, 0, (*Caller).joinGroup)
 	Commit      = unary("Commit", publishers, movesMessages, (*Caller).commit)
 	GetGroup    = unary("GetGroup", users, 0, (*Caller).getGroup)
-	ListGroups  = streaming("ListGroups", users, report, (*Caller).listGroups)
+	ListGroups  = streaming("ListGroups", users, 0, (*Caller).listGroups)
 	SeekGroup   = unary("SeekGroup", publishers, audited, (*Caller).seekGroup)
 	PreviewSeek = unary("PreviewSeek", publishers, 0, (*Caller).previewSeek)
 	SkipInGroup = unary("SkipInGroup", publishers, audited, (*Caller).skipInGroup)
 	PreviewSkip = unary("PreviewSkip", publishers, 0, (*Caller).previewSkip)
 	DeleteGroup = unary("DeleteGroup", publishers, onLeader|audited, (*Caller).deleteGroup)
 
-	ListDeadLetters  = unary("ListDeadLetters", publishers, report, (*Caller).listDeadLetters)
+	ListDeadLetters  = unary("ListDeadLetters", publishers, 0, (*Caller).listDeadLetters)
 	RetryDeadLetters = unary("RetryDeadLetters", publishers, audited, (*Caller).retryDeadLetters)
 	DropDeadLetters  = unary("DropDeadLetters", publishers, audited, (*Caller).dropDeadLetters)
 
@@ -54,14 +54,14 @@ var (
 	CommitMirror = sequential("CommitMirror", publishers, movesMessages, (*Caller).commitMirror)
 	DeleteCopies = unary("DeleteCopies", publishers, onLeader|audited, (*Caller).deleteCopies)
 	GetMirror    = unary("GetMirror", users, 0, (*Caller).getMirror)
-	ListMirrors  = streaming("ListMirrors", users, report, (*Caller).listMirrors)
+	ListMirrors  = streaming("ListMirrors", users, 0, (*Caller).listMirrors)
 	DeleteMirror = unary("DeleteMirror", publishers, audited, (*Caller).deleteMirror)
 )
 
 // Calls about holds. Their handlers check the hold's name and filters.
 var (
 	SetHold    = unary("SetHold", users, 0, (*Caller).setHold)
-	ListHolds  = streaming("ListHolds", users, report, (*Caller).listHolds)
+	ListHolds  = streaming("ListHolds", users, 0, (*Caller).listHolds)
 	DeleteHold = unary("DeleteHold", users, audited, (*Caller).deleteHold)
 )
 
@@ -71,7 +71,7 @@ var (
 	PreviewRetention = unary("PreviewRetention", admins, onLeader, (*Caller).previewRetention)
 	SetRetention     = unary("SetRetention", admins, onLeader|audited, (*Caller).setRetention)
 	PreviewDeletion  = unary("PreviewDeletion", admins, onLeader, (*Caller).previewDeletion)
-	PreviewRemoval   = unary("PreviewRemoval", users, report, (*Caller).previewRemoval)
+	PreviewRemoval   = unary("PreviewRemoval", users, 0, (*Caller).previewRemoval)
 	Delete           = unary("Delete", admins, onLeader|audited, (*Caller).delete)
 
 	EndMQTTSessions = unary("EndMQTTSessions", admins, audited, (*Caller).endMQTTSessions)
@@ -86,14 +86,13 @@ var (
 	RotateToken = unary("RotateToken", admins, onLeader|audited|changesAccess, (*Caller).rotateToken)
 	RevokeToken = unary("RevokeToken", admins, onLeader|audited|changesAccess, (*Caller).revokeToken)
 	ListQuotas  = unary("ListQuotas", users, onLeader, (*Caller).listQuotas)
-	ListUsage   = unary("ListUsage", users, report, (*Caller).listUsage)
 	SetQuota    = unary("SetQuota", admins, onLeader|audited|changesAccess, (*Caller).setQuota)
 
 	RevokeCertificates = unary("RevokeCertificates", operating, onLeader|audited|changesAccess,
 		(*Caller).revokeCertificates)
 	ReinstateCertificate = unary("ReinstateCertificate", operators, onLeader|audited|changesAccess,
 		(*Caller).reinstateCertificate)
-	ListCertificates = unary("ListCertificates", operating, report, (*Caller).listCertificates)
+	ListCertificates = unary("ListCertificates", operating, 0, (*Caller).listCertificates)
 
 	Init               = unary("Init", operators, 0, (*Caller).initCluster)
 	ListMembers        = unary("ListMembers", users, 0, (*Caller).listMembers)
@@ -107,9 +106,9 @@ var (
 	ReadState    = streaming("ReadState", operators, audited, (*Caller).readState)
 	ReadFile     = streaming("ReadFile", operators, 0, (*Caller).fetchFile)
 
-	GetOverview       = unary("GetOverview", users, report, (*Caller).getOverview)
-	ListSubscriptions = unary("ListSubscriptions", users, report, (*Caller).listSubscriptions)
-	ListMQTTClients   = unary("ListMQTTClients", users, report, (*Caller).listMQTTClients)
+	GetOverview       = unary("GetOverview", users, 0, (*Caller).getOverview)
+	ListSubscriptions = unary("ListSubscriptions", users, 0, (*Caller).listSubscriptions)
+	ListMQTTClients   = unary("ListMQTTClients", users, 0, (*Caller).listMQTTClients)
 	BrowseTopics      = unary("BrowseTopics", users, 0, (*Caller).browseTopics)
 	GetLayout         = unary("GetLayout", operating, 0, (*Caller).getLayout)
 )
@@ -128,7 +127,7 @@ var (
 // Calls that have no method in package api.
 var (
 	// GetMetrics returns the metrics that the caller may see.
-	GetMetrics = unary("GetMetrics", users, monitorsNode|report, (*Caller).getMetrics)
+	GetMetrics = unary("GetMetrics", users, monitorsNode, (*Caller).getMetrics)
 	// Profile lets an adapter serve a profile of the process.
 	Profile = &Permit{rule{"Profile", operators, 0}}
 	// Describe lets an adapter describe its protocol.
@@ -198,10 +197,8 @@ const (
 	allowsStale
 	// monitorsNode says that the call only describes this node. Operators need such calls most while it isn't ready.
 	monitorsNode
-	// movesMessages exempts the call from the budget for processor time, because quotas apply to it.
+	// movesMessages makes the call take turns with others of its team while it starts; see budget.Call.Start.
 	movesMessages
-	// report makes the call cost more processor time than others, because it describes the node or the cluster.
-	report
 )
 
 func (r *rule) has(t traits) bool { return r.traits&t != 0 }

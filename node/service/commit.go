@@ -186,8 +186,6 @@ func refusedOutputs(o raftfsm.Outcome) error {
 		details = map[string]string{"index": fmt.Sprint(o.Index)}
 	case raftfsm.TooManyTopics:
 		why = "a message has a new topic, and the cluster or the subtree has reached its topic limit"
-	case raftfsm.StateFull:
-		why = api.StateFullText
 	case raftfsm.StorageFull:
 		why = "the quota for stored bytes is used up"
 	default:

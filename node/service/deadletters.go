@@ -9,7 +9,6 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
-	"chorale/node/budget"
 	"chorale/node/delivery"
 	"chorale/node/groups"
 
@@ -17,12 +16,7 @@ import (
 )
 
 // admitRoot checks that the caller may store the dead letters of some filters' topics below a root.
-func admitRoot(ctx context.Context, t *access.Token, root string, filters []string) error {
-	if len(filters) > freeLevels {
-		if err := budget.Pay(ctx, time.Duration(len(filters)*len(filters))*pairCost); err != nil {
-			return err
-		}
-	}
+func admitRoot(t *access.Token, root string, filters []string) error {
 	if err := groups.CheckRoot(root, filters); err != nil {
 		return err
 	}
@@ -36,13 +30,10 @@ func admitRoot(ctx context.Context, t *access.Token, root string, filters []stri
 // useRoot admits a dead-letter topic, and records it. A join does that early, so that a deletion which runs at the same
 // time as the first commit of a letter knows the topic.
 func (s *Caller) useRoot(ctx context.Context, group, root string, filters []string) error {
-	if err := admitRoot(ctx, s.token, root, filters); err != nil {
+	if err := admitRoot(s.token, root, filters); err != nil {
 		return err
 	}
 	use := groups.RootUse{Group: group, Root: root, Filters: filters, End: s.replica.State().End()}
-	if !s.token.Operator() {
-		use.Team = s.team()
-	}
 	return s.groups.UseRoot(ctx, s.writeUnit, use)
 }
 

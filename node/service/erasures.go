@@ -10,7 +10,6 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
-	"chorale/node/budget"
 	"chorale/node/erasure"
 	"chorale/node/leader"
 	"chorale/node/repair"
@@ -29,9 +28,6 @@ func (s *Caller) listErasures(ctx context.Context, q *api.ListErasuresRequest) (
 	if q.Number > all.Count {
 		return nil, newError(NotFound, "NOT_FOUND",
 			fmt.Sprintf("there is no erasure %d: the cluster has had %d so far", q.Number, all.Count), nil)
-	}
-	if err := budget.Pay(ctx, all.Survey.Cost()); err != nil {
-		return nil, err
 	}
 	out := &api.ListErasuresResponse{}
 	for _, r := range all.Reports(q.Number) {

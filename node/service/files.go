@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/access"
 	"chorale/node/replica"
-	"chorale/raftfsm"
 	"chorale/segments"
 
 	"github.com/hashicorp/raft"
@@ -111,7 +111,7 @@ func (s *core) readState(
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.life, cancel)()
-	turn, err := s.reading.Take(ctx, raftfsm.Operators, 1)
+	turn, err := s.reading.Take(ctx, access.Root.ID, 1)
 	if err != nil {
 		return err
 	}

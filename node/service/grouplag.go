@@ -5,10 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"chorale/api"
-	"chorale/node/budget"
 	"chorale/node/groups"
 	"chorale/node/groups/lag"
 	"chorale/node/holds"
@@ -16,22 +14,15 @@ import (
 	"chorale/node/replica"
 )
 
-const (
-	// maxMeasureCost limits the processor time that one measurement is charged. Beyond it, the measurement has probably
-	// waited for the disk.
-	maxMeasureCost = 100 * time.Millisecond
-)
-
-// surveyor measures groups for one call, and charges the caller for that.
+// surveyor measures groups for one call, within the caller's quotas.
 type surveyor struct {
 	*lag.Survey
 	caller  *Caller
-	owed    time.Duration  // processor time that the next measurement must pay first
 	awaited map[string]int // the deletions by the group that they await; nil until it is needed
 }
 
 // survey returns nil unless the caller wants the lag. Otherwise it waits until this node has all messages that were
-// acknowledged before the call. Call the method end on the result.
+// acknowledged before the call.
 func (s *Caller) survey(ctx context.Context, wanted bool) (*surveyor, error) {
 	if !wanted {
 		return nil, nil
@@ -42,35 +33,12 @@ func (s *Caller) survey(ctx context.Context, wanted bool) (*surveyor, error) {
 	return &surveyor{Survey: s.lag.Survey(), caller: s}, nil
 }
 
-// end charges the last measurement. The caller gets its result even if that takes too long.
-func (v *surveyor) end(ctx context.Context) {
-	if v != nil {
-		_ = v.pay(ctx)
-	}
-}
-
 // admit applies the quotas of a search with these filters to a measurement.
 func (v *surveyor) admit(ctx context.Context, filters []string) lag.Admit {
 	return func() (func(int64), error) {
-		if err := v.pay(ctx); err != nil {
-			return nil, err
-		}
 		allowed := v.caller.delivery.Allow(reading{v.caller}, filters)
-		done, err := allowed.Search(quota.WithShortHold(ctx))
-		allowed.ForgetClock() // v.pay counts the time
-		start := time.Now()
-		return func(examined int64) {
-			v.owed = min(time.Since(start), maxMeasureCost)
-			done(examined)
-		}, err
+		return allowed.Search(quota.WithShortHold(ctx))
 	}
-}
-
-// pay waits until the caller's team can pay for the last measurement.
-func (v *surveyor) pay(ctx context.Context) error {
-	owed := v.owed
-	v.owed = 0
-	return budget.Pay(ctx, owed)
 }
 
 // addLag adds the lag to the description of a group, or the reason why the caller doesn't get it.
@@ -105,7 +73,6 @@ func (v *surveyor) deletionsAwaiting(group string) (uint64, error) {
 		if err != nil {
 			return 0, err
 		}
-		v.owed += survey.Cost()
 		v.awaited = map[string]int{}
 		for _, h := range survey.Holders {
 			if h.Kind != holds.Mirror {
@@ -149,6 +116,5 @@ func (s *Caller) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*api
 	if err != nil {
 		return nil, err
 	}
-	defer v.end(ctx)
 	return v.PreviewSeek(ctx, lag.GroupOf(g, slots), filters, start, v.admit)
 }

@@ -55,9 +55,6 @@ func (s *Caller) joinGroup(
 	if err != nil {
 		return s.unavailable("this node hasn't applied the new group yet")
 	}
-	if err := budget.Pay(ctx, time.Duration(g.Comparisons(config.Layout))*pairCost); err != nil {
-		return err
-	}
 	if config.Filters != nil {
 		g.Filters = config.Filters
 	}
@@ -99,7 +96,7 @@ func (s *Caller) configToJoin(ctx context.Context, q *api.JoinGroupRequest) (gro
 		return config, err
 	}
 	if q.DeadLetter != "" { // a member that is refused must not create a group
-		if err := admitRoot(ctx, s.token, q.DeadLetter, config.Filters); err != nil {
+		if err := admitRoot(s.token, q.DeadLetter, config.Filters); err != nil {
 			return config, err
 		}
 	}
@@ -261,12 +258,7 @@ func (s *Caller) passed(ctx context.Context, slot *api.Slot) (*api.Passed, error
 	if err != nil {
 		return nil, err
 	}
-	passed := g.Passed(groups.Slot{}) // the subscription can begin before the slot's present position
-	var cost time.Duration
-	for _, f := range passed.GetFloors() {
-		cost += time.Duration(topic.CountLevels(f.Filters...)) * levelCost
-	}
-	return passed, budget.Pay(ctx, cost)
+	return g.Passed(groups.Slot{}), nil // the subscription can begin before the slot's present position
 }
 
 // awaitMessage implements groups.Join.AwaitMessage. Each slot has its own goroutine.

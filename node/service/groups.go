@@ -87,9 +87,6 @@ func (s *Caller) ensureGroup(ctx context.Context, c groups.Config, start *api.Gr
 		return cmp.Or(s.mayRead(g), c.Agrees(g))
 	}
 	return s.groups.Ensure(ctx, s.writeUnit, allowed, c, func() (verify.Position, error) {
-		if err := budget.Pay(ctx, time.Duration(c.Slots)*slotCost); err != nil {
-			return verify.Position{}, err
-		}
 		return s.delivery.FindStart(ctx, reading{s}, c.Filters, start)
 	})
 }
@@ -103,10 +100,6 @@ func (s *Caller) seekGroup(ctx context.Context, q *api.SeekGroupRequest) (*api.G
 	}
 	filters, err := groupFilters(ctx, s.token, q.Filters)
 	if err != nil {
-		return nil, err
-	}
-	current, _ := s.groups.State().Group(q.Name) // Seek reports the error
-	if err := budget.Pay(ctx, time.Duration(current.Comparisons(groups.Layout{Filters: filters}))*pairCost); err != nil {
 		return nil, err
 	}
 	var start func(groups.Group) (verify.Position, error)
@@ -170,7 +163,6 @@ func (s *Caller) getGroup(ctx context.Context, q *api.GetGroupRequest) (*api.Gro
 	if err != nil {
 		return nil, err
 	}
-	defer v.end(ctx)
 	return s.describeGroup(ctx, state, q.Name, v)
 }
 
@@ -203,14 +195,9 @@ func (s *Caller) listGroups(
 	if err != nil {
 		return err
 	}
-	var cost time.Duration
 	names := state.Names(func(name string) bool {
-		cost += nameCost
 		return wanted.Match(name) && s.seesGroup(name)
 	})
-	if err := budget.Pay(ctx, cost); err != nil {
-		return err
-	}
 	if err := budget.From(ctx).Hold(int64(len(names)) * delivery.ListedBytes); err != nil {
 		return err
 	}
@@ -218,7 +205,6 @@ func (s *Caller) listGroups(
 	if err != nil {
 		return err
 	}
-	defer v.end(ctx)
 	page, size, sent := &api.ListGroupsResponse{}, 0, time.Now()
 	for _, name := range names {
 		if name <= q.After {
@@ -243,10 +229,6 @@ func (s *Caller) listGroups(
 func (s *Caller) describeGroup(ctx context.Context, state groups.State, name string, v *surveyor) (*api.Group, error) {
 	g, slots, err := state.WithSlots(name)
 	if err != nil {
-		return nil, err
-	}
-	cost := time.Duration(g.Slots()+len(g.Members))*slotCost + time.Duration(len(g.Filters))*levelCost
-	if err := budget.Pay(ctx, cost); err != nil {
 		return nil, err
 	}
 	out, err := state.Describe(g, slots, s.cluster(), s.replica.State().End(), s.mayRead(g) == nil)

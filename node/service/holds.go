@@ -3,10 +3,8 @@ package service
 import (
 	"cmp"
 	"context"
-	"time"
 
 	"chorale/api"
-	"chorale/node/budget"
 	"chorale/node/holds"
 	"chorale/node/recovery/subscription"
 )
@@ -47,9 +45,6 @@ func (s *Caller) listHolds(ctx context.Context, _ *api.ListHoldsRequest, send fu
 	}
 	survey, err := holds.TakeSurvey(s.replica.State())
 	if err != nil {
-		return err
-	}
-	if err := budget.Pay(ctx, survey.Cost()); err != nil {
 		return err
 	}
 	for _, h := range survey.Holders {
@@ -100,5 +95,5 @@ func (s *Caller) useHold(ctx context.Context, q *api.SubscribeRequest) (*subscri
 		return nil, err
 	}
 	out, err := store.Grant(h, q.HeldAfterSeq)
-	return out, cmp.Or(err, budget.Pay(ctx, time.Duration(len(q.Filters)*len(h.Filters))*pairCost))
+	return out, err
 }

@@ -10,7 +10,6 @@ import (
 	"chorale/node/monitor"
 
 	"github.com/prometheus/client_golang/prometheus"
-	dto "github.com/prometheus/client_model/go"
 )
 
 // Metrics returns the node's metrics, to which other parts can add theirs.
@@ -47,31 +46,8 @@ func (s *core) countRefusal(err error) {
 
 // getMetrics returns the metrics as the caller may see them.
 func (s *Caller) getMetrics(context.Context, *struct{}) (*prometheus.Gatherers, error) {
-	var shared prometheus.Gatherer = prometheus.GathererFunc(s.gatherRounded)
-	if seesSizes(s.token) {
-		shared = s.metrics.Registry
-	}
-	all := prometheus.Gatherers{shared, monitor.QuotaMetrics(s.quotas()), s.groupMetrics()}
+	all := prometheus.Gatherers{s.metrics.Registry, monitor.QuotaMetrics(s.quotas()), s.groupMetrics()}
 	return &prometheus.Gatherers{monitor.MarkExperimental(all)}, nil
-}
-
-func (s *core) gatherRounded() ([]*dto.MetricFamily, error) {
-	families, err := s.metrics.Registry.Gather()
-	for _, family := range families {
-		if !strings.Contains(family.GetName(), "bytes") { // by the convention of Prometheus, a name has its unit
-			continue
-		}
-		for _, m := range family.Metric {
-			// Replace the values instead of changing them: a constant metric shares its value with the caller of Gather.
-			if m.Gauge != nil {
-				m.Gauge = &dto.Gauge{Value: new(roundSize(m.Gauge.GetValue()))}
-			}
-			if c := m.Counter; c != nil {
-				m.Counter = &dto.Counter{Value: new(roundSize(c.GetValue())), CreatedTimestamp: c.CreatedTimestamp}
-			}
-		}
-	}
-	return families, err
 }
 
 // groupMetrics returns the metrics of the groups. Their labels name only the groups whose lag the caller may see.

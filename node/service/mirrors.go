@@ -24,8 +24,6 @@ import (
 const (
 	// batchCopies is how often the batch of a commit is in memory, besides the request.
 	batchCopies = 2
-	// repeatedByteCost is the processor time for each byte of a commit that was already stored.
-	repeatedByteCost = 5 * time.Nanosecond
 )
 
 func (s *Caller) openMirror(ctx context.Context, q *api.OpenMirrorRequest) (*api.Mirror, error) {
@@ -97,11 +95,6 @@ func (s *Caller) commitMirror(ctx context.Context, q *api.CommitMirrorRequest) (
 	if err != nil {
 		return nil, err
 	}
-	if outcome.Kind == 0 || len(tooLarge) > 0 { // no quota has applied
-		if err := budget.Pay(ctx, budget.CallCost+time.Duration(len(q.Batch))*repeatedByteCost); err != nil {
-			return nil, err
-		}
-	}
 	return &api.CommitMirrorResponse{TooLarge: tooLarge}, refusedOutputs(outcome)
 }
 
@@ -146,24 +139,19 @@ func (s *Caller) listMirrors(ctx context.Context, _ *api.ListMirrorsRequest, sen
 	if err != nil {
 		return err
 	}
-	var cost time.Duration
 	for name := range state.MirrorNames() {
-		if cost += nameCost; !s.seesGroup(name) {
+		if !s.seesGroup(name) {
 			continue
 		}
 		m, err := state.Mirror(name)
 		if err != nil {
 			return err
 		}
-		if err := budget.Pay(ctx, cost+slotCost+time.Duration(len(m.Filters))*levelCost); err != nil {
-			return err
-		}
-		cost = 0
 		if err := send(m.Describe(s.cluster())); err != nil {
 			return err
 		}
 	}
-	return budget.Pay(ctx, cost)
+	return nil
 }
 
 func (s *Caller) deleteMirror(ctx context.Context, q *api.DeleteMirrorRequest) (*api.DeleteMirrorResponse, error) {

@@ -31,6 +31,9 @@ const (
 	adapterGroups = topic.SharedRoot + "/"
 	// applyWait limits how long a call waits for this node to apply what the leader has answered.
 	applyWait = 2 * time.Second
+	// persistentShare is the part of raftfsm.RegistersLimit at which new persistent sessions are refused. Clients can
+	// abandon such sessions, which must not keep out all other clients and groups.
+	persistentShare = 0.9
 )
 
 // ReasonConflict is the reason of an error of Store if a register doesn't have the expected version. This node has then
@@ -62,60 +65,24 @@ func (s *Caller) getIdentity(context.Context, *struct{}) (*Identity, error) {
 
 // Intent is what a caller wants to do later. A field with its zero value isn't checked.
 type Intent struct {
-	// Publish is a message that the adapter may store with message.Write.AsPrepaid. So the quotas apply to it now.
+	// Publish is a message that the adapter may store with message.Write.AsDeferred. Quotas apply only then.
 	Publish   *Post
 	Subscribe string // a valid filter
-	// Persist is a new session that outlives its connection. Such sessions can be abandoned, so they must leave the
-	// margin of the team's room to its other clients and its groups.
+	// Persist is a new session that outlives its connection.
 	Persist bool
 }
 
-func (s *Caller) checkIntent(ctx context.Context, q *Intent) (_ *struct{}, err error) {
+func (s *Caller) checkIntent(_ context.Context, q *Intent) (_ *struct{}, err error) {
 	if m := q.Publish; m != nil {
 		err = cmp.Or(m.check(Backend{s.core}.PayloadLimit()), s.token.CheckPublish(m.Topic))
-		if err == nil {
-			err = s.prepay(ctx, m)
-		}
 	}
 	if q.Subscribe != "" {
 		err = cmp.Or(err, s.token.CheckSubscribe(q.Subscribe))
 	}
-	if q.Persist && err == nil {
-		if a := s.replica.State().Account(s.team()); a.Used() > a.Limit {
-			err = fmt.Errorf("%w: %s. chorale mqtt end removes sessions, and a clean session may still connect",
-				quota.ErrExceeded, a.WhyFull())
-		}
+	if q.Persist && s.replica.State().Registers().Used() > persistentShare {
+		err = cmp.Or(err, fmt.Errorf("%w: %s. A clean session may still connect", quota.ErrExceeded, whyRegistersFull))
 	}
 	return &struct{}{}, err
-}
-
-// prepay admits a message that no quota will refuse later. It charges only the rates of subtrees, because those of the
-// token apply when the adapter writes the message to a register.
-func (s *Caller) prepay(ctx context.Context, m *Post) error {
-	p, names := s.policy(), []string{m.Topic}
-	if m.Retain {
-		names = append(names, topic.Retained(m.Topic))
-	}
-	team := s.storingTeam(p, []access.ID{s.token.PartToPublish(m.Topic).ID})
-	switch s.replica.State().CheckCredit(team, names) {
-	case raftfsm.TooManyTopics:
-		return fmt.Errorf("%w: the topic of the will is new, and a limit on topics is reached: "+
-			"delete topics, or connect without a will", quota.ErrExceeded)
-	case raftfsm.StateFull:
-		return fmt.Errorf("%w: %s", quota.ErrExceeded, s.replica.State().Account(team).WhyFull())
-	case raftfsm.StorageFull:
-		return fmt.Errorf("%w: the quota for stored bytes is exceeded by half, so a will has no room: "+
-			"delete messages, or connect without a will", quota.ErrExceeded)
-	}
-	bytes := len(m.Topic) + len(m.Draft.Payload)
-	for _, h := range m.Draft.Headers {
-		bytes += len(h.Key) + len(h.Value)
-	}
-	var costs []quota.Cost
-	for l := range p.SubtreeLimits(m.Topic) {
-		costs = groupCosts(costs, l, len(names), len(names)*bytes)
-	}
-	return s.meter.Admit(ctx, costs)
 }
 
 // Unit is messages and writes to the adapter's registers. Store stores all of them or none. Its error has the kind
@@ -131,16 +98,6 @@ type Post struct {
 	Draft message.Draft
 	// Retain also stores a copy in topic.Retained(Topic).
 	Retain bool
-}
-
-// MaxGrowth returns the most that the message can take of its team's room, in bytes.
-func (m *Post) MaxGrowth() int64 {
-	size := m.Draft.EncodedBytes()
-	bytes := raftfsm.MaxGrowth(m.Topic, size)
-	if m.Retain {
-		bytes += raftfsm.MaxGrowth(topic.Retained(m.Topic), size)
-	}
-	return bytes
 }
 
 // check returns an error if the message can't be stored, whoever publishes it. The limit is in bytes.
@@ -163,9 +120,18 @@ func (s *Caller) store(ctx context.Context, u *Unit) (*struct{}, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := s.checkRetainedLimit(u.Messages); err != nil {
+		return nil, err
+	}
+
+	kind := fromAdapter
+	if s.onlyClears(u.Messages) {
+		kind = clearing
+	}
+
 	var outcomes []raftfsm.Outcome
 	err = budget.From(ctx).While(int64(len(batch)), func() (err error) {
-		outcomes, err = s.submitAndWait(ctx, batch, fromAdapter)
+		outcomes, err = s.submitAndWait(ctx, batch, kind)
 		return err
 	})
 	if errors.Is(err, replica.ErrUnknown) {
@@ -183,8 +149,8 @@ func (s *Caller) store(ctx context.Context, u *Unit) (*struct{}, error) {
 	case o.Kind == raftfsm.TooManyTopics:
 		return nil, newError(Exhausted, api.ReasonQuota,
 			"the topic is new, and the cluster or the subtree has reached its topic limit", nil)
-	case o.Kind == raftfsm.StateFull:
-		return nil, newError(Exhausted, api.ReasonQuota, s.whyStateFull(batch), nil)
+	case o.Kind == raftfsm.RegistersFull:
+		return nil, newError(Exhausted, api.ReasonQuota, whyRegistersFull, nil)
 	}
 	return nil, newError(Exhausted, api.ReasonQuota, "the quota for stored bytes is used up", nil)
 }

@@ -91,15 +91,6 @@ func TestOperatingRevealsNoPayload(t *testing.T) {
 		t.Errorf("deleting objects: got %v", err)
 	}
 
-	// Exact sizes would confirm a guessed payload, and the audit log lets the caller put guesses into the files.
-	exact := func(s *Caller) bool {
-		layout := must(GetLayout.Do(t.Context(), s, &api.GetLayoutRequest{}))
-		files := must(VerifyFiles.Do(t.Context(), s, &api.VerifyFilesRequest{})).Files
-		return (layout.Stores[0].Store.Bytes|layout.Run.Size.Bytes|files[0].Bytes)%sizeStep != 0
-	}
-	if exact(ops) || !exact(r.root) {
-		t.Errorf("the sizes are exact for the operate right: %v; for a node: %v", exact(ops), exact(r.root))
-	}
 	if g := must(GetGroup.Do(t.Context(), ops, &api.GetGroupRequest{Name: "a/none", Lag: true})); g.Lag == nil {
 		t.Errorf("the lag is hidden: %s", g.LagError)
 	}

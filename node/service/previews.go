@@ -27,7 +27,6 @@ func (s *Caller) harmsOf(ctx context.Context, r harms.Removal) ([]*api.Harm, err
 	if err != nil {
 		return nil, err
 	}
-	defer v.end(ctx)
 	out := s.newPreview()
 	err = out.AddRemoval(ctx, r, v.Survey, v.admit)
 	return out.List(), err

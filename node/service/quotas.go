@@ -14,14 +14,13 @@ func (s *Caller) setQuota(ctx context.Context, q *api.Quota) (*api.SetQuotaRespo
 		Scope: access.Scope{Token: q.Token, Subtree: q.Subtree, Default: q.Default},
 		Quota: access.Quota{
 			Messages: q.MessagesPerSecond, Bytes: q.BytesPerSecond, ReadBytes: q.ReadBytesPerSecond,
-			Subscriptions: q.Subscriptions, Topics: q.Topics, StoredBytes: q.StoredBytes, StateBytes: q.StateBytes,
+			Subscriptions: q.Subscriptions, Topics: q.Topics, StoredBytes: q.StoredBytes,
 		},
 	}}
 	r := &c.Remove
 	limits := map[string]*uint64{
 		"messages_per_second": &r.Messages, "bytes_per_second": &r.Bytes, "read_bytes_per_second": &r.ReadBytes,
 		"subscriptions": &r.Subscriptions, "topics": &r.Topics, "stored_bytes": &r.StoredBytes,
-		"state_bytes": &r.StateBytes,
 	}
 	for _, name := range q.Remove {
 		if limits[name] == nil {
@@ -54,10 +53,7 @@ func (s *Caller) quotas() (out []*api.Quota) {
 		q := &api.Quota{
 			Token: l.Token, Subtree: l.Subtree, Default: l.Default, MessagesPerSecond: l.Messages, BytesPerSecond: l.Bytes,
 			ReadBytesPerSecond: l.ReadBytes, Subscriptions: l.Subscriptions, Topics: l.Topics,
-			StoredBytes: l.StoredBytes, StoredBytesUsed: used[l.Scope], StateBytes: l.StateBytes,
-		}
-		if s.token.CheckSubscribe(p.StoredIn(l.Scope)...) != nil {
-			q.StoredBytesUsed = roundSize(q.StoredBytesUsed)
+			StoredBytes: l.StoredBytes, StoredBytesUsed: used[l.Scope],
 		}
 		out = append(out, q)
 	}

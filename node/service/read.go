@@ -67,7 +67,9 @@ func (s *Caller) get(ctx context.Context, q *api.GetRequest) (*api.Delivery, err
 }
 
 func (s *Caller) explain(ctx context.Context, q *api.SubscribeRequest, send func(*api.ExplainResponse) error) error {
-	return s.delivery.Explain(ctx, reading{s}, q, seesSizes(s.token), send)
+	// Blocks and files also hold the topics of other teams.
+	seesSizes := s.token.CheckSubscribe("**") == nil
+	return s.delivery.Explain(ctx, reading{s}, q, seesSizes, send)
 }
 
 func (s *Caller) listTopics(

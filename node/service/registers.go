@@ -5,13 +5,16 @@ import (
 	"fmt"
 
 	"chorale/api"
-	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/node/groups"
 	"chorale/node/registers"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )
+
+// whyRegistersFull explains the outcome raftfsm.RegistersFull.
+const whyRegistersFull = "sessions and groups have used up their part of the cluster's memory: " +
+	"remove unused ones with chorale mqtt end and chorale groups delete"
 
 // registers returns this node's access to the registers.
 func (s *core) registers() registers.Table {
@@ -52,8 +55,8 @@ func (s *Caller) writeUnit(ctx context.Context, unit []message.Entry) (raftfsm.O
 	if err != nil {
 		return raftfsm.Outcome{}, err
 	}
-	if o := outcomes[0]; o.Kind == raftfsm.StateFull && message.IsRegister([]byte(unit[o.Index].Topic)) {
-		return o, fmt.Errorf("%w: %s", groups.ErrFull, s.whyStateFull(batch))
+	if outcomes[0].Kind == raftfsm.RegistersFull {
+		return outcomes[0], fmt.Errorf("%w: %s", registers.ErrFull, whyRegistersFull)
 	}
 	return outcomes[0], nil
 }
@@ -67,10 +70,4 @@ func (s *Caller) writeAfter(b message.Batch) groups.Write {
 		}
 		return outcomes[0], nil
 	}
-}
-
-// whyStateFull explains the outcome raftfsm.StateFull of a batch that admitBatch has accepted.
-func (s *core) whyStateFull(batch []byte) string {
-	b, _ := message.ReadBatch(batch) // it was valid for the leader
-	return s.replica.State().Account(access.ID(b.Team)).WhyFull()
 }

@@ -31,8 +31,12 @@ type rig struct {
 
 // newRig starts a node that accepts connections without TLS. It forms a cluster of one if bootstrap is true.
 func newRig(t testing.TB, bootstrap bool) *rig {
+	return newRigOn(t, servicetest.Solo(t, bootstrap))
+}
+
+func newRigOn(t testing.TB, node *servicetest.Node) *rig {
 	t.Helper()
-	r := &rig{Node: servicetest.Solo(t, bootstrap), t: t}
+	r := &rig{Node: node, t: t}
 	r.service = New(Options{
 		Replica: r.Replica, Log: hclog.NewNullLogger(), ElectionTimeout: time.Second, Plaintext: true,
 		Members: func() []*api.MemberStatus { return nil },

@@ -78,6 +78,8 @@ type Options struct {
 	Connected func() []*api.Certificate
 	// Traces is nil if tracing is off.
 	Traces *traces.Exporter
+	// RetainedLimit, if not 0, replaces the constant retainedLimit, for tests.
+	RetainedLimit int64
 }
 
 // Service is the part of a node that adapters use. It is safe for concurrent use.

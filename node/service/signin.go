@@ -93,7 +93,7 @@ func (s *core) recognizeSignIn(ctx context.Context, r *rule, secret string) (*Ca
 	return caller, nil
 }
 
-// auditedSignIn gives a sign-in the limits of an audited call.
+// auditedSignIn records a sign-in in the audit log.
 var auditedSignIn = rule{"SignIn", users, audited}
 
 func (s *Caller) signIn(ctx context.Context, q *SignInRequest) (*SignedIn, error) {
@@ -115,10 +115,8 @@ func (s *Caller) signIn(ctx context.Context, q *SignInRequest) (*SignedIn, error
 		err = s.run(ctx, &auditedSignIn, nil, func(ctx context.Context) error {
 			return s.writeSignIns(ctx, append([]message.Write{{Key: key, Value: value}}, s.surplusSignIns()...)...)
 		})
-	} else if refusal := s.admitAdmin(ctx, &auditedSignIn, nil); refusal != nil {
-		return nil, refusal
 	}
-	if isKind(err, Unavailable) { // people need the console most in an outage, or when their team is full
+	if isKind(err, Unavailable) { // people need the console most in an outage, or when the registers are full
 		s.log.Warn("a session works only on this node, and the audit log may lack it", "by", s.who, "from", s.address,
 			"error", err)
 		owner := s.token
@@ -177,7 +175,7 @@ func (s *Caller) writeSignIns(ctx context.Context, writes ...message.Write) erro
 	}
 	outcomes, err := s.submitAndWait(ctx, batch, withRegisters)
 	if err == nil && outcomes[0].Kind != raftfsm.Stored {
-		return s.unavailable(s.whyStateFull(batch)) // signIn then uses a local one
+		return s.unavailable(whyRegistersFull) // signIn then uses a local one
 	}
 	return err
 }

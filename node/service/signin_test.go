@@ -93,7 +93,7 @@ func TestSignOutAfterUnknownOutcome(t *testing.T) {
 func TestSignInsOfOnePersonAreLimited(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	r.group("ops", adminOf("**")) // has no limit for its rate
+	r.group("ops", adminOf("**"))
 	alice, other := r.person("alice", "ops"), r.signIn(r.person("alice2", "ops"))
 	var last string
 	for range maxSignInsPerPerson + 2 {
@@ -118,7 +118,7 @@ func TestSignInsDuringAnOutage(t *testing.T) {
 	}
 	works := func(s *SignedIn) bool { return r.service.signInValue(parseSignIn(s.Secret).signIn) != nil }
 
-	other, first := must(signIn(1, "**")), must(signIn(2, "**")) // operators have no limit for their rate
+	other, first := must(signIn(1, "**")), must(signIn(2, "**"))
 	var last *SignedIn
 	for range maxLocalSignIns {
 		last = must(signIn(2, "**"))
@@ -126,10 +126,4 @@ func TestSignInsDuringAnOutage(t *testing.T) {
 	if !works(other) || works(first) || !works(last) {
 		t.Errorf("the other caller's works: %v; the first: %v; the last: %v", works(other), works(first), works(last))
 	}
-	for range 10 * maxLocalSignIns {
-		if _, err := signIn(3, "a/**"); err != nil {
-			return
-		}
-	}
-	t.Error("a team can sign in at any rate")
 }

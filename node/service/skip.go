@@ -61,7 +61,6 @@ func (s *Caller) findObstacle(
 	if err != nil {
 		return groups.Obstacle{}, err
 	}
-	defer v.end(ctx)
 	topicOf := func(seq uint64) (string, error) { return s.delivery.TopicOf(ctx, reading{s}, g.Filters, seq) }
 	return v.FindObstacle(ctx, q, g, slots, v.admit(ctx, g.Filters), topicOf)
 }

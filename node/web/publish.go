@@ -286,8 +286,6 @@ func outcome(a *api.Ack) (status int, body any) {
 		p = refuse(http.StatusConflict, a.Outcome.String(),
 			"the quota for stored bytes is used up (see /v1/quotas): delete messages with a retention policy, "+
 				"or ask for a higher quota")
-	case api.Outcome_STATE_FULL:
-		p = refuse(http.StatusConflict, a.Outcome.String(), api.StateFullText)
 	case api.Outcome_TOO_MANY_TOPICS:
 		p = refuse(http.StatusConflict, a.Outcome.String(),
 			"the topic is new, and the topic limit is reached: use an existing topic, or ask an operator to raise the limit")

@@ -10,16 +10,11 @@ var (
 	quotaScope  = []string{"token", "subtree", "default"}
 	quotaLimits = []string{
 		"messages_per_second", "bytes_per_second", "read_bytes_per_second", "subscriptions", "topics", "stored_bytes",
-		"state_bytes",
 	}
 )
 
 func (x *exchange) quotas() error {
 	return x.replyObject(unary(x, service.ListQuotas, &api.ListQuotasRequest{}))
-}
-
-func (x *exchange) usage() error {
-	return x.replyObject(unary(x, service.ListUsage, &api.ListUsageRequest{}))
 }
 
 // emptyQuota returns a quota with the scope of the request, and without limits.
@@ -43,7 +38,6 @@ func (x *exchange) setQuota() error {
 	named := false
 	for i, limit := range []*uint64{
 		&q.MessagesPerSecond, &q.BytesPerSecond, &q.ReadBytesPerSecond, &q.Subscriptions, &q.Topics, &q.StoredBytes,
-		&q.StateBytes,
 	} {
 		name := quotaLimits[i]
 		if !x.query.Has(name) {

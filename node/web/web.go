@@ -125,7 +125,6 @@ var routes = []route{
 		(*exchange).previewRemoval,
 	},
 	{"GET", "/v1/quotas", nil, (*exchange).quotas},
-	{"GET", "/v1/quotas/usage", nil, (*exchange).usage},
 	{"POST", "/v1/quotas", slices.Concat(quotaScope, quotaLimits), (*exchange).setQuota},
 	{"DELETE", "/v1/quotas", quotaScope, (*exchange).deleteQuota},
 	{"GET", "/v1/tokens", nil, (*exchange).tokens},

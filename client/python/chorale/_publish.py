@@ -22,7 +22,6 @@ _OUTCOMES = (
     "TOO_OLD",
     "TOO_MANY_TOPICS",
     "STORAGE_FULL",
-    "STATE_FULL",
     "OUTCOME_FORGOTTEN",
 )
 

@@ -92,8 +92,8 @@ func (e *Expirer) expireRanges(ctx context.Context, now int64) {
 // oldest returns the first seq that a policy for the whole stream keeps. Retained messages don't count toward its size.
 // Otherwise storing them again would make more files expire, without end.
 func (e *Expirer) oldest(r raftfsm.Retention, m segments.Manifest, now int64) uint64 {
-	if r.Bytes > 0 {
-		r.Bytes += min(e.State.RetainedBytes(), math.MaxInt64-r.Bytes)
+	if r.Bytes > 0 && e.hasRetained() {
+		r.Bytes += min(e.State.ReservedBytes(), math.MaxInt64-r.Bytes)
 	}
 	return r.Oldest(m, e.State.Before(now-r.Age))
 }

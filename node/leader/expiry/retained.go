@@ -135,7 +135,11 @@ func (e *Expirer) carryRetained(ctx context.Context, oldest uint64) bool {
 			return nil
 		}
 		bytes += b.Bytes()
-		_, err := e.Publish(ctx, b.Encode(nil, message.ProducerID{}))
+
+		// A full quota must not lose a message that it has admitted before.
+		batch := b.Encode(nil, message.ProducerID{})
+		message.SetProducer(batch, message.ProducerID{}, uint64(raftfsm.ExemptTeam))
+		_, err := e.Publish(ctx, batch)
 		return err
 	})
 	e.nextCarry = start.Add(time.Duration(bytes) * time.Second / carryRate)

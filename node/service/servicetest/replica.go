@@ -58,20 +58,37 @@ func Solo(t testing.TB, bootstrap bool) *Node {
 // a cluster with them.
 func Start(t testing.TB, transport consensus.Transport, others replica.Peers, servers ...raft.Server) *Node {
 	t.Helper()
-	return start(t, transport, others, nil, servers...)
+	return start(t, transport, others, variant{}, servers...)
 }
 
 // Cold starts a cluster of one that moves each two segments to an object store, and waits until it is ready.
 func Cold(t testing.TB, store objects.Store) *Node {
 	t.Helper()
+	return startSolo(t, variant{bucket: store})
+}
+
+// WithRegistersLimit starts a cluster of one whose registers are limited to some bytes, and waits until it is ready.
+func WithRegistersLimit(t testing.TB, bytes int64) *Node {
+	t.Helper()
+	return startSolo(t, variant{registersLimit: bytes})
+}
+
+// variant says how a node differs from the usual one.
+type variant struct {
+	bucket         objects.Store
+	registersLimit int64
+}
+
+func startSolo(t testing.TB, v variant) *Node {
+	t.Helper()
 	_, transport := raft.NewInmemTransport("solo")
-	n := start(t, transport, NoPeers{}, store, raft.Server{ID: "solo", Address: "solo"})
+	n := start(t, transport, NoPeers{}, v, raft.Server{ID: "solo", Address: "solo"})
 	n.Until("it is ready", func() bool { return n.Readiness().Ready() })
 	return n
 }
 
 func start(
-	t testing.TB, transport consensus.Transport, others replica.Peers, bucket objects.Store, servers ...raft.Server,
+	t testing.TB, transport consensus.Transport, others replica.Peers, v variant, servers ...raft.Server,
 ) *Node {
 	t.Helper()
 	config := consensus.DefaultConfig()
@@ -83,7 +100,8 @@ func start(
 		Tuning: replica.Tuning{TipBytes: 1 << 20, SegmentBytes: 64 << 10, SnapshotBytes: 1 << 30},
 		Raft:   config,
 	}
-	if bucket != nil {
+	settings.RegistersLimit = v.registersLimit
+	if v.bucket != nil {
 		settings.Compact, settings.LocalHistory.Bytes = true, 1
 		settings.Compaction = compactor.Settings{
 			FanOut: 2, RangeBytes: 2 * settings.SegmentBytes, StoreBytes: 1 << 20, MaxStores: 3, MaxBacklog: 100,
@@ -96,7 +114,7 @@ func start(
 		Files: n.Files, Logs: memoryLog{store, n}, Stable: store,
 		Snapshots: oneSnapshot{raft.NewInmemSnapshotStore()},
 		Transport: transport, Peers: others, Log: hclog.NewNullLogger(),
-		Objects: bucket, Site: "test",
+		Objects: v.bucket, Site: "test",
 		LogShortage: func() error {
 			if f := n.BeforeReadiness.Load(); f != nil {
 				(*f)()

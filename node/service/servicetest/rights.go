@@ -97,7 +97,6 @@ var Rights = map[string]struct {
 	"RevokeToken":          {"noab", `{"name":"nobody"}`, true},
 	"SetQuota":             {"noa", `{"subtree":"a/x/**"}`, true},
 	"ListTokens":           {Allowed: AnyToken},
-	"ListUsage":            {Allowed: AnyToken},
 	"ListQuotas":           {Allowed: AnyToken},
 	"Init":                 {Allowed: "no"},
 	"ListMembers":          {Allowed: AnyToken},

@@ -15,7 +15,6 @@ const limits = [
   {name: "subscriptions", label: "Subscriptions", unit: counts},
   {name: "topics", label: "Topics", unit: counts},
   {name: "stored_bytes", label: "Stored bytes", unit: sizes},
-  {name: "state_bytes", label: "State bytes", unit: sizes},
 ];
 
 // scopeOf returns the parameters that say whose quota is meant.
@@ -44,7 +43,7 @@ export function quotasCard({parameters: {search = ""}, caller, signal}, searchFo
     editor &&
       card("Set a quota",
         "Write sizes as in 500MiB. An empty field keeps the current limit, and 0 removes it. Only a subtree " +
-          "can have a limit on topics, and only a team one on state bytes.",
+          "can have a limit on topics.",
         editor.element),
   ];
 }

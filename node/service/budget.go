@@ -2,7 +2,6 @@ package service
 
 import (
 	"context"
-	"time"
 
 	"chorale/api"
 	"chorale/node/budget"
@@ -10,23 +9,8 @@ import (
 	"chorale/node/quota"
 )
 
-const (
-	// levelCost is the processor time for one level of a filter. A read parses its filters up to three times.
-	levelCost = 5 * time.Microsecond
-	// freeLevels is how many levels a read may have without paying. So an ordinary subscription never
-	// waits for processor time.
-	freeLevels = 64
-	// slotCost is the processor time for describing or creating a slot, or for describing a member.
-	slotCost = 20 * time.Microsecond
-	// pairCost is the processor time for comparing two filters.
-	pairCost = 50 * time.Nanosecond
-	// nameCost is the processor time for deciding whether a listing includes a group.
-	nameCost = 2 * time.Microsecond
-	// reportCost is the processor time for a call that describes the node or the cluster.
-	reportCost = 5 * time.Millisecond
-	// publishStreamBytes is the memory for the queue of a publish stream, and for its second goroutine.
-	publishStreamBytes = 8*maxPending + 8<<10
-)
+// publishStreamBytes is the memory for the queue of a publish stream, and for its second goroutine.
+const publishStreamBytes = 8*maxPending + 8<<10
 
 // resultBytes estimates the memory of a result that waits to be sent.
 func resultBytes(r *api.PublishResponse) int64 {
@@ -72,11 +56,8 @@ func (s *core) queues() map[string]*quota.Turns {
 
 // awaitStart waits until a call may begin its work.
 func awaitStart(ctx context.Context, r *rule) error {
-	switch {
-	case r.has(movesMessages):
-		return budget.Await(ctx, budget.From(ctx).Start)
-	case r.has(report):
-		return budget.Pay(ctx, reportCost)
+	if !r.has(movesMessages) {
+		return nil
 	}
-	return budget.Pay(ctx, budget.CallCost)
+	return budget.Await(ctx, budget.From(ctx).Start)
 }

@@ -1,0 +1,113 @@
+package service
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/node/service/servicetest"
+	"chorale/node/status"
+)
+
+// TestTeamWithoutQuotaCreatesManyTopics checks that only the cluster's limit on topics applies to a team.
+func TestTeamWithoutQuotaCreatesManyTopics(t *testing.T) {
+	t.Parallel()
+	const topics, perBatch = 200_000, 20_000
+	r := newRig(t, true)
+	shop := r.token(r.root, "shop", &api.Rights{Publish: []string{"shop/**"}})
+
+	for first := 0; first < topics; first += perBatch {
+		names := make([]string, perBatch)
+		for i := range names {
+			names[i] = fmt.Sprint("shop/orders/", first+i)
+		}
+		r.outcomes(shop, servicetest.Batch("created", names...))
+	}
+
+	if got := r.Replica.State().View().Topics; got < topics {
+		t.Errorf("the team has created %d of %d topics", got, topics)
+	}
+}
+
+func TestTeamWithoutQuotaCreatesManyTokens(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, true)
+		measure := func(parent *Caller, prefix string, tokens int) (each time.Duration) { // in virtual time
+			start := time.Now()
+			for i := range tokens {
+				r.token(parent, fmt.Sprint(prefix, i), adminOf("shop/**"))
+			}
+			return time.Since(start) / time.Duration(tokens)
+		}
+
+		operator := measure(r.root, "team", 10)
+		team := measure(r.token(r.root, "shop", adminOf("shop/**")), "visitor", 1100)
+		if team > operator+10*time.Millisecond {
+			t.Errorf("a call takes %v for a team, but %v for an operator", team, operator)
+		}
+	})
+}
+
+func TestFullRegisters(t *testing.T) {
+	t.Parallel()
+	r := newRigOn(t, servicetest.WithRegistersLimit(t, 10_000))
+	team := r.token(r.root, "team", adminOf("a/**"))
+	warns := func() bool {
+		problems := must(GetStatus.Do(t.Context(), team, &api.GetStatusRequest{})).Problems
+		return slices.ContainsFunc(problems, func(p *api.Problem) bool { return p.Kind == string(status.KindStateLimit) })
+	}
+
+	if warns() {
+		t.Error("the status warns of an empty cluster")
+	}
+	must(Store.Do(t.Context(), team, &Unit{Writes: []message.Write{{Key: "filler", Value: make([]byte, 9500)}}}))
+	if !warns() {
+		t.Error("the status doesn't warn")
+	}
+
+	_, err := CreateGroup.Do(t.Context(), team, &api.GroupConfig{Name: "a/g", Filters: []string{"a/**"}})
+	if !strings.Contains(fmt.Sprint(err), "chorale groups delete") {
+		t.Errorf("got %v, want the command that frees space", err)
+	}
+	if got := r.outcomes(team, servicetest.Batch("", "a/new")); got != "STORED" {
+		t.Errorf("a message to a new topic: got %s", got)
+	}
+	if got := r.verdict(r.signIn(team)); got != "" || r.signIns() != 0 {
+		t.Errorf("a sign-in: got %q, and %d registers", got, r.signIns())
+	}
+}
+
+func TestRetainedMessagesAreLimited(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, true)
+		r.service.options.RetainedLimit = 10_000
+
+		for _, step := range []struct {
+			what, topic string
+			bytes       int
+			retain      bool
+			want        Kind
+		}{
+			{"the first value", "a", 9000, true, ""},
+			{"another value", "b", 2000, true, Exhausted},
+			{"an ordinary message", "b", 2000, false, ""},
+			{"a replacement", "a", 9000, true, ""},
+			{"a larger replacement", "a", 11_000, true, Exhausted},
+			{"clearing", "a", 0, true, ""},
+			{"another value after that", "b", 2000, true, ""},
+		} {
+			post := Post{Topic: step.topic, Draft: message.Draft{Payload: make([]byte, step.bytes)}, Retain: step.retain}
+			unit := &Unit{Messages: []Post{post}, Writes: []message.Write{{Key: "session", CheckOnly: true}}}
+			if _, err := Store.Do(t.Context(), r.root, unit); kindOf(err) != step.want {
+				t.Errorf("%s: got %v, want %q", step.what, err, step.want)
+			}
+		}
+	})
+}
