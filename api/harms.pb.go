@@ -154,10 +154,9 @@ func (x *Harm) GetMessages() *Amount {
 // Set one field.
 type PreviewRemovalRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// For DeleteGroup, DeleteMirror and DeleteHold.
-	Group  string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	Mirror string `protobuf:"bytes,2,opt,name=mirror,proto3" json:"mirror,omitempty"`
-	Hold   string `protobuf:"bytes,3,opt,name=hold,proto3" json:"hold,omitempty"`
+	// For DeleteGroup and DeleteHold.
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	Hold  string `protobuf:"bytes,3,opt,name=hold,proto3" json:"hold,omitempty"`
 	// For RevokeToken.
 	Token string `protobuf:"bytes,4,opt,name=token,proto3" json:"token,omitempty"`
 	// For CheckObjectsRequest.unpin. The place of a backup stands for its pin.
@@ -203,13 +202,6 @@ func (*PreviewRemovalRequest) Descriptor() ([]byte, []int) {
 func (x *PreviewRemovalRequest) GetGroup() string {
 	if x != nil {
 		return x.Group
-	}
-	return ""
-}
-
-func (x *PreviewRemovalRequest) GetMirror() string {
-	if x != nil {
-		return x.Mirror
 	}
 	return ""
 }
@@ -311,10 +303,9 @@ const file_chorale_v1_harms_proto_rawDesc = "" +
 	"\n" +
 	"\x06MIRROR\x10\x03\x12\n" +
 	"\n" +
-	"\x06BACKUP\x10\x04\"\xbf\x01\n" +
+	"\x06BACKUP\x10\x04\"\xa7\x01\n" +
 	"\x15PreviewRemovalRequest\x12\x14\n" +
-	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
-	"\x06mirror\x18\x02 \x01(\tR\x06mirror\x12\x12\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04hold\x18\x03 \x01(\tR\x04hold\x12\x14\n" +
 	"\x05token\x18\x04 \x01(\tR\x05token\x12\x10\n" +
 	"\x03pin\x18\x05 \x01(\tR\x03pin\x12\x1a\n" +

@@ -84,7 +84,7 @@ func Repeatable(method string) bool {
 	case Admin_CreateToken_FullMethodName, Admin_RotateToken_FullMethodName, Admin_RevokeToken_FullMethodName,
 		Admin_ChangeMember_FullMethodName, Admin_TransferLeadership_FullMethodName,
 		Admin_ReinstateCertificate_FullMethodName,
-		Groups_SeekGroup_FullMethodName, Groups_DeleteGroup_FullMethodName, Mirrors_DeleteMirror_FullMethodName:
+		Groups_SeekGroup_FullMethodName, Groups_DeleteGroup_FullMethodName:
 		return false
 	}
 	return true

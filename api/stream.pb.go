@@ -1547,10 +1547,8 @@ type Deletion struct {
 	Exact bool `protobuf:"varint,5,opt,name=exact,proto3" json:"exact,omitempty"`
 	// Only in the responses of Read: where to resume once you have handled this event.
 	Position string `protobuf:"bytes,6,opt,name=position,proto3" json:"position,omitempty"`
-	// Set if a mirror has copied the deletion: the clusters that it has passed.
-	Via string `protobuf:"bytes,7,opt,name=via,proto3" json:"via,omitempty"`
 	// Only in the responses of Read: more follows with the same seq, so the position is still before that seq.
-	More          bool `protobuf:"varint,8,opt,name=more,proto3" json:"more,omitempty"`
+	More          bool `protobuf:"varint,7,opt,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1623,13 +1621,6 @@ func (x *Deletion) GetExact() bool {
 func (x *Deletion) GetPosition() string {
 	if x != nil {
 		return x.Position
-	}
-	return ""
-}
-
-func (x *Deletion) GetVia() string {
-	if x != nil {
-		return x.Via
 	}
 	return ""
 }
@@ -3105,16 +3096,15 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\tdeletions\x18\v \x03(\v2\x14.chorale.v1.DeletionR\tdeletions\x12#\n" +
 	"\rlast_deletion\x18\x0e \x01(\x04R\flastDeletion\x12\x1c\n" +
 	"\tthrottled\x18\x0f \x01(\tR\tthrottled\x12\x18\n" +
-	"\askipped\x18( \x01(\fR\askipped\"\xd4\x01\n" +
+	"\askipped\x18( \x01(\fR\askipped\"\xc2\x01\n" +
 	"\bDeletion\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x16\n" +
 	"\x06filter\x18\x03 \x01(\tR\x06filter\x12\x16\n" +
 	"\x06erased\x18\x04 \x01(\bR\x06erased\x12\x14\n" +
 	"\x05exact\x18\x05 \x01(\bR\x05exact\x12\x1a\n" +
-	"\bposition\x18\x06 \x01(\tR\bposition\x12\x10\n" +
-	"\x03via\x18\a \x01(\tR\x03via\x12\x12\n" +
-	"\x04more\x18\b \x01(\bR\x04more\"\xb1\x01\n" +
+	"\bposition\x18\x06 \x01(\tR\bposition\x12\x12\n" +
+	"\x04more\x18\a \x01(\bR\x04more\"\xb1\x01\n" +
 	"\fDeletedTopic\x12\x19\n" +
 	"\btopic_id\x18\x01 \x01(\rR\atopicId\x12\x19\n" +
 	"\blast_seq\x18\x02 \x01(\x04R\alastSeq\x12\x1c\n" +

@@ -78,10 +78,7 @@ var (
 	ErrNoGroup = errors.New("no such group")
 	// ErrLastCopy is an ErrRefused: a stopped node may have the last copy of a file. See admin.ForceRemoveMember.
 	ErrLastCopy = fmt.Errorf("%w", ErrRefused)
-	// ErrNoMirror: the mirror doesn't exist, or was deleted.
-	ErrNoMirror = errors.New("no such mirror")
-	// ErrClaimLost: the member no longer has the slot, so its commit was refused. See Claim. For a mirror, it means that
-	// another instance has taken over.
+	// ErrClaimLost: the member no longer has the slot, so its commit was refused. See Claim.
 	ErrClaimLost = errors.New("the claim has ended")
 	// ErrDenied: the credentials are missing or invalid, or they don't allow the call.
 	ErrDenied = errors.New("denied")
@@ -187,7 +184,7 @@ func (e *nodeError) GRPCStatus() *status.Status { return e.status }
 func (e *nodeError) full() error {
 	switch e.kind {
 	case ErrInvalid, ErrWhere, ErrOutOfRange, ErrExpired, ErrNoMessage, ErrThrottled,
-		ErrNoGroup, ErrNoMirror, ErrClaimLost:
+		ErrNoGroup, ErrClaimLost:
 		return e
 	}
 	return fmt.Errorf("%w: %w", e.kind, e)
@@ -262,8 +259,6 @@ func (n *node) failure(err error) *nodeError {
 			e.kind = ErrFenced
 		case api.ReasonNoGroup:
 			e.kind = ErrNoGroup
-		case api.ReasonNoMirror:
-			e.kind = ErrNoMirror
 		case api.ReasonLastCopy:
 			e.kind = ErrLastCopy
 		case api.ReasonClaimLost:

@@ -22,8 +22,6 @@ type Deletion struct {
 	// Exact is false if the cluster no longer knows the filter, because it was erased, or because thousands of deletions
 	// have followed. The event then only says that some topics of Filter may be gone. Don't delete anything because of it.
 	Exact bool
-	// Via is set if a mirror has copied the deletion. It names the clusters that the deletion has passed.
-	Via string
 
 	position *Position
 	slot     topic.Slot
@@ -32,7 +30,7 @@ type Deletion struct {
 
 func newDeletion(d *api.Deletion) Deletion {
 	return Deletion{
-		Seq: d.Seq, Time: d.Time.AsTime().Local(), Filter: d.Filter, Erased: d.Erased, Exact: d.Exact, Via: d.Via,
+		Seq: d.Seq, Time: d.Time.AsTime().Local(), Filter: d.Filter, Erased: d.Erased, Exact: d.Exact,
 	}
 }
 

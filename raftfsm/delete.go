@@ -27,11 +27,6 @@ type Delete struct {
 	Announce bool `json:"announce,omitzero"`
 	// Erase also queues an Erasure for the filter, even if no topic matches it any more.
 	Erase bool `json:"erase,omitzero"`
-	// Via is passed on to subscribers; see api.Deletion.Via.
-	Via string `json:"via,omitzero"`
-	// Writes are stored together with the deletion, even if no topic matches. Their registers must exist. If a condition
-	// fails, nothing is deleted.
-	Writes []message.Write `json:"writes,omitempty"`
 	// Clock has the same effect as in a publish entry. Without it, the stream's time stays.
 	Clock Clock `json:"clock,omitzero"`
 }
@@ -148,13 +143,8 @@ func (f *FSM) needless(c Delete, parts []doomed) (Removed, bool) {
 	return Removed{End: f.state.seq}, !needed || c.Unchanged && changed
 }
 
-// delete checks the rights of c.By in log order. Its errors wrap topic.ErrFilter, access.ErrDenied, ErrErasuresFull
-// or ErrRegisterChanged.
+// delete checks the rights of c.By in log order. Its errors wrap topic.ErrFilter, access.ErrDenied or ErrErasuresFull.
 func (f *FSM) delete(_ uint64, c Delete) error {
-	return f.withWrites(c.Writes, func() error { return f.deleteTopics(c) })
-}
-
-func (f *FSM) deleteTopics(c Delete) error {
 	s := &f.state
 	targets, err := c.Targets()
 	if err != nil {
@@ -178,7 +168,7 @@ func (f *FSM) deleteTopics(c Delete) error {
 		return nil
 	}
 	notice := retention.Notice{
-		Seq: s.seq + 1, Time: max(c.Clock.Time, s.clock.time), Via: c.Via, Awaited: true, Held: true,
+		Seq: s.seq + 1, Time: max(c.Clock.Time, s.clock.time), Awaited: true, Held: true,
 	}
 	if part := by.PartToAdminister(c.Filter); !part.Operator() {
 		notice.Team = uint64(s.policy.Team(part).ID)

@@ -3,7 +3,6 @@ package raftfsm
 import (
 	"bytes"
 	"context"
-	"errors"
 	"iter"
 	"math"
 
@@ -197,28 +196,6 @@ func (f *FSM) write(writes []message.Write, by access.ID) {
 		}
 		r.set(w.Key, Register{Value: bytes.Clone(w.Value), Version: r.version, team: creator})
 	}
-}
-
-// ErrRegisterChanged is the refusal of a command with a write whose condition has failed.
-var ErrRegisterChanged = errors.New("a register has changed")
-
-// withWrites applies a command and conditional writes to existing registers, or neither.
-func (f *FSM) withWrites(writes []message.Write, apply func() error) error {
-	r := &f.state.registers
-	for _, w := range writes {
-		if now, _ := r.Get(w.Key); now.Version == 0 || w.Expected == nil || *w.Expected != now.Version {
-			return ErrRegisterChanged
-		}
-	}
-	if err := apply(); err != nil || len(writes) == 0 {
-		return err
-	}
-	f.mu.Lock()
-	r.begin()
-	f.write(writes, access.Root.ID)
-	f.mu.Unlock()
-	f.publishRegisters()
-	return nil
 }
 
 // publishRegisters ends the open edit, if any, and wakes the readers of what it has changed.

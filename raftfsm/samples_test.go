@@ -103,9 +103,8 @@ var sampleCommands = map[string]any{
 	"trim-topics": TrimTopics{Rule: sampleRule, Points: []retention.TopicPoint{{ID: 3, Seq: 4}}},
 	"trim-topic":  TrimTopic{By: access.Credential{ID: 1, Hash: "by"}, Topic: "a/_chunks", Seq: 4},
 	"delete": Delete{
-		Writes: []message.Write{{Key: "k", Value: []byte("v"), Expected: new(uint64(5)), CheckOnly: true}},
-		By:     access.Credential{ID: 1, Hash: "by"}, Filter: "a/**", Copies: []string{"dead/a/**"}, AsOf: 4,
-		Unchanged: true, Announce: true, Erase: true, Via: "other", Clock: Clock{Time: 1, Uptime: 2, Sure: true},
+		By: access.Credential{ID: 1, Hash: "by"}, Filter: "a/**", Copies: []string{"dead/a/**"}, AsOf: 4,
+		Unchanged: true, Announce: true, Erase: true, Clock: Clock{Time: 1, Uptime: 2, Sure: true},
 	},
 	"store-edit": segments.ObjectEdit{
 		Version: 1, Uptime: 2, Add: []manifest.Upload{{File: sampleFile, Object: sampleObject}}, Deleted: []string{"old"},
@@ -124,7 +123,7 @@ func sampleSections(t tester) map[string]any {
 	points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a/**", Seq: 1}})
 	perTopic := points.PerTopic().With("b/**", []retention.TopicPoint{{ID: 1, Seq: 2}})
 	notice := retention.Notice{
-		Seq: 4, Filter: "d/**", Merged: true, Time: 5, Erasure: 6, Team: 7, Via: "x", Awaited: true, Held: true,
+		Seq: 4, Filter: "d/**", Merged: true, Time: 5, Erasure: 6, Team: 7, Awaited: true, Held: true,
 	}
 	deletions := points.Deletions().With(notice, []retention.Deleted{{ID: 0, Name: "d/e", First: 1, Last: 3}}).
 		WithExpired([]retention.Deleted{{Name: "c", First: 1, Last: 2}}, points).

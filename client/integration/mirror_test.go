@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/client/mirror"
+	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/choraletest"
 )
@@ -62,14 +62,14 @@ func (s site) add(topics ...string) {
 	}
 }
 
-// read returns all messages except those of the audit log.
+// read returns all messages except the checkpoints of the mirror "m".
 func (s site) read() (all []client.Delivery) {
 	s.t.Helper()
 	sub, err := s.Subscribe(s.t.Context(), client.SubscribeOptions{Filters: []string{"**"}, Until: client.AtTip()})
 	s.check(err)
 	for d, err := range sub.Messages(s.t.Context()) {
 		s.check(err)
-		if d.Topic != "_audit" {
+		if d.Topic != "m" {
 			all = append(all, d)
 		}
 	}
@@ -88,7 +88,67 @@ func (s site) want(topics string) {
 	}
 }
 
-// copyFrom runs a mirror up to the tip of a source. The defaults are the name "m" and the filter **.
+func (s site) delete(filter string) {
+	s.t.Helper()
+	_, err := admin.New(s.Client).Delete(s.t.Context(), filter)
+	s.check(err)
+}
+
+func (s site) erase(filter string) {
+	s.t.Helper()
+	_, err := admin.New(s.Client).Erase(s.t.Context(), filter)
+	s.check(err)
+}
+
+func (s site) until(what string, reached func() bool) {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(s.t.Context(), 2*time.Minute)
+	defer cancel()
+	wait.Until(ctx, 100*time.Millisecond, reached)
+	if ctx.Err() != nil {
+		s.t.Fatalf("it never happens that %s", what)
+	}
+}
+
+func (s site) wantRetained(name, payload string) {
+	s.t.Helper()
+	d, err := s.Get(s.t.Context(), topic.Retained(name), client.GetOptions{})
+	if string(d.Payload) != payload || err != nil && !errors.Is(err, client.ErrNoMessage) {
+		s.t.Fatalf("%s retains %q, %v, want %q", name, d.Payload, err, payload)
+	}
+}
+
+// expire makes retention remove the messages of a topic.
+func (s site) expire(name string) {
+	s.t.Helper()
+	_, err := admin.New(s.Client).SetRetention(s.t.Context(), admin.RetentionPolicy{Filter: name, MaxAge: time.Second})
+	s.check(err)
+	s.until("the messages expire", func() bool {
+		_, err := s.Get(s.t.Context(), name, client.GetOptions{})
+		return errors.Is(err, client.ErrNoMessage)
+	})
+}
+
+// newMirroredSites returns two sites, with a mirror from the first to the second.
+func newMirroredSites(t *testing.T, c mirror.Config) (source, target site) {
+	source, target = newSite(t), newSite(t)
+	target.check(target.create(source, c))
+	return source, target
+}
+
+// create creates the mirror "m". The default filter is **.
+func (s site) create(source site, c mirror.Config) error {
+	if c.Filters == nil {
+		c.Filters = []string{"**"}
+	}
+	return mirror.Create(s.t.Context(), source.Client, s.Client, "m", c)
+}
+
+func (s site) open(source site, o mirror.Options) (*mirror.Mirror, error) {
+	return mirror.Open(s.t.Context(), source.Client, s.Client, "m", o)
+}
+
+// copyFrom runs the mirror up to the tip of a source.
 func (s site) copyFrom(source site, o mirror.Options) error {
 	o.UntilTip = true
 	m, err := s.open(source, o)
@@ -96,16 +156,6 @@ func (s site) copyFrom(source site, o mirror.Options) error {
 		return err
 	}
 	return m.Run(s.t.Context())
-}
-
-func (s site) open(source site, o mirror.Options) (*mirror.Mirror, error) {
-	if o.Name == "" {
-		o.Name = "m"
-	}
-	if o.Filters == nil {
-		o.Filters = []string{"**"}
-	}
-	return mirror.Open(s.t.Context(), source.Client, s.Client, o)
 }
 
 func (s site) wantError(err, kind error, text string) {
@@ -117,17 +167,15 @@ func (s site) wantError(err, kind error, text string) {
 
 func TestMirrorCopiesOnce(t *testing.T) {
 	t.Parallel()
-	a, b := newSite(t), newSite(t)
+	a, b := newMirroredSites(t, mirror.Config{Filters: []string{"in/**"}, Prefix: "from/a"})
 	headers := []client.Header{{Key: "k", Value: []byte("1")}, {Key: "\xff", Value: []byte{0}}, {Key: "k"}}
 	a.publish(client.Message{Topic: "in/1", Headers: headers, Payload: []byte{0, 255}})
-	a.add("out/1", "_services/kept/_1", "_services/left/_1")
-	o := mirror.Options{Filters: []string{"in/**", "*/left/*", "_services/kept/*"}, Prefix: "from/a"}
-	b.check(b.copyFrom(a, o))
+	a.add("out/1")
+	b.check(b.copyFrom(a, mirror.Options{}))
 	a.add("in/2")
-	o.From = client.Tip() // it has no effect any more
-	b.check(b.copyFrom(a, o))
-	b.check(b.copyFrom(a, o))
-	b.want("from/a/in/1 from/a/_services/kept/_1 from/a/in/2")
+	b.check(b.copyFrom(a, mirror.Options{}))
+	b.check(b.copyFrom(a, mirror.Options{}))
+	b.want("from/a/in/1 from/a/in/2")
 
 	original, copied := a.read()[0], b.read()[0]
 	origin, ok := copied.Origin()
@@ -139,34 +187,108 @@ func TestMirrorCopiesOnce(t *testing.T) {
 		t.Errorf("the copy has the headers %q and the payload %q", copied.Headers, copied.Payload)
 	}
 
-	b.wantError(b.copyFrom(a, mirror.Options{Filters: o.Filters}), client.ErrRefused, `the prefix "from/a"`)
-	b.wantError(b.copyFrom(a, mirror.Options{Prefix: o.Prefix}), client.ErrRefused, "in/**")
-	b.wantError(b.copyFrom(a, mirror.Options{Prefix: "a/*"}), client.ErrInvalid, "prefix")
-	b.wantError(b.copyFrom(a, mirror.Options{Filters: []string{"_audit"}}), client.ErrInvalid, "use a prefix")
-	b.wantError(b.copyFrom(b, mirror.Options{Name: "self"}), client.ErrInvalid, "the same cluster")
+	b.wantError(b.create(a, mirror.Config{}), mirror.ErrExists, "the topic m")
+	b.wantError(b.create(a, mirror.Config{Prefix: "a/*"}), client.ErrInvalid, "prefix")
+	b.wantError(b.create(a, mirror.Config{Filters: []string{"_audit"}}), client.ErrInvalid, "use a prefix")
+	a.wantError(a.create(a, mirror.Config{}), client.ErrInvalid, "the same cluster")
+}
 
-	// A new mirror continues where a deleted one has stopped.
-	state, err := mirror.Delete(t.Context(), b.Client, "m")
-	b.check(err)
-	if state.Messages != 3 || state.Prefix != o.Prefix {
-		t.Errorf("deleted %+v", state)
+func TestMirrorRefusesWithoutItsCheckpoint(t *testing.T) {
+	t.Parallel()
+	a, b := newMirroredSites(t, mirror.Config{})
+	a.add("x/1")
+	b.check(b.copyFrom(a, mirror.Options{}))
+	a.add("x/2")
+
+	b.add("m")
+	b.wantError(b.copyFrom(a, mirror.Options{}), mirror.ErrNoCheckpoint, "ends with another message")
+	b.delete("m")
+	for range 2 { // a supervisor tries again
+		b.wantError(b.copyFrom(a, mirror.Options{}), mirror.ErrNoCheckpoint, "is empty")
 	}
-	_, err = mirror.Delete(t.Context(), b.Client, "m")
-	b.wantError(err, client.ErrNoMirror, "")
-	a.add("out/2")
-	b.check(b.copyFrom(a, mirror.Options{From: client.AfterSeq(state.Position.Seq())}))
-	b.want("from/a/in/1 from/a/_services/kept/_1 from/a/in/2 out/2")
+
+	// The last copy says where to continue.
+	origin, _ := b.read()[0].Origin()
+	b.check(b.create(a, mirror.Config{From: client.AfterSeq(origin.Seq)}))
+	b.check(b.copyFrom(a, mirror.Options{}))
+	b.want("x/1 x/2")
+
+	if !testing.Short() {
+		b.expire("m")
+		b.wantError(b.copyFrom(a, mirror.Options{}), mirror.ErrNoCheckpoint, "is empty")
+		b.check(b.create(a, mirror.Config{From: client.Tip()}))
+	}
+}
+
+func TestMirrorsInARing(t *testing.T) {
+	t.Parallel()
+	a, b := newMirroredSites(t, mirror.Config{})
+	c := newSite(t)
+	c.check(c.create(b, mirror.Config{}))
+	a.check(a.create(c, mirror.Config{Prefix: "c"})) // the copy of a checkpoint would show as c/m
+	rounds := func() {
+		for range 2 {
+			b.check(b.copyFrom(a, mirror.Options{}))
+			c.check(c.copyFrom(b, mirror.Options{}))
+			a.check(a.copyFrom(c, mirror.Options{}))
+		}
+	}
+
+	a.add("question")
+	b.add("news")
+	rounds()
+
+	// A program passes on the headers of its inputs.
+	checkpoint, err := b.Get(t.Context(), "m", client.GetOptions{})
+	b.check(err)
+	b.publish(client.Message{Topic: "answer", Headers: slices.Concat(checkpoint.Headers, b.read()[1].Headers)})
+	rounds()
+
+	a.want("question c/news c/answer")
+	b.want("news question answer")
+	c.want("news question answer")
+}
+
+func TestMirrorDeletesNothing(t *testing.T) {
+	t.Parallel()
+	a, b := newMirroredSites(t, mirror.Config{Filters: []string{"c/*/x", "c/*/y"}})
+	a.add("c/1/x", "c/1/y", "c/secret/x", "other")
+	a.publish(client.Message{Topic: topic.Retained("c/1/y"), Payload: []byte("on")})
+	b.check(b.copyFrom(a, mirror.Options{}))
+
+	var texts []string
+	o := mirror.Options{UntilTip: true, OnWarning: func(w mirror.Warning) { texts = append(texts, w.Text) }}
+	a.delete("c/1/**")
+	a.delete("other")
+	a.erase("c/secret/x")
+	a.add("c/1/x")
+	m, err := b.open(a, o)
+	b.check(err)
+	b.check(m.Run(t.Context()))
+	b.check(b.copyFrom(a, o))
+
+	if len(texts) != 2 || m.Status().Deletions != 2 {
+		t.Fatalf("the mirror has counted %d deletions and logged %q, want 2", m.Status().Deletions, texts)
+	}
+	if !strings.Contains(texts[1], "erased") || strings.Contains(texts[1], "secret") {
+		t.Errorf("got %q, want an erasure without its name", texts[1])
+	}
+
+	a.add(topic.Retained("c/1/y")) // as MQTT clears it
+	b.check(b.copyFrom(a, o))
+	b.want("c/1/x c/1/y c/secret/x c/1/x")
+	b.wantRetained("c/1/y", "on")
 }
 
 func TestMirrorIsFenced(t *testing.T) {
 	t.Parallel()
-	a, b := newSite(t), newSite(t)
+	a, b := newMirroredSites(t, mirror.Config{})
 	a.add("x/1")
 	old, err := b.open(a, mirror.Options{})
 	b.check(err)
 	current, err := b.open(a, mirror.Options{})
 	b.check(err)
-	b.wantError(old.Run(t.Context()), client.ErrClaimLost, "has taken over")
+	b.wantError(old.Run(t.Context()), mirror.ErrTakenOver, "has taken over")
 	b.want("")
 
 	// An instance with the wrong source doesn't disturb the current one.
@@ -178,33 +300,13 @@ func TestMirrorIsFenced(t *testing.T) {
 	wait.Until(ctx, time.Millisecond, func() bool { return current.Status().Messages == 1 })
 	b.want("x/1")
 
-	_, err = mirror.Delete(t.Context(), b.Client, "m")
-	b.check(err)
+	b.delete("m")
 	a.add("x/2")
-	b.wantError(<-ended, client.ErrNoMirror, "")
+	b.wantError(<-ended, mirror.ErrNoCheckpoint, "up to seq 1")
 	b.want("x/1")
 	if s := current.Status(); s.Messages != 1 || !s.Oldest.Equal(a.read()[1].Time) {
 		t.Errorf("the status is %+v, want the time of the message that wasn't stored", s)
 	}
-}
-
-func TestMirrorsInBothDirections(t *testing.T) {
-	t.Parallel()
-	a, b := newSite(t), newSite(t)
-	rounds := func() {
-		for range 2 {
-			b.check(b.copyFrom(a, mirror.Options{}))
-			a.check(a.copyFrom(b, mirror.Options{Prefix: "b"}))
-		}
-	}
-	a.add("question")
-	b.add("news")
-	rounds()
-	// A program passes on the headers of its input.
-	b.publish(client.Message{Topic: "answer", Headers: b.read()[1].Headers})
-	rounds()
-	a.want("question b/news b/answer")
-	b.want("news question answer")
 }
 
 func TestMirrorStopsAtAGap(t *testing.T) {
@@ -212,15 +314,10 @@ func TestMirrorStopsAtAGap(t *testing.T) {
 		t.Skip("slow")
 	}
 	t.Parallel()
-	a, b := newSite(t), newSite(t)
+	a, b := newMirroredSites(t, mirror.Config{})
 	b.check(b.copyFrom(a, mirror.Options{}))
 	a.add("lost/1", "later/1")
-	_, err := admin.New(a.Client).SetRetention(t.Context(), admin.RetentionPolicy{Filter: "lost/**", MaxAge: time.Second})
-	a.check(err)
-	a.until("the message expires", func() bool {
-		_, err := a.Get(t.Context(), "lost/1", client.GetOptions{})
-		return errors.Is(err, client.ErrNoMessage)
-	})
+	a.expire("lost/1")
 	for range 2 {
 		b.wantError(b.copyFrom(a, mirror.Options{}), client.ErrExpired, "lost/")
 	}
@@ -235,13 +332,10 @@ func TestMirrorStopsAtAGap(t *testing.T) {
 
 // warnings collects the kinds of a mirror's warnings.
 type warnings struct {
-	mu    sync.Mutex
 	kinds []string
 }
 
 func (w *warnings) add(warning mirror.Warning) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
 	w.kinds = append(w.kinds, string(warning.Kind))
 }
 
@@ -255,14 +349,14 @@ func (w *warnings) want(t *testing.T, kinds string) {
 // TestMirrorLeavesNoHole checks that nothing is stored after a commit that the target has refused.
 func TestMirrorLeavesNoHole(t *testing.T) {
 	t.Parallel()
-	a, b := newSite(t), newSite(t)
+	a, b := newMirroredSites(t, mirror.Config{})
 	large := make([]byte, 1<<20)
-	for range 2 { // each group gets its own commit, and all commits are in flight together
+	for range 2 { // each group gets its own commit
 		a.publish(client.Message{Topic: "large", Payload: large}, client.Message{Topic: "large", Payload: large})
 		a.add("small")
 	}
-	b.wantError(b.as(admin.Rights{Publish: []string{"m", "small"}}).copyFrom(a, mirror.Options{}),
-		client.ErrDenied, "target: ")
+	limited := b.as(admin.Rights{Publish: []string{"m", "small"}, Subscribe: []string{"m"}})
+	b.wantError(limited.copyFrom(a, mirror.Options{}), client.ErrDenied, "publish to large")
 	b.want("")
 	b.check(b.copyFrom(a, mirror.Options{}))
 	b.want("large large small large large small")
@@ -273,44 +367,36 @@ func TestMirrorLeavesNoHole(t *testing.T) {
 	}
 }
 
-func TestMirrorPassesAnyMessage(t *testing.T) {
+func TestMirrorStopsAtThePayloadLimit(t *testing.T) {
 	t.Parallel()
-	a, b := newSite(t), newSite(t)
-	var w warnings
-	full := client.Header{Key: "k", Value: make([]byte, 65531)}
-	forged := client.Header{Key: client.HeaderOrigin, Value: make([]byte, 490)}
-	large := client.Message{Topic: "large", Payload: make([]byte, 64<<10+1)}
-	a.publish(client.Message{Topic: "full", Headers: []client.Header{full}, Payload: large.Payload[1:]})
-	a.publish(client.Message{Topic: "forged", Headers: []client.Header{full, forged}})
-	a.add(strings.Repeat("x/", 31)+"x", strings.Repeat("x", 1024))
-	a.publish(large, client.Message{Topic: "small"}, large)
+	a, b := newMirroredSites(t, mirror.Config{})
+	a.publish(client.Message{Topic: "large", Payload: make([]byte, 64<<10+1)})
+	a.add("small")
+
 	_, err := admin.New(b.Client).ChangeSettings(t.Context(), admin.Settings{PayloadLimit: 64 << 10})
 	b.check(err)
-	o := mirror.Options{Prefix: "p", OnWarning: w.add}
-	b.check(b.copyFrom(a, o))
-	a.publish(large) // nothing is left of this commit
-	a.delete(strings.Repeat("x", 1024))
-	b.check(b.copyFrom(a, o))
-	b.want("p/full p/small")
-	w.want(t, "omitted omitted omitted omitted omitted omitted")
-	if state, err := mirror.Delete(t.Context(), b.Client, "m"); state.Omitted != 6 || state.Messages != 2 {
-		t.Errorf("the target has counted %+v, %v", state, err)
-	}
+	b.wantError(b.copyFrom(a, mirror.Options{}), client.ErrInvalid, "payload-limit")
+	b.want("")
+
+	_, err = admin.New(b.Client).ChangeSettings(t.Context(), admin.Settings{PayloadLimit: 1 << 20})
+	b.check(err)
+	b.check(b.copyFrom(a, mirror.Options{}))
+	b.want("large small")
 }
 
-func TestMirroredSeq(t *testing.T) {
+func TestMirrorReportsInvalidCopies(t *testing.T) {
 	t.Parallel()
-	a, b := newSite(t), newSite(t)
-	for range 3 {
-		a.add("x/1", "other", "x/2")
-		b.add("p/x/own")
-		b.check(b.copyFrom(a, mirror.Options{Filters: []string{"x/*"}, Prefix: "p"}))
-	}
-	for seq, want := range []uint64{0, 2, 2, 3, 5, 5, 6, 8, 8, 9, 9} {
-		if got, err := mirror.TargetSeq(t.Context(), b.Client, "m", uint64(seq)); got != want || err != nil {
-			t.Errorf("seq %d becomes %d, %v, want %d", seq, got, err, want)
-		}
-	}
+	a, b := newMirroredSites(t, mirror.Config{Prefix: "p"})
+	full := client.Header{Key: "k", Value: make([]byte, 65531)}
+	forged := client.Header{Key: client.HeaderOrigin, Value: make([]byte, 490)}
+	a.publish(client.Message{Topic: "full", Headers: []client.Header{full}})
+	a.publish(client.Message{Topic: "forged", Headers: []client.Header{full, forged}})
+	a.add(strings.Repeat("x/", 31)+"x", strings.Repeat("x", 1024), "small")
+
+	var w warnings
+	b.check(b.copyFrom(a, mirror.Options{OnWarning: w.add}))
+	b.want("p/full p/small")
+	w.want(t, "omitted omitted omitted")
 }
 
 func TestMirrorOfAHugeGroup(t *testing.T) {
@@ -318,15 +404,15 @@ func TestMirrorOfAHugeGroup(t *testing.T) {
 		t.Skip("slow")
 	}
 	t.Parallel()
-	a, b := newSite(t), newSite(t)
+	a, b := newMirroredSites(t, mirror.Config{})
 	a.add("first")
-	a.publish(slices.Repeat([]client.Message{{Topic: "x"}}, 65_001)...)
-	b.wantError(b.copyFrom(a, mirror.Options{NeverSplit: true}), mirror.ErrTooLarge, "seq 65002")
+	a.publish(slices.Repeat([]client.Message{{Topic: "x"}}, 65_536)...)
+	b.wantError(b.copyFrom(a, mirror.Options{NeverSplit: true}), mirror.ErrTooLarge, "seq 65537")
 	b.want("first")
 	var w warnings
 	b.check(b.copyFrom(a, mirror.Options{OnWarning: w.add}))
 	w.want(t, "split")
-	if got := len(b.read()); got != 65_002 {
+	if got := len(b.read()); got != 65_537 {
 		t.Errorf("the target has %d messages", got)
 	}
 }
@@ -337,7 +423,7 @@ func TestMirrorToATargetThatRecordsPublishers(t *testing.T) {
 		t.Skip("slow")
 	}
 	t.Parallel()
-	a, b := newSite(t), newSite(t)
+	a, b := newMirroredSites(t, mirror.Config{})
 	_, err := admin.New(b.Client).ChangeSettings(t.Context(), admin.Settings{RecordPublisher: admin.On})
 	b.check(err)
 	a.publish(slices.Repeat([]client.Message{{Topic: "x", Payload: make([]byte, 4000)}}, 4090)...)

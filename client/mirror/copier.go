@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"chorale/client"
@@ -12,60 +11,47 @@ import (
 	"chorale/internal/topic"
 )
 
-// copier turns the messages of a source into those of a target. It isn't safe for concurrent use.
+// copier turns the messages of a source into those of a target.
 type copier struct {
-	source, target      string // from message.OriginID
-	prefix              string
-	localOnly, copyBack bool
-
-	time     time.Time // that of the last message
-	timeText []byte
+	source    string   // from message.OriginID
+	targets   []string // see checkpoint.Targets
+	prefix    string
+	localOnly bool
 }
 
-// route says whether a mirror passes on a message or a deletion.
-type route int
-
-const (
-	routeCopy     route = iota
-	routeReturned       // it comes from the target
-	routeForeign        // see Options.LocalOnly
-)
-
-// route decides about what has passed the given clusters before the source.
-func (c *copier) route(via string) route {
-	switch {
-	case via == "":
-		return routeCopy
-	case strings.Contains(via, c.target):
-		return routeReturned
-	case c.localOnly:
-		return routeForeign
-	}
-	return routeCopy
-}
-
-// copy returns the copy of a message, if its route is routeCopy. It may change d.Headers.
-func (c *copier) copy(d client.Delivery) (message.Entry, route) {
+// copy returns the copy of a message, which shares no memory with it. It returns false if the mirror must skip it.
+func (c *copier) copy(d client.Delivery) (_ client.Message, ok bool) {
 	origin, index := message.FindOrigin(d.Headers, d.Topic, d.Payload)
+	visited, _, _ := bytes.Cut(origin, []byte(" "))
+	isCopy := origin != nil
+	if isCopy && (c.localOnly || c.hasTarget(visited)) || clearsRetained(d) {
+		return client.Message{}, false
+	}
+
+	d = d.Clone()
 	value := make([]byte, 0, len(origin)+80)
-	if origin == nil {
-		if !d.Time.Equal(c.time) {
-			c.time, c.timeText = d.Time, d.Time.UTC().AppendFormat(c.timeText[:0], time.RFC3339Nano)
-		}
+	if isCopy { // add the source to the list, and keep the first seq and time
+		value = append(append(value, visited...), ',')
+		value = append(append(value, c.source...), origin[len(visited):]...)
+		d.Headers = slices.Delete(d.Headers, index, index+1)
+	} else {
 		value = append(append(value, c.source...), ' ')
 		value = append(strconv.AppendUint(value, d.Seq, 10), ' ')
-		value = append(value, c.timeText...)
-	} else {
-		clusters, _, _ := bytes.Cut(origin, []byte(" "))
-		if r := c.route(string(clusters)); r == routeForeign || r == routeReturned && !c.copyBack {
-			return message.Entry{}, r
-		}
-		value = append(append(value, clusters...), ',')
-		value = append(append(value, c.source...), origin[len(clusters):]...)
-		d.Headers = slices.Delete(d.Headers, index, index+1)
+		value = d.Time.UTC().AppendFormat(value, time.RFC3339Nano)
 	}
+
 	name := topic.Prefixed(c.prefix, d.Topic)
-	value = message.AppendOriginSum(value, name, d.Payload)
-	headers := append(d.Headers, client.Header{Key: client.HeaderOrigin, Value: value})
-	return message.Entry{Topic: name, Draft: message.Draft{Headers: headers, Payload: d.Payload}}, routeCopy
+	header := client.Header{Key: client.HeaderOrigin, Value: message.AppendOriginSum(value, name, d.Payload)}
+	return client.Message{Topic: name, Headers: append(d.Headers, header), Payload: d.Payload}, true
+}
+
+// hasTarget reports whether a list of clusters includes the target.
+func (c *copier) hasTarget(clusters []byte) bool {
+	return slices.ContainsFunc(c.targets, func(id string) bool { return bytes.Contains(clusters, []byte(id)) })
+}
+
+// clearsRetained reports whether a message is an empty retained one. Its copy would make the target delete the topic.
+func clearsRetained(d client.Delivery) bool {
+	_, retained := topic.Original(d.Topic)
+	return retained && len(d.Payload) == 0
 }

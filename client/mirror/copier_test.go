@@ -28,7 +28,7 @@ func TestCopiesFollowPaths(t *testing.T) {
 		for range rapid.IntRange(1, 10).Draw(t, "mirrors") {
 			if from, to := cluster.Draw(t, "from"), cluster.Draw(t, "to"); from != to {
 				links = append(links, link{from, to, &copier{
-					source: from, target: to, localOnly: rapid.Bool().Draw(t, "local only"),
+					source: from, targets: []string{to}, localOnly: rapid.Bool().Draw(t, "local only"),
 					prefix: rapid.SampledFrom([]string{"", "p"}).Draw(t, "prefix"),
 				}})
 			}
@@ -43,15 +43,14 @@ func TestCopiesFollowPaths(t *testing.T) {
 				if l.from != path[len(path)-1] {
 					continue
 				}
-				e, route := l.copier.copy(d.Clone())
-				copied := route == routeCopy
+				e, copied := l.copier.copy(d)
 				if want := !slices.Contains(path, l.to) && (len(path) == 1 || !l.copier.localOnly); copied != want {
 					t.Fatalf("after %s, the copy to %s is %v, want %v", path, l.to, copied, want)
 				}
 				if !copied {
 					continue
 				}
-				next := client.Delivery{Seq: 7, Time: time.Unix(7, 0), Topic: e.Topic, Headers: e.Draft.Headers, Payload: d.Payload}
+				next := client.Delivery{Seq: 7, Time: time.Unix(7, 0), Topic: e.Topic, Headers: e.Headers, Payload: d.Payload}
 				o, ok := next.Origin()
 				if !ok || !slices.Equal(o.Clusters, path) || o.Seq != first.Seq || !o.Time.Equal(first.Time) ||
 					len(next.Headers) != 2 || next.Headers[0].Key != "own" {
@@ -73,13 +72,13 @@ func FuzzOrigin(f *testing.F) {
 		origin := client.Header{Key: client.HeaderOrigin, Value: message.AppendOriginSum(value, "a", nil)}
 		d := client.Delivery{Topic: "a", Headers: []client.Header{origin}}
 		d.Origin()
-		e, route := (&copier{source: "source", target: "target"}).copy(d)
-		if route != routeCopy {
+		e, copied := (&copier{source: "source", targets: []string{"target"}}).copy(d)
+		if !copied {
 			return
 		}
-		d.Headers = e.Draft.Headers
-		if _, back := (&copier{source: "target", target: "source"}).copy(d); back == routeCopy {
-			t.Fatalf("%q returns to its source", e.Draft.Headers)
+		d.Headers = e.Headers
+		if _, back := (&copier{source: "target", targets: []string{"source"}}).copy(d); back {
+			t.Fatalf("%q returns to its source", e.Headers)
 		}
 	})
 }

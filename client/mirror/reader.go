@@ -5,173 +5,214 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync/atomic"
 	"time"
 
-	"chorale/api"
 	"chorale/client"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 )
 
 const (
-	// lookEvery is how often a reader without messages looks at the position of its subscription.
-	lookEvery = 250 * time.Millisecond
-	// saveEvery is how often a mirror stores a position that has moved past no copy. Otherwise retention in the
-	// source could pass the position of a quiet mirror.
-	saveEvery = 5 * time.Second
-	// maxRunBytes leaves room in a batch for the mirror's registers.
-	maxRunBytes = message.MaxBatchBytes - 8<<10
+	// pollEvery is how often a reader without messages looks at the position of its subscription.
+	pollEvery = 250 * time.Millisecond
+
+	// These are the limits of an atomic group, with room for a checkpoint.
+	maxChunkMessages = message.MaxBatchMessages - 1
+	maxChunkBytes    = message.MaxPayloadBytes
 )
 
-// copies holds messages for the target.
-type copies struct {
-	entries   []message.Entry
-	bytes     int       // an upper bound of their size in a batch
-	oldest    time.Time // the source's time of the first one
-	originals []original
-	passedOver
-}
-
-// reader reads the source, and passes copies to the outbox without dividing an atomic group.
+// reader reads the source, and cuts the copies into chunks without dividing an atomic group.
 //
 // Messages don't show where their group ends. But all messages of a group have the same time, and the newest seq that a
-// node reports is never in the middle of one. So the reader holds back a run of messages with the same time until a
-// message has another time, or until the subscription has reached a seq that was the newest.
+// node reports is never in the middle of one. So a chunk ends when a message has another time, or when the subscription
+// has reached a seq that was the newest.
 type reader struct {
-	sub              *client.Subscription
-	copier           *copier
-	outbox           *outbox
-	options          Options
-	recordsPublisher bool // the target adds it to each copy
+	sub     *client.Subscription
+	copier  copier
+	options Options
+	out     chan<- chunk
 
-	began        uint64            // see api.Mirror.BeganSeq
-	awaitedAfter uint64            // later deletions await the mirror's hold
-	firstTarget  string            // the target's ID when the mirror began; a restore gives it another one
-	deletions    []client.Deletion // those that the current read has passed
+	checkpointBytes int // the size of a checkpoint
+	publisherBytes  int // what the target adds to each copy
 
-	held     copies
-	last     client.Delivery // the newest message that was read
-	complete uint64          // the seq at which the held run is certain to be complete
-	passed   uint64          // the seq of the position that the outbox got last
-	passedAt time.Time
+	pending      chunk           // copies with the same time, whose group may continue
+	completeAt   uint64          // the seq at which their group has certainly ended
+	last         client.Delivery // the newest message that was read; its bytes may be released
+	lastDeletion uint64          // its seq
+
+	// For Mirror.Status.
+	pendingTime                 atomic.Pointer[time.Time]
+	skipped, omitted, deletions atomic.Uint64
+}
+
+func openReader(ctx context.Context, source *client.Client, name string, start checkpoint, o Options) (*reader, error) {
+	r := &reader{options: o, copier: copier{
+		source: message.OriginID(start.Position.Cluster()), targets: start.Targets,
+		prefix: start.Prefix, localOnly: start.LocalOnly,
+	}}
+
+	read := client.SubscribeOptions{
+		From: client.Resume(start.Position), Name: fmt.Sprintf("mirror %.60s", name), Compress: o.Compress,
+		OnWait: o.OnSourceWait, OnExpired: o.OnExpired, OnReplaced: o.OnReplaced, OnDeleted: r.reportDeletion,
+	}
+	if o.UntilTip {
+		read.Until = client.AtTip()
+	}
+
+	var err error
+	if r.sub, err = source.Subscribe(ctx, read); err != nil {
+		return nil, fmt.Errorf("%w (the mirror has copied up to seq %d)", err, start.Position.Seq())
+	}
+	return r, nil
+}
+
+// leaveRoomFor learns from a stored checkpoint how much a commit has besides its copies.
+func (r *reader) leaveRoomFor(stored client.Delivery) {
+	r.checkpointBytes = len(stored.Payload)
+	if publisher := stored.Publisher(); publisher != "" {
+		const lengthsAndPadding = 2 * message.Align
+		r.publisherBytes = len(client.HeaderPublisher) + len(publisher) + lengthsAndPadding
+	}
 }
 
 // run returns nil at the end of the subscription.
-func (r *reader) run(ctx context.Context) error {
-	r.passedAt = time.Now()
-	for {
-		look, cancel := context.WithTimeout(ctx, lookEvery)
-		b, err := r.sub.NextBatch(look)
+func (r *reader) run(ctx context.Context, out chan<- chunk) error {
+	r.out = out
+	for ctx.Err() == nil {
+		poll, cancel := context.WithTimeout(ctx, pollEvery)
+		batch, readErr := r.sub.NextBatch(poll)
 		cancel()
-		if err := r.takeDeletions(ctx); err != nil {
-			return err
+
+		if readErr == io.EOF {
+			return r.flush(ctx, r.sub.Position())
 		}
-		switch {
-		case err == nil:
-			if err := r.take(ctx, b); err != nil {
+		if readErr == nil {
+			if err := r.addBatch(ctx, batch); err != nil {
 				return err
 			}
-		case err == io.EOF:
-			return r.pass(ctx, r.sub.Position())
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case !errors.Is(err, context.DeadlineExceeded):
-			return r.fail(ctx, err)
 		}
-		if p := r.sub.Position(); p.Seq() >= r.complete && r.due() {
-			if err := r.pass(ctx, p); err != nil {
+
+		position := r.sub.Position()
+		if betweenGroups := len(r.pending.copies) == 0 || position.Seq() >= r.completeAt; betweenGroups {
+			if err := r.flush(ctx, position); err != nil {
 				return err
 			}
+		}
+
+		if readErr != nil && !errors.Is(readErr, context.DeadlineExceeded) {
+			return inSource(readErr)
 		}
 	}
+	return ctx.Err()
 }
 
-// fail passes on the held messages if they are complete, and returns the error of the subscription.
-func (r *reader) fail(ctx context.Context, cause error) error {
-	if p := r.sub.Position(); p.Seq() >= r.complete && len(r.held.entries) > 0 {
-		if err := r.pass(ctx, p); err != nil {
-			return err
-		}
-	}
-	return inSource(cause)
-}
+func (r *reader) addBatch(ctx context.Context, batch *client.Batch) error {
+	defer batch.Release()
 
-// due reports whether there is a reason for a commit.
-func (r *reader) due() bool {
-	return len(r.held.entries) > 0 || r.held.lastDeletion > 0 || time.Since(r.passedAt) >= saveEvery
-}
-
-// take copies the messages of a batch. It doesn't release the batch, because the held copies point into its buffer.
-func (r *reader) take(ctx context.Context, b *client.Batch) error {
-	for d := range b.All() {
-		if r.last.Seq > r.passed && !d.Time.Equal(r.last.Time) && r.due() {
-			if err := r.pass(ctx, r.last.Position()); err != nil {
+	for d := range batch.All() {
+		if groupHasEnded := len(r.pending.copies) > 0 && !d.Time.Equal(r.last.Time); groupHasEnded {
+			if err := r.flush(ctx, r.last.Position()); err != nil {
 				return err
 			}
 		}
-		if err := r.hold(ctx, d); err != nil {
+		if err := r.add(ctx, d); err != nil {
 			return err
 		}
 		r.last = d
 	}
-	r.complete = r.sub.TipSeq()
-	r.outbox.noteHeld(r.held.oldest)
+
+	r.completeAt = r.sub.TipSeq()
 	return nil
 }
 
-// hold adds the copy of a message to the held run.
-func (r *reader) hold(ctx context.Context, d client.Delivery) error {
-	e, route := r.copier.copy(d)
-	if route == routeReturned {
-		r.held.returned++
-	}
-	if route != routeCopy {
-		r.held.skipped++
+// add appends the copy of a message to the pending chunk, unless the message is left out.
+func (r *reader) add(ctx context.Context, d client.Delivery) error {
+	if isCheckpoint(d) {
 		return nil
 	}
-	err := e.Draft.Validate(message.MaxPayloadBytes)
-	if r.copier.prefix != "" && topic.Validate(e.Topic) != nil {
-		err = errors.New("its name is too long with the prefix")
+	m, ok := r.copier.copy(d)
+	if !ok {
+		r.skipped.Add(1)
+		return nil
 	}
+
+	// No setting of the target could make such a copy valid, so stopping would block all later messages for good.
+	size, err := encodedSize(m)
 	if err != nil {
-		r.held.omitted++
-		r.options.warn(Omitted, d.Seq, "left out the message with seq %d: %v", d.Seq, err)
+		r.omitted.Add(1)
+		r.warn(Omitted, d.Seq, "left out the message with seq %d: %v", d.Seq, err)
 		return nil
 	}
-	size := e.Draft.EncodedBytes() + len(e.Topic) + 2
-	n, most := len(r.held.entries), maxRunBytes
-	if r.recordsPublisher {
-		most -= (n + 1) * message.MaxPublisherBytes
-	}
-	if n == api.MaxCommitMessages || n > 0 && r.held.bytes+size > most {
-		if r.options.NeverSplit {
-			return fmt.Errorf("%w: the messages up to seq %d have the same time, so they may be one atomic group",
-				ErrTooLarge, d.Seq)
-		}
-		r.options.warn(Split, d.Seq, "may have divided an atomic group before seq %d: it is %v", d.Seq, ErrTooLarge)
-		if err := r.pass(ctx, r.last.Position()); err != nil {
+	size += r.publisherBytes
+
+	fits := len(r.pending.copies) < maxChunkMessages && r.pending.bytes+size+r.checkpointBytes <= maxChunkBytes
+	if !fits && len(r.pending.copies) > 0 {
+		if err := r.splitBefore(ctx, d.Seq); err != nil {
 			return err
 		}
 	}
-	if len(r.held.entries) == 0 {
-		r.held.oldest = d.Time
+
+	if len(r.pending.copies) == 0 {
+		r.pending.oldest = d.Time
+		r.pendingTime.Store(new(d.Time))
 	}
-	r.held.entries = append(r.held.entries, e)
-	r.held.originals = append(r.held.originals, original{seq: d.Seq, payloadBytes: uint64(len(d.Payload))})
-	r.held.bytes += size
+	r.pending.copies = append(r.pending.copies, m)
+	r.pending.bytes += size
 	return nil
 }
 
-// pass gives the held copies to the outbox, with the position after them.
-func (r *reader) pass(ctx context.Context, p client.Position) error {
-	if p.Seq() <= r.passed {
-		return nil
+// encodedSize returns how much a copy counts toward the size of an atomic group, or why it is invalid.
+func encodedSize(m client.Message) (int, error) {
+	if topic.Validate(m.Topic) != nil {
+		return 0, errors.New("its name is too long with the prefix")
 	}
-	if err := r.outbox.add(ctx, r.held, p); err != nil {
+	draft := message.Draft{Headers: m.Headers, Payload: m.Payload}
+	if err := draft.Validate(message.MaxPayloadBytes); err != nil {
+		return 0, err
+	}
+	return draft.EncodedBytes() + len(m.Topic) + message.Align, nil
+}
+
+// splitBefore ends a full chunk, although its group may continue.
+func (r *reader) splitBefore(ctx context.Context, seq uint64) error {
+	if r.options.NeverSplit {
+		return fmt.Errorf("%w: the messages up to seq %d have the same time, so they may be one atomic group",
+			ErrTooLarge, seq)
+	}
+	r.warn(Split, seq, "may have divided an atomic group before seq %d: it is %v", seq, ErrTooLarge)
+	return r.flush(ctx, r.last.Position())
+}
+
+// flush passes on the pending copies, if any, with the position after them.
+func (r *reader) flush(ctx context.Context, after client.Position) error {
+	r.pending.position = after
+	if err := send(ctx, r.out, r.pending); err != nil {
 		return err
 	}
-	clear(r.held.entries)
-	r.held = copies{entries: r.held.entries[:0], originals: r.held.originals[:0]}
-	r.passed, r.passedAt = p.Seq(), time.Now()
+	r.pending = chunk{}
+	r.pendingTime.Store(nil)
 	return nil
+}
+
+func (r *reader) reportDeletion(d client.Deletion) {
+	if d.Seq == r.lastDeletion { // a deletion has an event for each filter that it overlaps
+		return
+	}
+	r.lastDeletion = d.Seq
+	r.deletions.Add(1)
+
+	has, verb := "has", "delete"
+	if !d.Exact {
+		has = "may have"
+	}
+	if d.Erased {
+		verb = "erase"
+	}
+	r.warn(Deleted, d.Seq, "the source %s %sd mirrored topics at seq %d. The target keeps its copies until you %s "+
+		"them there", has, verb, d.Seq, verb)
+}
+
+func (r *reader) warn(kind WarningKind, seq uint64, format string, args ...any) {
+	r.options.OnWarning(Warning{Kind: kind, Seq: seq, Text: fmt.Sprintf(format, args...)})
 }

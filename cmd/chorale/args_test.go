@@ -36,7 +36,7 @@ func checkUsage(args ...string) error {
 func TestStrayArguments(t *testing.T) {
 	// These commands take any number of topics or filters, and print what they did with each.
 	anyWords := []string{
-		"publish", "subscribe", "get", "export", "mirrors run", "explain", "bench subscribe", "bench recover",
+		"publish", "subscribe", "get", "export", "mirrors create", "explain", "bench subscribe", "bench recover",
 	}
 	eachCommand(newRootCmd(), func(cmd *cobra.Command, words, usage []string) {
 		if slices.Contains(anyWords, strings.Join(words, " ")) {

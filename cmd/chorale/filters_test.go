@@ -56,8 +56,9 @@ func TestFilterHasOneMeaning(t *testing.T) {
 			source.want("an export", target.topics(topic.Everything()...), matches, copies)
 			source.want("MQTT after an import", target.dialMQTT().retained("**"), matches)
 
-			instance, err := mirror.Open(t.Context(), source.Client(), target.Client(),
-				mirror.Options{Name: "m", Filters: []string{filter}, Prefix: "to", UntilTip: true})
+			config := mirror.Config{Filters: []string{filter}, Prefix: "to"}
+			source.check(mirror.Create(t.Context(), source.Client(), target.Client(), "m", config))
+			instance, err := mirror.Open(t.Context(), source.Client(), target.Client(), "m", mirror.Options{UntilTip: true})
 			source.check(err)
 			source.check(instance.Run(t.Context()))
 			source.want("a mirror", target.topics("to/**", "_retained/to/**"),

@@ -41,9 +41,9 @@ func newMirrorMetrics(name string) *mirrorMetrics {
 		Name: "replaced_total", Help: "Gaps in topics that keep only their last messages.",
 	})
 	m.warnings = m.add.NewCounterVec(prometheus.CounterOpts{
-		Name: "warnings_total", Help: "Messages that were omitted, groups that were split, and copies that were kept.",
+		Name: "warnings_total", Help: "Messages that were omitted, and atomic groups that were split.",
 	}, []string{"kind"})
-	kinds := []mirror.WarningKind{mirror.Omitted, mirror.Split, mirror.Kept, mirror.Shared}
+	kinds := []mirror.WarningKind{mirror.Omitted, mirror.Split}
 	for _, kind := range kinds {
 		m.warnings.WithLabelValues(string(kind))
 	}
@@ -72,7 +72,8 @@ func (m *mirrorMetrics) watch(instance *mirror.Mirror) {
 	counter("bytes_total", "Bytes of their payloads.", func(s status) uint64 { return s.Bytes })
 	counter("skipped_total", "Messages that were left out on purpose, such as those that come from the target.",
 		func(s status) uint64 { return s.Skipped })
-	counter("deletions_total", "Deletions that the target has repeated.", func(s status) uint64 { return s.Deletions })
+	counter("deletions_total", "Deletions and erasures in the source. The target keeps their copies.",
+		func(s status) uint64 { return s.Deletions })
 	gauge("lag_seconds", "Age of the oldest message that was read, but isn't stored in the target yet.",
 		func(s status) float64 { return mirrorLag(s).Seconds() })
 	gauge("seq", "The source is copied up to this seq.", func(s status) float64 { return float64(s.Position.Seq()) })

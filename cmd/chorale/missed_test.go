@@ -21,7 +21,7 @@ var unknownNames = []string{
 	"groups dead-letters drop none --yes", "groups dead-letters list none", "groups dead-letters retry none --yes",
 	"groups delete none --yes", "groups seek none tip --yes", "groups show none", "groups skip none --yes",
 	"holds delete none --yes", "members delete none --yes", "members demote none", "members promote none",
-	"members transfer-leadership none", "mirrors delete none --yes", "mirrors translate none 1", "mqtt end none --yes",
+	"members transfer-leadership none", "mqtt end none --yes",
 	"mqtt end none --dry-run", "quotas delete none/**", "quotas delete none", "quotas delete --default",
 	"quotas set none --stored-bytes 1", "retention delete none/**", "retention delete **", "settings set none 1",
 	"tokens revoke none --yes", "tokens rotate none --yes",
@@ -38,8 +38,9 @@ var unmatchedFilters = []string{
 // withoutTarget lists the other commands that have arguments, by the reason.
 var withoutTarget = map[string][]string{
 	"it creates what it names": {
-		"backup", "certs client", "certs node", "mirrors run", "publish", "tokens create",
+		"backup", "certs client", "certs node", "mirrors create", "publish", "tokens create",
 	},
+	"it needs two clusters, so testdata/mirror.txtar checks it": {"mirrors run"},
 	"it names nothing in the cluster": {
 		"backup verify", "bench recover", "bench subscribe", "completion", "contexts create", "contexts delete",
 		"contexts show", "contexts use", "import", "inspect", "recover-quorum", "reset", "restore", "split",

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/verify"
 	"chorale/internal/wait"
 	"chorale/node/choraletest"
 
@@ -56,8 +55,6 @@ var twins = []twin{
 	{command: "groups dead-letters drop failing --yes", request: "DELETE dead-letters/failing", alike: true},
 	{command: "groups delete a/g --yes", request: "DELETE groups/failing", alike: true},
 
-	{command: "mirrors list", request: "GET mirrors"},
-	{command: "mirrors delete one --yes", request: "DELETE mirrors/two", alike: true},
 	{command: "holds list", request: "GET holds"},
 	{command: "holds delete one --yes", request: "DELETE holds/two", alike: true},
 	{command: "mqtt list", request: "GET mqtt/clients"},
@@ -92,10 +89,10 @@ var withoutTwin = map[string][]string{
 		"recover-quorum", "reset", "restore", "split", "version",
 	},
 	"it prints the messages of the stream, or its own progress; get stands for their form": {
-		"diff", "export", "groups consume", "import", "mirrors run", "publish", "subscribe",
+		"diff", "export", "groups consume", "import", "mirrors create", "mirrors run", "publish", "subscribe",
 	},
 	"HTTP has no such operation": {
-		"backup", "erasures forget-backup", "init", "mirrors translate", "objects", "verify",
+		"backup", "erasures forget-backup", "init", "objects", "verify",
 	},
 	"the HTTP answer has no body": {
 		"certs reinstate", "drain", "members delete", "members demote", "members promote", "members transfer-leadership",
@@ -201,11 +198,8 @@ func (n twinNode) fill() {
 		`{"topic":"in/a","payload_base64":"/w==","input_seq":1,"failure":"why"}`)
 
 	ctx, c, filters := n.t.Context(), n.Client(), []string{"far/**"}
-	source := verify.Position{Cluster: strings.Repeat("ab", 16), Filters: filters}
 	for _, name := range []string{"one", "two"} {
 		n.check(groupsStub(c).SetHold(ctx, &api.Hold{Name: name, Kind: api.Hold_MIRROR, Filters: filters}))
-		n.check(api.NewMirrorsClient(c.Conn()).OpenMirror(ctx,
-			&api.OpenMirrorRequest{Name: name, Filters: filters, Position: source.String(), Instance: "i"}))
 	}
 }
 

@@ -363,35 +363,3 @@ func (b *Builder) Reset() {
 	b.count = 0
 	b.conditions, b.conditionCount, b.filters = b.conditions[:0], 0, FilterCount{}
 }
-
-// WithoutPayloadsAbove returns a batch without the messages whose payloads exceed a limit, and their indexes. The batch
-// may come from ReadBatch, and must have no producer and no conditions on filters. If it changes, it becomes one unit.
-func (v Batch) WithoutPayloadsAbove(limit int) (_ Batch, dropped []uint32, err error) {
-	tooLarge := func(r Record) bool { return len(r) > limit && checkBody(r.Body()) == nil && len(r.Payload()) > limit }
-	var index uint32
-	for r := range Records(v.Records) {
-		if tooLarge(r) {
-			dropped = append(dropped, index)
-		}
-		index++
-	}
-	switch len(dropped) {
-	case 0:
-		return v, nil, nil
-	case v.Count:
-		return Batch{}, dropped, nil
-	}
-	b := Builder{topics: map[string]uint32{}}
-	for r := range Records(v.Records) {
-		if tooLarge(r) {
-			continue
-		}
-		start := len(b.records)
-		b.records = AppendPadded(b.records, r)
-		binary.LittleEndian.PutUint32(b.records[start+4:], b.topic(string(v.Topics[r.Topic()])))
-		binary.LittleEndian.PutUint64(b.records[start+24:], uint64(v.Count-len(dropped)-b.count))
-		b.count++
-	}
-	v, err = ReadBatch(b.Encode(nil, ProducerID{}))
-	return v, dropped, err
-}

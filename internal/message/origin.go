@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"slices"
-	"strings"
 	"unsafe"
 )
 
@@ -14,9 +13,7 @@ const (
 	OriginHeader = "chorale-origin"
 	// OriginIDBytes is how much of a cluster's ID the header has.
 	OriginIDBytes = 16
-	// MaxHops is the longest chain of mirrors that a deletion follows.
-	MaxHops = 16
-	// maxOriginBytes is the free room for the header. It is enough for MaxHops.
+	// maxOriginBytes is the free room for the header. It is enough for a chain of 25 mirrors.
 	maxOriginBytes = 512
 	// originSumBytes is the size of the checksum, with the space before it.
 	originSumBytes = 9
@@ -40,37 +37,6 @@ func CutOriginSum(value []byte, topic string, payload []byte) []byte {
 		return rest
 	}
 	return nil
-}
-
-// Hops returns how many clusters the first field of an OriginHeader lists. It returns 0 if the list is malformed, or
-// longer than MaxHops.
-func Hops(via string) (n int) {
-	for id := range strings.SplitSeq(via, ",") {
-		if n++; n > MaxHops || len(id) > OriginIDBytes || !IsClusterID(id) {
-			return 0
-		}
-	}
-	return n
-}
-
-// IsClusterID reports whether a text has only the characters of a cluster's ID, and so is safe to print.
-func IsClusterID(id string) bool {
-	return id != "" && strings.Trim(id, "0123456789abcdefghijklmnopqrstuvwxyz-") == ""
-}
-
-// Via returns the clusters from which mirrors have copied a record of the given topic, or "".
-func (r Record) Via(topic string) (via string) {
-	r.EachHeader(func(key string, value []byte) bool {
-		if key == OriginHeader {
-			clusters, _, _ := bytes.Cut(CutOriginSum(value, topic, r.Payload()), []byte(" "))
-			via = string(clusters)
-		}
-		return true
-	})
-	if Hops(via) == 0 {
-		return ""
-	}
-	return via
 }
 
 // FindOrigin returns the value of a message's valid OriginHeader without its checksum, and the header's index. The

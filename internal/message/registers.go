@@ -18,15 +18,14 @@ const (
 
 // Write is a change of a register.
 type Write struct {
-	Key string `json:"key,omitzero"` // has the form of a topic
+	Key string // has the form of a topic
 	// Value replaces the register's value. An empty value deletes the register.
-	Value []byte `json:"value,omitempty"`
+	Value []byte
 	// Expected, if not nil, is the version that the register must have. 0 means that it must not exist.
-	Expected *uint64 `json:"expected,omitzero"`
+	Expected *uint64
 	// CheckOnly leaves the register as it is, so that only Expected matters.
-	CheckOnly bool `json:"check_only,omitzero"`
+	CheckOnly bool
 
-	// Only a batch can have these.
 	undeletedSince *uint64
 	deferred       bool
 }
@@ -126,24 +125,4 @@ func (v Batch) Writes() (writes []Write, err error) {
 		writes = append(writes, w)
 	}
 	return writes, nil
-}
-
-// WithWrites encodes a batch that is one atomic unit: all messages of v, and then the writes. Those must come from
-// Write.Entry. v must have no producer, no conditions on filters and no registers. It doesn't check size limits.
-func (v Batch) WithWrites(writes ...Entry) []byte {
-	size := len(v.Records)
-	for _, w := range writes {
-		size += w.Draft.EncodedBytes()
-	}
-	b := Builder{unnamed: len(v.Topics), count: v.Count, records: append(make([]byte, 0, size), v.Records...)}
-	for _, name := range v.Topics {
-		b.table = append(binary.LittleEndian.AppendUint16(b.table, uint16(len(name))), name...)
-	}
-	left := v.Count + len(writes)
-	for r := range Records(b.records) {
-		binary.LittleEndian.PutUint64(r[24:], uint64(left))
-		left--
-	}
-	b.Add(0, writes...)
-	return b.Encode(make([]byte, 0, b.Bytes()), ProducerID{})
 }

@@ -121,7 +121,7 @@ func (d *Deletions) Settle(seqs []uint64) *Deletions {
 			}
 		}
 		if !n.Awaited && !n.Masked() && slices.ContainsFunc(erasures, func(e *Notice) bool { return e.Overlaps(n.Filter) }) {
-			n.Filter, n.Via = mask(n.Filter), ""
+			n.Filter = mask(n.Filter)
 		}
 		if n != *old {
 			next.notices[i] = new(n)

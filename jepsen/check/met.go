@@ -57,7 +57,7 @@ type meetings struct {
 //
 //   - Two features that publish or read meet if both have handled the message.
 //   - A removal meets a reader if the reader had to pass the message without getting it. A deletion or an erasure also
-//     meets a service that has applied the message and then the event, a mirror that has deleted its copy, and MQTT
+//     meets a service that has applied the message and then the event, and MQTT
 //     if it took a retained copy along.
 //   - A removal meets publishing, a failure or another removal if it covers their message.
 //
@@ -234,7 +234,6 @@ func (x meetings) mirror(m history.Mirror, source, target []history.Message) {
 	copied := map[uint64]bool{}
 	for _, c := range selectAll(target, "**") {
 		copied[originOf(c)] = true
-		x.sets[mirrors|removals(c.Fate)] = true
 	}
 	for _, o := range model.Select(source, m.Filters, 0, m.Done) {
 		x.read(mirrors, o, copied[o.Seq])

@@ -18,25 +18,23 @@ func originOf(m history.Message) (seq uint64) {
 }
 
 // Mirror checks all that a mirror's target has ever stored. Each message must be copied once and in order, unless the
-// source has removed it. A copy must be deleted or erased if its original is, and only then. Both clusters must end
-// with the same retained messages, unless one was cleared in a gap.
+// source has removed it. No copy may be deleted. The target must have the source's retained messages.
 func Mirror(m history.Mirror, source, target []history.Message) []Finding {
 	f, alarms := findings{name: "wrong-copy"}, findings{name: "false-gap"}
 	wanted := selectAll(source, m.Filters...)
 	copied, newest := map[uint64]bool{}, uint64(0)
 	for _, c := range selectAll(target, "**") {
+		if c.Topic == history.MirrorName {
+			continue
+		}
 		o := model.At(wanted, originOf(c))
 		if o == nil || c.Topic != m.Prefix+o.Topic || !bytes.Equal(c.Payload(), o.Payload()) || o.Seq <= newest {
 			f.add("the target's %v is no copy of the next message after seq %d", c, newest)
 			continue
 		}
 		copied[o.Seq], newest = true, o.Seq
-		want := o.Fate
-		if m.Keeps {
-			want = history.Fate{}
-		}
-		if (c.Deleted != 0) != (want.Deleted != 0) || (c.Erased != 0) != (want.Erased != 0) {
-			f.add("the target's %v has the fate %+v, but its original %d has %+v", c, c.Fate, o.Seq, o.Fate)
+		if c.Deleted != 0 || c.Erased != 0 {
+			f.add("the target's %v was deleted: %+v", c, c.Fate)
 		}
 	}
 	told := func(o history.Message) bool {
@@ -54,12 +52,8 @@ func Mirror(m history.Mirror, source, target []history.Message) []Finding {
 		}
 	}
 	want, got := retainedValues(source, "", m.Filters), retainedValues(target, m.Prefix, m.Filters)
-	for _, o := range lastOfEach(selectAll(source, history.RetainedPrefix+"**")) {
-		if len(o.Payload()) == 0 && o.Deleted == 0 && told(o) {
-			delete(got, strings.TrimPrefix(o.Topic, history.RetainedPrefix))
-		}
-	}
-	if m.Done > 0 && !m.Keeps && !maps.Equal(want, got) {
+	maps.DeleteFunc(got, func(topic, _ string) bool { return want[topic] == "" }) // a mirror deletes nothing
+	if m.Done > 0 && !maps.Equal(want, got) {
 		f.add("the target has the retained messages %q, but the source has %q", got, want)
 	}
 	return append(f.list, alarms.list...)

@@ -20,7 +20,7 @@ var printers = []string{"JSON", "Encode", "printJSONLine"}
 
 // reports are the files of cmd/chorale that print the output of experimental commands.
 var reports = []string{
-	"diff", "explain", "inspect", "layout", "login", "mirror", "mirrorlist", "objects", "quorum", "reset", "split",
+	"diff", "explain", "inspect", "layout", "login", "mirror", "mirrorcreate", "objects", "quorum", "reset", "split",
 	"usage", "verify",
 }
 

@@ -147,7 +147,7 @@ type erasureWatch struct {
 }
 
 // watchErasures crashes nodes at the steps of erasures, and searches the disks when they must be clean, until ctx ends.
-func (c *cluster) watchErasures(ctx context.Context, m *mirror) {
+func (c *cluster) watchErasures(ctx context.Context) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	asking.Go(func() {
@@ -155,7 +155,7 @@ func (c *cluster) watchErasures(ctx context.Context, m *mirror) {
 		cl := c.dialAll()
 		defer cl.Close()
 		for wait.Sleep(ctx, upTo(rng, c.plan.deleteEvery)) {
-			_ = c.pushErasures(ctx, cl, m) // finishErasures insists
+			_ = c.pushErasures(ctx, cl) // finishErasures insists
 		}
 	})
 	w := erasureWatch{c: c, rng: c.rng("erasures", 0), ready: map[*process]bool{}}
@@ -165,7 +165,7 @@ func (c *cluster) watchErasures(ctx context.Context, m *mirror) {
 }
 
 // finishErasures waits until all erasures are done.
-func (c *cluster) finishErasures(m *mirror) {
+func (c *cluster) finishErasures() {
 	w := erasureWatch{c: c, ready: map[*process]bool{}}
 	cl := c.dialAll()
 	defer cl.Close()
@@ -178,19 +178,17 @@ func (c *cluster) finishErasures(m *mirror) {
 			c.revealDamage()
 		default:
 		}
-		return c.pushErasures(ctx, cl, m)
+		return c.pushErasures(ctx, cl)
 	})
 }
 
 // pushErasures does what an impatient operator does: it begins the waiting erasures, and asks for their status. If one
-// is done, neither cluster may have its marker. The error describes an unfinished erasure.
-func (c *cluster) pushErasures(ctx context.Context, cl *client.Client, m *mirror) error {
-	for _, site := range []*cluster{c, m.target} {
-		_ = site.lead(beginErasures) // the next call tries again
-	}
+// is done, no disk may have its marker. The error describes an unfinished erasure.
+func (c *cluster) pushErasures(ctx context.Context, cl *client.Client) error {
+	_ = c.lead(beginErasures) // the next call tries again
 	done := func(b *api.ErasureBatch) bool {
 		return b.State == api.ErasureBatch_DONE && !slices.ContainsFunc(b.Holds, func(h *api.ErasureHold) bool {
-			return h.State != api.ErasureHold_KEEPS || !m.Keeps && h.Hold.Name != consumers.Group // a seek can pass the event
+			return h.State != api.ErasureHold_KEEPS || h.Hold.Name != consumers.Group // a seek can pass the event
 		})
 	}
 	batches, err := admin.New(cl).Erasures(ctx)
@@ -207,9 +205,6 @@ func (c *cluster) pushErasures(ctx context.Context, cl *client.Client, m *mirror
 		if b, err := admin.New(cl).Erasure(ctx, x.erasure); err == nil && done(b) {
 			clean = append(clean, x)
 			c.erasures.note(x, finished)
-			if !slices.ContainsFunc(b.Holds, func(h *api.ErasureHold) bool { return h.Hold.Name != consumers.Group }) {
-				m.target.searchAll("after the source's erasure is done", []marker{x})
-			}
 		}
 	}
 	c.searchAll("after the erasure is done", clean)

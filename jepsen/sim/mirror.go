@@ -20,6 +20,7 @@ type mirror struct {
 	history.Mirror
 	c, target *cluster
 	rng       *rand.Rand
+	created   bool
 	stopped   bool // an instance has stopped at a gap, so an operator lets the next one pass gaps
 	running   sync.WaitGroup
 	stop      context.CancelFunc
@@ -47,11 +48,19 @@ func (c *cluster) startMirror(ctx context.Context) *mirror {
 	return m
 }
 
-func (m *mirror) options() clientmirror.Options {
-	return clientmirror.Options{
-		Name: "mirror", Filters: m.Filters, Prefix: strings.TrimSuffix(m.Prefix, "/"), From: client.AfterSeq(0),
-		KeepCopies: m.Keeps,
+// open opens an instance. It first creates the mirror, until one attempt at that is known to have succeeded.
+func (m *mirror) open(
+	ctx context.Context, source, target *client.Client, o clientmirror.Options,
+) (*clientmirror.Mirror, error) {
+	if !m.created {
+		config := clientmirror.Config{Filters: m.Filters, Prefix: strings.TrimSuffix(m.Prefix, "/"), From: client.AfterSeq(0)}
+		err := clientmirror.Create(ctx, source, target, history.MirrorName, config)
+		if err != nil && !errors.Is(err, clientmirror.ErrExists) {
+			return nil, err
+		}
+		m.created = true
 	}
+	return clientmirror.Open(ctx, source, target, history.MirrorName, o)
 }
 
 // run runs an instance, and kills it when ctx ends. It returns false after a finding.
@@ -59,13 +68,12 @@ func (m *mirror) run(ctx context.Context, untilTip bool) bool {
 	source, target := m.c.dial(m.rng), m.target.dial(m.rng)
 	defer source.Close()
 	defer target.Close()
-	o := m.options()
-	o.UntilTip = untilTip
+	o := clientmirror.Options{UntilTip: untilTip, OnWarning: func(clientmirror.Warning) {}}
 	if m.stopped {
 		o.OnExpired = func(e client.Gap) { m.Gaps = append(m.Gaps, record.Expired(e)) }
 		o.OnReplaced = func(client.Gap) {}
 	}
-	instance, err := clientmirror.Open(ctx, source, target, o)
+	instance, err := m.open(ctx, source, target, o)
 	if err == nil {
 		err = instance.Run(ctx)
 		m.Done = max(m.Done, instance.Status().Position.Seq())
@@ -102,7 +110,7 @@ func (m *mirror) refuses(ctx context.Context, restored *cluster) {
 	source, target := restored.dial(m.rng), m.target.dial(m.rng)
 	defer source.Close()
 	defer target.Close()
-	if _, err := clientmirror.Open(ctx, source, target, m.options()); !errors.Is(err, client.ErrOtherCluster) {
+	if _, err := m.open(ctx, source, target, clientmirror.Options{}); !errors.Is(err, client.ErrOtherCluster) {
 		restored.found("bad-mirror", "got %v, want the refusal of another cluster", err)
 	}
 }

@@ -133,7 +133,7 @@ func newPlan(rng *rand.Rand) plan {
 		devices:      pick(rng, 1, 2, 3),
 		mirror: history.Mirror{
 			Filters: pick(rng, []string{"**"}, []string{"app/**"}, []string{"app/mqtt/**", "app/*/created", "sys/**"}),
-			Prefix:  pick(rng, "", "eu/"), Keeps: rng.IntN(8) == 0,
+			Prefix:  pick(rng, "", "eu/"),
 		},
 	}
 	if p.stored { // compaction produces small files, so that many move to the store

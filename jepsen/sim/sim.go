@@ -74,9 +74,6 @@ func Run(o Options) Report {
 		c.report(check.Same(c.machines[0].name, streams[0], c.machines[i+1].name, s))
 	}
 	c.searchAll("at the end", c.erasures.at(requested)) // a restore can bring erased bytes back
-	if !mirror.Keeps {
-		mirror.target.searchAll("at the end", c.erasures.at(requested))
-	}
 	restored, err := c.drill(backups, mirror)
 	if err != nil {
 		c.found("restore", "%v", err)
@@ -177,7 +174,7 @@ func (c *cluster) storm(backups *archive) *mirror {
 	}
 	c.operating.Go(func() { c.retain(ctx) })
 	c.operating.Go(func() { c.deleteTopics(ctx, fleet) })
-	harm.Go(func() { c.watchErasures(ctx, mirror) })
+	harm.Go(func() { c.watchErasures(ctx) })
 	for i := range c.plan.tenants {
 		c.operating.Go(func() { c.runTenant(ctx, tenants+i, &clients) })
 	}
@@ -202,7 +199,7 @@ func (c *cluster) storm(backups *archive) *mirror {
 	c.finishDevices(fleet)
 	c.settle(100)
 	team.await()
-	c.finishErasures(mirror)
+	c.finishErasures()
 	team.end()
 	mirror.finish()
 	return mirror

@@ -65,14 +65,6 @@ func (r *rig) heavy(call string) (requests []proto.Message) {
 		return []proto.Message{&api.SendRequest{Messages: []*api.Message{output}}}
 	case "Commit":
 		return []proto.Message{r.commit(output)}
-	case "CommitMirror":
-		m := do(r, service.GetMirror, &api.GetMirrorRequest{Name: "a/listed/0"})
-		for _, messages := range []int{1, 60_000} {
-			requests = append(requests, &api.CommitMirrorRequest{
-				Name: m.Name, Instance: m.Instance, AfterSeq: m.Seq, Position: foreign(m.Seq+1, m.Filters...),
-				Batch: servicetest.Batch("", slices.Repeat([]string{m.Prefix + "/a/0"}, messages)...),
-			})
-		}
 	case "Get":
 		return []proto.Message{&api.GetRequest{Topic: "a/large/0"}, &api.GetRequest{Topic: "a/headers/0"}}
 	case "ListTopics":
@@ -94,12 +86,6 @@ func (r *rig) commit(messages ...*api.Message) *api.CommitRequest {
 		Group: "a/owned", Claim: slot.Claim, AfterSeq: &slot.Seq, Messages: messages, DeadLetter: "dead",
 		Position: must(verify.ParsePosition(slot.Position)).At(r.State().End()).String(),
 	}
-}
-
-// foreign returns a position in another cluster.
-func foreign(seq uint64, filters ...string) string {
-	canonical := must(topic.ParseFilters(filters...)).Canonical()
-	return verify.Position{Cluster: strings.Repeat("a", 32), Seq: seq, Filters: canonical}.String()
 }
 
 // TestCallsChargeWhatTheyHold takes its calls from the server, so it covers a new call without a change. It begins with
@@ -333,7 +319,7 @@ func TestHTTPChargesWhatItHolds(t *testing.T) {
 			"POST /v1/messages/a?" + strings.Repeat("header=k=&", 9000): "",
 		}
 		for _, path := range []string{
-			"groups", "holds", "mirrors", "topics?limit=10000&depth=3", "dead-letters/a/owned", "messages/a/headers/0",
+			"groups", "holds", "topics?limit=10000&depth=3", "dead-letters/a/owned", "messages/a/headers/0",
 		} {
 			bodies["GET /v1/"+path] = ""
 		}

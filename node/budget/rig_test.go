@@ -247,9 +247,6 @@ func (r *rig) fill() {
 		name := fmt.Sprint("a/listed/", i)
 		do(r, service.CreateGroup, &api.GroupConfig{Name: name, Filters: filters, Slots: 256})
 		do(r, service.SetHold, &api.Hold{Name: name, Kind: api.Hold_MIRROR, Filters: filters})
-		do(r, service.OpenMirror, &api.OpenMirrorRequest{
-			Name: name, Filters: filters, Prefix: name, Instance: "i", Position: foreign(0, filters...),
-		})
 		do(r, service.CreateToken, &api.CreateTokenRequest{
 			Name: fmt.Sprint("t", i), Rights: &api.Rights{Subscribe: filters[:50]},
 		})

@@ -150,6 +150,5 @@ func deletionEvent(e subscription.Deletion) *api.Deletion {
 	n := e.Notice
 	return &api.Deletion{
 		Seq: n.Seq, Time: timestamppb.New(time.Unix(0, n.Time)), Filter: e.Filter, Erased: n.Erasure > 0, Exact: n.Exact(),
-		Via: n.Via,
 	}
 }

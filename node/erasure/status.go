@@ -1,11 +1,8 @@
 package erasure
 
 import (
-	"cmp"
-	"context"
 	"slices"
 
-	"chorale/node/groups"
 	"chorale/node/holds"
 	"chorale/raftfsm"
 )
@@ -176,45 +173,5 @@ func (s Status) addKept(r *Report, about raftfsm.Numbers) {
 		if keeps[h] || h.Missed.Overlaps(about) || unapplied && h.Concerned.Overlaps(about) {
 			r.Copies = append(r.Copies, Copy{Hold: h.Hold, State: Kept, Deadline: s.deadline(r)})
 		}
-	}
-}
-
-// Outstanding reports whether a holder has yet to finish erasures that have come through a number of mirrors, even if
-// it is late. Of a mirror's unfinished erasures, only those with one more hop count. So no ring waits for itself.
-func (s Status) Outstanding(about raftfsm.Numbers, hops int) bool {
-	if slices.ContainsFunc(s.Survey.Deletions, func(x holds.Deletion) bool { return about.Has(x.Erasure) }) {
-		return true
-	}
-	var lastSeq uint64
-	for i, b := range s.Batches {
-		if i == 0 || b.Erasures.Overlaps(about) { // the first stands for the forgotten batches, too
-			lastSeq = max(lastSeq, b.LastSeq)
-		}
-	}
-	return slices.ContainsFunc(s.Survey.Holders, func(h *holds.Holder) bool {
-		return !h.Void && h.Concerned.Overlaps(about) &&
-			hops < len(h.Erasing) && h.Erasing[hops] > 0 && h.Erasing[hops] <= lastSeq
-	})
-}
-
-// MirroredDone returns a function that reports whether the source of a mirror needn't await erasures any more. If in
-// doubt, it reports false.
-func MirroredDone(
-	ctx context.Context, state holds.State, erasures func() raftfsm.Erasures,
-) func(groups.MirroredErasures) bool {
-	var status Status
-	return func(e groups.MirroredErasures) bool {
-		about := raftfsm.Numbers{{e.First, cmp.Or(e.Last, erasures().Count)}}
-		if erasures().Unpurged(about) {
-			return false
-		}
-		if status.Survey == nil {
-			survey, err := holds.TakeSurvey(state)
-			if err != nil {
-				return false
-			}
-			status = Status{Survey: survey, Erasures: erasures()}
-		}
-		return !status.Unpurged(about) && !status.Outstanding(about, e.Hops)
 	}
 }

@@ -12,6 +12,4 @@ func TestGoldenRegisters(t *testing.T) {
 	registerstest.Golden[memberIndex](t, "member")
 	registerstest.Golden[Letters](t, "letters")
 	registerstest.Golden[deadRoot](t, "letterroot")
-	registerstest.Golden[Mirror](t, "mirror")
-	registerstest.Golden[Copied](t, "copied")
 }

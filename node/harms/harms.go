@@ -34,7 +34,7 @@ type Preview struct {
 	Backups   []raftfsm.Backup
 	Policy    *access.Policy
 
-	// Token is the caller's. The functions report whether it may know of a group or a mirror, and of a hold.
+	// Token is the caller's. The functions report whether it may know of a group, and of a hold.
 	Token     *access.Token
 	SeesGroup func(name string) bool
 	SeesHold  func(holds.Hold) bool
@@ -140,7 +140,6 @@ func (v *Preview) AddRemoval(ctx context.Context, r Removal, survey *lag.Survey,
 		a.addUnread(limited, p, lag.GroupOf(g, slots), "hasn't handled %s of them")
 		a.addLetters(limited, p, g)
 	}
-	a.addIncoming()
 	if r.Erases {
 		v.addBackups(func(b raftfsm.Backup) bool { return b.Pin != "" }, "may need objects that the erasure "+
 			"deletes. Take it again when the erasure is purging. After --keep-old-objects, it can't be restored")
@@ -252,21 +251,6 @@ func (a *assessment) addMirror(ctx context.Context, h holds.Hold) {
 	}
 }
 
-// addIncoming adds the mirrors whose copies in this cluster would be removed.
-func (a *assessment) addIncoming() {
-	for name := range a.Groups.MirrorNames() {
-		m, _ := a.Groups.Mirror(name)
-		var copies []string
-		for _, f := range m.Filters {
-			copies = append(copies, strings.TrimPrefix(m.Prefix+"/"+f, "/"))
-		}
-		if a.Through > 0 && a.concerns(copies) {
-			a.add(party{api.Harm_MIRROR, name, a.SeesGroup(name)},
-				"copies such topics into this cluster, and won't copy these messages again", nil)
-		}
-	}
-}
-
 func (v *Preview) addBackups(harmed func(raftfsm.Backup) bool, effect string) {
 	for _, b := range v.Backups {
 		if harmed(b) {
@@ -298,12 +282,6 @@ func (v *Preview) AddDeletedGroup(g groups.Group) error {
 			"loses its positions. A new group with this name would start over, and could repeat or skip messages", nil)
 	}
 	return err
-}
-
-// AddDeletedMirror adds a mirror that would be deleted.
-func (v *Preview) AddDeletedMirror(m groups.Mirror) {
-	v.add(party{api.Harm_MIRROR, m.Name, true}, "stops, and loses its position. Its copies stay, and erasures in "+
-		"the source no longer reach them: see chorale holds list there", nil)
 }
 
 // AddDeletedHolds adds the holders of the chosen holds with a name.
@@ -378,11 +356,6 @@ func (v *Preview) AddLockedOut(ctx context.Context, q *api.PreviewRemovalRequest
 		}
 		if tokens[g.Token] || slices.ContainsFunc(g.Members, func(m groups.Member) bool { return tokens[m.Token] }) {
 			v.add(p, effect, nil)
-		}
-	}
-	for name := range v.Groups.MirrorNames() {
-		if m, err := v.Groups.Mirror(name); err == nil && tokens[m.Token] {
-			v.add(party{api.Harm_MIRROR, name, v.SeesGroup(name)}, effect, nil)
 		}
 	}
 	return nil

@@ -84,7 +84,6 @@ type Write func(ctx context.Context, unit []message.Entry) (raftfsm.Outcome, err
 type Change struct {
 	Writes   []message.Write
 	Messages []message.Entry
-	Added    int // how many messages the Write function itself puts before them
 }
 
 // Update stores what decide returns. The node's state can be outdated. So Update asks decide again if the condition of
@@ -112,7 +111,7 @@ func (t Table) Update(
 			unit = append(unit, w.Entry())
 		}
 		o, err := write(ctx, unit)
-		aboutWrites := int(o.Index) >= c.Added+len(c.Messages)
+		aboutWrites := int(o.Index) >= len(c.Messages)
 		switch {
 		case err != nil:
 			return o, err

@@ -1,4 +1,4 @@
-// Package registers reads and changes the small values that nodes keep in the replicated state. Groups, mirrors, MQTT
+// Package registers reads and changes the small values that nodes keep in the replicated state. Groups, MQTT
 // sessions and sign-ins are built from them.
 //
 // Any node can rewrite any register, also during an upgrade. So values follow the rule for commands in
@@ -24,9 +24,6 @@ const (
 
 	DeadLetters = "letters/"
 	DeadRoots   = "letterroots/"
-
-	Mirrors = "mirrors/"
-	Copied  = "copied/"
 
 	MQTTSessions = "mqtt/sessions/"
 	MQTTInboxes  = "mqtt/inboxes/"

@@ -19,7 +19,7 @@ import (
 // services lists the gRPC services of package api. Each of their methods has a call of the same
 // name in package service.
 var services = []*grpc.ServiceDesc{
-	&api.Stream_ServiceDesc, &api.Messages_ServiceDesc, &api.Groups_ServiceDesc, &api.Mirrors_ServiceDesc,
+	&api.Stream_ServiceDesc, &api.Messages_ServiceDesc, &api.Groups_ServiceDesc,
 	&api.Admin_ServiceDesc, &api.Peer_ServiceDesc,
 }
 

@@ -131,9 +131,6 @@ func withoutErasedFilter(request any) (_ any, erases bool) {
 	if q, _ := request.(*api.DeleteRequest); q.GetErase() {
 		return &api.DeleteRequest{AsOf: q.AsOf, Erase: true}, true
 	}
-	if q, _ := request.(*api.DeleteCopiesRequest); q.GetErase() {
-		return &api.DeleteCopiesRequest{Name: q.Name, Seq: q.Seq, Part: q.Part, Via: q.Via, Erase: true}, true
-	}
 	return request, false
 }
 

@@ -2,13 +2,10 @@ package service
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"runtime/debug"
 
 	"chorale/internal/access"
-	"chorale/node/budget"
 )
 
 // This file has the five forms of a call. Handlers aren't exported, so each way to one leads through Caller.run.
@@ -127,71 +124,6 @@ func (c *Streaming[Q, R]) Serve(ctx context.Context, s *Caller, receive, send fu
 		}
 		return c.handle(s, ctx, q, guarded(s, counted(ctx, func(response *R) error { return send(response) })))
 	})
-}
-
-// Sequential is a call with many requests. It answers one after the other, and ends at the first that fails.
-type Sequential[Q, R any] struct {
-	rule
-	handle func(*Caller, context.Context, *Q) (*R, error)
-}
-
-func sequential[Q, R any](
-	name string, who audience, with traits, handle func(*Caller, context.Context, *Q) (*R, error),
-) *Sequential[Q, R] {
-	c := &Sequential[Q, R]{rule{name, who, with}, handle}
-	register(c)
-	return c
-}
-
-// Serve implements Method. It calls receive from another goroutine, until that returns io.EOF. That goroutine can still
-// be waiting when the call ends, and the adapter must then unblock it.
-func (c *Sequential[Q, R]) Serve(ctx context.Context, s *Caller, receive, send func(any) error) error {
-	return s.runStream(ctx, &c.rule, func(ctx context.Context) error {
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		requests, ended := make(chan *Q), make(chan error, 1)
-		go func() { ended <- s.guard(c.name, func() error { return relay(ctx, receive, requests) }) }()
-		answer := guarded(s, counted(ctx, func(response *R) error { return send(response) }))
-		for {
-			select {
-			case q := <-requests:
-				// The adapter has gone on to the next request, and no longer counts this one.
-				if err := budget.From(ctx).While(budget.Size(q), func() error {
-					response, err := c.handle(s, ctx, q)
-					if err != nil {
-						return err
-					}
-					return answer(response)
-				}); err != nil {
-					return err
-				}
-			case err := <-ended:
-				if errors.Is(err, io.EOF) {
-					return nil
-				}
-				return err
-			case <-s.life.Done():
-				return s.life.Err()
-			case <-ctx.Done():
-				return context.Cause(ctx)
-			}
-		}
-	})
-}
-
-// relay passes requests to a channel until receive fails or ctx ends.
-func relay[Q any](ctx context.Context, receive func(any) error, requests chan<- *Q) error {
-	for {
-		q := new(Q)
-		if err := receive(q); err != nil {
-			return err
-		}
-		select {
-		case requests <- q:
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-	}
 }
 
 // Pipelined is the form of Publish: many batches, each with its own result.

@@ -48,16 +48,6 @@ var (
 	TrimSnapshots = unary("TrimSnapshots", publishers, onLeader|audited, (*Caller).trimSnapshots)
 )
 
-// Calls of mirrors. Their handlers check the mirror's name.
-var (
-	OpenMirror   = unary("OpenMirror", publishers, 0, (*Caller).openMirror)
-	CommitMirror = sequential("CommitMirror", publishers, movesMessages, (*Caller).commitMirror)
-	DeleteCopies = unary("DeleteCopies", publishers, onLeader|audited, (*Caller).deleteCopies)
-	GetMirror    = unary("GetMirror", users, 0, (*Caller).getMirror)
-	ListMirrors  = streaming("ListMirrors", users, 0, (*Caller).listMirrors)
-	DeleteMirror = unary("DeleteMirror", publishers, audited, (*Caller).deleteMirror)
-)
-
 // Calls about holds. Their handlers check the hold's name and filters.
 var (
 	SetHold    = unary("SetHold", users, 0, (*Caller).setHold)

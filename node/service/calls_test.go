@@ -253,7 +253,6 @@ func TestCallsMatchTheAPI(t *testing.T) {
 		if response == reflect.TypeFor[*api.Frame]() { // the codec encodes it as a SubscribeResponse
 			response = reflect.TypeFor[*api.SubscribeResponse]()
 		}
-		streams = streams || m.IsStreamingClient() && strings.HasPrefix(fmt.Sprintf("%T", call), "*service.Sequential[")
 		const signature = "(%s) returns (%s), streaming: %v"
 		got := fmt.Sprintf(signature, request.Elem().Name(), response.Elem().Name(), streams)
 		want := fmt.Sprintf(signature, m.Input().Name(), m.Output().Name(), m.IsStreamingServer())

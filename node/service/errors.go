@@ -200,10 +200,6 @@ func groupError(err error) error {
 		return newError(Refused, api.ReasonNothingToSkip, err.Error(), nil)
 	case errors.Is(err, groups.ErrNoLetter):
 		return newError(NotFound, "NO_MESSAGE", err.Error(), nil)
-	case errors.Is(err, groups.ErrNoMirror):
-		return newError(NotFound, api.ReasonNoMirror, err.Error(), nil)
-	case errors.Is(err, groups.ErrMirrorDiffers):
-		return newError(Refused, api.ReasonMirrorDiffers, err.Error(), nil)
 	case errors.Is(err, groups.ErrFull):
 		return newError(Refused, api.ReasonGroupsFull, err.Error(), nil)
 	case errors.Is(err, groups.ErrClaimLost):

@@ -152,7 +152,7 @@ func (s *Caller) getGroup(ctx context.Context, q *api.GetGroupRequest) (*api.Gro
 	if err := groups.CheckName(q.Name); err != nil {
 		return nil, err
 	}
-	if err := s.checkSees("group", q.Name); err != nil {
+	if err := s.checkSees(q.Name); err != nil {
 		return nil, err
 	}
 	state, err := s.currentGroups(ctx)

@@ -15,8 +15,9 @@ import (
 
 // newPreview returns an empty list of harms for the caller.
 func (s *Caller) newPreview() *harms.Preview {
+	erasures, _ := s.replica.State().Erasures()
 	return &harms.Preview{
-		Groups: s.groups.State(), Registers: s.replica.State().Registers(), Backups: s.erasures().Backups,
+		Groups: s.groups.State(), Registers: s.replica.State().Registers(), Backups: erasures.Backups,
 		Policy: s.policy(), Token: s.token, SeesGroup: s.seesGroup, SeesHold: s.seesHold,
 	}
 }
@@ -42,16 +43,16 @@ func (s *Caller) harmsOfEvent(ctx context.Context, filter string) ([]*api.Harm, 
 func (s *Caller) previewRemoval(
 	ctx context.Context, q *api.PreviewRemovalRequest,
 ) (*api.PreviewRemovalResponse, error) {
-	fields := []string{q.Group, q.Mirror, q.Hold, q.Token, q.Rotation, q.Certificate, q.Pin}
+	fields := []string{q.Group, q.Hold, q.Token, q.Rotation, q.Certificate, q.Pin}
 	if len(slices.DeleteFunc(fields, func(f string) bool { return f == "" })) != 1 {
-		return nil, fmt.Errorf("%w: name one group, mirror, hold, token, rotation, certificate or pin", replica.ErrInvalid)
+		return nil, fmt.Errorf("%w: name one group, hold, token, rotation, certificate or pin", replica.ErrInvalid)
 	}
 	if _, err := s.currentGroups(ctx); err != nil {
 		return nil, err
 	}
 	out := s.newPreview()
 	err := s.addRemoved(ctx, out, q)
-	if err != nil && !errors.Is(err, groups.ErrNotFound) && !errors.Is(err, groups.ErrNoMirror) {
+	if err != nil && !errors.Is(err, groups.ErrNotFound) {
 		return nil, err
 	}
 	return &api.PreviewRemovalResponse{Harms: out.List()}, nil
@@ -69,15 +70,6 @@ func (s *Caller) addRemoved(ctx context.Context, out *harms.Preview, q *api.Prev
 			return err
 		}
 		return out.AddDeletedGroup(g)
-	case q.Mirror != "":
-		if err := s.admitMirror(q.Mirror); err != nil {
-			return err
-		}
-		m, err := out.Groups.Mirror(q.Mirror)
-		if err := cmp.Or(err, s.mayReadCopies(m)); err != nil {
-			return err
-		}
-		out.AddDeletedMirror(m)
 	case q.Hold != "":
 		return out.AddDeletedHolds(q.Hold, s.controls)
 	case q.Pin == "":

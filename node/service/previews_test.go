@@ -8,7 +8,6 @@ import (
 
 	"chorale/api"
 	"chorale/internal/topic"
-	"chorale/internal/verify"
 	"chorale/node/holds"
 	"chorale/raftfsm"
 )
@@ -25,10 +24,6 @@ func TestPreviewsNameWhomTheyHarm(t *testing.T) {
 		r.createGroup(root+"/service", 1, filters...)
 		r.hold(by, api.Hold_SERVICE, root+"/service", 0, filters...)
 		r.hold(by, api.Hold_MIRROR, root+"/out", 0, filters...)
-		start := verify.Position{Cluster: strings.Repeat("1", 32), Filters: filters}
-		must(OpenMirror.Do(ctx, by, &api.OpenMirrorRequest{
-			Name: root + "/in", Filters: filters, Position: start.String(), Instance: "1",
-		}))
 	}
 	r.hold(r.root, api.Hold_SERVICE, "a/saved", r.State().End(), "a/*")
 	for _, b := range []raftfsm.Backup{{Place: "full", Index: 1}, {Place: "thin", Index: 1, Pin: "pin"}} {
@@ -49,7 +44,7 @@ func TestPreviewsNameWhomTheyHarm(t *testing.T) {
 		return harms
 	}
 	removal := func(q *api.PreviewRemovalRequest) []*api.Harm { return must(PreviewRemoval.Do(ctx, r.root, q)).Harms }
-	const readers = "MIRROR a/out, SERVICE a/service, GROUP a/group, MIRROR a/in"
+	const readers = "MIRROR a/out, SERVICE a/service, GROUP a/group"
 	for name, c := range map[string]struct {
 		harms []*api.Harm
 		want  string
@@ -66,7 +61,6 @@ func TestPreviewsNameWhomTheyHarm(t *testing.T) {
 		},
 		"group":   {removal(&api.PreviewRemovalRequest{Group: "a/group"}), "GROUP a/group"},
 		"service": {removal(&api.PreviewRemovalRequest{Group: "a/service"}), "SERVICE a/service"},
-		"mirror":  {removal(&api.PreviewRemovalRequest{Mirror: "a/in"}), "MIRROR a/in"},
 		"hold":    {removal(&api.PreviewRemovalRequest{Hold: "a/out"}), "MIRROR a/out"},
 		"token":   {removal(&api.PreviewRemovalRequest{Token: "team"}), readers},
 		"rotate":  {removal(&api.PreviewRemovalRequest{Rotation: "worker"}), readers},

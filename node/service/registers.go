@@ -6,7 +6,6 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
-	"chorale/node/groups"
 	"chorale/node/registers"
 	"chorale/node/replica"
 	"chorale/raftfsm"
@@ -59,15 +58,4 @@ func (s *Caller) writeUnit(ctx context.Context, unit []message.Entry) (raftfsm.O
 		return outcomes[0], fmt.Errorf("%w: %s", registers.ErrFull, whyRegistersFull)
 	}
 	return outcomes[0], nil
-}
-
-// writeAfter is like writeUnit, but its units begin with the messages of a batch.
-func (s *Caller) writeAfter(b message.Batch) groups.Write {
-	return func(ctx context.Context, writes []message.Entry) (raftfsm.Outcome, error) {
-		outcomes, err := s.submitAndWait(ctx, b.WithWrites(writes...), withRegisters)
-		if err != nil {
-			return raftfsm.Outcome{}, err
-		}
-		return outcomes[0], nil
-	}
 }

@@ -1,9 +1,7 @@
 package service
 
 import (
-	"cmp"
 	"encoding/json"
-	"errors"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,8 +12,6 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
-	"chorale/internal/verify"
-	"chorale/node/groups"
 	"chorale/node/service/servicetest"
 	"chorale/raftfsm"
 )
@@ -190,32 +186,6 @@ func TestWarningsStayInTheSubtree(t *testing.T) {
 	}
 }
 
-func TestPublishersTakeOverNoMirror(t *testing.T) {
-	t.Parallel()
-	r, ctx, all := newRig(t, true), t.Context(), []string{"a/**"}
-	owner := r.token(r.root, "owner", &api.Rights{Publish: all})
-	device := r.token(r.root, "device", &api.Rights{Publish: all})
-	reader := r.token(r.root, "reader", &api.Rights{Publish: all, Subscribe: all})
-	at := verify.Position{Cluster: strings.Repeat("1", 32), Filters: all}
-	open := func(by *Caller, instance, replaces string) error {
-		_, err := OpenMirror.Do(ctx, by, &api.OpenMirrorRequest{
-			Name: "a/m", Filters: all, Position: at.String(), Instance: instance, Replaces: replaces,
-		})
-		return err
-	}
-	if err := cmp.Or(open(owner, "1", ""), open(owner, "2", "1")); err != nil {
-		t.Fatal(err)
-	}
-	at.Seq = 100
-	_, skip := device.commitMirror(ctx, &api.CommitMirrorRequest{Name: "a/m", Instance: "2", Position: at.String()})
-	if takeover := open(device, "3", "2"); kindOf(takeover) != Denied || !errors.Is(skip, access.ErrDenied) {
-		t.Errorf("the device takes over: %v; it moves the position: %v", takeover, skip)
-	}
-	if err := open(reader, "3", "2"); err != nil {
-		t.Errorf("a token that may read the copies can't take over: %v", err)
-	}
-}
-
 // TestPublishersDeleteNoReaders checks that the right to a name isn't enough to delete a position or a snapshot.
 func TestPublishersDeleteNoReaders(t *testing.T) {
 	t.Parallel()
@@ -226,16 +196,11 @@ func TestPublishersDeleteNoReaders(t *testing.T) {
 	r.hold(worker, api.Hold_SERVICE, "a/g", 0, "a/in")
 	snapshots := topic.OfService("a/g", api.ShelfPart(0))
 	r.Publish("", snapshots)
-	m := groups.Mirror{Name: "a/m", Filters: []string{"**"}, Prefix: "a", Instance: "i"}
-	start := verify.Position{Cluster: strings.Repeat("0", 32)}
-	must(r.root.groups.OpenMirror(ctx, r.root.writeUnit, m, "", start))
 
 	errOf := func(_ any, err error) error { return err }
 	for what, err := range map[string]error{
-		"group":            errOf(DeleteGroup.Do(ctx, device, &api.DeleteGroupRequest{Name: "a/g"})),
-		"mirror":           errOf(DeleteMirror.Do(ctx, device, &api.DeleteMirrorRequest{Name: "a/m"})),
-		"group's preview":  errOf(PreviewRemoval.Do(ctx, device, &api.PreviewRemovalRequest{Group: "a/g"})),
-		"mirror's preview": errOf(PreviewRemoval.Do(ctx, device, &api.PreviewRemovalRequest{Mirror: "a/m"})),
+		"group":           errOf(DeleteGroup.Do(ctx, device, &api.DeleteGroupRequest{Name: "a/g"})),
+		"group's preview": errOf(PreviewRemoval.Do(ctx, device, &api.PreviewRemovalRequest{Group: "a/g"})),
 	} {
 		if kindOf(err) != Denied {
 			t.Errorf("%s: got %v", what, err)
@@ -245,8 +210,7 @@ func TestPublishersDeleteNoReaders(t *testing.T) {
 		len(must(r.drain(&api.SubscribeRequest{Filters: []string{snapshots}, UntilTip: true}))) != 1 {
 		t.Error("the device has deleted the service's hold or its snapshot")
 	}
-	if !must(DeleteGroup.Do(ctx, worker, &api.DeleteGroupRequest{Name: "a/g"})).Deleted ||
-		must(DeleteMirror.Do(ctx, worker, &api.DeleteMirrorRequest{Name: "a/m"})).Deleted == nil {
-		t.Error("the worker can't delete the group or the mirror")
+	if !must(DeleteGroup.Do(ctx, worker, &api.DeleteGroupRequest{Name: "a/g"})).Deleted {
+		t.Error("the worker can't delete the group")
 	}
 }

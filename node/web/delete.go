@@ -21,7 +21,7 @@ func (x *exchange) previewDeletion() error {
 func (x *exchange) previewRemoval() error {
 	get := x.query.Get
 	return x.replyObject(unary(x, service.PreviewRemoval, &api.PreviewRemovalRequest{
-		Group: get("group"), Mirror: get("mirror"), Hold: get("hold"), Token: get("token_name"), Pin: get("pin"),
+		Group: get("group"), Hold: get("hold"), Token: get("token_name"), Pin: get("pin"),
 		Rotation: get("rotation"), Certificate: get("certificate"),
 	}))
 }

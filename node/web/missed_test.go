@@ -85,7 +85,6 @@ func TestMissedTargets(t *testing.T) {
 		{"DELETE /v1/retention?filter=**", "no policy"},
 		{"DELETE /v1/groups/none", "no group"},
 		{"DELETE /v1/holds/none", "no hold"},
-		{"DELETE /v1/mirrors/none", "no mirror"},
 		{"DELETE /v1/mqtt/clients?client_id=none", "no session"},
 	} {
 		_, warning, warned := strings.Cut(s.want(c.request, "200"), `"warning":`)

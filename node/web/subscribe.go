@@ -330,7 +330,6 @@ func (r *reports) next(seq uint64) (event string, fields map[string]any, d *api.
 		return "expired", fields, nil
 	case d != nil:
 		fields, r.deletions = api.Object(d), r.deletions[1:]
-		delete(fields, "via") // only mirrors need it
 	}
 	return "deleted", fields, d
 }

@@ -91,8 +91,6 @@ var routes = []route{
 	{"GET", "/v1/dead-letters/{group}", []string{"after", "limit"}, (*exchange).deadLetters},
 	{"DELETE", "/v1/dead-letters/{group}", []string{"id", "through"}, (*exchange).dropDeadLetters},
 	{"POST", "/v1/retry/{group}", []string{"id", "through"}, (*exchange).retryDeadLetters},
-	{"GET", "/v1/mirrors", nil, (*exchange).mirrors},
-	{"DELETE", "/v1/mirrors/{mirror}", nil, (*exchange).deleteMirror},
 	{"GET", "/v1/topics", []string{"filter", "depth", "after", "limit"}, (*exchange).topics},
 	{"GET", "/v1/explain", []string{
 		"filter", "from", "after", "last", "until", "cluster", "slot", "slots", "key_levels",
@@ -121,7 +119,7 @@ var routes = []route{
 	{"GET", "/v1/holds", nil, (*exchange).holds},
 	{"DELETE", "/v1/holds/{hold}", nil, (*exchange).deleteHold},
 	{
-		"GET", "/v1/removals/preview", []string{"group", "mirror", "hold", "token_name", "rotation", "certificate", "pin"},
+		"GET", "/v1/removals/preview", []string{"group", "hold", "token_name", "rotation", "certificate", "pin"},
 		(*exchange).previewRemoval,
 	},
 	{"GET", "/v1/quotas", nil, (*exchange).quotas},

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/client/mirror"
 	"chorale/internal/wait"
 )
 
@@ -41,8 +42,9 @@ func BenchmarkRate(b *testing.B) {
 		} {
 			prefix := fmt.Sprint(place.name, round)
 			time.Sleep(*settle)
-			p := startMirror(b, chorale, prefix, root+"/**", "--prefix", prefix, "--until-tip",
-				"--source", place.source, "--target", place.target)
+			name, config := "mirrors/"+prefix, mirror.Config{Filters: []string{root + "/**"}, Prefix: prefix}
+			must(b, mirror.Create(b.Context(), source.client, target.client, name, config))
+			p := startMirror(b, chorale, name, "--until-tip", "--source", place.source, "--target", place.target)
 			wait.Until(b.Context(), time.Millisecond, func() bool {
 				return strings.Contains(p.output(), "started:") || wait.Closed(p.exited)
 			})

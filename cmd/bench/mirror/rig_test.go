@@ -1,4 +1,4 @@
-// Package mirror measures chorale mirror between two clusters of real processes, with a delay between them. Run it
+// Package mirror measures a mirror between two clusters of real processes, with a delay between them. Run it
 // with make bench NAME=mirror.
 package mirror
 
@@ -72,10 +72,10 @@ type process struct {
 	exited chan struct{}
 }
 
-// startMirror runs chorale mirror. It is killed when the test ends.
+// startMirror starts chorale mirrors run. It is killed when the test ends.
 func startMirror(t testing.TB, chorale string, args ...string) *process {
 	p := &process{
-		Cmd: exec.Command(chorale, append([]string{"mirror"}, args...)...),
+		Cmd: exec.Command(chorale, append([]string{"mirrors", "run"}, args...)...),
 		log: filepath.Join(t.TempDir(), "log"), exited: make(chan struct{}),
 	}
 	log, err := os.Create(p.log)

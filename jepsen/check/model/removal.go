@@ -74,16 +74,11 @@ type Request struct {
 	Unchanged bool
 	Announce  bool // it also happens if no topic matches
 	Clock     Clock
-	// Writes go to registers. Nothing happens if one of their conditions is false.
-	Writes []history.Draft
 }
 
 // Delete deletes all matching topics with their retained messages, and gives that a seq.
 func (s *State) Delete(q Request) {
 	s.init()
-	if len(q.Writes) > 0 && s.write(history.Unit{Messages: q.Writes}).Result != history.Stored {
-		return
-	}
 	d := &history.Deletion{Filters: WithRetained(q.Filters), Erase: q.Erase}
 	victims := slices.DeleteFunc(slices.Clone(s.ids), func(t string) bool { return !s.exists(t) || !Match(d.Filters, t) })
 	if s.needless(q, victims) {

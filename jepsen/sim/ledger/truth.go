@@ -165,16 +165,10 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures) error {
 }
 
 func requestOf(c raftfsm.Delete) model.Request {
-	q := model.Request{
+	return model.Request{
 		Filters: append([]string{c.Filter}, c.Copies...), Erase: c.Erase, AsOf: c.AsOf, Unchanged: c.Unchanged,
 		Announce: c.Announce, Clock: model.Clock(c.Clock),
 	}
-	for _, w := range c.Writes {
-		e := w.Entry()
-		body := message.NewRecord(e.Draft, 0, 1, 0, 0).Body()
-		q.Writes = append(q.Writes, history.Draft{Topic: e.Topic, Body: body, Expected: e.Expected})
-	}
-	return q
 }
 
 // setRules ignores the change of a tenant unless all filters lie below its subtree. The rule of that

@@ -54,7 +54,7 @@ func (e *Expirer) RunRetained(ctx context.Context) {
 		err := e.readRetained(ctx, position, end, func(copies []retainedCopy) error {
 			for _, c := range copies {
 				if at := c.ends(); at != math.MaxInt64 {
-					ending[strings.Clone(c.topic)] = copyEnd{seq: c.Seq(), at: at, via: c.Via(c.topic)}
+					ending[strings.Clone(c.topic)] = copyEnd{seq: c.Seq(), at: at}
 				}
 			}
 			return nil
@@ -70,7 +70,6 @@ func (e *Expirer) RunRetained(ctx context.Context) {
 type copyEnd struct {
 	seq uint64
 	at  int64
-	via string // keeps mirrors from taking the deletion back to where the copy comes from
 }
 
 // dropEnded deletes the topics whose copies have ended, unless they have got another message. It removes both kinds
@@ -88,7 +87,7 @@ func (e *Expirer) dropEnded(ctx context.Context, ending map[string]copyEnd) {
 	due = inTurns(due)
 	for _, name := range due[:min(len(due), dropsPerRound)] {
 		end := ending[name]
-		drop := raftfsm.Delete{By: access.Root.Credential(), Filter: name, AsOf: end.seq, Unchanged: true, Via: end.via}
+		drop := raftfsm.Delete{By: access.Root.Credential(), Filter: name, AsOf: end.seq, Unchanged: true}
 		if e.Propose(ctx, drop) != nil {
 			return
 		}

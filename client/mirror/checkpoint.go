@@ -1,0 +1,137 @@
+package mirror
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"chorale/client"
+	"chorale/internal/topic"
+)
+
+const (
+	// checkpointHeader marks a checkpoint. Its value is the name of the topic, so the output of a program that passes on
+	// the headers of its input doesn't count as one.
+	checkpointHeader = "chorale-checkpoint"
+	// forever is how long a mirror waits for a target that is down.
+	forever = 10 * 365 * 24 * time.Hour
+)
+
+// checkpoint is all the state of a mirror. It is the payload of the last message in the mirror's topic.
+type checkpoint struct {
+	// Position says how far the source is copied. It includes the source's ID and the filters.
+	Position  client.Position `json:"position"`
+	Prefix    string          `json:"prefix,omitzero"`
+	LocalOnly bool            `json:"local_only,omitzero"`
+	// Targets has each ID that the target has had, from message.OriginID. A restore gives it a new one, but its earlier
+	// messages still must not return to it.
+	Targets []string `json:"targets"`
+}
+
+// isCheckpoint reports whether a message is the checkpoint of any mirror.
+func isCheckpoint(d client.Delivery) bool {
+	marked := slices.ContainsFunc(d.Headers, func(h client.Header) bool {
+		return h.Key == checkpointHeader && string(h.Value) == d.Topic
+	})
+	if !marked {
+		return false
+	}
+
+	// Otherwise a publisher in a source could forge a checkpoint, with the name that its copy gets from a prefix.
+	_, isCopy := d.Origin()
+	return !isCopy
+}
+
+// decodeCheckpoint reads the result of checkpoints.last.
+func decodeCheckpoint(name string, last client.Delivery) (c checkpoint, err error) {
+	if last.Seq == 0 {
+		return c, fmt.Errorf("%w: the topic %s is empty: the mirror was never created, or its checkpoint "+
+			"has expired or was deleted", ErrNoCheckpoint, name)
+	}
+	if !isCheckpoint(last) {
+		return c, fmt.Errorf("%w: the topic %s ends with another message, at seq %d", ErrNoCheckpoint, name, last.Seq)
+	}
+
+	decoder := json.NewDecoder(bytes.NewReader(last.Payload))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(&c); err != nil {
+		return c, fmt.Errorf("can't read the checkpoint in %s: %w: if a newer version has written it, use that", name, err)
+	}
+	return c, nil
+}
+
+// checkpoints reads and writes the topic of a mirror in its target.
+type checkpoints struct {
+	name      string
+	target    *client.Client
+	publisher *client.Publisher
+	onWait    func(client.Wait)
+}
+
+func openCheckpoints(target *client.Client, name string, onWait func(client.Wait)) (*checkpoints, error) {
+	if err := topic.Validate(name); err != nil {
+		return nil, fmt.Errorf("%w: a mirror's name must be a topic, such as mirrors/shop: %w", client.ErrInvalid, err)
+	}
+	if topic.Reserved(name) {
+		return nil, fmt.Errorf("%w: the name %s is reserved: use one such as mirrors/shop", client.ErrInvalid, name)
+	}
+
+	publisher, err := target.Publisher(client.PublisherOptions{GiveUpAfter: forever, OnWait: onWait})
+	if err != nil {
+		return nil, inTarget(err)
+	}
+	return &checkpoints{name: name, target: target, publisher: publisher, onWait: onWait}, nil
+}
+
+func (c *checkpoints) close(ctx context.Context) {
+	_ = c.publisher.Close(ctx) // publish has returned each error
+}
+
+// last returns the last message of the topic, or the zero value, and the target's ID. Unlike Client.Get, it waits while
+// the target is down.
+func (c *checkpoints) last(ctx context.Context) (last client.Delivery, targetID string, err error) {
+	sub, err := c.target.Subscribe(ctx, client.SubscribeOptions{
+		Filters: []string{c.name}, From: client.Latest(), Until: client.AtTip(),
+		OnWait: c.onWait, OnExpired: func(client.Gap) {},
+	})
+	if err != nil {
+		return last, "", err
+	}
+	defer sub.Close()
+
+	for d, err := range sub.Messages(ctx) {
+		if err != nil {
+			return last, "", err
+		}
+		last = d
+	}
+	return last, sub.Position().Cluster(), nil
+}
+
+// publish stores copies and a checkpoint atomically, if the topic ends at lastSeq. It returns the checkpoint's seq.
+func (c *checkpoints) publish(
+	ctx context.Context, copies []client.Message, next checkpoint, lastSeq uint64,
+) (seq uint64, err error) {
+	var payload bytes.Buffer
+	encoder := json.NewEncoder(&payload)
+	encoder.SetEscapeHTML(false) // operators read the position
+	if err := encoder.Encode(next); err != nil {
+		return 0, err
+	}
+
+	// The checkpoint comes last, so it ends the topic even if a copy has the same one.
+	unit := append(copies, client.Message{
+		Topic:           c.name,
+		Headers:         []client.Header{{Key: checkpointHeader, Value: []byte(c.name)}},
+		Payload:         bytes.TrimSpace(payload.Bytes()),
+		ExpectedLastSeq: &lastSeq,
+	})
+	ack, err := c.publisher.PublishAtomic(ctx, unit...).Wait(ctx)
+	if err != nil {
+		return 0, err
+	}
+	return ack.Seq + uint64(len(copies)), nil
+}

@@ -1,0 +1,92 @@
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"chorale/client"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+)
+
+// Config says what a mirror copies. It can't be changed later.
+type Config struct {
+	// Filters selects the topics of the source, with their retained messages.
+	Filters []string
+	// Prefix, if set, is one or more levels. With "eu", the topic orders/1 becomes eu/orders/1.
+	Prefix string
+	// From is where the mirror starts in the source.
+	From client.Start
+	// LocalOnly skips the messages that other mirrors have brought into the source. Set it if several paths lead from one
+	// cluster to another. Messages that come from the target are skipped in any case.
+	LocalOnly bool
+}
+
+// Create stores the first checkpoint of a mirror in the target's topic with this name. The target's token must be
+// allowed to publish and subscribe to it. The error is ErrExists if the topic has a message.
+//
+// Don't call Create at every start of a program. If the checkpoint has expired or was deleted, that would copy
+// everything again. To remove a mirror, delete its topic.
+func Create(ctx context.Context, source, target *client.Client, name string, c Config) error {
+	if err := c.check(); err != nil {
+		return fmt.Errorf("%w: %w", client.ErrInvalid, err)
+	}
+	checkpoints, err := openCheckpoints(target, name, nil)
+	if err != nil {
+		return err
+	}
+	defer checkpoints.close(ctx)
+
+	sub, err := source.Subscribe(ctx, client.SubscribeOptions{Filters: topic.WithRetained(c.Filters), From: c.From})
+	if err != nil {
+		return inSource(err)
+	}
+	sub.Close()
+	first := checkpoint{Position: sub.Position(), Prefix: c.Prefix, LocalOnly: c.LocalOnly}
+
+	var lastSeq uint64
+	for {
+		last, targetID, err := checkpoints.last(ctx)
+		switch {
+		case err != nil:
+			return inTarget(err)
+		case targetID == first.Position.Cluster():
+			return fmt.Errorf("%w: the source and the target are the same cluster, %s: check their addresses",
+				client.ErrInvalid, targetID)
+		case last.Seq != 0:
+			return inTarget(fmt.Errorf("%w: the topic %s has messages: run that mirror, or choose another name",
+				ErrExists, name))
+		}
+
+		first.Targets = []string{message.OriginID(targetID)}
+		_, err = checkpoints.publish(ctx, nil, first, lastSeq)
+		if err == nil {
+			return nil
+		}
+
+		// Either another client was faster, or the topic still has the last seq of messages that have expired.
+		conflict, ok := errors.AsType[*client.ConditionError](err)
+		if !ok {
+			return inTarget(err)
+		}
+		lastSeq = conflict.LastSeq
+	}
+}
+
+func (c Config) check() error {
+	if c.Prefix != "" {
+		if err := topic.Validate(c.Prefix); err != nil {
+			return fmt.Errorf("the prefix must have the form of a topic, such as eu or sites/17: %w", err)
+		}
+	}
+
+	for _, filter := range c.Filters {
+		if topic.Reserved(cmp.Or(c.Prefix, topic.Subject(filter))) {
+			copies := topic.Prefixed(c.Prefix, filter)
+			return fmt.Errorf("the names %s are reserved in the target: use a prefix such as eu", copies)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,97 @@
+package mirror
+
+import (
+	"context"
+	"time"
+
+	"chorale/client"
+)
+
+const (
+	// A commit is full at commitBytes or commitMessages. A larger chunk gets its own commit. The limits are far below
+	// those of an atomic group, because a commit becomes a group that the next mirror in a chain must copy.
+	commitBytes    = 2 << 20
+	commitMessages = 16_384
+
+	// Without copies, a mirror stores a checkpoint after quietSeqs of the source or after quietTime. So retention neither
+	// passes its position in the source, nor removes its checkpoint in the target. It must not store one for each new
+	// seq: a checkpoint takes a seq too, so mirrors in opposite directions would keep each other busy.
+	quietSeqs = 10_000
+	quietTime = 10 * time.Minute
+)
+
+// chunk is copies that are stored atomically, and the position after them. It may have no copies.
+type chunk struct {
+	copies   []client.Message
+	bytes    int       // an upper bound of their encoded size
+	oldest   time.Time // the source's time of the first copy
+	position client.Position
+}
+
+func (c *chunk) hasRoomFor(next chunk) bool {
+	return len(c.copies) == 0 || c.bytes+next.bytes <= commitBytes && len(c.copies)+len(next.copies) <= commitMessages
+}
+
+func (c *chunk) add(next chunk) {
+	if len(c.copies) == 0 {
+		c.oldest = next.oldest
+	}
+	c.copies = append(c.copies, next.copies...)
+	c.bytes += next.bytes
+	c.position = next.position
+}
+
+// gather merges the reader's chunks while the writer is busy. So commits are small if the target keeps up, and large if
+// it doesn't. It returns when chunks is closed and the writer has got everything.
+func gather(ctx context.Context, start client.Position, chunks <-chan chunk, commits chan<- chunk) error {
+	quiet := time.NewTimer(quietTime)
+	defer quiet.Stop()
+
+	next, sentSeq, overdue := chunk{position: start}, start.Seq(), false
+	reset := func() {
+		next, sentSeq, overdue = chunk{position: next.position}, next.position.Seq(), false
+		quiet.Reset(quietTime)
+	}
+
+	for {
+		var writer chan<- chunk // nil while there is no reason for a commit
+		if len(next.copies) > 0 || next.position.Seq() >= sentSeq+quietSeqs || overdue {
+			writer = commits
+		}
+
+		select {
+		case writer <- next:
+			reset()
+
+		case c, more := <-chunks:
+			if !more {
+				if next.position.Seq() == sentSeq {
+					return nil
+				}
+				return send(ctx, commits, next)
+			}
+			if !next.hasRoomFor(c) {
+				if err := send(ctx, commits, next); err != nil {
+					return err
+				}
+				reset()
+			}
+			next.add(c)
+
+		case <-quiet.C:
+			overdue = true
+
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+func send(ctx context.Context, to chan<- chunk, c chunk) error {
+	select {
+	case to <- c:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}

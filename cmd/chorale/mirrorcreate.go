@@ -1,0 +1,119 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"chorale/client"
+	"chorale/client/mirror"
+	"chorale/cmd/internal/cli"
+
+	"github.com/spf13/cobra"
+)
+
+const createMirrorLong = `Create a mirror, which copies the messages that match the filters from one cluster into another.
+Retained messages follow their topics. Start it with "chorale mirrors run".
+
+NAME is a topic of the target, in which the mirror keeps its checkpoint: its settings, and how far
+it has copied. Choose one that your applications don't read. The target's token must be allowed to
+publish and subscribe to it. To remove the mirror, delete that topic.
+
+Create a mirror once, and not at every start. Otherwise it would copy everything again after its
+checkpoint has expired or was deleted.
+
+` + mirrorEndsHelp
+
+const mirrorEndsHelp = `--source and --target each take a context or addresses. List all nodes: the mirror uses no others.
+The current context and CHORALE_TOKEN don't apply.`
+
+const createMirrorExample = `  chorale mirrors create mirrors/shop 'shop/**' --source prod --target staging
+  chorale mirrors create mirrors/17 '**' --prefix sites/17 --source 127.0.0.1:7070 --target centre`
+
+// mirrorEnds has the flags for the two clusters of a mirror.
+type mirrorEnds struct{ source, target cli.Endpoint }
+
+func (e *mirrorEnds) addFlags(cmd *cobra.Command) {
+	e.source.AddFlags(cmd, "source", "copy from this cluster")
+	e.target.AddFlags(cmd, "target", "copy into this cluster")
+}
+
+func (e *mirrorEnds) dial() (source, target *client.Client, err error) {
+	if source, err = e.source.Dial(); err != nil {
+		return nil, nil, err
+	}
+	if target, err = e.target.Dial(); err != nil {
+		source.Close()
+		return nil, nil, err
+	}
+	return source, target, nil
+}
+
+type createMirrorCmd struct {
+	ends   mirrorEnds
+	config mirror.Config
+	from   cli.From
+	json   bool
+}
+
+func newCreateMirrorCmd() *cobra.Command {
+	var m createMirrorCmd
+	cmd := &cobra.Command{
+		Use: "create NAME FILTER...", Short: "Create a mirror, and choose what it copies",
+		Long: createMirrorLong, Example: createMirrorExample, Args: checkMirrorArgs, RunE: m.run,
+		ValidArgsFunction: cobra.NoFileCompletions,
+	}
+	m.ends.addFlags(cmd)
+
+	f := cmd.Flags()
+	f.StringVar(&m.config.Prefix, "prefix", "", "put these `levels` before each topic")
+	f.Var(&m.from, "from", "start at first, latest, tip, SEQ, TIME or -AGE")
+	f.BoolVar(&m.config.LocalOnly, "local-only", false, "skip what other mirrors have stored in the source")
+	f.BoolVar(&m.json, "json", false, "print the result as JSON")
+	cli.CompleteFlag(cmd, "from", "first", "latest", "tip")
+	return cmd
+}
+
+func checkMirrorArgs(cmd *cobra.Command, args []string) error {
+	if len(args) == 0 {
+		return cobra.MinimumNArgs(2)(cmd, args)
+	}
+	if len(args) == 1 || strings.Contains(args[0], "*") {
+		return cli.Usagef("want a name and then filters, such as: chorale mirrors create mirrors/shop 'shop/**'")
+	}
+	return cli.Filters(1)(cmd, args[1:])
+}
+
+func (m *createMirrorCmd) run(cmd *cobra.Command, args []string) error {
+	name := args[0]
+	m.config.Filters, m.config.From = args[1:], m.from.Start
+
+	source, target, err := m.ends.dial()
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+	defer target.Close()
+
+	err = mirror.Create(cmd.Context(), source, target, name, m.config)
+	if errors.Is(err, client.ErrInvalid) {
+		return &cli.UsageError{Err: err}
+	}
+	if err != nil {
+		return adviseOnMirrorTLS(err)
+	}
+
+	hintFilters(cmd.Context(), source, cmd.ErrOrStderr(), m.config.Filters)
+	if m.json {
+		return cli.JSON(cmd.OutOrStdout(), map[string]any{"name": name})
+	}
+	_, err = fmt.Fprintf(cmd.OutOrStdout(), "Created the mirror %s. Start it with chorale mirrors run.\n", name)
+	return err
+}
+
+func adviseOnMirrorTLS(err error) error {
+	if errors.Is(err, client.ErrTLS) {
+		return fmt.Errorf("%w\nUse --source-tls-ca and --target-tls-ca for the CAs, or save them in contexts", err)
+	}
+	return err
+}
