@@ -23,7 +23,7 @@ var layers = [][]string{
 	{"segments/files"},
 	{"segments/objects/cold", "segments/scan"},
 	{"segments/objects/fence", "client", "segments", "tip"},
-	{"client/admin", "internal/plumbing"},
+	{"client/admin"},
 	{"client/machine", "client/mirror"},
 	{"client/machine/machinetest"},
 
