@@ -33,7 +33,7 @@ type ChangeSettingsRequest struct {
 	EraseInterval *durationpb.Duration   `protobuf:"bytes,30,opt,name=erase_interval,json=eraseInterval,proto3" json:"erase_interval,omitempty"`
 	// Without a value, the setting stays as it is.
 	RecordPublisher *bool                `protobuf:"varint,31,opt,name=record_publisher,json=recordPublisher,proto3,oneof" json:"record_publisher,omitempty"`
-	HoldDeadline    *durationpb.Duration `protobuf:"bytes,32,opt,name=hold_deadline,json=holdDeadline,proto3" json:"hold_deadline,omitempty"`
+	EraseWait       *durationpb.Duration `protobuf:"bytes,32,opt,name=erase_wait,json=eraseWait,proto3" json:"erase_wait,omitempty"`
 	SessionExpiry   *durationpb.Duration `protobuf:"bytes,40,opt,name=session_expiry,json=sessionExpiry,proto3" json:"session_expiry,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -104,9 +104,9 @@ func (x *ChangeSettingsRequest) GetRecordPublisher() bool {
 	return false
 }
 
-func (x *ChangeSettingsRequest) GetHoldDeadline() *durationpb.Duration {
+func (x *ChangeSettingsRequest) GetEraseWait() *durationpb.Duration {
 	if x != nil {
-		return x.HoldDeadline
+		return x.EraseWait
 	}
 	return nil
 }
@@ -123,15 +123,16 @@ var File_chorale_v1_admin_proto protoreflect.FileDescriptor
 const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"\x16chorale/v1/admin.proto\x12\n" +
-	"chorale.v1\x1a\x17chorale/v1/access.proto\x1a\x1dchorale/v1/certificates.proto\x1a\x18chorale/v1/console.proto\x1a\x19chorale/v1/deletion.proto\x1a\x18chorale/v1/erasure.proto\x1a\x16chorale/v1/files.proto\x1a\x16chorale/v1/harms.proto\x1a\x18chorale/v1/members.proto\x1a\x15chorale/v1/mqtt.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/status.proto\x1a\x1egoogle/protobuf/duration.proto\"\x89\x03\n" +
+	"chorale.v1\x1a\x17chorale/v1/access.proto\x1a\x1dchorale/v1/certificates.proto\x1a\x18chorale/v1/console.proto\x1a\x19chorale/v1/deletion.proto\x1a\x18chorale/v1/erasure.proto\x1a\x16chorale/v1/files.proto\x1a\x16chorale/v1/harms.proto\x1a\x18chorale/v1/members.proto\x1a\x15chorale/v1/mqtt.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/status.proto\x1a\x1egoogle/protobuf/duration.proto\"\x83\x03\n" +
 	"\x15ChangeSettingsRequest\x12#\n" +
 	"\rpayload_limit\x18\x01 \x01(\x04R\fpayloadLimit\x12!\n" +
 	"\fsegment_size\x18\x02 \x01(\x04R\vsegmentSize\x12\x1f\n" +
 	"\vtopic_limit\x18\x03 \x01(\x04R\n" +
 	"topicLimit\x12@\n" +
 	"\x0eerase_interval\x18\x1e \x01(\v2\x19.google.protobuf.DurationR\reraseInterval\x12.\n" +
-	"\x10record_publisher\x18\x1f \x01(\bH\x00R\x0frecordPublisher\x88\x01\x01\x12>\n" +
-	"\rhold_deadline\x18  \x01(\v2\x19.google.protobuf.DurationR\fholdDeadline\x12@\n" +
+	"\x10record_publisher\x18\x1f \x01(\bH\x00R\x0frecordPublisher\x88\x01\x01\x128\n" +
+	"\n" +
+	"erase_wait\x18  \x01(\v2\x19.google.protobuf.DurationR\teraseWait\x12@\n" +
 	"\x0esession_expiry\x18( \x01(\v2\x19.google.protobuf.DurationR\rsessionExpiryB\x13\n" +
 	"\x11_record_publisher2\x8e\x16\n" +
 	"\x05Admin\x12Q\n" +
@@ -263,7 +264,7 @@ var file_chorale_v1_admin_proto_goTypes = []any{
 }
 var file_chorale_v1_admin_proto_depIdxs = []int32{
 	1,  // 0: chorale.v1.ChangeSettingsRequest.erase_interval:type_name -> google.protobuf.Duration
-	1,  // 1: chorale.v1.ChangeSettingsRequest.hold_deadline:type_name -> google.protobuf.Duration
+	1,  // 1: chorale.v1.ChangeSettingsRequest.erase_wait:type_name -> google.protobuf.Duration
 	1,  // 2: chorale.v1.ChangeSettingsRequest.session_expiry:type_name -> google.protobuf.Duration
 	2,  // 3: chorale.v1.Admin.GetRetention:input_type -> chorale.v1.GetRetentionRequest
 	3,  // 4: chorale.v1.Admin.PreviewRetention:input_type -> chorale.v1.PreviewRetentionRequest

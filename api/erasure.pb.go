@@ -28,15 +28,15 @@ type ErasureBatch_State int32
 
 const (
 	ErasureBatch_STATE_UNSPECIFIED ErasureBatch_State = 0
-	// The batch hasn't begun. It waits for its time, or for services that need the messages.
+	// The batch hasn't begun.
 	ErasureBatch_WAITING ErasureBatch_State = 1
 	// The nodes are replacing the data files that have the messages.
 	ErasureBatch_REWRITING ErasureBatch_State = 2
 	// The nodes are deleting old files, caches, logs, snapshots and objects.
 	ErasureBatch_PURGING ErasureBatch_State = 3
-	// No member of the cluster has the messages any more, nor has the object store. But a hold is awaited.
+	// Neither a node nor the object store has the messages any more. But a group has yet to handle the event.
 	ErasureBatch_AWAITING ErasureBatch_State = 5
-	// Nothing is awaited any more. Backups, and holds that are late or keep their copies, may still have the bytes.
+	// Nothing is awaited any more. Backups, and groups that are late or keep their copies, may still have the bytes.
 	ErasureBatch_DONE ErasureBatch_State = 4
 )
 
@@ -87,26 +87,26 @@ func (ErasureBatch_State) EnumDescriptor() ([]byte, []int) {
 	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{2, 0}
 }
 
-type ErasureHold_State int32
+type ErasureGroup_State int32
 
 const (
-	ErasureHold_STATE_UNSPECIFIED ErasureHold_State = 0
-	ErasureHold_AWAITED           ErasureHold_State = 1
+	ErasureGroup_STATE_UNSPECIFIED ErasureGroup_State = 0
+	ErasureGroup_AWAITED           ErasureGroup_State = 1
 	// It has missed the deadline. It still erases its copies when it returns.
-	ErasureHold_LATE ErasureHold_State = 2
-	// It will not erase its copies.
-	ErasureHold_KEEPS ErasureHold_State = 3
+	ErasureGroup_LATE ErasureGroup_State = 2
+	// A skip or a seek has passed the event, so it will not erase its copies.
+	ErasureGroup_KEEPS ErasureGroup_State = 3
 )
 
-// Enum value maps for ErasureHold_State.
+// Enum value maps for ErasureGroup_State.
 var (
-	ErasureHold_State_name = map[int32]string{
+	ErasureGroup_State_name = map[int32]string{
 		0: "STATE_UNSPECIFIED",
 		1: "AWAITED",
 		2: "LATE",
 		3: "KEEPS",
 	}
-	ErasureHold_State_value = map[string]int32{
+	ErasureGroup_State_value = map[string]int32{
 		"STATE_UNSPECIFIED": 0,
 		"AWAITED":           1,
 		"LATE":              2,
@@ -114,36 +114,36 @@ var (
 	}
 )
 
-func (x ErasureHold_State) Enum() *ErasureHold_State {
-	p := new(ErasureHold_State)
+func (x ErasureGroup_State) Enum() *ErasureGroup_State {
+	p := new(ErasureGroup_State)
 	*p = x
 	return p
 }
 
-func (x ErasureHold_State) String() string {
+func (x ErasureGroup_State) String() string {
 	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (ErasureHold_State) Descriptor() protoreflect.EnumDescriptor {
+func (ErasureGroup_State) Descriptor() protoreflect.EnumDescriptor {
 	return file_chorale_v1_erasure_proto_enumTypes[1].Descriptor()
 }
 
-func (ErasureHold_State) Type() protoreflect.EnumType {
+func (ErasureGroup_State) Type() protoreflect.EnumType {
 	return &file_chorale_v1_erasure_proto_enumTypes[1]
 }
 
-func (x ErasureHold_State) Number() protoreflect.EnumNumber {
+func (x ErasureGroup_State) Number() protoreflect.EnumNumber {
 	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use ErasureHold_State.Descriptor instead.
-func (ErasureHold_State) EnumDescriptor() ([]byte, []int) {
+// Deprecated: Use ErasureGroup_State.Descriptor instead.
+func (ErasureGroup_State) EnumDescriptor() ([]byte, []int) {
 	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{3, 0}
 }
 
 type ListErasuresRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// If not 0, return only the newest batch of this erasure, with only its holds.
+	// If not 0, return only the newest batch of this erasure, with only its groups.
 	// The error is NOT_FOUND if there is no such erasure.
 	Number        uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -235,7 +235,7 @@ func (x *ListErasuresResponse) GetBatches() []*ErasureBatch {
 // ErasureBatch is a series of erasures that the cluster works off together.
 type ErasureBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The lowest and the highest number of its erasures. Those that had to wait for a hold can be in a later batch.
+	// The lowest and the highest number of its erasures. Those that had to wait for a group can be in a later batch.
 	First uint64             `protobuf:"varint,1,opt,name=first,proto3" json:"first,omitempty"`
 	Last  uint64             `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
 	State ErasureBatch_State `protobuf:"varint,3,opt,name=state,proto3,enum=chorale.v1.ErasureBatch_State" json:"state,omitempty"`
@@ -255,8 +255,8 @@ type ErasureBatch struct {
 	Nodes []*ErasingNode `protobuf:"bytes,11,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// The backups that may still have the bytes.
 	Backups []*BackupRecord `protobuf:"bytes,12,rep,name=backups,proto3" json:"backups,omitempty"`
-	// Those who still have copies.
-	Holds []*ErasureHold `protobuf:"bytes,13,rep,name=holds,proto3" json:"holds,omitempty"`
+	// Up to 250 of the groups that may still have copies.
+	Groups []*ErasureGroup `protobuf:"bytes,13,rep,name=groups,proto3" json:"groups,omitempty"`
 	// None of its erasures has a higher seq.
 	Seq           uint64 `protobuf:"varint,14,opt,name=seq,proto3" json:"seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -377,9 +377,9 @@ func (x *ErasureBatch) GetBackups() []*BackupRecord {
 	return nil
 }
 
-func (x *ErasureBatch) GetHolds() []*ErasureHold {
+func (x *ErasureBatch) GetGroups() []*ErasureGroup {
 	if x != nil {
-		return x.Holds
+		return x.Groups
 	}
 	return nil
 }
@@ -391,32 +391,31 @@ func (x *ErasureBatch) GetSeq() uint64 {
 	return 0
 }
 
-type ErasureHold struct {
+// ErasureGroup is a group that handles deletions, and hasn't handled an erasure.
+type ErasureGroup struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Hold  *Hold                  `protobuf:"bytes,1,opt,name=hold,proto3" json:"hold,omitempty"`
-	State ErasureHold_State      `protobuf:"varint,2,opt,name=state,proto3,enum=chorale.v1.ErasureHold_State" json:"state,omitempty"`
-	// It is a service that needs the messages for a restart, so the nodes keep them.
-	NeedsMessages bool `protobuf:"varint,3,opt,name=needs_messages,json=needsMessages,proto3" json:"needs_messages,omitempty"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	State ErasureGroup_State     `protobuf:"varint,2,opt,name=state,proto3,enum=chorale.v1.ErasureGroup_State" json:"state,omitempty"`
 	// When the erasures stop waiting for it.
-	DeadlineTime  *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=deadline_time,json=deadlineTime,proto3" json:"deadline_time,omitempty"`
+	DeadlineTime  *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=deadline_time,json=deadlineTime,proto3" json:"deadline_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ErasureHold) Reset() {
-	*x = ErasureHold{}
+func (x *ErasureGroup) Reset() {
+	*x = ErasureGroup{}
 	mi := &file_chorale_v1_erasure_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ErasureHold) String() string {
+func (x *ErasureGroup) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ErasureHold) ProtoMessage() {}
+func (*ErasureGroup) ProtoMessage() {}
 
-func (x *ErasureHold) ProtoReflect() protoreflect.Message {
+func (x *ErasureGroup) ProtoReflect() protoreflect.Message {
 	mi := &file_chorale_v1_erasure_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -428,33 +427,26 @@ func (x *ErasureHold) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ErasureHold.ProtoReflect.Descriptor instead.
-func (*ErasureHold) Descriptor() ([]byte, []int) {
+// Deprecated: Use ErasureGroup.ProtoReflect.Descriptor instead.
+func (*ErasureGroup) Descriptor() ([]byte, []int) {
 	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *ErasureHold) GetHold() *Hold {
+func (x *ErasureGroup) GetName() string {
 	if x != nil {
-		return x.Hold
+		return x.Name
 	}
-	return nil
+	return ""
 }
 
-func (x *ErasureHold) GetState() ErasureHold_State {
+func (x *ErasureGroup) GetState() ErasureGroup_State {
 	if x != nil {
 		return x.State
 	}
-	return ErasureHold_STATE_UNSPECIFIED
+	return ErasureGroup_STATE_UNSPECIFIED
 }
 
-func (x *ErasureHold) GetNeedsMessages() bool {
-	if x != nil {
-		return x.NeedsMessages
-	}
-	return false
-}
-
-func (x *ErasureHold) GetDeadlineTime() *timestamppb.Timestamp {
+func (x *ErasureGroup) GetDeadlineTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.DeadlineTime
 	}
@@ -587,11 +579,7 @@ func (x *BackupRecord) GetSeq() uint64 {
 }
 
 type BeginErasuresRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Also take the messages of these erasures from the services that need them, as the deadline would. The numbers are
-	// inclusive. It needs an administrator of **.
-	ForceFirst    uint64 `protobuf:"varint,1,opt,name=force_first,json=forceFirst,proto3" json:"force_first,omitempty"`
-	ForceLast     uint64 `protobuf:"varint,2,opt,name=force_last,json=forceLast,proto3" json:"force_last,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -624,20 +612,6 @@ func (x *BeginErasuresRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use BeginErasuresRequest.ProtoReflect.Descriptor instead.
 func (*BeginErasuresRequest) Descriptor() ([]byte, []int) {
 	return file_chorale_v1_erasure_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *BeginErasuresRequest) GetForceFirst() uint64 {
-	if x != nil {
-		return x.ForceFirst
-	}
-	return 0
-}
-
-func (x *BeginErasuresRequest) GetForceLast() uint64 {
-	if x != nil {
-		return x.ForceLast
-	}
-	return 0
 }
 
 type BeginErasuresResponse struct {
@@ -789,11 +763,11 @@ var File_chorale_v1_erasure_proto protoreflect.FileDescriptor
 const file_chorale_v1_erasure_proto_rawDesc = "" +
 	"\n" +
 	"\x18chorale/v1/erasure.proto\x12\n" +
-	"chorale.v1\x1a\x16chorale/v1/holds.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"-\n" +
+	"chorale.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"-\n" +
 	"\x13ListErasuresRequest\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\"J\n" +
 	"\x14ListErasuresResponse\x122\n" +
-	"\abatches\x18\x01 \x03(\v2\x18.chorale.v1.ErasureBatchR\abatches\"\xa4\x05\n" +
+	"\abatches\x18\x01 \x03(\v2\x18.chorale.v1.ErasureBatchR\abatches\"\xa7\x05\n" +
 	"\fErasureBatch\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\x04R\x05first\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\x04R\x04last\x124\n" +
@@ -808,8 +782,8 @@ const file_chorale_v1_erasure_proto_rawDesc = "" +
 	"\aproblem\x18\n" +
 	" \x01(\tR\aproblem\x12-\n" +
 	"\x05nodes\x18\v \x03(\v2\x17.chorale.v1.ErasingNodeR\x05nodes\x122\n" +
-	"\abackups\x18\f \x03(\v2\x18.chorale.v1.BackupRecordR\abackups\x12-\n" +
-	"\x05holds\x18\r \x03(\v2\x17.chorale.v1.ErasureHoldR\x05holds\x12\x10\n" +
+	"\abackups\x18\f \x03(\v2\x18.chorale.v1.BackupRecordR\abackups\x120\n" +
+	"\x06groups\x18\r \x03(\v2\x18.chorale.v1.ErasureGroupR\x06groups\x12\x10\n" +
 	"\x03seq\x18\x0e \x01(\x04R\x03seq\"_\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\v\n" +
@@ -817,12 +791,11 @@ const file_chorale_v1_erasure_proto_rawDesc = "" +
 	"\tREWRITING\x10\x02\x12\v\n" +
 	"\aPURGING\x10\x03\x12\f\n" +
 	"\bAWAITING\x10\x05\x12\b\n" +
-	"\x04DONE\x10\x04\"\x92\x02\n" +
-	"\vErasureHold\x12$\n" +
-	"\x04hold\x18\x01 \x01(\v2\x10.chorale.v1.HoldR\x04hold\x123\n" +
-	"\x05state\x18\x02 \x01(\x0e2\x1d.chorale.v1.ErasureHold.StateR\x05state\x12%\n" +
-	"\x0eneeds_messages\x18\x03 \x01(\bR\rneedsMessages\x12?\n" +
-	"\rdeadline_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\fdeadlineTime\"@\n" +
+	"\x04DONE\x10\x04\"\xdb\x01\n" +
+	"\fErasureGroup\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x1e.chorale.v1.ErasureGroup.StateR\x05state\x12?\n" +
+	"\rdeadline_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\fdeadlineTime\"@\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aAWAITED\x10\x01\x12\b\n" +
@@ -836,12 +809,8 @@ const file_chorale_v1_erasure_proto_rawDesc = "" +
 	"\x05place\x18\x01 \x01(\tR\x05place\x129\n" +
 	"\n" +
 	"taken_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\ttakenTime\x12\x10\n" +
-	"\x03seq\x18\x03 \x01(\x04R\x03seq\"V\n" +
-	"\x14BeginErasuresRequest\x12\x1f\n" +
-	"\vforce_first\x18\x01 \x01(\x04R\n" +
-	"forceFirst\x12\x1d\n" +
-	"\n" +
-	"force_last\x18\x02 \x01(\x04R\tforceLast\"\x17\n" +
+	"\x03seq\x18\x03 \x01(\x04R\x03seq\"\x16\n" +
+	"\x14BeginErasuresRequest\"\x17\n" +
 	"\x15BeginErasuresResponse\"e\n" +
 	"\x13RecordBackupRequest\x12\x14\n" +
 	"\x05place\x18\x01 \x01(\tR\x05place\x12\x14\n" +
@@ -869,11 +838,11 @@ var file_chorale_v1_erasure_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_chorale_v1_erasure_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_chorale_v1_erasure_proto_goTypes = []any{
 	(ErasureBatch_State)(0),       // 0: chorale.v1.ErasureBatch.State
-	(ErasureHold_State)(0),        // 1: chorale.v1.ErasureHold.State
+	(ErasureGroup_State)(0),       // 1: chorale.v1.ErasureGroup.State
 	(*ListErasuresRequest)(nil),   // 2: chorale.v1.ListErasuresRequest
 	(*ListErasuresResponse)(nil),  // 3: chorale.v1.ListErasuresResponse
 	(*ErasureBatch)(nil),          // 4: chorale.v1.ErasureBatch
-	(*ErasureHold)(nil),           // 5: chorale.v1.ErasureHold
+	(*ErasureGroup)(nil),          // 5: chorale.v1.ErasureGroup
 	(*ErasingNode)(nil),           // 6: chorale.v1.ErasingNode
 	(*BackupRecord)(nil),          // 7: chorale.v1.BackupRecord
 	(*BeginErasuresRequest)(nil),  // 8: chorale.v1.BeginErasuresRequest
@@ -881,7 +850,6 @@ var file_chorale_v1_erasure_proto_goTypes = []any{
 	(*RecordBackupRequest)(nil),   // 10: chorale.v1.RecordBackupRequest
 	(*RecordBackupResponse)(nil),  // 11: chorale.v1.RecordBackupResponse
 	(*timestamppb.Timestamp)(nil), // 12: google.protobuf.Timestamp
-	(*Hold)(nil),                  // 13: chorale.v1.Hold
 }
 var file_chorale_v1_erasure_proto_depIdxs = []int32{
 	4,  // 0: chorale.v1.ListErasuresResponse.batches:type_name -> chorale.v1.ErasureBatch
@@ -891,16 +859,15 @@ var file_chorale_v1_erasure_proto_depIdxs = []int32{
 	12, // 4: chorale.v1.ErasureBatch.done_time:type_name -> google.protobuf.Timestamp
 	6,  // 5: chorale.v1.ErasureBatch.nodes:type_name -> chorale.v1.ErasingNode
 	7,  // 6: chorale.v1.ErasureBatch.backups:type_name -> chorale.v1.BackupRecord
-	5,  // 7: chorale.v1.ErasureBatch.holds:type_name -> chorale.v1.ErasureHold
-	13, // 8: chorale.v1.ErasureHold.hold:type_name -> chorale.v1.Hold
-	1,  // 9: chorale.v1.ErasureHold.state:type_name -> chorale.v1.ErasureHold.State
-	12, // 10: chorale.v1.ErasureHold.deadline_time:type_name -> google.protobuf.Timestamp
-	12, // 11: chorale.v1.BackupRecord.taken_time:type_name -> google.protobuf.Timestamp
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	5,  // 7: chorale.v1.ErasureBatch.groups:type_name -> chorale.v1.ErasureGroup
+	1,  // 8: chorale.v1.ErasureGroup.state:type_name -> chorale.v1.ErasureGroup.State
+	12, // 9: chorale.v1.ErasureGroup.deadline_time:type_name -> google.protobuf.Timestamp
+	12, // 10: chorale.v1.BackupRecord.taken_time:type_name -> google.protobuf.Timestamp
+	11, // [11:11] is the sub-list for method output_type
+	11, // [11:11] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_erasure_proto_init() }
@@ -908,7 +875,6 @@ func file_chorale_v1_erasure_proto_init() {
 	if File_chorale_v1_erasure_proto != nil {
 		return
 	}
-	file_chorale_v1_holds_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

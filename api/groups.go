@@ -1,7 +1,5 @@
 package api
 
-import "strconv"
-
 // Reasons of errors in the Groups service.
 const (
 	// ReasonNoGroup means that the group doesn't exist. Its status code is codes.NotFound.
@@ -18,7 +16,6 @@ const (
 // The kinds of groups.
 const (
 	KindWorkers = "workers"
-	KindService = "service"
 	KindMQTT    = "mqtt"
 )
 
@@ -50,9 +47,3 @@ const MaxReasonBytes = 300
 
 // MaxCommitMessages limits the messages of a CommitRequest. It leaves room in a batch for the registers of the group.
 const MaxCommitMessages = 65_000
-
-// Shelves is the number of topics in which a service keeps snapshots: one for each of its last versions.
-const Shelves = 3
-
-// ShelfPart returns what follows "_services/NAME/_" in the topic of a shelf.
-func ShelfPart(shelf int) string { return "chunks" + strconv.Itoa(shelf) }

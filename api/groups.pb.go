@@ -225,9 +225,7 @@ type GroupConfig struct {
 	// default is the whole name.
 	KeyLevels uint32 `protobuf:"varint,4,opt,name=key_levels,json=keyLevels,proto3" json:"key_levels,omitempty"`
 	// Where a new group starts. It has no effect on an existing one.
-	Start *GroupStart `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
-	// "workers", which is the default, or "service". A group of another kind refuses the call with GROUP_DIFFERS.
-	Kind          string `protobuf:"bytes,6,opt,name=kind,proto3" json:"kind,omitempty"`
+	Start         *GroupStart `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -295,13 +293,6 @@ func (x *GroupConfig) GetStart() *GroupStart {
 		return x.Start
 	}
 	return nil
-}
-
-func (x *GroupConfig) GetKind() string {
-	if x != nil {
-		return x.Kind
-	}
-	return ""
 }
 
 // GroupStart is a place in the stream. The default is the oldest message. See ReadRequest for the fields.
@@ -465,9 +456,9 @@ type Group struct {
 	// Why there is no lag although the request asks for it: the caller may not subscribe to the filters, or has used up a
 	// quota.
 	LagError string `protobuf:"bytes,7,opt,name=lag_error,json=lagError,proto3" json:"lag_error,omitempty"`
-	// "workers", "service", or "mqtt" for a shared subscription.
+	// "workers", or "mqtt" for a shared subscription.
 	Kind string `protobuf:"bytes,8,opt,name=kind,proto3" json:"kind,omitempty"`
-	// The oldest comes first. A service keeps all of them, and other groups the last 100.
+	// The oldest comes first. A group keeps the last 100.
 	Skips []*Skip `protobuf:"bytes,9,rep,name=skips,proto3" json:"skips,omitempty"`
 	// Set if a member has ever named a dead-letter topic.
 	DeadLetters   *DeadLetterCounts `protobuf:"bytes,20,opt,name=dead_letters,json=deadLetters,proto3" json:"dead_letters,omitempty"`
@@ -594,9 +585,8 @@ type Failure struct {
 	// The node keeps the first 300 bytes.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	Gap    bool   `protobuf:"varint,4,opt,name=gap,proto3" json:"gap,omitempty"`
-	// A service can name one of several steps that belong to the seq, with at most 64 bytes. "batch" says that a call
-	// with several messages hangs, and `seq` is the first. A skip with that part skips nothing, and only ends the claim.
-	// See SlotEvent.one_by_one.
+	// Empty, or "batch" if a call with several messages hangs, of which `seq` is the first. A skip with that part skips
+	// nothing, and only ends the claim. See SlotEvent.one_by_one.
 	Part string `protobuf:"bytes,5,opt,name=part,proto3" json:"part,omitempty"`
 	// When it was first reported. The node sets it.
 	Since         *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
@@ -2176,118 +2166,19 @@ func (x *DeleteGroupResponse) GetWarning() string {
 	return ""
 }
 
-type TrimSnapshotsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// The messages up to this seq are deleted. If the topic has no later message, nothing is.
-	ThroughSeq uint64 `protobuf:"varint,2,opt,name=through_seq,json=throughSeq,proto3" json:"through_seq,omitempty"`
-	// 0 to 2.
-	Shelf         uint32 `protobuf:"varint,3,opt,name=shelf,proto3" json:"shelf,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TrimSnapshotsRequest) Reset() {
-	*x = TrimSnapshotsRequest{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[23]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TrimSnapshotsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TrimSnapshotsRequest) ProtoMessage() {}
-
-func (x *TrimSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[23]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TrimSnapshotsRequest.ProtoReflect.Descriptor instead.
-func (*TrimSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{23}
-}
-
-func (x *TrimSnapshotsRequest) GetGroup() string {
-	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-func (x *TrimSnapshotsRequest) GetThroughSeq() uint64 {
-	if x != nil {
-		return x.ThroughSeq
-	}
-	return 0
-}
-
-func (x *TrimSnapshotsRequest) GetShelf() uint32 {
-	if x != nil {
-		return x.Shelf
-	}
-	return 0
-}
-
-type TrimSnapshotsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TrimSnapshotsResponse) Reset() {
-	*x = TrimSnapshotsResponse{}
-	mi := &file_chorale_v1_groups_proto_msgTypes[24]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TrimSnapshotsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TrimSnapshotsResponse) ProtoMessage() {}
-
-func (x *TrimSnapshotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_groups_proto_msgTypes[24]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TrimSnapshotsResponse.ProtoReflect.Descriptor instead.
-func (*TrimSnapshotsResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_groups_proto_rawDescGZIP(), []int{24}
-}
-
 var File_chorale_v1_groups_proto protoreflect.FileDescriptor
 
 const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\n" +
 	"\x17chorale/v1/groups.proto\x12\n" +
-	"chorale.v1\x1a\x1cchorale/v1/deadletters.proto\x1a\x16chorale/v1/holds.proto\x1a\x19chorale/v1/messages.proto\x1a\x17chorale/v1/stream.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb2\x01\n" +
+	"chorale.v1\x1a\x1cchorale/v1/deadletters.proto\x1a\x19chorale/v1/messages.proto\x1a\x17chorale/v1/stream.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9e\x01\n" +
 	"\vGroupConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\afilters\x18\x02 \x03(\tR\afilters\x12\x14\n" +
 	"\x05slots\x18\x03 \x01(\rR\x05slots\x12\x1d\n" +
 	"\n" +
 	"key_levels\x18\x04 \x01(\rR\tkeyLevels\x12,\n" +
-	"\x05start\x18\x05 \x01(\v2\x16.chorale.v1.GroupStartR\x05start\x12\x12\n" +
-	"\x04kind\x18\x06 \x01(\tR\x04kind\"\xec\x01\n" +
+	"\x05start\x18\x05 \x01(\v2\x16.chorale.v1.GroupStartR\x05start\"\xec\x01\n" +
 	"\n" +
 	"GroupStart\x12\x1d\n" +
 	"\tafter_seq\x18\x01 \x01(\x04H\x00R\bafterSeq\x129\n" +
@@ -2469,13 +2360,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\adeleted\x18\x01 \x01(\bR\adeleted\x12\x1d\n" +
 	"\awarning\x18\x02 \x01(\tH\x00R\awarning\x88\x01\x01B\n" +
 	"\n" +
-	"\b_warning\"c\n" +
-	"\x14TrimSnapshotsRequest\x12\x14\n" +
-	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1f\n" +
-	"\vthrough_seq\x18\x02 \x01(\x04R\n" +
-	"throughSeq\x12\x14\n" +
-	"\x05shelf\x18\x03 \x01(\rR\x05shelf\"\x17\n" +
-	"\x15TrimSnapshotsResponse2\xd1\t\n" +
+	"\b_warning2\xc0\a\n" +
 	"\x06Groups\x129\n" +
 	"\vCreateGroup\x12\x17.chorale.v1.GroupConfig\x1a\x11.chorale.v1.Group\x12J\n" +
 	"\tJoinGroup\x12\x1c.chorale.v1.JoinGroupRequest\x1a\x1d.chorale.v1.JoinGroupResponse0\x01\x12?\n" +
@@ -2490,12 +2375,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\x0fListDeadLetters\x12\".chorale.v1.ListDeadLettersRequest\x1a#.chorale.v1.ListDeadLettersResponse\x12S\n" +
 	"\x10RetryDeadLetters\x12\x1e.chorale.v1.DeadLettersRequest\x1a\x1f.chorale.v1.DeadLettersResponse\x12R\n" +
 	"\x0fDropDeadLetters\x12\x1e.chorale.v1.DeadLettersRequest\x1a\x1f.chorale.v1.DeadLettersResponse\x12N\n" +
-	"\vDeleteGroup\x12\x1e.chorale.v1.DeleteGroupRequest\x1a\x1f.chorale.v1.DeleteGroupResponse\x12T\n" +
-	"\rTrimSnapshots\x12 .chorale.v1.TrimSnapshotsRequest\x1a!.chorale.v1.TrimSnapshotsResponse\x12-\n" +
-	"\aSetHold\x12\x10.chorale.v1.Hold\x1a\x10.chorale.v1.Hold\x12=\n" +
-	"\tListHolds\x12\x1c.chorale.v1.ListHoldsRequest\x1a\x10.chorale.v1.Hold0\x01\x12K\n" +
-	"\n" +
-	"DeleteHold\x12\x1d.chorale.v1.DeleteHoldRequest\x1a\x1e.chorale.v1.DeleteHoldResponseB5\n" +
+	"\vDeleteGroup\x12\x1e.chorale.v1.DeleteGroupRequest\x1a\x1f.chorale.v1.DeleteGroupResponseB5\n" +
 	"\n" +
 	"chorale.v1B\vGroupsProtoP\x01Z\vchorale/api\xaa\x02\n" +
 	"Chorale.V1b\x06proto3"
@@ -2513,7 +2393,7 @@ func file_chorale_v1_groups_proto_rawDescGZIP() []byte {
 }
 
 var file_chorale_v1_groups_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_chorale_v1_groups_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_chorale_v1_groups_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_chorale_v1_groups_proto_goTypes = []any{
 	(Group_State)(0),                // 0: chorale.v1.Group.State
 	(Lag_Loss)(0),                   // 1: chorale.v1.Lag.Loss
@@ -2541,65 +2421,59 @@ var file_chorale_v1_groups_proto_goTypes = []any{
 	(*SkipResponse)(nil),            // 23: chorale.v1.SkipResponse
 	(*DeleteGroupRequest)(nil),      // 24: chorale.v1.DeleteGroupRequest
 	(*DeleteGroupResponse)(nil),     // 25: chorale.v1.DeleteGroupResponse
-	(*TrimSnapshotsRequest)(nil),    // 26: chorale.v1.TrimSnapshotsRequest
-	(*TrimSnapshotsResponse)(nil),   // 27: chorale.v1.TrimSnapshotsResponse
-	nil,                             // 28: chorale.v1.JoinGroupRequest.ClaimsEntry
-	(*timestamppb.Timestamp)(nil),   // 29: google.protobuf.Timestamp
-	(*Skip)(nil),                    // 30: chorale.v1.Skip
-	(*DeadLetterCounts)(nil),        // 31: chorale.v1.DeadLetterCounts
-	(*Amount)(nil),                  // 32: chorale.v1.Amount
-	(*durationpb.Duration)(nil),     // 33: google.protobuf.Duration
-	(*Retry)(nil),                   // 34: chorale.v1.Retry
-	(*Slot)(nil),                    // 35: chorale.v1.Slot
-	(*ReadResponse)(nil),            // 36: chorale.v1.ReadResponse
-	(*Message)(nil),                 // 37: chorale.v1.Message
-	(*ListDeadLettersRequest)(nil),  // 38: chorale.v1.ListDeadLettersRequest
-	(*DeadLettersRequest)(nil),      // 39: chorale.v1.DeadLettersRequest
-	(*Hold)(nil),                    // 40: chorale.v1.Hold
-	(*ListHoldsRequest)(nil),        // 41: chorale.v1.ListHoldsRequest
-	(*DeleteHoldRequest)(nil),       // 42: chorale.v1.DeleteHoldRequest
-	(*ListDeadLettersResponse)(nil), // 43: chorale.v1.ListDeadLettersResponse
-	(*DeadLettersResponse)(nil),     // 44: chorale.v1.DeadLettersResponse
-	(*DeleteHoldResponse)(nil),      // 45: chorale.v1.DeleteHoldResponse
+	nil,                             // 26: chorale.v1.JoinGroupRequest.ClaimsEntry
+	(*timestamppb.Timestamp)(nil),   // 27: google.protobuf.Timestamp
+	(*Skip)(nil),                    // 28: chorale.v1.Skip
+	(*DeadLetterCounts)(nil),        // 29: chorale.v1.DeadLetterCounts
+	(*Amount)(nil),                  // 30: chorale.v1.Amount
+	(*durationpb.Duration)(nil),     // 31: google.protobuf.Duration
+	(*Retry)(nil),                   // 32: chorale.v1.Retry
+	(*Slot)(nil),                    // 33: chorale.v1.Slot
+	(*ReadResponse)(nil),            // 34: chorale.v1.ReadResponse
+	(*Message)(nil),                 // 35: chorale.v1.Message
+	(*ListDeadLettersRequest)(nil),  // 36: chorale.v1.ListDeadLettersRequest
+	(*DeadLettersRequest)(nil),      // 37: chorale.v1.DeadLettersRequest
+	(*ListDeadLettersResponse)(nil), // 38: chorale.v1.ListDeadLettersResponse
+	(*DeadLettersResponse)(nil),     // 39: chorale.v1.DeadLettersResponse
 }
 var file_chorale_v1_groups_proto_depIdxs = []int32{
 	4,  // 0: chorale.v1.GroupConfig.start:type_name -> chorale.v1.GroupStart
-	29, // 1: chorale.v1.GroupStart.from_time:type_name -> google.protobuf.Timestamp
+	27, // 1: chorale.v1.GroupStart.from_time:type_name -> google.protobuf.Timestamp
 	8,  // 2: chorale.v1.Group.slots:type_name -> chorale.v1.GroupSlot
 	9,  // 3: chorale.v1.Group.members:type_name -> chorale.v1.GroupMember
 	7,  // 4: chorale.v1.Group.lag:type_name -> chorale.v1.Lag
-	30, // 5: chorale.v1.Group.skips:type_name -> chorale.v1.Skip
-	31, // 6: chorale.v1.Group.dead_letters:type_name -> chorale.v1.DeadLetterCounts
+	28, // 5: chorale.v1.Group.skips:type_name -> chorale.v1.Skip
+	29, // 6: chorale.v1.Group.dead_letters:type_name -> chorale.v1.DeadLetterCounts
 	0,  // 7: chorale.v1.Group.state:type_name -> chorale.v1.Group.State
-	29, // 8: chorale.v1.Failure.since:type_name -> google.protobuf.Timestamp
-	32, // 9: chorale.v1.Lag.messages:type_name -> chorale.v1.Amount
-	33, // 10: chorale.v1.Lag.age:type_name -> google.protobuf.Duration
+	27, // 8: chorale.v1.Failure.since:type_name -> google.protobuf.Timestamp
+	30, // 9: chorale.v1.Lag.messages:type_name -> chorale.v1.Amount
+	31, // 10: chorale.v1.Lag.age:type_name -> google.protobuf.Duration
 	1,  // 11: chorale.v1.Lag.loss:type_name -> chorale.v1.Lag.Loss
-	33, // 12: chorale.v1.Lag.expires_in:type_name -> google.protobuf.Duration
-	33, // 13: chorale.v1.Lag.stalled:type_name -> google.protobuf.Duration
-	29, // 14: chorale.v1.GroupSlot.moved:type_name -> google.protobuf.Timestamp
+	31, // 12: chorale.v1.Lag.expires_in:type_name -> google.protobuf.Duration
+	31, // 13: chorale.v1.Lag.stalled:type_name -> google.protobuf.Duration
+	27, // 14: chorale.v1.GroupSlot.moved:type_name -> google.protobuf.Timestamp
 	7,  // 15: chorale.v1.GroupSlot.lag:type_name -> chorale.v1.Lag
 	6,  // 16: chorale.v1.GroupSlot.failure:type_name -> chorale.v1.Failure
 	0,  // 17: chorale.v1.GroupSlot.state:type_name -> chorale.v1.Group.State
-	29, // 18: chorale.v1.GroupMember.joined:type_name -> google.protobuf.Timestamp
+	27, // 18: chorale.v1.GroupMember.joined:type_name -> google.protobuf.Timestamp
 	3,  // 19: chorale.v1.JoinGroupRequest.group:type_name -> chorale.v1.GroupConfig
-	28, // 20: chorale.v1.JoinGroupRequest.claims:type_name -> chorale.v1.JoinGroupRequest.ClaimsEntry
-	33, // 21: chorale.v1.JoinGroupRequest.timeout:type_name -> google.protobuf.Duration
+	26, // 20: chorale.v1.JoinGroupRequest.claims:type_name -> chorale.v1.JoinGroupRequest.ClaimsEntry
+	31, // 21: chorale.v1.JoinGroupRequest.timeout:type_name -> google.protobuf.Duration
 	12, // 22: chorale.v1.JoinGroupResponse.joined:type_name -> chorale.v1.Joined
 	13, // 23: chorale.v1.JoinGroupResponse.event:type_name -> chorale.v1.SlotEvent
 	14, // 24: chorale.v1.JoinGroupResponse.delivered:type_name -> chorale.v1.SlotMessages
-	34, // 25: chorale.v1.JoinGroupResponse.retry:type_name -> chorale.v1.Retry
-	33, // 26: chorale.v1.Joined.timeout:type_name -> google.protobuf.Duration
+	32, // 25: chorale.v1.JoinGroupResponse.retry:type_name -> chorale.v1.Retry
+	31, // 26: chorale.v1.Joined.timeout:type_name -> google.protobuf.Duration
 	2,  // 27: chorale.v1.SlotEvent.kind:type_name -> chorale.v1.SlotEvent.Kind
-	35, // 28: chorale.v1.SlotEvent.slot:type_name -> chorale.v1.Slot
-	36, // 29: chorale.v1.SlotMessages.read:type_name -> chorale.v1.ReadResponse
-	37, // 30: chorale.v1.CommitRequest.messages:type_name -> chorale.v1.Message
+	33, // 28: chorale.v1.SlotEvent.slot:type_name -> chorale.v1.Slot
+	34, // 29: chorale.v1.SlotMessages.read:type_name -> chorale.v1.ReadResponse
+	35, // 30: chorale.v1.CommitRequest.messages:type_name -> chorale.v1.Message
 	6,  // 31: chorale.v1.CommitRequest.failure:type_name -> chorale.v1.Failure
 	5,  // 32: chorale.v1.ListGroupsResponse.groups:type_name -> chorale.v1.Group
 	4,  // 33: chorale.v1.SeekGroupRequest.start:type_name -> chorale.v1.GroupStart
-	32, // 34: chorale.v1.PreviewSeekResponse.skipped:type_name -> chorale.v1.Amount
-	32, // 35: chorale.v1.PreviewSeekResponse.repeated:type_name -> chorale.v1.Amount
-	30, // 36: chorale.v1.SkipResponse.skip:type_name -> chorale.v1.Skip
+	30, // 34: chorale.v1.PreviewSeekResponse.skipped:type_name -> chorale.v1.Amount
+	30, // 35: chorale.v1.PreviewSeekResponse.repeated:type_name -> chorale.v1.Amount
+	28, // 36: chorale.v1.SkipResponse.skip:type_name -> chorale.v1.Skip
 	3,  // 37: chorale.v1.Groups.CreateGroup:input_type -> chorale.v1.GroupConfig
 	10, // 38: chorale.v1.Groups.JoinGroup:input_type -> chorale.v1.JoinGroupRequest
 	15, // 39: chorale.v1.Groups.Commit:input_type -> chorale.v1.CommitRequest
@@ -2609,33 +2483,25 @@ var file_chorale_v1_groups_proto_depIdxs = []int32{
 	20, // 43: chorale.v1.Groups.PreviewSeek:input_type -> chorale.v1.SeekGroupRequest
 	22, // 44: chorale.v1.Groups.SkipInGroup:input_type -> chorale.v1.SkipRequest
 	22, // 45: chorale.v1.Groups.PreviewSkip:input_type -> chorale.v1.SkipRequest
-	38, // 46: chorale.v1.Groups.ListDeadLetters:input_type -> chorale.v1.ListDeadLettersRequest
-	39, // 47: chorale.v1.Groups.RetryDeadLetters:input_type -> chorale.v1.DeadLettersRequest
-	39, // 48: chorale.v1.Groups.DropDeadLetters:input_type -> chorale.v1.DeadLettersRequest
+	36, // 46: chorale.v1.Groups.ListDeadLetters:input_type -> chorale.v1.ListDeadLettersRequest
+	37, // 47: chorale.v1.Groups.RetryDeadLetters:input_type -> chorale.v1.DeadLettersRequest
+	37, // 48: chorale.v1.Groups.DropDeadLetters:input_type -> chorale.v1.DeadLettersRequest
 	24, // 49: chorale.v1.Groups.DeleteGroup:input_type -> chorale.v1.DeleteGroupRequest
-	26, // 50: chorale.v1.Groups.TrimSnapshots:input_type -> chorale.v1.TrimSnapshotsRequest
-	40, // 51: chorale.v1.Groups.SetHold:input_type -> chorale.v1.Hold
-	41, // 52: chorale.v1.Groups.ListHolds:input_type -> chorale.v1.ListHoldsRequest
-	42, // 53: chorale.v1.Groups.DeleteHold:input_type -> chorale.v1.DeleteHoldRequest
-	5,  // 54: chorale.v1.Groups.CreateGroup:output_type -> chorale.v1.Group
-	11, // 55: chorale.v1.Groups.JoinGroup:output_type -> chorale.v1.JoinGroupResponse
-	16, // 56: chorale.v1.Groups.Commit:output_type -> chorale.v1.CommitResponse
-	5,  // 57: chorale.v1.Groups.GetGroup:output_type -> chorale.v1.Group
-	19, // 58: chorale.v1.Groups.ListGroups:output_type -> chorale.v1.ListGroupsResponse
-	5,  // 59: chorale.v1.Groups.SeekGroup:output_type -> chorale.v1.Group
-	21, // 60: chorale.v1.Groups.PreviewSeek:output_type -> chorale.v1.PreviewSeekResponse
-	23, // 61: chorale.v1.Groups.SkipInGroup:output_type -> chorale.v1.SkipResponse
-	23, // 62: chorale.v1.Groups.PreviewSkip:output_type -> chorale.v1.SkipResponse
-	43, // 63: chorale.v1.Groups.ListDeadLetters:output_type -> chorale.v1.ListDeadLettersResponse
-	44, // 64: chorale.v1.Groups.RetryDeadLetters:output_type -> chorale.v1.DeadLettersResponse
-	44, // 65: chorale.v1.Groups.DropDeadLetters:output_type -> chorale.v1.DeadLettersResponse
-	25, // 66: chorale.v1.Groups.DeleteGroup:output_type -> chorale.v1.DeleteGroupResponse
-	27, // 67: chorale.v1.Groups.TrimSnapshots:output_type -> chorale.v1.TrimSnapshotsResponse
-	40, // 68: chorale.v1.Groups.SetHold:output_type -> chorale.v1.Hold
-	40, // 69: chorale.v1.Groups.ListHolds:output_type -> chorale.v1.Hold
-	45, // 70: chorale.v1.Groups.DeleteHold:output_type -> chorale.v1.DeleteHoldResponse
-	54, // [54:71] is the sub-list for method output_type
-	37, // [37:54] is the sub-list for method input_type
+	5,  // 50: chorale.v1.Groups.CreateGroup:output_type -> chorale.v1.Group
+	11, // 51: chorale.v1.Groups.JoinGroup:output_type -> chorale.v1.JoinGroupResponse
+	16, // 52: chorale.v1.Groups.Commit:output_type -> chorale.v1.CommitResponse
+	5,  // 53: chorale.v1.Groups.GetGroup:output_type -> chorale.v1.Group
+	19, // 54: chorale.v1.Groups.ListGroups:output_type -> chorale.v1.ListGroupsResponse
+	5,  // 55: chorale.v1.Groups.SeekGroup:output_type -> chorale.v1.Group
+	21, // 56: chorale.v1.Groups.PreviewSeek:output_type -> chorale.v1.PreviewSeekResponse
+	23, // 57: chorale.v1.Groups.SkipInGroup:output_type -> chorale.v1.SkipResponse
+	23, // 58: chorale.v1.Groups.PreviewSkip:output_type -> chorale.v1.SkipResponse
+	38, // 59: chorale.v1.Groups.ListDeadLetters:output_type -> chorale.v1.ListDeadLettersResponse
+	39, // 60: chorale.v1.Groups.RetryDeadLetters:output_type -> chorale.v1.DeadLettersResponse
+	39, // 61: chorale.v1.Groups.DropDeadLetters:output_type -> chorale.v1.DeadLettersResponse
+	25, // 62: chorale.v1.Groups.DeleteGroup:output_type -> chorale.v1.DeleteGroupResponse
+	50, // [50:63] is the sub-list for method output_type
+	37, // [37:50] is the sub-list for method input_type
 	37, // [37:37] is the sub-list for extension type_name
 	37, // [37:37] is the sub-list for extension extendee
 	0,  // [0:37] is the sub-list for field type_name
@@ -2647,7 +2513,6 @@ func file_chorale_v1_groups_proto_init() {
 		return
 	}
 	file_chorale_v1_deadletters_proto_init()
-	file_chorale_v1_holds_proto_init()
 	file_chorale_v1_messages_proto_init()
 	file_chorale_v1_stream_proto_init()
 	file_chorale_v1_groups_proto_msgTypes[1].OneofWrappers = []any{
@@ -2669,7 +2534,7 @@ func file_chorale_v1_groups_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_groups_proto_rawDesc), len(file_chorale_v1_groups_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   26,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -34,10 +34,6 @@ const (
 	Groups_RetryDeadLetters_FullMethodName = "/chorale.v1.Groups/RetryDeadLetters"
 	Groups_DropDeadLetters_FullMethodName  = "/chorale.v1.Groups/DropDeadLetters"
 	Groups_DeleteGroup_FullMethodName      = "/chorale.v1.Groups/DeleteGroup"
-	Groups_TrimSnapshots_FullMethodName    = "/chorale.v1.Groups/TrimSnapshots"
-	Groups_SetHold_FullMethodName          = "/chorale.v1.Groups/SetHold"
-	Groups_ListHolds_FullMethodName        = "/chorale.v1.Groups/ListHolds"
-	Groups_DeleteHold_FullMethodName       = "/chorale.v1.Groups/DeleteHold"
 )
 
 // GroupsClient is the client API for Groups service.
@@ -71,7 +67,6 @@ type GroupsClient interface {
 	// ListGroups lists the groups that the caller may see, sorted by name.
 	ListGroups(ctx context.Context, in *ListGroupsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListGroupsResponse], error)
 	// SeekGroup moves the positions of a group, or changes its filters. It ends all claims. Running members get new ones.
-	// The position of a service can't be moved.
 	SeekGroup(ctx context.Context, in *SeekGroupRequest, opts ...grpc.CallOption) (*Group, error)
 	// PreviewSeek says what SeekGroup would do now, and changes nothing. The request must have a start.
 	PreviewSeek(ctx context.Context, in *SeekGroupRequest, opts ...grpc.CallOption) (*PreviewSeekResponse, error)
@@ -88,19 +83,8 @@ type GroupsClient interface {
 	RetryDeadLetters(ctx context.Context, in *DeadLettersRequest, opts ...grpc.CallOption) (*DeadLettersResponse, error)
 	// DropDeadLetters gives up on dead letters. It deletes no messages.
 	DropDeadLetters(ctx context.Context, in *DeadLettersRequest, opts ...grpc.CallOption) (*DeadLettersResponse, error)
-	// DeleteGroup deletes a group with its positions, and ends the calls of its members. It deletes no messages,
-	// except the ticks and snapshots of a service.
+	// DeleteGroup deletes a group with its positions, and ends the calls of its members. It deletes no messages.
 	DeleteGroup(ctx context.Context, in *DeleteGroupRequest, opts ...grpc.CallOption) (*DeleteGroupResponse, error)
-	// TrimSnapshots deletes old messages of the topic _services/GROUP/_chunksSHELF, where a stateful service keeps its
-	// snapshots. The token must be allowed to publish and to subscribe to the group's name. Only the leader answers.
-	// Experimental.
-	TrimSnapshots(ctx context.Context, in *TrimSnapshotsRequest, opts ...grpc.CallOption) (*TrimSnapshotsResponse, error)
-	// SetHold creates or changes a hold, and returns it as it is stored. Experimental.
-	SetHold(ctx context.Context, in *Hold, opts ...grpc.CallOption) (*Hold, error)
-	// ListHolds lists the holds of services and mirrors that the caller may see, sorted by name. Experimental.
-	ListHolds(ctx context.Context, in *ListHoldsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[Hold], error)
-	// DeleteHold deletes holds. Deletions then neither wait for their holders nor name them. Experimental.
-	DeleteHold(ctx context.Context, in *DeleteHoldRequest, opts ...grpc.CallOption) (*DeleteHoldResponse, error)
 }
 
 type groupsClient struct {
@@ -259,55 +243,6 @@ func (c *groupsClient) DeleteGroup(ctx context.Context, in *DeleteGroupRequest, 
 	return out, nil
 }
 
-func (c *groupsClient) TrimSnapshots(ctx context.Context, in *TrimSnapshotsRequest, opts ...grpc.CallOption) (*TrimSnapshotsResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(TrimSnapshotsResponse)
-	err := c.cc.Invoke(ctx, Groups_TrimSnapshots_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *groupsClient) SetHold(ctx context.Context, in *Hold, opts ...grpc.CallOption) (*Hold, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(Hold)
-	err := c.cc.Invoke(ctx, Groups_SetHold_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *groupsClient) ListHolds(ctx context.Context, in *ListHoldsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[Hold], error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Groups_ServiceDesc.Streams[2], Groups_ListHolds_FullMethodName, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	x := &grpc.GenericClientStream[ListHoldsRequest, Hold]{ClientStream: stream}
-	if err := x.ClientStream.SendMsg(in); err != nil {
-		return nil, err
-	}
-	if err := x.ClientStream.CloseSend(); err != nil {
-		return nil, err
-	}
-	return x, nil
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Groups_ListHoldsClient = grpc.ServerStreamingClient[Hold]
-
-func (c *groupsClient) DeleteHold(ctx context.Context, in *DeleteHoldRequest, opts ...grpc.CallOption) (*DeleteHoldResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(DeleteHoldResponse)
-	err := c.cc.Invoke(ctx, Groups_DeleteHold_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 // GroupsServer is the server API for Groups service.
 // All implementations must embed UnimplementedGroupsServer
 // for forward compatibility.
@@ -339,7 +274,6 @@ type GroupsServer interface {
 	// ListGroups lists the groups that the caller may see, sorted by name.
 	ListGroups(*ListGroupsRequest, grpc.ServerStreamingServer[ListGroupsResponse]) error
 	// SeekGroup moves the positions of a group, or changes its filters. It ends all claims. Running members get new ones.
-	// The position of a service can't be moved.
 	SeekGroup(context.Context, *SeekGroupRequest) (*Group, error)
 	// PreviewSeek says what SeekGroup would do now, and changes nothing. The request must have a start.
 	PreviewSeek(context.Context, *SeekGroupRequest) (*PreviewSeekResponse, error)
@@ -356,19 +290,8 @@ type GroupsServer interface {
 	RetryDeadLetters(context.Context, *DeadLettersRequest) (*DeadLettersResponse, error)
 	// DropDeadLetters gives up on dead letters. It deletes no messages.
 	DropDeadLetters(context.Context, *DeadLettersRequest) (*DeadLettersResponse, error)
-	// DeleteGroup deletes a group with its positions, and ends the calls of its members. It deletes no messages,
-	// except the ticks and snapshots of a service.
+	// DeleteGroup deletes a group with its positions, and ends the calls of its members. It deletes no messages.
 	DeleteGroup(context.Context, *DeleteGroupRequest) (*DeleteGroupResponse, error)
-	// TrimSnapshots deletes old messages of the topic _services/GROUP/_chunksSHELF, where a stateful service keeps its
-	// snapshots. The token must be allowed to publish and to subscribe to the group's name. Only the leader answers.
-	// Experimental.
-	TrimSnapshots(context.Context, *TrimSnapshotsRequest) (*TrimSnapshotsResponse, error)
-	// SetHold creates or changes a hold, and returns it as it is stored. Experimental.
-	SetHold(context.Context, *Hold) (*Hold, error)
-	// ListHolds lists the holds of services and mirrors that the caller may see, sorted by name. Experimental.
-	ListHolds(*ListHoldsRequest, grpc.ServerStreamingServer[Hold]) error
-	// DeleteHold deletes holds. Deletions then neither wait for their holders nor name them. Experimental.
-	DeleteHold(context.Context, *DeleteHoldRequest) (*DeleteHoldResponse, error)
 	mustEmbedUnimplementedGroupsServer()
 }
 
@@ -417,18 +340,6 @@ func (UnimplementedGroupsServer) DropDeadLetters(context.Context, *DeadLettersRe
 }
 func (UnimplementedGroupsServer) DeleteGroup(context.Context, *DeleteGroupRequest) (*DeleteGroupResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteGroup not implemented")
-}
-func (UnimplementedGroupsServer) TrimSnapshots(context.Context, *TrimSnapshotsRequest) (*TrimSnapshotsResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method TrimSnapshots not implemented")
-}
-func (UnimplementedGroupsServer) SetHold(context.Context, *Hold) (*Hold, error) {
-	return nil, status.Error(codes.Unimplemented, "method SetHold not implemented")
-}
-func (UnimplementedGroupsServer) ListHolds(*ListHoldsRequest, grpc.ServerStreamingServer[Hold]) error {
-	return status.Error(codes.Unimplemented, "method ListHolds not implemented")
-}
-func (UnimplementedGroupsServer) DeleteHold(context.Context, *DeleteHoldRequest) (*DeleteHoldResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method DeleteHold not implemented")
 }
 func (UnimplementedGroupsServer) mustEmbedUnimplementedGroupsServer() {}
 func (UnimplementedGroupsServer) testEmbeddedByValue()                {}
@@ -671,71 +582,6 @@ func _Groups_DeleteGroup_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Groups_TrimSnapshots_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(TrimSnapshotsRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(GroupsServer).TrimSnapshots(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Groups_TrimSnapshots_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(GroupsServer).TrimSnapshots(ctx, req.(*TrimSnapshotsRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Groups_SetHold_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(Hold)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(GroupsServer).SetHold(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Groups_SetHold_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(GroupsServer).SetHold(ctx, req.(*Hold))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Groups_ListHolds_Handler(srv interface{}, stream grpc.ServerStream) error {
-	m := new(ListHoldsRequest)
-	if err := stream.RecvMsg(m); err != nil {
-		return err
-	}
-	return srv.(GroupsServer).ListHolds(m, &grpc.GenericServerStream[ListHoldsRequest, Hold]{ServerStream: stream})
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Groups_ListHoldsServer = grpc.ServerStreamingServer[Hold]
-
-func _Groups_DeleteHold_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(DeleteHoldRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(GroupsServer).DeleteHold(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Groups_DeleteHold_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(GroupsServer).DeleteHold(ctx, req.(*DeleteHoldRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 // Groups_ServiceDesc is the grpc.ServiceDesc for Groups service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -787,18 +633,6 @@ var Groups_ServiceDesc = grpc.ServiceDesc{
 			MethodName: "DeleteGroup",
 			Handler:    _Groups_DeleteGroup_Handler,
 		},
-		{
-			MethodName: "TrimSnapshots",
-			Handler:    _Groups_TrimSnapshots_Handler,
-		},
-		{
-			MethodName: "SetHold",
-			Handler:    _Groups_SetHold_Handler,
-		},
-		{
-			MethodName: "DeleteHold",
-			Handler:    _Groups_DeleteHold_Handler,
-		},
 	},
 	Streams: []grpc.StreamDesc{
 		{
@@ -809,11 +643,6 @@ var Groups_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "ListGroups",
 			Handler:       _Groups_ListGroups_Handler,
-			ServerStreams: true,
-		},
-		{
-			StreamName:    "ListHolds",
-			Handler:       _Groups_ListHolds_Handler,
 			ServerStreams: true,
 		},
 	},

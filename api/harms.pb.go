@@ -28,9 +28,7 @@ type Harm_Kind int32
 const (
 	Harm_KIND_UNSPECIFIED Harm_Kind = 0
 	Harm_GROUP            Harm_Kind = 1
-	Harm_SERVICE          Harm_Kind = 2
-	Harm_MIRROR           Harm_Kind = 3
-	Harm_BACKUP           Harm_Kind = 4
+	Harm_BACKUP           Harm_Kind = 2
 )
 
 // Enum value maps for Harm_Kind.
@@ -38,16 +36,12 @@ var (
 	Harm_Kind_name = map[int32]string{
 		0: "KIND_UNSPECIFIED",
 		1: "GROUP",
-		2: "SERVICE",
-		3: "MIRROR",
-		4: "BACKUP",
+		2: "BACKUP",
 	}
 	Harm_Kind_value = map[string]int32{
 		"KIND_UNSPECIFIED": 0,
 		"GROUP":            1,
-		"SERVICE":          2,
-		"MIRROR":           3,
-		"BACKUP":           4,
+		"BACKUP":           2,
 	}
 )
 
@@ -78,7 +72,7 @@ func (Harm_Kind) EnumDescriptor() ([]byte, []int) {
 	return file_chorale_v1_harms_proto_rawDescGZIP(), []int{0, 0}
 }
 
-// Harm says what a call would do to a group, a service, a mirror or a backup.
+// Harm says what a call would do to a group or a backup.
 type Harm struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  Harm_Kind              `protobuf:"varint,1,opt,name=kind,proto3,enum=chorale.v1.Harm_Kind" json:"kind,omitempty"`
@@ -154,17 +148,16 @@ func (x *Harm) GetMessages() *Amount {
 // Set one field.
 type PreviewRemovalRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// For DeleteGroup and DeleteHold.
+	// For DeleteGroup.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	Hold  string `protobuf:"bytes,3,opt,name=hold,proto3" json:"hold,omitempty"`
 	// For RevokeToken.
-	Token string `protobuf:"bytes,4,opt,name=token,proto3" json:"token,omitempty"`
+	Token string `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
 	// For CheckObjectsRequest.unpin. The place of a backup stands for its pin.
-	Pin string `protobuf:"bytes,5,opt,name=pin,proto3" json:"pin,omitempty"`
+	Pin string `protobuf:"bytes,3,opt,name=pin,proto3" json:"pin,omitempty"`
 	// For RotateToken: the name of the token.
-	Rotation string `protobuf:"bytes,6,opt,name=rotation,proto3" json:"rotation,omitempty"`
+	Rotation string `protobuf:"bytes,4,opt,name=rotation,proto3" json:"rotation,omitempty"`
 	// For RevokeCertificates: the common name of a certificate.
-	Certificate   string `protobuf:"bytes,7,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	Certificate   string `protobuf:"bytes,5,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -202,13 +195,6 @@ func (*PreviewRemovalRequest) Descriptor() ([]byte, []int) {
 func (x *PreviewRemovalRequest) GetGroup() string {
 	if x != nil {
 		return x.Group
-	}
-	return ""
-}
-
-func (x *PreviewRemovalRequest) GetHold() string {
-	if x != nil {
-		return x.Hold
 	}
 	return ""
 }
@@ -290,27 +276,23 @@ var File_chorale_v1_harms_proto protoreflect.FileDescriptor
 const file_chorale_v1_harms_proto_rawDesc = "" +
 	"\n" +
 	"\x16chorale/v1/harms.proto\x12\n" +
-	"chorale.v1\x1a\x17chorale/v1/stream.proto\"\xd7\x01\n" +
+	"chorale.v1\x1a\x17chorale/v1/stream.proto\"\xbe\x01\n" +
 	"\x04Harm\x12)\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x15.chorale.v1.Harm.KindR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\tR\x04text\x12.\n" +
-	"\bmessages\x18\x04 \x01(\v2\x12.chorale.v1.AmountR\bmessages\"L\n" +
+	"\bmessages\x18\x04 \x01(\v2\x12.chorale.v1.AmountR\bmessages\"3\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\t\n" +
-	"\x05GROUP\x10\x01\x12\v\n" +
-	"\aSERVICE\x10\x02\x12\n" +
+	"\x05GROUP\x10\x01\x12\n" +
 	"\n" +
-	"\x06MIRROR\x10\x03\x12\n" +
-	"\n" +
-	"\x06BACKUP\x10\x04\"\xa7\x01\n" +
+	"\x06BACKUP\x10\x02\"\x93\x01\n" +
 	"\x15PreviewRemovalRequest\x12\x14\n" +
-	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
-	"\x04hold\x18\x03 \x01(\tR\x04hold\x12\x14\n" +
-	"\x05token\x18\x04 \x01(\tR\x05token\x12\x10\n" +
-	"\x03pin\x18\x05 \x01(\tR\x03pin\x12\x1a\n" +
-	"\brotation\x18\x06 \x01(\tR\brotation\x12 \n" +
-	"\vcertificate\x18\a \x01(\tR\vcertificate\"@\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
+	"\x05token\x18\x02 \x01(\tR\x05token\x12\x10\n" +
+	"\x03pin\x18\x03 \x01(\tR\x03pin\x12\x1a\n" +
+	"\brotation\x18\x04 \x01(\tR\brotation\x12 \n" +
+	"\vcertificate\x18\x05 \x01(\tR\vcertificate\"@\n" +
 	"\x16PreviewRemovalResponse\x12&\n" +
 	"\x05harms\x18\x01 \x03(\v2\x10.chorale.v1.HarmR\x05harmsB4\n" +
 	"\n" +

@@ -38,7 +38,7 @@ type Message struct {
 	// Store the message only if nothing has changed that the publisher has read.
 	Unchanged *Unchanged `protobuf:"bytes,6,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	// Only for Groups.Commit: the input from which the message was derived. If that input was deleted, and a later erasure
-	// matches this message's topic, the commit leaves the message out. Without input_topic, and for a service, it is
+	// matches this message's topic, the commit leaves the message out. Without input_topic, it is
 	// enough that the erasure may have removed inputs of the group. The default of input_seq is the commit's position.
 	InputTopic string `protobuf:"bytes,7,opt,name=input_topic,json=inputTopic,proto3" json:"input_topic,omitempty"`
 	InputSeq   uint64 `protobuf:"varint,8,opt,name=input_seq,json=inputSeq,proto3" json:"input_seq,omitempty"`

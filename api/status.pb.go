@@ -1176,8 +1176,8 @@ type ClusterSettings struct {
 	EraseInterval *durationpb.Duration `protobuf:"bytes,30,opt,name=erase_interval,json=eraseInterval,proto3" json:"erase_interval,omitempty"`
 	// Whether each new message gets the header chorale-publisher, which names the authenticated caller.
 	RecordPublisher bool `protobuf:"varint,31,opt,name=record_publisher,json=recordPublisher,proto3" json:"record_publisher,omitempty"`
-	// How long a deletion keeps its messages for services, and an erasure waits for holds.
-	HoldDeadline *durationpb.Duration `protobuf:"bytes,32,opt,name=hold_deadline,json=holdDeadline,proto3" json:"hold_deadline,omitempty"`
+	// How long an erasure waits for the groups that handle deletions.
+	EraseWait *durationpb.Duration `protobuf:"bytes,32,opt,name=erase_wait,json=eraseWait,proto3" json:"erase_wait,omitempty"`
 	// The longest time that an MQTT session lasts without a connection.
 	SessionExpiry *durationpb.Duration `protobuf:"bytes,40,opt,name=session_expiry,json=sessionExpiry,proto3" json:"session_expiry,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1249,9 +1249,9 @@ func (x *ClusterSettings) GetRecordPublisher() bool {
 	return false
 }
 
-func (x *ClusterSettings) GetHoldDeadline() *durationpb.Duration {
+func (x *ClusterSettings) GetEraseWait() *durationpb.Duration {
 	if x != nil {
-		return x.HoldDeadline
+		return x.EraseWait
 	}
 	return nil
 }
@@ -1599,15 +1599,16 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\fFeatureLevel\x12\x15\n" +
 	"\x06in_use\x18\x01 \x01(\rR\x05inUse\x12\x16\n" +
 	"\x06newest\x18\x02 \x01(\rR\x06newest\x12\x12\n" +
-	"\x04held\x18\x03 \x01(\tR\x04held\"\xe9\x02\n" +
+	"\x04held\x18\x03 \x01(\tR\x04held\"\xe3\x02\n" +
 	"\x0fClusterSettings\x12#\n" +
 	"\rpayload_limit\x18\x01 \x01(\x04R\fpayloadLimit\x12!\n" +
 	"\fsegment_size\x18\x02 \x01(\x04R\vsegmentSize\x12\x1f\n" +
 	"\vtopic_limit\x18\x03 \x01(\x04R\n" +
 	"topicLimit\x12@\n" +
 	"\x0eerase_interval\x18\x1e \x01(\v2\x19.google.protobuf.DurationR\reraseInterval\x12)\n" +
-	"\x10record_publisher\x18\x1f \x01(\bR\x0frecordPublisher\x12>\n" +
-	"\rhold_deadline\x18  \x01(\v2\x19.google.protobuf.DurationR\fholdDeadline\x12@\n" +
+	"\x10record_publisher\x18\x1f \x01(\bR\x0frecordPublisher\x128\n" +
+	"\n" +
+	"erase_wait\x18  \x01(\v2\x19.google.protobuf.DurationR\teraseWait\x12@\n" +
 	"\x0esession_expiry\x18( \x01(\v2\x19.google.protobuf.DurationR\rsessionExpiry\"\x9f\x01\n" +
 	"\n" +
 	"DiskStatus\x12\x1d\n" +
@@ -1689,7 +1690,7 @@ var file_chorale_v1_status_proto_depIdxs = []int32{
 	14, // 16: chorale.v1.ScrubStatus.round_time:type_name -> google.protobuf.Timestamp
 	15, // 17: chorale.v1.FetchStatus.left:type_name -> google.protobuf.Duration
 	15, // 18: chorale.v1.ClusterSettings.erase_interval:type_name -> google.protobuf.Duration
-	15, // 19: chorale.v1.ClusterSettings.hold_deadline:type_name -> google.protobuf.Duration
+	15, // 19: chorale.v1.ClusterSettings.erase_wait:type_name -> google.protobuf.Duration
 	15, // 20: chorale.v1.ClusterSettings.session_expiry:type_name -> google.protobuf.Duration
 	21, // [21:21] is the sub-list for method output_type
 	21, // [21:21] is the sub-list for method input_type

@@ -607,12 +607,7 @@ type SubscribeRequest struct {
 	// same happens without a start or with from_last, if all matching messages up to the moment are deleted.
 	Until *Moment `protobuf:"bytes,45,opt,name=until,proto3" json:"until,omitempty"`
 	// With from_latest and until: leave out the topics that have no message between the two moments. Experimental.
-	Since *Moment `protobuf:"bytes,46,opt,name=since,proto3" json:"since,omitempty"`
-	// The name of the caller's hold. If the caller has a new token, the hold moves to it. Experimental.
-	Hold string `protobuf:"bytes,60,opt,name=hold,proto3" json:"hold,omitempty"`
-	// With the hold of a service: read as if no deletion after this seq had removed anything. If such a deletion doesn't
-	// keep its messages for the hold, they are a gap. Experimental.
-	HeldAfterSeq  uint64 `protobuf:"varint,61,opt,name=held_after_seq,json=heldAfterSeq,proto3" json:"held_after_seq,omitempty"`
+	Since         *Moment `protobuf:"bytes,46,opt,name=since,proto3" json:"since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -851,20 +846,6 @@ func (x *SubscribeRequest) GetSince() *Moment {
 		return x.Since
 	}
 	return nil
-}
-
-func (x *SubscribeRequest) GetHold() string {
-	if x != nil {
-		return x.Hold
-	}
-	return ""
-}
-
-func (x *SubscribeRequest) GetHeldAfterSeq() uint64 {
-	if x != nil {
-		return x.HeldAfterSeq
-	}
-	return 0
 }
 
 type isSubscribeRequest_Start interface {
@@ -1292,9 +1273,7 @@ type Skip struct {
 	// See Failure.part.
 	Part string `protobuf:"bytes,3,opt,name=part,proto3" json:"part,omitempty"`
 	// Where the stream ended at the time of the skip.
-	EndSeq uint64 `protobuf:"varint,4,opt,name=end_seq,json=endSeq,proto3" json:"end_seq,omitempty"`
-	// Only for the gap of a service: its position at that time.
-	CommittedSeq  uint64 `protobuf:"varint,5,opt,name=committed_seq,json=committedSeq,proto3" json:"committed_seq,omitempty"`
+	EndSeq        uint64 `protobuf:"varint,4,opt,name=end_seq,json=endSeq,proto3" json:"end_seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1353,13 +1332,6 @@ func (x *Skip) GetPart() string {
 func (x *Skip) GetEndSeq() uint64 {
 	if x != nil {
 		return x.EndSeq
-	}
-	return 0
-}
-
-func (x *Skip) GetCommittedSeq() uint64 {
-	if x != nil {
-		return x.CommittedSeq
 	}
 	return 0
 }
@@ -3006,7 +2978,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\aUNKNOWN\x10\x03\x12\n" +
 	"\n" +
 	"\x06DENIED\x10\x04\x12\r\n" +
-	"\tTHROTTLED\x10\x05\"\xd2\a\n" +
+	"\tTHROTTLED\x10\x05\"\x98\a\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x12\x1d\n" +
@@ -3041,9 +3013,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x0fall_trim_points\x18\x18 \x01(\bR\rallTrimPoints\x12\x14\n" +
 	"\x05where\x18( \x01(\tR\x05where\x12(\n" +
 	"\x05until\x18- \x01(\v2\x12.chorale.v1.MomentR\x05until\x12(\n" +
-	"\x05since\x18. \x01(\v2\x12.chorale.v1.MomentR\x05since\x12\x12\n" +
-	"\x04hold\x18< \x01(\tR\x04hold\x12$\n" +
-	"\x0eheld_after_seq\x18= \x01(\x04R\fheldAfterSeqB\a\n" +
+	"\x05since\x18. \x01(\v2\x12.chorale.v1.MomentR\x05sinceB\a\n" +
 	"\x05start\"T\n" +
 	"\x06Moment\x12\x12\n" +
 	"\x03seq\x18\x01 \x01(\x04H\x00R\x03seq\x120\n" +
@@ -3071,14 +3041,13 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x06filter\x18\x02 \x01(\tR\x06filter\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\x04R\x05after\x12\x12\n" +
 	"\x04last\x18\x04 \x01(\x04R\x04lastB\a\n" +
-	"\x05_slot\"\x8b\x01\n" +
+	"\x05_slot\"f\n" +
 	"\x04Skip\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1f\n" +
 	"\vgap_through\x18\x02 \x01(\x04R\n" +
 	"gapThrough\x12\x12\n" +
 	"\x04part\x18\x03 \x01(\tR\x04part\x12\x17\n" +
-	"\aend_seq\x18\x04 \x01(\x04R\x06endSeq\x12#\n" +
-	"\rcommitted_seq\x18\x05 \x01(\x04R\fcommittedSeq\"\x8f\x04\n" +
+	"\aend_seq\x18\x04 \x01(\x04R\x06endSeq\"\x8f\x04\n" +
 	"\x11SubscribeResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
 	"\x06topics\x18\x02 \x03(\v2\x15.chorale.v1.TopicNameR\x06topics\x12\x18\n" +

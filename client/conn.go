@@ -220,5 +220,5 @@ func onceIfUnsafe(
 	return api.Once(err)
 }
 
-// groups returns the stub for groups and holds.
+// groups returns the stub for groups.
 func (c *Client) groups() api.GroupsClient { return api.NewGroupsClient(c.Conn()) }

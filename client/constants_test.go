@@ -19,7 +19,6 @@ func TestConstants(t *testing.T) {
 		{HeaderTopic, api.HeaderTopic},
 		{HeaderSeq, api.HeaderSeq},
 		{string(GroupOfWorkers), api.KindWorkers},
-		{string(GroupOfService), api.KindService},
 		{string(GroupOfMQTT), api.KindMQTT},
 		{string(CauseExpired), api.CauseExpired},
 		{string(CauseReplaced), api.CauseReplaced},

@@ -20,8 +20,7 @@ type GroupKind string
 // The kinds of groups.
 const (
 	GroupOfWorkers GroupKind = "workers"
-	GroupOfService GroupKind = "service" // see package machine
-	GroupOfMQTT    GroupKind = "mqtt"    // a shared subscription, which only MQTT clients can join
+	GroupOfMQTT    GroupKind = "mqtt" // a shared subscription, which only MQTT clients can join
 )
 
 // GroupOptions describe a consumer group, and a member of it.
@@ -31,8 +30,6 @@ const (
 type GroupOptions struct {
 	// Name has the form of a topic, such as "shop/billing". The token must be allowed to publish to this name.
 	Name string
-	// Kind is GroupOfWorkers by default. If an existing group has another kind, the error is ErrRefused.
-	Kind GroupKind
 	// Filters says what the group reads. If it is set, the group is created when it doesn't exist.
 	//
 	// Filters, Slots and KeyLevels are the group's layout. To change it, deploy members with other values: a group takes
@@ -83,7 +80,6 @@ func (o GroupOptions) config() (*api.GroupConfig, error) {
 	}
 	return &api.GroupConfig{
 		Name: o.Name, Filters: o.Filters, Slots: uint32(o.Slots), KeyLevels: uint32(o.KeyLevels), Start: o.From.forGroup(),
-		Kind: string(o.Kind),
 	}, nil
 }
 
@@ -122,7 +118,7 @@ type Group struct {
 	KeyLevels int
 	Slots     []GroupSlot
 	Members   []GroupMember // in the order in which they have joined
-	Skips     []Skip        // the oldest first; a service keeps all, and other groups the last 100
+	Skips     []Skip        // the oldest first; a group keeps the last 100
 	// Lag is that of all slots together. It needs DescribeOptions.Lag. If it is nil even so, LagError says why: the token
 	// may not subscribe to the filters, or has used up a quota.
 	Lag      *Lag
@@ -254,8 +250,7 @@ func (c *Client) Groups(ctx context.Context, o DescribeOptions, names ...string)
 // SeekGroup moves all slots of a group to another place in the stream. Running members continue there. If that is in
 // the past, they handle messages again, and publish their outputs again. If no answer comes, the error is ErrUncertain.
 //
-// If there are filters, they replace those of the group in the same step. A service can't be moved: the error is
-// ErrRefused. To get past one message or gap, use Skip.
+// If there are filters, they replace those of the group in the same step. To get past one message or gap, use Skip.
 func (c *Client) SeekGroup(ctx context.Context, name string, to Start, filters ...string) (Group, error) {
 	q, err := seekRequest(name, to, filters)
 	if err != nil {
@@ -278,7 +273,7 @@ func (c *Client) SetGroupFilters(ctx context.Context, name string, filters ...st
 }
 
 // DeleteGroup deletes a group with its positions, and reports whether it existed. Its members end with ErrNoGroup. No
-// message is deleted, except a service's ticks and snapshots. If no answer comes, the error is ErrUncertain.
+// message is deleted. If no answer comes, the error is ErrUncertain.
 func (c *Client) DeleteGroup(ctx context.Context, name string) (deleted bool, err error) {
 	if err := checkGroupName(name); err != nil {
 		return false, err

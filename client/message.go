@@ -39,7 +39,7 @@ type Message struct {
 // InputID identifies the input of an output. If that input was deleted, and a later erasure matches the output's topic,
 // a commit leaves the output out. So a slow member doesn't bring erased data back.
 //
-// Without Topic, and for a service, it is enough that the erasure may have removed inputs of the group. The default of
+// Without Topic, it is enough that the erasure may have removed inputs of the group. The default of
 // Seq is the position of the commit.
 type InputID struct {
 	Topic string

@@ -19,8 +19,8 @@ type Failure struct {
 	// 300 bytes of Reason.
 	Topic, Reason string
 	Gap           bool
-	// Part lets a service name one of several steps that belong to the seq. It has at most 64 bytes. It is "batch"
-	// if a call of ConsumeBatches hangs. A Skip with that part skips nothing, but narrows the batch.
+	// Part is empty, or "batch" if a call of ConsumeBatches hangs. A Skip with that part skips nothing, but narrows the
+	// batch.
 	Part string
 	// Since is when it was first reported. Claim.Fail ignores it.
 	Since time.Time
@@ -52,15 +52,10 @@ type Skip struct {
 	GapThrough uint64
 	// End is where the stream ended at the time of the skip.
 	End uint64
-	// Committed is the position of a service at that time. It is only set for a gap.
-	Committed uint64
 }
 
 func newSkip(s *api.Skip) Skip {
-	return Skip{
-		Seq: s.GetSeq(), Part: s.GetPart(), GapThrough: s.GetGapThrough(), End: s.GetEndSeq(),
-		Committed: s.GetCommittedSeq(),
-	}
+	return Skip{Seq: s.GetSeq(), Part: s.GetPart(), GapThrough: s.GetGapThrough(), End: s.GetEndSeq()}
 }
 
 // Skipped describes what a skip passes.
@@ -80,7 +75,7 @@ func (c *Client) PreviewSkip(ctx context.Context, group string, seq uint64) (Ski
 	return c.askSkip(ctx, api.GroupsClient.PreviewSkip, &api.SkipRequest{Name: group, Seq: seq})
 }
 
-// Skip lets a group or a service continue without one message or gap. Pass the Skip of a preview, or one with only a
+// Skip lets a group continue without one message or gap. Pass the Skip of a preview, or one with only a
 // Seq. It ends the claims of the affected slots, and leaves the others alone. It is safe to repeat.
 func (c *Client) Skip(ctx context.Context, group string, s Skip) (Skipped, error) {
 	if s == (Skip{Seq: s.Seq}) && s.Seq != 0 { // a retry must not meet the next failure at the same seq

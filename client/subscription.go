@@ -157,13 +157,6 @@ type SubscribeOptions struct {
 	//
 	// As with AtTip, Subscribe waits while there is no leader, and deleted messages can move the point to a later seq.
 	OnLive func()
-	// Hold is the name of the caller's hold; see Client.Hold. If the client has a new token, the hold moves to it.
-	//
-	// With the hold of a service, the subscription reads as if no deletion after the seq HeldAfter had removed anything.
-	// It still gets their events. If such a deletion doesn't keep its messages for the hold, they are a gap.
-	// Experimental.
-	Hold      string
-	HeldAfter uint64 // (experimental)
 
 	slot *api.Slot // set by Claim.Subscribe
 }
@@ -280,7 +273,6 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 	}
 	request := &api.SubscribeRequest{
 		Filters: filters.Canonical(), Start: o.From.request.GetStart(), AllowStale: o.AllowStale,
-		Hold: o.Hold, HeldAfterSeq: o.HeldAfter,
 		MaxBatchBytes: uint32(o.BatchBytes), Compress: o.Compress, ReportLive: o.OnLive != nil, Slot: o.slot,
 		Name: o.Name, ReportHandled: true, Where: o.Where, Until: o.Until.at, StopAtDeleted: o.StopAtDeleted,
 	}

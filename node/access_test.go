@@ -97,8 +97,6 @@ var httpRights = map[string]string{
 	"GET /v1/groups":                                   anyToken,
 	"GET /v1/groups/a/none":                            "noapscr",
 	"POST /v1/groups/a/g?filter=a/**":                  "noa",
-	"GET /v1/holds":                                    anyToken,
-	"DELETE /v1/holds/a/none":                          anyToken,
 	"GET /v1/removals/preview?group=a/none":            "noap",
 	"DELETE /v1/groups/a/none":                         "noap",
 	"GET /v1/seek/a/none?from=tip":                     "noap",

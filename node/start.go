@@ -16,6 +16,7 @@ import (
 	"chorale/membership"
 	"chorale/node/budget"
 	"chorale/node/datadir"
+	"chorale/node/groups"
 	"chorale/node/joining"
 	"chorale/node/monitor/traces"
 	"chorale/node/mqtt"
@@ -160,6 +161,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 		Stable:      p.raftLog,
 		Snapshots:   snapshots,
 		Transport:   transport,
+		Consumers:   groups.Consumers{},
 		Peers:       p.peers,
 		Unique:      p.unique,
 		Objects:     p.config.ObjectStore,

@@ -53,13 +53,12 @@ var commands = [...]command{
 	17: jsonCommand((*FSM).editObjects),
 	18: jsonCommand((*FSM).openProducer),
 	19: jsonCommand((*FSM).recount),
-	20: jsonCommand((*FSM).trimTopic),
+	20: jsonCommand((*FSM).release),
 	21: jsonCommand((*FSM).delete),
 	22: jsonCommand((*FSM).beginErasures),
 	23: jsonCommand((*FSM).endRewrite),
 	24: jsonCommand((*FSM).finishErasures),
 	25: jsonCommand((*FSM).recordBackup),
-	26: jsonCommand((*FSM).release),
 }
 
 // command holds the functions that decode and apply one kind of command.

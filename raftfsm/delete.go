@@ -92,15 +92,15 @@ type doomed struct {
 	filter string // in canonical form
 	topics []retention.Deleted
 	own    int // how many of them aren't the retained messages of the others
-	// besides has the range of the older messages that the notice must stand for, too. Its release takes those that
-	// earlier deletions hold. And an erasure takes the names that show a reader which messages have expired.
+	// besides has the range of the expired messages that the notice of an erasure must stand for, too. The erasure takes
+	// the names that would show a reader that it has missed them.
 	besides retention.Notice
 }
 
 // doomedBy returns what a valid filter removes.
 func (f *FSM) doomedBy(filter string, erase bool) (part doomed) {
 	names, points := f.topics.View(), f.AllTrimPoints()
-	gone, released := points.Deletions(), points.Stored().Deletions()
+	gone := points.Deletions()
 	targets, _ := targetsOf(filter)
 	for i, target := range targets {
 		for id := range names.Matching(target) {
@@ -108,8 +108,8 @@ func (f *FSM) doomedBy(filter string, erase bool) (part doomed) {
 			if ok {
 				part.topics = append(part.topics, t)
 			}
-			if erase || gone.Holds(id) {
-				part.besides.Include(max(names.First(id), released.Of(id)), t.Last)
+			if erase {
+				part.besides.Include(max(names.First(id), gone.Of(id)), t.Last)
 			}
 		}
 		if i == 0 {
@@ -167,9 +167,7 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 		f.scratch.removed = result
 		return nil
 	}
-	notice := retention.Notice{
-		Seq: s.seq + 1, Time: max(c.Clock.Time, s.clock.time), Awaited: true, Held: true,
-	}
+	notice := retention.Notice{Seq: s.seq + 1, Time: max(c.Clock.Time, s.clock.time), Awaited: true}
 	if part := by.PartToAdminister(c.Filter); !part.Operator() {
 		notice.Team = uint64(s.policy.Team(part).ID)
 	}

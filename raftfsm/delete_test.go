@@ -19,7 +19,7 @@ func (f *fixture) living(names ...string) []string {
 }
 
 func TestDeleteChoosesTopics(t *testing.T) {
-	names := []string{"a/x", "a/y", "b/x", "_retained/a/x", "_services/x", "_audit", "a/late"}
+	names := []string{"a/x", "a/y", "b/x", "_retained/a/x", "_retained/x", "_audit", "a/late"}
 	for _, c := range []struct {
 		command Delete
 		deleted []string
@@ -27,8 +27,8 @@ func TestDeleteChoosesTopics(t *testing.T) {
 		{Delete{Filter: "a/x", AsOf: 8}, []string{"a/x", "_retained/a/x"}},
 		{Delete{Filter: "a/y", AsOf: 8, Copies: []string{"b/*"}}, []string{"a/y", "b/x"}},
 		{Delete{Filter: "*/x", AsOf: 8}, []string{"a/x", "b/x", "_retained/a/x"}},
-		{Delete{Filter: "**", AsOf: 8}, []string{"a/x", "a/y", "b/x", "_retained/a/x", "a/late"}},
-		{Delete{Filter: "_services/**", AsOf: 8}, []string{"_services/x"}},
+		{Delete{Filter: "**", AsOf: 8}, []string{"a/x", "a/y", "b/x", "_retained/a/x", "_retained/x", "a/late"}},
+		{Delete{Filter: "_retained/*", AsOf: 8}, []string{"_retained/x"}},
 		{Delete{Filter: "a/**", AsOf: 6}, []string{"a/x", "a/y", "_retained/a/x", "a/late"}},
 		{Delete{Filter: "a/late", AsOf: 6}, nil},
 		{Delete{Filter: "a/late", AsOf: 6, Erase: true}, []string{"a/late"}},
@@ -97,7 +97,6 @@ func TestDeletedTopicIsNew(t *testing.T) {
 			t.Errorf("got %+v, want one topic at seq 4", got)
 		}
 		if forget {
-			f.must(Encode(Release{Deletions: []Released{{Seq: 4}}}))
 			f.must(Encode(Forget{Topics: []uint32{0, 1}}))
 		}
 		var b message.Builder
@@ -125,7 +124,7 @@ func TestDeletedTopicStaysDeleted(t *testing.T) {
 		t.Fatal(err)
 	}
 	cursors := []*recovery.Cursor{f.cursor(), follower.cursor()}
-	release := Release{Deletions: []Released{{Seq: 4}}}
+	release := Release{Seqs: []uint64{4}}
 	for _, command := range []any{Delete{Filter: "a", AsOf: 3}, release, Forget{Topics: []uint32{0}}} {
 		f.must(Encode(command))
 		if err := follower.restore(f.snapshot()); err != nil || !bytes.Equal(follower.snapshot(), f.snapshot()) {
@@ -177,17 +176,16 @@ func TestNoticeCoversExpiredMessages(t *testing.T) {
 	}
 }
 
-// TestNoticeCoversAllThatItHides is for services, which learn from that range that they lack an input.
+// TestNoticeCoversAllThatItHides is for readers that stop at deleted messages: the range says that they lack one.
 func TestNoticeCoversAllThatItHides(t *testing.T) {
 	f := newFixture(t, 1<<20)
 	rule := retention.Rule{Filter: "a/**", Age: 1}
 	f.must(Encode(SetRules{Rules: []retention.Rule{rule}}))
-	f.publishNames(1, "a/forgotten", "a/expired", "b/neighbour", "b/held", "released")
+	f.publishNames(1, "a/forgotten", "a/expired", "deleted")
 	f.must(Encode(Trim{Uptime: tick, Points: []RulePoint{{Rule: rule, Seq: 3}}}))
 	f.must(Encode(Forget{Topics: []uint32{0}}))
-	f.must(Encode(Delete{Filter: "b/*", AsOf: 5}))
-	f.delete(Delete{Filter: "released", AsOf: 5})
-	for filter, want := range map[string]uint64{"a/forgotten": 1, "a/expired": 2, "b/held": 4, "released": 0} {
+	f.delete(Delete{Filter: "deleted", AsOf: 3})
+	for filter, want := range map[string]uint64{"a/forgotten": 1, "a/expired": 2, "deleted": 0} {
 		seq := f.must(Encode(Delete{Filter: filter, Erase: true})).Removed.End
 		if n := f.fsm.TrimPoints().Deletions().At(seq)[0]; n.First != want || n.Last != want {
 			t.Errorf("got the notice %+v, want one for seq %d", n, want)

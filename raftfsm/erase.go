@@ -46,7 +46,7 @@ func sizeOfQueue(queue []Erasure) (bytes int) {
 // queueErasure adds the erasure of a Delete to the queue, and returns its number. Its error wraps ErrErasuresFull.
 func (f *FSM) queueErasure(targets []*topic.Filters, n retention.Notice) (uint64, error) {
 	all := f.state.erasures
-	e := Erasure{Number: all.Count + 1, Seq: n.Seq, Team: access.ID(n.Team), Time: n.Time, Held: true}
+	e := Erasure{Number: all.Count + 1, Seq: n.Seq, Team: access.ID(n.Team), Time: n.Time}
 	for _, target := range targets {
 		e.Filters = append(e.Filters, target.Canonical()[0])
 	}
@@ -64,8 +64,8 @@ func (f *FSM) queueErasure(targets []*topic.Filters, n retention.Notice) (uint64
 	return all.Count, nil
 }
 
-// BeginErasures is the command that gives all erasures so far their turn, and makes a batch of those that wait and
-// aren't held. It makes none while the files of an earlier batch are being rewritten.
+// BeginErasures is the command that gives all erasures so far their turn, and makes a batch of those that wait.
+// It makes none while the files of an earlier batch are being rewritten.
 type BeginErasures struct {
 	Time int64 `json:"time,omitzero"` // ns since 1970 UTC
 	// Extra limits the command to the erasures that have had their turn.
@@ -79,7 +79,7 @@ func (f *FSM) beginErasures(_ uint64, c BeginErasures) error {
 	}
 	var ready, rest []Erasure
 	for _, x := range e.Waiting() {
-		if x.Held || x.Number > e.Turn {
+		if x.Number > e.Turn {
 			rest = append(rest, x)
 		} else {
 			ready = append(ready, x)

@@ -42,10 +42,10 @@ func (f *fixture) compact() {
 	f.must(Encode(f.history.Manifest().Replace(job.Index, job.Inputs, f.merge())))
 }
 
-// delete deletes topics that no hold concerns.
+// delete deletes topics that concern no group.
 func (f *fixture) delete(c Delete) Result {
 	r := f.must(Encode(c))
-	f.must(Encode(Release{Deletions: []Released{{Seq: r.Removed.End}}}))
+	f.must(Encode(Release{Seqs: []uint64{r.Removed.End}}))
 	return r
 }
 

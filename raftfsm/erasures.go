@@ -33,8 +33,6 @@ type Erasure struct {
 	Seq     uint64    `json:"seq,omitzero"`
 	Team    access.ID `json:"team,omitzero"` // 0 for an operator
 	Time    int64     `json:"time,omitzero"` // in ns since 1970 UTC
-	// Held means that no batch can take it before its Release.
-	Held bool `json:"held,omitzero"`
 }
 
 // ErasureBatch is a series of erasures that are worked off together. Its times are in ns since 1970 UTC.
@@ -128,8 +126,8 @@ func (e Erasures) Unpurged(about Numbers) bool {
 
 // Due returns from when on a batch may begin for a waiting erasure, in ns since 1970 UTC.
 //
-// One that has had its turn, but was held or awaited then, gets an extra batch. The pauses between these double, so
-// that a holder can't keep the disks busy.
+// One that has had its turn, but was awaited then, gets an extra batch. The pauses between these double, so
+// that a group can't keep the disks busy.
 func (e Erasures) Due(x Erasure, s Settings) int64 {
 	begun := e.Begun().Begun
 	switch {

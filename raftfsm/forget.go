@@ -18,7 +18,7 @@ type Forget struct {
 }
 
 // forget removes the listed topics. It skips any topic that still has an unexpired message. Such a message may have
-// arrived after the leader proposed the command. It also skips deleted topics whose messages are held.
+// arrived after the leader proposed the command.
 func (f *FSM) forget(_ uint64, c Forget) error {
 	s, points := &f.state, f.AllTrimPoints()
 	var ids []uint32
@@ -29,7 +29,7 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 			return fmt.Errorf("%w: ID %d follows ID %d", ErrBadForget, id, c.Topics[i-1])
 		}
 		name := f.topics.Name(id)
-		if name == "" || points.Deletions().Holds(id) && s.stats.At(id).Deleted() {
+		if name == "" {
 			continue
 		}
 		switch last := s.stats.At(id).LastSeq; {

@@ -83,7 +83,7 @@ func (f *FSM) startJob(index uint64, j segments.Job) error {
 	case !f.history.Manifest().Fits(j):
 		return ErrJobInputs
 	}
-	f.setJob(ActiveJob{Index: index, Job: j, TrimPoints: f.state.subtrees.TrimPoints.Stored()})
+	f.setJob(ActiveJob{Index: index, Job: j, TrimPoints: f.state.subtrees.TrimPoints})
 	return nil
 }
 

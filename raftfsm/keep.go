@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"chorale/internal/access"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 )
@@ -36,38 +35,5 @@ func (f *FSM) trimTopics(_ uint64, c TrimTopics) error {
 	}
 	s.TrimPoints = s.TrimPoints.WithPerTopic(s.TrimPoints.PerTopic().With(filter, raised))
 	f.setSubtrees(s)
-	return nil
-}
-
-// TrimTopic is the command that deletes the older messages of one topic, without a rule. Services delete their old
-// snapshots with it.
-type TrimTopic struct {
-	By    access.Credential `json:"by,omitzero"`
-	Topic string            `json:"topic,omitzero"`
-	// Seq is the new trim point. Seq-1 must be a message of the topic; only the leader can check that.
-	Seq uint64 `json:"seq,omitzero"`
-}
-
-// trimTopic raises the trim point of a topic, as a rule with KeepLast does. It does nothing if the messages are
-// already deleted, or if no message would remain. Its errors wrap retention.ErrBad or access.ErrDenied.
-func (f *FSM) trimTopic(_ uint64, c TrimTopic) error {
-	by := f.state.policy.ByCredential(c.By)
-	if by == nil {
-		return access.ErrRevoked
-	}
-	if err := by.CheckPublish(c.Topic); err != nil {
-		return err
-	}
-	old := f.state.subtrees
-	id, ok := f.topics.Lookup(c.Topic)
-	if !ok || c.Seq <= old.TrimPoints.OfID(f.topics.View(), id) || c.Seq > f.state.stats.At(id).LastSeq {
-		return nil
-	}
-	next, point := old, []retention.TopicPoint{{ID: id, Seq: c.Seq}}
-	next.TrimPoints = old.TrimPoints.WithPerTopic(old.TrimPoints.PerTopic().With(c.Topic, point))
-	if err := next.checkLimits(old); err != nil {
-		return err
-	}
-	f.setSubtrees(next)
 	return nil
 }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"testing"
 
-	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/segments"
@@ -49,40 +48,5 @@ func TestTrimTopics(t *testing.T) {
 	job, _ := f.fsm.Job()
 	if old, now := job.TrimPoints.OfTopic(0, "a/x"), f.fsm.TrimPoints().OfTopic(0, "a/x"); old != 2 || now != 4 {
 		t.Errorf("the job has trim point %d and the state %d, want 2 and 4", old, now)
-	}
-}
-
-func TestTrimTopic(t *testing.T) {
-	f := newFixture(t, 1<<20)
-	var b message.Builder
-	for _, name := range []string{"a/x", "b", "a/x", "b", "a/x"} {
-		b.Add(0, message.Entry{Topic: name})
-	}
-	f.must(EncodePublish(at(1), [][]byte{b.Encode(nil, message.ProducerID{})}))
-	team, revoked := f.token(access.Credential{}, "team", "a/**"), f.token(access.Credential{}, "revoked", "a/**")
-	f.must(Encode(access.Change{Revoke: "revoked"}))
-	for _, c := range []struct {
-		what  string
-		trim  TrimTopic
-		err   error
-		point uint64 // of a/x afterwards
-	}{
-		{"a revoked token", TrimTopic{revoked, "a/x", 2}, access.ErrDenied, 0},
-		{"a foreign topic", TrimTopic{team, "b", 3}, access.ErrDenied, 0},
-		{"an unknown topic", TrimTopic{team, "a/y", 2}, nil, 0},
-		{"the last message", TrimTopic{team, "a/x", 6}, nil, 0},
-		{"two messages", TrimTopic{team, "a/x", 4}, nil, 4},
-		{"a late command", TrimTopic{team, "a/x", 2}, nil, 4},
-	} {
-		err := f.apply(Encode(c.trim)).Err
-		snapshot := f.snapshot()
-		f.open()
-		if err := f.restore(snapshot); err != nil {
-			t.Fatal(err)
-		}
-		points := f.fsm.TrimPoints()
-		if got := points.OfTopic(0, "a/x"); !errors.Is(err, c.err) || got != c.point || points.OfTopic(1, "b") != 0 {
-			t.Errorf("%s: got %v and trim point %d, want %v and %d", c.what, err, got, c.err, c.point)
-		}
 	}
 }

@@ -1,7 +1,6 @@
 package raftfsm
 
 import (
-	"iter"
 	"slices"
 
 	"chorale/internal/access"
@@ -9,40 +8,27 @@ import (
 	"chorale/internal/topic"
 )
 
-// Release is the command that lets the messages of deletions leave the files. Only the leader knows whether a service
-// still needs them; see package node/holds. It skips deletions that aren't awaited.
-//
-// An erasure is then ready for a batch. It can be released several times, and gets a batch each time: services that
-// have passed it have left old snapshots, and the state has its name as long as it is awaited.
+// Release is the command that ends the wait for deletions. Until then, their notices keep the exact filters, which
+// consumers need to remove their own copies. It has no effect on messages: those are gone with the Delete.
 type Release struct {
-	Deletions []Released `json:"deletions,omitempty"`
-}
-
-// Released has the new values for the notices of a deletion.
-type Released struct {
-	Seq      uint64 `json:"seq,omitzero"`
-	Awaited  bool   `json:"awaited,omitzero"`
-	Services int    `json:"services,omitzero"`
+	Seqs []uint64 `json:"seqs,omitempty"` // of deletions; those that aren't awaited are skipped
 }
 
 func (f *FSM) release(_ uint64, c Release) error {
-	d, services := f.TrimPoints().Deletions(), map[uint64]int{}
-	var settled []uint64
+	deletions := f.TrimPoints().Deletions()
+	seqs := slices.Compact(slices.Sorted(slices.Values(c.Seqs)))
+
 	var erasures []Erasure
-	for _, r := range c.Deletions {
-		services[r.Seq] = r.Services
-		if !r.Awaited {
-			settled = append(settled, r.Seq)
-		}
-		if notices := d.At(r.Seq); len(notices) > 0 && notices[0].Erasure > 0 {
+	for _, seq := range seqs {
+		if notices := deletions.At(seq); len(notices) > 0 && notices[0].Erasure > 0 {
 			erasures = append(erasures, erasureOf(notices))
 		}
 	}
 	if len(erasures) > 0 {
-		f.readyErasures(erasures) // first, so that none seems to be done in between
+		f.requeue(erasures) // first, so that none seems to be done in between
 	}
-	slices.Sort(settled)
-	f.setDeletions(d.Release(services, f.topicsOf).Settle(settled))
+
+	f.setDeletions(deletions.Settle(seqs))
 	return nil
 }
 
@@ -57,38 +43,22 @@ func erasureOf(notices []*retention.Notice) Erasure {
 	}
 }
 
-// topicsOf ranges over the topics that match an awaited notice, and are older.
-func (f *FSM) topicsOf(n *retention.Notice) iter.Seq[uint32] {
-	return func(yield func(uint32) bool) {
-		targets, _ := targetsOf(n.Filter) // the deletion has checked it
-		for _, target := range targets {
-			for id := range f.topics.View().Matching(target) {
-				if f.topics.View().First(id) < n.Seq && !yield(id) {
-					return
-				}
-			}
-		}
-	}
-}
-
-// readyErasures lets erasures wait for a batch. Those that aren't waiting return to the queue, even if it is full. The
-// limit on awaited deletions bounds them.
-func (f *FSM) readyErasures(list []Erasure) {
+// requeue gives released erasures a second batch if they have left the queue. The snapshots since their first batch
+// have the name, so the nodes must purge again. The queue may be full: the limit on awaited deletions bounds them.
+func (f *FSM) requeue(released []Erasure) {
 	e := f.state.erasures
 	e.Queue = slices.Clone(e.Queue)
-	places := map[uint64]int{}
-	for _, x := range list {
-		places[x.Seq] = -1
+
+	missing := map[uint64]bool{}
+	for _, x := range released {
+		missing[x.Number] = true
 	}
-	for i, x := range e.Waiting() {
-		if places[x.Seq] < 0 {
-			places[x.Seq] = e.Active + i
-		}
+	for _, x := range e.Queue {
+		delete(missing, x.Number)
 	}
-	for _, x := range list {
-		if i := places[x.Seq]; i >= 0 {
-			e.Queue[i].Held = false
-		} else {
+
+	for _, x := range released {
+		if missing[x.Number] {
 			e.Queue = append(e.Queue, x)
 			f.queued += x.bytes()
 		}

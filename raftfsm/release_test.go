@@ -2,32 +2,41 @@ package raftfsm
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
 )
 
-func TestHeldMessagesSurviveCompaction(t *testing.T) {
+func TestMessagesDontWaitForTheRelease(t *testing.T) {
 	f := newFixture(t, 1)
-	f.publishNames(0, "held", "released", "held")
+	f.publishNames(0, "a", "a")
 	f.build()
-	seq := f.must(Encode(Delete{Filter: "held", AsOf: 3})).Removed.End
-	f.delete(Delete{Filter: "released", AsOf: 3})
-	snapshot, index := f.snapshot(), f.index
-	f.open()
-	f.index = index
-	if err := f.restore(snapshot); err != nil {
-		t.Fatal(err)
-	}
-	f.must(Encode(Forget{Topics: []uint32{0, 1}}))
-	f.compact()
-	if file := f.history.Manifest().Files[0]; file.Messages != 2 || f.topics.Name(0) != "held" {
-		t.Errorf("got %+v, and the topic %q", file, f.topics.Name(0))
-	}
-	f.must(Encode(Release{Deletions: []Released{{Seq: seq, Awaited: true}}}))
+
+	f.must(Encode(Delete{Filter: "a", AsOf: 2}))
 	f.compact()
 	if file := f.history.Manifest().Files[0]; !file.Placeholder() {
-		t.Errorf("after the release: got %+v", file)
+		t.Errorf("the compaction has kept deleted messages: %+v", file)
+	}
+	f.must(Encode(Forget{Topics: []uint32{0}}))
+}
+
+func TestOnlyALateReleaseNeedsAnotherBatch(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	early := f.must(Encode(Delete{Filter: "early", Erase: true})).Removed
+	late := f.must(Encode(Delete{Filter: "late", Erase: true})).Removed
+
+	f.must(Encode(BeginErasures{Time: 1}))
+	f.build()
+	f.must(Encode(Release{Seqs: []uint64{early.End}}))
+	f.must(Encode(EndRewrite{Batch: 1}))
+	if snapshot := string(f.snapshot()); strings.Contains(snapshot, `"early"`) || !strings.Contains(snapshot, `"late"`) {
+		t.Error("the state should have only the name of the erasure that isn't released")
+	}
+
+	f.must(Encode(Release{Seqs: []uint64{early.End, late.End}}))
+	if waiting := f.erasures().Waiting(); len(waiting) != 1 || waiting[0].Number != late.Erasure {
+		t.Errorf("got the waiting erasures %+v, want only number %d", waiting, late.Erasure)
 	}
 }
 

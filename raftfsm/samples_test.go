@@ -2,8 +2,6 @@ package raftfsm
 
 import (
 	"encoding/json"
-	"iter"
-	"slices"
 
 	"chorale/internal/access"
 	"chorale/internal/jump"
@@ -20,7 +18,7 @@ import (
 
 var (
 	sampleSettings = Settings{
-		SegmentBytes: 1, PayloadLimit: 2, TopicLimit: 3, EraseInterval: 4, HoldDeadline: 5, RecordPublisher: On,
+		SegmentBytes: 1, PayloadLimit: 2, TopicLimit: 3, EraseInterval: 4, EraseWait: 5, RecordPublisher: On,
 		SessionExpiry: 6,
 	}
 	sampleBackup  = Backup{Place: "host:/backup", Index: 1, Seq: 2, Time: 3, Pin: "backup-1"}
@@ -101,7 +99,6 @@ var sampleCommands = map[string]any{
 
 	"forget":      Forget{Topics: []uint32{0, 2}},
 	"trim-topics": TrimTopics{Rule: sampleRule, Points: []retention.TopicPoint{{ID: 3, Seq: 4}}},
-	"trim-topic":  TrimTopic{By: access.Credential{ID: 1, Hash: "by"}, Topic: "a/_chunks", Seq: 4},
 	"delete": Delete{
 		By: access.Credential{ID: 1, Hash: "by"}, Filter: "a/**", Copies: []string{"dead/a/**"}, AsOf: 4,
 		Unchanged: true, Announce: true, Erase: true, Clock: Clock{Time: 1, Uptime: 2, Sure: true},
@@ -112,7 +109,7 @@ var sampleCommands = map[string]any{
 	},
 
 	"begin-erasures":  BeginErasures{Time: 1, Extra: true},
-	"release":         Release{Deletions: []Released{{Seq: 1, Awaited: true, Services: 2}}},
+	"release":         Release{Seqs: []uint64{1}},
 	"end-rewrite":     EndRewrite{Batch: 1},
 	"finish-erasures": FinishErasures{Batch: 1, Time: 2},
 	"record-backup":   RecordBackup{Backup: sampleBackup},
@@ -123,12 +120,11 @@ func sampleSections(t tester) map[string]any {
 	points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a/**", Seq: 1}})
 	perTopic := points.PerTopic().With("b/**", []retention.TopicPoint{{ID: 1, Seq: 2}})
 	notice := retention.Notice{
-		Seq: 4, Filter: "d/**", Merged: true, Time: 5, Erasure: 6, Team: 7, Awaited: true, Held: true,
+		Seq: 4, Filter: "d/**", Merged: true, Time: 5, Erasure: 6, Team: 7, Awaited: true,
 	}
 	deletions := points.Deletions().With(notice, []retention.Deleted{{ID: 0, Name: "d/e", First: 1, Last: 3}}).
 		WithExpired([]retention.Deleted{{Name: "c", First: 1, Last: 2}}, points).
-		Release(map[uint64]int{4: 1}, func(*retention.Notice) iter.Seq[uint32] { return slices.Values([]uint32{0}) }).
-		With(retention.Notice{Seq: 5, Filter: "e", Awaited: true, Held: true}, nil)
+		With(retention.Notice{Seq: 5, Filter: "e", Awaited: true}, nil)
 	return map[string]any{
 		"snapshot-state": savedState{
 			Features: 1, Genesis: sampleGenesis, Index: 2, Seq: 3, Time: 4, Uptime: 5, SureTime: 6, Floor: 7,
@@ -150,7 +146,7 @@ func sampleSections(t tester) map[string]any {
 			Epochs: Epochs{{ID: 1, Term: 2, First: 3}},
 			Erasures: Erasures{
 				Count: 3, Active: 1, Turn: 2, TurnTime: 4,
-				Queue: []Erasure{{Number: 3, Filters: []string{"a/**"}, Seq: 1, Team: 2, Time: 4, Held: true}},
+				Queue: []Erasure{{Number: 3, Filters: []string{"a/**"}, Seq: 1, Team: 2, Time: 4}},
 				Batches: []ErasureBatch{{
 					Number: 1, Erasures: Numbers{{1, 2}}, FirstSeq: 1, LastSeq: 2, LastTime: 3, Seq: 3,
 					Begun: 4, Files: 5, Bytes: 6, Index: 7, Done: 8,

@@ -26,8 +26,8 @@ type Settings struct {
 	TopicLimit int64 `json:"topic_limit,omitzero"`
 	// EraseInterval is the shortest time between two batches of erasures, in ns. 0 means DefaultEraseInterval.
 	EraseInterval int64 `json:"erase_interval,omitzero"`
-	// HoldDeadline is how long a deletion waits for holds, in ns. 0 means DefaultHoldDeadline.
-	HoldDeadline int64 `json:"hold_deadline,omitzero"`
+	// EraseWait is how long the status of an erasure waits for groups, in ns. 0 means DefaultEraseWait.
+	EraseWait int64 `json:"erase_wait,omitzero"`
 	// RecordPublisher makes the leader add message.PublisherHeader to each message. "" means Off.
 	RecordPublisher Switch `json:"record_publisher,omitzero"`
 	// SessionExpiry is the longest time that an MQTT session lasts without a connection, in ns. 0 means
@@ -50,11 +50,11 @@ const (
 // EraseEvery returns EraseInterval, or its default.
 func (s Settings) EraseEvery() int64 { return cmp.Or(s.EraseInterval, int64(DefaultEraseInterval)) }
 
-// DefaultHoldDeadline is the HoldDeadline of a new cluster. That setting has the same limits as EraseInterval.
-const DefaultHoldDeadline = 24 * time.Hour
+// DefaultEraseWait is the EraseWait of a new cluster. That setting has the same limits as EraseInterval.
+const DefaultEraseWait = 24 * time.Hour
 
-// HoldFor returns HoldDeadline, or its default.
-func (s Settings) HoldFor() int64 { return cmp.Or(s.HoldDeadline, int64(DefaultHoldDeadline)) }
+// WaitForGroups returns EraseWait, or its default.
+func (s Settings) WaitForGroups() int64 { return cmp.Or(s.EraseWait, int64(DefaultEraseWait)) }
 
 // DefaultSessionExpiry is the SessionExpiry of a new cluster. The other constants are the limits of that setting.
 const (
@@ -132,9 +132,9 @@ func (s Settings) Check() error {
 	case s.EraseEvery() < int64(MinEraseInterval) || s.EraseEvery() > int64(MaxEraseInterval):
 		return fmt.Errorf("%w: erase interval of %v: a second to a year is allowed",
 			ErrBadSettings, time.Duration(s.EraseInterval))
-	case s.HoldFor() < int64(MinEraseInterval) || s.HoldFor() > int64(MaxEraseInterval):
-		return fmt.Errorf("%w: hold deadline of %v: a second to a year is allowed",
-			ErrBadSettings, time.Duration(s.HoldDeadline))
+	case s.WaitForGroups() < int64(MinEraseInterval) || s.WaitForGroups() > int64(MaxEraseInterval):
+		return fmt.Errorf("%w: erase wait of %v: a second to a year is allowed",
+			ErrBadSettings, time.Duration(s.EraseWait))
 	case s.SessionsLast() < int64(MinSessionExpiry) || s.SessionsLast() > int64(MaxSessionExpiry):
 		return fmt.Errorf("%w: session expiry of %v: a second to ten years is allowed",
 			ErrBadSettings, time.Duration(s.SessionExpiry))
@@ -152,7 +152,7 @@ func (s Settings) With(change Settings) Settings {
 		PayloadLimit:    cmp.Or(change.PayloadLimit, s.PayloadLimit),
 		TopicLimit:      cmp.Or(change.TopicLimit, s.TopicLimit),
 		EraseInterval:   cmp.Or(change.EraseInterval, s.EraseInterval),
-		HoldDeadline:    cmp.Or(change.HoldDeadline, s.HoldDeadline),
+		EraseWait:       cmp.Or(change.EraseWait, s.EraseWait),
 		RecordPublisher: cmp.Or(change.RecordPublisher, s.RecordPublisher),
 		SessionExpiry:   cmp.Or(change.SessionExpiry, s.SessionExpiry),
 	}

@@ -53,8 +53,8 @@ type Settings struct {
 	TopicLimit   uint64 // the largest number of topics
 	// EraseInterval is the shortest time between two batches of erasures; see Admin.Erase.
 	EraseInterval time.Duration
-	// HoldDeadline is how long a deletion keeps its messages for services, and an erasure waits for holds.
-	HoldDeadline time.Duration
+	// EraseWait is how long an erasure waits for the groups that handle deletions.
+	EraseWait time.Duration
 	// RecordPublisher says whether the cluster adds the caller to each new message; see client.Delivery.Publisher.
 	// Only an administrator of ** may turn it off.
 	RecordPublisher Switch
@@ -107,7 +107,7 @@ func (a *Admin) ChangeSettings(ctx context.Context, change Settings) (*api.Clust
 		SegmentSize:     change.SegmentSize,
 		TopicLimit:      change.TopicLimit,
 		EraseInterval:   api.Duration(change.EraseInterval),
-		HoldDeadline:    api.Duration(change.HoldDeadline),
+		EraseWait:       api.Duration(change.EraseWait),
 		RecordPublisher: record,
 		SessionExpiry:   api.Duration(change.SessionExpiry),
 	})

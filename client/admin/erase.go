@@ -31,11 +31,3 @@ func (a *Admin) BeginErasures(ctx context.Context) error {
 	_, err := a.stub.BeginErasures(ctx, &api.BeginErasuresRequest{})
 	return err
 }
-
-// ForceErasures is like BeginErasures, but also takes the messages of the erasures from first to last from the services
-// that need them, as the deadline would. These services can't restart by themselves any more.
-func (a *Admin) ForceErasures(ctx context.Context, first, last uint64) error {
-	q := &api.BeginErasuresRequest{ForceFirst: first, ForceLast: last}
-	_, err := a.stub.BeginErasures(ctx, q)
-	return err
-}

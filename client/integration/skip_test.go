@@ -100,31 +100,24 @@ func TestErasureNamesAGroupThatPassedItsEvent(t *testing.T) {
 		}
 		s.must(err)
 		b, err := admin.New(s.c).Erasure(s.ctx, done.Erasure)
-		if !slices.ContainsFunc(b.GetHolds(), func(h *api.ErasureHold) bool { return h.State == api.ErasureHold_KEEPS }) {
+		if !slices.ContainsFunc(b.GetGroups(), func(g *api.ErasureGroup) bool { return g.State == api.ErasureGroup_KEEPS }) {
 			t.Errorf("after a %s: got %+v, %v", how, b, err)
 		}
 	}
 }
 
-func TestSkipForService(t *testing.T) {
+func TestSkipOfReportedFailures(t *testing.T) {
 	s := newShop(t)
 	s.order(0, 3)
 	o := billing(1).Group
-	o.Kind = client.GroupOfService
-	for _, f := range []client.Failure{{Seq: 2, Part: "timer"}, {Seq: 2}, {Seq: 2, Gap: true}} {
+	for _, f := range []client.Failure{{Seq: 2}, {Seq: 2, Gap: true}} {
 		f.Reason = "a\x1bb"
 		s.must(s.c.JoinGroup(s.ctx, o, func(ctx context.Context, claim *client.Claim) error { return claim.Fail(ctx, f) }))
 		preview, err := s.c.PreviewSkip(s.ctx, o.Name, 0)
 		s.must(err)
 		got, err := s.c.Skip(s.ctx, o.Name, preview.Skip)
-		if err != nil || got.Duplicate || got.Part != f.Part || (got.GapThrough == 2) != f.Gap || got.Reason != "a b" {
+		if err != nil || got.Duplicate || (got.GapThrough != 0) != f.Gap || got.Reason != "a b" {
 			t.Fatalf("%+v: got %+v, %v", f, got, err)
 		}
-	}
-	if _, err := s.c.SeekGroup(s.ctx, o.Name, client.Tip()); !errors.Is(err, client.ErrRefused) {
-		t.Errorf("a seek: got %v", err)
-	}
-	if err := s.c.Consume(s.ctx, billing(1), copyOrder); !errors.Is(err, client.ErrRefused) {
-		t.Errorf("a worker: got %v", err)
 	}
 }

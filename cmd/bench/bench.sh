@@ -38,8 +38,6 @@ case $name in
     measure cmd/bench/load MQTTResume 3x "$@"
     measure cmd/bench/load MQTTIdle 1x "$@"
     measure cmd/bench/load MQTTRetained 300x "$@" ;;
-  restart) ## how soon a stateful service is live again; ARGS='-messages 10000000 -state 100 -tail 500000'
-    measure client/machine/integration Restart 5x -timeout 30m "$@" ;;
   takeover) ## how fast slots move after a consumer is killed, cut off or paused (Linux); ARGS='--count 3'
     $GO build -o bin/chorale-chaos ./cmd/chorale-chaos
     bin/chorale-chaos run takeover --out bin/chaos-runs "$@" ;;

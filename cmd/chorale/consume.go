@@ -23,8 +23,7 @@ continues where this one has stopped, on any machine. If several commands use th
 divide its slots. A command without a slot stands by.
 
 With filters, the command creates the group if it doesn't exist. Only then does --from apply. See
-"chorale groups create --help" for the settings. It never changes an existing group, and can't join
-that of a service.
+"chorale groups create --help" for the settings. It never changes an existing group.
 
 The command always writes messages first, and commits their position afterwards. After a crash or
 a broken pipe, the next member may repeat messages. A message counts as handled once it is written

@@ -23,21 +23,20 @@ import (
 const erasuresLong = `Follow the erasures of chorale delete --erase. The cluster works them off in batches, and begins
 with new ones once per erase-interval (see chorale settings). A batch has these states:
 
-  waiting    for its time, or for a service that needs the messages
+  waiting    for its time
   rewriting  the nodes are replacing the data files that have the messages
   purging    the nodes are deleting old files, caches, logs, snapshots and objects
-  awaiting   the nodes are finished, but a service, mirror or group still has copies
+  awaiting   the nodes are finished, but a group still has copies
   done       nobody has the bytes or the names, except those whom the command names
 
-An erasure waits for services, mirrors and groups until the hold-deadline; see chorale holds.
+An erasure waits for the groups that handle deletions, at most for the setting erase-wait.
 A batch isn't done while a member is down. Start that node, or remove it and destroy its disk.
 It also waits while the object store is fenced, or a pin holds old objects: see chorale objects.`
 
 const beginErasuresLong = `Begin the waiting erasures at once, and show them, or the one with a number.
 
---wait gives services, mirrors and groups only some seconds, and then names those that still have
-copies. If a service still needs the messages, it asks whether to erase them anyway. Copies don't
-make the command fail, so a script must check that "holds" is empty in the output of --json.`
+--wait gives groups only some seconds, and then names those that still have copies. Copies don't
+make the command fail, so a script must check that "groups" is empty in the output of --json.`
 
 const forgetBackupLong = `Backups keep erased bytes until you run chorale backup to the same place again, and "chorale
 erasures list" names them. If you have destroyed a backup instead, say so with this command. That
@@ -46,8 +45,8 @@ also removes the pin of a --leave-in backup.`
 const (
 	// erasurePoll is how often --wait asks the cluster.
 	erasurePoll = 250 * time.Millisecond
-	// chorale erasures begin waits this long for holders that have copies, and for services that need the messages.
-	copiesPatience, messagesPatience = 10 * time.Second, 25 * time.Second
+	// chorale erasures begin waits this long for groups that have copies.
+	copiesPatience = 10 * time.Second
 )
 
 // runErase is chorale delete --erase. It erases even if no topic matches, because files may have older messages.
@@ -106,7 +105,6 @@ func newErasuresCmd() *cobra.Command {
 	for _, c := range []*cobra.Command{list, begin} {
 		c.Flags().BoolVar(&e.wait, "wait", false, "wait until the erasures so far are done")
 	}
-	cli.AddYes(begin)
 	cli.AddYes(forget)
 	cmd.AddCommand(e.command(list, e.run), e.command(begin, e.begin), e.command(forget, e.forgetBackup))
 	return cmd
@@ -186,7 +184,7 @@ func (e *erasuresCmd) await(
 	for said := ""; err == nil; batches, err = e.list(ctx, a) {
 		open := slices.DeleteFunc(slices.Clone(batches), func(b *api.ErasureBatch) bool {
 			return b.First > last || b.State == api.ErasureBatch_DONE ||
-				e.now && b.State == api.ErasureBatch_AWAITING && len(b.Holds) > 0 && time.Since(start) > copiesPatience
+				e.now && b.State == api.ErasureBatch_AWAITING && len(b.Groups) > 0 && time.Since(start) > copiesPatience
 		})
 		if len(open) == 0 {
 			break
@@ -195,39 +193,12 @@ func (e *erasuresCmd) await(
 			said = text
 			fmt.Fprint(cmd.ErrOrStderr(), text)
 		}
-		if e.now && time.Since(start) > messagesPatience {
-			if err := e.force(cmd, a, open, last); err != nil {
-				return nil, err
-			}
-		}
 		if !wait.Sleep(ctx, erasurePoll) {
 			return nil, fmt.Errorf("erasure %d isn't done yet, and continues in the background: %w",
 				cmp.Or(e.number, open[0].First), context.Cause(ctx))
 		}
 	}
 	return batches, err
-}
-
-// force asks whether to take the messages of erasures up to a number from the services that need them, and does it.
-func (e *erasuresCmd) force(cmd *cobra.Command, a *admin.Admin, open []*api.ErasureBatch, last uint64) error {
-	for _, b := range open {
-		var harms []*api.Harm
-		for _, h := range b.Holds {
-			if h.NeedsMessages {
-				harms = append(harms, &api.Harm{Text: "the service " + h.Hold.Name + " needs the messages to restart. " +
-					"Without them, it waits for chorale groups skip. Start it, or wait until " + localTime(h.DeadlineTime.AsTime())})
-			}
-		}
-		if len(harms) == 0 {
-			continue
-		}
-		fmt.Fprint(cmd.ErrOrStderr(), warnings(harms))
-		if err := cli.Confirm(cmd, "Erase the messages now?"); err != nil {
-			return err
-		}
-		return a.ForceErasures(cmd.Context(), cmp.Or(e.number, b.First), cmp.Or(e.number, last))
-	}
-	return nil
 }
 
 // describeProgress leaves out the filters, and the steps that end by themselves.
@@ -281,11 +252,9 @@ func describeBatch(b *api.ErasureBatch) string {
 	due, begun, done := localTime(b.DueTime.AsTime()), localTime(b.BeginTime.AsTime()), localTime(b.DoneTime.AsTime())
 	var lines []string
 	switch {
-	case slices.ContainsFunc(b.Holds, func(h *api.ErasureHold) bool { return h.NeedsMessages }):
-		lines = []string{"waiting for services"}
 	case b.State == api.ErasureBatch_AWAITING:
 		lines = []string{"the nodes are finished, but others STILL HAVE COPIES"}
-	case b.State == api.ErasureBatch_DONE && len(b.Holds) > 0:
+	case b.State == api.ErasureBatch_DONE && len(b.Groups) > 0:
 		lines = []string{fmt.Sprintf("done in the nodes at %s, but others STILL HAVE COPIES", done)}
 	case b.State == api.ErasureBatch_WAITING && b.DueTime == nil:
 		lines = []string{"waiting, and about to begin"}
@@ -309,27 +278,19 @@ func describeBatch(b *api.ErasureBatch) string {
 			lines = append(lines, strings.TrimSuffix(fmt.Sprintf("node %s is still purging: %s", n.NodeId, n.Reason), ": "))
 		}
 	}
-	for _, h := range b.Holds {
-		lines = append(lines, describeHolder(h))
+	for _, g := range b.Groups {
+		lines = append(lines, describeCopies(g))
 	}
 	return name + ": " + strings.Join(slices.Insert(lines, 1, b.Filters...), "\n  ") + "\n"
 }
 
-func describeHolder(h *api.ErasureHold) string {
+func describeCopies(g *api.ErasureGroup) string {
 	text := "keeps its copies: erase them yourself"
-	switch {
-	case h.NeedsMessages:
-		text = "needs the messages, and is awaited until " + localTime(h.DeadlineTime.AsTime())
-	case h.State == api.ErasureHold_AWAITED:
-		text = "may have copies, and is awaited until " + localTime(h.DeadlineTime.AsTime())
-	case h.State == api.ErasureHold_LATE:
+	switch g.State {
+	case api.ErasureGroup_AWAITED:
+		text = "may have copies, and is awaited until " + localTime(g.DeadlineTime.AsTime())
+	case api.ErasureGroup_LATE:
 		text = "has missed the deadline: it erases its copies when it continues"
 	}
-	switch {
-	case h.Hold.Problem != "":
-		text += " (" + h.Hold.Problem + ")"
-	case h.State != api.ErasureHold_KEEPS && cmp.Or(h.Hold.ErasingSeqs...) != 0:
-		text += "\n    its target is still erasing: see chorale erasures there"
-	}
-	return fmt.Sprintf("the %s %s %s", enumText(h.Hold.Kind), h.Hold.Name, text)
+	return fmt.Sprintf("the group %s %s", g.Name, text)
 }

@@ -18,8 +18,7 @@ import (
 	"chorale/node/mqtt/packet"
 )
 
-// TestFilterHasOneMeaning gives the same filters to all features that take one. Each topic has a retained message, and
-// a service of the same name.
+// TestFilterHasOneMeaning gives the same filters to all features that take one. Each topic has a retained message.
 func TestFilterHasOneMeaning(t *testing.T) {
 	t.Parallel()
 	all := []string{"%5Fm/a", "A", "a", "a/_b", "b/a", "b/a/c"}
@@ -40,17 +39,16 @@ func TestFilterHasOneMeaning(t *testing.T) {
 			for _, name := range all {
 				device.send(&packet.Publish{Topic: names.MQTT(name), Payload: []byte("x"), Retain: true, QoS: 1, ID: 1})
 				device.read()
-				source.run("publish", "_services/"+name+"/_x", "x")
 			}
 			secret, err := admin.New(source.Client()).CreateToken(t.Context(), "reader",
 				admin.TokenOptions{Rights: admin.Rights{Subscribe: []string{filter}}})
 			source.check(err)
 			existing := source.topics(topic.Everything()...)
-			copies, ofServices := around("_retained/", matches, ""), around("_services/", matches, "/_x")
+			copies := around("_retained/", matches, "")
 
 			source.want("a subscription", source.topics(filter), matches)
 			source.want("MQTT", device.retained(filter), matches)
-			source.want("the right", source.allowed(secret, existing), matches, copies, ofServices)
+			source.want("the right", source.allowed(secret, existing), matches, copies)
 
 			runAt(t, target.Cluster, runAt(t, source.Cluster, nil, "export", filter), "import", "-")
 			source.want("an export", target.topics(topic.Everything()...), matches, copies)

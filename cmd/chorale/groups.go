@@ -53,7 +53,7 @@ filters, slots or key levels.`
 
 const seekGroupLong = `Move all slots of a group to another place in the stream, or replace its filters, or both.
 Running members continue there at once. To get past one message or gap, use "chorale groups skip"
-instead. A service can't be moved.
+instead.
 
 POSITION or --from is the next message that the group gets: first, latest, tip, SEQ, TIME or -AGE,
 as for "chorale subscribe". If you move a group back, it handles messages again, and publishes their
@@ -134,7 +134,7 @@ func newGroupsCmd() *cobra.Command {
 	remove := &cobra.Command{
 		Use: "delete NAME", Short: "Delete a group with its positions", Args: cobra.ExactArgs(1),
 		Long: "Delete a group with its positions. Its members stop with an error. Its inputs and outputs stay,\n" +
-			"but its dead letters can't be retried any more. A service also loses its snapshots and its hold.\n" +
+			"but its dead letters can't be retried any more.\n" +
 			"A program that names its filters creates the group again when it restarts, and then starts over.",
 		ValidArgsFunction: name,
 	}

@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
 	"chorale/api"
 	"chorale/cmd/internal/cli"
-	"chorale/internal/topic"
 )
 
 // lossNotes follow the state in a list.
@@ -74,10 +72,8 @@ func printGroups(w io.Writer, groups []*api.Group) error {
 
 func printGroup(w io.Writer, g *api.Group) error {
 	t := cli.Table(w)
-	own := func(filter string) bool { return topic.Covers(topic.OfService(g.Name, "*"), filter) }
-	inputs := slices.DeleteFunc(slices.Clone(g.Filters), own)
-	fmt.Fprintf(t, "group\t%s\nfilters\t%s\n", g.Name, strings.Join(inputs, ", "))
-	if g.Kind == api.KindService || g.Kind == api.KindMQTT {
+	fmt.Fprintf(t, "group\t%s\nfilters\t%s\n", g.Name, strings.Join(g.Filters, ", "))
+	if g.Kind == api.KindMQTT {
 		fmt.Fprintf(t, "kind\t%s\n", g.Kind)
 	}
 	if len(g.Slots) > 1 && g.KeyLevels > 0 {

@@ -123,7 +123,7 @@ func newRootCmd() *cobra.Command {
 		}},
 		{"Your shell:", false, []*cobra.Command{newContextCmd(), newCompletionCmd(), newVersionCmd()}},
 		{"More features:", true, []*cobra.Command{
-			newDiffCmd(), newErasuresCmd(), newHoldsCmd(), newMirrorCmd(), newMQTTCmd(), newQuotaCmd(), newLoginCmd(),
+			newDiffCmd(), newErasuresCmd(), newMirrorCmd(), newMQTTCmd(), newQuotaCmd(), newLoginCmd(),
 			newLogoutCmd(),
 		}},
 		{"Repair:", true, []*cobra.Command{newVerifyCmd(), newObjectsCmd(), newResetCmd(), newRecoverQuorumCmd()}},

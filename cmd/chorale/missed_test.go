@@ -20,7 +20,7 @@ var unknownNames = []string{
 	"erasures forget-backup none", "erasures list 9", "get none", "groups consume none",
 	"groups dead-letters drop none --yes", "groups dead-letters list none", "groups dead-letters retry none --yes",
 	"groups delete none --yes", "groups seek none tip --yes", "groups show none", "groups skip none --yes",
-	"holds delete none --yes", "members delete none --yes", "members demote none", "members promote none",
+	"members delete none --yes", "members demote none", "members promote none",
 	"members transfer-leadership none", "mqtt end none --yes",
 	"mqtt end none --dry-run", "quotas delete none/**", "quotas delete none", "quotas delete --default",
 	"quotas set none --stored-bytes 1", "retention delete none/**", "retention delete **", "settings set none 1",

@@ -32,8 +32,7 @@ of a week, debug messages are kept for a week. A subtree can't keep messages lon
 
 Use --keep-last for topics that hold a state, such as a price. Each topic then keeps only its newest
 messages. When a newer message replaces an older one, the older one stays for a few more seconds,
-so that live subscribers still get it. If a service reads it, it stays until a snapshot has
-passed it.
+so that live subscribers still get it.
 
 A policy can keep more than you asked for. That for ** deletes whole files, and never the newest.
 With other policies, a message can outlive --age by 1/32 of that time, and its disk space may be

@@ -17,7 +17,7 @@ const settingsLong = `Show and change the settings that all nodes of the cluster
 effect on all nodes at once and survives restarts.
 
   erase-interval    the shortest time between two batches of erasures; 1d in a new cluster
-  hold-deadline     how long deletions and --keep-last wait for holds; 1d in a new cluster
+  erase-wait        how long an erasure waits for groups; 1d in a new cluster
   payload-limit     the largest payload of a message, up to 16MiB
   record-publisher  on adds the authenticated caller to each new message; off in a new cluster
   segment-size      the size of the messages in a segment before compression, 64KiB to 4GiB
@@ -42,7 +42,7 @@ func newSettingsCmd() *cobra.Command {
 		Use: "set NAME VALUE", Short: "Change a setting on all nodes", Example: "  chorale settings set payload-limit 4MiB",
 		Args: checkSetting,
 		ValidArgsFunction: cli.FirstArg(cobra.FixedCompletions([]string{
-			"erase-interval", "hold-deadline", "payload-limit", "record-publisher", "segment-size", "session-expiry",
+			"erase-interval", "erase-wait", "payload-limit", "record-publisher", "segment-size", "session-expiry",
 			"topic-limit",
 		}, cobra.ShellCompDirectiveNoFileComp)),
 	}
@@ -69,7 +69,7 @@ func settingChange(args []string) (admin.Settings, error) {
 	}
 	var change admin.Settings
 	durations := map[string]*time.Duration{
-		"erase-interval": &change.EraseInterval, "hold-deadline": &change.HoldDeadline,
+		"erase-interval": &change.EraseInterval, "erase-wait": &change.EraseWait,
 		"session-expiry": &change.SessionExpiry,
 	}
 	if field := durations[args[0]]; field != nil {
@@ -96,7 +96,7 @@ func settingChange(args []string) (admin.Settings, error) {
 	case args[0] == "segment-size":
 		return admin.Settings{SegmentSize: uint64(size)}, nil
 	}
-	return admin.Settings{}, cli.Usagef("unknown setting %q: want erase-interval, hold-deadline, "+
+	return admin.Settings{}, cli.Usagef("unknown setting %q: want erase-interval, erase-wait, "+
 		"payload-limit, record-publisher, segment-size, session-expiry or topic-limit", args[0])
 }
 
@@ -129,9 +129,9 @@ func (s *settingsCmd) print(cmd *cobra.Command, current *api.ClusterSettings) er
 		record = "on"
 	}
 	_, err := fmt.Fprintf(cmd.OutOrStdout(),
-		"erase-interval   %s\nhold-deadline    %s\n"+
+		"erase-interval   %s\nerase-wait       %s\n"+
 			"payload-limit    %s\nrecord-publisher %s\nsegment-size     %s\nsession-expiry   %s\ntopic-limit      %s\n",
-		cli.DurationString(current.EraseInterval.AsDuration()), cli.DurationString(current.HoldDeadline.AsDuration()),
+		cli.DurationString(current.EraseInterval.AsDuration()), cli.DurationString(current.EraseWait.AsDuration()),
 		cli.Bytes(current.PayloadLimit), record, cli.Bytes(current.SegmentSize),
 		cli.DurationString(current.SessionExpiry.AsDuration()), cli.Count(current.TopicLimit))
 	return err

@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const skipLong = `Let a group or a service continue without one message, or without messages that have expired.
+const skipLong = `Let a group continue without one message, or without messages that have expired.
 Nothing else is skipped, and no output is repeated. Other readers still get the message.
 
 Without a seq, the command takes the oldest thing that holds up a slot; see "chorale groups show".
@@ -83,8 +83,6 @@ func skippedText(s *api.SkipResponse) string {
 		text = fmt.Sprint("the missing messages up to seq ", s.Skip.GapThrough)
 	case s.Skip.Part == api.PartBatch:
 		text = "the batch from " + text
-	case s.Skip.Part != "":
-		text = fmt.Sprintf("the step %q at %s", s.Skip.Part, text)
 	case s.Topic != "":
 		text += " of " + s.Topic
 	}

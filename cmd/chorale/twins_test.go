@@ -15,7 +15,6 @@ import (
 	"testing"
 	"time"
 
-	"chorale/api"
 	"chorale/internal/wait"
 	"chorale/node/choraletest"
 
@@ -55,8 +54,6 @@ var twins = []twin{
 	{command: "groups dead-letters drop failing --yes", request: "DELETE dead-letters/failing", alike: true},
 	{command: "groups delete a/g --yes", request: "DELETE groups/failing", alike: true},
 
-	{command: "holds list", request: "GET holds"},
-	{command: "holds delete one --yes", request: "DELETE holds/two", alike: true},
 	{command: "mqtt list", request: "GET mqtt/clients"},
 	{command: "mqtt end --search oven --dry-run", request: "DELETE mqtt/clients?search=oven&dry_run=true"},
 
@@ -196,11 +193,6 @@ func (n twinNode) fill() {
 	}
 	n.open(fmt.Sprint("POST commit/failing?slot=0&after=0&claim=", e.Claim, "&position=", url.QueryEscape(e.Position)),
 		`{"topic":"in/a","payload_base64":"/w==","input_seq":1,"failure":"why"}`)
-
-	ctx, c, filters := n.t.Context(), n.Client(), []string{"far/**"}
-	for _, name := range []string{"one", "two"} {
-		n.check(groupsStub(c).SetHold(ctx, &api.Hold{Name: name, Kind: api.Hold_MIRROR, Filters: filters}))
-	}
 }
 
 // compare returns the output of the command and the answer to the request, without what may differ.

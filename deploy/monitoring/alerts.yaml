@@ -257,12 +257,12 @@ groups:
           summary: "A batch of erasures began more than 12 hours ago, and isn't done."
           description: Run chorale erasures list. See "Erasing" in /usr/share/doc/chorale/docs/how-to/deleting.md.
 
-      - alert: ChoraleHoldAwaited
-        expr: max by (job, kind, hold) (chorale_hold_wait_seconds) > 6 * 3600
+      - alert: ChoraleDeletionWaits
+        expr: max by (job, group) (chorale_deletion_wait_seconds) > 6 * 3600
         labels: {severity: warning}
         annotations:
-          summary: "A deletion has waited for the {{ $labels.kind }} {{ $labels.hold }} for more than 6 hours."
-          description: Start it, or delete its hold. See "Holds" in /usr/share/doc/chorale/docs/how-to/deleting.md.
+          summary: "A deletion has waited for the group {{ $labels.group }} for more than 6 hours."
+          description: Start or delete it. See "Groups with copies" in /usr/share/doc/chorale/docs/how-to/deleting.md.
 
       - alert: ChoraleClockWrong
         expr: chorale_clock_wrong == 1

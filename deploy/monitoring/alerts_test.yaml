@@ -123,14 +123,14 @@ tests:
       - {series: 'chorale_erasure_begin_timestamp_seconds{job="busy"}', values: 1+300x160}
       - {series: 'chorale_erasure_begin_timestamp_seconds{job="bad",instance="a"}', values: 1x160}
       - {series: 'chorale_erasure_begin_timestamp_seconds{job="bad",instance="b"}', values: 1x160}
-      - {series: 'chorale_hold_wait_seconds{job="busy",kind="mirror",hold="m"}', values: 60x160}
-      - {series: 'chorale_hold_wait_seconds{job="bad",kind="mirror",hold="m"}', values: 0+300x160}
+      - {series: 'chorale_deletion_wait_seconds{job="busy",group="g"}', values: 60x160}
+      - {series: 'chorale_deletion_wait_seconds{job="bad",group="g"}', values: 0+300x160}
     promql_expr_test:
       - expr: *firing
         eval_time: 13h
         exp_samples:
           - {value: 1, labels: '{alertname="ChoraleErasureStuck",job="bad"}'}
-          - {value: 1, labels: '{alertname="ChoraleHoldAwaited",job="bad"}'}
+          - {value: 1, labels: '{alertname="ChoraleDeletionWaits",job="bad"}'}
 
   - name: slow changes
     interval: 5m

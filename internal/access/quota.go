@@ -130,10 +130,10 @@ func (p *Policy) Limits(by *Token) (out []Limit) {
 // StoredIn returns the filters of the topics that count toward Quota.StoredBytes of a token or a subtree.
 func (p *Policy) StoredIn(s Scope) []string {
 	if t := p.byName[s.Token]; t != nil {
-		return topic.WithDependents(t.writable())
+		return topic.WithRetained(t.writable())
 	}
 	if s.Subtree != "" {
-		return topic.WithDependents([]string{s.Subtree})
+		return topic.WithRetained([]string{s.Subtree})
 	}
 	return nil
 }

@@ -206,7 +206,7 @@ func (t *Token) Readable() []string {
 		return topic.Everything()
 	}
 	granted := slices.Concat(t.Subscribe, t.Admin)
-	if all := topic.WithDependents(granted); topic.CheckFilters(all...) == nil {
+	if all := topic.WithRetained(granted); topic.CheckFilters(all...) == nil {
 		return all
 	}
 	return granted

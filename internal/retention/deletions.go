@@ -3,7 +3,6 @@ package retention
 import (
 	"encoding/binary"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -24,8 +23,6 @@ type Deletions struct {
 	expired []*Notice   // see ExpiredSince
 	ends    *TrimPoints // derived from expired
 
-	released pages // the points without the deletions that are held
-	releases uint64
 }
 
 // Deleted is a topic that is removed. Its messages had seqs from First to Last.
@@ -72,6 +69,31 @@ func (d *Deletions) Since(seq uint64) []*Notice {
 		return nil
 	}
 	return since(d.notices, seq)
+}
+
+// Awaited returns the first notice of each awaited deletion, sorted by Seq.
+func (d *Deletions) Awaited() (list []*Notice) {
+	var previous uint64
+	for _, n := range d.Since(0) {
+		if n.Awaited && n.Seq != previous {
+			list = append(list, n)
+			previous = n.Seq
+		}
+	}
+	return list
+}
+
+// At returns the notices of the awaited deletion with a seq, or nil.
+func (d *Deletions) At(seq uint64) (list []*Notice) {
+	for _, n := range d.Since(seq - 1) {
+		if n.Seq > seq {
+			break
+		}
+		if n.Awaited {
+			list = append(list, n)
+		}
+	}
+	return list
 }
 
 func (d *Deletions) copy() Deletions {
@@ -139,7 +161,6 @@ func (d *Deletions) WithPointsOf(older *Deletions) *Deletions {
 	}
 	next := *d
 	next.points = d.points.with(older.Points)
-	next.released = d.released.with(older.copy().released.all)
 	return &next
 }
 
@@ -150,7 +171,6 @@ func (d *Deletions) without(ids []uint32) *Deletions {
 	if !changed {
 		return d
 	}
-	next.released, _ = next.released.without(ids)
 	return &next
 }
 
@@ -161,16 +181,12 @@ type savedDeletions struct {
 	Points  []byte    `json:"points,omitempty"`
 	Notices []*Notice `json:"notices,omitempty"`
 	Expired []*Notice `json:"expired,omitempty"`
-	// Released has the same form as Points.
-	Released []byte `json:"released,omitempty"`
-	Releases uint64 `json:"releases,omitzero"`
 }
 
 // MarshalJSON implements json.Marshaler.
 func (d *Deletions) MarshalJSON() ([]byte, error) {
 	return json.Marshal(savedDeletions{
 		Count: d.count, Points: encodePoints(d.points), Notices: d.notices, Expired: d.expired,
-		Released: encodePoints(d.released), Releases: d.releases,
 	})
 }
 
@@ -197,10 +213,9 @@ func (d *Deletions) UnmarshalJSON(b []byte) error {
 		}
 	}
 	*d = *(&Deletions{count: s.Count, notices: s.Notices}).withExpired(s.Expired)
-	points, pointsErr := decodePoints(s.Points, d.Before())
-	released, releasedErr := decodePoints(s.Released, d.Before())
-	d.points, d.released, d.releases = points, released, s.Releases
-	return errors.Join(pointsErr, releasedErr)
+	points, err := decodePoints(s.Points, d.Before())
+	d.points = points
+	return err
 }
 
 func decodePoints(b []byte, highest uint64) (pages, error) {

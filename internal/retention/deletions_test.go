@@ -114,10 +114,10 @@ func TestConcerned(t *testing.T) {
 		{"a/x", "a/* _retained/a/*", "a/x", "a/*"},
 		{"a/x", "_retained/**", "_retained/a/x", "_retained/**"},
 		{"a/*/c", "a/b", "", ""},
-		{"_services/x", "_services/*", "_services/x", "_services/*"},
-		{"_services/x", "**", "", ""},
-		{"_services", "_services/**", "_services", "_services"},
-		{"_services/**", "_services", "_services", "_services"},
+		{"_audit/x", "_audit/*", "_audit/x", "_audit/*"},
+		{"_audit/x", "**", "", ""},
+		{"_audit", "_audit/**", "_audit", "_audit"},
+		{"_audit/**", "_audit", "_audit", "_audit"},
 	} {
 		a := audienceOf(strings.Fields(c.filters)...)
 		if got := strings.Join(a.Deleted(&Notice{Filter: c.notice}), " "); got != c.want {

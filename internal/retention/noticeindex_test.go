@@ -6,7 +6,7 @@ import (
 )
 
 func TestNoticeIndex(t *testing.T) {
-	filters := []string{"**", "*/*", "a/**", "a/b", "*/b", "_retained/a/b", "_retained/**", "_services/a/*"}
+	filters := []string{"**", "*/*", "a/**", "a/b", "*/b", "_retained/a/b", "_retained/**", "_audit/a/*"}
 	for i := range 100 {
 		filters = append(filters, fmt.Sprintf("a/*/%d/b", i))
 	}
@@ -15,7 +15,7 @@ func TestNoticeIndex(t *testing.T) {
 		list = append(list, &Notice{Seq: uint64(i + 1), Filter: f}, &Notice{Seq: uint64(i + 1), Filter: mask(f)})
 	}
 	x := IndexNotices(list)
-	for _, name := range []string{"a", "c", "a/b", "c/b", "a/c/7/b", "_retained/a/b", "_retained/c", "_services/a/b"} {
+	for _, name := range []string{"a", "c", "a/b", "c/b", "a/c/7/b", "_retained/a/b", "_retained/c", "_audit/a/b"} {
 		for _, n := range list {
 			is := func(other *Notice) bool { return other == n }
 			if x.Any(name, n.Seq-1, is) != n.Overlaps(name) || x.Any(name, n.Seq, is) {

@@ -29,10 +29,6 @@ type Notice struct {
 	Team    uint64 `json:"team,omitzero"`    // an access.ID; 0 for an operator
 	// Awaited means that a reader may still need the exact event. Such a notice is neither merged nor masked.
 	Awaited bool `json:"awaited,omitzero"`
-	// Held means that the files keep the messages of an awaited deletion, because a service may need them.
-	Held bool `json:"held,omitzero"`
-	// Services is how many services were still awaited at the last release.
-	Services int `json:"services,omitzero"`
 }
 
 // Exact reports whether the notice still has its own filter.

@@ -11,7 +11,7 @@ import (
 
 // public lists the packages that other modules use. Those modules can't import what is below internal.
 var public = []string{
-	"api", "client", "client/admin", "client/machine", "client/machine/machinetest", "client/mirror",
+	"api", "client", "client/admin", "client/mirror",
 	"node", "node/choraletest",
 }
 

@@ -7,7 +7,7 @@ import (
 )
 
 // reservedName matches a string literal that begins with one of Chorale's own topics.
-var reservedName = regexp.MustCompile("^[\"`]_(audit|deletions|retained|services|shared)[\"`/]")
+var reservedName = regexp.MustCompile("^[\"`]_(audit|deletions|retained|shared)[\"`/]")
 
 // checkReserved keeps the rules for reserved names in one package. Tests and the models in jepsen have their own, so
 // that they can disagree.

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// mark begins all reserved names, and the last level of a service's topic.
+// mark begins all reserved names.
 const mark = '_'
 
 // The first levels of Chorale's own topics. The stream has no other reserved names.
@@ -13,7 +13,6 @@ const (
 	Audit        = "_audit"     // the audit log
 	Deletions    = "_deletions" // one record for each deletion, which gives it a seq
 	RetainedRoot = "_retained"  // see Retained
-	ServicesRoot = "_services"  // see OfService
 )
 
 // SharedRoot is the first level in the names of the groups of MQTT's shared subscriptions. It has no topics.
@@ -24,7 +23,7 @@ const RetainedPrefix = RetainedRoot + "/"
 
 const andBelow = "/" + subtree
 
-var reservedRoots = []string{Audit, Deletions, RetainedRoot, ServicesRoot}
+var reservedRoots = []string{Audit, Deletions, RetainedRoot}
 
 // Reserved reports whether a name belongs to Chorale, or whether a filter is for such names. A filter matches either
 // only reserved names or only ordinary ones. So one that begins with a wildcard matches no reserved name.
@@ -70,41 +69,11 @@ func Original(nameOrFilter string) (original string, isCopy bool) {
 	return nameOrFilter, false
 }
 
-// OfService returns one of a service's own topics, such as _services/shop/billing/_ticks. The part is one level. For
-// the part "*", the result is the filter for all of them.
-//
-// The underscore keeps the topics of the service shop out of the subtree of a service shop/ticks.
-func OfService(name, part string) string {
-	if part != star {
-		part = string(mark) + part
-	}
-	return ServicesRoot + "/" + name + "/" + part
-}
-
-// Subject returns the ordinary name whose rights and quotas apply to a topic: the original of a retained message, or
-// the name of a service. For a filter, it returns a filter that matches the subjects of all its topics. Anything else
-// is its own subject. So the result is reserved only if the argument belongs to no application.
+// Subject returns the name or filter whose rights and quotas apply: that of the original for retained messages, and
+// otherwise the argument itself. So the result is reserved only if the argument belongs to no application.
 func Subject(nameOrFilter string) string {
-	if !Reserved(nameOrFilter) {
-		return nameOrFilter
-	}
-	rest, ok := strings.CutPrefix(nameOrFilter, ServicesRoot+"/")
-	if !ok || Reserved(rest) {
-		original, _ := Original(nameOrFilter)
-		return original
-	}
-	path, below := strings.CutSuffix(rest, andBelow)
-	slash := strings.LastIndexByte(path, '/')
-	last := path[slash+1:]
-	switch endsWithPart := slash > 0 && (last == star || Reserved(last)); {
-	case endsWithPart && below:
-		return path[:slash] + andBelow
-	case endsWithPart:
-		return path[:slash]
-	case below || rest == subtree:
-		return rest
-	}
-	return nameOrFilter
+	original, _ := Original(nameOrFilter)
+	return original
 }
 
 // CheckPublishable is like Validate, but also refuses a reserved name that has no ordinary Subject.
@@ -124,24 +93,6 @@ func WithRetained(filters []string) []string {
 	for _, f := range filters {
 		if !Reserved(f) {
 			all = appendValid(all, Retained(f))
-		}
-	}
-	return all
-}
-
-// WithDependents returns the filters, followed by those for all reserved topics whose Subject they match.
-func WithDependents(filters []string) []string {
-	all := WithRetained(filters)
-	for _, f := range filters {
-		root, below := strings.CutSuffix(f, andBelow)
-		switch {
-		case Reserved(f):
-		case f == subtree:
-			all = append(all, ServicesRoot+andBelow)
-		case below:
-			all = appendValid(all, OfService(root, star)+andBelow)
-		default:
-			all = appendValid(all, OfService(f, star))
 		}
 	}
 	return all

@@ -24,12 +24,12 @@ func paths(words []string, roots ...string) (all []string) {
 
 // mixedTree returns topics in tree order, and filters. Ordinary names lie on both sides of the reserved ones.
 func mixedTree() (names, filters []string) {
-	names = slices.DeleteFunc(paths([]string{"A", "a", "_x"}, "_retained/", "_services/"), func(name string) bool {
+	names = slices.DeleteFunc(paths([]string{"A", "a", "_x"}, "_retained/"), func(name string) bool {
 		return CheckPublishable(name) != nil
 	})
 	names = append(names, Audit, Deletions)
 	slices.SortFunc(names, Compare)
-	filters = slices.DeleteFunc(paths([]string{"a", "_x", "*", "**"}, "_retained/", "_services/"), func(f string) bool {
+	filters = slices.DeleteFunc(paths([]string{"a", "_x", "*", "**"}, "_retained/"), func(f string) bool {
 		return CheckFilters(f) != nil || f == "*/**"
 	})
 	return names, append(filters, Audit)
@@ -70,7 +70,7 @@ func TestAllWaysToMatchAgree(t *testing.T) {
 func TestSubjects(t *testing.T) {
 	names, filters := mixedTree()
 	for _, filter := range filters {
-		own, _ := ParseFilters(WithDependents([]string{filter})...)
+		own, _ := ParseFilters(WithRetained([]string{filter})...)
 		for _, name := range names {
 			if Covers(filter, name) && !Covers(Subject(filter), Subject(name)) {
 				t.Errorf("the right to %s lets %s read %s", Subject(filter), filter, name)
@@ -85,7 +85,7 @@ func TestSubjects(t *testing.T) {
 			}
 		}
 	}
-	for _, name := range strings.Fields("_ _a/b _audit _retained _retained/_audit _services/a/b _services/_audit/_x") {
+	for _, name := range strings.Fields("_ _a/b _audit _retained _retained/_audit") {
 		if CheckPublishable(name) == nil {
 			t.Errorf("a client can publish to %s", name)
 		}

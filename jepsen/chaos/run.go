@@ -268,7 +268,7 @@ func (r *run) finish(ctx context.Context) {
 	if !r.Shared() {
 		r.await(ctx, 0, "let the consumers catch up", r.cluster.AwaitConsumers)
 		r.await(ctx, 0, "stop the consumers", func(ctx context.Context) error {
-			// A node that has applied the probe has also applied the deletion of the service's old snapshots.
+			// A node that has applied the probe has also applied their last commits.
 			return errors.Join(r.cluster.StopConsumers(ctx), r.traffic.Probe(ctx))
 		})
 	}

@@ -20,9 +20,8 @@ const (
 	deletion
 	erasure
 	groups
-	failures // of a handler or of the service, with a skip or a dead letter
+	failures // of a handler, with a skip or a dead letter
 	seeks
-	services
 	mirrors
 	searches
 	timeTravel
@@ -31,7 +30,7 @@ const (
 )
 
 var featureNames = []string{
-	"publish", "retention", "keep-last", "deletion", "erasure", "group", "failure", "seek", "service", "mirror", "search",
+	"publish", "retention", "keep-last", "deletion", "erasure", "group", "failure", "seek", "mirror", "search",
 	"past", "mqtt", "restore",
 }
 
@@ -57,8 +56,7 @@ type meetings struct {
 //
 //   - Two features that publish or read meet if both have handled the message.
 //   - A removal meets a reader if the reader had to pass the message without getting it. A deletion or an erasure also
-//     meets a service that has applied the message and then the event, and MQTT
-//     if it took a retained copy along.
+//     meets MQTT if it took a retained copy along.
 //   - A removal meets publishing, a failure or another removal if it covers their message.
 //
 // The history of the restored cluster may be nil.
@@ -150,10 +148,10 @@ func (x meetings) readers(r Run, as features) {
 }
 
 func (x meetings) consumers(r Run) {
-	w, g, s := r.History.Work, newGroup(new(findings), r.History, r.Stream), newService(r.History, r.Stream)
+	w, g := r.History.Work, newGroup(new(findings), r.History, r.Stream)
 	for _, in := range selectAll(g.inputs, w.Inputs...) {
 		outputs := g.handled[in.Seq]
-		switch passed := func(k history.Skip) bool { return k.Seq == in.Seq && k.GapThrough == 0 && !k.Service }; {
+		switch passed := func(k history.Skip) bool { return k.Seq == in.Seq && k.GapThrough == 0 }; {
 		case w.Fails(in) && (len(outputs) > 0 || slices.ContainsFunc(g.Skips, passed)):
 			x.read(groups|failures, in, true)
 		case g.due(in):
@@ -169,25 +167,13 @@ func (x meetings) consumers(r Run) {
 			}
 		}
 	}
-	for _, in := range model.Between(s.inputs, 0, w.SumsDone) {
-		applied := len(s.states[in.Seq]) > 0
-		x.read(services, in, applied)
-		if applied && in.Deleted != 0 && len(s.states[in.Deleted]) > 0 {
-			x.sets[services|removals(in.By(in.Deleted))&(deletion|erasure)] = true
-		}
-	}
-	for _, k := range s.Skips {
-		if k.Service && k.GapThrough == 0 {
-			x.handled[k.Seq] |= services | failures
-		}
-	}
 }
 
 // failsAgain reports whether a bad input was skipped or put aside both before and after a seek.
 func (g *group) failsAgain(in history.Message) bool {
 	at := slices.Clone(g.handled[in.Seq])
 	for _, k := range g.Skips {
-		if k.Seq == in.Seq && k.GapThrough == 0 && !k.Service {
+		if k.Seq == in.Seq && k.GapThrough == 0 {
 			at = append(at, k.End)
 		}
 	}

@@ -27,9 +27,6 @@ type Expiry struct {
 func Undelete(h *history.History, stream []history.Message, endSeq uint64) *Expiry {
 	x := &Expiry{Stream: stream, h: h, deleted: map[uint64]bool{}}
 	var filters []string
-	if h.Work != nil {
-		filters = append(filters, history.ChunkTopic)
-	}
 	if h.MQTT != nil {
 		filters = append(filters, history.RetainedPrefix+"**")
 	}
@@ -84,27 +81,8 @@ func Undelete(h *history.History, stream []history.Message, endSeq uint64) *Expi
 				x.Incomplete = x.Incomplete || tried[u] && !settled[u] && p.seqs[u][i] == 0 && model.Match(filters, d.Topic)
 			}
 		}
-		// The remaining holes before the oldest chunk are chunks that no reader has received. If one was another message,
-		// the chain of its topic is broken, or its publisher misses it.
-		if i := slices.IndexFunc(stream, func(m history.Message) bool { return m.Topic == history.ChunkTopic }); i >= 0 {
-			for seq := uint64(1); seq <= stream[i].Prev; seq++ {
-				unread[seq] = add(history.Message{Seq: seq, Topic: history.ChunkTopic}) || unread[seq]
-			}
-			x.link(all, unread, rounded)
-			x.Incomplete = x.Incomplete && !whole(all, endSeq)
-		}
 	}
 	return x
-}
-
-// whole reports whether no seq is missing, and no message points to one of another topic.
-func whole(all map[uint64]history.Message, endSeq uint64) bool {
-	for _, m := range all {
-		if m.Prev != 0 && all[m.Prev].Topic != m.Topic {
-			return false
-		}
-	}
-	return uint64(len(all)) == endSeq
 }
 
 // retainedCopies returns the copies that the cluster has stored of retained messages. Each follows its original.
@@ -188,7 +166,7 @@ func Kept(x *Expiry) []Finding {
 			case !x.deleted[m.Seq]:
 			case i > 0 && !x.deleted[list[i-1].Seq]:
 				f.add("%v is deleted, but the older message %d of its topic isn't", m, list[i-1].Seq)
-			case m.Topic != history.ChunkTopic && !m.IsRetainedCopy() && !slices.ContainsFunc(x.h.Policies, allows):
+			case !m.IsRetainedCopy() && !slices.ContainsFunc(x.h.Policies, allows):
 				f.add("%v is deleted, but no policy allowed that", m)
 			}
 		}

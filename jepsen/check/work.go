@@ -15,7 +15,7 @@ func Work(h *history.History, stream []history.Message) []Finding {
 	if h.Work == nil {
 		return nil
 	}
-	return slices.Concat(Copies(h, stream), Claims(h.Claims, stream), Sums(h, stream))
+	return slices.Concat(Copies(h, stream), Claims(h.Claims, stream))
 }
 
 // selectAll returns all messages that match the filters.
@@ -57,7 +57,7 @@ func Copies(h *history.History, stream []history.Message) []Finding {
 			needed := len(g.handled[in.Seq]) == 0 || g.rewound(in.Seq, g.handled[in.Seq][0], s.End+1)
 			return in.Seq <= s.GapThrough && in.By(s.End).Lost() && needed
 		}
-		if !s.Service && !slices.ContainsFunc(g.inputs, explains) {
+		if !slices.ContainsFunc(g.inputs, explains) {
 			alarms.add("the group needed the skip %+v, although that input isn't bad, and retention took none", s)
 		}
 	}
@@ -124,14 +124,13 @@ func (g *group) due(in history.Message) bool {
 
 // excused reports whether an input needs no output.
 func (g *group) excused(in history.Message) bool {
-	return in.Deleted != 0 || in.Replaced != 0 || in.Expired != 0 && g.Work.AcceptsGaps || skipped(g.Skips, false, in)
+	return in.Deleted != 0 || in.Replaced != 0 || in.Expired != 0 && g.Work.AcceptsGaps || skipped(g.Skips, in)
 }
 
-// skipped reports whether an operator has let the group or the service continue without a message.
-func skipped(skips []history.Skip, service bool, m history.Message) bool {
-	gone := m.Removed() || m.Deletion != nil && m.Deletion.Masked != 0 // an event may have lost its name
+// skipped reports whether an operator has let the group continue without a message.
+func skipped(skips []history.Skip, m history.Message) bool {
 	return slices.ContainsFunc(skips, func(s history.Skip) bool {
-		return s.Service == service && (s.GapThrough == 0 && s.Seq == m.Seq || m.Seq <= s.GapThrough && gone)
+		return s.GapThrough == 0 && s.Seq == m.Seq || m.Seq <= s.GapThrough && m.Removed()
 	})
 }
 

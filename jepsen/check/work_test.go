@@ -13,7 +13,6 @@ import (
 type workshop struct {
 	h      history.History
 	stream []history.Message
-	sum    history.Sum
 }
 
 // newWorkshop has the inputs 1 to 3. The first two have the same key.
@@ -40,18 +39,6 @@ func (s *workshop) copy(member string, claim uint64, inputs ...uint64) {
 
 func (s *workshop) claim(member string, number, after uint64) {
 	s.h.Claims = append(s.h.Claims, history.Claim{Member: member, Number: number, After: after})
-}
-
-// serve copies all inputs, and lets an instance apply the given ones of the copies 4 to 6.
-func (s *workshop) serve(applied ...uint64) {
-	s.copy("a", 1, 1, 2, 3)
-	s.h.Work.Summed = []string{history.CopyPrefix + "*"}
-	s.h.Work.SumsDone = 6
-	for _, seq := range applied {
-		s.sum = s.sum.Add(s.stream[seq-1], false)
-		s.h.States = append(s.h.States, history.State{Member: "a", Sum: s.sum})
-		s.add(history.SumTopic, s.sum.Payload())
-	}
 }
 
 func TestWork(t *testing.T) {
@@ -88,19 +75,6 @@ func TestWork(t *testing.T) {
 			s.h.Seeks = []history.Seek{{From: 2, To: 1, Earliest: 5, Latest: 5}}
 			s.copy("a", 1, 1, 2, 1, 2, 3)
 		}},
-		{"a service lacks a deleted input", "wrong-output wrong-state", func(s *workshop) {
-			s.serve(4, 6)
-			s.stream[4].Deleted = 7
-		}},
-		{"a new service publishes without an older input that was deleted", "wrong-output", func(s *workshop) {
-			s.serve(4, 6)
-			s.h.Work.Since, s.stream[4].Deleted = 5, 7
-		}},
-		{"a standby miscounts before the deletion of an older input", "wrong-state", func(s *workshop) {
-			s.serve(4, 5, 6)
-			s.h.Work.Since, s.stream[3].Deleted = 4, 7
-			s.h.States = append(s.h.States, history.State{Member: "b", Sum: history.Sum{Input: 5, Count: 2}})
-		}},
 		{"a copy differs", "wrong-output", func(s *workshop) { s.copy("a", 1, 1, 2, 3); s.stream[0].Body = []byte{0, 1} }},
 		{"a copy of a copy", "wrong-output", func(s *workshop) { s.copy("a", 1, 1, 2, 3, 4) }},
 		{"the wrong slot", "wrong-output", func(s *workshop) { s.h.Work.Slots = 256; s.copy("a", 1, 1, 2, 3) }},
@@ -111,19 +85,6 @@ func TestWork(t *testing.T) {
 			s.copy("b", 2, 3)
 		}},
 		{"two members share a claim", "stale-commit", func(s *workshop) { s.claim("b", 1, 3); s.copy("a", 1, 1, 2, 3) }},
-		{"a service", "", func(s *workshop) { s.serve(4, 5, 6) }},
-		{"an input is applied twice", "wrong-output wrong-state", func(s *workshop) { s.serve(4, 5, 5, 6) }},
-		{"an input is skipped", "wrong-output wrong-state", func(s *workshop) { s.serve(4, 6) }},
-		{"the last sum is missing", "wrong-output", func(s *workshop) { s.serve(4, 5) }},
-		{"a sum is repeated", "wrong-output", func(s *workshop) {
-			s.serve(4, 5, 6)
-			s.add(history.SumTopic, s.sum.Payload())
-		}},
-		{"a timer doesn't fire", "wrong-output wrong-state", func(s *workshop) { s.serve(4, 5, 6); s.stream[5].Time = 1e9 }},
-		{"a standby differs", "wrong-state", func(s *workshop) {
-			s.serve(4, 5, 6)
-			s.h.States = append(s.h.States, history.State{Member: "b", Sum: history.Sum{Input: 5, Count: 2}})
-		}},
 	} {
 		s := newWorkshop()
 		c.build(s)

@@ -3,17 +3,14 @@ package compat
 import (
 	"context"
 	"crypto/tls"
-	"encoding/json"
 	"fmt"
 	"io"
-	"log/slog"
 	"math"
 	"os"
 	"strings"
 	"time"
 
 	"chorale/client"
-	"chorale/client/machine"
 	"chorale/jepsen/devices"
 	"chorale/node/mqtt/packet"
 
@@ -68,44 +65,6 @@ func goClient(ts *testscript.TestScript, _ bool, args []string) {
 		ts.Check(err)
 		fmt.Fprintf(ts.Stdout(), "seq %d: %s %q\n", d.Seq, d.Topic, d.Payload)
 	}
-}
-
-// counts is the state of a service: the number of messages per topic.
-type counts map[string]int
-
-func (c counts) Save(w io.Writer) error { return json.NewEncoder(w).Encode(c) }
-func (c counts) Load(r io.Reader) error { return json.NewDecoder(r).Decode(&c) }
-
-func (c counts) Apply(e *machine.Event) {
-	c[e.Topic]++
-	e.SetTimer(e.Topic, e.Time.AddDate(100, 0, 0))
-}
-
-// service is the command
-//
-//	service save NAME FILTER   run a stateful service until it has stored a snapshot
-//	service load NAME FILTER   run it, and print its state and whether it came from a snapshot
-func service(ts *testscript.TestScript, _ bool, args []string) {
-	ctx, c := dial(ts)
-	s, err := machine.New(c, func() counts { return counts{} }, machine.Options{
-		Name: args[1], Filters: args[2:], Member: "member", SnapshotInputs: 1, Logger: slog.New(slog.DiscardHandler),
-	})
-	ts.Check(err)
-	running, stop := context.WithCancel(ctx)
-	defer stop()
-	ended := make(chan error, 1)
-	go func() { ended <- s.Run(running) }()
-	for !s.Status().Live || args[0] == "save" && s.Status().SnapshotSeq == 0 {
-		select {
-		case err := <-ended:
-			ts.Fatalf("the service has ended: %v", err)
-		case <-time.After(100 * time.Millisecond):
-		}
-	}
-	ts.Check(s.Read(ctx, 0, func(state counts, _ uint64) { _ = state.Save(ts.Stdout()) }))
-	fmt.Fprintf(ts.Stdout(), `{"from_snapshot":%v,"timers":%d}`+"\n", s.Status().LoadedSeq > 0, s.Status().Timers)
-	stop()
-	<-ended
 }
 
 // mqtt is a command whose clients have sessions that never expire.

@@ -17,7 +17,7 @@ import (
 
 // publicPackages are the packages for users. The list "protobuf" covers the generated part of api.
 var publicPackages = []string{
-	"./client", "./client/admin", "./client/machine", "./client/machine/machinetest", "./client/mirror",
+	"./client", "./client/admin", "./client/mirror",
 	"./node", "./node/choraletest",
 }
 

@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"sync"
 	"time"
@@ -17,8 +16,6 @@ import (
 	"chorale/jepsen/check/model"
 	"chorale/jepsen/history"
 	"chorale/jepsen/history/record"
-
-	"golang.org/x/sync/errgroup"
 )
 
 // Group is the name of the group that copies the inputs.
@@ -27,7 +24,7 @@ const Group = history.WorkRoot + "copier"
 // gatherTime is how long a manual member reads before it commits. With one commit per input, it would fall behind.
 const gatherTime = 5 * time.Millisecond
 
-// Member is one run of the program: a member of the group, and an instance of the service.
+// Member is one run of the program: a member of the group.
 type Member struct {
 	Name    string // unique in the history, and without blanks
 	Work    history.Work
@@ -38,8 +35,6 @@ type Member struct {
 	Next bool
 	// DeadLetters lets a member that uses Consume put bad inputs aside. Otherwise they hold up their slot.
 	DeadLetters bool
-	// Logger, if not nil, gets the log of the service.
-	Logger *slog.Logger `json:"-"`
 
 	// Report is called before the member commits anything that depends on the event. It and Delay must be safe for
 	// concurrent use.
@@ -50,10 +45,8 @@ type Member struct {
 
 // Event is something that the stream doesn't show. One field is set.
 type Event struct {
-	Claim  *history.Claim `json:",omitempty"`
-	State  *history.State `json:",omitempty"`
-	Heard  *history.Event `json:",omitempty"`
-	Loaded bool           `json:",omitempty"` // the instance has loaded a snapshot
+	Claim *history.Claim `json:",omitempty"`
+	Heard *history.Event `json:",omitempty"`
 }
 
 // Record adds the event to a history.
@@ -61,8 +54,6 @@ func (e Event) Record(r *history.Recorder) {
 	switch {
 	case e.Claim != nil:
 		r.Claim(*e.Claim)
-	case e.State != nil:
-		r.State(*e.State)
 	case e.Heard != nil:
 		r.Heard(*e.Heard)
 	}
@@ -73,24 +64,15 @@ func (m Member) Run(ctx context.Context, c *client.Client) error {
 	if m.Delay == nil {
 		m.Delay = func() {}
 	}
-	parts, running := errgroup.WithContext(ctx)
-	run := func(what string, part func(context.Context, *client.Client) error) {
-		parts.Go(func() error {
-			if err := part(running, c); running.Err() == nil {
-				return fmt.Errorf("the %s of %s has ended: %v", what, m.Name, err)
-			}
-			return nil
-		})
-	}
+	work := m.consume
 	if m.Manual {
-		run("member", m.join)
-	} else {
-		run("member", m.consume)
+		work = m.join
 	}
-	if len(m.Work.Summed) > 0 {
-		run("service", m.serve)
+
+	if err := work(ctx, c); ctx.Err() == nil {
+		return fmt.Errorf("the member %s has ended: %v", m.Name, err)
 	}
-	return parts.Wait()
+	return nil
 }
 
 func (m Member) options() client.GroupOptions {

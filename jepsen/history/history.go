@@ -191,7 +191,6 @@ type History struct {
 
 	Work   *Work   `json:"work,omitempty"` // nil if the run has no consumers
 	Claims []Claim `json:"claims,omitempty"`
-	States []State `json:"states,omitempty"`
 	Skips  []Skip  `json:"skips,omitempty"`
 	Seeks  []Seek  `json:"seeks,omitempty"`
 	Heard  []Event `json:"heard,omitempty"` // by the members of the group

@@ -104,13 +104,6 @@ func (r *Recorder) Claim(c Claim) {
 	r.h.Claims = append(r.h.Claims, c)
 }
 
-// State records the state of an instance of the service.
-func (r *Recorder) State(s State) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.h.States = append(r.h.States, s)
-}
-
 // Skip records a skip, unless it is known.
 func (r *Recorder) Skip(s Skip) {
 	r.mu.Lock()
@@ -141,18 +134,6 @@ func (r *Recorder) Inherit(old *History, end uint64) {
 	r.h.Seeks = slices.DeleteFunc(slices.Clone(old.Seeks), func(s Seek) bool { return s.Earliest > end })
 	r.h.Skips = slices.DeleteFunc(slices.Clone(old.Skips), func(s Skip) bool { return s.End > end })
 	r.h.Heard = slices.Clone(old.Heard)
-}
-
-// LastState returns the state that was recorded last for a member, or the zero value.
-func (r *Recorder) LastState(member string) Sum {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, s := range slices.Backward(r.h.States) {
-		if s.Member == member {
-			return s.Sum
-		}
-	}
-	return Sum{}
 }
 
 func (r *Recorder) Fault(time int64, text string) {

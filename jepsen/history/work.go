@@ -7,7 +7,6 @@ import (
 	"hash/crc32"
 	"strconv"
 	"strings"
-	"time"
 )
 
 // The consumers of a run publish only below WorkRoot. No unit of the history has these messages.
@@ -15,47 +14,29 @@ const (
 	WorkRoot = "work/"
 	// CopyPrefix and the number of a slot are the topic of a Copy.
 	CopyPrefix = WorkRoot + "copies/"
-	// SumTopic has a Sum for each input of the service.
-	SumTopic = WorkRoot + "sums"
-	// LastTopic gets the last input of the service.
-	LastTopic = WorkRoot + "last"
 	// DeadLetters is the root of the group's dead letters.
 	DeadLetters = WorkRoot + "dead"
-	// Service is the name of the service.
-	Service = WorkRoot + "adder"
 )
 
-// Package machine publishes to these topics, and removes old messages from them.
-const (
-	ServicePrefix = "_services/" + Service + "/"
-	TickTopic     = ServicePrefix + "_ticks"
-	ChunkTopic    = ServicePrefix + "_chunks0"
-)
-
-// Work says what the consumers of a run do. The members of a group publish a Copy of each input. The instances of a
-// stateful service add up messages and deletions, and the active one publishes each Sum.
+// Work says what the consumers of a run do. The members of a group publish a Copy of each input.
 type Work struct {
 	Inputs    []string `json:"inputs"` // the filters of the group
 	Slots     int      `json:"slots"`
-	KeyLevels int      `json:"keyLevels"`        // at least 2
-	Summed    []string `json:"summed,omitempty"` // the filters of the service; none if it doesn't run
+	KeyLevels int      `json:"keyLevels"` // at least 2
 	// The next version of the program asks for NextSlots, and also for the Added filters.
 	NextSlots int      `json:"nextSlots,omitempty"`
 	Added     []string `json:"added,omitempty"`
-	// FailOneIn, if not 0, says how rare bad inputs are; see Fails and Panics.
+	// FailOneIn, if not 0, says how rare bad inputs are; see Fails.
 	FailOneIn uint32 `json:"failOneIn,omitempty"`
 	// AcceptsGaps lets the group continue by itself after retention has taken inputs.
 	AcceptsGaps bool `json:"acceptsGaps,omitempty"`
-	// Impatient means that deletions wait so briefly that the service can miss their deadline.
+	// Impatient means that erasures wait so briefly that the group can miss their deadline.
 	Impatient bool `json:"impatient,omitempty"`
 
 	// Done is a seq up to which the group has claimed to have handled all inputs. That includes the Added ones if
-	// Upgraded is set. SumsDone is the same for the service.
+	// Upgraded is set.
 	Done     uint64 `json:"done,omitempty"`
 	Upgraded bool   `json:"upgraded,omitempty"`
-	SumsDone uint64 `json:"sumsDone,omitempty"`
-	// Since is where the stream ended when the service got its hold.
-	Since uint64 `json:"since,omitempty"`
 }
 
 // Poison is a text that the group's handler can't cope with.
@@ -63,20 +44,15 @@ const Poison = "poison"
 
 // Fails reports whether the group's handler fails for an input.
 func (w Work) Fails(m Message) bool {
-	return w.bad(m, 1) || w.FailOneIn > 0 && bytes.Contains(m.Body, []byte(Poison))
+	if w.FailOneIn == 0 {
+		return false
+	}
+	unlucky := m.Checksum()%w.FailOneIn == 0 && !strings.HasPrefix(m.Topic, WorkRoot) && !m.Reserved()
+	return unlucky || bytes.Contains(m.Body, []byte(Poison))
 }
 
-// Panics reports whether the service panics at an input.
-func (w Work) Panics(m Message) bool { return w.bad(m, 4) }
-
-func (w Work) bad(m Message, rarer uint32) bool {
-	return w.FailOneIn > 0 && m.Checksum()%(rarer*w.FailOneIn) == 0 && !strings.HasPrefix(m.Topic, WorkRoot) &&
-		!m.Reserved()
-}
-
-// Skip is what the cluster has recorded when an operator passed a failure of the group or the service.
+// Skip is what the cluster has recorded when an operator passed a failure of the group.
 type Skip struct {
-	Service    bool   `json:"service,omitempty"`
 	Seq        uint64 `json:"seq"`
 	GapThrough uint64 `json:"gapThrough,omitempty"` // 0 unless it is a gap
 	End        uint64 `json:"end"`                  // of the stream at that time
@@ -133,54 +109,11 @@ func (m Message) DeadLetter() (input uint64) {
 	return input
 }
 
-// Sum is the state of the service after an input. It depends on all inputs so far, on their order, and on where a timer
-// has fired between them.
-type Sum struct {
-	Input uint64 `json:"input"` // the seq of the last input
-	After uint64 `json:"after"` // that of the input before it
-	Count uint64 `json:"count"`
-	Hash  uint64 `json:"hash"`
-	Due   int64  `json:"due"` // when the timer fires, in ns since 1970 UTC
-}
-
-// Add returns the state after one more input, even if that input was added before. The second argument says whether
-// the timer has fired since the last input. If so, Add sets it again.
-func (s Sum) Add(input Message, fired bool) Sum {
-	const prime = 1099511628211
-	if fired || s.Count == 0 {
-		s.Hash++
-		s.Due = input.Time + int64(time.Second)
-	}
-	s.After, s.Input = s.Input, input.Seq
-	s.Count++
-	s.Hash = (s.Hash*prime+input.Seq)*prime + uint64(input.Checksum())
-	return s
-}
-
-const sumFormat = "%d %d %d %x %d"
-
-// Payload returns the encoded sum.
-func (s Sum) Payload() []byte {
-	return fmt.Appendf(nil, sumFormat, s.Input, s.After, s.Count, s.Hash, s.Due)
-}
-
-// Sum decodes the message. It returns false if the message isn't a sum.
-func (m Message) Sum() (s Sum, ok bool) {
-	ok = m.Topic == SumTopic && m.scan(sumFormat, &s.Input, &s.After, &s.Count, &s.Hash, &s.Due)
-	return s, ok
-}
-
 // scan parses the payload of a message without headers.
 func (m Message) scan(format string, fields ...any) bool {
 	payload, plain := bytes.CutPrefix(m.Body, []byte{0})
 	_, err := fmt.Fscanf(bytes.NewReader(payload), format, fields...)
 	return plain && err == nil
-}
-
-// State is the state that an instance of the service had after an input.
-type State struct {
-	Member string `json:"member"`
-	Sum
 }
 
 // maxBody is the size in bytes above which Shorten replaces a body.

@@ -27,6 +27,7 @@ import (
 	"chorale/node/consensus/raftlog"
 	"chorale/node/consensus/raftlog/wal"
 	"chorale/node/datadir"
+	"chorale/node/groups"
 	"chorale/node/joining"
 	"chorale/node/peers"
 	"chorale/node/replica"
@@ -416,6 +417,7 @@ func (m *machine) boot() (*process, error) {
 		Stable:      log,
 		Snapshots:   snapshots,
 		Transport:   transport{p.transport, m.c},
+		Consumers:   groups.Consumers{},
 		Peers:       fetcher{p.peers, m.c},
 		Log:         logger,
 		Objects:     store,

@@ -3,7 +3,6 @@ package sim
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"math/rand/v2"
 	"sync/atomic"
 	"time"
@@ -108,7 +107,6 @@ func (k *consumer) start() {
 				e.Claim.Horizon = k.c.horizon()
 			}
 			e.Record(&k.c.rec)
-			k.c.sawIf(e.Loaded, "a service started from a snapshot")
 			if e.Claim != nil {
 				k.c.note("%+v", *e.Claim)
 				for _, other := range k.others {
@@ -126,9 +124,6 @@ func (k *consumer) start() {
 				<-p.over
 			}
 		},
-	}
-	if k.c.verbose {
-		m.Logger = slog.New(slog.NewTextHandler(logWriter{k.c, k.member}, nil))
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	cl, host, ended := k.client, k.host, make(chan struct{})

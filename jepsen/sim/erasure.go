@@ -94,10 +94,10 @@ func (c *cluster) deleteTopics(ctx context.Context, fleet *devices.Fleet) {
 	operator := admin.New(cl)
 	if c.plan.work.Impatient {
 		err := wait.Retry(ctx, operatorPause, func() error {
-			_, err := operator.ChangeSettings(ctx, admin.Settings{HoldDeadline: time.Second})
+			_, err := operator.ChangeSettings(ctx, admin.Settings{EraseWait: time.Second})
 			return err
 		})
-		c.sawIf(err == nil, "holds had a short deadline")
+		c.sawIf(err == nil, "erasures had a short deadline for groups")
 	}
 	for n := 0; pause(); n++ {
 		// An index stores only the part of a name that the previous name doesn't have. So the marker comes after that.
@@ -187,8 +187,8 @@ func (c *cluster) finishErasures() {
 func (c *cluster) pushErasures(ctx context.Context, cl *client.Client) error {
 	_ = c.lead(beginErasures) // the next call tries again
 	done := func(b *api.ErasureBatch) bool {
-		return b.State == api.ErasureBatch_DONE && !slices.ContainsFunc(b.Holds, func(h *api.ErasureHold) bool {
-			return h.State != api.ErasureHold_KEEPS || h.Hold.Name != consumers.Group // a seek can pass the event
+		return b.State == api.ErasureBatch_DONE && !slices.ContainsFunc(b.Groups, func(g *api.ErasureGroup) bool {
+			return g.State != api.ErasureGroup_KEEPS || g.Name != consumers.Group // a seek can pass the event
 		})
 	}
 	batches, err := admin.New(cl).Erasures(ctx)

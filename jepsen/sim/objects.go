@@ -117,14 +117,6 @@ func (c *cluster) eraseAll() error {
 	defer cancel()
 	cl := c.dialAll()
 	defer cl.Close()
-	for h, err := range cl.Holds(ctx) { // the erasure would wait for them, and for the group
-		if err == nil {
-			_, err = cl.DeleteHold(ctx, h)
-		}
-		if err != nil {
-			return fmt.Errorf("delete the holds of the copy: %w", err)
-		}
-	}
 	if _, err := cl.DeleteGroup(ctx, consumers.Group); err != nil {
 		return fmt.Errorf("delete the group of the copy: %w", err)
 	}

@@ -43,15 +43,15 @@ var events = []string{
 	"a publisher lost its token", "a reader lost its token",
 	"the clock of a leader became wrong", "timestamps went backwards",
 	"a member took over a slot", "a slot was claimed while a member was paused", "a seek ended the claims of a group",
-	"a commit was fenced", "a commit was a duplicate", "a service started from a snapshot",
+	"a commit was fenced", "a commit was a duplicate",
 	"an MQTT session moved to another node", "a QoS 2 message was sent again", "a QoS 1 message was delivered again",
 	"a will waited for a dead node", "a retained message was delivered",
 	"a reader got an event without its name", "a read of the past stopped at a gap", "a mirror stopped at a gap",
 	"a backup was brought up to date", "a backup from the time of the faults was restored",
 	"an input became a dead letter", "a dead letter was erased", "a topic moved to another slot",
 	"the filters of a group were rolled back", "a group skipped a message", "a group skipped a gap",
-	"a service skipped a message", "a service skipped a gap", "a will and a retained message were erased",
-	"holds had a short deadline",
+	"a will and a retained message were erased",
+	"erasures had a short deadline for groups",
 }
 
 // saw records an event.

@@ -15,17 +15,14 @@ import (
 	"chorale/jepsen/history"
 )
 
-// newWork lets the group and the service read topics that all other clients use too.
+// newWork lets the group read topics that all other clients use too.
 func newWork(rng *rand.Rand) history.Work {
-	inputs := func() []string {
-		return pick(rng, []string{"app/orders/filled", "app/mqtt/**"},
-			[]string{"app/prices/**", "app/rare/*", secrets + "**"},
-			[]string{"app/*/created", "sys/**", secrets + "**"}, []string{"app/mqtt/**", "app/prices/a"})
-	}
+	inputs := pick(rng, []string{"app/orders/filled", "app/mqtt/**"},
+		[]string{"app/prices/**", "app/rare/*", secrets + "**"},
+		[]string{"app/*/created", "sys/**", secrets + "**"}, []string{"app/mqtt/**", "app/prices/a"})
 	return history.Work{
-		Inputs: append(inputs(), consumers.Probes), Slots: pick(rng, 1, 3, 4), KeyLevels: pick(rng, 2, 3),
+		Inputs: append(inputs, consumers.Probes), Slots: pick(rng, 1, 3, 4), KeyLevels: pick(rng, 2, 3),
 		NextSlots: pick(rng, 2, 3), Added: pick(rng, nil, []string{"x/**"}),
-		Summed:    append(inputs(), history.CopyPrefix+"1", history.LastTopic),
 		FailOneIn: pick[uint32](rng, 60, 200, 1000), AcceptsGaps: rng.IntN(4) == 0, Impatient: rng.IntN(6) == 0,
 	}
 }
@@ -64,7 +61,7 @@ func (c *cluster) startConsumers(ctx context.Context, count int) *team {
 	return t
 }
 
-// skipFailures records the skips so far, and skips whatever holds up the group or the service. The checkers decide
+// skipFailures records the skips so far, and skips whatever holds up the group. The checkers decide
 // later whether that should have been necessary.
 func (t *team) skipFailures(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, operatorWait)
@@ -74,10 +71,7 @@ func (t *team) skipFailures(ctx context.Context) error {
 			return err
 		}
 		note := func(s client.Skip) {
-			if g.Name == history.Service && s.GapThrough != 0 {
-				s.GapThrough = s.End // one skip lets a service pass all that it lacks by then
-			}
-			t.c.rec.Skip(history.Skip{Service: g.Name == history.Service, Seq: s.Seq, GapThrough: s.GapThrough, End: s.End})
+			t.c.rec.Skip(history.Skip{Seq: s.Seq, GapThrough: s.GapThrough, End: s.End})
 		}
 		for _, s := range g.Skips {
 			note(s)
@@ -173,9 +167,7 @@ func (c *cluster) lookAtWork(h *history.History, stream []history.Message) {
 		}
 	}
 	for _, s := range h.Skips {
-		c.sawIf(!s.Service && s.GapThrough == 0, "a group skipped a message")
-		c.sawIf(!s.Service && s.GapThrough != 0, "a group skipped a gap")
-		c.sawIf(s.Service && s.GapThrough == 0, "a service skipped a message")
-		c.sawIf(s.Service && s.GapThrough != 0, "a service skipped a gap")
+		c.sawIf(s.GapThrough == 0, "a group skipped a message")
+		c.sawIf(s.GapThrough != 0, "a group skipped a gap")
 	}
 }

@@ -73,8 +73,6 @@ func (r *rig) heavy(call string) (requests []proto.Message) {
 		return []proto.Message{&api.ListGroupsRequest{}}
 	case "ListDeadLetters":
 		return []proto.Message{&api.ListDeadLettersRequest{Group: "a/owned"}}
-	case "SetHold":
-		return []proto.Message{&api.Hold{Name: "a/hold", Kind: api.Hold_MIRROR, Filters: []string{"a/x"}}}
 	}
 	return requests
 }
@@ -319,7 +317,7 @@ func TestHTTPChargesWhatItHolds(t *testing.T) {
 			"POST /v1/messages/a?" + strings.Repeat("header=k=&", 9000): "",
 		}
 		for _, path := range []string{
-			"groups", "holds", "topics?limit=10000&depth=3", "dead-letters/a/owned", "messages/a/headers/0",
+			"groups", "topics?limit=10000&depth=3", "dead-letters/a/owned", "messages/a/headers/0",
 		} {
 			bodies["GET /v1/"+path] = ""
 		}

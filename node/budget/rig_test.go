@@ -246,7 +246,6 @@ func (r *rig) fill() {
 	for i := range 30 {
 		name := fmt.Sprint("a/listed/", i)
 		do(r, service.CreateGroup, &api.GroupConfig{Name: name, Filters: filters, Slots: 256})
-		do(r, service.SetHold, &api.Hold{Name: name, Kind: api.Hold_MIRROR, Filters: filters})
 		do(r, service.CreateToken, &api.CreateTokenRequest{
 			Name: fmt.Sprint("t", i), Rights: &api.Rights{Subscribe: filters[:50]},
 		})

@@ -12,7 +12,6 @@ import (
 	"chorale/node/monitor"
 	"chorale/node/monitor/traces"
 	"chorale/node/quota"
-	"chorale/node/recovery/subscription"
 	"chorale/node/replica"
 )
 
@@ -49,8 +48,6 @@ type Client interface {
 	CheckFilters(ctx context.Context, filters []string) error
 	// CheckValid returns an error if the client's credentials are no longer valid.
 	CheckValid() error
-	// UseHold returns the hold that a request names, or nil.
-	UseHold(context.Context, *api.SubscribeRequest) (*subscription.Hold, error)
 	// Passed returns the value of api.Opened.Passed. The slot may be nil.
 	Passed(context.Context, *api.Slot) (*api.Passed, error)
 	// ReportHandled makes the call of that name in the client's place.

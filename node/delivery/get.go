@@ -129,27 +129,6 @@ func (n *Node) getAt(ctx context.Context, c Client, q *api.GetRequest) (*api.Del
 	return nil, &NoMessageError{Text: text, Gap: new(verify.ExpiredOf(gap))}
 }
 
-// PrevOfNext returns the seq of the message that precedes a topic's first message after a seq, or 0.
-func (n *Node) PrevOfNext(ctx context.Context, c Client, name string, after uint64) (prev uint64, err error) {
-	request := &api.SubscribeRequest{
-		Filters:       []string{name},
-		Start:         &api.SubscribeRequest_AfterSeq{AfterSeq: after},
-		UntilTip:      true,
-		MaxBatchBytes: MinBatchBytes,
-	}
-	err = n.Subscribe(withSingleAnswer(ctx), c, request, func(f *api.Frame) error {
-		for r := range message.Records(f.RecordBytes()) {
-			if err := r.Check(); err != nil {
-				return &DamageError{err.Error() + "; try again"}
-			}
-			prev = r.Prev()
-			return ErrEnough
-		}
-		return nil
-	})
-	return prev, UnlessEnough(err)
-}
-
 // TopicOf returns the topic of the message with a seq if it matches the filters, or "".
 func (n *Node) TopicOf(ctx context.Context, c Client, filters []string, seq uint64) (name string, err error) {
 	q := &api.ReadRequest{

@@ -105,12 +105,7 @@ func (a *Allowance) Open(
 	}
 	owner := a.owner(ctx)
 	owner.Queued = queued
-	hold, err := a.client.UseHold(ctx, q)
-	if err != nil {
-		return nil, err
-	}
 	r := subscription.Request{
-		Hold:          hold,
 		Filters:       q.Filters,
 		Slot:          verify.SlotOf(q),
 		UntilTip:      q.UntilTip,

@@ -9,7 +9,6 @@ import (
 	"chorale/internal/access"
 	"chorale/node/monitor"
 	"chorale/node/quota"
-	"chorale/node/recovery/subscription"
 	"chorale/node/service/servicetest"
 )
 
@@ -45,7 +44,3 @@ func (root) CheckFilters(context.Context, []string) error             { return n
 func (root) CheckValid() error                                        { return nil }
 func (root) Passed(context.Context, *api.Slot) (*api.Passed, error)   { return nil, nil }
 func (root) ReportHandled(context.Context, *api.ReportHandledRequest) {}
-
-func (root) UseHold(context.Context, *api.SubscribeRequest) (*subscription.Hold, error) {
-	return nil, nil
-}

@@ -63,7 +63,7 @@ func (n *Node) AwaitMessage(ctx context.Context, c Client, g groups.Group, slot 
 			return err
 		}
 		expired, _ := sub.Deleted()
-		if len(expired)+len(sub.Forgotten()) > 0 || len(sub.Deletions()) > 0 && g.HandlesDeletions() {
+		if len(expired)+len(sub.Forgotten()) > 0 || len(sub.Deletions()) > 0 && g.Deletions {
 			return nil
 		}
 	}

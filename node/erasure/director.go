@@ -12,7 +12,6 @@ import (
 	"chorale/internal/wait"
 	"chorale/membership/voters"
 	"chorale/node/compaction"
-	"chorale/node/holds"
 	"chorale/raftfsm"
 	"chorale/segments"
 
@@ -34,22 +33,20 @@ const (
 //
 // Set all exported fields before the first call. It is safe for concurrent use, and serves all terms of a node.
 type Director struct {
-	State   *raftfsm.FSM
-	History *segments.History
-	Voters  *voters.Voters
-	Limits  *compaction.Limits
-	Space   *disk.SpaceMonitor
+	State     *raftfsm.FSM
+	History   *segments.History
+	Voters    *voters.Voters
+	Limits    *compaction.Limits
+	Space     *disk.SpaceMonitor
+	Consumers Consumers
 	// Propose commits a command; see leader.Proposer.
 	Propose func(ctx context.Context, command any) error
-	// Publish commits a batch.
-	Publish func(ctx context.Context, batch []byte) ([]raftfsm.Outcome, error)
 	// Now returns the cluster's time.
 	Now func() time.Time
 	Log hclog.Logger
 
 	problem atomic.Pointer[string]
-	awaited atomic.Pointer[[]*holds.Holder]
-	led     atomic.Pointer[time.Time] // when this node first became the leader
+	behind  atomic.Pointer[[]Consumer] // as of the last survey
 }
 
 // Problem says why the files of the current batch can't be rewritten at the moment, or returns "".
@@ -69,7 +66,7 @@ func (d *Director) Rewrite(ctx context.Context) {
 		var turn, extra bool
 		settings := d.State.Settings()
 		for _, x := range e.Waiting() {
-			if !x.Held && (now >= e.Due(x, settings) || wrongClock) {
+			if now >= e.Due(x, settings) || wrongClock {
 				turn, extra = turn || x.Number > e.Turn, extra || x.Number <= e.Turn
 			}
 		}
@@ -124,6 +121,9 @@ func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *searc
 	if len(job.Inputs) == 0 {
 		d.awaitWills(ctx, s.erased)
 		d.awaitFailures(ctx, s.erased)
+		if err := d.releaseBatch(ctx, b); err != nil {
+			return err
+		}
 		if err := d.forget(ctx, s.erased); err != nil {
 			return err
 		}
@@ -151,6 +151,12 @@ func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *searc
 	return nil
 }
 
+// awaitFailures waits until no consumer has the failure of an erased message, or ctx ends.
+func (d *Director) awaitFailures(ctx context.Context, erased raftfsm.Erased) {
+	isErased := func(name string, seq uint64) bool { return seq < erased.Before(name) && d.State.Deleted(name, seq) }
+	wait.Until(ctx, checkEvery, func() bool { return !d.Consumers.HaveFailure(d.State.Registers(), isErased) })
+}
+
 func (d *Director) awaitNoJob(ctx context.Context) {
 	for job, changed := d.State.Job(); job.Index != 0 && wait.For(ctx, changed); {
 		job, changed = d.State.Job()
@@ -170,7 +176,7 @@ func (d *Director) yield(ctx context.Context) {
 // forget removes the erased topics from the topic table, unless they have new messages.
 func (d *Director) forget(ctx context.Context, erased raftfsm.Erased) error {
 	stats, _ := d.State.AllTopicStats()
-	points, topics := d.State.AllTrimPoints().Stored(), d.State.Topics()
+	points, topics := d.State.AllTrimPoints(), d.State.Topics()
 	var ids []uint32
 	for id := range stats.Len() {
 		last := stats.At(id).LastSeq

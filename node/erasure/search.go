@@ -25,11 +25,10 @@ type search struct {
 // filtersPerSet is so low that a set never exceeds the limits of topic.ParseFilters.
 const filtersPerSet = 100
 
-// newSearch returns a search for the batch that is being rewritten. Every batch also covers the snapshots that services
-// have replaced, because any of them may have what was erased.
+// newSearch returns a search for the batch that is being rewritten.
 func newSearch(e raftfsm.Erasures, state *raftfsm.FSM, history *segments.History) *search {
 	seq := e.Begun().Seq
-	batch := append(e.Rewriting(), raftfsm.Erasure{Filters: []string{topic.ServicesRoot + "/**"}, Seq: seq})
+	batch := e.Rewriting()
 	s := &search{state: state, history: history, erased: raftfsm.ErasedBy(batch), seq: seq}
 	var all []string
 	for _, e := range batch {
@@ -80,7 +79,7 @@ func (s *search) finds(f segments.FileMeta) (bool, error) {
 	if !slices.ContainsFunc(s.filters, func(set *topic.Filters) bool { return set.Overlaps(f.FirstTopic, f.LastTopic) }) {
 		return false, nil
 	}
-	points := s.state.TrimPoints().Stored()
+	points := s.state.TrimPoints()
 	trimPoint := points.InFile(s.state.Topics()) // after the points, which a topic loses when it is forgotten
 	for t, err := range s.history.Volumes([]segments.FileMeta{f}) {
 		if err != nil || t.First < trimPoint(t.ID, t.Name) && t.First < s.erased.Before(t.Name) {

@@ -3,7 +3,6 @@ package erasure
 import (
 	"slices"
 
-	"chorale/node/holds"
 	"chorale/raftfsm"
 )
 
@@ -19,15 +18,14 @@ type Report struct {
 	Copies   []Copy
 }
 
-// Copy says that a holder still has copies of erased messages.
+// Copy says that a consumer may still have copies of erased messages.
 type Copy struct {
-	holds.Hold
-	State         CopyState
-	NeedsMessages bool
-	Deadline      int64 // in ns since 1970 UTC
+	Consumer
+	State    CopyState
+	Deadline int64 // in ns since 1970 UTC
 }
 
-// CopyState has the values of api.ErasureHold_State.
+// CopyState has the values of api.ErasureGroup_State.
 type CopyState int
 
 // The states of a Copy.
@@ -36,16 +34,16 @@ const Awaited, Late, Kept CopyState = 1, 2, 3
 // Status is what the reports are made of.
 type Status struct {
 	raftfsm.Erasures
-	Survey   *holds.Survey // not newer than Erasures
-	Settings raftfsm.Settings
-	Now      int64
+	survey   survey // not newer than Erasures
+	settings raftfsm.Settings
+	now      int64
 }
 
-// Status returns the current status. The error is that of holds.TakeSurvey.
+// Status returns the current status. The error is that of Consumers.Behind.
 func (d *Director) Status() (Status, error) {
-	survey, err := holds.TakeSurvey(d.State)
+	s, err := d.takeSurvey()
 	all, _ := d.State.Erasures()
-	return Status{Erasures: all, Survey: survey, Settings: d.State.Settings(), Now: d.Now().UnixNano()}, err
+	return Status{Erasures: all, survey: s, settings: d.State.Settings(), now: d.Now().UnixNano()}, err
 }
 
 // Reports describes each erasure once: first the waiting ones, then the batches from the newest on. If a number
@@ -88,27 +86,21 @@ func appendOlder(newer []Report, r Report) []Report {
 	return append(newer, r)
 }
 
-// waiting reports the erasures that wait for services, for the next turn, and for an extra batch.
+// waiting reports the erasures that wait for the next turn, and for an extra batch.
 func (s Status) waiting() (out []Report) {
-	needed := map[uint64]bool{}
-	for _, x := range s.Survey.Deletions {
-		needed[x.Erasure] = needed[x.Erasure] || len(x.Needs) > 0
-	}
-	var held, next, extra []raftfsm.Erasure
+	var next, extra []raftfsm.Erasure
 	for _, x := range s.Waiting() {
-		switch {
-		case needed[x.Number]:
-			held = append(held, x)
-		case x.Number > s.Turn:
+		if x.Number > s.Turn {
 			next = append(next, x)
-		default:
+		} else {
 			extra = append(extra, x)
 		}
 	}
-	for _, list := range [][]raftfsm.Erasure{next, held, extra} {
+
+	for _, list := range [][]raftfsm.Erasure{next, extra} {
 		if len(list) > 0 {
 			r := Report{ErasureBatch: raftfsm.BatchFor(list), Queued: list}
-			if due := s.Due(list[0], s.Settings); due > s.Now {
+			if due := s.Due(list[0], s.settings); due > s.now {
 				r.Due = due
 			}
 			out = append(out, r)
@@ -117,61 +109,38 @@ func (s Status) waiting() (out []Report) {
 	return out
 }
 
-// addAwaited adds the holders that haven't passed some of the given erasures.
+// addAwaited adds the consumers that have yet to handle some of the given erasures.
 func (s Status) addAwaited(r *Report, about raftfsm.Numbers) {
-	copies := map[*holds.Holder]Copy{}
-	for _, x := range s.Survey.Deletions {
-		if !about.Has(x.Erasure) {
-			continue
-		}
-		if len(x.Awaits) == 0 || x.AwaitedServices() < x.Services { // the leader is about to queue it again
+	for _, n := range s.survey.deletions {
+		if about.Has(n.Erasure) && !s.survey.pending[n.Seq] { // the leader is about to queue it again
 			r.Awaiting = true
 		}
-		for _, h := range x.Awaits {
-			copies[h] = Copy{Hold: h.Hold, NeedsMessages: copies[h].NeedsMessages, Deadline: x.Time + s.Settings.HoldFor()}
-		}
-		for _, h := range x.Needs {
-			copies[h] = Copy{Hold: h.Hold, NeedsMessages: true, Deadline: copies[h].Deadline}
-		}
 	}
-	for _, h := range s.Survey.Holders {
-		c, awaited := copies[h]
-		erasing := func(seq uint64) bool { return seq > 0 && seq <= r.LastSeq }
-		if !awaited && h.Concerned.Overlaps(about) && slices.ContainsFunc(h.Erasing, erasing) && !h.Void {
-			c, awaited = Copy{Hold: h.Hold, Deadline: s.targetDeadline(r)}, true
+
+	for _, c := range s.survey.consumers {
+		var deadline int64 // of the newest erasure
+		for _, n := range c.Pending {
+			if about.Has(n.Erasure) {
+				deadline = n.Time + s.settings.WaitForGroups()
+			}
 		}
-		if !awaited {
+		if deadline == 0 {
 			continue
 		}
-		c.State = Late
-		if c.NeedsMessages || s.Now < c.Deadline {
-			c.State, r.Awaiting = Awaited, true
+
+		state := Late
+		if s.now < deadline {
+			state, r.Awaiting = Awaited, true
 		}
-		r.Copies = append(r.Copies, c)
+		r.Copies = append(r.Copies, Copy{Consumer: c, State: state, Deadline: deadline})
 	}
 }
 
-// deadline returns that of the newest erasure of a report.
-func (s Status) deadline(r *Report) int64 { return r.LastTime + s.Settings.HoldFor() }
-
-// targetDeadline applies to a mirror that has passed the erasures on. Its target waits for a batch, presumably as long
-// as this cluster does. The mirror then has as much time to report the end as it had to begin.
-func (s Status) targetDeadline(r *Report) int64 {
-	return s.deadline(r) + s.Settings.EraseEvery() + s.Settings.HoldFor()
-}
-
-// addKept adds the holders that will not apply some of the given erasures.
+// addKept adds the consumers that have passed some of the given erasures without handling them.
 func (s Status) addKept(r *Report, about raftfsm.Numbers) {
-	keeps := map[*holds.Holder]bool{} // the leader hasn't noted these in the holds yet
-	for _, x := range s.Survey.Deletions {
-		for _, h := range x.Copiers {
-			keeps[h] = keeps[h] || about.Has(x.Erasure) && (h.Keeps || h.Kept >= x.Seq || h.Void && h.Passed < x.Seq)
-		}
-	}
-	for _, h := range s.Survey.Holders {
-		unapplied := h.Kept >= r.FirstSeq || h.Void && h.Passed < r.LastSeq
-		if keeps[h] || h.Missed.Overlaps(about) || unapplied && h.Concerned.Overlaps(about) {
-			r.Copies = append(r.Copies, Copy{Hold: h.Hold, State: Kept, Deadline: s.deadline(r)})
+	for _, c := range s.survey.consumers {
+		if c.Missed.Overlaps(about) {
+			r.Copies = append(r.Copies, Copy{Consumer: c, State: Kept, Deadline: r.LastTime + s.settings.WaitForGroups()})
 		}
 	}
 }

@@ -78,7 +78,7 @@ func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Co
 			result.Seq = c.Position.Seq
 		}
 		if c.Failure != nil {
-			slot.fail(g, *c.Failure, gs.o.Now())
+			slot.fail(*c.Failure, gs.o.Now())
 		}
 		if c.Release {
 			slot.owner = ""
@@ -97,7 +97,7 @@ func (gs *Groups) unit(s State, c Commit, g Group, slot Slot, withMessages bool)
 	unchanged, letters := g.unchanged(), 0
 	if len(next.Messages) > 0 || slot.Failure.Topic != "" {
 		unchanged = unchanged.UnlessDeleted(gs.lastDeletion())
-		slot.forgetDeleted(g, gs.o.Deletions)
+		slot.forgetDeleted(gs.o.Deletions)
 	}
 	if len(next.Messages) > 0 && c.Sift != nil {
 		next.Messages, letters, err = c.Sift(g, slot.deletion)

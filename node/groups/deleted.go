@@ -11,7 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/wait"
@@ -31,12 +30,12 @@ type Deletions interface {
 
 func (gs *Groups) lastDeletion() uint64 { return gs.o.Deletions.TrimPoints().Deletions().Last() }
 
-// forgetDeleted reports whether it has changed the slot. A gap and the input of a service still hold it up.
-func (s *Slot) forgetDeleted(g Group, d Deletions) bool {
+// forgetDeleted reports whether it has changed the slot. A gap still holds it up.
+func (s *Slot) forgetDeleted(d Deletions) bool {
 	switch {
 	case !d.Deleted(s.Failure.Topic, s.Failure.Seq):
 		return false
-	case s.Failure.Gap || g.Kind == api.KindService:
+	case s.Failure.Gap:
 		s.Failure.Topic, s.Failure.Reason = "", "its topic was deleted: see the member's log"
 	default:
 		s.Failure, s.owner = Failure{}, ""
@@ -44,8 +43,8 @@ func (s *Slot) forgetDeleted(g Group, d Deletions) bool {
 	return true
 }
 
-// DeletedFailures ranges over the groups and the numbers of the slots that have the failure of a deleted message.
-func DeletedFailures(all raftfsm.Registers, deleted func(topic string, seq uint64) bool) iter.Seq2[string, int] {
+// deletedFailures ranges over the groups and the numbers of the slots that have the failure of a deleted message.
+func deletedFailures(all raftfsm.Registers, deleted func(topic string, seq uint64) bool) iter.Seq2[string, int] {
 	return func(yield func(string, int) bool) {
 		for key, r := range all.Below(registers.Slots) {
 			var s storedSlot
@@ -73,8 +72,8 @@ func (gs *Groups) ForgetFailures(ctx context.Context, leads func() bool) {
 			continue
 		}
 		var err error
-		for name, number := range DeletedFailures(gs.State().registers, d.Deleted) {
-			forget := func(g Group, s *Slot) bool { return s.forgetDeleted(g, d) }
+		for name, number := range deletedFailures(gs.State().registers, d.Deleted) {
+			forget := func(_ Group, s *Slot) bool { return s.forgetDeleted(d) }
 			err = errors.Join(err, gs.changeSlot(ctx, gs.o.Write, name, number, forget))
 		}
 		if err == nil {

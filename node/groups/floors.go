@@ -164,8 +164,7 @@ func (g Group) Passed(slots ...Slot) *api.Passed {
 		out.Floors = g.describeFloors()
 	}
 	for _, s := range g.Skips {
-		// A service must still reach a skipped message, because timers can be due there.
-		if s.GapThrough > after || s.GapThrough == 0 && s.Seq > after && g.Kind != api.KindService {
+		if s.GapThrough > after || s.GapThrough == 0 && s.Seq > after {
 			out.Skips = append(out.Skips, s.Describe())
 		}
 	}

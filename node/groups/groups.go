@@ -134,9 +134,6 @@ func (c Config) Check() error {
 	if err := (topic.Slot{Count: c.Slots, KeyLevels: c.KeyLevels}).Check(); err != nil {
 		return fmt.Errorf("%w: %w", failure.ErrInvalid, err)
 	}
-	if c.Kind == api.KindService && c.Slots > 1 {
-		return fmt.Errorf("%w: a service has one slot", failure.ErrInvalid)
-	}
 	return nil
 }
 
@@ -144,7 +141,7 @@ func (c Config) Check() error {
 func (c Config) Agrees(g Group) error { return cmp.Or(g.checkKind(c.Kind), c.check(g)) }
 
 var users = map[string]string{
-	api.KindWorkers: "workers", api.KindService: "a service", api.KindMQTT: "a shared subscription of MQTT",
+	api.KindWorkers: "workers", api.KindMQTT: "a shared subscription of MQTT",
 }
 
 func (g Group) checkKind(kind string) error {
@@ -198,13 +195,9 @@ func (gs *Groups) resetSlots(g Group, p verify.Position) (writes []message.Write
 	return writes
 }
 
-// CheckSeek returns an error that wraps ErrNoSeek if the group can't be moved, or can't get other filters.
-func (g Group) CheckSeek(moves bool, filters []string) error {
-	switch {
-	case g.Kind == api.KindService && moves:
-		return fmt.Errorf("%w: %s is a service, whose state needs every input: "+
-			"to get past one message or gap, use chorale groups skip", ErrNoSeek, g.Name)
-	case g.Kind == api.KindMQTT && filters != nil:
+// CheckSeek returns an error that wraps ErrNoSeek if the group can't get these filters.
+func (g Group) CheckSeek(filters []string) error {
+	if g.Kind == api.KindMQTT && filters != nil {
 		return fmt.Errorf("%w: %s is a shared subscription, whose clients choose the filter", ErrNoSeek, g.Name)
 	}
 	return nil
@@ -221,7 +214,7 @@ func (gs *Groups) Seek(
 		if err != nil {
 			return registers.Change{}, err
 		}
-		if err := cmp.Or(allowed(g), g.CheckSeek(start != nil, filters)); err != nil {
+		if err := cmp.Or(allowed(g), g.CheckSeek(filters)); err != nil {
 			return registers.Change{}, err
 		}
 		g.Generation++

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/wait"
 	"chorale/node/registers"
@@ -151,8 +150,6 @@ func (gs *Groups) plan(ctx context.Context, s State, g Group, next Layout) (Grou
 	case next.equal(g.layout()):
 		g.Next = nil
 	case g.Next != nil && next.equal(*g.Next):
-	case g.Kind == api.KindService: // it replays its inputs itself, so it needs no floors
-		g.Next = &next
 	default:
 		_, slots, err := s.WithSlots(g.Name)
 		if err != nil {
@@ -212,17 +209,13 @@ func (gs *Groups) changeLayout(ctx context.Context, write Write, name string) er
 // layoutWrites returns the writes that replace the layout with g.Next. No slot may have a valid claim, so none can
 // commit without a change of the group.
 func (gs *Groups) layoutWrites(g Group, slots []Slot) []message.Write {
-	next, movesSlots := *g.Next, g.Kind != api.KindService
-	if movesSlots {
-		g.raiseFloor(slots, gs.o.Uptime())
-	}
+	next := *g.Next
+	g.raiseFloor(slots, gs.o.Uptime())
 	g.Filters, g.KeyLevels, g.Next = next.Filters, next.KeyLevels, nil
 	g.Assigned = make([]string, next.Slots)
 	g.reassign()
 	writes := []message.Write{g.write()}
-	if movesSlots {
-		writes = append(writes, gs.resetSlots(g, g.startAfter(slots))...)
-	}
+	writes = append(writes, gs.resetSlots(g, g.startAfter(slots))...)
 	for number := next.Slots; number < len(slots); number++ {
 		writes = append(writes, message.Write{Key: slotKey(g.Name, number)})
 	}

@@ -33,9 +33,6 @@ type Outputs struct {
 func (o *Outputs) Sift(g Group, deletion uint64) (kept []message.Entry, letters int, err error) {
 	o.group, o.reads = g, map[*retention.Notice]bool{}
 	kept, o.Omitted = o.Entries[:0:0], nil
-	if g.Kind == api.KindService { // it reads deleted messages, and also before its claim
-		deletion = 0
-	}
 	notices := o.Deletions.TrimPoints().Deletions()
 	oldest := notices.Last()
 	for _, m := range o.Request.Messages {
@@ -45,7 +42,7 @@ func (o *Outputs) Sift(g Group, deletion uint64) (kept []message.Entry, letters 
 	for i, m := range o.Request.Messages {
 		seq := cmp.Or(m.InputSeq, o.Through)
 		if max(seq, deletion) < notices.Last() && o.bringsBack(m, seq, false) {
-			if g.Kind != api.KindService && !o.bringsBack(m, seq, true) {
+			if !o.bringsBack(m, seq, true) {
 				return nil, 0, ErrReadAgain
 			}
 			o.Omitted = append(o.Omitted, uint32(i))
@@ -68,7 +65,7 @@ func (o *Outputs) bringsBack(m *api.Message, seq uint64, onlyExact bool) bool {
 	if m.Failure == "" && !o.notices.Any(m.Topic, seq, func(n *retention.Notice) bool { return n.Erasure > 0 }) {
 		return false
 	}
-	input, stateful := m.InputTopic, o.group.Kind == api.KindService
+	input := m.InputTopic
 	if m.Failure != "" {
 		input = m.Topic
 	}
@@ -80,14 +77,11 @@ func (o *Outputs) bringsBack(m *api.Message, seq uint64, onlyExact bool) bool {
 	switch {
 	case m.Failure != "":
 		return deleted
-	case !deleted && !stateful && input != "":
+	case !deleted && input != "":
 		return false
 	}
 	return o.notices.Any(m.Topic, seq, func(n *retention.Notice) bool {
 		suspect := n.Last > o.Request.GetAfterSeq()
-		if stateful { // it can have data from any earlier input, and its hold keeps the notices of those exact
-			suspect = n.Exact()
-		}
 		return n.Erasure > 0 && counts(n) && (deleted || suspect && n.First <= seq && o.groupReads(n))
 	})
 }

@@ -11,14 +11,13 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
-	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/node/failure"
 	"chorale/node/registers"
 	"chorale/raftfsm"
 )
 
-// A group keeps keptSkips for its operators, and up to maxSkips that it still needs. A service needs all.
+// A group keeps keptSkips for its operators, and up to maxSkips that it still needs.
 const keptSkips, maxSkips = 100, 1000
 
 // ErrNothingToSkip means that a group isn't held up by what the caller has named.
@@ -34,16 +33,15 @@ type Failure struct {
 	Since  int64  `json:"since"` // ns since 1970 UTC
 }
 
-// fail sets the failure of a slot. It ignores a report that a commit has overtaken. Only a service, which replays its
-// inputs, can fail before its position.
-func (s *Slot) fail(g Group, f Failure, now time.Time) {
+// fail sets the failure of a slot. It ignores a report that a commit has overtaken.
+func (s *Slot) fail(f Failure, now time.Time) {
 	switch {
 	case f.Seq == 0:
 		s.Failure = Failure{}
 	case f.Seq == s.Failure.Seq:
 		f.Since = s.Failure.Since
 		s.Failure = f
-	case f.Seq > s.Position.Seq || g.Kind == api.KindService:
+	case f.Seq > s.Position.Seq:
 		f.Since = now.UnixNano()
 		s.Failure = f
 	case f.Seq > s.committed: // Advance has found that the cause is gone, so the member must start over
@@ -57,12 +55,11 @@ type Skip struct {
 	GapThrough uint64 `json:"gap_through,omitzero"`
 	Part       string `json:"part,omitzero"`
 	End        uint64 `json:"end"`
-	Committed  uint64 `json:"committed,omitzero"`
 }
 
 // Describe returns the skip as the API has it.
 func (s Skip) Describe() *api.Skip {
-	return &api.Skip{Seq: s.Seq, GapThrough: s.GapThrough, Part: s.Part, EndSeq: s.End, CommittedSeq: s.Committed}
+	return &api.Skip{Seq: s.Seq, GapThrough: s.GapThrough, Part: s.Part, EndSeq: s.End}
 }
 
 // Obstacle is what holds up some slots of a group.
@@ -111,22 +108,11 @@ func (gs *Groups) Skip(
 	return o, err
 }
 
-// missed returns g.Missed with the erasures in the seqs (after, through] that await a slot. A service reports its own.
+// missed returns g.Missed with the erasures in the seqs (after, through] that await a slot.
 func (gs *Groups) missed(g Group, slots []Slot, after, through uint64) raftfsm.Numbers {
-	filters, err := topic.ParseFilters(g.Filters...) // they were checked before they were stored
-	if err != nil || !g.Deletions || g.Kind == api.KindService {
-		return g.Missed
-	}
 	var missed []uint64
-	for _, n := range gs.o.Deletions.TrimPoints().Deletions().Since(after) {
-		awaits := func(slot Slot) bool {
-			if slot.Position.Seq >= n.Seq {
-				return false
-			}
-			reader := retention.Audience{Filters: filters.InSlot(g.Topics(slot.Number))}
-			return len(reader.Deleted(n)) > 0
-		}
-		if n.Erasure > 0 && n.Awaited && n.Seq <= through && slices.ContainsFunc(slots, awaits) {
+	for _, n := range g.PendingDeletions(slots, gs.o.Deletions.TrimPoints().Deletions()) {
+		if n.Erasure > 0 && after < n.Seq && n.Seq <= through {
 			missed = append(missed, n.Erasure)
 		}
 	}
@@ -137,7 +123,7 @@ func (g *Group) addSkip(skip Skip, slots []Slot) error {
 	var kept []Skip
 	for i, s := range g.Skips {
 		needs := func(slot Slot) bool { return slot.Position.Checked() < max(s.Seq, s.GapThrough) }
-		if len(g.Skips)-i < keptSkips || g.Kind == api.KindService || slices.ContainsFunc(slots, needs) {
+		if len(g.Skips)-i < keptSkips || slices.ContainsFunc(slots, needs) {
 			kept = append(kept, s)
 		}
 	}
@@ -149,12 +135,10 @@ func (g *Group) addSkip(skip Skip, slots []Slot) error {
 	return g.checkSize()
 }
 
-const maxPartBytes = 64
-
 // ParseFailure returns a member's report in a form that is safe to store and to print.
 func ParseFailure(f *api.Failure) (Failure, error) {
-	if len(f.Part) > maxPartBytes {
-		return Failure{}, fmt.Errorf("%w: a failure's part has at most %d bytes", failure.ErrInvalid, maxPartBytes)
+	if f.Part != "" && f.Part != api.PartBatch {
+		return Failure{}, fmt.Errorf("%w: a failure's part must be empty or %q", failure.ErrInvalid, api.PartBatch)
 	}
 	return Failure{
 		Seq: f.Seq, Topic: oneLine(f.Topic, topic.MaxBytes), Reason: oneLine(f.Reason, api.MaxReasonBytes), Gap: f.Gap,

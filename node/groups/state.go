@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
@@ -74,9 +73,6 @@ func (g Group) Slots() int { return len(g.Assigned) }
 func (g Group) Topics(number int) topic.Slot {
 	return topic.Slot{Number: number, Count: g.Slots(), KeyLevels: g.KeyLevels}
 }
-
-// HandlesDeletions reports whether the events of deletions are work for the group, like messages.
-func (g Group) HandlesDeletions() bool { return g.Deletions || g.Kind == api.KindService }
 
 // assigns reports whether the group has a slot, and the member with this ID should have it.
 func (g Group) assigns(number int, id string) bool {
@@ -210,9 +206,6 @@ type State struct {
 	decoded   decodedGroups
 }
 
-// StateOf returns the groups in a set of registers. Groups.State is faster for repeated use.
-func StateOf(all raftfsm.Registers) State { return State{all, newDecoded()} }
-
 // Group returns a group, whose slices must not be changed. The error wraps ErrNotFound, or says that the register can't
 // be decoded.
 func (s State) Group(name string) (Group, error) {
@@ -222,12 +215,6 @@ func (s State) Group(name string) (Group, error) {
 			ErrNotFound, name)
 	}
 	return s.decoded.get(name, r)
-}
-
-// Team returns the team that has created a group.
-func (s State) Team(name string) access.ID {
-	r, _ := s.registers.Get(groupKey(name))
-	return r.Team()
 }
 
 func decodeGroup(name string, r raftfsm.Register) (Group, error) {

@@ -1,4 +1,4 @@
-// Package harms finds whom a destructive call would harm: groups, services, mirrors and backups. All previews use it.
+// Package harms finds whom a destructive call would harm: groups and backups. All previews use it.
 // Package service checks the caller's rights, and says whom the caller may know of.
 package harms
 
@@ -16,7 +16,6 @@ import (
 	"chorale/internal/verify"
 	"chorale/node/groups"
 	"chorale/node/groups/lag"
-	"chorale/node/holds"
 	"chorale/raftfsm"
 )
 
@@ -29,39 +28,26 @@ const (
 
 // Preview collects the harms of one call. Set its exported fields, call one of its Add methods, and then List.
 type Preview struct {
-	Groups    groups.State
-	Registers raftfsm.Registers
-	Backups   []raftfsm.Backup
-	Policy    *access.Policy
+	Groups  groups.State
+	Backups []raftfsm.Backup
+	Policy  *access.Policy
 
-	// Token is the caller's. The functions report whether it may know of a group, and of a hold.
+	// Token is the caller's. SeesGroup reports whether it may know of a group.
 	Token     *access.Token
 	SeesGroup func(name string) bool
-	SeesHold  func(holds.Hold) bool
 
 	named  []*api.Harm
 	others [api.Harm_BACKUP + 1]int
 }
 
-// party is a group, service, mirror or backup.
+// party is a group or a backup.
 type party struct {
 	kind    api.Harm_Kind
 	name    string
 	visible bool // the caller may know of it
 }
 
-func (v *Preview) holder(h holds.Hold) party {
-	return party{api.Harm_Kind(api.Harm_Kind_value[strings.ToUpper(string(h.Kind))]), h.Name, v.SeesHold(h)}
-}
-
-// allHolds is holds.All, but charges the caller.
-func (v *Preview) allHolds(ctx context.Context) ([]holds.Hold, error) {
-	all, err := holds.All(v.Registers)
-	if err != nil {
-		return nil, err
-	}
-	return all, nil
-}
+func (v *Preview) group(name string) party { return party{api.Harm_GROUP, name, v.SeesGroup(name)} }
 
 // add notes a harm. The effect completes a sentence that begins with the party. The messages can be nil.
 func (v *Preview) add(p party, effect string, messages *api.Amount) {
@@ -118,25 +104,12 @@ func (v *Preview) AddRemoval(ctx context.Context, r Removal, survey *lag.Survey,
 	limited, cancel := context.WithTimeout(ctx, countWait)
 	defer cancel()
 	a := assessment{v, r, survey, admit}
-	all, err := v.allHolds(ctx)
-	if err != nil {
-		return err
-	}
-	services := map[string]bool{}
-	for _, h := range all {
-		if h.Kind == holds.Service {
-			services[h.Name] = true
-			a.addService(limited, h)
-		} else {
-			a.addMirror(limited, h)
-		}
-	}
-	for _, name := range v.Groups.Names(func(name string) bool { return !services[name] }) {
+	for _, name := range v.Groups.Names(func(string) bool { return true }) {
 		g, slots, err := v.Groups.WithSlots(name)
 		if err != nil {
 			return err
 		}
-		p := party{api.Harm_GROUP, name, v.SeesGroup(name)}
+		p := v.group(name)
 		a.addUnread(limited, p, lag.GroupOf(g, slots), "hasn't handled %s of them")
 		a.addLetters(limited, p, g)
 	}
@@ -147,26 +120,11 @@ func (v *Preview) AddRemoval(ctx context.Context, r Removal, survey *lag.Survey,
 	return ctx.Err()
 }
 
-// AddEvent adds those who would remove their own copies at a deletion that matches no topic.
-func (v *Preview) AddEvent(ctx context.Context, filter string) error {
-	const effect = "gets the deletion, and removes any copies that it still has"
-	all, err := v.allHolds(ctx)
-	if err != nil || topic.Reserved(filter) {
-		return err
+// AddEvent adds the groups that would remove their own copies at a deletion that matches no topic.
+func (v *Preview) AddEvent(filter string) {
+	for _, name := range v.Groups.HandlersOf(filter) {
+		v.add(v.group(name), "gets the deletion, and removes any copies that it still has", nil)
 	}
-	r := Removal{Filter: filter, Deletes: true}
-	for _, h := range all {
-		if !h.Keeps && r.concerns(h.Filters) {
-			v.add(v.holder(h), effect, nil)
-		}
-	}
-	names := v.Groups.Names(func(string) bool { return true })
-	for _, name := range names {
-		if g, err := v.Groups.Group(name); err == nil && g.Deletions && g.Kind != api.KindService && r.concerns(g.Filters) {
-			v.add(party{api.Harm_GROUP, name, v.SeesGroup(name)}, effect, nil)
-		}
-	}
-	return nil
 }
 
 // addUnread adds a reader if the removal takes messages after its positions, and reports whether it does. The effect
@@ -211,46 +169,6 @@ func (a *assessment) addLetters(ctx context.Context, p party, g groups.Group) {
 	}
 }
 
-// afterPassed returns a group that has handled what a holder no longer needs.
-func afterPassed(h holds.Hold) lag.Group {
-	return lag.Group{Filters: h.Filters, Slots: []lag.Slot{{Position: verify.Position{Seq: h.Passed}}}}
-}
-
-func (a *assessment) addService(ctx context.Context, h holds.Hold) {
-	p, effect := a.holder(h), "needs %s of them to restart, and would then wait for chorale groups skip"
-	switch {
-	case h.Revoked(a.Policy):
-	case a.Deletes:
-		effect = "needs %s of them to restart. They are kept for it until it has applied the deletion, " +
-			"but not beyond the hold-deadline"
-	case a.Replaces:
-		effect = "needs %s of them to restart. Replaced ones are kept for it, but not beyond the hold-deadline"
-	}
-	switch {
-	case a.Through > 0 && topic.Overlap(a.Filter, topic.OfService(h.Name, "*")),
-		a.dropsFiles() && h.Passed > 0 && h.Passed <= a.Through:
-		a.add(p, "may lose its snapshots, and with them its state", nil)
-	case a.addUnread(ctx, p, afterPassed(h), effect):
-	case a.Replaces && a.concerns(h.Filters):
-		a.add(p, "reads these topics. Replaced messages stay until its snapshots have passed them", nil)
-	}
-}
-
-// addMirror adds a mirror that reads this cluster. Its position is in its target, and can be later than its hold.
-func (a *assessment) addMirror(ctx context.Context, h holds.Hold) {
-	switch p := a.holder(h); {
-	case !a.concerns(h.Filters) || a.Through == 0 && !a.Erases:
-	case a.Deletes && !h.Keeps:
-		a.add(p, "deletes its copies in its target, too", nil)
-	case a.Erases:
-		a.add(p, "keeps its copies, and misses those that it hasn't made yet", nil)
-	case a.Deletes || a.Replaces:
-		a.addUnread(ctx, p, afterPassed(h), "may not have copied %s of them")
-	default:
-		a.addUnread(ctx, p, afterPassed(h), "may not have copied %s of them, and would then stop")
-	}
-}
-
 func (v *Preview) addBackups(harmed func(raftfsm.Backup) bool, effect string) {
 	for _, b := range v.Backups {
 		if harmed(b) {
@@ -265,45 +183,15 @@ func (v *Preview) AddUnpinned(pin string) {
 }
 
 // AddDeletedGroup adds a group that would be deleted.
-func (v *Preview) AddDeletedGroup(g groups.Group) error {
-	name := g.Name
-	if g.Deletions && g.Kind != api.KindService || len(g.Missed) > 0 {
-		v.add(party{api.Harm_GROUP, name, true}, "may have copies, which erasures no longer wait for or name", nil)
+func (v *Preview) AddDeletedGroup(g groups.Group) {
+	p := party{api.Harm_GROUP, g.Name, true}
+	if g.Deletions || len(g.Missed) > 0 {
+		v.add(p, "may have copies, which erasures no longer wait for or name", nil)
 	}
-	if l, _ := v.Groups.Letters(name); l.Waiting > 0 {
-		v.add(party{api.Harm_GROUP, name, true}, "has dead letters, which can't be retried afterwards", nil)
+	if l, _ := v.Groups.Letters(g.Name); l.Waiting > 0 {
+		v.add(p, "has dead letters, which can't be retried afterwards", nil)
 	}
-	list, err := holds.Named(v.Registers, name)
-	if slices.ContainsFunc(list, holds.Hold.OfService) {
-		v.add(party{api.Harm_SERVICE, name, true},
-			"loses its snapshots and its hold. If it starts again, it could repeat or skip outputs", nil)
-	} else {
-		v.add(party{api.Harm_GROUP, name, true},
-			"loses its positions. A new group with this name would start over, and could repeat or skip messages", nil)
-	}
-	return err
-}
-
-// AddDeletedHolds adds the holders of the chosen holds with a name.
-func (v *Preview) AddDeletedHolds(name string, chosen func(holds.Hold) bool) error {
-	if err := holds.CheckName(name); err != nil {
-		return err
-	}
-	list, err := holds.Named(v.Registers, name)
-	for _, h := range list {
-		if chosen(h) {
-			v.add(v.holder(h), withoutHold(h), nil)
-		}
-	}
-	return err
-}
-
-// withoutHold says what it means for a holder that deletions no longer wait for it.
-func withoutHold(h holds.Hold) string {
-	if h.OfService() {
-		return "may lose deleted messages that it needs to restart, and erasures no longer wait for its snapshots"
-	}
-	return "may miss deletions, and erasures no longer wait for its copies"
+	v.add(p, "loses its positions. A new group with this name would start over, and could repeat or skip messages", nil)
 }
 
 // lockedOut returns the tokens whose users a revocation or a rotation disconnects, and the effect on these.
@@ -325,35 +213,16 @@ func (v *Preview) lockedOut(q *api.PreviewRemovalRequest) (tokens map[access.ID]
 	return tokens, "has the rights of the certificate " + q.Certificate + ", and stops if it uses that one"
 }
 
-// AddLockedOut adds the services, mirrors and groups whose last token a revocation or a rotation would end.
+// AddLockedOut adds the groups whose last token a revocation or a rotation would end.
 func (v *Preview) AddLockedOut(ctx context.Context, q *api.PreviewRemovalRequest) error {
 	tokens, effect := v.lockedOut(q)
-	all, err := v.allHolds(ctx)
-	if err != nil {
-		return err
-	}
-	services := map[string]bool{}
-	for _, h := range all {
-		if !tokens[h.Token] {
-			continue
-		}
-		services[h.Name] = services[h.Name] || h.OfService()
-		if q.Token != "" {
-			v.add(v.holder(h), effect+". It "+withoutHold(h), nil)
-		} else {
-			v.add(v.holder(h), effect, nil)
-		}
-	}
-	names := v.Groups.Names(func(name string) bool { return !services[name] })
+	names := v.Groups.Names(func(string) bool { return true })
 	for _, name := range names {
 		g, err := v.Groups.Group(name)
 		if err != nil {
 			return err
 		}
-		p := party{api.Harm_GROUP, name, v.SeesGroup(name)}
-		if g.Kind == api.KindService {
-			p.kind = api.Harm_SERVICE
-		}
+		p := v.group(name)
 		if tokens[g.Token] || slices.ContainsFunc(g.Members, func(m groups.Member) bool { return tokens[m.Token] }) {
 			v.add(p, effect, nil)
 		}

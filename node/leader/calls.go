@@ -91,11 +91,6 @@ func (c *Calls) SetRules(ctx context.Context, change raftfsm.SetRules) error {
 	return err
 }
 
-// TrimTopic deletes the older messages of a topic. A refusal wraps failure.ErrInvalid or access.ErrDenied.
-func (c *Calls) TrimTopic(ctx context.Context, trim raftfsm.TrimTopic) error {
-	return c.configure(ctx, trim)
-}
-
 // ChangeSettings applies the nonzero fields of its argument to the cluster's settings, and returns the complete new
 // settings.
 func (c *Calls) ChangeSettings(ctx context.Context, change raftfsm.Settings) (raftfsm.Settings, error) {
@@ -105,7 +100,7 @@ func (c *Calls) ChangeSettings(ctx context.Context, change raftfsm.Settings) (ra
 	now := c.state.Settings()
 	c.log.Info("cluster settings changed",
 		"segment_size", now.SegmentBytes, "payload_limit", now.PayloadLimit, "topic_limit", now.TopicLimit,
-		"erase_interval", time.Duration(now.EraseEvery()), "hold_deadline", time.Duration(now.HoldFor()),
+		"erase_interval", time.Duration(now.EraseEvery()), "erase_wait", time.Duration(now.WaitForGroups()),
 		"record_publisher", now.RecordPublisher == raftfsm.On, "session_expiry", time.Duration(now.SessionsLast()))
 	return now, nil
 }

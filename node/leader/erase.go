@@ -2,11 +2,8 @@ package leader
 
 import (
 	"context"
-	"fmt"
 
 	"chorale/node/erasure"
-	"chorale/node/failure"
-	"chorale/node/holds"
 	"chorale/raftfsm"
 )
 
@@ -33,19 +30,8 @@ func (c *Calls) BeginErasures(ctx context.Context) error {
 	return c.configure(ctx, raftfsm.BeginErasures{Time: c.duties.Clock.Time().UnixNano()})
 }
 
-// ForceErasures releases the messages of erasures, even if services need them.
-func (c *Calls) ForceErasures(ctx context.Context, erasures raftfsm.Numbers) error {
-	if err := c.raft.ConfirmLeader(ctx); err != nil {
-		return err
-	}
-	if err := c.duties.Erasures.Force(ctx, erasures); err != nil {
-		return fmt.Errorf("%w: %w", failure.ErrUnavailable, err)
-	}
-	return nil
-}
-
-// AwaitedHolders returns those that deletions wait for. It returns nil unless this node leads.
-func (c *Calls) AwaitedHolders() []*holds.Holder { return c.duties.Erasures.Awaited() }
+// AwaitedConsumers returns those that deletions wait for. It returns nil unless this node leads.
+func (c *Calls) AwaitedConsumers() []erasure.Consumer { return c.duties.Erasures.Awaited() }
 
 // RecordBackup notes a backup, or forgets its place if it has no Index. It sets the time itself.
 func (c *Calls) RecordBackup(ctx context.Context, b raftfsm.Backup) error {

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"chorale/api"
 	"chorale/node/groups"
 	"chorale/node/groups/lag"
 
@@ -32,15 +31,12 @@ func (w *GroupWatch) findIdle(g *watchedGroup, measured lag.Group, lags []lag.La
 		newest = max(newest, s.Position.Seq)
 	}
 	events, lastEvent := make([]uint64, len(g.slots)), uint64(0)
-	if g.group.HandlesDeletions() { // after the measurement, which doesn't count deleted messages
+	if g.group.Deletions { // after the measurement, which doesn't count deleted messages
 		events, lastEvent = w.Measurer.NextDeletions(measured)
 	}
 	awaited, leftBehind, oldest := false, false, end
 	for i, s := range g.slots {
 		if lags[i].Messages.High > 0 || lags[i].Loss != lag.NoLoss || events[i] != 0 || s.Position.Seq >= end {
-			continue
-		}
-		if s.Failure.Seq != 0 && g.group.Kind == api.KindService { // only the service knows what it still has to apply
 			continue
 		}
 		idle = append(idle, s)

@@ -31,7 +31,7 @@ var stable = []string{
 	"disk_size_bytes", "disk_free_bytes", "disk_reserve_bytes", "disk_low", "data_files", "data_bytes",
 	"data_missing_files", "data_missing_bytes", "data_mismatches_total", "fetch_received_bytes_total",
 	"scrub_damaged_files_total", "compaction_backlog", "object_store_failing", "erasure_begin_timestamp_seconds",
-	"hold_wait_seconds",
+	"deletion_wait_seconds",
 
 	// Clients.
 	"connections", "access_refusals_total", "turn_wait_seconds_total", "storage_quotas_nearly_full",

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/node/holds"
+	"chorale/node/erasure"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 
@@ -33,23 +33,25 @@ func QuotaMetrics(quotas []*api.Quota) prometheus.Gatherer {
 	return registry
 }
 
-// HoldMetrics says how long deletions have waited. The label * stands for the holds that aren't visible.
-func HoldMetrics(r *replica.Replica, visible func(holds.Hold) bool) prometheus.Collector {
+// DeletionMetrics says how long deletions have waited for groups. The label * stands for those that aren't visible.
+func DeletionMetrics(r *replica.Replica, visible func(erasure.Consumer) bool) prometheus.Collector {
 	const maxNamed = 100
-	waits := map[[2]string]float64{{"*", "*"}: 0}
-	for _, h := range r.AsLeader().AwaitedHolders() {
-		labels := [2]string{"*", "*"}
-		if len(waits) <= maxNamed && visible(h.Hold) {
-			labels = [2]string{string(h.Kind), h.Name}
+	waits := map[string]float64{"*": 0}
+	for _, c := range r.AsLeader().AwaitedConsumers() {
+		group := "*"
+		if len(waits) <= maxNamed && visible(c) {
+			group = c.Name
 		}
-		waits[labels] = max(waits[labels], r.Clock().Time().Sub(time.Unix(0, h.Oldest)).Seconds())
+		oldest := time.Unix(0, c.Pending[0].Time)
+		waits[group] = max(waits[group], r.Clock().Time().Sub(oldest).Seconds())
 	}
+
 	gauge := prometheus.NewGaugeVec(prometheus.GaugeOpts{
-		Name: "chorale_hold_wait_seconds",
-		Help: "How long the oldest deletion has waited for a service, mirror or group. Only the leader knows it.",
-	}, []string{"kind", "hold"})
-	for labels, seconds := range waits {
-		gauge.WithLabelValues(labels[:]...).Set(seconds)
+		Name: "chorale_deletion_wait_seconds",
+		Help: "How long the oldest deletion has waited for a group that handles deletions. Only the leader knows it.",
+	}, []string{"group"})
+	for group, seconds := range waits {
+		gauge.WithLabelValues(group).Set(seconds)
 	}
 	return gauge
 }

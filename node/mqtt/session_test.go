@@ -370,14 +370,12 @@ func TestOtherProtocolsCannotReachForeignState(t *testing.T) {
 		secret := r.token("a", &api.Rights{Publish: []string{"*/status", "own"}, Subscribe: []string{"own"}})
 		credentials := service.Credentials{Authorization: "Bearer " + string(secret)}
 		s := must(r.service.Authenticate(r.ctx, credentials, service.Send))
-		// A leading wildcard gives no right to the retained message of "status", nor to its service.
-		for _, name := range []string{"_retained/status", "_services/status/_x"} {
-			_, err := service.Send.Do(r.ctx, s, &api.SendRequest{Messages: []*api.Message{{Topic: name}}})
-			equal(r.t, kindOf(err), service.Denied)
-		}
+		// A leading wildcard gives no right to the retained message of "status".
+		_, err := service.Send.Do(r.ctx, s, &api.SendRequest{Messages: []*api.Message{{Topic: "_retained/status"}}})
+		equal(r.t, kindOf(err), service.Denied)
 		r.connect(clean("c")).subscribe("$share/g/own", 1)
 		elapse(time.Second)
-		_, err := service.CommitShared.Do(r.ctx, s, &api.CommitRequest{Group: r.broker.backend.SharedGroups()[0]})
+		_, err = service.CommitShared.Do(r.ctx, s, &api.CommitRequest{Group: r.broker.backend.SharedGroups()[0]})
 		equal(r.t, kindOf(err), service.Denied)
 	})
 }

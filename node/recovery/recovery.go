@@ -30,7 +30,6 @@ type Source struct {
 	Lifetimes func(f *topic.Filters, limit int) (topics []Lifetime, endSeq uint64, ok bool)
 	// Owner says how the cursors share the node with others when they read files.
 	Owner segments.Owner
-	Held  Held
 }
 
 // yield is called between the steps of long work. After an error, the work must stop.
@@ -39,12 +38,6 @@ func (s *Source) yield() error {
 		return nil
 	}
 	return s.Owner.Yield()
-}
-
-// Held makes cursors deliver the matching messages that the deletions after a seq still hold. The zero value adds none.
-type Held struct {
-	Filters *topic.Filters
-	After   uint64
 }
 
 // Cursor delivers the messages that match a set of filters, in order. It is not safe for concurrent use.
@@ -79,7 +72,7 @@ type Cursor struct {
 // NewCursor returns a cursor that starts at seq after+1.
 func NewCursor(s Source, f *topic.Filters, after uint64) *Cursor {
 	sel := topic.NewSelection(s.Topics, f)
-	t := trimmer{topics: sel.View(), held: s.Held}
+	t := trimmer{topics: sel.View()}
 	return &Cursor{source: s, filters: f, sel: sel, trimmer: t, pos: after}
 }
 

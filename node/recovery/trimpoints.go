@@ -13,7 +13,6 @@ type trimmer struct {
 	ids    map[uint32]uint64 // trim points by topic ID; filled on demand
 	// newest is the view that belongs to t.points. It can have forgotten a deleted topic that t.topics still knows.
 	newest *topic.View
-	held   Held
 }
 
 // set takes the results of Source.current.
@@ -27,11 +26,8 @@ func (t *trimmer) set(points *retention.TrimPoints, newest *topic.View) {
 // of returns the trim point of a topic.
 func (t *trimmer) of(id uint32) uint64 { return max(t.expiredBefore(id), t.deletedBefore(id)) }
 
-// deletedBefore returns the trim point that deletions give a topic. It needs no cache, unless they hold its messages.
+// deletedBefore returns the trim point that deletions give a topic. It needs no cache.
 func (t *trimmer) deletedBefore(id uint32) uint64 {
-	if t.held.Filters != nil && t.points.Deletions().Holds(id) {
-		return max(t.newest.First(id), t.expiredBefore(id))
-	}
 	return max(t.newest.First(id), t.points.Deletions().Of(id))
 }
 
@@ -39,17 +35,10 @@ func (t *trimmer) deletedBefore(id uint32) uint64 {
 func (t *trimmer) expiredBefore(id uint32) uint64 {
 	point, known := t.ids[id]
 	if !known {
-		point = t.lookUp(id)
+		point = t.points.OfID(t.topics, id)
 		t.ids[id] = point
 	}
 	return point
-}
-
-func (t *trimmer) lookUp(id uint32) uint64 {
-	if t.held.Filters == nil || !t.points.Deletions().Holds(id) || !t.held.Filters.Match(t.topics.Name(id)) {
-		return t.points.OfID(t.topics, id)
-	}
-	return max(t.points.Stored().OfID(t.topics, id), t.points.Deletions().OfHeld(id, t.topics.Name(id), t.held.After))
 }
 
 // keeps reports whether retention keeps a message. That is the case if the message's seq is at least

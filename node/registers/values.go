@@ -29,8 +29,6 @@ const (
 	MQTTInboxes  = "mqtt/inboxes/"
 	MQTTShares   = "mqtt/shares/"
 
-	Holds = "holds/"
-
 	SignIns = "signin/"
 )
 

@@ -18,6 +18,7 @@ import (
 	"chorale/internal/message"
 	"chorale/membership/voters"
 	"chorale/node/consensus"
+	"chorale/node/groups"
 	"chorale/node/recovery/subscription"
 	"chorale/raftfsm"
 	"chorale/segments"
@@ -279,6 +280,7 @@ func (n *testNode) start() {
 		CommitIndex: n.commit,
 		Unique:      n.unique,
 		Transport:   lossy{n.transport, n},
+		Consumers:   groups.Consumers{},
 		Peers:       n,
 		Objects:     n.objects,
 		Compressor:  n.compress,

@@ -64,7 +64,7 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	}
 	r.createState()
 	r.createDuties()
-	r.createErasure()
+	r.createErasure(env.Consumers)
 	return r, nil
 }
 
@@ -242,7 +242,7 @@ func (r *Replica) createDuties() {
 }
 
 // createErasure creates the node's part in erasures, and the leader's.
-func (r *Replica) createErasure() {
+func (r *Replica) createErasure(consumers erasure.Consumers) {
 	r.purger = &erasure.Purger{
 		State:    r.fsm.FSM,
 		History:  r.history,
@@ -259,14 +259,14 @@ func (r *Replica) createErasure() {
 	}
 	r.purger.Load()
 	r.duties.Erasures = &erasure.Director{
-		Publish: r.duties.Publish,
-		State:   r.fsm.FSM,
-		History: r.history,
-		Voters:  r.voters,
-		Limits:  r.limits,
-		Space:   r.space,
-		Propose: r.raft.Propose,
-		Now:     r.clock.Time,
-		Log:     r.log,
+		Consumers: consumers,
+		State:     r.fsm.FSM,
+		History:   r.history,
+		Voters:    r.voters,
+		Limits:    r.limits,
+		Space:     r.space,
+		Propose:   r.raft.Propose,
+		Now:       r.clock.Time,
+		Log:       r.log,
 	}
 }

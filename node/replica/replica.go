@@ -46,6 +46,8 @@ type Environment struct {
 	Transport   consensus.Transport
 	Peers       Peers
 	Log         hclog.Logger
+	// Consumers tells the leader which deletions must wait for groups.
+	Consumers erasure.Consumers
 	// Unique is closed when it is known that no other process runs as this node. Until then, the replica is passive: it
 	// catches up, but it doesn't vote, help to commit, or become ready. If Unique is nil, the replica is never passive.
 	Unique <-chan struct{}

@@ -44,15 +44,6 @@ var (
 	ListDeadLetters  = unary("ListDeadLetters", publishers, 0, (*Caller).listDeadLetters)
 	RetryDeadLetters = unary("RetryDeadLetters", publishers, audited, (*Caller).retryDeadLetters)
 	DropDeadLetters  = unary("DropDeadLetters", publishers, audited, (*Caller).dropDeadLetters)
-
-	TrimSnapshots = unary("TrimSnapshots", publishers, onLeader|audited, (*Caller).trimSnapshots)
-)
-
-// Calls about holds. Their handlers check the hold's name and filters.
-var (
-	SetHold    = unary("SetHold", users, 0, (*Caller).setHold)
-	ListHolds  = streaming("ListHolds", users, 0, (*Caller).listHolds)
-	DeleteHold = unary("DeleteHold", users, audited, (*Caller).deleteHold)
 )
 
 // Calls of administrators.

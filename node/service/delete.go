@@ -52,7 +52,7 @@ func (s *Caller) previewDeletion(
 	}
 	switch {
 	case q.Harms && v.Topics == 0 && !q.Erase:
-		out.Harms, err = s.harmsOfEvent(ctx, q.Filter)
+		out.Harms = s.harmsOfEvent(q.Filter)
 	case q.Harms:
 		out.Harms, err = s.harmsOf(ctx, harms.Removal{Filter: q.Filter, Through: v.Last, Deletes: true, Erases: q.Erase})
 	}
@@ -99,11 +99,7 @@ func (s *Caller) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uin
 		return nil, err
 	}
 	if v.Topics == 0 && !c.Erase && !s.repeats(c) {
-		holders, err := s.harmsOfEvent(ctx, c.Filter)
-		if err != nil {
-			return nil, err
-		}
-		c.Announce = len(holders) > 0
+		c.Announce = len(s.groups.State().HandlersOf(c.Filter)) > 0
 	}
 	removed, err := s.replica.AsLeader().Delete(ctx, c)
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 	"chorale/segments/objects/fence"
 )
 
-const maxListedFilters, maxListedHolds, maxPlaceBytes = 100, 250, 1024
+const maxListedFilters, maxListedGroups, maxPlaceBytes = 100, 250, 1024
 
 func (s *Caller) listErasures(ctx context.Context, q *api.ListErasuresRequest) (*api.ListErasuresResponse, error) {
 	all, err := s.replica.AsLeader().Erasures(ctx)
@@ -50,11 +50,9 @@ func (s *Caller) erasureBatch(all leader.ErasureStatus, b erasure.Report) *api.E
 	}
 	out.First, out.Last = b.Erasures.Span()
 	for _, c := range b.Copies {
-		if s.seesHold(c.Hold) && len(out.Holds) < maxListedHolds {
-			c.Filters = nil // they can be long
-			out.Holds = append(out.Holds, &api.ErasureHold{
-				Hold: c.Describe(s.policy(), s.token), State: api.ErasureHold_State(c.State),
-				NeedsMessages: c.NeedsMessages, DeadlineTime: api.Timestamp(c.Deadline),
+		if s.seesConsumer(c.Consumer) && len(out.Groups) < maxListedGroups {
+			out.Groups = append(out.Groups, &api.ErasureGroup{
+				Name: c.Name, State: api.ErasureGroup_State(c.State), DeadlineTime: api.Timestamp(c.Deadline),
 			})
 		}
 	}
@@ -92,21 +90,7 @@ func (s *Caller) ownFilters(list []raftfsm.Erasure) (out []string) {
 	return out
 }
 
-func (s *Caller) beginErasures(ctx context.Context, q *api.BeginErasuresRequest) (*api.BeginErasuresResponse, error) {
-	if q.ForceFirst > q.ForceLast {
-		return nil, fmt.Errorf("%w: force_last must be at least force_first", replica.ErrInvalid)
-	}
-	if q.ForceLast > 0 {
-		if err := s.token.CheckAdmin("**"); err != nil {
-			return nil, err
-		}
-		if _, err := s.listErasures(ctx, &api.ListErasuresRequest{Number: q.ForceFirst}); err != nil { // it must exist
-			return nil, err
-		}
-		if err := s.replica.AsLeader().ForceErasures(ctx, raftfsm.Numbers{{q.ForceFirst, q.ForceLast}}); err != nil {
-			return nil, err
-		}
-	}
+func (s *Caller) beginErasures(ctx context.Context, _ *api.BeginErasuresRequest) (*api.BeginErasuresResponse, error) {
 	return &api.BeginErasuresResponse{}, s.replica.AsLeader().BeginErasures(ctx)
 }
 

@@ -9,7 +9,6 @@ import (
 	"chorale/api"
 	"chorale/node/groups"
 	"chorale/node/groups/lag"
-	"chorale/node/holds"
 	"chorale/node/quota"
 	"chorale/node/replica"
 )
@@ -17,8 +16,7 @@ import (
 // surveyor measures groups for one call, within the caller's quotas.
 type surveyor struct {
 	*lag.Survey
-	caller  *Caller
-	awaited map[string]int // the deletions by the group that they await; nil until it is needed
+	caller *Caller
 }
 
 // survey returns nil unless the caller wants the lag. Otherwise it waits until this node has all messages that were
@@ -61,26 +59,11 @@ func (v *surveyor) addLag(ctx context.Context, g groups.Group, slots []groups.Sl
 		out.Slots[i].Lag = l.Describe()
 	}
 	out.Lag = lag.Total(lags).Describe()
-	if len(out.Members) == 0 && g.HandlesDeletions() {
-		out.Lag.Deletions, err = v.deletionsAwaiting(g.Name)
+	if len(out.Members) == 0 {
+		deletions := v.caller.replica.State().TrimPoints().Deletions()
+		out.Lag.Deletions = uint64(len(g.PendingDeletions(slots, deletions)))
 	}
-	return err
-}
-
-func (v *surveyor) deletionsAwaiting(group string) (uint64, error) {
-	if v.awaited == nil {
-		survey, err := holds.TakeSurvey(v.caller.replica.State())
-		if err != nil {
-			return 0, err
-		}
-		v.awaited = map[string]int{}
-		for _, h := range survey.Holders {
-			if h.Kind != holds.Mirror {
-				v.awaited[h.Name] = h.Deletions
-			}
-		}
-	}
-	return uint64(v.awaited[group]), nil
+	return nil
 }
 
 func (s *Caller) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*api.PreviewSeekResponse, error) {
@@ -102,7 +85,7 @@ func (s *Caller) previewSeek(ctx context.Context, q *api.SeekGroupRequest) (*api
 	if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(s.mayRead(g), g.CheckSeek(true, filters)); err != nil {
+	if err := cmp.Or(s.mayRead(g), g.CheckSeek(filters)); err != nil {
 		return nil, err
 	}
 	if filters == nil {

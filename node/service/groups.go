@@ -13,7 +13,6 @@ import (
 	"chorale/node/budget"
 	"chorale/node/delivery"
 	"chorale/node/groups"
-	"chorale/node/holds"
 	"chorale/node/replica"
 
 	"google.golang.org/protobuf/proto"
@@ -66,10 +65,7 @@ func (s *Caller) groupConfig(ctx context.Context, q *api.GroupConfig) (c groups.
 	if err := s.admitGroup(q.GetName()); err != nil {
 		return c, err
 	}
-	c = groups.Config{Name: q.Name, Kind: cmp.Or(q.Kind, api.KindWorkers)}
-	if c.Kind != api.KindWorkers && c.Kind != api.KindService {
-		return c, fmt.Errorf("%w: the kind %.40q: want workers or service", replica.ErrInvalid, q.Kind)
-	}
+	c = groups.Config{Name: q.Name, Kind: api.KindWorkers}
 	if s.shares {
 		c.Kind = api.KindMQTT
 	}
@@ -122,26 +118,11 @@ func (s *Caller) deleteGroup(ctx context.Context, q *api.DeleteGroupRequest) (*a
 	if err := s.admitGroup(q.Name); err != nil {
 		return nil, err
 	}
-	state, err := s.currentGroups(ctx)
-	if err != nil {
-		return nil, err
-	}
-	current, _ := state.Group(q.Name) // Delete reports the error
-	if err := s.mayRead(current); err != nil {
-		return nil, err
-	}
-	if err := s.deleteSnapshots(ctx, q.Name); err != nil { // before the hold goes, for which an erasure may wait
+	if _, err := s.currentGroups(ctx); err != nil {
 		return nil, err
 	}
 	deleted, err := s.groups.Delete(ctx, s.writeUnit, s.mayRead, q.Name)
-	if err == nil {
-		err = s.deleteSnapshots(ctx, q.Name) // an instance may have stored another one
-	}
 	if err != nil {
-		return nil, uncertain(err)
-	}
-	own := func(h holds.Hold) bool { return h.OfService() && s.controls(h) }
-	if _, err := s.holdStore().Delete(ctx, q.Name, own); err != nil {
 		return nil, uncertain(err)
 	}
 	warning := warnUnless(deleted, "there is no group %s: see chorale groups list", q.Name)

@@ -58,6 +58,6 @@ func (s *Caller) groupMetrics() prometheus.Gatherer {
 		visible = func(groups.Group) bool { return false }
 	}
 	registry.MustRegister(s.groupWatch.Collector(visible))
-	registry.MustRegister(monitor.HoldMetrics(s.replica, s.seesHold))
+	registry.MustRegister(monitor.DeletionMetrics(s.replica, s.seesConsumer))
 	return registry
 }

@@ -17,8 +17,8 @@ import (
 func (s *Caller) newPreview() *harms.Preview {
 	erasures, _ := s.replica.State().Erasures()
 	return &harms.Preview{
-		Groups: s.groups.State(), Registers: s.replica.State().Registers(), Backups: erasures.Backups,
-		Policy: s.policy(), Token: s.token, SeesGroup: s.seesGroup, SeesHold: s.seesHold,
+		Groups: s.groups.State(), Backups: erasures.Backups,
+		Policy: s.policy(), Token: s.token, SeesGroup: s.seesGroup,
 	}
 }
 
@@ -34,18 +34,18 @@ func (s *Caller) harmsOf(ctx context.Context, r harms.Removal) ([]*api.Harm, err
 }
 
 // harmsOfEvent is like harmsOf, for a deletion that matches no topic.
-func (s *Caller) harmsOfEvent(ctx context.Context, filter string) ([]*api.Harm, error) {
+func (s *Caller) harmsOfEvent(filter string) []*api.Harm {
 	out := s.newPreview()
-	err := out.AddEvent(ctx, filter)
-	return out.List(), err
+	out.AddEvent(filter)
+	return out.List()
 }
 
 func (s *Caller) previewRemoval(
 	ctx context.Context, q *api.PreviewRemovalRequest,
 ) (*api.PreviewRemovalResponse, error) {
-	fields := []string{q.Group, q.Hold, q.Token, q.Rotation, q.Certificate, q.Pin}
+	fields := []string{q.Group, q.Token, q.Rotation, q.Certificate, q.Pin}
 	if len(slices.DeleteFunc(fields, func(f string) bool { return f == "" })) != 1 {
-		return nil, fmt.Errorf("%w: name one group, hold, token, rotation, certificate or pin", replica.ErrInvalid)
+		return nil, fmt.Errorf("%w: name one group, token, rotation, certificate or pin", replica.ErrInvalid)
 	}
 	if _, err := s.currentGroups(ctx); err != nil {
 		return nil, err
@@ -69,9 +69,7 @@ func (s *Caller) addRemoved(ctx context.Context, out *harms.Preview, q *api.Prev
 		if err := cmp.Or(err, s.mayRead(g)); err != nil {
 			return err
 		}
-		return out.AddDeletedGroup(g)
-	case q.Hold != "":
-		return out.AddDeletedHolds(q.Hold, s.controls)
+		out.AddDeletedGroup(g)
 	case q.Pin == "":
 		return out.AddLockedOut(ctx, q)
 	case s.token.Operates():

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"crypto/tls"
 	"fmt"
 	"strings"
 	"testing"
@@ -8,7 +9,6 @@ import (
 
 	"chorale/api"
 	"chorale/internal/topic"
-	"chorale/node/holds"
 	"chorale/raftfsm"
 )
 
@@ -17,15 +17,9 @@ func TestPreviewsNameWhomTheyHarm(t *testing.T) {
 	r, ctx := newRig(t, true), t.Context()
 	team := r.token(r.root, "team", adminOf("a/**"))
 	worker := r.token(team, "worker", adminOf("a/**"))
-	r.Publish("", "a/x", "a/x", "b/x", topic.OfService("a/service", "snapshots"))
-	for _, root := range []string{"a", "b"} {
-		by, filters := map[string]*Caller{"a": worker, "b": r.root}[root], []string{root + "/*"}
-		r.createGroup(root+"/group", 2, filters...)
-		r.createGroup(root+"/service", 1, filters...)
-		r.hold(by, api.Hold_SERVICE, root+"/service", 0, filters...)
-		r.hold(by, api.Hold_MIRROR, root+"/out", 0, filters...)
-	}
-	r.hold(r.root, api.Hold_SERVICE, "a/saved", r.State().End(), "a/*")
+	r.Publish("", "a/x", "a/x", "b/x")
+	r.createGroup("a/group", 2, "a/*")
+	r.createGroup("b/group", 2, "b/*")
 	for _, b := range []raftfsm.Backup{{Place: "full", Index: 1}, {Place: "thin", Index: 1, Pin: "pin"}} {
 		if err := r.AsLeader().RecordBackup(ctx, b); err != nil {
 			t.Fatal(err)
@@ -44,30 +38,25 @@ func TestPreviewsNameWhomTheyHarm(t *testing.T) {
 		return harms
 	}
 	removal := func(q *api.PreviewRemovalRequest) []*api.Harm { return must(PreviewRemoval.Do(ctx, r.root, q)).Harms }
-	const readers = "MIRROR a/out, SERVICE a/service, GROUP a/group"
+	const readers = "GROUP a/group"
 	for name, c := range map[string]struct {
 		harms []*api.Harm
 		want  string
 	}{
-		"delete":           {deletion(r.root, "a/x", false), readers},
-		"delete nothing":   {deletion(r.root, "a/y", false), "MIRROR a/out, SERVICE a/saved, SERVICE a/service"},
-		"delete snapshots": {deletion(r.root, topic.OfService("a/service", "*"), false), "SERVICE a/service"},
-		"erase":            {deletion(r.root, "a/x", true), readers + ", BACKUP thin"},
-		"erase as a team":  {deletion(team, "a/x", true), readers + ", BACKUP "},
-		"erase nothing":    {deletion(r.root, "a/y", true), "MIRROR a/out, BACKUP thin"},
-		"age":              {policy(&api.RetentionPolicy{Filter: "a/**", MaxAge: api.Duration(time.Nanosecond)}), readers},
-		"keep last": {
-			policy(&api.RetentionPolicy{Filter: "a/**", KeepLast: 1}), strings.Replace(readers, ",", ", SERVICE a/saved,", 1),
-		},
-		"group":   {removal(&api.PreviewRemovalRequest{Group: "a/group"}), "GROUP a/group"},
-		"service": {removal(&api.PreviewRemovalRequest{Group: "a/service"}), "SERVICE a/service"},
-		"hold":    {removal(&api.PreviewRemovalRequest{Hold: "a/out"}), "MIRROR a/out"},
-		"token":   {removal(&api.PreviewRemovalRequest{Token: "team"}), readers},
-		"rotate":  {removal(&api.PreviewRemovalRequest{Rotation: "worker"}), readers},
-		"parent":  {removal(&api.PreviewRemovalRequest{Rotation: "team"}), ""},
-		"pin":     {removal(&api.PreviewRemovalRequest{Pin: "pin"}), "BACKUP thin"},
-		"thin":    {removal(&api.PreviewRemovalRequest{Pin: "thin"}), "BACKUP thin"},
-		"full":    {removal(&api.PreviewRemovalRequest{Pin: "full"}), ""},
+		"delete":          {deletion(r.root, "a/x", false), readers},
+		"delete nothing":  {deletion(r.root, "a/y", false), ""},
+		"erase":           {deletion(r.root, "a/x", true), readers + ", BACKUP thin"},
+		"erase as a team": {deletion(team, "a/x", true), readers + ", BACKUP "},
+		"erase nothing":   {deletion(r.root, "a/y", true), "BACKUP thin"},
+		"age":             {policy(&api.RetentionPolicy{Filter: "a/**", MaxAge: api.Duration(time.Nanosecond)}), readers},
+		"keep last":       {policy(&api.RetentionPolicy{Filter: "a/**", KeepLast: 1}), readers},
+		"group":           {removal(&api.PreviewRemovalRequest{Group: "a/group"}), "GROUP a/group"},
+		"token":           {removal(&api.PreviewRemovalRequest{Token: "team"}), readers},
+		"rotate":          {removal(&api.PreviewRemovalRequest{Rotation: "worker"}), readers},
+		"parent":          {removal(&api.PreviewRemovalRequest{Rotation: "team"}), ""},
+		"pin":             {removal(&api.PreviewRemovalRequest{Pin: "pin"}), "BACKUP thin"},
+		"thin":            {removal(&api.PreviewRemovalRequest{Pin: "thin"}), "BACKUP thin"},
+		"full":            {removal(&api.PreviewRemovalRequest{Pin: "full"}), ""},
 	} {
 		var got []string
 		for _, h := range c.harms {
@@ -83,8 +72,10 @@ func TestPreviewNamesTheUsersOfACertificate(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	must(CreateToken.Do(t.Context(), r.root, &api.CreateTokenRequest{Name: "a", Certificate: true, Rights: adminOf("a")}))
-	h := holds.Hold{Name: "m", Kind: holds.Mirror, Filters: []string{"a"}, Token: r.root.policy().ByCertificate("a").ID}
-	must(r.root.holdStore().Set(t.Context(), h))
+	r.service.options.IsNode = func(*tls.ConnectionState) bool { return false }
+	member := must(r.service.Authenticate(t.Context(), showing("a"), GetStatus))
+	group := &api.GroupConfig{Name: "a", Filters: []string{"a"}}
+	must(open(r, JoinGroup, member, &api.JoinGroupRequest{Group: group}).Recv())
 	for name, want := range map[string]int{"a": 1, "b": 0} {
 		got := must(PreviewRemoval.Do(t.Context(), r.root, &api.PreviewRemovalRequest{Certificate: name}))
 		if len(got.Harms) != want {

@@ -11,7 +11,6 @@ import (
 	"chorale/internal/access"
 	"chorale/node/delivery"
 	"chorale/node/quota"
-	"chorale/node/recovery/subscription"
 
 	"github.com/hashicorp/raft"
 )
@@ -26,10 +25,6 @@ func (r reading) CheckValid() error { return r.s.checkValid() }
 
 func (r reading) CheckFilters(ctx context.Context, filters []string) error {
 	return checkFilters(ctx, r.s.token, filters)
-}
-
-func (r reading) UseHold(ctx context.Context, q *api.SubscribeRequest) (*subscription.Hold, error) {
-	return r.s.useHold(ctx, q)
 }
 
 func (r reading) Passed(ctx context.Context, slot *api.Slot) (*api.Passed, error) {

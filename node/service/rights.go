@@ -6,11 +6,11 @@ import (
 
 	"chorale/internal/access"
 	"chorale/internal/topic"
+	"chorale/node/erasure"
 	"chorale/node/groups"
-	"chorale/node/holds"
 )
 
-// This file says who may use and see groups and holds. Their names have the rights of topics.
+// This file says who may use and see groups. Their names have the rights of topics.
 
 // admitGroup checks a name, and that the caller may change the group with this name.
 func (s *Caller) admitGroup(name string) error {
@@ -50,31 +50,11 @@ func (s *Caller) checkSees(name string) error {
 		access.ErrDenied, s.token.Name, name)
 }
 
-// mayHold implements holds.Store.Allowed.
-func (s *Caller) mayHold(h holds.Hold) error {
-	if h.Kind == holds.Service {
-		if err := s.admitGroup(h.Name); err != nil {
-			return err
-		}
-	}
-	return s.token.CheckSubscribe(h.Filters...)
-}
-
-// controls reports whether the caller may delete a hold.
-func (s *Caller) controls(h holds.Hold) bool {
-	if h.Kind != holds.Mirror { // as for deleting its group
-		return s.token.CheckPublish(h.Name) == nil && s.token.CheckSubscribe(h.Filters...) == nil
-	}
-	ownTeam := func(t *access.Token) bool { return s.policy().Team(t).ID == h.Team }
-	return s.token.Operator() ||
-		s.mayHold(h) == nil && (slices.ContainsFunc(s.token.Parts(), ownTeam) || h.Revoked(s.policy()))
-}
-
-// seesHold reports whether the caller may know of a hold. Administrators must know who has copies of their topics.
-func (s *Caller) seesHold(h holds.Hold) bool {
+// seesConsumer reports whether the caller may know that deletions wait for a group. Administrators must know who has
+// copies of their topics.
+func (s *Caller) seesConsumer(c erasure.Consumer) bool {
 	administers := func(filter string) bool {
 		return slices.ContainsFunc(s.token.Admin, func(own string) bool { return topic.Overlap(own, filter) })
 	}
-	return s.token.Operate || slices.ContainsFunc(h.Filters, administers) || s.controls(h) ||
-		h.Kind != holds.Mirror && s.token.CheckPublish(h.Name) == nil
+	return s.token.Operate || slices.ContainsFunc(c.Filters, administers) || s.token.CheckPublish(c.Name) == nil
 }

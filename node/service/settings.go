@@ -18,7 +18,7 @@ func (s *Caller) changeSettings(ctx context.Context, q *api.ChangeSettingsReques
 		PayloadLimit:  int64(min(q.PayloadLimit, math.MaxInt64)),
 		TopicLimit:    int64(min(q.TopicLimit, math.MaxInt64)),
 		EraseInterval: int64(q.EraseInterval.AsDuration()),
-		HoldDeadline:  int64(q.HoldDeadline.AsDuration()),
+		EraseWait:     int64(q.EraseWait.AsDuration()),
 		SessionExpiry: int64(q.SessionExpiry.AsDuration()),
 	}
 	if n := change.SessionExpiry; n > 0 && n < s.replica.State().Settings().SessionsLast() && !s.token.Operator() {
@@ -52,7 +52,7 @@ func clusterSettings(s raftfsm.Settings) *api.ClusterSettings {
 	}
 	return &api.ClusterSettings{
 		SegmentSize: uint64(s.SegmentBytes), PayloadLimit: uint64(s.PayloadLimit), TopicLimit: uint64(s.TopicLimit),
-		EraseInterval: api.Duration(s.EraseEvery()), HoldDeadline: api.Duration(s.HoldFor()),
+		EraseInterval: api.Duration(s.EraseEvery()), EraseWait: api.Duration(s.WaitForGroups()),
 		SessionExpiry: api.Duration(s.SessionsLast()), RecordPublisher: s.RecordPublisher == raftfsm.On,
 	}
 }

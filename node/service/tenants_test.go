@@ -11,7 +11,6 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/retention"
-	"chorale/internal/topic"
 	"chorale/node/service/servicetest"
 	"chorale/raftfsm"
 )
@@ -118,7 +117,6 @@ func TestChangesOfGroupsAreAudited(t *testing.T) {
 	worker := r.token(r.root, "worker", &api.Rights{Publish: []string{"a/**"}, Subscribe: []string{"a/**"}})
 	must(CreateGroup.Do(t.Context(), worker, &api.GroupConfig{Name: "a/g", Filters: []string{"a/in"}}))
 	must(SeekGroup.Do(t.Context(), worker, &api.SeekGroupRequest{Name: "a/g", Start: &api.GroupStart{}}))
-	must(TrimSnapshots.Do(t.Context(), worker, &api.TrimSnapshotsRequest{Group: "a/g", ThroughSeq: 1}))
 	must(DeleteGroup.Do(t.Context(), worker, &api.DeleteGroupRequest{Name: "a/g"}))
 	var got []string
 	for _, payload := range r.auditLog() {
@@ -128,7 +126,7 @@ func TestChangesOfGroupsAreAudited(t *testing.T) {
 			got = append(got, record.Action)
 		}
 	}
-	if want := []string{"SeekGroup", "TrimSnapshots", "DeleteGroup"}; !slices.Equal(got, want) {
+	if want := []string{"SeekGroup", "DeleteGroup"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -186,16 +184,13 @@ func TestWarningsStayInTheSubtree(t *testing.T) {
 	}
 }
 
-// TestPublishersDeleteNoReaders checks that the right to a name isn't enough to delete a position or a snapshot.
+// TestPublishersDeleteNoReaders checks that the right to a name isn't enough to delete a position.
 func TestPublishersDeleteNoReaders(t *testing.T) {
 	t.Parallel()
 	r, ctx, all := newRig(t, true), t.Context(), []string{"a/**"}
 	worker := r.token(r.root, "worker", &api.Rights{Publish: all, Subscribe: all})
 	device := r.token(r.root, "device", &api.Rights{Publish: all, Subscribe: []string{"a/other"}})
 	must(CreateGroup.Do(ctx, worker, &api.GroupConfig{Name: "a/g", Filters: []string{"a/in"}}))
-	r.hold(worker, api.Hold_SERVICE, "a/g", 0, "a/in")
-	snapshots := topic.OfService("a/g", api.ShelfPart(0))
-	r.Publish("", snapshots)
 
 	errOf := func(_ any, err error) error { return err }
 	for what, err := range map[string]error{
@@ -205,10 +200,6 @@ func TestPublishersDeleteNoReaders(t *testing.T) {
 		if kindOf(err) != Denied {
 			t.Errorf("%s: got %v", what, err)
 		}
-	}
-	if must(DeleteHold.Do(ctx, device, &api.DeleteHoldRequest{Name: "a/g"})).Deleted ||
-		len(must(r.drain(&api.SubscribeRequest{Filters: []string{snapshots}, UntilTip: true}))) != 1 {
-		t.Error("the device has deleted the service's hold or its snapshot")
 	}
 	if !must(DeleteGroup.Do(ctx, worker, &api.DeleteGroupRequest{Name: "a/g"})).Deleted {
 		t.Error("the worker can't delete the group")

@@ -123,7 +123,7 @@ func (x *exchange) changeSettings() error {
 	segment, segmentErr := x.number("segment_size", 1, unlimited)
 	topics, topicsErr := x.number("topic_limit", 1, unlimited)
 	interval, intervalErr := x.duration("erase_interval")
-	deadline, deadlineErr := x.duration("hold_deadline")
+	deadline, deadlineErr := x.duration("erase_wait")
 	expiry, expiryErr := x.duration("session_expiry")
 	record, recordErr := x.flag("record_publisher")
 	switch err := cmp.Or(payloadErr, segmentErr, topicsErr, intervalErr, deadlineErr, expiryErr, recordErr); {
@@ -132,11 +132,11 @@ func (x *exchange) changeSettings() error {
 	case cmp.Or(payload, segment, topics) == 0 && cmp.Or(interval, deadline, expiry) == 0 &&
 		!x.query.Has("record_publisher"):
 		return invalid("the request changes nothing: " +
-			"add erase_interval, hold_deadline, payload_limit, record_publisher, segment_size, session_expiry or topic_limit")
+			"add erase_interval, erase_wait, payload_limit, record_publisher, segment_size, session_expiry or topic_limit")
 	}
 	q := &api.ChangeSettingsRequest{
 		PayloadLimit: payload, SegmentSize: segment, TopicLimit: topics, EraseInterval: api.Duration(interval),
-		HoldDeadline: api.Duration(deadline), SessionExpiry: api.Duration(expiry),
+		EraseWait: api.Duration(deadline), SessionExpiry: api.Duration(expiry),
 	}
 	if x.query.Has("record_publisher") {
 		q.RecordPublisher = &record

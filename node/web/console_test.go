@@ -37,9 +37,7 @@ func TestConsole(t *testing.T) {
 	s.want("POST /v1/members/solo?change=drain", "403...FOREIGN_ORIGIN", "Sec-Fetch-Site: same-site")
 
 	s.want("GET /v1/deletions/preview?filter=none/**&harms=true", `200..."examples":[]..."topics":0`)
-	s.want("GET /v1/holds", `200..."holds":[]`)
-	s.want("DELETE /v1/holds/none", `200..."deleted":false`)
-	s.want("GET /v1/removals/preview?hold=none", `200..."harms":[]`)
+	s.want("GET /v1/removals/preview?group=none", `200..."harms":[]`)
 	s.want("POST /v1/deletions?filter=none/**&as_of=0", `200..."topics":0`)
 	s.want("POST /v1/deletions?filter=none/**&as_of=999999", "400...the stream ends at")
 	s.want("POST /v1/deletions", "400...exactly one filter")

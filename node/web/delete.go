@@ -21,7 +21,7 @@ func (x *exchange) previewDeletion() error {
 func (x *exchange) previewRemoval() error {
 	get := x.query.Get
 	return x.replyObject(unary(x, service.PreviewRemoval, &api.PreviewRemovalRequest{
-		Group: get("group"), Hold: get("hold"), Token: get("token_name"), Pin: get("pin"),
+		Group: get("group"), Token: get("token_name"), Pin: get("pin"),
 		Rotation: get("rotation"), Certificate: get("certificate"),
 	}))
 }
@@ -49,10 +49,5 @@ func (x *exchange) erasures() error {
 }
 
 func (x *exchange) beginErasures() error {
-	first, firstErr := x.number("force_first", 1, unlimited)
-	last, lastErr := x.number("force_last", 1, unlimited)
-	if err := cmp.Or(firstErr, lastErr); err != nil {
-		return err
-	}
-	return x.replyObject(unary(x, service.BeginErasures, &api.BeginErasuresRequest{ForceFirst: first, ForceLast: last}))
+	return x.replyObject(unary(x, service.BeginErasures, &api.BeginErasuresRequest{}))
 }

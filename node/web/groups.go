@@ -16,7 +16,7 @@ import (
 
 var (
 	startParameters = []string{"from", "after", "last", "position"}
-	groupParameters = append([]string{"filter", "slots", "key_levels", "kind"}, startParameters...)
+	groupParameters = append([]string{"filter", "slots", "key_levels"}, startParameters...)
 	joinParameters  = []string{
 		"member", "member_id", "claims", "timeout", "deliver", "allow_gaps", "compress", "deletions", "keep_layout", "again",
 		"dead_letter",
@@ -120,7 +120,6 @@ func (x *exchange) groupConfig() (*api.GroupConfig, error) {
 	start, startErr := x.groupStart()
 	return &api.GroupConfig{
 		Name: x.name, Filters: x.query["filter"], Slots: uint32(slots), KeyLevels: uint32(levels), Start: start,
-		Kind: x.text("kind"),
 	}, cmp.Or(slotsErr, levelsErr, startErr)
 }
 

@@ -84,7 +84,6 @@ func TestMissedTargets(t *testing.T) {
 
 		{"DELETE /v1/retention?filter=**", "no policy"},
 		{"DELETE /v1/groups/none", "no group"},
-		{"DELETE /v1/holds/none", "no hold"},
 		{"DELETE /v1/mqtt/clients?client_id=none", "no session"},
 	} {
 		_, warning, warned := strings.Cut(s.want(c.request, "200"), `"warning":`)
@@ -92,7 +91,6 @@ func TestMissedTargets(t *testing.T) {
 			t.Errorf("%s: got the warning %q, want %q", c.request, warning, c.warning)
 		}
 	}
-	s.want("POST /v1/erasures/begin?force_first=99&force_last=99", "404")
 }
 
 func TestWrongTypesInBatch(t *testing.T) {

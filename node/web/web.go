@@ -115,11 +115,9 @@ var routes = []route{
 	{"GET", "/v1/deletions/preview", []string{"filter", "harms", "erase"}, (*exchange).previewDeletion},
 	{"POST", "/v1/deletions", []string{"filter", "as_of", "erase"}, (*exchange).delete},
 	{"GET", "/v1/erasures", []string{"number"}, (*exchange).erasures},
-	{"POST", "/v1/erasures/begin", []string{"force_first", "force_last"}, (*exchange).beginErasures},
-	{"GET", "/v1/holds", nil, (*exchange).holds},
-	{"DELETE", "/v1/holds/{hold}", nil, (*exchange).deleteHold},
+	{"POST", "/v1/erasures/begin", nil, (*exchange).beginErasures},
 	{
-		"GET", "/v1/removals/preview", []string{"group", "hold", "token_name", "rotation", "certificate", "pin"},
+		"GET", "/v1/removals/preview", []string{"group", "token_name", "rotation", "certificate", "pin"},
 		(*exchange).previewRemoval,
 	},
 	{"GET", "/v1/quotas", nil, (*exchange).quotas},
@@ -134,7 +132,7 @@ var routes = []route{
 	{"DELETE", "/v1/revocations/{fingerprint}", nil, (*exchange).reinstateCertificate},
 	{"GET", "/v1/settings", nil, (*exchange).settings},
 	{"POST", "/v1/settings", []string{
-		"erase_interval", "hold_deadline", "payload_limit", "record_publisher", "segment_size", "session_expiry",
+		"erase_interval", "erase_wait", "payload_limit", "record_publisher", "segment_size", "session_expiry",
 		"topic_limit",
 	}, (*exchange).changeSettings},
 	{"GET", "/v1/session", nil, (*exchange).whoami},

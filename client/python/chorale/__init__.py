@@ -19,7 +19,7 @@ For asyncio, import chorale.aio.
 """
 
 from ._consumer import Consumer
-from ._deletion import DeleteResult, DeletionPreview, ErasureBatch, ErasureHold, Harm
+from ._deletion import DeleteResult, DeletionPreview, ErasureBatch, ErasureGroup, Harm
 from ._errors import (
     BatchError,
     ChangedError,
@@ -87,7 +87,7 @@ __all__ = [
     "Delivery",
     "DeniedError",
     "ErasureBatch",
-    "ErasureHold",
+    "ErasureGroup",
     "Error",
     "ExpiredError",
     "Failure",

@@ -11,30 +11,26 @@ from ._io import Steps
 
 @dataclass(frozen=True, slots=True)
 class Harm:
-    """Experimental. What a deletion would do to a reader or a backup. `text` says it in a sentence.
+    """Experimental. What a deletion would do to a group or a backup. `text` says it in a sentence.
 
     A harm without a `name` stands for all of its kind that you may not see.
     """
 
-    kind: Literal["group", "service", "mirror", "backup"]
+    kind: Literal["group", "backup"]
     name: str
     text: str
 
 
 @dataclass(frozen=True, slots=True)
-class ErasureHold:
-    """Experimental. A reader that still has copies of erased messages.
+class ErasureGroup:
+    """Experimental. A group that may still have copies of erased messages.
 
     It is "awaited" until `deadline`, and then "late". One that "keeps" them will not erase them.
-    If a service `needs_messages` for a restart, the nodes keep them too.
     """
 
-    kind: Literal["group", "service", "mirror"]
     name: str
     state: Literal["awaited", "late", "keeps"]
-    needs_messages: bool
     deadline: datetime
-    problem: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +72,7 @@ class ErasureBatch:
     `nodes` names the members that a purge waits for. `backups` has the places of the backups that
     may still have the bytes. These places and `problem` are empty strings unless you are an
     operator. `filters` is empty from "purging" on, because the cluster has erased them too.
-    `holds` names the readers that still have copies, also when the batch is "done".
+    `groups` names those that may still have copies, also when the batch is "done".
     """
 
     first: int
@@ -90,7 +86,7 @@ class ErasureBatch:
     problem: str
     nodes: tuple[str, ...]
     backups: tuple[str, ...]
-    holds: tuple[ErasureHold, ...]
+    groups: tuple[ErasureGroup, ...]
 
 
 def preview(cluster: Cluster, filter: str, erase: bool) -> Steps[DeletionPreview]:
@@ -129,19 +125,12 @@ def _batch(b: dict[str, Any]) -> ErasureBatch:
         problem=b["problem"],
         nodes=tuple(n["node_id"] for n in b["nodes"]),
         backups=tuple(x["place"] for x in b["backups"]),
-        holds=tuple(map(_hold, b["holds"])),
+        groups=tuple(map(_group, b["groups"])),
     )
 
 
-def _hold(h: dict[str, Any]) -> ErasureHold:
-    return ErasureHold(
-        kind=h["hold"]["kind"],
-        name=h["hold"]["name"],
-        state=h["state"],
-        needs_messages=h["needs_messages"],
-        deadline=datetime.fromisoformat(h["deadline_time"]),
-        problem=h["hold"]["problem"],
-    )
+def _group(g: dict[str, Any]) -> ErasureGroup:
+    return ErasureGroup(g["name"], g["state"], datetime.fromisoformat(g["deadline_time"]))
 
 
 def _target(path: str, filter: str, **query: Any) -> str:

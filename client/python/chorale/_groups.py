@@ -69,8 +69,7 @@ class Failure:
 class Skip:
     """A message without which a group continues, or all gaps up to the seq `gap_through`.
 
-    For a service, `part` can name one of several steps that belong to the seq. If it is
-    "batch", nothing is skipped, but a batch that hangs is repeated one message at a time.
+    If `part` is "batch", nothing is skipped, but a batch that hangs is repeated one message at a time.
     """
 
     seq: int
@@ -133,7 +132,7 @@ class Group:
     """A consumer group. `slots` is indexed by the number of the slot.
 
     If you ask for the lag, the group and its slots have one, or else `lag_error` says why not.
-    `kind` is "workers", "service" or "mqtt". `dead_letters` counts those that wait.
+    `kind` is "workers" or "mqtt". `dead_letters` counts those that wait.
     `state` is a word such as "ok" or "stuck", as in `chorale groups list`. It needs the lag.
     """
 

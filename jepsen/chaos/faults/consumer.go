@@ -44,7 +44,7 @@ func init() {
 	registerForConsumers(Fault{
 		Name:    "consumer-kill",
 		Summary: "kill a member of a consumer group, and start it again",
-		Details: "The other members must take over its slots. Its service starts again from a snapshot.",
+		Details: "The other members must take over its slots.",
 		Needs:   testbed.Consumers,
 	}, func(_ context.Context, e *Event, victim *testbed.Program) error {
 		victim.Kill()

@@ -209,9 +209,6 @@ func (t *Traffic) Kept() []string {
 func (t *Traffic) Work() history.Work {
 	return history.Work{
 		Inputs: append(t.filters("p1/**", "p2/**", "p3/t1", "register/*"), consumers.Probes), Slots: 8, KeyLevels: 3,
-		Summed: []string{
-			history.CopyPrefix + "0", history.CopyPrefix + "1", history.CopyPrefix + "2", history.LastTopic,
-		},
 		AcceptsGaps: true,
 	}
 }

@@ -17,7 +17,7 @@ const searchLimit = time.Minute
 var ownOnly = []string{"retention", "backups", "crashes"}
 
 // ofConsumers lists the invariants that aren't checked if the run has no consumers, as on an attached cluster.
-var ofConsumers = []string{"outputs", "claims", "states"}
+var ofConsumers = []string{"outputs", "claims"}
 
 // Invariants lists what Judge checks.
 var Invariants = []Invariant{
@@ -55,7 +55,6 @@ var Invariants = []Invariant{
 		outputs,
 	},
 	{"claims", "No commit follows a newer claim of its slot.", "claims", []string{"stale-commit"}, claims},
-	{"states", "Active instances and standbys have the state of a replay.", "states", []string{"wrong-state"}, states},
 	{"backups", "Backups stay intact, and the last one restores the stream.", "verifications", nil, backups},
 	{"replicas", "All nodes deliver the same bytes.", "nodes", nil, replicas},
 	{"files", "All nodes build the same data files, and have them in the end.", "files", nil, files},
@@ -128,7 +127,7 @@ func retention(t *trial, v *Verdict) { v.Checked = t.expiry.Deleted }
 
 func outputs(t *trial, v *Verdict) {
 	v.Checked = count(t.final.stream, func(m history.Message) bool {
-		return strings.HasPrefix(m.Topic, history.CopyPrefix) || m.Topic == history.SumTopic
+		return strings.HasPrefix(m.Topic, history.CopyPrefix)
 	})
 	if t.History.Work.Done == 0 {
 		v.Doubt = "the consumers haven't caught up after the run"
@@ -136,8 +135,6 @@ func outputs(t *trial, v *Verdict) {
 }
 
 func claims(t *trial, v *Verdict) { v.Checked = len(t.History.Claims) }
-
-func states(t *trial, v *Verdict) { v.Checked = len(t.History.States) }
 
 func backups(t *trial, v *Verdict) {
 	v.Checked = len(t.Backups)

@@ -20,7 +20,7 @@ func sound() Evidence {
 	}
 	read := func(id int, node string, final bool) history.Read {
 		return history.Read{
-			Reader: id, Node: node, Filters: []string{"**", "_services/**"}, To: 5, Messages: slices.Clone(stream),
+			Reader: id, Node: node, Filters: []string{"**"}, To: 5, Messages: slices.Clone(stream),
 			Ended: true, Final: final, Expired: []history.Expired{{Topic: "old/x", Last: 4}},
 		}
 	}
@@ -183,10 +183,7 @@ var anomalies = []struct {
 		h.Work.Inputs = []string{"a", "b"}
 	}},
 	{"a commit follows a newer claim", "claims", "", func(e *Evidence, h *H) { consume(e, h); h.Claims[0].Number++ }},
-	{"a standby differs", "states", "", func(e *Evidence, h *H) { consume(e, h); h.States[0].Count++ }},
 	{"the consumers are behind", "", "outputs", func(e *Evidence, h *H) { consume(e, h); h.Work.Done = 0 }},
-	{"an old chunk of a snapshot is deleted", "", "", chunk(9, 8)},
-	{"a message before the first chunk is missing", "order", "", chunk(9, 0)},
 
 	{"a fault sees a breach", "reads", "", func(e *Evidence, _ *H) { e.Breaches = []Breach{{Invariant: "reads"}} }},
 
@@ -233,29 +230,15 @@ func extend(e *Evidence, h *H, m history.Message) {
 	}
 }
 
-// consume adds the copy of seq 1, and its sum.
+// consume adds the copy of seq 1.
 func consume(e *Evidence, h *H) {
 	h.Work = &history.Work{
-		Inputs: []string{"a"}, Slots: 1, KeyLevels: 2, Summed: []string{history.CopyPrefix + "*"}, Done: 5,
+		Inputs: []string{"a"}, Slots: 1, KeyLevels: 2, Done: 5,
 	}
 	c := history.Copy{Input: 1, Checksum: e.Restored.Messages[0].Checksum(), Claim: 1, Member: "c1"}
 	copied := history.Message{Seq: 6, Topic: history.CopyPrefix + "0", Body: append([]byte{0}, c.Payload()...)}
-	sum := history.Sum{}.Add(copied, false)
 	extend(e, h, copied)
-	extend(e, h, history.Message{Seq: 7, Topic: history.SumTopic, Body: append([]byte{0}, sum.Payload()...)})
 	h.Claims = []history.Claim{{Member: "c1", Number: 1}}
-	h.States = []history.State{{Member: "c1", Sum: sum}}
-}
-
-// chunk adds consumers, and a chunk of their snapshots. If it has a predecessor, that is deleted.
-func chunk(seq, prev uint64) func(*Evidence, *H) {
-	return func(e *Evidence, h *H) {
-		consume(e, h)
-		extend(e, h, history.Message{Seq: seq, Prev: prev, Topic: history.ChunkTopic})
-		for i := 0; i < 2 && prev > 0; i++ {
-			h.Reads[i].Expired = append(h.Reads[i].Expired, history.Expired{Topic: history.ChunkTopic, Last: prev})
-		}
-	}
 }
 
 // keepLast replaces the policy.

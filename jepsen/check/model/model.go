@@ -166,7 +166,6 @@ type State struct {
 	began     map[string]uint64 // the first seq of each topic, or the seq after its deletion
 	ids       []string          // the topic of each ID, or ""
 	traceless map[uint64]bool   // by seq: conditions on filters ignore the message
-	held      map[string]uint64 // by topic: the deletion that still keeps its messages
 	erasures  []uint64          // their seqs
 	producers map[int]*producer
 	registers map[string]uint64 // the version of each register that exists
@@ -234,7 +233,7 @@ func (s *State) producer(client int) *producer {
 func (s *State) init() {
 	if s.last == nil {
 		s.last, s.began, s.registers = map[string]uint64{}, map[string]uint64{}, map[string]uint64{}
-		s.traceless, s.held = map[uint64]bool{}, map[string]uint64{}
+		s.traceless = map[uint64]bool{}
 	}
 }
 

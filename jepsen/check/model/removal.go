@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/binary"
 	"iter"
-	"maps"
 	"slices"
 
 	"chorale/jepsen/history"
@@ -22,13 +21,12 @@ func (s *State) Before(seq uint64, filters []string, f func(*history.Message)) {
 // Expire notes that a limit on age or size covers a message.
 func (s *State) Expire(m *history.Message) { m.Expired = cmp.Or(m.Expired, s.End) }
 
-// Replace notes that newer messages stand for those of a topic before a seq. That includes the ones that a deletion
-// still holds for a service.
+// Replace notes that newer messages stand for those of a topic before a seq.
 func (s *State) Replace(topic string, seq uint64) {
 	for i := count(s.Stream, seq-1) - 1; i >= 0; i-- {
 		switch m := &s.Stream[i]; {
 		case m.Topic != topic:
-		case m.Replaced != 0 || m.Forgotten != 0 && s.held[topic] == 0:
+		case m.Replaced != 0 || m.Forgotten != 0:
 			return
 		default:
 			m.Replaced = s.End
@@ -51,10 +49,9 @@ func (s *State) exists(topic string) bool {
 	return m != nil && !m.Removed()
 }
 
-// Forget removes the topic with the given ID, unless it still has a message, or a deletion holds its last one.
+// Forget removes the topic with the given ID, unless it still has a message.
 func (s *State) Forget(id uint32) {
-	if int(id) >= len(s.ids) || s.ids[id] == "" || s.exists(s.ids[id]) ||
-		s.last[s.ids[id]] == 0 && s.held[s.ids[id]] != 0 {
+	if int(id) >= len(s.ids) || s.ids[id] == "" || s.exists(s.ids[id]) {
 		return
 	}
 	for m := range s.chain(s.ids[id]) {
@@ -98,7 +95,7 @@ func (s *State) Delete(q Request) {
 		for m := range s.chain(topic) {
 			m.Forgotten, s.traceless[m.Seq] = seq, true
 		}
-		s.last[topic], s.began[topic], s.held[topic] = 0, seq+1, seq
+		s.last[topic], s.began[topic] = 0, seq+1
 	}
 	s.Before(seq, WithRetained(d.Announced), func(m *history.Message) {
 		m.Deleted = cmp.Or(m.Deleted, seq)
@@ -126,15 +123,6 @@ func (s *State) needless(q Request, victims []string) bool {
 		return seq > q.AsOf && slices.Contains(At(s.Stream, seq).Deletion.Announced, q.Filters[0])
 	})
 	return !old && (erased || !q.Erase) || q.Unchanged && changed
-}
-
-// Release lets the cluster forget the topics of the deletion at a seq. That includes the matching ones that earlier
-// deletions still hold, even if this one has found no message.
-func (s *State) Release(seq uint64) {
-	if m := At(s.Stream, seq); m != nil && m.Deletion != nil {
-		filters := WithRetained(m.Deletion.Announced)
-		maps.DeleteFunc(s.held, func(topic string, by uint64) bool { return by <= seq && Match(filters, topic) })
-	}
 }
 
 // overtaken reports whether the check of a register names a seq after which a deletion has matched one of the unit's

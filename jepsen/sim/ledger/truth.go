@@ -124,10 +124,6 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures) error {
 		}
 	case raftfsm.Delete:
 		t.Delete(requestOf(c))
-	case raftfsm.Release:
-		for _, d := range c.Deletions {
-			t.Release(d.Seq)
-		}
 	case raftfsm.EndRewrite:
 		for _, b := range erasures.Batches {
 			if b.Index == entry.Index {
@@ -136,8 +132,6 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures) error {
 		}
 	case raftfsm.TrimTopics:
 		t.keepLast(c)
-	case raftfsm.TrimTopic:
-		t.trimTopic(c)
 	case raftfsm.DropFiles: // deletes only messages that are already below a trim point
 		t.Drops++
 	case segments.Edit:
@@ -230,14 +224,6 @@ func (t *Truth) keepLast(x raftfsm.TrimTopics) {
 			t.Replace(name, p.Seq)
 			t.Replaced++
 		}
-	}
-}
-
-// trimTopic raises a topic's trim point if it follows a message of the topic, and leaves a newer one.
-func (t *Truth) trimTopic(x raftfsm.TrimTopic) {
-	newer := model.Select(t.Stream, []string{x.Topic}, x.Seq-1, t.End)
-	if len(newer) > 0 && t.topicAt(x.Seq-1) == x.Topic {
-		t.Replace(x.Topic, x.Seq)
 	}
 }
 

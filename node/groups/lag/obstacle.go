@@ -121,16 +121,10 @@ func (in inquiry) slotsAt(seq uint64) (numbers []int) {
 func (in inquiry) gap(seq uint64) groups.Obstacle {
 	through := max(in.measurer.GapsThrough(in.measured), 1) // 0 would stand for a message
 	o := groups.Obstacle{Skip: groups.Skip{Seq: seq, GapThrough: through}}
-	if in.group.Kind == api.KindService {
-		o.Skip.Committed = in.slots[0].Position.Seq
-	}
 	for i, slot := range in.slots {
 		if slot.Failure.Gap || in.lags[i].Loss != NoLoss {
 			o.Slots = append(o.Slots, i)
 			o.Skip.Seq = cmp.Or(o.Skip.Seq, slot.Position.Seq+1)
-		}
-		if slot.Failure.Gap && in.group.Kind == api.KindService { // it can also lack deleted or replaced inputs
-			o.Skip.GapThrough = max(o.Skip.GapThrough, slot.Failure.Seq)
 		}
 	}
 	return o
@@ -153,8 +147,7 @@ func (in inquiry) unreported() (groups.Obstacle, error) {
 		waiting[:min(len(waiting), namedSuspects)])
 }
 
-// unhandled returns the message or the event with a seq, if the group has yet to handle it. A service handles its
-// inputs again in each replay, and can have some that other readers no longer see.
+// unhandled returns the message or the event with a seq, if the group has yet to handle it.
 func (in inquiry) unhandled(seq uint64) (o groups.Obstacle, err error) {
 	if seq > in.end {
 		return in.nothing("has no message with seq %d: the stream ends at %d", seq, in.end)
@@ -166,7 +159,6 @@ func (in inquiry) unhandled(seq uint64) (o groups.Obstacle, err error) {
 	}
 	number := topic.SlotOf(o.Topic, len(in.slots), in.group.KeyLevels)
 	switch {
-	case in.group.Kind == api.KindService:
 	case o.Topic == "":
 		return in.event(seq)
 	case seq <= in.slots[number].Position.Seq || verify.NewPassed(in.measured.Passed).Has(o.Topic, seq):

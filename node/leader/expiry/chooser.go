@@ -47,7 +47,7 @@ type Chooser struct {
 // remains describes the unexpired part of a range of stores.
 type remains struct {
 	version
-	topicPoints uint64          // see topicPointsIn and releasedIn
+	topicPoints uint64          // see topicPointsIn and lastDeletionIn
 	empty       []segments.Hash // stores whose messages have all expired
 	// A rewrite would replace the other stores that have expired messages. These are their size, and an estimate of how
 	// much of it would be left.
@@ -77,7 +77,7 @@ func NewChooser(state *raftfsm.FSM, h *segments.History) *Chooser {
 // Empty returns the stores whose messages have all expired. It omits the inputs of the active job.
 func (c *Chooser) Empty(job raftfsm.ActiveJob) []segments.Hash {
 	m := c.history.Manifest()
-	points := c.state.TrimPoints().Stored()
+	points := c.state.TrimPoints()
 	c.names = c.state.Topics() // after the points, which a topic loses when it is forgotten
 	c.update(m.Ranges(), points)
 	first, last := compactor.Outputs(m, job.Inputs)
@@ -137,7 +137,7 @@ func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 		}
 		now := version{filesOf(r.Files), trimPointsIn(r, p, nil)}
 		x, known := before[r.First]
-		topicPoints := topicPointsIn(r, p, retention.WholeStream) + releasedIn(r, p)
+		topicPoints := topicPointsIn(r, p, retention.WholeStream) + lastDeletionIn(r, p)
 		itsTurn := x.topicPoints != topicPoints && r.First >= turn
 		if itsTurn && read >= maxLists { // the old count is still valid, because it only underestimates what has expired
 			c.turn = r.First
@@ -159,23 +159,21 @@ func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 	}
 }
 
-// releasedIn returns a number that changes when a deletion is released that may have removed messages from a range.
-func releasedIn(r segments.Range, p *retention.TrimPoints) uint64 {
-	return released(p.Deletions().Since(r.First), func(n *retention.Notice) bool {
+// lastDeletionIn returns a number that changes with each deletion that may have removed messages from a range.
+func lastDeletionIn(r segments.Range, p *retention.TrimPoints) uint64 {
+	return newestOf(p.Deletions().Since(r.First), func(n *retention.Notice) bool {
 		return n.First <= r.Last && r.First <= n.Last
 	})
 }
 
-// released returns a number that changes when one of the wanted deletions is released, or 0 if none is. Deletions
-// aren't released in order, so it depends on the newest one, and on those that this one has overtaken.
-func released(notices []*retention.Notice, wanted func(*retention.Notice) bool) (version uint64) {
-	const mix = 0x9e3779b97f4a7c15
+// newestOf returns the seq of the newest wanted deletion, or 0.
+func newestOf(notices []*retention.Notice, wanted func(*retention.Notice) bool) uint64 {
 	for _, n := range slices.Backward(notices) {
-		if n.Held == (version != 0) && wanted(n) {
-			version = version*mix + n.Seq
+		if wanted(n) {
+			return n.Seq
 		}
 	}
-	return version
+	return 0
 }
 
 // count measures the unexpired part of a range. If nothing is left, the last file counts as affected rather than empty:

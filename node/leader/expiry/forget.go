@@ -17,8 +17,8 @@ type forgetting struct {
 	due  time.Time
 	next *retention.TrimPoints // the trim points of the last round, which the next round uses
 	done *retention.TrimPoints // the trim points of the last completed round; no topic is left to forget for them
-	// releases counts the releases of deletions after which no topic is left to forget.
-	releases uint64
+	// deletions counts the deletions after which no topic is left to forget.
+	deletions uint64
 }
 
 // forgetTopics runs once per ForgetEvery, and removes the topics that were already empty in the previous
@@ -34,8 +34,8 @@ func (e *Expirer) forgetTopics(ctx context.Context) {
 	if !slices.Equal(points.List(), f.done.List()) && e.forget(ctx, e.emptied(points)) {
 		f.done = points
 	}
-	if d := f.next.Deletions(); d.Releases() != f.releases && e.forget(ctx, e.deleted(d)) {
-		f.releases = d.Releases()
+	if d := f.next.Deletions(); d.Count() != f.deletions && e.forget(ctx, e.deleted(d)) {
+		f.deletions = d.Count()
 	}
 }
 
@@ -57,7 +57,7 @@ func (e *Expirer) forget(ctx context.Context, ids []uint32) bool {
 func (e *Expirer) deleted(d *retention.Deletions) (ids []uint32) {
 	stats, _ := e.State.AllTopicStats()
 	for p := range d.Points {
-		if p.ID < stats.Len() && stats.At(p.ID).Deleted() && !d.Holds(p.ID) {
+		if p.ID < stats.Len() && stats.At(p.ID).Deleted() {
 			ids = append(ids, p.ID)
 		}
 	}

@@ -10,7 +10,6 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
-	"chorale/node/holds"
 	"chorale/node/recovery"
 	"chorale/raftfsm"
 )
@@ -31,7 +30,7 @@ const (
 // keepLast applies the worker's rules with KeepLast. It first reads all existing messages that a rule matches, and
 // then follows the stream. One call examines about budget bytes. The rules that are up to date come first, and
 // leave the rest to the others.
-func (wk *worker) keepLast(ctx context.Context, rules []retention.Rule, budget int64, needs func() holds.Needs) {
+func (wk *worker) keepLast(ctx context.Context, rules []retention.Rule, budget int64) {
 	var counted []retention.Rule
 	for _, r := range rules {
 		if r.KeepLast > 0 { // a change of the other limits doesn't affect the count
@@ -54,39 +53,9 @@ func (wk *worker) keepLast(ctx context.Context, rules []retention.Rule, budget i
 			c.dropForgotten(wk.Topics.View())
 			examined, err := c.count(ctx, end, max(budget/int64(len(counted)-i), countBytes))
 			budget -= examined
-			if len(c.due) > 0 {
-				c.release(ctx, wk.Topics.View(), needs())
-			}
 			return err
 		})
-		wk.trimTopics(ctx, raftfsm.TrimTopics{Rule: r}, c.released)
-	}
-}
-
-// needs returns the replaced messages that must stay, so that services can restart.
-func (e *Expirer) needs() holds.Needs {
-	all, _ := holds.All(e.State.Registers()) // the leader logs this error when it releases deletions
-	policy, _ := e.State.Policy()
-	return holds.NeedsOf(all, policy, e.State.Before(e.Uptime()-e.State.Settings().HoldFor()))
-}
-
-// release moves the due trim points that no service minds to c.released. The due point of a busy topic is always ahead
-// of its service. So such a topic also remembers an earlier point, which the service's next snapshot passes.
-func (c *counter) release(ctx context.Context, topics *topic.View, needs holds.Needs) {
-	for id, seq := range c.due {
-		if ctx.Err() != nil { // many topics times many filters can take seconds
-			return
-		}
-		switch first, earlier := needs.First(topics.Name(id)), c.earlier[id]; {
-		case seq <= first:
-			c.released[id] = seq
-			delete(c.due, id)
-			delete(c.earlier, id)
-		case earlier == 0:
-			c.earlier[id] = seq
-		case earlier <= first:
-			c.released[id], c.earlier[id] = earlier, seq
-		}
+		wk.trimTopics(ctx, raftfsm.TrimTopics{Rule: r}, c.due)
 	}
 }
 
@@ -113,12 +82,11 @@ type counter struct {
 	keep    int
 	before  uint64 // messages before this seq count as replaced, regardless of KeepLast
 
-	view              *topic.View              // as of the last call of dropForgotten
-	position          uint64                   // the last seq that was counted
-	newest            map[uint32][]keptMessage // by topic, oldest first
-	due               map[uint32]uint64        // by topic: the trim point that deletes the replaced messages
-	earlier, released map[uint32]uint64        // see release
-	messages, bytes   uint64                   // of all replaced messages
+	view            *topic.View              // as of the last call of dropForgotten
+	position        uint64                   // the last seq that was counted
+	newest          map[uint32][]keptMessage // by topic, oldest first
+	due             map[uint32]uint64        // by topic: the trim point that deletes the replaced messages
+	messages, bytes uint64                   // of all replaced messages
 }
 
 type keptMessage struct{ seq, bytes uint64 }
@@ -131,7 +99,6 @@ func newCounter(s recovery.Source, rule retention.Rule) *counter {
 	}
 	return &counter{
 		source: s, filters: filters, keep: int(rule.KeepLast), newest: map[uint32][]keptMessage{}, due: map[uint32]uint64{},
-		earlier: map[uint32]uint64{}, released: map[uint32]uint64{},
 	}
 }
 

@@ -1,7 +1,6 @@
 package expiry
 
 import (
-	"context"
 	"errors"
 	"testing"
 	"time"
@@ -9,7 +8,6 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
-	"chorale/node/holds"
 	"chorale/node/recovery"
 	"chorale/segments"
 	"chorale/segments/format"
@@ -60,51 +58,6 @@ func TestCounterDropsForgotten(t *testing.T) {
 	c.dropForgotten(table.View())
 	if len(c.newest) != 1 || len(c.newest[0]) != 1 {
 		t.Errorf("the counter has %v, want only the message of topic 0", c.newest)
-	}
-}
-
-// TestCounterWaitsForService has two busy topics, and a service that reads one and takes a snapshot every 10 seqs.
-func TestCounterWaitsForService(t *testing.T) {
-	table := topic.NewTable()
-	c := newCounter(recovery.Source{}, retention.Rule{Filter: "**", KeepLast: 1})
-	var last [2]uint64
-	for seq := uint64(1); seq < 100; seq++ {
-		id, _ := table.InternAt([]byte([]string{"other", "input"}[seq%2]), seq)
-		c.add(message.NewRecord(message.Draft{}, id, seq, last[id], 0))
-		last[id] = seq
-		passed := max(seq/10*10, 5) - 5
-		service := holds.Hold{Kind: holds.Service, Filters: []string{"input"}, Passed: passed}
-		c.release(t.Context(), table.View(), holds.NeedsOf([]holds.Hold{service}, nil, 0))
-		input, other := c.released[0], c.released[1]
-		if input > passed+1 || input+20 < passed || other+3 < seq {
-			t.Fatalf("at seq %d, with a snapshot at %d, the trim points are %d and %d", seq, passed, input, other)
-		}
-	}
-}
-
-// TestReleaseTakesTurns checks the comparison of topics with holds, which a team can make costly. Like a read, it must
-// use one of the shared turns, and must not delay the end of a term.
-func TestReleaseTakesTurns(t *testing.T) {
-	l, rule := newLeader(t), retention.Rule{Filter: "a/**", KeepLast: 1}
-	l.publish("a/x", 1)
-	l.publish("a/x", 1)
-	c := newCounter(l.Source, rule)
-	if _, err := c.count(t.Context(), l.History.End(), countBytes); err != nil {
-		t.Fatal(err)
-	}
-	wk := &worker{Expirer: Expirer{Options: l.Options}, reading: semaphore.NewWeighted(1)}
-	wk.counters = map[retention.Rule]*counter{rule: c}
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	wk.keepLast(ctx, []retention.Rule{rule}, countBytes, func() holds.Needs {
-		if wk.reading.TryAcquire(1) {
-			t.Error("the worker has no turn")
-		}
-		cancel()
-		return nil
-	})
-	if ctx.Err() == nil || len(c.due) != 1 {
-		t.Errorf("the term has ended with %v, and %v is due, want the topic", ctx.Err(), c.due)
 	}
 }
 

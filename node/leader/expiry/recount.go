@@ -86,7 +86,7 @@ func deletionsIn(p *retention.TrimPoints, filters []string) string {
 	if slices.ContainsFunc(p.PerTopic().Bounds().List(), affects) { // a topic's point can rise below its bound
 		text = fmt.Append(text, p.PerTopic().Version())
 	}
-	return fmt.Sprintf("%s deletions %d", text, released(p.Deletions().Since(0), func(n *retention.Notice) bool {
+	return fmt.Sprintf("%s deletions %d", text, newestOf(p.Deletions().Since(0), func(n *retention.Notice) bool {
 		return n.Masked() || slices.ContainsFunc(filters, n.Overlaps)
 	}))
 }
@@ -100,7 +100,7 @@ func (wk *worker) storedBytes(ctx context.Context, filters []string, end uint64)
 	}
 	var inexact []segments.Plan
 	ok = wk.read(ctx, filters[0], func() error {
-		points := wk.byTopic(wk.State.TrimPoints().Stored(), 0) // or a team could fill the disks with held messages
+		points := wk.byTopic(wk.State.TrimPoints(), 0)
 		after := max(wk.History.Oldest(), 1) - 1
 		return wk.History.Explain(topic.NewSelection(wk.Topics, f), points, after, end, func(p segments.Plan) error {
 			if p.Bytes.Exact() {
@@ -123,9 +123,7 @@ func (wk *worker) storedBytes(ctx context.Context, filters []string, end uint64)
 
 // readBytes adds up the matching records in the seqs (after, last].
 func (wk *worker) readBytes(ctx context.Context, f *topic.Filters, after, last uint64) (bytes uint64, err error) {
-	source := wk.Source
-	source.Held = recovery.Held{Filters: f}
-	cursor := recovery.NewCursor(source, f, after)
+	cursor := recovery.NewCursor(wk.Source, f, after)
 	defer cursor.Close()
 	cursor.EndAt(last)
 	var records []byte

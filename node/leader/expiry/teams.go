@@ -9,7 +9,6 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/retention"
 	"chorale/internal/wait"
-	"chorale/node/holds"
 	"chorale/raftfsm"
 
 	"golang.org/x/sync/semaphore"
@@ -60,7 +59,7 @@ func (e *Expirer) RunTeams(ctx context.Context) {
 			budget = checks * countBudget
 			checks = 0
 		}
-		idle, needs := workers, sync.OnceValue(e.needs)
+		idle := workers
 		workers = map[workerKey]*worker{}
 		for _, w := range e.divideWork() {
 			wk := idle[w.key]
@@ -71,7 +70,7 @@ func (e *Expirer) RunTeams(ctx context.Context) {
 			if wk.busy.CompareAndSwap(false, true) {
 				running.Go(func() {
 					defer wk.busy.Store(false)
-					wk.check(ctx, w, budget, needs)
+					wk.check(ctx, w, budget)
 				})
 			}
 		}
@@ -113,10 +112,10 @@ func (e *Expirer) divideWork() (all []*work) {
 	return all
 }
 
-func (wk *worker) check(ctx context.Context, w *work, budget int64, needs func() holds.Needs) {
+func (wk *worker) check(ctx context.Context, w *work, budget int64) {
 	wk.trimByBytes(ctx, w.rules)
 	if budget > 0 {
-		wk.keepLast(ctx, w.rules, budget, needs)
+		wk.keepLast(ctx, w.rules, budget)
 	}
 	wk.recountAll(ctx, w)
 }

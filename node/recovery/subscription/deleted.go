@@ -192,24 +192,12 @@ func (s *Subscription) noteDeleted(after, done, to uint64) {
 		if d.Last > to {
 			break
 		}
-		if d.Last >= sel.View().First(d.Topic) && sel.Match(d.Topic) && !s.hidden(p.Deletions(), d) {
+		wasDeleted := d.Last < p.Deletions().Of(d.Topic) // that is no gap, even if a trim point has passed the messages
+		if d.Last >= sel.View().First(d.Topic) && sel.Match(d.Topic) && !wasDeleted {
 			s.deleted = append(s.deleted, d)
 		}
 	}
-	s.noteHeldExpired(p, snapshot, max(after, done))
 	s.noteForgotten(s.stream.gone(), max(after, done)) // last, so that it covers every topic that was left out above
-}
-
-// hidden reports whether a deletion hides the messages from the subscriber. They are then no gap, even if a trim point
-// has passed them. A service that reads held messages must still learn what retention has taken from those.
-func (s *Subscription) hidden(gone *retention.Deletions, d Deleted) bool {
-	point := gone.Of(d.Topic)
-	if held := s.source.Held; held.Filters != nil && d.Last < point {
-		if name := s.Topics().Name(d.Topic); held.Filters.Match(name) {
-			point = gone.OfHeld(d.Topic, name, held.After)
-		}
-	}
-	return d.Last < point
 }
 
 // explainsNothing reports whether a trim point can't have deleted a message that a subscription with an exact end asks

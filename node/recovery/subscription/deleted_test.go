@@ -7,7 +7,6 @@ import (
 
 	"chorale/internal/retention"
 	"chorale/internal/topic"
-	"chorale/node/recovery"
 )
 
 func TestNoteForgotten(t *testing.T) {
@@ -48,22 +47,6 @@ func TestNoteForgottenIsBounded(t *testing.T) {
 	s.noteForgotten(new(retention.Deletions).WithExpired(topics, nil), 0)
 	if got := s.Forgotten(); len(got) > maxReports+300 || got[len(got)-1] != (Forgotten{"a/299/*", 0, 300}) {
 		t.Errorf("got %d reports, and the last is %v", len(got), got[len(got)-1])
-	}
-}
-
-func TestHeldReaderLearnsOfExpiry(t *testing.T) {
-	table, filters := topic.NewTable(), topic.EveryTopic()
-	id, _ := table.Intern([]byte("a"))
-	notice := retention.Notice{Seq: 3, Filter: "a", Awaited: true, Held: true}
-	gone := new(retention.Deletions).With(notice, []retention.Deleted{{ID: id, First: 1, Last: 2}})
-	for held, want := range map[recovery.Held]bool{
-		{}: true, {Filters: filters}: false, {Filters: filters, After: 3}: true,
-	} {
-		source := recovery.Source{Topics: table, Held: held}
-		s := &Subscription{source: source, cursor: recovery.NewCursor(source, filters, 0)}
-		if got := s.hidden(gone, Deleted{Topic: id, Last: 2}); got != want {
-			t.Errorf("%+v: hidden is %v", held, got)
-		}
 	}
 }
 

@@ -31,14 +31,14 @@ type Forgotten struct {
 // notices is what a subscription knows about the record of the topics that are gone.
 type notices struct {
 	audience *retention.Audience
-	// needs reports whether the subscriber can't do without the messages of a deletion. It is nil if there are no such
-	// deletions. The map has those that noteNeeded has handled.
-	needs  func(n *retention.Notice, after uint64) bool
-	needed map[*retention.Notice]bool
+	// With stopAtDeleted, the subscriber can't do without the messages of the deletions after historyEnd. The map has
+	// those that noteNeeded has handled.
+	stopAtDeleted bool
+	historyEnd    uint64
+	needed        map[*retention.Notice]bool
 	// expired has the notices that noteForgotten has handled, and expiredFor identifies their version.
 	expired    []*retention.Notice
 	expiredFor *retention.TrimPoints
-	heldFor    *retention.TrimPoints // those that noteHeldExpired has handled
 }
 
 // noticesOf returns the notices of a new subscription.
@@ -49,14 +49,9 @@ func (st *Stream) noticesOf(ctx context.Context, q Request, filters *topic.Filte
 			return notices{}, err
 		}
 	}
-	n := notices{audience: &retention.Audience{Filters: filters}}
+	n := notices{audience: &retention.Audience{Filters: filters}, stopAtDeleted: q.StopAtDeleted, historyEnd: q.HistoryEnd}
 	if q.FromOldest || q.Last > 0 { // it asks only for what the cluster keeps
-		q.HistoryEnd = st.gone().Last()
-	}
-	if q.Hold != nil {
-		n.needs = q.Hold.lacks(n.audience)
-	} else if q.StopAtDeleted {
-		n.needs = func(d *retention.Notice, _ uint64) bool { return d.Seq > q.HistoryEnd }
+		n.historyEnd = st.gone().Last()
 	}
 	return n, nil
 }
@@ -104,12 +99,12 @@ func (s *Subscription) noteNeeded(since, after, to uint64) {
 	if s.bounded {
 		to = min(to, s.Until)
 	}
-	if s.notices.needs == nil || to <= after {
+	if !s.notices.stopAtDeleted || to <= after {
 		return
 	}
 	needed := map[*retention.Notice]bool{}
 	for _, n := range s.stream.gone().Since(since) {
-		if n.First > to || n.Last <= after || !s.notices.needs(n, after) {
+		if n.First > to || n.Last <= after || n.Seq <= s.notices.historyEnd {
 			continue
 		}
 		needed[n] = true
@@ -155,7 +150,7 @@ func (s *Subscription) superseded(n *retention.Notice, gone *retention.Deletions
 	}
 	later := gone.Since(n.Last)
 	*budget -= len(later)
-	return *budget >= 0 && s.notices.needs == nil &&
+	return *budget >= 0 && !s.notices.stopAtDeleted &&
 		slices.ContainsFunc(later, func(d *retention.Notice) bool { return !d.Merged && d.Overlaps(n.Filter) })
 }
 

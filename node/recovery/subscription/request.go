@@ -13,8 +13,6 @@ import (
 
 // Request says which messages a subscriber wants.
 type Request struct {
-	// Hold is nil unless the subscriber is a service that reads held messages.
-	Hold    *Hold
 	Filters []string
 	Slot    topic.Slot // limits the subscription to a part of the matching topics
 	After   uint64     // start after this seq

@@ -149,9 +149,6 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 		s.AllTrimPoints = st.trimPoints().List()
 	}
 	s.source = st.sourceFor(q.Owner)
-	if q.Hold != nil {
-		s.source.Held = q.Hold.Sees
-	}
 	s.cursor = recovery.NewCursor(s.source, filters, after)
 	s.cursor.Share(st.convoys, q.Sharing)
 	s.cursor.OnlyLatest(latest, lastSeqs)

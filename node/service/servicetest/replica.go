@@ -16,6 +16,7 @@ import (
 	"chorale/internal/wait"
 	"chorale/membership/voters"
 	"chorale/node/consensus"
+	"chorale/node/groups"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 	"chorale/segments"
@@ -114,7 +115,7 @@ func start(
 		Files: n.Files, Logs: memoryLog{store, n}, Stable: store,
 		Snapshots: oneSnapshot{raft.NewInmemSnapshotStore()},
 		Transport: transport, Peers: others, Log: hclog.NewNullLogger(),
-		Objects: v.bucket, Site: "test",
+		Objects: v.bucket, Site: "test", Consumers: groups.Consumers{},
 		LogShortage: func() error {
 			if f := n.BeforeReadiness.Load(); f != nil {
 				(*f)()

@@ -1,6 +1,7 @@
 package browsertest
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -136,7 +137,8 @@ func (v visit) deletion(t *testing.T) {
 	v.see("dialog", "This is erasure 1")
 	v.click("Close")
 	v.see("tbody", "Erasure 1 Done") // the first batch doesn't wait
-	_, err := v.client.Hold(t.Context(), client.Hold{Name: top, Kind: client.MirrorHold, Filters: []string{"gone/**"}})
+	group := client.GroupOptions{Name: top, Filters: []string{"gone/**"}, Deletions: true}
+	err := v.client.JoinGroup(t.Context(), group, func(context.Context, *client.Claim) error { return nil })
 	must(t, err)
 	v.fill("Filter", top+"/**")
 	v.ask("Preview", "This erases only what was deleted earlier")
@@ -149,12 +151,7 @@ func (v visit) deletion(t *testing.T) {
 	v.ask("Begin now", "carries out 1 erasure")
 	v.click("Begin")
 	v.click("Close")
-	v.see("tbody", "Erasure 2...Awaiting...The mirror gone/...is awaited until")
+	v.see("tbody", "Erasure 2...Awaiting...The group gone/...is awaited until")
 	v.seeMarkup("tbody")
 	v.audit("erasure-awaiting")
-	v.ask("Delete…", "destroy its copies")
-	v.fill("Type delete", "delete")
-	v.click("Delete hold")
-	v.click("Close")
-	v.see("main", "No service or mirror has a hold")
 }

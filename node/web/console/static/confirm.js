@@ -54,7 +54,7 @@ export async function confirmChange({title, action, consequences, run, typed}) {
   }
 }
 
-// harmNotice names the groups, services, mirrors and backups that a change would harm.
+// harmNotice names the groups and backups that a change would harm.
 export const harmNotice = (harms) => harms.length > 0 &&
   notice("warn", h("strong", "This can do harm"),
     harms.map(({text}) => h("div", `${text[0].toUpperCase()}${text.slice(1)}.`)));
@@ -65,5 +65,5 @@ export const removed = (report) => async (response) => missNotice((await respons
 // missNotice shows the node's warning that a request has probably missed its target.
 export const missNotice = (warning) => warning && notice("warn", `${warning[0].toUpperCase()}${warning.slice(1)}.`);
 
-// removalNotice resolves to the harmNotice for removing a group, a hold or a token.
+// removalNotice resolves to the harmNotice for removing a group or a token.
 export const removalNotice = async (what) => harmNotice((await get("removals/preview", what)).harms);

@@ -1,7 +1,7 @@
 // Deletion and erasure on the Operate page.
 
-import {get, post, refreshing, remove} from "./api.js";
-import {confirmChange, harmNotice, missNotice, removalNotice, removed} from "./confirm.js";
+import {get, post, refreshing} from "./api.js";
+import {confirmChange, harmNotice, missNotice} from "./confirm.js";
 import {badge, card, empty, field, form, h, notice, soft, table, textInput} from "./dom.js";
 import {ago, bytes, count, plural, timestamp} from "./format.js";
 
@@ -21,9 +21,6 @@ export function deletionCard({parameters, caller, signal}) {
       "The cluster collects erasures, and carries them out in batches. A finished batch shows no filters, " +
         "because the names are erased too.",
       refreshing(signal, async () => erasureTable(await get("erasures", {}, signal), caller))),
-    card("Holds",
-      "Services and mirrors have copies of what they have read. Deletions wait for them, until the hold deadline.",
-      refreshing(signal, async () => holdTable(await get("holds", {}, signal)))),
   ];
 }
 
@@ -83,9 +80,8 @@ const states = {
   done: {tone: "good", label: "Done", detail: (batch) => `No node has had the bytes since ${minute(batch.done_time)}.`},
 };
 
-const holdStates = {
-  awaited: (x) => `${x.needs_messages ? "needs the messages" : "may have copies"}, and is awaited until ` +
-    `${minute(x.deadline_time)}.`,
+const groupStates = {
+  awaited: (x) => `may have copies, and is awaited until ${minute(x.deadline_time)}.`,
   late: () => "has missed the deadline. It erases its copies when it continues.",
   keeps: () => "keeps its copies. Erase them yourself.",
 };
@@ -101,10 +97,7 @@ function erasureTable({batches}, caller) {
   const state = (batch) => [h("div", badge(states[batch.state].tone, states[batch.state].label), " ",
                               soft(states[batch.state].detail(batch))),
     batch.problem && h("div.risky", batch.problem),
-    batch.holds.map(
-      (x) => h("div.risky", `The ${x.hold.kind} `, h("span.topic", x.hold.name),
-        ` ${holdStates[x.state](x)} ` +
-          `${x.hold.problem || (x.hold.erasing_seqs.some(Boolean) ? "Its target is still erasing." : "")}`)),
+    batch.groups.map((x) => h("div.risky", "The group ", h("span.topic", x.name), ` ${groupStates[x.state](x)}`)),
     batch.nodes.map(
       (node) => h("div", h("strong", node.node_id),
         node.down ? " is down. Start it, or remove it from the cluster." : `: ${node.reason || "not done yet"}`)),
@@ -142,30 +135,5 @@ function askToBegin({first, last}) {
         "batches cost more.",
   ],
     run: () => post("erasures/begin").then(() => "The batch begins."),
-  });
-}
-
-function holdTable({holds}) {
-  if (holds.length === 0) return empty("No service or mirror has a hold.");
-  const note = (hold) =>
-    (hold.revoked ? "Its token is revoked." : hold.problem || (hold.keeps ? "It keeps its copies." : ""));
-  return table(
-    [
-      {title: "Hold", cell: (hold) => [h("span.topic", hold.name), " ", soft(hold.kind)]},
-      {title: "Filters", kind: "wide", cell: (hold) => [h("div.topic", hold.filters.join(" ")), soft(note(hold))]},
-      {title: "Waiting deletions", kind: "number", cell: (hold) => count(hold.deletions)},
-      {title: "Actions", cell: (hold) => h("button", {onclick: () => askToDeleteHold(hold.name)}, "Delete…")},
-    ],
-    holds);
-}
-
-function askToDeleteHold(name) {
-  confirmChange({
-    title: `Delete the hold ${name}`,
-    action: "Delete hold",
-    typed: "delete",
-    consequences: async () => [await removalNotice({hold: name}),
-      "Do this only if its holder will never run again, and destroy its copies."],
-    run: () => remove(`holds/${encodeURIComponent(name)}`).then(removed(`The hold ${name} was deleted.`)),
   });
 }

@@ -16,7 +16,6 @@ const rank = (state) => Object.keys(states).indexOf(state);
 const byUrgency = (a, b) => rank(a.state) - rank(b.state);
 
 // load returns a group. Each slot gets its member. Each member gets its slots, and the worst of their states.
-// The filters of a service are only those of its inputs.
 async function load(name, signal) {
   const group = await get(`groups/${encodeURIComponent(name)}`, {}, signal);
   const slots = group.slots.map((slot) => ({...slot, member: group.members.find((m) => m.id === slot.owner)}));
@@ -24,8 +23,7 @@ async function load(name, signal) {
     const own = member.slots.map((number) => slots[number]);
     return {...member, slots: own, state: own.toSorted(byUrgency)[0]?.state};
   });
-  const filters = group.filters.filter((filter) => group.kind !== "service" || !matches(`_services/${name}/*`, filter));
-  return {...group, filters, slots, members, standbys: members.filter((m) => m.slots.length === 0).length};
+  return {...group, slots, members, standbys: members.filter((m) => m.slots.length === 0).length};
 }
 
 export function groupPage(name, {parameters, caller, signal}) {
@@ -318,13 +316,12 @@ function askToDelete(name) {
     action: "Delete group",
     typed: "delete",
     async consequences() {
-      const {kind, members, lag} = await load(name);
+      const {members, lag} = await load(name);
       return [
         members.length > 0 &&
           notice("warn", h("strong", `The group is in use by ${plural(members.length, "member")}`),
             " They will stop with an error."),
-        `Its ${kind === "service" ? "position, snapshots and hold" : "positions"} are deleted, and can't be ` +
-          "restored. Its inputs and outputs stay.",
+        "Its positions are deleted, and can't be restored. Its inputs and outputs stay.",
         waits(lag) && h("strong", `It hasn't handled ${messages(lag.messages)}.`),
         await removalNotice({group: name}),
       ];

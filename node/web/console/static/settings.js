@@ -40,10 +40,10 @@ const settings = [
     about: "The shortest time between two batches of erasures. One rewrite of the files serves a whole batch."
   },
   {
-    name: "hold_deadline_seconds",
-    label: "Hold deadline",
+    name: "erase_wait_seconds",
+    label: "Erase wait",
     unit: durations,
-    about: "How long a deletion keeps its messages for services, and an erasure waits for those who have copies."
+    about: "How long an erasure waits for the groups that handle deletions."
   },
   {
     name: "session_expiry_seconds",
