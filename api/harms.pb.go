@@ -150,14 +150,8 @@ type PreviewRemovalRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For DeleteGroup.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// For RevokeToken.
-	Token string `protobuf:"bytes,2,opt,name=token,proto3" json:"token,omitempty"`
 	// For CheckObjectsRequest.unpin. The place of a backup stands for its pin.
-	Pin string `protobuf:"bytes,3,opt,name=pin,proto3" json:"pin,omitempty"`
-	// For RotateToken: the name of the token.
-	Rotation string `protobuf:"bytes,4,opt,name=rotation,proto3" json:"rotation,omitempty"`
-	// For RevokeCertificates: the common name of a certificate.
-	Certificate   string `protobuf:"bytes,5,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	Pin           string `protobuf:"bytes,2,opt,name=pin,proto3" json:"pin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -199,30 +193,9 @@ func (x *PreviewRemovalRequest) GetGroup() string {
 	return ""
 }
 
-func (x *PreviewRemovalRequest) GetToken() string {
-	if x != nil {
-		return x.Token
-	}
-	return ""
-}
-
 func (x *PreviewRemovalRequest) GetPin() string {
 	if x != nil {
 		return x.Pin
-	}
-	return ""
-}
-
-func (x *PreviewRemovalRequest) GetRotation() string {
-	if x != nil {
-		return x.Rotation
-	}
-	return ""
-}
-
-func (x *PreviewRemovalRequest) GetCertificate() string {
-	if x != nil {
-		return x.Certificate
 	}
 	return ""
 }
@@ -286,13 +259,10 @@ const file_chorale_v1_harms_proto_rawDesc = "" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\t\n" +
 	"\x05GROUP\x10\x01\x12\n" +
 	"\n" +
-	"\x06BACKUP\x10\x02\"\x93\x01\n" +
+	"\x06BACKUP\x10\x02\"?\n" +
 	"\x15PreviewRemovalRequest\x12\x14\n" +
-	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\tR\x05token\x12\x10\n" +
-	"\x03pin\x18\x03 \x01(\tR\x03pin\x12\x1a\n" +
-	"\brotation\x18\x04 \x01(\tR\brotation\x12 \n" +
-	"\vcertificate\x18\x05 \x01(\tR\vcertificate\"@\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x10\n" +
+	"\x03pin\x18\x02 \x01(\tR\x03pin\"@\n" +
 	"\x16PreviewRemovalResponse\x12&\n" +
 	"\x05harms\x18\x01 \x03(\v2\x10.chorale.v1.HarmR\x05harmsB4\n" +
 	"\n" +

@@ -109,16 +109,6 @@ func (r *revokeCmd) revoke(cmd *cobra.Command, c *client.Client, _ []string) err
 		return err
 	}
 	list := due.Certificates
-	for _, certificate := range list {
-		if certificate.Name == "" { // no node has seen it
-			continue
-		}
-		harms, err := admin.New(c).PreviewRemoval(cmd.Context(), admin.Removal{Certificate: certificate.Name})
-		if err != nil {
-			return err
-		}
-		fmt.Fprint(cmd.ErrOrStderr(), warnings(harms))
-	}
 	switch {
 	case r.revocation.DryRun && r.json:
 		return printObject(cmd, due)

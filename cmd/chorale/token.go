@@ -152,7 +152,7 @@ func (t *tokenCmd) rotate(cmd *cobra.Command, c *client.Client, args []string) e
 		return err
 	}
 	question := fmt.Sprintf("Clients with the old secret will be disconnected. Rotate token %s?", args[0])
-	if err := confirmRemoval(cmd, c, admin.Removal{Rotation: args[0]}, question); err != nil {
+	if err := cli.Confirm(cmd, question); err != nil {
 		return err
 	}
 	secret, err := admin.New(c).RotateToken(cmd.Context(), args[0])
@@ -193,7 +193,7 @@ func (t *tokenCmd) revoke(cmd *cobra.Command, c *client.Client, args []string) e
 	}
 	what := fmt.Sprintf("%s (%s)", cli.Plural(len(names), "token"), strings.Join(names, ", "))
 	question := "Revoke " + what + " and disconnect the clients?"
-	if err := confirmRemoval(cmd, c, admin.Removal{Token: args[0]}, question); err != nil {
+	if err := cli.Confirm(cmd, question); err != nil {
 		return err
 	}
 	done, err := admin.New(c).RevokeToken(cmd.Context(), args[0])

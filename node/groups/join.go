@@ -12,7 +12,6 @@ import (
 	"time"
 	"unicode"
 
-	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/verify"
 	"chorale/internal/wait"
@@ -49,8 +48,7 @@ type Join struct {
 	Layout     Layout
 	KeepLayout bool
 	Deletions  bool
-	Deliver    bool      // its events wait behind its messages
-	Token      access.ID // the caller's
+	Deliver    bool // its events wait behind its messages
 	// AwaitMessage returns once a slot of the group has something to handle after the position.
 	AwaitMessage func(ctx context.Context, g Group, slot int, after verify.Position) error
 }
@@ -78,7 +76,7 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 	wish := newWish(j.Layout, j.KeepLayout)
 	me := Member{
 		ID: j.ID, Name: j.Name, Session: rand.Text()[:idLetters], Node: gs.o.Node, Joined: gs.o.Now().UnixNano(),
-		Timeout: j.Timeout, Wish: wish.Sum, Deletions: j.Deletions, Token: j.Token,
+		Timeout: j.Timeout, Wish: wish.Sum, Deletions: j.Deletions,
 	}
 	if me.ID == "" {
 		me.ID = me.Session
@@ -118,7 +116,6 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 		default:
 			g.Members = append(g.Members, me)
 		}
-		g.Token = j.Token
 		g.addWish(wish)
 		wanted := g.followMembers()
 		if g, err = gs.plan(ctx, s, g, wanted); err != nil {

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
@@ -45,8 +44,6 @@ type Group struct {
 	Skips  []Skip  `json:"skips,omitempty"`
 	// Missed has the erasures whose events a skip or a seek has passed. The members may still have copies.
 	Missed raftfsm.Numbers `json:"missed,omitempty"`
-	// Token is that of the member that has joined last. It stays when the member leaves.
-	Token access.ID `json:"token,omitzero"`
 
 	version uint64 // of the register
 }
@@ -63,7 +60,6 @@ type Member struct {
 	Timeout   time.Duration `json:"timeout"`
 	Wish      string        `json:"wish,omitzero"` // the Sum of its Wish; "" if it accepts any layout
 	Deletions bool          `json:"deletions,omitzero"`
-	Token     access.ID     `json:"token,omitzero"`
 }
 
 // Slots returns the number of slots.

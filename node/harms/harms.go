@@ -1,4 +1,4 @@
-// Package harms finds whom a destructive call would harm: groups and backups. All previews use it.
+// Package harms finds whom a deletion or a retention policy would harm: groups and backups.
 // Package service checks the caller's rights, and says whom the caller may know of.
 package harms
 
@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/access"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
@@ -30,11 +29,10 @@ const (
 type Preview struct {
 	Groups  groups.State
 	Backups []raftfsm.Backup
-	Policy  *access.Policy
 
-	// Token is the caller's. SeesGroup reports whether it may know of a group.
-	Token     *access.Token
-	SeesGroup func(name string) bool
+	// These fields say which groups the caller may know of, and whether it may know the places of backups.
+	SeesBackups bool
+	SeesGroup   func(name string) bool
 
 	named  []*api.Harm
 	others [api.Harm_BACKUP + 1]int
@@ -172,7 +170,7 @@ func (a *assessment) addLetters(ctx context.Context, p party, g groups.Group) {
 func (v *Preview) addBackups(harmed func(raftfsm.Backup) bool, effect string) {
 	for _, b := range v.Backups {
 		if harmed(b) {
-			v.add(party{api.Harm_BACKUP, b.Place, v.Token.Operates()}, effect, nil)
+			v.add(party{api.Harm_BACKUP, b.Place, v.SeesBackups}, effect, nil)
 		}
 	}
 }
@@ -192,40 +190,4 @@ func (v *Preview) AddDeletedGroup(g groups.Group) {
 		v.add(p, "has dead letters, which can't be retried afterwards", nil)
 	}
 	v.add(p, "loses its positions. A new group with this name would start over, and could repeat or skip messages", nil)
-}
-
-// lockedOut returns the tokens whose users a revocation or a rotation disconnects, and the effect on these.
-func (v *Preview) lockedOut(q *api.PreviewRemovalRequest) (tokens map[access.ID]bool, effect string) {
-	tokens = map[access.ID]bool{}
-	certified := v.Policy.ByCertificate(q.Certificate)
-	for _, t := range v.Policy.Tokens(v.Token) { // parents come before their children
-		tokens[t.ID] = t.Name == q.Rotation || t.Name == q.Token || q.Token != "" && tokens[t.Parent]
-	}
-	switch {
-	case q.Token != "":
-		return tokens, "stops until it has another token"
-	case q.Rotation != "":
-		return tokens, "stops until it has the new secret"
-	case certified != nil:
-		_, visible := tokens[certified.ID]
-		tokens[certified.ID] = visible || v.Token.Operates()
-	}
-	return tokens, "has the rights of the certificate " + q.Certificate + ", and stops if it uses that one"
-}
-
-// AddLockedOut adds the groups whose last token a revocation or a rotation would end.
-func (v *Preview) AddLockedOut(ctx context.Context, q *api.PreviewRemovalRequest) error {
-	tokens, effect := v.lockedOut(q)
-	names := v.Groups.Names(func(string) bool { return true })
-	for _, name := range names {
-		g, err := v.Groups.Group(name)
-		if err != nil {
-			return err
-		}
-		p := v.group(name)
-		if tokens[g.Token] || slices.ContainsFunc(g.Members, func(m groups.Member) bool { return tokens[m.Token] }) {
-			v.add(p, effect, nil)
-		}
-	}
-	return nil
 }

@@ -34,7 +34,7 @@ func (s *Caller) joinGroup(
 		Group: q.Group.GetName(), ID: q.MemberId, Name: q.MemberName, Claims: map[int]uint64{}, AwaitMessage: s.awaitMessage,
 		Timeout: cmp.Or(q.Timeout.AsDuration().Truncate(time.Millisecond), groups.DefaultTimeout),
 	}
-	join.Token, join.Deliver = s.token.ID, q.Deliver
+	join.Deliver = q.Deliver
 	if err := join.Check(); err != nil {
 		return err
 	}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"chorale/api"
 	"chorale/node/groups"
@@ -18,7 +17,7 @@ func (s *Caller) newPreview() *harms.Preview {
 	erasures, _ := s.replica.State().Erasures()
 	return &harms.Preview{
 		Groups: s.groups.State(), Backups: erasures.Backups,
-		Policy: s.policy(), Token: s.token, SeesGroup: s.seesGroup,
+		SeesBackups: s.token.Operates(), SeesGroup: s.seesGroup,
 	}
 }
 
@@ -43,15 +42,14 @@ func (s *Caller) harmsOfEvent(filter string) []*api.Harm {
 func (s *Caller) previewRemoval(
 	ctx context.Context, q *api.PreviewRemovalRequest,
 ) (*api.PreviewRemovalResponse, error) {
-	fields := []string{q.Group, q.Token, q.Rotation, q.Certificate, q.Pin}
-	if len(slices.DeleteFunc(fields, func(f string) bool { return f == "" })) != 1 {
-		return nil, fmt.Errorf("%w: name one group, token, rotation, certificate or pin", replica.ErrInvalid)
+	if (q.Group == "") == (q.Pin == "") {
+		return nil, fmt.Errorf("%w: name either a group or a pin", replica.ErrInvalid)
 	}
 	if _, err := s.currentGroups(ctx); err != nil {
 		return nil, err
 	}
 	out := s.newPreview()
-	err := s.addRemoved(ctx, out, q)
+	err := s.addRemoved(out, q)
 	if err != nil && !errors.Is(err, groups.ErrNotFound) {
 		return nil, err
 	}
@@ -59,7 +57,7 @@ func (s *Caller) previewRemoval(
 }
 
 // addRemoved checks the caller's right to what a request names, and adds the harms of its removal.
-func (s *Caller) addRemoved(ctx context.Context, out *harms.Preview, q *api.PreviewRemovalRequest) error {
+func (s *Caller) addRemoved(out *harms.Preview, q *api.PreviewRemovalRequest) error {
 	switch {
 	case q.Group != "":
 		if err := s.admitGroup(q.Group); err != nil {
@@ -70,8 +68,6 @@ func (s *Caller) addRemoved(ctx context.Context, out *harms.Preview, q *api.Prev
 			return err
 		}
 		out.AddDeletedGroup(g)
-	case q.Pin == "":
-		return out.AddLockedOut(ctx, q)
 	case s.token.Operates():
 		out.AddUnpinned(q.Pin)
 	}

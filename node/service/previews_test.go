@@ -1,7 +1,6 @@
 package service
 
 import (
-	"crypto/tls"
 	"fmt"
 	"strings"
 	"testing"
@@ -16,7 +15,6 @@ func TestPreviewsNameWhomTheyHarm(t *testing.T) {
 	t.Parallel()
 	r, ctx := newRig(t, true), t.Context()
 	team := r.token(r.root, "team", adminOf("a/**"))
-	worker := r.token(team, "worker", adminOf("a/**"))
 	r.Publish("", "a/x", "a/x", "b/x")
 	r.createGroup("a/group", 2, "a/*")
 	r.createGroup("b/group", 2, "b/*")
@@ -25,7 +23,6 @@ func TestPreviewsNameWhomTheyHarm(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	r.claimed(worker, &api.GroupConfig{Name: "a/group"})
 	deletion := func(by *Caller, filter string, erase bool) []*api.Harm {
 		return must(PreviewDeletion.Do(ctx, by, &api.PreviewDeletionRequest{Filter: filter, Harms: true, Erase: erase})).Harms
 	}
@@ -51,9 +48,6 @@ func TestPreviewsNameWhomTheyHarm(t *testing.T) {
 		"age":             {policy(&api.RetentionPolicy{Filter: "a/**", MaxAge: api.Duration(time.Nanosecond)}), readers},
 		"keep last":       {policy(&api.RetentionPolicy{Filter: "a/**", KeepLast: 1}), readers},
 		"group":           {removal(&api.PreviewRemovalRequest{Group: "a/group"}), "GROUP a/group"},
-		"token":           {removal(&api.PreviewRemovalRequest{Token: "team"}), readers},
-		"rotate":          {removal(&api.PreviewRemovalRequest{Rotation: "worker"}), readers},
-		"parent":          {removal(&api.PreviewRemovalRequest{Rotation: "team"}), ""},
 		"pin":             {removal(&api.PreviewRemovalRequest{Pin: "pin"}), "BACKUP thin"},
 		"thin":            {removal(&api.PreviewRemovalRequest{Pin: "thin"}), "BACKUP thin"},
 		"full":            {removal(&api.PreviewRemovalRequest{Pin: "full"}), ""},
@@ -64,22 +58,6 @@ func TestPreviewsNameWhomTheyHarm(t *testing.T) {
 		}
 		if strings.Join(got, ", ") != c.want {
 			t.Errorf("%s: got %v, want %s", name, c.harms, c.want)
-		}
-	}
-}
-
-func TestPreviewNamesTheUsersOfACertificate(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, true)
-	must(CreateToken.Do(t.Context(), r.root, &api.CreateTokenRequest{Name: "a", Certificate: true, Rights: adminOf("a")}))
-	r.service.options.IsNode = func(*tls.ConnectionState) bool { return false }
-	member := must(r.service.Authenticate(t.Context(), showing("a"), GetStatus))
-	group := &api.GroupConfig{Name: "a", Filters: []string{"a"}}
-	must(open(r, JoinGroup, member, &api.JoinGroupRequest{Group: group}).Recv())
-	for name, want := range map[string]int{"a": 1, "b": 0} {
-		got := must(PreviewRemoval.Do(t.Context(), r.root, &api.PreviewRemovalRequest{Certificate: name}))
-		if len(got.Harms) != want {
-			t.Errorf("%s: got %v", name, got)
 		}
 	}
 }

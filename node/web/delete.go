@@ -19,11 +19,8 @@ func (x *exchange) previewDeletion() error {
 }
 
 func (x *exchange) previewRemoval() error {
-	get := x.query.Get
-	return x.replyObject(unary(x, service.PreviewRemoval, &api.PreviewRemovalRequest{
-		Group: get("group"), Token: get("token_name"), Pin: get("pin"),
-		Rotation: get("rotation"), Certificate: get("certificate"),
-	}))
+	q := &api.PreviewRemovalRequest{Group: x.query.Get("group"), Pin: x.query.Get("pin")}
+	return x.replyObject(unary(x, service.PreviewRemoval, q))
 }
 
 func (x *exchange) delete() error {

@@ -116,10 +116,7 @@ var routes = []route{
 	{"POST", "/v1/deletions", []string{"filter", "as_of", "erase"}, (*exchange).delete},
 	{"GET", "/v1/erasures", []string{"number"}, (*exchange).erasures},
 	{"POST", "/v1/erasures/begin", nil, (*exchange).beginErasures},
-	{
-		"GET", "/v1/removals/preview", []string{"group", "token_name", "rotation", "certificate", "pin"},
-		(*exchange).previewRemoval,
-	},
+	{"GET", "/v1/removals/preview", []string{"group", "pin"}, (*exchange).previewRemoval},
 	{"GET", "/v1/quotas", nil, (*exchange).quotas},
 	{"POST", "/v1/quotas", slices.Concat(quotaScope, quotaLimits), (*exchange).setQuota},
 	{"DELETE", "/v1/quotas", quotaScope, (*exchange).deleteQuota},

@@ -1,7 +1,7 @@
 // The certificates on the Operate page.
 
 import {get, post, refreshing} from "./api.js";
-import {confirmChange, removalNotice} from "./confirm.js";
+import {confirmChange} from "./confirm.js";
 import {empty, h, notice, soft, table} from "./dom.js";
 import {ago, count, timestamp} from "./format.js";
 
@@ -70,7 +70,6 @@ function askToRevoke(c) {
     async consequences() {
       await post("revocations", {fingerprint, dry_run: true});
       return [
-        Boolean(c.name) && await removalNotice({certificate: c.name}),
         "All nodes refuse it, and any other certificate with the same key. Its connections end.",
         c.former_nodes.length > 0 && "The node also had the gossip key. If others may have it now, change it.",
       ];

@@ -65,5 +65,5 @@ export const removed = (report) => async (response) => missNotice((await respons
 // missNotice shows the node's warning that a request has probably missed its target.
 export const missNotice = (warning) => warning && notice("warn", `${warning[0].toUpperCase()}${warning.slice(1)}.`);
 
-// removalNotice resolves to the harmNotice for removing a group or a token.
+// removalNotice resolves to the harmNotice for removing a group.
 export const removalNotice = async (what) => harmNotice((await get("removals/preview", what)).harms);

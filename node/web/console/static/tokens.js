@@ -1,7 +1,7 @@
 // The tokens on the Operate page.
 
 import {get, post, refreshing, remove} from "./api.js";
-import {confirmChange, removalNotice} from "./confirm.js";
+import {confirmChange} from "./confirm.js";
 import {card, empty, field, form, h, notice, select, soft, table, textArea, textInput} from "./dom.js";
 import {count, plural, timestamp} from "./format.js";
 
@@ -134,7 +134,7 @@ function askToRotate(name) {
     title: `Rotate the token ${name}`,
     action: "Rotate",
     typed: name,
-    consequences: async () => [await removalNotice({rotation: name}),
+    consequences: () => [
       "It gets a new secret. The old one stops working at once, and its subscriptions and publishers end.",
       "Its rights, its quota and its descendants stay.",
   ],
@@ -156,7 +156,6 @@ function askToRevoke(name, caller) {
       return [
         caller.tokens.some((own) => lost.has(own)) &&
           notice("warn", h("strong", "Your own token descends from it"), " You will be signed out."),
-        await removalNotice({token_name: name}),
         descendants.length > 0 &&
           h("strong", `This also revokes ${plural(descendants.length, "descendant")}: `, filterList(descendants), "."),
         "Its subscriptions and publishers end on all nodes. You can't undo this.",
