@@ -68,6 +68,24 @@ func TestClone(t *testing.T) {
 	}
 }
 
+// TestCrowd starts two small crowds, and kills a node under the second one.
+func TestCrowd(t *testing.T) {
+	t.Parallel()
+	r := runScenario(t, "rate 50\nat 500ms crowd clients=10 for=100ms\n"+
+		"at 600ms crowd-kill follower clients=20 after=last for=100ms", testbed.Config{Binary: chorale})
+
+	judged := 0
+	for _, read := range r.Evidence.History.Reads {
+		inCrowd := len(read.Filters) == 2 && read.Filters[1] == traffic.OwnRoot+"/probe"
+		if inCrowd && len(read.Messages) > 0 {
+			judged++
+		}
+	}
+	if judged != 30 {
+		t.Errorf("the judge got the messages of %d clients, want 30", judged)
+	}
+}
+
 // TestGrow adds a voter to a single node and removes it again. The nodes have names and an object store, which fail.
 func TestGrow(t *testing.T) {
 	t.Parallel()

@@ -105,7 +105,7 @@ func (p *Publisher) fill(b []byte) []byte {
 func (p *Publisher) Draw() client.Message {
 	p.drawn++
 	m := client.Message{
-		Topic:   fmt.Sprintf("%s/p%d/t%d", p.rec.root, p.id, p.rng.IntN(20)),
+		Topic:   fmt.Sprintf("%s/p%d/t%d", p.rec.root, p.id, p.rng.IntN(topicsPerPublisher)),
 		Payload: fmt.Appendf(nil, "%d#%d %x", p.id, p.drawn, make([]byte, p.rng.IntN(100))),
 	}
 	m.Payload = p.fill(m.Payload)

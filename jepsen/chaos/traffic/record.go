@@ -83,6 +83,13 @@ func (r *Record) position(rng *rand.Rand) uint64 {
 	return r.newest - rng.Uint64N(r.newest-r.oldest+1)
 }
 
+// positionBehind returns the position n messages before the newest acknowledged one, but not before the oldest.
+func (r *Record) positionBehind(n uint64) uint64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.newest - min(n, r.newest-r.oldest)
+}
+
 // Acknowledged returns the newest seq that was acknowledged to a publisher.
 func (r *Record) Acknowledged() uint64 {
 	r.mu.Lock()

@@ -22,6 +22,8 @@ import (
 const (
 	// Publishers is the number of Go publishers with a fixed rate. Their IDs start at 1.
 	Publishers = 4
+	// topicsPerPublisher is the number of topics that only one publisher writes.
+	topicsPerPublisher = 20
 	// contenders is the number of clients that compete with conditional publishes, and registers is the
 	// number of their topics.
 	contenders, registers = 3, 2

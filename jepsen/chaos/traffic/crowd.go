@@ -1,0 +1,74 @@
+package traffic
+
+import (
+	"context"
+	"fmt"
+	"sync"
+
+	"chorale/internal/wait"
+)
+
+// Crowd is a set of readers that have started at the same moment. The history has their messages and errors, like those
+// of any other reader.
+type Crowd struct {
+	traffic *Traffic
+	readers []*Reader
+	running sync.WaitGroup
+	cancel  context.CancelFunc
+}
+
+// StartCrowd starts readers, each with its own connection to a random node. Each one recovers the recent messages of a
+// topic, and then follows it. Call Stop to end them.
+func (t *Traffic) StartCrowd(size int) *Crowd {
+	ctx, cancel := context.WithCancel(context.Background())
+	c := &Crowd{traffic: t, cancel: cancel}
+
+	var behind uint64 = maxRecovered
+	if t.length > longRun {
+		behind = longRecovered
+	}
+	from := start{After: new(t.rec.positionBehind(behind))}
+
+	gate := make(chan struct{})
+	for i := range size {
+		topic := fmt.Sprintf("p%d/t%d", 1+i%Publishers, i/Publishers%topicsPerPublisher)
+		reader := &Reader{ID: t.newID(), Filters: t.filters(topic, probeTopic), from: from}
+		c.readers = append(c.readers, reader)
+		t.run(&c.running, func() error {
+			<-gate
+			return t.follow(ctx, reader)
+		})
+	}
+	close(gate)
+	return c
+}
+
+// AwaitLive waits until n readers have received a message that was acknowledged after this call. A reader that has
+// failed counts too, because its error is a finding already.
+func (c *Crowd) AwaitLive(ctx context.Context, n int) error {
+	old := c.traffic.rec.Acknowledged()
+	if err := c.traffic.Probe(ctx); err != nil {
+		return err
+	}
+
+	var live int
+	enough := func() bool {
+		live = 0
+		for _, reader := range c.readers {
+			if reader.reached.Load() > old {
+				live++
+			}
+		}
+		return live >= n
+	}
+	if !wait.Until(ctx, stallCheck, enough) {
+		return fmt.Errorf("only %d of the crowd's %d clients are live: %w", live, len(c.readers), ctx.Err())
+	}
+	return nil
+}
+
+// Stop disconnects all readers, and adds what they have received to the history.
+func (c *Crowd) Stop() {
+	c.cancel()
+	c.running.Wait()
+}
