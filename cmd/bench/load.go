@@ -131,7 +131,7 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 
 const recoverLong = `Start many clients that catch up at the same time, as they would after a restart. Report how
 long each client takes. Each client uses one of the filters. Without a filter, all clients read
-the whole stream.`
+the whole stream. This command only reads. For a drill on a live stream, see "chorale bench crowd".`
 
 type recoverCmd struct {
 	cli.Connection

@@ -65,6 +65,7 @@ var layers = [][]string{
 	{"docs/doctest", "jepsen/chaos", "jepsen/siege", "jepsen/sim"},
 
 	{"cmd/bench/laps", "cmd/bench/load", "cmd/bench/tipbench", "cmd/internal/cli"},
+	{"cmd/bench/crowd"},
 	{"cmd/bench", "cmd/bench/compare", "cmd/bench/history", "cmd/bench/splits"},
 	{"cmd/chorale", "cmd/chorale-chaos", "cmd/demo"},
 	{"deploy/release", "deploy/release/setlicense", "deploy/release/setmodule"},

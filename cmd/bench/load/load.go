@@ -40,20 +40,33 @@ type Latency struct {
 	Max  float64 `json:"max"`
 }
 
+// Histogram collects latencies of up to an hour, in microseconds. It isn't safe for concurrent use.
+type Histogram struct{ counts *hdrhistogram.Histogram }
+
+// NewHistogram returns an empty histogram.
+func NewHistogram() Histogram { return Histogram{hdrhistogram.New(1, time.Hour.Microseconds(), 3)} }
+
+// Add records one latency. d may be negative, because the clocks of two machines can differ.
+func (h Histogram) Add(d time.Duration) {
+	_ = h.counts.RecordValue(min(max(d.Microseconds(), 1), time.Hour.Microseconds()))
+}
+
+// Latency returns the percentiles, or nil if the histogram is empty.
+func (h Histogram) Latency() *Latency {
+	if h.counts.TotalCount() == 0 {
+		return nil
+	}
+	at := func(percent float64) float64 { return float64(h.counts.ValueAtPercentile(percent)) / 1e6 }
+	return &Latency{P50: at(50), P90: at(90), P99: at(99), P999: at(99.9), Max: float64(h.counts.Max()) / 1e6}
+}
+
 // tally counts the work of one client. Each client has its own, so no locks are needed.
 type tally struct {
 	messages, bytes int64
-	latency         *hdrhistogram.Histogram // in microseconds
+	latency         Histogram
 }
 
-func newTally() *tally {
-	return &tally{latency: hdrhistogram.New(1, time.Hour.Microseconds(), 3)}
-}
-
-// took records one latency. d may be negative, because the clocks of two machines can differ.
-func (t *tally) took(d time.Duration) {
-	_ = t.latency.RecordValue(min(max(d.Microseconds(), 1), time.Hour.Microseconds()))
-}
+func newTally() *tally { return &tally{latency: NewHistogram()} }
 
 // newReport adds up the tallies of all clients. took is the duration of the test.
 func newReport(tallies []*tally, took time.Duration, measured string) *Report {
@@ -61,18 +74,14 @@ func newReport(tallies []*tally, took time.Duration, measured string) *Report {
 	for _, t := range tallies {
 		all.messages += t.messages
 		all.bytes += t.bytes
-		all.latency.Merge(t.latency)
+		all.latency.counts.Merge(t.latency.counts)
 	}
 	seconds := max(took.Seconds(), 1e-9)
-	r := &Report{
+	return &Report{
 		Clients: len(tallies), Messages: all.messages, Bytes: all.bytes, Seconds: took.Seconds(),
 		MessagesPerSecond: float64(all.messages) / seconds, BytesPerSecond: float64(all.bytes) / seconds, Measured: measured,
+		Latency: all.latency.Latency(),
 	}
-	if all.latency.TotalCount() > 0 {
-		at := func(percent float64) float64 { return float64(all.latency.ValueAtPercentile(percent)) / 1e6 }
-		r.Latency = &Latency{P50: at(50), P90: at(90), P99: at(99), P999: at(99.9), Max: float64(all.latency.Max()) / 1e6}
-	}
-	return r
 }
 
 func (r *Report) WriteTable(w io.Writer) error {
@@ -94,8 +103,8 @@ func (r *Report) WriteTable(w io.Writer) error {
 // stampBytes is the length of the timestamp at the start of a payload: decimal Unix nanoseconds followed by a space.
 const stampBytes = 20
 
-// filler returns text that compresses by about a third, like JSON with random values.
-func filler(size int) []byte {
+// Filler returns text that compresses by about a third, like JSON with random values.
+func Filler(size int) []byte {
 	r := rand.New(rand.NewPCG(1, 2))
 	b := make([]byte, size)
 	for i := range b {

@@ -53,7 +53,7 @@ func Publish(ctx context.Context, c *client.Client, o PublishOptions) (*Report, 
 	for i := range topics {
 		topics[i] = fmt.Sprintf("%s/%02d/%06d", o.Topic, i%subtrees, i)
 	}
-	text := filler(fillerBytes + o.Size)
+	text := Filler(fillerBytes + o.Size)
 	tallies := make([]*tally, o.Publishers)
 	g, ctx := errgroup.WithContext(ctx)
 	begun := time.Now()
@@ -117,7 +117,7 @@ func (p *publisher) run(ctx context.Context, c *client.Client) (err error) {
 			if err == nil {
 				p.messages++
 				p.bytes += int64(p.Size)
-				p.took(time.Since(due))
+				p.latency.Add(time.Since(due))
 			} else if refused == nil {
 				refused = err
 			}

@@ -81,7 +81,7 @@ func receive(
 				continue
 			}
 			if sent, ok := stamped(d.Payload); ok {
-				t.took(now.Sub(sent))
+				t.latency.Add(now.Sub(sent))
 			}
 		}
 		n := b.Len()
@@ -127,7 +127,7 @@ func Recover(ctx context.Context, o RecoverOptions) (*Report, error) {
 			if err := recoverOne(ctx, c, tallies[i], filter, o); err != nil {
 				return fmt.Errorf("client %d, %s: %w", i+1, filter, err)
 			}
-			tallies[i].took(time.Since(begun))
+			tallies[i].latency.Add(time.Since(begun))
 			return nil
 		})
 	}

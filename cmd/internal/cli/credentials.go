@@ -31,34 +31,43 @@ func (n *Connection) DialPatiently(address string, maxWait time.Duration) (*clie
 }
 
 // dial adds the credentials to o, and returns a client.
-func (n *Connection) dial(addresses []string, o client.Options) (c *client.Client, err error) {
-	token, err := bom.Strip(n.Token) // the value may be the contents of a file
-	o.Token = strings.TrimSpace(token)
-	switch {
-	case err != nil:
-		return nil, Usagef("--token: %w", err)
-	case o.Token == "" && n.Token != "":
-		return nil, Usagef("--token is blank: give the token's secret")
-	case (n.TLS.Cert == "") != (n.TLS.Key == ""):
-		return nil, Usagef("--tls-cert and --tls-key work only together: set both")
-	case n.TLS.CA != "":
-		o.TLS, err = n.TLS.ClientConfig()
-	case n.TLS.Cert != "":
-		return nil, Usagef("--tls-cert needs --tls-ca: name the file with the cluster's CA, or \"system\"")
+func (n *Connection) dial(addresses []string, o client.Options) (*client.Client, error) {
+	o, err := n.WithCredentials(o)
+	if err != nil {
+		return nil, err
 	}
-	if err == nil && o.Token == "" {
-		o.TokenSource, err = n.tokenSource()
-		if err != nil {
-			return nil, err
-		}
-	}
-	if err == nil {
-		c, err = client.Dial(addresses, o)
-	}
+
+	c, err := client.Dial(addresses, o)
 	if err != nil {
 		return nil, &UsageError{err}
 	}
 	return c, nil
+}
+
+// WithCredentials returns o with the TLS configuration and the token that the flags ask for.
+func (n *Connection) WithCredentials(o client.Options) (client.Options, error) {
+	token, err := bom.Strip(n.Token) // the value may be the contents of a file
+	o.Token = strings.TrimSpace(token)
+	switch {
+	case err != nil:
+		return o, Usagef("--token: %w", err)
+	case o.Token == "" && n.Token != "":
+		return o, Usagef("--token is blank: give the token's secret")
+	case (n.TLS.Cert == "") != (n.TLS.Key == ""):
+		return o, Usagef("--tls-cert and --tls-key work only together: set both")
+	case n.TLS.CA != "":
+		o.TLS, err = n.TLS.ClientConfig()
+	case n.TLS.Cert != "":
+		return o, Usagef("--tls-cert needs --tls-ca: name the file with the cluster's CA, or \"system\"")
+	}
+	if err != nil {
+		return o, &UsageError{err}
+	}
+
+	if o.Token == "" {
+		o.TokenSource, err = n.tokenSource()
+	}
+	return o, err
 }
 
 // tokenSource returns the source for a command without --token, or nil. It fails at once if the source doesn't work.

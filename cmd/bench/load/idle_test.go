@@ -2,7 +2,6 @@ package load
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -28,7 +27,7 @@ import (
 // -benchtime 1x for one round.
 
 var (
-	subscribers   = flag.Int("subscribers", 10_000, "idle subscribers per node, and clients in the crowd")
+	subscribers   = flag.Int("subscribers", 10_000, "idle subscribers per node")
 	perConnection = flag.Int("per-connection", 1000, "idle subscribers that share a connection")
 )
 
@@ -83,9 +82,6 @@ func usage(nodes []*procs.Node) (cpu, resident float64) {
 	}
 	return cpu, resident
 }
-
-// ownCPU returns the CPU seconds of this process.
-func ownCPU() float64 { return sure(sure(procfs.Self()).Stat()).CPUTime() }
 
 // BenchmarkIdleSubscribers compares publishing with 10 and with many idle subscribers per node. It measures
 // acknowledgements and CPU time while nothing matches. Then it measures delivery to one more subscriber, which
@@ -195,68 +191,4 @@ func publishApart(b *testing.B, c *procs.Cluster) (stop func() *Latency) {
 		sure(0, json.Unmarshal(out.Bytes(), &r))
 		return r.Latency
 	}
-}
-
-// missed is how many messages each client in the crowd must recover.
-const missed = 100
-
-// BenchmarkCrowd starts many clients at once, each with its own connection and topic. It measures when the last one has
-// recovered its messages, and how that slows down a publisher.
-//
-// The Go clients need as much processor time as the nodes, so they can't all arrive at once. The bare clients are
-// cheaper, so they behave more like clients on other machines.
-func BenchmarkCrowd(b *testing.B) {
-	b.Run("go", func(b *testing.B) { crowd(b, recoverInGo) })
-	b.Run("bare", func(b *testing.B) { crowd(b, recoverBare) })
-}
-
-// recoverInGo subscribes on a new connection, and returns when the missed messages have arrived.
-func recoverInGo(address, filter string) io.Closer {
-	ctx := context.Background()
-	conn := sure(client.Dial([]string{address}, client.Options{Nodes: client.GivenOnly}))
-	s := sure(conn.Subscribe(ctx, client.SubscribeOptions{Filters: []string{filter}, From: client.AfterSeq(0)}))
-	for range missed {
-		sure(s.Next(ctx))
-	}
-	return conn
-}
-
-func crowd(b *testing.B, catchUp func(address, filter string) io.Closer) {
-	c, s := startCluster(b, false, "--tip-size", "256MiB"), samples{}
-	t := newTenant(b, c, "a", "")
-	sure(Publish(b.Context(), t.conn, PublishOptions{
-		Publishers: 1,
-		Messages:   missed * *subscribers,
-		Size:       128,
-		Topics:     *subscribers,
-		Topic:      "crowd",
-		Progress:   func(int) {},
-	}))
-	for b.Loop() {
-		t.settle(b)
-		stop := publishApart(b, c)
-		<-time.After(3 * time.Second)
-		alone := stop()
-		stop = publishApart(b, c)
-		before, _ := usage(c.Nodes)
-		clientsBefore := ownCPU()
-		begun, conns := time.Now(), make([]io.Closer, *subscribers)
-		var clients sync.WaitGroup
-		for i := range conns {
-			clients.Go(func() { conns[i] = catchUp(c.Nodes[i%len(c.Nodes)].API, fmt.Sprintf("crowd/%02d/%06d", i%subtrees, i)) })
-		}
-		clients.Wait()
-		s.add("all-live-s", time.Since(begun).Seconds())
-		s.add("client-cpu-s", ownCPU()-clientsBefore)
-		after, _ := usage(c.Nodes)
-		beside := stop()
-		s.add("server-cpu-s", after-before)
-		s.add("ack-p50/alone", beside.P50/alone.P50)
-		s.add("ack-p99-ms", beside.P99*1000)
-		s.add("ack-p99/alone", beside.P99/alone.P99)
-		for _, conn := range conns {
-			conn.Close()
-		}
-	}
-	s.report(b)
 }

@@ -1,0 +1,186 @@
+package bench
+
+import (
+	"fmt"
+	"os"
+	"time"
+
+	"chorale/client"
+	"chorale/client/admin"
+	"chorale/cmd/bench/crowd"
+	"chorale/cmd/bench/load"
+	"chorale/cmd/internal/cli"
+	"chorale/internal/topic"
+
+	"github.com/spf13/cobra"
+)
+
+const crowdLong = `Rehearse a mass restart. Many clients start at once, each with its own connection. Each recovers
+one topic of a history, and stays subscribed while new messages keep coming for it. Every
+message is checked. The exit code is 1 if a client fails or gets a wrong message.
+
+The report says when half and all of the clients were live, and counts errors and elections.
+It also has the latencies of a publisher and of a subscriber that was live already, before
+and during the recovery. A latency counts from when its message was due. These two clients use
+gRPC from a second process, so they share only the machine with the crowd. If its processors
+are all busy, the figures include the wait for them. So use a machine that runs no node.
+
+The drill reads and writes only below --topic, and deletes nothing. But its load is real: it
+can slow down other clients, and its messages count towards quotas and retention limits.
+Later runs with the same --messages, --topics and --size reuse the history. To remove
+everything, run "chorale delete 'bench/crowd/**'".`
+
+type crowdCmd struct {
+	cli.Connection
+	options crowd.Options
+	history crowd.History
+	clients int
+	size    cli.Size
+	http    []string
+	fresh   bool
+	asProbe bool
+}
+
+func newCrowdCmd() *cobra.Command {
+	c := crowdCmd{size: 128, options: crowd.Options{Baseline: 4 * time.Second, Timeout: 10 * time.Minute}}
+	cmd := &cobra.Command{
+		Use:   "crowd",
+		Short: "Restart a crowd of clients while publishing goes on",
+		Long:  crowdLong,
+		Example: `  chorale bench crowd                                 # 1,000 clients recover 100 messages each
+  chorale bench crowd --clients 5000 --messages 40000000
+  chorale bench crowd --rate 0                        # on a quiet cluster, for comparison
+  chorale bench crowd --over-http n1:7071,n2:7071,n3:7071`,
+		Args: cobra.NoArgs,
+		RunE: c.Connected(c.run),
+	}
+	c.AddFlags(cmd)
+
+	f := cmd.Flags()
+	f.IntVar(&c.clients, "clients", 1000, "number of clients")
+	f.IntVar(&c.history.Messages, "messages", 1_000_000, "number of messages in the history")
+	f.IntVar(&c.history.Topics, "topics", 10_000, "number of topics in the history")
+	f.Var(&c.size, "size", "payload size")
+	f.BoolVar(&c.fresh, "fresh", false, "publish a new history instead of reusing one")
+	f.IntVar(&c.options.Rate, "rate", 5000, "new messages per second; 0 means none")
+	f.StringVar(&c.options.Prefix, "topic", load.DefaultTopic+"/crowd", "subtree to publish to")
+	f.Var(&cli.Addresses{List: &c.http}, "over-http", "let the crowd use these HTTP addresses instead of gRPC")
+	f.Var(cli.PositiveDuration(&c.options.Baseline), "baseline", "how long to measure before the crowd starts")
+	f.Var(cli.PositiveDuration(&c.options.Timeout), "timeout", "time after which a waiting client has failed")
+	f.BoolVar(&c.asProbe, crowd.ProbeFlag, false, "be the second process of a drill")
+	f.Lookup(crowd.ProbeFlag).Hidden = true
+	return cmd
+}
+
+func (c *crowdCmd) run(cmd *cobra.Command, conn *client.Client, _ []string) error {
+	// Apart from credentials, the clients have the default options, like those of an application.
+	credentials, err := c.WithCredentials(client.Options{})
+	if err != nil {
+		return err
+	}
+	cluster := crowd.GRPC{Addresses: c.Addrs, Options: credentials}
+	if c.asProbe {
+		return crowd.ServeProbe(cmd.Context(), cluster, cmd.InOrStdin(), cmd.OutOrStdout())
+	}
+
+	if err := c.checkFlags(); err != nil {
+		return err
+	}
+	if err := c.checkOpenFiles(cmd, conn); err != nil {
+		return err
+	}
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+
+	o := c.options
+	o.Size, o.Probe, o.Transport = int(c.size), crowd.Subprocess(self, os.Args[1:]...), cluster
+	if len(c.http) > 0 {
+		overHTTP := crowd.HTTP{Addresses: c.http, Options: credentials}
+		if err := overHTTP.Check(cmd.Context(), o.Prefix+"/**"); err != nil {
+			return fmt.Errorf("%w\nCheck that --over-http has the HTTP addresses of the nodes", err)
+		}
+		o.Transport = overHTTP
+	}
+
+	stderr := cmd.ErrOrStderr()
+	fmt.Fprintf(stderr, "The drill writes only to %s/**. Its messages stay until you delete them.\n", o.Prefix)
+	if err := c.prepareHistory(cmd, conn); err != nil {
+		return fmt.Errorf("prepare the history: %w", err)
+	}
+	o.Parts = c.history.Parts(c.clients)
+
+	fmt.Fprintf(stderr, "Measuring the usual latencies, and then starting %s.\n", cli.Plural(c.clients, "client"))
+	bar := cli.NewProgress(stderr, int64(c.clients), "clients")
+	o.Progress = func(int, time.Duration) { bar.Add(1) }
+	report, err := crowd.Run(cmd.Context(), conn, o)
+	if err := finish(cmd, bar, report, err); err != nil {
+		return err
+	}
+	return report.Err()
+}
+
+func (c *crowdCmd) checkFlags() error {
+	switch {
+	case c.clients < 1:
+		return cli.Usagef("--clients must be at least 1")
+	case c.history.Topics < 1 || c.history.Topics > 1_000_000:
+		return cli.Usagef("--topics must be 1 to 1000000")
+	case c.history.Messages < c.history.Topics:
+		return cli.Usagef("each of the %d topics needs a message: raise --messages, or lower --topics", c.history.Topics)
+	case c.options.Rate < 0:
+		return cli.Usagef("--rate must not be negative")
+	case c.size < crowd.MinSize || c.size > crowd.MaxSize:
+		return cli.Usagef("--size must be %s to %s", cli.Bytes(crowd.MinSize), cli.Bytes(crowd.MaxSize))
+	}
+
+	if err := topic.Validate(c.options.Prefix); err != nil {
+		return cli.Usagef("--topic: %w", err)
+	}
+	return nil
+}
+
+// checkOpenFiles keeps a limit of this machine from looking like a failure of the cluster.
+func (c *crowdCmd) checkOpenFiles(cmd *cobra.Command, conn *client.Client) error {
+	const advice = "Raise the hard limit (ulimit -Hn), or lower --clients"
+
+	allowed, err := crowd.MaxConnections()
+	if err != nil {
+		return err
+	}
+	if c.clients > allowed {
+		return fmt.Errorf("can't start %d clients: the limit of open files allows %d connections. %s",
+			c.clients, allowed, advice)
+	}
+
+	status, err := admin.New(conn).Status(cmd.Context(), "")
+	if most := c.clients * len(status.GetMembers()); len(c.http) == 0 && most > allowed {
+		fmt.Fprintf(cmd.ErrOrStderr(),
+			"WARNING: the clients may open %d connections, but the limit of open files allows %d.\n%s.\n", most, allowed, advice)
+	}
+	return err
+}
+
+// prepareHistory finds the history of an earlier run, or publishes a new one.
+func (c *crowdCmd) prepareHistory(cmd *cobra.Command, conn *client.Client) error {
+	h, stderr := &c.history, cmd.ErrOrStderr()
+	h.Prefix, h.Size = c.options.Prefix, int(c.size)
+
+	if !c.fresh {
+		found, err := h.Find(cmd.Context(), conn)
+		if err != nil {
+			return err
+		}
+		if found {
+			fmt.Fprintln(stderr, "Reusing the history of an earlier run. Use --fresh for a new one.")
+			return nil
+		}
+	}
+
+	fmt.Fprintf(stderr, "Publishing a history of %s (%s).\n",
+		cli.Plural(h.Messages, "message"), cli.Bytes(uint64(h.Messages*h.Size)))
+	bar := cli.NewProgress(stderr, int64(h.Messages), "messages")
+	defer bar.Close()
+	return h.Publish(cmd.Context(), conn, bar.Add)
+}

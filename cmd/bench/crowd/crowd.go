@@ -1,0 +1,157 @@
+// Package crowd is a drill for a mass restart. Many clients connect at once, recover their part of a history, and stay
+// subscribed while publishing goes on. Each client compares every message with what was published.
+package crowd
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"io"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"chorale/client"
+	"chorale/client/admin"
+)
+
+// Options describe a drill.
+type Options struct {
+	// Parts has what each client recovers, so its length is the size of the crowd.
+	Parts     []Part
+	Transport Transport
+
+	// Prefix is the subtree for new messages. The drill writes nowhere else.
+	Prefix string
+	Rate   int // new messages per second, for all clients together; may be 0
+	Size   int // of their payloads
+
+	// Baseline is how long latencies are measured before the crowd starts.
+	Baseline time.Duration
+	// Timeout is how long the crowd has to receive everything.
+	Timeout time.Duration
+
+	// Probe must run ServeProbe with these streams. See Subprocess.
+	Probe func(ctx context.Context, in io.Reader, out io.Writer) error
+	// Progress gets the number of live clients whenever it grows, and the time since the start. Calls don't overlap.
+	Progress func(live int, elapsed time.Duration)
+}
+
+// Run runs a drill. It uses c only to count elections. Clients that fail don't end the drill; see Report.Err.
+func Run(ctx context.Context, c *client.Client, o Options) (*Report, error) {
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+
+	// Each drill has its own topics for new messages, so that it doesn't add to what the next one recovers.
+	stream := liveStream{
+		Subtree: o.Prefix + "/live/" + randomID(), Clients: len(o.Parts), Rate: o.Rate, Size: o.Size, Baseline: o.Baseline,
+	}
+	termBefore := raftTerm(ctx, c)
+	probe, err := startProbe(ctx, o.Probe, stream, abort)
+	if err != nil {
+		return nil, err
+	}
+
+	limited, cancel := context.WithTimeoutCause(ctx, o.Timeout, fmt.Errorf("not done after %v", o.Timeout))
+	defer cancel()
+	crowd := &crowd{Options: o, stream: stream}
+	crowd.start(limited)
+	crowd.recovering.Wait()
+
+	latencies, err := probe.finish()
+	crowd.running.Wait()
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+
+	report := crowd.report(latencies)
+	if termAfter := raftTerm(ctx, c); termBefore > 0 && termAfter >= termBefore {
+		report.Elections = new(termAfter - termBefore)
+	}
+	return report, nil
+}
+
+// crowd is the set of running clients.
+type crowd struct {
+	Options
+	stream liveStream
+
+	begun      time.Time
+	recovering sync.WaitGroup // the clients that are neither live nor have failed
+	running    sync.WaitGroup
+
+	mu        sync.Mutex
+	liveAfter []time.Duration // in ascending order
+	messages  int
+	retries   int
+	errors    []string
+}
+
+// start starts all clients at the same moment.
+func (c *crowd) start(ctx context.Context) {
+	gate := make(chan struct{})
+	c.recovering.Add(len(c.Parts))
+	for i := range c.Parts {
+		c.running.Go(func() {
+			<-gate
+			c.runClient(ctx, i)
+		})
+	}
+
+	c.begun = time.Now()
+	close(gate)
+}
+
+func (c *crowd) runClient(ctx context.Context, i int) {
+	m := newMember(i, c.Parts[i], c.stream, c.countLive)
+	err := c.Transport.follow(ctx, m)
+	if err != nil && ctx.Err() != nil {
+		err = fmt.Errorf("%w, with %d of %d old messages and %d new ones",
+			context.Cause(ctx), m.oldMessages, m.part.Messages, m.newMessages)
+	}
+	if !m.live {
+		c.recovering.Done()
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.messages += m.oldMessages + m.newMessages
+	c.retries += m.retries
+	if err != nil {
+		c.errors = append(c.errors, fmt.Sprintf("client %d (%s): %v", i, m.part.Filter, err))
+	}
+}
+
+func (c *crowd) countLive() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	elapsed := time.Since(c.begun)
+	c.liveAfter = append(c.liveAfter, elapsed)
+	c.Progress(len(c.liveAfter), elapsed)
+	c.recovering.Done()
+}
+
+// raftTerm returns a number that each election raises, or 0 if the cluster doesn't tell it.
+func raftTerm(ctx context.Context, c *client.Client) uint64 {
+	status, _ := admin.New(c).Status(ctx, "")
+	return status.GetRaftTerm()
+}
+
+func randomID() string { return strings.ToLower(rand.Text()[:8]) }
+
+// MaxConnections returns how many connections the limit of open files leaves for a crowd in this process. Go has
+// already raised the soft limit to the hard one. A Go client connects to all nodes if its first node is slow.
+func MaxConnections() (int, error) {
+	const otherFiles = 32
+
+	var limit syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+		return 0, fmt.Errorf("read the limit of open files: %w", err)
+	}
+	return int(min(limit.Cur, 1<<30)) - otherFiles, nil
+}

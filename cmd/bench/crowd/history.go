@@ -1,0 +1,132 @@
+package crowd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"sync"
+
+	"chorale/client"
+	"chorale/cmd/bench/load"
+)
+
+// The limits of a payload's size. The smallest one has room for the message's number.
+const MinSize, MaxSize = 16, 64 << 10
+
+// textBytes is much larger than a block of a data file, so that compression finds few repeated payloads.
+const textBytes = 1 << 20
+
+var text = sync.OnceValue(func() []byte { return load.Filler(textBytes + MaxSize) })
+
+// appendPayload appends the payload of message number n. It follows from n, so clients can check it without a copy.
+func appendPayload(buf []byte, n, size int) []byte {
+	const stride = 648_055 // odd, so all offsets are used before one repeats
+
+	end := len(buf) + size
+	buf = append(strconv.AppendInt(buf, int64(n), 10), ' ')
+	return append(buf, text()[n*stride%textBytes:][:end-len(buf)]...)
+}
+
+// History is a generated history, whose messages go to its topics in turn. Call Find or Publish before Parts.
+type History struct {
+	Prefix                 string
+	Messages, Topics, Size int
+
+	id string
+}
+
+// marker returns the topic that has the ID of the newest complete history with these dimensions.
+func (h *History) marker() string {
+	return fmt.Sprintf("%s/complete/%d-%d-%d", h.Prefix, h.Messages, h.Topics, h.Size)
+}
+
+func (h *History) topic(i int) string { return fmt.Sprintf("%s/history/%s/%06d", h.Prefix, h.id, i) }
+
+// Find reports whether an earlier drill has left this history in the cluster.
+func (h *History) Find(ctx context.Context, c *client.Client) (bool, error) {
+	marker, err := c.Get(ctx, h.marker(), client.GetOptions{})
+	if errors.Is(err, client.ErrNoMessage) || errors.Is(err, client.ErrExpired) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	h.id = string(marker.Payload)
+
+	// Retention deletes the oldest messages first, so the marker can outlive the start of its history.
+	sub, err := c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{h.topic(0)}, Until: client.AtTip()})
+	var first client.Delivery
+	if err == nil {
+		defer sub.Close()
+		first, err = sub.Next(ctx)
+	}
+	if errors.Is(err, io.EOF) || errors.Is(err, client.ErrExpired) {
+		return false, nil
+	}
+	return err == nil && first.Prev == 0, err
+}
+
+// Publish writes the history to new topics. It calls progress with the number of messages since the last call.
+func (h *History) Publish(ctx context.Context, c *client.Client, progress func(messages int)) error {
+	const progressEvery = 1024
+
+	h.id = randomID()
+	topics := make([]string, h.Topics)
+	for i := range topics {
+		topics[i] = h.topic(i)
+	}
+
+	publisher, err := c.Publisher(client.PublisherOptions{})
+	if err != nil {
+		return err
+	}
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	defer publisher.Close(ctx)
+	answered := func(_ client.Ack, err error) {
+		if err != nil {
+			fail(err)
+		}
+	}
+
+	var payload []byte
+	for n := range h.Messages {
+		payload = appendPayload(payload[:0], n, h.Size)
+		err := publisher.PublishFunc(ctx, client.Message{Topic: topics[n%h.Topics], Payload: payload}, answered)
+		if err != nil || ctx.Err() != nil {
+			return cmp.Or(context.Cause(ctx), err)
+		}
+		if (n+1)%progressEvery == 0 {
+			progress(progressEvery)
+		}
+	}
+	if err := publisher.Flush(ctx); err != nil || ctx.Err() != nil {
+		return cmp.Or(context.Cause(ctx), err)
+	}
+
+	_, err = publisher.Publish(ctx, client.Message{Topic: h.marker(), Payload: []byte(h.id)}).Wait(ctx)
+	return err
+}
+
+// Parts gives one topic to each client. The clients are spread evenly, and share topics if there are too few.
+func (h *History) Parts(clients int) []Part {
+	parts := make([]Part, clients)
+	for i := range parts {
+		index := i * h.Topics / clients
+		topic := h.topic(index)
+		parts[i] = Part{
+			Filter:   topic,
+			Messages: share(h.Messages, h.Topics, index),
+			Message: func(n int, buf []byte) (string, []byte) {
+				return topic, appendPayload(buf, index+n*h.Topics, h.Size)
+			},
+		}
+	}
+	return parts
+}
+
+// share returns how many messages the topic with this index gets, if the messages go to the topics in turn.
+func share(messages, topics, index int) int { return (messages + topics - 1 - index) / topics }

@@ -1,0 +1,110 @@
+package crowd
+
+import (
+	"fmt"
+	"io"
+	"text/tabwriter"
+
+	"chorale/cmd/bench/load"
+)
+
+// shownErrors is how many errors a report quotes.
+const shownErrors = 5
+
+// Report is the result of a drill. Programs read its JSON form.
+type Report struct {
+	Clients  int `json:"clients"`
+	Live     int `json:"live_clients"`
+	Messages int `json:"checked_messages"`
+
+	// These are the times until half and all of the clients were live. They are nil if too many have failed.
+	MedianLive *float64 `json:"median_live_seconds,omitempty"`
+	AllLive    *float64 `json:"all_live_seconds,omitempty"`
+
+	Latencies
+
+	Errors      int      `json:"errors"` // each one has ended a client
+	FirstErrors []string `json:"first_errors,omitempty"`
+	HTTPRetries int      `json:"http_retries,omitempty"`
+	// Elections is nil if the cluster didn't tell its Raft term.
+	Elections *uint64 `json:"elections,omitempty"`
+}
+
+// Latencies count from when a message was due, so a stall also counts for the messages that it kept from being sent.
+type Latencies struct {
+	Publisher  Phases `json:"publisher"`       // until the acknowledgement
+	Subscriber Phases `json:"live_subscriber"` // until the delivery
+}
+
+// Phases has the latencies before the crowd started, and while it recovered. A phase without messages is nil.
+type Phases struct {
+	Before *load.Latency `json:"before_seconds,omitempty"`
+	During *load.Latency `json:"during_seconds,omitempty"`
+}
+
+// report must be called after all clients have ended.
+func (c *crowd) report(l Latencies) *Report {
+	untilLive := func(clients int) *float64 {
+		if len(c.liveAfter) < clients {
+			return nil
+		}
+		return new(c.liveAfter[clients-1].Seconds())
+	}
+
+	return &Report{
+		Clients:     len(c.Parts),
+		Live:        len(c.liveAfter),
+		Messages:    c.messages,
+		MedianLive:  untilLive((len(c.Parts) + 1) / 2),
+		AllLive:     untilLive(len(c.Parts)),
+		Latencies:   l,
+		Errors:      len(c.errors),
+		FirstErrors: c.errors[:min(len(c.errors), shownErrors)],
+		HTTPRetries: c.retries,
+	}
+}
+
+// Err returns an error if a client has failed or got a wrong message.
+func (r *Report) Err() error {
+	if r.Errors == 0 {
+		return nil
+	}
+	return fmt.Errorf("%d of %d clients failed. The first was %s", r.Errors, r.Clients, r.FirstErrors[0])
+}
+
+// WriteTable prints the report for people.
+func (r *Report) WriteTable(w io.Writer) error {
+	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+
+	fmt.Fprintf(t, "live clients\t%d of %d\n", r.Live, r.Clients)
+	if r.MedianLive != nil {
+		fmt.Fprintf(t, "half are live after\t%.2f s\n", *r.MedianLive)
+	}
+	if r.AllLive != nil {
+		fmt.Fprintf(t, "all are live after\t%.2f s\n", *r.AllLive)
+	}
+	fmt.Fprintf(t, "checked messages\t%d\n", r.Messages)
+	fmt.Fprintf(t, "errors\t%d\n", r.Errors)
+	if r.HTTPRetries > 0 {
+		fmt.Fprintf(t, "retried requests\t%d\n", r.HTTPRetries)
+	}
+	if r.Elections != nil {
+		fmt.Fprintf(t, "elections\t%d\n", *r.Elections)
+	} else {
+		fmt.Fprintf(t, "elections\tunknown: the cluster didn't answer\n")
+	}
+
+	if r.Publisher != (Phases{}) {
+		fmt.Fprintf(t, "\nlatency\tmedian\t99 %%\tmax\n")
+	}
+	row := func(name string, l *load.Latency) {
+		if l != nil {
+			fmt.Fprintf(t, "%s\t%.1f ms\t%.1f ms\t%.1f ms\n", name, l.P50*1000, l.P99*1000, l.Max*1000)
+		}
+	}
+	row("publisher, before", r.Publisher.Before)
+	row("publisher, during", r.Publisher.During)
+	row("live subscriber, before", r.Subscriber.Before)
+	row("live subscriber, during", r.Subscriber.During)
+	return t.Flush()
+}
