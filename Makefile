@@ -30,7 +30,7 @@ help: ## print this list
 build: ## build the static binary bin/chorale
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/chorale ./cmd/chorale
 
-demo: build ## start three nodes, import a stream, kill the leader, compact, recover, compare
+demo: build ## start three nodes, import a stream, kill the leader, compact, let 1,000 clients recover
 	@$(GO) build -ldflags '-s -w' -o bin/demo ./cmd/demo && exec bin/demo
 
 image: build ## build the container image chorale:dev (needs docker)

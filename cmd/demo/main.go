@@ -1,6 +1,6 @@
 // Command demo shows Chorale with real processes: it publishes a sample stream to three nodes, kills the
-// leader in the middle, shows the result of compaction, and compares what each node delivers with what was sent. It
-// fails on any difference.
+// leader in the middle, shows the result of compaction, and compares what each node delivers with what was sent. Then
+// a crowd of clients recovers while publishing goes on. The demo fails on any difference.
 package main
 
 import (
@@ -93,8 +93,13 @@ func run(ctx context.Context, binary, data string) (err error) {
 			return fmt.Errorf("%s from %s: %w", filter, from.Name, err)
 		}
 	}
+	if err := showCrowd(ctx, c, binary, stream); err != nil {
+		return fmt.Errorf("the crowd: %w", err)
+	}
+
 	fmt.Printf("\nEvery acknowledged message is there once and in order, even on the node that was killed.\n"+
-		"The demo took %.0f s.\n", time.Since(begun).Seconds())
+		"The demo took %.0f s. To try a crowd on your own cluster, run \"chorale bench crowd\".\n",
+		time.Since(begun).Seconds())
 	return nil
 }
 
