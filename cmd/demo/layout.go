@@ -31,7 +31,7 @@ func awaitCompaction(ctx context.Context, n *procs.Node) (l *api.Layout, err err
 	if !wait.Until(ctx, 50*time.Millisecond, settled) {
 		return nil, fmt.Errorf("wait for compaction on %s: %w", n.Name, ctx.Err())
 	}
-	return api.NewAdminClient(c.Conn()).GetLayout(ctx, &api.GetLayoutRequest{})
+	return admin.New(c).Layout(ctx, 0)
 }
 
 // showCompaction waits for compaction on all nodes, and prints its result.
