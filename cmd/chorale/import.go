@@ -186,8 +186,18 @@ func openText(cmd *cobra.Command, name string) (*os.File, error) {
 // fromStart returns a reader of the whole file.
 func fromStart(f *os.File) io.Reader { return io.NewSectionReader(f, 0, math.MaxInt64) }
 
-// entriesOf recognizes the format of a file. Each loop over the result starts at the beginning.
+// entriesOf returns the messages of a file. Each loop over the result starts at the beginning.
 func (p *importCmd) entriesOf(f *os.File) (entries, error) {
+	if p.sample {
+		return func(yield func(entry, error) bool) { sampleEntries(fromStart(f), int64(p.cap))(yield) }, nil
+	}
+	return exportEntries(f)
+}
+
+var errSampleStream = cli.Usagef("this is a sample stream, not an export: to generate messages from it, add --sample")
+
+// exportEntries recognizes the format of an export. Each loop over the result starts at the beginning.
+func exportEntries(f *os.File) (entries, error) {
 	info, err := f.Stat()
 	if err != nil {
 		return nil, err
@@ -197,16 +207,14 @@ func (p *importCmd) entriesOf(f *os.File) (entries, error) {
 		return nil, err
 	}
 	defer text.Close()
-	head, _ := io.ReadAll(io.LimitReader(text, 64)) // survey reports a damaged file
+	head, _ := io.ReadAll(io.LimitReader(text, 64)) // the loop reports a damaged file
 	switch {
-	case p.sample:
-		return func(yield func(entry, error) bool) { sampleEntries(fromStart(f), int64(p.cap))(yield) }, nil
 	case bytes.HasPrefix(head, []byte(parquetMagic)):
 		return parquetEntries(f, info.Size()), nil
 	case textOutput.Match(head):
 		return nil, cli.Usagef("this is the text output of chorale subscribe, which has no headers: use chorale export")
 	case sampleStream.Match(head):
-		return nil, cli.Usagef("this is a sample stream, not an export: to generate messages from it, add --sample")
+		return nil, errSampleStream
 	}
 	return func(yield func(entry, error) bool) { jsonEntries(fromStart(f))(yield) }, nil
 }

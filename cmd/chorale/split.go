@@ -3,10 +3,11 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
+	"slices"
 
 	"chorale/api"
 	"chorale/client"
@@ -16,6 +17,7 @@ import (
 	"chorale/compactor/layout"
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/topic"
 	"chorale/node"
 	"chorale/node/web/console"
 	"chorale/raftfsm"
@@ -23,22 +25,39 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const splitLong = `Show how compaction groups topics into stores, and what a reader of one topic pays for that.
+const splitLong = `Split one topic tree into stores in two ways, and compare them: by the first three levels of
+the names, and adaptively by volume, as compaction does.
 
-FILE is a sample stream, as for "chorale import --sample". The command writes and merges its data
-files with the code and the default settings of a node, in a temporary directory. With --live, it
-shows the files of a running node instead, without those whose messages are all in the tip. That
-needs a token that may subscribe to all topics.
+The command measures waste: the bytes of other topics that a reader of one topic passes over. It
+calculates the waste of a reader of whole stores, as in Aria, the system that Chorale follows.
+Chorale's readers decode only the blocks that have their topic. The command finds these blocks in
+the indexes of real files, as "chorale explain" does.
 
-A reader decodes whole blocks. The messages of other topics in them are waste. The command finds
-the waste of up to 2,000 topics in the indexes of the files, as "chorale explain" does. A node
-fetches the indexes of files that are only in the object store.`
+FILE is an export or a sample stream; see "chorale import --help". --article generates the example
+of the article about Aria. The command writes the messages with the code of a node, and merges them
+into one sorted run. It needs temporary space for three compressed copies.
+
+--live measures up to 2,000 topics in the files of a running node. That needs a token that may
+subscribe to all topics. The node fetches the indexes of files that are only in the object store.`
+
+const splitExample = `  chorale split --article --html split.html
+  chorale split internal/tsv/testdata/forge.tsv.zst --cap 5KiB --html split.html
+  chorale export 'shop/**' | chorale split - --stores 8
+  chorale split --live --json`
+
+const (
+	// liveReaders limits the topics that --live measures, because each costs a call.
+	liveReaders = 2000
+	// maxSplitStores limits --stores, because thousands of files take minutes to write and search.
+	maxSplitStores = 10_000
+)
 
 type splitCmd struct {
 	cli.Connection
-	live              bool
+	article, live     bool
 	cap, segmentBytes cli.Size
 	settings          compactor.Settings
+	stores            int
 	json              bool
 	html              string
 }
@@ -47,131 +66,224 @@ func newSplitCmd() *cobra.Command {
 	p := splitCmd{cap: defaultSampleCap, segmentBytes: cli.Size(node.DefaultConfig().SegmentBytes)}
 	p.settings = compactor.DefaultSettings()
 	cmd := &cobra.Command{
-		Use:   "split FILE | --live",
-		Short: "Show how topics are grouped into stores",
-		Long:  splitLong,
-		Example: `  chorale split internal/tsv/testdata/forge.tsv.zst --cap 5KiB --html layout.html
-  chorale split --live --json`,
-		Args: cobra.MaximumNArgs(1),
-		RunE: p.run,
+		Use:     "split FILE|- | --article | --live",
+		Short:   "Compare two ways to group topics into stores",
+		Long:    splitLong,
+		Example: splitExample,
+		Args:    cobra.MaximumNArgs(1),
+		RunE:    p.run,
 	}
+
 	p.AddFlags(cmd)
 	f := cmd.Flags()
+	f.BoolVar(&p.article, "article", false, "use the topic tree of the article about Aria")
 	f.BoolVar(&p.live, "live", false, "use the files of the node at --addr")
-	f.Var(&p.cap, "cap", "with FILE, pad payloads up to this size")
-	f.Var(&p.segmentBytes, "segment-size", "with FILE, uncompressed segment size")
+	f.Var(&p.cap, "cap", "with a sample stream, pad payloads up to this size")
+	f.Var(&p.segmentBytes, "segment-size", "uncompressed segment size")
 	f.Var((*cli.Size)(&p.settings.StoreBytes), "store-size", "with FILE, target size of compacted files")
+	f.IntVar(&p.stores, "stores", 0, "let the adaptive split make up to `n` stores, of any size")
 	f.BoolVar(&p.json, "json", false, "print JSON")
-	f.StringVar(&p.html, "html", "", "draw the stores and their waste in this HTML `file`")
+	f.StringVar(&p.html, "html", "", "draw both splits and their waste in this HTML `file`")
 	return cmd
 }
 
-func (p *splitCmd) run(cmd *cobra.Command, args []string) (err error) {
-	if p.live == (len(args) == 1) {
-		return cli.Usagef("want either FILE or --live")
+func (p *splitCmd) run(cmd *cobra.Command, args []string) error {
+	if err := p.checkFlags(cmd); err != nil {
+		return err
 	}
-	var l layout.Layout
-	if p.live {
-		l, err = p.ofNode(cmd)
-	} else {
-		l, err = p.ofSample(cmd, args[0])
+
+	var comparison layout.Comparison
+	var err error
+	switch hasFile := len(args) == 1; {
+	case hasFile && !p.article && !p.live:
+		comparison, err = p.ofFile(cmd, args[0])
+	case p.article && !hasFile && !p.live:
+		comparison, err = p.ofArticle(cmd)
+	case p.live && !hasFile && !p.article:
+		comparison, err = p.ofNode(cmd.Context())
+	default:
+		err = cli.Usagef("want one of FILE, --article and --live")
 	}
 	if err != nil {
 		return err
 	}
-	if l.Root.Topics == 0 {
-		return fmt.Errorf("%s has no topics to split", l.Stream)
-	}
+
 	if p.html != "" {
 		var page bytes.Buffer
-		if err := console.WriteSplits(&page, l); err != nil {
+		if err := console.WriteSplits(&page, comparison); err != nil {
 			return err
 		}
 		if err := os.WriteFile(p.html, page.Bytes(), 0o644); err != nil {
 			return err
 		}
 	}
-	return cli.Report(cmd.OutOrStdout(), l, p.json)
+	return cli.Report(cmd.OutOrStdout(), comparison, p.json)
 }
 
-// ofSample builds the files of a sample stream, and measures them.
-func (p *splitCmd) ofSample(cmd *cobra.Command, path string) (l layout.Layout, err error) {
-	if p.segmentBytes < raftfsm.MinSegmentBytes || p.settings.StoreBytes < 1 {
-		return l, cli.Usagef("--segment-size must be at least 64KiB, and --store-size above 0")
+func (p *splitCmd) checkFlags(cmd *cobra.Command) error {
+	given := cmd.Flags().Changed
+	switch {
+	case (p.live || p.article) && (given("cap") || given("store-size")):
+		return cli.Usagef("--cap and --store-size only apply to a FILE: remove them")
+	case p.live && (given("segment-size") || given("stores")):
+		return cli.Usagef("--live measures the files that the node has: remove --segment-size and --stores")
+	case given("stores") && given("store-size"):
+		return cli.Usagef("--stores and --store-size both set the number of stores: remove one")
+	case given("stores") && (p.stores < 1 || p.stores > maxSplitStores):
+		return cli.Usagef("--stores must be from 1 to %d", maxSplitStores)
+	case p.segmentBytes < raftfsm.MinSegmentBytes || p.settings.StoreBytes < 1:
+		return cli.Usagef("--segment-size must be at least 64KiB, and --store-size above 0")
 	}
-	f, err := os.Open(path)
+	return nil
+}
+
+// ofFile compares the splits of an export or a sample stream.
+func (p *splitCmd) ofFile(cmd *cobra.Command, path string) (c layout.Comparison, err error) {
+	file, err := openText(cmd, path)
 	if err != nil {
-		return l, &cli.UsageError{Err: err}
+		return c, err
 	}
-	defer f.Close()
+	defer file.Close()
+
+	about := layout.History{Name: filepath.Base(path)}
+	if path == "-" {
+		about.Name = "stdin"
+	}
+
+	source, err := exportEntries(file)
+	switch {
+	case errors.Is(err, errSampleStream):
+		payloadBytes := min(int64(p.cap), message.MaxPayloadBytes)
+		source = sampleEntries(fromStart(file), payloadBytes)
+		about.Notes = []string{fmt.Sprintf("The sample's payloads are generated, up to %d bytes.", payloadBytes)}
+	case err != nil:
+		return c, fmt.Errorf("%s: %w", path, err)
+	case cmd.Flags().Changed("cap"):
+		return c, cli.Usagef("--cap only applies to a sample stream, and %s is an export: remove it", path)
+	}
+	return p.ofMessages(cmd, about, source)
+}
+
+// ofArticle compares the splits of the article's tree. By default, both get the same number of stores.
+func (p *splitCmd) ofArticle(cmd *cobra.Command) (layout.Comparison, error) {
+	if p.stores == 0 {
+		p.stores = layout.ArticleStores
+	}
+
+	about := layout.History{Name: "The article's tree", Notes: layout.ArticleNotes, Example: layout.ArticleExample}
+	return p.ofMessages(cmd, about, func(yield func(entry, error) bool) {
+		for name, draft := range layout.Generate(layout.ArticleTree) {
+			if !yield(entry{Message: client.Message{Topic: name, Payload: draft.Payload}}, nil) {
+				return
+			}
+		}
+	})
+}
+
+// ofMessages writes messages to temporary data files, and measures these. The history only needs its description.
+func (p *splitCmd) ofMessages(cmd *cobra.Command, h layout.History, source entries) (c layout.Comparison, err error) {
 	dir, err := os.MkdirTemp("", "chorale-split")
 	if err != nil {
-		return l, err
+		return c, err
 	}
 	defer os.RemoveAll(dir)
-	b, err := layout.NewBuilder(disk.OS(dir), int64(p.segmentBytes), p.settings)
+
+	builder, err := layout.NewBuilder(disk.OS(dir), int64(p.segmentBytes), func(f func()) { go f() })
 	if err != nil {
-		return l, err
+		return c, err
 	}
 	bar := cli.NewProgress(cmd.ErrOrStderr(), 0, "written")
 	defer bar.Close()
-	for e, err := range sampleEntries(f, min(int64(p.cap), message.MaxPayloadBytes)) {
-		if err == nil {
-			err = b.Add(cmd.Context(), e.Topic, e.Payload)
-		}
+	if err := appendEntries(cmd.Context(), builder, source, bar); err != nil {
+		return c, fmt.Errorf("%s: %w", h.Name, err)
+	}
+
+	settings := p.settings
+	storesNote := "The adaptive split gets as many stores as on a node; --stores changes that."
+	if p.stores > 0 {
+		settings.StoreBytes, settings.MaxStores = 1, p.stores
+		storesNote = fmt.Sprintf("The adaptive split has a limit of %d stores here; a node sets that by size.", p.stores)
+	}
+	h.Notes = append(h.Notes, "All messages were written to real files, and merged into one sorted run.", storesNote)
+
+	if err := builder.Fill(cmd.Context(), &h, settings); err != nil {
+		return c, err
+	}
+	return layout.Compare(cmd.Context(), h)
+}
+
+// appendEntries appends each message as a batch of its own. It leaves out Chorale's own topics.
+func appendEntries(ctx context.Context, builder *layout.Builder, source entries, bar *cli.Progress) error {
+	for e, err := range source {
 		if err != nil {
-			return l, fmt.Errorf("%s: %w", path, err)
+			return err
+		}
+		if topic.Reserved(e.Topic) {
+			continue
+		}
+
+		builder.Append(e.Topic, message.Draft{Headers: e.Headers, Payload: e.Payload}, 0)
+		if err := errors.Join(builder.EndBatch(), ctx.Err()); err != nil {
+			return err
 		}
 		bar.Add(1)
 	}
-	h, err := b.Finish(cmd.Context())
-	if err != nil {
-		return l, err
-	}
-	stream := strings.TrimSuffix(strings.TrimSuffix(strings.TrimSuffix(filepath.Base(path), ".zst"), ".gz"), ".tsv")
-	return layout.Measure(cmd.Context(), stream, h)
+	return nil
 }
 
 // ofNode measures the files of a running node.
-func (p *splitCmd) ofNode(cmd *cobra.Command) (l layout.Layout, err error) {
-	for _, flag := range []string{"cap", "segment-size", "store-size"} {
-		if cmd.Flags().Changed(flag) {
-			return l, cli.Usagef("--%s only applies to a FILE: remove it", flag)
-		}
-	}
-	ctx := cmd.Context()
+func (p *splitCmd) ofNode(ctx context.Context) (comparison layout.Comparison, err error) {
 	c, err := p.Connect(ctx)
 	if err != nil {
-		return l, err
+		return comparison, err
 	}
 	defer c.Close()
-	var h layout.History
+
+	h := layout.History{Name: "The cluster", MaxReaders: liveReaders}
 	for t, err := range c.Topics(ctx) {
 		if err != nil {
-			return l, err
+			return comparison, err
 		}
 		h.Volumes = append(h.Volumes, layout.Volume{Topic: t.Name, Bytes: t.Bytes})
 	}
+
 	ranges, err := partsInFiles(ctx, c, client.SubscribeOptions{Filters: []string{"**"}})
 	if err != nil {
-		return l, err
+		return comparison, err
 	}
-	for _, part := range ranges {
-		h.Add(runOfPart(part))
+	var cutsNote string
+	h.Cuts, cutsNote = newestCuts(ranges)
+	if len(ranges) == 0 {
+		h.Notes = []string{cutsNote, "All messages are read from memory, so there are no blocks to measure."}
+		return layout.Compare(ctx, h)
 	}
-	h.Explain = func(ctx context.Context, topic string) (r layout.Reader, err error) {
-		if len(ranges) == 0 {
-			return r, nil
-		}
-		end := client.AtSeq(ranges[len(ranges)-1].LastSeq) // the node would count the messages in the tip one by one
-		parts, err := partsInFiles(ctx, c, client.SubscribeOptions{Filters: []string{topic}, Until: end})
+
+	// Without an end, the node would count the messages in the tip one by one.
+	end := ranges[len(ranges)-1].LastSeq
+	h.Notes = []string{cutsNote, fmt.Sprintf("The blocks are those of the node's stores and segments, up to #%d.", end)}
+	h.Explain = func(ctx context.Context, name string) (cost layout.Cost, err error) {
+		parts, err := partsInFiles(ctx, c, client.SubscribeOptions{Filters: []string{name}, Until: client.AtSeq(end)})
 		for _, part := range parts {
-			r.Decoded += part.DecodedBytes
-			r.Wanted += part.Bytes.GetEstimate()
+			cost.Add(part.DecodedBytes, part.Bytes.GetEstimate())
 		}
-		return r, err
+		return cost, err
 	}
-	return layout.Measure(ctx, "the cluster", h)
+	return layout.Compare(ctx, h)
+}
+
+// newestCuts returns the cuts of the newest sorted run, and a sentence that tells the user which run that is.
+func newestCuts(ranges []*api.ExplainPart) (cuts []string, note string) {
+	for _, r := range slices.Backward(ranges) {
+		if r.Tier == 0 || len(r.Stores) == 0 {
+			continue
+		}
+
+		for _, store := range r.Stores[1:] {
+			cuts = append(cuts, store.FirstTopic)
+		}
+		return cuts, fmt.Sprintf("The adaptive split is that of #%d to #%d, applied to all messages.", r.FirstSeq, r.LastSeq)
+	}
+	return nil, "Readers use no sorted run yet, so the adaptive split is shown as one store."
 }
 
 // partsInFiles explains a subscription, without the parts that it reads from memory.
@@ -187,13 +299,4 @@ func partsInFiles(ctx context.Context, c *client.Client, o client.SubscribeOptio
 		}
 	}
 	return out, nil
-}
-
-func runOfPart(part *api.ExplainPart) layout.Run {
-	run := layout.Run{Tier: int(part.Tier), FirstSeq: part.FirstSeq, LastSeq: part.LastSeq}
-	for _, s := range part.Stores {
-		run.Stores = append(run.Stores,
-			layout.Store{FirstTopic: s.FirstTopic, LastTopic: s.LastTopic, Topics: s.Topics, Bytes: s.Bytes})
-	}
-	return run
 }

@@ -3,6 +3,10 @@ package layout
 import (
 	"context"
 	"errors"
+	"fmt"
+	"math"
+	"runtime"
+	"strings"
 
 	"chorale/compactor"
 	"chorale/internal/disk"
@@ -11,105 +15,182 @@ import (
 	"chorale/segments"
 )
 
-// Builder writes and merges data files as a node does, but without Raft. It is not safe for concurrent use.
+// FilesDir is the directory in which a Builder keeps its files.
+const FilesDir = "segments"
+
+// Builder writes segments and merges them with the code of a node, but without Raft. Unlike a node, it keeps the
+// segments after a merge, so it can merge them again with another split. It is not safe for concurrent use.
 type Builder struct {
-	settings compactor.Settings
-	topics   *topic.Table
-	history  *segments.History
-	last     map[uint32]uint64 // seq by topic
-	jobs     uint64
+	Topics *topic.Table
+
+	fsys    disk.FS
+	spawn   func(func())
+	history *segments.History
+	lastSeq map[uint32]uint64 // by topic ID
+	seq     uint64
+	merges  uint64
 }
 
-// NewBuilder returns a builder that writes to an empty file system.
-func NewBuilder(fsys disk.FS, segmentBytes int64, s compactor.Settings) (b *Builder, err error) {
-	b = &Builder{settings: s, topics: topic.NewTable(), last: map[uint32]uint64{}}
-	// With MaxSealed 0, a cut writes its file at once.
-	b.history, err = segments.Open(segments.Options{FS: fsys, Dir: "segments", Topics: b.topics})
+// NewBuilder returns a builder that writes to an empty file system. For spawn, see segments.Options.Go.
+func NewBuilder(fsys disk.FS, segmentBytes int64, spawn func(func())) (*Builder, error) {
+	b := &Builder{Topics: topic.NewTable(), fsys: fsys, spawn: spawn, lastSeq: map[uint32]uint64{}}
+	history, err := b.Open(fsys, segments.Manifest{}, nil)
 	if err != nil {
 		return nil, err
 	}
-	b.history.SetTarget(segmentBytes)
+
+	history.SetTarget(segmentBytes)
+	b.history = history
 	return b, nil
 }
 
-// Add appends a message. The name must be valid.
-func (b *Builder) Add(ctx context.Context, name string, payload []byte) error {
-	seq := b.history.End() + 1
-	id, _ := b.topics.InternAt([]byte(name), seq)
-	b.history.Append(message.NewRecord(message.Draft{Payload: payload}, id, seq, b.last[id], 0))
-	b.last[id] = seq
-	b.history.Publish()
-	if err := errors.Join(b.history.CutIfFull(), ctx.Err()); err != nil {
-		return err
+// Open opens files that the builder has written, for reading. The argument remote may be nil.
+func (b *Builder) Open(fsys disk.FS, m segments.Manifest, remote segments.Cold) (*segments.History, error) {
+	history, err := segments.Open(segments.Options{
+		FS:         fsys,
+		Dir:        FilesDir,
+		Topics:     b.Topics,
+		Cold:       remote,
+		Go:         b.spawn,
+		Processors: func() int { return runtime.GOMAXPROCS(0) },
+		MaxSealed:  0, // a cut writes its file at once
+	})
+	if err != nil {
+		return nil, err
 	}
-	return b.install(ctx)
+	return history, history.Restore(m, m.End()+1)
 }
 
-// install adds a new segment to the manifest, if there is one, and does the merges that are then due.
-func (b *Builder) install(ctx context.Context) error {
-	edit := segments.Edit{Add: b.history.Proposals()}
-	for len(edit.Add) > 0 {
-		if err := errors.Join(b.history.Install(edit)); err != nil {
+// Append adds a message to the current batch. The name and the draft must be valid. The time is in ns.
+func (b *Builder) Append(name string, draft message.Draft, time int64) {
+	b.seq++
+	id, _ := b.Topics.InternAt([]byte(name), b.seq)
+	b.history.Append(message.NewRecord(draft, id, b.seq, b.lastSeq[id], time))
+	b.lastSeq[id] = b.seq
+}
+
+// EndBatch writes a segment if the memtable is full. As on a node, a segment never ends within a batch.
+func (b *Builder) EndBatch() error {
+	b.history.Publish()
+	return errors.Join(b.history.CutIfFull(), b.install())
+}
+
+// Finish writes the last segment, and returns all segments.
+func (b *Builder) Finish() ([]segments.FileMeta, error) {
+	b.history.Publish()
+	if err := errors.Join(b.history.Cut(), b.install()); err != nil {
+		return nil, err
+	}
+
+	// A cut doesn't report a shortage, because a node would try again later.
+	m := b.history.Manifest()
+	if m.End() != b.seq {
+		return nil, fmt.Errorf("only %d of %d messages were written: check the free space and the limit of open files",
+			m.End(), b.seq)
+	}
+	return m.Files, nil
+}
+
+// install adds the new segments to the manifest.
+func (b *Builder) install() error {
+	for _, segment := range b.history.Proposals() {
+		if err := errors.Join(b.history.Install(segments.Edit{Add: []segments.FileMeta{segment}})); err != nil {
 			return err
 		}
-		ranges := compactor.Ranges(b.history.Manifest())
-		task, due := compactor.Choose(ranges, b.settings)
-		if !due {
-			break
-		}
-		job, err := compactor.Plan(ctx, b.history, ranges, task, compactor.Retention{})
-		if err != nil {
-			return err
-		}
-		b.jobs++
-		keepAll := func(uint32, string) uint64 { return 0 }
-		stores, err := compactor.Build(ctx, b.history, b.jobs, job, keepAll, compactor.Work{
-			Pace: func(ctx context.Context, _ int64) error { return ctx.Err() },
-		})
-		if err != nil {
-			return err
-		}
-		edit = segments.Edit{Job: b.jobs, Remove: job.Inputs, Add: stores}
 	}
 	return nil
 }
 
-// Finish writes the last messages to a segment, and returns the history.
-func (b *Builder) Finish(ctx context.Context) (History, error) {
-	h := History{Explain: b.explain}
-	if err := b.history.Cut(); err != nil {
-		return h, err
-	}
-	if err := b.install(ctx); err != nil {
-		return h, err
-	}
-	m := b.history.Manifest()
-	for _, r := range m.Ranges() {
-		run := Run{Tier: int(r.Files[0].Tier), FirstSeq: r.First, LastSeq: r.Last}
-		for _, f := range r.Files {
-			run.Stores = append(run.Stores, Store{f.FirstTopic, f.LastTopic, uint64(f.Topics), uint64(f.Bytes)})
-		}
-		h.Add(run)
-	}
-	for v, err := range b.history.Volumes(m.Files) {
+// Volumes returns the topics of some segments, in tree order.
+func (b *Builder) Volumes(inputs []segments.FileMeta) ([]Volume, error) {
+	var volumes []Volume
+	for v, err := range b.history.Volumes(inputs) {
 		if err != nil {
-			return h, err
+			return nil, err
 		}
-		h.Volumes = append(h.Volumes, Volume{v.Name, v.Bytes})
+		volumes = append(volumes, Volume{strings.Clone(v.Name), v.Bytes})
 	}
-	return h, nil
+	return volumes, nil
 }
 
-func (b *Builder) explain(ctx context.Context, name string) (r Reader, err error) {
-	filters, err := topic.ParseFilters(name)
-	if err != nil {
-		return r, err
+// AdaptiveCuts returns the cuts that a leader would choose if it merged these segments into one sorted run.
+func (b *Builder) AdaptiveCuts(
+	ctx context.Context, inputs []segments.FileMeta, settings compactor.Settings,
+) ([]string, error) {
+	settings.FanOut = len(inputs)
+	settings.RangeBytes = math.MaxInt64
+
+	ranges := compactor.Ranges(segments.Manifest{Files: inputs})
+	task, due := compactor.Choose(ranges, settings)
+	if !due || task.To-task.From != len(inputs) {
+		return nil, fmt.Errorf("%d segments have too many messages for one sorted run: use fewer", len(inputs))
 	}
-	selection := topic.NewSelection(b.topics, filters)
-	err = b.history.Explain(selection, segments.TrimPoints{}, 0, b.history.End(), func(p segments.Plan) error {
-		r.Decoded += p.Decoded
-		r.Wanted += p.Bytes.Estimate
-		return ctx.Err()
+
+	job, err := compactor.Plan(ctx, b.history, ranges, task, compactor.Retention{})
+	return job.Cuts, err
+}
+
+// Merge merges segments into one sorted run, and returns its stores. Unlike compactor.Build, it accepts any number of
+// cuts, because a split by three levels can have thousands.
+func (b *Builder) Merge(ctx context.Context, inputs []segments.FileMeta, cuts []string) ([]segments.FileMeta, error) {
+	b.merges++
+	return b.history.Merge(segments.MergeOptions{
+		Job:       b.merges,
+		Inputs:    inputs,
+		Cuts:      cuts,
+		Parallel:  2 * runtime.GOMAXPROCS(0),
+		TrimPoint: func(uint32, string) uint64 { return 0 },
+		Pace:      func(int64) error { return ctx.Err() },
 	})
-	return r, err
+}
+
+// Fill finishes the builder, and sets the volumes, the cuts and the Explain functions of h. It merges all messages into
+// one sorted run, twice: with the adaptive split, and without any split.
+func (b *Builder) Fill(ctx context.Context, h *History, settings compactor.Settings) error {
+	inputs, err := b.Finish()
+	if err != nil || len(inputs) == 0 {
+		return err
+	}
+
+	h.Volumes, err = b.Volumes(inputs)
+	if err != nil {
+		return err
+	}
+	h.Cuts, err = b.AdaptiveCuts(ctx, inputs, settings)
+	if err != nil {
+		return err
+	}
+
+	h.Explain, err = b.mergeAndExplain(ctx, inputs, h.Cuts)
+	if err != nil {
+		return err
+	}
+	h.ExplainUnsplit, err = b.mergeAndExplain(ctx, inputs, nil)
+	return err
+}
+
+// mergeAndExplain writes a sorted run, and returns the function that finds a reader's blocks in its indexes.
+func (b *Builder) mergeAndExplain(ctx context.Context, inputs []segments.FileMeta, cuts []string) (Explain, error) {
+	stores, err := b.Merge(ctx, inputs, cuts)
+	if err != nil {
+		return nil, err
+	}
+	run, err := b.Open(b.fsys, segments.Manifest{Files: stores}, nil)
+	if err != nil {
+		return nil, err
+	}
+
+	return func(ctx context.Context, name string) (cost Cost, err error) {
+		filters, err := topic.ParseFilters(name)
+		if err != nil {
+			return cost, err
+		}
+
+		selection := topic.NewSelection(b.Topics, filters)
+		err = run.Explain(selection, segments.TrimPoints{}, 0, run.End(), func(p segments.Plan) error {
+			cost.Add(p.Decoded, p.Bytes.Estimate)
+			return ctx.Err()
+		})
+		return cost, err
+	}, nil
 }

@@ -1,165 +1,175 @@
-// Package layout describes the data files of a history, and measures their waste: the messages that a reader of one
-// topic decodes but doesn't want. The files are those of a node, or are built by the same code. `chorale split` prints
-// the result.
+// Package layout compares two ways to split a topic tree into stores: by the first three levels, and adaptively. It
+// measures waste: the bytes of other topics that a reader of one topic must pass over. `chorale split` prints the
+// result.
+//
+// Aria's readers filter whole stores, so their waste follows from the sizes of the topics. Chorale's readers decode
+// only some blocks of a store. Their waste comes from real files: those of a node, or those that a Builder writes.
 package layout
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	"chorale/internal/topic"
 )
 
-const (
-	// sampleTopics is how many topics are measured at most.
-	sampleTopics = 2000
-	// A cell has more than 1/detail of all bytes. So it has at least one topic of the sample.
-	detail = sampleTopics
-)
-
-// History is the input of Measure.
+// History is the input of Compare.
 type History struct {
-	Files
+	Name    string
+	Notes   []string // sentences that say where the data is from
 	Volumes []Volume
-	// Explain returns what a reader of a topic needs from the files.
-	Explain func(ctx context.Context, topic string) (Reader, error)
+	Cuts    []string // of the adaptive split: the first topic of each store but the first
+
+	// Explain is for files with the adaptive split. ExplainUnsplit is for one store with all topics. Both may be nil.
+	Explain, ExplainUnsplit Explain
+
+	// MaxReaders limits how many topics are measured, for an Explain that is slow. 0 means all.
+	MaxReaders int
+	// Example is the topic for Waste.Example. The default is a topic of median size.
+	Example string
 }
 
-// Volume is the size of a topic.
+// Volume is the size of a topic. Like all sizes in this package, it counts uncompressed records.
 type Volume struct {
 	Topic string
 	Bytes uint64
 }
 
-// Files describes the data files.
-type Files struct {
-	Runs     []Run `json:"runs,omitempty"`
-	Segments int   `json:"segments"` // they wait for their first merge
+// Explain returns what a reader of a topic would decode.
+type Explain func(ctx context.Context, topic string) (Cost, error)
+
+// Cost is the cost of reading a topic.
+type Cost struct {
+	Topic  string `json:"topic,omitempty"` // empty for a sum
+	Wanted uint64 `json:"wanted_bytes"`
+	Wasted uint64 `json:"wasted_bytes"`
 }
 
-// Add adds the next range: a sorted run, or a segment if its tier is 0.
-func (f *Files) Add(r Run) {
-	if r.Tier == 0 {
-		f.Segments++
-	} else {
-		f.Runs = append(f.Runs, r)
+// Add adds a read of some bytes, of which a part is wanted.
+func (c *Cost) Add(read, wanted uint64) {
+	wanted = min(wanted, read) // a node may only have an estimate
+	c.Wanted += wanted
+	c.Wasted += read - wanted
+}
+
+// ratio returns the bytes read per byte wanted.
+func (c Cost) ratio() float64 { return 1 + float64(c.Wasted)/float64(max(c.Wanted, 1)) }
+
+// Comparison is the result of Compare. Programs read its JSON form.
+type Comparison struct {
+	Stream string   `json:"stream"`
+	Notes  []string `json:"notes,omitempty"`
+	// Readers is the number of topics that were measured.
+	Readers int `json:"readers"`
+	// Waste begins with the readers of whole stores: three levels, and then adaptive. If three levels make more stores,
+	// an adaptive split with that limit is next. The readers of blocks come last.
+	Waste []Waste `json:"waste"`
+	// Stores are those of the adaptive split. Three levels can have too many for a list.
+	Stores []Store `json:"adaptive_stores"`
+	Root   Cell    `json:"root"`
+}
+
+// Waste has the article's four measures, for one split and one way to read it.
+type Waste struct {
+	Reads  string `json:"reads"` // "whole stores" or "blocks"
+	Split  string `json:"split"` // "three levels", "adaptive" or "no split"
+	Stores int    `json:"stores"`
+
+	Example    Cost `json:"example"` // of one topic, which is the same for all splits
+	Sum        Cost `json:"sum"`     // of reading each topic once
+	MostWaste  Cost `json:"most_waste"`
+	WorstRatio Cost `json:"worst_ratio"`
+
+	explain Explain
+}
+
+func (w *Waste) add(c Cost) {
+	w.Sum.Wanted += c.Wanted
+	w.Sum.Wasted += c.Wasted
+
+	if c.Wasted > w.MostWaste.Wasted {
+		w.MostWaste = c
+	}
+	if c.ratio() > w.WorstRatio.ratio() {
+		w.WorstRatio = c
 	}
 }
 
-// Run is a sorted run.
-type Run struct {
-	Tier     int     `json:"tier"`
-	FirstSeq uint64  `json:"first_seq"`
-	LastSeq  uint64  `json:"last_seq"`
-	Stores   []Store `json:"stores,omitempty"`
-}
-
-// Store is a file of a sorted run.
-type Store struct {
-	FirstTopic string `json:"first_topic"`
-	LastTopic  string `json:"last_topic"`
-	Topics     uint64 `json:"topics"`
-	Bytes      uint64 `json:"bytes"`
-}
-
-// Reader is the cost of reading a topic, in bytes of records.
-type Reader struct {
-	Topic   string `json:"topic,omitempty"` // empty for a sum
-	Decoded uint64 `json:"decoded_bytes"`
-	Wanted  uint64 `json:"wanted_bytes"`
-}
-
-func (r Reader) waste() uint64 { return r.Decoded - r.Wanted }
-
-func (r Reader) ratio() float64 { return float64(r.Decoded) / float64(max(r.Wanted, 1)) }
-
-// Layout is the result of Measure. Programs read its JSON form.
-type Layout struct {
-	Stream string `json:"stream"`
-	Files
-	// Readers is the number of topics that were measured. The next fields are about these topics.
-	Readers    int    `json:"readers"`
-	Total      Reader `json:"total"`
-	MostWaste  Reader `json:"most_waste"`
-	WorstRatio Reader `json:"worst_ratio"`
-	Root       Cell   `json:"root"`
-}
-
-// Cell is a topic or a subtree.
-type Cell struct {
-	Name   string `json:"name"`
-	Topics int    `json:"topics"`
-	Bytes  uint64 `json:"bytes"`
-	// Decoded and Wanted estimate the cost of reading each topic of the cell once. They are 0 if none was measured.
-	Decoded uint64 `json:"decoded_bytes"`
-	Wanted  uint64 `json:"wanted_bytes"`
-	// Children doesn't include small cells. If a topic has the same name as this cell, that topic isn't a child either.
-	Children []Cell `json:"children,omitempty"`
-}
-
-// Measure sorts h.Volumes, and explains a reader of each topic. If there are too many, it takes the topics at equal
-// distances in bytes, so a quiet one stands for its neighbours too.
-func Measure(ctx context.Context, stream string, h History) (Layout, error) {
-	l := Layout{Stream: stream, Files: h.Files}
+// Compare splits the topics of a history in both ways, and measures the waste. It sorts h.Volumes.
+func Compare(ctx context.Context, h History) (Comparison, error) {
+	if len(h.Volumes) == 0 {
+		return Comparison{}, fmt.Errorf("%s has no topics to split", h.Name)
+	}
 	slices.SortFunc(h.Volumes, func(a, b Volume) int { return topic.Compare(a.Topic, b.Topic) })
-	var total, passed uint64
-	for _, v := range h.Volumes {
-		total += v.Bytes
-	}
-	distance := uint64(1)
-	if len(h.Volumes) > sampleTopics {
-		distance += total / sampleTopics
-	}
-	topics := make([]Cell, len(h.Volumes))
-	for i, v := range h.Volumes {
-		topics[i] = Cell{Name: v.Topic, Bytes: v.Bytes}
-		marks := (passed+v.Bytes)/distance - passed/distance
-		passed += v.Bytes
-		if marks == 0 {
-			continue
-		}
-		r, err := h.Explain(ctx, v.Topic)
-		if err != nil {
-			return l, err
-		}
-		r.Topic, r.Wanted = v.Topic, min(r.Wanted, r.Decoded) // it may be an estimate
-		if r.Wanted > 0 {
-			l.add(r)
-			topics[i].Wanted = marks * distance
-			topics[i].Decoded = uint64(r.ratio() * float64(marks*distance))
+
+	fixed := newSplit(h.Volumes, ThreeLevelCuts(h.Volumes))
+	adaptive := newSplit(h.Volumes, h.Cuts)
+	readers := sample(h.Volumes, h.MaxReaders)
+
+	c := Comparison{Stream: h.Name, Notes: h.Notes, Readers: len(readers), Stores: adaptive.stores}
+	include := func(reads, split string, stores int, explain Explain) {
+		if explain != nil {
+			c.Waste = append(c.Waste, Waste{Reads: reads, Split: split, Stores: stores, explain: explain})
 		}
 	}
-	l.Root = cell("", 0, topics, total/detail)
-	return l, nil
+
+	include("whole stores", "three levels", len(fixed.stores), fixed.explain)
+	include("whole stores", "adaptive", len(adaptive.stores), adaptive.explain)
+	if len(fixed.stores) > len(adaptive.stores) {
+		// More stores waste less with any algorithm, so a fair comparison allows the same number.
+		equal := newSplit(h.Volumes, adaptiveCuts(h.Volumes, len(fixed.stores)))
+		include("whole stores", "adaptive", len(equal.stores), equal.explain)
+	}
+	include("blocks", "adaptive", len(adaptive.stores), h.Explain)
+	include("blocks", "no split", 1, h.ExplainUnsplit)
+
+	wasted, err := c.measure(ctx, readers, cmp.Or(h.Example, medianTopic(readers)))
+	if err != nil {
+		return Comparison{}, err
+	}
+	c.Root = newTree(h.Volumes, fixed, adaptive, wasted)
+	return c, nil
 }
 
-func (l *Layout) add(r Reader) {
-	l.Readers++
-	l.Total.Decoded += r.Decoded
-	l.Total.Wanted += r.Wanted
-	if r.waste() >= l.MostWaste.waste() {
-		l.MostWaste = r
+// measure fills c.Waste. It returns the wasted bytes of each reader, in the order of c.Waste.
+func (c *Comparison) measure(ctx context.Context, readers []Volume, example string) (map[string][]uint64, error) {
+	wasted := make(map[string][]uint64, len(readers))
+	for i := range c.Waste {
+		w := &c.Waste[i]
+		for _, reader := range readers {
+			cost, err := w.explain(ctx, reader.Topic)
+			if err != nil {
+				return nil, fmt.Errorf("measure a reader of %s: %w", reader.Topic, err)
+			}
+
+			cost.Topic = reader.Topic
+			w.add(cost)
+			if reader.Topic == example {
+				w.Example = cost
+			}
+			wasted[reader.Topic] = append(wasted[reader.Topic], cost.Wasted)
+		}
 	}
-	if r.ratio() > l.WorstRatio.ratio() {
-		l.WorstRatio = r
-	}
+	return wasted, nil
 }
 
-// cell returns the sum of some topics. They all begin with the given name, which has depth levels. Children with at
-// most least bytes are left out.
-func cell(name string, depth int, topics []Cell, least uint64) Cell {
-	c := Cell{Name: name, Topics: len(topics)}
-	for i := 0; i < len(topics); {
-		child := topic.Head(topics[i].Name, depth+1)
-		first, before := i, c.Bytes
-		for ; i < len(topics) && topic.Head(topics[i].Name, depth+1) == child; i++ {
-			c.Bytes += topics[i].Bytes
-			c.Decoded += topics[i].Decoded
-			c.Wanted += topics[i].Wanted
-		}
-		if c.Bytes-before > least && child != name {
-			c.Children = append(c.Children, cell(child, depth+1, topics[first:i], least))
-		}
+// sample returns up to limit topics, at equal distances. A limit of 0 means all.
+func sample(volumes []Volume, limit int) []Volume {
+	if limit == 0 || len(volumes) <= limit {
+		return volumes
 	}
-	return c
+
+	chosen := make([]Volume, limit)
+	for i := range chosen {
+		chosen[i] = volumes[i*len(volumes)/limit]
+	}
+	return chosen
+}
+
+func medianTopic(volumes []Volume) string {
+	bySize := slices.Clone(volumes)
+	slices.SortFunc(bySize, func(a, b Volume) int { return cmp.Compare(a.Bytes, b.Bytes) })
+	return bySize[len(bySize)/2].Topic
 }

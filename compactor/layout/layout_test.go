@@ -3,43 +3,138 @@ package layout
 import (
 	"context"
 	"fmt"
-	"math"
+	"slices"
 	"testing"
+
+	"chorale/compactor"
+	"chorale/internal/disk"
 )
 
-// measure returns a layout in which each reader decodes 100 unwanted bytes.
-func measure(t *testing.T, volumes []Volume) Layout {
-	sizes := map[string]uint64{}
-	for _, v := range volumes {
-		sizes[v.Topic] = v.Bytes
+func compare(t *testing.T, h History) Comparison {
+	t.Helper()
+	if h.Explain == nil {
+		h.Explain = func(context.Context, string) (Cost, error) { return Cost{Wanted: 1, Wasted: 1}, nil }
 	}
-	explain := func(_ context.Context, name string) (Reader, error) {
-		return Reader{Decoded: sizes[name] + 100, Wanted: sizes[name]}, nil
-	}
-	l, err := Measure(t.Context(), "sample", History{Volumes: volumes, Explain: explain})
+
+	c, err := Compare(t.Context(), h)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return l
+	return c
 }
 
-func TestCells(t *testing.T) {
-	l := measure(t, []Volume{{"a-z", 2}, {"a", 4096}, {"a/x", 1024}, {"a/y", 1}})
-	// The cells a/y and a-z are too small.
-	const want = "{ 4 5123 5523 5123 [{a 3 5121 5421 5121 [{a/x 1 1024 1124 1024 []}]}]}"
-	if got := fmt.Sprint(l.Root); got != want || l.Readers != 4 || l.WorstRatio.Topic != "a/y" {
-		t.Errorf("got %+v\nwant the cells %s", l, want)
+// build writes real files with these volumes.
+func build(t *testing.T, volumes []Volume, stores int) History {
+	t.Helper()
+	b, err := NewBuilder(disk.OS(t.TempDir()), 4<<20, func(f func()) { go f() })
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, draft := range Generate(volumes) {
+		b.Append(name, draft, 0)
+		if err := b.EndBatch(); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	var h History
+	if err := b.Fill(t.Context(), &h, compactor.Settings{StoreBytes: 1, MaxStores: stores}); err != nil {
+		t.Fatal(err)
+	}
+	return h
+}
+
+func TestThreeLevelCuts(t *testing.T) {
+	var volumes []Volume
+	for _, name := range []string{"a", "a/b", "a/b/c", "a/b/c/d", "a/b/c/e/f", "a/b/cc", "b/b/cc"} {
+		volumes = append(volumes, Volume{name, 1})
+	}
+
+	want := []string{"a/b", "a/b/c", "a/b/cc", "b/b/cc"}
+	if got := ThreeLevelCuts(volumes); !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
-// TestSample requires that a sample estimates the cost of all topics.
-func TestSample(t *testing.T) {
-	volumes := []Volume{{"busy", 100_000}}
-	for i := range 10_000 {
-		volumes = append(volumes, Volume{fmt.Sprint("quiet/", i), 10})
+func TestFourMeasures(t *testing.T) {
+	c := compare(t, History{
+		Volumes: []Volume{{"b/b/b/x", 1}, {"b/b/b/y", 50}, {"a/a/a/x", 1000}, {"a/a/a/y", 100}},
+		Cuts:    []string{"a/a/a/y"},
+	})
+
+	for i, want := range [][4]Cost{
+		{{"a/a/a/y", 100, 1000}, {"", 1151, 1151}, {"a/a/a/y", 100, 1000}, {"b/b/b/x", 1, 50}},
+		{{"a/a/a/y", 100, 51}, {"", 1151, 302}, {"b/b/b/x", 1, 150}, {"b/b/b/x", 1, 150}},
+	} {
+		w := c.Waste[i]
+		if got := [4]Cost{w.Example, w.Sum, w.MostWaste, w.WorstRatio}; got != want {
+			t.Errorf("%s: got %v, want %v", w.Split, got, want)
+		}
 	}
-	l := measure(t, volumes)
-	if l.Readers > sampleTopics || math.Abs(float64(l.Root.Decoded)/1_200_100-1) > 0.01 {
-		t.Errorf("got %+v", l)
+}
+
+// TestArticle writes a hundredth of the article's tree.
+func TestArticle(t *testing.T) {
+	volumes := slices.Clone(ArticleTree)
+	for i := range volumes {
+		volumes[i].Bytes /= 100
+	}
+	h := build(t, volumes, ArticleStores)
+	if !slices.Equal(h.Volumes, volumes) {
+		t.Fatalf("the files have %v, want %v", h.Volumes, volumes)
+	}
+
+	h.Example = ArticleExample
+	var got []string
+	for _, w := range compare(t, h).Waste {
+		got = append(got, fmt.Sprint(w.Stores, ": ", formatBytes(w.Example.Wasted)))
+	}
+	if want := []string{"4: 27.5 MB", "4: 29 kB", "4: 0 B", "1: 0 B"}; !slices.Equal(got, want) {
+		t.Errorf("got the stores and waste %q, want %q", got, want)
+	}
+}
+
+// TestSharedBlock has two quiet topics, which share a block unless a cut separates them.
+func TestSharedBlock(t *testing.T) {
+	c := compare(t, build(t, []Volume{{"a", 1000}, {"b", 2000}}, 2))
+
+	if got, want := c.Waste[2].Sum, (Cost{Wanted: 3000}); got != want {
+		t.Errorf("in two stores: got %v, want %v", got, want)
+	}
+	if got, want := c.Waste[3].MostWaste, (Cost{"a", 1000, 2000}); got != want {
+		t.Errorf("in one store: got %v, want %v", got, want)
+	}
+}
+
+// TestLargeTree requires a bounded number of cells and readers. The cells must still show each topic in its store.
+func TestLargeTree(t *testing.T) {
+	volumes := []Volume{{"bank", 100_000}}
+	for i := range 20_000 {
+		volumes = append(volumes, Volume{fmt.Sprintf("bank/accounts/%05d", i), 10})
+	}
+	c := compare(t, History{Volumes: volumes, Cuts: []string{"bank/accounts/00007"}, MaxReaders: 100})
+
+	cells := 0
+	var topicsByStore [2]int
+	var visit func(Cell)
+	visit = func(cell Cell) {
+		cells++
+		if cell.Children == nil {
+			topicsByStore[cell.Adaptive.First-1] += cell.Topics
+		}
+		for _, child := range cell.Children {
+			visit(child)
+		}
+	}
+	visit(c.Root)
+
+	if cells > detail || topicsByStore != [2]int{8, 19_993} {
+		t.Errorf("got %d cells, with %v topics in the stores", cells, topicsByStore)
+	}
+	if equal := c.Waste[2]; equal.Stores != len(volumes) || equal.Sum.Wasted != 0 {
+		t.Errorf("with as many stores as three levels: got %+v, want a store for each topic", equal)
+	}
+	if calls := c.Waste[3].Sum.Wasted; c.Readers != 100 || calls != 100 {
+		t.Errorf("got %d readers and %d calls of Explain, want 100", c.Readers, calls)
 	}
 }

@@ -1,65 +1,68 @@
 package layout
 
 import (
-	"cmp"
 	"fmt"
 	"io"
 	"math"
+	"strconv"
 	"text/tabwriter"
 )
 
-// WriteTable writes the layout as text.
-func (l Layout) WriteTable(w io.Writer) error {
+const explanation = `
+Waste is the bytes of other topics that a reader of one topic passes over.
+Aria reads whole stores. Chorale reads only the blocks that have the topic,
+so its sorted files do most of the filtering, not the split.
+`
+
+// WriteTable writes the comparison as text.
+func (c Comparison) WriteTable(w io.Writer) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(t, "%s: %d topics, %s\n", l.Stream, l.Root.Topics, formatBytes(l.Root.Bytes))
-	for _, r := range l.Runs {
-		fmt.Fprintf(t, "\nStores of #%d to #%d, tier %d\nsize\ttopics\tfirst topic\n", r.FirstSeq, r.LastSeq, r.Tier)
-		for _, s := range r.Stores {
-			fmt.Fprintf(t, "%s\t%d\t%s\n", formatBytes(s.Bytes), s.Topics, s.FirstTopic)
-		}
+	fmt.Fprintf(t, "%s: %d topics, %s before compression\n", c.Stream, c.Root.Topics, formatBytes(c.Root.Bytes))
+	for _, note := range c.Notes {
+		fmt.Fprintln(t, note)
 	}
-	if len(l.Runs) == 0 {
-		fmt.Fprintln(t, "\nNo stores to show yet. For a sample, raise --cap or lower --segment-size.")
+
+	fmt.Fprintln(t, "\nStores of the adaptive split\nsize\ttopics\tfirst topic")
+	for _, s := range c.Stores {
+		fmt.Fprintf(t, "%s\t%d\t%s\n", formatBytes(s.Bytes), s.Topics, s.FirstTopic)
 	}
-	fmt.Fprintf(t, "\nSegments that readers use: %d\n", l.Segments)
-	if l.Readers == 0 {
-		fmt.Fprintln(t, "No topic is read from files yet.")
-		return t.Flush()
+
+	fmt.Fprint(t, explanation)
+	if c.Readers < c.Root.Topics {
+		fmt.Fprintf(t, "The figures are for a sample of %d topics. Others can waste more.\n", c.Readers)
 	}
-	fmt.Fprintf(t, "Decoded per byte wanted, estimated for all topics: %s\n",
-		format(float64(l.Root.Decoded)/float64(l.Root.Wanted)))
-	if l.Root.Topics > sampleTopics {
-		fmt.Fprintln(t, "The sample below favours large topics.")
+
+	fmt.Fprintln(t, "\nreads\tsplit\tstores\tone topic\tsum\tmost waste\tworst ratio")
+	for _, x := range c.Waste {
+		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", x.Reads, x.Split, x.Stores, formatBytes(x.Example.Wasted),
+			formatBytes(x.Sum.Wasted), formatBytes(x.MostWaste.Wasted), formatNumber(x.WorstRatio.ratio()))
 	}
-	fmt.Fprintf(t, "\n%d topics, each read once\n\twaste\twanted\tratio\ttopic\n", l.Readers)
-	row := func(title string, r Reader) {
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", title, formatBytes(r.waste()), formatBytes(r.Wanted), format(r.ratio()),
-			cmp.Or(r.Topic, "-"))
-	}
-	row("sum of waste", l.Total)
-	row("most waste", l.MostWaste)
-	row("worst ratio", l.WorstRatio)
+
+	example := c.Waste[0].Example
+	fmt.Fprintf(t, "\nThe one topic is %s, with %s.\n", example.Topic, formatBytes(example.Wanted))
+	fmt.Fprintln(t, "Use --html or --json to see the tree, and which topics are worst.")
 	return t.Flush()
 }
 
-// formatBytes formats a number of bytes with three digits and a binary unit.
+// formatBytes uses decimal units, as the article does.
 func formatBytes(bytes uint64) string {
-	units := []string{"B", "KiB", "MiB", "GiB", "TiB", "PiB"}
-	b, unit := float64(bytes), 0
-	for b >= 1023.5 && unit < len(units)-1 {
-		b = b / 1024
-		unit++
+	units := []string{"B", "kB", "MB", "GB", "TB", "PB", "EB"}
+	size := float64(bytes)
+	for size >= 999.5 {
+		size /= 1000
+		units = units[1:]
 	}
-	return format(b) + " " + units[unit]
+	return formatNumber(size) + " " + units[0]
 }
 
-func format(v float64) string {
+// formatNumber rounds to three digits, or to a whole number if that has more.
+func formatNumber(v float64) string {
+	scale := 100.0
 	switch {
-	case v >= 100 || v == math.Trunc(v):
-		return fmt.Sprintf("%.0f", v)
+	case v >= 100:
+		scale = 1
 	case v >= 10:
-		return fmt.Sprintf("%.1f", v)
-	default:
-		return fmt.Sprintf("%.2f", v)
+		scale = 10
 	}
+	return strconv.FormatFloat(math.Round(v*scale)/scale, 'f', -1, 64)
 }

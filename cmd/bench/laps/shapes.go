@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"chorale/compactor/layout"
 )
 
 // drawnLap is the length of a lap in a drawn stream. Such a stream never repeats, so its lap is only a sample.
@@ -180,24 +182,7 @@ func (k *Keys) Alerts() Part {
 	return scattered([]string{k.name("*", k.kinds[0])}, topics)
 }
 
-// articleTree has the topics of the example in the article about Aria, in tree order. The article's text gives only
-// the sizes of the three largest ones. The others are those of compactor/testdata/split/article.
-var articleTree = []struct {
-	name string
-	kB   uint64
-}{
-	{"app/equities/orders/cancelled", 400},
-	{"app/equities/orders/created", 2500},
-	{"app/options/orders/amended", 10_000},
-	{"app/options/orders/cancelled", 28_500},
-	{"app/options/orders/created", 2_720_000},
-	{"app/options/quotes/expired", 800},
-	{"app/options/quotes/sent", 1200},
-	{"app/rates/curves/reset", 300},
-	{"app/rates/curves/updated", 1100},
-}
-
-// With these sizes, 10 million messages fill articleTree.
+// With these sizes, 10 million messages fill layout.ArticleTree.
 const (
 	articleKB           = 2_764_800
 	articlePayloadBytes = 276
@@ -209,8 +194,8 @@ type articleShape struct{}
 
 func article() *Stream {
 	s := &Stream{shape: articleShape{}}
-	for _, t := range articleTree {
-		s.topics = append(s.topics, t.name)
+	for _, t := range layout.ArticleTree {
+		s.topics = append(s.topics, t.Topic)
 	}
 	return s
 }
@@ -218,8 +203,8 @@ func article() *Stream {
 func (articleShape) String() string { return "the tree of the article" }
 
 func (articleShape) topic(seq uint64) (i uint32) {
-	for left := draw(seq, 0) % articleKB; left >= articleTree[i].kB; i++ {
-		left -= articleTree[i].kB
+	for left := draw(seq, 0) % articleKB * 1000; left >= layout.ArticleTree[i].Bytes; i++ {
+		left -= layout.ArticleTree[i].Bytes
 	}
 	return i
 }

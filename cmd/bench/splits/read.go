@@ -108,7 +108,7 @@ func (b *bench) read(ctx context.Context, m segments.Manifest, dir string, p lap
 		return c, err
 	}
 	defer remote.Close()
-	h, err := b.open(local, m, remote)
+	h, err := b.builder.Open(local, m, remote)
 	if err != nil {
 		return c, err
 	}
@@ -117,7 +117,7 @@ func (b *bench) read(ctx context.Context, m segments.Manifest, dir string, p lap
 	if err != nil {
 		return c, err
 	}
-	selection, check := topic.NewSelection(b.table, filters), b.published.First(p)
+	selection, check := topic.NewSelection(b.builder.Topics, filters), b.published.First(p)
 	begin := time.Now()
 	store.until = begin.Add(patience)
 	r := h.NewReader(selection, 0)
@@ -152,7 +152,7 @@ func (b *bench) drain(ctx context.Context, r *segments.Reader, check *laps.Check
 			return err
 		}
 		for m := range message.Records(records) {
-			if err := check.Next(m.Seq(), b.table.Name(m.Topic()), m.Payload()); err != nil {
+			if err := check.Next(m.Seq(), b.builder.Topics.Name(m.Topic()), m.Payload()); err != nil {
 				return err
 			}
 		}

@@ -89,7 +89,7 @@ func digest(content []byte) string {
 
 // splitModules are splits.js and all modules that it needs. Their top-level names must differ, because
 // WriteSplits joins them.
-var splitModules = []string{"format.js", "dom.js", "treemap.js", "splits.js"}
+var splitModules = []string{"format.js", "dom.js", "splits.js"}
 
 var importLine = regexp.MustCompile(`(?m)^import .*\n`)
 
@@ -105,9 +105,9 @@ const splitsPage = `<!doctype html>
 </html>
 `
 
-// WriteSplits writes a self-contained HTML file that shows the stores and their waste, in the style of the console.
-func WriteSplits(w io.Writer, p layout.Layout) error {
-	data, err := json.Marshal(p) // escapes <, so a topic's name can't end the script
+// WriteSplits writes a self-contained HTML file that shows both splits and their waste, in the style of the console.
+func WriteSplits(w io.Writer, c layout.Comparison) error {
+	data, err := json.Marshal(c) // escapes <, so a topic's name can't end the script
 	if err != nil {
 		return err
 	}

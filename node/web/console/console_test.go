@@ -66,7 +66,7 @@ func TestFiles(t *testing.T) {
 
 func TestWriteSplits(t *testing.T) {
 	var b strings.Builder
-	if err := WriteSplits(&b, layout.Layout{Root: layout.Cell{Name: "</script><!--"}}); err != nil {
+	if err := WriteSplits(&b, layout.Comparison{Root: layout.Cell{Name: "</script><!--"}}); err != nil {
 		t.Fatal(err)
 	}
 	_, script, _ := strings.Cut(b.String(), `<script type="module">`)

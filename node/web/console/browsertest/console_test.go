@@ -50,7 +50,6 @@ func TestConsole(t *testing.T) {
 	v.step(t, "recovery", v.recovery)
 	v.publishMarkup(t)
 	v.step(t, "layout", v.layout)
-	v.step(t, "split", v.split)
 	v.step(t, "markup", v.markup)
 	v.step(t, "forgery", v.forgery)
 	v.step(t, "retention", v.retention)
@@ -193,13 +192,26 @@ func (v visit) useCharts() {
 }
 
 func (v visit) useSplits() {
-	v.see("table", "Sum of waste...Most waste...Worst ratio")
+	v.see(".pair", "Split by three levels: 3 stores...Adaptive split: 1 store")
+	v.see(".measures", "Waste for one topic...Sum of waste...Most waste...Worst ratio")
 	v.audit("split")
-	v.tabTo("npm-cli\n")
+	v.tabTo("npm-cli")
 	v.press(input.Enter)
 	v.see(".crumbs", "All topics npm-cli")
+	v.MustElement(`.icicle a[title^="npm-cli/e"]`).MustClick()
+	v.see(".measures", "Waste for one topic npm-cli/e")
 	v.click("All topics")
-	v.see(".treemap", "npm-cli")
+	v.see(".icicle", "npm-cli")
+}
+
+// TestSplit uses the page of "chorale split --html", which needs no cluster.
+func TestSplit(t *testing.T) {
+	if *binary == "" {
+		t.Skip("run make suite NAME=console")
+	}
+
+	v := visit{browser: startBrowser(t, "file://")}
+	v.step(t, "page", v.split)
 }
 
 func (v visit) split(t *testing.T) {
@@ -215,7 +227,7 @@ func (v visit) split(t *testing.T) {
 	}
 	v.MustNavigate("file://" + page).MustWaitLoad()
 	v.useSplits()
-	v.seeMarkup(".treemap")
+	v.seeMarkup(".icicle")
 }
 
 // seeMarkup checks that the markup is shown as text, and that none of it has had an effect.

@@ -156,7 +156,7 @@ function wasteCard(waste) {
       "the bytes decoded per byte wanted. These figures come from the indexes of the files with " +
       `#${after_seq + 1} to #${last_seq}, ${ago(measure_time)}. A reader outside the sample can waste more.`,
     sampleTable(topics, "topic"), sampleTable(subtrees, "subtree"),
-    h("p.about", "To see the waste on a map of the topics, run ", h("code", "chorale split --live --html FILE"), "."));
+    h("p.about", "To see the stores on the topic tree, run ", h("code", "chorale split --live --html FILE"), "."));
 }
 
 function sampleTable(sample, noun) {
