@@ -19,6 +19,7 @@ import (
 
 	"github.com/go-rod/rod/lib/input"
 	"github.com/go-rod/rod/lib/proto"
+	protobuf "google.golang.org/protobuf/proto"
 )
 
 // TestDevelopers does the tasks of a developer and of a team's administrator, on a small stream. Its steps don't depend
@@ -227,7 +228,7 @@ func (v visit) quotas(t *testing.T) {
 		t.Helper()
 		got, err := admin.New(v.client).Quotas(t.Context())
 		must(t, err)
-		if !slices.EqualFunc(got.Quotas, want, func(a, b *api.Quota) bool { return proto.Equal(a, b) }) {
+		if !slices.EqualFunc(got.Quotas, want, func(a, b *api.Quota) bool { return protobuf.Equal(a, b) }) {
 			t.Errorf("the quotas are %+v, want %+v", got, want)
 		}
 	}
@@ -276,6 +277,6 @@ func (v visit) settings(t *testing.T) {
 	want.PayloadLimit, want.EraseInterval, want.RecordPublisher = 2<<20, api.Duration(36*time.Hour), true
 	v.until("the new settings", func() bool {
 		got, err := admin.New(v.client).Settings(t.Context())
-		return err == nil && proto.Equal(got, want)
+		return err == nil && protobuf.Equal(got, want)
 	})
 }
