@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar
 from . import _errors as errors
 from . import _groups, _loop, _outputs
 from ._calls import Call, Handler
-from ._cluster import Cluster, chance
+from ._cluster import Backoff, Cluster
 from ._groups import Input, Query
 from ._io import Steps, process
 from ._subscribe import Event, OnDeleted, OnExpired, Source, SubscribeOptions
@@ -72,7 +72,7 @@ class Settings:
 
     async def persist(self, steps: Callable[[], Steps[T]]) -> T:
         """Repeat a call until a node gives a final answer."""
-        level = logging.WARNING
+        level, backoff = logging.WARNING, Backoff(0.2)
         while True:
             try:
                 return await _loop.run(steps())
@@ -81,7 +81,7 @@ class Settings:
                 level = logging.INFO
             finally:
                 self.cluster.log()
-            await asyncio.sleep(chance.uniform(0.2, 1))
+            await asyncio.sleep(backoff.pause())
 
 
 class _Handled(NamedTuple):

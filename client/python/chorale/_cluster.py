@@ -18,18 +18,35 @@ from urllib.parse import quote, urlencode
 from . import _errors as errors
 from . import _http, _settings
 from ._http import Response
-from ._io import BadCertificate, Broken, Connection, Scope, Steps, TLSConnection, sleep
+from ._io import BadCertificate, Broken, Connection, Scope, Silent, Stalled, Steps, TLSConnection, sleep
 from ._settings import Node, Options
 from ._types import Delivery, Moment, TopicStats, decode_delivery, encode_moment
 
 _IDLE_SECONDS = 30  # nodes close idle connections after a minute
 _QUOTA_SECONDS = 5  # the longest pause for a quota; an administrator may raise it in the meantime
+_MAX_STALL_FACTOR = 4  # how far repeated stalls stretch stall_timeout
 _PORTS = ". The client needs a node's HTTP port: 7071 by default, not the gRPC port 7070"
 _GUESSED = ". The client has tried the port after each in CHORALE_ADDR: pass HTTP addresses to dial"
 
 _log = logging.getLogger("chorale")
 _logging = threading.local()
 chance = random.SystemRandom()  # neither random.seed nor a fork makes two clients choose alike
+
+
+class Backoff:
+    """The pauses between retries, with jitter.
+
+    They grow by a quarter of their sum, up to 2 s. That is exponential, but slow enough to notice
+    the end of an election soon.
+    """
+
+    def __init__(self, first: float) -> None:
+        self._longest = first
+
+    def pause(self) -> float:
+        seconds = self._longest * chance.uniform(0.5, 1)
+        self._longest = min(self._longest + seconds / 4, 2)
+        return seconds
 
 
 @dataclass
@@ -60,10 +77,12 @@ class Cluster:
         self.node = chance.choice(self.nodes)
         self._learns = len(self.nodes) == 1 and not options.get("fixed")
         self.connect_timeout = _settings.seconds(options, "connect_timeout", 5)
+        self._silence_timeout = _settings.seconds(options, "connect_timeout", 30)
         self.stall_timeout = _settings.seconds(options, "stall_timeout", 10)
         self.give_up_after = _settings.seconds(options, "give_up_after", 120)
         self.quota_timeout = _settings.seconds(options, "give_up_after", math.inf)
         self.scope, self.reached = Scope(), False
+        self._stall_factors: dict[Node, int] = {}  # of the nodes that have stalled since any last answered
         self._idle: deque[_Idle] = deque(maxlen=16)
         self._notes: deque[tuple[int, str]] = deque(maxlen=1)
 
@@ -90,22 +109,25 @@ class Cluster:
             _logging.active = False
 
     def leave(self, node: Node, why: Exception) -> str:
-        """Fail over to the next node, and return a description of the failure."""
-        if self.node is node:
-            self.node = self.nodes[(self.nodes.index(node) + 1) % len(self.nodes)]
+        """Fail over to another node, and return a description of the failure."""
+        if self.node is node:  # a random one, or all clients of a killed node would go to the same
+            self.node = chance.choice([n for n in self.nodes if n is not node] or [node])
         text = f"node {node.address}: {why}"
-        self.note(logging.INFO, text + "; trying the next node")
+        self.note(logging.WARNING if isinstance(why, Stalled) else logging.INFO, text + "; trying the next node")
         return text
 
     def call(self, request: Request, patience: float = math.inf) -> Steps[tuple[Node, Response]]:
         """Send a request until a node gives a final answer. Try each node at least once."""
         start = healthy = time.monotonic()  # when the call began, and when it was last throttled
-        pause, kind = 0.02, errors.UnavailableError
+        wrong_at = start + self.connect_timeout  # from then on, unreached addresses count as wrong
+        backoff, kind = Backoff(0.02), errors.UnavailableError
         failures: dict[Node, str] = {}
+        busy: set[Node] = set()  # their last attempt has stalled
         while not (self.scope.closed or request.stream and request.stream.closed):
-            node, seconds = self.node, pause * chance.uniform(0.5, 1)
+            node, seconds = self.node, backoff.pause()
             if node in failures and len(failures) < len(self.nodes):  # other calls move self.node
-                node = next(n for n in self.nodes if n not in failures)
+                node = chance.choice([n for n in self.nodes if n not in failures])
+            factor = self._stall_factors.get(node, 1)
             try:
                 if self._learns:
                     yield from self._learn(node)
@@ -126,15 +148,24 @@ class Cluster:
                     raise errors.UncertainError(f"the change may or may not be made: {e}") from None
                 if isinstance(e, BadCertificate):
                     kind = errors.TLSError
-                limit = min(patience, self.give_up_after)
-                if not self.reached:
-                    limit = min(limit, self.connect_timeout)
-                if time.monotonic() - healthy >= limit and len(failures) == len(self.nodes):
+                elif isinstance(e, Silent):
+                    wrong_at = max(wrong_at, start + self._silence_timeout)
+
+                if isinstance(e, Stalled):
+                    busy.add(node)
+                    wrong_at = max(wrong_at, time.monotonic() + self.connect_timeout)
+                    # A retry starts at the end of the node's queue, so it must wait longer to get through.
+                    self._stall_factors[node] = min(2 * factor, _MAX_STALL_FACTOR)
+                else:
+                    busy.discard(node)
+
+                wrong = not (self.reached or busy) and time.monotonic() >= wrong_at
+                overdue = time.monotonic() - healthy >= min(patience, self.give_up_after)
+                if (wrong or overdue) and len(failures) == len(self.nodes):
                     clear = kind is errors.TLSError or isinstance(e, _settings.NoToken)
                     hint = "" if self.reached or clear else self._hint
                     raise kind("; ".join(failures.values()) + hint) from None
             yield from sleep(seconds)
-            pause = min(2 * pause, 1)
         raise errors.ClosedError("the client is closed")
 
     def _learn(self, given: Node) -> Steps[None]:
@@ -165,7 +196,8 @@ class Cluster:
             fresh = time.monotonic() - idle.since < _IDLE_SECONDS
             if idle.node is node and idle.tls is tls and fresh and idle.connection.is_idle():
                 return idle.connection
-        scopes, timeout = (self.scope, own) if own else (self.scope,), self.stall_timeout
+        scopes = (self.scope, own) if own else (self.scope,)
+        timeout = self.stall_timeout * self._stall_factors.get(node, 1)
         connection = TLSConnection(scopes, timeout, tls) if tls else Connection(scopes, timeout)
         yield from connection.connect(node.host, node.port)
         return connection
@@ -190,6 +222,8 @@ class Cluster:
             request.unanswered -= 1
             raise _settings.NoToken(str(error))  # connect_timeout applies, in case no JWT works
         self.reached = True
+        self._stall_factors.clear()
+        connection.timeout = self.stall_timeout
         if r.reusable and not r.abandoned and not request.stream:
             self._idle.append(_Idle(connection, node, tls, time.monotonic()))
         if r.status >= 300:

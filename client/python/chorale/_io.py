@@ -6,6 +6,7 @@ or late, in another thread or in another event loop. So a timeout or a cancellat
 """
 
 import errno
+import math
 import os
 import select
 import socket
@@ -18,6 +19,8 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 T = TypeVar("T")
 
+_DIAL_SECONDS = 3  # how long an attempt to connect waits for an answer from TCP
+
 
 class Broken(Exception):
     """A connection has failed. Unlike an OSError, this can't come from a signal handler."""
@@ -25,6 +28,14 @@ class Broken(Exception):
 
 class BadCertificate(Broken):
     """The client or the node has refused the other's certificate, so no request has arrived."""
+
+
+class Stalled(Broken):
+    """A node has accepted the connection, but doesn't answer in time. It's busy or frozen."""
+
+
+class Silent(Broken):
+    """An address doesn't answer at all. It's wrong, or the node's listen backlog is full."""
 
 
 class Wait(NamedTuple):
@@ -145,7 +156,7 @@ class Connection:
     remote: str  # the IP address and the port
 
     def __init__(self, scopes: tuple[Scope, ...], timeout: float) -> None:
-        self._scopes, self._timeout, self._process = scopes, timeout, process()
+        self._scopes, self.timeout, self._process = scopes, timeout, process()
 
     def connect(self, host: str, port: int) -> Steps[None]:
         lookup = Lookup(host.encode(), port)  # the IDNA codec would wrap a signal's exception
@@ -176,7 +187,10 @@ class Connection:
             scope.add(self.socket)
         self.socket.setblocking(False)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        yield from self._when_ready(connect, writing=True)
+        try:
+            yield from self._when_ready(connect, writing=True, limit=_DIAL_SECONDS)
+        except Stalled:
+            raise Silent("the address doesn't answer") from None
         self.remote = ("[%s]:%d" if family == socket.AF_INET6 else "%s:%d") % address[:2]
 
     def write(self, data: bytes) -> Steps[None]:
@@ -195,8 +209,8 @@ class Connection:
             return next(self.read(), None) is not None
         return False
 
-    def _when_ready(self, operation: Callable[[], T], writing: bool = False) -> Steps[T]:
-        until = time.monotonic() + self._timeout
+    def _when_ready(self, operation: Callable[[], T], writing: bool = False, limit: float = math.inf) -> Steps[T]:
+        until = time.monotonic() + min(self.timeout, limit)
         while self._process == process() and not any(scope.closed for scope in self._scopes):
             try:
                 return operation()
@@ -207,7 +221,7 @@ class Connection:
                     raise
                 raise Broken(e.strerror) from None
             if time.monotonic() >= until:
-                raise Broken("timed out")
+                raise Stalled("it has accepted the connection, but is busy or frozen")
             yield Wait(until, self.socket, writing)
         raise Broken("the connection was closed")
 

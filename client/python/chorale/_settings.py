@@ -31,8 +31,10 @@ class Options(TypedDict, total=False):
     tls_ca: the file of the cluster's CA, or "system". The default is $CHORALE_TLS_CA.
     tls_cert: the file of the client's certificate. The default is $CHORALE_TLS_CERT.
     tls_key: the file of the client's key. The default is $CHORALE_TLS_KEY.
-    connect_timeout: how long a call retries if no node has ever answered. The default is 5.
+    connect_timeout: how long a call retries if no node has ever answered, and none is busy. The
+        default is 5, or 30 if an address doesn't answer at all.
     stall_timeout: how long a node may be silent before the next one is tried. The default is 10.
+        While no node answers, a retry waits up to four times as long.
     give_up_after: how long a call retries or waits for a quota. By default, it retries for 120,
         and waits as long as a rate quota requires. A subscription that has been opened retries
         forever.

@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from . import _errors as errors
-from ._cluster import Cluster, Request, chance, check_filters
+from ._cluster import Backoff, Cluster, Request, chance, check_filters
 from ._handled import Reporter
 from ._http import Response
 from ._io import Broken, Scope, Step, Steps, Wait, sleep
@@ -226,7 +226,7 @@ class Source:
             raise Broken("it can't reach the leader, but another node can")
 
     def _reconnect(self, tail: Event, until: int) -> Steps[tuple[Node, Response] | None]:
-        warned = ""
+        warned, backoff = "", Backoff(0.2)
         if tail.live:
             self._flags["report_live"] = False
         while not self.closed:
@@ -239,7 +239,7 @@ class Source:
                     warned = type(e).__name__
                     text = f"the subscription to {', '.join(self.filters)} keeps retrying: {e}"
                     self.cluster.note(logging.WARNING, text)
-            yield from sleep(chance.uniform(0.2, 1))
+            yield from sleep(backoff.pause())
         return None
 
     def _event(self, e: dict[str, Any], old: Event, until: int, gaps: tuple[Gap, ...]) -> Event:

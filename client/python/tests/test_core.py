@@ -483,7 +483,7 @@ class ConnectionTest(unittest.TestCase):
     def test_silent_node(self):
         with socket.create_server(("127.0.0.1", 0)) as server:
             address = "localhost:%d" % server.getsockname()[1]
-            options = dict(PLAIN, stall_timeout=0.01, connect_timeout=0)
+            options = dict(PLAIN, stall_timeout=0.01, give_up_after=0)
             with self.assertRaisesRegex(chorale.UnavailableError, "7071"):
                 chorale.dial(address, **options).status()
             with self.assertRaisesRegex(chorale.UnavailableError, "7071"):

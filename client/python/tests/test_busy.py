@@ -1,0 +1,114 @@
+"""Tests of busy nodes and wrong addresses. They run in virtual time, on fake sockets."""
+
+import errno
+import math
+import unittest
+from collections import Counter
+from unittest import mock
+
+import chorale
+from chorale import _cluster, _io
+
+from .test_core import PLAIN, answer
+
+
+class Network:
+    """Nodes on the ports 1 to 3, and the clock.
+
+    They drop connections until `full_until`, and answer `queue` seconds after they have accepted one.
+    """
+
+    def __init__(self, test, queue=0, full_until=0, down=(), down_until=math.inf):
+        self.queue, self.full_until, self.down, self.down_until = queue, full_until, down, down_until
+        self.now, self.dials = 0, 0
+        test.enterContext(mock.patch.object(_io, "Socket", lambda _: FakeSocket(self)))
+        for module in _io, _cluster:
+            test.enterContext(mock.patch.object(module, "time", self))
+
+    def monotonic(self):
+        return self.now
+
+    def client(self, nodes=3):
+        return _cluster.Cluster(tuple(f"127.0.0.1:{i + 1}" for i in range(nodes)), PLAIN | dict(fixed=True))
+
+    def call(self, client):
+        """Make a call, and return the port that has answered."""
+        steps = client.call(_cluster.Request("status"))
+        try:
+            while wait := next(steps):
+                self.now = min(wait.until, wait.socket.ready if wait.socket else math.inf)
+        except StopIteration as result:
+            return result.value[0].port
+
+
+class FakeSocket:
+    def __init__(self, network):
+        self.network, self.ready = network, math.inf
+        network.dials += 1
+
+    def getsockopt(self, *_):
+        return 0
+
+    setsockopt = setblocking = getsockopt
+
+    def connect_ex(self, address):
+        network = self.network
+        if address[1] in network.down and network.now < network.down_until:
+            return errno.ECONNREFUSED
+        if network.now < network.full_until:
+            return errno.EINPROGRESS
+        self.ready = network.now + network.queue
+        return 0
+
+    def send(self, data):
+        return len(data)
+
+    def recv(self, _):
+        if self.network.now < self.ready:
+            raise BlockingIOError
+        return answer({})
+
+
+class BusyTest(unittest.TestCase):
+    def setUp(self):
+        self.enterContext(mock.patch.object(_io._process, "scope", _io.Scope()))  # a fork closes its sockets
+
+    def test_client_waits(self):
+        for nodes, trouble in (
+            (1, dict(queue=35)),
+            (3, dict(queue=35)),
+            (3, dict(queue=35, down=[1])),
+            (1, dict(full_until=25)),
+        ):
+            with self.subTest(nodes=nodes, **trouble):
+                network = Network(self, **trouble)
+                network.call(network.client(nodes))
+
+    def test_client_gives_up(self):
+        for text, within, trouble in (
+            ("refused", 7, dict(down=[1, 2, 3])),
+            ("doesn't answer", 34, dict(full_until=math.inf)),
+            ("frozen", 162, dict(queue=math.inf)),
+        ):
+            with self.subTest(text):
+                network = Network(self, **trouble)
+                self.assertRaisesRegex(chorale.UnavailableError, text, network.call, network.client())
+                self.assertLess(network.now, within)
+
+    def test_clients_of_a_killed_node_spread(self):
+        network = Network(self)
+        clients = [c for c in (network.client() for _ in range(600)) if network.call(c) == 1]
+        self.assertTrue(100 < len(clients) < 300, len(clients))
+
+        network.down = [1]
+        ports = Counter(map(network.call, clients))
+        self.assertGreater(min(ports[2], ports[3]), len(clients) / 4)
+
+    def test_backoff(self):
+        for outage, delay, dials in [(1, 0.3, 25), (100, 2, 130)] * 10:
+            network = Network(self, down=[1, 2, 3], down_until=outage)
+            client = network.client()
+            client.reached = True
+            network.call(client)
+            self.assertLess(network.now, outage + delay)
+            self.assertLess(network.dials, dials)
