@@ -16,16 +16,18 @@ import (
 
 var errStalled = errors.New("no answer in time")
 
-// try makes a call on each node in turn until one succeeds.
+// try makes a call on each node in turn until one succeeds. It also waits for nodes that are too busy to connect.
 func (c *Client) try(ctx context.Context, call func(context.Context, *node) error) error {
 	var last error
 	told := false // true if a node sent the error in "last"; a later connection error must not replace that error
-	for tries := 0; tries < len(c.nodes.all()); tries++ {
-		n, err := c.nodes.next(ctx)
-		if err != nil {
-			return err
-		}
-		err = c.tryOne(ctx, n, call)
+	sent := false // true if the call has got a connection
+	begin := time.Now()
+
+	for tries := 0; tries < len(c.nodes.all()) || !told && !sent && c.mayConnect(time.Since(begin)); tries++ {
+		_, err := c.tryNext(ctx, func(ctx context.Context, n *node) error {
+			sent = true
+			return call(ctx, n)
+		})
 		e, ok := errors.AsType[*nodeError](err)
 		if !ok {
 			return err
@@ -38,6 +40,30 @@ func (c *Client) try(ctx context.Context, call func(context.Context, *node) erro
 		}
 	}
 	return last
+}
+
+// mayConnect reports whether a single call should go on waiting for a connection. Such a call has no OnWait, so its
+// wait must end even if a node is frozen.
+func (c *Client) mayConnect(waited time.Duration) bool {
+	switch known := c.nodes.contact(); {
+	case known.queued, known.connected:
+		return waited < handshakeTimeout
+	case known.silent:
+		return waited < dialTimeout || !known.reached && waited < c.silence
+	}
+	return false
+}
+
+// tryNext is tryOne on the next node.
+func (c *Client) tryNext(ctx context.Context, call func(context.Context, *node) error) (*node, error) {
+	n, err := c.nodes.next(ctx)
+	if n == nil {
+		return nil, err
+	}
+	if err != nil {
+		call = func(context.Context, *node) error { return err }
+	}
+	return n, c.tryOne(ctx, n, call)
 }
 
 // tryOne makes a call on a node, and repeats it while a quota refuses it. The error is a *nodeError,
@@ -68,7 +94,7 @@ func (c *Client) tryOne(ctx context.Context, n *node, call func(context.Context,
 	}
 	e := n.failure(err)
 	if e.retry {
-		c.nodes.failed(n, e.answered)
+		c.nodes.failed(n, e)
 	}
 	return e
 }

@@ -132,11 +132,7 @@ func (c *Claim) call(ctx context.Context, q *api.CommitRequest) error {
 	q.Claim = c.Token
 	q.DeadLetter = c.deadLetter
 	for patience := min(c.timeout/3, c.client.stall); ; {
-		n, err := c.client.nodes.next(ctx)
-		if err != nil {
-			return c.waits.withLastError(err)
-		}
-		err = c.client.tryOne(ctx, n, func(ctx context.Context, n *node) error {
+		n, err := c.client.tryNext(ctx, func(ctx context.Context, n *node) error {
 			ctx, cancel := context.WithTimeout(ctx, patience)
 			defer cancel()
 			_, err := n.groups.Commit(ctx, q)

@@ -17,6 +17,7 @@ import (
 const (
 	defaultStallAfter     = 10 * time.Second
 	defaultConnectTimeout = 5 * time.Second
+	defaultSilenceTimeout = 30 * time.Second
 )
 
 // Options configure a client. With the zero value, the client uses no encryption and no credentials.
@@ -34,15 +35,18 @@ type Options struct {
 	// Position. A node with more than 1,000 subscriptions sends these responses less often, but never stretches the
 	// interval beyond StallAfter minus 5 s.
 	StallAfter time.Duration
-	// ConnectTimeout is how long publishers and subscriptions try to reach a node for the first time. When it
-	// expires, they fail with ErrUnavailable, because the addresses are probably wrong. Once any node has answered,
-	// this limit no longer applies. 0 means 5 s; a negative value means no limit, for
-	// programs that may start long before the cluster.
+	// ConnectTimeout is how long publishers and subscriptions try to reach a node for the first time. When it expires,
+	// they fail with ErrUnavailable, because the addresses are probably wrong. The limit doesn't apply while a busy node
+	// has accepted the connection, or once any node has answered.
+	//
+	// 0 means 5 s, or 30 s if an address doesn't answer at all, because a node with a full listen backlog doesn't either.
+	// A negative value means no limit, for programs that may start long before the cluster.
 	ConnectTimeout time.Duration
 	// Nodes says which nodes the client uses. The default is AllNodes.
 	Nodes NodeChoice
 	// DialOptions are applied last. The client ignores HTTPS_PROXY and similar variables; to use a proxy, pass a
-	// grpc.WithContextDialer that connects through it.
+	// grpc.WithContextDialer that connects through it. Set TLS instead of passing transport credentials, or the client
+	// can't tell a busy node from an address that doesn't answer.
 	DialOptions []grpc.DialOption
 }
 
@@ -67,6 +71,7 @@ type Client struct {
 	nodes   *nodes
 	stall   time.Duration // StallAfter
 	connect time.Duration // ConnectTimeout
+	silence time.Duration // ConnectTimeout for an address that doesn't answer at all
 
 	ctx     context.Context // ends with Close
 	cancel  context.CancelFunc
@@ -78,6 +83,7 @@ type Client struct {
 // lazily, so nodes may be down. Close the client when you are done.
 func Dial(addresses []string, o Options) (*Client, error) {
 	c := &Client{stall: o.StallAfter, connect: cmp.Or(o.ConnectTimeout, defaultConnectTimeout)}
+	c.silence = cmp.Or(o.ConnectTimeout, defaultSilenceTimeout)
 	if c.stall <= 0 {
 		c.stall = defaultStallAfter
 	}
@@ -116,11 +122,12 @@ func (c *Client) start(run func()) error {
 	return nil
 }
 
-// failed records that a node couldn't serve a publisher or a subscription. It returns an error if ConnectTimeout has
-// passed and the client has never reached any node, because the addresses are then probably wrong.
+// failed records that a node couldn't serve a publisher or a subscription. It returns an error if the addresses are
+// probably wrong.
 func (c *Client) failed(n *node, e *nodeError, w *waiter) error {
 	waited := w.fail(e)
-	if reached := c.nodes.failed(n, e.answered); reached || c.connect < 0 || waited < c.connect {
+	c.nodes.failed(n, e)
+	if !c.connectTimedOut(e, waited) {
 		return nil
 	}
 	if e.kind == ErrTLS || e.noToken {
@@ -128,4 +135,19 @@ func (c *Client) failed(n *node, e *nodeError, w *waiter) error {
 	}
 	return fmt.Errorf("%w: no node was reached at %s for %v: %s. Check that a node runs there. %s",
 		ErrUnavailable, strings.Join(c.Addresses(), ", "), waited.Round(time.Second), e.text, api.PortsHint)
+}
+
+// connectTimedOut reports whether ConnectTimeout has passed without a sign of a node.
+func (c *Client) connectTimedOut(last *nodeError, waited time.Duration) bool {
+	known := c.nodes.contact()
+	justConnected := last.unreached && known.connected
+	if known.reached || known.queued || justConnected || c.connect < 0 {
+		return false
+	}
+
+	limit := c.connect
+	if known.silent {
+		limit = c.silence
+	}
+	return min(waited, time.Since(known.busyAt)) >= limit
 }

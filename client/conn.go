@@ -19,8 +19,9 @@ import (
 //	overview, err := api.NewAdminClient(c.Conn()).GetOverview(ctx, &api.GetOverviewRequest{})
 //
 // A call has the client's credentials, and tries the nodes in turn until one answers. It waits for quotas, and repeats
-// no change that must not be made twice. Each response must come within Options.StallAfter. The errors are those of
-// this package, and also have the node's gRPC status.
+// no change that must not be made twice. It waits up to two minutes for a busy node to complete the connection. Then
+// each response must come within Options.StallAfter. The errors are those of this package, and also have the node's
+// gRPC status.
 //
 // A stream doesn't fail over after its first response, because the responses of two nodes may not fit together. Calls
 // with a stream of requests aren't supported.
@@ -186,7 +187,7 @@ func (s *serverStream) receiveMore(response any) error {
 	}
 	e := s.node.failure(err)
 	if e.retry && e.kind != ErrThrottled {
-		s.conn.client.nodes.failed(s.node, e.answered)
+		s.conn.client.nodes.failed(s.node, e)
 	}
 	return e.full()
 }

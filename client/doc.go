@@ -106,7 +106,8 @@
 //	OnWait: func(w client.Wait) { log.Print(w) }
 //
 // If the client has never reached any node, publishers and subscriptions fail after a few seconds, because the
-// addresses are probably wrong. See Options.ConnectTimeout.
+// addresses are probably wrong. But they wait for a node that accepts the connection and is slow to answer, because it
+// is probably busy. See Options.ConnectTimeout.
 //
 // # Other packages
 //

@@ -154,6 +154,7 @@ type nodeError struct {
 	retry bool // another node may succeed
 	// answered is true if the text comes from the node. unreached is true if connecting failed.
 	answered, unreached bool
+	timedOut            bool           // the client has stopped waiting for the answer
 	noToken             bool           // the TokenSource has failed, or its token has expired or was replaced
 	retryAfter          time.Duration  // for ErrThrottled
 	condition           error          // set if a commit was refused for a condition
@@ -220,7 +221,8 @@ func (n *node) failure(err error) *nodeError {
 	gaveUp := errors.Is(err, errStalled) || st.Code() == codes.Canceled || st.Code() == codes.DeadlineExceeded
 	e := &nodeError{
 		kind: ErrUnavailable, node: n.address, text: kindWords.ReplaceAllString(st.Message(), ""), retry: true,
-		answered: reason != "" || st.Code() != codes.Unavailable && !gaveUp, unreached: api.Unreached(err), status: st,
+		answered: reason != "" || st.Code() != codes.Unavailable && !gaveUp, timedOut: gaveUp, status: st,
+		unreached: api.Unreached(err) || err == errSilent || err == errBusy,
 	}
 	// Strip gRPC's boilerplate from the dial error.
 	if _, text, ok := strings.Cut(e.text, "Error while dialing: "); ok {

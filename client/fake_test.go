@@ -257,6 +257,8 @@ type fakeNode struct {
 	cutOff atomic.Bool
 	// frameMessages bounds the messages of a response; 0 means 100.
 	frameMessages int
+	// socketBytes is the buffer of each connection; 0 means 1 MiB.
+	socketBytes int
 }
 
 // verdict is what becomes of a batch and its answer.
@@ -282,7 +284,7 @@ func (n *fakeNode) start() { n.startAs(n) }
 
 // startAs serves the node's connections with another implementation.
 func (n *fakeNode) startAs(impl api.StreamServer) {
-	n.listener = bufconn.Listen(1 << 20)
+	n.listener = bufconn.Listen(cmp.Or(n.socketBytes, 1<<20))
 	n.server = grpc.NewServer(append(api.ServerOptions(), n.options...)...)
 	n.served = make(chan error, 1)
 	n.down.Store(false)

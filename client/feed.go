@@ -190,7 +190,7 @@ func (f *feed) open(ctx context.Context) (*source, error) {
 			return s, nil
 		case ctx.Err() != nil:
 			return nil, f.waits.withLastError(ctx.Err())
-		case f.ctx.Err() != nil:
+		case f.ctx.Err() != nil, n == nil:
 			return nil, fmt.Errorf("%w: the client", ErrClosed)
 		case errors.As(err, new(*ViolationError)):
 			return nil, err

@@ -16,29 +16,21 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// set returns n nodes that refuse connections, except for the silent ones, which never answer.
+// set returns n nodes that accept connections, except for the silent ones, which never answer.
 func set(t *testing.T, n int, silent ...string) *nodes {
 	var addresses []string
 	for i := range n {
 		addresses = append(addresses, fmt.Sprintf("passthrough:///n%d", i))
 	}
-	dialer := grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+	listener := newCluster(t, 1).nodes[0].listener
+	dial := func(ctx context.Context, address string) (net.Conn, error) {
 		if slices.Contains(silent, address) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}
-		return nil, errors.New("connection refused")
-	})
-	s, err := Dial(addresses, Options{Nodes: GivenOnly, DialOptions: []grpc.DialOption{dialer}})
-	if err != nil {
-		t.Fatal(err)
+		return listener.DialContext(ctx)
 	}
-	t.Cleanup(func() {
-		if err := s.Close(); err != nil {
-			t.Error(err)
-		}
-	})
-	return s.nodes
+	return dialWith(t, dial, Options{Nodes: GivenOnly}, addresses...).nodes
 }
 
 func next(t *testing.T, s *nodes) *node {
@@ -67,23 +59,25 @@ func TestHostIsResolvedWhenDialing(t *testing.T) {
 }
 
 func TestLivingNodesTakeTurns(t *testing.T) {
-	s := set(t, 3)
-	seen := map[*node]int{}
-	for range 30 {
-		seen[next(t, s)]++
-	}
-	for n, times := range seen {
-		if times != 10 {
-			t.Fatalf("%s had %d of 30 turns", n.address, times)
+	synctest.Test(t, func(t *testing.T) {
+		s := set(t, 3)
+		seen := map[*node]int{}
+		for range 30 {
+			seen[next(t, s)]++
 		}
-	}
+		for n, times := range seen {
+			if times != 10 {
+				t.Fatalf("%s had %d of 30 turns", n.address, times)
+			}
+		}
+	})
 }
 
 func TestFailedNodesRestLongerEachTimeAndOthersComeFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := set(t, 2)
 		bad := next(t, s)
-		s.failed(bad, false)
+		s.failed(bad, new(nodeError))
 		begin := time.Now()
 		good := next(t, s)
 		if good == bad || next(t, s) != good || next(t, s) != good || time.Since(begin) > 0 {
@@ -92,8 +86,8 @@ func TestFailedNodesRestLongerEachTimeAndOthersComeFirst(t *testing.T) {
 		s.worked(bad)
 		rest := backoffMin
 		for range 8 {
-			s.failed(good, false)
-			s.failed(bad, false)
+			s.failed(good, new(nodeError))
+			s.failed(bad, new(nodeError))
 			begin := time.Now()
 			next(t, s)
 			if d := time.Since(begin); d < rest*3/4 || d > rest*5/4 {
@@ -109,7 +103,7 @@ func TestNextEndsWithItsContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := set(t, 1)
 		for range 9 {
-			s.failed(next(t, s), false)
+			s.failed(next(t, s), new(nodeError))
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
 		defer cancel()
@@ -125,7 +119,7 @@ func TestSilentNodesArePassedOver(t *testing.T) {
 		begin := time.Now()
 		for range 5 {
 			if n := next(t, s); n != s.list[2] {
-				t.Fatalf("it is the turn of %s, which does not even refuse", n.address)
+				t.Fatalf("it is the turn of %s, which is silent", n.address)
 			}
 		}
 		if d := time.Since(begin); d > 3*connectGrace {
@@ -138,9 +132,8 @@ func TestWhereAllAreSilentOneIsGiven(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := set(t, 2, "n0", "n1")
 		begin := time.Now()
-		next(t, s)
-		if d := time.Since(begin); d > 3*connectGrace {
-			t.Fatalf("waited for %v", d)
+		if n, err := s.next(ctx); n == nil || err != errSilent || time.Since(begin) > pendingEvery {
+			t.Fatalf("got %v after %v", err, time.Since(begin))
 		}
 	})
 }

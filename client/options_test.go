@@ -109,7 +109,7 @@ func TestGivenOnly(t *testing.T) {
 	})
 }
 
-// TestConnectTimeout: the default is 5 s, and the client's own timeouts don't count as answers.
+// TestConnectTimeout: the client's own timeouts don't count as answers.
 func TestConnectTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		drop := grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
@@ -118,7 +118,7 @@ func TestConnectTimeout(t *testing.T) {
 		})
 		for _, call := range []string{"publish", "subscribe", "ask and subscribe"} {
 			c, err := Dial([]string{"passthrough:///hole"}, Options{
-				StallAfter: 100 * time.Millisecond, DialOptions: []grpc.DialOption{drop},
+				ConnectTimeout: 5 * time.Second, StallAfter: 100 * time.Millisecond, DialOptions: []grpc.DialOption{drop},
 			})
 			if err != nil {
 				t.Fatal(err)
@@ -134,7 +134,7 @@ func TestConnectTimeout(t *testing.T) {
 				_, err = c.Subscribe(short, SubscribeOptions{Filters: []string{"a"}})
 			}
 			if took := time.Since(begin); !errors.Is(err, ErrUnavailable) || took < 5*time.Second ||
-				took > 6500*time.Millisecond {
+				took > 5*time.Second+2*pendingEvery+connectGrace {
 				t.Errorf("%s after %v: %v", call, took, err)
 			}
 			cancel()

@@ -24,10 +24,10 @@ func (p *Publisher) run() {
 	defer p.abandon() // also if a callback ends this goroutine
 	for p.pending() {
 		n, err := p.client.nodes.next(p.ctx)
-		if err != nil {
+		if n == nil {
 			break
 		}
-		for again := true; again; again = err == errNewToken || p.slowDown(n, err) {
+		for again := err == nil; again; again = err == errNewToken || p.slowDown(n, err) {
 			err = p.session(n)
 			p.rewind(err)
 		}

@@ -1,0 +1,260 @@
+package client
+
+import (
+	"context"
+	"net"
+	"regexp"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/wait"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/status"
+)
+
+const (
+	// dialTimeout is how long an attempt to connect waits for an answer from TCP.
+	dialTimeout = 3 * time.Second
+	// handshakeTimeout is how long an accepted connection waits for the node. It is long, because a new connection would
+	// start at the end of the node's queue.
+	handshakeTimeout = 2 * time.Minute
+)
+
+// These errors describe an attempt to connect that hasn't succeeded.
+var (
+	errSilent    = status.Error(codes.Unavailable, "the address doesn't answer")
+	errBusy      = status.Error(codes.Unavailable, "it has accepted the connection, but is busy or frozen")
+	errAbandoned = status.Error(codes.Unavailable, "the client has stopped connecting")
+)
+
+// link is the connection to a node. It connects only when a call needs it.
+//
+// A link closes its gRPC channel after a failed attempt. Otherwise gRPC would reconnect in the background, and report
+// the old failure while a new connection waits for a busy node. gRPC also has only one timeout for TCP and the
+// handshake.
+type link struct {
+	nodes *nodes
+	node  *node
+
+	// Guarded by nodes.mu:
+	channel *channel // may be nil
+	dial    *dial    // the latest attempt, or nil
+	closed  bool
+}
+
+// channel is a gRPC channel that shows how far an attempt to connect has got.
+type channel struct {
+	*grpc.ClientConn
+	socket atomic.Pointer[net.Conn] // nil until TCP has connected
+}
+
+// noticeSocket wraps credentials, because gRPC calls them as soon as TCP has connected, with any dialer.
+type noticeSocket struct {
+	credentials.TransportCredentials
+	channel *channel
+}
+
+func (n noticeSocket) ClientHandshake(
+	ctx context.Context, authority string, socket net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
+	n.channel.socket.Store(&socket)
+	return n.TransportCredentials.ClientHandshake(ctx, authority, socket)
+}
+
+func (n noticeSocket) Clone() credentials.TransportCredentials {
+	return noticeSocket{n.TransportCredentials.Clone(), n.channel}
+}
+
+// dial is an attempt to connect.
+type dial struct {
+	channel *channel
+	began   time.Time
+	slowAt  time.Time    // from then on, calls look for another node
+	callers atomic.Int32 // the waiting calls that can't use another node
+	abandon context.CancelFunc
+	done    chan struct{}
+	err     error // valid after done
+}
+
+func (d *dial) pending() bool  { return d != nil && !wait.Closed(d.done) }
+func (d *dial) slow() bool     { return d.pending() && !time.Now().Before(d.slowAt) }
+func (d *dial) accepted() bool { return d.channel != nil && d.channel.socket.Load() != nil }
+
+var hostPort = regexp.MustCompile(`^[\w.-]+:\d+$`)
+
+func (l *link) newChannel() (_ *channel, err error) {
+	target := l.node.address
+	if hostPort.MatchString(target) {
+		// Resolve the host name again for each connection. If a node moves, gRPC's resolver would keep its old address for
+		// 30 s. That resolver would also wait for a TXT record, which few DNS servers have.
+		target = "passthrough:///" + target
+	}
+
+	c := new(channel)
+	secure := []grpc.DialOption{grpc.WithTransportCredentials(noticeSocket{l.nodes.credentials, c})}
+	c.ClientConn, err = grpc.NewClient(target, slices.Concat(secure, l.nodes.options)...)
+	if err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// connected reports whether a call would be sent at once. The caller holds nodes.mu.
+func (l *link) connected() bool {
+	return l.channel != nil && !l.dial.pending() && l.channel.GetState() == connectivity.Ready
+}
+
+// connect returns the attempt that is pending or has made the connection, or starts one. The caller holds nodes.mu.
+func (l *link) connect() *dial {
+	if l.dial.pending() || l.connected() {
+		return l.dial
+	}
+
+	now := time.Now()
+	d := &dial{began: now, slowAt: now.Add(connectGrace), done: make(chan struct{})}
+	if l.dial != nil && l.dial.err == errSilent {
+		d.slowAt = now // a machine that is switched off must not delay the calls again and again
+	}
+
+	if err := l.start(d); err != nil {
+		d.err = status.Error(codes.Unavailable, err.Error())
+		close(d.done)
+	}
+	l.dial = d
+	return d
+}
+
+// start runs an attempt in the background. The caller holds nodes.mu.
+func (l *link) start(d *dial) (err error) {
+	if l.closed {
+		return ErrClosed
+	}
+	if l.channel == nil {
+		if l.channel, err = l.newChannel(); err != nil {
+			return err
+		}
+	}
+
+	ctx, cancel := context.WithCancel(l.nodes.client.ctx)
+	d.channel, d.abandon = l.channel, cancel
+	d.channel.socket.Store(nil)
+	wasConnected := l.dial != nil && l.dial.err == nil
+
+	return l.nodes.client.start(func() {
+		defer cancel()
+		l.finish(ctx, d, d.channel.connect(ctx))
+		if d.err == nil {
+			return
+		}
+
+		if wasConnected && d.err != errSilent { // a node that stops refuses connections, but completes the running calls
+			wait.Sleep(ctx, l.nodes.client.stall)
+		}
+		d.channel.Close()
+	})
+}
+
+// finish publishes the result of an attempt.
+func (l *link) finish(ctx context.Context, d *dial, err error) {
+	l.nodes.mu.Lock()
+	defer l.nodes.mu.Unlock()
+
+	if ctx.Err() != nil || l.closed {
+		err = errAbandoned
+	}
+	if err != nil {
+		l.channel = nil
+	}
+	d.err = err
+	close(d.done)
+	l.nodes.dialEnded(l.node, d)
+}
+
+// connect makes one attempt to connect.
+func (c *channel) connect(ctx context.Context) error {
+	dialing, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+
+	c.Connect()
+	if !c.WaitForStateChange(dialing, connectivity.Idle) || !c.WaitForStateChange(dialing, connectivity.Connecting) {
+		socket := c.socket.Load()
+		if socket == nil {
+			return errSilent
+		}
+
+		// gRPC's pings begin after the handshake. Until then, only TCP can notice that the node's machine has died.
+		if tcp, ok := (*socket).(*net.TCPConn); ok {
+			_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: dialTimeout, Interval: dialTimeout})
+		}
+		if !c.WaitForStateChange(ctx, connectivity.Connecting) {
+			return errAbandoned
+		}
+	}
+	if c.GetState() != connectivity.TransientFailure {
+		return nil
+	}
+
+	// gRPC tells the reason only to a call, which fails without being sent.
+	ctx, cancel = context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	_, err := api.NewStreamClient(c).GetStatus(ctx, &api.GetStatusRequest{MembersOnly: true})
+	return err
+}
+
+// await waits for the connection.
+func (l *link) await(ctx context.Context) (*channel, error) {
+	for {
+		l.nodes.mu.Lock()
+		d := l.connect()
+		d.callers.Add(1)
+		l.nodes.mu.Unlock()
+
+		done := wait.For(ctx, d.done)
+		d.callers.Add(-1)
+		if !done {
+			return nil, status.FromContextError(ctx.Err()).Err()
+		}
+		if d.err != errAbandoned {
+			return d.channel, d.err
+		}
+	}
+}
+
+// Invoke makes a unary call.
+func (l *link) Invoke(ctx context.Context, method string, q, answer any, options ...grpc.CallOption) error {
+	c, err := l.await(ctx)
+	if err != nil {
+		return err
+	}
+	return c.Invoke(ctx, method, q, answer, options...)
+}
+
+// NewStream opens a stream.
+func (l *link) NewStream(
+	ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	c, err := l.await(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return c.NewStream(ctx, desc, method, options...)
+}
+
+// close ends the connection for good. It takes seconds if the node doesn't answer.
+func (l *link) close() error {
+	l.nodes.mu.Lock()
+	c := l.channel
+	l.channel, l.closed = nil, true
+	l.nodes.mu.Unlock()
+
+	if c == nil {
+		return nil
+	}
+	return c.Close()
+}
