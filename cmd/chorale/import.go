@@ -81,6 +81,7 @@ func newImportCmd() *cobra.Command {
 	cli.ExperimentalFlags(cmd, "sample", "cap")
 	f.BoolVar(&p.skipBad, "skip-bad", false, "leave out malformed lines, and count them")
 	f.BoolVar(&p.json, "json", false, "print what was stored as a JSON object")
+	p.Connection.Timeout = &p.timeout
 	f.Var(cli.PositiveDuration(&p.timeout), "timeout", "give up if no message is acknowledged for this long")
 	return cmd
 }

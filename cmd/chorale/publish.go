@@ -105,6 +105,7 @@ func newPublishCmd() *cobra.Command {
 	f.BoolVar(&p.atomic, "atomic", false, "store all messages together or none")
 	f.BoolVarP(&p.quiet, "quiet", "q", false, "don't print sequence numbers")
 	f.BoolVar(&p.json, "json", false, "print a JSON object per message")
+	p.Connection.Timeout = &p.timeout
 	f.Var(cli.PositiveDuration(&p.timeout), "timeout", "give up if no message is acknowledged for this long")
 	f.IntVar(&p.count, "count", 0, "publish the payload this `number` of times")
 	f.Var(cli.DurationOrZero(&p.interval), "interval", "time between messages")

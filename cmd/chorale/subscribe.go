@@ -142,6 +142,7 @@ func newSubscribeCmd() *cobra.Command {
 	f.BoolVar(&s.compress, "compress", false, "ask the node to compress the messages, for slow links")
 	f.Uint64VarP(&s.limit, "limit", "n", 0, "stop after this `number` of messages; 0 means never")
 	f.VarP(&s.output, "output", "o", "output format")
+	s.Connection.Timeout = &s.timeout
 	f.Var(cli.PositiveDuration(&s.timeout), "timeout", "give up if the subscription doesn't start in time")
 	f.BoolVar(&s.json, "json", false, "same as --output json")
 	f.StringVar(&s.resume.path, "resume", "", "continue from the position in this `file`, and update it")

@@ -30,8 +30,11 @@ type Connection struct {
 	TokenFile string
 	// Stale is the value of --stale, for the commands that have this flag.
 	Stale bool
+	// Timeout points to the value of --timeout, for the commands that have this flag. It also limits Connect.
+	Timeout *time.Duration
 
-	context *string // the value of --context, or nil
+	errs    func() io.Writer // the command's standard error, or nil
+	context *string          // the value of --context, or nil
 }
 
 // AddStaleFlag adds --stale.
@@ -42,7 +45,7 @@ func (n *Connection) AddStaleFlag(cmd *cobra.Command) {
 // AddFlags adds --addr and the flags for credentials.
 func (n *Connection) AddFlags(cmd *cobra.Command) {
 	n.Addrs = []string{DefaultAddr}
-	n.context = addContextFlag(cmd)
+	n.context, n.errs = addContextFlag(cmd), cmd.ErrOrStderr
 	cmd.Flags().Var(&Addresses{List: &n.Addrs}, "addr", "API addresses of one or more nodes")
 	n.addCredentialFlags(cmd)
 	moveFlags(cmd, ConnectionFlags, "addr", "context", "tls-ca", "tls-cert", "tls-key", "token", "token-file")
@@ -53,13 +56,19 @@ func (n *Connection) Dial() (*client.Client, error) {
 	return n.dial(n.Addrs, client.Options{Nodes: client.GivenFirst}) // --addr can select a node, for example with --stale
 }
 
-// connectTimeout is how long Connect collects answers from the nodes. If no node answers, Connect retries
-// with a longer timeout.
-const connectTimeout = time.Second
+const (
+	// connectTimeout is how long Connect collects answers from all nodes. If none answers, it waits longer for any one.
+	connectTimeout = time.Second
+	// That wait ends after wrongAddressTimeout if no address accepts a connection, and otherwise after busyTimeout.
+	wrongAddressTimeout = 5 * time.Second
+	busyTimeout         = time.Minute
+	// noticeAfter is when Connect tells the user about that wait.
+	noticeAfter = 2 * time.Second
+)
 
 // Connect returns a client after it has checked that a node answers and that all nodes belong to one cluster.
 func (n *Connection) Connect(ctx context.Context) (*client.Client, error) {
-	c, err := n.Dial()
+	c, err := n.dial(n.Addrs, client.Options{Nodes: client.GivenFirst, ConnectTimeout: wrongAddressTimeout})
 	if err != nil {
 		return nil, err
 	}
@@ -68,7 +77,7 @@ func (n *Connection) Connect(ctx context.Context) (*client.Client, error) {
 	// A node that isn't ready may refuse to show its status, and still serve stale reads.
 	usable := func(s NodeStatus) bool { return s.Err == nil || n.Stale && errors.Is(s.Err, client.ErrNotReady) }
 	if err == nil && !slices.ContainsFunc(nodes, usable) {
-		if _, err = admin.New(c).Status(ctx, ""); err != nil { // try again with the client's longer timeout
+		if err = n.awaitNode(ctx, c); err != nil {
 			err = n.Unreachable(append([]NodeStatus{{Err: err}}, nodes...))
 		}
 	}
@@ -76,6 +85,37 @@ func (n *Connection) Connect(ctx context.Context) (*client.Client, error) {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c, nil
+}
+
+// awaitNode waits until any node answers. A busy node looks like a frozen one, so it tells the user, and has a limit.
+func (n *Connection) awaitNode(ctx context.Context, c *client.Client) error {
+	limit := busyTimeout
+	if n.Timeout != nil {
+		limit = max(*n.Timeout, wrongAddressTimeout)
+	}
+	limited, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+
+	answer := make(chan error, 1)
+	go func() {
+		_, err := admin.New(c).Status(limited, "")
+		answer <- err
+	}()
+
+	notice := time.After(noticeAfter)
+	for {
+		select {
+		case <-notice:
+			if n.errs != nil {
+				fmt.Fprintf(n.errs(), "chorale: waiting up to %v for an answer from %s\n", limit, strings.Join(n.Addrs, ", "))
+			}
+		case err := <-answer:
+			if err != nil && limited.Err() != nil && ctx.Err() == nil {
+				return fmt.Errorf("%w: no answer within %v: the nodes may be overloaded or frozen", client.ErrUnavailable, limit)
+			}
+			return err
+		}
+	}
 }
 
 // ClientFunc runs a command with a connected client.
