@@ -60,6 +60,12 @@ func (s *nodes) choose(ctx context.Context) (*node, error) {
 		}
 
 		s.mu.Lock()
+		if n := s.awaited; n != nil && n.conn.connected() { // perhaps while the caller reported its wait
+			s.awaited = nil
+			s.mu.Unlock()
+			return n, nil
+		}
+
 		for _, n := range s.list {
 			if slow[n] == nil && n.conn.dial.slow() {
 				slow[n] = n.conn.dial
@@ -189,8 +195,12 @@ func (s *nodes) dialEnded(n *node, d *dial) {
 		return
 	}
 
-	// Leave the queues of the other nodes. If this attempt was slow, even a recent one is only its hedge.
 	wasSlow := time.Since(d.began) > connectGrace
+	if wasSlow {
+		s.awaited = n
+	}
+
+	// Leave the queues of the other nodes. If this attempt was slow, even a recent one is only its hedge.
 	for _, other := range s.list {
 		if o := other.conn.dial; (o.slow() || o.pending() && wasSlow) && o.callers.Load() == 0 {
 			o.abandon()
@@ -225,7 +235,7 @@ func (s *nodes) failed(n *node, e *nodeError) {
 	if e.timedOut && n.conn.connected() {
 		s.busyAt = time.Now()
 	}
-	if !n.conn.dial.pending() {
+	if !e.connecting && !n.conn.dial.pending() { // dialEnded handles the other failures
 		n.backOff()
 	}
 }

@@ -154,6 +154,7 @@ type nodeError struct {
 	retry bool // another node may succeed
 	// answered is true if the text comes from the node. unreached is true if connecting failed.
 	answered, unreached bool
+	connecting          bool           // the attempt to connect may still succeed
 	timedOut            bool           // the client has stopped waiting for the answer
 	noToken             bool           // the TokenSource has failed, or its token has expired or was replaced
 	retryAfter          time.Duration  // for ErrThrottled
@@ -222,7 +223,7 @@ func (n *node) failure(err error) *nodeError {
 	e := &nodeError{
 		kind: ErrUnavailable, node: n.address, text: kindWords.ReplaceAllString(st.Message(), ""), retry: true,
 		answered: reason != "" || st.Code() != codes.Unavailable && !gaveUp, timedOut: gaveUp, status: st,
-		unreached: api.Unreached(err) || err == errSilent || err == errBusy,
+		unreached: api.Unreached(err), connecting: err == errSilent || err == errBusy,
 	}
 	// Strip gRPC's boilerplate from the dial error.
 	if _, text, ok := strings.Cut(e.text, "Error while dialing: "); ok {

@@ -28,10 +28,15 @@ const (
 
 // These errors describe an attempt to connect that hasn't succeeded.
 var (
-	errSilent    = status.Error(codes.Unavailable, "the address doesn't answer")
-	errBusy      = status.Error(codes.Unavailable, "it has accepted the connection, but is busy or frozen")
-	errAbandoned = status.Error(codes.Unavailable, "the client has stopped connecting")
+	errSilent    = dialError("the address doesn't answer")
+	errBusy      = dialError("it has accepted the connection, but is busy or frozen")
+	errAbandoned = dialError("the client has stopped connecting")
 )
+
+// dialError returns an error in gRPC's words, so that api.Unreached recognizes it.
+func dialError(text string) error {
+	return status.Error(codes.Unavailable, "Error while dialing: "+text)
+}
 
 // link is the connection to a node. It connects only when a call needs it.
 //

@@ -76,6 +76,7 @@ type nodes struct {
 	learnAt time.Time     // when the client asks for the members again
 	asked   bool          // it has asked for them before
 	silent  bool          // since a node last worked, an attempt to connect got no answer
+	awaited *node         // it has connected slowly, and no call has used it yet; may be nil
 	busyAt  time.Time     // see contact
 	changed chan struct{} // closed and replaced when an attempt to connect ends
 }
