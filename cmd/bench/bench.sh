@@ -15,8 +15,8 @@ measure() {
 }
 
 case $name in
-  compare) ## one workload on Chorale, NATS JetStream, etcd and Mosquitto (50 minutes); ARGS='-scenarios publish -rounds 1'
-    # This is a separate module, so that Chorale doesn't depend on NATS and etcd.
+  compare) ## one workload on Chorale, NATS JetStream and Mosquitto (under an hour); ARGS='-scenarios publish -rounds 1'
+    # This is a separate module, so that Chorale doesn't depend on the other systems.
     $GO run -C cmd/bench/compare . -chorale "$bin/chorale" "$@" ;;
   history) ## recoveries while the history of a node grows (Linux); ARGS='-steps 10M,100M -stream FILE'
     $GO build -o bin/history ./cmd/bench/history

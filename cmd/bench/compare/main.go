@@ -1,7 +1,7 @@
-// Command compare runs the same workload on three-node clusters of Chorale, NATS JetStream and etcd, and reports
-// medians and ratios. Chorale and etcd always sync a message on a majority of the nodes before they acknowledge the
-// message. JetStream does that only with "sync_interval: always". The command is a separate module, so that Chorale
-// doesn't depend on the other systems.
+// Command compare runs the same workload on three-node clusters of Chorale and NATS JetStream, and reports medians
+// and ratios. Chorale always syncs a message on a majority of the nodes before it acknowledges the message. JetStream
+// does that only with "sync_interval: always". The command is a separate module, so that Chorale doesn't depend on
+// the other systems.
 // The scenario mqtt also measures Mosquitto, which is one node and doesn't sync.
 // The scenario crowd compares single servers of Chorale, JetStream and PostgreSQL.
 package main
@@ -28,7 +28,7 @@ func main() {
 	log.SetFlags(log.Ltime)
 	scenarios := flag.String("scenarios", "publish,live,recover,groups,failover,idle,mqtt",
 		"what to compare, separated by commas; there is also crowd")
-	systems := flag.String("systems", "chorale,js-fsync,js,js-batch,etcd,mosquitto,postgres",
+	systems := flag.String("systems", "chorale,js-fsync,js,js-batch,mosquitto,postgres",
 		"systems to compare, separated by commas")
 	rounds := flag.Int("rounds", 3, "number of rounds; the report shows the medians")
 	busy := flag.Duration("for", 5*time.Second, "duration of each load")
@@ -128,8 +128,6 @@ func takesPart(system, scenario string) bool {
 		return scenario == "publish" // js-batch differs from js only in how it publishes
 	case "mosquitto":
 		return scenario == "mqtt"
-	case "etcd":
-		return scenario != "groups" && scenario != "mqtt"
 	}
 	return true
 }
@@ -138,7 +136,6 @@ func takesPart(system, scenario string) bool {
 func build(dir string, names []string) error {
 	for _, p := range []struct{ prefix, file, pkg string }{
 		{"js", "nats-server", "github.com/nats-io/nats-server/v2"},
-		{"etcd", "etcd", "go.etcd.io/etcd/server/v3"},
 		{"crowd", "history", "chorale/cmd/bench/history"},
 	} {
 		if !slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, p.prefix) }) {
@@ -153,13 +150,12 @@ func build(dir string, names []string) error {
 
 // brokers returns the systems by name. dir has the programs that build makes.
 func brokers(dir, binary string) map[string]broker {
-	natsServer, etcdServer := filepath.Join(dir, "nats-server"), filepath.Join(dir, "etcd")
+	natsServer := filepath.Join(dir, "nats-server")
 	return map[string]broker{
 		"chorale":   &chorale{binary: binary},
 		"js-fsync":  &jetStream{binary: natsServer, fsync: true},
 		"js":        &jetStream{binary: natsServer},
 		"js-batch":  &jetStream{binary: natsServer, batch: true},
-		"etcd":      &etcd{binary: etcdServer},
 		"mosquitto": &mosquitto{},
 	}
 }
