@@ -48,6 +48,7 @@ type summary struct {
 	Faults     map[string]int `json:"faults"` // how often each fault had an effect
 	Invariants []verdict      `json:"invariants"`
 	Takeovers  []takeover     `json:"takeovers,omitempty"`
+	Resources  []judge.Trend  `json:"resources,omitempty"` // during the soak
 	Report     string         `json:"report"`
 	Command    string         `json:"command"`
 
@@ -83,6 +84,7 @@ func summarize(r *report.Run, dir string) summary {
 		Seconds:    r.Length.Seconds(),
 		LongestGap: r.LongestGap().Seconds(),
 		Faults:     r.Injected(),
+		Resources:  r.Evidence.Soak.Trends(),
 		Report:     filepath.Join(dir, report.PageFile),
 		Command:    r.Command,
 		headline:   r.Headline(),
@@ -138,6 +140,13 @@ func (s summary) WriteTable(w io.Writer) error {
 		}
 		fmt.Fprintf(t, "%s %s\t%d\t%d of %d\t%s\t%.2f s\n",
 			o.Fault, o.Consumer, o.Faults, o.Moved, o.Moved+o.Stayed, times, o.Others)
+	}
+	if len(s.Resources) > 0 {
+		fmt.Fprintln(t, "\nRESOURCE\tFIRST QUARTER\tSECOND\tTHIRD\tLAST\tLIMIT")
+	}
+	for _, r := range s.Resources {
+		m := r.Medians
+		fmt.Fprintf(t, "%s\t%.0f\t%.0f\t%.0f\t%.0f\t%.0f\n", r.Resource, m[0], m[1], m[2], m[3], r.Limit)
 	}
 	for _, reason := range s.reasons {
 		fmt.Fprintf(t, "\n%s\n", reason)

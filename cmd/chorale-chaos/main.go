@@ -107,6 +107,7 @@ func newRootCmd() *cobra.Command {
 	root.AddCommand(newRunCmd(), newTableCmd(), newListCmd(), newShrinkCmd(), newJudgeCmd(),
 		&cobra.Command{Use: "scenarios", Short: "The format of scenario files", Long: scenario.Syntax},
 		&cobra.Command{Use: "application", Short: "How to test your own application", Long: applicationLong},
+		&cobra.Command{Use: "soak", Short: "How to look for leaks and false alerts", Long: soakLong},
 		&cobra.Command{
 			Use: "attach", Short: "How to test an existing cluster", Long: attachLong + "\n\n" + testbed.HooksSyntax,
 		},
@@ -114,6 +115,26 @@ func newRootCmd() *cobra.Command {
 	cli.Prepare(root)
 	return root
 }
+
+const soakLong = `In a soak, the traffic goes on after the faults. No node restarts any more, so leaks add up.
+
+  chorale-chaos run long-soak --settle 5m --alerts deploy/monitoring/alerts.yaml
+  chorale-chaos run --faults kill --rate 50 --soak 30m
+
+A soak adds these invariants:
+
+  leaks   fails if a resource has grown: the memory, goroutines, sockets, files or metric series
+          of the nodes, or the goroutines, sockets or open files of the clients. The median of the
+          last quarter may exceed those of the first two only by a small margin.
+  alerts  fails if a rule in the file of --alerts fires, or can't be evaluated. The tool starts
+          the prometheus in PATH when the cluster has recovered from the faults.
+
+A soak of less than 20 minutes can't pass. Both invariants are then unknown, unless an alert fires.
+
+The report has a chart for each resource. The run's directory has profiles of each node, from the
+start and the end of the soak. To see where a heap has grown:
+
+  go tool pprof -top -base n1-start-heap.pprof n1-end-heap.pprof`
 
 const attachLong = `To test an existing cluster, give the API addresses of all its nodes, and commands to control them:
 

@@ -59,7 +59,7 @@ func TestInterruptedRunsDontPass(t *testing.T) {
 func TestHelpFits(t *testing.T) {
 	commands := []string{
 		"--help", "run --help", "table --help", "list --help", "shrink --help", "judge --help", "help scenarios",
-		"help attach", "help application", "list",
+		"help attach", "help application", "help soak", "list",
 	}
 	for _, f := range faults.All() {
 		commands = append(commands, "list "+f.Name)
@@ -170,6 +170,9 @@ func TestUsage(t *testing.T) {
 		"run --attach a:1 --faults kill":  "it needs the hooks kill and start",
 		"run --attach a:1 --faults power": "only on a cluster that chorale-chaos starts",
 		"run --attach a:1 --hooks HOOKS":  "line 1: unknown hook",
+		"run --attach a:1 --soak 1h":      "a soak can't run here",
+		"run --alerts /no/such":           "--alerts: stat /no/such",
+		"table --alerts x":                "have no soak",
 		"judge /no/such":                  "isn't the directory of a run",
 		"table nothing":                   "has no row",
 		"table --attach a:1":              "starts its own clusters",

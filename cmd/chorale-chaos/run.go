@@ -55,6 +55,7 @@ func newRunCmd() *cobra.Command {
 	f.StringSliceVar(&c.flags.Random, "faults", nil,
 		"`names` of the random faults (default: all that a cluster can survive)")
 	f.Var(cli.PositiveDuration(&c.flags.Duration), "duration", "how long to inject random faults")
+	f.Var(cli.PositiveDuration(&c.flags.Soak), "soak", "then look for leaks for this long; see 'chorale-chaos help soak'")
 	f.Uint64Var(&c.flags.Seed, "seed", 0, "`number` that decides all random choices")
 	f.IntVar(&c.flags.Nodes, "nodes", c.flags.Nodes, "`number` of nodes")
 	f.IntVar(&c.flags.Rate, "rate", c.flags.Rate, "`messages` per second")
@@ -83,6 +84,7 @@ func (c *runCmd) scenario(cmd *cobra.Command, args []string) (s scenario.Scenari
 	for flag, override := range map[string]func(){
 		"faults":   func() { s.Random = c.flags.Random },
 		"duration": func() { s.Duration = c.flags.Duration },
+		"soak":     func() { s.Soak = c.flags.Soak },
 		"seed":     func() { s.Seed = c.flags.Seed },
 		"nodes":    func() { s.Nodes = c.flags.Nodes },
 		"rate":     func() { s.Rate = c.flags.Rate },

@@ -39,7 +39,7 @@ type setup struct {
 // Each report shows a command that repeats its run. The variable repeated lists the flags that are
 // copied into that command.
 var repeated = []string{
-	"load", "check", "binary", "other", "attach", "hooks", "tls-ca", "tls-cert", "tls-key", "settle",
+	"load", "check", "binary", "other", "attach", "hooks", "tls-ca", "tls-cert", "tls-key", "settle", "alerts",
 }
 
 func (s *setup) addFlags(cmd *cobra.Command) {
@@ -49,6 +49,7 @@ func (s *setup) addFlags(cmd *cobra.Command) {
 	f.StringVar(&s.Binary, "binary", "", "the chorale `file` to test (default: next to this program, or in PATH)")
 	f.StringVar(&s.Other, "other", "", "a chorale `file` of another version, for the upgrade fault")
 	f.Var(cli.PositiveDuration(&s.Settle), "settle", "how long the cluster may take to recover")
+	f.StringVar(&s.Alerts, "alerts", "", "`file` with Prometheus rules that must not fire during the soak")
 	f.StringVar(&s.out, "out", "chaos-runs", "`directory` for reports and logs")
 	f.BoolVar(&s.json, "json", false, "print JSON")
 	f.StringArrayVar(&s.app.Exec, "exec", nil, "run your own `command`; see 'chorale-chaos help application'")
@@ -77,7 +78,7 @@ func (s *setup) prepare(cmd *cobra.Command) (err error) {
 	s.Progress = func(at time.Duration, text string) {
 		fmt.Fprintf(cmd.ErrOrStderr(), "%7.1f s  %s\n", at.Seconds(), text)
 	}
-	if err := s.prepareApplication(cmd); err != nil {
+	if err := cmp.Or(s.prepareApplication(cmd), s.checkAlerts()); err != nil {
 		return err
 	}
 	if len(s.attach) > 0 {
@@ -105,6 +106,20 @@ func (s *setup) prepare(cmd *cobra.Command) (err error) {
 		}
 	}
 	return enter()
+}
+
+// checkAlerts finds mistakes before the run, because Prometheus starts only after the faults.
+func (s *setup) checkAlerts() error {
+	if s.Alerts == "" {
+		return nil
+	}
+	if _, err := os.Stat(s.Alerts); err != nil {
+		return cli.Usagef("--alerts: %w", err)
+	}
+	if _, err := exec.LookPath("prometheus"); err != nil {
+		return cli.Usagef("--alerts needs prometheus, which isn't in PATH: install it, or leave out the flag")
+	}
+	return nil
 }
 
 func (s *setup) prepareApplication(cmd *cobra.Command) error {

@@ -51,8 +51,8 @@ func newTableCmd() *cobra.Command {
 	f.Uint64Var(&c.seed, "seed", 1, "`number` to use as the first seed of each variant")
 	f.Var(cli.PositiveDuration(&c.limit), "limit", "stop all faults, and start no more runs, after this time")
 	c.addFlags(cmd)
-	// the table starts its own clusters
-	for _, name := range []string{"attach", "hooks", "tls-ca", "tls-cert", "tls-key"} {
+	// the table starts its own clusters, and has no soak
+	for _, name := range []string{"attach", "hooks", "tls-ca", "tls-cert", "tls-key", "alerts"} {
 		f.Lookup(name).Hidden = true
 	}
 	return cmd
@@ -72,6 +72,9 @@ func (c *tableCmd) runE(cmd *cobra.Command, args []string) error {
 		return len(args) > 0 && !slices.Contains(args, v.Row)
 	})
 	if err := refuse(cmd, "doesn't work with table, which starts its own clusters", "attach"); err != nil {
+		return err
+	}
+	if err := refuse(cmd, "doesn't work with table, whose runs have no soak", "alerts"); err != nil {
 		return err
 	}
 	if err := c.prepare(cmd); err != nil {

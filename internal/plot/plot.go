@@ -20,9 +20,8 @@ text { fill: #9aa5b1 } .title { fill: #e4e7eb } .card { fill: #161b22 } .grid { 
 
 // These colors are readable on both backgrounds.
 const (
-	Blue   = "#2f7de1"
-	Orange = "#d9690f"
-	Grey   = "#8893a0"
+	Blue = "#2f7de1"
+	Grey = "#8893a0"
 )
 
 // The attributes of a text.

@@ -58,7 +58,7 @@ var layers = [][]string{
 	{"jepsen/check", "jepsen/consumers", "jepsen/devices"},
 	{"jepsen/check/judge"},
 	{"jepsen/chaos/admin", "jepsen/chaos/faultfs", "jepsen/chaos/netns", "jepsen/chaos/wallclock"},
-	{"jepsen/chaos/report", "jepsen/chaos/scenario", "jepsen/chaos/traffic"},
+	{"jepsen/chaos/report", "jepsen/chaos/scenario", "jepsen/chaos/soak", "jepsen/chaos/traffic"},
 	{"jepsen/chaos/testbed"},
 	{"jepsen/chaos/faults"},
 	{"jepsen/sim/fixed", "jepsen/sim/ledger", "jepsen/sim/power", "jepsen/sim/wire"},

@@ -5,6 +5,7 @@ package chaos
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"chorale/jepsen/chaos/traffic"
 )
@@ -13,7 +14,12 @@ import (
 func (r *run) startPrograms(ctx context.Context, python *traffic.Python) (err error) {
 	switch {
 	case !r.Shared():
-		return r.cluster.StartConsumers(r.rec, r.traffic.Work())
+		work := r.traffic.Work()
+		if r.Alerts != "" {
+			// If inputs expire after a second, the shortest delay of a consumer rightly causes an alert.
+			work.Inputs = slices.DeleteFunc(work.Inputs, r.traffic.Expires)
+		}
+		return r.cluster.StartConsumers(r.rec, work)
 	case r.Application == nil:
 		return nil
 	}

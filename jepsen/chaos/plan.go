@@ -31,6 +31,12 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 	if s.Devices > 0 && c.Application != nil {
 		return s, fmt.Errorf("MQTT devices %w: the application of --exec takes their place", ErrUnavailable)
 	}
+	if s.Soak > 0 && c.Attach != nil {
+		return s, fmt.Errorf("a soak %w: the tool can't measure the processes of an attached cluster", ErrUnavailable)
+	}
+	if s.Soak == 0 && c.Alerts != "" {
+		return s, errors.New("--alerts needs a soak, because faults may cause alerts: add --soak")
+	}
 	var random []*faults.Fault
 	for _, name := range s.Random {
 		if name == "all" {

@@ -21,6 +21,7 @@ import (
 	"chorale/jepsen/chaos/faults"
 	"chorale/jepsen/chaos/report"
 	"chorale/jepsen/chaos/scenario"
+	"chorale/jepsen/chaos/soak"
 	"chorale/jepsen/chaos/testbed"
 	"chorale/jepsen/chaos/traffic"
 	"chorale/jepsen/devices"
@@ -85,8 +86,12 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	r.broken, r.giveUp = context.WithCancel(context.Background())
 	starting, cancel := context.WithTimeout(ctx, max(o.Settle, startTimeout))
 	defer cancel()
+	flags := s.Flags
+	if s.Soak > 0 {
+		flags = append([]string{"--pprof"}, flags...)
+	}
 	r.cluster, err = testbed.Open(starting, o.Config, testbed.Options{
-		Dir: dir, Nodes: s.Nodes, Flags: s.Flags, FUSE: needs(s, testbed.Disks), Now: r.rec.Now,
+		Dir: dir, Nodes: s.Nodes, Flags: flags, FUSE: needs(s, testbed.Disks), Now: r.rec.Now,
 		Names: needs(s, testbed.Names), Objects: needs(s, testbed.Objects), Refused: r.endEarly,
 		Crashed: r.crashed, Root: root, MQTT: s.Devices > 0 || o.Application != nil,
 	})
@@ -101,7 +106,7 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 	}
 	r.traffic, err = r.rec.Start(traffic.Options{
 		Seed: s.Seed, Rate: float64(s.Rate), Payload: s.Payload, Recoverers: recoverers, Retention: o.Attach == nil,
-		Python: python, Length: s.Duration, JSON: needs(s, testbed.Versions),
+		Python: python, Length: s.Duration + s.Soak, JSON: needs(s, testbed.Versions),
 	}, r.cluster.Procs()...)
 	if err != nil {
 		return nil, err
@@ -118,6 +123,9 @@ func Run(ctx context.Context, s scenario.Scenario, dir string, o Options) (_ *re
 		backups.Go(func() { r.cluster.KeepBackup(ctx) })
 	}
 	r.schedule(ctx)
+	if s.Soak > 0 {
+		r.soak(ctx, dir)
+	}
 	r.out.Stopped = ctx.Err() != nil
 	r.abort()
 	backups.Wait()
@@ -244,18 +252,41 @@ func overload() string {
 	return fmt.Sprintf(" (the machine is overloaded: its load is %.0f on %d CPUs)", load, runtime.NumCPU())
 }
 
+// awaitRecovery waits until the nodes are ready, store a message, and deliver it.
+func (r *run) awaitRecovery(ctx context.Context) error {
+	if err := r.cluster.AwaitReady(ctx); err != nil {
+		return err
+	}
+	if err := r.traffic.Probe(ctx); err != nil {
+		return err
+	}
+	return r.traffic.AwaitFollowers(ctx)
+}
+
+// soak lets the traffic go on after the faults, and collects the evidence about leaks and alerts.
+func (r *run) soak(ctx context.Context, dir string) {
+	if ctx.Err() == nil && r.await(ctx, 0, "recover before the soak", r.awaitRecovery) {
+		r.progress("soaking for %v without faults", r.scenario.Soak)
+	}
+
+	o := soak.Options{Duration: r.scenario.Soak, Rules: r.Alerts, Dir: dir, Now: r.rec.Now, Logf: r.progress}
+	for _, n := range r.cluster.Nodes {
+		o.Nodes = append(o.Nodes, soak.Node{Name: n.Name, HTTP: n.HTTP(), Dir: n.Dir(), PID: n.PID})
+	}
+
+	// If the run has ended early, this returns an empty soak at once, whose invariants are unknown.
+	evidence, err := soak.Run(ctx, o)
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.out.Evidence.Soak = evidence
+	r.trouble = errors.Join(r.trouble, err)
+}
+
 // finish waits for the cluster to recover, stops the traffic, and collects the evidence.
 func (r *run) finish(ctx context.Context) {
 	r.progress("all faults have ended; waiting for the cluster")
-	r.await(ctx, 0, "recover from the faults", func(ctx context.Context) error {
-		if err := r.cluster.AwaitReady(ctx); err != nil {
-			return err
-		}
-		if err := r.traffic.Probe(ctx); err != nil {
-			return err
-		}
-		return r.traffic.AwaitFollowers(ctx)
-	})
+	r.await(ctx, 0, "recover from the faults", r.awaitRecovery)
 	if r.fleet != nil {
 		r.await(ctx, 0, "let the MQTT clients finish", func(ctx context.Context) error {
 			return errors.Join(r.fleet.Finish(ctx, devices.Wills(r.cluster.Client)), r.fleet.ReadRetained(ctx))

@@ -33,6 +33,11 @@ func TestPage(t *testing.T) {
 			},
 		},
 	}
+	r.Evidence.Soak = &judge.Soak{Ended: 4 * time.Second}
+	for i := range 4 {
+		u := judge.Usage{At: time.Duration(i) * time.Second, Values: map[judge.Resource]float64{judge.Sockets: float64(i)}}
+		r.Evidence.Soak.Usage = append(r.Evidence.Soak.Usage, u)
+	}
 	r.AddLog("n1", "12:00 [INFO] ordinary\n12:01 [ERROR] <script>\n")
 	dir := t.TempDir()
 	err := r.Save(dir)
@@ -51,6 +56,7 @@ func TestPage(t *testing.T) {
 		"n2 didn&#39;t deliver the whole stream",
 		`class="finding"><title>durable`, `class="silent"><title>n1 from 1.0 s to 2.0 s`, "run &#39;a&lt;b&#39;",
 		"[ERROR] &lt;script&gt;",
+		"a soak of 4s is too short", "<td>sockets<td>0<td>1<td>2<td>3", ">sockets</text>",
 	} {
 		if !strings.Contains(string(b), want) {
 			t.Errorf("the page lacks %q", want)

@@ -50,6 +50,7 @@ func newTimeline(r *Run) *timeline {
 	t.nodes(r.Evidence)
 	t.publishes(r)
 	t.lag(r.Evidence)
+	t.resources(r.Evidence.Soak)
 	var bands []box // behind everything else
 	for _, e := range r.Events {
 		bands = append(bands, t.span(e.Began, e.Ended, top, t.Height-gap-top, "band", ""))
@@ -182,6 +183,17 @@ func (t *timeline) lag(e judge.Evidence) {
 		}
 	}
 	t.chart("lag", "in messages", false, lag)
+}
+
+// resources draws a chart for each resource of a soak. It shows leaks that are too slow for a finding.
+func (t *timeline) resources(s *judge.Soak) {
+	for _, trend := range s.Trends() {
+		used := t.newSeries("main", math.NaN())
+		for _, u := range s.Usage {
+			used.values[t.bucket(u.At)] = max(u.Values[trend.Resource], 0)
+		}
+		t.chart(string(trend.Resource), "in total", false, used)
+	}
 }
 
 // chart draws lines. A logarithmic scale starts at 1.

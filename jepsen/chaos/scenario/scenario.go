@@ -23,6 +23,7 @@ const Syntax = `A scenario file has one setting or fault per line. All settings 
   payload   1000                 bytes per message
   devices   6                    MQTT clients that publish, 0 to 100; MQTT is off without them
   duration  30s                  the run lasts at least this long
+  soak      1h                   after the faults, look for leaks for this long
   flags     --tip-size 4MiB      more flags for "chorale serve"
   random    kill pause           add these faults at random; "all" means all that can run
                                  and that a cluster of this size can survive
@@ -44,9 +45,10 @@ type Scenario struct {
 	Payload  int // bytes
 	Devices  int // MQTT clients that publish
 	Duration time.Duration
-	Flags    []string // for chorale serve
-	Random   []string // names of faults that are added at random
-	Events   []Event  // sorted by At
+	Soak     time.Duration // how long the traffic goes on after the faults
+	Flags    []string      // for chorale serve
+	Random   []string      // names of faults that are added at random
+	Events   []Event       // sorted by At
 }
 
 // Event is one fault. Any event can be left out, because each event both injects its fault and undoes it.
@@ -108,6 +110,8 @@ func (s *Scenario) parseLine(key string, words []string) (err error) {
 		*numbers[key], err = strconv.Atoi(value)
 	case "duration":
 		s.Duration, err = parseDuration(value)
+	case "soak":
+		s.Soak, err = parseDuration(value)
 	case "flags":
 		s.Flags = append(s.Flags, words...)
 	case "random":
@@ -119,8 +123,8 @@ func (s *Scenario) parseLine(key string, words []string) (err error) {
 	case "repeat":
 		return s.repeat(words)
 	default:
-		return fmt.Errorf("unknown word %q: want seed, nodes, rate, payload, devices, duration, flags, random, at or repeat",
-			key)
+		return fmt.Errorf(
+			"unknown word %q: want seed, nodes, rate, payload, devices, duration, soak, flags, random, at or repeat", key)
 	}
 	if errors.As(err, new(*strconv.NumError)) {
 		return fmt.Errorf("%s %q: want a whole number", key, value)
@@ -226,6 +230,9 @@ func (e Event) Describe(target string) string {
 func (s Scenario) String() string {
 	out := fmt.Sprintf("seed %d\nnodes %d\nrate %d\npayload %d\nduration %v\n",
 		s.Seed, s.Nodes, s.Rate, s.Payload, s.Duration)
+	if s.Soak != 0 {
+		out += fmt.Sprintf("soak %v\n", s.Soak)
+	}
 	if s.Devices != 0 {
 		out += fmt.Sprintf("devices %d\n", s.Devices)
 	}

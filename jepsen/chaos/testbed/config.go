@@ -22,6 +22,7 @@ import (
 type Config struct {
 	Binary string // chorale
 	Other  string // another version of chorale, or ""
+	Alerts string // a file with the alert rules that watch a soak, or ""
 	// Attach, if not nil, is an existing cluster to use instead.
 	Attach *Attachment
 	// Application, if not nil, runs instead of the tool's consumers.

@@ -66,6 +66,19 @@ func (n *Node) ID() string {
 // Dir returns the path of the data directory. Use Edit to access it.
 func (n *Node) Dir() string { return n.proc.Dir }
 
+// PID returns the ID of the node's process, or 0 while it is down.
+func (n *Node) PID() int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !n.proc.Running() {
+		return 0
+	}
+	return n.proc.PID()
+}
+
+// HTTP returns the node's HTTP address.
+func (n *Node) HTTP() string { return n.proc.HTTP }
+
 // Kill sends SIGKILL.
 func (n *Node) Kill() error {
 	n.mu.Lock()

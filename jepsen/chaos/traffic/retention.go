@@ -3,6 +3,8 @@ package traffic
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"time"
 
 	clientadmin "chorale/client/admin"
@@ -18,6 +20,13 @@ const policyTime = 3 * time.Second
 func (t *Traffic) strictest() []history.Policy {
 	filters := t.filters("p3/**", "p4/**")
 	return []history.Policy{{Filter: filters[0], Age: time.Second}, {Filter: filters[1], KeepLast: 1}}
+}
+
+// Expires reports whether a topic is in one of the subtrees that get retention policies.
+func (t *Traffic) Expires(topic string) bool {
+	return slices.ContainsFunc(t.strictest(), func(p history.Policy) bool {
+		return strings.HasPrefix(topic, strings.TrimSuffix(p.Filter, "**"))
+	})
 }
 
 // retain changes the retention of two subtrees until ctx ends. All other messages must stay.

@@ -25,6 +25,8 @@ type Evidence struct {
 	Breaches []Breach `json:"breaches"`
 	// Application is nil if the run had none. The history doesn't have its messages.
 	Application *Application `json:"application,omitempty"`
+	// Soak is nil if the scenario had none.
+	Soak *Soak `json:"soak,omitempty"`
 }
 
 // Breach says that an invariant was broken in a way that the history doesn't show.

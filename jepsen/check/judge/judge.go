@@ -139,7 +139,7 @@ func Judge(e Evidence) Judgment {
 	if e.Application != nil {
 		invariants = WithApplication()
 	}
-	for _, inv := range invariants {
+	for _, inv := range slices.Concat(invariants, e.Soak.invariants()) {
 		v := Verdict{Invariant: inv, Outcome: Passed}
 		if e.Attached && slices.Contains(ownOnly, inv.Name) ||
 			e.History.Work == nil && slices.Contains(ofConsumers, inv.Name) {
