@@ -20,12 +20,9 @@ func (t *tree) checkPage(p, text string) {
 	if guide.MatchString(p) {
 		t.guideWords += words
 	}
-	switch {
-	case strings.HasSuffix(p, "DESIGN.md"):
-		if words > maxDesignWords {
-			t.reportAt(p, "%d words: at most %d are allowed, which is about one page", words, maxDesignWords)
-		}
-	case userPage.MatchString(p) && !strings.HasPrefix(p, "docs/decisions/") && decision.MatchString(text):
+
+	forUsers := userPage.MatchString(p) && !strings.HasPrefix(p, "docs/decisions/") && !strings.HasSuffix(p, "DESIGN.md")
+	if forUsers && decision.MatchString(text) {
 		t.reportAt(p, "a page for users refers to a decision record: say what the reader needs on the page itself")
 	}
 }

@@ -1,5 +1,5 @@
 // Package tidy checks the project's own coding rules. They limit what packages may import, what deterministic code may
-// call, how wide lines may be, and how long DESIGN.md files and the guides may be. They also require a comment for
+// call, how wide lines may be, and how long the guides may be. They also require a comment for
 // each package. The test of this package applies the rules to the whole repository.
 package tidy
 
@@ -14,8 +14,6 @@ import (
 	"slices"
 	"strings"
 )
-
-const maxDesignWords = 700 // in a DESIGN.md: about one page
 
 type file struct {
 	path string

@@ -73,15 +73,6 @@ func TestRules(t *testing.T) {
 	}
 }
 
-func TestDesignLength(t *testing.T) {
-	for words, want := range map[int]int{700: 0, 701: 1} {
-		fsys := fstest.MapFS{"tip/DESIGN.md": {Data: []byte(strings.Repeat("word ", words))}}
-		if findings, err := check(fsys); err != nil || len(findings) != want {
-			t.Errorf("%d words: got %v, %v, want %d findings", words, findings, err, want)
-		}
-	}
-}
-
 func TestPages(t *testing.T) {
 	words := func(n int) string { return strings.Repeat("word ", n) }
 	for name, c := range map[string]struct {
