@@ -50,15 +50,8 @@ TEST := $(GO) test -vet=off -count=1 -p 3 -timeout 20m
 test: ## run the quick tests of all packages
 	$(TEST) -short ./...
 
-# The suites wait most of the time, so go list meanwhile compiles the tests for the race detector.
-# By default, the detector makes each process sleep for a second before it exits, and it maps new shadow memory for
-# each large allocation, which causes many page faults.
-# It also changes the size of allocations, so the tests that measure the heap run once more without it.
-test-all: demo ## run short versions of the suites whose programs are installed, and all tests with the race detector
-	@command -v $(firstword $(shell $(GO) env CC)) >/dev/null || { echo 'the race detector needs a C compiler'; exit 1; }
-	CGO_ENABLED=1 nice -n 19 $(GO) list -race -export -test ./... >/dev/null & jepsen/suite.sh short; code=$$?; wait; exit $$code
-	CGO_ENABLED=1 GORACE="atexit_sleep_ms=10 clear_shadow_mmap_threshold=67108864 $$GORACE" $(TEST) -race ./...
-	$(TEST) -run Charge ./node/budget
+test-all: demo ## run all tests, the race detector, and short versions of the suites whose programs are installed
+	@jepsen/all.sh
 
 suite: $(if $(NAME),build) ## list the suites that need other programs or much time; NAME=mqtt runs one
 	@jepsen/suite.sh $(NAME) $(ARGS)
@@ -71,6 +64,10 @@ endef
 PYTHON     := $$(git ls-files '*.py')
 JAVASCRIPT := $$(git ls-files '*.js' '*.mjs')
 
+# Unlike go tool, go run compiles with GOFLAGS, and so shares the build cache.
+# govulncheck analyses all code before it notices that it is offline, so a tiny package goes first.
+GOVULNCHECK := $(GO) run golang.org/x/vuln/cmd/govulncheck
+
 # Debian's eslint needs this path if Node.js comes from elsewhere.
 lint: export NODE_PATH := /usr/share/nodejs
 lint: ## check the format of Go, Python and JavaScript, and run their linters (skips what isn't installed)
@@ -82,14 +79,10 @@ lint: ## check the format of Go, Python and JavaScript, and run their linters (s
 	  if [ -n "$$unformatted" ]; then echo "gofmt would change:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet ./...
 	@for mod in $$(git ls-files '*/go.mod'); do $(GO) list -C $$(dirname $$mod) -deps -test ./... >/dev/null || exit 1; done
-	$(GO) tool staticcheck ./...
-	@echo '$(GO) tool govulncheck ./...'; \
-	  out=$$($(GO) tool govulncheck ./... 2>&1); code=$$?; \
-	  case "$$code:$$out" in \
-	    0:*) echo "$$out" ;; \
-	    *'fetching vulnerabilities'*) echo 'govulncheck: its database cannot be reached from here; not checked' ;; \
-	    *) echo "$$out"; exit 1 ;; \
-	  esac
+	$(GO) run honnef.co/go/tools/cmd/staticcheck ./...
+	@if $(GOVULNCHECK) -scan package ./internal/bom 2>&1 | grep -q 'fetching vulnerabilities'; \
+	  then echo 'govulncheck: its database cannot be reached from here; not checked'; \
+	  else echo govulncheck; $(GOVULNCHECK) ./...; fi
 
 format: ## format Go, Python (needs black) and JavaScript (needs clang-format-14)
 	gofmt -w $$(git ls-files '*.go')

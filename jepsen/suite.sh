@@ -40,6 +40,14 @@ run() {
   $GO test -C "$dir" -vet=off -count=1 -timeout 0 "$@"
 }
 
+# timed runs another suite, and says how long it took.
+timed() {
+  began=$(date +%s) code=0
+  "$0" "$@" || code=$?
+  echo "== suite $1: ended after $(($(date +%s) - began)) s"
+  return $code
+}
+
 case $name in
   alerts) ## the alert rules (needs promtool)
     needs promtool
@@ -97,11 +105,11 @@ case $name in
   short) ## short versions of alerts, console, interop, mqtt, objects and planted, as in make test-all
     export OPTIONAL=yes
     failed=
-    "$0" objects -run TestObjectStore -history 256 -local 128 -rounds 1 || failed=' objects'
+    timed objects -run TestObjectStore -history 256 -local 128 -rounds 1 || failed=' objects'
     # planted waits most of the time, so it runs beside the others.
-    if [ "$(uname)" = Linux ]; then "$0" planted; else echo 'SKIPPED the suite planted, because it needs Linux'; fi &
+    if [ "$(uname)" = Linux ]; then timed planted; else echo 'SKIPPED the suite planted, because it needs Linux'; fi &
     for suite in alerts 'console -topics 20000' interop mqtt; do
-      "$0" $suite || failed="$failed ${suite%% *}"
+      timed $suite || failed="$failed ${suite%% *}"
     done
     wait $! || failed="$failed planted"
     [ -z "$failed" ] || { echo "FAILED suites:$failed"; exit 1; } ;;

@@ -109,17 +109,18 @@ func TestChaos(t *testing.T) {
 
 // testShrink hides the fault that shows a bug among harmless ones. chorale-chaos shrink must remove all the others.
 func testShrink(t *testing.T, dir string) {
+	t.Parallel()
 	const (
 		bug    = "ack-before-commit"
 		needed = "partition leader for=4s shape=apart\n"
 		text   = "rate 50\nat 500ms client for=100ms\nat 1s pause follower for=100ms\nat 3s " + needed +
 			"at 8s client for=100ms" + steadyLeader
 	)
-	file, out := filepath.Join(dir, "shrink.chaos"), filepath.Join(dir, bug)
+	file, out := filepath.Join(dir, "shrink.chaos"), filepath.Join(dir, "shrink")
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if found := runChaos(t, dir, bug, file, "--count", "3"); len(found) == 0 {
+	if found := runChaos(t, dir, bug, file, "--count", "3", "--out", out); len(found) == 0 {
 		t.Fatal("the scenario doesn't find the bug")
 	}
 	cmd := exec.CommandContext(t.Context(), filepath.Join(dir, "chorale-chaos"), "shrink", filepath.Join(out, "latest"),

@@ -30,6 +30,8 @@ const (
 	root = "../.." // of the module
 	// maxHistories is how many simulated histories may miss a bug.
 	maxHistories = 100
+	// realTime is how long one history may take. make test-all runs histories at a low priority.
+	realTime = 15 * time.Minute
 	// realOnly is the directory with bugs that only TestChaos looks for.
 	realOnly = "real"
 	// slowOnly is the directory with bugs that take so many histories that TestBugsAreFound needs -slow for them.
@@ -90,9 +92,9 @@ func TestBugsAreFound(t *testing.T) {
 			simulated := p.test == ""
 			run := func(seed uint64, bug string) (string, error) {
 				if !simulated {
-					return fixed.Run(t.Context(), binaries[p.pkg], seed, 5*time.Minute, "-test.run", p.test, bug)
+					return fixed.Run(t.Context(), binaries[p.pkg], seed, realTime, "-test.run", p.test, bug)
 				}
-				return fixed.Run(t.Context(), sim, seed, 5*time.Minute, "-test.run", "TestHistory$", "-test.v", "-first",
+				return fixed.Run(t.Context(), sim, seed, realTime, "-test.run", "TestHistory$", "-test.v", "-first",
 					"-history", fmt.Sprint(seed), bug)
 			}
 			for seed := uint64(1); seed <= maxHistories; seed++ {

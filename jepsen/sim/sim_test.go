@@ -38,8 +38,8 @@ var (
 	digested  = flag.Bool("digest", false, "with -history: print a checksum of the history")
 )
 
-// realTime is how long one history may take.
-const realTime = 5 * time.Minute
+// realTime is how long one history may take. make test-all runs histories at a low priority.
+const realTime = 15 * time.Minute
 
 // longRun is the number of histories in which each pair of features must meet.
 const longRun = 500

@@ -1,0 +1,70 @@
+#!/usr/bin/env bash
+# Runs all tests, and the short versions of the suites. Use it through make test-all, which builds bin/chorale.
+# It continues after a failure, and prints the time of each part.
+set -u
+GO=${GO:-go}
+command -v "$($GO env CC | cut -d ' ' -f 1)" >/dev/null || { echo 'the race detector needs a C compiler'; exit 1; }
+
+# The race detector makes code several times slower. A package runs all its tests with it, unless it is listed here.
+#
+# These packages have no goroutines and no locks, so they run without it.
+sequential='./internal/tidy ./internal/message ./internal/retention ./internal/verify ./jepsen/check
+  ./segments/format ./segments/manifest'
+# These have property tests or large inputs. They run with the detector and -short, and at full size without it.
+# So -short must not skip a test of concurrency in them.
+large='./segments ./compactor ./node/recovery ./raftfsm ./tip ./internal/topic ./node/consensus/raftlog/wal ./node/where'
+# These build binaries of their own, which never have the detector. With -short, two histories run with it.
+simulated='./jepsen/sim ./jepsen/mutations'
+# The nodes of this package never have it either. A few of its tests cover the clients and chorale-chaos with it.
+e2e=./jepsen/e2e
+e2e_with_race='^Test(Scenarios|Application|Attach)$'
+
+listed=$($GO list $sequential $large $simulated $e2e) || exit 1
+all=$($GO list ./...) || exit 1
+others=$(grep -vxF "$listed" <<<"$all")
+
+# -race also checks each use of an unsafe pointer. Compression and protobuf have one in each inner loop, so only
+# Chorale's own code keeps that check.
+race_flags=(-race '-gcflags=all=-dwarf=false -d=checkptr=0' '-gcflags=./...=-dwarf=false')
+# By default, the detector makes each process sleep for a second before it exits, and it maps new shadow memory for
+# each large allocation, which causes many page faults.
+export GORACE="atexit_sleep_ms=10 clear_shadow_mmap_threshold=67108864 ${GORACE-}"
+
+# The Makefile explains these flags.
+plain() { $GO test -vet=off -count=1 -p 3 -timeout 20m "$@"; }
+race() { CGO_ENABLED=1 plain "${race_flags[@]}" "$@"; }
+
+# part NAME COMMAND... runs a command, and says how long it took.
+failed=
+part() {
+  local name=$1 began=$SECONDS
+  shift
+  if "$@"; then
+    echo "== $name: passed in $((SECONDS - began)) s"
+  else
+    echo "== $name: FAILED after $((SECONDS - began)) s"
+    failed="$failed, $name"
+    return 1
+  fi
+}
+
+# Tests with real nodes wait most of the time. Meanwhile, work that no clock can disturb runs at a low priority:
+# first the compiler, and then the simulation, whose time is virtual.
+CGO_ENABLED=1 GOGC=400 part 'compiling for the race detector' nice -n 10 \
+  $GO list "${race_flags[@]}" -export -test -f '{{""}}' $others $large $e2e ./jepsen/sim &
+compiler=$!
+part 'short suites' jepsen/suite.sh short
+wait $compiler
+
+part 'simulation and mutations' nice -n 10 $GO test -vet=off -count=1 -timeout 1h $simulated &
+simulation=$!
+
+part 'full size, without the race detector' plain -skip "$e2e_with_race" $e2e $large $sequential
+# The detector changes the size of allocations, so the tests that measure the heap are built only without it.
+part 'heap measurements' plain -run Charge ./node/budget
+part 'race detector, e2e' race -run "$e2e_with_race" $e2e
+part 'race detector, all other packages' race $others
+part 'race detector, -short' race -short ./jepsen/sim $large
+part 'waiting for the simulation' wait $simulation
+
+[ -z "$failed" ] || { echo "FAILED: ${failed#, }"; exit 1; }
