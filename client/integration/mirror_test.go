@@ -356,7 +356,7 @@ func TestMirrorLeavesNoHole(t *testing.T) {
 		a.add("small")
 	}
 	limited := b.as(admin.Rights{Publish: []string{"m", "small"}, Subscribe: []string{"m"}})
-	b.wantError(limited.copyFrom(a, mirror.Options{}), client.ErrDenied, "publish to large")
+	b.wantError(limited.copyFrom(a, mirror.Options{}), client.ErrDenied, `publish to "large"`)
 	b.want("")
 	b.check(b.copyFrom(a, mirror.Options{}))
 	b.want("large large small large large small")
@@ -375,7 +375,7 @@ func TestMirrorStopsAtThePayloadLimit(t *testing.T) {
 
 	_, err := admin.New(b.Client).ChangeSettings(t.Context(), admin.Settings{PayloadLimit: 64 << 10})
 	b.check(err)
-	b.wantError(b.copyFrom(a, mirror.Options{}), client.ErrInvalid, "payload-limit")
+	b.wantError(b.copyFrom(a, mirror.Options{}), client.ErrInvalid, "payload of")
 	b.want("")
 
 	_, err = admin.New(b.Client).ChangeSettings(t.Context(), admin.Settings{PayloadLimit: 1 << 20})

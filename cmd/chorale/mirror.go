@@ -251,6 +251,8 @@ func (m *mirrorCmd) advise(err error) error {
 	case is(mirror.ErrNoCheckpoint):
 		return finalError{fmt.Errorf("%w\nUse chorale mirrors create. If the mirror has run before, add --from, "+
 			"or it copies everything again: see docs/how-to/mirrors.md", err)}
+	case is(client.ErrInvalid) && is(mirror.ErrInTarget):
+		return fmt.Errorf("%w\nIf a payload is too large, raise the target's limit: chorale settings set payload-limit", err)
 	case is(mirror.ErrTakenOver):
 		return finalError{err}
 	}

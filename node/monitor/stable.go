@@ -38,8 +38,8 @@ var stable = []string{
 	"handler_panics_total", "tls_certificate_expiry_timestamp_seconds", "mqtt_connections", "mqtt_refused_total",
 	"mqtt_dropped_total",
 
-	// The command chorale mirror.
-	"mirror_lag_seconds", "mirror_warnings_total",
+	// The command chorale mirrors run.
+	"mirror_lag_seconds", "mirror_warnings_total", "mirror_deletions_total",
 }
 
 // MarkExperimental returns the metrics of g, with the prefix Experimental on those of Chorale that aren't stable.

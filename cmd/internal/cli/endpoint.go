@@ -2,6 +2,7 @@ package cli
 
 import (
 	"strings"
+	"time"
 
 	"chorale/client"
 
@@ -33,14 +34,15 @@ func (e *Endpoint) AddFlags(cmd *cobra.Command, role, usage string) {
 
 // Dial returns a client without contacting a node. The client uses only the given addresses, because those that a
 // distant cluster advertises can mean other machines here.
-func (e *Endpoint) Dial() (*client.Client, error) {
+// For stallAfter, see client.Options.
+func (e *Endpoint) Dial(stallAfter time.Duration) (*client.Client, error) {
 	if e.cluster == "" {
 		return nil, Usagef("missing --%s: name a context (see chorale contexts list), or give host:port", e.role)
 	}
 	n, err := e.connection()
 	var c *client.Client
 	if err == nil {
-		c, err = n.DialOnly(n.Addrs...)
+		c, err = n.dial(n.Addrs, client.Options{Nodes: client.GivenOnly, StallAfter: stallAfter})
 	}
 	if err != nil {
 		text := strings.NewReplacer("--tls-", "--"+e.role+"-tls-", "--token", "--"+e.role+"-token").Replace(err.Error())
