@@ -179,7 +179,7 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 	return err
 }
 
-// noteClearings turns the deletion of one retained message into the empty message that clears it, as a mirror does. It
+// noteClearings turns the deletion of one retained message into the empty message that clears it. It
 // reports all other deletions.
 func (e *exportCmd) noteClearings(report func(client.Deletion)) func(client.Deletion) {
 	return func(d client.Deletion) {
