@@ -23,7 +23,7 @@ const (
 	// The socket isn't read while the packets that wait for the loop have queueBytes. Each counts packetBytes more than
 	// its size.
 	queueBytes, packetBytes = 1 << 20, 512
-	// skipBytes is how much of an oversized message a connection reads at a time. The longest topic is as long.
+	// skipBytes is what an oversized message counts. Its payload is skipped, but its topic can be this long.
 	skipBytes = 64 << 10
 )
 

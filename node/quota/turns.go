@@ -105,16 +105,6 @@ func (q *Turns) Delay(team access.ID, d time.Duration) {
 // Busy reports whether any work waits for its turn.
 func (q *Turns) Busy() bool { return q.waiting.Load() > 0 }
 
-// Waiting returns how many pieces of a team's work wait for their turn.
-func (q *Turns) Waiting(team access.ID) int {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if l := q.lanes[team]; l != nil {
-		return int(l.waiting.Load())
-	}
-	return 0
-}
-
 // Waited returns the total time that work has waited.
 func (q *Turns) Waited() time.Duration { return time.Duration(q.waited.Load()) }
 
