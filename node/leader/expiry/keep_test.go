@@ -11,8 +11,6 @@ import (
 	"chorale/node/recovery"
 	"chorale/segments"
 	"chorale/segments/format"
-
-	"golang.org/x/sync/semaphore"
 )
 
 // TestChooserTakesTurns has more ranges than one call counts, and points that change before each call. Each range has

@@ -174,7 +174,7 @@ func TestMessageMovesBeforeCount(t *testing.T) {
 		time.Sleep(time.Hour)
 		l.publish("b", 1) // moves the clock of the stream
 		trim := wk.divideWork()[0]
-		wk.check(t.Context(), trim, countBudget, wk.needs)
+		wk.check(t.Context(), trim, countBudget)
 		wk.recountAll(t.Context(), late)
 		wk.recountAll(t.Context(), wk.divideWork()[1])
 		if got, _ := l.State.Usage(); got[0].Bytes/1000 != 1 {
