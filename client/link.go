@@ -141,7 +141,8 @@ func (l *link) start(d *dial) (err error) {
 		return ErrClosed
 	}
 	if l.channel == nil {
-		if l.channel, err = l.newChannel(); err != nil {
+		l.channel, err = l.newChannel()
+		if err != nil {
 			return err
 		}
 	}

@@ -141,7 +141,8 @@ func (s *nodes) add(n *node) (err error) {
 
 	// A channel has several goroutines, so an unused node gets none. But only gRPC can check the other forms of address.
 	if !hostPort.MatchString(n.address) {
-		if n.conn.channel, err = n.conn.newChannel(); err != nil {
+		n.conn.channel, err = n.conn.newChannel()
+		if err != nil {
 			return err
 		}
 	}
