@@ -24,6 +24,7 @@ go_memstats_heap_released_bytes 1048576
 process_resident_memory_bytes 16777216
 chorale_cache_bytes 2097152
 chorale_data_files 1
+chorale_last_seq 30
 chorale_problem{kind="a b"} 1
 `
 
@@ -80,7 +81,10 @@ func TestMetrics(t *testing.T) {
 	got, err := measure(t.Context(), []Node{n, n})
 	must(t, err)
 
-	perNode := usage{judge.Heap: 3, judge.OffHeap: 9, judge.Goroutines: 70, judge.MetricSeries: 8, judge.DiskFiles: 1}
+	perNode := usage{
+		judge.Heap: 3, judge.OffHeap: 9, judge.Goroutines: 70, judge.MetricSeries: 9, judge.DiskFiles: 1,
+		judge.Messages: 30,
+	}
 	for r, want := range perNode {
 		if got[r] != 2*want {
 			t.Errorf("%s: got %v, want %v", r, got[r], 2*want)

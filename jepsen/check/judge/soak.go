@@ -53,10 +53,17 @@ const (
 	MetricSeries     Resource = "metric series"
 	ClientGoroutines Resource = "client goroutines"
 	ClientFiles      Resource = "client files" // open ones, including sockets
+
+	// Messages is the sum of the nodes' last seqs. It isn't judged; see outcomeBytes.
+	Messages Resource = "messages"
 )
 
 // A resource may grow by allowedShare of its level, plus its margin.
 const allowedShare = 0.05
+
+// The heap may also grow by outcomeBytes for each new message. A node remembers the outcomes of publishes, to answer
+// retries. That memory has a limit, but a soak is too short to reach it.
+const outcomeBytes = 64
 
 var margins = []struct {
 	resource Resource
@@ -106,27 +113,39 @@ func (s *Soak) Trends() (trends []Trend) {
 		return nil
 	}
 
+	messages, ok := s.medians(Messages)
+	if !ok {
+		return nil
+	}
+
 	for _, m := range margins {
-		var quarters [4][]float64
-		for _, u := range s.Usage {
-			i := s.quarter(u.At)
-			quarters[i] = append(quarters[i], u.Values[m.resource])
+		medians, _ := s.medians(m.resource) // each sample has all resources
+		level := max(medians[0], medians[1])
+		limit := level + max(level, 0)*allowedShare + m.margin
+		if m.resource == Heap {
+			limit += (messages[3] - messages[1]) * outcomeBytes / (1 << 20)
 		}
-
-		t := Trend{Resource: m.resource}
-		for i, values := range quarters {
-			if len(values) == 0 {
-				return nil
-			}
-			slices.Sort(values)
-			t.Medians[i] = values[len(values)/2]
-		}
-
-		level := max(t.Medians[0], t.Medians[1])
-		t.Limit = level + max(level, 0)*allowedShare + m.margin
-		trends = append(trends, t)
+		trends = append(trends, Trend{Resource: m.resource, Medians: medians, Limit: limit})
 	}
 	return trends
+}
+
+// medians returns the median of each quarter, or false if a quarter has no samples.
+func (s *Soak) medians(r Resource) (medians [4]float64, ok bool) {
+	var quarters [4][]float64
+	for _, u := range s.Usage {
+		i := s.quarter(u.At)
+		quarters[i] = append(quarters[i], u.Values[r])
+	}
+
+	for i, values := range quarters {
+		if len(values) == 0 {
+			return medians, false
+		}
+		slices.Sort(values)
+		medians[i] = values[len(values)/2]
+	}
+	return medians, true
 }
 
 // quarter returns the quarter of the soak that has the given time, from 0 to 3.

@@ -54,6 +54,12 @@ func TestSoak(t *testing.T) {
 	const short = MinSoak - time.Second
 	fire := func(s *Soak) { s.Alerts.Problems = []history.Note{{Text: "ChoralePanics fires"}} }
 	grow := func(s *Soak) { set(s.Usage[75:], Heap, 120) }
+	growWith := func(messages float64) func(*Soak) {
+		return func(s *Soak) {
+			grow(s)
+			set(s.Usage[75:], Messages, messages)
+		}
+	}
 
 	for _, c := range []struct {
 		what            string
@@ -65,6 +71,8 @@ func TestSoak(t *testing.T) {
 		{"buffers fill at first", MinSoak, func(s *Soak) { set(s.Usage[:30], Heap, 1) }, "", ""},
 		{"a spike at the end", MinSoak, func(s *Soak) { set(s.Usage[90:], Heap, 900) }, "", ""},
 		{"the heap grows", MinSoak, grow, "leaks", ""},
+		{"outcomes explain the growth", MinSoak, growWith(100_000), "", ""},
+		{"outcomes explain only a part", MinSoak, growWith(10_000), "leaks", ""},
 		{"the heap grows in a short soak", short, grow, "", "leaks alerts"},
 		{"the soak never began", 0, func(*Soak) {}, "", "leaks alerts"},
 		{"a node restarts", MinSoak, func(s *Soak) { s.Restarted = true }, "", "leaks"},
