@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// At most teamAwaited deletions of one team wait for consumers, and allAwaited of all teams.
-	teamAwaited, allAwaited = 10_000, 50_000
+	// maxAwaited limits the deletions that wait for consumers.
+	maxAwaited = 50_000
 	// releaseAtOnce limits the deletions of one command, so that applying it doesn't delay publishers.
 	releaseAtOnce = 256
 	// While nothing can be released, the pause between two surveys grows to maxSurveyPause.
@@ -107,7 +107,7 @@ func (d *Director) lingers(n *retention.Notice) bool {
 
 // release proposes what a survey allows, and reports whether that was anything.
 func (d *Director) release(ctx context.Context, s survey) (bool, error) {
-	dropped := s.surplus(teamAwaited, allAwaited)
+	dropped := s.surplus(maxAwaited)
 
 	var seqs []uint64
 	for _, n := range s.deletions {
@@ -143,18 +143,19 @@ func worth(x *retention.Notice) int {
 	return deletion
 }
 
-// surplus returns the seqs of the deletions that exceed the limits. Those are the oldest of the teams that have the
+// surplus returns the seqs of the deletions that exceed a total. Those are the oldest of the teams that have the
 // most, in the order of their worth.
-func (s survey) surplus(perTeam, total int) map[uint64]bool {
+func (s survey) surplus(total int) map[uint64]bool {
 	counts := map[uint64]int{}
 	for _, x := range s.deletions {
 		if s.pending[x.Seq] {
 			counts[x.Team]++
 		}
 	}
+	perTeam := total
 	for i, n := range slices.Sorted(maps.Values(counts)) {
 		if share := total / (len(counts) - i); n > share {
-			perTeam = min(perTeam, share)
+			perTeam = share
 			break
 		}
 		total -= n

@@ -17,13 +17,13 @@ func TestSurplusSparesOtherTeamsAndErasures(t *testing.T) {
 		s.pending[n.Seq] = true
 	}
 	s.deletions[1].Erasure = 9
-	for limits, want := range map[[2]int][]uint64{{4, 7}: nil, {3, 7}: {3}, {4, 5}: {3, 4}, {4, 3}: {3, 4, 5, 6}} {
-		if got := slices.Sorted(maps.Keys(s.surplus(limits[0], limits[1]))); !slices.Equal(got, want) {
-			t.Errorf("with the limits %v: got %v, want %v", limits, got, want)
+	for limit, want := range map[int][]uint64{7: nil, 6: {3}, 5: {3, 4}, 3: {3, 4, 5, 6}} {
+		if got := slices.Sorted(maps.Keys(s.surplus(limit))); !slices.Equal(got, want) {
+			t.Errorf("with the limit %d: got %v, want %v", limit, got, want)
 		}
 	}
 	s.deletions[4].Filter = topic.Retained("cleared")
-	if got := s.surplus(3, 7); !got[5] {
+	if got := s.surplus(6); !got[5] {
 		t.Errorf("a cleared retained message has displaced the deletions %v", got)
 	}
 }
