@@ -30,7 +30,7 @@ var lightModules = []string{
 
 func TestClientBringsFewModules(t *testing.T) {
 	t.Parallel()
-	own := goList(t, "{{if .Module.Main}}{{.ImportPath}}{{end}}", "..", "../admin", "../mirror", "../machine/machinetest")
+	own := goList(t, "{{if .Module.Main}}{{.ImportPath}}{{end}}", "..", "../admin", "../mirror")
 	if len(own) < 5 {
 		t.Fatalf("got only the packages %q", own)
 	}

@@ -61,7 +61,8 @@ func openReader(ctx context.Context, source *client.Client, name string, start c
 	}
 
 	var err error
-	if r.sub, err = source.Subscribe(ctx, read); err != nil {
+	r.sub, err = source.Subscribe(ctx, read)
+	if err != nil {
 		return nil, fmt.Errorf("%w (the mirror has copied up to seq %d)", err, start.Position.Seq())
 	}
 	return r, nil
