@@ -145,7 +145,7 @@ func raftTerm(ctx context.Context, c *client.Client) uint64 {
 func randomID() string { return strings.ToLower(rand.Text()[:8]) }
 
 // MaxConnections returns how many connections the limit of open files leaves for a crowd in this process. Go has
-// already raised the soft limit to the hard one. A Go client connects to all nodes if its first node is slow.
+// already raised the soft limit to the hard one. A Go client may connect to each node if others are slow.
 func MaxConnections() (int, error) {
 	const otherFiles = 32
 
