@@ -181,8 +181,11 @@ func (s *Caller) record(ctx context.Context, r auditRecord) error {
 	if err := e.Encode(r); err != nil {
 		return err
 	}
+
+	// No quota limits the records, so a client that repeats a call would otherwise fill the disk reserve.
+	mayUseReserve := s.token.Operates() && !r.Refused
 	q := &api.AuditRequest{
-		Record: bytes.TrimSpace(b.Bytes()), Fingerprint: s.key.Fingerprint, Dispensable: r.Refused,
+		Record: bytes.TrimSpace(b.Bytes()), Fingerprint: s.key.Fingerprint, Dispensable: !mayUseReserve,
 	}
 	for deadline := s.electionDeadline(); ; {
 		_, err := s.audit(ctx, q)

@@ -74,10 +74,17 @@ func WithRegistersLimit(t testing.TB, bytes int64) *Node {
 	return startSolo(t, variant{registersLimit: bytes})
 }
 
+// WithSpace starts a cluster of one that asks a function for its disk space, and waits until it is ready.
+func WithSpace(t testing.TB, space func() (disk.Space, error)) *Node {
+	t.Helper()
+	return startSolo(t, variant{space: space})
+}
+
 // variant says how a node differs from the usual one.
 type variant struct {
 	bucket         objects.Store
 	registersLimit int64
+	space          func() (disk.Space, error)
 }
 
 func startSolo(t testing.TB, v variant) *Node {
@@ -115,7 +122,7 @@ func start(
 		Files: n.Files, Logs: memoryLog{store, n}, Stable: store,
 		Snapshots: oneSnapshot{raft.NewInmemSnapshotStore()},
 		Transport: transport, Peers: others, Log: hclog.NewNullLogger(),
-		Objects: v.bucket, Site: "test", Consumers: groups.Consumers{},
+		Objects: v.bucket, Site: "test", Consumers: groups.Consumers{}, Space: v.space,
 		LogShortage: func() error {
 			if f := n.BeforeReadiness.Load(); f != nil {
 				(*f)()
