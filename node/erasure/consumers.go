@@ -1,6 +1,8 @@
 package erasure
 
 import (
+	"context"
+
 	"chorale/internal/retention"
 	"chorale/raftfsm"
 )
@@ -9,8 +11,8 @@ import (
 // implements it, so that the core of a node doesn't depend on groups.
 type Consumers interface {
 	// Behind returns the consumers that have yet to handle an awaited deletion, or have missed an erasure. The error
-	// says that a register can't be decoded.
-	Behind(raftfsm.Registers, *retention.Deletions) ([]Consumer, error)
+	// is that of the context, or says that a register can't be decoded.
+	Behind(context.Context, raftfsm.Registers, *retention.Deletions) ([]Consumer, error)
 
 	// HaveFailure reports whether a consumer has recorded a failure of an erased message. Such a record has the topic,
 	// and may quote the payload. The implementation must remove it without the help of a client.
@@ -34,10 +36,10 @@ type survey struct {
 	pending   map[uint64]bool // the seqs of the deletions that a consumer has yet to handle
 }
 
-func (d *Director) takeSurvey() (survey, error) {
+func (d *Director) takeSurvey(ctx context.Context) (survey, error) {
 	// The registers are read last, so they have every consumer that has read a message before its deletion.
 	deletions := d.State.TrimPoints().Deletions()
-	consumers, err := d.Consumers.Behind(d.State.Registers(), deletions)
+	consumers, err := d.Consumers.Behind(ctx, d.State.Registers(), deletions)
 	if err != nil {
 		return survey{}, err
 	}

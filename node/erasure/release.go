@@ -33,7 +33,10 @@ func (d *Director) Release(ctx context.Context) {
 	for pause := minPause; ctx.Err() == nil; pause = min(pause*5/4, maxSurveyPause) {
 		deleted := d.State.NextDeletion()
 		start := time.Now()
-		s, err := d.takeSurvey()
+		s, err := d.takeSurvey(ctx)
+		if ctx.Err() != nil {
+			return
+		}
 		if err != nil {
 			d.Log.Error("deletions can't be released", "error", err)
 			wait.Sleep(ctx, maxPause)
@@ -74,7 +77,7 @@ func (d *Director) releaseBatch(ctx context.Context, b raftfsm.ErasureBatch) err
 		wait.Sleep(ctx, left)
 	}
 
-	s, err := d.takeSurvey()
+	s, err := d.takeSurvey(ctx)
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package erasure
 
 import (
+	"context"
 	"slices"
 
 	"chorale/raftfsm"
@@ -40,8 +41,8 @@ type Status struct {
 }
 
 // Status returns the current status. The error is that of Consumers.Behind.
-func (d *Director) Status() (Status, error) {
-	s, err := d.takeSurvey()
+func (d *Director) Status(ctx context.Context) (Status, error) {
+	s, err := d.takeSurvey(ctx)
 	all, _ := d.State.Erasures()
 	return Status{Erasures: all, survey: s, settings: d.State.Settings(), now: d.Now().UnixNano()}, err
 }

@@ -1,6 +1,7 @@
 package groups
 
 import (
+	"context"
 	"slices"
 
 	"chorale/internal/retention"
@@ -16,14 +17,21 @@ const enoughGroups = 250
 // Consumers tells deletions and erasures what they need to know about groups.
 type Consumers struct{}
 
-// Behind implements erasure.Consumers.
-func (Consumers) Behind(all raftfsm.Registers, deletions *retention.Deletions) ([]erasure.Consumer, error) {
+// Behind implements erasure.Consumers. It can take long, because it compares each group that handles deletions with
+// each awaited deletion.
+func (Consumers) Behind(
+	ctx context.Context, all raftfsm.Registers, deletions *retention.Deletions,
+) ([]erasure.Consumer, error) {
 	state := State{all, newDecoded()}
 	awaited := deletions.Awaited()
 	waitsFor := map[uint64]int{} // the number of groups, by the seq of the deletion
 
 	var behind []erasure.Consumer
 	for _, name := range state.Names(func(string) bool { return true }) {
+		if err := ctx.Err(); err != nil {
+			return nil, err
+		}
+
 		g, err := state.Group(name)
 		if err != nil {
 			return nil, err

@@ -17,6 +17,10 @@ import (
 
 // This file records where dead letters are, so that a deletion finds them. The records outlive their groups.
 
+// maxClusterRoots limits the dead-letter topics of a cluster, because LettersOf can compare each with all others.
+// Concurrent calls can exceed it by one each.
+const maxClusterRoots = 1000
+
 // deadRoot says that Root/_dead/TOPIC may have dead letters of each TOPIC that the filters match.
 type deadRoot struct {
 	Root    string   `json:"root"`
@@ -93,7 +97,11 @@ func (u RootUse) record(s State) (none registers.Change, _ error) {
 		if err := registers.Decode(r.Value, &known); err != nil {
 			return none, err
 		}
+	} else if s.countRoots() >= maxClusterRoots {
+		return none, fmt.Errorf("%w: the cluster has %d dead-letter topics, which is the limit: let groups share one, "+
+			"or remove that of a deleted group with chorale delete 'TOPIC/**' --erase", ErrFull, maxClusterRoots)
 	}
+
 	all := slices.Concat(known.Filters, u.Filters)
 	filters, err := Canonical(all)
 	if err != nil { // there are too many
@@ -108,6 +116,13 @@ func (u RootUse) record(s State) (none registers.Change, _ error) {
 	}
 	known.Filters = filters
 	return registers.Change{Writes: []message.Write{{Key: key, Value: registers.Encode(known), Expected: &r.Version}}}, nil
+}
+
+func (s State) countRoots() (n int) {
+	for range s.registers.Below(registers.DeadRoots) {
+		n++
+	}
+	return n
 }
 
 // LettersOf returns filters for the dead letters that any group may have made of a filter's topics, and for the dead

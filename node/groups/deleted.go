@@ -31,12 +31,13 @@ type Deletions interface {
 func (gs *Groups) lastDeletion() uint64 { return gs.o.Deletions.TrimPoints().Deletions().Last() }
 
 // forgetDeleted reports whether it has changed the slot. A gap still holds it up.
+// The slot must not grow: erasures wait for this change, so it has to succeed when the registers are full.
 func (s *Slot) forgetDeleted(d Deletions) bool {
 	switch {
 	case !d.Deleted(s.Failure.Topic, s.Failure.Seq):
 		return false
 	case s.Failure.Gap:
-		s.Failure.Topic, s.Failure.Reason = "", "its topic was deleted: see the member's log"
+		s.Failure.Topic, s.Failure.Reason = "", ""
 	default:
 		s.Failure, s.owner = Failure{}, ""
 	}

@@ -56,6 +56,9 @@ func (f Failure) describe(readable bool) *api.Failure {
 	out := &api.Failure{Seq: f.Seq, Gap: f.Gap, Since: timestamppb.New(time.Unix(0, f.Since))}
 	if readable {
 		out.Topic, out.Reason, out.Part = f.Topic, f.Reason, f.Part
+		if forgotten := f.Gap && f.Topic == "" && f.Reason == ""; forgotten { // see Slot.forgetDeleted
+			out.Reason = "its topic may have been deleted: see the member's log"
+		}
 	}
 	return out
 }

@@ -21,7 +21,7 @@ func (c *Calls) Erasures(ctx context.Context) (ErasureStatus, error) {
 	if err := c.raft.ConfirmLeader(ctx); err != nil {
 		return ErasureStatus{}, err
 	}
-	all, err := c.duties.Erasures.Status()
+	all, err := c.duties.Erasures.Status(ctx)
 	return ErasureStatus{all, c.duties.Erasures.Problem(), c.duties.Erasures.Holdouts}, err
 }
 
