@@ -31,8 +31,6 @@ type tree struct {
 	fset     *token.FileSet
 	files    []file
 	findings []string
-
-	guideWords int
 }
 
 // check returns the violations in all Go files of a repository, except in generated ones.
@@ -50,7 +48,6 @@ func check(fsys fs.FS) ([]string, error) {
 		t.checkReserved(f)
 	}
 	t.checkDocs()
-	t.checkGuides()
 	return t.findings, nil
 }
 

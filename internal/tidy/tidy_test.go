@@ -74,20 +74,16 @@ func TestRules(t *testing.T) {
 }
 
 func TestPages(t *testing.T) {
-	words := func(n int) string { return strings.Repeat("word ", n) }
 	for name, c := range map[string]struct {
 		page, text string
 		want       int
 	}{
-		"at the limit":       {"docs/how-to/runbooks/upgrade.md", words(5000), 0},
-		"above the limit":    {"docs/explanation/limits.md", words(5001), 1},
-		"reference":          {"docs/reference/http.md", words(5001), 0},
 		"link to a decision": {"docs/reference/http.md", "[why](../decisions/gaps.md)", 1},
 		"link to all":        {"docs/README.md", "[why](decisions)", 1},
 		"path of a decision": {"deploy/README.md", "see docs/decisions/gaps.md", 1},
 		"for contributors":   {"tip/DESIGN.md", "[why](../docs/decisions/gaps.md)", 0},
 	} {
-		fsys := fstest.MapFS{"docs/tutorials/start.md": {Data: []byte(words(20_000))}, c.page: {Data: []byte(c.text)}}
+		fsys := fstest.MapFS{c.page: {Data: []byte(c.text)}}
 		if findings, err := check(fsys); err != nil || len(findings) != c.want {
 			t.Errorf("%s: got %v, %v, want %d findings", name, findings, err, c.want)
 		}
