@@ -119,7 +119,7 @@ func (m Message) scan(format string, fields ...any) bool {
 // maxBody is the size in bytes above which Shorten replaces a body.
 const maxBody = 512
 
-// Shorten returns a body, or its hash if it is large. Long runs record bodies in this form.
+// Shorten returns a body, or its hash if it is large. Chaos runs record bodies in this form.
 func Shorten(body []byte) []byte {
 	if len(body) > maxBody {
 		sum := sha256.Sum256(body)

@@ -113,7 +113,7 @@ func (v visit) benchLayout(b *testing.B, conn *client.Client) {
 		v.see("tbody", "Ready")
 		v.MustEval(`() => { window.start = performance.now() + 500; setTimeout(() => location.hash = "layout", 500) }`)
 		s.compare(5000, closed, map[string]result{"layout": v.measure(b, conn, 5000)})
-		v.see("table", "Adaptive")
+		v.see("main", "Median waste")
 		s.add("data-ms", v.MustEval(
 			`() => performance.getEntriesByType("resource").findLast((r) => r.name.includes("v1/layout")).responseEnd - start`).
 			Num())
