@@ -2,7 +2,6 @@ package erasure
 
 import (
 	"context"
-	"maps"
 	"slices"
 	"time"
 
@@ -13,7 +12,7 @@ import (
 )
 
 const (
-	// maxAwaited limits the deletions that wait for consumers.
+	// At most maxAwaited deletions wait for consumers.
 	maxAwaited = 50_000
 	// releaseAtOnce limits the deletions of one command, so that applying it doesn't delay publishers.
 	releaseAtOnce = 256
@@ -133,7 +132,7 @@ func (d *Director) proposeRelease(ctx context.Context, seqs []uint64) error {
 	return nil
 }
 
-// The results of worth. Any device can cause housekeeping, which uses the share of the operators.
+// The results of worth. Any device can cause housekeeping, so that must not displace the others.
 const housekeeping, deletion, erasure = 0, 1, 2
 
 func worth(x *retention.Notice) int {
@@ -146,29 +145,15 @@ func worth(x *retention.Notice) int {
 	return deletion
 }
 
-// surplus returns the seqs of the deletions that exceed a total. Those are the oldest of the teams that have the
-// most, in the order of their worth.
-func (s survey) surplus(total int) map[uint64]bool {
-	counts := map[uint64]int{}
-	for _, x := range s.deletions {
-		if s.pending[x.Seq] {
-			counts[x.Team]++
-		}
-	}
-	perTeam := total
-	for i, n := range slices.Sorted(maps.Values(counts)) {
-		if share := total / (len(counts) - i); n > share {
-			perTeam = share
-			break
-		}
-		total -= n
-	}
+// surplus returns the seqs of the pending deletions that exceed the limit. Those are the oldest of the least worth.
+func (s survey) surplus(limit int) map[uint64]bool {
+	excess := len(s.pending) - limit
+
 	dropped := map[uint64]bool{}
 	for _, kind := range []int{housekeeping, deletion, erasure} {
-		for _, x := range s.deletions {
-			if s.pending[x.Seq] && worth(x) == kind && counts[x.Team] > perTeam {
-				dropped[x.Seq] = true
-				counts[x.Team]--
+		for _, n := range s.deletions {
+			if len(dropped) < excess && s.pending[n.Seq] && worth(n) == kind {
+				dropped[n.Seq] = true
 			}
 		}
 	}

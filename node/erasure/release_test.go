@@ -9,7 +9,7 @@ import (
 	"chorale/internal/topic"
 )
 
-func TestSurplusSparesOtherTeamsAndErasures(t *testing.T) {
+func TestSurplusIsTheOldestAndSparesErasures(t *testing.T) {
 	s := survey{pending: map[uint64]bool{}}
 	for i, team := range []uint64{1, 2, 2, 2, 2, 3, 3} {
 		n := &retention.Notice{Seq: uint64(i + 1), Team: team}
@@ -17,7 +17,7 @@ func TestSurplusSparesOtherTeamsAndErasures(t *testing.T) {
 		s.pending[n.Seq] = true
 	}
 	s.deletions[1].Erasure = 9
-	for limit, want := range map[int][]uint64{7: nil, 6: {3}, 5: {3, 4}, 3: {3, 4, 5, 6}} {
+	for limit, want := range map[int][]uint64{8: nil, 7: nil, 6: {1}, 4: {1, 3, 4}, 0: {1, 2, 3, 4, 5, 6, 7}} {
 		if got := slices.Sorted(maps.Keys(s.surplus(limit))); !slices.Equal(got, want) {
 			t.Errorf("with the limit %d: got %v, want %v", limit, got, want)
 		}
