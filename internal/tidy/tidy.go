@@ -47,6 +47,7 @@ func check(fsys fs.FS) ([]string, error) {
 		t.checkPublic(f)
 		t.checkReserved(f)
 	}
+	t.checkIndependence()
 	t.checkDocs()
 	return t.findings, nil
 }
