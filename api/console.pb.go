@@ -33,7 +33,7 @@ const (
 	SubscriptionStatus_IDLE SubscriptionStatus_Activity = 0
 	// It waits for a quota.
 	SubscriptionStatus_THROTTLED SubscriptionStatus_Activity = 1
-	// It waits for other recoveries; see --max-recoveries.
+	// It waits for a processor, behind publishing and other recoveries.
 	SubscriptionStatus_QUEUED  SubscriptionStatus_Activity = 2
 	SubscriptionStatus_READING SubscriptionStatus_Activity = 3
 	// It waits until the client takes more.

@@ -119,6 +119,10 @@ type GetStatusResponse struct {
 	Problems []*Problem `protobuf:"bytes,27,rep,name=problems,proto3" json:"problems,omitempty"`
 	// Unset if the node has no recent word from a leader.
 	Quorum *Quorum `protobuf:"bytes,28,opt,name=quorum,proto3" json:"quorum,omitempty"`
+	// The subscriptions that are catching up on this node. Experimental.
+	Recovering uint64 `protobuf:"varint,29,opt,name=recovering,proto3" json:"recovering,omitempty"`
+	// The reads of old messages that are waiting for a processor. Experimental.
+	RecoveriesWaiting uint64 `protobuf:"varint,30,opt,name=recoveries_waiting,json=recoveriesWaiting,proto3" json:"recoveries_waiting,omitempty"`
 	// The jumps of the stream, oldest first. last_seq can be the end of one.
 	Jumps         []*Jump `protobuf:"bytes,40,rep,name=jumps,proto3" json:"jumps,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -349,6 +353,20 @@ func (x *GetStatusResponse) GetQuorum() *Quorum {
 		return x.Quorum
 	}
 	return nil
+}
+
+func (x *GetStatusResponse) GetRecovering() uint64 {
+	if x != nil {
+		return x.Recovering
+	}
+	return 0
+}
+
+func (x *GetStatusResponse) GetRecoveriesWaiting() uint64 {
+	if x != nil {
+		return x.RecoveriesWaiting
+	}
+	return 0
 }
 
 func (x *GetStatusResponse) GetJumps() []*Jump {
@@ -1490,7 +1508,7 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\x17chorale/v1/status.proto\x12\n" +
 	"chorale.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"5\n" +
 	"\x10GetStatusRequest\x12!\n" +
-	"\fmembers_only\x18\x01 \x01(\bR\vmembersOnly\"\xa9\t\n" +
+	"\fmembers_only\x18\x01 \x01(\bR\vmembersOnly\"\xf8\t\n" +
 	"\x11GetStatusResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1d\n" +
 	"\n" +
@@ -1526,7 +1544,11 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\x04disk\x18\x19 \x01(\v2\x16.chorale.v1.DiskStatusR\x04disk\x12@\n" +
 	"\fobject_store\x18\x1a \x01(\v2\x1d.chorale.v1.ObjectStoreStatusR\vobjectStore\x12/\n" +
 	"\bproblems\x18\x1b \x03(\v2\x13.chorale.v1.ProblemR\bproblems\x12*\n" +
-	"\x06quorum\x18\x1c \x01(\v2\x12.chorale.v1.QuorumR\x06quorum\x12&\n" +
+	"\x06quorum\x18\x1c \x01(\v2\x12.chorale.v1.QuorumR\x06quorum\x12\x1e\n" +
+	"\n" +
+	"recovering\x18\x1d \x01(\x04R\n" +
+	"recovering\x12-\n" +
+	"\x12recoveries_waiting\x18\x1e \x01(\x04R\x11recoveriesWaiting\x12&\n" +
 	"\x05jumps\x18( \x03(\v2\x10.chorale.v1.JumpR\x05jumps\"g\n" +
 	"\aProblem\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x1a\n" +

@@ -36,14 +36,17 @@ func NewThrottle(rate int64, s Settings, backlog int, manifest func() segments.M
 	return t
 }
 
+// Behind reports whether the backlog has grown so large that the job must run at full speed.
+func (t *Throttle) Behind() bool {
+	m := t.manifest()
+	return len(m.Files[m.Find(t.start+1):]) > t.room
+}
+
 // Wait is a Pace. It fails only if ctx ends.
 func (t *Throttle) Wait(ctx context.Context, bytes int64) error {
-	for {
+	for !t.Behind() {
 		m := t.manifest()
 		arrived := m.Files[m.Find(t.start+1):]
-		if len(arrived) > t.room {
-			return ctx.Err()
-		}
 		if len(arrived) == 0 || t.charged.Swap(m.End()) == m.End() {
 			return t.limiter.Wait(ctx, bytes)
 		}
@@ -52,4 +55,5 @@ func (t *Throttle) Wait(ctx context.Context, bytes int64) error {
 			return err
 		}
 	}
+	return ctx.Err()
 }

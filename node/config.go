@@ -81,9 +81,6 @@ type Config struct {
 	// RunBytes limits the size of a sorted run. FanOut is how many segments or runs are merged at a time.
 	RunBytes int64
 	FanOut   int
-	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
-	// being published. 0 means the number of processors minus one.
-	MaxRecoveries int
 	// ConnectionBytes limits the memory that the connections of clients and strangers hold together. 0 means a third of
 	// the heap that the node plans with.
 	ConnectionBytes int64
@@ -200,7 +197,6 @@ const (
 	minCacheBytes        = 64 << 20 // twice the read-ahead of one reader
 	minConnectionBytes   = 64 << 20 // the largest request must fit
 	maxExpect            = membership.MaxFounders
-	maxRecoveries        = 1 << 20
 	minScrubEvery        = time.Second
 	minRemoveDead        = 10 * time.Second
 	minForgetProducers   = time.Minute // a retry must still be recognized
@@ -314,7 +310,6 @@ func (c Config) Validate() error {
 		value, min, max int64
 	}{
 		{"bootstrap-expect", int64(c.BootstrapExpect), 0, maxExpect},
-		{"max-recoveries", int64(c.MaxRecoveries), 0, maxRecoveries},
 		{"connection-memory", cmp.Or(c.ConnectionBytes, minConnectionBytes), minConnectionBytes, math.MaxInt64},
 		{"tip-size", cmp.Or(c.TipBytes, minTipBytes), minTipBytes, maxTipBytes},
 		{"segment-size", c.SegmentBytes, minSegmentBytes, raftfsm.MaxSegmentBytes},
@@ -358,7 +353,7 @@ func (c Config) checkSignIn() error {
 
 // span formats a range of counts or sizes.
 func span(key string, min, max int64) string {
-	if key == "bootstrap-expect" || key == "max-recoveries" || key == "compact-fan-out" {
+	if key == "bootstrap-expect" || key == "compact-fan-out" {
 		return fmt.Sprintf("%d to %d", min, max)
 	}
 	return fmt.Sprintf("%v to %v", message.Size(min), message.Size(max))

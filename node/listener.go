@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"runtime"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"chorale/internal/disk"
+	"chorale/node/admission"
 	"chorale/node/budget"
 	"chorale/node/transport/handshake"
 
@@ -51,7 +53,8 @@ type countingListener struct {
 	budget *budget.Budget
 	log    hclog.Logger
 	warn   rate.Sometimes
-	gate   func() // if not nil, Accept calls it for each connection
+	// admission, if not nil, must admit each connection. The rest of a crowd waits in the kernel's backlog meanwhile.
+	admission *admission.Queue
 }
 
 func listen(address string, b *budget.Budget, log hclog.Logger) (*countingListener, error) {
@@ -71,8 +74,10 @@ func (l *countingListener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		if l.gate != nil && !l.budget.Flooded() { // in a flood, the budget's queue is fairer than the kernel's backlog
-			l.gate()
+
+		// In a flood of strangers, the budget's queue is fairer than the kernel's backlog.
+		if l.admission != nil && !l.budget.Flooded() {
+			_ = l.admission.NewTask(admission.Start, 0).Acquire(context.Background()) // fails only with its context
 		}
 		if conn, ok := l.Add(l.budget.Add(conn)); ok {
 			return conn, nil

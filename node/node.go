@@ -17,6 +17,7 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/wait"
 	"chorale/membership"
+	"chorale/node/admission"
 	"chorale/node/budget"
 	"chorale/node/consensus/raftlog"
 	"chorale/node/datadir"
@@ -124,6 +125,7 @@ type process struct {
 	provider  *openid.Provider // nil without OpenID Connect
 	http      *http.Server
 	budget    *budget.Budget
+	admission *admission.Queue
 	api, web  *countingListener
 	broker    *mqtt.Broker
 	mqttPort  *mqttPort      // nil if MQTT is off

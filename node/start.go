@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"chorale/internal/disk"
-	"chorale/internal/pace"
 	"chorale/internal/wait"
 	"chorale/membership"
+	"chorale/node/admission"
 	"chorale/node/budget"
 	"chorale/node/datadir"
 	"chorale/node/groups"
@@ -97,6 +97,9 @@ func (p *process) open() error {
 		return err
 	}
 	p.host = p.dir.Identity().Host
+	if err := p.openAdmission(); err != nil {
+		return err
+	}
 	p.layer, err = p.listen()
 	if err != nil {
 		return err
@@ -134,6 +137,16 @@ func (p *process) open() error {
 	return nil
 }
 
+func (p *process) openAdmission() error {
+	processors, err := admission.OpenRuntime()
+	if err != nil {
+		return err
+	}
+	p.onClose(processors.Close)
+	p.admission = admission.NewQueue(processors)
+	return nil
+}
+
 func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.NetworkTransport) (err error) {
 	id := p.dir.Identity()
 	site, err := disk.Site(p.config.Dir)
@@ -165,6 +178,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 		Peers:       p.peers,
 		Unique:      p.unique,
 		Objects:     p.config.ObjectStore,
+		Admission:   p.admission,
 		Site:        site,
 		Space:       func() (disk.Space, error) { return datadir.Space(p.config.Dir, disk.SpaceOf) },
 		Log:         p.log,
@@ -210,7 +224,7 @@ func (p *process) createServers() {
 		Members: p.memberStatus,
 		Init:    p.joiner.Init,
 		Drain:   p.drain, GossipAddress: p.addresses.Gossip,
-		MaxRecoveries: p.config.MaxRecoveries, FairShare: p.config.FairShare, ElectionTimeout: p.config.ElectionTimeout,
+		FairShare: p.config.FairShare, ElectionTimeout: p.config.ElectionTimeout,
 		AllowAnonymous: p.config.AllowAnonymous, Plaintext: p.config.acceptsPlaintext(),
 		Provider: p.provider, SessionLifetime: p.config.SessionLifetime,
 		SavedRevocations: p.savedRevocations, IsNode: p.tls.IsNode, Connected: p.tls.Connected,
@@ -272,7 +286,7 @@ func (p *process) listen() (*handshake.Layer, error) {
 	if err != nil {
 		return nil, err
 	}
-	p.api.gate, p.web.gate = pace.NewGate(), pace.NewGate() // thousands of clients may connect at once
+	p.api.admission, p.web.admission = p.admission, p.admission // thousands of clients may connect at once
 	raftListener, err := bind("raft-addr", p.config.Raft)
 	if err != nil {
 		return nil, err
@@ -288,7 +302,7 @@ func (p *process) listen() (*handshake.Layer, error) {
 		if err != nil {
 			return nil, err
 		}
-		listener.gate = pace.NewGate()
+		listener.admission = p.admission
 		p.mqttPort = &mqttPort{countingListener: listener, log: p.log.Named("mqtt"), ended: make(chan struct{})}
 		p.addresses.MQTT = p.config.advertised(listener.Addr())
 	}

@@ -119,7 +119,6 @@ func newServeCmd() *cobra.Command {
 	f.Var((*cli.Size)(&c.ConnectionBytes), "connection-memory",
 		"memory for clients' connections; 0 follows the memory limit")
 	f.BoolVar(&c.FairShare, "fair-share", c.FairShare, "slow down a busy team while other teams publish")
-	f.IntVar(&c.MaxRecoveries, "max-recoveries", 0, "max `number` of clients catching up at once; 0 means CPUs - 1")
 	f.Var(cli.DurationOrZero(&c.RemoveDead), "remove-dead-after",
 		"permanently remove a node that is down this long; 0 is never")
 	f.Var(cli.PositiveDuration(&c.ElectionTimeout), "election-timeout", "replace a leader that is silent this long")
@@ -132,7 +131,7 @@ func newServeCmd() *cobra.Command {
 	cli.ExperimentalFlags(cmd, "oidc-audiences", "oidc-ca", "oidc-client-id", "oidc-groups-claim", "oidc-issuer",
 		"oidc-scopes", "oidc-secret-file", "otlp-endpoint", "session-lifetime")
 	cli.Tuning(cmd, "compact", "compact-fan-out", "compact-rate", "connection-memory", "disk-reserve",
-		"election-timeout", "fair-share", "fetch-rate", "producer-expiry", "max-recoveries", "object-cache-size",
+		"election-timeout", "fair-share", "fetch-rate", "producer-expiry", "object-cache-size",
 		"pprof", "run-size", "scrub-every", "scrub-rate", "segment-size", "shutdown-timeout", "snapshot-size", "store-size")
 	return cmd
 }

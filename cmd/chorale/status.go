@@ -310,6 +310,7 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 		leader = cmp.Or(leader, n.Status.GetLeaderId())
 	}
 	printCluster(w, nodes, leader)
+	printRecoveries(w, nodes)
 	takesPart := func(n cli.NodeStatus) bool { return n.Err == nil && n.Status.State != string(status.RoleRefused) }
 	if leader == "" && slices.ContainsFunc(nodes, takesPart) {
 		fmt.Fprintln(w, "\nNo leader is known. To elect one, a majority of the voters must run and reach each other.\n"+
@@ -474,5 +475,17 @@ func memberRole(m *api.MemberStatus) string {
 		return "follower"
 	default:
 		return "non-voter"
+	}
+}
+
+// printRecoveries prints how many subscriptions are catching up on all nodes, if any are.
+func printRecoveries(w io.Writer, nodes []cli.NodeStatus) {
+	var recovering, waiting uint64
+	for _, n := range nodes {
+		recovering += n.Status.GetRecovering()
+		waiting += n.Status.GetRecoveriesWaiting()
+	}
+	if recovering > 0 {
+		fmt.Fprintf(w, "readers  %d recovering, %d waiting for a processor\n", recovering, waiting)
 	}
 }

@@ -87,6 +87,17 @@ note: one voter: add two
 	}
 }
 
+func TestStatusShowsACrowd(t *testing.T) {
+	var out strings.Builder
+	err := printStatus(&out, []cli.NodeStatus{
+		{Status: &api.GetStatusResponse{NodeId: "a", Recovering: 400, RecoveriesWaiting: 398}},
+		{Status: &api.GetStatusResponse{NodeId: "b", Recovering: 100, RecoveriesWaiting: 90}},
+	})
+	if want := "readers  500 recovering, 488 waiting"; err != nil || !strings.Contains(out.String(), want) {
+		t.Errorf("%v, got\n%swant %q", err, &out, want)
+	}
+}
+
 func TestAnswerBeatsNoAnswer(t *testing.T) {
 	for _, want := range []error{client.ErrDenied, client.ErrNotReady, client.ErrTLS} {
 		err := new(cli.Connection).Unreachable([]cli.NodeStatus{{Err: client.ErrUnavailable}, {Err: want}})

@@ -1,4 +1,4 @@
-// Package pace splits long computations into short bursts and holds back crowds, so that neither delays publishers.
+// Package pace splits long computations into short bursts, so that they don't delay publishers.
 //
 // A publish passes through a dozen goroutines on several nodes. Each goroutine can wait for milliseconds if the
 // processors are busy: Go has no priorities, and it hardly polls the network while it has other work.

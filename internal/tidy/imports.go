@@ -31,7 +31,7 @@ var layers = [][]string{
 	{"compactor/layout", "membership/voters"},
 	{"membership"},
 
-	{"node/failure", "node/quota", "node/where", "node/mqtt/packet"},
+	{"node/admission", "node/failure", "node/quota", "node/where", "node/mqtt/packet"},
 	{"node/mqtt/names", "node/openid", "node/registers"},
 	{"node/openid/openidtest", "node/registers/registerstest"},
 	{"node/budget", "node/compression", "node/consensus/raftlog/wal", "node/recovery", "node/repair"},

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"chorale/internal/wait"
-	"chorale/node/quota"
 
 	"github.com/hashicorp/go-hclog"
 	"golang.org/x/time/rate"
@@ -46,9 +45,6 @@ const regularShare, regularPayments = 0.1, 2
 
 // Budget accounts for the connections of one node. It is safe for concurrent use.
 type Budget struct {
-	// Starts is the queue of Call.Start.
-	Starts *quota.Turns
-
 	limits Limits
 	log    hclog.Logger
 	warn   rate.Sometimes
@@ -77,7 +73,6 @@ func New(l Limits, log hclog.Logger) *Budget {
 		closed: map[Reason]*atomic.Uint64{}, conns: map[*Conn]struct{}{}, teams: map[uint64]*account{},
 	}
 	b.strangers, b.peers = newAccount(), newAccount()
-	b.Starts = quota.NewTurns(quota.Room{PerTeam: startsPerProcessor * l.Processors, MaxHold: maxStart})
 	b.unknown, b.regulars = b.newThrottle(workShare), b.newThrottle(regularShare)
 	for _, r := range Reasons {
 		b.closed[r] = new(atomic.Uint64)

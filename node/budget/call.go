@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"time"
-
-	"chorale/node/quota"
 )
 
 // ErrClosed means that the connection of a call is closed, possibly because its owner held too much.
@@ -22,11 +20,10 @@ type Call struct {
 	open               bool // the stream isn't finished
 	handlers           int
 	held               holding
-	request            int64       // the part of held.total that is for the message that the handler is working on
-	after              func()      // see Keep
-	started            *quota.Turn // see Start
-	ahead              *ahead      // nil until NewReader
-	expected           bool        // the caller hasn't finished its side of the stream
+	request            int64  // the part of held.total that is for the message that the handler is working on
+	after              func() // see Keep
+	ahead              *ahead // nil until NewReader
+	expected           bool   // the caller hasn't finished its side of the stream
 	// Sweeps since the call began to wait for its caller: to read, to send the rest of a message, and with
 	// invalid credentials.
 	unsentFor, partialFor, invalidFor int
@@ -92,7 +89,6 @@ func (k *Call) finish() {
 	if !k.ended() {
 		return
 	}
-	k.started.End()
 	c.add(k.held.negated())
 	delete(c.calls, k)
 	if !k.identified {

@@ -87,7 +87,6 @@ func (k *Call) setReserved(bytes int64) {
 
 // produced counts a response in place of the reservation.
 func (k *Call) produced(bytes int64) {
-	k.started.End()
 	if a := k.conn.account; bytes > smallBytes && bytes > a.largest.Load() {
 		a.largest.Store(bytes)
 	}

@@ -14,6 +14,7 @@ import (
 	"chorale/compactor"
 	"chorale/internal/disk"
 	"chorale/internal/wait"
+	"chorale/node/admission"
 	"chorale/raftfsm"
 	"chorale/segments"
 
@@ -46,6 +47,8 @@ type Builder struct {
 	Builds *Builds
 	// Rate limits the bytes per second that a job copies, unless compaction has fallen behind.
 	Rate int64
+	// Admission lets other work go first, unless compaction has fallen behind. Then publishers would soon have to wait.
+	Admission *admission.Queue
 	// MayFree is closed when the node may delete leftover files. CaughtUp is closed when it may run jobs.
 	MayFree, CaughtUp <-chan struct{}
 	Log               hclog.Logger
@@ -154,9 +157,13 @@ func (b *Builder) tryBuild(ctx context.Context, job raftfsm.ActiveJob, over <-ch
 	backlog, _ := b.Limits.Backlog()
 	throttle := compactor.NewThrottle(b.Rate, b.Limits.Settings, backlog, b.History.Manifest)
 	work := compactor.Work{Parallel: max(runtime.GOMAXPROCS(0)/processorsPerStore, 1)}
+	yield := b.Admission.InBackground(ctx)
 	work.Pace = func(ctx context.Context, bytes int64) error {
 		if err := b.Space.Spare(); err != nil {
 			return err
+		}
+		if !throttle.Behind() {
+			yield()
 		}
 		return throttle.Wait(ctx, bytes)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"chorale/internal/access"
 	"chorale/internal/topic"
+	"chorale/node/admission"
 	"chorale/node/budget"
 	"chorale/node/quota"
 	"chorale/segments"
@@ -26,12 +27,16 @@ type Allowance struct {
 	reader  *budget.Reader // nil unless the read is for a slot of a member
 	// throttled names the quota that holds the read back, or is "".
 	throttled string
-	permit    *permit // between beginRead and endRead
+	started   bool // Open has had its permit; a backward read calls it again for each page
+	// recovery gets the permits for reading old messages.
+	recovery *admission.Task
 }
 
 // Allow returns the allowance for a client's read. It checks no rights, and doesn't count the read as a subscription.
 func (n *Node) Allow(c Client, filters []string) *Allowance {
-	return &Allowance{node: n, client: c, token: c.Token(), filters: filters}
+	a := &Allowance{node: n, client: c, token: c.Token(), filters: filters}
+	a.recovery = a.newTask(admission.Recovery)
+	return a
 }
 
 // Admit checks that the client may read what the filters match, and counts the read as a subscription. Call Release
@@ -137,30 +142,7 @@ func (a *Allowance) Take(ctx context.Context, bytes int64, keepAlive func() erro
 	}
 }
 
-// maxSpacing limits the result of spacing, so that even a recovery with a tiny quota sends its position regularly.
-const maxSpacing = 10 * time.Millisecond
-
-// spacing returns how long a recovery pauses after a response of the given size. The pause is half the time that the
-// response takes at the quota (in bytes per second), up to maxSpacing. The quota alone would allow bursts: a recovery
-// pays for a whole row group when it loads it, and could then send the row group at full speed.
-func spacing(bytes int, quota uint64) time.Duration {
-	if quota == 0 {
-		return 0
-	}
-	return min(time.Duration(float64(time.Second)*float64(bytes)/float64(quota)/2), maxSpacing)
-}
-
-// readRate returns the lowest quota for bytes read per second, or 0 if there is none.
-func (a *Allowance) readRate() (lowest uint64) {
-	for _, l := range a.currentLimits() {
-		if l.ReadBytes > 0 && (lowest == 0 || l.ReadBytes < lowest) {
-			lowest = l.ReadBytes
-		}
-	}
-	return lowest
-}
-
-// Team returns the ID of the token's team. The limiter queues by team, because a team can create more tokens.
+// Team returns the ID of the token's team. Work queues by team, because a team can create more tokens.
 func (a *Allowance) Team() access.ID { return a.node.policy().Team(a.token).ID }
 
 // searchBytes is what a search pays in advance, so that the searches of one token take turns.
@@ -172,27 +154,24 @@ func (a *Allowance) Search(ctx context.Context) (done func(examined int64), err 
 	if err := a.Admit(ctx, searchBytes); err != nil {
 		return nil, err
 	}
-	return func(examined int64) { a.endRead(); a.Charge(examined - searchBytes) }, a.beginRead(ctx, false)
+	return func(examined int64) { a.Charge(examined - searchBytes) }, budget.Await(ctx, a.recovery.Yield)
 }
 
-// beginRead waits until the team may read old messages; see Limiter.acquire. Call endRead afterwards.
-func (a *Allowance) beginRead(ctx context.Context, unhurried bool) (err error) {
-	a.permit, err = a.node.Recoveries.acquire(ctx, a.Team(), unhurried)
-	return err
+func (a *Allowance) newTask(c admission.Class) *admission.Task {
+	return a.node.Admission.NewTask(c, a.Team())
 }
 
-// owner makes a cursor pace itself, and stop as soon as ctx ends.
+// Compute admits work that needs only a processor and can take long, such as going through all topics. The work must
+// call yield several times per millisecond, and stop if that fails. Its caller hears nothing meanwhile, so Compute
+// tells it to come back if the first permit takes long.
+func (a *Allowance) Compute(ctx context.Context) (yield func() error, err error) {
+	task := a.newTask(admission.Compute)
+	return func() error { return task.Yield(ctx) }, budget.Await(ctx, task.Acquire)
+}
+
+// owner makes a cursor share the processors, and stop as soon as ctx ends.
 func (a *Allowance) owner(ctx context.Context) segments.Owner {
-	return segments.Owner{Team: uint64(a.Team()), Yield: func() error {
-		a.permit.yield()
-		return ctx.Err()
-	}}
-}
-
-// endRead ends what beginRead has begun, if anything.
-func (a *Allowance) endRead() {
-	a.permit.release()
-	a.permit = nil
+	return segments.Owner{Team: uint64(a.Team()), Yield: func() error { return a.recovery.Yield(ctx) }}
 }
 
 // Charge charges the quotas without waiting.

@@ -9,6 +9,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
+	"chorale/node/admission"
 	"chorale/node/monitor"
 	"chorale/node/monitor/traces"
 	"chorale/node/quota"
@@ -25,10 +26,8 @@ type Node struct {
 	Subscriptions *monitor.Subscriptions
 	// Meter has the quotas.
 	Meter *quota.Meter
-	// Recoveries limits the subscriptions that catch up.
-	Recoveries *Limiter
-	// Computing has the processors for each Computation.
-	Computing *quota.Turns
+	// Admission has the permits for all reads but live delivery.
+	Admission *admission.Queue
 	// Life ends when the node stops. All reads then end.
 	Life context.Context
 	// Readable returns an error if a reader must go to another node.

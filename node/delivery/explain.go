@@ -44,7 +44,6 @@ func (n *Node) Explain(
 		return err
 	}
 	defer sub.Close()
-	defer allowed.endRead()
 	x := explanation{
 		withSizes: withSizes,
 		allowed:   allowed,
@@ -88,7 +87,6 @@ type explanation struct {
 }
 
 func (x *explanation) add(p recovery.Part) error {
-	x.allowed.endRead()
 	cost := p.IndexBytes
 	if p.Files == 0 { // messages in memory are counted one by one
 		cost = p.Bytes.Estimate
@@ -128,13 +126,24 @@ func (x *explanation) add(p recovery.Part) error {
 	return nil
 }
 
-// prepay waits for the read quota and the team's turn, and charges the quota in advance. Call it before doing the work
+// prepay waits for the read quota and a permit, and charges the quota in advance. Call it before doing the work
 // for a part. Otherwise a client could get the work for free by canceling the call during the wait.
 func (x *explanation) prepay() error {
 	if err := cmp.Or(x.allowed.node.Life.Err(), x.allowed.Take(x.ctx, searchBytes, x.flush)); err != nil {
 		return err
 	}
-	return x.allowed.beginRead(x.ctx, false)
+
+	for {
+		untilDue, cancel := context.WithTimeout(x.ctx, KeepAlive)
+		err := x.allowed.recovery.Acquire(untilDue)
+		cancel()
+		if err == nil || x.ctx.Err() != nil {
+			return x.ctx.Err()
+		}
+		if err := x.flush(); err != nil { // the client must hear from the node
+			return err
+		}
+	}
 }
 
 // run returns the tier of the files that hold a part, and those of them that the filters overlap. It

@@ -7,6 +7,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/verify"
+	"chorale/node/admission"
 	"chorale/node/budget"
 	"chorale/node/monitor"
 	"chorale/node/recovery/subscription"
@@ -103,6 +104,13 @@ func (a *Allowance) Open(
 	if err := a.node.Readable(q.AllowStale); err != nil {
 		return nil, err
 	}
+	if !a.started {
+		if err := budget.Await(ctx, a.newTask(admission.Start).Acquire); err != nil {
+			return nil, err
+		}
+		a.started = true
+	}
+
 	owner := a.owner(ctx)
 	owner.Queued = queued
 	r := subscription.Request{

@@ -3,10 +3,10 @@ package delivery
 import (
 	"context"
 	"testing"
-	"time"
 
 	"chorale/api"
 	"chorale/internal/access"
+	"chorale/node/admission"
 	"chorale/node/monitor"
 	"chorale/node/quota"
 	"chorale/node/service/servicetest"
@@ -29,9 +29,8 @@ func newRig(t *testing.T) rig {
 	solo := servicetest.Solo(t, true)
 	return rig{solo, &Node{
 		Replica: solo.Replica, Metrics: monitor.NewMetrics("solo", "test"), Subscriptions: new(monitor.Subscriptions),
-		Meter: new(quota.Meter), Recoveries: NewLimiter(1, time.Now), Life: t.Context(),
-		Computing: quota.NewTurns(quota.Room{PerTeam: 1, Places: 1}),
-		Readable:  func(bool) error { return nil }, Cluster: func() string { return "" },
+		Meter: new(quota.Meter), Admission: admission.NewQueue(admission.Virtual{}), Life: t.Context(),
+		Readable: func(bool) error { return nil }, Cluster: func() string { return "" },
 	}}
 }
 

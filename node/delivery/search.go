@@ -7,6 +7,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/node/admission"
 	"chorale/node/budget"
 	"chorale/node/where"
 )
@@ -22,7 +23,7 @@ const (
 // search applies the predicate of a subscription to the records that it has read.
 type search struct {
 	predicate *where.Predicate
-	work      *Computation
+	task      *admission.Task
 	// pending has the records that were read, but not yet tested. It is a part of the buffer.
 	pending []byte
 	buffer  *[]byte
@@ -38,18 +39,17 @@ func (a *Allowance) openSearch(ctx context.Context, q *api.SubscribeRequest) (*s
 		return nil, &WhereError{"a condition can't be combined with the last N messages: " +
 			"read backward with a limit, or start at a time"}
 	}
-	work := a.Compute(ctx)
-	defer work.End()
-	if err := work.BeginSoon(); err != nil {
+	task := a.newTask(admission.Compute)
+	if err := budget.Await(ctx, task.Acquire); err != nil {
 		return nil, err
 	}
 	predicate, err := where.Compile(q.Where)
 	if err != nil {
 		return nil, &WhereError{err.Error()}
 	}
-	work.counted += predicate.Bytes()
-	predicate.OnStep(work.Step)
-	return &search{predicate: predicate, work: work}, budget.From(ctx).Hold(predicate.Bytes())
+	a.Charge(predicate.Bytes())
+	predicate.OnStep(func() error { return task.Yield(ctx) })
+	return &search{predicate: predicate, task: task}, budget.From(ctx).Hold(predicate.Bytes())
 }
 
 // close releases the memory of a search, which may be nil.
@@ -98,10 +98,13 @@ func (d *stream) next(ctx context.Context) (*api.Frame, int, error) {
 			return new(api.Frame), 0, err
 		}
 	}
-	if err := d.awaitTurn(ctx); err != nil {
+
+	if !d.recovering {
+		x.task.CaughtUp()
+	}
+	if err := d.awaitPermit(ctx, x.task); err != nil {
 		return new(api.Frame), 0, err
 	}
-	defer x.work.End()
 	frame, count, err := d.test()
 	if !d.searching() {
 		x.dropRecords(d.call)
@@ -109,23 +112,6 @@ func (d *stream) next(ctx context.Context) (*api.Frame, int, error) {
 	}
 	frame.ScannedSeq, frame.TipSeq = d.position(), d.node.Replica.State().End()
 	return frame, count, err
-}
-
-// awaitTurn waits until a processor is free for the search. Teams take turns.
-func (d *stream) awaitTurn(ctx context.Context) error {
-	before := d.progress.Begin(api.SubscriptionStatus_QUEUED)
-	defer d.progress.Begin(before)
-	for {
-		wait, cancel := context.WithTimeout(ctx, KeepAlive)
-		err := d.search.work.begin(wait)
-		cancel()
-		if err == nil || ctx.Err() != nil {
-			return err
-		}
-		if err := d.keepAlive(); err != nil {
-			return err
-		}
-	}
 }
 
 // test applies the predicate to the pending records for one turn. It returns a frame with the records that match and
@@ -162,7 +148,7 @@ func (d *stream) test() (frame *api.Frame, count int, err error) {
 	buffer := api.Buffers.Get(len(found))
 	copy(*buffer, found)
 	frame.SetRecords(buffer)
-	x.work.counted += spent
+	d.allowed.Charge(spent)
 	d.node.Metrics.SearchCost.Add(float64(spent))
 	return frame, count, err
 }

@@ -10,7 +10,6 @@ import (
 	"chorale/node/groups"
 	"chorale/node/recovery"
 	"chorale/node/recovery/subscription"
-	"chorale/segments"
 )
 
 const (
@@ -47,7 +46,7 @@ func (n *Node) AwaitMessage(ctx context.Context, c Client, g groups.Group, slot 
 	allowed := n.Allow(c, g.Filters)
 	q := subscription.Request{
 		Filters: g.Filters, Slot: g.Topics(slot), After: after.Seq, Latest: after.Latest,
-		Owner: segments.Owner{Team: uint64(allowed.Team())},
+		Owner: allowed.owner(ctx),
 	}
 	if found, err := n.hasRecent(ctx, q, allowed); found || err != nil {
 		return err

@@ -12,7 +12,7 @@ import (
 	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/topic"
-	"chorale/internal/wait"
+	"chorale/node/admission"
 	"chorale/node/budget"
 	"chorale/node/monitor"
 	"chorale/node/recovery/subscription"
@@ -35,7 +35,7 @@ const (
 	// Positions are due at multiples of progressGrid, so that many subscriptions share a timer
 	// interrupt and a system call.
 	progressGrid = 100 * time.Millisecond
-	// A subscription counts as catching up, and is subject to the limiter, if it lags by more than liveLag messages.
+	// A subscription counts as catching up, and needs permits, if it lags by more than liveLag messages.
 	liveLag = 4096
 )
 
@@ -79,7 +79,7 @@ type stream struct {
 	limit   int
 	// recovering is true while the metrics count the subscription as catching up.
 	recovering bool
-	queued     atomic.Bool // the subscription is waiting for a permit of the Limiter
+	queued     atomic.Bool // the subscription is waiting for a permit
 	progress   *monitor.Subscription
 	// full is true if the last read filled more than half of the buffer and more messages are waiting.
 	full bool
@@ -105,59 +105,109 @@ func (d *stream) run(ctx context.Context) error {
 	for {
 		d.call.Unreserve() // the last read may have found nothing to send
 		// Decide this before waiting: a live subscription falls behind while it sleeps through messages of other topics.
-		recovering := catchingUp(d.position(), d.end(), d.full) || d.sub.FindingValues()
-		d.setRecovering(recovering)
+		d.setRecovering(catchingUp(d.position(), d.end(), d.full) || d.sub.FindingValues())
+
 		d.progress.Begin(api.SubscriptionStatus_IDLE)
 		if err := d.await(ctx); err != nil {
 			return err
 		}
-		prepaid, examined := int64(0), d.sub.BytesExamined()
-		if recovering { // pay in advance, so that the subscriptions of one token take turns
-			prepaid = int64(d.limit)
-		}
-		d.progress.Begin(api.SubscriptionStatus_THROTTLED)
-		if err := d.allowed.Take(ctx, prepaid, d.keepAlive); err != nil {
+
+		examined := d.sub.BytesExamined()
+		if err := d.acquire(ctx); err != nil {
 			return err
 		}
-		if err := d.awaitReading(ctx); err != nil {
-			return err
-		}
-		if recovering {
-			d.progress.Begin(api.SubscriptionStatus_QUEUED)
-			d.queued.Store(true)
-			err := d.allowed.beginRead(ctx, d.allowed.readRate() > 0)
-			d.queued.Store(false)
-			if err != nil {
-				return err
-			}
-		}
-		if err := d.awaitRoom(ctx); err != nil {
-			return err
-		}
+
 		d.progress.Begin(api.SubscriptionStatus_READING)
-		frame, count, err := d.next(ctx)
-		d.allowed.Charge(d.sub.BytesExamined() - examined - prepaid)
+		frame, count, readErr := d.next(ctx)
+		d.allowed.Charge(d.sub.BytesExamined() - examined - d.prepaidBytes())
+
 		d.progress.Begin(api.SubscriptionStatus_SENDING)
-		pause := spacing(len(frame.RecordBytes()), d.allowed.readRate())
-		sendErr := d.countCursor()
-		if sendErr == nil {
-			sendErr = d.deliver(frame, count, err != nil)
-		}
-		d.allowed.reader.End()
-		d.progress.Sent(count, frame.ScannedSeq)
-		frame.Release()
-		d.allowed.endRead()
-		switch {
-		case sendErr != nil:
-			return sendErr
-		case errors.Is(err, io.EOF):
-			return nil
-		case err != nil:
+		if err := d.sendAndRelease(frame, count, readErr != nil); err != nil {
 			return err
-		case recovering && pause > 0:
-			wait.Sleep(ctx, pause)
+		}
+
+		if errors.Is(readErr, io.EOF) {
+			return nil
+		}
+		if readErr != nil {
+			return readErr
 		}
 	}
+}
+
+// acquire waits for what the next read needs: the operator's quota, a processor, and memory for the response. A live
+// subscription doesn't queue for a processor, and so goes before all recoveries.
+func (d *stream) acquire(ctx context.Context) error {
+	d.progress.Begin(api.SubscriptionStatus_THROTTLED)
+	if err := d.allowed.Take(ctx, d.prepaidBytes(), d.keepAlive); err != nil {
+		return err
+	}
+
+	if d.recovering {
+		if err := d.awaitPermit(ctx, d.allowed.recovery); err != nil {
+			return err
+		}
+	}
+
+	if err := d.awaitReading(ctx); err != nil {
+		return err
+	}
+	if d.call.TryReserve() {
+		return nil
+	}
+	d.progress.Begin(api.SubscriptionStatus_SENDING) // the team's earlier responses must leave first
+	return d.keepingAlive(ctx, d.call.Reserve)
+}
+
+// prepaidBytes returns how much of the quota a read pays in advance, so that the recoveries of one token take turns.
+func (d *stream) prepaidBytes() int64 {
+	if d.recovering {
+		return int64(d.limit)
+	}
+	return 0
+}
+
+// awaitPermit waits until admission control lets a task of the subscription run.
+func (d *stream) awaitPermit(ctx context.Context, task *admission.Task) error {
+	before := d.progress.Begin(api.SubscriptionStatus_QUEUED)
+	defer d.progress.Begin(before)
+
+	// The reader keeps its loaded messages while the node makes it wait, but not while a stuck client blocks keepAlive.
+	return d.keepingAlive(ctx, func(untilDue context.Context) error {
+		d.queued.Store(true)
+		defer d.queued.Store(false)
+		return task.Acquire(untilDue)
+	})
+}
+
+// keepingAlive calls wait until that succeeds, and interrupts it whenever the client must hear from the node. wait must
+// fail only if its context ends.
+func (d *stream) keepingAlive(ctx context.Context, wait func(context.Context) error) error {
+	for {
+		untilDue, cancel := context.WithDeadline(ctx, d.due)
+		err := wait(untilDue)
+		cancel()
+		if err == nil || ctx.Err() != nil {
+			return ctx.Err()
+		}
+
+		if err := d.keepAlive(); err != nil {
+			return err
+		}
+	}
+}
+
+// sendAndRelease sends the result of a read, and frees what the read has held.
+func (d *stream) sendAndRelease(frame *api.Frame, count int, last bool) error {
+	err := d.countCursor()
+	if err == nil {
+		err = d.deliver(frame, count, last)
+	}
+
+	d.allowed.reader.End()
+	d.progress.Sent(count, frame.ScannedSeq)
+	frame.Release()
+	return err
 }
 
 func (d *stream) setRecovering(now bool) {
@@ -166,6 +216,7 @@ func (d *stream) setRecovering(now bool) {
 		d.node.Metrics.Recovering.Add(1)
 	case !now && d.recovering:
 		d.node.Metrics.Recovering.Add(-1)
+		d.allowed.recovery.CaughtUp()
 	}
 	d.recovering = now
 }
@@ -175,18 +226,13 @@ func (d *stream) await(ctx context.Context) error {
 	if d.searching() {
 		return ctx.Err()
 	}
-	for {
-		untilDue, cancel := context.WithDeadline(ctx, d.due)
+	return d.keepingAlive(ctx, func(untilDue context.Context) error {
 		err := d.sub.Wait(untilDue)
-		cancel()
-		if err == nil || ctx.Err() != nil {
-			return ctx.Err()
+		if err != nil {
+			d.allowed.throttled = "" // there is nothing to hold back
 		}
-		d.allowed.throttled = "" // there is nothing to hold back
-		if err := d.keepAlive(); err != nil {
-			return err
-		}
-	}
+		return err
+	})
 }
 
 // keepAlive sends the position. A node that loses contact with its cluster gets no more messages. In that case,
@@ -314,24 +360,4 @@ func (d *stream) awaitReading(ctx context.Context) error {
 	}
 	d.progress.Begin(api.SubscriptionStatus_SENDING)
 	return d.allowed.reader.Begin(ctx)
-}
-
-// awaitRoom waits until the team has room for another response. It keeps the client waiting with positions.
-func (d *stream) awaitRoom(ctx context.Context) error {
-	if d.call.TryReserve() {
-		return nil
-	}
-	d.allowed.endRead()
-	d.progress.Begin(api.SubscriptionStatus_SENDING)
-	for {
-		untilDue, cancel := context.WithDeadline(ctx, d.due)
-		err := d.call.Reserve(untilDue)
-		cancel()
-		if err == nil || ctx.Err() != nil {
-			return ctx.Err()
-		}
-		if err := d.keepAlive(); err != nil {
-			return err
-		}
-	}
 }

@@ -59,16 +59,19 @@ func (a *Allowance) SortedTopics(ctx context.Context) ([]replica.Topic, error) {
 	if err := a.Admit(ctx, cost); err != nil {
 		return nil, err
 	}
-	work := a.Compute(ctx)
-	defer work.End()
+
+	yield := ctx.Err
 	if cost > replica.FewTopics {
-		if err := work.BeginSoon(); err != nil {
+		var err error
+		yield, err = a.Compute(ctx)
+		if err != nil {
 			return nil, err
 		}
 	}
+
 	list, err := a.node.Replica.Catalog().TopicList(a.filters...)
 	if err != nil {
 		return nil, err
 	}
-	return list.Sorted(work.Step)
+	return list.Sorted(yield)
 }

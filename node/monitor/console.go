@@ -6,22 +6,20 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/pace"
 	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/replica"
 )
 
-// A costly result is reused for reuseFactor times as long as it took to compute.
-const reuseFactor = 20
+// A costly result is reused for reuseFactor times as long as it took to compute. That time includes the waits on a busy
+// node, hence the limit.
+const reuseFactor, maxReuse = 20, time.Minute
 
-// Console is what the console's reports keep between calls. Set the first three fields before the first call.
+// Console is what the console's reports keep between calls. Set the first two fields before the first call.
 type Console struct {
 	Replica *replica.Replica
 	// Life ends when the node stops.
 	Life context.Context
-	// Publishing reports whether messages are being published.
-	Publishing func() bool
 
 	History       History
 	Subscriptions Subscriptions
@@ -41,7 +39,7 @@ func (c *Costly[T]) get(compute func() (T, error)) (_ T, err error) {
 	if start := time.Now(); !start.Before(c.Expires) {
 		c.value, err = compute()
 		if err == nil {
-			c.Expires = time.Now().Add(reuseFactor * time.Since(start))
+			c.Expires = time.Now().Add(min(reuseFactor*time.Since(start), maxReuse))
 		}
 	}
 	return c.value, err
@@ -68,7 +66,7 @@ func (c *Console) Browse(
 ) (*api.BrowseTopicsResponse, error) {
 	// Finish counting the traffic even if the caller gives up. Otherwise callers that cancel early could keep the node
 	// from ever having a result to reuse.
-	yield := pace.New(c.rest)
+	yield := c.Replica.Admission().InBackground(c.Life)
 	traffic, err := c.Traffic.get(func() (Traffic, error) {
 		return RecentTraffic(c.Life, c.Replica, c.Replica.Clock().Time(), yield)
 	})
@@ -81,14 +79,6 @@ func (c *Console) Browse(
 	}
 	out, err := Browse(q, &pacedTopics{Topics: topics, ctx: ctx, yield: yield}, traffic)
 	return out, cmp.Or(ctx.Err(), err)
-}
-
-// rest makes scans of all topics take three times as long while messages are being published; see package pace.
-func (c *Console) rest() int {
-	if c.Publishing() {
-		return 2
-	}
-	return 0
 }
 
 // pacedTopics yields after every 256th topic. It has no more topics once its context has ended.
@@ -118,6 +108,6 @@ func (c *Console) Waste() (*api.Waste, error) {
 		if err != nil {
 			return nil, err
 		}
-		return MeasureWaste(c.Life, c.Replica.Catalog(), topics, pace.New(c.rest))
+		return MeasureWaste(c.Life, c.Replica.Catalog(), topics, c.Replica.Admission().InBackground(c.Life))
 	})
 }

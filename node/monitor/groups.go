@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"chorale/internal/pace"
 	"chorale/internal/wait"
+	"chorale/node/admission"
 	"chorale/node/groups"
 	"chorale/node/groups/lag"
 
@@ -21,8 +21,6 @@ const (
 	roundRest                    = 500
 	// roundWork ends a round. The groups that it hasn't reached come earlier in the next one.
 	roundWork = 500 * time.Millisecond
-	// Within a round, each burst of work is followed by a pause that is burstRest times as long.
-	burstRest = 4
 	// A group isn't measured again for groupRest times its work, or for maxGroupPause.
 	groupRest     = 100
 	maxGroupPause = lag.Keep / 2
@@ -35,10 +33,11 @@ const (
 // GroupWatch measures the lag of all consumer groups while its node leads. So each group is reported once per cluster,
 // and a scrape only reads the results. Set all exported fields before the first call. It is safe for concurrent use.
 type GroupWatch struct {
-	Groups   func() groups.State
-	Measurer *lag.Measurer
-	Leads    func() bool
-	Log      hclog.Logger
+	Groups    func() groups.State
+	Measurer  *lag.Measurer
+	Admission *admission.Queue
+	Leads     func() bool
+	Log       hclog.Logger
 	// Advance moves the slots forward in which a measurement has found nothing; see groups.Groups.Advance.
 	Advance func(context.Context, groups.Group, []groups.Slot, uint64) error
 
@@ -90,7 +89,7 @@ func (w *GroupWatch) Run(ctx context.Context) {
 
 // round measures the groups that are due, publishes the reports, and returns how long the measurements took.
 func (w *GroupWatch) round(ctx context.Context) (worked time.Duration) {
-	yield := pace.New(func() int { return burstRest })
+	yield := w.Admission.InBackground(ctx)
 	survey, begun := w.Measurer.Survey(), time.Now()
 	for _, name := range w.due() {
 		if worked >= roundWork || ctx.Err() != nil {

@@ -8,8 +8,8 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/node/admission"
 	"chorale/node/openid"
-	"chorale/node/quota"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -113,11 +113,29 @@ func (m *Metrics) AddCounter(name, help string, labels map[string]string, value 
 }
 
 // AddQueue adds the time that teams have waited in a queue.
-func (m *Metrics) AddQueue(name string, q *quota.Turns) {
+func (m *Metrics) AddQueue(name string, waited func() time.Duration) {
 	m.Registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
 		Namespace: Namespace, Name: "turn_wait_seconds_total", ConstLabels: prometheus.Labels{"queue": name},
 		Help: "Time that work has waited for its team's turn, by queue.",
-	}, func() float64 { return q.Waited().Seconds() }))
+	}, func() float64 { return waited().Seconds() }))
+}
+
+// AddAdmission adds how much work waits for a processor.
+func (m *Metrics) AddAdmission(q *admission.Queue) {
+	for class := range admission.Classes {
+		labels := prometheus.Labels{"class": class.String()}
+		m.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Namespace: Namespace, Name: "admission_waiting", ConstLabels: labels,
+			Help: "Tasks that are waiting for a processor, by class.",
+		}, func() float64 {
+			waiting, _ := q.Stats(class)
+			return float64(waiting)
+		}))
+		m.AddQueue(class.String(), func() time.Duration {
+			_, waited := q.Stats(class)
+			return waited
+		})
+	}
 }
 
 // Published records the result of a batch. A nil failure means that the batch was acknowledged.

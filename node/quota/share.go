@@ -105,7 +105,7 @@ func (s *Share) admitBytes(ctx context.Context, team access.ID, bytes int) (*Tur
 
 func leaveWindow(t *Turn) {
 	if t != nil && t.Followed() {
-		t.Rest(0, min(time.Since(t.Began), maxRest))
+		t.Rest(min(time.Since(t.Began), maxRest))
 	} else {
 		t.End()
 	}

@@ -31,9 +31,9 @@ type Room struct {
 // of the places that all teams share, both in the order of arrival. So however much work a team has queued, another
 // team waits only for what fits into that lane. Turns is safe for concurrent use.
 type Turns struct {
-	room            Room
-	places          *semaphore.Weighted // nil means no limit
-	waiting, waited atomic.Int64        // waited is in nanoseconds
+	room   Room
+	places *semaphore.Weighted // nil means no limit
+	waited atomic.Int64        // in nanoseconds
 
 	mu    sync.Mutex
 	lanes map[access.ID]*lane
@@ -102,9 +102,6 @@ func (q *Turns) Delay(team access.ID, d time.Duration) {
 	l.resumes = now.Add(min(max(l.resumes.Sub(now), 0)+d, maxDelay))
 }
 
-// Busy reports whether any work waits for its turn.
-func (q *Turns) Busy() bool { return q.waiting.Load() > 0 }
-
 // Waited returns the total time that work has waited.
 func (q *Turns) Waited() time.Duration { return time.Duration(q.waited.Load()) }
 
@@ -135,11 +132,9 @@ func (t *Turn) acquire(ctx context.Context, s *semaphore.Weighted, n int64) (err
 // await counts a wait.
 func (t *Turn) await(block func()) {
 	start := time.Now()
-	t.turns.waiting.Add(1)
 	t.lane.waiting.Add(1)
 	block()
 	t.lane.waiting.Add(-1)
-	t.turns.waiting.Add(-1)
 	t.turns.waited.Add(int64(time.Since(start)))
 }
 
@@ -169,39 +164,21 @@ func (t *Turn) free() {
 // Followed reports whether more work of the same team waits.
 func (t *Turn) Followed() bool { return t.lane.waiting.Load() > 0 }
 
-// Renew starts Room.MaxHold again.
-func (t *Turn) Renew() { t.late.Reset(t.turns.room.MaxHold) }
-
-// Yield lets the work of other teams that waits for a place go first. The turn keeps its room in the lane, so a team
-// can't pile up half-done work. Yield fails only if ctx ends. Don't use it with Room.MaxHold.
-func (t *Turn) Yield(ctx context.Context) error {
-	t.freePlace()
-	return t.takePlace(ctx)
-}
-
 // End ends the turn. It does nothing if the turn is nil or has ended.
 func (t *Turn) End() {
 	if t != nil && !t.freed.Load() {
-		t.Rest(0, 0)
+		t.Rest(0)
 	}
 }
 
-// Rest is like End, but the turn stays taken for the time all. After that, other teams can use its place, but its room
-// in the team's lane stays taken for the time own.
-func (t *Turn) Rest(all, own time.Duration) {
+// Rest is like End, but the turn stays taken for some time.
+func (t *Turn) Rest(d time.Duration) {
 	if t.late != nil {
 		t.late.Stop()
 	}
-	if own > 0 {
-		after(all, t.freePlace)
-	}
-	after(all+own, t.free)
-}
-
-func after(d time.Duration, f func()) {
 	if d > 0 {
-		time.AfterFunc(d, f)
+		time.AfterFunc(d, t.free)
 	} else {
-		f()
+		t.free()
 	}
 }

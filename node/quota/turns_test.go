@@ -24,7 +24,7 @@ func TestTurnsLeaveNothing(t *testing.T) {
 				}
 				time.Sleep(time.Duration(i%11) * time.Millisecond)
 				if i%2 == 0 {
-					turn.Rest(time.Millisecond, time.Millisecond)
+					turn.Rest(time.Millisecond)
 				}
 				turn.End()
 			}()
@@ -36,7 +36,7 @@ func TestTurnsLeaveNothing(t *testing.T) {
 			}
 		}
 		q.Delay(9, 0)
-		if len(q.lanes) != 1 || q.Busy() || !q.places.TryAcquire(3) {
+		if len(q.lanes) != 1 || !q.places.TryAcquire(3) {
 			t.Errorf("%d lanes are left, or work still waits or has a place", len(q.lanes)-1)
 		}
 	})

@@ -10,6 +10,7 @@ import (
 	"chorale/internal/pace"
 	"chorale/internal/topic"
 	"chorale/membership/voters"
+	"chorale/node/admission"
 	"chorale/node/compaction"
 	"chorale/node/consensus"
 	"chorale/node/consensus/raftlog"
@@ -41,6 +42,9 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	}
 	if env.LogSlow == nil {
 		env.LogSlow = func() string { return "" }
+	}
+	if env.Admission == nil {
+		env.Admission = admission.NewQueue(admission.Virtual{})
 	}
 	r := &Replica{
 		settings: s,
@@ -210,15 +214,16 @@ func (r *Replica) createDuties() {
 		Now:          r.clock.Time,
 	}
 	r.builder = &compaction.Builder{
-		State:    r.fsm.FSM,
-		History:  r.history,
-		Space:    r.space,
-		Limits:   r.limits,
-		Builds:   r.builds,
-		Rate:     s.CompactRate,
-		MayFree:  r.mayFree.Done(),
-		CaughtUp: r.caughtUp.Done(),
-		Log:      r.log,
+		State:     r.fsm.FSM,
+		History:   r.history,
+		Space:     r.space,
+		Limits:    r.limits,
+		Builds:    r.builds,
+		Admission: r.env.Admission,
+		Rate:      s.CompactRate,
+		MayFree:   r.mayFree.Done(),
+		CaughtUp:  r.caughtUp.Done(),
+		Log:       r.log,
 	}
 	r.duties = &leader.Duties{
 		Proposer:    r.raft,

@@ -14,6 +14,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/topic"
 	"chorale/membership/voters"
+	"chorale/node/admission"
 	"chorale/node/compaction"
 	"chorale/node/consensus"
 	"chorale/node/consensus/raftlog"
@@ -35,6 +36,9 @@ import (
 
 // Environment is what a replica runs on: the files, log and network of a real node, or those of a simulation.
 type Environment struct {
+	// Admission shares out the processors. If it is nil, the replica has a queue for admission.Virtual.
+	Admission *admission.Queue
+
 	Files disk.FS // root of the data files
 	Logs  raft.LogStore
 	// Committed, if not nil, is called with the index of each entry that is applied.
@@ -191,6 +195,9 @@ func (r *Replica) Keeper() *repair.Keeper { return r.files }
 
 // Share returns the node's record of the teams that publish.
 func (r *Replica) Share() *quota.Share { return r.share }
+
+// Admission returns the queue in which work waits for the node's processors.
+func (r *Replica) Admission() *admission.Queue { return r.env.Admission }
 
 // Fail stops the replica at once, without handing over leadership. Call it when something that the replica
 // depends on has failed. Run returns the first error.

@@ -43,21 +43,8 @@ func (s *Caller) identify(ctx context.Context) {
 
 // queues returns the places at which teams take turns, by their names in docs/reference/protection.md.
 func (s *core) queues() map[string]*quota.Turns {
-	all := map[string]*quota.Turns{
+	return map[string]*quota.Turns{
 		"publish": s.replica.Share().Batches, "condition": s.replica.Share().Conditions,
-		"recovery": s.delivery.Recoveries.Turns, "compute": s.delivery.Computing,
 		"browse": s.browsing, "preview": s.previewing, "deletion": s.deleting,
 	}
-	if s.options.Budget != nil {
-		all["start"] = s.options.Budget.Starts
-	}
-	return all
-}
-
-// awaitStart waits until a call may begin its work.
-func awaitStart(ctx context.Context, r *rule) error {
-	if !r.has(movesMessages) {
-		return nil
-	}
-	return budget.Await(ctx, budget.From(ctx).Start)
 }

@@ -166,9 +166,6 @@ func (s *Caller) run(ctx context.Context, r *rule, request any, handle func(cont
 	if s.who == anonymous {
 		s.metrics.Anonymous.Inc()
 	}
-	if err := awaitStart(ctx, r); err != nil {
-		return err
-	}
 	if s.audits(r) {
 		return s.withAudit(ctx, r.name, request, func(ctx context.Context) error {
 			recorded = true

@@ -12,11 +12,11 @@ import (
 
 // Calls of applications. Their handlers check the topics.
 var (
-	Publish   = &Pipelined{rule{"Publish", users, movesMessages}}
-	Subscribe = streaming("Subscribe", users, movesMessages|allowsStale, (*Caller).subscribe)
-	Send      = unary("Send", publishers, movesMessages, (*Caller).send)
-	Read      = streaming("Read", users, movesMessages|allowsStale, (*Caller).read)
-	Get       = unary("Get", users, movesMessages|allowsStale, (*Caller).get)
+	Publish   = &Pipelined{rule{"Publish", users, 0}}
+	Subscribe = streaming("Subscribe", users, allowsStale, (*Caller).subscribe)
+	Send      = unary("Send", publishers, 0, (*Caller).send)
+	Read      = streaming("Read", users, allowsStale, (*Caller).read)
+	Get       = unary("Get", users, allowsStale, (*Caller).get)
 
 	ReportHandled = unary("ReportHandled", users, allowsStale, (*Caller).reportHandled)
 
@@ -32,7 +32,7 @@ var (
 var (
 	CreateGroup = unary("CreateGroup", publishers, 0, (*Caller).createGroup)
 	JoinGroup   = streaming("JoinGroup", publishers, 0, (*Caller).joinGroup)
-	Commit      = unary("Commit", publishers, movesMessages, (*Caller).commit)
+	Commit      = unary("Commit", publishers, 0, (*Caller).commit)
 	GetGroup    = unary("GetGroup", users, 0, (*Caller).getGroup)
 	ListGroups  = streaming("ListGroups", users, 0, (*Caller).listGroups)
 	SeekGroup   = unary("SeekGroup", publishers, audited, (*Caller).seekGroup)
@@ -126,13 +126,13 @@ var (
 // Calls of an adapter that keeps sessions; see mqttbackend.go. Lookup doesn't find them.
 var (
 	// Attach surrounds a connection, and ends it when the caller's token becomes invalid.
-	Attach = &Permit{rule{"Attach", users, movesMessages}}
+	Attach = &Permit{rule{"Attach", users, 0}}
 	// GetIdentity describes the caller. It fails if the node isn't ready.
-	GetIdentity = &Unary[struct{}, Identity]{rule{"GetIdentity", users, movesMessages}, (*Caller).getIdentity}
+	GetIdentity = &Unary[struct{}, Identity]{rule{"GetIdentity", users, 0}, (*Caller).getIdentity}
 	// CheckIntent fails if the caller lacks a right.
-	CheckIntent = &Unary[Intent, struct{}]{rule{"CheckIntent", users, movesMessages}, (*Caller).checkIntent}
+	CheckIntent = &Unary[Intent, struct{}]{rule{"CheckIntent", users, 0}, (*Caller).checkIntent}
 	// Store stores a unit. After an error of the kind Unavailable, Canceled or Timeout, the unit may be stored.
-	Store = &Unary[Unit, struct{}]{rule{"Store", users, movesMessages}, (*Caller).store}
+	Store = &Unary[Unit, struct{}]{rule{"Store", users, 0}, (*Caller).store}
 	// RecordDrops returns nil once the audit log has a record of messages that the adapter drops.
 	RecordDrops = &Unary[Drops, struct{}]{rule{"RecordDrops", users, 0}, (*Caller).recordDrops}
 	// JoinShared and CommitShared are JoinGroup and Commit for the groups below Identity.Groups.
@@ -140,7 +140,7 @@ var (
 		rule{"JoinShared", users, 0}, (*Caller).joinShared,
 	}
 	CommitShared = &Unary[api.CommitRequest, api.CommitResponse]{
-		rule{"CommitShared", users, movesMessages}, (*Caller).commitShared,
+		rule{"CommitShared", users, 0}, (*Caller).commitShared,
 	}
 )
 
@@ -178,8 +178,6 @@ const (
 	allowsStale
 	// monitorsNode says that the call only describes this node. Operators need such calls most while it isn't ready.
 	monitorsNode
-	// movesMessages makes the call take turns with others of its team while it starts; see budget.Call.Start.
-	movesMessages
 )
 
 func (r *rule) has(t traits) bool { return r.traits&t != 0 }

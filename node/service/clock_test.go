@@ -22,7 +22,7 @@ func TestLimitWithWrongClock(t *testing.T) {
 	r.setTime(-time.Hour)
 	before := time.Now()
 	r.Publish("x", "a")
-	if last := r.service.delivery.Recoveries.LastPublish(); last.Before(before) {
+	if last := r.State().LastPublish(); last.Before(before) {
 		t.Errorf("the limiter thinks that the last publish was %v ago", time.Since(last))
 	}
 }

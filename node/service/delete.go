@@ -92,7 +92,7 @@ func (s *Caller) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uin
 		if err != nil {
 			return nil, err
 		}
-		defer func() { turn.Rest(deletionRest*time.Since(turn.Began), 0) }()
+		defer func() { turn.Rest(deletionRest * time.Since(turn.Began)) }()
 	}
 	c.Copies, err = s.groups.State().LettersOf(c.Filter)
 	if err != nil {

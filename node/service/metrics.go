@@ -23,8 +23,9 @@ func (s *core) addMetrics() {
 		m.Registry.MustRegister(monitor.BudgetCollector{Budget: o.Budget})
 	}
 	for name, q := range s.queues() {
-		m.AddQueue(name, q)
+		m.AddQueue(name, q.Waited)
 	}
+	m.AddAdmission(s.replica.Admission())
 	m.AddProvider(o.Provider)
 	m.AddCounter("trace_dropped_spans_total",
 		"Spans that didn't reach the receiver of traces, because it failed or there were too many.", nil, o.Traces.Dropped)

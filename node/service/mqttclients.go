@@ -100,7 +100,7 @@ func (s *Caller) mqttClients(ctx context.Context, away time.Duration, failed *er
 }
 
 // eachMQTTSession passes the sessions whose keys follow the given one to take, until that returns false. Decoding is
-// costly, so it is a computation, and leaves out the sessions of other teams unless the caller operates the cluster.
+// costly, so it needs permits, and leaves out the sessions of other teams unless the caller operates the cluster.
 func (s *Caller) eachMQTTSession(ctx context.Context, after string, take func(string, *MQTTSession) bool) error {
 	if s.options.MQTTSessions == nil {
 		return nil
@@ -110,13 +110,12 @@ func (s *Caller) eachMQTTSession(ctx context.Context, after string, take func(st
 		teams = append(teams, s.policy().Team(t).ID)
 	}
 	all := s.token.Operates()
-	work := s.delivery.Allow(reading{s}, []string{"**"}).Compute(ctx)
-	defer work.End()
-	if err := work.BeginSoon(); err != nil {
+	yield, err := s.delivery.Allow(reading{s}, []string{"**"}).Compute(ctx)
+	if err != nil {
 		return err
 	}
 	for key, r := range s.replica.State().Registers().Below(registers.MQTTSessions) {
-		if err := work.Step(); err != nil {
+		if err := yield(); err != nil {
 			return err
 		}
 		if key <= after || !all && !slices.Contains(teams, r.Team()) {

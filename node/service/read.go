@@ -10,7 +10,6 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/node/delivery"
-	"chorale/node/quota"
 
 	"github.com/hashicorp/raft"
 )
@@ -36,17 +35,11 @@ func (r reading) ReportHandled(ctx context.Context, q *api.ReportHandledRequest)
 }
 
 func (s *core) newDelivery() *delivery.Node {
-	processors := delivery.SpareProcessors()
-	n := &delivery.Node{
+	return &delivery.Node{
 		Replica: s.replica, Metrics: s.metrics, Traces: s.options.Traces, Subscriptions: &s.console.Subscriptions,
 		Meter: &s.meter, Life: s.life, Readable: s.readable, Cluster: s.cluster,
-		Recoveries: delivery.NewLimiter(s.options.MaxRecoveries, s.replica.State().LastPublish),
-		Computing:  quota.NewTurns(quota.Room{PerTeam: processors, Places: processors}),
+		Admission: s.replica.Admission(),
 	}
-	if s.options.FairShare {
-		n.Recoveries.Crowded = s.replica.Share().Crowded
-	}
-	return n
 }
 
 func (s *Caller) subscribe(ctx context.Context, q *api.SubscribeRequest, send func(*api.Frame) error) error {

@@ -50,9 +50,6 @@ type Options struct {
 	// GossipAddress is the last host:port that a stopping node closes. "chorale drain" polls it to see if
 	// the node has stopped.
 	GossipAddress string
-	// MaxRecoveries limits how many subscriptions can catch up at the same time. The limit only applies while messages are
-	// being published. 0 means the number of processors minus one.
-	MaxRecoveries int
 	// FairShare slows down a busy team while other teams publish; see quota.Share.
 	FairShare bool
 	// ElectionTimeout is Raft's election timeout.
@@ -143,10 +140,10 @@ func New(o Options) *Service {
 	s.lag = lag.New(lag.Options{State: o.Replica.State(), Source: o.Replica.Stream().Source(), Now: o.Replica.Clock().Now})
 	s.groupWatch = &monitor.GroupWatch{
 		Groups: s.groups.State, Advance: s.groups.Advance, Measurer: s.lag, Log: o.Log, Leads: s.leads,
+		Admission: o.Replica.Admission(),
 	}
 	s.console = &monitor.Console{Replica: o.Replica, Life: s.life}
 	s.delivery = s.newDelivery()
-	s.console.Publishing = s.delivery.Recoveries.Publishing
 	s.addMetrics()
 	return s
 }

@@ -7,6 +7,7 @@ import (
 
 	"chorale/api"
 	"chorale/membership/voters"
+	"chorale/node/admission"
 	"chorale/node/replica"
 	"chorale/node/status"
 )
@@ -51,6 +52,11 @@ func (s *core) getStatus(_ context.Context, q *api.GetStatusRequest) (*api.GetSt
 	out := s.replica.Status().Describe()
 	out.ClusterId, out.Version, out.Members = s.cluster(), s.options.Version, s.options.Members()
 	out.Jumps, out.Settings = s.delivery.Jumps(), clusterSettings(s.replica.State().Settings())
+
+	waiting, _ := s.replica.Admission().Stats(admission.Recovery)
+	out.Recovering = uint64(s.metrics.Recovering.Load())
+	out.RecoveriesWaiting = uint64(waiting)
+
 	if s.drained.Load() {
 		out.State = string(status.RoleDraining)
 	}

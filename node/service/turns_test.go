@@ -4,59 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"strings"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/node/delivery"
-	"chorale/node/quota"
 	"chorale/node/recovery"
 	"chorale/node/registers"
 )
-
-// TestComputationsTakeTurns gives the only processor to a computation that counts no bytes, and has no end.
-func TestComputationsTakeTurns(t *testing.T) {
-	t.Parallel()
-	const turnTime, turnBytes = 10 * time.Millisecond, 1 << 20
-	r := newRig(t, true)
-	shop, bank := r.token(r.root, "shop", adminOf("a/**")), r.token(r.root, "bank", adminOf("b/**"))
-	must(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "shop", ReadBytesPerSecond: turnBytes}))
-	synctest.Test(t, func(t *testing.T) {
-		r.service.delivery.Computing = quota.NewTurns(quota.Room{PerTeam: 1, Places: 1})
-		ctx, leave := context.WithTimeout(t.Context(), time.Second)
-		defer leave()
-		of := func(s *Caller) *delivery.Allowance { return s.delivery.Allow(reading{s}, []string{"a"}) }
-		endless, second, other, start := of(shop).Compute(ctx), of(shop).Compute(ctx), of(bank).Compute(ctx), time.Now()
-		must(0, endless.BeginSoon())
-		go func() {
-			must(0, other.BeginSoon())
-			if waited := time.Since(start); waited > turnTime {
-				t.Errorf("another team has waited for %v", waited)
-			}
-			other.End()
-		}()
-		go func() {
-			second.BeginSoon()
-			if time.Since(start) < time.Second {
-				t.Error("the team has two half-done computations")
-			}
-			second.End()
-		}()
-		for endless.Step() == nil {
-			time.Sleep(time.Millisecond)
-		}
-		endless.End()
-		debt, _ := errors.AsType[*quota.Throttled](of(shop).Admit(t.Context(), 0))
-		if debt == nil || debt.RetryAfter < 90*time.Second {
-			t.Errorf("100 turns have left the debt %+v", debt)
-		}
-	})
-}
 
 // leaving is the context of a caller that leaves when the service has looked for that a given number of times.
 type leaving struct {
@@ -163,25 +120,12 @@ func TestScanOfSessionsEndsWithItsCaller(t *testing.T) {
 // TestTeamHasOneLane checks that a team doesn't get more turns by creating tokens.
 func TestTeamHasOneLane(t *testing.T) {
 	r := newRig(t, true)
-	for range 4 {
-		r.Publish(strings.Repeat("x", delivery.MinBatchBytes), "a")
-	}
 	team := r.token(r.root, "team", adminOf("a/**"))
-	used := map[access.ID]bool{}
-	r.service.delivery.Recoveries = delivery.NewLimiter(1, time.Now)
-	r.service.delivery.Recoveries.Crowded = func(id access.ID) bool { used[id] = true; return false }
-	q := &api.SubscribeRequest{
-		Filters:       []string{"a"},
-		UntilTip:      true,
-		MaxBatchBytes: delivery.MinBatchBytes,
-		Start:         &api.SubscribeRequest_FromTime{FromTime: 1},
-	}
-	for _, caller := range []*Caller{team, r.token(team, "child", adminOf("a/**"))} {
-		if err := finalError(open(r, Subscribe, caller, q)); !errors.Is(err, io.EOF) {
-			t.Fatal(err)
-		}
-	}
-	if len(used) != 1 {
-		t.Errorf("a token and its child have used %d lanes, want 1", len(used))
+	child := r.token(team, "child", adminOf("a/**"))
+	other := r.token(r.root, "other", adminOf("a/**"))
+
+	lane := func(s *Caller) access.ID { return s.delivery.Allow(reading{s}, []string{"a"}).Team() }
+	if lane(child) != lane(team) || lane(other) == lane(team) {
+		t.Errorf("a token, its child and another team queue as %d, %d and %d", lane(team), lane(child), lane(other))
 	}
 }

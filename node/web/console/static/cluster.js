@@ -67,6 +67,9 @@ function totals(cluster) {
     return slowest > 0 ? `median wait ${duration(slowest)}` : null;
   };
   const quorum = (running.find((node) => node.member.leader)?.status ?? status).quorum;
+  const recovering = sum(running, (node) => node.status.recovering);
+  const waiting = sum(running, (node) => node.status.recoveries_waiting);
+  const crowd = recovering > 0 ? `: ${count(recovering)} recovering, ${count(waiting)} waiting` : "";
   return tiles(
     [
       "Can lose", plural(quorum?.spare_voters ?? 0, "voter"),
@@ -75,7 +78,7 @@ function totals(cluster) {
     ["Published", `${digits(samples.at(-1)?.publish_rate ?? 0)}/s`, median("ack")],
     [
       "Delivered", `${digits(sum(newest, (s) => s.delivery_rate))}/s`,
-      `to ${plural(sum(newest, (s) => s.subscriptions), "subscription")}`
+      `to ${plural(sum(newest, (s) => s.subscriptions), "subscription")}${crowd}`
     ],
     ["Messages", count(messagesAfter(cluster, 0)), messagesAfter(cluster, 0) > 0 && `newest ${ago(status.last_time)}`],
     ["Topics", count(status.topics)],

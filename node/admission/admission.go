@@ -1,0 +1,191 @@
+// Package admission decides which work gets a node's processors when there is more than they can do.
+//
+// Go's scheduler has no priorities. If 5,000 recoveries are ready to run, a heartbeat of Raft waits behind all of them,
+// and the leader is deposed. So work that can wait asks a Queue for a permit, and the queue grants one only when a
+// processor has nothing else to do. Raft, publishing and live delivery never ask, and therefore go first.
+//
+// A permit is the right to run for one time slice. It expires by itself and is never released. A task that blocks on a
+// disk, an object store or a slow client leaves its processor idle, and the queue then admits the next task.
+//
+// The model is the admission control of CockroachDB (Sumeer Bhola, "Admission Control", in its technical notes).
+// DESIGN.md has the differences.
+package admission
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"chorale/internal/access"
+)
+
+// timeSlice is how long a permit lasts. It is also about the longest that a publish waits for a processor at each of
+// its steps, while recoveries keep all of them busy.
+const timeSlice = 500 * time.Microsecond
+
+// Class is a kind of work. Classes are listed by priority, highest first, but none starves.
+type Class int
+
+const (
+	// Start is accepting a connection or opening a subscription. It goes first because it is short, and because a client
+	// hears nothing from its node until then.
+	Start Class = iota
+	// Recovery is reading old messages.
+	Recovery
+	// Compute is testing the predicate of a search, or going through all topics.
+	Compute
+	// Background is work such as a compaction, for which no application waits.
+	Background
+
+	// Classes is the number of classes.
+	Classes
+)
+
+// String returns the name of the class in metrics.
+func (c Class) String() string {
+	return [Classes]string{"start", "recovery", "compute", "background"}[c]
+}
+
+// Queue holds the tasks that wait for a permit. It is safe for concurrent use.
+type Queue struct {
+	processors Processors
+
+	mu          sync.Mutex
+	order       order
+	dispatching bool // a goroutine runs dispatch; always true while a task waits
+	waited      [Classes]time.Duration
+}
+
+// NewQueue returns an empty queue for the processors.
+func NewQueue(p Processors) *Queue { return &Queue{processors: p} }
+
+// Stats returns how many tasks of a class are waiting, and the sum of the waits that have ended.
+func (q *Queue) Stats(c Class) (waiting int, waited time.Duration) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.order.classes[c].waiting, q.waited[c]
+}
+
+// Task is a piece of work that needs any number of permits, such as one recovery. It holds no resources. Only one
+// goroutine may use it at a time.
+type Task struct {
+	queue   *Queue
+	expires time.Time     // of the last permit
+	granted chan struct{} // gets an element when a wait is over
+
+	rank // guarded by Queue.mu while the task waits
+}
+
+// NewTask returns a task without a permit. Work that is done for no team belongs to team 0.
+func (q *Queue) NewTask(c Class, team access.ID) *Task {
+	first := rank{class: c, team: team, arrival: q.order.arrivals.Add(1)}
+	return &Task{queue: q, granted: make(chan struct{}, 1), rank: first}
+}
+
+// CaughtUp makes the task count as short again, and keeps its time of arrival. So a live subscription that falls behind
+// for a moment goes before a crowd that has come after it.
+func (t *Task) CaughtUp() {
+	t.permits = 0
+	t.level = 0
+	t.turnEnd = 0
+}
+
+// Acquire returns when the task has a permit. Call it before each step of the work, at a point where the task can wait
+// for long. It fails only if ctx ends. The task keeps its place even then, so the caller can tell its client that it
+// is still waiting, and call Acquire again.
+func (t *Task) Acquire(ctx context.Context) error { return t.acquire(ctx, false) }
+
+// Yield is like Acquire, for the middle of a step. Call it several times per millisecond.
+//
+// In the middle of a step, a task holds buffers and can't talk to its client. So it goes before the tasks that have yet
+// to begin a step. Otherwise a crowd would pile up thousands of half-done reads.
+func (t *Task) Yield(ctx context.Context) error { return t.acquire(ctx, true) }
+
+func (t *Task) acquire(ctx context.Context, midStep bool) error {
+	if err := ctx.Err(); err != nil || time.Until(t.expires) > 0 {
+		return err
+	}
+
+	if mustWait := t.queue.request(t, midStep); mustWait {
+		if err := t.queue.await(ctx, t); err != nil {
+			return err
+		}
+	}
+	t.expires = time.Now().Add(timeSlice)
+	return nil
+}
+
+// request grants a permit at once if the node has a processor to spare. Otherwise it queues the task.
+func (q *Queue) request(t *Task, midStep bool) (mustWait bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	q.order.update(t, midStep)
+	if !q.dispatching && q.processors.Idle() > 0 {
+		t.permits++
+		return false
+	}
+
+	q.order.push(t)
+	if !q.dispatching {
+		q.dispatching = true
+		go q.dispatch()
+	}
+	return true
+}
+
+// await waits until a queued task has its permit, or takes it out of the queue when ctx ends.
+func (q *Queue) await(ctx context.Context, t *Task) (err error) {
+	since := time.Now()
+	select {
+	case <-t.granted:
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.waited[t.class] += time.Since(since)
+	if err != nil {
+		select {
+		case <-t.granted: // the permit came at the same moment
+		default:
+			q.order.remove(t)
+		}
+	}
+	return err
+}
+
+// dispatch grants a permit for each processor that becomes idle, until no task waits.
+func (q *Queue) dispatch() {
+	for more := true; more; {
+		q.processors.AwaitIdle()
+		more = q.grant(1 + q.processors.Idle()) // the 1 is the processor on which this goroutine runs
+	}
+}
+
+// grant grants up to n permits, and reports whether tasks are still waiting.
+func (q *Queue) grant(n int) (more bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	for ; n > 0 && q.order.waiting > 0; n-- {
+		t := q.order.pop()
+		t.permits++
+		t.granted <- struct{}{}
+	}
+	q.dispatching = q.order.waiting > 0
+	return q.dispatching
+}
+
+// InBackground returns a function that background work calls between its steps, to wait for a permit. Several
+// goroutines may share it, and then pause together. Once ctx has ended, it returns at once.
+func (q *Queue) InBackground(ctx context.Context) (yield func()) {
+	var mu sync.Mutex
+	task := q.NewTask(Background, 0)
+	return func() {
+		mu.Lock()
+		defer mu.Unlock()
+		_ = task.Acquire(ctx) // the work checks ctx itself
+	}
+}

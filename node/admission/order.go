@@ -1,0 +1,181 @@
+package admission
+
+import (
+	"container/heap"
+	"container/list"
+	"sync/atomic"
+
+	"chorale/internal/access"
+)
+
+// This file chooses the task that gets the next permit: first a class, then a team, then a level, then a task.
+
+// maxPassed is how many permits in a row can go to other classes while a class waits.
+var maxPassed = [Classes]int{Recovery: 4, Compute: 8, Background: 8}
+
+// levelEnds sorts tasks by the number of permits that they have used, as in a multilevel feedback queue (Corbató,
+// Merwin-Daggett and Daley, "An experimental time-sharing system", 1962).
+//
+// Nobody knows in advance how long a read is. In the order of arrival, a read of five messages would wait for minutes
+// behind a reader of everything. If all took turns, each of 1,000 reads of 3 ms would finish only after about 3 s. So
+// the levels take turns, and each serves its tasks in the order of arrival. The short read then has the first level to
+// itself, and half of the crowd is done after 1.5 s.
+var levelEnds = [...]int{8, 64, 512}
+
+const (
+	lastLevel = len(levelEnds)
+	// A task in the last level may never end. So it goes to the back after each turnPermits.
+	turnPermits = 64
+)
+
+// rank is the part of a Task that determines its place.
+type rank struct {
+	class Class
+	team  access.ID
+
+	permits int    // granted so far
+	level   int    // changes only between steps
+	arrival uint64 // its number in order.arrivals
+	turnEnd int    // in the last level, the value of permits at which the task goes to the back
+	midStep bool   // see Task.Yield
+
+	index int // in its taskHeap, while the task waits
+}
+
+// order holds the waiting tasks. Each operation takes O(log n) for n tasks. The zero value is empty.
+type order struct {
+	classes  [Classes]classQueue
+	waiting  int
+	arrivals atomic.Uint64
+}
+
+type classQueue struct {
+	teams   map[access.ID]*teamQueue // those that have waiting tasks
+	turns   list.List                // of the same *teamQueue, the next one first
+	waiting int
+	passed  int // see maxPassed
+}
+
+type teamQueue struct {
+	levels  [lastLevel + 1]taskHeap
+	next    int // the level whose turn it is
+	waiting int
+	turn    *list.Element // in classQueue.turns
+}
+
+// update sets the rank of a task that asks for a permit.
+func (o *order) update(t *Task, midStep bool) {
+	t.midStep = midStep
+	for !midStep && t.level < lastLevel && t.permits >= levelEnds[t.level] {
+		t.level++
+	}
+
+	turnIsOver := !midStep && t.level == lastLevel && t.permits >= t.turnEnd
+	if turnIsOver {
+		t.arrival = o.arrivals.Add(1)
+		t.turnEnd = t.permits + turnPermits
+	}
+}
+
+func (o *order) push(t *Task) {
+	class := &o.classes[t.class]
+	if class.teams == nil {
+		class.teams = map[access.ID]*teamQueue{}
+	}
+	team := class.teams[t.team]
+	if team == nil {
+		team = new(teamQueue)
+		team.turn = class.turns.PushBack(team)
+		class.teams[t.team] = team
+	}
+
+	heap.Push(&team.levels[t.level], t)
+	team.waiting++
+	class.waiting++
+	o.waiting++
+}
+
+func (o *order) remove(t *Task) {
+	class := &o.classes[t.class]
+	team := class.teams[t.team]
+
+	heap.Remove(&team.levels[t.level], t.index)
+	team.waiting--
+	class.waiting--
+	o.waiting--
+
+	if team.waiting == 0 {
+		class.turns.Remove(team.turn)
+		delete(class.teams, t.team)
+	}
+}
+
+// pop removes and returns the next task. At least one must be waiting.
+func (o *order) pop() *Task {
+	t := o.nextClass().nextTeam().nextLevel()[0]
+	o.remove(t)
+	return t
+}
+
+// nextClass returns the highest class that waits, unless a lower one has been passed over too often.
+func (o *order) nextClass() (chosen *classQueue) {
+	for c := range Classes {
+		class := &o.classes[c]
+		if class.waiting == 0 {
+			continue
+		}
+		if chosen == nil || class.passed >= maxPassed[c] {
+			chosen = class
+		}
+		class.passed++
+	}
+	chosen.passed = 0
+	return chosen
+}
+
+func (c *classQueue) nextTeam() *teamQueue {
+	first := c.turns.Front()
+	c.turns.MoveToBack(first)
+	return first.Value.(*teamQueue)
+}
+
+func (t *teamQueue) nextLevel() taskHeap {
+	for {
+		level := t.levels[t.next]
+		t.next = (t.next + 1) % len(t.levels)
+		if len(level) > 0 {
+			return level
+		}
+	}
+}
+
+// taskHeap implements heap.Interface for the tasks of one level.
+type taskHeap []*Task
+
+func (h taskHeap) Len() int { return len(h) }
+
+func (h taskHeap) Less(i, j int) bool {
+	if h[i].midStep != h[j].midStep {
+		return h[i].midStep
+	}
+	return h[i].arrival < h[j].arrival
+}
+
+func (h taskHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].index, h[j].index = i, j
+}
+
+func (h *taskHeap) Push(x any) {
+	t := x.(*Task)
+	t.index = len(*h)
+	*h = append(*h, t)
+}
+
+func (h *taskHeap) Pop() any {
+	last := len(*h) - 1
+	t := (*h)[last]
+	(*h)[last] = nil
+	*h = (*h)[:last]
+	return t
+}
