@@ -2,8 +2,8 @@ package node
 
 import (
 	"chorale/node/openid"
-	"chorale/node/repair"
 	"chorale/node/replica"
+	"chorale/node/replica/repair"
 	"chorale/node/transport/secure"
 	"chorale/segments/objects"
 )

@@ -16,7 +16,7 @@ import (
 
 	"chorale/membership"
 	"chorale/membership/voters"
-	"chorale/node/datadir"
+	"chorale/node/replica/datadir"
 
 	"golang.org/x/sync/errgroup"
 )

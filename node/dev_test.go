@@ -13,7 +13,7 @@ import (
 
 	"chorale/api"
 	"chorale/membership"
-	"chorale/node/datadir"
+	"chorale/node/replica/datadir"
 )
 
 // TestDevExpect checks whether the nodes may bootstrap a cluster, given their identities.

@@ -9,7 +9,7 @@ import (
 
 	"chorale/api"
 	"chorale/membership"
-	"chorale/node/datadir"
+	"chorale/node/replica/datadir"
 	"chorale/node/transport/handshake"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"

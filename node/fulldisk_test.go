@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"chorale/internal/disk"
-	"chorale/node/datadir"
+	"chorale/node/replica/datadir"
 	"chorale/node/transport/secure"
 
 	"github.com/hashicorp/go-hclog"

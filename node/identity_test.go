@@ -13,7 +13,7 @@ import (
 	"chorale/internal/message"
 	"chorale/membership"
 	"chorale/node/consensus/raftlog"
-	"chorale/node/datadir"
+	"chorale/node/replica/datadir"
 
 	"github.com/hashicorp/go-hclog"
 )

@@ -5,7 +5,7 @@ import (
 
 	"chorale/membership"
 	"chorale/membership/voters"
-	"chorale/node/joining"
+	"chorale/node/replica/joining"
 	"chorale/node/status"
 	"chorale/raftfsm"
 )

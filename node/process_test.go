@@ -18,7 +18,7 @@ import (
 
 	"chorale/api"
 	"chorale/membership"
-	"chorale/node/datadir"
+	"chorale/node/replica/datadir"
 	"chorale/raftfsm"
 
 	"go.uber.org/goleak"

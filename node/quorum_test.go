@@ -13,7 +13,7 @@ import (
 
 	"chorale/api"
 	"chorale/membership"
-	"chorale/node/datadir"
+	"chorale/node/replica/datadir"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"

@@ -10,7 +10,7 @@ import (
 	"chorale/api"
 	"chorale/membership"
 	"chorale/node/budget"
-	"chorale/node/datadir"
+	"chorale/node/replica/datadir"
 	"chorale/node/rpc"
 	"chorale/node/status"
 	"chorale/node/transport/secure"

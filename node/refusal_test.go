@@ -14,7 +14,7 @@ import (
 	"chorale/client/admin"
 	"chorale/internal/certs"
 	"chorale/membership"
-	"chorale/node/datadir"
+	"chorale/node/replica/datadir"
 )
 
 func hashFiles(dir string) map[string][32]byte {

@@ -16,7 +16,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/verify"
 	"chorale/node/backup"
-	"chorale/node/datadir"
+	"chorale/node/replica/datadir"
 )
 
 // backUp takes a backup of a node.

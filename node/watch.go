@@ -14,7 +14,7 @@ import (
 	"chorale/internal/wait"
 	"chorale/membership"
 	"chorale/membership/voters"
-	"chorale/node/datadir"
+	"chorale/node/replica/datadir"
 	"chorale/node/status"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"

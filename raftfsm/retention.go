@@ -77,7 +77,7 @@ func (r Retention) Oldest(m segments.Manifest, older uint64) uint64 {
 	return m.Oldest()
 }
 
-// Expire is the command that deletes all ranges of files before a seq. Package node/leader/expiry proposes it.
+// Expire is the command that deletes all ranges of files before a seq. Package node/replica/leader/expiry proposes it.
 type Expire struct {
 	Uptime int64 `json:"uptime,omitzero"` // the cluster's uptime in ns
 	// Oldest is the first seq to keep. It must be the start of a range. If it is 0, the command only advances the uptime.

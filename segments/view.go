@@ -186,7 +186,7 @@ func (h *History) quarantineAll(deviating []*file) error {
 }
 
 // markDamaged handles a file that has a bad checksum or has disappeared. It quarantines the file and then marks it as
-// missing, so that package node/repair fetches a good copy from another node. In the opposite order, the good copy
+// missing, so that package node/replica/repair fetches a good copy from another node. In the opposite order, the good copy
 // could arrive first and be quarantined, because it has the same name.
 func (h *History) markDamaged(f *file, cause error) {
 	if f.Remote != nil || !f.MarkDamaged() {

@@ -18,7 +18,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/node"
 	"chorale/node/backup"
-	"chorale/node/datadir"
+	"chorale/node/replica/datadir"
 	"chorale/segments/objects"
 
 	"github.com/spf13/cobra"

@@ -15,7 +15,7 @@ import (
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 	"chorale/internal/wait"
-	"chorale/node/datadir"
+	"chorale/node/replica/datadir"
 
 	"github.com/spf13/cobra"
 )

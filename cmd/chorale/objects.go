@@ -12,7 +12,7 @@ import (
 	"chorale/client/admin"
 	"chorale/cmd/internal/cli"
 	"chorale/node"
-	"chorale/node/repair"
+	"chorale/node/replica/repair"
 	"chorale/segments/objects"
 
 	"github.com/spf13/cobra"

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"chorale/cmd/internal/cli"
-	"chorale/node/datadir"
+	"chorale/node/replica/datadir"
 
 	"github.com/spf13/cobra"
 )

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"chorale/cmd/internal/cli"
-	"chorale/node/datadir"
+	"chorale/node/replica/datadir"
 
 	"github.com/spf13/cobra"
 )

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"chorale/node/consensus/raftlog"
-	"chorale/node/repair"
 	"chorale/node/replica"
+	"chorale/node/replica/repair"
 
 	"github.com/hashicorp/raft"
 )

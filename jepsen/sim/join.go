@@ -12,8 +12,8 @@ import (
 	"chorale/internal/wait"
 	"chorale/membership"
 	"chorale/membership/voters"
-	"chorale/node/datadir"
-	"chorale/node/joining"
+	"chorale/node/replica/datadir"
+	"chorale/node/replica/joining"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"chorale/internal/message"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 )
 
 // Advance moves slots forward to a seq, up to which they have nothing to handle. It leaves out those that have changed

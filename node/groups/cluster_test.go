@@ -16,7 +16,7 @@ import (
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/internal/wait"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/tip"

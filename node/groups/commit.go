@@ -8,7 +8,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/verify"
 	"chorale/node/failure"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/raftfsm"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"chorale/internal/retention"
 	"chorale/internal/topic"
-	"chorale/node/erasure"
+	"chorale/node/replica/erasure"
 	"chorale/raftfsm"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"chorale/internal/message"
 	"chorale/node/failure"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/raftfsm"
 )
 

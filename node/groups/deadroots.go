@@ -12,7 +12,7 @@ import (
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/node/failure"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 )
 
 // This file records where dead letters are, so that a deletion finds them. The records outlive their groups.

@@ -14,7 +14,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/wait"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/raftfsm"
 )
 

@@ -11,7 +11,7 @@ import (
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 )
 
 const (

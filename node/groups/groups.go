@@ -16,7 +16,7 @@ import (
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/node/failure"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/raftfsm"
 )
 

@@ -16,7 +16,7 @@ import (
 	"chorale/internal/verify"
 	"chorale/internal/wait"
 	"chorale/node/failure"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/raftfsm"
 )
 

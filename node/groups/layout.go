@@ -12,7 +12,7 @@ import (
 
 	"chorale/internal/message"
 	"chorale/internal/wait"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 )
 
 // This file decides which layout a group has, and changes it. floors.go carries the positions over.

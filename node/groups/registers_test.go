@@ -3,7 +3,7 @@ package groups
 import (
 	"testing"
 
-	"chorale/node/registers/registerstest"
+	"chorale/node/replica/registers/registerstest"
 )
 
 func TestGoldenRegisters(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/node/failure"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/raftfsm"
 )
 

@@ -12,7 +12,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/raftfsm"
 )
 

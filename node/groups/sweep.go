@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"chorale/internal/wait"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 
 	"golang.org/x/sync/errgroup"
 )

@@ -4,8 +4,8 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/node/erasure"
 	"chorale/node/replica"
+	"chorale/node/replica/erasure"
 	"chorale/raftfsm"
 
 	"github.com/prometheus/client_golang/prometheus"

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/node/service"
 )
 

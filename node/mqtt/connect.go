@@ -12,7 +12,7 @@ import (
 	"chorale/internal/wait"
 	"chorale/node/mqtt/names"
 	"chorale/node/mqtt/packet"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/node/service"
 )
 

@@ -10,7 +10,7 @@ import (
 	"chorale/api"
 	"chorale/internal/topic"
 	"chorale/node/mqtt/packet"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/node/service"
 )
 

@@ -8,7 +8,7 @@ import (
 	"chorale/internal/message"
 	"chorale/node/mqtt/names"
 	"chorale/node/mqtt/packet"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/node/service"
 )
 

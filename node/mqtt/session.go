@@ -13,7 +13,7 @@ import (
 
 	"chorale/internal/access"
 	"chorale/internal/message"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/node/service"
 )
 

@@ -11,7 +11,7 @@ import (
 	"chorale/api"
 	"chorale/internal/message"
 	"chorale/node/mqtt/packet"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/node/service"
 )
 

@@ -15,7 +15,7 @@ import (
 	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/mqtt/packet"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/node/service"
 
 	"google.golang.org/protobuf/proto"

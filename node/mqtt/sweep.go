@@ -10,7 +10,7 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/wait"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/node/service"
 
 	"golang.org/x/sync/errgroup"

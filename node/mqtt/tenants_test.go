@@ -12,7 +12,7 @@ import (
 	"chorale/api"
 	"chorale/node/budget"
 	"chorale/node/mqtt/packet"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/node/service"
 
 	"github.com/hashicorp/go-hclog"

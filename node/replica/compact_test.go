@@ -12,8 +12,8 @@ import (
 
 	"chorale/compactor"
 	"chorale/internal/disk"
-	"chorale/node/compaction"
-	"chorale/node/leader/expiry"
+	"chorale/node/replica/compaction"
+	"chorale/node/replica/leader/expiry"
 	"chorale/node/status"
 	"chorale/raftfsm"
 )

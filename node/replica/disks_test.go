@@ -14,7 +14,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/node/consensus"
-	"chorale/node/repair"
+	"chorale/node/replica/repair"
 	"chorale/raftfsm"
 	"chorale/segments"
 )

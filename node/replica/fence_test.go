@@ -10,7 +10,7 @@ import (
 
 	"chorale/internal/access"
 	"chorale/internal/retention"
-	"chorale/node/repair"
+	"chorale/node/replica/repair"
 	"chorale/raftfsm"
 	"chorale/segments/objects/cold"
 	"chorale/segments/objects/faulty"

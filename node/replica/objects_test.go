@@ -15,7 +15,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/retention"
 	"chorale/node/recovery/subscription"
-	"chorale/node/repair"
+	"chorale/node/replica/repair"
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/segments/objects"

@@ -10,7 +10,7 @@ import (
 	"chorale/compactor"
 	"chorale/internal/message"
 	"chorale/node/consensus"
-	"chorale/node/repair"
+	"chorale/node/replica/repair"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 

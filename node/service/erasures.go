@@ -10,10 +10,10 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
-	"chorale/node/erasure"
-	"chorale/node/leader"
-	"chorale/node/repair"
 	"chorale/node/replica"
+	"chorale/node/replica/erasure"
+	"chorale/node/replica/leader"
+	"chorale/node/replica/repair"
 	"chorale/raftfsm"
 	"chorale/segments/objects/fence"
 )

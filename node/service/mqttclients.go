@@ -13,8 +13,8 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/node/monitor"
-	"chorale/node/registers"
 	"chorale/node/replica"
+	"chorale/node/replica/registers"
 
 	"golang.org/x/sync/errgroup"
 )

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"chorale/api"
-	"chorale/node/repair"
+	"chorale/node/replica/repair"
 )
 
 func (s *Caller) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) (*api.CheckObjectsResponse, error) {

@@ -6,8 +6,8 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
-	"chorale/node/registers"
 	"chorale/node/replica"
+	"chorale/node/replica/registers"
 	"chorale/raftfsm"
 )
 

@@ -3,7 +3,7 @@ package service
 import (
 	"testing"
 
-	"chorale/node/registers/registerstest"
+	"chorale/node/replica/registers/registerstest"
 )
 
 func TestGoldenRegisters(t *testing.T) {

@@ -14,8 +14,8 @@ import (
 	"chorale/node/delivery"
 	"chorale/node/groups/lag"
 	"chorale/node/harms"
-	"chorale/node/leader/expiry"
 	"chorale/node/replica"
+	"chorale/node/replica/leader/expiry"
 	"chorale/raftfsm"
 )
 

@@ -6,8 +6,8 @@ import (
 
 	"chorale/internal/access"
 	"chorale/internal/topic"
-	"chorale/node/erasure"
 	"chorale/node/groups"
+	"chorale/node/replica/erasure"
 )
 
 // This file says who may use and see groups. Their names have the rights of topics.

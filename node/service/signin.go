@@ -13,8 +13,8 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/wait"
-	"chorale/node/registers"
 	"chorale/node/replica"
+	"chorale/node/replica/registers"
 	"chorale/raftfsm"
 )
 

@@ -8,7 +8,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 )
 
 func (r *rig) signIn(s *Caller) string {

@@ -12,7 +12,7 @@ import (
 	"chorale/internal/message"
 	"chorale/node/delivery"
 	"chorale/node/recovery"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 )
 
 // leaving is the context of a caller that leaves when the service has looked for that a given number of times.

@@ -6,7 +6,7 @@ import (
 	"chorale/api"
 	"chorale/internal/disk"
 	"chorale/membership/voters"
-	"chorale/node/repair"
+	"chorale/node/replica/repair"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 )

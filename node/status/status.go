@@ -7,7 +7,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/membership/voters"
-	"chorale/node/repair"
+	"chorale/node/replica/repair"
 	"chorale/raftfsm"
 	"chorale/segments"
 	"chorale/tip"

@@ -8,7 +8,7 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/topic"
 	"chorale/node/failure"
-	"chorale/node/leader/expiry"
+	"chorale/node/replica/leader/expiry"
 	"chorale/raftfsm"
 )
 

@@ -16,7 +16,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/wait"
 	"chorale/node/consensus"
-	"chorale/node/repair"
+	"chorale/node/replica/repair"
 	"chorale/raftfsm"
 	"chorale/segments"
 

@@ -3,7 +3,7 @@ package leader
 import (
 	"context"
 
-	"chorale/node/erasure"
+	"chorale/node/replica/erasure"
 	"chorale/raftfsm"
 )
 

@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 
 	"chorale/internal/wait"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 	"chorale/raftfsm"
 )
 

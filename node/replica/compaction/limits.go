@@ -6,7 +6,7 @@ import (
 
 	"chorale/compactor"
 	"chorale/internal/disk"
-	"chorale/node/repair"
+	"chorale/node/replica/repair"
 	"chorale/raftfsm"
 	"chorale/segments"
 )

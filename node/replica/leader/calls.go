@@ -11,7 +11,7 @@ import (
 	"chorale/internal/retention"
 	"chorale/node/consensus"
 	"chorale/node/failure"
-	"chorale/node/leader/expiry"
+	"chorale/node/replica/leader/expiry"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/go-hclog"

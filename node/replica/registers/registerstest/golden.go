@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"chorale/internal/disk"
-	"chorale/node/registers"
+	"chorale/node/replica/registers"
 )
 
 var rewrite = flag.Bool("rewrite-registers", false, "rewrite the golden bytes of registers")

@@ -11,7 +11,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/wait"
 	"chorale/membership/voters"
-	"chorale/node/compaction"
+	"chorale/node/replica/compaction"
 	"chorale/raftfsm"
 	"chorale/segments"
 

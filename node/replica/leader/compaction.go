@@ -7,9 +7,9 @@ import (
 
 	"chorale/internal/wait"
 	"chorale/membership/voters"
-	"chorale/node/compaction"
 	"chorale/node/failure"
-	"chorale/node/leader/expiry"
+	"chorale/node/replica/compaction"
+	"chorale/node/replica/leader/expiry"
 	"chorale/raftfsm"
 	"chorale/segments"
 )
