@@ -12,7 +12,7 @@ sequential='./internal/tidy ./internal/message ./internal/retention ./internal/v
   ./segments/format ./segments/manifest'
 # These have property tests or large inputs. They run with the detector and -short, and at full size without it.
 # So -short must not skip a test of concurrency in them.
-large='./segments ./compactor ./node/recovery ./raftfsm ./tip ./internal/topic ./node/consensus/raftlog/wal ./node/where'
+large='./segments ./compactor ./node/recovery ./raftfsm ./tip ./internal/topic ./node/consensus/raftlog/wal ./node/delivery/where'
 # These build binaries of their own, which never have the detector. With -short, two histories run with it.
 simulated='./jepsen/sim ./jepsen/mutations'
 # The nodes of this package never have it either. A few of its tests cover the clients and chorale-chaos with it.
@@ -61,7 +61,7 @@ simulation=$!
 
 part 'full size, without the race detector' plain -skip "$e2e_with_race" $e2e $large $sequential
 # The detector changes the size of allocations, so the tests that measure the heap are built only without it.
-part 'heap measurements' plain -run Charge ./node/budget
+part 'heap measurements' plain -run Charge ./node/admission/budget
 part 'race detector, e2e' race -run "$e2e_with_race" $e2e
 part 'race detector, all other packages' race $others
 part 'race detector, -short' race -short ./jepsen/sim $large

@@ -10,7 +10,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/node/admission"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/transport/handshake"
 
 	"github.com/hashicorp/go-hclog"

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 
 	"github.com/hashicorp/go-hclog"
 )

@@ -13,7 +13,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/wait"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/monitor"
 	"chorale/node/mqtt"
 	"chorale/node/service"

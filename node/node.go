@@ -18,7 +18,7 @@ import (
 	"chorale/internal/wait"
 	"chorale/membership"
 	"chorale/node/admission"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/consensus/raftlog"
 	"chorale/node/mqtt"
 	"chorale/node/openid"

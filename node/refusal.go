@@ -9,7 +9,7 @@ import (
 
 	"chorale/api"
 	"chorale/membership"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/replica/datadir"
 	"chorale/node/rpc"
 	"chorale/node/status"

@@ -14,7 +14,7 @@ import (
 	"chorale/internal/wait"
 	"chorale/membership"
 	"chorale/node/admission"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/groups"
 	"chorale/node/monitor/traces"
 	"chorale/node/mqtt"

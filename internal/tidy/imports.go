@@ -31,10 +31,10 @@ var layers = [][]string{
 	{"compactor/layout", "membership/voters"},
 	{"membership"},
 
-	{"node/admission", "node/failure", "node/quota", "node/where", "node/mqtt/packet"},
+	{"node/admission", "node/status/failure", "node/admission/quota", "node/delivery/where", "node/mqtt/packet"},
 	{"node/mqtt/names", "node/openid", "node/replica/registers"},
 	{"node/openid/openidtest", "node/replica/registers/registerstest"},
-	{"node/budget", "node/compression", "node/consensus/raftlog/wal", "node/recovery", "node/replica/repair"},
+	{"node/admission/budget", "node/transport/compression", "node/consensus/raftlog/wal", "node/recovery", "node/replica/repair"},
 	{"node/status"},
 	{"node/backup", "node/consensus/raftlog", "node/monitor/traces"},
 	{"node/transport/handshake", "node/transport/secure"},

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"chorale/internal/message"
-	"chorale/node/failure"
+	"chorale/node/status/failure"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"chorale/internal/wait"
-	"chorale/node/failure"
+	"chorale/node/status/failure"
 
 	"github.com/hashicorp/raft"
 )

@@ -3,7 +3,7 @@ package consensus
 import (
 	"context"
 
-	"chorale/node/failure"
+	"chorale/node/status/failure"
 	"chorale/raftfsm"
 )
 

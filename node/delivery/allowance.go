@@ -10,8 +10,8 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/topic"
 	"chorale/node/admission"
-	"chorale/node/budget"
-	"chorale/node/quota"
+	"chorale/node/admission/budget"
+	"chorale/node/admission/quota"
 	"chorale/segments"
 )
 

@@ -11,9 +11,9 @@ import (
 	"chorale/api"
 	"chorale/internal/jump"
 	"chorale/internal/verify"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
+	"chorale/node/delivery/where"
 	"chorale/node/replica"
-	"chorale/node/where"
 
 	"google.golang.org/protobuf/proto"
 )

@@ -10,9 +10,9 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/node/admission"
+	"chorale/node/admission/quota"
 	"chorale/node/monitor"
 	"chorale/node/monitor/traces"
-	"chorale/node/quota"
 	"chorale/node/replica"
 )
 

@@ -3,7 +3,7 @@ package delivery
 import (
 	"chorale/api"
 	"chorale/internal/topic"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 
 	"google.golang.org/protobuf/proto"
 )

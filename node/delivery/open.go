@@ -8,7 +8,7 @@ import (
 	"chorale/api"
 	"chorale/internal/verify"
 	"chorale/node/admission"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/monitor"
 	"chorale/node/recovery/subscription"
 	"chorale/node/replica"

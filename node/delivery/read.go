@@ -14,7 +14,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/recovery"
 	"chorale/node/replica"
 

@@ -7,8 +7,8 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/node/admission"
+	"chorale/node/admission/quota"
 	"chorale/node/monitor"
-	"chorale/node/quota"
 	"chorale/node/service/servicetest"
 )
 

@@ -8,8 +8,8 @@ import (
 	"chorale/api"
 	"chorale/internal/message"
 	"chorale/node/admission"
-	"chorale/node/budget"
-	"chorale/node/where"
+	"chorale/node/admission/budget"
+	"chorale/node/delivery/where"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/verify"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/groups"
 	"chorale/node/recovery"
 	"chorale/node/recovery/subscription"

@@ -13,7 +13,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/node/admission"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/monitor"
 	"chorale/node/recovery/subscription"
 )

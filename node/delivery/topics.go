@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"chorale/api"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/replica"
 
 	"google.golang.org/protobuf/proto"

@@ -7,8 +7,8 @@ import (
 
 	"chorale/internal/message"
 	"chorale/internal/verify"
-	"chorale/node/failure"
 	"chorale/node/replica/registers"
+	"chorale/node/status/failure"
 	"chorale/raftfsm"
 )
 

@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"chorale/internal/message"
-	"chorale/node/failure"
 	"chorale/node/replica/registers"
+	"chorale/node/status/failure"
 	"chorale/raftfsm"
 )
 

@@ -11,8 +11,8 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
-	"chorale/node/failure"
 	"chorale/node/replica/registers"
+	"chorale/node/status/failure"
 )
 
 // This file records where dead letters are, so that a deletion finds them. The records outlive their groups.

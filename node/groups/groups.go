@@ -15,8 +15,8 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/node/failure"
 	"chorale/node/replica/registers"
+	"chorale/node/status/failure"
 	"chorale/raftfsm"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"chorale/internal/message"
 	"chorale/internal/verify"
-	"chorale/node/failure"
+	"chorale/node/status/failure"
 	"chorale/raftfsm"
 )
 

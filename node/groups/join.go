@@ -15,8 +15,8 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/verify"
 	"chorale/internal/wait"
-	"chorale/node/failure"
 	"chorale/node/replica/registers"
+	"chorale/node/status/failure"
 	"chorale/raftfsm"
 )
 

@@ -12,8 +12,8 @@ import (
 	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/topic"
-	"chorale/node/budget"
-	"chorale/node/failure"
+	"chorale/node/admission/budget"
+	"chorale/node/status/failure"
 
 	"google.golang.org/protobuf/proto"
 )

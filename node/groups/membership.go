@@ -11,7 +11,7 @@ import (
 
 	"chorale/internal/topic"
 	"chorale/internal/wait"
-	"chorale/node/failure"
+	"chorale/node/status/failure"
 )
 
 // leaveWait limits how long Close tries to remove a member. After that, Sweep does it.

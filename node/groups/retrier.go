@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 
 	"github.com/hashicorp/go-hclog"
 )

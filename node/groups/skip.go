@@ -12,8 +12,8 @@ import (
 	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/topic"
-	"chorale/node/failure"
 	"chorale/node/replica/registers"
+	"chorale/node/status/failure"
 	"chorale/raftfsm"
 )
 

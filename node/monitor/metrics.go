@@ -4,10 +4,10 @@ import (
 	"strings"
 
 	"chorale/api"
-	"chorale/node/budget"
-	"chorale/node/compression"
+	"chorale/node/admission/budget"
 	"chorale/node/replica"
 	"chorale/node/status"
+	"chorale/node/transport/compression"
 
 	"github.com/prometheus/client_golang/prometheus"
 )

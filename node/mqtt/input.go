@@ -12,7 +12,7 @@ import (
 
 	"chorale/internal/message"
 	"chorale/internal/wait"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/mqtt/packet"
 	"chorale/node/service"
 )

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"chorale/api"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/mqtt/packet"
 	"chorale/node/service"
 

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/mqtt/packet"
 	"chorale/node/service"
 	"chorale/node/service/servicetest"

@@ -10,7 +10,7 @@ import (
 	"chorale/api"
 	"chorale/internal/message"
 	"chorale/internal/topic"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/mqtt/names"
 	"chorale/node/mqtt/packet"
 	"chorale/node/service"

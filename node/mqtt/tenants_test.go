@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/mqtt/packet"
 	"chorale/node/replica/registers"
 	"chorale/node/service"

@@ -8,7 +8,7 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/node/consensus"
-	"chorale/node/failure"
+	"chorale/node/status/failure"
 	"chorale/raftfsm"
 )
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"chorale/api"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"

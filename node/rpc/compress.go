@@ -2,7 +2,7 @@ package rpc
 
 import (
 	"chorale/api"
-	"chorale/node/compression"
+	"chorale/node/transport/compression"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"

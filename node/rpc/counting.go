@@ -3,7 +3,7 @@ package rpc
 import (
 	"context"
 
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"

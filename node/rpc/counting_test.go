@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"chorale/api"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 )
 
 // TestIdleSlotsCountTheirFilters has a member that makes no subscriptions. The node still watches each of its slots.

@@ -17,7 +17,7 @@ import (
 	"chorale/client"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
-	"chorale/node/failure"
+	"chorale/node/status/failure"
 	"chorale/raftfsm"
 
 	"google.golang.org/grpc"

@@ -4,8 +4,8 @@ package rpc
 
 import (
 	"chorale/api"
-	"chorale/node/compression"
 	"chorale/node/service"
+	"chorale/node/transport/compression"
 	"chorale/node/transport/handshake"
 
 	"google.golang.org/grpc"

@@ -17,7 +17,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/service"
 	"chorale/node/service/servicetest"
 	"chorale/node/transport/handshake"

@@ -11,9 +11,9 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
+	"chorale/node/admission/quota"
 	"chorale/node/delivery"
-	"chorale/node/quota"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )

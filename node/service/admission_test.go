@@ -16,9 +16,9 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/message"
+	"chorale/node/admission/quota"
 	"chorale/node/delivery"
 	"chorale/node/monitor/traces"
-	"chorale/node/quota"
 	"chorale/node/recovery/subscription"
 	"chorale/node/service/servicetest"
 )

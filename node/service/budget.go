@@ -4,9 +4,9 @@ import (
 	"context"
 
 	"chorale/api"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
+	"chorale/node/admission/quota"
 	"chorale/node/delivery"
-	"chorale/node/quota"
 )
 
 // publishStreamBytes is the memory for the queue of a publish stream, and for its second goroutine.

@@ -13,10 +13,10 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
+	"chorale/node/admission/quota"
 	"chorale/node/delivery"
 	"chorale/node/groups"
-	"chorale/node/quota"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )

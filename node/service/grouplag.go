@@ -7,9 +7,9 @@ import (
 	"fmt"
 
 	"chorale/api"
+	"chorale/node/admission/quota"
 	"chorale/node/groups"
 	"chorale/node/groups/lag"
-	"chorale/node/quota"
 	"chorale/node/replica"
 )
 

@@ -11,7 +11,7 @@ import (
 	"chorale/api"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/delivery"
 	"chorale/node/groups"
 	"chorale/node/replica"

@@ -10,7 +10,7 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/delivery"
 	"chorale/node/groups"
 	"chorale/node/replica"

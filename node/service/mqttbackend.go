@@ -15,8 +15,8 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/wait"
-	"chorale/node/budget"
-	"chorale/node/quota"
+	"chorale/node/admission/budget"
+	"chorale/node/admission/quota"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 

@@ -6,7 +6,7 @@ import (
 
 	"chorale/internal/message"
 	"chorale/internal/topic"
-	"chorale/node/quota"
+	"chorale/node/admission/quota"
 )
 
 // retainedLimit limits the bytes of all retained messages of a cluster. Retention doesn't bound them: the leader stores

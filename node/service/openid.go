@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"chorale/internal/access"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/node/openid"
 )
 

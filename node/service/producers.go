@@ -8,7 +8,7 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/message"
-	"chorale/node/quota"
+	"chorale/node/admission/quota"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )

@@ -10,8 +10,8 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/message"
-	"chorale/node/budget"
-	"chorale/node/quota"
+	"chorale/node/admission/budget"
+	"chorale/node/admission/quota"
 	"chorale/node/replica"
 	"chorale/raftfsm"
 )

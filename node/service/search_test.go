@@ -14,8 +14,8 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/topic"
-	"chorale/node/budget"
-	"chorale/node/quota"
+	"chorale/node/admission/budget"
+	"chorale/node/admission/quota"
 	"chorale/node/replica"
 
 	"github.com/hashicorp/go-hclog"

@@ -12,8 +12,8 @@ import (
 
 	"chorale/api"
 	"chorale/internal/verify"
-	"chorale/node/compression"
 	"chorale/node/service"
+	"chorale/node/transport/compression"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 )

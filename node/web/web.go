@@ -20,9 +20,9 @@ import (
 
 	"chorale/api"
 	"chorale/internal/wait"
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
+	"chorale/node/admission/quota"
 	"chorale/node/openid"
-	"chorale/node/quota"
 	"chorale/node/service"
 
 	"google.golang.org/protobuf/proto"

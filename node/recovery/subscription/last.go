@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"chorale/internal/topic"
-	"chorale/node/failure"
+	"chorale/node/status/failure"
 )
 
 // MaxLast is the highest value of Request.Last. The search takes 8 bytes of memory per message.

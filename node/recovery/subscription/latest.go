@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"chorale/internal/topic"
-	"chorale/node/failure"
 	"chorale/node/recovery"
+	"chorale/node/status/failure"
 )
 
 // fewTopics is how many topic names a subscription looks up to avoid work that grows with all topics.

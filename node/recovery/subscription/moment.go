@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"chorale/internal/topic"
-	"chorale/node/failure"
+	"chorale/node/status/failure"
 	"chorale/segments"
 )
 

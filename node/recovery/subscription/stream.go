@@ -9,9 +9,9 @@ import (
 	"fmt"
 
 	"chorale/internal/topic"
-	"chorale/node/failure"
 	"chorale/node/recovery"
 	"chorale/node/status"
+	"chorale/node/status/failure"
 	"chorale/raftfsm"
 	"chorale/segments"
 )

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"chorale/internal/wait"
-	"chorale/node/failure"
+	"chorale/node/status/failure"
 )
 
 // backlogPause is how long a batch waits if the backlog is three quarters of its limit. The wait grows steeply near the

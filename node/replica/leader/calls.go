@@ -10,8 +10,8 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/node/consensus"
-	"chorale/node/failure"
 	"chorale/node/replica/leader/expiry"
+	"chorale/node/status/failure"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/go-hclog"

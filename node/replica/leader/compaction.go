@@ -7,9 +7,9 @@ import (
 
 	"chorale/internal/wait"
 	"chorale/membership/voters"
-	"chorale/node/failure"
 	"chorale/node/replica/compaction"
 	"chorale/node/replica/leader/expiry"
+	"chorale/node/status/failure"
 	"chorale/raftfsm"
 	"chorale/segments"
 )

@@ -7,8 +7,8 @@ import (
 
 	"chorale/internal/access"
 	"chorale/internal/topic"
-	"chorale/node/failure"
 	"chorale/node/replica/leader/expiry"
+	"chorale/node/status/failure"
 	"chorale/raftfsm"
 )
 

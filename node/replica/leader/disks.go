@@ -9,7 +9,7 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/wait"
 	"chorale/node/consensus"
-	"chorale/node/failure"
+	"chorale/node/status/failure"
 
 	"github.com/hashicorp/raft"
 )

@@ -12,12 +12,12 @@ import (
 	"chorale/internal/disk"
 	"chorale/internal/wait"
 	"chorale/membership/voters"
-	"chorale/node/failure"
 	"chorale/node/recovery"
 	"chorale/node/replica/compaction"
 	"chorale/node/replica/erasure"
 	"chorale/node/replica/leader/expiry"
 	"chorale/node/replica/repair"
+	"chorale/node/status/failure"
 	"chorale/raftfsm"
 	"chorale/segments"
 

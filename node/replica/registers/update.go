@@ -9,7 +9,7 @@ import (
 
 	"chorale/internal/message"
 	"chorale/internal/wait"
-	"chorale/node/failure"
+	"chorale/node/status/failure"
 	"chorale/raftfsm"
 )
 

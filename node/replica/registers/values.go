@@ -13,7 +13,7 @@ import (
 	"fmt"
 
 	"chorale/internal/strictjson"
-	"chorale/node/failure"
+	"chorale/node/status/failure"
 )
 
 // Each key begins with one of these. docs/reference/formats.md describes the rest, and the values.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"chorale/internal/disk"
-	"chorale/node/failure"
+	"chorale/node/status/failure"
 	"chorale/segments"
 	"chorale/segments/manifest"
 	"chorale/segments/objects/cold"

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"chorale/internal/disk"
-	"chorale/node/failure"
+	"chorale/node/status/failure"
 	"chorale/segments"
 	"chorale/segments/objects"
 	"chorale/segments/objects/cold"

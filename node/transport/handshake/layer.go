@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"chorale/node/budget"
+	"chorale/node/admission/budget"
 	"chorale/raftfsm/members"
 
 	"github.com/hashicorp/go-hclog"

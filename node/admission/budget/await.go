@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"chorale/node/quota"
+	"chorale/node/admission/quota"
 )
 
 // ThrottleStranger waits until the strangers may take this much processor time. It returns at once if the call's
