@@ -1,9 +1,9 @@
 package node
 
 import (
-	"chorale/node/openid"
 	"chorale/node/replica"
 	"chorale/node/replica/repair"
+	"chorale/node/service/openid"
 	"chorale/node/transport/secure"
 	"chorale/segments/objects"
 )

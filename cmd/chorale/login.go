@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 
 	"chorale/cmd/internal/cli"
-	"chorale/node/openid"
+	"chorale/node/service/openid"
 
 	"github.com/spf13/cobra"
 )

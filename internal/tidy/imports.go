@@ -31,22 +31,22 @@ var layers = [][]string{
 	{"compactor/layout", "membership/voters"},
 	{"membership"},
 
-	{"node/admission", "node/status/failure", "node/admission/quota", "node/delivery/where", "node/mqtt/packet"},
-	{"node/mqtt/names", "node/openid", "node/replica/registers"},
-	{"node/openid/openidtest", "node/replica/registers/registerstest"},
-	{"node/admission/budget", "node/transport/compression", "node/consensus/raftlog/wal", "node/recovery", "node/replica/repair"},
-	{"node/status"},
-	{"node/backup", "node/consensus/raftlog", "node/monitor/traces"},
-	{"node/transport/handshake", "node/transport/secure"},
-	{"node/transport/websocket"},
-	{"node/replica/compaction", "node/consensus", "node/recovery/subscription"},
-	{"node/replica/erasure"},
-	{"node/groups"},
-	{"node/groups/lag"},
-	{"node/harms", "node/replica/leader/expiry"},
+	// The core of a node.
+	{"node/admission", "node/admission/quota", "node/status/failure"},
+	{"node/admission/budget", "node/consensus/raftlog/wal", "node/recovery"},
+	{"node/consensus/raftlog", "node/replica/registers", "node/replica/repair"},
+	{"node/replica/registers/registerstest", "node/status"},
+	{"node/consensus", "node/recovery/subscription", "node/replica/compaction"},
+	{"node/replica/erasure", "node/replica/leader/expiry"},
 	{"node/replica/leader"},
 	{"node/replica"},
-	{"node/replica/datadir", "node/monitor", "node/peers"},
+
+	// Its features and protocols.
+	{"node/backup", "node/delivery/where", "node/groups", "node/monitor/traces", "node/mqtt/packet"},
+	{"node/groups/lag", "node/mqtt/names", "node/service/openid"},
+	{"node/transport/compression", "node/transport/handshake", "node/transport/secure"},
+	{"node/service/openid/openidtest", "node/service/preview", "node/transport/websocket"},
+	{"node/replica/datadir", "node/monitor", "node/service/peers"},
 	{"node/delivery"},
 	{"node/replica/joining", "node/service", "node/service/servicetest"},
 	{"node/mqtt", "node/rpc", "node/web", "node/web/console"},
@@ -90,7 +90,7 @@ var bans = []struct {
 		in:      server,
 		imports: []string{"client"},
 		except:  []string{"node/choraletest"},
-		reason:  "nodes reach each other through node/peers",
+		reason:  "nodes reach each other through node/service/peers",
 	},
 	{
 		in:      []string{"tip", "segments", "raftfsm", "compactor", "membership", "node/recovery"},
@@ -100,11 +100,13 @@ var bans = []struct {
 	{
 		in:      []string{"node/service", "node/delivery"},
 		imports: []string{"google.golang.org/grpc", "net/http"},
+		except:  []string{"node/service/openid", "node/service/peers"}, // they call other servers
 		reason:  "the service knows no protocol",
 	},
 	{
 		in:      []string{"node/mqtt", "node/rpc", "node/web"},
-		imports: []string{"node/replica", "node/consensus", "node/replica/leader", "node/peers", "raftfsm", "segments", "tip"},
+		imports: []string{"node/replica", "node/consensus", "node/service/peers", "raftfsm", "segments", "tip"},
+		allowed: []string{"node/replica/registers"}, // MQTT keeps its sessions there
 		reason:  "an adapter only translates, and node/service does the rest",
 	},
 	{

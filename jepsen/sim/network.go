@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/node/peers"
 	"chorale/node/rpc"
 	"chorale/node/service"
+	"chorale/node/service/peers"
 	"chorale/node/transport/handshake"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"

@@ -9,7 +9,7 @@ import (
 	"chorale/api"
 	"chorale/internal/message"
 	"chorale/node/admission"
-	"chorale/node/openid"
+	"chorale/node/service/openid"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"

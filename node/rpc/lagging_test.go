@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"chorale/api"
-	"chorale/node/peers"
+	"chorale/node/service/peers"
 	"chorale/node/service/servicetest"
 	"chorale/node/transport/handshake"
 

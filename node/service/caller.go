@@ -9,7 +9,7 @@ import (
 
 	"chorale/internal/access"
 	"chorale/internal/wait"
-	"chorale/node/openid"
+	"chorale/node/service/openid"
 )
 
 // syncEvery limits how often a node asks the leader for new tokens. The node asks when a caller sends an unknown token.

@@ -9,8 +9,8 @@ import (
 
 	"chorale/api"
 	"chorale/node/groups/lag"
-	"chorale/node/harms"
 	"chorale/node/replica"
+	"chorale/node/service/preview"
 	"chorale/raftfsm"
 )
 
@@ -54,7 +54,7 @@ func (s *Caller) previewDeletion(
 	case q.Harms && v.Topics == 0 && !q.Erase:
 		out.Harms = s.harmsOfEvent(q.Filter)
 	case q.Harms:
-		out.Harms, err = s.harmsOf(ctx, harms.Removal{Filter: q.Filter, Through: v.Last, Deletes: true, Erases: q.Erase})
+		out.Harms, err = s.harmsOf(ctx, preview.Removal{Filter: q.Filter, Through: v.Last, Deletes: true, Erases: q.Erase})
 	}
 	return out, err
 }

@@ -9,7 +9,7 @@ import (
 
 	"chorale/internal/access"
 	"chorale/node/admission/budget"
-	"chorale/node/openid"
+	"chorale/node/service/openid"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"chorale/api"
-	"chorale/node/openid"
+	"chorale/node/service/openid"
 	"chorale/node/service/servicetest"
 	"chorale/raftfsm"
 )

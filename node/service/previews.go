@@ -8,21 +8,21 @@ import (
 
 	"chorale/api"
 	"chorale/node/groups"
-	"chorale/node/harms"
 	"chorale/node/replica"
+	"chorale/node/service/preview"
 )
 
 // newPreview returns an empty list of harms for the caller.
-func (s *Caller) newPreview() *harms.Preview {
+func (s *Caller) newPreview() *preview.Preview {
 	erasures, _ := s.replica.State().Erasures()
-	return &harms.Preview{
+	return &preview.Preview{
 		Groups: s.groups.State(), Backups: erasures.Backups,
 		SeesBackups: s.token.Operates(), SeesGroup: s.seesGroup,
 	}
 }
 
 // harmsOf returns whom a removal would harm.
-func (s *Caller) harmsOf(ctx context.Context, r harms.Removal) ([]*api.Harm, error) {
+func (s *Caller) harmsOf(ctx context.Context, r preview.Removal) ([]*api.Harm, error) {
 	v, err := s.survey(ctx, true)
 	if err != nil {
 		return nil, err
@@ -57,7 +57,7 @@ func (s *Caller) previewRemoval(
 }
 
 // addRemoved checks the caller's right to what a request names, and adds the harms of its removal.
-func (s *Caller) addRemoved(out *harms.Preview, q *api.PreviewRemovalRequest) error {
+func (s *Caller) addRemoved(out *preview.Preview, q *api.PreviewRemovalRequest) error {
 	switch {
 	case q.Group != "":
 		if err := s.admitGroup(q.Group); err != nil {

@@ -13,9 +13,9 @@ import (
 	"chorale/internal/topic"
 	"chorale/node/delivery"
 	"chorale/node/groups/lag"
-	"chorale/node/harms"
 	"chorale/node/replica"
 	"chorale/node/replica/leader/expiry"
+	"chorale/node/service/preview"
 	"chorale/raftfsm"
 )
 
@@ -73,7 +73,7 @@ func (s *Caller) previewRetention(
 		BeforeSeq: d.Before, Messages: lag.DescribeAmount(d.Messages), Bytes: lag.DescribeAmount(d.Bytes),
 	}
 	out.Warning = s.policyWarning(rule, raftfsm.ChangeID{})
-	r := harms.Removal{Filter: rule.Filter, Through: max(d.Before, 1) - 1, Replaces: rule.KeepLast > 0}
+	r := preview.Removal{Filter: rule.Filter, Through: max(d.Before, 1) - 1, Replaces: rule.KeepLast > 0}
 	out.Harms, err = s.harmsOf(ctx, r)
 	return out, err
 }

@@ -25,8 +25,8 @@ import (
 	"chorale/node/groups/lag"
 	"chorale/node/monitor"
 	"chorale/node/monitor/traces"
-	"chorale/node/openid"
 	"chorale/node/replica"
+	"chorale/node/service/openid"
 
 	"github.com/hashicorp/go-hclog"
 	"golang.org/x/sync/singleflight"

@@ -11,8 +11,8 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
-	"chorale/node/openid"
 	"chorale/node/replica"
+	"chorale/node/service/openid"
 )
 
 // The calls in this file need the leader. Other nodes forward them.

@@ -5,8 +5,8 @@ import (
 	"net/http"
 	"time"
 
-	"chorale/node/openid"
 	"chorale/node/service"
+	"chorale/node/service/openid"
 )
 
 // This file gives browsers their sessions, because EventSource can't send an Authorization header.

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/node/openid"
-	"chorale/node/openid/openidtest"
 	"chorale/node/service"
+	"chorale/node/service/openid"
+	"chorale/node/service/openid/openidtest"
 	"chorale/node/service/servicetest"
 
 	"github.com/hashicorp/go-hclog"

@@ -22,8 +22,8 @@ import (
 	"chorale/internal/wait"
 	"chorale/node/admission/budget"
 	"chorale/node/admission/quota"
-	"chorale/node/openid"
 	"chorale/node/service"
+	"chorale/node/service/openid"
 
 	"google.golang.org/protobuf/proto"
 )

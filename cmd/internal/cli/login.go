@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"chorale/client"
-	"chorale/node/openid"
+	"chorale/node/service/openid"
 
 	"github.com/coreos/go-oidc/v3/oidc"
 	"github.com/gofrs/flock"

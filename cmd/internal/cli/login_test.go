@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"chorale/node/openid/openidtest"
+	"chorale/node/service/openid/openidtest"
 
 	"github.com/spf13/cobra"
 )

@@ -16,8 +16,8 @@ import (
 	"chorale/membership"
 	"chorale/membership/voters"
 	"chorale/node/consensus/raftlog"
-	"chorale/node/peers"
 	"chorale/node/replica"
+	"chorale/node/service/peers"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/go-hclog"

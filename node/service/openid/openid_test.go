@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"chorale/node/openid"
-	"chorale/node/openid/openidtest"
+	"chorale/node/service/openid"
+	"chorale/node/service/openid/openidtest"
 
 	"github.com/hashicorp/go-hclog"
 )

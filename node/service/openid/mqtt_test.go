@@ -9,7 +9,7 @@ import (
 
 	"chorale/client/admin"
 	"chorale/node/mqtt/packet"
-	"chorale/node/openid/openidtest"
+	"chorale/node/service/openid/openidtest"
 )
 
 // device is an MQTT connection with a persistent session.

@@ -22,7 +22,7 @@ import (
 	"testing"
 	"time"
 
-	"chorale/node/openid"
+	"chorale/node/service/openid"
 
 	"github.com/go-jose/go-jose/v4"
 	"golang.org/x/oauth2"

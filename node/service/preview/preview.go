@@ -1,6 +1,6 @@
-// Package harms finds whom a deletion or a retention policy would harm: groups and backups.
+// Package preview finds whom a deletion or a retention policy would harm: groups and backups.
 // Package service checks the caller's rights, and says whom the caller may know of.
-package harms
+package preview
 
 import (
 	"context"

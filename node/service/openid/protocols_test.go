@@ -21,8 +21,8 @@ import (
 	"chorale/node"
 	"chorale/node/choraletest"
 	"chorale/node/mqtt/packet"
-	"chorale/node/openid"
-	"chorale/node/openid/openidtest"
+	"chorale/node/service/openid"
+	"chorale/node/service/openid/openidtest"
 
 	"golang.org/x/net/websocket"
 )

@@ -18,7 +18,7 @@ import (
 	"chorale/client/admin"
 	"chorale/internal/installed"
 	"chorale/internal/wait"
-	"chorale/node/openid/openidtest"
+	"chorale/node/service/openid/openidtest"
 )
 
 // renewals is how many JWTs must expire during a test.
@@ -197,7 +197,7 @@ func TestPythonClientRenewsItsJWT(t *testing.T) {
 	path, used := c.renewLate()
 	python := exec.CommandContext(t.Context(), "python3", "-B", "-c", pythonProgram, c.HTTPAddresses()[0])
 	var printed strings.Builder
-	python.Dir, python.Stdout, python.Stderr = "../../client/python", &printed, t.Output()
+	python.Dir, python.Stdout, python.Stderr = "../../../client/python", &printed, t.Output()
 	python.Env = []string{"CHORALE_TOKEN_FILE=" + path}
 	input, err := python.StdinPipe()
 	must(t, err)
