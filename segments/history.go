@@ -1,8 +1,8 @@
 // Package segments stores the history of the stream on one node: data files, the manifest that lists them, and
 // memtables with messages that aren't in a file yet. DESIGN.md explains how they fit together.
 //
-// If a file has a bad checksum, History.markDamaged removes it from the history, and package node/replica/repair fetches a good
-// copy from another node.
+// If a file has a bad checksum, History.markDamaged removes it from the history, and package node/replica/repair
+// fetches a good copy from another node.
 package segments
 
 import (

@@ -186,8 +186,8 @@ func (h *History) quarantineAll(deviating []*file) error {
 }
 
 // markDamaged handles a file that has a bad checksum or has disappeared. It quarantines the file and then marks it as
-// missing, so that package node/replica/repair fetches a good copy from another node. In the opposite order, the good copy
-// could arrive first and be quarantined, because it has the same name.
+// missing, so that package node/replica/repair fetches a good copy from another node. In the opposite order, the good
+// copy could arrive first and be quarantined, because it has the same name.
 func (h *History) markDamaged(f *file, cause error) {
 	if f.Remote != nil || !f.MarkDamaged() {
 		return // there is no local file, or another reader has already reported it

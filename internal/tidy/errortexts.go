@@ -14,7 +14,8 @@ var textReaders = []string{
 	// The errors come from a library that has no types for them, or that has turned them into text.
 	"internal/disk/shortage.go", "internal/strictjson", "node/consensus/raftlog", "node/consensus/transport.go",
 	// They only adapt a text for people, and decide nothing by it.
-	"cmd/internal/cli/endpoint.go", "node/replica/datadir/salvage.go", "node/service/peers/forward.go", "node/replica/progress.go",
+	"cmd/internal/cli/endpoint.go", "node/replica/datadir/salvage.go", "node/service/peers/forward.go",
+	"node/replica/progress.go",
 }
 
 // readsText matches the functions of the packages strings and regexp that search or cut a text.

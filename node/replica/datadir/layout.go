@@ -17,8 +17,8 @@ import (
 	"chorale/segments/objects/cold"
 )
 
-// Files and directories in a data directory. Package node/replica/repair adds scrub.json, which records the scrub's progress.
-// Package node/replica/erasure adds erased.json.
+// Files and directories in a data directory. Package node/replica/repair adds scrub.json, which records the scrub's
+// progress. Package node/replica/erasure adds erased.json.
 const (
 	identityFile = "identity.json"
 	peersFile    = "peers.json"     // last known gossip addresses of other nodes
