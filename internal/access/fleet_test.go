@@ -141,7 +141,7 @@ func TestFleetIsOneTeam(t *testing.T) {
 	if team := p.Team(a); team != p.Team(b) {
 		t.Errorf("the team is %+v", team)
 	}
-	if got := p.StoredIn(Scope{Token: "*"}); len(got) != 3 || got[0] != "d/*/**" || got[1] != "_retained/d/*/**" {
+	if got := p.StoredIn(Scope{Token: "*"}); len(got) != 2 || got[0] != "d/*/**" || got[1] != "_retained/d/*/**" {
 		t.Errorf("the fleet's quota counts %q", got)
 	}
 }

@@ -44,7 +44,7 @@ func (p *busyProcessors) AwaitIdle() {
 
 // subscribeOnBusyNode subscribes to everything after a seq. Once the subscription is open, no processor is idle until
 // the callback calls free. It returns the number of delivered messages.
-func subscribeOnBusyNode(t *testing.T, r *rig, after uint64, onFrame func(messages int, free func())) (total int) {
+func subscribeOnBusyNode(t *testing.T, r rig, after uint64, onFrame func(messages int, free func())) (total int) {
 	processors := new(busyProcessors)
 	r.node.Admission = admission.NewQueue(processors)
 	free := sync.OnceFunc(processors.Unlock)

@@ -34,7 +34,8 @@ var stable = []string{
 	"deletion_wait_seconds",
 
 	// Clients.
-	"connections", "access_refusals_total", "turn_wait_seconds_total", "storage_quotas_nearly_full",
+	"connections", "access_refusals_total",
+	"admission_waiting", "turn_wait_seconds_total", "storage_quotas_nearly_full",
 	"handler_panics_total", "tls_certificate_expiry_timestamp_seconds", "mqtt_connections", "mqtt_refused_total",
 	"mqtt_dropped_total",
 

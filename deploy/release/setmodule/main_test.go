@@ -14,7 +14,7 @@ func TestRewrite(t *testing.T) {
 	files := []string{"api/a.go", "client/a.go", "node/a.go"}
 	// In each text, MODULE must change and "chorale" must stay.
 	for name, text := range map[string]string{
-		"README.md": "`go doc MODULE/client`, MODULE/node/repair. Run chorale in /var/lib/chorale/node or chorale/nodes.\n" +
+		"README.md": "`go doc MODULE/client`, MODULE/node/groups. Run chorale in /var/lib/chorale/node or chorale/nodes.\n" +
 			"go mod edit -require MODULE@v0.0.0 -replace MODULE=../chorale\n",
 		"Makefile":    "-X MODULE/node.level=2 -o bin/chorale --go_opt=module=MODULE api/chorale/v1\n",
 		"api/a.proto": "import \"chorale/v1/b.proto\";\noption go_package = \"MODULE/api\";\n",
