@@ -32,7 +32,8 @@ const (
 
 	streamWindowBytes     = 8 << 20
 	connectionWindowBytes = 16 << 20
-	socketBufferBytes     = 256 << 10
+	// gRPC takes a whole buffer from a pool even for a few bytes, and a crowd holds thousands at once.
+	socketBufferBytes = 64 << 10
 
 	// After this time without traffic, a client checks whether the node is alive. Nodes allow one check
 	// per keepaliveEvery/2.

@@ -21,10 +21,6 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// socketBufferBytes is smaller than between nodes. gRPC takes a whole buffer from a pool even for a few bytes, and a
-// program with thousands of clients holds many at once.
-const socketBufferBytes = 64 << 10
-
 // learnEvery is the longest time between two refreshes of an active client's list of members. In a rolling restart,
 // each node may get a new address. The client must learn one of these before the last node stops.
 const learnEvery = 15 * time.Second
@@ -100,7 +96,6 @@ func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 		Backoff:           backoff.Config{BaseDelay: handshakeTimeout, MaxDelay: handshakeTimeout}, // only a link retries
 		MinConnectTimeout: handshakeTimeout,
 	}))
-	s.options = append(s.options, grpc.WithReadBufferSize(socketBufferBytes), grpc.WithWriteBufferSize(socketBufferBytes))
 
 	source, err := o.tokenSource()
 	if err != nil {
