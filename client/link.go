@@ -21,6 +21,9 @@ import (
 const (
 	// dialTimeout is how long an attempt to connect waits for an answer from TCP.
 	dialTimeout = 3 * time.Second
+	// firstDialTimeout replaces it until a node has answered. A program that starts thousands of clients can be too
+	// busy to notice TCP's answer in time, and dialing again would only make it busier.
+	firstDialTimeout = 15 * time.Second
 	// handshakeTimeout is how long an accepted connection waits for the node. It is long, because a new connection would
 	// start at the end of the node's queue.
 	handshakeTimeout = 2 * time.Minute
@@ -151,10 +154,14 @@ func (l *link) start(d *dial) (err error) {
 	d.channel, d.abandon = l.channel, cancel
 	d.channel.socket.Store(nil)
 	wasConnected := l.dial != nil && l.dial.err == nil
+	timeout := dialTimeout
+	if !l.nodes.reached {
+		timeout = firstDialTimeout
+	}
 
 	return l.nodes.client.start(func() {
 		defer cancel()
-		l.finish(ctx, d, d.channel.connect(ctx))
+		l.finish(ctx, d, d.channel.connect(ctx, timeout))
 		if d.err == nil {
 			return
 		}
@@ -182,9 +189,9 @@ func (l *link) finish(ctx context.Context, d *dial, err error) {
 	l.nodes.dialEnded(l.node, d)
 }
 
-// connect makes one attempt to connect.
-func (c *channel) connect(ctx context.Context) error {
-	dialing, cancel := context.WithTimeout(ctx, dialTimeout)
+// connect makes one attempt to connect. The timeout applies only to TCP.
+func (c *channel) connect(ctx context.Context, timeout time.Duration) error {
+	dialing, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	c.Connect()
