@@ -134,9 +134,9 @@ function askToRotate(name) {
     title: `Rotate the token ${name}`,
     action: "Rotate",
     typed: name,
-    consequences: () => [
-      "It gets a new secret. The old one stops working at once, and its subscriptions and publishers end.",
-      "Its rights, its quota and its descendants stay.",
+    consequences:
+      () => ["It gets a new secret. The old one stops working at once, and its subscriptions and publishers end.",
+        "Its rights, its quota and its descendants stay.",
   ],
     run: async () => secretView(await (await post(`rotate/${encodeURIComponent(name)}`)).json()),
   });
