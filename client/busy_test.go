@@ -216,6 +216,21 @@ func TestSlowClient(t *testing.T) {
 	})
 }
 
+// TestStarvedProcess: a process with thousands of new clients takes seconds to notice that TCP has connected.
+func TestStarvedProcess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newNetwork(t, 1, 0)
+		slowly := func(ctx context.Context, address string) (net.Conn, error) {
+			time.Sleep(10 * time.Second)
+			return w.connect(ctx, address)
+		}
+		if err := firstMessage(dialWith(t, slowly, Options{}, "passthrough:///node0"), nil); err != nil {
+			t.Error(err)
+		}
+		time.Sleep(time.Minute)
+	})
+}
+
 // TestSlowOpening: a node that completes the handshake, and then doesn't answer, isn't a wrong address either.
 func TestSlowOpening(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

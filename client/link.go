@@ -23,7 +23,7 @@ const (
 	dialTimeout = 3 * time.Second
 	// firstDialTimeout replaces it until a node has answered. A program that starts thousands of clients can be too
 	// busy to notice TCP's answer in time, and dialing again would only make it busier.
-	firstDialTimeout = 15 * time.Second
+	firstDialTimeout = 12 * time.Second
 	// handshakeTimeout is how long an accepted connection waits for the node. It is long, because a new connection would
 	// start at the end of the node's queue.
 	handshakeTimeout = 2 * time.Minute
