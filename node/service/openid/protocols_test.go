@@ -326,6 +326,12 @@ func TestPeopleInACluster(t *testing.T) {
 		}
 	}
 	jwt := c.issuer.JWT("readers", "writers", "team")
+	for _, follower := range []int{first, second} {
+		c.until("the follower has applied the grant", func() bool {
+			return strings.Contains(text(c.request(follower, "GET /v1/session", "Authorization: Bearer "+jwt)), "+team")
+		})
+	}
+
 	var cookie string
 	c.until("a sign-in", func() bool {
 		for _, set := range c.request(first, `POST /v1/session {"token":"`+jwt+`"}`).Cookies() {
