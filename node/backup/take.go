@@ -102,6 +102,8 @@ func (t Take) Run(ctx context.Context) (Taken, error) {
 	}
 	saved, err := x.copy(ctx)
 	if err != nil {
+		// The state has names and messages, perhaps of another cluster, and no erasure would know of this copy.
+		_ = x.To.Remove(newStateFile) // it may not exist
 		x.dropNewPin(ctx)
 		return Taken{}, err
 	}
