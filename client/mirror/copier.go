@@ -21,19 +21,28 @@ type copier struct {
 
 // copy returns the copy of a message, which shares no memory with it. It returns false if the mirror must skip it.
 func (c *copier) copy(d client.Delivery) (_ client.Message, ok bool) {
+	// The target doesn't know the source's groups. So an erasure of a topic there would miss its dead letters.
+	if message.IsLetter(d.Topic, d.Headers) || clearsRetained(d) {
+		return client.Message{}, false
+	}
+
 	origin, index := message.FindOrigin(d.Headers, d.Topic, d.Payload)
 	visited, _, _ := bytes.Cut(origin, []byte(" "))
-	isCopy := origin != nil
-	if isCopy && (c.localOnly || c.hasTarget(visited)) || clearsRetained(d) {
+	reimported := string(visited) == c.source // it began here, and an operator has brought its copy back
+	isCopy := origin != nil && !reimported
+	if isCopy && (c.localOnly || c.hasTarget(visited)) {
 		return client.Message{}, false
 	}
 
 	d = d.Clone()
+	if origin != nil {
+		d.Headers = slices.Delete(d.Headers, index, index+1)
+	}
+
 	value := make([]byte, 0, len(origin)+80)
 	if isCopy { // add the source to the list, and keep the first seq and time
 		value = append(append(value, visited...), ',')
 		value = append(append(value, c.source...), origin[len(visited):]...)
-		d.Headers = slices.Delete(d.Headers, index, index+1)
 	} else {
 		value = append(append(value, c.source...), ' ')
 		value = append(strconv.AppendUint(value, d.Seq, 10), ' ')

@@ -63,6 +63,35 @@ func TestCopiesFollowPaths(t *testing.T) {
 	})
 }
 
+func TestDeadLettersStayInTheirCluster(t *testing.T) {
+	c := &copier{source: "a", targets: []string{"b"}}
+	ofGroup := []client.Header{{Key: message.GroupHeader, Value: []byte("shop/g")}}
+
+	if _, copied := c.copy(client.Delivery{Topic: "shop/failed/_dead/shop/42", Headers: ofGroup}); copied {
+		t.Error("a dead letter was copied")
+	}
+	for _, d := range []client.Delivery{{Topic: "shop/42", Headers: ofGroup}, {Topic: "games/_dead/42"}} {
+		if _, copied := c.copy(d); !copied {
+			t.Errorf("an ordinary message of %s was skipped", d.Topic)
+		}
+	}
+}
+
+// TestReimportedCopyIsLocal follows the guide's way to undo a deletion.
+func TestReimportedCopyIsLocal(t *testing.T) {
+	source, target := strings.Repeat("a", message.OriginIDBytes), strings.Repeat("b", message.OriginIDBytes)
+	c := &copier{source: source, targets: []string{target}, localOnly: true}
+
+	exported, _ := c.copy(client.Delivery{Seq: 1, Topic: "a"})
+	again, copied := c.copy(client.Delivery{Seq: 9, Topic: "a", Headers: exported.Headers})
+
+	stored := client.Delivery{Topic: "a", Headers: again.Headers}
+	origin, _ := stored.Origin()
+	if !copied || len(again.Headers) != 1 || origin.Seq != 9 || !slices.Equal(origin.Clusters, []string{source}) {
+		t.Errorf("copied: %v, with the headers %q", copied, again.Headers)
+	}
+}
+
 // FuzzOrigin gives a header any value with a valid checksum. The copy must not return to its source.
 func FuzzOrigin(f *testing.F) {
 	for _, value := range []string{"", " ", "a", "a,b 1 2026-01-31T09:00:00Z", "a x y", "a 1 2 3"} {

@@ -11,7 +11,7 @@ const (
 	// GroupHeader names the group of a dead letter. In a topic of dead letters, only a node writes it.
 	GroupHeader = "chorale-group"
 	// ClaimedGroupHeader is what becomes of a GroupHeader that a client sends to such a topic. Both keys have the same
-	// length. A refusal would stop the mirrors and imports that copy dead letters.
+	// length. A refusal would stop the imports that copy dead letters.
 	ClaimedGroupHeader = "claimed-group"
 )
 
@@ -25,6 +25,11 @@ func Letters(root string) string { return root + "/" + lettersLevel }
 // hasLetters reports whether a topic lies in a result of Letters.
 func hasLetters(name string) bool {
 	return strings.HasSuffix(name, "/"+lettersLevel) || strings.Contains(name, "/"+lettersLevel+"/")
+}
+
+// IsLetter reports whether a stored message is the dead letter of a group.
+func IsLetter(topic string, headers []Header) bool {
+	return hasLetters(topic) && slices.ContainsFunc(headers, func(h Header) bool { return h.Key == GroupHeader })
 }
 
 // DisownLetter keeps a client's message from passing as a dead letter.

@@ -21,7 +21,8 @@ func originOf(m history.Message) (seq uint64) {
 // source has removed it. No copy may be deleted. The target must have the source's retained messages.
 func Mirror(m history.Mirror, source, target []history.Message) []Finding {
 	f, alarms := findings{name: "wrong-copy"}, findings{name: "false-gap"}
-	wanted := selectAll(source, m.Filters...)
+	isLetter := func(o history.Message) bool { return o.DeadLetter() != 0 } // the copy of one is a finding
+	wanted := slices.DeleteFunc(slices.Clone(selectAll(source, m.Filters...)), isLetter)
 	copied, newest := map[uint64]bool{}, uint64(0)
 	for _, c := range selectAll(target, "**") {
 		if c.Topic == history.MirrorName {
