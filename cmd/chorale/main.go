@@ -78,7 +78,7 @@ get exactly their messages, in order, from any point in the past, from any node.
 Filters:  a/b  one topic    a/b/**  a subtree    a/*/c  any one level    **  everything`
 
 // rootRules follow the list of commands.
-const rootRules = `The verbs are the same after each noun: list (ls), show (describe), create (add), set, and
+const rootRules = `A verb means the same after each noun: list (ls), show (describe), create (add), set, and
 delete (rm). Put -- before arguments that begin with a dash: chorale publish a/b -- -5.
 
 You can also set flags with an environment variable (CHORALE_LOG_LEVEL=warn) or a line in
