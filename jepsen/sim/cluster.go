@@ -132,6 +132,7 @@ type process struct {
 
 	host        *wire.Host
 	self        handshake.Node
+	layer       *handshake.Layer
 	transport   *raft.NetworkTransport
 	peers       *peers.Peers
 	service     *service.Service
@@ -436,6 +437,7 @@ func (m *machine) boot() (*process, error) {
 	}
 	p.opened.Store(p.replica)
 	p.serve(logger)
+	p.announceRestart()
 	p.life, p.kill = context.WithCancel(context.Background())
 	p.joiner = joining.New(joining.Options{
 		State: first, Host: p, Replica: p.replica, RaftLog: log, Peers: p.peers, Log: logger,

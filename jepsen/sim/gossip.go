@@ -78,3 +78,17 @@ func (p *process) Announce(a membership.Announce) error {
 	p.m.c.gossip.announce(rumour{p, p.meta})
 	return nil
 }
+
+// announceRestart lets the nodes that hear of this process close Raft's connections to its earlier runs, as real nodes
+// do in watchRestarts. A call that a power cut has left unanswered would otherwise hold up replication for 30 s.
+func (p *process) announceRestart() {
+	if p.m.copied {
+		return
+	}
+	for _, m := range p.m.c.machines {
+		hears := m != p.m && !m.c.net.IsCut(p.m.index, m.index)
+		if other := m.process(); other != nil && hears {
+			other.layer.Restarted(serverID(p.m.name), p.Identity().Run())
+		}
+	}
+}

@@ -119,14 +119,14 @@ func (p *process) connect(log hclog.Logger) {
 		},
 	}
 	known := directory{m, p.self}
-	layer := &handshake.Layer{
+	p.layer = &handshake.Layer{
 		Listener:  p.host.Listen(raftPort),
 		Advertise: p.host.Address() + raftPort,
 		Connect:   p.host.Dial,
 		Node:      p.self,
 		Log:       log,
 	}
-	p.transport = handshake.NewTransport(layer, known)
+	p.transport = handshake.NewTransport(p.layer, known)
 	p.peers = peers.New(known, grpc.WithContextDialer(p.host.Dial))
 }
 
