@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -49,8 +50,11 @@ func (p *proxy) forward(node net.Conn) {
 			fmt.Fprint(node, "HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\n\r\n")
 			return
 		}
+
+		// A new leader reads the fence's small record, and asks for up to 256 KiB. That is no part of a recovery.
+		isData := !strings.Contains(r.URL.Path, "/fence/")
 		var x [2]int64
-		if n, _ := fmt.Sscanf(r.Header.Get("Range"), "bytes=%d-%d", &x[0], &x[1]); n == 2 {
+		if n, _ := fmt.Sscanf(r.Header.Get("Range"), "bytes=%d-%d", &x[0], &x[1]); n == 2 && isData {
 			p.mu.Lock()
 			p.ranges[r.URL.Path] = append(p.ranges[r.URL.Path], x)
 			p.mu.Unlock()
