@@ -42,7 +42,8 @@ var withSlow = flag.Bool("slow", false, "let TestBugsAreFound also look for the 
 
 // packageTests has the tests that find the bugs that the simulation can't, by the name of the patch. The simulation
 // doesn't damage the Raft log, and all its nodes run one version. It too rarely loses the answer to an MQTT claim,
-// or crashes during a delivery, at the right moment. A hundred histories can also miss a log file that a purge has left.
+// or crashes during a delivery, at the right moment. A hundred histories can also miss a log file that a purge has
+// left.
 var packageTests = map[string]struct{ pkg, test string }{
 	"damage-taken-for-torn-write": {"node/consensus/raftlog/wal", "^TestDamage$"},
 	"erasure-keeps-old-log":       {"node/consensus/raftlog/wal", "^TestRotateLetsEntriesLeaveTheDisk$"},
