@@ -78,7 +78,7 @@ func Subprocess(chorale string, args ...string) func(context.Context, io.Reader,
 type probeHandle struct {
 	input  io.Closer
 	output *json.Decoder
-	ended  chan struct{}
+	pipe   io.Reader // the source of output; it ends when the probe has ended
 }
 
 // startProbe starts a probe, and waits for the end of the baseline. If the probe fails, it calls abort, which must end
@@ -91,10 +91,9 @@ func startProbe(
 		return nil, err
 	}
 	outReader, outWriter := io.Pipe()
-	h := &probeHandle{input: inWriter, output: json.NewDecoder(outReader), ended: make(chan struct{})}
+	h := &probeHandle{input: inWriter, output: json.NewDecoder(outReader), pipe: outReader}
 
 	go func() {
-		defer close(h.ended)
 		defer outWriter.Close()
 		defer inReader.Close()
 		if err := run(ctx, inReader, outWriter); err != nil {
@@ -117,7 +116,9 @@ func startProbe(
 func (h *probeHandle) finish() (l Latencies, err error) {
 	h.input.Close()
 	err = h.output.Decode(&l)
-	<-h.ended
+
+	// The probe can't end before all its output is read, and the decoder may have left the last newline.
+	_, _ = io.Copy(io.Discard, h.pipe)
 	return l, err
 }
 
