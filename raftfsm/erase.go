@@ -175,7 +175,7 @@ func (f *FSM) hasTopic(filter string) bool {
 		_, found := f.topics.Lookup(root)
 		return found
 	}
-	_, _, none := f.topics.View().Subtree(nil, root, 0)
+	_, none := f.topics.View().Subtree(nil, root, 0)
 	return !none
 }
 

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"chorale/internal/access"
 	"chorale/internal/jump"
@@ -47,9 +46,6 @@ type Options struct {
 	// Published, if not nil, is called with the team of each batch, except for the audit log and for ExemptTeam. It
 	// must not block.
 	Published func(access.ID)
-	// Checked, if not nil, is called with an estimate of the time that a batch's conditions on filters have taken. It must
-	// not block.
-	Checked func(team access.ID, cost time.Duration)
 	// Features is the highest feature level that this build supports. 0 means NewestFeatures().
 	Features FeatureLevel
 	// OutcomeWindow, if not 0, replaces the constant with a lower value, for tests. It must be the same on all nodes.
@@ -101,7 +97,6 @@ type FSM struct {
 	scratch scratch
 
 	changes *changes
-	checked func(access.ID, time.Duration) // can be nil
 }
 
 // state is everything in a snapshot except for topic names, the manifest and messages.
@@ -176,7 +171,7 @@ func New(o Options) *FSM {
 	f.state.registers.limit = cmp.Or(o.RegistersLimit, RegistersLimit)
 	f.erasuresChanged = make(chan struct{})
 	f.nextDeletion = make(chan struct{})
-	f.changes, f.checked = newChanges(), o.Checked
+	f.changes = newChanges()
 	if f.forgot == nil {
 		f.forgot = func() {}
 	}

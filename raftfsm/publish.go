@@ -53,7 +53,6 @@ func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
 		}
 		r.Outcomes = append(r.Outcomes, out.batch())
 		topics = topics[len(b.Topics):]
-		f.reportChecks(b.Team)
 		if f.published != nil && access.ID(b.Team) != ExemptTeam && string(b.Topics[0]) != access.AuditTopic {
 			f.published(access.ID(b.Team))
 		}

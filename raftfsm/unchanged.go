@@ -4,9 +4,7 @@ import (
 	"encoding/binary"
 	"slices"
 	"strings"
-	"time"
 
-	"chorale/internal/access"
 	"chorale/internal/jump"
 	"chorale/internal/message"
 	"chorale/internal/retention"
@@ -26,14 +24,8 @@ const (
 	recentMessages = 1 << 16
 )
 
-const (
-	// nearlyCurrent is the number of messages up to which it is faster to go back in the stream than to find a subtree.
-	nearlyCurrent = 128
-	// stepCost is about how long a search needs for one step: to look up a name, or to compare one level or
-	// bytesPerStep bytes of it.
-	stepCost     = 20 * time.Nanosecond
-	bytesPerStep = 128
-)
+// nearlyCurrent is the number of messages up to which it is faster to go back in the stream than to find a subtree.
+const nearlyCurrent = 128
 
 // changes finds the newest message that matches a filter. It holds no state of its own, so it isn't in snapshots.
 type changes struct {
@@ -42,7 +34,6 @@ type changes struct {
 	recent [recentMessages]uint32
 	jumps  jump.List
 	ids    []uint32 // reused memory
-	steps  int      // the work that is yet to be reported; it differs between nodes
 
 	maxTopics   int // the limits are fields so that tests can make them small
 	maxMessages uint64
@@ -89,8 +80,7 @@ func (f *FSM) checkUnchanged(u *message.Unchanged) Outcome {
 // or 0 if there is none. ok is false if it has found none, but can't rule one out.
 func (f *FSM) newestMatch(filter string, since uint64) (seq uint64, ok bool) {
 	s := changeSearch{changes: f.changes, state: &f.state, view: f.topics.View(), filter: filter, since: since}
-	s.root, s.levels = topic.Root(filter), strings.Count(filter, "/")+1
-	s.steps += s.levels * (4 + len(filter)/bytesPerStep) // TrimPoints.Of looks up each level
+	s.root = topic.Root(filter)
 	forgotten := f.state.subtrees.TrimPoints.Deletions().ExpiredEnds()
 	if !strings.Contains(filter, "*") {
 		if id, exists := s.view.Lookup(filter); exists && s.lastSeq(id) > since {
@@ -107,7 +97,6 @@ func (f *FSM) newestMatch(filter string, since uint64) (seq uint64, ok bool) {
 		seq, ok = second()
 	}
 	if ok && seq == 0 && forgotten.Highest() > since+1 {
-		s.steps += len(forgotten.List()) * s.nameSteps() / 4 // they are adjacent in memory
 		ok = !s.mayMiss(forgotten)
 	}
 	return seq, ok
@@ -119,7 +108,6 @@ type changeSearch struct {
 	state        *state
 	view         *topic.View
 	filter, root string
-	levels       int // of the filter
 	since        uint64
 }
 
@@ -128,14 +116,6 @@ func (s *changeSearch) lastSeq(id uint32) uint64 {
 		return 0
 	}
 	return s.state.stats.At(id).prev()
-}
-
-// nameSteps returns the steps for comparing a name with the root.
-func (s *changeSearch) nameSteps() int { return 1 + len(s.root)/bytesPerStep }
-
-func (s *changeSearch) matches(name string) bool {
-	s.steps += s.levels + len(name)/bytesPerStep
-	return topic.Covers(s.filter, name)
 }
 
 // mayMiss reports whether a forgotten topic below the root may have had a message after s.since.
@@ -150,14 +130,12 @@ func (s *changeSearch) mayMiss(forgotten *retention.TrimPoints) bool {
 
 // bySubtree checks each topic below the root. It gives up if there are too many.
 func (s *changeSearch) bySubtree() (newest uint64, ok bool) {
-	var lookups int
-	s.ids, lookups, ok = s.view.Subtree(s.ids, s.root, s.maxTopics)
-	s.steps += lookups*s.nameSteps() + len(s.ids)
+	s.ids, ok = s.view.Subtree(s.ids, s.root, s.maxTopics)
 	if !ok {
 		return 0, false
 	}
 	for _, id := range s.ids {
-		if last := s.lastSeq(id); last > max(s.since, newest) && s.matches(s.view.Name(id)) {
+		if last := s.lastSeq(id); last > max(s.since, newest) && topic.Covers(s.filter, s.view.Name(id)) {
 			newest = last
 		}
 	}
@@ -172,7 +150,6 @@ func (s *changeSearch) byRecency() (newest uint64, ok bool) {
 	}
 	left := s.maxTopics
 	for seq := s.jumps.Back(s.state.seq, 0); seq > s.since; seq = s.jumps.Back(seq, 1) {
-		s.steps += s.nameSteps()
 		id := *s.at(seq)
 		if s.lastSeq(id) != seq { // the topic has a newer message, or was deleted or forgotten
 			continue
@@ -184,19 +161,11 @@ func (s *changeSearch) byRecency() (newest uint64, ok bool) {
 		if left--; left < 0 {
 			return 0, false
 		}
-		if s.matches(name) {
+		if topic.Covers(s.filter, name) {
 			return seq, true
 		}
 	}
 	return 0, true
-}
-
-// reportChecks passes on what the conditions of a team's batch have cost.
-func (f *FSM) reportChecks(team uint64) {
-	if f.changes.steps > 0 && f.checked != nil {
-		f.checked(access.ID(team), time.Duration(f.changes.steps)*stepCost)
-	}
-	f.changes.steps = 0
 }
 
 // hashUnchanged is a condition's part of a fingerprint, so it must not change.

@@ -6,9 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
-	"chorale/internal/access"
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	naive "chorale/jepsen/check/model"
@@ -310,21 +308,6 @@ func TestUnchangedFingerprint(t *testing.T) {
 	}
 }
 
-// TestChecksAreCharged checks that the team pays which has caused the work, and that the price grows with the work.
-func TestChecksAreCharged(t *testing.T) {
-	f, costs := newFixture(t, 1<<20), map[access.ID]time.Duration{}
-	f.fsm.checked = func(team access.ID, cost time.Duration) { costs[team] += cost }
-	f.fill("a/%d", 1000)
-	f.must(EncodePublish(at(0), [][]byte{
-		numbered(message.ProducerID{1}, 1, 0, 1, guarded("t", 0, "a/*/none")),
-		numbered(message.ProducerID{2}, 2, 0, 1, message.Entry{Topic: "t"}),
-		numbered(message.ProducerID{3}, 3, 0, 1, guarded("t", 0, "a/none")),
-	}))
-	if costs[1] < 1000*stepCost || costs[2] != 0 || costs[3] == 0 || costs[3] > 20*stepCost {
-		t.Errorf("got the costs %v", costs)
-	}
-}
-
 // FuzzUnchanged checks that no filter stops the state machine, although only the leader checks its syntax.
 func FuzzUnchanged(f *testing.F) {
 	for _, filter := range []string{"", "*", "/", "a//*", "a*", "**/a", "a/**/", "\xff/*", "a/b/**"} {
@@ -339,7 +322,7 @@ func FuzzUnchanged(f *testing.F) {
 	})
 }
 
-// BenchmarkUnchanged measures one filter among 200,000 topics. charged-ns/op is what its team pays for it.
+// BenchmarkUnchanged measures one filter among 200,000 topics.
 func BenchmarkUnchanged(b *testing.B) {
 	f, long := newFixture(b, 1<<30), strings.Repeat("x", 900)
 	deep := strings.Repeat(strings.Repeat("y", 30)+"/", 30)
@@ -365,13 +348,11 @@ func BenchmarkUnchanged(b *testing.B) {
 	} {
 		b.Run(c.name, func(b *testing.B) {
 			u := &message.Unchanged{Filters: []string{c.filter}, Since: c.since}
-			f.fsm.changes.steps = 0
 			for b.Loop() {
 				if f.fsm.checkUnchanged(u).Kind == TooOld {
 					b.Fatal("too old")
 				}
 			}
-			b.ReportMetric(float64(f.fsm.changes.steps)*float64(stepCost)/float64(b.N), "charged-ns/op")
 		})
 	}
 }

@@ -54,7 +54,7 @@ func (h *History) runBuilder(ctx context.Context) error {
 func (h *History) BuildOne() (bool, error) { return h.buildOne(context.Background(), 0) }
 
 // buildOne implements BuildOne. It waits until fewer than Options.Builders memtables are being written. It then writes
-// one only if more than maxDue are due. If ctx ends, it finishes the file without resting.
+// one only if more than maxDue are due. If ctx ends, it finishes the file without waiting.
 func (h *History) buildOne(ctx context.Context, maxDue int) (bool, error) {
 	h.builders <- struct{}{}
 	defer func() { <-h.builders }()
@@ -173,7 +173,7 @@ func (h *History) build(ctx context.Context, m *memtable) (*file, error) {
 	f, _, err := h.writeFile(fmt.Sprintf("%020d-%020d.seg", m.first, m.last()), 0, find,
 		func(to io.Writer) (format.Summary, error) {
 			header := format.Header{First: m.first, Last: m.last(), FirstTime: m.firstTime, LastTime: m.lastTime}
-			return format.NewWriter(to, header).With(h.o.Compressor).WriteSorted(m.records(), m.name, h.pace(ctx, m))
+			return format.NewWriter(to, header).With(h.o.Compressor).WriteSorted(m.records(), m.name, h.yielder(ctx, m))
 		})
 	if err != nil {
 		return nil, err
@@ -181,24 +181,20 @@ func (h *History) build(ctx context.Context, m *memtable) (*file, error) {
 	return f, h.o.FS.SyncDir(h.o.Dir)
 }
 
-// buildRest is the ratio of rest time to work time when the writing of a memtable is spread out. See History.pace.
-const buildRest = 6
-
-// pace spreads out the writing of a memtable while messages arrive slowly. Otherwise all nodes would be busy with the
-// same memtable at the same time, and no majority could acknowledge messages quickly. The rests end when the next
-// memtable has a quarter as many messages, so they don't limit the throughput. They also end if another memtable is
-// waiting. Otherwise Cut could block on a resting writer, and no more messages would arrive to end the rests.
-func (h *History) pace(ctx context.Context, m *memtable) (yield func()) {
-	if h.o.Pace == nil {
+// yielder returns the function that the writer of a memtable calls between its steps. All nodes write the same memtable
+// at the same time, so they must yield to acknowledge messages quickly. But publishers stall if memtables pile up. So
+// the writer stops yielding when the next memtable has a quarter as many messages, or is sealed.
+func (h *History) yielder(ctx context.Context, m *memtable) func() {
+	if h.o.NewYield == nil {
 		return func() {}
 	}
-	return h.o.Pace(func() int {
-		end := h.End()
-		if end > m.last() && end-m.last() < m.count/4 && h.countDue() == 1 && ctx.Err() == nil {
-			return buildRest
+
+	yield := h.o.NewYield(ctx)
+	return func() {
+		if h.End() < m.last()+m.count/4 && h.countDue() == 1 {
+			yield()
 		}
-		return 0
-	})
+	}
 }
 
 // writeFile creates a data file under a temporary name that starts with temp, and then renames it. The write callback

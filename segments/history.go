@@ -7,6 +7,7 @@ package segments
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"path"
 	"strings"
@@ -72,8 +73,9 @@ type Options struct {
 	CacheBytes int64
 	// AfterFunc is time.AfterFunc. If it is nil, a reader keeps its memory and its files even if it has stalled.
 	AfterFunc func(time.Duration, func()) *time.Timer
-	// Pace is pace.New, or nil to write memtables without rests.
-	Pace func(rest func() int) (yield func())
+	// NewYield, if not nil, is called for each memtable that is written. The writer calls yield between its steps, to let
+	// more urgent work go first. yield must not block after ctx has ended.
+	NewYield func(ctx context.Context) (yield func())
 	// Compressor is nil, except in tests.
 	Compressor Compressor
 	// Cold reads files from the object store. If it is nil, this node needs a copy of every file.

@@ -21,53 +21,33 @@ func TestAppendDoesNotAllocate(t *testing.T) {
 	}
 }
 
-// TestBuildRests checks that the writer of a memtable rests only if messages arrive, and only while few
-// of them have arrived.
-func TestBuildRests(t *testing.T) {
+// TestBuildYields checks that the writer of a memtable yields for each block, unless publishers may soon wait for it.
+func TestBuildYields(t *testing.T) {
 	message := func() (string, int) { return "a", 1000 }
-	for newer, want := range map[int]int{0: 0, 1: buildRest, 249: buildRest, 250: 0} {
+	for _, c := range []struct {
+		newer          int
+		sealed, yields bool
+	}{
+		{newer: 0, yields: true},
+		{newer: 249, yields: true},
+		{newer: 250},
+		{newer: 1, sealed: true},
+	} {
 		s, steps := newStream(t, disk.NewMem(1)), 0
-		s.log.o.Pace = func(rest func() int) func() {
-			return func() {
-				if steps++; rest() != want {
-					t.Fatalf("with %d newer messages, the rest is %d, want %d", newer, rest(), want)
-				}
-			}
-		}
+		s.log.o.MaxSealed = 2
+		s.log.o.NewYield = func(context.Context) func() { return func() { steps++ } }
 		s.entry(1000, message)
 		check(t, s.log.Cut())
-		s.entry(newer, message)
-		s.build(t)
-		if steps < 15 {
-			t.Errorf("1 MB was written in %d steps, want at least one per block", steps)
+		s.entry(c.newer, message)
+		if c.sealed {
+			check(t, s.log.Cut())
 		}
-	}
-}
 
-// TestBuildHurries checks that the writer doesn't rest if Cut may soon wait for it, or if the node is stopping.
-func TestBuildHurries(t *testing.T) {
-	message := func() (string, int) { return "a", 10 }
-	for _, event := range []string{"cut", "stop"} {
-		s := newStream(t, disk.NewMem(1))
-		ctx, stop := context.WithCancel(t.Context())
-		s.log.o.MaxSealed = 2
-		s.entry(100, message)
-		check(t, s.log.Cut())
-		s.entry(1, message)
-		s.log.o.Pace = func(rest func() int) func() {
-			defer stop()
-			before := rest()
-			if event == "cut" {
-				check(t, s.log.Cut())
-			} else {
-				stop()
-			}
-			if after := rest(); before != buildRest || after != 0 {
-				t.Errorf("the rest is %d before the %s and %d after it, want %d and 0", before, event, after, buildRest)
-			}
-			return func() {}
+		built, err := s.log.BuildOne()
+		check(t, err)
+		if !built || c.yields && steps < 15 || !c.yields && steps > 0 {
+			t.Errorf("%+v: the writer of 1 MB has yielded %d times; built: %v", c, steps, built)
 		}
-		check(t, s.log.Build(ctx))
 	}
 }
 

@@ -18,9 +18,8 @@ func Within(name, root string) bool {
 }
 
 // Subtree returns the ids of the topics that are Within a root, in any order, in the memory of buf. ok is false if and
-// only if there are more than limit. So unlike with Find, only the cost depends on how far the table is sorted. That
-// cost is returned as the number of names that were looked up.
-func (v *View) Subtree(buf []uint32, root string, limit int) (ids []uint32, lookups int, ok bool) {
+// only if there are more than limit. So unlike with Find, only the cost depends on how far the table is sorted.
+func (v *View) Subtree(buf []uint32, root string, limit int) (ids []uint32, ok bool) {
 	sorted, tail := v.topics.order.load()
 	s := search{names: &v.topics, left: math.MaxInt}
 	ids = buf[:0]
@@ -29,7 +28,7 @@ func (v *View) Subtree(buf []uint32, root string, limit int) (ids []uint32, look
 			list = s.subtree(list, 0, root)
 		}
 		if len(ids)+len(list) > limit {
-			return ids[:0], math.MaxInt - s.left, false
+			return ids[:0], false
 		}
 		ids = append(ids, list...)
 	}
@@ -38,5 +37,5 @@ func (v *View) Subtree(buf []uint32, root string, limit int) (ids []uint32, look
 			ids = append(ids, tail[i])
 		}
 	}
-	return ids, math.MaxInt - s.left, len(ids) <= limit
+	return ids, len(ids) <= limit
 }

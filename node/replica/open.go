@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"chorale/internal/disk"
-	"chorale/internal/pace"
 	"chorale/internal/topic"
 	"chorale/membership/voters"
 	"chorale/node/admission"
@@ -97,9 +96,9 @@ func (r *Replica) openFiles() (err error) {
 		CacheBytes:  min(segments.DefaultCacheBytes, s.HeapBytes/cacheShare),
 		Replayed:    r.replayed.Done(),
 		Go:          func(f func()) { go f() },
-		Pace:        pace.New,
+		NewYield:    r.newMemtableYield,
 		AfterFunc:   time.AfterFunc,
-		Processors:  r.idleProcessors,
+		Processors:  r.decodingProcessors,
 		Warn: func(err error) {
 			r.log.Error("a data file is missing or damaged: fetching it from another node", "error", err)
 		},
@@ -153,7 +152,6 @@ func (r *Replica) createState() {
 		Halt:           r.Fail,
 		Forgot:         func() { r.stream.DropTopics() },
 		Published:      r.share.Note,
-		Checked:        r.share.Checked,
 		Mismatch: func(err error) {
 			r.mismatches.Add(1)
 			r.log.Error("a file built here differs from the cluster's: fetching the right one", "error", err)

@@ -161,8 +161,6 @@ const (
 	// windowBytesPerProcessor scales segments.Options.WindowBytes, so that readers of all topics can keep each
 	// processor busy.
 	windowBytesPerProcessor = 160 << 20
-	// publishPause is how long after the last message the processors count as idle.
-	publishPause = time.Second
 )
 
 // ID returns this node's ID.
@@ -203,11 +201,18 @@ func (r *Replica) Admission() *admission.Queue { return r.env.Admission }
 // depends on has failed. Run returns the first error.
 func (r *Replica) Fail(err error) { r.stop(err) }
 
-// idleProcessors returns how many processors subscriptions may use to decode blocks in parallel. While messages are
-// being published, that is half of them.
-func (r *Replica) idleProcessors() int {
-	if time.Since(r.fsm.LastPublish()) <= publishPause {
-		return runtime.GOMAXPROCS(0) / 2
+// newMemtableYield returns the function with which the writer of a memtable waits for its permits. It has the highest
+// class, because publishers would stall if it waited behind a crowd.
+func (r *Replica) newMemtableYield(ctx context.Context) func() {
+	task := r.env.Admission.NewTask(admission.Start, 0)
+	return func() { _ = task.Yield(ctx) } // the file is finished even if ctx ends
+}
+
+// decodingProcessors returns how many processors readers may use to decode blocks in parallel. A reader's additional
+// goroutines have no permits, so it gets none while other readers wait for theirs.
+func (r *Replica) decodingProcessors() int {
+	if waiting, _ := r.env.Admission.Stats(admission.Recovery); waiting > 0 {
+		return 1
 	}
 	return runtime.GOMAXPROCS(0)
 }

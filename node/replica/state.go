@@ -3,8 +3,6 @@ package replica
 import (
 	"context"
 	"io"
-	"sync/atomic"
-	"time"
 
 	"chorale/internal/access"
 	"chorale/internal/jump"
@@ -13,8 +11,6 @@ import (
 	"chorale/internal/topic"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
-
-	"github.com/hashicorp/raft"
 )
 
 // State reads the replicated state, as far as this node has applied it. See raftfsm.FSM for the methods. It is safe
@@ -38,9 +34,6 @@ type State interface {
 	LastSeqOf(name string) uint64
 	Deleted(topic string, seq uint64) bool
 	SurelyDeleted(topic string, seq uint64) bool
-	// LastPublish returns when this node last applied a message, or the zero time. Unlike the message's timestamp, it
-	// is a reading of this node's monotonic clock. So time.Since is right even if the clocks of the nodes differ.
-	LastPublish() time.Time
 	// Producer also finds the ID of a change that was made.
 	Producer(message.ProducerID) (raftfsm.Producer, bool)
 	// Policy returns the tokens and quotas, and a channel that is closed when they change.
@@ -63,21 +56,10 @@ type State interface {
 	AwaitRegisters(ctx context.Context, version uint64) error
 }
 
-// stateMachine is the raftfsm.FSM, and tells the rest of the replica what was applied.
+// stateMachine is the raftfsm.FSM, and tells the rest of the replica when it was restored.
 type stateMachine struct {
 	*raftfsm.FSM
-	restored    func()
-	lastPublish atomic.Pointer[time.Time]
-}
-
-// Apply implements raft.FSM.
-func (m *stateMachine) Apply(l *raft.Log) any {
-	before := m.End()
-	result := m.FSM.Apply(l)
-	if m.End() > before {
-		m.lastPublish.Store(new(time.Now()))
-	}
-	return result
+	restored func()
 }
 
 // Restore implements raft.FSM.
@@ -87,14 +69,6 @@ func (m *stateMachine) Restore(r io.ReadCloser) error {
 		m.restored()
 	}
 	return err
-}
-
-// LastPublish implements State.
-func (m *stateMachine) LastPublish() time.Time {
-	if t := m.lastPublish.Load(); t != nil {
-		return *t
-	}
-	return time.Time{}
 }
 
 // Usage implements State.

@@ -232,7 +232,7 @@ func TestSearchesUseReadQuota(t *testing.T) {
 	}
 }
 
-// TestCostlyDeletionsTakeTurns holds the turn, as a team does that has just made the state machine check many topics.
+// TestCostlyDeletionsTakeTurns holds the turn, as a team does that is making the state machine check many topics.
 func TestCostlyDeletionsTakeTurns(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
@@ -242,7 +242,7 @@ func TestCostlyDeletionsTakeTurns(t *testing.T) {
 		b.Messages = append(b.Messages, &api.Message{Topic: fmt.Sprintf("a/%d/x", i)})
 	}
 	must(Send.Do(t.Context(), team, &b))
-	turn := must(r.service.deleting.Take(t.Context(), 0, 1))
+	must(0, r.service.deleting.Acquire(t.Context(), 1))
 	must(Delete.Do(t.Context(), team, &api.DeleteRequest{Filter: "a/1/x"}))
 	must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "a/*/none"}))
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
@@ -250,7 +250,7 @@ func TestCostlyDeletionsTakeTurns(t *testing.T) {
 	if _, err := Delete.Do(ctx, team, &api.DeleteRequest{Filter: "a/**"}); err == nil {
 		t.Error("a costly deletion ran during another one")
 	}
-	turn.End()
+	r.service.deleting.Release(1)
 	if done := must(Delete.Do(t.Context(), team, &api.DeleteRequest{Filter: "a/**"})); done.Topics != 4999 {
 		t.Errorf("%d topics were deleted, want 4999", done.Topics)
 	}
@@ -261,7 +261,7 @@ func TestPreviewsTakeTurns(t *testing.T) {
 	r := newRig(t, true)
 	q := &api.PreviewRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/**", KeepLast: 1}}
 	must(PreviewRetention.Do(t.Context(), r.root, q))
-	must(r.service.previewing.Take(t.Context(), 0, 1)) // the first preview has ended its turn
+	must(0, r.service.previewing.Acquire(t.Context(), 1)) // the first preview has ended its turn
 	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 	defer cancel()
 	if _, err := PreviewRetention.Do(ctx, r.root, q); err == nil {

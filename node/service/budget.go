@@ -5,7 +5,6 @@ import (
 
 	"chorale/api"
 	"chorale/node/admission/budget"
-	"chorale/node/admission/quota"
 	"chorale/node/delivery"
 )
 
@@ -38,13 +37,5 @@ func (s *Caller) identify(ctx context.Context) {
 			Team: uint64(team.ID), Token: uint64(s.token.ID), Name: s.who, Operator: team.Operator(),
 			Valid: func() bool { return s.checkValid() == nil },
 		})
-	}
-}
-
-// queues returns the places at which teams take turns, by their names in docs/reference/protection.md.
-func (s *core) queues() map[string]*quota.Turns {
-	return map[string]*quota.Turns{
-		"publish": s.replica.Share().Batches, "condition": s.replica.Share().Conditions,
-		"browse": s.browsing, "preview": s.previewing, "deletion": s.deleting,
 	}
 }

@@ -14,19 +14,6 @@ func (r *rig) setTime(ahead time.Duration) {
 	r.Until("the cluster has the time", func() bool { return (time.Until(r.Clock().Time()) - ahead).Abs() < time.Minute })
 }
 
-// TestLimitWithWrongClock checks that the limit on recoveries notices a publish whose timestamp is
-// old by the local clock.
-func TestLimitWithWrongClock(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, true)
-	r.setTime(-time.Hour)
-	before := time.Now()
-	r.Publish("x", "a")
-	if last := r.State().LastPublish(); last.Before(before) {
-		t.Errorf("the limiter thinks that the last publish was %v ago", time.Since(last))
-	}
-}
-
 // TestTokensExpireByClusterTime checks the creation of a token, new calls and open streams.
 func TestTokensExpireByClusterTime(t *testing.T) {
 	t.Parallel()

@@ -51,7 +51,7 @@ func TestConditionsWait(t *testing.T) {
 	for range 2 * message.MaxBatchWildcards { // each result must make room
 		r.outcomes(s, withCondition("a/in/**"))
 	}
-	turn := must(r.Share().Conditions.Take(t.Context(), s.token.ID, message.MaxBatchFilters))
+	leave := must(r.Share().Conditions.Enter(t.Context(), s.token.ID, message.MaxBatchFilters))
 	plain, foreign := r.outcomes(s, servicetest.Batch("x", "a")), r.outcomes(other, withCondition("a/in/**"))
 	if plain != "STORED" || foreign != "STORED" {
 		t.Errorf("got %s without a condition, and %s for another team", plain, foreign)
@@ -63,7 +63,7 @@ func TestConditionsWait(t *testing.T) {
 	if _, err := Send.Do(ctx, s, q); err == nil {
 		t.Error("the batch didn't wait")
 	}
-	turn.End()
+	leave()
 	if got := must(Send.Do(t.Context(), s, q)).Acks[0]; got.Outcome != api.Outcome_STORED {
 		t.Errorf("got %v", got)
 	}

@@ -129,11 +129,10 @@ func (s *Caller) browseTopics(
 	if err := allowed.Admit(ctx, s.replica.Catalog().ListingCost(filters...)); err != nil { // as in ListTopics
 		return nil, err
 	}
-	turn, err := s.browsing.Take(ctx, allowed.Team(), 1)
-	if err != nil {
+	if err := s.browsing.Acquire(ctx, 1); err != nil {
 		return nil, err
 	}
-	defer turn.End()
+	defer s.browsing.Release(1)
 	if err := s.checkValid(); err != nil { // the call may have waited for a long time
 		return nil, err
 	}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"time"
 
 	"chorale/api"
 	"chorale/node/groups/lag"
@@ -13,10 +12,6 @@ import (
 	"chorale/node/service/preview"
 	"chorale/raftfsm"
 )
-
-// After a team's costly deletion, the next one waits deletionRest times as long as it took. So teams can't make
-// publishers wait for more than a tenth of the time.
-const deletionRest = 9
 
 // deletion returns the command that deletes a filter for the caller, if the caller may do that.
 func (s *Caller) deletion(filter string) (raftfsm.Delete, error) {
@@ -88,11 +83,10 @@ func (s *Caller) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uin
 			replica.ErrInvalid, c.AsOf, v.End)
 	}
 	if v.Costly && !s.token.Operator() {
-		turn, err := s.deleting.Take(ctx, s.team(), 1)
-		if err != nil {
+		if err := s.deleting.Acquire(ctx, 1); err != nil {
 			return nil, err
 		}
-		defer func() { turn.Rest(deletionRest * time.Since(turn.Began)) }()
+		defer s.deleting.Release(1)
 	}
 	c.Copies, err = s.groups.State().LettersOf(c.Filter)
 	if err != nil {

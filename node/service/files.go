@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/access"
 	"chorale/node/replica"
 	"chorale/segments"
 
@@ -111,11 +110,10 @@ func (s *core) readState(
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.life, cancel)()
-	turn, err := s.reading.Take(ctx, access.Root.ID, 1)
-	if err != nil {
+	if err := s.reading.Acquire(ctx, 1); err != nil {
 		return err
 	}
-	defer turn.End()
+	defer s.reading.Release(1)
 	state, err := s.replica.Snapshot(ctx)
 	if err != nil {
 		return s.unavailable(err.Error())

@@ -22,9 +22,8 @@ func (s *core) addMetrics() {
 	if o.Budget != nil {
 		m.Registry.MustRegister(monitor.BudgetCollector{Budget: o.Budget})
 	}
-	for name, q := range s.queues() {
-		m.AddQueue(name, q.Waited)
-	}
+	m.AddQueue("publish", s.replica.Share().Batches.Waited)
+	m.AddQueue("condition", s.replica.Share().Conditions.Waited)
 	m.AddAdmission(s.replica.Admission())
 	m.AddProvider(o.Provider)
 	m.AddCounter("trace_dropped_spans_total",

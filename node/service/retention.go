@@ -93,12 +93,11 @@ func (s *Caller) preview(ctx context.Context, rule retention.Rule) (expiry.Delet
 	if err != nil {
 		return expiry.Deletion{}, err
 	}
-	turn, err := s.previewing.Take(ctx, allowed.Team(), 1)
-	if err != nil {
+	if err := s.previewing.Acquire(ctx, 1); err != nil {
 		done(0)
 		return expiry.Deletion{}, err
 	}
-	defer turn.End()
+	defer s.previewing.Release(1)
 	d, err := s.replica.AsLeader().Preview(ctx, rule)
 	done(d.Examined)
 	return d, err

@@ -29,6 +29,7 @@ import (
 	"chorale/node/service/openid"
 
 	"github.com/hashicorp/go-hclog"
+	"golang.org/x/sync/semaphore"
 	"golang.org/x/sync/singleflight"
 )
 
@@ -105,14 +106,14 @@ type core struct {
 	life context.Context
 	end  context.CancelFunc
 	// reading allows only one ReadState call at a time.
-	reading *quota.Turns
-	// browsing allows one scan of the topics at a time, so that these scans use at most one processor.
-	browsing *quota.Turns
+	reading *semaphore.Weighted
+	// browsing allows one scan of the topics at a time, as monitor.Console.Browse requires.
+	browsing *semaphore.Weighted
 	layouts  singleflight.Group // see getLayout
 	// previewing allows only one preview of KeepLast at a time, because each can take hundreds of MiB on the leader.
-	previewing *quota.Turns
-	// deleting makes the costly deletions of teams take turns.
-	deleting *quota.Turns
+	previewing *semaphore.Weighted
+	// deleting allows one costly deletion of a team at a time, so that a publish never waits behind many of them.
+	deleting *semaphore.Weighted
 	// stopping is true while the node drains or checks whether it can drain.
 	stopping atomic.Bool
 	drained  atomic.Bool // the drain was accepted
@@ -123,17 +124,16 @@ type core struct {
 
 // New returns the service of a node.
 func New(o Options) *Service {
-	oneAtATime := quota.Room{PerTeam: 1, Places: 1}
 	s := &Service{&core{
 		options:    o,
 		replica:    o.Replica,
 		log:        o.Log,
 		metrics:    monitor.NewMetrics(string(o.Replica.ID()), o.Version),
 		watches:    map[watched]*tokenWatch{},
-		browsing:   quota.NewTurns(oneAtATime),
-		reading:    quota.NewTurns(oneAtATime),
-		previewing: quota.NewTurns(oneAtATime),
-		deleting:   quota.NewTurns(oneAtATime),
+		browsing:   semaphore.NewWeighted(1),
+		reading:    semaphore.NewWeighted(1),
+		previewing: semaphore.NewWeighted(1),
+		deleting:   semaphore.NewWeighted(1),
 	}}
 	s.life, s.end = context.WithCancel(context.Background())
 	s.groups = s.newGroups()

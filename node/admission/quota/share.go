@@ -22,16 +22,14 @@ const (
 	// maxHold is how long a batch without a result stays in the window. So a lost leader doesn't delay the
 	// team's next batches.
 	maxHold = 250 * time.Millisecond
-	// checksDivisor limits a team's conditions to this fraction of the state machine's time: a quarter.
-	checksDivisor = 4
 	// wildcardWeight is how many filters a filter with wildcards counts as. So a full batch of either kind fills the
-	// lane.
+	// window.
 	wildcardWeight = message.MaxBatchFilters / message.MaxBatchWildcards
 )
 
 // Share divides the write path fairly between teams, without any quota. It is safe for concurrent use.
 type Share struct {
-	Batches, Conditions *Turns
+	Batches, Conditions *Window
 
 	mu sync.Mutex
 	// newest is the last team that has published, and second is the last one that differs from it.
@@ -46,8 +44,8 @@ type activity struct {
 // NewShare returns the Share of a node.
 func NewShare() *Share {
 	return &Share{
-		Batches:    NewTurns(Room{PerTeam: window, MaxHold: maxHold}),
-		Conditions: NewTurns(Room{PerTeam: message.MaxBatchFilters}),
+		Batches:    newWindow(window),
+		Conditions: newWindow(message.MaxBatchFilters),
 	}
 }
 
@@ -75,52 +73,54 @@ func (s *Share) Crowded(team access.ID) bool {
 // Admit waits until a team may submit a batch. Without windows, only its conditions make it wait. Call release when the
 // batch has its result. Admit fails only if ctx ends.
 func (s *Share) Admit(ctx context.Context, team access.ID, batch []byte, windows bool) (release func(), err error) {
-	var checked, sent *Turn
+	leaveConditions := func() {}
 	if message.HasConditions(batch) {
 		b, _ := message.ReadBatch(batch) // the leader refuses an invalid one
-		checked, err = s.admitConditions(ctx, team, b.Filters)
+		leaveConditions, err = s.admitConditions(ctx, team, b.Filters)
 	}
-	if windows && err == nil {
-		sent, err = s.admitBytes(ctx, team, len(batch))
+	if err != nil || !windows {
+		return leaveConditions, err
 	}
+
+	leaveBytes, err := s.admitBytes(ctx, team, len(batch))
 	if err != nil {
-		checked.End()
+		leaveConditions()
 		return nil, err
 	}
-	return func() { checked.End(); leaveWindow(sent) }, nil
+	return func() { leaveConditions(); leaveBytes() }, nil
 }
 
-// admitBytes waits until a batch fits into its team's window. The turn can be nil.
+// admitBytes waits until a batch fits into its team's window.
 //
 // A team that publishes as fast as it can fills the queues and the processors, and each message of another team then
 // waits behind its work. So while several teams publish, each may have only a small window of batches in flight. A team
 // that wants more than its window also rests for as long as it has worked. A team that is alone has no limit. See
 // docs/decisions/access.md.
-func (s *Share) admitBytes(ctx context.Context, team access.ID, bytes int) (*Turn, error) {
+func (s *Share) admitBytes(ctx context.Context, team access.ID, bytes int) (release func(), err error) {
 	if !s.Crowded(team) {
-		return nil, nil
+		return func() {}, nil
 	}
-	return s.Batches.Take(ctx, team, max(bytes, minBytes))
+	leave, err := s.Batches.Enter(ctx, team, max(bytes, minBytes))
+	if err != nil {
+		return nil, err
+	}
+
+	entered := time.Now()
+	leaveLater := time.AfterFunc(maxHold, leave)
+	return func() {
+		if s.Batches.exceeded(team) {
+			leaveLater.Reset(min(time.Since(entered), maxRest))
+			return
+		}
+		leaveLater.Stop()
+		leave()
+	}, nil
 }
 
-func leaveWindow(t *Turn) {
-	if t != nil && t.Followed() {
-		t.Rest(min(time.Since(t.Began), maxRest))
-	} else {
-		t.End()
-	}
-}
-
-// admitConditions waits until the state machine has time for a team's conditions on these filters.
+// admitConditions waits until the conditions on these filters fit into their team's window.
 //
-// A few bytes of such a condition can take the state machine milliseconds, and the cost is known only afterwards. So a
-// team may have only one full batch of filters in flight, and waits while it has used more than its share. This also
-// applies to a team that is alone: it could otherwise queue minutes of work.
-func (s *Share) admitConditions(ctx context.Context, team access.ID, filters message.FilterCount) (*Turn, error) {
-	return s.Conditions.Take(ctx, team, max(filters.All, filters.Wildcards*wildcardWeight))
-}
-
-// Checked records what a team's conditions have cost, whichever node has admitted them.
-func (s *Share) Checked(team access.ID, cost time.Duration) {
-	s.Conditions.Delay(team, checksDivisor*cost)
+// A few bytes of such a condition can take the state machine milliseconds. So a team may have only one full batch of
+// filters in flight. This also applies to a team that is alone: it could otherwise queue minutes of work.
+func (s *Share) admitConditions(ctx context.Context, team access.ID, filters message.FilterCount) (func(), error) {
+	return s.Conditions.Enter(ctx, team, max(filters.All, filters.Wildcards*wildcardWeight))
 }

@@ -17,7 +17,7 @@ const noisy, quiet access.ID = 1, 2
 func flood(t *testing.T, n *Share, beside func(publish func(access.ID, int))) (stored int) {
 	leader := make(chan struct{}, 1)
 	publish := func(team access.ID, bytes int) {
-		turn, err := n.admitBytes(t.Context(), team, bytes)
+		release, err := n.admitBytes(t.Context(), team, bytes)
 		if err != nil {
 			t.Error(err)
 			return
@@ -27,7 +27,7 @@ func flood(t *testing.T, n *Share, beside func(publish func(access.ID, int))) (s
 		n.Note(team)
 		stored++
 		<-leader
-		leaveWindow(turn)
+		release()
 	}
 	var all sync.WaitGroup
 	end := time.Now().Add(time.Second)
@@ -85,10 +85,10 @@ func TestBatchWithoutResultLeavesTheWindow(t *testing.T) {
 		if _, err := n.admitBytes(brief, noisy, 1); err == nil {
 			t.Error("a batch passed a full window")
 		}
-		turn, err := n.admitBytes(t.Context(), noisy, 1)
+		release, err := n.admitBytes(t.Context(), noisy, 1)
 		if waited := n.Batches.Waited(); err != nil || waited != maxHold {
 			t.Fatalf("waited for %v: %v", waited, err)
 		}
-		leaveWindow(turn)
+		release()
 	})
 }

@@ -109,7 +109,7 @@ func inTurns(names []string) []string {
 }
 
 func (e *Expirer) hasRetained() bool {
-	_, _, none := e.Topics.View().Subtree(nil, topic.RetainedRoot, 0)
+	_, none := e.Topics.View().Subtree(nil, topic.RetainedRoot, 0)
 	return !none
 }
 
