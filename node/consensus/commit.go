@@ -57,6 +57,9 @@ type committer struct {
 	crowded bool // the newest entry has several messages
 	closed  bool
 	wake    wait.Signal // signals that c.take may be able to continue
+	// applied is the newest entry that has succeeded, with the term in which it was proposed.
+	applied  position
+	finished chan struct{} // closed and replaced when an entry gets its result
 
 	flying chan flight
 	// c.stopped ends when Raft has shut down. Raft never answers entries that it hasn't applied by then.
@@ -71,7 +74,8 @@ type committer struct {
 // flight is an entry that is awaiting its result. Its future is nil if Raft never got it.
 type flight struct {
 	future    raft.Future
-	refused   error // why Raft never got it
+	term      uint64 // Raft's term just before it got the entry
+	refused   error  // why Raft never got it
 	proposals []proposal
 }
 
@@ -81,6 +85,7 @@ func newCommitter(now func() raftfsm.Clock, fail func(error), committed func(pos
 		fail:      fail,
 		committed: committed,
 		wake:      wait.NewSignal(),
+		finished:  make(chan struct{}),
 		// Subtract 2, because c.propose and c.collect each hold one entry in flight.
 		flying: make(chan flight, inFlight-2),
 	}
@@ -178,13 +183,13 @@ func (c *committer) propose() {
 func (c *committer) apply(ps []proposal) flight {
 	entry := c.encode(ps)
 	if entry == nil {
-		return flight{future: c.raft.Barrier(0), proposals: ps}
+		return flight{term: c.raft.CurrentTerm(), future: c.raft.Barrier(0), proposals: ps}
 	}
 	if err := raftfsm.CheckEntry(entry); err != nil {
 		err = fmt.Errorf("%w: the leader refuses to log a malformed entry: %w", failure.ErrUnavailable, err)
 		return flight{refused: err, proposals: ps}
 	}
-	return flight{future: c.raft.Apply(entry, 0), proposals: ps}
+	return flight{term: c.raft.CurrentTerm(), future: c.raft.Apply(entry, 0), proposals: ps}
 }
 
 // encode returns the entry for the proposals, or nil if they are all barriers.
@@ -233,6 +238,8 @@ func (c *committer) finish() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.pending--
+	close(c.finished)
+	c.finished = make(chan struct{})
 	if len(c.queue) > 0 {
 		c.wake.Notify()
 	}
@@ -263,6 +270,10 @@ func (c *committer) await(f flight) (result raftfsm.Result, err error) {
 	if errors.Is(result.Err, raftfsm.ErrHalted) {
 		return raftfsm.Result{}, fmt.Errorf("%w: %w", failure.ErrUnknown, result.Err)
 	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.applied = position{applied.Index(), f.term}
 	return result, nil
 }
 

@@ -62,6 +62,7 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	r.caughtUp, r.setCaughtUp = context.WithCancel(context.Background())
 	r.mayFree, r.setMayFree = context.WithCancel(r.caughtUp)
 	r.life, r.stop = context.WithCancelCause(context.Background())
+	r.questions = &questions{life: r.life, peers: env.Peers}
 	if err := r.openFiles(); err != nil {
 		return nil, err
 	}
@@ -253,10 +254,7 @@ func (r *Replica) createErasure(consumers erasure.Consumers) {
 		Raft:     r.raft,
 		Root:     r.watchdog.Files(r.env.Files),
 		PurgeTip: r.warmUp.purge,
-		Barrier: func(ctx context.Context) error {
-			_, err := r.ClusterEnd(ctx)
-			return err
-		},
+		Barrier:  r.commitBarrier,
 		CaughtUp: r.caughtUp.Done(),
 		Log:      r.log,
 	}

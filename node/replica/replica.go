@@ -120,10 +120,11 @@ type Replica struct {
 	mismatches atomic.Int64
 
 	// The cluster.
-	voters *voters.Voters
-	clock  *voters.Clock
-	duties *leader.Duties
-	calls  *leader.Calls
+	voters    *voters.Voters
+	clock     *voters.Clock
+	duties    *leader.Duties
+	calls     *leader.Calls
+	questions *questions
 
 	obstacles Obstacles
 	progress  progress

@@ -32,20 +32,37 @@ func (r *Replica) askLeader(ctx context.Context) (end, index uint64, err error) 
 	if leader == "" {
 		return 0, 0, errNoLeader
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, endWait)
 	defer cancel()
+	if local && r.raft.ConfirmAlone(ctx) {
+		return r.fsm.End(), 0, nil
+	}
 	if local {
 		end, err = r.calls.End(ctx)
 		return end, 0, err
 	}
-	end, lastDeletion, index, err := r.env.Peers.LeaderEnd(ctx, leader)
+
+	answer, err := r.questions.ask(ctx, leader)
 	if err != nil {
 		return 0, 0, fmt.Errorf("%w: the leader did not say where the stream ends: %w", ErrUnavailable, err)
 	}
-	if lastDeletion > r.fsm.End() && r.tip.Wait(ctx, lastDeletion-1) != nil {
+	if answer.lastDeletion > r.fsm.End() && r.tip.Wait(ctx, answer.lastDeletion-1) != nil {
 		return 0, 0, fmt.Errorf("%w: this node is behind: it hasn't applied the latest deletion of topics", ErrUnavailable)
 	}
-	return end, index, nil
+	return answer.end, answer.index, nil
+}
+
+// commitBarrier makes the leader commit an entry.
+func (r *Replica) commitBarrier(ctx context.Context) error {
+	if _, local := r.raft.Leader(); !local {
+		_, err := r.ClusterEnd(ctx) // the leader commits one before it answers another node
+		return err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, endWait)
+	defer cancel()
+	return r.raft.ConfirmLeader(ctx)
 }
 
 // SyncCommands is like Sync, but also waits for the commands after the last message.
