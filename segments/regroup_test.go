@@ -56,7 +56,7 @@ func (s *stream) amplification(t *testing.T, list ...string) (ratio, blocks floa
 	return decoded / wanted, blocks / float64(len(list))
 }
 
-// TestCostOfAnAccount counts what the readers of one account and of all alerts decode, before and after a merge.
+// TestCostOfAnAccount counts what the reader of one account decodes, before and after a merge.
 func TestCostOfAnAccount(t *testing.T) {
 	s := accounts(t)
 	var crowd []string
@@ -70,8 +70,34 @@ func TestCostOfAnAccount(t *testing.T) {
 	if ratio, blocks := s.amplification(t, crowd...); ratio > 3 || blocks > 1.3 {
 		t.Errorf("an account decodes %.1f times what it wants, in %.1f blocks", ratio, blocks)
 	}
-	if ratio, _ := s.amplification(t, "bank/accounts/*/alert"); ratio > 1 {
-		t.Errorf("the reader of alerts decodes %.1f times what it wants", ratio)
+}
+
+// TestCostOfAKind checks the advice to put the kind before the ID: its reader then decodes little else, whatever share
+// of the messages it has.
+func TestCostOfAKind(t *testing.T) {
+	s := newStream(t, disk.NewMem(1).Mount())
+	rng := rand.New(rand.NewPCG(1, 1))
+	percents := []int{1, 4, 15, 80}
+	var kinds []int // each is named after its share
+	for _, percent := range percents {
+		for range percent {
+			kinds = append(kinds, percent)
+		}
+	}
+
+	for range 8 {
+		s.entry(2400, func() (string, int) {
+			return fmt.Sprintf("bank/%d/%d", kinds[rng.IntN(len(kinds))], rng.IntN(2000)), 90
+		})
+		check(t, s.log.Cut())
+	}
+	s.build(t)
+	s.compact(t, 0, 8, s.cuts(2))
+
+	for _, percent := range percents {
+		if ratio, _ := s.amplification(t, fmt.Sprintf("bank/%d/*", percent)); ratio > 1.2 {
+			t.Errorf("the reader of a kind with %d %% decodes %.1f times what it wants", percent, ratio)
+		}
 	}
 }
 

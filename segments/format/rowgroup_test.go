@@ -150,8 +150,7 @@ func TestMemoryPerTopic(t *testing.T) {
 	}
 }
 
-// TestSubtreesStayTogether checks that blocks end between accounts, however deep these are in the tree, and that a rare
-// kind of topic has its own blocks.
+// TestSubtreesStayTogether checks that blocks end between accounts, however deep these are in the tree.
 func TestSubtreesStayTogether(t *testing.T) {
 	for _, prefix := range []string{"", "bank/", "a/b/c/d/e/f/"} {
 		var names []string
@@ -169,7 +168,7 @@ func TestSubtreesStayTogether(t *testing.T) {
 			for _, id := range b.topics() {
 				kinds[id%3]++
 			}
-			if kinds[1] != kinds[2] || kinds[0] > 0 && kinds[1] > 0 || b.bytes() > stretch*SeparateBytes {
+			if kinds[0] != kinds[1] || kinds[1] != kinds[2] || b.bytes() > stretch*SeparateBytes {
 				t.Errorf("%q: a block of %d bytes has alerts, limits and trades of %v accounts", prefix, b.bytes(), kinds)
 			}
 		}

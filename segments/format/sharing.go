@@ -1,12 +1,6 @@
 package format
 
-import (
-	"cmp"
-	"slices"
-	"strings"
-
-	"chorale/internal/topic"
-)
+import "chorale/internal/topic"
 
 // A reader must decompress a whole block for one message, but small blocks compress badly and cost more time per byte.
 // This file decides which topics of a row group share a block.
@@ -22,12 +16,6 @@ const (
 	leastSegmentBytes = 6 << 10
 	// A shared block may grow to stretch times the size at which it could end, if that keeps a subtree together.
 	stretch = 3
-
-	// The kind of a topic is the last level of its name. Kinds only count in a row group that has at most maxKinds, and
-	// only those with leastOfKind topics. The rare ones together have at most 1/rareShare of the bytes.
-	maxKinds    = 256
-	leastOfKind = 16
-	rareShare   = 32
 )
 
 func (g *RowGroup) nameOf(number int32) string { return g.file.at(number).volume.Name }
@@ -35,15 +23,13 @@ func (g *RowGroup) nameOf(number int32) string { return g.file.at(number).volume
 // share divides the topics, which are in tree order, into sets that share blocks. It returns the first topic (the head)
 // of each set.
 func (g *RowGroup) share(topics []int32) (heads []int32) {
-	for _, list := range g.setRareApart(topics) {
-		for len(list) > 0 {
-			n := g.sharers(list)
-			for _, i := range list[:n] {
-				g.topics[i].head = list[0]
-			}
-			heads = append(heads, list[0])
-			list = list[n:]
+	for len(topics) > 0 {
+		n := g.sharers(topics)
+		for _, i := range topics[:n] {
+			g.topics[i].head = topics[0]
 		}
+		heads = append(heads, topics[0])
+		topics = topics[n:]
 	}
 	return heads
 }
@@ -76,53 +62,4 @@ func (g *RowGroup) sharers(topics []int32) int {
 			best, fewest = n, common
 		}
 	}
-}
-
-// kind sums up the topics whose names end in the same level.
-type kind struct {
-	bytes, topics int
-	list          int // see setRareApart
-}
-
-// setRareApart divides the topics into lists, each in tree order: the ordinary topics, and then those of each rare
-// kind. A reader of accounts/*/alert thus needn't load the trades between the alerts. A topic's own volume can't tell
-// them apart, because most topics of a large tree have just one message in a row group.
-func (g *RowGroup) setRareApart(topics []int32) [][]int32 {
-	lastLevel := func(i int32) string {
-		name := g.nameOf(i)
-		return name[strings.LastIndexByte(name, '/')+1:]
-	}
-	var kinds []*kind
-	byName := make(map[string]*kind)
-	for _, i := range topics {
-		k := byName[lastLevel(i)]
-		if k == nil {
-			if len(kinds) == maxKinds {
-				return [][]int32{topics}
-			}
-			k = new(kind)
-			byName[lastLevel(i)] = k
-			kinds = append(kinds, k)
-		}
-		k.bytes += int(g.topics[i].bytes)
-		k.topics++
-	}
-	slices.SortStableFunc(kinds, func(a, b *kind) int { return cmp.Compare(a.bytes, b.bytes) })
-	rare, room := 0, g.bytes/rareShare
-	for _, k := range kinds {
-		if k.topics >= leastOfKind && k.bytes <= room {
-			room -= k.bytes
-			rare++
-			k.list = rare
-		}
-	}
-	if rare == 0 {
-		return [][]int32{topics}
-	}
-	lists := make([][]int32, 1+rare)
-	for _, i := range topics {
-		k := byName[lastLevel(i)]
-		lists[k.list] = append(lists[k.list], i)
-	}
-	return lists
 }
