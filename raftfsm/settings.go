@@ -42,8 +42,11 @@ type Switch string
 const On, Off Switch = "on", "off"
 
 // DefaultEraseInterval is the EraseInterval of a new cluster. The other constants are the limits of that setting.
+//
+// A batch of 50 erasures can rewrite most of the history, so batches should be rare. But a month is a common legal
+// deadline, and pinned objects and the generations of a backup can each add a week to the interval.
 const (
-	DefaultEraseInterval               = 24 * time.Hour
+	DefaultEraseInterval               = 7 * 24 * time.Hour
 	MinEraseInterval, MaxEraseInterval = time.Second, 365 * 24 * time.Hour
 )
 

@@ -16,7 +16,7 @@ import (
 const settingsLong = `Show and change the settings that all nodes of the cluster share. A change takes
 effect on all nodes at once and survives restarts.
 
-  erase-interval    the shortest time between two batches of erasures; 1d in a new cluster
+  erase-interval    the shortest time between two batches of erasures; 7d in a new cluster
   erase-wait        how long an erasure waits for groups; 1d in a new cluster
   payload-limit     the largest payload of a message, up to 16MiB
   record-publisher  on adds the authenticated caller to each new message; off in a new cluster

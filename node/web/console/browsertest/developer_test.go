@@ -269,7 +269,7 @@ func (v visit) settings(t *testing.T) {
 	v.fill("Erase interval", "36h")
 	v.fill("Record publisher", "on")
 	v.ask("Preview",
-		"Payload limit: from 1 MiB to 2 MiB...Erase interval: from 1 d to 1.5 d...Record publisher: from off to on")
+		"Payload limit: from 1 MiB to 2 MiB...Erase interval: from 7 d to 1.5 d...Record publisher: from off to on")
 	v.click("Change settings")
 	v.click("Close")
 	v.see("tbody", "Payload limit 2 MiB")
