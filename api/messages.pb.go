@@ -1323,6 +1323,161 @@ func (x *GetRequest) GetAt() *Moment {
 	return nil
 }
 
+type LoadRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Topic string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	// If not 0, a version from an earlier load or append. Only the later messages are returned. If the topic was deleted
+	// since, or never had this version, the code is NOT_FOUND.
+	AfterVersion uint64 `protobuf:"varint,2,opt,name=after_version,json=afterVersion,proto3" json:"after_version,omitempty"`
+	// See ReadRequest.text.
+	Text bool `protobuf:"varint,3,opt,name=text,proto3" json:"text,omitempty"`
+	// Let a node that can't reach the leader answer with what it has. See LoadResponse.stale.
+	AllowStale bool `protobuf:"varint,4,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`
+	// Return the rest if the oldest of the wanted messages have expired. Without this field, the code is then
+	// OUT_OF_RANGE and the reason is EXPIRED. Messages that a policy with keep_last has replaced are never an error.
+	AllowGaps     bool `protobuf:"varint,5,opt,name=allow_gaps,json=allowGaps,proto3" json:"allow_gaps,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadRequest) Reset() {
+	*x = LoadRequest{}
+	mi := &file_chorale_v1_messages_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadRequest) ProtoMessage() {}
+
+func (x *LoadRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_messages_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
+func (*LoadRequest) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *LoadRequest) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *LoadRequest) GetAfterVersion() uint64 {
+	if x != nil {
+		return x.AfterVersion
+	}
+	return 0
+}
+
+func (x *LoadRequest) GetText() bool {
+	if x != nil {
+		return x.Text
+	}
+	return false
+}
+
+func (x *LoadRequest) GetAllowStale() bool {
+	if x != nil {
+		return x.AllowStale
+	}
+	return false
+}
+
+func (x *LoadRequest) GetAllowGaps() bool {
+	if x != nil {
+		return x.AllowGaps
+	}
+	return false
+}
+
+type LoadResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Oldest first, and without the field `topic`.
+	Messages []*Delivery `protobuf:"bytes,1,rep,name=messages,proto3" json:"messages,omitempty"`
+	// The version of the topic after these messages, which is the seq of the last one. To append only if nothing has
+	// changed, pass it as Message.expected_last_seq.
+	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	// The topic has more messages than fit into one response, about 1 MiB. Call Load again with after_version.
+	More bool `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
+	// The node has no contact with the leader, so the topic may have newer messages.
+	Stale         bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadResponse) Reset() {
+	*x = LoadResponse{}
+	mi := &file_chorale_v1_messages_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadResponse) ProtoMessage() {}
+
+func (x *LoadResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_messages_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
+func (*LoadResponse) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *LoadResponse) GetMessages() []*Delivery {
+	if x != nil {
+		return x.Messages
+	}
+	return nil
+}
+
+func (x *LoadResponse) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *LoadResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+func (x *LoadResponse) GetStale() bool {
+	if x != nil {
+		return x.Stale
+	}
+	return false
+}
+
 var File_chorale_v1_messages_proto protoreflect.FileDescriptor
 
 const file_chorale_v1_messages_proto_rawDesc = "" +
@@ -1443,11 +1598,25 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\x04text\x18\x02 \x01(\bR\x04text\x12\x1f\n" +
 	"\vallow_stale\x18\x03 \x01(\bR\n" +
 	"allowStale\x12\"\n" +
-	"\x02at\x18- \x01(\v2\x12.chorale.v1.MomentR\x02at2\xb7\x01\n" +
+	"\x02at\x18- \x01(\v2\x12.chorale.v1.MomentR\x02at\"\x9c\x01\n" +
+	"\vLoadRequest\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12#\n" +
+	"\rafter_version\x18\x02 \x01(\x04R\fafterVersion\x12\x12\n" +
+	"\x04text\x18\x03 \x01(\bR\x04text\x12\x1f\n" +
+	"\vallow_stale\x18\x04 \x01(\bR\n" +
+	"allowStale\x12\x1d\n" +
+	"\n" +
+	"allow_gaps\x18\x05 \x01(\bR\tallowGaps\"\x84\x01\n" +
+	"\fLoadResponse\x120\n" +
+	"\bmessages\x18\x01 \x03(\v2\x14.chorale.v1.DeliveryR\bmessages\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x12\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\x12\x14\n" +
+	"\x05stale\x18\x04 \x01(\bR\x05stale2\xf2\x01\n" +
 	"\bMessages\x129\n" +
 	"\x04Send\x12\x17.chorale.v1.SendRequest\x1a\x18.chorale.v1.SendResponse\x12;\n" +
 	"\x04Read\x12\x17.chorale.v1.ReadRequest\x1a\x18.chorale.v1.ReadResponse0\x01\x123\n" +
-	"\x03Get\x12\x16.chorale.v1.GetRequest\x1a\x14.chorale.v1.DeliveryB7\n" +
+	"\x03Get\x12\x16.chorale.v1.GetRequest\x1a\x14.chorale.v1.Delivery\x129\n" +
+	"\x04Load\x12\x17.chorale.v1.LoadRequest\x1a\x18.chorale.v1.LoadResponseB7\n" +
 	"\n" +
 	"chorale.v1B\rMessagesProtoP\x01Z\vchorale/api\xaa\x02\n" +
 	"Chorale.V1b\x06proto3"
@@ -1464,7 +1633,7 @@ func file_chorale_v1_messages_proto_rawDescGZIP() []byte {
 	return file_chorale_v1_messages_proto_rawDescData
 }
 
-var file_chorale_v1_messages_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_chorale_v1_messages_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_chorale_v1_messages_proto_goTypes = []any{
 	(*Message)(nil),               // 0: chorale.v1.Message
 	(*Unchanged)(nil),             // 1: chorale.v1.Unchanged
@@ -1478,42 +1647,47 @@ var file_chorale_v1_messages_proto_goTypes = []any{
 	(*Trimmed)(nil),               // 9: chorale.v1.Trimmed
 	(*Expired)(nil),               // 10: chorale.v1.Expired
 	(*GetRequest)(nil),            // 11: chorale.v1.GetRequest
-	(Outcome_Kind)(0),             // 12: chorale.v1.Outcome.Kind
-	(*timestamppb.Timestamp)(nil), // 13: google.protobuf.Timestamp
-	(*Slot)(nil),                  // 14: chorale.v1.Slot
-	(*Moment)(nil),                // 15: chorale.v1.Moment
-	(*Opened)(nil),                // 16: chorale.v1.Opened
-	(*Deletion)(nil),              // 17: chorale.v1.Deletion
+	(*LoadRequest)(nil),           // 12: chorale.v1.LoadRequest
+	(*LoadResponse)(nil),          // 13: chorale.v1.LoadResponse
+	(Outcome_Kind)(0),             // 14: chorale.v1.Outcome.Kind
+	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
+	(*Slot)(nil),                  // 16: chorale.v1.Slot
+	(*Moment)(nil),                // 17: chorale.v1.Moment
+	(*Opened)(nil),                // 18: chorale.v1.Opened
+	(*Deletion)(nil),              // 19: chorale.v1.Deletion
 }
 var file_chorale_v1_messages_proto_depIdxs = []int32{
 	2,  // 0: chorale.v1.Message.headers:type_name -> chorale.v1.Header
 	1,  // 1: chorale.v1.Message.unchanged:type_name -> chorale.v1.Unchanged
 	0,  // 2: chorale.v1.SendRequest.messages:type_name -> chorale.v1.Message
 	5,  // 3: chorale.v1.SendResponse.acks:type_name -> chorale.v1.Ack
-	12, // 4: chorale.v1.Ack.outcome:type_name -> chorale.v1.Outcome.Kind
-	13, // 5: chorale.v1.ReadRequest.from_time:type_name -> google.protobuf.Timestamp
-	14, // 6: chorale.v1.ReadRequest.slot:type_name -> chorale.v1.Slot
-	15, // 7: chorale.v1.ReadRequest.until:type_name -> chorale.v1.Moment
-	15, // 8: chorale.v1.ReadRequest.since:type_name -> chorale.v1.Moment
-	16, // 9: chorale.v1.ReadResponse.opened:type_name -> chorale.v1.Opened
+	14, // 4: chorale.v1.Ack.outcome:type_name -> chorale.v1.Outcome.Kind
+	15, // 5: chorale.v1.ReadRequest.from_time:type_name -> google.protobuf.Timestamp
+	16, // 6: chorale.v1.ReadRequest.slot:type_name -> chorale.v1.Slot
+	17, // 7: chorale.v1.ReadRequest.until:type_name -> chorale.v1.Moment
+	17, // 8: chorale.v1.ReadRequest.since:type_name -> chorale.v1.Moment
+	18, // 9: chorale.v1.ReadResponse.opened:type_name -> chorale.v1.Opened
 	9,  // 10: chorale.v1.ReadResponse.trimmed:type_name -> chorale.v1.Trimmed
 	10, // 11: chorale.v1.ReadResponse.expired:type_name -> chorale.v1.Expired
 	8,  // 12: chorale.v1.ReadResponse.messages:type_name -> chorale.v1.Delivery
-	17, // 13: chorale.v1.ReadResponse.deletions:type_name -> chorale.v1.Deletion
-	13, // 14: chorale.v1.Delivery.time:type_name -> google.protobuf.Timestamp
+	19, // 13: chorale.v1.ReadResponse.deletions:type_name -> chorale.v1.Deletion
+	15, // 14: chorale.v1.Delivery.time:type_name -> google.protobuf.Timestamp
 	2,  // 15: chorale.v1.Delivery.headers:type_name -> chorale.v1.Header
-	15, // 16: chorale.v1.GetRequest.at:type_name -> chorale.v1.Moment
-	3,  // 17: chorale.v1.Messages.Send:input_type -> chorale.v1.SendRequest
-	6,  // 18: chorale.v1.Messages.Read:input_type -> chorale.v1.ReadRequest
-	11, // 19: chorale.v1.Messages.Get:input_type -> chorale.v1.GetRequest
-	4,  // 20: chorale.v1.Messages.Send:output_type -> chorale.v1.SendResponse
-	7,  // 21: chorale.v1.Messages.Read:output_type -> chorale.v1.ReadResponse
-	8,  // 22: chorale.v1.Messages.Get:output_type -> chorale.v1.Delivery
-	20, // [20:23] is the sub-list for method output_type
-	17, // [17:20] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	17, // 16: chorale.v1.GetRequest.at:type_name -> chorale.v1.Moment
+	8,  // 17: chorale.v1.LoadResponse.messages:type_name -> chorale.v1.Delivery
+	3,  // 18: chorale.v1.Messages.Send:input_type -> chorale.v1.SendRequest
+	6,  // 19: chorale.v1.Messages.Read:input_type -> chorale.v1.ReadRequest
+	11, // 20: chorale.v1.Messages.Get:input_type -> chorale.v1.GetRequest
+	12, // 21: chorale.v1.Messages.Load:input_type -> chorale.v1.LoadRequest
+	4,  // 22: chorale.v1.Messages.Send:output_type -> chorale.v1.SendResponse
+	7,  // 23: chorale.v1.Messages.Read:output_type -> chorale.v1.ReadResponse
+	8,  // 24: chorale.v1.Messages.Get:output_type -> chorale.v1.Delivery
+	13, // 25: chorale.v1.Messages.Load:output_type -> chorale.v1.LoadResponse
+	22, // [22:26] is the sub-list for method output_type
+	18, // [18:22] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_messages_proto_init() }
@@ -1537,7 +1711,7 @@ func file_chorale_v1_messages_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_messages_proto_rawDesc), len(file_chorale_v1_messages_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

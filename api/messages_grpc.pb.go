@@ -24,6 +24,7 @@ const (
 	Messages_Send_FullMethodName = "/chorale.v1.Messages/Send"
 	Messages_Read_FullMethodName = "/chorale.v1.Messages/Read"
 	Messages_Get_FullMethodName  = "/chorale.v1.Messages/Get"
+	Messages_Load_FullMethodName = "/chorale.v1.Messages/Load"
 )
 
 // MessagesClient is the client API for Messages service.
@@ -45,6 +46,10 @@ type MessagesClient interface {
 	// Get returns the last message of a topic. It sees every message that the cluster acknowledged before the call.
 	// It returns NOT_FOUND if the topic has no messages, or if all of them have expired.
 	Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*Delivery, error)
+	// Load returns the messages of one topic, such as the events of an order, and the version that an append expects.
+	// It sees every message that the cluster acknowledged before the call. A topic that doesn't exist has no messages
+	// and the version 0.
+	Load(ctx context.Context, in *LoadRequest, opts ...grpc.CallOption) (*LoadResponse, error)
 }
 
 type messagesClient struct {
@@ -94,6 +99,16 @@ func (c *messagesClient) Get(ctx context.Context, in *GetRequest, opts ...grpc.C
 	return out, nil
 }
 
+func (c *messagesClient) Load(ctx context.Context, in *LoadRequest, opts ...grpc.CallOption) (*LoadResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LoadResponse)
+	err := c.cc.Invoke(ctx, Messages_Load_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MessagesServer is the server API for Messages service.
 // All implementations must embed UnimplementedMessagesServer
 // for forward compatibility.
@@ -113,6 +128,10 @@ type MessagesServer interface {
 	// Get returns the last message of a topic. It sees every message that the cluster acknowledged before the call.
 	// It returns NOT_FOUND if the topic has no messages, or if all of them have expired.
 	Get(context.Context, *GetRequest) (*Delivery, error)
+	// Load returns the messages of one topic, such as the events of an order, and the version that an append expects.
+	// It sees every message that the cluster acknowledged before the call. A topic that doesn't exist has no messages
+	// and the version 0.
+	Load(context.Context, *LoadRequest) (*LoadResponse, error)
 	mustEmbedUnimplementedMessagesServer()
 }
 
@@ -131,6 +150,9 @@ func (UnimplementedMessagesServer) Read(*ReadRequest, grpc.ServerStreamingServer
 }
 func (UnimplementedMessagesServer) Get(context.Context, *GetRequest) (*Delivery, error) {
 	return nil, status.Error(codes.Unimplemented, "method Get not implemented")
+}
+func (UnimplementedMessagesServer) Load(context.Context, *LoadRequest) (*LoadResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Load not implemented")
 }
 func (UnimplementedMessagesServer) mustEmbedUnimplementedMessagesServer() {}
 func (UnimplementedMessagesServer) testEmbeddedByValue()                  {}
@@ -200,6 +222,24 @@ func _Messages_Get_Handler(srv interface{}, ctx context.Context, dec func(interf
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Messages_Load_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LoadRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MessagesServer).Load(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Messages_Load_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MessagesServer).Load(ctx, req.(*LoadRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Messages_ServiceDesc is the grpc.ServiceDesc for Messages service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -214,6 +254,10 @@ var Messages_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Get",
 			Handler:    _Messages_Get_Handler,
+		},
+		{
+			MethodName: "Load",
+			Handler:    _Messages_Load_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

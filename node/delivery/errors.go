@@ -29,6 +29,17 @@ func (e *GapError) Error() string {
 	return e.Gap.String() + "; to continue without them, " + advice
 }
 
+// VersionError refuses a Load after a version that the topic doesn't have.
+type VersionError struct {
+	Topic   string
+	Version uint64
+}
+
+func (e *VersionError) Error() string {
+	return fmt.Sprintf("topic %q has no version %d; it may have been deleted since: load it from the beginning",
+		e.Topic, e.Version)
+}
+
 // DamageError ends a read whose messages don't pass verification.
 type DamageError struct{ Text string }
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"chorale/api"
-	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/node/replica"
@@ -16,42 +15,22 @@ import (
 
 // Get returns the last message of a topic, now or at a moment.
 func (n *Node) Get(ctx context.Context, c Client, q *api.GetRequest) (*api.Delivery, error) {
-	if err := topic.Validate(q.Topic); err != nil {
-		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
-	}
-	ctx = withSingleAnswer(ctx)
 	if q.At != nil {
-		return n.getAt(ctx, c, q)
+		return n.getAt(withSingleAnswer(ctx), c, q)
 	}
-	// An empty subscription checks the caller's rights, and waits until this node has all acknowledged messages.
-	empty := &api.SubscribeRequest{
-		Filters:    []string{q.Topic},
-		Start:      &api.SubscribeRequest_FromTip{FromTip: true},
-		UntilTip:   true,
-		AllowStale: q.AllowStale,
-	}
-	stale := false
-	if err := n.Subscribe(ctx, c, empty, func(f *api.Frame) error { stale = stale || f.Stale; return nil }); err != nil {
+
+	found, err := n.readTopic(ctx, c, topicRequest{name: q.Topic, onlyLast: true, text: q.Text, allowStale: q.AllowStale})
+	if err != nil {
 		return nil, err
 	}
-	for expired := uint64(0); ; {
-		last := n.Replica.State().LastSeqOf(q.Topic)
-		if err := c.CheckValid(); err != nil { // the node may have applied a revocation meanwhile
-			return nil, err
-		}
-		if last == 0 || last == expired {
-			return nil, noMessage(q.Topic, stale)
-		}
-		d, err := n.readOne(ctx, c, q, last)
-		if err != nil {
-			return nil, err
-		}
-		if d != nil {
-			d.Stale = stale
-			return d, nil
-		}
-		expired = last // look again: a newer message may have replaced this one
+	if len(found.Messages) == 0 {
+		return nil, noMessage(q.Topic, found.Stale)
 	}
+
+	d := found.Messages[0]
+	d.Topic = q.Topic
+	d.Stale = found.Stale
+	return d, nil
 }
 
 func noMessage(name string, stale bool) error {
@@ -62,34 +41,12 @@ func noMessage(name string, stale bool) error {
 	return &NoMessageError{Text: text}
 }
 
-// readOne returns the topic's message with this seq, or nil if it has expired.
-func (n *Node) readOne(ctx context.Context, c Client, q *api.GetRequest, seq uint64) (out *api.Delivery, err error) {
-	request := &api.SubscribeRequest{
-		Filters:       []string{q.Topic},
-		Start:         &api.SubscribeRequest_AfterSeq{AfterSeq: seq - 1},
-		UntilSeq:      seq,
-		MaxBatchBytes: MinBatchBytes,
-		AllowStale:    q.AllowStale,
-	}
-	err = n.Subscribe(ctx, c, request, func(f *api.Frame) error {
-		for r := range message.Records(f.RecordBytes()) {
-			if err := r.Check(); err != nil {
-				return &DamageError{err.Error() + "; ask another node"}
-			}
-			if r.Seq() == seq {
-				out = decodeRecord(r, q.Topic, q.Text)
-			}
-		}
-		if f.ScannedSeq >= seq || f.Opened.GetOldestSeq() > seq {
-			return ErrEnough
-		}
-		return nil
-	})
-	return out, UnlessEnough(err)
-}
-
 // getAt handles a Get that has a moment.
 func (n *Node) getAt(ctx context.Context, c Client, q *api.GetRequest) (*api.Delivery, error) {
+	if err := topic.Validate(q.Topic); err != nil {
+		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+
 	request := &api.ReadRequest{
 		Filters: []string{q.Topic}, Start: &api.ReadRequest_FromLatest{FromLatest: true}, Until: q.At,
 		Text: q.Text, AllowStale: q.AllowStale, AllowGaps: true,

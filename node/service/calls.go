@@ -17,6 +17,7 @@ var (
 	Send      = unary("Send", publishers, 0, (*Caller).send)
 	Read      = streaming("Read", users, allowsStale, (*Caller).read)
 	Get       = unary("Get", users, allowsStale, (*Caller).get)
+	Load      = unary("Load", users, allowsStale, (*Caller).load)
 
 	ReportHandled = unary("ReportHandled", users, allowsStale, (*Caller).reportHandled)
 

@@ -221,6 +221,9 @@ func readError(err error) error {
 		}
 		return newError(OutOfRange, api.ReasonExpired, e.Text, verify.Details(*e.Gap))
 	}
+	if e, ok := errors.AsType[*delivery.VersionError](err); ok {
+		return newError(NotFound, "NO_MESSAGE", e.Error(), nil)
+	}
 	if e, ok := errors.AsType[*delivery.DamageError](err); ok {
 		return newError(Damaged, "DAMAGED", e.Error(), nil)
 	}

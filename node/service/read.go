@@ -54,6 +54,10 @@ func (s *Caller) get(ctx context.Context, q *api.GetRequest) (*api.Delivery, err
 	return s.delivery.Get(ctx, reading{s}, q)
 }
 
+func (s *Caller) load(ctx context.Context, q *api.LoadRequest) (*api.LoadResponse, error) {
+	return s.delivery.Load(ctx, reading{s}, q)
+}
+
 func (s *Caller) explain(ctx context.Context, q *api.SubscribeRequest, send func(*api.ExplainResponse) error) error {
 	// Blocks and files also hold the topics of other teams.
 	seesSizes := s.token.CheckSubscribe("**") == nil

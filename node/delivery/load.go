@@ -1,0 +1,192 @@
+package delivery
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/internal/verify"
+	"chorale/node/admission"
+	"chorale/node/admission/budget"
+	"chorale/node/recovery/subscription"
+	"chorale/node/replica"
+	"chorale/segments"
+)
+
+// This file has the short reads, which return messages of one topic in a single response. They use the same cursor as a
+// subscription, but need no stream, no keep-alives and no position.
+
+const (
+	// A response ends once it has pageBytes, or has taken pageTime. Its client hears nothing until then.
+	pageBytes = 1 << 20
+	pageTime  = api.ProgressInterval
+	// deliveryBytes and headerBytes are the memory of an api.Delivery and an api.Header, without their contents.
+	deliveryBytes, headerBytes = 256, 128
+)
+
+// Load returns the messages of a topic and its version.
+func (n *Node) Load(ctx context.Context, c Client, q *api.LoadRequest) (*api.LoadResponse, error) {
+	out, err := n.readTopic(ctx, c, topicRequest{
+		name:       q.Topic,
+		after:      q.AfterVersion,
+		text:       q.Text,
+		allowStale: q.AllowStale,
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	if err := n.checkContinues(q, out); err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// checkContinues returns an error unless a response begins right after the version that the caller has. An entity that
+// is built from only a part of its messages would be silently wrong.
+func (n *Node) checkContinues(q *api.LoadRequest, out *api.LoadResponse) error {
+	before := out.Version // the version that the response continues
+	if len(out.Messages) > 0 {
+		before = out.Messages[0].Prev
+	}
+	allExpired := q.AfterVersion == 0 && len(out.Messages) == 0
+
+	switch {
+	case before == q.AfterVersion || allExpired:
+		return nil
+	case before < q.AfterVersion && out.Stale:
+		return fmt.Errorf("%w: this node has no contact with the leader, and lacks version %d",
+			replica.ErrUnavailable, q.AfterVersion)
+	case before < q.AfterVersion:
+		return &VersionError{Topic: q.Topic, Version: q.AfterVersion}
+	case q.AllowGaps || n.Replica.Stream().Replaced(q.Topic, before):
+		return nil
+	}
+	return &GapError{Gap: verify.Expired{Topic: q.Topic, After: q.AfterVersion, Last: before}}
+}
+
+// topicRequest is what Load and Get ask for.
+type topicRequest struct {
+	name     string
+	after    uint64
+	onlyLast bool // replaces after
+
+	text, allowStale bool
+}
+
+// readTopic makes a short read. The result has no messages if none of the wanted ones is kept.
+func (n *Node) readTopic(ctx context.Context, c Client, q topicRequest) (*api.LoadResponse, error) {
+	if err := topic.Validate(q.name); err != nil {
+		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+	allowed, err := n.Admit(ctx, c, []string{q.name})
+	if err != nil {
+		return nil, err
+	}
+	defer allowed.Release()
+
+	if err := allowed.Admit(ctx, 0); err != nil {
+		return nil, err
+	}
+	if err := n.Readable(q.allowStale); err != nil {
+		return nil, err
+	}
+	stale, err := n.Replica.Stream().Sync(ctx, q.allowStale)
+	if err != nil {
+		return nil, err
+	}
+
+	out := &api.LoadResponse{Stale: stale}
+	for {
+		version := n.Replica.State().LastSeqOf(q.name)
+		if version <= q.after {
+			out.Version = version
+			return out, c.CheckValid()
+		}
+		if !n.Replica.Stream().Keeps(q.name, version) && version == n.Replica.State().LastSeqOf(q.name) {
+			out.Version = version // all messages have expired, and no newer one has replaced them
+			return out, c.CheckValid()
+		}
+
+		out.Messages, err = allowed.readPage(ctx, q, version)
+		if errors.Is(err, subscription.ErrTrimmed) {
+			continue // read what is left
+		}
+		if err != nil {
+			return nil, err
+		}
+
+		out.Version = out.Messages[len(out.Messages)-1].Seq
+		out.More = out.Version < version
+		return out, c.CheckValid() // the node may have applied a revocation meanwhile
+	}
+}
+
+// readPage returns one or more consecutive messages of a topic, up to the seq last at most.
+func (a *Allowance) readPage(ctx context.Context, q topicRequest, last uint64) (page []*api.Delivery, err error) {
+	call := budget.From(ctx)
+	if !call.TryReserve() {
+		if err := call.Reserve(ctx); err != nil {
+			return nil, err
+		}
+	}
+
+	// The read begins before all recoveries, like a subscription that opens. Most end within their first permit.
+	task := a.newTask(admission.Start)
+	if err := budget.Await(ctx, task.Acquire); err != nil {
+		return nil, err
+	}
+	owner := segments.Owner{Team: uint64(a.Team()), Yield: func() error { return task.Yield(ctx) }}
+
+	if q.onlyLast {
+		q.after = last - 1
+	}
+	reader, err := a.node.Replica.Stream().ReadTopic(q.name, q.after, last, owner)
+	if err != nil {
+		return nil, err
+	}
+	buffer := api.Buffers.Get(crowdBatchBytes)
+	var size, held int64
+	defer func() {
+		a.Charge(reader.BytesExamined())
+		reader.Close()
+		api.Buffers.Put(buffer)
+		call.Release(held)
+	}()
+
+	for began := time.Now(); ; {
+		records, err := reader.Next(ctx, (*buffer)[:0], crowdBatchBytes)
+		if err != nil {
+			return nil, err
+		}
+
+		before := len(page)
+		for r := range message.Records(records) {
+			d := decodeRecord(r, "", q.text)
+			page = append(page, d)
+			size += int64(len(r) + deliveryBytes + len(d.Headers)*headerBytes)
+		}
+		if len(page) > before {
+			a.node.Metrics.Delivered(len(page)-before, records, math.MaxInt64) // no message counts as live
+			a.node.Traces.Deliver(records, func(uint32) string { return q.name })
+		}
+
+		overdue := len(page) > 0 && time.Since(began) > pageTime
+		if reader.Done() || size >= pageBytes || overdue {
+			return page, nil
+		}
+
+		if err := call.Resize(&held, size+reader.Bytes()); err != nil {
+			return nil, err
+		}
+		if err := cmp.Or(a.node.Life.Err(), task.Yield(ctx)); err != nil {
+			return nil, err
+		}
+	}
+}

@@ -1,0 +1,130 @@
+package subscription
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/node/recovery"
+	"chorale/segments"
+)
+
+// ErrTrimmed means that retention or a deletion has removed messages which a TopicReader had yet to return.
+var ErrTrimmed = errors.New("messages were deleted during the read")
+
+// TopicReader reads a part of one topic, and proves that nothing in it is missing. Only one goroutine may use it.
+//
+// A Subscription must learn what happens to all matching topics before it can tell a deleted message from a lost one.
+// One topic needs none of that, because each message names the one before it. If the last seq is 90, and the messages
+// 90, 70 and 20 point to 70, 20 and 0, then these three are all.
+type TopicReader struct {
+	stream *Stream
+	name   string
+	cursor *recovery.Cursor
+
+	after, last uint64 // the part is (after, last]
+	returned    uint64 // the seq of the newest message that Next has returned, or 0
+}
+
+// Sync waits until this node has every message that was acknowledged before the call. With allowStale, it doesn't fail
+// without a leader, but reports that the node may lack messages.
+func (st *Stream) Sync(ctx context.Context, allowStale bool) (stale bool, err error) {
+	end, stale, err := st.endOf(ctx, Request{AllowStale: allowStale})
+	if err != nil {
+		return false, err
+	}
+	return stale, st.node.AwaitSeq(ctx, end)
+}
+
+// ReadTopic returns a reader of a topic's messages in (after, last]. last must be the seq of one of them. The caller
+// must close the reader.
+func (st *Stream) ReadTopic(name string, after, last uint64, o segments.Owner) (*TopicReader, error) {
+	filters, err := topic.ParseFilters(name)
+	if err != nil {
+		return nil, err
+	}
+
+	cursor := recovery.NewCursor(st.sourceFor(o), filters, after)
+	cursor.EndAt(last)
+	return &TopicReader{stream: st, name: name, cursor: cursor, after: after, last: last}, nil
+}
+
+// Next appends padded records to dst, like recovery.Cursor.Next. If the oldest messages of the part are no longer
+// kept, it begins with the first that is. Errors are ErrTrimmed, segments.ErrNotHere, segments.ErrCorrupt, and that
+// of ctx.
+func (r *TopicReader) Next(ctx context.Context, dst []byte, limit int) ([]byte, error) {
+	start := len(dst)
+	dst, _, err := r.cursor.Next(ctx, dst, limit)
+	if err != nil {
+		return dst, r.stream.reportMissing(err)
+	}
+	dst, _ = cutAfter(dst, start, r.last)
+
+	for record := range message.Records(dst[start:]) {
+		if err := r.verify(record); err != nil {
+			return dst, err
+		}
+		r.returned = record.Seq()
+	}
+
+	if !r.Done() && r.cursor.Position() >= r.last {
+		return dst, r.explainMissing(r.last)
+	}
+	return dst, nil
+}
+
+// verify checks that a record is intact, and follows the one before.
+func (r *TopicReader) verify(record message.Record) error {
+	if err := record.Check(); err != nil {
+		return fmt.Errorf("%w: %w", segments.ErrCorrupt, err)
+	}
+
+	prev, isFirst := record.Prev(), r.returned == 0
+	if prev == r.returned {
+		return nil
+	}
+	if prev < r.returned {
+		return fmt.Errorf("%w: message %d of topic %q doesn't follow message %d",
+			segments.ErrCorrupt, record.Seq(), r.name, r.returned)
+	}
+	if isFirst && (prev <= r.after || !r.stream.Keeps(r.name, prev)) {
+		return nil
+	}
+	return r.explainMissing(prev)
+}
+
+// explainMissing returns the error for a message that the cursor has left out.
+func (r *TopicReader) explainMissing(seq uint64) error {
+	if r.stream.Keeps(r.name, seq) {
+		return fmt.Errorf("%w: message %d of topic %q is missing", segments.ErrCorrupt, seq, r.name)
+	}
+	return ErrTrimmed
+}
+
+// Done reports whether Next has returned the last message.
+func (r *TopicReader) Done() bool { return r.returned == r.last }
+
+// BytesExamined returns how much the reader has read so far; see recovery.Cursor.BytesExamined.
+func (r *TopicReader) BytesExamined() int64 { return r.cursor.BytesExamined() }
+
+// Bytes returns the memory that the reader keeps between two reads.
+func (r *TopicReader) Bytes() int64 { return r.cursor.Bytes() }
+
+// Close releases the reader's files.
+func (r *TopicReader) Close() { r.cursor.Close() }
+
+// Keeps reports whether the cluster keeps a message of a topic now.
+func (st *Stream) Keeps(name string, seq uint64) bool {
+	points := st.trimPoints()
+	names := st.source.Topics.View()
+	id, exists := names.Lookup(name)
+	return exists && seq >= points.OfID(names, id)
+}
+
+// Replaced reports whether a rule with KeepLast has deleted a message of a topic.
+func (st *Stream) Replaced(name string, seq uint64) bool {
+	id, exists := st.source.Topics.View().Lookup(name)
+	return exists && seq < st.trimPoints().PerTopic().Of(id)
+}
