@@ -55,15 +55,14 @@ func (n *Node) checkContinues(q *api.LoadRequest, out *api.LoadResponse) error {
 	if len(out.Messages) > 0 {
 		before = out.Messages[0].Prev
 	}
-	allExpired := q.AfterVersion == 0 && len(out.Messages) == 0
 
 	switch {
-	case before == q.AfterVersion || allExpired:
+	case before == q.AfterVersion:
 		return nil
 	case before < q.AfterVersion && out.Stale:
 		return fmt.Errorf("%w: this node has no contact with the leader, and lacks version %d",
 			replica.ErrUnavailable, q.AfterVersion)
-	case before < q.AfterVersion:
+	case before < q.AfterVersion, q.AfterVersion > 0 && n.Replica.Stream().DeletedSince(q.Topic, q.AfterVersion):
 		return &VersionError{Topic: q.Topic, Version: q.AfterVersion}
 	case q.AllowGaps || n.Replica.Stream().Replaced(q.Topic, before):
 		return nil

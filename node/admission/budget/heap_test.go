@@ -67,6 +67,8 @@ func (r *rig) heavy(call string) (requests []proto.Message) {
 		return []proto.Message{r.commit(output)}
 	case "Get":
 		return []proto.Message{&api.GetRequest{Topic: "a/large/0"}, &api.GetRequest{Topic: "a/headers/0"}}
+	case "Load":
+		return []proto.Message{&api.LoadRequest{Topic: "a/large/0"}, &api.LoadRequest{Topic: "a/headers/0"}}
 	case "ListTopics":
 		return []proto.Message{&api.ListTopicsRequest{Filters: []string{"a/**"}}}
 	case "ListGroups":

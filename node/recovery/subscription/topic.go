@@ -128,3 +128,10 @@ func (st *Stream) Replaced(name string, seq uint64) bool {
 	id, exists := st.source.Topics.View().Lookup(name)
 	return exists && seq < st.trimPoints().PerTopic().Of(id)
 }
+
+// DeletedSince reports whether a topic was deleted or forgotten after a seq. It may have been created again.
+func (st *Stream) DeletedSince(name string, seq uint64) bool {
+	names := st.source.Topics.View()
+	id, exists := names.Lookup(name)
+	return !exists || seq < max(names.First(id), st.trimPoints().Deletions().Of(id))
+}

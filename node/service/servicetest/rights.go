@@ -60,6 +60,7 @@ var Rights = map[string]struct {
 	"Send":                 {"noap", `{"messages":[{"topic":"a/x"}]}`, false},
 	"Read":                 {"noasc", `{"filters":["a/**"]}`, false},
 	"Get":                  {"noasc", `{"topic":"a/x"}`, false},
+	"Load":                 {"noasc", `{"topic":"a/x"}`, false},
 	"CreateGroup":          {"noa", `{"name":"a/g","filters":["a/**"]}`, false},
 	"JoinGroup":            {"noa", `{"group":{"name":"a/g","filters":["a/**"]}}`, false},
 	"Commit":               {"noap", `{"group":"a/none"}`, false},
