@@ -73,6 +73,8 @@ type Client struct {
 	connect time.Duration // ConnectTimeout
 	silence time.Duration // ConnectTimeout for an address that doesn't answer at all
 
+	appenders publisherPool
+
 	ctx     context.Context // ends with Close
 	cancel  context.CancelFunc
 	mu      sync.Mutex     // keeps start from racing with Close
@@ -87,6 +89,7 @@ func Dial(addresses []string, o Options) (*Client, error) {
 	if c.stall <= 0 {
 		c.stall = defaultStallAfter
 	}
+	c.appenders.lent = make(chan struct{}, maxAppends)
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	var err error
 	c.nodes, err = dialNodes(c, addresses, o)

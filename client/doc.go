@@ -40,6 +40,15 @@
 // set FirstNumber: the cluster then returns the original seq of each message that it already has. Producer IDs are
 // separate for each token, so use the same token after the crash.
 //
+// # A topic per entity
+//
+// If each order has its own topic, load its messages, decide, and append on the condition that nothing has changed:
+//
+//	order, err := c.Load(ctx, "shop/orders/7", client.LoadOptions{})
+//	version, err := c.Append(ctx, "shop/orders/7", order.Version, client.Message{Payload: []byte("paid")})
+//
+// If another writer was faster, the error wraps a *ConditionError. Load the order again.
+//
 // # Subscribing
 //
 //	s, err := c.Subscribe(ctx, client.SubscribeOptions{

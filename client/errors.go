@@ -59,7 +59,8 @@ var (
 	// ErrExpired: retention has deleted messages that the subscription asked for, before they could be
 	// delivered. A *GapError says which. To continue without them, see SubscribeOptions.OnExpired.
 	ErrExpired = errors.New("deleted before it was delivered")
-	// ErrNoMessage: the topic given to Get has no messages, or all of them have expired.
+	// ErrNoMessage: the topic given to Get has no messages, or all of them have expired. For Load, the topic doesn't have
+	// the version in LoadOptions.After.
 	ErrNoMessage = errors.New("no message")
 	// ErrOtherCluster: the node belongs to the wrong cluster. Either the resume position names another cluster, or the
 	// client has already used another cluster.
@@ -248,7 +249,7 @@ func (n *node) failure(err error) *nodeError {
 			e.kind = ErrExpired
 		}
 		if gap, ok := verify.ExpiredIn(err); ok {
-			e.gap = &GapError{newGap(gap)}
+			e.gap = &GapError{Gap: newGap(gap)}
 		}
 	case codes.FailedPrecondition, codes.NotFound:
 		index, _ := strconv.Atoi(api.Detail(err, "index"))

@@ -101,10 +101,16 @@ const (
 )
 
 // GapError is the ErrExpired of a read that has reached missing messages. Its position stays before them.
-type GapError struct{ Gap }
+type GapError struct {
+	Gap
+	inLoad bool // Client.Load has its own option for gaps
+}
 
 // Error describes the gap, and names the option that passes it.
 func (e *GapError) Error() string {
+	if e.inLoad {
+		return e.Gap.String() + "; to load the rest, set AllowGaps"
+	}
 	if e.Cause == CauseExpired {
 		return e.Gap.String() + "; to continue without them, set OnExpired"
 	}

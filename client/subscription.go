@@ -437,7 +437,7 @@ func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 			continue
 		}
 		if gap, ok := s.verifier.Stopped(); ok {
-			s.err = &GapError{newGap(gap)}
+			s.err = &GapError{Gap: newGap(gap)}
 			break
 		}
 		if s.verifier.Finished() {

@@ -73,6 +73,7 @@ func TestHistoryAgainstModel(t *testing.T) {
 				for range 6 {
 					p.checkReads()
 				}
+				p.checkLoads()
 			}
 		})
 	}
