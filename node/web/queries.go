@@ -32,6 +32,36 @@ func (x *exchange) get() error {
 	return x.replyJSON(http.StatusOK, m.JSON())
 }
 
+// entity is the JSON form of an api.LoadResponse.
+type entity struct {
+	Messages []*api.DeliveryJSON `json:"messages"`
+	Version  uint64              `json:"version"`
+	More     bool                `json:"more"`
+	Stale    bool                `json:"stale,omitempty"`
+}
+
+func (x *exchange) load() error {
+	after, afterErr := x.number("after", 0, unlimited)
+	allowGaps, gapsErr := x.flag("allow_gaps")
+	stale, staleErr := x.flag("stale")
+	if err := cmp.Or(afterErr, gapsErr, staleErr); err != nil {
+		return err
+	}
+
+	q := &api.LoadRequest{Topic: x.name, AfterVersion: after, AllowGaps: allowGaps, AllowStale: stale, Text: true}
+	page, err := unary(x, service.Load, q)
+	if err != nil {
+		return err
+	}
+
+	messages := make([]*api.DeliveryJSON, len(page.Messages))
+	for i, m := range page.Messages {
+		m.Topic = x.name
+		messages[i] = m.JSON()
+	}
+	return x.replyJSON(http.StatusOK, entity{messages, page.Version, page.More, page.Stale})
+}
+
 func (x *exchange) producer() error {
 	return x.replyObject(unary(x, service.GetProducer, &api.GetProducerRequest{Producer: x.name}))
 }

@@ -423,6 +423,11 @@ func (f *feed) flush(last bool) {
 	f.x.limitWrite()
 	_, err := w.Write(f.buffer)
 	f.buffer = nil
+	if last {
+		// The server sends the last event together with the end of the response. A client that stops reading at that
+		// event can then use the connection again.
+		return
+	}
 	f.broken = cmp.Or(err, control.Flush()) != nil
 	control.SetWriteDeadline(time.Time{}) // with HTTP/2, the deadline would also end a stream that isn't writing
 }

@@ -75,6 +75,7 @@ var routes = []route{
 		"compress", "position", "allow_gaps", "stop_at_deleted", "report_live", "where", "add_filter", "name",
 		"report_handled", "lastEventId", "slot", "slots", "key_levels", "group", "claim", "diff", "backward", "extend",
 	}, (*exchange).subscribe},
+	{"GET", "/v1/load/{topic}", []string{"after", "allow_gaps", "stale"}, (*exchange).load},
 	{"POST", "/v1/handled/{id}", []string{"seq"}, (*exchange).reportHandled},
 	{"GET", "/v1/producers/{name}", nil, (*exchange).producer},
 	{"POST", "/v1/producers/{name}", []string{"instance"}, (*exchange).openProducer},
