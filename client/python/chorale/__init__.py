@@ -20,6 +20,7 @@ For asyncio, import chorale.aio.
 
 from ._consumer import Consumer
 from ._deletion import DeleteResult, DeletionPreview, ErasureBatch, ErasureGroup, Harm
+from ._entities import Entity
 from ._errors import (
     BatchError,
     ChangedError,
@@ -86,6 +87,7 @@ __all__ = [
     "DeletionPreview",
     "Delivery",
     "DeniedError",
+    "Entity",
     "ErasureBatch",
     "ErasureGroup",
     "Error",

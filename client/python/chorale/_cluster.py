@@ -55,6 +55,7 @@ class Request:
     body: bytes | None = None  # None for GET
     headers: dict[str, str] = field(default_factory=dict)
     stream: Scope | None = None  # if set, the call returns after the first line
+    ends: bool = False  # the stream ends by itself, so it borrows an idle connection
     lines: int = 1  # a successful response with fewer lines is truncated
     method: str = ""  # if the body doesn't imply it
     once: bool = False  # don't repeat it if it may have taken effect
@@ -64,7 +65,6 @@ class Request:
 class _Idle(NamedTuple):
     connection: Connection
     node: Node
-    tls: ssl.SSLContext | None
     since: float
 
 
@@ -187,14 +187,17 @@ class Cluster:
             self.node = chance.choice(self.nodes)
         self._learns = False
 
-    def _connect(self, node: Node, tls: ssl.SSLContext | None, own: Scope | None) -> Steps[Connection]:
-        while not own:
+    def _connect(self, node: Node, tls: ssl.SSLContext | None, request: Request) -> Steps[Connection]:
+        own = request.stream
+        while not own or request.ends:
             try:
                 idle = self._idle.pop()
             except IndexError:
                 break
             fresh = time.monotonic() - idle.since < _IDLE_SECONDS
-            if idle.node is node and idle.tls is tls and fresh and idle.connection.is_idle():
+            if idle.node is node and idle.connection.context is tls and fresh and idle.connection.is_idle():
+                if own:
+                    idle.connection.enter(own)
                 return idle.connection
         scopes = (self.scope, own) if own else (self.scope,)
         timeout = self.stall_timeout * self._stall_factors.get(node, 1)
@@ -202,12 +205,20 @@ class Cluster:
         yield from connection.connect(node.host, node.port)
         return connection
 
+    def release(self, node: Node, r: Response, stream: Scope | None) -> None:
+        """Keep the connection of a response for later requests, if the response is complete."""
+        if not r.done or not r.reusable or r.abandoned:
+            return
+        r.reusable = False  # it must not be released twice
+        if not stream or r.connection.leave(stream):
+            self._idle.append(_Idle(r.connection, node, time.monotonic()))
+
     def attempt(self, node: Node, request: Request) -> Steps[Response]:
         """Send a request to one node, once."""
         # If the node held the request for a quota, it would look as if it had stalled.
         headers = node.headers() | request.headers | {"Prefer": "wait=0"}
         tls = node.tls.context() if node.tls else None
-        connection = yield from self._connect(node, tls, request.stream)
+        connection = yield from self._connect(node, tls, request)
         method = request.method or ("GET" if request.body is None else "POST")
         request.unanswered += 1
         try:
@@ -224,8 +235,8 @@ class Cluster:
         self.reached = True
         self._stall_factors.clear()
         connection.timeout = self.stall_timeout
-        if r.reusable and not r.abandoned and not request.stream:
-            self._idle.append(_Idle(connection, node, tls, time.monotonic()))
+        if not request.stream or request.ends:
+            self.release(node, r, request.stream)
         if r.status >= 300:
             if r.status < 500 or r.status == 503 and _failure(r).code:  # not a proxy's 503
                 request.unanswered -= 1

@@ -110,6 +110,9 @@ class Scope:
     def add(self, s: socket.socket) -> None:
         self._sockets.add(weakref.ref(s, self._sockets.discard))
 
+    def remove(self, s: socket.socket) -> None:
+        self._sockets.discard(weakref.ref(s))
+
     def sockets(self) -> list[socket.socket]:
         return [s for ref in self._sockets.copy() if (s := ref()) is not None]
 
@@ -154,6 +157,7 @@ class Connection:
 
     socket: Socket
     remote: str  # the IP address and the port
+    context: ssl.SSLContext | None = None
 
     def __init__(self, scopes: tuple[Scope, ...], timeout: float) -> None:
         self._scopes, self.timeout, self._process = scopes, timeout, process()
@@ -203,6 +207,17 @@ class Connection:
         """Return the next bytes, or none at the end of the connection."""
         return self._when_ready(lambda: self.socket.recv(1 << 16))
 
+    def enter(self, scope: Scope) -> None:
+        """Let another scope shut down the connection."""
+        self._scopes += (scope,)
+        scope.add(self.socket)
+
+    def leave(self, scope: Scope) -> bool:
+        """Undo `enter`. Return False if the scope is closed, because it may still shut down the socket."""
+        self._scopes = tuple(s for s in self._scopes if s is not scope)
+        scope.remove(self.socket)
+        return not scope.closed
+
     def is_idle(self) -> bool:
         """Report whether the connection is open, and has nothing to read."""
         with suppress(Broken):
@@ -233,14 +248,16 @@ class TLSConnection(Connection):
     while it's created. If a signal handler raised an exception then, both would close it.
     """
 
+    context: ssl.SSLContext
+
     def __init__(self, scopes: tuple[Scope, ...], timeout: float, context: ssl.SSLContext) -> None:
         super().__init__(scopes, timeout)
-        self._context = context
+        self.context = context
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
 
     def connect(self, host: str, port: int) -> Steps[None]:
         yield from super().connect(host, port)
-        self._tls = self._context.wrap_bio(self._incoming, self._outgoing, False, host.encode())
+        self._tls = self.context.wrap_bio(self._incoming, self._outgoing, False, host.encode())
         yield from self._exchange(self._tls.do_handshake)
 
     def write(self, data: bytes) -> Steps[None]:

@@ -155,7 +155,7 @@ class Source:
             query.append(("extend", "true"))
         if self._since:
             query.append(("diff", self._since))
-        request = Request("messages?" + urlencode(query, errors="surrogatepass"), stream=self.scope)
+        request = Request("messages?" + urlencode(query, errors="surrogatepass"), stream=self.scope, ends=self._ends)
         if self._flags["compress"]:
             request.headers["Accept-Encoding"] = "gzip"
         return self.cluster.call(request, patience)
@@ -177,6 +177,7 @@ class Source:
                     if response.done:
                         raise Broken("the stream has ended")
                     yield from response.receive()
+                    self.cluster.release(node, response, self.scope)
                 while response.lines:
                     e = parse_event(response.lines.popleft())
                     if e["event"] == "error":

@@ -14,11 +14,12 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, Self, TypeVar, Unpack
 
 from . import _errors as errors
-from . import _deletion, _groups, _letters, _loop, _member, _publish, _subscribe
+from . import _deletion, _entities, _groups, _letters, _loop, _member, _publish, _subscribe
 from ._calls import Handler
 from ._claim import Claim
 from ._cluster import Cluster
 from ._deletion import DeleteResult, DeletionPreview, ErasureBatch
+from ._entities import Entity
 from ._groups import Group, Input
 from ._io import Step, Steps
 from ._letters import DeadLetter
@@ -210,6 +211,7 @@ class Client:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._publisher = self.publisher()
+        self._appender = _entities.Appender(cluster)
 
     async def _call(self, steps: Steps[T]) -> T:
         try:
@@ -371,6 +373,31 @@ class Client:
         none. Raise ExpiredError if that message has expired or was replaced.
         """
         return await self._call(self._cluster.get(topic, at))
+
+    async def load(self, topic: str, *, after: int = 0, allow_gaps: bool = False, allow_stale: bool = False) -> Entity:
+        """Return the messages of a topic, and its version. A topic that doesn't exist has none.
+
+        It sees everything that was acknowledged before the call. For a long topic, use `subscribe`.
+
+        `after` is a version that you have already, so you get only the later messages. Raise
+        RefusedError with the code NO_MESSAGE if the topic was deleted since, or never had it.
+
+        `allow_gaps` returns the rest if messages have expired, instead of raising ExpiredError.
+
+        `allow_stale` lets a node that can't reach the leader answer. See `Entity.stale`.
+        """
+        return await self._call(_entities.load(self._cluster, topic, after, allow_gaps, allow_stale))
+
+    async def append(self, topic: str, version: int, *messages: Message | bytes | str) -> int:
+        """Store all payloads if the topic still has this version, and return the new version.
+
+        The version 0 creates the topic. For headers, pass a `Message` with the same topic.
+
+        Raise ConditionError if the topic has another version: load it, and decide again. Retries
+        store nothing twice, and cause no conflict. If the call is canceled or raises
+        UncertainError, the messages may be stored. Concurrent calls don't wait for each other.
+        """
+        return await self._call(self._appender.append(topic, version, messages))
 
     async def last_number(self, producer: str) -> int:
         """Return the last number that a producer has used, or 0."""

@@ -45,6 +45,51 @@ class ClusterTest(unittest.TestCase):
     def setUp(self):
         self.client = self.enterContext(dial(chorale))
 
+    def test_entity(self):
+        c, topic, large = self.client, "entity/ü ?", b"\xff" * 600_000
+        self.assertEqual(c.load(topic), chorale.Entity([], 0))
+        first = c.append(topic, 0, "a", Message(topic, "b", headers={"k": "v"}))
+        with self.assertRaises(chorale.ConditionError) as conflict:
+            c.append(topic, 0, "x", "y")
+        self.assertEqual(conflict.exception.last_seq, first)
+        for arguments in (first,), (None, "x"), (first, Message("other")), (first, ["x"]):
+            self.assertRaises(chorale.InvalidError, c.append, topic, *arguments)
+
+        version = c.append(topic, first, large, large, large)
+        stored = list(c.subscribe(topic, until_tip=True))
+        self.assertEqual([m.payload for m in stored], [b"a", b"b", large, large, large])
+        self.assertEqual(c.load(topic), chorale.Entity(stored, version))
+        self.assertEqual(c.load(topic, after=first).messages, stored[2:])
+        self.assertRaises(chorale.RefusedError, c.load, topic, after=version + 1)
+
+    def test_entity_with_competing_tasks(self):
+        async def count(c):
+            while True:
+                counter = await c.load("entity/counter")
+                with suppress(chorale.ConditionError):
+                    return await c.append("entity/counter", counter.version, str(len(counter.messages)))
+
+        async def compete():
+            async with dial(chorale.aio) as c:
+                await asyncio.gather(*(count(c) for _ in range(5)))
+
+        asyncio.run(compete())
+        self.assertEqual([int(m.payload) for m in self.client.load("entity/counter").messages], list(range(5)))
+
+    def test_reads_reuse_the_connection(self):
+        c, seq = self.client, self.client.publish("reuse", "x").seq
+        reads = (
+            lambda: c.subscribe("reuse", until_tip=True),
+            lambda: c.subscribe("reuse", until=seq, compress=True),
+            lambda: c.backward("reuse"),
+            lambda: c.diff("reuse", since=seq - 1),
+        )
+        with mock.patch("chorale._io.Socket", wraps=chorale._io.Socket) as sockets:
+            for read in reads * 5:
+                with read() as subscription:  # closing it must spare the connection
+                    self.assertEqual(list(subscription), c.load("reuse").messages)
+        self.assertLess(sockets.call_count, 5)  # a failover needs one
+
     def test_values(self):
         p, topic = self.client.publisher(), "values/../ü ?%+#"
         self.assertIsNone(self.client.get(topic))

@@ -97,6 +97,28 @@ class DeliveryTest(unittest.TestCase):
             self.assertEqual(chorale.Delivery(1, 0, None, "a", headers, b"").publisher, want)
 
 
+class EntityTest(unittest.TestCase):
+    def test_append_repeats_its_number_and_keeps_its_producer(self):
+        conflict = error(412, "CONDITION_FAILED", index=0, last_seq=8)
+        script = Script(self, [b"", answer(dict(seq=7, duplicate=True)), conflict, answer(dict(seq=9))])
+        self.assertEqual(script.client.append("a", 0, "x", "y"), 8)
+        self.assertRaises(chorale.ConditionError, script.client.append, "a", 0, "z")
+        self.assertEqual(script.client.append("a", 8, "z"), 9)
+        self.assertEqual(script.sent("Chorale-Number"), ["1", "1", "2", "3"])
+        self.assertEqual(len(set(script.sent("Chorale-Producer"))), 1)
+
+    def test_removal_between_pages(self):
+        def page(seq, prev, more):
+            return answer(dict(messages=[message(seq) | dict(prev=prev)], version=seq, more=more))
+
+        for rest in [error(404, "NO_MESSAGE"), page(5, 0, False)], [page(5, 3, False)]:
+            entity = Script(self, [page(1, 0, True), *rest]).client.load("a", allow_gaps=True)
+            self.assertEqual([m.seq for m in entity.messages], [5])
+
+        script = Script(self, [page(1, 0, True), error(416, "EXPIRED", topic="a", after=1, last=3)])
+        self.assertRaisesRegex(chorale.ExpiredError, "allow_gaps=True", script.client.load, "a")
+
+
 class FirstStepsTest(unittest.TestCase):
     def test_headers_by_key(self):
         pairs = [dict(key=k, value=v) for k, v in (("a", "1"), ("b", "2"), ("a", "3"))]

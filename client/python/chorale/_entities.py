@@ -1,0 +1,90 @@
+"""Loading a topic, and appending to it; see docs/decisions/entities.md."""
+
+from collections import deque
+from dataclasses import dataclass, replace
+
+from . import _errors as errors
+from ._cluster import Cluster, escape
+from ._io import Steps
+from ._publish import Publisher
+from ._types import Delivery, Message, decode_delivery, encode_messages
+
+
+@dataclass(frozen=True, slots=True)
+class Entity:
+    """The messages of one topic, oldest first.
+
+    `version` is the seq of the topic's last message, or 0 if the topic doesn't exist. Pass it to
+    `append`. If `stale` is set, the topic may have newer messages.
+    """
+
+    messages: list[Delivery]
+    version: int
+    stale: bool = False
+
+
+def load(cluster: Cluster, topic: str, after: int, allow_gaps: bool, allow_stale: bool) -> Steps[Entity]:
+    _check_version("after", after)
+    target = f"load/{escape(topic)}?allow_gaps={bool(allow_gaps):d}&stale={bool(allow_stale):d}"
+    messages: list[Delivery] = []
+    version = after
+
+    while True:
+        try:
+            page = yield from cluster.ask(f"{target}&after={version}")
+        except errors.ExpiredError as e:
+            e.args = (f"messages of {topic} up to seq {e.gap.last} have expired: pass allow_gaps=True for the rest",)
+            raise
+        except errors.RefusedError as e:
+            deleted_meanwhile = e.code == "NO_MESSAGE" and version != after
+            if not deleted_meanwhile:
+                raise
+            messages, version = [], after
+            continue
+
+        before = page["messages"][0]["prev"] if page["messages"] else page["version"]
+        if before != version:
+            messages = []  # retention has overtaken the earlier pages
+        messages += map(decode_delivery, page["messages"])
+
+        version = page["version"]
+        if not page["more"]:
+            return Entity(messages, version, page.get("stale", False))
+
+
+class Appender:
+    """Lends a publisher to one append at a time, so that appends neither wait nor fail together."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._idle: deque[Publisher] = deque()
+
+    def append(self, topic: str, version: int, messages: tuple[Message | bytes | str, ...]) -> Steps[int]:
+        lines = _encode(topic, version, messages)
+        try:
+            publisher = self._idle.pop()
+        except IndexError:
+            publisher = Publisher(self._cluster, None, None)
+
+        try:
+            [ack] = yield from publisher.send(lines, atomic=True, nested=False)
+        finally:
+            self._idle.append(publisher)  # if the outcome is unknown, its next call fences this request
+        return ack.seq + len(lines) - 1
+
+
+def _encode(topic: str, version: int, messages: tuple[Message | bytes | str, ...]) -> list[bytes]:
+    _check_version("version", version)
+    if not messages:
+        raise errors.InvalidError("nothing to append: pass at least one payload")
+
+    unit = [m if isinstance(m, Message) else Message(topic, m) for m in messages]
+    if any(m.topic != topic or m.expected_last_seq is not None for m in unit):
+        raise errors.InvalidError("a message has another topic, or its own expected_last_seq: use publish_atomic")
+    unit[0] = replace(unit[0], expected_last_seq=version)
+    return encode_messages(unit)
+
+
+def _check_version(name: str, version: int) -> None:
+    if not isinstance(version, int) or isinstance(version, bool) or version < 0:
+        raise errors.InvalidError(f"{name} is {version!r:.40}: pass the version from load or append, or 0")
