@@ -319,7 +319,7 @@ func TestHTTPChargesWhatItHolds(t *testing.T) {
 			"POST /v1/messages/a?" + strings.Repeat("header=k=&", 9000): "",
 		}
 		for _, path := range []string{
-			"groups", "topics?limit=10000&depth=3", "dead-letters/a/owned", "messages/a/headers/0",
+			"groups", "topics?limit=10000&depth=3", "dead-letters/a/owned", "messages/a/headers/0", "load/a/headers/0",
 		} {
 			bodies["GET /v1/"+path] = ""
 		}
