@@ -4,6 +4,7 @@
 // the other systems.
 // The scenario mqtt also measures Mosquitto, which is one node and doesn't sync.
 // The scenario crowd compares single servers of Chorale, JetStream and PostgreSQL.
+// The scenario entities compares three nodes of Chorale with one server of PostgreSQL.
 package main
 
 import (
@@ -27,14 +28,15 @@ const scenarioTimeout = 10 * time.Minute
 func main() {
 	log.SetFlags(log.Ltime)
 	scenarios := flag.String("scenarios", "publish,live,recover,groups,failover,idle,mqtt",
-		"what to compare, separated by commas; there is also crowd")
+		"what to compare, separated by commas; there are also crowd and entities")
 	systems := flag.String("systems", "chorale,js-fsync,js,js-batch,mosquitto,postgres",
 		"systems to compare, separated by commas")
 	rounds := flag.Int("rounds", 3, "number of rounds; the report shows the medians")
 	busy := flag.Duration("for", 5*time.Second, "duration of each load")
-	total := flag.Int("messages", 3_000_000, "messages to recover")
+	total := flag.Int("messages", 3_000_000, "messages to store in recover, crowd and entities")
 	backlog := flag.Int("backlog", 500_000, "messages for each group")
-	only := flag.String("only", "", "in publish, live, groups and mqtt, run only the loads whose name contains this")
+	only := flag.String("only", "",
+		"in publish, live, groups, mqtt and entities, run only the loads whose name contains this")
 	binary := flag.String("chorale", "../../../bin/chorale", "the binary to compare")
 	var c crowd
 	c.flags()
@@ -98,9 +100,12 @@ func compare(scenarios, systems []string, rounds int, binary string, r run, c cr
 					log.Printf("  %s = %s", what, format(value))
 					results.add(name, what, value)
 				}
-				if scenario == "crowd" {
+				switch scenario {
+				case "crowd":
 					err = c.run(context.Background(), name, r.add)
-				} else {
+				case "entities":
+					err = r.entities(name, binary, filepath.Join(dir, "orders"))
+				default:
 					err = r.scenario(scenario, filepath.Join(dir, "cluster"))
 				}
 				if err != nil {
@@ -120,6 +125,9 @@ func compare(scenarios, systems []string, rounds int, binary string, r run, c cr
 func takesPart(system, scenario string) bool {
 	if scenario == "crowd" {
 		return crowdSystems[system] != ""
+	}
+	if scenario == "entities" {
+		return system == "chorale" || system == "postgres"
 	}
 	switch system {
 	case "postgres":

@@ -28,13 +28,14 @@ var postgresSettings = []string{
 	"shared_buffers=256MB", "effective_io_concurrency=200", "jit=off",
 	"max_parallel_workers_per_gather=0", "autovacuum=off",
 	// For the load, which isn't measured.
-	"maintenance_work_mem=2GB", "wal_level=minimal", "max_wal_senders=0", "fsync=off",
+	"maintenance_work_mem=2GB", "wal_level=minimal", "max_wal_senders=0",
 	"unix_socket_directories=", "log_min_messages=panic",
 }
 
 // postgres is a table in the order of arrival, with a covering index on (topic, seq). The index includes the payload,
 // so a reader finds the messages of an account side by side, and never visits the table.
 type postgres struct {
+	synced bool // commits wait for the disk
 	url    string
 	server *exec.Cmd
 	pool   chan *pgconn.PgConn
@@ -77,7 +78,7 @@ func (p *postgres) Start(ctx context.Context, dir string) error {
 	host, port, _ := net.SplitHostPort(ports[0])
 	p.url = "postgres://postgres@" + ports[0] + "?sslmode=disable"
 	p.pool = make(chan *pgconn.PgConn, poolSize)
-	p.server = postgresCommand(dir, "postgres", "-D", "data", "-h", host, "-p", port)
+	p.server = postgresCommand(dir, "postgres", "-D", "data", "-h", host, "-p", port, "-c", fmt.Sprint("fsync=", p.synced))
 	for _, setting := range postgresSettings {
 		p.server.Args = append(p.server.Args, "-c", setting)
 	}
@@ -108,6 +109,11 @@ func (p *postgres) Stop() {
 }
 
 func (p *postgres) Load(ctx context.Context, s *laps.Stream, messages uint64) error {
+	return p.createTable(ctx, func(w io.Writer) error { return writeRows(w, s, messages) })
+}
+
+// createTable creates the table and its index. The function write supplies the rows, in the text format of COPY.
+func (p *postgres) createTable(ctx context.Context, write func(io.Writer) error) error {
 	conn := <-p.pool
 	defer func() { p.pool <- conn }()
 	if err := conn.Exec(ctx, "begin; create table m (seq bigint, topic text, payload text)").Close(); err != nil {
@@ -115,12 +121,12 @@ func (p *postgres) Load(ctx context.Context, s *laps.Stream, messages uint64) er
 	}
 	rows, w := io.Pipe()
 	defer rows.Close()
-	go func() { w.CloseWithError(writeRows(w, s, messages)) }()
+	go func() { w.CloseWithError(write(w)) }()
 	// Without freeze, the first reader of each page would have to write it.
 	if _, err := conn.CopyFrom(ctx, rows, "copy m from stdin (freeze)"); err != nil {
 		return err
 	}
-	if err := conn.Exec(ctx, "create index on m (topic, seq) include (payload); commit").Close(); err != nil {
+	if err := conn.Exec(ctx, "create unique index on m (topic, seq) include (payload); commit").Close(); err != nil {
 		return err
 	}
 

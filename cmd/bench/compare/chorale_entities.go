@@ -1,0 +1,154 @@
+package main
+
+import (
+	"context"
+	_ "embed"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"chorale/client"
+	"chorale/client/python"
+	"chorale/jepsen/procs"
+)
+
+//go:embed entities.py
+var pythonLoads string
+
+// choraleOrders is a cluster with a topic per order. All but loadFromFollower use the leader.
+type choraleOrders struct {
+	chorale
+	dir, httpAddress string
+	leader, follower *client.Client
+	web              http.Transport
+}
+
+func (c *choraleOrders) Fill(ctx context.Context, dir string, orders int) (err error) {
+	// With the default tip, a short run would find most orders in memory.
+	c.Cluster, err = procs.New(c.binary, dir, nodes, "--tip-size", "16MiB")
+	if err != nil {
+		return err
+	}
+	if err := c.Cluster.Start(ctx); err != nil {
+		return err
+	}
+	c.dir = dir
+
+	p, err := c.Publisher(ctx)
+	if err != nil {
+		return err
+	}
+	for order, event := range orderEvents(orders) {
+		if err = p.Publish(orderTopic(order), orderEvent(order, event), nil); err != nil {
+			break
+		}
+	}
+	return errors.Join(err, p.Close(), c.connect(ctx))
+}
+
+func (c *choraleOrders) connect(ctx context.Context) error {
+	leader, err := c.Leader(ctx)
+	if err != nil {
+		return err
+	}
+	c.httpAddress, c.web.MaxIdleConnsPerHost = leader.HTTP, orderWorkers
+
+	c.leader, err = procs.Dial(leader)
+	if err != nil {
+		return err
+	}
+	c.follower, err = procs.Dial(c.Nodes[(slices.Index(c.Nodes, leader)+1)%nodes])
+	return err
+}
+
+func (c *choraleOrders) Stop() {
+	c.web.CloseIdleConnections()
+	for _, conn := range []*client.Client{c.leader, c.follower} {
+		if conn != nil {
+			conn.Close()
+		}
+	}
+	if c.Cluster != nil {
+		c.Cluster.Stop()
+	}
+}
+
+func (c *choraleOrders) LoadOrder(ctx context.Context, order int) ([][]byte, uint64, error) {
+	return loadOrder(ctx, c.leader, order)
+}
+
+func (c *choraleOrders) loadFromFollower(ctx context.Context, order int) ([][]byte, uint64, error) {
+	return loadOrder(ctx, c.follower, order)
+}
+
+func loadOrder(ctx context.Context, c *client.Client, order int) (events [][]byte, version uint64, err error) {
+	e, err := c.Load(ctx, orderTopic(order), client.LoadOptions{})
+	for _, m := range e.Messages {
+		events = append(events, m.Payload)
+	}
+	return events, e.Version, err
+}
+
+func (c *choraleOrders) LastEvent(ctx context.Context, order int) ([]byte, error) {
+	m, err := c.leader.Get(ctx, orderTopic(order), client.GetOptions{})
+	return m.Payload, err
+}
+
+func (c *choraleOrders) Append(ctx context.Context, order int, version uint64, events ...[]byte) error {
+	messages := make([]client.Message, len(events))
+	for i, payload := range events {
+		messages[i].Payload = payload
+	}
+	_, err := c.leader.Append(ctx, orderTopic(order), version, messages...)
+	return err
+}
+
+func (c *choraleOrders) loadOverHTTP(ctx context.Context, order int) (events [][]byte, version uint64, err error) {
+	q, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.httpAddress+"/v1/load/"+orderTopic(order), nil)
+	if err != nil {
+		return nil, 0, err
+	}
+	r, err := c.web.RoundTrip(q)
+	if err != nil {
+		return nil, 0, err
+	}
+	defer r.Body.Close()
+	body, err := io.ReadAll(r.Body)
+	if err != nil || r.StatusCode != http.StatusOK {
+		return nil, 0, errors.Join(err, fmt.Errorf("%s: %s", r.Status, body))
+	}
+
+	var page struct {
+		Messages []struct{ Payload string }
+		Version  uint64
+	}
+	err = json.Unmarshal(body, &page)
+	for _, m := range page.Messages {
+		events = append(events, []byte(m.Payload))
+	}
+	return events, page.Version, err
+}
+
+// loadFromPython runs entities.py, and returns its loads per second.
+func (c *choraleOrders) loadFromPython(ctx context.Context, orders int, busy time.Duration) (float64, error) {
+	if err := os.CopyFS(c.dir, python.Source); err != nil {
+		return 0, err
+	}
+
+	cmd := exec.CommandContext(ctx, "python3", "-c", pythonLoads, c.httpAddress,
+		fmt.Sprint(orders), fmt.Sprint(eventsPerOrder), fmt.Sprint(orderWorkers), fmt.Sprint(busy.Milliseconds()))
+	cmd.Dir, cmd.Stderr = c.dir, os.Stderr
+	out, err := cmd.Output()
+	if err != nil {
+		return 0, err
+	}
+	return strconv.ParseFloat(strings.TrimSpace(string(out)), 64)
+}

@@ -1,0 +1,91 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// orderStatements are prepared on each connection.
+var orderStatements = map[string]string{
+	"load":   "select seq, payload from m where topic = $1 order by seq",
+	"last":   "select seq, payload from m where topic = $1 order by seq desc limit 1",
+	"append": "insert into m (topic, seq, payload) values ($1, $2, $3)",
+}
+
+// postgresOrders is one server that syncs each commit. The column seq counts the events of each order, so the unique
+// index refuses an append to an old version.
+type postgresOrders struct{ postgres }
+
+func (p *postgresOrders) Fill(ctx context.Context, dir string, orders int) error {
+	p.synced = true
+	if err := p.Start(ctx, dir); err != nil {
+		return err
+	}
+
+	err := p.createTable(ctx, func(out io.Writer) error {
+		w := bufio.NewWriterSize(out, 1<<20)
+		for order, event := range orderEvents(orders) {
+			fmt.Fprintf(w, "%d\t%s\t%s\n", event+1, orderTopic(order), orderEvent(order, event))
+		}
+		return w.Flush()
+	})
+	for err == nil && len(p.pool) <= orderWorkers { // one more for the new orders
+		err = p.growPool(ctx)
+	}
+
+	for range len(p.pool) {
+		conn := <-p.pool
+		for name, sql := range orderStatements {
+			if err == nil {
+				_, err = conn.Prepare(ctx, name, sql, nil)
+			}
+		}
+		p.pool <- conn
+	}
+	return err
+}
+
+func (p *postgresOrders) LoadOrder(ctx context.Context, order int) ([][]byte, uint64, error) {
+	return p.query(ctx, "load", order)
+}
+
+func (p *postgresOrders) LastEvent(ctx context.Context, order int) ([]byte, error) {
+	events, _, err := p.query(ctx, "last", order)
+	if len(events) == 0 {
+		return nil, errors.Join(err, errors.New("the order has no events"))
+	}
+	return events[0], err
+}
+
+func (p *postgresOrders) query(ctx context.Context, name string, order int) (events [][]byte, seq uint64, err error) {
+	conn := <-p.pool
+	defer func() { p.pool <- conn }()
+
+	inBinary := []int16{1}
+	result := conn.ExecPrepared(ctx, name, [][]byte{[]byte(orderTopic(order))}, nil, inBinary).Read()
+	for _, row := range result.Rows {
+		seq = binary.BigEndian.Uint64(row[0])
+		events = append(events, row[1])
+	}
+	return events, seq, result.Err
+}
+
+func (p *postgresOrders) Append(ctx context.Context, order int, version uint64, events ...[]byte) error {
+	conn := <-p.pool
+	defer func() { p.pool <- conn }()
+
+	var transaction pgconn.Batch
+	for _, payload := range events {
+		version++
+		row := [][]byte{[]byte(orderTopic(order)), strconv.AppendUint(nil, version, 10), payload}
+		transaction.ExecPrepared("append", row, nil, nil)
+	}
+	return conn.ExecBatch(ctx, &transaction).Close()
+}
