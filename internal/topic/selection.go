@@ -1,15 +1,19 @@
 package topic
 
-import "slices"
+import (
+	"slices"
 
-// Selection applies filters to one View of a table for one reader, and caches the result for each topic. It is not safe
+	"chorale/internal/idmap"
+)
+
+// Selection applies filters to one View of a table for one reader, and caches results within a limit. It is not safe
 // for concurrent use, but another goroutine may add topics to the table.
 type Selection struct {
 	view    *View
 	filters *Filters
-	results []*results // pages, indexed by id/resultsPerPage; a page is nil until it is needed
-	pages   int        // how many of them aren't nil
-	checked int        // how many names Match has checked
+	results idmap.Cache[*results] // pages, by id/resultsPerPage
+	checked int                   // how many names Match has checked since the cache was empty
+	marked  int                   // how many pages markAll has added to the soft limit
 	// All matching topics with lower ids than this are marked in results, so Match needn't check the others.
 	complete uint32
 
@@ -25,10 +29,13 @@ type Selection struct {
 type results [resultsPerPage / 4]byte
 
 const (
-	resultsPerPage = 2048
+	resultsPerPage = 512
 	matching       = 1
 	other          = 2
 )
+
+// These limit the pages of a selection; see idmap.Limits. They cover 131,072 and 3 million ids, in 40 and 900 KiB.
+const softPages, hardPages = 256, 6144
 
 // NewSelection returns a selection of the topics that f matches in the current view of t.
 func NewSelection(t *Table, f *Filters) *Selection { return t.View().Select(f) }
@@ -43,7 +50,7 @@ func (s *Selection) View() *View { return s.view }
 
 // Bytes returns the memory of what the selection has cached.
 func (s *Selection) Bytes() int64 {
-	return int64(s.pages*len(results{}) + 8*cap(s.results) + 4*(cap(s.partitions.ids)+cap(s.topics.ids)))
+	return s.results.Bytes() + int64(s.results.Len()*len(results{})+4*(cap(s.partitions.ids)+cap(s.topics.ids)))
 }
 
 // Match reports whether a filter matches the topic with this id. Only "**" matches a free id.
@@ -51,8 +58,8 @@ func (s *Selection) Match(id uint32) bool {
 	if s.filters.ordinary && !s.view.Reserved(id) {
 		return true
 	}
-	if page := int(id / resultsPerPage); page < len(s.results) && s.results[page] != nil {
-		if result := s.results[page][id%resultsPerPage/4] >> (id % 4 * 2) & 3; result != 0 {
+	if page := s.results.Get(id / resultsPerPage); page != nil {
+		if result := (*page)[id%resultsPerPage/4] >> (id % 4 * 2) & 3; result != 0 {
 			return result == matching
 		}
 	}
@@ -81,37 +88,58 @@ func (s *Selection) check(id uint32) bool {
 	return false
 }
 
-// markAll marks all matching topics, unless finding them takes more than limit lookups.
+// markAll marks all matching topics, unless finding them takes more than limit lookups, or the cache has no room.
 func (s *Selection) markAll(limit int) {
 	if limit <= s.failed {
 		return
 	}
 	d := &s.view.topics
 	free := d.free.Load() // no new topic will get a lower id
-	if ids, ok := d.find(s.filters, MaxLevels, limit, s.matchesName); ok {
-		for _, id := range ids {
-			s.mark(id, matching)
-		}
-		s.complete = free
+	ids, ok := d.find(s.filters, MaxLevels, limit, s.matchesName)
+	pages := countPages(ids)
+	if !ok || pages+softPages > hardPages {
+		return
 	}
+
+	// The results replace the cache, so that they are sure to fit.
+	s.results.Drop()
+	s.marked = pages
+	for _, id := range ids {
+		s.mark(id, matching)
+	}
+	s.complete = free
+}
+
+// countPages returns the number of pages that ascending ids need.
+func countPages(ids []uint32) (n int) {
+	for i, id := range ids {
+		if i == 0 || id/resultsPerPage != ids[i-1]/resultsPerPage {
+			n++
+		}
+	}
+	return n
 }
 
 func (s *Selection) mark(id uint32, result byte) {
-	page := int(id / resultsPerPage)
-	if page >= len(s.results) {
-		s.results = append(s.results, make([]*results, page+1-len(s.results))...)
+	number := id / resultsPerPage
+	if s.results.Get(number) == nil {
+		limits := idmap.Limits{Soft: softPages + s.marked, Hard: hardPages}
+		if dropped := s.results.Add(number, new(results), limits); dropped {
+			s.complete, s.checked, s.marked = 0, 0, 0
+		}
 	}
-	if s.results[page] == nil {
-		s.results[page] = new(results)
-		s.pages++
-	}
-	s.results[page][id%resultsPerPage/4] |= result << (id % 4 * 2)
+
+	page := *s.results.Get(number)
+	page[id%resultsPerPage/4] |= result << (id % 4 * 2)
 }
 
 func (s *Selection) matchesName(id uint32) bool { return s.filters.Match(s.view.Name(id)) }
 
 // lookupsPerFilter is enough to find a small subtree in all sorted lists of a large table.
 const lookupsPerFilter = 256
+
+// keptTopics is the length up to which Topics keeps its list, whatever the limit is.
+const keptTopics = 4096
 
 // Topics returns the ids of the selected topics in ascending order. It returns false if that takes more than about
 // limit lookups, or if Match is cheaper. The slice is valid until the next call. As with Partitions, a reader must load
@@ -121,7 +149,11 @@ func (s *Selection) Topics(limit int) (ids []uint32, ok bool) {
 	limit = min(limit, max(d.searchLimit(), quickSearch, lookupsPerFilter*len(s.filters.canonical)))
 	if from, to, _ := m.unchecked(d); m.begun && int(to-from) <= limit {
 		m.update(d, s.matchesName)
-		return m.ids, true
+		ids = m.ids
+		if len(ids) > max(limit, keptTopics) { // a new search would give up, too
+			*m, s.failed = matches{}, max(s.failed, limit)
+		}
+		return ids, true
 	}
 	if limit < 2*s.failed { // so all searches that give up cost at most twice as much as the last one
 		return nil, false

@@ -120,14 +120,7 @@ func TestSelectionMemory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	pages := func(s *Selection) (n int) {
-		for _, p := range s.results {
-			if p != nil {
-				n++
-			}
-		}
-		return n
-	}
+	pages := func(s *Selection) int { return s.results.Len() }
 	s := NewSelection(table, filters)
 	if got := len(s.Partitions()); got != 1 || pages(s) != 0 {
 		t.Errorf("%d partitions, %d pages before a topic was met; want 1, 0", got, pages(s))

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"chorale/internal/idmap"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/wait"
@@ -77,11 +78,11 @@ type convoy struct {
 	mu      sync.Mutex // guards the riders and feeds too; never held during a read
 	riders  []*rider
 	feeds   []*feed
-	slotOf  []*[slotPage]uint16 // by topic ID: the slot plus one, or 0
-	arrived time.Time           // of the newest rider
+	slotOf  idmap.Cache[*[slotPage]uint16] // by topic ID: the slot plus one, or 0
+	arrived time.Time                      // of the newest rider
 	halved  time.Time
-	// largeBytes is the size of the records that didn't fit into their queues, and pages counts those of slotOf.
-	largeBytes, pages int
+	// largeBytes is the size of the records that didn't fit into their queues.
+	largeBytes int
 }
 
 // rider is a cursor's place in a convoy.
@@ -191,7 +192,7 @@ func (v *convoy) count() {
 	if len(v.riders) == 0 {
 		return
 	}
-	bytes := int64(v.largeBytes + v.pages*2*slotPage)
+	bytes := int64(v.largeBytes+v.slotOf.Len()*2*slotPage) + v.slotOf.Bytes()
 	for _, f := range v.feeds {
 		bytes += f.bytes
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"chorale/internal/idmap"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/segments"
@@ -18,8 +19,11 @@ const (
 	// Once the queues of a convoy have maxLargeBytes of records that are too large for them, each cursor reads its own.
 	maxLargeBytes = 2 << 20
 	// slotPage is the number of topics in a page of convoy.slotOf.
-	slotPage = 1024
+	slotPage = 256
 )
+
+// slotPages limits convoy.slotOf.
+var slotPages = idmap.Limits{Soft: 512, Hard: 6144}
 
 // feed reads several slots at once, and deals the records to the riders whose positions it passes.
 type feed struct {
@@ -196,15 +200,15 @@ func (v *convoy) slot(r message.Record) int {
 	if r.Seq() > v.view.End() {
 		return topic.MaxSlots
 	}
-	page := int(r.Topic() / slotPage)
-	for len(v.slotOf) <= page {
-		v.slotOf = append(v.slotOf, nil)
+
+	number := r.Topic() / slotPage
+	page := v.slotOf.Get(number)
+	if page == nil {
+		v.slotOf.Add(number, new([slotPage]uint16), slotPages)
+		page = v.slotOf.Get(number)
 	}
-	if v.slotOf[page] == nil {
-		v.slotOf[page] = new([slotPage]uint16)
-		v.pages++
-	}
-	known := &v.slotOf[page][r.Topic()%slotPage]
+
+	known := &(*page)[r.Topic()%slotPage]
 	if *known == 0 {
 		name := v.view.Name(r.Topic())
 		if name == "" {

@@ -161,7 +161,8 @@ func (c *Cursor) followTopics() {
 func (c *Cursor) renewTopics() {
 	c.leaveHistory()
 	c.tip, c.sel = nil, topic.NewSelection(c.source.Topics, c.filters)
-	c.trimmer.topics, c.trimmer.newest, c.trimmer.ids = c.sel.View(), c.sel.View(), map[uint32]uint64{}
+	c.trimmer.topics, c.trimmer.newest = c.sel.View(), c.sel.View()
+	c.trimmer.dropCache()
 }
 
 // Selection returns the cursor's filters, applied to a view of the topics that is valid up to Position. Use the view to
@@ -286,7 +287,7 @@ func (c *Cursor) BytesExamined() int64 { return c.examined }
 
 // Bytes returns the memory that the cursor keeps between two reads. It leaves out what Sharing.Memory counts.
 func (c *Cursor) Bytes() int64 {
-	n := c.valueBytes() + c.sel.Bytes()
+	n := c.valueBytes() + c.sel.Bytes() + c.trimmer.ids.Bytes()
 	if c.history != nil {
 		n += c.history.Bytes()
 	}

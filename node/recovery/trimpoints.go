@@ -1,6 +1,7 @@
 package recovery
 
 import (
+	"chorale/internal/idmap"
 	"chorale/internal/message"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
@@ -10,15 +11,21 @@ import (
 type trimmer struct {
 	topics *topic.View
 	points *retention.TrimPoints
-	ids    map[uint32]uint64 // trim points by topic ID; filled on demand
+	ids    idmap.Cache[uint64] // trim points by topic ID; filled on demand
 	// newest is the view that belongs to t.points. It can have forgotten a deleted topic that t.topics still knows.
 	newest *topic.View
 }
 
+// cachedTrimPoints limits trimmer.ids.
+var cachedTrimPoints = idmap.Limits{Soft: 256, Hard: 3 << 16}
+
+func (t *trimmer) dropCache() { t.ids = idmap.Cache[uint64]{} }
+
 // set takes the results of Source.current.
 func (t *trimmer) set(points *retention.TrimPoints, newest *topic.View) {
 	if points != t.points {
-		t.points, t.ids = points, map[uint32]uint64{}
+		t.points = points
+		t.dropCache()
 	}
 	t.newest = newest
 }
@@ -33,11 +40,11 @@ func (t *trimmer) deletedBefore(id uint32) uint64 {
 
 // expiredBefore returns at least the trim point that retention gives a topic.
 func (t *trimmer) expiredBefore(id uint32) uint64 {
-	point, known := t.ids[id]
-	if !known {
-		point = t.points.OfID(t.topics, id)
-		t.ids[id] = point
+	if point := t.ids.Get(id); point != nil {
+		return *point
 	}
+	point := t.points.OfID(t.topics, id)
+	t.ids.Add(id, point, cachedTrimPoints)
 	return point
 }
 
@@ -52,6 +59,9 @@ func (t *trimmer) keeps(r message.Record) bool {
 // trim removes deleted messages from the padded records in dst[start:]. It returns the shortened dst and the number of
 // remaining records. All records must have seq > after.
 func (t *trimmer) trim(dst []byte, start, count int, after uint64) ([]byte, int) {
+	if t.points.ExpiredBefore() <= after+1 {
+		t.dropCache()
+	}
 	if t.points.Highest() <= after+1 {
 		return dst, count
 	}
