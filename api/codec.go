@@ -66,6 +66,7 @@ const (
 	fieldDeletions    = 11
 	fieldLastDeletion = 14
 	fieldThrottled    = 15
+	fieldTopicsReset  = 16
 	fieldSkipped      = 40
 
 	fieldID        = 1
@@ -107,6 +108,7 @@ func (f *Frame) marshal() (mem.BufferSlice, error) {
 	if f.Throttled != "" {
 		tail = protowire.AppendString(protowire.AppendTag(tail, fieldThrottled, protowire.BytesType), f.Throttled)
 	}
+	tail = appendUint64(tail, fieldTopicsReset, uint64(f.TopicsReset))
 	if len(f.Skipped) > 0 {
 		tail = protowire.AppendBytes(protowire.AppendTag(tail, fieldSkipped, protowire.BytesType), f.Skipped)
 	}
@@ -208,6 +210,8 @@ func (f *Frame) setUint64(field protowire.Number, v uint64) {
 		f.Epoch = v
 	case fieldLastDeletion:
 		f.LastDeletion = v
+	case fieldTopicsReset:
+		f.TopicsReset = uint32(v)
 	}
 }
 

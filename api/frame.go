@@ -23,6 +23,8 @@ type Frame struct {
 	Deletions   []*Deletion
 	// LastDeletion is SubscribeResponse.last_deletion.
 	LastDeletion uint64
+	// TopicsReset is SubscribeResponse.topics_reset.
+	TopicsReset uint32
 	// Skipped has the links of the messages that a search has skipped; see message.Link.
 	Skipped []byte
 	// Records is nil or a reference that the owner of the frame must release.

@@ -52,7 +52,7 @@ func (f *Frame) decodeTopic(b []byte) error {
 const maxTextBytes = 1 << 10
 
 // copyName returns a name as a string. Several names share an allocation, because a subscription can
-// keep millions of them.
+// get millions of them.
 func (f *Frame) copyName(name []byte) string {
 	if len(name) > cap(f.text)-len(f.text) {
 		f.text = make([]byte, 0, max(len(name), min(2*cap(f.text), maxTextBytes)))

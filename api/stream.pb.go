@@ -593,6 +593,10 @@ type SubscribeRequest struct {
 	// List all trim points in the first response, at least as high as any node has sent them.
 	// The node must ask the leader for that.
 	AllTrimPoints bool `protobuf:"varint,24,opt,name=all_trim_points,json=allTrimPoints,proto3" json:"all_trim_points,omitempty"`
+	// How many topic names the client is willing to keep, in addition to those of one response. The default is 4,096, or
+	// a share of that for a slot. The node goes beyond the default only while the subscription catches up, and only if it
+	// would otherwise send the same names again and again. See SubscribeResponse.topics_reset.
+	MaxTopics uint32 `protobuf:"varint,30,opt,name=max_topics,json=maxTopics,proto3" json:"max_topics,omitempty"`
 	// Deliver only the messages for which this condition is true. It is an expression in CEL of up to 4,096 bytes; see
 	// docs/reference/search.md. It can't be combined with from_last, and Explain refuses it. If it takes too much work
 	// for a message, the call ends before that message with INVALID_ARGUMENT and the reason TOO_COSTLY. Experimental.
@@ -825,6 +829,13 @@ func (x *SubscribeRequest) GetAllTrimPoints() bool {
 		return x.AllTrimPoints
 	}
 	return false
+}
+
+func (x *SubscribeRequest) GetMaxTopics() uint32 {
+	if x != nil {
+		return x.MaxTopics
+	}
+	return 0
 }
 
 func (x *SubscribeRequest) GetWhere() string {
@@ -1343,6 +1354,9 @@ type SubscribeResponse struct {
 	// The ID and name of each topic that hasn't appeared in an earlier response. The node may repeat a topic. The ID of a
 	// forgotten topic can get another name, which applies from this response on.
 	Topics []*TopicName `protobuf:"bytes,2,rep,name=topics,proto3" json:"topics,omitempty"`
+	// If not 0, the node has forgotten which names it has sent. From this response on, it names each topic again. To bound
+	// its memory, a client that knows at least this many topics should drop them before it reads the response.
+	TopicsReset uint32 `protobuf:"varint,16,opt,name=topics_reset,json=topicsReset,proto3" json:"topics_reset,omitempty"`
 	// Padded records in the order of their seq.
 	Records []byte `protobuf:"bytes,3,opt,name=records,proto3" json:"records,omitempty"`
 	// The resume position: every matching message up to this seq was delivered. 0 only in the first response.
@@ -1419,6 +1433,13 @@ func (x *SubscribeResponse) GetTopics() []*TopicName {
 		return x.Topics
 	}
 	return nil
+}
+
+func (x *SubscribeResponse) GetTopicsReset() uint32 {
+	if x != nil {
+		return x.TopicsReset
+	}
+	return 0
 }
 
 func (x *SubscribeResponse) GetRecords() []byte {
@@ -2978,7 +2999,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\aUNKNOWN\x10\x03\x12\n" +
 	"\n" +
 	"\x06DENIED\x10\x04\x12\r\n" +
-	"\tTHROTTLED\x10\x05\"\x98\a\n" +
+	"\tTHROTTLED\x10\x05\"\xb7\a\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x12\x1d\n" +
@@ -3010,7 +3031,9 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x0fstop_at_deleted\x18\x16 \x01(\bR\rstopAtDeleted\x12\x1f\n" +
 	"\vhistory_seq\x18\x17 \x01(\x04R\n" +
 	"historySeq\x12&\n" +
-	"\x0fall_trim_points\x18\x18 \x01(\bR\rallTrimPoints\x12\x14\n" +
+	"\x0fall_trim_points\x18\x18 \x01(\bR\rallTrimPoints\x12\x1d\n" +
+	"\n" +
+	"max_topics\x18\x1e \x01(\rR\tmaxTopics\x12\x14\n" +
 	"\x05where\x18( \x01(\tR\x05where\x12(\n" +
 	"\x05until\x18- \x01(\v2\x12.chorale.v1.MomentR\x05until\x12(\n" +
 	"\x05since\x18. \x01(\v2\x12.chorale.v1.MomentR\x05sinceB\a\n" +
@@ -3047,10 +3070,11 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\vgap_through\x18\x02 \x01(\x04R\n" +
 	"gapThrough\x12\x12\n" +
 	"\x04part\x18\x03 \x01(\tR\x04part\x12\x17\n" +
-	"\aend_seq\x18\x04 \x01(\x04R\x06endSeq\"\x8f\x04\n" +
+	"\aend_seq\x18\x04 \x01(\x04R\x06endSeq\"\xb2\x04\n" +
 	"\x11SubscribeResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
-	"\x06topics\x18\x02 \x03(\v2\x15.chorale.v1.TopicNameR\x06topics\x12\x18\n" +
+	"\x06topics\x18\x02 \x03(\v2\x15.chorale.v1.TopicNameR\x06topics\x12!\n" +
+	"\ftopics_reset\x18\x10 \x01(\rR\vtopicsReset\x12\x18\n" +
 	"\arecords\x18\x03 \x01(\fR\arecords\x12\x1f\n" +
 	"\vscanned_seq\x18\x04 \x01(\x04R\n" +
 	"scannedSeq\x12\x17\n" +

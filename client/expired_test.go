@@ -124,6 +124,7 @@ func TestGapsAreToldOnce(t *testing.T) {
 		c := newCluster(t, 1)
 		n := c.nodes[0]
 		n.frameMessages = 1 + rng.IntN(8)
+		n.topicLimit = int(seed % 4)
 		publish := func() {
 			for range rng.IntN(30) {
 				c.store(fmt.Sprintf("%c/%d", 'a'+rng.IntN(2), rng.IntN(4)), "x")

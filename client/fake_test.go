@@ -257,6 +257,7 @@ type fakeNode struct {
 	cutOff atomic.Bool
 	// frameMessages bounds the messages of a response; 0 means 100.
 	frameMessages int
+	topicLimit    int // if not 0, a subscription resets its topics when it has named so many
 	// socketBytes is the buffer of each connection; 0 means 1 MiB.
 	socketBytes int
 }
@@ -492,6 +493,10 @@ func (n *fakeNode) deliver(
 			records, names, grown = n.known()
 		}
 		m = &api.SubscribeResponse{TipSeq: uint64(len(records))}
+		if n.topicLimit > 0 && len(told) >= n.topicLimit {
+			clear(told)
+			m.TopicsReset = uint32(n.topicLimit)
+		}
 		limit := n.frameMessages
 		if limit == 0 {
 			limit = 100

@@ -19,6 +19,10 @@ import (
 	"chorale/internal/verify"
 )
 
+// maxTopics is how many topics a subscription, or all slots of a group, may keep while they catch up; see
+// api.SubscribeRequest.MaxTopics. So many fit into a table of 64 MiB.
+const maxTopics = 1_400_000
+
 // Start says where a subscription begins. The zero value is First.
 type Start struct {
 	request  *api.SubscribeRequest // only the Start field is set; nil for First and Resume
@@ -274,7 +278,8 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 	request := &api.SubscribeRequest{
 		Filters: filters.Canonical(), Start: o.From.request.GetStart(), AllowStale: o.AllowStale,
 		MaxBatchBytes: uint32(o.BatchBytes), Compress: o.Compress, ReportLive: o.OnLive != nil, Slot: o.slot,
-		Name: o.Name, ReportHandled: true, Where: o.Where, Until: o.Until.at, StopAtDeleted: o.StopAtDeleted,
+		MaxTopics: maxTopics / max(o.slot.GetCount(), 1),
+		Name:      o.Name, ReportHandled: true, Where: o.Where, Until: o.Until.at, StopAtDeleted: o.StopAtDeleted,
 	}
 	if o.Until.isTip() { // the node may move this end, to keep the gaps exact
 		request.Until, request.UntilTip = nil, true

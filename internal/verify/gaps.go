@@ -146,8 +146,8 @@ func UpTo(records []byte, seq uint64) (head []byte, count int) {
 }
 
 // reportGap records Gap{At: at, Last: last} for a topic. The gap begins after the topic's last delivered message. If
-// there is none, it begins at the start of the subscription or of an open span, whichever is earlier. It records
-// nothing if the subscription didn't ask for these messages; see History.
+// that is unknown, it begins where the subscription started or last dropped its topics, or at an earlier open span. It
+// records nothing if the subscription didn't ask for these messages; see History.
 func (v *Verifier) reportGap(at uint64, t *topicState, last uint64) {
 	start := max(v.gaps.starts.Of(t.name), 1)
 	replaced := at == last && last >= v.trimPoints.Of(t.name) // no other policy explains it
@@ -156,7 +156,7 @@ func (v *Verifier) reportGap(at uint64, t *topicState, last uint64) {
 	}
 	after := t.last
 	if after == 0 {
-		after = v.after
+		after = max(v.after, v.dropped)
 		for _, s := range v.gaps.spans {
 			if s.covers(t.name) {
 				after = min(after, s.From)
@@ -187,10 +187,10 @@ func (v *Verifier) reportForgotten(filter string, last uint64) {
 }
 
 // inSpan reports whether a message reveals a gap: its predecessor, prev, lies in a span that is still open at seq.
-func (g *gaps) inSpan(topic string, prev, seq uint64) bool {
-	return slices.ContainsFunc(g.spans, func(s Span) bool {
+func (v *Verifier) inSpan(topic string, prev, seq uint64) bool {
+	return slices.ContainsFunc(v.gaps.spans, func(s Span) bool {
 		return s.Version == 0 && prev > s.After && prev <= s.Last && seq <= s.Until && s.covers(topic) &&
-			!(s.Merged && g.neverDeleted(topic, prev))
+			!(s.Merged && prev <= v.start && v.gaps.neverDeleted(topic, prev))
 	})
 }
 
@@ -229,7 +229,7 @@ func (v *Verifier) reportEmptied(f *api.Frame) *Finding {
 			}
 		case d.LastSeq > f.ScannedSeq:
 			later = append(later, d)
-		case t == nil || !t.wanted || !v.mayBeDeleted(t, d.LastSeq):
+		case t == nil || !t.wanted() || !v.mayBeDeleted(t, d.LastSeq):
 			return found(d.LastSeq,
 				"the node reports seq %d of topic id %d as deleted, but it is after the trim point, or no filter matches the topic",
 				d.LastSeq, d.TopicId)

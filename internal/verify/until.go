@@ -18,7 +18,7 @@ func (v *Verifier) onlyValues() bool { return v.exact && v.after == v.until }
 // the seq of the value may be unknown.
 func (v *Verifier) reportLostValue(d *api.DeletedTopic) *Finding {
 	t := v.topics.get(d.TopicId)
-	if t == nil || !t.wanted || !v.onlyValues() || d.LastSeq > v.until {
+	if t == nil || !t.wanted() || !v.onlyValues() || d.LastSeq > v.until {
 		return found(d.LastSeq, "the node reports the value of topic id %d as deleted, but that value wasn't requested",
 			d.TopicId)
 	}

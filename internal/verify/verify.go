@@ -1,6 +1,8 @@
 // Package verify checks that a subscription receives each matching message once, intact and in order. Each message
 // carries the seq of the previous message in its topic, so a missing message is noticed without trusting the nodes. The
 // verifier only relies on the nodes to say which messages retention has deleted.
+//
+// Its memory is bounded, however many topics it sees. Verifier.resetTopics explains what that means for the proof.
 package verify
 
 import (
@@ -9,6 +11,7 @@ import (
 	"math"
 
 	"chorale/api"
+	"chorale/internal/idmap"
 	"chorale/internal/jump"
 	"chorale/internal/message"
 	"chorale/internal/retention"
@@ -27,14 +30,20 @@ type Verifier struct {
 	exact      bool   // see EndExactly
 	live       uint64 // see Live
 	scanned    uint64
-	from       int64  // messages before this time are verified, but not delivered
-	historyEnd uint64 // see History
-	strict     bool   // see StopAtGap
-	searches   bool   // the subscription has a condition, so the nodes may skip messages
-	topics     Topics
+	from       int64                 // messages before this time are verified, but not delivered
+	historyEnd uint64                // see History
+	strict     bool                  // see StopAtGap
+	searches   bool                  // the subscription has a condition, so the nodes may skip messages
 	trimPoints *retention.TrimPoints // from all nodes so far
 	bounds     *retention.TrimPoints // like trimPoints, but for topics that keep only their last messages
 	gaps       gaps
+
+	// See resetTopics for these fields.
+	topics     Topics                // named since the last reset
+	earlier    idmap.Map[topicState] // named before it, and not dropped
+	topicLimit int                   // of the last reset
+	dropped    uint64                // the position at which the topics were last dropped, or 0
+	holes      holes
 
 	deletions     []*api.Deletion // of the last frame
 	stopAtDeleted bool            // see api.ReadRequest.StopAtDeleted
@@ -45,7 +54,10 @@ type Verifier struct {
 // New returns the verifier of a subscription to the seqs in (after, until]. If the subscription has no end, pass
 // math.MaxUint64 for until. If a frame's DeletedAsOf is greater than until, the subscription ends there instead.
 func New(filters *topic.Filters, after, until uint64) *Verifier {
-	return &Verifier{filters: filters, start: after, after: after, until: until, scanned: after, from: math.MinInt64}
+	return &Verifier{
+		filters: filters, start: after, after: after, until: until, scanned: after, from: math.MinInt64,
+		holes: holes{last: after},
+	}
 }
 
 // Open returns the verifier of a subscription, and its first position. A node has answered the request q with the frame
@@ -126,7 +138,7 @@ func (v *Verifier) Jumps() jump.List { return v.gaps.jumps }
 // Finished reports whether the subscription is complete.
 func (v *Verifier) Finished() bool { return v.scanned >= v.until }
 
-// Topics returns the names of the topics announced so far.
+// Topics returns the names of the topics in the last frame.
 func (v *Verifier) Topics() Topics { return v.topics }
 
 // Finding describes why a frame failed verification.
@@ -148,6 +160,9 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 	}
 	if v.scanned < v.live {
 		v.live = max(v.live, f.DeletedAsOf)
+	}
+	if f.TopicsReset > 0 {
+		v.resetTopics(int(f.TopicsReset))
 	}
 	if bad := v.announce(f.Topics); bad != nil {
 		return nil, 0, bad
@@ -240,14 +255,17 @@ func (v *Verifier) message(l message.Link, last uint64) *Finding {
 	}
 	t := v.topics.get(l.Topic)
 	switch {
-	case t == nil || t.name == "":
+	case t == nil:
 		return found(seq, "seq %d belongs to topic id %d, which has no name", seq, l.Topic)
-	case !t.wanted:
+	case !t.wanted():
 		return found(seq, "seq %d belongs to topic %s, which no filter matches", seq, t.name)
 	}
-	first := t.last == 0
+
+	v.holes.pass(seq)
+	first := t.last == 0 // since the start, or since the topics were dropped
 	switch {
-	case prev > max(t.last, v.after) && prev < v.trimPoints.Of(t.name), first && v.gaps.inSpan(t.name, prev, seq):
+	case prev > max(cmp.Or(t.last, v.dropped), v.after) && prev < v.trimPoints.Of(t.name),
+		first && v.inSpan(t.name, prev, seq):
 		v.reportGap(seq, t, prev)
 	case !first && seq <= v.after:
 		return found(seq, "seq %d was delivered as the latest message of topic %s, but seq %d is newer", t.last, t.name, seq)
@@ -255,35 +273,13 @@ func (v *Verifier) message(l message.Link, last uint64) *Finding {
 	case !first && prev != t.last:
 		return found(seq, "the message before seq %d in topic %s is seq %d, but the last one delivered was seq %d",
 			seq, t.name, prev, t.last)
-	case first && prev > v.after:
+	case first && prev > v.after && v.missed(t, prev):
 		return found(seq,
 			"the message before seq %d in topic %s is seq %d, which was not delivered although the subscription starts after %d",
 			seq, t.name, prev, v.after)
-	case first && prev > v.start && seq > v.after && !v.mayBeDeleted(t, prev):
+	case first && prev > v.start && prev <= v.after && seq > v.after && v.missed(t, prev) && !v.mayBeDeleted(t, prev):
 		return found(seq, "seq %d was the latest message of topic %s, but was not delivered", prev, t.name)
 	}
 	t.last = seq
-	return nil
-}
-
-// announce adds the names of topic IDs. All nodes use the same IDs. If an ID has a new name, its
-// old topic was forgotten.
-func (v *Verifier) announce(names []*api.TopicName) *Finding {
-	// Find the new names first. In this short loop, the cache misses of several topics overlap.
-	var renamed []uint32
-	for _, a := range names {
-		if a.Name == "" {
-			return found(0, "topic id %d has an empty name", a.Id)
-		}
-		if t := v.topics.get(a.Id); t != nil && t.name != "" && t.name != a.Name {
-			renamed = append(renamed, a.Id)
-		}
-	}
-	v.topics.unshare(renamed)
-	for _, a := range names {
-		if t := v.topics.make(a.Id); t.name != a.Name {
-			*t = topicState{name: a.Name, wanted: v.filters.Match(a.Name)}
-		}
-	}
 	return nil
 }

@@ -340,7 +340,7 @@ func TestTopicsAgainstMaps(t *testing.T) {
 	all := filters(t, "**")
 	rapid.Check(t, func(t *rapid.T) {
 		anyID := rapid.SampledFrom([]uint32{
-			0, 1, pageTopics - 1, pageTopics, pageTopics*groupPages - 1, pageTopics * groupPages, 10_000_000,
+			0, 1, 63, 64, 8191, 8192, 10_000_000,
 		})
 		v, model := New(all, 0, math.MaxUint64), map[uint32]string{}
 		var copies []Topics

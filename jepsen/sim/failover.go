@@ -8,11 +8,12 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
 // interruptValues is an interceptor that breaks some subscription streams while they deliver the last message of
 // each topic (see client.Latest), so that the client fails over. This phase takes only milliseconds, so other
-// faults rarely hit it.
+// faults rarely hit it. It also lowers the limit on the topics of a subscription.
 func (c *cluster) interruptValues(
 	ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer,
 	o ...grpc.CallOption,
@@ -29,6 +30,16 @@ type interrupted struct {
 	c      *cluster
 	latest uint64 // from the first frame
 	broken bool   // the next read fails
+}
+
+// SendMsg makes the subscriptions with small batches drop their topics all the time, as they would among millions.
+func (s *interrupted) SendMsg(m any) error {
+	if q, ok := m.(*api.SubscribeRequest); ok && q.MaxBatchBytes > 0 {
+		q = proto.CloneOf(q)
+		q.MaxTopics = max(q.MaxBatchBytes/(4<<10), 1)
+		m = q
+	}
+	return s.ClientStream.SendMsg(m)
 }
 
 func (s *interrupted) RecvMsg(m any) error {

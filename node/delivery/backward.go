@@ -122,7 +122,7 @@ type backward struct {
 	gaps    []*api.Expired
 	events  []*api.Deletion
 	held    int64 // its size, which the call counts
-	names   int64 // bytes of the table of its topics, which the call counts too
+	names   int64 // bytes of the tables of its topics, which the call counts too
 }
 
 // batch is verified records, with the names of their topics.
@@ -202,7 +202,12 @@ func (b *backward) readPage(ctx context.Context, after uint64, limit int64) erro
 	if err := r.run(ctx, b.subscribe, q, readBatchBytes); err != nil || len(b.batches) == 0 {
 		return err
 	}
-	b.names = r.held // the reader has released it, but the batches keep it
+
+	var earlier verify.Topics
+	for _, batch := range b.batches { // the reader has released its tables, but the batches keep them
+		b.names += batch.topics.BytesBeyond(&earlier)
+		earlier = batch.topics
+	}
 	return b.call.Hold(b.names)
 }
 

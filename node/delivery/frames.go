@@ -42,8 +42,8 @@ func (d *stream) sendFrame(frame *api.Frame) error {
 // addTopics adds two lists to a frame: deleted topics, and topic names that the client doesn't know yet. The names can
 // be much larger than the messages. If they don't fit, addTopics sends some ahead, in frames without messages.
 func (d *stream) addTopics(frame *api.Frame) error {
-	if v := d.sub.Topics(); v != d.topics {
-		d.named = topicSet{}
+	if v := d.sub.Topics(); v != d.topics || d.named.full(d.recovering) {
+		d.named.reset(frame)
 		d.topics = v
 	}
 	room := maxNamesBytes
@@ -54,7 +54,7 @@ func (d *stream) addTopics(frame *api.Frame) error {
 		frame.Deleted = append(frame.Deleted, &api.DeletedTopic{Forgotten: t.Filter, FirstSeq: t.First, LastSeq: t.Last})
 	}
 	for _, t := range d.deleted {
-		if err := d.addName(frame, &room, t.Topic, nameHeadBytes); err != nil {
+		if err := d.addName(frame, &room, message.Link{Topic: t.Topic}, nameHeadBytes); err != nil {
 			return err
 		}
 		frame.Deleted = append(frame.Deleted, &api.DeletedTopic{
@@ -62,33 +62,37 @@ func (d *stream) addTopics(frame *api.Frame) error {
 		})
 	}
 	d.deleted, d.forgotten = nil, nil
-	d.prefetchNames(frame.RecordBytes())
-	for r := range message.Records(frame.RecordBytes()) {
-		if err := d.addName(frame, &room, r.Topic(), 0); err != nil {
-			return err
+	if d.prefetchNames(frame.RecordBytes()) {
+		for r := range message.Records(frame.RecordBytes()) {
+			if err := d.addName(frame, &room, r.Link(), 0); err != nil {
+				return err
+			}
 		}
 	}
 	return d.addSkippedNames(frame, &room)
 }
 
 // prefetchNames warms the CPU cache with the topic names that the client doesn't know yet. Among a million topics, each
-// name costs two cache misses. In this short loop, the misses of several names overlap.
-func (d *stream) prefetchNames(records []byte) {
+// name costs two cache misses. In this short loop, the misses of several names overlap. It reports whether there are
+// such names.
+func (d *stream) prefetchNames(records []byte) (needed bool) {
 	for r := range message.Records(records) {
-		if !d.named.has(r.Topic()) {
+		if !d.named.Has(r.Topic()) {
 			memory.Prefetch(unsafe.Pointer(unsafe.StringData(d.topics.Name(r.Topic()))))
+			needed = true
 		}
 	}
+	return needed
 }
 
-// addName adds a topic's name to the frame, unless the client already knows the name. It also reserves extraBytes.
-func (d *stream) addName(frame *api.Frame, room *int, id uint32, extraBytes int) error {
-	if !d.named.add(id) {
+// addName adds the name of a link's topic to the frame, unless the client knows it. It also reserves extraBytes.
+func (d *stream) addName(frame *api.Frame, room *int, l message.Link, extraBytes int) error {
+	if !d.named.add(l.Topic, l.Prev) {
 		return d.reserve(frame, room, extraBytes)
 	}
-	name := d.topics.Name(id)
+	name := d.topics.Name(l.Topic)
 	err := d.reserve(frame, room, extraBytes+len(name)+nameHeadBytes)
-	frame.AddTopic(id, name)
+	frame.AddTopic(l.Topic, name)
 	return err
 }
 
@@ -98,40 +102,13 @@ func (d *stream) reserve(frame *api.Frame, room *int, bytes int) error {
 	if *room >= 0 {
 		return nil
 	}
-	err := d.sendFrame(&api.Frame{Topics: frame.Topics, Deleted: frame.Deleted, ScannedSeq: d.sent, TipSeq: frame.TipSeq})
-	frame.Topics = nil
-	frame.Deleted = nil
+	err := d.sendFrame(&api.Frame{
+		Topics: frame.Topics, TopicsReset: frame.TopicsReset, Deleted: frame.Deleted,
+		ScannedSeq: d.sent, TipSeq: frame.TipSeq,
+	})
+	frame.Topics, frame.TopicsReset, frame.Deleted = nil, 0, nil
 	*room = maxNamesBytes - bytes
 	return err
-}
-
-// topicSet is a bitmap of topic IDs. Its pages are allocated on first use.
-type topicSet struct {
-	pages []*[topicPageWords]uint64
-	bytes int64
-}
-
-const topicPageWords = 64 // 4,096 IDs in 512 bytes
-
-func (s *topicSet) has(id uint32) bool {
-	page, bit := int(id/(64*topicPageWords)), id%(64*topicPageWords)
-	return page < len(s.pages) && s.pages[page] != nil && s.pages[page][bit/64]>>(bit%64)&1 != 0
-}
-
-// add inserts the ID and reports whether it is new.
-func (s *topicSet) add(id uint32) bool {
-	page, bit := int(id/(64*topicPageWords)), id%(64*topicPageWords)
-	for len(s.pages) <= page {
-		s.pages = append(s.pages, nil)
-	}
-	if s.pages[page] == nil {
-		s.pages[page] = new([topicPageWords]uint64)
-		s.bytes += 8 * topicPageWords
-	}
-	word, mask := &s.pages[page][bit/64], uint64(1)<<(bit%64)
-	isNew := *word&mask == 0
-	*word |= mask
-	return isNew
 }
 
 // TrimPoints converts the trim points that a token may see. The version is 0, except for the upper bounds of KeepLast

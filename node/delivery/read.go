@@ -196,7 +196,7 @@ func (r *reader) decode(f *api.Frame) error {
 	if bad != nil {
 		return &DamageError{"this node read wrong data: " + bad.Reason + "; resume on another node"}
 	}
-	if err := r.call.Resize(&r.held, v.Topics().Bytes()); err != nil {
+	if err := r.call.Resize(&r.held, v.Bytes()); err != nil {
 		return err
 	}
 	v.Update(&r.position, f)

@@ -158,7 +158,7 @@ func (d *stream) addSkippedNames(frame *api.Frame, room *int) (err error) {
 	var l message.Link
 	for rest := frame.Skipped; len(rest) > 0 && err == nil; {
 		if l, rest, err = message.SplitLink(rest, l.Seq); err == nil {
-			err = d.addName(frame, room, l.Topic, 0)
+			err = d.addName(frame, room, l, 0)
 		}
 	}
 	return err

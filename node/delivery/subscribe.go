@@ -84,7 +84,7 @@ type stream struct {
 	// full is true if the last read filled more than half of the buffer and more messages are waiting.
 	full bool
 	// named holds the IDs of the topics whose names were sent to the client. The IDs refer to the view d.topics.
-	named  topicSet
+	named  namedTopics
 	topics *topic.View
 	// sent is the last position that was sent to the client. d.due is when the next one must be sent.
 	sent        uint64
@@ -351,7 +351,7 @@ func (d *stream) noteSent(position uint64) {
 func onGrid(t time.Time) time.Time { return t.Add(-time.Duration(t.UnixNano()) % progressGrid) }
 
 // countCursor counts the memory that the subscription keeps between two reads.
-func (d *stream) countCursor() error { return d.call.Resize(&d.held, d.sub.Bytes()+d.named.bytes) }
+func (d *stream) countCursor() error { return d.call.Resize(&d.held, d.sub.Bytes()+d.named.Bytes()) }
 
 // awaitReading waits until the other slots of a member leave room for this one.
 func (d *stream) awaitReading(ctx context.Context) error {

@@ -45,20 +45,6 @@ func TestIdleInterval(t *testing.T) {
 	}
 }
 
-// TestTopicSet compares topicSet with a map.
-func TestTopicSet(t *testing.T) {
-	var s topicSet
-	seen := map[uint32]bool{}
-	for i := uint32(0); i < 5_000_000; i += 1 + i%97*1000 {
-		for _, id := range []uint32{i, i, i / 2} {
-			if got := s.add(id); got == seen[id] {
-				t.Fatalf("add(%d) returned %v", id, got)
-			}
-			seen[id] = true
-		}
-	}
-}
-
 // If the gaps of a frame need several responses, only the last one moves the position.
 func TestManyGaps(t *testing.T) {
 	const n = gapsPerResponse + 1

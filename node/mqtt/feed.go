@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/idmap"
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
@@ -26,7 +27,6 @@ const (
 	idleMillis = 60_000
 	// These are the memory that a batch takes for each message and each header, in addition to its records.
 	storedStructBytes, headerStructBytes = 88, 40
-	seenBytes                            = 16 // for an entry of reader.seen
 )
 
 // feed is one read of the stream. A connection has one at a time, whatever the number of its subscriptions. It reads,
@@ -92,9 +92,6 @@ func (c *conn) startFeed(ctx context.Context, pause time.Duration) {
 		defer close(f.done)
 		if pause == 0 || wait.Sleep(ctx, pause) {
 			r := &reader{conn: c, request: q}
-			if q.LatestSeq != 0 {
-				r.seen = map[uint32]struct{}{}
-			}
 			_ = c.pass(ctx, &batch{last: true, err: r.read(ctx, f.endsIfIdle)}) // fails if the feed was stopped
 			c.call.Release(r.held)
 		}
@@ -275,8 +272,8 @@ type reader struct {
 	conn     *conn
 	request  *api.SubscribeRequest
 	verifier *verify.Verifier
-	seen     map[uint32]struct{} // the IDs of the topics that a read of latest values has had messages of
-	held     int64               // the bytes that the call holds for the topics
+	seen     idmap.Set // the IDs of the topics that a read of latest values has had messages of
+	held     int64     // the bytes that the call holds for the topics
 }
 
 // decode returns no batch if the frame has no news.
@@ -305,14 +302,13 @@ func (r *reader) decode(f *api.Frame) (*batch, error) {
 			m.headers = append(m.headers, message.Header{Key: key, Value: value})
 			return true
 		})
-		if _, seen := r.seen[record.Topic()]; !seen && r.seen != nil {
-			r.seen[record.Topic()] = struct{}{}
+		if r.request.LatestSeq != 0 && r.seen.Add(record.Topic()) {
 			m.succeeds = m.seq > r.request.LatestSeq && m.prev > r.request.GetAfterSeq()
 		}
 		b.messages = append(b.messages, m)
 	}
 	b.bytes = int64(len(records)) + b.structBytes()
-	if err := r.conn.call.Resize(&r.held, topics.Bytes()+int64(len(r.seen)*seenBytes)); err != nil {
+	if err := r.conn.call.Resize(&r.held, v.Bytes()+r.seen.Bytes()); err != nil {
 		return nil, err
 	}
 	return b, nil

@@ -1,0 +1,194 @@
+package delivery
+
+import (
+	"flag"
+	"math"
+	"runtime"
+	"strconv"
+	"testing"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+	"chorale/internal/verify"
+
+	"google.golang.org/grpc/mem"
+)
+
+// topicTables has what one subscription keeps per topic, from its cursor to its verifier.
+type topicTables struct {
+	selection *topic.Selection
+	named     namedTopics
+	verifier  *verify.Verifier
+	names     int // how many were sent
+}
+
+func newTopicTables(table *topic.Table, filter string, slot *api.Slot) *topicTables {
+	q := &api.SubscribeRequest{Slot: slot, MaxTopics: 1 << 20}
+	filters := must(topic.ParseFilters(filter)).InSlot(verify.SlotOf(q))
+	return &topicTables{
+		selection: topic.NewSelection(table, filters), named: newNamedTopics(q, 0),
+		verifier: verify.New(filters, 0, math.MaxUint64),
+	}
+}
+
+// read catches up to a seq, in a stream in which all topics take turns.
+func (x *topicTables) read(t *testing.T, to uint64) {
+	view := x.selection.View()
+	topics := uint64(view.Len())
+	record, records := message.NewRecord(message.Draft{}, 0, 1, 0, 0), []byte(nil)
+	for seq := x.verifier.Scanned(); seq < to; {
+		f := &api.Frame{TipSeq: to}
+		if x.named.full(true) {
+			x.named.reset(f)
+		}
+
+		for records = records[:0]; seq < to && len(records) < MinBatchBytes; {
+			id := uint32(seq % topics)
+			seq++
+			if !x.selection.Match(id) {
+				continue
+			}
+			record.Stamp(id, seq, seq-min(seq, topics), 0)
+			records = message.AppendPadded(records, record)
+			if x.named.add(id, record.Prev()) {
+				f.AddTopic(id, view.Name(id))
+				x.names++
+			}
+		}
+
+		f.Records, f.ScannedSeq = mem.SliceBuffer(records), seq
+		if _, _, bad := x.verifier.Accept(f); bad != nil {
+			t.Fatal(bad)
+		}
+		f.Release()
+	}
+}
+
+func (x *topicTables) bytes() int64 {
+	return x.selection.Bytes() + x.named.Bytes() + x.verifier.Bytes()
+}
+
+// orders returns a table in which 10 shops take turns.
+func orders(n uint64) *topic.Table {
+	table, name := topic.NewTable(), []byte("s/0/")
+	for i := range n {
+		name[2] = '0' + byte(i%10)
+		name = strconv.AppendUint(name[:4], i, 10)
+		table.Intern(name)
+	}
+	return table
+}
+
+func liveHeap() int64 {
+	var m runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&m)
+	return int64(m.HeapAlloc)
+}
+
+var manyTopics = flag.Uint64("topics", 600_000, "number of topics for TestMemoryAmongManyTopics; try 5000000")
+
+func TestMemoryAmongManyTopics(t *testing.T) {
+	const few, step = 100_000, 1000
+	many := *manyTopics
+	table := orders(many)
+	table.Sort(t.Context())
+	before, counted := liveHeap(), int64(0)
+
+	readers := []struct {
+		name string
+		*topicTables
+		most int64
+	}{
+		{"all shops", newTopicTables(table, "s/**", nil), 512 << 10},
+		{"one shop", newTopicTables(table, "s/7/**", nil), 512 << 10},
+		{"one of 64 slots", newTopicTables(table, "s/**", &api.Slot{Number: 3, Count: 64}), 100 << 10},
+	}
+	for _, r := range readers {
+		var early, peak int64
+		for seq := uint64(step); seq <= many; seq += step {
+			r.read(t, seq)
+			peak = max(peak, r.bytes())
+			if seq == few {
+				early = peak
+			}
+		}
+		counted += r.bytes()
+
+		t.Logf("%s: at most %d KiB up to %d topics, and %d KiB up to %d", r.name, early>>10, few, peak>>10, many)
+		if peak > min(2*early, r.most) {
+			t.Errorf("%s: the memory isn't bounded", r.name)
+		}
+	}
+
+	if heap := liveHeap() - before; heap > 2*counted {
+		t.Errorf("the heap has grown by %d bytes, but the readers count only %d", heap, counted)
+	}
+	runtime.KeepAlive(readers)
+
+	newest := table.Name(uint32(many - 1))
+	one := newTopicTables(table, newest, nil)
+	one.verifier = verify.New(one.selection.Filters(), many-1, many)
+	one.read(t, many)
+	t.Logf("only the newest topic: %d bytes", one.bytes())
+	if one.names != 1 || one.bytes() > 512 {
+		t.Errorf("a reader of %d topics takes %d bytes", one.names, one.bytes())
+	}
+}
+
+// A reader that catches up on topics that take turns doesn't get a name with each message.
+func TestReturningTopicsAreKept(t *testing.T) {
+	const topics = 5 * usualTopics
+	x := newTopicTables(orders(topics), "**", nil)
+	x.read(t, 10*topics)
+	if x.names > 2*topics+usualTopics {
+		t.Errorf("%d names were sent for %d topics", x.names, topics)
+	}
+	if !x.named.full(false) {
+		t.Error("a live subscription would keep all topics")
+	}
+}
+
+// Reads in both directions deliver the right names, although they drop their topics on the way.
+func TestReadAcrossResets(t *testing.T) {
+	r := newRig(t)
+	names := make([]string, 2*usualTopics)
+	for i := range names {
+		names[i] = "s/orders/" + strconv.Itoa(i)
+	}
+	r.Publish("", names...)
+	r.Publish("", names...)
+
+	for _, backward := range []bool{false, true} {
+		count := 0
+		q := &api.ReadRequest{Filters: []string{"s/**"}, Until: &api.Moment{}, Backward: backward}
+		err := r.node.Read(t.Context(), root{}, q, func(response *api.ReadResponse) error {
+			for _, m := range response.Messages {
+				if m.Topic == names[int(m.Seq-1)%len(names)] {
+					count++
+				}
+			}
+			return nil
+		})
+		if err != nil || count != 2*len(names) {
+			t.Errorf("backward %v: %d messages have the right name: %v", backward, count, err)
+		}
+	}
+
+	kept := 0
+	q := &api.SubscribeRequest{Filters: []string{"s/**"}, UntilTip: true, MaxBatchBytes: MinBatchBytes}
+	err := r.node.Subscribe(t.Context(), root{}, q, func(f *api.Frame) error {
+		if f.TopicsReset > 0 {
+			kept = 0
+		}
+		if kept >= usualTopics {
+			t.Fatalf("the client must keep %d names", kept)
+		}
+		kept += len(f.Topics)
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
