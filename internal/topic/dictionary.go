@@ -19,6 +19,8 @@ type dictionary struct {
 	// free is the lowest free id. It never decreases. The method add updates it after all other fields.
 	free  atomic.Uint32
 	order order
+	// generation counts the forks that have removed names.
+	generation uint64
 }
 
 // page holds pageLen entries and their names. Entries have no pointers, so the garbage collector skips them.
@@ -139,7 +141,11 @@ func (d *dictionary) copyPages(from *dictionary, n int) {
 // original share the pages that contain none of these ids. The writer must not use the original any more.
 func (d *dictionary) fork(from *dictionary, without []uint32) {
 	d.index = from.index
-	d.order.fork(&from.order, without)
+	d.generation = from.generation
+	if len(without) > 0 {
+		d.generation++
+	}
+	d.order.fork(from, without)
 	d.copyPages(from, 0)
 	d.bound.Store(from.bound.Load())
 	d.count.Store(from.count.Load() - uint32(len(without)))

@@ -66,23 +66,39 @@ func (d *dictionary) searchLimit() int { return int(d.count.Load() / scanSpeedup
 // find returns the ids for which match is true, in ascending order, or false if that takes more than limit lookups. It
 // only tries names that agree with a filter in their first levels. The argument "levels" says in how many.
 func (d *dictionary) find(f *Filters, levels, limit int, match func(id uint32) bool) (ids []uint32, ok bool) {
-	sorted, tail := d.order.load()
-	s := search{names: d, left: limit - len(tail)/scanSpeedup}
-	for _, list := range sorted {
-		s.walk(&f.root, list, 0, levels)
-		s.walk(&f.reserved, list, 0, levels)
+	lists, tail := d.order.load()
+	s := search{left: limit - countUnsorted(lists, tail)/scanSpeedup}
+	for _, l := range lists {
+		if l.sorted {
+			s.names = l.names
+			s.walk(&f.root, l.ids, 0, levels)
+			s.walk(&f.reserved, l.ids, 0, levels)
+		}
 	}
 	if s.left < 0 {
 		return nil, false
 	}
-	ids = slices.DeleteFunc(slices.Concat(s.candidates...), func(id uint32) bool { return !match(id) })
+
+	// An outdated list can have free ids. A reused id does no harm, because match checks its current name.
+	wanted := func(id uint32) bool { return d.entry(id) != nil && match(id) }
+	ids = slices.DeleteFunc(slices.Concat(s.candidates...), func(id uint32) bool { return !wanted(id) })
+	for _, l := range lists {
+		if l.sorted {
+			continue
+		}
+		for _, id := range l.ids {
+			if wanted(id) {
+				ids = append(ids, id)
+			}
+		}
+	}
 	for _, id := range tail {
 		if match(id) {
 			ids = append(ids, id)
 		}
 	}
 	slices.Sort(ids)
-	return slices.Compact(ids), true // filters can overlap
+	return slices.Compact(ids), true // filters can overlap, and a reused id can be in two lists
 }
 
 // search finds the parts of sorted lists in which a trie of filters can match.

@@ -31,13 +31,16 @@ func TestFindAgainstModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		table := NewTable()
 		rng := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
+		seq := uint64(0)
 		t.Repeat(map[string]func(*rapid.T){
 			"add": func(*rapid.T) {
 				for range rng.IntN(500) {
-					table.Intern([]byte(allNames[rng.IntN(1+rng.IntN(len(allNames)))]))
+					seq++
+					table.InternAt([]byte(allNames[rng.IntN(1+rng.IntN(len(allNames)))]), seq)
 				}
 			},
-			"sort": func(t *rapid.T) { table.Sort(t.Context()) },
+			"sort":          func(t *rapid.T) { table.Sort(t.Context()) },
+			"begin to sort": func(*rapid.T) { table.View().topics.closeTail() },
 			"forget": func(*rapid.T) {
 				var ids []uint32
 				for id, share := uint32(0), rng.Float64(); id < table.Len(); id++ {
@@ -53,6 +56,7 @@ func TestFindAgainstModel(t *testing.T) {
 }
 
 func checkFind(t *rapid.T, v *View, list []string) {
+	checkSubtree(t, v, Root(list[0]))
 	f := mustParse(t, list...)
 	var topics, partitions []uint32
 	for id := range v.Len() {
@@ -78,6 +82,46 @@ func checkFind(t *rapid.T, v *View, list []string) {
 	}
 }
 
+func checkSubtree(t rapid.TB, v *View, root string) {
+	var want []uint32
+	for id := range v.Len() {
+		if name := v.Name(id); name != "" && Within(name, root) {
+			want = append(want, id)
+		}
+	}
+
+	got, ok := v.Subtree(nil, root, len(want))
+	slices.Sort(got)
+	if !ok || !slices.Equal(got, want) || v.CountWithin(root) != len(want) {
+		t.Fatalf("%q: got %d topics, %v, and the count %d; want %d", root, len(got), ok, v.CountWithin(root), len(want))
+	}
+	if _, ok := v.Subtree(nil, root, len(want)-1); ok {
+		t.Fatalf("%q: Subtree ignored its limit", root)
+	}
+}
+
+// TestForgetDuringSort gives ids to other topics in the middle of each kind of step.
+func TestForgetDuringSort(t *testing.T) {
+	table, rng, seq := shuffledTopics(50), rand.New(rand.NewPCG(1, 2)), uint64(1)
+	reuse := func() {
+		table.Forget([]uint32{rng.Uint32N(table.Len())}, seq)
+		for range 1 + rng.IntN(100) {
+			seq++
+			table.InternAt(fmt.Appendf(nil, "app/%d/%d", rng.IntN(50), seq), seq)
+		}
+	}
+	for range 50 {
+		reuse()
+		table.sort(t.Context(), func() {
+			if rng.IntN(8) == 0 {
+				reuse()
+			}
+		})
+		checkSubtree(t, table.View(), "app")
+		checkSubtree(t, table.View(), "app/7")
+	}
+}
+
 // shuffledTopics returns a table in which each of the topics app/GROUP/orders/0 to 99 exists for each group.
 func shuffledTopics(groups int) *Table {
 	table := NewTable()
@@ -94,8 +138,12 @@ func TestFindCostsTheSubtree(t *testing.T) {
 		table.Intern([]byte("other/x"))
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
-		go table.KeepSorted(ctx, func() {})
+		yields := 0
+		go table.KeepSorted(ctx, func() { yields++ }, func() {})
 		synctest.Wait()
+		if yields < 500 {
+			t.Errorf("sorting has yielded only %d times", yields)
+		}
 		for filter, want := range map[string]int{"none/**": 0, "app/77/**": 100, "*/77/*/5": 1, "app/7/orders/7": 1} {
 			if ids, ok := table.View().Find(mustParse(t, filter), 500); !ok || len(ids) != want {
 				t.Errorf("%s: found %d topics, %v; want %d", filter, len(ids), ok, want)
@@ -165,7 +213,7 @@ func BenchmarkOrder(b *testing.B) {
 		o := &table.View().topics.order
 		all := o.tail
 		for b.Loop() {
-			o.sorted, o.tail = nil, all
+			o.lists, o.tail = nil, all
 			table.Sort(b.Context())
 		}
 	})
@@ -180,7 +228,7 @@ func BenchmarkOrder(b *testing.B) {
 	}
 	b.Run("forget", func(b *testing.B) {
 		for b.Loop() {
-			new(order).fork(&table.View().topics.order, []uint32{5, 999_999})
+			new(order).fork(&table.View().topics, []uint32{5, 999_999})
 		}
 	})
 }

@@ -138,6 +138,7 @@ func TestForgetFreesMemory(t *testing.T) {
 		}
 	}
 	table.Forget(ids, 1)
+	table.Sort(t.Context())
 	if each := float64(int64(heapBytes()-before)) / topics; each > 3 {
 		t.Errorf("%.1f bytes are left per forgotten topic", each)
 	}

@@ -1,6 +1,7 @@
 package topic
 
 import (
+	"iter"
 	"math"
 	"strings"
 )
@@ -20,22 +21,59 @@ func Within(name, root string) bool {
 // Subtree returns the ids of the topics that are Within a root, in any order, in the memory of buf. ok is false if and
 // only if there are more than limit. So unlike with Find, only the cost depends on how far the table is sorted.
 func (v *View) Subtree(buf []uint32, root string, limit int) (ids []uint32, ok bool) {
-	sorted, tail := v.topics.order.load()
-	s := search{names: &v.topics, left: math.MaxInt}
+	d, s := &v.topics, search{left: math.MaxInt}
 	ids = buf[:0]
-	for _, list := range sorted {
-		if root != "" {
-			list = s.subtree(list, 0, root)
+	for l := range s.around(d, root) {
+		if l.sorted && !l.outdatedIn(d) {
+			if len(ids)+len(l.ids) > limit {
+				return ids[:0], false
+			}
+			ids = append(ids, l.ids...)
+			continue
 		}
-		if len(ids)+len(list) > limit {
-			return ids[:0], false
-		}
-		ids = append(ids, list...)
-	}
-	for i := 0; i < len(tail) && len(ids) <= limit; i++ {
-		if Within(s.rest(tail[i], 0), root) {
-			ids = append(ids, tail[i])
+
+		for i := 0; i < len(l.ids) && len(ids) <= limit; i++ {
+			if id := l.ids[i]; l.validIn(d, id) && (l.sorted || Within(d.name(id), root)) {
+				ids = append(ids, id)
+			}
 		}
 	}
 	return ids, len(ids) <= limit
+}
+
+// CountWithin returns the number of topics that are Within a root. After Table.Sort, that takes a few binary searches.
+func (v *View) CountWithin(root string) (count int) {
+	d, s := &v.topics, search{left: math.MaxInt}
+	for l := range s.around(d, root) {
+		if l.sorted && !l.outdatedIn(d) {
+			count += len(l.ids)
+			continue
+		}
+
+		valid := l.validator(d, len(l.ids), func() {})
+		for _, id := range l.ids {
+			if valid(id) && (l.sorted || Within(d.name(id), root)) {
+				count++
+			}
+		}
+	}
+	return count
+}
+
+// around ranges over the lists of a dictionary and its tail. It narrows the sorted lists to the ids Within a root.
+func (s *search) around(d *dictionary, root string) iter.Seq[idList] {
+	return func(yield func(idList) bool) {
+		lists, tail := d.order.load()
+		for _, l := range lists {
+			part := *l
+			if l.sorted && root != "" {
+				s.names = l.names
+				part.ids = s.subtree(l.ids, 0, root)
+			}
+			if !yield(part) {
+				return
+			}
+		}
+		yield(idList{ids: tail, names: d})
+	}
 }

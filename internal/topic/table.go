@@ -99,7 +99,8 @@ func (v *View) add(t Topic, later *bulk) {
 }
 
 // Forget removes topics, and the partitions that have no other topics. The ids must be in use and ascending. The
-// current view ends at the given seq, which must be the seq of the newest message.
+// current view ends at the given seq, which must be the seq of the newest message. The names stay in memory until the
+// next Sort.
 func (t *Table) Forget(ids []uint32, seq uint64) { t.replace(t.View().without(ids), seq) }
 
 // Restore removes topics as Forget does, and then adds other topics. The ids of the added topics must be free after the
@@ -144,7 +145,7 @@ func (v *View) without(ids []uint32) *View {
 // ended always finds the new one.
 func (t *Table) replace(next *View, seq uint64) {
 	t.view.Swap(next).end.Store(seq)
-	t.wakeSorter() // the new view may have new topics, and it doesn't benefit from a Sort that is running
+	t.wakeSorter() // the new view has outdated lists or new topics
 }
 
 // End returns the last seq for which the view is valid, or math.MaxUint64 while it is the current view. To check that

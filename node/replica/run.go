@@ -86,7 +86,7 @@ const sortPause = 100 * time.Millisecond
 
 // sortTopics keeps the topic table in tree order until ctx ends.
 func (r *Replica) sortTopics(ctx context.Context) error {
-	r.topics.KeepSorted(ctx, func() { wait.Sleep(ctx, sortPause) })
+	r.topics.KeepSorted(ctx, r.env.Admission.InBackground(ctx), func() { wait.Sleep(ctx, sortPause) })
 	return nil
 }
 
