@@ -2,6 +2,7 @@ package raftfsm
 
 import (
 	"chorale/internal/access"
+	"chorale/internal/topic"
 )
 
 // policyVersion is the current access policy. Its channel is closed when the policy is replaced.
@@ -15,10 +16,8 @@ func (f *FSM) changeAccess(index uint64, c access.Change) error {
 	if err != nil {
 		return err
 	}
-	if c.Limit != nil && c.Limit.Topics > 0 {
-		f.mu.Lock()
-		f.counted = nil
-		f.mu.Unlock()
+	if c.Limit != nil {
+		delete(f.counted, c.Limit.Subtree)
 	}
 	team := f.state.policy.Team(f.state.policy.ByCredential(c.By))
 	f.setPolicy(next)
@@ -41,28 +40,49 @@ func (f *FSM) Policy() (*access.Policy, <-chan struct{}) {
 	return v.policy, v.replaced
 }
 
-// topicCounts caches the number of topics in each subtree that has a quota. The cache is nil until it is needed. It
-// must be reset whenever a limit is set on the number of topics in a subtree.
+// topicCounts caches the number of topics in subtrees that have a quota. A count is updated only as long as its quota
+// exists, so a change of the quota drops it. Only the goroutine that applies entries uses the cache.
 type topicCounts map[string]int64
 
-// topicsIn counts the topics in a subtree that has a quota.
+// topicsIn counts the topics in a subtree that has a quota, including those of its retained messages.
 func (f *FSM) topicsIn(subtree string) int64 {
-	if f.counted == nil {
-		f.counted = topicCounts{}
-		for id := range f.topics.Len() {
-			if name := f.topics.Name(id); name != "" {
-				f.countTopic(name, 1)
-			}
+	count, known := f.counted[subtree]
+	if known {
+		return count
+	}
+
+	for _, filter := range topic.WithRetained([]string{subtree}) {
+		count += int64(f.topics.View().CountWithin(topic.Root(filter)))
+	}
+	f.counted[subtree] = count
+	return count
+}
+
+// countAllTopics fills f.counted after a restore. The topics aren't sorted yet, so topicsIn would go through all of
+// them for each quota.
+func (f *FSM) countAllTopics() {
+	clear(f.counted)
+	for _, l := range f.state.policy.Limits(access.Root) {
+		if l.Subtree != "" && l.Topics > 0 {
+			f.counted[l.Subtree] = 0
 		}
 	}
-	return f.counted[subtree]
+
+	for id := uint32(0); len(f.counted) > 0 && id < f.topics.Len(); id++ {
+		if name := f.topics.Name(id); name != "" {
+			f.countTopic(name, 1)
+		}
+	}
 }
 
 // countTopic updates f.counted when a topic is created (1) or forgotten (-1).
 func (f *FSM) countTopic(name string, change int64) {
-	if f.counted != nil {
-		for l := range f.state.policy.SubtreeLimits(name) {
-			f.counted[l.Subtree] += change
+	if len(f.counted) == 0 {
+		return
+	}
+	for l := range f.state.policy.SubtreeLimits(name) {
+		if count, known := f.counted[l.Subtree]; known {
+			f.counted[l.Subtree] = count + change
 		}
 	}
 }

@@ -59,6 +59,7 @@ var commands = [...]command{
 	23: jsonCommand((*FSM).endRewrite),
 	24: jsonCommand((*FSM).finishErasures),
 	25: jsonCommand((*FSM).recordBackup),
+	26: jsonCommand((*FSM).applySurvey),
 }
 
 // command holds the functions that decode and apply one kind of command.

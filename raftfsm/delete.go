@@ -13,6 +13,8 @@ import (
 
 // Delete is the command that deletes all matching topics, with their messages and their retained messages. If one of
 // the names is used again, it counts as a new topic. The deletion takes a seq. See docs/decisions/deletion.md.
+//
+// Propose its Surveys first. Otherwise other entries wait while it examines all topics.
 type Delete struct {
 	By     access.Credential `json:"by,omitzero"`
 	Filter string            `json:"filter,omitzero"`
@@ -63,7 +65,7 @@ func targetsOf(filters ...string) (all []*topic.Filters, err error) {
 // Victims ranges over the topics that a Delete removes among those that match one of its Targets, by ascending ID. It
 // leaves out topics whose messages have all expired. The stats may be older than the other arguments.
 func Victims(
-	target *topic.Filters, names *topic.View, stats *Pages[TopicStats], points *retention.TrimPoints,
+	target *topic.Filters, names *topic.View, stats *Stats, points *retention.TrimPoints,
 ) iter.Seq[retention.Deleted] {
 	return func(yield func(retention.Deleted) bool) {
 		for id := range names.Matching(target) {
@@ -79,7 +81,7 @@ func Victims(
 
 // victim describes a topic, and reports whether it has a message left.
 func victim(
-	id uint32, names *topic.View, stats *Pages[TopicStats], points *retention.TrimPoints,
+	id uint32, names *topic.View, stats *Stats, points *retention.TrimPoints,
 ) (retention.Deleted, bool) {
 	// First includes expired messages. A reader that has missed them can't learn that from the topic any more.
 	first := max(names.First(id), points.Deletions().Of(id))
@@ -90,37 +92,40 @@ func victim(
 // doomed is what one filter of a Delete removes.
 type doomed struct {
 	filter string // in canonical form
-	topics []retention.Deleted
-	own    int // how many of them aren't the retained messages of the others
-	// besides has the range of the expired messages that the notice of an erasure must stand for, too. The erasure takes
-	// the names that would show a reader that it has missed them.
-	besides retention.Notice
+	topics []retention.Block
+	count  int      // of the topics
+	own    int      // how many of them aren't the retained messages of the others
+	seqs   seqRange // of their messages
+	// noticed is the range for the notice. For an erasure, it includes topics whose messages have all expired. The
+	// erasure takes the names that would show a reader that it has missed them.
+	noticed seqRange
 }
 
 // doomedBy returns what a valid filter removes.
 func (f *FSM) doomedBy(filter string, erase bool) (part doomed) {
-	names, points := f.topics.View(), f.AllTrimPoints()
-	gone := points.Deletions()
 	targets, _ := targetsOf(filter)
 	for i, target := range targets {
-		for id := range names.Matching(target) {
-			t, ok := victim(id, names, &f.state.stats, points)
-			if ok {
-				part.topics = append(part.topics, t)
+		for block := range f.matchesOf(target) {
+			if n := block.living.Count(); n > 0 {
+				part.topics = append(part.topics, block.living)
+				part.count += n
+				part.seqs.include(block.livingSeqs)
 			}
 			if erase {
-				part.besides.Include(max(names.First(id), gone.Of(id)), t.Last)
+				part.noticed.include(block.allSeqs)
 			}
 		}
+
 		if i == 0 {
-			part.filter, part.own = target.Canonical()[0], len(part.topics)
+			part.filter, part.own = target.Canonical()[0], part.count
 		}
 		if erase {
-			for n := range gone.ExpiredWithin(target.Canonical()[0]) {
-				part.besides.Include(n.First, n.Last)
+			for n := range f.TrimPoints().Deletions().ExpiredWithin(target.Canonical()[0]) {
+				part.noticed.include(seqRange{n.First, n.Last})
 			}
 		}
 	}
+	part.noticed.include(part.seqs)
 	return part
 }
 
@@ -128,9 +133,8 @@ func (f *FSM) doomedBy(filter string, erase bool) (part doomed) {
 func (f *FSM) needless(c Delete, parts []doomed) (Removed, bool) {
 	var old, changed bool
 	for _, part := range parts {
-		for _, t := range part.topics {
-			old, changed = old || t.First <= c.AsOf, changed || t.Last > c.AsOf
-		}
+		old = old || part.count > 0 && part.seqs.first <= c.AsOf
+		changed = changed || part.seqs.last > c.AsOf
 	}
 	if c.Erase && !old {
 		for _, n := range f.TrimPoints().Deletions().Since(c.AsOf) {
@@ -161,7 +165,7 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 	var topics int
 	for _, filter := range append([]string{c.Filter}, c.Copies...) {
 		part := f.doomedBy(filter, c.Erase)
-		parts, topics = append(parts, part), topics+len(part.topics)
+		parts, topics = append(parts, part), topics+part.count
 	}
 	if result, ok := f.needless(c, parts); ok {
 		f.scratch.removed = result
@@ -199,11 +203,11 @@ func (f *FSM) storeDeletion(now Clock, notice retention.Notice, parts []doomed) 
 			continue
 		}
 		notice.Filter, notice.Time = part.filter, s.clock.time
-		notice.First, notice.Last = part.besides.First, part.besides.Last
+		notice.First, notice.Last = part.noticed.first, part.noticed.last
 		deletions = deletions.With(notice, part.topics)
-		for _, t := range part.topics {
-			*s.stats.Edit(t.ID) = TopicStats{LastSeq: t.Last}
-			s.reserved.set(t.ID, 0)
+		for _, block := range part.topics {
+			s.changedAt[block.Number] = notice.Seq
+			s.reserved.clear(block)
 		}
 		f.tip.Alert(topic.WithRetained([]string{part.filter}))
 	}

@@ -3,6 +3,7 @@ package raftfsm
 import (
 	"errors"
 	"fmt"
+	"iter"
 
 	"chorale/internal/retention"
 	"chorale/internal/topic"
@@ -15,6 +16,32 @@ var ErrBadForget = errors.New("bad list of topics")
 // If one of the names is used again, it counts as a new topic. docs/decisions/forgetting.md explains what readers see.
 type Forget struct {
 	Topics []uint32 `json:"topics,omitempty"` // IDs, ascending
+}
+
+// Forgetting a topic costs about forgetCost times as much as examining it in a Survey. Each block of IDs in which a
+// topic is forgotten must also be copied, which costs forgetBlockCost.
+const forgetCost, forgetBlockCost = 8, 128
+
+// ForgetInPieces ranges over the commands that forget topics, whose IDs must be ascending. Each takes about as long to
+// apply as a Survey of perEntry topics.
+func ForgetInPieces(ids []uint32, perEntry int) iter.Seq[Forget] {
+	return func(yield func(Forget) bool) {
+		first, cost := 0, 0
+		for i, id := range ids {
+			cost += forgetCost
+			if i > first && id/blockLen != ids[i-1]/blockLen {
+				cost += forgetBlockCost
+			}
+			if cost < perEntry && i+1 < len(ids) {
+				continue
+			}
+
+			if !yield(Forget{Topics: ids[first : i+1]}) {
+				return
+			}
+			first, cost = i+1, 0
+		}
+	}
 }
 
 // forget removes the listed topics. It skips any topic that still has an unexpired message. Such a message may have
@@ -33,7 +60,7 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 			continue
 		}
 		switch last := s.stats.At(id).LastSeq; {
-		case s.stats.At(id).Deleted(): // it has a notice
+		case s.statsOf(id).Deleted(): // it has a notice
 			ids, newest = append(ids, id), max(newest, last)
 		case last < points.Of(name):
 			ids, newest = append(ids, id), max(newest, last)
@@ -48,14 +75,16 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 	}
 	f.setDeletions(points.Deletions().WithExpired(expired, points)) // before readers can miss the topics in the table
 	f.mu.Lock()
+	f.spare(ids)
 	for _, id := range ids {
 		f.countTopic(f.topics.Name(id), -1)
+		s.nameBytes -= int64(len(f.topics.Name(id)))
+		s.changedAt[id/blockLen] = s.seq + 1
 		s.reserved.set(id, 0)
 	}
 	clearItems(&s.reserved.byTopic, ids)
 	clearItems(&s.stats, ids)
 	s.topics -= uint32(len(ids))
-	f.spare(ids)
 	f.topics.Forget(ids, s.seq)
 	f.mu.Unlock()
 	// This comes after the change of the table, which takes the place of the trim points of deleted topics.

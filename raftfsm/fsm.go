@@ -94,6 +94,8 @@ type FSM struct {
 	queued          int           // the bytes of state.erasures.Queue
 
 	counted topicCounts
+	surveys map[string]*survey // by filter
+	work    surveyWork
 	scratch scratch
 
 	changes *changes
@@ -116,11 +118,17 @@ type state struct {
 	policy    *access.Policy
 	usages    usages
 	topics    uint32            // how many exist
-	stats     Pages[TopicStats] // by topic ID; zero for a free ID
+	stats     Pages[TopicStats] // by topic ID; zero for a free ID; use statsOf for anything but LastSeq
 	reserved  lastSizes
 	producers *producers
 	registers registers
 	erasures  Erasures
+
+	// The remaining fields aren't saved.
+	nameBytes int64 // of all topics
+	// changedAt has a seq for each block of topic IDs. Nothing but expiry has changed these topics since the stream has
+	// reached that seq, or since the last restore.
+	changedAt []uint64
 }
 
 func newState() state {
@@ -133,6 +141,9 @@ func newState() state {
 func (s *state) growTopics(n uint32) {
 	s.stats.Grow(n)
 	s.reserved.byTopic.Grow(n)
+	for len(s.changedAt)*blockLen < int(s.stats.Len()) {
+		s.changedAt = append(s.changedAt, 0)
+	}
 }
 
 // TopicStats holds the message count, total size and last seq of a topic.
@@ -146,7 +157,7 @@ type TopicStats struct {
 func (t TopicStats) Deleted() bool { return t.Messages == 0 && t.LastSeq > 0 }
 
 // prev returns the seq to which the topic's next message points. A deleted topic is like a new one.
-func (t *TopicStats) prev() uint64 {
+func (t TopicStats) prev() uint64 {
 	if t.Messages == 0 {
 		return 0
 	}
@@ -164,6 +175,8 @@ func New(o Options) *FSM {
 		newest:     cmp.Or(o.Features, NewestFeatures()),
 		forgot:     o.Forgot,
 		state:      newState(),
+		counted:    topicCounts{},
+		surveys:    map[string]*survey{},
 		jobChanged: make(chan struct{}),
 		window:     cmp.Or(o.OutcomeWindow, OutcomeWindow),
 	}
@@ -287,6 +300,8 @@ type View struct {
 	Producers int
 	Retention Retention
 	Features  FeatureLevel
+
+	TopicBytes int64 // about how much space the topics take in a snapshot
 }
 
 // View returns the current state.
@@ -305,6 +320,8 @@ func (f *FSM) View() View {
 		Producers: len(s.producers.index),
 		Retention: s.retention,
 		Features:  s.features,
+
+		TopicBytes: s.nameBytes + int64(s.topics)*savedTopicBytes,
 	}
 }
 
@@ -326,10 +343,10 @@ func (f *FSM) Cluster() ClusterID { return f.genesis.Load().Cluster }
 // AllTopicStats returns a copy of the stats of all topics, indexed by ID, and the stream's last seq at the time of the
 // copy. A free ID has zero stats. IDs are reused, so in a later topic.View an ID may belong to a different topic. For
 // such a topic.View v, the stats of an ID belong to the topic v.Name(id) only if v.First(id) <= TopicStats.LastSeq.
-func (f *FSM) AllTopicStats() (stats Pages[TopicStats], end uint64) {
+func (f *FSM) AllTopicStats() (stats Stats, end uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.state.stats.Capture(), f.state.seq
+	return Stats{f.state.stats.Capture(), f.state.subtrees.TrimPoints.Deletions()}, f.state.seq
 }
 
 // FoundTopics is the result of FSM.FindTopics.
@@ -384,7 +401,7 @@ func (f *FSM) TopicStatsOf(v *topic.View, ids []uint32) (stats []TopicStats, ok 
 		if id >= f.state.stats.Len() {
 			return nil, false
 		}
-		stats[i] = *f.state.stats.At(id)
+		stats[i] = f.state.statsOf(id)
 	}
 	return stats, true
 }
@@ -394,7 +411,7 @@ func (f *FSM) LastSeqOf(name string) uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if id, ok := f.topics.Lookup(name); ok {
-		return f.state.stats.At(id).prev()
+		return f.state.statsOf(id).prev()
 	}
 	return 0
 }

@@ -40,7 +40,7 @@ type ActiveJob struct {
 	topics *topic.View // of the same moment as Spared
 }
 
-// TrimPoint returns a function for segments.MergeOptions. It gives the same results on all nodes and at any time.
+// TrimPoint returns a function for segments.MergeOptions. It keeps the same messages on all nodes and at any time.
 func (j ActiveJob) TrimPoint() func(id uint32, name string) uint64 {
 	spared := make(map[uint32]uint64, len(j.Spared))
 	for _, t := range j.Spared {
@@ -55,17 +55,22 @@ func (j ActiveJob) TrimPoint() func(id uint32, name string) uint64 {
 	}
 }
 
-// spare adds topics that are about to be forgotten to the active job, if its inputs may have messages of them. The
+// spare adds topics that are about to be forgotten to the active job, if its outputs may have messages of them. The
 // caller must hold f.mu until the topic table has forgotten them.
 func (f *FSM) spare(ids []uint32) {
 	j, m := &f.state.job, f.history.Manifest()
 	if j.Index == 0 {
 		return
 	}
-	last := slices.IndexFunc(m.Files, func(x segments.FileMeta) bool { return x.Hash == j.Inputs[len(j.Inputs)-1] })
+	input := func(i int) segments.FileMeta {
+		return m.Files[slices.IndexFunc(m.Files, func(x segments.FileMeta) bool { return x.Hash == j.Inputs[i] })]
+	}
+	from, to, names := input(0).First, input(len(j.Inputs)-1).Last, f.topics.View()
+
 	for _, id := range ids {
 		// If the ID is used and forgotten again during the job, its first seq is too high for this condition.
-		if first := f.topics.View().First(id); first <= m.Files[last].Last {
+		first, last := names.First(id), f.state.stats.At(id).LastSeq
+		if first <= to && last >= from && last >= j.TrimPoints.OfTopic(id, names.Name(id)) {
 			j.Spared = append(j.Spared, retention.TopicPoint{ID: id, Seq: first})
 		}
 	}

@@ -315,7 +315,7 @@ func compareState(t *rapid.T, f *fixture, m *model) {
 	var names []string
 	stats, _ := f.fsm.AllTopicStats()
 	for id := range stats.Len() {
-		s := *stats.At(id)
+		s := stats.At(id)
 		name := f.topics.Name(id)
 		names = append(names, name)
 		if s != volumes[name] {

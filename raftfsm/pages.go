@@ -1,7 +1,7 @@
 package raftfsm
 
 // pageItems is the number of items per page. The first write to a page after Capture copies the whole page.
-const pageItems = 256
+const pageItems = blockLen
 
 // Pages is a copy-on-write array with fast snapshots. Capture copies only two words per page. A captured page is
 // copied before it changes, so other goroutines can safely read the result of Capture. The zero value is empty.

@@ -189,7 +189,7 @@ func (f *FSM) check(unit []byte, n int, b *message.Batch, topics []topicRef) Out
 		if want, ok := r.Expected(); ok {
 			var last uint64
 			if p := f.topicOf(r.Topic(), names, topics); p.id != topic.Unknown {
-				last = f.state.stats.At(p.id).prev()
+				last = f.state.statsOf(p.id).prev()
 			}
 			if last != want {
 				return Outcome{Kind: ConditionFailed, Seq: last, Index: uint32(i)}
@@ -243,7 +243,7 @@ func (f *FSM) topicOf(i uint32, names [][]byte, topics []topicRef) topicRef {
 // store appends the first n records to the stream and returns the rest. It copies each record before stamping
 // it, because Raft may still be sending the original bytes to followers.
 func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef) []byte {
-	s := &f.state
+	s, deletions := &f.state, f.state.subtrees.TrimPoints.Deletions()
 	for range n {
 		r := first(records)
 		p := &topics[r.Topic()]
@@ -251,7 +251,9 @@ func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef) []
 			*p = f.intern(names[r.Topic()])
 		}
 		s.seq++
+		s.changedAt[p.id/blockLen] = s.seq
 		stats := s.stats.Edit(p.id)
+		*stats = stats.after(deletions.Of(p.id))
 		stamped := append(f.scratch.record[:0], r...)
 		f.scratch.record = stamped
 		message.Record(stamped).Stamp(p.id, s.seq, stats.prev(), s.clock.time)
@@ -278,6 +280,7 @@ func (f *FSM) intern(name []byte) topicRef {
 	}
 	if fresh {
 		f.state.topics++
+		f.state.nameBytes += int64(len(name))
 		f.countTopic(f.topics.Name(id), 1)
 	}
 	return topicRef{id: id, partition: f.topics.Partition(id)}

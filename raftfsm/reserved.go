@@ -1,6 +1,9 @@
 package raftfsm
 
-import "chorale/internal/message"
+import (
+	"chorale/internal/message"
+	"chorale/internal/retention"
+)
 
 // lastSizes has the size of the last message of each reserved topic. The leader keeps some of these messages beyond
 // retention, so nodes need to know how much space they take. The state machine only counts, and decides nothing by it.
@@ -17,6 +20,16 @@ func (s *lastSizes) set(id, bytes uint32) {
 
 	*s.byTopic.Edit(id) = bytes
 	s.total += int64(bytes) - int64(old)
+}
+
+// clear sets the sizes of some topics to 0.
+func (s *lastSizes) clear(topics retention.Block) {
+	if s.byTopic.pages[topics.Number].items == nil { // all are 0 already
+		return
+	}
+	for id := range topics.All {
+		s.set(id, 0)
+	}
 }
 
 // note records a stored message of a reserved topic.

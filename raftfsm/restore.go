@@ -309,7 +309,7 @@ func (f *FSM) install(s *restored) error {
 	erasures := f.state.erasures // the new ones must wait for the manifest, which a purge relies on
 	registers := f.state.registers
 	registers.restore(s.state.registers.Registers)
-	f.state, f.counted = s.state, nil
+	f.state = s.state
 	f.state.registers = registers
 	f.state.erasures = erasures
 	f.setEpochs(s.state.epochs) // before a reader can advance to a trim point or a message
@@ -324,6 +324,8 @@ func (f *FSM) install(s *restored) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
+	clear(f.surveys)
+	f.countAllTopics()
 	f.forgot()
 	f.changes.restore(&f.state, s.manifest.Jumps)
 	if err := f.history.Restore(s.manifest, next); err != nil {

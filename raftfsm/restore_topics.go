@@ -93,6 +93,7 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 		}
 		s.state.growTopics(id + 1 - next)
 		*stats.Edit(id) = t
+		s.state.nameBytes += int64(len(name))
 		s.state.reserved.set(id, lastSize)
 	}
 	s.forgetKnown(r, known, stats.Len(), known.Len())

@@ -110,6 +110,7 @@ var sampleCommands = map[string]any{
 
 	"begin-erasures":  BeginErasures{Time: 1, Extra: true},
 	"release":         Release{Seqs: []uint64{1}},
+	"survey":          Survey{Filter: "a/**", Topics: 1, First: true},
 	"end-rewrite":     EndRewrite{Batch: 1},
 	"finish-erasures": FinishErasures{Batch: 1, Time: 2},
 	"record-backup":   RecordBackup{Backup: sampleBackup},
@@ -120,11 +121,16 @@ func sampleSections(t tester) map[string]any {
 	points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a/**", Seq: 1}})
 	perTopic := points.PerTopic().With("b/**", []retention.TopicPoint{{ID: 1, Seq: 2}})
 	notice := retention.Notice{
-		Seq: 4, Filter: "d/**", Merged: true, Time: 5, Erasure: 6, Team: 7, Awaited: true,
+		Seq: 4, Filter: "d/**", First: 1, Last: 3, Merged: true, Time: 5, Erasure: 6, Team: 7, Awaited: true,
 	}
-	deletions := points.Deletions().With(notice, []retention.Deleted{{ID: 0, Name: "d/e", First: 1, Last: 3}}).
+	var one, many retention.Block
+	one.Add(0)
+	for id := range uint32(20) {
+		many.Add(1 + id)
+	}
+	deletions := points.Deletions().With(notice, []retention.Block{one}).
 		WithExpired([]retention.Deleted{{Name: "c", First: 1, Last: 2}}, points).
-		With(retention.Notice{Seq: 5, Filter: "e", Awaited: true}, nil)
+		With(retention.Notice{Seq: 5, Filter: "e", Awaited: true}, []retention.Block{many})
 	return map[string]any{
 		"snapshot-state": savedState{
 			Features: 1, Genesis: sampleGenesis, Index: 2, Seq: 3, Time: 4, Uptime: 5, SureTime: 6, Floor: 7,

@@ -68,7 +68,8 @@ const (
 // SessionsLast returns SessionExpiry, or its default.
 func (s Settings) SessionsLast() int64 { return cmp.Or(s.SessionExpiry, int64(DefaultSessionExpiry)) }
 
-// DefaultTopicLimit is the TopicLimit of a new cluster. MaxTopicLimit is the highest value allowed.
+// DefaultTopicLimit is the TopicLimit of a new cluster whose first leader has enough memory. MaxTopicLimit is the
+// highest value allowed.
 const (
 	DefaultTopicLimit = 10_000_000
 	MaxTopicLimit     = topic.MaxTopics

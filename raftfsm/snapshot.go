@@ -118,12 +118,15 @@ func (s *snapshot) writeState(w *frames.Writer) error {
 	return err
 }
 
+// savedTopicBytes is about how much writeTopics writes for a topic, besides its name.
+const savedTopicBytes = 14
+
 func (s *snapshot) writeTopics(w *frames.Writer) {
 	w.Begin(frames.Topics)
 	w.Uvarint(uint64(s.state.topics))
 	next := uint32(0)
 	for id := range s.state.stats.Len() {
-		t := s.state.stats.At(id)
+		t := s.state.statsOf(id)
 		if t.LastSeq == 0 {
 			continue
 		}

@@ -143,7 +143,7 @@ func TestPersistBesideApply(t *testing.T) {
 				stats, _ := f.fsm.AllTopicStats()
 				for id := range stats.Len() {
 					if s := stats.At(id); s.Messages > s.LastSeq {
-						t.Errorf("topic %d has %+v", id, *s)
+						t.Errorf("topic %d has %+v", id, s)
 					}
 				}
 			}

@@ -319,7 +319,7 @@ func (tr *transcript) show(t *testing.T, what string) string {
 	case "topics":
 		stats, _ := tr.fsm.AllTopicStats()
 		for id := range stats.Len() {
-			if s, name := *stats.At(id), tr.topics.Name(id); s.LastSeq > 0 || name != "" {
+			if s, name := stats.At(id), tr.topics.Name(id); s.LastSeq > 0 || name != "" {
 				fmt.Fprintf(&b, "%d %s: %d messages, %d bytes, last %d\n", id, name, s.Messages, s.Bytes, s.LastSeq)
 			}
 		}

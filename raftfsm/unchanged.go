@@ -90,7 +90,7 @@ func (f *FSM) newestMatch(filter string, since uint64) (seq uint64, ok bool) {
 	}
 	// Both searches are exact if they succeed, so their order affects only the cost.
 	first, second := s.bySubtree, s.byRecency
-	if s.jumps.Count(since, f.state.seq) <= nearlyCurrent {
+	if s.jumps.Count(since, f.state.seq) <= nearlyCurrent || s.view.Unsorted() > recentMessages {
 		first, second = second, first
 	}
 	if seq, ok = first(); !ok {
@@ -115,7 +115,7 @@ func (s *changeSearch) lastSeq(id uint32) uint64 {
 	if id >= s.state.stats.Len() {
 		return 0
 	}
-	return s.state.stats.At(id).prev()
+	return s.state.statsOf(id).prev()
 }
 
 // mayMiss reports whether a forgotten topic below the root may have had a message after s.since.

@@ -22,7 +22,7 @@ effect on all nodes at once and survives restarts.
   record-publisher  on adds the authenticated caller to each new message; off in a new cluster
   segment-size      the size of the messages in a segment before compression, 64KiB to 4GiB
   session-expiry    how long an MQTT session can last without a connection; 30d in a new cluster
-  topic-limit       the maximum number of topics; 10000000 in a new cluster
+  topic-limit       the maximum number of topics; at first, what fits into memory
 
 At the topic limit, messages to new topics are refused. Existing topics aren't affected.
 A topic counts toward the limit until about a minute after all its messages have expired.

@@ -83,11 +83,11 @@ groups:
           description: Look for failed compaction jobs in the leader's log, and for a slow or full disk. At 1,024, the leader refuses messages.
 
       - alert: ChoraleTopicLimitNear
-        expr: max by (job) (chorale_topics / (chorale_topic_limit > 0)) > 0.9
+        expr: max by (job) (chorale_topics / (chorale_topic_limit > 0)) > 0.8
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has used more than 90 % of its topic limit."
+          summary: "{{ $labels.job }} has used more than 80 % of its topic limit."
           description: Find the subtree with chorale topics. If the nodes have enough memory, run chorale settings set topic-limit.
 
       - alert: ChoraleUpgradeUnfinished

@@ -104,18 +104,18 @@ func (d *Deletions) copy() Deletions {
 }
 
 // With returns a record that has one more notice, whose Seq must be at least Last. The deletion has removed the given
-// topics, whose messages With includes in the notice. Only one goroutine may call With on related records.
-func (d *Deletions) With(n Notice, topics []Deleted) *Deletions {
+// topics. Only one goroutine may call With on related records.
+func (d *Deletions) With(n Notice, topics []Block) *Deletions {
 	next := d.copy()
 	if n.Seq > d.Last() {
 		next.count++
 	}
-	points := make([]TopicPoint, len(topics))
-	for i, t := range topics {
-		points[i] = TopicPoint{ID: t.ID, Seq: n.Seq + 1}
-		n.Include(t.First, t.Last)
+
+	next.points = slices.Clone(next.points)
+	for _, block := range topics {
+		next.points.raise(block, n.Seq+1)
 	}
-	next.points = next.points.with(slices.Values(points))
+
 	// Older records don't see the new element, so the list is copied only if another record has taken its place.
 	if spare := next.notices[len(next.notices):cap(next.notices)]; len(spare) > 0 && spare[0] != nil {
 		next.notices = slices.Clip(next.notices)
@@ -178,23 +178,64 @@ func (d *Deletions) without(ids []uint32) *Deletions {
 type savedDeletions struct {
 	Count uint64 `json:"count,omitzero"`
 	// Points has two uvarints for each topic: how many IDs were skipped since the previous topic, and the seq.
-	Points  []byte    `json:"points,omitempty"`
+	Points []byte `json:"points,omitempty"`
+	// Blocks has the topics that share their seq with many neighbors, as a series of savedBlock. They aren't in Points.
+	Blocks  []byte    `json:"blocks,omitempty"`
 	Notices []*Notice `json:"notices,omitempty"`
 	Expired []*Notice `json:"expired,omitempty"`
 }
 
-// MarshalJSON implements json.Marshaler.
-func (d *Deletions) MarshalJSON() ([]byte, error) {
-	return json.Marshal(savedDeletions{
-		Count: d.count, Points: encodePoints(d.points), Notices: d.notices, Expired: d.expired,
-	})
+// savedBlock is the binary form of topics with the same trim point, in little-endian byte order.
+type savedBlock struct {
+	Number uint32
+	Seq    uint64
+	Bits   [BlockLen / 64]uint64
 }
 
-func encodePoints(points pages) (b []byte) {
+// minSavedBlock is the number of topics from which on a savedBlock is shorter than their points.
+const minSavedBlock = 16
+
+// MarshalJSON implements json.Marshaler.
+func (d *Deletions) MarshalJSON() ([]byte, error) {
+	s := savedDeletions{Count: d.count, Notices: d.notices, Expired: d.expired}
 	var next uint32
-	for p := range points.all {
-		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(p.ID-next)), p.Seq)
-		next = p.ID + 1
+	for number, p := range d.points {
+		if p == nil {
+			continue
+		}
+		seqs := p.seqs() // the result must not depend on how the page stores them
+		s.Blocks = moveBlocks(s.Blocks, uint32(number), &seqs)
+		for i, seq := range seqs {
+			if id := uint32(number*pageLen + i); seq > 0 {
+				s.Points = binary.AppendUvarint(binary.AppendUvarint(s.Points, uint64(id-next)), seq)
+				next = id + 1
+			}
+		}
+	}
+	return json.Marshal(s)
+}
+
+// moveBlocks appends a savedBlock to b for each frequent seq of a page, and sets those seqs to 0.
+func moveBlocks(b []byte, number uint32, seqs *pageSeqs) []byte {
+	for first := range uint32(pageLen) {
+		seq := seqs[first]
+		if seq == 0 {
+			continue
+		}
+		var same Block
+		for i := first; i < pageLen; i++ {
+			if seqs[i] == seq {
+				same.Add(i)
+			}
+		}
+		if same.Count() < minSavedBlock {
+			continue
+		}
+
+		b, _ = binary.Append(b, binary.LittleEndian, savedBlock{number, seq, same.bits}) // the type has a fixed size
+		for i := range same.All {
+			seqs[i] = 0
+		}
 	}
 	return b
 }
@@ -214,8 +255,24 @@ func (d *Deletions) UnmarshalJSON(b []byte) error {
 	}
 	*d = *(&Deletions{count: s.Count, notices: s.Notices}).withExpired(s.Expired)
 	points, err := decodePoints(s.Points, d.Before())
+	if err != nil {
+		return err
+	}
 	d.points = points
-	return err
+	return d.decodeBlocks(s.Blocks)
+}
+
+func (d *Deletions) decodeBlocks(b []byte) error {
+	for len(b) > 0 {
+		var s savedBlock
+		n, err := binary.Decode(b, binary.LittleEndian, &s)
+		if err != nil || uint64(s.Number)*BlockLen >= min(s.Seq, math.MaxUint32) || s.Seq > d.Before() {
+			return fmt.Errorf("%w: block %d of the deleted topics is malformed", ErrBad, s.Number)
+		}
+		d.points.raise(Block{s.Number, s.Bits}, s.Seq)
+		b = b[n:]
+	}
+	return nil
 }
 
 func decodePoints(b []byte, highest uint64) (pages, error) {

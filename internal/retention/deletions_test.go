@@ -16,7 +16,9 @@ import (
 func deleteAll(names []string) (d *Deletions, seqs []uint64) {
 	for i, name := range names {
 		seq := uint64(2*i + 1)
-		d = d.With(Notice{Seq: seq + 1, Filter: name, Awaited: true}, []Deleted{{ID: uint32(i), First: seq, Last: seq}})
+		block := Block{Number: uint32(i / BlockLen)}
+		block.Add(uint32(i))
+		d = d.With(Notice{Seq: seq + 1, Filter: name, First: seq, Last: seq, Awaited: true}, []Block{block})
 		seqs = append(seqs, seq+1)
 	}
 	return d, seqs
@@ -146,7 +148,7 @@ func TestSavedDeletions(t *testing.T) {
 	}
 	for _, bad := range []string{
 		`{"points":"AA=="}`, `{"points":"AAM="}`, `{"notices":[{"seq":8,"filter":"a"}],"points":"CAM="}`,
-		`{"notices":[null]}`, `{"expired":[{"seq":1,"filter":"a","first":1,"last":2}]}`,
+		`{"blocks":"AA=="}`, `{"notices":[null]}`, `{"expired":[{"seq":1,"filter":"a","first":1,"last":2}]}`,
 	} {
 		if json.Unmarshal([]byte(bad), &back) == nil {
 			t.Errorf("%s was accepted", bad)

@@ -9,16 +9,46 @@ import (
 // haven't changed.
 type pages []*page
 
-const pageLen = 256
+const pageLen = BlockLen
 
-type page [pageLen]uint64
+// page has the seqs of pageLen topics. A deletion gives many topics the same seq, which then takes one bit for each.
+// If a topic has both the shared seq and its own, the higher one counts.
+type page struct {
+	sharing Block
+	shared  uint64
+	own     *pageSeqs // nil if all are 0
+}
+
+type pageSeqs [pageLen]uint64
+
+// seqs returns the seq of each topic. The page can be nil.
+func (p *page) seqs() (all pageSeqs) {
+	if p == nil {
+		return all
+	}
+	if p.own != nil {
+		all = *p.own
+	}
+	for id := range p.sharing.All {
+		all[id%pageLen] = max(all[id%pageLen], p.shared)
+	}
+	return all
+}
 
 // of returns the seq of a topic, or 0.
-func (t pages) of(id uint32) uint64 {
+func (t pages) of(id uint32) (seq uint64) {
 	if int(id/pageLen) >= len(t) || t[id/pageLen] == nil {
 		return 0
 	}
-	return t[id/pageLen][id%pageLen]
+
+	p := t[id/pageLen]
+	if p.sharing.Has(id) {
+		seq = p.shared
+	}
+	if p.own != nil {
+		seq = max(seq, p.own[id%pageLen])
+	}
+	return seq
 }
 
 // all ranges over the topics that have a seq, by ascending ID.
@@ -27,7 +57,7 @@ func (t pages) all(yield func(TopicPoint) bool) {
 		if p == nil {
 			continue
 		}
-		for k, seq := range p {
+		for k, seq := range p.seqs() {
 			if seq > 0 && !yield(TopicPoint{uint32(i*pageLen + k), seq}) {
 				return
 			}
@@ -35,22 +65,36 @@ func (t pages) all(yield func(TopicPoint) bool) {
 	}
 }
 
+// slot returns the place of a page in a table that is being built.
+func (t *pages) slot(number uint32) **page {
+	*t = append(*t, make(pages, max(int(number)+1-len(*t), 0))...)
+	return &(*t)[number]
+}
+
 // with returns a table that also has the given points. It never lowers a seq.
 func (t pages) with(risen iter.Seq[TopicPoint]) pages {
-	next, own := slices.Clone(t), map[*page]bool{}
+	next, copied := slices.Clone(t), map[*page]bool{}
 	for p := range risen {
-		i := int(p.ID / pageLen)
-		next = append(next, make(pages, max(i+1-len(next), 0))...)
-		if old := next[i]; !own[old] {
-			next[i] = new(page)
-			own[next[i]] = true
-			if old != nil {
-				*next[i] = *old
-			}
+		if p.Seq <= next.of(p.ID) {
+			continue
 		}
-		next[i][p.ID%pageLen] = max(next.of(p.ID), p.Seq)
+		slot := next.slot(p.ID / pageLen)
+		if !copied[*slot] {
+			*slot = &page{own: new((*slot).seqs())}
+			copied[*slot] = true
+		}
+		(*slot).own[p.ID%pageLen] = p.Seq
 	}
 	return next
+}
+
+// raise raises the seqs of some topics in a table that is being built.
+func (t *pages) raise(topics Block, seq uint64) {
+	slot, next := t.slot(topics.Number), &page{sharing: topics, shared: seq}
+	if *slot != nil {
+		next.own = new((*slot).seqs())
+	}
+	*slot = next
 }
 
 // without returns a table without the given topics, and reports whether it had any of them. The IDs must be ascending.
@@ -59,20 +103,36 @@ func (t pages) without(ids []uint32) (next pages, changed bool) {
 	if len(ids) == 0 {
 		return t, false
 	}
+
 	next = slices.Clone(t)
 	for len(ids) > 0 {
-		i := ids[0] / pageLen
-		p := *t[i]
-		for ; len(ids) > 0 && ids[0]/pageLen == i; ids = ids[1:] {
-			p[ids[0]%pageLen] = 0
-		}
-		next[i] = nil
-		if p != (page{}) {
-			next[i] = &p
-		}
+		number := ids[0] / pageLen
+		n, _ := slices.BinarySearch(ids, (number+1)*pageLen)
+		next[number] = t[number].without(ids[:n])
+		ids = ids[n:]
 	}
 	for n := len(next); n > 0 && next[n-1] == nil; n-- {
 		next = next[:n-1]
 	}
 	return next, true
+}
+
+// without returns a copy of p without some of its topics, or nil if none is left.
+func (p *page) without(ids []uint32) *page {
+	next := &page{sharing: p.sharing, shared: p.shared}
+	var own pageSeqs
+	if p.own != nil {
+		own = *p.own
+	}
+	for _, id := range ids {
+		next.sharing.remove(id)
+		own[id%pageLen] = 0
+	}
+
+	if own != (pageSeqs{}) {
+		next.own = new(own)
+	} else if next.sharing.Count() == 0 {
+		return nil
+	}
+	return next
 }

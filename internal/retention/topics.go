@@ -106,7 +106,7 @@ func (t *TopicPoints) UnmarshalJSON(b []byte) error {
 	}
 	*t = TopicPoints{version: s.Version, bounds: NewTrimPoints(s.Bounds)}
 	for len(s.Seqs) > 0 {
-		var p page
+		var p pageSeqs
 		for i := range p {
 			seq, n := binary.Uvarint(s.Seqs)
 			if n <= 0 || seq > t.bounds.Highest() {
@@ -115,8 +115,8 @@ func (t *TopicPoints) UnmarshalJSON(b []byte) error {
 			p[i], s.Seqs = seq, s.Seqs[n:]
 		}
 		t.pages = append(t.pages, nil)
-		if p != (page{}) {
-			t.pages[len(t.pages)-1] = &p
+		if p != (pageSeqs{}) {
+			t.pages[len(t.pages)-1] = &page{own: &p}
 		}
 	}
 	return nil

@@ -53,21 +53,22 @@ type plan struct {
 	compactRate               int64
 	replaced                  bool // machines are removed, wiped, and join again
 	// at the end, the leader is removed from a two-voter cluster while the network drops its responses
-	leaderLeaves bool
-	copied       bool          // at the end, a process starts on a copy of a data directory
-	retainEvery  time.Duration // the longest time between two changes of the retention
-	deleteEvery  time.Duration // the longest time between two steps of cluster.deleteTopics
-	keepLast     int64         // if not 0, all rules of the operator keep this many messages
-	mirror       history.Mirror
-	forgetEvery  time.Duration        // see replica.Settings
-	earliest     raftfsm.FeatureLevel // feature level of the version that the machines start with
-	latest       raftfsm.FeatureLevel // feature level of the version that they can be upgraded to
-	clocks       clocks
-	stored       bool // old files move to an object store
-	earlyFaults  bool // the faults begin before the machines have formed a cluster
-	consumers    int  // number of machines that do the work
-	work         history.Work
-	devices      int // number of MQTT clients that publish
+	leaderLeaves   bool
+	copied         bool          // at the end, a process starts on a copy of a data directory
+	retainEvery    time.Duration // the longest time between two changes of the retention
+	deleteEvery    time.Duration // the longest time between two steps of cluster.deleteTopics
+	keepLast       int64         // if not 0, all rules of the operator keep this many messages
+	mirror         history.Mirror
+	forgetEvery    time.Duration        // see replica.Settings
+	topicsPerEntry int                  // see replica.Settings
+	earliest       raftfsm.FeatureLevel // feature level of the version that the machines start with
+	latest         raftfsm.FeatureLevel // feature level of the version that they can be upgraded to
+	clocks         clocks
+	stored         bool // old files move to an object store
+	earlyFaults    bool // the faults begin before the machines have formed a cluster
+	consumers      int  // number of machines that do the work
+	work           history.Work
+	devices        int // number of MQTT clients that publish
 }
 
 // clocks says which machines can get a wrong clock during a run.
@@ -142,6 +143,7 @@ func newPlan(rng *rand.Rand) plan {
 	for range p.tenants {
 		p.quotas = append(p.quotas, pick(rng, uint64(noQuota), noQuota, 4<<10, 16<<10))
 	}
+	p.topicsPerEntry = pick(rng, 2, 4, 16, raftfsm.DefaultTopicsPerEntry)
 	return p
 }
 
@@ -167,6 +169,6 @@ func (p plan) settings(name string) replica.Settings {
 		},
 		Builders: 1 + int(name[len(name)-1])%3, // differs between nodes, and must not depend on the machine's cores
 		ID:       serverID(name), QueueBytes: 1 << 20, Raft: c, Compaction: p.compaction, ForgetEvery: p.forgetEvery,
-		OutcomeWindow: p.outcomes,
+		OutcomeWindow: p.outcomes, TopicsPerEntry: p.topicsPerEntry,
 	}
 }

@@ -34,7 +34,7 @@ var events = []string{
 	"a node crashed while an erasure waited for its files", "a node crashed while files were rewritten for an erasure",
 	"a node crashed during a purge", "a node that had missed an erasure became ready", "an object was erased",
 	"a program continued after a crash", "an instance of a producer was fenced", "a reused number was refused",
-	"an outcome was forgotten",
+	"an outcome was forgotten", "a client published during a survey", "the leader changed during a survey",
 	"a node read files that only the object store had", "a request to the object store failed",
 	"an orphan was deleted from the object store",
 	"a backup was restored from the object store", "a copy of the cluster was fenced",
@@ -105,6 +105,8 @@ func (c *cluster) lookAtLog(t *ledger.Truth) {
 	c.sawIf(t.Trims > 0, "messages of a subtree expired")
 	c.sawIf(t.Replaced > 0, "a topic kept only its last messages")
 	c.sawIf(t.Drops > 0, "a file without remaining messages was deleted")
+	c.sawIf(t.Surveys.Published, "a client published during a survey")
+	c.sawIf(t.Surveys.LeaderChanged, "the leader changed during a survey")
 	c.sawIf(t.Rewrites > 0, "a range was rewritten in place")
 	c.sawIf(t.Reliefs > 0, "a full quota was counted again")
 	c.sawIf(t.Clocks.Falls > 0, "timestamps went backwards")

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"chorale/internal/disk"
-	"chorale/node/consensus/raftlog"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
@@ -43,7 +42,7 @@ type Options struct {
 	State State
 	// StateBytes estimates the size of a snapshot of State.
 	StateBytes func() int64
-	// SnapshotBytes is how much log is written between snapshots.
+	// SnapshotBytes is how much log is written between snapshots, unless the topics in a snapshot take more.
 	SnapshotBytes int64
 	// Space describes the disk that holds the log and the snapshots.
 	Space func() disk.SpaceStatus
@@ -64,9 +63,7 @@ type Options struct {
 	// UnappliedBytes roughly limits the memory of the committed entries that wait to be applied, and that of the entries
 	// on their way to a follower. 0 means no limit.
 	UnappliedBytes int64
-	// Watchdog times each entry that is applied.
-	Watchdog *raftlog.Watchdog
-	Log      hclog.Logger
+	Log            hclog.Logger
 }
 
 // Node is one node's part in the consensus. It is safe for concurrent use.
@@ -100,7 +97,7 @@ func New(o Options) *Node {
 	n := &Node{
 		options:    o,
 		log:        o.Log,
-		fsm:        &stateMachine{state: o.State, mu: disk.NewIOLock(), watchdog: o.Watchdog, committed: o.Committed},
+		fsm:        &stateMachine{state: o.State, mu: disk.NewIOLock(), committed: o.Committed},
 		leadership: newLeadership(),
 		answered:   make(chan struct{}),
 	}

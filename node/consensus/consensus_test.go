@@ -28,7 +28,8 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // lastIndex is a state that only knows its newest entry. It takes one batch per entry.
 type lastIndex struct {
 	raft.FSM
-	index atomic.Uint64
+	index      atomic.Uint64
+	topicBytes atomic.Int64
 }
 
 func (s *lastIndex) Apply(l *raft.Log) any {
@@ -38,7 +39,9 @@ func (s *lastIndex) Apply(l *raft.Log) any {
 
 func (s *lastIndex) Snapshot() (raft.FSMSnapshot, error) { return state{}, nil }
 func (s *lastIndex) Epochs() raftfsm.Epochs              { return nil }
-func (s *lastIndex) View() raftfsm.View                  { return raftfsm.View{Index: s.index.Load()} }
+func (s *lastIndex) View() raftfsm.View {
+	return raftfsm.View{Index: s.index.Load(), TopicBytes: s.topicBytes.Load()}
+}
 
 // testNode is a Node in memory, without a replica around it.
 type testNode struct {
@@ -71,7 +74,7 @@ func startNodes(t *testing.T, count int) []*testNode {
 			Run:   members.Run(i + 1),
 			Space: func() disk.SpaceStatus { return disk.SpaceStatus{} },
 			Now:   func() raftfsm.Clock { return raftfsm.Clock{Time: time.Now().UnixNano()} },
-			Fail:  func(err error) { t.Error(err) }, Watchdog: raftlog.NewWatchdog(), Log: hclog.NewNullLogger(),
+			Fail:  func(err error) { t.Error(err) }, Log: hclog.NewNullLogger(),
 		})
 		nodes = append(nodes, n)
 		servers = append(servers, raft.Server{ID: id, Address: address})
@@ -201,6 +204,20 @@ func TestQuietSnapshot(t *testing.T) {
 	})
 }
 
+func TestLargeSnapshotWaitsForAsMuchLog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := startNodes(t, 1)[0]
+		n.options.State.(*lastIndex).topicBytes.Store(3 * testSnapshotBytes)
+		for i, want := range []int{0, 0, 1} {
+			n.publish(testSnapshotBytes)
+			time.Sleep(3 * snapshotCheck)
+			if got := n.snapshotCount(); got != want {
+				t.Errorf("after %d entries: got %d snapshots, want %d", i+1, got, want)
+			}
+		}
+	})
+}
+
 // TestRefusedSnapshotIsRenewed checks that an idle leader takes a snapshot if a follower has a newer one. A former
 // leader can have sent it that snapshot, and the follower then accepts neither older entries nor an older snapshot.
 func TestRefusedSnapshotIsRenewed(t *testing.T) {
@@ -226,7 +243,7 @@ func TestRefusedSnapshotIsRenewed(t *testing.T) {
 
 // TestNoSnapshotAheadOfRaft checks that a node takes no snapshot while it has applied more entries than Raft knows.
 func TestNoSnapshotAheadOfRaft(t *testing.T) {
-	m := New(Options{State: new(lastIndex), Watchdog: raftlog.NewWatchdog()}).fsm
+	m := New(Options{State: new(lastIndex)}).fsm
 	entry := &raft.Log{Index: 1}
 	m.applyEarly(entry, 0)
 	if _, err := m.Snapshot(); err == nil {

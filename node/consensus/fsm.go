@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 
 	"chorale/internal/disk"
-	"chorale/node/consensus/raftlog"
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/raft"
@@ -23,7 +22,6 @@ type State interface {
 type stateMachine struct {
 	state     State
 	mu        disk.IOLock // held while an entry is applied, or the state is captured or restored
-	watchdog  *raftlog.Watchdog
 	applying  atomic.Bool
 	newest    atomic.Uint64      // index of the last entry that Raft has passed to Apply
 	committed func(index uint64) // called for each entry; can be nil
@@ -35,7 +33,8 @@ type stateMachine struct {
 	bytes, entries atomic.Int64
 }
 
-// Apply implements raft.FSM.
+// Apply implements raft.FSM. It has no deadline: a node that stopped at a slow entry would stop there again at each
+// start. The writes of data files have their own deadlines.
 func (m *stateMachine) Apply(l *raft.Log) any {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -53,7 +52,6 @@ func (m *stateMachine) Apply(l *raft.Log) any {
 		}
 		return raftfsm.Result{} // no caller waits for an entry from before the restart
 	}
-	defer m.watchdog.Begin("applying an entry")()
 	return m.state.Apply(l)
 }
 
@@ -65,7 +63,6 @@ func (m *stateMachine) applyEarly(l *raft.Log, previousIndex uint64) bool {
 	defer m.mu.Unlock()
 	applied := m.state.View().Index
 	if applied == previousIndex {
-		defer m.watchdog.Begin("applying an entry")()
 		m.early = l.Index
 		m.state.Apply(l)
 	}

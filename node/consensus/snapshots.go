@@ -16,7 +16,7 @@ import (
 const (
 	snapshotCheck = time.Second
 	// An idle node takes a snapshot early, so that it has less to replay at its next start. After quietChecks checks
-	// without new entries, the threshold drops to SnapshotBytes/quietShare.
+	// without new entries, the threshold is divided by quietShare.
 	quietChecks, quietShare = 10, 8
 	// The log may take 1/diskShare of the disk, because data files and two snapshots need space too.
 	diskShare = 8
@@ -52,7 +52,8 @@ func (n *Node) takeSnapshots(ctx context.Context) {
 			quiet = 0
 		}
 		space := n.options.Space()
-		due := n.options.SnapshotBytes
+		// Each snapshot has all topics. With millions of them, snapshots would otherwise write more than the log does.
+		due := max(n.options.SnapshotBytes, n.fsm.state.View().TopicBytes)
 		if space.Total > 0 {
 			data := float64(bytes+1) / float64(bytes+1+entries*EntryPadding) // the share of the log that isn't padding
 			due = min(due, int64(data*float64(space.Total/diskShare)))

@@ -89,10 +89,10 @@ func (c *Catalog) ListingCost(filters ...string) int64 {
 type TopicList struct {
 	filters    *topic.Filters
 	names      *topic.View
-	found      bool                              // if false, the list has a position for each ID
-	ids        []uint32                          // the ID at each position, if found is true
-	few        []raftfsm.TopicStats              // the stats at each position, if there are few
-	stats      raftfsm.Pages[raftfsm.TopicStats] // otherwise the stats of all IDs
+	found      bool                 // if false, the list has a position for each ID
+	ids        []uint32             // the ID at each position, if found is true
+	few        []raftfsm.TopicStats // the stats at each position, if there are few
+	stats      raftfsm.Stats        // otherwise the stats of all IDs
 	trimPoints *retention.TrimPoints
 }
 
@@ -130,10 +130,10 @@ func (l *TopicList) At(position uint32) (Topic, bool) {
 	if l.found {
 		id = l.ids[position]
 	}
-	var stats *raftfsm.TopicStats
+	var stats raftfsm.TopicStats
 	switch {
 	case l.few != nil:
-		stats = &l.few[position]
+		stats = l.few[position]
 	case id < l.stats.Len():
 		stats = l.stats.At(id)
 	default: // the topic is newer than the snapshot
@@ -143,7 +143,7 @@ func (l *TopicList) At(position uint32) (Topic, bool) {
 	if l.names.First(id) > stats.LastSeq || stats.Deleted() || !l.filters.Match(name) {
 		return Topic{}, false
 	}
-	return Topic{name, *stats, l.trimPoints.OfTopic(id, name)}, true
+	return Topic{name, stats, l.trimPoints.OfTopic(id, name)}, true
 }
 
 // Sorted returns the topics, sorted by name. It calls step between short pieces of its work, and stops at an error.

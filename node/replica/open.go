@@ -168,7 +168,7 @@ func (r *Replica) createState() {
 		Snapshots:      env.Snapshots,
 		Transport:      env.Transport,
 		State:          r.fsm,
-		StateBytes:     func() int64 { return r.history.Stats().MemoryBytes },
+		StateBytes:     func() int64 { return r.history.Stats().MemoryBytes + fsm.View().TopicBytes },
 		SnapshotBytes:  s.SnapshotBytes,
 		UnappliedBytes: s.HeapBytes / logShare,
 		Space:          r.space.Status,
@@ -178,7 +178,6 @@ func (r *Replica) createState() {
 		Unique:         env.Unique,
 		Stopping:       r.life.Done(),
 		Fail:           r.Fail,
-		Watchdog:       r.watchdog,
 		Log:            r.log,
 	})
 	r.mayBeCopy = r.raft.Passive()
@@ -241,6 +240,8 @@ func (r *Replica) createDuties() {
 		Limits:      r.limits,
 		Pressure:    &r.pressure,
 		Log:         r.log,
+
+		TopicsPerEntry: s.TopicsPerEntry,
 	}
 	r.calls = leader.NewCalls(r.raft, r.duties)
 }
@@ -269,5 +270,7 @@ func (r *Replica) createErasure(consumers erasure.Consumers) {
 		Propose:   r.raft.Propose,
 		Now:       r.clock.Time,
 		Log:       r.log,
+
+		TopicsPerEntry: r.settings.TopicsPerEntry,
 	}
 }

@@ -50,6 +50,9 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 	if most := r.settings.HeapBytes / memtableShare / minMemtables; r.fsm.Settings().SegmentBytes > most {
 		add(status.KindLowMemory, status.Warning, "has too little memory for the cluster's segments", fmt.Sprintf(
 			"it may be killed under load. Give it more, or run chorale settings set segment-size %dMiB", most>>20))
+	} else if most := r.settings.topicCapacity(); int64(s.Topics) > most+most/100 { // some topics are exempt from limits
+		add(status.KindLowMemory, status.Warning, "has too little memory for the cluster's topics", fmt.Sprintf(
+			"there are %d, and about %d fit. It may be killed under load. Give it more, or delete topics", s.Topics, most))
 	}
 	if s.ClockWrong != "" {
 		add(status.KindClockWrong, status.Warning, "has a wrong clock", s.ClockWrong)
@@ -110,10 +113,11 @@ func (r *Replica) publishProblems(s *status.Status) (list []status.Problem) {
 			fmt.Sprintf("its backlog is %d ranges, and publishing stops at %d. "+
 				"Look for slow disks, and for failed compaction jobs in the leader's log", n, limit))
 	}
-	if limit := int64(r.fsm.Settings().TopicLimit); limit > 0 && int64(s.Topics)*10 > limit*9 {
+	if limit := int64(r.fsm.Settings().TopicLimit); limit > 0 && int64(s.Topics)*10 > limit*8 {
 		add(status.KindTopicLimit, status.Warning, "the cluster is running out of topics",
 			fmt.Sprintf("it has %d, and refuses messages to new topics at %d. "+
-				"Raise the limit with chorale settings set topic-limit", s.Topics, limit))
+				"Delete topics, or give them a retention policy. "+
+				"If the nodes have the memory, raise the limit with chorale settings set topic-limit", s.Topics, limit))
 	}
 	if used := r.fsm.Registers().Used(); used > 0.8 {
 		add(status.KindStateLimit, status.Warning, "the cluster is running out of memory for sessions and groups",

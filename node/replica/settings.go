@@ -87,6 +87,8 @@ type Settings struct {
 	// ForgetEvery is how often the leader looks for topics without messages. It forgets a topic that is empty in two
 	// checks in a row.
 	ForgetEvery time.Duration
+	// TopicsPerEntry is the size of the pieces in which the leader deletes and forgets topics; see raftfsm.Survey.
+	TopicsPerEntry int
 	// OutcomeWindow and RegistersLimit are for tests; see raftfsm.Options.
 	OutcomeWindow  uint64
 	RegistersLimit int64
@@ -132,6 +134,7 @@ func (s Settings) withDefaults() Settings {
 	builders := min(int64(runtime.GOMAXPROCS(0)/2), s.HeapBytes/heapPerBuilder, maxBuilders)
 	s.Builders = cmp.Or(s.Builders, int(builders), 1)
 	s.ForgetEvery = cmp.Or(s.ForgetEvery, defaultForgetEvery)
+	s.TopicsPerEntry = cmp.Or(s.TopicsPerEntry, raftfsm.DefaultTopicsPerEntry)
 	s.ObjectCacheBytes = cmp.Or(s.ObjectCacheBytes, d.ObjectCacheBytes)
 	s.DeleteObjectsAfter = cmp.Or(s.DeleteObjectsAfter, d.DeleteObjectsAfter)
 	s.ListObjectsEvery = cmp.Or(s.ListObjectsEvery, defaultListEvery)
@@ -144,12 +147,26 @@ func (s Settings) withDefaults() Settings {
 	return s
 }
 
-// genesis returns the first command of a new cluster.
+const (
+	// heapPerTopic is the memory of a topic with a name of about 50 bytes, with room for garbage and for deleting it.
+	heapPerTopic = 140
+	// heapBesidesTopics is the part of the heap that topics must leave for everything else.
+	heapBesidesTopics = 128 << 20
+	topicCapacityStep = 100_000
+)
+
+// topicCapacity returns how many topics fit into this node's memory, as a round number.
+func (s Settings) topicCapacity() int64 {
+	topics := (s.HeapBytes - heapBesidesTopics) / heapPerTopic
+	return max(topics/topicCapacityStep, 1) * topicCapacityStep
+}
+
+// genesis returns the first command of a new cluster. Its settings then apply to all nodes, whatever memory they have.
 func (s Settings) genesis() raftfsm.Genesis {
 	g := raftfsm.Genesis{ProducerRetention: int64(s.ForgetProducers), Settings: raftfsm.Settings{
 		SegmentBytes: s.SegmentBytes,
 		PayloadLimit: int64(s.PayloadLimit),
-		TopicLimit:   raftfsm.DefaultTopicLimit,
+		TopicLimit:   min(s.topicCapacity(), raftfsm.DefaultTopicLimit),
 	}}
 	if s.Cluster != nil {
 		g.Cluster = s.Cluster()

@@ -26,7 +26,7 @@ type State interface {
 	// Topics returns the names of the topics.
 	Topics() *topic.View
 	// AllTopicStats and TopicStatsOf return the counts of all topics, or of a few.
-	AllTopicStats() (stats raftfsm.Pages[raftfsm.TopicStats], end uint64)
+	AllTopicStats() (stats raftfsm.Stats, end uint64)
 	TopicStatsOf(v *topic.View, ids []uint32) (stats []raftfsm.TopicStats, ok bool)
 	// StoredBy returns the uptime from which retention counts the age of a message.
 	StoredBy(seq uint64) int64

@@ -35,6 +35,8 @@ type Truth struct {
 	Replaced int
 	// Drops counts the commands that deleted fully expired files.
 	Drops int
+	// Surveys describes the deletions whose topics were found in pieces.
+	Surveys Surveys
 	// Rewrites counts the compactions that rewrote the files of one seq range without merging it with other ranges.
 	Rewrites int
 	// Reliefs counts the recounts of quotas that had refused a unit.
@@ -90,6 +92,7 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures) error {
 	if err != nil {
 		return err
 	}
+	t.Surveys.note(entry, e.Command)
 	switch c := e.Command.(type) {
 	case nil:
 		t.Clocks.note(entry, e.Clock.Uptime)

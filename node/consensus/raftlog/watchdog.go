@@ -10,8 +10,7 @@ import (
 	"chorale/internal/wait"
 )
 
-// Deadline is the time limit for a watched operation: applying a log entry, calling the log store, or
-// changing a data file.
+// Deadline is the time limit for a watched operation: calling the log store, or changing a data file.
 const Deadline = 10 * time.Second
 
 const checkEvery = Deadline / 10

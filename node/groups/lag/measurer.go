@@ -34,7 +34,7 @@ type State interface {
 	StoredBy(seq uint64) int64
 	Subtrees() raftfsm.Subtrees
 	TrimPoints() *retention.TrimPoints
-	AllTopicStats() (stats raftfsm.Pages[raftfsm.TopicStats], end uint64)
+	AllTopicStats() (stats raftfsm.Stats, end uint64)
 	TopicStatsOf(v *topic.View, ids []uint32) (stats []raftfsm.TopicStats, ok bool)
 }
 

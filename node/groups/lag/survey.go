@@ -136,7 +136,7 @@ func (j *job) changed(f *topic.Filters, after uint64) (topics iter.Seq[topicStat
 			if id >= c.stats.Len() || c.stats.At(id).LastSeq <= after {
 				continue
 			}
-			t := topicStats{id, c.view.Name(id), c.view.First(id), *c.stats.At(id)}
+			t := topicStats{id, c.view.Name(id), c.view.First(id), c.stats.At(id)}
 			if t.first <= t.LastSeq && f.Match(t.name) && !yield(t) { // otherwise the topic was forgotten meanwhile
 				return
 			}
@@ -146,7 +146,7 @@ func (j *job) changed(f *topic.Filters, after uint64) (topics iter.Seq[topicStat
 
 // census is a copy of the statistics of all topics.
 type census struct {
-	stats  raftfsm.Pages[raftfsm.TopicStats]
+	stats  raftfsm.Stats
 	end    uint64
 	view   *topic.View
 	newest []uint64 // the highest last seq in each block of IDs

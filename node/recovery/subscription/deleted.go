@@ -40,7 +40,7 @@ type allTrimPoints struct {
 // topicSnapshot is the state of all topics at one seq. It is safe for concurrent use.
 type topicSnapshot struct {
 	seq   uint64
-	stats raftfsm.Pages[raftfsm.TopicStats]
+	stats raftfsm.Stats
 
 	mu         sync.Mutex // held while all topics are searched
 	emptied    []Deleted

@@ -24,8 +24,6 @@ const (
 	checkEvery = 250 * time.Millisecond
 	// mergeWait is how long a rewrite leaves the turn to a merge that is due.
 	mergeWait = 10 * time.Second
-	// forgetAtOnce limits the topics of one command, so that applying it doesn't delay publishers.
-	forgetAtOnce = 4096
 )
 
 // Director is the leader's part in erasures. It releases deletions, begins batches, proposes their compaction jobs, and
@@ -44,6 +42,8 @@ type Director struct {
 	// Now returns the cluster's time.
 	Now func() time.Time
 	Log hclog.Logger
+	// TopicsPerEntry is for raftfsm.ForgetInPieces.
+	TopicsPerEntry int
 
 	problem atomic.Pointer[string]
 	behind  atomic.Pointer[[]Consumer] // as of the last survey
@@ -184,8 +184,8 @@ func (d *Director) forget(ctx context.Context, erased raftfsm.Erased) error {
 			ids = append(ids, id)
 		}
 	}
-	for some := range slices.Chunk(ids, forgetAtOnce) {
-		if err := d.Propose(ctx, raftfsm.Forget{Topics: some}); err != nil && !errors.Is(err, raftfsm.ErrNotExpired) {
+	for piece := range raftfsm.ForgetInPieces(ids, d.TopicsPerEntry) {
+		if err := d.Propose(ctx, piece); err != nil && !errors.Is(err, raftfsm.ErrNotExpired) {
 			return err
 		}
 	}

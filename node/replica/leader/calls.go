@@ -15,6 +15,7 @@ import (
 	"chorale/raftfsm"
 
 	"github.com/hashicorp/go-hclog"
+	"golang.org/x/sync/semaphore"
 )
 
 // Calls are the requests that only the leader can answer. On other nodes, each method returns failure.ErrNotLeader.
@@ -24,11 +25,13 @@ type Calls struct {
 	duties *Duties
 	state  *raftfsm.FSM
 	log    hclog.Logger
+
+	surveying *semaphore.Weighted // held from the first survey for a deletion until the deletion is applied
 }
 
 // NewCalls returns the calls of the node that has these duties.
 func NewCalls(raft *consensus.Node, duties *Duties) *Calls {
-	return &Calls{raft: raft, duties: duties, state: duties.State, log: duties.Log}
+	return &Calls{raft: raft, duties: duties, state: duties.State, log: duties.Log, surveying: semaphore.NewWeighted(1)}
 }
 
 // RetentionStatus describes the retention policies and the unexpired part of the stream.

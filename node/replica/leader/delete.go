@@ -26,6 +26,17 @@ func (c *Calls) Delete(ctx context.Context, command raftfsm.Delete) (raftfsm.Rem
 	if err := c.raft.CheckLeader(); err != nil {
 		return raftfsm.Removed{}, err
 	}
+
+	if surveys := command.Surveys(c.state.Topics(), c.duties.TopicsPerEntry); len(surveys) > 0 {
+		if err := c.surveying.Acquire(ctx, 1); err != nil {
+			return raftfsm.Removed{}, err
+		}
+		defer c.surveying.Release(1)
+		if err := c.survey(ctx, surveys); err != nil {
+			return raftfsm.Removed{}, err
+		}
+	}
+
 	command.Clock = c.duties.Clock.Now()
 	result, err := c.raft.Commit(ctx, raftfsm.Encode(command))
 	switch {
@@ -37,6 +48,20 @@ func (c *Calls) Delete(ctx context.Context, command raftfsm.Delete) (raftfsm.Rem
 		return raftfsm.Removed{}, fmt.Errorf("%w: %w", failure.ErrUnavailable, result.Err)
 	}
 	return result.Removed, result.Err
+}
+
+// survey commits the surveys one at a time, so that publishers get their turn in between.
+func (c *Calls) survey(ctx context.Context, surveys []raftfsm.Survey) error {
+	for _, s := range surveys {
+		_, err := c.raft.Commit(ctx, raftfsm.Encode(s))
+		if errors.Is(err, failure.ErrUnknown) { // the outcome of the deletion is known
+			return fmt.Errorf("%w: the leader was interrupted before it deleted anything: try again", failure.ErrUnavailable)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // proposeNow is like Propose, but gives a deletion its time.

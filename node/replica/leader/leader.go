@@ -46,6 +46,8 @@ type Duties struct {
 	Genesis func() raftfsm.Genesis
 	// ForgetEvery is how often the leader looks for topics without messages.
 	ForgetEvery time.Duration
+	// TopicsPerEntry is the size of the pieces in which topics are deleted and forgotten; see raftfsm.Survey.
+	TopicsPerEntry int
 
 	State    *raftfsm.FSM
 	History  *segments.History
@@ -111,16 +113,17 @@ func (d *Duties) Run(ctx context.Context) {
 // expirer returns a new Expirer, because only one goroutine may use each.
 func (d *Duties) expirer() *expiry.Expirer {
 	return expiry.New(expiry.Options{
-		State:       d.State,
-		History:     d.History,
-		Topics:      d.Source.Topics,
-		Source:      d.Source,
-		Propose:     d.proposeNow,
-		Publish:     d.Publish,
-		Now:         d.Clock.Time,
-		Uptime:      func() int64 { return d.Clock.Now().Uptime },
-		ForgetEvery: d.ForgetEvery,
-		Log:         d.Log,
+		State:          d.State,
+		History:        d.History,
+		Topics:         d.Source.Topics,
+		Source:         d.Source,
+		Propose:        d.proposeNow,
+		Publish:        d.Publish,
+		Now:            d.Clock.Time,
+		Uptime:         func() int64 { return d.Clock.Now().Uptime },
+		ForgetEvery:    d.ForgetEvery,
+		TopicsPerEntry: d.TopicsPerEntry,
+		Log:            d.Log,
 	})
 }
 

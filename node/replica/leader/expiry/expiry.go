@@ -43,7 +43,9 @@ type Options struct {
 	Uptime func() int64
 	// ForgetEvery is how often the leader looks for topics without messages; see Expirer.forgetTopics.
 	ForgetEvery time.Duration
-	Log         hclog.Logger
+	// TopicsPerEntry is for raftfsm.ForgetInPieces.
+	TopicsPerEntry int
+	Log            hclog.Logger
 }
 
 // Expirer deletes expired messages while its node leads. Only one goroutine may use it.

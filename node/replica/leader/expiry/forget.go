@@ -9,8 +9,9 @@ import (
 	"chorale/raftfsm"
 )
 
-// forgetAtOnce limits the number of topics in one command, so that applying it doesn't delay publishers.
-const forgetAtOnce = 4096
+// maxSpared limits raftfsm.ActiveJob.Spared, which is a part of each snapshot. Further topics wait for the end of the
+// job. The next job leaves their messages out, so it needn't spare them.
+const maxSpared = 1 << 18
 
 // forgetting is the state of Expirer.forgetTopics.
 type forgetting struct {
@@ -41,8 +42,8 @@ func (e *Expirer) forgetTopics(ctx context.Context) {
 
 // forget reports whether the state machine has accepted all commands.
 func (e *Expirer) forget(ctx context.Context, ids []uint32) bool {
-	for some := range slices.Chunk(ids, forgetAtOnce) {
-		if !e.put(ctx, raftfsm.Forget{Topics: some}) {
+	for piece := range raftfsm.ForgetInPieces(ids, e.TopicsPerEntry) {
+		if job, _ := e.State.Job(); len(job.Spared) >= maxSpared || !e.put(ctx, piece) {
 			return false
 		}
 	}

@@ -22,7 +22,7 @@ type Victims struct {
 	Topics          uint64
 	Messages, Bytes segments.Amount
 	Examples        []string // the first names, in tree order
-	// Costly means that the state machine must check many topics, while publishers wait.
+	// Costly means that the state machine must check many topics, which slows publishers down.
 	Costly bool
 }
 
@@ -51,7 +51,8 @@ func (e *Expirer) PreviewDeletion(ctx context.Context, c raftfsm.Delete) (v Vict
 			} else {
 				v.Messages.Low++
 			}
-			if i, _ := slices.BinarySearchFunc(v.Examples, t.Name, topic.Compare); i < examples {
+			if len(v.Examples) < examples || topic.Compare(t.Name, v.Examples[examples-1]) < 0 {
+				i, _ := slices.BinarySearchFunc(v.Examples, t.Name, topic.Compare)
 				v.Examples = slices.Insert(v.Examples, i, t.Name)
 				v.Examples = v.Examples[:min(len(v.Examples), examples)]
 			}

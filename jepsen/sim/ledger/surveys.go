@@ -1,0 +1,31 @@
+package ledger
+
+import (
+	"chorale/raftfsm"
+
+	"github.com/hashicorp/raft"
+)
+
+// Surveys says what has happened between a raftfsm.Survey and its deletion. The model itself ignores surveys, because
+// they must change nothing.
+type Surveys struct {
+	Published, LeaderChanged bool
+
+	term uint64 // of the unfinished survey, or 0
+}
+
+func (s *Surveys) note(entry raft.Log, command any) {
+	if s.term != 0 && s.term != entry.Term {
+		s.LeaderChanged = true
+		s.term = 0
+	}
+
+	switch command.(type) {
+	case raftfsm.Survey:
+		s.term = entry.Term
+	case raftfsm.Delete:
+		s.term = 0
+	case nil:
+		s.Published = s.Published || s.term != 0
+	}
+}

@@ -1,0 +1,31 @@
+package raftfsm
+
+import "chorale/internal/retention"
+
+// Stats is an immutable copy of the stats of all topics, by ID. A free ID has zero stats.
+type Stats struct {
+	counted   Pages[TopicStats]
+	deletions *retention.Deletions
+}
+
+// Len returns a number that is higher than all IDs.
+func (s *Stats) Len() uint32 { return s.counted.Len() }
+
+// At returns the stats of an ID, which must be below Len.
+func (s *Stats) At(id uint32) TopicStats { return s.counted.At(id).after(s.deletions.Of(id)) }
+
+// statsOf returns the current stats of an ID.
+func (s *state) statsOf(id uint32) TopicStats {
+	return s.stats.At(id).after(s.subtrees.TrimPoints.Deletions().Of(id))
+}
+
+// after returns what is left of a topic, given its point in retention.Deletions.
+//
+// A deletion doesn't reset the counts of its topics, because there can be millions. They stay in state.stats until the
+// topic gets a new message or is forgotten.
+func (t TopicStats) after(deletion uint64) TopicStats {
+	if t.LastSeq < deletion {
+		return TopicStats{LastSeq: t.LastSeq}
+	}
+	return t
+}

@@ -1,0 +1,252 @@
+package raftfsm
+
+import (
+	"cmp"
+	"iter"
+	"slices"
+
+	"chorale/internal/retention"
+	"chorale/internal/topic"
+)
+
+// This file finds the topics of a Delete. Comparing millions of names with a filter takes too long for one entry. So
+// the leader first proposes a series of Survey commands, each of which examines some topics. The Delete then examines
+// only what has changed since the survey began.
+//
+// A survey is a cache, and not a part of the state. A Delete has the same result with all of it, a part of it, or none.
+// So snapshots don't have it, and nobody must finish or cancel the survey of a leader that has failed.
+
+// DefaultTopicsPerEntry is how many topics one Survey examines.
+const DefaultTopicsPerEntry = 1 << 16
+
+const blockLen = retention.BlockLen
+
+// Survey is the command that does a piece of the work of a following Delete. It doesn't change the state.
+type Survey struct {
+	Filter string `json:"filter,omitzero"` // one of Delete.Targets
+	Topics uint32 `json:"topics,omitzero"` // how many more IDs to examine
+	// First marks the first command for a Delete. It discards all earlier surveys.
+	First bool `json:"first,omitzero"`
+}
+
+// Surveys returns the commands that should precede c, so that no entry examines much more than perEntry topics. A small
+// deletion needs none. The surveys of two deletions shouldn't overlap in the log, because each discards the other.
+func (c Delete) Surveys(names *topic.View, perEntry int) (list []Survey) {
+	targets, _ := c.Targets() // an invalid Delete is refused at once
+	for _, target := range targets {
+		if ids, ok := names.Find(target, perEntry); ok && len(ids) <= perEntry {
+			continue
+		}
+		for done := 0; done < int(names.Len()); done += perEntry {
+			list = append(list, Survey{Filter: target.Canonical()[0], Topics: uint32(perEntry), First: len(list) == 0})
+		}
+	}
+	return list
+}
+
+// survey is what the Survey commands for one filter have found.
+type survey struct {
+	seq    uint64                // the end of the stream when the survey began
+	points *retention.TrimPoints // of the same moment
+	next   uint32                // all lower IDs have been examined
+	found  []matches             // ascending
+}
+
+// matches describes the topics in one block of IDs that match a filter.
+type matches struct {
+	all, living retention.Block // a living topic has a message left
+	// These are the ranges of the messages that no deletion has removed. They include expired messages: a reader that
+	// has missed them can't learn that from the topic any more, once it is deleted.
+	allSeqs, livingSeqs seqRange
+	lastSeqs            seqRange // of the last messages of the living topics
+}
+
+func noMatches(number uint32) matches {
+	return matches{all: retention.Block{Number: number}, living: retention.Block{Number: number}}
+}
+
+// seqRange is the seqs from first to last. The zero value is empty.
+type seqRange struct{ first, last uint64 }
+
+// include widens r to contain another range, unless that is empty.
+func (r *seqRange) include(other seqRange) {
+	switch {
+	case other.last < max(other.first, 1):
+	case r.last == 0:
+		*r = other
+	default:
+		*r = seqRange{min(r.first, other.first), max(r.last, other.last)}
+	}
+}
+
+// seqRanges is an ascending list of ranges that don't overlap.
+type seqRanges []seqRange
+
+func (list seqRanges) overlaps(r seqRange) bool {
+	if len(list) == 0 {
+		return false
+	}
+	i, _ := slices.BinarySearchFunc(list, r.first, func(x seqRange, seq uint64) int { return cmp.Compare(x.last, seq) })
+	return i < len(list) && list[i].first <= r.last
+}
+
+// applySurvey continues the survey of a filter, or begins it. Its errors wrap topic.ErrFilter.
+func (f *FSM) applySurvey(_ uint64, c Survey) error {
+	target, err := topic.ParseFilters(c.Filter)
+	if err != nil {
+		return err
+	}
+	m := f.newMatcher(target)
+
+	if c.First {
+		clear(f.surveys)
+	}
+	s := f.surveys[c.Filter]
+	if s == nil {
+		s = &survey{seq: f.state.seq, points: retention.NewTrimPoints(m.points.List())}
+		f.surveys[c.Filter] = s
+	}
+
+	for end := s.next + min(c.Topics, f.state.stats.Len()-s.next); s.next < end; s.next++ {
+		s.found = m.collect(s.found, s.next)
+	}
+	return nil
+}
+
+// matchesOf ranges over the topics that match one of Delete.Targets now. It uses up the survey of that filter.
+func (f *FSM) matchesOf(target *topic.Filters) iter.Seq[matches] {
+	m, filter := f.newMatcher(target), target.Canonical()[0]
+	if s := f.surveys[filter]; s != nil {
+		delete(f.surveys, filter)
+		return m.complete(s)
+	}
+
+	ids, few := m.names.FindFew(target)
+	if !few {
+		return m.complete(new(survey))
+	}
+	var found []matches
+	for _, id := range ids {
+		found = m.collect(found, id)
+	}
+	return slices.Values(found)
+}
+
+// matcher compares topics with one filter during one entry.
+type matcher struct {
+	target *topic.Filters
+	state  *state
+	names  *topic.View
+	points *retention.TrimPoints
+	work   *surveyWork
+}
+
+// surveyWork counts the topics of which matchers have read the name, and those that they have checked for changes.
+type surveyWork struct{ examined, checked int }
+
+func (f *FSM) newMatcher(target *topic.Filters) *matcher {
+	return &matcher{target: target, state: &f.state, names: f.topics.View(), points: f.AllTrimPoints(), work: &f.work}
+}
+
+// examine reports whether a topic matches, and if so, whether its last message has yet to expire. The points of rules
+// with KeepLast don't matter, because they never pass a topic's last message.
+func (m *matcher) examine(id uint32) (match, unexpired bool) {
+	m.work.examined++
+	name := m.names.Name(id)
+	if name == "" || !m.target.Match(name) {
+		return false, false
+	}
+	last := m.state.stats.At(id).LastSeq
+	return true, last >= m.points.ExpiredBefore() || last >= m.points.Of(name)
+}
+
+// add adds a matching topic to its block.
+func (m *matcher) add(block *matches, id uint32, unexpired bool) {
+	seqs := seqRange{max(m.names.First(id), m.points.Deletions().Of(id)), m.state.stats.At(id).LastSeq}
+	block.all.Add(id)
+	block.allSeqs.include(seqs)
+
+	if deleted := seqs.first > seqs.last; unexpired && !deleted {
+		block.living.Add(id)
+		block.livingSeqs.include(seqs)
+		block.lastSeqs.include(seqRange{seqs.last, seqs.last})
+	}
+}
+
+// collect adds a topic to a list of lower IDs, if it matches.
+func (m *matcher) collect(found []matches, id uint32) []matches {
+	match, unexpired := m.examine(id)
+	if !match {
+		return found
+	}
+	if len(found) == 0 || found[len(found)-1].all.Number != id/blockLen {
+		found = append(found, noMatches(id/blockLen))
+	}
+	m.add(&found[len(found)-1], id, unexpired)
+	return found
+}
+
+// complete ranges over the current matches in all blocks. It takes from a survey what is still true.
+func (m *matcher) complete(s *survey) iter.Seq[matches] {
+	return func(yield func(matches) bool) {
+		expired, found := m.expiredSince(s.points), s.found
+		for i, changed := range m.state.changedAt {
+			block := noMatches(uint32(i))
+			if len(found) > 0 && found[0].all.Number == block.all.Number {
+				block, found = found[0], found[1:]
+			}
+
+			end := min(uint32(i+1)*blockLen, m.state.stats.Len())
+			if outdated := end > s.next || changed > s.seq || expired.overlaps(block.lastSeqs); outdated {
+				block = m.update(&block, end, s, expired)
+			}
+			if !yield(block) {
+				return
+			}
+		}
+	}
+}
+
+// update returns the current matches in a block of a survey, whose IDs are below end. A topic is examined again only if
+// its last message is newer than the survey, or may have expired since. That includes each new topic with a reused ID.
+func (m *matcher) update(old *matches, end uint32, s *survey, expired seqRanges) matches {
+	block := noMatches(old.all.Number)
+	for id := old.all.Number * blockLen; id < end; id++ {
+		m.work.checked++
+		last := m.state.stats.At(id).LastSeq
+		if last == 0 { // the ID is free
+			continue
+		}
+
+		match, unexpired := old.all.Has(id), old.living.Has(id)
+		if id >= s.next || last > s.seq || unexpired && expired.overlaps(seqRange{last, last}) {
+			match, unexpired = m.examine(id)
+		}
+		if match {
+			m.add(&block, id, unexpired)
+		}
+	}
+	return block
+}
+
+// expiredSince returns the seqs that the trim points of matching topics have passed since an earlier moment. If one has
+// risen from 100 to 120, only a topic whose last seq is from 100 to 119 can have lost its last message to it.
+func (m *matcher) expiredSince(earlier *retention.TrimPoints) (merged seqRanges) {
+	var passed []seqRange
+	for _, p := range m.points.List() {
+		from := max(earlier.Of(p.Filter), 1)
+		if from < p.Seq && m.target.Reaches(p.Name()) {
+			passed = append(passed, seqRange{from, p.Seq - 1})
+		}
+	}
+	slices.SortFunc(passed, func(a, b seqRange) int { return cmp.Compare(a.first, b.first) })
+
+	for _, r := range passed {
+		if merged.overlaps(r) {
+			merged[len(merged)-1].include(r)
+		} else {
+			merged = append(merged, r)
+		}
+	}
+	return merged
+}
