@@ -121,12 +121,8 @@ func (f *FSM) matchesOf(target *topic.Filters) iter.Seq[matches] {
 		return m.complete(s)
 	}
 
-	ids, few := m.names.FindFew(target)
-	if !few {
-		return m.complete(new(survey))
-	}
 	var found []matches
-	for _, id := range ids {
+	for id := range m.names.Matching(target) {
 		found = m.collect(found, id)
 	}
 	return slices.Values(found)

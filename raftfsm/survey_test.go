@@ -202,6 +202,25 @@ func (m *deletionModel) compare() {
 	}
 }
 
+// TestSurveyIsOutdatedByForget forgets an expired topic, whose notice an earlier erasure then drops.
+func TestSurveyIsOutdatedByForget(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	f.must(Encode(SetRules{Rules: modelRules}))
+	f.publishNames(0, "a/x")
+	f.must(Encode(Trim{Uptime: tick, Points: []RulePoint{{Rule: modelRules[0], Seq: 2}}}))
+	f.must(Encode(Delete{Filter: "a/x", Erase: true}))
+	f.must(Encode(BeginErasures{Time: 1}))
+	f.build()
+
+	f.must(Encode(Survey{Filter: "a/**", Topics: 10}))
+	f.must(Encode(Forget{Topics: []uint32{0}}))
+	f.must(Encode(EndRewrite{Batch: 1}))
+	seq := f.must(Encode(Delete{Filter: "a/**", Erase: true})).Removed.End
+	if n := f.fsm.TrimPoints().Deletions().At(seq)[0]; n.Last != 0 {
+		t.Errorf("got the notice %+v, want one without messages", n)
+	}
+}
+
 func allocatedBy(work func()) uint64 {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)

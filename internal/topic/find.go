@@ -46,10 +46,12 @@ func (v *View) FindFew(f *Filters) (ids []uint32, ok bool) {
 }
 
 // Matching ranges over the ids of the topics that f matches, in ascending order. It checks all topics if FindFew gives
-// up.
+// up. It also does so if many are unsorted: FindFew would check those too, and could collect millions of ids.
 func (v *View) Matching(f *Filters) iter.Seq[uint32] {
-	if ids, ok := v.FindFew(f); ok {
-		return slices.Values(ids)
+	if manyUnsorted := v.Unsorted() > v.topics.searchLimit(); !manyUnsorted || !f.wildcards {
+		if ids, ok := v.FindFew(f); ok {
+			return slices.Values(ids)
+		}
 	}
 	return func(yield func(uint32) bool) {
 		for id := range v.Len() {
