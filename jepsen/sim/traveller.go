@@ -39,7 +39,7 @@ func (t *traveller) look(ctx context.Context, end uint64) {
 	before := func(seq uint64) uint64 { return seq - t.rng.Uint64N(min(seq, pick(t.rng, 20, 200, seq))+1) }
 	l := history.Look{Filters: pick(t.rng, filterSets...), Until: before(end), Search: pick(t.rng, searches...)}
 	l.Since = before(l.Until)
-	err := pick(t.rng, t.forward, t.backward, t.state, t.diff, t.get)(ctx, &l)
+	err := pick(t.rng, t.forward, t.backward, t.state, t.diff, t.get, t.load)(ctx, &l)
 	l.Stopped, l.Horizon = record.Gap(err), t.c.horizon()
 	switch {
 	case err == nil || l.Stopped != nil:
@@ -118,4 +118,20 @@ func (t *traveller) get(ctx context.Context, l *history.Look) error {
 		return err
 	}
 	return nil
+}
+
+// load records a Load as a forward read. It begins with the oldest message that the topic keeps, and must include all
+// that were acknowledged before the call.
+func (t *traveller) load(ctx context.Context, l *history.Look) error {
+	l.Kind, l.Filters, l.Search = history.Forward, []string{topic(t.rng)}, ""
+	acknowledged := t.c.acknowledged()
+	e, err := t.client.Load(ctx, l.Filters[0], client.LoadOptions{AllowGaps: true})
+
+	l.Until = max(acknowledged, e.Version)
+	l.Since = l.Until
+	for _, d := range e.Messages {
+		l.Since = min(l.Since, d.Seq-1)
+		l.Messages = append(l.Messages, record.Message(d))
+	}
+	return err
 }
