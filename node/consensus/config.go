@@ -14,9 +14,9 @@ const maxAppendEntries = 64
 // DefaultConfig returns the Raft configuration of a real node. docs/decisions/timings.md has the reasons.
 func DefaultConfig() *raft.Config {
 	c := raft.DefaultConfig()
-	c.HeartbeatTimeout = 500 * time.Millisecond
-	c.ElectionTimeout = 500 * time.Millisecond
-	c.LeaderLeaseTimeout = 400 * time.Millisecond
+	c.HeartbeatTimeout = 800 * time.Millisecond
+	c.ElectionTimeout = 800 * time.Millisecond
+	c.LeaderLeaseTimeout = 700 * time.Millisecond
 	c.CommitTimeout = 100 * time.Millisecond
 	c.MaxAppendEntries = maxAppendEntries
 	c.NoLegacyTelemetry = true

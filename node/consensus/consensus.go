@@ -135,6 +135,7 @@ var ErrLogFailed = errors.New("its log failed")
 
 // Start starts Raft, which restores the state from the newest snapshot.
 func (n *Node) Start() error {
+	n.transport.preVoteRetry = preVoteRetry(n.options.Config.HeartbeatTimeout)
 	n.starting.Lock()
 	defer n.starting.Unlock()
 	logs := pacedLog{announcingLog{n.logs, n.transport}, n}
@@ -179,6 +180,7 @@ func (n *Node) Start() error {
 func (n *Node) Run(ctx context.Context, term Term) {
 	var tasks sync.WaitGroup
 	tasks.Go(func() { n.watchLeader(ctx, term) })
+	tasks.Go(func() { n.watchContact(ctx) })
 	tasks.Go(func() { n.stepDown(ctx) })
 	tasks.Go(func() { n.takeSnapshots(ctx) })
 	tasks.Go(func() { n.replayAlone(ctx) })

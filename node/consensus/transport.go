@@ -48,6 +48,8 @@ type Transport interface {
 type raftTransport struct {
 	Transport
 	mutedUntil atomic.Int64 // in ns since 1970
+	// preVoteRetry is the result of the function of that name.
+	preVoteRetry time.Duration
 	// term is the highest term that Raft has begun to store; see termGuard.
 	term atomic.Uint64
 	// progress increases whenever a lagging follower accepts entries or part of a snapshot.
@@ -143,16 +145,6 @@ func (t *raftTransport) RequestVote(
 		return err
 	}
 	return t.Transport.RequestVote(id, to, q, a)
-}
-
-// RequestPreVote implements raft.WithPreVote.
-func (t *raftTransport) RequestPreVote(
-	id raft.ServerID, to raft.ServerAddress, q *raft.RequestPreVoteRequest, a *raft.RequestPreVoteResponse,
-) error {
-	if err := t.muted(); err != nil {
-		return err
-	}
-	return t.Transport.RequestPreVote(id, to, q, a)
 }
 
 // InstallSnapshot implements raft.Transport.
