@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 )
 
 // OS returns the real file system below a root directory. MkdirAll creates the root if necessary. Files have
@@ -24,7 +25,9 @@ func (o osFS) Create(name string) (File, error) {
 
 func (o osFS) Append(name string) (File, error) { return o.open(name, os.O_RDWR|os.O_APPEND) }
 
-func (o osFS) Open(name string) (File, error) { return o.open(name, os.O_RDONLY) }
+// Open passes O_NONBLOCK, which means nothing for a regular file. Package os would otherwise make four system calls to
+// set and clear that flag, and each short read opens its files.
+func (o osFS) Open(name string) (File, error) { return o.open(name, os.O_RDONLY|syscall.O_NONBLOCK) }
 
 func (o osFS) open(name string, flag int) (File, error) {
 	f, err := os.OpenFile(o.full(name), flag, 0o600)

@@ -94,7 +94,7 @@ func (r *Replica) openFiles() (err error) {
 		MaxSealed:   maxSealed,
 		Builders:    s.Builders,
 		WindowBytes: min(windows, s.HeapBytes/windowShare),
-		CacheBytes:  min(segments.DefaultCacheBytes, s.HeapBytes/cacheShare),
+		CacheBytes:  s.HeapBytes / cacheShare,
 		Replayed:    r.replayed.Done(),
 		Go:          func(f func()) { go f() },
 		NewYield:    r.newMemtableYield,

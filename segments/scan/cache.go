@@ -1,8 +1,8 @@
 package scan
 
 import (
-	"container/list"
 	"sync"
+	"sync/atomic"
 )
 
 // cache holds values that are expensive to load and that many readers need. Concurrent requests for the same value
@@ -16,54 +16,81 @@ type cache[K comparable, V any] struct {
 
 	mu                   sync.Mutex
 	entries              map[K]*entry[K, V]
-	probation, protected segment // hold each *entry that has finished loading
+	probation, protected segment[K, V] // hold each *entry that has finished loading
 }
 
-// segment is a list of entries, most recently used first.
-type segment struct {
-	list.List
-	bytes int64
+// segment is a list of entries. Unlike container/list, it needs no allocations: a cache can have a million entries, and
+// the garbage collector visits each of their objects.
+type segment[K comparable, V any] struct {
+	newest, oldest *entry[K, V]
+	bytes          int64
+}
+
+func (s *segment[K, V]) add(e *entry[K, V]) {
+	e.newer = nil
+	e.older = s.newest
+	if s.newest != nil {
+		s.newest.newer = e
+	} else {
+		s.oldest = e
+	}
+	s.newest = e
+	s.bytes += e.bytes
+}
+
+func (s *segment[K, V]) remove(e *entry[K, V]) {
+	if e.newer != nil {
+		e.newer.older = e.older
+	} else {
+		s.newest = e.older
+	}
+	if e.older != nil {
+		e.older.newer = e.newer
+	} else {
+		s.oldest = e.newer
+	}
+	s.bytes -= e.bytes
 }
 
 // At least 1/probationShare of the cache is left to values on probation.
 const probationShare = 4
 
 // entryBytes is about how much memory an entry takes besides its value.
-const entryBytes = 320
+const entryBytes = 224
 
 type entry[K comparable, V any] struct {
-	key    K
-	value  V
-	bytes  int64
-	err    error
-	loaded chan struct{} // closed when value or err is set
-	in     *segment      // nil while the value is being loaded
-	at     *list.Element
+	key   K
+	value V
+	bytes int64
+	err   error
+
+	loading sync.WaitGroup // ends when value or err is set
+	loaded  atomic.Bool
+
+	// These are guarded by cache.mu.
+	in           *segment[K, V] // nil while the value is being loaded
+	newer, older *entry[K, V]
 }
 
 // ready reports whether wait would return at once.
-func (e *entry[K, V]) ready() bool { return isClosed(e.loaded) }
+func (e *entry[K, V]) ready() bool { return e.loaded.Load() }
 
 // wait returns the result of loading the value.
 func (e *entry[K, V]) wait() (V, error) {
-	<-e.loaded
+	if !e.ready() {
+		e.loading.Wait()
+	}
 	return e.value, e.err
 }
 
 // moveTo makes e the most recently used entry of a segment. If the segment is nil, e is in none.
-func (e *entry[K, V]) moveTo(s *segment) {
-	if e.in != nil && e.in == s {
-		s.MoveToFront(e.at)
-		return
-	}
+func (e *entry[K, V]) moveTo(s *segment[K, V]) {
 	if e.in != nil {
-		e.in.Remove(e.at)
-		e.in.bytes -= e.bytes
+		e.in.remove(e)
 	}
 	e.in = s
 	if s != nil {
-		e.at = s.PushFront(e)
-		s.bytes += e.bytes
+		s.add(e)
 	}
 }
 
@@ -88,7 +115,8 @@ func (c *cache[K, V]) find(key K, load func() (V, int64, error)) *entry[K, V] {
 		c.mu.Unlock()
 		return e
 	}
-	e := &entry[K, V]{key: key, loaded: make(chan struct{})}
+	e := &entry[K, V]{key: key}
+	e.loading.Add(1)
 	c.entries[key] = e
 	c.mu.Unlock()
 
@@ -103,11 +131,12 @@ func (c *cache[K, V]) find(key K, load func() (V, int64, error)) *entry[K, V] {
 		e.moveTo(&c.probation)
 	}
 	for c.probation.bytes+c.protected.bytes > c.limit {
-		old := c.probation.Back().Value.(*entry[K, V])
+		old := c.probation.oldest
 		old.moveTo(nil)
 		delete(c.entries, old.key)
 	}
-	close(e.loaded)
+	e.loaded.Store(true)
+	e.loading.Done()
 	return e
 }
 
@@ -115,7 +144,7 @@ func (c *cache[K, V]) find(key K, load func() (V, int64, error)) *entry[K, V] {
 func (c *cache[K, V]) protect(e *entry[K, V]) {
 	e.moveTo(&c.protected)
 	for c.protected.bytes > c.limit-c.limit/probationShare {
-		c.protected.Back().Value.(*entry[K, V]).moveTo(&c.probation)
+		c.protected.oldest.moveTo(&c.probation)
 	}
 }
 
