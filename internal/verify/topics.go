@@ -37,12 +37,15 @@ func (t *Topics) get(id uint32) *topicState { return t.byID.Get(id) }
 // Bytes returns the memory that the verifier keeps for topics, without the text of their names.
 func (v *Verifier) Bytes() int64 { return v.topics.byID.Bytes() + v.earlier.Bytes() + v.holes.bytes() }
 
+// maxReserved limits the room for topics that have yet to arrive, because a faulty node can send any limit.
+const maxReserved = 4096
+
 // announce adds the names of topic IDs. All nodes use the same IDs. If an ID has a new name, its old topic was
 // forgotten.
 func (v *Verifier) announce(names []*api.TopicName) *Finding {
 	table := &v.topics.byID
 	if len(names) > 0 && v.dropped > 0 {
-		table.Reserve(v.topicLimit) // it has been that large before
+		table.Reserve(min(v.topicLimit, maxReserved)) // it has been that large before
 	}
 
 	shared := true
@@ -90,7 +93,7 @@ func (v *Verifier) stateOf(a *api.TopicName) topicState {
 //
 //   - If prev is 1100, a message is missing. Links that begin after the drop are checked as always.
 //   - If prev is 900, and that message had expired when the subscription passed it, the verifier reports the gap. An
-//     open Span proves it, as it does after a resume. So a drop hides no loss to retention, and invents none.
+//     open Span proves it, as it does after a resume. So a drop hides no expired message, and invents none.
 //   - If prev is 900, and a faulty node has left that message out, then 900 lies in a hole between two verified seqs.
 //     The verifier finds the fault if it still has that hole. This is the only check for missing messages that a drop
 //     weakens; see holes.

@@ -103,6 +103,20 @@ func TestEmptiedTopicOutlivesReset(t *testing.T) {
 	}
 }
 
+// A faulty node must not be able to make its reader allocate gigabytes with one number.
+func TestLimitOfResetAllocatesLittle(t *testing.T) {
+	_, names := stream(0, 1, nil)
+	v := New(filters(t, "**"), 0, math.MaxUint64)
+	for _, limit := range []uint32{1, 1, 1 << 18} {
+		if _, _, bad := v.Accept(&api.Frame{ScannedSeq: 1, TipSeq: 1, Topics: names, TopicsReset: limit}); bad != nil {
+			t.Fatal(bad)
+		}
+	}
+	if v.Bytes() > 1<<20 {
+		t.Errorf("one topic takes %d bytes", v.Bytes())
+	}
+}
+
 func TestHolesKeepTheLongestAndTheNewest(t *testing.T) {
 	h := holes{limit: minHoles}
 	for seq := uint64(10); seq <= 10_000; seq += 10 {
