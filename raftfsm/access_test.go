@@ -2,10 +2,12 @@ package raftfsm
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"chorale/internal/access"
 	"chorale/internal/message"
+	"chorale/internal/topic"
 )
 
 // TestAccessAfterRestore checks that a node with a snapshot has the same tokens as one that applied the log, and counts
@@ -91,5 +93,29 @@ func TestRestoreInstallsPolicyFirst(t *testing.T) {
 	}
 	if err := restored.restore(f.snapshot()); err != nil || valid {
 		t.Errorf("the token is valid: %v, %v", valid, err)
+	}
+}
+
+// TestTopicQuotaCountsAlikeAfterRestore compares the two ways to count the topics of a subtree. Nodes that disagree
+// would store different messages.
+func TestTopicQuotaCountsAlikeAfterRestore(t *testing.T) {
+	for name, root := range map[string]string{
+		"short": "a",
+		"deep":  "a" + strings.Repeat("/a", topic.MaxLevels-strings.Count(topic.RetainedPrefix, "/")-1),
+		"long":  strings.Repeat("a", topic.MaxBytes-len(topic.RetainedPrefix)),
+	} {
+		t.Run(name, func(t *testing.T) {
+			running, restored := newFixture(t, 1<<20), newFixture(t, 1<<20)
+			running.publishNames(0, root, topic.Retained(root), "other")
+			quota := access.Limit{Scope: access.Scope{Subtree: root + "/**"}, Quota: access.Quota{Topics: 2}}
+			running.must(Encode(access.Change{Limit: &quota}))
+			if err := restored.restore(running.snapshot()); err != nil {
+				t.Fatal(err)
+			}
+
+			if a, b := running.fsm.topicsIn(quota.Subtree), restored.fsm.topicsIn(quota.Subtree); a != 2 || b != 2 {
+				t.Errorf("got %d topics, and %d after a restore, want 2", a, b)
+			}
+		})
 	}
 }
