@@ -65,7 +65,7 @@ var layers = [][]string{
 	{"jepsen/sim/fixed", "jepsen/sim/ledger", "jepsen/sim/power", "jepsen/sim/wire"},
 	{"docs/doctest", "jepsen/chaos", "jepsen/siege", "jepsen/sim"},
 
-	{"cmd/bench/laps", "cmd/bench/load", "cmd/bench/tipbench", "cmd/internal/cli"},
+	{"cmd/bench/laps", "cmd/bench/live", "cmd/bench/load", "cmd/bench/tipbench", "cmd/internal/cli"},
 	{"cmd/bench/crowd"},
 	{"cmd/bench", "cmd/bench/compare", "cmd/bench/history", "cmd/bench/splits"},
 	{"cmd/chorale", "cmd/chorale-chaos", "cmd/demo"},

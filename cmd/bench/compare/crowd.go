@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"chorale/cmd/bench/laps"
+	"chorale/cmd/bench/live"
 	"chorale/internal/disk"
 
 	"golang.org/x/sync/errgroup"
@@ -56,6 +57,8 @@ type archive interface {
 	Load(ctx context.Context, s *laps.Stream, messages uint64) error
 	// Connect prepares a client, which lasts until Stop.
 	Connect(ctx context.Context) (recoverer, error)
+	// Publisher returns a function that adds a message to the history. It has its own connection, until Stop.
+	Publisher(ctx context.Context) (publish func(topic string, payload []byte) error, err error)
 	Stop()
 }
 
@@ -150,6 +153,21 @@ func (c crowd) runArchive(
 	if err := dropPageCache(dir); err != nil {
 		return o, err
 	}
+
+	publish, err := a.Publisher(ctx)
+	if err != nil {
+		return o, err
+	}
+	// The live messages stay in dir. They match no client's filter, so it can be used again.
+	err = live.During("bank/live", publish, func() (err error) {
+		o, err = c.recoverAll(ctx, clients, checks)
+		return err
+	})
+	return o, err
+}
+
+// recoverAll runs all clients at once.
+func (c crowd) recoverAll(ctx context.Context, clients []recoverer, checks []*laps.Check) (o outcome, err error) {
 	begin := time.Now()
 	limited, cancel := context.WithTimeout(ctx, c.limit)
 	defer cancel()

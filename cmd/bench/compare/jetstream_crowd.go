@@ -82,6 +82,24 @@ func (j *jetStreamArchive) Load(ctx context.Context, s *laps.Stream, messages ui
 	return errors.Join(err, p.Close())
 }
 
+// Publisher waits only for the first acknowledgement, which shows that the stream takes the messages. A server that is
+// busy with a crowd may not answer for minutes.
+func (j *jetStreamArchive) Publisher(ctx context.Context) (func(string, []byte) error, error) {
+	js, err := j.connect()
+	accepted := false
+	return func(topic string, payload []byte) error {
+		if accepted {
+			return js.Conn().Publish(subject(topic), payload)
+		}
+
+		ctx, cancel := context.WithTimeout(ctx, startTimeout)
+		defer cancel()
+		_, err := js.Publish(ctx, subject(topic), payload)
+		accepted = err == nil
+		return err
+	}, err
+}
+
 // Connect returns a client with the cheapest kind of consumer: in memory, and without acknowledgements. An ordered
 // consumer has the same settings, but it would start again whenever the busy server misses a heartbeat.
 func (j *jetStreamArchive) Connect(context.Context) (recoverer, error) {

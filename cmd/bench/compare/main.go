@@ -36,7 +36,7 @@ func main() {
 	total := flag.Int("messages", 3_000_000, "messages to store in recover, crowd and entities")
 	backlog := flag.Int("backlog", 500_000, "messages for each group")
 	only := flag.String("only", "",
-		"in publish, live, groups, mqtt and entities, run only the loads whose name contains this")
+		"in publish, live, recover, groups, mqtt and entities, run only the loads whose name contains this")
 	binary := flag.String("chorale", "../../../bin/chorale", "the binary to compare")
 	var c crowd
 	c.flags()

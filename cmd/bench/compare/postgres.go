@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"time"
 
 	"chorale/cmd/bench/laps"
 	"chorale/jepsen/procs"
@@ -39,6 +40,7 @@ type postgres struct {
 	url    string
 	server *exec.Cmd
 	pool   chan *pgconn.PgConn
+	writer *pgconn.PgConn // of Publisher
 }
 
 // postgresCommand returns a command for a program of PostgreSQL. Those refuse to run as root.
@@ -102,6 +104,9 @@ func (p *postgres) growPool(ctx context.Context) error {
 }
 
 func (p *postgres) Stop() {
+	if p.writer != nil {
+		_ = p.writer.Close(context.Background())
+	}
 	for len(p.pool) > 0 {
 		_ = (<-p.pool).Close(context.Background())
 	}
@@ -148,6 +153,20 @@ func writeRows(out io.Writer, s *laps.Stream, messages uint64) error {
 		}
 	}
 	return w.Flush()
+}
+
+// Publisher uses the time as the seq, so that its rows differ from those of earlier runs.
+func (p *postgres) Publisher(ctx context.Context) (publish func(string, []byte) error, err error) {
+	p.writer, err = pgconn.Connect(ctx, p.url)
+	if err != nil {
+		return nil, err
+	}
+
+	_, err = p.writer.Prepare(ctx, "publish", "insert into m (seq, topic, payload) values ($1, $2, $3)", nil)
+	return func(topic string, payload []byte) error {
+		row := [][]byte{strconv.AppendInt(nil, time.Now().UnixNano(), 10), []byte(topic), payload}
+		return p.writer.ExecPrepared(ctx, "publish", row, nil, nil).Read().Err
+	}, err
 }
 
 func (p *postgres) Connect(ctx context.Context) (recoverer, error) { return p.recover, p.growPool(ctx) }

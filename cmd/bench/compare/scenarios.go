@@ -2,11 +2,14 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"chorale/cmd/bench/live"
 
 	"github.com/HdrHistogram/hdrhistogram-go"
 	"golang.org/x/sync/errgroup"
@@ -17,7 +20,7 @@ type run struct {
 	system // nil if the broker speaks only MQTT
 	broker broker
 
-	only  string // the scenarios publish, live, groups and mqtt skip each load whose label doesn't contain this
+	only  string // most scenarios skip each load whose label doesn't contain this
 	label string // prefix of the result names
 	add   func(name string, value float64)
 	busy  time.Duration // how long a load lasts
@@ -255,12 +258,26 @@ func (r *run) recover(ctx context.Context) error {
 		{"0.01 %", []part{rare}},
 		{"32 subtrees at once", trees[:32]},
 	} {
-		r.label = "recover " + one.label
-		if err := r.catchUp(ctx, one.parts); err != nil {
+		if !r.begin("recover %s", one.label) {
+			continue
+		}
+		if err := r.catchUpLive(ctx, one.parts); err != nil {
 			return fmt.Errorf("%s: %w", r.label, err)
 		}
 	}
 	return r.mixed(ctx, trees[:32])
+}
+
+// catchUpLive is like catchUp, while new messages arrive for other topics.
+func (r *run) catchUpLive(ctx context.Context, parts []part) error {
+	p, err := r.Publisher(ctx)
+	if err != nil {
+		return err
+	}
+
+	publish := func(topic string, payload []byte) error { return p.Publish(topic, payload, nil) }
+	err = live.During("app/live", publish, func() error { return r.catchUp(ctx, parts) })
+	return errors.Join(err, p.Close())
 }
 
 // catchUp starts one client per part and measures how long the clients take to read their parts from the beginning.
@@ -303,7 +320,9 @@ func (r *run) catchUp(ctx context.Context, parts []part) error {
 // mixed measures publishers and recoveries at the same time.
 func (r *run) mixed(ctx context.Context, trees []part) error {
 	const rate = 5000
-	r.label = fmt.Sprintf("publish %d/s", rate)
+	if !r.begin("publish %d/s", rate) {
+		return nil
+	}
 	alone, err := r.steady(ctx, rate, r.busy)
 	if err != nil {
 		return err

@@ -28,7 +28,8 @@ type slot struct {
 	repeats uint64 // the highest seq of the earlier claims; a new owner may repeat what they haven't committed
 }
 
-func (s *slot) handle(batch []client.Input, count *tally) error {
+// handle checks a batch. It skips the live messages, which come after end.
+func (s *slot) handle(batch []client.Input, end uint64, count *tally) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	defer count.addSince(s.check, s.check.Messages, s.check.Bytes)
@@ -37,7 +38,7 @@ func (s *slot) handle(batch []client.Input, count *tally) error {
 		if in.Claim != s.claim {
 			s.claim, s.repeats = in.Claim, s.last
 		}
-		if in.Seq <= s.repeats {
+		if in.Seq <= s.repeats || in.Seq > end {
 			continue
 		}
 		if !s.Has(in.Topic) {
@@ -65,7 +66,7 @@ func (b *bench) consume(ctx context.Context, members []*client.Client, slots int
 	working, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	handle := func(_ context.Context, batch []client.Input) ([][]client.Message, error) {
-		if err := checks[batch[0].Slot].handle(batch, count); err != nil {
+		if err := checks[batch[0].Slot].handle(batch, end, count); err != nil {
 			stop(err)
 		} else if count.messages.Load() == end {
 			stop(errComplete)

@@ -51,7 +51,6 @@ func (b *bench) publish(ctx context.Context, after, until uint64) (seq, bytes ui
 	if after == until {
 		return after, 0, nil
 	}
-	b.node.used = true
 	log.Printf("publishing up to message %s", commas(until))
 	// The node refuses messages while compaction is far behind, and a large merge takes many minutes.
 	p, err := b.node.client.Publisher(client.PublisherOptions{GiveUpAfter: time.Hour})

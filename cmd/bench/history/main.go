@@ -1,6 +1,7 @@
 // Command history measures how the cost of recovery grows with the length of the history. It grows the history of one
 // real node in steps. After each step, it waits for compaction, restarts the node, and measures the same recoveries
-// with a cold page cache. It compares each delivered message with the published one. It needs Linux.
+// with a cold page cache, on a live stream. It compares each delivered message with the published one.
+// It needs Linux.
 //
 // Use `make bench NAME=history`. docs/reference/benchmarks.md explains the results.
 package main
@@ -183,6 +184,11 @@ func (b *bench) runSteps(ctx context.Context, lengths []uint64) error {
 	for i, length := range lengths {
 		if length <= end && i < len(lengths)-1 {
 			continue
+		}
+		if !b.node.Running() {
+			if err := b.node.restart(ctx); err != nil {
+				return err
+			}
 		}
 		s, err := b.grow(ctx, end, max(length, end))
 		if err != nil {

@@ -23,7 +23,8 @@ import (
 // explainedReaders is how many readers of a crowd stand for all in the ratio of decoded bytes.
 const explainedReaders = 10
 
-// measure restarts the node, and adds the files, the recoveries and the stalled readers to a step.
+// measure restarts the node, and adds the files, the recoveries and the stalled readers to a step. It may leave the
+// node stopped.
 func (b *bench) measure(ctx context.Context, s *step) error {
 	if b.growOnly {
 		return b.describe(ctx, s)
@@ -32,12 +33,13 @@ func (b *bench) measure(ctx context.Context, s *step) error {
 	if err != nil {
 		return err
 	}
-	if b.node.used {
-		log.Print("restarting the node")
-		if err := b.node.restart(ctx); err != nil {
-			return err
-		}
-	}
+
+	log.Print("restarting the node on a copy of its data")
+	return b.node.onCopy(ctx, func() error { return b.measureTasks(ctx, s, tasks) })
+}
+
+// measureTasks needs a node that has just started.
+func (b *bench) measureTasks(ctx context.Context, s *step, tasks []task) (err error) {
 	s.StartSeconds = b.node.start.Seconds()
 	if s.Backlog == 0 { // the node may have written a memtable when it stopped, so a job may be due
 		s.Backlog, err = b.node.settle(ctx)
@@ -48,9 +50,13 @@ func (b *bench) measure(ctx context.Context, s *step) error {
 	if err := b.describe(ctx, s); err != nil {
 		return err
 	}
-	b.node.lowest, b.node.used = math.MaxUint64, true
+	b.node.lowest = math.MaxUint64
 	for _, t := range tasks {
-		r, err := b.recover(ctx, t, s.Messages)
+		var r recovery
+		err := b.node.whileLive(ctx, func() (err error) {
+			r, err = b.recover(ctx, t, s.Messages)
+			return err
+		})
 		if err != nil {
 			return fmt.Errorf("%s: %w", t.name, err)
 		}

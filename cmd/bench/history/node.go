@@ -37,12 +37,12 @@ type node struct {
 	client *client.Client
 	lowest uint64        // the least resident memory that usage has seen
 	start  time.Duration // from the start of the process until it was ready
-	used   bool          // the process has published or delivered messages, so its caches aren't empty
 }
 
 func (n *node) stop() {
 	if n.client != nil {
 		n.client.Close()
+		n.client = nil
 	}
 	n.Stop()
 }
@@ -58,7 +58,7 @@ func (n *node) restart(ctx context.Context) (err error) {
 	if err := n.AwaitReady(ctx, 0); err != nil {
 		return err
 	}
-	n.start, n.used = time.Since(begin), false
+	n.start = time.Since(begin)
 	n.client, err = procs.Dial(n.Node)
 	if err != nil {
 		return err

@@ -57,6 +57,13 @@ func reading(name string, from client.Start, h *laps.History, parts ...laps.Part
 	return t
 }
 
+// readingAll returns a task with one reader of the messages (after, end]. It stops before the live messages.
+func (b *bench) readingAll(name string, from client.Start, after, end uint64) task {
+	r := newReader(from, b.stream.AllBetween(after, end))
+	r.Until = client.AtSeq(end)
+	return task{name: name, readers: []reader{r}}
+}
+
 // selected reports whether a recovery is measured. Those of all topics take long, so -only must ask for them.
 func (b *bench) selected(name string) bool {
 	if b.only != nil {
@@ -76,9 +83,9 @@ func (b *bench) tasks(ctx context.Context, end uint64) ([]task, error) {
 		}
 		from, recent := client.FromTime(at), b.stream.Between(after, end)
 		all = append(all, reading(recentCrowdName, from, recent, crowd...),
-			reading(recentName, from, recent, b.stream.All()))
+			b.readingAll(recentName, from, after, end))
 	}
-	all = append(all, reading("everything", client.First(), h, b.stream.All()), b.atPositions(end))
+	all = append(all, b.readingAll("everything", client.First(), 0, end), b.atPositions(end))
 	for _, slots := range []int{1, 16, 64, 256} {
 		all = append(all, task{name: fmt.Sprintf("group of %d", slots), members: 1, slots: slots})
 	}
@@ -143,7 +150,6 @@ func (b *bench) atPositions(end uint64) task {
 // nextTime finds the first place after seq at which the time of the messages changes. A reader that starts at the
 // returned time must get exactly the messages after the returned seq.
 func (b *bench) nextTime(ctx context.Context, seq uint64) (after uint64, at time.Time, err error) {
-	b.node.used = true
 	o := client.SubscribeOptions{Filters: []string{"**"}, From: client.AfterSeq(seq), Until: client.AtTip()}
 	s, err := b.node.client.Subscribe(ctx, o)
 	if err != nil {
