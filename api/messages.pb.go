@@ -1334,7 +1334,7 @@ type LoadRequest struct {
 	// Let a node that can't reach the leader answer with what it has. See LoadResponse.stale.
 	AllowStale bool `protobuf:"varint,4,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`
 	// Return the rest if the oldest of the wanted messages have expired. Without this field, the code is then
-	// OUT_OF_RANGE and the reason is EXPIRED. Messages that a policy with keep_last has replaced are never an error.
+	// OUT_OF_RANGE and the reason is EXPIRED. Messages that keep_last has replaced count only with after_version.
 	AllowGaps     bool `protobuf:"varint,5,opt,name=allow_gaps,json=allowGaps,proto3" json:"allow_gaps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -25,9 +25,6 @@ type Entity struct {
 type LoadOptions struct {
 	// After, if not 0, is a version that the caller has already, for example in a snapshot. Load returns only the later
 	// messages. The error is ErrNoMessage if the topic was deleted since, or never had this version.
-	//
-	// If the topic keeps only its last messages, the replaced ones are left out without an error. The first message's
-	// Prev then differs from After.
 	After uint64
 	// AllowGaps returns the rest if the oldest messages have expired, instead of a *GapError.
 	AllowGaps bool

@@ -64,7 +64,11 @@ func (n *Node) checkContinues(q *api.LoadRequest, out *api.LoadResponse) error {
 			replica.ErrUnavailable, q.AfterVersion)
 	case before < q.AfterVersion, q.AfterVersion > 0 && n.Replica.Stream().DeletedSince(q.Topic, q.AfterVersion):
 		return &VersionError{Topic: q.Topic, Version: q.AfterVersion}
-	case q.AllowGaps || n.Replica.Stream().Replaced(q.Topic, before):
+	}
+
+	// Under keep_last, the remaining messages are the whole entity. But they don't continue an older version of it.
+	isWhole := q.AfterVersion == 0 && n.Replica.Stream().Replaced(q.Topic, before)
+	if isWhole || q.AllowGaps {
 		return nil
 	}
 	return &GapError{Gap: verify.Expired{Topic: q.Topic, After: q.AfterVersion, Last: before}}
