@@ -7,11 +7,17 @@ import "chorale/segments/scan"
 // ranges in the background. These are the limits on how many.
 const localRangesAhead, remoteRangesAhead = 8, 64
 
+// Opening a range in the background costs a goroutine and some system calls. That is more than it saves if the indexes
+// are cached, and the reader wants fewer bytes than this from a local range.
+const leastAheadBytes = 256 << 10
+
 // ahead is the state of a reader's read-ahead.
 type ahead struct {
 	ranges []*scan.Early // ascending
 	end    uint64        // last seq of the ranges that have been considered
 	depth  int           // how many ranges to open early, or 0 before the reader has opened one
+	// worthwhile is true if the newest range had to read indexes from files, or had leastAheadBytes.
+	worthwhile bool
 }
 
 // adapt sets the depth, given how many bytes of indexes and blocks the newest scan has read or requested. The depth
@@ -43,7 +49,8 @@ func (r *Reader) readAhead(v *view, after uint64) {
 			return
 		}
 		x, _, err := r.choose(v, a.end+1)
-		if err != nil || len(a.ranges) >= localRangesAhead && !x.Remote() {
+		enoughLocal := !a.worthwhile || len(a.ranges) >= localRangesAhead
+		if err != nil || (enoughLocal && len(x.Files) > 0 && !x.Remote()) {
 			return
 		}
 		if len(x.Files) > 0 {

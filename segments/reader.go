@@ -190,7 +190,7 @@ func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
 
 // openRange starts a scan of the files that have the next message.
 func (r *Reader) openRange(v *view) (int64, error) {
-	before := r.q.BytesExamined
+	before, readBefore := r.q.BytesExamined, r.q.BytesRead
 	early := r.takeEarly()
 	x, _, err := r.choose(v, r.pos+1)
 	if early != nil {
@@ -215,6 +215,7 @@ func (r *Reader) openRange(v *view) (int64, error) {
 	}
 	r.scan.Skip(r.pos)
 	r.ahead.adapt(r.scan.Ahead() + int(r.q.BytesExamined-before))
+	r.ahead.worthwhile = r.q.BytesRead > readBefore || r.scan.Ahead() >= leastAheadBytes
 	cost := int64(1)
 	if x.Remote() {
 		cost = scanBudget / 16 // a remote range can take long, even if it has few bytes

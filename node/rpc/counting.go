@@ -76,6 +76,7 @@ func (r countingRegistrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
 
 func (s *Server) countUnary(method string, handle grpc.MethodHandler) grpc.MethodHandler {
 	return func(impl any, ctx context.Context, decode func(any) error, next grpc.UnaryServerInterceptor) (any, error) {
+		growStack(0)
 		out := &counted{call: budget.From(ctx)}
 		err := s.runCounted(ctx, method, func(in *counted) (err error) {
 			out.message, err = handle(impl, ctx, func(q any) error { return in.receive(decode, q) }, next)
@@ -83,6 +84,15 @@ func (s *Server) countUnary(method string, handle grpc.MethodHandler) grpc.Metho
 		})
 		return out, err
 	}
+}
+
+// growStack gives the goroutine the stack that a read needs. gRPC starts each call with a small one, and Go copies it
+// whenever it must double. Deep within a short read, those copies took 7 % of a node's time.
+//
+//go:noinline
+func growStack(i int) byte {
+	var frame [10 << 10]byte
+	return frame[i]
 }
 
 // countStream is the outermost interceptor of streams.

@@ -48,17 +48,13 @@ func (c *Scan) prefetchTopics(p *part, pages []int) {
 	c.prefetchIndex(p, list)
 }
 
-// prefetchBlocks requests the wanted blocks of the next windows, up to about the given decoded size. It returns the
-// decoded size of these blocks.
-func (c *Scan) prefetchBlocks(bytes int) (int, error) {
+// prefetchBlocks requests the wanted blocks of the next windows, up to about the given decoded size.
+func (c *Scan) prefetchBlocks(bytes int) error {
 	n, size, err := c.next(bytes, idleBlocks)
-	if err != nil {
-		return 0, err
-	}
-	if size <= 2*AheadBytes { // Load requests a larger row group step by step
+	if err == nil && size <= 2*AheadBytes { // Load requests a larger row group step by step
 		c.request(c.blocks[:n])
 	}
-	return size, nil
+	return err
 }
 
 // request prefetches those of the blocks that haven't been requested yet.
@@ -104,7 +100,7 @@ type Early struct {
 	discarded atomic.Bool
 }
 
-// OpenEarly is like Open, but works in the background. Scanner.Go must be set.
+// OpenEarly is like Open, but works in the background, and also requests the blocks. Scanner.Go must be set.
 func (s *Scanner) OpenEarly(q *Query, r Range, pos uint64, ahead int) *Early {
 	// The copy of the query has no topic.Selection, which is not safe for concurrent use. Only Load needs it.
 	e := &Early{After: pos, Last: r.Last, q: Query{Only: q.Only, Until: q.Until, filters: q.filters}}
@@ -116,10 +112,24 @@ func (s *Scanner) OpenEarly(q *Query, r Range, pos uint64, ahead int) *Early {
 		return nil
 	}
 	s.Go(func() {
-		c, _ := s.Open(&e.q, r, pos, ahead) // if the reader needs this range, it tries again and gets the error
-		e.opened <- c
+		e.opened <- s.openAndPrefetch(&e.q, r, pos, ahead)
 	})
 	return e
+}
+
+// openAndPrefetch returns nil after an error. If the reader needs the range, it tries again and gets the error itself.
+func (s *Scanner) openAndPrefetch(q *Query, r Range, pos uint64, ahead int) *Scan {
+	c, err := s.Open(q, r, pos, ahead)
+	if err != nil {
+		return nil
+	}
+
+	defer c.closeHandles()
+	if c.prefetchBlocks(ahead) != nil {
+		c.Close()
+		return nil
+	}
+	return c
 }
 
 // Take waits for the scan and returns it, or nil if opening has failed.

@@ -97,7 +97,7 @@ func (c *Scan) addWanted(e extent, k *chunk, records []byte) error {
 		case seq < uint64(e.First) || seq > uint64(e.Last) || len(k.records) >= maxChunkBytes:
 			return e.part.file.Damage(e.Off, fmt.Errorf("seq %d doesn't belong to the block", r.Seq()))
 		case r.Seq() <= c.end || seq > uint64(l.end):
-		case c.q.Only != nil || c.q.sel.Match(r.Topic()):
+		case c.q.Only != nil || (e.part.mayWant(r.Topic()) && c.q.sel.Match(r.Topic())):
 			c.w.add(k, uint32(seq), records[:len(records)-len(rest)])
 		default:
 			l.unwanted++
@@ -117,10 +117,10 @@ func (c *Scan) cacheable(e extent) bool {
 	switch {
 	case e.Stored > e.Bytes/4*3 || c.q.Only != nil:
 		return false
+	case e.Bytes < format.SeparateBytes: // caching a small block takes about as long as decoding it
+		return false
 	case c.loading == nil || c.loading.decoded <= smallWindow:
 		return true
-	case e.Bytes < format.SeparateBytes: // caching many small blocks takes about as long as decoding them
-		return false
 	}
 	return c.loading.decoded <= c.Cache.blocks.limit/2 // more would evict each other before another reader came
 }

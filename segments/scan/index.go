@@ -266,6 +266,10 @@ func (c *Scan) want(p *part, t *format.Topic) error {
 	if c.q.Only != nil {
 		return c.wantOne(p, t)
 	}
+
+	if len(p.topics) <= fewTopics {
+		p.topics = append(p.topics, t.ID)
+	}
 	for block := range t.Blocks() {
 		p.wanted.add(block)
 	}

@@ -31,8 +31,9 @@ func (c *Scan) Load() (int64, error) {
 		}
 	}
 	l := c.loading
-	ahead, _ := leading(l.blocks, AheadBytes)
-	c.request(ahead)
+	if ahead, _ := leading(l.blocks, AheadBytes); len(ahead) > 1 { // a single block is read right now
+		c.request(ahead)
+	}
 	step, size := leading(l.blocks, stepWindows*int64(c.Window))
 	l.blocks = l.blocks[len(step):]
 	c.q.BytesExamined += size
@@ -184,8 +185,7 @@ func (c *Scan) finishWindow() error {
 	if c.lease != nil {
 		c.Budget.resize(c.lease, c.w.memory()+int64(len(c.blocks))*extentBytes)
 	}
-	_, err := c.prefetchBlocks(AheadBytes)
-	return err
+	return c.prefetchBlocks(AheadBytes)
 }
 
 // order sorts the window. It fails if sorting finds a duplicate seq, or if a scan of all topics has an unexpected gap.

@@ -48,7 +48,17 @@ type part struct {
 	handle disk.File // nil while it isn't needed, and always between calls of the scan's exported methods
 	dir    *format.Directory
 	wanted blockSet
+	topics []uint32                  // the IDs of the wanted topics, but at most fewTopics+1; see mayWant
 	leaves map[uint32][]format.Block // see Scan.block
+}
+
+const fewTopics = 8
+
+// mayWant returns false if the topic index has shown that a topic isn't wanted. Most records in the block of a quiet
+// topic belong to its neighbours, and looking up each of their names would miss the processor's cache twice.
+func (p *part) mayWant(id uint32) bool {
+	listsAll := p.wanted != nil && len(p.topics) <= fewTopics
+	return !listsAll || slices.Contains(p.topics, id)
 }
 
 // pageRef names a page of a block index. A scan can have tens of thousands, so they are small and have no pointers.
@@ -78,7 +88,7 @@ const (
 	unlimited = math.MaxInt
 )
 
-// Open starts a scan that begins after seq pos, and requests its first blocks, up to aheadBytes decoded bytes. The
+// Open starts a scan that begins after seq pos, and looks up its first blocks, up to aheadBytes decoded bytes. The
 // caller must close the scan. If Open returns files.ErrDropped, the caller must retry with the range's current files.
 func (s *Scanner) Open(q *Query, r Range, pos uint64, aheadBytes int) (*Scan, error) {
 	c, err := s.hold(q, r, pos)
@@ -87,7 +97,7 @@ func (s *Scanner) Open(q *Query, r Range, pos uint64, aheadBytes int) (*Scan, er
 	}
 	defer c.closeHandles()
 	if err = c.searchAll(); err == nil && aheadBytes > 0 {
-		c.ahead, err = c.prefetchBlocks(aheadBytes)
+		_, c.ahead, err = c.next(aheadBytes, idleBlocks)
 	}
 	if err != nil {
 		c.Close()
@@ -179,7 +189,7 @@ func (c *Scan) Goal() uint64 {
 // Done reports whether the window is the last one.
 func (c *Scan) Done() bool { return c.end >= c.last }
 
-// Ahead returns the decoded size of the blocks that Open has requested.
+// Ahead returns the decoded size of the blocks that Open has looked up.
 func (c *Scan) Ahead() int { return c.ahead }
 
 // start returns the seq at which the next window begins, relative to the start of the range.
