@@ -69,9 +69,10 @@ func (q *Queue) Stats(c Class) (waiting int, waited time.Duration) {
 // Task is a piece of work that needs any number of permits, such as one recovery. It holds no resources. Only one
 // goroutine may use it at a time.
 type Task struct {
-	queue   *Queue
-	expires time.Time     // of the last permit
-	granted chan struct{} // gets an element when a wait is over
+	queue     *Queue
+	expires   time.Time     // of the last permit
+	nextYield time.Time     // see yieldToProcesses
+	granted   chan struct{} // gets an element when a wait is over
 
 	rank // guarded by Queue.mu while the task waits
 }
@@ -106,6 +107,7 @@ func (t *Task) acquire(ctx context.Context, midStep bool) error {
 		return err
 	}
 
+	t.yieldToProcesses()
 	if mustWait := t.queue.request(t, midStep); mustWait {
 		if err := t.queue.await(ctx, t); err != nil {
 			return err
@@ -113,6 +115,17 @@ func (t *Task) acquire(ctx context.Context, midStep bool) error {
 	}
 	t.expires = time.Now().Add(timeSlice)
 	return nil
+}
+
+// yieldToProcesses lets other processes go before a long task. The queue can't see them, and Linux would make a proxy
+// or another node on this machine wait for milliseconds. A process that never rests would take most of the time, so the
+// task then runs for a third of the time that it has yielded.
+func (t *Task) yieldToProcesses() {
+	isLong := t.permits >= levelEnds[1]
+	if began := time.Now(); isLong && began.After(t.nextYield) {
+		yieldThread()
+		t.nextYield = time.Now().Add(time.Since(began) / 3)
+	}
 }
 
 // request grants a permit at once if the node has a processor to spare. Otherwise it queues the task.
