@@ -3,6 +3,9 @@ package topic
 import (
 	"context"
 	"slices"
+	"unsafe"
+
+	"chorale/internal/memory"
 )
 
 const (
@@ -154,17 +157,44 @@ func (s *sorter) sorted(ids []uint32) *idList {
 }
 
 // merged merges two sorted lists that aren't empty.
-func (s *sorter) merged(a, b []uint32) *idList {
-	out := make([]uint32, 0, len(a)+len(b))
-	nameA, nameB := s.names.name(a[0]), s.names.name(b[0])
-	for {
+func (s *sorter) merged(first, second []uint32) *idList {
+	out := make([]uint32, 0, len(first)+len(second))
+	a, b := &mergeInput{ids: first}, &mergeInput{ids: second}
+	for len(a.ids) > 0 {
 		s.step()
-		if Compare(nameA, nameB) > 0 {
-			a, b, nameA, nameB = b, a, nameB, nameA
+		if Compare(a.peek(s.names), b.peek(s.names)) > 0 {
+			a, b = b, a
 		}
-		if out, a = append(out, a[0]), a[1:]; len(a) == 0 {
-			return s.names.newList(append(out, b...), true)
-		}
-		nameA = s.names.name(a[0])
+		out = append(out, a.pop())
 	}
+	return s.names.newList(append(out, b.ids...), true)
+}
+
+// mergeInput is the rest of a sorted list.
+//
+// Among millions of topics, each name misses the CPU cache twice. So an input looks up its names in batches, in which
+// those misses overlap.
+type mergeInput struct {
+	ids   []uint32
+	names []string // of the first ids
+	batch [32]string
+}
+
+// peek returns the first name.
+func (in *mergeInput) peek(d *dictionary) string {
+	if len(in.names) == 0 {
+		in.names = in.batch[:min(len(in.batch), len(in.ids))]
+		for i := range in.names {
+			in.names[i] = d.name(in.ids[i])
+			memory.Prefetch(unsafe.Pointer(unsafe.StringData(in.names[i])))
+		}
+	}
+	return in.names[0]
+}
+
+// pop removes the id whose name peek has returned.
+func (in *mergeInput) pop() uint32 {
+	id := in.ids[0]
+	in.ids, in.names = in.ids[1:], in.names[1:]
+	return id
 }
