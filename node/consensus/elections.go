@@ -18,7 +18,7 @@ import (
 // so it notices a dead leader after one to three. If it is the first to notice, the other follower refuses its
 // pre-vote, and it waits for one to two more. With a timeout of 500 ms, we measured 1.4 to 2.0 s.
 //
-// Neither change affects safety: Raft still decides whether to begin an election, and who wins it.
+// Raft still decides whether to begin an election, and who wins it.
 
 // A follower begins an election up to 1/jitterShare of a timeout late. Followers that begin together split the vote.
 const jitterShare = 5
@@ -49,6 +49,12 @@ func (n *Node) fireHeartbeatTimer() error {
 	defer n.reconfiguring.Unlock()
 
 	usual := n.running().ReloadableConfig()
+	if usual.HeartbeatTimeout == never {
+		// This node must not start elections; see allowElections. If it hasn't heard from a leader yet, its last contact
+		// is the zero time, and Raft would find that even this timeout has passed.
+		return nil
+	}
+
 	longer := usual
 	longer.HeartbeatTimeout++
 	longer.ElectionTimeout++
