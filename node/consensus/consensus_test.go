@@ -1,136 +1,16 @@
 package consensus
 
 import (
-	"context"
 	"errors"
-	"fmt"
-	"slices"
-	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"chorale/internal/disk"
-	"chorale/internal/message"
 	"chorale/node/consensus/raftlog"
-	"chorale/raftfsm"
-	"chorale/raftfsm/members"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
-	"go.uber.org/goleak"
 )
-
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
-
-// lastIndex is a state that only knows its newest entry. It takes one batch per entry.
-type lastIndex struct {
-	raft.FSM
-	index      atomic.Uint64
-	topicBytes atomic.Int64
-}
-
-func (s *lastIndex) Apply(l *raft.Log) any {
-	s.index.Store(l.Index)
-	return raftfsm.Result{Outcomes: make([][]raftfsm.Outcome, 1)}
-}
-
-func (s *lastIndex) Snapshot() (raft.FSMSnapshot, error) { return state{}, nil }
-func (s *lastIndex) Epochs() raftfsm.Epochs              { return nil }
-func (s *lastIndex) View() raftfsm.View {
-	return raftfsm.View{Index: s.index.Load(), TopicBytes: s.topicBytes.Load()}
-}
-
-// testNode is a Node in memory, without a replica around it.
-type testNode struct {
-	*Node
-	t         *testing.T
-	network   *raft.InmemTransport
-	snapshots *raft.InmemSnapshotStore
-	stop      func()
-}
-
-const testSnapshotBytes = 64 << 10
-
-// startNodes starts a cluster in a synctest bubble, and waits until it has a leader. It returns the leader first.
-// The nodes only begin to watch Raft after the election.
-func startNodes(t *testing.T, count int) []*testNode {
-	var nodes []*testNode
-	var servers []raft.Server
-	for i := range count {
-		id := raft.ServerID(fmt.Sprint("n", i))
-		address, network := raft.NewInmemTransport(raft.ServerAddress(id))
-		for _, other := range nodes {
-			network.Connect(other.network.LocalAddr(), other.network)
-			other.network.Connect(address, network)
-		}
-		logs := raft.NewInmemStore()
-		n := &testNode{t: t, network: network, snapshots: raft.NewInmemSnapshotStore()}
-		n.Node = New(Options{
-			ID: id, Config: DefaultConfig(), Logs: logs, Stable: logs, Snapshots: n.snapshots, Transport: network,
-			State: new(lastIndex), StateBytes: func() int64 { return 0 }, SnapshotBytes: testSnapshotBytes,
-			Run:   members.Run(i + 1),
-			Space: func() disk.SpaceStatus { return disk.SpaceStatus{} },
-			Now:   func() raftfsm.Clock { return raftfsm.Clock{Time: time.Now().UnixNano()} },
-			Fail:  func(err error) { t.Error(err) }, Log: hclog.NewNullLogger(),
-		})
-		nodes = append(nodes, n)
-		servers = append(servers, raft.Server{ID: id, Address: address})
-	}
-	for _, n := range nodes {
-		if err := errors.Join(n.Bootstrap(raft.Configuration{Servers: servers}), n.Start()); err != nil {
-			t.Fatal(err)
-		}
-	}
-	time.Sleep(10 * time.Second)
-	for _, n := range nodes {
-		n.run()
-	}
-	time.Sleep(time.Second)
-	leader := slices.IndexFunc(nodes, func(n *testNode) bool { return n.CheckLeader() == nil })
-	if leader < 0 {
-		t.Fatal("no leader")
-	}
-	nodes[0], nodes[leader] = nodes[leader], nodes[0]
-	return nodes
-}
-
-// run runs the node until n.stop is called or the test ends.
-func (n *testNode) run() {
-	ctx, cancel := context.WithCancel(context.Background())
-	var running sync.WaitGroup
-	running.Go(func() {
-		n.Run(ctx, Term{TakeOver: func(context.Context) bool { return true }, Lead: func(context.Context) {}})
-	})
-	n.stop = sync.OnceFunc(func() {
-		cancel()
-		n.Drain(false)
-		n.Shutdown()
-		running.Wait()
-	})
-	n.t.Cleanup(n.stop)
-}
-
-func (n *testNode) publish(payloadBytes int) {
-	n.t.Helper()
-	var b message.Builder
-	b.Add(0, message.Entry{Topic: "a/b/c", Draft: message.Draft{Payload: make([]byte, payloadBytes)}})
-	result := make(chan error, 1)
-	n.Submit(b.Encode(nil, message.ProducerID{}), func(_ []raftfsm.Outcome, err error) { result <- err })
-	if err := <-result; err != nil {
-		n.t.Fatal(err)
-	}
-}
-
-func (n *testNode) snapshotCount() int {
-	list, err := n.snapshots.List()
-	if err != nil {
-		n.t.Fatal(err)
-	}
-	return len(list)
-}
 
 // TestKnownLeader checks that a follower that knows its leader before it observes Raft doesn't wait for the next
 // election.

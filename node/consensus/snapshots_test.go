@@ -5,8 +5,10 @@ import (
 	"errors"
 	"io"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -177,3 +179,42 @@ type noState struct {
 }
 
 func (s *noState) Restore(io.ReadCloser) error { s.restored = true; return nil }
+
+// TestOneSnapshotAtATime sends a snapshot to a running node while it writes its own, and again afterwards.
+func TestOneSnapshotAtATime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		nodes := newNodes(t, 2)
+		leader, follower := nodes[0], nodes[1]
+		follower.start()
+		entries := []*raft.Log{{Index: 1, Term: 1}}
+		leader.must(leader.sendEntries(follower, raft.AppendEntriesRequest{Entries: entries, LeaderCommitIndex: 1}))
+		synctest.Wait()
+
+		follower.slowDown(time.Second)
+		taken := make(chan error, 1)
+		go func() { taken <- follower.Snapshot(0) }()
+		synctest.Wait()
+		if err := leader.sendSnapshot(follower, 5); !errors.Is(err, errSnapshotBusy) {
+			t.Errorf("got %v, want %v", err, errSnapshotBusy)
+		}
+
+		follower.must(<-taken)
+		leader.must(leader.sendSnapshot(follower, 5))
+	})
+}
+
+// unreadableSnapshots lists a snapshot that it can't open.
+type unreadableSnapshots struct{ raft.SnapshotStore }
+
+func (unreadableSnapshots) List() ([]*raft.SnapshotMeta, error) { return []*raft.SnapshotMeta{{}}, nil }
+
+func (unreadableSnapshots) Open(string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	return nil, nil, syscall.EIO
+}
+
+func TestStartSaysWhySnapshotFailed(t *testing.T) {
+	n := newNodes(t, 1, func(o *Options) { o.Snapshots = unreadableSnapshots{} })[0]
+	if err := n.Start(); !errors.Is(err, syscall.EIO) {
+		t.Errorf("got %v, want %v", err, syscall.EIO)
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"io"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -219,5 +220,74 @@ func TestFormerLeaderIsSilent(t *testing.T) {
 		if err != errOldTerm {
 			t.Errorf("%s: got %v", name, err)
 		}
+	}
+}
+
+// TestPublishTakesOneSync checks that the leader and its followers sync at the same time.
+func TestPublishTakesOneSync(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		leader := startNodes(t, 3, withSlowLog)[0]
+		for range 3 {
+			start := time.Now()
+			leader.publish(1)
+			if took := time.Since(start); took != syncTime {
+				t.Errorf("a publish takes %v of virtual time, want %v", took, syncTime)
+			}
+		}
+	})
+}
+
+// TestFollowersApplyAtOnce checks that followers need neither a timer nor the next entry to learn of a commit.
+func TestFollowersApplyAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		nodes := startNodes(t, 3, withSlowLog)
+		nodes[0].publish(1)
+		synctest.Wait()
+
+		for _, follower := range nodes[1:] {
+			if got, want := follower.state.index.Load(), nodes[0].state.index.Load(); got != want {
+				t.Errorf("a follower has applied entry %d, want %d", got, want)
+			}
+		}
+	})
+}
+
+// TestAnswerWaitsForLeadersWrite lets a follower store an entry while the leader is still writing it. Raft must get the
+// follower's answer only after that write, and never if the write fails.
+func TestAnswerWaitsForLeadersWrite(t *testing.T) {
+	for name, c := range map[string]struct {
+		log     raft.LogStore
+		answers int
+	}{
+		"the write succeeds": {raft.NewInmemStore(), 1},
+		"the write fails":    {fullLog{stall: func() {}}, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			nodes := newNodes(t, 2)
+			leader, follower := nodes[0], nodes[1]
+			follower.start()
+
+			p, err := leader.transport.AppendEntriesPipeline(follower.id, follower.address)
+			leader.must(err)
+			defer p.Close()
+			first := &raft.AppendEntriesRequest{RPCHeader: leader.header(), Term: 1}
+			_, err = p.AppendEntries(first, new(raft.AppendEntriesResponse))
+			leader.must(err)
+			<-p.Consumer()
+
+			go announcingLog{slowLog{c.log}, leader.transport}.StoreLogs([]*raft.Log{{Index: 1, Term: 1}})
+			synctest.Wait()
+			if !follower.HasLog() {
+				t.Errorf("%s: the follower doesn't get the entry during the write", name)
+			}
+			if len(p.Consumer()) > 0 {
+				t.Errorf("%s: Raft gets the answer during the write", name)
+			}
+
+			time.Sleep(2 * syncTime)
+			if got := len(p.Consumer()); got != c.answers {
+				t.Errorf("%s: Raft gets %d answers, want %d", name, got, c.answers)
+			}
+		})
 	}
 }
