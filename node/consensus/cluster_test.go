@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"chorale/internal/disk"
@@ -126,6 +127,8 @@ func startNodes(t *testing.T, count int, adjust ...func(*Options)) []*testNode {
 		n.run()
 	}
 	time.Sleep(time.Second)
+	synctest.Wait()
+
 	leader := slices.IndexFunc(nodes, func(n *testNode) bool { return n.CheckLeader() == nil })
 	if leader < 0 {
 		t.Fatal("no leader")
