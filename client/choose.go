@@ -232,7 +232,7 @@ func (s *nodes) failed(n *node, e *nodeError) {
 	defer s.mu.Unlock()
 
 	s.reached = s.reached || e.answered
-	if e.timedOut && n.conn.connected() {
+	if e.timedOut && n.conn.dial != nil && n.conn.dial.accepted() {
 		s.busyAt = time.Now()
 	}
 	if !e.connecting && !n.conn.dial.pending() { // dialEnded handles the other failures

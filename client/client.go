@@ -148,8 +148,15 @@ func (c *Client) connectTimedOut(last *nodeError, waited time.Duration) bool {
 		return false
 	}
 
+	// Only a refusal shows that an address is wrong. A wait doesn't, once something has accepted a connection there. How
+	// long ago that was says nothing: a program with thousands of clients can pause for seconds between two lines.
+	onlyWaited := last.timedOut || last.connecting
+	if onlyWaited && (known.connected || !known.busyAt.IsZero()) {
+		return false
+	}
+
 	limit := c.connect
-	if known.silent {
+	if known.silent || onlyWaited {
 		limit = c.silence
 	}
 	return min(waited, time.Since(known.busyAt)) >= limit
