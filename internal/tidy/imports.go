@@ -14,7 +14,7 @@ const module = "chorale/"
 var layers = [][]string{
 	{"api", "client/python", "internal/installed", "internal/plot"},
 	{"internal/bom", "internal/memory", "internal/strictjson", "internal/tidy", "internal/wait"},
-	{"internal/idmap"},
+	{"internal/idmap", "internal/must"},
 	{"internal/jump", "internal/message", "internal/ports", "internal/topic"},
 	{"internal/access", "internal/certs", "internal/disk", "internal/retention", "internal/tsv"},
 	{"internal/verify"},
@@ -86,6 +86,12 @@ var bans = []struct {
 		in:      []string{"client"},
 		imports: append([]string{"internal/access", "internal/disk", "cel.dev", "github.com/parquet-go"}, server...),
 		reason:  "the client stays light",
+	},
+	{
+		in:      append([]string{"client", "cmd", "internal"}, server...),
+		imports: []string{"internal/must", "github.com/google/go-cmp"},
+		except:  []string{"internal/must"},
+		reason:  "it is only for tests",
 	},
 	{
 		in:      server,
