@@ -87,14 +87,7 @@ func TestQuietTopic(t *testing.T) {
 		}
 		h.restart()
 		read = h.bytesRead("p5/quiet")
-		filters, err := topic.ParseFilters("p5/quiet")
-		h.check(err)
-		h.check(h.log.Explain(topic.NewSelection(h.topics, filters), segments.TrimPoints{}, 0, h.log.End(),
-			func(p segments.Plan) error {
-				opened += p.Asked
-				return nil
-			}))
-		return opened, read, h.log.Stats().Bytes
+		return h.filesOpened("p5/quiet"), read, h.log.Stats().Bytes
 	}
 	for _, length := range []int{4, 64} {
 		if opened, read, history := measure(length); opened != 1 || read > 16<<10 {
