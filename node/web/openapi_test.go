@@ -14,6 +14,7 @@ import (
 
 	"chorale/api"
 
+	"github.com/google/go-cmp/cmp"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
@@ -209,7 +210,7 @@ func TestOpenAPIHasAllRoutes(t *testing.T) {
 	}
 	slices.Sort(served)
 	slices.Sort(described)
-	if !slices.Equal(served, described) {
-		t.Errorf("served:\n%s\ndescribed:\n%s", served, described)
+	if diff := cmp.Diff(described, served); diff != "" {
+		t.Errorf("the routes differ in their method, path, query parameters or body (-openapi.json +served):\n%s", diff)
 	}
 }
