@@ -47,8 +47,18 @@ clean: ## remove build output and cached test results
 # A much higher value would delay elections on such a machine. make lint runs go vet.
 TEST := $(GO) test -vet=off -count=1 -p 3 -timeout 20m
 
-test: ## run the quick tests of all packages
+test: ## run the quick tests, with three simulated histories and a failover of real processes
 	$(TEST) -short ./...
+	@printf '%s\n' '' \
+	  'The quick tests have passed, with three simulated histories and a failover of real processes.' \
+	  'A package also prints "ok" if it has skipped all its tests. These are left to make test-all:' \
+	  '  - the race detector, and the full size of large tests' \
+	  '  - 100 simulated histories, and the planted bugs (jepsen/sim, jepsen/mutations)' \
+	  '  - all other faults of real processes (jepsen/e2e)' \
+	  '  - most scripts of the command line, and the guides that they follow (cmd/chorale/testdata)' \
+	  '  - the Python client, and the suite that all clients must pass (client/interop, client/suite)' \
+	  '  - the console in a browser, other MQTT clients, a real S3 server and the alert rules' \
+	  'Only make suite runs the rest, such as compat, deploy and release.'
 
 test-all: demo ## run all tests, the race detector, and short versions of the suites whose programs are installed
 	@jepsen/all.sh

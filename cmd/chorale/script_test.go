@@ -37,6 +37,7 @@ const atOnce = "3"
 // quickScripts are the only scripts that run with -short.
 var quickScripts = []string{
 	"testdata/start.txtar", "testdata/nodes.txtar", "testdata/producers.txtar", "testdata/retention.txtar",
+	"testdata/failover.txtar",
 }
 
 // TestMain makes the chorale command available to the scripts.

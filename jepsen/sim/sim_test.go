@@ -200,9 +200,10 @@ func repeats(t *testing.T, binary string, seed uint64) {
 	}
 }
 
-// TestHistory runs the history that TestSim asks for. Without TestSim it runs a few, for the race detector.
+// TestHistory runs the history that TestSim asks for. Without TestSim it runs a few, for make test and the race
+// detector.
 func TestHistory(t *testing.T) {
-	seeds := []uint64{1, 2}
+	seeds := []uint64{1, 2, 3}
 	if *one != 0 {
 		seeds = []uint64{*one}
 	}
