@@ -18,7 +18,8 @@ func TestCacheModel(t *testing.T) {
 		for range rapid.IntRange(1, 60).Draw(rt, "steps") {
 			key := rapid.IntRange(0, 20).Draw(rt, "key")
 			had, made := c.has(key), false
-			v, err := c.get(key, func() (int, int64, error) { made = true; return key * 3, int64(key%7) * 40, nil })
+			size := int64(key%7) * (limit/probationShare - entryBytes) / 6 // a larger value can be evicted at once
+			v, err := c.get(key, func() (int, int64, error) { made = true; return key * 3, size, nil })
 			if err != nil || v != key*3 || made == had || !c.has(key) || c.Bytes() > limit {
 				rt.Fatalf("%d is %d, %v; had it %v, made it %v; %d bytes", key, v, err, had, made, c.Bytes())
 			}
