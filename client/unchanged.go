@@ -9,6 +9,7 @@ import (
 
 // Unchanged is the condition that no message after seq Since matches any of the Filters. Set Since to the
 // Position.Seq of the subscription that has read these filters. 0 means that there must be no matching message at all.
+// A deletion or an erasure after Since that overlaps a filter is a change too, unless Since is 0.
 //
 // The client needs the right to subscribe to the filters. The conditions of a unit can have 1,024 filters in total, and
 // 16 of them can have wildcards. The condition isn't stored, so subscribers don't see it.
@@ -22,11 +23,12 @@ type Unchanged struct {
 type ChangedError struct {
 	// Index says which message of the unit had the failed condition.
 	Index int
-	// Seq is the seq of a matching message after Unchanged.Since. It is 0 if TooOld is set, or if Since is after the
-	// end of the stream.
+	// Seq is the seq of a matching message or deletion after Unchanged.Since. It is 0 if TooOld is set, or if Since is
+	// after the end of the stream.
 	Seq uint64
 	// TooOld means that the cluster can't tell whether a message has matched. Either a filter is about more than 4,096
 	// topics and Since is far behind, or the cluster has forgotten topics whose messages came after Since.
+	// It can also be set if more than 1,000 deletions have followed Since.
 	TooOld bool
 }
 

@@ -14,7 +14,7 @@ import (
 )
 
 // This file decides the condition message.Unchanged; see docs/decisions/conditions.md. The outcome depends only on the
-// names and last seqs of the topics, on the forgotten topics, and on the last seq of the stream.
+// names and last seqs of the topics, on the notices, and on the last seq of the stream.
 
 // The limits of the searches. They decide when a condition is TooOld, so they must be the same on all nodes.
 const (
@@ -22,6 +22,9 @@ const (
 	searchTopics = 4096
 	// recentMessages is how far a search goes back in the stream.
 	recentMessages = 1 << 16
+	// These say with how many notices of deletions a filter is compared. A batch can have far more names than filters
+	// with wildcards.
+	noticesPerWildcard, noticesPerName = 8192, 1024
 )
 
 // nearlyCurrent is the number of messages up to which it is faster to go back in the stream than to find a subtree.
@@ -65,6 +68,10 @@ func (f *FSM) checkUnchanged(u *message.Unchanged) Outcome {
 	newest, decided := uint64(0), true
 	for _, filter := range u.Filters {
 		seq, ok := f.newestMatch(filter, u.Since)
+		if seq == 0 {
+			decided = decided && ok
+			seq, ok = f.firstDeletion(filter, u.Since)
+		}
 		newest, decided = max(newest, seq), decided && ok
 	}
 	switch {
@@ -100,6 +107,46 @@ func (f *FSM) newestMatch(filter string, since uint64) (seq uint64, ok bool) {
 		ok = !s.mayMiss(forgotten)
 	}
 	return seq, ok
+}
+
+// firstDeletion returns the seq of the first deletion after since that overlaps a filter, or 0 if there is none. ok is
+// false if it has found none, but can't rule one out.
+//
+// A deletion is a change, or a program that has read a customer could write the address back after an erasure. A
+// program that passes 0 has read nothing. It only asks that nothing exists, so it can use a deleted name again.
+func (f *FSM) firstDeletion(filter string, since uint64) (seq uint64, ok bool) {
+	later := f.TrimPoints().Deletions().Since(since)
+	if since == 0 || len(later) == 0 {
+		return 0, true
+	}
+
+	limit := noticesPerWildcard
+	if !strings.Contains(filter, "*") {
+		if f.keepsLastMessage(filter, since) { // a deletion would have removed it
+			return 0, true
+		}
+		limit = noticesPerName
+	}
+
+	ok = len(later) <= limit
+	for n := range retention.Matching(later[:min(len(later), limit)], filter) {
+		if !n.Merged {
+			return n.Seq, true
+		}
+		ok = false
+	}
+	return 0, ok
+}
+
+// keepsLastMessage reports whether a topic's last message has a seq up to the given one, and is neither deleted nor
+// expired.
+func (f *FSM) keepsLastMessage(name string, upTo uint64) bool {
+	id, exists := f.topics.View().Lookup(name)
+	if !exists || id >= f.state.stats.Len() {
+		return false
+	}
+	last := f.state.statsOf(id).prev()
+	return last > 0 && last <= upTo && last >= f.AllTrimPoints().Of(name)
 }
 
 // changeSearch is one call of newestMatch for a filter with wildcards.

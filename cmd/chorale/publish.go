@@ -50,6 +50,7 @@ with 1, 2, and so on. --interval spaces the messages out. It also works with std
 the topic must not exist yet. With --atomic, the condition applies to the first message.
 
 --unchanged FILTER --since SEQ stores the message only if no message after SEQ matches FILTER.
+A later deletion that overlaps FILTER is a change too, unless SEQ is 0.
 Use the sequence number up to which you have read, or 0 if nothing at all must match.
 
 --producer NAME takes over from earlier runs with that name. They end with an error, and what

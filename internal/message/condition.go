@@ -21,8 +21,8 @@ const (
 //	10          filters  for each: uint16 length, text
 const conditionHeadBytes = 10
 
-// Unchanged is the condition that no message after seq Since matches any of the filters. It is part of a batch, but not
-// of the stored message.
+// Unchanged is the condition that no message or deletion after seq Since matches any of the filters. It is part of a
+// batch, but not of the stored message.
 type Unchanged struct {
 	Filters []string
 	Since   uint64
@@ -55,7 +55,7 @@ func WhyChanged(seq uint64, tooOld bool) string {
 	case seq == 0:
 		return "its seq is after the end of the stream, or was lost in a restore"
 	}
-	return fmt.Sprintf("the message with seq %d matches its filters", seq)
+	return fmt.Sprintf("the message or deletion with seq %d matches its filters", seq)
 }
 
 // FilterCount counts the filters of conditions.

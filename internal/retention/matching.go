@@ -10,21 +10,31 @@ import (
 // Matching ranges over the notices for which Notice.Overlaps is true. It is much faster for many masked ones.
 func Matching(list []*Notice, filter string) iter.Seq[*Notice] {
 	return func(yield func(*Notice) bool) {
-		masked := ""
+		original, _ := topic.Original(filter)
+		forReserved, forOthers := spellings{plain: filter}, spellings{plain: original}
 		for _, n := range list {
-			if n.Masked() && !topic.Reserved(filter) {
-				if masked == "" {
-					masked = mask(filter)
-				}
-				if !overlap(n.Filter, masked) {
-					continue
-				}
+			s := &forOthers
+			if topic.Reserved(n.Filter) {
+				s = &forReserved
 			}
-			if n.Overlaps(filter) && !yield(n) {
+			if overlap(n.Filter, s.like(n)) && !yield(n) {
 				return
 			}
 		}
 	}
+}
+
+// spellings caches the results of Notice.spell for one filter.
+type spellings struct{ plain, masked string }
+
+func (s *spellings) like(n *Notice) string {
+	if !n.Masked() {
+		return s.plain
+	}
+	if s.masked == "" {
+		s.masked = mask(s.plain)
+	}
+	return s.masked
 }
 
 // NoticeIndex finds the notices of many topics, without comparing each topic with each notice. It has each notice under

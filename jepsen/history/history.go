@@ -28,7 +28,7 @@ type Draft struct {
 	Unchanged Unchanged `json:"unchanged,omitzero"`
 }
 
-// Unchanged is the condition that no message after Since matches Filter. The zero value is no condition.
+// Unchanged is the condition that no message or deletion after Since matches Filter. The zero value is no condition.
 type Unchanged struct {
 	Filter string `json:"filter"`
 	Since  uint64 `json:"since"`
@@ -44,7 +44,7 @@ const (
 	// a retry, but the cluster has forgotten the result, so the unit may or may not be stored
 	Forgotten       Result = "forgotten"
 	Refused         Result = "refused"          // Messages[Index] failed its condition; Seq is the topic's last seq
-	Changed         Result = "changed"          // Messages[Index].Unchanged is false; Seq is the newest match
+	Changed         Result = "changed"          // Messages[Index].Unchanged is false; Seq is that of a change
 	TooOld          Result = "too old"          // the cluster can't decide Messages[Index].Unchanged
 	OverQuota       Result = "over quota"       // the unit would exceed a quota for stored bytes
 	Gap             Result = "gap"              // the producer skipped a number; Seq is the expected number

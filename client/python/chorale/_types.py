@@ -43,6 +43,8 @@ class Unchanged:
 
     Use the `position.seq` of the subscription that has read these filters. 0 means that no message
     at all must match. The client needs the right to subscribe to the filters.
+
+    A later deletion or erasure that overlaps a filter is a change too, unless `since` is 0.
     """
 
     filters: str | Sequence[str]

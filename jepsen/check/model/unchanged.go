@@ -25,5 +25,21 @@ func (s *State) unchanged(u history.Unchanged) (o Outcome) {
 			o.Result = history.TooOld
 		}
 	}
+	if seq := s.firstDeletion(u); seq > 0 && o.Result != history.Changed {
+		return Outcome{Result: history.Changed, Seq: seq}
+	}
 	return o
+}
+
+// firstDeletion returns the seq of the first deletion that is a change for a condition, or 0.
+func (s *State) firstDeletion(u history.Unchanged) uint64 {
+	if u.Since == 0 {
+		return 0
+	}
+	for _, m := range Between(s.Stream, u.Since, s.End) {
+		if m.Deletion != nil && len(Intersections(WithRetained(m.Deletion.Announced), []string{u.Filter})) > 0 {
+			return m.Seq
+		}
+	}
+	return 0
 }
