@@ -41,5 +41,5 @@ func (a *Admin) delete(ctx context.Context, filter string, erase bool) (*api.Del
 	if err != nil {
 		return nil, err
 	}
-	return a.stub.Delete(ctx, &api.DeleteRequest{Filter: filter, AsOf: &now.Seq, Erase: erase})
+	return a.stub.Delete(ctx, &api.DeleteRequest{Filter: filter, UnlessDeletedSince: &now.Seq, Erase: erase})
 }

@@ -129,7 +129,7 @@ func (s *Caller) withAudit(ctx context.Context, action string, request any, call
 // withoutErasedFilter returns what the audit log may keep of a request, and whether that is an erasure.
 func withoutErasedFilter(request any) (_ any, erases bool) {
 	if q, _ := request.(*api.DeleteRequest); q.GetErase() {
-		return &api.DeleteRequest{AsOf: q.AsOf, Erase: true}, true
+		return &api.DeleteRequest{UnlessDeletedSince: q.UnlessDeletedSince, Erase: true}, true
 	}
 	return request, false
 }

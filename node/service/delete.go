@@ -60,13 +60,13 @@ func (s *Caller) delete(ctx context.Context, q *api.DeleteRequest) (*api.DeleteR
 		return nil, err
 	}
 	c.Erase = q.Erase
-	out, err := s.commitDeletion(ctx, c, q.AsOf)
+	out, err := s.commitDeletion(ctx, c, q.UnlessDeletedSince)
 	if err != nil {
 		return nil, err
 	}
 	out.Warning = s.deletionWarning(q.Filter, out.Topics)
-	if out.Warning == nil && out.Topics == 0 && q.AsOf != nil {
-		out.Warning = s.asOfWarning(q.Filter, *q.AsOf)
+	if out.Warning == nil && out.Topics == 0 && q.UnlessDeletedSince != nil {
+		out.Warning = s.asOfWarning(q.Filter, *q.UnlessDeletedSince)
 	}
 	return out, nil
 }
@@ -79,8 +79,8 @@ func (s *Caller) commitDeletion(ctx context.Context, c raftfsm.Delete, asOf *uin
 	}
 	c.AsOf = *cmp.Or(asOf, &v.End)
 	if c.AsOf > v.End {
-		return nil, fmt.Errorf("%w: as_of is %d, but the stream ends at %d: pass the seq of a preview, or leave it out",
-			replica.ErrInvalid, c.AsOf, v.End)
+		return nil, fmt.Errorf("%w: unless_deleted_since is %d, but the stream ends at %d: "+
+			"pass the seq of a preview, or leave it out", replica.ErrInvalid, c.AsOf, v.End)
 	}
 	if v.Costly && !s.token.Operator() {
 		if err := s.deleting.Acquire(ctx, 1); err != nil {

@@ -69,7 +69,7 @@ func TestDeletionWithoutTopics(t *testing.T) {
 	for filter, want := range map[string]int{"a/x": 1, "b/**": 1, "c/x": 0} {
 		due := must(PreviewDeletion.Do(t.Context(), r.root, &api.PreviewDeletionRequest{Filter: filter, Harms: true}))
 		for range 2 {
-			must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: filter, AsOf: &due.Seq}))
+			must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: filter, UnlessDeletedSince: &due.Seq}))
 		}
 		if events := r.State().TrimPoints().Deletions().Since(due.Seq); len(events) != want || len(due.Harms) != want {
 			t.Errorf("%s: got %d events and the harms %v, want %d", filter, len(events), due.Harms, want)
@@ -77,7 +77,8 @@ func TestDeletionWithoutTopics(t *testing.T) {
 	}
 	before := r.State().End()
 	r.Publish("new", "a/y")
-	if done := must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "a/y", AsOf: &before})); done.Topics > 0 {
+	outdated := &api.DeleteRequest{Filter: "a/y", UnlessDeletedSince: &before}
+	if done := must(Delete.Do(t.Context(), r.root, outdated)); done.Topics > 0 {
 		t.Error("a late request has deleted a newer topic")
 	}
 }

@@ -40,7 +40,8 @@ func (s *Caller) deletionWarning(filter string, topics uint64) *string {
 // asOfWarning judges a deletion as of a seq that has found no topics.
 func (s *Caller) asOfWarning(filter string, asOf uint64) *string {
 	done := s.repeats(raftfsm.Delete{Filter: filter, AsOf: asOf}) || !s.inUse(filter)
-	return warnUnless(done, "the topics that match %q began after seq %d, and stay: leave out as_of", filter, asOf)
+	return warnUnless(done, "the topics that match %q began after seq %d, and stay: leave out unless_deleted_since",
+		filter, asOf)
 }
 
 // policyWarning judges a change of a retention policy. Call it before the change. The ID can be zero.

@@ -38,8 +38,9 @@ func TestConsole(t *testing.T) {
 
 	s.want("GET /v1/deletions/preview?filter=none/**&harms=true", `200..."examples":[]..."topics":0`)
 	s.want("GET /v1/removals/preview?group=none", `200..."harms":[]`)
-	s.want("POST /v1/deletions?filter=none/**&as_of=0", `200..."topics":0`)
-	s.want("POST /v1/deletions?filter=none/**&as_of=999999", "400...the stream ends at")
+	s.want("POST /v1/deletions?filter=none/**&unless_deleted_since=0", `200..."topics":0`)
+	s.want("POST /v1/deletions?filter=none/**&unless_deleted_since=999999", "400...the stream ends at")
+	s.want("POST /v1/deletions?filter=none/**&as_of=1", "400...unknown parameter")
 	s.want("POST /v1/deletions", "400...exactly one filter")
 
 	s.want("GET /v1/retention/preview?filter=a/**&bytes=1", `200..."messages":{"estimate":`)

@@ -25,14 +25,14 @@ func (x *exchange) previewRemoval() error {
 
 func (x *exchange) delete() error {
 	filter, filterErr := x.onlyFilter()
-	asOf, asOfErr := x.number("as_of", 0, unlimited)
+	since, sinceErr := x.number("unless_deleted_since", 0, unlimited)
 	erase, eraseErr := x.flag("erase")
-	if err := cmp.Or(filterErr, asOfErr, eraseErr); err != nil {
+	if err := cmp.Or(filterErr, sinceErr, eraseErr); err != nil {
 		return err
 	}
 	q := &api.DeleteRequest{Filter: filter, Erase: erase}
-	if x.query.Has("as_of") {
-		q.AsOf = &asOf
+	if x.query.Has("unless_deleted_since") {
+		q.UnlessDeletedSince = &since
 	}
 	return x.replyObject(unary(x, service.Delete, q))
 }

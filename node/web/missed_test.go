@@ -59,12 +59,12 @@ func TestMissedTargets(t *testing.T) {
 		{"POST /v1/deletions?filter=+49&erase=true", "%2B"},
 		{"POST /v1/deletions?filter=+49&erase=true", "%2B"}, // the first erasure doesn't count as a match
 		{"POST /v1/deletions?filter=a", "/**"},
-		{"POST /v1/deletions?filter=a/**&as_of=3", ""},
-		{"POST /v1/deletions?filter=a/**&as_of=3", ""}, // as after a lost answer
+		{"POST /v1/deletions?filter=a/**&unless_deleted_since=3", ""},
+		{"POST /v1/deletions?filter=a/**&unless_deleted_since=3", ""}, // as after a lost answer
 		{"GET /v1/deletions/preview?filter=a/**&erase=true", ""},
 		{"POST /v1/deletions?filter=a/**&erase=true", ""},
 		{"POST /v1/deletions?filter=a/**&erase=true", ""},
-		{"POST /v1/deletions?filter=b/1&as_of=1", "as_of"},
+		{"POST /v1/deletions?filter=b/1&unless_deleted_since=1", "unless_deleted_since"},
 		{"GET /v1/deletions/preview?filter=u", "u/**"},
 		{"POST /v1/deletions?filter=u", "u/**"},
 		{"POST /v1/deletions?filter=u&erase=true", "u/**"},

@@ -114,7 +114,7 @@ var routes = []route{
 	{"POST", "/v1/retention", []string{"filter", "age", "bytes", "keep_last", "version"}, (*exchange).setRetention},
 	{"DELETE", "/v1/retention", []string{"filter", "version"}, (*exchange).deleteRetention},
 	{"GET", "/v1/deletions/preview", []string{"filter", "harms", "erase"}, (*exchange).previewDeletion},
-	{"POST", "/v1/deletions", []string{"filter", "as_of", "erase"}, (*exchange).delete},
+	{"POST", "/v1/deletions", []string{"filter", "unless_deleted_since", "erase"}, (*exchange).delete},
 	{"GET", "/v1/erasures", []string{"number"}, (*exchange).erasures},
 	{"POST", "/v1/erasures/begin", nil, (*exchange).beginErasures},
 	{"GET", "/v1/removals/preview", []string{"group", "pin"}, (*exchange).previewRemoval},

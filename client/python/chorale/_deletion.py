@@ -99,7 +99,7 @@ def preview(cluster: Cluster, filter: str, erase: bool) -> Steps[DeletionPreview
 
 def delete(cluster: Cluster, filter: str, erase: bool) -> Steps[DeleteResult]:
     now = yield from cluster.ask(_target("deletions/preview", filter))
-    target = _target("deletions", filter, as_of=now["seq"], erase=str(bool(erase)).lower())
+    target = _target("deletions", filter, unless_deleted_since=now["seq"], erase=str(bool(erase)).lower())
     done = yield from cluster.ask(target, b"")
     return DeleteResult(done["topics"], done["seq"], done["erasure"], done.get("warning", ""))
 

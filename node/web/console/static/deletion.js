@@ -57,7 +57,7 @@ function askToDelete({filter, erase}) {
     },
     async run() {
       const {topics, erasure, warning} =
-        await (await post("deletions", {filter, as_of: previewed, erase: Boolean(erase) || null})).json();
+        await (await post("deletions", {filter, unless_deleted_since: previewed, erase: !!erase || null})).json();
       const progress = erasure ? ` This is erasure ${erasure}. The list on this page shows when it is done.` : "";
       return warning ? notice("warn", `Nothing was deleted, because ${warning}.${progress}`)
                      : `Deleted ${plural(topics, "topic")}.${progress}`;
