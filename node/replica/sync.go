@@ -111,11 +111,11 @@ func (r *Replica) Sync(ctx context.Context) error {
 	return r.AwaitSeq(ctx, end)
 }
 
-// Snapshot returns a snapshot of the replicated state, with every message that was acknowledged before the call. If
+// Snapshot returns a snapshot of the replicated state, with every change that was acknowledged before the call. If
 // this node can't catch up in time, the error wraps ErrUnavailable. Release the snapshot soon: until then, changed data
 // is in memory twice.
 func (r *Replica) Snapshot(ctx context.Context) (raft.FSMSnapshot, error) {
-	if err := r.Sync(ctx); err != nil {
+	if err := r.SyncCommands(ctx); err != nil {
 		return nil, err
 	}
 	return r.raft.Capture()

@@ -23,7 +23,7 @@ func (r *rule) rules() *rule { return r }
 // Precheck implements Call.
 func (r *rule) Precheck(ctx context.Context, s *Caller) error {
 	unrecorded := *r
-	unrecorded.traits &^= audited
+	unrecorded.traits &^= audited | current
 	return s.run(ctx, &unrecorded, nil, func(context.Context) error { return nil })
 }
 
@@ -166,6 +166,11 @@ func (s *Caller) run(ctx context.Context, r *rule, request any, handle func(cont
 	if s.who == anonymous {
 		s.metrics.Anonymous.Inc()
 	}
+	if r.has(current) && !s.forwarded { // another node only asks for this node's connections
+		if err := s.catchUp(ctx); err != nil {
+			return err
+		}
+	}
 	if s.audits(r) {
 		return s.withAudit(ctx, r.name, request, func(ctx context.Context) error {
 			recorded = true
@@ -194,6 +199,17 @@ func (s *Caller) authorize(ctx context.Context, r *rule) error {
 	}
 	s.identify(ctx)
 	return s.checkAudience(r)
+}
+
+// catchUp waits until this node has applied all that was acknowledged before. That may revoke the caller's token.
+func (s *Caller) catchUp(ctx context.Context) error {
+	if err := s.caughtUp(); err != nil {
+		return err
+	}
+	if err := s.replica.SyncCommands(ctx); err != nil {
+		return err
+	}
+	return s.checkValid()
 }
 
 // finish turns the error of a call into an *Error, and counts it.

@@ -22,7 +22,7 @@ var (
 	ReportHandled = unary("ReportHandled", users, allowsStale, (*Caller).reportHandled)
 
 	Explain    = streaming("Explain", users, 0, (*Caller).explain)
-	ListTopics = streaming("ListTopics", users, 0, (*Caller).listTopics)
+	ListTopics = streaming("ListTopics", users, current, (*Caller).listTopics)
 	GetStatus  = unary("GetStatus", users, monitorsNode, (*Caller).getStatus)
 
 	GetProducer  = unary("GetProducer", users, onLeader, (*Caller).getProducer)
@@ -90,8 +90,8 @@ var (
 
 	GetOverview       = unary("GetOverview", users, 0, (*Caller).getOverview)
 	ListSubscriptions = unary("ListSubscriptions", users, 0, (*Caller).listSubscriptions)
-	ListMQTTClients   = unary("ListMQTTClients", users, 0, (*Caller).listMQTTClients)
-	BrowseTopics      = unary("BrowseTopics", users, 0, (*Caller).browseTopics)
+	ListMQTTClients   = unary("ListMQTTClients", users, current, (*Caller).listMQTTClients)
+	BrowseTopics      = unary("BrowseTopics", users, current, (*Caller).browseTopics)
 	GetLayout         = unary("GetLayout", operating, 0, (*Caller).getLayout)
 )
 
@@ -179,6 +179,10 @@ const (
 	allowsStale
 	// monitorsNode says that the call only describes this node. Operators need such calls most while it isn't ready.
 	monitorsNode
+	// current makes the node catch up with the leader first, so that the handler sees all that was acknowledged before
+	// the call. Each call that reads replicated state needs it, unless its handler asks the leader itself.
+	// TestNoCallAnswersFromOldState checks that, and lists the exceptions.
+	current
 )
 
 func (r *rule) has(t traits) bool { return r.traits&t != 0 }

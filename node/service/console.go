@@ -102,9 +102,6 @@ func (s *Caller) listSubscriptions(
 func (s *Caller) browseTopics(
 	ctx context.Context, q *api.BrowseTopicsRequest,
 ) (_ *api.BrowseTopicsResponse, err error) {
-	if err := s.caughtUp(); err != nil {
-		return nil, err
-	}
 	q.Limit, err = checkList(q.Search, q.Limit)
 	if err != nil {
 		return nil, err

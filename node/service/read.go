@@ -67,9 +67,6 @@ func (s *Caller) explain(ctx context.Context, q *api.SubscribeRequest, send func
 func (s *Caller) listTopics(
 	ctx context.Context, q *api.ListTopicsRequest, send func(*api.ListTopicsResponse) error,
 ) error {
-	if err := s.caughtUp(); err != nil {
-		return err
-	}
 	return s.delivery.ListTopics(ctx, reading{s}, q.Filters, send)
 }
 

@@ -187,8 +187,7 @@ func (s *core) ready() error {
 	return nil
 }
 
-// caughtUp is like ready, but passes once the node has caught up for the first time. Its lists are then complete, even
-// without a leader.
+// caughtUp is like ready, but passes once the node has caught up for the first time.
 func (s *core) caughtUp() error {
 	if s.replica.CaughtUp() {
 		return nil
