@@ -176,6 +176,9 @@ func (s *Service) Health() (notReady, warning string) {
 	return "", st.ClockWrong
 }
 
+// Cluster returns the ID of the cluster, or "" if there is none yet.
+func (s *Service) Cluster() string { return s.cluster() }
+
 // End ends all streams. Batches that have arrived still get their results.
 func (s *Service) End() { s.end() }
 

@@ -355,15 +355,24 @@ func credentialsOf(r *http.Request) service.Credentials {
 	}
 	return service.Credentials{
 		Authorization: strings.Join(authorization, ","), TLS: r.TLS, Address: r.RemoteAddr, Protocol: "http",
+		Clusters: r.Header.Values(api.ClusterKey),
 	}
 }
 
 // authenticate sets x.caller, unless an earlier call of the request has done that.
 func (x *exchange) authenticate(ctx context.Context, call service.Call) (err error) {
-	if x.caller == nil {
-		x.caller, err = x.Service.Authenticate(ctx, credentialsOf(x.r), call)
+	if x.caller != nil {
+		return nil
 	}
-	return err
+	x.caller, err = x.Service.Authenticate(ctx, credentialsOf(x.r), call)
+	if err != nil {
+		return err
+	}
+
+	if id := x.Service.Cluster(); id != "" { // a client that sends it back notices a restore
+		x.w.Header().Set(api.ClusterKey, id)
+	}
+	return nil
 }
 
 // context returns the context for a call.

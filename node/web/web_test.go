@@ -38,6 +38,8 @@ func TestPublish(t *testing.T) {
 	s.want("POST /v1/messages/c", `200...{"seq":3,"duplicate":true}`, p, n+"2")
 	s.want("POST /v1/messages/c", `409...NUMBER_GAP..."next_number":4`, p, n+"5")
 	s.want("POST /v1/messages/c", "400", p)
+	s.want("POST /v1/messages/c", "409...OTHER_CLUSTER", "Chorale-Cluster: other")
+	s.want("GET /v1/messages/c", "200...Chorale-Cluster:[")
 	s.want(`POST /v1/messages?atomic=true {"topic":"c"}{"topic":"c"}`, `201...{"seq":4}`, p, n+"4")
 	s.want("GET /v1/producers/p", `200...{"instance":0,"last_number":4}`)
 	s.want("POST /v1/messages/c "+strings.Repeat("x", 1<<20+1), `413..."limit":1048576`)

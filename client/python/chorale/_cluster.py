@@ -73,6 +73,8 @@ class Cluster:
 
     def __init__(self, addresses: tuple[str, ...], options: Options) -> None:
         self.nodes = _settings.nodes(addresses, options)
+        self._given = tuple(self.nodes)
+        self._id = ""  # of the first cluster that has answered; a restore changes it
         self._hint = _GUESSED if not addresses and os.environ.get("CHORALE_ADDR") else _PORTS
         self.node = chance.choice(self.nodes)
         self._learns = len(self.nodes) == 1 and not options.get("fixed")
@@ -217,6 +219,8 @@ class Cluster:
         """Send a request to one node, once."""
         # If the node held the request for a quota, it would look as if it had stalled.
         headers = node.headers() | request.headers | {"Prefer": "wait=0"}
+        if self._id:
+            headers["Chorale-Cluster"] = self._id
         tls = node.tls.context() if node.tls else None
         connection = yield from self._connect(node, tls, request)
         method = request.method or ("GET" if request.body is None else "POST")
@@ -233,6 +237,7 @@ class Cluster:
             request.unanswered -= 1
             raise _settings.NoToken(str(error))  # connect_timeout applies, in case no JWT works
         self.reached = True
+        self._id = self._id or r.cluster_id
         self._stall_factors.clear()
         connection.timeout = self.stall_timeout
         if not request.stream or request.ends:
@@ -240,10 +245,22 @@ class Cluster:
         if r.status >= 300:
             if r.status < 500 or r.status == 503 and _failure(r).code:  # not a proxy's 503
                 request.unanswered -= 1
+            if self._id and not r.cluster_id and _failure(r).code == "OTHER_CLUSTER":
+                raise self._other_cluster(node, r)
             raise _failure(r)  # in a variable, it would form a cycle that keeps the socket open
         if len(r.lines) < request.lines or not r.lines[0].startswith(b"{"):
             raise Broken("the response is incomplete, or doesn't come from Chorale")
         return r
+
+    def _other_cluster(self, node: Node, r: Response) -> Exception:
+        """Return the error for a node that has refused the ID of our cluster."""
+        if node not in self._given:  # another cluster may have reused a learned address
+            return Broken(str(_failure(r)))
+        text = (
+            f"node {node.address}: {_failure(r)}. After a restore or recovery, acknowledged messages may be "
+            "lost: check that, and dial again. Otherwise, check that all addresses belong to one cluster"
+        )
+        return errors.from_json(r.status, {"code": "OTHER_CLUSTER", "message": text})
 
     def ask(self, target: str, body: bytes | None = None) -> Steps[dict[str, Any]]:
         _, response = yield from self.call(Request(target, body))

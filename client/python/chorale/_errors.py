@@ -62,7 +62,7 @@ class OutOfRangeError(Error):
 
 
 class OtherClusterError(Error):
-    """The position belongs to another cluster."""
+    """The position or the client belongs to another cluster than the node, as after a restore."""
 
 
 class ExpiredError(Error):

@@ -16,6 +16,7 @@ class Parser:
 
     def __init__(self) -> None:
         self.status = 0
+        self.cluster_id = ""
         self.lines: deque[bytearray] = deque()
         self.done = self.reusable = self._chunked = False
         self._length: int | None = None
@@ -45,6 +46,8 @@ class Parser:
         self._chunked = bool(re.search(r"\ntransfer-encoding:.*chunked", head))
         if re.search(r"\ncontent-encoding:\s*gzip", head):
             self._gzip = zlib.decompressobj(wbits=16 + zlib.MAX_WBITS)  # 16 selects gzip
+        if cluster := re.search(r"\nchorale-cluster: *([0-9a-f]+)", head):
+            self.cluster_id = cluster[1]
         length = re.search(r"\ncontent-length:\s*(\d+)", head)
         self._length = int(length[1]) if length else None
         closing = re.search("\nconnection:.*close", head)

@@ -186,6 +186,8 @@ class Publisher:
                 raise errors.UncertainError(f"the messages may or may not be stored: {e}") from e
             elif isinstance(e, errors.ProducerError):
                 self._change(state, self._refused(state, e))
+                if e.code == "NUMBER_GAP":  # the cluster lacks earlier messages, which a new name would hide
+                    raise
                 return None
             else:
                 self._change(state, replace(state, pending=None))

@@ -425,6 +425,34 @@ class PublisherTest(unittest.TestCase):
         self.assertEqual(script.sent("Number"), list("121"))
         self.assertNotEqual(*script.sent("Producer")[1:])
 
+    def test_lost_numbers(self):
+        p = Script(self, [self.ACK, error(409, "NUMBER_GAP"), self.ACK]).client.publisher()
+        p.publish(Message("a"))
+        self.assertRaises(chorale.ProducerError, p.publish, Message("b"))
+
+    def test_restore(self):
+        def restored(request):
+            return error(409, "OTHER_CLUSTER") if "Chorale-Cluster: c1\r" in request else self.ACK
+
+        async def with_asyncio(client, call):
+            async with client:
+                await client.publish("a", "x")
+                with self.assertRaises(chorale.OtherClusterError):
+                    await call(client)
+
+        first = self.ACK.replace(b"\r\n", b"\r\nChorale-Cluster: c1\r\n", 1)
+        for call in (
+            lambda c: c.publish("a", "x"),
+            lambda c: c.publisher().publish(Message("a")),
+            lambda c: c.append("a", 0, "x"),
+            lambda c: c.load("a"),
+            lambda c: c.get("a"),
+        ):
+            script = Script(self, [first, restored] * 2)
+            script.client.publish("a", "x")
+            self.assertRaises(chorale.OtherClusterError, call, script.client)
+            asyncio.run(with_asyncio(script.aio, call))
+
     def test_forgotten_outcome(self):
         script = Script(self, [error(410, "OUTCOME_FORGOTTEN")])
         self.assertRaises(chorale.UncertainError, script.client.publisher().publish, Message("a"))
