@@ -70,7 +70,8 @@ var (
 	// ErrTooManyTopics is an ErrRefused: the topic of a message is new, and the cluster or the subtree has reached
 	// its topic limit. Messages to existing topics are still stored.
 	ErrTooManyTopics = fmt.Errorf("%w: the topic is new, and the cluster or the subtree has reached its topic limit: "+
-		"use an existing topic, or raise the limit with chorale settings set topic-limit or chorale quotas set", ErrRefused)
+		"use an existing topic, or raise the limit with chorale settings set topic-limit or chorale quotas set. "+
+		"Deleted topics can count for another 30 s", ErrRefused)
 	// ErrStorageFull is an ErrRefused: the message would exceed the quota for the stored bytes of its team or its subtree.
 	// Later messages are stored again when retention has made room.
 	ErrStorageFull = fmt.Errorf("%w: the quota for stored bytes is used up (see chorale quotas list): "+

@@ -184,3 +184,8 @@ func (f *FSM) setGenesis(g Genesis) {
 // Settings returns the settings in force on this node. They are zero until Genesis is applied. The method takes no
 // lock, so it is cheap enough to call for each publish.
 func (f *FSM) Settings() Settings { return f.genesis.Load().Settings }
+
+// NearTopicLimit reports whether a number of topics is more than 80% of the limit.
+func (s Settings) NearTopicLimit(topics int64) bool {
+	return s.TopicLimit > 0 && topics*10 > s.TopicLimit*8
+}

@@ -113,11 +113,12 @@ func (r *Replica) publishProblems(s *status.Status) (list []status.Problem) {
 			fmt.Sprintf("its backlog is %d ranges, and publishing stops at %d. "+
 				"Look for slow disks, and for failed compaction jobs in the leader's log", n, limit))
 	}
-	if limit := int64(r.fsm.Settings().TopicLimit); limit > 0 && int64(s.Topics)*10 > limit*8 {
+	if settings := r.fsm.Settings(); settings.NearTopicLimit(int64(s.Topics)) {
 		add(status.KindTopicLimit, status.Warning, "the cluster is running out of topics",
 			fmt.Sprintf("it has %d, and refuses messages to new topics at %d. "+
-				"Delete topics, or give them a retention policy. "+
-				"If the nodes have the memory, raise the limit with chorale settings set topic-limit", s.Topics, limit))
+				"Delete topics, which frees their places within seconds, or give them a retention policy. "+
+				"If the nodes have the memory, raise the limit with chorale settings set topic-limit",
+				s.Topics, settings.TopicLimit))
 	}
 	if used := r.fsm.Registers().Used(); used > 0.8 {
 		add(status.KindStateLimit, status.Warning, "the cluster is running out of memory for sessions and groups",

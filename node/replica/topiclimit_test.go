@@ -20,7 +20,7 @@ func TestTopicLimitFollowsMemory(t *testing.T) {
 }
 
 func TestDeleteAtTopicLimit(t *testing.T) {
-	inBubble(t, 3, func(s *Settings) { s.ForgetEvery, s.TopicsPerEntry = time.Second, 2 }, func(c *cluster) {
+	inBubble(t, 3, func(s *Settings) { s.ForgetEvery, s.TopicsPerEntry = 24*time.Hour, 2 }, func(c *cluster) {
 		const limit = 20
 		n := c.leader()
 		if err := n.replica.raft.Propose(c.t.Context(), raftfsm.Settings{TopicLimit: limit}); err != nil {
@@ -34,6 +34,7 @@ func TestDeleteAtTopicLimit(t *testing.T) {
 			n.mustPublish(fmt.Sprint("orders/", i), "")
 		}
 
+		time.Sleep(5 * time.Second) // the first round of forgetting passes
 		before := n.replica.State().View().Index
 		seq := n.delete("orders/**")
 		if entries := n.replica.State().View().Index - before; seq != limit+1 || entries < limit/2 {

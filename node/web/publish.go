@@ -288,7 +288,8 @@ func outcome(a *api.Ack) (status int, body any) {
 				"or ask for a higher quota")
 	case api.Outcome_TOO_MANY_TOPICS:
 		p = refuse(http.StatusConflict, a.Outcome.String(),
-			"the topic is new, and the topic limit is reached: use an existing topic, or ask an operator to raise the limit")
+			"the topic is new, and the topic limit is reached: use an existing topic, or ask an operator to raise the limit. "+
+				"Deleted topics can count for another 30 s")
 	default:
 		p = refuse(http.StatusConflict, a.Outcome.String(), "the cluster refused the message")
 	}

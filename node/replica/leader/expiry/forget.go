@@ -25,9 +25,14 @@ type forgetting struct {
 // forgetTopics runs once per ForgetEvery, and removes the topics that were already empty in the previous
 // round. The delay helps a subscriber that lags only a little: it can still learn the names of the topics
 // in which it has missed messages.
+//
+// Forgetting can seal a small memtable, so deleted topics wait for a round too, unless their places are needed.
 func (e *Expirer) forgetTopics(ctx context.Context) {
 	f := &e.forgetting
 	if time.Now().Before(f.due) {
+		if e.State.Settings().NearTopicLimit(int64(e.State.View().Topics)) {
+			e.forgetDeleted(ctx, e.State.TrimPoints().Deletions())
+		}
 		return
 	}
 	points := f.next
@@ -35,7 +40,12 @@ func (e *Expirer) forgetTopics(ctx context.Context) {
 	if !slices.Equal(points.List(), f.done.List()) && e.forget(ctx, e.emptied(points)) {
 		f.done = points
 	}
-	if d := f.next.Deletions(); d.Count() != f.deletions && e.forget(ctx, e.deleted(d)) {
+	e.forgetDeleted(ctx, f.next.Deletions())
+}
+
+// forgetDeleted forgets the deleted topics, if there has been a deletion since it last did.
+func (e *Expirer) forgetDeleted(ctx context.Context, d *retention.Deletions) {
+	if f := &e.forgetting; d.Count() != f.deletions && e.forget(ctx, e.deleted(d)) {
 		f.deletions = d.Count()
 	}
 }
