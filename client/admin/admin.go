@@ -71,7 +71,7 @@ const On, Off Switch = "on", "off"
 
 // Settings returns the settings of the cluster. The error is ErrRefused if the node that answers has no cluster yet.
 func (a *Admin) Settings(ctx context.Context) (*api.ClusterSettings, error) {
-	status, err := a.Status(ctx, "")
+	status, err := a.stream.GetStatus(ctx, &api.GetStatusRequest{Current: true})
 	if err != nil {
 		return nil, err
 	}

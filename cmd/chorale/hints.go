@@ -6,6 +6,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"chorale/client"
 )
@@ -32,8 +33,14 @@ func meant(filter string) string {
 	return strings.Join(levels, "/")
 }
 
+// hintWait limits how long a hint delays a command. Listing topics needs a leader, but a read with --stale doesn't.
+const hintWait = 3 * time.Second
+
 // hintFilters prints which filters match no topic. That is not an error, because topics can appear later.
 func hintFilters(ctx context.Context, c *client.Client, w io.Writer, filters []string) {
+	ctx, cancel := context.WithTimeout(ctx, hintWait)
+	defer cancel()
+
 	for _, f := range filters {
 		if f == "**" || exists(ctx, c, f) {
 			continue
@@ -59,6 +66,9 @@ func hintUnmatched(ctx context.Context, c *client.Client, w io.Writer, filter st
 
 // hintTopic warns if a new topic looks like an MQTT or NATS name.
 func hintTopic(ctx context.Context, c *client.Client, w io.Writer, name string) {
+	ctx, cancel := context.WithTimeout(ctx, hintWait)
+	defer cancel()
+
 	if m := meant(name); m != "" && !strings.Contains(m, "*") && !exists(ctx, c, name) {
 		fmt.Fprintf(w, "chorale: '%s' is a new single-level topic; did you mean '%s'? Levels are separated by /\n", name, m)
 	}

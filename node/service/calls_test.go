@@ -52,7 +52,10 @@ func securedRig(t *testing.T) (*rig, map[rune]Credentials) {
 }
 
 // try makes a call, and returns the kind of its error, or "" if there is a response.
-func try(ctx context.Context, s *Caller, name string) Kind {
+func try(ctx context.Context, s *Caller, name string) Kind { return tryWith(ctx, s, name, "") }
+
+// tryWith is like try, with a request in JSON. "" stands for that of servicetest.Rights.
+func tryWith(ctx context.Context, s *Caller, name, request string) Kind {
 	if name == "Publish" {
 		p := &oneBatch{batch: servicetest.Batch("", "a/x")}
 		err := Publish.Do(ctx, s, p)
@@ -62,7 +65,7 @@ func try(ctx context.Context, s *Caller, name string) Kind {
 		return kindOf(err)
 	}
 	receive := func(q any) error {
-		return protojson.Unmarshal([]byte(cmp.Or(servicetest.Rights[name].Request, "{}")), q.(proto.Message))
+		return protojson.Unmarshal([]byte(cmp.Or(request, servicetest.Rights[name].Request, "{}")), q.(proto.Message))
 	}
 	enough := &Error{}
 	return kindOf(Lookup(name).Serve(ctx, s, receive, func(any) error { return enough }))

@@ -43,7 +43,13 @@ func (s *core) getHealth(_ context.Context, q *api.GetHealthRequest) (*api.GetHe
 }
 
 // getStatus handles GetStatus. It also works if the node isn't ready.
-func (s *core) getStatus(_ context.Context, q *api.GetStatusRequest) (*api.GetStatusResponse, error) {
+func (s *core) getStatus(ctx context.Context, q *api.GetStatusRequest) (*api.GetStatusResponse, error) {
+	if q.GetCurrent() && s.cluster() != "" {
+		if err := s.replica.SyncCommands(ctx); err != nil {
+			return nil, err
+		}
+	}
+
 	if q.GetMembersOnly() {
 		return &api.GetStatusResponse{
 			NodeId: string(s.replica.ID()), ClusterId: s.cluster(), Members: s.options.Members(),
