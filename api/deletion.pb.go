@@ -88,7 +88,7 @@ func (x *PreviewDeletionRequest) GetErase() bool {
 
 type PreviewDeletionResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The last seq of the stream. See DeleteRequest.as_of.
+	// The last seq of the stream. See DeleteRequest.unless_deleted_since.
 	Seq      uint64  `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
 	Topics   uint64  `protobuf:"varint,2,opt,name=topics,proto3" json:"topics,omitempty"`
 	Messages *Amount `protobuf:"bytes,3,opt,name=messages,proto3" json:"messages,omitempty"`
@@ -189,7 +189,7 @@ type DeleteRequest struct {
 	Filter string `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
 	// Makes the call safe to repeat: pass PreviewDeletionResponse.seq. The call does nothing if the topics that existed at
 	// this seq are already deleted, or erased if `erase` is set. Otherwise it deletes all matching topics, also newer ones.
-	AsOf *uint64 `protobuf:"varint,2,opt,name=as_of,json=asOf,proto3,oneof" json:"as_of,omitempty"`
+	UnlessDeletedSince *uint64 `protobuf:"varint,2,opt,name=unless_deleted_since,json=unlessDeletedSince,proto3,oneof" json:"unless_deleted_since,omitempty"`
 	// Also remove the bytes and the names from all disks. That includes messages of matching topics that were deleted or
 	// have expired earlier. It happens in the background; see ListErasures.
 	Erase         bool `protobuf:"varint,30,opt,name=erase,proto3" json:"erase,omitempty"`
@@ -234,9 +234,9 @@ func (x *DeleteRequest) GetFilter() string {
 	return ""
 }
 
-func (x *DeleteRequest) GetAsOf() uint64 {
-	if x != nil && x.AsOf != nil {
-		return *x.AsOf
+func (x *DeleteRequest) GetUnlessDeletedSince() uint64 {
+	if x != nil && x.UnlessDeletedSince != nil {
+		return *x.UnlessDeletedSince
 	}
 	return 0
 }
@@ -258,7 +258,7 @@ type DeleteResponse struct {
 	Erasure uint64 `protobuf:"varint,30,opt,name=erasure,proto3" json:"erasure,omitempty"`
 	// Set if the request has probably missed its target: no topic matches the filter, and the cluster remembers none that
 	// did. An erasure runs all the same, because files can have messages of topics that the cluster has forgotten.
-	// It is also set if topics stay because they are below the filter, or because all began after as_of.
+	// It is also set if topics stay because they are below the filter, or because all began after unless_deleted_since.
 	Warning       *string `protobuf:"bytes,3,opt,name=warning,proto3,oneof" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -341,12 +341,12 @@ const file_chorale_v1_deletion_proto_rawDesc = "" +
 	"\x05harms\x18\x06 \x03(\v2\x10.chorale.v1.HarmR\x05harms\x12\x1d\n" +
 	"\awarning\x18\a \x01(\tH\x00R\awarning\x88\x01\x01B\n" +
 	"\n" +
-	"\b_warning\"a\n" +
+	"\b_warning\"\x8d\x01\n" +
 	"\rDeleteRequest\x12\x16\n" +
-	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x18\n" +
-	"\x05as_of\x18\x02 \x01(\x04H\x00R\x04asOf\x88\x01\x01\x12\x14\n" +
-	"\x05erase\x18\x1e \x01(\bR\x05eraseB\b\n" +
-	"\x06_as_of\"\x7f\n" +
+	"\x06filter\x18\x01 \x01(\tR\x06filter\x125\n" +
+	"\x14unless_deleted_since\x18\x02 \x01(\x04H\x00R\x12unlessDeletedSince\x88\x01\x01\x12\x14\n" +
+	"\x05erase\x18\x1e \x01(\bR\x05eraseB\x17\n" +
+	"\x15_unless_deleted_since\"\x7f\n" +
 	"\x0eDeleteResponse\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x16\n" +
 	"\x06topics\x18\x02 \x01(\x04R\x06topics\x12\x18\n" +

@@ -144,6 +144,7 @@ func (x *Message) GetFailure() string {
 
 // Unchanged is the condition that no message after a seq matches any of the filters. The caller needs the right to
 // subscribe to them. If the outcome is CHANGED or TOO_OLD, read up to the tip, decide again, and use the new position.
+// A later deletion that overlaps a filter is a change too, unless the seq is 0.
 type Unchanged struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1 or more filters. A request can have 1,024 in total, and 16 of them can have wildcards.

@@ -28,7 +28,9 @@ const (
 type GetStatusRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// If true, the response has only node_id, cluster_id and members. That is much cheaper for the node.
-	MembersOnly   bool `protobuf:"varint,1,opt,name=members_only,json=membersOnly,proto3" json:"members_only,omitempty"`
+	MembersOnly bool `protobuf:"varint,1,opt,name=members_only,json=membersOnly,proto3" json:"members_only,omitempty"`
+	// If true, a node that has a cluster first applies all that was acknowledged before the call. That needs a leader.
+	Current       bool `protobuf:"varint,2,opt,name=current,proto3" json:"current,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -66,6 +68,13 @@ func (*GetStatusRequest) Descriptor() ([]byte, []int) {
 func (x *GetStatusRequest) GetMembersOnly() bool {
 	if x != nil {
 		return x.MembersOnly
+	}
+	return false
+}
+
+func (x *GetStatusRequest) GetCurrent() bool {
+	if x != nil {
+		return x.Current
 	}
 	return false
 }
@@ -1506,9 +1515,10 @@ var File_chorale_v1_status_proto protoreflect.FileDescriptor
 const file_chorale_v1_status_proto_rawDesc = "" +
 	"\n" +
 	"\x17chorale/v1/status.proto\x12\n" +
-	"chorale.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"5\n" +
+	"chorale.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"O\n" +
 	"\x10GetStatusRequest\x12!\n" +
-	"\fmembers_only\x18\x01 \x01(\bR\vmembersOnly\"\xf8\t\n" +
+	"\fmembers_only\x18\x01 \x01(\bR\vmembersOnly\x12\x18\n" +
+	"\acurrent\x18\x02 \x01(\bR\acurrent\"\xf8\t\n" +
 	"\x11GetStatusResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1d\n" +
 	"\n" +

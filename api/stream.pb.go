@@ -56,8 +56,8 @@ const (
 	// The unit would exceed a quota for stored bytes. Nothing was stored. A retry gets the same answer.
 	Outcome_STORAGE_FULL Outcome_Kind = 10
 	// A message's condition on filters failed; see Unchanged. `index` is the message's position in the unit. `seq` is
-	// that of a matching message, or 0 if the condition's seq is after the end of the stream. Nothing was stored. A
-	// retry gets the same answer.
+	// that of a matching message or deletion, or 0 if the condition's seq is after the end of the stream. Nothing was
+	// stored. A retry gets the same answer.
 	Outcome_CHANGED Outcome_Kind = 11
 	// The cluster can't tell whether a message's condition on filters holds, because its seq is too old. `index` is the
 	// message's position in the unit. Nothing was stored. A retry gets the same answer.

@@ -59,7 +59,8 @@ type StreamClient interface {
 	// responses list ranges of messages in seq order, and the last response has the total. The error codes are the same
 	// as for Subscribe. Experimental.
 	Explain(ctx context.Context, in *SubscribeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ExplainResponse], error)
-	// ListTopics lists topics by name, with their number of messages and bytes.
+	// ListTopics lists topics by name, with their number of messages and bytes. It sees all that was acknowledged before
+	// the call, so it needs a leader.
 	ListTopics(ctx context.Context, in *ListTopicsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListTopicsResponse], error)
 	// GetStatus returns the state of this node and what it knows about the cluster.
 	GetStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (*GetStatusResponse, error)
@@ -216,7 +217,8 @@ type StreamServer interface {
 	// responses list ranges of messages in seq order, and the last response has the total. The error codes are the same
 	// as for Subscribe. Experimental.
 	Explain(*SubscribeRequest, grpc.ServerStreamingServer[ExplainResponse]) error
-	// ListTopics lists topics by name, with their number of messages and bytes.
+	// ListTopics lists topics by name, with their number of messages and bytes. It sees all that was acknowledged before
+	// the call, so it needs a leader.
 	ListTopics(*ListTopicsRequest, grpc.ServerStreamingServer[ListTopicsResponse]) error
 	// GetStatus returns the state of this node and what it knows about the cluster.
 	GetStatus(context.Context, *GetStatusRequest) (*GetStatusResponse, error)

@@ -34,7 +34,8 @@ func TestDeleteAtTopicLimit(t *testing.T) {
 			n.mustPublish(fmt.Sprint("orders/", i), "")
 		}
 
-		time.Sleep(5 * time.Second) // the first round of forgetting passes
+		start := time.Now()
+		c.until("the first round of forgetting is over", func() bool { return time.Since(start) > 3*time.Second })
 		before := n.replica.State().View().Index
 		seq := n.delete("orders/**")
 		if entries := n.replica.State().View().Index - before; seq != limit+1 || entries < limit/2 {

@@ -43,6 +43,7 @@ var openAPI []byte
 // Authenticator identifies callers. It is a *service.Service, except in tests.
 type Authenticator interface {
 	Authenticate(context.Context, service.Credentials, service.Call) (*service.Caller, error)
+	Cluster() string
 }
 
 // Handler serves the HTTP API.

@@ -267,6 +267,8 @@ func TestEventIDIsAPosition(t *testing.T) {
 // gate is an Authenticator that refuses all callers with the result of a function.
 type gate func(service.Credentials) error
 
+func (gate) Cluster() string { return "" }
+
 func (g gate) Authenticate(_ context.Context, c service.Credentials, _ service.Call) (*service.Caller, error) {
 	return nil, g(c)
 }
