@@ -169,6 +169,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 		Logs:        p.raftLog,
 		LogShortage: p.raftLog.Shortage,
 		LogSlow:     p.raftLog.Slow,
+		LogSyncs:    p.raftLog.Syncs,
 		Committed:   p.raftLog.Committed,
 		CommitIndex: p.raftLog.CommitIndex(),
 		Stable:      p.raftLog,

@@ -43,7 +43,7 @@ groups:
         expr: |
           max by (job, kind, severity) (chorale_problem{severity!="note",
             kind!~"held_.*|no_majority|no_spare_voter|refused|compaction_behind|topic_limit",
-            kind!~"not_ready|disk_full|files_damaged|object_store|clock_wrong|mqtt_drops"})
+            kind!~"not_ready|disk_full|disk_slow|files_damaged|object_store|clock_wrong|mqtt_drops"})
         for: 15m
         annotations:
           summary: "{{ $labels.job }} reports the problem {{ $labels.kind }}."
@@ -65,7 +65,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} takes more than a second to acknowledge 1 % of the batches."
-          description: Check the disks and processors of the nodes, and the quotas of the publishers. See /usr/share/doc/chorale/docs/how-to/sizing.md.
+          description: Check chorale_disk_sync_seconds, the network and processors of the nodes, and the quotas of the publishers. See /usr/share/doc/chorale/docs/how-to/sizing.md.
 
       - alert: ChoraleFrequentElections
         expr: max by (job) (changes(chorale_raft_term[30m])) > 5
@@ -213,6 +213,15 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full, so the node refuses new messages."
           description: See /usr/share/doc/chorale/docs/how-to/runbooks/full-disk.md.
+
+      - alert: ChoraleDiskSlow
+        # last_over_time bridges the pauses of publishers, in which the node syncs nothing.
+        expr: last_over_time(chorale_problem{kind="disk_slow"}[2m])
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is slow."
+          description: Check whether it is throttled, failing, or busy with other work. If the node leads, run chorale members transfer-leadership.
 
       - alert: ChoraleDiskFillsUp
         expr: |

@@ -116,6 +116,19 @@ tests:
           - {value: 1, labels: '{alertname="ChoraleDiskFull",job="bad"}'}
           - {value: 1, labels: '{alertname="ChoraleCertificateExpires",job="bad"}'}
 
+  - name: slow disks
+    interval: 1m
+    input_series:
+      - {series: 'chorale_problem{job="brief",kind="disk_slow",severity="warning"}', values: _x17 1 1 stale}
+      - {series: 'chorale_problem{job="bad",kind="disk_slow",severity="warning"}', values: 1x20}
+      - {series: 'chorale_problem{job="pauses",kind="disk_slow",severity="warning"}', values: 1x16 stale 1 stale 1}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {value: 1, labels: '{alertname="ChoraleDiskSlow",job="bad"}'}
+          - {value: 1, labels: '{alertname="ChoraleDiskSlow",job="pauses"}'}
+
   - name: erasures
     interval: 5m
     input_series:

@@ -203,9 +203,12 @@ var problemDesc = prometheus.NewDesc(Namespace+"_problem",
 	"1 for each kind of problem that this node reports. chorale status says why, and what to do.",
 	[]string{"kind", "severity"}, nil)
 
+var syncDesc = newDesc("disk_sync_seconds", "Time to write new entries to the Raft log and sync them.")
+
 // Describe implements prometheus.Collector.
 func (c StatusCollector) Describe(out chan<- *prometheus.Desc) {
 	out <- problemDesc
+	out <- syncDesc
 	for _, m := range statusMetrics {
 		out <- m.desc
 	}
@@ -221,6 +224,8 @@ func (c StatusCollector) Collect(out chan<- prometheus.Metric) {
 	for _, m := range statusMetrics {
 		out <- prometheus.MustNewConstMetric(m.desc, m.kind, m.value(s))
 	}
+	out <- prometheus.MustNewConstHistogram(syncDesc, s.Syncs.Count, s.Syncs.Total.Seconds(), s.Syncs.Buckets())
+
 	reported := map[status.Kind]bool{}
 	for _, p := range s.Problems { // the worst of each kind
 		if !reported[p.Kind] {

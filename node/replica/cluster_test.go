@@ -275,6 +275,7 @@ func (n *testNode) start() {
 		Files:       n.files.Mount(),
 		Logs:        syncedLog{n.store, n},
 		LogSlow:     n.logSlow,
+		LogSyncs:    n.logSyncs,
 		Stable:      n.store,
 		Snapshots:   n.snaps,
 		CommitIndex: n.commit,

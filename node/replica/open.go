@@ -42,6 +42,9 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	if env.LogSlow == nil {
 		env.LogSlow = func() string { return "" }
 	}
+	if env.LogSyncs == nil {
+		env.LogSyncs = func() raftlog.SyncStats { return raftlog.SyncStats{} }
+	}
 	if env.Admission == nil {
 		env.Admission = admission.NewQueue(admission.Virtual{})
 	}

@@ -33,6 +33,13 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 		add(status.KindDiskFull, status.Critical, "takes no new messages, because its disk is nearly full",
 			s.Disk.String()+". Free some space, or delete old messages with chorale retention set")
 	}
+	if s.Syncs.Slow != "" {
+		text := s.Syncs.Slow + ". Check whether the disk is throttled, failing, or busy with other work"
+		if s.Role == status.RoleLeader && s.Quorum.Voters > 1 {
+			text += ". Each publish waits for the leader's disk, so run chorale members transfer-leadership"
+		}
+		add(status.KindDiskSlow, status.Warning, "has a slow disk", text)
+	}
 	if s.Fetch.Missing > 0 && s.Readiness.Reason != status.CatchingUp {
 		add(status.KindFilesMissing, status.Note, "copies files from other nodes", s.Fetch.String())
 	}

@@ -38,6 +38,37 @@ func (n *testNode) logSlow() string {
 	return ""
 }
 
+// logSyncs stands in for the statistics of the real log.
+func (n *testNode) logSyncs() (s raftlog.SyncStats) {
+	if took := time.Duration(n.slowSync.Load()); took >= 250*time.Millisecond {
+		s.Slow = "syncs took " + took.String()
+	}
+	return s
+}
+
+// TestSlowDiskIsReported checks that each node reports and logs its slow disk, but still counts as a voter.
+func TestSlowDiskIsReported(t *testing.T) {
+	inBubble(t, 3, func(*Settings) {}, func(c *cluster) {
+		c.untilWell()
+		for _, n := range c.nodes {
+			advice := "other work$"
+			if n == c.leader() {
+				advice = "transfer-leadership$"
+			}
+
+			n.slowSync.Store(int64(300 * time.Millisecond))
+			n.reports(status.KindDiskSlow, "took 300ms.*"+advice)
+			c.until("it is logged", func() bool { return c.logged(string(n.id) + " has a slow disk") })
+			if s := n.replica.Status(); s.Quorum.Spare() != 1 || !s.Readiness.Ready() {
+				c.t.Errorf("%s has the quorum %+v, and the readiness %+v", n.id, s.Quorum, s.Readiness)
+			}
+
+			n.slowSync.Store(0)
+			c.untilWell()
+		}
+	})
+}
+
 func (c *cluster) logged(text string) bool {
 	c.logMu.Lock()
 	defer c.logMu.Unlock()

@@ -70,6 +70,8 @@ type Environment struct {
 	LogShortage func() error
 	// LogSlow describes a call of Logs that waits for the disk; see raftlog.Store.Slow. It may be nil.
 	LogSlow func() string
+	// LogSyncs says how long the writes of Logs have taken; see raftlog.Store.Syncs. It may be nil.
+	LogSyncs func() raftlog.SyncStats
 }
 
 // Peers calls other nodes. It is safe for concurrent use.

@@ -35,6 +35,7 @@ func (r *Replica) Status() status.Status {
 		Fetch:          r.files.FetchStatus(),
 		Objects:        r.files.ObjectStatus(),
 		Disk:           r.space.Status(),
+		Syncs:          r.env.LogSyncs(),
 		NewestFeatures: r.settings.Features,
 		FeaturesHeld:   r.voters.FeaturesHeld(),
 	}

@@ -78,6 +78,7 @@ const (
 
 	KindNotReady     Kind = "not_ready"
 	KindDiskFull     Kind = "disk_full"
+	KindDiskSlow     Kind = "disk_slow"
 	KindLowMemory    Kind = "low_memory"
 	KindFilesMissing Kind = "files_missing"
 	KindFilesDamaged Kind = "files_damaged"

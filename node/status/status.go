@@ -7,6 +7,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/membership/voters"
+	"chorale/node/consensus/raftlog"
 	"chorale/node/replica/repair"
 	"chorale/raftfsm"
 	"chorale/segments"
@@ -43,6 +44,7 @@ type Status struct {
 	Fetch        repair.FetchStatus
 	Objects      repair.ObjectStatus
 	Disk         disk.SpaceStatus
+	Syncs        raftlog.SyncStats
 	Erasures     raftfsm.Erasures
 
 	// NewestFeatures is the highest feature level that this version knows. FeaturesHeld says why it isn't in use.

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"sync/atomic"
+	"time"
 
 	"chorale/internal/disk"
 	"chorale/raftfsm"
@@ -40,6 +41,7 @@ type Store struct {
 	inner    Inner
 	name     string // for error messages
 	watchdog *Watchdog
+	syncs    syncRecorder
 	keeper   *keeper // nil if the inner store has no directory
 	// failed is cancelled at the first failure. context.Cause returns that failure.
 	failed    context.Context
@@ -146,6 +148,8 @@ func (s *Store) storeLogs(logs []*raft.Log) error {
 			return fmt.Errorf("damaged on the way from the leader: %w", err)
 		}
 	}
+
+	begin := time.Now()
 	err := s.call("store", func() error {
 		if len(logs) > 0 {
 			if err := s.checkCommitted(logs); err != nil {
@@ -157,6 +161,10 @@ func (s *Store) storeLogs(logs []*raft.Log) error {
 		}
 		return s.inner.StoreLogs(logs)
 	})
+	if err == nil {
+		s.syncs.record(time.Since(begin))
+	}
+
 	if disk.IsShortage(err) {
 		s.shortage.Store(&err)
 	} else {
