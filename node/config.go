@@ -166,7 +166,8 @@ func DefaultConfig() Config {
 	}
 }
 
-// ConfigError reports a setting that prevents the node from running.
+// ConfigError reports a setting that is wrong on any machine and at any time, so a supervisor need not restart the
+// node. An error that depends on files, the network or the machine is never a ConfigError.
 type ConfigError struct {
 	Key     string // name of the flag
 	Value   string
@@ -175,6 +176,12 @@ type ConfigError struct {
 
 func (e *ConfigError) Error() string {
 	return fmt.Sprintf("%s = %q: %s", e.Key, e.Value, e.Allowed)
+}
+
+// unusable returns the error for a valid setting that doesn't fit what the node finds. A restart may help: after a
+// power cut, a disk can be mounted late, and the host name or a DNS record can be wrong for a while.
+func unusable(key, value, why string) error {
+	return fmt.Errorf("%s = %q: %s", key, value, why)
 }
 
 var (
@@ -210,7 +217,7 @@ const (
 // checkDir returns an error if the node can't start with its data directory. It writes nothing.
 func (c Config) checkDir() error {
 	if err := datadir.CheckOwner(c.Dir); err != nil {
-		return &ConfigError{"data", c.Dir, err.Error()}
+		return unusable("data", c.Dir, err.Error())
 	}
 	return nil
 }
@@ -258,7 +265,7 @@ func (c Config) checkStore() error {
 	return nil
 }
 
-// Validate returns a *ConfigError for the first invalid setting.
+// Validate returns a *ConfigError for the first invalid setting. It looks only at c, and reads no files.
 func (c Config) Validate() error {
 	if err := CheckID(c.ID); err != nil {
 		return err

@@ -58,9 +58,9 @@ func limitOf(provider memlimit.Provider) int64 {
 // the current limit of the Go runtime. It rejects sizes with which the node would be killed under load.
 func (c Config) planMemory(memory, runtimeLimit int64) (p memoryPlan, err error) {
 	tooLarge := func(key string, value, most int64) error {
-		return &ConfigError{key, strconv.FormatInt(value, 10), fmt.Sprintf(
+		return unusable(key, strconv.FormatInt(value, 10), fmt.Sprintf(
 			"want at most %d MiB, because this machine or container has %d MiB of memory, and the node needs the rest. "+
-				"Leave out %s to let the node choose", most>>20, memory>>20, key)}
+				"Leave out %s to let the node choose", most>>20, memory>>20, key))
 	}
 	mostTip := (memory - ownBytes) * 2 / 3 // its indexes grow with it
 	if mostTip < minTipBytes {

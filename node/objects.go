@@ -2,9 +2,7 @@ package node
 
 import (
 	"errors"
-	"fmt"
 	"net/url"
-	"os"
 	"path/filepath"
 
 	"chorale/internal/disk"
@@ -15,15 +13,14 @@ import (
 
 // OpenObjectStore returns a value for Config.ObjectStore. The address is s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
 // file:///DIRECTORY. The errors don't repeat it, because it may contain a secret by mistake.
+//
+// It doesn't access the store. A node runs while its store is missing, and reports that as a problem.
 func OpenObjectStore(address string) (objects.Store, error) {
 	u, err := url.Parse(address)
 	switch {
 	case err == nil && (u.Scheme == "s3" || u.Scheme == "gs"):
 		return s3.Open(u)
 	case err == nil && *u == (url.URL{Scheme: "file", Path: u.Path, RawPath: u.RawPath}) && filepath.IsAbs(u.Path):
-		if info, err := os.Stat(u.Path); err != nil || !info.IsDir() {
-			return nil, fmt.Errorf("%s is not a directory: create it, or mount its file system", u.Path)
-		}
 		return objects.Dir{FS: disk.Confined(u.Path, fence.Dir), URL: address}, nil
 	}
 	return nil, errors.New("want s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or file:///DIRECTORY")

@@ -18,7 +18,7 @@ func TestNotAsRoot(t *testing.T) {
 		t.Fatal(err)
 	}
 	err := Run(context.Background(), c)
-	if refused := new(ConfigError); !errors.As(err, &refused) || refused.Key != "data" ||
+	if err == nil || errors.As(err, new(*ConfigError)) || !strings.HasPrefix(err.Error(), "data = ") ||
 		!strings.Contains(err.Error(), "65532") {
 		t.Errorf(
 			"root runs a node in the directory of another user: error %v, want one of the setting data that names the user", err)

@@ -49,7 +49,7 @@ const (
 func (p *process) open() error {
 	p.opening = true
 	defer func() { p.opening = false }()
-	if err := cmp.Or(p.config.checkDir(), p.openTLS()); err != nil {
+	if err := cmp.Or(p.config.checkDir(), p.openTLS(), p.openProvider()); err != nil {
 		return err
 	}
 	err := p.withSpace(func() (err error) {
@@ -127,9 +127,6 @@ func (p *process) open() error {
 	p.peers = peers.New(p.directory, grpc.WithTransportCredentials(p.tls.Credentials()))
 	p.onClose(func() error { p.peers.Close(); return nil })
 	if err := p.withSpace(func() error { return p.openReplica(snapshots, transport) }); err != nil {
-		return err
-	}
-	if err := p.openProvider(); err != nil {
 		return err
 	}
 	p.joiner = p.newJoiner(first)
@@ -357,12 +354,10 @@ func (p *process) checkIdentity(hasData bool) error {
 		return datadir.Refuse(datadir.Unfinished,
 			"data directory %s: an earlier recovery was interrupted: run chorale recover-quorum again", c.Dir)
 	case !hasData && c.NonVoter && c.BootstrapExpect > 0:
-		return &ConfigError{
-			"non-voter", "true",
-			"a node that bootstraps a cluster must vote: leave out bootstrap-expect to join one as a non-voter",
-		}
+		return unusable("non-voter", "true",
+			"a node that bootstraps a cluster must vote: leave out bootstrap-expect to join one as a non-voter")
 	case id.Node != c.ID && (hasData || id.Bootstrapping()):
-		return &ConfigError{"id", c.ID, fmt.Sprintf("the data directory %s belongs to node %q", c.Dir, id.Node)}
+		return unusable("id", c.ID, fmt.Sprintf("the data directory %s belongs to node %q", c.Dir, id.Node))
 	case id.NeedsLog() && !hasData:
 		return datadir.Refuse(datadir.Damaged, "data directory %s belongs to cluster %x, but its Raft log is lost: "+
 			"run chorale reset on the directory, and restart the node; if the cluster is lost, restore a backup",

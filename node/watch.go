@@ -171,9 +171,7 @@ func (p *process) checkForeignNodes(seen map[string]bool, starting bool) error {
 		p.log.Warn("ignoring a node of another cluster", "node", m.ID, "address", m.Gossip, "cluster",
 			hclog.Fmt("%x", m.Cluster))
 		if seed := p.seedOf(m); starting && alone && seed != "" && len(p.directory.others()) == 0 {
-			return &ConfigError{
-				Key: "join", Value: seed, Allowed: fmt.Sprintf(wrongCluster, m.ID, m.Cluster, p.config.Dir, p.cluster()),
-			}
+			return unusable("join", seed, fmt.Sprintf(wrongCluster, m.ID, m.Cluster, p.config.Dir, p.cluster()))
 		}
 	}
 	return nil

@@ -187,12 +187,18 @@ func printObjectStore(t io.Writer, nodes []cli.NodeStatus) {
 	fmt.Fprintln(t)
 }
 
-// openObjectStore opens the object store at a URL. Its errors don't repeat the URL, which may contain a secret by
-// mistake.
+// openObjectStore opens the object store at a URL, for a command that needs it now. Its errors don't repeat a wrong
+// URL, which may contain a secret by mistake.
 func openObjectStore(address string) (objects.Store, error) {
 	store, err := node.OpenObjectStore(address)
 	if err != nil {
 		return nil, cli.Usagef("object store: %w", err)
+	}
+
+	if dir, ok := store.(objects.Dir); ok {
+		if _, err := dir.FS.List("."); err != nil {
+			return nil, fmt.Errorf("object store: %v: create the directory, or mount its file system", err)
+		}
 	}
 	return store, nil
 }
@@ -206,10 +212,13 @@ func addObjectStoreFlags(cmd *cobra.Command, c *node.Config) (open func() error)
 	f.Var(cli.PositiveDuration(&c.DeleteObjectsAfter), "keep-old-objects",
 		"keep deleted files in the object store this long")
 	return func() (err error) {
-		if *address != "" {
-			c.ObjectStore, err = openObjectStore(*address)
+		if *address == "" {
+			return nil
 		}
-		return err
+		if c.ObjectStore, err = node.OpenObjectStore(*address); err != nil {
+			return cli.Usagef("object store: %w", err)
+		}
+		return nil
 	}
 }
 

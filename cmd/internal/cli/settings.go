@@ -5,6 +5,7 @@ package cli
 import (
 	"bufio"
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -158,10 +159,11 @@ func configFile(cmd *cobra.Command) (map[string]setting, error) {
 	return readConfig(path, flagNames(cmd.Root()))
 }
 
+// readConfig returns a UsageError only if the content is wrong. A file that can't be read may be mounted later.
 func readConfig(path string, allowed []string) (map[string]setting, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, &UsageError{err}
+		return nil, err
 	}
 	defer f.Close()
 	return parseConfig(path, f, allowed)
@@ -218,8 +220,8 @@ func parseConfig(path string, r io.Reader, allowed []string) (map[string]setting
 		}
 		out[key] = setting{value, place + ": " + key}
 	}
-	if err := in.Err(); err != nil {
+	if err := in.Err(); errors.Is(err, bufio.ErrTooLong) {
 		return nil, Usagef("%s: %w", path, err)
 	}
-	return out, nil
+	return out, in.Err()
 }

@@ -67,7 +67,7 @@ type SettingError struct {
 
 func (e *SettingError) Error() string { return fmt.Sprintf("%s = %q: %s", e.Flag, e.Value, e.Problem) }
 
-// Check returns a *SettingError if the configuration is incomplete, or one of its files is unusable.
+// Check returns a *SettingError if the configuration is incomplete. It reads no files; New does.
 func (c Config) Check() error {
 	if c.Issuer == "" {
 		if c.ClientID != "" || len(c.Audiences) > 0 || c.ClientSecretFile != "" || c.CAFile != "" {
@@ -85,12 +85,6 @@ func (c Config) Check() error {
 		return &SettingError{"oidc-client-id", "", "register the cluster at the provider, and set the ID that it gets"}
 	case c.GroupsClaim == "":
 		return &SettingError{"oidc-groups-claim", "", "want the name of a claim, such as groups"}
-	}
-	if _, err := c.clientSecret(); err != nil {
-		return &SettingError{"oidc-secret-file", c.ClientSecretFile, err.Error()}
-	}
-	if _, err := NewClient(c.CAFile); err != nil {
-		return &SettingError{"oidc-ca", c.CAFile, err.Error()}
 	}
 	return nil
 }
@@ -179,9 +173,12 @@ func New(c Config, log hclog.Logger) (*Provider, error) {
 	if err := c.Check(); err != nil {
 		return nil, err
 	}
+	if _, err := c.clientSecret(); err != nil {
+		return nil, &SettingError{"oidc-secret-file", c.ClientSecretFile, err.Error()}
+	}
 	client, err := NewClient(c.CAFile)
 	if err != nil {
-		return nil, err
+		return nil, &SettingError{"oidc-ca", c.CAFile, err.Error()}
 	}
 	networks, err := lru.New[netip.Prefix, *rate.Limiter](maxNetworks)
 	if err != nil {

@@ -54,7 +54,8 @@ func TestSettings(t *testing.T) {
 			c := openid.Config{Issuer: "https://login.example", ClientID: "chorale", GroupsClaim: "groups"}
 			must(t, c.Check())
 			edit(&c)
-			if e, ok := errors.AsType[*openid.SettingError](c.Check()); !ok || e.Flag != flag {
+			_, err := openid.New(c, hclog.NewNullLogger())
+			if e, ok := errors.AsType[*openid.SettingError](err); !ok || e.Flag != flag {
 				t.Errorf("%+v: got %v, want an error for %s", c, e, flag)
 			}
 		}
