@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"chorale/internal/disk"
+	"chorale/internal/ports"
 	"chorale/node/replica/datadir"
 	"chorale/node/transport/secure"
 
@@ -85,18 +86,23 @@ func TestStartOnFullDisk(t *testing.T) {
 // TestHealthOnFullDisk checks that a node answers health checks while it waits, before and after it has bound its port.
 func TestHealthOnFullDisk(t *testing.T) {
 	for _, bound := range []bool{false, true} {
-		port, err := net.Listen("tcp", "127.0.0.1:0")
+		// No other test can take a reserved port before the node listens on it.
+		addresses, release, err := ports.Reserve(1)
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer port.Close()
-		address := port.Addr().String()
+		defer release()
+		address := addresses[0]
+
+		var port net.Listener
 		p := &process{config: Config{HTTP: address}, log: hclog.NewNullLogger(), ctx: t.Context(), opening: true}
 		p.tls = &secure.Transport{Mode: secure.Off}
 		if bound {
+			if port, err = net.Listen("tcp", address); err != nil {
+				t.Fatal(err)
+			}
+			defer port.Close()
 			p.web = &countingListener{Listener: port}
-		} else {
-			port.Close()
 		}
 		client, full := &http.Client{Timeout: time.Minute}, false
 		err = p.withSpace(func() error {

@@ -176,7 +176,10 @@ func answer(a client.Ack, err error) history.Attempt {
 
 // run publishes messages at a rate until ctx ends. If it falls behind, it publishes faster until it has caught up.
 // Every tenth unit has several messages.
-func (p *Publisher) run(ctx context.Context, perSecond float64) error {
+//
+// A restart goes on until resending ends, which must be after ctx. The restart has dropped the answers to some units,
+// so their outcomes would stay unknown if it stopped halfway.
+func (p *Publisher) run(ctx, resending context.Context, perSecond float64) error {
 	begin, first := time.Now(), p.drawn
 	for tick := time.Tick(max(2*time.Millisecond, time.Duration(float64(time.Second)/perSecond))); wait.For(ctx, tick); {
 		for due := time.Since(begin).Seconds() * perSecond; float64(p.drawn-first) < due && ctx.Err() == nil; {
@@ -188,7 +191,7 @@ func (p *Publisher) run(ctx context.Context, perSecond float64) error {
 		}
 		select {
 		case <-p.crash:
-			if err := p.restart(ctx); err != nil {
+			if err := p.restart(resending); err != nil {
 				return err
 			}
 		default:

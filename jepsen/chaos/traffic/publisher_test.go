@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 
+	"chorale/client"
 	"chorale/jepsen/history"
 	"chorale/jepsen/procs"
 )
@@ -32,5 +33,57 @@ func TestUnsentUnitHasFailed(t *testing.T) {
 			t.Errorf("%s: got %+v, and the errors %v", name, a, r.Errors())
 		}
 		p.abort()
+	}
+}
+
+// stoppingLibrary is its own producer. It loses all answers until its first close, which stops the traffic.
+type stoppingLibrary struct {
+	goLibrary
+	producer
+	stop   context.CancelFunc
+	closed bool
+}
+
+func (l *stoppingLibrary) newProducer([]*procs.Node, producerOptions) (producer, error) {
+	return l, nil
+}
+
+func (l *stoppingLibrary) close() {
+	l.closed = true
+	l.stop()
+}
+
+func (l *stoppingLibrary) publish(ctx context.Context, _ []client.Message) func() (client.Ack, error) {
+	err := ctx.Err()
+	if !l.closed {
+		err = client.ErrUncertain
+	}
+	return func() (client.Ack, error) { return client.Ack{Seq: 1}, err }
+}
+
+// TestStopDuringRestart checks that each unit gets an answer if the traffic stops while a publisher restarts.
+func TestStopDuringRestart(t *testing.T) {
+	sending, stop := context.WithCancel(t.Context())
+	defer stop()
+	r := NewRecord(OwnRoot, DialPlain)
+	p, err := r.newPublisher(&stoppingLibrary{stop: stop}, 1, 0, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	p.crash.Notify()
+	if err := p.run(sending, t.Context(), 1000); err != nil {
+		t.Fatal(err)
+	}
+	p.Wait()
+
+	acknowledged := map[int]bool{}
+	for _, a := range r.History().Attempts {
+		if a.Acknowledged() {
+			acknowledged[a.Unit] = true
+		}
+	}
+	if units := len(r.History().Units); units == 0 || len(acknowledged) != units {
+		t.Errorf("%d of %d units were acknowledged", len(acknowledged), units)
 	}
 }

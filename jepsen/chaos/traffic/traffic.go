@@ -106,7 +106,7 @@ func (t *Traffic) startGo(sending, reading context.Context, o Options) error {
 		if err != nil {
 			return err
 		}
-		t.run(&t.sending, func() error { return p.run(sending, o.Rate/Publishers) })
+		t.run(&t.sending, func() error { return p.run(sending, reading, o.Rate/Publishers) })
 	}
 	for range contenders {
 		p, err := t.addPublisher(l, o)
@@ -149,7 +149,7 @@ func (t *Traffic) startPython(sending, reading context.Context, o Options) error
 	if err != nil {
 		return err
 	}
-	t.run(&t.sending, func() error { return publisher.run(sending, min(o.Rate/Publishers, pythonRate)) })
+	t.run(&t.sending, func() error { return publisher.run(sending, reading, min(o.Rate/Publishers, pythonRate)) })
 
 	contender, err := t.addPublisher(second, o)
 	if err != nil {
@@ -355,6 +355,8 @@ func (t *Traffic) Probe(ctx context.Context) error {
 // Stop stops all clients, and removes their retention policies. It returns an error if ctx ends before all
 // publishes have an answer.
 func (t *Traffic) Stop(ctx context.Context) (err error) {
+	defer context.AfterFunc(ctx, t.stopReading)() // it also ends a publisher's restart
+
 	t.stopSending()
 	t.sending.Wait()
 	for _, p := range t.publishers {
