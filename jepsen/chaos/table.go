@@ -39,6 +39,7 @@ var rowEvents = map[string]string{
 	"disk-error":     "at 3s disk-error for=1s times=once call={sync,read,write,create,rename}",
 	"disk-full":      "at 2s disk-full for=2s",
 	"disk-hang":      "at 2s disk-hang {leader,follower} for=2s progress=yes",
+	"disk-slow":      "at 2s disk-slow {leader,follower} for=3s delay=300ms progress=yes",
 	"dns":            "at 1s dns all for=3s progress=yes answer={none,unknown}\nat 2s kill leader for=2s " + staysDown,
 	"flip":           "at 5s flip for=100ms " + everyFile,
 	"grow":           "nodes {1,3}\nat 2s grow for=500ms by=2 progress=yes",

@@ -39,11 +39,12 @@ const (
 	Grow   Op = "grow"
 )
 
-// Rule makes calls fail or hang. It must not be changed or reused after Add.
+// Rule makes calls fail, hang or take longer. It must not be changed or reused after Add.
 type Rule struct {
 	Ops   []Op          // empty for all
 	Glob  string        // path.Match pattern for the file's base name; empty matches all files
 	Errno syscall.Errno // what the calls return; 0 makes them hang until the rule is removed
+	Delay time.Duration // if not 0, the calls hang only for this long
 	Skip  int           // how many matching calls pass before the rule takes effect
 	Once  bool          // affect only the first call
 
@@ -132,8 +133,9 @@ func (r *Rule) matches(name string, ops []Op) bool {
 // admit applies the rules to a call. The caller holds d.mu, which admit releases while the call hangs. A signal ends
 // the hang. Otherwise the kernel couldn't kill a process that waits for the file system.
 func (d *Disk) admit(ctx context.Context, name string, ops ...Op) syscall.Errno {
+	var waited []*Rule // each rule delays a call only once
 	for {
-		i := slices.IndexFunc(d.rules, func(r *Rule) bool { return r.matches(name, ops) })
+		i := slices.IndexFunc(d.rules, func(r *Rule) bool { return r.matches(name, ops) && !slices.Contains(waited, r) })
 		if i < 0 {
 			return 0
 		}
@@ -149,8 +151,15 @@ func (d *Disk) admit(ctx context.Context, name string, ops ...Op) syscall.Errno 
 		if r.Errno != 0 {
 			return r.Errno
 		}
+
+		var delayed <-chan time.Time
+		if r.Delay > 0 {
+			delayed = time.After(r.Delay)
+			waited = append(waited, r)
+		}
 		d.mu.Unlock()
 		select {
+		case <-delayed:
 		case <-r.removed:
 		case <-ctx.Done():
 		}

@@ -38,6 +38,9 @@ func TestPage(t *testing.T) {
 		u := judge.Usage{At: time.Duration(i) * time.Second, Values: map[judge.Resource]float64{judge.Sockets: float64(i)}}
 		r.Evidence.Soak.Usage = append(r.Evidence.Soak.Usage, u)
 	}
+	r.Evidence.Application = &judge.Application{Commands: []judge.Command{
+		{Name: "app1", Phases: []judge.Phase{{State: judge.Paused, Began: time.Second, Ended: 2 * time.Second}}},
+	}}
 	r.AddLog("n1", "12:00 [INFO] ordinary\n12:01 [ERROR] <script>\n")
 	dir := t.TempDir()
 	err := r.Save(dir)
@@ -55,7 +58,7 @@ func TestPage(t *testing.T) {
 		"Failed: durable", "1 of 1 acknowledged publishes are lost", "during power n1,n2",
 		"n2 didn&#39;t deliver the whole stream",
 		`class="finding"><title>durable`, `class="silent"><title>n1 from 1.0 s to 2.0 s`, "run &#39;a&lt;b&#39;",
-		"[ERROR] &lt;script&gt;",
+		"[ERROR] &lt;script&gt;", ">app1</text>", `class="paused"><title>app1 from 1.0 s to 2.0 s`,
 		"a soak of 4s is too short", "<td>sockets<td>0<td>1<td>2<td>3", ">sockets</text>",
 	} {
 		if !strings.Contains(string(b), want) {

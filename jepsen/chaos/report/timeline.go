@@ -48,6 +48,7 @@ func newTimeline(r *Run) *timeline {
 	t.faults(r.Events)
 	top := t.Height
 	t.nodes(r.Evidence)
+	t.application(r.Evidence.Application)
 	t.publishes(r)
 	t.lag(r.Evidence)
 	t.resources(r.Evidence.Soak)
@@ -136,6 +137,23 @@ func (t *timeline) nodes(e judge.Evidence) {
 				t.Boxes = append(t.Boxes, t.span(since, s.At, t.Height, laneHeight-4, stateOf(s), title))
 				since = s.At
 			}
+		}
+		t.Height += laneHeight
+	}
+	t.Height += gap
+}
+
+// application draws a lane for each command of the user's application, if the run had one.
+func (t *timeline) application(a *judge.Application) {
+	if a == nil {
+		return
+	}
+
+	for _, c := range a.Commands {
+		t.Texts = append(t.Texts, text{0, t.Height + 13, "name", c.Name})
+		for _, p := range c.Phases {
+			title := fmt.Sprintf("%s from %.1f s to %.1f s: %s", c.Name, p.Began.Seconds(), p.Ended.Seconds(), p.State)
+			t.Boxes = append(t.Boxes, t.span(p.Began, p.Ended, t.Height, laneHeight-4, string(p.State), title))
 		}
 		t.Height += laneHeight
 	}

@@ -69,6 +69,7 @@ type command struct {
 	stopped  atomic.Bool // the tool has asked it to end
 	failures atomic.Int32
 	result   judge.Command // each process updates it before it counts as ended
+	phases   []judge.Phase // guarded by mu
 }
 
 // StartApplication starts the commands of Config.Application, except for the check. python is the directory of the
@@ -96,6 +97,7 @@ func (c *Cluster) StartApplication(
 	for _, k := range a.commands {
 		if k.Name != checkName {
 			err = errors.Join(err, k.Start())
+			c.watching.Go(func() { k.sample(c.watch) })
 		}
 	}
 	return a, err
@@ -196,6 +198,24 @@ func (k *command) launchShell() (*process, error) {
 		}
 	}()
 	return p, nil
+}
+
+// sample records the phases of the command until ctx ends.
+func (k *command) sample(ctx context.Context) {
+	wait.Until(ctx, sampleEvery, func() bool {
+		state, now := k.state(), k.cluster.options.Now()
+
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		last := len(k.phases) - 1
+		if last >= 0 {
+			k.phases[last].Ended = now
+		}
+		if last < 0 || k.phases[last].State != state {
+			k.phases = append(k.phases, judge.Phase{State: state, Began: now, Ended: now})
+		}
+		return false
+	})
 }
 
 // record notes how a process has ended.
@@ -315,6 +335,11 @@ func (a *RunningApplication) Check(ctx context.Context) (*judge.Application, err
 	for _, k := range a.commands {
 		k.Kill() // nothing changes its result afterwards
 		k.result.Output = k.output()
+
+		k.mu.Lock()
+		k.result.Phases = slices.Clone(k.phases)
+		k.mu.Unlock()
+
 		if k == check {
 			out.Check = k.result
 		} else {

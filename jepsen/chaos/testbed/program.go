@@ -12,6 +12,7 @@ import (
 
 	"chorale/internal/wait"
 	"chorale/jepsen/chaos/netns"
+	"chorale/jepsen/check/judge"
 )
 
 // Program is a client of the cluster that faults can hit: a consumer, or a part of the user's application. It runs on a
@@ -77,6 +78,21 @@ func (p *Program) running() *process {
 
 // Runs reports whether the program has a process, even a frozen one.
 func (p *Program) Runs() bool { return p.running() != nil }
+
+func (p *Program) state() judge.ProgramState {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	switch {
+	case p.process == nil || wait.Closed(p.process.ended):
+		return judge.Down
+	case p.pauses > 0:
+		return judge.Paused
+	case p.cuts[outgoing] > 0 || p.cuts[incoming] > 0:
+		return judge.Disconnected
+	}
+	return judge.Running
+}
 
 // Kill kills the process, and waits for it.
 func (p *Program) Kill() {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Application is what the user's own application did in a run.
@@ -21,7 +22,27 @@ type Command struct {
 	Ran    bool   `json:"ran"`            // at least once, it didn't end right after its start
 	Exit   string `json:"exit,omitempty"` // how it last ended by itself, if it ever did
 	Output string `json:"output"`         // the end of what it has printed
+
+	Phases []Phase `json:"phases,omitempty"` // oldest first
 }
+
+// Phase is a time in which the state of a command didn't change.
+type Phase struct {
+	State ProgramState  `json:"state"`
+	Began time.Duration `json:"began"`
+	Ended time.Duration `json:"ended"`
+}
+
+// ProgramState is the state of a command's process.
+type ProgramState string
+
+// The states of a command.
+const (
+	Running      ProgramState = "running"
+	Paused       ProgramState = "paused"
+	Disconnected ProgramState = "disconnected"
+	Down         ProgramState = "down"
+)
 
 // Success is the Exit of a command that has succeeded.
 const Success = "exit status 0"
