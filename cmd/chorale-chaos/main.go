@@ -91,7 +91,7 @@ Exit codes:
   0  all invariants hold
   1  an invariant is broken
   2  wrong usage
-  3  an invariant couldn't be checked, or no fault had an effect
+  3  an invariant couldn't be checked, or a fault or a hook had no effect
   4  the run couldn't be carried out`
 
 const rootExample = `  chorale-chaos list                                     # faults, scenarios and invariants

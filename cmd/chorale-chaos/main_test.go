@@ -239,3 +239,16 @@ func TestSymptoms(t *testing.T) {
 		}
 	}
 }
+
+// TestOptionalFaults checks that only the faults that the user hasn't named may stay without an effect.
+func TestOptionalFaults(t *testing.T) {
+	out, _ := plan(file(t, "duration 30m\nrandom all kill\nat 1s pause"))
+	_, line, _ := strings.Cut(out, "\noptional ")
+	line, _, _ = strings.Cut(line, "\n")
+
+	for name, want := range map[string]bool{"stall": true, "kill": false, "pause": false} {
+		if got := strings.Contains(" "+line+" ", " "+name+" "); got != want {
+			t.Errorf("%s is optional: got %v, want %v, in %q", name, got, want, line)
+		}
+	}
+}

@@ -141,11 +141,11 @@ func (c *tableCmd) runVariant(cmd *cobra.Command, v chaos.Variant, seed uint64) 
 	return rowRun{seed, r, dir, err}
 }
 
-// struck returns an error unless each fault of the scenario had an effect at least once.
+// struck returns an error unless each fault of the scenario had an effect at least once, or is optional.
 func struck(s scenario.Scenario, r *report.Run) error {
 	injected := r.Injected()
 	for _, e := range s.Events {
-		if injected[e.Fault] == 0 {
+		if injected[e.Fault] == 0 && !slices.Contains(s.Optional, e.Fault) {
 			return fmt.Errorf("%s had no effect", e.Describe(e.Target))
 		}
 	}

@@ -52,7 +52,15 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 		random = append(random, f)
 	}
 	rng := rand.New(rand.NewPCG(s.Seed, 1))
-	s.Events = slices.Concat(s.Events, draw(random, s.Duration, c.Application != nil, rng))
+	drawn := draw(random, s.Duration, c.Application != nil, rng)
+	s.Optional = optional(s, drawn)
+	for _, name := range s.Optional {
+		if _, err := faults.Named(name); err != nil {
+			return s, fmt.Errorf("optional: %w", err)
+		}
+	}
+
+	s.Events = slices.Concat(s.Events, drawn)
 	s.Random = nil
 	s.Sort()
 	for i, e := range s.Events {
@@ -63,6 +71,20 @@ func Plan(s scenario.Scenario, c testbed.Config) (scenario.Scenario, error) {
 		}
 	}
 	return s, nil
+}
+
+// optional returns s.Optional, and the faults that only "random all" has drawn. The user hasn't asked for those by
+// name, and in a long list, one often finds nothing to harm.
+func optional(s scenario.Scenario, drawn []scenario.Event) []string {
+	names := slices.Clone(s.Optional)
+	for _, e := range drawn {
+		same := func(other scenario.Event) bool { return other.Fault == e.Fault }
+		if !slices.Contains(s.Random, e.Fault) && !slices.ContainsFunc(s.Events, same) {
+			names = append(names, e.Fault)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 func available(name string, c testbed.Config) (*faults.Fault, error) {

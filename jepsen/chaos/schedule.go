@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"chorale/jepsen/chaos/faults"
 	"chorale/jepsen/chaos/report"
 	"chorale/jepsen/chaos/scenario"
+	"chorale/jepsen/chaos/testbed"
 	"chorale/jepsen/check/judge"
 	"chorale/jepsen/history"
 )
@@ -61,6 +63,7 @@ func (r *run) inject(stopCtx context.Context, f *faults.Fault, e scenario.Event)
 	nodes, err := victims(stopCtx, r.cluster, e.Target, rng)
 	done := &report.Event{Fault: e.Fault, Line: e.Describe(e.Target), Victims: namesOf(nodes), Began: r.rec.Now()}
 	done.Consumer = e.Options[faults.ConsumerOption]
+	done.Optional = slices.Contains(r.scenario.Optional, e.Fault)
 	r.mu.Lock()
 	r.out.Events = append(r.out.Events, done)
 	r.mu.Unlock()
@@ -86,6 +89,11 @@ func (r *run) inject(stopCtx context.Context, f *faults.Fault, e scenario.Event)
 		err := f.Inject(ctx, &faults.Event{
 			Cluster: r.cluster, Traffic: r.traffic, Nodes: nodes, Options: e.Options, Rand: rng, Notef: notef,
 			Foundf: foundf,
+			Unconfirmed: func(why error) {
+				notef("%s: %v", e.Fault, why)
+				done.NoEffect = true
+				done.IdleHook = errors.Is(why, testbed.ErrIdleHook)
+			},
 			Hold: func() error {
 				if wait.Sleep(stopCtx, e.For) && e.Progress {
 					return r.traffic.Probe(ctx)
@@ -93,8 +101,8 @@ func (r *run) inject(stopCtx context.Context, f *faults.Fault, e scenario.Event)
 				return nil
 			},
 		})
-		done.NoEffect = errors.Is(err, faults.ErrNoEffect) && ctx.Err() == nil
-		if done.NoEffect {
+		if errors.Is(err, faults.ErrNoEffect) && ctx.Err() == nil {
+			done.NoEffect = true
 			notef("%s had no effect", e.Fault)
 			return nil
 		}

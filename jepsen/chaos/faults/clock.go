@@ -5,6 +5,7 @@ package faults
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"chorale/jepsen/chaos/testbed"
@@ -30,6 +31,11 @@ func init() {
 			{Name: "strobe", Help: "jump back and forth five times per second", Values: []string{"no", "no", "yes"}},
 		},
 		Inject: func(_ context.Context, e *Event) error {
+			runs := func(n *testbed.Node) bool { return n.PID() != 0 }
+			if e.duration("by").Abs() < time.Second || !slices.ContainsFunc(e.Nodes, runs) {
+				return ErrNoEffect
+			}
+
 			shift := func(by time.Duration) error {
 				return testbed.Each(e.Nodes, func(n *testbed.Node) error { return n.ShiftClock(by) })
 			}

@@ -85,7 +85,7 @@ func injectCrowdKill(ctx context.Context, e *Event) error {
 		return err
 	}
 
-	if err = testbed.Each(e.Nodes, (*testbed.Node).Kill); err == nil {
+	if err = e.silence(ctx, (*testbed.Node).Kill); err == nil {
 		err = e.awaitCrowd(ctx, crowd, size, "the kill")
 	}
 	return e.holdThen(func() error { return testbed.Each(e.Nodes, (*testbed.Node).Start) }, err)

@@ -71,6 +71,26 @@ type Event struct {
 	Notef func(format string, args ...any)
 	// Foundf reports a broken invariant that only the fault can see. It is safe for concurrent use.
 	Foundf func(invariant, format string, args ...any)
+	// Unconfirmed reports an error of testbed.Effect.Await. The fault then counts as having had no effect.
+	Unconfirmed func(error)
+}
+
+// silence kills, stops or pauses all victims at the same time, and confirms that they no longer answer.
+func (e *Event) silence(ctx context.Context, how func(*testbed.Node) error) error {
+	effect := e.Cluster.ExpectSilence(e.Nodes)
+	if err := testbed.Each(e.Nodes, how); err != nil {
+		return err
+	}
+	e.confirm(ctx, effect)
+	return nil
+}
+
+// confirm waits for the effect of a hook. Without it, the run still goes on: the cause may be a bug in the cluster,
+// which the judge should see.
+func (e *Event) confirm(ctx context.Context, effect *testbed.Effect) {
+	if err := effect.Await(ctx); err != nil {
+		e.Unconfirmed(err)
+	}
 }
 
 // holdFault calls inject for all victims at the same time. It then waits for the duration of the

@@ -24,12 +24,18 @@ func init() {
 		Options: []Option{
 			{Name: "shape", Help: "which packets are lost", Values: []string{"apart", "mute", "deaf", "bridge", "alone"}},
 		},
-		Inject: func(_ context.Context, e *Event) error {
+		Inject: func(ctx context.Context, e *Event) error {
 			links := partitioned(e)
 			if len(links) == 0 {
 				return ErrNoEffect
 			}
-			return e.holdThen(e.Cluster.Cut(links))
+
+			effect := e.Cluster.ExpectCut(links)
+			mend, err := e.Cluster.Cut(links)
+			if err == nil {
+				e.confirm(ctx, effect)
+			}
+			return e.holdThen(mend, err)
 		},
 	})
 }

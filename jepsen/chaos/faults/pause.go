@@ -15,8 +15,9 @@ func init() {
 		Details: "Its connections stay open. When a leader resumes, it still believes that it leads.",
 		Needs:   testbed.Pauses,
 		Targets: anyNodes,
-		Inject: func(_ context.Context, e *Event) error {
-			return e.holdFault((*testbed.Node).Pause, (*testbed.Node).Resume)
+		Inject: func(ctx context.Context, e *Event) error {
+			resume := func() error { return testbed.Each(e.Nodes, (*testbed.Node).Resume) }
+			return e.holdThen(resume, e.silence(ctx, (*testbed.Node).Pause))
 		},
 	})
 }

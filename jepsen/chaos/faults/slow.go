@@ -32,6 +32,10 @@ func init() {
 		},
 		Inject: func(_ context.Context, e *Event) error {
 			loss, _ := share(e.Options["loss"])
+			if loss == 0 && e.duration("delay") == 0 {
+				return ErrNoEffect
+			}
+
 			everybody := append(e.Cluster.Others(), nil) // nil stands for the clients
 			return e.holdThen(e.Cluster.Delay(testbed.Between(e.Nodes, everybody),
 				netns.Quality{Delay: e.duration("delay"), Loss: loss}))

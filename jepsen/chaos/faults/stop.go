@@ -16,8 +16,8 @@ func init() {
 		Needs:   testbed.Stops,
 		Targets: anyNodes,
 		Options: []Option{downOption},
-		Inject: func(_ context.Context, e *Event) error {
-			return e.restart(testbed.Each(e.Nodes, (*testbed.Node).Stop), e.Nodes...)
+		Inject: func(ctx context.Context, e *Event) error {
+			return e.restart(e.silence(ctx, (*testbed.Node).Stop), e.Nodes...)
 		},
 	})
 }

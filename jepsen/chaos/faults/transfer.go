@@ -13,11 +13,15 @@ func init() {
 	register(Fault{
 		Name:    "transfer",
 		Summary: "transfer the leadership to the target",
-		Details: "Use it to start a scenario with a known leader. It has no effect if the cluster refuses the transfer " +
-			"for 3 s.",
+		Details: "It has no effect if the target already leads, or if the cluster refuses the transfer for 3 s. " +
+			"If you use it to start with a known leader, add the line 'optional transfer' to the scenario.",
 		MinNodes: 2,
 		Targets:  []string{"follower"},
 		Inject: func(ctx context.Context, e *Event) error {
+			if e.Cluster.Leader() == e.Nodes[0] {
+				return ErrNoEffect
+			}
+
 			ctx, cancel := context.WithTimeout(ctx, callWait)
 			defer cancel()
 			err := admin.Eventually(ctx, func() error {

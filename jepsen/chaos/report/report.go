@@ -52,6 +52,8 @@ type Event struct {
 	Began    time.Duration  `json:"began"`
 	Ended    time.Duration  `json:"ended"`
 	NoEffect bool           `json:"noEffect"`
+	IdleHook bool           `json:"idleHook,omitempty"` // it had no effect, although its hook succeeded
+	Optional bool           `json:"optional,omitempty"` // the run can pass without its effect
 	Notes    []history.Note `json:"notes"`
 }
 
@@ -116,12 +118,32 @@ func Load(dir string) (*Run, error) {
 	return r, nil
 }
 
-// Judge sets r.Judgment. A run doesn't pass if it was stopped early, or if no fault had an effect.
+// Judge sets r.Judgment. A run doesn't pass if it was stopped early, or if its faults lacked an effect.
 func (r *Run) Judge() {
 	r.Judgment = judge.Judge(r.Evidence)
-	if r.Stopped || len(r.Injected()) == 0 {
+	if r.Stopped || r.missingEffect() != "" {
 		r.Judgment.Outcome = judge.Worse(r.Judgment.Outcome, judge.Unknown)
 	}
+}
+
+// missingEffect says why the run hasn't tested what its scenario asks for, or returns "". Each kind of fault must have
+// an effect once, unless it is optional. A hook must work each time, or it may be broken for one of the nodes.
+func (r *Run) missingEffect() string {
+	injected := r.Injected()
+	for _, e := range r.Events {
+		if e.IdleHook {
+			return "the hook for " + e.label() + " had no effect"
+		}
+	}
+	if len(injected) == 0 {
+		return "no fault had an effect"
+	}
+	for _, e := range r.Events {
+		if injected[e.Fault] == 0 && !e.Optional {
+			return "the fault " + e.Fault + " never had an effect"
+		}
+	}
+	return ""
 }
 
 // Headline returns the verdict in one sentence.
@@ -134,7 +156,7 @@ func (r *Run) Headline() string {
 			return "Unknown: nothing failed, but the run was stopped early"
 		}
 		if len(j.With(judge.Unknown)) == 0 {
-			return "Unknown: nothing failed, but no fault had an effect"
+			return "Unknown: nothing failed, but " + r.missingEffect()
 		}
 		return "Unknown: nothing failed, but these couldn't be checked: " + strings.Join(j.With(judge.Unknown), ", ")
 	}

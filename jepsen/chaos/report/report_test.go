@@ -69,3 +69,20 @@ func TestPage(t *testing.T) {
 		t.Errorf("the page has %q", bad)
 	}
 }
+
+func TestMissingEffect(t *testing.T) {
+	kill, missedKill := &Event{Fault: "kill"}, &Event{Fault: "kill", NoEffect: true}
+	optional := &Event{Fault: "stall", NoEffect: true, Optional: true}
+	idle := &Event{Fault: "kill", Victims: []string{"n2"}, NoEffect: true, IdleHook: true, Optional: true}
+
+	for want, events := range map[string][]*Event{
+		"":                                   {missedKill, kill, optional},
+		"no fault had an effect":             {optional},
+		"the fault kill never had an effect": {{Fault: "pause"}, missedKill},
+		"the hook for kill n2 had no effect": {kill, idle},
+	} {
+		if got := (&Run{Events: events}).missingEffect(); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

@@ -27,6 +27,7 @@ const Syntax = `A scenario file has one setting or fault per line. All settings 
   flags     --tip-size 4MiB      more flags for "chorale serve"
   random    kill pause           add these faults at random; "all" means all that can run
                                  and that a cluster of this size can survive
+  optional  transfer             the run can pass even if these faults never have an effect
 
   at 2s partition leader for=5s shape=apart progress=yes
   at 6s power all for=1s lose=drop
@@ -48,6 +49,7 @@ type Scenario struct {
 	Soak     time.Duration // how long the traffic goes on after the faults
 	Flags    []string      // for chorale serve
 	Random   []string      // names of faults that are added at random
+	Optional []string      // names of faults that need not have an effect
 	Events   []Event       // sorted by At
 }
 
@@ -116,6 +118,8 @@ func (s *Scenario) parseLine(key string, words []string) (err error) {
 		s.Flags = append(s.Flags, words...)
 	case "random":
 		s.Random = append(s.Random, words...)
+	case "optional":
+		s.Optional = append(s.Optional, words...)
 	case "at":
 		var e Event
 		err = e.parse(words)
@@ -123,8 +127,8 @@ func (s *Scenario) parseLine(key string, words []string) (err error) {
 	case "repeat":
 		return s.repeat(words)
 	default:
-		return fmt.Errorf(
-			"unknown word %q: want seed, nodes, rate, payload, devices, duration, soak, flags, random, at or repeat", key)
+		return fmt.Errorf("unknown word %q: want seed, nodes, rate, payload, devices, duration, soak, flags, random, "+
+			"optional, at or repeat", key)
 	}
 	if errors.As(err, new(*strconv.NumError)) {
 		return fmt.Errorf("%s %q: want a whole number", key, value)
@@ -241,6 +245,9 @@ func (s Scenario) String() string {
 	}
 	if len(s.Random) > 0 {
 		out += "random " + strings.Join(s.Random, " ") + "\n"
+	}
+	if len(s.Optional) > 0 {
+		out += "optional " + strings.Join(s.Optional, " ") + "\n"
 	}
 	for _, e := range s.Events {
 		out += e.String() + "\n"

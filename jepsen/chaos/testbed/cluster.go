@@ -104,7 +104,22 @@ func Open(ctx context.Context, config Config, o Options) (c *Cluster, err error)
 		}
 		c.watching.Go(func() { c.sample(c.watch, n) })
 	}
-	return c, c.AwaitReady(ctx)
+	if err := c.AwaitReady(ctx); err != nil {
+		return c, err
+	}
+	return c, admin.Eventually(ctx, c.sampledReady)
+}
+
+// sampledReady returns an error unless the latest sample of each node is ready. The first Effect starts from those.
+func (c *Cluster) sampledReady() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, n := range c.Nodes {
+		if !c.latest[n].Ready {
+			return fmt.Errorf("%s isn't ready, or doesn't answer within %v", n.Name, sampleTimeout)
+		}
+	}
+	return nil
 }
 
 // create makes a cluster of the empty nodes. It fails at once if one of them exits.

@@ -26,7 +26,12 @@ const HooksSyntax = `A hooks file has one shell command per line. A fault can ru
 
 $NODE is the ID of the node, and $HOST and $PORT are its API address. "cut" must drop the
 packets that the node receives from $FROM_NODE at $FROM_HOST. Each command must finish within
-a minute.`
+a minute.
+
+The tool checks that a hook has worked. After kill, stop and pause, the node must stop answering.
+After cut, a node that is cut off from the leader must stop following it. The fault's duration
+starts then. If that doesn't happen within 15 s, the run can't pass. Try each fault alone first,
+because a fault that overlaps can have the same effect.`
 
 const hookTimeout = time.Minute
 
