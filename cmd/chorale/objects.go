@@ -215,7 +215,8 @@ func addObjectStoreFlags(cmd *cobra.Command, c *node.Config) (open func() error)
 		if *address == "" {
 			return nil
 		}
-		if c.ObjectStore, err = node.OpenObjectStore(*address); err != nil {
+		c.ObjectStore, err = node.OpenObjectStore(*address)
+		if err != nil {
 			return cli.Usagef("object store: %w", err)
 		}
 		return nil

@@ -28,8 +28,8 @@ var stable = []string{
 	"group_stopped", "group_dead_letters", "group_expires_soon", "group_expired", "groups_measure_delay_seconds",
 
 	// Storage.
-	"disk_size_bytes", "disk_free_bytes", "disk_reserve_bytes", "disk_low", "disk_sync_seconds", "data_files", "data_bytes",
-	"data_missing_files", "data_missing_bytes", "data_mismatches_total", "fetch_received_bytes_total",
+	"disk_size_bytes", "disk_free_bytes", "disk_reserve_bytes", "disk_low", "disk_sync_seconds", "data_files",
+	"data_bytes", "data_missing_files", "data_missing_bytes", "data_mismatches_total", "fetch_received_bytes_total",
 	"scrub_damaged_files_total", "compaction_backlog", "object_store_failing", "erasure_begin_timestamp_seconds",
 	"deletion_wait_seconds",
 
