@@ -274,7 +274,7 @@ groups:
           description: Start or delete it. See "Groups with copies" in /usr/share/doc/chorale/docs/how-to/deleting.md.
 
       - alert: ChoraleClockWrong
-        expr: chorale_clock_wrong == 1
+        expr: chorale_problem{kind="clock_wrong"}
         for: 10m
         labels: {severity: warning}
         annotations:

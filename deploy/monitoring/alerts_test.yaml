@@ -88,7 +88,7 @@ tests:
       - {series: 'chorale_fetch_received_bytes_total{job="ok"}', values: 0+1000x20}
       - {series: 'chorale_scrub_damaged_files_total{job="ok"}', values: 1x10 0x10} # a restart
       - {series: 'chorale_handler_panics_total{job="ok"}', values: 0x20}
-      - {series: 'chorale_clock_wrong{job="ok"}', values: 0x15 1x5}
+      - {series: 'chorale_problem{job="ok",kind="clock_wrong",severity="warning"}', values: _x16 1x5}
       - {series: 'chorale_object_store_failing{job="ok"}', values: 0x15 1x5}
       - {series: 'chorale_object_store_failing{job="bad"}', values: 1x20}
       - {series: 'chorale_disk_low{job="ok"}', values: 0x20}
@@ -100,7 +100,7 @@ tests:
       - {series: 'chorale_scrub_damaged_files_total{job="bad",instance="a"}', values: 0 1x19}
       - {series: 'chorale_data_mismatches_total{job="bad",instance="b"}', values: 0 1x19}
       - {series: 'chorale_handler_panics_total{job="bad"}', values: 0 1x19}
-      - {series: 'chorale_clock_wrong{job="bad"}', values: 1x20}
+      - {series: 'chorale_problem{job="bad",kind="clock_wrong",severity="warning"}', values: 1x20}
       - {series: 'chorale_disk_low{job="bad"}', values: 1x20}
       - {series: 'chorale_tls_certificate_expiry_timestamp_seconds{job="bad"}', values: 1200000x20}
     promql_expr_test:

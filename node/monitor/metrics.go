@@ -186,8 +186,6 @@ var statusMetrics = []statusMetric{
 		newDesc("clock_ahead_seconds", "How far this node's clock is ahead of the cluster's time."), prometheus.GaugeValue,
 		func(s stats) float64 { return s.ClockAhead.Seconds() },
 	},
-	flag("clock_wrong", "1 if this node's clock differs from the cluster's time by more than 10 seconds.",
-		func(s stats) bool { return s.ClockWrong != "" }),
 
 	flag("raft_leader", "1 if this node is the leader.", func(s stats) bool { return s.Role == status.RoleLeader }),
 	number("raft_term", "Current Raft term. It grows with each election.", func(s stats) uint64 { return s.Term }),

@@ -14,7 +14,7 @@ const Experimental = "(experimental) "
 // stable lists the metrics that keep their names, types and labels. docs/reference/metrics.md describes them.
 var stable = []string{
 	// The cluster.
-	"build_info", "ready", "problem", "voters_spare", "upgrade_pending", "clock_wrong", "raft_leader", "raft_term",
+	"build_info", "ready", "problem", "voters_spare", "upgrade_pending", "raft_leader", "raft_term",
 	"raft_last_index", "raft_commit_index", "raft_applied_index",
 
 	// Publishing.

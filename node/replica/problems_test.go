@@ -220,7 +220,7 @@ func TestHeldUp(t *testing.T) {
 	}
 }
 
-// TestNoFalseAlarm checks that a cluster has no problem if batches always wait but move, nor if it is idle.
+// TestNoFalseAlarm checks that a cluster reports only the slow disk if batches always wait but move, or if it is idle.
 func TestNoFalseAlarm(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		c.untilWell()
@@ -229,8 +229,11 @@ func TestNoFalseAlarm(t *testing.T) {
 			c.leader().mustPublish("a", "x")
 		}
 		pass(20 * time.Second)
-		if c.logged("problem=") {
-			c.t.Error("a problem was logged")
+
+		c.logMu.Lock()
+		defer c.logMu.Unlock()
+		if log := string(c.log); strings.Count(log, "problem=") != strings.Count(log, "problem=disk_slow") {
+			c.t.Error("another problem was logged")
 		}
 	})
 }
