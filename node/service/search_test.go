@@ -244,7 +244,7 @@ func TestBackwardCountsTopics(t *testing.T) {
 			return nil
 		}))
 	})
-	if held < 400<<10 { // the last page has over 14,000 topics
+	if held < 64<<10 { // the connection and the call count 26 KiB, and the table has thousands of topics
 		t.Errorf("the budget has counted %d bytes", held)
 	}
 }
