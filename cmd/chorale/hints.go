@@ -11,23 +11,10 @@ import (
 	"chorale/client"
 )
 
-// foreignWildcards maps the wildcards of MQTT and NATS to ours. Chorale treats #, > and + as ordinary names.
-var foreignWildcards = map[string]string{"#": "**", ">": "**", "+": "*"}
-
-// meant translates a filter or topic from MQTT or NATS syntax to ours. It returns "" if there is nothing to suggest.
-func meant(filter string) string {
-	levels, changed := strings.Split(filter, "/"), false
-	if len(levels) == 1 && strings.Contains(strings.Trim(filter, "."), ".") {
-		levels = strings.Split(filter, ".")
-		changed = true
-	}
-	for i, l := range levels {
-		if w, ok := foreignWildcards[l]; ok {
-			levels[i] = w
-			changed = true
-		}
-	}
-	if !changed || slices.Contains(levels, "") {
+// meant translates a name whose levels are separated by dots, as in NATS. It returns "" if there is nothing to suggest.
+func meant(name string) string {
+	levels := strings.Split(name, ".")
+	if len(levels) == 1 || strings.Contains(name, "/") || slices.Contains(levels, "") {
 		return ""
 	}
 	return strings.Join(levels, "/")
@@ -64,12 +51,12 @@ func hintUnmatched(ctx context.Context, c *client.Client, w io.Writer, filter st
 	}
 }
 
-// hintTopic warns if a new topic looks like an MQTT or NATS name.
+// hintTopic warns if a new topic looks like a NATS name.
 func hintTopic(ctx context.Context, c *client.Client, w io.Writer, name string) {
 	ctx, cancel := context.WithTimeout(ctx, hintWait)
 	defer cancel()
 
-	if m := meant(name); m != "" && !strings.Contains(m, "*") && !exists(ctx, c, name) {
+	if m := meant(name); m != "" && !exists(ctx, c, name) {
 		fmt.Fprintf(w, "chorale: '%s' is a new single-level topic; did you mean '%s'? Levels are separated by /\n", name, m)
 	}
 }

@@ -4,12 +4,7 @@ import "testing"
 
 func TestMeant(t *testing.T) {
 	for filter, want := range map[string]string{
-		"app/#":              "app/**",
-		"app/>":              "app/**",
-		"app/+/x":            "app/*/x",
-		"#":                  "**",
 		"app.orders.created": "app/orders/created",
-		"app.>":              "app/**",
 		"app/orders":         "",
 		"app/**":             "",
 		"app":                "",

@@ -35,6 +35,11 @@ var unmatchedFilters = []string{
 	"subscribe b/** --until-tip", "topics b/**",
 }
 
+// otherFilters are further places for a filter. Like unmatchedFilters, they must refuse wildcards of MQTT and NATS.
+var otherFilters = []string{
+	"get b/**", "groups consume g b/** --until-tip", "publish a/1 x --unchanged b/** --since 1", "retention delete b/**",
+}
+
 // withoutTarget lists the other commands that have arguments, by the reason.
 var withoutTarget = map[string][]string{
 	"it creates what it names": {
@@ -54,6 +59,17 @@ func TestMissedTargetsAreReported(t *testing.T) {
 		var out strings.Builder
 		code = run(append(strings.Fields(command), "--addr", n.Addresses()[0]), strings.NewReader(""), &out, &out)
 		return code, out.String()
+	}
+	for _, command := range slices.Concat(unmatchedFilters, otherFilters) {
+		for _, foreign := range []string{"/#", "/>", "/+/**", ".>"} {
+			changed := strings.Replace(command, "/**", foreign, 1)
+			if changed == command {
+				continue
+			}
+			if code, out := try(changed); code == exitOK || !strings.Contains(out, "/**") {
+				t.Errorf("chorale %s: exit code %d, and %q; want a refusal that shows our wildcard", changed, code, out)
+			}
+		}
 	}
 	for _, command := range unknownNames {
 		if code, out := try(command); code == exitOK || strings.Contains(out, "unknown flag") {

@@ -128,7 +128,7 @@ func (q *quotaCmd) clear(cmd *cobra.Command, c *client.Client, args []string) er
 
 func changeQuota(cmd *cobra.Command, c *client.Client, quota admin.Quota) (warning string, err error) {
 	warning, err = admin.New(c).SetQuota(cmd.Context(), quota)
-	if err != nil && strings.Contains(quota.Token, "/") {
+	if err != nil && strings.ContainsAny(quota.Token, "/#>") {
 		err = fmt.Errorf("%w\nIf you mean a subtree, end it with /**", err)
 	}
 	return warning, err

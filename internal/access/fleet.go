@@ -22,6 +22,9 @@ var escapes = strings.NewReplacer("%", "%25", "/", "%2F", "*", "%2A", "{", "%7B"
 // Chorale or MQTT reserves.
 func levelOf(name string) string {
 	level := escapes.Replace(name)
+	if last := len(level) - 1; topic.ForeignWildcard(level) {
+		level = fmt.Sprintf("%s%%%X", level[:last], level[last])
+	}
 	if topic.Reserved(level) || strings.HasPrefix(level, "$") {
 		return fmt.Sprintf("%%%X%s", level[0], level[1:])
 	}

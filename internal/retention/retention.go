@@ -60,7 +60,7 @@ func CheckFilter(filter string) error {
 		return fmt.Errorf("%w: want a subtree such as a/b/**, or one topic; ** is the whole stream", ErrBad)
 	}
 	name, _ := cutSubtree(filter)
-	if strings.Contains(name, "*") {
+	if strings.Contains(name, "*") || strings.Contains("/"+name+"/", "/+/") { // Validate would advise * for MQTT's +
 		return fmt.Errorf("%w: %q: want a subtree such as a/b/**, or one topic", ErrBad, filter)
 	}
 	if err := topic.Validate(name); err != nil {

@@ -151,6 +151,9 @@ func parseFilter(text string) (filter, error) {
 	if why == "" {
 		why = violation(rest)
 	}
+	if why == "" {
+		why = foreignViolation(text)
+	}
 	if why != "" {
 		return f, invalid(ErrFilter, text, why)
 	}

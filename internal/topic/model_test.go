@@ -269,7 +269,7 @@ func TestCompareAgainstModel(t *testing.T) {
 // TestPlainNames checks that the fast path of Validate agrees with the slow one.
 func TestPlainNames(t *testing.T) {
 	agree := func(t interface{ Fatalf(string, ...any) }, s string) {
-		if want := violation(s) == "" && !strings.Contains(s, star); (Validate(s) == nil) != want {
+		if want := violation(s)+foreignViolation(s) == "" && !strings.Contains(s, star); (Validate(s) == nil) != want {
 			t.Fatalf("%q is valid: %v, want %v", s, !want, want)
 		}
 	}

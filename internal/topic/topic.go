@@ -28,9 +28,12 @@ var (
 )
 
 // Validate checks a topic name. A valid name has 1 to 1,024 bytes of UTF-8 and 1 to 32 non-empty levels, separated by
-// slashes. It contains no control characters, no byte order mark and no '*'. Errors wrap ErrTopic.
+// slashes. It contains no control characters, no byte order mark, no '*' and no ForeignWildcard. Errors wrap ErrTopic.
 func Validate(name string) error {
 	if why := violation(name); why != "" {
+		return invalid(ErrTopic, name, why)
+	}
+	if why := foreignViolation(name); why != "" {
 		return invalid(ErrTopic, name, why)
 	}
 	if strings.Contains(name, star) {
@@ -81,7 +84,7 @@ func Compare(a, b string) int {
 	return cmp.Compare(a[i], b[i])
 }
 
-// violation returns the rule that a name or a filter breaks, or "". It ignores '*'.
+// violation returns the rule that a name or a filter breaks, or "". It ignores wildcards.
 func violation(s string) string {
 	switch {
 	case s == "":

@@ -27,8 +27,8 @@ func TestDeliversWithTheLowerQoS(t *testing.T) {
 					publisher.publish(plain("a/b", "other", sent))
 					want = append(want, fmt.Sprintf("/a/*=x/%d", min(qos, sent)))
 				}
-				r.Publish("native", "%/a/+")
-				c.expect(append(want, fmt.Sprintf("/a/%%2B=native/%d", min(qos, 1)))...)
+				r.Publish("native", "%/a/+1")
+				c.expect(append(want, fmt.Sprintf("/a/%%2B1=native/%d", min(qos, 1)))...)
 				equal(r.t, c.unsubscribe("/a/+"), packet.Success)
 				publisher.publish(plain("/a/b", "late", 1))
 				c.expect()

@@ -17,6 +17,7 @@ Outputs: TypeAlias = Iterable[Message] | Message | None
 
 _LEVEL = r"[^/*\x00-\x1f\x7f-\x9f\ufeff\ud800-\udfff]+"
 _TOPIC = re.compile(f"{_LEVEL}(/{_LEVEL}){{,31}}")
+_FOREIGN_WILDCARD = re.compile(r"(^|[/.])[#+>](/|$)")
 _MAX_TOPIC_BYTES, _MAX_KEY_BYTES, _MAX_HEADER_BYTES = 1024, 255, 64 << 10
 _MAX_MESSAGES, _MAX_BYTES = 65_000, 16 << 20
 _MAX_ERROR_BYTES = 1000
@@ -30,6 +31,8 @@ def check_topic(name: str) -> None:
             f"invalid topic {name!r:.100}: it must have 1 to 32 levels that aren't empty, at most "
             "1,024 bytes, and no * or control characters"
         )
+    if _FOREIGN_WILDCARD.search(name):
+        raise InvalidError(f"invalid topic {name!r:.100}: a level can't be #, + or >, the wildcards of MQTT and NATS")
     if name.removeprefix("_retained/").startswith("_"):
         raise InvalidError(f"invalid topic {name!r:.100}: names that begin with _ are reserved")
 

@@ -8,6 +8,8 @@
 //	_a/_b       %5Fa/_b     a name that would be reserved
 //	a%2Bb       a+b
 //	a%23b       a#b
+//	a/>         a/%3E       a level that would be a topic.ForeignWildcard
+//	a/%2B       a/%2B       the same; neither side allows "a/+"
 //
 // The byte order mark, which only MQTT allows, and Unicode's noncharacters, which only Chorale allows, are escaped in
 // the same way: a percent sign, and their bytes in hexadecimal. A name that already looks like an escape gets "25"
@@ -134,7 +136,7 @@ func plain(name string) bool {
 	last := byte('/')
 	for i := range len(name) {
 		c := name[i]
-		if c == '%' || c == '*' || c == '+' || c == '#' || c >= 0xEF || c == '/' && last == '/' {
+		if c == '%' || c == '*' || c == '+' || c == '#' || c == '>' || c >= 0xEF || c == '/' && last == '/' {
 			return false
 		}
 		last = c
@@ -157,7 +159,8 @@ func levelFromMQTT(level string) string {
 	case likeEmpty(level):
 		return level + "25"
 	}
-	return translate(level, onlyMQTT, onlyChorale)
+	rest, wildcard := cutWildcard(level)
+	return translate(rest, onlyMQTT, onlyChorale) + translate(wildcard, natsWildcard, nil)
 }
 
 func levelToMQTT(level string) string {
@@ -167,7 +170,19 @@ func levelToMQTT(level string) string {
 	case likeEmpty(level):
 		return strings.TrimSuffix(level, "25")
 	}
-	return translate(level, onlyChorale, onlyMQTT)
+	rest, wildcard := cutWildcard(level)
+	return translate(rest, onlyChorale, onlyMQTT) + translate(wildcard, nil, natsWildcard)
+}
+
+// cutWildcard splits off the end of a level if that makes it a topic.ForeignWildcard, or would do so without its
+// escapes. In that place, only MQTT allows '>', and neither side allows '#' or '+'.
+func cutWildcard(level string) (rest, wildcard string) {
+	at := strings.LastIndexByte(level, '.') + 1
+	digits, escaped := strings.CutPrefix(level[at:], "%")
+	if level[at:] == ">" || escaped && slices.Contains([]string{"23", "2B", "3E"}, skip25(digits)) {
+		return level[:at], level[at:]
+	}
+	return level, ""
 }
 
 // likeEmpty reports whether a level is "%", "%25", "%2525" and so on.
@@ -188,8 +203,9 @@ type escape struct {
 
 // These are the characters that only one side allows.
 var (
-	onlyMQTT    = escapes('*', '\uFEFF')
-	onlyChorale = escapes(append([]rune{'#', '+'}, noncharacters()...)...)
+	onlyMQTT     = escapes('*', '\uFEFF')
+	onlyChorale  = escapes(append([]rune{'#', '+'}, noncharacters()...)...)
+	natsWildcard = escapes('>') // see cutWildcard
 )
 
 func escapes(chars ...rune) (list []escape) {

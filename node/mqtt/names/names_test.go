@@ -28,6 +28,9 @@ var pairs = map[string]string{
 	"a%2Ab":      "a%252Ab",
 	"a%2ab":      "a%2ab",
 	"a%2Bb%23":   "a+b#",
+	">/a.>/a>":   "%3E/a.%3E/a>",
+	"%3E/a%3E":   "%253E/a%3E",
+	"%2B/%2523":  "%2B/%2523",
 	"a%252Bb":    "a%2Bb",
 	"\uFEFFa":    "%EFBBBFa",
 	"a%EFBFBF":   "a\uFFFF",
@@ -82,7 +85,7 @@ func checkRoundTrip(t interface{ Fatalf(string, ...any) }, s string) {
 func TestRoundTrip(t *testing.T) {
 	parts := rapid.SampledFrom([]string{
 		"a", "/", "%", "%", "25", "2", "5", "2A", "2B", "23", "*", "+", "#", "EFBBBF", "EFBFBF", "\uFEFF", "\uFFFF",
-		"_", "5F",
+		"_", "5F", ">", "3E", ".",
 	})
 	rapid.Check(t, func(t *rapid.T) { checkRoundTrip(t, strings.Join(rapid.SliceOf(parts).Draw(t, "parts"), "")) })
 }
