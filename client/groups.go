@@ -259,9 +259,9 @@ func (c *Client) SeekGroup(ctx context.Context, name string, to Start, filters .
 	return groupOf(c.groups().SeekGroup(ctx, q))
 }
 
-// SetGroupFilters replaces the filters of a group. New topics begin at the end of the stream. Members that ask for
-// other filters stand by, until a member joins or leaves: the members' filters then apply again. If no answer comes,
-// the error is ErrUncertain.
+// SetGroupFilters replaces the filters of a group. New topics begin at the end of the stream. It is for groups
+// whose members name no filters. While a member names others, the error is ErrRefused: deploy that member with the new
+// filters instead. If no answer comes, the error is ErrUncertain.
 func (c *Client) SetGroupFilters(ctx context.Context, name string, filters ...string) (Group, error) {
 	if err := checkGroupName(name); err != nil {
 		return Group{}, err

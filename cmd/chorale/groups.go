@@ -62,7 +62,7 @@ begins with the last message of each topic.
 
 --filter replaces all filters, so repeat those that stay. Without --from, new topics begin at the
 end of the stream. You only need this for members that name no filters: a group follows the filters
-of its members whenever one joins or leaves. Until then, members with other filters stand by.`
+of its members whenever one joins or leaves. So it is refused while a member names others.`
 
 type groupsCmd struct {
 	adminCmd
@@ -279,9 +279,12 @@ func (g *groupsCmd) seek(cmd *cobra.Command, c *client.Client, args []string) er
 	hintFilters(ctx, c, cmd.ErrOrStderr(), g.filters)
 	var preview client.SeekPreview
 	if moves { // only package client can encode a start
-		if preview, err = c.PreviewSeek(ctx, group.Name, g.from.Start, g.filters...); err != nil {
-			return err
-		}
+		preview, err = c.PreviewSeek(ctx, group.Name, g.from.Start, g.filters...)
+	} else if len(group.Members) > 0 { // learn of a refusal before the confirmation, and in a dry run
+		_, err = c.PreviewSeek(ctx, group.Name, client.Tip(), g.filters...)
+	}
+	if err != nil {
+		return err
 	}
 	effect := &api.PreviewSeekResponse{Skipped: encodeAmount(preview.Skipped), Repeated: encodeAmount(preview.Repeated)}
 	switch text := describeSeek(group, moves, effect, g.filters); {
@@ -335,9 +338,7 @@ func describeSeek(g *api.Group, moves bool, effect *api.PreviewSeekResponse, fil
 	} else if effect.Skipped.High == 0 && effect.Repeated.High == 0 {
 		fmt.Fprintf(&b, "%s would neither skip nor repeat a message.\n", g.Name)
 	}
-	if len(g.Members) > 0 && len(filters) > 0 {
-		b.WriteString("Members that ask for other filters would stand by.\n")
-	} else if len(g.Members) > 0 {
+	if len(g.Members) > 0 {
 		fmt.Fprintf(&b, "Its %s would continue at once.\n", cli.Plural(len(g.Members), "member"))
 	}
 	return b.String()

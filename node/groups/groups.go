@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -32,7 +33,7 @@ var (
 	ErrNotFound = errors.New("no such group")
 	// ErrDiffers means that a group exists with another configuration.
 	ErrDiffers = errors.New("the group exists with other settings")
-	// ErrNoSeek means that a seek would have no effect on a group of this kind, or a wrong one.
+	// ErrNoSeek means that a seek would have no effect on this group, or a wrong one.
 	ErrNoSeek = errors.New("a seek can't work")
 	// ErrFull means that there is no room for another group or member.
 	ErrFull = registers.ErrFull
@@ -199,6 +200,17 @@ func (gs *Groups) resetSlots(g Group, p verify.Position) (writes []message.Write
 func (g Group) CheckSeek(filters []string) error {
 	if g.Kind == api.KindMQTT && filters != nil {
 		return fmt.Errorf("%w: %s is a shared subscription, whose clients choose the filter", ErrNoSeek, g.Name)
+	}
+	if filters == nil || slices.Equal(filters, g.Filters) {
+		return nil
+	}
+
+	// A member that names other filters would stand by, and the next join or leave could undo the change.
+	for _, m := range g.Members {
+		if own := g.wishOf(m).Layout.Filters; own != nil && !slices.Equal(own, filters) {
+			return fmt.Errorf("%w: the member %q of %s names its own filters, so it would get no more messages: "+
+				"deploy its program with the new filters, and the group follows", ErrNoSeek, cmp.Or(m.Name, m.ID), g.Name)
+		}
 	}
 	return nil
 }

@@ -108,3 +108,19 @@ func TestFloors(t *testing.T) {
 		}
 	}
 }
+
+func TestSeekIdlesNoMember(t *testing.T) {
+	first := func(Group) (verify.Position, error) { return verify.Position{}, nil }
+	inCluster(t, 1, func(c *cluster) {
+		for _, passive := range []bool{false, true} {
+			member := c.joinWith(c.leader, Join{ID: "a", Layout: Layout{Filters: filters}, KeepLayout: passive})
+			for _, start := range []func(Group) (verify.Position, error){nil, first} {
+				for _, other := range []string{"**", "orders/1"} {
+					c.wantError(other, c.leader.Seek(c.t.Context(), c.write, anybody, name, []string{other}, start), ErrNoSeek)
+				}
+				c.must(c.leader.Seek(c.t.Context(), c.write, anybody, name, filters, start))
+			}
+			member.hangUp(true)
+		}
+	})
+}

@@ -491,7 +491,7 @@ class Client:
         return await self._call(_groups.seek(self._cluster, name, config))
 
     async def set_group_filters(self, name: str, *filters: str) -> Group:
-        """Replace the filters of a group. Members that ask for others stand by."""
+        """Replace the filters of a group. Raise RefusedError while a member names others."""
         config = _groups.config(filters, None, None, None)
         return await self._call(_groups.seek(self._cluster, name, config))
 
