@@ -46,6 +46,9 @@ type Options struct {
 	Recorder *history.Recorder
 	// Horizon, if not nil, returns a seq that no node has passed. It is needed if messages can be removed.
 	Horizon func() uint64
+	// Postponed, if not nil, reports whether a node has postponed the retained messages of a client. Without it, that is
+	// assumed for each subscription that was slow enough.
+	Postponed func(client string) bool
 	// Dial opens a connection to the MQTT port of a node. It must be safe for concurrent use.
 	Dial func(ctx context.Context, node string) (net.Conn, error)
 }

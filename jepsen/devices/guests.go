@@ -63,7 +63,8 @@ const retainedPatience = 3 * time.Second
 
 // look gets the retained messages from a node, and reports whether it got all of them.
 func (f *Fleet) look(ctx context.Context, node string, version packet.Version) bool {
-	l := f.connect(ctx, node, profile{id: fmt.Sprint("observer-", f.looks.Add(1)), version: version})
+	id := fmt.Sprint("observer-", f.looks.Add(1))
+	l := f.connect(ctx, node, profile{id: id, version: version})
 	if l == nil {
 		return false
 	}
@@ -83,8 +84,9 @@ func (f *Fleet) look(ctx context.Context, node string, version packet.Version) b
 			l.deliver(p)
 			if string(p.Payload) == string(marker.Payload) {
 				horizon, late := f.Horizon(), time.Since(begin) >= retainedPatience
+				postponed := late && (f.Postponed == nil || f.Postponed(id))
 				l.record(func(c *history.Connection, _ uint64) {
-					c.Marker, c.Horizon, c.Postponed = string(p.Payload), horizon, late
+					c.Marker, c.Horizon, c.Postponed = string(p.Payload), horizon, postponed
 				})
 				return true
 			}

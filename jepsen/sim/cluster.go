@@ -53,6 +53,8 @@ type world struct {
 	verbose  bool // the nodes write to the log, too
 	clusters byte // how many there have been
 
+	postponed sync.Map // IDs of the MQTT clients whose retained messages a node has postponed
+
 	mu       sync.Mutex
 	findings []check.Finding
 	seen     map[string]bool // the events that have happened; see seen.go

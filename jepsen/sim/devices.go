@@ -27,7 +27,10 @@ const (
 func (p *process) serveMQTT(ctx context.Context, log hclog.Logger) (stop func()) {
 	var serving sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx)
-	broker, listener := mqtt.New(mqtt.Options{Service: p.service, Log: log}), p.host.Listen(mqttPort)
+	broker := mqtt.New(mqtt.Options{
+		Service: p.service, Log: log, OnPostponed: func(client string) { p.m.c.postponed.Store(client, true) },
+	})
+	listener := p.host.Listen(mqttPort)
 	context.AfterFunc(ctx, func() { listener.Close() })
 	serving.Go(func() { _ = broker.Run(ctx) }) // it returns nil
 	serving.Go(func() {
@@ -50,6 +53,10 @@ func (c *cluster) startDevices() *devices.Fleet {
 	return devices.Start(devices.Options{
 		Seed: c.seed, Devices: c.plan.devices, Pause: max(2*c.plan.meanPause, 100*time.Millisecond), Nodes: names,
 		Recorder: &c.rec, Horizon: c.horizon,
+		Postponed: func(client string) bool {
+			_, found := c.postponed.Load(client)
+			return found
+		},
 		Dial: func(ctx context.Context, node string) (net.Conn, error) {
 			return c.clients.Dial(ctx, c.net.Find(nodes, slices.Index(names, node))+mqttPort)
 		},

@@ -26,6 +26,9 @@ const cutOffWait = 3 * time.Second
 type Options struct {
 	Service *service.Service
 	Log     hclog.Logger
+	// OnPostponed, if not nil, is called before live messages pass the retained messages of a client. No packet says so,
+	// and the simulation must tell that from a loss. It must be safe for concurrent use.
+	OnPostponed func(clientID string)
 }
 
 // Broker serves the MQTT clients of one node. It is safe for concurrent use.
@@ -37,6 +40,8 @@ type Broker struct {
 	counts  counters
 	logged  logLimit
 
+	onPostponed func(clientID string) // see Options
+
 	mu    sync.Mutex
 	conns map[string]*conn // by conn.id, from before the claim of the session until after its release
 	// newest has the last connection that has asked for each session, by conn.name.
@@ -47,7 +52,7 @@ type Broker struct {
 func New(o Options) *Broker {
 	return &Broker{
 		service: o.Service, backend: o.Service.Backend(), node: o.Service.Backend().Node(), log: o.Log,
-		conns: map[string]*conn{}, newest: map[string]*conn{},
+		conns: map[string]*conn{}, newest: map[string]*conn{}, onPostponed: o.OnPostponed,
 	}
 }
 

@@ -62,6 +62,10 @@ func (c *conn) retryOrPostpone(ctx context.Context) {
 
 // postpone ends a feed of retained messages, and lets the other messages go first.
 func (c *conn) postpone() {
+	if notify := c.broker.onPostponed; notify != nil {
+		notify(c.session.ClientID)
+	}
+
 	if s := c.feed.retained; s != nil {
 		s.postponed = true
 	} else {

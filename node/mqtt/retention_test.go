@@ -300,6 +300,8 @@ func TestLiveMessagesPassADamagedRetainedOne(t *testing.T) {
 		r.Publish("on", "command")
 		elapse(3 * minPatience)
 		c.expect("command=on/1")
+		_, reported := r.postponed.Load("c")
+		equal(r.t, reported, true)
 	})
 }
 

@@ -35,6 +35,8 @@ type rig struct {
 
 	logMu sync.Mutex
 	log   strings.Builder
+
+	postponed sync.Map // by client ID
 }
 
 func run(t *testing.T, test func(*rig)) {
@@ -64,7 +66,10 @@ func runOn(t *testing.T, start func(*testing.T) *servicetest.Node, test func(*ri
 
 // newBroker returns a broker that shares nothing but the cluster with the others.
 func (r *rig) newBroker() *Broker {
-	return New(Options{Service: r.service, Log: hclog.New(&hclog.LoggerOptions{Output: &r.log, Mutex: &r.logMu})})
+	return New(Options{
+		Service: r.service, Log: hclog.New(&hclog.LoggerOptions{Output: &r.log, Mutex: &r.logMu}),
+		OnPostponed: func(client string) { r.postponed.Store(client, true) },
+	})
 }
 
 // takeLog returns what the brokers have logged since its last call.
