@@ -54,7 +54,8 @@ func newDeadLettersCmd() *cobra.Command {
 		Example: prefix + "retry shop/billing\n" + prefix + "retry shop/billing --id 1207",
 	}
 	drop := &cobra.Command{
-		Use: "drop NAME", Short: "Give up on the dead letters of a group", Long: dropLettersLong,
+		Use: "drop NAME", Aliases: deleteVerbs(),
+		Short: "Give up on the dead letters of a group", Long: dropLettersLong,
 		Example: prefix + "drop shop/billing --id 1207",
 	}
 	for _, c := range []*cobra.Command{retry, drop} {

@@ -77,9 +77,12 @@ get exactly their messages, in order, from any point in the past, from any node.
 
 Filters:  a/b  one topic    a/b/**  a subtree    a/*/c  any one level    **  everything`
 
+// deleteVerbs returns the aliases of a command that deletes, but has a more exact name, such as "tokens revoke".
+func deleteVerbs() []string { return append([]string{"delete"}, cli.Verbs["delete"]...) }
+
 // rootRules follow the list of commands.
-const rootRules = `A verb means the same after each noun: list (ls), show (describe), create (add), set, and
-delete (rm). Put -- before arguments that begin with a dash: chorale publish a/b -- -5.
+const rootRules = `A verb means the same after each noun that has it: list (ls), show (describe), create (add),
+set, and delete (rm). Put -- before arguments that begin with a dash: chorale publish a/b -- -5.
 
 You can also set flags with an environment variable (CHORALE_LOG_LEVEL=warn) or a line in
 the --config file (log-level = warn). Flags override the environment, which overrides the

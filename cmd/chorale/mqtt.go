@@ -64,7 +64,8 @@ func newMQTTCmd() *cobra.Command {
 	const awayUsage = "only sessions that have had no connection for this long"
 	f.Var(cli.PositiveDuration(&m.away), "away", awayUsage)
 	end := &cobra.Command{
-		Use: "end [CLIENT-ID]", Short: "End MQTT sessions", Long: mqttEndLong, Example: mqttEndExample,
+		Use: "end [CLIENT-ID]", Aliases: deleteVerbs(),
+		Short: "End MQTT sessions", Long: mqttEndLong, Example: mqttEndExample,
 		Args: cobra.MaximumNArgs(1), ValidArgsFunction: cobra.NoFileCompletions,
 	}
 	f = end.Flags()

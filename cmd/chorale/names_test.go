@@ -70,3 +70,12 @@ func TestSameWordsEverywhere(t *testing.T) {
 		})
 	})
 }
+
+func TestDeleteIsAnAlias(t *testing.T) {
+	for _, noun := range []string{"tokens", "mqtt", "groups dead-letters"} {
+		var out strings.Builder
+		if code := run(strings.Fields("help "+noun+" delete"), strings.NewReader(""), &out, &out); code != exitOK {
+			t.Errorf("%s: %s", noun, &out)
+		}
+	}
+}

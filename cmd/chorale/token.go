@@ -95,7 +95,7 @@ func newTokenCmd() *cobra.Command {
 	}
 	revoke := &cobra.Command{
 		Use: "revoke NAME", Short: "Delete a token and the tokens that it has created", Args: cobra.ExactArgs(1),
-		ValidArgsFunction: completeTokens(&t.Connection),
+		Aliases: deleteVerbs(), ValidArgsFunction: completeTokens(&t.Connection),
 	}
 	cli.AddYes(rotate)
 	cli.AddYes(revoke)
