@@ -241,11 +241,11 @@ func (x *exchange) send(q *api.SendRequest) (err error) {
 		return err
 	}
 	if q.Atomic {
-		return x.replyJSON(outcome(answer.Acks[0]))
+		return x.replyJSON(outcome(answer.Acks[0], q.Messages))
 	}
 	status, lines := http.StatusOK, []byte(nil)
-	for _, a := range answer.Acks {
-		one, v := outcome(a)
+	for i, a := range answer.Acks {
+		one, v := outcome(a, q.Messages[i:i+1])
 		if one >= http.StatusBadRequest {
 			one = http.StatusMultiStatus
 		}
@@ -260,7 +260,8 @@ type ack struct {
 	Duplicate bool   `json:"duplicate,omitempty"`
 }
 
-func outcome(a *api.Ack) (status int, body any) {
+// outcome returns the answer to a unit: one message, or all of an atomic batch.
+func outcome(a *api.Ack, unit []*api.Message) (status int, body any) {
 	var p *problem
 	switch a.Outcome {
 	case api.Outcome_STORED:
@@ -272,8 +273,10 @@ func outcome(a *api.Ack) (status int, body any) {
 			"the message may or may not be stored: the cluster has forgotten the outcome of its number; "+
 				"read the topic to find out")
 	case api.Outcome_CONDITION_FAILED:
+		m := unit[min(int(a.Index), len(unit)-1)] // a reused number gets the outcome of an earlier unit, which can be longer
 		p = refuse(http.StatusPreconditionFailed, a.Outcome.String(),
-			"the condition of message %d failed: its topic's last seq is %d", a.Index, a.LastSeq)
+			"the condition of message %d failed: the version (last seq) of topic %q is %d, not %d; read the topic again",
+			a.Index, m.Topic, a.LastSeq, m.GetExpectedLastSeq())
 		p.Index, p.LastSeq = &a.Index, &a.LastSeq
 	case api.Outcome_CHANGED, api.Outcome_TOO_OLD:
 		p = refuse(http.StatusPreconditionFailed, a.Outcome.String(), "the condition of message %d failed: %s",

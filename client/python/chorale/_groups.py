@@ -40,6 +40,9 @@ class Lag:
     `loss` says whether retention deletes any of them: "none", "soon", "possible" or "certain". A
     limit by age can delete the first one after `expires_in`. `policy` is the filter of the nearest
     retention policy, or empty.
+
+    `oldest_seq` is the seq of the oldest message, or 0 if there is none or `age` is an estimate.
+    `deletions` counts the deletions and erasures that await a whole group without members.
     """
 
     messages: int
@@ -49,6 +52,8 @@ class Lag:
     loss: str
     expires_in: float | None
     policy: str
+    oldest_seq: int = 0
+    deletions: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -275,4 +280,6 @@ def _lag(parent: dict[str, Any]) -> Lag | None:
         loss=lag["loss"],
         expires_in=lag.get("expires_in_seconds"),
         policy=lag["policy"],
+        oldest_seq=lag["oldest_seq"],
+        deletions=lag["deletions"],
     )

@@ -52,6 +52,7 @@ class ClusterTest(unittest.TestCase):
         with self.assertRaises(chorale.ConditionError) as conflict:
             c.append(topic, 0, "x", "y")
         self.assertEqual(conflict.exception.last_seq, first)
+        self.assertIn(f'"{topic}" is {first}, not 0', str(conflict.exception))
         for arguments in (first,), (None, "x"), (first, Message("other")), (first, ["x"]):
             self.assertRaises(chorale.InvalidError, c.append, topic, *arguments)
 

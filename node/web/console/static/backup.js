@@ -43,6 +43,7 @@ function instructions(cluster) {
     h("pre.payload", {tabindex: 0},
       h("code", `chorale backup /backup/chorale --addr ${addresses}`, secured && " --tls-ca chorale-certs/ca.crt")),
     h("p.about", secured && ["Set ", h("code", "CHORALE_TOKEN"), " to a token that administers **. "],
-      "Backups aren't encrypted. ", h("code", "chorale restore"), " creates a new cluster from one."),
+      "A backup is encrypted only if you add ", h("code", "--recipient"), ". ", h("code", "chorale restore"),
+      " creates a new cluster from one."),
   ];
 }
