@@ -68,6 +68,7 @@ const (
 	fieldThrottled    = 15
 	fieldTopicsReset  = 16
 	fieldSkipped      = 40
+	fieldWarning      = 41
 
 	fieldID        = 1
 	fieldBatch     = 2
@@ -111,6 +112,9 @@ func (f *Frame) marshal() (mem.BufferSlice, error) {
 	tail = appendUint64(tail, fieldTopicsReset, uint64(f.TopicsReset))
 	if len(f.Skipped) > 0 {
 		tail = protowire.AppendBytes(protowire.AppendTag(tail, fieldSkipped, protowire.BytesType), f.Skipped)
+	}
+	if f.Warning != "" {
+		tail = protowire.AppendString(protowire.AppendTag(tail, fieldWarning, protowire.BytesType), f.Warning)
 	}
 	return join(head, fieldRecords, f.Records, tail), nil
 }
@@ -241,6 +245,11 @@ func (f *Frame) setBytes(field protowire.Number, whole mem.Buffer, from, to int)
 		f.Throttled = string(whole.ReadOnlyData()[from:to])
 		if !utf8.ValidString(f.Throttled) {
 			return errors.New("the text is not valid UTF-8")
+		}
+	case fieldWarning:
+		f.Warning = string(whole.ReadOnlyData()[from:to])
+		if !utf8.ValidString(f.Warning) {
+			return errors.New("the warning is not valid UTF-8")
 		}
 	case fieldSkipped:
 		f.Skipped = bytes.Clone(whole.ReadOnlyData()[from:to])

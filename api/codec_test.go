@@ -39,6 +39,7 @@ func drawResponse(t *rapid.T) *SubscribeResponse {
 		Epoch:        rapid.Uint64Max(2).Draw(t, "epoch"),
 		LastDeletion: rapid.Uint64Max(2).Draw(t, "deletions"),
 		Throttled:    rapid.String().Draw(t, "throttled"),
+		Warning:      rapid.String().Draw(t, "warning"),
 		TopicsReset:  rapid.Uint32().Draw(t, "reset"),
 	}
 	for seq := range rapid.Uint64Max(2).Draw(t, "events") {
@@ -72,6 +73,7 @@ func frameOf(m *SubscribeResponse) *Frame {
 		LastDeletion: m.LastDeletion,
 		Deletions:    m.Deletions,
 		Throttled:    m.Throttled,
+		Warning:      m.Warning,
 		TopicsReset:  m.TopicsReset,
 	}
 	if m.Records != nil {
@@ -85,7 +87,7 @@ func (f *Frame) response() *SubscribeResponse {
 		Opened: f.Opened, Topics: f.Topics, TrimPoints: f.TrimPoints, Records: bytes.Clone(f.RecordBytes()),
 		ScannedSeq: f.ScannedSeq, TipSeq: f.TipSeq, Stale: f.Stale, Skipped: f.Skipped, Deleted: f.Deleted,
 		DeletedAsOf: f.DeletedAsOf, Epoch: f.Epoch, LastDeletion: f.LastDeletion, Throttled: f.Throttled,
-		Deletions: f.Deletions, TopicsReset: f.TopicsReset,
+		Deletions: f.Deletions, TopicsReset: f.TopicsReset, Warning: f.Warning,
 	}
 }
 

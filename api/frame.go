@@ -20,6 +20,7 @@ type Frame struct {
 	Stale       bool
 	Epoch       uint64
 	Throttled   string
+	Warning     string
 	Deletions   []*Deletion
 	// LastDeletion is SubscribeResponse.last_deletion.
 	LastDeletion uint64

@@ -837,7 +837,9 @@ type ReadResponse struct {
 	// cluster acknowledged before the call.
 	Live bool `protobuf:"varint,10,opt,name=live,proto3" json:"live,omitempty"`
 	// See SubscribeResponse.throttled.
-	Throttled     string `protobuf:"bytes,15,opt,name=throttled,proto3" json:"throttled,omitempty"`
+	Throttled string `protobuf:"bytes,15,opt,name=throttled,proto3" json:"throttled,omitempty"`
+	// See SubscribeResponse.warning. Experimental.
+	Warning       string `protobuf:"bytes,41,opt,name=warning,proto3" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -952,6 +954,13 @@ func (x *ReadResponse) GetLive() bool {
 func (x *ReadResponse) GetThrottled() string {
 	if x != nil {
 		return x.Throttled
+	}
+	return ""
+}
+
+func (x *ReadResponse) GetWarning() string {
+	if x != nil {
+		return x.Warning
 	}
 	return ""
 }
@@ -1553,7 +1562,7 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\x05until\x18- \x01(\v2\x12.chorale.v1.MomentR\x05until\x12(\n" +
 	"\x05since\x18. \x01(\v2\x12.chorale.v1.MomentR\x05since\x12\x1a\n" +
 	"\bbackward\x18/ \x01(\bR\bbackwardB\a\n" +
-	"\x05start\"\xb2\x03\n" +
+	"\x05start\"\xcc\x03\n" +
 	"\fReadResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
 	"\atrimmed\x18\x02 \x03(\v2\x13.chorale.v1.TrimmedR\atrimmed\x12-\n" +
@@ -1568,7 +1577,8 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\bposition\x18\t \x01(\tR\bposition\x12\x12\n" +
 	"\x04live\x18\n" +
 	" \x01(\bR\x04live\x12\x1c\n" +
-	"\tthrottled\x18\x0f \x01(\tR\tthrottled\"\xa0\x02\n" +
+	"\tthrottled\x18\x0f \x01(\tR\tthrottled\x12\x18\n" +
+	"\awarning\x18) \x01(\tR\awarning\"\xa0\x02\n" +
 	"\bDelivery\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
 	"\x04prev\x18\x02 \x01(\x04R\x04prev\x12.\n" +

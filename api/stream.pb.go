@@ -1386,7 +1386,10 @@ type SubscribeResponse struct {
 	Throttled string `protobuf:"bytes,15,opt,name=throttled,proto3" json:"throttled,omitempty"`
 	// The messages that match the filters, but not SubscribeRequest.where: only the seq, topic ID and prev of each. With
 	// them, the client can check that nothing is missing. docs/reference/formats.md has the encoding. Experimental.
-	Skipped       []byte `protobuf:"bytes,40,opt,name=skipped,proto3" json:"skipped,omitempty"`
+	Skipped []byte `protobuf:"bytes,40,opt,name=skipped,proto3" json:"skipped,omitempty"`
+	// If not empty, SubscribeRequest.where has failed for every message so far, and is probably misspelled. The text says
+	// why. It comes at most once per call, when that has caught up or ends. Experimental.
+	Warning       string `protobuf:"bytes,41,opt,name=warning,proto3" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1524,6 +1527,13 @@ func (x *SubscribeResponse) GetSkipped() []byte {
 		return x.Skipped
 	}
 	return nil
+}
+
+func (x *SubscribeResponse) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
 }
 
 // Deletion is an event in the stream: the topics that match a filter have lost all messages before it, and their
@@ -3070,7 +3080,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\vgap_through\x18\x02 \x01(\x04R\n" +
 	"gapThrough\x12\x12\n" +
 	"\x04part\x18\x03 \x01(\tR\x04part\x12\x17\n" +
-	"\aend_seq\x18\x04 \x01(\x04R\x06endSeq\"\xb2\x04\n" +
+	"\aend_seq\x18\x04 \x01(\x04R\x06endSeq\"\xcc\x04\n" +
 	"\x11SubscribeResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
 	"\x06topics\x18\x02 \x03(\v2\x15.chorale.v1.TopicNameR\x06topics\x12!\n" +
@@ -3089,7 +3099,8 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\tdeletions\x18\v \x03(\v2\x14.chorale.v1.DeletionR\tdeletions\x12#\n" +
 	"\rlast_deletion\x18\x0e \x01(\x04R\flastDeletion\x12\x1c\n" +
 	"\tthrottled\x18\x0f \x01(\tR\tthrottled\x12\x18\n" +
-	"\askipped\x18( \x01(\fR\askipped\"\xc2\x01\n" +
+	"\askipped\x18( \x01(\fR\askipped\x12\x18\n" +
+	"\awarning\x18) \x01(\tR\awarning\"\xc2\x01\n" +
 	"\bDeletion\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x16\n" +

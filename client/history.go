@@ -60,9 +60,10 @@ type BackwardOptions struct {
 	// AllowStale lets a node that can't reach the leader deliver what it has. OnStale, if set, is called when one does.
 	AllowStale bool
 	OnStale    func()
-	// Where and Compress are as in SubscribeOptions.
-	Where    string
-	Compress bool
+	// Where, OnWarning and Compress are as in SubscribeOptions.
+	Where     string
+	OnWarning func(text string)
+	Compress  bool
 }
 
 // Backward ranges over the matching messages, newest first. If a node fails, it continues on another one. The node
@@ -83,6 +84,7 @@ func (c *Client) Backward(ctx context.Context, o BackwardOptions) iter.Seq2[Deli
 		}
 		r := pastRead{
 			client: c, request: q, onExpired: o.OnExpired, onReplaced: o.OnReplaced, onDeleted: o.OnDeleted, onStale: o.OnStale,
+			onWarning: o.OnWarning,
 		}
 		if err := r.run(ctx, func(m *api.Delivery) bool { return yield(deliveryOf(m), nil) }); err != nil {
 			yield(Delivery{}, err)
@@ -115,6 +117,8 @@ type DiffOptions struct {
 	Since, Until Moment
 	// Where selects the topics whose last message as of Until meets this condition; see SubscribeOptions.Where.
 	Where string
+	// OnWarning is as in SubscribeOptions.
+	OnWarning func(text string)
 	// OnExpired is called for each topic that may have changed, but whose last message as of Until has expired. Without
 	// it, the read ends there with a *GapError. A gap may be repeated after a failover.
 	OnExpired func(Gap)
@@ -146,7 +150,10 @@ func (c *Client) Diff(ctx context.Context, o DiffOptions) iter.Seq2[Change, erro
 			Filters: o.Filters, Start: &api.ReadRequest_FromLatest{FromLatest: true}, AllowGaps: o.OnExpired != nil,
 			Since: o.Since.at, Until: cmp.Or(o.Until, AtTip()).at, Where: o.Where, StopAtDeleted: o.StopAtDeleted,
 		}
-		r := pastRead{client: c, request: q, onExpired: o.OnExpired, onReplaced: o.OnReplaced, onDeleted: o.OnDeleted}
+		r := pastRead{
+			client: c, request: q, onExpired: o.OnExpired, onReplaced: o.OnReplaced, onDeleted: o.OnDeleted,
+			onWarning: o.OnWarning,
+		}
 		take := func(m *api.Delivery) bool { return yield(Change{deliveryOf(m), m.Appeared}, nil) }
 		if err := r.run(ctx, take); err != nil {
 			yield(Change{}, err)
@@ -163,6 +170,7 @@ type pastRead struct {
 	request               *api.ReadRequest // for the next node
 	onExpired, onReplaced func(Gap)
 	onDeleted             func(Deletion)
+	onWarning             func(string)
 	onStale               func() // nil once it was called
 
 	opened  *api.Opened // from the first node
@@ -230,6 +238,7 @@ func (r *pastRead) handle(n *node, response *api.ReadResponse, take func(*api.De
 		r.onStale()
 		r.onStale = nil
 	}
+	warn(r.onWarning, response.Warning)
 	for _, g := range response.Expired {
 		e := newGap(verify.ExpiredOf(g))
 		if e.Cause == CauseReplaced && r.onReplaced != nil {

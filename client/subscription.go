@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"log/slog"
 	"math"
 	"sync"
 	"sync/atomic"
@@ -90,6 +91,9 @@ type SubscribeOptions struct {
 	// An invalid condition gives ErrWhere, and so does a start with Last. If the condition takes too much work for a
 	// message, the subscription ends before that message with ErrInvalid. Experimental.
 	Where string
+	// OnWarning is called if Where has failed for every message, as it does with a misspelled field. The call comes from
+	// the goroutine that reads, once the subscription has caught up. By default, package slog warns. Experimental.
+	OnWarning func(text string)
 	// AddFilters are more filters, which the position of Resume may lack. They begin at that position, like the others:
 	// their earlier messages aren't delivered. You can pass the same filters at every start. With any other Start, they
 	// are the same as Filters.
@@ -184,6 +188,8 @@ type Subscription struct {
 	events   []*api.Deletion // not reported yet; empty without OnDeleted
 	err      error           // why the subscription ended
 
+	onWarning func(string)
+
 	mu       sync.Mutex
 	position verify.Position
 	handled  uint64 // the program has come back for more after this seq
@@ -225,7 +231,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	}
 	s := &Subscription{
 		feed: f, cancel: cancel, expired: o.OnExpired, replaced: o.OnReplaced, deleted: o.OnDeleted, onLive: o.OnLive,
-		staleEnd: first.Stale && o.Until.dependsOnEnd(),
+		staleEnd: first.Stale && o.Until.dependsOnEnd(), onWarning: o.OnWarning,
 	}
 	s.stale.Store(first.Stale)
 	s.verifier, s.position = verify.Open(request, o.From.position.inner, filters, first, f.until)
@@ -466,6 +472,17 @@ func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 	return nil, s.err
 }
 
+// warn passes a node's warning, if there is one, to a callback that can be nil.
+func warn(onWarning func(string), text string) {
+	switch {
+	case text == "":
+	case onWarning != nil:
+		onWarning(text)
+	default:
+		slog.Warn(text)
+	}
+}
+
 // goLive calls OnLive, which may close the subscription.
 func (s *Subscription) goLive() {
 	onLive := s.onLive
@@ -498,6 +515,7 @@ func (s *Subscription) verify(in feedResult) *Batch {
 	s.mu.Unlock()
 	s.tip.Store(max(s.tip.Load(), in.frame.TipSeq))
 	s.stale.Store(in.frame.Stale)
+	warn(s.onWarning, in.frame.Warning)
 	if count == 0 {
 		in.frame.Release()
 	}

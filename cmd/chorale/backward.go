@@ -19,6 +19,7 @@ func (s *subscribeCmd) runBackward(cmd *cobra.Command, c *client.Client, filters
 		Filters: filters, From: s.from.Start, Until: s.until.Moment, AllowStale: s.Stale, Compress: s.compress,
 		Where: s.where, OnReplaced: printExpired(errs), OnStale: func() { printStale(errs, false, true) },
 		OnDeleted: printDeleted(errs), StopAtDeleted: s.stopAtDeleted,
+		OnWarning: func(text string) { warnIfMissed(cmd, text) },
 	}
 	if s.allowGaps {
 		options.OnExpired = printExpired(errs)

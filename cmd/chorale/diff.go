@@ -79,6 +79,7 @@ func (d *diffCmd) run(cmd *cobra.Command, c *client.Client, args []string) error
 	options := client.DiffOptions{
 		Filters: args[:1], Since: d.since.Moment, Until: d.until.Moment, Where: d.where, OnExpired: lost.report,
 		OnDeleted: printDeleted(cmd.ErrOrStderr()), StopAtDeleted: d.stopAtDeleted,
+		OnWarning: func(text string) { warnIfMissed(cmd, text) },
 	}
 	changes := 0
 	for change, err := range c.Diff(cmd.Context(), options) {

@@ -138,7 +138,8 @@ func (e *exportCmd) run(cmd *cobra.Command, c *client.Client, filters []string) 
 		Filters: topic.WithRetained(filters), From: e.from.Start, Until: cmp.Or(e.until.Moment, client.AtTip()),
 		Where: e.where, AllowStale: e.Stale, Compress: e.compress, Name: "export", OnReplaced: e.printReplaced(errs),
 		OnDeleted: printDeleted(errs), StopAtDeleted: e.stopAtDeleted,
-		OnWait: func(w client.Wait) { bar.Close(); cli.Waiting(errs)(w) },
+		OnWarning: func(text string) { bar.Close(); warnIfMissed(cmd, text) },
+		OnWait:    func(w client.Wait) { bar.Close(); cli.Waiting(errs)(w) },
 	}
 	if cmd.Flags().Changed("from") && e.where == "" { // it may continue an earlier export
 		options.OnDeleted = e.noteClearings(options.OnDeleted)

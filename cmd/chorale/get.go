@@ -116,6 +116,7 @@ func (g *getCmd) printState(
 	sub, err := s.open(cmd.Context(), c, client.SubscribeOptions{
 		Filters: filters, From: client.Latest(), Until: cmp.Or(g.at.Moment, client.AtTip()), AllowStale: g.Stale,
 		Where: g.where, OnWait: cli.Waiting(cmd.ErrOrStderr()), StopAtDeleted: g.stopAtDeleted,
+		OnWarning: func(text string) { warnIfMissed(cmd, text) },
 		OnExpired: func(e client.Gap) {
 			if !g.at.IsZero() { // the current state doesn't include what has expired
 				lost.report(e)

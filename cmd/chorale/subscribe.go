@@ -28,8 +28,8 @@ const whereHelp = `--where selects messages with a condition in CEL, which the n
   levels[1] == "42" || topic.endsWith("/paid")  the topic
   publisher == "token:7:shop"                   the caller, if the cluster records it
 
-A message doesn't match if it lacks a field that the condition needs. The node reads all messages
-of the filters to test them, so narrow the filters and the time first.`
+A message doesn't match if it lacks a field that the condition needs. If all do, you get a warning.
+The node reads all messages of the filters to test them, so narrow the filters and the time first.`
 
 const subscribeLong = `Print the messages that match the filters, in order, and then wait for new ones. Use
 --until-tip to stop at the newest message.
@@ -196,6 +196,7 @@ func (s *subscribeCmd) run(cmd *cobra.Command, c *client.Client, filters []strin
 		AddFilters: s.added, Name: s.name, Where: s.where, Until: s.until.Moment,
 		OnWait:     func(w client.Wait) { bar.Close(); cli.Waiting(errs)(w) },
 		OnReplaced: printExpired(errs), OnDeleted: printDeleted(errs), StopAtDeleted: s.stopAtDeleted,
+		OnWarning: func(text string) { bar.Close(); warnIfMissed(cmd, text) },
 	}
 	if s.untilTip {
 		options.Until = client.AtTip()

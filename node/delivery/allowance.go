@@ -12,6 +12,7 @@ import (
 	"chorale/node/admission"
 	"chorale/node/admission/budget"
 	"chorale/node/admission/quota"
+	"chorale/node/delivery/where"
 	"chorale/segments"
 )
 
@@ -30,6 +31,8 @@ type Allowance struct {
 	started   bool // Open has had its permit; a backward read calls it again for each page
 	// recovery gets the permits for reading old messages.
 	recovery *admission.Task
+	// searched has the results of the predicate, for all pages of a backward read.
+	searched where.Results
 }
 
 // Allow returns the allowance for a client's read. It checks no rights, and doesn't count the read as a subscription.

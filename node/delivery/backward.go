@@ -116,6 +116,7 @@ type backward struct {
 	newest     *api.ReadResponse // the last response of a page's subscription
 	sent       time.Time         // when the last response was sent
 	reported   map[reportedGap]bool
+	finished   bool // a response has reached the seq "after"
 
 	// The current page.
 	batches []batch
@@ -318,6 +319,9 @@ func (b *backward) send(r *api.ReadResponse) error {
 	}
 	r.ScannedSeq, r.Epoch, r.TipSeq = b.pos, b.opened.Epoch, b.newest.TipSeq
 	r.Stale, r.Throttled = b.opened.Stale || b.newest.Stale, b.newest.Throttled
+	if b.pos == b.after && !b.finished {
+		r.Warning, b.finished = b.allowed.searched.Warning(), true
+	}
 	b.sent = time.Now()
 	return b.out(r)
 }

@@ -24,6 +24,7 @@ func (d *stream) send(frame *api.Frame) error {
 		return err
 	}
 	d.noteSent(frame.ScannedSeq)
+	d.addWarning(frame)
 	frame.Deletions, d.events = verify.SplitDeletions(d.events, frame.ScannedSeq)
 	return d.sendFrame(frame)
 }

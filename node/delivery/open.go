@@ -52,6 +52,9 @@ func (a *Allowance) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 	n.Metrics.Subscriptions.Add(1)
 	defer n.Metrics.Subscriptions.Add(-1)
 	d.sub = sub
+	if d.search != nil {
+		d.search.caughtUp = d.end()
+	}
 	d.named = newNamedTopics(q, max(sub.After, sub.Latest))
 	d.allowStale = q.AllowStale
 	defer d.setRecovering(false)

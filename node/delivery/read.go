@@ -252,6 +252,7 @@ func (r *reader) advance(f *api.Frame, gaps []verify.Gap, records []byte, seq ui
 	out.Expired = expired
 	out.Messages = messages
 	out.Deletions = deletions
+	out.Warning, f.Warning = f.Warning, "" // a frame can become several responses
 	out.Live = r.reachedLive()
 	return r.send(out)
 }

@@ -28,6 +28,9 @@ type search struct {
 	pending []byte
 	buffer  *[]byte
 	readErr error // of the read that returned the pending records
+
+	caughtUp uint64 // the end of the subscription or of the stream, as of the start
+	warned   bool
 }
 
 // openSearch compiles the predicate of a request. It returns nil if there is none. Close the search after use.
@@ -48,6 +51,7 @@ func (a *Allowance) openSearch(ctx context.Context, q *api.SubscribeRequest) (*s
 		return nil, &WhereError{err.Error()}
 	}
 	a.Charge(predicate.Bytes())
+	predicate.ReportTo(&a.searched)
 	predicate.OnStep(func() error { return task.Yield(ctx) })
 	return &search{predicate: predicate, task: task}, budget.From(ctx).Hold(predicate.Bytes())
 }
@@ -153,6 +157,15 @@ func (d *stream) test() (frame *api.Frame, count int, err error) {
 	return frame, count, err
 }
 
+// addWarning reports once that the predicate fails for every message. It waits until the search has caught up, because
+// the oldest messages may just be of another kind.
+func (d *stream) addWarning(frame *api.Frame) {
+	if x := d.search; x != nil && !x.warned && frame.ScannedSeq >= x.caughtUp {
+		frame.Warning = d.allowed.searched.Warning()
+		x.warned = frame.Warning != ""
+	}
+}
+
 // addSkippedNames adds the names of the topics whose messages a search has skipped.
 func (d *stream) addSkippedNames(frame *api.Frame, room *int) (err error) {
 	var l message.Link
@@ -175,7 +188,7 @@ type sparseSender struct {
 
 func (s *sparseSender) send(r *api.ReadResponse) error {
 	news := s.last == nil || r.Live || len(r.Messages)+len(r.Trimmed)+len(r.Expired)+len(r.Deletions) > 0 ||
-		r.Stale != s.last.Stale || r.Throttled != s.last.Throttled
+		r.Stale != s.last.Stale || r.Throttled != s.last.Throttled || r.Warning != ""
 	s.held = r
 	if !news && time.Now().Before(s.due) {
 		return nil

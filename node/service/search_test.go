@@ -249,6 +249,53 @@ func TestBackwardCountsTopics(t *testing.T) {
 	}
 }
 
+// TestSearchWarning checks that each kind of read warns once if its condition fails for all messages, and only then.
+func TestSearchWarning(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	r.Publish(`{"first": 1, "n": 1}`, "a/first")
+	r.Publish(strings.Repeat("x", 300), slices.Repeat([]string{"a/text"}, 600)...) // several frames and pages
+	r.Publish(`{"last": 1}`, "a/last")
+	r.Publish("", "b")
+
+	latest := &api.ReadRequest_FromLatest{FromLatest: true}
+	for where, want := range map[string]int{
+		"json.typo > 0": 1, `json.n > "0"`: 1, "json.n": 1, `headers.typo == ""`: 1, `levels[2] == ""`: 1,
+		"json.first > 1": 0, "json.last > 1": 0, "has(json.typo)": 0, "false": 0,
+	} {
+		for kind, q := range map[string]*api.ReadRequest{
+			"tip":      {UntilTip: true},
+			"until":    {Until: api.AtSeq(602), ReportLive: true},
+			"backward": {Backward: true},
+			"latest":   {Start: latest, UntilTip: true},
+			"diff":     {Start: latest, Since: api.AtSeq(0), Until: api.AtSeq(603)},
+		} {
+			q.Filters, q.Where = []string{"a/**"}, where
+			var warnings []string
+			err := Read.Do(t.Context(), r.root, q, func(response *api.ReadResponse) error {
+				if response.Warning != "" {
+					warnings = append(warnings, response.Warning)
+				}
+				return nil
+			})
+			if err != nil || len(warnings) != want {
+				t.Errorf("%s with %s: got %q and %v, want %d warnings", kind, where, warnings, err, want)
+			}
+		}
+	}
+
+	live := open(r, Subscribe, r.root, &api.SubscribeRequest{Filters: []string{"c"}, Where: "json.typo > 0"})
+	must(live.Recv())
+	r.Publish("{}", "c")
+	for tested := false; !tested; {
+		frame := must(live.Recv())
+		tested = len(frame.Skipped) > 0
+		if strings.Contains(frame.Warning, "no such key: typo") != tested {
+			t.Errorf("a live search at seq %d has the warning %q", frame.ScannedSeq, frame.Warning)
+		}
+	}
+}
+
 func TestSearchRefusals(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)

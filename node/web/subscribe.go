@@ -249,6 +249,7 @@ type progress struct {
 	Stale     bool    `json:"stale,omitempty"`
 	Position  string  `json:"position"`
 	Throttled string  `json:"throttled,omitempty"`
+	Warning   string  `json:"warning,omitempty"`
 }
 
 // take writes a response, and reports whether the subscription continues.
@@ -286,9 +287,9 @@ func (f *feed) take(r *api.ReadResponse) bool {
 		}
 	}
 	f.addReports(&pending, math.MaxUint64)
-	if len(f.buffer) == 0 || r.ScannedSeq > f.seq || f.backward && r.ScannedSeq < f.seq {
+	if len(f.buffer) == 0 || r.ScannedSeq > f.seq || f.backward && r.ScannedSeq < f.seq || r.Warning != "" {
 		f.moveTo(r.ScannedSeq, r.Position)
-		f.add("progress", progress{"progress", f.seq, &r.TipSeq, r.Stale, r.Position, r.Throttled})
+		f.add("progress", progress{"progress", f.seq, &r.TipSeq, r.Stale, r.Position, r.Throttled, r.Warning})
 	}
 	if r.Live {
 		f.add("live", progress{Event: "live", Seq: f.seq, Stale: r.Stale, Position: f.id})

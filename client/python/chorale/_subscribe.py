@@ -200,6 +200,8 @@ class Source:
                         same_seq.clear()
                         if quota := e.get("throttled"):
                             self.cluster.note(logging.INFO, f"{quota}; waiting")
+                        if warning := e.get("warning"):
+                            self.cluster.note(logging.WARNING, warning)
                 yield _NO_WAIT
                 idle = e["event"] == "progress" and e["seq"] == e.get("tip_seq")
                 if idle and tail.stale and not self._ends:  # asking can take long

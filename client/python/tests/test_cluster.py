@@ -257,6 +257,9 @@ class ClusterTest(unittest.TestCase):
         self.assertEqual(list(c.subscribe("past/**", start=chorale.latest(), until=a2.time)), [b, a2])
         self.assertEqual(list(c.backward("past/**", where='levels[1] == "a"')), [a2, a1])
         self.assertEqual(list(c.diff("past/**", since=b.seq, where='levels[1] == "a"')), [a2])
+        with self.assertLogs("chorale", "WARNING") as logged:
+            self.assertEqual(list(c.backward("past/**", where='headers.typo == ""')), [])
+        self.assertIn("no such key: typo", logged.output[0])
         self.assertEqual(list(c.subscribe("past/**", until=0)), [])
         self.assertRaises(chorale.InvalidError, c.subscribe, "past/**", until=1.5)
 

@@ -65,6 +65,7 @@ type Predicate struct {
 	tally   tally
 	input   input
 	bytes   int64
+	results *Results // can be nil
 }
 
 // Compile checks a predicate and prepares it for Match. An error is one line for the author of the predicate.
@@ -119,6 +120,9 @@ func (p *Predicate) Bytes() int64 { return p.bytes }
 // has returned an error, Match returns only that.
 func (p *Predicate) OnStep(step func() error) { p.tally.step = step }
 
+// ReportTo makes Match add its results to r.
+func (p *Predicate) ReportTo(r *Results) { p.results = r }
+
 // Match reports whether the predicate is true for a valid record, and what that has cost. A message doesn't match if
 // the predicate can't be applied to it, for example because a field is missing. The error is ErrTooCostly, or
 // comes from OnStep.
@@ -126,7 +130,7 @@ func (p *Predicate) Match(name string, r message.Record) (matches bool, cost int
 	p.tally.spent = p.tally.pass
 	p.input.topic, _ = topic.Original(name) // a predicate treats a retained copy like its original
 	p.input.record = r
-	result, _, _ := p.program.Eval(&p.input)
+	result, _, failure := p.program.Eval(&p.input)
 	p.input = input{tally: &p.tally} // don't keep the record in memory
 	p.tally.advance(p.tally.pass)
 	if p.tally.stopped != nil {
@@ -134,6 +138,9 @@ func (p *Predicate) Match(name string, r message.Record) (matches bool, cost int
 	}
 	if p.tally.spent > MaxCost {
 		return false, MaxCost, ErrTooCostly
+	}
+	if p.results != nil {
+		p.results.add(r.Seq(), result, failure)
 	}
 	return result == types.True, p.tally.spent, nil
 }

@@ -59,6 +59,8 @@ func (v visit) search(t *testing.T) {
 	v.seeColumn("preview", "paid")
 	search("header", "type")
 	v.seeColumn("preview", "open", "paid")
+	search("CEL", "json.totl > 0")
+	v.see(".listing .notice", "no such key: totl")
 	search("CEL", "json.total >")
 	v.see("[role=alert]", "Column 13 of the condition")
 	v.control("Start").MustSelect("The beginning")

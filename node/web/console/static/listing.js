@@ -1,6 +1,7 @@
 // Lists of messages, for the pages Messages and Topics.
 
 import {failure, subscribe} from "./api.js";
+import {missNotice} from "./confirm.js";
 import {badge, h, soft, update} from "./dom.js";
 import {count, plural, timestamp, zoneName} from "./format.js";
 import {messageView, preview} from "./payload.js";
@@ -28,6 +29,7 @@ export function row(event, onopen) {
       `Retention has deleted ${event.version > 0 ? "some" : "the"} messages of ${event.filter} up to ` +
         `#${event.last}.`);
   if (event.event === "deleted") return h("li.gap", deletionText(event));
+  if (event.warning) return h("li", missNotice(event.warning));
   if (event.event !== "message") return null;
   const ontoggle = ({target}) => {
     if (target.children.length === 1) target.append(messageView(event));

@@ -12,7 +12,8 @@ export const contains = (variable, text) =>
 
 function hasHeader(text) {
   const [, key, value] = text.match(/^([^=]*)(?:=(.*))?$/s);
-  return value === undefined ? `${quote(key)} in headers` : `headers[${quote(key)}] == ${quote(value)}`;
+  const present = `${quote(key)} in headers`;
+  return value === undefined ? present : `${present} && headers[${quote(key)}] == ${quote(value)}`;
 }
 
 const kinds = {
