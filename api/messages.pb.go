@@ -32,8 +32,8 @@ type Message struct {
 	Payload []byte                 `protobuf:"bytes,3,opt,name=payload,proto3" json:"payload,omitempty"`
 	// The payload as text. Set either this field or `payload`.
 	Text string `protobuf:"bytes,4,opt,name=text,proto3" json:"text,omitempty"`
-	// Store the message only if this is the last seq of its topic. 0 means that the topic must not exist. A forgotten
-	// topic counts as not existing.
+	// Store the message only if this is the last seq of its topic. 0 means that the topic must not exist. A topic whose
+	// messages have all expired counts as not existing.
 	ExpectedLastSeq *uint64 `protobuf:"varint,5,opt,name=expected_last_seq,json=expectedLastSeq,proto3,oneof" json:"expected_last_seq,omitempty"`
 	// Store the message only if nothing has changed that the publisher has read.
 	Unchanged *Unchanged `protobuf:"bytes,6,opt,name=unchanged,proto3" json:"unchanged,omitempty"`

@@ -25,7 +25,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// RetentionPolicy deletes the oldest messages that exceed one of its limits. A policy for the whole stream deletes only
+// RetentionPolicy deletes the oldest messages that exceed one of its limits. A size limit for ** deletes only
 // entire files, and always keeps the newest file.
 type RetentionPolicy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -158,7 +158,7 @@ type GetRetentionResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The policy of the whole stream comes first, and the others are sorted by filter. Empty if everything is kept.
 	Policies []*RetentionPolicy `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
-	// The oldest message. Its time is unset until it is in a file.
+	// The oldest message. Its time is set only if a file begins with it.
 	OldestSeq  uint64                 `protobuf:"varint,2,opt,name=oldest_seq,json=oldestSeq,proto3" json:"oldest_seq,omitempty"`
 	OldestTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=oldest_time,json=oldestTime,proto3" json:"oldest_time,omitempty"`
 	// The size of all files.

@@ -864,7 +864,8 @@ type isSubscribeRequest_Start interface {
 }
 
 type SubscribeRequest_AfterSeq struct {
-	// After this seq. 0 is the beginning of the stream.
+	// After this seq. 0 is the beginning of the stream. With 0 and no cluster_id, the node starts at Opened.oldest_seq
+	// if that skips only topics that the filters name, and whose messages have all expired.
 	AfterSeq uint64 `protobuf:"varint,2,opt,name=after_seq,json=afterSeq,proto3,oneof"`
 }
 

@@ -154,7 +154,7 @@ type TopicStats struct {
 	Messages uint64
 	Bytes    uint64
 	LastSeq  uint64
-	// TrimSeq is the seq before which the policy of a subtree has deleted all messages. It is 0 if none were deleted.
+	// TrimSeq is the seq before which retention has deleted all messages, or 0. It leaves out a size limit for **.
 	TrimSeq uint64
 }
 

@@ -33,7 +33,7 @@ type LoadOptions struct {
 }
 
 // Load returns the messages of a topic, and its version. It sees everything that was acknowledged before the call.
-// A topic that doesn't exist is no error: it has no messages.
+// A topic that doesn't exist is no error: it has no messages. That includes one whose messages have all expired.
 //
 // Load takes one round trip per MiB, and keeps all messages in memory. For a long topic, use Subscribe. The errors are
 // a *GapError, ErrNoMessage, ErrInvalid, ErrDenied, ErrUnavailable, ErrClosed, or the context's error.

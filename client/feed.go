@@ -262,6 +262,9 @@ func (f *feed) check(n *node, o *api.Opened) error {
 	if start, ok := f.request.Start.(*api.SubscribeRequest_AfterSeq); ok {
 		after = start.AfterSeq
 	}
+	if isNew := after == 0 && f.request.ClusterId == ""; isNew && o.AfterSeq+1 == o.OldestSeq {
+		after = o.AfterSeq // the node has skipped only topics that no longer exist
+	}
 	switch {
 	case f.request.WantsLatest() && o.LatestSeq == nil:
 		return errors.New("its version can't deliver the latest values: upgrade it")

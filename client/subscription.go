@@ -47,7 +47,8 @@ func Last(n uint64) Start {
 	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_FromLast{FromLast: n}}}
 }
 
-// AfterSeq begins after a seq; 0 is the beginning of the stream.
+// AfterSeq begins after a seq; 0 is the beginning of the stream. With 0, and with FromTime, it is no gap if a filter
+// names a single topic whose messages have all expired, because that topic doesn't exist.
 func AfterSeq(seq uint64) Start {
 	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_AfterSeq{AfterSeq: seq}}}
 }

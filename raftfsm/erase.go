@@ -158,6 +158,9 @@ func (f *FSM) dropNames(erased Erased) {
 		return n.Last < erased.Before(n.Filter)
 	})
 	unused := func(p retention.TrimPoint) bool {
+		if p.Filter == retention.WholeStream { // it has no name, and also hides messages of reserved topics
+			return false
+		}
 		_, ruled := s.find(p.Filter)
 		before := erased.Before(p.Filter)
 		// If the name was used again, the point still hides those newer messages.

@@ -62,7 +62,7 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 		switch last := s.stats.At(id).LastSeq; {
 		case s.statsOf(id).Deleted(): // it has a notice
 			ids, newest = append(ids, id), max(newest, last)
-		case last < points.Of(name):
+		case f.expired(id, last):
 			ids, newest = append(ids, id), max(newest, last)
 			expired = append(expired, retention.Deleted{ID: id, Name: name, First: f.topics.View().First(id), Last: last})
 		}
@@ -84,6 +84,7 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 	}
 	clearItems(&s.reserved.byTopic, ids)
 	clearItems(&s.stats, ids)
+	clearItems(&s.recreated, ids)
 	s.topics -= uint32(len(ids))
 	f.topics.Forget(ids, s.seq)
 	f.mu.Unlock()
@@ -95,6 +96,11 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 
 // Oldest returns the trim point of the whole stream. It takes no lock.
 func (f *FSM) Oldest() uint64 {
+	return max(f.oldestInFiles(), f.TrimPoints().Of(retention.WholeStream))
+}
+
+// oldestInFiles returns the seq at which the files begin.
+func (f *FSM) oldestInFiles() uint64 {
 	// A restore forgets topics before it replaces the manifest. In between, only f.restoredOldest tells readers that the
 	// messages of these topics have expired.
 	return max(f.history.Oldest(), f.restoredOldest.Load())

@@ -188,3 +188,26 @@ func TestFindTopicsBesideForget(t *testing.T) {
 	}
 	reader.Wait()
 }
+
+// TestRecreatedTopic uses a name again after its messages have expired, but before it is forgotten.
+func TestRecreatedTopic(t *testing.T) {
+	f := newFixture(t, 1<<20)
+	create := func(now int64) {
+		var b message.Builder
+		b.Add(0, message.Entry{Topic: "a", Expected: new(uint64)})
+		if o := f.outcomes(now, b.Encode(nil, message.ProducerID{}))[0]; o.Kind != Stored {
+			t.Fatalf("at the time %d: %+v", now, o)
+		}
+	}
+
+	create(1)
+	f.must(Encode(SetRetention{Retention: Retention{Age: 10}}))
+	f.must(Encode(Expire{Uptime: 20, Oldest: 2}))
+	create(21)
+
+	saved := f.snapshot()
+	f.open()
+	if err := f.restore(saved); err != nil || f.fsm.ExistsSince("a") != 2 {
+		t.Errorf("after a restart, the topic exists since seq %d, want 2: %v", f.fsm.ExistsSince("a"), err)
+	}
+}

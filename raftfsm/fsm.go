@@ -46,6 +46,9 @@ type Options struct {
 	// Published, if not nil, is called with the team of each batch, except for the audit log and for ExemptTeam. It
 	// must not block.
 	Published func(access.ID)
+	// RefusedPoint, if not nil, is called for each trim point that an entry proposes in vain. It is for models, which
+	// know neither the files nor the rounded ages.
+	RefusedPoint func(index uint64, filter string)
 	// Features is the highest feature level that this build supports. 0 means NewestFeatures().
 	Features FeatureLevel
 	// OutcomeWindow, if not 0, replaces the constant with a lower value, for tests. It must be the same on all nodes.
@@ -65,6 +68,8 @@ type FSM struct {
 	published func(access.ID) // can be nil
 	newest    FeatureLevel    // the highest level that this build supports
 	window    uint64          // how many outcomes are remembered per producer
+
+	refusedPoint func(index uint64, filter string)
 
 	// The following fields have one writer: the goroutine that applies entries. It holds mu while it changes them. Other
 	// goroutines must hold mu to read them.
@@ -119,6 +124,7 @@ type state struct {
 	usages    usages
 	topics    uint32            // how many exist
 	stats     Pages[TopicStats] // by topic ID; zero for a free ID; use statsOf for anything but LastSeq
+	recreated Pages[uint64]     // by topic ID: the last seq that was stored after all others had expired, or 0
 	reserved  lastSizes
 	producers *producers
 	registers registers
@@ -140,6 +146,7 @@ func newState() state {
 // growTopics makes room for n more topic IDs.
 func (s *state) growTopics(n uint32) {
 	s.stats.Grow(n)
+	s.recreated.Grow(n)
 	s.reserved.byTopic.Grow(n)
 	for len(s.changedAt)*blockLen < int(s.stats.Len()) {
 		s.changedAt = append(s.changedAt, 0)
@@ -185,6 +192,10 @@ func New(o Options) *FSM {
 	f.erasuresChanged = make(chan struct{})
 	f.nextDeletion = make(chan struct{})
 	f.changes = newChanges()
+	f.refusedPoint = o.RefusedPoint
+	if f.refusedPoint == nil {
+		f.refusedPoint = func(uint64, string) {}
+	}
 	if f.forgot == nil {
 		f.forgot = func() {}
 	}
@@ -299,6 +310,7 @@ type View struct {
 	Topics    uint32
 	Producers int
 	Retention Retention
+	TrimPoint uint64 // of the whole stream's age limit, or 0; the files can begin earlier or later
 	Features  FeatureLevel
 
 	TopicBytes int64 // about how much space the topics take in a snapshot
@@ -319,6 +331,7 @@ func (f *FSM) View() View {
 		Topics:    s.topics,
 		Producers: len(s.producers.index),
 		Retention: s.retention,
+		TrimPoint: s.subtrees.TrimPoints.Of(retention.WholeStream),
 		Features:  s.features,
 
 		TopicBytes: s.nameBytes + int64(s.topics)*savedTopicBytes,
@@ -404,14 +417,4 @@ func (f *FSM) TopicStatsOf(v *topic.View, ids []uint32) (stats []TopicStats, ok 
 		stats[i] = f.state.statsOf(id)
 	}
 	return stats, true
-}
-
-// LastSeqOf returns the seq of a topic's last message, or 0 if the topic doesn't exist.
-func (f *FSM) LastSeqOf(name string) uint64 {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if id, ok := f.topics.Lookup(name); ok {
-		return f.state.statsOf(id).prev()
-	}
-	return 0
 }

@@ -189,7 +189,7 @@ func (f *FSM) check(unit []byte, n int, b *message.Batch, topics []topicRef) Out
 		if want, ok := r.Expected(); ok {
 			var last uint64
 			if p := f.topicOf(r.Topic(), names, topics); p.id != topic.Unknown {
-				last = f.state.statsOf(p.id).prev()
+				last = f.lastKept(p.id)
 			}
 			if last != want {
 				return Outcome{Kind: ConditionFailed, Seq: last, Index: uint32(i)}
@@ -254,6 +254,9 @@ func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef) []
 		s.changedAt[p.id/blockLen] = s.seq
 		stats := s.stats.Edit(p.id)
 		*stats = stats.after(deletions.Of(p.id))
+		if prev := stats.prev(); prev != 0 && f.expired(p.id, prev) {
+			*s.recreated.Edit(p.id) = s.seq
+		}
 		stamped := append(f.scratch.record[:0], r...)
 		f.scratch.record = stamped
 		message.Record(stamped).Stamp(p.id, s.seq, stats.prev(), s.clock.time)

@@ -74,6 +74,7 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 		t := TopicStats{Messages: r.Uvarint(), Bytes: r.Uvarint(), LastSeq: r.UpTo(s.state.seq)}
 		first := t.LastSeq - r.UpTo(t.LastSeq)
 		lastSize := uint32(r.UpTo(math.MaxInt32))
+		recreated := r.UpTo(t.LastSeq)
 		if r.Err != nil {
 			return
 		}
@@ -95,6 +96,9 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 		*stats.Edit(id) = t
 		s.state.nameBytes += int64(len(name))
 		s.state.reserved.set(id, lastSize)
+		if recreated != 0 { // pages of zeros take no memory
+			*s.state.recreated.Edit(id) = recreated
+		}
 	}
 	s.forgetKnown(r, known, stats.Len(), known.Len())
 }

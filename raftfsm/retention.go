@@ -23,10 +23,10 @@ var (
 	ErrBadDrop = errors.New("these files can't be dropped")
 )
 
-// Retention is the retention policy for the whole stream. When either limit is exceeded, it deletes whole ranges,
-// oldest first. A range is a set of files that cover the same seqs. A limit of 0 means no limit.
+// Retention is the retention policy for the whole stream. It deletes the oldest messages when either limit is exceeded.
+// A limit of 0 means no limit.
 type Retention struct {
-	// Age is in ns of uptime. A range may be deleted when its newest message is older than Age.
+	// Age is in ns of uptime. It means the same as retention.Rule.Age.
 	Age int64 `json:"age,omitzero"`
 	// Bytes limits the total file size. A range may be deleted when all newer ranges together hold at
 	// least this many bytes.
@@ -61,52 +61,72 @@ func (f *FSM) retain(index uint64, c SetRetention) error {
 	return nil
 }
 
-// Oldest returns the first seq that must be kept, which is the start of a range. The argument "older" is the seq
-// of the last message that is older than r.Age. The newest range is always kept.
+// Oldest returns the first seq that must be kept. The argument "older" is the seq of the last message that is older
+// than r.Age. The size limit deletes only whole ranges, and never the newest.
 func (r Retention) Oldest(m segments.Manifest, older uint64) uint64 {
-	ranges := m.Ranges()
-	var newer int64 // total size of ranges[i:]
-	for i := len(ranges) - 1; i > 0; i-- {
-		for _, f := range ranges[i].Files {
+	oldest := m.Oldest()
+	if r.Age > 0 {
+		oldest = max(oldest, older+1)
+	}
+
+	var newer int64
+	for _, x := range slices.Backward(m.Ranges()) {
+		for _, f := range x.Files {
 			newer += f.Bytes
 		}
-		if last := ranges[i-1].Last; r.Age > 0 && last <= older || r.Bytes > 0 && newer >= r.Bytes {
-			return ranges[i].First
+		if r.Bytes > 0 && newer >= r.Bytes {
+			return max(oldest, x.First)
 		}
 	}
-	return m.Oldest()
+	return oldest
 }
 
-// Expire is the command that deletes all ranges of files before a seq. Package node/replica/leader/expiry proposes it.
+// Expire is the command that deletes all messages before a seq. Package node/replica/leader/expiry proposes it.
 type Expire struct {
 	Uptime int64 `json:"uptime,omitzero"` // the cluster's uptime in ns
-	// Oldest is the first seq to keep. It must be the start of a range. If it is 0, the command only advances the uptime.
+	// Oldest is the first seq to keep. If it is 0, the command only advances the uptime.
 	Oldest uint64 `json:"oldest,omitzero"`
 }
 
-// expire deletes the ranges before x.Oldest if the current policy allows it. The policy may have changed since the
+// Files returns the files that x drops: all that end before x.Oldest. The newest range stays until another follows it,
+// because it says where the files end.
+func (x Expire) Files(m segments.Manifest) (hashes []segments.Hash) {
+	for _, f := range m.Files {
+		if f.Last >= x.Oldest || f.First == m.Files[len(m.Files)-1].First {
+			break
+		}
+		hashes = append(hashes, f.Hash)
+	}
+	return hashes
+}
+
+// expire deletes the messages before x.Oldest if the current policy allows it. The policy may have changed since the
 // leader proposed the command. expire also advances the uptime, so that messages expire even if nothing is published.
-func (f *FSM) expire(_ uint64, x Expire) error {
+func (f *FSM) expire(index uint64, x Expire) error {
 	f.age(x.Uptime)
 	if x.Oldest == 0 {
 		return nil
 	}
+
 	r, m := f.state.retention, f.history.Manifest()
-	if keep := r.Oldest(m, f.Before(f.state.clock.uptime-r.Age)); x.Oldest > keep {
+	if keep := max(f.Oldest(), r.Oldest(m, f.Before(f.state.clock.uptime-r.Age))); x.Oldest > keep {
+		f.refusedPoint(index, retention.WholeStream)
 		return fmt.Errorf("%w: only messages before %d can be deleted, not before %d", ErrNotExpired, keep, x.Oldest)
 	}
-	if x.Oldest <= m.Oldest() {
-		return fmt.Errorf("%w: the oldest message is %d", ErrDeletedAlready, m.Oldest())
+	dropped := x.Files(m)
+	if x.Oldest <= f.Oldest() && len(dropped) == 0 {
+		return fmt.Errorf("%w: the oldest message is %d", ErrDeletedAlready, f.Oldest())
 	}
-	var e segments.Edit
-	i := 0
-	for ; m.Files[i].Last < x.Oldest; i++ {
-		e.Remove = append(e.Remove, m.Files[i].Hash)
+
+	// A trim point hides the expired messages that remain in files or in memory.
+	if len(dropped) == 0 || m.Files[len(dropped)].First < x.Oldest {
+		s := f.state.subtrees
+		f.setSubtrees(Subtrees{s.Rules, s.TrimPoints.WithOldest(x.Oldest)})
 	}
-	if m.Files[i].First != x.Oldest {
-		return fmt.Errorf("%w: %d is not the start of a range", ErrNotExpired, x.Oldest)
+	if len(dropped) == 0 {
+		return nil
 	}
-	return f.changeFiles(e)
+	return f.changeFiles(segments.Edit{Remove: dropped})
 }
 
 // Subtrees holds the retention rules and trim points of subtrees. A trim point is the first seq that retention keeps.
@@ -130,12 +150,14 @@ type RulePoint struct {
 
 // trim raises the trim points that the rules and the manifest allow. It skips the others, so that a change of one rule
 // doesn't hold up the rest. It returns an error only if it skips all points. Like expire, it advances the uptime.
-func (f *FSM) trim(_ uint64, t Trim) (refusal error) {
+func (f *FSM) trim(index uint64, t Trim) (refusal error) {
 	f.age(t.Uptime)
 	var raised []retention.TrimPoint
 	for _, p := range t.Points {
 		if refusal = f.checkPoint(p); refusal == nil {
 			raised = append(raised, retention.TrimPoint{Filter: p.Rule.Filter, Seq: p.Seq})
+		} else {
+			f.refusedPoint(index, p.Rule.Filter)
 		}
 	}
 	if len(raised) == 0 {
@@ -174,8 +196,8 @@ func (f *FSM) setSubtrees(s Subtrees) {
 	f.trimPoints.Store(s.TrimPoints)
 }
 
-// TrimPoints returns the trim points of subtrees. A trim point is raised before messages are deleted from the
-// files, so the trim points account for every missing message.
+// TrimPoints returns the trim points of subtrees, and that of the whole stream's age limit. A trim point is raised
+// before messages are deleted from the files, so the trim points account for every message that a file lacks.
 func (f *FSM) TrimPoints() *retention.TrimPoints { return f.trimPoints.Load() }
 
 // Subtrees returns the retention rules and trim points of subtrees.

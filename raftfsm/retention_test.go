@@ -54,9 +54,9 @@ func TestRetentionOldest(t *testing.T) {
 		want      uint64
 	}{
 		{Retention{}, 40, 11},
-		{Retention{Age: 1}, 19, 11},
+		{Retention{Age: 1}, 19, 20},
 		{Retention{Age: 1}, 20, 21},
-		{Retention{Age: 1}, 40, 31}, // the newest stays
+		{Retention{Age: 1}, 40, 41},
 		{Retention{Age: 1}, 0, 11},
 		{Retention{Bytes: 41}, 0, 11},
 		{Retention{Bytes: 40}, 0, 21},
@@ -64,13 +64,13 @@ func TestRetentionOldest(t *testing.T) {
 		{Retention{Bytes: 30}, 0, 31},
 		{Retention{Bytes: 1}, 0, 31},
 		{Retention{Age: 1, Bytes: 30}, 20, 31}, // either limit
-		{Retention{Age: 1, Bytes: 100}, 40, 31},
+		{Retention{Age: 1, Bytes: 100}, 40, 41},
 	} {
 		if got := c.retention.Oldest(m, c.older); got != c.want {
 			t.Errorf("%+v with %d messages too old: %d, want %d", c.retention, c.older, got, c.want)
 		}
 	}
-	if got := (Retention{Age: 1}).Oldest(segments.Manifest{}, 1000); got != 1 {
+	if got := (Retention{Age: 1}).Oldest(segments.Manifest{}, 1000); got != 1001 {
 		t.Errorf("without files: %d", got)
 	}
 }
@@ -88,7 +88,7 @@ func TestRetentionModel(t *testing.T) {
 			return ra
 		}
 		var retention Retention
-		now, oldest := int64(0), uint64(1)
+		now, oldest, point := int64(0), uint64(1), uint64(1) // the files begin at oldest
 		for range rapid.IntRange(1, 40).Draw(rt, "steps") {
 			now += rapid.Int64Range(0, 50).Draw(rt, "time passes") * int64(time.Second)
 			switch rapid.IntRange(0, 6).Draw(rt, "what") {
@@ -115,17 +115,21 @@ func TestRetentionModel(t *testing.T) {
 				}
 			case 3:
 				m := a.history.Manifest()
-				keep := keptBy(retention, m.Ranges(), a.fsm.Before(max(now, a.fsm.View().Uptime)-retention.Age))
+				older := a.fsm.Before(max(now, a.fsm.View().Uptime) - retention.Age)
+				keep := max(point, keptBy(retention, m.Ranges(), older))
+				if retention.Age > 0 {
+					keep = max(keep, older+1)
+				}
 				x := Expire{
 					Uptime: now,
 					Oldest: rapid.OneOf(rapid.Just(keep), rapid.Uint64Range(0, a.fsm.View().LastSeq+2)).Draw(rt, "oldest"),
 				}
-				border := slices.ContainsFunc(m.Files, func(f segments.FileMeta) bool { return f.First == x.Oldest })
+				border := keptBy(Retention{Age: 1}, m.Ranges(), max(x.Oldest, 1)-1)
 				err := both(Encode(x)).Err
-				if want := x.Oldest > oldest && x.Oldest <= keep && border; (err == nil) != (want || x.Oldest == 0) {
+				if want := (x.Oldest > point || border > oldest) && x.Oldest <= keep; (err == nil) != (want || x.Oldest == 0) {
 					rt.Fatalf("expire before %d, of which %d must stay: %v", x.Oldest, keep, err)
 				} else if want {
-					oldest = x.Oldest
+					oldest, point = border, max(point, x.Oldest)
 				} else if err != nil && !errors.Is(err, ErrNotExpired) && !errors.Is(err, ErrDeletedAlready) {
 					rt.Fatal(err)
 				}
@@ -137,6 +141,9 @@ func TestRetentionModel(t *testing.T) {
 				if err := b.restore(s); err != nil {
 					rt.Fatal(err)
 				}
+			}
+			if a.fsm.Oldest() != point || b.fsm.Oldest() != point {
+				rt.Fatalf("the trim points are %d and %d, want %d", a.fsm.Oldest(), b.fsm.Oldest(), point)
 			}
 			if got := a.history.Oldest(); got != oldest || b.history.Oldest() != oldest {
 				rt.Fatalf("the oldest is %d, on the other replica %d, want %d", got, b.history.Oldest(), oldest)

@@ -49,6 +49,7 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	s.memtables = slices.DeleteFunc(s.memtables, func(t segments.Memtable) bool { return t.First <= erased })
 	s.state.usages = newUsages(f.state.usages.list())
 	s.state.stats = f.state.stats.Capture()
+	s.state.recreated = f.state.recreated.Capture()
 	s.state.reserved.byTopic = f.state.reserved.byTopic.Capture()
 	s.state.producers = &producers{slots: f.state.producers.slots.Capture()}
 	return s, nil
@@ -119,7 +120,7 @@ func (s *snapshot) writeState(w *frames.Writer) error {
 }
 
 // savedTopicBytes is about how much writeTopics writes for a topic, besides its name.
-const savedTopicBytes = 14
+const savedTopicBytes = 15
 
 func (s *snapshot) writeTopics(w *frames.Writer) {
 	w.Begin(frames.Topics)
@@ -136,6 +137,7 @@ func (s *snapshot) writeTopics(w *frames.Writer) {
 		w.Uvarint(t.LastSeq)
 		w.Uvarint(t.LastSeq - s.names.First(id))
 		w.Uvarint(uint64(*s.state.reserved.byTopic.At(id)))
+		w.Uvarint(*s.state.recreated.At(id))
 		next = id + 1
 	}
 }

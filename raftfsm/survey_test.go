@@ -193,7 +193,11 @@ func (m *deletionModel) compare() {
 		if name == "" || name == topic.Deletions {
 			continue
 		}
-		if want := m.topics[name]; stats.At(id).Messages != want.messages || f.LastSeqOf(name) != want.last {
+		want := m.topics[name]
+		if m.expired(name) {
+			want.last = 0
+		}
+		if stats.At(id).Messages != want.messages || f.LastSeqOf(name) != want.last {
 			m.t.Fatalf("%s: got %+v, want %+v", name, stats.At(id), want)
 		}
 	}

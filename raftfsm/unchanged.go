@@ -89,6 +89,9 @@ func (f *FSM) newestMatch(filter string, since uint64) (seq uint64, ok bool) {
 	s := changeSearch{changes: f.changes, state: &f.state, view: f.topics.View(), filter: filter, since: since}
 	s.root = topic.Root(filter)
 	forgotten := f.state.subtrees.TrimPoints.Deletions().ExpiredEnds()
+	if since == 0 { // the caller has read nothing, and asks only whether a matching topic exists
+		s.lastKept, forgotten = f.lastKept, nil
+	}
 	if !strings.Contains(filter, "*") {
 		if id, exists := s.view.Lookup(filter); exists && s.lastSeq(id) > since {
 			return s.lastSeq(id), true
@@ -145,8 +148,8 @@ func (f *FSM) keepsLastMessage(name string, upTo uint64) bool {
 	if !exists || id >= f.state.stats.Len() {
 		return false
 	}
-	last := f.state.statsOf(id).prev()
-	return last > 0 && last <= upTo && last >= f.AllTrimPoints().Of(name)
+	last := f.lastKept(id)
+	return last > 0 && last <= upTo
 }
 
 // changeSearch is one call of newestMatch for a filter with wildcards.
@@ -156,11 +159,15 @@ type changeSearch struct {
 	view         *topic.View
 	filter, root string
 	since        uint64
+	lastKept     func(id uint32) uint64 // nil if expired messages count
 }
 
 func (s *changeSearch) lastSeq(id uint32) uint64 {
 	if id >= s.state.stats.Len() {
 		return 0
+	}
+	if s.lastKept != nil {
+		return s.lastKept(id)
 	}
 	return s.state.statsOf(id).prev()
 }

@@ -61,7 +61,7 @@ func (p *plainStream) find(filter string, since int) (newest int, decided bool) 
 			return 0, false
 		}
 	}
-	for i := since; i < len(p.topics) && newest == 0; i++ {
+	for i := since; i < len(p.topics) && newest == 0 && since > 0; i++ {
 		if p.forgotten[i] && naive.Match([]string{subtree}, p.topics[i]) {
 			return 0, false
 		}
@@ -87,10 +87,10 @@ func (p *plainStream) store(unit []message.Entry) Outcome {
 		} else if !decided {
 			return Outcome{Kind: TooOld, Index: uint32(i)}
 		}
-		if slices.ContainsFunc(p.topics[e.Unchanged.Since:], func(name string) bool {
-			return naive.Match(e.Unchanged.Filters, name)
-		}) {
-			panic("the model accepts a false condition")
+		for i := int(e.Unchanged.Since); i < len(p.topics); i++ {
+			if counts := e.Unchanged.Since > 0 || !p.forgotten[i]; counts && naive.Match(e.Unchanged.Filters, p.topics[i]) {
+				panic("the model accepts a false condition")
+			}
 		}
 	}
 	first := len(p.topics) + 1
@@ -249,7 +249,7 @@ func TestUnchangedIgnoresReserved(t *testing.T) {
 	f.fill("_retained/%d/log", 2)
 	f.forgetAll(tick)
 	for filter, want := range map[string]OutcomeKind{"**": 0, "*/*/log": 0, "_retained/*/log": TooOld} {
-		if got := f.probe(0, filter); got.Kind != want {
+		if got := f.probe(1, filter); got.Kind != want {
 			t.Errorf("%s: got %v, want %v", filter, got.Kind, want)
 		}
 	}
@@ -267,7 +267,7 @@ func TestUnchangedAfterMerging(t *testing.T) {
 			t.Errorf("%s: got %v and %v, want too-old and no refusal", filter, before, after)
 		}
 	}
-	if got := f.probe(0, "a/other/**", "b"); got.Kind != 0 {
+	if got := f.probe(1, "a/other/**", "b"); got.Kind != 0 {
 		t.Errorf("other subtrees: got %v", got)
 	}
 }

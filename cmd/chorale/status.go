@@ -376,6 +376,9 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 		stream = fmt.Sprintf("seq %s to %s, the last at %s",
 			cli.Count(s.OldestSeq), cli.Count(s.LastSeq), api.Time(s.LastTime).Format("2006-01-02 15:04:05 MST"))
 	}
+	if stream != "empty" && s.OldestSeq > s.LastSeq {
+		stream = fmt.Sprintf("empty, all messages up to seq %s have expired", cli.Count(s.LastSeq))
+	}
 	fmt.Fprintf(t, "stream\t%s\n", stream)
 	for _, j := range s.Jumps {
 		fmt.Fprintf(t, "\tafter seq %s, a restore or recovery has jumped to %s\n",

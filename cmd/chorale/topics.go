@@ -20,7 +20,7 @@ import (
 
 const topicsLong = `Show topics as a tree, with the messages and bytes of each subtree. Without a filter, show
 all topics. A name stands for its subtree. The numbers include messages that retention has since
-deleted. A topic disappears about a minute after all its messages have expired.
+deleted. A topic disappears when all its messages have expired.
 
 --json prints one object per topic: name, messages, bytes, last_seq and trim_seq.
 trim_seq is a sequence number: retention has deleted the topic's earlier messages.`

@@ -22,7 +22,7 @@ const (
 	// rule keeps.
 	MaxKeepLast = 10_000
 	// WholeStream stands in place of a filter in the policy and the trim point of the whole stream. Rules can't use it.
-	// That policy deletes whole files, oldest first, with the reserved topics in them.
+	// Unlike the filter **, it includes the reserved topics.
 	WholeStream = "**"
 )
 

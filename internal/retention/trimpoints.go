@@ -88,7 +88,8 @@ func (t *TrimPoints) UnmarshalJSON(b []byte) error {
 	if err := strictjson.Unmarshal(b, &s); err != nil {
 		return err
 	}
-	if err := Check(s.List); err != nil {
+	ofStream := func(p TrimPoint) bool { return p.Filter == WholeStream }
+	if err := Check(slices.DeleteFunc(slices.Clone(s.List), ofStream)); err != nil {
 		return err
 	}
 	if all := NewTrimPoints(s.List).WithPerTopic(s.PerTopic).WithDeletions(s.Deletions); all != nil {
@@ -126,6 +127,12 @@ func (t *TrimPoints) Of(filter string) uint64 {
 		return 0
 	}
 	return max(t.topics[filter], t.above(filter))
+}
+
+// Expired reports whether a limit on age or size has removed a message of a topic. If that is the topic's last message,
+// the topic no longer exists.
+func (t *TrimPoints) Expired(topics *topic.View, id uint32, seq uint64) bool {
+	return t != nil && seq < t.highest && seq < t.Of(topics.Name(id))
 }
 
 // OfID returns the trim point for the messages with the given topic ID. IDs are reused, so the result is at

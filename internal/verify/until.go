@@ -28,10 +28,11 @@ func (v *Verifier) reportLostValue(d *api.DeletedTopic) *Finding {
 }
 
 // reportOpenSpans records a gap for each span after the given seq that won't close before an exact end. Only later
-// messages could show which topics have lost something there, so the gap names a filter.
-func (v *Verifier) reportOpenSpans(after uint64) {
+// messages could show which topics have lost something there, so the gap names a filter. The records are those of the
+// frame that began after that seq.
+func (v *Verifier) reportOpenSpans(after uint64, records []byte) {
 	for _, s := range v.gaps.spans {
-		if s.Until <= v.until || s.Last <= after {
+		if s.Until <= v.until || s.Last <= after || v.hasEverySeq(records, max(s.After, after), s.Last) {
 			continue
 		}
 		points, reported := v.trimPoints, &v.gaps.reported
@@ -49,6 +50,13 @@ func (v *Verifier) reportOpenSpans(after uint64) {
 		gap := Expired{Topic: filter, After: s.From, Last: last, Forgotten: true, Cause: retentionCause(s.Version > 0)}
 		v.gaps.found = append(v.gaps.found, Gap{max(s.After, after), gap})
 	}
+}
+
+// hasEverySeq reports whether there is a record for each seq in (after, last]. If so, none of them has expired.
+func (v *Verifier) hasEverySeq(records []byte, after, last uint64) bool {
+	_, earlier := UpTo(records, after)
+	_, all := UpTo(records, last)
+	return uint64(all-earlier) == v.gaps.jumps.Count(after, last)
 }
 
 // narrow returns a filter for the subscription's topics that match the given filter, or "" if there can't be any.

@@ -214,7 +214,7 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 	v.gaps.advance(v.filters.Canonical(), max(v.scanned, v.after), scanned, cmp.Or(f.DeletedAsOf, scanned))
 	after := v.scanned
 	if v.exact {
-		v.reportOpenSpans(after)
+		v.reportOpenSpans(after, records)
 	}
 	records, count = v.leaveOutPassed(records, count)
 	v.scanned = scanned

@@ -16,6 +16,7 @@ type Placed struct {
 	seqs      [][]uint64          // indexed by unit, then by message; 0 if the message isn't in the stream
 	topics    map[string][]uint64 // the seqs of each topic, ascending
 	forgotten map[uint64]uint64   // Message.Forgotten, by seq
+	emptied   map[uint64]uint64   // Message.Expired, by seq, if the topic had no later message then
 }
 
 // Place looks up each unit in the stream. It also finds messages that were stored twice, stored under the wrong
@@ -28,6 +29,7 @@ func Place(h *history.History, stream []history.Message) (*Placed, []Finding) {
 		seqs:      make([][]uint64, len(h.Units)),
 		topics:    map[string][]uint64{},
 		forgotten: map[uint64]uint64{},
+		emptied:   map[uint64]uint64{},
 	}
 	type origin struct{ unit, message int }
 	origins := map[string]origin{}
@@ -42,7 +44,10 @@ func Place(h *history.History, stream []history.Message) (*Placed, []Finding) {
 	}
 	for _, m := range stream {
 		p.topics[m.Topic] = append(p.topics[m.Topic], m.Seq)
-		p.forgotten[m.Seq] = m.Forgotten
+		p.forgotten[m.Seq], p.emptied[m.Seq] = m.Forgotten, m.Expired
+		if p.emptied[m.Prev] >= m.Seq {
+			delete(p.emptied, m.Prev)
+		}
 		b, ok := origins[string(m.Body)]
 		switch {
 		case h.Work != nil && strings.HasPrefix(m.Topic, history.WorkRoot): // see Work
@@ -244,7 +249,7 @@ func Conditions(p *Placed) []Finding {
 	f := findings{name: "wrong-condition"}
 	for u, unit := range p.h.Units {
 		for i, m := range unit.Messages {
-			if at := p.seqs[u][0]; m.Expected != nil && at != 0 && p.lastOf(m.Topic, at) != *m.Expected {
+			if at := p.seqs[u][0]; m.Expected != nil && at != 0 && !p.mayEndAt(m.Topic, at, *m.Expected) {
 				f.add(unitName+
 					": stored at seq %d despite a false condition: message %d expected its topic's last seq to be %d, but it was %d",
 					append(p.name(u), at, i, *m.Expected, p.lastOf(m.Topic, at))...)
@@ -273,6 +278,9 @@ func (p *Placed) refusal(f *findings, a history.Attempt, w window) {
 		if at := p.forgotten[seq]; a.Seq == 0 && at < w.before {
 			since = max(since, at)
 		}
+		if at := p.emptied[seq]; a.Seq == 0 && at != 0 && at < w.before {
+			since = max(since, seq)
+		}
 	}
 	if i, _ := slices.BinarySearch(seqs, since+1); i < len(seqs) {
 		next = seqs[i]
@@ -285,6 +293,13 @@ func (p *Placed) refusal(f *findings, a history.Attempt, w window) {
 			"and the refusal came between seqs %d and %d",
 			append(p.name(a.Unit), a.Node, m.Topic, a.Seq, next, w.after, w.before)...)
 	}
+}
+
+// mayEndAt reports whether a topic may have had the expected last seq just before another seq. After an expiry, it
+// accepts 0 as well, because the clients of a real cluster can't see when a message expires.
+func (p *Placed) mayEndAt(topic string, below, expected uint64) bool {
+	last := p.lastOf(topic, below)
+	return expected == last || expected == 0 && p.emptied[last] != 0 && p.emptied[last] < below
 }
 
 // lastOf returns the topic's highest seq that is less than the given seq, or 0 if there is none or the topic

@@ -47,7 +47,8 @@ func Reads(reads []history.Read, stream []history.Message) []Finding {
 				timed: r.FromTime != 0, history: r.History,
 			}
 			readers[r.Reader] = s
-			if m := model.At(stream, r.After); s.timed && m != nil && m.Time >= r.FromTime && !m.Removed() {
+			if m := model.At(stream, r.After); s.timed && m != nil && m.Time >= r.FromTime && !m.Removed() &&
+				!skipsOnlyAbsent(r, stream) {
 				f.add("reader %d on %s from time %d starts after %v", r.Reader, r.Node, r.FromTime, m)
 			}
 		case s.to != r.After:
@@ -68,6 +69,13 @@ func Reads(reads []history.Read, stream []history.Message) []Finding {
 		}
 	}
 	return slices.Concat(f.list, alarms.list, told.list)
+}
+
+// skipsOnlyAbsent reports whether all matching messages before a session's start are removed. A new reader may then
+// start later than it has asked, because their topics may no longer exist.
+func skipsOnlyAbsent(r history.Read, stream []history.Message) bool {
+	kept := func(m history.Message) bool { return !m.Removed() }
+	return !slices.ContainsFunc(model.Select(stream, r.Filters, 0, r.After), kept)
 }
 
 // Fresh finds sessions that were given an outdated end of the stream. An end is outdated if a later message was

@@ -413,20 +413,21 @@ func (m *machine) boot() (*process, error) {
 	settings.Steady = steady
 	store := m.useStore(&settings)
 	p.replica, err = replica.Open(settings, replica.Environment{
-		Files:       drive,
-		Logs:        garblingLog{log, m},
-		Committed:   log.Committed,
-		CommitIndex: log.CommitIndex(),
-		Stable:      log,
-		Snapshots:   snapshots,
-		Transport:   transport{p.transport, m.c},
-		Consumers:   groups.Consumers{},
-		Peers:       fetcher{p.peers, m.c},
-		Log:         logger,
-		Objects:     store,
-		Compressor:  m.compressor(),
-		Site:        m.c.site, // see runCopy
-		Wall:        func() time.Time { return time.Now().Add(time.Duration(m.ahead.Load())) },
+		Files:        drive,
+		Logs:         garblingLog{log, m},
+		Committed:    log.Committed,
+		RefusedPoint: m.c.ledger.RefusedPoint,
+		CommitIndex:  log.CommitIndex(),
+		Stable:       log,
+		Snapshots:    snapshots,
+		Transport:    transport{p.transport, m.c},
+		Consumers:    groups.Consumers{},
+		Peers:        fetcher{p.peers, m.c},
+		Log:          logger,
+		Objects:      store,
+		Compressor:   m.compressor(),
+		Site:         m.c.site, // see runCopy
+		Wall:         func() time.Time { return time.Now().Add(time.Duration(m.ahead.Load())) },
 	})
 	if err == nil {
 		p.meta.Expect = first.Expect

@@ -109,7 +109,7 @@ func (c *cluster) shutDown() (views []raftfsm.View, oldest uint64) {
 	for _, m := range c.machines {
 		if p := m.process(); p != nil {
 			s := p.replica.Status()
-			views, oldest = append(views, s.View), max(oldest, s.History.Oldest)
+			views, oldest = append(views, s.View), max(oldest, s.History.Oldest, s.View.TrimPoint)
 			c.sawIf(s.History.Merged > 0, "segments became stores")
 			c.lookAtStore(s)
 			c.lookAtFiles(segments.Manifest{Files: p.replica.Catalog().Files()})

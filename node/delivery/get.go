@@ -107,8 +107,11 @@ func (n *Node) TopicOf(ctx context.Context, c Client, filters []string, seq uint
 func (n *Node) FindStart(
 	ctx context.Context, c Client, filters []string, start *api.GroupStart,
 ) (verify.Position, error) {
+	q := start.Read(filters)
+	q.ClusterId = n.Cluster() // a group starts exactly where it is told to, like a reader that resumes
+
 	var text string
-	err := n.Read(withSingleAnswer(ctx), c, start.Read(filters), func(r *api.ReadResponse) error {
+	err := n.Read(withSingleAnswer(ctx), c, q, func(r *api.ReadResponse) error {
 		text = r.Position
 		return ErrEnough
 	})

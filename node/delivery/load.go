@@ -55,14 +55,22 @@ func (n *Node) checkContinues(q *api.LoadRequest, out *api.LoadResponse) error {
 	if len(out.Messages) > 0 {
 		before = out.Messages[0].Prev
 	}
+	if before == 0 && q.AfterVersion == 0 {
+		return nil
+	}
+
+	since := n.Replica.State().ExistsSince(q.Topic)
+	if len(out.Messages) > 0 && out.Messages[0].Seq == since {
+		before = 0 // Prev can name an expired message of a former topic
+	}
 
 	switch {
 	case before == q.AfterVersion:
 		return nil
-	case before < q.AfterVersion && out.Stale:
+	case before < q.AfterVersion && out.Stale && since <= q.AfterVersion:
 		return fmt.Errorf("%w: this node has no contact with the leader, and lacks version %d",
 			replica.ErrUnavailable, q.AfterVersion)
-	case before < q.AfterVersion, q.AfterVersion > 0 && n.Replica.Stream().DeletedSince(q.Topic, q.AfterVersion):
+	case before < q.AfterVersion, q.AfterVersion > 0 && (since == 0 || q.AfterVersion < since):
 		return &VersionError{Topic: q.Topic, Version: q.AfterVersion}
 	}
 
@@ -110,10 +118,6 @@ func (n *Node) readTopic(ctx context.Context, c Client, q topicRequest) (*api.Lo
 		version := n.Replica.State().LastSeqOf(q.name)
 		if version <= q.after {
 			out.Version = version
-			return out, c.CheckValid()
-		}
-		if !n.Replica.Stream().Keeps(q.name, version) && version == n.Replica.State().LastSeqOf(q.name) {
-			out.Version = version // all messages have expired, and no newer one has replaced them
 			return out, c.CheckValid()
 		}
 

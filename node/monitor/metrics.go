@@ -78,7 +78,7 @@ var statusMetrics = []statusMetric{
 		return s.View.LastSeq
 	}),
 	number("oldest_seq", "Sequence number of the oldest message that retention keeps.", func(s stats) uint64 {
-		return s.History.Oldest
+		return max(s.History.Oldest, s.View.TrimPoint)
 	}),
 	number("topics", "Topics in the stream.", func(s stats) uint32 { return s.Topics }),
 	number("topic_limit", "Number of topics at which the cluster refuses messages to new topics.", func(s stats) int64 {

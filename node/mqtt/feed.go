@@ -248,6 +248,7 @@ func (c *conn) pass(ctx context.Context, b *batch) error {
 // read verifies the frames of the request, and passes their messages to the loop.
 func (r *reader) read(ctx context.Context, endsIfIdle bool) error {
 	c, idle := r.conn, false
+	r.request.ClusterId = c.broker.backend.Cluster() // a session resumes, even at seq 0
 	err := service.Subscribe.Do(ctx, c.caller, r.request, func(f *api.Frame) error {
 		b, err := r.decode(f)
 		if b != nil {

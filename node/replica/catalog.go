@@ -94,6 +94,7 @@ type TopicList struct {
 	few        []raftfsm.TopicStats // the stats at each position, if there are few
 	stats      raftfsm.Stats        // otherwise the stats of all IDs
 	trimPoints *retention.TrimPoints
+	oldest     uint64 // of the whole stream
 }
 
 // TopicList returns the topics that match the filters. It copies their statistics only if they are few.
@@ -102,7 +103,7 @@ func (c *Catalog) TopicList(filters ...string) (*TopicList, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
-	l := &TopicList{filters: f, trimPoints: c.fsm.TrimPoints(), names: c.topics.View()}
+	l := &TopicList{filters: f, trimPoints: c.fsm.TrimPoints(), oldest: c.fsm.Oldest(), names: c.topics.View()}
 	l.ids, l.found = l.names.Find(f, FewTopics)
 	if l.found {
 		l.few, l.found = c.fsm.TopicStatsOf(l.names, l.ids)
@@ -141,6 +142,9 @@ func (l *TopicList) At(position uint32) (Topic, bool) {
 	}
 	name := l.names.Name(id)
 	if l.names.First(id) > stats.LastSeq || stats.Deleted() || !l.filters.Match(name) {
+		return Topic{}, false
+	}
+	if stats.LastSeq < l.oldest || l.trimPoints.Expired(l.names, id, stats.LastSeq) {
 		return Topic{}, false
 	}
 	return Topic{name, stats, l.trimPoints.OfTopic(id, name)}, true

@@ -120,7 +120,7 @@ func TestStartByTimeAfterQuietSpell(t *testing.T) {
 		for _, idle := range []time.Duration{0, 20 * time.Second} {
 			pass(idle)
 			for from, want := range map[time.Time]string{begin: "brief", quiet: ""} {
-				q := subscription.Request{Filters: []string{"brief"}, FromTime: from.UnixNano()}
+				q := subscription.Request{Filters: []string{"brief/**"}, FromTime: from.UnixNano()}
 				if got := n.missing(q); got != want {
 					t.Errorf("from %v, idle for %v: got gaps in %q, want %q", from.Sub(begin), idle, got, want)
 				}

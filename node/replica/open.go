@@ -153,6 +153,7 @@ func (r *Replica) createState() {
 		Features:       s.Features,
 		OutcomeWindow:  s.OutcomeWindow,
 		RegistersLimit: s.RegistersLimit,
+		RefusedPoint:   env.RefusedPoint,
 		Halt:           r.Fail,
 		Forgot:         func() { r.stream.DropTopics() },
 		Published:      r.share.Note,

@@ -59,6 +59,8 @@ type Environment struct {
 	Objects objects.Store
 	// Compressor is nil, unless a test lets the replica act as another build.
 	Compressor segments.Compressor
+	// RefusedPoint is for the simulation; see raftfsm.Options.
+	RefusedPoint func(index uint64, filter string)
 	// Site is the disk.Site of the data directory. A replica with an object store needs it.
 	Site string
 	// Wall is the wall clock, time.Now if nil.

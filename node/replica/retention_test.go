@@ -116,8 +116,7 @@ func TestRetentionByBytes(t *testing.T) {
 	})
 }
 
-// TestRetentionByAge checks that an idle stream expires except for the newest range, also on nodes that restarted
-// or were away.
+// TestRetentionByAge checks that an idle stream expires entirely, also on nodes that restarted or were away.
 func TestRetentionByAge(t *testing.T) {
 	inBubble(t, 3, compacting, func(c *cluster) {
 		c.traffic(c.leader(), 9)
@@ -146,12 +145,12 @@ func TestRetentionByAge(t *testing.T) {
 			}
 		}
 		oldest := c.keptEverywhere()
-		if oldest == 1 || oldest != c.leader().replica.Catalog().Files()[0].First {
+		if oldest != c.leader().replica.State().End()+1 {
 			t.Errorf("got oldest %d", oldest)
 		}
 		k, err := c.leader().replica.AsLeader().Retention(context.Background())
 		if want := (raftfsm.Retention{Age: int64(10 * time.Minute)}); err != nil || k.Retention != want ||
-			k.Oldest != oldest || k.OldestTime == 0 || k.Bytes == 0 {
+			k.Oldest != oldest || k.OldestTime != 0 || k.Bytes == 0 {
 			t.Errorf("%+v: %v", k, err)
 		}
 	})

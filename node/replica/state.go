@@ -30,8 +30,9 @@ type State interface {
 	TopicStatsOf(v *topic.View, ids []uint32) (stats []raftfsm.TopicStats, ok bool)
 	// StoredBy returns the uptime from which retention counts the age of a message.
 	StoredBy(seq uint64) int64
-	// LastSeqOf returns the seq of a topic's last message, or 0. The message may have expired.
+	// LastSeqOf returns the seq of a topic's last message, and ExistsSince where it begins. Both are 0 if it has none.
 	LastSeqOf(name string) uint64
+	ExistsSince(name string) uint64
 	Deleted(topic string, seq uint64) bool
 	SurelyDeleted(topic string, seq uint64) bool
 	// Producer also finds the ID of a change that was made.

@@ -115,15 +115,12 @@ func TestLoad(t *testing.T) {
 		{topic: "a/part", err: client.ErrExpired},
 		{topic: "a/part", gaps: true, want: []uint64{rest}, version: rest},
 		{topic: "a/part", after: expired, want: []uint64{rest}, version: rest},
-		{topic: "a/whole", err: client.ErrExpired},
-		{topic: "a/whole", gaps: true, version: whole},
+		{topic: "a/whole"},
+		{topic: "a/whole", after: whole, err: client.ErrNoMessage},
 		{topic: "k/value", want: []uint64{value}, version: value},
 		{topic: "k/again", after: formerValue, err: client.ErrNoMessage},
 	} {
 		e, err := p.c.Load(ctx, c.topic, client.LoadOptions{After: c.after, AllowGaps: c.gaps})
-		if forgotten := c.topic == "a/whole" && p.State().LastSeqOf(c.topic) == 0; forgotten {
-			continue // the leader may do that at any time
-		}
 		if got := loadedSeqs(e); !errors.Is(err, c.err) || !slices.Equal(got, c.want) || e.Version != c.version {
 			t.Errorf("%+v: got %v, version %d, error %v", c, got, e.Version, err)
 		}

@@ -224,6 +224,9 @@ func (b Backend) AwaitWrite(ctx context.Context, w message.Write) error {
 // Floor returns the version below which a register is inherited from an earlier cluster; see raftfsm.Registers.Floor.
 func (b Backend) Floor() uint64 { return b.s.replica.State().Registers().Floor() }
 
+// Cluster returns the cluster's ID.
+func (b Backend) Cluster() string { return b.s.cluster() }
+
 // CheckSeq returns an error if a position belongs to messages that an earlier cluster had, but this one lacks.
 func (b Backend) CheckSeq(seq uint64) error { return b.s.replica.Stream().CheckSeqs(seq) }
 

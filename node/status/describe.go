@@ -18,7 +18,7 @@ func (st Status) Describe() *api.GetStatusResponse {
 		State:      string(st.Role),
 		LeaderId:   string(st.Leader),
 		NotReady:   st.Readiness.Text,
-		OldestSeq:  st.History.Oldest,
+		OldestSeq:  max(st.History.Oldest, st.View.TrimPoint),
 		LastSeq:    st.View.LastSeq,
 		LastTime:   api.Timestamp(st.View.LastTime),
 		Topics:     uint64(st.Topics),

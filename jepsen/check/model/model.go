@@ -341,8 +341,8 @@ func (s *State) write(u history.Unit) Outcome {
 // store appends the unit if all its conditions are true. It checks them before it appends the first message.
 func (s *State) store(u history.Unit) Outcome {
 	for i, m := range u.Messages {
-		if m.Expected != nil && *m.Expected != s.last[m.Topic] {
-			return Outcome{Result: history.Refused, Seq: s.last[m.Topic], Index: uint32(i)}
+		if m.Expected != nil && *m.Expected != s.lastKept(m.Topic) {
+			return Outcome{Result: history.Refused, Seq: s.lastKept(m.Topic), Index: uint32(i)}
 		}
 		if m.Unchanged.Filter == "" {
 			continue

@@ -49,6 +49,14 @@ func (s *State) exists(topic string) bool {
 	return m != nil && !m.Removed()
 }
 
+// lastKept returns the last seq of a topic, or 0 if it doesn't exist.
+func (s *State) lastKept(topic string) uint64 {
+	if !s.exists(topic) {
+		return 0
+	}
+	return s.last[topic]
+}
+
 // Forget removes the topic with the given ID, unless it still has a message.
 func (s *State) Forget(id uint32) {
 	if int(id) >= len(s.ids) || s.ids[id] == "" || s.exists(s.ids[id]) {

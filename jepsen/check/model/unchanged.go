@@ -19,6 +19,7 @@ func (s *State) unchanged(u history.Unchanged) (o Outcome) {
 	for _, m := range Between(s.Stream, u.Since, s.End) {
 		switch {
 		case s.traceless[m.Seq]:
+		case u.Since == 0 && m.Expired != 0:
 		case m.Forgotten == 0 && match(u.Filter, m.Topic):
 			o = Outcome{Result: history.Changed, Seq: m.Seq}
 		case m.Forgotten != 0 && o.Result == "" && match(subtree, m.Topic):

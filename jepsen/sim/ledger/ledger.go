@@ -21,6 +21,8 @@ type Ledger struct {
 	alone map[uint64]raft.Log
 	sole  []bool // by node: true if the node is the only voter in its newest configuration
 
+	refused map[proposedPoint]bool
+
 	truth  *Truth
 	backup backup // zero unless the cluster was restored
 }
@@ -37,6 +39,7 @@ func Name(node int) string { return fmt.Sprintf("n%d", node+1) }
 // New returns an empty ledger. See model.State.Window for the last argument.
 func New(nodes int, window uint64) *Ledger {
 	l := &Ledger{alone: map[uint64]raft.Log{}, sole: make([]bool, nodes), truth: newTruth(window)}
+	l.refused = map[proposedPoint]bool{}
 	for range nodes {
 		l.last = append(l.last, map[uint64]raft.Log{})
 	}
@@ -71,6 +74,29 @@ func (l *Ledger) note(node int, e raft.Log) {
 	if l.sole[node] {
 		l.alone[e.Index] = e
 	}
+}
+
+// proposedPoint identifies a trim point in the log.
+type proposedPoint struct {
+	index  uint64
+	filter string
+}
+
+// RefusedPoint notes that a node has refused a trim point. That is always safe, and the model can't predict it: a
+// compaction may just have merged the ranges. But conditions depend on what has expired.
+func (l *Ledger) RefusedPoint(index uint64, filter string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.refused[proposedPoint{index, filter}] = true
+}
+
+func (l *Ledger) wasRefused(index uint64, filter string) bool {
+	if index <= l.backup.index {
+		return l.backup.of.wasRefused(index, filter)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.refused[proposedPoint{index, filter}]
 }
 
 // committed returns the committed entry at an index.

@@ -75,7 +75,7 @@ func (l *Ledger) Replay(applied uint64, erasures raftfsm.Erasures) (*Truth, []ch
 			}
 		}
 		if e.Type == raft.LogCommand {
-			if err := t.step(e, erasures); err != nil {
+			if err := t.step(e, erasures, l.wasRefused); err != nil {
 				return t, []check.Finding{{Check: "bad-entry", Text: fmt.Sprintf("index %d: %v", index, err)}}
 			}
 			t.topics[index] = t.Topics()
@@ -87,7 +87,7 @@ func (l *Ledger) Replay(applied uint64, erasures raftfsm.Erasures) (*Truth, []ch
 	return t, nil
 }
 
-func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures) error {
+func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures, refused func(index uint64, filter string) bool) error {
 	e, err := raftfsm.DecodeEntry(entry.Data)
 	if err != nil {
 		return err
@@ -101,7 +101,9 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures) error {
 	case raftfsm.Expire:
 		t.Clocks.note(entry, c.Uptime)
 		t.Advance(c.Uptime)
-		t.expire(c)
+		if !refused(entry.Index, retention.WholeStream) {
+			t.expire(c)
+		}
 	case raftfsm.OpenProducer:
 		t.Clocks.note(entry, c.Uptime)
 		t.Advance(c.Uptime)
@@ -120,6 +122,7 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures) error {
 	case raftfsm.Trim:
 		t.Clocks.note(entry, c.Uptime)
 		t.Advance(c.Uptime)
+		c.Points = slices.DeleteFunc(c.Points, func(p raftfsm.RulePoint) bool { return refused(entry.Index, p.Rule.Filter) })
 		t.rise(c)
 	case raftfsm.Forget:
 		for _, id := range c.Topics {
@@ -186,7 +189,7 @@ func (t *Truth) setRules(c raftfsm.SetRules) {
 // expire raises the trim point of the stream, unless the expiry would delete messages that are too young. Nodes must
 // refuse such an expiry. If they don't, the readers miss messages.
 func (t *Truth) expire(x raftfsm.Expire) {
-	if t.retention == (raftfsm.Retention{}) || x.Oldest <= t.Oldest || x.Oldest > t.End {
+	if t.retention == (raftfsm.Retention{}) || x.Oldest <= t.Oldest || x.Oldest > t.End+1 {
 		return
 	}
 	covered := model.Between(t.Stream, t.Oldest-1, x.Oldest-1)

@@ -112,6 +112,9 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	if err != nil {
 		return nil, err
 	}
+	if after+1 < oldest && q.isNewReader() && st.missesNothing(filters, after, oldest) {
+		after = oldest - 1
+	}
 	latest, lastSeqs, err := st.latestOf(ctx, q, filters, after, end)
 	if err != nil {
 		return nil, err

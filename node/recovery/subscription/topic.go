@@ -89,7 +89,7 @@ func (r *TopicReader) verify(record message.Record) error {
 		return fmt.Errorf("%w: message %d of topic %q doesn't follow message %d",
 			segments.ErrCorrupt, record.Seq(), r.name, r.returned)
 	}
-	if isFirst && (prev <= r.after || !r.stream.Keeps(r.name, prev)) {
+	if isFirst && (prev <= r.after || !r.stream.keeps(r.name, prev)) {
 		return nil
 	}
 	return r.explainMissing(prev)
@@ -97,7 +97,7 @@ func (r *TopicReader) verify(record message.Record) error {
 
 // explainMissing returns the error for a message that the cursor has left out.
 func (r *TopicReader) explainMissing(seq uint64) error {
-	if r.stream.Keeps(r.name, seq) {
+	if r.stream.keeps(r.name, seq) {
 		return fmt.Errorf("%w: message %d of topic %q is missing", segments.ErrCorrupt, seq, r.name)
 	}
 	return ErrTrimmed
@@ -115,8 +115,8 @@ func (r *TopicReader) Bytes() int64 { return r.cursor.Bytes() }
 // Close releases the reader's files.
 func (r *TopicReader) Close() { r.cursor.Close() }
 
-// Keeps reports whether the cluster keeps a message of a topic now.
-func (st *Stream) Keeps(name string, seq uint64) bool {
+// keeps reports whether the cluster keeps a message of a topic now.
+func (st *Stream) keeps(name string, seq uint64) bool {
 	points := st.trimPoints()
 	names := st.source.Topics.View()
 	id, exists := names.Lookup(name)
@@ -127,11 +127,4 @@ func (st *Stream) Keeps(name string, seq uint64) bool {
 func (st *Stream) Replaced(name string, seq uint64) bool {
 	id, exists := st.source.Topics.View().Lookup(name)
 	return exists && seq < st.trimPoints().PerTopic().Of(id)
-}
-
-// DeletedSince reports whether a topic was deleted or forgotten after a seq. It may have been created again.
-func (st *Stream) DeletedSince(name string, seq uint64) bool {
-	names := st.source.Topics.View()
-	id, exists := names.Lookup(name)
-	return !exists || seq < max(names.First(id), st.trimPoints().Deletions().Of(id))
 }

@@ -38,7 +38,7 @@ func NewCalls(raft *consensus.Node, duties *Duties) *Calls {
 type RetentionStatus struct {
 	raftfsm.Retention
 	Oldest     uint64 // seq of the oldest message
-	OldestTime int64  // time of the oldest message, or 0 if it isn't in a file yet
+	OldestTime int64  // time of the oldest message, or 0 unless a file begins with it
 	Bytes      int64  // total size of the data files
 	Subtrees   raftfsm.Subtrees
 	Version    uint64 // see raftfsm.SetRules
@@ -55,10 +55,10 @@ func (c *Calls) Retention(ctx context.Context) (RetentionStatus, error) {
 		Version:   v.Index,
 		Retention: v.Retention,
 		Subtrees:  c.state.Subtrees(),
-		Oldest:    m.Oldest(),
+		Oldest:    c.state.Oldest(),
 		Bytes:     c.duties.History.Stats().Bytes,
 	}
-	if len(m.Files) > 0 {
+	if len(m.Files) > 0 && m.Oldest() == k.Oldest {
 		k.OldestTime = m.Files[0].FirstTime
 	}
 	return k, nil

@@ -223,7 +223,9 @@ func trimsSome(f segments.FileMeta, p *retention.TrimPoints) bool {
 			(n.Masked() || overlaps(retention.TrimPoint{Filter: n.Filter, Seq: n.Seq}) ||
 				overlaps(retention.TrimPoint{Filter: topic.Retained(n.Filter), Seq: n.Seq}))
 	}
-	return slices.ContainsFunc(p.List(), overlaps) || slices.ContainsFunc(p.PerTopic().Bounds().List(), overlaps) ||
+	// The whole stream's trim point will drop the entire range, so a rewrite would be wasted.
+	ofSubtree := func(t retention.TrimPoint) bool { return t.Filter != retention.WholeStream && overlaps(t) }
+	return slices.ContainsFunc(p.List(), ofSubtree) || slices.ContainsFunc(p.PerTopic().Bounds().List(), overlaps) ||
 		slices.ContainsFunc(p.Deletions().Since(f.First), deletes)
 }
 

@@ -75,19 +75,24 @@ func (e *Expirer) Run(ctx context.Context) {
 	tick := time.Tick(checkEvery)
 	for wait.For(ctx, tick) {
 		now := e.Uptime()
-		e.expireRanges(ctx, now)
+		e.expireStream(ctx, now)
 		e.trimByAge(ctx, now)
 		e.storeUptime(ctx, now)
 		e.forgetTopics(ctx)
 	}
 }
 
-// expireRanges deletes files according to the retention policy for the whole stream.
-func (e *Expirer) expireRanges(ctx context.Context, now int64) {
-	m, r := e.History.Manifest(), e.State.View().Retention
-	oldest := e.oldest(r, m, now)
-	if oldest > m.Oldest() && e.carryRetained(ctx, oldest) && e.put(ctx, raftfsm.Expire{Uptime: now, Oldest: oldest}) {
-		e.Log.Info("messages expired", "from", m.Oldest(), "oldest", oldest)
+// expireStream enforces the retention policy for the whole stream, and drops the files before its trim point.
+func (e *Expirer) expireStream(ctx context.Context, now int64) {
+	m, before := e.History.Manifest(), e.State.Oldest()
+	x := raftfsm.Expire{Uptime: now, Oldest: max(before, e.oldest(e.State.View().Retention, m, now))}
+	dropsFiles := len(x.Files(m)) > 0
+	if x.Oldest == before && !dropsFiles {
+		return
+	}
+
+	if e.carryRetained(ctx, x.Oldest) && e.put(ctx, x) && dropsFiles {
+		e.Log.Info("messages expired", "from", m.Oldest(), "oldest", x.Oldest)
 	}
 }
 
@@ -217,7 +222,7 @@ func trimPointsIn(r segments.Range, p *retention.TrimPoints, f *topic.Filters) s
 	}
 	var text []byte
 	for _, one := range p.List() {
-		if one.Seq > r.First && (f == nil || f.Match(one.Name())) {
+		if one.Seq > r.First && (f == nil || one.Filter == retention.WholeStream || f.Match(one.Name())) {
 			text = fmt.Appendf(text, "%s %d\n", one.Filter, min(one.Seq, r.Last+1))
 		}
 	}

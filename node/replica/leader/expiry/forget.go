@@ -82,7 +82,7 @@ func (e *Expirer) emptied(p *retention.TrimPoints) (ids []uint32) {
 		if id >= stats.Len() {
 			break
 		}
-		if last := stats.At(id).LastSeq; last > 0 && last < p.Highest() && last < p.Of(e.Topics.Name(id)) {
+		if last := stats.At(id).LastSeq; last > 0 && p.Expired(e.Topics.View(), id, last) {
 			ids = append(ids, id)
 		}
 	}

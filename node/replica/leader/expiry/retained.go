@@ -113,7 +113,7 @@ func (e *Expirer) hasRetained() bool {
 	return !none
 }
 
-// carryRetained publishes the retained values before a seq again, so that the files with them can be deleted. It
+// carryRetained publishes the retained values before a seq again, so that all messages before it can expire. It
 // reports whether it has finished.
 func (e *Expirer) carryRetained(ctx context.Context, oldest uint64) bool {
 	if !e.hasRetained() {
