@@ -110,8 +110,7 @@ func (p *process) emptyVoters() []status.Problem {
 	}
 	if !majority && p.replica.Raft().Elected() == "" {
 		problem.Severity = status.Critical
-		problem.Text = "the other voters are no majority. Mount the missing disks, and restart those nodes. " +
-			"If the disks are lost, see chorale recover-quorum --help"
+		problem.Text = "the other voters are no majority. Mount the missing disks, and restart those nodes"
 	}
 	return []status.Problem{problem}
 }

@@ -40,7 +40,7 @@ func lostMajority(nodes []*api.MemberStatus) []status.Problem {
 	}
 	return []status.Problem{{
 		Kind: status.KindNoMajority, Severity: status.Critical, Summary: "too few voters are in reach to publish",
-		Text: fmt.Sprintf("a leader needs %d of %d, and these are missing: %s. Start them, or repair the network. "+
-			"If their data is lost, see chorale recover-quorum --help", voters/2+1, voters, strings.Join(missing, ", ")),
+		Text: fmt.Sprintf("a leader needs %d of %d, and these are missing: %s. Start them, or repair the network",
+			voters/2+1, voters, strings.Join(missing, ", ")),
 	}}
 }

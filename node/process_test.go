@@ -358,7 +358,7 @@ func TestLostDirectory(t *testing.T) {
 	w.until("the survivor names the cause and the remedy", func() bool {
 		st, _ := w.nodes["n3"].client.GetStatus(t.Context(), &api.GetStatusRequest{})
 		return slices.ContainsFunc(st.GetProblems(), func(p *api.Problem) bool {
-			return p.Kind == "empty_voter" && strings.Contains(p.Text, "recover-quorum")
+			return p.Kind == "empty_voter" && strings.Contains(p.Text, "no majority")
 		})
 	})
 	restartOn("n2", late)

@@ -180,7 +180,7 @@ func TestSalvage(t *testing.T) {
 		name := filepath.Join(c.Dir, row.file)
 		damaged := row.damage(sure(os.ReadFile(name)))
 		sure(0, os.WriteFile(name, damaged, 0o600))
-		wants(t, refused(t, c), "recover-quorum")
+		wants(t, refused(t, c), "see chorale status")
 		before := hashFiles(c.Dir)
 		s := sure(datadir.OpenSurvivor(c.Dir))
 		sure(0, s.Close())

@@ -27,6 +27,7 @@ import (
 // that they are never repeated. If the answer to such a change is lost, the error is ErrUncertain. If ctx ends first,
 // any change may have been made, too.
 type Admin struct {
+	client *client.Client
 	conn   conn
 	stub   api.AdminClient
 	stream api.StreamClient
@@ -43,7 +44,7 @@ type conn interface {
 // New returns an Admin that uses the connections and the credentials of a client.
 func New(c *client.Client) *Admin {
 	conn := c.Conn().(conn)
-	return &Admin{conn: conn, stub: api.NewAdminClient(conn), stream: api.NewStreamClient(conn)}
+	return &Admin{client: c, conn: conn, stub: api.NewAdminClient(conn), stream: api.NewStreamClient(conn)}
 }
 
 // Settings is a change of the settings that all nodes of a cluster share.

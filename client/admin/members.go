@@ -3,8 +3,10 @@ package admin
 import (
 	"context"
 	"strings"
+	"time"
 
 	"chorale/api"
+	"chorale/client"
 )
 
 // MemberChange is what Admin.ChangeMember does with a node.
@@ -29,13 +31,32 @@ func (a *Admin) Init(ctx context.Context, nodes int32) (voters []string, err err
 	return r.GetNodeIds(), err
 }
 
-// Members reports the role, health and progress of each member. Without a leader, a node reports what it knows itself.
+// membersTimeout limits how long Members waits for each further node.
+const membersTimeout = 3 * time.Second
+
+// Members reports the role, health and progress of each member. If no given node reaches a leader, one of them reports
+// what it knows itself.
 func (a *Admin) Members(ctx context.Context) (*api.ListMembersResponse, error) {
-	return a.stub.ListMembers(ctx, &api.ListMembersRequest{})
+	list, err := a.stub.ListMembers(ctx, &api.ListMembersRequest{})
+	addresses := a.client.Addresses()
+	if err != nil || list.LeaderId != "" || len(addresses) == 1 {
+		return list, err
+	}
+
+	// That node may be cut off from a working cluster.
+	for _, address := range addresses {
+		limited, cancel := context.WithTimeout(ctx, membersTimeout)
+		other, err := a.stub.ListMembers(limited, &api.ListMembersRequest{}, client.OnNode(address))
+		cancel()
+		if err == nil && other.LeaderId != "" {
+			return other, nil
+		}
+	}
+	return list, nil
 }
 
 // ChangeMember returns when the change is committed. Raft's configuration follows within seconds. The error is
-// ErrRefused if the node is unknown, or if the change would leave no running majority. The call is never repeated.
+// ErrRefused if the node is unknown, or if the change would leave no sound majority. The call is never repeated.
 func (a *Admin) ChangeMember(ctx context.Context, id string, change MemberChange) error {
 	number := api.ChangeMemberRequest_Change_value[strings.ToUpper(string(change))] // a node refuses 0
 	q := &api.ChangeMemberRequest{NodeId: id, Change: api.ChangeMemberRequest_Change(number)}
@@ -58,7 +79,7 @@ func (a *Admin) TransferLeadership(ctx context.Context, id string) (leader strin
 }
 
 // Drain stops a node gracefully. The node stays a member. Drain returns when the node begins to stop, with the address
-// that the node closes last. The error is ErrRefused if the other voters would have no majority.
+// that the node closes last. The error is ErrRefused if the other sound voters are no majority.
 func (a *Admin) Drain(ctx context.Context, id string) (gossipAddress string, err error) {
 	r, err := a.stub.Drain(ctx, &api.DrainRequest{NodeId: id})
 	return r.GetGossipAddress(), err

@@ -198,7 +198,7 @@ func majorityHasFiles(list []*api.Member) bool {
 			continue
 		}
 		voters++
-		if m.Heard && m.CaughtUp && m.MissingFiles == 0 {
+		if m.Sound && m.CaughtUp && m.MissingFiles == 0 {
 			complete++
 		}
 	}
@@ -245,7 +245,8 @@ func (r *release) hold(ctx context.Context, id string) error {
 
 // worthHolding reports whether the majority needs a node now, but won't when the other voters are back.
 func worthHolding(id string, list []*api.Member) bool {
-	voters, others, votes := 0, 0, false
+	var own *api.Member
+	voters, answering, soundOthers := 0, 0, 0
 	wanted := 0 // includes a node that has lost its volume, and doesn't vote again yet
 	for _, m := range list {
 		if m.DesiredRole == api.Member_VOTER {
@@ -255,11 +256,23 @@ func worthHolding(id string, list []*api.Member) bool {
 			continue
 		}
 		voters++
+		runs := m.Heard && m.Gossip == "alive" // gossip can know of a stop before the leader does
+		if runs {
+			answering++
+		}
 		if m.NodeId == id {
-			votes = m.Heard
-		} else if m.Heard && m.Gossip == "alive" {
-			others++
+			own = m
+		} else if runs && m.Sound {
+			soundOthers++
 		}
 	}
-	return votes && wanted > 2 && others <= voters/2
+
+	majority := voters/2 + 1
+	if !own.GetHeard() || wanted <= 2 || soundOthers >= majority {
+		return false
+	}
+
+	// If all voters run and still have no sound majority, the update may be the repair, for example for full disks.
+	completesMajority := own.Sound && soundOthers+1 == majority
+	return completesMajority || answering < voters
 }

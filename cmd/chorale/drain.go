@@ -25,8 +25,9 @@ cluster, use "chorale members delete".
 
 The systemd unit leaves a drained node stopped. Docker and Kubernetes start it again at once.
 
-The cluster refuses to drain a node if the other voters can't form a majority. Use --wait if
-another node may still be starting.
+The cluster refuses to drain a voter unless the other sound voters are a majority; see
+"chorale members list". It waits a few seconds for them. Use --wait if another node may
+need longer to start.
 
 Once the cluster has agreed, the command waits up to 30 seconds for the node to exit.`
 
@@ -50,46 +51,83 @@ type drainCmd struct {
 // endTimeout limits the wait for a drained node to exit. It is longer than the default --shutdown-timeout.
 const endTimeout = 30 * time.Second
 
-// drain finds the node's address in the list of members, sends the request directly to that node, and
-// waits for it to exit.
+// drain asks a node to stop, and waits for it to exit. It calls only the nodes in --addr, because the addresses that
+// nodes advertise may be unreachable from here. If the node isn't among them, another one passes the request on.
 func (m *drainCmd) drain(cmd *cobra.Command, c *client.Client, args []string) error {
-	list, err := admin.New(c).Members(cmd.Context())
+	ctx, id := cmd.Context(), args[0]
+	nodes := cli.AskAll(ctx, c, statusTimeout)
+	i := slices.IndexFunc(nodes, func(n cli.NodeStatus) bool { return n.Status.GetNodeId() == id })
+	direct := i >= 0
+
+	given, err := m.DialOnly(c.Addresses()...)
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(list.Members, func(n *api.Member) bool { return n.NodeId == args[0] })
-	if i < 0 {
-		return fmt.Errorf("node %s is unknown: see chorale members list", args[0])
+	defer given.Close()
+
+	node := given
+	if direct {
+		if node, err = m.DialOnly(nodes[i].Address); err != nil {
+			return err
+		}
+		defer node.Close()
+	} else if err := checkRuns(ctx, given, id); err != nil {
+		return err
 	}
-	n := list.Members[i]
-	if n.ApiAddress == "" || n.Gossip != "alive" {
-		return fmt.Errorf("node %s isn't running (gossip: %s)", n.NodeId, n.Gossip)
-	}
-	node, err := m.DialOnly(n.ApiAddress)
+
+	gossip, err := m.ask(cmd, node, id)
 	if err != nil {
 		return err
 	}
-	defer node.Close()
-	gossip, err := m.ask(cmd, node, n.NodeId)
-	if err != nil {
-		return err
-	}
-	restarted := false
-	err = poll(cmd.Context(), endTimeout, func(ctx context.Context) bool {
-		now := cli.AskAll(ctx, node, time.Second)[0]
-		restarted = now.Err == nil && now.Status.State != "draining"
-		return restarted || hasEnded(ctx, c, n.NodeId, gossip)
+
+	left, restarted := false, false
+	err = poll(ctx, endTimeout, func(ctx context.Context) bool {
+		if direct {
+			if now := cli.AskAll(ctx, node, time.Second)[0]; now.Err == nil {
+				restarted = now.Status.State != "draining"
+				return restarted
+			}
+		} else if list, err := admin.New(given).Members(ctx); err == nil {
+			if isAlive(list, id) {
+				restarted = left
+				return restarted
+			}
+			left = true
+		}
+		return hasEnded(ctx, given, id, gossip)
 	})
 	if errors.Is(err, errTimeout) {
-		return fmt.Errorf("node %s didn't exit within %v: its log says what it is waiting for", n.NodeId, endTimeout)
+		return fmt.Errorf("node %s didn't exit within %v: its log says what it is waiting for", id, endTimeout)
 	}
 	if err != nil {
 		return err
 	}
 	if restarted {
-		return m.report(cmd, n.NodeId, "has stopped, and its supervisor has started it again")
+		return m.report(cmd, id, "has stopped, and its supervisor has started it again")
 	}
-	return m.report(cmd, n.NodeId, "has stopped. It is still a member")
+	return m.report(cmd, id, "has stopped. It is still a member")
+}
+
+// checkRuns returns an error unless the cluster knows a running node with this ID.
+func checkRuns(ctx context.Context, c *client.Client, id string) error {
+	list, err := admin.New(c).Members(ctx)
+	if err != nil {
+		return err
+	}
+
+	i := slices.IndexFunc(list.Members, func(m *api.Member) bool { return m.NodeId == id })
+	switch {
+	case i < 0:
+		return fmt.Errorf("node %s is unknown: see chorale members list", id)
+	case !isAlive(list, id):
+		return fmt.Errorf("node %s isn't running (gossip: %s)", id, list.Members[i].Gossip)
+	}
+	return nil
+}
+
+// isAlive reports whether gossip says that a node's process runs.
+func isAlive(list *api.ListMembersResponse, id string) bool {
+	return slices.ContainsFunc(list.Members, func(m *api.Member) bool { return m.NodeId == id && m.Gossip == "alive" })
 }
 
 // ask tells a node to drain. It repeats a refused request until --wait is over, but only once a second, because the
@@ -130,7 +168,7 @@ func hasEnded(ctx context.Context, c *client.Client, id, gossip string) bool {
 	if err != nil {
 		return closed || inTime(listCtx)
 	}
-	return !slices.ContainsFunc(list.Members, func(m *api.Member) bool { return m.NodeId == id && m.Gossip == "alive" })
+	return !isAlive(list, id)
 }
 
 // inTime reports whether ctx has not ended yet. It also compares the deadline with the clock, because a network call

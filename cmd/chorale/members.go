@@ -25,10 +25,12 @@ To add a node, start it with an empty data directory and --join. It copies the d
 then becomes a voter. With --non-voter it gets no vote.
 
 The cluster doesn't remove unresponsive nodes, unless the leader was started with
---remove-dead-after. The cluster refuses changes that would leave it without a running
-majority.`
+--remove-dead-after. The cluster refuses changes that would leave it without a majority
+of sound voters.`
 
 const listMembersLong = `Show the role, health and progress of each node. Removed nodes are listed for a while.
+
+SOUND says whether the cluster can rely on the node. "chorale status" counts the sound voters.
 
 GOSSIP is alive, dead (it disappeared or failed), left (it was stopped), drained (stopped by
 chorale drain), refused (it must not use its data directory), or unknown.`
@@ -268,11 +270,11 @@ func poll(ctx context.Context, timeout time.Duration, done func(context.Context)
 
 func printMembers(w io.Writer, r *api.ListMembersResponse) error {
 	t := cli.Table(w)
-	fmt.Fprintln(t, "NODE\tROLE\tWANTED\tGOSSIP\tCAUGHT UP\tVERSION\tAPI")
+	fmt.Fprintln(t, "NODE\tROLE\tWANTED\tGOSSIP\tSOUND\tBEHIND\tVERSION\tAPI")
 	for _, m := range r.Members {
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
-			m.NodeId, roleOf(m), wantedRole(m), m.Gossip, caughtUp(m, r.LeaderId != ""), cmp.Or(m.Version, "-"),
-			cmp.Or(m.ApiAddress, "-"))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
+			m.NodeId, roleOf(m), wantedRole(m), m.Gossip, soundness(m), lagOf(m, r.LeaderId != ""),
+			cmp.Or(m.Version, "-"), cmp.Or(m.ApiAddress, "-"))
 	}
 	if err := t.Flush(); err != nil {
 		return err
@@ -280,6 +282,8 @@ func printMembers(w io.Writer, r *api.ListMembersResponse) error {
 	for _, m := range r.Members {
 		if m.Refused != "" {
 			fmt.Fprintf(w, "\n%s is refused: %s.\n", m.NodeId, m.Refused)
+		} else if m.Unsound != "" {
+			fmt.Fprintf(w, "\n%s %s.\n", m.NodeId, m.Unsound)
 		}
 	}
 	switch held := r.FeatureLevel.GetHeld(); {
@@ -288,8 +292,7 @@ func printMembers(w io.Writer, r *api.ListMembersResponse) error {
 			r.NodeId)
 	case r.LeaderId == "":
 		fmt.Fprintf(w,
-			"\nNo leader is known: this is only what node %s knows. Nothing can change until a majority of the\nvoters runs. "+
-				"If it is lost for good, see chorale recover-quorum --help.\n", r.NodeId)
+			"\nNo leader is known: this is only what node %s knows. Run chorale status, which asks all nodes.\n", r.NodeId)
 	case held != "":
 		fmt.Fprintf(w, "\nThe cluster uses feature level %d: %s.\n", r.FeatureLevel.InUse, held)
 	}
@@ -321,7 +324,18 @@ func wantedRole(m *api.Member) string {
 	return roleName(m.DesiredRole)
 }
 
-func caughtUp(m *api.Member, led bool) string {
+func soundness(m *api.Member) string {
+	switch {
+	case m.Sound:
+		return "yes"
+	case m.Unsound != "":
+		return "no"
+	default:
+		return "-"
+	}
+}
+
+func lagOf(m *api.Member, led bool) string {
 	switch {
 	case m.Role == api.Member_NONE:
 		return "-"
@@ -331,9 +345,9 @@ func caughtUp(m *api.Member, led bool) string {
 		return "no answer"
 	case m.MissingFiles > 0:
 		return fmt.Sprintf("%s missing, %s", cli.Plural(m.MissingFiles, "file"), cli.Bytes(m.MissingBytes))
-	case !m.CaughtUp:
-		return cli.Count(m.LogLag) + " entries behind"
+	case m.LogLag == 1:
+		return "1 entry"
 	default:
-		return "yes"
+		return cli.Count(m.LogLag) + " entries"
 	}
 }

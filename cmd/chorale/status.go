@@ -348,7 +348,19 @@ func printStatus(w io.Writer, nodes []cli.NodeStatus) error {
 	for _, p := range problems {
 		fmt.Fprintf(w, "\n%s: %s: %s\n", p.Severity, p.Summary, p.Text)
 	}
+
+	// Only this command advises the last resort, because it has asked all nodes. One node can't tell a lost majority from
+	// being cut off.
+	if leader == "" && slices.ContainsFunc(problems, mayBeLostMajority) {
+		fmt.Fprintln(w, "\nIf a majority of the voters has lost its data for good, see chorale recover-quorum --help.")
+	}
 	return nil
+}
+
+// mayBeLostMajority reports whether a problem can keep a cluster from ever electing a leader.
+func mayBeLostMajority(p *api.Problem) bool {
+	kind := status.Kind(p.Kind)
+	return kind == status.KindNoMajority || kind == status.KindEmptyVoter || kind == status.KindRefused
 }
 
 // stopped reports whether the node at an address was stopped on purpose. Such a node needs no error message.
@@ -426,9 +438,11 @@ func nodeRow(n cli.NodeStatus, newest *api.GetStatusResponse) string {
 // clusterHealth combines what the nodes report. It lists each problem once, the worst first. The quorum is nil if no
 // node has heard from a leader.
 func clusterHealth(nodes []cli.NodeStatus) (quorum *api.Quorum, problems []*api.Problem) {
+	led := false
 	for _, n := range nodes {
 		s := n.Status
 		leads := s.GetState() == string(status.RoleLeader)
+		led = led || leads
 		if s.GetQuorum() != nil && (quorum == nil || leads) {
 			quorum = s.Quorum
 		}
@@ -445,6 +459,9 @@ func clusterHealth(nodes []cli.NodeStatus) (quorum *api.Quorum, problems []*api.
 		id, _, _ := strings.Cut(p.Summary, " ")
 		return p.Kind == string(status.KindMemberDown) && answersUnready(nodes, id)
 	})
+	if led { // a node that sees no majority is only cut off
+		problems = slices.DeleteFunc(problems, func(p *api.Problem) bool { return p.Kind == string(status.KindNoMajority) })
+	}
 	slices.SortStableFunc(problems, func(a, b *api.Problem) int {
 		return status.Severity(a.Severity).Compare(status.Severity(b.Severity))
 	})

@@ -127,3 +127,22 @@ func TestRunningMemberIsNotDown(t *testing.T) {
 		}
 	}
 }
+
+// TestLastResort checks that the view of a node that is cut off doesn't make a working cluster look lost.
+func TestLastResort(t *testing.T) {
+	cutOff := cli.NodeStatus{Status: &api.GetStatusResponse{
+		NodeId: "a", Problems: []*api.Problem{{Kind: "no_majority", Summary: "too few voters"}},
+	}}
+	for name, other := range map[string]cli.NodeStatus{
+		"lost":    {Err: client.ErrUnavailable},
+		"working": {Status: &api.GetStatusResponse{NodeId: "b", State: "leader", LeaderId: "b"}},
+	} {
+		var out bytes.Buffer
+		err := printStatus(&out, []cli.NodeStatus{cutOff, other})
+		for _, text := range []string{"recover-quorum", "too few voters"} {
+			if err != nil || strings.Contains(out.String(), text) != (name == "lost") {
+				t.Errorf("%s, %q: %v, got\n%s", name, text, err, &out)
+			}
+		}
+	}
+}

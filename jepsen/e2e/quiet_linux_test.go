@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"chorale/api"
 	"chorale/client/admin"
 	"chorale/jepsen/procs"
 )
@@ -93,7 +94,8 @@ func (c *cluster) hangUp(address, request string) {
 	c.must(conn.(*net.TCPConn).SetLinger(0))
 }
 
-// drain drains a node, and waits until it has exited. The cluster must agree at once.
+// drain drains a node, and waits until it has exited. The cluster must agree at once that it can spare the node. Only
+// the transfer of leadership may need another attempt, because Raft gives it up if the machine is busy.
 func (c *cluster) drain(n *procs.Node) {
 	c.t.Helper()
 	ctx, cancel := c.context()
@@ -101,6 +103,9 @@ func (c *cluster) drain(n *procs.Node) {
 	cl := c.dial(n)
 	defer cl.Close()
 	_, err := admin.New(cl).Drain(ctx, n.Name)
+	for api.Reason(err) == "BEHIND" {
+		_, err = admin.New(cl).Drain(ctx, n.Name)
+	}
 	c.must(err)
 	_, err = n.AwaitExit(ctx)
 	c.must(err)

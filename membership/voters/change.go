@@ -49,6 +49,19 @@ const (
 	ReasonUnfinished = "UNFINISHED"
 )
 
+// Patiently repeats an attempt for a few seconds while it is refused because of the state of other voters. During a
+// rolling restart, the previous node often needs a moment until it is sound, and until the others have reconnected.
+func Patiently(ctx context.Context, attempt func() error) error {
+	for until := time.Now().Add(patience); ; {
+		err := attempt()
+		refusal, refused := errors.AsType[*Refusal](err)
+		mayPass := refused && (refusal.Reason == ReasonQuorum || refusal.Reason == ReasonBehind)
+		if !mayPass || time.Now().After(until) || !wait.Sleep(ctx, retryEvery) {
+			return err
+		}
+	}
+}
+
 // Remove removes a node permanently. It returns when the other nodes no longer need the node's vote. The node
 // can then be switched off.
 func (vs *Voters) Remove(ctx context.Context, id raft.ServerID) error {
@@ -141,6 +154,7 @@ func (vs *Voters) finish(ctx context.Context, id raft.ServerID, done string) err
 }
 
 // Transfer transfers leadership to the given voter, or to the best successor if id is "". It returns the new leader.
+// It refuses a voter that isn't sound.
 func (vs *Voters) Transfer(ctx context.Context, id raft.ServerID) (raft.ServerID, error) {
 	unlock, err := vs.begin(ctx)
 	if err != nil {
@@ -150,8 +164,18 @@ func (vs *Voters) Transfer(ctx context.Context, id raft.ServerID) (raft.ServerID
 	if id == vs.ID {
 		return id, nil
 	}
-	vs.Running(ctx) // refresh the reports: a newly elected leader knows nothing about the other nodes
-	to, err := vs.transfer(ctx, id)
+
+	running := vs.Running(ctx) // refresh the reports: a newly elected leader knows nothing about the other nodes
+	v := vs.view().withAliveOnly(running)
+	target, err := v.successor(id)
+	if err != nil {
+		return "", err
+	}
+	if v.unsound(target) != "" {
+		return "", v.unsoundSuccessor(target)
+	}
+
+	to, err := target.ID, vs.transferTo(ctx, target)
 	if errors.Is(err, raft.ErrNotLeader) { // an attempt that seemed to fail has succeeded after all
 		err = wait.Retry(ctx, retryEvery, func() error {
 			to = vs.Raft.Elected()
@@ -205,7 +229,7 @@ func (vs *Voters) change(ctx context.Context, c members.Change, check func(view)
 }
 
 // checkNow asks all nodes for their health before it calls check, so that a node that just died doesn't
-// count towards the remaining majority. If the check fails because nodes lag or lack files, checkNow
+// count towards the remaining majority. If the check fails because running nodes lag or aren't sound, checkNow
 // retries for up to catchUpTimeout.
 func (vs *Voters) checkNow(ctx context.Context, check func(view) error) error {
 	for until := time.Now().Add(catchUpTimeout); ; {
@@ -213,6 +237,9 @@ func (vs *Voters) checkNow(ctx context.Context, check func(view) error) error {
 		err := check(vs.view().withAliveOnly(running))
 		var refused *Refusal
 		passing := []string{ReasonFiles, ReasonLastCopy, ReasonBehind}
+		if len(running) == len(vs.Raft.Servers()) {
+			passing = append(passing, ReasonQuorum)
+		}
 		if !errors.As(err, &refused) || !slices.Contains(passing, refused.Reason) || time.Now().After(until) {
 			return err
 		}

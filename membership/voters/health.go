@@ -38,7 +38,10 @@ type Health struct {
 	// Ends is true if the node is shutting down.
 	Ends bool
 	// Unsound says why the node couldn't carry on if another one failed, as the rest of a sentence about it.
+	// It is only the node's own part of the answer: use view.unsound.
 	Unsound string `json:",omitempty"`
+	// Silent is Quorum.Silent if the node leads.
+	Silent []raft.ServerID `json:",omitempty"`
 
 	MissingFiles int
 	MissingBytes int64

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"chorale/internal/wait"
@@ -129,35 +130,47 @@ func (vs *Voters) Leave(ctx context.Context) error {
 	})
 }
 
-// AwaitOthers waits a few seconds until MayStop succeeds. It returns at once if this node is the only voter.
-func (vs *Voters) AwaitOthers(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, aliveTime)
-	defer cancel()
-	wait.Until(ctx, retryEvery, func() bool { return vs.view().others(vs.ID) == 0 || vs.MayStop(ctx) == nil })
-}
-
-// MayStop returns an error if too few other voters are running to elect a leader without this node.
+// MayStop returns a *Refusal unless the sound voters are a majority without this node. It asks the nodes itself, so it
+// also works on a node that Raft doesn't reach.
 func (vs *Voters) MayStop(ctx context.Context) error {
 	v := vs.view()
-	self, member := v.find(vs.ID)
-	switch {
-	case !member || !v.stays(self) || v.canElectWithout(vs.ID, vs.everyHealth(ctx)):
+	if self, member := v.find(vs.ID); !member || !v.stays(self) {
 		return nil
-	case v.others(vs.ID) == 0:
-		return &Refusal{
-			ReasonQuorum,
-			fmt.Sprintf(
-				"node %s is the only voter, and nothing can be published without it: add others first, or stop it with SIGTERM",
-				vs.ID),
-		}
 	}
-	return &Refusal{
-		ReasonQuorum,
-		fmt.Sprintf("without node %s, too few voters would run to elect a leader: start or add others first", vs.ID),
+	if v.others(vs.ID) == 0 {
+		return &Refusal{ReasonLastVoter, fmt.Sprintf(
+			"node %s is the only voter, and nothing can be published without it: add others first, or stop it with SIGTERM",
+			vs.ID)}
 	}
+
+	q := Quorum{Voters: len(v.voters), Unsound: v.withAnswers(vs.everyHealth(ctx)).unsoundVoters(vs.ID)}
+	if q.Spare() > 0 {
+		return nil
+	}
+
+	advice := "add another voter first"
+	if len(q.Unsound) > 0 {
+		advice = strings.Join(q.Unsound, "; ") + ". Repair that first (see chorale status)"
+	}
+	return &Refusal{ReasonQuorum, fmt.Sprintf(
+		"without node %s, too few voters would be sound (%d of %d, but the cluster needs %d): %s",
+		vs.ID, q.Sound()-1, q.Voters, q.Majority(), advice)}
 }
 
-// canElectWithout reports whether enough other voters keep running to elect a leader.
+// withAnswers returns a copy of the view whose reports are the given answers. It leaves out those that the leader
+// wouldn't count: of nodes that are stopping, and of nodes that only answer others.
+func (v view) withAnswers(nodes map[raft.ServerID]Health) view {
+	v.reports = make(map[raft.ServerID]Report)
+	for id, h := range nodes {
+		if !h.Ends && !slices.Contains(nodes[h.Leader].Silent, id) {
+			v.reports[id] = Report{Health: h, Heard: v.now}
+		}
+	}
+	return v
+}
+
+// canElectWithout reports whether enough other voters keep running to elect a leader. They needn't be sound: a node
+// that stops in any case should hand over whenever an election can succeed.
 func (v view) canElectWithout(id raft.ServerID, nodes map[raft.ServerID]Health) bool {
 	run := 0
 	for _, s := range v.servers {
@@ -171,7 +184,7 @@ func (v view) canElectWithout(id raft.ServerID, nodes map[raft.ServerID]Health) 
 // handOver transfers leadership to the best successor. If no voter is known to have caught up, Raft chooses the
 // node with the longest log.
 func (vs *Voters) handOver(ctx context.Context) error {
-	_, err := vs.transfer(ctx, "")
+	err := vs.transfer(ctx)
 	if _, ok := errors.AsType[*Refusal](err); ok {
 		err = vs.Raft.TransferLeadership(ctx, "", "")
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"chorale/raftfsm"
@@ -103,8 +104,8 @@ func (v view) next() (step, bool) {
 	return step{}, false
 }
 
-// due reports whether a server must be removed, demoted or promoted, and why. A member may vote when it has all data
-// files, has applied its own record, and has been caught up with the log for v.steady.
+// due reports whether a server must be removed, demoted or promoted, and why. A member may vote when it is sound, has
+// all data files, has applied its own record, and has been caught up with the log for v.steady.
 func (v view) due(kind stepKind, s raft.Server) (why string, due bool) {
 	m, known := v.list.Find(string(s.ID))
 	votes := s.Suffrage == raft.Voter
@@ -116,7 +117,7 @@ func (v view) due(kind stepKind, s raft.Server) (why string, due bool) {
 	}
 	r := v.reports[s.ID]
 	steady := v.now.Sub(r.CaughtUpSince)
-	ready := r.Fresh(v.now) && !r.CaughtUpSince.IsZero() && steady >= v.steady && r.Undurable == 0 &&
+	ready := v.unsound(s) == "" && !r.CaughtUpSince.IsZero() && steady >= v.steady && r.Undurable == 0 &&
 		r.Incarnation == m.Incarnation && r.Applied >= m.Changed
 	return fmt.Sprintf("it has been caught up for %v", steady.Round(time.Millisecond)), m.Voter && !m.Removed && !votes &&
 		ready
@@ -171,29 +172,43 @@ func (v view) worksWithout(gone raft.Server) bool {
 }
 
 // mayLose returns an error if the cluster still needs a node. A majority of the remaining voters
-// must be alive and know the current configuration. That majority must also have all files, because the leaving node
+// must be sound and know the current configuration. That majority must also have all files, because the leaving node
 // may hold the last copy of a file, even if it doesn't vote.
 func (v view) mayLose(id raft.ServerID) error {
 	m, _ := v.list.Find(string(id))
 	if _, ok := v.find(id); !ok || m.Removed {
 		return nil
 	}
-	var dead, behind, incomplete []raft.ServerID
+
+	// A dead node can't send its files, so it isn't kept until a majority has them; see mayLoseFiles.
+	alive := id == v.self || v.reports[id].Fresh(v.now)
+	// Losing a dead node or a non-voter makes nothing worse, and can be a step of a repair, for example if all disks are
+	// full. Then it is enough that a majority follows this leader.
+	leaving, _ := v.find(id)
+	harmless := !alive || leaving.Suffrage != raft.Voter
+
+	var unsound []string
+	var behind, incomplete []raft.ServerID
 	voters := 0
 	for _, s := range v.servers {
 		if s.ID == id || !v.stays(s) {
 			continue
 		}
 		voters++
-		switch r := v.reports[s.ID]; {
-		case s.ID != v.self && !r.Fresh(v.now):
-			dead = append(dead, s.ID)
-		case !slices.Equal(r.Voters, v.voters):
+
+		r, why := v.reports[s.ID], v.unsound(s)
+		answers := r.Fresh(v.now)
+		excused := harmless && answers && r.Leader == v.self
+		switch {
+		case answers && !slices.Equal(r.Voters, v.voters):
 			behind = append(behind, s.ID)
-		case r.Undurable > 0:
+		case answers && alive && r.Undurable > 0:
 			incomplete = append(incomplete, s.ID)
+		case why != "" && !excused:
+			unsound = append(unsound, fmt.Sprintf("%s %s", s.ID, why))
 		}
 	}
+
 	if voters == 0 {
 		return &Refusal{ReasonLastVoter, fmt.Sprintf("node %s is the last voter: add another node first", id)}
 	}
@@ -204,9 +219,10 @@ func (v view) mayLose(id raft.ServerID) error {
 				id, n, voters, would, majority, advice),
 		}
 	}
-	n := voters - len(dead)
+	n := voters - len(unsound)
 	if n < majority {
-		return refuse(ReasonQuorum, n, "run", fmt.Sprintf("start %v first, or remove that node instead", dead))
+		return refuse(ReasonQuorum, n, "be sound",
+			strings.Join(unsound, "; ")+". Repair that first, or stop and remove that node instead")
 	}
 	// A Raft node only votes for candidates that are voters in its own configuration. So if all nodes that know the
 	// current configuration leave or fail, the remaining nodes may be unable to elect a leader.
@@ -215,10 +231,8 @@ func (v view) mayLose(id raft.ServerID) error {
 		return refuse(ReasonBehind, n, "know the current voters",
 			fmt.Sprintf("wait until %v have caught up with the log (see chorale members list)", behind))
 	}
-	// A dead node can't send its files, so it isn't kept until a majority has them; see mayLoseFiles.
-	alive := id == v.self || v.reports[id].Fresh(v.now)
 	n -= len(incomplete)
-	if alive && n < majority {
+	if n < majority {
 		return refuse(ReasonFiles, n, "have all data files", fmt.Sprintf(
 			"wait until %v have fetched theirs (see chorale members list). If no node has those files, "+
 				"stop node %s and try again", incomplete, id))
@@ -266,10 +280,12 @@ func (v view) successor(id raft.ServerID) (raft.Server, error) {
 		return s, &Refusal{ReasonNotVoter, fmt.Sprintf("node %s can't lead because it isn't a voter: promote it first", id)}
 	case id == v.self:
 		return s, nil
-	case !r.Fresh(v.now) || r.CaughtUpSince.IsZero():
+	case v.unsound(s) != "":
+		return s, v.unsoundSuccessor(s)
+	case r.CaughtUpSince.IsZero():
 		return s, &Refusal{
 			ReasonBehind,
-			fmt.Sprintf("node %s can't lead because it is down or has not caught up: "+
+			fmt.Sprintf("node %s can't lead because it has not caught up: "+
 				"wait until it has (see chorale members list), or choose another node", id),
 		}
 	case v.wrongClock(id):
@@ -282,15 +298,34 @@ func (v view) successor(id raft.ServerID) (raft.Server, error) {
 	return s, nil
 }
 
-// bestSuccessor returns the voter with the smallest lag. It prefers voters with a correct clock.
+// unsoundSuccessor returns the refusal to make an unsound voter the leader.
+func (v view) unsoundSuccessor(s raft.Server) error {
+	return &Refusal{ReasonBehind, fmt.Sprintf(
+		"node %s can't lead because it %s: repair that first (see chorale status)", s.ID, v.unsound(s))}
+}
+
+// bestSuccessor returns the voter with the smallest lag. It prefers sound voters, and then those with a correct clock.
+// An unsound one is still better than none if the leader stops, or is faulty itself.
 func (v view) bestSuccessor() (best raft.Server, err error) {
+	if v.others(v.self) == 0 {
+		return best, &Refusal{ReasonLastVoter, "there is no other voter: add one first"}
+	}
+
+	better := func(a, b raft.Server) bool {
+		if sound := v.unsound(a) == ""; sound != (v.unsound(b) == "") {
+			return sound
+		}
+		if wrong := v.wrongClock(a.ID); wrong != v.wrongClock(b.ID) {
+			return !wrong
+		}
+		return v.reports[a.ID].Lag < v.reports[b.ID].Lag
+	}
 	for _, s := range v.servers {
 		r := v.reports[s.ID]
 		if s.ID == v.self || !v.stays(s) || !r.Fresh(v.now) || r.CaughtUpSince.IsZero() {
 			continue
 		}
-		wrong, bestWrong := v.wrongClock(s.ID), v.wrongClock(best.ID)
-		if best.ID == "" || bestWrong && !wrong || bestWrong == wrong && r.Lag < v.reports[best.ID].Lag {
+		if best.ID == "" || better(s, best) {
 			best = s
 		}
 	}

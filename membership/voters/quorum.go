@@ -1,6 +1,7 @@
 package voters
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -45,24 +46,58 @@ func (vs *Voters) count(running map[raft.ServerID]bool, took time.Duration) {
 	if took < askTimeout { // otherwise a node may only have been slow, and gets aliveTime
 		v = v.withAliveOnly(running)
 	}
-	q := Quorum{Voters: len(v.voters), Unsound: v.explain(func(h Health) string { return h.Unsound })}
+
+	q := Quorum{Voters: len(v.voters), Unsound: v.unsoundVoters("")}
+	unsound := make(map[raft.ServerID]string)
 	for _, s := range v.servers {
+		unsound[s.ID] = v.unsound(s)
 		if r := v.reports[s.ID]; !r.Fresh(v.now) && v.now.Sub(r.Joined) > aliveTime {
 			q.Silent = append(q.Silent, s.ID)
 		}
 	}
+
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
-	vs.quorum, vs.counted = q, v.now
+	vs.quorum, vs.unsound, vs.counted = q, unsound, v.now
+}
+
+// Unsound says why a member wasn't sound when this leader counted its Quorum, or returns "" if it was.
+func (vs *Voters) Unsound(id raft.ServerID) string {
+	vs.mu.Lock()
+	defer vs.mu.Unlock()
+
+	why, asked := vs.unsound[id]
+	if !asked || time.Since(vs.counted) > QuorumLifetime {
+		return "hasn't been asked by the leader yet"
+	}
+	return why
+}
+
+// unsound says why the cluster can't rely on a member, as the rest of a sentence about it. It returns "" for a sound
+// member.
+//
+// This is the only definition of a member's health. All reports and guards use it, so that they can't disagree. An
+// answer alone isn't enough: a voter with a full disk answers, but publishing stops as soon as the majority needs it.
+func (v view) unsound(s raft.Server) string {
+	return cmp.Or(v.excluded(s), v.reports[s.ID].Unsound)
+}
+
+// unsoundVoters returns a sentence for each unsound voter, except for the given one.
+func (v view) unsoundVoters(except raft.ServerID) (sentences []string) {
+	for _, id := range v.voters {
+		s, _ := v.find(id)
+		if why := v.unsound(s); why != "" && id != except {
+			sentences = append(sentences, fmt.Sprintf("%s %s", id, why))
+		}
+	}
+	return sentences
 }
 
 // Explain says which voters WithMajority waits for, and why. For a voter that answers, the callback returns the rest of
 // a sentence about it, or "" if the voter has done its part.
 func (vs *Voters) Explain(lacks func(Health) string) string {
-	return strings.Join(vs.view().explain(lacks), "; ")
-}
-
-func (v view) explain(lacks func(Health) string) (sentences []string) {
+	v := vs.view()
+	var sentences []string
 	for _, id := range v.voters {
 		s, _ := v.find(id)
 		why := v.excluded(s)
@@ -73,16 +108,16 @@ func (v view) explain(lacks func(Health) string) (sentences []string) {
 			sentences = append(sentences, fmt.Sprintf("%s %s", id, why))
 		}
 	}
-	return sentences
+	return strings.Join(sentences, "; ")
 }
 
-// excluded says why the report of a voter doesn't count, or returns "" if it does.
+// excluded says why the report of a member doesn't count, or returns "" if it does.
 func (v view) excluded(s raft.Server) string {
 	m, _ := v.list.Find(string(s.ID))
 	switch r := v.reports[s.ID]; {
 	case !r.Fresh(v.now):
 		return "doesn't answer"
-	case !v.stays(s):
+	case s.Suffrage == raft.Voter && !v.stays(s):
 		return "is giving up its vote"
 	case m.Incarnation != 0 && m.Incarnation != r.Incarnation:
 		return "has lost its data directory"

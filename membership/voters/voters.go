@@ -27,6 +27,8 @@ const (
 	askTimeout = time.Second
 	// catchUpTimeout is how long a change waits for nodes that are only a little behind.
 	catchUpTimeout = 5 * time.Second
+	// patience limits Patiently. The refusal must reach the client before it gives up on the call.
+	patience = 4 * time.Second
 	// defaultSteady is how long a node must have been caught up before it votes. A voter that falls behind
 	// again would slow down every commit.
 	defaultSteady = 3 * time.Second
@@ -105,9 +107,10 @@ type Voters struct {
 	reports map[raft.ServerID]Report
 	clocks  clockComparison
 	quorum  Quorum
-	counted time.Time     // when the quorum was counted
-	asked   chan struct{} // closed and replaced after each round of health requests
-	hurry   wait.Signal   // WithMajority sends on it to start the next round early
+	unsound map[raft.ServerID]string // the result of view.unsound for each server, at that count
+	counted time.Time                // when the quorum was counted
+	asked   chan struct{}            // closed and replaced after each round of health requests
+	hurry   wait.Signal              // WithMajority sends on it to start the next round early
 }
 
 // New returns the Voters of a node. Call Lead when the node becomes the leader.
@@ -206,7 +209,7 @@ func (vs *Voters) reconcile(ctx context.Context, running map[raft.ServerID]bool)
 		}
 		err = vs.Raft.AddVoter(ctx, id, s.server.Address)
 	case stepTransfer:
-		_, err = vs.transfer(ctx, "")
+		err = vs.transfer(ctx)
 	}
 	if err != nil {
 		return fmt.Errorf("%v of node %s: %w", s.kind, id, err)
@@ -235,18 +238,22 @@ func (vs *Voters) removeDead(ctx context.Context, begun time.Time) error {
 	return nil
 }
 
-// transfer transfers leadership to the given voter, or to the best successor if the ID is "".
-func (vs *Voters) transfer(ctx context.Context, to raft.ServerID) (raft.ServerID, error) {
-	target, err := vs.view().successor(to)
+// transfer transfers leadership to the best successor.
+func (vs *Voters) transfer(ctx context.Context) error {
+	target, err := vs.view().bestSuccessor()
 	if err != nil {
-		return "", err
+		return err
 	}
+	return vs.transferTo(ctx, target)
+}
+
+func (vs *Voters) transferTo(ctx context.Context, target raft.Server) error {
 	for try := 0; ; try++ {
-		err = vs.Raft.TransferLeadership(ctx, target.ID, target.Address)
+		err := vs.Raft.TransferLeadership(ctx, target.ID, target.Address)
 		// Under load, a transfer fails if the target doesn't get the newest entries in time. Retrying helps: Raft
 		// accepts no writes during a transfer, so the target gets closer with each attempt.
 		if err == nil || errors.Is(err, raft.ErrNotLeader) || ctx.Err() != nil || try == transferRetries {
-			return target.ID, err
+			return err
 		}
 	}
 }

@@ -18,6 +18,12 @@ func Members(r *replica.Replica, gossip []*api.MemberStatus, leader raft.ServerI
 	list := memberList(r, gossip, leader)
 	if local {
 		addReports(list, r.Voters().Reports())
+		for id, m := range list {
+			if m.Role != api.Member_NONE {
+				m.Unsound = r.Voters().Unsound(raft.ServerID(id))
+				m.Sound = m.Unsound == ""
+			}
+		}
 	}
 	return slices.SortedFunc(maps.Values(list), func(a, b *api.Member) int { return strings.Compare(a.NodeId, b.NodeId) })
 }

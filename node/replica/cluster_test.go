@@ -76,6 +76,8 @@ type testNode struct {
 	ended       chan error
 	fetched     atomic.Int64               // files that other nodes copied from this one
 	reachable   atomic.Pointer[Replica]    // nil while no other node reaches it
+	deafTo      atomic.Pointer[testNode]   // the node whose health requests don't reach it
+	draining    atomic.Bool                // it says that it is stopping
 	stingy      atomic.Bool                // other nodes can't copy its files
 	ahead       atomic.Int64               // of its wall clock, in ns
 	free        atomic.Int64               // bytes on its disk
@@ -382,8 +384,9 @@ func (n *testNode) Fetch(
 // Health implements Peers.
 func (n *testNode) Health(_ context.Context, id raft.ServerID, leader voters.SentClock) (voters.Health, error) {
 	for _, m := range n.c.machines() {
-		if e := m.reachable.Load(); m.id == id && e != nil && n.reachable.Load() != nil {
+		if e := m.reachable.Load(); m.id == id && e != nil && n.reachable.Load() != nil && m.deafTo.Load() != n {
 			h := e.ReportHealth(leader)
+			h.Ends = h.Ends || m.draining.Load()
 			for i := 0; i < len(h.Built) && n.deviant.Load(); i++ {
 				h.Built[i][0]++
 				h.BuiltContent = 1

@@ -50,6 +50,9 @@ func (r *Replica) ReportHealth(sent voters.SentClock) voters.Health {
 	h := r.Health()
 	leader, _ := r.raft.Leader()
 	h.LeaderUnreached = !r.obstacles.reach(leader).Ready()
+	if h.Leader == r.settings.ID {
+		h.Silent = r.voters.Quorum().Silent
+	}
 	if h.Leader != "" && sent.Sender == h.Leader {
 		r.answerOffer(sent.Sender, sent.Offer, &h)
 	}

@@ -171,6 +171,9 @@ func (s *Caller) run(ctx context.Context, r *rule, request any, handle func(cont
 			return err
 		}
 	}
+	if s.drainsItself(request) {
+		defer s.stopIfDrained()
+	}
 	if s.audits(r) {
 		return s.withAudit(ctx, r.name, request, func(ctx context.Context) error {
 			recorded = true

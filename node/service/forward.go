@@ -56,8 +56,8 @@ func (s *Caller) askLeader(ctx context.Context, call string, request, answer any
 		return s.noLeader(replica.ErrNotLeader.Error())
 	}
 	if leader == "" {
-		return s.noLeader("no leader is known: the cluster has no majority of its voters, so nothing can change " +
-			"until enough of them run again; if they are lost for good, see chorale recover-quorum --help")
+		return s.noLeader("no leader is known: an election is running, or this node doesn't reach a majority " +
+			"of the voters: see chorale status")
 	}
 	return s.forward(ctx, leader, call, request, answer)
 }

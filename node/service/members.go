@@ -87,42 +87,65 @@ func uncertain(err error) error {
 func (s *core) transferLeadership(
 	ctx context.Context, q *api.TransferLeadershipRequest,
 ) (*api.TransferLeadershipResponse, error) {
-	id, err := s.replica.Voters().Transfer(ctx, raft.ServerID(q.NodeId))
+	var id raft.ServerID
+	err := voters.Patiently(ctx, func() (err error) {
+		id, err = s.replica.Voters().Transfer(ctx, raft.ServerID(q.NodeId))
+		return err
+	})
 	if err != nil {
 		return nil, uncertain(err)
 	}
 	return &api.TransferLeadershipResponse{LeaderId: string(id)}, nil
 }
 
+// drain handles Drain. The shutdown begins afterwards, in stopIfDrained.
 func (s *Caller) drain(ctx context.Context, q *api.DrainRequest) (*api.DrainResponse, error) {
 	if !s.drainsItself(q) {
 		return s.drainOther(ctx, q)
 	}
 	s.draining.Lock()
 	defer s.draining.Unlock()
-	// A node that has just restarted may not be reachable yet. The check below decides.
+
 	if !s.stopping.Load() {
-		s.replica.Voters().AwaitOthers(ctx)
-	}
-	// Mark this node as stopping before checking the other nodes. If two nodes drain at the same time, at least one of
-	// them then sees that the other is stopping.
-	if !s.stopping.CompareAndSwap(false, true) { // already drained
-		return &api.DrainResponse{GossipAddress: s.options.GossipAddress}, nil
-	}
-	defer func() { s.stopping.Store(s.drained.Load()) }()
-	if err := s.replica.Voters().MayStop(ctx); err != nil {
-		return nil, err
-	}
-	if s.leads() {
-		// Raft can report a failure although there is a new leader. It is enough that this node no longer leads.
-		if _, err := s.replica.Voters().Transfer(ctx, ""); err != nil && !notLeading(err) {
+		if err := voters.Patiently(ctx, func() error { return s.tryDrain(ctx) }); err != nil {
 			return nil, err
 		}
+		s.log.Info("draining: this node is stopping but remains a member")
 	}
-	s.log.Info("draining: this node is stopping but remains a member")
-	s.options.Drain()
-	s.drained.Store(true)
 	return &api.DrainResponse{GossipAddress: s.options.GossipAddress}, nil
+}
+
+// tryDrain hands over the leadership and marks this node as drained, if the cluster can spare it.
+func (s *core) tryDrain(ctx context.Context) error {
+	vs := s.replica.Voters()
+	if err := vs.MayStop(ctx); err != nil {
+		return err
+	}
+
+	// Mark this node as stopping, and check again. If two nodes drain at the same time, at least one of them then sees
+	// that the other is stopping. The first check keeps the mark from a node that the leader must count on.
+	s.stopping.Store(true)
+	defer func() { s.stopping.Store(s.drained.Load()) }()
+	if err := vs.MayStop(ctx); err != nil {
+		return err
+	}
+
+	if s.leads() {
+		// Raft can report a failure although there is a new leader. It is enough that this node no longer leads.
+		if _, err := vs.Transfer(ctx, ""); err != nil && !notLeading(err) && vs.Raft.IsElected() {
+			return err
+		}
+	}
+	s.drained.Store(true)
+	return nil
+}
+
+// stopIfDrained begins the shutdown of a drained node. It runs after the result of Drain is in the audit log, because
+// a stopping node doesn't wait for the new leader to store that record.
+func (s *core) stopIfDrained() {
+	if s.drained.Load() {
+		s.options.Drain()
+	}
 }
 
 // drainsItself reports whether a request is a Drain of this node.
@@ -164,6 +187,12 @@ func (s *core) join(ctx context.Context, q *api.JoinRequest) (*api.JoinResponse,
 // returns what it knows itself.
 func (s *Caller) listMembers(ctx context.Context, q *api.ListMembersRequest) (*api.ListMembersResponse, error) {
 	leader, local := s.replica.Raft().Leader()
+	if leader == "" {
+		if list := s.listOfAnyLeader(ctx); list != nil {
+			return list, nil
+		}
+	}
+
 	if !local && leader != "" && !s.forwarded {
 		ask, cancel := context.WithTimeout(ctx, leaderTimeout)
 		defer cancel()
@@ -179,4 +208,19 @@ func (s *Caller) listMembers(ctx context.Context, q *api.ListMembersRequest) (*a
 		Members:  monitor.Members(s.replica, s.options.Members(), leader, local),
 		LeaderId: string(leader), NodeId: string(s.replica.ID()), FeatureLevel: s.replica.Status().FeatureLevel(),
 	}, nil
+}
+
+// listOfAnyLeader returns the list of another node that leads, or nil. The cluster can have a leader of which this node
+// doesn't know, for example if its Raft port is blocked.
+func (s *Caller) listOfAnyLeader(ctx context.Context) (list *api.ListMembersResponse) {
+	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
+	defer cancel()
+
+	askOthers(ctx, s, "ListMembers", &api.ListMembersRequest{}, func(id string, r *api.ListMembersResponse, err error) {
+		if err == nil && r.LeaderId == id {
+			list = r
+			cancel()
+		}
+	})
+	return list
 }

@@ -52,7 +52,7 @@ func (s *Store) checkCommitted(logs []*raft.Log) error {
 // Forked returns an ErrForked that names an entry or a message, and says what to do.
 func Forked(what string, number uint64) error {
 	return fmt.Errorf("%w: the leader lacks this node's %s %d; "+
-		"keep this node's history with chorale recover-quorum, or give it up with chorale reset. "+
+		"keep this node's history, or give it up with chorale reset. "+
 		"First read \"If the cluster has lost messages\" in "+
 		"/usr/share/doc/chorale/docs/how-to/operating.md", ErrForked, what, number)
 }

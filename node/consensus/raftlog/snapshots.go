@@ -71,7 +71,7 @@ func (s *Store) setNewest(p position) error {
 }
 
 const damageAdvice = "If files were moved, put them back. Otherwise, if the cluster has a leader, run chorale reset " +
-	"on the data directory, and restart the node. If no majority can start, see chorale recover-quorum --help"
+	"on the data directory, and restart the node. If no majority can start, see chorale status"
 
 // IsDamage reports whether an error means that Raft's files have wrong contents, or that some are missing.
 func IsDamage(err error) bool {

@@ -47,8 +47,8 @@ func (r Reason) MustSave() bool { return r == Forked || r == Removed || r == Cop
 func (r Reason) Advice() string {
 	switch r {
 	case Forked:
-		return "it has acknowledged messages that the cluster has lost: keep its history with chorale recover-quorum, " +
-			"or give it up with chorale reset"
+		return "it has acknowledged messages that the cluster has lost: before you give them up with chorale reset, " +
+			"read \"If the cluster has lost messages\" in /usr/share/doc/chorale/docs/how-to/operating.md"
 	case Removed:
 		return "it was removed: stop it, or run chorale reset on its data directory and restart it"
 	case Copied:
@@ -56,7 +56,7 @@ func (r Reason) Advice() string {
 			"or run chorale reset on this one and restart it"
 	case Damaged:
 		return "its data directory is damaged: if the cluster has a leader, run chorale reset on it and restart the node; " +
-			"otherwise see chorale recover-quorum --help"
+			"otherwise see chorale status"
 	case Unfinished:
 		return "chorale restore or chorale recover-quorum was interrupted: run it again"
 	case Newer:

@@ -332,8 +332,8 @@ func (j *Joiner) ask(ctx context.Context, a membership.Ask) membership.Answer {
 	return answer
 }
 
-var errNoAnswer = errors.New("no leader has answered: check that a majority of the voters runs with its data; " +
-	"if that data is lost for good, see chorale recover-quorum --help")
+var errNoAnswer = errors.New("no leader has answered: check that a majority of the voters runs with its data " +
+	"(see chorale status)")
 
 func (j *Joiner) askPeer(ctx context.Context, a membership.Ask) membership.Answer {
 	ctx, cancel := context.WithTimeout(ctx, askWait)

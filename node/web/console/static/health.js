@@ -52,6 +52,7 @@ export function stateBadge(cluster, node) {
   if (!status) return badge("bad", {drained: "Drained", left: "Stopped", dead: "Down"}[member.gossip] ?? "No answer");
   if (status.not_ready) return badge("bad", "Not ready");
   if (status.disk.low) return badge("bad", "Disk full");
+  if (member.unsound) return badge("bad", "Not sound");
   return lag(cluster, node) > 0 ? badge("warn", "Lagging") : badge("good", "Ready");
 }
 
@@ -95,6 +96,7 @@ function reported(cluster) {
   for (const node of cluster.nodes) {
     for (const {kind, severity, summary, text} of node.status?.problems ?? []) {
       if (kind === "member_down" && silent.some(about(summary))) continue;
+      if (kind === "no_majority" && cluster.leader_id) continue; // that node is only cut off
       if (found.has(summary) && !about(summary)(node)) continue; // a node knows most about itself
       const href = kind.includes("disk") ? link("operate", {part: "retention"}) : undefined;
       found.set(summary,

@@ -73,12 +73,12 @@ function memberTable(cluster, caller) {
 const votes = (node) => node.member.desired_role === "voter";
 
 // changes describes the buttons of a node. Each function "consequences" receives a fresh overview of the cluster, and
-// throws if the cluster would refuse the change.
+// may throw if the cluster would refuse the change.
 const changes = [
   {
     label: () => "Make leader",
     name: () => "lead",
-    applies: (node) => node.status && node.member.role === "voter" && !node.member.leader,
+    applies: (node) => node.member.sound && node.member.role === "voter" && !node.member.leader,
     consequences: (cluster, id) =>
       [`${cluster.leader_id} hands the leadership to ${id}.`, "Publishers wait for a moment. No message is lost."],
     report: (id) => `${id} is the leader.`,
@@ -164,7 +164,7 @@ function wrongNode(cluster, {member, status}) {
   const down = members(cluster).filter((node) => !node.status).map((node) => node.member.node_id);
   if (!status || down.length === 0) return null;
   const others = `${new Intl.ListFormat("en").format(down)} ${down.length > 1 ? "are" : "is"} down`;
-  return notice("warn", h("strong", `${member.node_id} is ${status.not_ready ? "running" : "healthy"}, and ${others}`),
+  return notice("warn", h("strong", `${member.node_id} is ${member.sound ? "healthy" : "running"}, and ${others}`),
     " Check that you have chosen the right node.");
 }
 
@@ -173,12 +173,16 @@ const departure = (cluster, id) => [id === cluster.leader_id && "It is the leade
 ];
 
 // tolerance says how many more failures the listed voters can survive. The optional argument stopping is the ID of a
-// voter that is about to stop. tolerance throws if the running voters wouldn't be a majority.
+// voter that is about to stop. It only describes: the cluster decides whether it refuses the change.
 function tolerance(list, stopping) {
-  const running = list.filter((node) => node.status && node.member.node_id !== stopping).length,
-        needed = majority(list.length);
-  const state = `${running} of ${plural(list.length, "voter")} would run, and the cluster needs ${needed}`;
-  if (running < needed) throw new Error(`this isn't safe now: ${state}. Start or add other nodes first.`);
-  if (running === needed) return h("strong", `${state}. One more failure would stop it.`);
-  return `${state}. It would survive ${plural(running - needed, "more failure")}.`;
+  const staying = list.map((node) => node.member).filter((member) => member.node_id !== stopping);
+  const sound = staying.filter((member) => member.sound).length, needed = majority(list.length);
+  const state = `${sound} of ${plural(list.length, "voter")} would be sound, and the cluster needs ${needed}`;
+
+  if (sound < needed) {
+    const reasons = staying.filter((member) => member.unsound).map((member) => ` ${member.node_id} ${member.unsound}.`);
+    return notice("warn", h("strong", `This isn't safe now: ${state}.`), reasons.join(""));
+  }
+  if (sound === needed) return h("strong", `${state}. One more failure would stop it.`);
+  return `${state}. It would survive ${plural(sound - needed, "more failure")}.`;
 }
