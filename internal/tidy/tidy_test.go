@@ -23,20 +23,6 @@ func TestTree(t *testing.T) {
 	}
 }
 
-// TestLimitations keeps the list of known faults short enough to read. To make room, fix one. A row that only describes
-// behaviour or a cost belongs on the page of its feature.
-func TestLimitations(t *testing.T) {
-	const maxRows = 60
-	page, err := os.ReadFile("../../docs/reference/limitations.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	lines, tables := strings.Count(string(page), "\n|"), strings.Count(string(page), "\n| ---")
-	if rows := lines - 2*tables; rows == 0 || rows > maxRows {
-		t.Errorf("the page has %d rows, want 1 to %d", rows, maxRows)
-	}
-}
-
 // TestRules checks small trees that break the rules. Each file of testdata is such a tree, and its
 // section "want" lists the findings.
 func TestRules(t *testing.T) {

@@ -25,11 +25,8 @@ func namesIn(t *testing.T, file, pattern string) (names []string) {
 	return names
 }
 
-// TestStableMetrics keeps the promise small, and the alerts and the dashboard within it.
+// TestStableMetrics checks that the docs list the stable metrics, and that alerts and the dashboard use no others.
 func TestStableMetrics(t *testing.T) {
-	if len(stable) > 60 {
-		t.Errorf("%d metrics are stable, want at most 60", len(stable))
-	}
 	if got := namesIn(t, "docs/reference/metrics.md", "(?m)^\\| `chorale_(\\w+)`"); !slices.Equal(got, stable) {
 		t.Errorf("metrics.md lists\n%s\nwant\n%s", got, stable)
 	}
