@@ -23,21 +23,21 @@ const (
 const PartBatch = "batch"
 
 // Read returns the request that starts at the same place.
-func (s *GroupStart) Read(filters []string) *ReadRequest {
-	q := &ReadRequest{Filters: filters}
+func (s *GroupStart) Read(filters []string) *SubscribeRequest {
+	q := &SubscribeRequest{Filters: filters}
 	switch start := s.GetStart().(type) {
 	case *GroupStart_AfterSeq:
-		q.Start = &ReadRequest_AfterSeq{AfterSeq: start.AfterSeq}
+		q.Start = &SubscribeRequest_AfterSeq{AfterSeq: start.AfterSeq}
 	case *GroupStart_FromTime:
-		q.Start = &ReadRequest_FromTime{FromTime: start.FromTime}
+		q.Start = &SubscribeRequest_FromTime{FromTime: start.FromTime}
 	case *GroupStart_FromTip:
-		q.Start = &ReadRequest_FromTip{FromTip: start.FromTip}
+		q.Start = &SubscribeRequest_FromTip{FromTip: start.FromTip}
 	case *GroupStart_FromLast:
-		q.Start = &ReadRequest_FromLast{FromLast: start.FromLast}
+		q.Start = &SubscribeRequest_FromLast{FromLast: start.FromLast}
 	case *GroupStart_FromLatest:
-		q.Start = &ReadRequest_FromLatest{FromLatest: start.FromLatest}
+		q.Start = &SubscribeRequest_FromLatest{FromLatest: start.FromLatest}
 	case *GroupStart_Position:
-		q.Start = &ReadRequest_Position{Position: start.Position}
+		q.Start = &SubscribeRequest_Position{Position: start.Position}
 	}
 	return q
 }

@@ -295,7 +295,7 @@ func (x *GroupConfig) GetStart() *GroupStart {
 	return nil
 }
 
-// GroupStart is a place in the stream. The default is the oldest message. See ReadRequest for the fields.
+// GroupStart is a place in the stream. The default is the oldest message. See SubscribeRequest for the fields.
 type GroupStart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Start:
@@ -1010,7 +1010,7 @@ type JoinGroupRequest struct {
 	StallAfterMillis uint64 `protobuf:"varint,6,opt,name=stall_after_millis,json=stallAfterMillis,proto3" json:"stall_after_millis,omitempty"`
 	// Deliver the messages of the member's slots in this call. Otherwise the member subscribes to each slot itself.
 	Deliver bool `protobuf:"varint,7,opt,name=deliver,proto3" json:"deliver,omitempty"`
-	// These apply if `deliver` is set. See ReadRequest.
+	// These apply if `deliver` is set. See SubscribeRequest.
 	Text      bool `protobuf:"varint,8,opt,name=text,proto3" json:"text,omitempty"`
 	AllowGaps bool `protobuf:"varint,9,opt,name=allow_gaps,json=allowGaps,proto3" json:"allow_gaps,omitempty"`
 	// The member handles the events of deletions. They are then delivered, and erasures wait until they are committed.

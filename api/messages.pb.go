@@ -471,349 +471,6 @@ func (x *Ack) GetLastSeq() uint64 {
 	return 0
 }
 
-type ReadRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1 or more filters: a/b, a/b/**, a/*/c, **.
-	Filters []string `protobuf:"bytes,1,rep,name=filters,proto3" json:"filters,omitempty"`
-	// Where to start. The default is the oldest message.
-	//
-	// Types that are valid to be assigned to Start:
-	//
-	//	*ReadRequest_AfterSeq
-	//	*ReadRequest_FromTime
-	//	*ReadRequest_FromTip
-	//	*ReadRequest_FromLast
-	//	*ReadRequest_FromLatest
-	//	*ReadRequest_Position
-	Start isReadRequest_Start `protobuf_oneof:"start"`
-	// End after the last message that the cluster acknowledged before the call. Trimmed.until can move the end.
-	UntilTip bool `protobuf:"varint,5,opt,name=until_tip,json=untilTip,proto3" json:"until_tip,omitempty"`
-	// If not 0, end with this seq. Trimmed.until can move the end.
-	UntilSeq uint64 `protobuf:"varint,6,opt,name=until_seq,json=untilSeq,proto3" json:"until_seq,omitempty"`
-	// If set, other clusters refuse the call. When you resume, set it to Opened.cluster_id.
-	ClusterId string `protobuf:"bytes,7,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// Deliver payloads and header values in the `text` fields if they are UTF-8.
-	Text bool `protobuf:"varint,8,opt,name=text,proto3" json:"text,omitempty"`
-	// Let a node that can't reach the leader deliver what it has. See SubscribeRequest.allow_stale.
-	AllowStale bool `protobuf:"varint,10,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`
-	// When you resume, pass the highest Trimmed.version that you have received.
-	TrimVersion uint64 `protobuf:"varint,11,opt,name=trim_version,json=trimVersion,proto3" json:"trim_version,omitempty"`
-	// When you resume, pass the last ReadResponse.epoch that you have received. See SubscribeRequest.epoch.
-	Epoch uint64 `protobuf:"varint,12,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Compress the responses with gzip. See SubscribeRequest.compress.
-	Compress bool `protobuf:"varint,13,opt,name=compress,proto3" json:"compress,omitempty"`
-	// Continue if messages have expired before they could be delivered, and report them in ReadResponse.expired. Without
-	// this field, the call ends at such a gap with the code OUT_OF_RANGE and the reason EXPIRED.
-	AllowGaps bool `protobuf:"varint,16,opt,name=allow_gaps,json=allowGaps,proto3" json:"allow_gaps,omitempty"`
-	// Say when the subscription has caught up. See ReadResponse.live.
-	ReportLive bool `protobuf:"varint,17,opt,name=report_live,json=reportLive,proto3" json:"report_live,omitempty"`
-	// See SubscribeRequest.name.
-	Name string `protobuf:"bytes,18,opt,name=name,proto3" json:"name,omitempty"`
-	// See SubscribeRequest.report_handled.
-	ReportHandled bool `protobuf:"varint,19,opt,name=report_handled,json=reportHandled,proto3" json:"report_handled,omitempty"`
-	// See SubscribeRequest.slot.
-	Slot *Slot `protobuf:"bytes,20,opt,name=slot,proto3" json:"slot,omitempty"`
-	// More filters, which `position` may lack. They begin at the position, like the others.
-	AddFilters []string `protobuf:"bytes,21,rep,name=add_filters,json=addFilters,proto3" json:"add_filters,omitempty"`
-	// End with the reason EXPIRED, even with allow_gaps, if a deletion may have removed messages before they were
-	// delivered. See SubscribeRequest.stop_at_deleted.
-	StopAtDeleted bool `protobuf:"varint,22,opt,name=stop_at_deleted,json=stopAtDeleted,proto3" json:"stop_at_deleted,omitempty"`
-	// See SubscribeRequest.where. A position of such a read needs the same condition. Experimental.
-	Where string `protobuf:"bytes,40,opt,name=where,proto3" json:"where,omitempty"`
-	// See SubscribeRequest.until. A gap near this end can name a filter instead of a topic; see Expired.forgotten.
-	Until *Moment `protobuf:"bytes,45,opt,name=until,proto3" json:"until,omitempty"`
-	// See SubscribeRequest.since, and Delivery.appeared. When you resume, pass Opened.since_seq and Opened.until_seq.
-	// Experimental.
-	Since *Moment `protobuf:"bytes,46,opt,name=since,proto3" json:"since,omitempty"`
-	// Deliver the same messages newest first. The default for `until` is then the end of the stream. The start can't be
-	// from_latest or a position.
-	//
-	// The responses have no position. Every matching message after their scanned_seq was delivered. The read is complete
-	// when scanned_seq reaches Opened.after_seq. To resume, set `until` to scanned_seq, and pass cluster_id and epoch.
-	// Experimental.
-	Backward      bool `protobuf:"varint,47,opt,name=backward,proto3" json:"backward,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReadRequest) Reset() {
-	*x = ReadRequest{}
-	mi := &file_chorale_v1_messages_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReadRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReadRequest) ProtoMessage() {}
-
-func (x *ReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_messages_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReadRequest.ProtoReflect.Descriptor instead.
-func (*ReadRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *ReadRequest) GetFilters() []string {
-	if x != nil {
-		return x.Filters
-	}
-	return nil
-}
-
-func (x *ReadRequest) GetStart() isReadRequest_Start {
-	if x != nil {
-		return x.Start
-	}
-	return nil
-}
-
-func (x *ReadRequest) GetAfterSeq() uint64 {
-	if x != nil {
-		if x, ok := x.Start.(*ReadRequest_AfterSeq); ok {
-			return x.AfterSeq
-		}
-	}
-	return 0
-}
-
-func (x *ReadRequest) GetFromTime() *timestamppb.Timestamp {
-	if x != nil {
-		if x, ok := x.Start.(*ReadRequest_FromTime); ok {
-			return x.FromTime
-		}
-	}
-	return nil
-}
-
-func (x *ReadRequest) GetFromTip() bool {
-	if x != nil {
-		if x, ok := x.Start.(*ReadRequest_FromTip); ok {
-			return x.FromTip
-		}
-	}
-	return false
-}
-
-func (x *ReadRequest) GetFromLast() uint64 {
-	if x != nil {
-		if x, ok := x.Start.(*ReadRequest_FromLast); ok {
-			return x.FromLast
-		}
-	}
-	return 0
-}
-
-func (x *ReadRequest) GetFromLatest() bool {
-	if x != nil {
-		if x, ok := x.Start.(*ReadRequest_FromLatest); ok {
-			return x.FromLatest
-		}
-	}
-	return false
-}
-
-func (x *ReadRequest) GetPosition() string {
-	if x != nil {
-		if x, ok := x.Start.(*ReadRequest_Position); ok {
-			return x.Position
-		}
-	}
-	return ""
-}
-
-func (x *ReadRequest) GetUntilTip() bool {
-	if x != nil {
-		return x.UntilTip
-	}
-	return false
-}
-
-func (x *ReadRequest) GetUntilSeq() uint64 {
-	if x != nil {
-		return x.UntilSeq
-	}
-	return 0
-}
-
-func (x *ReadRequest) GetClusterId() string {
-	if x != nil {
-		return x.ClusterId
-	}
-	return ""
-}
-
-func (x *ReadRequest) GetText() bool {
-	if x != nil {
-		return x.Text
-	}
-	return false
-}
-
-func (x *ReadRequest) GetAllowStale() bool {
-	if x != nil {
-		return x.AllowStale
-	}
-	return false
-}
-
-func (x *ReadRequest) GetTrimVersion() uint64 {
-	if x != nil {
-		return x.TrimVersion
-	}
-	return 0
-}
-
-func (x *ReadRequest) GetEpoch() uint64 {
-	if x != nil {
-		return x.Epoch
-	}
-	return 0
-}
-
-func (x *ReadRequest) GetCompress() bool {
-	if x != nil {
-		return x.Compress
-	}
-	return false
-}
-
-func (x *ReadRequest) GetAllowGaps() bool {
-	if x != nil {
-		return x.AllowGaps
-	}
-	return false
-}
-
-func (x *ReadRequest) GetReportLive() bool {
-	if x != nil {
-		return x.ReportLive
-	}
-	return false
-}
-
-func (x *ReadRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *ReadRequest) GetReportHandled() bool {
-	if x != nil {
-		return x.ReportHandled
-	}
-	return false
-}
-
-func (x *ReadRequest) GetSlot() *Slot {
-	if x != nil {
-		return x.Slot
-	}
-	return nil
-}
-
-func (x *ReadRequest) GetAddFilters() []string {
-	if x != nil {
-		return x.AddFilters
-	}
-	return nil
-}
-
-func (x *ReadRequest) GetStopAtDeleted() bool {
-	if x != nil {
-		return x.StopAtDeleted
-	}
-	return false
-}
-
-func (x *ReadRequest) GetWhere() string {
-	if x != nil {
-		return x.Where
-	}
-	return ""
-}
-
-func (x *ReadRequest) GetUntil() *Moment {
-	if x != nil {
-		return x.Until
-	}
-	return nil
-}
-
-func (x *ReadRequest) GetSince() *Moment {
-	if x != nil {
-		return x.Since
-	}
-	return nil
-}
-
-func (x *ReadRequest) GetBackward() bool {
-	if x != nil {
-		return x.Backward
-	}
-	return false
-}
-
-type isReadRequest_Start interface {
-	isReadRequest_Start()
-}
-
-type ReadRequest_AfterSeq struct {
-	// After this seq. 0 is the beginning of the stream.
-	AfterSeq uint64 `protobuf:"varint,2,opt,name=after_seq,json=afterSeq,proto3,oneof"`
-}
-
-type ReadRequest_FromTime struct {
-	// At the first message with this time or a later one.
-	FromTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=from_time,json=fromTime,proto3,oneof"`
-}
-
-type ReadRequest_FromTip struct {
-	// After every message that the cluster acknowledged before the call.
-	FromTip bool `protobuf:"varint,4,opt,name=from_tip,json=fromTip,proto3,oneof"`
-}
-
-type ReadRequest_FromLast struct {
-	// With the newest matching messages. See SubscribeRequest.from_last.
-	FromLast uint64 `protobuf:"varint,9,opt,name=from_last,json=fromLast,proto3,oneof"`
-}
-
-type ReadRequest_FromLatest struct {
-	// With the last message of each topic. See SubscribeRequest.from_latest.
-	FromLatest bool `protobuf:"varint,14,opt,name=from_latest,json=fromLatest,proto3,oneof"`
-}
-
-type ReadRequest_Position struct {
-	// At a position from an earlier response. The filters must be the same. It replaces cluster_id, trim_version and
-	// epoch.
-	Position string `protobuf:"bytes,15,opt,name=position,proto3,oneof"`
-}
-
-func (*ReadRequest_AfterSeq) isReadRequest_Start() {}
-
-func (*ReadRequest_FromTime) isReadRequest_Start() {}
-
-func (*ReadRequest_FromTip) isReadRequest_Start() {}
-
-func (*ReadRequest_FromLast) isReadRequest_Start() {}
-
-func (*ReadRequest_FromLatest) isReadRequest_Start() {}
-
-func (*ReadRequest_Position) isReadRequest_Start() {}
-
 // Handle the fields in this order. Only the first response has `opened`.
 type ReadResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -831,7 +488,7 @@ type ReadResponse struct {
 	Stale bool `protobuf:"varint,7,opt,name=stale,proto3" json:"stale,omitempty"`
 	// See SubscribeResponse.epoch. Save it with the seq at which you resume.
 	Epoch uint64 `protobuf:"varint,8,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Where to resume once you have handled this response. See ReadRequest.position.
+	// Where to resume once you have handled this response. See SubscribeRequest.position.
 	Position string `protobuf:"bytes,9,opt,name=position,proto3" json:"position,omitempty"`
 	// Set once, if the request has report_live: with this response, you have received every matching message that the
 	// cluster acknowledged before the call.
@@ -846,7 +503,7 @@ type ReadResponse struct {
 
 func (x *ReadResponse) Reset() {
 	*x = ReadResponse{}
-	mi := &file_chorale_v1_messages_proto_msgTypes[7]
+	mi := &file_chorale_v1_messages_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -858,7 +515,7 @@ func (x *ReadResponse) String() string {
 func (*ReadResponse) ProtoMessage() {}
 
 func (x *ReadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_messages_proto_msgTypes[7]
+	mi := &file_chorale_v1_messages_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -871,7 +528,7 @@ func (x *ReadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadResponse.ProtoReflect.Descriptor instead.
 func (*ReadResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{7}
+	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ReadResponse) GetOpened() *Opened {
@@ -989,7 +646,7 @@ type Delivery struct {
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_chorale_v1_messages_proto_msgTypes[8]
+	mi := &file_chorale_v1_messages_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1001,7 +658,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_messages_proto_msgTypes[8]
+	mi := &file_chorale_v1_messages_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1014,7 +671,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{8}
+	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Delivery) GetSeq() uint64 {
@@ -1099,7 +756,7 @@ type Trimmed struct {
 	// By the time scanned_seq reaches this seq, the node has sent an Expired for each topic that lost messages in the
 	// range.
 	Until uint64 `protobuf:"varint,4,opt,name=until,proto3" json:"until,omitempty"`
-	// If not 0, a policy with keep_last has deleted only some messages in the range. See ReadRequest.trim_version.
+	// If not 0, a policy with keep_last has deleted only some messages in the range. See SubscribeRequest.trim_version.
 	Version       uint64 `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1107,7 +764,7 @@ type Trimmed struct {
 
 func (x *Trimmed) Reset() {
 	*x = Trimmed{}
-	mi := &file_chorale_v1_messages_proto_msgTypes[9]
+	mi := &file_chorale_v1_messages_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1119,7 +776,7 @@ func (x *Trimmed) String() string {
 func (*Trimmed) ProtoMessage() {}
 
 func (x *Trimmed) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_messages_proto_msgTypes[9]
+	mi := &file_chorale_v1_messages_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1132,7 +789,7 @@ func (x *Trimmed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trimmed.ProtoReflect.Descriptor instead.
 func (*Trimmed) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{9}
+	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Trimmed) GetFilter() string {
@@ -1191,7 +848,7 @@ type Expired struct {
 
 func (x *Expired) Reset() {
 	*x = Expired{}
-	mi := &file_chorale_v1_messages_proto_msgTypes[10]
+	mi := &file_chorale_v1_messages_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1203,7 +860,7 @@ func (x *Expired) String() string {
 func (*Expired) ProtoMessage() {}
 
 func (x *Expired) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_messages_proto_msgTypes[10]
+	mi := &file_chorale_v1_messages_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1216,7 +873,7 @@ func (x *Expired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expired.ProtoReflect.Descriptor instead.
 func (*Expired) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{10}
+	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Expired) GetTopic() string {
@@ -1264,7 +921,7 @@ func (x *Expired) GetAt() uint64 {
 type GetRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Topic string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	// See ReadRequest.text.
+	// See SubscribeRequest.text.
 	Text bool `protobuf:"varint,2,opt,name=text,proto3" json:"text,omitempty"`
 	// Let a node that can't reach the leader answer with what it has. See Delivery.stale.
 	AllowStale bool `protobuf:"varint,3,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`
@@ -1277,7 +934,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_chorale_v1_messages_proto_msgTypes[11]
+	mi := &file_chorale_v1_messages_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1289,7 +946,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_messages_proto_msgTypes[11]
+	mi := &file_chorale_v1_messages_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1302,7 +959,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{11}
+	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetRequest) GetTopic() string {
@@ -1339,7 +996,7 @@ type LoadRequest struct {
 	// If not 0, a version from an earlier load or append. Only the later messages are returned. If the topic was deleted
 	// since, or never had this version, the code is NOT_FOUND.
 	AfterVersion uint64 `protobuf:"varint,2,opt,name=after_version,json=afterVersion,proto3" json:"after_version,omitempty"`
-	// See ReadRequest.text.
+	// See SubscribeRequest.text.
 	Text bool `protobuf:"varint,3,opt,name=text,proto3" json:"text,omitempty"`
 	// Let a node that can't reach the leader answer with what it has. See LoadResponse.stale.
 	AllowStale bool `protobuf:"varint,4,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`
@@ -1352,7 +1009,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_chorale_v1_messages_proto_msgTypes[12]
+	mi := &file_chorale_v1_messages_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1364,7 +1021,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_messages_proto_msgTypes[12]
+	mi := &file_chorale_v1_messages_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1377,7 +1034,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{12}
+	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *LoadRequest) GetTopic() string {
@@ -1432,7 +1089,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_chorale_v1_messages_proto_msgTypes[13]
+	mi := &file_chorale_v1_messages_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1444,7 +1101,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_messages_proto_msgTypes[13]
+	mi := &file_chorale_v1_messages_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1457,7 +1114,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{13}
+	return file_chorale_v1_messages_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *LoadResponse) GetMessages() []*Delivery {
@@ -1527,42 +1184,7 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x18.chorale.v1.Outcome.KindR\aoutcome\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\rR\x05index\x12\x19\n" +
-	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\"\xda\x06\n" +
-	"\vReadRequest\x12\x18\n" +
-	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
-	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x129\n" +
-	"\tfrom_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampH\x00R\bfromTime\x12\x1b\n" +
-	"\bfrom_tip\x18\x04 \x01(\bH\x00R\afromTip\x12\x1d\n" +
-	"\tfrom_last\x18\t \x01(\x04H\x00R\bfromLast\x12!\n" +
-	"\vfrom_latest\x18\x0e \x01(\bH\x00R\n" +
-	"fromLatest\x12\x1c\n" +
-	"\bposition\x18\x0f \x01(\tH\x00R\bposition\x12\x1b\n" +
-	"\tuntil_tip\x18\x05 \x01(\bR\buntilTip\x12\x1b\n" +
-	"\tuntil_seq\x18\x06 \x01(\x04R\buntilSeq\x12\x1d\n" +
-	"\n" +
-	"cluster_id\x18\a \x01(\tR\tclusterId\x12\x12\n" +
-	"\x04text\x18\b \x01(\bR\x04text\x12\x1f\n" +
-	"\vallow_stale\x18\n" +
-	" \x01(\bR\n" +
-	"allowStale\x12!\n" +
-	"\ftrim_version\x18\v \x01(\x04R\vtrimVersion\x12\x14\n" +
-	"\x05epoch\x18\f \x01(\x04R\x05epoch\x12\x1a\n" +
-	"\bcompress\x18\r \x01(\bR\bcompress\x12\x1d\n" +
-	"\n" +
-	"allow_gaps\x18\x10 \x01(\bR\tallowGaps\x12\x1f\n" +
-	"\vreport_live\x18\x11 \x01(\bR\n" +
-	"reportLive\x12\x12\n" +
-	"\x04name\x18\x12 \x01(\tR\x04name\x12%\n" +
-	"\x0ereport_handled\x18\x13 \x01(\bR\rreportHandled\x12$\n" +
-	"\x04slot\x18\x14 \x01(\v2\x10.chorale.v1.SlotR\x04slot\x12\x1f\n" +
-	"\vadd_filters\x18\x15 \x03(\tR\n" +
-	"addFilters\x12&\n" +
-	"\x0fstop_at_deleted\x18\x16 \x01(\bR\rstopAtDeleted\x12\x14\n" +
-	"\x05where\x18( \x01(\tR\x05where\x12(\n" +
-	"\x05until\x18- \x01(\v2\x12.chorale.v1.MomentR\x05until\x12(\n" +
-	"\x05since\x18. \x01(\v2\x12.chorale.v1.MomentR\x05since\x12\x1a\n" +
-	"\bbackward\x18/ \x01(\bR\bbackwardB\a\n" +
-	"\x05start\"\xcc\x03\n" +
+	"\blast_seq\x18\x04 \x01(\x04R\alastSeq\"\xcc\x03\n" +
 	"\fReadResponse\x12*\n" +
 	"\x06opened\x18\x01 \x01(\v2\x12.chorale.v1.OpenedR\x06opened\x12-\n" +
 	"\atrimmed\x18\x02 \x03(\v2\x13.chorale.v1.TrimmedR\atrimmed\x12-\n" +
@@ -1622,10 +1244,10 @@ const file_chorale_v1_messages_proto_rawDesc = "" +
 	"\bmessages\x18\x01 \x03(\v2\x14.chorale.v1.DeliveryR\bmessages\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x12\n" +
 	"\x04more\x18\x03 \x01(\bR\x04more\x12\x14\n" +
-	"\x05stale\x18\x04 \x01(\bR\x05stale2\xf2\x01\n" +
+	"\x05stale\x18\x04 \x01(\bR\x05stale2\xf7\x01\n" +
 	"\bMessages\x129\n" +
-	"\x04Send\x12\x17.chorale.v1.SendRequest\x1a\x18.chorale.v1.SendResponse\x12;\n" +
-	"\x04Read\x12\x17.chorale.v1.ReadRequest\x1a\x18.chorale.v1.ReadResponse0\x01\x123\n" +
+	"\x04Send\x12\x17.chorale.v1.SendRequest\x1a\x18.chorale.v1.SendResponse\x12@\n" +
+	"\x04Read\x12\x1c.chorale.v1.SubscribeRequest\x1a\x18.chorale.v1.ReadResponse0\x01\x123\n" +
 	"\x03Get\x12\x16.chorale.v1.GetRequest\x1a\x14.chorale.v1.Delivery\x129\n" +
 	"\x04Load\x12\x17.chorale.v1.LoadRequest\x1a\x18.chorale.v1.LoadResponseB7\n" +
 	"\n" +
@@ -1644,7 +1266,7 @@ func file_chorale_v1_messages_proto_rawDescGZIP() []byte {
 	return file_chorale_v1_messages_proto_rawDescData
 }
 
-var file_chorale_v1_messages_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_chorale_v1_messages_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_chorale_v1_messages_proto_goTypes = []any{
 	(*Message)(nil),               // 0: chorale.v1.Message
 	(*Unchanged)(nil),             // 1: chorale.v1.Unchanged
@@ -1652,53 +1274,48 @@ var file_chorale_v1_messages_proto_goTypes = []any{
 	(*SendRequest)(nil),           // 3: chorale.v1.SendRequest
 	(*SendResponse)(nil),          // 4: chorale.v1.SendResponse
 	(*Ack)(nil),                   // 5: chorale.v1.Ack
-	(*ReadRequest)(nil),           // 6: chorale.v1.ReadRequest
-	(*ReadResponse)(nil),          // 7: chorale.v1.ReadResponse
-	(*Delivery)(nil),              // 8: chorale.v1.Delivery
-	(*Trimmed)(nil),               // 9: chorale.v1.Trimmed
-	(*Expired)(nil),               // 10: chorale.v1.Expired
-	(*GetRequest)(nil),            // 11: chorale.v1.GetRequest
-	(*LoadRequest)(nil),           // 12: chorale.v1.LoadRequest
-	(*LoadResponse)(nil),          // 13: chorale.v1.LoadResponse
-	(Outcome_Kind)(0),             // 14: chorale.v1.Outcome.Kind
-	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
-	(*Slot)(nil),                  // 16: chorale.v1.Slot
+	(*ReadResponse)(nil),          // 6: chorale.v1.ReadResponse
+	(*Delivery)(nil),              // 7: chorale.v1.Delivery
+	(*Trimmed)(nil),               // 8: chorale.v1.Trimmed
+	(*Expired)(nil),               // 9: chorale.v1.Expired
+	(*GetRequest)(nil),            // 10: chorale.v1.GetRequest
+	(*LoadRequest)(nil),           // 11: chorale.v1.LoadRequest
+	(*LoadResponse)(nil),          // 12: chorale.v1.LoadResponse
+	(Outcome_Kind)(0),             // 13: chorale.v1.Outcome.Kind
+	(*Opened)(nil),                // 14: chorale.v1.Opened
+	(*Deletion)(nil),              // 15: chorale.v1.Deletion
+	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
 	(*Moment)(nil),                // 17: chorale.v1.Moment
-	(*Opened)(nil),                // 18: chorale.v1.Opened
-	(*Deletion)(nil),              // 19: chorale.v1.Deletion
+	(*SubscribeRequest)(nil),      // 18: chorale.v1.SubscribeRequest
 }
 var file_chorale_v1_messages_proto_depIdxs = []int32{
 	2,  // 0: chorale.v1.Message.headers:type_name -> chorale.v1.Header
 	1,  // 1: chorale.v1.Message.unchanged:type_name -> chorale.v1.Unchanged
 	0,  // 2: chorale.v1.SendRequest.messages:type_name -> chorale.v1.Message
 	5,  // 3: chorale.v1.SendResponse.acks:type_name -> chorale.v1.Ack
-	14, // 4: chorale.v1.Ack.outcome:type_name -> chorale.v1.Outcome.Kind
-	15, // 5: chorale.v1.ReadRequest.from_time:type_name -> google.protobuf.Timestamp
-	16, // 6: chorale.v1.ReadRequest.slot:type_name -> chorale.v1.Slot
-	17, // 7: chorale.v1.ReadRequest.until:type_name -> chorale.v1.Moment
-	17, // 8: chorale.v1.ReadRequest.since:type_name -> chorale.v1.Moment
-	18, // 9: chorale.v1.ReadResponse.opened:type_name -> chorale.v1.Opened
-	9,  // 10: chorale.v1.ReadResponse.trimmed:type_name -> chorale.v1.Trimmed
-	10, // 11: chorale.v1.ReadResponse.expired:type_name -> chorale.v1.Expired
-	8,  // 12: chorale.v1.ReadResponse.messages:type_name -> chorale.v1.Delivery
-	19, // 13: chorale.v1.ReadResponse.deletions:type_name -> chorale.v1.Deletion
-	15, // 14: chorale.v1.Delivery.time:type_name -> google.protobuf.Timestamp
-	2,  // 15: chorale.v1.Delivery.headers:type_name -> chorale.v1.Header
-	17, // 16: chorale.v1.GetRequest.at:type_name -> chorale.v1.Moment
-	8,  // 17: chorale.v1.LoadResponse.messages:type_name -> chorale.v1.Delivery
-	3,  // 18: chorale.v1.Messages.Send:input_type -> chorale.v1.SendRequest
-	6,  // 19: chorale.v1.Messages.Read:input_type -> chorale.v1.ReadRequest
-	11, // 20: chorale.v1.Messages.Get:input_type -> chorale.v1.GetRequest
-	12, // 21: chorale.v1.Messages.Load:input_type -> chorale.v1.LoadRequest
-	4,  // 22: chorale.v1.Messages.Send:output_type -> chorale.v1.SendResponse
-	7,  // 23: chorale.v1.Messages.Read:output_type -> chorale.v1.ReadResponse
-	8,  // 24: chorale.v1.Messages.Get:output_type -> chorale.v1.Delivery
-	13, // 25: chorale.v1.Messages.Load:output_type -> chorale.v1.LoadResponse
-	22, // [22:26] is the sub-list for method output_type
-	18, // [18:22] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	13, // 4: chorale.v1.Ack.outcome:type_name -> chorale.v1.Outcome.Kind
+	14, // 5: chorale.v1.ReadResponse.opened:type_name -> chorale.v1.Opened
+	8,  // 6: chorale.v1.ReadResponse.trimmed:type_name -> chorale.v1.Trimmed
+	9,  // 7: chorale.v1.ReadResponse.expired:type_name -> chorale.v1.Expired
+	7,  // 8: chorale.v1.ReadResponse.messages:type_name -> chorale.v1.Delivery
+	15, // 9: chorale.v1.ReadResponse.deletions:type_name -> chorale.v1.Deletion
+	16, // 10: chorale.v1.Delivery.time:type_name -> google.protobuf.Timestamp
+	2,  // 11: chorale.v1.Delivery.headers:type_name -> chorale.v1.Header
+	17, // 12: chorale.v1.GetRequest.at:type_name -> chorale.v1.Moment
+	7,  // 13: chorale.v1.LoadResponse.messages:type_name -> chorale.v1.Delivery
+	3,  // 14: chorale.v1.Messages.Send:input_type -> chorale.v1.SendRequest
+	18, // 15: chorale.v1.Messages.Read:input_type -> chorale.v1.SubscribeRequest
+	10, // 16: chorale.v1.Messages.Get:input_type -> chorale.v1.GetRequest
+	11, // 17: chorale.v1.Messages.Load:input_type -> chorale.v1.LoadRequest
+	4,  // 18: chorale.v1.Messages.Send:output_type -> chorale.v1.SendResponse
+	6,  // 19: chorale.v1.Messages.Read:output_type -> chorale.v1.ReadResponse
+	7,  // 20: chorale.v1.Messages.Get:output_type -> chorale.v1.Delivery
+	12, // 21: chorale.v1.Messages.Load:output_type -> chorale.v1.LoadResponse
+	18, // [18:22] is the sub-list for method output_type
+	14, // [14:18] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_messages_proto_init() }
@@ -1708,21 +1325,13 @@ func file_chorale_v1_messages_proto_init() {
 	}
 	file_chorale_v1_stream_proto_init()
 	file_chorale_v1_messages_proto_msgTypes[0].OneofWrappers = []any{}
-	file_chorale_v1_messages_proto_msgTypes[6].OneofWrappers = []any{
-		(*ReadRequest_AfterSeq)(nil),
-		(*ReadRequest_FromTime)(nil),
-		(*ReadRequest_FromTip)(nil),
-		(*ReadRequest_FromLast)(nil),
-		(*ReadRequest_FromLatest)(nil),
-		(*ReadRequest_Position)(nil),
-	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_messages_proto_rawDesc), len(file_chorale_v1_messages_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -42,7 +42,7 @@ type MessagesClient interface {
 	Send(ctx context.Context, in *SendRequest, opts ...grpc.CallOption) (*SendResponse, error)
 	// Read delivers exactly the messages that the filters match, in order. It sends a response at least every two
 	// seconds. The error codes are the same as for Stream.Subscribe.
-	Read(ctx context.Context, in *ReadRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadResponse], error)
+	Read(ctx context.Context, in *SubscribeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadResponse], error)
 	// Get returns the last message of a topic. It sees every message that the cluster acknowledged before the call.
 	// It returns NOT_FOUND if the topic has no messages, or if all of them have expired.
 	Get(ctx context.Context, in *GetRequest, opts ...grpc.CallOption) (*Delivery, error)
@@ -70,13 +70,13 @@ func (c *messagesClient) Send(ctx context.Context, in *SendRequest, opts ...grpc
 	return out, nil
 }
 
-func (c *messagesClient) Read(ctx context.Context, in *ReadRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadResponse], error) {
+func (c *messagesClient) Read(ctx context.Context, in *SubscribeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &Messages_ServiceDesc.Streams[0], Messages_Read_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
-	x := &grpc.GenericClientStream[ReadRequest, ReadResponse]{ClientStream: stream}
+	x := &grpc.GenericClientStream[SubscribeRequest, ReadResponse]{ClientStream: stream}
 	if err := x.ClientStream.SendMsg(in); err != nil {
 		return nil, err
 	}
@@ -124,7 +124,7 @@ type MessagesServer interface {
 	Send(context.Context, *SendRequest) (*SendResponse, error)
 	// Read delivers exactly the messages that the filters match, in order. It sends a response at least every two
 	// seconds. The error codes are the same as for Stream.Subscribe.
-	Read(*ReadRequest, grpc.ServerStreamingServer[ReadResponse]) error
+	Read(*SubscribeRequest, grpc.ServerStreamingServer[ReadResponse]) error
 	// Get returns the last message of a topic. It sees every message that the cluster acknowledged before the call.
 	// It returns NOT_FOUND if the topic has no messages, or if all of them have expired.
 	Get(context.Context, *GetRequest) (*Delivery, error)
@@ -145,7 +145,7 @@ type UnimplementedMessagesServer struct{}
 func (UnimplementedMessagesServer) Send(context.Context, *SendRequest) (*SendResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Send not implemented")
 }
-func (UnimplementedMessagesServer) Read(*ReadRequest, grpc.ServerStreamingServer[ReadResponse]) error {
+func (UnimplementedMessagesServer) Read(*SubscribeRequest, grpc.ServerStreamingServer[ReadResponse]) error {
 	return status.Error(codes.Unimplemented, "method Read not implemented")
 }
 func (UnimplementedMessagesServer) Get(context.Context, *GetRequest) (*Delivery, error) {
@@ -194,11 +194,11 @@ func _Messages_Send_Handler(srv interface{}, ctx context.Context, dec func(inter
 }
 
 func _Messages_Read_Handler(srv interface{}, stream grpc.ServerStream) error {
-	m := new(ReadRequest)
+	m := new(SubscribeRequest)
 	if err := stream.RecvMsg(m); err != nil {
 		return err
 	}
-	return srv.(MessagesServer).Read(m, &grpc.GenericServerStream[ReadRequest, ReadResponse]{ServerStream: stream})
+	return srv.(MessagesServer).Read(m, &grpc.GenericServerStream[SubscribeRequest, ReadResponse]{ServerStream: stream})
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.

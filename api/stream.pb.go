@@ -241,7 +241,7 @@ func (x ExplainPart_Source) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ExplainPart_Source.Descriptor instead.
 func (ExplainPart_Source) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{20, 0}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{21, 0}
 }
 
 type PublishRequest struct {
@@ -528,6 +528,8 @@ func (x *PublishError) GetParts() uint32 {
 	return 0
 }
 
+// SubscribeRequest is the request of Stream.Subscribe, Stream.Explain and Messages.Read. A few fields belong to only
+// one of the two services, and the other one refuses them.
 type SubscribeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1 or more filters: a/b, a/b/**, a/*/c, **.
@@ -541,37 +543,22 @@ type SubscribeRequest struct {
 	//	*SubscribeRequest_FromTip
 	//	*SubscribeRequest_FromLatest
 	//	*SubscribeRequest_FromLast
+	//	*SubscribeRequest_Position
+	//	*SubscribeRequest_Resume
 	Start isSubscribeRequest_Start `protobuf_oneof:"start"`
 	// End after the last message that the cluster acknowledged before the call. The actual end can be later: see
-	// Opened.until_seq.
+	// Opened.until_seq and Trimmed.until.
 	UntilTip bool `protobuf:"varint,5,opt,name=until_tip,json=untilTip,proto3" json:"until_tip,omitempty"`
-	// The ID of the cluster that the resume position came from. Empty if the client isn't resuming.
-	ClusterId string `protobuf:"bytes,6,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// The largest size of the records in one response, in bytes. 0 lets the node choose.
-	MaxBatchBytes uint32 `protobuf:"varint,7,opt,name=max_batch_bytes,json=maxBatchBytes,proto3" json:"max_batch_bytes,omitempty"`
 	// If not 0, end with this seq. Use this field to resume an until_tip subscription on another node: set it to the
-	// original subscription's end seq. With from_latest or latest_seq, it must be at least Opened.latest_seq.
+	// original subscription's end seq. Among the latest values, it must be at least Opened.latest_seq.
 	UntilSeq uint64 `protobuf:"varint,8,opt,name=until_seq,json=untilSeq,proto3" json:"until_seq,omitempty"`
-	// The client gives up on a node that is silent for this many milliseconds. If this is 0, the node responds at least
-	// every two seconds. Otherwise, a node with more than 1,000 subscriptions may pause longer, for up to this limit
-	// minus 5 s.
-	StallAfterMillis uint64 `protobuf:"varint,11,opt,name=stall_after_millis,json=stallAfterMillis,proto3" json:"stall_after_millis,omitempty"`
-	// To resume a from_latest subscription that hasn't reached Opened.latest_seq, copy that value here. Set after_seq to
-	// the resume position.
-	LatestSeq uint64 `protobuf:"varint,10,opt,name=latest_seq,json=latestSeq,proto3" json:"latest_seq,omitempty"`
 	// Let a node that can't reach the leader deliver what it has. Its own newest message then counts as the end of the
 	// stream. See SubscribeResponse.stale.
 	AllowStale bool `protobuf:"varint,13,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`
-	// When you resume, pass the highest TrimPoint.version that you have received. A node with a lower version returns
-	// UNAVAILABLE, because it wouldn't report all gaps.
-	TrimVersion uint64 `protobuf:"varint,14,opt,name=trim_version,json=trimVersion,proto3" json:"trim_version,omitempty"`
-	// When you resume, pass the last SubscribeResponse.epoch that you have received. The node then refuses the request if
-	// the cluster has lost messages before the resume position, and has given their seqs to other messages.
-	Epoch uint64 `protobuf:"varint,15,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// Compress the responses with gRPC's gzip encoding, which the client must list in grpc-accept-encoding. Don't
 	// compress the request: nodes refuse that. Explain doesn't use this field.
 	Compress bool `protobuf:"varint,16,opt,name=compress,proto3" json:"compress,omitempty"`
-	// Ask for Opened.live_seq. The node must ask the leader for it, as for until_tip.
+	// Ask for Opened.live_seq and ReadResponse.live. The node must ask the leader for it, as for until_tip.
 	ReportLive bool `protobuf:"varint,17,opt,name=report_live,json=reportLive,proto3" json:"report_live,omitempty"`
 	// Identifies the subscription in ListSubscriptions. It has up to 255 bytes without control characters, and needn't be
 	// unique.
@@ -581,28 +568,18 @@ type SubscribeRequest struct {
 	ReportHandled bool `protobuf:"varint,19,opt,name=report_handled,json=reportHandled,proto3" json:"report_handled,omitempty"`
 	// Deliver only the topics of one slot of a group. A resume position doesn't include the slot.
 	Slot *Slot `protobuf:"bytes,20,opt,name=slot,proto3" json:"slot,omitempty"`
-	// When you resume, pass the last SubscribeResponse.last_deletion that you have received. A node that lacks that
-	// deletion catches up first. Otherwise it could deliver the rest of a topic of which another node has left out a part.
-	LastDeletion uint64 `protobuf:"varint,21,opt,name=last_deletion,json=lastDeletion,proto3" json:"last_deletion,omitempty"`
 	// Report it as a gap if a deletion may have removed messages before they were delivered; see DeletedTopic.first_seq.
-	// Without a start or with from_last, that applies only to the deletions after the call.
+	// Without a start or with from_last, that applies only to the deletions after the call. Read ends at such a gap with
+	// the reason EXPIRED, even with allow_gaps.
 	StopAtDeleted bool `protobuf:"varint,22,opt,name=stop_at_deleted,json=stopAtDeleted,proto3" json:"stop_at_deleted,omitempty"`
-	// With stop_at_deleted: the deletions up to this seq are no gap. When you resume a subscription that had no start or
-	// from_last, pass the tip_seq of its first response.
-	HistorySeq uint64 `protobuf:"varint,23,opt,name=history_seq,json=historySeq,proto3" json:"history_seq,omitempty"`
-	// List all trim points in the first response, at least as high as any node has sent them.
-	// The node must ask the leader for that.
-	AllTrimPoints bool `protobuf:"varint,24,opt,name=all_trim_points,json=allTrimPoints,proto3" json:"all_trim_points,omitempty"`
-	// How many topic names the client is willing to keep, in addition to those of one response. The default is 4,096, or
-	// a share of that for a slot. The node goes beyond the default only while the subscription catches up, and only if it
-	// would otherwise send the same names again and again. See SubscribeResponse.topics_reset.
-	MaxTopics uint32 `protobuf:"varint,30,opt,name=max_topics,json=maxTopics,proto3" json:"max_topics,omitempty"`
 	// Deliver only the messages for which this condition is true. It is an expression in CEL of up to 4,096 bytes; see
 	// docs/reference/search.md. It can't be combined with from_last, and Explain refuses it. If it takes too much work
-	// for a message, the call ends before that message with INVALID_ARGUMENT and the reason TOO_COSTLY. Experimental.
+	// for a message, the call ends before that message with INVALID_ARGUMENT and the reason TOO_COSTLY. A position of
+	// such a read needs the same condition. Experimental.
 	Where string `protobuf:"bytes,40,opt,name=where,proto3" json:"where,omitempty"`
 	// End exactly at this moment. Unlike until_tip and until_seq, deletions never move this end. Opened.until_seq has its
-	// seq: pass that when you resume. The node waits for a seq that is beyond the end of the stream.
+	// seq: pass that when you resume. The node waits for a seq that is beyond the end of the stream. A gap near this end
+	// can name a filter instead of a topic; see Expired.forgotten.
 	//
 	// With from_latest, the node delivers the state at the moment: each topic's last message at or before it. It lists
 	// those that are deleted; see DeletedTopic.value. The seq must then be in the stream.
@@ -610,8 +587,38 @@ type SubscribeRequest struct {
 	// The call fails with OUT_OF_RANGE and the reason EXPIRED if a time is before the oldest message of the stream. The
 	// same happens without a start or with from_last, if all matching messages up to the moment are deleted.
 	Until *Moment `protobuf:"bytes,45,opt,name=until,proto3" json:"until,omitempty"`
-	// With from_latest and until: leave out the topics that have no message between the two moments. Experimental.
-	Since         *Moment `protobuf:"bytes,46,opt,name=since,proto3" json:"since,omitempty"`
+	// With from_latest and until: leave out the topics that have no message between the two moments. See
+	// Delivery.appeared. When you resume, pass Opened.since_seq and Opened.until_seq. Experimental.
+	Since *Moment `protobuf:"bytes,46,opt,name=since,proto3" json:"since,omitempty"`
+	// These three are for a reader that continues without a position, such as a backward read. They ask for the same
+	// checks as in ResumePosition. A position replaces them.
+	ClusterId   string `protobuf:"bytes,6,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Epoch       uint64 `protobuf:"varint,15,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	TrimVersion uint64 `protobuf:"varint,14,opt,name=trim_version,json=trimVersion,proto3" json:"trim_version,omitempty"`
+	// The largest size of the records in one response, in bytes. 0 lets the node choose.
+	MaxBatchBytes uint32 `protobuf:"varint,7,opt,name=max_batch_bytes,json=maxBatchBytes,proto3" json:"max_batch_bytes,omitempty"`
+	// The client gives up on a node that is silent for this many milliseconds. If this is 0, the node responds at least
+	// every two seconds. Otherwise, a node with more than 1,000 subscriptions may pause longer, for up to this limit
+	// minus 5 s.
+	StallAfterMillis uint64 `protobuf:"varint,11,opt,name=stall_after_millis,json=stallAfterMillis,proto3" json:"stall_after_millis,omitempty"`
+	// How many topic names the client is willing to keep, in addition to those of one response. The default is 4,096, or
+	// a share of that for a slot. The node goes beyond the default only while the subscription catches up, and only if it
+	// would otherwise send the same names again and again. See SubscribeResponse.topics_reset.
+	MaxTopics uint32 `protobuf:"varint,30,opt,name=max_topics,json=maxTopics,proto3" json:"max_topics,omitempty"`
+	// Deliver payloads and header values in the `text` fields if they are UTF-8.
+	Text bool `protobuf:"varint,27,opt,name=text,proto3" json:"text,omitempty"`
+	// Continue if messages have expired before they could be delivered, and report them in ReadResponse.expired. Without
+	// this field, the call ends at such a gap with the code OUT_OF_RANGE and the reason EXPIRED.
+	AllowGaps bool `protobuf:"varint,28,opt,name=allow_gaps,json=allowGaps,proto3" json:"allow_gaps,omitempty"`
+	// More filters, which `position` may lack. They begin at the position, like the others.
+	AddFilters []string `protobuf:"bytes,29,rep,name=add_filters,json=addFilters,proto3" json:"add_filters,omitempty"`
+	// Deliver the same messages newest first. The default for `until` is then the end of the stream. The start can't be
+	// from_latest or a position.
+	//
+	// The responses have no position. Every matching message after their scanned_seq was delivered. The read is complete
+	// when scanned_seq reaches Opened.after_seq. To resume, set `until` to scanned_seq, and pass cluster_id and epoch.
+	// Experimental.
+	Backward      bool `protobuf:"varint,47,opt,name=backward,proto3" json:"backward,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -669,13 +676,13 @@ func (x *SubscribeRequest) GetAfterSeq() uint64 {
 	return 0
 }
 
-func (x *SubscribeRequest) GetFromTime() int64 {
+func (x *SubscribeRequest) GetFromTime() *timestamppb.Timestamp {
 	if x != nil {
 		if x, ok := x.Start.(*SubscribeRequest_FromTime); ok {
 			return x.FromTime
 		}
 	}
-	return 0
+	return nil
 }
 
 func (x *SubscribeRequest) GetFromTip() bool {
@@ -705,25 +712,29 @@ func (x *SubscribeRequest) GetFromLast() uint64 {
 	return 0
 }
 
+func (x *SubscribeRequest) GetPosition() string {
+	if x != nil {
+		if x, ok := x.Start.(*SubscribeRequest_Position); ok {
+			return x.Position
+		}
+	}
+	return ""
+}
+
+func (x *SubscribeRequest) GetResume() *ResumePosition {
+	if x != nil {
+		if x, ok := x.Start.(*SubscribeRequest_Resume); ok {
+			return x.Resume
+		}
+	}
+	return nil
+}
+
 func (x *SubscribeRequest) GetUntilTip() bool {
 	if x != nil {
 		return x.UntilTip
 	}
 	return false
-}
-
-func (x *SubscribeRequest) GetClusterId() string {
-	if x != nil {
-		return x.ClusterId
-	}
-	return ""
-}
-
-func (x *SubscribeRequest) GetMaxBatchBytes() uint32 {
-	if x != nil {
-		return x.MaxBatchBytes
-	}
-	return 0
 }
 
 func (x *SubscribeRequest) GetUntilSeq() uint64 {
@@ -733,39 +744,11 @@ func (x *SubscribeRequest) GetUntilSeq() uint64 {
 	return 0
 }
 
-func (x *SubscribeRequest) GetStallAfterMillis() uint64 {
-	if x != nil {
-		return x.StallAfterMillis
-	}
-	return 0
-}
-
-func (x *SubscribeRequest) GetLatestSeq() uint64 {
-	if x != nil {
-		return x.LatestSeq
-	}
-	return 0
-}
-
 func (x *SubscribeRequest) GetAllowStale() bool {
 	if x != nil {
 		return x.AllowStale
 	}
 	return false
-}
-
-func (x *SubscribeRequest) GetTrimVersion() uint64 {
-	if x != nil {
-		return x.TrimVersion
-	}
-	return 0
-}
-
-func (x *SubscribeRequest) GetEpoch() uint64 {
-	if x != nil {
-		return x.Epoch
-	}
-	return 0
 }
 
 func (x *SubscribeRequest) GetCompress() bool {
@@ -803,39 +786,11 @@ func (x *SubscribeRequest) GetSlot() *Slot {
 	return nil
 }
 
-func (x *SubscribeRequest) GetLastDeletion() uint64 {
-	if x != nil {
-		return x.LastDeletion
-	}
-	return 0
-}
-
 func (x *SubscribeRequest) GetStopAtDeleted() bool {
 	if x != nil {
 		return x.StopAtDeleted
 	}
 	return false
-}
-
-func (x *SubscribeRequest) GetHistorySeq() uint64 {
-	if x != nil {
-		return x.HistorySeq
-	}
-	return 0
-}
-
-func (x *SubscribeRequest) GetAllTrimPoints() bool {
-	if x != nil {
-		return x.AllTrimPoints
-	}
-	return false
-}
-
-func (x *SubscribeRequest) GetMaxTopics() uint32 {
-	if x != nil {
-		return x.MaxTopics
-	}
-	return 0
 }
 
 func (x *SubscribeRequest) GetWhere() string {
@@ -859,6 +814,76 @@ func (x *SubscribeRequest) GetSince() *Moment {
 	return nil
 }
 
+func (x *SubscribeRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *SubscribeRequest) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *SubscribeRequest) GetTrimVersion() uint64 {
+	if x != nil {
+		return x.TrimVersion
+	}
+	return 0
+}
+
+func (x *SubscribeRequest) GetMaxBatchBytes() uint32 {
+	if x != nil {
+		return x.MaxBatchBytes
+	}
+	return 0
+}
+
+func (x *SubscribeRequest) GetStallAfterMillis() uint64 {
+	if x != nil {
+		return x.StallAfterMillis
+	}
+	return 0
+}
+
+func (x *SubscribeRequest) GetMaxTopics() uint32 {
+	if x != nil {
+		return x.MaxTopics
+	}
+	return 0
+}
+
+func (x *SubscribeRequest) GetText() bool {
+	if x != nil {
+		return x.Text
+	}
+	return false
+}
+
+func (x *SubscribeRequest) GetAllowGaps() bool {
+	if x != nil {
+		return x.AllowGaps
+	}
+	return false
+}
+
+func (x *SubscribeRequest) GetAddFilters() []string {
+	if x != nil {
+		return x.AddFilters
+	}
+	return nil
+}
+
+func (x *SubscribeRequest) GetBackward() bool {
+	if x != nil {
+		return x.Backward
+	}
+	return false
+}
+
 type isSubscribeRequest_Start interface {
 	isSubscribeRequest_Start()
 }
@@ -870,11 +895,10 @@ type SubscribeRequest_AfterSeq struct {
 }
 
 type SubscribeRequest_FromTime struct {
-	// At the first message with this time (ns since 1970 UTC) or a later one. If all stored messages are older,
-	// delivery starts with the next new message. If from_time is in the future, even new messages can have an earlier
-	// time. The client uses such older messages only to check that none is missing, and doesn't pass them to the
-	// application.
-	FromTime int64 `protobuf:"varint,3,opt,name=from_time,json=fromTime,proto3,oneof"`
+	// At the first message with this time or a later one. If all stored messages are older, delivery starts with the
+	// next new message. If from_time is in the future, even new messages can have an earlier time. Read leaves those
+	// out. A caller of Subscribe uses them only to check that none is missing.
+	FromTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=from_time,json=fromTime,proto3,oneof"`
 }
 
 type SubscribeRequest_FromTip struct {
@@ -894,6 +918,16 @@ type SubscribeRequest_FromLast struct {
 	FromLast uint64 `protobuf:"varint,12,opt,name=from_last,json=fromLast,proto3,oneof"`
 }
 
+type SubscribeRequest_Position struct {
+	// Only for Messages.Read: at a position from an earlier response. The filters must be the same.
+	Position string `protobuf:"bytes,25,opt,name=position,proto3,oneof"`
+}
+
+type SubscribeRequest_Resume struct {
+	// Only for the Stream service, whose clients keep their position themselves.
+	Resume *ResumePosition `protobuf:"bytes,26,opt,name=resume,proto3,oneof"`
+}
+
 func (*SubscribeRequest_AfterSeq) isSubscribeRequest_Start() {}
 
 func (*SubscribeRequest_FromTime) isSubscribeRequest_Start() {}
@@ -903,6 +937,124 @@ func (*SubscribeRequest_FromTip) isSubscribeRequest_Start() {}
 func (*SubscribeRequest_FromLatest) isSubscribeRequest_Start() {}
 
 func (*SubscribeRequest_FromLast) isSubscribeRequest_Start() {}
+
+func (*SubscribeRequest_Position) isSubscribeRequest_Start() {}
+
+func (*SubscribeRequest_Resume) isSubscribeRequest_Start() {}
+
+// ResumePosition is all that a node must know to continue a subscription that another node has begun.
+type ResumePosition struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Delivery continues after this seq.
+	Seq uint64 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
+	// Opened.cluster_id. If it is set, other clusters refuse the request.
+	ClusterId string `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// The epoch of the last response. The node refuses the request if the cluster has lost messages before the position,
+	// and has given their seqs to other messages.
+	Epoch uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// The highest version of a TrimPoint or a Trimmed that you have received. A node with a lower version returns
+	// UNAVAILABLE, because it wouldn't report all gaps.
+	TrimVersion uint64 `protobuf:"varint,4,opt,name=trim_version,json=trimVersion,proto3" json:"trim_version,omitempty"`
+	// Opened.latest_seq, until `seq` has reached it.
+	LatestSeq uint64 `protobuf:"varint,5,opt,name=latest_seq,json=latestSeq,proto3" json:"latest_seq,omitempty"`
+	// The last SubscribeResponse.last_deletion. A node that lacks that deletion catches up first. Otherwise it could
+	// deliver the rest of a topic of which another node has left out a part.
+	LastDeletion uint64 `protobuf:"varint,6,opt,name=last_deletion,json=lastDeletion,proto3" json:"last_deletion,omitempty"`
+	// With stop_at_deleted: the deletions up to this seq are no gap. If the subscription had no start or from_last, this
+	// is the tip_seq of its first response.
+	HistorySeq uint64 `protobuf:"varint,7,opt,name=history_seq,json=historySeq,proto3" json:"history_seq,omitempty"`
+	// List all trim points in the first response, at least as high as any node has sent them. The node must ask the
+	// leader for that.
+	AllTrimPoints bool `protobuf:"varint,8,opt,name=all_trim_points,json=allTrimPoints,proto3" json:"all_trim_points,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResumePosition) Reset() {
+	*x = ResumePosition{}
+	mi := &file_chorale_v1_stream_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResumePosition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResumePosition) ProtoMessage() {}
+
+func (x *ResumePosition) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_stream_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResumePosition.ProtoReflect.Descriptor instead.
+func (*ResumePosition) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ResumePosition) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
+func (x *ResumePosition) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *ResumePosition) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *ResumePosition) GetTrimVersion() uint64 {
+	if x != nil {
+		return x.TrimVersion
+	}
+	return 0
+}
+
+func (x *ResumePosition) GetLatestSeq() uint64 {
+	if x != nil {
+		return x.LatestSeq
+	}
+	return 0
+}
+
+func (x *ResumePosition) GetLastDeletion() uint64 {
+	if x != nil {
+		return x.LastDeletion
+	}
+	return 0
+}
+
+func (x *ResumePosition) GetHistorySeq() uint64 {
+	if x != nil {
+		return x.HistorySeq
+	}
+	return 0
+}
+
+func (x *ResumePosition) GetAllTrimPoints() bool {
+	if x != nil {
+		return x.AllTrimPoints
+	}
+	return false
+}
 
 // Moment is a point of the stream. Without a field, it is after the last message that the cluster acknowledged before
 // the call.
@@ -919,7 +1071,7 @@ type Moment struct {
 
 func (x *Moment) Reset() {
 	*x = Moment{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[5]
+	mi := &file_chorale_v1_stream_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -931,7 +1083,7 @@ func (x *Moment) String() string {
 func (*Moment) ProtoMessage() {}
 
 func (x *Moment) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[5]
+	mi := &file_chorale_v1_stream_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -944,7 +1096,7 @@ func (x *Moment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moment.ProtoReflect.Descriptor instead.
 func (*Moment) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{5}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Moment) GetAt() isMoment_At {
@@ -1007,7 +1159,7 @@ type Slot struct {
 
 func (x *Slot) Reset() {
 	*x = Slot{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[6]
+	mi := &file_chorale_v1_stream_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1019,7 +1171,7 @@ func (x *Slot) String() string {
 func (*Slot) ProtoMessage() {}
 
 func (x *Slot) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[6]
+	mi := &file_chorale_v1_stream_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1032,7 +1184,7 @@ func (x *Slot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Slot.ProtoReflect.Descriptor instead.
 func (*Slot) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{6}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Slot) GetNumber() uint32 {
@@ -1083,7 +1235,7 @@ type Passed struct {
 
 func (x *Passed) Reset() {
 	*x = Passed{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[7]
+	mi := &file_chorale_v1_stream_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1095,7 +1247,7 @@ func (x *Passed) String() string {
 func (*Passed) ProtoMessage() {}
 
 func (x *Passed) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[7]
+	mi := &file_chorale_v1_stream_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1108,7 +1260,7 @@ func (x *Passed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Passed.ProtoReflect.Descriptor instead.
 func (*Passed) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{7}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Passed) GetFloors() []*Floor {
@@ -1141,7 +1293,7 @@ type Floor struct {
 
 func (x *Floor) Reset() {
 	*x = Floor{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[8]
+	mi := &file_chorale_v1_stream_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1153,7 +1305,7 @@ func (x *Floor) String() string {
 func (*Floor) ProtoMessage() {}
 
 func (x *Floor) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[8]
+	mi := &file_chorale_v1_stream_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1166,7 +1318,7 @@ func (x *Floor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Floor.ProtoReflect.Descriptor instead.
 func (*Floor) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{8}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Floor) GetFilters() []string {
@@ -1219,7 +1371,7 @@ type Doubt struct {
 
 func (x *Doubt) Reset() {
 	*x = Doubt{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[9]
+	mi := &file_chorale_v1_stream_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1231,7 +1383,7 @@ func (x *Doubt) String() string {
 func (*Doubt) ProtoMessage() {}
 
 func (x *Doubt) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[9]
+	mi := &file_chorale_v1_stream_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1244,7 +1396,7 @@ func (x *Doubt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Doubt.ProtoReflect.Descriptor instead.
 func (*Doubt) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{9}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Doubt) GetSlot() uint32 {
@@ -1292,7 +1444,7 @@ type Skip struct {
 
 func (x *Skip) Reset() {
 	*x = Skip{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[10]
+	mi := &file_chorale_v1_stream_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1304,7 +1456,7 @@ func (x *Skip) String() string {
 func (*Skip) ProtoMessage() {}
 
 func (x *Skip) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[10]
+	mi := &file_chorale_v1_stream_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1317,7 +1469,7 @@ func (x *Skip) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Skip.ProtoReflect.Descriptor instead.
 func (*Skip) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{10}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Skip) GetSeq() uint64 {
@@ -1377,11 +1529,11 @@ type SubscribeResponse struct {
 	// end in `opened` may then be out of date, too. This field is only set if the request has allow_stale.
 	Stale bool `protobuf:"varint,9,opt,name=stale,proto3" json:"stale,omitempty"`
 	// Identifies the part of the stream that contains the resume position. It can change after an election. See
-	// SubscribeRequest.epoch.
+	// ResumePosition.epoch.
 	Epoch uint64 `protobuf:"varint,10,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The deletions that concern the subscription, with seqs after the previous scanned_seq and up to this one, in order.
 	Deletions []*Deletion `protobuf:"bytes,11,rep,name=deletions,proto3" json:"deletions,omitempty"`
-	// The seq of the newest deletion that the node has applied. See SubscribeRequest.last_deletion.
+	// The seq of the newest deletion that the node has applied. See ResumePosition.last_deletion.
 	LastDeletion uint64 `protobuf:"varint,14,opt,name=last_deletion,json=lastDeletion,proto3" json:"last_deletion,omitempty"`
 	// If not empty, a quota holds the next messages back. The text names the quota.
 	Throttled string `protobuf:"bytes,15,opt,name=throttled,proto3" json:"throttled,omitempty"`
@@ -1397,7 +1549,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[11]
+	mi := &file_chorale_v1_stream_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1409,7 +1561,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[11]
+	mi := &file_chorale_v1_stream_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1422,7 +1574,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{11}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SubscribeResponse) GetOpened() *Opened {
@@ -1559,7 +1711,7 @@ type Deletion struct {
 
 func (x *Deletion) Reset() {
 	*x = Deletion{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[12]
+	mi := &file_chorale_v1_stream_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1571,7 +1723,7 @@ func (x *Deletion) String() string {
 func (*Deletion) ProtoMessage() {}
 
 func (x *Deletion) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[12]
+	mi := &file_chorale_v1_stream_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1584,7 +1736,7 @@ func (x *Deletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deletion.ProtoReflect.Descriptor instead.
 func (*Deletion) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{12}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Deletion) GetSeq() uint64 {
@@ -1659,7 +1811,7 @@ type DeletedTopic struct {
 
 func (x *DeletedTopic) Reset() {
 	*x = DeletedTopic{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[13]
+	mi := &file_chorale_v1_stream_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1671,7 +1823,7 @@ func (x *DeletedTopic) String() string {
 func (*DeletedTopic) ProtoMessage() {}
 
 func (x *DeletedTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[13]
+	mi := &file_chorale_v1_stream_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1684,7 +1836,7 @@ func (x *DeletedTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletedTopic.ProtoReflect.Descriptor instead.
 func (*DeletedTopic) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{13}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DeletedTopic) GetTopicId() uint32 {
@@ -1744,7 +1896,7 @@ type TrimPoint struct {
 
 func (x *TrimPoint) Reset() {
 	*x = TrimPoint{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[14]
+	mi := &file_chorale_v1_stream_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1756,7 +1908,7 @@ func (x *TrimPoint) String() string {
 func (*TrimPoint) ProtoMessage() {}
 
 func (x *TrimPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[14]
+	mi := &file_chorale_v1_stream_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1769,7 +1921,7 @@ func (x *TrimPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrimPoint.ProtoReflect.Descriptor instead.
 func (*TrimPoint) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{14}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TrimPoint) GetFilter() string {
@@ -1806,8 +1958,8 @@ type Opened struct {
 	UntilSeq uint64 `protobuf:"varint,5,opt,name=until_seq,json=untilSeq,proto3" json:"until_seq,omitempty"`
 	// The seq at which the matching topics' history starts. All matching messages before it are deleted.
 	OldestSeq uint64 `protobuf:"varint,6,opt,name=oldest_seq,json=oldestSeq,proto3" json:"oldest_seq,omitempty"`
-	// Set if the request has from_latest or latest_seq. Up to this seq, the node delivers only each topic's last message,
-	// unless that message has expired. After this seq, it delivers all messages.
+	// Set if the request has from_latest or resume.latest_seq. Up to this seq, the node delivers only each topic's last
+	// message, unless that message has expired. After this seq, it delivers all messages.
 	LatestSeq *uint64 `protobuf:"varint,7,opt,name=latest_seq,json=latestSeq,proto3,oneof" json:"latest_seq,omitempty"`
 	// Set if the request has report_live. The subscription has caught up when scanned_seq reaches this seq. Until then,
 	// a higher deleted_as_of replaces it, as for until_seq. The node sends the response that reaches it without delay.
@@ -1827,7 +1979,7 @@ type Opened struct {
 
 func (x *Opened) Reset() {
 	*x = Opened{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[15]
+	mi := &file_chorale_v1_stream_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1839,7 +1991,7 @@ func (x *Opened) String() string {
 func (*Opened) ProtoMessage() {}
 
 func (x *Opened) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[15]
+	mi := &file_chorale_v1_stream_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1852,7 +2004,7 @@ func (x *Opened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Opened.ProtoReflect.Descriptor instead.
 func (*Opened) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{15}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Opened) GetClusterId() string {
@@ -1959,7 +2111,7 @@ type ReportHandledRequest struct {
 
 func (x *ReportHandledRequest) Reset() {
 	*x = ReportHandledRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[16]
+	mi := &file_chorale_v1_stream_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1971,7 +2123,7 @@ func (x *ReportHandledRequest) String() string {
 func (*ReportHandledRequest) ProtoMessage() {}
 
 func (x *ReportHandledRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[16]
+	mi := &file_chorale_v1_stream_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1984,7 +2136,7 @@ func (x *ReportHandledRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHandledRequest.ProtoReflect.Descriptor instead.
 func (*ReportHandledRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{16}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ReportHandledRequest) GetSubscriptionId() string {
@@ -2011,7 +2163,7 @@ type ReportHandledResponse struct {
 
 func (x *ReportHandledResponse) Reset() {
 	*x = ReportHandledResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[17]
+	mi := &file_chorale_v1_stream_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2023,7 +2175,7 @@ func (x *ReportHandledResponse) String() string {
 func (*ReportHandledResponse) ProtoMessage() {}
 
 func (x *ReportHandledResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[17]
+	mi := &file_chorale_v1_stream_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2036,7 +2188,7 @@ func (x *ReportHandledResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportHandledResponse.ProtoReflect.Descriptor instead.
 func (*ReportHandledResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{17}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ReportHandledResponse) GetReportEvery() *durationpb.Duration {
@@ -2058,7 +2210,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[18]
+	mi := &file_chorale_v1_stream_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2070,7 +2222,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[18]
+	mi := &file_chorale_v1_stream_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2083,7 +2235,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{18}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ExplainResponse) GetOpened() *Opened {
@@ -2119,7 +2271,7 @@ type Amount struct {
 
 func (x *Amount) Reset() {
 	*x = Amount{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[19]
+	mi := &file_chorale_v1_stream_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2131,7 +2283,7 @@ func (x *Amount) String() string {
 func (*Amount) ProtoMessage() {}
 
 func (x *Amount) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[19]
+	mi := &file_chorale_v1_stream_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2144,7 +2296,7 @@ func (x *Amount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amount.ProtoReflect.Descriptor instead.
 func (*Amount) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{19}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Amount) GetEstimate() uint64 {
@@ -2204,7 +2356,7 @@ type ExplainPart struct {
 
 func (x *ExplainPart) Reset() {
 	*x = ExplainPart{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[20]
+	mi := &file_chorale_v1_stream_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2216,7 +2368,7 @@ func (x *ExplainPart) String() string {
 func (*ExplainPart) ProtoMessage() {}
 
 func (x *ExplainPart) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[20]
+	mi := &file_chorale_v1_stream_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2229,7 +2381,7 @@ func (x *ExplainPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPart.ProtoReflect.Descriptor instead.
 func (*ExplainPart) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{20}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ExplainPart) GetSource() ExplainPart_Source {
@@ -2375,7 +2527,7 @@ type Store struct {
 
 func (x *Store) Reset() {
 	*x = Store{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[21]
+	mi := &file_chorale_v1_stream_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2387,7 +2539,7 @@ func (x *Store) String() string {
 func (*Store) ProtoMessage() {}
 
 func (x *Store) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[21]
+	mi := &file_chorale_v1_stream_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2400,7 +2552,7 @@ func (x *Store) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Store.ProtoReflect.Descriptor instead.
 func (*Store) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{21}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Store) GetFirstTopic() string {
@@ -2459,7 +2611,7 @@ type ExplainTotal struct {
 
 func (x *ExplainTotal) Reset() {
 	*x = ExplainTotal{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[22]
+	mi := &file_chorale_v1_stream_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2471,7 +2623,7 @@ func (x *ExplainTotal) String() string {
 func (*ExplainTotal) ProtoMessage() {}
 
 func (x *ExplainTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[22]
+	mi := &file_chorale_v1_stream_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2484,7 +2636,7 @@ func (x *ExplainTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainTotal.ProtoReflect.Descriptor instead.
 func (*ExplainTotal) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{22}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ExplainTotal) GetReadBytes() uint64 {
@@ -2560,7 +2712,7 @@ type TopicName struct {
 
 func (x *TopicName) Reset() {
 	*x = TopicName{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[23]
+	mi := &file_chorale_v1_stream_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2572,7 +2724,7 @@ func (x *TopicName) String() string {
 func (*TopicName) ProtoMessage() {}
 
 func (x *TopicName) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[23]
+	mi := &file_chorale_v1_stream_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2585,7 +2737,7 @@ func (x *TopicName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicName.ProtoReflect.Descriptor instead.
 func (*TopicName) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{23}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TopicName) GetId() uint32 {
@@ -2612,7 +2764,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[24]
+	mi := &file_chorale_v1_stream_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2624,7 +2776,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[24]
+	mi := &file_chorale_v1_stream_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2637,7 +2789,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{24}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListTopicsRequest) GetFilters() []string {
@@ -2658,7 +2810,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[25]
+	mi := &file_chorale_v1_stream_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2670,7 +2822,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[25]
+	mi := &file_chorale_v1_stream_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2683,7 +2835,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{25}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*TopicStats {
@@ -2717,7 +2869,7 @@ type TopicStats struct {
 
 func (x *TopicStats) Reset() {
 	*x = TopicStats{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[26]
+	mi := &file_chorale_v1_stream_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2729,7 +2881,7 @@ func (x *TopicStats) String() string {
 func (*TopicStats) ProtoMessage() {}
 
 func (x *TopicStats) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[26]
+	mi := &file_chorale_v1_stream_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2742,7 +2894,7 @@ func (x *TopicStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicStats.ProtoReflect.Descriptor instead.
 func (*TopicStats) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{26}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *TopicStats) GetName() string {
@@ -2798,7 +2950,7 @@ type GetProducerRequest struct {
 
 func (x *GetProducerRequest) Reset() {
 	*x = GetProducerRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[27]
+	mi := &file_chorale_v1_stream_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2810,7 +2962,7 @@ func (x *GetProducerRequest) String() string {
 func (*GetProducerRequest) ProtoMessage() {}
 
 func (x *GetProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[27]
+	mi := &file_chorale_v1_stream_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2823,7 +2975,7 @@ func (x *GetProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProducerRequest.ProtoReflect.Descriptor instead.
 func (*GetProducerRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{27}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetProducerRequest) GetProducerId() []byte {
@@ -2853,7 +3005,7 @@ type GetProducerResponse struct {
 
 func (x *GetProducerResponse) Reset() {
 	*x = GetProducerResponse{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[28]
+	mi := &file_chorale_v1_stream_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2865,7 +3017,7 @@ func (x *GetProducerResponse) String() string {
 func (*GetProducerResponse) ProtoMessage() {}
 
 func (x *GetProducerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[28]
+	mi := &file_chorale_v1_stream_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2878,7 +3030,7 @@ func (x *GetProducerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetProducerResponse.ProtoReflect.Descriptor instead.
 func (*GetProducerResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{28}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GetProducerResponse) GetLastNumber() uint64 {
@@ -2909,7 +3061,7 @@ type OpenProducerRequest struct {
 
 func (x *OpenProducerRequest) Reset() {
 	*x = OpenProducerRequest{}
-	mi := &file_chorale_v1_stream_proto_msgTypes[29]
+	mi := &file_chorale_v1_stream_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2921,7 +3073,7 @@ func (x *OpenProducerRequest) String() string {
 func (*OpenProducerRequest) ProtoMessage() {}
 
 func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_stream_proto_msgTypes[29]
+	mi := &file_chorale_v1_stream_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2934,7 +3086,7 @@ func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerRequest.ProtoReflect.Descriptor instead.
 func (*OpenProducerRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{29}
+	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *OpenProducerRequest) GetProducerId() []byte {
@@ -3010,45 +3162,58 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\aUNKNOWN\x10\x03\x12\n" +
 	"\n" +
 	"\x06DENIED\x10\x04\x12\r\n" +
-	"\tTHROTTLED\x10\x05\"\xb7\a\n" +
+	"\tTHROTTLED\x10\x05\"\x8a\b\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
-	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x12\x1d\n" +
-	"\tfrom_time\x18\x03 \x01(\x03H\x00R\bfromTime\x12\x1b\n" +
+	"\tafter_seq\x18\x02 \x01(\x04H\x00R\bafterSeq\x129\n" +
+	"\tfrom_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampH\x00R\bfromTime\x12\x1b\n" +
 	"\bfrom_tip\x18\x04 \x01(\bH\x00R\afromTip\x12!\n" +
 	"\vfrom_latest\x18\t \x01(\bH\x00R\n" +
 	"fromLatest\x12\x1d\n" +
-	"\tfrom_last\x18\f \x01(\x04H\x00R\bfromLast\x12\x1b\n" +
-	"\tuntil_tip\x18\x05 \x01(\bR\buntilTip\x12\x1d\n" +
-	"\n" +
-	"cluster_id\x18\x06 \x01(\tR\tclusterId\x12&\n" +
-	"\x0fmax_batch_bytes\x18\a \x01(\rR\rmaxBatchBytes\x12\x1b\n" +
-	"\tuntil_seq\x18\b \x01(\x04R\buntilSeq\x12,\n" +
-	"\x12stall_after_millis\x18\v \x01(\x04R\x10stallAfterMillis\x12\x1d\n" +
-	"\n" +
-	"latest_seq\x18\n" +
-	" \x01(\x04R\tlatestSeq\x12\x1f\n" +
+	"\tfrom_last\x18\f \x01(\x04H\x00R\bfromLast\x12\x1c\n" +
+	"\bposition\x18\x19 \x01(\tH\x00R\bposition\x124\n" +
+	"\x06resume\x18\x1a \x01(\v2\x1a.chorale.v1.ResumePositionH\x00R\x06resume\x12\x1b\n" +
+	"\tuntil_tip\x18\x05 \x01(\bR\buntilTip\x12\x1b\n" +
+	"\tuntil_seq\x18\b \x01(\x04R\buntilSeq\x12\x1f\n" +
 	"\vallow_stale\x18\r \x01(\bR\n" +
-	"allowStale\x12!\n" +
-	"\ftrim_version\x18\x0e \x01(\x04R\vtrimVersion\x12\x14\n" +
-	"\x05epoch\x18\x0f \x01(\x04R\x05epoch\x12\x1a\n" +
+	"allowStale\x12\x1a\n" +
 	"\bcompress\x18\x10 \x01(\bR\bcompress\x12\x1f\n" +
 	"\vreport_live\x18\x11 \x01(\bR\n" +
 	"reportLive\x12\x12\n" +
 	"\x04name\x18\x12 \x01(\tR\x04name\x12%\n" +
 	"\x0ereport_handled\x18\x13 \x01(\bR\rreportHandled\x12$\n" +
-	"\x04slot\x18\x14 \x01(\v2\x10.chorale.v1.SlotR\x04slot\x12#\n" +
-	"\rlast_deletion\x18\x15 \x01(\x04R\flastDeletion\x12&\n" +
-	"\x0fstop_at_deleted\x18\x16 \x01(\bR\rstopAtDeleted\x12\x1f\n" +
-	"\vhistory_seq\x18\x17 \x01(\x04R\n" +
-	"historySeq\x12&\n" +
-	"\x0fall_trim_points\x18\x18 \x01(\bR\rallTrimPoints\x12\x1d\n" +
-	"\n" +
-	"max_topics\x18\x1e \x01(\rR\tmaxTopics\x12\x14\n" +
+	"\x04slot\x18\x14 \x01(\v2\x10.chorale.v1.SlotR\x04slot\x12&\n" +
+	"\x0fstop_at_deleted\x18\x16 \x01(\bR\rstopAtDeleted\x12\x14\n" +
 	"\x05where\x18( \x01(\tR\x05where\x12(\n" +
 	"\x05until\x18- \x01(\v2\x12.chorale.v1.MomentR\x05until\x12(\n" +
-	"\x05since\x18. \x01(\v2\x12.chorale.v1.MomentR\x05sinceB\a\n" +
-	"\x05start\"T\n" +
+	"\x05since\x18. \x01(\v2\x12.chorale.v1.MomentR\x05since\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x06 \x01(\tR\tclusterId\x12\x14\n" +
+	"\x05epoch\x18\x0f \x01(\x04R\x05epoch\x12!\n" +
+	"\ftrim_version\x18\x0e \x01(\x04R\vtrimVersion\x12&\n" +
+	"\x0fmax_batch_bytes\x18\a \x01(\rR\rmaxBatchBytes\x12,\n" +
+	"\x12stall_after_millis\x18\v \x01(\x04R\x10stallAfterMillis\x12\x1d\n" +
+	"\n" +
+	"max_topics\x18\x1e \x01(\rR\tmaxTopics\x12\x12\n" +
+	"\x04text\x18\x1b \x01(\bR\x04text\x12\x1d\n" +
+	"\n" +
+	"allow_gaps\x18\x1c \x01(\bR\tallowGaps\x12\x1f\n" +
+	"\vadd_filters\x18\x1d \x03(\tR\n" +
+	"addFilters\x12\x1a\n" +
+	"\bbackward\x18/ \x01(\bR\bbackwardB\a\n" +
+	"\x05start\"\x87\x02\n" +
+	"\x0eResumePosition\x12\x10\n" +
+	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12!\n" +
+	"\ftrim_version\x18\x04 \x01(\x04R\vtrimVersion\x12\x1d\n" +
+	"\n" +
+	"latest_seq\x18\x05 \x01(\x04R\tlatestSeq\x12#\n" +
+	"\rlast_deletion\x18\x06 \x01(\x04R\flastDeletion\x12\x1f\n" +
+	"\vhistory_seq\x18\a \x01(\x04R\n" +
+	"historySeq\x12&\n" +
+	"\x0fall_trim_points\x18\b \x01(\bR\rallTrimPoints\"T\n" +
 	"\x06Moment\x12\x12\n" +
 	"\x03seq\x18\x01 \x01(\x04H\x00R\x03seq\x120\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampH\x00R\x04timeB\x04\n" +
@@ -3268,7 +3433,7 @@ func file_chorale_v1_stream_proto_rawDescGZIP() []byte {
 }
 
 var file_chorale_v1_stream_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_chorale_v1_stream_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_chorale_v1_stream_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_chorale_v1_stream_proto_goTypes = []any{
 	(Outcome_Kind)(0),             // 0: chorale.v1.Outcome.Kind
 	(PublishError_Kind)(0),        // 1: chorale.v1.PublishError.Kind
@@ -3278,91 +3443,94 @@ var file_chorale_v1_stream_proto_goTypes = []any{
 	(*Outcome)(nil),               // 5: chorale.v1.Outcome
 	(*PublishError)(nil),          // 6: chorale.v1.PublishError
 	(*SubscribeRequest)(nil),      // 7: chorale.v1.SubscribeRequest
-	(*Moment)(nil),                // 8: chorale.v1.Moment
-	(*Slot)(nil),                  // 9: chorale.v1.Slot
-	(*Passed)(nil),                // 10: chorale.v1.Passed
-	(*Floor)(nil),                 // 11: chorale.v1.Floor
-	(*Doubt)(nil),                 // 12: chorale.v1.Doubt
-	(*Skip)(nil),                  // 13: chorale.v1.Skip
-	(*SubscribeResponse)(nil),     // 14: chorale.v1.SubscribeResponse
-	(*Deletion)(nil),              // 15: chorale.v1.Deletion
-	(*DeletedTopic)(nil),          // 16: chorale.v1.DeletedTopic
-	(*TrimPoint)(nil),             // 17: chorale.v1.TrimPoint
-	(*Opened)(nil),                // 18: chorale.v1.Opened
-	(*ReportHandledRequest)(nil),  // 19: chorale.v1.ReportHandledRequest
-	(*ReportHandledResponse)(nil), // 20: chorale.v1.ReportHandledResponse
-	(*ExplainResponse)(nil),       // 21: chorale.v1.ExplainResponse
-	(*Amount)(nil),                // 22: chorale.v1.Amount
-	(*ExplainPart)(nil),           // 23: chorale.v1.ExplainPart
-	(*Store)(nil),                 // 24: chorale.v1.Store
-	(*ExplainTotal)(nil),          // 25: chorale.v1.ExplainTotal
-	(*TopicName)(nil),             // 26: chorale.v1.TopicName
-	(*ListTopicsRequest)(nil),     // 27: chorale.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),    // 28: chorale.v1.ListTopicsResponse
-	(*TopicStats)(nil),            // 29: chorale.v1.TopicStats
-	(*GetProducerRequest)(nil),    // 30: chorale.v1.GetProducerRequest
-	(*GetProducerResponse)(nil),   // 31: chorale.v1.GetProducerResponse
-	(*OpenProducerRequest)(nil),   // 32: chorale.v1.OpenProducerRequest
-	(*timestamppb.Timestamp)(nil), // 33: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 34: google.protobuf.Duration
-	(*Jump)(nil),                  // 35: chorale.v1.Jump
-	(*GetStatusRequest)(nil),      // 36: chorale.v1.GetStatusRequest
-	(*GetStatusResponse)(nil),     // 37: chorale.v1.GetStatusResponse
+	(*ResumePosition)(nil),        // 8: chorale.v1.ResumePosition
+	(*Moment)(nil),                // 9: chorale.v1.Moment
+	(*Slot)(nil),                  // 10: chorale.v1.Slot
+	(*Passed)(nil),                // 11: chorale.v1.Passed
+	(*Floor)(nil),                 // 12: chorale.v1.Floor
+	(*Doubt)(nil),                 // 13: chorale.v1.Doubt
+	(*Skip)(nil),                  // 14: chorale.v1.Skip
+	(*SubscribeResponse)(nil),     // 15: chorale.v1.SubscribeResponse
+	(*Deletion)(nil),              // 16: chorale.v1.Deletion
+	(*DeletedTopic)(nil),          // 17: chorale.v1.DeletedTopic
+	(*TrimPoint)(nil),             // 18: chorale.v1.TrimPoint
+	(*Opened)(nil),                // 19: chorale.v1.Opened
+	(*ReportHandledRequest)(nil),  // 20: chorale.v1.ReportHandledRequest
+	(*ReportHandledResponse)(nil), // 21: chorale.v1.ReportHandledResponse
+	(*ExplainResponse)(nil),       // 22: chorale.v1.ExplainResponse
+	(*Amount)(nil),                // 23: chorale.v1.Amount
+	(*ExplainPart)(nil),           // 24: chorale.v1.ExplainPart
+	(*Store)(nil),                 // 25: chorale.v1.Store
+	(*ExplainTotal)(nil),          // 26: chorale.v1.ExplainTotal
+	(*TopicName)(nil),             // 27: chorale.v1.TopicName
+	(*ListTopicsRequest)(nil),     // 28: chorale.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),    // 29: chorale.v1.ListTopicsResponse
+	(*TopicStats)(nil),            // 30: chorale.v1.TopicStats
+	(*GetProducerRequest)(nil),    // 31: chorale.v1.GetProducerRequest
+	(*GetProducerResponse)(nil),   // 32: chorale.v1.GetProducerResponse
+	(*OpenProducerRequest)(nil),   // 33: chorale.v1.OpenProducerRequest
+	(*timestamppb.Timestamp)(nil), // 34: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 35: google.protobuf.Duration
+	(*Jump)(nil),                  // 36: chorale.v1.Jump
+	(*GetStatusRequest)(nil),      // 37: chorale.v1.GetStatusRequest
+	(*GetStatusResponse)(nil),     // 38: chorale.v1.GetStatusResponse
 }
 var file_chorale_v1_stream_proto_depIdxs = []int32{
 	5,  // 0: chorale.v1.PublishResponse.outcomes:type_name -> chorale.v1.Outcome
 	6,  // 1: chorale.v1.PublishResponse.error:type_name -> chorale.v1.PublishError
 	0,  // 2: chorale.v1.Outcome.kind:type_name -> chorale.v1.Outcome.Kind
 	1,  // 3: chorale.v1.PublishError.kind:type_name -> chorale.v1.PublishError.Kind
-	9,  // 4: chorale.v1.SubscribeRequest.slot:type_name -> chorale.v1.Slot
-	8,  // 5: chorale.v1.SubscribeRequest.until:type_name -> chorale.v1.Moment
-	8,  // 6: chorale.v1.SubscribeRequest.since:type_name -> chorale.v1.Moment
-	33, // 7: chorale.v1.Moment.time:type_name -> google.protobuf.Timestamp
-	11, // 8: chorale.v1.Passed.floors:type_name -> chorale.v1.Floor
-	13, // 9: chorale.v1.Passed.skips:type_name -> chorale.v1.Skip
-	12, // 10: chorale.v1.Floor.doubts:type_name -> chorale.v1.Doubt
-	18, // 11: chorale.v1.SubscribeResponse.opened:type_name -> chorale.v1.Opened
-	26, // 12: chorale.v1.SubscribeResponse.topics:type_name -> chorale.v1.TopicName
-	17, // 13: chorale.v1.SubscribeResponse.trim_points:type_name -> chorale.v1.TrimPoint
-	16, // 14: chorale.v1.SubscribeResponse.deleted:type_name -> chorale.v1.DeletedTopic
-	15, // 15: chorale.v1.SubscribeResponse.deletions:type_name -> chorale.v1.Deletion
-	33, // 16: chorale.v1.Deletion.time:type_name -> google.protobuf.Timestamp
-	34, // 17: chorale.v1.Opened.report_every:type_name -> google.protobuf.Duration
-	35, // 18: chorale.v1.Opened.jumps:type_name -> chorale.v1.Jump
-	10, // 19: chorale.v1.Opened.passed:type_name -> chorale.v1.Passed
-	34, // 20: chorale.v1.ReportHandledResponse.report_every:type_name -> google.protobuf.Duration
-	18, // 21: chorale.v1.ExplainResponse.opened:type_name -> chorale.v1.Opened
-	23, // 22: chorale.v1.ExplainResponse.parts:type_name -> chorale.v1.ExplainPart
-	25, // 23: chorale.v1.ExplainResponse.total:type_name -> chorale.v1.ExplainTotal
-	2,  // 24: chorale.v1.ExplainPart.source:type_name -> chorale.v1.ExplainPart.Source
-	22, // 25: chorale.v1.ExplainPart.bytes:type_name -> chorale.v1.Amount
-	22, // 26: chorale.v1.ExplainPart.messages:type_name -> chorale.v1.Amount
-	24, // 27: chorale.v1.ExplainPart.stores:type_name -> chorale.v1.Store
-	22, // 28: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
-	22, // 29: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
-	34, // 30: chorale.v1.ExplainTotal.cold:type_name -> google.protobuf.Duration
-	29, // 31: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
-	3,  // 32: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
-	7,  // 33: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
-	19, // 34: chorale.v1.Stream.ReportHandled:input_type -> chorale.v1.ReportHandledRequest
-	7,  // 35: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
-	27, // 36: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
-	36, // 37: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
-	30, // 38: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
-	32, // 39: chorale.v1.Stream.OpenProducer:input_type -> chorale.v1.OpenProducerRequest
-	4,  // 40: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
-	14, // 41: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
-	20, // 42: chorale.v1.Stream.ReportHandled:output_type -> chorale.v1.ReportHandledResponse
-	21, // 43: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
-	28, // 44: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
-	37, // 45: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
-	31, // 46: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
-	31, // 47: chorale.v1.Stream.OpenProducer:output_type -> chorale.v1.GetProducerResponse
-	40, // [40:48] is the sub-list for method output_type
-	32, // [32:40] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	34, // 4: chorale.v1.SubscribeRequest.from_time:type_name -> google.protobuf.Timestamp
+	8,  // 5: chorale.v1.SubscribeRequest.resume:type_name -> chorale.v1.ResumePosition
+	10, // 6: chorale.v1.SubscribeRequest.slot:type_name -> chorale.v1.Slot
+	9,  // 7: chorale.v1.SubscribeRequest.until:type_name -> chorale.v1.Moment
+	9,  // 8: chorale.v1.SubscribeRequest.since:type_name -> chorale.v1.Moment
+	34, // 9: chorale.v1.Moment.time:type_name -> google.protobuf.Timestamp
+	12, // 10: chorale.v1.Passed.floors:type_name -> chorale.v1.Floor
+	14, // 11: chorale.v1.Passed.skips:type_name -> chorale.v1.Skip
+	13, // 12: chorale.v1.Floor.doubts:type_name -> chorale.v1.Doubt
+	19, // 13: chorale.v1.SubscribeResponse.opened:type_name -> chorale.v1.Opened
+	27, // 14: chorale.v1.SubscribeResponse.topics:type_name -> chorale.v1.TopicName
+	18, // 15: chorale.v1.SubscribeResponse.trim_points:type_name -> chorale.v1.TrimPoint
+	17, // 16: chorale.v1.SubscribeResponse.deleted:type_name -> chorale.v1.DeletedTopic
+	16, // 17: chorale.v1.SubscribeResponse.deletions:type_name -> chorale.v1.Deletion
+	34, // 18: chorale.v1.Deletion.time:type_name -> google.protobuf.Timestamp
+	35, // 19: chorale.v1.Opened.report_every:type_name -> google.protobuf.Duration
+	36, // 20: chorale.v1.Opened.jumps:type_name -> chorale.v1.Jump
+	11, // 21: chorale.v1.Opened.passed:type_name -> chorale.v1.Passed
+	35, // 22: chorale.v1.ReportHandledResponse.report_every:type_name -> google.protobuf.Duration
+	19, // 23: chorale.v1.ExplainResponse.opened:type_name -> chorale.v1.Opened
+	24, // 24: chorale.v1.ExplainResponse.parts:type_name -> chorale.v1.ExplainPart
+	26, // 25: chorale.v1.ExplainResponse.total:type_name -> chorale.v1.ExplainTotal
+	2,  // 26: chorale.v1.ExplainPart.source:type_name -> chorale.v1.ExplainPart.Source
+	23, // 27: chorale.v1.ExplainPart.bytes:type_name -> chorale.v1.Amount
+	23, // 28: chorale.v1.ExplainPart.messages:type_name -> chorale.v1.Amount
+	25, // 29: chorale.v1.ExplainPart.stores:type_name -> chorale.v1.Store
+	23, // 30: chorale.v1.ExplainTotal.bytes:type_name -> chorale.v1.Amount
+	23, // 31: chorale.v1.ExplainTotal.messages:type_name -> chorale.v1.Amount
+	35, // 32: chorale.v1.ExplainTotal.cold:type_name -> google.protobuf.Duration
+	30, // 33: chorale.v1.ListTopicsResponse.topics:type_name -> chorale.v1.TopicStats
+	3,  // 34: chorale.v1.Stream.Publish:input_type -> chorale.v1.PublishRequest
+	7,  // 35: chorale.v1.Stream.Subscribe:input_type -> chorale.v1.SubscribeRequest
+	20, // 36: chorale.v1.Stream.ReportHandled:input_type -> chorale.v1.ReportHandledRequest
+	7,  // 37: chorale.v1.Stream.Explain:input_type -> chorale.v1.SubscribeRequest
+	28, // 38: chorale.v1.Stream.ListTopics:input_type -> chorale.v1.ListTopicsRequest
+	37, // 39: chorale.v1.Stream.GetStatus:input_type -> chorale.v1.GetStatusRequest
+	31, // 40: chorale.v1.Stream.GetProducer:input_type -> chorale.v1.GetProducerRequest
+	33, // 41: chorale.v1.Stream.OpenProducer:input_type -> chorale.v1.OpenProducerRequest
+	4,  // 42: chorale.v1.Stream.Publish:output_type -> chorale.v1.PublishResponse
+	15, // 43: chorale.v1.Stream.Subscribe:output_type -> chorale.v1.SubscribeResponse
+	21, // 44: chorale.v1.Stream.ReportHandled:output_type -> chorale.v1.ReportHandledResponse
+	22, // 45: chorale.v1.Stream.Explain:output_type -> chorale.v1.ExplainResponse
+	29, // 46: chorale.v1.Stream.ListTopics:output_type -> chorale.v1.ListTopicsResponse
+	38, // 47: chorale.v1.Stream.GetStatus:output_type -> chorale.v1.GetStatusResponse
+	32, // 48: chorale.v1.Stream.GetProducer:output_type -> chorale.v1.GetProducerResponse
+	32, // 49: chorale.v1.Stream.OpenProducer:output_type -> chorale.v1.GetProducerResponse
+	42, // [42:50] is the sub-list for method output_type
+	34, // [34:42] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_chorale_v1_stream_proto_init() }
@@ -3377,22 +3545,24 @@ func file_chorale_v1_stream_proto_init() {
 		(*SubscribeRequest_FromTip)(nil),
 		(*SubscribeRequest_FromLatest)(nil),
 		(*SubscribeRequest_FromLast)(nil),
+		(*SubscribeRequest_Position)(nil),
+		(*SubscribeRequest_Resume)(nil),
 	}
-	file_chorale_v1_stream_proto_msgTypes[5].OneofWrappers = []any{
+	file_chorale_v1_stream_proto_msgTypes[6].OneofWrappers = []any{
 		(*Moment_Seq)(nil),
 		(*Moment_Time)(nil),
 	}
-	file_chorale_v1_stream_proto_msgTypes[9].OneofWrappers = []any{}
-	file_chorale_v1_stream_proto_msgTypes[15].OneofWrappers = []any{}
-	file_chorale_v1_stream_proto_msgTypes[25].OneofWrappers = []any{}
+	file_chorale_v1_stream_proto_msgTypes[10].OneofWrappers = []any{}
+	file_chorale_v1_stream_proto_msgTypes[16].OneofWrappers = []any{}
 	file_chorale_v1_stream_proto_msgTypes[26].OneofWrappers = []any{}
+	file_chorale_v1_stream_proto_msgTypes[27].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_stream_proto_rawDesc), len(file_chorale_v1_stream_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   30,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -431,10 +431,12 @@ func (n *fakeNode) Subscribe(r *api.SubscribeRequest, s grpc.ServerStreamingServ
 		after = n.cluster.oldest(filters) - 1
 	case *api.SubscribeRequest_AfterSeq:
 		after = start.AfterSeq
+	case *api.SubscribeRequest_Resume:
+		after = start.Resume.Seq
 	case *api.SubscribeRequest_FromTip:
 		after = tip
 	case *api.SubscribeRequest_FromTime:
-		for after < tip && records[after].Time() < start.FromTime {
+		for after < tip && records[after].Time() < api.Nanos(start.FromTime) {
 			after++
 		}
 	}
@@ -443,7 +445,7 @@ func (n *fakeNode) Subscribe(r *api.SubscribeRequest, s grpc.ServerStreamingServ
 	} else if after > tip {
 		return status.Errorf(codes.Unavailable, "seq %d has not arrived here", after)
 	}
-	if r.ClusterId != "" && r.ClusterId != n.cluster.id {
+	if id := r.StartPosition().ClusterId; id != "" && id != n.cluster.id {
 		st, err := status.Newf(codes.FailedPrecondition, "this is cluster %s",
 			n.cluster.id).WithDetails(&errdetails.ErrorInfo{Reason: "OTHER_CLUSTER"})
 		return cmp.Or(err, st.Err())

@@ -33,13 +33,13 @@ type feed struct {
 	client  *Client
 	ctx     context.Context       // ends with the subscription
 	request *api.SubscribeRequest // for the next stream
+	resume  *api.ResumePosition   // follows the frames, and becomes the start of the request after a failure
 	frames  chan feedResult
 	waits   *waiter
 	reports *reporter
 
 	scanned, until uint64 // the seq reached so far, and the seq at which the subscription ends
 	live           uint64 // see api.Opened.LiveSeq
-	trimVersion    uint64 // for the next request
 }
 
 // feedResult is a frame, or the reason why there are no more.
@@ -97,25 +97,31 @@ func (f *feed) run(s *source) {
 		}
 		// always returns nil, because the client has reached this node before
 		_ = f.client.failed(s.node, s.node.failure(err), f.waits)
-		f.request.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: f.scanned}
-		f.request.AllTrimPoints = false
-		f.request.TrimVersion = max(f.request.TrimVersion, f.trimVersion)
-		f.request.LatestSeq = s.first.Opened.GetLatestSeq()
-		if f.scanned >= f.request.LatestSeq {
-			f.request.LatestSeq = 0
-		}
-		f.request.ReportLive = f.scanned < f.live // only so that the next node reports its position in time
-		if f.request.Until != nil {
-			f.request.Until = api.AtSeq(f.until)
-		} else if f.until != math.MaxUint64 { // the next node must not choose a new end
-			f.request.UntilTip, f.request.UntilSeq = false, f.until
-		}
+		f.prepareResume(s.first.Opened)
 		if s, err = f.open(f.ctx); err != nil {
 			if f.ctx.Err() == nil { // otherwise the subscriber must get ErrClosed
 				f.pass(feedResult{err: err})
 			}
 			return
 		}
+	}
+}
+
+// prepareResume makes the request continue a stream that has failed.
+func (f *feed) prepareResume(opened *api.Opened) {
+	f.resume.Seq = f.scanned
+	f.resume.AllTrimPoints = false
+	f.resume.LatestSeq = opened.GetLatestSeq()
+	if f.scanned >= f.resume.LatestSeq {
+		f.resume.LatestSeq = 0
+	}
+	f.request.Start = &api.SubscribeRequest_Resume{Resume: f.resume}
+
+	f.request.ReportLive = f.scanned < f.live // only so that the next node reports its position in time
+	if f.request.Until != nil {
+		f.request.Until = api.AtSeq(f.until)
+	} else if f.until != math.MaxUint64 { // the next node must not choose a new end
+		f.request.UntilTip, f.request.UntilSeq = false, f.until
 	}
 }
 
@@ -148,9 +154,9 @@ func (f *feed) relay(s *source) error {
 		if f.request.Until == nil {
 			f.until = max(f.until, out.frame.DeletedAsOf)
 		}
-		f.request.Epoch, f.request.LastDeletion = out.frame.Epoch, out.frame.LastDeletion
+		f.resume.Epoch, f.resume.LastDeletion = out.frame.Epoch, out.frame.LastDeletion
 		for _, p := range out.frame.TrimPoints {
-			f.trimVersion = max(f.trimVersion, p.Version)
+			f.resume.TrimVersion = max(f.resume.TrimVersion, p.Version)
 		}
 		if len(out.frame.RecordBytes()) > 0 {
 			f.reports.received(f.scanned)
@@ -245,24 +251,25 @@ func (f *feed) try(ctx context.Context, n *node) (_ *source, err error) {
 		return nil, errors.New("the first response does not open the subscription")
 	}
 	if err = f.check(n, s.first.Opened); err == nil {
-		f.request.Epoch, f.request.LastDeletion = s.first.Epoch, s.first.LastDeletion
+		f.resume.Epoch, f.resume.LastDeletion = s.first.Epoch, s.first.LastDeletion
 	}
 	return s, err
 }
 
 // check verifies that the cluster, start and filters in a node's first response match the request.
 func (f *feed) check(n *node, o *api.Opened) error {
-	if known := f.request.ClusterId; known != "" && o.ClusterId != known {
+	if known := f.resume.ClusterId; known != "" && o.ClusterId != known {
 		return n.otherCluster(o.ClusterId, known)
 	}
 	if err := f.client.nodes.belongs(n, o.ClusterId); err != nil {
 		return err
 	}
 	after, reason := o.AfterSeq, ""
-	if start, ok := f.request.Start.(*api.SubscribeRequest_AfterSeq); ok {
-		after = start.AfterSeq
+	switch f.request.Start.(type) {
+	case *api.SubscribeRequest_AfterSeq, *api.SubscribeRequest_Resume:
+		after = f.resume.Seq
 	}
-	if isNew := after == 0 && f.request.ClusterId == ""; isNew && o.AfterSeq+1 == o.OldestSeq {
+	if isNew := after == 0 && f.resume.ClusterId == ""; isNew && o.AfterSeq+1 == o.OldestSeq {
 		after = o.AfterSeq // the node has skipped only topics that no longer exist
 	}
 	switch {
@@ -270,18 +277,18 @@ func (f *feed) check(n *node, o *api.Opened) error {
 		return errors.New("its version can't deliver the latest values: upgrade it")
 	case f.request.ReportLive && o.LiveSeq == nil:
 		return errors.New("its version can't say when a subscription has caught up: upgrade it")
-	case !f.request.GetFromLatest() && o.GetLatestSeq() != f.request.LatestSeq:
-		reason = fmt.Sprintf("it delivers the latest values up to seq %d, want %d", o.GetLatestSeq(), f.request.LatestSeq)
+	case !f.request.GetFromLatest() && o.GetLatestSeq() != f.resume.LatestSeq:
+		reason = fmt.Sprintf("it delivers the latest values up to seq %d, want %d", o.GetLatestSeq(), f.resume.LatestSeq)
 	case o.AfterSeq != after:
 		reason = fmt.Sprintf("it starts after seq %d, want %d", o.AfterSeq, after)
 	case !slices.Equal(o.Filters, f.request.Filters):
 		reason = fmt.Sprintf("it understood the filters as %q, want %q", o.Filters, f.request.Filters)
 	default:
-		f.request.ClusterId = o.ClusterId // the next node must belong to the same cluster
+		f.resume.ClusterId = o.ClusterId // the next node must belong to the same cluster
 		return nil
 	}
 	position := Position{verify.Position{
-		Cluster: o.ClusterId, Seq: after, Latest: f.request.LatestSeq, Filters: f.request.Filters, Epoch: f.request.Epoch,
+		Cluster: o.ClusterId, Seq: after, Latest: f.resume.LatestSeq, Filters: f.request.Filters, Epoch: f.resume.Epoch,
 	}}
 	return &ViolationError{Node: n.address, Position: position, Reason: reason}
 }

@@ -10,8 +10,6 @@ import (
 
 	"chorale/api"
 	"chorale/internal/topic"
-
-	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
 // GroupKind says which sort of program a group belongs to.
@@ -99,7 +97,7 @@ func (s Start) forGroup() *api.GroupStart {
 	case *api.SubscribeRequest_AfterSeq:
 		out.Start = &api.GroupStart_AfterSeq{AfterSeq: start.AfterSeq}
 	case *api.SubscribeRequest_FromTime:
-		out.Start = &api.GroupStart_FromTime{FromTime: timestamppb.New(time.Unix(0, start.FromTime))}
+		out.Start = &api.GroupStart_FromTime{FromTime: start.FromTime}
 	case *api.SubscribeRequest_FromTip:
 		out.Start = &api.GroupStart_FromTip{FromTip: true}
 	case *api.SubscribeRequest_FromLast:

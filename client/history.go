@@ -74,7 +74,7 @@ type BackwardOptions struct {
 // long as Options.ConnectTimeout says, and 30 s for each later one. Experimental.
 func (c *Client) Backward(ctx context.Context, o BackwardOptions) iter.Seq2[Delivery, error] {
 	return func(yield func(Delivery, error) bool) {
-		q := &api.ReadRequest{
+		q := &api.SubscribeRequest{
 			Filters: o.Filters, Until: o.Until.at, Backward: true, AllowGaps: o.OnExpired != nil,
 			AllowStale: o.AllowStale, Compress: o.Compress, Where: o.Where, StopAtDeleted: o.StopAtDeleted,
 		}
@@ -92,20 +92,11 @@ func (c *Client) Backward(ctx context.Context, o BackwardOptions) iter.Seq2[Deli
 	}
 }
 
-func setBackwardStart(q *api.ReadRequest, from Start) error {
+func setBackwardStart(q *api.SubscribeRequest, from Start) error {
 	if from.resumes || from.request.GetFromLatest() {
 		return invalid{errors.New("a backward read can't end at the latest values or a position: choose another start")}
 	}
-	switch start := from.request.GetStart().(type) {
-	case *api.SubscribeRequest_AfterSeq:
-		q.Start = &api.ReadRequest_AfterSeq{AfterSeq: start.AfterSeq}
-	case *api.SubscribeRequest_FromTime:
-		q.Start = &api.ReadRequest_FromTime{FromTime: api.AtTime(time.Unix(0, start.FromTime)).GetTime()}
-	case *api.SubscribeRequest_FromLast:
-		q.Start = &api.ReadRequest_FromLast{FromLast: start.FromLast}
-	case *api.SubscribeRequest_FromTip:
-		q.Start = &api.ReadRequest_FromTip{FromTip: true}
-	}
+	q.Start = from.request.GetStart()
 	return nil
 }
 
@@ -146,8 +137,8 @@ func (c *Client) Diff(ctx context.Context, o DiffOptions) iter.Seq2[Change, erro
 			yield(Change{}, invalid{errors.New("the first moment is missing: set DiffOptions.Since")})
 			return
 		}
-		q := &api.ReadRequest{
-			Filters: o.Filters, Start: &api.ReadRequest_FromLatest{FromLatest: true}, AllowGaps: o.OnExpired != nil,
+		q := &api.SubscribeRequest{
+			Filters: o.Filters, Start: &api.SubscribeRequest_FromLatest{FromLatest: true}, AllowGaps: o.OnExpired != nil,
 			Since: o.Since.at, Until: cmp.Or(o.Until, AtTip()).at, Where: o.Where, StopAtDeleted: o.StopAtDeleted,
 		}
 		r := pastRead{
@@ -167,7 +158,7 @@ const failoverTimeout = 30 * time.Second
 // pastRead is a read with an exact end that uses the Messages service, and continues across nodes.
 type pastRead struct {
 	client                *Client
-	request               *api.ReadRequest // for the next node
+	request               *api.SubscribeRequest // for the next node
 	onExpired, onReplaced func(Gap)
 	onDeleted             func(Deletion)
 	onWarning             func(string)
@@ -261,11 +252,11 @@ func (r *pastRead) handle(n *node, response *api.ReadResponse, take func(*api.De
 	q.ClusterId, q.Epoch = o.ClusterId, response.Epoch
 	if q.Backward {
 		if q.Start != nil { // a time or a number of messages could mean another seq later
-			q.Start = &api.ReadRequest_AfterSeq{AfterSeq: o.AfterSeq}
+			q.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: o.AfterSeq}
 		}
 		q.Until, r.done = api.AtSeq(r.scanned), r.scanned <= o.AfterSeq
 	} else {
-		q.Start = &api.ReadRequest_Position{Position: response.Position}
+		q.Start = &api.SubscribeRequest_Position{Position: response.Position}
 		q.Since, q.Until, r.done = api.AtSeq(o.GetSinceSeq()), api.AtSeq(o.UntilSeq), r.scanned >= o.UntilSeq
 	}
 }

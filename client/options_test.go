@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"reflect"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -12,6 +13,7 @@ import (
 	"chorale/api"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 )
 
 // These tests check documented behavior of options that no other test covers.
@@ -89,6 +91,37 @@ func TestBatchBytes(t *testing.T) {
 		if _, err := c.dial(t, Options{}).Subscribe(ctx,
 			SubscribeOptions{Filters: []string{"a"}, BatchBytes: size}); !errors.Is(err, ErrInvalid) {
 			t.Errorf("BatchBytes %d: %v", size, err)
+		}
+	}
+}
+
+// TestOptionsReachRequest sets one field of SubscribeOptions at a time, so it also covers those that are added later.
+func TestOptionsReachRequest(t *testing.T) {
+	examples := map[reflect.Type]any{}
+	for _, v := range []any{true, 1, "b", []string{"b"}, Tip(), AtSeq(1)} {
+		examples[reflect.TypeOf(v)] = v
+	}
+	plain := SubscribeOptions{Filters: []string{"a"}}
+	without, _, err := plain.request()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, field := range reflect.VisibleFields(reflect.TypeOf(plain)) {
+		if !field.IsExported() || field.Type.Kind() == reflect.Func { // callbacks stay in the client
+			continue
+		}
+		example, ok := examples[field.Type]
+		if !ok {
+			t.Fatalf("%s: add an example of the type %s", field.Name, field.Type)
+		}
+
+		o := plain
+		reflect.ValueOf(&o).Elem().FieldByIndex(field.Index).Set(reflect.ValueOf(example))
+		if with, _, err := o.request(); err != nil {
+			t.Errorf("%s: %v", field.Name, err)
+		} else if proto.Equal(with, without) {
+			t.Errorf("%s doesn't reach the node: pass it on in SubscribeOptions.request", field.Name)
 		}
 	}
 }

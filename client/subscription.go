@@ -18,6 +18,8 @@ import (
 	"chorale/internal/message"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
 // maxTopics is how many topics a subscription, or all slots of a group, may keep while they catch up; see
@@ -66,7 +68,8 @@ func FromTime(t time.Time) Start {
 	case t.After(time.Unix(0, math.MaxInt64)):
 		nanos = math.MaxInt64
 	}
-	return Start{request: &api.SubscribeRequest{Start: &api.SubscribeRequest_FromTime{FromTime: nanos}}}
+	start := &api.SubscribeRequest_FromTime{FromTime: timestamppb.New(time.Unix(0, nanos))}
+	return Start{request: &api.SubscribeRequest{Start: start}}
 }
 
 // Resume begins after a position. If the position is from another cluster, Subscribe returns ErrOtherCluster. If the
@@ -208,6 +211,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	f := &feed{
 		client:  c,
 		request: request,
+		resume:  request.StartPosition(),
 		frames:  make(chan feedResult, framesAhead),
 		waits:   newWaiter(o.OnWait),
 		until:   math.MaxUint64,
@@ -237,7 +241,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	s.stale.Store(first.Stale)
 	s.verifier, s.position = verify.Open(request, o.From.position.inner, filters, first, f.until)
 	s.handled = s.position.Seq
-	request.HistorySeq = s.position.History.End // for the next node
+	f.resume.HistorySeq = s.position.History.End // for the next node
 	f.reports = &reporter{client: c, ctx: whole, handled: s.handledSeq}
 	if o.OnExpired == nil {
 		s.verifier.StopAtGap()

@@ -55,7 +55,7 @@ type gaps struct {
 	trimPoints *retention.TrimPoints // sent by the current node
 	bounds     *retention.TrimPoints // like trimPoints, but for topics that keep only their last messages
 	starts     *retention.TrimPoints // see History
-	atStart    *retention.TrimPoints // all trim points, or nil; see api.SubscribeRequest.AllTrimPoints
+	atStart    *retention.TrimPoints // all trim points, or nil; see api.ResumePosition.AllTrimPoints
 	fatal      *Gap                  // the gap at which the subscription ends; see StopAtGap
 	version    uint64                // the highest trim point version received so far
 	emptied    []*api.DeletedTopic   // held back by reportEmptied

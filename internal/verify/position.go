@@ -26,10 +26,10 @@ type Position struct {
 	WhereSum   string // a checksum of the search's condition, if there is one
 	Latest     uint64 // see api.Opened.LatestSeq
 	NotBefore  int64  // the start time in Unix nanoseconds, until a message is delivered
-	Epoch      uint64 // see api.SubscribeRequest.Epoch
+	Epoch      uint64 // see api.ResumePosition.Epoch
 	Spans      []Span
 	History    History
-	// LastDeletion is 0 once Seq has reached it; see api.SubscribeRequest.LastDeletion.
+	// LastDeletion is 0 once Seq has reached it; see api.ResumePosition.LastDeletion.
 	LastDeletion uint64
 }
 
@@ -47,17 +47,19 @@ func (p Position) At(seq uint64) Position {
 
 // Resume makes q start at the position.
 func (p Position) Resume(q *api.SubscribeRequest) {
-	q.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: p.Seq}
-	q.ClusterId = p.Cluster
-	q.LatestSeq = p.Latest
-	q.Epoch = p.Epoch
-	q.HistorySeq = p.History.End
-	q.LastDeletion = p.LastDeletion
-	q.AllTrimPoints = slices.ContainsFunc(p.Doubts(), func(s Span) bool { return s.Merged })
-	q.TrimVersion = 0
-	for _, s := range p.Spans {
-		q.TrimVersion = max(q.TrimVersion, s.Version)
+	at := &api.ResumePosition{
+		Seq:           p.Seq,
+		ClusterId:     p.Cluster,
+		Epoch:         p.Epoch,
+		LatestSeq:     p.Latest,
+		LastDeletion:  p.LastDeletion,
+		HistorySeq:    p.History.End,
+		AllTrimPoints: slices.ContainsFunc(p.Doubts(), func(s Span) bool { return s.Merged }),
 	}
+	for _, s := range p.Spans {
+		at.TrimVersion = max(at.TrimVersion, s.Version)
+	}
+	q.Start = &api.SubscribeRequest_Resume{Resume: at}
 }
 
 // CheckFilters returns an error if the position belongs to other filters. Resuming with them would skip messages that

@@ -46,7 +46,7 @@ type Verifier struct {
 	holes      holes
 
 	deletions     []*api.Deletion // of the last frame
-	stopAtDeleted bool            // see api.ReadRequest.StopAtDeleted
+	stopAtDeleted bool            // see api.SubscribeRequest.StopAtDeleted
 	slot          topic.Slot
 	passed        *Passed // verified, but not delivered
 }
@@ -68,7 +68,7 @@ func Open(
 	o := firstFrame.Opened
 	p := Position{
 		Cluster: o.ClusterId, Seq: o.AfterSeq, Filters: filters.Canonical(), Latest: o.GetLatestSeq(),
-		Epoch: firstFrame.Epoch, NotBefore: cmp.Or(q.GetFromTime(), resumeAt.NotBefore),
+		Epoch: firstFrame.Epoch, NotBefore: cmp.Or(api.Nanos(q.GetFromTime()), resumeAt.NotBefore),
 		Spans: resumeAt.Spans, History: resumeAt.History, LastDeletion: firstFrame.LastDeletion,
 		WhereSum: whereSum(q),
 	}

@@ -38,7 +38,7 @@ var (
 // readBackward handles a Read with the field backward. It divides the stream into pages, newest first. It reads each
 // page as an ordinary subscription, and sends the messages in reverse order.
 func (n *Node) readBackward(
-	ctx context.Context, c Client, q *api.ReadRequest, send func(*api.ReadResponse) error,
+	ctx context.Context, c Client, q *api.SubscribeRequest, send func(*api.ReadResponse) error,
 ) error {
 	if err := checkBackward(q); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
@@ -87,8 +87,8 @@ func (n *Node) readBackward(
 	return nil
 }
 
-func checkBackward(q *api.ReadRequest) error {
-	_, resumes := q.Start.(*api.ReadRequest_Position)
+func checkBackward(q *api.SubscribeRequest) error {
+	_, resumes := q.Start.(*api.SubscribeRequest_Position)
 	switch {
 	case resumes || len(q.AddFilters) > 0:
 		return errors.New("a backward read has no position: to continue, set until to the last scanned seq")
@@ -106,7 +106,7 @@ func checkBackward(q *api.ReadRequest) error {
 type backward struct {
 	node    *Node
 	allowed *Allowance
-	request *api.ReadRequest
+	request *api.SubscribeRequest
 	out     func(*api.ReadResponse) error
 	call    *budget.Call
 	jumps   jump.List
@@ -166,7 +166,7 @@ func (b *backward) open(ctx context.Context) error {
 // readPage reads the seqs (after, b.pos] into the page. It returns errPageFull if they need more than limit bytes.
 func (b *backward) readPage(ctx context.Context, after uint64, limit int64) error {
 	q := proto.CloneOf(b.request)
-	q.Start, q.Until, q.AllowGaps = &api.ReadRequest_AfterSeq{AfterSeq: after}, api.AtSeq(b.pos), true
+	q.Start, q.Until, q.AllowGaps = &api.SubscribeRequest_AfterSeq{AfterSeq: after}, api.AtSeq(b.pos), true
 	q.StopAtDeleted = false // b.subscribe asks for these gaps, and sendGaps stops at them
 	var size int64
 	r := reader{

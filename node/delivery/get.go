@@ -47,8 +47,8 @@ func (n *Node) getAt(ctx context.Context, c Client, q *api.GetRequest) (*api.Del
 		return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
 
-	request := &api.ReadRequest{
-		Filters: []string{q.Topic}, Start: &api.ReadRequest_FromLatest{FromLatest: true}, Until: q.At,
+	request := &api.SubscribeRequest{
+		Filters: []string{q.Topic}, Start: &api.SubscribeRequest_FromLatest{FromLatest: true}, Until: q.At,
 		Text: q.Text, AllowStale: q.AllowStale, AllowGaps: true,
 	}
 	var opened *api.ReadResponse
@@ -88,8 +88,8 @@ func (n *Node) getAt(ctx context.Context, c Client, q *api.GetRequest) (*api.Del
 
 // TopicOf returns the topic of the message with a seq if it matches the filters, or "".
 func (n *Node) TopicOf(ctx context.Context, c Client, filters []string, seq uint64) (name string, err error) {
-	q := &api.ReadRequest{
-		Filters: filters, Start: &api.ReadRequest_AfterSeq{AfterSeq: seq - 1}, UntilSeq: seq, AllowGaps: true,
+	q := &api.SubscribeRequest{
+		Filters: filters, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: seq - 1}, UntilSeq: seq, AllowGaps: true,
 	}
 	err = n.Read(withSingleAnswer(ctx), c, q, func(r *api.ReadResponse) error {
 		if len(r.Messages) > 0 && r.Messages[0].Seq == seq {

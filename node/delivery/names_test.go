@@ -162,7 +162,7 @@ func TestReadAcrossResets(t *testing.T) {
 
 	for _, backward := range []bool{false, true} {
 		count := 0
-		q := &api.ReadRequest{Filters: []string{"s/**"}, Until: &api.Moment{}, Backward: backward}
+		q := &api.SubscribeRequest{Filters: []string{"s/**"}, Until: &api.Moment{}, Backward: backward}
 		err := r.node.Read(t.Context(), root{}, q, func(response *api.ReadResponse) error {
 			for _, m := range response.Messages {
 				if m.Topic == names[int(m.Seq-1)%len(names)] {

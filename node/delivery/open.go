@@ -117,6 +117,7 @@ func (a *Allowance) Open(
 
 	owner := a.owner(ctx)
 	owner.Queued = queued
+	at := q.StartPosition()
 	r := subscription.Request{
 		Filters:       q.Filters,
 		Slot:          verify.SlotOf(q),
@@ -125,15 +126,15 @@ func (a *Allowance) Open(
 		End:           momentOf(q.Until),
 		Since:         momentOf(q.Since),
 		Now:           a.node.Replica.Clock().Time(),
-		Latest:        q.LatestSeq,
+		Latest:        at.LatestSeq,
 		FindLive:      q.ReportLive,
 		AllowStale:    q.AllowStale,
-		TrimVersion:   q.TrimVersion,
-		AllTrimPoints: q.AllTrimPoints,
-		LastDeletion:  q.LastDeletion,
+		TrimVersion:   at.TrimVersion,
+		AllTrimPoints: at.AllTrimPoints,
+		LastDeletion:  at.LastDeletion,
 		StopAtDeleted: q.StopAtDeleted,
-		HistoryEnd:    q.HistorySeq,
-		Epoch:         q.Epoch,
+		HistoryEnd:    at.HistorySeq,
+		Epoch:         at.Epoch,
 		Owner:         owner,
 		AdmitSearch:   func() (func(int64), error) { return a.Search(ctx) },
 	}
@@ -141,10 +142,10 @@ func (a *Allowance) Open(
 		r.Sharing = a.convoy(ctx, readers{group: group}, r.Slot.Count, batchBytes(q.MaxBatchBytes))
 	}
 	switch start := q.Start.(type) {
-	case *api.SubscribeRequest_AfterSeq:
-		r.After = start.AfterSeq
+	case *api.SubscribeRequest_AfterSeq, *api.SubscribeRequest_Resume:
+		r.After = at.Seq
 	case *api.SubscribeRequest_FromTime:
-		r.FromTime = max(start.FromTime, 1)
+		r.FromTime = max(api.Nanos(start.FromTime), 1)
 	case *api.SubscribeRequest_FromTip:
 		r.FromTip = start.FromTip
 	case *api.SubscribeRequest_FromLatest:
@@ -155,8 +156,8 @@ func (a *Allowance) Open(
 	default:
 		r.FromOldest = true
 	}
-	if q.ClusterId != "" {
-		if err := r.Cluster.UnmarshalText([]byte(q.ClusterId)); err != nil {
+	if at.ClusterId != "" {
+		if err := r.Cluster.UnmarshalText([]byte(at.ClusterId)); err != nil {
 			return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 		}
 	}
@@ -205,7 +206,7 @@ func (a *Allowance) watchProgress(
 ) *monitor.Subscription {
 	who, address := a.client.Name()
 	m := &monitor.Subscription{
-		Identity: a.token.Identity(), Name: q.Name, Client: who, Address: address, Filters: sub.Filters,
+		Identity: a.token.Identity(), Request: q, Client: who, Address: address, Filters: sub.Filters,
 		Opened: time.Now(), Until: sub.Until, Reports: q.ReportHandled, InSlot: q.Slot != nil,
 	}
 	m.Sent(0, sub.After)

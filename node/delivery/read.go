@@ -28,11 +28,11 @@ const (
 	gapsPerResponse = 500
 )
 
-// maxPositionBytes limits ReadRequest.position.
+// maxPositionBytes limits SubscribeRequest.position.
 const maxPositionBytes = 64 << 10
 
 // Read is like Subscribe, but verifies and decodes the messages for a client that can't.
-func (n *Node) Read(ctx context.Context, c Client, q *api.ReadRequest, send func(*api.ReadResponse) error) error {
+func (n *Node) Read(ctx context.Context, c Client, q *api.SubscribeRequest, send func(*api.ReadResponse) error) error {
 	if q.Backward {
 		return n.readBackward(ctx, c, q, send)
 	}
@@ -41,7 +41,7 @@ func (n *Node) Read(ctx context.Context, c Client, q *api.ReadRequest, send func
 
 // readInBatches reads forwards, in batches of the given size.
 func (n *Node) readInBatches(
-	ctx context.Context, c Client, q *api.ReadRequest, bytes int, send func(*api.ReadResponse) error,
+	ctx context.Context, c Client, q *api.SubscribeRequest, bytes int, send func(*api.ReadResponse) error,
 ) (err error) {
 	if q.Where != "" {
 		sparse := &sparseSender{out: send}
@@ -59,13 +59,13 @@ func (n *Node) readInBatches(
 type subscribeFunc func(context.Context, *api.SubscribeRequest, func(*api.Frame) error) error
 
 // run reads forwards, in batches of the given size.
-func (r *reader) run(ctx context.Context, subscribe subscribeFunc, q *api.ReadRequest, bytes int) error {
-	request := q.Subscription()
+func (r *reader) run(ctx context.Context, subscribe subscribeFunc, q *api.SubscribeRequest, bytes int) error {
+	request := q.ShallowCopy()
 	request.MaxBatchBytes = uint32(bytes)
 	r.text, r.call, r.source = q.Text, budget.From(ctx), r.node.Replica.Stream().Source()
 	defer func() { r.call.Release(r.held) }()
 	var err error
-	if start, ok := q.Start.(*api.ReadRequest_Position); ok {
+	if start, ok := q.Start.(*api.SubscribeRequest_Position); ok {
 		if err = r.resume(request, start.Position); err != nil {
 			return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 		}
@@ -92,7 +92,7 @@ func (r *reader) run(ctx context.Context, subscribe subscribeFunc, q *api.ReadRe
 type reader struct {
 	node       *Node
 	client     Client
-	text       bool // see ReadRequest.text
+	text       bool // see SubscribeRequest.text
 	send       func(*api.ReadResponse) error
 	verifier   *verify.Verifier
 	position   verify.Position

@@ -27,11 +27,12 @@ const (
 // cheap enough to call for each batch.
 type Subscription struct {
 	Identity        string // see access.Token.Identity
-	Name            string
 	Client, Address string
 	Filters         []string
 	Opened          time.Time
 	Until           uint64 // the last seq to deliver, or 0
+	// Request has the options of the subscription. It must not change any more.
+	Request *api.SubscribeRequest
 	// Reports is true if the client says what its program has handled.
 	Reports bool
 	// InSlot is true if the subscription is limited to a slot.
@@ -98,7 +99,7 @@ func (s *Subscription) measure(now time.Time, streamEnd uint64) {
 
 func (s *Subscription) status(streamEnd uint64) *api.SubscriptionStatus {
 	out := &api.SubscriptionStatus{
-		Name: s.Name, Client: s.Client, Address: s.Address, OpenTime: timestamppb.New(s.Opened),
+		Name: s.Request.GetName(), Client: s.Client, Address: s.Address, OpenTime: timestamppb.New(s.Opened),
 		Filters: s.Filters[:min(len(s.Filters), listedFilters)], FilterCount: uint32(len(s.Filters)),
 		Activity: api.SubscriptionStatus_Activity(s.activity.Load()),
 		Position: s.position.Load(), Messages: s.messages.Load(), Rate: s.trend.rate,
@@ -130,7 +131,7 @@ func (s *Subscription) status(streamEnd uint64) *api.SubscriptionStatus {
 
 func (s *Subscription) contains(text string) bool {
 	has := func(field string) bool { return strings.Contains(field, text) }
-	return has(s.Name) || has(s.Client) || has(s.Address) || slices.ContainsFunc(s.Filters, has)
+	return has(s.Request.GetName()) || has(s.Client) || has(s.Address) || slices.ContainsFunc(s.Filters, has)
 }
 
 // Subscriptions is the set of a node's open subscriptions. The zero value is empty. It is safe for concurrent use.

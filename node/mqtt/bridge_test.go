@@ -28,7 +28,7 @@ func (r *rig) bridge() packet.Connect {
 
 // recorded returns the drops in the audit log, the number of their messages, and the size of their records.
 func (r *rig) recorded() (drops []service.Drop, messages uint64, bytes int) {
-	q := &api.ReadRequest{Filters: []string{topic.Audit}, UntilTip: true}
+	q := &api.SubscribeRequest{Filters: []string{topic.Audit}, UntilTip: true}
 	equal(r.t, service.Read.Do(r.ctx, r.root, q, func(answer *api.ReadResponse) error {
 		for _, m := range answer.Messages {
 			var record struct {
@@ -72,7 +72,7 @@ func TestBridgeGetsAnswersThatCopyItsHeaders(t *testing.T) {
 		b.subscribe("a/#", 1)
 		b.publish(plain("a/question", "", 1))
 		answer := service.Post{Topic: "a/answer", Draft: message.Draft{Payload: []byte("yes")}}
-		q := &api.ReadRequest{Filters: []string{"a/question"}, UntilTip: true}
+		q := &api.SubscribeRequest{Filters: []string{"a/question"}, UntilTip: true}
 		equal(t, service.Read.Do(r.ctx, r.root, q, func(read *api.ReadResponse) error {
 			for _, m := range read.Messages {
 				answer.Draft.Headers = fromDelivery(m).headers

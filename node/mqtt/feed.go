@@ -132,9 +132,8 @@ func (c *conn) plan(f *feed) *api.SubscribeRequest {
 		return q
 	}
 	f.retained = s
-	q := request([]string{topic.RetainedPrefix + s.Filter}, s.RetainedAfter, s.RetainedAt)
-	q.LatestSeq = s.RetainedAt
-	return q
+	start := &api.SubscribeRequest_Resume{Resume: &api.ResumePosition{Seq: s.RetainedAfter, LatestSeq: s.RetainedAt}}
+	return &api.SubscribeRequest{Filters: []string{topic.RetainedPrefix + s.Filter}, Start: start, UntilSeq: s.RetainedAt}
 }
 
 // nextRetained returns the subscription that has waited longest for its retained messages, or nil.
@@ -303,8 +302,8 @@ func (r *reader) decode(f *api.Frame) (*batch, error) {
 			m.headers = append(m.headers, message.Header{Key: key, Value: value})
 			return true
 		})
-		if r.request.LatestSeq != 0 && r.seen.Add(record.Topic()) {
-			m.succeeds = m.seq > r.request.LatestSeq && m.prev > r.request.GetAfterSeq()
+		if start := r.request.GetResume(); start.GetLatestSeq() != 0 && r.seen.Add(record.Topic()) {
+			m.succeeds = m.seq > start.LatestSeq && m.prev > start.Seq
 		}
 		b.messages = append(b.messages, m)
 	}

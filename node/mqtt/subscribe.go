@@ -219,7 +219,7 @@ func (c *conn) findStart(ctx context.Context, s *subscription, start string, end
 	if start == "first" {
 		s.Since = end
 	} else if t, ok := parseTime(start, c.broker.backend.Now()); ok {
-		q.Start = &api.SubscribeRequest_FromTime{FromTime: max(t.UnixNano(), 1)}
+		q.Start = &api.SubscribeRequest_FromTime{FromTime: api.Timestamp(max(t.UnixNano(), 1))}
 	} else {
 		return packet.Errorf(packet.TopicFilterInvalid, "invalid start %.40q: want first, a seq, "+
 			"a time in the past such as 2026-01-31T12:00:00Z, or a duration such as -2h or -7d", start)

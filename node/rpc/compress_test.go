@@ -54,7 +54,7 @@ func TestCompressedDelivery(t *testing.T) {
 			return got
 		},
 		"Messages": func(compress bool) (got string) {
-			q := &api.ReadRequest{Filters: []string{"a"}, UntilTip: true, Compress: compress}
+			q := &api.SubscribeRequest{Filters: []string{"a"}, UntilTip: true, Compress: compress}
 			for stream := must(api.NewMessagesClient(conn).Read(t.Context(), q)); ; {
 				response, err := stream.Recv()
 				if err == io.EOF {

@@ -172,7 +172,7 @@ func TestTopicsOfAReadAreCounted(t *testing.T) {
 		names = append(names, fmt.Sprint("a/", i))
 	}
 	r.Publish("", names...)
-	read := must(api.NewMessagesClient(r.conn).Read(t.Context(), &api.ReadRequest{Filters: []string{"a/**"}}))
+	read := must(api.NewMessagesClient(r.conn).Read(t.Context(), &api.SubscribeRequest{Filters: []string{"a/**"}}))
 	for n := 0; n < len(names); {
 		n += len(must(read.Recv()).Messages)
 	}

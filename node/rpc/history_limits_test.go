@@ -14,9 +14,9 @@ import (
 )
 
 // pastReads returns a request for each kind of read of the past.
-func pastReads(filter string) map[string]*api.ReadRequest {
-	list, latest := []string{filter}, &api.ReadRequest_FromLatest{FromLatest: true}
-	return map[string]*api.ReadRequest{
+func pastReads(filter string) map[string]*api.SubscribeRequest {
+	list, latest := []string{filter}, &api.SubscribeRequest_FromLatest{FromLatest: true}
+	return map[string]*api.SubscribeRequest{
 		"until":    {Filters: list, Until: api.AtSeq(3)},
 		"state":    {Filters: list, Until: api.AtSeq(3), Start: latest},
 		"diff":     {Filters: list, Until: api.AtSeq(3), Start: latest, Since: api.AtSeq(0)},

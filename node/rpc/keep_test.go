@@ -41,7 +41,7 @@ func TestKeepLastAcrossReconnects(t *testing.T) {
 	) (grpc.ClientStream, error) {
 		s, err := open(ctx, d, c, method, o...)
 		return spiedStream{&brittleStream{ClientStream: s, onCut: func() {}}, func(q *api.SubscribeRequest) {
-			versions <- q.TrimVersion
+			versions <- q.StartPosition().TrimVersion
 		}}, err
 	}
 	c := must(client.Dial([]string{r.conn.Target()}, client.Options{

@@ -77,7 +77,7 @@ func TestLatestAcrossReconnects(t *testing.T) {
 	}
 	for want, q := range map[string]*api.SubscribeRequest{
 		"InvalidArgument.*until_seq": {Start: &api.SubscribeRequest_FromLatest{FromLatest: true}, UntilSeq: 1},
-		"OutOfRange.*latest_seq":     {LatestSeq: 1 << 40},
+		"OutOfRange.*latest_seq":     {Start: &api.SubscribeRequest_Resume{Resume: &api.ResumePosition{LatestSeq: 1 << 40}}},
 	} {
 		q.Filters = []string{"a/**"}
 		if _, err := must(r.client.Subscribe(r.with(secret),

@@ -36,7 +36,7 @@ func TestMessages(t *testing.T) {
 		m.Prev != 1 {
 		t.Error(m, err)
 	}
-	stream, err := c.Read(ctx, &api.ReadRequest{Filters: []string{"a"}, UntilTip: true})
+	stream, err := c.Read(ctx, &api.SubscribeRequest{Filters: []string{"a"}, UntilTip: true})
 	var got []byte
 	for err == nil {
 		var response *api.ReadResponse

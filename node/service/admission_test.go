@@ -157,7 +157,8 @@ func TestReadQuotaComesFirst(t *testing.T) {
 
 	caller, inDebt := limited("time")
 	q = &api.SubscribeRequest{
-		Filters: []string{"a/none"}, Start: &api.SubscribeRequest_FromTime{FromTime: r.Catalog().Files()[0].LastTime},
+		Filters: []string{"a/none"},
+		Start:   &api.SubscribeRequest_FromTime{FromTime: api.Timestamp(r.Catalog().Files()[0].LastTime)},
 	}
 	allowed := must(caller.delivery.Admit(t.Context(), reading{caller}, q.Filters))
 	defer allowed.Release()

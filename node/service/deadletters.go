@@ -46,8 +46,9 @@ func (s *Caller) mailbox(state groups.State, name string) (groups.Mailbox, error
 func (s *Caller) letterReader(stopAtLoss bool) groups.Reader {
 	scan := func(ctx context.Context, filters []string, after, through uint64, take func(*api.Delivery) error) error {
 		allowed := s.delivery.Allow(reading{s}, filters)
-		q := &api.ReadRequest{
-			Filters: filters, Start: &api.ReadRequest_AfterSeq{AfterSeq: after}, UntilSeq: through, AllowGaps: true, Text: true,
+		q := &api.SubscribeRequest{
+			Filters: filters, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: after}, UntilSeq: through,
+			AllowGaps: true, Text: true,
 		}
 		err := s.asNode().read(ctx, q, counted(ctx, func(r *api.ReadResponse) error {
 			if stopAtLoss && len(r.Expired) > 0 {

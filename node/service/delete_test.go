@@ -10,7 +10,7 @@ import (
 )
 
 // readEvents returns the seqs of a read's messages and deletions, sorted within each response, and the deletions.
-func (r *rig) readEvents(t *testing.T, q *api.ReadRequest) (seqs []uint64, events []*api.Deletion) {
+func (r *rig) readEvents(t *testing.T, q *api.SubscribeRequest) (seqs []uint64, events []*api.Deletion) {
 	t.Helper()
 	err := r.root.read(t.Context(), q, func(response *api.ReadResponse) error {
 		start := len(seqs)
@@ -37,9 +37,9 @@ func TestDeletionReachesItsSlot(t *testing.T) {
 	r.Publish("", name)
 	must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "c/42/**"}))
 	for number := range slots {
-		_, events := r.readEvents(t, &api.ReadRequest{
+		_, events := r.readEvents(t, &api.SubscribeRequest{
 			Filters: []string{"c/*/orders"}, Slot: &api.Slot{Number: uint32(number), Count: slots},
-			Start: &api.ReadRequest_AfterSeq{}, UntilTip: true,
+			Start: &api.SubscribeRequest_AfterSeq{}, UntilTip: true,
 		})
 		if want := number == topic.SlotOf(name, slots, 0); len(events) == 1 != want || want && events[0].Filter != name {
 			t.Errorf("slot %d: got %v; want an event: %v", number, events, want)
@@ -63,12 +63,12 @@ func TestEachReadGetsAllEvents(t *testing.T) {
 		want = append(want, slices.Repeat([]uint64{done.Seq}, 200)...)
 		want = append(want, r.State().LastSeqOf(fmt.Sprint("kept/", i)))
 	}
-	for name, q := range map[string]*api.ReadRequest{
-		"plain":    {Start: &api.ReadRequest_AfterSeq{}},
+	for name, q := range map[string]*api.SubscribeRequest{
+		"plain":    {Start: &api.SubscribeRequest_AfterSeq{}},
 		"first":    {StopAtDeleted: true},
 		"search":   {Where: "seq > 0"},
-		"backward": {Start: &api.ReadRequest_AfterSeq{}, Backward: true},
-		"diff":     {Start: &api.ReadRequest_FromLatest{FromLatest: true}, Since: api.AtSeq(0)},
+		"backward": {Start: &api.SubscribeRequest_AfterSeq{}, Backward: true},
+		"diff":     {Start: &api.SubscribeRequest_FromLatest{FromLatest: true}, Since: api.AtSeq(0)},
 	} {
 		q.Filters, q.Until = filters, &api.Moment{}
 		got, _ := r.readEvents(t, q)
@@ -79,10 +79,11 @@ func TestEachReadGetsAllEvents(t *testing.T) {
 			t.Errorf("%s: got %d with the seqs %v, want %d", name, len(got), slices.Compact(got), len(want))
 		}
 	}
-	_, events := r.readEvents(t, &api.ReadRequest{Filters: filters, UntilTip: true})
+	_, events := r.readEvents(t, &api.SubscribeRequest{Filters: filters, UntilTip: true})
 	for handled, left := range map[int]int{199: 1000, 200: 800} {
-		start := &api.ReadRequest_Position{Position: events[handled-1].Position}
-		if _, rest := r.readEvents(t, &api.ReadRequest{Filters: filters, Start: start, UntilTip: true}); len(rest) != left {
+		start := &api.SubscribeRequest_Position{Position: events[handled-1].Position}
+		_, rest := r.readEvents(t, &api.SubscribeRequest{Filters: filters, Start: start, UntilTip: true})
+		if len(rest) != left {
 			t.Errorf("after %d events, a resume gives %d more, want %d", handled, len(rest), left)
 		}
 	}

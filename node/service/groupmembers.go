@@ -188,8 +188,8 @@ func (m *member) follow(ctx context.Context, e groups.Event) (*api.SlotEvent, er
 func (m *member) deliver(ctx context.Context, claimed *api.SlotEvent) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
-	q := &api.ReadRequest{
-		Filters: claimed.Filters, Slot: claimed.Slot, Start: &api.ReadRequest_Position{Position: claimed.Position},
+	q := &api.SubscribeRequest{
+		Filters: claimed.Filters, Slot: claimed.Slot, Start: &api.SubscribeRequest_Position{Position: claimed.Position},
 		Text: m.request.Text, AllowGaps: m.request.AllowGaps,
 	}
 	s, call, scanned := m.caller, budget.From(ctx), claimed.Seq

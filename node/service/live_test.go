@@ -14,7 +14,7 @@ func TestReadLive(t *testing.T) {
 	r := newRig(t, true)
 	r.Publish("old", "a", "other")
 	var got []string
-	q := &api.ReadRequest{Filters: []string{"a"}, ReportLive: true, Text: true}
+	q := &api.SubscribeRequest{Filters: []string{"a"}, ReportLive: true, Text: true}
 	err := r.root.read(t.Context(), q, func(response *api.ReadResponse) error {
 		if response.Opened != nil {
 			r.Publish("new", "a")

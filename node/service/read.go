@@ -10,6 +10,7 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/node/delivery"
+	"chorale/node/replica"
 
 	"github.com/hashicorp/raft"
 )
@@ -43,10 +44,16 @@ func (s *core) newDelivery() *delivery.Node {
 }
 
 func (s *Caller) subscribe(ctx context.Context, q *api.SubscribeRequest, send func(*api.Frame) error) error {
+	if err := q.CheckForStream(); err != nil {
+		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
 	return s.delivery.Subscribe(ctx, reading{s}, q, send)
 }
 
-func (s *Caller) read(ctx context.Context, q *api.ReadRequest, send func(*api.ReadResponse) error) error {
+func (s *Caller) read(ctx context.Context, q *api.SubscribeRequest, send func(*api.ReadResponse) error) error {
+	if err := q.CheckForRead(); err != nil {
+		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
 	return s.delivery.Read(ctx, reading{s}, q, send)
 }
 
@@ -59,6 +66,10 @@ func (s *Caller) load(ctx context.Context, q *api.LoadRequest) (*api.LoadRespons
 }
 
 func (s *Caller) explain(ctx context.Context, q *api.SubscribeRequest, send func(*api.ExplainResponse) error) error {
+	if err := q.CheckForStream(); err != nil {
+		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
+	}
+
 	// Blocks and files also hold the topics of other teams.
 	seesSizes := s.token.CheckSubscribe("**") == nil
 	return s.delivery.Explain(ctx, reading{s}, q, seesSizes, send)

@@ -92,7 +92,7 @@ func publishOrders(t *testing.T, r *rig) []order {
 }
 
 // readAll returns the messages of a read, and its gaps in a fixed order.
-func (r *rig) readAll(q *api.ReadRequest) (messages []*api.Delivery, gaps []string, end uint64, err error) {
+func (r *rig) readAll(q *api.SubscribeRequest) (messages []*api.Delivery, gaps []string, end uint64, err error) {
 	err = Read.Do(r.t.Context(), r.root, q, func(response *api.ReadResponse) error {
 		messages, end = append(messages, response.Messages...), response.ScannedSeq
 		for _, g := range response.Expired {
@@ -115,23 +115,23 @@ func seqsOf(messages []*api.Delivery) (seqs []uint64) {
 }
 
 // drawRead returns a read of any kind, and the seqs (after, until] that it covers.
-func drawRead(t *rapid.T, end uint64) (q *api.ReadRequest, after, until uint64) {
+func drawRead(t *rapid.T, end uint64) (q *api.SubscribeRequest, after, until uint64) {
 	until = end - rapid.Uint64Max(end/2).Draw(t, "before the end")
 	after = rapid.Uint64Max(until).Draw(t, "after")
-	start, latest := &api.ReadRequest_AfterSeq{AfterSeq: after}, &api.ReadRequest_FromLatest{FromLatest: true}
+	start, latest := &api.SubscribeRequest_AfterSeq{AfterSeq: after}, &api.SubscribeRequest_FromLatest{FromLatest: true}
 	switch rapid.SampledFrom([]string{"tip", "until", "backward", "latest", "at", "diff"}).Draw(t, "kind") {
 	case "tip":
-		return &api.ReadRequest{Start: start, UntilTip: true}, after, end
+		return &api.SubscribeRequest{Start: start, UntilTip: true}, after, end
 	case "until":
-		return &api.ReadRequest{Start: start, Until: api.AtSeq(until)}, after, until
+		return &api.SubscribeRequest{Start: start, Until: api.AtSeq(until)}, after, until
 	case "backward":
-		return &api.ReadRequest{Start: start, Until: api.AtSeq(until), Backward: true}, after, until
+		return &api.SubscribeRequest{Start: start, Until: api.AtSeq(until), Backward: true}, after, until
 	case "latest":
-		return &api.ReadRequest{Start: latest, UntilTip: true}, 0, end
+		return &api.SubscribeRequest{Start: latest, UntilTip: true}, 0, end
 	case "at":
-		return &api.ReadRequest{Start: latest, Until: api.AtSeq(until)}, 0, until
+		return &api.SubscribeRequest{Start: latest, Until: api.AtSeq(until)}, 0, until
 	}
-	return &api.ReadRequest{Start: latest, Since: api.AtSeq(after), Until: api.AtSeq(until)}, after, until
+	return &api.SubscribeRequest{Start: latest, Since: api.AtSeq(after), Until: api.AtSeq(until)}, after, until
 }
 
 // TestSearchModel compares searches with a list of all messages. A search must also report the same gaps as a read
@@ -176,7 +176,7 @@ func TestSearchModel(t *testing.T) {
 			return
 		}
 		i := rapid.IntRange(0, len(got)-1).Draw(t, "resume")
-		q.Start = &api.ReadRequest_Position{Position: got[i].Position}
+		q.Start = &api.SubscribeRequest_Position{Position: got[i].Position}
 		if rest, _, _, err := r.readAll(q); err != nil || !slices.Equal(seqsOf(rest), want[i+1:]) {
 			t.Fatalf("after seq %d: got %v and %v, want %v", got[i].Seq, seqsOf(rest), err, want[i+1:])
 		}
@@ -191,7 +191,7 @@ func TestSearchCost(t *testing.T) {
 	r.Publish(strings.Repeat("x", 100_000), "a/2")
 	const costly = `payload.matches("^y{900}")` // 45 million for the first message
 
-	_, _, end, err := r.readAll(&api.ReadRequest{Filters: []string{"a/**"}, Where: costly})
+	_, _, end, err := r.readAll(&api.SubscribeRequest{Filters: []string{"a/**"}, Where: costly})
 	e, _ := errors.AsType[*Error](err)
 	if e == nil || e.Reason != api.ReasonTooCostly || e.Details["seq"] != "2" || end != 1 {
 		t.Errorf("the search has ended at seq %d with %v", end, err)
@@ -199,7 +199,7 @@ func TestSearchCost(t *testing.T) {
 
 	// A backward read delivers all that is newer than the costly message, so it can continue below that seq.
 	r.Publish("x", "a/3", "a/3")
-	newer, _, _, err := r.readAll(&api.ReadRequest{Filters: []string{"a/**"}, Where: "!" + costly, Backward: true})
+	newer, _, _, err := r.readAll(&api.SubscribeRequest{Filters: []string{"a/**"}, Where: "!" + costly, Backward: true})
 	if e, _ = errors.AsType[*Error](err); e == nil || e.Details["seq"] != "2" || len(newer) != 2 {
 		t.Errorf("the backward search has delivered %v, and ended with %v", seqsOf(newer), err)
 	}
@@ -236,7 +236,7 @@ func TestBackwardCountsTopics(t *testing.T) {
 	defer conn.Close()
 	var held int64
 	budget.Serve(t.Context(), conn, func(ctx context.Context, _ net.Conn) {
-		q := &api.ReadRequest{Filters: []string{"a/**"}, Where: "seq == 1", Backward: true}
+		q := &api.SubscribeRequest{Filters: []string{"a/**"}, Where: "seq == 1", Backward: true}
 		must(0, Read.Do(ctx, r.root, q, func(response *api.ReadResponse) error {
 			if len(response.Messages) > 0 {
 				held = b.Status().HeldBytes
@@ -258,12 +258,12 @@ func TestSearchWarning(t *testing.T) {
 	r.Publish(`{"last": 1}`, "a/last")
 	r.Publish("", "b")
 
-	latest := &api.ReadRequest_FromLatest{FromLatest: true}
+	latest := &api.SubscribeRequest_FromLatest{FromLatest: true}
 	for where, want := range map[string]int{
 		"json.typo > 0": 1, `json.n > "0"`: 1, "json.n": 1, `headers.typo == ""`: 1, `levels[2] == ""`: 1,
 		"json.first > 1": 0, "json.last > 1": 0, "has(json.typo)": 0, "false": 0,
 	} {
-		for kind, q := range map[string]*api.ReadRequest{
+		for kind, q := range map[string]*api.SubscribeRequest{
 			"tip":      {UntilTip: true},
 			"until":    {Until: api.AtSeq(602), ReportLive: true},
 			"backward": {Backward: true},
@@ -302,7 +302,7 @@ func TestSearchRefusals(t *testing.T) {
 	all := []string{"**"}
 	last := &api.SubscribeRequest{Filters: all, Where: "true", Start: &api.SubscribeRequest_FromLast{FromLast: 1}}
 	_, position := r.root.checkPosition(t.Context(),
-		must(open(r, Read, r.root, &api.ReadRequest{Filters: all, Where: "true"}).Recv()).Position)
+		must(open(r, Read, r.root, &api.SubscribeRequest{Filters: all, Where: "true"}).Recv()).Position)
 	for want, err := range map[string]error{
 		"read backward": finalError(open(r, Subscribe, r.root, last)),
 		"column 1":      finalError(open(r, Subscribe, r.root, &api.SubscribeRequest{Filters: all, Where: "x"})),
@@ -311,6 +311,24 @@ func TestSearchRefusals(t *testing.T) {
 	} {
 		if !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}
+
+func TestFieldsOfTheOtherService(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, true)
+	all := []string{"**"}
+	forRead := &api.SubscribeRequest{Filters: all, UntilTip: true, Backward: true}
+	forStream := &api.SubscribeRequest{Filters: all, UntilTip: true, MaxTopics: 1}
+
+	for call, err := range map[string]error{
+		"Subscribe": finalError(open(r, Subscribe, r.root, forRead)),
+		"Explain":   finalError(open(r, Explain, r.root, forRead)),
+		"Read":      finalError(open(r, Read, r.root, forStream)),
+	} {
+		if kindOf(err) != Invalid {
+			t.Errorf("%s: got %v, want a refusal", call, err)
 		}
 	}
 }

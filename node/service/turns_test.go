@@ -76,11 +76,11 @@ func TestWorkEndsWithItsCaller(t *testing.T) {
 func TestAddedFiltersNeedRightsFirst(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	position := must(open(r, Read, r.root, &api.ReadRequest{Filters: []string{"c"}}).Recv()).Position
+	position := must(open(r, Read, r.root, &api.SubscribeRequest{Filters: []string{"c"}}).Recv()).Position
 	team := r.token(r.root, "team", adminOf("a/**"))
 	for added, want := range map[string]Kind{"a/y": Invalid, "b": Denied} {
-		q := &api.ReadRequest{
-			Filters: []string{"a/x"}, AddFilters: []string{added}, Start: &api.ReadRequest_Position{Position: position},
+		q := &api.SubscribeRequest{
+			Filters: []string{"a/x"}, AddFilters: []string{added}, Start: &api.SubscribeRequest_Position{Position: position},
 		}
 		if err := finalError(open(r, Read, team, q)); kindOf(err) != want {
 			t.Errorf("%s: got %v, want %s", added, err, want)

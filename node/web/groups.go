@@ -145,7 +145,7 @@ func (x *exchange) groupStart() (*api.GroupStart, error) {
 		count, err := x.number(given, 0, unlimited)
 		return &api.GroupStart{Start: &api.GroupStart_FromLast{FromLast: count}}, err
 	case "from":
-		q := &api.ReadRequest{}
+		q := &api.SubscribeRequest{}
 		err := setStart(q, x.query.Get(given), x.Now())
 		return toGroupStart(q), err
 	}
@@ -153,16 +153,16 @@ func (x *exchange) groupStart() (*api.GroupStart, error) {
 }
 
 // toGroupStart converts what setStart has set.
-func toGroupStart(q *api.ReadRequest) *api.GroupStart {
+func toGroupStart(q *api.SubscribeRequest) *api.GroupStart {
 	out := &api.GroupStart{}
 	switch s := q.Start.(type) {
-	case *api.ReadRequest_AfterSeq:
+	case *api.SubscribeRequest_AfterSeq:
 		out.Start = &api.GroupStart_AfterSeq{AfterSeq: s.AfterSeq}
-	case *api.ReadRequest_FromTime:
+	case *api.SubscribeRequest_FromTime:
 		out.Start = &api.GroupStart_FromTime{FromTime: s.FromTime}
-	case *api.ReadRequest_FromTip:
+	case *api.SubscribeRequest_FromTip:
 		out.Start = &api.GroupStart_FromTip{FromTip: true}
-	case *api.ReadRequest_FromLatest:
+	case *api.SubscribeRequest_FromLatest:
 		out.Start = &api.GroupStart_FromLatest{FromLatest: true}
 	}
 	return out

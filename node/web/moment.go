@@ -9,7 +9,7 @@ import (
 )
 
 // setEnd parses the parameters that say where a read ends, and in which direction it goes.
-func (x *exchange) setEnd(q *api.ReadRequest) (err error) {
+func (x *exchange) setEnd(q *api.SubscribeRequest) (err error) {
 	q.Backward, err = x.flag("backward")
 	if err != nil {
 		return err

@@ -88,7 +88,7 @@ func (x *exchange) explain() error {
 		return invalid("from = latest can't be explained: use first, tip, a seq or a time")
 	}
 	all := &api.ExplainResponse{}
-	return x.replyObject(all, stream(x, service.Explain, q.Subscription(), func(r *api.ExplainResponse) bool {
+	return x.replyObject(all, stream(x, service.Explain, q, func(r *api.ExplainResponse) bool {
 		proto.Merge(all, kept(x, r))
 		return true
 	}))

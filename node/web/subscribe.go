@@ -42,6 +42,8 @@ func (x *exchange) subscribe() error {
 	if err != nil {
 		return err
 	}
+	q.Text = true
+
 	f := &feed{x: x, sse: strings.Contains(x.r.Header.Get("Accept"), sseType), backward: q.Backward}
 	f.id = x.lastEventID()
 	f.padded = x.query.Has("padding") || x.query.Has("evs_preamble")
@@ -67,7 +69,7 @@ func (x *exchange) subscribe() error {
 	if seq, err := strconv.ParseUint(f.id, 10, 63); err == nil && q.Backward {
 		q.Until = api.AtSeq(seq)
 	} else if err == nil { // a program may choose its start this way
-		q.Start = &api.ReadRequest_AfterSeq{AfterSeq: seq}
+		q.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: seq}
 		q.Epoch = 0
 	} else if f.id != "" {
 		p, err := verify.ParsePosition(f.id)
@@ -77,7 +79,7 @@ func (x *exchange) subscribe() error {
 		if q.GetFromLatest() && q.Until != nil { // an age would give another moment now
 			q.Until = api.AtSeq(max(p.Latest, p.Seq))
 		}
-		q.Start = &api.ReadRequest_Position{Position: f.id}
+		q.Start = &api.SubscribeRequest_Position{Position: f.id}
 	}
 	return f.finish(stream(x, service.Read, q, f.take))
 }
@@ -117,9 +119,9 @@ func acceptsGzip(values []string) bool {
 }
 
 // readRequest parses the parameters that select messages.
-func (x *exchange) readRequest() (q *api.ReadRequest, err error) {
-	q = &api.ReadRequest{
-		Filters: x.query["filter"], ClusterId: x.query.Get("cluster"), UntilTip: x.query.Get("until") == "tip", Text: true,
+func (x *exchange) readRequest() (q *api.SubscribeRequest, err error) {
+	q = &api.SubscribeRequest{
+		Filters: x.query["filter"], ClusterId: x.query.Get("cluster"), UntilTip: x.query.Get("until") == "tip",
 		AddFilters: x.query["add_filter"], Name: x.query.Get("name"), Where: x.query.Get("where"),
 	}
 	if err := x.setEnd(q); err != nil {
@@ -164,7 +166,7 @@ func (x *exchange) readRequest() (q *api.ReadRequest, err error) {
 				return nil, invalid("position can't be combined with %s: leave out one of them", key)
 			}
 		}
-		q.Start = &api.ReadRequest_Position{Position: x.query.Get("position")}
+		q.Start = &api.SubscribeRequest_Position{Position: x.query.Get("position")}
 	case len(q.Filters) == 0:
 		return nil, invalid("missing filter: add a parameter such as filter=app/**")
 	case x.query.Has("after") && x.query.Has("from"):
@@ -172,14 +174,14 @@ func (x *exchange) readRequest() (q *api.ReadRequest, err error) {
 	case x.query.Has("last") && (x.query.Has("after") || x.query.Has("from")):
 		return nil, invalid("last can't be combined with from or after: leave out one of them")
 	case q.Since != nil:
-		q.Start = &api.ReadRequest_FromLatest{FromLatest: true}
+		q.Start = &api.SubscribeRequest_FromLatest{FromLatest: true}
 	case x.query.Has("last"):
 		last, err := x.number("last", 0, unlimited)
-		q.Start = &api.ReadRequest_FromLast{FromLast: last}
+		q.Start = &api.SubscribeRequest_FromLast{FromLast: last}
 		return q, err
 	case x.query.Has("after"):
 		after, err := x.number("after", 0, unlimited)
-		q.Start = &api.ReadRequest_AfterSeq{AfterSeq: after}
+		q.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: after}
 		return q, err
 	case x.query.Has("from"):
 		return q, setStart(q, x.query.Get("from"), x.Now())
@@ -187,21 +189,21 @@ func (x *exchange) readRequest() (q *api.ReadRequest, err error) {
 	return q, nil
 }
 
-func setStart(q *api.ReadRequest, from string, now time.Time) error {
+func setStart(q *api.SubscribeRequest, from string, now time.Time) error {
 	seq, seqErr := parseNumber("from", from, 1, unlimited)
 	at, timeErr := parseTime(from)
 	switch age := parseDuration(from); {
 	case from == "first":
 	case from == "tip":
-		q.Start = &api.ReadRequest_FromTip{FromTip: true}
+		q.Start = &api.SubscribeRequest_FromTip{FromTip: true}
 	case from == "latest":
-		q.Start = &api.ReadRequest_FromLatest{FromLatest: true}
+		q.Start = &api.SubscribeRequest_FromLatest{FromLatest: true}
 	case seqErr == nil:
-		q.Start = &api.ReadRequest_AfterSeq{AfterSeq: seq - 1}
+		q.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: seq - 1}
 	case timeErr == nil:
-		q.Start = &api.ReadRequest_FromTime{FromTime: timestamppb.New(at)}
+		q.Start = &api.SubscribeRequest_FromTime{FromTime: timestamppb.New(at)}
 	case age < 0:
-		q.Start = &api.ReadRequest_FromTime{FromTime: timestamppb.New(now.Add(age))}
+		q.Start = &api.SubscribeRequest_FromTime{FromTime: timestamppb.New(now.Add(age))}
 	default:
 		return invalid("from = %.40q: want first, latest, tip, a seq from 1, a time such as 2026-01-31T09:00:00Z, "+
 			"or an age such as -2h or -3d", from)
@@ -222,7 +224,7 @@ func parseDuration(text string) time.Duration {
 type feed struct {
 	x   *exchange
 	sse bool
-	// backward is api.ReadRequest.Backward. The ID of an event is then the seq at which the read would continue.
+	// backward is api.SubscribeRequest.Backward. The ID of an event is then the seq at which the read would continue.
 	backward bool
 	padded   bool          // the events begin with a long comment
 	limit    uint64        // end after this many messages, if not 0

@@ -47,7 +47,8 @@ func (r *rig) heavy(call string) (requests []proto.Message) {
 				&api.SubscribeRequest{Filters: filters, Start: &api.SubscribeRequest_FromLatest{FromLatest: true}},
 				&api.SubscribeRequest{Filters: filters, Where: "size(payload) >= 0"})
 		case "Read":
-			requests = append(requests, &api.ReadRequest{Filters: filters}, &api.ReadRequest{Filters: filters, Backward: true})
+			requests = append(requests, &api.SubscribeRequest{Filters: filters},
+				&api.SubscribeRequest{Filters: filters, Backward: true})
 		case "JoinGroup":
 			for _, slots := range []uint32{2, topic.MaxSlots} {
 				group := &api.GroupConfig{Name: fmt.Sprint("a/", r.State().Registers().Version()), Filters: filters, Slots: slots}
