@@ -14,18 +14,8 @@ import (
 
 // A group's name contains slashes, so it must end the path. That is why the paths are /v1/join/NAME and so on.
 
-var (
-	startParameters = []string{"from", "after", "last", "position"}
-	groupParameters = append([]string{"filter", "slots", "key_levels"}, startParameters...)
-	joinParameters  = []string{
-		"member", "member_id", "claims", "timeout", "deliver", "allow_gaps", "compress", "deletions", "keep_layout", "again",
-		"dead_letter",
-	}
-	commitParameters = []string{
-		"dead_letter", "letter", "slot", "claim", "position", "after", "release", "failed", "topic", "reason", "part",
-		"gap",
-	}
-)
+// startParameters lists the parameters that say where a group starts.
+var startParameters = []string{"from", "after", "last", "position"}
 
 // wantsLag is true by default, because a group's state depends on its lag.
 func (x *exchange) wantsLag() (bool, error) {
@@ -113,7 +103,7 @@ func (x *exchange) askSkip(call *service.Unary[api.SkipRequest, api.SkipResponse
 	return x.replyObject(unary(x, call, q))
 }
 
-// groupConfig parses groupParameters.
+// groupConfig parses the parameters that define a group.
 func (x *exchange) groupConfig() (*api.GroupConfig, error) {
 	slots, slotsErr := x.number("slots", 1, math.MaxUint32)
 	levels, levelsErr := x.number("key_levels", 0, math.MaxUint32)

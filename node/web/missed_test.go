@@ -19,7 +19,7 @@ func TestPlusInQuery(t *testing.T) {
 		if named {
 			path += "a"
 		}
-		for _, key := range r.parameters {
+		for _, key := range r.operation().parameters {
 			if !slices.Contains(withSpaces, key) {
 				s.want(fmt.Sprint(r.method, " ", path, "?", key, "=sms/+49"), "400...%2B")
 			}

@@ -8,12 +8,8 @@ import (
 	"chorale/api"
 )
 
-// setEnd parses the parameters that say where a read ends, and in which direction it goes.
+// setEnd parses the parameters that say where a read ends. q must already have its direction.
 func (x *exchange) setEnd(q *api.SubscribeRequest) (err error) {
-	q.Backward, err = x.flag("backward")
-	if err != nil {
-		return err
-	}
 	q.Since, err = x.moment("diff")
 	if err != nil {
 		return err

@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"maps"
+	"net/url"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -193,7 +194,7 @@ func readComments(t *testing.T) map[protoreflect.FullName]string {
 func TestOpenAPIHasAllRoutes(t *testing.T) {
 	var served, described []string
 	for _, r := range routes {
-		served = append(served, fmt.Sprintln(r.method, r.path, r.parameters, r.readsBody()))
+		served = append(served, fmt.Sprintln(r.method, r.path, r.operation().parameters, r.readsBody()))
 	}
 	for path, item := range at(spec(), "paths") {
 		for method, operation := range at(item) {
@@ -210,7 +211,43 @@ func TestOpenAPIHasAllRoutes(t *testing.T) {
 	}
 	slices.Sort(served)
 	slices.Sort(described)
-	if diff := cmp.Diff(described, served); diff != "" {
-		t.Errorf("the routes differ in their method, path, query parameters or body (-openapi.json +served):\n%s", diff)
+	if diff := cmp.Diff(served, described); diff != "" {
+		t.Errorf("the routes differ from openapi.json (-served +described):\n%s", diff)
+	}
+}
+
+// TestSubscriptionParameters checks that no option gets lost between HTTP and the request, including those that are
+// added later.
+func TestSubscriptionParameters(t *testing.T) {
+	parsedByHand := strings.Fields(`from after last position until extend diff slot slots key_levels group claim
+		limit wait compress lastEventId`)
+	setByHand := strings.Fields(`after_seq from_time from_tip from_latest from_last position until until_tip until_seq
+		since slot text`)
+	onlyForGRPC := strings.Fields("resume compress max_batch_bytes max_topics stall_after_millis")
+
+	o := operations()["GET /v1/messages"]
+	fields := new(api.SubscribeRequest).ProtoReflect().Descriptor().Fields()
+	covered := slices.Concat(setByHand, onlyForGRPC)
+	for _, key := range o.parameters {
+		if slices.Contains(parsedByHand, key) {
+			continue
+		}
+		field := fields.ByName(o.fields[key])
+		if field == nil {
+			t.Errorf("the parameter %s sets no field of SubscribeRequest: give it an x-field in openapi.json", key)
+			continue
+		}
+		covered = append(covered, string(field.Name()))
+
+		x := exchange{operation: o, query: url.Values{"filter": {"a"}, key: {"1"}}} // 1 is valid for all types
+		if q, err := x.readRequest(); err != nil || !q.ProtoReflect().Has(field) {
+			t.Errorf("%s=1 doesn't set %s: got %v, %v", key, field.Name(), q, err)
+		}
+	}
+
+	for i := range fields.Len() {
+		if name := string(fields.Get(i).Name()); !slices.Contains(covered, name) {
+			t.Errorf("HTTP can't set SubscribeRequest.%s: add a parameter with that x-field to openapi.json", name)
+		}
 	}
 }

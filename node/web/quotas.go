@@ -5,13 +5,10 @@ import (
 	"chorale/node/service"
 )
 
-// quotaScope lists the parameters that say whose quota is meant. quotaLimits lists those that set its limits.
-var (
-	quotaScope  = []string{"token", "subtree", "default"}
-	quotaLimits = []string{
-		"messages_per_second", "bytes_per_second", "read_bytes_per_second", "subscriptions", "topics", "stored_bytes",
-	}
-)
+// quotaLimits lists the parameters that set the limits of a quota.
+var quotaLimits = []string{
+	"messages_per_second", "bytes_per_second", "read_bytes_per_second", "subscriptions", "topics", "stored_bytes",
+}
 
 func (x *exchange) quotas() error {
 	return x.replyObject(unary(x, service.ListQuotas, &api.ListQuotasRequest{}))

@@ -120,45 +120,18 @@ func acceptsGzip(values []string) bool {
 
 // readRequest parses the parameters that select messages.
 func (x *exchange) readRequest() (q *api.SubscribeRequest, err error) {
-	q = &api.SubscribeRequest{
-		Filters: x.query["filter"], ClusterId: x.query.Get("cluster"), UntilTip: x.query.Get("until") == "tip",
-		AddFilters: x.query["add_filter"], Name: x.query.Get("name"), Where: x.query.Get("where"),
+	q = &api.SubscribeRequest{UntilTip: x.query.Get("until") == "tip"}
+	if err := x.setFields(q); err != nil {
+		return nil, err
 	}
 	if err := x.setEnd(q); err != nil {
-		return nil, err
-	}
-	q.AllowStale, err = x.flag("stale")
-	if err != nil {
-		return nil, err
-	}
-	q.TrimVersion, err = x.number("trim_version", 0, unlimited)
-	if err != nil {
-		return nil, err
-	}
-	q.Epoch, err = x.number("epoch", 0, unlimited)
-	if err != nil {
-		return nil, err
-	}
-	q.AllowGaps, err = x.flag("allow_gaps")
-	if err != nil {
-		return nil, err
-	}
-	q.StopAtDeleted, err = x.flag("stop_at_deleted")
-	if err != nil {
-		return nil, err
-	}
-	q.ReportLive, err = x.flag("report_live")
-	if err != nil {
-		return nil, err
-	}
-	q.ReportHandled, err = x.flag("report_handled")
-	if err != nil {
 		return nil, err
 	}
 	q.Slot, err = x.slot()
 	if err != nil {
 		return nil, err
 	}
+
 	switch {
 	case x.query.Has("position"):
 		for _, key := range []string{"from", "after", "last", "cluster", "epoch", "trim_version"} {

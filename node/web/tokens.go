@@ -10,9 +10,6 @@ import (
 	"chorale/node/service"
 )
 
-// tokenParameters lists the parameters of a new token, apart from its rights.
-var tokenParameters = []string{"ttl", "certificate", "group", "operate"}
-
 // rightParameters lists the parameters that grant rights to a token. Each is a list of filters.
 var rightParameters = []string{"publish", "subscribe", "admin"}
 

@@ -6,7 +6,6 @@ package web
 import (
 	"cmp"
 	"context"
-	_ "embed"
 	"fmt"
 	"io"
 	"net/http"
@@ -37,9 +36,6 @@ const (
 	halfClosePoll  = 20 * time.Millisecond
 )
 
-//go:embed openapi.json
-var openAPI []byte
-
 // Authenticator identifies callers. It is a *service.Service, except in tests.
 type Authenticator interface {
 	Authenticate(context.Context, service.Credentials, service.Call) (*service.Caller, error)
@@ -61,85 +57,73 @@ type Handler struct {
 }
 
 // route is one operation of the API. Its path can end with a {name}, which matches the rest of a request's path.
+// openapi.json declares its parameters.
 type route struct {
 	method, path string
-	parameters   []string
 	serve        func(*exchange) error
 }
 
 var routes = []route{
-	{"POST", "/v1/messages/{topic}", []string{"expect", "unchanged", "since", "header"}, (*exchange).publish},
-	{"GET", "/v1/messages/{topic}", []string{"stale", "at"}, (*exchange).get},
-	{"POST", "/v1/messages", []string{"atomic"}, (*exchange).publishBatch},
-	{"GET", "/v1/messages", []string{
-		"filter", "from", "after", "last", "until", "cluster", "stale", "trim_version", "epoch", "limit", "wait",
-		"compress", "position", "allow_gaps", "stop_at_deleted", "report_live", "where", "add_filter", "name",
-		"report_handled", "lastEventId", "slot", "slots", "key_levels", "group", "claim", "diff", "backward", "extend",
-	}, (*exchange).subscribe},
-	{"GET", "/v1/load/{topic}", []string{"after", "allow_gaps", "stale"}, (*exchange).load},
-	{"POST", "/v1/handled/{id}", []string{"seq"}, (*exchange).reportHandled},
-	{"GET", "/v1/producers/{name}", nil, (*exchange).producer},
-	{"POST", "/v1/producers/{name}", []string{"instance"}, (*exchange).openProducer},
-	{"GET", "/v1/groups", []string{"name", "after", "limit", "lag"}, (*exchange).groups},
-	{"GET", "/v1/groups/{group}", []string{"lag"}, (*exchange).group},
-	{"POST", "/v1/groups/{group}", groupParameters, (*exchange).createGroup},
-	{"DELETE", "/v1/groups/{group}", nil, (*exchange).deleteGroup},
-	{"GET", "/v1/seek/{group}", append([]string{"filter"}, startParameters...), (*exchange).previewSeek},
-	{"POST", "/v1/seek/{group}", append([]string{"filter"}, startParameters...), (*exchange).seekGroup},
-	{"GET", "/v1/skip/{group}", []string{"seq"}, (*exchange).previewSkip},
-	{"POST", "/v1/skip/{group}", []string{"seq", "gap", "part"}, (*exchange).skip},
-	{"POST", "/v1/join/{group}", slices.Concat(groupParameters, joinParameters), (*exchange).join},
-	{"POST", "/v1/commit/{group}", commitParameters, (*exchange).commit},
-	{"GET", "/v1/dead-letters/{group}", []string{"after", "limit"}, (*exchange).deadLetters},
-	{"DELETE", "/v1/dead-letters/{group}", []string{"id", "through"}, (*exchange).dropDeadLetters},
-	{"POST", "/v1/retry/{group}", []string{"id", "through"}, (*exchange).retryDeadLetters},
-	{"GET", "/v1/topics", []string{"filter", "depth", "after", "limit"}, (*exchange).topics},
-	{"GET", "/v1/explain", []string{
-		"filter", "from", "after", "last", "until", "cluster", "slot", "slots", "key_levels",
-	}, (*exchange).explain},
-	{"GET", "/v1/status", nil, (*exchange).status},
-	{"GET", "/v1/cluster", []string{"seconds"}, (*exchange).overview},
-	{"GET", "/v1/subscriptions", []string{"search", "plain", "limit"}, (*exchange).subscriptions},
-	{"GET", "/v1/mqtt/clients", []string{"search", "away", "limit"}, (*exchange).mqttClients},
-	{
-		"DELETE", "/v1/mqtt/clients", []string{"client_id", "search", "away", "dry_run", "after"},
-		(*exchange).endMQTTSessions,
-	},
-	{"GET", "/v1/group-summaries", []string{"search", "state", "limit"}, (*exchange).groupSummaries},
-	{"GET", "/v1/tree", []string{"prefix", "search", "order", "limit", "first", "last", "areas"}, (*exchange).tree},
-	{"GET", "/v1/layout", []string{"seq"}, (*exchange).layout},
-	{"GET", "/v1/members", nil, (*exchange).members},
-	{"POST", "/v1/members/{id}", []string{"change", "dry_run"}, (*exchange).changeMember},
-	{"GET", "/v1/retention", nil, (*exchange).retention},
-	{"GET", "/v1/retention/preview", []string{"filter", "age", "bytes", "keep_last"}, (*exchange).previewRetention},
-	{"POST", "/v1/retention", []string{"filter", "age", "bytes", "keep_last", "version"}, (*exchange).setRetention},
-	{"DELETE", "/v1/retention", []string{"filter", "version"}, (*exchange).deleteRetention},
-	{"GET", "/v1/deletions/preview", []string{"filter", "harms", "erase"}, (*exchange).previewDeletion},
-	{"POST", "/v1/deletions", []string{"filter", "unless_deleted_since", "erase"}, (*exchange).delete},
-	{"GET", "/v1/erasures", []string{"number"}, (*exchange).erasures},
-	{"POST", "/v1/erasures/begin", nil, (*exchange).beginErasures},
-	{"GET", "/v1/removals/preview", []string{"group", "pin"}, (*exchange).previewRemoval},
-	{"GET", "/v1/quotas", nil, (*exchange).quotas},
-	{"POST", "/v1/quotas", slices.Concat(quotaScope, quotaLimits), (*exchange).setQuota},
-	{"DELETE", "/v1/quotas", quotaScope, (*exchange).deleteQuota},
-	{"GET", "/v1/tokens", nil, (*exchange).tokens},
-	{"POST", "/v1/tokens/{name}", slices.Concat(tokenParameters, rightParameters), (*exchange).createToken},
-	{"DELETE", "/v1/tokens/{name}", nil, (*exchange).revokeToken},
-	{"POST", "/v1/rotate/{name}", nil, (*exchange).rotateToken},
-	{"GET", "/v1/certificates", []string{"search", "limit"}, (*exchange).certificates},
-	{"POST", "/v1/revocations", []string{"fingerprint", "node", "force", "dry_run"}, (*exchange).revokeCertificates},
-	{"DELETE", "/v1/revocations/{fingerprint}", nil, (*exchange).reinstateCertificate},
-	{"GET", "/v1/settings", nil, (*exchange).settings},
-	{"POST", "/v1/settings", []string{
-		"erase_interval", "erase_wait", "payload_limit", "record_publisher", "segment_size", "session_expiry",
-		"topic_limit",
-	}, (*exchange).changeSettings},
-	{"GET", "/v1/session", nil, (*exchange).whoami},
-	{"POST", "/v1/session", nil, (*exchange).signIn},
-	{"DELETE", "/v1/session", nil, (*exchange).signOut},
-	{"GET", "/v1/login", nil, (*exchange).describeLogin},
-	{"POST", "/v1/login", nil, (*exchange).login},
-	{"GET", "/v1/openapi.json", nil, func(x *exchange) error { return x.reply(http.StatusOK, jsonType, openAPI) }},
+	{"POST", "/v1/messages/{topic}", (*exchange).publish},
+	{"GET", "/v1/messages/{topic}", (*exchange).get},
+	{"POST", "/v1/messages", (*exchange).publishBatch},
+	{"GET", "/v1/messages", (*exchange).subscribe},
+	{"GET", "/v1/load/{topic}", (*exchange).load},
+	{"POST", "/v1/handled/{id}", (*exchange).reportHandled},
+	{"GET", "/v1/producers/{name}", (*exchange).producer},
+	{"POST", "/v1/producers/{name}", (*exchange).openProducer},
+	{"GET", "/v1/groups", (*exchange).groups},
+	{"GET", "/v1/groups/{group}", (*exchange).group},
+	{"POST", "/v1/groups/{group}", (*exchange).createGroup},
+	{"DELETE", "/v1/groups/{group}", (*exchange).deleteGroup},
+	{"GET", "/v1/seek/{group}", (*exchange).previewSeek},
+	{"POST", "/v1/seek/{group}", (*exchange).seekGroup},
+	{"GET", "/v1/skip/{group}", (*exchange).previewSkip},
+	{"POST", "/v1/skip/{group}", (*exchange).skip},
+	{"POST", "/v1/join/{group}", (*exchange).join},
+	{"POST", "/v1/commit/{group}", (*exchange).commit},
+	{"GET", "/v1/dead-letters/{group}", (*exchange).deadLetters},
+	{"DELETE", "/v1/dead-letters/{group}", (*exchange).dropDeadLetters},
+	{"POST", "/v1/retry/{group}", (*exchange).retryDeadLetters},
+	{"GET", "/v1/topics", (*exchange).topics},
+	{"GET", "/v1/explain", (*exchange).explain},
+	{"GET", "/v1/status", (*exchange).status},
+	{"GET", "/v1/cluster", (*exchange).overview},
+	{"GET", "/v1/subscriptions", (*exchange).subscriptions},
+	{"GET", "/v1/mqtt/clients", (*exchange).mqttClients},
+	{"DELETE", "/v1/mqtt/clients", (*exchange).endMQTTSessions},
+	{"GET", "/v1/group-summaries", (*exchange).groupSummaries},
+	{"GET", "/v1/tree", (*exchange).tree},
+	{"GET", "/v1/layout", (*exchange).layout},
+	{"GET", "/v1/members", (*exchange).members},
+	{"POST", "/v1/members/{id}", (*exchange).changeMember},
+	{"GET", "/v1/retention", (*exchange).retention},
+	{"GET", "/v1/retention/preview", (*exchange).previewRetention},
+	{"POST", "/v1/retention", (*exchange).setRetention},
+	{"DELETE", "/v1/retention", (*exchange).deleteRetention},
+	{"GET", "/v1/deletions/preview", (*exchange).previewDeletion},
+	{"POST", "/v1/deletions", (*exchange).delete},
+	{"GET", "/v1/erasures", (*exchange).erasures},
+	{"POST", "/v1/erasures/begin", (*exchange).beginErasures},
+	{"GET", "/v1/removals/preview", (*exchange).previewRemoval},
+	{"GET", "/v1/quotas", (*exchange).quotas},
+	{"POST", "/v1/quotas", (*exchange).setQuota},
+	{"DELETE", "/v1/quotas", (*exchange).deleteQuota},
+	{"GET", "/v1/tokens", (*exchange).tokens},
+	{"POST", "/v1/tokens/{name}", (*exchange).createToken},
+	{"DELETE", "/v1/tokens/{name}", (*exchange).revokeToken},
+	{"POST", "/v1/rotate/{name}", (*exchange).rotateToken},
+	{"GET", "/v1/certificates", (*exchange).certificates},
+	{"POST", "/v1/revocations", (*exchange).revokeCertificates},
+	{"DELETE", "/v1/revocations/{fingerprint}", (*exchange).reinstateCertificate},
+	{"GET", "/v1/settings", (*exchange).settings},
+	{"POST", "/v1/settings", (*exchange).changeSettings},
+	{"GET", "/v1/session", (*exchange).whoami},
+	{"POST", "/v1/session", (*exchange).signIn},
+	{"DELETE", "/v1/session", (*exchange).signOut},
+	{"GET", "/v1/login", (*exchange).describeLogin},
+	{"POST", "/v1/login", (*exchange).login},
+	{"GET", "/v1/openapi.json", func(x *exchange) error { return x.reply(http.StatusOK, jsonType, openAPI) }},
 }
 
 // withBody lists the paths whose POST has a body.
@@ -150,12 +134,13 @@ func (r route) readsBody() bool { return r.method == "POST" && slices.Contains(w
 // exchange is a request and its response.
 type exchange struct {
 	*Handler
-	w      http.ResponseWriter
-	r      *http.Request
-	name   string // the part of the path that matches the route's {name}
-	query  url.Values
-	caller *service.Caller // nil until the first call
-	full   error           // see kept
+	w         http.ResponseWriter
+	r         *http.Request
+	name      string // the part of the path that matches the route's {name}
+	operation operation
+	query     url.Values
+	caller    *service.Caller // nil until the first call
+	full      error           // see kept
 }
 
 // ServeHTTP implements http.Handler. It doesn't use http.ServeMux, which would redirect the topic
@@ -194,7 +179,7 @@ func endless(r *http.Request) bool {
 		return strings.HasPrefix(r.URL.Path, "/v1/join/")
 	}
 	query := r.URL.Query()
-	backward, _ := strconv.ParseBool(query.Get("backward")) // setEnd refuses other values
+	backward, _ := strconv.ParseBool(query.Get("backward")) // setFields refuses other values
 	return !query.Has("until") && !query.Has("diff") && !backward
 }
 
@@ -231,7 +216,8 @@ func (x *exchange) dispatch() error {
 			continue
 		}
 		x.name = rest
-		if err := x.parseQuery(r.parameters); err != nil {
+		x.operation = r.operation()
+		if err := x.parseQuery(x.operation.parameters); err != nil {
 			return err
 		}
 		if !r.readsBody() && x.hasBody() { // erase=true or ttl=1h in it would be ignored
