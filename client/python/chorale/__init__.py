@@ -49,6 +49,7 @@ from ._groups import Failure, Group, GroupMember, GroupSlot, Input, Lag, SeekPre
 from ._letters import DeadLetter
 from ._member import ConsumerOptions
 from ._settings import Options
+from ._subscribe import BackwardOptions, DiffOptions, SubscribeOptions
 from ._sync import Client, Publisher, Subscription, dial
 from ._types import (
     Ack,
@@ -74,6 +75,7 @@ from ._types import (
 
 __all__ = [
     "Ack",
+    "BackwardOptions",
     "BatchError",
     "ChangedError",
     "Client",
@@ -87,6 +89,7 @@ __all__ = [
     "DeletionPreview",
     "Delivery",
     "DeniedError",
+    "DiffOptions",
     "Entity",
     "ErasureBatch",
     "ErasureGroup",
@@ -121,6 +124,7 @@ __all__ = [
     "Skip",
     "Skipped",
     "Start",
+    "SubscribeOptions",
     "Subscription",
     "TLSError",
     "TooOldError",

@@ -281,8 +281,8 @@ class Claim:
         s, start = self._settings, resume(claimed["position"])
         slot = tuple((key, str(claimed[key])) for key in ("slot", "slots", "key_levels"))
         slot += ("group", s.group), ("claim", str(self.token))
-        options = SubscribeOptions(name=s.group, on_expired=s.on_expired, on_deleted=s.on_deleted, slot=slot)
-        source = Source(s.cluster, tuple(claimed["filters"]), options)
+        options = SubscribeOptions(name=s.group, on_expired=s.on_expired, on_deleted=s.on_deleted)
+        source = Source(s.cluster, tuple(claimed["filters"]), options, slot=slot)
 
         async def subscribe() -> None:
             try:

@@ -5,10 +5,10 @@ import json
 import logging
 import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypedDict
 from urllib.parse import urlencode
 
 from . import _errors as errors
@@ -28,6 +28,7 @@ from ._types import (
     decode_delivery,
     decode_gap,
     encode_moment,
+    latest,
 )
 
 OnExpired = Callable[[Gap], object]
@@ -40,25 +41,83 @@ _NO_WAIT = Wait(0)  # lets other tasks run
 _SEEK_LEADER_SECONDS = 2  # how often a stale subscription asks another node whether it has a leader
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SubscribeOptions:
-    """The keyword arguments of `subscribe`, except for the start."""
+class DiffOptions(TypedDict, total=False):
+    """Experimental. The keyword arguments of `Client.diff`. See `SubscribeOptions`."""
 
-    where: str = ""
-    name: str = ""
-    add_filters: Sequence[str] = ()
-    until_tip: bool = False
-    until: Moment | None = None
-    since: Moment | None = None  # see Client.diff
-    backward: bool = False
-    on_expired: OnExpired | None = None
-    on_replaced: OnExpired | None = None
-    on_deleted: OnDeleted | None = None
-    stop_at_deleted: bool = False
-    on_live: OnLive | None = None
-    allow_stale: bool = False
-    compress: bool = False
-    slot: tuple[tuple[str, str], ...] = ()  # the parameters that select a slot of a group
+    where: str
+    until: Moment | None
+    on_expired: OnExpired | None
+    on_replaced: OnExpired | None
+    on_deleted: OnDeleted | None
+    stop_at_deleted: bool
+
+
+class BackwardOptions(DiffOptions, total=False):
+    """Experimental. The keyword arguments of `Client.backward`. See `SubscribeOptions`."""
+
+    allow_stale: bool
+    compress: bool
+
+
+class SubscribeOptions(BackwardOptions, total=False):
+    """The keyword arguments of `Client.subscribe`. All are off or empty by default.
+
+    `where` selects the messages for which a condition in CEL is true, such as
+    `json.total > 100`. The node evaluates it. `resume` needs the same text.
+    `where` is experimental.
+
+    `name` identifies the subscription in the console. The lag shown there counts a message as
+    handled once you ask for the next one.
+
+    `add_filters` are more filters, which the position of `resume` may lack. They begin at that
+    position, so their earlier messages aren't delivered.
+
+    `until_tip` ends the iteration after all messages that were acknowledged before the call.
+
+    `until` ends it exactly at a seq or a datetime instead. With `start=latest()`, you get the
+    state at that moment: each topic's last message at or before it. Each such message that has
+    expired is a gap. Deleted topics are left out.
+
+    `on_expired` is a plain function. It's called for each gap that retention has left in a
+    topic. Without it, the iteration raises ExpiredError at the first gap.
+
+    `on_replaced` is called instead of `on_expired` for messages that newer ones have replaced.
+    Use it to learn of them without accepting other gaps.
+
+    `on_deleted` is a plain function. It's called with each `Deletion` that overlaps the
+    filters, in order between the messages. With or without it, the iteration leaves out the
+    deleted messages and continues. `stop_at_deleted` raises ExpiredError before them instead.
+
+    `on_live` is a plain function. The iteration calls it once, after all messages that were
+    acknowledged before the call, and before it waits or returns a newer message.
+
+    `allow_stale` lets a node that can't reach the leader deliver what it has. See
+    `Subscription.stale`.
+
+    `compress` makes nodes compress the messages with gzip. Use it on slow links.
+    """
+
+    name: str
+    add_filters: Sequence[str]
+    until_tip: bool
+    on_live: OnLive | None
+
+
+# An option is sent as the HTTP parameter of the same name, unless it is listed here. Nodes refuse
+# unknown parameters, so a new option can't be dropped silently.
+_RENAMED = {"allow_stale": "stale", "on_expired": "allow_gaps", "on_live": "report_live"}
+_HANDLED_BY_CLIENT = "add_filters", "until", "until_tip", "on_replaced", "on_deleted"
+
+
+def _parameters(options: Mapping[str, Any]) -> dict[str, str]:
+    """Return the HTTP parameters for the options that are set."""
+    out = {}
+    for key, value in options.items():
+        is_callback = callable(value)  # it can be false, such as an empty collector
+        if (value or is_callback) and key not in _HANDLED_BY_CLIENT:
+            is_flag = is_callback or SubscribeOptions.__annotations__[key] is bool
+            out[_RENAMED.get(key, key)] = "true" if is_flag else value
+    return out
 
 
 @dataclass(slots=True)
@@ -84,25 +143,30 @@ class Source:
     """
 
     reporter: Reporter  # of the current stream
+    _backward = False
 
-    def __init__(self, cluster: Cluster, filters: tuple[str, ...], options: SubscribeOptions) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        filters: tuple[str, ...],
+        options: Mapping[str, Any],  # some of SubscribeOptions
+        *,
+        since: Moment | None = None,  # see Client.diff
+        slot: Sequence[tuple[str, str]] = (),  # the parameters that select a slot of a group
+    ) -> None:
         self.cluster, self.filters = cluster, filters
-        self._exact = options.until is not None or options.since is not None or options.backward
-        self._ends = options.until_tip or self._exact
-        self._until = "tip" if options.until is None else encode_moment("until", options.until)
-        self._since = "" if options.since is None else encode_moment("since", options.since)
         self.cluster_id, self.scope = "", Scope()
-        self._name, self._added = options.name, tuple(options.add_filters)
-        self._flags = {
-            "allow_gaps": options.on_expired is not None,
-            "stop_at_deleted": options.stop_at_deleted,
-            "report_live": options.on_live is not None,
-            "stale": options.allow_stale,
-            "compress": options.compress,
-            "backward": options.backward,
-            "report_handled": not options.backward,
-        }
-        self._slot, self._where = options.slot, options.where
+
+        until = options.get("until")
+        self._exact = until is not None or since is not None or self._backward
+        self._ends = bool(options.get("until_tip")) or self._exact
+        self._until = "tip" if until is None else encode_moment("until", until)
+        self._since = "" if since is None else encode_moment("since", since)
+
+        self._added = tuple(options.get("add_filters", ()))
+        self._parameters = dict(slot) | _parameters(options)
+        self._parameters["backward" if self._backward else "report_handled"] = "true"
+
         self._stale_end = False  # a node without a leader has chosen the end
         self._sought, self._seek_at = 0, 0.0  # see _leave_if_cut_off
 
@@ -142,13 +206,8 @@ class Source:
         return seq - 1 if e.get("more") else seq
 
     def _connect(self, start: Query, until: str, patience: float) -> Steps[tuple[Node, Response]]:
-        query = [("filter", f) for f in self.filters] + [*start, *self._slot]
-        query += [(name, "true") for name, wanted in self._flags.items() if wanted]
+        query = [("filter", f) for f in self.filters] + [*start, *self._parameters.items()]
         query += [("add_filter", f) for f in self._added]
-        if self._where:
-            query.append(("where", self._where))
-        if self._name:
-            query.append(("name", self._name))
         if self._ends:
             query.append(("until", until))
         if self._ends and not self._exact and until != "tip":
@@ -156,7 +215,7 @@ class Source:
         if self._since:
             query.append(("diff", self._since))
         request = Request("messages?" + urlencode(query, errors="surrogatepass"), stream=self.scope, ends=self._ends)
-        if self._flags["compress"]:
+        if "compress" in self._parameters:
             request.headers["Accept-Encoding"] = "gzip"
         return self.cluster.call(request, patience)
 
@@ -231,7 +290,7 @@ class Source:
     def _reconnect(self, tail: Event, until: int) -> Steps[tuple[Node, Response] | None]:
         warned, backoff = "", Backoff(0.2)
         if tail.live:
-            self._flags["report_live"] = False
+            self._parameters.pop("report_live", None)
         while not self.closed:
             try:
                 return (yield from self._connect(*self._resume(tail, until), 0))
@@ -262,6 +321,8 @@ class Source:
 
 class BackwardSource(Source):
     """Reads the newest message first. All messages after the seq of an event were delivered."""
+
+    _backward = True
 
     def _first(self, start: Start, opened: dict[str, Any], stale: bool) -> Event:
         self._start = [("cluster", self.cluster_id), ("epoch", str(opened["epoch"]))]
@@ -317,10 +378,10 @@ class Subscription:
     matters, so an exception at any other point can at most cost the connection.
     """
 
-    def __init__(self, source: Source, first: Event, steps: Steps[None], options: SubscribeOptions) -> None:
-        self._source, self._current, self._on_live = source, first, options.on_live
-        self._on_expired, self._on_deleted = options.on_expired, options.on_deleted
-        self._on_replaced = options.on_replaced or options.on_expired
+    def __init__(self, source: Source, first: Event, steps: Steps[None], options: Mapping[str, Any]) -> None:
+        self._source, self._current, self._on_live = source, first, options.get("on_live")
+        self._on_expired, self._on_deleted = options.get("on_expired"), options.get("on_deleted")
+        self._on_replaced = options.get("on_replaced") or options.get("on_expired")
         self._steps: Steps[None] | None = steps
 
     @property
@@ -389,20 +450,41 @@ class Subscription:
             on_live()
 
 
-def open_subscription(
-    cluster: Cluster, filters: tuple[str, ...], start: Start, options: SubscribeOptions
-) -> Steps[tuple[Source, Event, Steps[None]]]:
+Opening = Steps[tuple[Source, Event, Steps[None]]]
+
+
+def subscribe(cluster: Cluster, filters: tuple[str, ...], start: Start, options: SubscribeOptions) -> Opening:
+    _check(filters, start, options, SubscribeOptions)
+    source = Source(cluster, filters or start._filters, options)
+    return source, *(yield from source.open(start))
+
+
+def backward(cluster: Cluster, filters: tuple[str, ...], start: Start, options: BackwardOptions) -> Opening:
+    _check(filters, start, options, BackwardOptions)
+    source = BackwardSource(cluster, filters or start._filters, options)
+    return source, *(yield from source.open(start))
+
+
+def diff(cluster: Cluster, filters: tuple[str, ...], since: Moment, options: DiffOptions) -> Opening:
+    _check(filters, latest(), options, DiffOptions)
+    source = Source(cluster, filters, options, since=since)
+    return source, *(yield from source.open(latest()))
+
+
+def _check(filters: tuple[str, ...], start: Start, options: Mapping[str, Any], declared: type) -> None:
+    for key, value in options.items():
+        if key not in declared.__annotations__:
+            raise TypeError(f"unexpected keyword argument {key!r}: use {', '.join(declared.__annotations__)}")
+        if inspect.iscoroutinefunction(value):
+            raise errors.InvalidError(f"{key} is an async function: pass a plain function")
+
     if not isinstance(start, Start):
         raise errors.InvalidError(
             f"start is a {type(start).__name__}: pass chorale.resume(position), "
             "chorale.after_seq(seq) or another Start"
         )
-    if isinstance(options.add_filters, str):
+
+    added = options.get("add_filters", ())
+    if isinstance(added, str):
         raise errors.InvalidError('add_filters is a str: pass a list, such as ["a/**"]')
-    check_filters((*filters, *options.add_filters))
-    for name in "on_expired", "on_replaced", "on_deleted", "on_live":
-        if inspect.iscoroutinefunction(getattr(options, name)):
-            raise errors.InvalidError(f"{name} is an async function: pass a plain function")
-    kind = BackwardSource if options.backward else Source
-    source = kind(cluster, filters or start._filters, options)
-    return source, *(yield from source.open(start))
+    check_filters((*filters, *added))

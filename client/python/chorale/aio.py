@@ -9,7 +9,7 @@ import inspect
 import math
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Self, TypeVar, Unpack
 
@@ -26,7 +26,7 @@ from ._letters import DeadLetter
 from ._member import ConsumerOptions
 from ._outputs import Outputs
 from ._settings import Options
-from ._subscribe import OnDeleted, OnExpired, OnLive
+from ._subscribe import BackwardOptions, DiffOptions, SubscribeOptions
 from ._types import (
     Ack,
     Delivery,
@@ -38,7 +38,6 @@ from ._types import (
     as_message,
     encode_messages,
     first,
-    latest,
 )
 
 __all__ = ["Client", "Consumer", "Publisher", "Subscription", "dial"]
@@ -236,134 +235,34 @@ class Client:
         return Publisher(_publish.Publisher(self._cluster, producer, first_number))
 
     async def subscribe(
-        self,
-        *filters: str,
-        start: Start = first(),
-        where: str = "",
-        name: str = "",
-        add_filters: Sequence[str] = (),
-        until_tip: bool = False,
-        until: Moment | None = None,
-        on_expired: OnExpired | None = None,
-        on_replaced: OnExpired | None = None,
-        on_deleted: OnDeleted | None = None,
-        stop_at_deleted: bool = False,
-        on_live: OnLive | None = None,
-        allow_stale: bool = False,
-        compress: bool = False,
+        self, *filters: str, start: Start = first(), **options: Unpack[SubscribeOptions]
     ) -> Subscription:
         """Subscribe to filters such as a/b, a/b/** or a/*/c, and wait until a node has accepted.
 
-        `where` selects the messages for which a condition in CEL is true, such as
-        `json.total > 100`. The node evaluates it. `resume` needs the same text.
-        `where` is experimental.
-
-        `name` identifies the subscription in the console. The lag shown there counts a message as
-        handled once you ask for the next one.
-
-        `add_filters` are more filters, which the position of `resume` may lack. They begin at that
-        position, so their earlier messages aren't delivered.
-
-        `until_tip` ends the iteration after all messages that were acknowledged before the call.
-
-        `until` ends it exactly at a seq or a datetime instead. With `start=latest()`, you get the
-        state at that moment: each topic's last message at or before it. Each such message that has
-        expired is a gap. Deleted topics are left out.
-
-        `on_expired` is a plain function. It's called for each gap that retention has left in a
-        topic. Without it, the iteration raises ExpiredError at the first gap.
-
-        `on_replaced` is called instead of `on_expired` for messages that newer ones have replaced.
-        Use it to learn of them without accepting other gaps.
-
-        `on_deleted` is a plain function. It's called with each `Deletion` that overlaps the
-        filters, in order between the messages. With or without it, the iteration leaves out the
-        deleted messages and continues. `stop_at_deleted` raises ExpiredError before them instead.
-
-        `on_live` is a plain function. The iteration calls it once, after all messages that were
-        acknowledged before the call, and before it waits or returns a newer message.
-
-        `allow_stale` lets a node that can't reach the leader deliver what it has. See
-        `Subscription.stale`.
-
-        `compress` makes nodes compress the messages with gzip. Use it on slow links.
+        `chorale.SubscribeOptions` describes the options. `where` is experimental.
         """
-        options = _subscribe.SubscribeOptions(
-            where=where,
-            name=name,
-            add_filters=add_filters,
-            until_tip=until_tip,
-            until=until,
-            on_expired=on_expired,
-            on_replaced=on_replaced,
-            on_deleted=on_deleted,
-            stop_at_deleted=stop_at_deleted,
-            on_live=on_live,
-            allow_stale=allow_stale,
-            compress=compress,
-        )
-        steps = _subscribe.open_subscription(self._cluster, filters, start, options)
+        steps = _subscribe.subscribe(self._cluster, filters, start, options)
         return Subscription(*await self._call(steps), options)
 
-    async def backward(
-        self,
-        *filters: str,
-        start: Start = first(),
-        until: Moment | None = None,
-        where: str = "",
-        on_expired: OnExpired | None = None,
-        on_replaced: OnExpired | None = None,
-        on_deleted: OnDeleted | None = None,
-        stop_at_deleted: bool = False,
-        allow_stale: bool = False,
-        compress: bool = False,
-    ) -> Subscription:
+    async def backward(self, *filters: str, start: Start = first(), **options: Unpack[BackwardOptions]) -> Subscription:
         """Experimental. Iterate over the messages that `subscribe` would deliver, but newest first.
 
         The iteration begins at `until`, or at the end of the stream, and ends at `start`. That
         can't be `latest` or `resume`. The result has no `position`.
+
+        `chorale.BackwardOptions` lists the options.
         """
-        options = _subscribe.SubscribeOptions(
-            backward=True,
-            where=where,
-            until=until,
-            on_expired=on_expired,
-            on_replaced=on_replaced,
-            on_deleted=on_deleted,
-            stop_at_deleted=stop_at_deleted,
-            allow_stale=allow_stale,
-            compress=compress,
-        )
-        steps = _subscribe.open_subscription(self._cluster, filters, start, options)
+        steps = _subscribe.backward(self._cluster, filters, start, options)
         return Subscription(*await self._call(steps), options)
 
-    async def diff(
-        self,
-        *filters: str,
-        since: Moment,
-        until: Moment | None = None,
-        where: str = "",
-        on_expired: OnExpired | None = None,
-        on_replaced: OnExpired | None = None,
-        on_deleted: OnDeleted | None = None,
-        stop_at_deleted: bool = False,
-    ) -> Subscription:
+    async def diff(self, *filters: str, since: Moment, **options: Unpack[DiffOptions]) -> Subscription:
         """Experimental. Iterate over the topics that appeared or changed between two seqs or datetimes.
 
         You get the last message of each as of `until`, which is now by default. See
         `Delivery.appeared`. If such a message has expired, that is a gap; see `subscribe`.
-        `where` tests that message.
+        `where` tests that message. `chorale.DiffOptions` lists the options.
         """
-        options = _subscribe.SubscribeOptions(
-            since=since,
-            until=until,
-            where=where,
-            on_expired=on_expired,
-            on_replaced=on_replaced,
-            on_deleted=on_deleted,
-            stop_at_deleted=stop_at_deleted,
-        )
-        steps = _subscribe.open_subscription(self._cluster, filters, latest(), options)
+        steps = _subscribe.diff(self._cluster, filters, since, options)
         return Subscription(*await self._call(steps), options)
 
     async def get(self, topic: str, *, at: Moment | None = None) -> Delivery | None:

@@ -149,6 +149,27 @@ class FirstStepsTest(unittest.TestCase):
 
 
 class SubscriptionTest(unittest.TestCase):
+    def test_each_option_reaches_the_node(self):
+        def target(**options):
+            script = Script(self, [stream(), stream()])
+            script.client.subscribe("a", **options).close()
+            asyncio.run(script.aio.subscribe("a", **options)).close()
+            blocking, aio = (request.split()[1] for request in script.requests)
+            self.assertEqual(blocking, aio)
+            return blocking
+
+        plain = target()
+        examples = dict(until=1, add_filters=["b"], on_expired=print, on_live=print)
+        for key, kind in chorale.SubscribeOptions.__annotations__.items():
+            if key not in ("on_replaced", "on_deleted"):  # the node always sends their events
+                self.assertNotEqual(target(**{key: examples.get(key) or kind(1)}), plain, key)
+
+    def test_unknown_options(self):
+        client = Script(self, []).client
+        self.assertRaisesRegex(TypeError, "backward", client.subscribe, "a", backward=True)
+        self.assertRaisesRegex(TypeError, "on_live", client.backward, "a", on_live=print)
+        self.assertRaisesRegex(TypeError, "compress", client.diff, "a", since=1, compress=True)
+
     def read(self, *responses, **options):
         self.script = Script(self, responses)
         return self.script.client.subscribe("**", until_tip=True, **options)

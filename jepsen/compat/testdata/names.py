@@ -36,6 +36,10 @@ def function(name, f):
             print(name, "takes *args from position", position)
         if p.kind == Parameter.VAR_KEYWORD:
             print(name, "takes **kwargs")
+        if typing.get_origin(p.annotation) is typing.Unpack:
+            for key in inspect.get_annotations(*typing.get_args(p.annotation)):
+                if not experimental(f, key):
+                    print(name, "takes the keyword", key)
     named = [p for p in parameters if p.kind not in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)]
     # This is one line, so that an addition changes it.
     print(name, "requires", sorted(p.name for p in named if p.default is Parameter.empty))
@@ -44,7 +48,8 @@ def function(name, f):
 def members(name, cls):
     if typing.is_typeddict(cls):
         for key in inspect.get_annotations(cls):
-            print(name, "has the key", key)
+            if not experimental(cls, key):
+                print(name, "has the key", key)
         print(name, "requires", sorted(cls.__required_keys__))
         return
     if name in CONSTRUCTED:
