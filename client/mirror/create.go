@@ -46,33 +46,24 @@ func Create(ctx context.Context, source, target *client.Client, name string, c C
 	sub.Close()
 	first := checkpoint{Position: sub.Position(), Prefix: c.Prefix, LocalOnly: c.LocalOnly}
 
-	var lastSeq uint64
-	for {
-		last, targetID, err := checkpoints.last(ctx)
-		switch {
-		case err != nil:
-			return inTarget(err)
-		case targetID == first.Position.Cluster():
-			return fmt.Errorf("%w: the source and the target are the same cluster, %s: check their addresses",
-				client.ErrInvalid, targetID)
-		case last.Seq != 0:
-			return inTarget(fmt.Errorf("%w: the topic %s has messages: run that mirror, or choose another name",
-				ErrExists, name))
-		}
-
-		first.Targets = []string{message.OriginID(targetID)}
-		_, err = checkpoints.publish(ctx, nil, first, lastSeq)
-		if err == nil {
-			return nil
-		}
-
-		// Either another client was faster, or the topic still has the last seq of messages that have expired.
-		conflict, ok := errors.AsType[*client.ConditionError](err)
-		if !ok {
-			return inTarget(err)
-		}
-		lastSeq = conflict.LastSeq
+	_, targetID, err := checkpoints.last(ctx)
+	if err != nil {
+		return inTarget(err)
 	}
+	if targetID == first.Position.Cluster() {
+		return fmt.Errorf("%w: the source and the target are the same cluster, %s: check their addresses",
+			client.ErrInvalid, targetID)
+	}
+	first.Targets = []string{message.OriginID(targetID)}
+
+	_, err = checkpoints.publish(ctx, nil, first, 0)
+	if _, exists := errors.AsType[*client.ConditionError](err); exists {
+		err = fmt.Errorf("%w: the topic %s has messages: run that mirror, or choose another name", ErrExists, name)
+	}
+	if err != nil {
+		return inTarget(err)
+	}
+	return nil
 }
 
 func (c Config) check() error {
