@@ -10,7 +10,7 @@ import (
 
 // RetentionPolicy deletes the oldest messages that exceed one of its limits. 0 means no limit.
 type RetentionPolicy struct {
-	// Filter is ** for the whole stream, a/b/** for a subtree, or a/b for a topic. A policy for the whole stream deletes
+	// Filter is ** for the whole stream, a/b/** for a subtree, or a/b for a topic. A size limit for ** deletes
 	// only entire files.
 	Filter string
 	MaxAge time.Duration

@@ -68,7 +68,7 @@ type Description struct {
 	Time time.Time `json:"time"`
 	// Epoch is the epoch of that message; see raftfsm.Epoch.
 	Epoch uint64 `json:"epoch,omitempty"`
-	// OldestSeq is the seq of the oldest message that retention has not deleted.
+	// OldestSeq is the seq at which the files begin. Their first messages may have expired.
 	OldestSeq uint64 `json:"oldest_seq"`
 	Topics    uint32 `json:"topics"`
 	Producers int    `json:"producers"`

@@ -10,7 +10,7 @@ import (
 )
 
 // retainedLimit limits the bytes of all retained messages of a cluster. Retention doesn't bound them: the leader stores
-// them again before their files expire.
+// them again before they expire.
 const retainedLimit = 1 << 30
 
 // checkRetainedLimit refuses messages that would take the retained ones beyond their limit. A value can always be
