@@ -11,6 +11,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/segments"
@@ -44,9 +45,7 @@ func newHistory(t tester, seed uint64) *history {
 
 func (h *history) check(err error) {
 	h.t.Helper()
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	must.OK(h.t, err)
 }
 
 func (h *history) open() {

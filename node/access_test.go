@@ -17,6 +17,7 @@ import (
 	"chorale/api"
 	"chorale/internal/certs"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/node/service/servicetest"
 
 	"google.golang.org/grpc"
@@ -121,7 +122,8 @@ type visitor struct {
 
 func newVisitor(t *testing.T, at Addresses, config *tls.Config) visitor {
 	v := visitor{url: "https://" + at.HTTP, web: &http.Client{Transport: &http.Transport{TLSClientConfig: config.Clone()}}}
-	v.conn = sure(grpc.NewClient(at.API, grpc.WithNoProxy(), grpc.WithTransportCredentials(credentials.NewTLS(config))))
+	v.conn = must.Get(grpc.NewClient(at.API, grpc.WithNoProxy(),
+		grpc.WithTransportCredentials(credentials.NewTLS(config))))
 	t.Cleanup(func() { v.conn.Close(); v.web.CloseIdleConnections() })
 	return v
 }
@@ -138,7 +140,7 @@ func (v visitor) callGRPC(t *testing.T, m protoreflect.MethodDescriptor, request
 	ctx, cancel := context.WithTimeout(v.context(t), patience)
 	defer cancel()
 	var q, r proto.Message = dynamicpb.NewMessage(m.Input()), dynamicpb.NewMessage(m.Output())
-	sure(0, protojson.Unmarshal([]byte(cmp.Or(request, "{}")), q))
+	must.Get(0, protojson.Unmarshal([]byte(cmp.Or(request, "{}")), q))
 	published := new(api.PublishResponse)
 	if m.Name() == "Publish" {
 		var b message.Builder
@@ -163,11 +165,11 @@ func (v visitor) callGRPC(t *testing.T, m protoreflect.MethodDescriptor, request
 
 func (v visitor) callHTTP(t *testing.T, request string) (codes.Code, string) {
 	parts := append(strings.Fields(request), "")
-	q := sure(http.NewRequestWithContext(t.Context(), parts[0], v.url+parts[1], strings.NewReader(parts[2])))
+	q := must.Get(http.NewRequestWithContext(t.Context(), parts[0], v.url+parts[1], strings.NewReader(parts[2])))
 	if v.token != "" {
 		q.Header.Set("Authorization", "Bearer "+v.token)
 	}
-	r := sure(v.web.Do(q))
+	r := must.Get(v.web.Do(q))
 	defer r.Body.Close()
 	code := map[int]codes.Code{
 		401: codes.Unauthenticated,
@@ -176,24 +178,24 @@ func (v visitor) callHTTP(t *testing.T, request string) (codes.Code, string) {
 		503: codes.Unavailable,
 		504: codes.Unavailable,
 	}
-	return code[r.StatusCode], string(sure(io.ReadAll(r.Body)))
+	return code[r.StatusCode], string(must.Get(io.ReadAll(r.Body)))
 }
 
 // securedCluster starts three nodes, and returns all callers by their letter. They call a node that
 // was a follower at first.
 func securedCluster(t *testing.T) (*testCluster, map[rune]visitor) {
 	d := certs.Dir(t.TempDir())
-	n := tlsNode{ca: sure(d.CreateCA(testValidity)), files: d.Files("node")}
-	sure(0, d.Save("node", sure(n.ca.Node("node", testValidity)), false))
+	n := tlsNode{ca: must.Get(d.CreateCA(testValidity)), files: d.Files("node")}
+	must.Get(0, d.Save("node", must.Get(n.ca.Node("node", testValidity)), false))
 	w := newTestCluster(t, func(c *Config) { c.TLS, c.Pprof = n.files, true })
 	at := w.nodes["n1"].at
 	if w.log("n1").says("entering leader state") {
 		at = w.nodes["n2"].at
 	}
 	all := map[rune]visitor{
-		'n': newVisitor(t, at, sure(n.files.ClientConfig())),
+		'n': newVisitor(t, at, must.Get(n.files.ClientConfig())),
 		'c': newVisitor(t, at, n.asClient("c")),
-		'0': newVisitor(t, at, sure(certs.Files{CA: n.files.CA}.ClientConfig())),
+		'0': newVisitor(t, at, must.Get(certs.Files{CA: n.files.CA}.ClientConfig())),
 		'4': newVisitor(t, at, n.asClient("o")), // named like a token with a secret
 	}
 	tokens := api.NewAdminClient(all['n'].conn)
@@ -240,7 +242,7 @@ func eachMethod(yield func(string, protoreflect.MethodDescriptor) bool) {
 
 func TestHTTPRightsAreComplete(t *testing.T) {
 	var described struct{ Paths map[string]map[string]any }
-	sure(0, json.Unmarshal(sure(os.ReadFile("web/openapi.json")), &described))
+	must.Get(0, json.Unmarshal(must.Get(os.ReadFile("web/openapi.json")), &described))
 	if len(described.Paths) == 0 {
 		t.Fatal("openapi.json has no paths")
 	}
@@ -294,7 +296,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 
 	var stream api.Stream_SubscribeClient
 	w.until("a subscription is open", func() bool {
-		stream = sure(api.NewStreamClient(visitors['s'].conn).Subscribe(visitors['s'].context(t),
+		stream = must.Get(api.NewStreamClient(visitors['s'].conn).Subscribe(visitors['s'].context(t),
 			&api.SubscribeRequest{Filters: []string{"a/x"}}))
 		_, err := stream.Recv()
 		return err == nil
@@ -303,9 +305,9 @@ func TestWhoMayDoWhat(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	w.until("a subscription over HTTP is open", func() bool {
-		q := sure(http.NewRequestWithContext(ctx, "GET", visitors['s'].url+"/v1/messages?filter=a/x", nil))
+		q := must.Get(http.NewRequestWithContext(ctx, "GET", visitors['s'].url+"/v1/messages?filter=a/x", nil))
 		q.Header.Set("Authorization", "Bearer "+visitors['s'].token)
-		feed = sure(visitors['s'].web.Do(q))
+		feed = must.Get(visitors['s'].web.Do(q))
 		t.Cleanup(func() { feed.Body.Close() })
 		return feed.StatusCode == http.StatusOK
 	})

@@ -7,6 +7,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/certs"
+	"chorale/internal/must"
 
 	"google.golang.org/grpc/codes"
 )
@@ -15,10 +16,10 @@ import (
 func TestFleet(t *testing.T) {
 	t.Parallel()
 	d := certs.Dir(t.TempDir())
-	n := tlsNode{ca: sure(d.CreateCA(testValidity)), files: d.Files("node")}
-	sure(0, d.Save("node", sure(n.ca.Node("node", testValidity)), false))
+	n := tlsNode{ca: must.Get(d.CreateCA(testValidity)), files: d.Files("node")}
+	must.Get(0, d.Save("node", must.Get(n.ca.Node("node", testValidity)), false))
 	w := newTestCluster(t, func(c *Config) { c.TLS = n.files })
-	root := newVisitor(t, w.nodes["n1"].at, sure(n.files.ClientConfig()))
+	root := newVisitor(t, w.nodes["n1"].at, must.Get(n.files.ClientConfig()))
 	grant := func(name string, rights *api.Rights) {
 		w.until("a token is created", func() bool {
 			q := &api.CreateTokenRequest{Name: name, Certificate: true, Rights: rights}
@@ -67,7 +68,7 @@ func TestFleet(t *testing.T) {
 	var stream api.Stream_SubscribeClient
 	w.until("a subscription is open", func() bool {
 		q := &api.SubscribeRequest{Filters: []string{"d/s1/open"}}
-		stream = sure(api.NewStreamClient(first.conn).Subscribe(t.Context(), q))
+		stream = must.Get(api.NewStreamClient(first.conn).Subscribe(t.Context(), q))
 		_, err := stream.Recv()
 		return err == nil
 	})

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/node/choraletest"
 )
@@ -19,34 +20,28 @@ func TestLagIsReportedOnce(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts three nodes, and waits for an election")
 	}
-	check := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	cluster := choraletest.Start(t, choraletest.Nodes(3))
 	c := cluster.Client()
 	_, err := c.CreateGroup(ctx, client.GroupOptions{Name: "g", Filters: []string{"in/**"}, Slots: 4})
-	check(err)
+	must.OK(t, err)
 	p, err := c.Publisher(client.PublisherOptions{})
-	check(err)
+	must.OK(t, err)
 	for i, address := range cluster.Addresses() {
 		p.Publish(ctx, client.Message{Topic: "other"})
 		_, err := p.Publish(ctx, client.Message{Topic: "in/" + address}).Wait(ctx)
-		check(err)
+		must.OK(t, err)
 		one, err := client.Dial([]string{address}, client.Options{Nodes: client.GivenOnly})
-		check(err)
+		must.OK(t, err)
 		defer one.Close()
 		g, err := one.Group(ctx, "g", client.DescribeOptions{Lag: true})
-		check(err)
+		must.OK(t, err)
 		if n := uint64(i + 1); g.Lag.Messages != (client.Amount{Estimate: n, Low: n, High: n}) || g.Lag.OldestSeq != 2 {
 			t.Errorf("after %d messages, %s says %+v", n, address, g.Lag)
 		}
 	}
-	check(p.Close(ctx))
+	must.OK(t, p.Close(ctx))
 	awaitOneReport := func() {
 		t.Helper()
 		var all string

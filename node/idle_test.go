@@ -8,6 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"chorale/internal/must"
+
 	"github.com/hashicorp/go-hclog"
 	"google.golang.org/grpc/test/bufconn"
 )
@@ -19,14 +21,14 @@ func TestIdleHTTPConnection(t *testing.T) {
 		go server.Serve(listener)
 		defer server.Close()
 		for requests := range 3 {
-			conn := sure(listener.Dial())
+			conn := must.Get(listener.Dial())
 			responses := bufio.NewReader(conn)
 			for range requests {
-				sure(io.WriteString(conn, "GET / HTTP/1.1\r\nHost: node\r\n\r\n"))
-				sure(io.ReadAll(sure(http.ReadResponse(responses, nil)).Body))
+				must.Get(io.WriteString(conn, "GET / HTTP/1.1\r\nHost: node\r\n\r\n"))
+				must.Get(io.ReadAll(must.Get(http.ReadResponse(responses, nil)).Body))
 			}
 			since := time.Now()
-			sure(io.ReadAll(responses))
+			must.Get(io.ReadAll(responses))
 			if idle := time.Since(since); idle != idleLimit {
 				t.Errorf("after %d requests, the connection was closed after %v, want %v", requests, idle, idleLimit)
 			}

@@ -16,6 +16,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/mqtt/packet"
@@ -41,14 +42,12 @@ func newLineage(t *testing.T) *lineage {
 
 func (l *lineage) must(err error) {
 	l.t.Helper()
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must.OK(l.t, err)
 }
 
 func (l *lineage) start() {
 	l.at, l.stop = boot(l.t, l.config)
-	c := sure(client.Dial([]string{l.at.API}, client.Options{}))
+	c := must.Get(client.Dial([]string{l.at.API}, client.Options{}))
 	l.t.Cleanup(func() { c.Close() })
 	l.Client = c
 }
@@ -67,14 +66,14 @@ func (l *lineage) restore(backup string) {
 }
 
 func (l *lineage) publish(unit ...client.Message) (first uint64, err error) {
-	p := sure(l.Publisher(client.PublisherOptions{}))
+	p := must.Get(l.Publisher(client.PublisherOptions{}))
 	defer p.Close(l.t.Context())
 	ack, err := p.PublishAtomic(l.t.Context(), unit...).Wait(l.t.Context())
 	return ack.Seq, err
 }
 
 func (l *lineage) status() *api.GetStatusResponse {
-	return sure(admin.New(l.Client).Status(l.t.Context(), l.at.API))
+	return must.Get(admin.New(l.Client).Status(l.t.Context(), l.at.API))
 }
 
 func (l *lineage) until(what string, ok func() bool) {
@@ -93,10 +92,10 @@ func TestNumbersAreNotReused(t *testing.T) {
 	highest := map[string]uint64{}
 	use := func() (backup string) {
 		t.Helper()
-		used := map[string]uint64{"seq": sure(l.publish(client.Message{Topic: "a"}))}
-		id := sure(client.NamedProducer("p"))
-		sure(sure(l.Publisher(client.PublisherOptions{Producer: id})).Open(ctx))
-		used["instance"] = sure(dial(t, l.at.API).GetProducer(ctx, &api.GetProducerRequest{ProducerId: id[:]})).Instance
+		used := map[string]uint64{"seq": must.Get(l.publish(client.Message{Topic: "a"}))}
+		id := must.Get(client.NamedProducer("p"))
+		must.Get(must.Get(l.Publisher(client.PublisherOptions{Producer: id})).Open(ctx))
+		used["instance"] = must.Get(dial(t, l.at.API).GetProducer(ctx, &api.GetProducerRequest{ProducerId: id[:]})).Instance
 		for g := range l.Groups(ctx, client.DescribeOptions{}) {
 			if g.Slots[0].Owner != "" && len(l.status().Jumps) > 0 {
 				t.Errorf("a claim of the old cluster still holds: %+v", g.Slots[0])
@@ -118,7 +117,7 @@ func TestNumbersAreNotReused(t *testing.T) {
 		highest = used
 		// An instance takes a random step, which can be a quarter of a second ahead of the clock.
 		l.until("the clock has passed the instance", func() bool {
-			return sure(raftfsm.View{}.Successor(time.Now(), 0)).FirstSeq > used["instance"]
+			return must.Get(raftfsm.View{}.Successor(time.Now(), 0)).FirstSeq > used["instance"]
 		})
 		return backup
 	}
@@ -161,7 +160,7 @@ func TestAcrossJumps(t *testing.T) {
 	for _, units := range generations {
 		m.grow(units)
 		backup, end := m.backUp(), m.status().LastSeq
-		m.lost = append(m.lost, sure(m.publish(client.Message{Topic: "lost"})))
+		m.lost = append(m.lost, must.Get(m.publish(client.Message{Topic: "lost"})))
 		m.restore(backup)
 		m.ends = append(m.ends, end, m.status().LastSeq)
 		m.compare()
@@ -186,7 +185,7 @@ func (m *jumpModel) grow(units int) {
 		for i := range unit {
 			unit[i] = client.Message{Topic: fmt.Sprintf("t/%d/%d", m.rng.IntN(3), m.rng.IntN(99)), Payload: make([]byte, 200)}
 		}
-		seq := sure(m.publish(unit...))
+		seq := must.Get(m.publish(unit...))
 		for _, one := range unit {
 			m.seqs = append(m.seqs, seq)
 			m.topics[seq] = one.Topic
@@ -223,7 +222,7 @@ func (m *jumpModel) expect(what string, read iter.Seq2[client.Delivery, error], 
 
 func (m *jumpModel) read(filter string, from client.Start, until uint64) iter.Seq2[client.Delivery, error] {
 	o := client.SubscribeOptions{Filters: []string{filter}, From: from, Until: client.AtSeq(until)}
-	return sure(m.Subscribe(m.t.Context(), o)).Messages(m.t.Context())
+	return must.Get(m.Subscribe(m.t.Context(), o)).Messages(m.t.Context())
 }
 
 func (m *jumpModel) compare() {
@@ -260,12 +259,12 @@ func (m *jumpModel) compareReads(filter string, after, until uint64) {
 func (m *jumpModel) compareCounts(filter string, after uint64) {
 	ctx, end, filters := m.t.Context(), m.status().LastSeq, []string{filter}
 	want, all := uint64(len(m.between(filter, after, end))), uint64(len(m.between("**", after, end)))
-	sure(m.CreateGroup(ctx, client.GroupOptions{Name: "g", Filters: filters, From: client.AfterSeq(after)}))
-	lag := sure(m.Group(ctx, "g", client.DescribeOptions{Lag: true})).Lag
+	must.Get(m.CreateGroup(ctx, client.GroupOptions{Name: "g", Filters: filters, From: client.AfterSeq(after)}))
+	lag := must.Get(m.Group(ctx, "g", client.DescribeOptions{Lag: true})).Lag
 	if n := lag.Messages; n.Low > want || n.High < want || n.High > all || lag.Loss != client.LossNone {
 		m.t.Fatalf("the lag of %s after %d is %+v, want %d", filter, after, lag, want)
 	}
-	sure(m.DeleteGroup(ctx, "g"))
+	must.Get(m.DeleteGroup(ctx, "g"))
 
 	o := client.SubscribeOptions{Filters: filters, From: client.AfterSeq(after)}
 	var explained uint64
@@ -275,7 +274,7 @@ func (m *jumpModel) compareCounts(filter string, after uint64) {
 			explained += p.LastSeq - p.FirstSeq + 1
 		}
 	}
-	sub := sure(m.Subscribe(ctx, o))
+	sub := must.Get(m.Subscribe(ctx, o))
 	defer sub.Close()
 	if distance := sub.Distance(after, end); distance != all || explained != all {
 		m.t.Fatalf("after %d, the distance is %d, and the parts have %d seqs; want %d", after, distance, explained, all)
@@ -303,8 +302,8 @@ func (m *jumpModel) refusesLost() {
 
 func (m *jumpModel) examineFiles() {
 	dir := os.DirFS(m.backUp())
-	for _, name := range sure(fs.Glob(dir, "segments/*.seg")) {
-		b := string(sure(fs.ReadFile(dir, name)))
+	for _, name := range must.Get(fs.Glob(dir, "segments/*.seg")) {
+		b := string(must.Get(fs.ReadFile(dir, name)))
 		m.must(format.Examine(strings.NewReader(b), int64(len(b)), name).Err())
 	}
 }
@@ -312,16 +311,16 @@ func (m *jumpModel) examineFiles() {
 // eraseAndExpire rewrites the files on both sides of the jumps, and then lets the jumps expire.
 func (m *jumpModel) eraseAndExpire() {
 	ctx, a := m.t.Context(), admin.New(m.Client)
-	number := sure(a.Erase(ctx, "t/0/**")).Erasure
+	number := must.Get(a.Erase(ctx, "t/0/**")).Erasure
 	m.must(a.BeginErasures(ctx))
-	m.until("the erasure is done", func() bool { return sure(a.Erasure(ctx, number)).State == api.ErasureBatch_DONE })
+	m.until("the erasure is done", func() bool { return must.Get(a.Erasure(ctx, number)).State == api.ErasureBatch_DONE })
 	end := m.status().LastSeq
 	m.expect("after the erasure", m.read("t/1/**", client.First(), end), m.between("t/1/**", 0, end))
 
 	m.restore(m.backUp())
-	first := sure(m.publish(client.Message{Topic: "t/1/1", Payload: make([]byte, minSegmentBytes)}))
-	sure(m.publish(client.Message{Topic: "t/1/2"}))
-	sure(admin.New(m.Client).SetRetention(ctx, admin.RetentionPolicy{Filter: "**", MaxBytes: 1}))
+	first := must.Get(m.publish(client.Message{Topic: "t/1/1", Payload: make([]byte, minSegmentBytes)}))
+	must.Get(m.publish(client.Message{Topic: "t/1/2"}))
+	must.Get(admin.New(m.Client).SetRetention(ctx, admin.RetentionPolicy{Filter: "**", MaxBytes: 1}))
 	m.until("the jumps have expired", func() bool { return m.status().OldestSeq == first })
 	m.expect("an expired jump is no gap", m.read("t/**", client.AfterSeq(end), first), []uint64{first})
 	m.refusesLost()
@@ -335,7 +334,7 @@ func TestQoS2AfterRecovery(t *testing.T) {
 		d := dialDevice(t, l.at.MQTT, nil, packet.V5)
 		d.connect("sender", "")
 		d.ask(&packet.Publish{QoS: 2, ID: 1, Topic: "a", Payload: []byte(payload)})
-		if got := sure(l.Get(t.Context(), "a", client.GetOptions{})).Payload; string(got) != payload {
+		if got := must.Get(l.Get(t.Context(), "a", client.GetOptions{})).Payload; string(got) != payload {
 			t.Fatalf("the last message is %q, want %q", got, payload)
 		}
 		if payload == "old" {
@@ -382,7 +381,7 @@ func qos2AfterRestore(t *testing.T, late bool) {
 		connect("receiver").ask(subscribe)
 	}
 	post(connect("sender"), "new")
-	if got := sure(l.Get(t.Context(), "a", client.GetOptions{})).Payload; string(got) != "new" {
+	if got := must.Get(l.Get(t.Context(), "a", client.GetOptions{})).Payload; string(got) != "new" {
 		t.Fatalf("the last message is %q", got)
 	}
 	connect("receiver").Close() // the next connection must begin again

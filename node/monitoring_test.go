@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"chorale/internal/must"
 	"chorale/node/monitor"
 )
 
@@ -20,7 +21,7 @@ func checkMonitoring(t *testing.T, metrics string) {
 		"deploy/monitoring/alerts.yaml", "deploy/monitoring/dashboard.json",
 		"docs/how-to/monitoring.md",
 	} {
-		found := name.FindAllStringSubmatch(string(sure(os.ReadFile("../"+file))), -1)
+		found := name.FindAllStringSubmatch(string(must.Get(os.ReadFile("../"+file))), -1)
 		if len(found) == 0 {
 			t.Errorf("%s names no metric", file)
 		}
@@ -36,7 +37,7 @@ func checkMonitoring(t *testing.T, metrics string) {
 // checkStableMetrics compares the metrics that aren't marked as experimental with the rows of their reference.
 func checkStableMetrics(t *testing.T, metrics string) {
 	t.Helper()
-	reference := string(sure(os.ReadFile("../docs/reference/metrics.md")))
+	reference := string(must.Get(os.ReadFile("../docs/reference/metrics.md")))
 	families := regexp.MustCompile(`# HELP (chorale_\w+) (.*)\n# TYPE \w+ (\w+)`).FindAllStringSubmatch(metrics, -1)
 	stable := 0
 	for _, m := range families {
@@ -55,13 +56,14 @@ func checkStableMetrics(t *testing.T, metrics string) {
 
 // TestProblemsAreDocumented checks that operators can look up each kind of problem, and that the alerts name no others.
 func TestProblemsAreDocumented(t *testing.T) {
-	source, guide := string(sure(os.ReadFile("status/problem.go"))), sure(os.ReadFile("../docs/reference/metrics.md"))
+	source, guide := string(must.Get(os.ReadFile("status/problem.go"))), must.Get(
+		os.ReadFile("../docs/reference/metrics.md"))
 	for _, kind := range regexp.MustCompile(`Kind = "(\w+)"`).FindAllStringSubmatch(source, -1) {
 		if !strings.Contains(string(guide), "| `"+kind[1]+"` |") {
 			t.Errorf("metrics.md lacks the kind %s", kind[1])
 		}
 	}
-	alerts := string(sure(os.ReadFile("../deploy/monitoring/alerts.yaml")))
+	alerts := string(must.Get(os.ReadFile("../deploy/monitoring/alerts.yaml")))
 	for _, selector := range regexp.MustCompile(`\bkind[=!~]+"(.*?)"`).FindAllStringSubmatch(alerts, -1) {
 		for kind := range strings.SplitSeq(selector[1], "|") {
 			if !regexp.MustCompile(`Kind = "` + kind + `"`).MatchString(source) {

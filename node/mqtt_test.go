@@ -19,6 +19,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/certs"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/node/mqtt/packet"
 )
@@ -32,7 +33,7 @@ type device struct {
 
 // dialDevice uses TLS unless config is nil.
 func dialDevice(t testing.TB, address string, config *tls.Config, v packet.Version) device {
-	conn := sure(net.Dial("tcp", address))
+	conn := must.Get(net.Dial("tcp", address))
 	t.Cleanup(func() { conn.Close() })
 	if config != nil {
 		config = config.Clone()
@@ -43,9 +44,9 @@ func dialDevice(t testing.TB, address string, config *tls.Config, v packet.Versi
 	return device{conn, bufio.NewReader(conn), v}
 }
 
-func (d device) read() packet.Packet { return sure(packet.Read(d.in, d.version, 1<<20)) }
+func (d device) read() packet.Packet { return must.Get(packet.Read(d.in, d.version, 1<<20)) }
 
-func (d device) send(p packet.Packet) { sure(d.Write(sure(packet.Append(nil, p, d.version)))) }
+func (d device) send(p packet.Packet) { must.Get(d.Write(must.Get(packet.Append(nil, p, d.version)))) }
 
 // ask sends a packet, and returns the next one that arrives.
 func (d device) ask(p packet.Packet) packet.Packet {
@@ -76,10 +77,10 @@ func (d device) closed() bool {
 }
 
 func get(address, path string) string {
-	r := sure(http.Get("http://" + address + path))
+	r := must.Get(http.Get("http://" + address + path))
 	defer http.DefaultClient.CloseIdleConnections()
 	defer r.Body.Close()
-	return string(sure(io.ReadAll(r.Body)))
+	return string(must.Get(io.ReadAll(r.Body)))
 }
 
 func withMQTT(t testing.TB) Config {
@@ -120,13 +121,13 @@ func TestStatusShowsMQTTDrops(t *testing.T) {
 func TestMQTTRights(t *testing.T) {
 	t.Parallel()
 	n := bootTLS(t, "info")
-	root := newVisitor(t, n.Addresses, sure(n.files.ClientConfig()))
-	anonymous := sure(certs.Files{CA: n.files.CA}.ClientConfig())
+	root := newVisitor(t, n.Addresses, must.Get(n.files.ClientConfig()))
+	anonymous := must.Get(certs.Files{CA: n.files.CA}.ClientConfig())
 	admin, own := api.NewAdminClient(root.conn), []string{"d/{name}/**"}
-	sure(admin.CreateToken(t.Context(), &api.CreateTokenRequest{
+	must.Get(admin.CreateToken(t.Context(), &api.CreateTokenRequest{
 		Name: "s*", Certificate: true, Rights: &api.Rights{Publish: own, Subscribe: own},
 	}))
-	token := sure(admin.CreateToken(t.Context(), &api.CreateTokenRequest{Name: "t"})).Secret
+	token := must.Get(admin.CreateToken(t.Context(), &api.CreateTokenRequest{Name: "t"})).Secret
 	named := func(name string) *tls.Config { return n.asClient(name) }
 	for _, v := range []packet.Version{packet.V311, packet.V5} {
 		for what, c := range map[string]struct {
@@ -165,13 +166,13 @@ func TestMQTTRights(t *testing.T) {
 	first.subscribe("d/s1/#")
 	wants(t, n.callHTTP(named("s1"), "/v1/mqtt/clients"), `"total":1`, `"caller":"token s* (s1)"`, `"transport":"tls"`,
 		`"filters":["d/s1/#"]`, `"received":1`, `"persistent":true`, `"node_id":"solo"`)
-	list := sure(admin.ListMQTTClients(t.Context(), &api.ListMQTTClientsRequest{Search: "same", Limit: 1}))
+	list := must.Get(admin.ListMQTTClients(t.Context(), &api.ListMQTTClientsRequest{Search: "same", Limit: 1}))
 	if list.Total != 2 || len(list.Clients) != 1 {
 		t.Errorf("an operator sees %v", list)
 	}
 	wants(t, n.callHTTP(named("s1"), "/metrics"), "chorale_mqtt_connections 4\n", `chorale_mqtt_received_total{qos="1"} 1`)
 
-	sure(admin.CreateToken(t.Context(), &api.CreateTokenRequest{Name: "s1", Certificate: true}))
+	must.Get(admin.CreateToken(t.Context(), &api.CreateTokenRequest{Name: "s1", Certificate: true}))
 	if p, ok := first.read().(*packet.Disconnect); !ok || p.Reason != packet.NotAuthorized || !first.closed() {
 		t.Errorf("a device that was shut out gets %+v", p)
 	}
@@ -210,7 +211,7 @@ func TestMQTTShutdown(t *testing.T) {
 	c.ShutdownTimeout = patience
 	at, stop := boot(t, c)
 	for _, start := range []string{"", "GET / HT", "\x10\x20"} {
-		sure(io.WriteString(dialDevice(t, at.MQTT, nil, packet.V5), start))
+		must.Get(io.WriteString(dialDevice(t, at.MQTT, nil, packet.V5), start))
 	}
 	d := dialDevice(t, at.MQTT, nil, packet.V5)
 	d.connect("kept", "")
@@ -218,7 +219,7 @@ func TestMQTTShutdown(t *testing.T) {
 	publish(t, dial(t, at.API), "a", "before")
 	d.send(&packet.Ack{Kind: packet.TypePuback, ID: d.read().(*packet.Publish).ID})
 	d.ask(&packet.Pingreq{})
-	sure(0, stop())
+	must.Get(0, stop())
 	if p := d.read().(*packet.Disconnect); p.Reason != packet.ServerShuttingDown {
 		t.Errorf("got %v", p.Reason)
 	}
@@ -238,12 +239,12 @@ func TestMQTTStrangers(t *testing.T) {
 	at, _ := boot(t, withMQTT(t))
 	const strangers = 3
 	for _, start := range [strangers]string{"", "GET / HT", "\x10\xff\x03"} {
-		sure(io.WriteString(dialDevice(t, at.MQTT, nil, packet.V5), start))
+		must.Get(io.WriteString(dialDevice(t, at.MQTT, nil, packet.V5), start))
 	}
 	dialDevice(t, at.MQTT, nil, packet.V5).connect("", "")
 	wants(t, get(at.HTTP, "/metrics"), fmt.Sprintf("chorale_connections_of_strangers %d\n", strangers))
 	huge := dialDevice(t, at.MQTT, nil, packet.V5)
-	sure(io.WriteString(huge, "\x10\x80\x80\x40")) // a CONNECT of 1 MiB
+	must.Get(io.WriteString(huge, "\x10\x80\x80\x40")) // a CONNECT of 1 MiB
 	go huge.Write(append([]byte("\x00\x04MQTT\x04\x02\x00\x00\x00\x00"), make([]byte, 1<<20)...))
 	if _, err := huge.in.ReadByte(); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("a huge CONNECT: got %v", err)
@@ -262,7 +263,7 @@ func malformed(r *rand.Rand, v packet.Version) []byte {
 		&packet.Disconnect{Properties: with},
 	}
 	for {
-		b := sure(packet.Append(nil, valid[r.IntN(len(valid))], v))
+		b := must.Get(packet.Append(nil, valid[r.IntN(len(valid))], v))
 		for range 1 + r.IntN(3) {
 			b[r.IntN(len(b))] = byte(r.Uint32())
 		}
@@ -287,8 +288,8 @@ func TestMalformedMQTTPackets(t *testing.T) {
 			d.connect("", "")
 		}
 		offenders[d] = malformed(r, d.version)
-		after := sure(packet.Append(nil, &packet.Publish{Topic: "a", Payload: []byte("after")}, d.version))
-		sure(d.Write(slices.Concat(offenders[d], after)))
+		after := must.Get(packet.Append(nil, &packet.Publish{Topic: "a", Payload: []byte("after")}, d.version))
+		must.Get(d.Write(slices.Concat(offenders[d], after)))
 	}
 	for d, bad := range offenders {
 		if !d.closed() {

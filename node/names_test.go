@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/membership"
 )
 
@@ -87,7 +88,7 @@ func TestLateInterface(t *testing.T) {
 	}
 	c := single(t, t.TempDir())
 	_, stop := boot(t, c)
-	sure(0, stop())
+	must.Get(0, stop())
 	c.Advertise = "n1..invalid"
 	edit(t, c.Dir, func(id *membership.Identity) { id.Host = membership.Host{Name: c.Advertise, IP: before, Local: true} })
 	var up atomic.Bool

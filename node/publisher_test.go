@@ -13,6 +13,7 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/internal/certs"
+	"chorale/internal/must"
 	"chorale/node/mqtt/packet"
 
 	"google.golang.org/grpc/codes"
@@ -33,12 +34,12 @@ type publisherRig struct {
 
 func newPublisherRig(t *testing.T) *publisherRig {
 	d := certs.Dir(t.TempDir())
-	r := &publisherRig{T: t, tlsNode: tlsNode{ca: sure(d.CreateCA(testValidity)), files: d.Files("node")}}
-	sure(0, d.Save("node", sure(r.ca.Node("node", testValidity)), false))
+	r := &publisherRig{T: t, tlsNode: tlsNode{ca: must.Get(d.CreateCA(testValidity)), files: d.Files("node")}}
+	must.Get(0, d.Save("node", must.Get(r.ca.Node("node", testValidity)), false))
 	w := newTestCluster(t, func(c *Config) { c.TLS, c.MQTT = r.files, "127.0.0.1:0" })
 	w.until("a follower is ready", func() bool {
 		for _, id := range firstNodes {
-			v := newVisitor(t, w.nodes[id].at, sure(r.files.ClientConfig()))
+			v := newVisitor(t, w.nodes[id].at, must.Get(r.files.ClientConfig()))
 			s, err := api.NewStreamClient(v.conn).GetStatus(t.Context(), &api.GetStatusRequest{})
 			if err == nil && s.NotReady == "" && s.LeaderId != "" && s.LeaderId != id {
 				r.follower, r.admin = w.nodes[id].at, api.NewAdminClient(v.conn)
@@ -47,12 +48,12 @@ func newPublisherRig(t *testing.T) *publisherRig {
 		}
 		return false
 	})
-	r.root = r.dial(sure(r.files.ClientConfig()))
+	r.root = r.dial(must.Get(r.files.ClientConfig()))
 	return r
 }
 
 func (r *publisherRig) dial(config *tls.Config) *client.Client {
-	c := sure(client.Dial([]string{r.follower.API}, client.Options{TLS: config, Nodes: client.GivenOnly}))
+	c := must.Get(client.Dial([]string{r.follower.API}, client.Options{TLS: config, Nodes: client.GivenOnly}))
 	r.Cleanup(func() { c.Close() })
 	return c
 }
@@ -60,13 +61,13 @@ func (r *publisherRig) dial(config *tls.Config) *client.Client {
 // grant gives all topics to the certificates with a name, and returns the ID of the token.
 func (r *publisherRig) grant(name string) uint64 {
 	all := &api.Rights{Publish: []string{"**"}, Subscribe: []string{"**"}}
-	sure(r.admin.CreateToken(r.Context(), &api.CreateTokenRequest{Name: name, Certificate: true, Rights: all}))
-	tokens := sure(r.admin.ListTokens(r.Context(), &api.ListTokensRequest{})).Tokens
+	must.Get(r.admin.CreateToken(r.Context(), &api.CreateTokenRequest{Name: name, Certificate: true, Rights: all}))
+	tokens := must.Get(r.admin.ListTokens(r.Context(), &api.ListTokensRequest{})).Tokens
 	return tokens[slices.IndexFunc(tokens, func(t *api.Token) bool { return t.Name == name })].Id
 }
 
 func (r *publisherRig) record(value admin.Switch) {
-	got := sure(admin.New(r.root).ChangeSettings(r.Context(), admin.Settings{RecordPublisher: value}))
+	got := must.Get(admin.New(r.root).ChangeSettings(r.Context(), admin.Settings{RecordPublisher: value}))
 	if got.RecordPublisher != (value == admin.On) {
 		r.Fatalf("the settings are %+v", got)
 	}
@@ -77,9 +78,9 @@ func (r *publisherRig) expect(topic, publisher, claimed string) {
 	r.Helper()
 	ctx, cancel := context.WithTimeout(r.Context(), patience)
 	defer cancel()
-	sub := sure(r.root.Subscribe(ctx, client.SubscribeOptions{Filters: []string{topic}}))
+	sub := must.Get(r.root.Subscribe(ctx, client.SubscribeOptions{Filters: []string{topic}}))
 	defer sub.Close()
-	d := sure(sub.Next(ctx))
+	d := must.Get(sub.Next(ctx))
 	var got, want []string
 	for _, h := range d.Headers {
 		if strings.HasSuffix(strings.ToLower(h.Key), "-publisher") {
@@ -98,10 +99,10 @@ func (r *publisherRig) expect(topic, publisher, claimed string) {
 func (r *publisherRig) forge(prefix string, config *tls.Config, publisher string) {
 	c, ctx := r.dial(config), r.Context()
 	message := func(name string) client.Message { return client.Message{Topic: prefix + name, Headers: forgedHeaders} }
-	p := sure(c.Publisher(client.PublisherOptions{}))
+	p := must.Get(c.Publisher(client.PublisherOptions{}))
 	p.Publish(ctx, message("/in"))
 	p.PublishAtomic(ctx, message("/unit1"), message("/unit2"))
-	sure(0, p.Close(ctx))
+	must.Get(0, p.Close(ctx))
 	body := `{"topic":"` + prefix + `/http","headers":[{"key":"Chorale-Publisher","value":"` + forged + `"}]}`
 	if code, text := newVisitor(r.T, r.follower, config).callHTTP(r.T, "POST /v1/messages "+body); code != codes.OK {
 		r.Fatal(text)
@@ -169,7 +170,7 @@ func TestPublisher(t *testing.T) {
 		q := &api.SendRequest{Producer: "p", Number: number, Messages: []*api.Message{
 			{Topic: "retry", Text: "x", Headers: []*api.Header{{Key: client.HeaderPublisher, Text: strings.Repeat("x", 100)}}},
 		}}
-		answer := sure(api.NewMessagesClient(newVisitor(t, r.follower, alice).conn).Send(t.Context(), q))
+		answer := must.Get(api.NewMessagesClient(newVisitor(t, r.follower, alice).conn).Send(t.Context(), q))
 		if got := answer.Acks[0].Outcome; got != want {
 			t.Errorf("number %d: got %v, want %v", number, got, want)
 		}
@@ -184,8 +185,8 @@ func TestPublisher(t *testing.T) {
 	r.record(admin.On)
 	r.forge("token", alice, fmt.Sprintf("token:%d:alice", first))
 	r.forge("fleet", sensor, fmt.Sprintf("fleet:%d:s1", fleet))
-	r.forge("node", sure(r.files.ClientConfig()), "root")
-	sure(r.admin.RevokeToken(t.Context(), &api.TokenName{Name: "alice"}))
+	r.forge("node", must.Get(r.files.ClientConfig()), "root")
+	must.Get(r.admin.RevokeToken(t.Context(), &api.TokenName{Name: "alice"}))
 	r.forge("again", alice, fmt.Sprintf("token:%d:alice", r.grant("alice")))
 	_, text := newVisitor(t, r.follower, sensor).callHTTP(t, "GET /v1/messages/fleet/in")
 	wants(t, text, fmt.Sprintf(`"publisher":"fleet:%d:s1"`, fleet))

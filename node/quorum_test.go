@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/membership"
 	"chorale/node/replica/datadir"
 
@@ -123,7 +124,7 @@ func TestRecoverReplica(t *testing.T) {
 	if got := strings.Join(recoverAll(t, w.nodes["replica"].client), " "); got != "x y" {
 		t.Errorf("it delivers %q", got)
 	}
-	if s := sure(w.nodes["replica"].client.GetStatus(t.Context(), &api.GetStatusRequest{})); s.LastSeq < 1<<40 {
+	if s := must.Get(w.nodes["replica"].client.GetStatus(t.Context(), &api.GetStatusRequest{})); s.LastSeq < 1<<40 {
 		t.Errorf("the new message has seq %d, which a lost one may have had", s.LastSeq)
 	}
 	stream, err := w.nodes["replica"].client.Subscribe(t.Context(), &api.SubscribeRequest{

@@ -13,15 +13,16 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/internal/certs"
+	"chorale/internal/must"
 	"chorale/membership"
 	"chorale/node/replica/datadir"
 )
 
 func hashFiles(dir string) map[string][32]byte {
 	sums := map[string][32]byte{}
-	sure(0, filepath.WalkDir(dir, func(name string, e fs.DirEntry, err error) error {
+	must.Get(0, filepath.WalkDir(dir, func(name string, e fs.DirEntry, err error) error {
 		if err == nil && !e.IsDir() {
-			sums[name] = sha256.Sum256(sure(os.ReadFile(name)))
+			sums[name] = sha256.Sum256(must.Get(os.ReadFile(name)))
 		}
 		return err
 	}))
@@ -33,12 +34,12 @@ func hashFiles(dir string) map[string][32]byte {
 func TestStaysUp(t *testing.T) {
 	t.Parallel()
 	d, c := certs.Dir(t.TempDir()), single(t, t.TempDir())
-	sure(0, d.Save(c.ID, sure(sure(d.CreateCA(testValidity)).Node(c.ID, testValidity)), false))
+	must.Get(0, d.Save(c.ID, must.Get(must.Get(d.CreateCA(testValidity)).Node(c.ID, testValidity)), false))
 	c.TLS, c.StayUp = d.Files(c.ID), true
 	_, stop := boot(t, c)
-	sure(0, stop())
+	must.Get(0, stop())
 	recoverNode(t, c.Dir) // for a snapshot
-	sound, stranger := c.Dir, sure(certs.Files{CA: c.TLS.CA}.ClientConfig())
+	sound, stranger := c.Dir, must.Get(certs.Files{CA: c.TLS.CA}.ClientConfig())
 	for _, row := range []struct{ file, start, want string }{
 		{"refusal.json", `{"reason": "forked", "text": "the saved text"}`, "the saved text"},
 		{"refusal.json", "{", "refusal.json is damaged"},
@@ -51,10 +52,10 @@ func TestStaysUp(t *testing.T) {
 	} {
 		free := freeAddresses(t, 2)
 		c.Dir, c.API, c.HTTP = t.TempDir(), free[0], free[1]
-		sure(0, os.CopyFS(c.Dir, os.DirFS(sound)))
+		must.Get(0, os.CopyFS(c.Dir, os.DirFS(sound)))
 		name := filepath.Join(c.Dir, row.file)
-		f := sure(os.OpenFile(append(sure(filepath.Glob(name)), name)[0], os.O_WRONLY|os.O_CREATE, 0o600))
-		sure(f.WriteString(row.start))
+		f := must.Get(os.OpenFile(append(must.Get(filepath.Glob(name)), name)[0], os.O_WRONLY|os.O_CREATE, 0o600))
+		must.Get(f.WriteString(row.start))
 		f.Close()
 		before := hashFiles(c.Dir)
 
@@ -63,7 +64,7 @@ func TestStaysUp(t *testing.T) {
 		w.start(c.ID)
 		var s *api.GetStatusResponse
 		within(t, "the node refuses: "+row.want, func() bool {
-			caller := sure(client.Dial([]string{c.API}, client.Options{TLS: stranger, Nodes: client.GivenOnly}))
+			caller := must.Get(client.Dial([]string{c.API}, client.Options{TLS: stranger, Nodes: client.GivenOnly}))
 			defer caller.Close()
 			s, _ = admin.New(caller).Status(t.Context(), c.API)
 			return s.GetState() == "refused"
@@ -79,9 +80,9 @@ func TestStaysUp(t *testing.T) {
 		if filepath.Dir(row.file) == "." && !maps.Equal(before, hashFiles(c.Dir)) {
 			t.Errorf("%s: the node has changed its directory", row.want)
 		}
-		r := sure(datadir.BeginReset(c.Dir))
-		sure(r.MoveAside())
-		sure(0, r.Close())
+		r := must.Get(datadir.BeginReset(c.Dir))
+		must.Get(r.MoveAside())
+		must.Get(0, r.Close())
 		w.stopped(c.ID)
 	}
 	boot(t, c)
@@ -149,7 +150,7 @@ func TestOtherRaftDirectory(t *testing.T) {
 	t.Parallel()
 	c := single(t, t.TempDir())
 	_, stop := boot(t, c)
-	sure(0, stop())
+	must.Get(0, stop())
 	edit(t, c.Dir, func(id *membership.Identity) { id.Incarnation++ })
 	wants(t, refused(t, c), "stable.db belongs to another node")
 }
@@ -162,7 +163,7 @@ func TestSalvage(t *testing.T) {
 	for _, m := range []string{"first", "second", "THIRD", "fourth"} {
 		publish(t, dial(t, a.API), "a", m)
 	}
-	sure(0, stop())
+	must.Get(0, stop())
 	sound := c.Dir
 	const log = "raft/00000001.wal"
 	for i, row := range []struct {
@@ -176,14 +177,14 @@ func TestSalvage(t *testing.T) {
 		{"raft/stable.db", func(b []byte) []byte { return b[:100] }, 4},
 	} {
 		c.Dir = t.TempDir()
-		sure(0, os.CopyFS(c.Dir, os.DirFS(sound)))
+		must.Get(0, os.CopyFS(c.Dir, os.DirFS(sound)))
 		name := filepath.Join(c.Dir, row.file)
-		damaged := row.damage(sure(os.ReadFile(name)))
-		sure(0, os.WriteFile(name, damaged, 0o600))
+		damaged := row.damage(must.Get(os.ReadFile(name)))
+		must.Get(0, os.WriteFile(name, damaged, 0o600))
 		wants(t, refused(t, c), "see chorale status")
 		before := hashFiles(c.Dir)
-		s := sure(datadir.OpenSurvivor(c.Dir))
-		sure(0, s.Close())
+		s := must.Get(datadir.OpenSurvivor(c.Dir))
+		must.Get(0, s.Close())
 		if s.Damage == "" || s.LastSeq != uint64(row.left) || (s.LostEntries > 0) != (i == 0) {
 			t.Errorf("row %d: the report is %+v", i, s.Report)
 		}
@@ -196,8 +197,8 @@ func TestSalvage(t *testing.T) {
 		if got := recoverAll(t, dial(t, a.API)); len(got) != row.left+1 {
 			t.Errorf("row %d: the node has %q", i, got)
 		}
-		sure(0, stop())
-		if !bytes.Equal(damaged, sure(os.ReadFile(filepath.Join(c.Dir, "old-data/1", row.file)))) {
+		must.Get(0, stop())
+		if !bytes.Equal(damaged, must.Get(os.ReadFile(filepath.Join(c.Dir, "old-data/1", row.file)))) {
 			t.Errorf("row %d: the original wasn't kept", i)
 		}
 	}

@@ -24,6 +24,7 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/internal/certs"
+	"chorale/internal/must"
 	"chorale/node/mqtt/packet"
 	"chorale/node/service/servicetest"
 
@@ -32,13 +33,13 @@ import (
 )
 
 func adminAt(t *testing.T, o client.Options, addresses ...string) *admin.Admin {
-	c := sure(client.Dial(addresses, o))
+	c := must.Get(client.Dial(addresses, o))
 	t.Cleanup(func() { c.Close() })
 	return admin.New(c)
 }
 
 func certificateOf(config *tls.Config) *tls.Certificate {
-	return sure(config.GetClientCertificate(nil))
+	return must.Get(config.GetClientCertificate(nil))
 }
 
 // withOtherSignature returns a configuration whose certificate has the other valid form of its ECDSA signature. Making
@@ -50,12 +51,12 @@ func withOtherSignature(config *tls.Config) *tls.Config {
 	}
 	var signature struct{ R, S *big.Int }
 	pair := *certificateOf(config)
-	sure(asn1.Unmarshal(pair.Certificate[0], &parts))
-	sure(asn1.Unmarshal(parts.Signature.Bytes, &signature))
+	must.Get(asn1.Unmarshal(pair.Certificate[0], &parts))
+	must.Get(asn1.Unmarshal(parts.Signature.Bytes, &signature))
 	signature.S.Sub(elliptic.P256().Params().N, signature.S)
-	b := sure(asn1.Marshal(signature))
+	b := must.Get(asn1.Marshal(signature))
 	parts.Signature = asn1.BitString{Bytes: b, BitLength: 8 * len(b)}
-	pair.Certificate, pair.Leaf = [][]byte{sure(asn1.Marshal(parts))}, nil
+	pair.Certificate, pair.Leaf = [][]byte{must.Get(asn1.Marshal(parts))}, nil
 	config = config.Clone()
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	return config
@@ -68,14 +69,14 @@ func openStreams(t *testing.T, at Addresses, config *tls.Config, token string) m
 	v.token = token
 	ctx, cancel := context.WithTimeout(v.context(t), patience)
 	t.Cleanup(cancel)
-	stream := sure(api.NewStreamClient(v.conn).Subscribe(ctx, &api.SubscribeRequest{Filters: []string{"a/x"}}))
-	sure(stream.Recv())
+	stream := must.Get(api.NewStreamClient(v.conn).Subscribe(ctx, &api.SubscribeRequest{Filters: []string{"a/x"}}))
+	must.Get(stream.Recv())
 
-	q := sure(http.NewRequestWithContext(ctx, "GET", v.url+"/v1/messages?filter=a/x", nil))
+	q := must.Get(http.NewRequestWithContext(ctx, "GET", v.url+"/v1/messages?filter=a/x", nil))
 	if token != "" {
 		q.Header.Set("Authorization", "Bearer "+token)
 	}
-	feed := sure(v.web.Do(q))
+	feed := must.Get(v.web.Do(q))
 	t.Cleanup(func() { feed.Body.Close() })
 	lines := bufio.NewReader(feed.Body)
 
@@ -115,11 +116,11 @@ func timedOut(err error) bool {
 func TestRevocationEndsStreams(t *testing.T) {
 	t.Parallel()
 	n := bootTLS(t, "info")
-	own, ctx := sure(n.files.ClientConfig()), t.Context()
+	own, ctx := must.Get(n.files.ClientConfig()), t.Context()
 	operator, root := adminAt(t, client.Options{TLS: own}, n.API), newVisitor(t, n.Addresses, own)
 	rights := admin.Rights{Publish: []string{"a/**"}, Subscribe: []string{"a/**"}}
-	sure(operator.CreateToken(ctx, "app", admin.TokenOptions{Rights: rights, Certificate: true}))
-	token := sure(operator.CreateToken(ctx, "secret", admin.TokenOptions{Rights: rights}))
+	must.Get(operator.CreateToken(ctx, "app", admin.TokenOptions{Rights: rights, Certificate: true}))
+	token := must.Get(operator.CreateToken(ctx, "secret", admin.TokenOptions{Rights: rights}))
 
 	app, innocent := n.asClient("app"), n.asClient("app")
 	node, other := n.showing(n.ca.Node("old", testValidity)), n.asClient("other")
@@ -131,9 +132,9 @@ func TestRevocationEndsStreams(t *testing.T) {
 		"node": openStreams(t, n.Addresses, node, ""), "with a token": openStreams(t, n.Addresses, other, token),
 		"innocent": openStreams(t, n.Addresses, innocent, ""),
 	}
-	publisher := sure(api.NewStreamClient(newVisitor(t, n.Addresses, app).conn).Publish(ctx))
-	sure(0, publisher.Send(&api.PublishRequest{Batch: servicetest.Batch("before", "a/x")}))
-	sure(publisher.Recv())
+	publisher := must.Get(api.NewStreamClient(newVisitor(t, n.Addresses, app).conn).Publish(ctx))
+	must.Get(0, publisher.Send(&api.PublishRequest{Batch: servicetest.Batch("before", "a/x")}))
+	must.Get(publisher.Recv())
 	for who, protocols := range streams {
 		for protocol, next := range protocols {
 			if _, err := readUntil(next, "before"); err != nil {
@@ -141,17 +142,17 @@ func TestRevocationEndsStreams(t *testing.T) {
 			}
 		}
 	}
-	idle := sure(tls.Dial("tcp", n.HTTP, app))
+	idle := must.Get(tls.Dial("tcp", n.HTTP, app))
 	defer idle.Close()
-	sure(io.WriteString(idle, "GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"))
+	must.Get(io.WriteString(idle, "GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"))
 
 	// The files of two certificates are lost, so the list must name them.
 	revocation := admin.Revocation{Certificates: []*x509.Certificate{certificateOf(app).Leaf}}
 	for _, name := range []string{"old", "other"} {
-		found := sure(operator.Certificates(ctx, name, 0)).Certificates
+		found := must.Get(operator.Certificates(ctx, name, 0)).Certificates
 		revocation.Fingerprints = append(revocation.Fingerprints, found[0].Fingerprint)
 	}
-	sure(operator.RevokeCertificates(ctx, revocation))
+	must.Get(operator.RevokeCertificates(ctx, revocation))
 	_ = publisher.Send(&api.PublishRequest{Batch: servicetest.Batch("forbidden", "a/x")}) // Recv returns the error
 	if _, err := publisher.Recv(); err == nil {
 		t.Error("the publisher goes on")
@@ -174,7 +175,7 @@ func TestRevocationEndsStreams(t *testing.T) {
 	}
 	checkRefusalsRecorded(t, root, certs.Fingerprint(certificateOf(node).Leaf))
 
-	sure(0, operator.ReinstateCertificate(ctx, certs.Fingerprint(certificateOf(app).Leaf)))
+	must.Get(0, operator.ReinstateCertificate(ctx, certs.Fingerprint(certificateOf(app).Leaf)))
 	wants(t, n.callHTTP(app, "/v1/status"), "200 OK")
 	wants(t, n.callHTTP(own, "/metrics"), "\nchorale_revoked_certificates 2\n")
 }
@@ -197,7 +198,7 @@ func checkRevoked(t *testing.T, n tlsNode, config *tls.Config) {
 	})
 	within(t, "MQTT says why", func() bool {
 		d := dialDevice(t, n.MQTT, config, packet.V5)
-		d.Write(sure(packet.Append(nil, &packet.Connect{Version: packet.V5, CleanStart: true}, packet.V5)))
+		d.Write(must.Get(packet.Append(nil, &packet.Connect{Version: packet.V5, CleanStart: true}, packet.V5)))
 		p, _ := packet.Read(d.in, d.version, 1<<20)
 		answer, ok := p.(*packet.Connack)
 		if ok && answer.Reason == 0 {
@@ -237,18 +238,18 @@ func TestRevokedNode(t *testing.T) {
 	}
 	t.Parallel()
 	d, ctx := certs.Dir(t.TempDir()), t.Context()
-	ca := sure(d.CreateCA(testValidity))
-	renew := func(id string) { sure(0, d.Save(id, sure(ca.Node(id, testValidity)), true)) }
+	ca := must.Get(d.CreateCA(testValidity))
+	renew := func(id string) { must.Get(0, d.Save(id, must.Get(ca.Node(id, testValidity)), true)) }
 	w := newTestCluster(t, func(c *Config) { renew(c.ID); c.TLS = d.Files(c.ID) })
 	at, others := w.nodes["n1"].at, []string{w.nodes["n1"].at.API, w.nodes["n2"].at.API}
-	operator := adminAt(t, client.Options{TLS: sure(d.Files("n1").ClientConfig())}, others...)
+	operator := adminAt(t, client.Options{TLS: must.Get(d.Files("n1").ClientConfig())}, others...)
 	var secret string
 	w.until("a token is created", func() bool {
 		name := fmt.Sprint("ops", time.Now().UnixNano()) // an earlier attempt may have succeeded
 		secret, _ = operator.CreateToken(ctx, name, admin.TokenOptions{Rights: admin.Rights{Operate: true}})
 		return secret != ""
 	})
-	trusting := sure(certs.Files{CA: d.Files("n1").CA}.ClientConfig())
+	trusting := must.Get(certs.Files{CA: d.Files("n1").CA}.ClientConfig())
 	ops := adminAt(t, client.Options{TLS: trusting, Token: secret}, others...)
 	known := func(id string, n int) {
 		w.until("the cluster knows the certificates of "+id, func() bool {
@@ -260,7 +261,8 @@ func TestRevokedNode(t *testing.T) {
 	}
 	snapshot := func(id string) *tls.Config { // keeps the certificate that the node has now
 		f := d.Files(id)
-		return tlsNode{files: f}.showing(certs.Pair{Cert: sure(os.ReadFile(f.Cert)), Key: sure(os.ReadFile(f.Key))}, nil)
+		return tlsNode{files: f}.showing(certs.Pair{Cert: must.Get(os.ReadFile(f.Cert)), Key: must.Get(os.ReadFile(f.Key))},
+			nil)
 	}
 	first := snapshot("n3")
 	known("n1", 1)
@@ -279,7 +281,7 @@ func TestRevokedNode(t *testing.T) {
 		wants(t, fmt.Sprint(err), refused.text)
 	}
 
-	sure(operator.RevokeCertificates(ctx, admin.Revocation{Node: "n3", Force: true}))
+	must.Get(operator.RevokeCertificates(ctx, admin.Revocation{Node: "n3", Force: true}))
 	wants(t, w.ends("n3"), `the certificate of "n3" was revoked`)
 	renew("n3")
 	w.start("n3")
@@ -287,7 +289,7 @@ func TestRevokedNode(t *testing.T) {
 	known("n3", 2)
 
 	stolen := snapshot("n3")
-	sure(0, w.stop("n3"))
+	must.Get(0, w.stop("n3"))
 	w.until("n3 is removed", func() bool {
 		err := ops.ChangeMember(ctx, "n3", admin.RemoveMember)
 		return err == nil || strings.Contains(err.Error(), "was removed")
@@ -327,9 +329,9 @@ func TestRevokedNode(t *testing.T) {
 func TestSavedRevocations(t *testing.T) {
 	t.Parallel()
 	d, w, free := certs.Dir(t.TempDir()), emptyCluster(t), freeAddresses(t, 5)
-	n := tlsNode{ca: sure(d.CreateCA(testValidity)), files: d.Files("n1")}
+	n := tlsNode{ca: must.Get(d.CreateCA(testValidity)), files: d.Files("n1")}
 	n.API, n.HTTP, n.MQTT, n.Raft, w.seeds = free[0], free[1], free[2], free[3], free[4:]
-	sure(0, d.Save("n1", sure(n.ca.Node("n1", testValidity)), false))
+	must.Get(0, d.Save("n1", must.Get(n.ca.Node("n1", testValidity)), false))
 	listed, later := n.showing(n.ca.Node("old", testValidity)), n.showing(n.ca.Node("older", testValidity))
 	var file string
 	listening := make(chan struct{}, 2)
@@ -337,23 +339,23 @@ func TestSavedRevocations(t *testing.T) {
 		c.API, c.HTTP, c.MQTT, c.Raft, c.Gossip = n.API, n.HTTP, n.MQTT, n.Raft, w.seeds[0]
 		c.TLS, c.BootstrapExpect, c.Listening = n.files, 3, func() { listening <- struct{}{} }
 		file = filepath.Join(c.Dir, "revoked.json")
-		sure(0, os.WriteFile(file, fmt.Appendf(nil, `{"version":99,"list":[{"certificate":{"fingerprint":%q}}]}`,
+		must.Get(0, os.WriteFile(file, fmt.Appendf(nil, `{"version":99,"list":[{"certificate":{"fingerprint":%q}}]}`,
 			certs.Fingerprint(certificateOf(listed).Leaf)), 0o600))
 	})
 	within(t, "the node listens", func() bool { return len(listening) > 0 })
 	checkRevoked(t, n, listed)
 
-	sure(0, w.stop("n1"))
+	must.Get(0, w.stop("n1"))
 	w.nodes["n1"].config.BootstrapExpect, w.nodes["n1"].config.Join = 1, nil
 	w.start("n1")
 	w.awaitReady("n1")
 	fingerprint := certs.Fingerprint(certificateOf(later).Leaf)
-	operator := adminAt(t, client.Options{TLS: sure(n.files.ClientConfig())}, n.API)
-	sure(operator.RevokeCertificates(t.Context(), admin.Revocation{Fingerprints: []string{fingerprint}}))
+	operator := adminAt(t, client.Options{TLS: must.Get(n.files.ClientConfig())}, n.API)
+	must.Get(operator.RevokeCertificates(t.Context(), admin.Revocation{Fingerprints: []string{fingerprint}}))
 	checkRevoked(t, n, later)
 	wants(t, n.callHTTP(listed, "/v1/status"), "200 OK")
 	within(t, "the file is replaced", func() bool {
-		return strings.Contains(string(sure(os.ReadFile(file))), fingerprint)
+		return strings.Contains(string(must.Get(os.ReadFile(file))), fingerprint)
 	})
 }
 
@@ -361,10 +363,10 @@ func TestSavedRevocations(t *testing.T) {
 func TestRevocationCancelsWills(t *testing.T) {
 	t.Parallel()
 	n := bootTLS(t, "info")
-	own, ctx := sure(n.files.ClientConfig()), t.Context()
+	own, ctx := must.Get(n.files.ClientConfig()), t.Context()
 	operator, root := adminAt(t, client.Options{TLS: own}, n.API), newVisitor(t, n.Addresses, own)
 	rights := admin.Rights{Publish: []string{"a/**"}}
-	sure(operator.CreateToken(ctx, "lock", admin.TokenOptions{Rights: rights, Certificate: true}))
+	must.Get(operator.CreateToken(ctx, "lock", admin.TokenOptions{Rights: rights, Certificate: true}))
 	stolen, renewed := n.asClient("lock"), n.asClient("lock")
 	connect := func(config *tls.Config, id, will string, delay uint32) device {
 		d := dialDevice(t, n.MQTT, config, packet.V5)
@@ -378,7 +380,8 @@ func TestRevocationCancelsWills(t *testing.T) {
 	}
 	connected := connect(stolen, "connected", "forbidden at once", 0)
 	connect(stolen, "away", "forbidden later", 3600).Close()
-	sure(operator.RevokeCertificates(ctx, admin.Revocation{Certificates: []*x509.Certificate{certificateOf(stolen).Leaf}}))
+	must.Get(operator.RevokeCertificates(ctx,
+		admin.Revocation{Certificates: []*x509.Certificate{certificateOf(stolen).Leaf}}))
 	connected.closed()
 	connect(renewed, "away", "", 3600) // a clean start publishes a will that is still waiting
 	connect(renewed, "connected", "allowed", 0).Close()
@@ -397,18 +400,18 @@ func TestRevocationCancelsWills(t *testing.T) {
 func TestRenewAndRevoke(t *testing.T) {
 	t.Parallel()
 	d, ctx := certs.Dir(t.TempDir()), t.Context()
-	ca := sure(d.CreateCA(testValidity))
-	renew := func(id string) { sure(0, d.Save(id, sure(ca.Node(id, testValidity)), true)) }
+	ca := must.Get(d.CreateCA(testValidity))
+	renew := func(id string) { must.Get(0, d.Save(id, must.Get(ca.Node(id, testValidity)), true)) }
 	w := newTestCluster(t, func(c *Config) { renew(c.ID); c.TLS = d.Files(c.ID) })
 	renew("admin")
-	config, id := sure(d.Files("admin").ClientConfig()), "n1"
+	config, id := must.Get(d.Files("admin").ClientConfig()), "n1"
 	operator := adminAt(t, client.Options{TLS: config}, w.nodes["n1"].at.API, w.nodes["n2"].at.API)
 	leads := func(m *api.Member) bool { return m.NodeId == id && m.Leader }
-	if slices.ContainsFunc(sure(operator.Members(ctx)).Members, leads) {
+	if slices.ContainsFunc(must.Get(operator.Members(ctx)).Members, leads) {
 		id = "n2"
 	}
 	reported := func() string {
-		fingerprint := certs.Fingerprint(sure(certs.ParseLeaf(sure(os.ReadFile(d.Files(id).Cert)))))
+		fingerprint := certs.Fingerprint(must.Get(certs.ParseLeaf(must.Get(os.ReadFile(d.Files(id).Cert)))))
 		w.until("the cluster knows the certificate", func() bool {
 			list, _ := operator.Certificates(ctx, fingerprint, 0)
 			return len(list.GetCertificates()) == 1 && len(list.GetCertificates()[0].Members) == 1

@@ -24,6 +24,7 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/internal/certs"
+	"chorale/internal/must"
 	"chorale/node/mqtt/packet"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
@@ -31,14 +32,6 @@ import (
 )
 
 const testValidity = 24 * time.Hour
-
-// sure panics if the setup of a test fails.
-func sure[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
-}
 
 // tlsNode is a running single node that requires TLS.
 type tlsNode struct {
@@ -51,8 +44,8 @@ type tlsNode struct {
 
 func bootTLS(t testing.TB, logLevel string) tlsNode {
 	d, c := certs.Dir(t.TempDir()), single(t, t.TempDir())
-	n := tlsNode{ca: sure(d.CreateCA(testValidity)), files: d.Files(c.ID), log: c.LogOutput.(*testLog)}
-	sure(0, d.Save(c.ID, sure(n.ca.Node(c.ID, testValidity)), false))
+	n := tlsNode{ca: must.Get(d.CreateCA(testValidity)), files: d.Files(c.ID), log: c.LogOutput.(*testLog)}
+	must.Get(0, d.Save(c.ID, must.Get(n.ca.Node(c.ID, testValidity)), false))
 	c.TLS, c.LogLevel, c.MQTT = n.files, logLevel, "127.0.0.1:0"
 	n.Addresses, n.stop = boot(t, c)
 	return n
@@ -60,13 +53,15 @@ func bootTLS(t testing.TB, logLevel string) tlsNode {
 
 // showing returns a configuration that trusts the node and presents p, even if p is invalid.
 func (n tlsNode) showing(p certs.Pair, err error) *tls.Config {
-	c := sure(certs.Files{CA: n.files.CA}.ClientConfig())
-	pair := sure(tls.X509KeyPair(sure(p, err).Cert, p.Key))
+	c := must.Get(certs.Files{CA: n.files.CA}.ClientConfig())
+	pair := must.Get(tls.X509KeyPair(must.Get(p, err).Cert, p.Key))
 	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	return c
 }
 
-func (n tlsNode) clientCA() *certs.CA { return sure(certs.Dir(filepath.Dir(n.files.CA)).ClientCA()) }
+func (n tlsNode) clientCA() *certs.CA {
+	return must.Get(certs.Dir(filepath.Dir(n.files.CA)).ClientCA())
+}
 
 // asClient returns a configuration with a new client certificate.
 func (n tlsNode) asClient(name string) *tls.Config {
@@ -75,7 +70,7 @@ func (n tlsNode) asClient(name string) *tls.Config {
 
 // callAPI returns "served" if a call gets through the transport, and otherwise the error.
 func (n tlsNode) callAPI(t *testing.T, config *tls.Config) string {
-	c := sure(client.Dial([]string{n.API}, client.Options{TLS: config, Nodes: client.GivenOnly}))
+	c := must.Get(client.Dial([]string{n.API}, client.Options{TLS: config, Nodes: client.GivenOnly}))
 	defer c.Close()
 	var err error
 	within(t, "the API answers or refuses", func() bool {
@@ -101,7 +96,7 @@ func (n tlsNode) callHTTP(config *tls.Config, path string) string {
 		return err.Error()
 	}
 	defer r.Body.Close()
-	return fmt.Sprintf("%s %s %s", r.Proto, r.Status, sure(io.ReadAll(r.Body)))
+	return fmt.Sprintf("%s %s %s", r.Proto, r.Status, must.Get(io.ReadAll(r.Body)))
 }
 
 // exchangeBytes sends data, inside TLS unless config is nil. It returns the whole answer, followed by the error.
@@ -127,9 +122,9 @@ func exchangeBytes(address string, config *tls.Config, data []byte) string {
 // TestTLSListeners is the table of who can connect to the API, HTTP and Raft.
 func TestTLSListeners(t *testing.T) {
 	t.Parallel()
-	n, other := bootTLS(t, "debug"), sure(certs.NewCA(testValidity))
-	own := sure(n.files.ClientConfig())
-	anonymous := sure(certs.Files{CA: n.files.CA}.ClientConfig())
+	n, other := bootTLS(t, "debug"), must.Get(certs.NewCA(testValidity))
+	own := must.Get(n.files.ClientConfig())
+	anonymous := must.Get(certs.Files{CA: n.files.CA}.ClientConfig())
 	edited := func(edit func(*tls.Config)) *tls.Config { c := own.Clone(); edit(c); return c }
 	const ok, hello = "200 OK", "but this is node solo" // the node has read the Hello
 	for _, row := range []struct {
@@ -187,7 +182,7 @@ func TestTLSListeners(t *testing.T) {
 		t.Error("the node offers to resume a session")
 	}
 	for _, address := range []string{n.API, n.HTTP, n.Raft} {
-		defer sure(net.Dial("tcp", address)).Close()
+		defer must.Get(net.Dial("tcp", address)).Close()
 	}
 	if err := n.stop(); err != nil {
 		t.Errorf("stop with silent connections: %v", err)
@@ -206,14 +201,14 @@ func TestClientCA(t *testing.T) {
 	wants(t, n.callHTTP(forged, "/v1/tokens"), "has no rights")
 	wants(t, dialDevice(t, n.MQTT, forged, packet.V5).connect("", "").Properties.ReasonString, "has no rights")
 
-	root := newVisitor(t, n.Addresses, sure(n.files.ClientConfig()))
-	sure(api.NewAdminClient(root.conn).CreateToken(t.Context(), &api.CreateTokenRequest{Name: "*", Certificate: true}))
+	root := newVisitor(t, n.Addresses, must.Get(n.files.ClientConfig()))
+	must.Get(api.NewAdminClient(root.conn).CreateToken(t.Context(), &api.CreateTokenRequest{Name: "*", Certificate: true}))
 	open := dialDevice(t, n.MQTT, forged, packet.V5)
 	if open.connect("", "").Reason != packet.Success || open.subscribe("#") != packet.NotAuthorized {
 		t.Error("the certificate doesn't have the rights of its name")
 	}
-	next := sure(certs.NewCA(testValidity))
-	sure(0, os.WriteFile(n.files.ClientCA, next.Cert, 0o600))
+	next := must.Get(certs.NewCA(testValidity))
+	must.Get(0, os.WriteFile(n.files.ClientCA, next.Cert, 0o600))
 	if !open.closed() {
 		t.Fatal("the connection outlives its CA")
 	}
@@ -228,7 +223,7 @@ func (n tlsNode) announce(name, key string, forge func(sealed []byte)) {
 	encode := func(kind byte, values ...map[string]any) []byte {
 		b := bytes.NewBuffer([]byte{kind})
 		for _, v := range values {
-			sure(0, codec.NewEncoder(b, &codec.MsgpackHandle{}).Encode(v))
+			must.Get(0, codec.NewEncoder(b, &codec.MsgpackHandle{}).Encode(v))
 		}
 		return append(b.Bytes(), 0xff) // ignored, unless memberlist takes it for padding
 	}
@@ -241,7 +236,7 @@ func (n tlsNode) announce(name, key string, forge func(sealed []byte)) {
 		if key == "" {
 			return plain
 		}
-		gcm := sure(cipher.NewGCMWithRandomNonce(sure(aes.NewCipher(sure(base64.StdEncoding.DecodeString(key))))))
+		gcm := must.Get(cipher.NewGCMWithRandomNonce(must.Get(aes.NewCipher(must.Get(base64.StdEncoding.DecodeString(key))))))
 		sealed := gcm.Seal([]byte{1}, nil, plain, header)
 		forge(sealed)
 		return slices.Concat(header, sealed)
@@ -253,7 +248,7 @@ func (n tlsNode) announce(name, key string, forge func(sealed []byte)) {
 }
 
 func sendPacket(address string, data []byte) {
-	conn := sure(net.Dial("udp", address))
+	conn := must.Get(net.Dial("udp", address))
 	defer conn.Close()
 	conn.Write(data)
 }
@@ -262,7 +257,7 @@ func sendPacket(address string, data []byte) {
 func TestForgedGossip(t *testing.T) {
 	t.Parallel()
 	n := bootTLS(t, "debug")
-	key := strings.TrimSpace(string(sure(os.ReadFile(n.files.GossipKeys))))
+	key := strings.TrimSpace(string(must.Get(os.ReadFile(n.files.GossipKeys))))
 	next := certs.NewGossipKey()
 	intact := func([]byte) {}
 	heard := func(name, key string) {
@@ -277,11 +272,11 @@ func TestForgedGossip(t *testing.T) {
 	n.announce("forged-version", key, func(b []byte) { b[0] = 0 })
 	heard("control", key)
 
-	sure(0, os.WriteFile(n.files.GossipKeys, []byte(next[:20]), 0o600))
+	must.Get(0, os.WriteFile(n.files.GossipKeys, []byte(next[:20]), 0o600))
 	within(t, "the node warns", func() bool { return n.log.says("keeps the previous ones") })
 	heard("after-bad-file", key)
 
-	sure(0, os.WriteFile(n.files.GossipKeys, []byte(next), 0o600))
+	must.Get(0, os.WriteFile(n.files.GossipKeys, []byte(next), 0o600))
 	within(t, "the node loads the key", func() bool { return n.log.loads() == 2 })
 	n.announce("forged-old-key", key, intact)
 	heard("rotated", next)
@@ -322,7 +317,7 @@ func FuzzListeners(f *testing.F) {
 		f.Add([]byte(seed))
 	}
 	n := bootTLS(f, "info")
-	own := sure(n.files.ClientConfig())
+	own := must.Get(n.files.ClientConfig())
 	h2 := own.Clone()
 	h2.NextProtos = []string{"h2"}
 	f.Fuzz(func(t *testing.T, data []byte) {

@@ -15,6 +15,7 @@ import (
 
 	"chorale/client"
 	"chorale/internal/certs"
+	"chorale/internal/must"
 	"chorale/node/transport/secure"
 
 	"golang.org/x/sync/errgroup"
@@ -30,12 +31,12 @@ type steadyLoad struct {
 }
 
 func startSteadyLoad(t *testing.T, topic string, addresses []string, config *tls.Config) *steadyLoad {
-	c := sure(client.Dial(addresses, client.Options{TLS: config, ConnectTimeout: -1}))
+	c := must.Get(client.Dial(addresses, client.Options{TLS: config, ConnectTimeout: -1}))
 	t.Cleanup(func() { c.Close() })
 	l := &steadyLoad{t: t}
 	l.group, l.ctx = errgroup.WithContext(t.Context())
-	p := sure(c.Publisher(client.PublisherOptions{}))
-	s := sure(c.Subscribe(l.ctx, client.SubscribeOptions{Filters: []string{topic}}))
+	p := must.Get(c.Publisher(client.PublisherOptions{}))
+	s := must.Get(c.Subscribe(l.ctx, client.SubscribeOptions{Filters: []string{topic}}))
 	l.group.Go(func() error {
 		for tick := time.Tick(50 * time.Millisecond); !l.ending.Load(); <-tick {
 			var results []*client.Result
@@ -93,16 +94,16 @@ func TestRollingTLS(t *testing.T) {
 	}
 	t.Parallel()
 	dirs, hangups := map[string]certs.Dir{}, map[string]chan os.Signal{}
-	oldCA := sure(certs.NewCA(testValidity))
-	newCA := sure(certs.NewCA(testValidity))
+	oldCA := must.Get(certs.NewCA(testValidity))
+	newCA := must.Get(certs.NewCA(testValidity))
 	oldKey := certs.NewGossipKey()
 	newKey := certs.NewGossipKey()
 	both := slices.Concat(oldCA.Cert, newCA.Cert)
 	install := func(id string, trusted []byte, signer *certs.CA, keys ...string) {
 		f := dirs[id].Files(id)
-		sure(0,
+		must.Get(0,
 			errors.Join(os.WriteFile(f.CA, trusted, 0o600), os.WriteFile(f.GossipKeys, []byte(strings.Join(keys, "\n")), 0o600),
-				dirs[id].Save(id, sure(signer.Node(id, testValidity)), true)))
+				dirs[id].Save(id, must.Get(signer.Node(id, testValidity)), true)))
 	}
 	for _, id := range append([]string{"app"}, firstNodes...) {
 		dirs[id], hangups[id] = certs.Dir(t.TempDir()), make(chan os.Signal, 1)
@@ -129,7 +130,7 @@ func TestRollingTLS(t *testing.T) {
 	plain.flows()
 	restart(secure.Allow, plain)
 	install("app", both, oldCA)
-	app := sure(dirs["app"].Files("app").ClientConfig())
+	app := must.Get(dirs["app"].Files("app").ClientConfig())
 	secured := startSteadyLoad(t, "tls", addresses, app)
 	restart(secure.Prefer, plain, secured)
 	plain.end()

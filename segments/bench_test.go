@@ -7,6 +7,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 )
 
@@ -16,7 +17,7 @@ func benchStream(b *testing.B, partitions int, size int64) *stream {
 	s := newStream(b, disk.OS(b.TempDir()))
 	s.log.SetTarget(size)
 	fill(s, partitions, size)
-	check(b, s.log.CutIfFull())
+	must.OK(b, s.log.CutIfFull())
 	return s
 }
 
@@ -45,7 +46,7 @@ func readThrough(b *testing.B, s *stream, sel *topic.Selection, buf []byte) (mes
 	defer r.Close()
 	for at := uint64(0); at < s.log.End(); {
 		out, p, err := r.Read(buf[:0], cap(buf))
-		check(b, err)
+		must.OK(b, err)
 		at = p.Scanned
 		messages += p.Count
 		delivered += int64(len(out))
@@ -106,7 +107,7 @@ func BenchmarkBuild(b *testing.B) {
 			b.SetBytes(m.bytes)
 			for b.Loop() {
 				_, err := s.log.build(b.Context(), m)
-				check(b, err)
+				must.OK(b, err)
 			}
 		})
 	}

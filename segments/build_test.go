@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 )
 
 // gatedDisk blocks the creation of each file until the test lets it continue.
@@ -64,7 +65,7 @@ func withBuilders(t *testing.T, test func(*testing.T, *stream, *gatedDisk, <-cha
 		s := newStream(t, d)
 		var err error
 		s.log, err = Open(Options{FS: d, Dir: "data", Topics: s.table, MaxSealed: 2, Builders: 3})
-		check(t, err)
+		must.OK(t, err)
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		done := make(chan error, 1)
@@ -125,9 +126,9 @@ func TestRestoreDuringBuild(t *testing.T) {
 	withBuilders(t, func(t *testing.T, s *stream, d *gatedDisk, _ <-chan error) {
 		s.seal(t, 1)
 		d.expect(1)
-		check(t, s.log.Restore(Manifest{}, 1))
+		must.OK(t, s.log.Restore(Manifest{}, 1))
 		s.log.Append(s.all[0])
-		check(t, s.log.Cut())
+		must.OK(t, s.log.Cut())
 		d.expect(1)
 		d.finish(1, nil)
 		if len(s.log.Proposals()) != 1 {

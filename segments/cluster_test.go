@@ -12,6 +12,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/segments/format"
 )
@@ -92,7 +93,7 @@ func (c *cluster) publish(t *testing.T) {
 		n.append(c.all[from:])
 	}
 	for _, n := range c.nodes {
-		check(t, n.log.CutIfFull())
+		must.OK(t, n.log.CutIfFull())
 	}
 }
 
@@ -102,8 +103,8 @@ func (c *cluster) apply(t *testing.T, e Edit) {
 	c.entries = append(c.entries, entry{edit: e})
 	for _, n := range c.nodes {
 		refused, mismatch := n.log.Install(e)
-		check(t, refused)
-		check(t, mismatch)
+		must.OK(t, refused)
+		must.OK(t, mismatch)
 	}
 }
 
@@ -122,7 +123,7 @@ func (c *cluster) step(t *testing.T) {
 		c.publish(t)
 	case k < 9:
 		_, err := n.log.BuildOne()
-		check(t, err)
+		must.OK(t, err)
 	case k < 11:
 		if p := n.log.Proposals(); len(p) > 0 {
 			c.apply(t, Edit{Add: p[:1]})
@@ -144,7 +145,7 @@ func (c *cluster) step(t *testing.T) {
 	case k < 17 && c.faulty:
 		c.restart(t, n)
 	case k < 17:
-		check(t, n.log.DeleteUnneeded(0, 0))
+		must.OK(t, n.log.DeleteUnneeded(0, 0))
 	default:
 		c.follow(t, n, n.readers[c.rng.IntN(len(n.readers))])
 	}
@@ -169,7 +170,7 @@ func (c *cluster) compactSome(t *testing.T) {
 		if errors.Is(err, ErrNotHere) || errors.Is(err, ErrCorrupt) {
 			continue // it will fetch them
 		}
-		check(t, err)
+		must.OK(t, err)
 		if edit.Add != nil && !slices.Equal(e.Add, edit.Add) {
 			t.Fatalf("two nodes built %v and %v", e.Add, edit.Add)
 		}
@@ -180,7 +181,7 @@ func (c *cluster) compactSome(t *testing.T) {
 	}
 	if c.rng.IntN(8) == 0 { // the plan is abandoned
 		for _, n := range c.nodes {
-			check(t, n.log.DeleteUnneeded(0, 0))
+			must.OK(t, n.log.DeleteUnneeded(0, 0))
 		}
 		return
 	}
@@ -217,8 +218,8 @@ func (c *cluster) repair(t *testing.T, n *member, atMost int) {
 			}
 			b := make([]byte, m.Bytes)
 			_, err = f.ReadAt(b, 0)
-			check(t, err)
-			check(t, f.Close())
+			must.OK(t, err)
+			must.OK(t, f.Close())
 			if err := importFile(n.log, m, b); err != nil && !errors.Is(err, ErrBadCopy) {
 				t.Fatal(err)
 			}
@@ -232,7 +233,7 @@ func (c *cluster) damage(t *testing.T) {
 	v := n.log.view.Load()
 	for i, f := range v.files {
 		if o := c.log.view.Load().files[i]; f != nil && o != nil && c.rng.IntN(len(v.files)) == 0 {
-			check(t, n.fsys.FlipBit(f.Path, c.rng.Int64N(f.Size*8)))
+			must.OK(t, n.fsys.FlipBit(f.Path, c.rng.Int64N(f.Size*8)))
 			return
 		}
 	}
@@ -262,25 +263,25 @@ func (c *cluster) restart(t *testing.T, m *member) {
 	m.beginReplay(t, m.fsys.Mount())
 	m.log.scanner.Window = window
 	m.log.SetTarget(4000)
-	check(t, m.log.Restore(x.manifest, x.next))
+	must.OK(t, m.log.Restore(x.manifest, x.next))
 	for _, s := range x.pending {
 		m.append(m.all[s.First-1 : s.Last])
 		if s.Sealed {
-			check(t, m.log.Cut())
+			must.OK(t, m.log.Cut())
 		}
 	}
 	for _, e := range c.entries[x.entries:] {
 		if c.rng.IntN(4) == 0 {
 			_, err := m.log.BuildOne()
-			check(t, err)
+			must.OK(t, err)
 		}
 		if e.messages == nil {
 			refused, mismatch := m.log.Install(e.edit)
-			check(t, errors.Join(refused, mismatch))
+			must.OK(t, errors.Join(refused, mismatch))
 			continue
 		}
 		m.append(e.messages)
-		check(t, m.log.CutIfFull())
+		must.OK(t, m.log.CutIfFull())
 	}
 	if c.rng.IntN(2) == 0 { // else it learns later that this was all
 		m.upToDate()
@@ -291,7 +292,7 @@ func (c *cluster) restart(t *testing.T, m *member) {
 // the last sound copy.
 func (c *cluster) spoil(t *testing.T, m *member) {
 	entries, err := m.fsys.List("data")
-	check(t, err)
+	must.OK(t, err)
 	if len(entries) == 0 {
 		return
 	}
@@ -304,15 +305,15 @@ func (c *cluster) spoil(t *testing.T, m *member) {
 	name := "data/" + at.Name()
 	switch c.rng.IntN(4) {
 	case 0:
-		check(t, m.fsys.FlipBit(name, c.rng.Int64N(at.Size()*8)))
+		must.OK(t, m.fsys.FlipBit(name, c.rng.Int64N(at.Size()*8)))
 	case 1:
-		check(t, m.fsys.Truncate(name, c.rng.Int64N(at.Size())))
+		must.OK(t, m.fsys.Truncate(name, c.rng.Int64N(at.Size())))
 	case 2:
 		b, err := m.fsys.ReadFile("data/" + entries[c.rng.IntN(len(entries))].Name())
-		check(t, err)
-		check(t, m.fsys.PutFile(name, b))
+		must.OK(t, err)
+		must.OK(t, m.fsys.PutFile(name, b))
 	case 3:
-		check(t, m.fsys.Mount().Remove(name))
+		must.OK(t, m.fsys.Mount().Remove(name))
 	}
 }
 
@@ -404,10 +405,10 @@ func (c *cluster) finish(t *testing.T, seed uint64) {
 		directory := map[string]string{}
 		for _, m := range n.log.Manifest().Files {
 			directory[m.Name()] = string(readFile(t, n.log, m.Hash))
-			check(t, format.Inspect(n.fsys.Mount(), "data/"+m.Name(), io.Discard, false, false))
+			must.OK(t, format.Inspect(n.fsys.Mount(), "data/"+m.Name(), io.Discard, false, false))
 		}
 		entries, err := n.fsys.List("data")
-		check(t, err)
+		must.OK(t, err)
 		for _, e := range entries {
 			if whole, aside := strings.CutSuffix(e.Name(), format.QuarantinedSuffix); aside && n.log.view.Load().hasLike(whole) {
 				continue
@@ -427,10 +428,10 @@ func (c *cluster) finish(t *testing.T, seed uint64) {
 func (c *cluster) settled(t *testing.T, n *member) {
 	t.Helper()
 	n.upToDate()
-	check(t, n.log.Cut())
+	must.OK(t, n.log.Cut())
 	for {
 		more, err := n.log.BuildOne()
-		check(t, err)
+		must.OK(t, err)
 		if !more {
 			break
 		}
@@ -438,18 +439,18 @@ func (c *cluster) settled(t *testing.T, n *member) {
 	if p := n.log.Proposals(); len(p) > 0 {
 		for _, o := range c.nodes {
 			o.upToDate()
-			check(t, o.log.Cut())
+			must.OK(t, o.log.Cut())
 			for more := true; more; {
 				var err error
 				more, err = o.log.BuildOne()
-				check(t, err)
+				must.OK(t, err)
 			}
 		}
 		c.apply(t, Edit{Add: p})
 	}
-	check(t, n.log.DeleteUnneeded(0, 0))
+	must.OK(t, n.log.DeleteUnneeded(0, 0))
 	_, err := n.log.BuildOne()
-	check(t, err)
+	must.OK(t, err)
 	if s := n.log.Stats(); s.Orphans+len(n.log.outputs)+s.Superseded+s.Memtables+s.Missing != 0 ||
 		s.DurableEnd != uint64(len(c.all)) {
 		t.Fatalf("%+v", s)

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 )
 
 // crashNode is a node whose disk loses power at its n-th operation. What Raft
@@ -123,7 +124,7 @@ func TestCrashAtEveryStep(t *testing.T) {
 		for step := 0; !survived; step++ {
 			n := newCrashNode(t, seed)
 			n.snapshot = seed%2 == 0
-			check(t, n.fsys.Fault(fmt.Sprintf("on any * after %d crash", step)))
+			must.OK(t, n.fsys.Fault(fmt.Sprintf("on any * after %d crash", step)))
 			err := n.life(t)
 			if survived = err == nil; survived && step < 30 {
 				t.Fatalf("the whole run took %d operations", step)
@@ -132,7 +133,7 @@ func TestCrashAtEveryStep(t *testing.T) {
 			}
 			n.fsys.ClearFaults()
 			for range 2 {
-				check(t, n.life(t))
+				must.OK(t, n.life(t))
 				n.noneUnfinished(t)
 				n.fsys.Crash()
 			}
@@ -181,7 +182,7 @@ func (n *crashNode) life(t *testing.T) error {
 func (n *crashNode) noneUnfinished(t *testing.T) {
 	t.Helper()
 	entries, err := n.fsys.List("data")
-	check(t, err)
+	must.OK(t, err)
 	for _, e := range entries {
 		if strings.HasSuffix(e.Name(), disk.TempSuffix) {
 			t.Fatalf("%s is left", e.Name())
@@ -193,19 +194,19 @@ func (n *crashNode) noneUnfinished(t *testing.T) {
 // their hashes, and reuses them.
 func TestFilesOfAFormerLifeAreNotWrittenAgain(t *testing.T) {
 	n := newCrashNode(t, 1)
-	check(t, n.run())
-	check(t, n.fsys.PutFile("data/"+n.edits[1].Name(), n.copies[n.edits[1].Hash]))
+	must.OK(t, n.run())
+	must.OK(t, n.fsys.PutFile("data/"+n.edits[1].Name(), n.copies[n.edits[1].Hash]))
 	n.edits = nil
-	check(t, n.fsys.Fault("on create * fail EROFS"))
-	check(t, n.run())
+	must.OK(t, n.fsys.Fault("on create * fail EROFS"))
+	must.OK(t, n.run())
 	n.fsys.ClearFaults()
 	if len(n.edits) != crashEntries {
 		t.Fatalf("%d files", len(n.edits))
 	}
 	// One that was damaged meanwhile is put aside and written anew.
-	check(t, n.fsys.Truncate("data/"+n.edits[2].Name(), 70))
+	must.OK(t, n.fsys.Truncate("data/"+n.edits[2].Name(), 70))
 	n.edits, n.warns = nil, nil
-	check(t, n.run())
+	must.OK(t, n.run())
 	n.expect(t, 0, 1000, "**")
 	if len(n.warns) != 1 {
 		t.Fatalf("warnings: %v", n.warns)
@@ -220,12 +221,12 @@ func TestDiskErrorsEndTheBuild(t *testing.T) {
 	} {
 		n := newCrashNode(t, 1)
 		l, err := n.open(n.fsys.Mount())
-		check(t, err)
+		must.OK(t, err)
 		l.o.MaxSealed = 0 // the cut builds by itself
 		l.SetTarget(1)
 		l.Append(n.all[0])
 		l.Publish()
-		check(t, n.fsys.Fault(fault))
+		must.OK(t, n.fsys.Fault(fault))
 		if err = l.CutIfFull(); disk.IsShortage(err) {
 			t.Fatalf("%s: a full disk ends the cut: %v", fault, err)
 		}

@@ -11,6 +11,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/segments/files"
 )
@@ -34,7 +35,7 @@ func fillDamaged(t testing.TB, fill byte) *damaged {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 3 {
 		d.entry(6, picker(rng, 30))
-		check(t, d.log.CutIfFull())
+		must.OK(t, d.log.CutIfFull())
 	}
 	d.build(t)
 	return d.keep(t)
@@ -45,7 +46,7 @@ func newDamagedRun(t testing.TB) *damaged {
 	d := newDamaged(t)
 	d.compact(t, 1, 2, d.cuts(2))
 	_, err := d.log.BuildOne()
-	check(t, err)
+	must.OK(t, err)
 	return d.keep(t)
 }
 
@@ -53,7 +54,7 @@ func (d *damaged) keep(t testing.TB) *damaged {
 	d.files, d.copies = d.log.Manifest().Files, map[string][]byte{}
 	for _, m := range d.files {
 		b, err := d.fsys.ReadFile("data/" + m.Name())
-		check(t, err)
+		must.OK(t, err)
 		d.copies[m.Name()] = b
 	}
 	return d
@@ -62,12 +63,12 @@ func (d *damaged) keep(t testing.TB) *damaged {
 // reset restores the undamaged directory and reopens the history.
 func (d *damaged) reset(t testing.TB) {
 	entries, err := d.fsys.List("data")
-	check(t, err)
+	must.OK(t, err)
 	for _, e := range entries {
-		check(t, d.fsys.Lose("data/"+e.Name()))
+		must.OK(t, d.fsys.Lose("data/"+e.Name()))
 	}
 	for name, b := range d.copies {
-		check(t, d.fsys.PutFile("data/"+name, b))
+		must.OK(t, d.fsys.PutFile("data/"+name, b))
 	}
 	d.restart(t)
 }
@@ -75,7 +76,7 @@ func (d *damaged) reset(t testing.TB) {
 func (d *damaged) restart(t testing.TB) {
 	d.warns = nil
 	d.reopen(t, d.fsys.Mount())
-	check(t, d.log.Restore(Manifest{Files: d.files}, uint64(len(d.all)+1)))
+	must.OK(t, d.log.Restore(Manifest{Files: d.files}, uint64(len(d.all)+1)))
 }
 
 // verify reads everything while the middle file is damaged. Messages before the damage must be correct, the
@@ -110,7 +111,7 @@ func (d *damaged) verify(t *testing.T, what string, offset int) {
 	if len(d.warns) > 0 && !strings.Contains(d.warns[0].Error(), bad.Name()) {
 		t.Fatalf("%s at %d: warning without the file's name: %v", what, offset, d.warns)
 	}
-	check(t, importFile(d.log, bad, d.copies[bad.Name()]))
+	must.OK(t, importFile(d.log, bad, d.copies[bad.Name()]))
 	d.expect(t, 0, 1<<20, "**")
 	if entries, _ := d.fsys.List("data"); len(entries) != len(d.files) {
 		t.Fatalf("%s at %d: left behind: %v", what, offset, entries)
@@ -128,12 +129,12 @@ func (d *damaged) everyFlippedBit(t *testing.T) {
 	name := "data/" + d.files[1].Name()
 	for i := range d.copies[d.files[1].Name()] {
 		d.reset(t)
-		check(t, d.fsys.FlipBit(name, int64(i)*8+int64(i%8)))
+		must.OK(t, d.fsys.FlipBit(name, int64(i)*8+int64(i%8)))
 		d.restart(t)
 		d.found(t, "flip before the start", i)
 
 		d.reset(t)
-		check(t, d.fsys.FlipBit(name, int64(i)*8+int64(i%8)))
+		must.OK(t, d.fsys.FlipBit(name, int64(i)*8+int64(i%8)))
 		d.found(t, "flip while running", i)
 	}
 }
@@ -171,17 +172,17 @@ func (d *damaged) everyLength(t *testing.T) {
 	name := "data/" + d.files[1].Name()
 	for n := range d.copies[d.files[1].Name()] {
 		d.reset(t)
-		check(t, d.fsys.Truncate(name, int64(n)))
+		must.OK(t, d.fsys.Truncate(name, int64(n)))
 		if _, err := d.whileRunning(t); errors.Is(err, io.EOF) {
 			t.Fatalf("cut at %d while running: %v is how a subscription ends well", n, err)
 		}
 		d.reset(t)
-		check(t, d.fsys.Truncate(name, int64(n)))
+		must.OK(t, d.fsys.Truncate(name, int64(n)))
 		d.restart(t)
 		d.verify(t, "cut", n)
 	}
 	d.reset(t)
-	check(t, d.fsys.PutFile(name, append(bytes.Clone(d.copies[d.files[1].Name()]), 0)))
+	must.OK(t, d.fsys.PutFile(name, append(bytes.Clone(d.copies[d.files[1].Name()]), 0)))
 	d.restart(t)
 	d.verify(t, "a byte too many", 0)
 }
@@ -190,22 +191,22 @@ func TestRemovedAndSwapped(t *testing.T) {
 	d := newDamaged(t)
 	name := "data/" + d.files[1].Name()
 	d.reset(t)
-	check(t, d.fsys.Lose(name))
+	must.OK(t, d.fsys.Lose(name))
 	d.restart(t)
 	d.verify(t, "removed before the start", 0)
 
 	d.reset(t)
-	check(t, d.fsys.Lose(name))
+	must.OK(t, d.fsys.Lose(name))
 	d.verify(t, "removed while running", 0)
 
 	d.reset(t)
-	check(t, d.fsys.PutFile(name, d.copies[d.files[2].Name()]))
+	must.OK(t, d.fsys.PutFile(name, d.copies[d.files[2].Name()]))
 	d.restart(t)
 	d.verify(t, "another file of the stream", 0)
 
 	other := fillDamaged(t, 1) // the same but for the bytes of the payloads
 	d.reset(t)
-	check(t, d.fsys.PutFile(name, other.copies[other.files[1].Name()]))
+	must.OK(t, d.fsys.PutFile(name, other.copies[other.files[1].Name()]))
 	d.restart(t)
 	d.verify(t, "the same seqs of another stream", 0)
 }
@@ -214,11 +215,11 @@ func TestRemovedAndSwapped(t *testing.T) {
 func readFile(t testing.TB, l *History, h Hash) []byte {
 	t.Helper()
 	f, m, err := l.OpenFile(h)
-	check(t, err)
+	must.OK(t, err)
 	b := make([]byte, m.Bytes)
 	_, err = f.ReadAt(b, 0)
-	check(t, err)
-	check(t, f.Close())
+	must.OK(t, err)
+	must.OK(t, f.Close())
 	return b
 }
 
@@ -227,7 +228,7 @@ func readFile(t testing.TB, l *History, h Hash) []byte {
 func TestReadErrorIsDamage(t *testing.T) {
 	d := newDamaged(t)
 	d.reset(t)
-	check(t, d.fsys.Fault("on open *.seg fail EMFILE"))
+	must.OK(t, d.fsys.Fault("on open *.seg fail EMFILE"))
 	if _, err := d.read(t, filters(t, "**"), 0, 1000); err == nil || errors.Is(err, ErrCorrupt) ||
 		errors.Is(err, ErrNotHere) {
 		t.Fatalf("out of handles: %v", err)
@@ -236,7 +237,7 @@ func TestReadErrorIsDamage(t *testing.T) {
 	if len(d.log.Missing()) > 0 {
 		t.Fatal("a file is missing for want of handles")
 	}
-	check(t, d.fsys.Fault("on read "+d.files[1].Name()+" times 1 fail EIO"))
+	must.OK(t, d.fsys.Fault("on read "+d.files[1].Name()+" times 1 fail EIO"))
 	d.verify(t, "unreadable", 0)
 }
 
@@ -244,7 +245,7 @@ func TestBadCopies(t *testing.T) {
 	d := newDamaged(t)
 	bad := d.files[1]
 	good := d.copies[bad.Name()]
-	check(t, d.fsys.Lose("data/"+bad.Name()))
+	must.OK(t, d.fsys.Lose("data/"+bad.Name()))
 	d.restart(t)
 	flipped := bytes.Clone(good)
 	flipped[100] ^= 1
@@ -256,7 +257,7 @@ func TestBadCopies(t *testing.T) {
 	if len(d.log.Missing()) != 1 {
 		t.Fatal("a bad copy was taken")
 	}
-	check(t, d.fsys.Fault("on sync *.part times 1 fail EIO"))
+	must.OK(t, d.fsys.Fault("on sync *.part times 1 fail EIO"))
 	if err := importFile(d.log, bad, good); err == nil || errors.Is(err, ErrBadCopy) {
 		t.Fatalf("the disk's error: %v", err)
 	}
@@ -265,8 +266,8 @@ func TestBadCopies(t *testing.T) {
 	if err := importFile(d.log, foreign, good); err == nil {
 		t.Fatal("a file that the manifest does not name was taken")
 	}
-	check(t, importFile(d.log, bad, good))
-	check(t, importFile(d.log, bad, nil)) // it is here: nothing is looked at
+	must.OK(t, importFile(d.log, bad, good))
+	must.OK(t, importFile(d.log, bad, nil)) // it is here: nothing is looked at
 	d.expect(t, 0, 1000, "**")
 }
 
@@ -288,7 +289,7 @@ func TestReplicaWithOtherBytes(t *testing.T) {
 			n.all = append(n.all, r)
 			if i%6 == 5 {
 				n.log.Publish()
-				check(t, n.log.CutIfFull())
+				must.OK(t, n.log.CutIfFull())
 			}
 		}
 		n.install(t, d.files, builtFirst)
@@ -298,7 +299,7 @@ func TestReplicaWithOtherBytes(t *testing.T) {
 		if len(n.log.Proposals()) > 0 {
 			t.Fatal("the deviating file is proposed")
 		}
-		check(t, importFile(n.log, d.files[1], d.copies[d.files[1].Name()]))
+		must.OK(t, importFile(n.log, d.files[1], d.copies[d.files[1].Name()]))
 		n.expect(t, 0, 1000, "**")
 		if n.log.DurableEnd() != 18 || n.log.Stats().Memtables != 0 {
 			t.Fatalf("%+v", n.log.Stats())
@@ -313,7 +314,7 @@ func (s *stream) install(t *testing.T, files []FileMeta, builtFirst bool) {
 	build := func() {
 		for {
 			more, err := s.log.BuildOne()
-			check(t, err)
+			must.OK(t, err)
 			if !more {
 				return
 			}
@@ -325,7 +326,7 @@ func (s *stream) install(t *testing.T, files []FileMeta, builtFirst bool) {
 	mismatches := 0
 	for _, m := range files {
 		refused, mismatch := s.log.Install(Edit{Add: []FileMeta{m}})
-		check(t, refused)
+		must.OK(t, refused)
 		if mismatch != nil {
 			mismatches++
 			if !strings.Contains(mismatch.Error(), "7 to 12") {
@@ -350,7 +351,7 @@ func (s *stream) install(t *testing.T, files []FileMeta, builtFirst bool) {
 func TestDroppedFileIsNotAcquired(t *testing.T) {
 	d := newDamaged(t)
 	f := d.log.view.Load().files[0]
-	check(t, f.Drop())
+	must.OK(t, f.Drop())
 	if _, err := f.Acquire(); !errors.Is(err, files.ErrDropped) {
 		t.Fatal(err)
 	}
@@ -361,15 +362,15 @@ func TestDroppedFileIsNotAcquired(t *testing.T) {
 func TestRestoreForgetsWhatEditsRemoved(t *testing.T) {
 	d := newDamaged(t)
 	d.reset(t)
-	check(t, d.log.Restore(Manifest{Files: d.files[:1]}, 7))
+	must.OK(t, d.log.Restore(Manifest{Files: d.files[:1]}, 7))
 	if st := d.log.Stats(); st.Orphans != 2 {
 		t.Fatalf("%+v", st)
 	}
-	check(t, d.log.Restore(Manifest{Files: d.files}, 19))
+	must.OK(t, d.log.Restore(Manifest{Files: d.files}, 19))
 	d.expect(t, 0, 1000, "**")
-	check(t, d.log.Restore(Manifest{Files: d.files[1:]}, 19))
+	must.OK(t, d.log.Restore(Manifest{Files: d.files[1:]}, 19))
 	_, err := d.log.BuildOne()
-	check(t, err)
+	must.OK(t, err)
 	if _, err := d.fsys.ReadFile("data/" + d.files[0].Name()); err == nil || d.log.Stats().Orphans > 0 {
 		t.Fatal("a removed file is still here")
 	}
@@ -383,15 +384,15 @@ func TestReaderOutlivesRemoval(t *testing.T) {
 	d.reset(t)
 	r := d.log.NewReader(topic.NewSelection(d.table, filters(t, "**")), 0)
 	_, p, err := r.Read(nil, 1)
-	check(t, err)
+	must.OK(t, err)
 	f, _, err := d.log.OpenFile(d.files[0].Hash)
-	check(t, err)
+	must.OK(t, err)
 	refused, mismatch := d.log.Install(Edit{Remove: []Hash{d.files[0].Hash}})
-	check(t, errors.Join(refused, mismatch))
+	must.OK(t, errors.Join(refused, mismatch))
 	_, err = d.log.BuildOne()
-	check(t, err)
+	must.OK(t, err)
 	b, p2, err := r.Read(nil, 1<<20)
-	check(t, err)
+	must.OK(t, err)
 	if got := d.seqs(t, b, p2.Count); got[0] != p.Scanned+1 || got[len(got)-1] != 18 {
 		t.Fatalf("read %v after %d", got, p.Scanned)
 	}
@@ -400,7 +401,7 @@ func TestReaderOutlivesRemoval(t *testing.T) {
 	if _, err := d.fsys.ReadFile(name); err != nil {
 		t.Fatal("removed under a peer's hands")
 	}
-	check(t, f.Close())
+	must.OK(t, f.Close())
 	if _, err := d.fsys.ReadFile(name); err == nil {
 		t.Fatal("not removed after the last reader")
 	}

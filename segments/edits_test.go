@@ -14,6 +14,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/segments/format"
 	"chorale/segments/manifest"
 	"chorale/segments/objects"
@@ -57,8 +58,8 @@ func longHistory(t testing.TB, ranges int) *History {
 	client := cold.Uncached(objects.Dir{})
 	t.Cleanup(client.Close)
 	h, err := Open(Options{FS: disk.OS(t.TempDir()), Dir: "data", Cold: client, Go: func(f func()) { go f() }})
-	check(t, err)
-	check(t, h.Restore(m, m.End()+1))
+	must.OK(t, err)
+	must.OK(t, h.Restore(m, m.End()+1))
 	h.next += rangeSeqs
 	h.change(func(v *view) {
 		for i, f := range m.Files {
@@ -81,7 +82,7 @@ func editsOf(t testing.TB, h *History) map[string]func() {
 			e.Add = append(e.Add, u.File)
 		}
 		return func() {
-			check(t, errors.Join(h.Install(e)))
+			must.OK(t, errors.Join(h.Install(e)))
 			h.view.Store(v)
 			h.removed = nil
 		}
@@ -96,7 +97,7 @@ func editsOf(t testing.TB, h *History) map[string]func() {
 		"expire": install(files[:rangeStores], nil),
 		"drop":   install([]FileMeta{files[0], files[len(files)-1]}, nil),
 		"upload": func() {
-			check(t, h.InstallObjectEdit(upload))
+			must.OK(t, h.InstallObjectEdit(upload))
 			h.view.Store(v)
 		},
 		"memtable": func() { h.change(func(*view) {}) },
@@ -150,13 +151,13 @@ func TestRestoreOpensFilesTogether(t *testing.T) {
 		s := newStream(t, fsys.Mount())
 		for range files {
 			s.entry(1, func() (string, int) { return "a", 1 })
-			check(t, s.log.Cut())
+			must.OK(t, s.log.Cut())
 			s.build(t)
 		}
 		m, slow := s.log.Manifest(), &slowOpens{FS: fsys.Mount()}
 		s.reopen(t, slow)
 		s.log.o.Go = func(f func()) { go f() }
-		check(t, s.log.Restore(m, files+1))
+		must.OK(t, s.log.Restore(m, files+1))
 		if n, missing := slow.overlapping.Load(), s.log.Missing(); n < files/2 || len(missing) > 0 {
 			t.Errorf("%d of %d files were opened together with another, and %d are missing", n, files, len(missing))
 		}
@@ -172,7 +173,7 @@ func TestVerifyLetsGoOfExpiredFile(t *testing.T) {
 		_, _ = rng.Read(payload)
 		id, _ := s.table.Intern([]byte("a"))
 		s.log.Append(message.NewRecord(message.Draft{Payload: payload}, id, uint64(seq+1), uint64(seq), 1))
-		check(t, s.log.Cut())
+		must.OK(t, s.log.Cut())
 	}
 	s.build(t)
 	m, reads := s.log.Manifest().Files[0], 0

@@ -9,6 +9,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/segments/format"
 )
@@ -55,8 +56,8 @@ func (s *stream) cold(t testing.TB, fsys disk.FS) *History {
 	t.Helper()
 	m := s.log.Manifest()
 	l, err := s.open(fsys)
-	check(t, err)
-	check(t, l.Restore(m, m.End()+1))
+	must.OK(t, err)
+	must.OK(t, l.Restore(m, m.End()+1))
 	for _, r := range s.all[m.End():] {
 		l.Append(r)
 	}
@@ -80,7 +81,7 @@ func mixed(t testing.TB, fsys disk.FS, seed uint64) *stream {
 
 func (s *stream) explain(t testing.TB, f *topic.Filters, after, until uint64) (plans []Plan) {
 	t.Helper()
-	check(t, s.log.Explain(topic.NewSelection(s.table, f), TrimPoints{}, after, until, func(p Plan) error {
+	must.OK(t, s.log.Explain(topic.NewSelection(s.table, f), TrimPoints{}, after, until, func(p Plan) error {
 		plans = append(plans, p)
 		return nil
 	}))
@@ -96,7 +97,7 @@ func (s *stream) readTo(
 	defer r.Close()
 	for at = after; at < until; {
 		_, p, err := r.Read(nil, limit)
-		check(t, err)
+		must.OK(t, err)
 		at = p.Scanned
 	}
 	return uint64(r.q.BytesExamined), at
@@ -198,7 +199,7 @@ func (c *cluster) explain(t *testing.T, n *member) {
 	if errors.Is(err, ErrNotHere) || errors.Is(err, ErrCorrupt) {
 		return
 	}
-	check(t, err)
+	must.OK(t, err)
 	if at != n.log.End() {
 		t.Fatalf("%v: plans end at %d, the history at %d", w, at, n.log.End())
 	}
@@ -239,17 +240,17 @@ func TestExplainOfWhatIsNotThere(t *testing.T) {
 		ErrExpired) {
 		t.Errorf("before the oldest: %v", err)
 	}
-	check(t, explain())
-	check(t, fsys.FlipBit("data/"+files[1].Name(), format.HeaderBytes*8)) // of a message: nobody looks
-	check(t, explain())
-	check(t, fsys.Lose("data/"+files[2].Name()))
+	must.OK(t, explain())
+	must.OK(t, fsys.FlipBit("data/"+files[1].Name(), format.HeaderBytes*8)) // of a message: nobody looks
+	must.OK(t, explain())
+	must.OK(t, fsys.Lose("data/"+files[2].Name()))
 	s.log = s.cold(t, fsys.Mount()) // otherwise its index is in the cache
 	if err := explain(); !errors.Is(err, ErrNotHere) {
 		t.Errorf("a file is lost: %v", err)
 	}
 	block := s.log.view.Load().files[2].Footer.Sections[format.BlockIndex].Off
 	s.log = s.cold(t, fsys.Mount())
-	check(t, fsys.FlipBit("data/"+files[3].Name(), block*8))
+	must.OK(t, fsys.FlipBit("data/"+files[3].Name(), block*8))
 	err := s.log.Explain(topic.NewSelection(s.table, all), TrimPoints{}, files[2].Last, s.log.End(), nil)
 	if !errors.Is(err, ErrCorrupt) || len(s.warns) == 0 {
 		t.Errorf("a table is damaged: %v; it was told of %v", err, s.warns)

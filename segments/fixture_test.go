@@ -10,6 +10,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/segments/files"
 	"chorale/segments/format"
@@ -88,7 +89,7 @@ func (s *stream) reopen(t testing.TB, fsys disk.FS) {
 func (s *stream) beginReplay(t testing.TB, fsys disk.FS) {
 	t.Helper()
 	l, err := s.open(fsys)
-	check(t, err)
+	must.OK(t, err)
 	s.log = l
 }
 
@@ -138,15 +139,15 @@ func (s *stream) build(t testing.TB) {
 	t.Helper()
 	for {
 		more, err := s.log.BuildOne()
-		check(t, err)
+		must.OK(t, err)
 		if !more {
 			break
 		}
 	}
 	for _, m := range s.log.Proposals() {
 		refused, mismatch := s.log.Install(Edit{Add: []FileMeta{m}})
-		check(t, refused)
-		check(t, mismatch)
+		must.OK(t, refused)
+		must.OK(t, mismatch)
 	}
 }
 
@@ -192,7 +193,7 @@ func (s *stream) seqs(t testing.TB, b []byte, count int) (out []uint64) {
 	t.Helper()
 	for len(b) > 0 {
 		r, rest, err := message.Split(b)
-		check(t, err)
+		must.OK(t, err)
 		if want := s.all[r.Seq()-1]; !bytes.Equal(r, want) {
 			t.Fatalf("seq %d is read with other bytes than were written", r.Seq())
 		}
@@ -208,15 +209,8 @@ func (s *stream) seqs(t testing.TB, b []byte, count int) (out []uint64) {
 func filters(t testing.TB, list ...string) *topic.Filters {
 	t.Helper()
 	f, err := topic.ParseFilters(list...)
-	check(t, err)
+	must.OK(t, err)
 	return f
-}
-
-func check(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 // expect reads everything under the filters and compares with the model.
@@ -224,7 +218,7 @@ func (s *stream) expect(t testing.TB, after uint64, limit int, list ...string) {
 	t.Helper()
 	f := filters(t, list...)
 	got, err := s.read(t, f, after, limit)
-	check(t, err)
+	must.OK(t, err)
 	if want := s.want(f, after); !slices.Equal(got, want) {
 		t.Fatalf("%q after %d: %d messages, want %d: %v, want %v", list, after, len(got), len(want), head(got), head(want))
 	}

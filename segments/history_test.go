@@ -17,6 +17,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/segments/format"
 )
 
@@ -26,7 +27,7 @@ func TestReadAcrossFilesAndMemory(t *testing.T) {
 	pick := picker(rand.New(rand.NewPCG(1, 2)), 200)
 	for i := range 200 {
 		s.entry(7, pick)
-		check(t, s.log.CutIfFull())
+		must.OK(t, s.log.CutIfFull())
 		if i%50 == 20 {
 			s.build(t)
 		}
@@ -54,7 +55,7 @@ func TestReplicasBuildTheSameBytes(t *testing.T) {
 		pick := picker(rand.New(rand.NewPCG(1, 2)), 100)
 		for e := range 200 {
 			s.entry(1+e%9, pick)
-			check(t, s.log.CutIfFull())
+			must.OK(t, s.log.CutIfFull())
 			if e%(3+20*i) == 0 {
 				s.build(t)
 			}
@@ -75,7 +76,7 @@ func TestCutFollowsTheLogAlone(t *testing.T) {
 	s.log.SetTarget(480) // ten records of 48 bytes
 	for _, n := range []int{9, 1, 4, 5, 1, 30, 1} {
 		s.entry(n, func() (string, int) { return "a", 7 })
-		check(t, s.log.CutIfFull())
+		must.OK(t, s.log.CutIfFull())
 	}
 	var got []string
 	for _, p := range s.log.Pending() {
@@ -94,7 +95,7 @@ func TestPendingIsAllThatIsNotInFiles(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 30 {
 		s.entry(5, func() (string, int) { return "a", rng.IntN(9000) })
-		check(t, s.log.CutIfFull())
+		must.OK(t, s.log.CutIfFull())
 	}
 	seq := uint64(1)
 	for _, p := range s.log.Pending() {
@@ -119,7 +120,7 @@ func TestMemtableIsFreed(t *testing.T) {
 	s := newStream(t, disk.NewMem(1))
 	s.publish("a", 1)
 	sealed := weak.Make(s.log.open)
-	check(t, s.log.Cut())
+	must.OK(t, s.log.Cut())
 	s.publish("a", 1)
 	s.log.Publish()
 	s.build(t)
@@ -136,7 +137,7 @@ func TestBackPressure(t *testing.T) {
 	s.log.SetTarget(1)
 	for range 10 {
 		s.entry(3, func() (string, int) { return "a/b", 10 })
-		check(t, s.log.CutIfFull())
+		must.OK(t, s.log.CutIfFull())
 		if n := len(s.log.due()); n > 2 {
 			t.Fatalf("%d unbuilt memtables, 2 are allowed", n)
 		}
@@ -157,12 +158,12 @@ func TestBuildRunsUntilItsContextEnds(t *testing.T) {
 	})
 	for range 20 {
 		s.entry(2, func() (string, int) { return "a", 5 })
-		check(t, s.log.CutIfFull())
+		must.OK(t, s.log.CutIfFull())
 		for {
 			changed := s.log.Changed()
 			if list := s.log.Proposals(); len(list) > 0 {
 				refused, mismatch := s.log.Install(Edit{Add: list})
-				check(t, errors.Join(refused, mismatch))
+				must.OK(t, errors.Join(refused, mismatch))
 				break
 			}
 			<-changed
@@ -181,8 +182,8 @@ func TestBuildEndsWithTheDisk(t *testing.T) {
 	s := newStream(t, m.Mount())
 	s.log.SetTarget(1)
 	s.entry(2, func() (string, int) { return "a", 5 })
-	check(t, s.log.CutIfFull())
-	check(t, m.Fault("on sync *.tmp fail EIO"))
+	must.OK(t, s.log.CutIfFull())
+	must.OK(t, m.Fault("on sync *.tmp fail EIO"))
 	if err := s.log.Build(context.Background()); err == nil {
 		t.Fatal("a failed sync went by")
 	}
@@ -198,12 +199,12 @@ func TestNamesInTheDirectory(t *testing.T) {
 		"x" + format.QuarantinedSuffix, good + ".bak", "." + good + ".Ab12Cd", ".nfs0001", ".DS_Store",
 	}
 	m := disk.NewMem(1)
-	check(t, m.MkdirAll("data/lost+found"))
+	must.OK(t, m.MkdirAll("data/lost+found"))
 	for _, name := range names {
-		check(t, m.PutFile("data/"+name, []byte("x")))
+		must.OK(t, m.PutFile("data/"+name, []byte("x")))
 	}
 	_, err := Open(Options{FS: m.Mount(), Dir: "data"})
-	check(t, err)
+	must.OK(t, err)
 	for _, name := range names {
 		_, err := m.ReadFile("data/" + name)
 		if gone := errors.Is(err, fs.ErrNotExist); gone != (name == unfinished) {
@@ -245,7 +246,7 @@ func TestFileOfANewerVersion(t *testing.T) {
 	binary.LittleEndian.PutUint32(b[60:], message.Sum(b[:60]))
 	name := "data/" + d.files[1].Name()
 	d.reset(t)
-	check(t, d.fsys.PutFile(name, b))
+	must.OK(t, d.fsys.PutFile(name, b))
 	d.restart(t)
 	if len(d.log.Missing()) != 1 || len(d.warns) != 1 || !errors.Is(d.warns[0], format.ErrNewer) {
 		t.Fatalf("missing %v, warnings %v", d.log.Missing(), d.warns)

@@ -9,6 +9,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/segments/format"
 	"chorale/segments/scan"
@@ -42,7 +43,7 @@ func TestCostOfSeekTime(t *testing.T) {
 			s.time += 1 + rng.Int64N(1e9)
 			s.entry(1+i%8/7*2, func() (string, int) { return fmt.Sprint("t/", rng.IntN(2000)), 0 })
 		}
-		check(t, s.log.Cut())
+		must.OK(t, s.log.Cut())
 	}
 	s.build(t)
 	s.compact(t, 0, 4, []string{"t/9"})
@@ -70,7 +71,7 @@ func TestShortReadOfARowGroup(t *testing.T) {
 		for r.pos < seq {
 			var err error
 			got, _, err = r.Read(got, 1<<20)
-			check(t, err)
+			must.OK(t, err)
 		}
 	}
 	r.EndAt(end)
@@ -96,7 +97,7 @@ func TestRequestsOfAnAccount(t *testing.T) {
 				s.publish(fmt.Sprint("t/", i), format.SeparateBytes)
 			}
 			s.log.Publish()
-			check(t, s.log.Cut())
+			must.OK(t, s.log.Cut())
 		}
 		s.build(t)
 		s.compact(t, 0, groups, nil)

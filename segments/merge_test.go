@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 )
 
 // handles counts the files that are open.
@@ -52,7 +53,7 @@ func TestThousandsOfStores(t *testing.T) {
 	n := 0
 	for range 4 {
 		s.entry(1500, func() (string, int) { n++; return fmt.Sprintf("a/t%d", n%2000), 40 })
-		check(t, s.log.Cut())
+		must.OK(t, s.log.Cut())
 	}
 	s.build(t)
 	h.most = 0
@@ -72,7 +73,7 @@ func TestMergeCopiesBlocks(t *testing.T) {
 			s.fill = byte(rng.Uint32())
 			return fmt.Sprintf("p%d/x", rng.IntN(9)), rng.IntN(2000)
 		})
-		check(t, s.log.Cut())
+		must.OK(t, s.log.Cut())
 	}
 	s.build(t)
 	blocks := func() (n int64) {
@@ -95,7 +96,7 @@ func TestDamagedInput(t *testing.T) {
 		m := disk.NewMem(1)
 		s := segmented(t, m.Mount(), 3, 900, 300, 1)
 		ranges := s.log.Manifest().Ranges()
-		check(t, m.Fault("on read "+ranges[1].Files[0].Name()+" "+fault))
+		must.OK(t, m.Fault("on read "+ranges[1].Files[0].Name()+" "+fault))
 		_, err := s.buildRun(s.log, ranges, s.cuts(3))
 		if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), ranges[1].Files[0].Name()) ||
 			len(s.log.Missing()) != 1 {
@@ -114,7 +115,7 @@ func TestPaceEndsAMerge(t *testing.T) {
 	if !errors.Is(err, io.ErrClosedPipe) {
 		t.Fatal(err)
 	}
-	check(t, s.log.DeleteUnneeded(0, 0))
+	must.OK(t, s.log.DeleteUnneeded(0, 0))
 	if st := s.log.Stats(); st.Orphans > 0 {
 		t.Fatalf("%+v", st)
 	}
@@ -128,7 +129,7 @@ func TestEditDuringMerge(t *testing.T) {
 		fast := segmented(t, disk.NewMem(2).Mount(), 3, 900, 300, 1)
 		slow := segmented(t, fsys.Mount(), 3, 900, 300, 1)
 		edit, err := fast.buildRun(fast.log, fast.log.Manifest().Ranges(), fast.cuts(3))
-		check(t, err)
+		must.OK(t, err)
 		reads := 0
 		slow.pace = func() {
 			if reads++; reads == at {
@@ -137,20 +138,20 @@ func TestEditDuringMerge(t *testing.T) {
 			}
 		}
 		_, err = slow.buildRun(slow.log, slow.log.Manifest().Ranges(), fast.cuts(3))
-		check(t, err)
+		must.OK(t, err)
 		if reads < at {
 			break // the merge has ended before
 		}
-		check(t, slow.log.DeleteUnneeded(0, 0))
+		must.OK(t, slow.log.DeleteUnneeded(0, 0))
 		slow.upToDate()
 		_, err = slow.log.BuildOne() // deletes the inputs
-		check(t, err)
+		must.OK(t, err)
 		want, got := []string{}, []string{}
 		for _, f := range slow.log.Manifest().Files {
 			want = append(want, f.Name())
 		}
 		files, err := fsys.List("data")
-		check(t, err)
+		must.OK(t, err)
 		for _, f := range files {
 			got = append(got, f.Name())
 		}
@@ -183,7 +184,7 @@ func TestLateOutputIsSuperseded(t *testing.T) {
 		slow.commit(t, later)
 	})
 	_, err := slow.buildRun(slow.log, old.Ranges(), fast.cuts(2))
-	check(t, errors.Join(err, slow.log.DeleteUnneeded(0, 0)))
+	must.OK(t, errors.Join(err, slow.log.DeleteUnneeded(0, 0)))
 	for _, m := range old.Files {
 		if _, err := slowDisk.ReadFile("data/" + m.Name()); err != nil {
 			t.Error(err)
@@ -192,7 +193,7 @@ func TestLateOutputIsSuperseded(t *testing.T) {
 
 	// The old range goes away when the newest store has arrived.
 	data, err := fastDisk.ReadFile("data/" + later.Add[0].Name())
-	check(t, errors.Join(err, importFile(slow.log, later.Add[0], data)))
+	must.OK(t, errors.Join(err, importFile(slow.log, later.Add[0], data)))
 	slow.upToDate()
 	_, err = slow.log.BuildOne()
 	if left, _ := slow.log.o.FS.List("data"); len(left) != 1 || err != nil {
@@ -206,8 +207,8 @@ func TestDamagedLeftover(t *testing.T) {
 	fsys := disk.NewMem(1)
 	s := segmented(t, fsys.Mount(), 3, 90, 300, 1)
 	before, err := s.buildRun(s.log, s.log.Manifest().Ranges(), s.cuts(3))
-	check(t, err)
-	check(t, fsys.FlipBit("data/"+before.Add[1].Name(), 70*8)) // in its first block
+	must.OK(t, err)
+	must.OK(t, fsys.FlipBit("data/"+before.Add[1].Name(), 70*8)) // in its first block
 	s.log = s.cold(t, fsys.Mount())
 	s.compact(t, 0, 3, s.cuts(3))
 	s.expect(t, 0, 1000, "**")

@@ -6,6 +6,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 )
 
@@ -37,14 +38,14 @@ func TestBuildYields(t *testing.T) {
 		s.log.o.MaxSealed = 2
 		s.log.o.NewYield = func(context.Context) func() { return func() { steps++ } }
 		s.entry(1000, message)
-		check(t, s.log.Cut())
+		must.OK(t, s.log.Cut())
 		s.entry(c.newer, message)
 		if c.sealed {
-			check(t, s.log.Cut())
+			must.OK(t, s.log.Cut())
 		}
 
 		built, err := s.log.BuildOne()
-		check(t, err)
+		must.OK(t, err)
 		if !built || c.yields && steps < 15 || !c.yields && steps > 0 {
 			t.Errorf("%+v: the writer of 1 MB has yielded %d times; built: %v", c, steps, built)
 		}
@@ -56,10 +57,10 @@ func TestReadYields(t *testing.T) {
 	s, steps := newStream(t, disk.NewMem(1)), 0
 	names := []string{"a", "b"}
 	s.entry(1000, func() (string, int) { return names[len(s.all)%2], 1000 })
-	check(t, s.log.Cut())
+	must.OK(t, s.log.Cut())
 	s.build(t)
 	all, err := topic.ParseFilters("**")
-	check(t, err)
+	must.OK(t, err)
 	r := s.log.NewReader(topic.NewSelection(s.table, all), 0)
 	defer r.Close()
 	r.SetOwner(Owner{Yield: func() error { steps++; return nil }})

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 	"chorale/segments/format"
 )
 
@@ -13,13 +14,13 @@ import (
 func TestQuarantinedFilesGo(t *testing.T) {
 	d := newDamaged(t)
 	aside := func(m FileMeta) bool {
-		check(t, d.log.DeleteUnneeded(0, 0))
+		must.OK(t, d.log.DeleteUnneeded(0, 0))
 		_, err := d.fsys.ReadFile("data/" + m.Name() + format.QuarantinedSuffix)
 		return err == nil
 	}
 	first, second := d.files[0], d.files[1]
 	for _, m := range []FileMeta{first, second} {
-		check(t, d.fsys.FlipBit("data/"+m.Name(), 800))
+		must.OK(t, d.fsys.FlipBit("data/"+m.Name(), 800))
 		if err := d.log.Verify(m, anyPace); !errors.Is(err, ErrCorrupt) {
 			t.Fatal(err)
 		}
@@ -33,13 +34,13 @@ func TestQuarantinedFilesGo(t *testing.T) {
 	}
 
 	refused, mismatch := d.log.Install(Edit{Remove: []Hash{first.Hash}}) // it expires
-	check(t, errors.Join(refused, mismatch))
+	must.OK(t, errors.Join(refused, mismatch))
 	if aside(first) || !aside(second) {
 		t.Error("the first has expired, the second has not")
 	}
 
-	check(t, importFile(d.log, second, d.copies[second.Name()]))
-	check(t, d.fsys.PutFile("data/"+second.Name()+format.QuarantinedSuffix, []byte("left by a crash")))
+	must.OK(t, importFile(d.log, second, d.copies[second.Name()]))
+	must.OK(t, d.fsys.PutFile("data/"+second.Name()+format.QuarantinedSuffix, []byte("left by a crash")))
 	d.files = d.files[1:]
 	d.restart(t)
 	if !aside(second) {
@@ -50,7 +51,7 @@ func TestQuarantinedFilesGo(t *testing.T) {
 		t.Error("the second was merged, and the result is here")
 	}
 	_, err := d.log.BuildOne() // removes what the run replaced
-	check(t, err)
+	must.OK(t, err)
 	d.keep(t)
 	d.restart(t)
 	if entries, _ := d.fsys.List("data"); len(entries) != len(d.files) {
@@ -69,16 +70,16 @@ func TestOutputsOfOtherJobs(t *testing.T) {
 				Job: job, Inputs: s.log.Manifest().Files, Pace: anyPace, TrimPoint: func(uint32, string) uint64 { return 0 },
 				Cuts: s.cuts(stores),
 			})
-			check(t, err)
+			must.OK(t, err)
 			return files
 		}
 		merge(7, 3)
 		refused, mismatch := s.log.Install(Edit{Job: job, Remove: hashes(s.log.Manifest().Ranges()), Add: merge(job, 1)})
-		check(t, refused)
+		must.OK(t, refused)
 		if (mismatch != nil) != want {
 			t.Errorf("the stores of job 7, and the edit of job %d: got mismatch %v", job, mismatch)
 		}
-		check(t, s.log.DeleteUnneeded(0, 0))
+		must.OK(t, s.log.DeleteUnneeded(0, 0))
 		_, err := s.log.BuildOne() // deletes the inputs
 		if left, _ := s.log.o.FS.List("data"); err != nil || !want && len(left) != 1 {
 			t.Errorf("job %d: got files %v, error %v", job, left, err)

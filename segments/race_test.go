@@ -11,6 +11,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 )
 
@@ -45,13 +46,13 @@ func TestEverythingAtOnce(t *testing.T) {
 			s.log.Append(r)
 		}
 		s.log.Publish()
-		check(t, s.log.CutIfFull())
+		must.OK(t, s.log.CutIfFull())
 		for _, f := range s.log.Proposals() {
 			b, err := m.ReadFile("data/" + f.Name())
-			check(t, err)
+			must.OK(t, err)
 			copies.Store(f.Hash, b)
 			refused, mismatch := s.log.Install(Edit{Add: []FileMeta{f}})
-			check(t, errors.Join(refused, mismatch))
+			must.OK(t, errors.Join(refused, mismatch))
 			if rng.IntN(3) == 0 {
 				_ = m.FlipBit("data/"+f.Name(), rng.Int64N(8*f.Bytes)) // it may be aside by now
 			}
@@ -59,7 +60,7 @@ func TestEverythingAtOnce(t *testing.T) {
 		select {
 		case p := <-plans:
 			_, mismatch := s.log.Install(p.edit) // refused if its oldest range has expired
-			check(t, mismatch)
+			must.OK(t, mismatch)
 			close(p.installed)
 		default:
 		}
@@ -69,10 +70,10 @@ func TestEverythingAtOnce(t *testing.T) {
 				e.Remove = append(e.Remove, f.Hash)
 			}
 			refused, mismatch := s.log.Install(e)
-			check(t, errors.Join(refused, mismatch))
+			must.OK(t, errors.Join(refused, mismatch))
 		}
 	}
-	check(t, s.log.Cut()) // its file is news for who came too early for the last entry
+	must.OK(t, s.log.Cut()) // its file is news for who came too early for the last entry
 	readers.Wait()
 	stop()
 	helpers.Wait()

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 
 	"pgregory.net/rapid"
@@ -31,7 +32,7 @@ func TestWindowsAgainstModel(t *testing.T) {
 				}
 				return fmt.Sprintf("p%d/x/t%d", p, rng.IntN(3)), rng.IntN(payload)
 			})
-			check(t, s.log.CutIfFull())
+			must.OK(t, s.log.CutIfFull())
 		}
 		s.build(t)
 		for range 4 {
@@ -52,7 +53,7 @@ func TestPagesAgainstModel(t *testing.T) {
 		s.entry(300, func() (string, int) {
 			return fmt.Sprintf("p%d/q%d/t%d", rng.IntN(200), rng.IntN(3), rng.IntN(9)), 2000 * rng.IntN(2)
 		})
-		check(t, s.log.Cut())
+		must.OK(t, s.log.Cut())
 	}
 	s.build(t)
 	s.compact(t, 0, 36, s.cuts(3))
@@ -70,7 +71,7 @@ func TestPagesAgainstModel(t *testing.T) {
 			from := at
 			for r.StopAt(stop); at < stop; {
 				b, p, err := r.Read(nil, 50_000)
-				check(t, err)
+				must.OK(t, err)
 				got, at = append(got, s.seqs(t, b, p.Count)...), p.Scanned
 			}
 			for _, m := range s.all[from:at] {
@@ -104,12 +105,12 @@ func TestHundredThousandPartitions(t *testing.T) {
 		s.publish(fmt.Sprintf("p%d/x/t", (i*7919+rng.IntN(2))%partitions), 20)
 	}
 	s.log.Publish()
-	check(t, s.log.CutIfFull())
+	must.OK(t, s.log.CutIfFull())
 	s.build(t)
 	r := s.log.NewReader(topic.NewSelection(s.table, filters(t, "p77/**")), 0)
 	defer r.Close()
 	b, p, err := r.Read(nil, 1<<20)
-	check(t, err)
+	must.OK(t, err)
 	if got, want := s.seqs(t, b, p.Count), s.want(filters(t, "p77/**"), 0); !slices.Equal(got, want) || len(want) == 0 {
 		t.Fatalf("%v, want %v", got, want)
 	}
@@ -124,12 +125,12 @@ func TestOneBlockForOneMessage(t *testing.T) {
 	s := newStream(t, disk.NewMem(1).Mount())
 	s.log.SetTarget(1)
 	s.entry(2000, func() (string, int) { return "a/b/c", 100 })
-	check(t, s.log.CutIfFull())
+	must.OK(t, s.log.CutIfFull())
 	s.build(t)
 	r := s.log.NewReader(topic.NewSelection(s.table, filters(t, "a/**")), 1990)
 	defer r.Close()
 	b, p, err := r.Read(nil, 1<<20)
-	check(t, err)
+	must.OK(t, err)
 	if p.Count != 10 || r.BytesRead() > 64<<10 {
 		t.Fatalf("%d messages in %d bytes, %d bytes read", p.Count, len(b), r.BytesRead())
 	}
@@ -142,7 +143,7 @@ func TestReadStopsAtItsBudget(t *testing.T) {
 	s.log.SetTarget(4 << 20)
 	for range 40 {
 		s.entry(10, func() (string, int) { return "a", 100_000 })
-		check(t, s.log.CutIfFull())
+		must.OK(t, s.log.CutIfFull())
 	}
 	s.build(t)
 	s.entry(1, func() (string, int) { return "b", 1 })
@@ -151,7 +152,7 @@ func TestReadStopsAtItsBudget(t *testing.T) {
 		reads := 0
 		for at := after; at < s.log.End(); reads++ {
 			_, p, err := r.Read(nil, 1)
-			check(t, err)
+			must.OK(t, err)
 			if p.Scanned <= at || p.Count > 0 {
 				t.Fatalf("from %d to %d with %d messages", at, p.Scanned, p.Count)
 			}
@@ -174,10 +175,10 @@ func TestSeekTimeAgainstModel(t *testing.T) {
 		}
 		if i%17 == 16 { // a clock that was ahead is set right
 			s.time -= 30
-			check(t, s.log.Cut())
+			must.OK(t, s.log.Cut())
 		}
 		s.entry(1+i%5, pick)
-		check(t, s.log.CutIfFull())
+		must.OK(t, s.log.CutIfFull())
 		if i%20 == 10 {
 			s.build(t)
 		}

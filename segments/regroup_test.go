@@ -8,6 +8,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/segments/format"
 	"chorale/segments/scan"
@@ -30,7 +31,7 @@ func accounts(t *testing.T) *stream {
 			}
 			return fmt.Sprintf("bank/accounts/%d/%s", rng.IntN(2000), kind), 90
 		})
-		check(t, s.log.Cut())
+		must.OK(t, s.log.Cut())
 	}
 	s.build(t)
 	return s
@@ -44,9 +45,9 @@ func (s *stream) amplification(t *testing.T, list ...string) (ratio, blocks floa
 		r := s.log.NewReader(topic.NewSelection(s.table, filters(t, f)), 0)
 		for _, x := range s.log.Manifest().Ranges() {
 			chosen, _, err := r.choose(s.log.view.Load(), x.First)
-			check(t, err)
+			must.OK(t, err)
 			p, err := s.log.scanner.Explain(r.q, scan.TrimPoints{}, chosen, x.First-1, x.Last)
-			check(t, err)
+			must.OK(t, err)
 			decoded += float64(p.Decoded)
 			wanted += float64(p.Bytes.Estimate)
 			blocks += float64(p.Blocks)
@@ -89,7 +90,7 @@ func TestCostOfAKind(t *testing.T) {
 		s.entry(2400, func() (string, int) {
 			return fmt.Sprintf("bank/%d/%d", kinds[rng.IntN(len(kinds))], rng.IntN(2000)), 90
 		})
-		check(t, s.log.Cut())
+		must.OK(t, s.log.Cut())
 	}
 	s.build(t)
 	s.compact(t, 0, 8, s.cuts(2))
@@ -134,7 +135,7 @@ func TestEveryLayout(t *testing.T) {
 				}
 				return fmt.Sprintf("a/%d/x", rng.IntN(topics)), rng.IntN(payload)
 			})
-			check(t, s.log.Cut())
+			must.OK(t, s.log.Cut())
 		}
 		s.build(t)
 		for ranges := segments; ranges > 1; ranges = len(s.log.Manifest().Ranges()) {
@@ -147,7 +148,7 @@ func TestEveryLayout(t *testing.T) {
 			}
 		}
 		for _, f := range s.log.view.Load().files {
-			check(t, s.log.readFile(f, func(r io.ReaderAt) error { return format.Examine(r, f.Size, f.Path).Err() }))
+			must.OK(t, s.log.readFile(f, func(r io.ReaderAt) error { return format.Examine(r, f.Size, f.Path).Err() }))
 		}
 	})
 }
@@ -157,9 +158,9 @@ func TestWindowOverflows(t *testing.T) {
 	const topics, budget = 400, 512 << 10
 	s, n := newStream(t, disk.NewMem(1).Mount()), 0
 	s.entry(topics, func() (string, int) { n++; return fmt.Sprint("t/", n%topics), 7000 })
-	check(t, s.log.Cut())
+	must.OK(t, s.log.Cut())
 	s.entry(10*topics, func() (string, int) { n++; return fmt.Sprint("t/", n%topics), 0 })
-	check(t, s.log.Cut())
+	must.OK(t, s.log.Cut())
 	s.build(t)
 	s.compact(t, 0, 2, nil)
 	s.log.scanner.Window, s.log.scanner.Budget = 64<<10, scan.NewBudget(budget)
@@ -183,7 +184,7 @@ func TestQuietStoreBesideABusyOne(t *testing.T) {
 	for range segments {
 		s.publish("a", 0)
 		s.entry(format.PageBlocks, func() (string, int) { n++; return fmt.Sprint("b/", n), format.SeparateBytes })
-		check(t, s.log.Cut())
+		must.OK(t, s.log.Cut())
 	}
 	s.build(t)
 	s.compact(t, 0, segments, []string{"b"})
@@ -191,7 +192,7 @@ func TestQuietStoreBesideABusyOne(t *testing.T) {
 		r := s.slowReader(t, filter)
 		r.StopAt(2)
 		_, _, err := r.Read(nil, 1<<20)
-		check(t, err)
+		must.OK(t, err)
 		return r.BytesExamined()
 	}
 	if both, busy := examined("**"), examined("b/**"); both > busy+8<<10 {
@@ -208,7 +209,7 @@ func TestHugeAmongSmall(t *testing.T) {
 	for _, payload := range []int{1 << 20, message.MaxPayloadBytes, 1<<20 - 64} {
 		s.publish("t/5", payload)
 		s.entry(100, func() (string, int) { n++; return fmt.Sprint("t/", n%10), 10 })
-		check(t, s.log.Cut())
+		must.OK(t, s.log.Cut())
 	}
 	s.build(t)
 	s.compact(t, 0, 3, nil)
@@ -217,7 +218,7 @@ func TestHugeAmongSmall(t *testing.T) {
 		r := s.slowReader(t, "**")
 		for r.at < s.log.End() { // r.step has a lower limit for windows
 			b, p, err := r.Read(nil, 1000)
-			check(t, err)
+			must.OK(t, err)
 			r.seqs, r.at = append(r.seqs, s.seqs(t, b, p.Count)...), p.Scanned
 		}
 		r.finish(t, "**", 0)
@@ -231,11 +232,11 @@ func TestUnfinishedWindowCounts(t *testing.T) {
 	s.log.scanner.Window = 16 << 10
 	r := s.slowReader(t, "**")
 	_, err := r.Reader.step(new(scan.Output))
-	check(t, err)
+	must.OK(t, err)
 	for r.Loaded() == 0 {
 		before := r.BytesExamined()
 		decoded, err := r.Reader.step(new(scan.Output))
-		check(t, err)
+		must.OK(t, err)
 		if counted := r.BytesExamined() - before; counted < decoded/2 {
 			t.Fatalf("a step has decoded %d bytes and counted %d", decoded, counted)
 		}

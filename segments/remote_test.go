@@ -14,6 +14,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/segments/manifest"
 	"chorale/segments/objects"
@@ -68,7 +69,7 @@ func inCold(t *testing.T, ranges int, cacheBytes int64, f func(*testing.T, coldS
 		}
 		s.store.reset()
 		client, err := cold.New(s.store, s.disk, cacheBytes, 1<<30)
-		check(t, err)
+		must.OK(t, err)
 		defer time.Sleep(time.Minute) // for requests in flight
 		defer client.Close()
 		s.stream = newStream(t, s.disk)
@@ -79,11 +80,11 @@ func inCold(t *testing.T, ranges int, cacheBytes int64, f func(*testing.T, coldS
 				s.publish(fmt.Sprintf("t%d/x", i), 9000)
 			}
 			s.log.Publish()
-			check(t, s.log.Cut())
+			must.OK(t, s.log.Cut())
 			_, err := s.log.BuildOne()
-			check(t, err)
+			must.OK(t, err)
 			m := s.log.Proposals()[0]
-			check(t, errors.Join(s.log.Install(Edit{Add: []FileMeta{m}})))
+			must.OK(t, errors.Join(s.log.Install(Edit{Add: []FileMeta{m}})))
 			s.evict(t, m)
 		}
 		s.store.reset()
@@ -93,16 +94,16 @@ func inCold(t *testing.T, ranges int, cacheBytes int64, f func(*testing.T, coldS
 
 func (s coldStream) evict(t *testing.T, m FileMeta) {
 	source, _, err := s.log.OpenFile(m.Hash)
-	check(t, err)
+	must.OK(t, err)
 	store := s.log.Manifest().Bucket
 	o, err := s.client.Upload(t.Context(), store.Key(strings.Repeat("c", 32), m), m, source)
-	check(t, errors.Join(err, source.Close()))
+	must.OK(t, errors.Join(err, source.Close()))
 	s.log.RaiseLocalFrom(m.Last + 1)
 	s.log.Evict(m, o.Key)
 	if s.log.Files()[s.log.Manifest().Index(m)].Cold || s.log.Undurable() > 0 {
 		t.Fatal("a file was evicted before the manifest had its object")
 	}
-	check(t, s.log.InstallObjectEdit(ObjectEdit{Version: store.Version, Add: []manifest.Upload{{File: m, Object: o}}}))
+	must.OK(t, s.log.InstallObjectEdit(ObjectEdit{Version: store.Version, Add: []manifest.Upload{{File: m, Object: o}}}))
 	s.log.Evict(m, o.Key)
 	_, err = s.log.BuildOne()
 	if left, _ := s.disk.List("data"); len(left) > 0 || err != nil {
@@ -161,13 +162,13 @@ func TestColdReadersShareRequests(t *testing.T) {
 			t.Errorf("%d requests, %d repeated, in %v", s.store.requests, s.store.repeated, took)
 		}
 		var requests, bytes uint64
-		check(t, s.log.Explain(s.selection("t2/**"), TrimPoints{}, 0, s.log.End(), func(p Plan) error {
+		must.OK(t, s.log.Explain(s.selection("t2/**"), TrimPoints{}, 0, s.log.End(), func(p Plan) error {
 			requests, bytes = requests+p.Requests, bytes+p.Fetched
 			return nil
 		}))
 		s.store.reset()
 		s.forgetMemory()
-		check(t, errors.Join(s.readTopic(1), s.readTopic(2)))
+		must.OK(t, errors.Join(s.readTopic(1), s.readTopic(2)))
 		if uint64(s.store.requests) != requests || uint64(s.store.bytes) != bytes || requests != ranges {
 			t.Errorf("%d requests for %d bytes, but Explain said %d and %d", s.store.requests, s.store.bytes, requests, bytes)
 		}
@@ -185,14 +186,14 @@ func TestWrongBytesAreNotCached(t *testing.T) {
 			}
 		}
 		s.store.Set(faulty.None)
-		check(t, s.readTopic(0))
+		must.OK(t, s.readTopic(0))
 		for bit := range s.client.Stats().CacheBytes {
-			check(t, s.disk.FlipBit("cache/1.slab", 8*bit))
+			must.OK(t, s.disk.FlipBit("cache/1.slab", 8*bit))
 		}
 		s.forgetMemory()
-		check(t, s.readTopic(0))
-		check(t, s.disk.Fault("on write *.slab fail ENOSPC"))
-		check(t, s.readTopic(1))
+		must.OK(t, s.readTopic(0))
+		must.OK(t, s.disk.Fault("on write *.slab fail ENOSPC"))
+		must.OK(t, s.readTopic(1))
 		if problem := s.client.Stats().Problem; problem != "" {
 			t.Error(problem)
 		}
@@ -211,7 +212,7 @@ func TestCacheKeepsWhatIsUsed(t *testing.T) {
 				for p := (message.Progress{}); p.Scanned < after+4; {
 					var err error
 					_, p, err = r.Read(nil, 1<<20)
-					check(t, err)
+					must.OK(t, err)
 				}
 				r.Close()
 			}
@@ -238,7 +239,7 @@ func TestDamagedFileIsNotUploaded(t *testing.T) {
 				t.Errorf("got %v", err)
 			}
 		}
-		check(t, client.Verify(t.Context(), key, m))
+		must.OK(t, client.Verify(t.Context(), key, m))
 	})
 }
 
@@ -262,7 +263,7 @@ func TestSingleMessagesFromTheStore(t *testing.T) {
 		r.Only(oneTopic{message.Record(s.all[0]).Topic()})
 		for p := (message.Progress{}); p.Scanned < s.log.End(); {
 			records, progress, err := r.Read(nil, 64<<10)
-			check(t, err)
+			must.OK(t, err)
 			for got := range message.Records(records) {
 				if !slices.Equal(got, s.all[4*n]) {
 					t.Fatalf("message %d is wrong", 4*n+1)
@@ -286,9 +287,9 @@ func (s coldStream) withPeer(t *testing.T) *stream {
 				x.publish(fmt.Sprintf("t%d/x", i), 100)
 			}
 			x.log.Publish()
-			check(t, x.log.Cut())
+			must.OK(t, x.log.Cut())
 			_, err := x.log.BuildOne()
-			check(t, errors.Join(err, errors.Join(x.log.Install(Edit{Add: x.log.Proposals()}))))
+			must.OK(t, errors.Join(err, errors.Join(x.log.Install(Edit{Add: x.log.Proposals()}))))
 		}
 	}
 	return other
@@ -298,9 +299,9 @@ func (s coldStream) withPeer(t *testing.T) *stream {
 // returns the object's key.
 func (s coldStream) upload(t *testing.T, from *stream, m FileMeta) string {
 	source, _, err := from.log.OpenFile(m.Hash)
-	check(t, err)
+	must.OK(t, err)
 	o, err := s.client.Upload(t.Context(), manifest.Bucket{}.Key(strings.Repeat("c", 32), m), m, source)
-	check(t,
+	must.OK(t,
 		errors.Join(err, source.Close(), s.log.InstallObjectEdit(ObjectEdit{Add: []manifest.Upload{{File: m, Object: o}}})))
 	return o.Key
 }
@@ -320,10 +321,10 @@ func TestSupersededRangeStaysWhole(t *testing.T) {
 					TrimPoint: func(_ uint32, name string) uint64 { return map[string]uint64{"t1/x": trim}[name] },
 					Cuts:      []string{"t2/x"},
 				})
-				check(t, err)
+				must.OK(t, err)
 			}
 			edit := m.Replace(1, []Hash{m.Files[0].Hash, m.Files[1].Hash}, stores)
-			check(t, errors.Join(errors.Join(other.log.Install(edit)), errors.Join(s.log.Install(edit))))
+			must.OK(t, errors.Join(errors.Join(other.log.Install(edit)), errors.Join(s.log.Install(edit))))
 		}
 		merge(0, s.stream, other)
 		merge(4, other)
@@ -339,7 +340,7 @@ func TestSupersededRangeStaysWhole(t *testing.T) {
 		if left, _ := s.disk.List("data"); len(left) != 2 || err != nil {
 			t.Fatalf("%d files are left: %v", len(left), err)
 		}
-		check(t, s.readTopic(0))
+		must.OK(t, s.readTopic(0))
 	})
 }
 
@@ -352,15 +353,15 @@ func TestStoreDoesNotReplaceLocalHistory(t *testing.T) {
 		stores, err := other.log.Merge(MergeOptions{
 			Inputs: inputs, TrimPoint: func(uint32, string) uint64 { return 0 }, Pace: func(int64) error { return nil },
 		})
-		check(t, err)
+		must.OK(t, err)
 		m := stores[0]
 		edit := s.log.Manifest().Replace(1, []Hash{inputs[0].Hash, inputs[1].Hash}, stores)
-		check(t, errors.Join(errors.Join(other.log.Install(edit)), errors.Join(s.log.Install(edit))))
+		must.OK(t, errors.Join(errors.Join(other.log.Install(edit)), errors.Join(s.log.Install(edit))))
 		s.upload(t, other, m)
 		s.store.Set(faulty.Unreachable)
 		onDisk := func() int {
 			_, err := s.log.BuildOne()
-			check(t, errors.Join(err, s.log.DeleteUnneeded(0, 0)))
+			must.OK(t, errors.Join(err, s.log.DeleteUnneeded(0, 0)))
 			list, _ := s.disk.List("data")
 			return len(list)
 		}
@@ -370,7 +371,7 @@ func TestStoreDoesNotReplaceLocalHistory(t *testing.T) {
 		if _, _, err := s.log.SeekTime(m.LastTime); err != nil {
 			t.Error(err)
 		}
-		check(t, s.readTopic(1))
+		must.OK(t, s.readTopic(1))
 		s.log.RaiseLocalFrom(m.Last + 1)
 		if onDisk() > 0 || s.log.Undurable() > 0 {
 			t.Error("the inputs stay although the range is cold")

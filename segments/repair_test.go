@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"errors"
 	"testing"
+
+	"chorale/internal/must"
 )
 
 // damages are ways in which a file goes bad while nobody reads it.
@@ -38,10 +40,10 @@ func TestVerify(t *testing.T) {
 				d.reset(t)
 				bad := d.files[1]
 				open, _, err := d.log.OpenFile(bad.Hash)
-				check(t, err)
+				must.OK(t, err)
 				defer open.Close()
-				check(t, d.log.Verify(bad, anyPace))
-				check(t, damage(d, "data/"+bad.Name()))
+				must.OK(t, d.log.Verify(bad, anyPace))
+				must.OK(t, damage(d, "data/"+bad.Name()))
 				for i, m := range d.files {
 					if err := d.log.Verify(m, anyPace); (i == 1) != errors.Is(err, ErrCorrupt) || i != 1 && err != nil {
 						t.Fatalf("file %d: %v", i, err)
@@ -56,7 +58,7 @@ func TestVerify(t *testing.T) {
 				if got, err := d.read(t, filters(t, "**"), 0, 1<<20); !errors.Is(err, ErrNotHere) || uint64(len(got)) >= bad.Last {
 					t.Fatalf("read %v, %v", got, err)
 				}
-				check(t, importFile(d.log, bad, d.copies[bad.Name()]))
+				must.OK(t, importFile(d.log, bad, d.copies[bad.Name()]))
 				d.healed(t)
 			})
 		}
@@ -69,12 +71,12 @@ func TestDamageDuringAnEdit(t *testing.T) {
 	for _, d := range []*damaged{newDamaged(t), newDamagedRun(t)} {
 		d.reset(t)
 		other, bad := d.files[0], d.files[1]
-		check(t, errors.Join(d.fsys.Lose("data/"+other.Name()), d.fsys.Truncate("data/"+bad.Name(), 1)))
+		must.OK(t, errors.Join(d.fsys.Lose("data/"+other.Name()), d.fsys.Truncate("data/"+bad.Name(), 1)))
 		_ = d.log.Verify(other, anyPace)
 		// The history warns about this file while it looks for the files of the new manifest.
-		check(t, d.fsys.PutFile("data/"+other.Name(), []byte("junk")))
+		must.OK(t, d.fsys.PutFile("data/"+other.Name(), []byte("junk")))
 		d.log.o.Warn = func(error) { _ = d.log.Verify(bad, anyPace) }
-		check(t, d.log.Restore(d.log.Manifest(), d.log.Manifest().End()+1))
+		must.OK(t, d.log.Restore(d.log.Manifest(), d.log.Manifest().End()+1))
 		if m := d.log.Missing(); len(m) != 2 {
 			t.Errorf("missing %v, want %s and %s", m, other.Name(), bad.Name())
 		}
@@ -86,7 +88,7 @@ func (d *damaged) healed(t *testing.T) {
 	t.Helper()
 	d.expect(t, 0, 1<<20, "**")
 	for _, m := range d.files {
-		check(t, d.log.Verify(m, anyPace))
+		must.OK(t, d.log.Verify(m, anyPace))
 		if b := readFile(t, d.log, m.Hash); !bytes.Equal(b, d.copies[m.Name()]) {
 			t.Fatalf("%s has other bytes than before", m.Name())
 		}
@@ -103,7 +105,7 @@ func TestVerifyIsNoDamage(t *testing.T) {
 	if err := d.log.Verify(d.files[1], func(int64) error { return ended }); !errors.Is(err, ended) {
 		t.Fatal(err)
 	}
-	check(t, d.fsys.Fault("on open *.seg times 1 fail EMFILE"))
+	must.OK(t, d.fsys.Fault("on open *.seg times 1 fail EMFILE"))
 	if err := d.log.Verify(d.files[1], anyPace); err == nil || errors.Is(err, ErrCorrupt) {
 		t.Fatal(err)
 	}
@@ -120,22 +122,22 @@ func TestReclaim(t *testing.T) {
 	for kind, d := range map[string]*damaged{"segment": newDamaged(t), "store": newDamagedRun(t)} {
 		d.reset(t)
 		bad := d.files[1]
-		check(t, d.fsys.Fault("on read "+bad.Name()+" times 1 fail EIO"))
+		must.OK(t, d.fsys.Fault("on read "+bad.Name()+" times 1 fail EIO"))
 		if err := d.log.Verify(bad, anyPace); !errors.Is(err, ErrCorrupt) {
 			t.Fatalf("%s: %v", kind, err)
 		}
-		check(t, d.log.Reclaim(bad))
+		must.OK(t, d.log.Reclaim(bad))
 		d.healed(t)
 
-		check(t, d.fsys.FlipBit("data/"+bad.Name(), 1000))
+		must.OK(t, d.fsys.FlipBit("data/"+bad.Name(), 1000))
 		if err := d.log.Verify(bad, anyPace); !errors.Is(err, ErrCorrupt) {
 			t.Fatalf("%s: %v", kind, err)
 		}
 		if err := d.log.Reclaim(bad); !errors.Is(err, ErrNotHere) {
 			t.Fatalf("%s: %v", kind, err)
 		}
-		check(t, d.fsys.PutFile("data/"+bad.Name(), d.copies[bad.Name()]))
-		check(t, d.log.Reclaim(bad))
+		must.OK(t, d.fsys.PutFile("data/"+bad.Name(), d.copies[bad.Name()]))
+		must.OK(t, d.log.Reclaim(bad))
 		d.healed(t)
 	}
 }
@@ -148,16 +150,16 @@ func TestRepairedFileIsNoOrphan(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := newDamaged(t)
-			check(t, d.fsys.Fault("on open *.seg times 1 fail EMFILE"))
+			must.OK(t, d.fsys.Fault("on open *.seg times 1 fail EMFILE"))
 			d.restart(t)
 			m := d.log.Missing()[0]
-			check(t, repair(d, m))
+			must.OK(t, repair(d, m))
 			if n := d.log.Stats().Orphans; n != 0 {
 				t.Errorf("%d orphans, want 0", n)
 			}
 			d.log.orphans[m.Name()] = true // even a wrong entry must not delete the file
-			check(t, d.log.DeleteUnneeded(0, 0))
-			check(t, d.log.Verify(m, anyPace))
+			must.OK(t, d.log.DeleteUnneeded(0, 0))
+			must.OK(t, d.log.Verify(m, anyPace))
 		})
 	}
 }

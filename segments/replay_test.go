@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 )
 
 // replaying returns a history that was restarted without a snapshot. built lists its existing files, which no
@@ -20,9 +21,9 @@ func replaying(t *testing.T) (s *stream, built []FileMeta, replay func(), replay
 	for len(built) < 6 {
 		s.entry(5, pick)
 		ends = append(ends, len(s.all))
-		check(t, s.log.CutIfFull())
+		must.OK(t, s.log.CutIfFull())
 		_, err := s.log.BuildOne()
-		check(t, err)
+		must.OK(t, err)
 		built = s.log.Proposals()
 	}
 	replayed = make(chan struct{})
@@ -34,7 +35,7 @@ func replaying(t *testing.T) (s *stream, built []FileMeta, replay func(), replay
 		Replayed:  replayed,
 		Warn:      func(err error) { s.warns = append(s.warns, err) },
 	})
-	check(t, err)
+	must.OK(t, err)
 	s.log = l
 	s.log.SetTarget(5000)
 	return s, built, func() {
@@ -45,7 +46,7 @@ func replaying(t *testing.T) (s *stream, built []FileMeta, replay func(), replay
 			}
 			at = end
 			s.log.Publish()
-			check(t, s.log.CutIfFull())
+			must.OK(t, s.log.CutIfFull())
 		}
 	}, replayed
 }
@@ -60,8 +61,8 @@ func (s *stream) builds(t *testing.T, want bool) {
 func (s *stream) installs(t *testing.T, metas ...FileMeta) {
 	t.Helper()
 	refused, mismatch := s.log.Install(Edit{Add: metas})
-	check(t, refused)
-	check(t, mismatch)
+	must.OK(t, refused)
+	must.OK(t, mismatch)
 }
 
 // TestFormerFilesWaitForTheirEdits checks that a replay doesn't rebuild files from before the restart,
@@ -85,7 +86,7 @@ func TestFormerFilesWaitForTheirEdits(t *testing.T) {
 
 	// What is built for the first time does not wait.
 	s.entry(1000, picker(rand.New(rand.NewPCG(3, 4)), 100))
-	check(t, s.log.CutIfFull())
+	must.OK(t, s.log.CutIfFull())
 	s.builds(t, true)
 	s.builds(t, false)
 
@@ -140,7 +141,7 @@ func TestReplayedWakesBuild(t *testing.T) {
 		<-changed
 	}
 	cancel()
-	check(t, <-ended)
+	must.OK(t, <-ended)
 	if got := s.log.Proposals(); !slices.Equal(got, built) {
 		t.Fatalf("built %v, want %v", got, built)
 	}
@@ -158,7 +159,7 @@ func TestReplayKeepsWhatIsNamedAgain(t *testing.T) {
 	edits := []Edit{into(2), into(3), into(2)}
 	fsys.Crash() // before anything was removed
 	s.beginReplay(t, fsys.Mount())
-	check(t, s.log.Restore(snapshot, snapshot.End()+1))
+	must.OK(t, s.log.Restore(snapshot, snapshot.End()+1))
 	for _, e := range edits {
 		s.commit(t, e)
 		s.builds(t, false)
@@ -169,7 +170,7 @@ func TestReplayKeepsWhatIsNamedAgain(t *testing.T) {
 	s.upToDate()
 	s.builds(t, false)
 	entries, err := fsys.List("data")
-	check(t, err)
+	must.OK(t, err)
 	if len(entries) != 2 {
 		t.Errorf("the directory has %v", entries)
 	}

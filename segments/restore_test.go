@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 )
 
@@ -15,10 +16,10 @@ func TestExplainDuringRestore(t *testing.T) {
 	s := newStream(t, disk.NewMem(1).Mount())
 	for range 2 {
 		s.entry(5, func() (string, int) { return "a", 5 })
-		check(t, s.log.Cut())
+		must.OK(t, s.log.Cut())
 	}
 	err := s.log.Explain(topic.NewSelection(s.table, filters(t, "**")), TrimPoints{}, 0, 10, func(Plan) error {
-		check(t, s.log.Restore(Manifest{}, 1))
+		must.OK(t, s.log.Restore(Manifest{}, 1))
 		s.log.Append(s.all[0])
 		return nil
 	})
@@ -56,9 +57,9 @@ func TestReadersDuringRestore(t *testing.T) {
 		r := s.log.NewReader(sel, 0)
 		b, p, err := r.Read(nil, 1<<20)
 		r.Close()
-		check(t, err)
+		must.OK(t, err)
 		s.seqs(t, b, p.Count)
 		_, _, err = s.log.SeekTime(s.time)
-		check(t, err)
+		must.OK(t, err)
 	}
 }

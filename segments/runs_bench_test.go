@@ -8,6 +8,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/segments/format"
 	"chorale/segments/scan"
@@ -45,15 +46,15 @@ func benchRun(b *testing.B, cacheBytes int64) *stream {
 		size += int64(message.Stride(len(r)))
 		if seq%100 == 0 {
 			s.log.Publish()
-			check(b, s.log.CutIfFull())
+			must.OK(b, s.log.CutIfFull())
 		}
 	}
 	s.log.Publish()
-	check(b, s.log.Cut())
+	must.OK(b, s.log.Cut())
 	s.build(b)
 	s.compact(b, 0, len(s.log.Manifest().Ranges()), s.cuts(layerStores))
 	_, err := s.log.BuildOne()
-	check(b, err)
+	must.OK(b, err)
 	return s
 }
 
@@ -75,7 +76,7 @@ func perCPU(b *testing.B, run func()) {
 
 func cpuTime(b *testing.B) int64 {
 	var u syscall.Rusage
-	check(b, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
+	must.OK(b, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
 	return u.Utime.Nano() + u.Stime.Nano()
 }
 
@@ -96,11 +97,11 @@ func benchFilter(b *testing.B, s *stream, list ...string) {
 		r := s.log.NewReader(all, 0)
 		for at := uint64(0); at < s.log.End(); {
 			out, p, err := r.Read(buf[:0], cap(buf))
-			check(b, err)
+			must.OK(b, err)
 			at = p.Scanned
 			for len(out) > 0 {
 				rec, rest, err := message.Split(out)
-				check(b, err)
+				must.OK(b, err)
 				if sel.Match(rec.Topic()) {
 					messages++
 				}
@@ -121,25 +122,25 @@ func benchBare(b *testing.B, s *stream) {
 	for b.Loop() {
 		for _, f := range s.log.view.Load().files {
 			h, err := f.Acquire()
-			check(b, err)
+			must.OK(b, err)
 			d, err := f.Directory(h)
-			check(b, err)
+			must.OK(b, err)
 			blocks, err := f.Blocks(h, d)
-			check(b, err)
+			must.OK(b, err)
 			parts := make([]format.Part, len(blocks))
 			for i, x := range blocks {
 				parts[i] = x.Part()
 			}
 			for len(parts) > 0 {
 				n, size := format.Neighbours(parts)
-				check(b, f.ReadParts(h, parts[:n], buf[:size]))
+				must.OK(b, f.ReadParts(h, parts[:n], buf[:size]))
 				raw += bareDecompress(b, f.File, blocks[:n], buf[:size])
 				stored += size
 				blocks = blocks[n:]
 				parts = parts[n:]
 			}
 			messages += f.Meta.Messages
-			check(b, f.Release())
+			must.OK(b, f.Release())
 		}
 	}
 	b.ReportMetric(float64(messages)/b.Elapsed().Seconds(), "msg/s")
@@ -149,7 +150,7 @@ func benchBare(b *testing.B, s *stream) {
 func bareDecompress(b *testing.B, f *format.File, blocks []format.Block, stored []byte) (n int64) {
 	for _, x := range blocks {
 		records, err := f.Decompress(nil, x, stored[:x.Stored])
-		check(b, err)
+		must.OK(b, err)
 		n += int64(len(records))
 		stored = stored[x.Stored:]
 	}
@@ -165,14 +166,14 @@ func BenchmarkMerge(b *testing.B) {
 			rng := rand.New(rand.NewPCG(1, 1))
 			for range 64 {
 				s.entry(4000, func() (string, int) { s.fill = byte(rng.Uint32()); return fmt.Sprintf("p%d/x", rng.IntN(2000)), 64 })
-				check(b, s.log.CutIfFull())
+				must.OK(b, s.log.CutIfFull())
 			}
 			s.build(b)
 			b.SetBytes(s.log.Stats().Bytes)
 			for b.Loop() {
 				_, err := s.buildRun(s.log, s.log.Manifest().Ranges(), s.cuts(stores))
-				check(b, err)
-				check(b, s.log.DeleteUnneeded(0, 0))
+				must.OK(b, err)
+				must.OK(b, s.log.DeleteUnneeded(0, 0))
 			}
 		})
 	}

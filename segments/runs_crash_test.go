@@ -10,6 +10,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 )
 
 // planNode is a node that compacts twice, drops a store and lets the oldest range expire, on a disk
@@ -158,14 +159,14 @@ func TestCrashAtEveryStepOfAPlan(t *testing.T) {
 		steps := 0
 		for ; !survived; steps++ {
 			n := newPlanNode(t, seed)
-			check(t, n.fsys.Fault(fmt.Sprintf("on any * after %d crash", steps)))
+			must.OK(t, n.fsys.Fault(fmt.Sprintf("on any * after %d crash", steps)))
 			err := n.run()
 			if survived = err == nil; !survived && !errors.Is(err, disk.ErrPowerLost) {
 				t.Fatal(err)
 			}
 			n.fsys.ClearFaults()
 			for range 2 {
-				check(t, n.run())
+				must.OK(t, n.run())
 				n.whole(t, fmt.Sprintf("seed %d, step %d", seed, steps))
 				n.fsys.Crash()
 			}
@@ -184,7 +185,7 @@ func (n *planNode) whole(t *testing.T, when string) {
 		t.Fatalf("%s: %v", when, n.warns)
 	}
 	entries, err := n.fsys.List("data")
-	check(t, err)
+	must.OK(t, err)
 	var got, want []string
 	for _, e := range entries {
 		got = append(got, e.Name())
@@ -203,21 +204,21 @@ func TestStoresOfAFormerLifeAreNotWrittenAgain(t *testing.T) {
 	n := newPlanNode(t, 2)
 	for len(n.edits) < planEntries {
 		if n.log.Manifest().End() == 0 && len(n.edits) == 0 {
-			check(t, n.start())
+			must.OK(t, n.start())
 		}
-		check(t, n.next())
+		must.OK(t, n.next())
 	}
 	ranges := n.log.Manifest().Ranges()
 	build := func() Edit {
 		e, err := n.buildRun(n.log, ranges[1:4], n.cuts(3))
-		check(t, err)
+		must.OK(t, err)
 		return e
 	}
 	first := build()
 	n.fsys.Crash()
-	check(t, n.start())
-	check(t, n.log.DeleteUnneeded(ranges[1].First, ranges[3].Last)) // spares what the plan has built
-	check(t, n.fsys.Fault("on create * fail EROFS"))
+	must.OK(t, n.start())
+	must.OK(t, n.log.DeleteUnneeded(ranges[1].First, ranges[3].Last)) // spares what the plan has built
+	must.OK(t, n.fsys.Fault("on create * fail EROFS"))
 	second := build()
 	n.fsys.ClearFaults()
 	if !reflect.DeepEqual(first, second) {
@@ -226,7 +227,7 @@ func TestStoresOfAFormerLifeAreNotWrittenAgain(t *testing.T) {
 	if s := n.log.Stats(); len(n.log.outputs) != 3 || s.Orphans != 0 {
 		t.Fatalf("%+v", s)
 	}
-	check(t, n.commit(second))
+	must.OK(t, n.commit(second))
 	n.expect(t, 0, 1000, "**")
 }
 
@@ -237,11 +238,11 @@ func TestDiskErrorsEndTheBuildOfARun(t *testing.T) {
 		"on rename *.tmp after 1 fail EIO", "on syncdir data fail EIO",
 	} {
 		n := newPlanNode(t, 2)
-		check(t, n.start())
+		must.OK(t, n.start())
 		for len(n.edits) < planEntries {
-			check(t, n.next())
+			must.OK(t, n.next())
 		}
-		check(t, n.fsys.Fault(fault))
+		must.OK(t, n.fsys.Fault(fault))
 		if err := n.compactRanges(n.log.Manifest().Ranges()); err == nil || !strings.Contains(err.Error(), "data") {
 			t.Fatalf("%s: %v", fault, err)
 		}
@@ -249,7 +250,7 @@ func TestDiskErrorsEndTheBuildOfARun(t *testing.T) {
 		if s := n.log.Stats(); len(n.log.outputs) != 0 || len(n.edits) != planEntries {
 			t.Fatalf("%s: %+v", fault, s)
 		}
-		check(t, n.run())
+		must.OK(t, n.run())
 		n.whole(t, fault)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/segments/format"
 )
@@ -83,9 +84,9 @@ func volumes(l *History, files ...FileMeta) (list []format.TopicVolume, _ error)
 func (s *stream) compact(t testing.TB, from, to int, cuts []string) Edit {
 	t.Helper()
 	edit, err := s.buildRun(s.log, s.log.Manifest().Ranges()[from:to], cuts)
-	check(t, err)
+	must.OK(t, err)
 	for _, m := range edit.Add {
-		check(t, format.Inspect(s.log.o.FS, "data/"+m.Name(), io.Discard, false, false))
+		must.OK(t, format.Inspect(s.log.o.FS, "data/"+m.Name(), io.Discard, false, false))
 	}
 	s.commit(t, edit)
 	return edit
@@ -94,8 +95,8 @@ func (s *stream) compact(t testing.TB, from, to int, cuts []string) Edit {
 func (s *stream) commit(t testing.TB, e Edit) {
 	t.Helper()
 	refused, mismatch := s.log.Install(e)
-	check(t, refused)
-	check(t, mismatch)
+	must.OK(t, refused)
+	must.OK(t, mismatch)
 }
 
 // segmented is a stream of n segments of entries.
@@ -107,7 +108,7 @@ func segmented(t testing.TB, fsys disk.FS, n, entry, payload int, seed uint64) *
 		for range 3 {
 			s.entry(entry/3+1, picker(rng, payload))
 		}
-		check(t, s.log.Cut())
+		must.OK(t, s.log.Cut())
 	}
 	s.build(t)
 	return s
@@ -124,9 +125,9 @@ func TestRunOverSegments(t *testing.T) {
 		rng := rand.New(rand.NewPCG(seed, 2))
 		before := s.log.Manifest()
 		whole, err := volumes(s.log, before.Files[1:4]...)
-		check(t, err)
+		must.OK(t, err)
 		after, err := volumes(s.log, s.compact(t, 1, 4, anyCuts(rng, 9)).Add...)
-		check(t, err)
+		must.OK(t, err)
 		if !slices.Equal(whole, after) {
 			t.Fatalf("volumes %v, before %v", after, whole)
 		}
@@ -147,7 +148,7 @@ func TestRunOverSegments(t *testing.T) {
 func (s *stream) expectSeek(t testing.TB, at int64) {
 	t.Helper()
 	got, _, err := s.log.SeekTime(at)
-	check(t, err)
+	must.OK(t, err)
 	want := uint64(len(s.all))
 	if i := slices.IndexFunc(s.all, func(r message.Record) bool { return r.Time() >= at }); i >= 0 {
 		want = uint64(i)
@@ -165,11 +166,11 @@ func TestRestoreGoesBack(t *testing.T) {
 	edit := s.compact(t, 1, 3, s.cuts(3))
 	sweep := func() {
 		_, err := s.log.BuildOne()
-		check(t, err)
+		must.OK(t, err)
 		s.expect(t, 0, 1000, "**")
 	}
 	sweep()
-	check(t, s.log.Restore(before, before.End()+1))
+	must.OK(t, s.log.Restore(before, before.End()+1))
 	if n := len(s.log.Missing()); n != 2 {
 		t.Fatalf("%d files are missing", n)
 	}
@@ -194,7 +195,7 @@ func TestOnlyWhatIsWantedIsRead(t *testing.T) {
 		defer r.Close()
 		for at := uint64(0); at < s.log.End(); {
 			out, p, err := r.Read(nil, 1<<20)
-			check(t, err)
+			must.OK(t, err)
 			delivered += int64(len(out))
 			at = p.Scanned
 		}
@@ -202,7 +203,7 @@ func TestOnlyWhatIsWantedIsRead(t *testing.T) {
 	}
 	for _, f := range s.log.Manifest().Files {
 		if !strings.HasPrefix(f.FirstTopic, "x1") {
-			check(t, m.Fault("on open "+f.Name()+" fail EMFILE"))
+			must.OK(t, m.Fault("on open "+f.Name()+" fail EMFILE"))
 		}
 	}
 	delivered, cold := read("x1/**")

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 )
 
 // TestShed checks that a node deletes obsolete files whatever it uses them for, and spares those that the cluster has
@@ -18,7 +19,7 @@ func TestShed(t *testing.T) {
 		"removed during the replay": func(s *stream, fsys *disk.Mem, merge Edit) {
 			m := s.log.Manifest()
 			s.beginReplay(t, fsys.Mount())
-			check(t, s.log.Restore(m, m.End()+1))
+			must.OK(t, s.log.Restore(m, m.End()+1))
 			s.commit(t, Edit{Remove: merge.Remove})
 		},
 	} {
@@ -26,9 +27,9 @@ func TestShed(t *testing.T) {
 		leader, s := segmented(t, disk.NewMem(2).Mount(), 4, 90, 300, 1), segmented(t, fsys.Mount(), 5, 90, 300, 1)
 		own := s.log.Manifest()
 		job, err := s.buildRun(s.log, own.Ranges()[2:4], nil)
-		check(t, err)
+		must.OK(t, err)
 		prepare(s, fsys, leader.compact(t, 0, 2, nil))
-		check(t, s.log.Shed(NewListing(leader.log.Manifest(), job.Add[0].First, job.Add[0].Last)))
+		must.OK(t, s.log.Shed(NewListing(leader.log.Manifest(), job.Add[0].First, job.Add[0].Last)))
 		for _, m := range slices.Concat(own.Files, job.Add) {
 			_, err := fsys.ReadFile("data/" + m.Name())
 			if obsolete := m.Last <= own.Files[1].Last; obsolete != (err != nil) {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/segments/scan"
 )
@@ -24,7 +25,7 @@ func crowded(t *testing.T, f func(*testing.T, *stream)) {
 		s := newStream(t, disk.NewMem(1).Mount())
 		for n := 0; n < 3*500; {
 			s.entry(500, func() (string, int) { n++; return fmt.Sprintf("t%d/x", n%100), 4000 })
-			check(t, s.log.Cut())
+			must.OK(t, s.log.Cut())
 		}
 		s.build(t)
 		s.compact(t, 0, 3, s.cuts(3))
@@ -90,7 +91,7 @@ func TestStalledReaders(t *testing.T) {
 		s.compact(t, 0, 1, nil)
 		time.Sleep(2 * idleChecks * stallCheck)
 		_, err := s.log.BuildOne() // deletes the inputs
-		check(t, err)
+		must.OK(t, err)
 		if left, _ := s.log.o.FS.List("data"); len(left) != 1 || s.log.Stats().WindowBytes > 0 {
 			t.Errorf("%d files and %d bytes of windows are left", len(left), s.log.Stats().WindowBytes)
 		}
@@ -108,7 +109,7 @@ func TestDetachReaders(t *testing.T) {
 		s.log.DetachReaders()
 		r.step(t)
 		_, err := s.log.BuildOne() // deletes the inputs
-		check(t, err)
+		must.OK(t, err)
 		if left, _ := s.log.o.FS.List("data"); len(left) != 1 {
 			t.Errorf("%d files are left", len(left))
 		}
@@ -170,7 +171,7 @@ func TestWaitKeepsThePlace(t *testing.T) {
 		for range windowsInBudget + 2 {
 			r := s.slowReader(t, "**")
 			_, _, err := r.Read(nil, 1)
-			check(t, err)
+			must.OK(t, err)
 			readers = append(readers, r)
 		}
 		first, second := readers[windowsInBudget], readers[windowsInBudget+1]
@@ -231,7 +232,7 @@ func TestTeamsTakeTurns(t *testing.T) {
 			r := s.slowReader(t, "**")
 			r.SetOwner(Owner{Team: uint64(i / 9)})
 			_, _, err := r.Read(nil, 1)
-			check(t, err)
+			must.OK(t, err)
 			readers = append(readers, r)
 		}
 		readers[0].Close()

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/segments/scan"
 )
@@ -42,17 +43,17 @@ func TestReadersTogether(t *testing.T) {
 		for _, cached := range []int64{1, 3000, 64 << 20} {
 			for _, window := range []int{1, 2000, 4 << 20} {
 				l, err := Open(Options{FS: yielding{fsys.Mount()}, Dir: "data", Topics: s.table})
-				check(t, err)
-				check(t, l.Restore(m, m.End()+1))
+				must.OK(t, err)
+				must.OK(t, l.Restore(m, m.End()+1))
 				s.log = l
 				l.scanner.Window = window
 				l.scanner.Cache = scan.NewCache(cached)
-				check(t, fsys.FlipBit("data/"+bad.Name(), 70*8)) // in its first block
+				must.OK(t, fsys.FlipBit("data/"+bad.Name(), 70*8)) // in its first block
 				s.together(t, true)
 				if got := l.Missing(); !slices.Equal(got, []FileMeta{bad}) {
 					t.Fatalf("missing %v, want %v", got, bad)
 				}
-				check(t, importFile(l, bad, sound))
+				must.OK(t, importFile(l, bad, sound))
 				s.together(t, false)
 			}
 		}

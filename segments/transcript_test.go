@@ -7,6 +7,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/segments/format"
 	"chorale/segments/scan"
@@ -180,7 +181,7 @@ func (p *play) installAll(t *testing.T) string {
 		refused, mismatch := p.log.Install(Edit{Add: []FileMeta{m}})
 		fmt.Fprintf(&out, "%d to %d%s%s\n", m.First, m.Last, answer("", refused), answer("", mismatch))
 		b, err := p.fsys.ReadFile("data/" + m.Name())
-		check(t, err)
+		must.OK(t, err)
 		p.copies[m.Hash] = b
 	}
 	return out.String()
@@ -203,7 +204,7 @@ func (p *play) readOnce(t *testing.T, d *datadriven.TestData) string {
 		delivered += len(b)
 		for len(b) > 0 {
 			rec, rest, splitErr := message.Split(b)
-			check(t, splitErr)
+			must.OK(t, splitErr)
 			fmt.Fprintf(&out, "%d %s\n", rec.Seq(), p.table.Name(rec.Topic()))
 			b = rest
 		}
@@ -242,11 +243,11 @@ func (p *play) compactOf(t *testing.T, d *datadriven.TestData) string {
 		fmt.Fprintf(&out, "%d to %d, tier %d: %d messages of %d topics below %q\n",
 			m.First, m.Last, m.Tier, m.Messages, m.Topics, topic.Ancestor(m.FirstTopic, m.LastTopic))
 		b, err := p.fsys.ReadFile("data/" + m.Name())
-		check(t, err)
+		must.OK(t, err)
 		p.copies[m.Hash] = b
 	}
 	if d.HasArg("elsewhere") {
-		check(t, p.log.DeleteUnneeded(0, 0))
+		must.OK(t, p.log.DeleteUnneeded(0, 0))
 	}
 	if !d.HasArg("deviating") {
 		p.edit = edit

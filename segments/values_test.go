@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 )
 
@@ -22,7 +23,7 @@ func TestValueSearch(t *testing.T) {
 				return fmt.Sprintf("t%d/%d-with-a-name-that-fills-pages", n%3, n), 2000 / (1 + n)
 			})
 			if i < 6 {
-				check(t, s.log.Cut())
+				must.OK(t, s.log.Cut())
 				s.build(t)
 			}
 		}
@@ -40,7 +41,7 @@ func TestValueSearch(t *testing.T) {
 					s.compact(t, 0, 5, s.cuts(3))
 				}
 				_, err := search.step()
-				check(t, err)
+				must.OK(t, err)
 			}
 			for id, seq := range want {
 				if got[id] != seq {
@@ -56,11 +57,11 @@ func TestValueSearchReadsLittle(t *testing.T) {
 	s := newStream(t, disk.NewMem(1))
 	s.log.SetTarget(1 << 30)
 	s.entry(50_000, func() (string, int) { return "busy", 0 })
-	check(t, s.log.Cut())
+	must.OK(t, s.log.Cut())
 	s.build(t)
 	got := map[uint32]uint64{s.id("busy"): 0}
 	search := s.log.NewValueSearch(topic.NewSelection(s.table, filters(t, "**")), Owner{}, 0, 25_000, got)
-	check(t, search.Continue())
+	must.OK(t, search.Continue())
 	if n := search.BytesExamined(); got[s.id("busy")] != 25_000 || n > 32<<10 {
 		t.Errorf("found %v after %d bytes", got, n)
 	}

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 )
 
 // TestBuildSleepsUntilThereIsWork checks that Build wakes after a cut, and after an edit that removes a file.
@@ -23,24 +24,24 @@ func TestBuildSleepsUntilThereIsWork(t *testing.T) {
 		for n := range 2 {
 			synctest.Wait() // Build sleeps
 			s.entry(2, func() (string, int) { return "a", 5 })
-			check(t, s.log.CutIfFull())
+			must.OK(t, s.log.CutIfFull())
 			synctest.Wait()
 			list := s.log.Proposals()
 			if len(list) != 1 {
 				t.Fatalf("cut %d: %d files are built", n, len(list))
 			}
 			refused, mismatch := s.log.Install(Edit{Add: list})
-			check(t, errors.Join(refused, mismatch))
+			must.OK(t, errors.Join(refused, mismatch))
 			files = append(files, list[0])
 		}
 		synctest.Wait()
 		refused, mismatch := s.log.Install(Edit{Remove: []Hash{files[0].Hash}})
-		check(t, errors.Join(refused, mismatch))
+		must.OK(t, errors.Join(refused, mismatch))
 		synctest.Wait()
 		if _, err := m.ReadFile("data/" + files[0].Name()); err == nil {
 			t.Fatal("the removed file is still there")
 		}
 		stop()
-		check(t, <-done)
+		must.OK(t, <-done)
 	})
 }

@@ -13,6 +13,7 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/node/choraletest"
 )
@@ -35,9 +36,7 @@ func newShop(t *testing.T, options ...choraletest.Option) *shop {
 
 func (s *shop) must(err error) {
 	s.t.Helper()
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	must.OK(s.t, err)
 }
 
 // order publishes the numbers in [from, to) to ten keys.

@@ -11,6 +11,7 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/node/choraletest"
 )
@@ -38,13 +39,13 @@ func TestDeletionsAgainstModel(t *testing.T) {
 	cluster, random := choraletest.Start(t, choraletest.Nodes(3)), rand.New(rand.NewPCG(1, 2))
 	var nodes []*client.Client
 	for _, address := range cluster.Addresses() {
-		c := sure(client.Dial([]string{address}, client.Options{Nodes: client.GivenOnly}))
+		c := must.Get(client.Dial([]string{address}, client.Options{Nodes: client.GivenOnly}))
 		defer c.Close()
 		nodes = append(nodes, c)
 	}
 	pick := func(list ...string) string { return list[random.IntN(len(list))] }
 	anyNode := func() *client.Client { return nodes[random.IntN(len(nodes))] }
-	p := sure(cluster.Client().Publisher(client.PublisherOptions{}))
+	p := must.Get(cluster.Client().Publisher(client.PublisherOptions{}))
 	var stream []published
 	var readers []*returningReader
 	for range 300 {
@@ -54,13 +55,13 @@ func TestDeletionsAgainstModel(t *testing.T) {
 			for range 1 + random.IntN(8) {
 				unit = append(unit, client.Message{Topic: fmt.Sprint(pick("a", "b"), "/", random.IntN(12))})
 			}
-			first := sure(p.PublishAtomic(t.Context(), unit...).Wait(t.Context())).Seq
+			first := must.Get(p.PublishAtomic(t.Context(), unit...).Wait(t.Context())).Seq
 			for i, m := range unit {
 				stream = append(stream, published{seq: first + uint64(i), topic: m.Topic})
 			}
 		case step == 3:
 			filter := pick("a/1", "a/2", "b/1", "*/3", "*/4", "a/**")
-			done := sure(admin.New(anyNode()).Delete(t.Context(), filter))
+			done := must.Get(admin.New(anyNode()).Delete(t.Context(), filter))
 			for i, m := range stream {
 				if !m.event && m.deletedAt == 0 && topic.Covers(filter, m.topic) {
 					stream[i].deletedAt = done.Seq
@@ -112,7 +113,7 @@ func (r *returningReader) visit(t *testing.T, c *client.Client, stream []publish
 			t.Errorf("%v: got the positions %v and %v", d, s.Position(), d.Position())
 		}
 	}
-	s = sure(c.Subscribe(t.Context(), o))
+	s = must.Get(c.Subscribe(t.Context(), o))
 	defer s.Close()
 	var err error
 	for i := 0; i < n && err == nil; i++ {
@@ -150,25 +151,18 @@ func nextMessages(ctx context.Context, s *client.Subscription, batch bool) ([]cl
 func TestDeletionSparesQuietSubscriber(t *testing.T) {
 	t.Parallel()
 	c := choraletest.Start(t).Client()
-	p := sure(c.Publisher(client.PublisherOptions{}))
+	p := must.Get(c.Publisher(client.PublisherOptions{}))
 	o := client.SubscribeOptions{Filters: []string{"a/quiet"}, From: client.Tip(), StopAtDeleted: true}
-	s := sure(c.Subscribe(t.Context(), o))
+	s := must.Get(c.Subscribe(t.Context(), o))
 	defer s.Close()
 	for range 5 {
-		want := sure(p.Publish(t.Context(), client.Message{Topic: "a/quiet"}).Wait(t.Context())).Seq
+		want := must.Get(p.Publish(t.Context(), client.Message{Topic: "a/quiet"}).Wait(t.Context())).Seq
 		if got, err := s.Next(t.Context()); err != nil || got.Seq != want || got.Prev != 0 {
 			t.Fatalf("got %+v, %v; want seq %d in a new topic", got, err, want)
 		}
 		for i := range 20 {
-			sure(p.Publish(t.Context(), client.Message{Topic: fmt.Sprint("a/busy/", i)}).Wait(t.Context()))
+			must.Get(p.Publish(t.Context(), client.Message{Topic: fmt.Sprint("a/busy/", i)}).Wait(t.Context()))
 		}
-		sure(admin.New(c).Delete(t.Context(), "a/**"))
+		must.Get(admin.New(c).Delete(t.Context(), "a/**"))
 	}
-}
-
-func sure[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
 }

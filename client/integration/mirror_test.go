@@ -12,6 +12,7 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/client/mirror"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/choraletest"
@@ -39,9 +40,7 @@ func (s site) as(rights admin.Rights) site {
 
 func (s site) check(err error) {
 	s.t.Helper()
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	must.OK(s.t, err)
 }
 
 // publish stores one atomic group.

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 )
@@ -39,7 +40,7 @@ func (c *crew) startPython(name, mode string) *exec.Cmd {
 	cmd := exec.CommandContext(c.ctx, "python3", append([]string{"-B", "testdata/member.py", name, mode}, c.nodes...)...)
 	inherited := slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
 	cmd.Env, cmd.Stderr = slices.Concat(inherited, c.env, []string{"PYTHONPATH=../python"}), os.Stderr
-	must(c.t, cmd.Start())
+	must.OK(c.t, cmd.Start())
 	c.t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
 	return cmd
 }
@@ -69,7 +70,7 @@ func (c *crew) feed(stop context.Context) (count int, err error) {
 func (c *crew) read() (seq uint64, by string) {
 	c.t.Helper()
 	m, err := c.out.Next(c.ctx)
-	must(c.t, err)
+	must.OK(c.t, err)
 	key, number, _ := strings.Cut(string(m.Payload), " ")
 	by, slot := string(m.Headers[0].Value), string(m.Headers[1].Value)
 	claim, _ := strconv.ParseUint(string(m.Headers[2].Value), 10, 64)
@@ -120,12 +121,12 @@ func TestMixedGroup(t *testing.T) {
 	}
 	var err error
 	c.client, err = procs.Dial(cluster.Nodes...)
-	must(t, err)
+	must.OK(t, err)
 	t.Cleanup(func() { c.client.Close() })
 	_, err = c.client.CreateGroup(ctx, client.GroupOptions{Name: "group", Filters: []string{"in/*"}, Slots: 8})
-	must(t, err)
+	must.OK(t, err)
 	c.out, err = c.client.Subscribe(ctx, client.SubscribeOptions{Filters: []string{"out"}})
-	must(t, err)
+	must.OK(t, err)
 	feeding, stopFeeding := context.WithCancel(ctx)
 	defer stopFeeding()
 	inputs := make(chan int, 1)
@@ -143,30 +144,30 @@ func TestMixedGroup(t *testing.T) {
 
 	a, b := c.startPython("a", "blocking"), c.startPython("b", "asyncio")
 	c.expect("go", "a", "b")
-	must(t, a.Process.Kill())
-	must(t, b.Process.Kill())
+	must.OK(t, a.Process.Kill())
+	must.OK(t, b.Process.Kill())
 	c.expect("go")
 
 	// These two connect to the leader first.
 	leader, err := cluster.Leader(ctx)
-	must(t, err)
+	must.OK(t, err)
 	c.nodes = append([]string{leader.HTTP}, slices.DeleteFunc(c.nodes, func(n string) bool { return n == leader.HTTP })...)
 	members := []*exec.Cmd{c.startPython("c", "blocking"), c.startPython("d", "asyncio")}
 	c.expect("go", "c", "d")
-	must(t, leader.Kill())
+	must.OK(t, leader.Kill())
 	c.expect("go", "c", "d")
 
 	for _, m := range members {
-		must(t, m.Process.Signal(syscall.SIGSTOP))
+		must.OK(t, m.Process.Signal(syscall.SIGSTOP))
 	}
 	c.expect("go")
 	for _, m := range members {
-		must(t, m.Process.Signal(syscall.SIGCONT))
+		must.OK(t, m.Process.Signal(syscall.SIGCONT))
 	}
 	c.expect("go", "c", "d")
 	for _, m := range members {
-		must(t, m.Process.Signal(syscall.SIGTERM))
-		must(t, m.Wait())
+		must.OK(t, m.Process.Signal(syscall.SIGTERM))
+		must.OK(t, m.Wait())
 	}
 	c.expect("go")
 	stopFeeding()

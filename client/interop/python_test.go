@@ -14,18 +14,12 @@ import (
 
 	"chorale/client/admin"
 	"chorale/internal/installed"
+	"chorale/internal/must"
 	"chorale/internal/verify"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 	"chorale/jepsen/procs/procstest"
 )
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // startCluster starts three secured nodes on which brief/** expires at once. It returns the
 // environment that a client needs.
@@ -33,11 +27,11 @@ func startCluster(ctx context.Context, t *testing.T, flags ...string) (*procs.Cl
 	flags = append(flags, "--election-timeout", "1s", "--tip-size", "16MiB")
 	cluster := procstest.Start(t, procstest.Options{Secure: true, Flags: flags})
 	_, token, err := cluster.CreateToken(ctx, "**")
-	must(t, err)
+	must.OK(t, err)
 	c, err := procs.Dial(cluster.Nodes...)
-	must(t, err)
+	must.OK(t, err)
 	defer c.Close()
-	must(t, wait.Retry(ctx, 100*time.Millisecond, func() error {
+	must.OK(t, wait.Retry(ctx, 100*time.Millisecond, func() error {
 		_, err := admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: "brief/**", MaxAge: 1})
 		return err
 	}))
@@ -71,10 +65,10 @@ func TestPython(t *testing.T) {
 	inherited := slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
 	python.Env = slices.Concat(inherited, env, []string{"TEST_POSITION=" + position.String()})
 	answers, err := python.StdinPipe()
-	must(t, err)
+	must.OK(t, err)
 	commands, err := python.StdoutPipe()
-	must(t, err)
-	must(t, python.Start())
+	must.OK(t, err)
+	must.OK(t, python.Start())
 	var leader *procs.Node
 	for lines := bufio.NewScanner(commands); lines.Scan(); {
 		if lines.Text() == "kill" {
@@ -82,12 +76,12 @@ func TestPython(t *testing.T) {
 		} else {
 			leader, err = cluster.Leader(ctx)
 		}
-		must(t, err)
+		must.OK(t, err)
 		fmt.Fprintln(answers, leader.HTTP)
 	}
 	err = python.Wait()
 	t.Log(&report)
-	must(t, err)
+	must.OK(t, err)
 	if leader == nil || leader.Running() {
 		t.Error("the tests didn't kill the leader")
 	}
@@ -113,5 +107,5 @@ func TestPytest(t *testing.T) {
 	python.Env = append(inherited, "CHORALE_BINARY="+procstest.Build(t))
 	report, err := python.CombinedOutput()
 	t.Logf("%s", report)
-	must(t, err)
+	must.OK(t, err)
 }

@@ -19,6 +19,7 @@ import (
 
 	"chorale/client/admin"
 	"chorale/internal/installed"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 )
@@ -40,16 +41,16 @@ func TestPythonSoak(t *testing.T) {
 	defer cancel()
 	cluster, env := startCluster(ctx, t, "--segment-size", "1MiB", "--store-size", "1MiB", "--snapshot-size", "4MiB")
 	c, err := procs.Dial(cluster.Nodes...)
-	must(t, err)
+	must.OK(t, err)
 	setup, endSetup := context.WithTimeout(ctx, 2*time.Minute)
 	defer endSetup()
-	must(t, wait.Retry(setup, 100*time.Millisecond, func() error { // a round takes far less time
+	must.OK(t, wait.Retry(setup, 100*time.Millisecond, func() error { // a round takes far less time
 		age := 15 * time.Minute
 		_, errA := admin.New(c).SetRetention(setup, admin.RetentionPolicy{Filter: "a/**", MaxAge: age})
 		_, errB := admin.New(c).SetRetention(setup, admin.RetentionPolicy{Filter: "b/**", MaxAge: age})
 		return cmp.Or(errA, errB)
 	}))
-	must(t, c.Close())
+	must.OK(t, c.Close())
 
 	python := exec.CommandContext(ctx, "python3", "-B", "-m", "tests.soak",
 		fmt.Sprint(*soakSeed), fmt.Sprint(soakFor.Seconds()))
@@ -59,15 +60,15 @@ func TestPythonSoak(t *testing.T) {
 	inherited := slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
 	python.Env = slices.Concat(inherited, env)
 	answers, err := python.StdinPipe()
-	must(t, err)
+	must.OK(t, err)
 	faults, err := python.StdoutPipe()
-	must(t, err)
-	must(t, python.Start())
+	must.OK(t, err)
+	must.OK(t, python.Start())
 	defer func() {
 		if t.Failed() {
 			cancel()
 		}
-		must(t, python.Wait())
+		must.OK(t, python.Wait())
 	}()
 	rng := rand.New(rand.NewPCG(*soakSeed, 0))
 	for lines := bufio.NewScanner(faults); lines.Scan(); {
@@ -90,28 +91,28 @@ func injectFault(ctx context.Context, t *testing.T, cluster *procs.Cluster, rng 
 	nodes = nodes[:map[string]int{"one": 1, "two": 2, "all": 3}[target]]
 	if target == "the leader" {
 		leader, err := cluster.Leader(ctx)
-		must(t, err)
+		must.OK(t, err)
 		nodes = append(nodes, leader)
 	}
 	for _, n := range nodes {
 		switch action {
 		case "kill":
-			must(t, n.Kill())
+			must.OK(t, n.Kill())
 		case "stop":
 			n.Stop()
 		case "pause":
-			must(t, n.Signal(syscall.SIGSTOP))
+			must.OK(t, n.Signal(syscall.SIGSTOP))
 		}
 	}
 	hold()
 	for _, n := range nodes {
 		if action == "pause" {
-			must(t, n.Signal(syscall.SIGCONT))
+			must.OK(t, n.Signal(syscall.SIGCONT))
 		} else {
-			must(t, n.Start())
+			must.OK(t, n.Start())
 		}
 	}
 	for _, n := range cluster.Nodes {
-		must(t, n.AwaitReady(ctx, 0))
+		must.OK(t, n.AwaitReady(ctx, 0))
 	}
 }

@@ -23,6 +23,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 )
@@ -76,7 +77,7 @@ func follow(ctx context.Context, t *testing.T, script string, env []string, seqs
 // balance returns the address of a TCP load balancer that uses the first node that runs.
 func balance(t *testing.T, nodes ...string) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	must.OK(t, err)
 	t.Cleanup(func() { l.Close() })
 	pipe := func(to, from net.Conn) { io.Copy(to, from); to.Close() }
 	go func() {
@@ -119,7 +120,7 @@ func TestTools(t *testing.T) {
 	for _, n := range cluster.Nodes {
 		files := cluster.Certs.Files(n.Name)
 		pair, err := tls.LoadX509KeyPair(files.Cert, files.Key)
-		must(t, err)
+		must.OK(t, err)
 		keys += "," + pin(pair.Leaf)
 	}
 	env = append(env, "HTTP="+balance(t, first.HTTP, second.HTTP), "API="+balance(t, first.API, second.API),
@@ -127,24 +128,24 @@ func TestTools(t *testing.T) {
 	received := map[string]chan string{}
 	for name, script := range tools {
 		_, err := exec.LookPath(name)
-		must(t, err)
+		must.OK(t, err)
 		seqs := make(chan string, 10_000)
 		received[name] = seqs
 		running.Go(func() { follow(ctx, t, script, env, seqs) })
 	}
 	c, err := procs.Dial(cluster.Nodes...)
-	must(t, err)
+	must.OK(t, err)
 	defer c.Close()
 	p, err := c.Publisher(client.PublisherOptions{})
-	must(t, err)
+	must.OK(t, err)
 	for _, kill := range []bool{false, true} {
 		var published []string
 		for i := range 100 {
 			if kill && i == 50 {
-				must(t, first.Kill())
+				must.OK(t, first.Kill())
 			}
 			ack, err := p.Publish(ctx, client.Message{Topic: "t/x"}).Wait(ctx)
-			must(t, err)
+			must.OK(t, err)
 			published = append(published, fmt.Sprint(ack.Seq))
 		}
 		for name, seqs := range received {

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
+
+	"chorale/internal/must"
 )
 
 // cliDriver runs the chorale command.
@@ -125,7 +127,7 @@ func (d *cliDriver) publisher(o publishing) func(message) event {
 		}
 	}
 	stdin, input, err := os.Pipe()
-	must(d.t, err)
+	must.OK(d.t, err)
 	d.t.Cleanup(func() { input.Close() })
 	var last event
 	acks := make(chan event, 100)

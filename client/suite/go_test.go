@@ -6,6 +6,7 @@ import (
 	"log"
 
 	"chorale/client"
+	"chorale/internal/must"
 )
 
 type goDriver struct {
@@ -15,9 +16,9 @@ type goDriver struct {
 
 func dialGo(s *settings) driver {
 	config, err := client.TLSFiles{CA: s.tls.CA, Cert: s.tls.Cert, Key: s.tls.Key}.Config()
-	must(s.t, err)
+	must.OK(s.t, err)
 	c, err := client.Dial(s.api, client.Options{TLS: config, Token: s.token, ConnectTimeout: patience})
-	must(s.t, err)
+	must.OK(s.t, err)
 	s.t.Cleanup(func() { c.Close() })
 	return goDriver{s, c}
 }

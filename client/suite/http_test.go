@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"chorale/internal/must"
 	"chorale/internal/wait"
 )
 
@@ -28,7 +29,7 @@ type httpDriver struct {
 
 func newHTTPDriver(s *settings, http2 bool) *httpDriver {
 	config, err := s.tls.ClientConfig()
-	must(s.t, err)
+	must.OK(s.t, err)
 	transport := &http.Transport{TLSClientConfig: config, ForceAttemptHTTP2: http2}
 	return &httpDriver{settings: s, client: &http.Client{Transport: transport}}
 }

@@ -14,6 +14,7 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/node/choraletest"
 )
@@ -22,20 +23,20 @@ import (
 func store(t *testing.T, c *client.Client, topics ...string) {
 	t.Helper()
 	p, err := c.Publisher(client.PublisherOptions{})
-	must(t, err)
+	must.OK(t, err)
 	var messages []client.Message
 	for _, name := range topics {
 		messages = append(messages, client.Message{Topic: name})
 	}
 	_, err = p.PublishAtomic(t.Context(), messages...).Wait(t.Context())
-	must(t, err)
-	must(t, p.Close(t.Context()))
+	must.OK(t, err)
+	must.OK(t, p.Close(t.Context()))
 }
 
 func subscribe(t *testing.T, c *client.Client, o client.SubscribeOptions) *client.Subscription {
 	t.Helper()
 	s, err := c.Subscribe(t.Context(), o)
-	must(t, err)
+	must.OK(t, err)
 	t.Cleanup(s.Close)
 	return s
 }
@@ -45,7 +46,7 @@ func topicsOf(t *testing.T, c *client.Client, o client.SubscribeOptions) (topics
 	t.Helper()
 	o.Until = client.AtTip()
 	for d, err := range subscribe(t, c, o).Messages(t.Context()) {
-		must(t, err)
+		must.OK(t, err)
 		topics = append(topics, d.Topic)
 	}
 	return topics
@@ -70,7 +71,7 @@ func httpEvents(t *testing.T, c *choraletest.Cluster, query string) func() httpE
 	t.Helper()
 	web := http.Client{Timeout: patience}
 	response, err := web.Get("http://" + c.HTTPAddresses()[0] + "/v1/messages?" + query)
-	must(t, err)
+	must.OK(t, err)
 	t.Cleanup(func() { response.Body.Close() })
 	lines := bufio.NewReader(response.Body)
 	return func() httpEvent {
@@ -78,8 +79,8 @@ func httpEvents(t *testing.T, c *choraletest.Cluster, query string) func() httpE
 		for {
 			var e httpEvent
 			line, err := lines.ReadBytes('\n')
-			must(t, err)
-			must(t, json.Unmarshal(line, &e))
+			must.OK(t, err)
+			must.OK(t, json.Unmarshal(line, &e))
 			if e.Event != "progress" && e.Event != "epoch" {
 				return e
 			}
@@ -123,12 +124,12 @@ func TestOnLive(t *testing.T) {
 			for !slices.Contains(got, "last") {
 				if !batches {
 					d, err := s.Next(ctx)
-					must(t, err)
+					must.OK(t, err)
 					got = append(got, d.Topic[len(root):])
 					continue
 				}
 				b, err := s.NextBatch(ctx)
-				must(t, err)
+				must.OK(t, err)
 				for d := range b.All() {
 					got = append(got, d.Topic[len(root):])
 				}
@@ -168,7 +169,7 @@ func TestDeliveryPosition(t *testing.T) {
 	store(t, c, topics...)
 	for _, from := range []client.Start{client.First(), client.Latest(), client.FromTime(time.Unix(1, 0))} {
 		b, err := subscribe(t, c, client.SubscribeOptions{Filters: []string{"a/**"}, From: from}).NextBatch(t.Context())
-		must(t, err)
+		must.OK(t, err)
 		var kept []client.Delivery
 		for d := range b.All() {
 			kept = append(kept, d.Clone())
@@ -176,7 +177,7 @@ func TestDeliveryPosition(t *testing.T) {
 		b.Release()
 		for i, d := range kept {
 			var p client.Position
-			must(t, p.UnmarshalText([]byte(d.Position().String())))
+			must.OK(t, p.UnmarshalText([]byte(d.Position().String())))
 			same(t, topicsOf(t, c, client.SubscribeOptions{From: client.Resume(p)}), topics[i+1:]...)
 		}
 	}
@@ -190,7 +191,7 @@ func TestOnLiveAfterGap(t *testing.T) {
 	defer cancel()
 	store(t, c, "brief/a", "other")
 	_, err := admin.New(c).SetRetention(ctx, admin.RetentionPolicy{Filter: "brief/**", MaxAge: 1})
-	must(t, err)
+	must.OK(t, err)
 	wait.Until(ctx, pollEvery, func() bool {
 		_, err := c.Get(ctx, "brief/a", client.GetOptions{})
 		return errors.Is(err, client.ErrNoMessage)

@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"chorale/internal/installed"
+	"chorale/internal/must"
 )
 
 // pythonDriver sends calls to testdata/driver.py.
@@ -41,15 +42,15 @@ func dialPython(s *settings, mode string) driver {
 		"token": s.token, "tls_ca": s.tls.CA, "tls_cert": s.tls.Cert, "tls_key": s.tls.Key,
 		"connect_timeout": patience.Seconds(),
 	})
-	must(s.t, err)
+	must.OK(s.t, err)
 	cmd := s.command("python3", append([]string{"-B", "testdata/driver.py", mode, string(options)}, s.http...)...)
 	cmd.Env, cmd.Stderr = append(cmd.Env, "PYTHONPATH=../python"), os.Stderr
 	d := &pythonDriver{settings: s, ended: make(chan struct{})}
 	d.stdin, err = cmd.StdinPipe()
-	must(s.t, err)
+	must.OK(s.t, err)
 	stdout, err := cmd.StdoutPipe()
-	must(s.t, err)
-	must(s.t, cmd.Start())
+	must.OK(s.t, err)
+	must.OK(s.t, cmd.Start())
 	go func() {
 		defer close(d.ended)
 		eachLine(stdout, d.dispatch)

@@ -11,6 +11,7 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/internal/certs"
+	"chorale/internal/must"
 )
 
 var scenarios = []struct {
@@ -138,7 +139,7 @@ func (s *scene) expire(topic string) {
 func (s *scene) awaitAllNodes() {
 	marker := s.put(message{Topic: s.root + "-marker"})
 	for _, n := range s.cluster.Nodes {
-		must(s.t, n.AwaitReady(s.ctx, marker.Seq))
+		must.OK(s.t, n.AwaitReady(s.ctx, marker.Seq))
 	}
 }
 
@@ -212,8 +213,8 @@ func restore(s *scene) {
 	snapshot := filepath.Join(dir, "snapshot")
 	backup := filepath.Join(dir, "backup")
 	restart := func(change func() error) {
-		must(s.t, errors.Join(node.Kill(), change(), node.Start()))
-		must(s.t, node.AwaitReady(s.ctx, 0))
+		must.OK(s.t, errors.Join(node.Kill(), change(), node.Start()))
+		must.OK(s.t, node.AwaitReady(s.ctx, 0))
 	}
 	run := func(args ...string) error {
 		if out, err := s.command(s.binary, args...).CombinedOutput(); err != nil {
@@ -226,7 +227,7 @@ func restore(s *scene) {
 	kept := s.publish(p, s.message("t", "kept"))
 	early := s.read(d, "", kept, event{Kind: end})
 	files := s.cluster.Certs.Files(node.Name)
-	must(s.t, run("backup", backup, "--addr", node.API,
+	must.OK(s.t, run("backup", backup, "--addr", node.API,
 		"--tls-ca", files.CA, "--tls-cert", files.Cert, "--tls-key", files.Key))
 	restart(func() error { return os.CopyFS(snapshot, os.DirFS(node.Dir)) })
 
@@ -270,7 +271,7 @@ func revocation(s *scene) {
 	secret := s.put(s.message("t", "secret"))
 	s.receive(events, event{Kind: denied})
 	for _, n := range s.cluster.Nodes { // a node that lags behind may still serve older messages
-		must(s.t, n.AwaitReady(s.ctx, secret.Seq))
+		must.OK(s.t, n.AwaitReady(s.ctx, secret.Seq))
 	}
 	s.expect(p(s.message("t", "late")), event{Kind: denied})
 	s.expect(d.publisher(publishing{})(s.message("t", "late")), event{Kind: denied})
@@ -288,7 +289,7 @@ func certificates(s *scene) {
 		return err
 	})
 	ca, err := s.cluster.Certs.ClientCA()
-	must(s.t, err)
+	must.OK(s.t, err)
 	// A link replaces both files at once. A client that starts between two replacements would have no valid pair.
 	parent := s.t.TempDir()
 	dir := certs.Dir(filepath.Join(parent, "current"))
@@ -298,7 +299,7 @@ func certificates(s *scene) {
 		return errors.Join(err, os.Mkdir(files, 0o700), certs.Dir(files).Save("client", pair, false),
 			os.Symlink(files, link), os.Rename(link, string(dir)))
 	}
-	must(s.t, issue(lifetime))
+	must.OK(s.t, issue(lifetime))
 	expiry := time.Now().Add(lifetime)
 	renew := sync.OnceValue(func() error { return issue(time.Hour) })
 	// A slow machine may not get to the renewal below in time.
@@ -312,7 +313,7 @@ func certificates(s *scene) {
 	a := s.publish(p, s.message("t", "a"))
 	events := follow(d, reading{Filter: s.all()})
 	s.receive(events, a)
-	must(s.t, renew())
+	must.OK(s.t, renew())
 	s.quiet(events, time.Until(expiry)+2*time.Second) // the nodes close the connections
 	s.relay.cut()
 	b := s.publish(p, s.message("t", "b"))

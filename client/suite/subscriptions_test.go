@@ -15,6 +15,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/node/choraletest"
 
@@ -32,10 +33,10 @@ type listed struct {
 func list(t *testing.T, c *choraletest.Cluster, search string) []listed {
 	t.Helper()
 	response, err := http.Get("http://" + c.HTTPAddresses()[0] + "/v1/subscriptions?search=" + search)
-	must(t, err)
+	must.OK(t, err)
 	defer response.Body.Close()
 	var body struct{ Subscriptions []listed }
-	must(t, json.NewDecoder(response.Body).Decode(&body))
+	must.OK(t, json.NewDecoder(response.Body).Decode(&body))
 	return body.Subscriptions
 }
 
@@ -44,7 +45,7 @@ func awaitListed(t *testing.T, c *choraletest.Cluster, name string, ok func(list
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	must(t, wait.Retry(ctx, pollEvery, func() error {
+	must.OK(t, wait.Retry(ctx, pollEvery, func() error {
 		all := list(t, c, name)
 		if len(all) != 1 || all[0].Name != name || !ok(all[0]) {
 			return fmt.Errorf("%s is listed as %+v", name, all)
@@ -74,7 +75,7 @@ func TestLag(t *testing.T) {
 	s := subscribe(t, c.Client(), client.SubscribeOptions{Filters: []string{"a"}, Name: "worker"})
 	for range 3 { // the program hangs while it handles the third message
 		_, err := s.Next(t.Context())
-		must(t, err)
+		must.OK(t, err)
 	}
 	httpEvents(t, c, "filter=a&name=curl")
 	httpEvents(t, c, "filter=a&name=early&report_handled=true&from=2200-01-01T00:00:00Z")
@@ -107,9 +108,9 @@ func TestSeveralNodes(t *testing.T) {
 		nodes := map[string]bool{}
 		for range 20 {
 			one, err := client.Dial([]string{address}, o)
-			must(t, err)
+			must.OK(t, err)
 			status, err := admin.New(one).Status(t.Context(), "")
-			must(t, errors.Join(err, one.Close()))
+			must.OK(t, errors.Join(err, one.Close()))
 			nodes[status.NodeId] = true
 		}
 		return len(nodes)
@@ -134,7 +135,7 @@ func TestSeveralNodes(t *testing.T) {
 	awaitListed(t, c, "web", func(s listed) bool { return s.Position == 2 })
 	for id, want := range map[string]int{id: http.StatusOK, "1.n1": http.StatusNotFound, "1.n9": http.StatusNotFound} {
 		response, err := http.Post("http://"+c.HTTPAddresses()[1]+"/v1/handled/"+id+"?seq=1", "", nil)
-		must(t, err)
+		must.OK(t, err)
 		response.Body.Close()
 		if response.StatusCode != want {
 			t.Errorf("a report for %s: got %s, want %d", id, response.Status, want)
@@ -150,7 +151,7 @@ func TestAddFilters(t *testing.T) {
 	store(t, c, "b/old", "a/1", "a/2", "b/new", "c")
 	first := func(o client.SubscribeOptions) client.Position {
 		d, err := subscribe(t, c, o).Next(t.Context())
-		must(t, err)
+		must.OK(t, err)
 		return d.Position()
 	}
 	a, b := []string{"a/**"}, []string{"b/**"}

@@ -18,6 +18,7 @@ import (
 
 	"chorale/client"
 	"chorale/internal/certs"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 	"chorale/jepsen/procs/procstest"
@@ -164,13 +165,6 @@ const (
 	pollEvery = 50 * time.Millisecond
 )
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func startCluster(t *testing.T, binary string, nodes int) *procs.Cluster {
 	flags := []string{"--election-timeout", "1s", "--tip-size", "16MiB"}
 	return procstest.Start(t, procstest.Options{Binary: binary, Nodes: nodes, Secure: true, Flags: flags})
@@ -210,7 +204,7 @@ func newScene(t *testing.T, binary string, cluster *procs.Cluster, dial func(*se
 func (s *scene) grant(filter string) {
 	var err error
 	s.tokenName, s.token, err = s.cluster.CreateToken(s.ctx, filter)
-	must(s.t, err)
+	must.OK(s.t, err)
 }
 
 func (s *scene) dial() driver { return s.newDriver(s.settings) }
@@ -225,9 +219,9 @@ func (s *scene) message(topic, payload string) message {
 func (s *scene) admin(f func(*client.Client) error) {
 	s.t.Helper()
 	c, err := procs.Dial(s.cluster.Nodes...)
-	must(s.t, err)
+	must.OK(s.t, err)
 	defer c.Close()
-	must(s.t, wait.Retry(s.ctx, pollEvery, func() error { return f(c) }))
+	must.OK(s.t, wait.Retry(s.ctx, pollEvery, func() error { return f(c) }))
 }
 
 // put publishes a message without the client under test, and returns the event that delivers it.
@@ -334,7 +328,7 @@ func (l *link) Write(b []byte) (int, error) {
 // listen returns an address that leads to a node's address.
 func (r *relay) listen(t *testing.T, address string) string {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	must.OK(t, err)
 	t.Cleanup(func() { listener.Close(); r.cut() })
 	go func() {
 		for front, err := listener.Accept(); err == nil; front, err = listener.Accept() {

@@ -12,6 +12,7 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/client/mirror"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/node/choraletest"
 	"chorale/node/mqtt/names"
@@ -86,9 +87,7 @@ type filterSite struct {
 
 func (s filterSite) check(err error) {
 	s.t.Helper()
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	must.OK(s.t, err)
 }
 
 func (s filterSite) run(args ...string) { runAt(s.t, s.Cluster, nil, args...) }

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"chorale/docs/doctest"
+	"chorale/internal/must"
 
 	"github.com/rogpeppe/go-internal/testscript"
 )
@@ -25,11 +26,11 @@ func TestKubernetes(t *testing.T) {
 		t.Skip("needs -kubeconfig and -image")
 	}
 	programs := filepath.Dir(build(t))
-	check(os.Symlink(must(filepath.Abs(*helmProgram)), filepath.Join(programs, "helm")))
+	must.Do(os.Symlink(must.Get(filepath.Abs(*helmProgram)), filepath.Join(programs, "helm")))
 	testscript.Run(t, testscript.Params{Dir: "testdata", Cmds: doctest.Commands(), Setup: func(e *testscript.Env) error {
 		e.Setenv("PATH", programs+":"+e.Getenv("PATH"))
 		e.Setenv("HOME", os.Getenv("HOME")) // for the programs that a kubeconfig runs to log in
-		e.Setenv("KUBECONFIG", must(filepath.Abs(*kubeconfig)))
+		e.Setenv("KUBECONFIG", must.Get(filepath.Abs(*kubeconfig)))
 		e.Setenv("IMAGE", *image)
 		return doctest.Setup(e, "../..")
 	}})
@@ -45,15 +46,4 @@ func build(t *testing.T) string {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	return binary
-}
-
-func check(err error) {
-	if err != nil {
-		panic(err)
-	}
-}
-
-func must[T any](v T, err error) T {
-	check(err)
-	return v
 }

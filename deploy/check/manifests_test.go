@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"chorale/internal/must"
+
 	apps "k8s.io/api/apps/v1"
 	batch "k8s.io/api/batch/v1"
 	core "k8s.io/api/core/v1"
@@ -39,7 +41,7 @@ type manifests struct {
 func decode(rendered string) (m manifests) {
 	for text := range strings.SplitSeq(rendered, "\n---\n") {
 		var head struct{ APIVersion, Kind string }
-		check(yaml.Unmarshal([]byte(text), &head))
+		must.Do(yaml.Unmarshal([]byte(text), &head))
 		var object any
 		switch head.APIVersion + " " + head.Kind {
 		case "apps/v1 StatefulSet":
@@ -64,7 +66,7 @@ func decode(rendered string) (m manifests) {
 			m.services = append(m.services, new(core.Service))
 			object = m.services[len(m.services)-1]
 		}
-		if problems, err := json.UnmarshalStrict(must(yaml.YAMLToJSONStrict([]byte(text))), object); err != nil ||
+		if problems, err := json.UnmarshalStrict(must.Get(yaml.YAMLToJSONStrict([]byte(text))), object); err != nil ||
 			problems != nil {
 			panic(fmt.Sprint(head, err, problems))
 		}
@@ -239,7 +241,7 @@ func TestValues(t *testing.T) {
 }
 
 func markedValues() []string {
-	return regexp.MustCompile(`\bmy[\w-]+`).FindAllString(string(must(os.ReadFile("testdata/all-values.yaml"))), -1)
+	return regexp.MustCompile(`\bmy[\w-]+`).FindAllString(string(must.Get(os.ReadFile("testdata/all-values.yaml"))), -1)
 }
 
 func TestWrongValues(t *testing.T) {

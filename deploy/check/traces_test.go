@@ -10,6 +10,7 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/jepsen/procs"
 	"chorale/jepsen/procs/procstest"
 
@@ -47,17 +48,17 @@ func testTraces(t *testing.T, protocol string) {
 		missing[fmt.Sprint(span, " ", node, " ", parent.TraceID(), " ", parent.SpanID())] = true
 	}
 	for _, n := range cluster.Nodes {
-		c := must(client.Dial([]string{n.API}, client.Options{Nodes: client.GivenOnly}))
+		c := must.Get(client.Dial([]string{n.API}, client.Options{Nodes: client.GivenOnly}))
 		defer c.Close()
 		m := client.Message{Topic: "app/orders"}
 		propagation.TraceContext{}.Inject(trace.ContextWithSpanContext(ctx, parent), client.Carrier{Headers: &m.Headers})
-		must(must(c.Publisher(client.PublisherOptions{})).Publish(ctx, m).Wait(ctx))
-		d := must(must(c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{m.Topic}})).Next(ctx))
+		must.Get(must.Get(c.Publisher(client.PublisherOptions{})).Publish(ctx, m).Wait(ctx))
+		d := must.Get(must.Get(c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{m.Topic}})).Next(ctx))
 		if got := trace.SpanContextFromContext(propagation.TraceContext{}.Extract(ctx,
 			client.Carrier{Headers: &d.Headers})); !got.Equal(parent) {
 			t.Errorf("the subscriber got %v, want %v", got, parent)
 		}
-		status := must(admin.New(c).Status(ctx, ""))
+		status := must.Get(admin.New(c).Status(ctx, ""))
 		expect("publish", status.NodeId)
 		expect("deliver", status.NodeId)
 	}
@@ -75,7 +76,7 @@ func testTraces(t *testing.T, protocol string) {
 // startReceiver returns the URL of a receiver, and its spans as "name node trace parent".
 func startReceiver(t *testing.T, protocol string) (string, <-chan string) {
 	spans := make(chan string, 1000)
-	sink := must(consumer.NewTraces(func(_ context.Context, traces ptrace.Traces) error {
+	sink := must.Get(consumer.NewTraces(func(_ context.Context, traces ptrace.Traces) error {
 		for _, r := range traces.ResourceSpans().All() {
 			id, _ := r.Resource().Attributes().Get("service.instance.id")
 			for _, s := range r.ScopeSpans().At(0).Spans().All() {
@@ -88,7 +89,7 @@ func startReceiver(t *testing.T, protocol string) (string, <-chan string) {
 		}
 		return nil
 	}))
-	factory, address := otlpreceiver.NewFactory(), must(procs.FreePorts(1))[0]
+	factory, address := otlpreceiver.NewFactory(), must.Get(procs.FreePorts(1))[0]
 	config := factory.CreateDefaultConfig().(*otlpreceiver.Config)
 	if protocol == "grpc" {
 		config.Protocols.GRPC.GetOrInsertDefault().NetAddr.Endpoint = address
@@ -98,8 +99,8 @@ func startReceiver(t *testing.T, protocol string) (string, <-chan string) {
 	settings := receiver.Settings{
 		ID: component.NewID(factory.Type()), TelemetrySettings: componenttest.NewNopTelemetrySettings(),
 	}
-	r := must(factory.CreateTraces(t.Context(), settings, config, sink))
-	check(r.Start(t.Context(), componenttest.NewNopHost()))
-	t.Cleanup(func() { check(r.Shutdown(context.Background())) })
+	r := must.Get(factory.CreateTraces(t.Context(), settings, config, sink))
+	must.Do(r.Start(t.Context(), componenttest.NewNopHost()))
+	t.Cleanup(func() { must.Do(r.Shutdown(context.Background())) })
 	return "http://" + address, spans
 }

@@ -17,17 +17,11 @@ import (
 	"time"
 
 	"chorale/internal/installed"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 	"chorale/jepsen/procs/procstest"
 )
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 const page = "https://app.example.org"
 
@@ -45,11 +39,11 @@ func start(t *testing.T, cluster *procs.Cluster, file, program string, args ...s
 	binary := installed.Program(t, program)
 	read := func(name string) string {
 		b, err := os.ReadFile(name)
-		must(t, err)
+		must.OK(t, err)
 		return string(b)
 	}
 	ports, err := procs.FreePorts(1)
-	must(t, err)
+	must.OK(t, err)
 	dir, certs := t.TempDir(), cluster.Certs.Files("n1")
 	local := strings.NewReplacer(
 		"chorale-a:7071", cluster.Nodes[0].HTTP, "chorale-b:7071", cluster.Nodes[1].HTTP, "chorale-c:7071",
@@ -60,11 +54,11 @@ func start(t *testing.T, cluster *procs.Cluster, file, program string, args ...s
 		file: local.Replace(read(file)), "main.conf": nginxMain, "site.pem": read(certs.Cert) + read(certs.Key),
 		"htpasswd": "alice:{PLAIN}change-me\n",
 	} {
-		must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+		must.OK(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 	}
 	cmd := exec.Command(binary, args...)
 	cmd.Dir, cmd.Stderr = dir, t.Output()
-	must(t, cmd.Start())
+	must.OK(t, cmd.Start())
 	t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
 	return "https://" + ports[0] + "/chorale"
 }
@@ -81,7 +75,7 @@ type browser struct {
 func (b browser) send(request string, headers ...string) (*http.Response, error) {
 	parts := append(strings.SplitN(request, " ", 3), "")
 	q, err := http.NewRequestWithContext(b.ctx, parts[0], b.site+parts[1], strings.NewReader(parts[2]))
-	must(b.T, err)
+	must.OK(b.T, err)
 	q.SetBasicAuth("alice", "change-me")
 	for _, h := range headers {
 		key, value, _ := strings.Cut(h, ": ")
@@ -106,20 +100,20 @@ func (b browser) try(request string, status int, text string, headers ...string)
 
 func (b browser) want(request string, status int, text string, headers ...string) {
 	b.Helper()
-	must(b.T, b.try(request, status, text, headers...))
+	must.OK(b.T, b.try(request, status, text, headers...))
 }
 
 // eventually repeats a request until it gets the wanted response.
 func (b browser) eventually(request string, status int, text string, headers ...string) {
 	b.Helper()
-	must(b.T, wait.Retry(b.ctx, 50*time.Millisecond, func() error { return b.try(request, status, text, headers...) }))
+	must.OK(b.T, wait.Retry(b.ctx, 50*time.Millisecond, func() error { return b.try(request, status, text, headers...) }))
 }
 
 // follow reads events like EventSource, and passes on each message until take returns false.
 func (b browser) follow(path string, take func(data string) bool) {
 	for id, tick := "", time.Tick(20*time.Millisecond); wait.For(b.ctx, tick); {
 		r, err := b.send("GET "+path, "Accept: text/event-stream", "Last-Event-ID: "+id)
-		must(b.T, err)
+		must.OK(b.T, err)
 		defer r.Body.Close()
 		if r.StatusCode != http.StatusOK {
 			b.Fatalf("EventSource would give up: %s", r.Status)
@@ -146,16 +140,16 @@ func TestProxies(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
 	_, token, err := cluster.CreateToken(ctx, "**")
-	must(t, err)
+	must.OK(t, err)
 	options, err := cluster.Nodes[0].ClientOptions()
-	must(t, err)
+	must.OK(t, err)
 
 	for _, command := range [][]string{
 		{"nginx.conf", "nginx", "-p", ".", "-c", "main.conf"}, {"haproxy.cfg", "haproxy", "-f", "haproxy.cfg"},
 	} {
 		t.Run(command[1], func(t *testing.T) {
 			jar, err := cookiejar.New(nil)
-			must(t, err)
+			must.OK(t, err)
 			transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: options.TLS.RootCAs}, ForceAttemptHTTP2: true}
 			b := browser{
 				t, ctx, &http.Client{Jar: jar, Transport: transport}, start(t, cluster, command[0], command[1], command[2:]...),
@@ -200,13 +194,13 @@ func (b browser) failOver(cluster *procs.Cluster, topic string) {
 			return false
 		}
 		node := cluster.Nodes[number]
-		must(b.T, node.Kill())
+		must.OK(b.T, node.Kill())
 		number++
 		request := fmt.Sprintf("POST /v1/messages/%s %d", topic, number)
 		headers := []string{"Chorale-Producer: " + topic, fmt.Sprint("Chorale-Number: ", number)}
 		b.eventually(request, 200, `"duplicate":true`, headers...)
-		must(b.T, node.Start())
-		must(b.T, node.AwaitReady(b.ctx, 0))
+		must.OK(b.T, node.Start())
+		must.OK(b.T, node.AwaitReady(b.ctx, 0))
 		return true
 	})
 }

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 
+	"chorale/internal/must"
+
 	"golang.org/x/mod/module"
 	"golang.org/x/mod/zip"
 )
@@ -25,9 +27,9 @@ func TestOwnersDecisions(t *testing.T) {
 	env := []string{"CGO_ENABLED=0", "GOFLAGS=-trimpath -gcflags=all=-dwarf=false -modcacherw", "M=" + testModule}
 	repo := shell{dir: t.TempDir(), env: append(env, "GIT_CONFIG_GLOBAL=/dev/null")}
 	shell{dir: "../.."}.run(t, "git ls-files -z | tar -c --null -T - | tar -x -C "+repo.dir)
-	must(t, file{name: "bin/terms", data: []byte("Terms for a test.\n")}.writeTo(repo.dir))
+	must.OK(t, file{name: "bin/terms", data: []byte("Terms for a test.\n")}.writeTo(repo.dir))
 	// A script from another project must show up in the notices.
-	must(t, file{name: "node/web/console/static/LICENSE.plot", data: []byte(mitText)}.writeTo(repo.dir))
+	must.OK(t, file{name: "node/web/console/static/LICENSE.plot", data: []byte(mitText)}.writeTo(repo.dir))
 	repo.run(t, "git init -q; git config user.name Test; git config user.email test@example.com; git add -A")
 
 	repo.run(t, "! make set-license FILE=bin/terms SPDX=Apache2", "isn't an SPDX expression")
@@ -70,7 +72,7 @@ func install(t *testing.T, repo shell) {
 	user.run(t, "go install $M/cmd/chorale@v0.1.0")
 	user.run(t, "./chorale version", "chorale v0.1.0 ")
 
-	must(t, file{name: "main.go", data: []byte(strings.ReplaceAll(useClient, "MODULE", testModule))}.writeTo(user.dir))
+	must.OK(t, file{name: "main.go", data: []byte(strings.ReplaceAll(useClient, "MODULE", testModule))}.writeTo(user.dir))
 	user.run(t, "go mod init hello; go get $M/client@v0.1.0; go build")
 	user.run(t, "./hello "+serve(t, filepath.Join(user.dir, "chorale")), "a hello")
 	required := user.run(t, "cat go.mod")
@@ -84,10 +86,10 @@ func install(t *testing.T, repo shell) {
 // if the names or sizes of files aren't allowed in a module.
 func publish(t *testing.T, repo string) string {
 	var archive bytes.Buffer
-	must(t, zip.CreateFromVCS(&archive, module.Version{Path: testModule, Version: "v0.1.0"}, repo, "v0.1.0", ""))
+	must.OK(t, zip.CreateFromVCS(&archive, module.Version{Path: testModule, Version: "v0.1.0"}, repo, "v0.1.0", ""))
 	t.Logf("the module has %d bytes", archive.Len())
 	mod, err := os.ReadFile(filepath.Join(repo, "go.mod"))
-	must(t, err)
+	must.OK(t, err)
 	proxy := t.TempDir()
 	for name, data := range map[string][]byte{
 		"list":        []byte("v0.1.0\n"),
@@ -95,7 +97,7 @@ func publish(t *testing.T, repo string) string {
 		"v0.1.0.mod":  mod,
 		"v0.1.0.zip":  archive.Bytes(),
 	} {
-		must(t, file{name: testModule + "/@v/" + name, data: data}.writeTo(proxy))
+		must.OK(t, file{name: testModule + "/@v/" + name, data: data}.writeTo(proxy))
 	}
 	return proxy
 }
@@ -106,14 +108,14 @@ func serve(t *testing.T, program string) string {
 	var listeners []net.Listener
 	for _, flag := range []string{"--api-addr", "--http-addr", "--raft-addr", "--gossip-addr"} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
-		must(t, err)
+		must.OK(t, err)
 		listeners, args = append(listeners, l), append(args, flag, l.Addr().String())
 	}
 	for _, l := range listeners {
-		must(t, l.Close())
+		must.OK(t, l.Close())
 	}
 	node := exec.CommandContext(t.Context(), program, args...)
-	must(t, node.Start())
+	must.OK(t, node.Start())
 	t.Cleanup(func() { _ = node.Wait() }) // the end of the test kills it
 	addr := listeners[0].Addr().String()
 	shell{}.run(t, program+" status --ready --wait 2m --addr "+addr)

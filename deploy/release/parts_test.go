@@ -5,16 +5,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"chorale/internal/must"
 )
 
 const mitText = "Permission is hereby granted, free of charge, to any\nperson obtaining a copy of this software"
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 func wantError(t *testing.T, err error, want string) {
 	t.Helper()
@@ -28,10 +23,10 @@ func TestLegalTexts(t *testing.T) {
 	for _, name := range []string{
 		"LICENSE", "m/LICENSE.md", "m/NOTICE", "m/license.go", "m/a/COPYING", "m/a/b/b.go", "m/unused/LICENSE",
 	} {
-		must(t, file{name: name}.writeTo(dir))
+		must.OK(t, file{name: name}.writeTo(dir))
 	}
 	texts, err := legalTexts(filepath.Join(dir, "m"), []string{filepath.Join(dir, "m/a/b")})
-	must(t, err)
+	must.OK(t, err)
 	var got []string
 	for _, text := range texts {
 		got = append(got, text.name)

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"chorale/internal/must"
+
 	cdx "github.com/CycloneDX/cyclonedx-go"
 )
 
@@ -58,7 +60,7 @@ func TestArtifacts(t *testing.T) {
 	// No real release has this version, so docker load replaces no real image.
 	const version, base = "0.0.1-rc.2", "chorale_0.0.1-rc.2_linux_" + runtime.GOARCH
 	out := shell{dir: t.TempDir()}
-	must(t, run("../..", out.dir, version, hostTarget, "", false))
+	must.OK(t, run("../..", out.dir, version, hostTarget, "", false))
 	out.run(t, "sha256sum --check --strict SHA256SUMS; test $(ls | wc -l) = $(($(wc -l <SHA256SUMS) + 1))")
 	out.run(t, "tar xzf "+base+".tar.gz; "+base+"/chorale version", "chorale v"+version+" ")
 	out.run(t, "cd "+base+"; cmp THIRD-PARTY-NOTICES ../*.notices.txt; cat THIRD-PARTY-NOTICES",
@@ -100,7 +102,7 @@ func TestArtifacts(t *testing.T) {
 	t.Run("wheel", func(t *testing.T) {
 		need(t, "python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))'")
 		out.run(t, "python3 -m venv venv; venv/bin/pip install --no-index *.whl", "chorale-0.0.1rc2")
-		must(t, file{name: "use.py", data: []byte(useWheel)}.writeTo(out.dir))
+		must.OK(t, file{name: "use.py", data: []byte(useWheel)}.writeTo(out.dir))
 		out.run(t, "CHORALE_BINARY="+program+" venv/bin/python -I use.py", "b'hello'", "chorale.pytest_plugin")
 	})
 	t.Run("sbom", func(t *testing.T) {
@@ -123,12 +125,12 @@ print(importlib.metadata.entry_points(group="pytest11"))
 // checkSBOM compares a bill of materials with the output of go version -m.
 func checkSBOM(t *testing.T, name, program, modules string) {
 	f, err := os.Open(name)
-	must(t, err)
+	must.OK(t, err)
 	defer f.Close()
 	var bom cdx.BOM
-	must(t, cdx.NewBOMDecoder(f, cdx.BOMFileFormatJSON).Decode(&bom))
+	must.OK(t, cdx.NewBOMDecoder(f, cdx.BOMFileFormatJSON).Decode(&bom))
 	data, err := os.ReadFile(program)
-	must(t, err)
+	must.OK(t, err)
 	if got, want := (*bom.Metadata.Component.Hashes)[0].Value, fmt.Sprintf("%x", sha256.Sum256(data)); got != want {
 		t.Errorf("the hash is %s, want %s", got, want)
 	}

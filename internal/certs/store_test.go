@@ -11,23 +11,17 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/must"
 )
-
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
-}
 
 // TestPoll checks that invalid files are reported once and change nothing, and that valid ones are loaded.
 func TestPoll(t *testing.T) {
 	d := Dir(t.TempDir())
-	ca := must(d.CreateCA(time.Hour))
-	other := must(NewCA(time.Hour))
+	ca := must.Get(d.CreateCA(time.Hour))
+	other := must.Get(NewCA(time.Hour))
 	f := d.Files("n1")
-	good, key := must(ca.Node("n1", time.Hour)), NewGossipKey()
-	clients := must(d.ClientCA())
+	good, key := must.Get(ca.Node("n1", time.Hour)), NewGossipKey()
+	clients := must.Get(d.ClientCA())
 	with := func(p Pair) contents {
 		return contents{string(ca.Cert), string(p.Cert), string(p.Key), key, string(clients.Cert)}
 	}
@@ -35,29 +29,29 @@ func TestPoll(t *testing.T) {
 		for path, text := range map[string]string{
 			f.CA: c.ca, f.Cert: c.cert, f.Key: c.key, f.GossipKeys: c.gossip, f.ClientCA: c.clientCA,
 		} {
-			must(0, os.WriteFile(path, []byte(text), 0o600))
+			must.Get(0, os.WriteFile(path, []byte(text), 0o600))
 		}
 	}
 	named := func(name string, usages ...x509.ExtKeyUsage) contents {
 		c := leaf(name, usages...)
 		c.DNSNames = []string{name}
-		return with(must(sign(ca, time.Hour, c)))
+		return with(must.Get(sign(ca, time.Hour, c)))
 	}
 	g := with(good)
 	write(g)
-	s := must(Open(f))
+	s := must.Get(Open(f))
 	first := s.Current()
 	for want, c := range map[string]contents{
-		"is not for a node":      with(must(ca.Client("node.chorale", time.Hour))),
+		"is not for a node":      with(must.Get(ca.Client("node.chorale", time.Hour))),
 		"lacks the DNS name":     named("*.chorale", x509.ExtKeyUsageAny),
 		"incompatible key usage": named("node.chorale", x509.ExtKeyUsageServerAuth),
-		"unknown authority":      with(must(other.Node("n1", time.Hour))),
-		"expired at":             with(must(ca.Node("n1", -time.Minute))),
+		"unknown authority":      with(must.Get(other.Node("n1", time.Hour))),
+		"expired at":             with(must.Get(ca.Node("n1", -time.Minute))),
 		"does not match":         {g.ca, g.cert, string(other.Key), key, g.clientCA},
 		"complete certificates":  {g.ca + string(other.Cert[:200]), g.cert, g.key, key, g.clientCA},
 		"not a certificate":      {g.key, g.cert, g.key, key, g.clientCA},
 		":2: invalid gossip key": {g.ca, g.cert, g.key, key + "\n" + key[:32], g.clientCA},
-		"in --tls-client-ca":     with(must(clients.Node("n1", time.Hour))),
+		"in --tls-client-ca":     with(must.Get(clients.Node("n1", time.Hour))),
 		"is in both":             {g.ca + g.clientCA, g.cert, g.key, key, g.clientCA},
 		"client-ca.crt: want":    {g.ca, g.cert, g.key, key, ""},
 		"has no gossip key":      {g.ca, g.cert, g.key, "# none\n", g.clientCA},
@@ -72,7 +66,7 @@ func TestPoll(t *testing.T) {
 			t.Fatalf("%s: the files were loaded", want)
 		}
 	}
-	write(with(must(ca.Node("renewed", 100*time.Hour))))
+	write(with(must.Get(ca.Node("renewed", 100*time.Hour))))
 	if s.Poll() != nil || s.Current() != first || s.Poll() != nil || s.Current() == first {
 		t.Fatal("valid files weren't loaded at the second poll")
 	}
@@ -93,11 +87,11 @@ func TestClientCAMakesNoNode(t *testing.T) {
 	below := func(parent *CA, name string) *CA {
 		c := &x509.Certificate{Subject: pkix.Name{CommonName: name}, IsCA: true, KeyUsage: x509.KeyUsageCertSign}
 		c.DNSNames = []string{api.NodeName}
-		p := must(sign(parent, time.Hour, c))
+		p := must.Get(sign(parent, time.Hour, c))
 		if parent != nil {
 			p.Cert = append(p.Cert, parent.Cert...)
 		}
-		return must(parseCA(p.Cert, p.Key))
+		return must.Get(parseCA(p.Cert, p.Key))
 	}
 	root := below(nil, "root")
 	for name, c := range map[string]struct{ nodes, clients *CA }{
@@ -110,13 +104,13 @@ func TestClientCAMakesNoNode(t *testing.T) {
 		alone := func(ca *CA) string {
 			return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ca.signer.Leaf.Raw}))
 		}
-		own := must(c.nodes.Node("n", time.Hour))
+		own := must.Get(c.nodes.Node("n", time.Hour))
 		files := contents{alone(c.nodes), string(own.Cert) + string(c.nodes.Cert), string(own.Key), NewGossipKey(), ""}
 		files.clientCA = alone(c.clients)
-		set := must(Files{ClientCA: "file"}.parse(files))
+		set := must.Get(Files{ClientCA: "file"}.parse(files))
 		// try reports whether a certificate is accepted, and whether as a node's. Its holder shows all CAs.
 		try := func(p Pair, ca *CA) (accepted, node bool) {
-			chain := must(parseBundle("", string(slices.Concat(p.Cert, ca.Cert, c.nodes.Cert))))
+			chain := must.Get(parseBundle("", string(slices.Concat(p.Cert, ca.Cert, c.nodes.Cert))))
 			paths, _ := chain[0].Verify(x509.VerifyOptions{
 				Roots: set.CAs, Intermediates: chain.pool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
 			})
@@ -130,14 +124,14 @@ func TestClientCAMakesNoNode(t *testing.T) {
 		}
 		impostor := below(c.clients, c.nodes.signer.Leaf.Subject.CommonName)
 		for i, ca := range []*CA{c.clients, impostor, below(impostor, "deeper")} {
-			for _, p := range []Pair{must(ca.Node("n", time.Hour)), ca.Pair} {
+			for _, p := range []Pair{must.Get(ca.Node("n", time.Hour)), ca.Pair} {
 				if accepted, node := try(p, ca); !accepted || node {
 					t.Errorf("%s, %d intermediates: accepted: %v, as a node: %v", name, i, accepted, node)
 				}
 			}
 		}
-		forged := must(ParseLeaf(must(c.clients.Node("n", time.Hour)).Cert))
-		if must(Files{}.parse(files)).IsNode([]Path{{forged, c.clients.signer.Leaf}}) {
+		forged := must.Get(ParseLeaf(must.Get(c.clients.Node("n", time.Hour)).Cert))
+		if must.Get(Files{}.parse(files)).IsNode([]Path{{forged, c.clients.signer.Leaf}}) {
 			t.Errorf("%s: an open connection becomes a node's when its CA is removed", name)
 		}
 	}

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"chorale/internal/must"
 )
 
 // TestParentsAreSynced checks that MkdirAll also syncs the parents of directories that exist already.
@@ -22,10 +24,10 @@ func TestParentsAreSynced(t *testing.T) {
 		synced = append(synced, name)
 		return err
 	}}
-	must(t, fsys.MkdirAll("a/b"))
+	must.OK(t, fsys.MkdirAll("a/b"))
 	equal(t, strings.Join(synced, " "), "new/root/a new/root new .")
 	synced = nil
-	must(t, fsys.MkdirAll("a"))
+	must.OK(t, fsys.MkdirAll("a"))
 	equal(t, strings.Join(synced, " "), "new/root new")
 }
 
@@ -35,7 +37,7 @@ func TestContractOS(t *testing.T) {
 	contract(t, func(t *testing.T) FS { return OS(t.TempDir()) })
 	t.Run("the root is made", func(t *testing.T) {
 		fsys := OS(filepath.Join(t.TempDir(), "new", "root"))
-		must(t, fsys.MkdirAll("."))
+		must.OK(t, fsys.MkdirAll("."))
 		put(t, fsys, "f", "x")
 	})
 }
@@ -48,7 +50,7 @@ func TestContractConfined(t *testing.T) {
 func TestOwnerOfNewFiles(t *testing.T) {
 	const user = 4321
 	root := t.TempDir()
-	must(t, OS(root).MkdirAll("d"))
+	must.OK(t, OS(root).MkdirAll("d"))
 	if os.Geteuid() != 0 || os.Chown(filepath.Join(root, "d"), user, -1) != nil {
 		t.Skip("only root can give files away")
 	}
@@ -58,7 +60,7 @@ func TestOwnerOfNewFiles(t *testing.T) {
 	}{{Confined(root), 0}, {Confined(root, "other"), 0}, {Confined(root, "d"), user}} {
 		put(t, c.fsys, "d/f", "x")
 		info, err := os.Stat(filepath.Join(root, "d/f"))
-		must(t, err)
+		must.OK(t, err)
 		equal(t, info.Sys().(*syscall.Stat_t).Uid, c.want)
 	}
 }
@@ -75,7 +77,7 @@ func TestContractMount(t *testing.T) {
 // on what OS does with them.
 func TestMemChecksNames(t *testing.T) {
 	fsys := NewMem(1)
-	must(t, fsys.MkdirAll("d"))
+	must.OK(t, fsys.MkdirAll("d"))
 	put(t, fsys, "f", "")
 	for _, name := range []string{"d", "."} {
 		_, err := fsys.Open(name)
@@ -105,21 +107,21 @@ func TestMemChecksNames(t *testing.T) {
 var contractChecks = map[string]func(*testing.T, FS){
 	"what is written is read": func(t *testing.T, fsys FS) {
 		f, err := fsys.Create("f")
-		must(t, err)
+		must.OK(t, err)
 		for _, s := range []string{"one ", "", "two"} {
 			n, err := f.Write([]byte(s))
-			must(t, err)
+			must.OK(t, err)
 			equal(t, n, len(s))
 		}
 		equal(t, size(t, f), 7)
-		must(t, f.Sync())
-		must(t, f.Close())
+		must.OK(t, f.Sync())
+		must.OK(t, f.Close())
 		equal(t, get(t, fsys, "f"), "one two")
 	},
 	"reading at offsets": func(t *testing.T, fsys FS) {
 		put(t, fsys, "f", "0123456789")
 		f, err := fsys.Open("f")
-		must(t, err)
+		must.OK(t, err)
 		defer f.Close()
 		b := make([]byte, 4)
 		n, err := f.ReadAt(b, 3)
@@ -139,23 +141,23 @@ var contractChecks = map[string]func(*testing.T, FS){
 	},
 	"a read does not share the caller's bytes": func(t *testing.T, fsys FS) {
 		f, err := fsys.Create("f")
-		must(t, err)
+		must.OK(t, err)
 		defer f.Close()
 		b := []byte("abc")
 		_, err = f.Write(b[:2])
-		must(t, err)
+		must.OK(t, err)
 		b[0] = 'X'
 		equal(t, string(b), "Xbc")
 		got := make([]byte, 2)
 		_, err = f.ReadAt(got, 0)
-		must(t, err)
+		must.OK(t, err)
 		got[1] = 'Y'
 		equal(t, get(t, fsys, "f"), "ab")
 	},
 	"a file from Open is not written": func(t *testing.T, fsys FS) {
 		put(t, fsys, "f", "abc")
 		f, err := fsys.Open("f")
-		must(t, err)
+		must.OK(t, err)
 		defer f.Close()
 		_, err = f.Write([]byte("x"))
 		fails(t, err, nil)
@@ -167,11 +169,11 @@ var contractChecks = map[string]func(*testing.T, FS){
 		put(t, fsys, "f", "one ")
 		for _, s := range []string{"two ", "three"} {
 			f, err := fsys.Append("f")
-			must(t, err)
+			must.OK(t, err)
 			_, err = f.Write([]byte(s))
-			must(t, err)
-			must(t, f.Sync())
-			must(t, f.Close())
+			must.OK(t, err)
+			must.OK(t, f.Sync())
+			must.OK(t, f.Close())
 		}
 		equal(t, get(t, fsys, "f"), "one two three")
 	},
@@ -206,54 +208,54 @@ var contractChecks = map[string]func(*testing.T, FS){
 		fails(t, err, nil)
 	},
 	"rename replaces": func(t *testing.T, fsys FS) {
-		must(t, fsys.MkdirAll("a"))
-		must(t, fsys.MkdirAll("b"))
+		must.OK(t, fsys.MkdirAll("a"))
+		must.OK(t, fsys.MkdirAll("b"))
 		put(t, fsys, "a/new", "new")
 		put(t, fsys, "b/old", "old")
 		open, err := fsys.Open("b/old")
-		must(t, err)
+		must.OK(t, err)
 		defer open.Close()
-		must(t, fsys.Rename("a/new", "b/old"))
+		must.OK(t, fsys.Rename("a/new", "b/old"))
 		equal(t, list(t, fsys, "a")+"|"+list(t, fsys, "b"), "|old")
 		equal(t, get(t, fsys, "b/old"), "new")
 		equal(t, read(t, open), "old")
-		must(t, fsys.Rename("b/old", "b/old"))
+		must.OK(t, fsys.Rename("b/old", "b/old"))
 		equal(t, get(t, fsys, "b/old"), "new")
 	},
 	"an open file outlives its name": func(t *testing.T, fsys FS) {
 		put(t, fsys, "f", "abc")
 		open, err := fsys.Open("f")
-		must(t, err)
-		must(t, fsys.Remove("f"))
+		must.OK(t, err)
+		must.OK(t, fsys.Remove("f"))
 		equal(t, read(t, open), "abc")
-		must(t, open.Close())
+		must.OK(t, open.Close())
 		equal(t, list(t, fsys, "."), "")
 	},
 	"list is sorted and says sizes": func(t *testing.T, fsys FS) {
-		must(t, fsys.MkdirAll("d/m/n"))
+		must.OK(t, fsys.MkdirAll("d/m/n"))
 		for _, name := range []string{"d/b", "d/a", "d/z", "d/B"} {
 			put(t, fsys, name, name)
 		}
 		equal(t, list(t, fsys, "d"), "B a b m/ z")
 		infos, err := fsys.List("d")
-		must(t, err)
+		must.OK(t, err)
 		equal(t, infos[1].Size(), int64(3))
 		equal(t, infos[1].Mode().IsRegular(), true)
 		equal(t, infos[3].Mode().IsDir(), true)
 	},
 	"directories": func(t *testing.T, fsys FS) {
-		must(t, fsys.MkdirAll("."))
-		must(t, fsys.MkdirAll("a/b/c"))
-		must(t, fsys.MkdirAll("a/b/c"))
+		must.OK(t, fsys.MkdirAll("."))
+		must.OK(t, fsys.MkdirAll("a/b/c"))
+		must.OK(t, fsys.MkdirAll("a/b/c"))
 		put(t, fsys, "a/b/c/f", "deep")
-		must(t, fsys.SyncDir("a/b/c"))
-		must(t, fsys.SyncDir("."))
+		must.OK(t, fsys.SyncDir("a/b/c"))
+		must.OK(t, fsys.SyncDir("."))
 		equal(t, get(t, fsys, "a/b/c/f"), "deep")
 	},
 	"a closed file": func(t *testing.T, fsys FS) {
 		f, err := fsys.Create("f")
-		must(t, err)
-		must(t, f.Close())
+		must.OK(t, err)
+		must.OK(t, f.Close())
 		_, err = f.Write([]byte("x"))
 		fails(t, err, fs.ErrClosed)
 		_, err = f.ReadAt(make([]byte, 1), 0)
@@ -264,10 +266,10 @@ var contractChecks = map[string]func(*testing.T, FS){
 		fails(t, f.Close(), fs.ErrClosed)
 	},
 	"write file": func(t *testing.T, fsys FS) {
-		must(t, fsys.MkdirAll("d"))
+		must.OK(t, fsys.MkdirAll("d"))
 		big := bytes.Repeat([]byte("0123456789"), 30_000)
 		for _, contents := range []string{"first", string(big), ""} {
-			must(t, WriteFile(fsys, "d", "f", func(w io.Writer) error {
+			must.OK(t, WriteFile(fsys, "d", "f", func(w io.Writer) error {
 				_, err := io.WriteString(w, contents)
 				return err
 			}))
@@ -292,13 +294,6 @@ var contractChecks = map[string]func(*testing.T, FS){
 func contract(t *testing.T, open func(*testing.T) FS) {
 	for name, check := range contractChecks {
 		t.Run(name, func(t *testing.T) { check(t, open(t)) })
-	}
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
 	}
 }
 
@@ -327,16 +322,16 @@ func equal[T comparable](t testing.TB, got, want T) {
 func put(t testing.TB, fsys FS, name, contents string) {
 	t.Helper()
 	f, err := fsys.Create(name)
-	must(t, err)
+	must.OK(t, err)
 	_, err = io.WriteString(f, contents)
-	must(t, err)
-	must(t, f.Close())
+	must.OK(t, err)
+	must.OK(t, f.Close())
 }
 
 func size(t testing.TB, f File) int64 {
 	t.Helper()
 	n, err := f.Size()
-	must(t, err)
+	must.OK(t, err)
 	return n
 }
 
@@ -344,14 +339,14 @@ func read(t testing.TB, f File) string {
 	t.Helper()
 	b := make([]byte, size(t, f))
 	_, err := f.ReadAt(b, 0)
-	must(t, err)
+	must.OK(t, err)
 	return string(b)
 }
 
 func get(t testing.TB, fsys FS, name string) string {
 	t.Helper()
 	f, err := fsys.Open(name)
-	must(t, err)
+	must.OK(t, err)
 	defer f.Close()
 	return read(t, f)
 }
@@ -360,7 +355,7 @@ func get(t testing.TB, fsys FS, name string) string {
 func list(t testing.TB, fsys FS, dir string) string {
 	t.Helper()
 	infos, err := fsys.List(dir)
-	must(t, err)
+	must.OK(t, err)
 	var out []string
 	for _, i := range infos {
 		name := i.Name()

@@ -14,6 +14,8 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"chorale/internal/must"
+
 	"pgregory.net/rapid"
 )
 
@@ -35,11 +37,11 @@ func TestSyncedSurvives(t *testing.T) {
 // TestNewRoot checks that a crash loses everything, even synced files, before the first MkdirAll.
 func TestNewRoot(t *testing.T) {
 	m := NewMem(1)
-	must(t, WriteFile(m, ".", "f", func(io.Writer) error { return nil }))
+	must.OK(t, WriteFile(m, ".", "f", func(io.Writer) error { return nil }))
 	m.Crash()
 	equal(t, tree(m), "./")
-	must(t, m.MkdirAll("."))
-	must(t, WriteFile(m, ".", "f", func(io.Writer) error { return nil }))
+	must.OK(t, m.MkdirAll("."))
+	must.OK(t, WriteFile(m, ".", "f", func(io.Writer) error { return nil }))
 	m.Crash()
 	equal(t, tree(m), "f=")
 }
@@ -182,9 +184,9 @@ func TestWriteFileIsAllOrNothing(t *testing.T) {
 	for seed := range uint64(300) {
 		for cut := range 8 {
 			m := NewMem(seed)
-			must(t, m.MkdirAll("d"))
-			must(t, writeText(m.Mount(), "d", "f", versions[0]))
-			must(t, m.Fault(fmt.Sprintf("on any * after %d crash", cut)))
+			must.OK(t, m.MkdirAll("d"))
+			must.OK(t, writeText(m.Mount(), "d", "f", versions[0]))
+			must.OK(t, m.Fault(fmt.Sprintf("on any * after %d crash", cut)))
 			err := writeText(m.Mount(), "d", "f", versions[1])
 			if err == nil {
 				m.Crash()
@@ -215,13 +217,13 @@ func writeText(fsys FS, dir, name, text string) error {
 // report each step that fails, and remove the temporary file.
 func TestWriteFileLeavesNothingUnsynced(t *testing.T) {
 	m := NewMem(1)
-	must(t, m.MkdirAll("d"))
-	must(t, writeText(m, "d", "f", "old"))
+	must.OK(t, m.MkdirAll("d"))
+	must.OK(t, writeText(m, "d", "f", "old"))
 	equal(t, fmt.Sprint(m.Unsynced()), "[]")
 	for _, fault := range []string{
 		"on create *.tmp fail", "on write *.tmp fail ENOSPC", "on sync *.tmp fail", "on rename d/f fail", "on syncdir d fail",
 	} {
-		must(t, m.Fault(fault))
+		must.OK(t, m.Fault(fault))
 		err := writeText(m, "d", "f", "new")
 		var errno syscall.Errno
 		if !errors.As(err, &errno) || !strings.Contains(err.Error(), "d/f") {
@@ -260,11 +262,11 @@ func TestSameSeedSameOutcome(t *testing.T) {
 // TestMountEndsWithCrash checks that a crashed process can't change the files of the next one.
 func TestMountEndsWithCrash(t *testing.T) {
 	m := NewMem(1)
-	must(t, m.MkdirAll("d"))
+	must.OK(t, m.MkdirAll("d"))
 	old := m.Mount()
 	put(t, old, "d/f", "x")
 	f, err := old.Create("d/g")
-	must(t, err)
+	must.OK(t, err)
 	m.Crash()
 	put(t, m, "d/new", "y")
 
@@ -298,8 +300,8 @@ func TestStall(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				m := NewMem(1)
 				f, err := m.Create("a.seg")
-				must(t, err)
-				must(t, m.Fault(`on sync "*.seg" stall`))
+				must.OK(t, err)
+				must.OK(t, m.Fault(`on sync "*.seg" stall`))
 				var stalled sync.WaitGroup
 				returned := 0
 				stalled.Go(func() {
@@ -325,9 +327,9 @@ func TestTwoStalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := NewMem(1)
 		f, err := m.Create("a")
-		must(t, err)
-		must(t, m.Fault(`on sync "*" stall`))
-		must(t, m.Fault(`on sync "*" stall`))
+		must.OK(t, err)
+		must.OK(t, m.Fault(`on sync "*" stall`))
+		must.OK(t, m.Fault(`on sync "*" stall`))
 		var stalled sync.WaitGroup
 		stalled.Go(func() {
 			if err := f.Sync(); err != nil {
@@ -345,8 +347,8 @@ func TestCloseDuringStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := NewMem(1)
 		f, err := m.Create("f")
-		must(t, err)
-		must(t, m.Fault("on write * stall"))
+		must.OK(t, err)
+		must.OK(t, m.Fault("on write * stall"))
 		var stalled sync.WaitGroup
 		stalled.Go(func() {
 			n, err := f.Write([]byte("late"))
@@ -355,7 +357,7 @@ func TestCloseDuringStall(t *testing.T) {
 			}
 		})
 		synctest.Wait()
-		must(t, f.Close())
+		must.OK(t, f.Close())
 		m.Release()
 		stalled.Wait()
 		equal(t, tree(m), "f=")
@@ -364,22 +366,22 @@ func TestCloseDuringStall(t *testing.T) {
 
 func TestDamage(t *testing.T) {
 	m := NewMem(1)
-	must(t, m.MkdirAll("d"))
-	must(t, m.PutFile("d/f", []byte("aaaa")))
+	must.OK(t, m.MkdirAll("d"))
+	must.OK(t, m.PutFile("d/f", []byte("aaaa")))
 	open, err := m.Open("d/f")
-	must(t, err)
-	must(t, m.FlipBit("d/f", 25))
+	must.OK(t, err)
+	must.OK(t, m.FlipBit("d/f", 25))
 	equal(t, read(t, open), "aaac")
 	saved, err := m.ReadFile("d/f")
-	must(t, err)
-	must(t, m.Truncate("d/f", 1))
+	must.OK(t, err)
+	must.OK(t, m.Truncate("d/f", 1))
 	equal(t, read(t, open), "a")
 	m.Crash()
 	equal(t, get(t, m, "d/f"), "a")
-	must(t, m.PutFile("d/f", saved))
+	must.OK(t, m.PutFile("d/f", saved))
 	saved[0] = 'X'
 	equal(t, get(t, m, "d/f"), "aaac")
-	must(t, m.Lose("d/f"))
+	must.OK(t, m.Lose("d/f"))
 	m.Crash()
 	equal(t, list(t, m, "d"), "")
 
@@ -407,7 +409,7 @@ func TestTwoWriters(t *testing.T) {
 		equal(t, s.do("create f"), "")
 		equal(t, s.do("write f XY"), "")
 		_, err := first.Write([]byte("ghi"))
-		must(t, err)
+		must.OK(t, err)
 		equal(t, tree(s.m), "f=XY(4*.)ghi")
 		equal(t, s.do("write f Z"), "")
 		equal(t, tree(s.m), "f=XYZ...ghi")
@@ -420,9 +422,9 @@ func TestTwoWriters(t *testing.T) {
 // TestConcurrentUse is for the race detector.
 func TestConcurrentUse(t *testing.T) {
 	m := NewMem(1)
-	must(t, m.MkdirAll("d"))
-	must(t, m.Fault("on write * after 40 times 3 fail"))
-	must(t, m.Fault("on read * flip bit 0"))
+	must.OK(t, m.MkdirAll("d"))
+	must.OK(t, m.Fault("on write * after 40 times 3 fail"))
+	must.OK(t, m.Fault("on read * flip bit 0"))
 	var users sync.WaitGroup
 	for u := range 4 {
 		users.Go(func() {
@@ -445,7 +447,7 @@ func TestConcurrentUse(t *testing.T) {
 		})
 	}
 	users.Wait()
-	must(t, writeText(m, "d", "last", "x"))
+	must.OK(t, writeText(m, "d", "last", "x"))
 	equal(t, get(t, m, "d/last")[1:], "")
 }
 

@@ -5,6 +5,7 @@ import (
 	"io"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 )
 
 // A file from WriteFile survives a crash. If a file was only created, the seed decides. Faults are lines
@@ -12,13 +13,13 @@ import (
 func ExampleMem() {
 	m := disk.NewMem(7)
 	files := m.Mount() // for one process, until the crash
-	check(files.MkdirAll("data"))
-	check(disk.WriteFile(files, "data", "kept", func(w io.Writer) error {
+	must.Do(files.MkdirAll("data"))
+	must.Do(disk.WriteFile(files, "data", "kept", func(w io.Writer) error {
 		_, err := io.WriteString(w, "safe and sound")
 		return err
 	}))
 	_, err := files.Create("data/loose")
-	check(err)
+	must.Do(err)
 	fmt.Println(m.Unsynced())
 	m.Crash()
 
@@ -27,17 +28,11 @@ func ExampleMem() {
 	b, err := m.ReadFile("data/kept")
 	fmt.Println(string(b), err)
 
-	check(m.Fault("on create *.tmp fail ENOSPC"))
+	must.Do(m.Fault("on create *.tmp fail ENOSPC"))
 	fmt.Println(disk.WriteFile(m.Mount(), "data", "more", func(io.Writer) error { return nil }))
 	// Output:
 	// [data/]
 	// open data/kept: the power was lost: file already closed
 	// safe and sound <nil>
 	// write data/more: create data/more.tmp: no space left on device
-}
-
-func check(err error) {
-	if err != nil {
-		panic(err)
-	}
 }

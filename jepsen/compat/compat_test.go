@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"chorale/internal/must"
 )
 
 var (
@@ -41,21 +43,14 @@ func eachVersion(t *testing.T, test func(t *testing.T, dir string)) {
 
 func absolute(t *testing.T, path string) string {
 	path, err := filepath.Abs(path)
-	must(t, err)
+	must.OK(t, err)
 	return path
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 func readFile(t *testing.T, path ...string) string {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(path...))
-	must(t, err)
+	must.OK(t, err)
 	return string(text)
 }
 

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"chorale/docs/doctest"
+	"chorale/internal/must"
 	"chorale/jepsen/chaos/wallclock"
 
 	"github.com/rogpeppe/go-internal/testscript"
@@ -60,8 +61,8 @@ func runScript(t *testing.T, kept, name string, recording bool) bool {
 		s := &session{kept: kept, recording: recording, logs: t.TempDir(), nodes: map[string]*exec.Cmd{}}
 		t.Cleanup(func() { s.printLogs(t) })
 		dir := t.TempDir()
-		must(t, os.WriteFile(filepath.Join(dir, "script.txt"), []byte(script), 0o644))
-		must(t, os.Symlink(*binary, filepath.Join(dir, "chorale")))
+		must.OK(t, os.WriteFile(filepath.Join(dir, "script.txt"), []byte(script), 0o644))
+		must.OK(t, os.Symlink(*binary, filepath.Join(dir, "chorale")))
 		commands := doctest.Commands()
 		maps.Copy(commands, map[string]func(*testscript.TestScript, bool, []string){
 			"node": s.node, "answer": s.answer, "metrics": s.metrics,

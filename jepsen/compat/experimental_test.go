@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"chorale/internal/must"
 )
 
 // This file finds what the comments of an interface call experimental. The lists leave that out. So the mark that
@@ -50,7 +52,7 @@ var (
 // experimentalProtobuf returns the marked services, calls and fields of the protocol, such as "Admin.GetLayout".
 func experimentalProtobuf(t *testing.T) map[string]bool {
 	files, err := filepath.Glob(root + "/api/chorale/v1/*.proto")
-	must(t, err)
+	must.OK(t, err)
 	marked := map[string]bool{}
 	for _, file := range files {
 		maps.Copy(marked, marksOfProto(readFile(t, file)))
@@ -116,7 +118,7 @@ func (*Config) Tune()`
 	const metrics = "# HELP chorale_a A.\n# TYPE chorale_a gauge\n" +
 		"# HELP chorale_b (experimental) B.\n# TYPE chorale_b gauge\nchorale_b{x=\"y\"} 1\n"
 	var object schema
-	must(t, json.Unmarshal([]byte(`{"required": ["a", "b"], "properties": {
+	must.OK(t, json.Unmarshal([]byte(`{"required": ["a", "b"], "properties": {
 		"a": {"type": "string"}, "b": {"type": "string", "x-experimental": true}}}`), &object))
 	names, subcommands := namesOfHelp("c", help)
 	for want, got := range map[string][]string{

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"chorale/internal/must"
+
 	"filippo.io/age"
 	"github.com/rogpeppe/go-internal/testscript"
 )
@@ -27,19 +29,19 @@ func TestFreeze(t *testing.T) {
 	}
 	dir := record(t)
 	kept := filepath.Join("testdata", version)
-	must(t, os.RemoveAll(kept))
-	must(t, os.CopyFS(kept, os.DirFS(dir)))
+	must.OK(t, os.RemoveAll(kept))
+	must.OK(t, os.CopyFS(kept, os.DirFS(dir)))
 }
 
 // record returns a temporary directory with the data and the names of the binary.
 func record(t *testing.T) string {
 	dir := t.TempDir()
-	must(t, os.CopyFS(filepath.Join(dir, "scripts"), os.DirFS("testdata/scripts")))
-	must(t, os.Mkdir(filepath.Join(dir, "answers"), 0o755))
-	must(t, os.Mkdir(filepath.Join(dir, "names"), 0o755))
+	must.OK(t, os.CopyFS(filepath.Join(dir, "scripts"), os.DirFS("testdata/scripts")))
+	must.OK(t, os.Mkdir(filepath.Join(dir, "answers"), 0o755))
+	must.OK(t, os.Mkdir(filepath.Join(dir, "names"), 0o755))
 	for _, l := range lists {
 		text := strings.Join(l.current(t), "\n") + "\n"
-		must(t, os.WriteFile(filepath.Join(dir, "names", l.name+".txt"), []byte(text), 0o644))
+		must.OK(t, os.WriteFile(filepath.Join(dir, "names", l.name+".txt"), []byte(text), 0o644))
 	}
 	if !runScript(t, dir, "fill.txt", true) {
 		t.FailNow()

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 
+	"chorale/internal/must"
+
 	"golang.org/x/tools/go/packages"
 )
 
@@ -23,7 +25,7 @@ var publicPackages = []string{
 
 func load(t *testing.T, mode packages.LoadMode, patterns ...string) []*packages.Package {
 	loaded, err := packages.Load(&packages.Config{Dir: root, Mode: mode | packages.NeedName}, patterns...)
-	must(t, err)
+	must.OK(t, err)
 	if packages.PrintErrors(loaded) > 0 {
 		t.Fatalf("%v can't be compiled", patterns)
 	}
@@ -218,8 +220,8 @@ func namesOfSource(t *testing.T, source string) []string { return namesOfFile(t,
 func namesOfFile(t *testing.T, source string) []string {
 	files := token.NewFileSet()
 	file, err := parser.ParseFile(files, "p.go", source, parser.ParseComments)
-	must(t, err)
+	must.OK(t, err)
 	p, err := (&types.Config{IgnoreFuncBodies: true}).Check("p", files, []*ast.File{file}, nil)
-	must(t, err)
+	must.OK(t, err)
 	return namesOfPackage(p, []*ast.File{file})
 }

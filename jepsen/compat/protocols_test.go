@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	_ "chorale/api" // registers the .proto files
+	"chorale/internal/must"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
@@ -151,7 +152,7 @@ type openAPI struct {
 // this file describes each response.
 func httpNames(t *testing.T) (out []string) {
 	var spec openAPI
-	must(t, json.Unmarshal([]byte(readFile(t, root, "node/web/openapi.json")), &spec))
+	must.OK(t, json.Unmarshal([]byte(readFile(t, root, "node/web/openapi.json")), &spec))
 	for path, methods := range spec.Paths {
 		for method, o := range methods {
 			if !o.Experimental {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/internal/must"
 	"chorale/jepsen/chaos/admin"
 	"chorale/jepsen/chaos/traffic"
 	"chorale/jepsen/check/judge"
@@ -60,9 +61,7 @@ func (c *cluster) context() (context.Context, context.CancelFunc) {
 
 func (c *cluster) must(err error) {
 	c.t.Helper()
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	must.OK(c.t, err)
 }
 
 // eventually repeats try until it succeeds.

@@ -23,6 +23,7 @@ import (
 	"testing"
 	"time"
 
+	"chorale/internal/must"
 	"chorale/jepsen/sim/fixed"
 )
 
@@ -259,26 +260,20 @@ func replaceLibrary(t *testing.T, edits []fixed.Edit) (flags []string) {
 	if strings.HasPrefix(edits[0].File, here+"/") {
 		return nil
 	}
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	from, dir := filepath.Dir(edits[0].File), t.TempDir()
 	list := exec.Command("go", "list", "-f", "{{.Module.Path}}", ".")
 	list.Dir = from
 	module, err := list.Output()
-	must(err)
+	must.OK(t, err)
 	library := filepath.Join(dir, path.Base(strings.TrimSpace(string(module))))
-	must(os.CopyFS(library, os.DirFS(from)))
+	must.OK(t, os.CopyFS(library, os.DirFS(from)))
 	edits[0].File = filepath.Join(library, filepath.Base(edits[0].File))
 	mod, err := os.ReadFile(filepath.Join(here, "go.mod"))
-	must(err)
+	must.OK(t, err)
 	mod = fmt.Appendf(mod, "\nreplace %s => %s\n", strings.TrimSpace(string(module)), library)
-	must(os.WriteFile(filepath.Join(dir, "go.mod"), mod, 0o600))
+	must.OK(t, os.WriteFile(filepath.Join(dir, "go.mod"), mod, 0o600))
 	sum, err := os.ReadFile(filepath.Join(here, "go.sum"))
-	must(err)
-	must(os.WriteFile(filepath.Join(dir, "go.sum"), sum, 0o600))
+	must.OK(t, err)
+	must.OK(t, os.WriteFile(filepath.Join(dir, "go.sum"), sum, 0o600))
 	return []string{"-modfile", filepath.Join(dir, "go.mod")}
 }

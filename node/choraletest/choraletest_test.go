@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"chorale/client"
+	"chorale/internal/must"
 	"chorale/node"
 	"chorale/node/choraletest"
 
@@ -18,17 +19,10 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/hashicorp/memberlist.(*Memberlist).probeNode"))
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func publish(t *testing.T, c *client.Client, payload string) error {
 	t.Helper()
 	p, err := c.Publisher(client.PublisherOptions{})
-	must(t, err)
+	must.OK(t, err)
 	_, err = p.Publish(t.Context(), client.Message{Topic: "a", Payload: []byte(payload)}).Wait(t.Context())
 	return err
 }
@@ -36,10 +30,10 @@ func publish(t *testing.T, c *client.Client, payload string) error {
 func holds(t *testing.T, c *client.Client, want ...string) {
 	t.Helper()
 	s, err := c.Subscribe(t.Context(), client.SubscribeOptions{Filters: []string{"a"}, Until: client.AtTip()})
-	must(t, err)
+	must.OK(t, err)
 	var got []string
 	for d, err := range s.Messages(t.Context()) {
-		must(t, err)
+		must.OK(t, err)
 		got = append(got, string(d.Payload))
 	}
 	if !slices.Equal(got, want) {
@@ -58,7 +52,7 @@ func listens(address string) bool {
 func TestSingleNode(t *testing.T) {
 	t.Parallel()
 	c := choraletest.Start(t, choraletest.Configure(func(c *node.Config) { c.PayloadLimit = 4 }))
-	must(t, publish(t, c.Client(), "x"))
+	must.OK(t, publish(t, c.Client(), "x"))
 	if publish(t, c.Client(), "too long") == nil {
 		t.Error("the node ignores its configuration")
 	}
@@ -69,7 +63,7 @@ func TestSingleNode(t *testing.T) {
 	c.Restart()
 	holds(t, c.Client(), "x")
 	response, err := http.Get("http://" + c.HTTPAddresses()[0] + "/readyz")
-	must(t, err)
+	must.OK(t, err)
 	response.Body.Close()
 	if response.StatusCode != http.StatusOK {
 		t.Errorf("/readyz: %s", response.Status)
@@ -82,14 +76,14 @@ func TestFailover(t *testing.T) {
 	}
 	t.Parallel()
 	c := choraletest.Start(t, choraletest.Nodes(3))
-	must(t, publish(t, c.Client(), "x"))
+	must.OK(t, publish(t, c.Client(), "x"))
 	first := c.KillLeader()
-	must(t, publish(t, c.Client(), "y"))
+	must.OK(t, publish(t, c.Client(), "y"))
 	if c.Leader() == first {
 		t.Errorf("the killed node %d leads", first)
 	}
 	c.Restart()
 	c.Kill((first + 1) % 3) // the majority now needs the restarted node
-	must(t, publish(t, c.Client(), "z"))
+	must.OK(t, publish(t, c.Client(), "z"))
 	holds(t, c.Client(), "x", "y", "z")
 }

@@ -15,6 +15,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/raftfsm"
 	"chorale/raftfsm/members"
 
@@ -181,9 +182,7 @@ func (n *testNode) start() {
 
 func (n *testNode) must(err error) {
 	n.t.Helper()
-	if err != nil {
-		n.t.Fatal(err)
-	}
+	must.OK(n.t, err)
 }
 
 // slowDown sets how long the state takes to apply an entry, and to write or restore a snapshot.

@@ -9,6 +9,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 
@@ -25,7 +26,7 @@ type topicTables struct {
 
 func newTopicTables(table *topic.Table, filter string, slot *api.Slot) *topicTables {
 	q := &api.SubscribeRequest{Slot: slot, MaxTopics: 1 << 20}
-	filters := must(topic.ParseFilters(filter)).InSlot(verify.SlotOf(q))
+	filters := must.Get(topic.ParseFilters(filter)).InSlot(verify.SlotOf(q))
 	return &topicTables{
 		selection: topic.NewSelection(table, filters), named: newNamedTopics(q, 0),
 		verifier: verify.New(filters, 0, math.MaxUint64),

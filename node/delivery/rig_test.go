@@ -12,13 +12,6 @@ import (
 	"chorale/node/service/servicetest"
 )
 
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
-}
-
 // rig delivers the messages of a replica in memory.
 type rig struct {
 	*servicetest.Node

@@ -8,13 +8,14 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/must"
 )
 
 // TestSearchEndsWithItsCaller lets the caller leave before a long test of one message.
 func TestSearchEndsWithItsCaller(t *testing.T) {
 	ctx, leave := context.WithCancel(t.Context())
 	allowed := newRig(t).node.Allow(root{}, []string{"**"})
-	x := must(allowed.openSearch(ctx, &api.SubscribeRequest{Where: "1 in json"}))
+	x := must.Get(allowed.openSearch(ctx, &api.SubscribeRequest{Where: "1 in json"}))
 	leave()
 	numbers := []byte("[" + strings.Repeat("4e-324,", 1000) + "0]")
 	_, _, err := x.predicate.Match("b", message.NewRecord(message.Draft{Payload: numbers}, 1, 1, 0, 0))

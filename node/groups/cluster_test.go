@@ -13,6 +13,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/internal/wait"
@@ -122,9 +123,7 @@ func position(seq uint64) verify.Position {
 
 func (c *cluster) must(err error) {
 	c.t.Helper()
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	must.OK(c.t, err)
 }
 
 func (c *cluster) create(slots int) {

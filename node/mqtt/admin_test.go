@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/node/mqtt/packet"
 	"chorale/node/service"
 	"chorale/node/service/servicetest"
@@ -13,14 +14,14 @@ import (
 
 // as returns the session of a token's secret.
 func (r *rig) as(secret []byte) *service.Caller {
-	return must(r.service.Authenticate(r.ctx, service.Credentials{Authorization: "Bearer " + string(secret)},
+	return must.Get(r.service.Authenticate(r.ctx, service.Credentials{Authorization: "Bearer " + string(secret)},
 		service.GetStatus))
 }
 
 // away returns the IDs of the sessions that a caller sees, and that have had no connection for some time.
 func (r *rig) away(caller *service.Caller, d time.Duration) (ids []string) {
 	q := &api.ListMQTTClientsRequest{Away: api.Duration(d)}
-	for _, c := range must(service.ListMQTTClients.Do(r.ctx, caller, q)).Clients {
+	for _, c := range must.Get(service.ListMQTTClients.Do(r.ctx, caller, q)).Clients {
 		ids = append(ids, c.ClientId)
 	}
 	return ids
@@ -34,7 +35,7 @@ func TestClusterLimitsHowLongSessionsLast(t *testing.T) {
 		}
 		r.connect(packet.Connect{Version: packet.V311, ClientID: "earlier"}).disconnect()
 		equal(t, kindOf(limit(r.as(r.token("ops", &api.Rights{Operate: true})), time.Minute)), service.Denied)
-		must(0, limit(r.root, time.Minute))
+		must.Get(0, limit(r.root, time.Minute))
 		equal(t, r.connect(lasting("short", 60)).connack.Properties.SessionExpiry.Set, false)
 		watcher := r.connect(packet.Connect{Version: packet.V311, ClientID: "watcher"})
 		watcher.subscribe("will", 1)
@@ -57,7 +58,7 @@ func TestAdministratorsEndTheSessionsOfTheirTeam(t *testing.T) {
 		admin := r.as(r.token("a", &api.Rights{Admin: own}))
 		stranger := r.as(r.token("b", &api.Rights{Admin: []string{"b/**"}, Operate: true}))
 		q := &api.CreateTokenRequest{Name: "devices", Rights: &api.Rights{Publish: own}}
-		secret := []byte(must(service.CreateToken.Do(r.ctx, admin, q)).Secret)
+		secret := []byte(must.Get(service.CreateToken.Do(r.ctx, admin, q)).Secret)
 		connect := func(id string) *client {
 			p := lasting(id, 1000)
 			p.Password = secret
@@ -65,7 +66,7 @@ func TestAdministratorsEndTheSessionsOfTheirTeam(t *testing.T) {
 			return r.connect(p)
 		}
 		end := func(caller *service.Caller, q *api.EndMQTTSessionsRequest) []string {
-			return must(service.EndMQTTSessions.Do(r.ctx, caller, q)).ClientIds
+			return must.Get(service.EndMQTTSessions.Do(r.ctx, caller, q)).ClientIds
 		}
 		watcher := r.connect(clean("watcher"))
 		watcher.subscribe("a/will", 0)
@@ -91,7 +92,7 @@ func TestAdministratorsEndTheSessionsOfTheirTeam(t *testing.T) {
 		watcher.expect("a/will=app-old/0", "a/will=app/0")
 		equal(t, connect("app").connack.SessionPresent, false)
 
-		must(service.RotateToken.Do(r.ctx, admin, &api.TokenName{Name: "devices"}))
+		must.Get(service.RotateToken.Do(r.ctx, admin, &api.TokenName{Name: "devices"}))
 		equal(t, end(admin, &api.EndMQTTSessionsRequest{Search: "new"}), []string{"app-new"})
 		watcher.expect()
 	})
@@ -100,7 +101,7 @@ func TestAdministratorsEndTheSessionsOfTheirTeam(t *testing.T) {
 // leaveSessions stores sessions without a connection, which is faster than connecting.
 func (r *rig) leaveSessions(caller *service.Caller, prefix string, n int, w *will) {
 	s := session{
-		Caller: must(service.GetIdentity.Do(r.ctx, caller, nil)).Credential, Expiry: never, Left: r.broker.now().uptime,
+		Caller: must.Get(service.GetIdentity.Do(r.ctx, caller, nil)).Credential, Expiry: never, Left: r.broker.now().uptime,
 		Will: w,
 	}
 	u := new(service.Unit)
@@ -108,16 +109,16 @@ func (r *rig) leaveSessions(caller *service.Caller, prefix string, n int, w *wil
 		s.ClientID = fmt.Sprint(prefix, i)
 		u.Writes = append(u.Writes, (&change{next: &s}).unit(s.ClientID, 0).Writes...)
 	}
-	must(service.Store.Do(r.ctx, caller, u))
+	must.Get(service.Store.Do(r.ctx, caller, u))
 }
 
 func TestManySessionsEndInSeveralCalls(t *testing.T) {
 	run(t, func(r *rig) {
 		r.leaveSessions(r.root, "app-", 1001, nil)
 		q := &api.EndMQTTSessionsRequest{Search: "app-"}
-		first := must(service.EndMQTTSessions.Do(r.ctx, r.root, q))
+		first := must.Get(service.EndMQTTSessions.Do(r.ctx, r.root, q))
 		q.After = first.Next
-		second := must(service.EndMQTTSessions.Do(r.ctx, r.root, q))
+		second := must.Get(service.EndMQTTSessions.Do(r.ctx, r.root, q))
 		equal(t, []any{first.Sessions, second.Sessions, second.Next, r.away(r.root, 0)}, []any{1000, 1, "", []string{}})
 	})
 }
@@ -153,7 +154,7 @@ func TestAbandonedSessionsLeaveRoomForOthers(t *testing.T) {
 		equal(t, try(device), packet.Success)
 		equal(t, try(lasting("app-0", 1000)), packet.Success)
 		equal(t, try(lasting("new", 1000)), packet.QuotaExceeded)
-		must(service.EndMQTTSessions.Do(r.ctx, r.as(secret), &api.EndMQTTSessionsRequest{Search: "app-"}))
+		must.Get(service.EndMQTTSessions.Do(r.ctx, r.as(secret), &api.EndMQTTSessionsRequest{Search: "app-"}))
 		equal(t, try(lasting("new", 1000)), packet.Success)
 	})
 }

@@ -9,6 +9,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/node/mqtt/packet"
 	"chorale/node/service"
@@ -81,7 +82,7 @@ func TestBridgeGetsAnswersThatCopyItsHeaders(t *testing.T) {
 		}), nil)
 		equal(t, len(answer.Draft.Headers), 1)
 		u := &service.Unit{Messages: []service.Post{answer}, Writes: []message.Write{{Key: "any", CheckOnly: true}}}
-		must(service.Store.Do(r.ctx, r.root, u))
+		must.Get(service.Store.Do(r.ctx, r.root, u))
 		b.expect("a/answer=yes/1")
 	})
 }
@@ -163,7 +164,7 @@ func TestDevicePassesWhatCanNeverBeStored(t *testing.T) {
 			c.disconnect()
 		}
 
-		must(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "site", StoredBytes: 10}))
+		must.Get(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "site", StoredBytes: 10}))
 		c := r.connect(connect)
 		c.send(&packet.Publish{Topic: "a/later", QoS: 1, ID: 1, Dup: true, Payload: make([]byte, 100)})
 		c.expectClosed()
@@ -180,9 +181,9 @@ func TestBridgeLosesNothingThatCanBeStoredLater(t *testing.T) {
 	run(t, func(r *rig) {
 		connect, limit := r.bridge(), r.broker.backend.PayloadLimit()
 		b := r.connect(connect)
-		must(service.ChangeSettings.Do(r.ctx, r.root, &api.ChangeSettingsRequest{PayloadLimit: uint64(2 * limit)}))
+		must.Get(service.ChangeSettings.Do(r.ctx, r.root, &api.ChangeSettingsRequest{PayloadLimit: uint64(2 * limit)}))
 		b.publish(packet.Publish{Topic: "a/large", Payload: make([]byte, 2*limit), QoS: 1})
-		must(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "site", StoredBytes: 10}))
+		must.Get(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "site", StoredBytes: 10}))
 		b.send(&packet.Publish{Topic: "a/full", QoS: 1, ID: 9, Payload: make([]byte, 100)})
 		b.expectClosed()
 		stats := r.broker.Stats()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/node/mqtt/packet"
 	"chorale/node/replica/registers"
@@ -40,7 +41,7 @@ func TestDeliversWithTheLowerQoS(t *testing.T) {
 func TestIdleConnectionHasNoFeedAndMissesNothing(t *testing.T) {
 	run(t, func(r *rig) {
 		reads := func() int {
-			return len(must(service.ListSubscriptions.Do(r.ctx, r.root, &api.ListSubscriptionsRequest{})).Subscriptions)
+			return len(must.Get(service.ListSubscriptions.Do(r.ctx, r.root, &api.ListSubscriptionsRequest{})).Subscriptions)
 		}
 		c := r.connect(lasting("c", 100))
 		c.subscribe("a", 1)
@@ -87,7 +88,7 @@ func TestKeepsProperties(t *testing.T) {
 		equal(r.t, shared.expect("a=x/1")[0].Properties, p.Properties)
 
 		// Headers that MQTT can't carry would make the client disconnect.
-		must(service.Send.Do(r.ctx, r.root, &api.SendRequest{Messages: []*api.Message{{Topic: "a", Headers: []*api.Header{
+		must.Get(service.Send.Do(r.ctx, r.root, &api.SendRequest{Messages: []*api.Message{{Topic: "a", Headers: []*api.Header{
 			{Key: "binary", Value: []byte{0, 255}}, {Key: "mqtt-response-topic", Text: "#"}, {Key: "mqtt-qos", Text: "7"},
 			{Key: "mqtt-payload-format", Text: "9"}, {Key: "fine", Text: "yes"},
 		}}}}))

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/node/admission/budget"
 	"chorale/node/mqtt/packet"
 	"chorale/node/service"
@@ -17,7 +18,7 @@ func TestEachRefusalIsLoggedAndCounted(t *testing.T) {
 	run(t, func(r *rig) {
 		base := r.tenant()
 		base.Version, base.Username, base.CleanStart = packet.V311, packet.Some(""), true
-		must(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "a", StoredBytes: 10}))
+		must.Get(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "a", StoredBytes: 10}))
 		five := func(c *packet.Connect) { c.Version = packet.V5 }
 		subscribe := func(filter string) packet.Packet {
 			return &packet.Subscribe{ID: 1, Subscriptions: []packet.Subscription{{Filter: filter}}}

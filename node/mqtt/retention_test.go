@@ -11,6 +11,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/disk"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/node/mqtt/packet"
 	"chorale/node/replica"
@@ -23,7 +24,7 @@ import (
 // expireAll has a policy for the whole stream delete all messages that exist now.
 func (r *rig) expireAll() {
 	policy := &api.RetentionPolicy{Filter: "**", MaxAge: api.Duration(5 * time.Second)}
-	must(service.SetRetention.Do(r.ctx, r.root, &api.SetRetentionRequest{Policy: policy}))
+	must.Get(service.SetRetention.Do(r.ctx, r.root, &api.SetRetentionRequest{Policy: policy}))
 	end := r.State().End()
 	for range 3 { // only files expire
 		r.Publish(strings.Repeat("x", 64<<10), "filler")
@@ -69,7 +70,7 @@ func TestReplacedCopiesAreDeleted(t *testing.T) {
 		c.publish(retained("cleared", "x"))
 		c.publish(retained("cleared", ""))
 		elapse(20 * time.Second)
-		copies := must(r.Catalog().Topics("_retained/**"))
+		copies := must.Get(r.Catalog().Topics("_retained/**"))
 		equal(r.t, len(copies), 1)
 		equal(r.t, copies[0].Name, "_retained/a")
 		equal(r.t, copies[0].TrimPoint > copies[0].LastSeq-2, true) // each copy follows its original
@@ -81,7 +82,7 @@ func TestDeletionRemovesRetainedMessages(t *testing.T) {
 		c := r.connect(clean("c"))
 		c.publish(retained("a/1", "x"))
 		c.publish(retained("b", "x"))
-		must(service.Delete.Do(r.ctx, r.root, &api.DeleteRequest{Filter: "a/**"}))
+		must.Get(service.Delete.Do(r.ctx, r.root, &api.DeleteRequest{Filter: "a/**"}))
 		c.subscribe("#", 1)
 		c.expect("b=x/1r")
 		r.expireAll()
@@ -187,7 +188,7 @@ func TestExpiredCopiesAreDeleted(t *testing.T) {
 		c.publish(retained("replaced", "lasting"))
 		elapse(30 * time.Second)
 		for name, want := range map[string]bool{"at-once": false, "later": false, "replaced": true, "not-yet": true} {
-			v := must(service.PreviewDeletion.Do(r.ctx, r.root, &api.PreviewDeletionRequest{Filter: topic.Retained(name)}))
+			v := must.Get(service.PreviewDeletion.Do(r.ctx, r.root, &api.PreviewDeletionRequest{Filter: topic.Retained(name)}))
 			if got := v.Topics > 0; got != want {
 				r.t.Errorf("%s has a copy: %v, want %v", name, got, want)
 			}
@@ -211,7 +212,7 @@ func TestErasureReachesSessions(t *testing.T) {
 		withWill("other", "c/other", 30).vanish()
 		connected, leaving := withWill("connected", "c/secret/b", 0), withWill("leaving", "c/secret/c", 0)
 
-		must(service.Delete.Do(r.ctx, r.root, &api.DeleteRequest{Filter: "c/secret/**", Erase: true}))
+		must.Get(service.Delete.Do(r.ctx, r.root, &api.DeleteRequest{Filter: "c/secret/**", Erase: true}))
 		leaving.vanish() // before the sweep
 		r.Until("the files are rewritten", func() bool {
 			all, _ := r.State().Erasures()
@@ -291,8 +292,8 @@ func TestLiveMessagesPassADamagedRetainedOne(t *testing.T) {
 			r.Publish(strings.Repeat("x", 64<<10), "filler")
 		}
 		elapse(time.Minute)
-		for _, file := range must(r.Files.List(replica.Dir)) {
-			must(0, r.Files.Truncate(path.Join(replica.Dir, file.Name()), 0))
+		for _, file := range must.Get(r.Files.List(replica.Dir)) {
+			must.Get(0, r.Files.Truncate(path.Join(replica.Dir, file.Name()), 0))
 		}
 		c := r.connect(clean("c"))
 		c.subscribe("command", 1)
@@ -326,7 +327,7 @@ func TestRetainedMessagesDoNotDisplaceOthers(t *testing.T) {
 		}
 		r.Publish("x", "newest")
 		policy := &api.RetentionPolicy{Filter: "**", MaxBytes: 256 << 10}
-		must(service.SetRetention.Do(r.ctx, r.root, &api.SetRetentionRequest{Policy: policy}))
+		must.Get(service.SetRetention.Do(r.ctx, r.root, &api.SetRetentionRequest{Policy: policy}))
 		elapse(time.Minute)
 		end := r.State().End()
 		elapse(10 * time.Second)

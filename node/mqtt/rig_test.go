@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/node/admission/budget"
 	"chorale/node/mqtt/packet"
 	"chorale/node/service"
@@ -51,7 +52,7 @@ func runOn(t *testing.T, start func(*testing.T) *servicetest.Node, test func(*ri
 			Replica: r.Replica, Log: hclog.NewNullLogger(), ElectionTimeout: time.Second, Plaintext: true,
 			Members: func() []*api.MemberStatus { return nil }, MQTTSessions: func() service.MQTTSessions { return r.broker },
 		})
-		r.root = must(r.service.Authenticate(t.Context(), service.Credentials{}, service.GetStatus))
+		r.root = must.Get(r.service.Authenticate(t.Context(), service.Credentials{}, service.GetStatus))
 		broker := r.newBroker()
 		r.broker = broker
 		r.tasks.Go(func() { _ = broker.Run(t.Context()) })
@@ -80,17 +81,10 @@ func (r *rig) takeLog() string {
 	return r.log.String()
 }
 
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
-}
-
 // token returns the secret of a new token.
 func (r *rig) token(name string, rights *api.Rights) []byte {
 	q := &api.CreateTokenRequest{Name: name, Rights: rights}
-	return []byte(must(service.CreateToken.Do(r.t.Context(), r.root, q)).Secret)
+	return []byte(must.Get(service.CreateToken.Do(r.t.Context(), r.root, q)).Secret)
 }
 
 // client is the other end of a connection.
@@ -160,7 +154,7 @@ func lasting(id string, seconds uint32) packet.Connect {
 func (c *client) send(packets ...packet.Packet) {
 	var out []byte
 	for _, p := range packets {
-		out = must(packet.Append(out, p, c.version))
+		out = must.Get(packet.Append(out, p, c.version))
 	}
 	_, _ = c.socket.Write(out) // the test notices a closed connection when it reads
 }

@@ -10,6 +10,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/node/mqtt/packet"
 	"chorale/node/replica/registers"
 	"chorale/node/service"
@@ -82,7 +83,7 @@ func TestClientThatDoesNotReadIsDisconnected(t *testing.T) {
 	run(t, func(r *rig) {
 		near, far := net.Pipe()
 		r.tasks.Go(func() { r.broker.Serve(r.ctx, far, service.Credentials{}) })
-		must(near.Write(must(packet.Append(nil, &packet.Connect{Version: packet.V5}, packet.V5))))
+		must.Get(near.Write(must.Get(packet.Append(nil, &packet.Connect{Version: packet.V5}, packet.V5))))
 		elapse(writeWait - time.Second)
 		equal(r.t, r.broker.Stats().Connections, 1)
 		elapse(5 * time.Second)
@@ -254,7 +255,7 @@ func TestSweepPublishesTheWillsOfADeadNode(t *testing.T) {
 		watcher.subscribe("will/#", 1)
 		for _, node := range []string{"solo", "dead"} { // the first one has restarted
 			s := session{Connection: "lost", Node: node, Will: &will{Topic: "will/" + node, Payload: []byte("x")}}
-			must(service.Store.Do(r.ctx, r.root, (&change{next: &s}).unit(node, 0)))
+			must.Get(service.Store.Do(r.ctx, r.root, (&change{next: &s}).unit(node, 0)))
 		}
 		elapse(sweepEvery)
 		watcher.expect("will/solo=x/1")
@@ -286,7 +287,7 @@ func TestClaimWithoutAnswerIsNotRepeated(t *testing.T) {
 		hello.Will = &packet.Will{Topic: "wills", Payload: []byte("first"), QoS: 1}
 		first := newConn(r.ctx, r.newBroker(), nil)
 		first.caller = r.root
-		must(0, first.prepare(r.ctx, &hello))
+		must.Get(0, first.prepare(r.ctx, &hello))
 
 		var second *client
 		loseAnswer := func(ctx context.Context, u *service.Unit) error {
@@ -297,7 +298,7 @@ func TestClaimWithoutAnswerIsNotRepeated(t *testing.T) {
 			return &service.Error{Kind: service.Unknown}
 		}
 		_, err := first.claim(r.ctx, loseAnswer, true)
-		must(0, first.release(r.ctx))
+		must.Get(0, first.release(r.ctx))
 		watcher.expect("wills=first/1")
 		equal(r.t, err, errUnsureClaim)
 		second.publish(plain("still", "connected", 1))
@@ -358,7 +359,7 @@ func TestRights(t *testing.T) {
 		old.send(&packet.Publish{Topic: "b", QoS: 1, ID: 1})
 		old.expectClosed()
 
-		must(service.RevokeToken.Do(r.ctx, r.root, &api.TokenName{Name: "a"}))
+		must.Get(service.RevokeToken.Do(r.ctx, r.root, &api.TokenName{Name: "a"}))
 		c.expectEnd(packet.NotAuthorized)
 		elapse(3 * sweepEvery)
 		equal(r.t, r.broker.Stats().Sessions, 1)
@@ -369,7 +370,7 @@ func TestOtherProtocolsCannotReachForeignState(t *testing.T) {
 	run(t, func(r *rig) {
 		secret := r.token("a", &api.Rights{Publish: []string{"*/status", "own"}, Subscribe: []string{"own"}})
 		credentials := service.Credentials{Authorization: "Bearer " + string(secret)}
-		s := must(r.service.Authenticate(r.ctx, credentials, service.Send))
+		s := must.Get(r.service.Authenticate(r.ctx, credentials, service.Send))
 		// A leading wildcard gives no right to the retained message of "status".
 		_, err := service.Send.Do(r.ctx, s, &api.SendRequest{Messages: []*api.Message{{Topic: "_retained/status"}}})
 		equal(r.t, kindOf(err), service.Denied)
@@ -398,7 +399,7 @@ func TestOnlyItsTeamSharesASubscription(t *testing.T) {
 func TestQuotaSlowsAClientDown(t *testing.T) {
 	run(t, func(r *rig) {
 		c := r.connect(packet.Connect{Password: r.token("a", &api.Rights{Publish: []string{"a"}})})
-		must(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "a", MessagesPerSecond: 2}))
+		must.Get(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "a", MessagesPerSecond: 2}))
 		start := time.Now()
 		for range 20 {
 			c.publish(plain("a", "", 1))
@@ -543,7 +544,7 @@ func TestSessionOfANewerVersionIsLeftAlone(t *testing.T) {
 		for key, register := range r.broker.backend.Registers(registers.MQTTSessions) {
 			newer = message.Write{Key: key, Value: append([]byte(`{"future":1,`), register.Value[1:]...)}
 		}
-		must(service.Store.Do(r.ctx, r.root, &service.Unit{Writes: []message.Write{newer}}))
+		must.Get(service.Store.Do(r.ctx, r.root, &service.Unit{Writes: []message.Write{newer}}))
 		equal(r.t, r.try(clean("c")).connack.Reason, packet.ServerUnavailable)
 		elapse(time.Minute)
 		register, _ := r.broker.backend.Register(newer.Key)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/node/admission/budget"
 	"chorale/node/mqtt/packet"
 	"chorale/node/replica/registers"
@@ -31,7 +32,7 @@ func TestWillEndsWithItsSecret(t *testing.T) {
 			thief.Password = r.token(name, &api.Rights{Publish: []string{"door"}})
 			thief.Will = &packet.Will{Topic: "door", Payload: []byte(name), Properties: packet.Properties{WillDelay: 5}}
 			c := r.connect(thief)
-			secret := must(service.RotateToken.Do(r.ctx, r.root, &api.TokenName{Name: name})).Secret
+			secret := must.Get(service.RotateToken.Do(r.ctx, r.root, &api.TokenName{Name: name})).Secret
 			c.expectEnd(packet.NotAuthorized)
 			if owner != nil {
 				owner.Password = []byte(secret)
@@ -52,7 +53,7 @@ func TestEndOfAConnectionDoesNotEscapeTheQuotas(t *testing.T) {
 		connect.Password = r.token("a", &api.Rights{Publish: []string{"will"}, Subscribe: []string{"a/**"}})
 		connect.Will = &packet.Will{Topic: "will", Payload: make([]byte, 1000)}
 		c := r.connect(connect)
-		must(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "a", BytesPerSecond: 10}))
+		must.Get(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "a", BytesPerSecond: 10}))
 		c.subscribe("a/saved", 1) // this uses up the quota for minutes
 		// This waits for the quota. So the next two packets are handled together, and the first isn't saved on its own.
 		c.send(&packet.Subscribe{ID: 2, Subscriptions: []packet.Subscription{{Filter: "a/late"}}})
@@ -84,7 +85,7 @@ func TestRetainedMessagesStayWithinTheQuotas(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(r *rig) {
 				c := r.connect(packet.Connect{Password: r.token("a", &api.Rights{Publish: []string{"a/**"}})})
-				must(service.SetQuota.Do(r.ctx, r.root, quota))
+				must.Get(service.SetQuota.Do(r.ctx, r.root, quota))
 				kept := 0
 				for range 4 {
 					for accepted := true; accepted; {
@@ -122,7 +123,7 @@ func TestClientPaysForALargeInbox(t *testing.T) {
 		for range packets {
 			next[*packet.Ack](c)
 		}
-		must(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "a", BytesPerSecond: 1000}))
+		must.Get(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "a", BytesPerSecond: 1000}))
 		start := time.Now()
 		for range 5 {
 			c.publish(plain("a", "", 1))
@@ -169,7 +170,7 @@ func TestBudgetCountsWhatAConnectionKeeps(t *testing.T) {
 		for range 10_000 {
 			m.Headers = append(m.Headers, &api.Header{Key: "k"})
 		}
-		must(service.Send.Do(r.ctx, r.root, &api.SendRequest{Messages: []*api.Message{{Topic: "a/blocks"}, m, m}}))
+		must.Get(service.Send.Do(r.ctx, r.root, &api.SendRequest{Messages: []*api.Message{{Topic: "a/blocks"}, m, m}}))
 		expectMore("the headers that wait for the client", 10_000*headerStructBytes)
 	})
 }
@@ -186,8 +187,8 @@ func TestClientThatDoesNotReadHasFewQueuedPackets(t *testing.T) {
 			&packet.Connect{Version: packet.V5},
 			&packet.Subscribe{ID: 1, Subscriptions: []packet.Subscription{{Filter: "$from/first/+"}}},
 		} {
-			must(near.Write(must(packet.Append(nil, p, packet.V5))))
-			must(near.Read(make([]byte, 100)))
+			must.Get(near.Write(must.Get(packet.Append(nil, p, packet.V5))))
+			must.Get(near.Read(make([]byte, 100)))
 		}
 		elapse(time.Second)
 		synctest.Wait()
@@ -200,7 +201,7 @@ func TestClientThatDoesNotReadHasFewQueuedPackets(t *testing.T) {
 func TestClearingWorksAtTheQuota(t *testing.T) {
 	run(t, func(r *rig) {
 		c := r.connect(packet.Connect{Password: r.token("a", &api.Rights{Publish: []string{"a/**"}})})
-		must(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "a", StoredBytes: 3000}))
+		must.Get(service.SetQuota.Do(r.ctx, r.root, &api.Quota{Token: "a", StoredBytes: 3000}))
 		c.publish(retained("a/large", strings.Repeat("x", 1000)))
 		untilRefused := func(p packet.Publish) (stored int) {
 			for ; stored < 100; stored++ {

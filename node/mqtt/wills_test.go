@@ -7,15 +7,16 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/node/mqtt/packet"
 	"chorale/node/service"
 )
 
 // Each limit comes after the CONNECT, and would refuse or delay an ordinary message.
 func TestAcceptedWillPassesLaterLimits(t *testing.T) {
-	quota := func(q *api.Quota) func(*rig) { return func(r *rig) { must(service.SetQuota.Do(r.ctx, r.root, q)) } }
+	quota := func(q *api.Quota) func(*rig) { return func(r *rig) { must.Get(service.SetQuota.Do(r.ctx, r.root, q)) } }
 	setting := func(q *api.ChangeSettingsRequest) func(*rig) {
-		return func(r *rig) { must(service.ChangeSettings.Do(r.ctx, r.root, q)) }
+		return func(r *rig) { must.Get(service.ChangeSettings.Do(r.ctx, r.root, q)) }
 	}
 	for name, limit := range map[string]func(*rig){
 		"rate of the token":   quota(&api.Quota{Token: "a", BytesPerSecond: 1}),
@@ -28,7 +29,7 @@ func TestAcceptedWillPassesLaterLimits(t *testing.T) {
 				q := &api.CreateTokenRequest{
 					Name: "a", Rights: &api.Rights{Publish: []string{"a/**"}}, Ttl: api.Duration(50 * time.Second),
 				}
-				secret := []byte(must(service.CreateToken.Do(r.ctx, r.root, q)).Secret)
+				secret := []byte(must.Get(service.CreateToken.Do(r.ctx, r.root, q)).Secret)
 				var devices []*client
 				for delay := range uint32(2) { // the connection publishes one will, and the sweep the other
 					p := lasting(fmt.Sprint(delay), 1000)
@@ -58,7 +59,7 @@ func TestFullQuotaRefusesWill(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(r *rig) {
 				secret := r.token("a", &api.Rights{Publish: []string{"a/**"}})
-				must(service.SetQuota.Do(r.ctx, r.root, quota))
+				must.Get(service.SetQuota.Do(r.ctx, r.root, quota))
 
 				for i := range 5 {
 					will := &packet.Will{Topic: fmt.Sprint("a/", i), Payload: make([]byte, 1000)}

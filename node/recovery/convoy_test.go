@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/node/recovery"
 	"chorale/tip"
@@ -62,8 +63,8 @@ func TestSlotsReadOnce(t *testing.T) {
 					defer s.Close()
 					for read := 0; s.pos < messages; {
 						before := s.pos
-						check(t, s.AwaitMemory(t.Context()))
-						check(t, g.next(t.Context(), s, 2048))
+						must.OK(t, s.AwaitMemory(t.Context()))
+						must.OK(t, g.next(t.Context(), s, 2048))
 						if s.pos > before {
 							time.Sleep(pause(slot, read))
 							read++
@@ -128,8 +129,8 @@ func TestSlotReturnsFromSlowFiles(t *testing.T) {
 		s := g.open(0, 2, 1<<20, 0)
 		defer s.Close()
 		for s.pos == 0 {
-			check(t, s.AwaitMemory(t.Context()))
-			check(t, g.next(t.Context(), s, 1<<20))
+			must.OK(t, s.AwaitMemory(t.Context()))
+			must.OK(t, g.next(t.Context(), s, 1<<20))
 		}
 		if s.pos > 500 {
 			t.Errorf("one call read up to seq %d", s.pos)
@@ -144,7 +145,7 @@ func TestConvoyIsLimited(t *testing.T) {
 	for range 2*topic.MaxSlots + 1 {
 		s, before := g.open(0, 2, 1, 0), g.held.Load()
 		defer s.Close()
-		check(t, g.next(t.Context(), s, 1))
+		must.OK(t, g.next(t.Context(), s, 1))
 		if g.held.Load() != before {
 			riders++
 		}
@@ -167,10 +168,10 @@ func TestConvoyCountsAndLimitsLargeRecords(t *testing.T) {
 			readers.Go(func() {
 				defer s.Close()
 				for s.pos < messages {
-					check(t, s.AwaitMemory(t.Context()))
+					must.OK(t, s.AwaitMemory(t.Context()))
 					most[slot] = max(most[slot], g.held.Load())
 					time.Sleep(time.Millisecond)
-					check(t, g.next(t.Context(), s, 4096))
+					must.OK(t, g.next(t.Context(), s, 4096))
 				}
 			})
 		}
@@ -201,8 +202,8 @@ func runConvoy(rt *rapid.T) {
 	all := []*subscriber{open(), open(), open(), open(), open()}
 	read := func(s *subscriber, limit int) {
 		if s.pos < uint64(len(g.all)) {
-			check(rt, s.AwaitMemory(rt.Context()))
-			check(rt, g.next(rt.Context(), s, limit))
+			must.OK(rt, s.AwaitMemory(rt.Context()))
+			must.OK(rt, g.next(rt.Context(), s, limit))
 		}
 	}
 	for range 60 {

@@ -4,6 +4,7 @@ import (
 	"errors"
 
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/node/recovery"
 	"chorale/segments"
@@ -12,7 +13,7 @@ import (
 // explain compares the result of Explain with the model.
 func (w *world) explain(list []string, after uint64) {
 	f, err := topic.ParseFilters(list...)
-	check(w.t, err)
+	must.OK(w.t, err)
 	end := w.history.End()
 	after = max(after+1, w.history.Oldest(), w.trimPoints.Oldest(f.Canonical())) - 1
 	at, onTip := after, false
@@ -28,7 +29,7 @@ func (w *world) explain(list []string, after uint64) {
 		w.repair()
 		return
 	}
-	check(w.t, err)
+	must.OK(w.t, err)
 	if at != end {
 		w.t.Fatalf("explained from %d to %d, the end is %d", after, at, end)
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"testing"
 
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/node/recovery"
 )
@@ -35,7 +36,7 @@ func TestGapsNeedNoFiles(t *testing.T) {
 		w.build()
 		w.install()
 		if name == "busy" {
-			check(t, w.fsys.Lose("data/"+w.history.Manifest().Files[i].Name()))
+			must.OK(t, w.fsys.Lose("data/"+w.history.Manifest().Files[i].Name()))
 		}
 	}
 	w.restore(w.open()) // a restart empties the caches
@@ -45,7 +46,7 @@ func TestGapsNeedNoFiles(t *testing.T) {
 		f := w.parsed(filter)
 		s := w.subscribe(f, 0)
 		for range want.reads {
-			check(t, w.next(t.Context(), s, 1<<20))
+			must.OK(t, w.next(t.Context(), s, 1<<20))
 		}
 		s.Close()
 		if s.pos != perFile*files {
@@ -55,7 +56,7 @@ func TestGapsNeedNoFiles(t *testing.T) {
 			t.Errorf("%s: the last messages start after %d, error %v; want %d", filter, after, err, want.lastAfter)
 		}
 		counted := 0
-		check(t, w.source().Explain(f, 0, s.pos, func(p recovery.Part) error {
+		must.OK(t, w.source().Explain(f, 0, s.pos, func(p recovery.Part) error {
 			w.explained(f, p)
 			counted += p.Files
 			return nil
@@ -80,11 +81,11 @@ func TestTopicBeginsAfterSearch(t *testing.T) {
 	fill("busy")
 	s := w.subscribe(w.parsed("a/**"), 0)
 	defer s.Close()
-	check(t, w.next(t.Context(), s, 1))
+	must.OK(t, w.next(t.Context(), s, 1))
 	fill("a/new")
 	fill("a/old")
 	fill("busy")
 	for s.pos < w.history.End() {
-		check(t, w.next(t.Context(), s, 1000))
+		must.OK(t, w.next(t.Context(), s, 1000))
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/node/recovery"
 	"chorale/segments"
@@ -66,11 +67,11 @@ func (w *world) compact() {
 	if errors.Is(err, segments.ErrNotHere) || errors.Is(err, segments.ErrCorrupt) {
 		return
 	}
-	check(w.t, err)
-	check(w.t, errors.Join(w.history.Install(segments.Edit{Remove: hashes(inputs), Add: stores, Trims: true})))
+	must.OK(w.t, err)
+	must.OK(w.t, errors.Join(w.history.Install(segments.Edit{Remove: hashes(inputs), Add: stores, Trims: true})))
 	for _, m := range stores {
 		w.copies[m.Hash], err = w.fsys.ReadFile("data/" + m.Name())
-		check(w.t, err)
+		must.OK(w.t, err)
 	}
 }
 
@@ -87,10 +88,10 @@ func TestLatestSkipsHistory(t *testing.T) {
 			w.install()
 		}
 		all, err := topic.ParseFilters("**")
-		check(t, err)
+		must.OK(t, err)
 		s := w.subscribeLatest(all, 0, w.history.End())
 		for s.pos < s.latest {
-			check(t, w.next(t.Context(), s, 1<<20))
+			must.OK(t, w.next(t.Context(), s, 1<<20))
 		}
 		if n := s.BytesExamined(); n == 0 || n > 5000 {
 			t.Errorf("%s: examined %d bytes for 4 messages", place, n)
@@ -112,7 +113,7 @@ func TestSearchForValuesYields(t *testing.T) {
 	s := w.subscribeLatest(w.parsed("**"), 0, 1)
 	defer s.Close()
 	for s.FindingValues() {
-		check(t, w.next(t.Context(), s, 1<<20))
+		must.OK(t, w.next(t.Context(), s, 1<<20))
 	}
 	if yields == 0 {
 		t.Error("the search didn't yield")
@@ -130,6 +131,6 @@ func TestLatestBesideANewTopic(t *testing.T) {
 	s.latest = 1
 	s.OnlyLatest(1, recovery.LastSeqs{Topics: 2, Of: func(id uint32) uint64 { return []uint64{3, 0}[id] }})
 	for s.pos < 1 {
-		check(t, w.next(t.Context(), s, 4096))
+		must.OK(t, w.next(t.Context(), s, 4096))
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/segments"
 	"chorale/tip"
@@ -83,10 +84,10 @@ func (w *world) replay(t *testing.T, rng *rand.Rand) {
 		}
 		w.history.Publish()
 		w.tip.Publish()
-		check(t, w.history.CutIfFull())
+		must.OK(t, w.history.CutIfFull())
 		for _, m := range w.history.Proposals() {
 			refused, mismatch := w.history.Install(segments.Edit{Add: []segments.FileMeta{m}})
-			check(t, errors.Join(refused, mismatch))
+			must.OK(t, errors.Join(refused, mismatch))
 		}
 	}
 }
@@ -96,13 +97,13 @@ func (w *world) replay(t *testing.T, rng *rand.Rand) {
 func TestCursorWaitsAtTheEnd(t *testing.T) {
 	w := newWorld(t, tip.MinBytes, 1000)
 	f, err := topic.ParseFilters("a")
-	check(t, err)
+	must.OK(t, err)
 	s := w.subscribe(f, 0)
 	defer s.Close()
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() { w.publish([]string{"b", "a"}, func() int { return 1 }) })
-	check(t, w.nextAfter(ctx, s, &wg))
+	must.OK(t, w.nextAfter(ctx, s, &wg))
 	cancel()
 	if err := w.next(ctx, s, 100); !errors.Is(err, context.Canceled) {
 		t.Fatalf("want the context's error, have %v", err)
@@ -117,7 +118,7 @@ func TestCursorWaitsAtTheEnd(t *testing.T) {
 func TestSleeperReadsNothing(t *testing.T) {
 	w := newWorld(t, tip.MinBytes, 1<<20)
 	f, err := topic.ParseFilters("a/b/mine")
-	check(t, err)
+	must.OK(t, err)
 	s := w.subscribe(f, 0)
 	defer s.Close()
 	ended, cancel := context.WithCancel(t.Context())
@@ -129,7 +130,7 @@ func TestSleeperReadsNothing(t *testing.T) {
 		w.publish([]string{"a/b/other"}, func() int { return 100 })
 	}
 	w.rise("a/b/other", 50)
-	check(t, w.next(t.Context(), s, 100))
+	must.OK(t, w.next(t.Context(), s, 100))
 	if s.Position() != 100 || s.BytesExamined() != 0 || len(s.told) != 1 {
 		t.Errorf("position %d, %d bytes examined, trim points %v", s.Position(), s.BytesExamined(), s.told)
 	}
@@ -140,7 +141,7 @@ func TestSleeperReadsNothing(t *testing.T) {
 func TestCursorIsTakenOver(t *testing.T) {
 	w := newWorld(t, tip.MinBytes, 1000)
 	f, err := topic.ParseFilters("**")
-	check(t, err)
+	must.OK(t, err)
 	s := w.subscribe(f, 0)
 	defer s.Close()
 	one := func() int { return 1 }
@@ -148,7 +149,7 @@ func TestCursorIsTakenOver(t *testing.T) {
 	defer stop()
 	for range 3 {
 		w.publish([]string{"a"}, one)
-		check(t, w.next(ctx, s, 100))
+		must.OK(t, w.next(ctx, s, 100))
 		fuller := tip.New(w.ring)
 		fuller.Reset(uint64(len(w.all) + 1))
 		if !w.tip.ReplaceWith(fuller) {

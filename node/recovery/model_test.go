@@ -12,6 +12,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/node/recovery"
@@ -59,7 +60,7 @@ func (w *world) open() *segments.History {
 	l, err := segments.Open(segments.Options{
 		FS: w.fsys.Mount(), Dir: "data", Topics: w.table, MaxSealed: 3, Go: func(f func()) { go f() },
 	})
-	check(w.t, err)
+	must.OK(w.t, err)
 	return l
 }
 
@@ -83,7 +84,7 @@ func (w *world) publish(names []string, payload func() int) {
 	}
 	w.history.Publish()
 	w.tip.Publish()
-	check(w.t, w.history.CutIfFull())
+	must.OK(w.t, w.history.CutIfFull())
 }
 
 func (w *world) append(r message.Record) {
@@ -94,16 +95,16 @@ func (w *world) append(r message.Record) {
 
 func (w *world) build() {
 	_, err := w.history.BuildOne()
-	check(w.t, err)
+	must.OK(w.t, err)
 }
 
 // install commits what is proposed.
 func (w *world) install() {
 	for _, m := range w.history.Proposals() {
 		refused, mismatch := w.history.Install(segments.Edit{Add: []segments.FileMeta{m}})
-		check(w.t, errors.Join(refused, mismatch))
+		must.OK(w.t, errors.Join(refused, mismatch))
 		b, err := w.fsys.ReadFile("data/" + m.Name())
-		check(w.t, err)
+		must.OK(w.t, err)
 		w.copies[m.Hash] = b
 	}
 }
@@ -116,20 +117,20 @@ func (w *world) restore(l *segments.History) {
 		next = pending[0].First
 	}
 	w.history = l
-	check(w.t, l.Restore(manifest, next))
+	must.OK(w.t, l.Restore(manifest, next))
 	l.SetTarget(w.target)
 	w.tip.Reset(next)
 	for _, s := range pending {
 		for _, b := range s.Chunks {
 			for len(b) > 0 {
 				r, rest, err := message.Split(b)
-				check(w.t, err)
+				must.OK(w.t, err)
 				w.append(r)
 				b = rest
 			}
 		}
 		if s.Sealed {
-			check(w.t, l.Cut())
+			must.OK(w.t, l.Cut())
 		}
 	}
 	l.Publish()
@@ -140,12 +141,12 @@ func (w *world) restore(l *segments.History) {
 func (w *world) repair() {
 	for _, m := range w.history.Missing() {
 		s, err := files.OpenDownloads(w.fsys, "downloads")
-		check(w.t, err)
+		must.OK(w.t, err)
 		p, err := s.Resume(m)
-		check(w.t, err)
+		must.OK(w.t, err)
 		_, err = p.Write(w.copies[m.Hash])
-		check(w.t, err)
-		check(w.t, w.history.Import(p))
+		must.OK(w.t, err)
+		must.OK(w.t, w.history.Import(p))
 	}
 }
 
@@ -230,7 +231,7 @@ func (w *world) parsed(filter string) *topic.Filters {
 	if f == nil {
 		var err error
 		f, err = topic.ParseFilters(filter)
-		check(w.t, err)
+		must.OK(w.t, err)
 		w.filters[filter] = f
 	}
 	return f
@@ -243,17 +244,10 @@ func (w *world) rise(filter string, seq uint64) {
 	w.trimPoints = w.trimPoints.With(f)
 }
 
-func check(t rapid.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // drawFilters returns random filters. Some are limited to a slot.
 func drawFilters(rt *rapid.T) *topic.Filters {
 	f, err := topic.ParseFilters(someFilters.Draw(rt, "filters")...)
-	check(rt, err)
+	must.OK(rt, err)
 	count := rapid.SampledFrom([]int{1, 1, 2, 3}).Draw(rt, "slots")
 	return f.InSlot(topic.Slot{
 		Number: rapid.IntRange(0, count-1).Draw(rt, "slot"), Count: count, KeyLevels: rapid.IntRange(0, 3).Draw(rt, "key"),
@@ -393,11 +387,11 @@ func (w *world) damage(rt *rapid.T) {
 	}
 	switch rapid.IntRange(0, 2).Draw(rt, "how") {
 	case 0:
-		check(w.t, w.fsys.Lose(name))
+		must.OK(w.t, w.fsys.Lose(name))
 	case 1:
-		check(w.t, w.fsys.FlipBit(name, rapid.Int64Range(0, m.Bytes*8-1).Draw(rt, "bit")))
+		must.OK(w.t, w.fsys.FlipBit(name, rapid.Int64Range(0, m.Bytes*8-1).Draw(rt, "bit")))
 	case 2:
-		check(w.t, w.fsys.Truncate(name, rapid.Int64Range(0, m.Bytes-1).Draw(rt, "size")))
+		must.OK(w.t, w.fsys.Truncate(name, rapid.Int64Range(0, m.Bytes-1).Draw(rt, "size")))
 	}
 }
 
@@ -405,7 +399,7 @@ func (w *world) damage(rt *rapid.T) {
 func (w *world) expire() {
 	if files := w.history.Manifest().Files; len(files) > 3 {
 		refused, mismatch := w.history.Install(segments.Edit{Remove: hashes(upTo(files, files[0].Last))})
-		check(w.t, errors.Join(refused, mismatch))
+		must.OK(w.t, errors.Join(refused, mismatch))
 		w.rise("**", w.history.Oldest())
 	}
 }
@@ -439,7 +433,7 @@ func TestEndAt(t *testing.T) {
 		w.install()
 	}
 	filters, err := topic.ParseFilters("a/b")
-	check(t, err)
+	must.OK(t, err)
 	c := recovery.NewCursor(w.source(), filters, 0)
 	defer c.Close()
 	c.EndAt(1)

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/node/recovery"
 )
 
@@ -30,7 +31,7 @@ func TestInterruptedWindow(t *testing.T) {
 	}
 	for seq := uint64(0); seq < messages; {
 		records, _, err := c.Next(t.Context(), nil, 1<<20)
-		check(t, err)
+		must.OK(t, err)
 		for r := range message.Records(records) {
 			if seq++; r.Seq() != seq {
 				t.Fatalf("got seq %d, want %d", r.Seq(), seq)

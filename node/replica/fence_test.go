@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"chorale/internal/access"
+	"chorale/internal/must"
 	"chorale/internal/retention"
 	"chorale/node/replica/repair"
 	"chorale/raftfsm"
@@ -19,9 +20,7 @@ import (
 
 func (c *cluster) succeeds(err error) {
 	c.t.Helper()
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	must.OK(c.t, err)
 }
 
 // eraseNow erases a filter, and waits until the files are rewritten.

@@ -13,6 +13,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/node/recovery"
 	"chorale/segments"
@@ -67,19 +68,14 @@ func (w *world) publish(n int) {
 func (w *world) segment() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	must := func(err error) {
-		if err != nil {
-			w.t.Fatal(err)
-		}
-	}
-	must(w.source.History.Cut())
+	must.OK(w.t, w.source.History.Cut())
 	for more := true; more; {
 		var err error
 		more, err = w.source.History.BuildOne()
-		must(err)
+		must.OK(w.t, err)
 	}
 	refused, mismatch := w.source.History.Install(segments.Edit{Add: w.source.History.Proposals()})
-	must(errors.Join(refused, mismatch))
+	must.OK(w.t, errors.Join(refused, mismatch))
 }
 
 // restart empties the tip like a restore: it only has messages that are in no file.

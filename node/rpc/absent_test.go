@@ -9,6 +9,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/internal/must"
 	"chorale/raftfsm"
 )
 
@@ -17,7 +18,7 @@ func (p *past) expireAll(filter string) {
 	end := p.State().End()
 	limit := func(age time.Duration) {
 		policy := &api.RetentionPolicy{Filter: filter, MaxAge: api.Duration(age)}
-		must(p.access.SetRetention(p.t.Context(), &api.SetRetentionRequest{Policy: policy}))
+		must.Get(p.access.SetRetention(p.t.Context(), &api.SetRetentionRequest{Policy: policy}))
 	}
 
 	limit(time.Second)
@@ -63,7 +64,7 @@ func (p *past) expectTopic(name string, want ...uint64) {
 
 	var listed []uint64
 	for stats, err := range p.c.Topics(ctx, name) {
-		listed = append(listed, must(stats, err).LastSeq)
+		listed = append(listed, must.Get(stats, err).LastSeq)
 	}
 	expect("listing", listed, nil)
 }
@@ -71,7 +72,7 @@ func (p *past) expectTopic(name string, want ...uint64) {
 // expectConditions checks that conditions agree on whether a topic exists.
 func (p *past) expectConditions(name string, exists bool) {
 	ctx := p.t.Context()
-	publisher := must(p.c.Publisher(client.PublisherOptions{}))
+	publisher := must.Get(p.c.Publisher(client.PublisherOptions{}))
 	defer publisher.Close(ctx)
 
 	for _, filter := range []string{name, name + "/**"} {
@@ -109,7 +110,7 @@ func testAbsentTopics(t *testing.T, policy string) {
 	}
 	atZero := map[string]client.Position{}
 	for _, way := range ways {
-		s := must(p.c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{way.name}, From: client.AfterSeq(0)}))
+		s := must.Get(p.c.Subscribe(ctx, client.SubscribeOptions{Filters: []string{way.name}, From: client.AfterSeq(0)}))
 		atZero[way.name] = s.Position()
 		s.Close()
 	}
@@ -128,7 +129,7 @@ func testAbsentTopics(t *testing.T, policy string) {
 
 	for _, name := range []string{"runs/deleted", "runs/deleted-and-forgotten"} {
 		p.Publish("x", name)
-		must(p.access.Delete(ctx, &api.DeleteRequest{Filter: name}))
+		must.Get(p.access.Delete(ctx, &api.DeleteRequest{Filter: name}))
 	}
 	var forget raftfsm.Forget
 	for _, name := range append(forgotten, "runs/deleted-and-forgotten") {
@@ -163,7 +164,7 @@ func testAbsentTopics(t *testing.T, policy string) {
 		}
 
 		check()
-		check(must(p.c.Append(ctx, way.name, 0, client.Message{})))
+		check(must.Get(p.c.Append(ctx, way.name, 0, client.Message{})))
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/node/admission/budget"
 
 	"google.golang.org/grpc"
@@ -25,7 +26,7 @@ func TestRequestOfStrangerIsNotRead(t *testing.T) {
 	for owner, info := range r.server.GetServiceInfo() {
 		for _, m := range info.Methods {
 			if name := "/" + owner + "/" + m.Name; !isPublic(name) {
-				streams[name] = must(r.conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, name))
+				streams[name] = must.Get(r.conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, name))
 			}
 		}
 	}
@@ -41,7 +42,7 @@ func TestLongListIsNotDecoded(t *testing.T) {
 	c := api.NewMessagesClient(newRig(t, true).conn)
 	m := &api.Message{Topic: "a", Payload: make([]byte, maxListEntries)}
 	q := &api.SendRequest{Messages: []*api.Message{m}}
-	must(c.Send(t.Context(), q))
+	must.Get(c.Send(t.Context(), q))
 	m.ProtoReflect().SetUnknown(bytes.Repeat([]byte{0x12, 0}, maxListEntries)) // empty headers
 	if _, err := c.Send(t.Context(), q); !strings.Contains(fmt.Sprint(err), "list entries") {
 		t.Errorf("got %v", err)
@@ -54,7 +55,7 @@ func TestHealthChecksAreLimited(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	for range budget.MaxPublicCalls {
-		must(must(r.health.Watch(ctx, q)).Recv())
+		must.Get(must.Get(r.health.Watch(ctx, q)).Recv())
 	}
 	if _, err := r.health.Check(ctx, q); status.Code(err) != codes.ResourceExhausted {
 		t.Errorf("one check too many: %v", err)

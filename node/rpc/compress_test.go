@@ -10,6 +10,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/internal/must"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -40,27 +41,27 @@ func TestCompressedDelivery(t *testing.T) {
 	wire := new(wireBytes)
 	r.Publish(payload, "a", "b", "a")
 	counted := []grpc.DialOption{grpc.WithStatsHandler(wire), grpc.WithTransportCredentials(insecure.NewCredentials())}
-	conn := must(grpc.NewClient(r.conn.Target(), counted...))
+	conn := must.Get(grpc.NewClient(r.conn.Target(), counted...))
 	defer conn.Close()
-	c := must(client.Dial([]string{r.conn.Target()}, client.Options{Nodes: client.GivenOnly, DialOptions: counted}))
+	c := must.Get(client.Dial([]string{r.conn.Target()}, client.Options{Nodes: client.GivenOnly, DialOptions: counted}))
 	defer c.Close()
 	readers := map[string]func(compress bool) string{
 		"Stream": func(compress bool) (got string) {
-			s := must(c.Subscribe(t.Context(), client.SubscribeOptions{Filters: []string{"a"}, Compress: compress}))
+			s := must.Get(c.Subscribe(t.Context(), client.SubscribeOptions{Filters: []string{"a"}, Compress: compress}))
 			defer s.Close()
 			for range 2 {
-				got += string(must(s.Next(t.Context())).Payload)
+				got += string(must.Get(s.Next(t.Context())).Payload)
 			}
 			return got
 		},
 		"Messages": func(compress bool) (got string) {
 			q := &api.SubscribeRequest{Filters: []string{"a"}, UntilTip: true, Compress: compress}
-			for stream := must(api.NewMessagesClient(conn).Read(t.Context(), q)); ; {
+			for stream := must.Get(api.NewMessagesClient(conn).Read(t.Context(), q)); ; {
 				response, err := stream.Recv()
 				if err == io.EOF {
 					return got
 				}
-				for _, m := range must(response, err).Messages {
+				for _, m := range must.Get(response, err).Messages {
 					got += string(m.Payload)
 				}
 			}
@@ -98,7 +99,7 @@ func TestCompressNeedsGzip(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	q := &api.SubscribeRequest{Filters: []string{"a"}, Compress: true}
-	_, err := must(r.client.Subscribe(t.Context(), q, experimental.AcceptCompressors("other"))).Recv()
+	_, err := must.Get(r.client.Subscribe(t.Context(), q, experimental.AcceptCompressors("other"))).Recv()
 	if status.Code(err) != codes.InvalidArgument {
 		t.Errorf("got %v", err)
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/node/admission/budget"
 
 	"google.golang.org/grpc"
@@ -35,7 +36,7 @@ func (l countingListener) Accept() (net.Conn, error) {
 
 // narrow returns another connection, which accepts only 64 KiB of each response that isn't read.
 func (r *rig) narrow() *grpc.ClientConn {
-	conn := must(grpc.NewClient(r.conn.Target(), grpc.WithStaticStreamWindowSize(64<<10),
+	conn := must.Get(grpc.NewClient(r.conn.Target(), grpc.WithStaticStreamWindowSize(64<<10),
 		grpc.WithTransportCredentials(insecure.NewCredentials())))
 	r.t.Cleanup(func() { conn.Close() })
 	return conn
@@ -43,7 +44,7 @@ func (r *rig) narrow() *grpc.ClientConn {
 
 // askLatest calls Get, but doesn't read the response.
 func askLatest(ctx context.Context, conn *grpc.ClientConn, name string) grpc.ClientStream {
-	s := must(conn.NewStream(ctx, &grpc.StreamDesc{}, api.Messages_Get_FullMethodName))
+	s := must.Get(conn.NewStream(ctx, &grpc.StreamDesc{}, api.Messages_Get_FullMethodName))
 	s.SendMsg(&api.GetRequest{Topic: name}) // RecvMsg reports the error
 	return s
 }
@@ -58,17 +59,17 @@ func TestUnreadResponseCountsUntilRevoked(t *testing.T) {
 	r := newRig(t, true)
 	r.Publish(strings.Repeat("x", 500<<10), "shop/a")
 	shop := r.token(t.Context(), "shop", &api.Rights{Subscribe: []string{"shop/**"}})
-	must(r.access.SetQuota(t.Context(), &api.Quota{Token: "shop", Subscriptions: 1}))
+	must.Get(r.access.SetQuota(t.Context(), &api.Quota{Token: "shop", Subscriptions: 1}))
 	conn, q := r.narrow(), &api.GetRequest{Topic: "shop/a"}
 	for range 20 { // a response that was read doesn't count
-		must(api.NewMessagesClient(conn).Get(shop, q))
+		must.Get(api.NewMessagesClient(conn).Get(shop, q))
 	}
 	unread := askLatest(shop, conn, "shop/a")
-	must(unread.Header()) // the handler has returned
+	must.Get(unread.Header()) // the handler has returned
 	if _, err := api.NewMessagesClient(r.conn).Get(shop, q); status.Code(err) != codes.ResourceExhausted {
 		t.Errorf("a second read: %v", err)
 	}
-	must(r.access.RevokeToken(t.Context(), &api.TokenName{Name: "shop"}))
+	must.Get(r.access.RevokeToken(t.Context(), &api.TokenName{Name: "shop"}))
 	r.budget.Sweep()
 	r.budget.Sweep()
 	if err := unread.RecvMsg(&api.Delivery{}); status.Code(err) != codes.Unavailable {
@@ -92,10 +93,10 @@ func TestReadersWaitForRoom(t *testing.T) {
 	for range readers {
 		s := askLatest(shop, conn, "shop/a")
 		if streams = append(streams, s); r.budget.Status().UnsentBytes < rigBytes/4 {
-			must(s.Header())
+			must.Get(s.Header())
 		}
 	}
-	must(api.NewMessagesClient(r.conn).Get(other, &api.GetRequest{Topic: "shop/a"}))
+	must.Get(api.NewMessagesClient(r.conn).Get(other, &api.GetRequest{Topic: "shop/a"}))
 	errs := make(chan error)
 	for _, s := range streams {
 		go func() { errs <- s.RecvMsg(&api.Delivery{}) }()
@@ -117,11 +118,11 @@ func TestOnlyWhatReadsNothingIsClosed(t *testing.T) {
 	slow, deaf := r.narrow(), r.narrow()
 	paused := askLatest(t.Context(), slow, "a")
 	lost := askLatest(t.Context(), deaf, "a")
-	must(paused.Header())
-	must(lost.Header())
+	must.Get(paused.Header())
+	must.Get(lost.Header())
 	r.Until("a connection is closed", func() bool { // the stall begins only when the window is full
 		for range 70 {
-			must(api.NewStreamClient(slow).GetStatus(t.Context(), &api.GetStatusRequest{}))
+			must.Get(api.NewStreamClient(slow).GetStatus(t.Context(), &api.GetStatusRequest{}))
 			r.budget.Sweep()
 		}
 		return r.budget.Status().Closed[budget.Stalled] > 0
@@ -155,7 +156,7 @@ func TestRefusalBuildsNoFilters(t *testing.T) {
 	}
 	none := r.token(t.Context(), "none", &api.Rights{})
 	allocations := testing.AllocsPerRun(1, func() {
-		if _, err := must(r.client.Subscribe(none, q)).Recv(); status.Code(err) != codes.PermissionDenied {
+		if _, err := must.Get(r.client.Subscribe(none, q)).Recv(); status.Code(err) != codes.PermissionDenied {
 			t.Error(err)
 		}
 	})
@@ -172,9 +173,9 @@ func TestTopicsOfAReadAreCounted(t *testing.T) {
 		names = append(names, fmt.Sprint("a/", i))
 	}
 	r.Publish("", names...)
-	read := must(api.NewMessagesClient(r.conn).Read(t.Context(), &api.SubscribeRequest{Filters: []string{"a/**"}}))
+	read := must.Get(api.NewMessagesClient(r.conn).Read(t.Context(), &api.SubscribeRequest{Filters: []string{"a/**"}}))
 	for n := 0; n < len(names); {
-		n += len(must(read.Recv()).Messages)
+		n += len(must.Get(read.Recv()).Messages)
 	}
 	r.untilBudget("the topics count", func(s budget.Status) bool {
 		return s.UnsentBytes == 0 && s.HeldBytes > 32*int64(len(names))

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/node/service"
 
 	"github.com/hashicorp/raft"
@@ -61,7 +62,7 @@ func TestReflectionNeedsAToken(t *testing.T) {
 	wrong := r.with(&api.TokenSecret{Secret: "wrong"})
 	valid := r.token(t.Context(), "none", &api.Rights{})
 	for ctx, want := range map[context.Context]codes.Code{wrong: codes.Unauthenticated, valid: codes.OK} {
-		stream := must(reflection.NewServerReflectionClient(r.conn).ServerReflectionInfo(ctx))
+		stream := must.Get(reflection.NewServerReflectionClient(r.conn).ServerReflectionInfo(ctx))
 		q := &reflection.ServerReflectionRequest{MessageRequest: &reflection.ServerReflectionRequest_ListServices{}}
 		_ = stream.Send(q) // Recv returns the error
 		if _, err := stream.Recv(); status.Code(err) != want {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/node/admission/budget"
 )
 
@@ -21,7 +22,7 @@ func TestIdleSlotsCountTheirFilters(t *testing.T) {
 		config.Filters = append(config.Filters, fmt.Sprint("shop/", i, strings.Repeat("/a", 10)))
 	}
 	join := &api.JoinGroupRequest{Group: config, Timeout: api.Duration(time.Second)}
-	must(api.NewGroupsClient(r.conn).JoinGroup(shop, join))
+	must.Get(api.NewGroupsClient(r.conn).JoinGroup(shop, join))
 	r.untilBudget("the filters of all slots count", func(s budget.Status) bool {
 		return s.HeldBytes > slots*filters*leastBytesPerFilter
 	})

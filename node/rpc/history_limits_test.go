@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/internal/must"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -31,7 +32,7 @@ func TestHistoryNeedsRightsAndQuota(t *testing.T) {
 	messages := api.NewMessagesClient(r.conn)
 	for kind, q := range pastReads("shop/**") {
 		shop := r.token(t.Context(), kind, &api.Rights{Subscribe: []string{"shop/**"}})
-		if _, err := must(messages.Read(shop, pastReads("**")[kind])).Recv(); status.Code(err) != codes.PermissionDenied {
+		if _, err := must.Get(messages.Read(shop, pastReads("**")[kind])).Recv(); status.Code(err) != codes.PermissionDenied {
 			t.Errorf("%s without the right: %v", kind, err)
 		}
 		_, err := messages.Get(shop, &api.GetRequest{Topic: "secret", At: api.AtSeq(5)})
@@ -39,9 +40,9 @@ func TestHistoryNeedsRightsAndQuota(t *testing.T) {
 			t.Errorf("one topic without the right: %v", err)
 		}
 
-		must(r.access.SetQuota(t.Context(), &api.Quota{Token: kind, ReadBytesPerSecond: 1000}))
+		must.Get(r.access.SetQuota(t.Context(), &api.Quota{Token: kind, ReadBytesPerSecond: 1000}))
 		ctx, cancel := context.WithCancel(shop)
-		for stream, throttled := must(messages.Read(ctx, q)), false; !throttled; {
+		for stream, throttled := must.Get(messages.Read(ctx, q)), false; !throttled; {
 			response, err := stream.Recv()
 			if err != nil {
 				t.Fatalf("%s wasn't held back by the quota: %v", kind, err)
@@ -61,11 +62,11 @@ func TestBackwardHoldsOnePage(t *testing.T) {
 		r.Publish(strings.Repeat("x", size), slices.Repeat([]string{"shop/a"}, 30)...)
 	}
 	shop := r.token(t.Context(), "shop", &api.Rights{Subscribe: []string{"shop/**"}})
-	must(r.access.SetQuota(t.Context(), &api.Quota{Token: "shop", Subscriptions: 1}))
-	stream := must(api.NewMessagesClient(r.narrow()).Read(shop, pastReads("shop/**")["backward"]))
+	must.Get(r.access.SetQuota(t.Context(), &api.Quota{Token: "shop", Subscriptions: 1}))
+	stream := must.Get(api.NewMessagesClient(r.narrow()).Read(shop, pastReads("shop/**")["backward"]))
 	next, held := uint64(count), int64(0)
 	for response, err := stream.Recv(); err != io.EOF; response, err = stream.Recv() {
-		for _, m := range must(response, err).Messages {
+		for _, m := range must.Get(response, err).Messages {
 			if m.Seq != next {
 				t.Fatalf("got seq %d, want %d", m.Seq, next)
 			}

@@ -15,6 +15,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/internal/must"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/node/status/failure"
@@ -139,12 +140,12 @@ func newPast(t *testing.T, seed uint64, seen map[string]int) *past {
 		s, err := open(ctx, d, c, method, o...)
 		return fusedStream{s, &p.cutIn}, err
 	}
-	p.c = must(client.Dial([]string{p.conn.Target()}, client.Options{
+	p.c = must.Get(client.Dial([]string{p.conn.Target()}, client.Options{
 		Nodes: client.GivenOnly, ConnectTimeout: -1, DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(cut)},
 	}))
 	t.Cleanup(func() { p.c.Close() })
 	for _, r := range []retention.Rule{pastTrimmed, pastKept} {
-		must(p.access.SetRetention(t.Context(), &api.SetRetentionRequest{
+		must.Get(p.access.SetRetention(t.Context(), &api.SetRetentionRequest{
 			Policy: &api.RetentionPolicy{Filter: r.Filter, MaxBytes: uint64(r.Bytes), KeepLast: uint64(r.KeepLast)},
 		}))
 	}
@@ -177,12 +178,12 @@ func (p *past) publish() {
 	}
 	p.noteForgotten(before)
 	p.cutIn.Store(0)
-	s := must(p.c.Subscribe(p.t.Context(), client.SubscribeOptions{
+	s := must.Get(p.c.Subscribe(p.t.Context(), client.SubscribeOptions{
 		Filters: []string{"**"}, From: client.AfterSeq(before), Until: client.AtTip(),
 	}))
 	defer s.Close()
 	for d, err := range s.Messages(p.t.Context()) {
-		must(d, err)
+		must.Get(d, err)
 		if p.born[d.Topic] == 0 {
 			p.born[d.Topic] = d.Seq
 		}
@@ -233,7 +234,7 @@ func (p *past) remove() {
 		for _, f := range files[len(files)/4:] {
 			kept += f.Bytes
 		}
-		must(p.access.SetRetention(p.t.Context(), &api.SetRetentionRequest{
+		must.Get(p.access.SetRetention(p.t.Context(), &api.SetRetentionRequest{
 			Policy: &api.RetentionPolicy{Filter: "**", MaxBytes: uint64(kept)},
 		}))
 		p.propose(raftfsm.Expire{Oldest: files[len(files)/8].First})
@@ -252,7 +253,7 @@ func (p *past) remove() {
 
 // deleteTopics deletes topics on request. It spares those whose messages have all expired.
 func (p *past) deleteTopics(filter string) {
-	if done := must(p.access.Delete(p.t.Context(), &api.DeleteRequest{Filter: filter})); done.Topics > 0 {
+	if done := must.Get(p.access.Delete(p.t.Context(), &api.DeleteRequest{Filter: filter})); done.Topics > 0 {
 		at := time.Unix(0, p.State().View().LastTime)
 		p.all = append(p.all, pastMessage{seq: done.Seq, topic: topic.Deletions, time: at})
 	}
@@ -326,7 +327,7 @@ func (p *past) subscribe(r *result, o client.SubscribeOptions) {
 // checkReads checks each kind of read once.
 func (p *past) checkReads() {
 	ctx, list := p.t.Context(), pastFilters[p.IntN(len(pastFilters))]
-	filters := must(topic.ParseFilters(list...))
+	filters := must.Get(topic.ParseFilters(list...))
 	since, low := p.moment()
 	until, high := p.moment()
 	if low > high {

@@ -8,6 +8,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/internal/must"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -31,9 +32,9 @@ func TestKeepLastAcrossReconnects(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	r.Publish(strings.Repeat("x", minBatchBytes), "a", "b", "b", "b", "b", "b", "b", "a", "a")
-	must(r.access.SetRetention(t.Context(),
+	must.Get(r.access.SetRetention(t.Context(),
 		&api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a", KeepLast: 1}}))
-	r.Until("messages are deleted", func() bool { return must(r.Catalog().Topics("a"))[0].TrimPoint == 9 })
+	r.Until("messages are deleted", func() bool { return must.Get(r.Catalog().Topics("a"))[0].TrimPoint == 9 })
 
 	versions := make(chan uint64, 100)
 	cut := func(
@@ -44,7 +45,7 @@ func TestKeepLastAcrossReconnects(t *testing.T) {
 			versions <- q.StartPosition().TrimVersion
 		}}, err
 	}
-	c := must(client.Dial([]string{r.conn.Target()}, client.Options{
+	c := must.Get(client.Dial([]string{r.conn.Target()}, client.Options{
 		Nodes: client.GivenOnly, ConnectTimeout: -1, DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(cut)},
 	}))
 	defer c.Close()
@@ -55,13 +56,13 @@ func TestKeepLastAcrossReconnects(t *testing.T) {
 		Filters: []string{"a", "b"}, From: client.AfterSeq(0), Until: client.AtTip(), BatchBytes: minBatchBytes,
 		OnReplaced: func(e client.Gap) { gaps = append(gaps, e) },
 	}
-	s := must(c.Subscribe(ctx, o))
-	must(s.Next(ctx))
-	must(s.Next(ctx))
+	s := must.Get(c.Subscribe(ctx, o))
+	must.Get(s.Next(ctx))
+	must.Get(s.Next(ctx))
 	s.Close()
 	o.From = client.Resume(s.Position())
-	for m, err := range must(c.Subscribe(ctx, o)).Messages(ctx) {
-		must(m, err)
+	for m, err := range must.Get(c.Subscribe(ctx, o)).Messages(ctx) {
+		must.Get(m, err)
 	}
 	want := []client.Gap{{Filter: "a", Last: 8, Cause: client.CauseReplaced, Certain: true}}
 	if !slices.Equal(gaps, want) {
@@ -73,7 +74,7 @@ func TestKeepLastAcrossReconnects(t *testing.T) {
 		}
 	}
 	ahead := &api.SubscribeRequest{Filters: o.Filters, UntilTip: true, TrimVersion: 100}
-	if _, err := must(r.client.Subscribe(ctx, ahead)).Recv(); status.Code(err) != codes.Unavailable {
+	if _, err := must.Get(r.client.Subscribe(ctx, ahead)).Recv(); status.Code(err) != codes.Unavailable {
 		t.Errorf("a node that is behind: got %v", err)
 	}
 }

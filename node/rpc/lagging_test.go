@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/node/service/peers"
 	"chorale/node/service/servicetest"
 	"chorale/node/transport/handshake"
@@ -76,19 +77,19 @@ func TestRevocationAtLaggingNode(t *testing.T) {
 	rotated := leader.token(t.Context(), "rotated", adminOf("**"))
 	follower.Until("it has the tokens", func() bool { return follower.State().End() == leader.State().End() })
 	link.held.Store(true)
-	must(leader.access.RevokeToken(t.Context(), &api.TokenName{Name: "revoked"}))
-	must(leader.access.RotateToken(t.Context(), &api.TokenName{Name: "rotated"}))
+	must.Get(leader.access.RevokeToken(t.Context(), &api.TokenName{Name: "revoked"}))
+	must.Get(leader.access.RotateToken(t.Context(), &api.TokenName{Name: "rotated"}))
 
 	end := leader.State().End()
 	for name, ctx := range map[string]context.Context{"revoked": revoked, "rotated": rotated} {
-		must(follower.client.GetStatus(ctx, &api.GetStatusRequest{})) // the node still accepts the token
+		must.Get(follower.client.GetStatus(ctx, &api.GetStatusRequest{})) // the node still accepts the token
 		if got := follower.outcomes(ctx, servicetest.Batch("x", "a")); got != "UNAVAILABLE" {
 			t.Errorf("%s: publishing: %s", name, got)
 		}
 		if _, err := cluster.Drain(ctx, &api.DrainRequest{NodeId: "nobody"}); status.Code(err) != codes.Unauthenticated {
 			t.Errorf("%s: draining: %v", name, err)
 		}
-		if err := finalError(must(cluster.ReadState(ctx,
+		if err := finalError(must.Get(cluster.ReadState(ctx,
 			&api.ReadStateRequest{}))); status.Code(err) != codes.Unauthenticated {
 			t.Errorf("%s: a backup: %v", name, err)
 		}

@@ -11,6 +11,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/internal/must"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -39,7 +40,7 @@ func TestLatestAcrossReconnects(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	change := func() { r.Publish(strings.Repeat("x", minBatchBytes), "a/1", "a/2", "b", "a/3") }
-	secret := must(r.access.CreateToken(t.Context(), &api.CreateTokenRequest{
+	secret := must.Get(r.access.CreateToken(t.Context(), &api.CreateTokenRequest{
 		Name: "a", Rights: &api.Rights{Subscribe: []string{"a/**"}},
 	}))
 	change()
@@ -53,19 +54,19 @@ func TestLatestAcrossReconnects(t *testing.T) {
 		s, err := open(ctx, d, c, method, o...)
 		return &brittleStream{ClientStream: s, onCut: change}, err
 	}
-	c := must(client.Dial([]string{r.conn.Target()}, client.Options{
+	c := must.Get(client.Dial([]string{r.conn.Target()}, client.Options{
 		Token:          secret.Secret,
 		Nodes:          client.GivenOnly,
 		ConnectTimeout: -1,
 		DialOptions:    []grpc.DialOption{grpc.WithChainStreamInterceptor(cut)},
 	}))
 	defer c.Close()
-	s := must(c.Subscribe(ctx, client.SubscribeOptions{
+	s := must.Get(c.Subscribe(ctx, client.SubscribeOptions{
 		Filters: []string{"a/**"}, From: client.Latest(), Until: client.AtTip(), BatchBytes: minBatchBytes,
 	}))
 	var got []string
 	for m, err := range s.Messages(ctx) {
-		got = append(got, fmt.Sprint(must(m, err).Topic, " ", end-m.Seq))
+		got = append(got, fmt.Sprint(must.Get(m, err).Topic, " ", end-m.Seq))
 	}
 	if want := []string{"a/1 3", "a/2 2", "a/3 0"}; !slices.Equal(got, want) || r.State().End() == end {
 		t.Errorf("topics and distances from the end: got %q, want %q", got, want)
@@ -80,7 +81,7 @@ func TestLatestAcrossReconnects(t *testing.T) {
 		"OutOfRange.*latest_seq":     {Start: &api.SubscribeRequest_Resume{Resume: &api.ResumePosition{LatestSeq: 1 << 40}}},
 	} {
 		q.Filters = []string{"a/**"}
-		if _, err := must(r.client.Subscribe(r.with(secret),
+		if _, err := must.Get(r.client.Subscribe(r.with(secret),
 			q)).Recv(); !regexp.MustCompile(want).MatchString(fmt.Sprint(err)) {
 			t.Errorf("got %v, want %s", err, want)
 		}

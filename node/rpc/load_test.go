@@ -13,6 +13,7 @@ import (
 
 	"chorale/api"
 	"chorale/client"
+	"chorale/internal/must"
 	"chorale/internal/retention"
 	"chorale/raftfsm"
 
@@ -31,7 +32,7 @@ func loadedSeqs(e client.Entity) (seqs []uint64) {
 // goClient returns a client that uses only this node.
 func (r *rig) goClient(token string, options ...grpc.DialOption) *client.Client {
 	o := client.Options{Token: token, Nodes: client.GivenOnly, ConnectTimeout: -1, DialOptions: options}
-	c := must(client.Dial([]string{r.conn.Target()}, o))
+	c := must.Get(client.Dial([]string{r.conn.Target()}, o))
 	r.t.Cleanup(func() { c.Close() })
 	return c
 }
@@ -68,7 +69,7 @@ func TestLoad(t *testing.T) {
 	old, expired, whole := publish("b/order"), publish("a/part"), publish("a/whole")
 	deleted, formerLife, formerValue := publish("b/deleted"), publish("b/again"), publish("k/again")
 	for _, name := range []string{"b/deleted", "b/again", "k/again"} {
-		must(p.access.Delete(ctx, &api.DeleteRequest{Filter: name}))
+		must.Get(p.access.Delete(ctx, &api.DeleteRequest{Filter: name}))
 	}
 	publish("k/value")
 	publish("k/again")
@@ -129,7 +130,7 @@ func TestLoad(t *testing.T) {
 		}
 	}
 
-	page := must(api.NewMessagesClient(p.conn).Load(ctx, &api.LoadRequest{Topic: "b/large"}))
+	page := must.Get(api.NewMessagesClient(p.conn).Load(ctx, &api.LoadRequest{Topic: "b/large"}))
 	if !page.More || page.Version != large[0] || len(page.Messages[0].Payload) != 1<<20 {
 		t.Errorf("the first page ends at %d, and more is %t", page.Version, page.More)
 	}
@@ -140,7 +141,7 @@ func TestLoadNeedsRightsAndQuota(t *testing.T) {
 	r := newRig(t, true)
 	r.Publish(strings.Repeat("x", 300<<10), "shop/a")
 	shop := r.token(t.Context(), "shop", &api.Rights{Subscribe: []string{"shop/**"}})
-	must(r.access.SetQuota(t.Context(), &api.Quota{Token: "shop", ReadBytesPerSecond: 100}))
+	must.Get(r.access.SetQuota(t.Context(), &api.Quota{Token: "shop", ReadBytesPerSecond: 100}))
 
 	for _, c := range []struct {
 		topic string
@@ -203,7 +204,7 @@ func TestAppend(t *testing.T) {
 		return lossyStream{s, &answers}, err
 	}
 	rights := &api.Rights{Publish: []string{"a/**"}, Subscribe: []string{"a/**"}}
-	token := must(r.access.CreateToken(ctx, &api.CreateTokenRequest{Name: "a", Rights: rights}))
+	token := must.Get(r.access.CreateToken(ctx, &api.CreateTokenRequest{Name: "a", Rights: rights}))
 	c := r.goClient(token.Secret, grpc.WithChainStreamInterceptor(lossy))
 
 	var writers sync.WaitGroup
@@ -260,7 +261,7 @@ func TestCanceledAppend(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 10 {
-		version = must(c.Append(t.Context(), "a", version, client.Message{}))
+		version = must.Get(c.Append(t.Context(), "a", version, client.Message{}))
 	}
 	if got := streams.Load() - 1; got != 1 {
 		t.Errorf("the later appends have used %d publishers, want 1", got)

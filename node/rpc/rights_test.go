@@ -11,6 +11,7 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/node/service/servicetest"
 
 	"google.golang.org/grpc"
@@ -20,16 +21,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
-}
-
 // token creates a child of the token in ctx, and returns a context with the new token.
 func (r *rig) token(ctx context.Context, name string, rights *api.Rights) context.Context {
-	return r.with(must(r.access.CreateToken(ctx, &api.CreateTokenRequest{Name: name, Rights: rights})))
+	return r.with(must.Get(r.access.CreateToken(ctx, &api.CreateTokenRequest{Name: name, Rights: rights})))
 }
 
 func (r *rig) with(s *api.TokenSecret) context.Context {
@@ -42,10 +36,10 @@ func adminOf(filter string) *api.Rights { return &api.Rights{Admin: []string{fil
 
 // outcomes publishes a batch, and returns the kind of its error or of its outcomes.
 func (r *rig) outcomes(ctx context.Context, batch []byte) string {
-	stream := must(r.client.Publish(ctx))
+	stream := must.Get(r.client.Publish(ctx))
 	defer stream.CloseSend()
 	_ = stream.Send(&api.PublishRequest{Batch: batch}) // Recv returns the error
-	got := must(stream.Recv())
+	got := must.Get(stream.Recv())
 	if got.Error != nil {
 		return got.Error.Kind.String()
 	}
@@ -72,7 +66,7 @@ func TestPublishRights(t *testing.T) {
 	a := r.token(root, "a", adminOf("a/**"))
 	b := r.token(root, "b", adminOf("b/**"))
 	ops := r.token(root, "ops", adminOf("**"))
-	must(r.access.SetQuota(root, &api.Quota{Subtree: "a/few/**", Topics: 2}))
+	must.Get(r.access.SetQuota(root, &api.Quota{Subtree: "a/few/**", Topics: 2}))
 	numbered := func(topic string) []byte {
 		var b message.Builder
 		b.Add(1, message.Entry{Topic: topic})
@@ -106,7 +100,7 @@ func TestPublishRights(t *testing.T) {
 	}
 	id := message.ProducerID{1}
 	for ctx, want := range map[context.Context]uint64{a: 1, ops: 0} {
-		if got := must(r.client.GetProducer(ctx, &api.GetProducerRequest{ProducerId: id[:]})); got.LastNumber != want {
+		if got := must.Get(r.client.GetProducer(ctx, &api.GetProducerRequest{ProducerId: id[:]})); got.LastNumber != want {
 			t.Errorf("the producer's last number is %d, want %d", got.LastNumber, want)
 		}
 	}
@@ -124,17 +118,17 @@ func TestStreamsEndWithTheirToken(t *testing.T) {
 		end  func()
 	}{
 		{"expired", time.Second, func() {}},
-		{"revoked", 0, func() { must(r.access.RevokeToken(root, &api.TokenName{Name: "revoked"})) }},
-		{"rotated", 0, func() { must(r.access.RotateToken(root, &api.TokenName{Name: "rotated"})) }},
-		{"orphan", 0, func() { must(r.access.RevokeToken(root, &api.TokenName{Name: "parent"})) }},
+		{"revoked", 0, func() { must.Get(r.access.RevokeToken(root, &api.TokenName{Name: "revoked"})) }},
+		{"rotated", 0, func() { must.Get(r.access.RotateToken(root, &api.TokenName{Name: "rotated"})) }},
+		{"orphan", 0, func() { must.Get(r.access.RevokeToken(root, &api.TokenName{Name: "parent"})) }},
 	} {
-		ctx := r.with(must(r.access.CreateToken(parent, &api.CreateTokenRequest{
+		ctx := r.with(must.Get(r.access.CreateToken(parent, &api.CreateTokenRequest{
 			Name: c.name, Rights: adminOf("a/**"), Ttl: api.Duration(c.ttl),
 		})))
-		publish := must(r.client.Publish(ctx))
-		subscribe := must(r.client.Subscribe(ctx, &api.SubscribeRequest{Filters: []string{"a/**"}}))
-		must(publish.Header())
-		must(subscribe.Header())
+		publish := must.Get(r.client.Publish(ctx))
+		subscribe := must.Get(r.client.Subscribe(ctx, &api.SubscribeRequest{Filters: []string{"a/**"}}))
+		must.Get(publish.Header())
+		must.Get(subscribe.Header())
 		c.end()
 		_, late := r.client.GetStatus(ctx, &api.GetStatusRequest{})
 		for _, err := range []error{finalError(publish), finalError(subscribe)} {
@@ -163,12 +157,13 @@ func FuzzCalls(f *testing.F) {
 			&api.PublishRequest{Batch: servicetest.Batch("x", "a", "b/x")},
 			&api.SendRequest{Messages: []*api.Message{{Topic: "b/x"}}}, &api.TokenName{Name: "b/x"}, &api.Quota{},
 		} {
-			f.Add(uint8(i), must(proto.Marshal(q)))
+			f.Add(uint8(i), must.Get(proto.Marshal(q)))
 		}
 	}
 	r, secret := newRig(f, true), "b/"+rand.Text()
 	r.Publish(secret, "b/x", secret)
-	token := must(r.access.CreateToken(f.Context(), &api.CreateTokenRequest{Name: rand.Text(), Rights: adminOf("a/**")}))
+	token := must.Get(r.access.CreateToken(f.Context(),
+		&api.CreateTokenRequest{Name: rand.Text(), Rights: adminOf("a/**")}))
 	f.Fuzz(func(t *testing.T, method uint8, request []byte) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second) // a subscription may never end
 		defer cancel()
@@ -186,7 +181,7 @@ func FuzzCalls(f *testing.F) {
 				t.Fatalf("response %q", got)
 			}
 		}
-		if topics := must(r.Catalog().Topics("b/**")); len(topics) != 2 || topics[0].Messages+topics[1].Messages != 2 {
+		if topics := must.Get(r.Catalog().Topics("b/**")); len(topics) != 2 || topics[0].Messages+topics[1].Messages != 2 {
 			t.Fatalf("the other subtree has changed: %v", topics)
 		}
 	})

@@ -17,6 +17,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/node/admission/budget"
 	"chorale/node/service"
 	"chorale/node/service/servicetest"
@@ -350,7 +351,7 @@ func TestWithoutCluster(t *testing.T) {
 		!strings.Contains(err.Error(), "cluster") {
 		t.Errorf("subscribe: %v", err)
 	}
-	if err := finalError(must(r.client.ListTopics(t.Context(),
+	if err := finalError(must.Get(r.client.ListTopics(t.Context(),
 		&api.ListTopicsRequest{}))); status.Code(err) != codes.Unavailable {
 		t.Errorf("topics: %v", err)
 	}

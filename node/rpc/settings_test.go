@@ -7,6 +7,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 
 	"google.golang.org/grpc"
 )
@@ -24,19 +25,19 @@ func TestLatePolicyChange(t *testing.T) {
 		return call(ctx, method, q, a, c)
 	}
 	o := client.Options{Nodes: client.GivenOnly, DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(keep)}}
-	c := must(client.Dial([]string{r.conn.Target()}, o))
+	c := must.Get(client.Dial([]string{r.conn.Target()}, o))
 	defer c.Close()
 	for _, p := range []admin.RetentionPolicy{
 		{Filter: "a/**", MaxAge: 1}, {Filter: "**", MaxAge: 1}, {Filter: "a/**"}, {Filter: "**"},
 	} {
-		must(admin.New(c).SetRetention(ctx, p))
+		must.Get(admin.New(c).SetRetention(ctx, p))
 	}
 	for _, err := range []error{copies[0](), copies[1]()} {
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	if now := must(admin.New(c).Retention(ctx)); len(now.Policies) > 0 {
+	if now := must.Get(admin.New(c).Retention(ctx)); len(now.Policies) > 0 {
 		t.Errorf("removed policies are back: %v", now)
 	}
 }
@@ -46,10 +47,10 @@ func TestRepeatedRemovalOfPolicy(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	policy := &api.RetentionPolicy{Filter: "a", MaxBytes: 1}
-	must(r.access.SetRetention(t.Context(), &api.SetRetentionRequest{Policy: policy}))
+	must.Get(r.access.SetRetention(t.Context(), &api.SetRetentionRequest{Policy: policy}))
 	for _, id := range []string{"removal", "removal", "another"} {
 		q := &api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a"}, ChangeId: id}
-		if warning := must(r.access.SetRetention(t.Context(), q)).GetWarning(); (warning != "") != (id == "another") {
+		if warning := must.Get(r.access.SetRetention(t.Context(), q)).GetWarning(); (warning != "") != (id == "another") {
 			t.Errorf("%s: got the warning %q", id, warning)
 		}
 	}

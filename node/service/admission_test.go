@@ -16,6 +16,7 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/node/admission/quota"
 	"chorale/node/delivery"
 	"chorale/node/monitor/traces"
@@ -58,7 +59,7 @@ func TestQuotas(t *testing.T) {
 			noisy := r.token(r.token(root, "team", adminOf("a/**")), "noisy", adminOf("a/**"))
 			quiet := r.token(root, "quiet", adminOf("b/**"))
 			q.ReadBytesPerSecond, q.Subscriptions = 1, 1
-			must(SetQuota.Do(t.Context(), root, q))
+			must.Get(SetQuota.Do(t.Context(), root, q))
 
 			many := servicetest.Batch("x", slices.Repeat([]string{"a/x"}, 1000)...)
 			var b message.Builder
@@ -72,7 +73,7 @@ func TestQuotas(t *testing.T) {
 			request := &api.SubscribeRequest{Filters: []string{"a/x"}, UntilTip: true, MaxBatchBytes: delivery.MinBatchBytes}
 			stream := open(r, Subscribe, noisy, request)
 			for i, want := range []bool{false, true, false} { // opened, messages, and a sign of life
-				if got := must(stream.Recv()); len(got.RecordBytes()) > 0 != want ||
+				if got := must.Get(stream.Recv()); len(got.RecordBytes()) > 0 != want ||
 					strings.Contains(got.Throttled, "bytes read") != (i == 2) {
 					t.Fatalf("response %d has %d bytes of messages, and says %q", i, len(got.RecordBytes()), got.Throttled)
 				}
@@ -85,7 +86,7 @@ func TestQuotas(t *testing.T) {
 				t.Errorf("a reader of everything: %v", err)
 			}
 			q.Subscriptions = 9
-			must(SetQuota.Do(t.Context(), root, q))
+			must.Get(SetQuota.Do(t.Context(), root, q))
 			listing := finalError(open(r, ListTopics, noisy, &api.ListTopicsRequest{Filters: []string{"a/**"}}))
 			_, lookup := Get.Do(t.Context(), noisy, &api.GetRequest{Topic: "a/x"})
 			if !namesWait(listing) || !namesWait(lookup) {
@@ -94,7 +95,7 @@ func TestQuotas(t *testing.T) {
 			q.ReadBytesPerSecond = 0
 			q.Subscriptions = 1
 			q.Remove = []string{"read_bytes_per_second"}
-			must(SetQuota.Do(t.Context(), root, q))
+			must.Get(SetQuota.Do(t.Context(), root, q))
 			if first, next := finalError(stream), finalError(open(r, Subscribe, noisy, request)); first != io.EOF ||
 				next != io.EOF {
 				t.Errorf("without the limit on reads: %v, then %v", first, next)
@@ -117,7 +118,8 @@ func TestReadQuotaCountsUnsentBytes(t *testing.T) {
 		r.Publish(strings.Repeat("x", 1000), slices.Repeat([]string{"a/b/large"}, 64)...)
 		r.Publish("x", "a/b/small")
 	}
-	sub := must(r.Stream().Subscribe(t.Context(), subscription.Request{Filters: []string{"a/b/small"}, UntilTip: true}))
+	sub := must.Get(r.Stream().Subscribe(t.Context(),
+		subscription.Request{Filters: []string{"a/b/small"}, UntilTip: true}))
 	defer sub.Close()
 	var sent []byte
 	for err := error(nil); err == nil; {
@@ -140,7 +142,7 @@ func TestReadQuotaComesFirst(t *testing.T) {
 	r.Until("there are files", func() bool { return len(r.Catalog().Files()) > 1 })
 	limited := func(name string) (*Caller, func() bool) {
 		caller := r.token(r.root, name, adminOf("a/**"))
-		must(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: name, ReadBytesPerSecond: 1}))
+		must.Get(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: name, ReadBytesPerSecond: 1}))
 		limit := access.Limit{Scope: access.Scope{Token: name}, Quota: access.Quota{ReadBytes: 1}}
 		return caller, func() bool {
 			return r.service.meter.Take(t.Context(), 0, []quota.Cost{{Limit: limit, Rate: quota.ReadBytes}}) != nil
@@ -150,7 +152,7 @@ func TestReadQuotaComesFirst(t *testing.T) {
 	caller, _ := limited("explain")
 	q := &api.SubscribeRequest{Filters: []string{"a/x"}, Start: &api.SubscribeRequest_AfterSeq{AfterSeq: last - 1}}
 	for i, want := range []int{1, 0} {
-		if got := must(open(r, Explain, caller, q).Recv()); len(got.Parts) != want {
+		if got := must.Get(open(r, Explain, caller, q).Recv()); len(got.Parts) != want {
 			t.Errorf("explanation %d begins with %d parts, want %d", i, len(got.Parts), want)
 		}
 	}
@@ -160,9 +162,9 @@ func TestReadQuotaComesFirst(t *testing.T) {
 		Filters: []string{"a/none"},
 		Start:   &api.SubscribeRequest_FromTime{FromTime: api.Timestamp(r.Catalog().Files()[0].LastTime)},
 	}
-	allowed := must(caller.delivery.Admit(t.Context(), reading{caller}, q.Filters))
+	allowed := must.Get(caller.delivery.Admit(t.Context(), reading{caller}, q.Filters))
 	defer allowed.Release()
-	must(allowed.Open(t.Context(), q, nil)).Close()
+	must.Get(allowed.Open(t.Context(), q, nil)).Close()
 	if !inDebt() {
 		t.Error("the search for a time was free")
 	}
@@ -208,7 +210,7 @@ func TestDelegatedRetention(t *testing.T) {
 	}
 	for caller, want := range map[*Caller]string{team: "[a/** a/b/** a/b/c]", root: "[a/** a/b/** a/b/c secret/**]"} {
 		var got []string
-		for _, rule := range must(GetRetention.Do(t.Context(), caller, &api.GetRetentionRequest{})).Policies {
+		for _, rule := range must.Get(GetRetention.Do(t.Context(), caller, &api.GetRetentionRequest{})).Policies {
 			got = append(got, rule.Filter)
 		}
 		if fmt.Sprint(got) != want {
@@ -223,9 +225,9 @@ func TestSearchesUseReadQuota(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	team := r.token(r.root, "team", adminOf("a/**"))
-	must(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "team", ReadBytesPerSecond: 1}))
+	must.Get(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "team", ReadBytesPerSecond: 1}))
 	r.Publish(strings.Repeat("x", 10_000), "a/x")
-	must(PreviewRetention.Do(t.Context(), team,
+	must.Get(PreviewRetention.Do(t.Context(), team,
 		&api.PreviewRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/**", KeepLast: 1}}))
 	last := &api.SubscribeRequest{Filters: []string{"a/**"}, Start: &api.SubscribeRequest_FromLast{FromLast: 1}}
 	if _, err := open(r, Subscribe, team, last).Recv(); kindOf(err) != Exhausted {
@@ -242,17 +244,17 @@ func TestCostlyDeletionsTakeTurns(t *testing.T) {
 	for i := range 5000 {
 		b.Messages = append(b.Messages, &api.Message{Topic: fmt.Sprintf("a/%d/x", i)})
 	}
-	must(Send.Do(t.Context(), team, &b))
-	must(0, r.service.deleting.Acquire(t.Context(), 1))
-	must(Delete.Do(t.Context(), team, &api.DeleteRequest{Filter: "a/1/x"}))
-	must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "a/*/none"}))
+	must.Get(Send.Do(t.Context(), team, &b))
+	must.Get(0, r.service.deleting.Acquire(t.Context(), 1))
+	must.Get(Delete.Do(t.Context(), team, &api.DeleteRequest{Filter: "a/1/x"}))
+	must.Get(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "a/*/none"}))
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	if _, err := Delete.Do(ctx, team, &api.DeleteRequest{Filter: "a/**"}); err == nil {
 		t.Error("a costly deletion ran during another one")
 	}
 	r.service.deleting.Release(1)
-	if done := must(Delete.Do(t.Context(), team, &api.DeleteRequest{Filter: "a/**"})); done.Topics != 4999 {
+	if done := must.Get(Delete.Do(t.Context(), team, &api.DeleteRequest{Filter: "a/**"})); done.Topics != 4999 {
 		t.Errorf("%d topics were deleted, want 4999", done.Topics)
 	}
 }
@@ -261,8 +263,8 @@ func TestPreviewsTakeTurns(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	q := &api.PreviewRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/**", KeepLast: 1}}
-	must(PreviewRetention.Do(t.Context(), r.root, q))
-	must(0, r.service.previewing.Acquire(t.Context(), 1)) // the first preview has ended its turn
+	must.Get(PreviewRetention.Do(t.Context(), r.root, q))
+	must.Get(0, r.service.previewing.Acquire(t.Context(), 1)) // the first preview has ended its turn
 	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 	defer cancel()
 	if _, err := PreviewRetention.Do(ctx, r.root, q); err == nil {

@@ -17,6 +17,7 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/node/replica"
 	"chorale/node/service/servicetest"
 
@@ -39,7 +40,7 @@ func securedRig(t *testing.T) (*rig, map[rune]Credentials) {
 	r.service.options.IsNode = func(s *tls.ConnectionState) bool { return s.VerifiedChains[0][0].DNSNames != nil }
 	all := map[rune]Credentials{'n': showing("node", api.NodeName), 'c': showing("c"), '0': {}, '4': showing("o")}
 	for letter, q := range servicetest.Tokens() {
-		secret := must(CreateToken.Do(t.Context(), r.root, q)).Secret
+		secret := must.Get(CreateToken.Do(t.Context(), r.root, q)).Secret
 		if letter == '1' {
 			secret += "A"
 		}
@@ -47,7 +48,7 @@ func securedRig(t *testing.T) (*rig, map[rune]Credentials) {
 			all[letter] = Credentials{Authorization: "Bearer " + secret}
 		}
 	}
-	must(RevokeToken.Do(t.Context(), r.root, &api.TokenName{Name: "2"}))
+	must.Get(RevokeToken.Do(t.Context(), r.root, &api.TokenName{Name: "2"}))
 	return r, all
 }
 
@@ -112,7 +113,7 @@ func TestCallsNeedAValidCaller(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	revoked := r.token(r.root, "revoked", adminOf("**"))
-	must(RevokeToken.Do(t.Context(), r.root, &api.TokenName{Name: "revoked"}))
+	must.Get(RevokeToken.Do(t.Context(), r.root, &api.TokenName{Name: "revoked"}))
 	for what, s := range map[string]*Caller{"nil": nil, "zero": {}, "revoked": revoked} {
 		for name := range servicetest.Rights {
 			if got := try(t.Context(), s, name); got != Unauthenticated {
@@ -129,11 +130,11 @@ func TestCallsNeedAValidCaller(t *testing.T) {
 func TestOnlyNodesActForOthers(t *testing.T) {
 	t.Parallel()
 	r, callers := securedRig(t)
-	operator := must(r.service.Authenticate(t.Context(), callers['o'], GetStatus)).token.Credential()
+	operator := must.Get(r.service.Authenticate(t.Context(), callers['o'], GetStatus)).token.Credential()
 	for letter, want := range map[rune]string{'n': "token o true", 'p': "token p false", 'c': "token c false"} {
 		c := callers[letter]
 		c.Forwarded, c.OnBehalf = true, &operator
-		s := must(r.service.Authenticate(t.Context(), c, GetStatus))
+		s := must.Get(r.service.Authenticate(t.Context(), c, GetStatus))
 		if got := fmt.Sprint(s.who, " ", s.forwarded); got != want {
 			t.Errorf("caller %c: got %s, want %s", letter, got, want)
 		}
@@ -165,7 +166,7 @@ func TestPasswords(t *testing.T) {
 		c.Password = password
 		got := "refused"
 		if s, err := r.service.Authenticate(t.Context(), c, Attach); kindOf(err) != Unauthenticated {
-			got = must(s, err).who
+			got = must.Get(s, err).who
 		}
 		if got != want {
 			t.Errorf("%q: got %s, want %s", password, got, want)

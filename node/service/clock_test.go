@@ -6,6 +6,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
+	"chorale/internal/must"
 )
 
 // setTime makes the cluster's time differ from time.Now, which stands for a node with a wrong clock.
@@ -20,12 +21,12 @@ func TestTokensExpireByClusterTime(t *testing.T) {
 	const day = 24 * time.Hour
 	r := newRig(t, true)
 	r.setTime(-day)
-	secret := must(CreateToken.Do(t.Context(), r.root, &api.CreateTokenRequest{
+	secret := must.Get(CreateToken.Do(t.Context(), r.root, &api.CreateTokenRequest{
 		Name: "a", Rights: adminOf("a"), Ttl: api.Duration(time.Hour),
 	}))
 	old := r.with(secret)
 	stream := open(r, Subscribe, old, &api.SubscribeRequest{Filters: []string{"a"}})
-	must(stream.Recv())
+	must.Get(stream.Recv())
 	r.setTime(-day + 2*time.Hour)
 	if _, err := GetStatus.Do(t.Context(), old, &api.GetStatusRequest{}); kindOf(err) != Unauthenticated {
 		t.Fatalf("a new call: got %v, want an expired token", err)

@@ -8,6 +8,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/node/service/servicetest"
 )
 
@@ -51,7 +52,7 @@ func TestConditionsWait(t *testing.T) {
 	for range 2 * message.MaxBatchWildcards { // each result must make room
 		r.outcomes(s, withCondition("a/in/**"))
 	}
-	leave := must(r.Share().Conditions.Enter(t.Context(), s.token.ID, message.MaxBatchFilters))
+	leave := must.Get(r.Share().Conditions.Enter(t.Context(), s.token.ID, message.MaxBatchFilters))
 	plain, foreign := r.outcomes(s, servicetest.Batch("x", "a")), r.outcomes(other, withCondition("a/in/**"))
 	if plain != "STORED" || foreign != "STORED" {
 		t.Errorf("got %s without a condition, and %s for another team", plain, foreign)
@@ -64,7 +65,7 @@ func TestConditionsWait(t *testing.T) {
 		t.Error("the batch didn't wait")
 	}
 	leave()
-	if got := must(Send.Do(t.Context(), s, q)).Acks[0]; got.Outcome != api.Outcome_STORED {
+	if got := must.Get(Send.Do(t.Context(), s, q)).Acks[0]; got.Outcome != api.Outcome_STORED {
 		t.Errorf("got %v", got)
 	}
 }

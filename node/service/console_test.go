@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 )
 
@@ -22,19 +23,19 @@ func TestConsoleShowsOnlyOwn(t *testing.T) {
 	team := r.token(root, "team", adminOf("a/**"))
 	app := r.token(team, "app", &api.Rights{Subscribe: []string{"a/x/**"}})
 	for caller, filter := range map[*Caller]string{root: "b/x", team: "a/y", app: "a/x/1"} {
-		must(open(r, Subscribe, caller, &api.SubscribeRequest{Filters: []string{filter}}).Recv())
+		must.Get(open(r, Subscribe, caller, &api.SubscribeRequest{Filters: []string{filter}}).Recv())
 	}
 	for caller, want := range map[*Caller]string{
 		root: "5 [_audit a/x/1 a/x/2 a/y b/x] [anonymous token app token team]",
 		team: "3 [a/x/1 a/x/2 a/y] [token app token team]",
 		app:  "2 [a/x/1 a/x/2] [token app]",
 	} {
-		tree := must(BrowseTopics.Do(t.Context(), caller, &api.BrowseTopicsRequest{}))
+		tree := must.Get(BrowseTopics.Do(t.Context(), caller, &api.BrowseTopicsRequest{}))
 		var fastest, clients []string
 		for _, b := range tree.Fastest {
 			fastest = append(fastest, b.Name)
 		}
-		for _, s := range must(ListSubscriptions.Do(t.Context(), caller, &api.ListSubscriptionsRequest{})).Subscriptions {
+		for _, s := range must.Get(ListSubscriptions.Do(t.Context(), caller, &api.ListSubscriptionsRequest{})).Subscriptions {
 			clients = append(clients, s.Client)
 		}
 		slices.Sort(clients)
@@ -48,7 +49,7 @@ func TestConsoleLimits(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	root := r.root
-	must(GetLayout.Do(t.Context(), root, &api.GetLayoutRequest{})) // without topics
+	must.Get(GetLayout.Do(t.Context(), root, &api.GetLayoutRequest{})) // without topics
 	long := &api.ListSubscriptionsRequest{Search: strings.Repeat("x", topic.MaxBytes+1)}
 	if _, err := ListSubscriptions.Do(t.Context(), root, long); kindOf(err) != Invalid {
 		t.Errorf("a long search text: got %v", err)
@@ -57,14 +58,14 @@ func TestConsoleLimits(t *testing.T) {
 	// The handler is called directly, like a call that was admitted long ago.
 	team := r.token(root, "team", adminOf("a/**"))
 	r.Publish("x", "a/old")
-	must(team.browseTopics(t.Context(), &api.BrowseTopicsRequest{}))
+	must.Get(team.browseTopics(t.Context(), &api.BrowseTopicsRequest{}))
 	r.service.console.Traffic.Expires = r.service.console.Traffic.Expires.Add(time.Hour)
 	r.Publish("x", "a/new")
-	if got := must(team.browseTopics(t.Context(), &api.BrowseTopicsRequest{})); got.Total.Topics != 2 ||
+	if got := must.Get(team.browseTopics(t.Context(), &api.BrowseTopicsRequest{})); got.Total.Topics != 2 ||
 		len(got.Fastest) != 1 {
 		t.Errorf("the rates weren't reused: %v", got)
 	}
-	must(RevokeToken.Do(t.Context(), root, &api.TokenName{Name: "team"}))
+	must.Get(RevokeToken.Do(t.Context(), root, &api.TokenName{Name: "team"}))
 	if _, err := team.browseTopics(t.Context(), &api.BrowseTopicsRequest{}); kindOf(err) != Unauthenticated {
 		t.Errorf("after a revocation: got %v", err)
 	}

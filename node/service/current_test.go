@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"chorale/internal/access"
+	"chorale/internal/must"
 	"chorale/node/replica"
 	"chorale/node/service/servicetest"
 
@@ -76,7 +77,7 @@ func TestNoCallAnswersFromOldState(t *testing.T) {
 			t.Errorf("%s: got %q: a call must either have the trait current, or be in withoutLeader", name, got)
 		}
 	}
-	must(GetMetrics.Do(t.Context(), r.root, nil))
+	must.Get(GetMetrics.Do(t.Context(), r.root, nil))
 	if got := tryWith(t.Context(), r.root, "GetStatus", `{"current":true}`); got != Unavailable {
 		t.Errorf("the current status: got %q", got)
 	}

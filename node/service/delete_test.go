@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 )
 
@@ -35,7 +36,7 @@ func TestDeletionReachesItsSlot(t *testing.T) {
 	const slots, name = 4, "c/42/orders"
 	r := newRig(t, true)
 	r.Publish("", name)
-	must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "c/42/**"}))
+	must.Get(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "c/42/**"}))
 	for number := range slots {
 		_, events := r.readEvents(t, &api.SubscribeRequest{
 			Filters: []string{"c/*/orders"}, Slot: &api.Slot{Number: uint32(number), Count: slots},
@@ -58,7 +59,7 @@ func TestEachReadGetsAllEvents(t *testing.T) {
 	var want []uint64
 	for i := range 5 {
 		r.Publish("", fmt.Sprint("c/", i, "/0"))
-		done := must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: fmt.Sprint("c/", i, "/**")}))
+		done := must.Get(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: fmt.Sprint("c/", i, "/**")}))
 		r.Publish("", fmt.Sprint("kept/", i))
 		want = append(want, slices.Repeat([]uint64{done.Seq}, 200)...)
 		want = append(want, r.State().LastSeqOf(fmt.Sprint("kept/", i)))

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/node/recovery"
 )
@@ -15,11 +16,11 @@ import (
 // handleDeletions creates a group whose member handles deletions, but never commits.
 func (r *rig) handleDeletions(name string, filters ...string) {
 	group := &api.GroupConfig{Name: name, Filters: filters, Slots: 4}
-	must(open(r, JoinGroup, r.root, &api.JoinGroupRequest{Group: group, Deletions: true}).Recv())
+	must.Get(open(r, JoinGroup, r.root, &api.JoinGroupRequest{Group: group, Deletions: true}).Recv())
 }
 
 func (r *rig) remove(filter string, erase bool) *api.DeleteResponse {
-	return must(Delete.Do(r.t.Context(), r.root, &api.DeleteRequest{Filter: filter, Erase: erase}))
+	return must.Get(Delete.Do(r.t.Context(), r.root, &api.DeleteRequest{Filter: filter, Erase: erase}))
 }
 
 // stores reports whether the node still has a payload, deleted or not.
@@ -30,7 +31,7 @@ func (r *rig) stores(payload string) bool {
 	defer cursor.Close()
 	for cursor.Position() < r.State().End() {
 		records, _, err := cursor.Next(r.t.Context(), nil, 1<<20)
-		if strings.Contains(string(must(records, err)), payload) {
+		if strings.Contains(string(must.Get(records, err)), payload) {
 			return true
 		}
 	}
@@ -42,9 +43,9 @@ func (r *rig) awaitErasure(number uint64, want string) {
 	r.t.Helper()
 	r.Until(fmt.Sprint("erasure ", number, " is ", want), func() bool {
 		if e, _ := r.State().Erasures(); e.Turn < number {
-			must(BeginErasures.Do(r.t.Context(), r.root, &api.BeginErasuresRequest{}))
+			must.Get(BeginErasures.Do(r.t.Context(), r.root, &api.BeginErasuresRequest{}))
 		}
-		b := must(ListErasures.Do(r.t.Context(), r.root, &api.ListErasuresRequest{Number: number})).Batches[0]
+		b := must.Get(ListErasures.Do(r.t.Context(), r.root, &api.ListErasuresRequest{Number: number})).Batches[0]
 		got := b.State.String()
 		for _, g := range b.Groups {
 			got += fmt.Sprint(" ", g.Name, " ", g.State)
@@ -67,9 +68,9 @@ func TestDeletionWithoutTopics(t *testing.T) {
 	r.handleDeletions("second", "b/*")
 	r.createGroup("ignores-deletions", 1, "c/*")
 	for filter, want := range map[string]int{"a/x": 1, "b/**": 1, "c/x": 0} {
-		due := must(PreviewDeletion.Do(t.Context(), r.root, &api.PreviewDeletionRequest{Filter: filter, Harms: true}))
+		due := must.Get(PreviewDeletion.Do(t.Context(), r.root, &api.PreviewDeletionRequest{Filter: filter, Harms: true}))
 		for range 2 {
-			must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: filter, UnlessDeletedSince: &due.Seq}))
+			must.Get(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: filter, UnlessDeletedSince: &due.Seq}))
 		}
 		if events := r.State().TrimPoints().Deletions().Since(due.Seq); len(events) != want || len(due.Harms) != want {
 			t.Errorf("%s: got %d events and the harms %v, want %d", filter, len(events), due.Harms, want)
@@ -78,7 +79,7 @@ func TestDeletionWithoutTopics(t *testing.T) {
 	before := r.State().End()
 	r.Publish("new", "a/y")
 	outdated := &api.DeleteRequest{Filter: "a/y", UnlessDeletedSince: &before}
-	if done := must(Delete.Do(t.Context(), r.root, outdated)); done.Topics > 0 {
+	if done := must.Get(Delete.Do(t.Context(), r.root, outdated)); done.Topics > 0 {
 		t.Error("a late request has deleted a newer topic")
 	}
 }
@@ -127,7 +128,7 @@ func TestOnlyTheNameWaitsForAGroup(t *testing.T) {
 		t.Error("the message waits for the group")
 	}
 	r.Until("a metric names the group", func() bool {
-		for _, family := range must(r.root.groupMetrics().Gather()) {
+		for _, family := range must.Get(r.root.groupMetrics().Gather()) {
 			if family.GetName() == "chorale_deletion_wait_seconds" {
 				return strings.Contains(family.String(), `"billing"`)
 			}
@@ -135,14 +136,14 @@ func TestOnlyTheNameWaitsForAGroup(t *testing.T) {
 		return false
 	})
 
-	must(ChangeSettings.Do(t.Context(), r.root, &api.ChangeSettingsRequest{EraseWait: api.Duration(time.Second)}))
+	must.Get(ChangeSettings.Do(t.Context(), r.root, &api.ChangeSettingsRequest{EraseWait: api.Duration(time.Second)}))
 	r.awaitErasure(erasure, "DONE billing LATE")
 	if got := r.exactNotices(); !slices.Equal(got, []string{"a/x"}) {
 		t.Errorf("the late group can learn the names %q, want a/x", got)
 	}
 
 	before := r.lastBatch()
-	must(DeleteGroup.Do(t.Context(), r.root, &api.DeleteGroupRequest{Name: "billing"}))
+	must.Get(DeleteGroup.Do(t.Context(), r.root, &api.DeleteGroupRequest{Name: "billing"}))
 	r.awaitErasure(erasure, "DONE")
 	if len(r.exactNotices()) > 0 || r.lastBatch() == before {
 		t.Error("the name that was kept for the group wasn't purged")

@@ -7,11 +7,12 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/must"
 )
 
 func TestReadStateStuckClient(t *testing.T) {
 	r := newRig(t, true)
-	state := must(r.Snapshot(t.Context())) // the replica runs in real time, so it can't be called in the bubble
+	state := must.Get(r.Snapshot(t.Context())) // the replica runs in real time, so it can't be called in the bubble
 	defer state.Release()
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)

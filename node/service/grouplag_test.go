@@ -12,16 +12,17 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/must"
 
 	"github.com/hashicorp/go-hclog"
 )
 
 func (r *rig) createGroup(name string, slots uint32, filters ...string) {
-	must(CreateGroup.Do(r.t.Context(), r.root, &api.GroupConfig{Name: name, Filters: filters, Slots: slots}))
+	must.Get(CreateGroup.Do(r.t.Context(), r.root, &api.GroupConfig{Name: name, Filters: filters, Slots: slots}))
 }
 
 func (r *rig) groupWithLag(s *Caller, name string) *api.Group {
-	return must(GetGroup.Do(r.t.Context(), s, &api.GetGroupRequest{Name: name, Lag: true}))
+	return must.Get(GetGroup.Do(r.t.Context(), s, &api.GetGroupRequest{Name: name, Lag: true}))
 }
 
 func startAfter(seq uint64) *api.GroupStart {
@@ -40,16 +41,17 @@ func TestLagNeedsRightsAndQuota(t *testing.T) {
 		g.Slots[0].Lag.Messages.Low+g.Slots[1].Lag.Messages.Low != 4 {
 		t.Errorf("got %v", g)
 	}
-	if g := must(GetGroup.Do(t.Context(), reader, &api.GetGroupRequest{Name: "a/g"})); g.Lag != nil || g.LagError != "" {
+	if g := must.Get(GetGroup.Do(t.Context(), reader, &api.GetGroupRequest{Name: "a/g"})); g.Lag != nil ||
+		g.LagError != "" {
 		t.Errorf("without the flag: got %v", g)
 	}
-	listed := must(open(r, ListGroups, blind, &api.ListGroupsRequest{Lag: true}).Recv()).Groups[0]
+	listed := must.Get(open(r, ListGroups, blind, &api.ListGroupsRequest{Lag: true}).Recv()).Groups[0]
 	for _, g := range []*api.Group{r.groupWithLag(blind, "a/g"), listed} {
 		if g.Lag != nil || g.Slots[0].Lag != nil || !strings.Contains(g.LagError, "in/**") {
 			t.Errorf("without the right to subscribe: got %v", g)
 		}
 	}
-	must(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "reader", ReadBytesPerSecond: 1}))
+	must.Get(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "reader", ReadBytesPerSecond: 1}))
 	r.Publish(strings.Repeat("x", 1000), "in/1")
 	r.createGroup("a/new", 1, "in/**")
 	if g := r.groupWithLag(reader, "a/new"); g.Lag.GetMessages().GetLow() != 5 {
@@ -65,14 +67,14 @@ func TestPreviewSeek(t *testing.T) {
 	r := newRig(t, true)
 	r.createGroup("g", 3, "a/**")
 	r.Publish("", "a/1", "b", "a/2", "a/3", "b", "a/4", "a/5")
-	must(SeekGroup.Do(t.Context(), r.root, &api.SeekGroupRequest{Name: "g", Start: startAfter(3)}))
+	must.Get(SeekGroup.Do(t.Context(), r.root, &api.SeekGroupRequest{Name: "g", Start: startAfter(3)}))
 	for want, q := range map[string]*api.SeekGroupRequest{
 		"0 0": {Name: "g", Start: startAfter(3)},
 		"2 0": {Name: "g", Start: startAfter(6)},
 		"0 2": {Name: "g", Start: &api.GroupStart{}},
 		"0 1": {Name: "g", Start: &api.GroupStart{}, Filters: []string{"b"}},
 	} {
-		p := must(PreviewSeek.Do(t.Context(), r.root, q))
+		p := must.Get(PreviewSeek.Do(t.Context(), r.root, q))
 		if got := fmt.Sprint(p.Skipped.Estimate, p.Repeated.Estimate); got != want {
 			t.Errorf("%v: got %s skipped and repeated, want %s", q, got, want)
 		}
@@ -91,12 +93,12 @@ func TestPreviewOfRetentionWarnsOfGroups(t *testing.T) {
 	r.createGroup("a/done", 1, "a/**")
 	r.createGroup("a/elsewhere", 1, "a/y", "b")
 	r.createGroup("secret", 1, "a/x")
-	must(SeekGroup.Do(t.Context(), r.root, &api.SeekGroupRequest{
+	must.Get(SeekGroup.Do(t.Context(), r.root, &api.SeekGroupRequest{
 		Name: "a/done", Start: startAfter(r.State().LastSeqOf("a/x")),
 	}))
 	var p *api.PreviewRetentionResponse
 	r.Until("the messages are old enough", func() bool {
-		p = must(PreviewRetention.Do(t.Context(), team, &api.PreviewRetentionRequest{
+		p = must.Get(PreviewRetention.Do(t.Context(), team, &api.PreviewRetentionRequest{
 			Policy: &api.RetentionPolicy{Filter: "a/x", MaxAge: api.Duration(time.Nanosecond)},
 		}))
 		return p.Messages.Low == 2 && len(p.Harms) == 2 && p.Harms[0].Messages != nil
@@ -109,7 +111,7 @@ func TestPreviewOfRetentionWarnsOfGroups(t *testing.T) {
 // groupMetrics returns the values of a metric that a caller sees, by group.
 func (r *rig) groupMetrics(s *Caller, name string) map[string]float64 {
 	values := map[string]float64{}
-	for _, family := range must(must(GetMetrics.Do(r.t.Context(), s, nil)).Gather()) {
+	for _, family := range must.Get(must.Get(GetMetrics.Do(r.t.Context(), s, nil)).Gather()) {
 		for _, m := range family.Metric {
 			if family.GetName() == "chorale_group_"+name {
 				values[m.Label[0].GetValue()] = m.Gauge.GetValue()
@@ -180,15 +182,15 @@ func TestMetricsFollowGroups(t *testing.T) {
 	r.createGroup("z/deleted", 1, "a")
 	log := r.watchGroups()
 	r.Publish("", "a", "a")
-	must(SetRetention.Do(t.Context(), r.root, &api.SetRetentionRequest{
+	must.Get(SetRetention.Do(t.Context(), r.root, &api.SetRetentionRequest{
 		Policy: &api.RetentionPolicy{Filter: "a", MaxAge: api.Duration(time.Millisecond)},
 	}))
 	r.Until("the loss is reported", func() bool {
 		got := r.groupMetrics(r.root, "expired")
 		return got["z"] == 1 && got["z/deleted"] == 1 && len(got) == 201
 	})
-	must(DeleteGroup.Do(t.Context(), r.root, &api.DeleteGroupRequest{Name: "z/deleted"}))
-	must(SeekGroup.Do(t.Context(), r.root, &api.SeekGroupRequest{Name: "z", Start: startAfter(r.State().End())}))
+	must.Get(DeleteGroup.Do(t.Context(), r.root, &api.DeleteGroupRequest{Name: "z/deleted"}))
+	must.Get(SeekGroup.Do(t.Context(), r.root, &api.SeekGroupRequest{Name: "z", Start: startAfter(r.State().End())}))
 	r.Until("the loss is no longer reported", func() bool {
 		return slices.Max(slices.Collect(maps.Values(r.groupMetrics(r.root, "expired")))) == 0
 	})

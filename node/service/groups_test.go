@@ -11,6 +11,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/internal/wait"
@@ -21,7 +22,7 @@ import (
 func (r *rig) claimed(s *Caller, config *api.GroupConfig) (*api.SlotEvent, []*api.Delivery) {
 	var claim *api.SlotEvent
 	for stream := open(r, JoinGroup, s, &api.JoinGroupRequest{Group: config, Deliver: true}); ; {
-		response := must(stream.Recv())
+		response := must.Get(stream.Recv())
 		if response.Event.GetKind() == api.SlotEvent_CLAIMED {
 			claim = response.Event
 		}
@@ -45,7 +46,7 @@ func TestNodeDeliversEachSlot(t *testing.T) {
 	stream := open(r, JoinGroup, r.root, &api.JoinGroupRequest{Group: config, Deliver: true})
 	claims := map[uint32]uint64{}
 	for left := 60; left > 0; {
-		response := must(stream.Recv())
+		response := must.Get(stream.Recv())
 		if e := response.Event; e != nil {
 			claims[e.Slot.Number] = e.Claim
 		}
@@ -70,7 +71,7 @@ func TestRefusedCommitsStoreNothing(t *testing.T) {
 	r.Publish("", "in")
 	claim, inputs := r.claimed(worker, &api.GroupConfig{Name: "a/g", Filters: []string{"in"}})
 	position := func(edit func(*verify.Position)) func(*api.CommitRequest) {
-		p := must(verify.ParsePosition(inputs[0].Position))
+		p := must.Get(verify.ParsePosition(inputs[0].Position))
 		edit(&p)
 		return func(q *api.CommitRequest) { q.Position = p.String() }
 	}
@@ -110,7 +111,7 @@ func TestRefusedCommitsStoreNothing(t *testing.T) {
 	if r.State().LastSeqOf("a/out") != 0 {
 		t.Error("an output was stored")
 	}
-	got := must(commit(worker, func(*api.CommitRequest) {}))
+	got := must.Get(commit(worker, func(*api.CommitRequest) {}))
 	if got.Duplicate || got.Seq != inputs[0].Seq || got.FirstSeq+1 != r.State().LastSeqOf("a/out") {
 		t.Errorf("the right commit got %v", got)
 	}
@@ -123,8 +124,8 @@ func TestThrottledMemberKeepsItsClaim(t *testing.T) {
 	worker := r.token(r.root, "worker", &api.Rights{Publish: []string{"a/**"}, Subscribe: []string{"in"}})
 	r.Publish("", "in")
 	claim, inputs := r.claimed(worker, &api.GroupConfig{Name: "a/g", Filters: []string{"in"}})
-	must(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "worker", MessagesPerSecond: 2}))
-	must(Commit.Do(t.Context(), worker, &api.CommitRequest{
+	must.Get(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "worker", MessagesPerSecond: 2}))
+	must.Get(Commit.Do(t.Context(), worker, &api.CommitRequest{
 		Group: "a/g", Claim: claim.Claim, Position: inputs[0].Position, AfterSeq: &claim.Seq,
 		Messages: slices.Repeat([]*api.Message{{Topic: "a/out"}}, 1000),
 	}))
@@ -132,7 +133,7 @@ func TestThrottledMemberKeepsItsClaim(t *testing.T) {
 	if _, err := Commit.Do(t.Context(), worker, renewal); err != nil {
 		t.Fatalf("a renewal after many outputs: %v", err)
 	}
-	must(CreateGroup.Do(t.Context(), worker, &api.GroupConfig{Name: "a/h", Filters: []string{"in"}, Slots: 256}))
+	must.Get(CreateGroup.Do(t.Context(), worker, &api.GroupConfig{Name: "a/h", Filters: []string{"in"}, Slots: 256}))
 	if _, err := Commit.Do(t.Context(), worker, renewal); kindOf(err) != Exhausted {
 		t.Errorf("a renewal after many writes to registers: got %v", err)
 	}
@@ -145,7 +146,7 @@ func TestRenewalsLetThrottledCommitPass(t *testing.T) {
 	worker := r.token(r.root, "worker", &api.Rights{Publish: []string{"a/**"}, Subscribe: []string{"in"}})
 	r.Publish("", "in", "in")
 	claim, inputs := r.claimed(worker, &api.GroupConfig{Name: "a/g", Filters: []string{"in"}})
-	must(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "worker", MessagesPerSecond: 100}))
+	must.Get(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "worker", MessagesPerSecond: 100}))
 	ctx, cancel := context.WithTimeout(t.Context(), servicetest.Timeout)
 	var renewing sync.WaitGroup
 	defer renewing.Wait()
@@ -191,11 +192,11 @@ func TestTeamsSeeOnlyTheirGroups(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	for _, name := range []string{"a/z", "b/x", "a/x y", "a/x/y"} {
-		must(CreateGroup.Do(t.Context(), r.root, &api.GroupConfig{Name: name, Filters: []string{"**"}}))
+		must.Get(CreateGroup.Do(t.Context(), r.root, &api.GroupConfig{Name: name, Filters: []string{"**"}}))
 	}
 	team := r.token(r.root, "team", adminOf("a/**"))
 	var got []string
-	for _, g := range must(open(r, ListGroups, team, &api.ListGroupsRequest{}).Recv()).Groups {
+	for _, g := range must.Get(open(r, ListGroups, team, &api.ListGroupsRequest{}).Recv()).Groups {
 		got = append(got, g.Name)
 	}
 	if want := []string{"a/x y", "a/x/y", "a/z"}; !slices.Equal(got, want) {
@@ -223,27 +224,27 @@ func TestGapHoldsUpOneSlot(t *testing.T) {
 	t.Cleanup(watching.Wait)
 	watching.Go(func() { r.root.groupWatch.Run(t.Context()) })
 	config := &api.GroupConfig{Name: "g", Filters: []string{"jobs/**", "kept/**"}, Slots: 2}
-	must(CreateGroup.Do(t.Context(), r.root, config))
+	must.Get(CreateGroup.Do(t.Context(), r.root, config))
 	r.Publish("", "jobs/1", "other")
-	must(SetRetention.Do(t.Context(), r.root,
+	must.Get(SetRetention.Do(t.Context(), r.root,
 		&api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "jobs/**", MaxAge: api.Duration(time.Second)}}))
 	held := topic.SlotOf("jobs/1", 2, 0)
 	slots := func() []*api.GroupSlot {
-		return must(GetGroup.Do(t.Context(), r.root, &api.GetGroupRequest{Name: "g"})).Slots
+		return must.Get(GetGroup.Do(t.Context(), r.root, &api.GetGroupRequest{Name: "g"})).Slots
 	}
 	r.Until("the idle slot has moved", func() bool { return slots()[1-held].Seq > 0 })
-	preview := must(PreviewSkip.Do(t.Context(), r.root, &api.SkipRequest{Name: "g"}))
+	preview := must.Get(PreviewSkip.Do(t.Context(), r.root, &api.SkipRequest{Name: "g"}))
 	if preview.Skip.GapThrough == 0 || len(preview.Slots) != 1 || slots()[held].Seq != 0 {
 		t.Fatalf("got %v and %v", preview, slots())
 	}
 
 	stream := open(r, JoinGroup, r.root,
 		&api.JoinGroupRequest{Group: config, Deliver: true, Deletions: true, Timeout: api.Duration(10 * time.Minute)})
-	must(stream.Recv())
-	must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "kept/**", Erase: true}))
+	must.Get(stream.Recv())
+	must.Get(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "kept/**", Erase: true}))
 	wantEvent := func(slot int) {
 		for {
-			if d := must(stream.Recv()).Delivered; len(d.GetRead().GetDeletions()) > 0 {
+			if d := must.Get(stream.Recv()).Delivered; len(d.GetRead().GetDeletions()) > 0 {
 				if int(d.Slot) != slot {
 					t.Fatalf("slot %d got the deletion, want slot %d", d.Slot, slot)
 				}
@@ -256,7 +257,7 @@ func TestGapHoldsUpOneSlot(t *testing.T) {
 	go func() { // the node may need the stream to be read
 		defer close(skipped)
 		r.Until("the gap is reported", func() bool { return slots()[held].Failure.GetGap() })
-		must(SkipInGroup.Do(t.Context(), r.root, &api.SkipRequest{Name: "g", Seq: slots()[held].Failure.Seq}))
+		must.Get(SkipInGroup.Do(t.Context(), r.root, &api.SkipRequest{Name: "g", Seq: slots()[held].Failure.Seq}))
 	}()
 	wantEvent(held)
 	<-skipped

@@ -10,6 +10,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/node/service/servicetest"
 	"chorale/node/status"
 )
@@ -59,14 +60,14 @@ func TestFullRegisters(t *testing.T) {
 	r := newRigOn(t, servicetest.WithRegistersLimit(t, 10_000))
 	team := r.token(r.root, "team", adminOf("a/**"))
 	warns := func() bool {
-		problems := must(GetStatus.Do(t.Context(), team, &api.GetStatusRequest{})).Problems
+		problems := must.Get(GetStatus.Do(t.Context(), team, &api.GetStatusRequest{})).Problems
 		return slices.ContainsFunc(problems, func(p *api.Problem) bool { return p.Kind == string(status.KindStateLimit) })
 	}
 
 	if warns() {
 		t.Error("the status warns of an empty cluster")
 	}
-	must(Store.Do(t.Context(), team, &Unit{Writes: []message.Write{{Key: "filler", Value: make([]byte, 9500)}}}))
+	must.Get(Store.Do(t.Context(), team, &Unit{Writes: []message.Write{{Key: "filler", Value: make([]byte, 9500)}}}))
 	if !warns() {
 		t.Error("the status doesn't warn")
 	}

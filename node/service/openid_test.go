@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/node/service/openid"
 	"chorale/node/service/servicetest"
 	"chorale/raftfsm"
@@ -12,13 +13,13 @@ import (
 
 // group gives rights to a group, with a token of the same name.
 func (r *rig) group(name string, rights *api.Rights) {
-	must(CreateToken.Do(r.t.Context(), r.root, &api.CreateTokenRequest{Name: name, Group: name, Rights: rights}))
+	must.Get(CreateToken.Do(r.t.Context(), r.root, &api.CreateTokenRequest{Name: name, Group: name, Rights: rights}))
 }
 
 // person returns the caller for a genuine JWT.
 func (r *rig) person(subject string, groups ...string) *Caller {
 	claims := &openid.Claims{Subject: subject, Groups: groups, Expires: r.Clock().Time().AddDate(1, 0, 0)}
-	s := must(r.service.admitClaims(r.t.Context(), GetStatus.rules(), claims))
+	s := must.Get(r.service.admitClaims(r.t.Context(), GetStatus.rules(), claims))
 	s.name(&person{Subject: subject, Name: subject})
 	return s
 }
@@ -32,7 +33,7 @@ func TestOlderGroupLiftsNoQuota(t *testing.T) {
 		r.group("staff", &api.Rights{Publish: []string{"chat"}, Subscribe: []string{"chat"}})
 		r.group("team", adminOf("a/**"))
 		q.Token = "team"
-		must(SetQuota.Do(t.Context(), r.root, q))
+		must.Get(SetQuota.Do(t.Context(), r.root, q))
 		return r, r.person("alice", "staff", "team")
 	}
 	large := strings.Repeat("x", 100<<10)
@@ -61,11 +62,11 @@ func TestOlderGroupLiftsNoQuota(t *testing.T) {
 			_, err := open(r, Subscribe, alice, &api.SubscribeRequest{Filters: filters}).Recv()
 			return err
 		}
-		must(0, subscribe("a/1"))
+		must.Get(0, subscribe("a/1"))
 		if err := subscribe("chat", "a/2"); kindOf(err) != Exhausted {
 			t.Errorf("the second one: got %v", err)
 		}
-		must(0, subscribe("chat"))
+		must.Get(0, subscribe("chat"))
 	})
 }
 
@@ -76,7 +77,7 @@ func TestJWTAsNameStaysOutOfTheAuditLog(t *testing.T) {
 	if _, err := RevokeToken.Do(t.Context(), r.root, &api.TokenName{Name: jwt}); kindOf(err) != Invalid {
 		t.Errorf("got %v", err)
 	}
-	for _, record := range must(r.drain(&api.SubscribeRequest{Filters: []string{"_audit"}, UntilTip: true})) {
+	for _, record := range must.Get(r.drain(&api.SubscribeRequest{Filters: []string{"_audit"}, UntilTip: true})) {
 		if strings.Contains(string(record), jwt) {
 			t.Errorf("the audit log has the JWT: %s", record)
 		}

@@ -11,6 +11,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
+	"chorale/internal/must"
 	"chorale/node/service/servicetest"
 
 	"google.golang.org/protobuf/encoding/protojson"
@@ -36,8 +37,8 @@ func TestOperatingRevealsNoPayload(t *testing.T) {
 	}
 	r.Publish(secret, "a/x", "_retained/a/x")
 	r.Until("there is a file", func() bool { return len(r.Catalog().Files()) > 0 })
-	must(CreateGroup.Do(t.Context(), r.root, &api.GroupConfig{Name: "a/none", Filters: []string{"a/**"}}))
-	hash := must(protojson.Marshal(&api.FetchFileRequest{Hash: r.Catalog().Files()[0].Hash[:]}))
+	must.Get(CreateGroup.Do(t.Context(), r.root, &api.GroupConfig{Name: "a/none", Filters: []string{"a/**"}}))
+	hash := must.Get(protojson.Marshal(&api.FetchFileRequest{Hash: r.Catalog().Files()[0].Hash[:]}))
 	requests := []string{
 		`{}`, `{"filters":["**"],"until_tip":true}`, `{"filters":["_retained/**"],"until_tip":true}`, `{"topic":"a/x"}`,
 		`{"filters":["a/x"],"until_tip":true,"where":"int(text) > 0"}`, `{"name":"a/none","lag":true}`, string(hash),
@@ -76,7 +77,7 @@ func TestOperatingRevealsNoPayload(t *testing.T) {
 	if !slices.Equal(added, forOperating) {
 		t.Errorf("the operate right adds %v", added)
 	}
-	if topics := must(r.Catalog().Topics("a/x")); r.service.policy() != before || topics[0].Messages != 4 {
+	if topics := must.Get(r.Catalog().Topics("a/x")); r.service.policy() != before || topics[0].Messages != 4 {
 		t.Errorf("the tokens, quotas or messages have changed: %v", topics)
 	}
 	if err := Profile.Do(t.Context(), ops, nil); kindOf(err) != Denied {
@@ -91,7 +92,7 @@ func TestOperatingRevealsNoPayload(t *testing.T) {
 		t.Errorf("deleting objects: got %v", err)
 	}
 
-	if g := must(GetGroup.Do(t.Context(), ops, &api.GetGroupRequest{Name: "a/none", Lag: true})); g.Lag == nil {
+	if g := must.Get(GetGroup.Do(t.Context(), ops, &api.GetGroupRequest{Name: "a/none", Lag: true})); g.Lag == nil {
 		t.Errorf("the lag is hidden: %s", g.LagError)
 	}
 }

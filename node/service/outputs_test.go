@@ -6,6 +6,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/verify"
 	"chorale/node/groups"
 	"chorale/raftfsm"
@@ -18,21 +19,21 @@ func TestErasureOvertakesACommit(t *testing.T) {
 	r.Publish("", "in/42")
 	claim, inputs := r.claimed(r.root, &api.GroupConfig{Name: "g", Filters: []string{"in/*"}})
 	in := inputs[0]
-	outputs := must(r.root.readOutputs(ctx, &api.CommitRequest{Messages: []*api.Message{
+	outputs := must.Get(r.root.readOutputs(ctx, &api.CommitRequest{Messages: []*api.Message{
 		{Topic: "named/42", InputTopic: in.Topic, InputSeq: in.Seq}, {Topic: "unnamed/42"}, {Topic: "total"},
 	}}))
 	outputs.Through = in.Seq
 	erased := false
 	write := func(ctx context.Context, unit []message.Entry) (raftfsm.Outcome, error) {
 		if !erased {
-			must(Delete.Do(ctx, r.root, &api.DeleteRequest{Filter: "*/42", Erase: true}))
+			must.Get(Delete.Do(ctx, r.root, &api.DeleteRequest{Filter: "*/42", Erase: true}))
 			erased = true
 		}
 		return r.root.writeUnit(ctx, unit)
 	}
 	state := r.root.replica.State()
-	must(r.root.groups.Commit(ctx, write, r.root.mayRead, groups.Commit{
-		Group: "g", Claim: claim.Claim, Position: new(must(verify.ParsePosition(in.Position))), After: &claim.Seq,
+	must.Get(r.root.groups.Commit(ctx, write, r.root.mayRead, groups.Commit{
+		Group: "g", Claim: claim.Claim, Position: new(must.Get(verify.ParsePosition(in.Position))), After: &claim.Seq,
 		Messages: outputs.Entries, Sift: outputs.Sift,
 	}))
 	for name, want := range map[string]bool{"named/42": false, "unnamed/42": false, "total": true} {
@@ -55,7 +56,7 @@ func TestInexactNoticeDropsNothing(t *testing.T) {
 	copyInputs := func() *api.CommitRequest {
 		var d *api.SlotMessages
 		for d == nil {
-			d = must(stream.Recv()).Delivered
+			d = must.Get(stream.Recv()).Delivered
 		}
 		q := &api.CommitRequest{Group: "g", Claim: d.Claim, AfterSeq: new(uint64)}
 		for _, in := range d.Read.Messages {
@@ -73,7 +74,7 @@ func TestInexactNoticeDropsNothing(t *testing.T) {
 	if _, err := Commit.Do(ctx, r.root, late); kindOf(err) != Refused {
 		t.Fatalf("a commit with an erased input: got %v", err)
 	}
-	must(Commit.Do(ctx, r.root, copyInputs()))
+	must.Get(Commit.Do(ctx, r.root, copyInputs()))
 	if back, kept := r.State().LastSeqOf("out/plumless"), r.State().LastSeqOf("out/buckeroo"); back != 0 || kept == 0 {
 		t.Errorf("the erased output has seq %d, and the innocent one %d", back, kept)
 	}
@@ -95,20 +96,20 @@ func TestRightsToDeadLetters(t *testing.T) {
 	if root, name := giveUp("other", "in/42"), giveUp("w/dead", "x"); kindOf(root) != Denied || kindOf(name) != Invalid {
 		t.Errorf("another team's root: %v; a topic that the group doesn't read: %v", root, name)
 	}
-	must(0, giveUp("w/dead", "in/42"))
+	must.Get(0, giveUp("w/dead", "in/42"))
 	list := &api.ListDeadLettersRequest{Group: "w/g"}
 	if _, err := ListDeadLetters.Do(ctx, r.token(r.root, "w", adminOf("w/g")), list); kindOf(err) != Denied {
 		t.Errorf("without the right to the inputs: got %v", err)
 	}
-	before := must(ListDeadLetters.Do(ctx, worker, list))
+	before := must.Get(ListDeadLetters.Do(ctx, worker, list))
 	for _, filter := range []string{"in/42", "w/dead/**"} {
-		p := must(PreviewDeletion.Do(ctx, r.root, &api.PreviewDeletionRequest{Filter: filter, Harms: true}))
+		p := must.Get(PreviewDeletion.Do(ctx, r.root, &api.PreviewDeletionRequest{Filter: filter, Harms: true}))
 		if len(p.Harms) != 1 {
 			t.Errorf("deleting %s has the harms %v", filter, p.Harms)
 		}
 	}
-	must(Delete.Do(ctx, r.token(r.root, "owner", adminOf("in/**")), &api.DeleteRequest{Filter: "in/42"}))
-	if after := must(ListDeadLetters.Do(ctx, worker, list)); len(before.Letters) != 1 || len(after.Letters) != 0 {
+	must.Get(Delete.Do(ctx, r.token(r.root, "owner", adminOf("in/**")), &api.DeleteRequest{Filter: "in/42"}))
+	if after := must.Get(ListDeadLetters.Do(ctx, worker, list)); len(before.Letters) != 1 || len(after.Letters) != 0 {
 		t.Errorf("got %v, and after the deletion %v", before, after)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/raftfsm"
 )
@@ -24,17 +25,20 @@ func TestPreviewsNameWhomTheyHarm(t *testing.T) {
 		}
 	}
 	deletion := func(by *Caller, filter string, erase bool) []*api.Harm {
-		return must(PreviewDeletion.Do(ctx, by, &api.PreviewDeletionRequest{Filter: filter, Harms: true, Erase: erase})).Harms
+		return must.Get(PreviewDeletion.Do(ctx, by,
+			&api.PreviewDeletionRequest{Filter: filter, Harms: true, Erase: erase})).Harms
 	}
 	policy := func(p *api.RetentionPolicy) (harms []*api.Harm) {
 		r.Until("the messages are old enough", func() bool {
-			due := must(PreviewRetention.Do(ctx, r.root, &api.PreviewRetentionRequest{Policy: p}))
+			due := must.Get(PreviewRetention.Do(ctx, r.root, &api.PreviewRetentionRequest{Policy: p}))
 			harms = due.Harms
 			return due.Messages.High > 0
 		})
 		return harms
 	}
-	removal := func(q *api.PreviewRemovalRequest) []*api.Harm { return must(PreviewRemoval.Do(ctx, r.root, q)).Harms }
+	removal := func(q *api.PreviewRemovalRequest) []*api.Harm {
+		return must.Get(PreviewRemoval.Do(ctx, r.root, q)).Harms
+	}
 	const readers = "GROUP a/group"
 	for name, c := range map[string]struct {
 		harms []*api.Harm
@@ -68,7 +72,7 @@ func TestPreviewFindsCopiesThatOutliveTheirTopics(t *testing.T) {
 	r := newRig(t, true)
 	r.Publish("on", "both", topic.Retained("both"), topic.Retained("copy"))
 	for filter, want := range map[string]string{"both": "both", "copy": topic.Retained("copy")} {
-		due := must(PreviewDeletion.Do(t.Context(), r.root, &api.PreviewDeletionRequest{Filter: filter}))
+		due := must.Get(PreviewDeletion.Do(t.Context(), r.root, &api.PreviewDeletionRequest{Filter: filter}))
 		if done := r.remove(filter, false); due.Topics != 1 || due.Examples[0] != want || done.Topics != 1 {
 			t.Errorf("%s: got the preview %v, and the result %v", filter, due, done)
 		}

@@ -12,6 +12,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
+	"chorale/internal/must"
 	"chorale/node/service/servicetest"
 )
 
@@ -104,7 +105,7 @@ func TestRefusalsInTheAuditLog(t *testing.T) {
 	}
 	c := callers['s']
 	c.Address, c.Protocol = "10.1.0.1:1", "grpc"
-	s := must(r.service.Authenticate(t.Context(), c, GetStatus))
+	s := must.Get(r.service.Authenticate(t.Context(), c, GetStatus))
 	name := secret + "/" + jwt + "/" + strings.Repeat("\u2028", 40)
 	_, _ = Get.Do(t.Context(), s, &api.GetRequest{Topic: name})
 
@@ -118,7 +119,7 @@ func TestRefusalsInTheAuditLog(t *testing.T) {
 		strangers, records := 0, 0
 		for _, b := range r.auditLog() {
 			var record auditRecord
-			must(0, json.Unmarshal(b, &record))
+			must.Get(0, json.Unmarshal(b, &record))
 			if len(b) > 1000 || strings.Contains(string(b), secret[:20]) || strings.Contains(string(b), jwt[:20]) {
 				t.Fatalf("record %s", b)
 			}
@@ -144,8 +145,8 @@ func TestLeaderChecksCertificate(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	q := &api.AuditRequest{Record: []byte("{}"), Fingerprint: "key-" + access.HashSecret("stolen")}
-	must(Audit.Do(t.Context(), r.root, q))
-	must(RevokeCertificates.Do(t.Context(), r.root, &api.RevokeCertificatesRequest{
+	must.Get(Audit.Do(t.Context(), r.root, q))
+	must.Get(RevokeCertificates.Do(t.Context(), r.root, &api.RevokeCertificatesRequest{
 		Certificates: []*api.Certificate{{Fingerprint: q.Fingerprint}},
 	}))
 	if _, err := Audit.Do(t.Context(), r.root, q); kindOf(err) != Unauthenticated {

@@ -13,6 +13,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/node/service/servicetest"
 
 	"github.com/hashicorp/go-hclog"
@@ -41,15 +42,8 @@ func newRigOn(t testing.TB, node *servicetest.Node) *rig {
 		Replica: r.Replica, Log: hclog.NewNullLogger(), ElectionTimeout: time.Second, Plaintext: true,
 		Members: func() []*api.MemberStatus { return nil },
 	})
-	r.root = must(r.service.Authenticate(t.Context(), Credentials{}, GetStatus))
+	r.root = must.Get(r.service.Authenticate(t.Context(), Credentials{}, GetStatus))
 	return r
-}
-
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
 }
 
 // kindOf returns "" unless err is an *Error.
@@ -64,11 +58,11 @@ func adminOf(filter string) *api.Rights { return &api.Rights{Admin: []string{fil
 
 // token creates a child of the parent's token, and returns a caller that has it.
 func (r *rig) token(parent *Caller, name string, rights *api.Rights) *Caller {
-	return r.with(must(CreateToken.Do(r.t.Context(), parent, &api.CreateTokenRequest{Name: name, Rights: rights})))
+	return r.with(must.Get(CreateToken.Do(r.t.Context(), parent, &api.CreateTokenRequest{Name: name, Rights: rights})))
 }
 
 func (r *rig) with(s *api.TokenSecret) *Caller {
-	return must(r.service.Authenticate(r.t.Context(), Credentials{Authorization: "Bearer " + s.Secret}, GetStatus))
+	return must.Get(r.service.Authenticate(r.t.Context(), Credentials{Authorization: "Bearer " + s.Secret}, GetStatus))
 }
 
 // responses is a streaming call from which a test pulls responses.
@@ -132,7 +126,7 @@ func (p *oneBatch) Receive(frame *api.BatchFrame) error {
 	if p.batch == nil {
 		return io.EOF
 	}
-	encoded := must(api.Codec().Marshal(&api.PublishRequest{Batch: p.batch}))
+	encoded := must.Get(api.Codec().Marshal(&api.PublishRequest{Batch: p.batch}))
 	defer encoded.Free()
 	p.batch = nil
 	return api.Codec().Unmarshal(encoded, frame)
@@ -146,7 +140,7 @@ func (p *oneBatch) Send(result *api.PublishResponse) error {
 // outcomes publishes a batch, and returns the kind of its error or of its outcomes.
 func (r *rig) outcomes(s *Caller, batch []byte) string {
 	p := &oneBatch{batch: batch}
-	must(0, Publish.Do(r.t.Context(), s, p))
+	must.Get(0, Publish.Do(r.t.Context(), s, p))
 	if p.result.Error != nil {
 		return p.result.Error.Kind.String()
 	}
@@ -160,7 +154,7 @@ func (r *rig) outcomes(s *Caller, batch []byte) string {
 // metrics returns the values of a metric that a caller sees, by the value of the label "token".
 func (r *rig) metrics(s *Caller, name string) map[string]float64 {
 	values := map[string]float64{}
-	for _, family := range must(must(GetMetrics.Do(r.t.Context(), s, nil)).Gather()) {
+	for _, family := range must.Get(must.Get(GetMetrics.Do(r.t.Context(), s, nil)).Gather()) {
 		if family.GetName() != name {
 			continue
 		}

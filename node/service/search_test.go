@@ -13,6 +13,7 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/node/admission/budget"
 	"chorale/node/admission/quota"
@@ -76,14 +77,14 @@ func publishOrders(t *testing.T, r *rig) []order {
 		r.outcomes(r.root, b.Encode(nil, message.ProducerID{}))
 	}
 	for _, p := range []*api.RetentionPolicy{{Filter: "a/**", KeepLast: 20}, {Filter: "b/**", MaxBytes: 200 << 10}} {
-		must(SetRetention.Do(t.Context(), r.root, &api.SetRetentionRequest{Policy: p}))
+		must.Get(SetRetention.Do(t.Context(), r.root, &api.SetRetentionRequest{Policy: p}))
 	}
 	r.Until("retention has deleted messages", func() bool {
-		topics := must(r.Catalog().Topics("a/**", "b/**"))
+		topics := must.Get(r.Catalog().Topics("a/**", "b/**"))
 		return !slices.ContainsFunc(topics, func(s replica.Topic) bool { return s.TrimPoint == 0 })
 	})
-	must(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "c/0"}))
-	for _, s := range must(r.Catalog().Topics("**")) {
+	must.Get(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "c/0"}))
+	for _, s := range must.Get(r.Catalog().Topics("**")) {
 		for i, o := range orders {
 			orders[i].deleted = o.deleted || o.topic == "c/0" || o.topic == s.Name && o.seq < s.TrimPoint
 		}
@@ -146,7 +147,7 @@ func TestSearchModel(t *testing.T) {
 		q, after, until := drawRead(t, uint64(len(orders)))
 		q.Filters, q.AllowGaps = filters, true
 		var want []uint64
-		selected := must(topic.ParseFilters(filters...))
+		selected := must.Get(topic.ParseFilters(filters...))
 		for i, o := range orders[:until] {
 			replaced := q.GetFromLatest() &&
 				slices.ContainsFunc(orders[i+1:until], func(later order) bool { return later.topic == o.topic })
@@ -207,9 +208,9 @@ func TestSearchCost(t *testing.T) {
 	const rate = 200_000
 	for name, where := range map[string]string{"cheap": `size(topic) == 0`, "costly": costly} {
 		caller := r.token(r.root, name, adminOf("a/**"))
-		must(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: name, ReadBytesPerSecond: rate}))
+		must.Get(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: name, ReadBytesPerSecond: rate}))
 		stream := open(r, Subscribe, caller, &api.SubscribeRequest{Filters: []string{"a/1"}, Where: where})
-		for len(must(stream.Recv()).Skipped) == 0 {
+		for len(must.Get(stream.Recv()).Skipped) == 0 {
 		}
 		limit := access.Limit{Scope: access.Scope{Token: name}, Quota: access.Quota{ReadBytes: rate}}
 		err := r.service.meter.Take(t.Context(), 0, []quota.Cost{{Limit: limit, Rate: quota.ReadBytes}})
@@ -237,7 +238,7 @@ func TestBackwardCountsTopics(t *testing.T) {
 	var held int64
 	budget.Serve(t.Context(), conn, func(ctx context.Context, _ net.Conn) {
 		q := &api.SubscribeRequest{Filters: []string{"a/**"}, Where: "seq == 1", Backward: true}
-		must(0, Read.Do(ctx, r.root, q, func(response *api.ReadResponse) error {
+		must.Get(0, Read.Do(ctx, r.root, q, func(response *api.ReadResponse) error {
 			if len(response.Messages) > 0 {
 				held = b.Status().HeldBytes
 			}
@@ -285,10 +286,10 @@ func TestSearchWarning(t *testing.T) {
 	}
 
 	live := open(r, Subscribe, r.root, &api.SubscribeRequest{Filters: []string{"c"}, Where: "json.typo > 0"})
-	must(live.Recv())
+	must.Get(live.Recv())
 	r.Publish("{}", "c")
 	for tested := false; !tested; {
-		frame := must(live.Recv())
+		frame := must.Get(live.Recv())
 		tested = len(frame.Skipped) > 0
 		if strings.Contains(frame.Warning, "no such key: typo") != tested {
 			t.Errorf("a live search at seq %d has the warning %q", frame.ScannedSeq, frame.Warning)
@@ -302,7 +303,7 @@ func TestSearchRefusals(t *testing.T) {
 	all := []string{"**"}
 	last := &api.SubscribeRequest{Filters: all, Where: "true", Start: &api.SubscribeRequest_FromLast{FromLast: 1}}
 	_, position := r.root.checkPosition(t.Context(),
-		must(open(r, Read, r.root, &api.SubscribeRequest{Filters: all, Where: "true"}).Recv()).Position)
+		must.Get(open(r, Read, r.root, &api.SubscribeRequest{Filters: all, Where: "true"}).Recv()).Position)
 	for want, err := range map[string]error{
 		"read backward": finalError(open(r, Subscribe, r.root, last)),
 		"column 1":      finalError(open(r, Subscribe, r.root, &api.SubscribeRequest{Filters: all, Where: "x"})),

@@ -8,11 +8,12 @@ import (
 
 	"chorale/api"
 	"chorale/internal/access"
+	"chorale/internal/must"
 	"chorale/node/replica/registers"
 )
 
 func (r *rig) signIn(s *Caller) string {
-	return must(SignIn.Do(r.t.Context(), s, &SignInRequest{})).Secret
+	return must.Get(SignIn.Do(r.t.Context(), s, &SignInRequest{})).Secret
 }
 
 // verdict returns the kind of the error for a caller with this secret.
@@ -31,8 +32,8 @@ func (r *rig) signIns() (n int) {
 func TestSignInsEnd(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(r *rig, s *Caller){
-		"sign-out": func(r *rig, s *Caller) { must(SignOut.Do(r.t.Context(), s, &struct{}{})) },
-		"rotation": func(r *rig, _ *Caller) { must(RotateToken.Do(r.t.Context(), r.root, &api.TokenName{Name: "t"})) },
+		"sign-out": func(r *rig, s *Caller) { must.Get(SignOut.Do(r.t.Context(), s, &struct{}{})) },
+		"rotation": func(r *rig, _ *Caller) { must.Get(RotateToken.Do(r.t.Context(), r.root, &api.TokenName{Name: "t"})) },
 		"lifetime": func(r *rig, _ *Caller) { r.ClockAhead.Store(int64(DefaultSessionLifetime + time.Minute)) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -48,7 +49,7 @@ func TestSignInsEnd(t *testing.T) {
 				t.Errorf("with a later end: got %q", got)
 			}
 			stream := open(r, Subscribe, s, &api.SubscribeRequest{Filters: []string{"a/**"}})
-			must(stream.Recv())
+			must.Get(stream.Recv())
 			end(r, s)
 			if err := finalError(stream); kindOf(err) != Unauthenticated {
 				t.Errorf("the stream ends with %v", err)
@@ -84,7 +85,7 @@ func TestSignOutAfterUnknownOutcome(t *testing.T) {
 	secret := r.signIn(r.token(r.root, "t", adminOf("a/**")))
 	key := parseSignIn(secret).signIn
 	r.service.localSignIns.add(localSignIn{key: key, value: r.service.signInValue(key)})
-	must(SignOut.Do(t.Context(), r.with(&api.TokenSecret{Secret: secret}), &struct{}{}))
+	must.Get(SignOut.Do(t.Context(), r.with(&api.TokenSecret{Secret: secret}), &struct{}{}))
 	if got := r.verdict(secret); got != Unauthenticated {
 		t.Errorf("after the sign-out: got %q", got)
 	}
@@ -118,10 +119,10 @@ func TestSignInsDuringAnOutage(t *testing.T) {
 	}
 	works := func(s *SignedIn) bool { return r.service.signInValue(parseSignIn(s.Secret).signIn) != nil }
 
-	other, first := must(signIn(1, "**")), must(signIn(2, "**"))
+	other, first := must.Get(signIn(1, "**")), must.Get(signIn(2, "**"))
 	var last *SignedIn
 	for range maxLocalSignIns {
-		last = must(signIn(2, "**"))
+		last = must.Get(signIn(2, "**"))
 	}
 	if !works(other) || works(first) || !works(last) {
 		t.Errorf("the other caller's works: %v; the first: %v; the last: %v", works(other), works(first), works(last))

@@ -12,6 +12,7 @@ import (
 	"chorale/internal/access"
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/retention"
 	"chorale/node/service/servicetest"
 	"chorale/raftfsm"
@@ -19,7 +20,7 @@ import (
 
 // auditLog returns the payloads of the audit log.
 func (r *rig) auditLog() [][]byte {
-	return must(r.drain(&api.SubscribeRequest{Filters: []string{access.AuditTopic}, UntilTip: true}))
+	return must.Get(r.drain(&api.SubscribeRequest{Filters: []string{access.AuditTopic}, UntilTip: true}))
 }
 
 func TestAuditRecordsAreBounded(t *testing.T) {
@@ -56,7 +57,7 @@ func TestOnlyOperatorsAuditIntoTheDiskReserve(t *testing.T) {
 		t.Errorf("got %v and %d records, want a refusal and none", err, added)
 	}
 
-	must(RevokeToken.Do(t.Context(), operator, &api.TokenName{Name: "worker"}))
+	must.Get(RevokeToken.Do(t.Context(), operator, &api.TokenName{Name: "worker"}))
 	if added := len(r.auditLog()) - before; added != 2 {
 		t.Errorf("the operator's call has %d records, want 2", added)
 	}
@@ -67,13 +68,13 @@ func TestAuditTellsNamesakesApart(t *testing.T) {
 	r := newRig(t, true)
 	shop := r.token(r.root, "shop", adminOf("shop/**"))
 	first := r.token(r.root, "alice", adminOf("**"))
-	firstID := must(ListTokens.Do(t.Context(), first, &api.ListTokensRequest{})).Tokens[1].Id
-	must(RevokeToken.Do(t.Context(), first, &api.TokenName{Name: "alice"}))
-	must(RevokeToken.Do(t.Context(), r.token(shop, "alice", adminOf("shop/**")), &api.TokenName{Name: "alice"}))
+	firstID := must.Get(ListTokens.Do(t.Context(), first, &api.ListTokensRequest{})).Tokens[1].Id
+	must.Get(RevokeToken.Do(t.Context(), first, &api.TokenName{Name: "alice"}))
+	must.Get(RevokeToken.Do(t.Context(), r.token(shop, "alice", adminOf("shop/**")), &api.TokenName{Name: "alice"}))
 	var got [][]auditToken
 	for _, payload := range r.auditLog() {
 		var record auditRecord
-		must(0, json.Unmarshal(payload, &record))
+		must.Get(0, json.Unmarshal(payload, &record))
 		if record.By == "token alice" && record.Request != nil {
 			got = append(got, record.Tokens)
 		}
@@ -90,7 +91,7 @@ func TestStoredBytesOfTeam(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	root := r.root
-	must(SetQuota.Do(t.Context(), root, &api.Quota{Default: true, StoredBytes: 1500}))
+	must.Get(SetQuota.Do(t.Context(), root, &api.Quota{Default: true, StoredBytes: 1500}))
 	team := r.token(root, "team", adminOf("a/**"))
 	other := r.token(root, "other", adminOf("b/**"))
 	child := r.token(team, "child", &api.Rights{Publish: []string{"a/**"}})
@@ -126,7 +127,7 @@ func TestTeamsAreKnownFromTheLog(t *testing.T) {
 	r := newRig(t, true)
 	team := r.token(r.root, "team", adminOf("a/**"))
 	other := r.token(r.root, "other", adminOf("b/**"))
-	id := access.ID(must(ListTokens.Do(t.Context(), team, &api.ListTokensRequest{})).Tokens[0].Id)
+	id := access.ID(must.Get(ListTokens.Do(t.Context(), team, &api.ListTokensRequest{})).Tokens[0].Id)
 	r.outcomes(r.token(team, "child", adminOf("a/**")), servicetest.Batch("x", "a"))
 	if r.Share().Crowded(id) {
 		t.Error("the audit log or the team's own child counts as another team")
@@ -142,13 +143,13 @@ func TestChangesOfGroupsAreAudited(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	worker := r.token(r.root, "worker", &api.Rights{Publish: []string{"a/**"}, Subscribe: []string{"a/**"}})
-	must(CreateGroup.Do(t.Context(), worker, &api.GroupConfig{Name: "a/g", Filters: []string{"a/in"}}))
-	must(SeekGroup.Do(t.Context(), worker, &api.SeekGroupRequest{Name: "a/g", Start: &api.GroupStart{}}))
-	must(DeleteGroup.Do(t.Context(), worker, &api.DeleteGroupRequest{Name: "a/g"}))
+	must.Get(CreateGroup.Do(t.Context(), worker, &api.GroupConfig{Name: "a/g", Filters: []string{"a/in"}}))
+	must.Get(SeekGroup.Do(t.Context(), worker, &api.SeekGroupRequest{Name: "a/g", Start: &api.GroupStart{}}))
+	must.Get(DeleteGroup.Do(t.Context(), worker, &api.DeleteGroupRequest{Name: "a/g"}))
 	var got []string
 	for _, payload := range r.auditLog() {
 		var record auditRecord
-		must(0, json.Unmarshal(payload, &record))
+		must.Get(0, json.Unmarshal(payload, &record))
 		if record.By == "token worker" && record.Request != nil {
 			got = append(got, record.Action)
 		}
@@ -162,7 +163,7 @@ func TestGroupMovesWithoutRoomForMessages(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	worker := r.token(r.root, "worker", &api.Rights{Publish: []string{"a/**"}, Subscribe: []string{"in"}})
-	must(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "worker", StoredBytes: 1}))
+	must.Get(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "worker", StoredBytes: 1}))
 	r.Publish("", "in")
 	claim, inputs := r.claimed(worker, &api.GroupConfig{Name: "a/g", Filters: []string{"in"}})
 	q := &api.CommitRequest{Group: "a/g", Claim: claim.Claim, Position: inputs[0].Position, AfterSeq: &claim.Seq}
@@ -183,7 +184,7 @@ func TestRevokedMemberLosesItsSlots(t *testing.T) {
 	r.Publish("", "in")
 	config := &api.GroupConfig{Name: "a/g", Filters: []string{"in"}}
 	claim, inputs := r.claimed(worker, config) // it reads no further responses
-	must(RevokeToken.Do(t.Context(), r.root, &api.TokenName{Name: "worker"}))
+	must.Get(RevokeToken.Do(t.Context(), r.root, &api.TokenName{Name: "worker"}))
 	_, err := Commit.Do(t.Context(), worker,
 		&api.CommitRequest{Group: "a/g", Claim: claim.Claim, Position: inputs[0].Position})
 	if kindOf(err) != Unauthenticated {
@@ -217,7 +218,7 @@ func TestPublishersDeleteNoReaders(t *testing.T) {
 	r, ctx, all := newRig(t, true), t.Context(), []string{"a/**"}
 	worker := r.token(r.root, "worker", &api.Rights{Publish: all, Subscribe: all})
 	device := r.token(r.root, "device", &api.Rights{Publish: all, Subscribe: []string{"a/other"}})
-	must(CreateGroup.Do(ctx, worker, &api.GroupConfig{Name: "a/g", Filters: []string{"a/in"}}))
+	must.Get(CreateGroup.Do(ctx, worker, &api.GroupConfig{Name: "a/g", Filters: []string{"a/in"}}))
 
 	errOf := func(_ any, err error) error { return err }
 	for what, err := range map[string]error{
@@ -228,7 +229,7 @@ func TestPublishersDeleteNoReaders(t *testing.T) {
 			t.Errorf("%s: got %v", what, err)
 		}
 	}
-	if !must(DeleteGroup.Do(ctx, worker, &api.DeleteGroupRequest{Name: "a/g"})).Deleted {
+	if !must.Get(DeleteGroup.Do(ctx, worker, &api.DeleteGroupRequest{Name: "a/g"})).Deleted {
 		t.Error("the worker can't delete the group")
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"chorale/api"
 	"chorale/internal/access"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/node/delivery"
 	"chorale/node/recovery"
 	"chorale/node/replica/registers"
@@ -43,7 +44,7 @@ func TestWorkEndsWithItsCaller(t *testing.T) {
 	next := func(q *api.SubscribeRequest) func(context.Context, *delivery.Allowance) error {
 		return func(ctx context.Context, allowed *delivery.Allowance) error {
 			q.Filters = all
-			sub := must(allowed.Open(ctx, q, nil))
+			sub := must.Get(allowed.Open(ctx, q, nil))
 			defer sub.Close()
 			*ctx.(leaving).looks = 1
 			_, _, err := sub.Next(t.Context(), nil, delivery.MinBatchBytes)
@@ -54,7 +55,7 @@ func TestWorkEndsWithItsCaller(t *testing.T) {
 		"read":   next(&api.SubscribeRequest{}),
 		"latest": next(&api.SubscribeRequest{Start: &api.SubscribeRequest_FromLatest{FromLatest: true}}),
 		"explain": func(ctx context.Context, allowed *delivery.Allowance) error {
-			sub := must(allowed.Open(ctx, &api.SubscribeRequest{Filters: all, UntilTip: true}, nil))
+			sub := must.Get(allowed.Open(ctx, &api.SubscribeRequest{Filters: all, UntilTip: true}, nil))
 			defer sub.Close()
 			*ctx.(leaving).looks = 0
 			return sub.Explain(func(recovery.Part) error { return delivery.ErrEnough })
@@ -76,7 +77,7 @@ func TestWorkEndsWithItsCaller(t *testing.T) {
 func TestAddedFiltersNeedRightsFirst(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	position := must(open(r, Read, r.root, &api.SubscribeRequest{Filters: []string{"c"}}).Recv()).Position
+	position := must.Get(open(r, Read, r.root, &api.SubscribeRequest{Filters: []string{"c"}}).Recv()).Position
 	team := r.token(r.root, "team", adminOf("a/**"))
 	for added, want := range map[string]Kind{"a/y": Invalid, "b": Denied} {
 		q := &api.SubscribeRequest{
@@ -106,8 +107,8 @@ func TestScanOfSessionsEndsWithItsCaller(t *testing.T) {
 	for i := range 3 {
 		u.Writes = append(u.Writes, message.Write{Key: fmt.Sprint(registers.MQTTSessions, i), Value: []byte("{}")})
 	}
-	must(Store.Do(t.Context(), shop, u))
-	must(0, r.service.registers().Sync(t.Context()))
+	must.Get(Store.Do(t.Context(), shop, u))
+	must.Get(0, r.service.registers().Sync(t.Context()))
 	ctx, leave := context.WithCancel(t.Context())
 	defer leave()
 	decoded := 0

@@ -6,6 +6,8 @@ import (
 	"io"
 	"strings"
 	"testing"
+
+	"chorale/internal/must"
 )
 
 const gzipAccepted = "Accept-Encoding: gzip"
@@ -21,13 +23,13 @@ func TestCompress(t *testing.T) {
 				t.Fatalf("Content-Encoding is %q", got)
 			}
 			plain, err := gzip.NewReader(r.Body)
-			must(t, err)
+			must.OK(t, err)
 			lines := bufio.NewReader(plain)
 			for _, payload := range []string{"first", "second"} { // the first must arrive before the second exists
 				s.want("POST /v1/messages/a "+payload, "201")
 				for line := ""; !strings.Contains(line, payload); {
 					line, err = lines.ReadString('\n')
-					must(t, err)
+					must.OK(t, err)
 				}
 			}
 			if rest, err := io.ReadAll(lines); err != nil || !strings.Contains(string(rest), `"end"`) {

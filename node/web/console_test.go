@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"strings"
 	"testing"
+
+	"chorale/internal/must"
 )
 
 func TestConsole(t *testing.T) {
@@ -13,7 +15,7 @@ func TestConsole(t *testing.T) {
 	s.want(`POST /v1/messages {"topic":"a/x"}{"topic":"a/y/z"}{"topic":"a/y/z"}{"topic":"b"}`, "201")
 	s.want("GET /v1/session", `200..."certificate":false,"group":"","id":0,"name":""..."admin":["**"]`)
 	s.want("GET /v1/cluster?seconds=60", `200..."leader_id":"solo"..."role":"voter"..."last_seq":4`)
-	until(t, "the node no longer reuses the rates of the empty tree", func() bool {
+	must.Eventually(t, "the node no longer reuses the rates of the empty tree", func() bool {
 		return !strings.Contains(s.want("GET /v1/tree", "200"), `"fastest":[]`)
 	})
 	s.want("GET /v1/tree?prefix=a",
@@ -75,7 +77,7 @@ func TestLayout(t *testing.T) {
 	for range 12 {
 		s.want("POST /v1/messages/a/large "+strings.Repeat("x", 200<<10), "201")
 	}
-	until(t, "the sample has a reader", func() bool {
+	must.Eventually(t, "the sample has a reader", func() bool {
 		return strings.Contains(s.want("GET /v1/layout", "200"), `"readers":1`)
 	})
 	s.want("GET /v1/layout?seq=1", `200..."run":{"first_seq":1,..."place":"local"..."a/large"..."filter":"a/**"`)
@@ -100,7 +102,7 @@ func TestTokens(t *testing.T) {
 	s := newSite(t, newNode(t), false)
 	bearer := func(body string) string {
 		var answer struct{ Secret string }
-		must(t, json.Unmarshal([]byte(body), &answer))
+		must.OK(t, json.Unmarshal([]byte(body), &answer))
 		return "Authorization: Bearer " + answer.Secret
 	}
 	team := bearer(s.want("POST /v1/tokens/team?admin=a/**&subscribe=b&subscribe=c&ttl=2d", "201"))

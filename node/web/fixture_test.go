@@ -2,7 +2,6 @@ package web
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -14,7 +13,7 @@ import (
 	"time"
 
 	"chorale/api"
-	"chorale/internal/wait"
+	"chorale/internal/must"
 	"chorale/node/service"
 	"chorale/node/service/servicetest"
 
@@ -23,22 +22,6 @@ import (
 )
 
 const friend = "https://friend.example"
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
-func until(t testing.TB, what string, done func() bool) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	if !wait.Until(ctx, 20*time.Millisecond, done) {
-		t.Fatal("timeout: ", what)
-	}
-}
 
 // newNode starts a cluster of one node in memory.
 func newNode(t testing.TB) *service.Service {
@@ -75,14 +58,14 @@ func (s site) open(request string, headers ...string) *http.Response {
 	method, rest, _ := strings.Cut(request, " ")
 	target, body, _ := strings.Cut(rest, " ")
 	q, err := http.NewRequestWithContext(s.t.Context(), method, s.URL+target, strings.NewReader(body))
-	must(s.t, err)
+	must.OK(s.t, err)
 	for _, h := range headers {
 		key, value, _ := strings.Cut(h, ": ")
 		q.Header.Add(key, value)
 	}
 	q.Host = q.Header.Get("Host")
 	r, err := s.Client().Transport.RoundTrip(q)
-	must(s.t, err)
+	must.OK(s.t, err)
 	return r
 }
 
@@ -97,7 +80,7 @@ func (s site) finish(r *http.Response, pattern string) string {
 	s.t.Helper()
 	defer r.Body.Close()
 	body, err := io.ReadAll(r.Body)
-	must(s.t, err)
+	must.OK(s.t, err)
 	got := fmt.Sprintf("status %d %v\n%s", r.StatusCode, r.Header, body)
 	rest, ok := got, true
 	for part := range strings.SplitSeq("status "+pattern, "...") {
@@ -170,13 +153,13 @@ func validate(t testing.TB, schema map[string]any, text string) {
 		b = bytes.ReplaceAll(b, []byte("#/components/schemas/"), []byte("#/$defs/"))
 		b = bytes.ReplaceAll(b, []byte(`"properties":`), []byte(`"additionalProperties":false,"properties":`))
 		var s jsonschema.Schema
-		must(t, json.Unmarshal(b, &s))
+		must.OK(t, json.Unmarshal(b, &s))
 		resolved, err := s.Resolve(nil)
-		must(t, err)
+		must.OK(t, err)
 		validator, _ = validators.LoadOrStore(fmt.Sprint(schema), resolved)
 	}
 	var v any
-	must(t, json.Unmarshal([]byte(text), &v))
+	must.OK(t, json.Unmarshal([]byte(text), &v))
 	if err := validator.(*jsonschema.Resolved).Validate(v); err != nil {
 		t.Errorf("openapi.json doesn't describe %.500s: %v", text, err)
 	}

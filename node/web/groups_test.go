@@ -8,6 +8,8 @@ import (
 	"net/url"
 	"strings"
 	"testing"
+
+	"chorale/internal/must"
 )
 
 // joined is an open response of /v1/join.
@@ -169,11 +171,13 @@ func TestGapOfMember(t *testing.T) {
 	s.want("POST /v1/groups/g?filter=in/**&after=0", "200")
 	s.want("POST /v1/messages/in/a", "201")
 	s.want("POST /v1/retention?filter=in/**&age=1ns", "200")
-	until(t, "in/a expires", func() bool { return strings.Contains(s.want("GET /v1/messages/in/a", ""), "NO_MESSAGE") })
+	must.Eventually(t, "in/a expires",
+		func() bool { return strings.Contains(s.want("GET /v1/messages/in/a", ""), "NO_MESSAGE") })
 	strict := s.join("h?filter=in/**&after=0&timeout=10m")
 	strict.next("joined")
 	strict.next("claimed")
-	until(t, "the slot is held up", func() bool { return strings.Contains(s.want("GET /v1/groups/h", ""), `"gap":true`) })
+	must.Eventually(t, "the slot is held up",
+		func() bool { return strings.Contains(s.want("GET /v1/groups/h", ""), `"gap":true`) })
 	s.want("GET /v1/skip/h", `200..."gap_through":1..."topic":"in/a"`)
 	s.want("POST /v1/skip/h?seq=1&gap=true", `200..."duplicate":false`)
 	s.want("POST /v1/skip/h?seq=1&gap=true", `200..."duplicate":true`)

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"chorale/internal/must"
 )
 
 // TestPlusInQuery tries each parameter of each route.
@@ -118,16 +120,16 @@ func TestHalfClose(t *testing.T) {
 			"GET /v1/messages?filter=a&backward=true",
 		} {
 			conn, err := net.Dial("tcp", s.Listener.Addr().String())
-			must(t, err)
+			must.OK(t, err)
 			defer conn.Close()
 			_, err = fmt.Fprintf(conn, "%s HTTP/1.1\r\nHost: localhost\r\n\r\n", request)
-			must(t, err)
-			must(t, conn.(*net.TCPConn).CloseWrite())
+			must.OK(t, err)
+			must.OK(t, conn.(*net.TCPConn).CloseWrite())
 			method, target, _ := strings.Cut(request, " ")
 			q, err := http.NewRequest(method, target, nil)
-			must(t, err)
+			must.OK(t, err)
 			r, err := http.ReadResponse(bufio.NewReader(conn), q)
-			must(t, err)
+			must.OK(t, err)
 			if body := s.finish(r, "20"); strings.Contains(body, "CANCELED") {
 				t.Errorf("%s: %s", request, body)
 			}

@@ -5,6 +5,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"chorale/internal/must"
 )
 
 func TestMoments(t *testing.T) {
@@ -68,7 +70,8 @@ func TestMoments(t *testing.T) {
 	s.want(get+"diff=3&until=5&position="+url.QueryEscape(id), `200..."appeared":true`)
 
 	s.want("POST /v1/retention?filter=a/1&age=1ns", "200")
-	until(t, "a/1 expires", func() bool { return strings.Contains(s.want("GET /v1/messages/a/1", ""), "NO_MESSAGE") })
+	must.Eventually(t, "a/1 expires",
+		func() bool { return strings.Contains(s.want("GET /v1/messages/a/1", ""), "NO_MESSAGE") })
 	s.want("GET /v1/messages/a/1?at=3", "416...EXPIRED...no longer kept")
 	s.want("GET /v1/messages?filter=a/1&until=3", "416...EXPIRED...choose a later moment")
 	s.want(get+"from=latest&until=3", `200..."code":"EXPIRED"..."topic":"a/1"`)

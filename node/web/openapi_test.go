@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/internal/must"
 
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -47,7 +48,7 @@ func TestSchemas(t *testing.T) {
 	head := openAPI[:firstGenerated.FindIndex(openAPI)[0]]
 	want := fmt.Appendf(nil, "%s%s\n    }\n  }\n}\n", head, strings.Join(schemas, ",\n"))
 	if *rewrite {
-		must(t, os.WriteFile("openapi.json", want, 0o644))
+		must.OK(t, os.WriteFile("openapi.json", want, 0o644))
 	} else if !bytes.Equal(openAPI, want) {
 		t.Error("openapi.json differs from the .proto files: run go test ./node/web -run Schemas -rewrite")
 	}
@@ -172,11 +173,11 @@ var declaration = regexp.MustCompile(`(?m)^((?: *//.*\n)*)(?:message (\w+) \{| +
 // readComments returns the comments of messages and fields. The compiled descriptors don't have them.
 func readComments(t *testing.T) map[protoreflect.FullName]string {
 	files, err := filepath.Glob("../../api/chorale/v1/*.proto")
-	must(t, err)
+	must.OK(t, err)
 	comments := map[protoreflect.FullName]string{}
 	for _, file := range files {
 		text, err := os.ReadFile(file)
-		must(t, err)
+		must.OK(t, err)
 		var message protoreflect.FullName
 		for _, match := range declaration.FindAllStringSubmatch(string(text), -1) {
 			name := message.Append(protoreflect.Name(match[3]))

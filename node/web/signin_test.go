@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/node/service"
 	"chorale/node/service/openid"
 	"chorale/node/service/openid/openidtest"
@@ -53,7 +54,7 @@ func TestSessionCookie(t *testing.T) {
 func TestLogin(t *testing.T) {
 	issuer, n := openidtest.Start(t), servicetest.Solo(t, true)
 	provider, err := openid.New(issuer.Config, hclog.NewNullLogger())
-	must(t, err)
+	must.OK(t, err)
 	var running sync.WaitGroup
 	running.Go(func() { provider.Run(t.Context()) })
 	t.Cleanup(running.Wait)
@@ -70,7 +71,7 @@ func TestLogin(t *testing.T) {
 	const request = `POST /v1/login {"redirect_uri":"https://console.example/"`
 	pending, body := s.cookieFrom(request+"}", "200...chorale_login=...Max-Age=900; HttpOnly; Secure; SameSite=Strict")
 	var begun struct{ URL string }
-	must(t, json.Unmarshal([]byte(body), &begun))
+	must.OK(t, json.Unmarshal([]byte(body), &begun))
 	state, code := issuer.Approve(begun.URL, openidtest.Claims{"groups": "staff"})
 	finish := fmt.Sprintf(`%s,"state":%q,"code":%q}`, request, state, code)
 	s.want(finish, "401...hasn't begun")
@@ -80,7 +81,8 @@ func TestLogin(t *testing.T) {
 
 	// Both JWTs expire after an hour. Only the session from the login outlasts its JWT.
 	n.ClockAhead.Store(int64(2 * time.Hour))
-	until(t, "the cluster's time has jumped", func() bool { return time.Until(n.Clock().Time()) > 90*time.Minute })
+	must.Eventually(t, "the cluster's time has jumped",
+		func() bool { return time.Until(n.Clock().Time()) > 90*time.Minute })
 	s.want("GET /v1/session", "401...session ended", signedIn)
 	s.want("GET /v1/session", "200", loggedIn)
 }

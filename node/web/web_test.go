@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/internal/verify"
 	"chorale/node/service"
 )
@@ -209,7 +210,8 @@ func TestExpired(t *testing.T) {
 	s := newSite(t, newNode(t), false)
 	s.want(`POST /v1/messages {"topic":"a/x"}{"topic":"b"}{"topic":"a/y"}`, "201")
 	s.want("POST /v1/retention?filter=a/**&age=1ns", "200")
-	until(t, "a/y expires", func() bool { return strings.Contains(s.want("GET /v1/messages/a/y", ""), "NO_MESSAGE") })
+	must.Eventually(t, "a/y expires",
+		func() bool { return strings.Contains(s.want("GET /v1/messages/a/y", ""), "NO_MESSAGE") })
 	s.want("DELETE /v1/retention?filter=a/**", "200")
 	s.want("POST /v1/messages/a/x", "201")
 	const get = "GET /v1/messages?filter=**&until=tip"
@@ -253,7 +255,7 @@ func TestEventIDIsAPosition(t *testing.T) {
 	other.want(get, "200...error\nid: end\n...OTHER_CLUSTER", sse, "Last-Event-ID: "+id)
 
 	lost, err := verify.ParsePosition(id)
-	must(t, err)
+	must.OK(t, err)
 	lost.Epoch++ // as if the cluster's disks had been rolled back
 	s.want(get, "200...error\nid: end\n...POSITION_LOST", sse, "Last-Event-ID: "+lost.String())
 

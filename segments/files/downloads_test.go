@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 	"chorale/segments/manifest"
 )
 
@@ -23,18 +24,11 @@ func content(seed uint64, bytes int) ([]byte, manifest.FileMeta) {
 	return b, manifest.FileMeta{First: seed*10 + 1, Last: seed*10 + 9, Bytes: int64(bytes), Hash: sha256.Sum256(b)}
 }
 
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func open(t *testing.T, fsys disk.FS) *Downloads {
 	t.Helper()
 	s, err := OpenDownloads(fsys, "downloads")
-	check(t, err)
-	check(t, fsys.MkdirAll("segments"))
+	must.OK(t, err)
+	must.OK(t, fsys.MkdirAll("segments"))
 	return s
 }
 
@@ -44,35 +38,35 @@ func TestResume(t *testing.T) {
 	b, m := content(1, 1000)
 	s := open(t, fsys)
 	p, err := s.Resume(m)
-	check(t, err)
+	must.OK(t, err)
 	_, err = p.Write(b[:300])
-	check(t, err)
+	must.OK(t, err)
 	if _, err := s.Resume(m); !errors.Is(err, ErrBusy) {
 		t.Errorf("a second writer: %v", err)
 	}
 	if n, err := s.Remove(m.Name()); n != 0 || err != nil {
 		t.Errorf("removed under its writer: %d, %v", n, err)
 	}
-	check(t, p.Keep())
+	must.OK(t, p.Keep())
 
 	s = open(t, fsys)
 	if n, ok := s.Begun(m); n != 300 || !ok {
 		t.Errorf("begun: %d, %v", n, ok)
 	}
 	p, err = s.Resume(m)
-	check(t, err)
+	must.OK(t, err)
 	if p.Offset() != 300 || p.Resumed != 300 || p.Dropped != 0 {
 		t.Errorf("resumed at %d, had %d, dropped %d", p.Offset(), p.Resumed, p.Dropped)
 	}
 	_, err = p.Write(b[300:])
-	check(t, err)
+	must.OK(t, err)
 	if _, err := p.Write([]byte{0}); !errors.Is(err, ErrBadCopy) {
 		t.Errorf("after the end: %v", err)
 	}
-	check(t, p.Finish())
-	check(t, p.MoveTo("segments/"+m.Name()))
+	must.OK(t, p.Finish())
+	must.OK(t, p.MoveTo("segments/"+m.Name()))
 	got, err := fsys.ReadFile("segments/" + m.Name())
-	check(t, err)
+	must.OK(t, err)
 	if n, size := s.Stats(); !bytes.Equal(got, b) || n != 0 || size != 0 || len(fsys.Unsynced()) > 0 {
 		t.Errorf("%d bytes came, left %d of %d bytes, not durable %v", len(got), n, size, fsys.Unsynced())
 	}
@@ -88,20 +82,20 @@ func TestBad(t *testing.T) {
 		"other bytes": flipped[:500], "all of other bytes": flipped, "too long": append(bytes.Clone(b), 1),
 	} {
 		fsys := disk.NewMem(1)
-		check(t, fsys.MkdirAll("downloads"))
-		check(t, fsys.PutFile("downloads/"+m.Name()+downloadSuffix, left))
+		must.OK(t, fsys.MkdirAll("downloads"))
+		must.OK(t, fsys.PutFile("downloads/"+m.Name()+downloadSuffix, left))
 		s := open(t, fsys)
 		p, err := s.Resume(m)
-		check(t, err)
+		must.OK(t, err)
 		if long := len(left) > len(b); long != (p.Dropped == int64(len(left))) || long != (p.Offset() == 0) {
 			t.Errorf("%s: at %d, dropped %d", what, p.Offset(), p.Dropped)
 		}
 		for try := range 2 {
 			_, err = p.Write(b[p.Offset():])
-			check(t, err)
+			must.OK(t, err)
 			err = p.Finish()
 			if err == nil {
-				check(t, p.MoveTo("segments/"+m.Name()))
+				must.OK(t, p.MoveTo("segments/"+m.Name()))
 				break
 			}
 			if !errors.Is(err, ErrBadCopy) || try == 1 {
@@ -111,7 +105,7 @@ func TestBad(t *testing.T) {
 				t.Errorf("%s: the bad copy is still there", what)
 			}
 			p, err = s.Resume(m)
-			check(t, err)
+			must.OK(t, err)
 		}
 	}
 }
@@ -150,7 +144,7 @@ func life(fsys disk.FS, b []byte, m manifest.FileMeta, chunk int) (fetched int, 
 func whole(t *testing.T, fsys *disk.Mem, b []byte, m manifest.FileMeta, what string) {
 	t.Helper()
 	got, err := fsys.ReadFile("segments/" + m.Name())
-	check(t, err)
+	must.OK(t, err)
 	if !bytes.Equal(got, b) {
 		t.Fatalf("%s: another file was installed", what)
 	}
@@ -166,7 +160,7 @@ func TestPowerLostAtEveryStep(t *testing.T) {
 	for seed := range uint64(20) {
 		for step, through := 0, false; !through; step++ {
 			fsys := disk.NewMem(seed)
-			check(t, fsys.Fault(fmt.Sprintf("on any * after %d crash", step)))
+			must.OK(t, fsys.Fault(fmt.Sprintf("on any * after %d crash", step)))
 			fetched, lost := 0, 0
 			for tries := 0; ; tries++ {
 				n, err := life(fsys.Mount(), b, m, 300)
@@ -179,7 +173,7 @@ func TestPowerLostAtEveryStep(t *testing.T) {
 				}
 				if errors.Is(err, disk.ErrPowerLost) {
 					if lost++; lost == 1 {
-						check(t, fsys.Fault(fmt.Sprintf("on any * after %d crash", step/2)))
+						must.OK(t, fsys.Fault(fmt.Sprintf("on any * after %d crash", step/2)))
 					}
 				}
 			}
@@ -201,7 +195,7 @@ func TestKilledAtEveryStep(t *testing.T) {
 		fsys := disk.NewMem(1)
 		fetched, kills := 0, 0
 		for ; ; kills++ {
-			check(t, fsys.Fault(fmt.Sprintf("on any * after %d fail EIO", step+3)))
+			must.OK(t, fsys.Fault(fmt.Sprintf("on any * after %d fail EIO", step+3)))
 			n, err := life(fsys.Mount(), b, m, 300)
 			fsys.ClearFaults()
 			if fetched += n; err == nil {
@@ -212,7 +206,7 @@ func TestKilledAtEveryStep(t *testing.T) {
 			}
 			if step < 8 && kills > 20 { // too short a life to come anywhere
 				n, err = life(fsys.Mount(), b, m, 300)
-				check(t, err)
+				must.OK(t, err)
 				fetched += n
 				break
 			}
@@ -228,12 +222,12 @@ func TestKilledAtEveryStep(t *testing.T) {
 func TestFailedSync(t *testing.T) {
 	fsys := disk.NewMem(1)
 	b, m := content(1, 1000)
-	check(t, fsys.Fault("on sync *.part times 1 fail EIO"))
+	must.OK(t, fsys.Fault("on sync *.part times 1 fail EIO"))
 	if _, err := life(fsys, b, m, 500); err == nil || errors.Is(err, ErrBadCopy) {
 		t.Fatal(err)
 	}
 	n, err := life(fsys, b, m, 500)
-	check(t, err)
+	must.OK(t, err)
 	if n != len(b) {
 		t.Errorf("%d bytes were fetched anew, want all %d", n, len(b))
 	}
@@ -244,13 +238,13 @@ func TestFailedSync(t *testing.T) {
 func TestFull(t *testing.T) {
 	fsys := disk.NewMem(1)
 	b, m := content(1, 1000)
-	check(t, fsys.Fault("on write *.part limit 650 fail ENOSPC"))
+	must.OK(t, fsys.Fault("on write *.part limit 650 fail ENOSPC"))
 	if _, err := life(fsys, b, m, 100); err == nil {
 		t.Fatal("the disk was full")
 	}
 	fsys.ClearFaults()
 	n, err := life(fsys, b, m, 100)
-	check(t, err)
+	must.OK(t, err)
 	if n != 350 {
 		t.Errorf("%d bytes were fetched anew", n)
 	}
@@ -260,14 +254,14 @@ func TestFull(t *testing.T) {
 // TestForeign: Open ignores what isn't a partial file.
 func TestForeign(t *testing.T) {
 	fsys := disk.NewMem(1)
-	check(t, fsys.MkdirAll("downloads/lost+found"))
+	must.OK(t, fsys.MkdirAll("downloads/lost+found"))
 	for _, name := range []string{
 		"notes.txt", "00000000000000000001-00000000000000000009-0123456789abcdef.seg", "x.part",
 	} {
-		check(t, fsys.PutFile("downloads/"+name, nil))
+		must.OK(t, fsys.PutFile("downloads/"+name, nil))
 	}
 	s, err := OpenDownloads(fsys, "downloads")
-	check(t, err)
+	must.OK(t, err)
 	if files, _ := s.Stats(); files != 0 {
 		t.Errorf("%d foreign files were taken for partial ones", files)
 	}
@@ -282,12 +276,12 @@ func TestUnwanted(t *testing.T) {
 	for i := range 6 {
 		b, m := content(uint64(i), 1000)
 		p, err := s.Resume(m)
-		check(t, err)
+		must.OK(t, err)
 		_, err = p.Write(b[:100*(6-i)])
-		check(t, err)
+		must.OK(t, err)
 		names = append(names, m.Name())
 		if i > 0 {
-			check(t, p.Keep())
+			must.OK(t, p.Keep())
 		}
 	}
 	if got := s.Unwanted(func(name string) bool {
@@ -350,13 +344,13 @@ func TestLargeDownload(t *testing.T) {
 	s := open(t, d)
 	for part := range slices.Chunk(b, len(b)/2) {
 		p, err := s.Resume(m)
-		check(t, err)
+		must.OK(t, err)
 		_, err = p.Write(part)
-		check(t, errors.Join(err, p.Keep()))
+		must.OK(t, errors.Join(err, p.Keep()))
 	}
 	p, err := s.Resume(m)
-	check(t, err)
-	check(t, p.Finish())
+	must.OK(t, err)
+	must.OK(t, p.Finish())
 	if d.read > 0 || d.mostUnsynced > disk.PieceBytes {
 		t.Errorf("%d bytes were read, and up to %d were not synced", d.read, d.mostUnsynced)
 	}
@@ -368,11 +362,11 @@ func TestFailedSyncDropsDownload(t *testing.T) {
 	b, m := content(1, 2*disk.PieceBytes)
 	s := open(t, d)
 	p, err := s.Resume(m)
-	check(t, err)
+	must.OK(t, err)
 	if _, err := p.Write(b); !errors.Is(err, d.syncErr) {
 		t.Errorf("the write returned %v", err)
 	}
-	check(t, p.Keep())
+	must.OK(t, p.Keep())
 	if n, begun := open(t, d).Begun(m); begun {
 		t.Errorf("%d bytes were kept", n)
 	}

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 
 	"github.com/cockroachdb/datadriven"
@@ -64,21 +65,16 @@ type indexes struct {
 	topics []Topic
 }
 
-func openFile(t interface{ Fatal(...any) }, b []byte) (f *File, x indexes) {
-	must := func(err error) {
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
+func openFile(t must.T, b []byte) (f *File, x indexes) {
 	r := bytes.NewReader(b)
 	f, err := Open(r, int64(len(b)), "x")
-	must(err)
+	must.OK(t, err)
 	x.Directory, err = f.Directory(r)
-	must(err)
+	must.OK(t, err)
 	x.blocks, err = f.Blocks(r, x.Directory)
-	must(err)
+	must.OK(t, err)
 	x.topics, err = f.Topics(nil, r, x.Directory, 0, len(x.TopicPages))
-	must(err)
+	must.OK(t, err)
 	return f, x
 }
 

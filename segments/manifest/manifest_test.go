@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"chorale/internal/must"
 )
 
 // meta describes a segment with the messages first to last. Each range has its own hash.
@@ -64,7 +66,7 @@ func TestEditsThatApply(t *testing.T) {
 		{Edit{Remove: []Hash{meta(1, 3).Hash}, Add: []FileMeta{meta(10, 10)}}, []FileMeta{meta(4, 9), meta(10, 10)}},
 	} {
 		next, err := m.Apply(step.edit)
-		check(t, err)
+		must.OK(t, err)
 		if !slices.Equal(next.Files, step.want) {
 			t.Fatalf("%v, want %v", next.Files, step.want)
 		}
@@ -93,14 +95,7 @@ func TestEditEncoding(t *testing.T) {
 func recode[T any](t *testing.T, v T) (again T) {
 	t.Helper()
 	b, err := json.Marshal(v)
-	check(t, err)
-	check(t, json.Unmarshal(b, &again))
+	must.OK(t, err)
+	must.OK(t, json.Unmarshal(b, &again))
 	return again
-}
-
-func check(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"chorale/internal/must"
+
 	"pgregory.net/rapid"
 )
 
@@ -43,7 +45,7 @@ func TestRunsReplaceRanges(t *testing.T) {
 		t.Helper()
 		slices.Reverse(add) // the order of an edit does not matter
 		next, err := m.Apply(Edit{Remove: hashes(remove), Add: add})
-		check(t, err)
+		must.OK(t, err)
 		if !slices.Equal(next.Files, want) {
 			t.Fatalf("%v, want %v", next.Files, want)
 		}
@@ -155,7 +157,7 @@ func TestTrims(t *testing.T) {
 		}
 	}
 	next, err := m.Apply(e)
-	check(t, err)
+	must.OK(t, err)
 	if r := next.Ranges(); r[0].Messages() != 3 || !r[0].Full() || r[1].Messages() != 4 || r[1].Full() {
 		t.Errorf("%v", r)
 	}

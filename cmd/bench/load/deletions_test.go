@@ -13,6 +13,7 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 
@@ -53,15 +54,15 @@ func BenchmarkDeletions(b *testing.B) {
 				return err
 			})
 		}
-		sure(0, g.Wait())
+		must.Get(0, g.Wait())
 		b.ReportMetric(float64(*deletedTopics)/time.Since(start).Seconds(), "deletions/s")
 		wait.Until(ctx, time.Second, func() bool {
 			left := *keptTopics + 1 // and the topic that gives deletions their seqs
 			return bytes.Count(scrape(with), fmt.Appendf(nil, "\nchorale_topics %d\n", left)) == len(with.Nodes)
 		})
 		policy := admin.RetentionPolicy{Filter: "logs/**", MaxAge: time.Hour}
-		sure(admin.New(used.conn).SetRetention(ctx, policy)) // deletions must not use up the room for policies
-		sure(admin.New(clean.conn).SetRetention(ctx, policy))
+		must.Get(admin.New(used.conn).SetRetention(ctx, policy)) // deletions must not use up the room for policies
+		must.Get(admin.New(clean.conn).SetRetention(ctx, policy))
 
 		// The tip frees a chunk only when all of its messages have left, so deleted messages use memory for a while.
 		b.ReportMetric(liveHeap(with)/liveHeap(without), "early-heap-ratio")
@@ -89,26 +90,26 @@ func BenchmarkDeletions(b *testing.B) {
 
 // publishTo publishes n messages.
 func (t tenant) publishTo(b *testing.B, n int, topic func(i int) string) {
-	p := sure(t.conn.Publisher(client.PublisherOptions{}))
+	p := must.Get(t.conn.Publisher(client.PublisherOptions{}))
 	for i := range n {
 		m := client.Message{Topic: topic(i), Payload: make([]byte, 64)}
-		sure(0, p.PublishFunc(b.Context(), m, func(client.Ack, error) {})) // Close returns the error
+		must.Get(0, p.PublishFunc(b.Context(), m, func(client.Ack, error) {})) // Close returns the error
 	}
-	sure(0, p.Close(b.Context()))
+	must.Get(0, p.Close(b.Context()))
 }
 
 // snapshotBytes moves all messages into files, and returns the size of a snapshot without them.
 func (t tenant) snapshotBytes(b *testing.B) int {
 	ctx := b.Context()
-	sure(admin.New(t.conn).ChangeSettings(ctx, admin.Settings{SegmentSize: 64 << 10}))
-	p := sure(t.conn.Publisher(client.PublisherOptions{}))
+	must.Get(admin.New(t.conn).ChangeSettings(ctx, admin.Settings{SegmentSize: 64 << 10}))
+	p := must.Get(t.conn.Publisher(client.PublisherOptions{}))
 	last := client.Message{Topic: "end", Payload: bytes.Repeat([]byte("ends the segment"), 4<<10)}
-	sure(p.Publish(ctx, last).Wait(ctx))
-	sure(0, p.Close(ctx))
+	must.Get(p.Publish(ctx, last).Wait(ctx))
+	must.Get(0, p.Close(ctx))
 	var snapshot bytes.Buffer
 	wait.Until(ctx, time.Second, func() bool {
 		snapshot.Reset()
-		sure(admin.New(t.conn).ReadState(ctx, &snapshot))
+		must.Get(admin.New(t.conn).ReadState(ctx, &snapshot))
 		return !bytes.Contains(snapshot.Bytes(), last.Payload[:64])
 	})
 	t.settle(b)
@@ -120,7 +121,7 @@ func (t tenant) subscribeOften(b *testing.B, from client.Start, topic func(i int
 	start := time.Now()
 	for i := range 50 {
 		o := client.SubscribeOptions{Filters: []string{topic(i * 1999)}, From: from, Until: client.AtTip()}
-		s := sure(t.conn.Subscribe(b.Context(), o))
+		s := must.Get(t.conn.Subscribe(b.Context(), o))
 		var err error
 		for err == nil {
 			_, err = s.Next(b.Context())
@@ -138,11 +139,11 @@ func liveHeap(c *procs.Cluster) (bytes float64) {
 	for _, n := range c.Nodes {
 		var profile []byte
 		for range 3 { // pools are emptied by the second collection
-			r := sure(http.Get("http://" + n.HTTP + "/debug/pprof/heap?gc=1&debug=1"))
-			profile = sure(io.ReadAll(r.Body))
+			r := must.Get(http.Get("http://" + n.HTTP + "/debug/pprof/heap?gc=1&debug=1"))
+			profile = must.Get(io.ReadAll(r.Body))
 			r.Body.Close()
 		}
-		bytes += sure(strconv.ParseFloat(string(regexp.MustCompile(`# HeapAlloc = (\d+)`).FindSubmatch(profile)[1]), 64))
+		bytes += must.Get(strconv.ParseFloat(string(regexp.MustCompile(`# HeapAlloc = (\d+)`).FindSubmatch(profile)[1]), 64))
 	}
 	return bytes / float64(len(c.Nodes))
 }

@@ -14,6 +14,7 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 
@@ -37,13 +38,13 @@ func BenchmarkIdleGroups(b *testing.B) {
 	for b.Loop() {
 		c, ctx, n := startCluster(b, false), b.Context(), *groupCount
 		t := newTenant(b, c, "a", "")
-		sure(admin.New(t.conn).ChangeSettings(ctx, admin.Settings{TopicLimit: uint64(n**groupTopics) + 10_000}))
-		p := sure(t.conn.Publisher(client.PublisherOptions{}))
+		must.Get(admin.New(t.conn).ChangeSettings(ctx, admin.Settings{TopicLimit: uint64(n**groupTopics) + 10_000}))
+		p := must.Get(t.conn.Publisher(client.PublisherOptions{}))
 		for i := range n * *groupTopics {
 			m := client.Message{Topic: fmt.Sprintf("dev/g%d/d%d", i / *groupTopics, i)}
-			sure(0, p.PublishFunc(ctx, m, func(client.Ack, error) {})) // Close returns the error
+			must.Get(0, p.PublishFunc(ctx, m, func(client.Ack, error) {})) // Close returns the error
 		}
-		sure(0, p.Close(ctx))
+		must.Get(0, p.Close(ctx))
 		publishApart(b, c)() // creates the publisher's topics
 		t.settle(b)
 
@@ -89,7 +90,7 @@ func eachGroup(f func(i int) error) {
 	for i := range *groupCount {
 		g.Go(func() error { return f(i) })
 	}
-	sure(0, g.Wait())
+	must.Get(0, g.Wait())
 }
 
 // joinGroups gives each group a member, and returns when all have subscribed. The result ends the members.
@@ -97,9 +98,9 @@ func joinGroups(b *testing.B, c *procs.Cluster) (stop func()) {
 	conns := make([]*client.Client, max(*groupCount / *perConnection, len(c.Nodes)))
 	for i := range conns {
 		node := c.Nodes[i%len(c.Nodes)]
-		o := sure(node.ClientOptions())
+		o := must.Get(node.ClientOptions())
 		o.Nodes = client.GivenOnly
-		conns[i] = sure(client.Dial([]string{node.API}, o))
+		conns[i] = must.Get(client.Dial([]string{node.API}, o))
 	}
 	ctx, cancel := context.WithCancel(b.Context())
 	var members sync.WaitGroup
@@ -164,8 +165,8 @@ func measureBeside(b *testing.B, c *procs.Cluster, name string) besideResult {
 // scrape returns the metrics of all nodes.
 func scrape(c *procs.Cluster) (all []byte) {
 	for _, n := range c.Nodes {
-		r := sure(http.Get("http://" + n.HTTP + "/metrics"))
-		all = append(all, sure(io.ReadAll(r.Body))...)
+		r := must.Get(http.Get("http://" + n.HTTP + "/metrics"))
+		all = append(all, must.Get(io.ReadAll(r.Body))...)
 		r.Body.Close()
 	}
 	return all

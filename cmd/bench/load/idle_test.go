@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/internal/must"
 	"chorale/jepsen/procs"
 
 	"github.com/prometheus/procfs"
@@ -42,11 +43,11 @@ func sleep(b *testing.B, nodes []*procs.Node, token string, n, perConnection int
 	var g errgroup.Group
 	g.SetLimit(32)
 	for _, node := range nodes {
-		o := sure(node.ClientOptions())
+		o := must.Get(node.ClientOptions())
 		o.Token, o.Nodes = token, client.GivenOnly
 		for i := range n {
 			if i%perConnection == 0 {
-				conns = append(conns, sure(client.Dial([]string{node.API}, o)))
+				conns = append(conns, must.Get(client.Dial([]string{node.API}, o)))
 			}
 			conn := conns[len(conns)-1]
 			g.Go(func() error {
@@ -64,7 +65,7 @@ func sleep(b *testing.B, nodes []*procs.Node, token string, n, perConnection int
 			})
 		}
 	}
-	sure(0, g.Wait())
+	must.Get(0, g.Wait())
 	<-time.After(time.Second)
 	return func() {
 		for _, conn := range conns {
@@ -77,7 +78,7 @@ func sleep(b *testing.B, nodes []*procs.Node, token string, n, perConnection int
 // usage returns the CPU seconds and the resident bytes of the nodes together.
 func usage(nodes []*procs.Node) (cpu, resident float64) {
 	for _, n := range nodes {
-		stat := sure(sure(procfs.NewProc(n.PID())).Stat())
+		stat := must.Get(must.Get(procfs.NewProc(n.PID())).Stat())
 		cpu, resident = cpu+stat.CPUTime(), resident+float64(stat.ResidentMemory())
 	}
 	return cpu, resident
@@ -91,13 +92,13 @@ func BenchmarkIdleSubscribers(b *testing.B) {
 	ctx := b.Context()
 	s := samples{}
 	t := newTenant(b, c, "a", "")
-	sure(t.publish(ctx, PublishOptions{Size: 128, Messages: 10_000}))
+	must.Get(t.publish(ctx, PublishOptions{Size: 128, Messages: 10_000}))
 	measure := func(idle int) map[string]float64 {
 		defer sleep(b, c.Nodes, "", idle, *perConnection)()
 		out := map[string]float64{}
 		for _, rate := range []int{500, 5000} {
 			before, _ := usage(c.Nodes)
-			r := sure(t.publish(ctx, PublishOptions{Size: 128, Rate: rate, For: idleSpan}))
+			r := must.Get(t.publish(ctx, PublishOptions{Size: 128, Rate: rate, For: idleSpan}))
 			after, _ := usage(c.Nodes)
 			out[fmt.Sprint(rate, "-cores")] = (after - before) / r.Seconds
 			out[fmt.Sprint(rate, "-ack-ms")] = r.Latency.P50 * 1000
@@ -123,8 +124,8 @@ func (t tenant) delivery(b *testing.B, rate int) *Latency {
 		o.Filters = append(o.Filters, fmt.Sprintf("%s/new/%02d/**", t.root, i))
 	}
 	delivered := make(chan *Report)
-	go func() { delivered <- sure(Subscribe(b.Context(), t.conn, o)) }()
-	sure(t.publish(b.Context(), PublishOptions{Size: 128, Rate: rate, For: span}))
+	go func() { delivered <- must.Get(Subscribe(b.Context(), t.conn, o)) }()
+	must.Get(t.publish(b.Context(), PublishOptions{Size: 128, Rate: rate, For: span}))
 	return (<-delivered).Latency
 }
 
@@ -137,7 +138,7 @@ func BenchmarkIdleMemory(b *testing.B) {
 				c, token := startCluster(b, secure, "--pprof"), ""
 				if secure {
 					_, secret, err := c.CreateToken(b.Context(), "a/**")
-					token = sure(secret, err)
+					token = must.Get(secret, err)
 				}
 				measure := func(name string, node []*procs.Node, n, perConnection int) {
 					live := liveBytes(node[0])
@@ -158,19 +159,19 @@ func BenchmarkIdleMemory(b *testing.B) {
 
 // liveBytes returns the size of a node's heap and stacks without garbage.
 func liveBytes(n *procs.Node) (sum float64) {
-	transport := &http.Transport{TLSClientConfig: sure(n.ClientOptions()).TLS, DisableKeepAlives: true}
+	transport := &http.Transport{TLSClientConfig: must.Get(n.ClientOptions()).TLS, DisableKeepAlives: true}
 	scheme := "http://"
 	if transport.TLSClientConfig != nil {
 		scheme = "https://"
 	}
 	var profile []byte
 	for range 2 { // the second collection empties the pools
-		r := sure((&http.Client{Transport: transport}).Get(scheme + n.HTTP + "/debug/pprof/heap?gc=1&debug=1"))
-		profile = sure(io.ReadAll(r.Body))
+		r := must.Get((&http.Client{Transport: transport}).Get(scheme + n.HTTP + "/debug/pprof/heap?gc=1&debug=1"))
+		profile = must.Get(io.ReadAll(r.Body))
 		r.Body.Close()
 	}
 	for _, name := range []string{"HeapAlloc", "Stack"} {
-		sum += sure(strconv.ParseFloat(string(regexp.MustCompile(`# ` + name + ` = (\d+)`).FindSubmatch(profile)[1]), 64))
+		sum += must.Get(strconv.ParseFloat(string(regexp.MustCompile(`# ` + name + ` = (\d+)`).FindSubmatch(profile)[1]), 64))
 	}
 	return sum
 }
@@ -178,17 +179,17 @@ func liveBytes(n *procs.Node) (sum float64) {
 // publishApart publishes 500 messages per second, and returns after the first second. It uses another process, because
 // in this one, the publisher would wait for thousands of other goroutines.
 func publishApart(b *testing.B, c *procs.Cluster) (stop func() *Latency) {
-	leader, out := sure(c.Leader(b.Context())), new(bytes.Buffer)
+	leader, out := must.Get(c.Leader(b.Context())), new(bytes.Buffer)
 	cmd := exec.CommandContext(b.Context(), leader.Binary, "bench", "publish", "--addr", leader.API, "--rate", "500",
 		"--for", "1h", "--json")
 	cmd.Stdout, cmd.Stderr = out, os.Stderr
-	sure(0, cmd.Start())
+	must.Get(0, cmd.Start())
 	<-time.After(time.Second)
 	return func() *Latency {
 		var r Report
-		sure(0, cmd.Process.Signal(os.Interrupt))
-		sure(0, cmd.Wait())
-		sure(0, json.Unmarshal(out.Bytes(), &r))
+		must.Get(0, cmd.Process.Signal(os.Interrupt))
+		must.Get(0, cmd.Wait())
+		must.Get(0, json.Unmarshal(out.Bytes(), &r))
 		return r.Latency
 	}
 }

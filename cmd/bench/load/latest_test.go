@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/internal/must"
 	"chorale/jepsen/procs/procstest"
 )
 
@@ -31,7 +32,7 @@ func compareLatest(b *testing.B, binary string, topics int, pick func(i int) int
 	scaled := func(mib int) string { return fmt.Sprint(mib<<10*min(topics, 1e6)/1e6, "KiB") }
 	flags := []string{"--tip-size", scaled(256), "--segment-size", scaled(16)}
 	cluster := procstest.Start(b, procstest.Options{Binary: binary, Nodes: 1, Flags: flags})
-	c := sure(client.Dial([]string{cluster.Nodes[0].API}, client.Options{}))
+	c := must.Get(client.Dial([]string{cluster.Nodes[0].API}, client.Options{}))
 	defer c.Close()
 	want := publishStates(b, c, topics, pick)
 	tenant{conn: c}.settle(b)
@@ -56,21 +57,21 @@ func compareLatest(b *testing.B, binary string, topics int, pick func(i int) int
 
 // publishStates publishes messages of 128 bytes, and returns the last seqs of the topics in ascending order.
 func publishStates(b *testing.B, c *client.Client, topics int, pick func(i int) int) []uint64 {
-	p := sure(c.Publisher(client.PublisherOptions{}))
+	p := must.Get(c.Publisher(client.PublisherOptions{}))
 	last := make([]uint64, topics)
 	for i := range 10 * topics {
 		id := pick(i)
 		m := client.Message{
 			Topic: fmt.Sprintf("state/g%d/t%d", id/1000, id), Payload: bytes.Repeat(fmt.Appendf(nil, "%016x", rand.Uint64()), 8),
 		}
-		sure(0, p.PublishFunc(b.Context(), m, func(a client.Ack, err error) {
+		must.Get(0, p.PublishFunc(b.Context(), m, func(a client.Ack, err error) {
 			last[id] = a.Seq
 			if err != nil {
 				b.Error(err)
 			}
 		}))
 	}
-	sure(0, p.Close(b.Context()))
+	must.Get(0, p.Close(b.Context()))
 	slices.Sort(last)
 	return slices.DeleteFunc(last, func(seq uint64) bool { return seq == 0 })
 }
@@ -80,7 +81,7 @@ func timeRead(
 	b *testing.B, c *client.Client, from client.Start, take func(client.Delivery),
 ) (first, all time.Duration) {
 	start := time.Now()
-	s := sure(c.Subscribe(b.Context(), client.SubscribeOptions{
+	s := must.Get(c.Subscribe(b.Context(), client.SubscribeOptions{
 		Filters: []string{"state/**"}, From: from, Until: client.AtTip(),
 	}))
 	defer s.Close()
@@ -89,7 +90,7 @@ func timeRead(
 		if err == io.EOF {
 			return first, time.Since(start)
 		}
-		sure(0, err)
+		must.Get(0, err)
 		if first == 0 {
 			first = time.Since(start)
 		}

@@ -12,6 +12,7 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/jepsen/devices"
 	"chorale/jepsen/procs"
 	"chorale/jepsen/procs/procstest"
@@ -83,12 +84,12 @@ func newFleet(b *testing.B, nodes []*procs.Node) *fleet {
 
 // command publishes one message for each client.
 func (c *fleet) command(t tenant, payload string) {
-	p := sure(t.conn.Publisher(client.PublisherOptions{}))
+	p := must.Get(t.conn.Publisher(client.PublisherOptions{}))
 	for i := range c.conns {
 		m := client.Message{Topic: fmt.Sprintf("commands/d%d/do", i), Payload: []byte(payload)}
-		sure(0, p.PublishFunc(c.b.Context(), m, func(client.Ack, error) {})) // Close returns the error
+		must.Get(0, p.PublishFunc(c.b.Context(), m, func(client.Ack, error) {})) // Close returns the error
 	}
-	sure(0, p.Close(c.b.Context()))
+	must.Get(0, p.Close(c.b.Context()))
 }
 
 // receive waits until a client gets the message with this payload. It acknowledges all messages.
@@ -195,7 +196,7 @@ func BenchmarkMQTTRetained(b *testing.B) {
 	const perSubtree = 10
 	cluster := startBroker(b)
 	t := newTenant(b, cluster, "", "")
-	sure(admin.New(t.conn).ChangeSettings(b.Context(), admin.Settings{TopicLimit: uint64(2**retainedCount + 10_000)}))
+	must.Get(admin.New(t.conn).ChangeSettings(b.Context(), admin.Settings{TopicLimit: uint64(2**retainedCount + 10_000)}))
 	subtrees := *retainedCount / perSubtree
 	retain(b, cluster, subtrees, perSubtree)
 	t.settle(b)
@@ -204,18 +205,18 @@ func BenchmarkMQTTRetained(b *testing.B) {
 	var took []time.Duration
 	for i := 0; b.Loop(); i++ {
 		conn, _, err := dialMQTT(b, cluster.Nodes[i%len(cluster.Nodes)], fmt.Sprint("reader", i))
-		sure(0, err)
+		must.Get(0, err)
 		filter := packet.Subscription{Filter: fmt.Sprintf("state/d%d/#", rng.IntN(subtrees)), QoS: 1}
 		start := time.Now()
-		sure(0, conn.Send(&packet.Subscribe{ID: 1, Subscriptions: []packet.Subscription{filter}}))
+		must.Get(0, conn.Send(&packet.Subscribe{ID: 1, Subscriptions: []packet.Subscription{filter}}))
 		for left := perSubtree; left > 0; {
-			if m, ok := sure(conn.Receive()).(*packet.Publish); ok && m.Retain {
+			if m, ok := must.Get(conn.Receive()).(*packet.Publish); ok && m.Retain {
 				left--
 			}
 		}
 		took = append(took, time.Since(start))
-		sure(0, conn.Send(&packet.Disconnect{}))
-		sure(io.Copy(io.Discard, conn))
+		must.Get(0, conn.Send(&packet.Disconnect{}))
+		must.Get(io.Copy(io.Discard, conn))
 		conn.Close()
 	}
 	slices.Sort(took)
@@ -227,8 +228,8 @@ func BenchmarkMQTTRetained(b *testing.B) {
 // other in the stream.
 func retain(b *testing.B, c *procs.Cluster, subtrees, perSubtree int) {
 	const window = 500
-	conn, _, err := dialMQTT(b, sure(c.Leader(b.Context())), "writer")
-	sure(0, err)
+	conn, _, err := dialMQTT(b, must.Get(c.Leader(b.Context())), "writer")
+	must.Get(0, err)
 	defer conn.Close()
 	var unsent []packet.Packet
 	for i, total := 0, subtrees*perSubtree; i < total; i++ {
@@ -237,9 +238,9 @@ func retain(b *testing.B, c *procs.Cluster, subtrees, perSubtree int) {
 			Topic: fmt.Sprintf("state/d%d/s%d", i%subtrees, i/subtrees),
 		})
 		if len(unsent) == window || i == total-1 {
-			sure(0, conn.Send(unsent...))
+			must.Get(0, conn.Send(unsent...))
 			for range unsent {
-				sure(devices.Expect[*packet.Ack](conn))
+				must.Get(devices.Expect[*packet.Ack](conn))
 			}
 			unsent = nil
 		}

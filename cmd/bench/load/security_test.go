@@ -14,6 +14,7 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 	"chorale/jepsen/procs/procstest"
@@ -21,13 +22,6 @@ import (
 
 // The benchmarks in this file compare variants in alternating rounds on real three-node clusters. Use -benchtime 9x for
 // nine rounds. They report the median of each round's ratio.
-
-func sure[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
-}
 
 var built = flag.String("chorale", "", "the binary to measure, instead of one built from this checkout")
 
@@ -52,18 +46,18 @@ type tenant struct {
 
 // newTenant connects a tenant. Without a token, it uses a node's certificate and skips all checks.
 func newTenant(b *testing.B, c *procs.Cluster, root, token string) tenant {
-	leader := sure(c.Leader(b.Context()))
-	o := sure(leader.ClientOptions())
+	leader := must.Get(c.Leader(b.Context()))
+	o := must.Get(leader.ClientOptions())
 	o.Token, o.Nodes = token, client.GivenOnly
 	t := tenant{root: root, dial: func() (*client.Client, error) { return client.Dial([]string{leader.API}, o) }}
-	t.conn = sure(t.dial())
+	t.conn = must.Get(t.dial())
 	b.Cleanup(func() { t.conn.Close() })
 	return t
 }
 
 // fill publishes the history that the tenant recovers.
 func (t tenant) fill(b *testing.B) tenant {
-	sure(Publish(b.Context(), t.conn, PublishOptions{
+	must.Get(Publish(b.Context(), t.conn, PublishOptions{
 		Publishers: 1, Messages: 1_000_000, Size: 128, Topics: 1000, Topic: t.root + "/old", Progress: func(int) {},
 	}))
 	return t
@@ -87,7 +81,7 @@ func (t tenant) recover(ctx context.Context, clients int) (*Report, error) {
 func (t tenant) settle(b *testing.B) {
 	<-time.After(300 * time.Millisecond) // for the last segment
 	wait.Until(b.Context(), 100*time.Millisecond, func() bool {
-		return sure(admin.New(t.conn).Status(b.Context(), "")).History.Job == 0
+		return must.Get(admin.New(t.conn).Status(b.Context(), "")).History.Job == 0
 	})
 }
 
@@ -132,8 +126,8 @@ func BenchmarkAccessChecks(b *testing.B) {
 	c, ctx := startCluster(b, true), b.Context()
 	_, secret, err := c.CreateToken(ctx, "a/**")
 	unchecked := newTenant(b, c, "a", "")
-	token := newTenant(b, c, "a", sure(secret, err))
-	sure(Publish(ctx, token.conn, PublishOptions{
+	token := newTenant(b, c, "a", must.Get(secret, err))
+	must.Get(Publish(ctx, token.conn, PublishOptions{
 		Publishers: 1, Messages: 100_000, Size: 128, Topics: 1000, Topic: "a/old", Progress: func(int) {},
 	}))
 	token.settle(b)
@@ -153,7 +147,7 @@ func inTurn(b *testing.B, name string, base, other tenant, work func(tenant) (*R
 		for b.Loop() {
 			var rates [2]float64
 			for _, i := range rand.Perm(2) {
-				rates[i] = sure(work([]tenant{base, other}[i])).MessagesPerSecond
+				rates[i] = must.Get(work([]tenant{base, other}[i])).MessagesPerSecond
 			}
 			s.add("base-msg/s", rates[0])
 			s.add("ratio", rates[1]/rates[0])
@@ -167,14 +161,14 @@ func inTurn(b *testing.B, name string, base, other tenant, work func(tenant) (*R
 func BenchmarkNoisyTenant(b *testing.B) {
 	c, ctx := startCluster(b, true, "--fair-share=false"), b.Context()
 	_, secret, err := c.CreateToken(ctx, "quiet/**")
-	quiet := newTenant(b, c, "quiet", sure(secret, err)).fill(b)
+	quiet := newTenant(b, c, "quiet", must.Get(secret, err)).fill(b)
 	name, secret, err := c.CreateToken(ctx, "noisy/**")
-	newTenant(b, c, "noisy", sure(secret, err)).fill(b)
-	operator := sure(procs.Dial(c.Nodes...))
+	newTenant(b, c, "noisy", must.Get(secret, err)).fill(b)
+	operator := must.Get(procs.Dial(c.Nodes...))
 	defer operator.Close()
 	measure := func() (p99, recovery float64) {
-		return sure(quiet.publish(ctx,
-			PublishOptions{Size: 128, Rate: 500, For: 3 * time.Second})).Latency.P99, sure(quiet.recover(ctx, 1)).Seconds
+		return must.Get(quiet.publish(ctx,
+			PublishOptions{Size: 128, Rate: 500, For: 3 * time.Second})).Latency.P99, must.Get(quiet.recover(ctx, 1)).Seconds
 	}
 	for _, q := range []admin.Quota{
 		{MessagesPerSecond: 5000, ReadBytesPerSecond: 10 << 20},
@@ -183,7 +177,7 @@ func BenchmarkNoisyTenant(b *testing.B) {
 		{},
 	} {
 		q.Token = name
-		sure(admin.New(operator).SetQuota(ctx, q))
+		must.Get(admin.New(operator).SetQuota(ctx, q))
 		b.Run(fmt.Sprintf("quota=%dmsg,%dMiB", q.MessagesPerSecond, q.ReadBytesPerSecond>>20), func(b *testing.B) {
 			s := samples{}
 			for b.Loop() {
@@ -210,7 +204,7 @@ func BenchmarkFairShare(b *testing.B) {
 			ctx := b.Context()
 			s := samples{}
 			_, secret, err := c.CreateToken(ctx, "noisy/**")
-			noisy := newTenant(b, c, "noisy", sure(secret, err)).fill(b)
+			noisy := newTenant(b, c, "noisy", must.Get(secret, err)).fill(b)
 			for range 3 {
 				noisy.settle(b)
 				stop := flood(b, c, secret)
@@ -218,12 +212,12 @@ func BenchmarkFairShare(b *testing.B) {
 				s.add("noisy-alone-msg/s", stop())
 			}
 			_, token, err := c.CreateToken(ctx, "quiet/**")
-			quiet := newTenant(b, c, "quiet", sure(token, err)).fill(b)
+			quiet := newTenant(b, c, "quiet", must.Get(token, err)).fill(b)
 			measure := func(when string) (p99, recovery float64) {
-				latency := sure(quiet.publish(ctx, PublishOptions{Size: 128, Rate: 500, For: 3 * time.Second})).Latency
+				latency := must.Get(quiet.publish(ctx, PublishOptions{Size: 128, Rate: 500, For: 3 * time.Second})).Latency
 				s.add(when+"-p50-ms", latency.P50*1000)
 				s.add(when+"-p99-ms", latency.P99*1000)
-				return latency.P99, sure(quiet.recover(ctx, 1)).Seconds
+				return latency.P99, must.Get(quiet.recover(ctx, 1)).Seconds
 			}
 			for b.Loop() {
 				quiet.settle(b)
@@ -243,7 +237,7 @@ func BenchmarkFairShare(b *testing.B) {
 // clients are separate processes. In the test's process, they would delay the quiet tenant's goroutines.
 func flood(b *testing.B, c *procs.Cluster, token string) (stop func() float64) {
 	ctx, cancel := context.WithCancel(b.Context())
-	leader := sure(c.Leader(ctx))
+	leader := must.Get(c.Leader(ctx))
 	var running sync.WaitGroup
 	var published []byte
 	running.Go(func() {
@@ -263,7 +257,7 @@ func flood(b *testing.B, c *procs.Cluster, token string) (stop func() float64) {
 		cancel()
 		running.Wait()
 		var r Report
-		sure(0, json.Unmarshal(published, &r))
+		must.Get(0, json.Unmarshal(published, &r))
 		return r.MessagesPerSecond
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 
@@ -41,7 +42,7 @@ func BenchmarkManyTopics(b *testing.B) {
 		ctx := b.Context()
 		n := *topicCount
 		t := newTenant(b, c, "a", "")
-		sure(admin.New(t.conn).ChangeSettings(ctx, admin.Settings{TopicLimit: uint64(n) + 10_000}))
+		must.Get(admin.New(t.conn).ChangeSettings(ctx, admin.Settings{TopicLimit: uint64(n) + 10_000}))
 		longest := probe(b, newTenant(b, c, "b", ""))
 		if refused := create(b, t, n, func(i int) string { return fmt.Sprintf(*topicName, i/1000, i) }); refused > 0 {
 			b.Fatalf("%d topics were refused", refused)
@@ -51,7 +52,7 @@ func BenchmarkManyTopics(b *testing.B) {
 
 		// Messages to a few topics now cause a snapshot of all topics on each node. The nodes then delete old files.
 		longest = probe(b, newTenant(b, c, "b", ""))
-		publish := func() { sure(t.publish(ctx, PublishOptions{Size: 1024, Rate: 10_000, For: 2 * time.Second})) }
+		publish := func() { must.Get(t.publish(ctx, PublishOptions{Size: 1024, Rate: 10_000, For: 2 * time.Second})) }
 		var before []string
 		for _, node := range c.Nodes {
 			before = append(before, snapshots(node))
@@ -83,11 +84,11 @@ func BenchmarkRandomNames(b *testing.B) {
 		ctx := b.Context()
 		n := *topicCount
 		good, bad := newTenant(b, c, "good", ""), newTenant(b, c, "bad", "")
-		sure(admin.New(good.conn).SetQuota(ctx, admin.Quota{Subtree: "bad/**", Topics: uint64(n)}))
+		must.Get(admin.New(good.conn).SetQuota(ctx, admin.Quota{Subtree: "bad/**", Topics: uint64(n)}))
 		// The same traffic fills the tip and the caches before each measurement. Its files are counted apart.
 		usual := func() (m nodeUsage, written float64) {
 			before := measureNodes(c).files
-			sure(good.publish(ctx, PublishOptions{Size: 128, Messages: 1_000_000, Rate: 50_000}))
+			must.Get(good.publish(ctx, PublishOptions{Size: 128, Messages: 1_000_000, Rate: 50_000}))
 			good.settle(b)
 			m = measureNodes(c)
 			return m, m.files - before
@@ -101,8 +102,8 @@ func BenchmarkRandomNames(b *testing.B) {
 		}
 		probe(b, newTenant(b, c, "other", ""))()
 		full, start := measureNodes(c), time.Now()
-		sure(admin.New(good.conn).SetRetention(ctx, admin.RetentionPolicy{Filter: "bad/**", MaxAge: time.Second}))
-		wait.Until(ctx, time.Second, func() bool { return sure(admin.New(good.conn).Status(ctx, "")).Topics < 2000 })
+		must.Get(admin.New(good.conn).SetRetention(ctx, admin.RetentionPolicy{Filter: "bad/**", MaxAge: time.Second}))
+		wait.Until(ctx, time.Second, func() bool { return must.Get(admin.New(good.conn).Status(ctx, "")).Topics < 2000 })
 		b.ReportMetric(time.Since(start).Seconds(), "forgotten-s")
 		after, _ := usual()
 		if create(b, bad, 1, func(int) string { return "bad/again" }) > 0 {
@@ -119,13 +120,13 @@ func BenchmarkRandomNames(b *testing.B) {
 
 // create publishes one message to each of n topics, and counts those that are refused because of a topic limit.
 func create(b *testing.B, t tenant, n int, name func(i int) string) (refused int) {
-	p, start := sure(t.conn.Publisher(client.PublisherOptions{})), time.Now()
+	p, start := must.Get(t.conn.Publisher(client.PublisherOptions{})), time.Now()
 	for i := range n {
 		if i%100 == 0 {
 			<-time.After(time.Duration(i)*time.Second/time.Duration(*topicRate) - time.Since(start))
 		}
 		m := client.Message{Topic: name(i), Payload: fmt.Appendf(nil, "%032x", rand.Uint64())}
-		sure(0, p.PublishFunc(b.Context(), m, func(_ client.Ack, err error) {
+		must.Get(0, p.PublishFunc(b.Context(), m, func(_ client.Ack, err error) {
 			if errors.Is(err, client.ErrTooManyTopics) {
 				refused++
 			} else if err != nil {
@@ -134,7 +135,7 @@ func create(b *testing.B, t tenant, n int, name func(i int) string) (refused int
 		}))
 	}
 	if err := p.Close(b.Context()); !errors.Is(err, client.ErrTooManyTopics) {
-		sure(0, err)
+		must.Get(0, err)
 	}
 	return refused
 }
@@ -142,13 +143,13 @@ func create(b *testing.B, t tenant, n int, name func(i int) string) (refused int
 // probe publishes one message at a time. The result stops it, and returns the longest wait for an acknowledgement.
 func probe(b *testing.B, t tenant) (stop func() time.Duration) {
 	ctx, cancel := context.WithCancel(b.Context())
-	p := sure(t.conn.Publisher(client.PublisherOptions{}))
+	p := must.Get(t.conn.Publisher(client.PublisherOptions{}))
 	result := make(chan time.Duration)
 	go func() {
 		var longest time.Duration
 		for more := true; more; more = wait.For(ctx, time.After(5*time.Millisecond)) {
 			start := time.Now()
-			sure(p.Publish(b.Context(), client.Message{Topic: t.root + "/probe"}).Wait(b.Context()))
+			must.Get(p.Publish(b.Context(), client.Message{Topic: t.root + "/probe"}).Wait(b.Context()))
 			longest = max(longest, time.Since(start))
 		}
 		result <- longest
@@ -161,7 +162,7 @@ func probe(b *testing.B, t tenant) (stop func() time.Duration) {
 
 // snapshots returns the names of a node's finished snapshots.
 func snapshots(n *procs.Node) string {
-	return fmt.Sprint(sure(filepath.Glob(filepath.Join(n.Dir, "raft", "snapshots", "*[0-9]"))))
+	return fmt.Sprint(must.Get(filepath.Glob(filepath.Join(n.Dir, "raft", "snapshots", "*[0-9]"))))
 }
 
 // nodeUsage is in bytes. Each field is the highest value among the nodes.
@@ -169,10 +170,10 @@ type nodeUsage struct{ resident, peak, live, files float64 }
 
 func measureNodes(c *procs.Cluster) (m nodeUsage) {
 	for _, n := range c.Nodes {
-		status, files := sure(sure(procfs.NewProc(n.PID())).NewStatus()), 0.0
-		for _, e := range sure(os.ReadDir(filepath.Join(n.Dir, "segments"))) {
+		status, files := must.Get(must.Get(procfs.NewProc(n.PID())).NewStatus()), 0.0
+		for _, e := range must.Get(os.ReadDir(filepath.Join(n.Dir, "segments"))) {
 			if info, err := e.Info(); !errors.Is(err, fs.ErrNotExist) { // compaction may have deleted the file
-				files += float64(sure(info, err).Size())
+				files += float64(must.Get(info, err).Size())
 			}
 		}
 		m = nodeUsage{
@@ -185,13 +186,13 @@ func measureNodes(c *procs.Cluster) (m nodeUsage) {
 
 // restartFollower kills a follower, and returns how long it takes until it serves all messages again.
 func restartFollower(b *testing.B, c *procs.Cluster, t tenant) time.Duration {
-	n, last := c.Nodes[0], sure(admin.New(t.conn).Status(b.Context(), "")).LastSeq
-	if n == sure(c.Leader(b.Context())) {
+	n, last := c.Nodes[0], must.Get(admin.New(t.conn).Status(b.Context(), "")).LastSeq
+	if n == must.Get(c.Leader(b.Context())) {
 		n = c.Nodes[1]
 	}
-	sure(0, n.Kill())
+	must.Get(0, n.Kill())
 	start := time.Now()
-	sure(0, n.Start())
-	sure(0, n.AwaitReady(b.Context(), last))
+	must.Get(0, n.Start())
+	must.Get(0, n.AwaitReady(b.Context(), last))
 	return time.Since(start)
 }

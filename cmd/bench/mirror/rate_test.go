@@ -12,6 +12,7 @@ import (
 
 	"chorale/client"
 	"chorale/client/mirror"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 )
 
@@ -43,7 +44,7 @@ func BenchmarkRate(b *testing.B) {
 			prefix := fmt.Sprint(place.name, round)
 			time.Sleep(*settle)
 			name, config := "mirrors/"+prefix, mirror.Config{Filters: []string{root + "/**"}, Prefix: prefix}
-			must(b, mirror.Create(b.Context(), source.client, target.client, name, config))
+			must.OK(b, mirror.Create(b.Context(), source.client, target.client, name, config))
 			p := startMirror(b, chorale, name, "--until-tip", "--source", place.source, "--target", place.target)
 			wait.Until(b.Context(), time.Millisecond, func() bool {
 				return strings.Contains(p.output(), "started:") || wait.Closed(p.exited)
@@ -94,7 +95,7 @@ func flood(b *testing.B, c *client.Client, root string, count int, fill payloadF
 		topics[i] = fmt.Sprintf("%s/%d/%d", root, i%100, i)
 	}
 	p, err := c.Publisher(client.PublisherOptions{})
-	must(b, err)
+	must.OK(b, err)
 	random, payload := rand.NewChaCha8([32]byte{}), make([]byte, *size)
 	for range count {
 		fill(random, payload)
@@ -103,7 +104,7 @@ func flood(b *testing.B, c *client.Client, root string, count int, fill payloadF
 			b.Fatal(err)
 		}
 	}
-	must(b, p.Close(b.Context()))
+	must.OK(b, p.Close(b.Context()))
 }
 
 // checkCount checks that the topics of a filter have all copies. It asks again while a node is behind.
@@ -111,7 +112,7 @@ func checkCount(b *testing.B, c *client.Client, filter string) {
 	for end := time.Now().Add(patience); ; time.Sleep(100 * time.Millisecond) {
 		count := 0
 		for t, err := range c.Topics(b.Context(), filter) {
-			must(b, err)
+			must.OK(b, err)
 			count += int(t.Messages)
 		}
 		if count == *messages {

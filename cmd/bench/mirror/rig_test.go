@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/internal/must"
 	"chorale/jepsen/procs"
 	"chorale/jepsen/procs/procstest"
 )
@@ -25,13 +26,6 @@ var (
 	binary = flag.String("chorale", "", "the `binary` to test (default: build it)")
 	delay  = flag.Duration("delay", 50*time.Millisecond, "delay between the clusters, in each direction")
 )
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // site is a cluster with the addresses under which a mirror reaches it.
 type site struct {
@@ -49,12 +43,12 @@ func startSites(t testing.TB, flags ...string) (source, target site, chorale str
 		s := site{Cluster: procstest.Start(t, procstest.Options{Binary: chorale, Flags: flags})}
 		var err error
 		s.client, err = procs.Dial(s.Nodes...)
-		must(t, err)
+		must.OK(t, err)
 		t.Cleanup(func() { s.client.Close() })
 		var near, far []string
 		for _, n := range s.Nodes {
 			link, err := net.Listen("tcp", "127.0.0.1:0")
-			must(t, err)
+			must.OK(t, err)
 			t.Cleanup(func() { link.Close() })
 			go procs.Delay(link, n.API, *delay)
 			near, far = append(near, n.API), append(far, link.Addr().String())
@@ -79,11 +73,11 @@ func startMirror(t testing.TB, chorale string, args ...string) *process {
 		log: filepath.Join(t.TempDir(), "log"), exited: make(chan struct{}),
 	}
 	log, err := os.Create(p.log)
-	must(t, err)
+	must.OK(t, err)
 	defer log.Close() // the process has its own file descriptor
 	p.Stdout, p.Stderr = log, log
 	p.Env = slices.DeleteFunc(os.Environ(), func(e string) bool { return strings.HasPrefix(e, "CHORALE_") })
-	must(t, p.Start())
+	must.OK(t, p.Start())
 	go func() {
 		_ = p.Wait() // see ProcessState
 		close(p.exited)

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"chorale/internal/must"
+
 	"github.com/spf13/cobra"
 )
 
@@ -19,33 +21,26 @@ func parsed(t *testing.T, args ...string) *cobra.Command {
 	for _, key := range testKeys {
 		cmd.Flags().String(key, "", "")
 	}
-	must(t, cmd.ParseFlags(args))
+	must.OK(t, cmd.ParseFlags(args))
 	return cmd
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 func emptyContexts(t *testing.T) Contexts {
 	t.Setenv("HOME", t.TempDir())
 	t.Setenv("XDG_CONFIG_HOME", "")
 	c, err := UserContexts()
-	must(t, err)
+	must.OK(t, err)
 	return c
 }
 
 func TestContextPrecedence(t *testing.T) {
 	c := emptyContexts(t)
-	must(t, c.Save("prod", parsed(t, "--addr=prod:1", "--token=P").Flags()))
-	must(t, c.Save("open", parsed(t, "--addr=open:1").Flags()))
-	must(t, c.Use("prod"))
+	must.OK(t, c.Save("prod", parsed(t, "--addr=prod:1", "--token=P").Flags()))
+	must.OK(t, c.Save("open", parsed(t, "--addr=open:1").Flags()))
+	must.OK(t, c.Use("prod"))
 	from := func(text string) source {
 		file, err := parseConfig("f", strings.NewReader(strings.ReplaceAll(text, " ", "\n")), append(testKeys, "context"))
-		must(t, err)
+		must.OK(t, err)
 		return fromFile(file)
 	}
 	for _, test := range []struct{ flags, env, file, want string }{
@@ -71,7 +66,7 @@ func TestContextPrecedence(t *testing.T) {
 		cmd, got := parsed(t, strings.Fields(test.flags)...), "error"
 		find, err := withContext(cmd, sources{from(test.env), from(test.file)}, testKeys)
 		if err == nil {
-			must(t, fill(cmd, find))
+			must.OK(t, fill(cmd, find))
 			got = cmd.Flag("context").Value.String() + "," + cmd.Flag("addr").Value.String() + "," +
 				cmd.Flag("token").Value.String()
 		}
@@ -83,11 +78,11 @@ func TestContextPrecedence(t *testing.T) {
 
 func TestSaveContext(t *testing.T) {
 	c := emptyContexts(t)
-	must(t, c.Save("a", parsed(t, "--token=secret", "--tls-ca=system", "--tls-key=context.go").Flags()))
+	must.OK(t, c.Save("a", parsed(t, "--token=secret", "--tls-ca=system", "--tls-key=context.go").Flags()))
 	saved, err := c.read("a", testKeys)
-	must(t, err)
+	must.OK(t, err)
 	key, err := filepath.Abs("context.go")
-	must(t, err)
+	must.OK(t, err)
 	if got := hideSecrets(saved); !maps.Equal(got,
 		map[string]string{"token": "(hidden)", "tls-ca": "system", "tls-key": key}) {
 		t.Errorf("got %v", got)
@@ -106,15 +101,15 @@ func TestSaveContext(t *testing.T) {
 
 func TestConfirmationNamesContext(t *testing.T) {
 	c := emptyContexts(t)
-	must(t, c.Save("prod", parsed(t, "--addr=prod:1").Flags()))
-	must(t, c.Use("prod"))
+	must.OK(t, c.Save("prod", parsed(t, "--addr=prod:1").Flags()))
+	must.OK(t, c.Use("prod"))
 	for _, flag := range []string{"addr", "context", "config"} {
 		t.Setenv(EnvName(flag), "")
 	}
 	printed, err := run(t.Context(), strings.NewReader("y\n"), func(cmd *cobra.Command) error {
 		cmd.Flags().String("config", "", "")
 		new(Connection).AddFlags(cmd)
-		must(t, Apply(cmd))
+		must.OK(t, Apply(cmd))
 		return Confirm(cmd, "Delete all?")
 	})
 	if err != nil || !strings.Contains(printed, "You are using context prod (prod:1).\nDelete all?") {

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"chorale/internal/must"
 	"chorale/node/service/openid/openidtest"
 
 	"github.com/spf13/cobra"
@@ -15,9 +16,9 @@ import (
 // loggedIn returns the context prod with a login whose ID token has this much time left.
 func loggedIn(t *testing.T, left time.Duration) (Contexts, *openidtest.Provider) {
 	c, issuer := emptyContexts(t), openidtest.Start(t)
-	must(t, c.Save("prod", parsed(t, "--addr=localhost:1").Flags()))
+	must.OK(t, c.Save("prod", parsed(t, "--addr=localhost:1").Flags()))
 	_, refresh := issuer.Approve("", nil)
-	must(t, c.SaveLogin(t.Context(), "prod", &Login{
+	must.OK(t, c.SaveLogin(t.Context(), "prod", &Login{
 		Issuer: issuer.Config.Issuer, ClientID: openidtest.ClientID, CAFile: issuer.Config.CAFile,
 		IDToken: issuer.Sign(openidtest.Claims{"exp": time.Now().Add(left).Unix()}), RefreshToken: refresh,
 	}))
@@ -49,11 +50,11 @@ func TestLoginIsRenewedOnce(t *testing.T) {
 
 func TestWhichTokenCounts(t *testing.T) {
 	c, _ := loggedIn(t, time.Hour)
-	must(t, c.Use("prod"))
+	must.OK(t, c.Use("prod"))
 	login, err := c.Login("prod")
-	must(t, err)
+	must.OK(t, err)
 	t.Chdir(t.TempDir())
-	must(t, os.WriteFile("file", []byte("F\n"), 0o600))
+	must.OK(t, os.WriteFile("file", []byte("F\n"), 0o600))
 	token := func(env string, args ...string) string {
 		for _, flag := range []string{"addr", "context", "config", "token-file", "tls-cert"} {
 			t.Setenv(EnvName(flag), "")
@@ -63,15 +64,15 @@ func TestWhichTokenCounts(t *testing.T) {
 		var cmd cobra.Command
 		cmd.Flags().String("config", "", "")
 		n.AddFlags(&cmd)
-		must(t, cmd.ParseFlags(args))
-		must(t, Apply(&cmd))
+		must.OK(t, cmd.ParseFlags(args))
+		must.OK(t, Apply(&cmd))
 		source, err := n.tokenSource()
-		must(t, err)
+		must.OK(t, err)
 		if n.Token != "" || source == nil {
 			return n.Token
 		}
 		got, err := source(t.Context())
-		must(t, err)
+		must.OK(t, err)
 		return got
 	}
 	for i, test := range []struct{ got, want string }{
@@ -85,7 +86,7 @@ func TestWhichTokenCounts(t *testing.T) {
 			t.Errorf("%d: got %q, want %q", i, test.got, test.want)
 		}
 	}
-	must(t, c.Save("prod", parsed(t, "--addr=other:1").Flags()))
+	must.OK(t, c.Save("prod", parsed(t, "--addr=other:1").Flags()))
 	if got := token(""); got != "" {
 		t.Error("another cluster gets the login of a replaced context")
 	}

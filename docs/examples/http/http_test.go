@@ -18,17 +18,11 @@ import (
 	"time"
 
 	"chorale/internal/installed"
+	"chorale/internal/must"
 	"chorale/node/choraletest"
 )
 
 const topic = "sms/+49 30/in" // a URL must encode it
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // faulty returns the URL of a proxy for a node. It passes on the first lines of each answer, and half of the next one.
 // Then it breaks the connection, or hangs.
@@ -90,20 +84,20 @@ func (l language) receive(t *testing.T, file string, last int, nodes ...string) 
 	cmd := l.command(t, append([]string{l.subscribe, "sms/+49 30/**", file}, nodes...)...)
 	cmd.Stderr = t.Output()
 	out, err := cmd.StdoutPipe()
-	must(t, err)
-	must(t, cmd.Start())
+	must.OK(t, err)
+	must.OK(t, cmd.Start())
 	for messages := json.NewDecoder(out); !slices.Contains(seqs, last); {
 		var m struct {
 			Seq            int
 			Topic, Payload string
 		}
-		must(t, messages.Decode(&m))
+		must.OK(t, messages.Decode(&m))
 		if m.Topic != topic || m.Payload != fmt.Sprint("ü ", m.Seq) {
 			t.Fatalf("got %+v: a message was lost, repeated or changed", m)
 		}
 		seqs = append(seqs, m.Seq)
 	}
-	must(t, cmd.Process.Kill())
+	must.OK(t, cmd.Process.Kill())
 	cmd.Wait()
 	return seqs
 }

@@ -11,6 +11,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/node/choraletest"
 )
 
@@ -122,9 +123,7 @@ func newFixture(t *testing.T) fixture {
 
 func (f fixture) check(err error) {
 	f.t.Helper()
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	must.OK(f.t, err)
 }
 
 func (f fixture) waitUntil(done func() bool) {

@@ -19,19 +19,13 @@ import (
 
 	"chorale/client"
 	"chorale/internal/installed"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/internal/wait"
 	"chorale/node/choraletest"
 )
 
 const group, slots = "bank/balances", 4
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // bank is a cluster and a database.
 type bank struct {
@@ -55,7 +49,7 @@ func newBank(t *testing.T) *bank {
 	}
 	var err error
 	b.publisher, err = b.cluster.Client().Publisher(client.PublisherOptions{})
-	must(t, err)
+	must.OK(t, err)
 	return b
 }
 
@@ -70,7 +64,7 @@ func (b *bank) worker() *exec.Cmd {
 func (b *bank) start() *exec.Cmd {
 	cmd := b.worker()
 	cmd.Stderr = os.Stderr
-	must(b.t, cmd.Start())
+	must.OK(b.t, cmd.Start())
 	return cmd
 }
 
@@ -80,7 +74,7 @@ func (b *bank) pay(count int) {
 		b.want[account] += i + 1
 		b.publisher.Publish(b.ctx, client.Message{Topic: "bank/payments/" + account, Payload: []byte(strconv.Itoa(i + 1))})
 	}
-	must(b.t, b.publisher.Flush(b.ctx))
+	must.OK(b.t, b.publisher.Flush(b.ctx))
 }
 
 // query runs a statement, and returns the second column of its rows by the first.
@@ -108,7 +102,7 @@ func (b *bank) catchUp() {
 	var last [slots]uint64
 	for account := range b.want {
 		m, err := b.cluster.Client().Get(b.ctx, "bank/payments/"+account, client.GetOptions{})
-		must(b.t, err)
+		must.OK(b.t, err)
 		slot := topic.SlotOf(m.Topic, slots, 0)
 		last[slot] = max(last[slot], m.Seq)
 	}
@@ -137,7 +131,7 @@ func TestWorker(t *testing.T) {
 		before := b.committed()
 		w := b.start()
 		b.until("a commit", func() bool { return b.committed() != before })
-		must(t, w.Process.Kill())
+		must.OK(t, w.Process.Kill())
 	}
 	workers := []*exec.Cmd{b.start(), b.start()}
 	b.catchUp()
@@ -148,7 +142,7 @@ func TestWorker(t *testing.T) {
 
 	// This is the worst case of a crash: everything is in the database, and nothing is committed.
 	_, err := b.cluster.Client().SeekGroup(b.ctx, group, client.Start{})
-	must(t, err)
+	must.OK(t, err)
 	b.catchUp()
 	b.checkBalances()
 	b.until("both workers have joined", func() bool {
@@ -156,8 +150,8 @@ func TestWorker(t *testing.T) {
 		return err == nil && len(g.Members) == len(workers)
 	})
 	for _, w := range workers {
-		must(t, w.Process.Signal(syscall.SIGTERM))
-		must(t, w.Wait())
+		must.OK(t, w.Process.Signal(syscall.SIGTERM))
+		must.OK(t, w.Wait())
 	}
 
 	// A worker must not write if the database has seen a newer claim.
@@ -165,8 +159,8 @@ func TestWorker(t *testing.T) {
 	b.publisher.Publish(b.ctx, client.Message{Topic: "bank/payments/account0", Payload: []byte("1")})
 	w := b.worker()
 	stderr, err := w.StderrPipe()
-	must(t, err)
-	must(t, w.Start())
+	must.OK(t, err)
+	must.OK(t, w.Start())
 	for lines := bufio.NewScanner(stderr); !strings.HasPrefix(lines.Text(), "RuntimeError: another worker"); {
 		if !lines.Scan() {
 			t.Fatal("the worker didn't notice the newer claim")

@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"testing"
 
+	"chorale/internal/must"
 	"chorale/jepsen/chaos/netns"
 
 	"golang.org/x/sys/unix"
@@ -50,9 +51,7 @@ func mount(t *testing.T) mounted {
 
 func (m mounted) must(err error) {
 	m.t.Helper()
-	if err != nil {
-		m.t.Fatal(err)
-	}
+	must.OK(m.t, err)
 }
 
 func (m mounted) path(name string) string { return filepath.Join(m.dir, name) }

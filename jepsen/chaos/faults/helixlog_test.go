@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 	"chorale/node/consensus/raftlog/wal"
 )
 
@@ -21,22 +22,16 @@ import (
 func TestCheckedByte(t *testing.T) {
 	dir := t.TempDir()
 	open := func() (*wal.Log, error) { return wal.Open(disk.OS(dir), ".", wal.Limits{File: 1 << 20}) }
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	log, err := open()
-	must(err)
+	must.OK(t, err)
 	for i, size := range []int{0, 1, 5000, 0, 1, 20_000} { // the last frame is most of the file
-		must(log.StoreLog(&raft.Log{Index: uint64(i + 1), Term: 1, Data: make([]byte, size)}))
+		must.OK(t, log.StoreLog(&raft.Log{Index: uint64(i + 1), Term: 1, Data: make([]byte, size)}))
 	}
-	must(log.Close())
+	must.OK(t, log.Close())
 	names, err := filepath.Glob(filepath.Join(dir, "*.wal"))
-	must(err)
+	must.OK(t, err)
 	intact, err := os.ReadFile(names[0])
-	must(err)
+	must.OK(t, err)
 
 	rng := rand.New(rand.NewPCG(1, 1))
 	for range 200 {
@@ -46,7 +41,7 @@ func TestCheckedByte(t *testing.T) {
 		}
 		damaged := bytes.Clone(intact)
 		damaged[at] ^= 1 << rng.IntN(8)
-		must(os.WriteFile(names[0], damaged, 0o600))
+		must.OK(t, os.WriteFile(names[0], damaged, 0o600))
 		if _, err := open(); !errors.Is(err, wal.ErrDamaged) {
 			t.Fatalf("byte %d: got the error %v, want %v", at, err, wal.ErrDamaged)
 		}

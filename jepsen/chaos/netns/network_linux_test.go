@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"chorale/internal/must"
 )
 
 const (
@@ -28,13 +30,6 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // network creates a network.
 func network(t *testing.T, hosts int) (*Network, []*Host) {
 	t.Helper()
@@ -42,7 +37,7 @@ func network(t *testing.T, hosts int) (*Network, []*Host) {
 		t.Skip(Missing())
 	}
 	n := New(t.Fatal)
-	t.Cleanup(func() { must(t, n.Close()) })
+	t.Cleanup(func() { must.OK(t, n.Close()) })
 	var out []*Host
 	for range hosts {
 		h := n.Host()
@@ -56,7 +51,7 @@ func listen(t *testing.T, h *Host) (address string, l net.Listener) {
 	t.Helper()
 	var err error
 	h.Do(func() { l, err = net.Listen("tcp4", h.Addr().String()+":7000") })
-	must(t, err)
+	must.OK(t, err)
 	t.Cleanup(func() { l.Close() })
 	return l.Addr().String(), l
 }
@@ -164,9 +159,9 @@ func packets(t *testing.T, h *Host) net.PacketConn {
 	var c net.PacketConn
 	var err error
 	h.Do(func() { c, err = net.ListenPacket("udp4", h.Addr().String()+":7001") })
-	must(t, err)
+	must.OK(t, err)
 	t.Cleanup(func() { c.Close() })
-	must(t, c.SetDeadline(time.Now().Add(timeout)))
+	must.OK(t, c.SetDeadline(time.Now().Add(timeout)))
 	return c
 }
 
@@ -177,13 +172,13 @@ func TestOneWay(t *testing.T) {
 	send := func(from, to net.PacketConn, text string) {
 		t.Helper()
 		_, err := from.WriteTo([]byte(text), to.LocalAddr())
-		must(t, err)
+		must.OK(t, err)
 	}
 	receive := func(to net.PacketConn, text string) {
 		t.Helper()
 		buf := make([]byte, 100)
 		k, _, err := to.ReadFrom(buf)
-		must(t, err)
+		must.OK(t, err)
 		if string(buf[:k]) != text {
 			t.Fatalf("got %q, want %q", buf[:k], text)
 		}
@@ -202,20 +197,20 @@ func TestConnection(t *testing.T) {
 	n, hosts := network(t, 1)
 	address, l := listen(t, hosts[0])
 	here, err := net.Dial("tcp4", address)
-	must(t, err)
+	must.OK(t, err)
 	defer here.Close()
 	there, err := l.Accept()
-	must(t, err)
+	must.OK(t, err)
 	defer there.Close()
 	n.Unplug(hosts[0])
 	_, err = here.Write([]byte("late\n"))
-	must(t, err)
-	must(t, there.SetReadDeadline(time.Now().Add(silence)))
+	must.OK(t, err)
+	must.OK(t, there.SetReadDeadline(time.Now().Add(silence)))
 	if _, err := there.Read(make([]byte, 10)); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Fatalf("during the cut: got %v, want a timeout", err)
 	}
 	n.Heal()
-	must(t, there.SetReadDeadline(time.Now().Add(timeout)))
+	must.OK(t, there.SetReadDeadline(time.Now().Add(timeout)))
 	if line, err := bufio.NewReader(there).ReadString('\n'); line != "late\n" {
 		t.Fatalf("got %q, %v, want the line", line, err)
 	}
@@ -248,8 +243,8 @@ func TestCloseKills(t *testing.T) {
 	n := New(t.Fatal)
 	h := n.Host()
 	sleeper := exec.Command("sleep", "1000")
-	must(t, h.Start(sleeper))
-	must(t, n.Close())
+	must.OK(t, h.Start(sleeper))
+	must.OK(t, n.Close())
 	var exit *exec.ExitError
 	if err := sleeper.Wait(); !errors.As(err, &exit) || exit.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL {
 		t.Errorf("got %v, want SIGKILL", err)
@@ -264,7 +259,7 @@ func TestKilled(t *testing.T) {
 	if os.Getenv(orphans) != "" {
 		_, hosts := network(t, 1)
 		sleeper := exec.Command("sleep", "1000")
-		must(t, hosts[0].Start(sleeper))
+		must.OK(t, hosts[0].Start(sleeper))
 		fmt.Printf("pid %d\n", sleeper.Process.Pid)
 		sleeper.Wait()
 		return
@@ -275,8 +270,8 @@ func TestKilled(t *testing.T) {
 	program := exec.Command("/proc/self/exe", "-test.run", "^TestKilled$", "-test.v")
 	program.Env = append(os.Environ(), orphans+"=1", variable+"=") // so that it calls Enter like this one
 	out, err := program.StdoutPipe()
-	must(t, err)
-	must(t, program.Start())
+	must.OK(t, err)
+	must.OK(t, program.Start())
 	var sleeper int
 	lines := bufio.NewScanner(out)
 	for sleeper == 0 && lines.Scan() {
@@ -291,7 +286,7 @@ func TestKilled(t *testing.T) {
 			t.Fatalf("process %d: got %q, want sleep", sleeper, name())
 		}
 	}
-	must(t, program.Process.Kill())
+	must.OK(t, program.Process.Kill())
 	for lines.Scan() { // until all processes have closed the pipe
 	}
 	program.Wait()

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"testing"
 
+	"chorale/internal/must"
 	"chorale/jepsen/check/judge"
 )
 
@@ -37,23 +38,16 @@ func fakeNode(t *testing.T, metrics string) Node {
 	return Node{Name: "n1", HTTP: server.Listener.Addr().String(), Dir: t.TempDir(), PID: os.Getpid}
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func TestDescriptors(t *testing.T) {
 	n := fakeNode(t, "")
 	sample := func() usage {
 		u := usage{}
-		must(t, u.addDescriptors(n))
-		must(t, u.addClients(nil))
+		must.OK(t, u.addDescriptors(n))
+		must.OK(t, u.addClients(nil))
 		return u
 	}
 	leak := func(c io.Closer, err error) {
-		must(t, err)
+		must.OK(t, err)
 		t.Cleanup(func() { c.Close() })
 	}
 
@@ -62,7 +56,7 @@ func TestDescriptors(t *testing.T) {
 	for _, name := range []string{"once.seg", "twice.seg", "twice.seg", "deleted.seg", "other"} {
 		leak(os.Create(filepath.Join(n.Dir, name)))
 	}
-	must(t, os.Remove(filepath.Join(n.Dir, "deleted.seg")))
+	must.OK(t, os.Remove(filepath.Join(n.Dir, "deleted.seg")))
 	after := sample()
 
 	for r, want := range (usage{judge.Sockets: 1, judge.OpenFiles: 3, judge.ClientFiles: 6}) {
@@ -75,11 +69,11 @@ func TestDescriptors(t *testing.T) {
 func TestMetrics(t *testing.T) {
 	n := fakeNode(t, metrics)
 	for _, name := range []string{"live.seg", "orphan.seg"} {
-		must(t, os.WriteFile(filepath.Join(n.Dir, name), nil, 0o600))
+		must.OK(t, os.WriteFile(filepath.Join(n.Dir, name), nil, 0o600))
 	}
 
 	got, err := measure(t.Context(), []Node{n, n})
-	must(t, err)
+	must.OK(t, err)
 
 	perNode := usage{
 		judge.Heap: 3, judge.OffHeap: 9, judge.Goroutines: 70, judge.MetricSeries: 9, judge.DiskFiles: 1,

@@ -7,6 +7,8 @@ import (
 	"os/exec"
 	"testing"
 	"time"
+
+	"chorale/internal/must"
 )
 
 // TestMain lets the child of TestShift print its wall clock and its monotonic clock for each line of input.
@@ -24,29 +26,23 @@ func TestShift(t *testing.T) {
 	if err := Unsupported(); err != nil {
 		t.Skip(err)
 	}
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	child, start := exec.Command(os.Args[0]), time.Now()
 	child.Env = append(os.Environ(), "PRINT_TIME=1")
 	in, err := child.StdinPipe()
-	must(err)
+	must.OK(t, err)
 	out, err := child.StdoutPipe()
-	must(err)
-	must(child.Start())
+	must.OK(t, err)
+	must.OK(t, child.Start())
 	defer child.Wait()
 	defer in.Close()
 	for i, offset := range []time.Duration{0, 1000 * time.Hour, -1000 * time.Hour, 0} {
 		if i > 0 {
-			must(Shift(child.Process.Pid, offset))
+			must.OK(t, Shift(child.Process.Pid, offset))
 		}
 		var wall, monotonic int64
 		fmt.Fprintln(in)
 		_, err := fmt.Fscanln(out, &wall, &monotonic)
-		must(err)
+		must.OK(t, err)
 		if got := time.Until(time.Unix(0, wall)).Round(100 * time.Hour); got != offset {
 			t.Errorf("wall clock: got an offset of %v, want %v", got, offset)
 		}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"chorale/internal/must"
 	"chorale/jepsen/procs"
 )
 
@@ -40,7 +41,7 @@ func Start(t testing.TB, o Options) *procs.Cluster {
 	} else {
 		c, err = procs.New(o.Binary, t.TempDir(), cmp.Or(o.Nodes, 3), o.Flags...)
 	}
-	must(t, err)
+	must.OK(t, err)
 	t.Cleanup(func() {
 		if t.Failed() {
 			c.PrintLogs(t.Output())
@@ -48,14 +49,14 @@ func Start(t testing.TB, o Options) *procs.Cluster {
 		c.Stop()
 	})
 	if o.Secure {
-		must(t, c.Secure())
+		must.OK(t, c.Secure())
 	}
 	if o.MQTT {
 		c.ServeMQTT()
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), startTimeout)
 	defer cancel()
-	must(t, c.Start(ctx))
+	must.OK(t, c.Start(ctx))
 	return c
 }
 
@@ -64,13 +65,6 @@ func Start(t testing.TB, o Options) *procs.Cluster {
 func Build(t testing.TB) string {
 	t.Helper()
 	binary := filepath.Join(t.TempDir(), "chorale")
-	must(t, procs.Build(binary, ""))
+	must.OK(t, procs.Build(binary, ""))
 	return binary
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }

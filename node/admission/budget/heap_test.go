@@ -16,6 +16,7 @@ import (
 	"testing"
 
 	"chorale/api"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
 	"chorale/node/mqtt/packet"
@@ -85,7 +86,7 @@ func (r *rig) commit(messages ...*api.Message) *api.CommitRequest {
 	slot := do(r, service.GetGroup, &api.GetGroupRequest{Name: "a/owned"}).Slots[0]
 	return &api.CommitRequest{
 		Group: "a/owned", Claim: slot.Claim, AfterSeq: &slot.Seq, Messages: messages, DeadLetter: "dead",
-		Position: must(verify.ParsePosition(slot.Position)).At(r.State().End()).String(),
+		Position: must.Get(verify.ParsePosition(slot.Position)).At(r.State().End()).String(),
 	}
 }
 
@@ -110,7 +111,7 @@ func TestCallsChargeWhatTheyHold(t *testing.T) {
 
 func (r *rig) methods() (all []protoreflect.MethodDescriptor) {
 	for _, name := range slices.Sorted(maps.Keys(r.server.GetServiceInfo())) {
-		d := must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name)))
+		d := must.Get(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name)))
 		methods := d.(protoreflect.ServiceDescriptor).Methods()
 		for i := range methods.Len() {
 			if strings.HasPrefix(name, "chorale.") {
@@ -128,7 +129,7 @@ func (r *rig) checkMethod(m protoreflect.MethodDescriptor) {
 		if requests := r.heavy(name); requests != nil {
 			return requests[0].ProtoReflect()
 		}
-		q := must(protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName())).New()
+		q := must.Get(protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName())).New()
 		if err := protojson.Unmarshal([]byte(cmp.Or(servicetest.Rights[name].Request, "{}")), q.Interface()); err != nil {
 			r.t.Fatal(err)
 		}
@@ -280,7 +281,7 @@ func (r *rig) call(m protoreflect.MethodDescriptor, name string, q proto.Message
 	out := http2.NewFramer(request, nil)
 	out.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize})
 	out.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: block.Bytes(), EndHeaders: true})
-	body := must(proto.Marshal(q))
+	body := must.Get(proto.Marshal(q))
 	out.WriteData(1, false, binary.BigEndian.AppendUint32([]byte{0}, uint32(len(body))))
 	for part := range slices.Chunk(body, 16<<10) {
 		out.WriteData(1, false, part)
@@ -378,7 +379,7 @@ func largestPackets(t packet.Type) []packet.Packet {
 	return []packet.Packet{&packet.Auth{Properties: with}}
 }
 
-func encode(p packet.Packet) []byte { return must(packet.Append(nil, p, packet.V5)) }
+func encode(p packet.Packet) []byte { return must.Get(packet.Append(nil, p, packet.V5)) }
 
 func (r *rig) connect(with packet.Properties) []byte {
 	return encode(&packet.Connect{Version: packet.V5, CleanStart: true, Password: []byte(r.secret), Properties: with})

@@ -17,6 +17,7 @@ import (
 
 	"chorale/api"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/node/admission/budget"
 	"chorale/node/mqtt"
 	"chorale/node/rpc"
@@ -64,7 +65,7 @@ func run(t *testing.T, test func(*rig)) {
 			Replica: r.Replica, Log: log, Budget: r.budget, ElectionTimeout: time.Second, Plaintext: true,
 			Members: func() []*api.MemberStatus { return nil },
 		})
-		r.root = must(s.Authenticate(t.Context(), service.Credentials{}, service.GetStatus))
+		r.root = must.Get(s.Authenticate(t.Context(), service.Credentials{}, service.GetStatus))
 		r.secret = do(r, service.CreateToken, &api.CreateTokenRequest{
 			Name: "ops", Rights: &api.Rights{Admin: []string{"**"}},
 		}).Secret
@@ -98,13 +99,6 @@ func run(t *testing.T, test func(*rig)) {
 		synctest.Wait()
 		test(r)
 	})
-}
-
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
 }
 
 func do[Q, R any](r *rig, call *service.Unary[Q, R], q *Q) *R {

@@ -13,6 +13,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/internal/verify"
@@ -59,9 +60,7 @@ func newWorld(t rapid.TB, segmentBytes int64) *world {
 
 func (w *world) check(err error) {
 	w.t.Helper()
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	must.OK(w.t, err)
 }
 
 func (w *world) clock() raftfsm.Clock { return raftfsm.Clock{Time: int64(w.now), Uptime: int64(w.now)} }

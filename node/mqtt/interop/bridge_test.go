@@ -16,6 +16,7 @@ import (
 	"testing"
 
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/node/mqtt/packet"
 )
 
@@ -25,14 +26,14 @@ func TestBridge(t *testing.T) {
 	c := startCluster(t)
 	token := func(name string, publish, subscribe []string) string {
 		rights := admin.Rights{Publish: publish, Subscribe: subscribe}
-		return must(admin.New(c.client).CreateToken(t.Context(), name, admin.TokenOptions{Rights: rights}))
+		return must.Get(admin.New(c.client).CreateToken(t.Context(), name, admin.TokenOptions{Rights: rights}))
 	}
 	// The test's own clients use the leader, so that they outlive the node that it kills.
-	leader := slices.Index(c.Nodes, must(c.Leader(t.Context())))
+	leader := slices.Index(c.Nodes, must.Get(c.Leader(t.Context())))
 	doomed, spare := c.Nodes[(leader+1)%3], c.Nodes[(leader+2)%3]
 	wire := newLink(t, doomed.MQTT)
 
-	guide := string(must(os.ReadFile("../../../docs/how-to/mqtt.md")))
+	guide := string(must.Get(os.ReadFile("../../../docs/how-to/mqtt.md")))
 	address := startMosquitto(t, strings.NewReplacer(
 		"chorale.example.org:8883", wire.Addr().String(), "/etc/mosquitto/chorale-ca.crt", c.anonymous().CA,
 		"SECRET", token("site-7", []string{"sites/7/**"}, []string{"sites/7/**", "config/7/**"}),
@@ -69,7 +70,7 @@ func TestBridge(t *testing.T) {
 	settle()
 
 	talk("before the kill")
-	check(doomed.Kill())
+	must.Do(doomed.Kill())
 	talk("after the kill")
 	wire.lead(spare.MQTT)
 	settle()
@@ -94,12 +95,13 @@ func TestBridge(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	audit := must(c.Command(ctx, spare, secret, "subscribe", "_audit", "--until-tip", "--output", "raw").Output())
+	audit := must.Get(c.Command(ctx, spare, secret, "subscribe", "_audit", "--until-tip", "--output", "raw").Output())
 	for topic, reason := range map[string]string{"sites/7/camera/1": "too_large", "sites/8/camera/1": "denied"} {
 		if !strings.Contains(string(audit), fmt.Sprintf(`{"topic":%q,"reason":%q,"messages":1,`, topic, reason)) {
 			t.Errorf("the audit log lacks %s:\n%s", topic, audit)
 		}
-		if !strings.Contains(string(must(spare.Log())), fmt.Sprintf(`reason=%s client="site-7" topic=%q`, reason, topic)) {
+		if !strings.Contains(string(must.Get(spare.Log())),
+			fmt.Sprintf(`reason=%s client="site-7" topic=%q`, reason, topic)) {
 			t.Errorf("the node's log lacks %s", topic)
 		}
 	}
@@ -115,7 +117,7 @@ type side struct {
 
 func newSide(t *testing.T, name, password string, dial func() (net.Conn, error)) *side {
 	s := &side{name: name, connect: func() *actor {
-		conn := must(dial())
+		conn := must.Get(dial())
 		t.Cleanup(func() { conn.Close() })
 		a := &actor{t: t, conn: conn, in: bufio.NewReader(conn), version: packet.V5, marker: "marker"}
 		a.send(&packet.Connect{Version: packet.V5, CleanStart: true, Password: []byte(password)})
@@ -174,7 +176,7 @@ type link struct {
 }
 
 func newLink(t *testing.T, to string) *link {
-	l := &link{Listener: must(net.Listen("tcp", "127.0.0.1:0")), to: to}
+	l := &link{Listener: must.Get(net.Listen("tcp", "127.0.0.1:0")), to: to}
 	t.Cleanup(func() { l.Close(); l.lead("") })
 	go func() {
 		for near, err := l.Accept(); err == nil; near, err = l.Accept() {

@@ -11,6 +11,7 @@ import (
 
 	"chorale/client"
 	"chorale/internal/certs"
+	"chorale/internal/must"
 )
 
 // Each client makes the same tour, below devices/NAME:
@@ -110,13 +111,13 @@ func TestClients(t *testing.T) {
 func (c *cluster) checkTour(t *testing.T, to tour, run func(context.Context, tour) (string, error)) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	p := must(c.client.Publisher(client.PublisherOptions{}))
-	must(p.Publish(ctx, client.Message{Topic: to.root + "/n", Payload: []byte("native")}).Wait(ctx))
+	p := must.Get(c.client.Publisher(client.PublisherOptions{}))
+	must.Get(p.Publish(ctx, client.Message{Topic: to.root + "/n", Payload: []byte("native")}).Wait(ctx))
 	got, err := run(ctx, to)
 	if want := strings.ReplaceAll(transcript, "ROOT", to.root); got != want || err != nil {
 		t.Fatalf("got %v, and:\n%s\nwant:\n%s", err, got, want)
 	}
-	if m := must(c.client.Get(ctx, to.root+"/a", client.GetOptions{})); string(m.Payload) != "two" {
+	if m := must.Get(c.client.Get(ctx, to.root+"/a", client.GetOptions{})); string(m.Payload) != "two" {
 		t.Errorf("Chorale's own client gets %q", m.Payload)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"chorale/client/admin"
 	"chorale/internal/certs"
 	"chorale/internal/installed"
+	"chorale/internal/must"
 	"chorale/jepsen/procs"
 	"chorale/jepsen/procs/procstest"
 )
@@ -39,13 +40,13 @@ func startCluster(t *testing.T) *cluster {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	c.client = must(procs.Dial(c.Nodes...))
+	c.client = must.Get(procs.Dial(c.Nodes...))
 	t.Cleanup(func() { c.client.Close() })
 	all, own := []string{"devices/**"}, []string{"devices/{name}/**"}
-	c.token = must(admin.New(c.client).CreateToken(ctx, "all", admin.TokenOptions{
+	c.token = must.Get(admin.New(c.client).CreateToken(ctx, "all", admin.TokenOptions{
 		Rights: admin.Rights{Publish: all, Subscribe: all},
 	}))
-	must(admin.New(c.client).CreateToken(ctx, "*", admin.TokenOptions{
+	must.Get(admin.New(c.client).CreateToken(ctx, "*", admin.TokenOptions{
 		Rights: admin.Rights{Publish: own, Subscribe: own}, Certificate: true,
 	}))
 	return c
@@ -56,24 +57,13 @@ func (c *cluster) anonymous() certs.Files { return certs.Files{CA: c.Certs.Files
 
 // certify creates a client certificate.
 func (c *cluster) certify(name string) certs.Files {
-	check(c.Certs.Save(name, must(must(c.Certs.ClientCA()).Client(name, time.Hour)), false))
+	must.Do(c.Certs.Save(name, must.Get(must.Get(c.Certs.ClientCA()).Client(name, time.Hour)), false))
 	return c.Certs.Files(name)
 }
 
-func tlsConfig(files certs.Files) *tls.Config { return must(files.ClientConfig()) }
+func tlsConfig(files certs.Files) *tls.Config { return must.Get(files.ClientConfig()) }
 
 // need ends a test unless a command succeeds.
 func need(t *testing.T, debianPackage string, command ...string) {
 	installed.Require(t, debianPackage, exec.Command(command[0], command[1:]...).Run())
-}
-
-func check(err error) {
-	if err != nil {
-		panic(err)
-	}
-}
-
-func must[T any](v T, err error) T {
-	check(err)
-	return v
 }

@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 	"chorale/node/mqtt/packet"
@@ -65,18 +66,18 @@ func TestSameAsMosquitto(t *testing.T) {
 }
 
 func startMosquitto(t *testing.T, config string) (address string) {
-	address = must(procs.FreePorts(1))[0]
+	address = must.Get(procs.FreePorts(1))[0]
 	host, port, _ := net.SplitHostPort(address)
 	file := filepath.Join(t.TempDir(), "mosquitto.conf")
 	// As root, Mosquitto would become a user who can't read the test's files.
 	config = fmt.Sprintf("user root\nlistener %s %s\nallow_anonymous true\n%s", port, host, config)
-	check(os.WriteFile(file, []byte(config), 0o600))
+	must.Do(os.WriteFile(file, []byte(config), 0o600))
 	cmd := exec.Command(mosquitto, "-c", file)
-	check(cmd.Start())
+	must.Do(cmd.Start())
 	t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	check(wait.Retry(ctx, 10*time.Millisecond, func() error {
+	must.Do(wait.Retry(ctx, 10*time.Millisecond, func() error {
 		conn, err := net.Dial("tcp", address)
 		if err == nil {
 			conn.Close()
@@ -92,7 +93,7 @@ func show(p packet.Packet) string {
 		return ""
 	}
 	var fields any
-	check(json.Unmarshal(must(json.Marshal(p)), &fields))
+	must.Do(json.Unmarshal(must.Get(json.Marshal(p)), &fields))
 	return fmt.Sprint(p.Type(), " ", withoutZeros(fields))
 }
 
@@ -134,7 +135,7 @@ func newStage(t *testing.T, root, password string, dial func(int) (net.Conn, err
 func (s *stage) markerTopic() string { return s.root + "-marker" }
 
 func (s *stage) connect(node int, p packet.Connect) (_ *actor, sessionPresent bool) {
-	conn := must(s.dial(node))
+	conn := must.Get(s.dial(node))
 	s.t.Cleanup(func() { conn.Close() })
 	a := &actor{t: s.t, conn: conn, in: bufio.NewReader(conn), version: p.Version, marker: s.markerTopic()}
 	p.Username, p.Password = packet.Some("any"), []byte(s.password)
@@ -213,7 +214,7 @@ type actor struct {
 }
 
 func (a *actor) send(p packet.Packet) {
-	if _, err := a.conn.Write(must(packet.Append(nil, p, a.version))); err != nil {
+	if _, err := a.conn.Write(must.Get(packet.Append(nil, p, a.version))); err != nil {
 		a.t.Fatalf("%s: %v", a.conn.RemoteAddr(), err)
 	}
 }

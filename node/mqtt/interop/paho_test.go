@@ -7,6 +7,8 @@ import (
 	"net/url"
 	"strings"
 
+	"chorale/internal/must"
+
 	"github.com/eclipse/paho.golang/autopaho"
 	"github.com/eclipse/paho.golang/paho"
 	paho3 "github.com/eclipse/paho.mqtt.golang"
@@ -100,7 +102,7 @@ func dialPaho3(ctx context.Context, to tour, node int, id string, lines chan<- s
 
 func dialPaho5(ctx context.Context, to tour, node int, id string, lines chan<- string) (connection, error) {
 	config := autopaho.ClientConfig{
-		ServerUrls: []*url.URL{must(url.Parse(to.url(node)))}, TlsCfg: tlsConfig(to.files),
+		ServerUrls: []*url.URL{must.Get(url.Parse(to.url(node)))}, TlsCfg: tlsConfig(to.files),
 		ConnectPassword: []byte(to.token), CleanStartOnInitialConnection: id == "",
 	}
 	config.ClientID = id

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/node/mqtt/names"
 	"chorale/node/mqtt/packet"
@@ -129,7 +130,7 @@ func (a *author) connect(client int) *packet.Connect {
 func (a *author) subscribe(client int) packet.Packet {
 	c, filter := &a.clients[client], a.below(filters)
 	for _, other := range slices.Sorted(maps.Keys(c.filters)) {
-		if topic.Overlap(must(names.Filter(filter)), must(names.Filter(other))) {
+		if topic.Overlap(must.Get(names.Filter(filter)), must.Get(names.Filter(other))) {
 			filter = other // replace that subscription instead
 			break
 		}

@@ -5,14 +5,9 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-)
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+	"chorale/internal/must"
+)
 
 // TestInterruptedReset interrupts a reset after each file. No node may start with the rest, and the next reset must put
 // all files into one place. The directory raft is a link, if possible to another disk.
@@ -23,18 +18,18 @@ func TestInterruptedReset(t *testing.T) {
 		other = t.TempDir()
 	}
 	defer os.RemoveAll(other)
-	must(t, os.Symlink(other, filepath.Join(dir, raftDir)))
+	must.OK(t, os.Symlink(other, filepath.Join(dir, raftDir)))
 	files := []string{peersFile, "raft/00000001.wal", "raft/stable.db", "raft/snapshots/1-2-3/state.bin"}
 	for moves := 1; moves <= len(files); moves++ {
 		d, err := Open(dir, "a")
-		must(t, err)
+		must.OK(t, err)
 		for _, name := range files {
-			must(t, errors.Join(d.Files.MkdirAll(filepath.Dir(name)), os.WriteFile(d.full(name), nil, 0o600)))
+			must.OK(t, errors.Join(d.Files.MkdirAll(filepath.Dir(name)), os.WriteFile(d.full(name), nil, 0o600)))
 		}
-		must(t, d.Close())
+		must.OK(t, d.Close())
 
 		r, err := BeginReset(dir)
-		must(t, err)
+		must.OK(t, err)
 		old, left := r.dir.newOldData(r.names), moves
 		_ = r.each(func(name string) error {
 			left--
@@ -43,15 +38,15 @@ func TestInterruptedReset(t *testing.T) {
 			}
 			return old.add(name, os.Rename)
 		}, old)
-		must(t, r.Close())
+		must.OK(t, r.Close())
 		if _, err := Open(dir, "a"); RefusalOf(err) == nil {
 			t.Fatalf("after %d moves: got %v, want a refusal", moves, err)
 		}
 
 		r, err = BeginReset(dir)
-		must(t, err)
+		must.OK(t, err)
 		_, err = r.MoveAside()
-		must(t, errors.Join(err, r.Close()))
+		must.OK(t, errors.Join(err, r.Close()))
 		for _, name := range append(files, identityFile) {
 			inRaft, _ := filepath.Rel(raftDir, name)
 			if !d.has(filepath.Join(old.name, name)) && !d.has(filepath.Join(raftDir, old.name, inRaft)) {
@@ -60,8 +55,8 @@ func TestInterruptedReset(t *testing.T) {
 		}
 	}
 	restore, err := BeginRestore(dir, "a", "cluster")
-	must(t, err)
-	must(t, restore.Close())
+	must.OK(t, err)
+	must.OK(t, restore.Close())
 }
 
 // TestSharedVolume checks that root leaves files that the node can use, on a volume as Kubernetes makes it.
@@ -71,20 +66,20 @@ func TestSharedVolume(t *testing.T) {
 	}
 	const user = 65532
 	dir := t.TempDir()
-	must(t, errors.Join(os.Chown(dir, 0, user), os.Chmod(dir, os.ModeSetgid|0o775)))
+	must.OK(t, errors.Join(os.Chown(dir, 0, user), os.Chmod(dir, os.ModeSetgid|0o775)))
 	identity := filepath.Join(dir, identityFile)
 	write := func() {
 		d, err := lockOffline(dir)
-		must(t, err)
-		must(t, errors.Join(d.write(identityFile, nil), d.Close()))
+		must.OK(t, err)
+		must.OK(t, errors.Join(d.write(identityFile, nil), d.Close()))
 	}
 	write()
 	if info, err := os.Stat(identity); err != nil || info.Mode() != 0o660 {
 		t.Errorf("on an empty volume: got %v, %v; want mode 660", info, err)
 	}
-	must(t, os.Chown(identity, user, user))
+	must.OK(t, os.Chown(identity, user, user))
 	write()
-	must(t, os.Remove(filepath.Join(dir, lockFile)))
+	must.OK(t, os.Remove(filepath.Join(dir, lockFile)))
 	if got := ownerOf(dir).uid; got != user {
 		t.Errorf("on a node's volume, the file belongs to %d", got)
 	}

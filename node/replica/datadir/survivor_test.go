@@ -13,6 +13,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/membership"
 	"chorale/raftfsm"
@@ -283,18 +284,12 @@ func TestCompare(t *testing.T) {
 // TestRecoverFromOlderSnapshot damages the newest snapshot. After the recovery, only the new
 // cluster's snapshot may remain.
 func TestRecoverFromOlderSnapshot(t *testing.T) {
-	must := func(errs ...error) {
-		t.Helper()
-		if err := errors.Join(errs...); err != nil {
-			t.Fatal(err)
-		}
-	}
 	f, path := newStopped(t), t.TempDir()
 	d, err := Open(path, "a")
-	must(err)
-	must(d.Change(func(*membership.Identity) {}))
+	must.OK(t, err)
+	must.OK(t, d.Change(func(*membership.Identity) {}))
 	store, snapshots, err := d.OpenLog(2, hclog.NewNullLogger())
-	must(err)
+	must.OK(t, err)
 	f.configure("a", "b", "c")
 	f.bootstrap()
 	var sink raft.SnapshotSink
@@ -302,31 +297,32 @@ func TestRecoverFromOlderSnapshot(t *testing.T) {
 	for range 2 {
 		f.publish(1)
 		r, err := f.open("a", 7)
-		must(err)
+		must.OK(t, err)
 		state, err := r.fsm.Snapshot()
-		must(err)
+		must.OK(t, err)
 		sink, err = snapshots.Create(raft.SnapshotVersionMax, r.LastIndex, r.LastTerm, raft.Configuration{Servers: r.servers},
 			1, transport)
-		must(err)
+		must.OK(t, err)
 		for last, _ := store.LastIndex(); last < r.LastIndex; last++ {
 			var l raft.Log
-			must(f.logs.GetLog(last+1, &l), store.StoreLog(&l))
+			must.OK(t, errors.Join(f.logs.GetLog(last+1, &l), store.StoreLog(&l)))
 		}
-		must(state.Persist(sink))
+		must.OK(t, state.Persist(sink))
 	}
 	f.publish(1)
 	var l raft.Log
-	must(f.logs.GetLog(f.next-1, &l), store.StoreLog(&l), store.SetUint64([]byte("CurrentTerm"), 3), store.Close(),
-		d.Close())
+	must.OK(t, errors.Join(f.logs.GetLog(f.next-1, &l), store.StoreLog(&l), store.SetUint64([]byte("CurrentTerm"), 3),
+		store.Close(),
+		d.Close()))
 	state, err := os.OpenFile(filepath.Join(path, snapshotsDir, sink.ID(), "state.bin"), os.O_WRONLY, 0)
-	must(err)
+	must.OK(t, err)
 	_, err = state.WriteString("damage")
-	must(err, state.Close())
+	must.OK(t, errors.Join(err, state.Close()))
 
 	r, err := OpenSurvivor(path)
-	must(err)
+	must.OK(t, err)
 	_, err = r.Run()
-	must(err, r.Close())
+	must.OK(t, errors.Join(err, r.Close()))
 	if left, _ := os.ReadDir(filepath.Join(path, snapshotsDir)); r.LastSeq != 3 || len(left) != 1 {
 		t.Errorf("%d messages and %d snapshots, want 3 and 1", r.LastSeq, len(left))
 	}
@@ -335,12 +331,6 @@ func TestRecoverFromOlderSnapshot(t *testing.T) {
 // TestColdFilesCount checks that a node with a copy of a file is preferred to one that relies on the object store. The
 // manifest still lists the objects after a cluster has gone back to local disks.
 func TestColdFilesCount(t *testing.T) {
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	f := newStopped(t)
 	f.configure("a", "b", "c")
 	f.bootstrap()
@@ -349,20 +339,20 @@ func TestColdFilesCount(t *testing.T) {
 	f.log(raft.LogCommand, raftfsm.Encode(segments.Edit{Add: list}))
 	path := "segments/" + list[0].Name()
 	o := manifest.Object{Key: manifest.Bucket{}.Key(fmt.Sprintf("%x", oldCluster), list[0])}
-	must(disk.ReadFile(f.files, path, func(r io.Reader) error {
+	must.OK(t, disk.ReadFile(f.files, path, func(r io.Reader) error {
 		b, err := io.ReadAll(r)
 		o.Footer = b[len(b)-format.FooterBytes:]
 		return err
 	}))
 	f.log(raft.LogCommand, raftfsm.Encode(segments.ObjectEdit{Add: []manifest.Upload{{File: list[0], Object: o}}}))
 	first, err := f.open("a", 7)
-	must(err)
-	must(first.writeSnapshot(newCluster)) // now only the file has the messages
+	must.OK(t, err)
+	must.OK(t, first.writeSnapshot(newCluster)) // now only the file has the messages
 	has, err := f.open("a", 7)
-	must(err)
-	must(f.files.Remove(path))
+	must.OK(t, err)
+	must.OK(t, f.files.Remove(path))
 	lacks, err := f.open("a", 7)
-	must(err)
+	must.OK(t, err)
 	if len(lacks.Missing) > 0 || Compare(has.Report, lacks.Report) >= 0 {
 		t.Errorf("with the file: %+v; without it: %+v", has.Report, lacks.Report)
 	}

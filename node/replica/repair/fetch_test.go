@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 	"chorale/segments"
 	"chorale/segments/files"
 
@@ -72,9 +73,7 @@ func newFetchTest(t *testing.T, seed uint64, sizes ...int) *fetchTest {
 
 func (w *fetchTest) must(err error) {
 	w.t.Helper()
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	must.OK(w.t, err)
 }
 
 // add adds a node that has all files and sends them.

@@ -15,6 +15,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/segments"
 
@@ -81,9 +82,7 @@ func newFixture(t *testing.T) *fixture {
 
 func (w *fixture) must(err error) {
 	w.t.Helper()
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	must.OK(w.t, err)
 }
 
 // open restarts the node on its files.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/node/mqtt/packet"
 	"chorale/node/service/openid/openidtest"
 )
@@ -22,8 +23,8 @@ type device struct {
 
 func (c cluster) device(id string, groups ...string) *device {
 	conn, err := net.Dial("tcp", c.MQTTAddresses()[0])
-	must(c.t, err)
-	must(c.t, conn.SetDeadline(time.Now().Add(patience)))
+	must.OK(c.t, err)
+	must.OK(c.t, conn.SetDeadline(time.Now().Add(patience)))
 	c.t.Cleanup(func() { conn.Close() })
 	d := &device{Conn: conn, t: c.t, in: bufio.NewReader(conn)}
 	d.send(&packet.Connect{
@@ -36,9 +37,9 @@ func (c cluster) device(id string, groups ...string) *device {
 
 func (d *device) send(p packet.Packet) {
 	encoded, err := packet.Append(nil, p, packet.V5)
-	must(d.t, err)
+	must.OK(d.t, err)
 	_, err = d.Write(encoded)
-	must(d.t, err)
+	must.OK(d.t, err)
 }
 
 func expect[P packet.Packet](d *device) P {

@@ -11,25 +11,19 @@ import (
 	"testing"
 	"time"
 
+	"chorale/internal/must"
 	"chorale/node/service/openid"
 	"chorale/node/service/openid/openidtest"
 
 	"github.com/hashicorp/go-hclog"
 )
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func free() error { return nil }
 
 // run returns a provider that pauses between its fetches.
 func run(t *testing.T, c openid.Config, pause time.Duration) *openid.Provider {
 	p, err := openid.New(c, hclog.NewNullLogger())
-	must(t, err)
+	must.OK(t, err)
 	p.SetPause(pause)
 	var running sync.WaitGroup
 	running.Go(func() { p.Run(t.Context()) })
@@ -52,7 +46,7 @@ func TestSettings(t *testing.T) {
 	} {
 		for _, edit := range edits {
 			c := openid.Config{Issuer: "https://login.example", ClientID: "chorale", GroupsClaim: "groups"}
-			must(t, c.Check())
+			must.OK(t, c.Check())
 			edit(&c)
 			_, err := openid.New(c, hclog.NewNullLogger())
 			if e, ok := errors.AsType[*openid.SettingError](err); !ok || e.Flag != flag {
@@ -84,7 +78,7 @@ func TestClaims(t *testing.T) {
 		config := issuer.Config
 		config.GroupsClaim, config.Audiences = test.claim, []string{"api"}
 		got, err := run(t, config, 0).Verify(t.Context(), issuer.Sign(test.claims), free)
-		must(t, err)
+		must.OK(t, err)
 		if got.Subject != "id-of-alice" || got.Name != test.name || !slices.Equal(got.Groups, test.groups) {
 			t.Errorf("%+v: got %+v", test, got)
 		}
@@ -135,12 +129,12 @@ func TestStrangersDontEmptyTheCache(t *testing.T) {
 	forger.Config.Issuer = issuer.Config.Issuer
 	p, jwt := run(t, issuer.Config, 0), issuer.JWT()
 	_, err := p.Verify(t.Context(), jwt, free)
-	must(t, err)
+	must.OK(t, err)
 	if _, err := p.Verify(t.Context(), forger.JWT(), free); !errors.Is(err, openid.ErrRefused) {
 		t.Fatalf("a forged JWT: got %v", err)
 	}
 	_, err = p.Verify(t.Context(), jwt, func() error { return errors.New("the JWT was verified again") })
-	must(t, err)
+	must.OK(t, err)
 }
 
 func TestLogin(t *testing.T) {
@@ -150,9 +144,9 @@ func TestLogin(t *testing.T) {
 	p := run(t, issuer.Config, 0)
 	begin := func(c openidtest.Claims) (l openid.Login, state, code string) {
 		l, page, err := p.BeginLogin(t.Context(), "https://console.example/")
-		must(t, err)
+		must.OK(t, err)
 		u, err := url.Parse(page)
-		must(t, err)
+		must.OK(t, err)
 		if strings.Contains(page, l.Secret) || u.Query().Get("scope") != "openid profile email" {
 			t.Errorf("the page is %s", page)
 		}
@@ -172,7 +166,7 @@ func TestLogin(t *testing.T) {
 	want("hasn't begun", openid.Login{RedirectURI: login.RedirectURI}, state, code)
 	want("invalid_grant", login, state, otherCode) // a stolen code
 	_, err := p.FinishLogin(t.Context(), login, state, code)
-	must(t, err)
+	must.OK(t, err)
 	want("invalid_grant", login, state, code)
 	for _, c := range []openidtest.Claims{{"nonce": "other"}, {"nonce": nil}, {"aud": "api"}} {
 		login, state, code = begin(c)

@@ -17,6 +17,7 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/node"
 	"chorale/node/choraletest"
@@ -50,7 +51,7 @@ func startCluster(t *testing.T, issuer *openidtest.Provider, nodes int) cluster 
 
 func (c cluster) grant(group string, r admin.Rights) {
 	_, err := admin.New(c.Client()).CreateToken(c.t.Context(), group, admin.TokenOptions{Group: group, Rights: r})
-	must(c.t, err)
+	must.OK(c.t, err)
 }
 
 func (c cluster) until(what string, done func() bool) {
@@ -67,10 +68,10 @@ func (c cluster) readAll(filter string) (payloads [][]byte) {
 	s, err := c.Client().Subscribe(c.t.Context(), client.SubscribeOptions{
 		Filters: []string{filter}, Until: client.AtTip(),
 	})
-	must(c.t, err)
+	must.OK(c.t, err)
 	defer s.Close()
 	for m, err := range s.Messages(c.t.Context()) {
-		must(c.t, err)
+		must.OK(c.t, err)
 		payloads = append(payloads, bytes.Clone(m.Payload))
 	}
 	return payloads
@@ -82,13 +83,13 @@ func (c cluster) request(node int, request string, headers ...string) *http.Resp
 	path, body, _ := strings.Cut(rest, " ")
 	q, err := http.NewRequestWithContext(c.t.Context(), method, "http://"+c.HTTPAddresses()[node]+path,
 		strings.NewReader(body))
-	must(c.t, err)
+	must.OK(c.t, err)
 	for _, h := range headers {
 		key, value, _ := strings.Cut(h, ": ")
 		q.Header.Set(key, value)
 	}
 	r, err := (&http.Client{Timeout: patience}).Do(q)
-	must(c.t, err)
+	must.OK(c.t, err)
 	c.t.Cleanup(func() { r.Body.Close() })
 	return r
 }
@@ -102,26 +103,26 @@ func text(r *http.Response) string {
 func (c cluster) connect(overWebSocket bool, password string) (*bufio.Reader, *packet.Connack) {
 	address := c.MQTTAddresses()[0]
 	conn, err := net.Dial("tcp", address)
-	must(c.t, err)
-	must(c.t, conn.SetDeadline(time.Now().Add(patience)))
+	must.OK(c.t, err)
+	must.OK(c.t, conn.SetDeadline(time.Now().Add(patience)))
 	c.t.Cleanup(func() { conn.Close() })
 	var stream io.ReadWriter = conn
 	if overWebSocket {
 		config, err := websocket.NewConfig("ws://"+address+"/mqtt", "http://"+address)
-		must(c.t, err)
+		must.OK(c.t, err)
 		config.Protocol = []string{"mqtt"}
 		socket, err := websocket.NewClient(config, conn)
-		must(c.t, err)
+		must.OK(c.t, err)
 		socket.PayloadType, stream = websocket.BinaryFrame, socket
 	}
 	hello := &packet.Connect{Version: packet.V5, CleanStart: true, Password: []byte(password)}
 	encoded, err := packet.Append(nil, hello, packet.V5)
-	must(c.t, err)
+	must.OK(c.t, err)
 	_, err = stream.Write(encoded)
-	must(c.t, err)
+	must.OK(c.t, err)
 	in := bufio.NewReader(stream)
 	answer, err := packet.Read(in, packet.V5, 1<<20)
-	must(c.t, err)
+	must.OK(c.t, err)
 	return in, answer.(*packet.Connack)
 }
 
@@ -235,17 +236,17 @@ func TestProviderIsDown(t *testing.T) {
 	c := startCluster(t, issuer, 1)
 	secret, err := admin.New(c.Client()).CreateToken(t.Context(), "plain",
 		admin.TokenOptions{Rights: admin.Rights{Subscribe: []string{"a/**"}}})
-	must(t, err)
+	must.OK(t, err)
 	c.want("a token", secret, accepted, "")
 	c.wantAtOnce("a JWT", issuer.JWT("readers"), comeBack, "provider is unavailable")
 	c.want("a foreign JWT", issuer.Sign(openidtest.Claims{"aud": "other"}), refused, "is meant for")
 
 	waiting, err := c.Dial(client.Options{Token: issuer.JWT("writers")}).Publisher(client.PublisherOptions{})
-	must(t, err)
+	must.OK(t, err)
 	result := waiting.Publish(t.Context(), client.Message{Topic: "a/1"})
 	issuer.Down.Store(false)
 	_, err = result.Wait(t.Context())
-	must(t, err)
+	must.OK(t, err)
 
 	issuer.Down.Store(true)
 	known := issuer.Sign(openidtest.Claims{"groups": "readers", "sub": "bob"})
@@ -362,7 +363,7 @@ func TestPeopleInACluster(t *testing.T) {
 	subscribe := func(filter string) *client.Subscription {
 		o := client.SubscribeOptions{Filters: []string{filter}}
 		s, err := c.Dial(client.Options{Token: jwt}).Subscribe(t.Context(), o)
-		must(t, err)
+		must.OK(t, err)
 		return s
 	}
 	goesOn, ends := subscribe("a/2"), subscribe("b/**")
@@ -374,7 +375,7 @@ func TestPeopleInACluster(t *testing.T) {
 	}
 	want(first, "POST /v1/messages/a/2 x", "Authorization: Bearer "+jwt, `"seq"`)
 	_, err := goesOn.Next(t.Context())
-	must(t, err)
+	must.OK(t, err)
 
 	// Without a majority, a session works on its node alone.
 	c.Kill(second)

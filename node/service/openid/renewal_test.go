@@ -17,6 +17,7 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/internal/installed"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/node/service/openid/openidtest"
 )
@@ -74,11 +75,11 @@ func TestGoClientRenewsItsJWT(t *testing.T) {
 	defer cancel()
 	app := c.Dial(client.Options{TokenSource: client.TokenFile(path)})
 	s, err := app.Subscribe(ctx, client.SubscribeOptions{Filters: []string{"a/n"}})
-	must(t, err)
+	must.OK(t, err)
 	p, err := app.Publisher(client.PublisherOptions{})
-	must(t, err)
+	must.OK(t, err)
 	copies, err := app.Subscribe(ctx, client.SubscribeOptions{Filters: []string{"a/copy"}})
-	must(t, err)
+	must.OK(t, err)
 	var consuming sync.WaitGroup
 	defer func() { cancel(); consuming.Wait() }()
 	consuming.Go(func() {
@@ -96,7 +97,7 @@ func TestGoClientRenewsItsJWT(t *testing.T) {
 		n++
 		return used.Load() > renewals
 	})
-	must(t, p.Flush(ctx))
+	must.OK(t, p.Flush(ctx))
 	if p.Producer() != producer { // the cluster would have forgotten a producer whose identity has changed
 		t.Error("the publisher has a new producer")
 	}
@@ -104,7 +105,7 @@ func TestGoClientRenewsItsJWT(t *testing.T) {
 		var received [][]byte
 		for range n {
 			m, err := s.Next(ctx)
-			must(t, err)
+			must.OK(t, err)
 			received = append(received, bytes.Clone(m.Payload))
 		}
 		wantNumbers(t, who, received, n)
@@ -122,7 +123,7 @@ func TestStreamsOutliveARevokedToken(t *testing.T) {
 	var current atomic.Value
 	use := func(name string) {
 		secret, err := operator.CreateToken(ctx, name, admin.TokenOptions{Rights: admin.Rights{Admin: []string{"a/**"}}})
-		must(t, err)
+		must.OK(t, err)
 		current.Store(secret)
 	}
 	use("first")
@@ -130,14 +131,14 @@ func TestStreamsOutliveARevokedToken(t *testing.T) {
 		return current.Load().(string), nil
 	}})
 	s, err := app.Subscribe(ctx, client.SubscribeOptions{Filters: []string{"a/n"}})
-	must(t, err)
+	must.OK(t, err)
 	p, err := app.Publisher(client.PublisherOptions{})
-	must(t, err)
+	must.OK(t, err)
 	echo := func() {
 		_, err = p.Publish(ctx, client.Message{Topic: "a/n"}).Wait(ctx)
-		must(t, err)
+		must.OK(t, err)
 		_, err = s.Next(ctx)
-		must(t, err)
+		must.OK(t, err)
 	}
 	echo()
 	use("second")
@@ -200,11 +201,11 @@ func TestPythonClientRenewsItsJWT(t *testing.T) {
 	python.Dir, python.Stdout, python.Stderr = "../../../client/python", &printed, t.Output()
 	python.Env = []string{"CHORALE_TOKEN_FILE=" + path}
 	input, err := python.StdinPipe()
-	must(t, err)
-	must(t, python.Start())
+	must.OK(t, err)
+	must.OK(t, python.Start())
 	c.until("the JWT was renewed", func() bool { return used.Load() > renewals })
-	must(t, errors.Join(input.Close(), python.Wait()))
+	must.OK(t, errors.Join(input.Close(), python.Wait()))
 	n, err := strconv.Atoi(strings.TrimSpace(printed.String()))
-	must(t, err)
+	must.OK(t, err)
 	wantNumbers(t, "the cluster", c.readAll("a/n"), n)
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"chorale/internal/certs"
+	"chorale/internal/must"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -21,16 +22,16 @@ func (l leaving) Read([]byte) (int, error) { return 0, io.EOF }
 // TestHandshakeWarnings checks that a node warns about a caller that refuses it, but not about one that just leaves.
 func TestHandshakeWarnings(t *testing.T) {
 	d := certs.Dir(t.TempDir())
-	must(0, d.Save("n", must(must(d.CreateCA(time.Hour)).Node("n", time.Hour)), true))
+	must.Get(0, d.Save("n", must.Get(must.Get(d.CreateCA(time.Hour)).Node("n", time.Hour)), true))
 	for _, leaves := range []bool{true, false} {
 		var log strings.Builder
 		tr := &Transport{
-			Mode: Require, Store: must(certs.Open(d.Files("n"))), Log: hclog.New(&hclog.LoggerOptions{Output: &log}),
+			Mode: Require, Store: must.Get(certs.Open(d.Files("n"))), Log: hclog.New(&hclog.LoggerOptions{Output: &log}),
 		}
-		socket := must(net.Listen("tcp", "127.0.0.1:0"))
+		socket := must.Get(net.Listen("tcp", "127.0.0.1:0"))
 		defer socket.Close()
 		go func() {
-			conn := must(net.Dial("tcp", socket.Addr().String()))
+			conn := must.Get(net.Dial("tcp", socket.Addr().String()))
 			defer conn.Close()
 			if leaves {
 				conn = leaving{conn}
@@ -38,7 +39,7 @@ func TestHandshakeWarnings(t *testing.T) {
 			_ = tls.Client(conn, &tls.Config{ServerName: "localhost"}).Handshake() // it doesn't know the CA
 		}()
 		l := &listener{transport: tr, service: API, life: t.Context()}
-		l.admit(&watched{Conn: must(socket.Accept()), transport: tr})
+		l.admit(&watched{Conn: must.Get(socket.Accept()), transport: tr})
 		if warned := strings.Contains(log.String(), "a TLS handshake failed"); warned == leaves {
 			t.Errorf("the caller leaves: %v; the log has %q", leaves, &log)
 		}

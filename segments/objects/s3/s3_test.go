@@ -16,6 +16,7 @@ import (
 	"testing/iotest"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 	"chorale/segments/objects"
 
 	"github.com/johannesboyne/gofakes3"
@@ -23,13 +24,6 @@ import (
 )
 
 const accessKey, secretKey = "THEACCESSKEY", "the-secret-key"
-
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 func open(address string) (objects.Store, error) {
 	u, err := url.Parse(address)
@@ -45,7 +39,7 @@ func serve(t *testing.T, intercept func(http.ResponseWriter, *http.Request) bool
 	t.Setenv("AWS_ACCESS_KEY_ID", accessKey)
 	t.Setenv("AWS_SECRET_ACCESS_KEY", secretKey)
 	backend := s3mem.New()
-	check(t, backend.CreateBucket("bucket"))
+	must.OK(t, backend.CreateBucket("bucket"))
 	s3 := gofakes3.New(backend).Server()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if intercept == nil || !intercept(w, r) {
@@ -55,7 +49,7 @@ func serve(t *testing.T, intercept func(http.ResponseWriter, *http.Request) bool
 	t.Cleanup(server.Close)
 	return func(path string) objects.Store {
 		s, err := open("s3://" + path + "?region=here&endpoint=" + server.URL)
-		check(t, err)
+		must.OK(t, err)
 		return s
 	}
 }
@@ -75,7 +69,7 @@ func TestStores(t *testing.T) {
 	at, ctx := serve(t, nil), t.Context()
 	for _, s := range []objects.Store{at("bucket/pre/fix/"), at("bucket/pre/f"), objects.Dir{FS: disk.OS(t.TempDir())}} {
 		for _, key := range []string{"a/1", "a/2", "ab/1"} {
-			check(t, s.Put(ctx, key, strings.NewReader("0123456789"), 10))
+			must.OK(t, s.Put(ctx, key, strings.NewReader("0123456789"), 10))
 		}
 		if s.Put(ctx, "a/1", io.MultiReader(strings.NewReader("xxxxx"), iotest.ErrReader(errors.New("damaged"))), 10) == nil {
 			t.Errorf("%s: an incomplete object was accepted", s)
@@ -85,7 +79,7 @@ func TestStores(t *testing.T) {
 				t.Errorf("%s: got %q, %v, want %q", s, got, err, want)
 			}
 		}
-		check(t, errors.Join(s.Delete(ctx, "a/2"), s.Delete(ctx, "a/2")))
+		must.OK(t, errors.Join(s.Delete(ctx, "a/2"), s.Delete(ctx, "a/2")))
 		if _, err := get(t, s, "a/2", 0, 1); !errors.Is(err, objects.ErrNotFound) {
 			t.Errorf("%s: a deleted object: %v", s, err)
 		}
@@ -119,7 +113,7 @@ func TestThrottlingIsRetried(t *testing.T) {
 		}
 		return throttle
 	})("bucket")
-	check(t, s.Put(t.Context(), "a/1", strings.NewReader("x"), 1))
+	must.OK(t, s.Put(t.Context(), "a/1", strings.NewReader("x"), 1))
 	if got, err := get(t, s, "a/1", 0, 1); got != "x" || gets.Load() != 2 {
 		t.Errorf("got %q, %v after %d requests", got, err, gets.Load())
 	}
@@ -173,7 +167,7 @@ func TestMultipart(t *testing.T) {
 	s.maxSinglePut = 1
 	data := strings.Repeat("0123456", partBytes/7+100)
 	size := int64(len(data))
-	check(t, s.Put(t.Context(), "a/1", strings.NewReader(data), size))
+	must.OK(t, s.Put(t.Context(), "a/1", strings.NewReader(data), size))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	if s.Put(ctx, "a/1", io.MultiReader(strings.NewReader(data[1:]), cancelling(cancel)), size) == nil {
@@ -193,7 +187,7 @@ func TestIgnoredRange(t *testing.T) {
 		r.Header.Del("Range")
 		return false
 	})("bucket")
-	check(t, s.Put(t.Context(), "key", strings.NewReader("abc"), 3))
+	must.OK(t, s.Put(t.Context(), "key", strings.NewReader("abc"), 3))
 	if got, err := get(t, s, "key", 1, 1); err == nil || !strings.Contains(err.Error(), "Range") {
 		t.Errorf("got %q, %v", got, err)
 	}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"chorale/internal/disk"
+	"chorale/internal/must"
 
 	"github.com/hashicorp/raft"
 	"pgregory.net/rapid"
@@ -724,22 +725,16 @@ func TestModelOfOthers(t *testing.T) {
 // TestTornFrameStaysTorn cuts the last frame at each of its bytes. The log must ignore the frame at the next start, and
 // also at the start after that, when the file has been marked as continued.
 func TestTornFrameStaysTorn(t *testing.T) {
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	limits, name := Limits{File: 1 << 20}, fileName(1)
 	whole := disk.NewMem(1)
 	l, err := Open(whole, ".", limits)
-	must(err)
-	must(l.StoreLog(&raft.Log{Index: 1}))
+	must.OK(t, err)
+	must.OK(t, l.StoreLog(&raft.Log{Index: 1}))
 	b, err := whole.ReadFile(name)
-	must(err)
+	must.OK(t, err)
 	for size := blockBytes; size < 2*blockBytes; size++ {
 		torn := disk.NewMem(1)
-		must(torn.PutFile(name, b[:size]))
+		must.OK(t, torn.PutFile(name, b[:size]))
 		for start := range uint64(2) {
 			if l, err = Open(torn, ".", limits); err != nil {
 				t.Fatalf("cut at byte %d, start %d: %v", size, start, err)
@@ -747,7 +742,7 @@ func TestTornFrameStaysTorn(t *testing.T) {
 			if last, _ := l.LastIndex(); last != start {
 				t.Fatalf("cut at byte %d, start %d: the last entry is %d", size, start, last)
 			}
-			must(l.StoreLog(&raft.Log{Index: start + 1}))
+			must.OK(t, l.StoreLog(&raft.Log{Index: start + 1}))
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"chorale/internal/disk"
 	"chorale/internal/message"
+	"chorale/internal/must"
 	"chorale/internal/retention"
 	"chorale/internal/topic"
 	"chorale/segments"
@@ -14,22 +15,17 @@ import (
 // TestSizeAfterMerge asks for the size of a range that has just been merged with the next one. Counting that one too
 // would make a size limit delete too much.
 func TestSizeAfterMerge(t *testing.T) {
-	check := func(errs ...error) {
-		if err := errors.Join(errs...); err != nil {
-			t.Fatal(err)
-		}
-	}
 	topics := topic.NewTable()
 	h, err := segments.Open(segments.Options{FS: disk.NewMem(1).Mount(), Dir: "segments", Topics: topics, MaxSealed: 2})
-	check(err)
+	must.OK(t, err)
 	id, _ := topics.Intern([]byte("a"))
 	for seq := uint64(1); seq <= 2; seq++ {
 		h.Append(message.NewRecord(message.Draft{}, id, seq, seq-1, 1))
 		h.Publish()
-		check(h.Cut())
+		must.OK(t, h.Cut())
 		_, err := h.BuildOne()
-		check(err)
-		check(h.Install(segments.Edit{Add: h.Proposals()}))
+		must.OK(t, err)
+		must.OK(t, errors.Join(h.Install(segments.Edit{Add: h.Proposals()})))
 	}
 	m := h.Manifest()
 	size := func() (int64, error) {
@@ -37,12 +33,12 @@ func TestSizeAfterMerge(t *testing.T) {
 		return e.size("a", m.Ranges()[0], new(retention.TrimPoints))
 	}
 	before, err := size()
-	check(err)
+	must.OK(t, err)
 	stores, err := h.Merge(segments.MergeOptions{
 		Inputs: m.Files, TrimPoint: func(uint32, string) uint64 { return 0 }, Pace: func(int64) error { return nil },
 	})
-	check(err)
-	check(h.Install(m.Replace(1, []segments.Hash{m.Files[0].Hash, m.Files[1].Hash}, stores)))
+	must.OK(t, err)
+	must.OK(t, errors.Join(h.Install(m.Replace(1, []segments.Hash{m.Files[0].Hash, m.Files[1].Hash}, stores))))
 	if after, err := size(); err == nil && after > before {
 		t.Errorf("the range had %d bytes, and has %d after the merge", before, after)
 	}

@@ -9,6 +9,7 @@ import (
 	"chorale/client"
 	"chorale/client/admin"
 	"chorale/cmd/bench/load"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 	"chorale/jepsen/procs"
 
@@ -34,17 +35,17 @@ func BenchmarkConsole(b *testing.B) {
 	for i := range devices {
 		c.send(b, fmt.Sprintf("%s/d%d/state", devicesLevel, i), "on")
 	}
-	must(b, c.publisher.Flush(b.Context()))
+	must.OK(b, c.publisher.Flush(b.Context()))
 	leader, err := c.Leader(b.Context())
-	must(b, err)
+	must.OK(b, err)
 	conn, err := procs.Dial(leader)
-	must(b, err)
+	must.OK(b, err)
 	defer conn.Close()
 	v := visit{startBrowser(b, "https://"+leader.HTTP+"/"), c, c.token(b, "ops", admin.Rights{Admin: []string{"**"}})}
 	v.open("cluster")
 	v.signIn(v.operator)
 	v.see("#caller", "ops")
-	must(b, proto.NetworkSetCacheDisabled{CacheDisabled: true}.Call(v))
+	must.OK(b, proto.NetworkSetCacheDisabled{CacheDisabled: true}.Call(v))
 
 	b.Run("load", v.benchLoad)
 	for _, rate := range []int{5000, 0} {
@@ -126,7 +127,7 @@ func (v visit) settle(b *testing.B) {
 	v.MustNavigate("about:blank")
 	wait.Until(b.Context(), 100*time.Millisecond, func() bool {
 		status, err := admin.New(v.client).Status(b.Context(), "")
-		must(b, err)
+		must.OK(b, err)
 		return status.History.Job == 0
 	})
 }
@@ -141,16 +142,16 @@ func (c *cluster) measure(b *testing.B, conn *client.Client, rate int) result {
 	r, err := load.Publish(b.Context(), conn, load.PublishOptions{
 		Publishers: 1, Rate: rate, For: window, Size: 128, Topics: 1000, Topic: load.DefaultTopic, Progress: func(int) {},
 	})
-	must(b, err)
+	must.OK(b, err)
 	return result{r, c.cpuSeconds(b) - before}
 }
 
 func (c *cluster) cpuSeconds(b *testing.B) (sum float64) {
 	for _, n := range c.Nodes {
 		p, err := procfs.NewProc(n.PID())
-		must(b, err)
+		must.OK(b, err)
 		stat, err := p.Stat()
-		must(b, err)
+		must.OK(b, err)
 		sum += stat.CPUTime()
 	}
 	return sum

@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"chorale/internal/must"
 	"chorale/internal/wait"
 
 	"github.com/go-rod/rod"
@@ -43,13 +44,13 @@ type browser struct {
 // startBrowser starts a browser that may call only the console and the other sites.
 func startBrowser(t testing.TB, site string, others ...string) *browser {
 	path, err := exec.LookPath("chromium")
-	must(t, err)
+	must.OK(t, err)
 	l := launcher.New().Bin(path).Leakless(false).NoSandbox(true).UserDataDir(t.TempDir()).Set(
 		"ignore-certificate-errors").
 		Set("no-proxy-server").Set("host-resolver-rules", "MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost").
 		Set("hide-scrollbars")
 	control, err := l.Launch()
-	must(t, err)
+	must.OK(t, err)
 	chromium := rod.New().ControlURL(control).MustConnect()
 	t.Cleanup(func() { chromium.Close(); l.Cleanup() })
 	b := &browser{Page: chromium.MustPage(), t: t, site: site}
@@ -83,12 +84,12 @@ func startBrowser(t testing.TB, site string, others ...string) *browser {
 // bundle has it as a string.
 func (b *browser) loadAxe(control string) {
 	u, err := url.Parse(control)
-	must(b.t, err)
+	must.OK(b.t, err)
 	r, err := http.Get("http://" + u.Host + "/devtools/third_party/lighthouse/lighthouse-dt-bundle.js")
-	must(b.t, err)
+	must.OK(b.t, err)
 	defer r.Body.Close()
 	bundle, err := io.ReadAll(r.Body)
-	must(b.t, err)
+	must.OK(b.t, err)
 	literal := regexp.MustCompile("(?s)`/\\*! axe v(?:[^`\\\\]|\\\\.)*`").Find(bundle)
 	if literal == nil {
 		b.t.Fatal("the developer tools of this Chromium don't have axe-core")
@@ -130,7 +131,7 @@ func (b *browser) open(page string, parameters ...string) {
 			b.t.Log("the network has changed: loading the page again")
 			return false
 		}
-		must(b.t, err)
+		must.OK(b.t, err)
 		return true
 	})
 }
@@ -192,7 +193,7 @@ func (b *browser) click(label string) {
 		if impatient.Hover() != nil || !e.MustEval(`() => this.matches(":hover:not(:disabled)")`).Bool() {
 			return false
 		}
-		must(b.t, b.Mouse.Click(proto.InputMouseButtonLeft, 1))
+		must.OK(b.t, b.Mouse.Click(proto.InputMouseButtonLeft, 1))
 		return true
 	})
 }
@@ -217,7 +218,7 @@ func (b *browser) fill(label, text string) {
 	b.control(label).MustSelectAllText().MustInput(text)
 }
 
-func (b *browser) press(keys ...input.Key) { must(b.t, b.Keyboard.Type(keys...)) }
+func (b *browser) press(keys ...input.Key) { must.OK(b.t, b.Keyboard.Type(keys...)) }
 
 // tabTo presses Tab until a control has the focus, and checks that the focus is visible.
 func (b *browser) tabTo(label string) {
@@ -234,7 +235,7 @@ func (b *browser) tabTo(label string) {
 
 // findings returns the violations that axe-core finds. The method audit loads it into the page.
 func (b *browser) findings() (out []string) {
-	must(b.t, b.MustEval(`async () => (await axe.run({ preload: false, resultTypes: ["violations"] })).violations.map(
+	must.OK(b.t, b.MustEval(`async () => (await axe.run({ preload: false, resultTypes: ["violations"] })).violations.map(
 		(v) => v.help + ": " + v.nodes[0].html + " " + v.nodes[0].failureSummary)`).Unmarshal(&out))
 	return out
 }
@@ -243,7 +244,7 @@ func (b *browser) findings() (out []string) {
 func (b *browser) setView(width int, theme string) {
 	b.t.Helper()
 	b.MustSetViewport(width, 900, 1, false)
-	must(b.t, proto.EmulationSetEmulatedMedia{
+	must.OK(b.t, proto.EmulationSetEmulatedMedia{
 		Features: []*proto.EmulationMediaFeature{{Name: "prefers-color-scheme", Value: theme}},
 	}.Call(b))
 	b.until("a page without a horizontal scrollbar", func() bool {
@@ -257,7 +258,7 @@ func (b *browser) audit(name string) {
 	b.t.Helper()
 	defer b.logSlow("the audit of "+name, time.Now())
 	_, err := proto.RuntimeEvaluate{Expression: b.axe}.Call(b)
-	must(b.t, err)
+	must.OK(b.t, err)
 	for _, width := range []int{400, 1400} {
 		for _, theme := range []string{"dark", "light"} {
 			if b.briefAudits && (width == 400) != (theme == "dark") {
@@ -269,7 +270,7 @@ func (b *browser) audit(name string) {
 				b.t.Errorf("%s: %s", view, finding)
 			}
 			if *screenshots != "" {
-				must(b.t, os.WriteFile(filepath.Join(*screenshots, view+".png"), b.MustScreenshotFullPage(), 0o644))
+				must.OK(b.t, os.WriteFile(filepath.Join(*screenshots, view+".png"), b.MustScreenshotFullPage(), 0o644))
 			}
 		}
 	}

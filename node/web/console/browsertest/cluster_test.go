@@ -12,6 +12,7 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/internal/tsv"
 	"chorale/jepsen/procs"
 	"chorale/jepsen/procs/procstest"
@@ -30,13 +31,6 @@ var (
 // markup tries to run a script, and to break out of an attribute, a script and an address. It is
 // valid as a topic's level.
 const markup = `"'><img src=x onerror=hacked=1><!--<script>hacked=1&amp;#?%zz`
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // cluster is a running cluster, and a client with all rights.
 type cluster struct {
@@ -67,10 +61,10 @@ func startNodes(t testing.TB, o procstest.Options) *cluster {
 	c := &cluster{Cluster: nodes}
 	var err error
 	c.client, err = procs.Dial(nodes.Nodes...)
-	must(t, err)
+	must.OK(t, err)
 	t.Cleanup(func() { c.client.Close() })
 	c.publisher, err = c.client.Publisher(client.PublisherOptions{})
-	must(t, err)
+	must.OK(t, err)
 	return c
 }
 
@@ -78,12 +72,12 @@ func startNodes(t testing.TB, o procstest.Options) *cluster {
 // of its topics follow.
 func (c *cluster) publishSample(t testing.TB) {
 	f, err := os.Open(*stream)
-	must(t, err)
+	must.OK(t, err)
 	defer f.Close()
 	var names []string
 	seen := map[string]bool{}
 	for line, err := range tsv.Lines(f) {
-		must(t, err)
+		must.OK(t, err)
 		if !seen[line.Topic] {
 			if len(names) == *topicCount {
 				break
@@ -95,18 +89,18 @@ func (c *cluster) publishSample(t testing.TB) {
 			c.npm++
 		}
 		if line.Number%500 == 0 { // a segment ends between batches, and a sorted run needs many segments
-			must(t, c.publisher.Flush(t.Context()))
+			must.OK(t, c.publisher.Flush(t.Context()))
 		}
 	}
 	for i := len(names); i < *topicCount; i++ {
 		c.send(t, strings.Replace(names[i%len(names)], "/", fmt.Sprintf("-%d/", 1+i/len(names)), 1), "a copy")
 	}
-	must(t, c.publisher.Flush(t.Context()))
+	must.OK(t, c.publisher.Flush(t.Context()))
 }
 
 // send publishes a message without waiting for its acknowledgement.
 func (c *cluster) send(t testing.TB, topic, payload string) {
-	must(t, c.publisher.PublishFunc(t.Context(), client.Message{Topic: topic, Payload: []byte(payload)},
+	must.OK(t, c.publisher.PublishFunc(t.Context(), client.Message{Topic: topic, Payload: []byte(payload)},
 		func(_ client.Ack, err error) {
 			if err != nil {
 				t.Error(err)
@@ -119,14 +113,14 @@ func (c *cluster) publish(t testing.TB, topic, payload string, headers ...client
 	t.Helper()
 	m := client.Message{Topic: topic, Payload: []byte(payload), Headers: headers}
 	ack, err := c.publisher.Publish(t.Context(), m).Wait(t.Context())
-	must(t, err)
+	must.OK(t, err)
 	return ack.Seq
 }
 
 // token creates a token and returns its secret.
 func (c *cluster) token(t testing.TB, name string, rights admin.Rights) (secret string) {
 	secret, err := admin.New(c.client).CreateToken(t.Context(), name, admin.TokenOptions{Rights: rights})
-	must(t, err)
+	must.OK(t, err)
 	return secret
 }
 
@@ -134,20 +128,20 @@ func (c *cluster) token(t testing.TB, name string, rights admin.Rights) (secret 
 func (c *cluster) slowToken(t testing.TB, name string) (secret string) {
 	secret = c.token(t, name, admin.Rights{Subscribe: []string{"**"}})
 	_, err := admin.New(c.client).SetQuota(t.Context(), admin.Quota{Token: name, ReadBytesPerSecond: 1000})
-	must(t, err)
+	must.OK(t, err)
 	return secret
 }
 
 // subscribeAs opens a subscription with a token, until the test ends.
 func (c *cluster) subscribeAs(t testing.TB, n *procs.Node, secret string, filters ...string) *client.Subscription {
 	o, err := n.ClientOptions()
-	must(t, err)
+	must.OK(t, err)
 	o.Token, o.Nodes = secret, client.GivenOnly
 	conn, err := client.Dial([]string{n.API}, o)
-	must(t, err)
+	must.OK(t, err)
 	t.Cleanup(func() { conn.Close() })
 	s, err := conn.Subscribe(t.Context(), client.SubscribeOptions{Filters: filters})
-	must(t, err)
+	must.OK(t, err)
 	t.Cleanup(func() { s.Close() })
 	return s
 }

@@ -15,6 +15,7 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 
 	"github.com/go-rod/rod/lib/input"
 )
@@ -221,7 +222,7 @@ func (v visit) split(t *testing.T) {
 	for _, topic := range []string{"npm-cli/a/b/c", "npm-cli/a/b/d", "npm-cli/e", markup + "/</script>"} {
 		lines += "1\t" + topic + "\t1000\tx\n"
 	}
-	must(t, os.WriteFile(stream, []byte(lines), 0o644))
+	must.OK(t, os.WriteFile(stream, []byte(lines), 0o644))
 	if out, err := exec.Command(*binary, "split", stream, "--html", page).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
@@ -447,7 +448,7 @@ func (v visit) absence(t *testing.T) {
 	v.open("cluster")
 	i := v.follower()
 	id := fmt.Sprint("n", i+1)
-	must(t, v.Nodes[i].Signal(syscall.SIGSTOP))
+	must.OK(t, v.Nodes[i].Signal(syscall.SIGSTOP))
 	defer v.Nodes[i].Signal(syscall.SIGCONT)
 	v.publish(t, "filler", "x")
 	v.open("cluster")
@@ -490,18 +491,18 @@ func (v visit) members(t *testing.T) {
 	v.see("tbody", "n1 ...Ready...n2 ...Ready...n3 ...Ready")
 	v.cutLogs(t)
 	n4, err := v.NewNode("n4")
-	must(t, err)
+	must.OK(t, err)
 	n4.Flags = append(n4.Flags, "--fetch-rate", "4KiB")
-	must(t, n4.Start())
+	must.OK(t, n4.Start())
 	defer n4.Stop()
 	v.open("cluster")
 	v.see(".problems", "n4 is not ready Fetching files")
 	v.audit("cluster-lagging")
 
 	v.click("Operate")
-	must(t, n4.Signal(syscall.SIGSTOP))
+	must.OK(t, n4.Signal(syscall.SIGSTOP))
 	v.ask("Remove: n2", "n2 is healthy, and n4 is down")
-	must(t, n4.Signal(syscall.SIGCONT))
+	must.OK(t, n4.Signal(syscall.SIGCONT))
 	v.see("dialog .notice.warn", "n2 is healthy")
 	v.audit("wrong-node")
 	v.click("Cancel")
@@ -525,16 +526,16 @@ func (v visit) members(t *testing.T) {
 	v.see("dialog", "n3 is stopping")
 	v.click("Close")
 	_, err = v.Nodes[2].AwaitExit(t.Context())
-	must(t, err)
+	must.OK(t, err)
 	v.ask("Drain: n2", "This isn't safe now: 1 of 3 voters would be sound")
 	v.click("Cancel")
 	v.click("Cluster")
 	v.see(".problems", "n3 was drained...One more failure stops the cluster")
 	v.see("main", "Can lose...0 voters...2 of 3 sound")
 
-	must(t, v.Nodes[1].Kill())
+	must.OK(t, v.Nodes[1].Kill())
 	v.see(".problems", "The cluster has no leader...n2 ...It was last seen") // only the page remembers that
 	v.audit("cluster-broken")
-	must(t, v.Nodes[0].Kill())
+	must.OK(t, v.Nodes[0].Kill())
 	v.see("[role=alert]", "This node doesn't answer")
 }

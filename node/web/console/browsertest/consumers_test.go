@@ -14,6 +14,7 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/internal/topic"
 	"chorale/internal/wait"
 
@@ -58,7 +59,7 @@ func (c *cluster) startGroups(t testing.TB) {
 	ctx := t.Context()
 	start := func(o client.GroupOptions, handle handler, members ...string) {
 		_, err := c.client.CreateGroup(ctx, o)
-		must(t, err)
+		must.OK(t, err)
 		for _, o.Member = range members {
 			options := client.ConsumeOptions{Group: o}
 			running.Go(func() {
@@ -95,7 +96,7 @@ func (c *cluster) startGroups(t testing.TB) {
 	start(client.GroupOptions{Name: markup + "/../" + markup, Filters: []string{markup + "/**"}}, ignore, markup)
 
 	view, err := c.client.Subscribe(ctx, client.SubscribeOptions{Name: "dashboard " + markup, Filters: orders})
-	must(t, err)
+	must.OK(t, err)
 	running.Go(func() {
 		for range view.Messages(ctx) {
 		}
@@ -164,7 +165,7 @@ func (v visit) stuck(t *testing.T) {
 	v.until("two lines", func() bool { return len(v.MustElements(".curve[d*=L]")) == 2 })
 	v.audit("group-stuck")
 	if *pictures != "" {
-		must(t, os.WriteFile(filepath.Join(*pictures, "console-consumers.png"), v.MustScreenshotFullPage(), 0o644))
+		must.OK(t, os.WriteFile(filepath.Join(*pictures, "console-consumers.png"), v.MustScreenshotFullPage(), 0o644))
 	}
 	v.click("See the message")
 	v.see(".messages summary", "shop/orders/")
@@ -267,7 +268,7 @@ func (v visit) groupRights(t *testing.T) {
 func (v visit) groupChanges(t *testing.T) {
 	position := func() uint64 {
 		g, err := v.client.Group(t.Context(), "shop/archive", client.DescribeOptions{})
-		must(t, err)
+		must.OK(t, err)
 		return g.Slots[0].Position.Seq()
 	}
 	v.open("consumers", "group", "shop/archive")

@@ -15,6 +15,7 @@ import (
 	"chorale/api"
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/jepsen/procs/procstest"
 
 	"github.com/go-rod/rod/lib/input"
@@ -28,7 +29,7 @@ func TestDevelopers(t *testing.T) {
 	c := startNodes(t, procstest.Options{MQTT: true})
 	v := visit{startBrowser(t, "https://"+c.Nodes[0].HTTP+"/"), c, c.token(t, "ops", admin.Rights{Admin: []string{"**"}})}
 	v.briefAudits = true
-	must(t, proto.EmulationSetTimezoneOverride{TimezoneID: "Asia/Tokyo"}.Call(v))
+	must.OK(t, proto.EmulationSetTimezoneOverride{TimezoneID: "Asia/Tokyo"}.Call(v))
 	v.open("messages")
 	v.signIn(v.operator)
 	v.see("#caller", "ops")
@@ -53,7 +54,7 @@ func (b *browser) set(id, text string) { b.MustElement("#" + id).MustSelectAllTe
 func (v visit) latest(t *testing.T, topic string) client.Delivery {
 	t.Helper()
 	d, err := v.client.Get(t.Context(), topic, client.GetOptions{})
-	must(t, err)
+	must.OK(t, err)
 	return d
 }
 
@@ -131,7 +132,7 @@ func (v visit) checkExport(t *testing.T, messages int) {
 	command.Env = append(os.Environ(),
 		"CHORALE_TOKEN="+v.operator, "CHORALE_ADDR="+v.Nodes[0].API, "CHORALE_TLS_CA="+string(v.Certs)+"/ca.crt")
 	want, err := command.Output()
-	must(t, err)
+	must.OK(t, err)
 
 	downloaded := v.Browser().MustWaitDownload()
 	v.click("Download")
@@ -145,7 +146,7 @@ func (v visit) checkExport(t *testing.T, messages int) {
 func parseLines(t *testing.T, lines []byte) (objects []map[string]any) {
 	for line := range bytes.Lines(lines) {
 		var object map[string]any
-		must(t, json.Unmarshal(line, &object))
+		must.OK(t, json.Unmarshal(line, &object))
 		objects = append(objects, object)
 	}
 	return objects
@@ -158,7 +159,7 @@ func (v visit) topicMap(t *testing.T) {
 		service, level := []string{"api", markup}[i%2], []string{"info", "warn", "debug"}[i%3]
 		v.send(t, fmt.Sprintf("map/logs/%s/%s/%d", service, level, i), "x")
 	}
-	must(t, v.publisher.Flush(t.Context()))
+	must.OK(t, v.publisher.Flush(t.Context()))
 	inMap := func(title string) {
 		t.Helper()
 		v.see(".treemap", "u0000")
@@ -227,7 +228,7 @@ func (v visit) quotas(t *testing.T) {
 	check := func(want ...*api.Quota) {
 		t.Helper()
 		got, err := admin.New(v.client).Quotas(t.Context())
-		must(t, err)
+		must.OK(t, err)
 		if !slices.EqualFunc(got.Quotas, want, func(a, b *api.Quota) bool { return protobuf.Equal(a, b) }) {
 			t.Errorf("the quotas are %+v, want %+v", got, want)
 		}
@@ -263,7 +264,7 @@ func (v visit) quotas(t *testing.T) {
 
 func (v visit) settings(t *testing.T) {
 	want, err := admin.New(v.client).Settings(t.Context())
-	must(t, err)
+	must.OK(t, err)
 	v.open("operate", "part", "settings")
 	v.fill("Payload limit", "2MiB")
 	v.fill("Erase interval", "36h")

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"chorale/client"
+	"chorale/internal/must"
 	"chorale/jepsen/procs"
 	"chorale/jepsen/procs/procstest"
 )
@@ -23,7 +24,7 @@ func TestExamplePage(t *testing.T) {
 	flags := []string{"--election-timeout", "2s", "--http-origins", "http://" + site.Listener.Addr().String()}
 	c := &cluster{Cluster: procstest.Start(t, procstest.Options{Binary: *binary, Flags: flags})}
 	page, err := os.ReadFile("../../../../docs/examples/page/index.html")
-	must(t, err)
+	must.OK(t, err)
 	addresses := strings.NewReplacer(
 		"localhost:7071", c.Nodes[0].HTTP, "localhost:7081", c.Nodes[1].HTTP, "localhost:7091", c.Nodes[2].HTTP)
 	site.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -31,10 +32,10 @@ func TestExamplePage(t *testing.T) {
 	})
 	site.Start()
 	c.client, err = procs.Dial(c.Nodes...)
-	must(t, err)
+	must.OK(t, err)
 	t.Cleanup(func() { c.client.Close() })
 	c.publisher, err = c.client.Publisher(client.PublisherOptions{})
-	must(t, err)
+	must.OK(t, err)
 
 	c.publish(t, "sensors/hall", "old")
 	c.publish(t, "sensors/hall", "21")
@@ -47,7 +48,7 @@ func TestExamplePage(t *testing.T) {
 		b.audit("example")
 	})
 	b.step(t, "resume", func(t *testing.T) {
-		must(t, c.Nodes[0].Kill())
+		must.OK(t, c.Nodes[0].Kill())
 		c.publish(t, "sensors/hall", "22")
 		c.publish(t, "sensors/hall", "23")
 		c.publish(t, "sensors/cellar", "9")

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"chorale/client"
+	"chorale/internal/must"
 
 	"github.com/go-rod/rod/lib/input"
 )
@@ -18,7 +19,7 @@ func (b *browser) seeColumn(class string, want ...string) {
 	b.t.Helper()
 	b.until(fmt.Sprintf("%.200q in the column %s", want, class), func() bool {
 		var got []string
-		must(b.t, b.MustEval(`(c) => [...document.querySelectorAll(".messages summary ." + c)].map((e) => e.textContent)`,
+		must.OK(b.t, b.MustEval(`(c) => [...document.querySelectorAll(".messages summary ." + c)].map((e) => e.textContent)`,
 			class).Unmarshal(&got))
 		return slices.Equal(got, want)
 	})
@@ -32,7 +33,7 @@ func (v visit) search(t *testing.T) {
 		v.send(t, fmt.Sprint("find/", i%7), payload)
 		newestFirst = slices.Insert(newestFirst, 0, payload)
 	}
-	must(t, v.publisher.Flush(t.Context()))
+	must.OK(t, v.publisher.Flush(t.Context()))
 	v.open("messages", "filter", "find/**")
 	for _, shown := range []int{30, 130, 230} {
 		v.seeColumn("preview", newestFirst[:shown]...)
@@ -111,7 +112,7 @@ func (v visit) deletion(t *testing.T) {
 	exists := func(name string) bool {
 		_, err := v.client.Get(t.Context(), name, client.GetOptions{})
 		if !errors.Is(err, client.ErrNoMessage) {
-			must(t, err)
+			must.OK(t, err)
 		}
 		return err == nil
 	}
@@ -141,7 +142,7 @@ func (v visit) deletion(t *testing.T) {
 	v.see("tbody", "Erasure 1 Done") // the first batch doesn't wait
 	group := client.GroupOptions{Name: top, Filters: []string{"gone/**"}, Deletions: true}
 	err := v.client.JoinGroup(t.Context(), group, func(context.Context, *client.Claim) error { return nil })
-	must(t, err)
+	must.OK(t, err)
 	v.fill("Filter", top+"/**")
 	v.ask("Preview", "This erases only what was deleted earlier")
 	v.fill("Type erase", "erase")

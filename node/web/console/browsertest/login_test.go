@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/jepsen/procs"
 
 	"github.com/zitadel/oidc/v3/example/server/exampleop"
@@ -115,15 +116,15 @@ func startProvider(t *testing.T, console string) *provider {
 	server.StartTLS()
 	t.Cleanup(server.Close)
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
-	must(t, os.WriteFile(p.caFile, ca, 0o600))
-	must(t, os.WriteFile(p.secretFile, []byte("hunter2\n"), 0o600))
+	must.OK(t, os.WriteFile(p.caFile, ca, 0o600))
+	must.OK(t, os.WriteFile(p.secretFile, []byte("hunter2\n"), 0o600))
 	return p
 }
 
 // balance makes a server a proxy that removes a prefix, and sends each request to the next node.
 func (c *cluster) balance(t *testing.T, server *httptest.Server, prefix string) {
 	o, err := c.Nodes[0].ClientOptions()
-	must(t, err)
+	must.OK(t, err)
 	o.TLS.Certificates, o.TLS.GetClientCertificate = nil, nil // the proxy has no rights of its own
 	var turn atomic.Int64
 	server.Config.Handler = http.StripPrefix(prefix, &httputil.ReverseProxy{
@@ -158,7 +159,7 @@ func TestLogin(t *testing.T) {
 		"staff": {Subscribe: []string{"news/**"}}, "orders": {Admin: []string{"orders/**"}},
 	} {
 		_, err := admin.New(l.client).CreateToken(t.Context(), group, admin.TokenOptions{Group: group, Rights: rights})
-		must(t, err)
+		must.OK(t, err)
 	}
 	l.publish(t, "news/today", "single sign-on works")
 	l.browser = startBrowser(t, site, l.issuer)
@@ -228,10 +229,10 @@ func (l login) console(t *testing.T) {
 	stolenCookieGets := func(status int) bool {
 		return !slices.ContainsFunc(l.Nodes, func(*procs.Node) bool { // the proxy takes turns
 			q, err := http.NewRequestWithContext(t.Context(), "GET", l.proxy.URL+"/tools/chorale/v1/session", nil)
-			must(t, err)
+			must.OK(t, err)
 			q.AddCookie(&http.Cookie{Name: cookies[0].Name, Value: cookies[0].Value})
 			r, err := l.proxy.Client().Do(q)
-			must(t, err)
+			must.OK(t, err)
 			defer r.Body.Close()
 			return r.StatusCode != status
 		})
@@ -259,9 +260,9 @@ func (l login) command(t *testing.T) {
 	want("yes", "context", "use", "prod")
 	cmd := chorale("login", "--oidc-issuer", l.issuer, "--oidc-client-id", "command", "--oidc-ca", l.caFile)
 	pipe, err := cmd.StdoutPipe()
-	must(t, err)
+	must.OK(t, err)
 	cmd.Stderr = cmd.Stdout
-	must(t, cmd.Start())
+	must.OK(t, cmd.Start())
 	printed := bufio.NewReader(pipe)
 	line, _ := printed.ReadString('\n')
 	page := regexp.MustCompile(`^Open (\S+) `).FindStringSubmatch(line)
@@ -279,14 +280,14 @@ func (l login) command(t *testing.T) {
 	// Without its ID token, a command must use the refresh token.
 	file := filepath.Join(home, "chorale/contexts/prod.login")
 	saved, err := os.ReadFile(file)
-	must(t, err)
+	must.OK(t, err)
 	forgetIDToken := func(content []byte) {
-		must(t, os.WriteFile(file, regexp.MustCompile(`"id_token":"[^"]*",`).ReplaceAll(content, nil), 0o600))
+		must.OK(t, os.WriteFile(file, regexp.MustCompile(`"id_token":"[^"]*",`).ReplaceAll(content, nil), 0o600))
 	}
 	forgetIDToken(saved)
 	want("single sign-on works", "get", "news/today")
 	saved, err = os.ReadFile(file)
-	must(t, err)
+	must.OK(t, err)
 	want("Logged out of context prod.\n<nil>", "logout")
 	want("Run chorale login", "get", "news/today")
 	forgetIDToken(saved)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"chorale/client/admin"
+	"chorale/internal/must"
 
 	"github.com/go-rod/rod/lib/input"
 )
@@ -54,20 +55,20 @@ func (v visit) operating(t *testing.T) {
 	v.click("Create token")
 	v.see("dialog", "Save the secret")
 	list, err := admin.New(v.client).Tokens(t.Context())
-	must(t, err)
+	must.OK(t, err)
 	if tokens := list.Tokens; !tokens[len(tokens)-1].Rights.Operate {
 		t.Errorf("the new token is %+v", tokens[len(tokens)-1])
 	}
 
 	ca, err := v.Certs.ClientCA()
-	must(t, err)
+	must.OK(t, err)
 	pair, err := ca.Client("laptop", time.Hour)
-	must(t, err)
-	must(t, v.Certs.Save("laptop", pair, false))
+	must.OK(t, err)
+	must.OK(t, v.Certs.Save("laptop", pair, false))
 	config, err := v.Certs.Files("laptop").ClientConfig()
-	must(t, err)
+	must.OK(t, err)
 	conn, err := tls.Dial("tcp", v.Nodes[1].HTTP, config)
-	must(t, err)
+	must.OK(t, err)
 	defer conn.Close()
 	v.open("operate", "part", "certificates", "search", "laptop")
 	v.ask("Revoke: laptop", "All nodes refuse it")

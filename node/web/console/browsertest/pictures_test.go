@@ -11,6 +11,7 @@ import (
 
 	"chorale/client"
 	"chorale/client/admin"
+	"chorale/internal/must"
 	"chorale/internal/wait"
 )
 
@@ -26,7 +27,7 @@ func TestPictures(t *testing.T) {
 	}
 	c := startCluster(t, "--tip-size", "16MiB", "--segment-size", "256KiB", "--store-size", "512KiB")
 	c.Stop() // the charts forget the import
-	must(t, c.Start(t.Context()))
+	must.OK(t, c.Start(t.Context()))
 	v := visit{startBrowser(t, "https://"+c.Nodes[0].HTTP+"/"), c, c.token(t, "ops", admin.Rights{Admin: []string{"**"}})}
 	for i, reader := range [][2]string{
 		{"billing", "shop/orders/**"}, {"search", "shop/**"}, {"shipping", "shop/orders/paid"},
@@ -49,20 +50,20 @@ func TestPictures(t *testing.T) {
 	v.open("cluster")
 	v.see(".problems", "All is well")
 	v.setView(1400, "light")
-	must(t, os.WriteFile(filepath.Join(*pictures, "console-cluster.png"), v.MustScreenshotFullPage(), 0o644))
+	must.OK(t, os.WriteFile(filepath.Join(*pictures, "console-cluster.png"), v.MustScreenshotFullPage(), 0o644))
 
 	v.open("topics", "limit", "3")
 	v.see("main", "Slide back...Map")
-	must(t, os.WriteFile(filepath.Join(*pictures, "console-topics.png"), v.MustScreenshotFullPage(), 0o644))
+	must.OK(t, os.WriteFile(filepath.Join(*pictures, "console-topics.png"), v.MustScreenshotFullPage(), 0o644))
 
 	v.open("layout")
 	v.see("main", "Tier 1...Worst ratio")
-	must(t, os.WriteFile(filepath.Join(*pictures, "console-layout.png"), v.MustScreenshotFullPage(), 0o644))
+	must.OK(t, os.WriteFile(filepath.Join(*pictures, "console-layout.png"), v.MustScreenshotFullPage(), 0o644))
 
 	v.open("recovery", "filter", "npm-cli/**")
 	v.see("main", "Recent messages")
 	v.setView(1400, "dark")
-	must(t, os.WriteFile(filepath.Join(*pictures, "console-recovery.png"), v.MustScreenshotFullPage(), 0o644))
+	must.OK(t, os.WriteFile(filepath.Join(*pictures, "console-recovery.png"), v.MustScreenshotFullPage(), 0o644))
 }
 
 // runShop publishes about 1,000 messages per second, in waves, until ctx ends.
