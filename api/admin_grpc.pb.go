@@ -161,7 +161,7 @@ type AdminClient interface {
 	// may subscribe to. Experimental.
 	BrowseTopics(ctx context.Context, in *BrowseTopicsRequest, opts ...grpc.CallOption) (*BrowseTopicsResponse, error)
 	// GetLayout describes the data files of the called node, and what a sample of readers would read from them. It can
-	// take seconds, and the node reuses the sample for a while. The files hold the topics of all teams, so it is for
+	// take seconds, and the node reuses the sample for a while. The files hold the topics of all tenants, so it is for
 	// operators only. Experimental.
 	GetLayout(ctx context.Context, in *GetLayoutRequest, opts ...grpc.CallOption) (*Layout, error)
 }
@@ -645,7 +645,7 @@ type AdminServer interface {
 	// may subscribe to. Experimental.
 	BrowseTopics(context.Context, *BrowseTopicsRequest) (*BrowseTopicsResponse, error)
 	// GetLayout describes the data files of the called node, and what a sample of readers would read from them. It can
-	// take seconds, and the node reuses the sample for a while. The files hold the topics of all teams, so it is for
+	// take seconds, and the node reuses the sample for a while. The files hold the topics of all tenants, so it is for
 	// operators only. Experimental.
 	GetLayout(context.Context, *GetLayoutRequest) (*Layout, error)
 	mustEmbedUnimplementedAdminServer()

@@ -72,8 +72,8 @@ var (
 	ErrTooManyTopics = fmt.Errorf("%w: the topic is new, and the cluster or the subtree has reached its topic limit: "+
 		"use an existing topic, or raise the limit with chorale settings set topic-limit or chorale quotas set. "+
 		"Deleted topics can count for another 30 s", ErrRefused)
-	// ErrStorageFull is an ErrRefused: the message would exceed the quota for the stored bytes of its team or its subtree.
-	// Later messages are stored again when retention has made room.
+	// ErrStorageFull is an ErrRefused: the message would exceed the quota for the stored bytes of its tenant or its
+	// subtree. Later messages are stored again when retention has made room.
 	ErrStorageFull = fmt.Errorf("%w: the quota for stored bytes is used up (see chorale quotas list): "+
 		"delete messages with a retention policy, or ask for a higher quota", ErrRefused)
 	// ErrNoGroup: the consumer group doesn't exist, or was deleted.

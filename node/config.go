@@ -87,7 +87,7 @@ type Config struct {
 	// LimitHeap sets the memory limit of the Go runtime in a container, unless GOMEMLIMIT is set. Use it if the process
 	// runs nothing but this node.
 	LimitHeap bool
-	// FairShare slows down a busy team while other teams publish.
+	// FairShare slows down a busy tenant while others publish.
 	FairShare bool
 
 	// AllowAnonymous gives clients without credentials the rights of an operator, even if the node requires TLS.

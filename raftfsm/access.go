@@ -19,9 +19,9 @@ func (f *FSM) changeAccess(index uint64, c access.Change) error {
 	if c.Limit != nil {
 		delete(f.counted, c.Limit.Subtree)
 	}
-	team := f.state.policy.Team(f.state.policy.ByCredential(c.By))
+	tenant := f.state.policy.Tenant(f.state.policy.ByCredential(c.By))
 	f.setPolicy(next)
-	f.followPolicy(index, team)
+	f.followPolicy(index, tenant)
 	return nil
 }
 

@@ -173,7 +173,7 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 	}
 	notice := retention.Notice{Seq: s.seq + 1, Time: max(c.Clock.Time, s.clock.time), Awaited: true}
 	if part := by.PartToAdminister(c.Filter); !part.Operator() {
-		notice.Team = uint64(s.policy.Team(part).ID)
+		notice.Tenant = uint64(s.policy.Tenant(part).ID)
 	}
 	if c.Erase {
 		notice.Erasure, err = f.queueErasure(targets, notice)

@@ -51,18 +51,18 @@ func TestDeleteIsRefused(t *testing.T) {
 	f := newFixture(t, 1<<20)
 	f.publishNames(0, "a/x", "b/x")
 	f.must(Encode(access.Change{Create: &access.Token{
-		Name: "team", Hash: access.HashSecret("secret"),
+		Name: "tenant", Hash: access.HashSecret("secret"),
 		Rights: access.Rights{Admin: []string{"a/**"}, Publish: []string{"**"}},
 	}}))
 	policy, _ := f.fsm.Policy()
-	team := policy.BySecret("secret").Credential()
+	tenant := policy.BySecret("secret").Credential()
 	for _, c := range []struct {
 		command Delete
 		want    error
 	}{
-		{Delete{By: team, Filter: "b/x"}, access.ErrDenied},
-		{Delete{By: team, Filter: "*/x"}, access.ErrDenied},
-		{Delete{By: access.Credential{ID: team.ID, Hash: "rotated"}, Filter: "a/x"}, access.ErrDenied},
+		{Delete{By: tenant, Filter: "b/x"}, access.ErrDenied},
+		{Delete{By: tenant, Filter: "*/x"}, access.ErrDenied},
+		{Delete{By: access.Credential{ID: tenant.ID, Hash: "rotated"}, Filter: "a/x"}, access.ErrDenied},
 		{Delete{Filter: "_audit/**"}, topic.ErrFilter},
 		{Delete{Filter: "a//x"}, topic.ErrFilter},
 	} {

@@ -46,7 +46,7 @@ func sizeOfQueue(queue []Erasure) (bytes int) {
 // queueErasure adds the erasure of a Delete to the queue, and returns its number. Its error wraps ErrErasuresFull.
 func (f *FSM) queueErasure(targets []*topic.Filters, n retention.Notice) (uint64, error) {
 	all := f.state.erasures
-	e := Erasure{Number: all.Count + 1, Seq: n.Seq, Team: access.ID(n.Team), Time: n.Time}
+	e := Erasure{Number: all.Count + 1, Seq: n.Seq, Tenant: access.ID(n.Tenant), Time: n.Time}
 	for _, target := range targets {
 		e.Filters = append(e.Filters, target.Canonical()[0])
 	}

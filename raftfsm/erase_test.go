@@ -186,12 +186,12 @@ func TestBatchesOfErasures(t *testing.T) {
 
 func TestQueueOfErasuresIsLimited(t *testing.T) {
 	f := newFixture(t, 1<<20)
-	team := f.token(access.Credential{}, "team", "a/**")
+	tenant := f.token(access.Credential{}, "tenant", "a/**")
 
-	for n := 0; f.apply(Encode(Delete{By: team, Filter: fmt.Sprint("a/*/", n), Erase: true})).Err == nil; n++ {
+	for n := 0; f.apply(Encode(Delete{By: tenant, Filter: fmt.Sprint("a/*/", n), Erase: true})).Err == nil; n++ {
 	}
 	if bytes := sizeOfQueue(f.erasures().Queue); bytes < maxQueueBytes*9/10 || bytes > maxQueueBytes {
-		t.Errorf("the team has queued %d bytes, want almost %d", bytes, maxQueueBytes)
+		t.Errorf("the tenant has queued %d bytes, want almost %d", bytes, maxQueueBytes)
 	}
 	if f.erasures().Turn == 0 {
 		t.Error("the next batch isn't urgent")
@@ -199,7 +199,7 @@ func TestQueueOfErasuresIsLimited(t *testing.T) {
 
 	const name = "a/x/y"
 	f.publishNames(0, name)
-	r := f.apply(Encode(Delete{By: team, Filter: "a/*/y", AsOf: 1, Erase: true}))
+	r := f.apply(Encode(Delete{By: tenant, Filter: "a/*/y", AsOf: 1, Erase: true}))
 	if !errors.Is(r.Err, ErrErasuresFull) || f.fsm.LastSeqOf(name) == 0 {
 		t.Errorf("a refused erasure: got %v, and the last seq %d", r.Err, f.fsm.LastSeqOf(name))
 	}

@@ -31,8 +31,8 @@ type Erasure struct {
 	Number  uint64    `json:"number,omitzero"`
 	Filters []string  `json:"filters,omitempty"` // the first is that of the Delete; the others match copies
 	Seq     uint64    `json:"seq,omitzero"`
-	Team    access.ID `json:"team,omitzero"` // 0 for an operator
-	Time    int64     `json:"time,omitzero"` // in ns since 1970 UTC
+	Tenant  access.ID `json:"tenant,omitzero"` // 0 for an operator
+	Time    int64     `json:"time,omitzero"`   // in ns since 1970 UTC
 }
 
 // ErasureBatch is a series of erasures that are worked off together. Its times are in ns since 1970 UTC.

@@ -16,7 +16,7 @@ var errNoProducer = errors.New("the command names no producer")
 // producer if necessary. The instance of a producer never decreases, so a repeated or delayed command does no harm.
 type OpenProducer struct {
 	Producer message.ProducerID `json:"producer,omitzero"`
-	Team     access.ID          `json:"team,omitzero"`
+	Tenant   access.ID          `json:"tenant,omitzero"`
 	Instance uint64             `json:"instance,omitzero"`
 	Uptime   int64              `json:"uptime,omitzero"` // see Clock
 }
@@ -31,7 +31,7 @@ func (f *FSM) openProducer(_ uint64, c OpenProducer) error {
 	table, now := f.state.producers, f.state.clock.uptime
 	slot, known := table.index[c.Producer]
 	if !known {
-		slot = f.addProducer(c.Producer, c.Team)
+		slot = f.addProducer(c.Producer, c.Tenant)
 	}
 	if c.Instance < table.slots.At(slot).instance {
 		return ErrFenced
@@ -42,8 +42,8 @@ func (f *FSM) openProducer(_ uint64, c OpenProducer) error {
 }
 
 // addProducer adds a producer that is active now. The caller must hold f.mu.
-func (f *FSM) addProducer(id message.ProducerID, team access.ID) (slot uint32) {
-	return f.state.producers.add(producer{id: id, team: team, seen: f.state.clock.uptime})
+func (f *FSM) addProducer(id message.ProducerID, tenant access.ID) (slot uint32) {
+	return f.state.producers.add(producer{id: id, tenant: tenant, seen: f.state.clock.uptime})
 }
 
 // Producer describes a producer.
@@ -68,7 +68,7 @@ type ChangeID = message.ProducerID
 
 // once makes a change unless an earlier attempt has made it. Otherwise an attempt that arrives late could undo a newer
 // change. It remembers the ID as a producer without messages, so the limits and shares of producers apply.
-func (f *FSM) once(id ChangeID, team access.ID, change func() error) error {
+func (f *FSM) once(id ChangeID, tenant access.ID, change func() error) error {
 	if _, made := f.state.producers.find(id); made {
 		return nil
 	}
@@ -77,6 +77,6 @@ func (f *FSM) once(id ChangeID, team access.ID, change func() error) error {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.addProducer(id, team)
+	f.addProducer(id, tenant)
 	return nil
 }

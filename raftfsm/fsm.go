@@ -43,7 +43,7 @@ type Options struct {
 	Mismatch func(error)
 	// Forgot, if not nil, is called when topics may have been forgotten.
 	Forgot func()
-	// Published, if not nil, is called with the team of each batch, except for the audit log and for ExemptTeam. It
+	// Published, if not nil, is called with the tenant of each batch, except for the audit log and for ExemptTenant. It
 	// must not block.
 	Published func(access.ID)
 	// RefusedPoint, if not nil, is called for each trim point that an entry proposes in vain. It is for models, which

@@ -94,7 +94,7 @@ func hashBody(r message.Record) uint64 {
 // fingerprint. The elements of runs and fingerprints never change, because snapshots share them.
 type producer struct {
 	id       message.ProducerID
-	team     access.ID
+	tenant   access.ID
 	instance uint64 // only batches of this instance are accepted; see OpenProducer
 	last     uint64 // number of the last unit
 	seen     int64  // the cluster's uptime when the producer was last active
@@ -105,8 +105,8 @@ type producer struct {
 	fingerprints []uint32 // of the newest units, up to last
 	dropped      int32    // bytes that were cut off the two slices, and that their arrays may still hold
 
-	links [2]link // in the lists of all producers and of the team's producers
-	place int32   // in team.holders
+	links [2]link // in the lists of all producers and of the tenant's producers
+	place int32   // in tenant.holders
 }
 
 // oldestKnown returns the number of the oldest unit that p remembers.

@@ -8,12 +8,12 @@ import (
 	"chorale/internal/message"
 )
 
-// All teams share these limits. At a limit, the team that holds the most gives something up. So a team that holds less
-// than an equal share loses nothing, whatever the other teams do.
+// All tenants share these limits. At a limit, the tenant that holds the most gives something up. So a tenant that holds
+// less than an equal share loses nothing, whatever the other tenants do.
 const (
-	// MaxProducers is how many producers are remembered. A team gives up the producer that has been idle the longest.
+	// MaxProducers is how many producers are remembered. A tenant gives up the producer that has been idle the longest.
 	MaxProducers = 1_000_000
-	// MaxOutcomeBytes limits the memory for outcomes, not counting the last one of each producer. A team gives up its
+	// MaxOutcomeBytes limits the memory for outcomes, not counting the last one of each producer. A tenant gives up its
 	// oldest outcomes. A retry of such a unit gets OutcomeForgotten.
 	MaxOutcomeBytes = 64 << 20
 )
@@ -29,8 +29,8 @@ type list struct {
 	links          int // which element of producer.links the list uses
 }
 
-// team is what one team holds of the table. It exists as long as the team has a producer.
-type team struct {
+// tenant is what one tenant holds of the table. It exists as long as the tenant has a producer.
+type tenant struct {
 	id               access.ID
 	producers, bytes int
 	active           list
@@ -47,24 +47,24 @@ type producers struct {
 	active list
 	bytes  int // sum of p.bytes() over all producers
 
-	teams                map[access.ID]*team
-	byProducers, byBytes ranking[*team] // the team that holds the most comes first
+	tenants              map[access.ID]*tenant
+	byProducers, byBytes ranking[*tenant] // the tenant that holds the most comes first
 
 	maxProducers, maxBytes int // limits are fields so that tests can make them small
 }
 
 func newProducers() *producers {
 	return &producers{
-		index:  make(map[message.ProducerID]uint32),
-		active: list{none, none, 0},
-		teams:  make(map[access.ID]*team),
-		byProducers: ranking[*team]{
-			before: func(a, b *team) bool { return cmp.Or(b.producers-a.producers, cmp.Compare(a.id, b.id)) < 0 },
-			place:  func(m *team) *int32 { return &m.placeByProducers },
+		index:   make(map[message.ProducerID]uint32),
+		active:  list{none, none, 0},
+		tenants: make(map[access.ID]*tenant),
+		byProducers: ranking[*tenant]{
+			before: func(a, b *tenant) bool { return cmp.Or(b.producers-a.producers, cmp.Compare(a.id, b.id)) < 0 },
+			place:  func(m *tenant) *int32 { return &m.placeByProducers },
 		},
-		byBytes: ranking[*team]{
-			before: func(a, b *team) bool { return cmp.Or(b.bytes-a.bytes, cmp.Compare(a.id, b.id)) < 0 },
-			place:  func(m *team) *int32 { return &m.placeByBytes },
+		byBytes: ranking[*tenant]{
+			before: func(a, b *tenant) bool { return cmp.Or(b.bytes-a.bytes, cmp.Compare(a.id, b.id)) < 0 },
+			place:  func(m *tenant) *int32 { return &m.placeByBytes },
 		},
 		maxProducers: MaxProducers, maxBytes: MaxOutcomeBytes,
 	}
@@ -84,7 +84,7 @@ func (t *producers) touch(slot uint32, uptime int64) {
 	p := t.slots.Edit(slot)
 	p.seen = uptime
 	if slot != t.active.latest {
-		for _, l := range [...]*list{&t.active, &t.teams[p.team].active} {
+		for _, l := range [...]*list{&t.active, &t.tenants[p.tenant].active} {
 			t.unlink(l, slot)
 			t.link(l, slot)
 		}
@@ -95,7 +95,7 @@ func (t *producers) touch(slot uint32, uptime int64) {
 func (t *producers) add(p producer) (slot uint32) {
 	if len(t.index) >= t.maxProducers {
 		largest := t.byProducers.first()
-		if own := t.teams[p.team]; own != nil && own.producers+1 >= largest.producers {
+		if own := t.tenants[p.tenant]; own != nil && own.producers+1 >= largest.producers {
 			largest = own
 		}
 		t.remove(largest.active.oldest)
@@ -108,7 +108,7 @@ func (t *producers) add(p producer) (slot uint32) {
 	}
 	*t.slots.Edit(slot) = p
 	t.index[p.id] = slot
-	m := t.team(p.team)
+	m := t.tenant(p.tenant)
 	m.producers++
 	t.byProducers.set(m)
 	t.link(&t.active, slot)
@@ -117,15 +117,15 @@ func (t *producers) add(p producer) (slot uint32) {
 	return slot
 }
 
-// team finds or adds a team.
-func (t *producers) team(id access.ID) *team {
-	if t.teams[id] == nil {
-		t.teams[id] = &team{id: id, active: list{none, none, 1}, holders: ranking[uint32]{
+// tenant finds or adds a tenant.
+func (t *producers) tenant(id access.ID) *tenant {
+	if t.tenants[id] == nil {
+		t.tenants[id] = &tenant{id: id, active: list{none, none, 1}, holders: ranking[uint32]{
 			before: t.hasOlderRun,
 			place:  func(slot uint32) *int32 { return &t.slots.Edit(slot).place },
 		}}
 	}
-	return t.teams[id]
+	return t.tenants[id]
 }
 
 func (t *producers) hasOlderRun(a, b uint32) bool {
@@ -145,7 +145,7 @@ func (t *producers) expire(before int64) {
 
 func (t *producers) remove(slot uint32) {
 	p := t.slots.Edit(slot)
-	m, before := t.teams[p.team], p.bytes()
+	m, before := t.tenants[p.tenant], p.bytes()
 	p.runs, p.fingerprints = nil, nil
 	t.count(slot, before)
 	t.unlink(&t.active, slot)
@@ -160,7 +160,7 @@ func (t *producers) remove(slot uint32) {
 	}
 	t.byProducers.remove(m)
 	t.byBytes.remove(m)
-	delete(t.teams, m.id)
+	delete(t.tenants, m.id)
 }
 
 func (t *producers) link(l *list, slot uint32) {
@@ -191,7 +191,7 @@ func (t *producers) unlink(l *list, slot uint32) {
 // its previous p.bytes().
 func (t *producers) count(slot uint32, before int) {
 	p := t.slots.At(slot)
-	m, now := t.teams[p.team], p.bytes()
+	m, now := t.tenants[p.tenant], p.bytes()
 	t.bytes += now - before
 	m.bytes += now - before
 	t.byBytes.set(m)

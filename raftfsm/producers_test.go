@@ -15,13 +15,13 @@ import (
 )
 
 // numbered returns a batch of a producer, with one unit for each entry.
-func numbered(id message.ProducerID, team access.ID, instance, number uint64, entries ...message.Entry) []byte {
+func numbered(id message.ProducerID, tenant access.ID, instance, number uint64, entries ...message.Entry) []byte {
 	var b message.Builder
 	for i, e := range entries {
 		b.Add(number+uint64(i), e)
 	}
 	batch := b.EncodeInstance(nil, id, instance)
-	message.SetProducer(batch, id, uint64(team))
+	message.SetProducer(batch, id, uint64(tenant))
 	return batch
 }
 
@@ -52,10 +52,10 @@ func TestOtherContent(t *testing.T) {
 	}
 }
 
-// TestShares lets three teams compete for a small table. A team must lose nothing to the others while it holds at most
-// an equal share. A second replica restores a snapshot now and then, and must make the same choices.
+// TestShares lets three tenants compete for a small table. A tenant must lose nothing to the others while it holds at
+// most an equal share. A second replica restores a snapshot now and then, and must make the same choices.
 func TestShares(t *testing.T) {
-	const teams, maxProducers, maxBytes = 3, 6, 600
+	const tenants, maxProducers, maxBytes = 3, 6, 600
 	rapid.Check(t, func(t *rapid.T) {
 		steady := &fixture{tb: t, disk: disk.NewMem(1)}
 		restarted := &fixture{tb: t, disk: disk.NewMem(1)}
@@ -65,21 +65,21 @@ func TestShares(t *testing.T) {
 			f.must(Encode(Genesis{Cluster: testCluster, Settings: Settings{SegmentBytes: 1 << 20, PayloadLimit: 100}}))
 		}
 		type holding struct{ producers, bytes int }
-		holdings := func() (out [teams]holding) {
+		holdings := func() (out [tenants]holding) {
 			for _, slot := range steady.fsm.state.producers.index {
 				p := steady.fsm.state.producers.slots.At(slot)
-				out[p.team] = holding{out[p.team].producers + 1, out[p.team].bytes + p.bytes()}
+				out[p.tenant] = holding{out[p.tenant].producers + 1, out[p.tenant].bytes + p.bytes()}
 			}
 			return out
 		}
 		for step := range int64(rapid.IntRange(1, 60).Draw(t, "steps")) {
-			team := access.ID(rapid.IntRange(0, teams-1).Draw(t, "team"))
-			id := message.ProducerID{1, byte(team), byte(rapid.IntRange(0, 4).Draw(t, "producer"))}
+			tenant := access.ID(rapid.IntRange(0, tenants-1).Draw(t, "tenant"))
+			id := message.ProducerID{1, byte(tenant), byte(rapid.IntRange(0, 4).Draw(t, "producer"))}
 			p, _ := steady.fsm.Producer(id)
-			entry := Encode(OpenProducer{Producer: id, Team: team, Instance: p.Instance + 1, Uptime: step / 3})
+			entry := Encode(OpenProducer{Producer: id, Tenant: tenant, Instance: p.Instance + 1, Uptime: step / 3})
 			if rapid.IntRange(0, 5).Draw(t, "publish") > 0 {
 				kinds := rapid.SampledFrom([]message.Entry{{Topic: "a"}, {Topic: "a", Expected: new(uint64(9999))}})
-				batch := numbered(id, team, p.Instance, p.Last+1, rapid.SliceOfN(kinds, 1, 12).Draw(t, "units")...)
+				batch := numbered(id, tenant, p.Instance, p.Last+1, rapid.SliceOfN(kinds, 1, 12).Draw(t, "units")...)
 				entry = EncodePublish(at(step/3), [][]byte{batch})
 			}
 			if rapid.IntRange(0, 4).Draw(t, "restart") == 0 {
@@ -99,10 +99,10 @@ func TestShares(t *testing.T) {
 			for other, now := range holdings() {
 				was := before[other]
 				total = holding{total.producers + now.producers, total.bytes + now.bytes}
-				lostProducer := now.producers < min(was.producers, maxProducers/teams)
-				lostOutcomes := now.producers == was.producers && was.bytes <= maxBytes/teams && now.bytes < was.bytes
-				if access.ID(other) != team && (lostProducer || lostOutcomes) {
-					t.Fatalf("team %d made team %d go from %+v to %+v", team, other, was, now)
+				lostProducer := now.producers < min(was.producers, maxProducers/tenants)
+				lostOutcomes := now.producers == was.producers && was.bytes <= maxBytes/tenants && now.bytes < was.bytes
+				if access.ID(other) != tenant && (lostProducer || lostOutcomes) {
+					t.Fatalf("tenant %d made tenant %d go from %+v to %+v", tenant, other, was, now)
 				}
 			}
 			if counted := steady.fsm.state.producers.bytes; total.producers > maxProducers || total.bytes > maxBytes ||
@@ -116,7 +116,7 @@ func TestShares(t *testing.T) {
 	})
 }
 
-// TestNeighbourKeepsOutcomes lets one team flood the table, while the producer of another team is idle.
+// TestNeighbourKeepsOutcomes lets one tenant flood the table, while the producer of another tenant is idle.
 func TestNeighbourKeepsOutcomes(t *testing.T) {
 	f, quiet := newFixture(t, 1<<20), message.ProducerID{1}
 	f.fsm.state.producers.maxProducers, f.fsm.state.producers.maxBytes = 10, 500

@@ -53,8 +53,8 @@ func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
 		}
 		r.Outcomes = append(r.Outcomes, out.batch())
 		topics = topics[len(b.Topics):]
-		if f.published != nil && access.ID(b.Team) != ExemptTeam && string(b.Topics[0]) != access.AuditTopic {
-			f.published(access.ID(b.Team))
+		if f.published != nil && access.ID(b.Tenant) != ExemptTenant && string(b.Topics[0]) != access.AuditTopic {
+			f.published(access.ID(b.Tenant))
 		}
 	}
 	if f.state.seq == seq {
@@ -164,7 +164,7 @@ func (f *FSM) admit(b *message.Batch) (slot uint32, refusal Outcome) {
 	if !known && (number != 1 || b.Instance != 0) {
 		return none, Outcome{Kind: ProducerUnknown}
 	} else if !known {
-		return f.addProducer(b.Producer, access.ID(b.Team)), Outcome{}
+		return f.addProducer(b.Producer, access.ID(b.Tenant)), Outcome{}
 	}
 	if b.Instance != table.slots.At(slot).instance {
 		return none, Outcome{Kind: Fenced}
@@ -203,7 +203,7 @@ func (f *FSM) check(unit []byte, n int, b *message.Batch, topics []topicRef) Out
 		}
 		rest = skip(rest, 1)
 	}
-	if f.tooManyTopics(unit, n, names, topics) && access.ID(b.Team) != ExemptTeam {
+	if f.tooManyTopics(unit, n, names, topics) && access.ID(b.Tenant) != ExemptTenant {
 		return Outcome{Kind: TooManyTopics}
 	}
 	return Outcome{Kind: Stored, Seq: f.state.seq + 1}

@@ -27,11 +27,11 @@ type Register struct {
 	Value []byte // must not be changed
 	// Version is what Registers.Version was after the last write. It is 0 if the register doesn't exist.
 	Version uint64
-	team    access.ID
+	tenant  access.ID
 }
 
-// Team returns the team that has created the register.
-func (r Register) Team() access.ID { return r.team }
+// Tenant returns the tenant that has created the register.
+func (r Register) Tenant() access.ID { return r.tenant }
 
 func registerBytes(key string, value []byte) int64 {
 	if len(value) == 0 {
@@ -176,7 +176,7 @@ func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.
 		return Outcome{Kind: StorageFull}
 	}
 	f.store(b.Records, messages, b.Topics, topics)
-	f.write(writes, access.ID(b.Team))
+	f.write(writes, access.ID(b.Tenant))
 	return v
 }
 
@@ -192,9 +192,9 @@ func (f *FSM) write(writes []message.Write, by access.ID) {
 
 		creator := by
 		if old := r.get(w.Key); old.Version != 0 {
-			creator = old.team
+			creator = old.tenant
 		}
-		r.set(w.Key, Register{Value: bytes.Clone(w.Value), Version: r.version, team: creator})
+		r.set(w.Key, Register{Value: bytes.Clone(w.Value), Version: r.version, tenant: creator})
 	}
 }
 
@@ -235,7 +235,7 @@ func (s *snapshot) writeRegisters(w *frames.Writer) {
 		w.Uvarint(uint64(len(key)))
 		w.String(key)
 		w.Uvarint(register.Version)
-		w.Uvarint(uint64(register.team))
+		w.Uvarint(uint64(register.tenant))
 		w.Uvarint(uint64(len(register.Value)))
 		w.Bytes(register.Value)
 	}
@@ -248,7 +248,7 @@ func (s *restored) readRegisters(r *frames.Reader) {
 	for count := r.UpTo(math.MaxInt32); count > 0 && r.Err == nil; count-- {
 		key := make([]byte, r.UpTo(topic.MaxBytes))
 		r.Full(key)
-		register := Register{Version: r.UpTo(version), team: access.ID(r.Uvarint())}
+		register := Register{Version: r.UpTo(version), tenant: access.ID(r.Uvarint())}
 		register.Value = make([]byte, r.UpTo(message.MaxRegisterBytes))
 		r.Full(register.Value)
 		if r.Err == nil && (bytes.Compare(key, last) <= 0 || register.Version == 0 || len(register.Value) == 0) {

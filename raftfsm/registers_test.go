@@ -12,14 +12,14 @@ import (
 	"pgregory.net/rapid"
 )
 
-func batchWithWrites(team access.ID, messages []message.Entry, writes ...message.Write) []byte {
+func batchWithWrites(tenant access.ID, messages []message.Entry, writes ...message.Write) []byte {
 	for _, w := range writes {
 		messages = append(messages, w.Entry())
 	}
 	var b message.Builder
 	b.Add(0, messages...)
 	batch := b.Encode(nil, message.ProducerID{})
-	message.SetProducer(batch, message.ProducerID{}, uint64(team))
+	message.SetProducer(batch, message.ProducerID{}, uint64(tenant))
 	return batch
 }
 
@@ -146,7 +146,7 @@ func TestRegistersAreLimited(t *testing.T) {
 		bytes     int
 		want      OutcomeKind
 	}{
-		{"one team takes almost all", "a", 79_000, Stored},
+		{"one tenant takes almost all", "a", 79_000, Stored},
 		{"a new register", "b", 1000, RegistersFull},
 		{"an existing one grows beyond the limit", "a", 89_000, Stored},
 		{"but not by more than an eighth", "a", 90_000, RegistersFull},

@@ -39,7 +39,7 @@ func erasureOf(notices []*retention.Notice) Erasure {
 	}
 	n := notices[0]
 	return Erasure{
-		Number: n.Erasure, Filters: topic.WithRetained(filters), Seq: n.Seq, Time: n.Time, Team: access.ID(n.Team),
+		Number: n.Erasure, Filters: topic.WithRetained(filters), Seq: n.Seq, Time: n.Time, Tenant: access.ID(n.Tenant),
 	}
 }
 

@@ -135,7 +135,7 @@ func (s *restored) readProducers(r *frames.Reader) {
 	for count := r.UpTo(MaxProducers); count > 0 && r.Err == nil; count-- {
 		var p producer
 		r.Full(p.id[:])
-		p.team = access.ID(r.Uvarint())
+		p.tenant = access.ID(r.Uvarint())
 		p.instance = r.Uvarint()
 		p.last = r.Uvarint()
 		p.seen = int64(r.UpTo(uint64(s.state.clock.uptime)))

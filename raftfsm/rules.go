@@ -14,8 +14,8 @@ type OwnedRule struct {
 	retention.Rule `json:"rule,omitzero"`
 	// Owner says who may loosen or remove the rule; see access.Token.Takeover.
 	Owner string `json:"owner,omitzero"`
-	// Team is the team that has last changed the rule, or 0 for an operator. The leader shares its work by team.
-	Team access.ID `json:"team,omitzero"`
+	// Tenant is the tenant that has last changed the rule, or 0 for an operator. The leader shares its work by tenant.
+	Tenant access.ID `json:"tenant,omitzero"`
 }
 
 // SetRules is the command that changes the retention rules of some filters, all or none. Each rule replaces the one
@@ -36,14 +36,14 @@ func (f *FSM) setRules(index uint64, c SetRules) error {
 	if by == nil {
 		return access.ErrRevoked
 	}
-	team := f.state.policy.Team(by)
+	tenant := f.state.policy.Tenant(by)
 	if len(c.Rules) > 0 {
-		team = f.state.policy.Team(by.PartToAdminister(c.Rules[0].Filter))
+		tenant = f.state.policy.Tenant(by.PartToAdminister(c.Rules[0].Filter))
 	}
-	return f.once(c.ID, team.ID, func() error { return f.changeRules(index, c, by, team) })
+	return f.once(c.ID, tenant.ID, func() error { return f.changeRules(index, c, by, tenant) })
 }
 
-func (f *FSM) changeRules(index uint64, c SetRules, by, team *access.Token) error {
+func (f *FSM) changeRules(index uint64, c SetRules, by, tenant *access.Token) error {
 	old := f.state.subtrees
 	next := Subtrees{slices.Clone(old.Rules), old.TrimPoints}
 	var filters []string
@@ -51,7 +51,7 @@ func (f *FSM) changeRules(index uint64, c SetRules, by, team *access.Token) erro
 		if slices.Contains(filters, r.Filter) {
 			return fmt.Errorf("%w: %q occurs twice", retention.ErrBad, r.Filter)
 		}
-		if err := next.set(r, by, team); err != nil {
+		if err := next.set(r, by, tenant); err != nil {
 			return err
 		}
 		if err := f.state.versions.checkVersion(r.Filter, c.Version); err != nil {
@@ -71,7 +71,7 @@ func (f *FSM) changeRules(index uint64, c SetRules, by, team *access.Token) erro
 }
 
 // set changes s.Rules in place.
-func (s *Subtrees) set(r retention.Rule, by, team *access.Token) error {
+func (s *Subtrees) set(r retention.Rule, by, tenant *access.Token) error {
 	err := r.Check()
 	if r.Unlimited() {
 		err = retention.CheckFilter(r.Filter)
@@ -92,7 +92,7 @@ func (s *Subtrees) set(r retention.Rule, by, team *access.Token) error {
 	case by.Operator():
 		s.Rules[i] = OwnedRule{Rule: r, Owner: owner}
 	default:
-		s.Rules[i] = OwnedRule{Rule: r, Owner: owner, Team: team.ID}
+		s.Rules[i] = OwnedRule{Rule: r, Owner: owner, Tenant: tenant.ID}
 	}
 	return nil
 }

@@ -20,8 +20,8 @@ func (f *fixture) token(by access.Credential, name, admin string) access.Credent
 func TestOnlyOwnersLoosenRules(t *testing.T) {
 	f := newFixture(t, 1<<20)
 	var operator access.Credential
-	team := f.token(operator, "team", "a/**")
-	child := f.token(team, "child", "a/b/**")
+	tenant := f.token(operator, "tenant", "a/**")
+	child := f.token(tenant, "child", "a/b/**")
 	successor := f.token(operator, "successor", "a/**")
 	revoked := f.token(operator, "revoked", "**")
 	f.must(Encode(access.Change{Revoke: "revoked"}))
@@ -32,19 +32,19 @@ func TestOnlyOwnersLoosenRules(t *testing.T) {
 		want error
 	}{
 		{"the operator sets a limit", operator, retention.Rule{Filter: "a/**", Bytes: 100}, nil},
-		{"remove it", team, retention.Rule{Filter: "a/**"}, access.ErrDenied},
-		{"raise it", team, retention.Rule{Filter: "a/**", Bytes: 101}, access.ErrDenied},
-		{"replace it with another kind", team, retention.Rule{Filter: "a/**", Age: 1}, access.ErrDenied},
-		{"tighten it", team, retention.Rule{Filter: "a/**", Age: 1, Bytes: 50}, nil},
-		{"remove it after that", team, retention.Rule{Filter: "a/**"}, access.ErrDenied},
+		{"remove it", tenant, retention.Rule{Filter: "a/**"}, access.ErrDenied},
+		{"raise it", tenant, retention.Rule{Filter: "a/**", Bytes: 101}, access.ErrDenied},
+		{"replace it with another kind", tenant, retention.Rule{Filter: "a/**", Age: 1}, access.ErrDenied},
+		{"tighten it", tenant, retention.Rule{Filter: "a/**", Age: 1, Bytes: 50}, nil},
+		{"remove it after that", tenant, retention.Rule{Filter: "a/**"}, access.ErrDenied},
 		{"remove it after a revocation", revoked, retention.Rule{Filter: "a/**"}, access.ErrDenied},
 		{"the operator removes it", operator, retention.Rule{Filter: "a/**"}, nil},
 		{"the child sets a limit", child, retention.Rule{Filter: "a/b/**", KeepLast: 5}, nil},
 		{"the child raises its own", child, retention.Rule{Filter: "a/b/**", KeepLast: 6}, nil},
-		{"the team takes it over", team, retention.Rule{Filter: "a/b/**", KeepLast: 7}, nil},
-		{"the child raises the team's", child, retention.Rule{Filter: "a/b/**", KeepLast: 8}, access.ErrDenied},
-		{"a token with the team's rights removes it", successor, retention.Rule{Filter: "a/b/**"}, nil},
-		{"a foreign subtree", team, retention.Rule{Filter: "b/**", Age: 1}, access.ErrDenied},
+		{"the tenant takes it over", tenant, retention.Rule{Filter: "a/b/**", KeepLast: 7}, nil},
+		{"the child raises the tenant's", child, retention.Rule{Filter: "a/b/**", KeepLast: 8}, access.ErrDenied},
+		{"a token with the tenant's rights removes it", successor, retention.Rule{Filter: "a/b/**"}, nil},
+		{"a foreign subtree", tenant, retention.Rule{Filter: "b/**", Age: 1}, access.ErrDenied},
 	} {
 		if err := f.apply(Encode(SetRules{By: c.by, Rules: []retention.Rule{c.rule}})).Err; !errors.Is(err, c.want) {
 			t.Errorf("%s: got %v, want %v", c.what, err, c.want)
@@ -60,9 +60,9 @@ func TestOnlyOwnersLoosenRules(t *testing.T) {
 	}
 }
 
-func TestTeamCanHaveAllRules(t *testing.T) {
+func TestTenantCanHaveAllRules(t *testing.T) {
 	f := newFixture(t, 1<<20)
-	c := SetRules{By: f.token(access.Credential{}, "team", "a/**")}
+	c := SetRules{By: f.token(access.Credential{}, "tenant", "a/**")}
 	for i := range retention.MaxRules {
 		c.Rules = append(c.Rules, retention.Rule{Filter: fmt.Sprint("a/", i), Age: 1})
 	}

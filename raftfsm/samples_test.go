@@ -35,7 +35,7 @@ var (
 	sampleRevocation = access.Revocation{Certificate: sampleKey, Time: 2}
 	sampleNodeKey    = access.NodeCertificate{Certificate: sampleKey, Node: "n1"}
 
-	sampleUsage = Usage{ID: 1, Scope: access.Scope{Subtree: "a/**"}, Team: 2, Limit: 3, Bytes: 4, Added: 5}
+	sampleUsage = Usage{ID: 1, Scope: access.Scope{Subtree: "a/**"}, Tenant: 2, Limit: 3, Bytes: 4, Added: 5}
 	sampleToken = access.Token{
 		ID: 2, Parent: 1, Name: "alice", Hash: "hash", Group: "staff", Expires: 3, Quota: sampleQuota, QuotaOwner: 4,
 		Rights: access.Rights{
@@ -74,7 +74,7 @@ var sampleCommands = map[string]any{
 	"member-remove":    members.Change{Op: members.Remove, ID: "n1"},
 	"member-set-voter": members.Change{Op: members.SetVoter, ID: "n1", Voter: true},
 
-	"open-producer":  OpenProducer{Producer: message.ProducerID{1, 2}, Team: 3, Instance: 4, Uptime: 5},
+	"open-producer":  OpenProducer{Producer: message.ProducerID{1, 2}, Tenant: 3, Instance: 4, Uptime: 5},
 	"raise-features": RaiseFeatures{Level: 2},
 	"set-rules": SetRules{
 		ID: ChangeID{2}, By: access.Credential{ID: 1, Hash: "by"}, Rules: []retention.Rule{sampleRule}, Version: 3,
@@ -121,7 +121,7 @@ func sampleSections(t tester) map[string]any {
 	points := retention.NewTrimPoints([]retention.TrimPoint{{Filter: "a/**", Seq: 1}})
 	perTopic := points.PerTopic().With("b/**", []retention.TopicPoint{{ID: 1, Seq: 2}})
 	notice := retention.Notice{
-		Seq: 4, Filter: "d/**", First: 1, Last: 3, Merged: true, Time: 5, Erasure: 6, Team: 7, Awaited: true,
+		Seq: 4, Filter: "d/**", First: 1, Last: 3, Merged: true, Time: 5, Erasure: 6, Tenant: 7, Awaited: true,
 	}
 	var one, many retention.Block
 	one.Add(0)
@@ -138,7 +138,7 @@ func sampleSections(t tester) map[string]any {
 			Retention: Retention{Age: 1, Bytes: 2},
 			Versions:  filterVersions{{Filter: 1, Index: 2}},
 			Subtrees: Subtrees{
-				Rules:      []OwnedRule{{Rule: sampleRule, Owner: "**", Team: 1}},
+				Rules:      []OwnedRule{{Rule: sampleRule, Owner: "**", Tenant: 1}},
 				TrimPoints: points.WithPerTopic(perTopic).WithDeletions(deletions),
 			},
 			Members: members.List{
@@ -152,7 +152,7 @@ func sampleSections(t tester) map[string]any {
 			Epochs: Epochs{{ID: 1, Term: 2, First: 3}},
 			Erasures: Erasures{
 				Count: 3, Active: 1, Turn: 2, TurnTime: 4,
-				Queue: []Erasure{{Number: 3, Filters: []string{"a/**"}, Seq: 1, Team: 2, Time: 4}},
+				Queue: []Erasure{{Number: 3, Filters: []string{"a/**"}, Seq: 1, Tenant: 2, Time: 4}},
 				Batches: []ErasureBatch{{
 					Number: 1, Erasures: Numbers{{1, 2}}, FirstSeq: 1, LastSeq: 2, LastTime: 3, Seq: 3,
 					Begun: 4, Files: 5, Bytes: 6, Index: 7, Done: 8,
@@ -219,7 +219,7 @@ func sampleReplica(t tester) *fixture {
 	p.Add(4, message.Entry{Topic: "b"})
 	q.Add(1, message.Entry{Topic: "a"})
 	f.must(EncodePublish(at(2), [][]byte{p.Encode(nil, message.ProducerID{'p'}), q.Encode(nil, message.ProducerID{'q'})}))
-	f.must(Encode(OpenProducer{Producer: message.ProducerID{'r'}, Team: 5, Instance: 6, Uptime: 2}))
+	f.must(Encode(OpenProducer{Producer: message.ProducerID{'r'}, Tenant: 5, Instance: 6, Uptime: 2}))
 	f.forgetAll(tick)
 	f.publishNames(2*tick, "b")
 	return f

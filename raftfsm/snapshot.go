@@ -157,7 +157,7 @@ func (s *snapshot) writeProducers(w *frames.Writer) {
 	for slot := s.oldest; slot != none; {
 		p := s.state.producers.slots.At(slot)
 		w.Bytes(p.id[:])
-		w.Uvarint(uint64(p.team))
+		w.Uvarint(uint64(p.tenant))
 		w.Uvarint(p.instance)
 		w.Uvarint(p.last)
 		w.Uvarint(uint64(p.seen))

@@ -14,19 +14,19 @@ import (
 // ErrOutdatedCount is returned for a Recount whose quota was removed in the meantime.
 var ErrOutdatedCount = errors.New("the count is outdated")
 
-// ExemptTeam takes the place of the team in a batch that no limit on stored bytes or on topics may refuse. Nodes use it
-// for messages that free space, or that replace a message which a quota has admitted before.
-const ExemptTeam access.ID = math.MaxUint64
+// ExemptTenant takes the place of the tenant in a batch that no limit on stored bytes or on topics may refuse. Nodes
+// use it for messages that free space, or that replace a message which a quota has admitted before.
+const ExemptTenant access.ID = math.MaxUint64
 
 // Usage says how much of a quota for stored bytes is used. The state machine adds each message that it stores. It can't
 // tell how many bytes retention has deleted, so the leader counts what is left, and proposes a Recount.
 type Usage struct {
-	ID    uint64       `json:"id,omitzero"` // the index of the entry that set the quota
-	Scope access.Scope `json:"scope,omitzero"`
-	Team  access.ID    `json:"team,omitzero"` // that set the quota, as in OwnedRule
-	Limit uint64       `json:"limit,omitzero"`
-	Bytes uint64       `json:"bytes,omitzero"` // of padded records
-	Added uint64       `json:"added,omitzero"` // all bytes that were stored since the quota was set
+	ID     uint64       `json:"id,omitzero"` // the index of the entry that set the quota
+	Scope  access.Scope `json:"scope,omitzero"`
+	Tenant access.ID    `json:"tenant,omitzero"` // that set the quota, as in OwnedRule
+	Limit  uint64       `json:"limit,omitzero"`
+	Bytes  uint64       `json:"bytes,omitzero"` // of padded records
+	Added  uint64       `json:"added,omitzero"` // all bytes that were stored since the quota was set
 }
 
 // usages holds the Usage of each scope whose quota limits the stored bytes.
@@ -51,7 +51,7 @@ func (all usages) list() (out []Usage) {
 
 // followPolicy updates the usages after a token has changed the policy. One change adds at most
 // one quota.
-func (f *FSM) followPolicy(index uint64, team *access.Token) {
+func (f *FSM) followPolicy(index uint64, tenant *access.Token) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	next := usages{}
@@ -62,8 +62,8 @@ func (f *FSM) followPolicy(index uint64, team *access.Token) {
 		u := f.state.usages[l.Scope]
 		if u == nil {
 			u = &Usage{ID: index, Scope: l.Scope}
-			if !team.Operator() {
-				u.Team = team.ID
+			if !tenant.Operator() {
+				u.Tenant = tenant.ID
 			}
 		}
 		u.Limit, next[l.Scope] = l.StoredBytes, u
@@ -71,7 +71,7 @@ func (f *FSM) followPolicy(index uint64, team *access.Token) {
 	f.state.usages = next
 }
 
-// reserve adds a unit of n messages to the quotas of its team and of its subtrees. If the unit exceeds any of them,
+// reserve adds a unit of n messages to the quotas of its tenant and of its subtrees. If the unit exceeds any of them,
 // reserve changes nothing and returns false. The caller must hold f.mu.
 func (f *FSM) reserve(unit []byte, n int, b *message.Batch) bool {
 	if len(f.state.usages) == 0 {
@@ -83,7 +83,7 @@ func (f *FSM) reserve(unit []byte, n int, b *message.Batch) bool {
 		u.Added += bytes
 		fits = fits && u.Bytes <= u.Limit
 	})
-	fits = fits || access.ID(b.Team) == ExemptTeam
+	fits = fits || access.ID(b.Tenant) == ExemptTenant
 	if !fits {
 		f.eachCharge(unit, n, b, func(u *Usage, bytes uint64) {
 			u.Bytes -= bytes
@@ -95,12 +95,12 @@ func (f *FSM) reserve(unit []byte, n int, b *message.Batch) bool {
 
 // eachCharge calls charge for each message of a unit and each quota that it counts toward. The audit log is exempt.
 func (f *FSM) eachCharge(unit []byte, n int, b *message.Batch, charge func(u *Usage, bytes uint64)) {
-	team := f.state.policy.ByID(access.ID(b.Team))
+	tenant := f.state.policy.ByID(access.ID(b.Tenant))
 	for range n {
 		r := first(unit)
 		name, bytes := b.Topics[r.Topic()], message.Stride(len(r))
-		if team != nil && team.Quota.StoredBytes > 0 && string(name) != access.AuditTopic {
-			charge(f.state.usages[access.Scope{Token: team.Name}], uint64(bytes))
+		if tenant != nil && tenant.Quota.StoredBytes > 0 && string(name) != access.AuditTopic {
+			charge(f.state.usages[access.Scope{Token: tenant.Name}], uint64(bytes))
 		}
 		if f.state.policy.HasSubtreeLimits() && string(name) != access.AuditTopic {
 			for l := range f.state.policy.SubtreeLimits(borrow(name)) {

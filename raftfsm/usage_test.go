@@ -11,7 +11,7 @@ import (
 // TestStoredBytes restores a snapshot after each publish. All messages have the same size.
 func TestStoredBytes(t *testing.T) {
 	f := newFixture(t, 1<<20)
-	team := f.token(access.Credential{}, "team", "a/**").ID
+	tenant := f.token(access.Credential{}, "tenant", "a/**").ID
 	size := uint64(message.Stride(len(message.NewRecord(message.Draft{}, 0, 1, 0, 0))))
 	limit := func(scope access.Scope, messages uint64) {
 		f.must(Encode(access.Change{Limit: &access.Limit{Scope: scope, Quota: access.Quota{StoredBytes: messages * size}}}))
@@ -36,28 +36,28 @@ func TestStoredBytes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	limit(access.Scope{Token: "team"}, 4)
+	limit(access.Scope{Token: "tenant"}, 4)
 	limit(access.Scope{Subtree: "a/b/**"}, 2)
 	limit(access.Scope{Subtree: access.AuditTopic + "/**"}, 1)
 	publish("the audit log is exempt", 0, 0, Stored, access.AuditTopic, access.AuditTopic)
-	publish("the first message", team, 1, Stored, "a/b")
-	publish("a unit that exceeds the subtree's quota", team, 2, StorageFull, "a/x", "a/b", "a/b/c")
+	publish("the first message", tenant, 1, Stored, "a/b")
+	publish("a unit that exceeds the subtree's quota", tenant, 2, StorageFull, "a/x", "a/b", "a/b/c")
 	early, _ := f.fsm.Usage()
-	publish("the refused unit has used nothing", team, 3, Stored, "a/x", "a/x", "a/b")
-	publish("the team's quota is full, also without a producer", team, 0, StorageFull, "a/x")
-	publish("a retry isn't charged", team, 1, Duplicate, "a/b")
-	publish("others ignore the team's quota", 0, 0, Stored, "a/x")
+	publish("the refused unit has used nothing", tenant, 3, Stored, "a/x", "a/x", "a/b")
+	publish("the tenant's quota is full, also without a producer", tenant, 0, StorageFull, "a/x")
+	publish("a retry isn't charged", tenant, 1, Duplicate, "a/b")
+	publish("others ignore the tenant's quota", 0, 0, Stored, "a/x")
 	publish("but not the subtree's", 0, 0, StorageFull, "a/b")
-	publish("an exempt batch passes", ExemptTeam, 0, Stored, "a/b")
+	publish("an exempt batch passes", ExemptTenant, 0, Stored, "a/b")
 
 	early[0].Bytes = 0 // the first message was deleted; three more came while the leader counted
 	f.must(Encode(Recount{Usage: early[0]}))
-	publish("there is room for one", team, 4, Stored, "a/x")
-	publish("but not for two", team, 5, StorageFull, "a/x")
-	limit(access.Scope{Token: "team"}, 0)
-	limit(access.Scope{Token: "team"}, 9)
-	publish("a refusal is final", team, 5, StorageFull, "a/x")
-	publish("a new quota", team, 6, Stored, "a/x")
+	publish("there is room for one", tenant, 4, Stored, "a/x")
+	publish("but not for two", tenant, 5, StorageFull, "a/x")
+	limit(access.Scope{Token: "tenant"}, 0)
+	limit(access.Scope{Token: "tenant"}, 9)
+	publish("a refusal is final", tenant, 5, StorageFull, "a/x")
+	publish("a new quota", tenant, 6, Stored, "a/x")
 	if err := f.apply(Encode(Recount{Usage: early[0]})).Err; !errors.Is(err, ErrOutdatedCount) {
 		t.Errorf("a count for the removed quota: got %v", err)
 	}

@@ -62,8 +62,8 @@ func (r *Reader) Only(w Wanted) { r.q.Only = w }
 
 // Owner tells a reader how it shares the node with other readers. The zero value is valid.
 type Owner struct {
-	// Team identifies the readers that share one place in the queue for memory.
-	Team uint64
+	// Tenant identifies the readers that share one place in the queue for memory.
+	Tenant uint64
 	// Yield, if not nil, is called between short steps while Read reads files. One Read can take tens of milliseconds.
 	// If Yield fails, Read returns its error.
 	Yield func() error
@@ -73,7 +73,9 @@ type Owner struct {
 }
 
 // SetOwner sets the owner. Call it before Read.
-func (r *Reader) SetOwner(o Owner) { r.q.Team, r.q.Yield, r.stall.queued = o.Team, o.Yield, o.Queued }
+func (r *Reader) SetOwner(o Owner) {
+	r.q.Tenant, r.q.Yield, r.stall.queued = o.Tenant, o.Yield, o.Queued
+}
 
 // Skip moves the reader forward, so that it continues after seq.
 func (r *Reader) Skip(seq uint64) {

@@ -224,20 +224,20 @@ func TestSlowOwners(t *testing.T) {
 	}
 }
 
-// TestTeamsTakeTurns checks that a team with many readers doesn't make another team wait for all of them.
-func TestTeamsTakeTurns(t *testing.T) {
+// TestTenantsTakeTurns checks that a tenant with many readers doesn't make another tenant wait for all of them.
+func TestTenantsTakeTurns(t *testing.T) {
 	crowded(t, func(t *testing.T, s *stream) {
 		var readers []*slowReader
 		for i := range 10 {
 			r := s.slowReader(t, "**")
-			r.SetOwner(Owner{Team: uint64(i / 9)})
+			r.SetOwner(Owner{Tenant: uint64(i / 9)})
 			_, _, err := r.Read(nil, 1)
 			must.OK(t, err)
 			readers = append(readers, r)
 		}
 		readers[0].Close()
 		if readers[9].Waiting() {
-			t.Error("the only reader of a team waits for eight readers of another")
+			t.Error("the only reader of a tenant waits for eight readers of another")
 		}
 	})
 }

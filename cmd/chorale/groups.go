@@ -180,7 +180,7 @@ func nameAndFilters(min int) cobra.PositionalArgs {
 		if len(args) == 0 {
 			return cobra.MinimumNArgs(1)(cmd, args)
 		}
-		const hint = "See chorale groups --help, or use a longer name or filter, such as team/NAME or 'TOPIC/**'"
+		const hint = "See chorale groups --help, or use a longer name or filter, such as tenant/NAME or 'TOPIC/**'"
 		return cmp.Or(refuseVerbs(cmd, args, hint), cli.Filters(0)(cmd, args[1:]))
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-const quotaLong = `Limit what a token or a subtree can use, so that one team can't slow down the others.
-Without a quota, a team can use the whole cluster.
+const quotaLong = `Limit what a token or a subtree can use, so that one tenant can't slow down the others.
+Without a quota, a tenant can use the whole cluster.
 
 The quota of a token also covers all tokens that were created with that token. The quota of a
 subtree covers the messages published there. It also covers a subscription if all its filters lie
@@ -71,7 +71,7 @@ func newQuotaCmd() *cobra.Command {
 		ValidArgsFunction: completeTokens(&q.Connection),
 	}
 	for _, c := range []*cobra.Command{set, unset} {
-		c.Flags().BoolVar(&q.isDefault, "default", false, "change the quota that new teams get, instead of an existing one")
+		c.Flags().BoolVar(&q.isDefault, "default", false, "change the quota for new tenants, instead of an existing one")
 	}
 	cmd.AddCommand(q.command(list, q.list), q.command(set, q.set), q.command(unset, q.clear))
 	return cmd
@@ -79,7 +79,7 @@ func newQuotaCmd() *cobra.Command {
 
 func (q *quotaCmd) checkArgs(cmd *cobra.Command, args []string) error {
 	if q.isDefault && len(args) > 0 {
-		return cli.Usagef("--default is for all new teams: leave out %q, or --default", args[0])
+		return cli.Usagef("--default is for all new tenants: leave out %q, or --default", args[0])
 	} else if q.isDefault {
 		return nil
 	}

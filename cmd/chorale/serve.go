@@ -118,7 +118,7 @@ func newServeCmd() *cobra.Command {
 	f.Var((*cli.Size)(&c.FetchRate), "fetch-rate", "bytes/s for copying data files; 0 is unlimited")
 	f.Var((*cli.Size)(&c.ConnectionBytes), "connection-memory",
 		"memory for clients' connections; 0 follows the memory limit")
-	f.BoolVar(&c.FairShare, "fair-share", c.FairShare, "slow down a busy team while other teams publish")
+	f.BoolVar(&c.FairShare, "fair-share", c.FairShare, "slow down a busy tenant while others publish")
 	f.Var(cli.DurationOrZero(&c.RemoveDead), "remove-dead-after",
 		"permanently remove a node that is down this long; 0 is never")
 	f.Var(cli.PositiveDuration(&c.ElectionTimeout), "election-timeout", "replace a leader that is silent this long")

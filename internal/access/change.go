@@ -64,7 +64,7 @@ func (p *Policy) applyAs(index uint64, by *Token, c Change) (*Policy, error) {
 	case c.Rotate != nil:
 		return p.rotate(by, *c.Rotate)
 	case c.Limit != nil && c.Limit.Default:
-		return p.limitNewTeams(by, *c.Limit, c.Remove)
+		return p.limitNewTenants(by, *c.Limit, c.Remove)
 	case c.Limit != nil && c.Limit.Token != "":
 		return p.limitToken(by, *c.Limit, c.Remove)
 	case c.Limit != nil:
@@ -80,11 +80,11 @@ func (p *Policy) create(by *Token, id ID, t Token) (*Policy, error) {
 	if err := by.CheckAdmin(slices.Concat(t.Publish, t.Subscribe, t.Admin)...); err != nil {
 		return nil, err
 	}
-	if t.Group != "" && !by.Operator() { // a team could otherwise take over the quota of another team's people
+	if t.Group != "" && !by.Operator() { // a tenant could otherwise take over the quota of another tenant's people
 		return nil, fmt.Errorf("%w: only the administrator of ** can give rights to a group: "+
 			"ask an operator, or create a token with a secret", ErrDenied)
 	}
-	if t.Hash == "" && !by.Operator() { // the name doesn't say which team the holder of the certificate belongs to
+	if t.Hash == "" && !by.Operator() { // the name doesn't say which tenant the holder of the certificate belongs to
 		return nil, fmt.Errorf("%w: only the administrator of ** can give rights to a client certificate: "+
 			"ask an operator, or create a token with a secret", ErrDenied)
 	}
@@ -104,7 +104,7 @@ func (p *Policy) create(by *Token, id ID, t Token) (*Policy, error) {
 		return nil, tooMany("tokens")
 	}
 	t.ID, t.Parent = id, by.ID
-	if by.Operator() && !t.Operator() { // the token begins a team; all other tokens share the quota of their team
+	if by.Operator() && !t.Operator() { // the token begins a tenant; all other tokens share the quota of their tenant
 		t.Quota = p.defaults
 	}
 	if by.Expires != 0 && (t.Expires == 0 || t.Expires > by.Expires) {
@@ -163,12 +163,12 @@ func (p *Policy) rotate(by *Token, r Rotation) (*Policy, error) {
 var errTopicsOfToken = fmt.Errorf("%w: topics don't belong to a token: limit the topics of its subtree instead",
 	ErrInvalid)
 
-func (p *Policy) limitNewTeams(by *Token, l Limit, remove Quota) (*Policy, error) {
+func (p *Policy) limitNewTenants(by *Token, l Limit, remove Quota) (*Policy, error) {
 	switch {
 	case !by.Operator():
 		return nil, by.CheckAdmin(everything)
 	case l.Token != "" || l.Subtree != "":
-		return nil, fmt.Errorf("%w: the default quota is for all new teams, not for one token or subtree", ErrInvalid)
+		return nil, fmt.Errorf("%w: the default quota is for all new tenants, not for one token or subtree", ErrInvalid)
 	case l.Topics != 0:
 		return nil, errTopicsOfToken
 	}
@@ -188,9 +188,10 @@ func (p *Policy) limitToken(by *Token, l Limit, remove Quota) (*Policy, error) {
 	case t.ID == by.ID && !by.Operator():
 		return nil, fmt.Errorf("%w: token %s can't change its own quota: ask the administrator who created it",
 			ErrDenied, t.Name)
-	case l.StoredBytes != 0 && p.Team(&t).ID != t.ID:
+	case l.StoredBytes != 0 && p.Tenant(&t).ID != t.ID:
 		return nil, fmt.Errorf(
-			"%w: token %s shares the stored bytes of its team: limit the stored bytes of a subtree instead", ErrInvalid, t.Name)
+			"%w: token %s shares the stored bytes of its tenant: limit the stored bytes of a subtree instead",
+			ErrInvalid, t.Name)
 	}
 	next, loosens := t.Quota.with(l.Quota, remove)
 	switch {

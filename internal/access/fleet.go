@@ -148,7 +148,7 @@ func (p *Policy) Oversees(by *Token) func(identity string) bool {
 	return p.Manages(by)
 }
 
-// Manages is like Oversees, but only an Operator gets the identities of other teams.
+// Manages is like Oversees, but only an Operator gets the identities of other tenants.
 func (p *Policy) Manages(by *Token) func(identity string) bool {
 	if by.Operator() {
 		return func(string) bool { return true }

@@ -49,8 +49,8 @@ func TestInvalidFleets(t *testing.T) {
 			t.Errorf("%+v: got %v, want %q", token, err, want)
 		}
 	}
-	if _, err := delegated(t).Apply(9, Change{By: team, Create: fleet("a*", "a/b")}); !errors.Is(err, ErrDenied) {
-		t.Errorf("a team has created a fleet: %v", err)
+	if _, err := delegated(t).Apply(9, Change{By: tenant, Create: fleet("a*", "a/b")}); !errors.Is(err, ErrDenied) {
+		t.Errorf("a tenant has created a fleet: %v", err)
 	}
 }
 
@@ -132,14 +132,14 @@ func TestHostileNames(t *testing.T) {
 	}
 }
 
-func TestFleetIsOneTeam(t *testing.T) {
+func TestFleetIsOneTenant(t *testing.T) {
 	p := withTokens(t, fleet("*", "d"))
 	a, b := p.ByCertificate("a"), p.ByCertificate("b")
 	if sees := p.Oversees(a); !sees(a.Identity()) || sees(b.Identity()) {
 		t.Error("a device must see its own connections, and no others")
 	}
-	if team := p.Team(a); team != p.Team(b) {
-		t.Errorf("the team is %+v", team)
+	if tenant := p.Tenant(a); tenant != p.Tenant(b) {
+		t.Errorf("the tenant is %+v", tenant)
 	}
 	if got := p.StoredIn(Scope{Token: "*"}); len(got) != 2 || got[0] != "d/*/**" || got[1] != "_retained/d/*/**" {
 		t.Errorf("the fleet's quota counts %q", got)

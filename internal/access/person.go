@@ -75,7 +75,7 @@ func (t *Token) Parts() []*Token {
 // ByGroups returns the token of a person. It has the rights of all tokens of the groups, except those that have expired
 // at the time now, in ns since 1970 UTC. If there are none, ByGroups returns nil and no error.
 //
-// The token has the ID, and so the team, of the oldest of these tokens. But an operator's token comes before all
+// The token has the ID, and so the tenant, of the oldest of these tokens. But an operator's token comes before all
 // others. For quotas, see Part.
 func (p *Policy) ByGroups(subject string, groups []string, now int64) (*Token, error) {
 	if !validClaim(subject) {

@@ -71,8 +71,8 @@ func TestChangesByPerson(t *testing.T) {
 	if _, err := next.Apply(10, Change{By: by, Revoke: "child"}); err != nil {
 		t.Error(err)
 	}
-	if team := p.Team(p.ByCredential(by).PartToAdminister("b/1/**")); team.Name != "b" {
-		t.Errorf("a change below b counts for team %s", team.Name)
+	if tenant := p.Tenant(p.ByCredential(by).PartToAdminister("b/1/**")); tenant.Name != "b" {
+		t.Errorf("a change below b counts for tenant %s", tenant.Name)
 	}
 	limit := func(name string) *Limit { return &Limit{Scope: Scope{Token: name}, Quota: Quota{Messages: 1}} }
 	for name, c := range map[string]Change{

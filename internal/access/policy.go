@@ -16,7 +16,7 @@ import (
 type Policy struct {
 	tokens   []*Token         // oldest first, so parents come before their children
 	subtrees map[string]Limit // by the subtree's root: a/b for a/b/**
-	defaults Quota            // for new teams
+	defaults Quota            // for new tenants
 
 	certificates certificates
 
@@ -135,10 +135,10 @@ func (p *Policy) Tokens(by *Token) []*Token {
 	return slices.DeleteFunc(slices.Clone(p.tokens), func(t *Token) bool { return !p.manages(by, t) })
 }
 
-// Team returns the top token of t's team. That is t's oldest ancestor that isn't an operator, or t itself if there is
-// no such ancestor. A team consists of the top token and its descendants. The limits on the number of tokens, quotas
-// and retention rules apply to a team as a whole, so creating more tokens doesn't get around them.
-func (p *Policy) Team(t *Token) *Token {
+// Tenant returns the top token of t's tenant. That is t's oldest ancestor that isn't an operator, or t itself if there
+// is no such ancestor. A tenant consists of the top token and its descendants. The limits on the number of tokens,
+// quotas and retention rules apply to a tenant as a whole, so creating more tokens doesn't get around them.
+func (p *Policy) Tenant(t *Token) *Token {
 	for up := range p.lineage(t.ID) {
 		if !up.Operator() {
 			t = up

@@ -11,18 +11,18 @@ import (
 	"pgregory.net/rapid"
 )
 
-var ops, team, app, other = Credential{1, HashSecret("ops")}, Credential{2, HashSecret("team")},
+var ops, tenant, app, other = Credential{1, HashSecret("ops")}, Credential{2, HashSecret("tenant")},
 	Credential{3, HashSecret("app")}, Credential{ID: 4}
 
-// delegated returns a policy with the tokens ops (1) > team (2) > app (3), and ops > other (4).
+// delegated returns a policy with the tokens ops (1) > tenant (2) > app (3), and ops > other (4).
 func delegated(t *testing.T) *Policy {
 	p := new(Policy)
 	for i, c := range []Change{
 		{Create: &Token{Name: "ops", Hash: HashSecret("ops"), Rights: Rights{Admin: []string{"**"}}}},
 		{By: ops, Create: &Token{
-			Name: "team", Hash: HashSecret("team"), Rights: Rights{Admin: []string{"a/b/**"}, Subscribe: []string{"news"}},
+			Name: "tenant", Hash: HashSecret("tenant"), Rights: Rights{Admin: []string{"a/b/**"}, Subscribe: []string{"news"}},
 		}},
-		{By: team, Create: &Token{Name: "app", Hash: HashSecret("app"), Rights: Rights{Publish: []string{"a/b/c"}}}},
+		{By: tenant, Create: &Token{Name: "app", Hash: HashSecret("app"), Rights: Rights{Publish: []string{"a/b/c"}}}},
 		{By: ops, Create: &Token{Name: "other", Rights: Rights{Admin: []string{"**"}}}},
 	} {
 		var err error
@@ -44,30 +44,30 @@ func TestDelegation(t *testing.T) {
 		Change
 		want error
 	}{
-		"grant the own subtree":       {Change{By: team, Create: grant("a/b/**")}, nil},
-		"grant a wildcard inside":     {Change{By: team, Create: grant("a/b/*/x")}, nil},
-		"grant a wildcard outside":    {Change{By: team, Create: grant("a/*/x")}, ErrDenied},
-		"grant a longer name":         {Change{By: team, Create: grant("a/bc/**")}, ErrDenied},
-		"grant what it only reads":    {Change{By: team, Create: grant("news")}, ErrDenied},
-		"grant an invalid filter":     {Change{By: team, Create: grant("a/b/**/x")}, ErrInvalid},
+		"grant the own subtree":       {Change{By: tenant, Create: grant("a/b/**")}, nil},
+		"grant a wildcard inside":     {Change{By: tenant, Create: grant("a/b/*/x")}, nil},
+		"grant a wildcard outside":    {Change{By: tenant, Create: grant("a/*/x")}, ErrDenied},
+		"grant a longer name":         {Change{By: tenant, Create: grant("a/bc/**")}, ErrDenied},
+		"grant what it only reads":    {Change{By: tenant, Create: grant("news")}, ErrDenied},
+		"grant an invalid filter":     {Change{By: tenant, Create: grant("a/b/**/x")}, ErrInvalid},
 		"create without admin rights": {Change{By: app, Create: &Token{Name: "new"}}, ErrDenied},
 		"create after revocation":     {Change{By: Credential{ID: 9}, Create: &Token{Name: "new"}}, ErrDenied},
-		"rotate with an old secret":   {Change{By: Credential{2, "old"}, Rotate: &Rotation{"team", "x"}}, ErrDenied},
-		"take a name":                 {Change{By: team, Create: &Token{Name: "ops", Hash: "x"}}, ErrInvalid},
-		"claim a certificate":         {Change{By: team, Create: &Token{Name: "billing"}}, ErrDenied},
+		"rotate with an old secret":   {Change{By: Credential{2, "old"}, Rotate: &Rotation{"tenant", "x"}}, ErrDenied},
+		"take a name":                 {Change{By: tenant, Create: &Token{Name: "ops", Hash: "x"}}, ErrInvalid},
+		"claim a certificate":         {Change{By: tenant, Create: &Token{Name: "billing"}}, ErrDenied},
 		"bind a certificate":          {Change{By: ops, Create: &Token{Name: "billing"}}, nil},
-		"revoke a child":              {Change{By: team, Revoke: "app"}, nil},
-		"revoke the parent":           {Change{By: team, Revoke: "ops"}, ErrNotFound},
-		"revoke as an operator":       {Change{By: other, Revoke: "team"}, nil},
-		"rotate a child":              {Change{By: team, Rotate: &Rotation{"app", "x"}}, nil},
+		"revoke a child":              {Change{By: tenant, Revoke: "app"}, nil},
+		"revoke the parent":           {Change{By: tenant, Revoke: "ops"}, ErrNotFound},
+		"revoke as an operator":       {Change{By: other, Revoke: "tenant"}, nil},
+		"rotate a child":              {Change{By: tenant, Rotate: &Rotation{"app", "x"}}, nil},
 		"rotate the parent":           {Change{By: other, Rotate: &Rotation{"ops", "x"}}, ErrDenied},
 		"rotate a certificate":        {Change{Rotate: &Rotation{"other", "x"}}, ErrInvalid},
-		"limit a child":               {Change{By: team, Limit: limit("app", "")}, nil},
-		"limit itself":                {Change{By: team, Limit: limit("team", "")}, ErrDenied},
-		"limit a sibling":             {Change{By: team, Limit: limit("other", "")}, ErrNotFound},
-		"limit below its subtree":     {Change{By: team, Limit: limit("", "a/b/c/**")}, nil},
-		"limit its subtree":           {Change{By: team, Limit: limit("", "a/b/**")}, ErrDenied},
-		"limit another subtree":       {Change{By: team, Limit: limit("", "a/c/**")}, ErrDenied},
+		"limit a child":               {Change{By: tenant, Limit: limit("app", "")}, nil},
+		"limit itself":                {Change{By: tenant, Limit: limit("tenant", "")}, ErrDenied},
+		"limit a sibling":             {Change{By: tenant, Limit: limit("other", "")}, ErrNotFound},
+		"limit below its subtree":     {Change{By: tenant, Limit: limit("", "a/b/c/**")}, nil},
+		"limit its subtree":           {Change{By: tenant, Limit: limit("", "a/b/**")}, ErrDenied},
+		"limit another subtree":       {Change{By: tenant, Limit: limit("", "a/c/**")}, ErrDenied},
 		"limit a wildcard":            {Change{Limit: limit("", "a/*/**")}, ErrInvalid},
 	} {
 		if _, err := delegated(t).Apply(10, c.Change); !errors.Is(err, c.want) {

@@ -20,7 +20,7 @@ type Quota struct {
 	Subscriptions uint64 `json:"subscriptions,omitzero"` // open at the same time
 	Topics        uint64 `json:"topics,omitzero"`        // for subtrees only, because rights confine a token to subtrees
 	// StoredBytes limits the records that retention hasn't deleted. For a token, it counts all topics that the token may
-	// publish to, and only the top token of a team can have it.
+	// publish to, and only the top token of a tenant can have it.
 	StoredBytes uint64 `json:"stored_bytes,omitzero"`
 }
 
@@ -48,7 +48,7 @@ func (q Quota) with(set, remove Quota) (next Quota, loosens bool) {
 type Scope struct {
 	Token   string `json:"token,omitzero"`   // the token's name
 	Subtree string `json:"subtree,omitzero"` // a filter such as a/b/**
-	// Default is the quota that each new team begins with.
+	// Default is the quota that each new tenant begins with.
 	Default bool `json:"default,omitzero"`
 }
 

@@ -19,24 +19,24 @@ func TestQuotaChanges(t *testing.T) {
 		err               error
 	}
 	steps := []step{
-		{"the team sets a limit", team, Quota{Bytes: 5}, Quota{}, Quota{Bytes: 5}, nil},
-		{"and another, without knowing the first", team, Quota{Messages: 7}, Quota{}, Quota{Bytes: 5, Messages: 7}, nil},
-		{"and loosens its own", team, Quota{Bytes: 9}, Quota{Messages: 1}, Quota{Bytes: 9}, nil},
+		{"the tenant sets a limit", tenant, Quota{Bytes: 5}, Quota{}, Quota{Bytes: 5}, nil},
+		{"and another, without knowing the first", tenant, Quota{Messages: 7}, Quota{}, Quota{Bytes: 5, Messages: 7}, nil},
+		{"and loosens its own", tenant, Quota{Bytes: 9}, Quota{Messages: 1}, Quota{Bytes: 9}, nil},
 		{"an operator takes over", ops, Quota{Bytes: 8}, Quota{}, Quota{Bytes: 8}, nil},
-		{"the team raises the limit", team, Quota{Bytes: 9}, Quota{}, Quota{Bytes: 8}, ErrDenied},
-		{"tightens it", team, Quota{Bytes: 7}, Quota{}, Quota{Bytes: 7}, nil},
-		{"removes it", team, Quota{}, Quota{Bytes: 1}, Quota{Bytes: 7}, ErrDenied},
-		{"removes the quota", team, Quota{}, Quota{}, Quota{Bytes: 7}, ErrDenied},
+		{"the tenant raises the limit", tenant, Quota{Bytes: 9}, Quota{}, Quota{Bytes: 8}, ErrDenied},
+		{"tightens it", tenant, Quota{Bytes: 7}, Quota{}, Quota{Bytes: 7}, nil},
+		{"removes it", tenant, Quota{}, Quota{Bytes: 1}, Quota{Bytes: 7}, ErrDenied},
+		{"removes the quota", tenant, Quota{}, Quota{}, Quota{Bytes: 7}, ErrDenied},
 		{"another operator removes it", other, Quota{}, Quota{}, Quota{}, nil},
-		{"the team owns the next one", team, Quota{Bytes: 1}, Quota{}, Quota{Bytes: 1}, nil},
-		{"and removes it", team, Quota{}, Quota{}, Quota{}, nil},
+		{"the tenant owns the next one", tenant, Quota{Bytes: 1}, Quota{}, Quota{Bytes: 1}, nil},
+		{"and removes it", tenant, Quota{}, Quota{}, Quota{}, nil},
 	}
 	for scope, steps := range map[Scope][]step{
 		child: append(slices.Clone(steps),
 			step{"stored bytes of a child", ops, Quota{StoredBytes: 1}, Quota{}, Quota{}, ErrInvalid}),
 		below: steps,
 		defaults: {
-			{"a team sets the default", team, Quota{Bytes: 1}, Quota{}, Quota{}, ErrDenied},
+			{"a tenant sets the default", tenant, Quota{Bytes: 1}, Quota{}, Quota{}, ErrDenied},
 			{"topics", ops, Quota{Topics: 1}, Quota{}, Quota{}, ErrInvalid},
 		},
 	} {
@@ -58,7 +58,7 @@ func TestQuotaChanges(t *testing.T) {
 	}
 }
 
-// TestDefaultQuota checks that a new team gets the default once, however many tokens it creates.
+// TestDefaultQuota checks that a new tenant gets the default once, however many tokens it creates.
 func TestDefaultQuota(t *testing.T) {
 	p, quota := delegated(t), Quota{Messages: 5, StoredBytes: 6}
 	create := func(by Credential, name, admin string) Change {
@@ -74,12 +74,12 @@ func TestDefaultQuota(t *testing.T) {
 		}
 	}
 	shared := []Limit{{Scope: Scope{Token: "new"}, Quota: quota}}
-	for name, want := range map[string][]Limit{"new": shared, "child": shared, "operator": nil, "team": nil} {
+	for name, want := range map[string][]Limit{"new": shared, "child": shared, "operator": nil, "tenant": nil} {
 		if got := p.TokenLimits(p.byName[name].ID); !slices.Equal(got, want) {
 			t.Errorf("%s has the quotas %v, want %v", name, got, want)
 		}
 	}
 	if _, err := p.Apply(20, Change{By: Credential{12, "child"}, Limit: &Limit{Scope: Scope{Token: "new"}}}); err == nil {
-		t.Error("a child has removed the quota of its team")
+		t.Error("a child has removed the quota of its tenant")
 	}
 }

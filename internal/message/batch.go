@@ -17,7 +17,7 @@ import (
 //	32     4    topics    number of topics in the table
 //	36     4    table     bytes of the table with its padding
 //	40     8    instance  instance of the producer; zero if the producer was never opened
-//	48     8    team      id of the publisher's team; the receiving node sets it
+//	48     8    tenant    id of the publisher's tenant; the receiving node sets it
 //	56          table     for each topic: uint16 length, name; then zeros up to a multiple of 8
 //	            records   padded
 //	            conditions on filters, in the order of their records; then zeros up to a multiple of 8
@@ -43,7 +43,7 @@ type ProducerID [16]byte
 type Batch struct {
 	Producer ProducerID
 	Instance uint64
-	Team     uint64
+	Tenant   uint64
 	Topics   [][]byte // topic names; Record.Topic returns an index into this slice
 	Count    int      // number of records
 	Records  []byte   // padded
@@ -88,11 +88,11 @@ func ParseBatch(b []byte) (Batch, error) { return parseBatch(b, true) }
 // ReadBatch is like ParseBatch, but faster. It checks the checksum of the batch, but not the bodies of the records.
 func ReadBatch(b []byte) (Batch, error) { return parseBatch(b, false) }
 
-// SetProducer replaces the producer and the team of a valid batch, in place. The new ID must be zero if and only if the
-// old one is.
-func SetProducer(batch []byte, id ProducerID, team uint64) {
+// SetProducer replaces the producer and the tenant of a valid batch, in place. The new ID must be zero if and only if
+// the old one is.
+func SetProducer(batch []byte, id ProducerID, tenant uint64) {
 	copy(batch[16:32], id[:])
-	binary.LittleEndian.PutUint64(batch[48:], team)
+	binary.LittleEndian.PutUint64(batch[48:], tenant)
 	binary.LittleEndian.PutUint32(batch[4:], Sum(batch[8:]))
 }
 
@@ -119,7 +119,7 @@ func parseBatch(b []byte, bodies bool) (Batch, error) {
 	}
 	out := Batch{Count: BatchCount(b), Producer: ProducerID(b[16:32])}
 	out.Instance = binary.LittleEndian.Uint64(b[40:])
-	out.Team = binary.LittleEndian.Uint64(b[48:])
+	out.Tenant = binary.LittleEndian.Uint64(b[48:])
 	if out.Producer == (ProducerID{}) && out.Instance != 0 {
 		return Batch{}, fmt.Errorf("%w: the batch has an instance, but no producer", ErrCorrupt)
 	}

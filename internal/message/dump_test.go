@@ -181,7 +181,7 @@ func (d *dump) batch(b []byte) {
 	b = d.uint32(b, "topics")
 	b = d.uint32(b, "table")
 	b = d.uint64(b, "instance", "")
-	b = d.uint64(b, "team", "")
+	b = d.uint64(b, "tenant", "")
 	for _, name := range v.Topics {
 		b = d.field(b, 2, "length", len(name))
 		b = d.field(b, len(name), "topic", string(name))

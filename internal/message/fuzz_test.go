@@ -108,7 +108,7 @@ func checkSame(t *testing.T, b []byte, v Batch) {
 		rest = tail
 	}
 	got := again.EncodeInstance(nil, v.Producer, v.Instance)
-	SetProducer(got, v.Producer, v.Team)
+	SetProducer(got, v.Producer, v.Tenant)
 	if !bytes.Equal(got, b) {
 		t.Fatalf("read and built again it is\n%x\nwas\n%x", got, b)
 	}

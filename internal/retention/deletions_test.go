@@ -59,7 +59,7 @@ func TestWidenLosesNothing(t *testing.T) {
 	})
 }
 
-func TestBusyTeamWidensOnlyItsOwnNotices(t *testing.T) {
+func TestBusyTenantWidensOnlyItsOwnNotices(t *testing.T) {
 	names := []string{"quiet/one", "quiet/two", "busy/jobs/awaited"}
 	for i := range 2 * MaxNotices {
 		names = append(names, fmt.Sprint("busy/jobs/", i))

@@ -54,8 +54,8 @@ func groupBy(list []*Notice, key func(*Notice) string) map[string][]*Notice {
 	return groups
 }
 
-// share divides a limit equally among groups, which pass on what they don't need. So a team that removes many topics
-// doesn't make the notices of other teams less exact. The filters of a group agree in the given number of levels.
+// share divides a limit equally among groups, which pass on what they don't need. So a tenant that removes many topics
+// doesn't make the notices of other tenants less exact. The filters of a group agree in the given number of levels.
 func share(groups map[string][]*Notice, levels, limit int) (out []*Notice) {
 	smallestFirst := slices.SortedFunc(maps.Keys(groups), func(a, b string) int {
 		return cmp.Or(cmp.Compare(len(groups[a]), len(groups[b])), strings.Compare(a, b))

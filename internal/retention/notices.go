@@ -26,7 +26,7 @@ type Notice struct {
 
 	Time    int64  `json:"time,omitzero"`    // in ns since 1970 UTC
 	Erasure uint64 `json:"erasure,omitzero"` // its number, if the deletion is one
-	Team    uint64 `json:"team,omitzero"`    // an access.ID; 0 for an operator
+	Tenant  uint64 `json:"tenant,omitzero"`  // an access.ID; 0 for an operator
 	// Awaited means that a reader may still need the exact event. Such a notice is neither merged nor masked.
 	Awaited bool `json:"awaited,omitzero"`
 }

@@ -24,7 +24,7 @@ import (
 // plan is what the attackers know.
 type plan struct {
 	Nodes    []ports
-	Secrets  map[string]string // of the stuckTeams, by name
+	Secrets  map[string]string // of the stuckTenants, by name
 	Duration time.Duration
 	Sources  int
 	Only     string

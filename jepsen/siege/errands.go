@@ -17,7 +17,7 @@ import (
 )
 
 // An errand is something that the honest tenant or the operator needs now and then. It depends on the replicated state
-// or on background work, which all teams share.
+// or on background work, which all tenants share.
 type errand func(context.Context, *procs.Node) error
 
 const (

@@ -137,17 +137,17 @@ func (f *fortress) dial(token string, nodes ...*procs.Node) (*client.Client, err
 	return client.Dial(addresses, client.Options{TLS: f.tls, Token: token, Nodes: client.GivenOnly, ConnectTimeout: -1})
 }
 
-// stuckBytes is the only quota of the team "stuck", per second and node. Without it, the test would fill the disk.
+// stuckBytes is the only quota of the tenant "stuck", per second and node. Without it, the test would fill the disk.
 const stuckBytes = 2 << 20
 
-// plan creates the stuckTeams, and costly messages for them to ask for.
+// plan creates the stuckTenants, and costly messages for them to ask for.
 func (f *fortress) plan(ctx context.Context) (p plan, err error) {
 	p = plan{Duration: *duration, Sources: *sources, Only: *only, Secrets: map[string]string{}}
 	for _, n := range f.Nodes {
 		p.Nodes = append(p.Nodes, ports{n.API, n.HTTP, n.MQTT, n.Raft, n.Gossip})
 	}
-	for _, team := range stuckTeams {
-		p.Secrets[team], err = f.token(ctx, team, team+"/**", costlyFilter)
+	for _, tenant := range stuckTenants {
+		p.Secrets[tenant], err = f.token(ctx, tenant, tenant+"/**", costlyFilter)
 		if err != nil {
 			return p, err
 		}

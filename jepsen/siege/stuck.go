@@ -23,15 +23,15 @@ import (
 const (
 	// largeTopic has messages of 1 MiB.
 	largeTopic = "costly/large"
-	// costlyFilter matches the results of costlyMessages. All stuckTeams may read them.
+	// costlyFilter matches the results of costlyMessages. All stuckTenants may read them.
 	costlyFilter = "costly/**"
 	// reconnectPause is how long these clients wait before they connect again.
 	reconnectPause = time.Second
 )
 
-// stuckTeams are the names of tokens and of their subtrees. Members of groups and of shared subscriptions have their
-// own teams. Otherwise they would only wait behind the other clients, and take no memory.
-var stuckTeams = []string{"stuck", "groups", "shares"}
+// stuckTenants are the names of tokens and of their subtrees. Members of groups and of shared subscriptions have their
+// own tenants. Otherwise they would only wait behind the other clients, and take no memory.
+var stuckTenants = []string{"stuck", "groups", "shares"}
 
 // costlyMessages returns messages that take much memory on their way to a subscriber.
 func costlyMessages() []client.Message {
@@ -97,7 +97,7 @@ func leaks(headers, body []byte, finish bool) func(*line) {
 }
 
 // unreadMembers joins groups with many slots, and reads nothing. It chooses from 32 names, because the limit on groups
-// is for all teams together.
+// is for all tenants together.
 func unreadMembers(secret string) func(*line) {
 	join := headers("POST", api.Groups_JoinGroup_FullMethodName, secret)
 	return func(l *line) {
@@ -170,13 +170,13 @@ func (l *line) packet(p packet.Packet) {
 func (f *fortress) checkTraces(ctx context.Context, results []*result) (failed error) {
 	ctx, cancel := context.WithTimeout(ctx, finishWait)
 	defer cancel()
-	for _, team := range []string{"groups", "shares"} {
-		attack := "stuck: " + team
+	for _, tenant := range []string{"groups", "shares"} {
+		attack := "stuck: " + tenant
 		if !slices.ContainsFunc(results, func(r *result) bool { return r.Name == attack }) {
 			continue
 		}
-		groups, groupsErr := count(f.root.Groups(ctx, client.DescribeOptions{}, team+"/**"))
-		topics, topicsErr := count(f.root.Topics(ctx, team+"/**"))
+		groups, groupsErr := count(f.root.Groups(ctx, client.DescribeOptions{}, tenant+"/**"))
+		topics, topicsErr := count(f.root.Topics(ctx, tenant+"/**"))
 		fmt.Printf("%s: has left %d groups and %d topics\n", attack, groups, topics)
 		failed = errors.Join(failed, groupsErr, topicsErr)
 		if groups+topics == 0 {

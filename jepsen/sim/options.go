@@ -39,7 +39,7 @@ type plan struct {
 	programs                  int           // number of publishers that use the Go client
 	standbys                  bool          // instances take over a producer from each other
 	outcomes                  uint64        // how many outcomes of a producer are remembered
-	tenants                   int           // number of teams with their own tokens: 0, or at least 2
+	tenants                   int           // number of tenants with their own tokens: 0, or at least 2
 	quotas                    []uint64      // the stored bytes that each tenant may have
 	guests                    bool          // tenants give tokens to guests, and take them away again
 	finalCrash                bool          // all nodes lose power before the final reads

@@ -216,9 +216,9 @@ func (c *cluster) resume(end uint64, m *mirror) {
 	s.finish()
 
 	cancel() // the consumer gets no faults
-	team := c.startConsumers(ctx, 1)
-	team.await()
-	team.end()
+	consumers := c.startConsumers(ctx, 1)
+	consumers.await()
+	consumers.end()
 	if c.plan.stored {
 		c.setDeadline(time.Now().Add(2 * settleWithin))
 		c.insist("the copying of the old cluster's objects", ownObjects)

@@ -166,7 +166,7 @@ func (c *cluster) storm(backups *archive) *mirror {
 	}
 	clients.Go(func() { c.traveller().run(ctx) })
 	clients.Go(func() { c.takeBackups(ctx, backups) })
-	team, fleet, mirror := c.startConsumers(ctx, c.plan.consumers), c.startDevices(), c.startMirror(ctx)
+	consumers, fleet, mirror := c.startConsumers(ctx, c.plan.consumers), c.startDevices(), c.startMirror(ctx)
 	harm.Go(func() { (&nemesis{c, c.rng("nemesis", 0)}).run(ctx) })
 	harm.Go(func() { c.harmStore(ctx) })
 	if c.plan.replaced {
@@ -198,9 +198,9 @@ func (c *cluster) storm(backups *archive) *mirror {
 	}
 	c.finishDevices(fleet)
 	c.settle(100)
-	team.await()
+	consumers.await()
 	c.finishErasures()
-	team.end()
+	consumers.end()
 	mirror.finish()
 	return mirror
 }

@@ -44,7 +44,7 @@ func tenantPrefix(client int) string {
 	return ""
 }
 
-// tenant is a team whose token administers one subtree. It has a program, a reader and retention rules. All tenants use
+// tenant has a token that administers one subtree. It has a program, a reader and retention rules. All tenants use
 // the same producer ID. It also keeps trying what it may not do. The operator has set a rule for it, which is never
 // reached, and a quota for its stored bytes.
 type tenant struct {

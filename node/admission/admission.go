@@ -77,9 +77,9 @@ type Task struct {
 	rank // guarded by Queue.mu while the task waits
 }
 
-// NewTask returns a task without a permit. Work that is done for no team belongs to team 0.
-func (q *Queue) NewTask(c Class, team access.ID) *Task {
-	first := rank{class: c, team: team, arrival: q.order.arrivals.Add(1)}
+// NewTask returns a task without a permit. Work that is done for no tenant belongs to tenant 0.
+func (q *Queue) NewTask(c Class, tenant access.ID) *Task {
+	first := rank{class: c, tenant: tenant, arrival: q.order.arrivals.Add(1)}
 	return &Task{queue: q, granted: make(chan struct{}, 1), rank: first}
 }
 

@@ -71,8 +71,8 @@ type job struct{ worked, endedAt atomic.Int64 }
 const endless = 1 << 30
 
 // add starts a task of some steps, each of one slice, and returns when it has queued.
-func (m *machine) add(c Class, team access.ID, steps int) *job {
-	j, task := new(job), m.NewTask(c, team)
+func (m *machine) add(c Class, tenant access.ID, steps int) *job {
+	j, task := new(job), m.NewTask(c, tenant)
 	m.tasks.Go(func() {
 		for i := 0; i < steps && task.Acquire(m.ctx) == nil; i++ {
 			m.work()
@@ -84,9 +84,9 @@ func (m *machine) add(c Class, team access.ID, steps int) *job {
 	return j
 }
 
-func (m *machine) addMany(n int, c Class, team access.ID, steps int) (jobs []*job) {
+func (m *machine) addMany(n int, c Class, tenant access.ID, steps int) (jobs []*job) {
 	for range n {
-		jobs = append(jobs, m.add(c, team, steps))
+		jobs = append(jobs, m.add(c, tenant, steps))
 	}
 	return jobs
 }
@@ -126,13 +126,13 @@ func TestShortReadPassesLongOnes(t *testing.T) {
 	})
 }
 
-func TestTeamsTakeTurns(t *testing.T) {
+func TestTenantsTakeTurns(t *testing.T) {
 	onMachine(t, 1, func(m *machine) {
 		m.addMany(500, Recovery, 1, 4)
 		other := m.add(Recovery, 2, endless)
 		m.pass(1000)
 		if got := other.worked.Load(); got < 480 || got > 500 {
-			m.t.Errorf("a team with one task got %d of 1,000 slices, want half", got)
+			m.t.Errorf("a tenant with one task got %d of 1,000 slices, want half", got)
 		}
 	})
 }

@@ -8,7 +8,7 @@ import (
 	"chorale/internal/access"
 )
 
-// This file chooses the task that gets the next permit: first a class, then a team, then a level, then a task.
+// This file chooses the task that gets the next permit: first a class, then a tenant, then a level, then a task.
 
 // maxPassed is how many permits in a row can go to other classes while a class waits.
 var maxPassed = [Classes]int{Recovery: 4, Compute: 8, Background: 8}
@@ -30,8 +30,8 @@ const (
 
 // rank is the part of a Task that determines its place.
 type rank struct {
-	class Class
-	team  access.ID
+	class  Class
+	tenant access.ID
 
 	permits int    // granted so far
 	level   int    // changes only between steps
@@ -50,13 +50,13 @@ type order struct {
 }
 
 type classQueue struct {
-	teams   map[access.ID]*teamQueue // those that have waiting tasks
-	turns   list.List                // of the same *teamQueue, the next one first
+	tenants map[access.ID]*tenantQueue // those that have waiting tasks
+	turns   list.List                  // of the same *tenantQueue, the next one first
 	waiting int
 	passed  int // see maxPassed
 }
 
-type teamQueue struct {
+type tenantQueue struct {
 	levels  [lastLevel + 1]taskHeap
 	next    int // the level whose turn it is
 	waiting int
@@ -79,40 +79,40 @@ func (o *order) update(t *Task, midStep bool) {
 
 func (o *order) push(t *Task) {
 	class := &o.classes[t.class]
-	if class.teams == nil {
-		class.teams = map[access.ID]*teamQueue{}
+	if class.tenants == nil {
+		class.tenants = map[access.ID]*tenantQueue{}
 	}
-	team := class.teams[t.team]
-	if team == nil {
-		team = new(teamQueue)
-		team.turn = class.turns.PushBack(team)
-		class.teams[t.team] = team
+	tenant := class.tenants[t.tenant]
+	if tenant == nil {
+		tenant = new(tenantQueue)
+		tenant.turn = class.turns.PushBack(tenant)
+		class.tenants[t.tenant] = tenant
 	}
 
-	heap.Push(&team.levels[t.level], t)
-	team.waiting++
+	heap.Push(&tenant.levels[t.level], t)
+	tenant.waiting++
 	class.waiting++
 	o.waiting++
 }
 
 func (o *order) remove(t *Task) {
 	class := &o.classes[t.class]
-	team := class.teams[t.team]
+	tenant := class.tenants[t.tenant]
 
-	heap.Remove(&team.levels[t.level], t.index)
-	team.waiting--
+	heap.Remove(&tenant.levels[t.level], t.index)
+	tenant.waiting--
 	class.waiting--
 	o.waiting--
 
-	if team.waiting == 0 {
-		class.turns.Remove(team.turn)
-		delete(class.teams, t.team)
+	if tenant.waiting == 0 {
+		class.turns.Remove(tenant.turn)
+		delete(class.tenants, t.tenant)
 	}
 }
 
 // pop removes and returns the next task. At least one must be waiting.
 func (o *order) pop() *Task {
-	t := o.nextClass().nextTeam().nextLevel()[0]
+	t := o.nextClass().nextTenant().nextLevel()[0]
 	o.remove(t)
 	return t
 }
@@ -133,13 +133,13 @@ func (o *order) nextClass() (chosen *classQueue) {
 	return chosen
 }
 
-func (c *classQueue) nextTeam() *teamQueue {
+func (c *classQueue) nextTenant() *tenantQueue {
 	first := c.turns.Front()
 	c.turns.MoveToBack(first)
-	return first.Value.(*teamQueue)
+	return first.Value.(*tenantQueue)
 }
 
-func (t *teamQueue) nextLevel() taskHeap {
+func (t *tenantQueue) nextLevel() taskHeap {
 	for {
 		level := t.levels[t.next]
 		t.next = (t.next + 1) % len(t.levels)

@@ -145,8 +145,8 @@ func (a *Allowance) Take(ctx context.Context, bytes int64, keepAlive func() erro
 	}
 }
 
-// Team returns the ID of the token's team. Work queues by team, because a team can create more tokens.
-func (a *Allowance) Team() access.ID { return a.node.policy().Team(a.token).ID }
+// Tenant returns the ID of the token's tenant. Work queues by tenant, because a tenant can create more tokens.
+func (a *Allowance) Tenant() access.ID { return a.node.policy().Tenant(a.token).ID }
 
 // searchBytes is what a search pays in advance, so that the searches of one token take turns.
 const searchBytes = defaultBatchBytes
@@ -161,7 +161,7 @@ func (a *Allowance) Search(ctx context.Context) (done func(examined int64), err 
 }
 
 func (a *Allowance) newTask(c admission.Class) *admission.Task {
-	return a.node.Admission.NewTask(c, a.Team())
+	return a.node.Admission.NewTask(c, a.Tenant())
 }
 
 // Compute admits work that needs only a processor and can take long, such as going through all topics. The work must
@@ -174,7 +174,7 @@ func (a *Allowance) Compute(ctx context.Context) (yield func() error, err error)
 
 // owner makes a cursor share the processors, and stop as soon as ctx ends.
 func (a *Allowance) owner(ctx context.Context) segments.Owner {
-	return segments.Owner{Team: uint64(a.Team()), Yield: func() error { return a.recovery.Yield(ctx) }}
+	return segments.Owner{Tenant: uint64(a.Tenant()), Yield: func() error { return a.recovery.Yield(ctx) }}
 }
 
 // Charge charges the quotas without waiting.

@@ -1,5 +1,5 @@
 // Package delivery sends stored messages to clients: as frames, or verified and decoded. It keeps idle clients
-// informed, applies their quotas, and makes teams take turns at old messages and at the processors.
+// informed, applies their quotas, and makes tenants take turns at old messages and at the processors.
 //
 // It decides no rights, and knows no protocol. Package service passes in a Client, which answers what may be read.
 package delivery

@@ -163,7 +163,7 @@ func (x *explanation) run(p recovery.Part) (tier uint32, stores []*api.Store) {
 	return tier, stores
 }
 
-// store describes a file. Its figures can include the messages of other teams, even if the caller may see both names.
+// store describes a file. Its figures can include the messages of other tenants, even if the caller may see both names.
 func (x *explanation) store(f segments.FileMeta) *api.Store {
 	if !x.withSizes {
 		return &api.Store{FirstTopic: x.visible(f.FirstTopic), LastTopic: x.visible(f.LastTopic)}
@@ -171,8 +171,8 @@ func (x *explanation) store(f segments.FileMeta) *api.Store {
 	return monitor.Store(f)
 }
 
-// visible returns the name of a topic, or "" if the caller may not see it. A store can begin or end with another team's
-// topic.
+// visible returns the name of a topic, or "" if the caller may not see it. A store can begin or end with another
+// tenant's topic.
 func (x *explanation) visible(name string) string {
 	if x.allowed.token.CheckSubscribe(name) != nil {
 		return ""

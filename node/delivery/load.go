@@ -149,7 +149,7 @@ func (a *Allowance) readPage(ctx context.Context, q topicRequest, last uint64) (
 	if err := budget.Await(ctx, task.Acquire); err != nil {
 		return nil, err
 	}
-	owner := segments.Owner{Team: uint64(a.Team()), Yield: func() error { return task.Yield(ctx) }}
+	owner := segments.Owner{Tenant: uint64(a.Tenant()), Yield: func() error { return task.Yield(ctx) }}
 
 	if q.onlyLast {
 		q.after = last - 1

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// searchTurnCost is the work after which a search sends what it has found, and lets the team's other
+	// searchTurnCost is the work after which a search sends what it has found, and lets the tenant's other
 	// searches go first. It is in bytes examined, and takes about 10 ms. A turn always finishes its message.
 	searchTurnCost = 4 << 20
 	// searchProgressInterval is how often Read reports the progress of a search that finds nothing.

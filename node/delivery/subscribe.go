@@ -155,7 +155,7 @@ func (d *stream) acquire(ctx context.Context) error {
 	if d.call.TryReserve() {
 		return nil
 	}
-	d.progress.Begin(api.SubscriptionStatus_SENDING) // the team's earlier responses must leave first
+	d.progress.Begin(api.SubscriptionStatus_SENDING) // the tenant's earlier responses must leave first
 	return d.keepingAlive(ctx, d.call.Reserve)
 }
 

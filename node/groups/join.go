@@ -170,7 +170,7 @@ func (gs *Groups) remove(ctx context.Context, group, session string) error {
 }
 
 // queue identifies the joins of a group, or its removals. They are separate because a join can wait for its caller's
-// quotas. That must not hold up Sweep, which serves all teams.
+// quotas. That must not hold up Sweep, which serves all tenants.
 type queue struct {
 	group    string
 	removals bool

@@ -14,7 +14,7 @@ import (
 	"chorale/raftfsm"
 )
 
-// These tests check that a team pays for what its groups cost, and holds up nobody else.
+// These tests check that a tenant pays for what its groups cost, and holds up nobody else.
 
 func TestMemberPaysForItsClaims(t *testing.T) {
 	const slots = 8

@@ -112,11 +112,11 @@ func (m *Metrics) AddCounter(name, help string, labels map[string]string, value 
 		func() float64 { return float64(value()) }))
 }
 
-// AddQueue adds the time that teams have waited in a queue.
+// AddQueue adds the time that tenants have waited in a queue.
 func (m *Metrics) AddQueue(name string, waited func() time.Duration) {
 	m.Registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
 		Namespace: Namespace, Name: "turn_wait_seconds_total", ConstLabels: prometheus.Labels{"queue": name},
-		Help: "Time that work has waited for its team's turn, by queue.",
+		Help: "Time that work has waited for its tenant's turn, by queue.",
 	}, func() float64 { return waited().Seconds() }))
 }
 

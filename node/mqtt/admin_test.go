@@ -52,7 +52,7 @@ func TestClusterLimitsHowLongSessionsLast(t *testing.T) {
 	})
 }
 
-func TestAdministratorsEndTheSessionsOfTheirTeam(t *testing.T) {
+func TestAdministratorsEndTheSessionsOfTheirTenant(t *testing.T) {
 	run(t, func(r *rig) {
 		own := []string{"a/**"}
 		admin := r.as(r.token("a", &api.Rights{Admin: own}))
@@ -123,10 +123,10 @@ func TestManySessionsEndInSeveralCalls(t *testing.T) {
 	})
 }
 
-func TestTeamsTakeTurnsInTheSweep(t *testing.T) {
+func TestTenantsTakeTurnsInTheSweep(t *testing.T) {
 	run(t, func(r *rig) {
-		for team, n := range map[string]int{"a": 3, "b": 1, "c": 2} {
-			r.leaveSessions(r.as(r.token(team, &api.Rights{Publish: []string{"will"}})), team, n, &will{Topic: "will"})
+		for tenant, n := range map[string]int{"a": 3, "b": 1, "c": 2} {
+			r.leaveSessions(r.as(r.token(tenant, &api.Rights{Publish: []string{"will"}})), tenant, n, &will{Topic: "will"})
 		}
 		var names []string
 		for _, w := range r.broker.findDue(map[string]*watch{}, 1) {

@@ -63,7 +63,7 @@ func (b *Broker) Run(ctx context.Context) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	watching.Go(func() { b.watchReadiness(ctx) })
-	watching.Go(func() { // a team can leave many shared subscriptions, and wills must not wait for them
+	watching.Go(func() { // a tenant can leave many shared subscriptions, and wills must not wait for them
 		for wait.Sleep(ctx, sweepSharesEvery) {
 			if b.backend.Leads() {
 				b.sweepShares(ctx)

@@ -108,14 +108,14 @@ func (e topicError) Unwrap() error { return e.error }
 // refusal describes what a client didn't get. A field is empty if it doesn't apply, or isn't known.
 type refusal struct {
 	what                        string // one of the constants above
-	team                        team
+	tenant                      tenant
 	who, client, address, topic string
 	cause                       Cause
 	err                         error
 }
 
-// team is the team of a client. The zero value stands for all strangers.
-type team struct {
+// tenant is the tenant of a client. The zero value stands for all strangers.
+type tenant struct {
 	id    access.ID
 	known bool
 }
@@ -141,7 +141,7 @@ func (b *Broker) report(r refusal) {
 func (c *conn) report(what, topic string, err error) {
 	r := refusal{what: what, client: c.session.ClientID, address: c.address, topic: topic, cause: causeOf(err), err: err}
 	if c.identity != nil {
-		r.team, r.who = team{c.identity.Team, true}, c.identity.Who
+		r.tenant, r.who = tenant{c.identity.Tenant, true}, c.identity.Who
 	}
 	if c.caller == nil && r.cause.permanent() { // strangers must not raise the alert for these causes
 		r.cause = causeProtocol
@@ -163,21 +163,23 @@ func (c *conn) reportEnd(what string, err error) {
 
 // reportWill reports that the will of the session in a register was refused.
 func (b *Broker) reportWill(of service.Register, w *will, err error) {
-	r := refusal{what: refusedWill, team: team{of.Team(), true}, topic: names.MQTT(w.Topic), cause: causeOf(err), err: err}
+	r := refusal{
+		what: refusedWill, tenant: tenant{of.Tenant(), true}, topic: names.MQTT(w.Topic), cause: causeOf(err), err: err,
+	}
 	if s, _ := decodeSession(of); s != nil {
 		r.client = s.ClientID
 	}
 	b.report(r)
 }
 
-// In each logPeriod, the log gets at most linesPerClient lines about a client, and linesPerTeam about a team.
-const logPeriod, linesPerClient, linesPerTeam = time.Minute, 5, 20
+// In each logPeriod, the log gets at most linesPerClient lines about a client, and linesPerTenant about a tenant.
+const logPeriod, linesPerClient, linesPerTenant = time.Minute, 5, 20
 
 // logLimit decides which refusals are logged. Its zero value is ready to use. It is safe for concurrent use.
 type logLimit struct {
 	mu    sync.Mutex
 	since time.Time
-	lines map[team][]logLine
+	lines map[tenant][]logLine
 }
 
 // logLine identifies a line, so that repeats leave room for other lines. Its texts are hashed, as they can be long.
@@ -191,17 +193,17 @@ func (l *logLimit) admit(r refusal) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.lines == nil || time.Since(l.since) >= logPeriod {
-		l.since, l.lines = time.Now(), map[team][]logLine{}
+		l.since, l.lines = time.Now(), map[tenant][]logLine{}
 	}
-	lines, own := l.lines[r.team], 0
+	lines, own := l.lines[r.tenant], 0
 	for _, earlier := range lines {
 		if earlier.client == line.client {
 			own++
 		}
 	}
-	if len(lines) >= linesPerTeam || own >= linesPerClient || slices.Contains(lines, line) {
+	if len(lines) >= linesPerTenant || own >= linesPerClient || slices.Contains(lines, line) {
 		return false
 	}
-	l.lines[r.team] = append(lines, line)
+	l.lines[r.tenant] = append(lines, line)
 	return true
 }

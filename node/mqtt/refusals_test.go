@@ -89,7 +89,7 @@ func TestEvictionIsLogged(t *testing.T) {
 	})
 }
 
-func TestNoClientOrTeamDrownsOutAnother(t *testing.T) {
+func TestNoClientOrTenantDrownsOutAnother(t *testing.T) {
 	run(t, func(r *rig) {
 		rights := &api.Rights{Publish: []string{"a"}}
 		loud, quiet := r.token("loud", rights), r.token("quiet", rights)
@@ -104,7 +104,7 @@ func TestNoClientOrTeamDrownsOutAnother(t *testing.T) {
 		}
 		equal(t, lines(loud, 1, 2), 2)
 		equal(t, lines(loud, 1, 30), linesPerClient)
-		equal(t, lines(loud, 30, 1), linesPerTeam-linesPerClient-2)
+		equal(t, lines(loud, 30, 1), linesPerTenant-linesPerClient-2)
 		equal(t, lines(quiet, 1, 1), 1)
 		elapse(logPeriod)
 		equal(t, lines(loud, 1, 1), 1)

@@ -381,7 +381,7 @@ func TestOtherProtocolsCannotReachForeignState(t *testing.T) {
 	})
 }
 
-func TestOnlyItsTeamSharesASubscription(t *testing.T) {
+func TestOnlyItsTenantSharesASubscription(t *testing.T) {
 	run(t, func(r *rig) {
 		var readers []*client
 		for _, name := range []string{"one", "two"} {

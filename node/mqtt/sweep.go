@@ -33,7 +33,7 @@ type watch struct {
 	version uint64
 	since   time.Time // from when its node seemed dead; zero if it doesn't
 	round   int       // in which the sweep has last seen it
-	turn    int       // how many due sessions of its team come before it
+	turn    int       // how many due sessions of its tenant come before it
 }
 
 // sweep does for sessions what no connection can do, until ctx ends. Each node releases its own sessions whose
@@ -52,7 +52,7 @@ func (b *Broker) sweep(ctx context.Context) {
 }
 
 // sweepSome changes sessions in their order, and reports whether it has run out of time. It stops after sweepEvery, so
-// that one team's backlog doesn't delay the sessions that become due meanwhile.
+// that one tenant's backlog doesn't delay the sessions that become due meanwhile.
 func (b *Broker) sweepSome(ctx context.Context, due []*watch) (more bool) {
 	tasks, ctx := errgroup.WithContext(ctx) // after a failure, the next round checks the others again
 	tasks.SetLimit(sweepers)
@@ -66,7 +66,7 @@ func (b *Broker) sweepSome(ctx context.Context, due []*watch) (more bool) {
 	return tasks.Wait() == nil && more
 }
 
-// findDue brings known up to date, and returns the sessions that must change. The teams take turns in that list.
+// findDue brings known up to date, and returns the sessions that must change. The tenants take turns in that list.
 func (b *Broker) findDue(known map[string]*watch, round int) (due []*watch) {
 	leads, dead, now := b.backend.Leads(), b.backend.FindDead(), b.now()
 	turns := map[access.ID]int{}
@@ -95,8 +95,8 @@ func (b *Broker) findDue(known map[string]*watch, round int) (due []*watch) {
 			isDue = time.Since(w.since) >= orphanWait
 		}
 		if isDue {
-			w.turn, due = turns[r.Team()], append(due, w)
-			turns[r.Team()]++
+			w.turn, due = turns[r.Tenant()], append(due, w)
+			turns[r.Tenant()]++
 		}
 	}
 	for name, w := range known {

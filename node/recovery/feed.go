@@ -53,7 +53,7 @@ func (c *Cursor) openFeed(last *rider, now time.Time) *feed {
 		}
 	}
 	source := c.source
-	source.Owner = segments.Owner{Team: source.Owner.Team, Yield: func() error {
+	source.Owner = segments.Owner{Tenant: source.Owner.Tenant, Yield: func() error {
 		_ = f.driver.source.yield() // the other riders still need what the driver reads
 		return nil
 	}}

@@ -196,7 +196,7 @@ func (r *Replica) Catalog() *Catalog { return r.catalog }
 // Keeper returns the component that verifies and repairs this node's files.
 func (r *Replica) Keeper() *repair.Keeper { return r.files }
 
-// Share returns the node's record of the teams that publish.
+// Share returns the node's record of the tenants that publish.
 func (r *Replica) Share() *quota.Share { return r.share }
 
 // Admission returns the queue in which work waits for the node's processors.

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// rigBytes is the budget of a rig. A team may have a quarter of it unsent.
+// rigBytes is the budget of a rig. A tenant may have a quarter of it unsent.
 const rigBytes = 256 << 20
 
 type countingListener struct {

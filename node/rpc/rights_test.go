@@ -86,8 +86,8 @@ func TestPublishRights(t *testing.T) {
 		{"posing as a node", asNode(a), servicetest.Batch("x", "b"), "DENIED"},
 		{"a forged audit record", asNode(ops), servicetest.Batch("x", "a", access.AuditTopic), "INVALID"},
 		{"garbage", a, []byte("garbage"), "INVALID"},
-		{"the producer of another team", b, numbered("b"), "STORED"},
-		{"that team's message", a, numbered("a"), "STORED"},
+		{"the producer of another tenant", b, numbered("b"), "STORED"},
+		{"that tenant's message", a, numbered("a"), "STORED"},
 		{"its retry", a, numbered("a"), "DUPLICATE"},
 		{
 			"too many topics", ops, servicetest.Batch("x", "a/few", "a/few/1", "a/few/2", "a/few/1", "a/fewer"),

@@ -90,12 +90,12 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 		return err
 	}
 
-	team := s.storingTeam(p, payers)
+	tenant := s.storingTenant(p, payers)
 	if kind == clearing { // that frees space, so it must work when a quota is full
-		team = raftfsm.ExemptTeam
+		tenant = raftfsm.ExemptTenant
 	}
-	if id := ownProducer(s.token, b.Producer); id != b.Producer || uint64(team) != b.Team {
-		message.SetProducer(batch, id, uint64(team))
+	if id := ownProducer(s.token, b.Producer); id != b.Producer || uint64(tenant) != b.Tenant {
+		message.SetProducer(batch, id, uint64(tenant))
 	}
 	return s.checkValid()
 }
@@ -116,15 +116,15 @@ func payersOf(t *access.Token, b *message.Batch) []access.ID {
 	return ids
 }
 
-// storingTeam returns the team that a batch counts for in the state machine. That is the first team of the payers that
-// has a quota for stored bytes, or else that of the first payer.
-func (s *Caller) storingTeam(p *access.Policy, payers []access.ID) access.ID {
+// storingTenant returns the tenant that a batch counts for in the state machine. That is the first tenant of the payers
+// that has a quota for stored bytes, or else that of the first payer.
+func (s *Caller) storingTenant(p *access.Policy, payers []access.ID) access.ID {
 	for _, id := range payers {
-		if t := p.ByID(id); t != nil && p.Team(t).Quota.StoredBytes > 0 {
-			return p.Team(t).ID
+		if t := p.ByID(id); t != nil && p.Tenant(t).Quota.StoredBytes > 0 {
+			return p.Tenant(t).ID
 		}
 	}
-	return p.Team(cmp.Or(p.ByID(payers[0]), s.token)).ID // the token may have just been revoked
+	return p.Tenant(cmp.Or(p.ByID(payers[0]), s.token)).ID // the token may have just been revoked
 }
 
 // freeWriteBytes is the size of the writes that an adapter adds to the messages of an ordinary client.
@@ -148,7 +148,7 @@ func withoutRegisters(b message.Batch) (messages, bytes int) {
 func borrow(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
 
 // ownProducer returns the ID under which the cluster knows one of the caller's producers. Each token has its own IDs.
-// Otherwise a client could publish with the producer ID and numbers of another team. That team's messages would
+// Otherwise a client could publish with the producer ID and numbers of another tenant. That tenant's messages would
 // then be dropped as retries.
 func ownProducer(t *access.Token, id message.ProducerID) message.ProducerID {
 	if t == access.Root || id == (message.ProducerID{}) {

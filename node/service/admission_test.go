@@ -33,14 +33,14 @@ func TestSpansNeedRights(t *testing.T) {
 	parent := message.Header{Key: "traceparent", Value: []byte("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")}
 	var b message.Builder
 	b.Add(0, message.Entry{Topic: "a", Draft: message.Draft{Headers: []message.Header{parent}}})
-	for _, c := range []struct{ team, want string }{{"b", "DENIED 0"}, {"a", "STORED 1"}} {
-		caller := r.token(r.root, c.team, adminOf(c.team))
+	for _, c := range []struct{ tenant, want string }{{"b", "DENIED 0"}, {"a", "STORED 1"}} {
+		caller := r.token(r.root, c.tenant, adminOf(c.tenant))
 		spans := traces.New(traces.Options{Endpoint: receiver.URL, Log: r.service.log})
 		r.service.options.Traces = spans
 		outcome := r.outcomes(caller, b.Encode(nil, message.ProducerID{}))
 		spans.Close(t.Context())
 		if got := fmt.Sprint(outcome, " ", spans.Dropped()); got != c.want {
-			t.Errorf("team %s: got %s, want %s", c.team, got, c.want)
+			t.Errorf("tenant %s: got %s, want %s", c.tenant, got, c.want)
 		}
 	}
 }
@@ -49,14 +49,14 @@ func TestSpansNeedRights(t *testing.T) {
 func TestQuotas(t *testing.T) {
 	t.Parallel()
 	for name, q := range map[string]*api.Quota{
-		"token":   {Token: "team", MessagesPerSecond: 1},
+		"token":   {Token: "tenant", MessagesPerSecond: 1},
 		"subtree": {Subtree: "a/**", BytesPerSecond: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := newRig(t, true)
 			root := r.root
-			noisy := r.token(r.token(root, "team", adminOf("a/**")), "noisy", adminOf("a/**"))
+			noisy := r.token(r.token(root, "tenant", adminOf("a/**")), "noisy", adminOf("a/**"))
 			quiet := r.token(root, "quiet", adminOf("b/**"))
 			q.ReadBytesPerSecond, q.Subscriptions = 1, 1
 			must.Get(SetQuota.Do(t.Context(), root, q))
@@ -174,7 +174,7 @@ func TestDelegatedRetention(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	root := r.root
-	team := r.token(root, "team", adminOf("a/b/**"))
+	tenant := r.token(root, "tenant", adminOf("a/b/**"))
 	set := func(caller *Caller, filter string, bytes uint64) Kind {
 		_, err := SetRetention.Do(t.Context(), caller, &api.SetRetentionRequest{
 			Policy: &api.RetentionPolicy{Filter: filter, MaxBytes: bytes},
@@ -182,7 +182,7 @@ func TestDelegatedRetention(t *testing.T) {
 		return kindOf(err)
 	}
 	var all sync.WaitGroup // concurrent changes of different filters don't conflict
-	for caller, filters := range map[*Caller][]string{root: {"a/**", "a/b/**", "secret/**"}, team: {"a/b/c", "a/b/d"}} {
+	for caller, filters := range map[*Caller][]string{root: {"a/**", "a/b/**", "secret/**"}, tenant: {"a/b/c", "a/b/d"}} {
 		for _, f := range filters {
 			all.Go(func() {
 				if got := set(caller, f, 1<<30); got != "" {
@@ -204,11 +204,11 @@ func TestDelegatedRetention(t *testing.T) {
 		{"**", Denied},
 		{"", Invalid},
 	} {
-		if got := set(team, c.filter, 0); got != c.want {
+		if got := set(tenant, c.filter, 0); got != c.want {
 			t.Errorf("removal %d, of %s: got %v, want %v", i, c.filter, got, c.want)
 		}
 	}
-	for caller, want := range map[*Caller]string{team: "[a/** a/b/** a/b/c]", root: "[a/** a/b/** a/b/c secret/**]"} {
+	for caller, want := range map[*Caller]string{tenant: "[a/** a/b/** a/b/c]", root: "[a/** a/b/** a/b/c secret/**]"} {
 		var got []string
 		for _, rule := range must.Get(GetRetention.Do(t.Context(), caller, &api.GetRetentionRequest{})).Policies {
 			got = append(got, rule.Filter)
@@ -224,37 +224,37 @@ func TestDelegatedRetention(t *testing.T) {
 func TestSearchesUseReadQuota(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	team := r.token(r.root, "team", adminOf("a/**"))
-	must.Get(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "team", ReadBytesPerSecond: 1}))
+	tenant := r.token(r.root, "tenant", adminOf("a/**"))
+	must.Get(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "tenant", ReadBytesPerSecond: 1}))
 	r.Publish(strings.Repeat("x", 10_000), "a/x")
-	must.Get(PreviewRetention.Do(t.Context(), team,
+	must.Get(PreviewRetention.Do(t.Context(), tenant,
 		&api.PreviewRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/**", KeepLast: 1}}))
 	last := &api.SubscribeRequest{Filters: []string{"a/**"}, Start: &api.SubscribeRequest_FromLast{FromLast: 1}}
-	if _, err := open(r, Subscribe, team, last).Recv(); kindOf(err) != Exhausted {
+	if _, err := open(r, Subscribe, tenant, last).Recv(); kindOf(err) != Exhausted {
 		t.Errorf("got %v", err)
 	}
 }
 
-// TestCostlyDeletionsTakeTurns holds the turn, as a team does that is making the state machine check many topics.
+// TestCostlyDeletionsTakeTurns holds the turn, as a tenant does that is making the state machine check many topics.
 func TestCostlyDeletionsTakeTurns(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	team := r.token(r.root, "team", adminOf("a/**"))
+	tenant := r.token(r.root, "tenant", adminOf("a/**"))
 	var b api.SendRequest
 	for i := range 5000 {
 		b.Messages = append(b.Messages, &api.Message{Topic: fmt.Sprintf("a/%d/x", i)})
 	}
-	must.Get(Send.Do(t.Context(), team, &b))
+	must.Get(Send.Do(t.Context(), tenant, &b))
 	must.Get(0, r.service.deleting.Acquire(t.Context(), 1))
-	must.Get(Delete.Do(t.Context(), team, &api.DeleteRequest{Filter: "a/1/x"}))
+	must.Get(Delete.Do(t.Context(), tenant, &api.DeleteRequest{Filter: "a/1/x"}))
 	must.Get(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: "a/*/none"}))
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	if _, err := Delete.Do(ctx, team, &api.DeleteRequest{Filter: "a/**"}); err == nil {
+	if _, err := Delete.Do(ctx, tenant, &api.DeleteRequest{Filter: "a/**"}); err == nil {
 		t.Error("a costly deletion ran during another one")
 	}
 	r.service.deleting.Release(1)
-	if done := must.Get(Delete.Do(t.Context(), team, &api.DeleteRequest{Filter: "a/**"})); done.Topics != 4999 {
+	if done := must.Get(Delete.Do(t.Context(), tenant, &api.DeleteRequest{Filter: "a/**"})); done.Topics != 4999 {
 		t.Errorf("%d topics were deleted, want 4999", done.Topics)
 	}
 }

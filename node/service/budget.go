@@ -32,9 +32,9 @@ func (s *Caller) identify(ctx context.Context) {
 	case s.node && s.sentHello:
 		call.Identify(nil)
 	default:
-		team := s.policy().Team(s.token)
+		tenant := s.policy().Tenant(s.token)
 		call.Identify(&budget.Owner{
-			Team: uint64(team.ID), Token: uint64(s.token.ID), Name: s.who, Operator: team.Operator(),
+			Tenant: uint64(tenant.ID), Token: uint64(s.token.ID), Name: s.who, Operator: tenant.Operator(),
 			Valid: func() bool { return s.checkValid() == nil },
 		})
 	}

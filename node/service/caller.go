@@ -107,8 +107,8 @@ func (s *core) unrecognized(c Credentials) *Caller {
 // asNode returns a caller for what this node does with its own rights.
 func (s *core) asNode() *Caller { return &Caller{core: s, token: access.Root} }
 
-// team returns the ID of the caller's team.
-func (s *Caller) team() access.ID { return s.policy().Team(s.token).ID }
+// tenant returns the ID of the caller's tenant.
+func (s *Caller) tenant() access.ID { return s.policy().Tenant(s.token).ID }
 
 // checkTarget refuses a caller that wants another cluster or node.
 func (s *Caller) checkTarget(c Credentials) error {

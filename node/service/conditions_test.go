@@ -22,7 +22,7 @@ func TestConditionsNeedRights(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	r.outcomes(r.root, servicetest.Batch("x", "a/in/1", "secret"))
-	s := r.token(r.root, "team", &api.Rights{Publish: []string{"a/**"}, Subscribe: []string{"a/in/**"}})
+	s := r.token(r.root, "tenant", &api.Rights{Publish: []string{"a/**"}, Subscribe: []string{"a/in/**"}})
 	for _, c := range []struct {
 		caller  *Caller
 		filters []string
@@ -44,18 +44,18 @@ func TestConditionsNeedRights(t *testing.T) {
 	}
 }
 
-// TestConditionsWait fills a team's window for conditions. Only its batches with conditions must wait.
+// TestConditionsWait fills a tenant's window for conditions. Only its batches with conditions must wait.
 func TestConditionsWait(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	s, other := r.token(r.root, "team", adminOf("a/**")), r.token(r.root, "other", adminOf("a/**"))
+	s, other := r.token(r.root, "tenant", adminOf("a/**")), r.token(r.root, "other", adminOf("a/**"))
 	for range 2 * message.MaxBatchWildcards { // each result must make room
 		r.outcomes(s, withCondition("a/in/**"))
 	}
 	leave := must.Get(r.Share().Conditions.Enter(t.Context(), s.token.ID, message.MaxBatchFilters))
 	plain, foreign := r.outcomes(s, servicetest.Batch("x", "a")), r.outcomes(other, withCondition("a/in/**"))
 	if plain != "STORED" || foreign != "STORED" {
-		t.Errorf("got %s without a condition, and %s for another team", plain, foreign)
+		t.Errorf("got %s without a condition, and %s for another tenant", plain, foreign)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()

@@ -15,20 +15,20 @@ import (
 	"chorale/internal/topic"
 )
 
-// TestConsoleShowsOnlyOwn checks that a team sees neither the topics nor the subscriptions of another.
+// TestConsoleShowsOnlyOwn checks that a tenant sees neither the topics nor the subscriptions of another.
 func TestConsoleShowsOnlyOwn(t *testing.T) {
 	r := newRig(t, true)
 	r.Publish("x", "a/x/1", "a/x/2", "a/y", "b/x")
 	root := r.root
-	team := r.token(root, "team", adminOf("a/**"))
-	app := r.token(team, "app", &api.Rights{Subscribe: []string{"a/x/**"}})
-	for caller, filter := range map[*Caller]string{root: "b/x", team: "a/y", app: "a/x/1"} {
+	tenant := r.token(root, "tenant", adminOf("a/**"))
+	app := r.token(tenant, "app", &api.Rights{Subscribe: []string{"a/x/**"}})
+	for caller, filter := range map[*Caller]string{root: "b/x", tenant: "a/y", app: "a/x/1"} {
 		must.Get(open(r, Subscribe, caller, &api.SubscribeRequest{Filters: []string{filter}}).Recv())
 	}
 	for caller, want := range map[*Caller]string{
-		root: "5 [_audit a/x/1 a/x/2 a/y b/x] [anonymous token app token team]",
-		team: "3 [a/x/1 a/x/2 a/y] [token app token team]",
-		app:  "2 [a/x/1 a/x/2] [token app]",
+		root:   "5 [_audit a/x/1 a/x/2 a/y b/x] [anonymous token app token tenant]",
+		tenant: "3 [a/x/1 a/x/2 a/y] [token app token tenant]",
+		app:    "2 [a/x/1 a/x/2] [token app]",
 	} {
 		tree := must.Get(BrowseTopics.Do(t.Context(), caller, &api.BrowseTopicsRequest{}))
 		var fastest, clients []string
@@ -56,17 +56,17 @@ func TestConsoleLimits(t *testing.T) {
 	}
 
 	// The handler is called directly, like a call that was admitted long ago.
-	team := r.token(root, "team", adminOf("a/**"))
+	tenant := r.token(root, "tenant", adminOf("a/**"))
 	r.Publish("x", "a/old")
-	must.Get(team.browseTopics(t.Context(), &api.BrowseTopicsRequest{}))
+	must.Get(tenant.browseTopics(t.Context(), &api.BrowseTopicsRequest{}))
 	r.service.console.Traffic.Expires = r.service.console.Traffic.Expires.Add(time.Hour)
 	r.Publish("x", "a/new")
-	if got := must.Get(team.browseTopics(t.Context(), &api.BrowseTopicsRequest{})); got.Total.Topics != 2 ||
+	if got := must.Get(tenant.browseTopics(t.Context(), &api.BrowseTopicsRequest{})); got.Total.Topics != 2 ||
 		len(got.Fastest) != 1 {
 		t.Errorf("the rates weren't reused: %v", got)
 	}
-	must.Get(RevokeToken.Do(t.Context(), root, &api.TokenName{Name: "team"}))
-	if _, err := team.browseTopics(t.Context(), &api.BrowseTopicsRequest{}); kindOf(err) != Unauthenticated {
+	must.Get(RevokeToken.Do(t.Context(), root, &api.TokenName{Name: "tenant"}))
+	if _, err := tenant.browseTopics(t.Context(), &api.BrowseTopicsRequest{}); kindOf(err) != Unauthenticated {
 		t.Errorf("after a revocation: got %v", err)
 	}
 }

@@ -82,7 +82,7 @@ func (s *Caller) erasureBatch(all leader.ErasureStatus, b erasure.Report) *api.E
 func (s *Caller) ownFilters(list []raftfsm.Erasure) (out []string) {
 	p := s.policy()
 	for _, e := range list {
-		owns := func(t *access.Token) bool { return p.Team(t).ID == e.Team && t.CheckAdmin(e.Filters[0]) == nil }
+		owns := func(t *access.Token) bool { return p.Tenant(t).ID == e.Tenant && t.CheckAdmin(e.Filters[0]) == nil }
 		if len(out) < maxListedFilters && (s.token.Operator() || slices.ContainsFunc(s.token.Parts(), owns)) {
 			out = append(out, e.Filters[0])
 		}

@@ -108,38 +108,38 @@ func TestExplainRefused(t *testing.T) {
 	}
 }
 
-// TestExplainHidesForeignTopics reads files that begin and end with the topics of other teams.
+// TestExplainHidesForeignTopics reads files that begin and end with the topics of other tenants.
 func TestExplainHidesForeignTopics(t *testing.T) {
 	r := newRig(t, true)
-	team := r.token(r.root, "team", &api.Rights{Subscribe: []string{"m/**", "z/**"}})
+	tenant := r.token(r.root, "tenant", &api.Rights{Subscribe: []string{"m/**", "z/**"}})
 	for range 60 { // 1.4 MiB; the tip has 1 MiB
 		r.Publish(strings.Repeat("x", 8000), "a/secret", "m/1", "z/own")
 	}
 	r.Until("there are files", func() bool { return len(r.Catalog().Files()) > 10 })
-	for caller, want := range map[*Caller]string{r.root: "a/secret to z/own", team: " to z/own"} {
+	for caller, want := range map[*Caller]string{r.root: "a/secret to z/own", tenant: " to z/own"} {
 		seen := map[string]bool{}
 		stream := open(r, Explain, caller, &api.SubscribeRequest{Filters: []string{"m/**"}})
 		for m, err := stream.Recv(); err == nil; m, err = stream.Recv() {
 			for _, p := range m.Parts {
 				for _, s := range p.Stores {
 					seen[s.FirstTopic+" to "+s.LastTopic] = true
-					hidden := caller == team
+					hidden := caller == tenant
 					if hidden != (s.Topics == 0) || hidden != (s.Messages == 0) || hidden != (s.Bytes == 0) {
-						t.Errorf("the figures must be hidden from the team, and only from it: %v", s)
+						t.Errorf("the figures must be hidden from the tenant, and only from it: %v", s)
 					}
 				}
 				sizes := p.TableBytes + p.ReadBytes + p.CachedBytes + p.DecodedBytes
-				if p.FilesRead > 0 && ((sizes == 0) != (caller == team) || p.Bytes.Estimate == 0) {
-					t.Errorf("the team must see its own bytes, and only others the sizes of blocks: %v", p)
+				if p.FilesRead > 0 && ((sizes == 0) != (caller == tenant) || p.Bytes.Estimate == 0) {
+					t.Errorf("the tenant must see its own bytes, and only others the sizes of blocks: %v", p)
 				}
 			}
 			if sum := m.Total; sum != nil &&
-				(sum.SizesHidden != (caller == team) || sum.SizesHidden != (sum.ReadBytes+sum.DecodedBytes == 0)) {
+				(sum.SizesHidden != (caller == tenant) || sum.SizesHidden != (sum.ReadBytes+sum.DecodedBytes == 0)) {
 				t.Errorf("total %v", sum)
 			}
 			text := m.String()
-			if caller == team && (strings.Contains(text, "secret") || strings.Contains(text, "_audit")) {
-				t.Errorf("the team sees %s", text)
+			if caller == tenant && (strings.Contains(text, "secret") || strings.Contains(text, "_audit")) {
+				t.Errorf("the tenant sees %s", text)
 			}
 		}
 		if !seen[want] {

@@ -87,7 +87,7 @@ func TestPreviewSeek(t *testing.T) {
 func TestPreviewOfRetentionWarnsOfGroups(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	team := r.token(r.root, "team", adminOf("a/**"))
+	tenant := r.token(r.root, "tenant", adminOf("a/**"))
 	r.Publish("", "a/x", "a/x", "a/y", "b")
 	r.createGroup("a/all", 2, "**")
 	r.createGroup("a/done", 1, "a/**")
@@ -98,7 +98,7 @@ func TestPreviewOfRetentionWarnsOfGroups(t *testing.T) {
 	}))
 	var p *api.PreviewRetentionResponse
 	r.Until("the messages are old enough", func() bool {
-		p = must.Get(PreviewRetention.Do(t.Context(), team, &api.PreviewRetentionRequest{
+		p = must.Get(PreviewRetention.Do(t.Context(), tenant, &api.PreviewRetentionRequest{
 			Policy: &api.RetentionPolicy{Filter: "a/x", MaxAge: api.Duration(time.Nanosecond)},
 		}))
 		return p.Messages.Low == 2 && len(p.Harms) == 2 && p.Harms[0].Messages != nil
@@ -143,11 +143,11 @@ func (r *rig) watchGroups() (log func() string) {
 func TestMetricsOfGroups(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	team, nobody := r.token(r.root, "team", adminOf("a/**")), r.token(r.root, "prometheus", &api.Rights{})
+	tenant, nobody := r.token(r.root, "tenant", adminOf("a/**")), r.token(r.root, "prometheus", &api.Rights{})
 	r.Publish("", "a/in", "b/in", "b/in")
 	r.createGroup("a/foreign-topics", 1, "b/in")
 	r.createGroup("b/foreign-name", 1, "a/in")
-	r.claimed(team, &api.GroupConfig{Name: "a/hangs", Filters: []string{"a/in"}})
+	r.claimed(tenant, &api.GroupConfig{Name: "a/hangs", Filters: []string{"a/in"}})
 	r.watchGroups()
 	r.Until("the groups are measured", func() bool { return len(r.groupMetrics(r.root, "members")) == 4 })
 	for _, c := range []struct {
@@ -155,16 +155,16 @@ func TestMetricsOfGroups(t *testing.T) {
 		metric, want string
 	}{
 		{r.root, "lag_messages", "map[*:0 a/foreign-topics:2 a/hangs:1 b/foreign-name:1]"},
-		{team, "lag_messages", "map[*:3 a/hangs:1]"},
+		{tenant, "lag_messages", "map[*:3 a/hangs:1]"},
 		{nobody, "lag_messages", "map[*:4]"},
-		{team, "stopped", "map[*:2 a/hangs:0]"},
-		{team, "members", "map[*:0 a/hangs:1]"},
+		{tenant, "stopped", "map[*:2 a/hangs:0]"},
+		{tenant, "members", "map[*:0 a/hangs:1]"},
 	} {
 		if got := fmt.Sprint(r.groupMetrics(c.caller, c.metric)); got != c.want {
 			t.Errorf("%s sees %s as %s, want %s", c.caller.token.Name, c.metric, got, c.want)
 		}
 	}
-	if got := r.groupMetrics(team, "stalled_seconds"); got["a/hangs"] == 0 || got["*"] != 0 {
+	if got := r.groupMetrics(tenant, "stalled_seconds"); got["a/hangs"] == 0 || got["*"] != 0 {
 		t.Errorf("only a group with members can stall, but got %v", got)
 	}
 }

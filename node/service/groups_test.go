@@ -188,26 +188,26 @@ func TestClientsCannotWriteRegisters(t *testing.T) {
 	}
 }
 
-func TestTeamsSeeOnlyTheirGroups(t *testing.T) {
+func TestTenantsSeeOnlyTheirGroups(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	for _, name := range []string{"a/z", "b/x", "a/x y", "a/x/y"} {
 		must.Get(CreateGroup.Do(t.Context(), r.root, &api.GroupConfig{Name: name, Filters: []string{"**"}}))
 	}
-	team := r.token(r.root, "team", adminOf("a/**"))
+	tenant := r.token(r.root, "tenant", adminOf("a/**"))
 	var got []string
-	for _, g := range must.Get(open(r, ListGroups, team, &api.ListGroupsRequest{}).Recv()).Groups {
+	for _, g := range must.Get(open(r, ListGroups, tenant, &api.ListGroupsRequest{}).Recv()).Groups {
 		got = append(got, g.Name)
 	}
 	if want := []string{"a/x y", "a/x/y", "a/z"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	// The name is the team's, but the filters aren't.
+	// The name is the tenant's, but the filters aren't.
 	join := &api.JoinGroupRequest{Group: &api.GroupConfig{Name: "a/z"}}
-	if err := finalError(open(r, JoinGroup, team, join)); kindOf(err) != Denied {
+	if err := finalError(open(r, JoinGroup, tenant, join)); kindOf(err) != Denied {
 		t.Errorf("join: got %v", err)
 	}
-	_, err := SeekGroup.Do(t.Context(), team, &api.SeekGroupRequest{Name: "a/z", Filters: []string{"a/**"}})
+	_, err := SeekGroup.Do(t.Context(), tenant, &api.SeekGroupRequest{Name: "a/z", Filters: []string{"a/**"}})
 	if kindOf(err) != Denied {
 		t.Errorf("seek: got %v", err)
 	}

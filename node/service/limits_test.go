@@ -15,8 +15,8 @@ import (
 	"chorale/node/status"
 )
 
-// TestTeamWithoutQuotaCreatesManyTopics checks that only the cluster's limit on topics applies to a team.
-func TestTeamWithoutQuotaCreatesManyTopics(t *testing.T) {
+// TestTenantWithoutQuotaCreatesManyTopics checks that only the cluster's limit on topics applies to a tenant.
+func TestTenantWithoutQuotaCreatesManyTopics(t *testing.T) {
 	t.Parallel()
 	const topics, perBatch = 200_000, 20_000
 	r := newRig(t, true)
@@ -31,11 +31,11 @@ func TestTeamWithoutQuotaCreatesManyTopics(t *testing.T) {
 	}
 
 	if got := r.Replica.State().View().Topics; got < topics {
-		t.Errorf("the team has created %d of %d topics", got, topics)
+		t.Errorf("the tenant has created %d of %d topics", got, topics)
 	}
 }
 
-func TestTeamWithoutQuotaCreatesManyTokens(t *testing.T) {
+func TestTenantWithoutQuotaCreatesManyTokens(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, true)
@@ -47,10 +47,10 @@ func TestTeamWithoutQuotaCreatesManyTokens(t *testing.T) {
 			return time.Since(start) / time.Duration(tokens)
 		}
 
-		operator := measure(r.root, "team", 10)
-		team := measure(r.token(r.root, "shop", adminOf("shop/**")), "visitor", 1100)
-		if team > operator+10*time.Millisecond {
-			t.Errorf("a call takes %v for a team, but %v for an operator", team, operator)
+		operator := measure(r.root, "tenant", 10)
+		tenant := measure(r.token(r.root, "shop", adminOf("shop/**")), "visitor", 1100)
+		if tenant > operator+10*time.Millisecond {
+			t.Errorf("a call takes %v for a tenant, but %v for an operator", tenant, operator)
 		}
 	})
 }
@@ -58,28 +58,28 @@ func TestTeamWithoutQuotaCreatesManyTokens(t *testing.T) {
 func TestFullRegisters(t *testing.T) {
 	t.Parallel()
 	r := newRigOn(t, servicetest.WithRegistersLimit(t, 10_000))
-	team := r.token(r.root, "team", adminOf("a/**"))
+	tenant := r.token(r.root, "tenant", adminOf("a/**"))
 	warns := func() bool {
-		problems := must.Get(GetStatus.Do(t.Context(), team, &api.GetStatusRequest{})).Problems
+		problems := must.Get(GetStatus.Do(t.Context(), tenant, &api.GetStatusRequest{})).Problems
 		return slices.ContainsFunc(problems, func(p *api.Problem) bool { return p.Kind == string(status.KindStateLimit) })
 	}
 
 	if warns() {
 		t.Error("the status warns of an empty cluster")
 	}
-	must.Get(Store.Do(t.Context(), team, &Unit{Writes: []message.Write{{Key: "filler", Value: make([]byte, 9500)}}}))
+	must.Get(Store.Do(t.Context(), tenant, &Unit{Writes: []message.Write{{Key: "filler", Value: make([]byte, 9500)}}}))
 	if !warns() {
 		t.Error("the status doesn't warn")
 	}
 
-	_, err := CreateGroup.Do(t.Context(), team, &api.GroupConfig{Name: "a/g", Filters: []string{"a/**"}})
+	_, err := CreateGroup.Do(t.Context(), tenant, &api.GroupConfig{Name: "a/g", Filters: []string{"a/**"}})
 	if !strings.Contains(fmt.Sprint(err), "chorale groups delete") {
 		t.Errorf("got %v, want the command that frees space", err)
 	}
-	if got := r.outcomes(team, servicetest.Batch("", "a/new")); got != "STORED" {
+	if got := r.outcomes(tenant, servicetest.Batch("", "a/new")); got != "STORED" {
 		t.Errorf("a message to a new topic: got %s", got)
 	}
-	if got := r.verdict(r.signIn(team)); got != "" || r.signIns() != 0 {
+	if got := r.verdict(r.signIn(tenant)); got != "" || r.signIns() != 0 {
 		t.Errorf("a sign-in: got %q, and %d registers", got, r.signIns())
 	}
 }

@@ -18,7 +18,7 @@ type localSignIns struct {
 type localSignIn struct {
 	key   string
 	value []byte
-	owner string // the identity of a person, or else of the token's team
+	owner string // the identity of a person, or else of the token's tenant
 }
 
 // add remembers a sign-in. To make room, it ends the oldest sign-in of the owner who has the most. So an owner who

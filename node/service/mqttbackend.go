@@ -47,10 +47,10 @@ type Identity struct {
 	// Who names the caller for people.
 	Who        string
 	Credential access.Credential
-	Team       access.ID // see access.Policy.Team
+	Tenant     access.ID // see access.Policy.Tenant
 	// Certificate is the fingerprint of the certificate that the caller has shown, or "".
 	Certificate string
-	// Groups returns how the names of the groups begin with which the caller reads a filter in JoinShared. A team has
+	// Groups returns how the names of the groups begin with which the caller reads a filter in JoinShared. A tenant has
 	// one such prefix.
 	Groups func(filter string) string
 }
@@ -58,7 +58,7 @@ type Identity struct {
 func (s *Caller) getIdentity(context.Context, *struct{}) (*Identity, error) {
 	return &Identity{
 		Owner: s.token.Identity(), Who: s.who, Credential: s.token.Credential(), Certificate: s.key.Fingerprint,
-		Team:   s.team(),
+		Tenant: s.tenant(),
 		Groups: func(filter string) string { return s.sharedGroups(s.token.PartToSubscribe(filter)) },
 	}, s.ready()
 }
@@ -172,19 +172,19 @@ func (u *Unit) encode() ([]byte, error) {
 	return encodeUnit(entries)
 }
 
-// sharedGroups returns the prefix of a token's team; see Identity.Groups. Other teams can't take messages away from
+// sharedGroups returns the prefix of a token's tenant; see Identity.Groups. Other tenants can't take messages away from
 // these groups.
 func (s *core) sharedGroups(t *access.Token) string {
-	return fmt.Sprintf("%s%d/", adapterGroups, s.policy().Team(t).ID)
+	return fmt.Sprintf("%s%d/", adapterGroups, s.policy().Tenant(t).ID)
 }
 
-// sharesGroup reports whether the caller may use a group because it belongs to one of the caller's teams.
+// sharesGroup reports whether the caller may use a group because it belongs to one of the caller's tenants.
 func (s *Caller) sharesGroup(name string) bool {
 	owns := func(t *access.Token) bool { return strings.HasPrefix(name, s.sharedGroups(t)) }
 	return s.shares && slices.ContainsFunc(s.token.Parts(), owns)
 }
 
-// sharing returns a caller that may use the groups of its team without the right to publish to their names.
+// sharing returns a caller that may use the groups of its tenant without the right to publish to their names.
 func (s *Caller) sharing() *Caller {
 	with := *s
 	with.shares = true
@@ -266,7 +266,7 @@ func (b Backend) Watch(filters *topic.Filters) Watcher {
 
 // StoreFor is like the call Store, for a caller that isn't connected. If the unit has messages, CheckIntent must have
 // accepted them, and the token must not be revoked or rotated. It may have expired. StoreFor waits neither for a quota
-// nor for a team's turn, so shared work can call it.
+// nor for a tenant's turn, so shared work can call it.
 func (b Backend) StoreFor(ctx context.Context, caller access.Credential, u *Unit) error {
 	s := b.s.asNode()
 	s.absent = true

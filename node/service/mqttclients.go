@@ -100,14 +100,14 @@ func (s *Caller) mqttClients(ctx context.Context, away time.Duration, failed *er
 }
 
 // eachMQTTSession passes the sessions whose keys follow the given one to take, until that returns false. Decoding is
-// costly, so it needs permits, and leaves out the sessions of other teams unless the caller operates the cluster.
+// costly, so it needs permits, and leaves out the sessions of other tenants unless the caller operates the cluster.
 func (s *Caller) eachMQTTSession(ctx context.Context, after string, take func(string, *MQTTSession) bool) error {
 	if s.options.MQTTSessions == nil {
 		return nil
 	}
-	var teams []access.ID
+	var tenants []access.ID
 	for _, t := range s.token.Parts() {
-		teams = append(teams, s.policy().Team(t).ID)
+		tenants = append(tenants, s.policy().Tenant(t).ID)
 	}
 	all := s.token.Operates()
 	yield, err := s.delivery.Allow(reading{s}, []string{"**"}).Compute(ctx)
@@ -118,7 +118,7 @@ func (s *Caller) eachMQTTSession(ctx context.Context, after string, take func(st
 		if err := yield(); err != nil {
 			return err
 		}
-		if key <= after || !all && !slices.Contains(teams, r.Team()) {
+		if key <= after || !all && !slices.Contains(tenants, r.Tenant()) {
 			continue
 		}
 		if m := s.options.MQTTSessions().Describe(r); m != nil && !take(key, m) {

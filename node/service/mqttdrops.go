@@ -12,7 +12,7 @@ import (
 // This file records messages that an adapter acknowledges although they can never be stored. Unlike a refused call, the
 // caller waits for the record. See docs/decisions/mqtt.md.
 
-// dropQuota limits the records of a team on each node. While a caller waits, more drops gather for its next record.
+// dropQuota limits the records of a tenant on each node. While a caller waits, more drops gather for its next record.
 var dropQuota = access.Quota{Bytes: 2 << 10}
 
 // maxDropTopics limits the topics in a record. Mosquitto has at most 20 messages in flight.
@@ -67,8 +67,8 @@ func (s *Caller) recordDrops(ctx context.Context, d *Drops) (*struct{}, error) {
 	if err != nil {
 		return nil, err
 	}
-	team := access.Scope{Token: s.policy().Team(s.token).Name + " (records of dropped messages)"}
-	costs := publishCosts(nil, access.Limit{Scope: team, Quota: dropQuota}, 1, len(encoded))
+	tenant := access.Scope{Token: s.policy().Tenant(s.token).Name + " (records of dropped messages)"}
+	costs := publishCosts(nil, access.Limit{Scope: tenant, Quota: dropQuota}, 1, len(encoded))
 	if err := s.meter.Admit(ctx, costs); err != nil {
 		return nil, err
 	}

@@ -31,10 +31,10 @@ func TestOlderGroupLiftsNoQuota(t *testing.T) {
 		t.Parallel()
 		r := newRig(t, true)
 		r.group("staff", &api.Rights{Publish: []string{"chat"}, Subscribe: []string{"chat"}})
-		r.group("team", adminOf("a/**"))
-		q.Token = "team"
+		r.group("tenant", adminOf("a/**"))
+		q.Token = "tenant"
 		must.Get(SetQuota.Do(t.Context(), r.root, q))
-		return r, r.person("alice", "staff", "team")
+		return r, r.person("alice", "staff", "tenant")
 	}
 	large := strings.Repeat("x", 100<<10)
 	for name, test := range map[string]struct {
@@ -84,14 +84,14 @@ func TestJWTAsNameStaysOutOfTheAuditLog(t *testing.T) {
 	}
 }
 
-func TestPersonSeesTheErasuresOfEachTeam(t *testing.T) {
+func TestPersonSeesTheErasuresOfEachTenant(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	r.group("staff", &api.Rights{Subscribe: []string{"chat"}})
-	r.group("team", adminOf("a/**"))
+	r.group("tenant", adminOf("a/**"))
 	r.group("rival", adminOf("a/**"))
-	alice := r.person("alice", "staff", "team")
-	queue := []raftfsm.Erasure{{Filters: []string{"a/1"}, Team: alice.token.PartToAdminister("a/1").ID}}
+	alice := r.person("alice", "staff", "tenant")
+	queue := []raftfsm.Erasure{{Filters: []string{"a/1"}, Tenant: alice.token.PartToAdminister("a/1").ID}}
 	for s, want := range map[*Caller]string{alice: "a/1", r.person("bob", "staff", "rival"): ""} {
 		if got := strings.Join(s.ownFilters(queue), " "); got != want {
 			t.Errorf("%s sees %q, want %q", s.who, got, want)

@@ -94,7 +94,7 @@ func TestRightsToDeadLetters(t *testing.T) {
 		return err
 	}
 	if root, name := giveUp("other", "in/42"), giveUp("w/dead", "x"); kindOf(root) != Denied || kindOf(name) != Invalid {
-		t.Errorf("another team's root: %v; a topic that the group doesn't read: %v", root, name)
+		t.Errorf("another tenant's root: %v; a topic that the group doesn't read: %v", root, name)
 	}
 	must.Get(0, giveUp("w/dead", "in/42"))
 	list := &api.ListDeadLettersRequest{Group: "w/g"}

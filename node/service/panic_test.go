@@ -15,9 +15,9 @@ func (*endlessBatches) Receive(*api.BatchFrame) error { return nil }
 func TestPanicWhileAdmitting(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	team := r.token(r.root, "team", adminOf("a/**"))
+	tenant := r.token(r.root, "tenant", adminOf("a/**"))
 	r.BeforeReadiness.Store(new(func() { panic("a bug") })) // the admission of a batch checks the readiness
-	if err := Publish.Do(t.Context(), team, &endlessBatches{}); kindOf(err) != Internal {
+	if err := Publish.Do(t.Context(), tenant, &endlessBatches{}); kindOf(err) != Internal {
 		t.Errorf("got %v, want an internal error", err)
 	}
 }

@@ -15,7 +15,7 @@ import (
 func TestPreviewsNameWhomTheyHarm(t *testing.T) {
 	t.Parallel()
 	r, ctx := newRig(t, true), t.Context()
-	team := r.token(r.root, "team", adminOf("a/**"))
+	tenant := r.token(r.root, "tenant", adminOf("a/**"))
 	r.Publish("", "a/x", "a/x", "b/x")
 	r.createGroup("a/group", 2, "a/*")
 	r.createGroup("b/group", 2, "b/*")
@@ -44,17 +44,17 @@ func TestPreviewsNameWhomTheyHarm(t *testing.T) {
 		harms []*api.Harm
 		want  string
 	}{
-		"delete":          {deletion(r.root, "a/x", false), readers},
-		"delete nothing":  {deletion(r.root, "a/y", false), ""},
-		"erase":           {deletion(r.root, "a/x", true), readers + ", BACKUP thin"},
-		"erase as a team": {deletion(team, "a/x", true), readers + ", BACKUP "},
-		"erase nothing":   {deletion(r.root, "a/y", true), "BACKUP thin"},
-		"age":             {policy(&api.RetentionPolicy{Filter: "a/**", MaxAge: api.Duration(time.Nanosecond)}), readers},
-		"keep last":       {policy(&api.RetentionPolicy{Filter: "a/**", KeepLast: 1}), readers},
-		"group":           {removal(&api.PreviewRemovalRequest{Group: "a/group"}), "GROUP a/group"},
-		"pin":             {removal(&api.PreviewRemovalRequest{Pin: "pin"}), "BACKUP thin"},
-		"thin":            {removal(&api.PreviewRemovalRequest{Pin: "thin"}), "BACKUP thin"},
-		"full":            {removal(&api.PreviewRemovalRequest{Pin: "full"}), ""},
+		"delete":            {deletion(r.root, "a/x", false), readers},
+		"delete nothing":    {deletion(r.root, "a/y", false), ""},
+		"erase":             {deletion(r.root, "a/x", true), readers + ", BACKUP thin"},
+		"erase as a tenant": {deletion(tenant, "a/x", true), readers + ", BACKUP "},
+		"erase nothing":     {deletion(r.root, "a/y", true), "BACKUP thin"},
+		"age":               {policy(&api.RetentionPolicy{Filter: "a/**", MaxAge: api.Duration(time.Nanosecond)}), readers},
+		"keep last":         {policy(&api.RetentionPolicy{Filter: "a/**", KeepLast: 1}), readers},
+		"group":             {removal(&api.PreviewRemovalRequest{Group: "a/group"}), "GROUP a/group"},
+		"pin":               {removal(&api.PreviewRemovalRequest{Pin: "pin"}), "BACKUP thin"},
+		"thin":              {removal(&api.PreviewRemovalRequest{Pin: "thin"}), "BACKUP thin"},
+		"full":              {removal(&api.PreviewRemovalRequest{Pin: "full"}), ""},
 	} {
 		var got []string
 		for _, h := range c.harms {

@@ -56,7 +56,7 @@ func (s *Caller) openProducer(ctx context.Context, q *api.OpenProducerRequest) (
 	if err := s.meter.Admit(ctx, costs); err != nil {
 		return nil, err
 	}
-	last, err := s.replica.AsLeader().OpenProducer(ctx, id, s.team(), q.Instance)
+	last, err := s.replica.AsLeader().OpenProducer(ctx, id, s.tenant(), q.Instance)
 	if errors.Is(err, raftfsm.ErrFenced) {
 		return nil, errFenced
 	} else if err != nil {

@@ -150,9 +150,9 @@ func (s *Caller) submit(ctx context.Context, batch []byte, kind batchKind, done 
 		_, throttled = errors.AsType[*quota.Throttled](err)
 		return throttled
 	}
-	release, err := s.replica.Share().Admit(ctx, s.team(), batch, s.options.FairShare && !s.absent)
+	release, err := s.replica.Share().Admit(ctx, s.tenant(), batch, s.options.FairShare && !s.absent)
 	if err != nil {
-		traced(nil, fmt.Errorf("%w: the call ended while the batch waited for its team's turn: %w",
+		traced(nil, fmt.Errorf("%w: the call ended while the batch waited for its tenant's turn: %w",
 			replica.ErrUnavailable, err))
 		return false
 	}

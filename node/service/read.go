@@ -70,7 +70,7 @@ func (s *Caller) explain(ctx context.Context, q *api.SubscribeRequest, send func
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
 
-	// Blocks and files also hold the topics of other teams.
+	// Blocks and files also hold the topics of other tenants.
 	seesSizes := s.token.CheckSubscribe("**") == nil
 	return s.delivery.Explain(ctx, reading{s}, q, seesSizes, send)
 }

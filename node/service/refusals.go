@@ -29,9 +29,9 @@ const (
 	refusalBurst, refusalEvery = 60, 10 * time.Second
 	// refusalPoll is how often the node looks at the queues. Equal refusals in that time share a record.
 	refusalPoll = time.Second
-	// A queue holds at most this many records of one caller, and of one team. Further refusals are only counted.
-	refusalsPerCaller, refusalsPerTeam = 4, 32
-	// A queue with maxRefusals records takes only the first record of each team, and the count of its others.
+	// A queue holds at most this many records of one caller, and of one tenant. Further refusals are only counted.
+	refusalsPerCaller, refusalsPerTenant = 4, 32
+	// A queue with maxRefusals records takes only the first record of each tenant, and the count of its others.
 	maxRefusals = 1024
 	// refusalTextBytes limits the text of an error in a record.
 	refusalTextBytes = 300
@@ -43,15 +43,15 @@ var secretLike = regexp.MustCompile(secretPrefix + `(session_\w*|[A-Za-z0-9]{8,}
 // refusal is a record that waits to be written.
 type refusal struct {
 	auditRecord
-	token        *access.Token // nil unless the caller has shown one that the cluster knows
-	team, caller string        // for the limits of a queue
+	token          *access.Token // nil unless the caller has shown one that the cluster knows
+	tenant, caller string        // for the limits of a queue
 }
 
 // refusalQueue holds the records that wait for one rate limit, oldest first. It is safe for concurrent use.
 type refusalQueue struct {
-	mu      sync.Mutex
-	waiting []*refusal
-	byTeam  map[string][]*refusal
+	mu       sync.Mutex
+	waiting  []*refusal
+	byTenant map[string][]*refusal
 }
 
 // add queues a refusal, or counts it in a record that is already waiting. It reports whether it has only counted it.
@@ -59,8 +59,8 @@ func (q *refusalQueue) add(r refusal) (suppressed bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	var last, others *refusal
-	team, own := q.byTeam[r.team], 0
-	for _, w := range team {
+	tenant, own := q.byTenant[r.tenant], 0
+	for _, w := range tenant {
 		switch {
 		case w.caller == "":
 			others = w
@@ -72,14 +72,14 @@ func (q *refusalQueue) add(r refusal) (suppressed bool) {
 			last, own = w, own+1
 		}
 	}
-	full := len(team) >= refusalsPerTeam || len(q.waiting) >= maxRefusals && len(team) > 0
+	full := len(tenant) >= refusalsPerTenant || len(q.waiting) >= maxRefusals && len(tenant) > 0
 	switch {
 	case own >= refusalsPerCaller, full && last != nil:
 		last.Suppressed++
 	case full && others != nil:
 		others.Suppressed++
 	case full:
-		q.push(refusal{auditRecord: auditRecord{By: "others", Time: r.Time, Suppressed: 1}, team: r.team, token: r.token})
+		q.push(refusal{auditRecord: auditRecord{By: "others", Time: r.Time, Suppressed: 1}, tenant: r.tenant, token: r.token})
 	default:
 		q.push(r)
 		return false
@@ -88,11 +88,11 @@ func (q *refusalQueue) add(r refusal) (suppressed bool) {
 }
 
 func (q *refusalQueue) push(r refusal) {
-	if q.byTeam == nil {
-		q.byTeam = map[string][]*refusal{}
+	if q.byTenant == nil {
+		q.byTenant = map[string][]*refusal{}
 	}
 	q.waiting = append(q.waiting, &r)
-	q.byTeam[r.team] = append(q.byTeam[r.team], &r)
+	q.byTenant[r.tenant] = append(q.byTenant[r.tenant], &r)
 }
 
 // take removes the oldest record, and returns it. It returns nil if there is none.
@@ -104,9 +104,9 @@ func (q *refusalQueue) take() *refusal {
 	}
 	r := q.waiting[0]
 	q.waiting = slices.Delete(q.waiting, 0, 1)
-	q.byTeam[r.team] = q.byTeam[r.team][1:]
-	if len(q.byTeam[r.team]) == 0 {
-		delete(q.byTeam, r.team)
+	q.byTenant[r.tenant] = q.byTenant[r.tenant][1:]
+	if len(q.byTenant[r.tenant]) == 0 {
+		delete(q.byTenant, r.tenant)
 	}
 	return r
 }
@@ -154,10 +154,10 @@ func (s *Caller) noteRefusal(action string, err error) {
 	case isPerson: // anybody with an account at the provider can cause this
 		queue, r.By, r.Person, r.caller = &s.refusedStrangers, known.who(), known.person, "oidc:"+known.Subject
 	case r.token != nil:
-		r.team = strconv.FormatUint(uint64(s.policy().Team(r.token).ID), 10)
+		r.tenant = strconv.FormatUint(uint64(s.policy().Tenant(r.token).ID), 10)
 		r.caller = r.token.Identity() + " " + r.Certificate
 	case r.Certificate != "":
-		r.By, r.team, r.caller = "certificate "+s.key.Name, "certificates", r.Certificate
+		r.By, r.tenant, r.caller = "certificate "+s.key.Name, "certificates", r.Certificate
 	default:
 		host, _, _ := net.SplitHostPort(s.address)
 		queue, r.By, r.caller = &s.refusedStrangers, "stranger", cmp.Or(host, s.address)
@@ -217,7 +217,7 @@ func (s *core) writeRefusal(ctx context.Context, r *refusal) error {
 		r.ID, r.Node, r.Refused, r.Time = rand.Text(), string(s.replica.ID()), true, r.Time.UTC()
 		r.Error = Excerpt(r.Error)
 		if r.token != nil && r.caller == "" {
-			r.token = s.policy().Team(r.token)
+			r.token = s.policy().Tenant(r.token)
 		}
 		if r.token != nil {
 			r.Tokens = auditTokens(s.policy(), r.token)

@@ -57,37 +57,37 @@ func TestEachRefusalIsNotedOnce(t *testing.T) {
 	}
 }
 
-// TestRefusalQueueIsBoundedAndFair floods a queue from one caller, from one team, and from many teams.
+// TestRefusalQueueIsBoundedAndFair floods a queue from one caller, from one tenant, and from many tenants.
 func TestRefusalQueueIsBoundedAndFair(t *testing.T) {
 	t.Parallel()
 	const flood = 20_000
 	for what, c := range map[string]struct {
-		flooder func(i int) (team, caller string)
-		victim  string // its team
+		flooder func(i int) (tenant, caller string)
+		victim  string // its tenant
 		most    int
 	}{
-		"caller": {func(int) (string, string) { return "a", "x" }, "a", refusalsPerCaller},
-		"team":   {func(i int) (string, string) { return "a", fmt.Sprint(i) }, "b", refusalsPerTeam + 1},
-		"teams":  {func(i int) (string, string) { return fmt.Sprint(i % 100), fmt.Sprint(i) }, "b", maxRefusals + 2*100},
+		"caller":  {func(int) (string, string) { return "a", "x" }, "a", refusalsPerCaller},
+		"tenant":  {func(i int) (string, string) { return "a", fmt.Sprint(i) }, "b", refusalsPerTenant + 1},
+		"tenants": {func(i int) (string, string) { return fmt.Sprint(i % 100), fmt.Sprint(i) }, "b", maxRefusals + 2*100},
 	} {
 		var q refusalQueue
 		var flooders sync.WaitGroup
 		for half := range 2 {
 			flooders.Go(func() {
 				for i := half; i < flood; i += 2 {
-					team, caller := c.flooder(i)
-					q.add(refusal{team: team, caller: caller, auditRecord: auditRecord{Action: fmt.Sprint(i % 7)}})
+					tenant, caller := c.flooder(i)
+					q.add(refusal{tenant: tenant, caller: caller, auditRecord: auditRecord{Action: fmt.Sprint(i % 7)}})
 				}
 			})
 		}
 		flooders.Wait()
-		q.add(refusal{team: c.victim, caller: "victim"})
+		q.add(refusal{tenant: c.victim, caller: "victim"})
 		records, calls := takeAll(&q)
 		if last := records[len(records)-1]; len(records) > c.most+1 || calls != flood+1 || last.caller != "victim" {
 			t.Errorf("%s: %d records for %d calls, the last by %q", what, len(records), calls, last.caller)
 		}
-		if len(q.byTeam) > 0 {
-			t.Errorf("%s: the empty queue remembers %d teams", what, len(q.byTeam))
+		if len(q.byTenant) > 0 {
+			t.Errorf("%s: the empty queue remembers %d tenants", what, len(q.byTenant))
 		}
 	}
 }
@@ -132,7 +132,7 @@ func TestRefusalsInTheAuditLog(t *testing.T) {
 				known = record
 			}
 		}
-		return strangers == flood && records == refusalsPerTeam && known.Refused
+		return strangers == flood && records == refusalsPerTenant && known.Refused
 	})
 	if got := fmt.Sprintln(known.Action, known.Result, known.Protocol, known.From, known.Tokens[0].Name); got !=
 		"Get PermissionDenied grpc 10.1.0.1:1 s\n" || !strings.Contains(known.Error, "[secret]/[secret]/") {

@@ -51,7 +51,7 @@ type Options struct {
 	// GossipAddress is the last host:port that a stopping node closes. "chorale drain" polls it to see if
 	// the node has stopped.
 	GossipAddress string
-	// FairShare slows down a busy team while other teams publish; see quota.Share.
+	// FairShare slows down a busy tenant while others publish; see quota.Share.
 	FairShare bool
 	// ElectionTimeout is Raft's election timeout.
 	ElectionTimeout time.Duration
@@ -112,7 +112,7 @@ type core struct {
 	layouts  singleflight.Group // see getLayout
 	// previewing allows only one preview of KeepLast at a time, because each can take hundreds of MiB on the leader.
 	previewing *semaphore.Weighted
-	// deleting allows one costly deletion of a team at a time, so that a publish never waits behind many of them.
+	// deleting allows one costly deletion of a tenant at a time, so that a publish never waits behind many of them.
 	deleting *semaphore.Weighted
 	// stopping is true while the node drains or checks whether it can drain.
 	stopping atomic.Bool

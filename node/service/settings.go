@@ -22,7 +22,7 @@ func (s *Caller) changeSettings(ctx context.Context, q *api.ChangeSettingsReques
 		SessionExpiry: int64(q.SessionExpiry.AsDuration()),
 	}
 	if n := change.SessionExpiry; n > 0 && n < s.replica.State().Settings().SessionsLast() && !s.token.Operator() {
-		return nil, fmt.Errorf("%w: token %s may not lower session-expiry, because that ends the sessions of all teams: "+
+		return nil, fmt.Errorf("%w: token %s may not lower session-expiry, because that ends the sessions of all tenants: "+
 			"use a token with --admin '**'", access.ErrDenied, s.token.Name)
 	}
 	if q.GetRecordPublisher() {

@@ -120,8 +120,8 @@ func (s *Caller) signIn(ctx context.Context, q *SignInRequest) (*SignedIn, error
 		s.log.Warn("a session works only on this node, and the audit log may lack it", "by", s.who, "from", s.address,
 			"error", err)
 		owner := s.token
-		if s.person == nil { // a team can have many tokens
-			owner = s.policy().Team(s.token)
+		if s.person == nil { // a tenant can have many tokens
+			owner = s.policy().Tenant(s.token)
 		}
 		s.localSignIns.add(localSignIn{key, value, owner.Identity()})
 	} else if err != nil {

@@ -27,8 +27,8 @@ func TestAuditRecordsAreBounded(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	for i, size := range []int{maxAuditedBytes/6 - 10, maxAuditedBytes - 10, 1 << 20} { // each byte needs an escape of six
-		team := r.token(r.root, "team"+strconv.Itoa(i), adminOf("a/**"))
-		_, err := RevokeToken.Do(t.Context(), team, &api.TokenName{Name: strings.Repeat("\x0e", size)})
+		tenant := r.token(r.root, "tenant"+strconv.Itoa(i), adminOf("a/**"))
+		_, err := RevokeToken.Do(t.Context(), tenant, &api.TokenName{Name: strings.Repeat("\x0e", size)})
 		if want := []Kind{NotFound, Invalid}[min(i, 1)]; kindOf(err) != want {
 			t.Errorf("a name of %d bytes: got %v, want %v", size, err, want)
 		}
@@ -85,35 +85,35 @@ func TestAuditTellsNamesakesApart(t *testing.T) {
 	}
 }
 
-// TestStoredBytesOfTeam checks that a team can't evade its quota, and that only those who may list a
+// TestStoredBytesOfTenant checks that a tenant can't evade its quota, and that only those who may list a
 // quota see its metrics.
-func TestStoredBytesOfTeam(t *testing.T) {
+func TestStoredBytesOfTenant(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	root := r.root
 	must.Get(SetQuota.Do(t.Context(), root, &api.Quota{Default: true, StoredBytes: 1500}))
-	team := r.token(root, "team", adminOf("a/**"))
+	tenant := r.token(root, "tenant", adminOf("a/**"))
 	other := r.token(root, "other", adminOf("b/**"))
-	child := r.token(team, "child", &api.Rights{Publish: []string{"a/**"}})
+	child := r.token(tenant, "child", &api.Rights{Publish: []string{"a/**"}})
 	payload := strings.Repeat("x", 1000)
 	forged := servicetest.Batch(payload, "a/x")
-	message.SetProducer(forged, message.ProducerID{}, uint64(raftfsm.ExemptTeam))
+	message.SetProducer(forged, message.ProducerID{}, uint64(raftfsm.ExemptTenant))
 	got := []string{
-		r.outcomes(team, servicetest.Batch(payload, "a/x")), r.outcomes(child, forged),
+		r.outcomes(tenant, servicetest.Batch(payload, "a/x")), r.outcomes(child, forged),
 		r.outcomes(other, servicetest.Batch(payload, "b/x")),
 	}
 	if !slices.Equal(got, []string{"STORED", "STORAGE_FULL", "STORED"}) {
-		t.Errorf("the team, its child and another team got %v", got)
+		t.Errorf("the tenant, its child and another tenant got %v", got)
 	}
-	if _, err := SetQuota.Do(t.Context(), team,
-		&api.Quota{Token: "team", Remove: []string{"stored_bytes"}}); kindOf(err) != Denied {
-		t.Errorf("the team removes its quota: got %v", err)
+	if _, err := SetQuota.Do(t.Context(), tenant,
+		&api.Quota{Token: "tenant", Remove: []string{"stored_bytes"}}); kindOf(err) != Denied {
+		t.Errorf("the tenant removes its quota: got %v", err)
 	}
 	for _, c := range []struct {
 		caller    *Caller
 		token     string
 		low, high float64
-	}{{team, "team", 1000, 1099}, {child, "team", 1000, 1099}, {other, "other", 1000, 1099}} {
+	}{{tenant, "tenant", 1000, 1099}, {child, "tenant", 1000, 1099}, {other, "other", 1000, 1099}} {
 		got := r.metrics(c.caller, "chorale_quota_stored_bytes")
 		if len(got) != 1 || got[c.token] < c.low || got[c.token] > c.high {
 			t.Errorf("got the metrics %v, want only %s, from %v to %v", got, c.token, c.low, c.high)
@@ -121,20 +121,20 @@ func TestStoredBytesOfTeam(t *testing.T) {
 	}
 }
 
-// TestTeamsAreKnownFromTheLog checks who counts as another team for fair sharing.
-func TestTeamsAreKnownFromTheLog(t *testing.T) {
+// TestTenantsAreKnownFromTheLog checks who counts as another tenant for fair sharing.
+func TestTenantsAreKnownFromTheLog(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	team := r.token(r.root, "team", adminOf("a/**"))
+	tenant := r.token(r.root, "tenant", adminOf("a/**"))
 	other := r.token(r.root, "other", adminOf("b/**"))
-	id := access.ID(must.Get(ListTokens.Do(t.Context(), team, &api.ListTokensRequest{})).Tokens[0].Id)
-	r.outcomes(r.token(team, "child", adminOf("a/**")), servicetest.Batch("x", "a"))
+	id := access.ID(must.Get(ListTokens.Do(t.Context(), tenant, &api.ListTokensRequest{})).Tokens[0].Id)
+	r.outcomes(r.token(tenant, "child", adminOf("a/**")), servicetest.Batch("x", "a"))
 	if r.Share().Crowded(id) {
-		t.Error("the audit log or the team's own child counts as another team")
+		t.Error("the audit log or the tenant's own child counts as another tenant")
 	}
 	r.outcomes(other, servicetest.Batch("x", "b"))
 	if !r.Share().Crowded(id) {
-		t.Error("the other team doesn't count")
+		t.Error("the other tenant doesn't count")
 	}
 }
 
@@ -200,10 +200,10 @@ func TestRevokedMemberLosesItsSlots(t *testing.T) {
 func TestWarningsStayInTheSubtree(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	team := r.token(r.root, "team", adminOf("a/**"))
+	tenant := r.token(r.root, "tenant", adminOf("a/**"))
 	for filter, want := range map[string]bool{"a/x/**": true, "b/**": false, "*/x/**": false} {
-		policy := team.policyWarning(retention.Rule{Filter: filter, Age: 1}, [16]byte{})
-		quota := team.quotaWarning(access.Change{
+		policy := tenant.policyWarning(retention.Rule{Filter: filter, Age: 1}, [16]byte{})
+		quota := tenant.quotaWarning(access.Change{
 			Limit: &access.Limit{Scope: access.Scope{Subtree: filter}, Quota: access.Quota{Topics: 1}},
 		})
 		if (policy != nil) != want || (quota != nil) != want {

@@ -78,12 +78,12 @@ func TestAddedFiltersNeedRightsFirst(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	position := must.Get(open(r, Read, r.root, &api.SubscribeRequest{Filters: []string{"c"}}).Recv()).Position
-	team := r.token(r.root, "team", adminOf("a/**"))
+	tenant := r.token(r.root, "tenant", adminOf("a/**"))
 	for added, want := range map[string]Kind{"a/y": Invalid, "b": Denied} {
 		q := &api.SubscribeRequest{
 			Filters: []string{"a/x"}, AddFilters: []string{added}, Start: &api.SubscribeRequest_Position{Position: position},
 		}
-		if err := finalError(open(r, Read, team, q)); kindOf(err) != want {
+		if err := finalError(open(r, Read, tenant, q)); kindOf(err) != want {
 			t.Errorf("%s: got %v, want %s", added, err, want)
 		}
 	}
@@ -118,15 +118,15 @@ func TestScanOfSessionsEndsWithItsCaller(t *testing.T) {
 	}
 }
 
-// TestTeamHasOneLane checks that a team doesn't get more turns by creating tokens.
-func TestTeamHasOneLane(t *testing.T) {
+// TestTenantHasOneLane checks that a tenant doesn't get more turns by creating tokens.
+func TestTenantHasOneLane(t *testing.T) {
 	r := newRig(t, true)
-	team := r.token(r.root, "team", adminOf("a/**"))
-	child := r.token(team, "child", adminOf("a/**"))
+	tenant := r.token(r.root, "tenant", adminOf("a/**"))
+	child := r.token(tenant, "child", adminOf("a/**"))
 	other := r.token(r.root, "other", adminOf("a/**"))
 
-	lane := func(s *Caller) access.ID { return s.delivery.Allow(reading{s}, []string{"a"}).Team() }
-	if lane(child) != lane(team) || lane(other) == lane(team) {
-		t.Errorf("a token, its child and another team queue as %d, %d and %d", lane(team), lane(child), lane(other))
+	lane := func(s *Caller) access.ID { return s.delivery.Allow(reading{s}, []string{"a"}).Tenant() }
+	if lane(child) != lane(tenant) || lane(other) == lane(tenant) {
+		t.Errorf("a token, its child and another tenant queue as %d, %d and %d", lane(tenant), lane(child), lane(other))
 	}
 }

@@ -105,19 +105,19 @@ func TestTokens(t *testing.T) {
 		must.OK(t, json.Unmarshal([]byte(body), &answer))
 		return "Authorization: Bearer " + answer.Secret
 	}
-	team := bearer(s.want("POST /v1/tokens/team?admin=a/**&subscribe=b&subscribe=c&ttl=2d", "201"))
-	app := bearer(s.want("POST /v1/tokens/app?publish=a/x", "201", team))
-	s.want("POST /v1/tokens/greedy?publish=b", "403", team)
+	tenant := bearer(s.want("POST /v1/tokens/tenant?admin=a/**&subscribe=b&subscribe=c&ttl=2d", "201"))
+	app := bearer(s.want("POST /v1/tokens/app?publish=a/x", "201", tenant))
+	s.want("POST /v1/tokens/greedy?publish=b", "403", tenant)
 	s.want("POST /v1/tokens/device?publish=d&certificate=true", `201...{"secret":""}`)
 	s.want("GET /v1/tokens",
-		`200..."expire_time"..."name":"team"..."subscribe":["b","c"]..."name":"app","parent":"team"..."certificate":true`)
+		`200..."expire_time"..."name":"tenant"..."subscribe":["b","c"]..."name":"app","parent":"tenant"..."certificate":true`)
 
-	rotated := bearer(s.want("POST /v1/rotate/app", "200", team))
+	rotated := bearer(s.want("POST /v1/rotate/app", "200", tenant))
 	s.want("POST /v1/messages/a/x", "401", app)
 	s.want("POST /v1/messages/a/x", "201", rotated)
-	s.want("DELETE /v1/tokens/team", `200...{"revoked":["team","app"]}`)
+	s.want("DELETE /v1/tokens/tenant", `200...{"revoked":["tenant","app"]}`)
 	s.want("POST /v1/messages/a/x", "401", rotated)
-	s.want("DELETE /v1/tokens/team", "404")
+	s.want("DELETE /v1/tokens/tenant", "404")
 	s.want("POST /v1/rotate/%ff", "404")
 	for _, query := range []string{"?admin=a", "x?admin=%ff", "x?admin=a&ttl=soon", "x?admin=a/**/b", "device?admin=a"} {
 		s.want("POST /v1/tokens/"+query, "400...INVALID")

@@ -11,8 +11,8 @@ import (
 const smallWindow = 256 << 10
 
 // Budget limits the memory of the windows of all scans. A window that exceeds the whole budget is granted when no other
-// is in use. If scans must wait, the team that uses the least memory goes first, however many scans it has. The scans
-// of one team get their memory in the order in which they asked for it. A Budget is safe for concurrent use.
+// is in use. If scans must wait, the tenant that uses the least memory goes first, however many scans it has. The scans
+// of one tenant get their memory in the order in which they asked for it. A Budget is safe for concurrent use.
 //
 // It is a semaphore whose callers keep their place in the queue while they do something else, such as telling a client
 // that its subscription is alive.
@@ -22,11 +22,11 @@ type Budget struct {
 	mu       sync.Mutex
 	used     int64
 	waiting  int
-	requests uint64           // so far
-	teams    map[uint64]*team // those that have leases
+	requests uint64             // so far
+	tenants  map[uint64]*tenant // those that have leases
 }
 
-type team struct {
+type tenant struct {
 	id    uint64
 	used  int64
 	queue list.List // of *lease
@@ -34,25 +34,25 @@ type team struct {
 
 // lease is a request for memory.
 type lease struct {
-	team    *team
+	tenant  *tenant
 	number  uint64 // in the order of arrival
 	bytes   int64
 	granted chan struct{} // closed when the memory may be used
-	place   *list.Element // in team.queue; nil once the lease is granted
+	place   *list.Element // in tenant.queue; nil once the lease is granted
 }
 
 // NewBudget returns a budget of the given number of bytes.
-func NewBudget(limit int64) *Budget { return &Budget{limit: limit, teams: map[uint64]*team{}} }
+func NewBudget(limit int64) *Budget { return &Budget{limit: limit, tenants: map[uint64]*tenant{}} }
 
 // request returns a lease, which may have to wait. The caller must release it, granted or not.
-func (b *Budget) request(teamID uint64, bytes int64) *lease {
+func (b *Budget) request(tenantID uint64, bytes int64) *lease {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.teams[teamID] == nil {
-		b.teams[teamID] = &team{id: teamID}
+	if b.tenants[tenantID] == nil {
+		b.tenants[tenantID] = &tenant{id: tenantID}
 	}
-	l := &lease{team: b.teams[teamID], number: b.requests, bytes: bytes, granted: make(chan struct{})}
-	l.place = l.team.queue.PushBack(l)
+	l := &lease{tenant: b.tenants[tenantID], number: b.requests, bytes: bytes, granted: make(chan struct{})}
+	l.place = l.tenant.queue.PushBack(l)
 	b.requests += 1
 	b.waiting += 1
 	b.grant()
@@ -63,14 +63,14 @@ func (b *Budget) release(l *lease) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if l.place != nil {
-		l.team.queue.Remove(l.place)
+		l.tenant.queue.Remove(l.place)
 		b.waiting--
 	} else {
 		b.used -= l.bytes
-		l.team.used -= l.bytes
+		l.tenant.used -= l.bytes
 	}
-	if l.team.used == 0 && l.team.queue.Len() == 0 {
-		delete(b.teams, l.team.id)
+	if l.tenant.used == 0 && l.tenant.queue.Len() == 0 {
+		delete(b.tenants, l.tenant.id)
 	}
 	b.grant()
 }
@@ -82,9 +82,9 @@ func (b *Budget) grant() {
 		if b.used > 0 && b.used+l.bytes > b.limit {
 			return
 		}
-		l.team.queue.Remove(l.place)
+		l.tenant.queue.Remove(l.place)
 		b.used += l.bytes
-		l.team.used += l.bytes
+		l.tenant.used += l.bytes
 		l.place = nil
 		b.waiting--
 		close(l.granted)
@@ -93,12 +93,12 @@ func (b *Budget) grant() {
 
 // next returns the request whose turn it is.
 func (b *Budget) next() (l *lease) {
-	for _, t := range b.teams {
+	for _, t := range b.tenants {
 		if t.queue.Len() == 0 {
 			continue
 		}
 		first := t.queue.Front().Value.(*lease)
-		if l == nil || cmp.Or(cmp.Compare(t.used, l.team.used), cmp.Compare(first.number, l.number)) < 0 {
+		if l == nil || cmp.Or(cmp.Compare(t.used, l.tenant.used), cmp.Compare(first.number, l.number)) < 0 {
 			l = first
 		}
 	}
@@ -116,9 +116,9 @@ func (b *Budget) Stats() (used int64, waiting int) {
 func (b *Budget) resize(l *lease, bytes int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	bytes = max(bytes, 1) // a team that uses nothing is forgotten
+	bytes = max(bytes, 1) // a tenant that uses nothing is forgotten
 	b.used += bytes - l.bytes
-	l.team.used += bytes - l.bytes
+	l.tenant.used += bytes - l.bytes
 	l.bytes = bytes
 	b.grant()
 }
@@ -140,7 +140,7 @@ func (c *Scan) windowLimit() int64 {
 // reserve asks for the memory of a window. It returns false if the scan must wait for it.
 func (c *Scan) reserve(e estimate) bool {
 	if c.lease == nil && (e.bytes > smallWindow || len(c.blocks) > idleBlocks) {
-		c.lease = c.Budget.request(c.q.Team, e.memory()+int64(len(c.blocks))*extentBytes)
+		c.lease = c.Budget.request(c.q.Tenant, e.memory()+int64(len(c.blocks))*extentBytes)
 	}
 	return c.Waiting() == nil
 }

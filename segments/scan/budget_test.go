@@ -6,7 +6,7 @@ import (
 	"chorale/internal/must"
 )
 
-func TestTeamWithLeastMemoryGoesFirst(t *testing.T) {
+func TestTenantWithLeastMemoryGoesFirst(t *testing.T) {
 	const greedy, modest = 1, 2
 	b := NewBudget(100)
 	first, second := b.request(greedy, 50), b.request(greedy, 50)
@@ -28,7 +28,7 @@ func TestTeamWithLeastMemoryGoesFirst(t *testing.T) {
 		b.release(l)
 	}
 	must.Equal(t, b.used, 0)
-	must.Equal(t, len(b.teams), 0)
+	must.Equal(t, len(b.tenants), 0)
 }
 
 func TestOnlyLargeWindowsWait(t *testing.T) {

@@ -22,8 +22,8 @@ type Query struct {
 	End uint64
 	// Yield, if not nil, is called before each page or block is read. Its error ends the scan.
 	Yield func() error
-	// Team identifies the scans that share one place in the queue for memory; see Budget.
-	Team uint64
+	// Tenant identifies the scans that share one place in the queue for memory; see Budget.
+	Tenant uint64
 	// Portion, unless it is 0, limits the bytes of a window while memory is short.
 	Portion int64
 

@@ -14,9 +14,10 @@ import (
 
 func (c *chorale) PrepareGroups(context.Context) error { return nil }
 
-// choraleTeam is the members of a group, each with its own connection. The group starts at the end of the stream, and
-// Work moves it to the beginning. Otherwise the first member would handle much of the backlog before the others join.
-type choraleTeam struct {
+// choraleMembers is the members of a group, each with its own connection. The group starts at the end of the stream,
+// and Work moves it to the beginning. Otherwise the first member would handle much of the backlog before the others
+// join.
+type choraleMembers struct {
 	job
 	clients []*client.Client
 	running *errgroup.Group
@@ -31,12 +32,12 @@ type slotProgress struct {
 	_   [56]byte
 }
 
-func (c *chorale) Join(ctx context.Context, j job) (_ team, err error) {
+func (c *chorale) Join(ctx context.Context, j job) (_ memberSet, err error) {
 	leader, err := c.Leader(ctx)
 	if err != nil {
 		return nil, err
 	}
-	t := &choraleTeam{job: j, last: make([]slotProgress, j.slots)}
+	t := &choraleMembers{job: j, last: make([]slotProgress, j.slots)}
 	ctx, t.stop = context.WithCancel(ctx)
 	t.running, ctx = errgroup.WithContext(ctx)
 	t.failed = ctx.Done()
@@ -62,7 +63,7 @@ func (c *chorale) Join(ctx context.Context, j job) (_ team, err error) {
 }
 
 // balanced returns an error until each member has claimed its slots.
-func (t *choraleTeam) balanced(ctx context.Context) error {
+func (t *choraleMembers) balanced(ctx context.Context) error {
 	g, err := t.clients[0].Group(ctx, t.name, client.DescribeOptions{})
 	if err != nil {
 		return err
@@ -76,7 +77,7 @@ func (t *choraleTeam) balanced(ctx context.Context) error {
 	return nil
 }
 
-func (t *choraleTeam) consume(_ context.Context, in client.Input) ([]client.Message, error) {
+func (t *choraleMembers) consume(_ context.Context, in client.Input) ([]client.Message, error) {
 	t.last[in.Slot].seq = in.Seq
 	t.handle(in.Payload)
 	if t.transform == nil {
@@ -86,7 +87,7 @@ func (t *choraleTeam) consume(_ context.Context, in client.Input) ([]client.Mess
 	return []client.Message{{Topic: topic, Payload: output}}, nil
 }
 
-func (t *choraleTeam) Work(ctx context.Context) error {
+func (t *choraleMembers) Work(ctx context.Context) error {
 	if _, err := t.clients[0].SeekGroup(ctx, t.name, client.First()); err != nil {
 		return err
 	}
@@ -98,7 +99,7 @@ func (t *choraleTeam) Work(ctx context.Context) error {
 	return t.running.Wait() // Consume commits before it returns
 }
 
-func (t *choraleTeam) Check(ctx context.Context) error {
+func (t *choraleMembers) Check(ctx context.Context) error {
 	g, err := t.clients[0].Group(ctx, t.name, client.DescribeOptions{})
 	if err != nil {
 		return err
@@ -111,7 +112,7 @@ func (t *choraleTeam) Check(ctx context.Context) error {
 	return nil
 }
 
-func (t *choraleTeam) Close() {
+func (t *choraleMembers) Close() {
 	t.stop()
 	_ = t.running.Wait() // Join or Work has reported it
 	for _, conn := range t.clients {

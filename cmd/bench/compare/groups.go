@@ -27,8 +27,8 @@ type job struct {
 	handled <-chan struct{}
 }
 
-// team is the members of a group. They are connected, and haven't got a message yet.
-type team interface {
+// memberSet is the members of a group. They are connected, and haven't got a message yet.
+type memberSet interface {
 	// Work handles the backlog. It returns when the cluster has acknowledged the outputs and the last positions.
 	Work(ctx context.Context) error
 	// Check asks the cluster whether the stored positions are at the end of the backlog.

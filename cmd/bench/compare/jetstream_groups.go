@@ -50,19 +50,19 @@ func (j *jetStream) PrepareGroups(ctx context.Context) error {
 	return err
 }
 
-// natsTeam is the clients of durable pull consumers.
-type natsTeam struct {
+// natsMembers is the clients of durable pull consumers.
+type natsMembers struct {
 	members []*natsMember
 	conns   []*nats.Conn
 }
 
 // Join creates a consumer for each member, with cumulative acknowledgements. If the order doesn't matter, the members
 // share one consumer instead. They must then acknowledge each message, or they would acknowledge each other's.
-func (j *jetStream) Join(ctx context.Context, work job) (_ team, err error) {
+func (j *jetStream) Join(ctx context.Context, work job) (_ memberSet, err error) {
 	if work.slots != work.members {
 		return nil, errors.ErrUnsupported
 	}
-	t := &natsTeam{}
+	t := &natsMembers{}
 	defer func() {
 		if err != nil {
 			t.Close()
@@ -98,7 +98,7 @@ func (j *jetStream) Join(ctx context.Context, work job) (_ team, err error) {
 	return t, nil
 }
 
-func (t *natsTeam) connect(j *jetStream, node int) (jetstream.JetStream, error) {
+func (t *natsMembers) connect(j *jetStream, node int) (jetstream.JetStream, error) {
 	conn, js, err := j.connect(node)
 	if err == nil {
 		t.conns = append(t.conns, conn)
@@ -107,7 +107,7 @@ func (t *natsTeam) connect(j *jetStream, node int) (jetstream.JetStream, error) 
 }
 
 // openConsumer creates a consumer if necessary, and connects to the node that leads it.
-func (t *natsTeam) openConsumer(
+func (t *natsMembers) openConsumer(
 	ctx context.Context, j *jetStream, config jetstream.ConsumerConfig,
 ) (jetstream.Consumer, error) {
 	js, err := t.connect(j, 0)
@@ -128,7 +128,7 @@ func (t *natsTeam) openConsumer(
 	return js.Consumer(ctx, stream, config.Durable)
 }
 
-func (t *natsTeam) Work(ctx context.Context) error {
+func (t *natsMembers) Work(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for _, m := range t.members {
 		steps := make(chan step, pullMessages)
@@ -138,7 +138,7 @@ func (t *natsTeam) Work(ctx context.Context) error {
 	return g.Wait()
 }
 
-func (t *natsTeam) Check(ctx context.Context) error {
+func (t *natsMembers) Check(ctx context.Context) error {
 	for _, m := range t.members {
 		info, err := m.consumer.Info(ctx)
 		if err != nil {
@@ -152,7 +152,7 @@ func (t *natsTeam) Check(ctx context.Context) error {
 	return nil
 }
 
-func (t *natsTeam) Close() {
+func (t *natsMembers) Close() {
 	for _, conn := range t.conns {
 		conn.Close()
 	}
@@ -172,7 +172,7 @@ type step struct {
 	final   bool
 }
 
-// pull handles messages until the team has handled all. It doesn't wait until a step is acknowledged.
+// pull handles messages until the members have handled all. It doesn't wait until a step is acknowledged.
 func (m *natsMember) pull(ctx context.Context, steps chan<- step) error {
 	defer close(steps)
 	ctx, fail := context.WithCancelCause(ctx)

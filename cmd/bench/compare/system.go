@@ -36,7 +36,7 @@ type system interface {
 	PrepareGroups(ctx context.Context) error
 	// Join creates a group for app/**, and connects its members. It returns errors.ErrUnsupported if the system has no
 	// such group.
-	Join(ctx context.Context, j job) (team, error)
+	Join(ctx context.Context, j job) (memberSet, error)
 }
 
 type publisher interface {

@@ -2,8 +2,9 @@
 // callers without credentials.
 //
 // Every accepted connection has an owner. It belongs to the strangers until it makes a call with valid credentials, and
-// then to the team of that token, or to the other nodes. An owner that takes much has to wait. If waiting isn't enough,
-// the owner that holds most loses connections. The other nodes never wait and never lose a connection. See DESIGN.md.
+// then to the tenant of that token, or to the other nodes. An owner that takes much has to wait. If waiting isn't
+// enough, the owner that holds most loses connections. The other nodes never wait and never lose a connection. See
+// DESIGN.md.
 package budget
 
 import (
@@ -33,7 +34,7 @@ const maxShareBytes = 256 << 20
 // strangerBytes is what all strangers may hold together.
 func (l Limits) strangerBytes() int64 { return min(l.Bytes/2, maxShareBytes) }
 
-// bufferBytes is how many bytes a team may have unsent, and how many unread, before its calls wait.
+// bufferBytes is how many bytes a tenant may have unsent, and how many unread, before its calls wait.
 func (l Limits) bufferBytes() int64 { return min(l.Bytes/4, maxShareBytes) }
 
 // The strangers together may use workShare of the processors. While they are idle, they save up for workBurst. A longer
@@ -62,7 +63,7 @@ type Budget struct {
 	// Never take mu while holding the mutex of a Conn.
 	mu       sync.Mutex
 	conns    map[*Conn]struct{}
-	teams    map[uint64]*account
+	tenants  map[uint64]*account
 	accepted uint64
 }
 
@@ -70,7 +71,7 @@ type Budget struct {
 func New(l Limits, log hclog.Logger) *Budget {
 	b := &Budget{
 		limits: l, log: log, warn: rate.Sometimes{Interval: time.Minute},
-		closed: map[Reason]*atomic.Uint64{}, conns: map[*Conn]struct{}{}, teams: map[uint64]*account{},
+		closed: map[Reason]*atomic.Uint64{}, conns: map[*Conn]struct{}{}, tenants: map[uint64]*account{},
 	}
 	b.strangers, b.peers = newAccount(), newAccount()
 	b.unknown, b.regulars = b.newThrottle(workShare), b.newThrottle(regularShare)
@@ -87,9 +88,9 @@ func (b *Budget) newThrottle(share float64) *throttle {
 
 // Owner is a caller with valid credentials.
 type Owner struct {
-	Team, Token uint64
-	Name        string // for the log
-	// Operator exempts the team from the queue of Call.Start.
+	Tenant, Token uint64
+	Name          string // for the log
+	// Operator exempts the tenant from the queue of Call.Start.
 	Operator bool
 	// Valid reports whether the credentials still work. It must be safe for concurrent use.
 	Valid func() bool
@@ -108,7 +109,7 @@ func (h *holding) add(d holding) {
 	h.unread += d.unread
 }
 
-// account is what a team holds, or all strangers, or all other nodes.
+// account is what a tenant holds, or all strangers, or all other nodes.
 type account struct {
 	total, unsent, unread atomic.Int64 // unsent includes what is reserved
 	largest               atomic.Int64 // the bytes of the largest recent response; each sweep takes an eighth off
@@ -123,14 +124,14 @@ func newAccount() *account {
 	return &account{turn: make(chan struct{}, 1), sentSignal: wait.NewSignal()}
 }
 
-// team returns the account of an owner.
-func (b *Budget) team(o *Owner) *account {
+// tenant returns the account of an owner.
+func (b *Budget) tenant(o *Owner) *account {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	a := b.teams[o.Team]
+	a := b.tenants[o.Tenant]
 	if a == nil {
 		a = newAccount()
-		b.teams[o.Team] = a
+		b.tenants[o.Tenant] = a
 	}
 	return a
 }

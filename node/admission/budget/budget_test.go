@@ -39,8 +39,8 @@ func newBudget(bytes int64, connections int) *Budget {
 	return New(Limits{Bytes: bytes, Connections: connections, Processors: 1}, hclog.NewNullLogger())
 }
 
-func owner(team, token uint64) *Owner {
-	return &Owner{Team: team, Token: token, Valid: func() bool { return true }}
+func owner(tenant, token uint64) *Owner {
+	return &Owner{Tenant: tenant, Token: token, Valid: func() bool { return true }}
 }
 
 // call opens a call on a connection. A nil owner is another node.
@@ -76,7 +76,7 @@ func TestLargestHolderPays(t *testing.T) {
 	conns := []*Conn{
 		holder(b, nil, 500<<20),
 		holder(b, owner(1, 1), 30<<20), // the largest connection of a client
-		holder(b, owner(2, 2), 20<<20), // the largest of the largest team
+		holder(b, owner(2, 2), 20<<20), // the largest of the largest tenant
 		holder(b, owner(2, 3), 15<<20), holder(b, owner(2, 3), 12<<20),
 		holder(b, nil, 0), b.Add(&script{from: "10.0.0.2"}),
 	}
@@ -107,7 +107,7 @@ func TestFloodDisplacesOnlyItself(t *testing.T) {
 	}
 }
 
-func TestFullNodeAdmitsOtherTeamsAndNodes(t *testing.T) {
+func TestFullNodeAdmitsOtherTenantsAndNodes(t *testing.T) {
 	b := newBudget(1<<30, 50)
 	for range 100 {
 		holder(b, owner(1, 1), 0)
@@ -412,7 +412,7 @@ func TestCrowdOvertakesFlood(t *testing.T) {
 	})
 }
 
-func TestCrowdDoesNotDisplaceItsTeam(t *testing.T) {
+func TestCrowdDoesNotDisplaceItsTenant(t *testing.T) {
 	b := newBudget(10<<20, 1<<20)
 	established := holder(b, owner(1, 1), 300<<10)
 	for range 1000 {
@@ -424,16 +424,16 @@ func TestCrowdDoesNotDisplaceItsTeam(t *testing.T) {
 	}
 }
 
-func TestHealthCheckKeepsNoRevokedConnectionInItsTeam(t *testing.T) {
+func TestHealthCheckKeepsNoRevokedConnectionInItsTenant(t *testing.T) {
 	b := newBudget(1<<30, 100)
 	c := b.Add(&script{from: "10.0.0.1"})
-	k := call(c, &Owner{Team: 1, Token: 2, Valid: func() bool { return false }})
+	k := call(c, &Owner{Tenant: 1, Token: 2, Valid: func() bool { return false }})
 	c.mu.Lock()
 	k.closeStream()
 	c.begin()
 	c.mu.Unlock()
 	b.Sweep()
 	if b.Status().OpenStrangers != 1 {
-		t.Error("the connection still counts for the team")
+		t.Error("the connection still counts for the tenant")
 	}
 }

@@ -137,7 +137,7 @@ func (k *Call) Identify(o *Owner) {
 	c := k.conn
 	to := c.budget.peers
 	if o != nil {
-		to = c.budget.team(o)
+		to = c.budget.tenant(o)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -25,7 +25,7 @@ var Reasons = []Reason{Memory, Descriptors, Stalled, Revoked, Busy, Oversized}
 
 const (
 	sweepEvery = time.Second
-	// A caller may stall for stallSweeps. If its team is short of room, others are waiting, and shortStallSweeps apply.
+	// A caller may stall for stallSweeps. If its tenant is short of room, others are waiting, and shortStallSweeps apply.
 	stallSweeps, shortStallSweeps = 60, 5
 	// A call with invalid credentials has revokedSweeps to deliver its error.
 	revokedSweeps = 2
@@ -111,7 +111,7 @@ type candidate struct {
 	rank    float64 // the highest is closed first
 }
 
-// member is a token of a team, or the source of a stranger.
+// member is a token of a tenant, or the source of a stranger.
 type member struct {
 	token  uint64
 	source string
@@ -188,10 +188,10 @@ func (b *Budget) Sweep() {
 	b.familiar.forget()
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for _, a := range b.teams {
+	for _, a := range b.tenants {
 		a.largest.Store(a.largest.Load() / 8 * 7)
 	}
-	maps.DeleteFunc(b.teams, func(_ uint64, a *account) bool { return a.total.Load() == 0 })
+	maps.DeleteFunc(b.tenants, func(_ uint64, a *account) bool { return a.total.Load() == 0 })
 }
 
 // sweep returns why the connection must be closed, or "".
@@ -219,7 +219,7 @@ func (c *Conn) sweep() (why Reason) {
 		switch {
 		case k.invalidFor >= revokedSweeps:
 			return Revoked
-		// A client may pause one subscription for as long as it reads others, unless its team needs the room.
+		// A client may pause one subscription for as long as it reads others, unless its tenant needs the room.
 		case short && k.unsentFor > shortStallSweeps, !k.identified && k.unsentFor > stallSweeps, k.partialFor > stallSweeps:
 			why = Stalled
 		}

@@ -6,9 +6,9 @@ import (
 )
 
 // A handler learns the size of a response only after it has allocated it, and thousands of handlers can be at
-// that point at once. So each reserves as much as its team's largest recent response. Responses up to
+// that point at once. So each reserves as much as its tenant's largest recent response. Responses up to
 // smallBytes need no reservation: a handler can wait long for the disk, and a crowd of such reservations would
-// hold up the team's other subscribers.
+// hold up the tenant's other subscribers.
 const smallBytes = 512 << 10
 
 // TryReserve reports whether the handler may produce another response now. If not, it should call Reserve.
@@ -21,8 +21,8 @@ func (k *Call) TryReserve() bool {
 	return k.conn.account.waiting.Load() == 0 && k.reserve()
 }
 
-// Reserve waits until the team's unsent responses fit into its share. Calls get their turns in order. It fails only if
-// ctx ends. The reservation lasts until the next response is counted, Unreserve is called, or the call ends.
+// Reserve waits until the tenant's unsent responses fit into its share. Calls get their turns in order. It fails only
+// if ctx ends. The reservation lasts until the next response is counted, Unreserve is called, or the call ends.
 func (k *Call) Reserve(ctx context.Context) error {
 	if k == nil {
 		return nil

@@ -1,5 +1,5 @@
 // Package quota decides who waits on a node. A Meter measures what tokens and subtrees use, and slows down callers that
-// exceed a quota. A Share divides the write path between teams, without any quota.
+// exceed a quota. A Share divides the write path between tenants, without any quota.
 //
 // Each rate is a token bucket that can go into debt: a request of any size passes if there is no debt, and the next one
 // waits until the debt is paid. Package x/time/rate can't do this. It refuses requests that are larger than the bucket,

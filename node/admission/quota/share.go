@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// activeFor is how long a team counts as publishing after its last batch.
+	// activeFor is how long a tenant counts as publishing after its last batch.
 	activeFor = 10 * time.Second
-	// window is how many bytes a team may have in flight. It is a full batch of the Go client. A larger
+	// window is how many bytes a tenant may have in flight. It is a full batch of the Go client. A larger
 	// batch travels alone.
 	window = 256 << 10
 	// minBytes is the least that a batch counts, because it causes work regardless of its size.
@@ -20,25 +20,25 @@ const (
 	// maxRest limits the rest after a batch. If a batch takes longer, it mostly waits for disks or the network.
 	maxRest = 10 * time.Millisecond
 	// maxHold is how long a batch without a result stays in the window. So a lost leader doesn't delay the
-	// team's next batches.
+	// tenant's next batches.
 	maxHold = 250 * time.Millisecond
 	// wildcardWeight is how many filters a filter with wildcards counts as. So a full batch of either kind fills the
 	// window.
 	wildcardWeight = message.MaxBatchFilters / message.MaxBatchWildcards
 )
 
-// Share divides the write path fairly between teams, without any quota. It is safe for concurrent use.
+// Share divides the write path fairly between tenants, without any quota. It is safe for concurrent use.
 type Share struct {
 	Batches, Conditions *Window
 
 	mu sync.Mutex
-	// newest is the last team that has published, and second is the last one that differs from it.
+	// newest is the last tenant that has published, and second is the last one that differs from it.
 	newest, second activity
 }
 
 type activity struct {
-	team access.ID
-	at   time.Time
+	tenant access.ID
+	at     time.Time
 }
 
 // NewShare returns the Share of a node.
@@ -49,40 +49,40 @@ func NewShare() *Share {
 	}
 }
 
-// Note records that a team has published, through any node.
-func (s *Share) Note(team access.ID) {
+// Note records that a tenant has published, through any node.
+func (s *Share) Note(tenant access.ID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.newest.team != team {
+	if s.newest.tenant != tenant {
 		s.second = s.newest
 	}
-	s.newest = activity{team, time.Now()}
+	s.newest = activity{tenant, time.Now()}
 }
 
-// Crowded reports whether any team but the given one has published lately.
-func (s *Share) Crowded(team access.ID) bool {
+// Crowded reports whether any tenant but the given one has published lately.
+func (s *Share) Crowded(tenant access.ID) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	other := s.newest
-	if other.team == team {
+	if other.tenant == tenant {
 		other = s.second
 	}
 	return time.Since(other.at) < activeFor
 }
 
-// Admit waits until a team may submit a batch. Without windows, only its conditions make it wait. Call release when the
-// batch has its result. Admit fails only if ctx ends.
-func (s *Share) Admit(ctx context.Context, team access.ID, batch []byte, windows bool) (release func(), err error) {
+// Admit waits until a tenant may submit a batch. Without windows, only its conditions make it wait. Call release when
+// the batch has its result. Admit fails only if ctx ends.
+func (s *Share) Admit(ctx context.Context, tenant access.ID, batch []byte, windows bool) (release func(), err error) {
 	leaveConditions := func() {}
 	if message.HasConditions(batch) {
 		b, _ := message.ReadBatch(batch) // the leader refuses an invalid one
-		leaveConditions, err = s.admitConditions(ctx, team, b.Filters)
+		leaveConditions, err = s.admitConditions(ctx, tenant, b.Filters)
 	}
 	if err != nil || !windows {
 		return leaveConditions, err
 	}
 
-	leaveBytes, err := s.admitBytes(ctx, team, len(batch))
+	leaveBytes, err := s.admitBytes(ctx, tenant, len(batch))
 	if err != nil {
 		leaveConditions()
 		return nil, err
@@ -90,17 +90,17 @@ func (s *Share) Admit(ctx context.Context, team access.ID, batch []byte, windows
 	return func() { leaveConditions(); leaveBytes() }, nil
 }
 
-// admitBytes waits until a batch fits into its team's window.
+// admitBytes waits until a batch fits into its tenant's window.
 //
-// A team that publishes as fast as it can fills the queues and the processors, and each message of another team then
-// waits behind its work. So while several teams publish, each may have only a small window of batches in flight. A team
-// that wants more than its window also rests for as long as it has worked. A team that is alone has no limit. See
-// docs/decisions/access.md.
-func (s *Share) admitBytes(ctx context.Context, team access.ID, bytes int) (release func(), err error) {
-	if !s.Crowded(team) {
+// A tenant that publishes as fast as it can fills the queues and the processors, and each message of another tenant
+// then waits behind its work. So while several tenants publish, each may have only a small window of batches in flight.
+// A tenant that wants more than its window also rests for as long as it has worked. A tenant that is alone has no
+// limit. See docs/decisions/access.md.
+func (s *Share) admitBytes(ctx context.Context, tenant access.ID, bytes int) (release func(), err error) {
+	if !s.Crowded(tenant) {
 		return func() {}, nil
 	}
-	leave, err := s.Batches.Enter(ctx, team, max(bytes, minBytes))
+	leave, err := s.Batches.Enter(ctx, tenant, max(bytes, minBytes))
 	if err != nil {
 		return nil, err
 	}
@@ -108,7 +108,7 @@ func (s *Share) admitBytes(ctx context.Context, team access.ID, bytes int) (rele
 	entered := time.Now()
 	leaveLater := time.AfterFunc(maxHold, leave)
 	return func() {
-		if s.Batches.exceeded(team) {
+		if s.Batches.exceeded(tenant) {
 			leaveLater.Reset(min(time.Since(entered), maxRest))
 			return
 		}
@@ -117,10 +117,10 @@ func (s *Share) admitBytes(ctx context.Context, team access.ID, bytes int) (rele
 	}, nil
 }
 
-// admitConditions waits until the conditions on these filters fit into their team's window.
+// admitConditions waits until the conditions on these filters fit into their tenant's window.
 //
-// A few bytes of such a condition can take the state machine milliseconds. So a team may have only one full batch of
-// filters in flight. This also applies to a team that is alone: it could otherwise queue minutes of work.
-func (s *Share) admitConditions(ctx context.Context, team access.ID, filters message.FilterCount) (func(), error) {
-	return s.Conditions.Enter(ctx, team, max(filters.All, filters.Wildcards*wildcardWeight))
+// A few bytes of such a condition can take the state machine milliseconds. So a tenant may have only one full batch of
+// filters in flight. This also applies to a tenant that is alone: it could otherwise queue minutes of work.
+func (s *Share) admitConditions(ctx context.Context, tenant access.ID, filters message.FilterCount) (func(), error) {
+	return s.Conditions.Enter(ctx, tenant, max(filters.All, filters.Wildcards*wildcardWeight))
 }

@@ -12,19 +12,19 @@ import (
 
 const noisy, quiet access.ID = 1, 2
 
-// flood keeps eight full batches of a team in flight for a second. A simulated leader takes 1 ms for each, one at a
+// flood keeps eight full batches of a tenant in flight for a second. A simulated leader takes 1 ms for each, one at a
 // time. flood calls "beside" in the middle, and returns how many batches were stored.
 func flood(t *testing.T, n *Share, beside func(publish func(access.ID, int))) (stored int) {
 	leader := make(chan struct{}, 1)
-	publish := func(team access.ID, bytes int) {
-		release, err := n.admitBytes(t.Context(), team, bytes)
+	publish := func(tenant access.ID, bytes int) {
+		release, err := n.admitBytes(t.Context(), tenant, bytes)
 		if err != nil {
 			t.Error(err)
 			return
 		}
 		leader <- struct{}{}
 		time.Sleep(time.Millisecond * time.Duration(bytes) / window)
-		n.Note(team)
+		n.Note(tenant)
 		stored++
 		<-leader
 		release()
@@ -45,7 +45,7 @@ func flood(t *testing.T, n *Share, beside func(publish func(access.ID, int))) (s
 	return stored
 }
 
-func TestLoneTeamHasNoLimit(t *testing.T) {
+func TestLoneTenantHasNoLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := NewShare()
 		n.Note(quiet)
@@ -56,7 +56,7 @@ func TestLoneTeamHasNoLimit(t *testing.T) {
 	})
 }
 
-func TestQuietTeamWaitsForOneBatch(t *testing.T) {
+func TestQuietTenantWaitsForOneBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := NewShare()
 		var worst time.Duration
@@ -70,7 +70,7 @@ func TestQuietTeamWaitsForOneBatch(t *testing.T) {
 			}
 		})
 		if worst > 1100*time.Microsecond || stored < 490 || stored > 540 {
-			t.Errorf("the quiet team waited up to %v, and %d batches were stored; want about 1 ms and 500", worst, stored)
+			t.Errorf("the quiet tenant waited up to %v, and %d batches were stored; want about 1 ms and 500", worst, stored)
 		}
 	})
 }

@@ -432,7 +432,7 @@ func TestRisk(t *testing.T) {
 	}
 }
 
-// TestWaitingCallerHoldsUpNobody matters because the leader measures the groups of all teams in one goroutine.
+// TestWaitingCallerHoldsUpNobody matters because the leader measures the groups of all tenants in one goroutine.
 func TestWaitingCallerHoldsUpNobody(t *testing.T) {
 	w := newWorld(t, 1<<20)
 	w.publish("a")

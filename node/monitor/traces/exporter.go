@@ -23,7 +23,7 @@ import (
 )
 
 // At most maxPending spans wait for the receiver, and they are sent once per sendEvery. That limits a node to about
-// 16,000 spans per second, and so what one team's traces can cost it.
+// 16,000 spans per second, and so what one tenant's traces can cost it.
 const (
 	maxPending = 4096
 	sendEvery  = 250 * time.Millisecond

@@ -146,13 +146,13 @@ func (c *Calls) Producer(ctx context.Context, id message.ProducerID) (raftfsm.Pr
 // OpenProducer fences the other instances of a producer, and returns the number of its last unit. It returns
 // raftfsm.ErrFenced if a higher instance was opened. The call is safe to repeat.
 func (c *Calls) OpenProducer(
-	ctx context.Context, id message.ProducerID, team access.ID, instance uint64,
+	ctx context.Context, id message.ProducerID, tenant access.ID, instance uint64,
 ) (last uint64, err error) {
 	if err := c.raft.CheckLeader(); err != nil {
 		return 0, err
 	}
 	uptime := c.duties.Clock.Now().Uptime
-	command := raftfsm.Encode(raftfsm.OpenProducer{Producer: id, Team: team, Instance: instance, Uptime: uptime})
+	command := raftfsm.Encode(raftfsm.OpenProducer{Producer: id, Tenant: tenant, Instance: instance, Uptime: uptime})
 	if err := c.duties.CheckDisks(len(command)); err != nil {
 		return 0, err
 	}

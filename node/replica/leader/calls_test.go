@@ -126,8 +126,8 @@ func TestOpenProducerFencesLowerInstances(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leader, _, _ := startPair(t)
 		open := func(instance uint64) error {
-			var team access.ID
-			return errorOf(leader.OpenProducer(t.Context(), message.ProducerID{1}, team, instance))
+			var tenant access.ID
+			return errorOf(leader.OpenProducer(t.Context(), message.ProducerID{1}, tenant, instance))
 		}
 
 		must.OK(t, open(1))

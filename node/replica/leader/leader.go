@@ -72,7 +72,7 @@ func (d *Duties) all() []func(context.Context) {
 		d.directCompaction,
 		d.watchBacklog,
 		d.expirer().Run,
-		d.expirer().RunTeams,
+		d.expirer().RunTenants,
 		d.expirer().RunRetained,
 		d.Erasures.Rewrite,
 		d.Erasures.Release,

@@ -68,8 +68,8 @@ func TestMQTTSessionsWhenGroupsChange(t *testing.T) {
 	start := func(t *testing.T, filter string) cluster {
 		t.Parallel()
 		c := startCluster(t, openidtest.Start(t), 1)
-		c.grant("team", admin.Rights{Subscribe: []string{"b/**"}})
-		c.device("d", "writers", "team").subscribeAndLeave(filter)
+		c.grant("tenant", admin.Rights{Subscribe: []string{"b/**"}})
+		c.device("d", "writers", "tenant").subscribeAndLeave(filter)
 		if got := text(c.request(0, "POST /v1/messages/b/1 missed")); !strings.Contains(got, `"seq"`) {
 			t.Fatal(got)
 		}
@@ -82,7 +82,7 @@ func TestMQTTSessionsWhenGroupsChange(t *testing.T) {
 		expect[*packet.Publish](d)
 	}
 	t.Run("shared subscription", func(t *testing.T) {
-		wantMessage(start(t, "$share/workers/b/#").device("d", "team"))
+		wantMessage(start(t, "$share/workers/b/#").device("d", "tenant"))
 	})
 	t.Run("revocation", func(t *testing.T) {
 		c := start(t, "b/#")
@@ -95,7 +95,7 @@ func TestMQTTSessionsWhenGroupsChange(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.until("the session without any token has ended", func() bool { return !sessions("2")() })
-		wantMessage(c.device("d", "team"))
+		wantMessage(c.device("d", "tenant"))
 	})
 	t.Run("lost right", func(t *testing.T) {
 		d := start(t, "b/#").device("d", "writers")

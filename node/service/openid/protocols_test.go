@@ -314,7 +314,7 @@ func TestStreamsEndWithTheirJWT(t *testing.T) {
 func TestPeopleInACluster(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, openidtest.Start(t), 3)
-	c.grant("team", admin.Rights{Admin: []string{"b/**"}})
+	c.grant("tenant", admin.Rights{Admin: []string{"b/**"}})
 	first, second := (c.Leader()+1)%3, (c.Leader()+2)%3
 	want := func(node int, request, header string, parts ...string) {
 		t.Helper()
@@ -326,10 +326,10 @@ func TestPeopleInACluster(t *testing.T) {
 			}
 		}
 	}
-	jwt := c.issuer.JWT("readers", "writers", "team")
+	jwt := c.issuer.JWT("readers", "writers", "tenant")
 	for _, follower := range []int{first, second} {
 		c.until("the follower has applied the grant", func() bool {
-			return strings.Contains(text(c.request(follower, "GET /v1/session", "Authorization: Bearer "+jwt)), "+team")
+			return strings.Contains(text(c.request(follower, "GET /v1/session", "Authorization: Bearer "+jwt)), "+tenant")
 		})
 	}
 
@@ -340,11 +340,11 @@ func TestPeopleInACluster(t *testing.T) {
 		}
 		return cookie != "" && c.request(second, "GET /v1/session", cookie).StatusCode == http.StatusOK
 	})
-	want(second, "GET /v1/session", cookie, `"name":"readers+writers+team"`, `"person":"alice@example.org"`)
+	want(second, "GET /v1/session", cookie, `"name":"readers+writers+tenant"`, `"person":"alice@example.org"`)
 	want(second, "POST /v1/messages/a/1 x", cookie, `"seq"`)
 	want(second, "POST /v1/messages/c x", cookie, "403")
 	want(second, "POST /v1/tokens/app?publish=b/1", cookie, "201")
-	want(second, "GET /v1/tokens", cookie, `"name":"app","parent":"team"`)
+	want(second, "GET /v1/tokens", cookie, `"name":"app","parent":"tenant"`)
 	want(second, "POST /v1/tokens/more?publish=b/1&group=more", cookie, "403", "only the administrator of **")
 	want(first, "DELETE /v1/session", cookie, "204")
 	want(first, "GET /v1/session", cookie, "401")
@@ -367,7 +367,7 @@ func TestPeopleInACluster(t *testing.T) {
 		return s
 	}
 	goesOn, ends := subscribe("a/2"), subscribe("b/**")
-	if _, err := admin.New(c.Client()).RevokeToken(t.Context(), "team"); err != nil {
+	if _, err := admin.New(c.Client()).RevokeToken(t.Context(), "tenant"); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := ends.Next(t.Context()); !errors.Is(err, client.ErrDenied) {

@@ -31,7 +31,7 @@ type Options struct {
 	State   *raftfsm.FSM
 	History *segments.History
 	Topics  *topic.Table
-	// Source provides the messages that RunTeams and Preview count for KeepLast rules.
+	// Source provides the messages that RunTenants and Preview count for KeepLast rules.
 	Source recovery.Source
 	// Propose commits a command; see leader.Proposer.
 	Propose func(ctx context.Context, command any) error
@@ -70,7 +70,7 @@ type subtreeRange struct {
 func New(o Options) *Expirer { return &Expirer{Options: o} }
 
 // Run proposes the deletion of expired messages, until ctx ends. Refused proposals are retried at the next check. Run
-// reads files only for retained messages. It leaves the limits that need files to RunTeams.
+// reads files only for retained messages. It leaves the limits that need files to RunTenants.
 func (e *Expirer) Run(ctx context.Context) {
 	tick := time.Tick(checkEvery)
 	for wait.For(ctx, tick) {

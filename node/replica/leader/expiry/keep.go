@@ -20,7 +20,7 @@ const (
 	keepReplaced = 2 * time.Second
 	// pointsAtOnce limits the number of topics in one command, so that applying it doesn't delay publishers.
 	pointsAtOnce = 4096
-	// A counter reads countBytes at a time. The counters of a team examine about countBudget bytes per checkEvery.
+	// A counter reads countBytes at a time. The counters of a tenant examine about countBudget bytes per checkEvery.
 	countBytes, countBudget = 64 << 10, 256 << 20
 	// The pause between two checks grows by checkEvery for every topicsPerCheck topics. Checks are expensive if there are
 	// many topics: whenever a check changes the trim points, each node that has subscribers may scan all topics.

@@ -19,7 +19,7 @@ const (
 	// After a count, the next one waits for a multiple of the time that it took. It waits less if half
 	// of the quota is used.
 	recountRest, urgentRecountRest = 30, 3
-	// recountEvery is how often a quota is counted although no deletion seems to affect it. That finds what other teams
+	// recountEvery is how often a quota is counted although no deletion seems to affect it. That finds what other tenants
 	// have published to the topics of a token.
 	recountEvery = 10 * time.Minute
 )
@@ -92,7 +92,7 @@ func deletionsIn(p *retention.TrimPoints, filters []string) string {
 }
 
 // storedBytes returns the size of the matching records up to a seq that aren't deleted. The indexes have it, unless a
-// trim point lies within a file. storedBytes then reads the messages, because a team could mislead an estimate.
+// trim point lies within a file. storedBytes then reads the messages, because a tenant could mislead an estimate.
 func (wk *worker) storedBytes(ctx context.Context, filters []string, end uint64) (bytes uint64, ok bool) {
 	f, err := topic.ParseFilters(filters...)
 	if err != nil || wk.History.End() < end { // the entry with that seq is still being applied

@@ -96,7 +96,8 @@ func (e *Expirer) dropEnded(ctx context.Context, ending map[string]copyEnd) {
 	}
 }
 
-// inTurns sorts topics so that their partitions take turns. So the copies of one team don't wait for those of another.
+// inTurns sorts topics so that their partitions take turns. So the copies of one tenant don't wait for those of
+// another.
 func inTurns(names []string) []string {
 	slices.Sort(names)
 	turn, counts := map[string]int{}, map[string]int{}
@@ -137,7 +138,7 @@ func (e *Expirer) carryRetained(ctx context.Context, oldest uint64) bool {
 
 		// A full quota must not lose a message that it has admitted before.
 		batch := b.Encode(nil, message.ProducerID{})
-		message.SetProducer(batch, message.ProducerID{}, uint64(raftfsm.ExemptTeam))
+		message.SetProducer(batch, message.ProducerID{}, uint64(raftfsm.ExemptTenant))
 		_, err := e.Publish(ctx, batch)
 		return err
 	})

@@ -55,7 +55,7 @@ func TestConsole(t *testing.T) {
 	v.step(t, "forgery", v.forgery)
 	v.step(t, "retention", v.retention)
 	v.step(t, "backup", v.backup)
-	v.step(t, "team", v.team)
+	v.step(t, "tenant", v.tenant)
 	v.step(t, "operating", v.operating)
 	v.step(t, "causes", v.causes)
 	v.step(t, "stalled", v.stalled)
@@ -374,7 +374,7 @@ func (v visit) backup(t *testing.T) {
 	v.see("main", "The last backup started...ago, by token ops")
 }
 
-func (v visit) team(t *testing.T) {
+func (v visit) tenant(t *testing.T) {
 	v.open("topics")
 	v.click("Sign out")
 	v.signIn(v.token(t, "shop", admin.Rights{Subscribe: []string{"shop/**"}}))

@@ -247,10 +247,10 @@ func (v visit) groupRights(t *testing.T) {
 			t.Errorf("the token sees %s: %s", hidden, v.text("main"))
 		}
 	}
-	v.audit("consumers-team")
+	v.audit("consumers-tenant")
 	v.click("shop/billing")
 	v.see("main", "can't show you the lag...you need a token that may publish to its name")
-	v.audit("group-team")
+	v.audit("group-tenant")
 	v.open("consumers", "group", "shop/returns")
 	v.control("Delete group")
 	v.open("consumers", "search", "scoring")

@@ -23,8 +23,8 @@ import (
 	protobuf "google.golang.org/protobuf/proto"
 )
 
-// TestDevelopers does the tasks of a developer and of a team's administrator, on a small stream. Its steps don't depend
-// on each other.
+// TestDevelopers does the tasks of a developer and of a tenant's administrator, on a small stream. Its steps don't
+// depend on each other.
 func TestDevelopers(t *testing.T) {
 	c := startNodes(t, procstest.Options{MQTT: true})
 	v := visit{startBrowser(t, "https://"+c.Nodes[0].HTTP+"/"), c, c.token(t, "ops", admin.Rights{Admin: []string{"**"}})}
@@ -187,26 +187,26 @@ func (v visit) tokens(t *testing.T) {
 	}
 	v.open("operate")
 	v.click("Tokens")
-	v.fill("Name", "team")
+	v.fill("Name", "tenant")
 	v.ask("Create", "The token has no rights")
 	v.click("Cancel")
 	v.set("ttl", "2d")
-	v.set("admin", "team/**")
+	v.set("admin", "tenant/**")
 	v.set("subscribe", "prices/**\n"+markup)
-	v.ask("Create", "It may subscribe to prices/**...administer team/**...expires after 2d...your token, ops")
+	v.ask("Create", "It may subscribe to prices/**...administer tenant/**...expires after 2d...your token, ops")
 	v.click("Create token")
 	v.see("dialog", "Save the secret now")
 	first := v.text(".secret")
 	v.click("Close")
 	v.seeMarkup("tbody")
-	v.see("tbody", "team Subscribe ...prices/** Administer team/** ops 2")
+	v.see("tbody", "tenant Subscribe ...prices/** Administer tenant/** ops 2")
 	v.MustEval(`async (secret) =>
-		(await fetch("v1/tokens/app?publish=team/a", {method: "POST", headers: {Authorization: "Bearer " + secret}})).ok`,
+		(await fetch("v1/tokens/app?publish=tenant/a", {method: "POST", headers: {Authorization: "Bearer " + secret}})).ok`,
 		first)
 	v.audit("tokens")
 
-	v.ask("Rotate: team", "The old one stops working at once")
-	v.fill("Type team", "team")
+	v.ask("Rotate: tenant", "The old one stops working at once")
+	v.fill("Type tenant", "tenant")
 	v.click("Rotate")
 	v.see("dialog", "Save the secret now")
 	second := v.text(".secret")
@@ -214,8 +214,8 @@ func (v visit) tokens(t *testing.T) {
 		t.Errorf("after the rotation, the old secret works: %t, and the new one: %t", accepted(first), accepted(second))
 	}
 	v.click("Close")
-	v.ask("Revoke: team", "This also revokes 1 descendant: app")
-	v.fill("Type team", "team")
+	v.ask("Revoke: tenant", "This also revokes 1 descendant: app")
+	v.fill("Type tenant", "tenant")
 	v.click("Revoke")
 	v.see("dialog", "was revoked")
 	if accepted(second) {

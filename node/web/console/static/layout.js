@@ -35,7 +35,7 @@ export function layoutPage({caller, parameters, signal}) {
     caller.operates
       ? refreshing(signal, files, () => 10)
       : notice("plain",
-          "The files hold the topics of all teams, so their layout needs a token that operates the cluster. " +
+          "The files hold the topics of all tenants, so their layout needs a token that operates the cluster. " +
             "Recovery explains what your own filters read."),
     h("div.pair", plots.map((plot) => plot.element)),
     refreshing(signal, draw, () => 5),

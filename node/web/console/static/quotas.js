@@ -21,7 +21,7 @@ const limits = [
 const scopeOf = (quota) => (quota.default ? {default: true}
     : quota.token                         ? {token: quota.token}
                                           : {subtree: quota.subtree});
-const owner = (quota) => (quota.default ? "new teams" : quota.token ? `the token ${quota.token}` : quota.subtree);
+const owner = (quota) => (quota.default ? "new tenants" : quota.token ? `the token ${quota.token}` : quota.subtree);
 
 export function quotasCard({parameters: {search = ""}, caller, signal}, searchForm) {
   const editor = caller.admin.length > 0 && quotaForm(caller);
@@ -56,7 +56,7 @@ function quotaTable(quotas, editor) {
       meter(quota.stored_bytes_used / quota[name]), ` ${bytes(quota.stored_bytes_used)} of ${bytes(quota[name])}`
     ];
   };
-  const name = (quota) => (quota.default ? h("strong", "New teams")
+  const name = (quota) => (quota.default ? h("strong", "New tenants")
       : quota.token                      ? [soft("token "), h("strong", quota.token)]
                                          : h("span.topic", quota.subtree));
   const buttons = (quota) => h("div.buttons",
@@ -77,7 +77,7 @@ function quotaTable(quotas, editor) {
 
 // quotaForm returns the form, and a function that fills it with a quota.
 function quotaForm(caller) {
-  const kinds = {token: "A token", subtree: "A subtree", ...(caller.operator && {default: "New teams"})};
+  const kinds = {token: "A token", subtree: "A subtree", ...(caller.operator && {default: "New tenants"})};
   const name = textInput("owner", "", "billing or a/b/**", {required: true});
   const kind = select({name: "kind", onchange: () => (name.disabled = kind.value === "default")}, kinds);
   const element = form(askToSet, field("For", kind), field("Name or filter", name),

@@ -14,15 +14,15 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// readingWorkers is how many workers can read at the same time. A worker does one read at a time, so one team
+// readingWorkers is how many workers can read at the same time. A worker does one read at a time, so one tenant
 // can't occupy them all.
 const readingWorkers = 2
 
-// workerKey says whose work a worker does. Operators act for many teams, so each of their rules and
+// workerKey says whose work a worker does. Operators act for many tenants, so each of their rules and
 // quotas has its own worker.
 type workerKey struct {
-	team   access.ID
-	filter string // only if team is 0
+	tenant access.ID
+	filter string // only if tenant is 0
 }
 
 // work is what a worker has to check.
@@ -36,7 +36,7 @@ type work struct {
 	points *retention.TrimPoints
 }
 
-// worker does the work of one team that needs to read files. Only the goroutine that has set busy may use it.
+// worker does the work of one tenant that needs to read files. Only the goroutine that has set busy may use it.
 type worker struct {
 	Expirer
 	busy     atomic.Bool
@@ -46,10 +46,10 @@ type worker struct {
 	recounts map[uint64]recount // by raftfsm.Usage.ID
 }
 
-// RunTeams applies the limits on size and on the messages per topic, and counts the stored bytes of quotas, until
-// ctx ends. That needs to read files, which can take long. So each team has its own worker, and a busy worker only
+// RunTenants applies the limits on size and on the messages per topic, and counts the stored bytes of quotas, until
+// ctx ends. That needs to read files, which can take long. So each tenant has its own worker, and a busy worker only
 // misses its own next check.
-func (e *Expirer) RunTeams(ctx context.Context) {
+func (e *Expirer) RunTenants(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	workers, reading := map[workerKey]*worker{}, semaphore.NewWeighted(readingWorkers)
@@ -75,7 +75,7 @@ func (e *Expirer) RunTeams(ctx context.Context) {
 			}
 		}
 		for key, wk := range idle {
-			if wk.busy.Load() { // otherwise a team could get a second worker by removing its rules for a moment
+			if wk.busy.Load() { // otherwise a tenant could get a second worker by removing its rules for a moment
 				workers[key] = wk
 			}
 		}
@@ -85,9 +85,9 @@ func (e *Expirer) RunTeams(ctx context.Context) {
 // divideWork returns the work of each worker.
 func (e *Expirer) divideWork() (all []*work) {
 	byKey := map[workerKey]*work{}
-	of := func(team access.ID, filter string) *work {
-		key := workerKey{team: team}
-		if team == 0 {
+	of := func(tenant access.ID, filter string) *work {
+		key := workerKey{tenant: tenant}
+		if tenant == 0 {
 			key.filter = filter
 		}
 		if byKey[key] == nil {
@@ -98,14 +98,14 @@ func (e *Expirer) divideWork() (all []*work) {
 	}
 	for _, r := range e.State.Subtrees().Rules {
 		if r.Bytes > 0 || r.KeepLast > 0 {
-			w := of(r.Team, r.Filter)
+			w := of(r.Tenant, r.Filter)
 			w.rules = append(w.rules, r.Rule)
 		}
 	}
 	points := e.State.AllTrimPoints()
 	quotas, end := e.State.Usage()
 	for _, u := range quotas {
-		w := of(u.Team, u.Scope.String())
+		w := of(u.Tenant, u.Scope.String())
 		w.quotas = append(w.quotas, u)
 		w.end, w.points = end, points
 	}

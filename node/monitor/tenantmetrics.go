@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// This file has the metrics whose labels name what teams own. They can't be in the registry that all tokens read.
+// This file has the metrics whose labels name what tenants own. They can't be in the registry that all tokens read.
 
 // QuotaMetrics returns the metrics of those quotas that limit stored bytes.
 func QuotaMetrics(quotas []*api.Quota) prometheus.Gatherer {

@@ -66,8 +66,8 @@ func (l *leader) must(command any) {
 	}
 }
 
-// team creates a token that administers the subtree of the same name.
-func (l *leader) team(name string) access.Credential {
+// tenant creates a token that administers the subtree of the same name.
+func (l *leader) tenant(name string) access.Credential {
 	rights := access.Rights{Admin: []string{name + "/**"}}
 	l.must(access.Change{Create: &access.Token{Name: name, Hash: access.HashSecret(name), Rights: rights}})
 	p, _ := l.State.Policy()
@@ -81,11 +81,11 @@ func (l *leader) publish(name string, payloadBytes int) raftfsm.OutcomeKind {
 	return l.apply(raftfsm.EncodePublish(now, [][]byte{b.Encode(nil, message.ProducerID{})})).Outcomes[0][0].Kind
 }
 
-// TestSlowTeamDelaysOnlyItself lets the reads of one team hang, while it keeps changing its rules.
-func TestSlowTeamDelaysOnlyItself(t *testing.T) {
+// TestSlowTenantDelaysOnlyItself lets the reads of one tenant hang, while it keeps changing its rules.
+func TestSlowTenantDelaysOnlyItself(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLeader(t)
-		slow, other := l.team("a"), l.team("b")
+		slow, other := l.tenant("a"), l.tenant("b")
 		for range 40 { // more than the tip holds
 			l.publish("a/x/y", 64<<10)
 		}
@@ -99,7 +99,7 @@ func TestSlowTeamDelaysOnlyItself(t *testing.T) {
 			}
 			return nil, 0, false
 		}
-		go New(l.Options).RunTeams(t.Context())
+		go New(l.Options).RunTenants(t.Context())
 		for _, filter := range []string{"a/**", "a/x/**", "a/x/y"} {
 			l.must(raftfsm.SetRules{By: slow, Rules: []retention.Rule{{Filter: filter, KeepLast: 1}}})
 			time.Sleep(5 * checkEvery)
@@ -120,7 +120,7 @@ func TestRetentionFreesQuota(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLeader(t)
 		size := uint64(message.Stride(len(message.NewRecord(message.Draft{Payload: make([]byte, 1000)}, 0, 1, 0, 0))))
-		go New(l.Options).RunTeams(t.Context())
+		go New(l.Options).RunTenants(t.Context())
 		go New(l.Options).Run(t.Context())
 		fill := func(what string, used, room uint64) {
 			t.Helper()
@@ -157,12 +157,12 @@ func TestRetentionFreesQuota(t *testing.T) {
 	})
 }
 
-// TestMessageMovesBeforeCount stores a team's message again and deletes the old one, as the leader does with a retained
-// message. That happens after the worker has got its work, so its count has neither of them.
+// TestMessageMovesBeforeCount stores a tenant's message again and deletes the old one, as the leader does with a
+// retained message. That happens after the worker has got its work, so its count has neither of them.
 func TestMessageMovesBeforeCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLeader(t)
-		l.team("a")
+		l.tenant("a")
 		l.must(access.Change{Limit: &access.Limit{Scope: access.Scope{Token: "a"}, Quota: access.Quota{StoredBytes: 9000}}})
 		l.publish("a/x", 1000)
 		wk := &worker{

@@ -27,8 +27,8 @@ func newWork(rng *rand.Rand) history.Work {
 	}
 }
 
-// team is the consumers of a cluster, and the person who looks after them.
-type team struct {
+// consumerSet is the consumers of a cluster, and the person who looks after them.
+type consumerSet struct {
 	c          *cluster
 	client     *client.Client
 	all        []*consumer
@@ -37,10 +37,10 @@ type team struct {
 }
 
 // startConsumers starts the consumers, and harms them until ctx ends.
-func (c *cluster) startConsumers(ctx context.Context, count int) *team {
+func (c *cluster) startConsumers(ctx context.Context, count int) *consumerSet {
 	c.rec.Work(c.plan.work)
 	caring, stop := context.WithCancel(context.Background())
-	t := &team{c: c, client: c.dialAll(), stopCaring: stop}
+	t := &consumerSet{c: c, client: c.dialAll(), stopCaring: stop}
 	for i := range count {
 		name := fmt.Sprintf("%s-c%d", c.site, i+1)
 		k := &consumer{c: c, name: name, rng: c.rng(name, 0), claimed: wait.NewSignal()}
@@ -63,7 +63,7 @@ func (c *cluster) startConsumers(ctx context.Context, count int) *team {
 
 // skipFailures records the skips so far, and skips whatever holds up the group. The checkers decide
 // later whether that should have been necessary.
-func (t *team) skipFailures(ctx context.Context) error {
+func (t *consumerSet) skipFailures(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, operatorWait)
 	defer cancel()
 	for g, err := range t.client.Groups(ctx, client.DescribeOptions{}) {
@@ -95,7 +95,7 @@ func (t *team) skipFailures(ctx context.Context) error {
 }
 
 // seek moves the group to a recent seq now and then, until ctx ends. That is ahead of a slot that lags.
-func (t *team) seek(ctx context.Context) {
+func (t *consumerSet) seek(ctx context.Context) {
 	for rng := t.c.rng("seeks", 0); wait.Sleep(ctx, upTo(rng, t.c.plan.storm*5/4)); {
 		g, err := t.client.Group(ctx, consumers.Group, client.DescribeOptions{})
 		if err != nil {
@@ -123,7 +123,7 @@ func (t *team) seek(ctx context.Context) {
 }
 
 // await waits until the consumers have caught up. Call it when all inputs are stored.
-func (t *team) await() {
+func (t *consumerSet) await() {
 	t.harm.Wait()
 	var running []string
 	for _, k := range t.all {
@@ -137,7 +137,7 @@ func (t *team) await() {
 }
 
 // end stops the consumers.
-func (t *team) end() {
+func (t *consumerSet) end() {
 	defer t.client.Close()
 	t.stopCaring()
 	t.care.Wait()
