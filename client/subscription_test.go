@@ -502,8 +502,8 @@ func TestAnotherClusterIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := filled(t, 2, 40)
 		cl := c.dial(t, Options{})
-		stranger := positionAt("elsewhere", 3, "**")
-		if _, err := cl.Subscribe(ctx, SubscribeOptions{From: Resume(stranger)}); !errors.Is(err, ErrOtherCluster) {
+		foreign := positionAt("elsewhere", 3, "**")
+		if _, err := cl.Subscribe(ctx, SubscribeOptions{From: Resume(foreign)}); !errors.Is(err, ErrOtherCluster) {
 			t.Fatal(err)
 		}
 		// The second node turns out to be another cluster's.

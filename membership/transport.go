@@ -19,7 +19,7 @@ const (
 	maxStreamBytes = 256 << 10
 	// Packets from addresses that aren't known as nodes are dropped above this rate per second.
 	strangePackets = 200
-	// packetBufferBytes is the kernel's buffer for packets, so that a burst from strangers doesn't
+	// packetBufferBytes is the kernel's buffer for packets, so that a burst from unauthenticated senders doesn't
 	// displace those of nodes.
 	packetBufferBytes = 2 << 20
 	maxPacketBytes    = 64 << 10
@@ -28,8 +28,8 @@ const (
 	errorPause   = 10 * time.Millisecond
 )
 
-// transport implements memberlist.Transport. Unlike memberlist's own, it bounds what strangers can cause: that one
-// accepts any number of connections, buffers 20 MiB for each, and allocates 64 KiB for each packet.
+// transport implements memberlist.Transport. Unlike memberlist's own, it bounds what unauthenticated senders can cause:
+// that one accepts any number of connections, buffers 20 MiB for each, and allocates 64 KiB for each packet.
 type transport struct {
 	guarded bool // see paddedVersion
 	tcp     *net.TCPListener
@@ -106,7 +106,7 @@ func (c limitedConn) Read(b []byte) (int, error) { return c.limited.Read(b) }
 
 func (t *transport) receive(isNode func(address string) bool) {
 	buffer := make([]byte, maxPacketBytes)
-	strangers := rate.NewLimiter(strangePackets, strangePackets)
+	unauthenticated := rate.NewLimiter(strangePackets, strangePackets)
 	for {
 		n, from, err := t.udp.ReadFromUDPAddrPort(buffer)
 		if errors.Is(err, net.ErrClosed) {
@@ -116,7 +116,7 @@ func (t *transport) receive(isNode func(address string) bool) {
 			continue
 		}
 		from = netip.AddrPortFrom(from.Addr().Unmap(), from.Port())
-		if n == 0 || t.guarded && buffer[0] == paddedVersion || !isNode(from.String()) && !strangers.Allow() {
+		if n == 0 || t.guarded && buffer[0] == paddedVersion || !isNode(from.String()) && !unauthenticated.Allow() {
 			continue
 		}
 		select {

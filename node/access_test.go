@@ -33,13 +33,13 @@ import (
 )
 
 // See package servicetest for the letters of the callers.
-const anyToken, strangers = servicetest.AnyToken, servicetest.Strangers
+const anyToken, unauthenticated = servicetest.AnyToken, servicetest.Unauthenticated
 
 // httpRights is servicetest.Rights for HTTP. Signing in takes its token from the body; package web tests it.
 var httpRights = map[string]string{
-	"GET /healthz":                           anyToken + strangers,
-	"GET /readyz":                            anyToken + strangers,
-	"GET /v1/openapi.json":                   anyToken + strangers,
+	"GET /healthz":                           anyToken + unauthenticated,
+	"GET /readyz":                            anyToken + unauthenticated,
+	"GET /v1/openapi.json":                   anyToken + unauthenticated,
 	"GET /metrics":                           anyToken,
 	"GET /debug/pprof/cmdline":               "no",
 	"GET /v1/status":                         anyToken,
@@ -54,8 +54,8 @@ var httpRights = map[string]string{
 	"GET /v1/topics?filter=a/**":             "noasc",
 	"GET /v1/explain?filter=a/**":            "noasc",
 
-	"GET /":                   anyToken + strangers,
-	"GET /v1/login":           anyToken + strangers,
+	"GET /":                   anyToken + unauthenticated,
+	"GET /v1/login":           anyToken + unauthenticated,
 	"GET /v1/session":         anyToken,
 	"GET /v1/cluster":         anyToken,
 	"GET /v1/subscriptions":   anyToken,
@@ -78,7 +78,7 @@ var httpRights = map[string]string{
 	"DELETE /v1/retention?filter=**":              "no",
 	"POST /v1/members/nobody?change=remove":       "nor",
 	"POST /v1/members/nobody?change=drain":        "nor",
-	"DELETE /v1/session":                          anyToken + strangers,
+	"DELETE /v1/session":                          anyToken + unauthenticated,
 
 	"GET /v1/messages/a/x?stale=true":                          "noasc",
 	"GET /v1/messages?filter=a/**&last=1&until=tip&stale=true": "noasc",
@@ -278,7 +278,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 			ok := got == codes.PermissionDenied
 			if strings.ContainsRune(allowed, letter) {
 				ok = !ok && got != codes.Unauthenticated && got != codes.Internal && got != codes.Unimplemented
-			} else if strings.ContainsRune(strangers, letter) {
+			} else if strings.ContainsRune(unauthenticated, letter) {
 				ok = got == codes.Unauthenticated
 			}
 			if !ok {

@@ -81,8 +81,8 @@ type Config struct {
 	// RunBytes limits the size of a sorted run. FanOut is how many segments or runs are merged at a time.
 	RunBytes int64
 	FanOut   int
-	// ConnectionBytes limits the memory that the connections of clients and strangers hold together. 0 means a third of
-	// the heap that the node plans with.
+	// ConnectionBytes limits the memory that the connections of clients, authenticated or not, hold together. 0 means a
+	// third of the heap that the node plans with.
 	ConnectionBytes int64
 	// LimitHeap sets the memory limit of the Go runtime in a container, unless GOMEMLIMIT is set. Use it if the process
 	// runs nothing but this node.

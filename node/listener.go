@@ -75,7 +75,7 @@ func (l *countingListener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 
-		// In a flood of strangers, the budget's queue is fairer than the kernel's backlog.
+		// In a flood of unauthenticated callers, the budget's queue is fairer than the kernel's backlog.
 		if l.admission != nil && !l.budget.Flooded() {
 			_ = l.admission.NewTask(admission.Start, 0).Acquire(context.Background()) // fails only with its context
 		}

@@ -37,7 +37,8 @@ func listenDial(t *testing.T, l *countingListener) net.Conn {
 	return c
 }
 
-// TestConnectionLimit checks that newcomers displace the oldest strangers, and that this is logged once.
+// TestConnectionLimit checks that newcomers displace the oldest unauthenticated connections, and that this is logged
+// once.
 func TestConnectionLimit(t *testing.T) {
 	l, log := start(t, 2)
 	var callers []net.Conn

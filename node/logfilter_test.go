@@ -74,7 +74,7 @@ func TestDeadNode(t *testing.T) {
 
 // TestFailedCalls checks how often a failing call is logged, depending on the other node's state in gossip.
 func TestFailedCalls(t *testing.T) {
-	refused, stranger := &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED},
+	refused, foreign := &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED},
 		errors.New("it refused: this is node c")
 	for _, c := range []struct {
 		state        string
@@ -86,10 +86,10 @@ func TestFailedCalls(t *testing.T) {
 		{"alive", refused, time.Second, 10 * time.Second, 1},
 		{"alive", refused, time.Second, 90 * time.Minute, 2},
 		{"alive", refused, 20 * time.Second, time.Hour, 0},
-		{"alive", stranger, time.Second, time.Second, 1},
-		{"dead", stranger, time.Second, time.Minute, 1},
+		{"alive", foreign, time.Second, time.Second, 1},
+		{"dead", foreign, time.Second, time.Minute, 1},
 		{"left", refused, time.Second, time.Minute, 0},
-		{"drained", stranger, time.Second, time.Minute, 0},
+		{"drained", foreign, time.Second, time.Minute, 0},
 	} {
 		f, logged := newLogFilter(), 0
 		f.states["b"] = c.state

@@ -204,7 +204,8 @@ func TestMQTTWebSocketOrigins(t *testing.T) {
 	}
 }
 
-// TestMQTTShutdown checks that a node saves the sessions before it stops, and that strangers don't hold it up.
+// TestMQTTShutdown checks that a node saves the sessions before it stops, and that unauthenticated callers don't hold
+// it up.
 func TestMQTTShutdown(t *testing.T) {
 	t.Parallel()
 	c := withMQTT(t)
@@ -233,16 +234,17 @@ func TestMQTTShutdown(t *testing.T) {
 	}
 }
 
-// TestMQTTStrangers checks that connections without a complete CONNECT count toward the strangers' memory.
-func TestMQTTStrangers(t *testing.T) {
+// TestMQTTUnauthenticatedCallers checks that connections without a complete CONNECT count toward the unauthenticated
+// callers' memory.
+func TestMQTTUnauthenticatedCallers(t *testing.T) {
 	t.Parallel()
 	at, _ := boot(t, withMQTT(t))
-	const strangers = 3
-	for _, start := range [strangers]string{"", "GET / HT", "\x10\xff\x03"} {
+	const unauthenticated = 3
+	for _, start := range [unauthenticated]string{"", "GET / HT", "\x10\xff\x03"} {
 		must.Get(io.WriteString(dialDevice(t, at.MQTT, nil, packet.V5), start))
 	}
 	dialDevice(t, at.MQTT, nil, packet.V5).connect("", "")
-	wants(t, get(at.HTTP, "/metrics"), fmt.Sprintf("chorale_connections_of_strangers %d\n", strangers))
+	wants(t, get(at.HTTP, "/metrics"), fmt.Sprintf("chorale_unauthenticated_connections %d\n", unauthenticated))
 	huge := dialDevice(t, at.MQTT, nil, packet.V5)
 	must.Get(io.WriteString(huge, "\x10\x80\x80\x40")) // a CONNECT of 1 MiB
 	go huge.Write(append([]byte("\x00\x04MQTT\x04\x02\x00\x00\x00\x00"), make([]byte, 1<<20)...))

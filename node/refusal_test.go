@@ -39,7 +39,7 @@ func TestStaysUp(t *testing.T) {
 	_, stop := boot(t, c)
 	must.Get(0, stop())
 	recoverNode(t, c.Dir) // for a snapshot
-	sound, stranger := c.Dir, must.Get(certs.Files{CA: c.TLS.CA}.ClientConfig())
+	sound, unauthenticated := c.Dir, must.Get(certs.Files{CA: c.TLS.CA}.ClientConfig())
 	for _, row := range []struct{ file, start, want string }{
 		{"refusal.json", `{"reason": "forked", "text": "the saved text"}`, "the saved text"},
 		{"refusal.json", "{", "refusal.json is damaged"},
@@ -64,19 +64,19 @@ func TestStaysUp(t *testing.T) {
 		w.start(c.ID)
 		var s *api.GetStatusResponse
 		within(t, "the node refuses: "+row.want, func() bool {
-			caller := must.Get(client.Dial([]string{c.API}, client.Options{TLS: stranger, Nodes: client.GivenOnly}))
+			caller := must.Get(client.Dial([]string{c.API}, client.Options{TLS: unauthenticated, Nodes: client.GivenOnly}))
 			defer caller.Close()
 			s, _ = admin.New(caller).Status(t.Context(), c.API)
 			return s.GetState() == "refused"
 		})
 		wants(t, s.NotReady, row.want)
 		if s.ClusterId != "" || s.Version != "" || len(s.Members) > 0 {
-			t.Errorf("a stranger gets %v", s)
+			t.Errorf("an unauthenticated caller gets %v", s)
 		}
 		n := tlsNode{Addresses: Addresses{HTTP: c.HTTP}}
-		wants(t, n.callHTTP(stranger, "/healthz"), "200 OK")
-		wants(t, n.callHTTP(stranger, "/readyz"), "503", row.want)
-		wants(t, n.callHTTP(stranger, "/metrics"), "chorale_ready 0", `kind="refused"`)
+		wants(t, n.callHTTP(unauthenticated, "/healthz"), "200 OK")
+		wants(t, n.callHTTP(unauthenticated, "/readyz"), "503", row.want)
+		wants(t, n.callHTTP(unauthenticated, "/metrics"), "chorale_ready 0", `kind="refused"`)
 		if filepath.Dir(row.file) == "." && !maps.Equal(before, hashFiles(c.Dir)) {
 			t.Errorf("%s: the node has changed its directory", row.want)
 		}

@@ -164,7 +164,7 @@ groups:
   - name: chorale-mqtt
     rules:
       - alert: ChoraleMQTTRefusals
-        # A client that is stuck tries again and again. Strangers can't cause these reasons.
+        # A client that is stuck tries again and again. Unauthenticated callers can't cause these reasons.
         expr: sum by (job, reason) (increase(chorale_mqtt_refused_total{reason=~"denied|invalid|too_large|quota"}[10m])) > 0
         for: 15m
         labels: {severity: warning}

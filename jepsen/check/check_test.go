@@ -119,7 +119,7 @@ func TestAnomalies(t *testing.T) {
 			return append(s, history.Message{Seq: 6, Prev: 5, Time: 13, Topic: "b", Body: []byte("u2")})
 		}, []string{"duplicate"}},
 		{"a message that was never published", func(h *history.History, s []history.Message) []history.Message {
-			return append(s, history.Message{Seq: 6, Time: 13, Topic: "c", Body: []byte("stranger")})
+			return append(s, history.Message{Seq: 6, Time: 13, Topic: "c", Body: []byte("foreign")})
 		}, []string{"unexpected"}},
 		{"a message with another topic", func(h *history.History, s []history.Message) []history.Message {
 			h.Units[2].Messages[0].Topic = "c"

@@ -19,7 +19,7 @@ import (
 // endless is a number of requests that no attack reaches.
 const endless = 1 << 29
 
-func attacks(p plan) []maneuver { return append(strangerAttacks(), stuckClients(p)...) }
+func attacks(p plan) []maneuver { return append(unauthenticatedAttacks(), stuckClients(p)...) }
 
 // encode returns a gRPC message.
 func encode(m proto.Message) []byte {
@@ -102,7 +102,7 @@ func pipelined(request []byte, read bool) func(*line) {
 	}
 }
 
-func strangerAttacks() (list []maneuver) {
+func unauthenticatedAttacks() (list []maneuver) {
 	hello, garbage := clientHello(), make([]byte, 1<<20)
 	rand.Read(garbage)
 	names := ports{apiPort: "API", httpPort: "HTTP", mqttPort: "MQTT", raftPort: "Raft", gossipPort: "gossip"}

@@ -1,4 +1,4 @@
-// Siege attacks three secured nodes on all their ports, as strangers and as stuck clients, while another tenant
+// Siege attacks three secured nodes on all their ports, as unauthenticated and as stuck clients, while another tenant
 // publishes and reads. Then it kills the nodes, and starts them again. It fails if a node ends or exceeds its memory,
 // or if the honest tenant loses a message or waits too long. It needs Linux. Run it with "make siege". Arguments after
 // "--" go to the nodes.

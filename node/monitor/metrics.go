@@ -246,14 +246,17 @@ func (c BudgetCollector) Collect(out chan<- prometheus.Metric) {
 		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(Namespace+"_"+name, help, nil, labels), kind, value)
 	}
 	gauge := func(name, help string, value int64) { emit(prometheus.GaugeValue, name, help, float64(value), nil) }
-	gauge("connections", "Open connections of clients and strangers. Those of other nodes don't count.", int64(s.Open))
+	gauge("connections", "Open connections of clients, authenticated or not. Those of other nodes don't count.",
+		int64(s.Open))
 	gauge("connections_limit", "How many connections the open file limit allows.", int64(s.Connections))
-	gauge("connections_of_strangers", "Open connections that haven't shown valid credentials.", int64(s.OpenStrangers))
-	gauge("connection_memory_bytes", "Estimated memory that the connections of clients and strangers hold.", s.HeldBytes)
+	gauge("unauthenticated_connections", "Open connections that haven't shown valid credentials.",
+		int64(s.OpenUnauthenticated))
+	gauge("connection_memory_bytes", "Estimated memory that the connections of clients hold, authenticated or not.",
+		s.HeldBytes)
 	gauge("connection_memory_limit_bytes", "The limit of chorale_connection_memory_bytes; see --connection-memory.",
 		s.Bytes)
 	emit(prometheus.CounterValue, "connection_wait_seconds_total",
-		"Time that strangers have waited for processor time, and calls for memory.", s.Waited.Seconds(), nil)
+		"Time that unauthenticated callers have waited for processor time, and calls for memory.", s.Waited.Seconds(), nil)
 	for reason, n := range s.Closed {
 		emit(prometheus.CounterValue, "connections_closed_total",
 			"Connections that this node closed to protect itself, by reason: memory, descriptors, stalled, revoked, "+

@@ -56,7 +56,7 @@ func TestAdministratorsEndTheSessionsOfTheirTenant(t *testing.T) {
 	run(t, func(r *rig) {
 		own := []string{"a/**"}
 		admin := r.as(r.token("a", &api.Rights{Admin: own}))
-		stranger := r.as(r.token("b", &api.Rights{Admin: []string{"b/**"}, Operate: true}))
+		otherTenant := r.as(r.token("b", &api.Rights{Admin: []string{"b/**"}, Operate: true}))
 		q := &api.CreateTokenRequest{Name: "devices", Rights: &api.Rights{Publish: own}}
 		secret := []byte(must.Get(service.CreateToken.Do(r.ctx, admin, q)).Secret)
 		connect := func(id string) *client {
@@ -77,9 +77,9 @@ func TestAdministratorsEndTheSessionsOfTheirTenant(t *testing.T) {
 		connected := connect("app")
 
 		equal(t, r.away(admin, 0), []string{"app-new", "app-old"})
-		equal(t, r.away(stranger, time.Minute), []string{"app-of-root", "app-old"}) // it operates the cluster
+		equal(t, r.away(otherTenant, time.Minute), []string{"app-of-root", "app-old"}) // it operates the cluster
 		equal(t, r.away(r.as(r.token("c", &api.Rights{Admin: own})), 0), []string{})
-		equal(t, end(stranger, &api.EndMQTTSessionsRequest{Search: "app"}), []string{})
+		equal(t, end(otherTenant, &api.EndMQTTSessionsRequest{Search: "app"}), []string{})
 		equal(t, end(admin, &api.EndMQTTSessionsRequest{Search: "devices", DryRun: true}),
 			[]string{"app", "app-new", "app-old"})
 		_, err := service.EndMQTTSessions.Do(r.ctx, admin, &api.EndMQTTSessionsRequest{})

@@ -19,7 +19,8 @@ import (
 // This file has the beginning and the end of a connection.
 
 const (
-	// A stranger has connectWait to send a CONNECT of at most maxConnectBytes. The node then has as long to answer.
+	// An unauthenticated caller has connectWait to send a CONNECT of at most maxConnectBytes. The node then has as long to
+	// answer.
 	connectWait     = 10 * time.Second
 	maxConnectBytes = 64 << 10
 	// These limits keep a session within the size of a register.

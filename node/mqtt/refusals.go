@@ -114,7 +114,7 @@ type refusal struct {
 	err                         error
 }
 
-// tenant is the tenant of a client. The zero value stands for all strangers.
+// tenant is the tenant of a client. The zero value stands for all unauthenticated callers.
 type tenant struct {
 	id    access.ID
 	known bool
@@ -143,7 +143,7 @@ func (c *conn) report(what, topic string, err error) {
 	if c.identity != nil {
 		r.tenant, r.who = tenant{c.identity.Tenant, true}, c.identity.Who
 	}
-	if c.caller == nil && r.cause.permanent() { // strangers must not raise the alert for these causes
+	if c.caller == nil && r.cause.permanent() { // unauthenticated callers must not raise the alert for these causes
 		r.cause = causeProtocol
 	}
 	c.broker.report(r)

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-func TestRequestOfStrangerIsNotRead(t *testing.T) {
+func TestRequestOfUnauthenticatedCallerIsNotRead(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	ctx := r.with(&api.TokenSecret{Secret: "wrong"})

@@ -92,7 +92,7 @@ func TestWhoMayDoWhat(t *testing.T) {
 			ok := got == Denied
 			if strings.ContainsRune(row.Allowed, letter) {
 				ok = !ok && got != Unauthenticated && got != Internal && got != Unavailable
-			} else if strings.ContainsRune(servicetest.Strangers, letter) {
+			} else if strings.ContainsRune(servicetest.Unauthenticated, letter) {
 				ok = got == Unauthenticated
 			}
 			if !ok {

@@ -14,7 +14,7 @@ import (
 
 const (
 	// verifyCost is about the processor time for checking a signature, and jwtByteCost that for parsing a byte of the
-	// worst JWT. Only strangers pay them.
+	// worst JWT. Only unauthenticated callers pay them.
 	verifyCost, jwtByteCost = 200 * time.Microsecond, 150 * time.Nanosecond
 	// clockSkew is how far the provider's clock may be ahead of the cluster's. There is no such grace after an expiry.
 	clockSkew = time.Minute
@@ -45,7 +45,7 @@ func (s *core) recognizeJWT(ctx context.Context, r *rule, jwt string) (*Caller, 
 			"start all nodes with --oidc-issuer, or use a token from chorale tokens create")
 	}
 	cost := verifyCost + time.Duration(len(jwt))*jwtByteCost
-	claims, err := provider.Verify(ctx, jwt, func() error { return budget.ThrottleStranger(ctx, cost) })
+	claims, err := provider.Verify(ctx, jwt, func() error { return budget.ThrottleUnauthenticated(ctx, cost) })
 	if err != nil {
 		return nil, ProviderError(err)
 	}

@@ -117,7 +117,7 @@ func (q *refusalQueue) len() int {
 	return len(q.waiting)
 }
 
-// expiredToken is the error for a token that the cluster knows, so its caller isn't a stranger.
+// expiredToken is the error for a token that the cluster knows, so its caller is authenticated.
 type expiredToken struct {
 	error
 	token *access.Token
@@ -152,7 +152,7 @@ func (s *Caller) noteRefusal(action string, err error) {
 	queue := &s.refusedKnown
 	switch known, isPerson := errors.AsType[refusedPerson](err); {
 	case isPerson: // anybody with an account at the provider can cause this
-		queue, r.By, r.Person, r.caller = &s.refusedStrangers, known.who(), known.person, "oidc:"+known.Subject
+		queue, r.By, r.Person, r.caller = &s.refusedUnauthenticated, known.who(), known.person, "oidc:"+known.Subject
 	case r.token != nil:
 		r.tenant = strconv.FormatUint(uint64(s.policy().Tenant(r.token).ID), 10)
 		r.caller = r.token.Identity() + " " + r.Certificate
@@ -160,7 +160,7 @@ func (s *Caller) noteRefusal(action string, err error) {
 		r.By, r.tenant, r.caller = "certificate "+s.key.Name, "certificates", r.Certificate
 	default:
 		host, _, _ := net.SplitHostPort(s.address)
-		queue, r.By, r.caller = &s.refusedStrangers, "stranger", cmp.Or(host, s.address)
+		queue, r.By, r.caller = &s.refusedUnauthenticated, "unauthenticated", cmp.Or(host, s.address)
 	}
 	if queue.add(r) {
 		s.metrics.Suppressed.Inc()
@@ -182,7 +182,7 @@ func (s *Service) RefuseHandshake(protocol, address string, c *x509.Certificate,
 // RecordRefusals writes refused calls to the audit log until ctx ends.
 func (s *Service) RecordRefusals(ctx context.Context) error {
 	var writers sync.WaitGroup
-	for _, q := range []*refusalQueue{&s.refusedKnown, &s.refusedStrangers} {
+	for _, q := range []*refusalQueue{&s.refusedKnown, &s.refusedUnauthenticated} {
 		writers.Go(func() { s.writeRefusals(ctx, q) })
 	}
 	writers.Wait()

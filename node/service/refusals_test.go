@@ -35,7 +35,7 @@ func TestEachRefusalIsNotedOnce(t *testing.T) {
 	for _, name := range slices.DeleteFunc(names, func(name string) bool { return name == GetMetrics.name }) {
 		letters := "sb"
 		if name == "Subscribe" { // these fail before the call matters, and some must wait for the leader
-			letters += servicetest.Strangers
+			letters += servicetest.Unauthenticated
 		}
 		for _, letter := range letters {
 			c := callers[letter]
@@ -48,10 +48,11 @@ func TestEachRefusalIsNotedOnce(t *testing.T) {
 				try(t.Context(), s, name)
 			}
 			_, known := takeAll(&r.service.refusedKnown)
-			_, strangers := takeAll(&r.service.refusedStrangers)
+			_, unauthenticated := takeAll(&r.service.refusedUnauthenticated)
 			known += (len(r.auditLog()) - before) / 2 // an audited call has its own records
-			if known+strangers != 1 || (strangers == 1) != strings.ContainsRune("012", letter) {
-				t.Errorf("%s by %c: %d refusals of known callers, and %d of strangers", name, letter, known, strangers)
+			if known+unauthenticated != 1 || (unauthenticated == 1) != strings.ContainsRune("012", letter) {
+				t.Errorf("%s by %c: %d refusals of known callers, and %d of unauthenticated callers",
+					name, letter, known, unauthenticated)
 			}
 		}
 	}
@@ -116,7 +117,7 @@ func TestRefusalsInTheAuditLog(t *testing.T) {
 	writer.Go(func() { r.service.RecordRefusals(ctx) })
 	var known auditRecord
 	r.Until("the log accounts for all refusals", func() bool {
-		strangers, records := 0, 0
+		unauthenticated, records := 0, 0
 		for _, b := range r.auditLog() {
 			var record auditRecord
 			must.Get(0, json.Unmarshal(b, &record))
@@ -124,15 +125,15 @@ func TestRefusalsInTheAuditLog(t *testing.T) {
 				t.Fatalf("record %s", b)
 			}
 			switch record.By {
-			case "stranger":
-				strangers, records = strangers+1+int(record.Suppressed), records+1
+			case "unauthenticated":
+				unauthenticated, records = unauthenticated+1+int(record.Suppressed), records+1
 			case "others":
-				strangers += int(record.Suppressed)
+				unauthenticated += int(record.Suppressed)
 			case "token s":
 				known = record
 			}
 		}
-		return strangers == flood && records == refusalsPerTenant && known.Refused
+		return unauthenticated == flood && records == refusalsPerTenant && known.Refused
 	})
 	if got := fmt.Sprintln(known.Action, known.Result, known.Protocol, known.From, known.Tokens[0].Name); got !=
 		"Get PermissionDenied grpc 10.1.0.1:1 s\n" || !strings.Contains(known.Error, "[secret]/[secret]/") {

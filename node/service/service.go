@@ -100,8 +100,8 @@ type core struct {
 	groupWatch *monitor.GroupWatch
 
 	localSignIns localSignIns
-	// Strangers have a queue of their own, so they can't delay the records of other callers.
-	refusedKnown, refusedStrangers refusalQueue
+	// Unauthenticated callers have a queue of their own, so they can't delay the records of other callers.
+	refusedKnown, refusedUnauthenticated refusalQueue
 	// life ends when the node stops. Streams then end, and their clients go to other nodes.
 	life context.Context
 	end  context.CancelFunc

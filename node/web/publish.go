@@ -192,7 +192,8 @@ type publishing interface {
 	Precheck(context.Context, *service.Caller) error
 }
 
-// publisherBody authenticates the caller before it reads the body, so that strangers can't fill the node's memory.
+// publisherBody authenticates the caller before it reads the body, so that unauthenticated callers can't fill the
+// node's memory.
 func (x *exchange) publisherBody(call publishing, limit int) ([]byte, error) {
 	ctx := x.context()
 	if err := x.authenticate(ctx, call); err != nil {

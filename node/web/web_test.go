@@ -307,7 +307,7 @@ func TestCredentials(t *testing.T) {
 	s.want("DELETE /v1/session", "204...Max-Age=0", "Host: any.example")
 }
 
-func TestBodyOfStrangerIsNotRead(t *testing.T) {
+func TestBodyOfUnauthenticatedCallerIsNotRead(t *testing.T) {
 	h := &Handler{Service: gate(func(service.Credentials) error { return refusal(service.Unauthenticated, "no") })}
 	for _, path := range []string{"/v1/messages", "/v1/messages/a", "/v1/commit/g?slot=0&claim=1"} {
 		w := httptest.NewRecorder()

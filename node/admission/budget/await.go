@@ -7,9 +7,9 @@ import (
 	"chorale/node/admission/quota"
 )
 
-// ThrottleStranger waits until the strangers may take this much processor time. It returns at once if the call's
-// connection has shown valid credentials.
-func ThrottleStranger(ctx context.Context, cost time.Duration) error {
+// ThrottleUnauthenticated waits until unauthenticated callers may take this much processor time. It returns at once if
+// the call's connection has shown valid credentials.
+func ThrottleUnauthenticated(ctx context.Context, cost time.Duration) error {
 	return Await(ctx, func(held context.Context) error { return From(ctx).awaitWork(held, cost) })
 }
 

@@ -1,10 +1,10 @@
 // Package budget bounds what connections can take from a node: memory, file descriptors, and the processor time of
 // callers without credentials.
 //
-// Every accepted connection has an owner. It belongs to the strangers until it makes a call with valid credentials, and
-// then to the tenant of that token, or to the other nodes. An owner that takes much has to wait. If waiting isn't
-// enough, the owner that holds most loses connections. The other nodes never wait and never lose a connection. See
-// DESIGN.md.
+// Every accepted connection has an owner. The connection is unauthenticated until it makes a call with valid
+// credentials, and then to the tenant of that token, or to the other nodes. An owner that takes much has to wait. If
+// waiting isn't enough, the owner that holds most loses connections. The other nodes never wait and never lose a
+// connection. See DESIGN.md.
 package budget
 
 import (
@@ -31,17 +31,18 @@ type Limits struct {
 // maxShareBytes limits the shares of Limits.Bytes on a large machine, where more buffers wouldn't make anything faster.
 const maxShareBytes = 256 << 20
 
-// strangerBytes is what all strangers may hold together.
-func (l Limits) strangerBytes() int64 { return min(l.Bytes/2, maxShareBytes) }
+// unauthenticatedBytes is what all unauthenticated callers may hold together.
+func (l Limits) unauthenticatedBytes() int64 { return min(l.Bytes/2, maxShareBytes) }
 
 // bufferBytes is how many bytes a tenant may have unsent, and how many unread, before its calls wait.
 func (l Limits) bufferBytes() int64 { return min(l.Bytes/4, maxShareBytes) }
 
-// The strangers together may use workShare of the processors. While they are idle, they save up for workBurst. A longer
-// burst would fill the scheduler's queues, and Raft's heartbeats would wait behind it.
+// Unauthenticated callers together may use workShare of the processors. While they are idle, they save up for
+// workBurst. A longer burst would fill the scheduler's queues, and Raft's heartbeats would wait behind it.
 const workShare, workBurst = 0.05, 2 * time.Second
 
-// Strangers from familiar hosts have regularShare for their first regularPayments, which is enough to show credentials.
+// Unauthenticated callers from familiar hosts have regularShare for their first regularPayments, which is enough to
+// show credentials.
 const regularShare, regularPayments = 0.1, 2
 
 // Budget accounts for the connections of one node. It is safe for concurrent use.
@@ -50,10 +51,10 @@ type Budget struct {
 	log    hclog.Logger
 	warn   rate.Sometimes
 
-	held             atomic.Int64 // bytes of all owners but the other nodes
-	strangers, peers *account
-	// These throttles are for strangers. Those from a familiar host begin at regulars. So a flood from many addresses
-	// doesn't delay other nodes and regular clients when they reconnect.
+	held                   atomic.Int64 // bytes of all owners but the other nodes
+	unauthenticated, peers *account
+	// These throttles are for unauthenticated callers. Those from a familiar host begin at regulars. So a flood from many
+	// addresses doesn't delay other nodes and regular clients when they reconnect.
 	unknown, regulars *throttle
 	familiar          familiarHosts
 	closed            map[Reason]*atomic.Uint64
@@ -73,7 +74,7 @@ func New(l Limits, log hclog.Logger) *Budget {
 		limits: l, log: log, warn: rate.Sometimes{Interval: time.Minute},
 		closed: map[Reason]*atomic.Uint64{}, conns: map[*Conn]struct{}{}, tenants: map[uint64]*account{},
 	}
-	b.strangers, b.peers = newAccount(), newAccount()
+	b.unauthenticated, b.peers = newAccount(), newAccount()
 	b.unknown, b.regulars = b.newThrottle(workShare), b.newThrottle(regularShare)
 	for _, r := range Reasons {
 		b.closed[r] = new(atomic.Uint64)
@@ -109,7 +110,7 @@ func (h *holding) add(d holding) {
 	h.unread += d.unread
 }
 
-// account is what a tenant holds, or all strangers, or all other nodes.
+// account is what a tenant holds, or all unauthenticated callers, or all other nodes.
 type account struct {
 	total, unsent, unread atomic.Int64 // unsent includes what is reserved
 	largest               atomic.Int64 // the bytes of the largest recent response; each sweep takes an eighth off
@@ -171,14 +172,14 @@ func (b *Budget) Run(ctx context.Context) error {
 // Status describes the use of a budget.
 type Status struct {
 	Limits
-	// Connections and their bytes, without those of other nodes. The totals include the strangers.
-	Open, OpenStrangers      int
-	HeldBytes                int64
-	UnsentBytes, UnreadBytes int64
-	Calls                    int
+	// Connections and their bytes, without those of other nodes. The totals include unauthenticated callers.
+	Open, OpenUnauthenticated int
+	HeldBytes                 int64
+	UnsentBytes, UnreadBytes  int64
+	Calls                     int
 	// Closed counts the connections that the budget has closed.
 	Closed map[Reason]uint64
-	// Waited is the total time that strangers have waited for processor time, and calls for memory.
+	// Waited is the total time that unauthenticated callers have waited for processor time, and calls for memory.
 	Waited time.Duration
 }
 
@@ -197,8 +198,8 @@ func (b *Budget) Status() Status {
 			s.UnsentBytes += c.held.unsent
 			s.UnreadBytes += c.held.unread
 		}
-		if c.account == b.strangers {
-			s.OpenStrangers++
+		if c.account == b.unauthenticated {
+			s.OpenUnauthenticated++
 		}
 		c.mu.Unlock()
 	}

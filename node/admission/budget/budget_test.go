@@ -124,7 +124,7 @@ func greet(b *Budget, from string) (*Conn, time.Duration) {
 	return c, time.Since(start)
 }
 
-func TestHandshakesOfStrangersAreLimited(t *testing.T) {
+func TestHandshakesOfUnauthenticatedCallersAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBudget(1<<30, 1<<20)
 		for range 3000 {
@@ -136,7 +136,7 @@ func TestHandshakesOfStrangersAreLimited(t *testing.T) {
 				t.Errorf("a newcomer from %s waited %v", from, waited)
 			}
 		}
-		time.Sleep(maxStrangerWait)
+		time.Sleep(maxUnauthenticatedWait)
 		if busy := b.Status().Closed[Busy]; busy < 2300 || busy > 2500 { // the burst pays for 100, and each second for 50
 			t.Errorf("%d handshakes were refused", busy)
 		}
@@ -161,7 +161,7 @@ func TestCrowdIsNoFlood(t *testing.T) {
 	})
 }
 
-func TestOnlyStrangersWaitForProcessorTime(t *testing.T) {
+func TestOnlyUnauthenticatedCallersWaitForProcessorTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBudget(1<<30, 100)
 		s := &script{from: "10.0.0.1"}
@@ -181,7 +181,7 @@ func TestOnlyStrangersWaitForProcessorTime(t *testing.T) {
 		}
 
 		if working, reading := measure(); working < time.Second || reading < time.Second {
-			t.Errorf("a stranger waited only %v for work, and %v for its bytes", working, reading)
+			t.Errorf("an unauthenticated caller waited only %v for work, and %v for its bytes", working, reading)
 		}
 
 		k.Identify(owner(1, 1))
@@ -256,7 +256,7 @@ func TestFramesAreFollowed(t *testing.T) {
 	})
 }
 
-func TestStrangerIsNotReadAhead(t *testing.T) {
+func TestUnauthenticatedCallerIsNotReadAhead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBudget(1<<30, 100)
 		c, conn, s := watch(b)
@@ -383,7 +383,7 @@ func TestFloodFromManyAddresses(t *testing.T) {
 		if c, waited := greet(b, "10.0.0.1"); c.isClosed() || waited > 0 {
 			t.Errorf("a familiar host waited %v", waited)
 		}
-		time.Sleep(2 * maxStrangerWait)
+		time.Sleep(2 * maxUnauthenticatedWait)
 	})
 }
 
@@ -403,7 +403,7 @@ func TestCrowdOvertakesFlood(t *testing.T) {
 				waits <- waited
 			}()
 		}
-		time.Sleep(2 * maxStrangerWait)
+		time.Sleep(2 * maxUnauthenticatedWait)
 		for range cap(waits) {
 			if waited := <-waits; waited > time.Second {
 				t.Fatalf("a client of the crowd waited %v", waited)
@@ -433,7 +433,7 @@ func TestHealthCheckKeepsNoRevokedConnectionInItsTenant(t *testing.T) {
 	c.begin()
 	c.mu.Unlock()
 	b.Sweep()
-	if b.Status().OpenStrangers != 1 {
+	if b.Status().OpenUnauthenticated != 1 {
 		t.Error("the connection still counts for the tenant")
 	}
 }

@@ -220,7 +220,8 @@ func (k *Call) Keep(release func()) {
 	}
 }
 
-// awaitWork waits until the strangers can pay for work that the handler is about to do. It fails only if ctx ends.
+// awaitWork waits until unauthenticated callers can pay for work that the handler is about to do. It fails only if ctx
+// ends.
 func (k *Call) awaitWork(ctx context.Context, cost time.Duration) error {
 	if k == nil || k.conn.known.Load() {
 		return nil

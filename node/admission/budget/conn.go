@@ -9,11 +9,11 @@ import (
 	"chorale/internal/wait"
 )
 
-// maxStrangerWait is how long a stranger's connection waits for processor time before it is closed.
-const maxStrangerWait = 10 * time.Second
+// maxUnauthenticatedWait is how long an unauthenticated connection waits for processor time before it is closed.
+const maxUnauthenticatedWait = 10 * time.Second
 
-// Conn is an accepted connection. While the strangers have used up their processor time, their reads wait, even beyond
-// their deadline. It is safe for concurrent use, but only one goroutine may read at a time.
+// Conn is an accepted connection. While unauthenticated callers have used up their processor time, their reads wait,
+// even beyond their deadline. It is safe for concurrent use, but only one goroutine may read at a time.
 type Conn struct {
 	net.Conn
 	budget  *Budget
@@ -24,13 +24,13 @@ type Conn struct {
 	source  string        // the remote host and the local port
 	done    chan struct{} // closed by Close
 	changed wait.Signal   // wakes a read that waits
-	known   atomic.Bool   // the owner is no stranger
+	known   atomic.Bool   // the owner is authenticated
 
 	mu      sync.Mutex
 	closed  bool
 	evicted Reason // "" unless the budget has closed the connection
 	account *account
-	owner   *Owner // of the last call that had credentials; nil for strangers and other nodes
+	owner   *Owner // of the last call that had credentials; nil for unauthenticated callers and other nodes
 	held    holding
 	calls   map[*Call]struct{}
 	// The calls that are not identified, that are public, and the messages that have arrived but that
@@ -40,9 +40,9 @@ type Conn struct {
 	preamble                      int64 // bytes; see preambleFactor
 	unpaid                        int64 // bytes that were read, but not paid for
 	// credit is processor time that the connection has paid for, but not used. If it is negative, the next read pays.
-	// Only a stranger pays.
+	// Only an unauthenticated caller pays.
 	credit   time.Duration
-	paid     time.Duration // as a stranger
+	paid     time.Duration // while unauthenticated
 	payments int
 	// While a write is under way, gRPC can't drop anything from its queue. So parkedBytes holds what
 	// would be released meanwhile.
@@ -65,7 +65,7 @@ func (b *Budget) Add(raw net.Conn) *Conn {
 		regular: b.familiar.has(from),
 		done:    make(chan struct{}),
 		changed: wait.NewSignal(),
-		account: b.strangers,
+		account: b.unauthenticated,
 	}
 	c.add(holding{total: silentConnBytes})
 	b.mu.Lock()
@@ -80,7 +80,7 @@ func (b *Budget) Add(raw net.Conn) *Conn {
 	return c
 }
 
-// Flooded reports whether strangers are queuing for processor time.
+// Flooded reports whether unauthenticated callers are queuing for processor time.
 func (b *Budget) Flooded() bool { return b.unknown.queued()+b.regulars.queued() > 0 }
 
 // address is a remote address that leads back to its connection, through any layers such as TLS.
@@ -141,9 +141,9 @@ func (c *Conn) transfer(to *account, o *Owner) {
 	b.book(from, c.held.negated())
 	b.book(to, c.held)
 	c.account = to
-	c.known.Store(to != b.strangers)
-	if from == b.strangers {
-		// The strangers get their time back, so an honest crowd isn't held to their share.
+	c.known.Store(to != b.unauthenticated)
+	if from == b.unauthenticated {
+		// Unauthenticated callers get their time back, so an honest crowd isn't held to their share.
 		queue.reward(c.source, c.paid)
 		b.familiar.add(c.host)
 	}
@@ -156,7 +156,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 	if err := c.pay(false); err != nil {
 		return 0, err
 	}
-	if !c.known.Load() { // a stranger pays in small steps
+	if !c.known.Load() { // an unauthenticated caller pays in small steps
 		b = b[:min(len(b), maxFrameBytes)]
 	}
 	n, err := c.Conn.Read(b)
@@ -189,7 +189,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 
 // debt returns the processor time that the connection must pay before it reads on. The caller holds c.mu.
 func (c *Conn) debt(buffered bool) time.Duration {
-	if c.account != c.budget.strangers {
+	if c.account != c.budget.unauthenticated {
 		return 0
 	}
 	if !buffered {
@@ -199,7 +199,7 @@ func (c *Conn) debt(buffered bool) time.Duration {
 	return max(-c.credit, 0)
 }
 
-// throttle returns the throttle that a stranger's connection pays. The caller holds c.mu.
+// throttle returns the throttle that an unauthenticated connection pays. The caller holds c.mu.
 func (c *Conn) throttle() *throttle {
 	if c.regular && c.payments < regularPayments {
 		return c.budget.regulars
@@ -207,8 +207,8 @@ func (c *Conn) throttle() *throttle {
 	return c.budget.unknown
 }
 
-// pay waits until a stranger's connection has paid its debt. While bytes are still buffered, they aren't charged: they
-// may contain credentials.
+// pay waits until an unauthenticated connection has paid its debt. While bytes are still buffered, they aren't charged:
+// they may contain credentials.
 func (c *Conn) pay(buffered bool) error {
 	for {
 		c.mu.Lock()
@@ -229,7 +229,7 @@ func (c *Conn) pay(buffered bool) error {
 		c.mu.Lock()
 		c.payments++
 		c.credit += debt + advance
-		if c.account == c.budget.strangers && (t == nil || t.cost > 0) {
+		if c.account == c.budget.unauthenticated && (t == nil || t.cost > 0) {
 			c.paid += debt + advance
 		}
 		c.mu.Unlock()
@@ -239,7 +239,7 @@ func (c *Conn) pay(buffered bool) error {
 // await waits for a ticket. It returns false if the connection is closed or gets another owner first.
 func (c *Conn) await(m *throttle, t *ticket) bool {
 	defer c.budget.countWait(time.Now())
-	late := time.After(maxStrangerWait)
+	late := time.After(maxUnauthenticatedWait)
 	for same := true; same; {
 		select {
 		case <-t.granted:
@@ -250,7 +250,7 @@ func (c *Conn) await(m *throttle, t *ticket) bool {
 		case <-c.done:
 		}
 		c.mu.Lock()
-		same = c.account == c.budget.strangers && !c.closed
+		same = c.account == c.budget.unauthenticated && !c.closed
 		c.mu.Unlock()
 	}
 	return !m.cancel(t)
@@ -283,7 +283,8 @@ func (c *Conn) release() bool {
 	for k := range c.calls {
 		k.closeStream()
 	}
-	if unused := min(c.credit-time.Duration(c.unpaid)*byteCost, c.paid); c.account == c.budget.strangers && unused > 0 {
+	unused := min(c.credit-time.Duration(c.unpaid)*byteCost, c.paid)
+	if c.account == c.budget.unauthenticated && unused > 0 {
 		c.throttle().refund(unused)
 	}
 	c.add(c.held.negated())

@@ -17,8 +17,8 @@ const (
 	preambleFactor, maxPreambleBytes = 8, 1 << 20
 )
 
-// These are estimates of the processor time that a stranger takes. Measuring it wouldn't do: on a busy machine, honest
-// callers would pay for their waits.
+// These are estimates of the processor time that an unauthenticated caller takes. Measuring it wouldn't do: on a busy
+// machine, honest callers would pay for their waits.
 const (
 	handshakeCost = 400 * time.Microsecond
 	// callCost is what it takes to begin, refuse and end a call.

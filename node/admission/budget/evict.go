@@ -16,7 +16,7 @@ const (
 	Descriptors Reason = "descriptors" // the node had too many connections, and the owner had most
 	Stalled     Reason = "stalled"     // the caller didn't read its responses, or didn't finish a request
 	Revoked     Reason = "revoked"     // a call outlived its credentials
-	Busy        Reason = "busy"        // a stranger waited too long for processor time
+	Busy        Reason = "busy"        // an unauthenticated caller waited too long for processor time
 	Oversized   Reason = "oversized"   // a public call had a large request
 )
 
@@ -31,9 +31,9 @@ const (
 	revokedSweeps = 2
 	// An eviction frees 1/evictShare of the limit, so that a flood doesn't cause one for each connection.
 	evictShare = 16
-	// What strangers hold counts strangerWeight times. They pay first, unless they hold so little that
-	// newcomers would suffer.
-	strangerWeight = 8
+	// What unauthenticated callers hold counts unauthenticatedWeight times. They pay first, unless they hold so little
+	// that newcomers would suffer.
+	unauthenticatedWeight = 8
 	// The sizes of a token's connections are compared in steps of sizeStep. So if a crowd doesn't fit, its newest clients
 	// try again later, and those that are being served can finish.
 	sizeStep = 2 << 20
@@ -45,7 +45,7 @@ func (c *Conn) evict(why Reason) {
 	c.mu.Lock()
 	trusted := c.account == b.peers
 	held := c.held.total
-	owner := "a stranger"
+	owner := "an unauthenticated caller"
 	if c.owner != nil {
 		owner = c.owner.Name
 	}
@@ -79,15 +79,17 @@ func (k *Call) Evicted() Reason {
 
 // enforce closes connections if too much memory is held. The caller must hold no lock.
 func (b *Budget) enforce() {
-	if b.held.Load() <= b.limits.Bytes && b.strangers.total.Load() <= b.limits.strangerBytes() {
+	if b.held.Load() <= b.limits.Bytes && b.unauthenticated.total.Load() <= b.limits.unauthenticatedBytes() {
 		return
 	}
 	b.evicting.Lock()
 	defer b.evicting.Unlock()
 	bytes := func(c *Conn) int64 { return c.held.total }
-	if held, limit := b.strangers.total.Load(), b.limits.strangerBytes(); held > limit {
-		strangers := slices.DeleteFunc(b.candidates(bytes), func(c candidate) bool { return c.account != b.strangers })
-		b.evictMost(strangers, held-limit+limit/evictShare, Memory)
+	if held, limit := b.unauthenticated.total.Load(), b.limits.unauthenticatedBytes(); held > limit {
+		unauthenticated := slices.DeleteFunc(b.candidates(bytes), func(c candidate) bool {
+			return c.account != b.unauthenticated
+		})
+		b.evictMost(unauthenticated, held-limit+limit/evictShare, Memory)
 	}
 	if held, limit := b.held.Load(), b.limits.Bytes; held > limit {
 		b.evictMost(b.candidates(bytes), held-limit+limit/evictShare, Memory)
@@ -111,14 +113,14 @@ type candidate struct {
 	rank    float64 // the highest is closed first
 }
 
-// member is a token of a tenant, or the source of a stranger.
+// member is a token of a tenant, or the source of an unauthenticated caller.
 type member struct {
 	token  uint64
 	source string
 }
 
 // candidates ranks the connections within each member. A token loses its largest connection first, and then its newest.
-// Among strangers, age counts against a connection, because honest callers soon show their credentials.
+// Among unauthenticated callers, age counts against a connection, because honest callers soon show their credentials.
 func (b *Budget) candidates(amount func(*Conn) int64) (out []candidate) {
 	now := time.Now()
 	for _, c := range b.list() {
@@ -142,14 +144,14 @@ func (b *Budget) candidates(amount func(*Conn) int64) (out []candidate) {
 func (b *Budget) evictMost(list []candidate, amount int64, why Reason) {
 	rankBy(list, func(c candidate) member { return c.member })
 	for i, c := range list {
-		if c.account == b.strangers && c.conn.regular {
-			list[i].rank /= strangerWeight
+		if c.account == b.unauthenticated && c.conn.regular {
+			list[i].rank /= unauthenticatedWeight
 		}
 	}
 	rankBy(list, func(c candidate) *account { return c.account })
 	for i, c := range list {
-		if c.account == b.strangers {
-			list[i].rank *= strangerWeight
+		if c.account == b.unauthenticated {
+			list[i].rank *= unauthenticatedWeight
 		}
 	}
 	sortByRank(list)
@@ -199,7 +201,7 @@ func (c *Conn) sweep() (why Reason) {
 	b := c.budget
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.account != b.strangers && c.age%familiarEvery == 0 {
+	if c.account != b.unauthenticated && c.age%familiarEvery == 0 {
 		b.familiar.add(c.host)
 	}
 	c.age++
@@ -225,7 +227,7 @@ func (c *Conn) sweep() (why Reason) {
 		}
 	}
 	if c.owner != nil && len(c.calls) == c.unidentified && !c.owner.Valid() {
-		c.transfer(b.strangers, nil)
+		c.transfer(b.unauthenticated, nil)
 	}
 	return why
 }

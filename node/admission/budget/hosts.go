@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// host returns what identifies a stranger. One machine often has a whole IPv6 network of 64 bits.
+// host returns what identifies an unauthenticated caller. One machine often has a whole IPv6 network of 64 bits.
 func host(a net.Addr) string {
 	at, err := netip.ParseAddrPort(a.String())
 	if err != nil {

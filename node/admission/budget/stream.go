@@ -14,7 +14,7 @@ func Serve(ctx context.Context, conn net.Conn, handle func(context.Context, net.
 	handle(context.WithValue(ctx, callKey{}, k), &stream{Conn: conn, call: k})
 }
 
-// stream counts what a stranger has sent, until the first answer, and what is being written.
+// stream counts what an unauthenticated caller has sent, until the first answer, and what is being written.
 type stream struct {
 	net.Conn
 	call     *Call

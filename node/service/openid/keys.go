@@ -20,7 +20,8 @@ import (
 )
 
 // This file keeps the provider's keys. The oidc.RemoteKeySet of the library doesn't fit. It asks the provider after
-// each wrong signature, which any stranger can send. And it trusts a withdrawn key until somebody sends such a one.
+// each wrong signature, which any unauthenticated caller can send. And it trusts a withdrawn key until somebody sends
+// such a one.
 
 const (
 	// fetchPause is the least time between two fetches, however many unknown keys callers name.
@@ -118,7 +119,7 @@ func (p *Provider) awaitFetch(ctx context.Context) (*knowledge, error) {
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
-	// The cause can name hosts of a private network, and the caller is a stranger.
+	// The cause can name hosts of a private network, and the caller is unauthenticated.
 	return nil, fmt.Errorf("%w: this node can't get its keys. Try again later; the node's log has the cause",
 		ErrUnavailable)
 }
@@ -140,7 +141,7 @@ func (p *Provider) discover(ctx context.Context) (*knowledge, error) {
 		return nil, fmt.Errorf("%s: %w", settings.Keys, err)
 	}
 	if old := p.known.Load(); old != nil && k.hasKeysOf(old) {
-		k.verified = old.verified // otherwise strangers could empty the cache by causing a fetch
+		k.verified = old.verified // otherwise unauthenticated callers could empty the cache by causing a fetch
 		return k, nil
 	}
 	k.verified, err = lru.New[[sha256.Size]byte, *Claims](maxVerified)

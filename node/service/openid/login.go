@@ -19,7 +19,7 @@ import (
 // A node keeps nothing while a user logs in, so any node can finish the login. The browser keeps one random secret. It
 // is the verifier for PKCE, and the state and the nonce are hashes of it.
 
-// Strangers can make a node send codes to the provider. These constants limit that, per second.
+// Unauthenticated callers can make a node send codes to the provider. These constants limit that, per second.
 const (
 	loginRate, loginBurst = 20, 200
 	// One network gets only a part, so that it can't keep all others from logging in.

@@ -95,8 +95,8 @@ func TestProviderWithUnknownCA(t *testing.T) {
 	}
 }
 
-// TestStrangersCauseNoFetches lets the pause between two fetches outlast the test.
-func TestStrangersCauseNoFetches(t *testing.T) {
+// TestUnauthenticatedCallersCauseNoFetches lets the pause between two fetches outlast the test.
+func TestUnauthenticatedCallersCauseNoFetches(t *testing.T) {
 	t.Parallel()
 	issuer, forger := openidtest.Start(t), openidtest.Start(t)
 	forger.Config.Issuer = issuer.Config.Issuer
@@ -122,8 +122,9 @@ func TestStrangersCauseNoFetches(t *testing.T) {
 	}
 }
 
-// TestStrangersDontEmptyTheCache matters because a JWT that isn't in the cache waits in the same queue as strangers.
-func TestStrangersDontEmptyTheCache(t *testing.T) {
+// TestUnauthenticatedCallersDontEmptyTheCache matters because a JWT that isn't in the cache waits in the same queue as
+// unauthenticated callers.
+func TestUnauthenticatedCallersDontEmptyTheCache(t *testing.T) {
 	t.Parallel()
 	issuer, forger := openidtest.Start(t), openidtest.Start(t)
 	forger.Config.Issuer = issuer.Config.Issuer

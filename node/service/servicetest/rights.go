@@ -16,10 +16,10 @@ import (
 //
 //	0  nothing   1  wrong token   2  revoked token   3  expired token   4  certificate without rights
 const (
-	AnyToken  = "noabpscr"
-	Strangers = "01234"
+	AnyToken        = "noabpscr"
+	Unauthenticated = "01234"
 	// Callers has all letters, in the order in which they must make a call: b comes before the rules have changed.
-	Callers = Strangers + "cspbraon"
+	Callers = Unauthenticated + "cspbraon"
 )
 
 // Tokens returns the requests that create the tokens of the callers. Each token is named after its letter.
