@@ -105,7 +105,7 @@ func checkBackward(q *api.SubscribeRequest) error {
 // backward is the state of a backward read.
 type backward struct {
 	node    *Node
-	allowed *Allowance
+	allowed *ReadQuota
 	request *api.SubscribeRequest
 	out     func(*api.ReadResponse) error
 	call    *budget.Call

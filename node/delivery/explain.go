@@ -72,7 +72,7 @@ func (n *Node) Explain(
 // explanation collects parts into responses and adds them up.
 type explanation struct {
 	withSizes bool
-	allowed   *Allowance
+	allowed   *ReadQuota
 	ctx       context.Context // of the call
 	send      func(*api.ExplainResponse) error
 	until     uint64 // the last seq to explain

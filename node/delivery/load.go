@@ -136,7 +136,7 @@ func (n *Node) readTopic(ctx context.Context, c Client, q topicRequest) (*api.Lo
 }
 
 // readPage returns one or more consecutive messages of a topic, up to the seq last at most.
-func (a *Allowance) readPage(ctx context.Context, q topicRequest, last uint64) (page []*api.Delivery, err error) {
+func (a *ReadQuota) readPage(ctx context.Context, q topicRequest, last uint64) (page []*api.Delivery, err error) {
 	call := budget.From(ctx)
 	if !call.TryReserve() {
 		if err := call.Reserve(ctx); err != nil {

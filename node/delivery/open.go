@@ -34,7 +34,7 @@ func (n *Node) whileAlive(ctx context.Context) (context.Context, context.CancelF
 }
 
 // subscribe is Node.Subscribe, for a read that has been admitted.
-func (a *Allowance) subscribe(ctx context.Context, q *api.SubscribeRequest, send func(*api.Frame) error) (err error) {
+func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send func(*api.Frame) error) (err error) {
 	n := a.node
 	d := stream{node: n, allowed: a, out: send, limit: batchBytes(q.MaxBatchBytes), stallMillis: q.StallAfterMillis}
 	d.call = budget.From(ctx)
@@ -91,7 +91,7 @@ func (a *Allowance) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 }
 
 // closeAndCharge closes a subscription. The last slot of a group pays for a window that it leaves half-loaded.
-func closeAndCharge(sub *subscription.Subscription, allowed *Allowance) {
+func closeAndCharge(sub *subscription.Subscription, allowed *ReadQuota) {
 	before := sub.BytesExamined()
 	sub.Close()
 	allowed.Charge(sub.BytesExamined() - before)
@@ -99,7 +99,7 @@ func closeAndCharge(sub *subscription.Subscription, allowed *Allowance) {
 
 // Open returns the subscription for a request, which the caller must close. The function queued may be nil; see
 // segments.Owner.
-func (a *Allowance) Open(
+func (a *ReadQuota) Open(
 	ctx context.Context, q *api.SubscribeRequest, queued func() bool,
 ) (*subscription.Subscription, error) {
 	if err := api.CheckSubscriptionName(q.Name); err != nil {
@@ -201,7 +201,7 @@ func (n *Node) Jumps() (out []*api.Jump) {
 
 // watchProgress adds a subscription to those that ListSubscriptions reports. The caller must remove it. If the client
 // will report what it has handled, watchProgress adds to "opened" what the client needs for that.
-func (a *Allowance) watchProgress(
+func (a *ReadQuota) watchProgress(
 	q *api.SubscribeRequest, sub *subscription.Subscription, opened *api.Opened,
 ) *monitor.Subscription {
 	who, address := a.client.Name()

@@ -34,7 +34,7 @@ type search struct {
 }
 
 // openSearch compiles the predicate of a request. It returns nil if there is none. Close the search after use.
-func (a *Allowance) openSearch(ctx context.Context, q *api.SubscribeRequest) (*search, error) {
+func (a *ReadQuota) openSearch(ctx context.Context, q *api.SubscribeRequest) (*search, error) {
 	if q.Where == "" {
 		return nil, nil
 	}

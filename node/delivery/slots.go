@@ -70,7 +70,7 @@ func (n *Node) AwaitMessage(ctx context.Context, c Client, g groups.Group, slot 
 }
 
 // hasRecent reports whether a slot that lags has one of the newest messages. That saves a read of the files.
-func (n *Node) hasRecent(ctx context.Context, q subscription.Request, allowed *Allowance) (bool, error) {
+func (n *Node) hasRecent(ctx context.Context, q subscription.Request, allowed *ReadQuota) (bool, error) {
 	tip := n.Replica.Stream().Source().Tip
 	end := tip.Head()
 	after := max(end-min(end, liveLag), tip.First()-1)
@@ -95,7 +95,7 @@ type readers struct {
 }
 
 // convoy lets a slot that reads batches of the given size catch up together with the other slots of its group.
-func (a *Allowance) convoy(ctx context.Context, key readers, slots, batch int) recovery.Sharing {
+func (a *ReadQuota) convoy(ctx context.Context, key readers, slots, batch int) recovery.Sharing {
 	key.token = a.token.ID
 	return recovery.Sharing{
 		Key: key, AheadBytes: min(aheadBytes/max(slots, 1), aheadBatches*batch), Memory: budget.From(ctx),
@@ -103,7 +103,7 @@ func (a *Allowance) convoy(ctx context.Context, key readers, slots, batch int) r
 }
 
 // readAny reads the next part of the stream within the quotas, and reports whether it has a matching message.
-func readAny(ctx context.Context, sub *subscription.Subscription, allowed *Allowance) (found bool, err error) {
+func readAny(ctx context.Context, sub *subscription.Subscription, allowed *ReadQuota) (found bool, err error) {
 	if err := allowed.Take(ctx, 0, ctx.Err); err != nil {
 		return false, err
 	}

@@ -72,7 +72,7 @@ type stream struct {
 	node    *Node
 	sub     *subscription.Subscription
 	search  *search // nil without a predicate
-	allowed *Allowance
+	allowed *ReadQuota
 	out     func(*api.Frame) error
 	call    *budget.Call
 	held    int64 // see countCursor

@@ -54,7 +54,7 @@ func (n *Node) ListTopics(
 }
 
 // SortedTopics returns the topics of a read. It charges the quota one byte for each topic that it may have to check.
-func (a *Allowance) SortedTopics(ctx context.Context) ([]replica.Topic, error) {
+func (a *ReadQuota) SortedTopics(ctx context.Context) ([]replica.Topic, error) {
 	cost := a.node.Replica.Catalog().ListingCost(a.filters...)
 	if err := a.Admit(ctx, cost); err != nil {
 		return nil, err

@@ -41,8 +41,8 @@ func TestWorkEndsWithItsCaller(t *testing.T) {
 	r.Publish(strings.Repeat("x", 100), topics...)
 	r.Until("there are files", func() bool { return len(r.Catalog().Files()) > 0 && r.Catalog().TipFirst() > 1 })
 	all := []string{"**"}
-	next := func(q *api.SubscribeRequest) func(context.Context, *delivery.Allowance) error {
-		return func(ctx context.Context, allowed *delivery.Allowance) error {
+	next := func(q *api.SubscribeRequest) func(context.Context, *delivery.ReadQuota) error {
+		return func(ctx context.Context, allowed *delivery.ReadQuota) error {
 			q.Filters = all
 			sub := must.Get(allowed.Open(ctx, q, nil))
 			defer sub.Close()
@@ -51,16 +51,16 @@ func TestWorkEndsWithItsCaller(t *testing.T) {
 			return err
 		}
 	}
-	for name, work := range map[string]func(context.Context, *delivery.Allowance) error{
+	for name, work := range map[string]func(context.Context, *delivery.ReadQuota) error{
 		"read":   next(&api.SubscribeRequest{}),
 		"latest": next(&api.SubscribeRequest{Start: &api.SubscribeRequest_FromLatest{FromLatest: true}}),
-		"explain": func(ctx context.Context, allowed *delivery.Allowance) error {
+		"explain": func(ctx context.Context, allowed *delivery.ReadQuota) error {
 			sub := must.Get(allowed.Open(ctx, &api.SubscribeRequest{Filters: all, UntilTip: true}, nil))
 			defer sub.Close()
 			*ctx.(leaving).looks = 0
 			return sub.Explain(func(recovery.Part) error { return delivery.ErrEnough })
 		},
-		"listing": func(ctx context.Context, allowed *delivery.Allowance) error {
+		"listing": func(ctx context.Context, allowed *delivery.ReadQuota) error {
 			*ctx.(leaving).looks = 3
 			_, err := allowed.SortedTopics(ctx)
 			return err

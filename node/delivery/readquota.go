@@ -16,8 +16,8 @@ import (
 	"chorale/segments"
 )
 
-// Allowance applies quotas to one read. Only one goroutine may use it.
-type Allowance struct {
+// ReadQuota applies quotas to one read. Only one goroutine may use it.
+type ReadQuota struct {
 	node    *Node
 	client  Client
 	token   *access.Token
@@ -35,16 +35,16 @@ type Allowance struct {
 	searched where.Results
 }
 
-// Allow returns the allowance for a client's read. It checks no rights, and doesn't count the read as a subscription.
-func (n *Node) Allow(c Client, filters []string) *Allowance {
-	a := &Allowance{node: n, client: c, token: c.Token(), filters: filters}
+// Allow returns the read quota for a client's read. It checks no rights, and doesn't count the read as a subscription.
+func (n *Node) Allow(c Client, filters []string) *ReadQuota {
+	a := &ReadQuota{node: n, client: c, token: c.Token(), filters: filters}
 	a.recovery = a.newTask(admission.Recovery)
 	return a
 }
 
 // Admit checks that the client may read what the filters match, and counts the read as a subscription. Call Release
 // on the result when the read ends. The read then counts until its responses are sent.
-func (n *Node) Admit(ctx context.Context, c Client, filters []string) (*Allowance, error) {
+func (n *Node) Admit(ctx context.Context, c Client, filters []string) (*ReadQuota, error) {
 	if err := c.CheckFilters(ctx, filters); err != nil {
 		return nil, err
 	}
@@ -67,12 +67,12 @@ func (n *Node) Admit(ctx context.Context, c Client, filters []string) (*Allowanc
 }
 
 // Release ends a read that Admit has counted.
-func (a *Allowance) Release() { a.release() }
+func (a *ReadQuota) Release() { a.release() }
 
 // currentLimits returns the quotas of the token, and of each subtree that contains all the filters. A read that
 // reaches beyond a subtree is exempt from that subtree's quota. Otherwise the subtree's administrator could stall
 // the delivery of other topics.
-func (a *Allowance) currentLimits() []access.Limit {
+func (a *ReadQuota) currentLimits() []access.Limit {
 	if p := a.node.policy(); p != a.policy {
 		a.policy = p
 		a.limits = p.TokenLimits(a.payers()...)
@@ -89,7 +89,7 @@ func (a *Allowance) currentLimits() []access.Limit {
 }
 
 // payers returns the tokens whose quotas apply to the read. Only a person can have several; see access.Token.Part.
-func (a *Allowance) payers() (ids []access.ID) {
+func (a *ReadQuota) payers() (ids []access.ID) {
 	for _, f := range a.filters {
 		if id := a.token.PartToSubscribe(f).ID; !slices.Contains(ids, id) {
 			ids = append(ids, id)
@@ -98,7 +98,7 @@ func (a *Allowance) payers() (ids []access.ID) {
 	return ids
 }
 
-func (a *Allowance) costs(bytes int64) (costs []quota.Cost) {
+func (a *ReadQuota) costs(bytes int64) (costs []quota.Cost) {
 	for _, l := range a.currentLimits() {
 		costs = append(costs, quota.Cost{Limit: l, Rate: quota.ReadBytes, Amount: bytes})
 	}
@@ -106,7 +106,7 @@ func (a *Allowance) costs(bytes int64) (costs []quota.Cost) {
 }
 
 // Admit charges the quotas. If that needs a long wait, it tells the client to come back instead.
-func (a *Allowance) Admit(ctx context.Context, bytes int64) error {
+func (a *ReadQuota) Admit(ctx context.Context, bytes int64) error {
 	return a.node.Meter.Admit(ctx, a.costs(bytes))
 }
 
@@ -120,7 +120,7 @@ func withSingleAnswer(ctx context.Context) context.Context {
 
 // Take waits for the quotas and charges them. It calls keepAlive early in a wait, so that the
 // client learns the reason, and then after each KeepAlive.
-func (a *Allowance) Take(ctx context.Context, bytes int64, keepAlive func() error) error {
+func (a *ReadQuota) Take(ctx context.Context, bytes int64, keepAlive func() error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -146,36 +146,36 @@ func (a *Allowance) Take(ctx context.Context, bytes int64, keepAlive func() erro
 }
 
 // Tenant returns the ID of the token's tenant. Work queues by tenant, because a tenant can create more tokens.
-func (a *Allowance) Tenant() access.ID { return a.node.policy().Tenant(a.token).ID }
+func (a *ReadQuota) Tenant() access.ID { return a.node.policy().Tenant(a.token).ID }
 
 // searchBytes is what a search pays in advance, so that the searches of one token take turns.
 const searchBytes = defaultBatchBytes
 
 // Search admits a read that sends no response before it has finished. It waits only briefly for the quota.
 // Call done after the read.
-func (a *Allowance) Search(ctx context.Context) (done func(examined int64), err error) {
+func (a *ReadQuota) Search(ctx context.Context) (done func(examined int64), err error) {
 	if err := a.Admit(ctx, searchBytes); err != nil {
 		return nil, err
 	}
 	return func(examined int64) { a.Charge(examined - searchBytes) }, budget.Await(ctx, a.recovery.Yield)
 }
 
-func (a *Allowance) newTask(c admission.Class) *admission.Task {
+func (a *ReadQuota) newTask(c admission.Class) *admission.Task {
 	return a.node.Admission.NewTask(c, a.Tenant())
 }
 
 // Compute admits work that needs only a processor and can take long, such as going through all topics. The work must
 // call yield several times per millisecond, and stop if that fails. Its caller hears nothing meanwhile, so Compute
 // tells it to come back if the first permit takes long.
-func (a *Allowance) Compute(ctx context.Context) (yield func() error, err error) {
+func (a *ReadQuota) Compute(ctx context.Context) (yield func() error, err error) {
 	task := a.newTask(admission.Compute)
 	return func() error { return task.Yield(ctx) }, budget.Await(ctx, task.Acquire)
 }
 
 // owner makes a cursor share the processors, and stop as soon as ctx ends.
-func (a *Allowance) owner(ctx context.Context) segments.Owner {
+func (a *ReadQuota) owner(ctx context.Context) segments.Owner {
 	return segments.Owner{Tenant: uint64(a.Tenant()), Yield: func() error { return a.recovery.Yield(ctx) }}
 }
 
 // Charge charges the quotas without waiting.
-func (a *Allowance) Charge(bytes int64) { a.node.Meter.Charge(a.costs(bytes)) }
+func (a *ReadQuota) Charge(bytes int64) { a.node.Meter.Charge(a.costs(bytes)) }
