@@ -123,7 +123,7 @@ var File_chorale_v1_admin_proto protoreflect.FileDescriptor
 const file_chorale_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"\x16chorale/v1/admin.proto\x12\n" +
-	"chorale.v1\x1a\x17chorale/v1/access.proto\x1a\x1dchorale/v1/certificates.proto\x1a\x18chorale/v1/console.proto\x1a\x19chorale/v1/deletion.proto\x1a\x18chorale/v1/erasure.proto\x1a\x16chorale/v1/files.proto\x1a\x16chorale/v1/harms.proto\x1a\x18chorale/v1/members.proto\x1a\x15chorale/v1/mqtt.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/status.proto\x1a\x1egoogle/protobuf/duration.proto\"\x83\x03\n" +
+	"chorale.v1\x1a\x17chorale/v1/access.proto\x1a\x1dchorale/v1/certificates.proto\x1a\x18chorale/v1/console.proto\x1a\x19chorale/v1/deletion.proto\x1a\x18chorale/v1/erasure.proto\x1a\x16chorale/v1/files.proto\x1a\x18chorale/v1/impacts.proto\x1a\x18chorale/v1/members.proto\x1a\x15chorale/v1/mqtt.proto\x1a\x1achorale/v1/retention.proto\x1a\x17chorale/v1/status.proto\x1a\x1egoogle/protobuf/duration.proto\"\x83\x03\n" +
 	"\x15ChangeSettingsRequest\x12#\n" +
 	"\rpayload_limit\x18\x01 \x01(\x04R\fpayloadLimit\x12!\n" +
 	"\fsegment_size\x18\x02 \x01(\x04R\vsegmentSize\x12\x1f\n" +
@@ -354,7 +354,7 @@ func file_chorale_v1_admin_proto_init() {
 	file_chorale_v1_deletion_proto_init()
 	file_chorale_v1_erasure_proto_init()
 	file_chorale_v1_files_proto_init()
-	file_chorale_v1_harms_proto_init()
+	file_chorale_v1_impacts_proto_init()
 	file_chorale_v1_members_proto_init()
 	file_chorale_v1_mqtt_proto_init()
 	file_chorale_v1_retention_proto_init()

@@ -90,7 +90,7 @@ type AdminClient interface {
 	// RecordBackup tells the cluster where a backup is, so that ListErasures can name it. It is for operators.
 	// Experimental.
 	RecordBackup(ctx context.Context, in *RecordBackupRequest, opts ...grpc.CallOption) (*RecordBackupResponse, error)
-	// PreviewRemoval says whom it would harm to delete a group or a pin.
+	// PreviewRemoval says whom it would affect to delete a group or a pin.
 	// Experimental.
 	PreviewRemoval(ctx context.Context, in *PreviewRemovalRequest, opts ...grpc.CallOption) (*PreviewRemovalResponse, error)
 	// GetCaller returns the caller's token. Its name is empty if the caller needs no token.
@@ -574,7 +574,7 @@ type AdminServer interface {
 	// RecordBackup tells the cluster where a backup is, so that ListErasures can name it. It is for operators.
 	// Experimental.
 	RecordBackup(context.Context, *RecordBackupRequest) (*RecordBackupResponse, error)
-	// PreviewRemoval says whom it would harm to delete a group or a pin.
+	// PreviewRemoval says whom it would affect to delete a group or a pin.
 	// Experimental.
 	PreviewRemoval(context.Context, *PreviewRemovalRequest) (*PreviewRemovalResponse, error)
 	// GetCaller returns the caller's token. Its name is empty if the caller needs no token.

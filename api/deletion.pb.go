@@ -27,8 +27,8 @@ type PreviewDeletionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// See DeleteRequest.filter.
 	Filter string `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// Also find out whom it would harm. Experimental.
-	Harms bool `protobuf:"varint,2,opt,name=harms,proto3" json:"harms,omitempty"`
+	// Also find out whom it would affect. Experimental.
+	Impacts bool `protobuf:"varint,2,opt,name=impacts,proto3" json:"impacts,omitempty"`
 	// See DeleteRequest.erase.
 	Erase         bool `protobuf:"varint,3,opt,name=erase,proto3" json:"erase,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -72,9 +72,9 @@ func (x *PreviewDeletionRequest) GetFilter() string {
 	return ""
 }
 
-func (x *PreviewDeletionRequest) GetHarms() bool {
+func (x *PreviewDeletionRequest) GetImpacts() bool {
 	if x != nil {
-		return x.Harms
+		return x.Impacts
 	}
 	return false
 }
@@ -97,7 +97,7 @@ type PreviewDeletionResponse struct {
 	// The names of the first five topics, in the order of the tree.
 	Examples []string `protobuf:"bytes,5,rep,name=examples,proto3" json:"examples,omitempty"`
 	// Experimental.
-	Harms []*Harm `protobuf:"bytes,6,rep,name=harms,proto3" json:"harms,omitempty"`
+	Impacts []*Impact `protobuf:"bytes,6,rep,name=impacts,proto3" json:"impacts,omitempty"`
 	// See DeleteResponse.
 	Warning       *string `protobuf:"bytes,7,opt,name=warning,proto3,oneof" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -169,9 +169,9 @@ func (x *PreviewDeletionResponse) GetExamples() []string {
 	return nil
 }
 
-func (x *PreviewDeletionResponse) GetHarms() []*Harm {
+func (x *PreviewDeletionResponse) GetImpacts() []*Impact {
 	if x != nil {
-		return x.Harms
+		return x.Impacts
 	}
 	return nil
 }
@@ -327,18 +327,18 @@ var File_chorale_v1_deletion_proto protoreflect.FileDescriptor
 const file_chorale_v1_deletion_proto_rawDesc = "" +
 	"\n" +
 	"\x19chorale/v1/deletion.proto\x12\n" +
-	"chorale.v1\x1a\x16chorale/v1/harms.proto\x1a\x17chorale/v1/stream.proto\"\\\n" +
+	"chorale.v1\x1a\x18chorale/v1/impacts.proto\x1a\x17chorale/v1/stream.proto\"`\n" +
 	"\x16PreviewDeletionRequest\x12\x16\n" +
-	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x14\n" +
-	"\x05harms\x18\x02 \x01(\bR\x05harms\x12\x14\n" +
-	"\x05erase\x18\x03 \x01(\bR\x05erase\"\x8c\x02\n" +
+	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x18\n" +
+	"\aimpacts\x18\x02 \x01(\bR\aimpacts\x12\x14\n" +
+	"\x05erase\x18\x03 \x01(\bR\x05erase\"\x92\x02\n" +
 	"\x17PreviewDeletionResponse\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x16\n" +
 	"\x06topics\x18\x02 \x01(\x04R\x06topics\x12.\n" +
 	"\bmessages\x18\x03 \x01(\v2\x12.chorale.v1.AmountR\bmessages\x12(\n" +
 	"\x05bytes\x18\x04 \x01(\v2\x12.chorale.v1.AmountR\x05bytes\x12\x1a\n" +
-	"\bexamples\x18\x05 \x03(\tR\bexamples\x12&\n" +
-	"\x05harms\x18\x06 \x03(\v2\x10.chorale.v1.HarmR\x05harms\x12\x1d\n" +
+	"\bexamples\x18\x05 \x03(\tR\bexamples\x12,\n" +
+	"\aimpacts\x18\x06 \x03(\v2\x12.chorale.v1.ImpactR\aimpacts\x12\x1d\n" +
 	"\awarning\x18\a \x01(\tH\x00R\awarning\x88\x01\x01B\n" +
 	"\n" +
 	"\b_warning\"\x8d\x01\n" +
@@ -377,12 +377,12 @@ var file_chorale_v1_deletion_proto_goTypes = []any{
 	(*DeleteRequest)(nil),           // 2: chorale.v1.DeleteRequest
 	(*DeleteResponse)(nil),          // 3: chorale.v1.DeleteResponse
 	(*Amount)(nil),                  // 4: chorale.v1.Amount
-	(*Harm)(nil),                    // 5: chorale.v1.Harm
+	(*Impact)(nil),                  // 5: chorale.v1.Impact
 }
 var file_chorale_v1_deletion_proto_depIdxs = []int32{
 	4, // 0: chorale.v1.PreviewDeletionResponse.messages:type_name -> chorale.v1.Amount
 	4, // 1: chorale.v1.PreviewDeletionResponse.bytes:type_name -> chorale.v1.Amount
-	5, // 2: chorale.v1.PreviewDeletionResponse.harms:type_name -> chorale.v1.Harm
+	5, // 2: chorale.v1.PreviewDeletionResponse.impacts:type_name -> chorale.v1.Impact
 	3, // [3:3] is the sub-list for method output_type
 	3, // [3:3] is the sub-list for method input_type
 	3, // [3:3] is the sub-list for extension type_name
@@ -395,7 +395,7 @@ func file_chorale_v1_deletion_proto_init() {
 	if File_chorale_v1_deletion_proto != nil {
 		return
 	}
-	file_chorale_v1_harms_proto_init()
+	file_chorale_v1_impacts_proto_init()
 	file_chorale_v1_stream_proto_init()
 	file_chorale_v1_deletion_proto_msgTypes[1].OneofWrappers = []any{}
 	file_chorale_v1_deletion_proto_msgTypes[2].OneofWrappers = []any{}

@@ -296,7 +296,7 @@ type PreviewRetentionResponse struct {
 	// Encoded records, including headers.
 	Bytes *Amount `protobuf:"bytes,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// Experimental.
-	Harms []*Harm `protobuf:"bytes,4,rep,name=harms,proto3" json:"harms,omitempty"`
+	Impacts []*Impact `protobuf:"bytes,4,rep,name=impacts,proto3" json:"impacts,omitempty"`
 	// See SetRetentionResponse.
 	Warning       *string `protobuf:"bytes,5,opt,name=warning,proto3,oneof" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -354,9 +354,9 @@ func (x *PreviewRetentionResponse) GetBytes() *Amount {
 	return nil
 }
 
-func (x *PreviewRetentionResponse) GetHarms() []*Harm {
+func (x *PreviewRetentionResponse) GetImpacts() []*Impact {
 	if x != nil {
-		return x.Harms
+		return x.Impacts
 	}
 	return nil
 }
@@ -483,7 +483,7 @@ var File_chorale_v1_retention_proto protoreflect.FileDescriptor
 const file_chorale_v1_retention_proto_rawDesc = "" +
 	"\n" +
 	"\x1achorale/v1/retention.proto\x12\n" +
-	"chorale.v1\x1a\x16chorale/v1/harms.proto\x1a\x17chorale/v1/stream.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe7\x01\n" +
+	"chorale.v1\x1a\x18chorale/v1/impacts.proto\x1a\x17chorale/v1/stream.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe7\x01\n" +
 	"\x0fRetentionPolicy\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x122\n" +
 	"\amax_age\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06maxAge\x12\x1b\n" +
@@ -503,13 +503,13 @@ const file_chorale_v1_retention_proto_rawDesc = "" +
 	"trimPoints\x12\x18\n" +
 	"\aversion\x18\x06 \x01(\x04R\aversion\"N\n" +
 	"\x17PreviewRetentionRequest\x123\n" +
-	"\x06policy\x18\x01 \x01(\v2\x1b.chorale.v1.RetentionPolicyR\x06policy\"\xe6\x01\n" +
+	"\x06policy\x18\x01 \x01(\v2\x1b.chorale.v1.RetentionPolicyR\x06policy\"\xec\x01\n" +
 	"\x18PreviewRetentionResponse\x12\x1d\n" +
 	"\n" +
 	"before_seq\x18\x01 \x01(\x04R\tbeforeSeq\x12.\n" +
 	"\bmessages\x18\x02 \x01(\v2\x12.chorale.v1.AmountR\bmessages\x12(\n" +
-	"\x05bytes\x18\x03 \x01(\v2\x12.chorale.v1.AmountR\x05bytes\x12&\n" +
-	"\x05harms\x18\x04 \x03(\v2\x10.chorale.v1.HarmR\x05harms\x12\x1d\n" +
+	"\x05bytes\x18\x03 \x01(\v2\x12.chorale.v1.AmountR\x05bytes\x12,\n" +
+	"\aimpacts\x18\x04 \x03(\v2\x12.chorale.v1.ImpactR\aimpacts\x12\x1d\n" +
 	"\awarning\x18\x05 \x01(\tH\x00R\awarning\x88\x01\x01B\n" +
 	"\n" +
 	"\b_warning\"\x81\x01\n" +
@@ -550,7 +550,7 @@ var file_chorale_v1_retention_proto_goTypes = []any{
 	(*timestamppb.Timestamp)(nil),    // 8: google.protobuf.Timestamp
 	(*TrimPoint)(nil),                // 9: chorale.v1.TrimPoint
 	(*Amount)(nil),                   // 10: chorale.v1.Amount
-	(*Harm)(nil),                     // 11: chorale.v1.Harm
+	(*Impact)(nil),                   // 11: chorale.v1.Impact
 }
 var file_chorale_v1_retention_proto_depIdxs = []int32{
 	7,  // 0: chorale.v1.RetentionPolicy.max_age:type_name -> google.protobuf.Duration
@@ -560,7 +560,7 @@ var file_chorale_v1_retention_proto_depIdxs = []int32{
 	0,  // 4: chorale.v1.PreviewRetentionRequest.policy:type_name -> chorale.v1.RetentionPolicy
 	10, // 5: chorale.v1.PreviewRetentionResponse.messages:type_name -> chorale.v1.Amount
 	10, // 6: chorale.v1.PreviewRetentionResponse.bytes:type_name -> chorale.v1.Amount
-	11, // 7: chorale.v1.PreviewRetentionResponse.harms:type_name -> chorale.v1.Harm
+	11, // 7: chorale.v1.PreviewRetentionResponse.impacts:type_name -> chorale.v1.Impact
 	0,  // 8: chorale.v1.SetRetentionRequest.policy:type_name -> chorale.v1.RetentionPolicy
 	9,  // [9:9] is the sub-list for method output_type
 	9,  // [9:9] is the sub-list for method input_type
@@ -574,7 +574,7 @@ func file_chorale_v1_retention_proto_init() {
 	if File_chorale_v1_retention_proto != nil {
 		return
 	}
-	file_chorale_v1_harms_proto_init()
+	file_chorale_v1_impacts_proto_init()
 	file_chorale_v1_stream_proto_init()
 	file_chorale_v1_retention_proto_msgTypes[4].OneofWrappers = []any{}
 	file_chorale_v1_retention_proto_msgTypes[6].OneofWrappers = []any{}

@@ -8,12 +8,12 @@ import (
 
 // PreviewDeletion returns what Delete would delete now.
 func (a *Admin) PreviewDeletion(ctx context.Context, filter string) (*api.PreviewDeletionResponse, error) {
-	return a.stub.PreviewDeletion(ctx, &api.PreviewDeletionRequest{Filter: filter, Harms: true})
+	return a.stub.PreviewDeletion(ctx, &api.PreviewDeletionRequest{Filter: filter, Impacts: true})
 }
 
 // PreviewErasure is like PreviewDeletion, for Erase.
 func (a *Admin) PreviewErasure(ctx context.Context, filter string) (*api.PreviewDeletionResponse, error) {
-	return a.stub.PreviewDeletion(ctx, &api.PreviewDeletionRequest{Filter: filter, Harms: true, Erase: true})
+	return a.stub.PreviewDeletion(ctx, &api.PreviewDeletionRequest{Filter: filter, Impacts: true, Erase: true})
 }
 
 // Delete deletes the topics that match a filter, with all messages that they have now. They cannot be restored. The

@@ -99,7 +99,7 @@ func (d *deleteCmd) run(cmd *cobra.Command, c *client.Client, args []string) err
 }
 
 // needless reports whether a deletion has neither topics nor copies to remove.
-func needless(due *api.PreviewDeletionResponse) bool { return due.Topics == 0 && len(due.Harms) == 0 }
+func needless(due *api.PreviewDeletionResponse) bool { return due.Topics == 0 && len(due.Impacts) == 0 }
 
 func printDeletionPreview(w io.Writer, filter string, due *api.PreviewDeletionResponse) error {
 	if due.Topics == 0 {
@@ -107,7 +107,7 @@ func printDeletionPreview(w io.Writer, filter string, due *api.PreviewDeletionRe
 		if needless(due) {
 			rest = ": there is nothing to delete. See chorale topics."
 		}
-		_, err := fmt.Fprintf(w, "No topic with messages matches %s%s\n%s", filter, rest, warnings(due.Harms))
+		_, err := fmt.Fprintf(w, "No topic with messages matches %s%s\n%s", filter, rest, warnings(due.Impacts))
 		return err
 	}
 	about := ""
@@ -122,6 +122,6 @@ func printDeletionPreview(w io.Writer, filter string, due *api.PreviewDeletionRe
 	if more := due.Topics - uint64(len(due.Examples)); more > 0 {
 		text += "\n  and " + cli.Count(more) + " more"
 	}
-	_, err := fmt.Fprint(w, text+"\n"+warnings(due.Harms))
+	_, err := fmt.Fprint(w, text+"\n"+warnings(due.Impacts))
 	return err
 }

@@ -55,7 +55,7 @@ func (d *deleteCmd) runErase(
 ) error {
 	question := "They cannot be restored. Erase them?"
 	if due.Topics == 0 {
-		fmt.Fprintf(cmd.ErrOrStderr(), "No topic with messages matches %s.\n%s", filter, warnings(due.Harms))
+		fmt.Fprintf(cmd.ErrOrStderr(), "No topic with messages matches %s.\n%s", filter, warnings(due.Impacts))
 		question = "Erase what the disks still have of its deleted and expired messages?"
 	} else if err := printDeletionPreview(cmd.ErrOrStderr(), filter, due); err != nil {
 		return err
@@ -128,9 +128,9 @@ func (e *erasuresCmd) parseNumber(cmd *cobra.Command, args []string) (err error)
 
 // forgetBackup asks first if the backup would lose its pin.
 func (e *erasuresCmd) forgetBackup(cmd *cobra.Command, c *client.Client, args []string) error {
-	harms, err := admin.New(c).PreviewRemoval(cmd.Context(), admin.Removal{Pin: args[0]})
-	if len(harms) > 0 {
-		err = cli.Confirm(cmd, warnings(harms)+"Forget it?")
+	impacts, err := admin.New(c).PreviewRemoval(cmd.Context(), admin.Removal{Pin: args[0]})
+	if len(impacts) > 0 {
+		err = cli.Confirm(cmd, warnings(impacts)+"Forget it?")
 	}
 	if err != nil {
 		return err

@@ -143,7 +143,7 @@ func (r *retentionCmd) set(cmd *cobra.Command, c *client.Client, args []string) 
 			return err
 		}
 	} else {
-		fmt.Fprint(cmd.ErrOrStderr(), warnings(due.Harms))
+		fmt.Fprint(cmd.ErrOrStderr(), warnings(due.Impacts))
 	}
 	if _, err := admin.New(c).SetRetention(cmd.Context(), policy); err != nil {
 		return err
@@ -179,7 +179,7 @@ func printRetentionPreview(w io.Writer, filter string, due *api.PreviewRetention
 		text = fmt.Sprintf("This policy would delete %s%s (%s) of %s now.",
 			about, cli.Plural(due.Messages.Estimate, "message"), cli.Bytes(due.Bytes.Estimate), filter)
 	}
-	_, err := fmt.Fprint(w, text+"\n"+warnings(due.Harms))
+	_, err := fmt.Fprint(w, text+"\n"+warnings(due.Impacts))
 	return err
 }
 

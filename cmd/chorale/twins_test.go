@@ -65,7 +65,7 @@ var twins = []twin{
 	{command: "quotas list", request: "GET quotas"},
 	{command: "quotas delete in/**", request: "GET quotas"},
 
-	{command: "delete in/** --dry-run", request: "GET deletions/preview?filter=in/**&harms=true"},
+	{command: "delete in/** --dry-run", request: "GET deletions/preview?filter=in/**&impacts=true"},
 	{command: "delete none --yes", request: "POST deletions?filter=none"},
 	{command: "delete in/a --erase --yes", request: "POST deletions?filter=in/b&erase=true", alike: true},
 	{command: "erasures list", request: "GET erasures"},

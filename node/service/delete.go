@@ -46,10 +46,11 @@ func (s *Caller) previewDeletion(
 		Warning: s.deletionWarning(q.Filter, v.Topics),
 	}
 	switch {
-	case q.Harms && v.Topics == 0 && !q.Erase:
-		out.Harms = s.harmsOfEvent(q.Filter)
-	case q.Harms:
-		out.Harms, err = s.harmsOf(ctx, preview.Removal{Filter: q.Filter, Through: v.Last, Deletes: true, Erases: q.Erase})
+	case q.Impacts && v.Topics == 0 && !q.Erase:
+		out.Impacts = s.impactsOfEvent(q.Filter)
+	case q.Impacts:
+		removal := preview.Removal{Filter: q.Filter, Through: v.Last, Deletes: true, Erases: q.Erase}
+		out.Impacts, err = s.impactsOf(ctx, removal)
 	}
 	return out, err
 }

@@ -68,12 +68,12 @@ func TestDeletionWithoutTopics(t *testing.T) {
 	r.handleDeletions("second", "b/*")
 	r.createGroup("ignores-deletions", 1, "c/*")
 	for filter, want := range map[string]int{"a/x": 1, "b/**": 1, "c/x": 0} {
-		due := must.Get(PreviewDeletion.Do(t.Context(), r.root, &api.PreviewDeletionRequest{Filter: filter, Harms: true}))
+		due := must.Get(PreviewDeletion.Do(t.Context(), r.root, &api.PreviewDeletionRequest{Filter: filter, Impacts: true}))
 		for range 2 {
 			must.Get(Delete.Do(t.Context(), r.root, &api.DeleteRequest{Filter: filter, UnlessDeletedSince: &due.Seq}))
 		}
-		if events := r.State().TrimPoints().Deletions().Since(due.Seq); len(events) != want || len(due.Harms) != want {
-			t.Errorf("%s: got %d events and the harms %v, want %d", filter, len(events), due.Harms, want)
+		if events := r.State().TrimPoints().Deletions().Since(due.Seq); len(events) != want || len(due.Impacts) != want {
+			t.Errorf("%s: got %d events and the impacts %v, want %d", filter, len(events), due.Impacts, want)
 		}
 	}
 	before := r.State().End()

@@ -101,9 +101,9 @@ func TestPreviewOfRetentionWarnsOfGroups(t *testing.T) {
 		p = must.Get(PreviewRetention.Do(t.Context(), tenant, &api.PreviewRetentionRequest{
 			Policy: &api.RetentionPolicy{Filter: "a/x", MaxAge: api.Duration(time.Nanosecond)},
 		}))
-		return p.Messages.Low == 2 && len(p.Harms) == 2 && p.Harms[0].Messages != nil
+		return p.Messages.Low == 2 && len(p.Impacts) == 2 && p.Impacts[0].Messages != nil
 	})
-	if p.Harms[0].Name != "a/all" || p.Harms[0].Messages.Low != 2 || p.Harms[1].Name != "" {
+	if p.Impacts[0].Name != "a/all" || p.Impacts[0].Messages.Low != 2 || p.Impacts[1].Name != "" {
 		t.Errorf("got %v", p)
 	}
 }

@@ -103,9 +103,9 @@ func TestRightsToDeadLetters(t *testing.T) {
 	}
 	before := must.Get(ListDeadLetters.Do(ctx, worker, list))
 	for _, filter := range []string{"in/42", "w/dead/**"} {
-		p := must.Get(PreviewDeletion.Do(ctx, r.root, &api.PreviewDeletionRequest{Filter: filter, Harms: true}))
-		if len(p.Harms) != 1 {
-			t.Errorf("deleting %s has the harms %v", filter, p.Harms)
+		p := must.Get(PreviewDeletion.Do(ctx, r.root, &api.PreviewDeletionRequest{Filter: filter, Impacts: true}))
+		if len(p.Impacts) != 1 {
+			t.Errorf("deleting %s has the impacts %v", filter, p.Impacts)
 		}
 	}
 	must.Get(Delete.Do(ctx, r.token(r.root, "owner", adminOf("in/**")), &api.DeleteRequest{Filter: "in/42"}))

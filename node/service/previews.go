@@ -12,7 +12,7 @@ import (
 	"chorale/node/service/preview"
 )
 
-// newPreview returns an empty list of harms for the caller.
+// newPreview returns an empty list of impacts for the caller.
 func (s *Caller) newPreview() *preview.Preview {
 	erasures, _ := s.replica.State().Erasures()
 	return &preview.Preview{
@@ -21,8 +21,8 @@ func (s *Caller) newPreview() *preview.Preview {
 	}
 }
 
-// harmsOf returns whom a removal would harm.
-func (s *Caller) harmsOf(ctx context.Context, r preview.Removal) ([]*api.Harm, error) {
+// impactsOf returns whom a removal would affect.
+func (s *Caller) impactsOf(ctx context.Context, r preview.Removal) ([]*api.Impact, error) {
 	v, err := s.survey(ctx, true)
 	if err != nil {
 		return nil, err
@@ -32,8 +32,8 @@ func (s *Caller) harmsOf(ctx context.Context, r preview.Removal) ([]*api.Harm, e
 	return out.List(), err
 }
 
-// harmsOfEvent is like harmsOf, for a deletion that matches no topic.
-func (s *Caller) harmsOfEvent(filter string) []*api.Harm {
+// impactsOfEvent is like impactsOf, for a deletion that matches no topic.
+func (s *Caller) impactsOfEvent(filter string) []*api.Impact {
 	out := s.newPreview()
 	out.AddEvent(filter)
 	return out.List()
@@ -53,10 +53,10 @@ func (s *Caller) previewRemoval(
 	if err != nil && !errors.Is(err, groups.ErrNotFound) {
 		return nil, err
 	}
-	return &api.PreviewRemovalResponse{Harms: out.List()}, nil
+	return &api.PreviewRemovalResponse{Impacts: out.List()}, nil
 }
 
-// addRemoved checks the caller's right to what a request names, and adds the harms of its removal.
+// addRemoved checks the caller's right to what a request names, and adds the impacts of its removal.
 func (s *Caller) addRemoved(out *preview.Preview, q *api.PreviewRemovalRequest) error {
 	switch {
 	case q.Group != "":

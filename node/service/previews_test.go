@@ -12,7 +12,7 @@ import (
 	"chorale/raftfsm"
 )
 
-func TestPreviewsNameWhomTheyHarm(t *testing.T) {
+func TestPreviewsNameWhomTheyAffect(t *testing.T) {
 	t.Parallel()
 	r, ctx := newRig(t, true), t.Context()
 	tenant := r.token(r.root, "tenant", adminOf("a/**"))
@@ -24,25 +24,25 @@ func TestPreviewsNameWhomTheyHarm(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	deletion := func(by *Caller, filter string, erase bool) []*api.Harm {
+	deletion := func(by *Caller, filter string, erase bool) []*api.Impact {
 		return must.Get(PreviewDeletion.Do(ctx, by,
-			&api.PreviewDeletionRequest{Filter: filter, Harms: true, Erase: erase})).Harms
+			&api.PreviewDeletionRequest{Filter: filter, Impacts: true, Erase: erase})).Impacts
 	}
-	policy := func(p *api.RetentionPolicy) (harms []*api.Harm) {
+	policy := func(p *api.RetentionPolicy) (impacts []*api.Impact) {
 		r.Until("the messages are old enough", func() bool {
 			due := must.Get(PreviewRetention.Do(ctx, r.root, &api.PreviewRetentionRequest{Policy: p}))
-			harms = due.Harms
+			impacts = due.Impacts
 			return due.Messages.High > 0
 		})
-		return harms
+		return impacts
 	}
-	removal := func(q *api.PreviewRemovalRequest) []*api.Harm {
-		return must.Get(PreviewRemoval.Do(ctx, r.root, q)).Harms
+	removal := func(q *api.PreviewRemovalRequest) []*api.Impact {
+		return must.Get(PreviewRemoval.Do(ctx, r.root, q)).Impacts
 	}
 	const readers = "GROUP a/group"
 	for name, c := range map[string]struct {
-		harms []*api.Harm
-		want  string
+		impacts []*api.Impact
+		want    string
 	}{
 		"delete":            {deletion(r.root, "a/x", false), readers},
 		"delete nothing":    {deletion(r.root, "a/y", false), ""},
@@ -57,11 +57,11 @@ func TestPreviewsNameWhomTheyHarm(t *testing.T) {
 		"full":              {removal(&api.PreviewRemovalRequest{Pin: "full"}), ""},
 	} {
 		var got []string
-		for _, h := range c.harms {
+		for _, h := range c.impacts {
 			got = append(got, fmt.Sprint(h.Kind, " ", h.Name))
 		}
 		if strings.Join(got, ", ") != c.want {
-			t.Errorf("%s: got %v, want %s", name, c.harms, c.want)
+			t.Errorf("%s: got %v, want %s", name, c.impacts, c.want)
 		}
 	}
 }

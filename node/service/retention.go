@@ -74,7 +74,7 @@ func (s *Caller) previewRetention(
 	}
 	out.Warning = s.policyWarning(rule, raftfsm.ChangeID{})
 	r := preview.Removal{Filter: rule.Filter, Through: max(d.Before, 1) - 1, Replaces: rule.KeepLast > 0}
-	out.Harms, err = s.harmsOf(ctx, r)
+	out.Impacts, err = s.impactsOf(ctx, r)
 	return out, err
 }
 

@@ -38,8 +38,8 @@ func TestConsole(t *testing.T) {
 	s.want("POST /v1/members/other?change=lead", "404")
 	s.want("POST /v1/members/solo?change=drain", "403...FOREIGN_ORIGIN", "Sec-Fetch-Site: same-site")
 
-	s.want("GET /v1/deletions/preview?filter=none/**&harms=true", `200..."examples":[]..."topics":0`)
-	s.want("GET /v1/removals/preview?group=none", `200..."harms":[]`)
+	s.want("GET /v1/deletions/preview?filter=none/**&impacts=true", `200..."examples":[]..."topics":0`)
+	s.want("GET /v1/removals/preview?group=none", `200..."impacts":[]`)
 	s.want("POST /v1/deletions?filter=none/**&unless_deleted_since=0", `200..."topics":0`)
 	s.want("POST /v1/deletions?filter=none/**&unless_deleted_since=999999", "400...the stream ends at")
 	s.want("POST /v1/deletions?filter=none/**&as_of=1", "400...unknown parameter")

@@ -9,12 +9,12 @@ import (
 
 func (x *exchange) previewDeletion() error {
 	filter, filterErr := x.onlyFilter()
-	harms, harmsErr := x.flag("harms")
+	impacts, impactsErr := x.flag("impacts")
 	erase, eraseErr := x.flag("erase")
-	if err := cmp.Or(filterErr, harmsErr, eraseErr); err != nil {
+	if err := cmp.Or(filterErr, impactsErr, eraseErr); err != nil {
 		return err
 	}
-	q := &api.PreviewDeletionRequest{Filter: filter, Harms: harms, Erase: erase}
+	q := &api.PreviewDeletionRequest{Filter: filter, Impacts: impacts, Erase: erase}
 	return x.replyObject(unary(x, service.PreviewDeletion, q))
 }
 

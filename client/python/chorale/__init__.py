@@ -19,7 +19,7 @@ For asyncio, import chorale.aio.
 """
 
 from ._consumer import Consumer
-from ._deletion import DeleteResult, DeletionPreview, ErasureBatch, ErasureGroup, Harm
+from ._deletion import DeleteResult, DeletionPreview, ErasureBatch, ErasureGroup, Impact
 from ._entities import Entity
 from ._errors import (
     BatchError,
@@ -102,9 +102,9 @@ __all__ = [
     "Group",
     "GroupMember",
     "GroupSlot",
-    "Harm",
     "Header",
     "Headers",
+    "Impact",
     "Input",
     "InvalidError",
     "Lag",

@@ -10,10 +10,10 @@ from ._io import Steps
 
 
 @dataclass(frozen=True, slots=True)
-class Harm:
+class Impact:
     """Experimental. What a deletion would do to a group or a backup. `text` says it in a sentence.
 
-    A harm without a `name` stands for all of its kind that you may not see.
+    An impact without a `name` stands for all of its kind that you may not see.
     """
 
     kind: Literal["group", "backup"]
@@ -38,14 +38,14 @@ class DeletionPreview:
     """What `delete` would delete.
 
     `messages` and `bytes` are estimates if some messages of the topics have expired. `examples` has
-    the names of the first five topics. `harms` is experimental. For `warning`, see `DeleteResult`.
+    the names of the first five topics. `impacts` is experimental. For `warning`, see `DeleteResult`.
     """
 
     topics: int
     messages: int
     bytes: int
     examples: tuple[str, ...]
-    harms: tuple[Harm, ...]
+    impacts: tuple[Impact, ...]
     warning: str = ""
 
 
@@ -90,11 +90,11 @@ class ErasureBatch:
 
 
 def preview(cluster: Cluster, filter: str, erase: bool) -> Steps[DeletionPreview]:
-    target = _target("deletions/preview", filter, harms="true", erase=str(bool(erase)).lower())
+    target = _target("deletions/preview", filter, impacts="true", erase=str(bool(erase)).lower())
     p = yield from cluster.ask(target)
-    harms = tuple(Harm(h["kind"], h["name"], h["text"]) for h in p["harms"])
+    impacts = tuple(Impact(h["kind"], h["name"], h["text"]) for h in p["impacts"])
     messages, size = p["messages"]["estimate"], p["bytes"]["estimate"]
-    return DeletionPreview(p["topics"], messages, size, tuple(p["examples"]), harms, p.get("warning", ""))
+    return DeletionPreview(p["topics"], messages, size, tuple(p["examples"]), impacts, p.get("warning", ""))
 
 
 def delete(cluster: Cluster, filter: str, erase: bool) -> Steps[DeleteResult]:

@@ -1,4 +1,4 @@
-// Package preview finds whom a deletion or a retention policy would harm: groups and backups.
+// Package preview finds whom a deletion or a retention policy would affect: groups and backups.
 // Package service checks the caller's rights, and says whom the caller may know of.
 package preview
 
@@ -19,13 +19,13 @@ import (
 )
 
 const (
-	// countWait is how long a preview counts messages. After that, it names all readers that may be harmed.
+	// countWait is how long a preview counts messages. After that, it names all readers that may be affected.
 	countWait = 3 * time.Second
-	// maxHarms is how many harms a preview names.
-	maxHarms = 1000
+	// maxImpacts is how many impacts a preview names.
+	maxImpacts = 1000
 )
 
-// Preview collects the harms of one call. Set its exported fields, call one of its Add methods, and then List.
+// Preview collects the impacts of one call. Set its exported fields, call one of its Add methods, and then List.
 type Preview struct {
 	Groups  groups.State
 	Backups []raftfsm.Backup
@@ -34,40 +34,40 @@ type Preview struct {
 	SeesBackups bool
 	SeesGroup   func(name string) bool
 
-	named  []*api.Harm
-	others [api.Harm_BACKUP + 1]int
+	named  []*api.Impact
+	others [api.Impact_BACKUP + 1]int
 }
 
 // party is a group or a backup.
 type party struct {
-	kind    api.Harm_Kind
+	kind    api.Impact_Kind
 	name    string
 	visible bool // the caller may know of it
 }
 
-func (v *Preview) group(name string) party { return party{api.Harm_GROUP, name, v.SeesGroup(name)} }
+func (v *Preview) group(name string) party { return party{api.Impact_GROUP, name, v.SeesGroup(name)} }
 
-// add notes a harm. The effect completes a sentence that begins with the party. The messages can be nil.
+// add notes an impact. The effect completes a sentence that begins with the party. The messages can be nil.
 func (v *Preview) add(p party, effect string, messages *api.Amount) {
-	if !p.visible || len(v.named) >= maxHarms {
+	if !p.visible || len(v.named) >= maxImpacts {
 		v.others[p.kind]++
 		return
 	}
 	text := fmt.Sprintf("the %s %s %s", strings.ToLower(p.kind.String()), p.name, effect)
-	v.named = append(v.named, &api.Harm{Kind: p.kind, Name: p.name, Text: text, Messages: messages})
+	v.named = append(v.named, &api.Impact{Kind: p.kind, Name: p.name, Text: text, Messages: messages})
 }
 
-// List returns the harms. It only counts the parties that the caller may not know of.
-func (v *Preview) List() []*api.Harm {
+// List returns the impacts. It only counts the parties that the caller may not know of.
+func (v *Preview) List() []*api.Impact {
 	out := v.named
 	for i, n := range v.others {
-		kind := api.Harm_Kind(i)
+		kind := api.Impact_Kind(i)
 		who := "a " + strings.ToLower(kind.String())
 		if n > 1 {
 			who = fmt.Sprintf("%d %ss", n, strings.ToLower(kind.String()))
 		}
 		if n > 0 {
-			out = append(out, &api.Harm{Kind: kind, Text: who + ", not named here, may be harmed: ask an operator"})
+			out = append(out, &api.Impact{Kind: kind, Text: who + ", not named here, may be affected: ask an operator"})
 		}
 	}
 	return out
@@ -89,7 +89,7 @@ func (r Removal) concerns(filters []string) bool {
 // dropsFiles reports whether r is the policy of the whole stream, which also removes reserved topics.
 func (r Removal) dropsFiles() bool { return !r.Deletes && r.Filter == retention.WholeStream }
 
-// assessment finds the harms of a removal.
+// assessment finds the impacts of a removal.
 type assessment struct {
 	*Preview
 	Removal
@@ -97,7 +97,7 @@ type assessment struct {
 	admit  lag.Admitter
 }
 
-// AddRemoval adds those whom a removal would harm.
+// AddRemoval adds those whom a removal would affect.
 func (v *Preview) AddRemoval(ctx context.Context, r Removal, survey *lag.Survey, admit lag.Admitter) error {
 	limited, cancel := context.WithTimeout(ctx, countWait)
 	defer cancel()
@@ -167,10 +167,10 @@ func (a *assessment) addLetters(ctx context.Context, p party, g groups.Group) {
 	}
 }
 
-func (v *Preview) addBackups(harmed func(raftfsm.Backup) bool, effect string) {
+func (v *Preview) addBackups(affected func(raftfsm.Backup) bool, effect string) {
 	for _, b := range v.Backups {
-		if harmed(b) {
-			v.add(party{api.Harm_BACKUP, b.Place, v.SeesBackups}, effect, nil)
+		if affected(b) {
+			v.add(party{api.Impact_BACKUP, b.Place, v.SeesBackups}, effect, nil)
 		}
 	}
 }
@@ -182,7 +182,7 @@ func (v *Preview) AddUnpinned(pin string) {
 
 // AddDeletedGroup adds a group that would be deleted.
 func (v *Preview) AddDeletedGroup(g groups.Group) {
-	p := party{api.Harm_GROUP, g.Name, true}
+	p := party{api.Impact_GROUP, g.Name, true}
 	if g.Deletions || len(g.Missed) > 0 {
 		v.add(p, "may have copies, which erasures no longer wait for or name", nil)
 	}

@@ -54,10 +54,10 @@ export async function confirmChange({title, action, consequences, run, typed}) {
   }
 }
 
-// harmNotice names the groups and backups that a change would harm.
-export const harmNotice = (harms) => harms.length > 0 &&
+// impactNotice names the groups and backups that a change would affect.
+export const impactNotice = (impacts) => impacts.length > 0 &&
   notice("warn", h("strong", "This can do harm"),
-    harms.map(({text}) => h("div", `${text[0].toUpperCase()}${text.slice(1)}.`)));
+    impacts.map(({text}) => h("div", `${text[0].toUpperCase()}${text.slice(1)}.`)));
 
 // removed returns the report of a removal, or the node's warning that there was nothing to remove.
 export const removed = (report) => async (response) => missNotice((await response.json()).warning) ?? report;
@@ -65,5 +65,5 @@ export const removed = (report) => async (response) => missNotice((await respons
 // missNotice shows the node's warning that a request has probably missed its target.
 export const missNotice = (warning) => warning && notice("warn", `${warning[0].toUpperCase()}${warning.slice(1)}.`);
 
-// removalNotice resolves to the harmNotice for removing a group.
-export const removalNotice = async (what) => harmNotice((await get("removals/preview", what)).harms);
+// removalNotice resolves to the impactNotice for removing a group.
+export const removalNotice = async (what) => impactNotice((await get("removals/preview", what)).impacts);

@@ -1,7 +1,7 @@
 // Deletion and erasure on the Operate page.
 
 import {get, post, refreshing} from "./api.js";
-import {confirmChange, harmNotice, missNotice} from "./confirm.js";
+import {confirmChange, impactNotice, missNotice} from "./confirm.js";
 import {badge, card, empty, field, form, h, notice, soft, table, textInput} from "./dom.js";
 import {ago, bytes, count, plural, timestamp} from "./format.js";
 
@@ -34,14 +34,14 @@ function askToDelete({filter, erase}) {
     action: erase ? "Delete and erase" : "Delete",
     typed: erase ? "erase" : "delete",
     async consequences() {
-      const {seq, topics, messages, bytes: size, examples, harms, warning} =
-        await get("deletions/preview", {filter, harms: true, erase: Boolean(erase) || null});
-      if (topics === 0 && !erase && !harms?.length)
+      const {seq, topics, messages, bytes: size, examples, impacts, warning} =
+        await get("deletions/preview", {filter, impacts: true, erase: Boolean(erase) || null});
+      if (topics === 0 && !erase && !impacts?.length)
         throw new Error("no topic matches this filter. To delete a subtree, end the filter with /**");
       previewed = seq;
       return [
         missNotice(warning),
-        harmNotice(harms),
+        impactNotice(impacts),
         topics === 0
           ? `No topic matches now. This ${erase ? "erases only what was deleted earlier" : "deletes only copies"}.` : [
           h("strong", `This deletes ${plural(topics, "topic")} with ${about(messages, (n) => plural(n, "message"))} ` +

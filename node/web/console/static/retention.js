@@ -1,7 +1,7 @@
 // The retention policies on the Operate page.
 
 import {get, post, refreshing, remove} from "./api.js";
-import {confirmChange, harmNotice, missNotice, removed} from "./confirm.js";
+import {confirmChange, impactNotice, missNotice, removed} from "./confirm.js";
 import {card, empty, field, form, h, soft, table, textInput} from "./dom.js";
 import {bytes, count, duration, parseSize, plural} from "./format.js";
 
@@ -49,13 +49,13 @@ function askToSet({filter, age, size, last}) {
     action: "Set policy",
     typed: "delete",
     async consequences() {
-      const {messages, bytes: freed, harms, warning} = await get("retention/preview", policy());
+      const {messages, bytes: freed, impacts, warning} = await get("retention/preview", policy());
       const limits = [
         age && `are older than ${age}`, size && `exceed ${size}`, last && `aren't among the last ${last} of their topic`
       ].filter(Boolean).join(" or ");
       return [
         missNotice(warning),
-        harmNotice(harms),
+        impactNotice(impacts),
         messages.high === 0
           ? "No message would be deleted now."
           : h("strong",

@@ -4,7 +4,7 @@
 // versions:
 // 	protoc-gen-go v1.36.12
 // 	protoc        v3.21.12
-// source: chorale/v1/harms.proto
+// source: chorale/v1/impacts.proto
 
 package api
 
@@ -23,61 +23,61 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-type Harm_Kind int32
+type Impact_Kind int32
 
 const (
-	Harm_KIND_UNSPECIFIED Harm_Kind = 0
-	Harm_GROUP            Harm_Kind = 1
-	Harm_BACKUP           Harm_Kind = 2
+	Impact_KIND_UNSPECIFIED Impact_Kind = 0
+	Impact_GROUP            Impact_Kind = 1
+	Impact_BACKUP           Impact_Kind = 2
 )
 
-// Enum value maps for Harm_Kind.
+// Enum value maps for Impact_Kind.
 var (
-	Harm_Kind_name = map[int32]string{
+	Impact_Kind_name = map[int32]string{
 		0: "KIND_UNSPECIFIED",
 		1: "GROUP",
 		2: "BACKUP",
 	}
-	Harm_Kind_value = map[string]int32{
+	Impact_Kind_value = map[string]int32{
 		"KIND_UNSPECIFIED": 0,
 		"GROUP":            1,
 		"BACKUP":           2,
 	}
 )
 
-func (x Harm_Kind) Enum() *Harm_Kind {
-	p := new(Harm_Kind)
+func (x Impact_Kind) Enum() *Impact_Kind {
+	p := new(Impact_Kind)
 	*p = x
 	return p
 }
 
-func (x Harm_Kind) String() string {
+func (x Impact_Kind) String() string {
 	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (Harm_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_chorale_v1_harms_proto_enumTypes[0].Descriptor()
+func (Impact_Kind) Descriptor() protoreflect.EnumDescriptor {
+	return file_chorale_v1_impacts_proto_enumTypes[0].Descriptor()
 }
 
-func (Harm_Kind) Type() protoreflect.EnumType {
-	return &file_chorale_v1_harms_proto_enumTypes[0]
+func (Impact_Kind) Type() protoreflect.EnumType {
+	return &file_chorale_v1_impacts_proto_enumTypes[0]
 }
 
-func (x Harm_Kind) Number() protoreflect.EnumNumber {
+func (x Impact_Kind) Number() protoreflect.EnumNumber {
 	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use Harm_Kind.Descriptor instead.
-func (Harm_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_chorale_v1_harms_proto_rawDescGZIP(), []int{0, 0}
+// Deprecated: Use Impact_Kind.Descriptor instead.
+func (Impact_Kind) EnumDescriptor() ([]byte, []int) {
+	return file_chorale_v1_impacts_proto_rawDescGZIP(), []int{0, 0}
 }
 
-// Harm says what a call would do to a group or a backup.
-type Harm struct {
+// Impact says what a call would do to a group or a backup.
+type Impact struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Kind  Harm_Kind              `protobuf:"varint,1,opt,name=kind,proto3,enum=chorale.v1.Harm_Kind" json:"kind,omitempty"`
-	// For a backup, its place. A harm without a name stands for all of its kind that the caller may not see, or that come
-	// after the first 1,000.
+	Kind  Impact_Kind            `protobuf:"varint,1,opt,name=kind,proto3,enum=chorale.v1.Impact_Kind" json:"kind,omitempty"`
+	// For a backup, its place. An impact without a name stands for all of its kind that the caller may not see, or that
+	// come after the first 1,000.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// A sentence for people, which includes the kind and the name.
 	Text string `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`
@@ -87,21 +87,21 @@ type Harm struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Harm) Reset() {
-	*x = Harm{}
-	mi := &file_chorale_v1_harms_proto_msgTypes[0]
+func (x *Impact) Reset() {
+	*x = Impact{}
+	mi := &file_chorale_v1_impacts_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Harm) String() string {
+func (x *Impact) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Harm) ProtoMessage() {}
+func (*Impact) ProtoMessage() {}
 
-func (x *Harm) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_harms_proto_msgTypes[0]
+func (x *Impact) ProtoReflect() protoreflect.Message {
+	mi := &file_chorale_v1_impacts_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -112,33 +112,33 @@ func (x *Harm) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Harm.ProtoReflect.Descriptor instead.
-func (*Harm) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_harms_proto_rawDescGZIP(), []int{0}
+// Deprecated: Use Impact.ProtoReflect.Descriptor instead.
+func (*Impact) Descriptor() ([]byte, []int) {
+	return file_chorale_v1_impacts_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *Harm) GetKind() Harm_Kind {
+func (x *Impact) GetKind() Impact_Kind {
 	if x != nil {
 		return x.Kind
 	}
-	return Harm_KIND_UNSPECIFIED
+	return Impact_KIND_UNSPECIFIED
 }
 
-func (x *Harm) GetName() string {
+func (x *Impact) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *Harm) GetText() string {
+func (x *Impact) GetText() string {
 	if x != nil {
 		return x.Text
 	}
 	return ""
 }
 
-func (x *Harm) GetMessages() *Amount {
+func (x *Impact) GetMessages() *Amount {
 	if x != nil {
 		return x.Messages
 	}
@@ -158,7 +158,7 @@ type PreviewRemovalRequest struct {
 
 func (x *PreviewRemovalRequest) Reset() {
 	*x = PreviewRemovalRequest{}
-	mi := &file_chorale_v1_harms_proto_msgTypes[1]
+	mi := &file_chorale_v1_impacts_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -170,7 +170,7 @@ func (x *PreviewRemovalRequest) String() string {
 func (*PreviewRemovalRequest) ProtoMessage() {}
 
 func (x *PreviewRemovalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_harms_proto_msgTypes[1]
+	mi := &file_chorale_v1_impacts_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -183,7 +183,7 @@ func (x *PreviewRemovalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreviewRemovalRequest.ProtoReflect.Descriptor instead.
 func (*PreviewRemovalRequest) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_harms_proto_rawDescGZIP(), []int{1}
+	return file_chorale_v1_impacts_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *PreviewRemovalRequest) GetGroup() string {
@@ -202,14 +202,14 @@ func (x *PreviewRemovalRequest) GetPin() string {
 
 type PreviewRemovalResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Harms         []*Harm                `protobuf:"bytes,1,rep,name=harms,proto3" json:"harms,omitempty"`
+	Impacts       []*Impact              `protobuf:"bytes,1,rep,name=impacts,proto3" json:"impacts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PreviewRemovalResponse) Reset() {
 	*x = PreviewRemovalResponse{}
-	mi := &file_chorale_v1_harms_proto_msgTypes[2]
+	mi := &file_chorale_v1_impacts_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -221,7 +221,7 @@ func (x *PreviewRemovalResponse) String() string {
 func (*PreviewRemovalResponse) ProtoMessage() {}
 
 func (x *PreviewRemovalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chorale_v1_harms_proto_msgTypes[2]
+	mi := &file_chorale_v1_impacts_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -234,24 +234,24 @@ func (x *PreviewRemovalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreviewRemovalResponse.ProtoReflect.Descriptor instead.
 func (*PreviewRemovalResponse) Descriptor() ([]byte, []int) {
-	return file_chorale_v1_harms_proto_rawDescGZIP(), []int{2}
+	return file_chorale_v1_impacts_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *PreviewRemovalResponse) GetHarms() []*Harm {
+func (x *PreviewRemovalResponse) GetImpacts() []*Impact {
 	if x != nil {
-		return x.Harms
+		return x.Impacts
 	}
 	return nil
 }
 
-var File_chorale_v1_harms_proto protoreflect.FileDescriptor
+var File_chorale_v1_impacts_proto protoreflect.FileDescriptor
 
-const file_chorale_v1_harms_proto_rawDesc = "" +
+const file_chorale_v1_impacts_proto_rawDesc = "" +
 	"\n" +
-	"\x16chorale/v1/harms.proto\x12\n" +
-	"chorale.v1\x1a\x17chorale/v1/stream.proto\"\xbe\x01\n" +
-	"\x04Harm\x12)\n" +
-	"\x04kind\x18\x01 \x01(\x0e2\x15.chorale.v1.Harm.KindR\x04kind\x12\x12\n" +
+	"\x18chorale/v1/impacts.proto\x12\n" +
+	"chorale.v1\x1a\x17chorale/v1/stream.proto\"\xc2\x01\n" +
+	"\x06Impact\x12+\n" +
+	"\x04kind\x18\x01 \x01(\x0e2\x17.chorale.v1.Impact.KindR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\tR\x04text\x12.\n" +
 	"\bmessages\x18\x04 \x01(\v2\x12.chorale.v1.AmountR\bmessages\"3\n" +
@@ -262,39 +262,38 @@ const file_chorale_v1_harms_proto_rawDesc = "" +
 	"\x06BACKUP\x10\x02\"?\n" +
 	"\x15PreviewRemovalRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x10\n" +
-	"\x03pin\x18\x02 \x01(\tR\x03pin\"@\n" +
-	"\x16PreviewRemovalResponse\x12&\n" +
-	"\x05harms\x18\x01 \x03(\v2\x10.chorale.v1.HarmR\x05harmsB4\n" +
+	"\x03pin\x18\x02 \x01(\tR\x03pin\"F\n" +
+	"\x16PreviewRemovalResponse\x12,\n" +
+	"\aimpacts\x18\x01 \x03(\v2\x12.chorale.v1.ImpactR\aimpactsB6\n" +
 	"\n" +
-	"chorale.v1B\n" +
-	"HarmsProtoP\x01Z\vchorale/api\xaa\x02\n" +
+	"chorale.v1B\fImpactsProtoP\x01Z\vchorale/api\xaa\x02\n" +
 	"Chorale.V1b\x06proto3"
 
 var (
-	file_chorale_v1_harms_proto_rawDescOnce sync.Once
-	file_chorale_v1_harms_proto_rawDescData []byte
+	file_chorale_v1_impacts_proto_rawDescOnce sync.Once
+	file_chorale_v1_impacts_proto_rawDescData []byte
 )
 
-func file_chorale_v1_harms_proto_rawDescGZIP() []byte {
-	file_chorale_v1_harms_proto_rawDescOnce.Do(func() {
-		file_chorale_v1_harms_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_chorale_v1_harms_proto_rawDesc), len(file_chorale_v1_harms_proto_rawDesc)))
+func file_chorale_v1_impacts_proto_rawDescGZIP() []byte {
+	file_chorale_v1_impacts_proto_rawDescOnce.Do(func() {
+		file_chorale_v1_impacts_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_chorale_v1_impacts_proto_rawDesc), len(file_chorale_v1_impacts_proto_rawDesc)))
 	})
-	return file_chorale_v1_harms_proto_rawDescData
+	return file_chorale_v1_impacts_proto_rawDescData
 }
 
-var file_chorale_v1_harms_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_chorale_v1_harms_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
-var file_chorale_v1_harms_proto_goTypes = []any{
-	(Harm_Kind)(0),                 // 0: chorale.v1.Harm.Kind
-	(*Harm)(nil),                   // 1: chorale.v1.Harm
+var file_chorale_v1_impacts_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_chorale_v1_impacts_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_chorale_v1_impacts_proto_goTypes = []any{
+	(Impact_Kind)(0),               // 0: chorale.v1.Impact.Kind
+	(*Impact)(nil),                 // 1: chorale.v1.Impact
 	(*PreviewRemovalRequest)(nil),  // 2: chorale.v1.PreviewRemovalRequest
 	(*PreviewRemovalResponse)(nil), // 3: chorale.v1.PreviewRemovalResponse
 	(*Amount)(nil),                 // 4: chorale.v1.Amount
 }
-var file_chorale_v1_harms_proto_depIdxs = []int32{
-	0, // 0: chorale.v1.Harm.kind:type_name -> chorale.v1.Harm.Kind
-	4, // 1: chorale.v1.Harm.messages:type_name -> chorale.v1.Amount
-	1, // 2: chorale.v1.PreviewRemovalResponse.harms:type_name -> chorale.v1.Harm
+var file_chorale_v1_impacts_proto_depIdxs = []int32{
+	0, // 0: chorale.v1.Impact.kind:type_name -> chorale.v1.Impact.Kind
+	4, // 1: chorale.v1.Impact.messages:type_name -> chorale.v1.Amount
+	1, // 2: chorale.v1.PreviewRemovalResponse.impacts:type_name -> chorale.v1.Impact
 	3, // [3:3] is the sub-list for method output_type
 	3, // [3:3] is the sub-list for method input_type
 	3, // [3:3] is the sub-list for extension type_name
@@ -302,9 +301,9 @@ var file_chorale_v1_harms_proto_depIdxs = []int32{
 	0, // [0:3] is the sub-list for field type_name
 }
 
-func init() { file_chorale_v1_harms_proto_init() }
-func file_chorale_v1_harms_proto_init() {
-	if File_chorale_v1_harms_proto != nil {
+func init() { file_chorale_v1_impacts_proto_init() }
+func file_chorale_v1_impacts_proto_init() {
+	if File_chorale_v1_impacts_proto != nil {
 		return
 	}
 	file_chorale_v1_stream_proto_init()
@@ -312,18 +311,18 @@ func file_chorale_v1_harms_proto_init() {
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
-			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_harms_proto_rawDesc), len(file_chorale_v1_harms_proto_rawDesc)),
+			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chorale_v1_impacts_proto_rawDesc), len(file_chorale_v1_impacts_proto_rawDesc)),
 			NumEnums:      1,
 			NumMessages:   3,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
-		GoTypes:           file_chorale_v1_harms_proto_goTypes,
-		DependencyIndexes: file_chorale_v1_harms_proto_depIdxs,
-		EnumInfos:         file_chorale_v1_harms_proto_enumTypes,
-		MessageInfos:      file_chorale_v1_harms_proto_msgTypes,
+		GoTypes:           file_chorale_v1_impacts_proto_goTypes,
+		DependencyIndexes: file_chorale_v1_impacts_proto_depIdxs,
+		EnumInfos:         file_chorale_v1_impacts_proto_enumTypes,
+		MessageInfos:      file_chorale_v1_impacts_proto_msgTypes,
 	}.Build()
-	File_chorale_v1_harms_proto = out.File
-	file_chorale_v1_harms_proto_goTypes = nil
-	file_chorale_v1_harms_proto_depIdxs = nil
+	File_chorale_v1_impacts_proto = out.File
+	file_chorale_v1_impacts_proto_goTypes = nil
+	file_chorale_v1_impacts_proto_depIdxs = nil
 }

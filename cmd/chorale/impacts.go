@@ -12,9 +12,9 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// warnings returns a line for each harm.
-func warnings(harms []*api.Harm) (text string) {
-	for _, h := range harms {
+// warnings returns a line for each impact.
+func warnings(impacts []*api.Impact) (text string) {
+	for _, h := range impacts {
 		text += "WARNING: " + h.Text + ".\n"
 	}
 	return text
@@ -35,12 +35,12 @@ func failIfMissed(warning string, err error) error {
 	return err
 }
 
-// confirmRemoval says whom a removal would harm, and asks for confirmation.
+// confirmRemoval says whom a removal would affect, and asks for confirmation.
 func confirmRemoval(cmd *cobra.Command, c *client.Client, of admin.Removal, question string) error {
-	harms, err := admin.New(c).PreviewRemoval(cmd.Context(), of)
+	impacts, err := admin.New(c).PreviewRemoval(cmd.Context(), of)
 	if err != nil {
 		return err
 	}
-	fmt.Fprint(cmd.ErrOrStderr(), warnings(harms))
+	fmt.Fprint(cmd.ErrOrStderr(), warnings(impacts))
 	return cli.Confirm(cmd, question)
 }

@@ -11,8 +11,8 @@ type Removal struct {
 	Group, Pin string
 }
 
-// PreviewRemoval returns whom it would harm to delete a group or a pin.
-func (a *Admin) PreviewRemoval(ctx context.Context, of Removal) ([]*api.Harm, error) {
+// PreviewRemoval returns whom it would affect to delete a group or a pin.
+func (a *Admin) PreviewRemoval(ctx context.Context, of Removal) ([]*api.Impact, error) {
 	r, err := a.stub.PreviewRemoval(ctx, &api.PreviewRemovalRequest{Group: of.Group, Pin: of.Pin})
-	return r.GetHarms(), err
+	return r.GetImpacts(), err
 }
