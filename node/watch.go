@@ -63,14 +63,14 @@ func (p *process) watch(ctx context.Context) error {
 			}
 			p.warnOfUnusedFlags()
 		}
-		p.replica.Obstacles().SetProblems(status.KindEmptyVoter, p.emptyVoters()...)
-		p.replica.Obstacles().SetProblems(status.KindMQTTDrops, p.mqttDrops()...)
+		p.replica.Blockers().SetProblems(status.KindEmptyVoter, p.emptyVoters()...)
+		p.replica.Blockers().SetProblems(status.KindMQTTDrops, p.mqttDrops()...)
 		starting := time.Since(started) < startWindow
 		nodes := p.memberStatus()
 		p.logFilter.reportNodes(nodes, !starting, p.log)
-		p.replica.Obstacles().SetProblems(status.KindRefused, refusedMembers(nodes)...)
+		p.replica.Blockers().SetProblems(status.KindRefused, refusedMembers(nodes)...)
 		if wasReady || !starting {
-			p.replica.Obstacles().SetProblems(status.KindNoMajority, lostMajority(nodes)...)
+			p.replica.Blockers().SetProblems(status.KindNoMajority, lostMajority(nodes)...)
 		}
 		if err := p.checkForeignNodes(foreign, starting && !wasReady); err != nil {
 			return err
@@ -210,13 +210,13 @@ func (p *process) keepBallast(ctx context.Context) error {
 // watchOldData reports the data that a reset or a recovery has set aside, until it is deleted.
 func (p *process) watchOldData(ctx context.Context) error {
 	if old := datadir.OldData(p.config.Dir); len(old) > 0 {
-		p.replica.Obstacles().SetProblems(status.KindOldData, status.Problem{
+		p.replica.Blockers().SetProblems(status.KindOldData, status.Problem{
 			Kind: status.KindOldData, Severity: status.Note, Summary: p.config.ID + " keeps old data",
 			Text: fmt.Sprintf("%s takes disk space, and erasures don't reach it: when you no longer need it, "+
 				"run chorale reset --old %s", old[0], p.config.Dir),
 		})
 		wait.Until(ctx, retryEvery, func() bool { return len(datadir.OldData(p.config.Dir)) == 0 })
-		p.replica.Obstacles().SetProblems(status.KindOldData)
+		p.replica.Blockers().SetProblems(status.KindOldData)
 	}
 	<-ctx.Done()
 	return nil
@@ -277,7 +277,7 @@ func (p *process) watchLeader(ctx context.Context) error {
 			const format = "cannot reach the API of the leader for %v, so clients can't publish here: %v"
 			why = fmt.Sprintf(format, silent.Round(time.Second), err)
 		}
-		p.replica.Obstacles().SetLeaderUnreached(leader, why)
+		p.replica.Blockers().SetLeaderUnreached(leader, why)
 		if !unreached && why != "" {
 			p.log.Warn("cannot reach the API of the leader: check its --advertise and --api-addr, and the network", "leader",
 				leader, "error", err)

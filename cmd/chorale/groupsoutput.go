@@ -92,7 +92,7 @@ func printGroup(w io.Writer, g *api.Group) error {
 	if len(g.DeadLetters.GetTopics()) > 0 {
 		fmt.Fprintf(t, "dead letters\t%s\n", deadLettersText(g.DeadLetters))
 	}
-	printObstacles(t, g)
+	printBlockers(t, g)
 	names := map[string]string{}
 	for _, m := range g.Members {
 		names[m.Id] = cmp.Or(m.Name, m.Id)

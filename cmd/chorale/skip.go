@@ -104,8 +104,8 @@ func heldUp(g *api.Group) (slots int) {
 	return slots
 }
 
-// printObstacles adds the failures and the last skip to the table of a group.
-func printObstacles(t io.Writer, g *api.Group) {
+// printBlockers adds the failures and the last skip to the table of a group.
+func printBlockers(t io.Writer, g *api.Group) {
 	for i, s := range g.Slots {
 		f := s.Failure
 		if f == nil {

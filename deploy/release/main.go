@@ -71,18 +71,18 @@ func run(root, out, version, targetList, artifactList string, final bool) error 
 		return err
 	}
 	defer os.RemoveAll(p.tmp)
-	obstacles, err := p.obstacles()
+	blockers, err := p.blockers()
 	if err != nil {
 		return err
 	}
-	reasons := "\n  - " + strings.Join(obstacles, "\n  - ")
-	if final && len(obstacles) > 0 {
+	reasons := "\n  - " + strings.Join(blockers, "\n  - ")
+	if final && len(blockers) > 0 {
 		return errors.New("this can't be a final release:" + reasons)
 	}
 	if err := build(p, out, targets, artifacts); err != nil {
 		return err
 	}
-	if len(obstacles) > 0 {
+	if len(blockers) > 0 {
 		log.Print("\nTHIS IS A SNAPSHOT. Use it for tests, but don't publish it (see RELEASING.md):" + reasons)
 	}
 	return nil

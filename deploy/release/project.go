@@ -91,8 +91,8 @@ func openProject(root, version string) (*project, error) {
 	return p, err
 }
 
-// obstacles returns the reasons why a build of this checkout is only a snapshot.
-func (p *project) obstacles() ([]string, error) {
+// blockers returns the reasons why a build of this checkout is only a snapshot.
+func (p *project) blockers() ([]string, error) {
 	var list []string
 	if p.License == "" {
 		list = append(list, "The project has no licence. Its owner runs: make set-license FILE=... SPDX=...")

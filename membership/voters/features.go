@@ -48,7 +48,7 @@ func (vs *Voters) raiseFeatures(ctx context.Context, running map[raft.ServerID]b
 }
 
 // FeaturesHeld explains why the cluster can't move to the leader's highest feature level yet. It returns "" if there is
-// no obstacle, or if this node isn't the leader.
+// no blocker, or if this node isn't the leader.
 func (vs *Voters) FeaturesHeld() string {
 	if vs.View().Features >= vs.Features || vs.Raft.CheckLeader() != nil {
 		return ""

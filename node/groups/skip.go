@@ -62,19 +62,19 @@ func (s Skip) Describe() *api.Skip {
 	return &api.Skip{Seq: s.Seq, GapThrough: s.GapThrough, Part: s.Part, EndSeq: s.End}
 }
 
-// Obstacle is what holds up some slots of a group.
-type Obstacle struct {
+// Blocker is what holds up some slots of a group.
+type Blocker struct {
 	Skip          Skip
 	Slots         []int
 	Topic, Reason string
 	Duplicate     bool // it is skipped already
 }
 
-// Skip records the obstacle that find returns, and ends the claims of its slots. It moves no position, because earlier
+// Skip records the blocker that find returns, and ends the claims of its slots. It moves no position, because earlier
 // messages may be uncommitted. For a batch, it only ends the claim. The failure then tells the next owner to narrow it.
 func (gs *Groups) Skip(
-	ctx context.Context, write Write, name string, find func(Group, []Slot) (Obstacle, error),
-) (o Obstacle, err error) {
+	ctx context.Context, write Write, name string, find func(Group, []Slot) (Blocker, error),
+) (o Blocker, err error) {
 	_, err = gs.update(ctx, write, func(s State) (registers.Change, error) {
 		g, slots, err := s.WithSlots(name)
 		if err != nil {

@@ -49,7 +49,7 @@ func (r *Replica) ReportHealth(sent voters.SentClock) voters.Health {
 	}
 	h := r.Health()
 	leader, _ := r.raft.Leader()
-	h.LeaderUnreached = !r.obstacles.reach(leader).Ready()
+	h.LeaderUnreached = !r.blockers.reach(leader).Ready()
 	if h.Leader == r.settings.ID {
 		h.Silent = r.voters.Quorum().Silent
 	}

@@ -16,7 +16,7 @@ const damageShown = 24 * time.Hour
 
 // SetProblems replaces the problems of one kind that another part of the node has found. Call it without problems when
 // they are over.
-func (o *Obstacles) SetProblems(kind status.Kind, problems ...status.Problem) {
+func (o *Blockers) SetProblems(kind status.Kind, problems ...status.Problem) {
 	o.problems.Store(kind, problems)
 }
 
@@ -64,7 +64,7 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 	if s.ClockWrong != "" {
 		add(status.KindClockWrong, status.Warning, "has a wrong clock", s.ClockWrong)
 	}
-	for _, found := range r.obstacles.problems.Range {
+	for _, found := range r.blockers.problems.Range {
 		list = append(list, found.([]status.Problem)...)
 	}
 	list = slices.Concat(list, quorumProblems(s.Quorum, list), r.publishProblems(s))

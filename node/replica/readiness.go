@@ -27,9 +27,9 @@ const (
 	contactWait = 3 * time.Second
 )
 
-// Obstacles are what other parts of the node find, and what counts for its readiness. The zero value has
+// Blockers are what other parts of the node find, and what counts for its readiness. The zero value has
 // none. It is safe for concurrent use.
-type Obstacles struct {
+type Blockers struct {
 	joining   atomic.Pointer[status.Readiness]
 	unreached atomic.Pointer[unreachedLeader]
 	problems  sync.Map // from status.Kind to []status.Problem
@@ -42,7 +42,7 @@ type unreachedLeader struct {
 }
 
 // SetJoining says why the node must not run Raft yet. The reason is "" when Raft may run.
-func (o *Obstacles) SetJoining(why string) {
+func (o *Blockers) SetJoining(why string) {
 	if why == "" {
 		o.joining.Store(nil)
 		return
@@ -52,25 +52,25 @@ func (o *Obstacles) SetJoining(why string) {
 
 // SetLeaderUnreached says why the API of a leader can't be called, or is given "" if it can. That only counts while
 // the same node leads. The leader learns of it too, and hands over if a majority says so.
-func (o *Obstacles) SetLeaderUnreached(leader raft.ServerID, why string) {
+func (o *Blockers) SetLeaderUnreached(leader raft.ServerID, why string) {
 	o.unreached.Store(&unreachedLeader{leader, why})
 }
 
 // reach returns whether the node can call the given leader.
-func (o *Obstacles) reach(leader raft.ServerID) status.Readiness {
+func (o *Blockers) reach(leader raft.ServerID) status.Readiness {
 	if u := o.unreached.Load(); u != nil && u.id == leader && u.why != "" {
 		return status.NotReady(status.LeaderUnreached, u.why)
 	}
 	return status.Readiness{}
 }
 
-// Obstacles returns those that the replica can't find by itself.
-func (r *Replica) Obstacles() *Obstacles { return &r.obstacles }
+// Blockers returns those that the replica can't find by itself.
+func (r *Replica) Blockers() *Blockers { return &r.blockers }
 
 // Readiness says whether this node can serve clients. It is cheap enough for each request. It leaves out the reasons
 // with which a node still serves; Status has those too.
 func (r *Replica) Readiness() status.Readiness {
-	if joining := r.obstacles.joining.Load(); joining != nil {
+	if joining := r.blockers.joining.Load(); joining != nil {
 		return *joining
 	}
 	if err := r.env.LogShortage(); err != nil {

@@ -130,8 +130,8 @@ type Replica struct {
 	calls     *leader.Calls
 	questions *questions
 
-	obstacles Obstacles
-	progress  progress
+	blockers Blockers
+	progress progress
 	// These contexts serve as one-time signals. r.replayed is canceled when the log of earlier runs is applied.
 	// r.caughtUp is canceled when the replica can serve clients.
 	replayed, caughtUp       context.Context

@@ -51,7 +51,7 @@ func (r *Replica) Status() status.Status {
 	}
 	if s.Readiness.Ready() {
 		leader, _ := r.raft.Leader()
-		s.Readiness = r.obstacles.reach(leader)
+		s.Readiness = r.blockers.reach(leader)
 	}
 	if s.Readiness.Ready() {
 		if lacking := r.files.Lacking(); lacking != "" {
@@ -59,8 +59,8 @@ func (r *Replica) Status() status.Status {
 		}
 	}
 	if s.Readiness.Ready() && r.purger.Behind() {
-		_, obstacle := r.purger.Progress()
-		why := strings.TrimSuffix("removing messages that were erased while it was down: "+obstacle, ": ")
+		_, blocker := r.purger.Progress()
+		why := strings.TrimSuffix("removing messages that were erased while it was down: "+blocker, ": ")
 		s.Readiness = status.NotReady(status.Purging, why)
 	}
 	s.Quorum = r.leaderWord().Quorum

@@ -94,9 +94,9 @@ func TestReadyUnderLoad(t *testing.T) {
 	}
 }
 
-// TestObstacles checks that what other parts report counts for the readiness, and that a node which only fails to
+// TestBlockers checks that what other parts report counts for the readiness, and that a node which only fails to
 // reach the leader keeps serving.
-func TestObstacles(t *testing.T) {
+func TestBlockers(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		leader, r := c.leader(), c.follower().replica
 		check := func(what string, serving, shown status.Reason) {
@@ -111,14 +111,14 @@ func TestObstacles(t *testing.T) {
 				t.Errorf("%s: the leader is told that it is unreached: %v", what, got)
 			}
 		}
-		r.Obstacles().SetJoining("waiting")
+		r.Blockers().SetJoining("waiting")
 		check("joining", status.Joining, status.Joining)
-		r.Obstacles().SetJoining("")
-		r.Obstacles().SetLeaderUnreached("former", "timeout")
+		r.Blockers().SetJoining("")
+		r.Blockers().SetLeaderUnreached("former", "timeout")
 		check("a former leader is unreached", status.None, status.None)
-		r.Obstacles().SetLeaderUnreached(leader.id, "timeout")
+		r.Blockers().SetLeaderUnreached(leader.id, "timeout")
 		check("the leader is unreached", status.None, status.LeaderUnreached)
-		r.Obstacles().SetLeaderUnreached(leader.id, "")
+		r.Blockers().SetLeaderUnreached(leader.id, "")
 		check("the leader is reached again", status.None, status.None)
 	})
 }

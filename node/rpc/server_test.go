@@ -273,7 +273,7 @@ func TestCutOff(t *testing.T) {
 			g.take(t, m, names)
 		}
 		if len(g.lines) == 1 {
-			r.Obstacles().SetJoining("no word from a leader") // any reason would do
+			r.Blockers().SetJoining("no word from a leader") // any reason would do
 		}
 	}
 	if status.Code(err) != codes.Unavailable ||

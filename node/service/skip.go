@@ -21,7 +21,7 @@ func (s *Caller) previewSkip(ctx context.Context, q *api.SkipRequest) (*api.Skip
 	if err != nil {
 		return nil, err
 	}
-	return describeObstacle(s.findObstacle(ctx, q, g, slots))
+	return describeBlocker(s.findBlocker(ctx, q, g, slots))
 }
 
 func (s *Caller) skipInGroup(ctx context.Context, q *api.SkipRequest) (*api.SkipResponse, error) {
@@ -34,13 +34,13 @@ func (s *Caller) skipInGroup(ctx context.Context, q *api.SkipRequest) (*api.Skip
 	if err := s.groups.Sync(ctx); err != nil { // a gap must be passed in all slots that have reported it
 		return nil, err
 	}
-	find := func(g groups.Group, slots []groups.Slot) (groups.Obstacle, error) {
-		return s.findObstacle(ctx, q, g, slots)
+	find := func(g groups.Group, slots []groups.Slot) (groups.Blocker, error) {
+		return s.findBlocker(ctx, q, g, slots)
 	}
-	return describeObstacle(s.groups.Skip(ctx, s.writeUnit, q.Name, find))
+	return describeBlocker(s.groups.Skip(ctx, s.writeUnit, q.Name, find))
 }
 
-func describeObstacle(o groups.Obstacle, err error) (*api.SkipResponse, error) {
+func describeBlocker(o groups.Blocker, err error) (*api.SkipResponse, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -51,16 +51,16 @@ func describeObstacle(o groups.Obstacle, err error) (*api.SkipResponse, error) {
 	return out, nil
 }
 
-func (s *Caller) findObstacle(
+func (s *Caller) findBlocker(
 	ctx context.Context, q *api.SkipRequest, g groups.Group, slots []groups.Slot,
-) (groups.Obstacle, error) {
+) (groups.Blocker, error) {
 	if err := s.mayRead(g); err != nil {
-		return groups.Obstacle{}, err
+		return groups.Blocker{}, err
 	}
 	v, err := s.survey(ctx, true)
 	if err != nil {
-		return groups.Obstacle{}, err
+		return groups.Blocker{}, err
 	}
 	topicOf := func(seq uint64) (string, error) { return s.delivery.TopicOf(ctx, reading{s}, g.Filters, seq) }
-	return v.FindObstacle(ctx, q, g, slots, v.admit(ctx, g.Filters), topicOf)
+	return v.FindBlocker(ctx, q, g, slots, v.admit(ctx, g.Filters), topicOf)
 }

@@ -212,9 +212,9 @@ func (d *Director) Finish(ctx context.Context) {
 
 // Holdout is a member that may still have the bytes of an erasure.
 type Holdout struct {
-	ID       raft.ServerID
-	Down     bool
-	Obstacle string // see Purger.Progress
+	ID      raft.ServerID
+	Down    bool
+	Blocker string // see Purger.Progress
 }
 
 // Holdouts returns the members that haven't told this leader that they have purged a batch.

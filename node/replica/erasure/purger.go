@@ -53,11 +53,11 @@ type Purger struct {
 	CaughtUp <-chan struct{}
 	Log      hclog.Logger
 
-	mu       sync.Mutex
-	local    uint64 // the newest batch that has left this node
-	purged   uint64 // the newest one that has also left the object store
-	obstacle string
-	current  bool // the node has had nothing to purge at some time since it caught up
+	mu      sync.Mutex
+	local   uint64 // the newest batch that has left this node
+	purged  uint64 // the newest one that has also left the object store
+	blocker string
+	current bool // the node has had nothing to purge at some time since it caught up
 }
 
 // Load reads how far earlier starts of the node have purged.
@@ -75,10 +75,10 @@ func (p *Purger) change(edit func()) {
 }
 
 // Progress returns the newest batch that this node has purged, and what keeps it from purging a later one, or "".
-func (p *Purger) Progress() (purged uint64, obstacle string) {
+func (p *Purger) Progress() (purged uint64, blocker string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.purged, p.obstacle
+	return p.purged, p.blocker
 }
 
 // Behind reports whether the node has caught up after its start, but still has bytes that were erased until then. Once
@@ -146,7 +146,7 @@ func (p *Purger) purgeObjects(ctx context.Context, b raftfsm.ErasureBatch) bool 
 		if pinned, ok := errors.AsType[*repair.PinnedError](err); ok {
 			p.finish(ctx, min(pinned.Erasure, b.Number-1))
 		}
-		p.change(func() { p.obstacle = fmt.Sprintf("object store: %v", err) })
+		p.change(func() { p.blocker = fmt.Sprintf("object store: %v", err) })
 		pause, cancel := context.WithTimeout(ctx, min(minPause+time.Since(begun)/4, maxObjectPause))
 		wait.For(pause, changed)
 		cancel()
@@ -174,14 +174,14 @@ type step struct {
 
 // take completes the steps one after the other. It returns false if ctx ends first.
 func (p *Purger) take(ctx context.Context, steps []step) bool {
-	defer p.change(func() { p.obstacle = "" })
+	defer p.change(func() { p.blocker = "" })
 	for _, s := range steps {
 		for pause := minPause; ; pause = min(2*pause, maxPause) {
 			err := s.try()
 			if err == nil {
 				break
 			}
-			p.change(func() { p.obstacle = fmt.Sprintf("%s: %v", s.name, err) })
+			p.change(func() { p.blocker = fmt.Sprintf("%s: %v", s.name, err) })
 			if !wait.Sleep(ctx, pause) {
 				return false
 			}

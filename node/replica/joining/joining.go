@@ -258,7 +258,7 @@ func (j *Joiner) perform(ctx context.Context, action membership.Action) error {
 	case membership.Announce:
 		return host.Announce(a)
 	case membership.StartRaft:
-		r.Obstacles().SetJoining("")
+		r.Blockers().SetJoining("")
 		r.Raft().SetJoinIndex(a.JoinIndex)
 		close(j.formed)
 	case membership.Ask:
@@ -279,7 +279,7 @@ func (j *Joiner) report(d membership.Decision) {
 	if d.Choice == membership.Join {
 		log.Info("joined the cluster", "cluster", hclog.Fmt("%x", host.Identity().Cluster))
 	}
-	j.options.Replica.Obstacles().SetJoining(d.Why)
+	j.options.Replica.Blockers().SetJoining(d.Why)
 	log.Info("cluster formation", "action", d.Choice, "reason", d.Why)
 }
 

@@ -26,12 +26,12 @@ type inquiry struct {
 	topicOf  func(seq uint64) (string, error)
 }
 
-// FindObstacle returns what a request to skip refers to. topicOf returns the topic of the group's message with a seq,
+// FindBlocker returns what a request to skip refers to. topicOf returns the topic of the group's message with a seq,
 // or "".
-func (s *Survey) FindObstacle(
+func (s *Survey) FindBlocker(
 	ctx context.Context, q *api.SkipRequest, g groups.Group, slots []groups.Slot, admit Admit,
 	topicOf func(seq uint64) (string, error),
-) (o groups.Obstacle, err error) {
+) (o groups.Blocker, err error) {
 	in := inquiry{Survey: s, request: q, group: g, slots: slots, measured: GroupOf(g, slots), topicOf: topicOf}
 	in.lags, err = s.Measure(ctx, in.measured, admit)
 	if err != nil {
@@ -43,7 +43,7 @@ func (s *Survey) FindObstacle(
 }
 
 // find prefers what members have reported to what the node can see for itself.
-func (in inquiry) find() (groups.Obstacle, error) {
+func (in inquiry) find() (groups.Blocker, error) {
 	q := in.request
 	if o, ok := in.reported(); ok {
 		return o, nil
@@ -56,7 +56,7 @@ func (in inquiry) find() (groups.Obstacle, error) {
 	}
 	for _, skip := range slices.Backward(in.group.Skips) {
 		if in.means(skip.Seq, skip.GapThrough != 0, skip.Part) {
-			return groups.Obstacle{Skip: skip, Duplicate: true}, nil
+			return groups.Blocker{Skip: skip, Duplicate: true}, nil
 		}
 	}
 	if q.Gap || q.GetPart() != "" {
@@ -65,8 +65,8 @@ func (in inquiry) find() (groups.Obstacle, error) {
 	return in.unhandled(q.Seq)
 }
 
-func (in inquiry) nothing(format string, args ...any) (groups.Obstacle, error) {
-	return groups.Obstacle{}, fmt.Errorf("%w: %s %s", groups.ErrNothingToSkip, in.group.Name, fmt.Sprintf(format, args...))
+func (in inquiry) nothing(format string, args ...any) (groups.Blocker, error) {
+	return groups.Blocker{}, fmt.Errorf("%w: %s %s", groups.ErrNothingToSkip, in.group.Name, fmt.Sprintf(format, args...))
 }
 
 // means reports whether the request refers to a failure or a skip. One that comes from a preview must match exactly.
@@ -80,7 +80,7 @@ func (in inquiry) means(seq uint64, gap bool, part string) bool {
 }
 
 // reported returns the oldest failure that the request refers to.
-func (in inquiry) reported() (o groups.Obstacle, ok bool) {
+func (in inquiry) reported() (o groups.Blocker, ok bool) {
 	var oldest groups.Failure
 	for _, slot := range in.slots {
 		f := slot.Failure
@@ -118,9 +118,9 @@ func (in inquiry) slotsAt(seq uint64) (numbers []int) {
 }
 
 // gap returns what has expired so far, with the slots that it holds up. The seq can be 0.
-func (in inquiry) gap(seq uint64) groups.Obstacle {
+func (in inquiry) gap(seq uint64) groups.Blocker {
 	through := max(in.measurer.GapsThrough(in.measured), 1) // 0 would stand for a message
-	o := groups.Obstacle{Skip: groups.Skip{Seq: seq, GapThrough: through}}
+	o := groups.Blocker{Skip: groups.Skip{Seq: seq, GapThrough: through}}
 	for i, slot := range in.slots {
 		if slot.Failure.Gap || in.lags[i].Loss != NoLoss {
 			o.Slots = append(o.Slots, i)
@@ -132,7 +132,7 @@ func (in inquiry) gap(seq uint64) groups.Obstacle {
 
 // unreported returns the error for a request without a seq, if nothing is known to hold up a slot. It doesn't guess,
 // because the next message of a slot that stands still may be a good one.
-func (in inquiry) unreported() (groups.Obstacle, error) {
+func (in inquiry) unreported() (groups.Blocker, error) {
 	var waiting []uint64
 	for _, l := range in.lags {
 		if l.Oldest != 0 {
@@ -148,7 +148,7 @@ func (in inquiry) unreported() (groups.Obstacle, error) {
 }
 
 // unhandled returns the message or the event with a seq, if the group has yet to handle it.
-func (in inquiry) unhandled(seq uint64) (o groups.Obstacle, err error) {
+func (in inquiry) unhandled(seq uint64) (o groups.Blocker, err error) {
 	if seq > in.end {
 		return in.nothing("has no message with seq %d: the stream ends at %d", seq, in.end)
 	}
@@ -169,8 +169,8 @@ func (in inquiry) unhandled(seq uint64) (o groups.Obstacle, err error) {
 }
 
 // event returns the deletion with a seq, if a slot has yet to get it.
-func (in inquiry) event(seq uint64) (groups.Obstacle, error) {
-	o := groups.Obstacle{Skip: groups.Skip{Seq: seq}, Slots: in.slotsAt(seq), Reason: "it is the event of a deletion"}
+func (in inquiry) event(seq uint64) (groups.Blocker, error) {
+	o := groups.Blocker{Skip: groups.Skip{Seq: seq}, Slots: in.slotsAt(seq), Reason: "it is the event of a deletion"}
 	if o.Slots == nil {
 		return in.nothing("has no message with seq %d: see chorale groups show", seq)
 	}
