@@ -108,7 +108,7 @@ func (c *cluster) revealDamage() {
 		for more := p != nil && m.damaged.Load(); more; {
 			var page []repair.Check
 			var err error
-			if page, more, err = p.replica.Keeper().Checks(p.life, last.First, last.Hash[:], true); err != nil {
+			if page, more, err = p.replica.Repairer().Checks(p.life, last.First, last.Hash[:], true); err != nil {
 				c.found("verify", "%s can't verify its files: %v", m.name, err)
 			} else if more {
 				last = page[len(page)-1]

@@ -48,7 +48,7 @@ type storeOf struct {
 // that from an empty store, and would report an erasure as done. That is a known limitation.
 func (s storeOf) List(ctx context.Context, dir string) (map[string]int64, error) {
 	sizes, err := s.Store.List(ctx, dir)
-	if p := s.m.process(); err == nil && len(sizes) == 0 && p != nil && p.replica.Keeper().ObjectStatus().Objects == 0 {
+	if p := s.m.process(); err == nil && len(sizes) == 0 && p != nil && p.replica.Repairer().ObjectStatus().Objects == 0 {
 		return s.Store.Store.List(ctx, dir)
 	}
 	return sizes, err
@@ -61,7 +61,7 @@ func (c *cluster) harmStore(ctx context.Context) {
 	pause := func() bool { return wait.Sleep(ctx, time.Duration(rng.Int64N(int64(3*time.Second)))) }
 	for c.plan.stored && pause() {
 		if p := c.machines[rng.IntN(nodes)].process(); p != nil {
-			x, _ := p.replica.Keeper().Inventory(ctx, true)
+			x, _ := p.replica.Repairer().Inventory(ctx, true)
 			c.sawIf(len(x.Orphans) > 0, "an orphan was deleted from the object store")
 		}
 		fault := pick(rng, faulty.Faults...)
@@ -130,7 +130,7 @@ func (c *cluster) eraseAll() error {
 		h := node.Health()
 		return h.Erased >= removed.Erasure || strings.Contains(h.Erasing, repair.ErrFenced.Error())
 	})
-	_, err = node.Keeper().Inventory(context.Background(), true)
+	_, err = node.Repairer().Inventory(context.Background(), true)
 	c.sawIf(errors.Is(err, repair.ErrFenced), "a copy of the cluster was fenced")
 	return nil
 }

@@ -197,7 +197,7 @@ func (x *explanation) total() *api.ExplainTotal {
 		Messages:     lag.DescribeAmount(x.messages),
 		ColdRequests: x.requests,
 		ColdBytes:    x.fetched,
-		Cold:         api.Duration(x.allowed.node.Replica.Keeper().EstimateRequests(x.requests)),
+		Cold:         api.Duration(x.allowed.node.Replica.Repairer().EstimateRequests(x.requests)),
 		SizesHidden:  !x.withSizes,
 	}
 }

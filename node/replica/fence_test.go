@@ -52,7 +52,7 @@ func TestFence(t *testing.T) {
 		c.useStore(store)
 		c.evicted(c.nodes...)
 		allOwn := func() bool {
-			return !slices.ContainsFunc(c.nodes, func(n *testNode) bool { return n.replica.Keeper().CheckOwner(ctx) != nil })
+			return !slices.ContainsFunc(c.nodes, func(n *testNode) bool { return n.replica.Repairer().CheckOwner(ctx) != nil })
 		}
 		c.until("the leader has listed the members", allOwn)
 		for _, n := range c.nodes {
@@ -74,7 +74,7 @@ func TestFence(t *testing.T) {
 		c.rule(retention.Rule{Filter: "part0/**", Age: int64(time.Second)})
 		pass(90 * time.Second)
 		c.eraseNow("part1/**")
-		if _, err := c.leader().replica.Keeper().Inventory(ctx, true); !errors.Is(err, repair.ErrFenced) {
+		if _, err := c.leader().replica.Repairer().Inventory(ctx, true); !errors.Is(err, repair.ErrFenced) {
 			t.Errorf("deleting orphans: %v", err)
 		}
 		added := slices.DeleteFunc(keysOf(t, store), func(key string) bool { return slices.Contains(before[1:], key) })
@@ -87,9 +87,9 @@ func TestFence(t *testing.T) {
 		if problems := fmt.Sprint(c.leader().replica.Status().Problems); !strings.Contains(problems, "is fenced, so") {
 			t.Errorf("no summary says that the cluster is fenced: %s", problems)
 		}
-		c.succeeds(c.follower().replica.Keeper().Claim(ctx))
+		c.succeeds(c.follower().replica.Repairer().Claim(ctx))
 		c.until("all nodes are owners", func() bool { return allOwn() && !strings.Contains(c.objectProblems(), "--claim") })
-		_, err := c.leader().replica.Keeper().Inventory(ctx, true)
+		_, err := c.leader().replica.Repairer().Inventory(ctx, true)
 		if err != nil || c.left(store, before) == len(before)-1 {
 			t.Errorf("nothing was deleted after the claim: %v", err)
 		}
@@ -113,11 +113,11 @@ func TestPins(t *testing.T) {
 		pass(2 * time.Minute)
 		c.until("the old pin is reported", func() bool { return strings.Contains(c.objectProblems(), "--unpin backup-1") })
 		c.eraseNow("part1/**")
-		purge := func() error { return n.replica.Keeper().PurgeObjects(ctx) }
+		purge := func() error { return n.replica.Repairer().PurgeObjects(ctx) }
 		_ = purge()
 		pass(40 * time.Second)
 		n.restartWith(store, n.settings.LocalHistory) // which doesn't move the deadline
-		x, err := n.replica.Keeper().Inventory(ctx, true)
+		x, err := n.replica.Repairer().Inventory(ctx, true)
 		if !errors.As(purge(), new(*repair.PinnedError)) || err != nil || len(x.Pins) != 1 ||
 			c.left(store, keys) != len(keys) || !strings.Contains(c.objectProblems(), "backup-1") {
 			t.Fatalf("%d of %d objects are left: %v, %v, %s", c.left(store, keys), len(keys), x, err, c.objectProblems())

@@ -285,7 +285,7 @@ func TestObjectsAreDeletedLate(t *testing.T) {
 		c.until("objects are retired", func() bool { return c.leader().replica.Status().Objects.RetiredBytes > 0 })
 		old := c.leader()
 		old.restartWith(store, old.settings.LocalHistory)
-		x, err := c.follower().replica.Keeper().Inventory(context.Background(), true)
+		x, err := c.follower().replica.Repairer().Inventory(context.Background(), true)
 		if err != nil || len(x.Lost) > 0 || x.Orphans[orphan] != 1 || len(x.Foreign) != 1 {
 			t.Errorf("got %+v, %v", x, err)
 		}
@@ -297,7 +297,7 @@ func TestObjectsAreDeletedLate(t *testing.T) {
 		}
 		want := len(c.leader().read(0, "part1/topic3"))
 		pass(5 * time.Minute)
-		if _, err := c.leader().replica.Keeper().Inventory(context.Background(), true); err != nil {
+		if _, err := c.leader().replica.Repairer().Inventory(context.Background(), true); err != nil {
 			t.Fatal(err)
 		}
 		for _, o := range c.leader().replica.history.Manifest().Bucket.Objects {

@@ -239,7 +239,7 @@ func (r *Replica) createDuties() {
 		Voters:      r.voters,
 		Clock:       r.clock,
 		Space:       r.space,
-		Keeper:      r.files,
+		Repairer:    r.files,
 		Builds:      r.builds,
 		Limits:      r.limits,
 		Pressure:    &r.pressure,
@@ -255,7 +255,7 @@ func (r *Replica) createErasure(consumers erasure.Consumers) {
 	r.purger = &erasure.Purger{
 		State:    r.fsm.FSM,
 		History:  r.history,
-		Keeper:   r.files,
+		Repairer: r.files,
 		Raft:     r.raft,
 		Root:     r.watchdog.Files(r.env.Files),
 		PurgeTip: r.warmUp.purge,

@@ -113,7 +113,7 @@ type Replica struct {
 	catalog  *Catalog
 
 	// This node's files.
-	files      *repair.Keeper
+	files      *repair.Repairer
 	cold       *cold.Client // nil without an object store
 	space      *disk.SpaceMonitor
 	builds     *compaction.Builds
@@ -193,8 +193,8 @@ func (r *Replica) Stream() *subscription.Stream { return r.stream }
 // Catalog returns the lists of this node's topics and files.
 func (r *Replica) Catalog() *Catalog { return r.catalog }
 
-// Keeper returns the component that verifies and repairs this node's files.
-func (r *Replica) Keeper() *repair.Keeper { return r.files }
+// Repairer returns the component that verifies and repairs this node's files.
+func (r *Replica) Repairer() *repair.Repairer { return r.files }
 
 // Share returns the node's record of the tenants that publish.
 func (r *Replica) Share() *quota.Share { return r.share }

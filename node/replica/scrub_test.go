@@ -120,8 +120,8 @@ func TestScrub(t *testing.T) {
 				found := int64(0)
 				for _, n := range c.nodes {
 					s := n.replica.Status()
-					if found += s.Scrub.Bad; n.replica.Keeper().Lacking() != "" || time.Since(s.Scrub.Round) > 2*scrubEvery {
-						t.Errorf("%s: %q, %+v", n.id, n.replica.Keeper().Lacking(), s.Scrub)
+					if found += s.Scrub.Bad; n.replica.Repairer().Lacking() != "" || time.Since(s.Scrub.Round) > 2*scrubEvery {
+						t.Errorf("%s: %q, %+v", n.id, n.replica.Repairer().Lacking(), s.Scrub)
 					}
 				}
 				if found == 0 || found > bad {
@@ -181,7 +181,7 @@ func TestAlone(t *testing.T) {
 			t.Fatal(err)
 		}
 		pass(2 * scrubEvery)
-		said := n.replica.Keeper().Lacking()
+		said := n.replica.Repairer().Lacking()
 		for _, part := range []string{bad.Name(), "is missing since 2000-01-", "no other node sent"} {
 			if !strings.Contains(said, part) {
 				t.Errorf("got %q, want it to contain %q", said, part)
@@ -212,8 +212,8 @@ func TestAlone(t *testing.T) {
 		n.start()
 		pass(2 * time.Minute) // in which the file might come
 		c.until("it serves what it has", func() bool { return n.replica.Readiness().Ready() })
-		if !strings.Contains(n.replica.Keeper().Lacking(), bad.Name()) {
-			t.Errorf("after a start: %q", n.replica.Keeper().Lacking())
+		if !strings.Contains(n.replica.Repairer().Lacking(), bad.Name()) {
+			t.Errorf("after a start: %q", n.replica.Repairer().Lacking())
 		}
 		n.neverWrong(want)
 		if err := n.files.PutFile(path, []byte(before[bad.Name()])); err != nil {
@@ -222,8 +222,8 @@ func TestAlone(t *testing.T) {
 		pass(time.Minute)
 		c.identical(before)
 		n.neverWrong(want)
-		if n.replica.Keeper().Lacking() != "" {
-			t.Error(n.replica.Keeper().Lacking())
+		if n.replica.Repairer().Lacking() != "" {
+			t.Error(n.replica.Repairer().Lacking())
 		}
 	})
 }
@@ -266,6 +266,6 @@ func TestLostEverywhere(t *testing.T) {
 			t.Errorf("preview: %+v, %v", d, err)
 		}
 		c.retain(raftfsm.Retention{Bytes: 1})
-		c.until("nothing is missing", func() bool { return n.replica.Keeper().Lacking() == "" })
+		c.until("nothing is missing", func() bool { return n.replica.Repairer().Lacking() == "" })
 	})
 }

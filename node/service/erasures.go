@@ -112,7 +112,7 @@ func (s *core) recordBackup(ctx context.Context, q *api.RecordBackupRequest) (*a
 			fmt.Sprintf("the cluster knows no backup at %q: give the place as chorale erasures list shows it", q.Place), nil)
 	}
 	if q.Index == 0 && all.Backups[i].Pin != "" {
-		err := s.replica.Keeper().Unpin(ctx, all.Backups[i].Pin)
+		err := s.replica.Repairer().Unpin(ctx, all.Backups[i].Pin)
 		if err != nil && !errors.Is(err, repair.ErrNoPin) && !errors.Is(err, repair.ErrNoObjectStore) {
 			return nil, s.objectsError(err)
 		}

@@ -66,7 +66,7 @@ func (s *core) fetchFile(_ context.Context, q *api.FetchFileRequest, send func(*
 }
 
 func (s *core) verifyFiles(ctx context.Context, q *api.VerifyFilesRequest) (*api.VerifyFilesResponse, error) {
-	checks, more, err := s.replica.Keeper().Checks(ctx, q.AfterSeq, q.AfterHash, q.Deep)
+	checks, more, err := s.replica.Repairer().Checks(ctx, q.AfterSeq, q.AfterHash, q.Deep)
 	if err != nil {
 		return nil, err
 	}
@@ -120,7 +120,7 @@ func (s *core) readState(
 	}
 	defer state.Release()
 	first := &api.ReadStateResponse{
-		NodeId: string(s.replica.ID()), ClusterId: s.cluster(), Fenced: s.replica.Keeper().HasOtherOwner(ctx),
+		NodeId: string(s.replica.ID()), ClusterId: s.cluster(), Fenced: s.replica.Repairer().HasOtherOwner(ctx),
 	}
 	if err := send(first); err != nil {
 		return err

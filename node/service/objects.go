@@ -19,18 +19,18 @@ func (s *Caller) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) (
 	if err := s.ready(); err != nil {
 		return nil, err
 	}
-	keeper := s.replica.Keeper()
+	repairer := s.replica.Repairer()
 	if q.Claim {
-		if err := keeper.Claim(ctx); err != nil {
+		if err := repairer.Claim(ctx); err != nil {
 			return nil, s.objectsError(err)
 		}
 	}
 	if q.Unpin != "" {
-		if err := keeper.Unpin(ctx, q.Unpin); err != nil {
+		if err := repairer.Unpin(ctx, q.Unpin); err != nil {
 			return nil, s.objectsError(err)
 		}
 	}
-	x, err := keeper.Inventory(ctx, q.DeleteOrphans)
+	x, err := repairer.Inventory(ctx, q.DeleteOrphans)
 	if err != nil {
 		return nil, s.objectsError(err)
 	}

@@ -376,7 +376,7 @@ class Claim:
                 raise errors.ClosedError("the client is closed")
 
     async def _run(self) -> None:
-        keeper = asyncio.create_task(self._keep_alive())
+        keep_alive = asyncio.create_task(self._keep_alive())
         try:
             while self._uncommitted or not self.worker.done():
                 if self._uncommitted:
@@ -399,8 +399,8 @@ class Claim:
             self.lost = True
         finally:
             self.abort()
-            keeper.cancel()
-            await asyncio.gather(self.worker, keeper, *self._former, return_exceptions=True)
+            keep_alive.cancel()
+            await asyncio.gather(self.worker, keep_alive, *self._former, return_exceptions=True)
             self._former = []
 
     async def _keep_alive(self) -> None:

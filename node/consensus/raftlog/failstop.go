@@ -32,7 +32,7 @@ func (s *Store) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.failed, cancel)()
-	if s.keeper != nil {
+	if s.fileGuard != nil {
 		go s.keepFiles(ctx) // Run doesn't wait for this goroutine, because disk I/O can hang
 	}
 	if err := s.watchdog.Run(ctx); err != nil {
@@ -47,10 +47,10 @@ func (s *Store) Run(ctx context.Context) error {
 // keepFiles checks the files and stores the commit index every second, until ctx ends.
 func (s *Store) keepFiles(ctx context.Context) {
 	for wait.Sleep(ctx, time.Second) {
-		if err := s.keeper.check(); err != nil && !disk.IsShortage(err) {
+		if err := s.fileGuard.check(); err != nil && !disk.IsShortage(err) {
 			_ = s.fail("check the files", err) // Run reports the failure
 		}
-		_ = s.call("store the commit index", s.keeper.inner.StoreCommitIndex) // Run reports any failure
+		_ = s.call("store the commit index", s.fileGuard.inner.StoreCommitIndex) // Run reports any failure
 	}
 }
 

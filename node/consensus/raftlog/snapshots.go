@@ -119,15 +119,15 @@ func OpenDir(dir string, retain int, logger hclog.Logger) (_ *Store, _ raft.Snap
 	if err := s.Reconcile(snapshots); err != nil {
 		return nil, nil, errors.Join(err, s.Close())
 	}
-	k := &keeper{files: disk.OS(dir), inner: inner, logger: logger}
-	k.dir, err = k.files.Open(".")
+	g := &fileGuard{files: disk.OS(dir), inner: inner, logger: logger}
+	g.dir, err = g.files.Open(".")
 	if err != nil {
 		return nil, nil, errors.Join(err, s.Close())
 	}
 	if list, _ := snapshots.List(); len(list) > 0 { // the same call has just succeeded in Reconcile
-		k.keep(list[0].ID)
+		g.keep(list[0].ID)
 	}
-	s.keeper = k
+	s.fileGuard = g
 	return s, snapshots, nil
 }
 
@@ -291,8 +291,8 @@ func (s *sink) Close() error {
 	case err != nil:
 		return s.store.log.fail("save a snapshot", err)
 	}
-	if k := s.store.log.keeper; k != nil {
-		k.keep(s.ID())
+	if g := s.store.log.fileGuard; g != nil {
+		g.keep(s.ID())
 	}
 	return s.store.log.saved(s.end)
 }

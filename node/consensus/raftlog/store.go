@@ -38,11 +38,11 @@ type Inner interface {
 // Store implements raft.LogStore, raft.MonotonicLogStore and raft.StableStore. Its methods are safe for concurrent
 // use if those of the inner store are.
 type Store struct {
-	inner    Inner
-	name     string // for error messages
-	watchdog *Watchdog
-	syncs    syncRecorder
-	keeper   *keeper // nil if the inner store has no directory
+	inner     Inner
+	name      string // for error messages
+	watchdog  *Watchdog
+	syncs     syncRecorder
+	fileGuard *fileGuard // nil if the inner store has no directory
 	// failed is cancelled at the first failure. context.Cause returns that failure.
 	failed    context.Context
 	setFailed context.CancelCauseFunc
@@ -72,8 +72,8 @@ func (s *Store) Close() error {
 		return s.Err()
 	}
 	var err error
-	if s.keeper != nil {
-		if lost := s.keeper.close(); s.Err() == nil { // otherwise Run has reported the cause
+	if s.fileGuard != nil {
+		if lost := s.fileGuard.close(); s.Err() == nil { // otherwise Run has reported the cause
 			err = lost
 		}
 	}

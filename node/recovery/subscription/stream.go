@@ -43,7 +43,7 @@ type Stream struct {
 }
 
 // NewStream returns the stream of a node. It reads from source, and takes the trim points and lifetimes from state.
-// Each error of a read passes through reportMissing; see repair.Keeper.ReportMissing.
+// Each error of a read passes through reportMissing; see repair.Repairer.ReportMissing.
 func NewStream(
 	node Node, state *raftfsm.FSM, source recovery.Source, convoys *recovery.Convoys, now func() raftfsm.Clock,
 	reportMissing func(error) error,

@@ -40,11 +40,11 @@ type mark struct {
 // Purger removes what one node has of the erasures whose files are rewritten. Set all exported fields, and call Load
 // and then Run. It is safe for concurrent use.
 type Purger struct {
-	State   *raftfsm.FSM
-	History *segments.History
-	Keeper  *repair.Keeper
-	Raft    *consensus.Node
-	Root    disk.FS // the data directory
+	State    *raftfsm.FSM
+	History  *segments.History
+	Repairer *repair.Repairer
+	Raft     *consensus.Node
+	Root     disk.FS // the data directory
 	// PurgeTip empties the tip if it has messages up to a seq.
 	PurgeTip func(seq uint64)
 	// Barrier makes the leader commit an entry.
@@ -112,12 +112,12 @@ func (p *Purger) Run(ctx context.Context) error {
 // caches and the tip are filled from files. A node that uploads a file also keeps it on its disk.
 func (p *Purger) purge(ctx context.Context, b raftfsm.ErasureBatch) {
 	local := []step{
-		{"downloads", p.Keeper.PurgeDownloads},
+		{"downloads", p.Repairer.PurgeDownloads},
 		{"data files", p.awaitStrays(b)},
 		{"caches", func() error {
 			p.PurgeTip(b.Seq)
 			p.History.ClearCache()
-			return p.Keeper.PurgeCache()
+			return p.Repairer.PurgeCache()
 		}},
 		{"Raft log and snapshots", p.purgeLog(ctx, b)},
 	}
@@ -139,7 +139,7 @@ func (p *Purger) purgeObjects(ctx context.Context, b raftfsm.ErasureBatch) bool 
 		if e.Rewritten().Number > b.Number {
 			return false
 		}
-		err := p.Keeper.PurgeObjects(ctx)
+		err := p.Repairer.PurgeObjects(ctx)
 		if err == nil {
 			return true
 		}

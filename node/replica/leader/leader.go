@@ -55,7 +55,7 @@ type Duties struct {
 	Voters   *voters.Voters
 	Clock    *voters.Clock
 	Space    *disk.SpaceMonitor
-	Keeper   *repair.Keeper
+	Repairer *repair.Repairer
 	Builds   *compaction.Builds
 	Limits   *compaction.Limits
 	Pressure *compaction.Pressure
@@ -144,4 +144,6 @@ func (d *Duties) Publish(ctx context.Context, batch []byte) ([]raftfsm.Outcome, 
 }
 
 // uploadFiles copies the files that compaction has finished with to the object store, if there is one.
-func (d *Duties) uploadFiles(ctx context.Context) { d.Keeper.Upload(ctx, d.Limits.Settled, d.Propose) }
+func (d *Duties) uploadFiles(ctx context.Context) {
+	d.Repairer.Upload(ctx, d.Limits.Settled, d.Propose)
+}

@@ -83,24 +83,24 @@ type ObjectOptions struct {
 
 // followPolicy computes the first seq that this node keeps on its disk, and passes it to the History. That seq never
 // decreases while the node runs, so a file isn't evicted and fetched again repeatedly.
-func (k *Keeper) followPolicy() {
-	if s := k.o.Objects; s.Client != nil {
+func (rp *Repairer) followPolicy() {
+	if s := rp.o.Objects; s.Client != nil {
 		now, _ := s.Clock()
-		k.o.History.RaiseLocalFrom(s.Local.from(k.o.History.Manifest(), now))
+		rp.o.History.RaiseLocalFrom(s.Local.from(rp.o.History.Manifest(), now))
 	}
 }
 
 // repeat calls step again and again until ctx ends. If step has nothing more to do, repeat waits until the history
 // changes, but no longer than ageEvery.
-func (k *Keeper) repeat(ctx context.Context, task string, step func() (more bool, err error)) {
-	defer k.noteProblem(task, nil)
+func (rp *Repairer) repeat(ctx context.Context, task string, step func() (more bool, err error)) {
+	defer rp.noteProblem(task, nil)
 	for failures := 0; ; {
-		changed := k.o.History.Changed()
+		changed := rp.o.History.Changed()
 		more, err := step()
 		if ctx.Err() != nil {
 			return
 		}
-		k.report(task, err)
+		rp.report(task, err)
 		switch {
 		case more:
 		case err != nil:
@@ -109,7 +109,7 @@ func (k *Keeper) repeat(ctx context.Context, task string, step func() (more bool
 		default:
 			failures = 0
 			idle, cancel := context.WithTimeout(ctx,
-				min(ageEvery, k.o.Objects.ListEvery, max(k.o.Objects.DeleteAfter, minObjectPause)))
+				min(ageEvery, rp.o.Objects.ListEvery, max(rp.o.Objects.DeleteAfter, minObjectPause)))
 			wait.For(idle, changed)
 			cancel()
 		}
@@ -117,40 +117,40 @@ func (k *Keeper) repeat(ctx context.Context, task string, step func() (more bool
 }
 
 // report is like noteProblem, and logs the first failure.
-func (k *Keeper) report(task string, err error) {
-	if k.noteProblem(task, err) {
-		k.o.Log.Warn("can't "+task+": trying again until it works", "store", k.o.Objects.Client.String(), "error", err)
+func (rp *Repairer) report(task string, err error) {
+	if rp.noteProblem(task, err) {
+		rp.o.Log.Warn("can't "+task+": trying again until it works", "store", rp.o.Objects.Client.String(), "error", err)
 	}
 }
 
 // noteProblem records the result of a task's step, and reports whether the task has just begun to fail.
-func (k *Keeper) noteProblem(task string, err error) (first bool) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	f, known := k.problems[task]
+func (rp *Repairer) noteProblem(task string, err error) (first bool) {
+	rp.mu.Lock()
+	defer rp.mu.Unlock()
+	f, known := rp.problems[task]
 	if err == nil || errors.Is(err, errTryAgain) {
-		delete(k.problems, task)
+		delete(rp.problems, task)
 		return false
 	}
-	k.problems[task] = cold.Failure{Since: cmp.Or(f.Since, time.Now()), Err: err}
+	rp.problems[task] = cold.Failure{Since: cmp.Or(f.Since, time.Now()), Err: err}
 	return !known
 }
 
 // Evict runs until ctx ends. It deletes the local copies of files that are older than ObjectOptions.Local allows. It
 // deletes a file only if the manifest lists an object for it, and only after this node has read and verified the whole
 // object. So a node that was given the wrong bucket loses nothing.
-func (k *Keeper) Evict(ctx context.Context) error {
-	if k.o.Objects.Client == nil || !wait.For(ctx, k.o.MayFree) {
+func (rp *Repairer) Evict(ctx context.Context) error {
+	if rp.o.Objects.Client == nil || !wait.For(ctx, rp.o.MayFree) {
 		return nil
 	}
-	k.repeat(ctx, "move old files off this disk", func() (bool, error) {
-		k.followPolicy()
-		objects := k.o.History.Manifest().Bucket.Objects
+	rp.repeat(ctx, "move old files off this disk", func() (bool, error) {
+		rp.followPolicy()
+		objects := rp.o.History.Manifest().Bucket.Objects
 		g, ctx := errgroup.WithContext(ctx)
 		g.SetLimit(maxTransfers)
-		for _, f := range k.o.History.Evictable() {
-			if key := objects[f.Hash].Key; manifest.Owns(k.o.Objects.Cluster(), key) && ctx.Err() == nil {
-				g.Go(func() error { return k.evict(ctx, f, key) })
+		for _, f := range rp.o.History.Evictable() {
+			if key := objects[f.Hash].Key; manifest.Owns(rp.o.Objects.Cluster(), key) && ctx.Err() == nil {
+				g.Go(func() error { return rp.evict(ctx, f, key) })
 			}
 		}
 		return false, g.Wait()
@@ -158,28 +158,28 @@ func (k *Keeper) Evict(ctx context.Context) error {
 	return nil
 }
 
-func (k *Keeper) evict(ctx context.Context, f segments.FileMeta, key string) error {
-	err := k.ensure(ctx, f, key)
+func (rp *Repairer) evict(ctx context.Context, f segments.FileMeta, key string) error {
+	err := rp.ensure(ctx, f, key)
 	if err == nil {
-		k.o.History.Evict(f, key)
+		rp.o.History.Evict(f, key)
 	}
-	return k.unlessReplaced(f, err)
+	return rp.unlessReplaced(f, err)
 }
 
 // ensure verifies the object of a local file, and uploads the file again if the object is lost or damaged. The key and
 // the contents stay the same, so the other nodes need not know.
-func (k *Keeper) ensure(ctx context.Context, f segments.FileMeta, key string) error {
-	why := k.o.Objects.Client.Verify(ctx, key, f)
+func (rp *Repairer) ensure(ctx context.Context, f segments.FileMeta, key string) error {
+	why := rp.o.Objects.Client.Verify(ctx, key, f)
 	if !cold.IsBad(why) {
 		return why
 	}
-	if err := k.CheckOwner(ctx); err != nil { // a copy would bring back what its original has erased
+	if err := rp.CheckOwner(ctx); err != nil { // a copy would bring back what its original has erased
 		return fmt.Errorf("%w; %w", why, err)
 	}
-	if _, err := k.upload(ctx, f, key); err != nil {
+	if _, err := rp.upload(ctx, f, key); err != nil {
 		return fmt.Errorf("%w; %w", why, err)
 	}
-	k.o.Log.Warn("uploaded a file again because its object was lost or damaged: "+
+	rp.o.Log.Warn("uploaded a file again because its object was lost or damaged: "+
 		"check that all nodes use the same object store, and that nothing else changes it", "cause", why)
 	return nil
 }
@@ -187,27 +187,27 @@ func (k *Keeper) ensure(ctx context.Context, f segments.FileMeta, key string) er
 // WatchObjects runs until ctx ends, and regularly looks for lost objects. If this node has the file of a lost object,
 // WatchObjects uploads the file again. WatchObjects also rechecks the objects that readers have reported as bad,
 // because they may have been repaired.
-func (k *Keeper) WatchObjects(ctx context.Context) error {
-	s := k.o.Objects
-	if s.Client == nil || !wait.For(ctx, k.o.CaughtUp) {
+func (rp *Repairer) WatchObjects(ctx context.Context) error {
+	s := rp.o.Objects
+	if s.Client == nil || !wait.For(ctx, rp.o.CaughtUp) {
 		return nil
 	}
 	var listed time.Time
-	k.repeat(ctx, "check the objects", func() (bool, error) {
+	rp.repeat(ctx, "check the objects", func() (bool, error) {
 		if time.Since(listed) < s.ListEvery {
 			return false, nil
 		}
-		m, lost, err := k.lost(ctx)
+		m, lost, err := rp.lost(ctx)
 		if err != nil {
 			return false, err
 		}
 		here := map[segments.Hash]bool{}
-		for _, f := range k.o.History.Files() {
+		for _, f := range rp.o.History.Files() {
 			here[f.Hash] = f.Here
 		}
 		for _, f := range s.Client.Suspects(m, lost) {
 			if key := m.Bucket.Objects[f.Hash].Key; here[f.Hash] && manifest.Owns(s.Cluster(), key) {
-				err = k.ensure(ctx, f, key)
+				err = rp.ensure(ctx, f, key)
 			} else if err = s.Client.Verify(ctx, key, f); cold.IsBad(err) {
 				continue // the object is still bad, and s.Client keeps reporting it
 			}
@@ -222,10 +222,10 @@ func (k *Keeper) WatchObjects(ctx context.Context) error {
 }
 
 // lost returns the current manifest, and the files in it whose objects are missing or have the wrong size.
-func (k *Keeper) lost(ctx context.Context) (segments.Manifest, []segments.FileMeta, error) {
-	m := k.o.History.Manifest()
-	lost, err := cold.Lost(ctx, m, k.o.Objects.Client.List)
-	now := k.o.History.Manifest().Bucket.Objects // an object may have been retired and deleted meanwhile
+func (rp *Repairer) lost(ctx context.Context) (segments.Manifest, []segments.FileMeta, error) {
+	m := rp.o.History.Manifest()
+	lost, err := cold.Lost(ctx, m, rp.o.Objects.Client.List)
+	now := rp.o.History.Manifest().Bucket.Objects // an object may have been retired and deleted meanwhile
 	return m, slices.DeleteFunc(lost, func(f segments.FileMeta) bool {
 		return now[f.Hash].Key != m.Bucket.Objects[f.Hash].Key
 	}), err
@@ -250,13 +250,13 @@ type Inventory struct {
 
 // Inventory lists the object store, and optionally deletes the orphans. Any node that isn't fenced can do that
 // safely; see manifest.Bucket.
-func (k *Keeper) Inventory(ctx context.Context, deleteOrphans bool) (Inventory, error) {
-	s := k.o.Objects
+func (rp *Repairer) Inventory(ctx context.Context, deleteOrphans bool) (Inventory, error) {
+	s := rp.o.Objects
 	x := Inventory{Lost: map[string]int64{}, Orphans: map[string]int64{}, Foreign: map[string]int64{}}
 	if s.Client == nil {
 		return x, ErrNoObjectStore
 	}
-	m, lost, err := k.lost(ctx)
+	m, lost, err := rp.lost(ctx)
 	if err != nil {
 		return x, err
 	}
@@ -272,7 +272,7 @@ func (k *Keeper) Inventory(ctx context.Context, deleteOrphans bool) (Inventory, 
 			x.Foreign[dir] += bytes
 		}
 	}
-	x.Pins, err = k.pins(ctx)
+	x.Pins, err = rp.pins(ctx)
 	if err != nil {
 		return x, err
 	}
@@ -281,9 +281,9 @@ func (k *Keeper) Inventory(ctx context.Context, deleteOrphans bool) (Inventory, 
 	for _, key := range orphans {
 		x.Orphans[key] = sizes[key]
 	}
-	x.Fenced = errors.Is(k.CheckOwner(ctx), ErrFenced)
+	x.Fenced = errors.Is(rp.CheckOwner(ctx), ErrFenced)
 	if deleteOrphans {
-		_, _, err = k.deleteObjects(ctx, orphans)
+		_, _, err = rp.deleteObjects(ctx, orphans)
 	}
 	return x, err
 }
@@ -301,15 +301,15 @@ type ObjectStatus struct {
 }
 
 // ObjectStatus returns the state of the object store.
-func (k *Keeper) ObjectStatus() (s ObjectStatus) {
-	c, m := k.o.Objects.Client, k.o.History.Manifest()
+func (rp *Repairer) ObjectStatus() (s ObjectStatus) {
+	c, m := rp.o.Objects.Client, rp.o.History.Manifest()
 	if c == nil {
 		return s
 	}
 	s.Stats = c.Stats()
 	s.URL = c.String()
 	s.Objects = len(m.Bucket.Objects)
-	cluster := k.o.Objects.Cluster()
+	cluster := rp.o.Objects.Cluster()
 	for _, f := range m.Files {
 		if o, ok := m.Bucket.Objects[f.Hash]; ok {
 			s.Bytes += f.Bytes
@@ -326,19 +326,19 @@ func (k *Keeper) ObjectStatus() (s ObjectStatus) {
 	if s.Problem != "" {
 		s.Problems = []string{s.Problem}
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	for _, task := range slices.Sorted(maps.Keys(k.problems)) {
-		s.Problems = append(s.Problems, fmt.Sprintf("can't %s %v", task, k.problems[task]))
-		s.Fenced = s.Fenced || errors.Is(k.problems[task].Err, ErrFenced)
+	rp.mu.Lock()
+	defer rp.mu.Unlock()
+	for _, task := range slices.Sorted(maps.Keys(rp.problems)) {
+		s.Problems = append(s.Problems, fmt.Sprintf("can't %s %v", task, rp.problems[task]))
+		s.Fenced = s.Fenced || errors.Is(rp.problems[task].Err, ErrFenced)
 	}
 	return s
 }
 
 // EstimateRequests estimates how long a reader waits for n requests to the object store.
-func (k *Keeper) EstimateRequests(n uint64) time.Duration {
-	if k.o.Objects.Client == nil {
+func (rp *Repairer) EstimateRequests(n uint64) time.Duration {
+	if rp.o.Objects.Client == nil {
 		return 0
 	}
-	return k.o.Objects.Client.Estimate(n)
+	return rp.o.Objects.Client.Estimate(n)
 }

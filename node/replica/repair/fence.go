@@ -34,8 +34,8 @@ var (
 )
 
 // CheckOwner returns ErrFenced unless this node may delete and replace objects. It asks the store each time.
-func (k *Keeper) CheckOwner(ctx context.Context) error {
-	s := k.o.Objects
+func (rp *Repairer) CheckOwner(ctx context.Context) error {
+	s := rp.o.Objects
 	if s.Client == nil {
 		return ErrNoObjectStore
 	}
@@ -43,7 +43,7 @@ func (k *Keeper) CheckOwner(ctx context.Context) error {
 	switch {
 	case err != nil || owner.Has(s.Site):
 		return err
-	case owner == nil && !k.hasOwned():
+	case owner == nil && !rp.hasOwned():
 		return errNoOwner
 	}
 	return ErrFenced
@@ -51,8 +51,8 @@ func (k *Keeper) CheckOwner(ctx context.Context) error {
 
 // HasOtherOwner reports whether the store lists other nodes as the owner. It gives the leader vouchTime to add this
 // node. It returns false if the store fails or has lost its record.
-func (k *Keeper) HasOtherOwner(ctx context.Context) (other bool) {
-	s := k.o.Objects
+func (rp *Repairer) HasOtherOwner(ctx context.Context) (other bool) {
+	s := rp.o.Objects
 	if s.Client == nil {
 		return false
 	}
@@ -69,22 +69,24 @@ func (k *Keeper) HasOtherOwner(ctx context.Context) (other bool) {
 
 // hasOwned reports whether this cluster has ever been the owner. Until then it uploads nothing, because the owner of
 // its directory could be a copy.
-func (k *Keeper) hasOwned() bool { return k.o.History.Manifest().Bucket.Owner == k.o.Objects.Cluster() }
+func (rp *Repairer) hasOwned() bool {
+	return rp.o.History.Manifest().Bucket.Owner == rp.o.Objects.Cluster()
+}
 
 // Claim makes this node the owner of the cluster's objects, and so fences all other copies of the cluster. The leader
 // then adds the other members.
-func (k *Keeper) Claim(ctx context.Context) error {
-	if err := k.CheckOwner(ctx); !errors.Is(err, ErrFenced) {
+func (rp *Repairer) Claim(ctx context.Context) error {
+	if err := rp.CheckOwner(ctx); !errors.Is(err, ErrFenced) {
 		return err
 	}
-	s := k.o.Objects
+	s := rp.o.Objects
 	return fence.WriteOwner(ctx, s.Client, s.Cluster(), fence.Owner{s.Node: s.Site})
 }
 
 // pins returns the pins that hold objects of this cluster.
-func (k *Keeper) pins(ctx context.Context) ([]fence.Pin, error) {
-	pins, err := fence.Pins(ctx, k.o.Objects.Client)
-	cluster := k.o.Objects.Cluster()
+func (rp *Repairer) pins(ctx context.Context) ([]fence.Pin, error) {
+	pins, err := fence.Pins(ctx, rp.o.Objects.Client)
+	cluster := rp.o.Objects.Cluster()
 	return slices.DeleteFunc(pins, func(p fence.Pin) bool {
 		return !slices.ContainsFunc(p.Keys, func(key string) bool { return manifest.Owns(cluster, key) })
 	}), err
@@ -92,18 +94,18 @@ func (k *Keeper) pins(ctx context.Context) ([]fence.Pin, error) {
 
 // Unpin removes a pin that holds objects of this cluster. So a restored cluster can't unpin the backups of the former
 // one. While a pin is damaged, Unpin removes any pin.
-func (k *Keeper) Unpin(ctx context.Context, name string) error {
-	if err := k.CheckOwner(ctx); err != nil {
+func (rp *Repairer) Unpin(ctx context.Context, name string) error {
+	if err := rp.CheckOwner(ctx); err != nil {
 		return err
 	}
-	switch pins, err := k.pins(ctx); {
+	switch pins, err := rp.pins(ctx); {
 	case errors.Is(err, cold.ErrDamaged):
 	case err != nil:
 		return err
 	case !slices.ContainsFunc(pins, func(p fence.Pin) bool { return p.Name == name }):
 		return ErrNoPin
 	}
-	existed, err := fence.Unpin(ctx, k.o.Objects.Client, name)
+	existed, err := fence.Unpin(ctx, rp.o.Objects.Client, name)
 	if err == nil && !existed {
 		return ErrNoPin
 	}
@@ -112,14 +114,16 @@ func (k *Keeper) Unpin(ctx context.Context, name string) error {
 
 // deleteObjects is the only way in which a node deletes objects. It fails unless the node is an owner. It spares the
 // objects that are pinned, and returns the pins that hold them.
-func (k *Keeper) deleteObjects(ctx context.Context, keys []string) (deleted []string, holding []fence.Pin, err error) {
+func (rp *Repairer) deleteObjects(
+	ctx context.Context, keys []string,
+) (deleted []string, holding []fence.Pin, err error) {
 	if len(keys) == 0 {
 		return nil, nil, nil
 	}
-	if err := k.CheckOwner(ctx); err != nil {
+	if err := rp.CheckOwner(ctx); err != nil {
 		return nil, nil, err
 	}
-	pins, err := k.pins(ctx)
+	pins, err := rp.pins(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -129,7 +133,7 @@ func (k *Keeper) deleteObjects(ctx context.Context, keys []string) (deleted []st
 			spared[key] = true
 			continue
 		}
-		if err := k.o.Objects.Client.Delete(ctx, key); err != nil {
+		if err := rp.o.Objects.Client.Delete(ctx, key); err != nil {
 			return deleted, nil, err
 		}
 		deleted = append(deleted, key)
@@ -140,23 +144,23 @@ func (k *Keeper) deleteObjects(ctx context.Context, keys []string) (deleted []st
 }
 
 // keepOwner runs on the leader until ctx ends. It keeps the sites of the members in the owner's record.
-func (k *Keeper) keepOwner(ctx context.Context, propose func(context.Context, any) error) {
+func (rp *Repairer) keepOwner(ctx context.Context, propose func(context.Context, any) error) {
 	const task = "confirm that this cluster owns its objects"
-	defer k.noteProblem(task, nil)
+	defer rp.noteProblem(task, nil)
 	var sites map[string]string
 	var next time.Time
 	begun, failures := time.Now(), 0
 	wait.Until(ctx, sitesEvery, func() bool {
-		current := k.o.Objects.Sites()
+		current := rp.o.Objects.Sites()
 		if maps.Equal(current, sites) && time.Now().Before(next) {
 			return false
 		}
-		err := k.updateOwner(ctx, current, propose)
+		err := rp.updateOwner(ctx, current, propose)
 		if ctx.Err() != nil || errors.Is(err, ErrFenced) && time.Since(begun) < vouchTime {
 			return false
 		}
-		k.report(task, err)
-		pause := k.o.Objects.ListEvery
+		rp.report(task, err)
+		pause := rp.o.Objects.ListEvery
 		if err != nil {
 			failures++
 			pause = backoff(failures, minObjectPause, ageEvery)
@@ -167,31 +171,31 @@ func (k *Keeper) keepOwner(ctx context.Context, propose func(context.Context, an
 }
 
 // updateOwner can be repeated after any failure, also by another leader: it writes only the sites of members.
-func (k *Keeper) updateOwner(
+func (rp *Repairer) updateOwner(
 	ctx context.Context, sites map[string]string, propose func(context.Context, any) error,
 ) error {
-	s := k.o.Objects
+	s := rp.o.Objects
 	old, err := fence.ReadOwner(ctx, s.Client, s.Cluster())
 	if err != nil {
 		return err
 	}
 	next := old.Next(sites)
-	if old == nil && !k.hasOwned() {
+	if old == nil && !rp.hasOwned() {
 		next = fence.Owner{s.Node: s.Site}.Next(sites)
 	}
 	switch {
-	case next == nil && !k.hasOwned():
+	case next == nil && !rp.hasOwned():
 		return fmt.Errorf("it uploads nothing: %w", ErrFenced)
 	case next == nil:
 		return fmt.Errorf("it deletes none of them: %w", ErrFenced)
 	case !maps.Equal(next, old):
 		err = fence.WriteOwner(ctx, s.Client, s.Cluster(), next)
 	}
-	if err != nil || k.hasOwned() {
+	if err != nil || rp.hasOwned() {
 		return err
 	}
 	_, uptime := s.Clock()
-	edit := segments.ObjectEdit{Version: k.o.History.Manifest().Bucket.Version, Uptime: uptime, Owner: s.Cluster()}
+	edit := segments.ObjectEdit{Version: rp.o.History.Manifest().Bucket.Version, Uptime: uptime, Owner: s.Cluster()}
 	if propose(ctx, edit) != nil {
 		return errTryAgain
 	}
@@ -200,19 +204,19 @@ func (k *Keeper) updateOwner(
 
 // keepPin runs on the leader. It pins the objects of a former cluster, and returns when all of them are copied. It
 // replaces the pin only after progress, so a cluster that is stuck doesn't delay the former cluster's erasures forever.
-func (k *Keeper) keepPin(ctx context.Context) {
+func (rp *Repairer) keepPin(ctx context.Context) {
 	ctx, done := context.WithCancel(ctx)
 	defer done()
-	s := k.o.Objects
+	s := rp.o.Objects
 	var pinned int
 	var written time.Time
-	k.repeat(ctx, "update this cluster's pin", func() (bool, error) {
-		pin := fence.Borrowed(s.Cluster(), k.o.History.Manifest().Bucket)
+	rp.repeat(ctx, "update this cluster's pin", func() (bool, error) {
+		pin := fence.Borrowed(s.Cluster(), rp.o.History.Manifest().Bucket)
 		left := len(pin.Keys)
-		if left == 0 && !k.hasOwned() || left > 0 && (left == pinned || time.Since(written) < s.ListEvery) {
+		if left == 0 && !rp.hasOwned() || left > 0 && (left == pinned || time.Since(written) < s.ListEvery) {
 			return false, nil
 		}
-		err := k.CheckOwner(ctx)
+		err := rp.CheckOwner(ctx)
 		switch {
 		case left > 0 && (pinned == 0 || err != nil): // a copy must not release what its original needs
 			err = pin.Add(ctx, s.Client)

@@ -21,39 +21,39 @@ var ErrStrayDownload = errors.New("the download of a replaced file hasn't ended"
 
 // PurgeDownloads durably deletes the unfinished downloads of files that have left the manifest. It returns
 // ErrStrayDownload if one of them is in progress.
-func (k *Keeper) PurgeDownloads() error {
-	for name := range k.fetcher.downloads.Names() {
-		if slices.ContainsFunc(k.o.History.Manifest().Files, func(f segments.FileMeta) bool { return f.Name() == name }) {
+func (rp *Repairer) PurgeDownloads() error {
+	for name := range rp.fetcher.downloads.Names() {
+		if slices.ContainsFunc(rp.o.History.Manifest().Files, func(f segments.FileMeta) bool { return f.Name() == name }) {
 			continue
 		}
-		if err := k.fetcher.discard(name); err != nil {
+		if err := rp.fetcher.discard(name); err != nil {
 			return err
 		}
-		if k.fetcher.downloads.Names()[name] {
+		if rp.fetcher.downloads.Names()[name] {
 			return ErrStrayDownload
 		}
 	}
-	return k.o.Root.SyncDir(files.DownloadsDir)
+	return rp.o.Root.SyncDir(files.DownloadsDir)
 }
 
 // Shed is like segments.History.Shed, and also deletes the unfinished downloads of obsolete files.
-func (k *Keeper) Shed(l segments.Listing) error {
-	errs := []error{k.o.History.Shed(l)}
-	for name := range k.fetcher.downloads.Names() {
+func (rp *Repairer) Shed(l segments.Listing) error {
+	errs := []error{rp.o.History.Shed(l)}
+	for name := range rp.fetcher.downloads.Names() {
 		if l.Obsolete(name) {
-			errs = append(errs, k.fetcher.discard(name))
+			errs = append(errs, rp.fetcher.discard(name))
 		}
 	}
 	return errors.Join(errs...)
 }
 
 // PurgeCache durably deletes the cache of the object store, also if an earlier start of the node has left it.
-func (k *Keeper) PurgeCache() error {
-	if k.o.Objects.Client == nil {
-		return cold.DeleteCache(k.o.Root)
+func (rp *Repairer) PurgeCache() error {
+	if rp.o.Objects.Client == nil {
+		return cold.DeleteCache(rp.o.Root)
 	}
-	return k.o.Objects.Client.ClearCache(func(file segments.Hash) bool {
-		_, listed := k.o.History.Manifest().Bucket.Objects[file]
+	return rp.o.Objects.Client.ClearCache(func(file segments.Hash) bool {
+		_, listed := rp.o.History.Manifest().Bucket.Objects[file]
 		return listed
 	})
 }
@@ -61,8 +61,8 @@ func (k *Keeper) PurgeCache() error {
 // PurgeObjects deletes the orphans of the object store, if this node has one. It fails if the store shows none of the
 // objects in the manifest, because it then wouldn't show the orphans either. It returns a *PinnedError while
 // a pin holds orphans.
-func (k *Keeper) PurgeObjects(ctx context.Context) error {
-	s := k.o.Objects
+func (rp *Repairer) PurgeObjects(ctx context.Context) error {
+	s := rp.o.Objects
 	if s.Client == nil {
 		return nil
 	}
@@ -70,15 +70,15 @@ func (k *Keeper) PurgeObjects(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	bucket := k.o.History.Manifest().Bucket
-	_, holding, err := k.deleteObjects(ctx, bucket.Orphans(s.Cluster(), sizes))
+	bucket := rp.o.History.Manifest().Bucket
+	_, holding, err := rp.deleteObjects(ctx, bucket.Orphans(s.Cluster(), sizes))
 	if err != nil {
 		return err
 	}
 	if len(holding) > 0 {
-		return k.awaitPins(ctx, holding)
+		return rp.awaitPins(ctx, holding)
 	}
-	k.report(purgeTask, nil)
+	rp.report(purgeTask, nil)
 	missing := 0
 	for _, o := range bucket.Objects {
 		if _, listed := sizes[o.Key]; listed {
@@ -112,8 +112,8 @@ func (e *PinnedError) Error() string {
 
 // awaitPins gives each pin that holds up an erasure ObjectOptions.DeleteAfter, and then removes it. It always
 // returns an error, because the objects are still there.
-func (k *Keeper) awaitPins(ctx context.Context, pins []fence.Pin) error {
-	s := k.o.Objects
+func (rp *Repairer) awaitPins(ctx context.Context, pins []fence.Pin) error {
+	s := rp.o.Objects
 	nanos, _ := s.Clock()
 	now, pinned := time.Unix(0, nanos), &PinnedError{Erasure: pins[0].Erasure}
 	public := new(PinnedError) // all tenants can read the status, so it doesn't say where backups are
@@ -123,7 +123,7 @@ func (k *Keeper) awaitPins(ctx context.Context, pins []fence.Pin) error {
 			return err
 		}
 		if now.After(deadline) {
-			k.o.Log.Warn("an erasure has waited for --keep-old-objects, and now deletes pinned objects: take a new backup",
+			rp.o.Log.Warn("an erasure has waited for --keep-old-objects, and now deletes pinned objects: take a new backup",
 				"unusable", p.Holder)
 			_, err := fence.Unpin(ctx, s.Client, p.Name)
 			return cmp.Or(err, errTryAgain)
@@ -134,6 +134,6 @@ func (k *Keeper) awaitPins(ctx context.Context, pins []fence.Pin) error {
 		public.pins = append(public.pins,
 			fmt.Sprintf("the pin %s (see chorale objects) until %s", p.Name, deadline.Format(time.RFC3339)))
 	}
-	k.report(purgeTask, public)
+	rp.report(purgeTask, public)
 	return pinned
 }

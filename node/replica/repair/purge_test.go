@@ -32,23 +32,23 @@ func TestPurgeOfAFaultyStore(t *testing.T) {
 			inBubble(t, func(t *testing.T, w *fixture) {
 				bucket := objects.Dir{FS: disk.NewMem(2)}
 				store := &faulty.Store{Store: bucket}
-				k, client := w.keeper(0, 0), cold.Uncached(store)
+				rp, client := w.repairer(0, 0), cold.Uncached(store)
 				defer client.Close()
-				k.o.Objects = objectOptions(client)
-				w.must(k.PurgeObjects(t.Context())) // a store may be empty before the first upload
+				rp.o.Objects = objectOptions(client)
+				w.must(rp.PurgeObjects(t.Context())) // a store may be empty before the first upload
 
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
 				settled := func(m segments.Manifest) []segments.FileMeta { return m.Files }
-				k.Upload(ctx, settled, func(_ context.Context, e any) error {
+				rp.Upload(ctx, settled, func(_ context.Context, e any) error {
 					return w.log.InstallObjectEdit(e.(segments.ObjectEdit))
 				})
 				w.must(bucket.Put(t.Context(), orphan, strings.NewReader("secret"), 6))
 
 				store.Set(fault)
-				if k.PurgeObjects(t.Context()) != nil {
+				if rp.PurgeObjects(t.Context()) != nil {
 					store.Set(faulty.None)
-					w.must(k.PurgeObjects(t.Context()))
+					w.must(rp.PurgeObjects(t.Context()))
 				}
 				sizes, err := bucket.List(t.Context(), cluster)
 				if err != nil || sizes[orphan] != 0 || len(sizes) != len(w.files) {

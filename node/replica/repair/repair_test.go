@@ -30,15 +30,15 @@ func TestOrder(t *testing.T) {
 		begun, asked := w.files[n-3], w.files[2]
 		w.must(w.fsys.MkdirAll("downloads"))
 		w.must(w.fsys.PutFile("downloads/"+begun.Name()+".part", w.copies[begun.Hash][:100]))
-		k := w.keeper(0, 0)
+		rp := w.repairer(0, 0)
 		r := w.reader(asked.First - 1)
 		_, _, err := r.Read(nil, 1<<20)
 		r.Close()
-		x := &repair{k: k}
+		x := &repair{rp: rp}
 		var got []segments.FileMeta
 		missing := w.log.Missing()
 		x.update(missing)
-		_ = k.ReportMissing(err)
+		_ = rp.ReportMissing(err)
 		for m, ok := x.next(missing); ok; m, ok = x.next(missing) {
 			missing = slices.DeleteFunc(missing, func(other segments.FileMeta) bool { return other == m })
 			got = append(got, m)
@@ -63,20 +63,20 @@ func TestEmptyNode(t *testing.T) {
 		w.empty()
 		var log bytes.Buffer
 		w.rate = all / 60 // one minute for all files
-		k := w.keeper(0, 0)
-		k.o.Log = hclog.New(&hclog.LoggerOptions{Output: &log, DisableTime: true})
-		stop := run(k)
+		rp := w.repairer(0, 0)
+		rp.o.Log = hclog.New(&hclog.LoggerOptions{Output: &log, DisableTime: true})
+		stop := run(rp)
 		time.Sleep(35 * time.Second)
 		synctest.Wait()
-		s := k.FetchStatus()
+		s := rp.FetchStatus()
 		stop()
 		if here := s.AllBytes - s.MissingBytes + s.PartialBytes; s.Active != s.Missing || here < all*4/10 ||
 			here > all*9/10 || s.Left <= 0 || s.Left > time.Minute {
 			t.Errorf("%d bytes are here after half the time: %+v", here, s)
 		}
 		w.open()
-		again := w.keeper(0, 0)
-		again.o.Log = k.o.Log
+		again := w.repairer(0, 0)
+		again.o.Log = rp.o.Log
 		stop = run(again)
 		time.Sleep(time.Minute)
 		stop()
@@ -100,12 +100,12 @@ func TestOldManifest(t *testing.T) {
 	inBubble(t, func(t *testing.T, w *fixture) {
 		for _, becomesCurrent := range []bool{true, false} {
 			w.empty()
-			k, begun := w.keeper(0, 0), time.Now()
-			k.o.Current = func() bool { return becomesCurrent && time.Since(begun) > 5*time.Second }
-			stop := run(k)
+			rp, begun := w.repairer(0, 0), time.Now()
+			rp.o.Current = func() bool { return becomesCurrent && time.Since(begun) > 5*time.Second }
+			stop := run(rp)
 			time.Sleep(4 * time.Second)
 			synctest.Wait()
-			if s := k.FetchStatus(); s.Received > 0 {
+			if s := rp.FetchStatus(); s.Received > 0 {
 				t.Errorf("%d bytes arrived before the manifest was current", s.Received)
 			}
 			time.Sleep(currentTimeout)
@@ -127,9 +127,9 @@ func TestOldDownloads(t *testing.T) {
 		w.must(w.fsys.MkdirAll("downloads"))
 		w.must(w.fsys.PutFile("downloads/"+left.Name()+".part", w.copies[left.Hash][:100]))
 		w.must(w.fsys.PutFile("downloads/"+old+".part", make([]byte, 50)))
-		k := w.keeper(0, 0)
+		rp := w.repairer(0, 0)
 		current := make(chan bool)
-		k.o.Current = func() bool {
+		rp.o.Current = func() bool {
 			select {
 			case <-current:
 				return true
@@ -137,7 +137,7 @@ func TestOldDownloads(t *testing.T) {
 				return false
 			}
 		}
-		defer run(k)()
+		defer run(rp)()
 		for _, step := range []struct {
 			wait time.Duration
 			then func()
@@ -145,18 +145,18 @@ func TestOldDownloads(t *testing.T) {
 		}{{time.Hour, func() { close(current) }, 2}, {2 * time.Minute, func() {}, 1}, {time.Hour, func() {}, 1}} {
 			time.Sleep(step.wait)
 			synctest.Wait()
-			if n, _ := k.fetcher.downloads.Stats(); n != step.want {
+			if n, _ := rp.fetcher.downloads.Stats(); n != step.want {
 				t.Fatalf("%d unfinished downloads, want %d", n, step.want)
 			}
 			step.then()
 		}
-		if s := k.FetchStatus(); s.PartialBytes != 100 || s.Dropped != 50 {
+		if s := rp.FetchStatus(); s.PartialBytes != 100 || s.Dropped != 50 {
 			t.Errorf("%+v", s)
 		}
 		w.refuse(nil)
 		time.Sleep(time.Minute)
 		w.complete()
-		if s := k.FetchStatus(); s.Received != total(w.log.Files())-100 {
+		if s := rp.FetchStatus(); s.Received != total(w.log.Files())-100 {
 			t.Errorf("%+v", s)
 		}
 	})
@@ -169,14 +169,14 @@ func TestDamagedEverywhere(t *testing.T) {
 		w.empty()
 		bad := w.files[3]
 		w.copies[bad.Hash] = make([]byte, bad.Bytes)
-		k := w.keeper(0, 0)
-		defer run(k)()
+		rp := w.repairer(0, 0)
+		defer run(rp)()
 		time.Sleep(24 * time.Hour)
 		synctest.Wait()
-		if s := k.FetchStatus(); s.Missing != 1 || s.Dropped < 20*bad.Bytes || s.Dropped > 40*bad.Bytes {
+		if s := rp.FetchStatus(); s.Missing != 1 || s.Dropped < 20*bad.Bytes || s.Dropped > 40*bad.Bytes {
 			t.Errorf("%d copies were fetched in a day, want 20 to 40: %+v", s.Dropped/bad.Bytes, s)
 		}
-		if got := k.Lacking(); !strings.Contains(got, "copies were damaged, the next one is fetched in 1h0m0s") {
+		if got := rp.Lacking(); !strings.Contains(got, "copies were damaged, the next one is fetched in 1h0m0s") {
 			t.Errorf("Lacking returns %q", got)
 		}
 	})
@@ -187,12 +187,12 @@ func TestProgressing(t *testing.T) {
 	inBubble(t, func(t *testing.T, w *fixture) {
 		w.empty()
 		w.rate = total(w.log.Files()) / 240 // four minutes for all files
-		k := w.keeper(0, 0)
-		defer run(k)()
+		rp := w.repairer(0, 0)
+		defer run(rp)()
 		check := func(want bool, when string) {
 			t.Helper()
-			if got := k.Progressing(); got != want {
-				t.Errorf("%s: Progressing returns %v: %v", when, got, k.FetchStatus())
+			if got := rp.Progressing(); got != want {
+				t.Errorf("%s: Progressing returns %v: %v", when, got, rp.FetchStatus())
 			}
 		}
 		check(true, "at the start")
@@ -219,7 +219,7 @@ func manyMissing(n int) (out []segments.FileMeta) {
 
 // TestChoosingAFileIsCheap checks that Repair doesn't build anything per missing file, each time it starts a fetch.
 func TestChoosingAFileIsCheap(t *testing.T) {
-	x, missing := &repair{k: newFixture(t).keeper(0, 0)}, manyMissing(5000)
+	x, missing := &repair{rp: newFixture(t).repairer(0, 0)}, manyMissing(5000)
 	n := testing.AllocsPerRun(3, func() {
 		x.update(missing)
 		x.next(missing)
@@ -232,15 +232,15 @@ func TestChoosingAFileIsCheap(t *testing.T) {
 
 // TestReadersDontWaitForOtherFetches: while all fetches are busy, Repair only starts files that a reader needs.
 func TestReadersDontWaitForOtherFetches(t *testing.T) {
-	x := &repair{k: newFixture(t).keeper(0, 0), running: maxFetches}
+	x := &repair{rp: newFixture(t).repairer(0, 0), running: maxFetches}
 	missing := manyMissing(10)
 	x.update(missing)
 	if m, ok := x.next(missing); ok {
 		t.Errorf("%s is fetched", m.Name())
 	}
-	_ = x.k.ReportMissing(&segments.MissingError{Meta: missing[3]})
-	if m, _ := x.next(missing); m != missing[3] || len(x.k.requests) == 0 {
-		t.Errorf("the next file is %s, and Repair got %d signals", m.Name(), len(x.k.requests))
+	_ = x.rp.ReportMissing(&segments.MissingError{Meta: missing[3]})
+	if m, _ := x.next(missing); m != missing[3] || len(x.rp.requests) == 0 {
+		t.Errorf("the next file is %s, and Repair got %d signals", m.Name(), len(x.rp.requests))
 	}
 	x.running += maxUrgent
 	if m, ok := x.next(missing); ok {

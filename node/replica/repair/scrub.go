@@ -28,7 +28,7 @@ const (
 	listEvery = time.Minute
 	scrubFile = "scrub.json"
 
-	// Keeper.Checks reads checkRate bytes per second. It ends a page after pageFiles files, or when pageTime has passed.
+	// Repairer.Checks reads checkRate bytes per second. It ends a page after pageFiles files, or when pageTime has passed.
 	checkRate = 64 << 20
 	pageFiles = 4096
 	pageTime  = time.Second
@@ -62,39 +62,39 @@ type ScrubStatus struct {
 
 // Scrub reads all files once per Options.ScrubEvery, until ctx ends. Each pass is called a round. Damaged files are
 // marked as missing, so Repair replaces them.
-func (k *Keeper) Scrub(ctx context.Context) error {
-	wait.For(ctx, k.o.CaughtUp)
-	if k.o.ScrubEvery <= 0 || ctx.Err() != nil {
+func (rp *Repairer) Scrub(ctx context.Context) error {
+	wait.For(ctx, rp.o.CaughtUp)
+	if rp.o.ScrubEvery <= 0 || ctx.Err() != nil {
 		return nil
 	}
-	k.loadScrub()
-	defer k.saveScrub()
+	rp.loadScrub()
+	defer rp.saveScrub()
 	for saved := time.Now(); ctx.Err() == nil; {
-		files := k.o.History.Files()
-		s := k.scrubState()
+		files := rp.o.History.Files()
+		s := rp.scrubState()
 		left := filesAfter(files, s.LastSeq, s.LastHash[:])
 		if len(left) == 0 {
-			if wait.Sleep(ctx, min(time.Until(s.Round.Add(k.o.ScrubEvery)), k.o.ScrubEvery)) {
-				k.changeScrub(func(s *ScrubStatus) { s.Round, s.LastSeq, s.LastHash = time.Now(), 0, segments.Hash{} })
+			if wait.Sleep(ctx, min(time.Until(s.Round.Add(rp.o.ScrubEvery)), rp.o.ScrubEvery)) {
+				rp.changeScrub(func(s *ScrubStatus) { s.Round, s.LastSeq, s.LastHash = time.Now(), 0, segments.Hash{} })
 			}
 			continue
 		}
 		next := left[0].FileMeta
-		err := k.verify(ctx, next, disk.NewLimiter(k.scrubRate(files)))
+		err := rp.verify(ctx, next, disk.NewLimiter(rp.scrubRate(files)))
 		switch {
 		case err == nil || errors.Is(err, segments.ErrCorrupt) || errors.Is(err, segments.ErrNotHere):
 		case ctx.Err() != nil:
 			return nil
 		case disk.IsShortage(err):
-			k.o.Log.Warn("a file could not be verified", "file", next.Name(), "error", err, "retry in", scrubRetry)
-			wait.Sleep(ctx, min(scrubRetry, k.o.ScrubEvery/10))
+			rp.o.Log.Warn("a file could not be verified", "file", next.Name(), "error", err, "retry in", scrubRetry)
+			wait.Sleep(ctx, min(scrubRetry, rp.o.ScrubEvery/10))
 			continue
 		default:
-			k.o.Log.Error("a file could not be verified: check its permissions", "file", next.Name(), "error", err)
+			rp.o.Log.Error("a file could not be verified: check its permissions", "file", next.Name(), "error", err)
 		}
-		k.changeScrub(func(s *ScrubStatus) { s.LastSeq, s.LastHash = next.First, next.Hash })
+		rp.changeScrub(func(s *ScrubStatus) { s.LastSeq, s.LastHash = next.First, next.Hash })
 		if time.Since(saved) >= saveEvery {
-			k.saveScrub()
+			rp.saveScrub()
 			saved = time.Now()
 		}
 	}
@@ -103,19 +103,19 @@ func (k *Keeper) Scrub(ctx context.Context) error {
 
 // Watch runs until ctx ends and finds files that another program has deleted or truncated. The scrub would find them
 // too, but it can take a week, and the other nodes may have lost their copies by then.
-func (k *Keeper) Watch(ctx context.Context) error {
+func (rp *Repairer) Watch(ctx context.Context) error {
 	for wait.Sleep(ctx, listEvery) {
-		k.List(ctx)
+		rp.List(ctx)
 	}
 	return nil
 }
 
 // List marks the files as missing that were deleted or have a wrong size.
-func (k *Keeper) List(ctx context.Context) {
+func (rp *Repairer) List(ctx context.Context) {
 	var last Check
 	for more := true; more && ctx.Err() == nil; {
 		var page []Check
-		if page, more, _ = k.Checks(ctx, last.First, last.Hash[:], false); more { // the scrub reports errors
+		if page, more, _ = rp.Checks(ctx, last.First, last.Hash[:], false); more { // the scrub reports errors
 			last = page[len(page)-1]
 		}
 	}
@@ -130,22 +130,22 @@ func filesAfter(files []segments.FileState, seq uint64, hash []byte) []segments.
 	return files[start:]
 }
 
-func (k *Keeper) scrubState() ScrubState {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.scrub.ScrubState
+func (rp *Repairer) scrubState() ScrubState {
+	rp.mu.Lock()
+	defer rp.mu.Unlock()
+	return rp.scrub.ScrubState
 }
 
-func (k *Keeper) changeScrub(edit func(*ScrubStatus)) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	edit(&k.scrub)
+func (rp *Repairer) changeScrub(edit func(*ScrubStatus)) {
+	rp.mu.Lock()
+	defer rp.mu.Unlock()
+	edit(&rp.scrub)
 }
 
 // scrubRate returns how many bytes per second the scrub reads. By default, a round takes half of ScrubEvery.
-func (k *Keeper) scrubRate(files []segments.FileState) int64 {
-	if k.o.ScrubRate > 0 {
-		return k.o.ScrubRate
+func (rp *Repairer) scrubRate(files []segments.FileState) int64 {
+	if rp.o.ScrubRate > 0 {
+		return rp.o.ScrubRate
 	}
 	var bytes int64
 	for _, f := range files {
@@ -153,13 +153,13 @@ func (k *Keeper) scrubRate(files []segments.FileState) int64 {
 			bytes += f.Bytes
 		}
 	}
-	return max(minScrubRate, int64(2*float64(bytes)/k.o.ScrubEvery.Seconds()))
+	return max(minScrubRate, int64(2*float64(bytes)/rp.o.ScrubEvery.Seconds()))
 }
 
 // verify reads a file and records the result. The errors are those of segments.History.Verify.
-func (k *Keeper) verify(ctx context.Context, meta segments.FileMeta, limit disk.Limiter) error {
-	err := k.o.History.Verify(meta, func(n int64) error { return limit.Wait(ctx, n) })
-	k.changeScrub(func(s *ScrubStatus) {
+func (rp *Repairer) verify(ctx context.Context, meta segments.FileMeta, limit disk.Limiter) error {
+	err := rp.o.History.Verify(meta, func(n int64) error { return limit.Wait(ctx, n) })
+	rp.changeScrub(func(s *ScrubStatus) {
 		if err == nil {
 			s.Sound++
 			s.Bytes += meta.Bytes
@@ -171,34 +171,34 @@ func (k *Keeper) verify(ctx context.Context, meta segments.FileMeta, limit disk.
 	return err
 }
 
-func (k *Keeper) ScrubStatus() ScrubStatus {
-	k.mu.Lock()
-	s := k.scrub
-	k.mu.Unlock()
-	s.Every = k.o.ScrubEvery
+func (rp *Repairer) ScrubStatus() ScrubStatus {
+	rp.mu.Lock()
+	s := rp.scrub
+	rp.mu.Unlock()
+	s.Every = rp.o.ScrubEvery
 	if s.Every > 0 {
-		s.Due = len(filesAfter(k.o.History.Files(), s.LastSeq, s.LastHash[:]))
+		s.Due = len(filesAfter(rp.o.History.Files(), s.LastSeq, s.LastHash[:]))
 	}
 	return s
 }
 
 // loadScrub loads the saved state. If no state was saved, a new round begins.
-func (k *Keeper) loadScrub() {
+func (rp *Repairer) loadScrub() {
 	s := ScrubState{Round: time.Now()}
-	err := disk.ReadFile(k.o.Root, scrubFile, func(r io.Reader) error { return json.NewDecoder(r).Decode(&s) })
+	err := disk.ReadFile(rp.o.Root, scrubFile, func(r io.Reader) error { return json.NewDecoder(r).Decode(&s) })
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		k.o.Log.Warn("verifying all files again, because the time of the last check is unknown", "file", scrubFile, "error",
+		rp.o.Log.Warn("verifying all files again, because the time of the last check is unknown", "file", scrubFile, "error",
 			err)
 	}
-	k.changeScrub(func(status *ScrubStatus) { status.ScrubState = s })
+	rp.changeScrub(func(status *ScrubStatus) { status.ScrubState = s })
 }
 
-func (k *Keeper) saveScrub() {
-	err := disk.WriteFile(k.o.Root, ".", scrubFile, func(w io.Writer) error {
-		return json.NewEncoder(w).Encode(k.scrubState())
+func (rp *Repairer) saveScrub() {
+	err := disk.WriteFile(rp.o.Root, ".", scrubFile, func(w io.Writer) error {
+		return json.NewEncoder(w).Encode(rp.scrubState())
 	})
 	if err != nil {
-		k.o.Log.Warn("the state of the scrub could not be saved", "file", scrubFile, "error", err)
+		rp.o.Log.Warn("the state of the scrub could not be saved", "file", scrubFile, "error", err)
 	}
 }
 
@@ -211,10 +211,10 @@ type Check struct {
 // Checks verifies one page of the manifest's files, and reports whether more pages follow. The page starts after the
 // file with the given first seq and hash. If deep is true, Checks reads every file. Otherwise it only reads files whose
 // size is wrong. Damaged files are marked as missing, so Repair replaces them.
-func (k *Keeper) Checks(
+func (rp *Repairer) Checks(
 	ctx context.Context, afterSeq uint64, afterHash []byte, deep bool,
 ) (page []Check, more bool, err error) {
-	entries, err := k.o.Root.List(k.o.Dir)
+	entries, err := rp.o.Root.List(rp.o.Dir)
 	if err != nil {
 		return nil, false, fmt.Errorf("list the data files: %w", err)
 	}
@@ -223,13 +223,13 @@ func (k *Keeper) Checks(
 		infos[e.Name()] = e
 	}
 	limit, begin := disk.NewLimiter(checkRate), time.Now()
-	for _, f := range filesAfter(k.o.History.Files(), afterSeq, afterHash) {
+	for _, f := range filesAfter(rp.o.History.Files(), afterSeq, afterHash) {
 		if len(page) == pageFiles || len(page) > 0 && time.Since(begin) > pageTime {
 			return page, true, nil
 		}
 		c := Check{FileState: f}
 		if e := infos[f.Name()]; f.Here && (deep || e == nil || e.Size() != f.Bytes && e.Mode()&fs.ModeSymlink == 0) {
-			err := k.verify(ctx, f.FileMeta, limit)
+			err := rp.verify(ctx, f.FileMeta, limit)
 			if errors.Is(err, segments.ErrCorrupt) {
 				c.Bad = err
 			} else if err != nil && !errors.Is(err, segments.ErrNotHere) { // ErrNotHere: still in memory, or just replaced

@@ -37,35 +37,35 @@ var errTryAgain = errors.New("try again")
 // manifest. It also deletes retired objects when their delay has passed, and keeps the records of package fence.
 //
 // The function settled returns the files that compaction has finished with. For propose, see leader.Proposer.
-func (k *Keeper) Upload(
+func (rp *Repairer) Upload(
 	ctx context.Context, settled func(segments.Manifest) []segments.FileMeta, propose func(context.Context, any) error,
 ) {
-	if k.o.Objects.Client == nil {
+	if rp.o.Objects.Client == nil {
 		return
 	}
 	var records sync.WaitGroup // they must not wait for long uploads
 	defer records.Wait()
-	records.Go(func() { k.keepOwner(ctx, propose) })
-	records.Go(func() { k.keepPin(ctx) })
+	records.Go(func() { rp.keepOwner(ctx, propose) })
+	records.Go(func() { rp.keepPin(ctx) })
 	failed, pinned := map[segments.Hash]time.Time{}, map[string]hold{}
-	defer k.noteProblem(expiryTask, nil)
-	k.repeat(ctx, "update the object store", func() (bool, error) {
-		if !k.hasOwned() {
+	defer rp.noteProblem(expiryTask, nil)
+	rp.repeat(ctx, "update the object store", func() (bool, error) {
+		if !rp.hasOwned() {
 			return false, nil
 		}
-		maps.DeleteFunc(pinned, func(_ string, h hold) bool { return time.Since(h.seen) > k.o.Objects.ListEvery })
+		maps.DeleteFunc(pinned, func(_ string, h hold) bool { return time.Since(h.seen) > rp.o.Objects.ListEvery })
 		maps.DeleteFunc(failed, func(_ segments.Hash, t time.Time) bool { return time.Since(t) > skipTime })
-		m := k.o.History.Manifest()
-		deleted, deleteErr := k.deleteRetired(ctx, m.Bucket, pinned) // first, because the store may be full
-		k.report(expiryTask, forgottenPin(m.Bucket, pinned))
-		added, uploadErr := k.uploadAll(ctx, m.Bucket, k.toUpload(m, settled(m), failed), failed)
+		m := rp.o.History.Manifest()
+		deleted, deleteErr := rp.deleteRetired(ctx, m.Bucket, pinned) // first, because the store may be full
+		rp.report(expiryTask, forgottenPin(m.Bucket, pinned))
+		added, uploadErr := rp.uploadAll(ctx, m.Bucket, rp.toUpload(m, settled(m), failed), failed)
 		err := cmp.Or(uploadErr, deleteErr)
 		if len(added)+len(deleted) == 0 && !slices.ContainsFunc(m.Bucket.Retired, func(r manifest.Retired) bool {
 			return r.Since == 0
 		}) {
 			return false, err
 		}
-		_, uptime := k.o.Objects.Clock()
+		_, uptime := rp.o.Objects.Clock()
 		refused := propose(ctx, segments.ObjectEdit{Version: m.Bucket.Version, Uptime: uptime, Add: added, Deleted: deleted})
 		// An erasure can change the list during the uploads, and the leader can be handing over.
 		if err == nil && (errors.Is(refused, manifest.ErrOutdated) || errors.Is(refused, failure.ErrUnavailable) ||
@@ -78,15 +78,15 @@ func (k *Keeper) Upload(
 
 // toUpload returns the next files to upload. These files either have no object yet, or their object
 // belongs to another cluster.
-func (k *Keeper) toUpload(
+func (rp *Repairer) toUpload(
 	m segments.Manifest, settled []segments.FileMeta, failed map[segments.Hash]time.Time,
 ) []segments.FileMeta {
-	due, cluster := map[segments.Hash]bool{}, k.o.Objects.Cluster()
+	due, cluster := map[segments.Hash]bool{}, rp.o.Objects.Cluster()
 	for _, f := range settled {
 		due[f.Hash] = true
 	}
 	var fresh, borrowed, again []segments.FileMeta
-	for _, f := range k.o.History.Files() {
+	for _, f := range rp.o.History.Files() {
 		switch o, stored := m.Bucket.Objects[f.Hash]; {
 		case manifest.Owns(cluster, o.Key), !stored && !(due[f.Hash] && f.Here):
 		case !failed[f.Hash].IsZero():
@@ -110,12 +110,12 @@ func firstBatch(files []segments.FileMeta) []segments.FileMeta {
 }
 
 // uploadAll uploads files, and returns the uploads that succeeded. It starts no further upload after a failure.
-func (k *Keeper) uploadAll(
+func (rp *Repairer) uploadAll(
 	ctx context.Context, s manifest.Bucket, files []segments.FileMeta, failed map[segments.Hash]time.Time,
 ) (added []manifest.Upload, err error) {
 	suffix := ""
-	if len(files) > 0 && k.CheckOwner(ctx) != nil { // a copy and its original must not write the same key
-		suffix = "-" + k.o.Objects.Site
+	if len(files) > 0 && rp.CheckOwner(ctx) != nil { // a copy and its original must not write the same key
+		suffix = "-" + rp.o.Objects.Site
 	}
 	g, failing := errgroup.WithContext(ctx)
 	g.SetLimit(maxTransfers)
@@ -124,15 +124,15 @@ func (k *Keeper) uploadAll(
 			if failing.Err() != nil {
 				return nil
 			}
-			o, err := k.upload(ctx, f, s.Key(k.o.Objects.Cluster(), f)+suffix)
-			k.mu.Lock()
-			defer k.mu.Unlock()
+			o, err := rp.upload(ctx, f, s.Key(rp.o.Objects.Cluster(), f)+suffix)
+			rp.mu.Lock()
+			defer rp.mu.Unlock()
 			if err != nil {
 				failed[f.Hash] = time.Now()
 			} else {
 				added = append(added, manifest.Upload{File: f, Object: o})
 			}
-			return k.unlessReplaced(f, err)
+			return rp.unlessReplaced(f, err)
 		})
 	}
 	err = g.Wait()
@@ -142,23 +142,23 @@ func (k *Keeper) uploadAll(
 
 // unlessReplaced returns errTryAgain instead of the error of a transfer if its file has left the manifest meanwhile. A
 // merge, an erasure or retention can do that at any time.
-func (k *Keeper) unlessReplaced(f segments.FileMeta, err error) error {
-	if err != nil && k.o.History.Manifest().Index(f) < 0 {
+func (rp *Repairer) unlessReplaced(f segments.FileMeta, err error) error {
+	if err != nil && rp.o.History.Manifest().Index(f) < 0 {
 		return errTryAgain
 	}
 	return err
 }
 
 // upload writes a file to the store and verifies the object. If the local file is damaged, Repair replaces it.
-func (k *Keeper) upload(ctx context.Context, f segments.FileMeta, key string) (manifest.Object, error) {
-	source, _, err := k.o.History.OpenFile(f.Hash)
+func (rp *Repairer) upload(ctx context.Context, f segments.FileMeta, key string) (manifest.Object, error) {
+	source, _, err := rp.o.History.OpenFile(f.Hash)
 	if err != nil {
 		return manifest.Object{}, err
 	}
 	defer source.Close()
-	o, err := k.o.Objects.Client.Upload(ctx, key, f, source)
+	o, err := rp.o.Objects.Client.Upload(ctx, key, f, source)
 	if errors.Is(err, cold.ErrBadSource) {
-		_ = k.verify(ctx, f, disk.NewLimiter(0)) // so that Repair replaces the file; err already reports the damage
+		_ = rp.verify(ctx, f, disk.NewLimiter(0)) // so that Repair replaces the file; err already reports the damage
 	}
 	return o, err
 }
@@ -166,19 +166,19 @@ func (k *Keeper) upload(ctx context.Context, f segments.FileMeta, key string) (m
 // deleteRetired deletes the retired objects whose delay has passed, and returns their keys. If a retired object belongs
 // to another cluster, deleteRetired returns its key without deleting it, so that the manifest forgets it.
 // It skips the keys in pinned, and adds those that a pin holds.
-func (k *Keeper) deleteRetired(ctx context.Context, s manifest.Bucket, pinned map[string]hold) ([]string, error) {
-	_, uptime := k.o.Objects.Clock()
+func (rp *Repairer) deleteRetired(ctx context.Context, s manifest.Bucket, pinned map[string]hold) ([]string, error) {
+	_, uptime := rp.o.Objects.Clock()
 	var foreign, due []string
 	for _, r := range s.Retired {
 		switch {
 		case len(foreign)+len(due) == maxDeletions:
-		case !manifest.Owns(k.o.Objects.Cluster(), r.Key):
+		case !manifest.Owns(rp.o.Objects.Cluster(), r.Key):
 			foreign = append(foreign, r.Key)
-		case r.Since != 0 && uptime-r.Since >= int64(k.o.Objects.DeleteAfter) && pinned[r.Key].seen.IsZero():
+		case r.Since != 0 && uptime-r.Since >= int64(rp.o.Objects.DeleteAfter) && pinned[r.Key].seen.IsZero():
 			due = append(due, r.Key)
 		}
 	}
-	deleted, holding, err := k.deleteObjects(ctx, due)
+	deleted, holding, err := rp.deleteObjects(ctx, due)
 	now := time.Now()
 	slices.SortFunc(holding, func(a, b fence.Pin) int { return b.Time.Compare(a.Time) })
 	for _, p := range holding {

@@ -20,16 +20,16 @@ import (
 // or scrub looks at it.
 func TestUploadRepairsItsSource(t *testing.T) {
 	inBubble(t, func(t *testing.T, w *fixture) {
-		k, client := w.keeper(0, 0), cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
+		rp, client := w.repairer(0, 0), cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
 		defer client.Close()
-		k.o.Objects = objectOptions(client)
+		rp.o.Objects = objectOptions(client)
 		m := w.files[2]
 		w.must(damages["flipped"](w, m, "segments/"+m.Name()))
-		defer run(k)()
+		defer run(rp)()
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 		defer cancel()
 		settled := func(m segments.Manifest) []segments.FileMeta { return m.Files }
-		k.Upload(ctx, settled, func(_ context.Context, e any) error {
+		rp.Upload(ctx, settled, func(_ context.Context, e any) error {
 			return w.log.InstallObjectEdit(e.(segments.ObjectEdit))
 		})
 		w.complete()
@@ -50,16 +50,16 @@ func TestBatchesOfUploads(t *testing.T) {
 // TestUploadIsOvertaken checks that an edit is repeated without a warning if it meets an erasure or a handover.
 func TestUploadIsOvertaken(t *testing.T) {
 	inBubble(t, func(t *testing.T, w *fixture) {
-		k, client := w.keeper(0, 0), cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
+		rp, client := w.repairer(0, 0), cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
 		defer client.Close()
 		proposals := 0
 		var log strings.Builder
-		k.o.Log = hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Warn})
-		k.o.Objects = objectOptions(client)
+		rp.o.Log = hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Warn})
+		rp.o.Objects = objectOptions(client)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		settled := func(m segments.Manifest) []segments.FileMeta { return m.Files }
-		k.Upload(ctx, settled, func(_ context.Context, e any) error {
+		rp.Upload(ctx, settled, func(_ context.Context, e any) error {
 			switch proposals++; proposals {
 			case 1, 3: // the first edit records the owner
 				return failure.ErrNotLeader
@@ -77,16 +77,16 @@ func TestUploadIsOvertaken(t *testing.T) {
 // TestTransferIsOvertaken checks that a file is no problem if it is replaced while it waits for its transfer.
 func TestTransferIsOvertaken(t *testing.T) {
 	inBubble(t, func(t *testing.T, w *fixture) {
-		k, client := w.keeper(0, 0), cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
+		rp, client := w.repairer(0, 0), cold.Uncached(objects.Dir{FS: disk.NewMem(2)})
 		defer client.Close()
-		k.o.Objects = objectOptions(client)
+		rp.o.Objects = objectOptions(client)
 		replaced, bucket := w.files[2:4], w.log.Manifest().Bucket
 		w.compact(replaced)
 		w.build()
-		_, upload := k.uploadAll(t.Context(), bucket, replaced, map[segments.Hash]time.Time{})
-		evict := k.evict(t.Context(), replaced[0], bucket.Key(k.o.Objects.Cluster(), replaced[0]))
+		_, upload := rp.uploadAll(t.Context(), bucket, replaced, map[segments.Hash]time.Time{})
+		evict := rp.evict(t.Context(), replaced[0], bucket.Key(rp.o.Objects.Cluster(), replaced[0]))
 		for task, err := range map[string]error{"upload": upload, "evict": evict} {
-			if k.noteProblem(task, err) {
+			if rp.noteProblem(task, err) {
 				t.Errorf("%s: %v", task, err)
 			}
 		}

@@ -130,17 +130,17 @@ func (w *fixture) compact(of []segments.FileMeta) {
 	w.install(e)
 }
 
-func (w *fixture) keeper(every time.Duration, rate int64) *Keeper {
+func (w *fixture) repairer(every time.Duration, rate int64) *Repairer {
 	caughtUp := make(chan struct{})
 	close(caughtUp)
-	k, err := New(Options{
+	rp, err := New(Options{
 		History: w.log, Builds: noBuilds{}, Root: w.fsys.Mount(), Dir: "segments",
 		Log: hclog.NewNullLogger(), ScrubEvery: every, ScrubRate: rate, CaughtUp: caughtUp,
 		Peers: w, FetchRate: w.rate,
 		Current: func() bool { return true },
 	})
 	w.must(err)
-	return k
+	return rp
 }
 
 // Others implements Peers.
@@ -173,11 +173,11 @@ func (w *fixture) refuse(with error) {
 }
 
 // run runs Repair and Scrub until stop is called.
-func run(k *Keeper) (stop func()) {
+func run(rp *Repairer) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var g sync.WaitGroup
-	g.Go(func() { _ = k.Repair(ctx) })
-	g.Go(func() { _ = k.Scrub(ctx) })
+	g.Go(func() { _ = rp.Repair(ctx) })
+	g.Go(func() { _ = rp.Scrub(ctx) })
 	return func() {
 		cancel()
 		g.Wait()
@@ -235,21 +235,21 @@ func TestScrubRepairs(t *testing.T) {
 	for what, damage := range damages {
 		t.Run(what, func(t *testing.T) {
 			inBubble(t, func(t *testing.T, w *fixture) {
-				k := w.keeper(period, 0)
-				stop := run(k)
+				rp := w.repairer(period, 0)
+				stop := run(rp)
 				defer stop()
 				time.Sleep(time.Hour)
 				for i, m := range w.files {
 					w.must(damage(w, m, "segments/"+m.Name()))
 					time.Sleep(period)
 					w.complete()
-					if s := k.ScrubStatus(); s.Bad != int64(i+1) || s.LastBad.File != m.Name() || s.Due != 0 ||
+					if s := rp.ScrubStatus(); s.Bad != int64(i+1) || s.LastBad.File != m.Name() || s.Due != 0 ||
 						time.Since(s.Round) > period {
 						t.Fatalf("%+v", s)
 					}
 				}
-				if k.Lacking() != "" {
-					t.Error(k.Lacking())
+				if rp.Lacking() != "" {
+					t.Error(rp.Lacking())
 				}
 			})
 		})
@@ -264,12 +264,12 @@ func TestEveryFileInTime(t *testing.T) {
 			if rate == 1 { // one byte per second
 				every = time.Duration(2*total(w.log.Files())+4096) * time.Second
 			}
-			k := w.keeper(every, rate)
-			stop := run(k)
+			rp := w.repairer(every, rate)
+			stop := run(rp)
 			defer stop()
 			for round := range 5 {
 				time.Sleep(every - time.Second)
-				if s := k.ScrubStatus(); s.Due != 0 || s.Sound != int64((round+1)*len(w.files)) {
+				if s := rp.ScrubStatus(); s.Due != 0 || s.Sound != int64((round+1)*len(w.files)) {
 					t.Fatalf("round %d: %+v", round+1, s)
 				}
 				time.Sleep(time.Second)
@@ -283,29 +283,29 @@ func TestEveryFileInTime(t *testing.T) {
 func TestScrubResumes(t *testing.T) {
 	inBubble(t, func(t *testing.T, w *fixture) {
 		rate := total(w.log.Files()) / 60 // one minute for all files
-		k := w.keeper(period, rate)
-		stop := run(k)
+		rp := w.repairer(period, rate)
+		stop := run(rp)
 		time.Sleep(30 * time.Second)
 		stop()
-		done := k.ScrubStatus().Sound
+		done := rp.ScrubStatus().Sound
 		if done == 0 || done >= int64(len(w.files)) {
 			t.Fatalf("%d files were read in half the time", done)
 		}
 		w.open()
-		k = w.keeper(period, rate)
-		stop = run(k)
+		rp = w.repairer(period, rate)
+		stop = run(rp)
 		time.Sleep(time.Hour)
 		stop()
-		if got := k.ScrubStatus(); got.Sound != int64(len(w.files))-done || got.Due != 0 {
+		if got := rp.ScrubStatus(); got.Sound != int64(len(w.files))-done || got.Due != 0 {
 			t.Fatalf("%d files were read before the restart, and after it %+v", done, got)
 		}
 		w.must(w.fsys.PutFile(scrubFile, []byte("{")))
 		w.open()
-		k = w.keeper(period, rate)
-		stop = run(k)
+		rp = w.repairer(period, rate)
+		stop = run(rp)
 		time.Sleep(time.Hour)
 		stop()
-		if got := k.ScrubStatus(); got.Sound != int64(len(w.files)) {
+		if got := rp.ScrubStatus(); got.Sound != int64(len(w.files)) {
 			t.Fatalf("without saved state: %+v", got)
 		}
 	})
@@ -328,16 +328,16 @@ func TestScrubSkipsMemtables(t *testing.T) {
 		fast, slow := one(2), one(3)
 		fast.build()
 		slow.install(segments.Edit{Add: fast.log.Proposals()})
-		k := slow.keeper(period, 0)
-		stop := run(k)
+		rp := slow.repairer(period, 0)
+		stop := run(rp)
 		defer stop()
 		time.Sleep(period / 2)
-		if s := k.ScrubStatus(); s.Due != 0 || s.Sound != 0 {
+		if s := rp.ScrubStatus(); s.Due != 0 || s.Sound != 0 {
 			t.Fatalf("%+v", s)
 		}
 		slow.build()
 		time.Sleep(period) // the next round begins meanwhile
-		if s := k.ScrubStatus(); s.Sound != 1 || s.Bad != 0 {
+		if s := rp.ScrubStatus(); s.Sound != 1 || s.Bad != 0 {
 			t.Errorf("%+v", s)
 		}
 	})
@@ -346,11 +346,11 @@ func TestScrubSkipsMemtables(t *testing.T) {
 // TestScrubOff: with ScrubEvery 0, no file is read.
 func TestScrubOff(t *testing.T) {
 	inBubble(t, func(t *testing.T, w *fixture) {
-		k := w.keeper(0, 0)
-		stop := run(k)
+		rp := w.repairer(0, 0)
+		stop := run(rp)
 		defer stop()
 		time.Sleep(10 * period)
-		if s := k.ScrubStatus(); s.Bytes != 0 || s.Every != 0 || s.Due != 0 {
+		if s := rp.ScrubStatus(); s.Bytes != 0 || s.Every != 0 || s.Due != 0 {
 			t.Errorf("%+v", s)
 		}
 	})
@@ -361,14 +361,14 @@ func TestScrubOff(t *testing.T) {
 func TestLostFile(t *testing.T) {
 	inBubble(t, func(t *testing.T, w *fixture) {
 		w.refuse(errors.New("no other node is known"))
-		k := w.keeper(period, 0)
-		stop := run(k)
+		rp := w.repairer(period, 0)
+		stop := run(rp)
 		defer stop()
 		time.Sleep(time.Hour)
 		bad := w.files[3]
 		w.must(w.fsys.FlipBit("segments/"+bad.Name(), 8000))
 		time.Sleep(period)
-		since := k.ScrubStatus().LastBad.Time.UTC().Format(time.RFC3339)
+		since := rp.ScrubStatus().LastBad.Time.UTC().Format(time.RFC3339)
 		contains := func(got string, parts ...string) {
 			t.Helper()
 			for _, p := range parts {
@@ -377,7 +377,7 @@ func TestLostFile(t *testing.T) {
 				}
 			}
 		}
-		contains(k.Lacking(), bad.Name(), "is missing since "+since, fmt.Sprintf("messages %d to %d", bad.First, bad.Last),
+		contains(rp.Lacking(), bad.Name(), "is missing since "+since, fmt.Sprintf("messages %d to %d", bad.First, bad.Last),
 			"no other node is known")
 
 		r := w.reader(bad.First - 1)
@@ -386,24 +386,24 @@ func TestLostFile(t *testing.T) {
 		if !errors.Is(err, segments.ErrNotHere) {
 			t.Fatal(err)
 		}
-		contains(k.ReportMissing(err).Error(), bad.Name(), fmt.Sprint("position ", bad.First), "missing since "+since,
+		contains(rp.ReportMissing(err).Error(), bad.Name(), fmt.Sprint("position ", bad.First), "missing since "+since,
 			"no other node is known")
-		if other := errors.New("other"); k.ReportMissing(other) != other {
+		if other := errors.New("other"); rp.ReportMissing(other) != other {
 			t.Error("Explain changed another error")
 		}
 
 		w.must(w.fsys.Lose("segments/" + w.files[0].Name()))
 		time.Sleep(period)
-		contains(k.Lacking(), fmt.Sprintf("2 of %d files are missing", len(w.files)), w.files[0].Name())
+		contains(rp.Lacking(), fmt.Sprintf("2 of %d files are missing", len(w.files)), w.files[0].Name())
 
 		w.must(w.fsys.PutFile("segments/"+bad.Name(), w.copies[bad.Hash]))
 		time.Sleep(time.Minute)
-		contains(k.Lacking(), "the file "+w.files[0].Name())
+		contains(rp.Lacking(), "the file "+w.files[0].Name())
 		w.refuse(nil)
 		time.Sleep(time.Minute)
 		w.complete()
-		if k.Lacking() != "" || k.ReportMissing(err) != err {
-			t.Errorf("%q, %v", k.Lacking(), k.ReportMissing(err))
+		if rp.Lacking() != "" || rp.ReportMissing(err) != err {
+			t.Errorf("%q, %v", rp.Lacking(), rp.ReportMissing(err))
 		}
 	})
 }
@@ -411,8 +411,8 @@ func TestLostFile(t *testing.T) {
 // TestChecks: each page continues after the last one. A deep check finds damage, which is then repaired.
 func TestChecks(t *testing.T) {
 	inBubble(t, func(t *testing.T, w *fixture) {
-		k := w.keeper(0, 0)
-		stop := run(k)
+		rp := w.repairer(0, 0)
+		stop := run(rp)
 		defer stop()
 		for i := range w.files {
 			var seq uint64
@@ -420,19 +420,19 @@ func TestChecks(t *testing.T) {
 			if i > 0 {
 				seq, hash = w.files[i-1].First, w.files[i-1].Hash[:]
 			}
-			page, more, err := k.Checks(t.Context(), seq, hash, false)
+			page, more, err := rp.Checks(t.Context(), seq, hash, false)
 			if err != nil || more || len(page) != len(w.files)-i || page[0].FileMeta != w.files[i] || !page[0].Here {
 				t.Fatalf("after file %d: %d files, more %v, %v", i, len(page), more, err)
 			}
 		}
 		gone := segments.Hash{1}
-		if page, _, err := k.Checks(t.Context(), w.files[2].First, gone[:], false); err != nil ||
+		if page, _, err := rp.Checks(t.Context(), w.files[2].First, gone[:], false); err != nil ||
 			len(page) != len(w.files)-3 {
 			t.Errorf("after a file that was replaced: %d files, %v", len(page), err)
 		}
 		bad := w.files[1]
 		w.must(w.fsys.FlipBit("segments/"+bad.Name(), bad.Bytes*4))
-		page, _, err := k.Checks(t.Context(), 0, nil, true)
+		page, _, err := rp.Checks(t.Context(), 0, nil, true)
 		w.must(err)
 		for _, c := range page {
 			if (c.Bad != nil) != (c.FileMeta == bad) {
@@ -447,20 +447,20 @@ func TestChecks(t *testing.T) {
 // TestShallowChecks: a check that isn't deep finds deleted and truncated files without reading others.
 func TestShallowChecks(t *testing.T) {
 	inBubble(t, func(t *testing.T, w *fixture) {
-		k := w.keeper(0, 0)
-		stop := run(k)
+		rp := w.repairer(0, 0)
+		stop := run(rp)
 		defer stop()
 		bad := map[segments.FileMeta]bool{w.files[1]: true, w.files[3]: true}
 		w.must(w.fsys.Remove("segments/" + w.files[1].Name()))
 		w.must(w.fsys.Truncate("segments/"+w.files[3].Name(), w.files[3].Bytes/2))
-		page, _, err := k.Checks(t.Context(), 0, nil, false)
+		page, _, err := rp.Checks(t.Context(), 0, nil, false)
 		w.must(err)
 		for _, c := range page {
 			if (c.Bad != nil) != bad[c.FileMeta] {
 				t.Errorf("%s: damage %v", c.Name(), c.Bad)
 			}
 		}
-		if s := k.ScrubStatus(); s.Sound != 0 {
+		if s := rp.ScrubStatus(); s.Sound != 0 {
 			t.Errorf("%d other files were read", s.Sound)
 		}
 		time.Sleep(time.Minute)
@@ -487,10 +487,10 @@ func TestScrubPassesUnopenable(t *testing.T) {
 	for errno, bad := range map[string]bool{"EIO": true, "EACCES": false} {
 		inBubble(t, func(t *testing.T, w *fixture) {
 			w.must(w.fsys.Fault("on open " + w.files[0].Name() + " fail " + errno))
-			k := w.keeper(period, 0)
-			defer run(k)()
+			rp := w.repairer(period, 0)
+			defer run(rp)()
 			time.Sleep(period - time.Second)
-			if s := k.ScrubStatus(); s.Sound != int64(len(w.files)-1) || (s.Bad > 0) != bad {
+			if s := rp.ScrubStatus(); s.Sound != int64(len(w.files)-1) || (s.Bad > 0) != bad {
 				t.Errorf("%s: %+v", errno, s)
 			}
 		})

@@ -13,10 +13,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// keeper restores Raft's files if another program deletes them. The node has the files open, so it can still read them.
-// Stopping the node instead would lose the data, possibly everywhere: a cleanup script usually runs
+// fileGuard restores Raft's files if another program deletes them. The node has the files open, so it can still read
+// them. Stopping the node instead would lose the data, possibly everywhere: a cleanup script usually runs
 // on all nodes at once.
-type keeper struct {
+type fileGuard struct {
 	files  disk.FS
 	dir    disk.File
 	inner  diskLog
@@ -29,41 +29,41 @@ type keeper struct {
 }
 
 // keep opens the files of a snapshot so that they can be restored. It closes the files of the previous snapshot.
-func (k *keeper) keep(id string) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.closeSnapshot()
+func (g *fileGuard) keep(id string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.closeSnapshot()
 	dir := path.Join(snapshotsDir, id)
-	k.unopened = []string{path.Join(dir, stateFile), path.Join(dir, metaFile)}
-	k.openSnapshot()
+	g.unopened = []string{path.Join(dir, stateFile), path.Join(dir, metaFile)}
+	g.openSnapshot()
 }
 
-func (k *keeper) openSnapshot() {
-	k.unopened = slices.DeleteFunc(k.unopened, func(name string) bool {
-		f, err := k.files.Open(name)
+func (g *fileGuard) openSnapshot() {
+	g.unopened = slices.DeleteFunc(g.unopened, func(name string) bool {
+		f, err := g.files.Open(name)
 		if err == nil {
-			k.snapshot = append(k.snapshot, f)
+			g.snapshot = append(g.snapshot, f)
 		}
 		return !disk.IsShortage(err) // retry only after a shortage; Raft itself reports a damaged snapshot
 	})
 }
 
-func (k *keeper) closeSnapshot() {
-	for _, f := range k.snapshot {
+func (g *fileGuard) closeSnapshot() {
+	for _, f := range g.snapshot {
 		_ = f.Close() // it was only read
 	}
-	k.snapshot = nil
+	g.snapshot = nil
 }
 
 // check restores deleted files. It returns an error if the node wouldn't find all of its data after a restart.
-func (k *keeper) check() error {
-	k.mu.Lock()
-	defer k.mu.Unlock()
+func (g *fileGuard) check() error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
 	// If the path now leads to a different directory, don't write there: it may hold another node's data.
-	if err := disk.CheckName(k.dir); err != nil {
+	if err := disk.CheckName(g.dir); err != nil {
 		return fmt.Errorf("the directory was deleted, moved or hidden by a mount: %w", err)
 	}
-	k.openSnapshot()
+	g.openSnapshot()
 	restored := 0
 	undelete := func(f disk.File) (bool, error) {
 		done, err := disk.Undelete(f)
@@ -75,30 +75,30 @@ func (k *keeper) check() error {
 		}
 		return done, err
 	}
-	err := errors.Join(k.inner.reopen(undelete), k.inner.CheckFiles(undelete))
-	for _, f := range k.snapshot {
+	err := errors.Join(g.inner.reopen(undelete), g.inner.CheckFiles(undelete))
+	for _, f := range g.snapshot {
 		_, failed := undelete(f)
 		err = errors.Join(err, failed)
 	}
 	if restored > 0 {
-		k.logger.Warn(
+		g.logger.Warn(
 			"restored deleted files in the raft directory: never delete files there, use chorale retention set to free space",
 			"files", restored)
 	}
-	waited := k.waits
-	k.waits = disk.IsShortage(err)
-	if k.waits && !waited {
-		k.logger.Error(
+	waited := g.waits
+	g.waits = disk.IsShortage(err)
+	if g.waits && !waited {
+		g.logger.Error(
 			"files in the raft directory were deleted: free disk space, and don't stop the node until it has restored them",
 			"error", err)
 	}
 	return err
 }
 
-func (k *keeper) close() error {
-	err := k.check()
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.closeSnapshot()
-	return errors.Join(err, k.dir.Close())
+func (g *fileGuard) close() error {
+	err := g.check()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.closeSnapshot()
+	return errors.Join(err, g.dir.Close())
 }

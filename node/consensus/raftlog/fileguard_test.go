@@ -88,7 +88,7 @@ func TestFilesDeletedWhileOpen(t *testing.T) {
 			d := newUsedDir(t)
 			d.run(command)
 			d.add(5)
-			d.must(d.keeper.check())
+			d.must(d.fileGuard.check())
 			d.add(6)
 			d.restart(6)
 			d.run(command) // just before the node stops
@@ -177,12 +177,12 @@ func (noDescriptors) Open(string) (disk.File, error) { return nil, syscall.EMFIL
 
 func TestSnapshotKeptAfterShortage(t *testing.T) {
 	d := newUsedDir(t)
-	files := d.keeper.files
-	d.keeper.files = noDescriptors{files}
+	files := d.fileGuard.files
+	d.fileGuard.files = noDescriptors{files}
 	d.snapshot(4)
-	d.must(d.keeper.check())
-	d.keeper.files = files
-	d.must(d.keeper.check())
+	d.must(d.fileGuard.check())
+	d.fileGuard.files = files
+	d.must(d.fileGuard.check())
 	d.run("rm -r snapshots")
 	d.restart(4)
 	d.must(d.Close())

@@ -25,7 +25,7 @@ import (
 // though files are missing.
 const progressTimeout = 2 * time.Minute
 
-// Options configure a Keeper.
+// Options configure a Repairer.
 type Options struct {
 	History *segments.History
 	Builds  Builds
@@ -53,15 +53,15 @@ type Options struct {
 	Objects ObjectOptions
 }
 
-// Builds tells a Keeper which files this node is building itself.
+// Builds tells a Repairer which files this node is building itself.
 type Builds interface {
 	IsBuilding(segments.FileMeta) bool
 	// Changed returns a channel that is closed when the result of IsBuilding may have changed.
 	Changed() <-chan struct{}
 }
 
-// Keeper repairs and verifies the data files of one node. It is safe for concurrent use.
-type Keeper struct {
+// Repairer repairs and verifies the data files of one node. It is safe for concurrent use.
+type Repairer struct {
 	o        Options
 	fetcher  *fetcher
 	requests wait.Signal // a reader needs a missing file, or the offer has changed
@@ -96,8 +96,8 @@ type missingFile struct {
 	listed              uint64 // the last repair.pass in which the file was missing
 }
 
-// New returns a Keeper. The caller must run Repair, Scrub, Watch, Evict and WatchObjects.
-func New(o Options) (*Keeper, error) {
+// New returns a Repairer. The caller must run Repair, Scrub, Watch, Evict and WatchObjects.
+func New(o Options) (*Repairer, error) {
 	downloads, err := files.OpenDownloads(o.Root, files.DownloadsDir)
 	if err != nil {
 		return nil, fmt.Errorf("open the unfinished downloads: %w", err)
@@ -105,7 +105,7 @@ func New(o Options) (*Keeper, error) {
 	if o.Objects.Client != nil {
 		o.Peers = withObjects{o.Peers, o.History}
 	}
-	return &Keeper{
+	return &Repairer{
 		o: o, fetcher: newFetcher(o.Peers, downloads, o.History.Import, o.FetchRate, o.Log.Named("fetch")),
 		missing: map[segments.Hash]*missingFile{}, problems: map[string]cold.Failure{},
 		requests: wait.NewSignal(),
@@ -113,16 +113,16 @@ func New(o Options) (*Keeper, error) {
 }
 
 // Lacking describes the messages that this node can't serve because files are missing, or returns "".
-func (k *Keeper) Lacking() string {
-	files := k.o.History.Files()
+func (rp *Repairer) Lacking() string {
+	files := rp.o.History.Files()
 	lacking := slices.DeleteFunc(slices.Clone(files), func(f segments.FileState) bool { return f.Readable })
 	if len(lacking) == 0 {
 		return ""
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
+	rp.mu.Lock()
+	defer rp.mu.Unlock()
 	f := lacking[0]
-	file := fmt.Sprintf("%s (messages %d to %d) is missing %v", f.Name(), f.First, f.Last, k.missing[f.Hash])
+	file := fmt.Sprintf("%s (messages %d to %d) is missing %v", f.Name(), f.First, f.Last, rp.missing[f.Hash])
 	if len(lacking) > 1 {
 		return fmt.Sprintf("%d of %d files are missing: %s", len(lacking), len(files), file)
 	}
@@ -143,20 +143,20 @@ func (m *missingFile) String() string {
 
 // ReportMissing annotates a reader's error with the reason why a file is missing. It also makes Repair fetch that file
 // first. ReportMissing returns other errors unchanged.
-func (k *Keeper) ReportMissing(err error) error {
+func (rp *Repairer) ReportMissing(err error) error {
 	var missing *segments.MissingError
 	if !errors.As(err, &missing) || missing.Cause != nil {
 		return err
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	m := k.missing[missing.Meta.Hash]
+	rp.mu.Lock()
+	defer rp.mu.Unlock()
+	m := rp.missing[missing.Meta.Hash]
 	if m == nil {
 		return err // the file has arrived in the meantime
 	}
 	if m.requested.IsZero() {
 		m.requested = time.Now()
-		k.requests.Notify()
+		rp.requests.Notify()
 	}
 	return fmt.Errorf("%w; missing %v", err, m)
 }
@@ -187,24 +187,24 @@ func mib(bytes int64) string { return fmt.Sprintf("%.1f MiB", float64(bytes)/(1<
 
 // FetchStatus returns the progress of fetching missing files. Files that this node is building, or reads from a twin,
 // don't count as missing.
-func (k *Keeper) FetchStatus() FetchStatus {
-	s := FetchStatus{Counts: k.fetcher.Counts(), Limit: k.o.FetchRate}
-	for _, f := range k.o.History.Files() {
+func (rp *Repairer) FetchStatus() FetchStatus {
+	s := FetchStatus{Counts: rp.fetcher.Counts(), Limit: rp.o.FetchRate}
+	for _, f := range rp.o.History.Files() {
 		if f.Cold {
 			continue
 		}
 		s.AllBytes += f.Bytes
-		if f.Here || k.o.Builds.IsBuilding(f.FileMeta) || k.o.History.ReadsTwin(f.FileMeta) {
+		if f.Here || rp.o.Builds.IsBuilding(f.FileMeta) || rp.o.History.ReadsTwin(f.FileMeta) {
 			continue
 		}
 		s.Missing++
 		s.MissingBytes += f.Bytes
-		begun, _ := k.fetcher.downloads.Begun(f.FileMeta)
+		begun, _ := rp.fetcher.downloads.Begun(f.FileMeta)
 		s.PartialBytes += begun
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	s.Rate = k.fetchRate
+	rp.mu.Lock()
+	defer rp.mu.Unlock()
+	s.Rate = rp.fetchRate
 	if s.Rate >= 1 && s.Missing > 0 {
 		s.Left = time.Duration(float64(s.MissingBytes-s.PartialBytes) / s.Rate * float64(time.Second))
 	}
@@ -213,11 +213,11 @@ func (k *Keeper) FetchStatus() FetchStatus {
 
 // Progressing reports whether files are missing and downloads are still making progress. It ignores files that can be
 // read from the object store.
-func (k *Keeper) Progressing() bool {
-	missing := slices.ContainsFunc(k.o.History.Files(), func(f segments.FileState) bool {
-		return !f.Here && !f.Stored && !k.o.Builds.IsBuilding(f.FileMeta) && !k.o.History.ReadsTwin(f.FileMeta)
+func (rp *Repairer) Progressing() bool {
+	missing := slices.ContainsFunc(rp.o.History.Files(), func(f segments.FileState) bool {
+		return !f.Here && !f.Stored && !rp.o.Builds.IsBuilding(f.FileMeta) && !rp.o.History.ReadsTwin(f.FileMeta)
 	})
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return missing && (k.progress.IsZero() || time.Since(k.progress) < progressTimeout)
+	rp.mu.Lock()
+	defer rp.mu.Unlock()
+	return missing && (rp.progress.IsZero() || time.Since(rp.progress) < progressTimeout)
 }
