@@ -139,7 +139,7 @@ func (a *ReadQuota) Open(
 		AdmitSearch:   func() (func(int64), error) { return a.Search(ctx) },
 	}
 	if group := q.Slot.GetGroup(); group != "" {
-		r.Sharing = a.convoy(ctx, readers{group: group}, r.Slot.Count, batchBytes(q.MaxBatchBytes))
+		r.Sharing = a.sharedScan(ctx, readers{group: group}, r.Slot.Count, batchBytes(q.MaxBatchBytes))
 	}
 	switch start := q.Start.(type) {
 	case *api.SubscribeRequest_AfterSeq, *api.SubscribeRequest_Resume:

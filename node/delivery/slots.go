@@ -51,7 +51,7 @@ func (n *Node) AwaitMessage(ctx context.Context, c Client, g groups.Group, slot 
 	if found, err := n.hasRecent(ctx, q, allowed); found || err != nil {
 		return err
 	}
-	q.Sharing = allowed.convoy(ctx, readers{group: g.Name, watchers: true}, g.Slots(), MinBatchBytes)
+	q.Sharing = allowed.sharedScan(ctx, readers{group: g.Name, watchers: true}, g.Slots(), MinBatchBytes)
 	sub, err := n.Replica.Stream().Subscribe(ctx, q)
 	if err != nil {
 		return err
@@ -94,8 +94,8 @@ type readers struct {
 	watchers bool
 }
 
-// convoy lets a slot that reads batches of the given size catch up together with the other slots of its group.
-func (a *ReadQuota) convoy(ctx context.Context, key readers, slots, batch int) recovery.Sharing {
+// sharedScan lets a slot that reads batches of the given size catch up together with the other slots of its group.
+func (a *ReadQuota) sharedScan(ctx context.Context, key readers, slots, batch int) recovery.Sharing {
 	key.token = a.token.ID
 	return recovery.Sharing{
 		Key: key, AheadBytes: min(aheadBytes/max(slots, 1), aheadBatches*batch), Memory: budget.From(ctx),

@@ -16,16 +16,17 @@ const (
 	feedBytes, fillBytes = 128 << 10, 16 << 20
 	// It also stops after fillTime. The object store can take long for a few bytes, and the client expects a response.
 	fillTime = 250 * time.Millisecond
-	// Once the queues of a convoy have maxLargeBytes of records that are too large for them, each cursor reads its own.
+	// Once the queues of a shared scan have maxLargeBytes of records that are too large for them, each cursor reads its
+	// own.
 	maxLargeBytes = 2 << 20
-	// slotPage is the number of topics in a page of convoy.slotOf.
+	// slotPage is the number of topics in a page of sharedScan.slotOf.
 	slotPage = 256
 )
 
-// slotPages limits convoy.slotOf.
+// slotPages limits sharedScan.slotOf.
 var slotPages = idmap.Limits{Soft: 512, Hard: 6144}
 
-// feed reads several slots at once, and deals the records to the riders whose positions it passes.
+// feed reads several slots at once, and deals the records to the readers whose positions it passes.
 type feed struct {
 	slots  topic.SlotSet
 	pos    uint64  // the last seq that was dealt
@@ -33,16 +34,18 @@ type feed struct {
 	driver *Cursor // if not nil, only its goroutine may use the fields below
 
 	cursor       *Cursor
-	paid         int64  // the part of cursor.examined that riders have counted
+	paid         int64  // the part of cursor.examined that readers have counted
 	buffer, rest []byte // rest has the records between pos and the position of the cursor
 }
 
-func (f *feed) serves(r *rider) bool { return f.pos == r.through && f.slots.Has(r.number) && !r.failed }
+func (f *feed) serves(r *sharedReader) bool {
+	return f.pos == r.through && f.slots.Has(r.number) && !r.failed
+}
 
-// openFeed adds a feed for a rider, and for those that keep pace with it. So a slot that is held up reads alone.
-func (c *Cursor) openFeed(last *rider, now time.Time) *feed {
-	f, v := &feed{pos: last.through}, last.convoy
-	for _, o := range v.riders {
+// openFeed adds a feed for a reader, and for those that keep pace with it. So a slot that is held up reads alone.
+func (c *Cursor) openFeed(last *sharedReader, now time.Time) *feed {
+	f, v := &feed{pos: last.through}, last.sharedScan
+	for _, o := range v.readers {
 		if o.waitsFor(last, now) {
 			f.slots.Add(o.number)
 		}
@@ -54,7 +57,7 @@ func (c *Cursor) openFeed(last *rider, now time.Time) *feed {
 	}
 	source := c.source
 	source.Owner = segments.Owner{Tenant: source.Owner.Tenant, Yield: func() error {
-		_ = f.driver.source.yield() // the other riders still need what the driver reads
+		_ = f.driver.source.yield() // the other readers still need what the driver reads
 		return nil
 	}}
 	filters := c.filters.InSlot(f.slots.Union(v.slots, v.keyLevels))
@@ -65,7 +68,7 @@ func (c *Cursor) openFeed(last *rider, now time.Time) *feed {
 }
 
 // nextFeed returns the lowest position of a feed after pos, or math.MaxUint64.
-func (v *convoy) nextFeed(pos uint64) uint64 {
+func (v *sharedScan) nextFeed(pos uint64) uint64 {
 	next := uint64(math.MaxUint64)
 	for _, f := range v.feeds {
 		if f.pos > pos {
@@ -75,14 +78,14 @@ func (v *convoy) nextFeed(pos uint64) uint64 {
 	return next
 }
 
-// closeUnusedFeeds closes the feeds that no rider needs, and counts the others. The caller doesn't hold the lock.
-func (v *convoy) closeUnusedFeeds(payer *Cursor) {
+// closeUnusedFeeds closes the feeds that no reader needs, and counts the others. The caller doesn't hold the lock.
+func (v *sharedScan) closeUnusedFeeds(payer *Cursor) {
 	var unused []*feed
 	v.mu.Lock()
 	for i := len(v.feeds) - 1; i >= 0; i-- {
 		f := v.feeds[i]
 		replaces := func(o *feed) bool { return o != f && o.pos == f.pos && o.slots.Covers(f.slots) }
-		if f.driver == nil && (!slices.ContainsFunc(v.riders, f.serves) || slices.ContainsFunc(v.feeds, replaces)) {
+		if f.driver == nil && (!slices.ContainsFunc(v.readers, f.serves) || slices.ContainsFunc(v.feeds, replaces)) {
 			unused, v.feeds = append(unused, f), slices.Delete(v.feeds, i, i+1)
 		}
 	}
@@ -100,12 +103,12 @@ func (c *Cursor) payFor(f *feed) {
 	f.paid = f.cursor.examined
 }
 
-// drive reserves a feed, and releases the convoy's lock while it calls use.
+// drive reserves a feed, and releases the shared scan's lock while it calls use.
 func (c *Cursor) drive(f *feed, use func() error) error {
 	f.driver = c
-	c.rider.mu.Unlock()
+	c.sharedReader.mu.Unlock()
 	defer func() {
-		c.rider.mu.Lock()
+		c.sharedReader.mu.Lock()
 		f.driver, f.bytes = nil, int64(cap(f.buffer))+f.cursor.Bytes()
 	}()
 	return use()
@@ -113,19 +116,19 @@ func (c *Cursor) drive(f *feed, use func() error) error {
 
 // fill reads from a feed until a queue is full, or the feed has to stop.
 func (c *Cursor) fill(f *feed) {
-	v, from, before := c.rider.convoy, f.pos, f.cursor.examined
+	v, from, before := c.sharedReader.sharedScan, f.pos, f.cursor.examined
 	deadline := v.now().Add(fillTime)
 	var err error
 	for more := true; more && err == nil && f.cursor.examined-before < fillBytes; {
 		if f.pos == f.cursor.pos {
 			err = c.drive(f, f.read)
 		}
-		more = f.pos < f.cursor.pos && v.deal(f, c.rider) && f.pos < c.source.Tip.Head() && v.now().Before(deadline)
+		more = f.pos < f.cursor.pos && v.deal(f, c.sharedReader) && f.pos < c.source.Tip.Head() && v.now().Before(deadline)
 	}
-	if f.pos > from || err != nil { // otherwise a read quota could pause the riders until a half-loaded window is lost
+	if f.pos > from || err != nil { // otherwise a read quota could pause the readers until a half-loaded window is lost
 		c.payFor(f)
 	}
-	for _, o := range v.riders {
+	for _, o := range v.readers {
 		o.failed = o.failed || err != nil && f.serves(o)
 		if o.asleep && (len(o.queue) > 0 || o.failed || o.full) {
 			o.wake.Notify()
@@ -144,14 +147,14 @@ func (f *feed) read() (err error) {
 }
 
 // deal moves what a feed has read into the queues. It returns false if it stops at a full queue, or at another feed.
-func (v *convoy) deal(f *feed, reader *rider) (more bool) {
+func (v *sharedScan) deal(f *feed, reader *sharedReader) (more bool) {
 	stop := v.nextFeed(f.pos)
 	to := min(stop, f.cursor.pos)
-	takers := make([]*rider, 0, topic.MaxSlots)
-	// A slot can have several riders. These are linked lists of indexes in takers, plus one.
+	takers := make([]*sharedReader, 0, topic.MaxSlots)
+	// A slot can have several readers. These are linked lists of indexes in takers, plus one.
 	var first [topic.MaxSlots + 1]int
 	next := make([]int, 0, topic.MaxSlots)
-	for _, o := range v.riders {
+	for _, o := range v.readers {
 		if f.pos <= o.through && o.through < to && f.slots.Has(o.number) && !o.full {
 			takers, next = append(takers, o), append(next, first[o.number])
 			first[o.number] = len(takers)
@@ -175,9 +178,9 @@ func (v *convoy) deal(f *feed, reader *rider) (more bool) {
 	return to < stop && len(takers) > 0
 }
 
-// add queues a padded record, unless the rider has passed it. It returns false if there is no room. A record that is
+// add queues a padded record, unless the reader has passed it. It returns false if there is no room. A record that is
 // larger than the queue only goes to a cursor that is waiting for it.
-func (r *rider) add(record message.Record, reads bool) bool {
+func (r *sharedReader) add(record message.Record, reads bool) bool {
 	if record.Seq() <= r.through {
 		return true
 	}
@@ -196,7 +199,7 @@ func (r *rider) add(record message.Record, reads bool) bool {
 
 // slot returns the number of a record's slot. It is topic.MaxSlots if the topic is forgotten, or if the view has ended.
 // In the second case, Cursor.next reads again.
-func (v *convoy) slot(r message.Record) int {
+func (v *sharedScan) slot(r message.Record) int {
 	if r.Seq() > v.view.End() {
 		return topic.MaxSlots
 	}

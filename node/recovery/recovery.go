@@ -63,10 +63,10 @@ type Cursor struct {
 	latest    *latest               // nil unless the cursor delivers values; see OnlyLatest
 	ledger    *ledger               // nil without ReportLostValues
 
-	convoys    *Convoys // nil without Share
-	sharing    Sharing
-	rider      *rider // nil while the cursor reads alone
-	aloneUntil uint64 // it joins no convoy before this position
+	sharedScans  *SharedScans // nil without Share
+	sharing      Sharing
+	sharedReader *sharedReader // nil while the cursor reads alone
+	aloneUntil   uint64        // it joins no shared scan before this position
 }
 
 // NewCursor returns a cursor that starts at seq after+1.
@@ -89,7 +89,7 @@ func (c *Cursor) Next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 }
 
 func (c *Cursor) next(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
-	if c.rider == nil {
+	if c.sharedReader == nil {
 		if err := c.AwaitMemory(ctx); err != nil {
 			return dst, message.Progress{Scanned: c.pos}, err
 		}
@@ -119,7 +119,7 @@ func (c *Cursor) next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 		c.trimmer.set(c.source.current())
 		dst, p.Count = c.trimmer.trim(dst, start, p.Count, before)
 		c.reportTrimPoints(before)
-		if err != nil || c.pos > before || c.rider != nil || c.history != nil && c.history.Waiting() {
+		if err != nil || c.pos > before || c.sharedReader != nil || c.history != nil && c.history.Waiting() {
 			return dst, p, err
 		}
 		// There was nothing to read, usually because the cursor has caught up. If instead the next message was just
@@ -139,8 +139,8 @@ func (c *Cursor) next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 //
 // After Share, it also blocks while other slots must go first. Next doesn't wait for those.
 func (c *Cursor) AwaitMemory(ctx context.Context) error {
-	if c.rider != nil {
-		return c.awaitConvoy(ctx)
+	if c.sharedReader != nil {
+		return c.awaitSharedScan(ctx)
 	}
 	if c.history != nil {
 		return c.history.Wait(ctx)
@@ -152,7 +152,7 @@ func (c *Cursor) AwaitMemory(ctx context.Context) error {
 // it keeps the old view until it reaches the view's End. Switching earlier would need a new reader, which would load
 // the same blocks again.
 func (c *Cursor) followTopics() {
-	if v := c.sel.View(); v != c.source.Topics.View() && (c.history == nil && c.rider == nil || c.pos >= v.End()) {
+	if v := c.sel.View(); v != c.source.Topics.View() && (c.history == nil && c.sharedReader == nil || c.pos >= v.End()) {
 		c.renewTopics()
 	}
 }
@@ -186,8 +186,8 @@ func (c *Cursor) read(dst []byte, limit int) ([]byte, message.Progress, error) {
 			c.tip.Seek(c.pos)
 		}
 	}
-	c.joinConvoy()
-	if c.rider != nil {
+	c.joinSharedScan()
+	if c.sharedReader != nil {
 		return c.readShared(dst, limit)
 	}
 	if c.skipGap() {
@@ -253,7 +253,7 @@ func (c *Cursor) readTip(dst []byte, limit int) ([]byte, message.Progress, error
 }
 
 func (c *Cursor) leaveHistory() {
-	c.leaveConvoy()
+	c.leaveSharedScan()
 	if c.history != nil {
 		c.history.Close()
 		c.history = nil
@@ -263,7 +263,7 @@ func (c *Cursor) leaveHistory() {
 // Wait blocks until Next may find a matching message, or until ctx ends. Either way, the following call of Next skips
 // the non-matching messages that arrived during the wait, without reading them.
 func (c *Cursor) Wait(ctx context.Context) (err error) {
-	if c.latest != nil || c.rider != nil {
+	if c.latest != nil || c.sharedReader != nil {
 		return nil
 	}
 	c.followTopics() // an idle cursor must not keep forgotten names in memory

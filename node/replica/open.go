@@ -186,8 +186,8 @@ func (r *Replica) createState() {
 	})
 	r.mayBeCopy = r.raft.Passive()
 	source := recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics}
-	convoys := &recovery.Convoys{Now: time.Now, After: time.After}
-	r.stream = subscription.NewStream(r, fsm, source, convoys, r.clock.Now, r.files.ReportMissing)
+	sharedScans := &recovery.SharedScans{Now: time.Now, After: time.After}
+	r.stream = subscription.NewStream(r, fsm, source, sharedScans, r.clock.Now, r.files.ReportMissing)
 	r.catalog = &Catalog{fsm: fsm, topics: r.topics, tip: r.tip, history: r.history}
 	r.warmUp = newWarmUp(source, r.raft.Pause, r.caughtUp.Done(), r.log.Named("tip"))
 }

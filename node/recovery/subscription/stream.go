@@ -39,16 +39,18 @@ type Stream struct {
 	now           func() raftfsm.Clock // of the cluster
 	reportMissing func(error) error
 	emptied       emptiedCache
-	convoys       *recovery.Convoys
+	sharedScans   *recovery.SharedScans
 }
 
 // NewStream returns the stream of a node. It reads from source, and takes the trim points and lifetimes from state.
 // Each error of a read passes through reportMissing; see repair.Repairer.ReportMissing.
 func NewStream(
-	node Node, state *raftfsm.FSM, source recovery.Source, convoys *recovery.Convoys, now func() raftfsm.Clock,
+	node Node, state *raftfsm.FSM, source recovery.Source, sharedScans *recovery.SharedScans, now func() raftfsm.Clock,
 	reportMissing func(error) error,
 ) *Stream {
-	st := &Stream{node: node, state: state, source: source, convoys: convoys, now: now, reportMissing: reportMissing}
+	st := &Stream{
+		node: node, state: state, source: source, sharedScans: sharedScans, now: now, reportMissing: reportMissing,
+	}
 	st.source.TrimPoints = st.trimPoints
 	st.source.Lifetimes = st.lifetimes
 	return st
@@ -153,7 +155,7 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	}
 	s.source = st.sourceFor(q.Owner)
 	s.cursor = recovery.NewCursor(s.source, filters, after)
-	s.cursor.Share(st.convoys, q.Sharing)
+	s.cursor.Share(st.sharedScans, q.Sharing)
 	s.cursor.OnlyLatest(latest, lastSeqs)
 	if s.onlyValues() {
 		s.cursor.ReportLostValues()

@@ -20,12 +20,14 @@ import (
 // group makes cursors that share their reads, and counts their memory.
 type group struct {
 	*world
-	convoys recovery.Convoys
-	held    atomic.Int64
+	sharedScans recovery.SharedScans
+	held        atomic.Int64
 }
 
 func newGroup(t rapid.TB, target int64) *group {
-	return &group{world: newWorld(t, tip.MinBytes, target), convoys: recovery.Convoys{Now: time.Now, After: time.After}}
+	return &group{
+		world: newWorld(t, tip.MinBytes, target), sharedScans: recovery.SharedScans{Now: time.Now, After: time.After},
+	}
 }
 
 func (g *group) Hold(bytes int64) error { g.held.Add(bytes); return nil }
@@ -33,7 +35,7 @@ func (g *group) Release(bytes int64)    { g.held.Add(-bytes) }
 
 func (g *group) open(slot, slots, ahead int, after uint64) *subscriber {
 	s := g.subscribe(g.parsed("a/**").InSlot(topic.Slot{Number: slot, Count: slots}), after)
-	s.Share(&g.convoys, recovery.Sharing{Key: "group", AheadBytes: ahead, Memory: g})
+	s.Share(&g.sharedScans, recovery.Sharing{Key: "group", AheadBytes: ahead, Memory: g})
 	s.shares = true
 	return s
 }
@@ -138,25 +140,25 @@ func TestSlotReturnsFromSlowFiles(t *testing.T) {
 	})
 }
 
-func TestConvoyIsLimited(t *testing.T) {
+func TestSharedScanIsLimited(t *testing.T) {
 	g := newGroup(t, 50_000)
 	g.grow(200, int(tip.MinBytes/100))
-	riders := 0
+	readers := 0
 	for range 2*topic.MaxSlots + 1 {
 		s, before := g.open(0, 2, 1, 0), g.held.Load()
 		defer s.Close()
 		must.OK(t, g.next(t.Context(), s, 1))
 		if g.held.Load() != before {
-			riders++
+			readers++
 		}
 	}
-	if riders != 2*topic.MaxSlots {
-		t.Errorf("%d cursors share their reads", riders)
+	if readers != 2*topic.MaxSlots {
+		t.Errorf("%d cursors share their reads", readers)
 	}
 }
 
-// TestConvoyCountsAndLimitsLargeRecords has slots that all wait for records that are larger than their queues.
-func TestConvoyCountsAndLimitsLargeRecords(t *testing.T) {
+// TestSharedScanCountsAndLimitsLargeRecords has slots that all wait for records that are larger than their queues.
+func TestSharedScanCountsAndLimitsLargeRecords(t *testing.T) {
 	const slots, messages, payload = 64, 120, 400 << 10
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 50_000)
@@ -178,20 +180,20 @@ func TestConvoyCountsAndLimitsLargeRecords(t *testing.T) {
 		readers.Wait()
 		t.Log(slices.Max(most))
 		if n := slices.Max(most); n < 2*payload || n > 12*payload || g.held.Load() != 0 {
-			t.Errorf("the convoy has counted up to %d bytes, and %d at its end", n, g.held.Load())
+			t.Errorf("the shared scan has counted up to %d bytes, and %d at its end", n, g.held.Load())
 		}
 	})
 }
 
-// TestConvoyAgainstModel lets slots stop, fall behind, start again and meet. Each must get exactly its messages.
-func TestConvoyAgainstModel(t *testing.T) {
+// TestSharedScanAgainstModel lets slots stop, fall behind, start again and meet. Each must get exactly its messages.
+func TestSharedScanAgainstModel(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds many files")
 	}
-	rapid.Check(t, func(rt *rapid.T) { rapid.SyncTest(rt, runConvoy) })
+	rapid.Check(t, func(rt *rapid.T) { rapid.SyncTest(rt, runSharedScan) })
 }
 
-func runConvoy(rt *rapid.T) {
+func runSharedScan(rt *rapid.T) {
 	g := newGroup(rt, rapid.Int64Range(5000, 30_000).Draw(rt, "target"))
 	g.grow(200, int(tip.MinBytes/100))
 	slots := rapid.IntRange(2, 6).Draw(rt, "slots")

@@ -21,8 +21,8 @@ const (
 	// A slot waits for those that are at most reachSeqs behind it, and for at most catchUpWait at a time.
 	reachSeqs   = 4 << 20
 	catchUpWait = 5 * time.Second
-	// maxRiders limits a convoy, because each read compares all riders and feeds. Further cursors read alone.
-	maxRiders = 2 * topic.MaxSlots
+	// maxSharedReaders limits a shared scan, because each read compares all readers and feeds. Further cursors read alone.
+	maxSharedReaders = 2 * topic.MaxSlots
 	// patience is how much longer than expected a slot's client can take before the slot counts as held up.
 	patience = time.Second
 	// An absence of up to shortAbsence doesn't make a slot look slow. It is a wait for the connection, which the slots
@@ -45,52 +45,52 @@ type Sharing struct {
 	Memory     Memory
 }
 
-// Memory counts the bytes of one owner. The oldest cursor of a convoy also pays for what all of them share.
+// Memory counts the bytes of one owner. The oldest cursor of a shared scan also pays for what all of them share.
 type Memory interface {
 	Hold(bytes int64) error
 	Release(bytes int64)
 }
 
-// Convoys holds the shared reads of a node. It is safe for concurrent use.
-type Convoys struct {
+// SharedScans holds the shared reads of a node. It is safe for concurrent use.
+type SharedScans struct {
 	// Now and After must be set. They are like the functions of package time.
 	Now   func() time.Time
 	After func(time.Duration) <-chan time.Time
 
 	mu    sync.Mutex
-	byKey map[convoyKey]*convoy
+	byKey map[sharedScanKey]*sharedScan
 }
 
-type convoyKey struct {
+type sharedScanKey struct {
 	key              any
 	filters          string
 	slots, keyLevels int
 	view             *topic.View
 }
 
-// convoy is the cursors of one group that are catching up. It has no goroutine: a cursor with an empty queue reads for
-// all of them.
-type convoy struct {
-	convoyKey
+// sharedScan is the cursors of one group that are catching up. It has no goroutine: a cursor with an empty queue reads
+// for all of them.
+type sharedScan struct {
+	sharedScanKey
 	now   func() time.Time
-	users int // guarded by Convoys.mu
+	users int // guarded by SharedScans.mu
 
-	mu      sync.Mutex // guards the riders and feeds too; never held during a read
-	riders  []*rider
+	mu      sync.Mutex // guards the readers and feeds too; never held during a read
+	readers []*sharedReader
 	feeds   []*feed
 	slotOf  idmap.Cache[*[slotPage]uint16] // by topic ID: the slot plus one, or 0
-	arrived time.Time                      // of the newest rider
+	arrived time.Time                      // of the newest reader
 	halved  time.Time
 	// largeBytes is the size of the records that didn't fit into their queues.
 	largeBytes int
 }
 
-// rider is a cursor's place in a convoy.
-type rider struct {
-	*convoy
+// sharedReader is a cursor's place in a shared scan.
+type sharedReader struct {
+	*sharedScan
 	number int // of the slot
 	memory Memory
-	pays   int64 // bytes; see convoy.count
+	pays   int64 // bytes; see sharedScan.count
 	// queue has all records of the slot from the cursor's position up to the seq "through", including deleted ones.
 	queue   []byte
 	through uint64
@@ -104,33 +104,33 @@ type rider struct {
 	awaySince   time.Time
 	busy, pause time.Duration
 	advanced    time.Time // when the cursor last moved
-	hurryUntil  time.Time // until then, it doesn't wait for riders behind it
-	// excused is how long it has waited for riders behind it. Only they had work, which must not make them look slow.
+	hurryUntil  time.Time // until then, it doesn't wait for readers behind it
+	// excused is how long it has waited for readers behind it. Only they had work, which must not make them look slow.
 	excused time.Duration
 }
 
 // Share lets the cursor of a slot catch up together with others. Next can then return without progress; see
 // AwaitMemory.
-func (c *Cursor) Share(all *Convoys, s Sharing) {
+func (c *Cursor) Share(all *SharedScans, s Sharing) {
 	if s.Key != nil && c.filters.Slot().Count > 1 {
-		c.convoys, c.sharing = all, s
+		c.sharedScans, c.sharing = all, s
 	}
 }
 
-// joinConvoy gives the cursor a rider if it has much to read.
-func (c *Cursor) joinConvoy() {
-	if c.convoys == nil || c.rider != nil || c.end != 0 || c.pos < c.aloneUntil {
+// joinSharedScan gives the cursor a shared reader if it has much to read.
+func (c *Cursor) joinSharedScan() {
+	if c.sharedScans == nil || c.sharedReader != nil || c.end != 0 || c.pos < c.aloneUntil {
 		return
 	}
 	if c.pos+1 >= c.source.Tip.First() && c.pos+nearSeqs >= c.source.Tip.Head() {
 		return
 	}
 	slot, filters := c.filters.Slot(), strings.Join(c.filters.Canonical(), "\x00")
-	key := convoyKey{c.sharing.Key, filters, slot.Count, slot.KeyLevels, c.sel.View()}
-	v, users := c.convoys.use(key, 1)
+	key := sharedScanKey{c.sharing.Key, filters, slot.Count, slot.KeyLevels, c.sel.View()}
+	v, users := c.sharedScans.use(key, 1)
 	err := c.sharing.Memory.Hold(int64(c.sharing.AheadBytes))
-	if err != nil || users > maxRiders {
-		c.convoys.use(key, -1)
+	if err != nil || users > maxSharedReaders {
+		c.sharedScans.use(key, -1)
 		c.sharing.Memory.Release(int64(c.sharing.AheadBytes))
 		c.aloneUntil = c.pos + reachSeqs
 		return
@@ -140,28 +140,28 @@ func (c *Cursor) joinConvoy() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.arrived = v.now()
-	c.rider = &rider{
-		convoy: v, number: slot.Number, through: c.pos, room: c.sharing.AheadBytes, wake: wait.NewSignal(),
+	c.sharedReader = &sharedReader{
+		sharedScan: v, number: slot.Number, through: c.pos, room: c.sharing.AheadBytes, wake: wait.NewSignal(),
 		advanced: v.arrived, memory: c.sharing.Memory,
 	}
-	for _, o := range v.riders { // until it knows better, it expects to be as slow as the fastest one
-		if o == v.riders[0] || o.busy < c.rider.busy {
-			c.rider.busy, c.rider.pause = o.busy, o.pause
+	for _, o := range v.readers { // until it knows better, it expects to be as slow as the fastest one
+		if o == v.readers[0] || o.busy < c.sharedReader.busy {
+			c.sharedReader.busy, c.sharedReader.pause = o.busy, o.pause
 		}
 	}
-	v.riders = append(v.riders, c.rider)
+	v.readers = append(v.readers, c.sharedReader)
 }
 
-// use adds 1 or -1 to the users of a convoy, and returns it.
-func (all *Convoys) use(key convoyKey, n int) (_ *convoy, users int) {
+// use adds 1 or -1 to the users of a shared scan, and returns it.
+func (all *SharedScans) use(key sharedScanKey, n int) (_ *sharedScan, users int) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if all.byKey == nil {
-		all.byKey = map[convoyKey]*convoy{}
+		all.byKey = map[sharedScanKey]*sharedScan{}
 	}
 	v := all.byKey[key]
 	if v == nil {
-		v = &convoy{convoyKey: key, now: all.Now, halved: all.Now()}
+		v = &sharedScan{sharedScanKey: key, now: all.Now, halved: all.Now()}
 		all.byKey[key] = v
 	}
 	v.users += n
@@ -171,53 +171,53 @@ func (all *Convoys) use(key convoyKey, n int) (_ *convoy, users int) {
 	return v, v.users
 }
 
-func (c *Cursor) leaveConvoy() {
-	r := c.rider
+func (c *Cursor) leaveSharedScan() {
+	r := c.sharedReader
 	if r == nil {
 		return
 	}
-	c.rider = nil
+	c.sharedReader = nil
 	r.mu.Lock()
-	r.riders = slices.DeleteFunc(r.riders, func(o *rider) bool { return o == r })
+	r.readers = slices.DeleteFunc(r.readers, func(o *sharedReader) bool { return o == r })
 	r.dropLarge()
 	r.wakeNext(r.through)
 	r.mu.Unlock()
 	r.closeUnusedFeeds(c)
-	c.convoys.use(r.convoyKey, -1)
+	c.sharedScans.use(r.sharedScanKey, -1)
 	r.memory.Release(int64(r.room) + r.pays)
 }
 
-// count lets the oldest rider pay for the feeds and the large records.
-func (v *convoy) count() {
-	if len(v.riders) == 0 {
+// count lets the oldest reader pay for the feeds and the large records.
+func (v *sharedScan) count() {
+	if len(v.readers) == 0 {
 		return
 	}
 	bytes := int64(v.largeBytes+v.slotOf.Len()*2*slotPage) + v.slotOf.Bytes()
 	for _, f := range v.feeds {
 		bytes += f.bytes
 	}
-	r := v.riders[0]
+	r := v.readers[0]
 	if more := bytes - r.pays; more > 0 {
-		_ = r.memory.Hold(more) // if its connection is closed, the rider leaves
+		_ = r.memory.Hold(more) // if its connection is closed, the reader leaves
 	} else if more < 0 {
 		r.memory.Release(-more)
 	}
 	r.pays = bytes
 }
 
-// readShared is read for a cursor with a rider. It doesn't wait.
+// readShared is read for a cursor with a shared reader. It doesn't wait.
 func (c *Cursor) readShared(dst []byte, limit int) ([]byte, message.Progress, error) {
-	dst, p, done := c.ride(dst, limit)
-	c.rider.closeUnusedFeeds(c)
+	dst, p, done := c.readQueue(dst, limit)
+	c.sharedReader.closeUnusedFeeds(c)
 	if done {
-		c.leaveConvoy()
+		c.leaveSharedScan()
 	}
 	return dst, p, nil
 }
 
-// ride takes records from the queue, which it first tries to fill. It also reports whether to continue alone.
-func (c *Cursor) ride(dst []byte, limit int) ([]byte, message.Progress, bool) {
-	r := c.rider
+// readQueue takes records from the queue, which it first tries to fill. It also reports whether to continue alone.
+func (c *Cursor) readQueue(dst []byte, limit int) ([]byte, message.Progress, bool) {
+	r := c.sharedReader
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.comeBack()
@@ -239,12 +239,12 @@ func (c *Cursor) ride(dst []byte, limit int) ([]byte, message.Progress, bool) {
 
 // served reports whether the cursor can continue without a feed: with its queue, or alone.
 func (c *Cursor) served() bool {
-	r, tip := c.rider, c.source.Tip
+	r, tip := c.sharedReader, c.source.Tip
 	return len(r.queue) > 0 || r.failed || r.through+1 >= tip.First() && r.through+nearSeqs/16 >= tip.Head()
 }
 
 // take moves records from the queue to dst.
-func (r *rider) take(dst []byte, limit int) ([]byte, message.Progress) {
+func (r *sharedReader) take(dst []byte, limit int) ([]byte, message.Progress) {
 	p, size := message.Progress{Scanned: r.through}, 0
 	for size < len(r.queue) {
 		record := message.Record(r.queue[size:])
@@ -269,7 +269,7 @@ func (r *rider) take(dst []byte, limit int) ([]byte, message.Progress) {
 }
 
 // dropLarge frees the queue if it has one record that didn't fit, and reports whether it did.
-func (r *rider) dropLarge() bool {
+func (r *sharedReader) dropLarge() bool {
 	if len(r.queue) <= r.room {
 		return false
 	}
@@ -279,10 +279,10 @@ func (r *rider) dropLarge() bool {
 }
 
 // blocks reports whether a feed must wait for room in the queue. If it needed less than half, frames would be small.
-func (r *rider) blocks() bool { return r.full || len(r.queue) > r.room/2 }
+func (r *sharedReader) blocks() bool { return r.full || len(r.queue) > r.room/2 }
 
 // comeBack ends an absence.
-func (r *rider) comeBack() {
+func (r *sharedReader) comeBack() {
 	now := r.now()
 	away := r.away(now)
 	if away > shortAbsence {
@@ -292,13 +292,13 @@ func (r *rider) comeBack() {
 	r.full = r.full && len(r.queue) > 0
 	if now.Sub(r.halved) > halfLife+2*r.pause {
 		r.halved = now
-		for _, o := range r.riders {
+		for _, o := range r.readers {
 			o.busy, o.pause, o.excused = o.busy/2, o.pause/2, o.excused/2
 		}
 	}
 }
 
-func (r *rider) away(now time.Time) time.Duration {
+func (r *sharedReader) away(now time.Time) time.Duration {
 	if r.awaySince.IsZero() {
 		return 0
 	}
@@ -307,7 +307,7 @@ func (r *rider) away(now time.Time) time.Duration {
 
 // waitsFor reports whether r keeps pace with o. It does unless o is far away, or its client is much slower than that of
 // r. So slots stay together if all are slow.
-func (r *rider) waitsFor(o *rider, now time.Time) bool {
+func (r *sharedReader) waitsFor(o *sharedReader, now time.Time) bool {
 	if o.failed || o.through+reachSeqs < r.through || r.through+reachSeqs < o.through {
 		return false
 	}
@@ -315,15 +315,15 @@ func (r *rider) waitsFor(o *rider, now time.Time) bool {
 	return other <= 2*max(r.pause, own)+patience && o.busy+other <= 2*(r.busy+own)+r.excused+patience
 }
 
-// chooseFeed returns the feed of the last rider that the cursor waits for. The result is nil if it can't be read now.
+// chooseFeed returns the feed of the last reader that the cursor waits for. The result is nil if it can't be read now.
 func (c *Cursor) chooseFeed() *feed {
-	r, now := c.rider, c.rider.now()
+	r, now := c.sharedReader, c.sharedReader.now()
 	waited := now.Sub(r.advanced)
 	if waited > catchUpWait+3*r.pause && r.through == c.pos {
 		r.hurryUntil = now.Add(2 * waited)
 	}
 	last, hurries := r, now.Before(r.hurryUntil)
-	for _, o := range r.riders {
+	for _, o := range r.readers {
 		if (o.through < last.through && !hurries || o.through == last.through && o.blocks()) && r.waitsFor(o, now) {
 			last = o
 		}
@@ -339,15 +339,15 @@ func (c *Cursor) chooseFeed() *feed {
 	switch {
 	case i >= 0 && r.feeds[i].driver == nil:
 		return r.feeds[i]
-	case i >= 0, len(r.riders) < r.slots && now.Sub(r.arrived) < gather && waited < 2*patience:
+	case i >= 0, len(r.readers) < r.slots && now.Sub(r.arrived) < gather && waited < 2*patience:
 		return nil
 	}
 	return c.openFeed(last, now)
 }
 
-// awaitConvoy blocks until readShared has something to do.
-func (c *Cursor) awaitConvoy(ctx context.Context) error {
-	r := c.rider
+// awaitSharedScan blocks until readShared has something to do.
+func (c *Cursor) awaitSharedScan(ctx context.Context) error {
+	r := c.sharedReader
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.comeBack()
@@ -360,13 +360,13 @@ func (c *Cursor) awaitConvoy(ctx context.Context) error {
 			return err
 		}
 		since := r.now()
-		behind := func(o *rider) bool { return o.through < r.through && r.waitsFor(o, since) }
-		ahead := slices.ContainsFunc(r.riders, behind)
+		behind := func(o *sharedReader) bool { return o.through < r.through && r.waitsFor(o, since) }
+		ahead := slices.ContainsFunc(r.readers, behind)
 		r.asleep = true
 		r.mu.Unlock()
 		select {
 		case <-r.wake:
-		case <-c.convoys.After(pause): // another slot may be held up by now
+		case <-c.sharedScans.After(pause): // another slot may be held up by now
 		case <-ctx.Done():
 		}
 		r.mu.Lock()
@@ -378,10 +378,10 @@ func (c *Cursor) awaitConvoy(ctx context.Context) error {
 	return nil
 }
 
-// wakeNext wakes one rider to read after a seq. Waking all would cost the square of their number.
-func (v *convoy) wakeNext(seq uint64) {
-	var next *rider
-	for _, o := range v.riders {
+// wakeNext wakes one reader to read after a seq. Waking all would cost the square of their number.
+func (v *sharedScan) wakeNext(seq uint64) {
+	var next *sharedReader
+	for _, o := range v.readers {
 		if o.asleep && o.through >= seq && (next == nil || o.through < next.through) {
 			next = o
 		}
