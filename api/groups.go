@@ -9,7 +9,7 @@ const (
 	ReasonClaimLost       = "CLAIM_LOST"
 	ReasonPositionDiffers = "POSITION_DIFFERS"
 	ReasonNothingToSkip   = "NOTHING_TO_SKIP"
-	// ReasonGroupsFull means that there is no room for another group, or for another member.
+	// ReasonGroupsFull means that there is no capacity for another group, or for another member.
 	ReasonGroupsFull = "GROUPS_FULL"
 )
 

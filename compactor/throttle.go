@@ -23,7 +23,7 @@ type Throttle struct {
 	limiter  disk.Limiter
 	manifest func() segments.Manifest
 	start    uint64        // end of the manifest when the job started
-	room     int           // how many segments may arrive after that, before the backlog is large
+	capacity int           // how many segments may arrive after that, before the backlog is large
 	charged  atomic.Uint64 // end of the newest segment that has used the rate
 }
 
@@ -31,7 +31,7 @@ type Throttle struct {
 // backlog is the current result of Backlog, in ranges. The callback returns the current manifest.
 func NewThrottle(rate int64, s Settings, backlog int, manifest func() segments.Manifest) *Throttle {
 	t := &Throttle{limiter: disk.NewLimiter(rate), manifest: manifest, start: manifest().End()}
-	t.room = patientJobs*s.FanOut - backlog
+	t.capacity = patientJobs*s.FanOut - backlog
 	t.charged.Store(t.start)
 	return t
 }
@@ -39,7 +39,7 @@ func NewThrottle(rate int64, s Settings, backlog int, manifest func() segments.M
 // Behind reports whether the backlog has grown so large that the job must run at full speed.
 func (t *Throttle) Behind() bool {
 	m := t.manifest()
-	return len(m.Files[m.Find(t.start+1):]) > t.room
+	return len(m.Files[m.Find(t.start+1):]) > t.capacity
 }
 
 // Wait is a Pace. It fails only if ctx ends.

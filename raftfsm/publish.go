@@ -213,8 +213,8 @@ func (f *FSM) check(unit []byte, n int, b *message.Batch, topics []topicRef) Out
 // topic of the audit log is exempt. Otherwise a cluster at its limit might be unable to raise the limit, because that
 // change needs an audit record.
 func (f *FSM) tooManyTopics(unit []byte, n int, names [][]byte, topics []topicRef) bool {
-	room := cmp.Or(f.state.genesis.Settings.TopicLimit, MaxTopicLimit) - int64(f.state.topics)
-	if int64(len(names)) <= room && !f.state.policy.HasSubtreeLimits() { // there is room even if all topics are new
+	capacity := cmp.Or(f.state.genesis.Settings.TopicLimit, MaxTopicLimit) - int64(f.state.topics)
+	if int64(len(names)) <= capacity && !f.state.policy.HasSubtreeLimits() { // there is room even if all topics are new
 		return false
 	}
 	var created map[string]bool
@@ -228,7 +228,7 @@ func (f *FSM) tooManyTopics(unit []byte, n int, names [][]byte, topics []topicRe
 		}
 		unit = skip(unit, 1)
 	}
-	return len(created) > 0 && (int64(len(created)) > room || f.overTopicQuota(created))
+	return len(created) > 0 && (int64(len(created)) > capacity || f.overTopicQuota(created))
 }
 
 // topicOf returns element i of a batch's topic table. If the topic was unknown, topicOf looks it up again,

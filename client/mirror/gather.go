@@ -28,7 +28,7 @@ type chunk struct {
 	position client.Position
 }
 
-func (c *chunk) hasRoomFor(next chunk) bool {
+func (c *chunk) hasCapacityFor(next chunk) bool {
 	return len(c.copies) == 0 || c.bytes+next.bytes <= commitBytes && len(c.copies)+len(next.copies) <= commitMessages
 }
 
@@ -70,7 +70,7 @@ func gather(ctx context.Context, start client.Position, chunks <-chan chunk, com
 				}
 				return send(ctx, commits, next)
 			}
-			if !next.hasRoomFor(c) {
+			if !next.hasCapacityFor(c) {
 				if err := send(ctx, commits, next); err != nil {
 					return err
 				}

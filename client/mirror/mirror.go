@@ -168,7 +168,7 @@ func takeOver(ctx context.Context, source, target *client.Client, name string, o
 	if err != nil {
 		return nil, inTarget(err)
 	}
-	r.leaveRoomFor(own)
+	r.reserveCapacityFor(own)
 	return &Mirror{reader: r, writer: w}, nil
 }
 

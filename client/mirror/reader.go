@@ -68,8 +68,8 @@ func openReader(ctx context.Context, source *client.Client, name string, start c
 	return r, nil
 }
 
-// leaveRoomFor learns from a stored checkpoint how much a commit has besides its copies.
-func (r *reader) leaveRoomFor(stored client.Delivery) {
+// reserveCapacityFor learns from a stored checkpoint how much a commit has besides its copies.
+func (r *reader) reserveCapacityFor(stored client.Delivery) {
 	r.checkpointBytes = len(stored.Payload)
 	if publisher := stored.Publisher(); publisher != "" {
 		const lengthsAndPadding = 2 * message.Align

@@ -18,8 +18,8 @@ const (
 	MaxPublisherBytes = 512
 )
 
-// ErrNoRoom means that a batch is too large with its publisher.
-var ErrNoRoom = errors.New("the messages are too large with the publisher that the cluster adds")
+// ErrNoCapacity means that a batch is too large with its publisher.
+var ErrNoCapacity = errors.New("the messages are too large with the publisher that the cluster adds")
 
 // IsPublisherHeader reports whether a key is PublisherHeader in any case. Many programs that pass headers on ignore
 // their case.
@@ -94,7 +94,7 @@ func hasHeader(headers []byte, matches func(key []byte) bool) bool {
 // A PublisherHeader that a message has already becomes a ClaimedPublisherHeader. If the message has one of those too,
 // that one stays. So a copy of a copy names the first publisher, and doesn't grow.
 //
-// WithPublisher returns ErrNoRoom if the batch becomes too large.
+// WithPublisher returns ErrNoCapacity if the batch becomes too large.
 func WithPublisher(batch []byte, publisher string) ([]byte, error) {
 	v, err := ReadBatch(batch)
 	if err != nil {
@@ -122,7 +122,7 @@ func WithPublisher(batch []byte, publisher string) ([]byte, error) {
 	out = append(out, batch[start+len(v.Records):]...) // the conditions
 	if len(out) > MaxBatchBytes {
 		return nil, fmt.Errorf("%w: they have %s, but at most %s are allowed: send fewer at a time",
-			ErrNoRoom, Size(len(out)), Size(MaxBatchBytes))
+			ErrNoCapacity, Size(len(out)), Size(MaxBatchBytes))
 	}
 	binary.LittleEndian.PutUint32(out[8:], uint32(len(out)))
 	binary.LittleEndian.PutUint32(out[4:], Sum(out[8:]))

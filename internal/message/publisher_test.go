@@ -74,7 +74,7 @@ func TestWithPublisherKeepsToTheLimit(t *testing.T) {
 	if got, err := WithPublisher(batch, ""); err != nil || len(got) != len(batch) {
 		t.Errorf("without a publisher, %d bytes have become %d: %v", len(batch), len(got), err)
 	}
-	if _, err := WithPublisher(batch, "root"); !errors.Is(err, ErrNoRoom) {
+	if _, err := WithPublisher(batch, "root"); !errors.Is(err, ErrNoCapacity) {
 		t.Errorf("got %v", err)
 	}
 }

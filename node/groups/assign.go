@@ -19,21 +19,21 @@ func assign(former []string, members []Member) []string {
 	// If the slots don't divide evenly, the members that had the most get one more. Then come the oldest members.
 	members = slices.Clone(members)
 	slices.SortStableFunc(members, func(a, b Member) int { return cmp.Compare(had[b.ID], had[a.ID]) })
-	room := map[string]int{}
+	capacity := map[string]int{}
 	for i, m := range members {
-		room[m.ID] = len(next) / len(members)
+		capacity[m.ID] = len(next) / len(members)
 		if i < len(next)%len(members) {
-			room[m.ID]++
+			capacity[m.ID]++
 		}
 	}
 	for slot, id := range former {
-		if room[id] > 0 {
+		if capacity[id] > 0 {
 			next[slot] = id
-			room[id]--
+			capacity[id]--
 		}
 	}
 	for _, m := range members {
-		for ; room[m.ID] > 0; room[m.ID]-- {
+		for ; capacity[m.ID] > 0; capacity[m.ID]-- {
 			next[slices.Index(next, "")] = m.ID
 		}
 	}

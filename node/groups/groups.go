@@ -35,7 +35,7 @@ var (
 	ErrDiffers = errors.New("the group exists with other settings")
 	// ErrNoSeek means that a seek would have no effect on this group, or a wrong one.
 	ErrNoSeek = errors.New("a seek can't work")
-	// ErrFull means that there is no room for another group or member.
+	// ErrFull means that there is no capacity for another group or member.
 	ErrFull = registers.ErrFull
 )
 

@@ -160,7 +160,7 @@ func (c *conn) newSubscription(ctx context.Context, text string, end uint64) (s 
 	if strings.HasPrefix(text, sharePrefix) {
 		s.Share = &membership{Name: c.identity.Groups(s.Filter) + digest(argument, s.Filter)}
 	}
-	if err := c.checkRoom(s); err != nil {
+	if err := c.checkCapacity(s); err != nil {
 		return nil, err
 	}
 	if s.replays() {
@@ -169,8 +169,8 @@ func (c *conn) newSubscription(ctx context.Context, text string, end uint64) (s 
 	return s, err
 }
 
-// checkRoom returns an error if the session can't have another subscription.
-func (c *conn) checkRoom(added *subscription) error {
+// checkCapacity returns an error if the session can't have another subscription.
+func (c *conn) checkCapacity(added *subscription) error {
 	all := c.session.Subscriptions
 	if len(all) >= topic.MaxFilters {
 		return packet.Errorf(packet.QuotaExceeded, "a session can have %d subscriptions: use wildcards", topic.MaxFilters)
@@ -197,7 +197,7 @@ func (c *conn) checkRoom(added *subscription) error {
 		return packet.Errorf(packet.QuotaExceeded, "a session can have %d shared subscriptions: use wildcards", maxShares)
 	case bytes > maxStoredBytes:
 		return packet.Errorf(packet.QuotaExceeded,
-			"the session has no room for more than its %d subscriptions: use wildcards, or a clean session", len(all))
+			"the session has no capacity for more than its %d subscriptions: use wildcards, or a clean session", len(all))
 	}
 	return nil
 }

@@ -184,14 +184,14 @@ func (r *sharedReader) add(record message.Record, reads bool) bool {
 	if record.Seq() <= r.through {
 		return true
 	}
-	if len(r.queue)+len(record) > r.room {
+	if len(r.queue)+len(record) > r.capacity {
 		if len(r.queue) > 0 || !r.awaySince.IsZero() || !reads && r.largeBytes >= maxLargeBytes {
 			r.full = true
 			return false
 		}
 		r.largeBytes += len(record)
 	} else if r.queue == nil {
-		r.queue = make([]byte, 0, r.room)
+		r.queue = make([]byte, 0, r.capacity)
 	}
 	r.queue, r.through = append(r.queue, record...), record.Seq()
 	return true

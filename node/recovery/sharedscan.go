@@ -92,11 +92,11 @@ type sharedReader struct {
 	memory Memory
 	pays   int64 // bytes; see sharedScan.count
 	// queue has all records of the slot from the cursor's position up to the seq "through", including deleted ones.
-	queue   []byte
-	through uint64
-	room    int
-	full    bool // the next record didn't fit
-	failed  bool // the read after "through" has failed, so the cursor must repeat it alone
+	queue    []byte
+	through  uint64
+	capacity int
+	full     bool // the next record didn't fit
+	failed   bool // the read after "through" has failed, so the cursor must repeat it alone
 
 	wake   wait.Signal
 	asleep bool
@@ -141,7 +141,7 @@ func (c *Cursor) joinSharedScan() {
 	defer v.mu.Unlock()
 	v.arrived = v.now()
 	c.sharedReader = &sharedReader{
-		sharedScan: v, number: slot.Number, through: c.pos, room: c.sharing.AheadBytes, wake: wait.NewSignal(),
+		sharedScan: v, number: slot.Number, through: c.pos, capacity: c.sharing.AheadBytes, wake: wait.NewSignal(),
 		advanced: v.arrived, memory: c.sharing.Memory,
 	}
 	for _, o := range v.readers { // until it knows better, it expects to be as slow as the fastest one
@@ -184,7 +184,7 @@ func (c *Cursor) leaveSharedScan() {
 	r.mu.Unlock()
 	r.closeUnusedFeeds(c)
 	c.sharedScans.use(r.sharedScanKey, -1)
-	r.memory.Release(int64(r.room) + r.pays)
+	r.memory.Release(int64(r.capacity) + r.pays)
 }
 
 // count lets the oldest reader pay for the feeds and the large records.
@@ -270,7 +270,7 @@ func (r *sharedReader) take(dst []byte, limit int) ([]byte, message.Progress) {
 
 // dropLarge frees the queue if it has one record that didn't fit, and reports whether it did.
 func (r *sharedReader) dropLarge() bool {
-	if len(r.queue) <= r.room {
+	if len(r.queue) <= r.capacity {
 		return false
 	}
 	r.largeBytes -= len(r.queue)
@@ -279,7 +279,7 @@ func (r *sharedReader) dropLarge() bool {
 }
 
 // blocks reports whether a feed must wait for room in the queue. If it needed less than half, frames would be small.
-func (r *sharedReader) blocks() bool { return r.full || len(r.queue) > r.room/2 }
+func (r *sharedReader) blocks() bool { return r.full || len(r.queue) > r.capacity/2 }
 
 // comeBack ends an absence.
 func (r *sharedReader) comeBack() {

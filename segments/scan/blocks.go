@@ -176,7 +176,7 @@ func (d *decoder) decode(pieces []piece, patient bool) {
 					return
 				}
 			}
-			d.chunk = d.scan.w.room(d.chunk, s.BufferBytes())
+			d.chunk = d.scan.w.ensureCapacity(d.chunk, s.BufferBytes())
 			records, err := d.records(pieces[i:], d.chunk.records[len(d.chunk.records):], patient)
 			if err == nil && records != nil {
 				s.done = true

@@ -90,8 +90,8 @@ func newWindow(e estimate) *window {
 	return &window{chunkBytes: int(e.chunkBytes()), refs: make([]uint64, 0, e.records/e.thinning)}
 }
 
-// room returns k if it has this many bytes left, or else a new chunk. k may be nil.
-func (w *window) room(k *chunk, bytes int) *chunk {
+// ensureCapacity returns k if it has this many bytes left, or else a new chunk. k may be nil.
+func (w *window) ensureCapacity(k *chunk, bytes int) *chunk {
 	if k != nil && len(k.records)+bytes <= min(cap(k.records), maxChunkBytes) {
 		return k
 	}

@@ -22,8 +22,8 @@ type Window struct {
 }
 
 type tenantWindow struct {
-	room   *semaphore.Weighted
-	demand int64 // what is in flight or waits; guarded by Window.mu
+	capacity *semaphore.Weighted
+	demand   int64 // what is in flight or waits; guarded by Window.mu
 }
 
 func newWindow(size int64) *Window {
@@ -34,11 +34,11 @@ func newWindow(size int64) *Window {
 // call leave at least once. Enter fails only if ctx ends.
 func (w *Window) Enter(ctx context.Context, tenant access.ID, size int) (leave func(), err error) {
 	n := min(max(int64(size), 1), w.size)
-	room := w.addDemand(tenant, n)
+	capacity := w.addDemand(tenant, n)
 
-	if !room.TryAcquire(n) {
+	if !capacity.TryAcquire(n) {
 		start := time.Now()
-		err := room.Acquire(ctx, n)
+		err := capacity.Acquire(ctx, n)
 		w.waited.Add(int64(time.Since(start)))
 		if err != nil {
 			w.addDemand(tenant, -n)
@@ -47,7 +47,7 @@ func (w *Window) Enter(ctx context.Context, tenant access.ID, size int) (leave f
 	}
 
 	return sync.OnceFunc(func() {
-		room.Release(n)
+		capacity.Release(n)
 		w.addDemand(tenant, -n)
 	}), nil
 }
@@ -59,14 +59,14 @@ func (w *Window) addDemand(tenant access.ID, n int64) *semaphore.Weighted {
 
 	t := w.tenants[tenant]
 	if t == nil {
-		t = &tenantWindow{room: semaphore.NewWeighted(w.size)}
+		t = &tenantWindow{capacity: semaphore.NewWeighted(w.size)}
 		w.tenants[tenant] = t
 	}
 	t.demand += n
 	if t.demand == 0 {
 		delete(w.tenants, tenant)
 	}
-	return t.room
+	return t.capacity
 }
 
 // exceeded reports whether a tenant wants more than its window, so that some of its work waits.

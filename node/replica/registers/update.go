@@ -18,7 +18,7 @@ const applyWait, writeWait = 2 * time.Second, 5 * time.Second
 
 var (
 	// ErrFull means that a limit on registers is reached, such as raftfsm.RegistersLimit.
-	ErrFull = errors.New("no room")
+	ErrFull = errors.New("no capacity")
 
 	errBehind = fmt.Errorf("%w: this node is behind: it hasn't applied the last change of a group or a session",
 		failure.ErrUnavailable)
@@ -77,7 +77,7 @@ func (t Table) AwaitWrite(ctx context.Context, w message.Write) error {
 }
 
 // Write stores an atomic unit that ends with writes to registers. It decides whose rights and quotas apply. Its
-// error wraps ErrFull if the registers have no room.
+// error wraps ErrFull if the registers have no capacity.
 type Write func(ctx context.Context, unit []message.Entry) (raftfsm.Outcome, error)
 
 // Change is a unit for Update. Its first write must change a register, and have a condition.

@@ -153,16 +153,16 @@ func (r *repair) next(missing []segments.FileMeta) (best segments.FileMeta, ok b
 	now := time.Now()
 	for _, m := range missing {
 		a := r.rp.missing[m.Hash]
-		if r.hasRoom(a) && !now.Before(a.retry) && (first == nil || a.before(first, m.First > best.First)) {
+		if r.hasCapacity(a) && !now.Before(a.retry) && (first == nil || a.before(first, m.First > best.First)) {
 			best, first = m, a
 		}
 	}
 	return best, first != nil
 }
 
-// hasRoom reports whether a fetch of the file could begin, apart from the pause after a failure. The caller holds
+// hasCapacity reports whether a fetch of the file could begin, apart from the pause after a failure. The caller holds
 // Repairer.mu.
-func (r *repair) hasRoom(a *missingFile) bool {
+func (r *repair) hasCapacity(a *missingFile) bool {
 	return a.cancel == nil && (r.running < maxFetches || !a.requested.IsZero() && r.running < maxFetches+maxUrgent)
 }
 
@@ -226,7 +226,7 @@ func (r *repair) wait() time.Duration {
 	defer r.rp.mu.Unlock()
 	wait := time.Hour
 	for _, a := range r.rp.missing {
-		if wait = min(wait, reportEvery); r.hasRoom(a) {
+		if wait = min(wait, reportEvery); r.hasCapacity(a) {
 			wait = min(wait, max(time.Until(a.retry), 0))
 		}
 	}
