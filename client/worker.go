@@ -31,7 +31,7 @@ type worker struct {
 	ctx, reading context.Context
 	commits      *committer
 
-	turn    sync.Mutex // held during each call of the handler or of OnDeleted
+	permit  sync.Mutex // held during each call of the handler or of OnDeleted
 	inputs  []Input    // these two are reused under that lock
 	outputs [][]Message
 }
@@ -250,8 +250,8 @@ func (w *worker) attempt(batch []step) error {
 // call runs the program's code for n inputs. It turns a panic into an error. If the code was interrupted, the input
 // isn't to blame, and the error is errStopped.
 func (w *worker) call(first *Input, n int, code func() error) (err error) {
-	w.turn.Lock()
-	defer w.turn.Unlock()
+	w.permit.Lock()
+	defer w.permit.Unlock()
 	if w.reading.Err() != nil {
 		return errStopped
 	}

@@ -58,28 +58,28 @@ func (f *FSM) queueErasure(targets []*topic.Filters, n retention.Notice) (uint64
 	all.Count++
 	all.Queue = append(all.Queue, e) // older versions of the queue don't see the new element
 	if f.queued > maxQueueBytes/2 {
-		all.Turn, all.TurnTime = all.Count, n.Time
+		all.Permitted, all.PermitTime = all.Count, n.Time
 	}
 	f.setErasures(all)
 	return all.Count, nil
 }
 
-// BeginErasures is the command that gives all erasures so far their turn, and makes a batch of those that wait.
+// BeginErasures is the command that gives all erasures so far their permit, and makes a batch of those that wait.
 // It makes none while the files of an earlier batch are being rewritten.
 type BeginErasures struct {
 	Time int64 `json:"time,omitzero"` // ns since 1970 UTC
-	// Extra limits the command to the erasures that have had their turn.
+	// Extra limits the command to the erasures that have got their permit.
 	Extra bool `json:"extra,omitzero"`
 }
 
 func (f *FSM) beginErasures(_ uint64, c BeginErasures) error {
 	e := f.state.erasures
 	if !c.Extra && len(e.Waiting()) > 0 {
-		e.Turn, e.TurnTime = e.Count, c.Time
+		e.Permitted, e.PermitTime = e.Count, c.Time
 	}
 	var ready, rest []Erasure
 	for _, x := range e.Waiting() {
-		if x.Number > e.Turn {
+		if x.Number > e.Permitted {
 			rest = append(rest, x)
 		} else {
 			ready = append(ready, x)

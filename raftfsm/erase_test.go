@@ -193,7 +193,7 @@ func TestQueueOfErasuresIsLimited(t *testing.T) {
 	if bytes := sizeOfQueue(f.erasures().Queue); bytes < maxQueueBytes*9/10 || bytes > maxQueueBytes {
 		t.Errorf("the tenant has queued %d bytes, want almost %d", bytes, maxQueueBytes)
 	}
-	if f.erasures().Turn == 0 {
+	if f.erasures().Permitted == 0 {
 		t.Error("the next batch isn't urgent")
 	}
 

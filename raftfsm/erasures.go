@@ -19,11 +19,11 @@ type Erasures struct {
 	// Queue has the erasures that wait, after the Active ones, whose files are being rewritten.
 	Queue  []Erasure `json:"queue,omitempty"`
 	Active int       `json:"active,omitzero"`
-	// Turn is the newest erasure that doesn't wait for Settings.EraseInterval. The interval counts from TurnTime.
-	Turn     uint64         `json:"turn,omitzero"`
-	TurnTime int64          `json:"turn_time,omitzero"`
-	Batches  []ErasureBatch `json:"batches,omitempty"` // the newest maxBatches, oldest first
-	Backups  []Backup       `json:"backups,omitempty"` // the newest maxBackups, oldest first
+	// Permitted is the newest erasure that doesn't wait for Settings.EraseInterval. The interval counts from PermitTime.
+	Permitted  uint64         `json:"permitted,omitzero"`
+	PermitTime int64          `json:"permit_time,omitzero"`
+	Batches    []ErasureBatch `json:"batches,omitempty"` // the newest maxBatches, oldest first
+	Backups    []Backup       `json:"backups,omitempty"` // the newest maxBackups, oldest first
 }
 
 // Erasure asks to remove the bytes of the deleted messages up to Seq whose topics match a filter.
@@ -126,17 +126,17 @@ func (e Erasures) Unpurged(about Numbers) bool {
 
 // Due returns from when on a batch may begin for a waiting erasure, in ns since 1970 UTC.
 //
-// One that has had its turn, but was awaited then, gets an extra batch. The pauses between these double, so
+// One that has got its permit, but was awaited then, gets an extra batch. The pauses between these double, so
 // that a group can't keep the disks busy.
 func (e Erasures) Due(x Erasure, s Settings) int64 {
 	begun := e.Begun().Begun
 	switch {
-	case e.Turn == 0, x.Number <= e.Turn && begun <= e.TurnTime:
+	case e.Permitted == 0, x.Number <= e.Permitted && begun <= e.PermitTime:
 		return 0
-	case x.Number <= e.Turn:
-		return begun + min(begun-e.TurnTime, s.EraseEvery())
+	case x.Number <= e.Permitted:
+		return begun + min(begun-e.PermitTime, s.EraseEvery())
 	}
-	return e.TurnTime + s.EraseEvery()
+	return e.PermitTime + s.EraseEvery()
 }
 
 // Keeping returns the backups that may have messages of a batch.

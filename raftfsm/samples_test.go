@@ -151,7 +151,7 @@ func sampleSections(t tester) map[string]any {
 			Usages: []Usage{sampleUsage},
 			Epochs: Epochs{{ID: 1, Term: 2, First: 3}},
 			Erasures: Erasures{
-				Count: 3, Active: 1, Turn: 2, TurnTime: 4,
+				Count: 3, Active: 1, Permitted: 2, PermitTime: 4,
 				Queue: []Erasure{{Number: 3, Filters: []string{"a/**"}, Seq: 1, Tenant: 2, Time: 4}},
 				Batches: []ErasureBatch{{
 					Number: 1, Erasures: Numbers{{1, 2}}, FirstSeq: 1, LastSeq: 2, LastTime: 3, Seq: 3,

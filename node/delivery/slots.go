@@ -21,7 +21,7 @@ const (
 
 // ReadSlot is like Read, for one of the slots whose messages share the call of a member. They take turns.
 func (n *Node) ReadSlot(
-	ctx context.Context, c Client, q *api.SubscribeRequest, turns *budget.Reader, send func(*api.ReadResponse) error,
+	ctx context.Context, c Client, q *api.SubscribeRequest, permits *budget.Reader, send func(*api.ReadResponse) error,
 ) error {
 	subscribe := func(ctx context.Context, q *api.SubscribeRequest, send func(*api.Frame) error) error {
 		allowed, err := n.Admit(ctx, c, q.Filters)
@@ -29,7 +29,7 @@ func (n *Node) ReadSlot(
 			return err
 		}
 		defer allowed.Release()
-		allowed.reader = turns
+		allowed.reader = permits
 		return allowed.subscribe(ctx, q, send)
 	}
 	r := reader{node: n, client: c, send: send}

@@ -166,9 +166,9 @@ func (l *Letters) commit(retried uint64, added int) {
 	l.Waiting += uint64(added)
 }
 
-// TakeLetterTurn waits until no other commit of this node stores dead letters of a group. They would all conflict.
-func (gs *Groups) TakeLetterTurn(ctx context.Context, group string) (done func(), err error) {
-	return gs.takeTurn(ctx, queue{group: group, letters: true})
+// TakeLetterPermit waits until no other commit of this node stores dead letters of a group. They would all conflict.
+func (gs *Groups) TakeLetterPermit(ctx context.Context, group string) (done func(), err error) {
+	return gs.takePermit(ctx, queue{group: group, letters: true})
 }
 
 // commitRetry closes a letter that is due, and stores its outputs in the same unit.

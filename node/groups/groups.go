@@ -64,12 +64,12 @@ type Groups struct {
 
 	mu       sync.Mutex
 	sessions map[string]bool         // those that this node serves
-	turns    map[queue]chan struct{} // see takeTurn
+	permits  map[queue]chan struct{} // see takePermit
 }
 
 // New returns the groups of a node.
 func New(o Options) *Groups {
-	return &Groups{o: o, sessions: map[string]bool{}, turns: map[queue]chan struct{}{}, decoded: newDecoded()}
+	return &Groups{o: o, sessions: map[string]bool{}, permits: map[queue]chan struct{}{}, decoded: newDecoded()}
 }
 
 // State returns the groups, as far as this node has applied them.

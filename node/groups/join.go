@@ -182,7 +182,7 @@ type queue struct {
 func (gs *Groups) changeMembers(
 	ctx context.Context, write Write, q queue, decide func(State) (registers.Change, error),
 ) error {
-	done, err := gs.takeTurn(ctx, q)
+	done, err := gs.takePermit(ctx, q)
 	if err != nil {
 		return err
 	}
@@ -191,25 +191,25 @@ func (gs *Groups) changeMembers(
 	return err
 }
 
-// takeTurn locks a queue on this node until done is called.
-func (gs *Groups) takeTurn(ctx context.Context, q queue) (done func(), err error) {
+// takePermit locks a queue on this node until done is called.
+func (gs *Groups) takePermit(ctx context.Context, q queue) (done func(), err error) {
 	for {
 		gs.mu.Lock()
-		turn, taken := gs.turns[q]
+		permit, taken := gs.permits[q]
 		if !taken {
-			turn = make(chan struct{})
-			gs.turns[q] = turn
+			permit = make(chan struct{})
+			gs.permits[q] = permit
 		}
 		gs.mu.Unlock()
 		if !taken {
 			return func() {
 				gs.mu.Lock()
 				defer gs.mu.Unlock()
-				delete(gs.turns, q)
-				close(turn)
+				delete(gs.permits, q)
+				close(permit)
 			}, nil
 		}
-		if !wait.For(ctx, turn) {
+		if !wait.For(ctx, permit) {
 			return nil, ctx.Err()
 		}
 	}

@@ -115,8 +115,8 @@ func (m *Metrics) AddCounter(name, help string, labels map[string]string, value 
 // AddQueue adds the time that tenants have waited in a queue.
 func (m *Metrics) AddQueue(name string, waited func() time.Duration) {
 	m.Registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
-		Namespace: Namespace, Name: "turn_wait_seconds_total", ConstLabels: prometheus.Labels{"queue": name},
-		Help: "Time that work has waited for its tenant's turn, by queue.",
+		Namespace: Namespace, Name: "queue_wait_seconds_total", ConstLabels: prometheus.Labels{"queue": name},
+		Help: "Time that work has waited for a permit, by queue.",
 	}, func() float64 { return waited().Seconds() }))
 }
 

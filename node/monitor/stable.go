@@ -35,7 +35,7 @@ var stable = []string{
 
 	// Clients.
 	"connections", "access_refusals_total",
-	"admission_waiting", "turn_wait_seconds_total", "storage_quotas_nearly_full",
+	"admission_waiting", "queue_wait_seconds_total", "storage_quotas_nearly_full",
 	"handler_panics_total", "tls_certificate_expiry_timestamp_seconds", "mqtt_connections", "mqtt_refused_total",
 	"mqtt_dropped_total",
 

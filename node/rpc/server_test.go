@@ -424,7 +424,7 @@ func TestStatus(t *testing.T) {
 	}
 	_, metrics := r.get("/metrics")
 	for _, line := range []string{
-		`chorale_turn_wait_seconds_total{queue="recovery"} 0`, "chorale_ready 1", "chorale_subscriptions_recovering 0",
+		`chorale_queue_wait_seconds_total{queue="recovery"} 0`, "chorale_ready 1", "chorale_subscriptions_recovering 0",
 		`chorale_build_info{node_id="solo",version="test"} 1`, fmt.Sprintf("chorale_last_seq %d", st.LastSeq),
 		"chorale_raft_leader 1", "chorale_publish_ack_seconds_count 0", "go_goroutines",
 	} {

@@ -235,7 +235,7 @@ func TestSearchesUseReadQuota(t *testing.T) {
 	}
 }
 
-// TestCostlyDeletionsTakeTurns holds the turn, as a tenant does that is making the state machine check many topics.
+// TestCostlyDeletionsTakeTurns holds the permit, as a tenant does that is making the state machine check many topics.
 func TestCostlyDeletionsTakeTurns(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
@@ -264,7 +264,7 @@ func TestPreviewsTakeTurns(t *testing.T) {
 	r := newRig(t, true)
 	q := &api.PreviewRetentionRequest{Policy: &api.RetentionPolicy{Filter: "a/**", KeepLast: 1}}
 	must.Get(PreviewRetention.Do(t.Context(), r.root, q))
-	must.Get(0, r.service.previewing.Acquire(t.Context(), 1)) // the first preview has ended its turn
+	must.Get(0, r.service.previewing.Acquire(t.Context(), 1)) // the first preview has released its permit
 	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 	defer cancel()
 	if _, err := PreviewRetention.Do(ctx, r.root, q); err == nil {

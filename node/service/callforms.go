@@ -146,7 +146,7 @@ func (c *Permit) Do(ctx context.Context, s *Caller, work func(ctx context.Contex
 	})
 }
 
-// run surrounds each handler. It checks the caller, waits for its turn, and writes the audit log. It turns errors and
+// run surrounds each handler. It checks the caller, waits for a permit, and writes the audit log. It turns errors and
 // panics into an *Error. The request is nil for a stream.
 func (s *Caller) run(ctx context.Context, r *rule, request any, handle func(context.Context) error) (err error) {
 	if s == nil || s.token == nil {

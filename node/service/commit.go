@@ -55,7 +55,7 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 		c.Position, outputs.Through = &p, p.Seq
 	}
 	if slices.ContainsFunc(q.Messages, func(m *api.Message) bool { return m.Failure != "" }) {
-		done, err := s.groups.TakeLetterTurn(ctx, q.Group)
+		done, err := s.groups.TakeLetterPermit(ctx, q.Group)
 		if err != nil {
 			return nil, err
 		}

@@ -42,7 +42,7 @@ func (r *rig) stores(payload string) bool {
 func (r *rig) awaitErasure(number uint64, want string) {
 	r.t.Helper()
 	r.Until(fmt.Sprint("erasure ", number, " is ", want), func() bool {
-		if e, _ := r.State().Erasures(); e.Turn < number {
+		if e, _ := r.State().Erasures(); e.Permitted < number {
 			must.Get(BeginErasures.Do(r.t.Context(), r.root, &api.BeginErasuresRequest{}))
 		}
 		b := must.Get(ListErasures.Do(r.t.Context(), r.root, &api.ListErasuresRequest{Number: number})).Batches[0]

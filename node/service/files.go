@@ -20,7 +20,7 @@ import (
 // request to the object store.
 const fileChunkBytes, fileReadBytes = 256 << 10, 4 << 20
 
-// stateStall is how long ReadState waits for a stalled client. Other clients may be queued for their turn, so the wait
+// stateStall is how long ReadState waits for a stalled client. Other clients may be queued for a permit, so the wait
 // must be shorter than their timeout of one minute.
 const stateStall = 30 * time.Second
 

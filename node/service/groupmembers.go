@@ -193,17 +193,17 @@ func (m *member) deliver(ctx context.Context, claimed *api.SlotEvent) (stop func
 		Text: m.request.Text, AllowGaps: m.request.AllowGaps,
 	}
 	s, call, scanned := m.caller, budget.From(ctx), claimed.Seq
-	turns := call.NewReader()
+	permits := call.NewReader()
 	pass := func(r *api.ReadResponse) error {
 		scanned = r.ScannedSeq
 		if !m.request.Deletions {
 			r.Deletions = nil
 		}
 		if len(r.Messages)+len(r.Expired)+len(r.Deletions) == 0 && r.Throttled == "" {
-			turns.End() // a read that waits for the object store must not hold up the other slots
+			permits.End() // a read that waits for the object store must not hold up the other slots
 			return nil
 		}
-		return turns.Pass(r, func() error {
+		return permits.Pass(r, func() error {
 			select {
 			case m.delivered <- &api.SlotMessages{Slot: claimed.Slot.Number, Claim: claimed.Claim, Read: r}:
 				return nil
@@ -215,7 +215,7 @@ func (m *member) deliver(ctx context.Context, claimed *api.SlotEvent) (stop func
 	m.tasks.Go(func() {
 		defer close(done)
 		err := call.While(slotReadBytes, func() error {
-			return s.guard("JoinGroup", func() error { return s.delivery.ReadSlot(ctx, reading{s}, q, turns, pass) })
+			return s.guard("JoinGroup", func() error { return s.delivery.ReadSlot(ctx, reading{s}, q, permits, pass) })
 		})
 		if e, ok := errors.AsType[*Error](s.toError(err)); ok && e.Reason == api.ReasonExpired {
 			err = m.holdUp(ctx, claimed, scanned+1, e)

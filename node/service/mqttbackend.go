@@ -266,7 +266,7 @@ func (b Backend) Watch(filters *topic.Filters) Watcher {
 
 // StoreFor is like the call Store, for a caller that isn't connected. If the unit has messages, CheckIntent must have
 // accepted them, and the token must not be revoked or rotated. It may have expired. StoreFor waits neither for a quota
-// nor for a tenant's turn, so shared work can call it.
+// nor for a permit, so shared work can call it.
 func (b Backend) StoreFor(ctx context.Context, caller access.Credential, u *Unit) error {
 	s := b.s.asNode()
 	s.absent = true

@@ -152,7 +152,7 @@ func (s *Caller) submit(ctx context.Context, batch []byte, kind batchKind, done 
 	}
 	release, err := s.replica.Share().Admit(ctx, s.tenant(), batch, s.options.FairShare && !s.absent)
 	if err != nil {
-		traced(nil, fmt.Errorf("%w: the call ended while the batch waited for its tenant's turn: %w",
+		traced(nil, fmt.Errorf("%w: the call ended while the batch waited for a permit: %w",
 			replica.ErrUnavailable, err))
 		return false
 	}

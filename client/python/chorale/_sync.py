@@ -49,7 +49,7 @@ def _run(steps: Steps[T]) -> T:
         _wait(step)
 
 
-class _Turn:
+class _Permit:
     def __init__(self) -> None:
         self.lock = threading.RLock()
         self.busy = False  # a call is under way in the thread that holds the lock
@@ -63,18 +63,18 @@ class Publisher:
     """
 
     def __init__(self, core: _publish.Publisher) -> None:
-        self._core, self._turn = core, _publish.PerProcess(_Turn)
+        self._core, self._permit = core, _publish.PerProcess(_Permit)
 
     def _call(self, steps: Callable[[bool], Steps[T]]) -> T:
-        turn, nested = self._turn.get(), False
+        permit, nested = self._permit.get(), False
         try:
-            with turn.lock:
-                nested = turn.busy
+            with permit.lock:
+                nested = permit.busy
                 try:
-                    turn.busy = True
+                    permit.busy = True
                     return _run(steps(nested))
                 finally:
-                    turn.busy = nested
+                    permit.busy = nested
         finally:
             if not nested:
                 self._core.cluster.log()

@@ -45,12 +45,12 @@ __all__ = ["Client", "Consumer", "Publisher", "Subscription", "dial"]
 T = TypeVar("T")
 
 
-class _Turns:
+class _Permits:
     """A first-in, first-out lock. Unlike asyncio.Lock, it works across event loops."""
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
-        self._queue: dict[asyncio.Future[None], None] = {}  # the first one has the turn
+        self._queue: dict[asyncio.Future[None], None] = {}  # the first one has the permit
 
     @asynccontextmanager
     async def take(self) -> AsyncIterator[None]:
@@ -68,7 +68,7 @@ class _Turns:
                 self._first()
 
     def _first(self) -> "asyncio.Future[None] | None":
-        """Wake the call that has the turn, and return it."""
+        """Wake the call that has the permit, and return it."""
         while self._queue:
             first = next(iter(self._queue))
             with suppress(RuntimeError):  # its loop was closed while it was under way
@@ -86,11 +86,11 @@ class Publisher:
     """
 
     def __init__(self, core: _publish.Publisher) -> None:
-        self._core, self._turns = core, _publish.PerProcess(_Turns)
+        self._core, self._permits = core, _publish.PerProcess(_Permits)
 
     async def _call(self, steps: Steps[T]) -> T:
         try:
-            async with self._turns.get().take():
+            async with self._permits.get().take():
                 return await _loop.run(steps)
         finally:
             self._core.cluster.log()

@@ -11,7 +11,7 @@ const maxReading, aheadBytes = 4, 2 << 20
 
 // ahead is what the readers of a call share.
 type ahead struct {
-	reading chan struct{} // has an element for each reader that has a turn
+	reading chan struct{} // has an element for each reader that has a permit
 	waiting atomic.Int64  // bytes
 }
 
@@ -19,8 +19,8 @@ type ahead struct {
 // counts nothing and never waits.
 type Reader struct {
 	*ahead
-	call    *Call
-	hasTurn bool
+	call      *Call
+	hasPermit bool
 }
 
 // NewReader adds a reader to the call.
@@ -36,30 +36,30 @@ func (k *Call) NewReader() *Reader {
 	return &Reader{ahead: k.ahead, call: k}
 }
 
-// Begin waits for the turn to read. It fails only if ctx ends. Call End after the read, even if that has found nothing.
+// Begin waits for a permit to read. It fails only if ctx ends. Call End after the read, even if that has found nothing.
 func (r *Reader) Begin(ctx context.Context) error {
 	if r == nil {
 		return nil
 	}
 	select {
 	case r.reading <- struct{}{}:
-		r.hasTurn = true
+		r.hasPermit = true
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-// End ends the turn, if the reader still has it.
+// End releases the permit, if the reader still has it.
 func (r *Reader) End() {
-	if r != nil && r.hasTurn {
-		r.hasTurn = false
+	if r != nil && r.hasPermit {
+		r.hasPermit = false
 		<-r.reading
 	}
 }
 
-// Pass counts a response while handOver waits for the handler to take it. Unless too much is waiting, the turn ends
-// first.
+// Pass counts a response while handOver waits for the handler to take it. Unless too much is waiting, it releases the
+// permit first.
 func (r *Reader) Pass(response any, handOver func() error) error {
 	if r == nil {
 		return handOver()

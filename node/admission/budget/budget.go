@@ -115,14 +115,14 @@ type account struct {
 	total, unsent, unread atomic.Int64 // unsent includes what is reserved
 	largest               atomic.Int64 // the bytes of the largest recent response; each sweep takes an eighth off
 
-	// Calls that wait for room take turns. The one that has the turn waits for sentSignal.
+	// Calls that wait for room take turns. The one that has the permit waits for sentSignal.
 	waiting    atomic.Int64
-	turn       chan struct{}
+	permit     chan struct{}
 	sentSignal wait.Signal
 }
 
 func newAccount() *account {
-	return &account{turn: make(chan struct{}, 1), sentSignal: wait.NewSignal()}
+	return &account{permit: make(chan struct{}, 1), sentSignal: wait.NewSignal()}
 }
 
 // tenant returns the account of an owner.

@@ -21,7 +21,7 @@ func (k *Call) TryReserve() bool {
 	return k.conn.account.waiting.Load() == 0 && k.reserve()
 }
 
-// Reserve waits until the tenant's unsent responses fit into its share. Calls get their turns in order. It fails only
+// Reserve waits until the tenant's unsent responses fit into its share. Calls get their permits in order. It fails only
 // if ctx ends. The reservation lasts until the next response is counted, Unreserve is called, or the call ends.
 func (k *Call) Reserve(ctx context.Context) error {
 	if k == nil {
@@ -35,8 +35,8 @@ func (k *Call) Reserve(ctx context.Context) error {
 	a.waiting.Add(1)
 	defer a.waiting.Add(-1)
 	select {
-	case a.turn <- struct{}{}:
-		defer func() { <-a.turn }()
+	case a.permit <- struct{}{}:
+		defer func() { <-a.permit }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}

@@ -22,7 +22,7 @@ import (
 const (
 	// checkEvery is how often the leader checks what it isn't told about, while there are unfinished erasures.
 	checkEvery = 250 * time.Millisecond
-	// mergeWait is how long a rewrite leaves the turn to a merge that is due.
+	// mergeWait is how long a rewrite yields to a merge that is due.
 	mergeWait = 10 * time.Second
 )
 
@@ -62,12 +62,12 @@ func (d *Director) Rewrite(ctx context.Context) {
 	for ctx.Err() == nil {
 		e, changed := d.State.Erasures()
 		now := d.Now().UnixNano()
-		wrongClock := now < max(e.Begun().Begun, e.TurnTime)
-		var turn, extra bool
+		wrongClock := now < max(e.Begun().Begun, e.PermitTime)
+		var permit, extra bool
 		settings := d.State.Settings()
 		for _, x := range e.Waiting() {
 			if now >= e.Due(x, settings) || wrongClock {
-				turn, extra = turn || x.Number > e.Turn, extra || x.Number <= e.Turn
+				permit, extra = permit || x.Number > e.Permitted, extra || x.Number <= e.Permitted
 			}
 		}
 		switch {
@@ -77,8 +77,8 @@ func (d *Director) Rewrite(ctx context.Context) {
 		case len(e.Waiting()) == 0:
 			wait.For(ctx, changed)
 			continue
-		case turn || extra:
-			if d.Propose(ctx, raftfsm.BeginErasures{Time: now, Extra: !turn}) == nil {
+		case permit || extra:
+			if d.Propose(ctx, raftfsm.BeginErasures{Time: now, Extra: !permit}) == nil {
 				continue
 			}
 		}

@@ -101,7 +101,7 @@ func (d *Director) lingers(n *retention.Notice) bool {
 		return false
 	}
 	all, _ := d.State.Erasures()
-	if hasHadTurn := n.Erasure <= all.Turn; hasHadTurn {
+	if permitted := n.Erasure <= all.Permitted; permitted {
 		return d.ageOf(n.Time) < minLinger
 	}
 	return d.ageOf(n.Time) < maxLinger

@@ -87,11 +87,11 @@ func appendOlder(newer []Report, r Report) []Report {
 	return append(newer, r)
 }
 
-// waiting reports the erasures that wait for the next turn, and for an extra batch.
+// waiting reports the erasures that wait for the next permit, and for an extra batch.
 func (s Status) waiting() (out []Report) {
 	var next, extra []raftfsm.Erasure
 	for _, x := range s.Waiting() {
-		if x.Number > s.Turn {
+		if x.Number > s.Permitted {
 			next = append(next, x)
 		} else {
 			extra = append(extra, x)

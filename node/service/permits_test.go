@@ -118,7 +118,7 @@ func TestScanOfSessionsEndsWithItsCaller(t *testing.T) {
 	}
 }
 
-// TestTenantHasOneLane checks that a tenant doesn't get more turns by creating tokens.
+// TestTenantHasOneLane checks that a tenant doesn't get more permits by creating tokens.
 func TestTenantHasOneLane(t *testing.T) {
 	r := newRig(t, true)
 	tenant := r.token(r.root, "tenant", adminOf("a/**"))
