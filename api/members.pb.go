@@ -355,10 +355,10 @@ type Member struct {
 	LastSeq   uint64                 `protobuf:"varint,16,opt,name=last_seq,json=lastSeq,proto3" json:"last_seq,omitempty"`
 	// Why the node runs but takes no part in the cluster, and what to do next. Empty for other nodes.
 	Refused string `protobuf:"bytes,17,opt,name=refused,proto3" json:"refused,omitempty"`
-	// The cluster can rely on this node. Quorum.sound_voters counts the voters for which this is true.
-	Sound bool `protobuf:"varint,18,opt,name=sound,proto3" json:"sound,omitempty"`
-	// Why the node isn't sound, as the rest of a sentence about it. Empty if there is no leader.
-	Unsound       string `protobuf:"bytes,19,opt,name=unsound,proto3" json:"unsound,omitempty"`
+	// The cluster can rely on this node. Quorum.healthy_voters counts the voters for which this is true.
+	Healthy bool `protobuf:"varint,18,opt,name=healthy,proto3" json:"healthy,omitempty"`
+	// Why the node isn't healthy, as the rest of a sentence about it. Empty if there is no leader.
+	Unhealthy     string `protobuf:"bytes,19,opt,name=unhealthy,proto3" json:"unhealthy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -512,16 +512,16 @@ func (x *Member) GetRefused() string {
 	return ""
 }
 
-func (x *Member) GetSound() bool {
+func (x *Member) GetHealthy() bool {
 	if x != nil {
-		return x.Sound
+		return x.Healthy
 	}
 	return false
 }
 
-func (x *Member) GetUnsound() string {
+func (x *Member) GetUnhealthy() string {
 	if x != nil {
-		return x.Unsound
+		return x.Unhealthy
 	}
 	return ""
 }
@@ -817,7 +817,7 @@ const file_chorale_v1_members_proto_rawDesc = "" +
 	"\amembers\x18\x01 \x03(\v2\x12.chorale.v1.MemberR\amembers\x12\x1b\n" +
 	"\tleader_id\x18\x02 \x01(\tR\bleaderId\x12\x17\n" +
 	"\anode_id\x18\x03 \x01(\tR\x06nodeId\x12=\n" +
-	"\rfeature_level\x18\x04 \x01(\v2\x18.chorale.v1.FeatureLevelR\ffeatureLevel\"\x9d\x05\n" +
+	"\rfeature_level\x18\x04 \x01(\v2\x18.chorale.v1.FeatureLevelR\ffeatureLevel\"\xa5\x05\n" +
 	"\x06Member\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12+\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x17.chorale.v1.Member.RoleR\x04role\x12:\n" +
@@ -838,9 +838,9 @@ const file_chorale_v1_members_proto_rawDesc = "" +
 	"\n" +
 	"heard_time\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\theardTime\x12\x19\n" +
 	"\blast_seq\x18\x10 \x01(\x04R\alastSeq\x12\x18\n" +
-	"\arefused\x18\x11 \x01(\tR\arefused\x12\x14\n" +
-	"\x05sound\x18\x12 \x01(\bR\x05sound\x12\x18\n" +
-	"\aunsound\x18\x13 \x01(\tR\aunsound\"*\n" +
+	"\arefused\x18\x11 \x01(\tR\arefused\x12\x18\n" +
+	"\ahealthy\x18\x12 \x01(\bR\ahealthy\x12\x1c\n" +
+	"\tunhealthy\x18\x13 \x01(\tR\tunhealthy\"*\n" +
 	"\x04Role\x12\b\n" +
 	"\x04NONE\x10\x00\x12\r\n" +
 	"\tNON_VOTER\x10\x01\x12\t\n" +

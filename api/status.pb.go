@@ -463,8 +463,8 @@ type Quorum struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Voters uint32                 `protobuf:"varint,1,opt,name=voters,proto3" json:"voters,omitempty"`
 	// The voters that could carry on: they answer, keep up with the log, and have their files and free disk space.
-	SoundVoters uint32 `protobuf:"varint,2,opt,name=sound_voters,json=soundVoters,proto3" json:"sound_voters,omitempty"`
-	// How many of the sound voters can fail before publishing stops.
+	HealthyVoters uint32 `protobuf:"varint,2,opt,name=healthy_voters,json=healthyVoters,proto3" json:"healthy_voters,omitempty"`
+	// How many of the healthy voters can fail before publishing stops.
 	SpareVoters   uint32 `protobuf:"varint,3,opt,name=spare_voters,json=spareVoters,proto3" json:"spare_voters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -507,9 +507,9 @@ func (x *Quorum) GetVoters() uint32 {
 	return 0
 }
 
-func (x *Quorum) GetSoundVoters() uint32 {
+func (x *Quorum) GetHealthyVoters() uint32 {
 	if x != nil {
-		return x.SoundVoters
+		return x.HealthyVoters
 	}
 	return 0
 }
@@ -889,8 +889,8 @@ type ScrubStatus struct {
 	// How often all files are read. 0 for never.
 	Every *durationpb.Duration `protobuf:"bytes,1,opt,name=every,proto3" json:"every,omitempty"`
 	// The bytes and files that have passed the check since the node started.
-	Bytes      uint64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	SoundFiles uint64 `protobuf:"varint,3,opt,name=sound_files,json=soundFiles,proto3" json:"sound_files,omitempty"`
+	Bytes       uint64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	IntactFiles uint64 `protobuf:"varint,3,opt,name=intact_files,json=intactFiles,proto3" json:"intact_files,omitempty"`
 	// The number of files that were ever found damaged or missing. The next three fields describe the most recent one.
 	BadFiles      uint64                 `protobuf:"varint,4,opt,name=bad_files,json=badFiles,proto3" json:"bad_files,omitempty"`
 	LastBadFile   string                 `protobuf:"bytes,5,opt,name=last_bad_file,json=lastBadFile,proto3" json:"last_bad_file,omitempty"`
@@ -947,9 +947,9 @@ func (x *ScrubStatus) GetBytes() uint64 {
 	return 0
 }
 
-func (x *ScrubStatus) GetSoundFiles() uint64 {
+func (x *ScrubStatus) GetIntactFiles() uint64 {
 	if x != nil {
-		return x.SoundFiles
+		return x.IntactFiles
 	}
 	return 0
 }
@@ -1564,10 +1564,10 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x1a\n" +
 	"\bseverity\x18\x02 \x01(\tR\bseverity\x12\x18\n" +
 	"\asummary\x18\x03 \x01(\tR\asummary\x12\x12\n" +
-	"\x04text\x18\x04 \x01(\tR\x04text\"f\n" +
+	"\x04text\x18\x04 \x01(\tR\x04text\"j\n" +
 	"\x06Quorum\x12\x16\n" +
-	"\x06voters\x18\x01 \x01(\rR\x06voters\x12!\n" +
-	"\fsound_voters\x18\x02 \x01(\rR\vsoundVoters\x12!\n" +
+	"\x06voters\x18\x01 \x01(\rR\x06voters\x12%\n" +
+	"\x0ehealthy_voters\x18\x02 \x01(\rR\rhealthyVoters\x12!\n" +
 	"\fspare_voters\x18\x03 \x01(\rR\vspareVoters\">\n" +
 	"\x04Jump\x12\x1b\n" +
 	"\tafter_seq\x18\x01 \x01(\x04R\bafterSeq\x12\x19\n" +
@@ -1601,12 +1601,11 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\x06gossip\x18\x06 \x01(\tR\x06gossip\x12\x16\n" +
 	"\x06leader\x18\a \x01(\bR\x06leader\x12\x18\n" +
 	"\aversion\x18\b \x01(\tR\aversion\x12\x18\n" +
-	"\arefused\x18\t \x01(\tR\arefused\"\xf6\x02\n" +
+	"\arefused\x18\t \x01(\tR\arefused\"\xf8\x02\n" +
 	"\vScrubStatus\x12/\n" +
 	"\x05every\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05every\x12\x14\n" +
-	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x1f\n" +
-	"\vsound_files\x18\x03 \x01(\x04R\n" +
-	"soundFiles\x12\x1b\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12!\n" +
+	"\fintact_files\x18\x03 \x01(\x04R\vintactFiles\x12\x1b\n" +
 	"\tbad_files\x18\x04 \x01(\x04R\bbadFiles\x12\"\n" +
 	"\rlast_bad_file\x18\x05 \x01(\tR\vlastBadFile\x12>\n" +
 	"\rlast_bad_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\vlastBadTime\x12&\n" +

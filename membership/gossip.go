@@ -362,7 +362,7 @@ func (g *Gossip) Members() []Member {
 }
 
 // Refused returns the running processes that have a Meta.Refusal and another ID than this node. They aren't among the
-// Members, and gossip under names of their own, because a sound process may have the same ID.
+// Members, and gossip under names of their own, because a healthy process may have the same ID.
 func (g *Gossip) Refused() []Member {
 	g.mu.Lock()
 	defer g.mu.Unlock()

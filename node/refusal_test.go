@@ -39,7 +39,7 @@ func TestStaysUp(t *testing.T) {
 	_, stop := boot(t, c)
 	must.Get(0, stop())
 	recoverNode(t, c.Dir) // for a snapshot
-	sound, unauthenticated := c.Dir, must.Get(certs.Files{CA: c.TLS.CA}.ClientConfig())
+	intact, unauthenticated := c.Dir, must.Get(certs.Files{CA: c.TLS.CA}.ClientConfig())
 	for _, row := range []struct{ file, start, want string }{
 		{"refusal.json", `{"reason": "forked", "text": "the saved text"}`, "the saved text"},
 		{"refusal.json", "{", "refusal.json is damaged"},
@@ -52,7 +52,7 @@ func TestStaysUp(t *testing.T) {
 	} {
 		free := freeAddresses(t, 2)
 		c.Dir, c.API, c.HTTP = t.TempDir(), free[0], free[1]
-		must.Get(0, os.CopyFS(c.Dir, os.DirFS(sound)))
+		must.Get(0, os.CopyFS(c.Dir, os.DirFS(intact)))
 		name := filepath.Join(c.Dir, row.file)
 		f := must.Get(os.OpenFile(append(must.Get(filepath.Glob(name)), name)[0], os.O_WRONLY|os.O_CREATE, 0o600))
 		must.Get(f.WriteString(row.start))
@@ -164,7 +164,7 @@ func TestSalvage(t *testing.T) {
 		publish(t, dial(t, a.API), "a", m)
 	}
 	must.Get(0, stop())
-	sound := c.Dir
+	intact := c.Dir
 	const log = "raft/00000001.wal"
 	for i, row := range []struct {
 		file   string
@@ -177,7 +177,7 @@ func TestSalvage(t *testing.T) {
 		{"raft/stable.db", func(b []byte) []byte { return b[:100] }, 4},
 	} {
 		c.Dir = t.TempDir()
-		must.Get(0, os.CopyFS(c.Dir, os.DirFS(sound)))
+		must.Get(0, os.CopyFS(c.Dir, os.DirFS(intact)))
 		name := filepath.Join(c.Dir, row.file)
 		damaged := row.damage(must.Get(os.ReadFile(name)))
 		must.Get(0, os.WriteFile(name, damaged, 0o600))

@@ -222,7 +222,7 @@ func TestRestoreFindsDamage(t *testing.T) {
 	}
 	f.build()
 	f.must(randomEntries(5, 1)[0])
-	sound := f.snapshot()
+	intact := f.snapshot()
 	g := newFixture(t, 2_000)
 	g.must(randomEntries(4, 12)[0])
 	before := g.snapshot()
@@ -232,21 +232,21 @@ func TestRestoreFindsDamage(t *testing.T) {
 			t.Fatalf("%s: %v", what, err)
 		}
 	}
-	for bit := 0; bit < 8*len(sound); bit += 1 + bit%13 {
-		damaged := bytes.Clone(sound)
+	for bit := 0; bit < 8*len(intact); bit += 1 + bit%13 {
+		damaged := bytes.Clone(intact)
 		damaged[bit/8] ^= 1 << (bit % 8)
 		refused(fmt.Sprint("bit ", bit), damaged)
 	}
-	for n := 0; n < len(sound); n += 1 + n%7 {
-		refused(fmt.Sprint("cut at ", n), sound[:n])
+	for n := 0; n < len(intact); n += 1 + n%7 {
+		refused(fmt.Sprint("cut at ", n), intact[:n])
 	}
-	refused("longer", append(bytes.Clone(sound), 0))
-	refused("twice", append(bytes.Clone(sound), sound...))
+	refused("longer", append(bytes.Clone(intact), 0))
+	refused("twice", append(bytes.Clone(intact), intact...))
 	if !bytes.Equal(g.snapshot(), before) || len(g.halted) > 0 {
 		t.Error("something was changed")
 	}
-	if err := g.restore(sound); err != nil {
-		t.Errorf("the sound one: %v", err)
+	if err := g.restore(intact); err != nil {
+		t.Errorf("the intact one: %v", err)
 	}
 }
 

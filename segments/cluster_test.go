@@ -289,7 +289,7 @@ func (c *cluster) restart(t *testing.T, m *member) {
 }
 
 // spoil breaks a file of a node that is down, or puts another's contents there, unless it is
-// the last sound copy.
+// the last intact copy.
 func (c *cluster) spoil(t *testing.T, m *member) {
 	entries, err := m.fsys.List("data")
 	must.OK(t, err)

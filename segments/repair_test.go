@@ -32,7 +32,7 @@ var damages = map[string]func(d *damaged, name string) error{
 func anyPace(int64) error { return nil }
 
 // TestVerify: every damage to every kind of file is found by reading it, even if
-// a reader has it open. A sound copy repairs it.
+// a reader has it open. An intact copy repairs it.
 func TestVerify(t *testing.T) {
 	for kind, d := range map[string]*damaged{"segment": newDamaged(t), "store": newDamagedRun(t)} {
 		for what, damage := range damages {

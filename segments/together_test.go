@@ -39,7 +39,7 @@ func TestReadersTogether(t *testing.T) {
 		s.compact(t, 0, 6, s.cuts(3))
 		m := s.log.Manifest()
 		bad := m.Files[seed]
-		sound := readFile(t, s.log, bad.Hash)
+		intact := readFile(t, s.log, bad.Hash)
 		for _, cached := range []int64{1, 3000, 64 << 20} {
 			for _, window := range []int{1, 2000, 4 << 20} {
 				l, err := Open(Options{FS: yielding{fsys.Mount()}, Dir: "data", Topics: s.table})
@@ -53,7 +53,7 @@ func TestReadersTogether(t *testing.T) {
 				if got := l.Missing(); !slices.Equal(got, []FileMeta{bad}) {
 					t.Fatalf("missing %v, want %v", got, bad)
 				}
-				must.OK(t, importFile(l, bad, sound))
+				must.OK(t, importFile(l, bad, intact))
 				s.together(t, false)
 			}
 		}

@@ -56,7 +56,7 @@ func (a *Admin) Members(ctx context.Context) (*api.ListMembersResponse, error) {
 }
 
 // ChangeMember returns when the change is committed. Raft's configuration follows within seconds. The error is
-// ErrRefused if the node is unknown, or if the change would leave no sound majority. The call is never repeated.
+// ErrRefused if the node is unknown, or if the change would leave no healthy majority. The call is never repeated.
 func (a *Admin) ChangeMember(ctx context.Context, id string, change MemberChange) error {
 	number := api.ChangeMemberRequest_Change_value[strings.ToUpper(string(change))] // a node refuses 0
 	q := &api.ChangeMemberRequest{NodeId: id, Change: api.ChangeMemberRequest_Change(number)}
@@ -79,7 +79,7 @@ func (a *Admin) TransferLeadership(ctx context.Context, id string) (leader strin
 }
 
 // Drain stops a node gracefully. The node stays a member. Drain returns when the node begins to stop, with the address
-// that the node closes last. The error is ErrRefused if the other sound voters are no majority.
+// that the node closes last. The error is ErrRefused if the other healthy voters are no majority.
 func (a *Admin) Drain(ctx context.Context, id string) (gossipAddress string, err error) {
 	r, err := a.stub.Drain(ctx, &api.DrainRequest{NodeId: id})
 	return r.GetGossipAddress(), err

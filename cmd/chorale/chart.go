@@ -198,7 +198,7 @@ func majorityHasFiles(list []*api.Member) bool {
 			continue
 		}
 		voters++
-		if m.Sound && m.CaughtUp && m.MissingFiles == 0 {
+		if m.Healthy && m.CaughtUp && m.MissingFiles == 0 {
 			complete++
 		}
 	}
@@ -246,7 +246,7 @@ func (r *release) hold(ctx context.Context, id string) error {
 // worthHolding reports whether the majority needs a node now, but won't when the other voters are back.
 func worthHolding(id string, list []*api.Member) bool {
 	var own *api.Member
-	voters, answering, soundOthers := 0, 0, 0
+	voters, answering, healthyOthers := 0, 0, 0
 	wanted := 0 // includes a node that has lost its volume, and doesn't vote again yet
 	for _, m := range list {
 		if m.DesiredRole == api.Member_VOTER {
@@ -262,17 +262,17 @@ func worthHolding(id string, list []*api.Member) bool {
 		}
 		if m.NodeId == id {
 			own = m
-		} else if runs && m.Sound {
-			soundOthers++
+		} else if runs && m.Healthy {
+			healthyOthers++
 		}
 	}
 
 	majority := voters/2 + 1
-	if !own.GetHeard() || wanted <= 2 || soundOthers >= majority {
+	if !own.GetHeard() || wanted <= 2 || healthyOthers >= majority {
 		return false
 	}
 
-	// If all voters run and still have no sound majority, the update may be the repair, for example for full disks.
-	completesMajority := own.Sound && soundOthers+1 == majority
+	// If all voters run and still have no healthy majority, the update may be the repair, for example for full disks.
+	completesMajority := own.Healthy && healthyOthers+1 == majority
 	return completesMajority || answering < voters
 }

@@ -19,7 +19,7 @@ import (
 )
 
 // fakeMembers is a cluster whose members are words: an ID, and ":dead", ":joining", ":lacking" (a file),
-// ":unsound", ":needed" or ":removed". Without words, it has no leader.
+// ":unhealthy", ":needed" or ":removed". Without words, it has no leader.
 // deploy/check runs the hooks with real clusters.
 type fakeMembers struct {
 	words   string
@@ -34,7 +34,7 @@ func (f *fakeMembers) Members(context.Context) (*api.ListMembersResponse, error)
 			NodeId: id, Role: api.Member_VOTER, DesiredRole: api.Member_VOTER, Heard: state != "dead", Gossip: "alive",
 		}
 		m.CaughtUp = m.Heard && state != "lacking"
-		m.Sound = m.CaughtUp && state != "unsound"
+		m.Healthy = m.CaughtUp && state != "unhealthy"
 		if state == "joining" {
 			m.Role = api.Member_NON_VOTER
 		} else if state == "removed" || slices.Contains(f.removed, id) {
@@ -133,10 +133,10 @@ func TestChartHold(t *testing.T) {
 	}{
 		{"c-0 c-1 c-2", "c-ready", false},
 		{"c-0 c-1 c-2:dead", "c-ready", true},
-		{"c-0 c-1 c-2:unsound", "c-ready", true},
-		{"c-0:unsound c-1 c-2", "c-ready", false},
-		{"c-0:unsound c-1 c-2:dead", "c-ready", true},
-		{"c-0:unsound c-1:unsound c-2:unsound", "c-ready", false},
+		{"c-0 c-1 c-2:unhealthy", "c-ready", true},
+		{"c-0:unhealthy c-1 c-2", "c-ready", false},
+		{"c-0:unhealthy c-1 c-2:dead", "c-ready", true},
+		{"c-0:unhealthy c-1:unhealthy c-2:unhealthy", "c-ready", false},
 		{"c-0 c-1 c-2:dead", "broken", true},
 		{"c-0 c-1 c-2:joining", "c-ready", true},
 		{"c-0 c-1 c-2:dead", "", false},

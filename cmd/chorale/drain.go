@@ -25,7 +25,7 @@ cluster, use "chorale members delete".
 
 The systemd unit leaves a drained node stopped. Docker and Kubernetes start it again at once.
 
-The cluster refuses to drain a voter unless the other sound voters are a majority; see
+The cluster refuses to drain a voter unless the other healthy voters are a majority; see
 "chorale members list". It waits a few seconds for them. Use --wait if another node may
 need longer to start.
 

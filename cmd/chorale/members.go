@@ -26,11 +26,11 @@ then becomes a voter. With --non-voter it gets no vote.
 
 The cluster doesn't remove unresponsive nodes, unless the leader was started with
 --remove-dead-after. The cluster refuses changes that would leave it without a majority
-of sound voters.`
+of healthy voters.`
 
 const listMembersLong = `Show the role, health and progress of each node. Removed nodes are listed for a while.
 
-SOUND says whether the cluster can rely on the node. "chorale status" counts the sound voters.
+HEALTHY says whether the cluster can rely on the node. "chorale status" counts the healthy voters.
 
 GOSSIP is alive, dead (it disappeared or failed), left (it was stopped), drained (stopped by
 chorale drain), refused (it must not use its data directory), or unknown.`
@@ -270,10 +270,10 @@ func poll(ctx context.Context, timeout time.Duration, done func(context.Context)
 
 func printMembers(w io.Writer, r *api.ListMembersResponse) error {
 	t := cli.Table(w)
-	fmt.Fprintln(t, "NODE\tROLE\tWANTED\tGOSSIP\tSOUND\tBEHIND\tVERSION\tAPI")
+	fmt.Fprintln(t, "NODE\tROLE\tWANTED\tGOSSIP\tHEALTHY\tBEHIND\tVERSION\tAPI")
 	for _, m := range r.Members {
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
-			m.NodeId, roleOf(m), wantedRole(m), m.Gossip, soundness(m), lagOf(m, r.LeaderId != ""),
+			m.NodeId, roleOf(m), wantedRole(m), m.Gossip, healthOf(m), lagOf(m, r.LeaderId != ""),
 			cmp.Or(m.Version, "-"), cmp.Or(m.ApiAddress, "-"))
 	}
 	if err := t.Flush(); err != nil {
@@ -282,8 +282,8 @@ func printMembers(w io.Writer, r *api.ListMembersResponse) error {
 	for _, m := range r.Members {
 		if m.Refused != "" {
 			fmt.Fprintf(w, "\n%s is refused: %s.\n", m.NodeId, m.Refused)
-		} else if m.Unsound != "" {
-			fmt.Fprintf(w, "\n%s %s.\n", m.NodeId, m.Unsound)
+		} else if m.Unhealthy != "" {
+			fmt.Fprintf(w, "\n%s %s.\n", m.NodeId, m.Unhealthy)
 		}
 	}
 	switch held := r.FeatureLevel.GetHeld(); {
@@ -324,11 +324,11 @@ func wantedRole(m *api.Member) string {
 	return roleName(m.DesiredRole)
 }
 
-func soundness(m *api.Member) string {
+func healthOf(m *api.Member) string {
 	switch {
-	case m.Sound:
+	case m.Healthy:
 		return "yes"
-	case m.Unsound != "":
+	case m.Unhealthy != "":
 		return "no"
 	default:
 		return "-"

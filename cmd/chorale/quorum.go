@@ -30,7 +30,7 @@ can't resume from old positions.
 ` + jumpLong + `
 
 Use the command also after you have restored the disks of all nodes from snapshots, and if a
-majority has damaged Raft logs. It takes the sound part of such a log, and keeps the original.
+majority has damaged Raft logs. It takes the intact part of such a log, and keeps the original.
 
 All other nodes are removed from the cluster. Empty their data directories with "chorale reset"
 before you start the chosen node. Do this even for nodes that seem lost. Otherwise, these nodes

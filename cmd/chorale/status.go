@@ -158,18 +158,18 @@ func (s *statusCmd) ask(ctx context.Context, c *client.Client) ([]cli.NodeStatus
 	return nodes, cli.OneCluster(nodes)
 }
 
-// allCounted reports whether each ready node knows of at least as many sound voters as this command has found.
+// allCounted reports whether each ready node knows of at least as many healthy voters as this command has found.
 func allCounted(nodes []cli.NodeStatus) bool {
-	sound, counted := map[string]bool{}, len(nodes)
+	healthy, counted := map[string]bool{}, len(nodes)
 	for _, n := range nodes {
 		if s := n.Status; n.Err == nil && s.NotReady == "" && s.LeaderId != "" && !s.Disk.GetLow() {
-			counted = min(counted, int(s.Quorum.GetSoundVoters()))
+			counted = min(counted, int(s.Quorum.GetHealthyVoters()))
 			if !nonVoter(s) {
-				sound[s.NodeId] = true
+				healthy[s.NodeId] = true
 			}
 		}
 	}
-	return counted >= len(sound)
+	return counted >= len(healthy)
 }
 
 func nonVoter(s *api.GetStatusResponse) bool {
@@ -380,8 +380,8 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 	fmt.Fprintf(t, "cluster\t%s\n", s.ClusterId)
 	fmt.Fprintf(t, "leader\t%s\n", cmp.Or(leader, "none"))
 	if q, _ := clusterHealth(nodes); q != nil {
-		fmt.Fprintf(t, "voters\t%d of %d sound, can lose %s\n",
-			q.SoundVoters, q.Voters, cli.Plural(uint64(q.SpareVoters), "voter"))
+		fmt.Fprintf(t, "voters\t%d of %d healthy, can lose %s\n",
+			q.HealthyVoters, q.Voters, cli.Plural(uint64(q.SpareVoters), "voter"))
 	}
 	stream := "empty"
 	if jump.ListOf(s.Jumps).Count(0, s.LastSeq) > 0 {

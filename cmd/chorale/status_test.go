@@ -50,7 +50,7 @@ func TestPrintStatus(t *testing.T) {
 			ClusterId: "c1", NodeId: "a", State: "follower", LastSeq: 100, Members: members,
 			LastTime: api.Timestamp(1),
 			Disk:     &api.DiskStatus{FreeBytes: 1 << 30, TotalBytes: 4 << 30},
-			Quorum:   &api.Quorum{Voters: 1, SoundVoters: 1},
+			Quorum:   &api.Quorum{Voters: 1, HealthyVoters: 1},
 			Problems: []*api.Problem{shared, {Severity: "critical", Summary: "b is refused", Text: "hearsay"}},
 		}},
 		{Address: "b:1", Status: &api.GetStatusResponse{
@@ -61,7 +61,7 @@ func TestPrintStatus(t *testing.T) {
 	})
 	const want = `cluster  c1
 leader   none
-voters   1 of 1 sound, can lose 0 voters
+voters   1 of 1 healthy, can lose 0 voters
 stream   seq 0 to 100, the last at 1970-01-01 00:00:00 UTC
 topics   0
 

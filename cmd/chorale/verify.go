@@ -25,7 +25,7 @@ first reads all its files, at 64 MiB per second, and repairs damaged ones. Each 
 its own files regularly (see --scrub-every in "chorale serve"). The newest messages, which
 aren't in a file yet, are not compared.
 
-Files that a node has only in the object store count as sound, even with --deep. To read them,
+Files that a node has only in the object store count as intact, even with --deep. To read them,
 take a backup with --leave-in and run "chorale backup verify".`
 
 type verifyCmd struct {

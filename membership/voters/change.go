@@ -50,7 +50,7 @@ const (
 )
 
 // Patiently repeats an attempt for a few seconds while it is refused because of the state of other voters. During a
-// rolling restart, the previous node often needs a moment until it is sound, and until the others have reconnected.
+// rolling restart, the previous node often needs a moment until it is healthy, and until the others have reconnected.
 func Patiently(ctx context.Context, attempt func() error) error {
 	for until := time.Now().Add(patience); ; {
 		err := attempt()
@@ -154,7 +154,7 @@ func (vs *Voters) finish(ctx context.Context, id raft.ServerID, done string) err
 }
 
 // Transfer transfers leadership to the given voter, or to the best successor if id is "". It returns the new leader.
-// It refuses a voter that isn't sound.
+// It refuses a voter that isn't healthy.
 func (vs *Voters) Transfer(ctx context.Context, id raft.ServerID) (raft.ServerID, error) {
 	unlock, err := vs.begin(ctx)
 	if err != nil {
@@ -171,8 +171,8 @@ func (vs *Voters) Transfer(ctx context.Context, id raft.ServerID) (raft.ServerID
 	if err != nil {
 		return "", err
 	}
-	if v.unsound(target) != "" {
-		return "", v.unsoundSuccessor(target)
+	if v.unhealthy(target) != "" {
+		return "", v.unhealthySuccessor(target)
 	}
 
 	to, err := target.ID, vs.transferTo(ctx, target)
@@ -229,7 +229,7 @@ func (vs *Voters) change(ctx context.Context, c members.Change, check func(view)
 }
 
 // checkNow asks all nodes for their health before it calls check, so that a node that just died doesn't
-// count towards the remaining majority. If the check fails because running nodes lag or aren't sound, checkNow
+// count towards the remaining majority. If the check fails because running nodes lag or aren't healthy, checkNow
 // retries for up to catchUpTimeout.
 func (vs *Voters) checkNow(ctx context.Context, check func(view) error) error {
 	for until := time.Now().Add(catchUpTimeout); ; {

@@ -37,9 +37,9 @@ type Health struct {
 	LastSeq uint64
 	// Ends is true if the node is shutting down.
 	Ends bool
-	// Unsound says why the node couldn't carry on if another one failed, as the rest of a sentence about it.
-	// It is only the node's own part of the answer: use view.unsound.
-	Unsound string `json:",omitempty"`
+	// Unhealthy says why the node couldn't carry on if another one failed, as the rest of a sentence about it.
+	// It is only the node's own part of the answer: use view.unhealthy.
+	Unhealthy string `json:",omitempty"`
 	// Silent is Quorum.Silent if the node leads.
 	Silent []raft.ServerID `json:",omitempty"`
 

@@ -130,8 +130,8 @@ func (vs *Voters) Leave(ctx context.Context) error {
 	})
 }
 
-// MayStop returns a *Refusal unless the sound voters are a majority without this node. It asks the nodes itself, so it
-// also works on a node that Raft doesn't reach.
+// MayStop returns a *Refusal unless the healthy voters are a majority without this node. It asks the nodes itself, so
+// it also works on a node that Raft doesn't reach.
 func (vs *Voters) MayStop(ctx context.Context) error {
 	v := vs.view()
 	if self, member := v.find(vs.ID); !member || !v.stays(self) {
@@ -143,18 +143,18 @@ func (vs *Voters) MayStop(ctx context.Context) error {
 			vs.ID)}
 	}
 
-	q := Quorum{Voters: len(v.voters), Unsound: v.withAnswers(vs.everyHealth(ctx)).unsoundVoters(vs.ID)}
+	q := Quorum{Voters: len(v.voters), Unhealthy: v.withAnswers(vs.everyHealth(ctx)).unhealthyVoters(vs.ID)}
 	if q.Spare() > 0 {
 		return nil
 	}
 
 	advice := "add another voter first"
-	if len(q.Unsound) > 0 {
-		advice = strings.Join(q.Unsound, "; ") + ". Repair that first (see chorale status)"
+	if len(q.Unhealthy) > 0 {
+		advice = strings.Join(q.Unhealthy, "; ") + ". Repair that first (see chorale status)"
 	}
 	return &Refusal{ReasonQuorum, fmt.Sprintf(
-		"without node %s, too few voters would be sound (%d of %d, but the cluster needs %d): %s",
-		vs.ID, q.Sound()-1, q.Voters, q.Majority(), advice)}
+		"without node %s, too few voters would be healthy (%d of %d, but the cluster needs %d): %s",
+		vs.ID, q.Healthy()-1, q.Voters, q.Majority(), advice)}
 }
 
 // withAnswers returns a copy of the view whose reports are the given answers. It leaves out those that the leader
@@ -169,7 +169,7 @@ func (v view) withAnswers(nodes map[raft.ServerID]Health) view {
 	return v
 }
 
-// canElectWithout reports whether enough other voters keep running to elect a leader. They needn't be sound: a node
+// canElectWithout reports whether enough other voters keep running to elect a leader. They needn't be healthy: a node
 // that stops in any case should hand over whenever an election can succeed.
 func (v view) canElectWithout(id raft.ServerID, nodes map[raft.ServerID]Health) bool {
 	run := 0

@@ -104,7 +104,7 @@ func (v view) next() (step, bool) {
 	return step{}, false
 }
 
-// due reports whether a server must be removed, demoted or promoted, and why. A member may vote when it is sound, has
+// due reports whether a server must be removed, demoted or promoted, and why. A member may vote when it is healthy, has
 // all data files, has applied its own record, and has been caught up with the log for v.steady.
 func (v view) due(kind stepKind, s raft.Server) (why string, due bool) {
 	m, known := v.list.Find(string(s.ID))
@@ -117,7 +117,7 @@ func (v view) due(kind stepKind, s raft.Server) (why string, due bool) {
 	}
 	r := v.reports[s.ID]
 	steady := v.now.Sub(r.CaughtUpSince)
-	ready := v.unsound(s) == "" && !r.CaughtUpSince.IsZero() && steady >= v.steady && r.Undurable == 0 &&
+	ready := v.unhealthy(s) == "" && !r.CaughtUpSince.IsZero() && steady >= v.steady && r.Undurable == 0 &&
 		r.Incarnation == m.Incarnation && r.Applied >= m.Changed
 	return fmt.Sprintf("it has been caught up for %v", steady.Round(time.Millisecond)), m.Voter && !m.Removed && !votes &&
 		ready
@@ -172,7 +172,7 @@ func (v view) worksWithout(gone raft.Server) bool {
 }
 
 // mayLose returns an error if the cluster still needs a node. A majority of the remaining voters
-// must be sound and know the current configuration. That majority must also have all files, because the leaving node
+// must be healthy and know the current configuration. That majority must also have all files, because the leaving node
 // may hold the last copy of a file, even if it doesn't vote.
 func (v view) mayLose(id raft.ServerID) error {
 	m, _ := v.list.Find(string(id))
@@ -187,7 +187,7 @@ func (v view) mayLose(id raft.ServerID) error {
 	leaving, _ := v.find(id)
 	harmless := !alive || leaving.Suffrage != raft.Voter
 
-	var unsound []string
+	var unhealthy []string
 	var behind, incomplete []raft.ServerID
 	voters := 0
 	for _, s := range v.servers {
@@ -196,7 +196,7 @@ func (v view) mayLose(id raft.ServerID) error {
 		}
 		voters++
 
-		r, why := v.reports[s.ID], v.unsound(s)
+		r, why := v.reports[s.ID], v.unhealthy(s)
 		answers := r.Fresh(v.now)
 		excused := harmless && answers && r.Leader == v.self
 		switch {
@@ -205,7 +205,7 @@ func (v view) mayLose(id raft.ServerID) error {
 		case answers && alive && r.Undurable > 0:
 			incomplete = append(incomplete, s.ID)
 		case why != "" && !excused:
-			unsound = append(unsound, fmt.Sprintf("%s %s", s.ID, why))
+			unhealthy = append(unhealthy, fmt.Sprintf("%s %s", s.ID, why))
 		}
 	}
 
@@ -219,10 +219,10 @@ func (v view) mayLose(id raft.ServerID) error {
 				id, n, voters, would, majority, advice),
 		}
 	}
-	n := voters - len(unsound)
+	n := voters - len(unhealthy)
 	if n < majority {
-		return refuse(ReasonQuorum, n, "be sound",
-			strings.Join(unsound, "; ")+". Repair that first, or stop and remove that node instead")
+		return refuse(ReasonQuorum, n, "be healthy",
+			strings.Join(unhealthy, "; ")+". Repair that first, or stop and remove that node instead")
 	}
 	// A Raft node only votes for candidates that are voters in its own configuration. So if all nodes that know the
 	// current configuration leave or fail, the remaining nodes may be unable to elect a leader.
@@ -280,8 +280,8 @@ func (v view) successor(id raft.ServerID) (raft.Server, error) {
 		return s, &Refusal{ReasonNotVoter, fmt.Sprintf("node %s can't lead because it isn't a voter: promote it first", id)}
 	case id == v.self:
 		return s, nil
-	case v.unsound(s) != "":
-		return s, v.unsoundSuccessor(s)
+	case v.unhealthy(s) != "":
+		return s, v.unhealthySuccessor(s)
 	case r.CaughtUpSince.IsZero():
 		return s, &Refusal{
 			ReasonBehind,
@@ -298,22 +298,22 @@ func (v view) successor(id raft.ServerID) (raft.Server, error) {
 	return s, nil
 }
 
-// unsoundSuccessor returns the refusal to make an unsound voter the leader.
-func (v view) unsoundSuccessor(s raft.Server) error {
+// unhealthySuccessor returns the refusal to make an unhealthy voter the leader.
+func (v view) unhealthySuccessor(s raft.Server) error {
 	return &Refusal{ReasonBehind, fmt.Sprintf(
-		"node %s can't lead because it %s: repair that first (see chorale status)", s.ID, v.unsound(s))}
+		"node %s can't lead because it %s: repair that first (see chorale status)", s.ID, v.unhealthy(s))}
 }
 
-// bestSuccessor returns the voter with the smallest lag. It prefers sound voters, and then those with a correct clock.
-// An unsound one is still better than none if the leader stops, or is faulty itself.
+// bestSuccessor returns the voter with the smallest lag. It prefers healthy voters, and then those with a correct
+// clock. An unhealthy one is still better than none if the leader stops, or is faulty itself.
 func (v view) bestSuccessor() (best raft.Server, err error) {
 	if v.others(v.self) == 0 {
 		return best, &Refusal{ReasonLastVoter, "there is no other voter: add one first"}
 	}
 
 	better := func(a, b raft.Server) bool {
-		if sound := v.unsound(a) == ""; sound != (v.unsound(b) == "") {
-			return sound
+		if healthy := v.unhealthy(a) == ""; healthy != (v.unhealthy(b) == "") {
+			return healthy
 		}
 		if wrong := v.wrongClock(a.ID); wrong != v.wrongClock(b.ID) {
 			return !wrong

@@ -15,20 +15,20 @@ const QuorumLifetime = 10 * time.Second
 // Quorum says which members the leader can count on. It is zero if that is unknown. It is immutable.
 type Quorum struct {
 	Voters int
-	// Unsound has a sentence for each voter that couldn't carry on if another one failed.
-	Unsound []string `json:",omitempty"`
+	// Unhealthy has a sentence for each voter that couldn't carry on if another one failed.
+	Unhealthy []string `json:",omitempty"`
 	// Silent lists the members that don't answer, including those without a vote.
 	Silent []raft.ServerID `json:",omitempty"`
 }
 
-// Sound returns how many voters could carry on.
-func (q Quorum) Sound() int { return q.Voters - len(q.Unsound) }
+// Healthy returns how many voters could carry on.
+func (q Quorum) Healthy() int { return q.Voters - len(q.Unhealthy) }
 
 // Majority returns how many voters the cluster needs.
 func (q Quorum) Majority() int { return q.Voters/2 + 1 }
 
-// Spare returns how many of the sound voters can fail before publishing stops.
-func (q Quorum) Spare() int { return max(q.Sound()-q.Majority(), 0) }
+// Spare returns how many of the healthy voters can fail before publishing stops.
+func (q Quorum) Spare() int { return max(q.Healthy()-q.Majority(), 0) }
 
 // Quorum returns the result of this leader's latest round of health requests.
 func (vs *Voters) Quorum() Quorum {
@@ -47,10 +47,10 @@ func (vs *Voters) count(running map[raft.ServerID]bool, took time.Duration) {
 		v = v.withAliveOnly(running)
 	}
 
-	q := Quorum{Voters: len(v.voters), Unsound: v.unsoundVoters("")}
-	unsound := make(map[raft.ServerID]string)
+	q := Quorum{Voters: len(v.voters), Unhealthy: v.unhealthyVoters("")}
+	unhealthy := make(map[raft.ServerID]string)
 	for _, s := range v.servers {
-		unsound[s.ID] = v.unsound(s)
+		unhealthy[s.ID] = v.unhealthy(s)
 		if r := v.reports[s.ID]; !r.Fresh(v.now) && v.now.Sub(r.Joined) > aliveTime {
 			q.Silent = append(q.Silent, s.ID)
 		}
@@ -58,35 +58,35 @@ func (vs *Voters) count(running map[raft.ServerID]bool, took time.Duration) {
 
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
-	vs.quorum, vs.unsound, vs.counted = q, unsound, v.now
+	vs.quorum, vs.unhealthy, vs.counted = q, unhealthy, v.now
 }
 
-// Unsound says why a member wasn't sound when this leader counted its Quorum, or returns "" if it was.
-func (vs *Voters) Unsound(id raft.ServerID) string {
+// Unhealthy says why a member wasn't healthy when this leader counted its Quorum, or returns "" if it was.
+func (vs *Voters) Unhealthy(id raft.ServerID) string {
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
 
-	why, asked := vs.unsound[id]
+	why, asked := vs.unhealthy[id]
 	if !asked || time.Since(vs.counted) > QuorumLifetime {
 		return "hasn't been asked by the leader yet"
 	}
 	return why
 }
 
-// unsound says why the cluster can't rely on a member, as the rest of a sentence about it. It returns "" for a sound
-// member.
+// unhealthy says why the cluster can't rely on a member, as the rest of a sentence about it. It returns "" for a
+// healthy member.
 //
 // This is the only definition of a member's health. All reports and guards use it, so that they can't disagree. An
 // answer alone isn't enough: a voter with a full disk answers, but publishing stops as soon as the majority needs it.
-func (v view) unsound(s raft.Server) string {
-	return cmp.Or(v.excluded(s), v.reports[s.ID].Unsound)
+func (v view) unhealthy(s raft.Server) string {
+	return cmp.Or(v.excluded(s), v.reports[s.ID].Unhealthy)
 }
 
-// unsoundVoters returns a sentence for each unsound voter, except for the given one.
-func (v view) unsoundVoters(except raft.ServerID) (sentences []string) {
+// unhealthyVoters returns a sentence for each unhealthy voter, except for the given one.
+func (v view) unhealthyVoters(except raft.ServerID) (sentences []string) {
 	for _, id := range v.voters {
 		s, _ := v.find(id)
-		if why := v.unsound(s); why != "" && id != except {
+		if why := v.unhealthy(s); why != "" && id != except {
 			sentences = append(sentences, fmt.Sprintf("%s %s", id, why))
 		}
 	}

@@ -13,7 +13,7 @@ import (
 // Raft itself would keep the leader.
 //
 // A majority of all voters must show the fault. That majority can elect a leader alone, and a faulty follower can't
-// depose a sound leader.
+// depose a healthy leader.
 func (v view) unfit() string {
 	own := v.reports[v.self].Health
 	unreached, uncopied := 0, 0

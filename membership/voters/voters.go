@@ -103,14 +103,14 @@ type Voters struct {
 	// unsettled is true if a change may still be committed, although its caller has given up. Voters.changing guards it.
 	unsettled bool
 
-	mu      sync.Mutex
-	reports map[raft.ServerID]Report
-	clocks  clockComparison
-	quorum  Quorum
-	unsound map[raft.ServerID]string // the result of view.unsound for each server, at that count
-	counted time.Time                // when the quorum was counted
-	asked   chan struct{}            // closed and replaced after each round of health requests
-	hurry   wait.Signal              // WithMajority sends on it to start the next round early
+	mu        sync.Mutex
+	reports   map[raft.ServerID]Report
+	clocks    clockComparison
+	quorum    Quorum
+	unhealthy map[raft.ServerID]string // the result of view.unhealthy for each server, at that count
+	counted   time.Time                // when the quorum was counted
+	asked     chan struct{}            // closed and replaced after each round of health requests
+	hurry     wait.Signal              // WithMajority sends on it to start the next round early
 }
 
 // New returns the Voters of a node. Call Lead when the node becomes the leader.

@@ -30,8 +30,8 @@ var noon = time.Date(2030, 1, 1, 12, 0, 0, 0, time.UTC)
 //	... lag=ENTRIES               committed entries that it has not applied
 //	... undurable=FILES           files of the manifest that aren't on its disk
 //	... voters=ID                 the voters in its log; the greatest ID stands for the newest configuration
-//	... full                      it is unsound, but follows the leader
-//	... cut                       it is unsound, and has no leader
+//	... full                      it is unhealthy, but follows the leader
+//	... cut                       it is unhealthy, and has no leader
 //	... new                       it has not applied its own record yet
 //	... other                     its data directory isn't the one in the list
 //	... features=LEVEL            highest level that its version supports, 1 by default
@@ -68,9 +68,9 @@ func parse(t *testing.T, input string) view {
 			case "undurable":
 				n.Undurable = seconds
 			case "full":
-				n.Unsound, n.Leader = "has a nearly full disk", v.self
+				n.Unhealthy, n.Leader = "has a nearly full disk", v.self
 			case "cut":
-				n.Unsound = "is not ready"
+				n.Unhealthy = "is not ready"
 			case "new":
 				n.Applied = 0
 			case "other":

@@ -71,7 +71,7 @@ func TestIncremental(t *testing.T) {
 	c.publish(25)
 	first := c.mustTake(to)
 	files := len(c.history.Manifest().Files)
-	if first.Seq != 25 || first.Copied != files || first.Kept != 0 || files < 2 || sound(t, to) != 25 {
+	if first.Seq != 25 || first.Copied != files || first.Kept != 0 || files < 2 || checkIntact(t, to) != 25 {
 		t.Fatalf("first: %+v of %d files", first, files)
 	}
 	c.publish(25)
@@ -87,7 +87,7 @@ func TestIncremental(t *testing.T) {
 		States:      1,
 		CopiedBytes: second.CopiedBytes,
 	}
-	if !reflect.DeepEqual(second, want) || sound(t, to) != 50 {
+	if !reflect.DeepEqual(second, want) || checkIntact(t, to) != 50 {
 		t.Errorf("second: %+v, want %+v", second, want)
 	}
 	third := c.mustTake(to)
@@ -102,7 +102,7 @@ func TestIncremental(t *testing.T) {
 // TestNothingYet: a cluster without messages can be backed up.
 func TestNothingYet(t *testing.T) {
 	c, to := newCluster(t, 1), disk.NewMem(1)
-	if took := c.mustTake(to); took.Seq != 0 || took.Files != 0 || sound(t, to) != 0 {
+	if took := c.mustTake(to); took.Seq != 0 || took.Files != 0 || checkIntact(t, to) != 0 {
 		t.Errorf("%+v", took)
 	}
 	if err := restore(to, &target{fs: disk.NewMem(1)}); err != nil {
@@ -123,7 +123,7 @@ func TestFilesThatGo(t *testing.T) {
 		}
 	}
 	took := c.mustTake(to)
-	if took.States != 2 || took.Seq != 48 || sound(t, to) != 48 {
+	if took.States != 2 || took.Seq != 48 || checkIntact(t, to) != 48 {
 		t.Errorf("%+v", took)
 	}
 	if took.Copied+took.Kept != took.Files {
@@ -134,7 +134,7 @@ func TestFilesThatGo(t *testing.T) {
 	c.afterState = c.lose
 	_, err := c.take(to)
 	if !errors.Is(err, fs.ErrNotExist) || !strings.Contains(err.Error(), "name all nodes with --addr") ||
-		sound(t, to) != 48 {
+		checkIntact(t, to) != 48 {
 		t.Errorf("a file that no node has: %v", err)
 	}
 }
@@ -177,7 +177,7 @@ func TestOutage(t *testing.T) {
 	} {
 		to := disk.NewMem(1)
 		_, err := Take{To: to, Source: &test.source, Pause: 1, Outage: errRestarting}.Run(t.Context())
-		if !errors.Is(err, test.want) || err == nil && sound(t, to) != 40 {
+		if !errors.Is(err, test.want) || err == nil && checkIntact(t, to) != 40 {
 			t.Errorf("got %v, want %v", err, test.want)
 		}
 	}
@@ -291,12 +291,12 @@ func TestDamage(t *testing.T) {
 				if again, err := c.take(to); err != nil || again.Copied+again.Kept != again.Files {
 					t.Errorf("%s %s: %+v %v", how, name, again, err)
 				}
-				sound(t, to)
+				checkIntact(t, to)
 			}
 			if err := to.PutFile(name, whole); err != nil {
 				t.Fatal(err)
 			}
-			sound(t, to)
+			checkIntact(t, to)
 		}
 	}
 	// The way out that a damaged description names.
@@ -310,7 +310,7 @@ func TestDamage(t *testing.T) {
 	if err := to.Rename(descriptionFile, unfinishedFile); err != nil {
 		t.Fatal(err)
 	}
-	if again := c.mustTake(to); again.Copied != 0 || sound(t, to) != 25 {
+	if again := c.mustTake(to); again.Copied != 0 || checkIntact(t, to) != 25 {
 		t.Errorf("after that: %+v", again)
 	}
 }

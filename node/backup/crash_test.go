@@ -58,7 +58,7 @@ func interrupt(t *testing.T, earlier bool, fault string, seed uint64) bool {
 	case d.Seq != was && d.Seq != was+20, failed == nil && d.Seq != was+20:
 		t.Fatalf("%s, earlier %v: the backup is of seq %d", fault, earlier, d.Seq)
 	}
-	if took := c.mustTake(m.Mount()); sound(t, m.Mount()) != was+20 || took.Copied+took.Kept != took.Files {
+	if took := c.mustTake(m.Mount()); checkIntact(t, m.Mount()) != was+20 || took.Copied+took.Kept != took.Files {
 		t.Fatalf("%s, earlier %v: the next run: %+v", fault, earlier, took)
 	}
 	if names := namesIn(t, m, "."); len(names) != 3 {

@@ -46,8 +46,8 @@ func restoreWith(from disk.FS, to *target, keys ...age.Identity) error {
 	return err
 }
 
-// soundWith checks that a key verifies and restores a backup, and returns its seq.
-func soundWith(t *testing.T, fsys disk.FS, key age.Identity) uint64 {
+// checkIntactWith checks that a key verifies and restores a backup, and returns its seq.
+func checkIntactWith(t *testing.T, fsys disk.FS, key age.Identity) uint64 {
 	t.Helper()
 	d, bad, err := Verify(t.Context(), fsys, nil, nil, key)
 	if err != nil || len(bad) > 0 {
@@ -102,7 +102,7 @@ func TestEncryptedIncremental(t *testing.T) {
 		if second.Kept != first.Files-1 || second.Removed != 1 || second.Copied == 0 {
 			t.Errorf("%s: after a backup of %d files: %+v", name, first.Files, second)
 		}
-		if soundWith(t, open(), key) != 65 || soundWith(t, open(), spare) != 65 {
+		if checkIntactWith(t, open(), key) != 65 || checkIntactWith(t, open(), spare) != 65 {
 			t.Errorf("%s: messages are missing", name)
 		}
 		files := contents(t, open())
@@ -137,7 +137,7 @@ func TestChangeOfRecipients(t *testing.T) {
 		t.Error("a classic key has weakened a post-quantum one")
 	}
 	took := c.mustTakeFor(m, next.Recipient())
-	if files := contents(t, m); took.Kept != 0 || len(files) != 2*took.Files+2 || soundWith(t, m, next) != 30 {
+	if files := contents(t, m); took.Kept != 0 || len(files) != 2*took.Files+2 || checkIntactWith(t, m, next) != 30 {
 		t.Errorf("%+v: %v", took, slices.Sorted(maps.Keys(files)))
 	}
 	for _, keys := range [][]age.Identity{nil, {old}} {
@@ -189,7 +189,7 @@ func TestEncryptedDamage(t *testing.T) {
 			if took := c.mustTakeFor(m, key.Recipient()); !state && (took.Bad != 1 || took.Copied != 1) {
 				t.Errorf("%s: the next backup: %+v", kind, took)
 			}
-			soundWith(t, m, key)
+			checkIntactWith(t, m, key)
 		}
 	}
 	if err := m.Remove(encryptedData(contents(t, m))[0]); err != nil {
@@ -226,12 +226,12 @@ func TestEncryptedInterrupted(t *testing.T) {
 		m.ClearFaults()
 		m.Crash()
 		if _, _, err := Verify(t.Context(), m.Mount(), nil, nil, next); errors.Is(err, ErrKey) && failed != nil {
-			soundWith(t, m.Mount(), old)
+			checkIntactWith(t, m.Mount(), old)
 		} else {
-			soundWith(t, m.Mount(), next)
+			checkIntactWith(t, m.Mount(), next)
 		}
 		took := c.mustTakeFor(m.Mount(), next.Recipient())
-		if files := contents(t, m.Mount()); soundWith(t, m.Mount(), next) != 20 || len(files) != 2*took.Files+2 {
+		if files := contents(t, m.Mount()); checkIntactWith(t, m.Mount(), next) != 20 || len(files) != 2*took.Files+2 {
 			t.Fatalf("after %d calls: %v", calls, slices.Sorted(maps.Keys(files)))
 		}
 	}
@@ -263,7 +263,7 @@ func TestUnfinishedStaysEncrypted(t *testing.T) {
 	if _, err := c.take(m); err == nil || !strings.Contains(err.Error(), "clear text") {
 		t.Fatalf("without recipients: %v", err)
 	}
-	if took := c.mustTakeFor(m, key.Recipient()); took.Copied > 0 || soundWith(t, m, key) != 30 {
+	if took := c.mustTakeFor(m, key.Recipient()); took.Copied > 0 || checkIntactWith(t, m, key) != 30 {
 		t.Errorf("%+v", took)
 	}
 }

@@ -157,8 +157,8 @@ func (c *cluster) mustTake(to disk.FS) Taken {
 	return took
 }
 
-// sound checks that a backup is intact, and returns its seq.
-func sound(t *testing.T, fsys disk.FS) uint64 {
+// checkIntact checks that a backup is intact, and returns its seq.
+func checkIntact(t *testing.T, fsys disk.FS) uint64 {
 	t.Helper()
 	d, bad, err := verify(fsys)
 	if err != nil || len(bad) > 0 {

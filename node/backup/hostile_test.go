@@ -47,7 +47,7 @@ func TestPlantedFiles(t *testing.T) {
 				t.Errorf("%s at %s: restore: %v", kind, name, err)
 			}
 			if _, err := c.take(fsys); err == nil {
-				sound(t, fsys)
+				checkIntact(t, fsys)
 			}
 			entries, _ := os.ReadDir(outside)
 			if b, _ := os.ReadFile(victim); string(b) != "precious" || len(entries) != 1 {

@@ -48,7 +48,7 @@ func TestRemote(t *testing.T) {
 	}
 	to := &target{fs: disk.NewMem(2)}
 	if err := restore(reading(t, store), to); err != nil || to.bootstrapped.LastSeq != 60 ||
-		sound(t, reading(t, store)) != 60 {
+		checkIntact(t, reading(t, store)) != 60 {
 		t.Errorf("restore: %v", err)
 	}
 }
@@ -65,12 +65,12 @@ func TestRemoteFaults(t *testing.T) {
 			c.afterState = func() { store.Set(fault) }
 			_, err := c.take(to)
 			store.Set(faulty.None)
-			if seq := sound(t, reading(t, store)); err == nil && seq != 40 || (err == nil) != (fault == faulty.Slow) {
+			if seq := checkIntact(t, reading(t, store)); err == nil && seq != 40 || (err == nil) != (fault == faulty.Slow) {
 				t.Errorf("%s: got %v, and a backup up to seq %d", fault, err, seq)
 			}
 			c.afterState = nil
 			c.mustTake(claimed(t, store))
-			if sound(t, reading(t, store)) != 40 {
+			if checkIntact(t, reading(t, store)) != 40 {
 				t.Errorf("%s: the next run is incomplete", fault)
 			}
 		})
@@ -101,7 +101,7 @@ func TestTakenOver(t *testing.T) {
 	if _, err := c.take(claimed(t, store)); !errors.Is(err, ErrTakenOver) {
 		t.Errorf("got %v", err)
 	}
-	if seq := sound(t, reading(t, store)); seq != 40 {
+	if seq := checkIntact(t, reading(t, store)); seq != 40 {
 		t.Errorf("the backup ends at seq %d, want 40", seq)
 	}
 }

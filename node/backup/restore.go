@@ -102,10 +102,10 @@ func (r Restore) checkObjects(ctx context.Context, d Description, saved *raftfsm
 
 // copyFiles copies the data files that the target lacks.
 func (r Restore) copyFiles(ctx context.Context, to Target, m segments.Manifest, e *Encryption) error {
-	sound, want := make(map[string]bool), int64(0)
+	intact, want := make(map[string]bool), int64(0)
 	for f, p := range eachFile(ctx, m, nil) {
 		if check(to.Files(), to.Dir(), f, p) == nil {
-			sound[f.Name()] = true
+			intact[f.Name()] = true
 		} else {
 			want += f.Bytes
 		}
@@ -117,7 +117,7 @@ func (r Restore) copyFiles(ctx context.Context, to Target, m segments.Manifest, 
 		return err
 	}
 	for f, p := range eachFile(ctx, m, r.Progress) {
-		if sound[f.Name()] {
+		if intact[f.Name()] {
 			continue
 		}
 		if err := ctx.Err(); err != nil {

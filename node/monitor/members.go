@@ -20,8 +20,8 @@ func Members(r *replica.Replica, gossip []*api.MemberStatus, leader raft.ServerI
 		addReports(list, r.Voters().Reports())
 		for id, m := range list {
 			if m.Role != api.Member_NONE {
-				m.Unsound = r.Voters().Unsound(raft.ServerID(id))
-				m.Sound = m.Unsound == ""
+				m.Unhealthy = r.Voters().Unhealthy(raft.ServerID(id))
+				m.Healthy = m.Unhealthy == ""
 			}
 		}
 	}

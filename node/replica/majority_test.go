@@ -190,7 +190,7 @@ func TestDeviantLeader(t *testing.T) {
 		c.traffic(next, 2*maxMemtables)
 		c.sameEverywhere()
 		if c.leader() != next {
-			t.Error("the sound leader has handed over")
+			t.Error("the healthy leader has handed over")
 		}
 	})
 }

@@ -86,12 +86,12 @@ func (r *Replica) Health() voters.Health {
 	h.Applied = r.raft.Progress().Applied
 	h.Voters = voters.Of(r.raft.Servers())
 	h.Leader = r.raft.Elected()
-	h.Unsound = r.unsound(h)
+	h.Unhealthy = r.unhealthy(h)
 	return h
 }
 
-// unsound returns Health.Unsound, given the other fields.
-func (r *Replica) unsound(h voters.Health) string {
+// unhealthy returns Health.Unhealthy, given the other fields.
+func (r *Replica) unhealthy(h voters.Health) string {
 	switch ready := r.Readiness(); {
 	case !ready.Ready():
 		return "is not ready (" + ready.Text + ")"

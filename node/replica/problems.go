@@ -86,21 +86,21 @@ func quorumProblems(q voters.Quorum, known []status.Problem) (list []status.Prob
 		}
 	}
 	noSpare := "one more failure stops the cluster"
-	if q.Sound() < q.Majority() {
-		noSpare = "too few voters are sound"
+	if q.Healthy() < q.Majority() {
+		noSpare = "too few voters are healthy"
 	}
 	switch {
 	case q.Voters == 0 || q.Spare() > 0:
 	case q.Voters == 1:
 		add(status.KindSingleVoter, status.Note, "the cluster has only one voter",
 			"to survive a failure, add two nodes with chorale serve --join")
-	case len(q.Unsound) == 0:
+	case len(q.Unhealthy) == 0:
 		add(status.KindNoSpareVoter, status.Warning, noSpare,
 			"it has two voters, and needs both. Add a third node with chorale serve --join")
 	default:
 		add(status.KindNoSpareVoter, status.Warning, noSpare,
 			fmt.Sprintf("it needs %d of its %d voters, and %s. Don't stop another node",
-				q.Majority(), q.Voters, strings.Join(q.Unsound, "; ")))
+				q.Majority(), q.Voters, strings.Join(q.Unhealthy, "; ")))
 	}
 	return list
 }

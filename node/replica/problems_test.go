@@ -103,9 +103,9 @@ func (c *cluster) followers() (a, b *testNode) {
 	return c.nodes[(i+1)%3], c.nodes[(i+2)%3]
 }
 
-// TestUnsoundVoter checks that a voter that couldn't carry on is neither counted nor ready, and that the others stay
+// TestUnhealthyVoter checks that a voter that couldn't carry on is neither counted nor ready, and that the others stay
 // ready and say why.
-func TestUnsoundVoter(t *testing.T) {
+func TestUnhealthyVoter(t *testing.T) {
 	for why, harm := range map[string]func(leader, n *testNode){
 		"doesn't answer":           func(_, n *testNode) { n.mute() },
 		"has a nearly full disk":   func(_, n *testNode) { n.full(true) },

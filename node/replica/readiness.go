@@ -132,8 +132,8 @@ func (r *Replica) counts(s *status.Status) status.Readiness {
 		why = "its last address is silent, and the leader hasn't confirmed yet that its data directory is the newest copy"
 	case !votes && (m.Voter || !listed):
 		why = "it doesn't vote yet: the leader promotes it when it has all files and keeps up with the log"
-	// Without a sound majority, publishing has stopped anyway. Readers and chorale retention set still need the node.
-	case votes && s.Disk.Low && s.Role != status.RoleLeader && s.Quorum.Sound() >= s.Quorum.Majority():
+	// Without a healthy majority, publishing has stopped anyway. Readers and chorale retention set still need the node.
+	case votes && s.Disk.Low && s.Role != status.RoleLeader && s.Quorum.Healthy() >= s.Quorum.Majority():
 		why = "its disk is nearly full, so the cluster needs the other voters"
 	default:
 		return status.Readiness{}

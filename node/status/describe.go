@@ -94,7 +94,7 @@ func quorumStatus(q voters.Quorum) *api.Quorum {
 	if q.Voters == 0 {
 		return nil
 	}
-	return &api.Quorum{Voters: uint32(q.Voters), SoundVoters: uint32(q.Sound()), SpareVoters: uint32(q.Spare())}
+	return &api.Quorum{Voters: uint32(q.Voters), HealthyVoters: uint32(q.Healthy()), SpareVoters: uint32(q.Spare())}
 }
 
 func diskStatus(s disk.SpaceStatus) *api.DiskStatus {
@@ -111,7 +111,7 @@ func scrubStatus(s repair.ScrubStatus) *api.ScrubStatus {
 	return &api.ScrubStatus{
 		Every:         api.Duration(s.Every),
 		Bytes:         uint64(s.Bytes),
-		SoundFiles:    uint64(s.Sound),
+		IntactFiles:   uint64(s.Intact),
 		BadFiles:      uint64(s.Bad),
 		LastBadFile:   s.LastBad.File,
 		LastBadTime:   timestamp(s.LastBad.Time),

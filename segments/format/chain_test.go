@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestSoundHeaderOfAnotherFile checks that the footer's checksum detects a valid header from another file.
-func TestSoundHeaderOfAnotherFile(t *testing.T) {
+// TestIntactHeaderOfAnotherFile checks that the footer's checksum detects a valid header from another file.
+func TestIntactHeaderOfAnotherFile(t *testing.T) {
 	b := small(t, 1, 10)
 	h, err := DecodeHeader(b)
 	if err != nil {

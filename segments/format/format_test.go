@@ -21,7 +21,7 @@ func small(t testing.TB, first uint64, messages int) []byte {
 
 func examine(b []byte) *Report { return Examine(bytes.NewReader(b), int64(len(b)), "x.seg") }
 
-func TestWrittenFileIsSound(t *testing.T) {
+func TestWrittenFileIsIntact(t *testing.T) {
 	for _, n := range []int{1, 2, 50, 2000} {
 		if r := examine(small(t, 1000, n)); len(r.Findings) > 0 || r.Last-r.First+1 != uint64(n) {
 			t.Fatalf("%d messages: %+v", n, r)

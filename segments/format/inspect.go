@@ -66,7 +66,7 @@ func (r *Report) print(w io.Writer, topics bool) error {
 		row("finding", f)
 	}
 	if len(r.Findings) == 0 {
-		row("checks", "sound")
+		row("checks", "intact")
 	}
 	if err := tw.Flush(); err != nil { // the tables below have their own columns
 		return err

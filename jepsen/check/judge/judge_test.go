@@ -9,9 +9,9 @@ import (
 	"chorale/jepsen/history"
 )
 
-// sound returns evidence with which every invariant passes. Reads 0 and 1 are final, and read 2 is a subscriber's.
-// Retention has deleted seq 4, which no reader has received.
-func sound() Evidence {
+// validEvidence returns evidence with which every invariant passes. Reads 0 and 1 are final, and read 2 is a
+// subscriber's. Retention has deleted seq 4, which no reader has received.
+func validEvidence() Evidence {
 	draft := func(topic, body string) history.Draft { return history.Draft{Topic: topic, Body: []byte(body)} }
 	stream := []history.Message{
 		{Seq: 1, Topic: "a", Body: []byte("1")}, {Seq: 2, Topic: "b", Body: []byte("2")},
@@ -58,7 +58,7 @@ func sound() Evidence {
 
 type H = history.History
 
-// anomalies lists changes to sound evidence, and the invariants that must then fail or be unknown.
+// anomalies lists changes to valid evidence, and the invariants that must then fail or be unknown.
 var anomalies = []struct {
 	what, failed, unknown string
 	change                func(*Evidence, *H)
@@ -201,7 +201,7 @@ var anomalies = []struct {
 func TestJudge(t *testing.T) {
 	broken := map[string]bool{}
 	for _, c := range anomalies {
-		e := sound()
+		e := validEvidence()
 		c.change(&e, e.History)
 		j, want := Judge(e), Passed
 		if c.failed != "" {
@@ -299,7 +299,7 @@ func TestApplication(t *testing.T) {
 		"it publishes nothing":   {func(a *Application) { a.Topics = 0 }, Unknown},
 		"it never really starts": {func(a *Application) { a.Commands[0] = Command{Exit: Success} }, Unknown},
 	} {
-		e := sound()
+		e := validEvidence()
 		e.Application = &Application{Commands: []Command{{Ran: true}}, Check: Command{Exit: Success}, Topics: 1}
 		c.change(e.Application)
 		if j := Judge(e); j.Outcome != c.want || !slices.Contains(j.With(c.want), "application") {
@@ -310,7 +310,7 @@ func TestApplication(t *testing.T) {
 
 // TestMisfit checks that a finding names the operation that isn't linearizable.
 func TestMisfit(t *testing.T) {
-	e := sound()
+	e := validEvidence()
 	e.History.Gets = append(e.History.Gets, history.Get{Topic: "c", Invoke: 8, Return: 9})
 	const want = "after 2 of them, the last seq is 3, but then a get or a refused publish saw seq 0"
 	if got := Judge(e).Sorted()[0].Findings; len(got) == 0 || !strings.HasSuffix(got[0].Text, want) {

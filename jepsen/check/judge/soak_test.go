@@ -23,7 +23,7 @@ func steadySoak(length time.Duration) *Soak {
 }
 
 func judgeSoak(s *Soak) Judgment {
-	e := sound()
+	e := validEvidence()
 	e.Soak = s
 	return Judge(e)
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // TestLostEnd cuts the newest file of a log that has three frames: its start, entry 4 and entry 5. A cut that loses an
-// entry must be noticed. A damaged or outdated endFile must not keep a sound log from opening.
+// entry must be noticed. A damaged or outdated endFile must not keep an intact log from opening.
 func TestLostEnd(t *testing.T) {
 	commands := map[string]error{
 		"dd if=/dev/null of=00000005.wal bs=1 seek=12288": nil, // only the seal is lost

@@ -30,15 +30,15 @@ func TestStableDamage(t *testing.T) {
 	if err := s.db.Close(); err != nil {
 		t.Fatal(err)
 	}
-	sound, err := os.ReadFile(path)
+	intact, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	found := 0
-	for at := 0; at < len(sound); at += 64 {
-		damaged := bytes.Clone(sound)
+	for at := 0; at < len(intact); at += 64 {
+		damaged := bytes.Clone(intact)
 		damaged[at] ^= 1
-		if bytes.Count(sound[at:at+64], []byte{0}) == 64 {
+		if bytes.Count(intact[at:at+64], []byte{0}) == 64 {
 			continue // unused
 		}
 		path := filepath.Join(dir, fmt.Sprint(at)) // after a panic, bbolt keeps the lock of the file

@@ -15,7 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file lets a Survivor use the sound part of a damaged log.
+// This file lets a Survivor use the intact part of a damaged log.
 
 // canSalvage reports whether an error of reading Raft's files means damage or a bad sector.
 func canSalvage(err error) bool {

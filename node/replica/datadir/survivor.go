@@ -43,7 +43,7 @@ type Report struct {
 	Cluster   string `json:"cluster_id"` // 32 hexadecimal digits
 	// Unfinished is true if an earlier recovery was interrupted.
 	Unfinished bool `json:"unfinished"`
-	// Damage says what is wrong with Raft's files, or is "". The other fields then describe their sound part. At least
+	// Damage says what is wrong with Raft's files, or is "". The other fields then describe their intact part. At least
 	// LostEntries entries of the log come after that part.
 	Damage      string `json:"damage"`
 	LostEntries uint64 `json:"lost_entries"`

@@ -175,7 +175,7 @@ func (f *fetcher) fetchFrom(ctx context.Context, m segments.FileMeta, nodes []ra
 
 // nodes returns the nodes in the order in which to ask them for a file. startIndex rotates the list to
 // spread the load. Nodes that failed recently come last, unless inTurn is set: after a damaged copy, such a node may
-// have the only sound one. If no node is available, the error says why.
+// have the only intact one. If no node is available, the error says why.
 func (f *fetcher) nodes(startIndex int, inTurn bool) (nodes []raft.ServerID, err error) {
 	others := f.peers.Others() // without the lock, because Others may lock too
 	f.mu.Lock()

@@ -327,7 +327,7 @@ func TestInterrupted(t *testing.T) {
 	}
 }
 
-// TestBadPeers: if some nodes send wrong bytes and one is sound, a few copies are enough.
+// TestBadPeers: if some nodes send wrong bytes and one is intact, a few copies are enough.
 func TestBadPeers(t *testing.T) {
 	for seed := range uint64(25) {
 		synctest.Test(t, func(t *testing.T) {
@@ -438,16 +438,16 @@ func TestNoPeer(t *testing.T) {
 	})
 }
 
-// TestSuspectHasSoundCopy checks that a node gets its turn after a damaged copy, even if it has failed
+// TestSuspectHasIntactCopy checks that a node gets its turn after a damaged copy, even if it has failed
 // a few seconds before.
-func TestSuspectHasSoundCopy(t *testing.T) {
+func TestSuspectHasIntactCopy(t *testing.T) {
 	for seed := range uint64(4) {
 		synctest.Test(t, func(t *testing.T) {
 			w := newFetchTest(t, seed, 1000)
 			w.add("damaged").flips = func() bool { return true }
-			w.add("sound")
+			w.add("intact")
 			f := w.restart()
-			f.fail("sound", errSlow)
+			f.fail("intact", errSlow)
 			time.Sleep(maxNodePause)
 			for badCopies := range 3 {
 				if f.fetch(t.Context(), w.files[0], badCopies) == nil {

@@ -269,7 +269,7 @@ func TestEveryFileInTime(t *testing.T) {
 			defer stop()
 			for round := range 5 {
 				time.Sleep(every - time.Second)
-				if s := rp.ScrubStatus(); s.Due != 0 || s.Sound != int64((round+1)*len(w.files)) {
+				if s := rp.ScrubStatus(); s.Due != 0 || s.Intact != int64((round+1)*len(w.files)) {
 					t.Fatalf("round %d: %+v", round+1, s)
 				}
 				time.Sleep(time.Second)
@@ -287,7 +287,7 @@ func TestScrubResumes(t *testing.T) {
 		stop := run(rp)
 		time.Sleep(30 * time.Second)
 		stop()
-		done := rp.ScrubStatus().Sound
+		done := rp.ScrubStatus().Intact
 		if done == 0 || done >= int64(len(w.files)) {
 			t.Fatalf("%d files were read in half the time", done)
 		}
@@ -296,7 +296,7 @@ func TestScrubResumes(t *testing.T) {
 		stop = run(rp)
 		time.Sleep(time.Hour)
 		stop()
-		if got := rp.ScrubStatus(); got.Sound != int64(len(w.files))-done || got.Due != 0 {
+		if got := rp.ScrubStatus(); got.Intact != int64(len(w.files))-done || got.Due != 0 {
 			t.Fatalf("%d files were read before the restart, and after it %+v", done, got)
 		}
 		w.must(w.fsys.PutFile(scrubFile, []byte("{")))
@@ -305,7 +305,7 @@ func TestScrubResumes(t *testing.T) {
 		stop = run(rp)
 		time.Sleep(time.Hour)
 		stop()
-		if got := rp.ScrubStatus(); got.Sound != int64(len(w.files)) {
+		if got := rp.ScrubStatus(); got.Intact != int64(len(w.files)) {
 			t.Fatalf("without saved state: %+v", got)
 		}
 	})
@@ -332,12 +332,12 @@ func TestScrubSkipsMemtables(t *testing.T) {
 		stop := run(rp)
 		defer stop()
 		time.Sleep(period / 2)
-		if s := rp.ScrubStatus(); s.Due != 0 || s.Sound != 0 {
+		if s := rp.ScrubStatus(); s.Due != 0 || s.Intact != 0 {
 			t.Fatalf("%+v", s)
 		}
 		slow.build()
 		time.Sleep(period) // the next round begins meanwhile
-		if s := rp.ScrubStatus(); s.Sound != 1 || s.Bad != 0 {
+		if s := rp.ScrubStatus(); s.Intact != 1 || s.Bad != 0 {
 			t.Errorf("%+v", s)
 		}
 	})
@@ -460,8 +460,8 @@ func TestShallowChecks(t *testing.T) {
 				t.Errorf("%s: damage %v", c.Name(), c.Bad)
 			}
 		}
-		if s := rp.ScrubStatus(); s.Sound != 0 {
-			t.Errorf("%d other files were read", s.Sound)
+		if s := rp.ScrubStatus(); s.Intact != 0 {
+			t.Errorf("%d other files were read", s.Intact)
 		}
 		time.Sleep(time.Minute)
 		w.complete()
@@ -490,7 +490,7 @@ func TestScrubPassesUnopenable(t *testing.T) {
 			rp := w.repairer(period, 0)
 			defer run(rp)()
 			time.Sleep(period - time.Second)
-			if s := rp.ScrubStatus(); s.Sound != int64(len(w.files)-1) || (s.Bad > 0) != bad {
+			if s := rp.ScrubStatus(); s.Intact != int64(len(w.files)-1) || (s.Bad > 0) != bad {
 				t.Errorf("%s: %+v", errno, s)
 			}
 		})

@@ -55,9 +55,9 @@ type ScrubState struct {
 // ScrubStatus is the progress of the scrub.
 type ScrubStatus struct {
 	ScrubState
-	Every        time.Duration // 0 if scrubbing is off
-	Bytes, Sound int64         // bytes and files found undamaged since the node started
-	Due          int           // files that the current round has not read yet
+	Every         time.Duration // 0 if scrubbing is off
+	Bytes, Intact int64         // bytes and files found undamaged since the node started
+	Due           int           // files that the current round has not read yet
 }
 
 // Scrub reads all files once per Options.ScrubEvery, until ctx ends. Each pass is called a round. Damaged files are
@@ -161,7 +161,7 @@ func (rp *Repairer) verify(ctx context.Context, meta segments.FileMeta, limit di
 	err := rp.o.History.Verify(meta, func(n int64) error { return limit.Wait(ctx, n) })
 	rp.changeScrub(func(s *ScrubStatus) {
 		if err == nil {
-			s.Sound++
+			s.Intact++
 			s.Bytes += meta.Bytes
 		} else if errors.Is(err, segments.ErrCorrupt) {
 			s.Bad++

@@ -66,7 +66,7 @@ func TestDamageIsReportedUntilItIsRepaired(t *testing.T) {
 		t.Fatal("the damaged part was read")
 	}
 	if err := o.ReadParts(parts[:1], make([]byte, 2)); err != nil || !o.c.Failing() {
-		t.Errorf("after a read of the sound part: error %v, failing %t", err, o.c.Failing())
+		t.Errorf("after a read of the intact part: error %v, failing %t", err, o.c.Failing())
 	}
 	if _, err := o.ReadAt(make([]byte, 6), 0); err != nil || !o.c.Failing() {
 		t.Errorf("after an unverified read: error %v, failing %t", err, o.c.Failing())

@@ -271,8 +271,8 @@ func TestDamage(t *testing.T) {
 		t.Fatal(err)
 	}
 	found := 0
-	try := func(name string, at int, sound, damaged []byte) {
-		if bytes.Equal(sound, damaged) {
+	try := func(name string, at int, intact, damaged []byte) {
+		if bytes.Equal(intact, damaged) {
 			return
 		}
 		if err := fsys.PutFile("raft/"+name, damaged); err != nil {
@@ -300,29 +300,29 @@ func TestDamage(t *testing.T) {
 		}
 	}
 	for _, info := range infos {
-		sound, err := fsys.ReadFile("raft/" + info.Name())
+		intact, err := fsys.ReadFile("raft/" + info.Name())
 		if err != nil {
 			t.Fatal(err)
 		}
-		for at := range sound {
-			if sound[at] == 0 && at%32 > 0 {
+		for at := range intact {
+			if intact[at] == 0 && at%32 > 0 {
 				continue // most of these bytes only fill blocks
 			}
-			damaged := bytes.Clone(sound)
+			damaged := bytes.Clone(intact)
 			damaged[at] ^= 1 << (at % 8)
-			try(info.Name(), at, sound, damaged)
+			try(info.Name(), at, intact, damaged)
 		}
 		for _, sector := range []int{512, 4096} {
-			for at := 0; at+sector <= len(sound); at += sector {
-				damaged := bytes.Clone(sound)
+			for at := 0; at+sector <= len(intact); at += sector {
+				damaged := bytes.Clone(intact)
 				clear(damaged[at : at+sector])
-				try(info.Name(), at, sound, damaged)
+				try(info.Name(), at, intact, damaged)
 				copy(damaged[at:at+sector], bytes.Repeat([]byte("damage!!"), sector/8))
-				try(info.Name(), at, sound, damaged)
+				try(info.Name(), at, intact, damaged)
 			}
 		}
-		try(info.Name(), 0, sound, sound[:100])
-		if err := fsys.PutFile("raft/"+info.Name(), sound); err != nil {
+		try(info.Name(), 0, intact, intact[:100])
+		if err := fsys.PutFile("raft/"+info.Name(), intact); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -368,20 +368,20 @@ func TestTornSector(t *testing.T) {
 		}
 		m.began(x)
 		name := "raft/" + fileName(l.tail.number)
-		sound, err := fsys.ReadFile(name)
+		intact, err := fsys.ReadFile(name)
 		if err != nil {
 			t.Fatal(err)
 		}
 		durable := l.tail.size &^ (blockBytes - 1)
 		if err := fsys.PutFile(name,
-			append(bytes.Clone(sound[:durable]), bytes.Repeat([]byte{7}, blockBytes)...)); err != nil {
+			append(bytes.Clone(intact[:durable]), bytes.Repeat([]byte{7}, blockBytes)...)); err != nil {
 			t.Fatal(err)
 		}
 		if err := m.compare(open(t, fsys)); err != nil {
 			t.Fatal(err)
 		}
 		repeated := "raft/" + fileName(l.tail.number+1) // because the seal was lost
-		if err := errors.Join(fsys.PutFile(name, sound), fsys.Lose(repeated)); err != nil {
+		if err := errors.Join(fsys.PutFile(name, intact), fsys.Lose(repeated)); err != nil {
 			t.Fatal(err)
 		}
 	}

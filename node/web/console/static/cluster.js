@@ -73,7 +73,7 @@ function totals(cluster) {
   return tiles(
     [
       "Can lose", plural(quorum?.spare_voters ?? 0, "voter"),
-      quorum ? `${quorum.sound_voters} of ${quorum.voters} sound` : "no word from a leader"
+      quorum ? `${quorum.healthy_voters} of ${quorum.voters} healthy` : "no word from a leader"
     ],
     ["Published", `${digits(samples.at(-1)?.publish_rate ?? 0)}/s`, median("ack")],
     [

@@ -52,7 +52,7 @@ export function stateBadge(cluster, node) {
   if (!status) return badge("bad", {drained: "Drained", left: "Stopped", dead: "Down"}[member.gossip] ?? "No answer");
   if (status.not_ready) return badge("bad", "Not ready");
   if (status.disk.low) return badge("bad", "Disk full");
-  if (member.unsound) return badge("bad", "Not sound");
+  if (member.unhealthy) return badge("bad", "Unhealthy");
   return lag(cluster, node) > 0 ? badge("warn", "Lagging") : badge("good", "Ready");
 }
 

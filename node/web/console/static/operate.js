@@ -78,7 +78,7 @@ const changes = [
   {
     label: () => "Make leader",
     name: () => "lead",
-    applies: (node) => node.member.sound && node.member.role === "voter" && !node.member.leader,
+    applies: (node) => node.member.healthy && node.member.role === "voter" && !node.member.leader,
     consequences: (cluster, id) =>
       [`${cluster.leader_id} hands the leadership to ${id}.`, "Publishers wait for a moment. No message is lost."],
     report: (id) => `${id} is the leader.`,
@@ -164,7 +164,7 @@ function wrongNode(cluster, {member, status}) {
   const down = members(cluster).filter((node) => !node.status).map((node) => node.member.node_id);
   if (!status || down.length === 0) return null;
   const others = `${new Intl.ListFormat("en").format(down)} ${down.length > 1 ? "are" : "is"} down`;
-  return notice("warn", h("strong", `${member.node_id} is ${member.sound ? "healthy" : "running"}, and ${others}`),
+  return notice("warn", h("strong", `${member.node_id} is ${member.healthy ? "healthy" : "running"}, and ${others}`),
     " Check that you have chosen the right node.");
 }
 
@@ -176,13 +176,14 @@ const departure = (cluster, id) => [id === cluster.leader_id && "It is the leade
 // voter that is about to stop. It only describes: the cluster decides whether it refuses the change.
 function tolerance(list, stopping) {
   const staying = list.map((node) => node.member).filter((member) => member.node_id !== stopping);
-  const sound = staying.filter((member) => member.sound).length, needed = majority(list.length);
-  const state = `${sound} of ${plural(list.length, "voter")} would be sound, and the cluster needs ${needed}`;
+  const healthy = staying.filter((member) => member.healthy).length, needed = majority(list.length);
+  const state = `${healthy} of ${plural(list.length, "voter")} would be healthy, and the cluster needs ${needed}`;
 
-  if (sound < needed) {
-    const reasons = staying.filter((member) => member.unsound).map((member) => ` ${member.node_id} ${member.unsound}.`);
+  if (healthy < needed) {
+    const reasons = staying.filter((member) => member.unhealthy)
+      .map((member) => ` ${member.node_id} ${member.unhealthy}.`);
     return notice("warn", h("strong", `This isn't safe now: ${state}.`), reasons.join(""));
   }
-  if (sound === needed) return h("strong", `${state}. One more failure would stop it.`);
-  return `${state}. It would survive ${plural(sound - needed, "more failure")}.`;
+  if (healthy === needed) return h("strong", `${state}. One more failure would stop it.`);
+  return `${state}. It would survive ${plural(healthy - needed, "more failure")}.`;
 }

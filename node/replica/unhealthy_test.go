@@ -71,9 +71,9 @@ func (c trio) allows(command string, err error) {
 var memberCommands = map[string]func(c trio){
 	"report": func(c trio) {
 		for _, n := range []*testNode{c.lead, c.other} {
-			s, why := n.replica.Status(), c.vs.Unsound(n.id)
-			if s.Quorum.Sound() != 2 || s.Quorum.Spare() != 0 || why != "" || !s.Readiness.Ready() {
-				c.t.Errorf("%s has the quorum %+v, the readiness %+v, and is unsound: %q", n.id, s.Quorum, s.Readiness, why)
+			s, why := n.replica.Status(), c.vs.Unhealthy(n.id)
+			if s.Quorum.Healthy() != 2 || s.Quorum.Spare() != 0 || why != "" || !s.Readiness.Ready() {
+				c.t.Errorf("%s has the quorum %+v, the readiness %+v, and is unhealthy: %q", n.id, s.Quorum, s.Readiness, why)
 			}
 		}
 	},
@@ -129,7 +129,7 @@ func TestUnwellMember(t *testing.T) {
 
 					harm(c, odd)
 					defer func() { pass(time.Duration(odd.slowSync.Swap(0))) }() // the last write must end
-					c.until("the leader notices", func() bool { return vs.Unsound(odd.id) != "" })
+					c.until("the leader notices", func() bool { return vs.Unhealthy(odd.id) != "" })
 					pass(time.Second) // until it has told the followers
 
 					check(trio{c, c.t.Context(), vs, lead, odd, other})
