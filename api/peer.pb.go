@@ -132,7 +132,8 @@ func (x *JoinResponse) GetRegistered() uint64 {
 
 type GetHealthRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The cluster's time, if the caller is the leader. The format is JSON; see SentClock in package membership/voters.
+	// The cluster's time, if the caller is the leader. The format is JSON; see HealthRequest in package
+	// membership/voters.
 	Clock         []byte `protobuf:"bytes,1,opt,name=clock,proto3" json:"clock,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

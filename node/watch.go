@@ -263,7 +263,7 @@ func (p *process) watchLeader(ctx context.Context) error {
 		var err error
 		if leader != "" && !self {
 			call, cancel := context.WithTimeout(ctx, leaderWait)
-			_, err = p.peers.Health(call, leader, voters.SentClock{})
+			_, err = p.peers.Health(call, leader, voters.HealthRequest{})
 			cancel()
 		}
 		if ctx.Err() != nil {

@@ -48,8 +48,9 @@ type Clock struct {
 	wrong  string        // describes the problem if the wall clock is wrong
 }
 
-// SentClock is the cluster's time in a health request. Clock is zero unless the sender believes that it leads.
-type SentClock struct {
+// HealthRequest is what a node tells another one when it asks for its health. Clock is zero unless the sender believes
+// that it leads.
+type HealthRequest struct {
 	raftfsm.Clock
 	Sender raft.ServerID
 	// Stored is the uptime in the sender's replicated state.
@@ -129,7 +130,7 @@ func (c *Clock) forFollowers() raftfsm.Clock {
 	return c.read()
 }
 
-// Follow adopts the time that the leader has sent. See SentClock for stored.
+// Follow adopts the time that the leader has sent. See HealthRequest for stored.
 func (c *Clock) Follow(leader raftfsm.Clock, stored int64) {
 	if leader == (raftfsm.Clock{}) {
 		return

@@ -18,7 +18,7 @@ func (m member) Members() (members.List, <-chan struct{}) { return m.fsm.FSM.Mem
 func (m member) View() raftfsm.View                       { return m.fsm.View() }
 
 func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock) (voters.Health, error) {
-	sent := m.ownWord()
+	sent := m.ownHealthRequest()
 	sent.Clock, sent.Stored = leader, m.fsm.View().Uptime
 	sent.Offer = m.offerFor(id)
 	sent.Listing, sent.ListingIndex = m.listingFor(id)
@@ -30,20 +30,20 @@ func (m member) ListFiles(ctx context.Context, id raft.ServerID) {
 		m.files.List(m.life)
 		return
 	}
-	_, _ = m.env.Peers.Health(ctx, id, voters.SentClock{ListFiles: true}) // the next request shows whether it runs
+	_, _ = m.env.Peers.Health(ctx, id, voters.HealthRequest{ListFiles: true}) // the next request shows whether it runs
 }
 
 // ReportHealth returns this node's health. The argument holds the sender's clock, which this node adopts only if the
 // sender is the current leader. A former leader's Clock.Uptime can be far ahead. Adopting it would make messages expire
 // too early, because retention measures their age in uptime.
-func (r *Replica) ReportHealth(sent voters.SentClock) voters.Health {
+func (r *Replica) ReportHealth(sent voters.HealthRequest) voters.Health {
 	if sent.ListFiles {
 		r.files.List(r.life)
 	}
 	if sent.Sender != "" && sent.Sender == r.raft.Elected() {
 		r.clock.Follow(sent.Clock, sent.Stored)
 		r.pressure.Backlog.Store(sent.Backlog)
-		r.progress.word.Store(&heardWord{sent, time.Now()})
+		r.progress.lastRequest.Store(&lastHealthRequest{sent, time.Now()})
 		r.progress.unasked.Store(0)
 		r.shed(sent.Listing, sent.ListingIndex)
 	}

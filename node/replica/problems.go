@@ -110,8 +110,8 @@ func (r *Replica) publishProblems(s *status.Status) (list []status.Problem) {
 	add := func(kind status.Kind, severity status.Severity, summary, text string) {
 		list = append(list, status.Problem{Kind: kind, Severity: severity, Summary: summary, Text: text})
 	}
-	if word := r.leaderWord(); word.HeldKind != "" {
-		add(status.Kind(word.HeldKind), status.Critical, "publishing is held up", word.HeldText)
+	if request := r.leaderHealthRequest(); request.HeldKind != "" {
+		add(status.Kind(request.HeldKind), status.Critical, "publishing is held up", request.HeldText)
 	} else if why := r.explainStall(s.Quorum); why != "" {
 		add(status.KindNoProgress, status.Critical, "publishing is held up at "+string(s.ID), why)
 	}

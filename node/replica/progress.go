@@ -36,17 +36,17 @@ type progress struct {
 	accepted, answered, failed atomic.Uint64
 	lastFailure                atomic.Pointer[error]
 
-	word atomic.Pointer[heardWord]
-	due  atomic.Uint64 // this node's commit index lagChecks ago
+	lastRequest atomic.Pointer[lastHealthRequest]
+	due         atomic.Uint64 // this node's commit index lagChecks ago
 
 	// These count checks: while batches waited or failed, and none was answered; while the memtables were at their
 	// limit, and no segment was added; and while a leader was known, but sent no health request.
 	stalled, memoryFull, unasked atomic.Int64
 }
 
-// heardWord is the leader's latest health request.
-type heardWord struct {
-	voters.SentClock
+// lastHealthRequest is the leader's latest health request.
+type lastHealthRequest struct {
+	voters.HealthRequest
 	at time.Time
 }
 
@@ -137,21 +137,21 @@ func (r *Replica) logProblems(before map[problemKey]bool, repeat bool) map[probl
 	return now
 }
 
-// leaderWord returns what the leader says about the cluster, or zero if this node hasn't heard that recently.
-func (r *Replica) leaderWord() voters.SentClock {
+// leaderHealthRequest returns what the leader says about the cluster, or zero if this node hasn't heard that recently.
+func (r *Replica) leaderHealthRequest() voters.HealthRequest {
 	leader, local := r.raft.Leader()
 	if local {
-		return r.ownWord()
+		return r.ownHealthRequest()
 	}
-	if w := r.progress.word.Load(); w != nil && w.Sender == leader && time.Since(w.at) < voters.QuorumLifetime {
-		return w.SentClock
+	if w := r.progress.lastRequest.Load(); w != nil && w.Sender == leader && time.Since(w.at) < voters.QuorumLifetime {
+		return w.HealthRequest
 	}
-	return voters.SentClock{}
+	return voters.HealthRequest{}
 }
 
-// ownWord returns what this node tells the others if it leads, except for the clock.
-func (r *Replica) ownWord() voters.SentClock {
-	w := voters.SentClock{
+// ownHealthRequest returns what this node tells the others if it leads, except for the clock.
+func (r *Replica) ownHealthRequest() voters.HealthRequest {
+	w := voters.HealthRequest{
 		Sender: r.settings.ID, Backlog: r.pressure.Backlog.Load(), Due: r.progress.due.Load(), Quorum: r.voters.Quorum(),
 	}
 	kind, text := r.held(w.Quorum)

@@ -146,7 +146,7 @@ func (r *Replica) fallsBehind() string {
 	if slow := cmp.Or(r.env.LogSlow(), r.watchdog.Slow()); slow != "" {
 		return "waits for its disk (" + slow + ")"
 	}
-	if w := r.progress.word.Load(); w != nil && w.Sender == r.raft.Elected() && r.raft.Progress().Applied < w.Due {
+	if w := r.progress.lastRequest.Load(); w != nil && w.Sender == r.raft.Elected() && r.raft.Progress().Applied < w.Due {
 		return fmt.Sprintf("is more than %v behind the leader", lagChecks*checkEvery)
 	}
 	return ""

@@ -84,7 +84,7 @@ type Peers interface {
 	Submit(ctx context.Context, leader raft.ServerID, by Publisher, batch []byte, done func([]raftfsm.Outcome, error))
 	repair.Peers
 	// Health returns the status of another node. If the caller is the leader, the call also carries the cluster's time.
-	Health(ctx context.Context, id raft.ServerID, leader voters.SentClock) (voters.Health, error)
+	Health(ctx context.Context, id raft.ServerID, leader voters.HealthRequest) (voters.Health, error)
 	// LeaderEnd calls leader.Calls.End on the leader. It also returns the seq of the newest deletion, and the
 	// index of the last applied command.
 	LeaderEnd(ctx context.Context, leader raft.ServerID) (end, deletion, index uint64, err error)

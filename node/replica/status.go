@@ -63,7 +63,7 @@ func (r *Replica) Status() status.Status {
 		why := strings.TrimSuffix("removing messages that were erased while it was down: "+blocker, ": ")
 		s.Readiness = status.NotReady(status.Purging, why)
 	}
-	s.Quorum = r.leaderWord().Quorum
+	s.Quorum = r.leaderHealthRequest().Quorum
 	if s.Readiness.Ready() {
 		s.Readiness = r.counts(&s)
 	}

@@ -29,7 +29,7 @@ func (s *core) getEnd(ctx context.Context, _ *api.GetEndRequest) (*api.GetEndRes
 }
 
 func (s *core) getHealth(_ context.Context, q *api.GetHealthRequest) (*api.GetHealthResponse, error) {
-	var leader voters.SentClock
+	var leader voters.HealthRequest
 	if err := json.Unmarshal(q.Clock, &leader); err != nil {
 		return nil, fmt.Errorf("%w: clock: %w", replica.ErrInvalid, err)
 	}

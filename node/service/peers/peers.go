@@ -196,7 +196,9 @@ func (p *Peers) AskJoin(
 }
 
 // Health implements replica.Peers.
-func (p *Peers) Health(ctx context.Context, id raft.ServerID, leader voters.SentClock) (h voters.Health, err error) {
+func (p *Peers) Health(
+	ctx context.Context, id raft.ServerID, leader voters.HealthRequest,
+) (h voters.Health, err error) {
 	n, err := p.peer(id)
 	if err != nil {
 		return h, err

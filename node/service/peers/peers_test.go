@@ -84,7 +84,7 @@ func TestSecondAddress(t *testing.T) {
 	d.addresses["a"] = "127.0.0.1:1," + d.addresses["a"]
 	d.addresses["b"] = d.addresses["a"]
 	for id, right := range map[raft.ServerID]bool{"a": true, "b": false} {
-		_, err := p.Health(t.Context(), id, voters.SentClock{})
+		_, err := p.Health(t.Context(), id, voters.HealthRequest{})
 		if kept := p.peers[id] != nil; (err == nil) != right || kept != right {
 			t.Errorf("node %s: got %v, and the connection is kept: %t", id, err, kept)
 		}
@@ -97,7 +97,7 @@ func TestWrongFirstAddress(t *testing.T) {
 	d.addresses["b"] = d.addresses["a"] + "," + d.addresses["b"]
 	var err error
 	for range 10 { // on a busy machine, gRPC tries both addresses at once
-		if _, err = p.Health(t.Context(), "b", voters.SentClock{}); err == nil {
+		if _, err = p.Health(t.Context(), "b", voters.HealthRequest{}); err == nil {
 			return
 		}
 	}
