@@ -52,7 +52,7 @@ var packageTests = map[string]struct{ pkg, test string }{
 	"mqtt-flight-not-saved":       {"node/mqtt", "^TestQoS2SurvivesACrashAtEachStep$"},
 	"outcomes-without-shares":     {"raftfsm", "^TestNeighbourKeepsOutcomes$"},
 	"recent-topics-not-restored":  {"raftfsm", "^TestUnchangedLimits$"},
-	"sent-question-shared":        {"node/replica", "^TestReadsShareLaterQuestions$"},
+	"sent-read-index-shared":      {"node/replica", "^TestReadsShareLaterReadIndexRequests$"},
 	"undecodable-entry-skipped":   {"raftfsm", "^TestUndecodableEntry$"},
 	"unknown-field-ignored":       {"raftfsm", "^TestUndecodable"},
 }

@@ -124,11 +124,11 @@ type Replica struct {
 	mismatches atomic.Int64
 
 	// The cluster.
-	voters    *voters.Voters
-	clock     *voters.Clock
-	duties    *leader.Duties
-	calls     *leader.Calls
-	questions *questions
+	voters            *voters.Voters
+	clock             *voters.Clock
+	duties            *leader.Duties
+	calls             *leader.Calls
+	readIndexRequests *readIndexRequests
 
 	blockers Blockers
 	progress progress

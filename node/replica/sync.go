@@ -43,7 +43,7 @@ func (r *Replica) askLeader(ctx context.Context) (end, index uint64, err error) 
 		return end, 0, err
 	}
 
-	answer, err := r.questions.ask(ctx, leader)
+	answer, err := r.readIndexRequests.ask(ctx, leader)
 	if err != nil {
 		return 0, 0, fmt.Errorf("%w: the leader did not say where the stream ends: %w", ErrUnavailable, err)
 	}

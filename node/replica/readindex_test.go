@@ -14,9 +14,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-const roundTrip = questionDelay / 10
+const roundTrip = readIndexDelay / 10
 
-// countingLeader answers each question with its number, after a round trip. The node "silent" never answers.
+// countingLeader answers each request with its number, after a round trip. The node "silent" never answers.
 type countingLeader struct {
 	Peers
 	asked atomic.Uint64
@@ -31,23 +31,23 @@ func (l *countingLeader) LeaderEnd(ctx context.Context, id raft.ServerID) (end, 
 	return number, 0, 0, ctx.Err()
 }
 
-// TestReadsShareLaterQuestions starts ten reads per round trip. Each follows a read that gives up.
-func TestReadsShareLaterQuestions(t *testing.T) {
+// TestReadsShareLaterReadIndexRequests starts ten reads per round trip. Each follows a read that gives up.
+func TestReadsShareLaterReadIndexRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leader := new(countingLeader)
-		qs := &questions{life: t.Context(), peers: leader}
+		rs := &readIndexRequests{life: t.Context(), peers: leader}
 		canceled, cancel := context.WithCancel(t.Context())
 		cancel()
 
 		var reads sync.WaitGroup
 		for range 100 {
 			reads.Go(func() {
-				if _, err := qs.ask(canceled, "a"); !errors.Is(err, context.Canceled) {
+				if _, err := rs.ask(canceled, "a"); !errors.Is(err, context.Canceled) {
 					t.Errorf("a canceled read got %v", err)
 				}
 				before := leader.asked.Load()
-				if answer, err := qs.ask(t.Context(), "a"); err != nil || answer.end <= before {
-					t.Errorf("a read that began after question %d got answer %d, %v", before, answer.end, err)
+				if answer, err := rs.ask(t.Context(), "a"); err != nil || answer.end <= before {
+					t.Errorf("a read that began after request %d got answer %d, %v", before, answer.end, err)
 				}
 			})
 			pass(roundTrip / 10)
@@ -55,23 +55,23 @@ func TestReadsShareLaterQuestions(t *testing.T) {
 		reads.Wait()
 
 		if asked := leader.asked.Load(); asked > 11 {
-			t.Errorf("%d questions were sent in ten round trips", asked)
+			t.Errorf("%d requests were sent in ten round trips", asked)
 		}
 	})
 }
 
-// TestQuestionToNewLeader checks that a read doesn't depend on the sent and unsent questions to the old leader.
-func TestQuestionToNewLeader(t *testing.T) {
+// TestReadIndexRequestToNewLeader checks that a read doesn't depend on the sent and unsent requests to the old leader.
+func TestReadIndexRequestToNewLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		qs := &questions{life: t.Context(), peers: new(countingLeader)}
+		rs := &readIndexRequests{life: t.Context(), peers: new(countingLeader)}
 		for range 2 {
-			qs.join("silent")
+			rs.join("silent")
 			synctest.Wait()
 		}
 
-		ctx, cancel := context.WithTimeout(t.Context(), 2*questionDelay)
+		ctx, cancel := context.WithTimeout(t.Context(), 2*readIndexDelay)
 		defer cancel()
-		if _, err := qs.ask(ctx, "a"); err != nil {
+		if _, err := rs.ask(ctx, "a"); err != nil {
 			t.Error(err)
 		}
 	})

@@ -1,0 +1,85 @@
+package replica
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"chorale/internal/wait"
+
+	"github.com/hashicorp/raft"
+)
+
+// readIndexDelay limits how long a request waits for the answer to the previous one. Otherwise one lost answer would
+// use up the time of later reads, too.
+const readIndexDelay = 50 * time.Millisecond
+
+// leaderEnd is the result of Peers.LeaderEnd.
+type leaderEnd struct{ end, lastDeletion, index uint64 }
+
+// readIndexRequests lets the concurrent reads of a follower share their calls of Peers.LeaderEnd. It is safe for
+// concurrent use.
+//
+// A read only joins a request that hasn't been sent yet. Suppose that the answer "7" is on its way, and the leader
+// acknowledges message 8. A read that begins now must see that message, so it needs the next request.
+type readIndexRequests struct {
+	life  context.Context // of the calls, so that no single read can cancel one
+	peers Peers
+
+	mu     sync.Mutex
+	newest *readIndexRequest
+}
+
+// readIndexRequest is one call of Peers.LeaderEnd.
+type readIndexRequest struct {
+	leader raft.ServerID
+	sent   bool // guarded by readIndexRequests.mu
+
+	done   chan struct{} // closed when answer and err are set
+	answer leaderEnd
+	err    error
+}
+
+// ask returns the leader's answer to a request that was sent after the call began.
+func (rs *readIndexRequests) ask(ctx context.Context, leader raft.ServerID) (leaderEnd, error) {
+	q := rs.join(leader)
+	if !wait.For(ctx, q.done) {
+		return leaderEnd{}, ctx.Err()
+	}
+	return q.answer, q.err
+}
+
+// join returns a request to the leader that hasn't been sent yet.
+func (rs *readIndexRequests) join(leader raft.ServerID) *readIndexRequest {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+
+	previous := rs.newest
+	if previous != nil && previous.leader == leader && !previous.sent {
+		return previous
+	}
+
+	rs.newest = &readIndexRequest{leader: leader, done: make(chan struct{})}
+	go rs.send(rs.newest, previous)
+	return rs.newest
+}
+
+// send lets reads join q while the previous request, if any, awaits its answer. Then it calls the leader.
+func (rs *readIndexRequests) send(q, previous *readIndexRequest) {
+	defer close(q.done)
+
+	if previous != nil {
+		select {
+		case <-previous.done:
+		case <-time.After(readIndexDelay):
+		}
+	}
+
+	rs.mu.Lock()
+	q.sent = true
+	rs.mu.Unlock()
+
+	ctx, cancel := context.WithTimeout(rs.life, endWait)
+	defer cancel()
+	q.answer.end, q.answer.lastDeletion, q.answer.index, q.err = rs.peers.LeaderEnd(ctx, q.leader)
+}
