@@ -1451,7 +1451,7 @@ type CommitRequest struct {
 	Claim uint64                 `protobuf:"varint,3,opt,name=claim,proto3" json:"claim,omitempty"`
 	// The position after the last handled message. If it is empty, the call only keeps or releases the claim.
 	Position string `protobuf:"bytes,4,opt,name=position,proto3" json:"position,omitempty"`
-	// Messages that were derived from the handled ones. They are stored as one atomic unit: at most 65,000, with 16 MiB.
+	// Messages that were derived from the handled ones. They are stored as one atomic batch: at most 65,000, with 16 MiB.
 	Messages []*Message `protobuf:"bytes,5,rep,name=messages,proto3" json:"messages,omitempty"`
 	// The seq of the position from which the messages were derived: that of the last commit, or of the claim. It is
 	// required with messages. It prevents duplicates and losses if an earlier commit had another outcome than you assume.

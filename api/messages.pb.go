@@ -397,13 +397,13 @@ func (x *SendResponse) GetAcks() []*Ack {
 	return nil
 }
 
-// Ack is the outcome of a message or an atomic group.
+// Ack is the outcome of a message or an atomic batch.
 type Ack struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// STORED, DUPLICATE, CONDITION_FAILED, CHANGED, TOO_OLD, TOO_MANY_TOPICS, STORAGE_FULL or
 	// OUTCOME_FORGOTTEN. Only the first two mean success.
 	Outcome Outcome_Kind `protobuf:"varint,1,opt,name=outcome,proto3,enum=chorale.v1.Outcome_Kind" json:"outcome,omitempty"`
-	// For STORED and DUPLICATE: the seq of the message, or of the group's first message.
+	// For STORED and DUPLICATE: the seq of the message, or of the atomic batch's first message.
 	Seq uint64 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`
 	// For CONDITION_FAILED: the position of the message in the request, from 0, and the last seq of its topic.
 	// For CHANGED: that position, and the seq of a matching message; see Outcome.Kind. For TOO_OLD: only the position.

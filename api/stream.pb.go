@@ -30,37 +30,37 @@ type Outcome_Kind int32
 
 const (
 	Outcome_UNSPECIFIED Outcome_Kind = 0
-	// Stored. The first message of the first unit has `seq`. The next units follow without a gap.
+	// Stored. The first message of the first atomic batch has `seq`. The next atomic batches follow without a gap.
 	Outcome_STORED Outcome_Kind = 1
 	// An earlier attempt has stored it. `seq` is as for STORED.
 	Outcome_DUPLICATE Outcome_Kind = 2
-	// The number was used so long ago that the cluster has forgotten the content and the result. The unit may or may
-	// not be stored.
+	// The number was used so long ago that the cluster has forgotten the content and the result. The atomic batch may
+	// or may not be stored.
 	Outcome_OUTCOME_FORGOTTEN Outcome_Kind = 3
-	// A message's condition failed. `index` is the message's position in the unit, and `seq` is the actual last seq of
-	// its topic. Nothing was stored. A retry gets the same answer.
+	// A message's condition failed. `index` is the message's position in the atomic batch, and `seq` is the actual last
+	// seq of its topic. Nothing was stored. A retry gets the same answer.
 	Outcome_CONDITION_FAILED Outcome_Kind = 4
-	// An earlier unit is missing. `seq` holds the expected unit number. Nothing was stored. Send the missing units
-	// first.
+	// An earlier atomic batch is missing. `seq` holds the expected number. Nothing was stored. Send the missing atomic
+	// batches first.
 	Outcome_NUMBER_GAP Outcome_Kind = 5
 	// The producer is new or forgotten and must start with number 1, or be opened. This attempt stored nothing.
 	Outcome_PRODUCER_UNKNOWN Outcome_Kind = 6
-	// The unit needs a new topic, but the cluster or the subtree has reached its limit. Nothing was stored. A retry
-	// gets the same answer.
+	// The atomic batch needs a new topic, but the cluster or the subtree has reached its limit. Nothing was stored. A
+	// retry gets the same answer.
 	Outcome_TOO_MANY_TOPICS Outcome_Kind = 7
 	// Another instance of the producer was opened. This attempt stored nothing, and no later one will.
 	Outcome_FENCED Outcome_Kind = 8
-	// The unit at position `index` of the batch differs from the one that used its number before. `seq` holds the first
-	// unused number. Nothing of the batch was stored.
+	// The atomic batch at position `index` of the batch differs from the one that used its number before. `seq` holds
+	// the first unused number. Nothing of the batch was stored.
 	Outcome_NUMBER_REUSED Outcome_Kind = 9
-	// The unit would exceed a quota for stored bytes. Nothing was stored. A retry gets the same answer.
+	// The atomic batch would exceed a quota for stored bytes. Nothing was stored. A retry gets the same answer.
 	Outcome_STORAGE_FULL Outcome_Kind = 10
-	// A message's condition on filters failed; see Unchanged. `index` is the message's position in the unit. `seq` is
-	// that of a matching message or deletion, or 0 if the condition's seq is after the end of the stream. Nothing was
-	// stored. A retry gets the same answer.
+	// A message's condition on filters failed; see Unchanged. `index` is the message's position in the atomic batch.
+	// `seq` is that of a matching message or deletion, or 0 if the condition's seq is after the end of the stream.
+	// Nothing was stored. A retry gets the same answer.
 	Outcome_CHANGED Outcome_Kind = 11
 	// The cluster can't tell whether a message's condition on filters holds, because its seq is too old. `index` is the
-	// message's position in the unit. Nothing was stored. A retry gets the same answer.
+	// message's position in the atomic batch. Nothing was stored. A retry gets the same answer.
 	Outcome_TOO_OLD Outcome_Kind = 12
 )
 
@@ -320,7 +320,7 @@ func (x *PublishRequest) GetTokenHash() []byte {
 type PublishResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	// The outcomes of all units of the batch, run-length encoded. Empty if error is set.
+	// The outcomes of all atomic batches in the batch, run-length encoded. Empty if error is set.
 	Outcomes []*Outcome `protobuf:"bytes,2,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
 	// Set if the whole batch was rejected.
 	Error         *PublishError `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
@@ -379,13 +379,13 @@ func (x *PublishResponse) GetError() *PublishError {
 	return nil
 }
 
-// Outcome is the result of `units` consecutive units of a batch. A unit is a group of messages that are stored together
-// or not at all.
+// Outcome is the result of one or more consecutive atomic batches in a batch. An atomic batch is one or more messages
+// that are stored together or not at all.
 type Outcome struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Kind          Outcome_Kind           `protobuf:"varint,1,opt,name=kind,proto3,enum=chorale.v1.Outcome_Kind" json:"kind,omitempty"`
 	Seq           uint64                 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`
-	Units         uint32                 `protobuf:"varint,3,opt,name=units,proto3" json:"units,omitempty"`
+	AtomicBatches uint32                 `protobuf:"varint,3,opt,name=atomic_batches,json=atomicBatches,proto3" json:"atomic_batches,omitempty"`
 	Index         uint32                 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -435,9 +435,9 @@ func (x *Outcome) GetSeq() uint64 {
 	return 0
 }
 
-func (x *Outcome) GetUnits() uint32 {
+func (x *Outcome) GetAtomicBatches() uint32 {
 	if x != nil {
-		return x.Units
+		return x.AtomicBatches
 	}
 	return 0
 }
@@ -457,7 +457,8 @@ type PublishError struct {
 	PayloadLimit uint64 `protobuf:"varint,3,opt,name=payload_limit,json=payloadLimit,proto3" json:"payload_limit,omitempty"`
 	// For THROTTLED: how long to wait before the next attempt.
 	RetryAfterMillis uint64 `protobuf:"varint,4,opt,name=retry_after_millis,json=retryAfterMillis,proto3" json:"retry_after_millis,omitempty"`
-	// For THROTTLED, if not 0: the batch is too large for the quota. Split it into this many batches, or into its units.
+	// For THROTTLED, if not 0: the batch is too large for the quota. Split it into this many batches, or into its atomic
+	// batches.
 	Parts         uint32 `protobuf:"varint,5,opt,name=parts,proto3" json:"parts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3125,11 +3126,11 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\x0fPublishResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12/\n" +
 	"\boutcomes\x18\x02 \x03(\v2\x13.chorale.v1.OutcomeR\boutcomes\x12.\n" +
-	"\x05error\x18\x03 \x01(\v2\x18.chorale.v1.PublishErrorR\x05error\"\xdd\x02\n" +
+	"\x05error\x18\x03 \x01(\v2\x18.chorale.v1.PublishErrorR\x05error\"\xee\x02\n" +
 	"\aOutcome\x12,\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x18.chorale.v1.Outcome.KindR\x04kind\x12\x10\n" +
-	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x14\n" +
-	"\x05units\x18\x03 \x01(\rR\x05units\x12\x14\n" +
+	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12%\n" +
+	"\x0eatomic_batches\x18\x03 \x01(\rR\ratomicBatches\x12\x14\n" +
 	"\x05index\x18\x04 \x01(\rR\x05index\"\xe5\x01\n" +
 	"\x04Kind\x12\x0f\n" +
 	"\vUNSPECIFIED\x10\x00\x12\n" +

@@ -64,7 +64,7 @@ type StreamClient interface {
 	ListTopics(ctx context.Context, in *ListTopicsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListTopicsResponse], error)
 	// GetStatus returns the state of this node and what it knows about the cluster.
 	GetStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (*GetStatusResponse, error)
-	// GetProducer returns an idempotent producer's last unit number. A unit is an atomic group of messages.
+	// GetProducer returns the number of an idempotent producer's last atomic batch.
 	GetProducer(ctx context.Context, in *GetProducerRequest, opts ...grpc.CallOption) (*GetProducerResponse, error)
 	// OpenProducer makes an instance the only one that can publish as a producer, and returns the last number that
 	// earlier instances have used. The call is safe to repeat if it names the instance. It fails with the reason FENCED
@@ -222,7 +222,7 @@ type StreamServer interface {
 	ListTopics(*ListTopicsRequest, grpc.ServerStreamingServer[ListTopicsResponse]) error
 	// GetStatus returns the state of this node and what it knows about the cluster.
 	GetStatus(context.Context, *GetStatusRequest) (*GetStatusResponse, error)
-	// GetProducer returns an idempotent producer's last unit number. A unit is an atomic group of messages.
+	// GetProducer returns the number of an idempotent producer's last atomic batch.
 	GetProducer(context.Context, *GetProducerRequest) (*GetProducerResponse, error)
 	// OpenProducer makes an instance the only one that can publish as a producer, and returns the last number that
 	// earlier instances have used. The call is safe to repeat if it names the instance. It fails with the reason FENCED

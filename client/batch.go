@@ -12,26 +12,26 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// batchBytes is the size of a full batch. A larger unit gets its own batch.
+// batchBytes is the size of a full batch. A larger atomic batch gets its own batch.
 const batchBytes = 256 << 10
 
-// unit is one message, or several that are stored together or not at all.
-type unit struct {
+// atomicBatch is one message, or several that are stored together or not at all.
+type atomicBatch struct {
 	done     func(Ack, error) // may be nil
 	messages int
 	bytes    int
 }
 
-func (u unit) resolve(a Ack, err error) {
-	if u.done != nil {
-		u.done(a, err)
+func (ab atomicBatch) resolve(a Ack, err error) {
+	if ab.done != nil {
+		ab.done(a, err)
 	}
 }
 
-// checkUnit runs the same checks as a node, and returns an upper bound of the encoded size.
-func checkUnit(entries []message.Entry, payloadLimit int) (size int, err error) {
+// checkAtomicBatch runs the same checks as a node, and returns an upper bound of the encoded size.
+func checkAtomicBatch(entries []message.Entry, payloadLimit int) (size int, err error) {
 	if len(entries) == 0 || len(entries) > message.MaxBatchMessages {
-		return 0, fmt.Errorf("unit of %d messages: 1 to %d are allowed", len(entries), message.MaxBatchMessages)
+		return 0, fmt.Errorf("atomic batch of %d messages: 1 to %d are allowed", len(entries), message.MaxBatchMessages)
 	}
 	if size, err = checkConditions(entries); err != nil {
 		return 0, err
@@ -50,23 +50,23 @@ func checkUnit(entries []message.Entry, payloadLimit int) (size int, err error) 
 		size += e.Draft.EncodedBytes() + len(e.Topic) + message.Align
 	}
 	if most := message.MaxBatchBytes - message.BatchHeadBytes; size > most {
-		return 0, fmt.Errorf("unit of %s: at most %s are allowed", message.Size(size), message.Size(most))
+		return 0, fmt.Errorf("atomic batch of %s: at most %s are allowed", message.Size(size), message.Size(most))
 	}
 	return size, nil
 }
 
-// batch is a run of units with consecutive numbers.
+// batch is a run of atomic batches with consecutive numbers.
 type batch struct {
-	first uint64 // number of the first unit
-	units []unit
-	since time.Time // when the first unit was accepted
-	frame api.BatchFrame
+	first         uint64 // number of the first atomic batch
+	atomicBatches []atomicBatch
+	since         time.Time // when the first atomic batch was accepted
+	frame         api.BatchFrame
 	// uncertain says that the batch was sent and not answered, so it may be stored.
 	uncertain bool
 }
 
-// next returns the number after the last unit.
-func (b *batch) next() uint64 { return b.first + uint64(len(b.units)) }
+// next returns the number after the last atomic batch.
+func (b *batch) next() uint64 { return b.first + uint64(len(b.atomicBatches)) }
 
 // encode encodes the builder's contents into the batch's frame and resets the builder.
 func (b *batch) encode(from *message.Builder, producer ProducerID, instance uint64) {
@@ -75,38 +75,42 @@ func (b *batch) encode(from *message.Builder, producer ProducerID, instance uint
 	b.frame.Batch = mem.NewBuffer(buffer, api.Buffers)
 	from.Reset()
 	if len(*buffer) > 2*batchBytes {
-		*from = message.Builder{} // don't keep the memory of one huge unit
+		*from = message.Builder{} // don't keep the memory of one huge atomic batch
 	}
 }
 
-// split divides the units evenly among at most that many new batches, and releases b. The unit numbers start at first.
+// split divides the atomic batches evenly among at most that many new batches, and releases b. The numbers start at
+// first.
 func (b *batch) split(parts int, first uint64, producer ProducerID, instance uint64) []*batch {
 	defer b.frame.Release()
 	var builder message.Builder
-	entries, out := b.entries(), make([]*batch, min(parts, len(b.units)))
+	entries, out := b.entries(), make([]*batch, min(parts, len(b.atomicBatches)))
 	for k := range out {
-		from, to := k*len(b.units)/len(out), (k+1)*len(b.units)/len(out)
+		from, to := k*len(b.atomicBatches)/len(out), (k+1)*len(b.atomicBatches)/len(out)
 		for i := from; i < to; i++ {
 			builder.Add(first+uint64(i), entries[i]...)
 		}
-		out[k] = &batch{first: first + uint64(from), units: b.units[from:to], since: b.since, uncertain: b.uncertain}
+		out[k] = &batch{
+			first: first + uint64(from), atomicBatches: b.atomicBatches[from:to], since: b.since, uncertain: b.uncertain,
+		}
 		out[k].encode(&builder, producer, instance)
 	}
 	return out
 }
 
-// entries decodes the messages of each unit.
+// entries decodes the messages of each atomic batch.
 func (b *batch) entries() [][]message.Entry {
 	view, err := message.ReadBatch(b.frame.BatchBytes())
-	rest, out := view.Records, make([][]message.Entry, len(b.units))
-	for i, u := range b.units {
-		for range u.messages {
+	rest, out := view.Records, make([][]message.Entry, len(b.atomicBatches))
+	for i, ab := range b.atomicBatches {
+		for range ab.messages {
 			var r message.Record
 			if err == nil {
 				r, rest, err = message.Split(rest)
 			}
 			if err != nil {
-				panic(fmt.Sprintf("client: a batch of %d units that was just encoded can't be read: %v", len(b.units), err))
+				panic(fmt.Sprintf("client: a batch of %d atomic batches that was just encoded can't be read: %v",
+					len(b.atomicBatches), err))
 			}
 			d := delivery(r, string(view.Topics[r.Topic()]), nil)
 			e := Message{Topic: d.Topic, Headers: d.Headers, Payload: d.Payload}.entry()
@@ -127,7 +131,7 @@ type undecided struct {
 	invalid bool // the batch breaks a rule of the node
 	denied  bool // the client lacks a right; implies invalid
 	limit   int  // the payload limit, if a payload exceeded it
-	// forgotten is true if the cluster doesn't know the producer. If the cluster found a gap in the unit numbers, the
+	// forgotten is true if the cluster doesn't know the producer. If the cluster found a gap in the numbers, the
 	// field "next" is the number that it expects. Otherwise that field is 0.
 	forgotten bool
 	next      uint64
@@ -140,8 +144,8 @@ type undecided struct {
 // Error returns what the node said.
 func (u *undecided) Error() string { return u.text }
 
-// decided returns nil if the answer has a final outcome for every unit of the batch. Otherwise it returns
-// the reason, and the publisher ignores the answer. When the batch is sent again, units that are already
+// decided returns nil if the answer has a final outcome for every atomic batch in the batch. Otherwise it returns
+// the reason, and the publisher ignores the answer. When the batch is sent again, atomic batches that are already
 // stored count as duplicates.
 func (b *batch) decided(r *api.PublishResponse) *undecided {
 	if e := r.GetError(); e.GetKind() == api.PublishError_THROTTLED {
@@ -158,13 +162,13 @@ func (b *batch) decided(r *api.PublishResponse) *undecided {
 			limit:   int(e.PayloadLimit),
 		}
 	}
-	units := uint64(0)
+	atomicBatches := uint64(0)
 	for _, o := range r.Outcomes {
 		switch o.Kind {
 		case api.Outcome_STORED, api.Outcome_DUPLICATE, api.Outcome_OUTCOME_FORGOTTEN,
 			api.Outcome_CONDITION_FAILED, api.Outcome_TOO_MANY_TOPICS, api.Outcome_STORAGE_FULL,
 			api.Outcome_CHANGED, api.Outcome_TOO_OLD:
-			units += uint64(o.Units)
+			atomicBatches += uint64(o.AtomicBatches)
 		case api.Outcome_NUMBER_GAP:
 			return &undecided{text: fmt.Sprintf("the producer's next number is %d", o.Seq), nothing: true, next: o.Seq}
 		case api.Outcome_PRODUCER_UNKNOWN:
@@ -179,44 +183,47 @@ func (b *batch) decided(r *api.PublishResponse) *undecided {
 			return &undecided{text: fmt.Sprintf("unknown outcome %v", o.Kind)}
 		}
 	}
-	if units != uint64(len(b.units)) {
-		return &undecided{text: fmt.Sprintf("got outcomes for %d units, want %d", units, len(b.units))}
+	if atomicBatches != uint64(len(b.atomicBatches)) {
+		text := fmt.Sprintf("got outcomes for %d atomic batches, want %d", atomicBatches, len(b.atomicBatches))
+		return &undecided{text: text}
 	}
 	return nil
 }
 
-// resolve gives each unit its outcome.
+// resolve gives each atomic batch its outcome.
 func (b *batch) resolve(r *api.PublishResponse) {
 	outcomes := r.Outcomes
 	seq := uint64(0)
 	left := uint32(0)
-	each(b.units, func(u unit) {
+	each(b.atomicBatches, func(ab atomicBatch) {
 		for ; left == 0; outcomes = outcomes[1:] {
-			seq, left = outcomes[0].Seq, outcomes[0].Units
+			seq, left = outcomes[0].Seq, outcomes[0].AtomicBatches
 		}
 		o := r.Outcomes[len(r.Outcomes)-len(outcomes)-1]
 		ack := Ack{Seq: seq, Duplicate: o.Kind == api.Outcome_DUPLICATE}
 		left--
-		seq += uint64(u.messages)
+		seq += uint64(ab.messages)
 		switch o.Kind {
 		case api.Outcome_CONDITION_FAILED:
-			u.resolve(Ack{}, &ConditionError{Index: int(o.Index), LastSeq: o.Seq})
+			ab.resolve(Ack{}, &ConditionError{Index: int(o.Index), LastSeq: o.Seq})
 		case api.Outcome_CHANGED, api.Outcome_TOO_OLD:
-			u.resolve(Ack{}, &ChangedError{Index: int(o.Index), Seq: o.Seq, TooOld: o.Kind == api.Outcome_TOO_OLD})
+			ab.resolve(Ack{}, &ChangedError{Index: int(o.Index), Seq: o.Seq, TooOld: o.Kind == api.Outcome_TOO_OLD})
 		case api.Outcome_TOO_MANY_TOPICS:
-			u.resolve(Ack{}, ErrTooManyTopics)
+			ab.resolve(Ack{}, ErrTooManyTopics)
 		case api.Outcome_STORAGE_FULL:
-			u.resolve(Ack{}, ErrStorageFull)
+			ab.resolve(Ack{}, ErrStorageFull)
 		case api.Outcome_OUTCOME_FORGOTTEN:
-			u.resolve(Ack{}, ErrForgotten)
+			ab.resolve(Ack{}, ErrForgotten)
 		default:
-			u.resolve(ack, nil)
+			ab.resolve(ack, nil)
 		}
 	})
 }
 
-// fail gives each unit an error.
-func (b *batch) fail(err error) { each(b.units, func(u unit) { u.resolve(Ack{}, err) }) }
+// fail gives each atomic batch an error.
+func (b *batch) fail(err error) {
+	each(b.atomicBatches, func(ab atomicBatch) { ab.resolve(Ack{}, err) })
+}
 
 // each calls f for all elements, even if a call ends the goroutine, as t.FailNow does.
 func each[T any](all []T, f func(T)) {

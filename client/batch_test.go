@@ -23,32 +23,32 @@ func note(lines *[]string) func(Ack, error) {
 	}
 }
 
-// of builds a batch. units gives the number of messages in each unit.
-func of(lines *[]string, units ...int) *batch {
+// of builds a batch. atomicBatches gives the number of messages in each atomic batch.
+func of(lines *[]string, atomicBatches ...int) *batch {
 	b, builder := &batch{first: 5}, new(message.Builder)
-	for _, n := range units {
+	for _, n := range atomicBatches {
 		builder.Add(b.next(), make([]message.Entry, n)...)
-		b.units = append(b.units, unit{done: note(lines), messages: n})
+		b.atomicBatches = append(b.atomicBatches, atomicBatch{done: note(lines), messages: n})
 	}
 	b.encode(builder, ProducerID{1}, 0)
 	return b
 }
 
-func run(kind api.Outcome_Kind, seq uint64, units, index uint32) *api.Outcome {
-	return &api.Outcome{Kind: kind, Seq: seq, Units: units, Index: index}
+func run(kind api.Outcome_Kind, seq uint64, atomicBatches, index uint32) *api.Outcome {
+	return &api.Outcome{Kind: kind, Seq: seq, AtomicBatches: atomicBatches, Index: index}
 }
 
 func TestAnswers(t *testing.T) {
 	for name, test := range map[string]struct {
 		answer  *api.PublishResponse
-		want    string // what the units learn, or what the answer is instead
+		want    string // what the atomic batches learn, or what the answer is instead
 		nothing bool
 	}{
 		"all stored": {&api.PublishResponse{Outcomes: []*api.Outcome{run(api.Outcome_STORED, 10, 3, 0)}},
 			"{Seq:10 Duplicate:false}, {Seq:11 Duplicate:false}, {Seq:13 Duplicate:false}", false},
 		"mixed": {&api.PublishResponse{Outcomes: []*api.Outcome{
 			run(api.Outcome_DUPLICATE, 4, 2, 0), run(api.Outcome_CONDITION_FAILED, 9, 1, 1)}},
-			"{Seq:4 Duplicate:true}, {Seq:5 Duplicate:true}, condition failed: message 1 of the unit: " +
+			"{Seq:4 Duplicate:true}, {Seq:5 Duplicate:true}, condition failed: message 1 of the atomic batch: " +
 				"its topic's last seq is 9", false},
 		"forgotten": {&api.PublishResponse{Outcomes: []*api.Outcome{run(api.Outcome_OUTCOME_FORGOTTEN, 0, 3, 0)}},
 			strings.Repeat(", "+ErrForgotten.Error(), 3)[2:], false},
@@ -60,11 +60,11 @@ func TestAnswers(t *testing.T) {
 		}, "the cluster doesn't know the producer", true},
 		"too few": {&api.PublishResponse{
 			Outcomes: []*api.Outcome{run(api.Outcome_STORED, 10, 2, 0)},
-		}, "outcomes for 2 units, want 3", false},
+		}, "outcomes for 2 atomic batches, want 3", false},
 		"too many": {&api.PublishResponse{
 			Outcomes: []*api.Outcome{run(api.Outcome_STORED, 10, 2, 0), run(api.Outcome_STORED, 10, 1<<31, 0)},
-		}, "units, want 3", false},
-		"empty":   {&api.PublishResponse{}, "outcomes for 0 units", false},
+		}, "atomic batches, want 3", false},
+		"empty":   {&api.PublishResponse{}, "outcomes for 0 atomic batches", false},
 		"no kind": {&api.PublishResponse{Outcomes: []*api.Outcome{run(0, 10, 3, 0)}}, "unknown outcome UNSPECIFIED", false},
 		"invalid": {&api.PublishResponse{
 			Error: &api.PublishError{Kind: api.PublishError_INVALID, Message: "bad"},
@@ -102,33 +102,33 @@ func TestFail(t *testing.T) {
 	}
 }
 
-// TestSplit checks that splitting and renumbering a batch preserves its units, messages and conditions.
+// TestSplit checks that splitting and renumbering a batch preserves its atomic batches, messages and conditions.
 func TestSplit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		build := func(first uint64, producer ProducerID, units [][]message.Entry) *batch {
+		build := func(first uint64, producer ProducerID, atomicBatches [][]message.Entry) *batch {
 			b, builder := &batch{first: first}, new(message.Builder)
-			for _, entries := range units {
+			for _, entries := range atomicBatches {
 				builder.Add(b.next(), entries...)
-				b.units = append(b.units, unit{messages: len(entries)})
+				b.atomicBatches = append(b.atomicBatches, atomicBatch{messages: len(entries)})
 			}
 			b.encode(builder, producer, 0)
 			return b
 		}
-		var units [][]message.Entry
-		for range rapid.IntRange(1, 8).Draw(t, "units") {
+		var atomicBatches [][]message.Entry
+		for range rapid.IntRange(1, 8).Draw(t, "atomic batches") {
 			var entries []message.Entry
 			for range rapid.IntRange(1, 4).Draw(t, "messages") {
 				entries = append(entries, drawEntry(t))
 			}
-			units = append(units, entries)
+			atomicBatches = append(atomicBatches, entries)
 		}
-		whole := build(rapid.Uint64Range(1, 1<<40).Draw(t, "first"), ProducerID{1}, units)
+		whole := build(rapid.Uint64Range(1, 1<<40).Draw(t, "first"), ProducerID{1}, atomicBatches)
 		first := rapid.Uint64Range(1, 1<<40).Draw(t, "new first")
 		parts := rapid.IntRange(1, 9).Draw(t, "parts")
 		got, from := whole.split(parts, first, ProducerID{2}, 0), 0
 		for _, part := range got {
-			want := build(first+uint64(from), ProducerID{2}, units[from:from+len(part.units)])
-			if from += len(part.units); part.first != want.first {
+			want := build(first+uint64(from), ProducerID{2}, atomicBatches[from:from+len(part.atomicBatches)])
+			if from += len(part.atomicBatches); part.first != want.first {
 				t.Fatalf("%+v", part)
 			}
 			if string(part.frame.BatchBytes()) != string(want.frame.BatchBytes()) {
@@ -138,8 +138,8 @@ func TestSplit(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if from != len(units) || len(got) != min(parts, len(units)) {
-			t.Fatalf("got %d parts with %d units", len(got), from)
+		if from != len(atomicBatches) || len(got) != min(parts, len(atomicBatches)) {
+			t.Fatalf("got %d parts with %d atomic batches", len(got), from)
 		}
 	})
 }

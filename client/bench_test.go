@@ -34,14 +34,14 @@ func (ackNode) Publish(s grpc.BidiStreamingServer[api.PublishRequest, api.Publis
 		} else if err != nil {
 			return err
 		}
-		units := binary.LittleEndian.Uint32(f.BatchBytes()[12:])
+		atomicBatches := binary.LittleEndian.Uint32(f.BatchBytes()[12:])
 		f.Release()
 		if err := s.Send(&api.PublishResponse{
-			Id: f.ID, Outcomes: []*api.Outcome{{Kind: api.Outcome_STORED, Seq: seq, Units: units}},
+			Id: f.ID, Outcomes: []*api.Outcome{{Kind: api.Outcome_STORED, Seq: seq, AtomicBatches: atomicBatches}},
 		}); err != nil {
 			return err
 		}
-		seq += uint64(units)
+		seq += uint64(atomicBatches)
 	}
 }
 

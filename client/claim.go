@@ -99,7 +99,7 @@ func encodeOutputs(outputs []Message) (messages []*api.Message, size int, err er
 	for i, m := range outputs {
 		entries[i] = m.entry()
 	}
-	if size, err = checkUnit(entries, message.MaxPayloadBytes); err != nil {
+	if size, err = checkAtomicBatch(entries, message.MaxPayloadBytes); err != nil {
 		return nil, 0, invalid{err}
 	}
 	for _, m := range outputs {

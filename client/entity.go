@@ -89,7 +89,7 @@ func (c *Client) Load(ctx context.Context, name string, o LoadOptions) (Entity, 
 //
 // Concurrent calls have no order, and don't share their failures. A client makes up to 64 at once; further ones wait.
 func (c *Client) Append(ctx context.Context, name string, version uint64, messages ...Message) (uint64, error) {
-	unit, err := appendUnit(name, version, messages)
+	atomicBatch, err := messagesToAppend(name, version, messages)
 	if err != nil {
 		return 0, err
 	}
@@ -100,7 +100,7 @@ func (c *Client) Append(ctx context.Context, name string, version uint64, messag
 	}
 	defer c.appenders.put(p)
 
-	result := p.PublishAtomic(ctx, unit...)
+	result := p.PublishAtomic(ctx, atomicBatch...)
 	select {
 	case <-result.done:
 	case <-ctx.Done():
@@ -114,25 +114,25 @@ func (c *Client) Append(ctx context.Context, name string, version uint64, messag
 	if result.err != nil {
 		return 0, result.err
 	}
-	return result.ack.Seq + uint64(len(unit)) - 1, nil
+	return result.ack.Seq + uint64(len(atomicBatch)) - 1, nil
 }
 
-// appendUnit returns a copy of the messages that has the topic and the condition.
-func appendUnit(name string, version uint64, messages []Message) ([]Message, error) {
+// messagesToAppend returns a copy of the messages that has the topic and the condition.
+func messagesToAppend(name string, version uint64, messages []Message) ([]Message, error) {
 	if len(messages) == 0 {
 		return nil, fmt.Errorf("%w: nothing to append: pass at least one message", ErrInvalid)
 	}
 
-	unit := slices.Clone(messages)
-	for i, m := range unit {
+	atomicBatch := slices.Clone(messages)
+	for i, m := range atomicBatch {
 		if otherTopic := m.Topic != "" && m.Topic != name; otherTopic || m.ExpectedLastSeq != nil {
 			return nil, fmt.Errorf("%w: message %d has its own Topic or ExpectedLastSeq: "+
 				"leave them unset, or use Publisher.PublishAtomic", ErrInvalid, i)
 		}
-		unit[i].Topic = name
+		atomicBatch[i].Topic = name
 	}
-	unit[0].ExpectedLastSeq = &version
-	return unit, nil
+	atomicBatch[0].ExpectedLastSeq = &version
+	return atomicBatch, nil
 }
 
 // maxAppends limits the concurrent appends of a client. Each needs a stream, and a producer in the cluster.

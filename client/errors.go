@@ -90,10 +90,10 @@ var (
 	ErrClosed = errors.New("closed")
 )
 
-// ConditionError is the outcome of a unit (one message, or an atomic group) whose condition failed. No part of the
-// unit was stored, and a retry gives the same error.
+// ConditionError is the outcome of an atomic batch (one or more messages) whose condition failed. No part of the
+// atomic batch was stored, and a retry gives the same error.
 type ConditionError struct {
-	// Index says which message of the unit had the failed condition.
+	// Index says which message of the atomic batch had the failed condition.
 	Index int
 	// LastSeq is the last seq of that message's topic; 0 if the topic doesn't exist.
 	LastSeq uint64
@@ -101,7 +101,7 @@ type ConditionError struct {
 
 // Error names the topic's last seq.
 func (e *ConditionError) Error() string {
-	return fmt.Sprintf("condition failed: message %d of the unit: its topic's last seq is %d", e.Index, e.LastSeq)
+	return fmt.Sprintf("condition failed: message %d of the atomic batch: its topic's last seq is %d", e.Index, e.LastSeq)
 }
 
 // ViolationError says that a node delivered damaged or incomplete messages. It ends the subscription. No

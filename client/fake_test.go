@@ -128,13 +128,13 @@ func (c *fakeCluster) apply(encoded []byte) (out []*api.Outcome, refused *api.Pu
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for rest := b.Records; len(rest) > 0; {
-		var unit []message.Record
-		for left := 1; left > len(unit); {
+		var atomicBatch []message.Record
+		for left := 1; left > len(atomicBatch); {
 			var r message.Record
 			r, rest, _ = message.Split(rest)
-			unit = append(unit, r)
-			if len(unit) == 1 {
-				left = r.UnitLeft()
+			atomicBatch = append(atomicBatch, r)
+			if len(atomicBatch) == 1 {
+				left = r.LeftInAtomicBatch()
 			}
 			if len(r.Payload()) > c.payloadLimit {
 				return nil, &api.PublishError{
@@ -142,42 +142,42 @@ func (c *fakeCluster) apply(encoded []byte) (out []*api.Outcome, refused *api.Pu
 				}
 			}
 		}
-		out = append(out, c.unit(b, unit))
+		out = append(out, c.atomicBatch(b, atomicBatch))
 	}
 	close(c.grown)
 	c.grown = make(chan struct{})
 	return out, nil
 }
 
-func (c *fakeCluster) unit(b message.Batch, unit []message.Record) *api.Outcome {
-	id, number := ProducerID(b.Producer), unit[0].Number()
+func (c *fakeCluster) atomicBatch(b message.Batch, atomicBatch []message.Record) *api.Outcome {
+	id, number := ProducerID(b.Producer), atomicBatch[0].Number()
 	history := c.producers[id]
 	switch next := uint64(len(history)) + 1; {
 	case id == ProducerID{}:
 	case c.instances[id] == 0 && next == 1 && (number != 1 || b.Instance != 0):
-		return &api.Outcome{Kind: api.Outcome_PRODUCER_UNKNOWN, Units: 1}
+		return &api.Outcome{Kind: api.Outcome_PRODUCER_UNKNOWN, AtomicBatches: 1}
 	case b.Instance != c.instances[id]:
-		return &api.Outcome{Kind: api.Outcome_FENCED, Units: 1}
+		return &api.Outcome{Kind: api.Outcome_FENCED, AtomicBatches: 1}
 	case number > next:
-		return &api.Outcome{Kind: api.Outcome_NUMBER_GAP, Seq: next, Units: 1}
+		return &api.Outcome{Kind: api.Outcome_NUMBER_GAP, Seq: next, AtomicBatches: 1}
 	case number < next:
 		o := history[number-1].outcome
 		if o.Kind == api.Outcome_STORED {
-			return &api.Outcome{Kind: api.Outcome_DUPLICATE, Seq: o.Seq, Units: 1}
+			return &api.Outcome{Kind: api.Outcome_DUPLICATE, Seq: o.Seq, AtomicBatches: 1}
 		}
 		return o
 	}
-	out := &api.Outcome{Kind: api.Outcome_STORED, Seq: uint64(len(c.records)) + 1, Units: 1}
-	for i, r := range unit {
+	out := &api.Outcome{Kind: api.Outcome_STORED, Seq: uint64(len(c.records)) + 1, AtomicBatches: 1}
+	for i, r := range atomicBatch {
 		if want, ok := r.Expected(); ok {
 			if got := c.last[c.topic(string(b.Topics[r.Topic()]))]; got != want {
-				out = &api.Outcome{Kind: api.Outcome_CONDITION_FAILED, Seq: got, Index: uint32(i), Units: 1}
+				out = &api.Outcome{Kind: api.Outcome_CONDITION_FAILED, Seq: got, Index: uint32(i), AtomicBatches: 1}
 				break
 			}
 		}
 	}
 	if out.Kind == api.Outcome_STORED {
-		for _, r := range unit {
+		for _, r := range atomicBatch {
 			id, seq := c.topic(string(b.Topics[r.Topic()])), uint64(len(c.records))+1
 			stored := slices.Clone(r)
 			stored.Stamp(id, seq, c.last[id], int64(seq)*1000)
@@ -185,7 +185,7 @@ func (c *fakeCluster) unit(b message.Batch, unit []message.Record) *api.Outcome 
 		}
 	}
 	if id != (ProducerID{}) {
-		c.producers[id] = append(history, &decided{out, len(unit)})
+		c.producers[id] = append(history, &decided{out, len(atomicBatch)})
 	}
 	return out
 }

@@ -53,8 +53,9 @@ func (p *Publisher) isOpen() bool {
 	}
 }
 
-// takeOver opens a new instance of the producer, and numbers the accepted units. It chooses the instance only once. So
-// it's safe to repeat after a failure, and an attempt that arrives late can't fence this publisher or a successor.
+// takeOver opens a new instance of the producer, and numbers the accepted atomic batches. It chooses the instance only
+// once. So it's safe to repeat after a failure, and an attempt that arrives late can't fence this publisher or a
+// successor.
 func (p *Publisher) takeOver(ctx context.Context, n *node) error {
 	ctx, cancel := context.WithTimeout(ctx, p.client.stall)
 	defer cancel()
@@ -83,8 +84,8 @@ func (p *Publisher) takeOver(ctx context.Context, n *node) error {
 	return nil
 }
 
-// renew gives the publisher a new random producer ID. The caller must know that none of the undecided units can be
-// stored under the old producer.
+// renew gives the publisher a new random producer ID. The caller must know that none of the undecided atomic batches
+// can be stored under the old producer.
 func (p *Publisher) renew() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -92,15 +93,16 @@ func (p *Publisher) renew() {
 	p.renumber(1)
 }
 
-// renumber encodes all undecided units again, for the current producer and instance. The caller holds the lock.
+// renumber encodes all undecided atomic batches again, for the current producer and instance. The caller holds the
+// lock.
 func (p *Publisher) renumber(next uint64) {
-	if len(p.open.units) > 0 {
+	if len(p.open.atomicBatches) > 0 {
 		p.closeOpen()
 	}
 	for i, b := range p.queue {
 		p.queue[i] = b.split(1, next, p.producer, p.instance)[0]
 		p.queue[i].uncertain = false
-		next += uint64(len(b.units))
+		next += uint64(len(b.atomicBatches))
 	}
 	p.open.first = next
 }

@@ -46,11 +46,11 @@ type InputID struct {
 	Seq   uint64
 }
 
-// Ack says that a unit (one message, or an atomic group) is stored on a majority of the nodes.
+// Ack says that an atomic batch (one or more messages) is stored on a majority of the nodes.
 type Ack struct {
-	// Seq is the seq of the unit's first message. The other messages follow without a gap.
+	// Seq is the seq of the atomic batch's first message. The other messages follow without a gap.
 	Seq uint64
-	// Duplicate means that the same unit was stored under its number before. Seq is then its original seq.
+	// Duplicate means that the same atomic batch was stored under its number before. Seq is then its original seq.
 	Duplicate bool
 }
 

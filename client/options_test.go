@@ -18,7 +18,7 @@ import (
 
 // These tests check documented behavior of options that no other test covers.
 
-// TestMaxBytes: a unit that is larger than MaxBytes is published alone.
+// TestMaxBytes: an atomic batch that is larger than MaxBytes is published alone.
 func TestMaxBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
@@ -36,7 +36,7 @@ func TestMaxBytes(t *testing.T) {
 			if size > 1000 { // it leaves no room
 				short, cancel := context.WithTimeout(ctx, time.Minute)
 				if _, err := p.Publish(short, Message{Topic: "a"}).Wait(ctx); !errors.Is(err, context.DeadlineExceeded) {
-					t.Errorf("beside a unit of %d bytes: %v", size, err)
+					t.Errorf("beside an atomic batch of %d bytes: %v", size, err)
 				}
 				cancel()
 			}

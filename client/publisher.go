@@ -27,7 +27,7 @@ type PublisherOptions struct {
 	// message, or in Open, the publisher takes over the producer. Earlier publishers with this ID then end with ErrFenced,
 	// and none of their messages is stored after a message of this one.
 	Producer ProducerID
-	// FirstNumber is the number of the first message or atomic group. 0 continues after the producer's last number, so
+	// FirstNumber is the number of the first message or atomic batch. 0 continues after the producer's last number, so
 	// every message counts as new. Set it to repeat messages whose outcome you don't know: none is stored twice. If a
 	// message differs from the one that used its number before, the publisher ends with ErrNumberReused. A number
 	// above 1 requires Producer.
@@ -36,7 +36,7 @@ type PublisherOptions struct {
 	// maximum. A negative or larger value gives ErrInvalid.
 	MaxMessages int
 	// MaxBytes is how many encoded bytes may be awaiting an outcome before Publish blocks; 0 means 32 MiB. A message or
-	// group that is larger than this limit waits until all earlier ones have their outcome.
+	// atomic batch that is larger than this limit waits until all earlier ones have their outcome.
 	MaxBytes int64
 	// StopOnInvalid ends the publisher at the first invalid message, so that nothing published after it is
 	// stored. Otherwise only that message fails. Setting Producer implies StopOnInvalid, because a producer's
@@ -58,7 +58,7 @@ type PublisherOptions struct {
 type Publisher struct {
 	client  *Client
 	options PublisherOptions
-	// These semaphores limit the undecided units: those that have no outcome yet.
+	// These semaphores limit the undecided atomic batches: those that have no outcome yet.
 	messages, bytes *semaphore.Weighted
 	waits           *waiter
 
@@ -84,7 +84,7 @@ type Publisher struct {
 	inherited uint64 // the last number of the earlier instances
 
 	producer           ProducerID
-	accepted, resolved uint64        // how many units were accepted, and how many have an outcome
+	accepted, resolved uint64        // how many atomic batches were accepted, and how many have an outcome
 	moved              chan struct{} // closed and replaced when resolved grows
 	closed             bool
 	invalid            error // the error of the invalid message that stopped the publisher
@@ -93,7 +93,7 @@ type Publisher struct {
 
 	progress time.Time   // when a batch last got its outcome; with WaitForQuota, also the end of a pause
 	stall    *time.Timer // fires if an answer is late
-	giveUp   *time.Timer // fires if the oldest unit has waited too long
+	giveUp   *time.Timer // fires if the oldest atomic batch has waited too long
 }
 
 // Publisher returns a new publisher. Close it when you are done.
@@ -142,10 +142,10 @@ func (p *Publisher) Publish(ctx context.Context, m Message) *Result { return p.P
 
 // PublishAtomic is like Publish for several messages, which may have different topics. Either all of them are
 // stored, with consecutive seqs, or none is.
-func (p *Publisher) PublishAtomic(ctx context.Context, unit ...Message) *Result {
+func (p *Publisher) PublishAtomic(ctx context.Context, messages ...Message) *Result {
 	r := &Result{done: make(chan struct{}), waits: p.waits}
-	entries := make([]message.Entry, len(unit))
-	for i, m := range unit {
+	entries := make([]message.Entry, len(messages))
+	for i, m := range messages {
 		entries[i] = m.entry()
 	}
 	if err := p.accept(ctx, r.resolve, entries); err != nil {
@@ -170,16 +170,16 @@ func (m Message) entry() message.Entry {
 	}
 }
 
-// accept adds the entries to the open batch as a unit.
+// accept adds the entries to the open batch as an atomic batch.
 func (p *Publisher) accept(ctx context.Context, done func(Ack, error), entries []message.Entry) error {
-	size, err := checkUnit(entries, message.MaxPayloadBytes)
+	size, err := checkAtomicBatch(entries, message.MaxPayloadBytes)
 	if err != nil {
 		err = invalid{err}
 		p.stopAt(err)
 		return err
 	}
-	u := unit{done, len(entries), size}
-	messages, bytes := p.weight(u)
+	ab := atomicBatch{done, len(entries), size}
+	messages, bytes := p.weight(ab)
 	if err := p.messages.Acquire(ctx, messages); err != nil {
 		return p.waits.explain(err)
 	}
@@ -190,18 +190,18 @@ func (p *Publisher) accept(ctx context.Context, done func(Ack, error), entries [
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err := p.over(); err != nil {
-		p.release(u)
+		p.release(ab)
 		return err
 	}
-	if len(p.open.units) > 0 &&
+	if len(p.open.atomicBatches) > 0 &&
 		(p.builder.Bytes()+size > batchBytes || p.builder.Count()+len(entries) > message.MaxBatchMessages ||
 			p.builder.FiltersWith(entries...).Check() != nil) {
 		p.closeOpen()
 	}
 	p.builder.Add(p.open.next(), entries...)
-	p.open.units = append(p.open.units, u)
+	p.open.atomicBatches = append(p.open.atomicBatches, ab)
 	p.accepted++
-	if len(p.open.units) == 1 {
+	if len(p.open.atomicBatches) == 1 {
 		p.open.since = time.Now()
 		if len(p.queue) == 0 {
 			p.giveUp.Reset(p.options.GiveUpAfter)
@@ -211,16 +211,16 @@ func (p *Publisher) accept(ctx context.Context, done func(Ack, error), entries [
 	return nil
 }
 
-// weight returns how much a unit counts against the limits. Each result is capped at its limit. Without the cap, a unit
-// that is larger than a limit would block forever.
-func (p *Publisher) weight(u unit) (messages, bytes int64) {
-	return min(int64(u.messages), int64(p.options.MaxMessages)), min(int64(u.bytes), p.options.MaxBytes)
+// weight returns how much an atomic batch counts against the limits. Each result is capped at its limit. Without the
+// cap, an atomic batch that is larger than a limit would block forever.
+func (p *Publisher) weight(ab atomicBatch) (messages, bytes int64) {
+	return min(int64(ab.messages), int64(p.options.MaxMessages)), min(int64(ab.bytes), p.options.MaxBytes)
 }
 
-func (p *Publisher) release(units ...unit) {
+func (p *Publisher) release(atomicBatches ...atomicBatch) {
 	var messages, bytes int64
-	for _, u := range units {
-		m, b := p.weight(u)
+	for _, ab := range atomicBatches {
+		m, b := p.weight(ab)
 		messages, bytes = messages+m, bytes+b
 	}
 	p.messages.Release(messages)

@@ -34,7 +34,7 @@ func TestPublishStoresAndAcknowledges(t *testing.T) {
 	p := publisher(t, c.dial(t, Options{}), PublisherOptions{})
 
 	first := p.Publish(ctx, Message{Topic: "a/b", Payload: []byte("1"), Headers: []Header{{Key: "k", Value: []byte("v")}}})
-	unit := p.PublishAtomic(ctx, Message{Topic: "a/b", Payload: []byte("2")}, Message{Topic: "c", Payload: []byte("3")})
+	pair := p.PublishAtomic(ctx, Message{Topic: "a/b", Payload: []byte("2")}, Message{Topic: "c", Payload: []byte("3")})
 	called := make(chan Ack, 1)
 	if err := p.PublishFunc(ctx, Message{Topic: "c", Payload: []byte("4")}, func(a Ack, err error) {
 		if err != nil {
@@ -45,7 +45,7 @@ func TestPublishStoresAndAcknowledges(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i, want := range []uint64{1, 2} {
-		if ack, err := []*Result{first, unit}[i].Wait(ctx); err != nil || ack != (Ack{Seq: want}) {
+		if ack, err := []*Result{first, pair}[i].Wait(ctx); err != nil || ack != (Ack{Seq: want}) {
 			t.Fatalf("%+v, %v", ack, err)
 		}
 	}
@@ -91,14 +91,14 @@ func surviveAnything(t *testing.T, seed uint64) {
 	var results []*Result
 	var first, want []string
 	for i := range 300 {
-		var unit []Message
+		var messages []Message
 		for j := range 1 + rng.IntN(3)*rng.IntN(2) {
 			payload := fmt.Sprintf("%d.%d", i, j)
-			unit = append(unit, Message{Topic: fmt.Sprintf("t/%d", rng.IntN(5)), Payload: []byte(payload)})
+			messages = append(messages, Message{Topic: fmt.Sprintf("t/%d", rng.IntN(5)), Payload: []byte(payload)})
 			want = append(want, payload)
 		}
-		first = append(first, string(unit[0].Payload))
-		results = append(results, p.PublishAtomic(ctx, unit...))
+		first = append(first, string(messages[0].Payload))
+		results = append(results, p.PublishAtomic(ctx, messages...))
 		if rng.IntN(10) == 0 {
 			time.Sleep(time.Duration(rng.IntN(50)) * time.Millisecond)
 		}
@@ -112,7 +112,7 @@ func surviveAnything(t *testing.T, seed uint64) {
 	}
 	for i, r := range results {
 		if ack, err := r.Wait(ctx); err != nil || got[ack.Seq-1] != first[i] {
-			t.Fatalf("unit %d: %+v, %v", i, ack, err)
+			t.Fatalf("atomic batch %d: %+v, %v", i, ack, err)
 		}
 	}
 }
@@ -247,18 +247,19 @@ func TestLocalRulesRefuseAtOnce(t *testing.T) {
 	c := newCluster(t, 1)
 	p := publisher(t, c.dial(t, Options{}), PublisherOptions{})
 	never := ^uint64(0)
-	for name, unit := range map[string][]Message{
-		"no message":      {},
-		"empty topic":     {{Topic: ""}},
-		"star":            {{Topic: "a/*"}},
-		"payload":         {{Topic: "a", Payload: make([]byte, message.MaxPayloadBytes+1)}},
-		"header key":      {{Topic: "a", Headers: []Header{{}}}},
-		"headers":         {{Topic: "a", Headers: []Header{{Key: "k", Value: make([]byte, 70_000)}}}},
-		"unit too large":  {{Topic: "a", Payload: make([]byte, 9<<20)}, {Topic: "a", Payload: make([]byte, 9<<20)}},
-		"impossible seq":  {{Topic: "a", ExpectedLastSeq: &never}},
-		"second of three": {{Topic: "a"}, {Topic: "b//c"}, {Topic: "d"}},
+	for name, atomicBatch := range map[string][]Message{
+		"no message":             {},
+		"empty topic":            {{Topic: ""}},
+		"star":                   {{Topic: "a/*"}},
+		"payload":                {{Topic: "a", Payload: make([]byte, message.MaxPayloadBytes+1)}},
+		"header key":             {{Topic: "a", Headers: []Header{{}}}},
+		"headers":                {{Topic: "a", Headers: []Header{{Key: "k", Value: make([]byte, 70_000)}}}},
+		"atomic batch too large": {{Topic: "a", Payload: make([]byte, 9<<20)}, {Topic: "a", Payload: make([]byte, 9<<20)}},
+		"impossible seq":         {{Topic: "a", ExpectedLastSeq: &never}},
+		"second of three":        {{Topic: "a"}, {Topic: "b//c"}, {Topic: "d"}},
 	} {
-		if _, err := p.PublishAtomic(context.Background(), unit...).Wait(context.Background()); !errors.Is(err, ErrInvalid) {
+		_, err := p.PublishAtomic(context.Background(), atomicBatch...).Wait(context.Background())
+		if !errors.Is(err, ErrInvalid) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -278,9 +279,9 @@ func TestConditions(t *testing.T) {
 		expected *uint64
 		want     string
 	}{
-		{at(5), "condition failed: message 1 of the unit: its topic's last seq is 0"},
+		{at(5), "condition failed: message 1 of the atomic batch: its topic's last seq is 0"},
 		{at(0), "<nil>"},
-		{at(0), "condition failed: message 1 of the unit: its topic's last seq is 2"},
+		{at(0), "condition failed: message 1 of the atomic batch: its topic's last seq is 2"},
 		{at(2), "<nil>"},
 		{nil, "<nil>"},
 	} {
@@ -294,9 +295,9 @@ func TestConditions(t *testing.T) {
 	}
 }
 
-// TestARefusedUnitHurtsNoOther uses a node with a lower limit than the client's. The rest of the batch must
+// TestARefusedAtomicBatchHurtsNoOther uses a node with a lower limit than the client's. The rest of the batch must
 // be stored once and in order, and the client must remember the limit.
-func TestARefusedUnitHurtsNoOther(t *testing.T) {
+func TestARefusedAtomicBatchHurtsNoOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		c.payloadLimit = 10

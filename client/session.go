@@ -37,11 +37,11 @@ func (p *Publisher) run() {
 	}
 }
 
-// pending waits until there is a unit to send, or an instance to open. It returns false if the publisher ends.
+// pending waits until there is an atomic batch to send, or an instance to open. It returns false if the publisher ends.
 func (p *Publisher) pending() bool {
 	for p.ctx.Err() == nil {
 		p.mu.Lock()
-		any := len(p.queue)+len(p.open.units) > 0 || p.opening && !p.isOpen()
+		any := len(p.queue)+len(p.open.atomicBatches) > 0 || p.opening && !p.isOpen()
 		p.mu.Unlock()
 		if any {
 			return true
@@ -162,7 +162,7 @@ func (p *Publisher) take() *batch {
 		return nil
 	}
 	if p.sent == len(p.queue) {
-		if len(p.open.units) == 0 {
+		if len(p.open.atomicBatches) == 0 {
 			return nil
 		}
 		p.closeOpen()
@@ -179,7 +179,7 @@ func (p *Publisher) closeOpen() {
 	b := p.open
 	b.encode(&p.builder, p.producer, p.instance)
 	p.queue = append(p.queue, b)
-	p.open = &batch{first: b.next(), units: make([]unit, 0, len(b.units))}
+	p.open = &batch{first: b.next(), atomicBatches: make([]atomicBatch, 0, len(b.atomicBatches))}
 }
 
 // receive handles answers until the stream fails or an answer leaves its batch undecided.
@@ -215,7 +215,7 @@ func (p *Publisher) receive(n *node, s publishStream) error {
 	}
 }
 
-// retire takes the oldest batch out of the queue and resolves its units.
+// retire takes the oldest batch out of the queue and resolves its atomic batches.
 func (p *Publisher) retire(b *batch, resolve func()) {
 	p.mu.Lock()
 	p.queue = p.queue[1:]
@@ -224,17 +224,17 @@ func (p *Publisher) retire(b *batch, resolve func()) {
 	p.rearm()
 	p.mu.Unlock()
 	b.frame.Release()
-	p.release(b.units...)
+	p.release(b.atomicBatches...)
 	p.wake.Notify()
-	defer p.settle(len(b.units))
+	defer p.settle(len(b.atomicBatches))
 	resolve()
 }
 
-// settle adds to the count of resolved units and wakes Flush.
-func (p *Publisher) settle(units int) {
+// settle adds to the count of resolved atomic batches and wakes Flush.
+func (p *Publisher) settle(atomicBatches int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.resolved += uint64(units)
+	p.resolved += uint64(atomicBatches)
 	close(p.moved)
 	p.moved = make(chan struct{})
 }
@@ -253,8 +253,8 @@ func (p *Publisher) rearm() {
 	}
 }
 
-// oldest returns the later of two times: when the oldest undecided unit was accepted, and when the last outcome
-// arrived. It returns zero if no unit is undecided. The caller holds the lock.
+// oldest returns the later of two times: when the oldest undecided atomic batch was accepted, and when the last outcome
+// arrived. It returns zero if no atomic batch is undecided. The caller holds the lock.
 func (p *Publisher) oldest() time.Time {
 	since := p.open.since
 	if len(p.queue) > 0 {
@@ -339,8 +339,8 @@ func (p *Publisher) handle(n *node, err error) {
 	p.mu.Unlock()
 	switch {
 	case u.next > 0 && u.next < b.first:
-		// The cluster expects a unit that the publisher no longer has. Either the cluster has lost that unit, or
-		// FirstNumber was wrong. Any other gap in the numbers is fixed by sending the queue again.
+		// The cluster expects an atomic batch that the publisher no longer has. Either the cluster has lost that atomic
+		// batch, or FirstNumber was wrong. Any other gap in the numbers is fixed by sending the queue again.
 		p.fail(fmt.Errorf("%w: its next number is %d in the cluster and %d here", ErrProducer, u.next, b.first))
 	case u.forgotten && b.uncertain:
 		p.fail(fmt.Errorf("%w: the cluster has forgotten the producer; the outcome from number %d on is uncertain",
@@ -357,14 +357,14 @@ func (p *Publisher) handle(n *node, err error) {
 }
 
 // refused handles a batch that the node rejects as invalid, although it passed the client's checks. The
-// batch is halved until the refused unit is alone. That unit fails.
+// batch is halved until the refused atomic batch is alone. That atomic batch fails.
 //
-// Numbers must not have gaps, so later units need a new producer ID. Some of these units were already sent under the
+// Numbers must not have gaps, so later atomic batches need a new producer ID. Some of them were already sent under the
 // old ID, and may still reach the cluster. They are not stored, because the cluster refuses numbers after the gap.
 func (p *Publisher) refused(u *undecided) {
 	p.mu.Lock()
 	b := p.queue[0]
-	if len(b.units) > 1 {
+	if len(b.atomicBatches) > 1 {
 		p.splitOldest(2)
 		p.mu.Unlock()
 		return
@@ -374,8 +374,8 @@ func (p *Publisher) refused(u *undecided) {
 	if u.denied {
 		err = &nodeError{kind: ErrDenied, text: u.text}
 	}
-	if u.limit > 0 { // prefer the error of checkUnit: it describes the message, not the whole batch
-		if _, why := checkUnit(b.entries()[0], u.limit); why != nil {
+	if u.limit > 0 { // prefer the error of checkAtomicBatch: it describes the message, not the whole batch
+		if _, why := checkAtomicBatch(b.entries()[0], u.limit); why != nil {
 			err = invalid{why}
 		}
 	}
@@ -383,7 +383,7 @@ func (p *Publisher) refused(u *undecided) {
 		p.fail(fmt.Errorf("%w: a node refused number %d, which was sent before: %w", ErrProducer, number, err))
 		return
 	}
-	// Fail before the unit is resolved. Otherwise Flush could return in between, without the error.
+	// Fail before the atomic batch is resolved. Otherwise Flush could return in between, without the error.
 	switch {
 	case p.given():
 		p.fail(fmt.Errorf("%w: number %d was refused, and later ones cannot be stored without it: %w",
@@ -397,7 +397,7 @@ func (p *Publisher) refused(u *undecided) {
 	}
 }
 
-// overdue ends the publisher if its oldest unit has waited for too long.
+// overdue ends the publisher if its oldest atomic batch has waited for too long.
 func (p *Publisher) overdue() {
 	p.mu.Lock()
 	since := p.oldest()
@@ -416,7 +416,7 @@ func (p *Publisher) overdue() {
 	p.fail(fmt.Errorf("%w for %v: %w", ErrUnavailable, p.options.GiveUpAfter, why))
 }
 
-// fail ends the publisher. Its goroutine then fails the remaining units. Only the first error is kept.
+// fail ends the publisher. Its goroutine then fails the remaining atomic batches. Only the first error is kept.
 func (p *Publisher) fail(err error) {
 	p.mu.Lock()
 	if p.failure == nil {
@@ -426,7 +426,7 @@ func (p *Publisher) fail(err error) {
 	p.cancel()
 }
 
-// abandon fails all undecided units when the publisher ends.
+// abandon fails all undecided atomic batches when the publisher ends.
 func (p *Publisher) abandon() {
 	p.giveUp.Stop()
 	p.mu.Lock()
@@ -443,8 +443,8 @@ func (p *Publisher) abandon() {
 			kind = ErrUncertain
 		}
 		b.frame.Release()
-		p.release(b.units...)
-		defer p.settle(len(b.units))
+		p.release(b.atomicBatches...)
+		defer p.settle(len(b.atomicBatches))
 		b.fail(fmt.Errorf("%w: %w", kind, cause))
 	})
 }

@@ -65,10 +65,10 @@ func (l *lineage) restore(backup string) {
 	l.start()
 }
 
-func (l *lineage) publish(unit ...client.Message) (first uint64, err error) {
+func (l *lineage) publish(messages ...client.Message) (first uint64, err error) {
 	p := must.Get(l.Publisher(client.PublisherOptions{}))
 	defer p.Close(l.t.Context())
-	ack, err := p.PublishAtomic(l.t.Context(), unit...).Wait(l.t.Context())
+	ack, err := p.PublishAtomic(l.t.Context(), messages...).Wait(l.t.Context())
 	return ack.Seq, err
 }
 
@@ -157,8 +157,8 @@ func TestAcrossJumps(t *testing.T) {
 	if testing.Short() {
 		generations = []int{3}
 	}
-	for _, units := range generations {
-		m.grow(units)
+	for _, atomicBatches := range generations {
+		m.grow(atomicBatches)
 		backup, end := m.backUp(), m.status().LastSeq
 		m.lost = append(m.lost, must.Get(m.publish(client.Message{Topic: "lost"})))
 		m.restore(backup)
@@ -178,15 +178,17 @@ func TestAcrossJumps(t *testing.T) {
 	m.eraseAndExpire()
 }
 
-// grow publishes units of about half a segment.
-func (m *jumpModel) grow(units int) {
-	for range units {
-		unit := make([]client.Message, 150+m.rng.IntN(100))
-		for i := range unit {
-			unit[i] = client.Message{Topic: fmt.Sprintf("t/%d/%d", m.rng.IntN(3), m.rng.IntN(99)), Payload: make([]byte, 200)}
+// grow publishes atomic batches of about half a segment.
+func (m *jumpModel) grow(atomicBatches int) {
+	for range atomicBatches {
+		messages := make([]client.Message, 150+m.rng.IntN(100))
+		for i := range messages {
+			messages[i] = client.Message{
+				Topic: fmt.Sprintf("t/%d/%d", m.rng.IntN(3), m.rng.IntN(99)), Payload: make([]byte, 200),
+			}
 		}
-		seq := must.Get(m.publish(unit...))
-		for _, one := range unit {
+		seq := must.Get(m.publish(messages...))
+		for _, one := range messages {
 			m.seqs = append(m.seqs, seq)
 			m.topics[seq] = one.Topic
 			seq++

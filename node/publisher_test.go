@@ -101,7 +101,7 @@ func (r *publisherRig) forge(prefix string, config *tls.Config, publisher string
 	message := func(name string) client.Message { return client.Message{Topic: prefix + name, Headers: forgedHeaders} }
 	p := must.Get(c.Publisher(client.PublisherOptions{}))
 	p.Publish(ctx, message("/in"))
-	p.PublishAtomic(ctx, message("/unit1"), message("/unit2"))
+	p.PublishAtomic(ctx, message("/atomic1"), message("/atomic2"))
 	must.Get(0, p.Close(ctx))
 	body := `{"topic":"` + prefix + `/http","headers":[{"key":"Chorale-Publisher","value":"` + forged + `"}]}`
 	if code, text := newVisitor(r.T, r.follower, config).callHTTP(r.T, "POST /v1/messages "+body); code != codes.OK {
@@ -111,7 +111,7 @@ func (r *publisherRig) forge(prefix string, config *tls.Config, publisher string
 	consuming, stop := context.WithCancel(ctx)
 	stopped := make(chan error)
 	go func() {
-		group := client.GroupOptions{Name: prefix + "/g", Filters: []string{prefix + "/in", prefix + "/unit1"}}
+		group := client.GroupOptions{Name: prefix + "/g", Filters: []string{prefix + "/in", prefix + "/atomic1"}}
 		stopped <- c.Consume(consuming, client.ConsumeOptions{Group: group, Attempts: 1, DeadLetter: prefix + "/dead"},
 			func(_ context.Context, in client.Input) ([]client.Message, error) {
 				if in.Topic == prefix+"/in" {
@@ -132,8 +132,8 @@ func (r *publisherRig) forge(prefix string, config *tls.Config, publisher string
 	})
 	d.Close()
 
-	dead := "/dead/_dead/" + prefix + "/unit1"
-	for _, name := range []string{"/in", "/unit1", "/unit2", "/http", "/out", dead, "/mqtt", "/will"} {
+	dead := "/dead/_dead/" + prefix + "/atomic1"
+	for _, name := range []string{"/in", "/atomic1", "/atomic2", "/http", "/out", dead, "/mqtt", "/will"} {
 		r.expect(prefix+name, publisher, forged)
 	}
 	r.expect("_retained/"+prefix+"/mqtt", publisher, forged)

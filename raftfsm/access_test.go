@@ -19,12 +19,12 @@ func TestAccessAfterRestore(t *testing.T) {
 		})
 	}
 	stores := func(f *fixture, topics ...string) bool {
-		var unit []message.Entry
+		var entries []message.Entry
 		for _, name := range topics {
-			unit = append(unit, message.Entry{Topic: name})
+			entries = append(entries, message.Entry{Topic: name})
 		}
 		var b message.Builder
-		b.Add(0, unit...)
+		b.Add(0, entries...)
 		return f.apply(EncodePublish(Clock{}, [][]byte{b.Encode(nil, message.ProducerID{})})).Outcomes[0][0].Kind == Stored
 	}
 	f, restored := newFixture(t, 1<<20), newFixture(t, 1<<20)

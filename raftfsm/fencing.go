@@ -48,7 +48,7 @@ func (f *FSM) addProducer(id message.ProducerID, tenant access.ID) (slot uint32)
 
 // Producer describes a producer.
 type Producer struct {
-	Last     uint64 // number of the last unit that was applied
+	Last     uint64 // number of the last atomic batch that was applied
 	Instance uint64 // 0 if the producer was never opened
 }
 

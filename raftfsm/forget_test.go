@@ -44,7 +44,7 @@ func TestForgetFreesQuota(t *testing.T) {
 	for round := range int64(3) {
 		name := func(i int) string { return fmt.Sprintf("a/%d-%d", round, i) }
 		got := f.publishNames(2*round*tick, name(1), name(2), name(3))
-		if len(got) != 2 || got[0].Units != 2 || got[0].Kind != Stored || got[1].Kind != TooManyTopics {
+		if len(got) != 2 || got[0].AtomicBatches != 2 || got[0].Kind != Stored || got[1].Kind != TooManyTopics {
 			t.Fatalf("round %d: got %v, want two stored messages and one too many", round, got)
 		}
 		f.forgetAll((2*round + 1) * tick)

@@ -33,13 +33,13 @@ type modelMessage struct {
 }
 
 type modelProducer struct {
-	id       string
-	seen     int64
-	units    []modelUnit
-	outcomes []Outcome // of each number; Stored as a retry sees it: Duplicate
+	id            string
+	seen          int64
+	atomicBatches []modelAtomicBatch
+	outcomes      []Outcome // of each number; Stored as a retry sees it: Duplicate
 }
 
-type modelUnit []modelEntry
+type modelAtomicBatch []modelEntry
 
 type modelEntry struct {
 	topic, payload string
@@ -47,19 +47,19 @@ type modelEntry struct {
 }
 
 type modelBatch struct {
-	producer string
-	number   uint64
-	units    []modelUnit
+	producer      string
+	number        uint64
+	atomicBatches []modelAtomicBatch
 }
 
 func (b modelBatch) encode() []byte {
 	var builder message.Builder
 	var id message.ProducerID
 	copy(id[:], b.producer)
-	for i, u := range b.units {
-		var unit []message.Entry
-		for _, e := range u {
-			unit = append(unit, message.Entry{
+	for i, ab := range b.atomicBatches {
+		var entries []message.Entry
+		for _, e := range ab {
+			entries = append(entries, message.Entry{
 				Topic: e.topic, Draft: message.Draft{Payload: []byte(e.payload)}, Expected: e.expected,
 			})
 		}
@@ -67,12 +67,12 @@ func (b modelBatch) encode() []byte {
 		if b.producer != "" {
 			number = b.number + uint64(i)
 		}
-		builder.Add(number, unit...)
+		builder.Add(number, entries...)
 	}
 	return builder.Encode(nil, id)
 }
 
-// publish returns one outcome per unit of each batch.
+// publish returns one outcome per atomic batch in each batch.
 func (m *model) publish(now Clock, batches []modelBatch) [][]Outcome {
 	before := *m
 	m.tick(now)
@@ -109,8 +109,8 @@ func (m *model) tick(now Clock) {
 func (m *model) batch(b modelBatch) []Outcome {
 	if b.producer == "" {
 		var out []Outcome
-		for _, u := range b.units {
-			out = append(out, m.unit(u))
+		for _, ab := range b.atomicBatches {
+			out = append(out, m.atomicBatch(ab))
 		}
 		return out
 	}
@@ -121,7 +121,7 @@ func (m *model) batch(b modelBatch) []Outcome {
 		p = m.producers[i]
 		m.producers = slices.Delete(m.producers, i, i+1)
 	case b.number != 1:
-		return slices.Repeat([]Outcome{{Kind: ProducerUnknown}}, len(b.units))
+		return slices.Repeat([]Outcome{{Kind: ProducerUnknown}}, len(b.atomicBatches))
 	default:
 		p = &modelProducer{id: b.producer}
 		if len(m.producers) == m.limit {
@@ -130,13 +130,14 @@ func (m *model) batch(b modelBatch) []Outcome {
 	}
 	p.seen = m.clock.Uptime
 	m.producers = append(m.producers, p)
-	for j, u := range b.units {
-		if i := int(b.number) - 1 + j; i < len(p.units) && !reflect.DeepEqual(u, p.units[i]) {
-			return slices.Repeat([]Outcome{{Kind: NumberReused, Seq: uint64(len(p.units) + 1), Index: uint32(j)}}, len(b.units))
+	for j, ab := range b.atomicBatches {
+		if i := int(b.number) - 1 + j; i < len(p.atomicBatches) && !reflect.DeepEqual(ab, p.atomicBatches[i]) {
+			return slices.Repeat([]Outcome{{Kind: NumberReused, Seq: uint64(len(p.atomicBatches) + 1), Index: uint32(j)}},
+				len(b.atomicBatches))
 		}
 	}
 	var out []Outcome
-	for j, u := range b.units {
+	for j, ab := range b.atomicBatches {
 		number := b.number + uint64(j)
 		switch last := uint64(len(p.outcomes)); {
 		case number > last+1:
@@ -144,25 +145,25 @@ func (m *model) batch(b modelBatch) []Outcome {
 		case number <= last:
 			out = append(out, p.outcomes[number-1])
 		default:
-			v := m.unit(u)
+			v := m.atomicBatch(ab)
 			out = append(out, v)
 			if v.Kind == Stored {
 				v.Kind = Duplicate
 			}
-			p.units, p.outcomes = append(p.units, u), append(p.outcomes, v)
+			p.atomicBatches, p.outcomes = append(p.atomicBatches, ab), append(p.outcomes, v)
 		}
 	}
 	return out
 }
 
-func (m *model) unit(u modelUnit) Outcome {
-	for i, e := range u {
+func (m *model) atomicBatch(ab modelAtomicBatch) Outcome {
+	for i, e := range ab {
 		if e.expected != nil && m.last[e.topic] != *e.expected {
 			return Outcome{Kind: ConditionFailed, Seq: m.last[e.topic], Index: uint32(i)}
 		}
 	}
 	v := Outcome{Kind: Stored, Seq: uint64(len(m.messages) + 1)}
-	for _, e := range u {
+	for _, e := range ab {
 		if m.last[e.topic] == 0 {
 			m.topics = append(m.topics, e.topic)
 		}
@@ -172,24 +173,24 @@ func (m *model) unit(u modelUnit) Outcome {
 	return v
 }
 
-// expand converts the merged outcomes of a batch to one per unit, as a client does.
-func expand(list []Outcome, units []modelUnit) ([]Outcome, error) {
+// expand converts the merged outcomes of a batch to one per atomic batch, as a client does.
+func expand(list []Outcome, atomicBatches []modelAtomicBatch) ([]Outcome, error) {
 	var out []Outcome
 	for _, o := range list {
 		seq := o.Seq
-		for range o.Units {
-			if len(units) == 0 {
-				return nil, fmt.Errorf("outcomes for more units than there are: %v", list)
+		for range o.AtomicBatches {
+			if len(atomicBatches) == 0 {
+				return nil, fmt.Errorf("outcomes for more atomic batches than there are: %v", list)
 			}
 			v := Outcome{Kind: o.Kind, Seq: seq, Index: o.Index}
 			if o.Kind == Stored || o.Kind == Duplicate {
-				seq += uint64(len(units[0]))
+				seq += uint64(len(atomicBatches[0]))
 			}
-			out, units = append(out, v), units[1:]
+			out, atomicBatches = append(out, v), atomicBatches[1:]
 		}
 	}
-	if len(units) > 0 {
-		return nil, fmt.Errorf("%d units without an outcome", len(units))
+	if len(atomicBatches) > 0 {
+		return nil, fmt.Errorf("%d atomic batches without an outcome", len(atomicBatches))
 	}
 	return out, nil
 }
@@ -243,7 +244,7 @@ func comparePublish(t *rapid.T, f *fixture, m *model) {
 		t.Fatal("the entry's bytes were changed")
 	}
 	for i, want := range m.publish(now, batches) {
-		got, err := expand(r.Outcomes[i], batches[i].units)
+		got, err := expand(r.Outcomes[i], batches[i].atomicBatches)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -255,28 +256,28 @@ func comparePublish(t *rapid.T, f *fixture, m *model) {
 
 func drawBatch(t *rapid.T, m *model) modelBatch {
 	b := modelBatch{producer: rapid.SampledFrom([]string{"", "p", "q", "r", "s"}).Draw(t, "producer")}
-	var used []modelUnit
+	var used []modelAtomicBatch
 	if b.producer != "" {
 		next := uint64(1)
 		for _, p := range m.producers {
 			if p.id == b.producer {
-				next, used = uint64(len(p.outcomes))+1, p.units
+				next, used = uint64(len(p.outcomes))+1, p.atomicBatches
 			}
 		}
 		back := rapid.IntRange(-1, 4).Draw(t, "back")
 		b.number = uint64(max(1, int(next)-back))
 	}
-	for j := range rapid.IntRange(1, 4).Draw(t, "units") {
+	for j := range rapid.IntRange(1, 4).Draw(t, "atomic batches") {
 		if i := int(b.number) - 1 + j; i >= 0 && i < len(used) && rapid.IntRange(0, 5).Draw(t, "same") > 0 {
-			b.units = append(b.units, used[i])
+			b.atomicBatches = append(b.atomicBatches, used[i])
 		} else {
-			b.units = append(b.units, drawUnit(t, m))
+			b.atomicBatches = append(b.atomicBatches, drawAtomicBatch(t, m))
 		}
 	}
 	return b
 }
 
-func drawUnit(t *rapid.T, m *model) (u modelUnit) {
+func drawAtomicBatch(t *rapid.T, m *model) (ab modelAtomicBatch) {
 	for range rapid.IntRange(1, 3).Draw(t, "messages") {
 		e := modelEntry{
 			topic:   rapid.SampledFrom([]string{"a", "b/c", "b/d", "b/c/e", "f/g/h", "f/g/i"}).Draw(t, "topic"),
@@ -290,9 +291,9 @@ func drawUnit(t *rapid.T, m *model) (u modelUnit) {
 			e.expected = new(uint64)
 			*e.expected = uint64(rapid.IntRange(0, 9).Draw(t, "expected"))
 		}
-		u = append(u, e)
+		ab = append(ab, e)
 	}
-	return u
+	return ab
 }
 
 func compareState(t *rapid.T, f *fixture, m *model) {

@@ -2,7 +2,7 @@ package raftfsm
 
 import "fmt"
 
-// OutcomeKind says whether a unit (one message or an atomic group) was stored, and if not, why. The values are stored
+// OutcomeKind says whether an atomic batch (one or more messages) was stored, and if not, why. The values are stored
 // in snapshots, so they must not change.
 type OutcomeKind uint8
 
@@ -20,7 +20,7 @@ const (
 	StorageFull
 	Changed
 	TooOld
-	// RegistersFull refuses only units that write registers. Clients can't send those, so api.Outcome lacks it.
+	// RegistersFull refuses only atomic batches that write registers. Clients can't send those, so api.Outcome lacks it.
 	RegistersFull
 )
 
@@ -37,42 +37,42 @@ func (k OutcomeKind) String() string {
 	return names[k]
 }
 
-// Outcome is the result of one or more consecutive units of a batch.
+// Outcome is the result of one or more consecutive atomic batches in a batch.
 type Outcome struct {
 	Kind OutcomeKind
 	// Seq depends on Kind. For Stored and Duplicate, it's the seq of the first message, and the other messages
 	// follow without a gap. For ConditionFailed, it's the last seq of the topic. For NumberGap, it's the number
 	// that the producer must send next, and also for NumberReused. For Changed, it's the seq of a matching
 	// message, or 0 if the condition's seq is after the end of the stream. Otherwise it's 0.
-	Seq   uint64
-	Units uint32 // how many units have this outcome, at least 1
-	// for ConditionFailed, Changed and TooOld: which message of the unit failed its condition;
-	// for NumberReused: which unit of the batch
+	Seq           uint64
+	AtomicBatches uint32 // how many atomic batches have this outcome, at least 1
+	// for ConditionFailed, Changed and TooOld: which message of the atomic batch failed its condition;
+	// for NumberReused: which atomic batch in the batch
 	Index uint32
 }
 
-// outcomeList collects the outcomes of batches. Equal outcomes of consecutive units are merged.
+// outcomeList collects the outcomes of batches. Equal outcomes of consecutive atomic batches are merged.
 type outcomeList struct {
 	list  []Outcome
 	start int    // index in list at which the current batch starts
-	next  uint64 // the seq that follows the most recently added unit
+	next  uint64 // the seq that follows the most recently added atomic batch
 }
 
 func (o *outcomeList) begin() { o.start, o.next = len(o.list), 0 }
 
-// add appends the outcome of one unit. The last argument is the number of messages in the unit.
+// add appends the outcome of one atomic batch. The last argument is the number of messages in the atomic batch.
 func (o *outcomeList) add(v Outcome, messages int) {
 	placed := v.Kind == Stored || v.Kind == Duplicate
 	if n := len(o.list); n > o.start {
 		last := &o.list[n-1]
 		same := last.Seq == v.Seq && last.Index == v.Index
 		if last.Kind == v.Kind && (placed && v.Seq == o.next || !placed && same) {
-			last.Units++
+			last.AtomicBatches++
 			o.next = v.Seq + uint64(messages)
 			return
 		}
 	}
-	v.Units = 1
+	v.AtomicBatches = 1
 	o.list = append(o.list, v)
 	o.next = v.Seq + uint64(messages)
 }

@@ -18,35 +18,35 @@ import (
 const OutcomeWindow = 1 << 16
 
 const (
-	maxRunUnits = 1 << 31
+	maxRunLength = 1 << 31
 	// What a run and a fingerprint count towards MaxOutcomeBytes.
 	runBytes, fingerprintBytes = 40, 4
 )
 
-// run records consecutive units of one producer that had the same outcome (run-length encoding).
+// run records consecutive atomic batches of one producer that had the same outcome (run-length encoding).
 type run struct {
-	first  uint64 // the producer's number for the first unit
-	seq    uint64 // Stored: seq of the first message; otherwise Outcome.Seq
-	at     int64  // the cluster's uptime when the last unit was added
-	units  uint32
-	detail uint32 // Stored: messages per unit; otherwise Outcome.Index
-	kind   OutcomeKind
+	first         uint64 // the producer's number for the first atomic batch
+	seq           uint64 // Stored: seq of the first message; otherwise Outcome.Seq
+	at            int64  // the cluster's uptime when the last atomic batch was added
+	atomicBatches uint32
+	detail        uint32 // Stored: messages per atomic batch; otherwise Outcome.Index
+	kind          OutcomeKind
 }
 
-func (r run) end() uint64 { return r.first + uint64(r.units) }
+func (r run) end() uint64 { return r.first + uint64(r.atomicBatches) }
 
-// extends reports whether the producer's next unit, which has the given outcome, can be added to the run.
+// extends reports whether the producer's next atomic batch, which has the given outcome, can be added to the run.
 func (r run) extends(kind OutcomeKind, seq uint64, detail uint32) bool {
-	if r.kind != kind || r.detail != detail || r.units == maxRunUnits {
+	if r.kind != kind || r.detail != detail || r.atomicBatches == maxRunLength {
 		return false
 	}
 	if kind == Stored {
-		return seq == r.seq+uint64(r.units)*uint64(r.detail)
+		return seq == r.seq+uint64(r.atomicBatches)*uint64(r.detail)
 	}
 	return seq == r.seq
 }
 
-// outcome returns the answer to a retry of a unit.
+// outcome returns the answer to a retry of an atomic batch.
 func (r run) outcome(number uint64) Outcome {
 	if r.kind == Stored {
 		return Outcome{Kind: Duplicate, Seq: r.seq + (number-r.first)*uint64(r.detail)}
@@ -54,22 +54,22 @@ func (r run) outcome(number uint64) Outcome {
 	return Outcome{Kind: r.kind, Seq: r.seq, Index: r.detail}
 }
 
-// fingerprint identifies the content of a unit of n messages: their topics, conditions, headers and payloads. It
-// doesn't depend on the rest of the batch. Snapshots contain fingerprints, so the function must not change.
+// fingerprint identifies the content of an atomic batch of n messages: their topics, conditions, headers and payloads.
+// It doesn't depend on the rest of the batch. Snapshots contain fingerprints, so the function must not change.
 //
 // The checksum in the record would be cheaper. But it is a CRC-32C, which is the same for all payloads of one size that
 // end with their own CRC-32C.
-func fingerprint(unit []byte, n int, b *message.Batch) uint32 {
+func fingerprint(records []byte, n int, b *message.Batch) uint32 {
 	var h uint64
 	for range n {
-		r := first(unit)
+		r := first(records)
 		for _, v := range [...]uint64{xxhash.Sum64(b.Topics[r.Topic()]), r.Prev(), hashBody(r)} {
 			h = bits.RotateLeft64(h^v, 31) * 0x9e3779b97f4a7c15
 		}
 		if u := b.UnchangedOf(r); u != nil {
 			h = bits.RotateLeft64(h^hashUnchanged(u), 31) * 0x9e3779b97f4a7c15
 		}
-		unit = skip(unit, 1)
+		records = skip(records, 1)
 	}
 	return uint32(h >> 32)
 }
@@ -90,26 +90,26 @@ func hashBody(r message.Record) uint64 {
 	return d.Sum64()
 }
 
-// producer is what the state machine remembers about a producer. It remembers a unit as long as it has the unit's
-// fingerprint. The elements of runs and fingerprints never change, because snapshots share them.
+// producer is what the state machine remembers about a producer. It remembers an atomic batch as long as it has the
+// atomic batch's fingerprint. The elements of runs and fingerprints never change, because snapshots share them.
 type producer struct {
 	id       message.ProducerID
 	tenant   access.ID
 	instance uint64 // only batches of this instance are accepted; see OpenProducer
-	last     uint64 // number of the last unit
+	last     uint64 // number of the last atomic batch
 	seen     int64  // the cluster's uptime when the producer was last active
 
 	// Together, runs and newest cover consecutive numbers up to last, and at least the numbers that have a fingerprint.
 	runs         []run
 	newest       run
-	fingerprints []uint32 // of the newest units, up to last
+	fingerprints []uint32 // of the newest atomic batches, up to last
 	dropped      int32    // bytes that were cut off the two slices, and that their arrays may still hold
 
 	links [2]link // in the lists of all producers and of the tenant's producers
 	place int32   // in tenant.holders
 }
 
-// oldestKnown returns the number of the oldest unit that p remembers.
+// oldestKnown returns the number of the oldest atomic batch that p remembers.
 func (p *producer) oldestKnown() uint64 { return p.last + 1 - uint64(len(p.fingerprints)) }
 
 func (p *producer) oldestRun() *run {
@@ -124,7 +124,7 @@ func (p *producer) bytes() int {
 	return len(p.runs)*runBytes + max(len(p.fingerprints)-1, 0)*fingerprintBytes
 }
 
-// record remembers the outcome of the producer's next unit, which has the given number of messages.
+// record remembers the outcome of the producer's next atomic batch, which has the given number of messages.
 func (p *producer) record(v Outcome, messages int, fingerprint uint32) {
 	detail := v.Index
 	if v.Kind == Stored {
@@ -133,17 +133,17 @@ func (p *producer) record(v Outcome, messages int, fingerprint uint32) {
 	p.last++
 	p.fingerprints = append(p.fingerprints, fingerprint)
 	if p.newest.extends(v.Kind, v.Seq, detail) {
-		p.newest.units++
+		p.newest.atomicBatches++
 		p.newest.at = p.seen
 		return
 	}
-	if p.newest.units > 0 {
+	if p.newest.atomicBatches > 0 {
 		p.runs = append(p.runs, p.newest)
 	}
-	p.newest = run{first: p.last, seq: v.Seq, at: p.seen, units: 1, detail: detail, kind: v.Kind}
+	p.newest = run{first: p.last, seq: v.Seq, at: p.seen, atomicBatches: 1, detail: detail, kind: v.Kind}
 }
 
-// forgetBefore forgets the units with lower numbers. The number must not exceed p.last.
+// forgetBefore forgets the atomic batches with lower numbers. The number must not exceed p.last.
 func (p *producer) forgetBefore(number uint64) {
 	before := p.bytes()
 	if oldest := p.oldestKnown(); number > oldest {
@@ -162,7 +162,7 @@ func (p *producer) forgetBefore(number uint64) {
 func (p *producer) reused(b *message.Batch) uint64 {
 	oldest := p.oldestKnown()
 	for rest := b.Records; len(rest) > 0 && first(rest).Number() <= p.last; {
-		number, n := first(rest).Number(), first(rest).UnitLeft()
+		number, n := first(rest).Number(), first(rest).LeftInAtomicBatch()
 		if number >= oldest && p.fingerprints[number-oldest] != fingerprint(rest, n, b) {
 			return number
 		}
@@ -171,7 +171,7 @@ func (p *producer) reused(b *message.Batch) uint64 {
 	return 0
 }
 
-// recall returns the outcome for a retried unit. The number must be between 1 and p.last.
+// recall returns the outcome for a retried atomic batch. The number must be between 1 and p.last.
 func (p *producer) recall(number uint64) Outcome {
 	switch {
 	case number < p.oldestKnown():
@@ -191,10 +191,10 @@ func (p *producer) numberRuns() error {
 	}
 	next := p.last + 1
 	place := func(r *run) bool {
-		if uint64(r.units) >= next {
+		if uint64(r.atomicBatches) >= next {
 			return false
 		}
-		next -= uint64(r.units)
+		next -= uint64(r.atomicBatches)
 		r.first = next
 		return true
 	}

@@ -14,7 +14,7 @@ const (
 	// MaxProducers is how many producers are remembered. A tenant gives up the producer that has been idle the longest.
 	MaxProducers = 1_000_000
 	// MaxOutcomeBytes limits the memory for outcomes, not counting the last one of each producer. A tenant gives up its
-	// oldest outcomes. A retry of such a unit gets OutcomeForgotten.
+	// oldest outcomes. A retry of such an atomic batch gets OutcomeForgotten.
 	MaxOutcomeBytes = 64 << 20
 )
 

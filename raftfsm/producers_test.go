@@ -14,7 +14,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// numbered returns a batch of a producer, with one unit for each entry.
+// numbered returns a batch of a producer, with one atomic batch for each entry.
 func numbered(id message.ProducerID, tenant access.ID, instance, number uint64, entries ...message.Entry) []byte {
 	var b message.Builder
 	for i, e := range entries {
@@ -79,7 +79,7 @@ func TestShares(t *testing.T) {
 			entry := Encode(OpenProducer{Producer: id, Tenant: tenant, Instance: p.Instance + 1, Uptime: step / 3})
 			if rapid.IntRange(0, 5).Draw(t, "publish") > 0 {
 				kinds := rapid.SampledFrom([]message.Entry{{Topic: "a"}, {Topic: "a", Expected: new(uint64(9999))}})
-				batch := numbered(id, tenant, p.Instance, p.Last+1, rapid.SliceOfN(kinds, 1, 12).Draw(t, "units")...)
+				batch := numbered(id, tenant, p.Instance, p.Last+1, rapid.SliceOfN(kinds, 1, 12).Draw(t, "atomic batches")...)
 				entry = EncodePublish(at(step/3), [][]byte{batch})
 			}
 			if rapid.IntRange(0, 4).Draw(t, "restart") == 0 {

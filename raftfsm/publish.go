@@ -116,14 +116,14 @@ func (f *FSM) find(name []byte) topicRef {
 	return topicRef{id: id, partition: f.topics.Partition(id)}
 }
 
-// applyBatch stores or refuses each unit of a batch, in order.
+// applyBatch stores or refuses each atomic batch in a batch, in order.
 func (f *FSM) applyBatch(b *message.Batch, topics []topicRef, out *outcomeList) {
 	var p *producer
 	if b.Producer != (message.ProducerID{}) {
 		slot, refusal := f.admit(b)
 		if slot == none {
 			for rest := b.Records; len(rest) > 0; {
-				n := first(rest).UnitLeft()
+				n := first(rest).LeftInAtomicBatch()
 				out.add(refusal, n)
 				rest = skip(rest, n)
 			}
@@ -133,8 +133,8 @@ func (f *FSM) applyBatch(b *message.Batch, topics []topicRef, out *outcomeList) 
 		defer f.state.producers.enforceLimits(slot, p.bytes(), f.window)
 	}
 	for rest := b.Records; len(rest) > 0; {
-		unit, r := rest, first(rest)
-		n := r.UnitLeft()
+		atomicBatch, r := rest, first(rest)
+		n := r.LeftInAtomicBatch()
 		if p != nil && r.Number() <= p.last {
 			out.add(p.recall(r.Number()), n)
 			rest = skip(rest, n)
@@ -150,13 +150,13 @@ func (f *FSM) applyBatch(b *message.Batch, topics []topicRef, out *outcomeList) 
 			rest = skip(rest, n)
 		}
 		if p != nil {
-			p.record(v, n, fingerprint(unit, n, b))
+			p.record(v, n, fingerprint(atomicBatch, n, b))
 		}
 		out.add(v, n)
 	}
 }
 
-// admit finds or adds the producer of a batch, or returns why the whole batch is refused. The units of a batch
+// admit finds or adds the producer of a batch, or returns why the whole batch is refused. The atomic batches in a batch
 // are numbered consecutively, so the first number shows whether there is a gap.
 func (f *FSM) admit(b *message.Batch) (slot uint32, refusal Outcome) {
 	table, number := f.state.producers, first(b.Records).Number()
@@ -180,10 +180,10 @@ func (f *FSM) admit(b *message.Batch) (slot uint32, refusal Outcome) {
 	return slot, Outcome{}
 }
 
-// check decides whether a unit of n messages can be stored. If so, it returns Stored with the seq that the first
-// message will get. Otherwise it returns ConditionFailed, Changed, TooOld or TooManyTopics.
-func (f *FSM) check(unit []byte, n int, b *message.Batch, topics []topicRef) Outcome {
-	rest, names := unit, b.Topics
+// check decides whether an atomic batch of n messages can be stored. If so, it returns Stored with the seq that the
+// first message will get. Otherwise it returns ConditionFailed, Changed, TooOld or TooManyTopics.
+func (f *FSM) check(records []byte, n int, b *message.Batch, topics []topicRef) Outcome {
+	rest, names := records, b.Topics
 	for i := range n {
 		r := first(rest)
 		if want, ok := r.Expected(); ok {
@@ -203,36 +203,36 @@ func (f *FSM) check(unit []byte, n int, b *message.Batch, topics []topicRef) Out
 		}
 		rest = skip(rest, 1)
 	}
-	if f.tooManyTopics(unit, n, names, topics) && access.ID(b.Tenant) != ExemptTenant {
+	if f.tooManyTopics(records, n, names, topics) && access.ID(b.Tenant) != ExemptTenant {
 		return Outcome{Kind: TooManyTopics}
 	}
 	return Outcome{Kind: Stored, Seq: f.state.seq + 1}
 }
 
-// tooManyTopics reports whether the new topics of a unit would exceed the limit of the cluster or of a subtree. The
-// topic of the audit log is exempt. Otherwise a cluster at its limit might be unable to raise the limit, because that
-// change needs an audit record.
-func (f *FSM) tooManyTopics(unit []byte, n int, names [][]byte, topics []topicRef) bool {
+// tooManyTopics reports whether the new topics of an atomic batch would exceed the limit of the cluster or of a
+// subtree. The topic of the audit log is exempt. Otherwise a cluster at its limit might be unable to raise the limit,
+// because that change needs an audit record.
+func (f *FSM) tooManyTopics(records []byte, n int, names [][]byte, topics []topicRef) bool {
 	capacity := cmp.Or(f.state.genesis.Settings.TopicLimit, MaxTopicLimit) - int64(f.state.topics)
 	if int64(len(names)) <= capacity && !f.state.policy.HasSubtreeLimits() { // there is room even if all topics are new
 		return false
 	}
 	var created map[string]bool
 	for range n {
-		if i := first(unit).Topic(); f.topicOf(i, names, topics).id == topic.Unknown &&
+		if i := first(records).Topic(); f.topicOf(i, names, topics).id == topic.Unknown &&
 			string(names[i]) != access.AuditTopic {
 			if created == nil {
 				created = make(map[string]bool)
 			}
 			created[string(names[i])] = true
 		}
-		unit = skip(unit, 1)
+		records = skip(records, 1)
 	}
 	return len(created) > 0 && (int64(len(created)) > capacity || f.overTopicQuota(created))
 }
 
 // topicOf returns element i of a batch's topic table. If the topic was unknown, topicOf looks it up again,
-// because an earlier unit of the same Raft entry may have created it.
+// because an earlier atomic batch of the same Raft entry may have created it.
 func (f *FSM) topicOf(i uint32, names [][]byte, topics []topicRef) topicRef {
 	if topics[i].id == topic.Unknown {
 		topics[i] = f.find(names[i])

@@ -52,7 +52,7 @@ type Registers struct {
 // Used returns how much of RegistersLimit the registers take. 1 means all of it.
 func (r Registers) Used() float64 { return float64(r.bytes) / float64(r.limit) }
 
-// Version grows by one with each unit that writes registers.
+// Version grows by one with each atomic batch that writes registers.
 func (r Registers) Version() uint64 { return r.version }
 
 // Floor returns the version at which this cluster has begun. It is 0 unless the cluster has inherited its state; see
@@ -137,8 +137,9 @@ func (r *registers) growth(key string, value []byte) int64 {
 	return registerBytes(key, value) - registerBytes(key, r.get(key).Value)
 }
 
-// fits reports whether the writes of a unit stay within RegistersLimit. A unit whose first register exists may exceed
-// the limit by an eighth, so that existing groups and sessions keep working while new ones are refused.
+// fits reports whether the writes of an atomic batch stay within RegistersLimit. An atomic batch whose first register
+// exists may exceed the limit by an eighth, so that existing groups and sessions keep working while new ones are
+// refused.
 func (r *registers) fits(writes []message.Write) bool {
 	var growth int64
 	for _, w := range writes {
@@ -180,7 +181,7 @@ func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.
 	return v
 }
 
-// write stores the writes of a unit whose conditions hold.
+// write stores the writes of an atomic batch whose conditions hold.
 func (f *FSM) write(writes []message.Write, by access.ID) {
 	r := &f.state.registers
 	r.version++

@@ -33,12 +33,12 @@ type registersModel struct {
 // draw returns a random batch, and applies it to the model.
 func (m *registersModel) draw(rt *rapid.T) (batch []byte, want Outcome) {
 	var messages []message.Entry
-	want = Outcome{Kind: Stored, Seq: m.seq + 1, Units: 1}
+	want = Outcome{Kind: Stored, Seq: m.seq + 1, AtomicBatches: 1}
 	for i := range rapid.IntRange(0, 2).Draw(rt, "messages") {
 		messages = append(messages, message.Entry{Topic: "t"})
 		if rapid.IntRange(0, 9).Draw(rt, "wrong condition") == 0 && want.Kind == Stored {
 			messages[i].Expected = new(m.seq + 1)
-			want = Outcome{Kind: ConditionFailed, Seq: m.seq, Index: uint32(i), Units: 1}
+			want = Outcome{Kind: ConditionFailed, Seq: m.seq, Index: uint32(i), AtomicBatches: 1}
 		}
 	}
 	keys := rapid.SliceOfNDistinct(rapid.SampledFrom([]string{"a", "ab", "a/b", "b"}), 1, 3, rapid.ID).Draw(rt, "keys")
@@ -51,7 +51,7 @@ func (m *registersModel) draw(rt *rapid.T) (batch []byte, want Outcome) {
 		case 0:
 			w.Expected = new(m.versions[key] + 1)
 			if !writeFailed {
-				want = Outcome{Kind: ConditionFailed, Seq: m.version, Index: uint32(len(messages) + i), Units: 1}
+				want = Outcome{Kind: ConditionFailed, Seq: m.version, Index: uint32(len(messages) + i), AtomicBatches: 1}
 			}
 			writeFailed = true
 		case 1, 2, 3, 4:

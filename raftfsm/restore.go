@@ -176,17 +176,17 @@ func (s *restored) readOutcomes(r *frames.Reader, p *producer) {
 
 func (s *restored) readRun(r *frames.Reader, seen int64) run {
 	v := run{
-		kind:   OutcomeKind(r.UpTo(uint64(TooOld))),
-		units:  uint32(r.UpTo(maxRunUnits)),
-		seq:    r.UpTo(s.state.seq),
-		detail: uint32(r.UpTo(message.MaxBatchMessages)),
-		at:     seen - int64(r.UpTo(uint64(seen))),
+		kind:          OutcomeKind(r.UpTo(uint64(TooOld))),
+		atomicBatches: uint32(r.UpTo(maxRunLength)),
+		seq:           r.UpTo(s.state.seq),
+		detail:        uint32(r.UpTo(message.MaxBatchMessages)),
+		at:            seen - int64(r.UpTo(uint64(seen))),
 	}
 	stored := v.kind == Stored && v.detail > 0 && v.seq > 0
 	refusals := []OutcomeKind{ConditionFailed, TooManyTopics, StorageFull, Changed, TooOld}
 	refused := slices.Contains(refusals, v.kind)
-	if r.Err == nil && (v.units == 0 || !stored && !refused) {
-		r.Fail("run of %d units of outcome %v", v.units, v.kind)
+	if r.Err == nil && (v.atomicBatches == 0 || !stored && !refused) {
+		r.Fail("run of %d atomic batches of outcome %v", v.atomicBatches, v.kind)
 	}
 	return v
 }

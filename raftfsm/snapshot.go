@@ -187,7 +187,7 @@ func writeOutcomes(w *frames.Writer, p *producer, buffer []byte) []byte {
 // writeRun omits r.first, because numberRuns computes it during a restore.
 func writeRun(w *frames.Writer, r run, seen int64) {
 	w.Uvarint(uint64(r.kind))
-	w.Uvarint(uint64(r.units))
+	w.Uvarint(uint64(r.atomicBatches))
 	w.Uvarint(r.seq)
 	w.Uvarint(uint64(r.detail))
 	w.Uvarint(uint64(seen - r.at))

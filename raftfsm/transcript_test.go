@@ -22,7 +22,7 @@ import (
 //	genesis [topics=N] [segment=BYTES] [retention=S] [producers=N] [bytes=N]
 //	publish [time=S] [wall=DURATION] [sure]
 //	                         one entry at an uptime in seconds; the wall clock says as many
-//	                         ns, or wall. Each line of the input is a unit, such as
+//	                         ns, or wall. Each line of the input is an atomic batch, such as
 //	    a/b x, c/d?7 y       (payload x to a/b, and y to c/d if its last seq is 7);
 //	                         "batch [producer=p number=n]" starts a further batch
 //	flip bit=N               publish with a bit of the entry flipped
@@ -414,12 +414,12 @@ func (tr *transcript) answer(r Result) string {
 				fmt.Fprintf(&b, " %d", o.Seq)
 			}
 			if o.Kind == NumberReused {
-				fmt.Fprintf(&b, " at unit %d", o.Index)
+				fmt.Fprintf(&b, " at atomic batch %d", o.Index)
 			}
 			if o.Kind == ConditionFailed {
 				fmt.Fprintf(&b, " at message %d", o.Index)
 			}
-			fmt.Fprintf(&b, ", units %d\n", o.Units)
+			fmt.Fprintf(&b, ", atomic batches %d\n", o.AtomicBatches)
 		}
 	}
 	if r.Err != nil {
@@ -481,13 +481,13 @@ func parseBatches(t *testing.T, input string) [][]byte {
 			}
 			continue
 		}
-		unit, times := line, 1
+		atomicBatch, times := line, 1
 		if head, rest, ok := strings.Cut(line, " * "); ok {
 			fmt.Sscanf(head, "%d", &times)
-			unit = rest
+			atomicBatch = rest
 		}
 		for range times {
-			b.Add(number, parseUnit(unit)...)
+			b.Add(number, parseAtomicBatch(atomicBatch)...)
 			if number > 0 {
 				number++
 			}
@@ -497,7 +497,7 @@ func parseBatches(t *testing.T, input string) [][]byte {
 	return batches
 }
 
-func parseUnit(line string) (unit []message.Entry) {
+func parseAtomicBatch(line string) (entries []message.Entry) {
 	for _, m := range strings.Split(line, ", ") {
 		name, payload, _ := strings.Cut(m, " ")
 		e := message.Entry{Draft: message.Draft{Payload: []byte(payload)}}
@@ -507,7 +507,7 @@ func parseUnit(line string) (unit []message.Entry) {
 			fmt.Sscanf(want, "%d", e.Expected)
 		}
 		e.Topic = name
-		unit = append(unit, e)
+		entries = append(entries, e)
 	}
-	return unit
+	return entries
 }

@@ -89,7 +89,7 @@ func TestDeletionsChangeLikeModel(t *testing.T) {
 			"publish": func(t *rapid.T) {
 				name := prefix.Draw(t, "prefix") + drawName(t, "a", "ab")
 				f.publishNames(0, name)
-				want.Step(naive.Clock{}, history.Unit{Messages: []history.Draft{{Topic: name}}})
+				want.Step(naive.Clock{}, history.AtomicBatch{Messages: []history.Draft{{Topic: name}}})
 			},
 			"delete": func(t *rapid.T) {
 				c := Delete{Filter: drawFilter(t), AsOf: want.End, Erase: rapid.Bool().Draw(t, "erase")}
@@ -99,7 +99,7 @@ func TestDeletionsChangeLikeModel(t *testing.T) {
 			"": func(t *rapid.T) {
 				u := history.Unchanged{Filter: drawFilter(t), Since: rapid.Uint64Range(0, want.End).Draw(t, "since")}
 				probe := []history.Draft{{Topic: "probe", Unchanged: u}, {Topic: "probe", Expected: new(uint64(1 << 62))}}
-				o := want.Step(naive.Clock{}, history.Unit{Messages: probe})
+				o := want.Step(naive.Clock{}, history.AtomicBatch{Messages: probe})
 				if got := f.probe(u.Since, u.Filter); got.Seq != o.Seq || (got.Kind != 0) != (o.Result == history.Changed) {
 					t.Fatalf("%+v: got %+v, want %+v", u, got, o)
 				}

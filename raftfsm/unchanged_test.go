@@ -69,8 +69,8 @@ func (p *plainStream) find(filter string, since int) (newest int, decided bool) 
 	return newest, true
 }
 
-func (p *plainStream) store(unit []message.Entry) Outcome {
-	for i, e := range unit {
+func (p *plainStream) store(entries []message.Entry) Outcome {
+	for i, e := range entries {
 		if e.Unchanged == nil {
 			continue
 		}
@@ -94,7 +94,7 @@ func (p *plainStream) store(unit []message.Entry) Outcome {
 		}
 	}
 	first := len(p.topics) + 1
-	for _, e := range unit {
+	for _, e := range entries {
 		p.topics = append(p.topics, e.Topic)
 	}
 	return Outcome{Kind: Stored, Seq: uint64(first)}
@@ -104,10 +104,10 @@ func drawName(t *rapid.T, levels ...string) string {
 	return strings.Join(rapid.SliceOfN(rapid.SampledFrom(levels), 1, 3).Draw(t, "levels"), "/")
 }
 
-func drawGuardedUnit(t *rapid.T, end int) []message.Entry {
-	unit := make([]message.Entry, rapid.IntRange(1, 3).Draw(t, "messages"))
-	for i := range unit {
-		unit[i].Topic = drawName(t, "a", "ab", "b")
+func drawGuardedAtomicBatch(t *rapid.T, end int) []message.Entry {
+	entries := make([]message.Entry, rapid.IntRange(1, 3).Draw(t, "messages"))
+	for i := range entries {
+		entries[i].Topic = drawName(t, "a", "ab", "b")
 		if rapid.IntRange(0, 2).Draw(t, "plain") > 0 {
 			continue
 		}
@@ -116,13 +116,13 @@ func drawGuardedUnit(t *rapid.T, end int) []message.Entry {
 			filter := drawName(t, "a", "ab", "b", "c", "*") + rapid.SampledFrom([]string{"", "/**"}).Draw(t, "end")
 			u.Filters = append(u.Filters, filter)
 		}
-		unit[i].Unchanged = u
+		entries[i].Unchanged = u
 	}
-	return unit
+	return entries
 }
 
 // TestUnchangedLikeModel runs two replicas. One never sorts its topics or restores a snapshot, and the other does so at
-// random. Both must answer like the model, also when a unit is retried. Topics below "a" can be forgotten.
+// random. Both must answer like the model, also when an atomic batch is retried. Topics below "a" can be forgotten.
 func TestUnchangedLikeModel(t *testing.T) {
 	ctx, seen := t.Context(), map[OutcomeKind]bool{}
 	rapid.Check(t, func(t *rapid.T) {
@@ -130,11 +130,11 @@ func TestUnchangedLikeModel(t *testing.T) {
 		want.maxTopics = rapid.IntRange(0, 12).Draw(t, "max topics")
 		want.maxMessages = rapid.IntRange(0, 30).Draw(t, "max messages")
 		steady, other := newFixture(t, 1<<20), newFixture(t, 1<<20)
-		now, units, answers := int64(0), [][]message.Entry{}, []Outcome{}
+		now, atomicBatches, answers := int64(0), [][]message.Entry{}, []Outcome{}
 		send := func(number int, answer Outcome) {
 			var b message.Builder
-			b.Add(uint64(number), units[number-1]...)
-			answer.Units = 1
+			b.Add(uint64(number), atomicBatches[number-1]...)
+			answer.AtomicBatches = 1
 			for _, f := range []*fixture{steady, other} {
 				f.fsm.changes.maxTopics, f.fsm.changes.maxMessages = want.maxTopics, uint64(want.maxMessages)
 				if got := f.outcomes(now, b.Encode(nil, message.ProducerID{1}))[0]; got != answer {
@@ -143,10 +143,10 @@ func TestUnchangedLikeModel(t *testing.T) {
 			}
 		}
 		publish := func(t *rapid.T) {
-			units = append(units, drawGuardedUnit(t, len(want.topics)))
-			answer := want.store(units[len(units)-1])
+			atomicBatches = append(atomicBatches, drawGuardedAtomicBatch(t, len(want.topics)))
+			answer := want.store(atomicBatches[len(atomicBatches)-1])
 			answers, seen[answer.Kind] = append(answers, answer), true
-			send(len(units), answer)
+			send(len(atomicBatches), answer)
 		}
 		for _, f := range []*fixture{steady, other} {
 			f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "a/**", Age: 1}}}))
@@ -158,8 +158,8 @@ func TestUnchangedLikeModel(t *testing.T) {
 				}
 			},
 			"retry": func(t *rapid.T) {
-				if len(units) > 0 {
-					number := rapid.IntRange(1, len(units)).Draw(t, "number")
+				if len(atomicBatches) > 0 {
+					number := rapid.IntRange(1, len(atomicBatches)).Draw(t, "number")
 					answer := answers[number-1]
 					if answer.Kind == Stored {
 						answer.Kind = Duplicate
@@ -187,7 +187,7 @@ func TestUnchangedLikeModel(t *testing.T) {
 				for i, name := range want.topics {
 					want.forgotten[i] = naive.Match([]string{"a/**"}, name)
 				}
-				units, answers = nil, nil // the producer has expired, too
+				atomicBatches, answers = nil, nil // the producer has expired, too
 			},
 		})
 	})
@@ -272,7 +272,8 @@ func TestUnchangedAfterMerging(t *testing.T) {
 	}
 }
 
-// TestUnchangedWithinEntry checks that a condition sees the earlier units of its entry, but not its own unit.
+// TestUnchangedWithinEntry checks that a condition sees the earlier atomic batches of its entry, but not its own atomic
+// batch.
 func TestUnchangedWithinEntry(t *testing.T) {
 	f := newFixture(t, 1<<20)
 	var b message.Builder
@@ -280,9 +281,9 @@ func TestUnchangedWithinEntry(t *testing.T) {
 	b.Add(0, guarded("b", 0, "a/*"))
 	batch := b.Encode(nil, message.ProducerID{})
 	got := f.must(EncodePublish(at(0), [][]byte{batch, batch})).Outcomes
-	changed := Outcome{Kind: Changed, Seq: 2, Units: 1}
-	second := Outcome{Kind: Changed, Seq: 2, Units: 1, Index: 1}
-	if want := [][]Outcome{{{Kind: Stored, Seq: 1, Units: 1}, changed}, {second, changed}}; !slices.EqualFunc(
+	changed := Outcome{Kind: Changed, Seq: 2, AtomicBatches: 1}
+	second := Outcome{Kind: Changed, Seq: 2, AtomicBatches: 1, Index: 1}
+	if want := [][]Outcome{{{Kind: Stored, Seq: 1, AtomicBatches: 1}, changed}, {second, changed}}; !slices.EqualFunc(
 		got, want, slices.Equal) {
 		t.Errorf("got %v, want %v", got, want)
 	}

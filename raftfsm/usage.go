@@ -71,21 +71,21 @@ func (f *FSM) followPolicy(index uint64, tenant *access.Token) {
 	f.state.usages = next
 }
 
-// reserve adds a unit of n messages to the quotas of its tenant and of its subtrees. If the unit exceeds any of them,
-// reserve changes nothing and returns false. The caller must hold f.mu.
-func (f *FSM) reserve(unit []byte, n int, b *message.Batch) bool {
+// reserve adds an atomic batch of n messages to the quotas of its tenant and of its subtrees. If the atomic batch
+// exceeds any of them, reserve changes nothing and returns false. The caller must hold f.mu.
+func (f *FSM) reserve(records []byte, n int, b *message.Batch) bool {
 	if len(f.state.usages) == 0 {
 		return true
 	}
 	fits := true
-	f.eachCharge(unit, n, b, func(u *Usage, bytes uint64) {
+	f.eachCharge(records, n, b, func(u *Usage, bytes uint64) {
 		u.Bytes += bytes
 		u.Added += bytes
 		fits = fits && u.Bytes <= u.Limit
 	})
 	fits = fits || access.ID(b.Tenant) == ExemptTenant
 	if !fits {
-		f.eachCharge(unit, n, b, func(u *Usage, bytes uint64) {
+		f.eachCharge(records, n, b, func(u *Usage, bytes uint64) {
 			u.Bytes -= bytes
 			u.Added -= bytes
 		})
@@ -93,11 +93,12 @@ func (f *FSM) reserve(unit []byte, n int, b *message.Batch) bool {
 	return fits
 }
 
-// eachCharge calls charge for each message of a unit and each quota that it counts toward. The audit log is exempt.
-func (f *FSM) eachCharge(unit []byte, n int, b *message.Batch, charge func(u *Usage, bytes uint64)) {
+// eachCharge calls charge for each message of an atomic batch and each quota that it counts toward. The audit log is
+// exempt.
+func (f *FSM) eachCharge(records []byte, n int, b *message.Batch, charge func(u *Usage, bytes uint64)) {
 	tenant := f.state.policy.ByID(access.ID(b.Tenant))
 	for range n {
-		r := first(unit)
+		r := first(records)
 		name, bytes := b.Topics[r.Topic()], message.Stride(len(r))
 		if tenant != nil && tenant.Quota.StoredBytes > 0 && string(name) != access.AuditTopic {
 			charge(f.state.usages[access.Scope{Token: tenant.Name}], uint64(bytes))
@@ -109,7 +110,7 @@ func (f *FSM) eachCharge(unit []byte, n int, b *message.Batch, charge func(u *Us
 				}
 			}
 		}
-		unit = unit[bytes:]
+		records = records[bytes:]
 	}
 }
 

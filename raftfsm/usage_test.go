@@ -19,11 +19,11 @@ func TestStoredBytes(t *testing.T) {
 	publish := func(what string, by access.ID, number uint64, want OutcomeKind, topics ...string) {
 		t.Helper()
 		var b message.Builder
-		var unit []message.Entry
+		var entries []message.Entry
 		for _, name := range topics {
-			unit = append(unit, message.Entry{Topic: name})
+			entries = append(entries, message.Entry{Topic: name})
 		}
-		b.Add(number, unit...)
+		b.Add(number, entries...)
 		id := message.ProducerID{byte(min(number, 1))}
 		batch := b.Encode(nil, id)
 		message.SetProducer(batch, id, uint64(by))
@@ -41,9 +41,9 @@ func TestStoredBytes(t *testing.T) {
 	limit(access.Scope{Subtree: access.AuditTopic + "/**"}, 1)
 	publish("the audit log is exempt", 0, 0, Stored, access.AuditTopic, access.AuditTopic)
 	publish("the first message", tenant, 1, Stored, "a/b")
-	publish("a unit that exceeds the subtree's quota", tenant, 2, StorageFull, "a/x", "a/b", "a/b/c")
+	publish("an atomic batch that exceeds the subtree's quota", tenant, 2, StorageFull, "a/x", "a/b", "a/b/c")
 	early, _ := f.fsm.Usage()
-	publish("the refused unit has used nothing", tenant, 3, Stored, "a/x", "a/x", "a/b")
+	publish("the refused atomic batch has used nothing", tenant, 3, Stored, "a/x", "a/x", "a/b")
 	publish("the tenant's quota is full, also without a producer", tenant, 0, StorageFull, "a/x")
 	publish("a retry isn't charged", tenant, 1, Duplicate, "a/b")
 	publish("others ignore the tenant's quota", 0, 0, Stored, "a/x")

@@ -51,12 +51,12 @@ func TestDeletionsAgainstModel(t *testing.T) {
 	for range 300 {
 		switch step := random.IntN(10); {
 		case step < 3:
-			var unit []client.Message
+			var messages []client.Message
 			for range 1 + random.IntN(8) {
-				unit = append(unit, client.Message{Topic: fmt.Sprint(pick("a", "b"), "/", random.IntN(12))})
+				messages = append(messages, client.Message{Topic: fmt.Sprint(pick("a", "b"), "/", random.IntN(12))})
 			}
-			first := must.Get(p.PublishAtomic(t.Context(), unit...).Wait(t.Context())).Seq
-			for i, m := range unit {
+			first := must.Get(p.PublishAtomic(t.Context(), messages...).Wait(t.Context())).Seq
+			for i, m := range messages {
 				stream = append(stream, published{seq: first + uint64(i), topic: m.Topic})
 			}
 		case step == 3:

@@ -43,13 +43,13 @@ func (s site) check(err error) {
 	must.OK(s.t, err)
 }
 
-// publish stores one atomic group.
-func (s site) publish(unit ...client.Message) {
+// publish stores one atomic batch.
+func (s site) publish(messages ...client.Message) {
 	s.t.Helper()
 	p, err := s.Publisher(client.PublisherOptions{})
 	s.check(err)
 	defer p.Close(s.t.Context())
-	_, err = p.PublishAtomic(s.t.Context(), unit...).Wait(s.t.Context())
+	_, err = p.PublishAtomic(s.t.Context(), messages...).Wait(s.t.Context())
 	s.check(err)
 }
 
@@ -350,7 +350,7 @@ func TestMirrorLeavesNoHole(t *testing.T) {
 	t.Parallel()
 	a, b := newMirroredSites(t, mirror.Config{})
 	large := make([]byte, 1<<20)
-	for range 2 { // each group gets its own commit
+	for range 2 { // each atomic batch gets its own commit
 		a.publish(client.Message{Topic: "large", Payload: large}, client.Message{Topic: "large", Payload: large})
 		a.add("small")
 	}
@@ -360,9 +360,9 @@ func TestMirrorLeavesNoHole(t *testing.T) {
 	b.check(b.copyFrom(a, mirror.Options{}))
 	b.want("large large small large large small")
 
-	// Each group came in two responses. The messages of one commit have the same time.
+	// Each atomic batch came in two responses. The messages of one commit have the same time.
 	if all := b.read(); !all[0].Time.Equal(all[1].Time) || !all[3].Time.Equal(all[4].Time) {
-		t.Error("a group was divided")
+		t.Error("an atomic batch was divided")
 	}
 }
 
@@ -426,7 +426,7 @@ func TestMirrorToATargetThatRecordsPublishers(t *testing.T) {
 	_, err := admin.New(b.Client).ChangeSettings(t.Context(), admin.Settings{RecordPublisher: admin.On})
 	b.check(err)
 	a.publish(slices.Repeat([]client.Message{{Topic: "x", Payload: make([]byte, 4000)}}, 4090)...)
-	b.wantError(b.copyFrom(a, mirror.Options{NeverSplit: true}), mirror.ErrTooLarge, "one atomic group")
+	b.wantError(b.copyFrom(a, mirror.Options{NeverSplit: true}), mirror.ErrTooLarge, "one atomic batch")
 	var w warnings
 	b.check(b.copyFrom(a, mirror.Options{OnWarning: w.add}))
 	w.want(t, "split")

@@ -123,13 +123,13 @@ func (c *checkpoints) publish(
 	}
 
 	// The checkpoint comes last, so it ends the topic even if a copy has the same one.
-	unit := append(copies, client.Message{
+	atomicBatch := append(copies, client.Message{
 		Topic:           c.name,
 		Headers:         []client.Header{{Key: checkpointHeader, Value: []byte(c.name)}},
 		Payload:         bytes.TrimSpace(payload.Bytes()),
 		ExpectedLastSeq: &lastSeq,
 	})
-	ack, err := c.publisher.PublishAtomic(ctx, unit...).Wait(ctx)
+	ack, err := c.publisher.PublishAtomic(ctx, atomicBatch...).Wait(ctx)
 	if err != nil {
 		return 0, err
 	}

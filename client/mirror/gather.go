@@ -9,7 +9,7 @@ import (
 
 const (
 	// A commit is full at commitBytes or commitMessages. A larger chunk gets its own commit. The limits are far below
-	// those of an atomic group, because a commit becomes a group that the next mirror in a chain must copy.
+	// those of an atomic batch, because a commit becomes an atomic batch that the next mirror in a chain must copy.
 	commitBytes    = 2 << 20
 	commitMessages = 16_384
 

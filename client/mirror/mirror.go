@@ -45,7 +45,7 @@ var (
 	ErrNoCheckpoint = errors.New("no checkpoint")
 	// ErrTakenOver means that another client has published to the mirror's topic, usually a newer instance.
 	ErrTakenOver = errors.New("another instance has taken over")
-	// ErrTooLarge ends a mirror at messages that may be one atomic group, and don't fit into one commit. A commit has at
+	// ErrTooLarge ends a mirror at messages that may be one atomic batch, and don't fit into one commit. A commit has at
 	// most 65,535 copies and 16 MiB, including the headers that the mirror and the target add. See Options.NeverSplit.
 	ErrTooLarge = errors.New("too large for one commit")
 )
@@ -58,7 +58,7 @@ func inTarget(err error) error { return fmt.Errorf("%w: %w", ErrInTarget, err) }
 type Options struct {
 	// UntilTip ends the mirror once it has copied all messages that the source acknowledged before Open.
 	UntilTip bool
-	// NeverSplit ends the mirror with ErrTooLarge, instead of dividing an atomic group that doesn't fit into one commit.
+	// NeverSplit ends the mirror with ErrTooLarge, instead of dividing an atomic batch that doesn't fit into one commit.
 	NeverSplit bool
 	// Compress is as for client.SubscribeOptions. It applies to the connection to the source.
 	Compress bool
@@ -88,12 +88,12 @@ type WarningKind string
 // These are all kinds.
 const (
 	Omitted WarningKind = "omitted" // the copy of a message would be invalid in any cluster
-	Split   WarningKind = "split"   // an atomic group may have been divided
+	Split   WarningKind = "split"   // an atomic batch may have been divided
 	Deleted WarningKind = "deleted" // the source has deleted or erased topics, and the target keeps their copies
 )
 
 // Mirror is an instance of a mirror. It copies the matching messages of a source into a target: each once, in the same
-// order, and without dividing an atomic group. It keeps working when nodes of either cluster fail. It never deletes
+// order, and without dividing an atomic batch. It keeps working when nodes of either cluster fail. It never deletes
 // anything in the target.
 //
 // A copy has a new seq and a new time, and one more header; see client.Delivery.Origin. Safe for concurrent use.
@@ -183,7 +183,7 @@ func takeOver(ctx context.Context, source, target *client.Client, name string, o
 //   - ErrTooLarge: see Options.NeverSplit.
 //   - ErrDenied, ErrRefused, ErrInvalid: the mirror lacks a right, or a copy exceeds a limit of the target.
 //
-// Unless the target has failed, Run first stores the complete groups before the error.
+// Unless the target has failed, Run first stores the complete atomic batches before the error.
 func (m *Mirror) Run(ctx context.Context) error {
 	defer m.reader.sub.Close()
 	defer m.writer.checkpoints.close(ctx)

@@ -17,16 +17,16 @@ const (
 	// pollEvery is how often a reader without messages looks at the position of its subscription.
 	pollEvery = 250 * time.Millisecond
 
-	// These are the limits of an atomic group, with room for a checkpoint.
+	// These are the limits of an atomic batch, with room for a checkpoint.
 	maxChunkMessages = message.MaxBatchMessages - 1
 	maxChunkBytes    = message.MaxPayloadBytes
 )
 
-// reader reads the source, and cuts the copies into chunks without dividing an atomic group.
+// reader reads the source, and cuts the copies into chunks without dividing an atomic batch.
 //
-// Messages don't show where their group ends. But all messages of a group have the same time, and the newest seq that a
-// node reports is never in the middle of one. So a chunk ends when a message has another time, or when the subscription
-// has reached a seq that was the newest.
+// Messages don't show where their atomic batch ends. But all messages of an atomic batch have the same time, and the
+// newest seq that a node reports is never in the middle of one. So a chunk ends when a message has another time, or
+// when the subscription has reached a seq that was the newest.
 type reader struct {
 	sub     *client.Subscription
 	copier  copier
@@ -36,8 +36,8 @@ type reader struct {
 	checkpointBytes int // the size of a checkpoint
 	publisherBytes  int // what the target adds to each copy
 
-	pending      chunk           // copies with the same time, whose group may continue
-	completeAt   uint64          // the seq at which their group has certainly ended
+	pending      chunk           // copies with the same time, whose atomic batch may continue
+	completeAt   uint64          // the seq at which their atomic batch has certainly ended
 	last         client.Delivery // the newest message that was read; its bytes may be released
 	lastDeletion uint64          // its seq
 
@@ -163,7 +163,7 @@ func (r *reader) add(ctx context.Context, d client.Delivery) error {
 	return nil
 }
 
-// encodedSize returns how much a copy counts toward the size of an atomic group, or why it is invalid.
+// encodedSize returns how much a copy counts toward the size of an atomic batch, or why it is invalid.
 func encodedSize(m client.Message) (int, error) {
 	if topic.Validate(m.Topic) != nil {
 		return 0, errors.New("its name is too long with the prefix")
@@ -175,13 +175,13 @@ func encodedSize(m client.Message) (int, error) {
 	return draft.EncodedBytes() + len(m.Topic) + message.Align, nil
 }
 
-// splitBefore ends a full chunk, although its group may continue.
+// splitBefore ends a full chunk, although its atomic batch may continue.
 func (r *reader) splitBefore(ctx context.Context, seq uint64) error {
 	if r.options.NeverSplit {
-		return fmt.Errorf("%w: the messages up to seq %d have the same time, so they may be one atomic group",
+		return fmt.Errorf("%w: the messages up to seq %d have the same time, so they may be one atomic batch",
 			ErrTooLarge, seq)
 	}
-	r.warn(Split, seq, "may have divided an atomic group before seq %d: it is %v", seq, ErrTooLarge)
+	r.warn(Split, seq, "may have divided an atomic batch before seq %d: it is %v", seq, ErrTooLarge)
 	return r.flush(ctx, r.last.Position())
 }
 

@@ -19,7 +19,7 @@ import (
 )
 
 const mirrorLong = `Run a mirror that "chorale mirrors create" has made. It stores each message once and in order,
-and atomic groups stay whole. A copy gets a new seq and time. Its header chorale-origin has the
+and atomic batches stay whole. A copy gets a new seq and time. Its header chorale-origin has the
 original ones. Nothing returns to a cluster that it comes from, so mirrors can run both ways.
 
 The mirror stores a checkpoint in the target's topic NAME, together with the copies. So the next
@@ -70,7 +70,7 @@ func newMirrorCmd() *cobra.Command {
 	f := cmd.Flags()
 	f.BoolVar(&m.options.UntilTip, "until-tip", false, "stop at the source's current end")
 	f.BoolVar(&m.allowGaps, "allow-gaps", false, "continue with a warning if messages have expired")
-	f.BoolVar(&m.allowSplit, "allow-split", true, "divide an atomic group that exceeds a commit")
+	f.BoolVar(&m.allowSplit, "allow-split", true, "divide an atomic batch that exceeds a commit")
 	f.BoolVar(&m.options.Compress, "compress", false, "compress the messages on their way from the source")
 	f.StringVar(&m.metricsAddr, "metrics-addr", "", "serve /metrics for Prometheus at this `host:port`")
 	f.BoolVar(&m.json, "json", false, "print the progress as one JSON object per line")

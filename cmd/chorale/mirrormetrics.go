@@ -41,7 +41,7 @@ func newMirrorMetrics(name string) *mirrorMetrics {
 		Name: "replaced_total", Help: "Gaps in topics that keep only their last messages.",
 	})
 	m.warnings = m.add.NewCounterVec(prometheus.CounterOpts{
-		Name: "warnings_total", Help: "Messages that were omitted, and atomic groups that were split.",
+		Name: "warnings_total", Help: "Messages that were omitted, and atomic batches that were split.",
 	}, []string{"kind"})
 	kinds := []mirror.WarningKind{mirror.Omitted, mirror.Split}
 	for _, kind := range kinds {

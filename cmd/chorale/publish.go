@@ -154,7 +154,7 @@ func (p *publishCmd) run(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	if p.atomic || cmd.Flags().Changed("expect") || cmd.Flags().Changed("since") {
-		return p.publishUnit(cmd, c, pub, args, headers)
+		return p.publishAtomic(cmd, c, pub, args, headers)
 	}
 	return p.publishEach(cmd, pub, args, headers)
 }
@@ -380,8 +380,8 @@ func (p *publishCmd) howToContinue(stored, last int, args []string, uncertain bo
 	}
 }
 
-// publishUnit publishes all messages as one atomic unit.
-func (p *publishCmd) publishUnit(
+// publishAtomic publishes all messages as one atomic batch.
+func (p *publishCmd) publishAtomic(
 	cmd *cobra.Command, c *client.Client, pub *publisher, args []string, headers []client.Header,
 ) error {
 	status, err := admin.New(c).Status(cmd.Context(), "")
@@ -389,33 +389,33 @@ func (p *publishCmd) publishUnit(
 		return err
 	}
 	limit := cmp.Or(int(status.Settings.GetPayloadLimit()), message.MaxPayloadBytes)
-	var unit []client.Message
+	var messages []client.Message
 	for m, err := range p.messages(cmd.Context(), cmd.InOrStdin(), args, headers) {
 		if err != nil {
 			return err
 		}
-		if len(unit) == message.MaxBatchMessages {
+		if len(messages) == message.MaxBatchMessages {
 			return cli.Usagef("--atomic: at most %d messages are allowed", message.MaxBatchMessages)
 		}
-		unit = append(unit, m)
+		messages = append(messages, m)
 		draft := message.Draft{Headers: m.Headers, Payload: m.Payload}
 		if err := draft.Validate(limit); err != nil {
-			return fmt.Errorf("%s: %w; nothing was stored", p.placeOf(len(unit), args), err)
+			return fmt.Errorf("%s: %w; nothing was stored", p.placeOf(len(messages), args), err)
 		}
 	}
-	if len(unit) > 1 && !p.atomic {
+	if len(messages) > 1 && !p.atomic {
 		return cli.Usagef("--expect and --unchanged are for one message, or for several with --atomic")
 	}
-	if len(unit) == 0 {
+	if len(messages) == 0 {
 		return nil
 	}
 	if cmd.Flags().Changed("expect") {
-		unit[0].ExpectedLastSeq = &p.expect
+		messages[0].ExpectedLastSeq = &p.expect
 	}
 	if cmd.Flags().Changed("since") {
-		unit[0].Unchanged = &client.Unchanged{Filters: p.unchanged, Since: p.since}
+		messages[0].Unchanged = &client.Unchanged{Filters: p.unchanged, Since: p.since}
 	}
-	result := pub.PublishAtomic(cmd.Context(), unit...)
+	result := pub.PublishAtomic(cmd.Context(), messages...)
 	_ = pub.finish(cmd.Context()) // the result has any error
 	ack, err := result.Wait(context.WithoutCancel(cmd.Context()))
 	if failed, ok := errors.AsType[*client.ConditionError](err); ok {
@@ -423,13 +423,14 @@ func (p *publishCmd) publishUnit(
 		if failed.LastSeq == 0 {
 			is = "the topic doesn't exist"
 		}
-		return fmt.Errorf("expected %d as the last seq of topic %s, but %s; nothing was stored", p.expect, unit[0].Topic, is)
+		return fmt.Errorf("expected %d as the last seq of topic %s, but %s; nothing was stored",
+			p.expect, messages[0].Topic, is)
 	}
 	if changed, ok := errors.AsType[*client.ChangedError](err); ok {
 		return fmt.Errorf("the condition --unchanged failed, so nothing was stored: %s",
 			message.WhyChanged(changed.Seq, changed.TooOld))
 	}
-	for i, m := range unit {
+	for i, m := range messages {
 		if err == nil {
 			err = p.print(cmd.OutOrStdout(), ack.Seq+uint64(i), ack.Duplicate, m.Topic)
 		}

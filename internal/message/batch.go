@@ -22,8 +22,9 @@ import (
 //	            records   padded
 //	            conditions on filters, in the order of their records; then zeros up to a multiple of 8
 //
-// An atomic unit is a group of messages that are stored together or not at all. Its messages are adjacent and share one
-// producer number. Units are numbered consecutively. The table lists only the topics in use, ordered by first use.
+// An atomic batch is one or more messages that are stored together or not at all. Its messages are adjacent and share
+// one producer number. Atomic batches are numbered consecutively. The table lists only the topics in use, ordered by
+// first use.
 const (
 	batchMagic = 0x31424843 // "CHB1"
 	// conditionsMagic lets a node see without parsing that a batch has conditions on filters.
@@ -52,7 +53,7 @@ type Batch struct {
 	Filters    FilterCount
 }
 
-// Number returns the producer number of a record in a batch. A producer numbers its atomic units, so
+// Number returns the producer number of a record in a batch. A producer numbers its atomic batches, so
 // retries can be detected.
 func (r Record) Number() uint64 { return r.Seq() }
 
@@ -66,8 +67,8 @@ func (r Record) Expected() (seq uint64, ok bool) {
 	return 0, false
 }
 
-// UnitLeft returns how many messages are left in the atomic unit, including this record.
-func (r Record) UnitLeft() int { return int(r.Time()) }
+// LeftInAtomicBatch returns how many messages are left in the atomic batch, including this record.
+func (r Record) LeftInAtomicBatch() int { return int(r.Time()) }
 
 // BatchBytes returns the length of the batch at the start of b, and whether b contains the whole batch.
 func BatchBytes(b []byte) (n int, ok bool) {
@@ -206,10 +207,10 @@ func (v *Batch) check(bodies bool) (rest []byte, conditions uint32, err error) {
 				return nil, 0, fmt.Errorf("message %d of the batch: %w", i, err)
 			}
 		}
-		if err := v.checkUnit(i, r, left, number); err != nil {
+		if err := v.checkAtomicBatch(i, r, left, number); err != nil {
 			return nil, 0, err
 		}
-		rest, left, number = tail, r.UnitLeft()-1, r.Number()
+		rest, left, number = tail, r.LeftInAtomicBatch()-1, r.Number()
 	}
 	if len(rest) != 0 && conditions == 0 || used != len(v.Topics) {
 		return nil, 0, fmt.Errorf("%w: the batch has %d bytes and %d topics too many",
@@ -218,12 +219,13 @@ func (v *Batch) check(bodies bool) (rest []byte, conditions uint32, err error) {
 	return rest, conditions, nil
 }
 
-// checkUnit checks that message i begins or continues an atomic unit. The argument left says how many more messages the
-// current unit needs. The argument number is the previous message's producer number.
-func (v *Batch) checkUnit(i int, r Record, left int, number uint64) error {
+// checkAtomicBatch checks that message i begins or continues an atomic batch. The argument left says how many more
+// messages the current atomic batch needs. The argument number is the previous message's producer number.
+func (v *Batch) checkAtomicBatch(i int, r Record, left int, number uint64) error {
 	begins := left == 0
-	if begins && (r.Time() < 1 || r.Time() > int64(v.Count-i)) || !begins && r.UnitLeft() != left {
-		return fmt.Errorf("%w: message %d of the batch: %d messages left in its unit, want %d", ErrCorrupt, i, r.Time(), left)
+	if begins && (r.Time() < 1 || r.Time() > int64(v.Count-i)) || !begins && r.LeftInAtomicBatch() != left {
+		return fmt.Errorf("%w: message %d of the batch: %d messages left in its atomic batch, want %d",
+			ErrCorrupt, i, r.Time(), left)
 	}
 	want := number
 	switch {
@@ -272,13 +274,13 @@ type Entry struct {
 	Unchanged *Unchanged
 }
 
-// Add adds an atomic unit. number is its producer number, or 0 if the batch has no producer. Add
+// Add adds an atomic batch. number is its producer number, or 0 if the batch has no producer. Add
 // doesn't check size limits.
-func (b *Builder) Add(number uint64, unit ...Entry) {
+func (b *Builder) Add(number uint64, entries ...Entry) {
 	if b.topics == nil {
 		b.topics = make(map[string]uint32)
 	}
-	for i, e := range unit {
+	for i, e := range entries {
 		start := len(b.records)
 		b.records = appendRecord(b.records, e.Draft)
 		r := Record(b.records[start:])
@@ -289,7 +291,7 @@ func (b *Builder) Add(number uint64, unit ...Entry) {
 		binary.LittleEndian.PutUint32(r[4:], b.topic(e.Topic))
 		binary.LittleEndian.PutUint64(r[8:], number)
 		binary.LittleEndian.PutUint64(r[16:], condition)
-		binary.LittleEndian.PutUint64(r[24:], uint64(len(unit)-i))
+		binary.LittleEndian.PutUint64(r[24:], uint64(len(entries)-i))
 		if e.Unchanged != nil {
 			b.conditionCount++
 			binary.LittleEndian.PutUint32(r[36:], b.conditionCount)
@@ -319,11 +321,11 @@ func (b *Builder) Bytes() int {
 	return BatchHeadBytes + Stride(len(b.table)) + len(b.records) + Stride(len(b.conditions))
 }
 
-// FiltersWith counts the filters that the batch would have with one more unit.
-func (b *Builder) FiltersWith(unit ...Entry) FilterCount {
+// FiltersWith counts the filters that the batch would have with one more atomic batch.
+func (b *Builder) FiltersWith(entries ...Entry) FilterCount {
 	count := b.filters
-	for i := range unit {
-		count.Add(unit[i].Unchanged)
+	for i := range entries {
+		count.Add(entries[i].Unchanged)
 	}
 	return count
 }

@@ -78,7 +78,7 @@ func (c *FilterCount) Add(u *Unchanged) {
 func (c FilterCount) Check() error {
 	if c.All > MaxBatchFilters || c.Wildcards > MaxBatchWildcards {
 		return fmt.Errorf("the conditions have %d filters, %d of them with wildcards: at most %d and %d are allowed "+
-			"in one batch or atomic group; use fewer or wider filters", c.All, c.Wildcards, MaxBatchFilters, MaxBatchWildcards)
+			"in one batch; use fewer or wider filters", c.All, c.Wildcards, MaxBatchFilters, MaxBatchWildcards)
 	}
 	return nil
 }

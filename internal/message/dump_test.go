@@ -38,10 +38,10 @@ func TestDump(t *testing.T) {
 }
 
 // buildBatch builds a batch from lines like "NUMBER TOPIC [expect=SEQ] [unchanged=SEQ,FILTER..] [KEY=VALUE..] PAYLOAD".
-// Lines with the same number are one atomic unit.
+// Lines with the same number are one atomic batch.
 func buildBatch(t testing.TB, producer, input string) []byte {
 	var b Builder
-	var unit []Entry
+	var entries []Entry
 	var last uint64
 	for line := range strings.SplitSeq(input, "\n") {
 		number, rest, _ := strings.Cut(line, " ")
@@ -49,16 +49,16 @@ func buildBatch(t testing.TB, producer, input string) []byte {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if n != last && unit != nil {
-			b.Add(last, unit...)
-			unit = nil
+		if n != last && entries != nil {
+			b.Add(last, entries...)
+			entries = nil
 		}
 		topic, rest, _ := strings.Cut(rest, " ")
 		e := parseEntry(t, rest)
 		e.Topic = topic
-		unit, last = append(unit, e), n
+		entries, last = append(entries, e), n
 	}
-	b.Add(last, unit...)
+	b.Add(last, entries...)
 	var id ProducerID
 	copy(id[:], producer)
 	return b.Encode(nil, id)

@@ -70,8 +70,8 @@ func FuzzReadBatch(f *testing.F) {
 			r.Number()
 			r.Expected()
 			v.UnchangedOf(r)
-			if r.UnitLeft() < 1 {
-				t.Fatalf("message %d: %d left in its unit", count, r.UnitLeft())
+			if r.LeftInAtomicBatch() < 1 {
+				t.Fatalf("message %d: %d left in its atomic batch", count, r.LeftInAtomicBatch())
 			}
 		}
 		if count != v.Count {
@@ -90,7 +90,7 @@ func checkSame(t *testing.T, b []byte, v Batch) {
 		names[string(name)] = true
 	}
 	var again Builder
-	var unit []Entry
+	var entries []Entry
 	for rest := v.Records; len(rest) > 0; {
 		r, tail, err := Split(rest)
 		if err != nil {
@@ -100,10 +100,10 @@ func checkSame(t *testing.T, b []byte, v Batch) {
 		if seq, ok := r.Expected(); ok {
 			e.Expected = &seq
 		}
-		unit = append(unit, e)
-		if r.UnitLeft() == 1 {
-			again.Add(r.Number(), unit...)
-			unit = nil
+		entries = append(entries, e)
+		if r.LeftInAtomicBatch() == 1 {
+			again.Add(r.Number(), entries...)
+			entries = nil
 		}
 		rest = tail
 	}

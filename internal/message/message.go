@@ -11,7 +11,7 @@
 //	16     8    prev      seq of the previous message of the topic, or 0
 //	                      (in a batch: 0, or the expected last seq of the topic + 1)
 //	24     8    time      nanoseconds since 1970 UTC (in a batch: number of messages left in
-//	                      the atomic unit, including this one)
+//	                      the atomic batch, including this one)
 //	32     4    body sum  CRC-32C of the body
 //	36     4    head sum  CRC-32C of bytes 0..36 (in a batch: 0, or the number of the
 //	                      message's condition on filters, from 1)

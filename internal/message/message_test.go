@@ -32,7 +32,7 @@ var (
 		}
 		return e
 	})
-	units = rapid.SliceOfN(rapid.SliceOfN(entries, 1, 4), 1, 8)
+	atomicBatches = rapid.SliceOfN(rapid.SliceOfN(entries, 1, 4), 1, 8)
 )
 
 // TestPublish follows messages from the publisher to the stamped record.
@@ -40,7 +40,7 @@ func TestPublish(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var producer ProducerID
 		copy(producer[:], rapid.SliceOfN(rapid.Byte(), 0, 16).Draw(t, "producer"))
-		all := units.Draw(t, "units")
+		all := atomicBatches.Draw(t, "atomic batches")
 		var b Builder
 		var number uint64
 		if (producer != ProducerID{}) {
@@ -55,13 +55,13 @@ func TestPublish(t *testing.T) {
 			t.Fatalf("producer %x, %d messages", v.Producer, v.Count)
 		}
 		rest, seq := v.Records, uint64(1)
-		for i, unit := range all {
-			for k, e := range unit {
+		for i, atomicBatch := range all {
+			for k, e := range atomicBatch {
 				var r Record
 				if r, rest, err = Split(rest); err != nil {
 					t.Fatal(err)
 				}
-				checkUnstamped(t, v, r, e, number, len(unit)-k)
+				checkUnstamped(t, v, r, e, number, len(atomicBatch)-k)
 				checkStamped(t, r, e, seq)
 				seq++
 			}
@@ -73,8 +73,8 @@ func TestPublish(t *testing.T) {
 }
 
 func buildAt(b *Builder, number uint64, producer ProducerID, all [][]Entry) []byte {
-	for _, unit := range all {
-		b.Add(number, unit...)
+	for _, atomicBatch := range all {
+		b.Add(number, atomicBatch...)
 		if number > 0 {
 			number++
 		}
@@ -91,8 +91,8 @@ func checkUnstamped(t *rapid.T, v Batch, r Record, e Entry, number uint64, left 
 	if got := string(v.Topics[r.Topic()]); got != e.Topic {
 		t.Fatalf("topic %q, want %q", got, e.Topic)
 	}
-	if r.Number() != number || r.UnitLeft() != left {
-		t.Fatalf("number %d, %d left; want %d, %d", r.Number(), r.UnitLeft(), number, left)
+	if r.Number() != number || r.LeftInAtomicBatch() != left {
+		t.Fatalf("number %d, %d left; want %d, %d", r.Number(), r.LeftInAtomicBatch(), number, left)
 	}
 	seq, ok := r.Expected()
 	if ok != (e.Expected != nil) || ok && seq != min(*e.Expected, math.MaxUint64-1) {
@@ -193,10 +193,10 @@ func TestWrongBatches(t *testing.T) {
 		"topic 2 of 2":                                      put32(0x84, 2),
 		"message 0 of the batch: topic 1 of 2, after 0":     put32(0x4c, 1),
 		"0 bytes and 1 topics too many":                     put32(0x84, 0),
-		"0 messages left in its unit":                       put64(0x60, 0),
-		"4 messages left in its unit":                       put64(0x60, 4),
-		"-1 messages left in its unit":                      put64(0x60, math.MaxUint64),
-		"2 messages left in its unit":                       put64(0x98, 2),
+		"0 messages left in its atomic batch":               put64(0x60, 0),
+		"4 messages left in its atomic batch":               put64(0x60, 4),
+		"-1 messages left in its atomic batch":              put64(0x60, math.MaxUint64),
+		"2 messages left in its atomic batch":               put64(0x98, 2),
 		"message 1 of the batch: producer number 2, want 1": put64(0x88, 2),
 		"message 2 of the batch: producer number 4, want 2": put64(0xb8, 4),
 		"message 0 of the batch: producer number 0, want 1": put64(0x50, 0),
@@ -384,7 +384,7 @@ var topicNames = func() (out [100]string) {
 
 var payload128 = bytes.Repeat([]byte("0123456789abcdef"), 8)
 
-// fill adds messages of 128 bytes to 100 topics, each in its own unit.
+// fill adds messages of 128 bytes to 100 topics, each in its own atomic batch.
 func fill(b *Builder, messages int) int {
 	for i := range messages {
 		b.Add(0, Entry{Topic: topicNames[i%len(topicNames)], Draft: Draft{Payload: payload128}})

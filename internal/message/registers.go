@@ -8,7 +8,7 @@ import (
 )
 
 // A register is a small value in the replicated state, with a version. A batch can end with records that write
-// registers instead of adding messages to the stream. Such a batch is one atomic unit, and has no producer.
+// registers instead of adding messages to the stream. Such a batch is one atomic batch, and has no producer.
 const (
 	// RegisterPrefix begins the topic of a record that writes a register. The rest of the name is the register's key.
 	RegisterPrefix = "_registers/"
@@ -30,8 +30,8 @@ type Write struct {
 	deferred       bool
 }
 
-// UnlessDeleted adds a condition to a write with CheckOnly: no deletion after a seq matches a topic of the unit's
-// messages. For a unit without messages, there must be no such deletion at all.
+// UnlessDeleted adds a condition to a write with CheckOnly: no deletion after a seq matches a topic of the atomic
+// batch's messages. For an atomic batch without messages, there must be no such deletion at all.
 func (w Write) UnlessDeleted(since uint64) Write {
 	w.undeletedSince = &since
 	return w
@@ -40,20 +40,20 @@ func (w Write) UnlessDeleted(since uint64) Write {
 // UndeletedSince returns the argument of UnlessDeleted, or nil.
 func (w Write) UndeletedSince() *uint64 { return w.undeletedSince }
 
-// AsDeferred marks a write with CheckOnly. It says that the client has handed in the unit's messages earlier, and that
-// a node has checked them then. So the leader accepts them even if the token has expired, or if the payload limit
-// has fallen since.
+// AsDeferred marks a write with CheckOnly. It says that the client has handed in the atomic batch's messages earlier,
+// and that a node has checked them then. So the leader accepts them even if the token has expired, or if the payload
+// limit has fallen since.
 func (w Write) AsDeferred() Write {
 	w.deferred = true
 	return w
 }
 
-// Deferred reports whether one of a unit's writes has the mark of AsDeferred.
+// Deferred reports whether one of an atomic batch's writes has the mark of AsDeferred.
 func Deferred(writes []Write) bool {
 	return slices.ContainsFunc(writes, func(w Write) bool { return w.deferred })
 }
 
-// Entry returns the write as the element of a unit. It must come after the unit's messages.
+// Entry returns the write as the element of an atomic batch. It must come after the atomic batch's messages.
 func (w Write) Entry() Entry {
 	e := Entry{Topic: RegisterPrefix + w.Key, Draft: Draft{Payload: w.Value}, Expected: w.Expected}
 	if w.CheckOnly {
@@ -93,8 +93,8 @@ func (v Batch) Writes() (writes []Write, err error) {
 	if !IsRegister(v.Topics[len(v.Topics)-1]) {
 		return nil, nil
 	}
-	if v.Producer != (ProducerID{}) || Record(v.Records).UnitLeft() != v.Count {
-		return nil, fmt.Errorf("%w: a batch with registers must be one unit without a producer", ErrCorrupt)
+	if v.Producer != (ProducerID{}) || Record(v.Records).LeftInAtomicBatch() != v.Count {
+		return nil, fmt.Errorf("%w: a batch with registers must be one atomic batch without a producer", ErrCorrupt)
 	}
 	for r := range Records(v.Records) {
 		name := v.Topics[r.Topic()]

@@ -14,16 +14,16 @@ func draft(topic, body string) history.Draft { return history.Draft{Topic: topic
 
 // good returns a history without anomalies:
 //
-//	seq 1 a/x  unit 0 (producer 1, number 1)
-//	seq 2 a/y  unit 1 (number 2), two messages
+//	seq 1 a/x  atomic batch 0 (producer 1, number 1)
+//	seq 2 a/y  atomic batch 1 (number 2), two messages
 //	seq 3 a/x
-//	seq 4 b    unit 2 (plain client 2)
-//	           unit 3 (number 3) refused: b was expected at 0
-//	           unit 4 (plain client 2) unknown, not stored
-//	seq 5 b    unit 5 (number 4), expected at 4
+//	seq 4 b    atomic batch 2 (plain client 2)
+//	           atomic batch 3 (number 3) refused: b was expected at 0
+//	           atomic batch 4 (plain client 2) unknown, not stored
+//	seq 5 b    atomic batch 5 (number 4), expected at 4
 func good() (*history.History, []history.Message) {
 	h := &history.History{
-		Units: []history.Unit{
+		AtomicBatches: []history.AtomicBatch{
 			{Client: 1, Number: 1, Messages: []history.Draft{draft("a/x", "u0")}},
 			{Client: 1, Number: 2, Messages: []history.Draft{draft("a/y", "u1.0"), draft("a/x", "u1.1")}},
 			{Client: 2, Messages: []history.Draft{draft("b", "u2")}},
@@ -32,13 +32,13 @@ func good() (*history.History, []history.Message) {
 			{Client: 1, Number: 4, Messages: []history.Draft{{Topic: "b", Body: []byte("u5"), Expected: ptr(4)}}},
 		},
 		Attempts: []history.Attempt{
-			{Unit: 0, Node: "n1", Invoke: 1, Return: 2, Result: history.Unknown},
-			{Unit: 0, Node: "n2", Invoke: 3, Return: 4, Result: history.Duplicate, Seq: 1},
-			{Unit: 1, Node: "n2", Invoke: 5, Return: 7, Result: history.Stored, Seq: 2},
-			{Unit: 2, Node: "n3", Invoke: 8, Return: 9, Result: history.Stored, Seq: 4},
-			{Unit: 3, Node: "n2", Invoke: 10, Return: 11, Result: history.Refused, Seq: 4},
-			{Unit: 4, Node: "n3", Invoke: 12, Result: history.Unknown},
-			{Unit: 5, Node: "n2", Invoke: 13, Return: 14, Result: history.Stored, Seq: 5},
+			{AtomicBatch: 0, Node: "n1", Invoke: 1, Return: 2, Result: history.Unknown},
+			{AtomicBatch: 0, Node: "n2", Invoke: 3, Return: 4, Result: history.Duplicate, Seq: 1},
+			{AtomicBatch: 1, Node: "n2", Invoke: 5, Return: 7, Result: history.Stored, Seq: 2},
+			{AtomicBatch: 2, Node: "n3", Invoke: 8, Return: 9, Result: history.Stored, Seq: 4},
+			{AtomicBatch: 3, Node: "n2", Invoke: 10, Return: 11, Result: history.Refused, Seq: 4},
+			{AtomicBatch: 4, Node: "n3", Invoke: 12, Result: history.Unknown},
+			{AtomicBatch: 5, Node: "n2", Invoke: 13, Return: 14, Result: history.Stored, Seq: 5},
 		},
 	}
 	stream := []history.Message{
@@ -122,45 +122,45 @@ func TestAnomalies(t *testing.T) {
 			return append(s, history.Message{Seq: 6, Time: 13, Topic: "c", Body: []byte("foreign")})
 		}, []string{"unexpected"}},
 		{"a message with another topic", func(h *history.History, s []history.Message) []history.Message {
-			h.Units[2].Messages[0].Topic = "c"
+			h.AtomicBatches[2].Messages[0].Topic = "c"
 			return s
 		}, []string{"lost", "unexpected"}},
 		{"an ack with another seq", func(h *history.History, s []history.Message) []history.Message {
 			h.Attempts[3].Seq = 3
 			return s
 		}, []string{"misplaced"}},
-		{"a refused unit is stored", func(h *history.History, s []history.Message) []history.Message {
-			h.Attempts[3] = history.Attempt{Unit: 2, Node: "n3", Invoke: 8, Return: 9, Result: history.Refused, Seq: 0}
-			h.Units[2].Messages[0].Expected = ptr(1)
+		{"a refused atomic batch is stored", func(h *history.History, s []history.Message) []history.Message {
+			h.Attempts[3] = history.Attempt{AtomicBatch: 2, Node: "n3", Invoke: 8, Return: 9, Result: history.Refused, Seq: 0}
+			h.AtomicBatches[2].Messages[0].Expected = ptr(1)
 			return s
 		}, []string{"resurrected", "wrong-condition"}},
-		{"a failed unit is stored", func(h *history.History, s []history.Message) []history.Message {
+		{"a failed atomic batch is stored", func(h *history.History, s []history.Message) []history.Message {
 			h.Attempts[3].Result = history.Failed
 			return s
 		}, []string{"resurrected"}},
-		{"half a unit is stored", func(h *history.History, s []history.Message) []history.Message {
+		{"half an atomic batch is stored", func(h *history.History, s []history.Message) []history.Message {
 			s[2].Body = []byte("u4")
-			h.Units[4].Messages[0].Topic = "a/x"
+			h.AtomicBatches[4].Messages[0].Topic = "a/x"
 			h.Reads[1].Messages[0].Body = []byte("u4")
 			h.Attempts[5].Invoke = 3
 			return s
-		}, []string{"torn-unit"}},
-		{"two units of a producer are swapped", func(h *history.History, s []history.Message) []history.Message {
-			h.Units[0].Number, h.Units[1].Number = 2, 1
-			h.Units[0], h.Units[1] = h.Units[1], h.Units[0]
+		}, []string{"torn-atomic-batch"}},
+		{"two atomic batches of a producer are swapped", func(h *history.History, s []history.Message) []history.Message {
+			h.AtomicBatches[0].Number, h.AtomicBatches[1].Number = 2, 1
+			h.AtomicBatches[0], h.AtomicBatches[1] = h.AtomicBatches[1], h.AtomicBatches[0]
 			for i := range h.Attempts[:3] {
-				h.Attempts[i].Unit = 1 - h.Attempts[i].Unit
+				h.Attempts[i].AtomicBatch = 1 - h.Attempts[i].AtomicBatch
 			}
 			return s
 		}, []string{"nonmonotonic-producer"}},
 		{"a producer's number is missing", func(h *history.History, s []history.Message) []history.Message {
-			h.Units[4].Client, h.Units[4].Number = 1, 4
-			h.Units[5].Number = 5
+			h.AtomicBatches[4].Client, h.AtomicBatches[4].Number = 1, 4
+			h.AtomicBatches[5].Number = 5
 			return s
 		}, []string{"nonmonotonic-producer"}},
 		{"a retry is answered differently", func(h *history.History, s []history.Message) []history.Message {
 			h.Attempts = append(h.Attempts, history.Attempt{
-				Unit: 3, Node: "n1", Invoke: 20, Return: 21, Result: history.Refused, Seq: 5,
+				AtomicBatch: 3, Node: "n1", Invoke: 20, Return: 21, Result: history.Refused, Seq: 5,
 			})
 			return s
 		}, []string{"changed-answer", "wrong-condition"}},
@@ -170,11 +170,11 @@ func TestAnomalies(t *testing.T) {
 			return s
 		}, []string{"changed-answer"}},
 		{"stored although the condition was false", func(h *history.History, s []history.Message) []history.Message {
-			h.Units[5].Messages[0].Expected = ptr(1)
+			h.AtomicBatches[5].Messages[0].Expected = ptr(1)
 			return s
 		}, []string{"wrong-condition"}},
 		{"refused although the condition was true", func(h *history.History, s []history.Message) []history.Message {
-			h.Units[3].Messages[0].Expected = ptr(4)
+			h.AtomicBatches[3].Messages[0].Expected = ptr(4)
 			return s
 		}, []string{"wrong-condition"}},
 		{"refused with a later state of the topic", func(h *history.History, s []history.Message) []history.Message {
@@ -182,7 +182,7 @@ func TestAnomalies(t *testing.T) {
 			return s
 		}, []string{"wrong-condition"}},
 		{"refused with an earlier state of the topic", func(h *history.History, s []history.Message) []history.Message {
-			h.Attempts[4].Seq, h.Units[3].Messages[0].Expected = 0, ptr(9)
+			h.Attempts[4].Seq, h.AtomicBatches[3].Messages[0].Expected = 0, ptr(9)
 			return s
 		}, []string{"wrong-condition"}},
 		{
@@ -284,7 +284,7 @@ func TestLinearizable(t *testing.T) {
 		h, stream := good()
 		h.Gets = c.gets
 		if c.unanswered {
-			h.Attempts[6] = history.Attempt{Unit: 5, Invoke: 13, Result: history.Unknown}
+			h.Attempts[6] = history.Attempt{AtomicBatch: 5, Invoke: 13, Result: history.Unknown}
 		}
 		p, _ := Place(h, stream)
 		if found, checked, _ := Linearizable(p, 0); len(found) == 0 != c.ok || checked != 3+len(c.gets) {

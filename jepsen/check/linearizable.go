@@ -99,16 +99,16 @@ func (p *Placed) registers() map[string][]porcupine.Operation {
 	answers := make([]history.Attempt, len(p.seqs))
 	for _, a := range p.h.Attempts {
 		if a.Acknowledged() && a.Seq != 0 || a.Result == history.Refused {
-			answers[a.Unit] = a
+			answers[a.AtomicBatch] = a
 		}
 	}
-	for u, s := range p.spans() {
-		for i, m := range p.h.Units[u].Messages {
-			op := registerOp{after: p.seqs[u][i], blind: m.Expected == nil}
+	for id, s := range p.spans() {
+		for i, m := range p.h.AtomicBatches[id].Messages {
+			op := registerOp{after: p.seqs[id][i], blind: m.Expected == nil}
 			if m.Expected != nil {
 				op.before, used[m.Topic] = *m.Expected, true
 			}
-			switch a := answers[u]; {
+			switch a := answers[id]; {
 			case a.Result == history.Refused && int(a.Index) == i:
 				add(m.Topic, s, registerOp{before: a.Seq, after: a.Seq})
 			case a.Acknowledged():

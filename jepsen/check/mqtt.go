@@ -32,7 +32,7 @@ type stored struct {
 	seq            uint64
 	topic, payload string
 	origin         *history.Publish // nil if the payload is empty, or if no client has sent it
-	native         bool             // a unit of the history has the message
+	native         bool             // an atomic batch of the history has the message
 	history.Fate
 }
 
@@ -45,8 +45,8 @@ func newTraffic(h *history.History, stream []history.Message) *traffic {
 		}
 	}
 	native := map[string]bool{} // by body
-	for _, u := range h.Units {
-		for _, d := range u.Messages {
+	for _, ab := range h.AtomicBatches {
+		for _, d := range ab.Messages {
 			if strings.HasPrefix(d.Topic, history.MQTTRoot) {
 				native[string(d.Body)] = true
 			}

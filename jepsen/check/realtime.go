@@ -8,7 +8,7 @@ import (
 	"chorale/jepsen/history"
 )
 
-// span is the period in which a unit was stored or refused. It lasts from the first attempt until a
+// span is the period in which an atomic batch was stored or refused. It lasts from the first attempt until a
 // final answer arrives.
 type span struct{ invoke, answer uint64 }
 
@@ -18,7 +18,7 @@ func (p *Placed) spans() []span {
 		out[i] = span{math.MaxUint64, math.MaxUint64}
 	}
 	for _, a := range p.h.Attempts {
-		s := &out[a.Unit]
+		s := &out[a.AtomicBatch]
 		s.invoke = min(s.invoke, a.Invoke)
 		if a.Acknowledged() || a.Result == history.Refused {
 			s.answer = min(s.answer, a.Return)
@@ -27,48 +27,48 @@ func (p *Placed) spans() []span {
 	return out
 }
 
-// windows returns the window of each unit. A forward pass over all sends and answers finds the highest seq that was
-// acknowledged before the unit was sent. A backward pass finds the window's upper bound.
+// windows returns the window of each atomic batch. A forward pass over all sends and answers finds the highest seq that
+// was acknowledged before the atomic batch was sent. A backward pass finds the window's upper bound.
 func (p *Placed) windows() []window {
 	type moment struct {
-		at     uint64
-		unit   int
-		answer bool
+		at          uint64
+		atomicBatch int
+		answer      bool
 	}
 	spans := p.spans()
 	var ms []moment
-	for u, s := range spans {
-		ms = append(ms, moment{s.invoke, u, false}, moment{s.answer, u, true})
+	for id, s := range spans {
+		ms = append(ms, moment{s.invoke, id, false}, moment{s.answer, id, true})
 	}
 	slices.SortFunc(ms, func(a, b moment) int { return cmp.Compare(a.at, b.at) })
 	out := make([]window, len(spans))
 	high := uint64(0)
 	for _, m := range ms {
 		if !m.answer {
-			out[m.unit].after = high
+			out[m.atomicBatch].after = high
 		} else if m.at != math.MaxUint64 {
-			high = max(high, slices.Max(p.seqs[m.unit]))
+			high = max(high, slices.Max(p.seqs[m.atomicBatch]))
 		}
 	}
 	low := uint64(math.MaxUint64)
 	for _, m := range slices.Backward(ms) {
 		if m.answer {
-			out[m.unit].before = low
-		} else if at := p.seqs[m.unit][0]; at != 0 {
+			out[m.atomicBatch].before = low
+		} else if at := p.seqs[m.atomicBatch][0]; at != 0 {
 			low = min(low, at)
 		}
 	}
 	return out
 }
 
-// RealTime checks real-time order: if unit A was acknowledged before unit B was sent, A must come
+// RealTime checks real-time order: if atomic batch A was acknowledged before atomic batch B was sent, A must come
 // before B in the stream.
 func RealTime(p *Placed) []Finding {
 	f := findings{name: "back-in-time"}
-	for u, w := range p.windows() {
-		at := p.seqs[u][0]
+	for id, w := range p.windows() {
+		at := p.seqs[id][0]
 		if at != 0 && (at <= w.after || at >= w.before) {
-			f.add(unitName+": seq %d, but it must be between %d and %d", append(p.name(u), at, w.after, w.before)...)
+			f.add(atomicBatchName+": seq %d, but it must be between %d and %d", append(p.name(id), at, w.after, w.before)...)
 		}
 	}
 	return f.list

@@ -12,7 +12,7 @@ import (
 func deletedStream() []history.Message {
 	var s model.State
 	publish := func(topic string) {
-		s.Step(model.Clock{}, history.Unit{Messages: []history.Draft{{Topic: topic, Body: []byte{0, 'p'}}}})
+		s.Step(model.Clock{}, history.AtomicBatch{Messages: []history.Draft{{Topic: topic, Body: []byte{0, 'p'}}}})
 	}
 	publish("a/x")
 	publish("a/y")

@@ -61,10 +61,10 @@ func Undelete(h *history.History, stream []history.Message, endSeq uint64) *Expi
 	unread, settled, tried := map[uint64]bool{}, map[int]bool{}, map[int]bool{}
 	for _, a := range h.Attempts {
 		stored := a.Result == history.Stored || a.Result == history.Duplicate
-		settled[a.Unit] = settled[a.Unit] || stored || a.Result == history.Refused ||
+		settled[a.AtomicBatch] = settled[a.AtomicBatch] || stored || a.Result == history.Refused ||
 			a.Result == history.Changed || a.Result == history.TooOld
-		tried[a.Unit] = tried[a.Unit] || a.Result != history.Failed
-		for i, d := range h.Units[a.Unit].Messages {
+		tried[a.AtomicBatch] = tried[a.AtomicBatch] || a.Result != history.Failed
+		for i, d := range h.AtomicBatches[a.AtomicBatch].Messages {
 			if seq := a.Seq + uint64(i); stored && add(history.Message{Seq: seq, Topic: d.Topic, Body: d.Body}) {
 				unread[seq] = true
 			}
@@ -76,9 +76,9 @@ func Undelete(h *history.History, stream []history.Message, endSeq uint64) *Expi
 	x.link(all, unread, rounded)
 	if uint64(len(all)) < endSeq {
 		p, _ := Place(h, x.Stream)
-		for u, unit := range h.Units {
-			for i, d := range unit.Messages {
-				x.Incomplete = x.Incomplete || tried[u] && !settled[u] && p.seqs[u][i] == 0 && model.Match(filters, d.Topic)
+		for id, ab := range h.AtomicBatches {
+			for i, d := range ab.Messages {
+				x.Incomplete = x.Incomplete || tried[id] && !settled[id] && p.seqs[id][i] == 0 && model.Match(filters, d.Topic)
 			}
 		}
 	}
@@ -146,7 +146,7 @@ func Kept(x *Expiry) []Finding {
 	f := findings{name: "expired-early"}
 	sent := map[string]time.Duration{} // by body; no message is stored before it is first sent
 	for _, a := range slices.Backward(x.h.Attempts) {
-		for _, d := range x.h.Units[a.Unit].Messages {
+		for _, d := range x.h.AtomicBatches[a.AtomicBatch].Messages {
 			sent[string(d.Body)] = a.Sent
 		}
 	}

@@ -50,24 +50,24 @@ type awaiter struct {
 
 // probes returns an input for each slot.
 func (a *awaiter) probes(slots int) []client.Message {
-	unit := make([]client.Message, slots)
+	messages := make([]client.Message, slots)
 	for i, left := 0, slots; left > 0; i++ {
 		topic := fmt.Sprintf("%s%d/probe", history.WorkRoot, i)
-		if m := &unit[model.Slot(model.Key(topic, a.work.KeyLevels), slots)]; m.Topic == "" {
+		if m := &messages[model.Slot(model.Key(topic, a.work.KeyLevels), slots)]; m.Topic == "" {
 			m.Topic = topic
 			left--
 		}
 	}
-	return unit
+	return messages
 }
 
 // publish returns the seq of the first message.
-func (a *awaiter) publish(ctx context.Context, unit ...client.Message) (uint64, error) {
+func (a *awaiter) publish(ctx context.Context, messages ...client.Message) (uint64, error) {
 	p, err := a.client.Publisher(client.PublisherOptions{})
 	if err != nil {
 		return 0, err
 	}
-	ack, err := p.PublishAtomic(ctx, unit...).Wait(ctx)
+	ack, err := p.PublishAtomic(ctx, messages...).Wait(ctx)
 	if err := cmp.Or(err, p.Close(ctx)); err != nil {
 		return 0, fmt.Errorf("publish the last inputs: %w", err)
 	}

@@ -14,11 +14,11 @@ import (
 	"chorale/jepsen/procs/procstest"
 )
 
-// mirroredGroup is the size of the atomic groups in TestMirrorKilled.
-const mirroredGroup = 3
+// mirroredBatch is the size of the atomic batches in TestMirrorKilled.
+const mirroredBatch = 3
 
 // TestMirrorKilled kills the process of a mirror at random moments, while a client keeps publishing. The target must
-// get each message once and in order, and no atomic group may be divided.
+// get each message once and in order, and no atomic batch may be divided.
 func TestMirrorKilled(t *testing.T) {
 	t.Parallel()
 	const kills = 40
@@ -82,15 +82,15 @@ func TestMirrorKilled(t *testing.T) {
 	t.Logf("%d messages, %d kills", want, kills)
 }
 
-// publishNumbers publishes 0, 1, 2 and so on in atomic groups until ctx ends, and returns how many.
+// publishNumbers publishes 0, 1, 2 and so on in atomic batches until ctx ends, and returns how many.
 func publishNumbers(ctx context.Context, p *client.Publisher) (count int) {
 	for wait.Sleep(ctx, time.Millisecond) {
-		group := make([]client.Message, mirroredGroup)
-		for i := range group {
-			group[i] = client.Message{Topic: fmt.Sprint("numbers/", count%10), Payload: []byte(strconv.Itoa(count))}
+		messages := make([]client.Message, mirroredBatch)
+		for i := range messages {
+			messages[i] = client.Message{Topic: fmt.Sprint("numbers/", count%10), Payload: []byte(strconv.Itoa(count))}
 			count++
 		}
-		p.PublishAtomic(context.WithoutCancel(ctx), group...)
+		p.PublishAtomic(context.WithoutCancel(ctx), messages...)
 	}
 	return count
 }
@@ -108,8 +108,8 @@ func checkNumbers(ctx context.Context, t *testing.T, c *client.Client) (count in
 		if err != nil || string(d.Payload) != strconv.Itoa(count) {
 			t.Fatalf("got %q, %v, want the number %d", d.Payload, err, count)
 		}
-		if inGroup := count%mirroredGroup > 0; inGroup && d.Seq != lastSeq+1 {
-			t.Fatalf("a checkpoint divides the group of the number %d", count)
+		if inGroup := count%mirroredBatch > 0; inGroup && d.Seq != lastSeq+1 {
+			t.Fatalf("a checkpoint divides the atomic batch of the number %d", count)
 		}
 		lastSeq = d.Seq
 		count++

@@ -1,8 +1,8 @@
 // Package history records what clients sent to a cluster and what they received, so that it can be checked afterwards.
 //
-// A history consists of units (what a publisher wants to store), attempts (each send of a unit, with its answer), reads
-// (what a subscriber received) and faults. Faults are recorded only to help you understand a finding. One logical clock
-// stamps all sends and answers, which shows whether two operations overlapped.
+// A history consists of atomic batches (what a publisher wants to store), attempts (each send of an atomic batch, with
+// its answer), reads (what a subscriber received) and faults. Faults are recorded only to help you understand a
+// finding. One logical clock stamps all sends and answers, which shows whether two operations overlapped.
 package history
 
 import (
@@ -10,16 +10,16 @@ import (
 	"time"
 )
 
-// Unit is a group of messages that are stored together or not at all.
-type Unit struct {
+// AtomicBatch is one or more messages that are stored together or not at all.
+type AtomicBatch struct {
 	Client   int     `json:"client"`
-	Number   uint64  `json:"number,omitempty"`   // the producer's number for this unit; 0 without a producer ID
+	Number   uint64  `json:"number,omitempty"`   // the producer's number for this atomic batch; 0 without a producer ID
 	Instance int     `json:"instance,omitempty"` // counts the instances that take over the producer; 0 if it has just one
-	Limited  bool    `json:"limited,omitempty"`  // a quota may refuse the unit
+	Limited  bool    `json:"limited,omitempty"`  // a quota may refuse the atomic batch
 	Messages []Draft `json:"messages"`
 }
 
-// Draft is one message of a unit. Its body is unique in the history, so that it can be found in the stream.
+// Draft is one message of an atomic batch. Its body is unique in the history, so that it can be found in the stream.
 type Draft struct {
 	Topic    string  `json:"topic"`
 	Body     []byte  `json:"body"`               // headers and payload as encoded
@@ -39,39 +39,39 @@ type Result string
 
 // Possible results. The first seven are final, so the publisher doesn't retry. Seq and Index are fields of Attempt.
 const (
-	Stored    Result = "stored"    // this attempt stored the unit at Seq
-	Duplicate Result = "duplicate" // an earlier attempt stored the unit at Seq
-	// a retry, but the cluster has forgotten the result, so the unit may or may not be stored
+	Stored    Result = "stored"    // this attempt stored the atomic batch at Seq
+	Duplicate Result = "duplicate" // an earlier attempt stored the atomic batch at Seq
+	// a retry, but the cluster has forgotten the result, so the atomic batch may or may not be stored
 	Forgotten       Result = "forgotten"
 	Refused         Result = "refused"          // Messages[Index] failed its condition; Seq is the topic's last seq
 	Changed         Result = "changed"          // Messages[Index].Unchanged is false; Seq is that of a change
 	TooOld          Result = "too old"          // the cluster can't decide Messages[Index].Unchanged
-	OverQuota       Result = "over quota"       // the unit would exceed a quota for stored bytes
+	OverQuota       Result = "over quota"       // the atomic batch would exceed a quota for stored bytes
 	Gap             Result = "gap"              // the producer skipped a number; Seq is the expected number
 	ProducerUnknown Result = "producer unknown" // the producer must start with number 1
 	Fenced          Result = "fenced"           // another instance of the producer was opened
-	Reused          Result = "number reused"    // a unit of the batch has the number of a different unit
-	Failed          Result = "failed"           // this attempt hasn't stored the unit and never will
-	Unknown         Result = "unknown"          // this attempt may have stored the unit
+	Reused          Result = "number reused"    // an atomic batch has the number of a different one
+	Failed          Result = "failed"           // this attempt hasn't stored the atomic batch and never will
+	Unknown         Result = "unknown"          // this attempt may have stored the atomic batch
 )
 
-// Attempt is one attempt to store a unit. Invoke and Return are the logical times of the send and the answer. Return is
-// 0 until there is an answer.
+// Attempt is one attempt to store an atomic batch. Invoke and Return are the logical times of the send and the answer.
+// Return is 0 until there is an answer.
 type Attempt struct {
-	Unit   int    `json:"unit"` // index into History.Units
-	Node   string `json:"node"`
-	Invoke uint64 `json:"invoke"`
-	Return uint64 `json:"return,omitempty"`
-	Result Result `json:"result"`
-	Seq    uint64 `json:"seq,omitempty"`
-	Index  uint32 `json:"index,omitempty"`
-	Error  string `json:"error,omitempty"`
+	AtomicBatch int    `json:"atomic_batch"` // index into History.AtomicBatches
+	Node        string `json:"node"`
+	Invoke      uint64 `json:"invoke"`
+	Return      uint64 `json:"return,omitempty"`
+	Result      Result `json:"result"`
+	Seq         uint64 `json:"seq,omitempty"`
+	Index       uint32 `json:"index,omitempty"`
+	Error       string `json:"error,omitempty"`
 	// Sent and Answered are real times since the start of the run. Reports show them. Only check.Kept relies on Sent.
 	Sent     time.Duration `json:"sent,omitempty"`
 	Answered time.Duration `json:"answered,omitempty"`
 }
 
-// Acknowledged reports whether the cluster said that it has stored the unit.
+// Acknowledged reports whether the cluster said that it has stored the atomic batch.
 func (a Attempt) Acknowledged() bool {
 	return a.Result == Stored || a.Result == Duplicate
 }
@@ -181,13 +181,13 @@ type Fault struct {
 
 // History has everything that happened to the clients in one run.
 type History struct {
-	Units    []Unit    `json:"units"`
-	Attempts []Attempt `json:"attempts"`
-	Reads    []Read    `json:"reads"`
-	Gets     []Get     `json:"gets,omitempty"`
-	Looks    []Look    `json:"looks,omitempty"`
-	Policies []Policy  `json:"policies,omitempty"`
-	Faults   []Fault   `json:"faults"`
+	AtomicBatches []AtomicBatch `json:"atomic_batches"`
+	Attempts      []Attempt     `json:"attempts"`
+	Reads         []Read        `json:"reads"`
+	Gets          []Get         `json:"gets,omitempty"`
+	Looks         []Look        `json:"looks,omitempty"`
+	Policies      []Policy      `json:"policies,omitempty"`
+	Faults        []Fault       `json:"faults"`
 
 	Work   *Work   `json:"work,omitempty"` // nil if the run has no consumers
 	Claims []Claim `json:"claims,omitempty"`

@@ -4,11 +4,11 @@ import "testing"
 
 func TestClock(t *testing.T) {
 	var r Recorder
-	u := r.Unit(Unit{Client: 1, Number: 1, Messages: []Draft{{Topic: "a/b", Body: []byte("x")}}})
-	first := r.Invoke(u, "n1")
+	ab := r.AtomicBatch(AtomicBatch{Client: 1, Number: 1, Messages: []Draft{{Topic: "a/b", Body: []byte("x")}}})
+	first := r.Invoke(ab, "n1")
 	r.Fault(5, "crash n1")
 	r.Answer(first, Attempt{Result: Stored, Seq: 7})
-	r.Invoke(u, "n2")
+	r.Invoke(ab, "n2")
 	h := r.History()
 	a := h.Attempts[0]
 	f := h.Faults[0]

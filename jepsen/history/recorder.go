@@ -19,24 +19,24 @@ func (r *Recorder) tick() uint64 {
 	return r.clock
 }
 
-// Unit records a unit and returns its index.
-func (r *Recorder) Unit(u Unit) int {
+// AtomicBatch records an atomic batch and returns its index.
+func (r *Recorder) AtomicBatch(ab AtomicBatch) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.h.Units = append(r.h.Units, u)
-	return len(r.h.Units) - 1
+	r.h.AtomicBatches = append(r.h.AtomicBatches, ab)
+	return len(r.h.AtomicBatches) - 1
 }
 
-// Invoke records that a unit is sent to a node, and returns the attempt's index. The attempt's
+// Invoke records that an atomic batch is sent to a node, and returns the attempt's index. The attempt's
 // result starts as Unknown.
-func (r *Recorder) Invoke(unit int, node string) int {
+func (r *Recorder) Invoke(atomicBatch int, node string) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.h.Attempts = append(r.h.Attempts, Attempt{Unit: unit, Node: node, Invoke: r.tick(), Result: Unknown})
+	r.h.Attempts = append(r.h.Attempts, Attempt{AtomicBatch: atomicBatch, Node: node, Invoke: r.tick(), Result: Unknown})
 	return len(r.h.Attempts) - 1
 }
 
-// Answer records the answer to an attempt. It ignores a.Unit, a.Node, a.Invoke and a.Return.
+// Answer records the answer to an attempt. It ignores a.AtomicBatch, a.Node, a.Invoke and a.Return.
 func (r *Recorder) Answer(attempt int, a Attempt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -44,7 +44,7 @@ func (r *Recorder) Answer(attempt int, a Attempt) {
 	if e.Return != 0 {
 		panic("an attempt was answered twice")
 	}
-	a.Unit = e.Unit
+	a.AtomicBatch = e.AtomicBatch
 	a.Node = e.Node
 	a.Invoke = e.Invoke
 	a.Return = r.tick()

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// The consumers of a run publish only below WorkRoot. No unit of the history has these messages.
+// The consumers of a run publish only below WorkRoot. No atomic batch of the history has these messages.
 const (
 	WorkRoot = "work/"
 	// CopyPrefix and the number of a slot are the topic of a Copy.

@@ -133,8 +133,8 @@ func (p *publisher) publishSecret(topic, text string) bool {
 		Headers: []message.Header{{Key: "secret", Value: []byte(text)}}, Payload: slices.Repeat([]byte(text), 10),
 	}
 	m := history.Draft{Topic: topic, Body: message.NewRecord(d, 0, 1, 0, 0).Body()}
-	o := outgoing{unit: history.Unit{Client: p.id, Messages: []history.Draft{m}}, drafts: []message.Draft{d}}
-	o.index, p.node = p.c.rec.Unit(o.unit), p.c.leader(p.rng)
+	o := outgoing{atomicBatch: history.AtomicBatch{Client: p.id, Messages: []history.Draft{m}}, drafts: []message.Draft{d}}
+	o.index, p.node = p.c.rec.AtomicBatch(o.atomicBatch), p.c.leader(p.rng)
 	return len(p.round([]outgoing{o})) == 0
 }
 

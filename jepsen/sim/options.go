@@ -30,28 +30,28 @@ type Options struct {
 // plan holds the parameters of a run. They are derived from the seed before the run starts. Each run uses
 // all features of the product, on the same topics. The plan only says how much, and with which faults.
 type plan struct {
-	tipBytes, segmentBytes    int64
-	append                    int           // entries per AppendEntries request
-	trailing, threshold       uint64        // Raft's TrailingLogs and SnapshotThreshold
-	storm                     time.Duration // how long faults are injected
-	probes                    int           // number of goroutines that make short reads; see cluster.probe
-	producers, plain, readers int           // numbers of clients; "plain" publishers have no producer ID
-	programs                  int           // number of publishers that use the Go client
-	standbys                  bool          // instances take over a producer from each other
-	outcomes                  uint64        // how many outcomes of a producer are remembered
-	tenants                   int           // number of tenants with their own tokens: 0, or at least 2
-	quotas                    []uint64      // the stored bytes that each tenant may have
-	guests                    bool          // tenants give tokens to guests, and take them away again
-	finalCrash                bool          // all nodes lose power before the final reads
-	finalRestart              bool          // after the final reads, restart all nodes and repeat the reads
-	meanPause                 time.Duration
-	maxUnits, maxUnitMessages int
-	conditional               int // percentage of units with a condition
-	payload                   int // usual maximum size of a message in bytes
-	compact                   bool
-	compaction                compactor.Settings
-	compactRate               int64
-	replaced                  bool // machines are removed, wiped, and join again
+	tipBytes, segmentBytes                   int64
+	append                                   int           // entries per AppendEntries request
+	trailing, threshold                      uint64        // Raft's TrailingLogs and SnapshotThreshold
+	storm                                    time.Duration // how long faults are injected
+	probes                                   int           // number of goroutines that make short reads; see cluster.probe
+	producers, plain, readers                int           // numbers of clients; "plain" publishers have no producer ID
+	programs                                 int           // number of publishers that use the Go client
+	standbys                                 bool          // instances take over a producer from each other
+	outcomes                                 uint64        // how many outcomes of a producer are remembered
+	tenants                                  int           // number of tenants with their own tokens: 0, or at least 2
+	quotas                                   []uint64      // the stored bytes that each tenant may have
+	guests                                   bool          // tenants give tokens to guests, and take them away again
+	finalCrash                               bool          // all nodes lose power before the final reads
+	finalRestart                             bool          // after the final reads, restart all nodes and repeat the reads
+	meanPause                                time.Duration
+	maxAtomicBatches, maxAtomicBatchMessages int
+	conditional                              int // percentage of atomic batches with a condition
+	payload                                  int // usual maximum size of a message in bytes
+	compact                                  bool
+	compaction                               compactor.Settings
+	compactRate                              int64
+	replaced                                 bool // machines are removed, wiped, and join again
 	// at the end, the leader is removed from a two-voter cluster while the network drops its responses
 	leaderLeaves   bool
 	copied         bool          // at the end, a process starts on a copy of a data directory
@@ -89,25 +89,25 @@ func upTo(rng *rand.Rand, most time.Duration) time.Duration {
 func newPlan(rng *rand.Rand) plan {
 	replaced := rng.IntN(3) == 0
 	p := plan{
-		tipBytes:        pick(rng, int64(8<<10), 24<<10, 96<<10, 256<<10),
-		segmentBytes:    pick(rng, int64(2<<10), 6<<10, 24<<10),
-		append:          pick(rng, 1, 4, 16),
-		trailing:        pick(rng, uint64(2), 8, 64),
-		threshold:       pick(rng, uint64(8), 24, 96),
-		storm:           time.Duration(4+rng.IntN(14)) * time.Second,
-		producers:       1 + rng.IntN(2),
-		plain:           rng.IntN(3),
-		programs:        1 + rng.IntN(2),
-		readers:         2 + rng.IntN(5),
-		probes:          1 + rng.IntN(2),
-		finalCrash:      rng.IntN(2) == 0,
-		finalRestart:    rng.IntN(3) == 0,
-		meanPause:       pick(rng, 20*time.Millisecond, 60*time.Millisecond, 200*time.Millisecond),
-		maxUnits:        pick(rng, 1, 2, 6),
-		maxUnitMessages: pick(rng, 1, 2, 4),
-		conditional:     pick(rng, 0, 10, 40),
-		payload:         pick(rng, 8, 40, 200),
-		compact:         rng.IntN(8) > 0,
+		tipBytes:               pick(rng, int64(8<<10), 24<<10, 96<<10, 256<<10),
+		segmentBytes:           pick(rng, int64(2<<10), 6<<10, 24<<10),
+		append:                 pick(rng, 1, 4, 16),
+		trailing:               pick(rng, uint64(2), 8, 64),
+		threshold:              pick(rng, uint64(8), 24, 96),
+		storm:                  time.Duration(4+rng.IntN(14)) * time.Second,
+		producers:              1 + rng.IntN(2),
+		plain:                  rng.IntN(3),
+		programs:               1 + rng.IntN(2),
+		readers:                2 + rng.IntN(5),
+		probes:                 1 + rng.IntN(2),
+		finalCrash:             rng.IntN(2) == 0,
+		finalRestart:           rng.IntN(3) == 0,
+		meanPause:              pick(rng, 20*time.Millisecond, 60*time.Millisecond, 200*time.Millisecond),
+		maxAtomicBatches:       pick(rng, 1, 2, 6),
+		maxAtomicBatchMessages: pick(rng, 1, 2, 4),
+		conditional:            pick(rng, 0, 10, 40),
+		payload:                pick(rng, 8, 40, 200),
+		compact:                rng.IntN(8) > 0,
 		compaction: compactor.Settings{
 			FanOut: pick(rng, 2, 3), StoreBytes: pick(rng, int64(1<<10), 8<<10), MaxStores: pick(rng, 1, 3, 8),
 			RangeBytes: pick(rng, int64(8<<10), 16<<10, 64<<10, 1<<30), MaxBacklog: 100,

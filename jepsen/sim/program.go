@@ -17,7 +17,7 @@ import (
 const programs = 50
 
 // program simulates an application that publishes with the Go client. It crashes now and then, and resumes with the
-// first unit that has no final answer. Use it from one goroutine.
+// first atomic batch that has no final answer. Use it from one goroutine.
 type program struct {
 	c        *cluster
 	id       int
@@ -31,7 +31,7 @@ func (c *cluster) program(id int) *program {
 	return &program{c: c, id: id, rng: c.rng("program", id), producer: id}
 }
 
-// run publishes until ctx ends and every unit has a final answer.
+// run publishes until ctx ends and every atomic batch has a final answer.
 func (p *program) run(ctx context.Context) {
 	var left []outgoing
 	for ; ctx.Err() == nil || len(left) > 0; time.Sleep(50 * time.Millisecond) {
@@ -42,12 +42,12 @@ func (p *program) run(ctx context.Context) {
 	}
 }
 
-// live runs the program until it exits or crashes. It resends the given units and publishes new ones. It returns all
-// units that still have no final answer.
-func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) {
+// live runs the program until it exits or crashes. It resends the given atomic batches and publishes new ones. It
+// returns all atomic batches that still have no final answer.
+func (p *program) live(ctx context.Context, atomicBatches []outgoing) (left []outgoing) {
 	cl := p.c.dialWith(p.token, p.rng)
 	defer cl.Close()
-	first := p.number + 1 - uint64(len(units))
+	first := p.number + 1 - uint64(len(atomicBatches))
 	publisher, err := cl.Publisher(client.PublisherOptions{
 		Producer: client.ProducerID(ledger.ProducerOf(p.producer)), FirstNumber: first, GiveUpAfter: time.Hour,
 	})
@@ -65,14 +65,14 @@ func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) 
 		answered.Go(func() {
 			ack, err := result.Wait(context.Background())
 			if errors.Is(err, client.ErrProducer) {
-				p.c.found("bad-answer", "program %d, number %d: %v", p.id, o.unit.Number, err)
+				p.c.found("bad-answer", "program %d, number %d: %v", p.id, o.atomicBatch.Number, err)
 			}
 			*a = answer(ack, err)
 			p.c.rec.Answer(attempt, *a)
 			p.c.learn(o, *a)
 		})
 	}
-	for _, o := range units {
+	for _, o := range atomicBatches {
 		publish(o)
 	}
 	for range p.rng.IntN(200) {
@@ -80,8 +80,8 @@ func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) 
 			break
 		}
 		p.number++
-		units = append(units, p.c.draw(p.rng, p.id, p.number, fmt.Sprintf("program%d#%d", p.id, p.number)))
-		publish(units[len(units)-1])
+		atomicBatches = append(atomicBatches, p.c.draw(p.rng, p.id, p.number, fmt.Sprintf("program%d#%d", p.id, p.number)))
+		publish(atomicBatches[len(atomicBatches)-1])
 		time.Sleep(time.Duration(p.rng.Int64N(int64(p.c.plan.meanPause))))
 	}
 	if ctx.Err() != nil || p.rng.IntN(3) > 0 { // no crash
@@ -94,28 +94,28 @@ func (p *program) live(ctx context.Context, units []outgoing) (left []outgoing) 
 	for i, a := range answers {
 		switch {
 		case a.Result == history.Failed || a.Result == history.Unknown:
-			left = append(left, units[i])
+			left = append(left, atomicBatches[i])
 		case len(left) > 0:
-			p.c.found("bad-answer", "program %d: unit %d has a final answer, but the earlier unit %d has none",
-				p.id, units[i].unit.Number, left[0].unit.Number)
+			p.c.found("bad-answer", "program %d: atomic batch %d has a final answer, but the earlier atomic batch %d has none",
+				p.id, atomicBatches[i].atomicBatch.Number, left[0].atomicBatch.Number)
 		}
 	}
 	p.c.sawIf(len(left) > 0, "a program continued after a crash")
 	return left
 }
 
-// messages returns the unit in the form that the client takes.
+// messages returns the atomic batch in the form that the client takes.
 func (o outgoing) messages() []client.Message {
 	out := make([]client.Message, len(o.drafts))
 	for i, d := range o.drafts {
-		m := o.unit.Messages[i]
+		m := o.atomicBatch.Messages[i]
 		out[i] = client.Message{Topic: m.Topic, Headers: d.Headers, Payload: d.Payload, ExpectedLastSeq: m.Expected}
 		out[i].Unchanged = (*client.Unchanged)(unchangedOf(m))
 	}
 	return out
 }
 
-// answer converts the client's result for a unit to the form that the history records.
+// answer converts the client's result for an atomic batch to the form that the history records.
 func answer(ack client.Ack, err error) history.Attempt {
 	refused, changed := new(client.ConditionError), new(client.ChangedError)
 	switch {

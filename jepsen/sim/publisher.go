@@ -15,14 +15,14 @@ import (
 )
 
 const (
-	// window is how many batches of new units a publisher creates at a time.
+	// window is how many batches of new atomic batches a publisher creates at a time.
 	window = 3
 	// patience is how long a publisher waits for an answer.
 	patience = 5 * time.Second
 )
 
-// publisher sends units directly to a node's replica. If it has a producer ID, it retries each unit until the answer is
-// final. Use it from one goroutine.
+// publisher sends atomic batches directly to a node's replica. If it has a producer ID, it retries each atomic batch
+// until the answer is final. Use it from one goroutine.
 type publisher struct {
 	c        *cluster
 	id       int
@@ -32,7 +32,7 @@ type publisher struct {
 	number   uint64
 	made     int
 	node     int
-	trouble  string // why a unit of the last round has no final answer
+	trouble  string // why an atomic batch of the last round has no final answer
 }
 
 func (c *cluster) publisher(id int, producer bool) *publisher {
@@ -45,17 +45,17 @@ func (c *cluster) publisher(id int, producer bool) *publisher {
 
 // flying is a batch in flight.
 type flying struct {
-	units    []outgoing
-	attempts []int
-	answered chan struct{}
-	outcomes []raftfsm.Outcome
-	err      error
-	once     sync.Once
+	atomicBatches []outgoing
+	attempts      []int
+	answered      chan struct{}
+	outcomes      []raftfsm.Outcome
+	err           error
+	once          sync.Once
 }
 
-// run publishes until ctx ends, and then waits until every unit has a final answer.
+// run publishes until ctx ends, and then waits until every atomic batch has a final answer.
 func (p *publisher) run(ctx context.Context) {
-	var waiting []outgoing // units without a final answer, oldest first
+	var waiting []outgoing // atomic batches without a final answer, oldest first
 	for ctx.Err() == nil || len(waiting) > 0 {
 		if len(waiting) == 0 {
 			for range window {
@@ -77,10 +77,10 @@ func (p *publisher) run(ctx context.Context) {
 	}
 }
 
-// draw creates the units of one batch.
+// draw creates the atomic batches in one batch.
 func (p *publisher) draw() []outgoing {
 	var out []outgoing
-	for range 1 + p.rng.IntN(p.c.plan.maxUnits) {
+	for range 1 + p.rng.IntN(p.c.plan.maxAtomicBatches) {
 		number := uint64(0)
 		if p.producer != (message.ProducerID{}) {
 			p.number++
@@ -92,14 +92,14 @@ func (p *publisher) draw() []outgoing {
 	return out
 }
 
-// round sends the units in a few batches, and returns those without a final answer. Each round divides them into
-// batches differently.
-func (p *publisher) round(units []outgoing) []outgoing {
+// round sends the atomic batches in a few batches, and returns those without a final answer. Each round divides them
+// into batches differently.
+func (p *publisher) round(atomicBatches []outgoing) []outgoing {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	var sent []*flying
-	for rest := units; len(rest) > 0; {
-		n := min(1+p.rng.IntN(2*p.c.plan.maxUnits), len(rest))
+	for rest := atomicBatches; len(rest) > 0; {
+		n := min(1+p.rng.IntN(2*p.c.plan.maxAtomicBatches), len(rest))
 		f := p.send(ctx, rest[:n])
 		sent, rest = append(sent, f), rest[n:]
 	}
@@ -113,18 +113,18 @@ func (p *publisher) round(units []outgoing) []outgoing {
 
 // send submits a batch to the publisher's node. The batch gets exactly one answer: the node's response, a
 // connection error or a timeout.
-func (p *publisher) send(ctx context.Context, units []outgoing) *flying {
-	f := &flying{units: units, answered: make(chan struct{})}
+func (p *publisher) send(ctx context.Context, atomicBatches []outgoing) *flying {
+	f := &flying{atomicBatches: atomicBatches, answered: make(chan struct{})}
 	m := p.c.machines[p.node]
-	for _, u := range units {
-		f.attempts = append(f.attempts, p.c.rec.Invoke(u.index, m.name))
+	for _, ab := range atomicBatches {
+		f.attempts = append(f.attempts, p.c.rec.Invoke(ab.index, m.name))
 	}
 	node := m.process()
 	if node == nil {
 		f.answer(nil, fmt.Errorf("%w: %s is down", errRefused, m.name))
 		return f
 	}
-	batch := encode(units, p.producer)
+	batch := encode(atomicBatches, p.producer)
 	calls, done := context.WithCancel(ctx)
 	go func() {
 		defer done()
@@ -147,22 +147,22 @@ func (f *flying) answer(outcomes []raftfsm.Outcome, err error) {
 	})
 }
 
-// settle records the answers to a batch and returns the units that have no final answer yet.
+// settle records the answers to a batch and returns the atomic batches that have no final answer yet.
 func (p *publisher) settle(f *flying) []outgoing {
-	as, bad := answers(f.units, f.outcomes, f.err)
+	as, bad := answers(f.atomicBatches, f.outcomes, f.err)
 	if bad != nil {
 		p.c.found("bad-answer", "%s: %v", p.name, bad)
 		return nil
 	}
 	var left []outgoing
 	for i, a := range as {
-		u := f.units[i]
+		ab := f.atomicBatches[i]
 		p.c.rec.Answer(f.attempts[i], a)
-		p.c.learn(u, a)
+		p.c.learn(ab, a)
 		switch a.Result {
 		case history.Stored, history.Duplicate, history.Refused, history.Changed, history.TooOld, history.Forgotten:
 		default:
-			left, p.trouble = append(left, u), fmt.Sprintf("%s %s", a.Result, a.Error)
+			left, p.trouble = append(left, ab), fmt.Sprintf("%s %s", a.Result, a.Error)
 		}
 	}
 	return left

@@ -136,7 +136,7 @@ func runAll(t *testing.T, binary string) *totals {
 
 // Each history prints its counts and its events in these formats.
 const (
-	countsFormat = "seed %d: %d s, %d units, %d attempts, %d reads, %d faults, %d messages"
+	countsFormat = "seed %d: %d s, %d atomic batches, %d attempts, %d reads, %d faults, %d messages"
 	seenPrefix   = "seen: "
 	metPrefix    = "met: "
 )
@@ -234,7 +234,7 @@ func judge(t *testing.T, o Options) {
 		t.Logf("digest %016x", digest.Sum64())
 	}
 	h := r.History
-	t.Logf(countsFormat, o.Seed, r.Virtual/time.Second, len(h.Units), len(h.Attempts), len(h.Reads), len(h.Faults),
+	t.Logf(countsFormat, o.Seed, r.Virtual/time.Second, len(h.AtomicBatches), len(h.Attempts), len(h.Reads), len(h.Faults),
 		len(r.Stream))
 	t.Logf("%s%s", seenPrefix, r.Seen)
 	t.Logf("%s%v", metPrefix, r.Met)

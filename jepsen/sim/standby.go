@@ -81,8 +81,8 @@ func (s *standby) run(ctx context.Context) {
 		s.first = s.inherited + 1
 	}
 	for number := s.first; ctx.Err() == nil && !ended.Load(); number++ {
-		unit := history.Unit{Client: standbyClient, Instance: s.instance, Number: number}
-		o := s.c.drawFor(s.rng, unit, fmt.Sprintf("standby%d#%d", s.instance, number))
+		atomicBatch := history.AtomicBatch{Client: standbyClient, Instance: s.instance, Number: number}
+		o := s.c.drawFor(s.rng, atomicBatch, fmt.Sprintf("standby%d#%d", s.instance, number))
 		replaced := s.newest.Load() > int64(s.instance)
 		attempt := s.c.rec.Invoke(o.index, "any")
 		result := s.publisher.PublishAtomic(context.Background(), o.messages()...)

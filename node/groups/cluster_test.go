@@ -105,9 +105,9 @@ func (c *cluster) apply(data []byte) raftfsm.Result {
 	return c.state.Apply(entry).(raftfsm.Result)
 }
 
-func (c *cluster) write(_ context.Context, unit []message.Entry) (raftfsm.Outcome, error) {
+func (c *cluster) write(_ context.Context, entries []message.Entry) (raftfsm.Outcome, error) {
 	var b message.Builder
-	b.Add(0, unit...)
+	b.Add(0, entries...)
 	r := c.apply(raftfsm.EncodePublish(raftfsm.Clock{Time: 1, Uptime: 1}, [][]byte{b.Encode(nil, message.ProducerID{})}))
 	if r.Err != nil {
 		return raftfsm.Outcome{}, r.Err

@@ -46,8 +46,8 @@ type Committed struct {
 	Outcome raftfsm.Outcome
 }
 
-// Commit stores the position and the messages in one unit, on the condition that the slot and the group are as they
-// were when it checked the claim.
+// Commit stores the position and the messages in one atomic batch, on the condition that the slot and the group are as
+// they were when it checked the claim.
 func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Commit) (result Committed, err error) {
 	if c.Letter != 0 {
 		return gs.commitRetry(ctx, write, allowed, c)
@@ -83,14 +83,16 @@ func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Co
 		if c.Release {
 			slot.owner = ""
 		}
-		return gs.unit(s, c, g, slot, moves)
+		return gs.atomicBatch(s, c, g, slot, moves)
 	})
 	result.Outcome = outcome
 	return result, err
 }
 
-// unit returns the change that stores a slot, with or without the commit's messages.
-func (gs *Groups) unit(s State, c Commit, g Group, slot Slot, withMessages bool) (next registers.Change, err error) {
+// atomicBatch returns the change that stores a slot, with or without the commit's messages.
+func (gs *Groups) atomicBatch(
+	s State, c Commit, g Group, slot Slot, withMessages bool,
+) (next registers.Change, err error) {
 	if withMessages {
 		next.Messages = c.Messages
 	}

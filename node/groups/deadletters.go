@@ -171,7 +171,7 @@ func (gs *Groups) TakeLetterPermit(ctx context.Context, group string) (done func
 	return gs.takePermit(ctx, queue{group: group, letters: true})
 }
 
-// commitRetry closes a letter that is due, and stores its outputs in the same unit.
+// commitRetry closes a letter that is due, and stores its outputs in the same atomic batch.
 func (gs *Groups) commitRetry(ctx context.Context, write Write, allowed Allowed, c Commit) (Committed, error) {
 	if c.Position != nil || c.Release || c.Failure != nil {
 		return Committed{}, fmt.Errorf("%w: the commit of a dead letter can have only messages", failure.ErrInvalid)
@@ -189,7 +189,7 @@ func (gs *Groups) commitRetry(ctx context.Context, write Write, allowed Allowed,
 		if l, err := s.Letters(g.Name); err != nil || !l.isDue(c.Letter) {
 			return next, err
 		}
-		return gs.unit(s, c, g, slot, true)
+		return gs.atomicBatch(s, c, g, slot, true)
 	})
 	return Committed{Seq: at, Duplicate: outcome == raftfsm.Outcome{}, Outcome: outcome}, err
 }

@@ -39,7 +39,7 @@ var (
 	ErrFull = registers.ErrFull
 )
 
-// Write stores an atomic unit that ends with writes to registers. It decides whose rights and quotas apply.
+// Write stores an atomic batch that ends with writes to registers. It decides whose rights and quotas apply.
 type Write = registers.Write
 
 // Options are what Groups needs from its node.

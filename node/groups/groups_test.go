@@ -278,8 +278,8 @@ func TestJoinAgain(t *testing.T) {
 func TestCallerHangsUpDuringJoin(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
 		ctx, hangUp := context.WithCancel(c.t.Context())
-		write := func(ctx context.Context, unit []message.Entry) (raftfsm.Outcome, error) {
-			o, _ := c.write(ctx, unit)
+		write := func(ctx context.Context, entries []message.Entry) (raftfsm.Outcome, error) {
+			o, _ := c.write(ctx, entries)
 			hangUp()
 			return o, ctx.Err()
 		}
@@ -296,13 +296,13 @@ func TestAbandonedJoinLosesToTheNextOne(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
 		ctx, hangUp := context.WithCancel(c.t.Context())
 		var a *client
-		slow := func(ctx context.Context, unit []message.Entry) (raftfsm.Outcome, error) {
+		slow := func(ctx context.Context, entries []message.Entry) (raftfsm.Outcome, error) {
 			if a == nil {
 				hangUp()
 				a = c.join(c.follower, "a", nil)
 				a.expect(moment, "0:Claimed@0")
 			}
-			return c.write(ctx, unit)
+			return c.write(ctx, entries)
 		}
 		_, err := c.leader.Join(ctx, slow, anybody, Join{Group: name, ID: "a", Timeout: DefaultTimeout})
 		c.wantError("the abandoned join", err, context.Canceled)

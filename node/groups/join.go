@@ -84,13 +84,13 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 	gs.setServed(me.Session, true)
 	var joined Group
 	// The write outlives a caller that hangs up. Otherwise nobody would know whether there is a member to remove.
-	finish := func(ctx context.Context, unit []message.Entry) (raftfsm.Outcome, error) {
+	finish := func(ctx context.Context, entries []message.Entry) (raftfsm.Outcome, error) {
 		if err := ctx.Err(); err != nil { // another attempt might replace the member's next session
 			return raftfsm.Outcome{}, err
 		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), joinWait)
 		defer cancel()
-		return write(ctx, unit)
+		return write(ctx, entries)
 	}
 	err := gs.changeMembers(ctx, finish, queue{group: j.Group}, func(s State) (registers.Change, error) {
 		g, err := s.Group(j.Group)

@@ -20,9 +20,9 @@ func TestMemberPaysForItsClaims(t *testing.T) {
 	const slots = 8
 	inCluster(t, slots, func(c *cluster) {
 		var paid atomic.Uint64
-		write := func(ctx context.Context, unit []message.Entry) (raftfsm.Outcome, error) {
+		write := func(ctx context.Context, entries []message.Entry) (raftfsm.Outcome, error) {
 			paid.Add(1)
-			return c.write(ctx, unit)
+			return c.write(ctx, entries)
 		}
 		before := c.state.Registers().Version()
 		m, err := c.leader.Join(c.t.Context(), write, anybody, Join{Group: name, Timeout: DefaultTimeout})
@@ -31,7 +31,7 @@ func TestMemberPaysForItsClaims(t *testing.T) {
 		defer cancel()
 		c.wantError("run", m.Run(ctx), context.DeadlineExceeded)
 		if stored := c.state.Registers().Version() - before; stored != 1+slots || paid.Load() != stored {
-			t.Errorf("the member has paid for %d of %d units, want a join and %d claims", paid.Load(), stored, slots)
+			t.Errorf("the member has paid for %d of %d atomic batches, want a join and %d claims", paid.Load(), stored, slots)
 		}
 	})
 }

@@ -37,7 +37,7 @@ func (s *session) describe(now moment) *service.MQTTSession {
 // End implements service.MQTTSessions. The session's connection ends when its node sees that the register is deleted.
 func (b *Broker) End(ctx context.Context, key string, wanted func(*service.MQTTSession) bool) (ended bool, err error) {
 	var s *session
-	store := func(ctx context.Context, u *service.Unit) error { return b.backend.StoreFor(ctx, s.Caller, u) }
+	store := func(ctx context.Context, ab *service.AtomicBatch) error { return b.backend.StoreFor(ctx, s.Caller, ab) }
 	err = b.update(ctx, strings.TrimPrefix(key, registers.MQTTSessions), store, func(r service.Register) (*change, error) {
 		if s, _ = decodeSession(r); s == nil { // after an unknown outcome, this call may have ended it
 			return nil, nil

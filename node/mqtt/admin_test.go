@@ -104,12 +104,12 @@ func (r *rig) leaveSessions(caller *service.Caller, prefix string, n int, w *wil
 		Caller: must.Get(service.GetIdentity.Do(r.ctx, caller, nil)).Credential, Expiry: never, Left: r.broker.now().uptime,
 		Will: w,
 	}
-	u := new(service.Unit)
+	ab := new(service.AtomicBatch)
 	for i := range n {
 		s.ClientID = fmt.Sprint(prefix, i)
-		u.Writes = append(u.Writes, (&change{next: &s}).unit(s.ClientID, 0).Writes...)
+		ab.Writes = append(ab.Writes, (&change{next: &s}).atomicBatch(s.ClientID, 0).Writes...)
 	}
-	must.Get(service.Store.Do(r.ctx, caller, u))
+	must.Get(service.Store.Do(r.ctx, caller, ab))
 }
 
 func TestManySessionsEndInSeveralCalls(t *testing.T) {

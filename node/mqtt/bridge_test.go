@@ -81,8 +81,8 @@ func TestBridgeGetsAnswersThatCopyItsHeaders(t *testing.T) {
 			return nil
 		}), nil)
 		equal(t, len(answer.Draft.Headers), 1)
-		u := &service.Unit{Messages: []service.Post{answer}, Writes: []message.Write{{Key: "any", CheckOnly: true}}}
-		must.Get(service.Store.Do(r.ctx, r.root, u))
+		ab := &service.AtomicBatch{Messages: []service.Post{answer}, Writes: []message.Write{{Key: "any", CheckOnly: true}}}
+		must.Get(service.Store.Do(r.ctx, r.root, ab))
 		b.expect("a/answer=yes/1")
 	})
 }

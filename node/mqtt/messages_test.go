@@ -97,7 +97,7 @@ func TestKeepsProperties(t *testing.T) {
 	})
 }
 
-func TestStoresWhatArrivesTogetherInOneUnit(t *testing.T) {
+func TestStoresWhatArrivesTogetherInOneAtomicBatch(t *testing.T) {
 	run(t, func(r *rig) {
 		c := r.connect(clean("c"))
 		before := r.State().Registers().Version()
@@ -110,8 +110,8 @@ func TestStoresWhatArrivesTogetherInOneUnit(t *testing.T) {
 			c.expectAck(packet.TypePuback, id+1, packet.Success)
 		}
 		equal(r.t, r.State().End(), 1000)
-		if units := r.State().Registers().Version() - before; units > 500 {
-			r.t.Errorf("1,000 messages took %d units", units)
+		if atomicBatches := r.State().Registers().Version() - before; atomicBatches > 500 {
+			r.t.Errorf("1,000 messages took %d atomic batches", atomicBatches)
 		}
 	})
 }

@@ -22,18 +22,20 @@ const (
 	maxAliases = 64
 )
 
-// inbox is the value of a session's second register, which each unit of messages rewrites.
+// inbox is the value of a session's second register, which each atomic batch of messages rewrites.
 type inbox struct {
-	// units counts the units that were stored. It tells a connection what became of a unit without an answer.
-	units uint64
+	// atomicBatches counts the atomic batches that were stored. It tells a connection what became of an atomic batch
+	// without an answer.
+	atomicBatches uint64
 	// unreleased has the IDs of the stored messages with QoS 2 whose PUBREL hasn't come.
 	unreleased map[uint16]struct{}
 }
 
-// decodeInbox reads 8 bytes for the units, and 2 for each ID. The value is empty if the register doesn't exist.
+// decodeInbox reads 8 bytes for the atomic batches, and 2 for each ID. The value is empty if the register doesn't
+// exist.
 func decodeInbox(value []byte) (in inbox) {
 	if len(value) >= 8 {
-		in.units = binary.LittleEndian.Uint64(value)
+		in.atomicBatches = binary.LittleEndian.Uint64(value)
 		for rest := value[8:]; len(rest) >= 2; rest = rest[2:] {
 			in.add(binary.LittleEndian.Uint16(rest))
 		}
@@ -181,7 +183,7 @@ func (c *conn) storeArrivals(ctx context.Context) error {
 	return c.storeAll(ctx, arrivals)
 }
 
-// storeAll stores messages in one unit. If that is refused, it tries each half, until it has found the reason.
+// storeAll stores messages in one atomic batch. If that is refused, it tries each half, until it has found the reason.
 func (c *conn) storeAll(ctx context.Context, arrivals []arrival) error {
 	if len(arrivals) == 0 {
 		return nil
@@ -250,15 +252,15 @@ func (c *conn) reject(a arrival, why error) error {
 
 // store stores messages and the inbox exactly once, on the condition that the connection still owns its session.
 func (c *conn) store(ctx context.Context, arrivals []arrival) error {
-	u := &service.Unit{Messages: make([]service.Post, len(arrivals)), Writes: []message.Write{
+	ab := &service.AtomicBatch{Messages: make([]service.Post, len(arrivals)), Writes: []message.Write{
 		{Key: registers.MQTTSessions + c.name, Expected: &c.stored, CheckOnly: true},
 		{Key: registers.MQTTInboxes + c.name, Value: c.nextInbox(arrivals)},
 	}}
 	for i, a := range arrivals {
-		u.Messages[i] = a.post
+		ab.Messages[i] = a.post
 	}
 	for retry := (retries{}); ; {
-		err := c.storeAsCaller(ctx, u)
+		err := c.storeAsCaller(ctx, ab)
 		if hasReason(err, service.ReasonConflict) {
 			return errTakenOver
 		}
@@ -271,28 +273,29 @@ func (c *conn) store(ctx context.Context, arrivals []arrival) error {
 		if throttledFor(err) > 0 {
 			continue
 		}
-		// The unit may be stored, or still be on its way. After a save it can't be stored any more, and this node has
+		// The atomic batch may be stored, or still be on its way. After a save it can't be stored any more, and this node has
 		// applied it if it was.
 		if failure := c.save(ctx, nil); refused(failure) {
 			return err // the caller must not take this for a refusal of the messages
 		} else if failure != nil {
 			return failure
 		}
-		if r, _ := c.broker.backend.Register(registers.MQTTInboxes + c.name); decodeInbox(r.Value).units > c.inbox.units {
+		r, _ := c.broker.backend.Register(registers.MQTTInboxes + c.name)
+		if decodeInbox(r.Value).atomicBatches > c.inbox.atomicBatches {
 			if err := c.checkOwner(); err != nil { // otherwise the inbox may be that of the next connection
 				return err
 			}
 			break
 		}
 	}
-	c.inbox.units++
+	c.inbox.atomicBatches++
 	c.inboxChanged = false
 	return nil
 }
 
 // nextInbox returns the value of the inbox after the messages are stored; see decodeInbox.
 func (c *conn) nextInbox(arrivals []arrival) []byte {
-	value := binary.LittleEndian.AppendUint64(nil, c.inbox.units+1)
+	value := binary.LittleEndian.AppendUint64(nil, c.inbox.atomicBatches+1)
 	if !c.persistent() {
 		return value
 	}

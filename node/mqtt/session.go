@@ -115,7 +115,7 @@ func (s *session) waited(seconds uint32, now moment) bool {
 
 func (s *session) expired(now moment) bool { return s.waited(min(s.Expiry, now.maxExpiry), now) }
 
-// change is the next state of a session, with what must be stored in the same unit.
+// change is the next state of a session, with what must be stored in the same atomic batch.
 type change struct {
 	next  *session // nil ends the session
 	will  *will    // to publish
@@ -141,8 +141,8 @@ func (s *session) age(now moment) *change {
 	return c
 }
 
-// storeFunc decides whose rights and quotas apply to a unit.
-type storeFunc func(context.Context, *service.Unit) error
+// storeFunc decides whose rights and quotas apply to an atomic batch.
+type storeFunc func(context.Context, *service.AtomicBatch) error
 
 // update changes a session, on the condition that its register is still the one that decide has seen. If decide returns
 // no change, update returns its error. Otherwise update returns nil once this node has applied the change.
@@ -158,8 +158,8 @@ func (b *Broker) update(
 		if c == nil {
 			return err
 		}
-		u := c.unit(name, r.Version)
-		if bytes.Equal(u.Writes[0].Value, r.Value) {
+		ab := c.atomicBatch(name, r.Version)
+		if bytes.Equal(ab.Writes[0].Value, r.Value) {
 			return nil
 		}
 		known := b.backend.End() // an erasure of the will that this node hasn't applied yet causes a conflict
@@ -168,16 +168,16 @@ func (b *Broker) update(
 			if c.next != nil && c.next.hasNoLocal() {
 				post.Draft.Headers = append(post.Draft.Headers, senderHeader(name, post.Topic))
 			}
-			u.Messages = []service.Post{post}
-			check := message.Write{Key: u.Writes[0].Key, CheckOnly: true}
-			u.Writes = append(u.Writes, check.UnlessDeleted(known).AsDeferred())
+			ab.Messages = []service.Post{post}
+			check := message.Write{Key: ab.Writes[0].Key, CheckOnly: true}
+			ab.Writes = append(ab.Writes, check.UnlessDeleted(known).AsDeferred())
 		}
-		switch err := store(ctx, u); {
+		switch err := store(ctx, ab); {
 		case err == nil:
-			b.counts.wills.Add(uint64(len(u.Messages)))
-			return b.backend.AwaitWrite(ctx, u.Writes[0])
+			b.counts.wills.Add(uint64(len(ab.Messages)))
+			return b.backend.AwaitWrite(ctx, ab.Writes[0])
 		case hasReason(err, service.ReasonConflict):
-		case refused(err) && len(u.Messages) > 0:
+		case refused(err) && len(ab.Messages) > 0:
 			b.reportWill(r, c.will, err)
 			willRefused = true
 		case !retry.await(ctx, err):
@@ -186,8 +186,8 @@ func (b *Broker) update(
 	}
 }
 
-// unit returns the writes of a change. The first one is that of the session.
-func (c *change) unit(name string, version uint64) *service.Unit {
+// atomicBatch returns the writes of a change. The first one is that of the session.
+func (c *change) atomicBatch(name string, version uint64) *service.AtomicBatch {
 	writes := []message.Write{{Key: registers.MQTTSessions + name, Expected: &version}}
 	if c.next != nil {
 		writes[0].Value = registers.Encode(c.next)
@@ -195,18 +195,18 @@ func (c *change) unit(name string, version uint64) *service.Unit {
 	if version != 0 && (c.next == nil || c.fresh) {
 		writes = append(writes, message.Write{Key: registers.MQTTInboxes + name})
 	}
-	return &service.Unit{Writes: append(writes, c.also...)}
+	return &service.AtomicBatch{Writes: append(writes, c.also...)}
 }
 
 // storeAsCaller is the storeFunc of a connected client.
-func (c *conn) storeAsCaller(ctx context.Context, u *service.Unit) error {
-	_, err := service.Store.Do(ctx, c.caller, u)
+func (c *conn) storeAsCaller(ctx context.Context, ab *service.AtomicBatch) error {
+	_, err := service.Store.Do(ctx, c.caller, ab)
 	return err
 }
 
 // storeFor returns the storeFunc of a client that has left.
 func (b *Broker) storeFor(caller access.Credential) storeFunc {
-	return func(ctx context.Context, u *service.Unit) error { return b.backend.StoreFor(ctx, caller, u) }
+	return func(ctx context.Context, ab *service.AtomicBatch) error { return b.backend.StoreFor(ctx, caller, ab) }
 }
 
 // owns reports whether a session's register names this connection. It doesn't need to decode the session.
@@ -236,8 +236,8 @@ func (c *conn) claim(ctx context.Context, store storeFunc, clean bool) (resumed 
 	b := c.broker
 	// A claim must be stored at most once. Otherwise another connection could take over in between, and the will would
 	// be published twice.
-	once := func(ctx context.Context, u *service.Unit) error {
-		err := store(ctx, u)
+	once := func(ctx context.Context, ab *service.AtomicBatch) error {
+		err := store(ctx, ab)
 		if kindOf(err) == service.Unknown {
 			return errUnsureClaim
 		}
@@ -321,7 +321,8 @@ func (c *conn) snapshot() *session {
 	return &s
 }
 
-// save stores the session. Unless the callback is nil, it can change the session, and returns more writes for the unit.
+// save stores the session. Unless the callback is nil, it can change the session, and returns more writes for the
+// atomic batch.
 func (c *conn) save(ctx context.Context, also func() ([]message.Write, error)) error {
 	c.session.Writes++
 	err := c.broker.update(ctx, c.name, c.storeAsCaller, func(r service.Register) (_ *change, err error) {

@@ -255,7 +255,7 @@ func TestSweepPublishesTheWillsOfADeadNode(t *testing.T) {
 		watcher.subscribe("will/#", 1)
 		for _, node := range []string{"solo", "dead"} { // the first one has restarted
 			s := session{Connection: "lost", Node: node, Will: &will{Topic: "will/" + node, Payload: []byte("x")}}
-			must.Get(service.Store.Do(r.ctx, r.root, (&change{next: &s}).unit(node, 0)))
+			must.Get(service.Store.Do(r.ctx, r.root, (&change{next: &s}).atomicBatch(node, 0)))
 		}
 		elapse(sweepEvery)
 		watcher.expect("will/solo=x/1")
@@ -290,8 +290,8 @@ func TestClaimWithoutAnswerIsNotRepeated(t *testing.T) {
 		must.Get(0, first.prepare(r.ctx, &hello))
 
 		var second *client
-		loseAnswer := func(ctx context.Context, u *service.Unit) error {
-			if err := first.storeAsCaller(ctx, u); err != nil || second != nil {
+		loseAnswer := func(ctx context.Context, ab *service.AtomicBatch) error {
+			if err := first.storeAsCaller(ctx, ab); err != nil || second != nil {
 				return err
 			}
 			second = r.connect(clean("device"))
@@ -544,7 +544,7 @@ func TestSessionOfANewerVersionIsLeftAlone(t *testing.T) {
 		for key, register := range r.broker.backend.Registers(registers.MQTTSessions) {
 			newer = message.Write{Key: key, Value: append([]byte(`{"future":1,`), register.Value[1:]...)}
 		}
-		must.Get(service.Store.Do(r.ctx, r.root, &service.Unit{Writes: []message.Write{newer}}))
+		must.Get(service.Store.Do(r.ctx, r.root, &service.AtomicBatch{Writes: []message.Write{newer}}))
 		equal(r.t, r.try(clean("c")).connack.Reason, packet.ServerUnavailable)
 		elapse(time.Minute)
 		register, _ := r.broker.backend.Register(newer.Key)

@@ -164,8 +164,8 @@ func (b *Broker) sweepShares(ctx context.Context) {
 		has := func(session string) bool { return b.hasShare(session, strings.TrimPrefix(key, registers.MQTTShares)) }
 		var s share
 		if decode(r, &s) == nil && !slices.ContainsFunc(s.Sessions, has) {
-			u := &service.Unit{Writes: []message.Write{{Key: key, Expected: &r.Version}}}
-			if err := b.storeFor(access.Credential{})(ctx, u); outage(err) {
+			ab := &service.AtomicBatch{Writes: []message.Write{{Key: key, Expected: &r.Version}}}
+			if err := b.storeFor(access.Credential{})(ctx, ab); outage(err) {
 				return
 			}
 		}

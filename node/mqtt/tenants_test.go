@@ -110,7 +110,7 @@ func TestRetainedMessagesStayWithinTheQuotas(t *testing.T) {
 	}
 }
 
-// Each unit of a persistent session rewrites the IDs that wait for a PUBREL.
+// Each atomic batch of a persistent session rewrites the IDs that wait for a PUBREL.
 func TestClientPaysForALargeInbox(t *testing.T) {
 	run(t, func(r *rig) {
 		secret := r.token("a", &api.Rights{Publish: []string{"a"}})

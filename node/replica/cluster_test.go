@@ -453,7 +453,7 @@ func (c *cluster) until(what string, ok func() bool) {
 // pass lets the bubble's time pass.
 func pass(d time.Duration) { time.Sleep(d) }
 
-// batchOf encodes messages to one topic, one unit each, numbered from number if a
+// batchOf encodes messages to one topic, one atomic batch each, numbered from number if a
 // producer is given.
 func batchOf(producer message.ProducerID, number uint64, name string, payloads ...string) []byte {
 	var b message.Builder

@@ -21,7 +21,8 @@ func TestPublish(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		leader, follower := c.leader(), c.follower()
 		outcomes, err := leader.publish(batchOf(message.ProducerID{}, 0, "a/b", "one", "two"))
-		if err != nil || len(outcomes) != 1 || outcomes[0] != (raftfsm.Outcome{Kind: raftfsm.Stored, Seq: 1, Units: 2}) {
+		if err != nil || len(outcomes) != 1 ||
+			outcomes[0] != (raftfsm.Outcome{Kind: raftfsm.Stored, Seq: 1, AtomicBatches: 2}) {
 			t.Fatal(outcomes, err)
 		}
 		if outcomes, err = follower.publish(batchOf(message.ProducerID{}, 0, "a/c", "three")); err != nil ||
@@ -139,8 +140,8 @@ func TestOrder(t *testing.T) {
 func TestLeaderLost(t *testing.T) {
 	inBubble(t, 3, nil, func(c *cluster) {
 		producer := message.ProducerID{1}
-		const units = 300
-		for number := uint64(1); number <= units; {
+		const atomicBatches = 300
+		for number := uint64(1); number <= atomicBatches; {
 			n := c.nodes[number%3]
 			outcomes, err := n.publish(batchOf(producer, number, "a/b", fmt.Sprint(number)))
 			switch {
@@ -162,8 +163,8 @@ func TestLeaderLost(t *testing.T) {
 		}
 		pass(5 * time.Second)
 		got := c.sameEverywhere()
-		if len(got) != units {
-			t.Fatalf("%d messages, want %d", len(got), units)
+		if len(got) != atomicBatches {
+			t.Fatalf("%d messages, want %d", len(got), atomicBatches)
 		}
 		for i, line := range got {
 			if want := fmt.Sprintf("%d a/b %d", i+1, i+1); line != want {

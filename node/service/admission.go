@@ -79,7 +79,7 @@ func (s *Caller) admitBatch(ctx context.Context, batch []byte, kind batchKind) e
 			costs = publishCosts(costs, l, b.Count, len(batch))
 		}
 	}
-	if kind == splittable && message.Record(b.Records).UnitLeft() < b.Count {
+	if kind == splittable && message.Record(b.Records).LeftInAtomicBatch() < b.Count {
 		if err := quota.CheckSize(costs); err != nil {
 			return err
 		}

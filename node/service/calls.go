@@ -132,8 +132,9 @@ var (
 	GetIdentity = &Unary[struct{}, Identity]{rule{"GetIdentity", users, 0}, (*Caller).getIdentity}
 	// CheckIntent fails if the caller lacks a right.
 	CheckIntent = &Unary[Intent, struct{}]{rule{"CheckIntent", users, 0}, (*Caller).checkIntent}
-	// Store stores a unit. After an error of the kind Unavailable, Canceled or Timeout, the unit may be stored.
-	Store = &Unary[Unit, struct{}]{rule{"Store", users, 0}, (*Caller).store}
+	// Store stores an atomic batch. After an error of the kind Unavailable, Canceled or Timeout, the atomic batch may be
+	// stored.
+	Store = &Unary[AtomicBatch, struct{}]{rule{"Store", users, 0}, (*Caller).store}
 	// RecordDrops returns nil once the audit log has a record of messages that the adapter drops.
 	RecordDrops = &Unary[Drops, struct{}]{rule{"RecordDrops", users, 0}, (*Caller).recordDrops}
 	// JoinShared and CommitShared are JoinGroup and Commit for the groups below Identity.Groups.

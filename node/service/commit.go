@@ -62,9 +62,9 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 		defer done()
 	}
 	// A commit that waited here for a quota would be overtaken by a renewal, and would have to pay and wait again.
-	result, err := s.groups.Commit(quota.WithShortHold(ctx), s.writeUnit, s.mayRead, c)
+	result, err := s.groups.Commit(quota.WithShortHold(ctx), s.writeAtomic, s.mayRead, c)
 	if errors.Is(err, groups.ErrReadAgain) {
-		err = cmp.Or(s.groups.EndClaim(ctx, s.writeUnit, c.Group, c.Slot, c.Claim), err)
+		err = cmp.Or(s.groups.EndClaim(ctx, s.writeAtomic, c.Group, c.Slot, c.Claim), err)
 	}
 	if err != nil {
 		return nil, err

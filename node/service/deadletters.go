@@ -34,7 +34,7 @@ func (s *Caller) useRoot(ctx context.Context, group, root string, filters []stri
 		return err
 	}
 	use := groups.RootUse{Group: group, Root: root, Filters: filters, End: s.replica.State().End()}
-	return s.groups.UseRoot(ctx, s.writeUnit, use)
+	return s.groups.UseRoot(ctx, s.writeAtomic, use)
 }
 
 func (s *Caller) mailbox(state groups.State, name string) (groups.Mailbox, error) {
@@ -72,7 +72,7 @@ func (s *Caller) letterReader(stopAtLoss bool) groups.Reader {
 		}))
 		return delivery.UnlessEnough(err)
 	}
-	return groups.Reader{Write: s.writeUnit, Allowed: s.mayRead, Scan: scan, End: s.replica.State().End()}
+	return groups.Reader{Write: s.writeAtomic, Allowed: s.mayRead, Scan: scan, End: s.replica.State().End()}
 }
 
 // currentMailbox returns a mailbox that has all letters that were acknowledged before the call.

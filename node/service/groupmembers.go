@@ -68,7 +68,7 @@ func (s *Caller) joinGroup(
 			return err
 		}
 	}
-	membership, err := s.groups.Join(ctx, s.writeUnit, s.mayRead, join)
+	membership, err := s.groups.Join(ctx, s.writeAtomic, s.mayRead, join)
 	if err != nil {
 		return err
 	}

@@ -23,7 +23,7 @@ func (s *core) newGroups() *groups.Groups {
 		Node:      string(s.replica.ID()),
 		Registers: s.registers(),
 		Deletions: s.replica.State(),
-		Write:     s.asNode().writeUnit,
+		Write:     s.asNode().writeAtomic,
 		End:       s.replica.ClusterEnd,
 		Now:       s.replica.Clock().Time,
 		Uptime: func() time.Duration {
@@ -82,7 +82,7 @@ func (s *Caller) ensureGroup(ctx context.Context, c groups.Config, start *api.Gr
 		}
 		return cmp.Or(s.mayRead(g), c.Agrees(g))
 	}
-	return s.groups.Ensure(ctx, s.writeUnit, allowed, c, func() (verify.Position, error) {
+	return s.groups.Ensure(ctx, s.writeAtomic, allowed, c, func() (verify.Position, error) {
 		return s.delivery.FindStart(ctx, reading{s}, c.Filters, start)
 	})
 }
@@ -104,7 +104,7 @@ func (s *Caller) seekGroup(ctx context.Context, q *api.SeekGroupRequest) (*api.G
 			return s.delivery.FindStart(ctx, reading{s}, g.Filters, q.Start)
 		}
 	}
-	if err := s.groups.Seek(ctx, s.writeUnit, s.mayRead, q.Name, filters, start); err != nil {
+	if err := s.groups.Seek(ctx, s.writeAtomic, s.mayRead, q.Name, filters, start); err != nil {
 		return nil, uncertain(err)
 	}
 	g, err := s.getGroup(ctx, &api.GetGroupRequest{Name: q.Name})
@@ -121,7 +121,7 @@ func (s *Caller) deleteGroup(ctx context.Context, q *api.DeleteGroupRequest) (*a
 	if _, err := s.currentGroups(ctx); err != nil {
 		return nil, err
 	}
-	deleted, err := s.groups.Delete(ctx, s.writeUnit, s.mayRead, q.Name)
+	deleted, err := s.groups.Delete(ctx, s.writeAtomic, s.mayRead, q.Name)
 	if err != nil {
 		return nil, uncertain(err)
 	}

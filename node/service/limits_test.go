@@ -67,7 +67,8 @@ func TestFullRegisters(t *testing.T) {
 	if warns() {
 		t.Error("the status warns of an empty cluster")
 	}
-	must.Get(Store.Do(t.Context(), tenant, &Unit{Writes: []message.Write{{Key: "filler", Value: make([]byte, 9500)}}}))
+	must.Get(Store.Do(t.Context(), tenant,
+		&AtomicBatch{Writes: []message.Write{{Key: "filler", Value: make([]byte, 9500)}}}))
 	if !warns() {
 		t.Error("the status doesn't warn")
 	}
@@ -105,8 +106,8 @@ func TestRetainedMessagesAreLimited(t *testing.T) {
 			{"another value after that", "b", 2000, true, ""},
 		} {
 			post := Post{Topic: step.topic, Draft: message.Draft{Payload: make([]byte, step.bytes)}, Retain: step.retain}
-			unit := &Unit{Messages: []Post{post}, Writes: []message.Write{{Key: "session", CheckOnly: true}}}
-			if _, err := Store.Do(t.Context(), r.root, unit); kindOf(err) != step.want {
+			atomicBatch := &AtomicBatch{Messages: []Post{post}, Writes: []message.Write{{Key: "session", CheckOnly: true}}}
+			if _, err := Store.Do(t.Context(), r.root, atomicBatch); kindOf(err) != step.want {
 				t.Errorf("%s: got %v, want %q", step.what, err, step.want)
 			}
 		}

@@ -85,14 +85,14 @@ func (s *Caller) checkIntent(_ context.Context, q *Intent) (_ *struct{}, err err
 	return &struct{}{}, err
 }
 
-// Unit is messages and writes to the adapter's registers. Store stores all of them or none. Its error has the kind
-// Unknown if they may be stored now, later or never.
-type Unit struct {
+// AtomicBatch is messages and writes to the adapter's registers. Store stores all of them or none. Its error has the
+// kind Unknown if they may be stored now, later or never.
+type AtomicBatch struct {
 	Messages []Post
 	Writes   []message.Write // at least one
 }
 
-// Post is a message of a Unit.
+// Post is a message of an AtomicBatch.
 type Post struct {
 	Topic string // must be valid
 	Draft message.Draft
@@ -115,17 +115,17 @@ func (m *Post) check(payloadLimit int) error {
 	return nil
 }
 
-func (s *Caller) store(ctx context.Context, u *Unit) (*struct{}, error) {
-	batch, err := u.encode()
+func (s *Caller) store(ctx context.Context, ab *AtomicBatch) (*struct{}, error) {
+	batch, err := ab.encode()
 	if err != nil {
 		return nil, err
 	}
-	if err := s.checkRetainedLimit(u.Messages); err != nil {
+	if err := s.checkRetainedLimit(ab.Messages); err != nil {
 		return nil, err
 	}
 
 	kind := fromAdapter
-	if s.onlyClears(u.Messages) {
+	if s.onlyClears(ab.Messages) {
 		kind = clearing
 	}
 
@@ -155,9 +155,9 @@ func (s *Caller) store(ctx context.Context, u *Unit) (*struct{}, error) {
 	return nil, newError(Exhausted, api.ReasonQuota, "the quota for stored bytes is used up", nil)
 }
 
-func (u *Unit) encode() ([]byte, error) {
-	entries := make([]message.Entry, 0, len(u.Messages)+len(u.Writes))
-	for _, m := range u.Messages {
+func (ab *AtomicBatch) encode() ([]byte, error) {
+	entries := make([]message.Entry, 0, len(ab.Messages)+len(ab.Writes))
+	for _, m := range ab.Messages {
 		if err := m.check(message.MaxPayloadBytes); err != nil {
 			return nil, err
 		}
@@ -166,7 +166,7 @@ func (u *Unit) encode() ([]byte, error) {
 			entries = append(entries, message.Entry{Topic: topic.Retained(m.Topic), Draft: m.Draft})
 		}
 	}
-	for _, w := range u.Writes {
+	for _, w := range ab.Writes {
 		entries = append(entries, w.Entry())
 	}
 	return encodeUnit(entries)
@@ -264,13 +264,13 @@ func (b Backend) Watch(filters *topic.Filters) Watcher {
 	return source.Tip.Watch(source.Topics, filters)
 }
 
-// StoreFor is like the call Store, for a caller that isn't connected. If the unit has messages, CheckIntent must have
-// accepted them, and the token must not be revoked or rotated. It may have expired. StoreFor waits neither for a quota
-// nor for a permit, so shared work can call it.
-func (b Backend) StoreFor(ctx context.Context, caller access.Credential, u *Unit) error {
+// StoreFor is like the call Store, for a caller that isn't connected. If the atomic batch has messages, CheckIntent
+// must have accepted them, and the token must not be revoked or rotated. It may have expired. StoreFor waits neither
+// for a quota nor for a permit, so shared work can call it.
+func (b Backend) StoreFor(ctx context.Context, caller access.Credential, ab *AtomicBatch) error {
 	s := b.s.asNode()
 	s.absent = true
-	if len(u.Messages) > 0 {
+	if len(ab.Messages) > 0 {
 		s.token = b.s.policy().ByCredential(caller)
 		if s.token == nil {
 			return unauthenticated("the token was revoked, or its secret was replaced")
@@ -280,7 +280,7 @@ func (b Backend) StoreFor(ctx context.Context, caller access.Credential, u *Unit
 			s.token.Expires = 0
 		}
 	}
-	_, err := Store.Do(ctx, s, u)
+	_, err := Store.Do(ctx, s, ab)
 	return err
 }
 
@@ -323,7 +323,7 @@ func (b Backend) SharedGroups() []string {
 // DeleteSharedGroup deletes one of the SharedGroups.
 func (b Backend) DeleteSharedGroup(ctx context.Context, name string) error {
 	node := b.s.asNode()
-	_, err := b.s.groups.Delete(ctx, node.writeUnit, node.mayRead, name)
+	_, err := b.s.groups.Delete(ctx, node.writeAtomic, node.mayRead, name)
 	return b.s.toError(err)
 }
 

@@ -24,12 +24,12 @@ func TestErasureOvertakesACommit(t *testing.T) {
 	}}))
 	outputs.Through = in.Seq
 	erased := false
-	write := func(ctx context.Context, unit []message.Entry) (raftfsm.Outcome, error) {
+	write := func(ctx context.Context, entries []message.Entry) (raftfsm.Outcome, error) {
 		if !erased {
 			must.Get(Delete.Do(ctx, r.root, &api.DeleteRequest{Filter: "*/42", Erase: true}))
 			erased = true
 		}
-		return r.root.writeUnit(ctx, unit)
+		return r.root.writeAtomic(ctx, entries)
 	}
 	state := r.root.replica.State()
 	must.Get(r.root.groups.Commit(ctx, write, r.root.mayRead, groups.Commit{

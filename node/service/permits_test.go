@@ -103,7 +103,7 @@ func (d describing) Describe(Register) *MQTTSession {
 func TestScanOfSessionsEndsWithItsCaller(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
-	shop, u := r.token(r.root, "shop", adminOf("a/**")), new(Unit)
+	shop, u := r.token(r.root, "shop", adminOf("a/**")), new(AtomicBatch)
 	for i := range 3 {
 		u.Writes = append(u.Writes, message.Write{Key: fmt.Sprint(registers.MQTTSessions, i), Value: []byte("{}")})
 	}

@@ -169,7 +169,9 @@ func publishResponse(id uint64, outcomes []raftfsm.Outcome, err error) *api.Publ
 	}
 	r := &api.PublishResponse{Id: id, Outcomes: make([]*api.Outcome, len(outcomes))}
 	for i, o := range outcomes {
-		r.Outcomes[i] = &api.Outcome{Kind: api.Outcome_Kind(o.Kind), Seq: o.Seq, Units: o.Units, Index: o.Index}
+		r.Outcomes[i] = &api.Outcome{
+			Kind: api.Outcome_Kind(o.Kind), Seq: o.Seq, AtomicBatches: o.AtomicBatches, Index: o.Index,
+		}
 	}
 	return r
 }

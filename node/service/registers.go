@@ -32,21 +32,21 @@ func (s *core) leaderVersion(ctx context.Context) (uint64, error) {
 }
 
 // encodeUnit returns a batch without a producer, whose entries are stored together or not at all.
-func encodeUnit(unit []message.Entry) ([]byte, error) {
+func encodeUnit(entries []message.Entry) ([]byte, error) {
 	var b message.Builder
-	b.Add(0, unit...)
+	b.Add(0, entries...)
 	if err := checkBatchBytes(&b); err != nil {
 		return nil, err
 	}
 	return b.Encode(nil, message.ProducerID{}), nil
 }
 
-// writeUnit implements groups.Write with the rights and quotas of the caller.
-func (s *Caller) writeUnit(ctx context.Context, unit []message.Entry) (raftfsm.Outcome, error) {
-	if err := new(message.Builder).FiltersWith(unit...).Check(); err != nil {
+// writeAtomic implements groups.Write with the rights and quotas of the caller.
+func (s *Caller) writeAtomic(ctx context.Context, entries []message.Entry) (raftfsm.Outcome, error) {
+	if err := new(message.Builder).FiltersWith(entries...).Check(); err != nil {
 		return raftfsm.Outcome{}, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	batch, err := encodeUnit(unit)
+	batch, err := encodeUnit(entries)
 	if err != nil {
 		return raftfsm.Outcome{}, err
 	}

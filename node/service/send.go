@@ -133,13 +133,13 @@ func batchEntry(m *api.Message) (message.Entry, error) {
 	return e, errors.Join(topic.CheckPublishable(e.Topic), e.Draft.Validate(message.MaxPayloadBytes))
 }
 
-// acknowledge turns the outcomes of a batch into one Ack per unit, which is a group of messages that is stored
-// atomically. The batch must come from encodeBatch, which puts either all messages into one unit, or each
-// message into its own.
+// acknowledge turns the outcomes of a batch into one Ack per atomic batch, which is one or more messages that are
+// stored atomically. The batch must come from encodeBatch, which puts either all messages into one atomic batch, or
+// each message into its own.
 func acknowledge(outcomes []*api.Outcome, firstNumber uint64) (*api.SendResponse, error) {
 	out := &api.SendResponse{}
 	for _, o := range outcomes {
-		for i := range uint64(o.Units) {
+		for i := range uint64(o.AtomicBatches) {
 			ack := &api.Ack{Outcome: o.Kind}
 			switch o.Kind {
 			case api.Outcome_STORED, api.Outcome_DUPLICATE:

@@ -31,8 +31,8 @@ const (
 	endFormat = "20060102T150405"
 	// maxSignInsPerPerson keeps one person from using up the memory that all members of a group share.
 	maxSignInsPerPerson = 32
-	// The leader deletes ended sign-ins after each sweepSignInsEvery, in units of at most signInsPerUnit.
-	sweepSignInsEvery, signInsPerUnit = time.Minute, 100
+	// The leader deletes ended sign-ins after each sweepSignInsEvery, in atomic batches of at most signInsPerBatch.
+	sweepSignInsEvery, signInsPerBatch = time.Minute, 100
 
 	sessionEnded = "the session has ended, or its token was revoked: sign in again"
 )
@@ -142,7 +142,7 @@ func (s *Caller) surplusSignIns() (own []message.Write) {
 			own = append(own, message.Write{Key: key})
 		}
 	}
-	return own[:min(max(len(own)+1-maxSignInsPerPerson, 0), signInsPerUnit-1)]
+	return own[:min(max(len(own)+1-maxSignInsPerPerson, 0), signInsPerBatch-1)]
 }
 
 // signOut ends the caller's sign-in, if it has one. No quota applies, so nobody can keep a user from signing out.
@@ -199,8 +199,8 @@ func (s *core) deleteEndedSignIns(ctx context.Context) {
 		}
 		ended = append(ended, message.Write{Key: key})
 	}
-	for unit := range slices.Chunk(ended, signInsPerUnit) {
-		if s.asNode().writeSignIns(ctx, unit...) != nil {
+	for atomicBatch := range slices.Chunk(ended, signInsPerBatch) {
+		if s.asNode().writeSignIns(ctx, atomicBatch...) != nil {
 			return
 		}
 	}

@@ -37,7 +37,7 @@ func (s *Caller) skipInGroup(ctx context.Context, q *api.SkipRequest) (*api.Skip
 	find := func(g groups.Group, slots []groups.Slot) (groups.Blocker, error) {
 		return s.findBlocker(ctx, q, g, slots)
 	}
-	return describeBlocker(s.groups.Skip(ctx, s.writeUnit, q.Name, find))
+	return describeBlocker(s.groups.Skip(ctx, s.writeAtomic, q.Name, find))
 }
 
 func describeBlocker(o groups.Blocker, err error) (*api.SkipResponse, error) {

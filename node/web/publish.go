@@ -261,8 +261,8 @@ type ack struct {
 	Duplicate bool   `json:"duplicate,omitempty"`
 }
 
-// outcome returns the answer to a unit: one message, or all of an atomic batch.
-func outcome(a *api.Ack, unit []*api.Message) (status int, body any) {
+// outcome returns the answer to an atomic batch, which can be a single message.
+func outcome(a *api.Ack, messages []*api.Message) (status int, body any) {
 	var p *problem
 	switch a.Outcome {
 	case api.Outcome_STORED:
@@ -274,7 +274,8 @@ func outcome(a *api.Ack, unit []*api.Message) (status int, body any) {
 			"the message may or may not be stored: the cluster has forgotten the outcome of its number; "+
 				"read the topic to find out")
 	case api.Outcome_CONDITION_FAILED:
-		m := unit[min(int(a.Index), len(unit)-1)] // a reused number gets the outcome of an earlier unit, which can be longer
+		// a reused number gets the outcome of an earlier atomic batch, which can be longer
+		m := messages[min(int(a.Index), len(messages)-1)]
 		p = refuse(http.StatusPreconditionFailed, a.Outcome.String(),
 			"the condition of message %d failed: the version (last seq) of topic %q is %d, not %d; read the topic again",
 			a.Index, m.Topic, a.LastSeq, m.GetExpectedLastSeq())

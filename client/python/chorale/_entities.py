@@ -78,11 +78,11 @@ def _encode(topic: str, version: int, messages: tuple[Message | bytes | str, ...
     if not messages:
         raise errors.InvalidError("nothing to append: pass at least one payload")
 
-    unit = [m if isinstance(m, Message) else Message(topic, m) for m in messages]
-    if any(m.topic != topic or m.expected_last_seq is not None for m in unit):
+    batch = [m if isinstance(m, Message) else Message(topic, m) for m in messages]
+    if any(m.topic != topic or m.expected_last_seq is not None for m in batch):
         raise errors.InvalidError("a message has another topic, or its own expected_last_seq: use publish_atomic")
-    unit[0] = replace(unit[0], expected_last_seq=version)
-    return encode_messages(unit)
+    batch[0] = replace(batch[0], expected_last_seq=version)
+    return encode_messages(batch)
 
 
 def _check_version(name: str, version: int) -> None:

@@ -15,7 +15,7 @@ from ._types import Ack
 T = TypeVar("T")
 Outcome = Ack | errors.Error
 
-# These refusals use up the number of an atomic group.
+# These refusals use up the number of an atomic batch.
 _OUTCOMES = (
     "CONDITION_FAILED",
     "CHANGED",

@@ -70,7 +70,7 @@ class Message:
 
 @dataclass(frozen=True, slots=True)
 class Ack:
-    """Confirms that a majority of the nodes has stored a message or atomic group, from `seq` on.
+    """Confirms that a majority of the nodes has stored a message or atomic batch, from `seq` on.
 
     `duplicate` means that an earlier attempt has stored it.
     """

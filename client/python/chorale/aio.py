@@ -228,7 +228,7 @@ class Client:
         """Return a publisher. It buffers nothing, so you needn't close it.
 
         Name a `producer` to continue after a restart. With its first message, the publisher takes
-        over that producer, and earlier publishers get FencedError. Each message or atomic group
+        over that producer, and earlier publishers get FencedError. Each message or atomic batch
         gets the producer's next number. Pass `first_number` to repeat messages whose outcome you
         don't know: the cluster stores each number only once.
         """

@@ -230,9 +230,9 @@ var page = template.Must(template.New("page").Funcs(template.FuncMap{
 
 // WritePage writes the HTML page.
 func (r *Run) WritePage(w io.Writer) error {
-	units := map[int]bool{}
+	atomicBatches := map[int]bool{}
 	for _, a := range r.acknowledged() {
-		units[a.Unit] = true
+		atomicBatches[a.AtomicBatch] = true
 	}
 	exits := slices.CompactFunc(slices.Clone(r.Evidence.Exits), func(a, b judge.Exit) bool {
 		return a.Text == b.Text && a.Excused == b.Excused
@@ -243,5 +243,5 @@ func (r *Run) WritePage(w io.Writer) error {
 		Verdicts     []judge.Verdict
 		Acknowledged int
 		Timeline     *timeline
-	}{r, exits[:min(len(exits), maxLogLines)], r.Judgment.Sorted(), len(units), newTimeline(r)})
+	}{r, exits[:min(len(exits), maxLogLines)], r.Judgment.Sorted(), len(atomicBatches), newTimeline(r)})
 }

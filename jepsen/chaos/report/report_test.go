@@ -21,7 +21,7 @@ func TestPage(t *testing.T) {
 		},
 		Evidence: judge.Evidence{
 			History: &history.History{
-				Units: []history.Unit{{Messages: []history.Draft{{Topic: "a"}}}},
+				AtomicBatches: []history.AtomicBatch{{Messages: []history.Draft{{Topic: "a"}}}},
 				Attempts: []history.Attempt{
 					{Invoke: 1, Return: 2, Result: history.Stored, Seq: 1, Sent: time.Second, Answered: 2 * time.Second},
 				},

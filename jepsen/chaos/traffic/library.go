@@ -34,14 +34,15 @@ type producerOptions struct {
 
 // producer is a client with a publisher. It returns the errors of package client.
 type producer interface {
-	// publish sends one atomic unit, and returns a function that waits for the answer. It blocks while too many units
-	// are unanswered. If ctx ends meanwhile, the unit isn't sent, and its error wraps client.ErrUnpublished.
+	// publish sends one atomic batch, and returns a function that waits for the answer. It blocks while too many atomic
+	// batches are unanswered. If ctx ends meanwhile, the atomic batch isn't sent, and its error wraps
+	// client.ErrUnpublished.
 	publish(ctx context.Context, messages []client.Message) (await func() (client.Ack, error))
 	// get returns the last seq of a topic.
 	get(ctx context.Context, topic string) (uint64, error)
-	// flush waits until all units have an answer, or ctx ends.
+	// flush waits until all atomic batches have an answer, or ctx ends.
 	flush(ctx context.Context)
-	// close drops the connections without waiting for the cluster. Unanswered units get an error.
+	// close drops the connections without waiting for the cluster. Unanswered atomic batches get an error.
 	close()
 }
 
@@ -131,7 +132,7 @@ func (p goProducer) get(ctx context.Context, topic string) (uint64, error) {
 	return d.Seq, err
 }
 
-func (p goProducer) flush(ctx context.Context) { _ = p.publisher.Flush(ctx) } // each unit gets its own error
+func (p goProducer) flush(ctx context.Context) { _ = p.publisher.Flush(ctx) } // each atomic batch gets its own error
 
 func (p goProducer) close() { p.client.Close() }
 

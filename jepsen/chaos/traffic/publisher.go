@@ -16,7 +16,7 @@ import (
 	"chorale/jepsen/procs"
 )
 
-// resent is how many acknowledged units a publisher sends again after a crash.
+// resent is how many acknowledged atomic batches a publisher sends again after a crash.
 const resent = 20
 
 // Publisher publishes with a producer ID. Use it from one goroutine.
@@ -30,19 +30,19 @@ type Publisher struct {
 	library        library
 	nodes          []*procs.Node
 	rng            *rand.Rand
-	drawn          int    // number of messages created so far
-	number         uint64 // of the last unit
-	recent         []unit // what a restart sends again
+	drawn          int           // number of messages created so far
+	number         uint64        // of the last atomic batch
+	recent         []atomicBatch // what a restart sends again
 	crash          wait.Signal
 
 	producer producer
 	pending  sync.WaitGroup
-	answered atomic.Uint64 // all units up to this number have their final answer
+	answered atomic.Uint64 // all atomic batches up to this number have their final answer
 	crashing atomic.Bool
 }
 
-// unit is a unit that was sent.
-type unit struct {
+// atomicBatch is an atomic batch that was sent.
+type atomicBatch struct {
 	index    int // in the history
 	number   uint64
 	messages []client.Message
@@ -118,29 +118,29 @@ func (p *Publisher) Draw() client.Message {
 	return m
 }
 
-// Publish sends messages as one atomic unit. The channel receives the answer after it was recorded. If ctx ends
-// while Publish is blocked by the limit on unacknowledged messages, the unit isn't sent, and the publisher must
-// not send further units.
+// Publish sends messages as one atomic batch. The channel receives the answer after it was recorded. If ctx ends
+// while Publish is blocked by the limit on unacknowledged messages, the atomic batch isn't sent, and the publisher must
+// not send further atomic batches.
 func (p *Publisher) Publish(ctx context.Context, messages ...client.Message) <-chan history.Attempt {
 	p.number++
-	u := history.Unit{Client: p.id, Number: p.number}
+	ab := history.AtomicBatch{Client: p.id, Number: p.number}
 	for _, m := range messages {
-		u.Messages = append(u.Messages, history.Draft{
+		ab.Messages = append(ab.Messages, history.Draft{
 			Topic: m.Topic, Body: Body(m.Headers, m.Payload), Expected: m.ExpectedLastSeq,
 		})
 	}
 	for len(p.recent) > 0 && p.recent[0].number+resent < p.answered.Load() {
 		p.recent = p.recent[1:]
 	}
-	sent := unit{p.rec.Unit(u), p.number, messages}
+	sent := atomicBatch{p.rec.AtomicBatch(ab), p.number, messages}
 	p.recent = append(p.recent, sent)
 	return p.send(ctx, sent)
 }
 
-func (p *Publisher) send(ctx context.Context, u unit) <-chan history.Attempt {
-	attempt := p.rec.Invoke(u.index, p.library.describe(p.nodes))
+func (p *Publisher) send(ctx context.Context, ab atomicBatch) <-chan history.Attempt {
+	attempt := p.rec.Invoke(ab.index, p.library.describe(p.nodes))
 	sent := p.rec.Now()
-	await := p.producer.publish(ctx, u.messages)
+	await := p.producer.publish(ctx, ab.messages)
 	out := make(chan history.Attempt, 1)
 	p.pending.Go(func() {
 		ack, err := await()
@@ -150,7 +150,7 @@ func (p *Publisher) send(ctx context.Context, u unit) <-chan history.Attempt {
 		switch {
 		case a.Acknowledged() || a.Result == history.Refused:
 			p.rec.Acknowledge(ack.Seq)
-			p.answered.Store(u.number)
+			p.answered.Store(ab.number)
 		case !p.crashing.Load() && !errors.Is(err, context.Canceled):
 			p.rec.Fail(fmt.Errorf("publisher %d: %w", p.id, err))
 		}
@@ -175,10 +175,10 @@ func answer(a client.Ack, err error) history.Attempt {
 }
 
 // run publishes messages at a rate until ctx ends. If it falls behind, it publishes faster until it has caught up.
-// Every tenth unit has several messages.
+// Every tenth atomic batch has several messages.
 //
-// A restart goes on until resending ends, which must be after ctx. The restart has dropped the answers to some units,
-// so their outcomes would stay unknown if it stopped halfway.
+// A restart goes on until resending ends, which must be after ctx. The restart has dropped the answers to some atomic
+// batches, so their outcomes would stay unknown if it stopped halfway.
 func (p *Publisher) run(ctx, resending context.Context, perSecond float64) error {
 	begin, first := time.Now(), p.drawn
 	for tick := time.Tick(max(2*time.Millisecond, time.Duration(float64(time.Second)/perSecond))); wait.For(ctx, tick); {
@@ -201,7 +201,8 @@ func (p *Publisher) run(ctx, resending context.Context, perSecond float64) error
 }
 
 // restart acts like a program that is killed and starts again from an older checkpoint. It drops its connections, and
-// sends the recent units again with their old numbers. Requests of the old connections can still be on their way.
+// sends the recent atomic batches again with their old numbers. Requests of the old connections can still be on their
+// way.
 func (p *Publisher) restart(ctx context.Context) error {
 	if len(p.recent) == 0 {
 		return nil
@@ -211,8 +212,8 @@ func (p *Publisher) restart(ctx context.Context) error {
 	if err := p.connect(p.recent[0].number); err != nil {
 		return err
 	}
-	for _, u := range slices.Clone(p.recent) {
-		p.send(ctx, u)
+	for _, ab := range slices.Clone(p.recent) {
+		p.send(ctx, ab)
 	}
 	return nil
 }
@@ -224,7 +225,7 @@ func (p *Publisher) abort() {
 	p.pending.Wait()
 }
 
-// Wait waits until all units that were sent have an answer.
+// Wait waits until all atomic batches that were sent have an answer.
 func (p *Publisher) Wait() { p.pending.Wait() }
 
 // Close waits for all answers until ctx ends, and closes the connections.

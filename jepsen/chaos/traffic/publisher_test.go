@@ -10,9 +10,9 @@ import (
 	"chorale/jepsen/procs"
 )
 
-// TestUnsentUnitHasFailed stops the traffic just before a publish. If its outcome were unknown, the judge couldn't tell
-// the unit from one that retention has deleted.
-func TestUnsentUnitHasFailed(t *testing.T) {
+// TestUnsentAtomicBatchHasFailed stops the traffic just before a publish. If its outcome were unknown, the judge
+// couldn't tell the atomic batch from one that retention has deleted.
+func TestUnsentAtomicBatchHasFailed(t *testing.T) {
 	libraries := map[string]library{"Go": goLibrary{DialPlain}}
 	if python, err := InstallPython(t.TempDir()); err == nil {
 		libraries["Python"] = &pythonLibrary{python: python, module: blockingModule}
@@ -61,7 +61,7 @@ func (l *stoppingLibrary) publish(ctx context.Context, _ []client.Message) func(
 	return func() (client.Ack, error) { return client.Ack{Seq: 1}, err }
 }
 
-// TestStopDuringRestart checks that each unit gets an answer if the traffic stops while a publisher restarts.
+// TestStopDuringRestart checks that each atomic batch gets an answer if the traffic stops while a publisher restarts.
 func TestStopDuringRestart(t *testing.T) {
 	sending, stop := context.WithCancel(t.Context())
 	defer stop()
@@ -80,10 +80,10 @@ func TestStopDuringRestart(t *testing.T) {
 	acknowledged := map[int]bool{}
 	for _, a := range r.History().Attempts {
 		if a.Acknowledged() {
-			acknowledged[a.Unit] = true
+			acknowledged[a.AtomicBatch] = true
 		}
 	}
-	if units := len(r.History().Units); units == 0 || len(acknowledged) != units {
-		t.Errorf("%d of %d units were acknowledged", len(acknowledged), units)
+	if atomicBatches := len(r.History().AtomicBatches); atomicBatches == 0 || len(acknowledged) != atomicBatches {
+		t.Errorf("%d of %d atomic batches were acknowledged", len(acknowledged), atomicBatches)
 	}
 }

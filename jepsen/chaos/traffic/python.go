@@ -17,7 +17,8 @@ const (
 	asyncioModule  = "chorale.aio"
 )
 
-// pythonPending is the default limit on a Python producer's unanswered units. Python sends only the first of them.
+// pythonPending is the default limit on a Python producer's unanswered atomic batches. Python sends only the first of
+// them.
 const pythonPending = 10
 
 // pythonLibrary is one of the Python clients. Each producer is a process of its own. Subscriptions reuse one process,
@@ -77,11 +78,11 @@ func (l *pythonLibrary) newProducer(nodes []*procs.Node, o producerOptions) (pro
 	return p, nil
 }
 
-// pythonProducer queues units, because a Python publisher has only one in flight.
+// pythonProducer queues atomic batches, because a Python publisher has only one in flight.
 type pythonProducer struct {
 	in       *interpreter
-	pending  chan struct{} // has an element for each unanswered unit
-	answered chan struct{} // closed when the newest unit has its answer
+	pending  chan struct{} // has an element for each unanswered atomic batch
+	answered chan struct{} // closed when the newest atomic batch has its answer
 }
 
 func (p *pythonProducer) publish(ctx context.Context, messages []client.Message) func() (client.Ack, error) {
@@ -113,8 +114,8 @@ func (p *pythonProducer) publish(ctx context.Context, messages []client.Message)
 	}
 }
 
-// reserve waits until there is room for another unit. Once it has returned false for a context, it always does so.
-// Otherwise a later unit could take the number of one that wasn't sent.
+// reserve waits until there is room for another atomic batch. Once it has returned false for a context, it always does
+// so. Otherwise a later atomic batch could take the number of one that wasn't sent.
 func (p *pythonProducer) reserve(ctx context.Context) bool {
 	if ctx.Err() != nil {
 		return false

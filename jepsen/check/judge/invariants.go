@@ -33,7 +33,10 @@ var Invariants = []Invariant{
 		"order", "Messages keep their acknowledged seq and follow real time.", "messages",
 		[]string{"misplaced", "broken-chain", "back-in-time"}, messages,
 	},
-	{"atomic", "An atomic publish is stored as a whole or not at all.", "atomic publishes", []string{"torn-unit"}, atomic},
+	{
+		"atomic", "An atomic publish is stored as a whole or not at all.", "atomic publishes",
+		[]string{"torn-atomic-batch"}, atomic,
+	},
 	{
 		"producers", "Retries store nothing twice, and keep the order.", "publishes",
 		[]string{"duplicate", "nonmonotonic-producer", "changed-answer"}, producers,
@@ -79,9 +82,9 @@ func durable(t *trial, v *Verdict) {
 	var lost []time.Duration
 	seen := map[int]bool{}
 	for _, a := range t.History.Attempts {
-		if a.Acknowledged() && !seen[a.Unit] {
-			seen[a.Unit] = true
-			if !t.placed.Stored(a.Unit) {
+		if a.Acknowledged() && !seen[a.AtomicBatch] {
+			seen[a.AtomicBatch] = true
+			if !t.placed.Stored(a.AtomicBatch) {
 				lost = append(lost, a.Answered)
 			}
 		}
@@ -96,7 +99,7 @@ func durable(t *trial, v *Verdict) {
 func messages(t *trial, v *Verdict) { v.Checked = t.final.Messages }
 
 func atomic(t *trial, v *Verdict) {
-	v.Checked = count(t.History.Units, func(u history.Unit) bool { return len(u.Messages) > 1 })
+	v.Checked = count(t.History.AtomicBatches, func(ab history.AtomicBatch) bool { return len(ab.Messages) > 1 })
 }
 
 func producers(t *trial, v *Verdict) { v.Checked = len(t.History.Attempts) }

@@ -27,7 +27,7 @@ func validEvidence() Evidence {
 	leads := Sample{Node: "n1", State: "leader", Term: 2}
 	return Evidence{
 		History: &history.History{
-			Units: []history.Unit{
+			AtomicBatches: []history.AtomicBatch{
 				{Client: 1, Number: 1, Messages: []history.Draft{draft("a", "1"), draft("b", "2")}},
 				{Client: 2, Number: 1, Messages: []history.Draft{draft("c", "3")}},
 				{Client: 3, Number: 1, Messages: []history.Draft{draft("d", "unanswered")}},
@@ -35,11 +35,11 @@ func validEvidence() Evidence {
 				{Client: 4, Number: 2, Messages: []history.Draft{draft("old/x", "5")}},
 			},
 			Attempts: []history.Attempt{
-				{Unit: 0, Invoke: 1, Return: 2, Result: history.Stored, Seq: 1},
-				{Unit: 1, Invoke: 3, Return: 4, Result: history.Stored, Seq: 3},
-				{Unit: 2, Invoke: 5, Result: history.Unknown},
-				{Unit: 3, Invoke: 10, Return: 11, Result: history.Stored, Seq: 4, Sent: time.Second},
-				{Unit: 4, Invoke: 12, Return: 13, Result: history.Stored, Seq: 5, Sent: 2 * time.Second},
+				{AtomicBatch: 0, Invoke: 1, Return: 2, Result: history.Stored, Seq: 1},
+				{AtomicBatch: 1, Invoke: 3, Return: 4, Result: history.Stored, Seq: 3},
+				{AtomicBatch: 2, Invoke: 5, Result: history.Unknown},
+				{AtomicBatch: 3, Invoke: 10, Return: 11, Result: history.Stored, Seq: 4, Sent: time.Second},
+				{AtomicBatch: 4, Invoke: 12, Return: 13, Result: history.Stored, Seq: 5, Sent: 2 * time.Second},
 			},
 			Gets:     []history.Get{{Topic: "c", Invoke: 6, Return: 7, Seq: 3}},
 			Reads:    []history.Read{read(1, "n1", true), read(2, "n2", true), read(3, "n1", false)},
@@ -65,18 +65,18 @@ var anomalies = []struct {
 }{
 	{"nothing", "", "", func(*Evidence, *H) {}},
 	{"an acknowledged message is missing", "durable", "", func(_ *Evidence, h *H) {
-		h.Attempts[2] = history.Attempt{Unit: 2, Invoke: 5, Return: 8, Result: history.Stored, Seq: 6}
+		h.Attempts[2] = history.Attempt{AtomicBatch: 2, Invoke: 5, Return: 8, Result: history.Stored, Seq: 6}
 	}},
 	{"a failed publish is stored", "genuine", "", func(_ *Evidence, h *H) { h.Attempts[1].Result = history.Failed }},
 	{"a message has another seq", "order", "", func(_ *Evidence, h *H) { h.Attempts[0].Seq = 2 }},
-	{"a part of a unit is missing", "atomic", "", func(_ *Evidence, h *H) {
-		h.Units[0].Messages = append(h.Units[0].Messages, history.Draft{Topic: "e"})
+	{"a part of an atomic batch is missing", "atomic", "", func(_ *Evidence, h *H) {
+		h.AtomicBatches[0].Messages = append(h.AtomicBatches[0].Messages, history.Draft{Topic: "e"})
 	}},
 	{"a retry is stored again", "producers", "", func(_ *Evidence, h *H) {
 		h.Attempts = append(h.Attempts, h.Attempts[0])
 	}},
 	{"a condition is false", "conditions", "", func(_ *Evidence, h *H) {
-		h.Units[1].Messages[0].Expected = new(uint64(1))
+		h.AtomicBatches[1].Messages[0].Expected = new(uint64(1))
 	}},
 	{"a get is stale", "conditions", "", func(_ *Evidence, h *H) { h.Gets[0].Seq = 0 }},
 	{"a subscriber misses a message", "reads", "", func(_ *Evidence, h *H) {
@@ -121,7 +121,7 @@ var anomalies = []struct {
 	{"a message expires too early", "retention", "", func(_ *Evidence, h *H) { h.Policies[0].Until-- }},
 	{"a retry doesn't make a message younger", "", "", func(_ *Evidence, h *H) {
 		h.Attempts = append(h.Attempts, history.Attempt{
-			Unit: 3, Invoke: 14, Return: 15, Result: history.Duplicate, Seq: 4, Sent: time.Hour,
+			AtomicBatch: 3, Invoke: 14, Return: 15, Result: history.Duplicate, Seq: 4, Sent: time.Hour,
 		})
 	}},
 	{"a replaced message is deleted", "", "", keepLast(1, 2*time.Second)},

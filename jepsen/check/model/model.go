@@ -134,7 +134,7 @@ func Slot(key string, slots int) int {
 	return int(xxhash.Sum64String(key) % uint64(slots))
 }
 
-// Outcome is the result of publishing a unit.
+// Outcome is the result of publishing an atomic batch.
 type Outcome struct {
 	Result history.Result
 	Seq    uint64
@@ -155,9 +155,9 @@ type State struct {
 	End uint64
 	// Window, if not 0, is how many of a producer's last outcomes are remembered.
 	Window uint64
-	// Reserve, if not nil, is called for each unit whose conditions are true. It returns false if a quota refuses
-	// the unit.
-	Reserve func(history.Unit) bool
+	// Reserve, if not nil, is called for each atomic batch whose conditions are true. It returns false if a quota refuses
+	// the atomic batch.
+	Reserve func(history.AtomicBatch) bool
 
 	clock     Clock
 	sure      int64             // the newest time that a majority agreed on
@@ -169,13 +169,13 @@ type State struct {
 	erasures  []uint64          // their seqs
 	producers map[int]*producer
 	registers map[string]uint64 // the version of each register that exists
-	version   uint64            // counts the units that have written registers
+	version   uint64            // counts the atomic batches that have written registers
 }
 
 type producer struct {
-	instance uint64
-	units    []history.Unit // by number, from 1
-	outcomes []Outcome
+	instance      uint64
+	atomicBatches []history.AtomicBatch // by number, from 1
+	outcomes      []Outcome
 }
 
 // Topics returns the number of topics.
@@ -237,24 +237,27 @@ func (s *State) init() {
 	}
 }
 
-// Step applies a batch of one unit, from a producer that was never opened.
-func (s *State) Step(now Clock, u history.Unit) Outcome { return s.Batch(now, 0, []history.Unit{u})[0] }
+// Step applies a batch of one atomic batch, from a producer that was never opened.
+func (s *State) Step(now Clock, ab history.AtomicBatch) Outcome {
+	return s.Batch(now, 0, []history.AtomicBatch{ab})[0]
+}
 
-// Batch applies the units of a batch, which have one client and consecutive numbers. Producers are never forgotten.
-func (s *State) Batch(now Clock, instance uint64, units []history.Unit) (out []Outcome) {
+// Batch applies the atomic batches in a batch, which have one client and consecutive numbers. Producers are never
+// forgotten.
+func (s *State) Batch(now Clock, instance uint64, atomicBatches []history.AtomicBatch) (out []Outcome) {
 	s.init()
-	p := s.producer(units[0].Client)
+	p := s.producer(atomicBatches[0].Client)
 	oldest := uint64(1) // the first number that is remembered
-	if used := uint64(len(p.units)); s.Window > 0 && used > s.Window {
+	if used := uint64(len(p.atomicBatches)); s.Window > 0 && used > s.Window {
 		oldest = used - s.Window + 1
 	}
-	refusal := p.refusal(instance, units, oldest)
-	for _, u := range units {
+	refusal := p.refusal(instance, atomicBatches, oldest)
+	for _, ab := range atomicBatches {
 		time, sure, length := s.clock.Time, s.sure, len(s.Stream)
 		s.tick(now)
 		o := refusal
 		if o.Result == "" {
-			o = s.decide(p, u, oldest)
+			o = s.decide(p, ab, oldest)
 		}
 		if len(s.Stream) == length && s.clock.Time == now.Time { // only a stored message adopts the leader's time
 			s.clock.Time, s.sure = time, sure
@@ -265,9 +268,9 @@ func (s *State) Batch(now Clock, instance uint64, units []history.Unit) (out []O
 }
 
 // refusal returns why a whole batch is refused, or the zero value.
-func (p *producer) refusal(instance uint64, units []history.Unit, oldest uint64) Outcome {
-	next := uint64(len(p.units)) + 1
-	switch number := units[0].Number; {
+func (p *producer) refusal(instance uint64, atomicBatches []history.AtomicBatch, oldest uint64) Outcome {
+	next := uint64(len(p.atomicBatches)) + 1
+	switch number := atomicBatches[0].Number; {
 	case number == 0:
 		return Outcome{}
 	case next == 1 && p.instance == 0 && (number != 1 || instance != 0):
@@ -277,51 +280,51 @@ func (p *producer) refusal(instance uint64, units []history.Unit, oldest uint64)
 	case number > next:
 		return Outcome{Result: history.Gap, Seq: next}
 	}
-	for i, u := range units {
-		if u.Number >= oldest && u.Number < next && !reflect.DeepEqual(u.Messages, p.units[u.Number-1].Messages) {
+	for i, ab := range atomicBatches {
+		if ab.Number >= oldest && ab.Number < next && !reflect.DeepEqual(ab.Messages, p.atomicBatches[ab.Number-1].Messages) {
 			return Outcome{Result: history.Reused, Seq: next, Index: uint32(i)}
 		}
 	}
 	return Outcome{}
 }
 
-// decide stores a unit, unless its number is used.
-func (s *State) decide(p *producer, u history.Unit, oldest uint64) Outcome {
+// decide stores an atomic batch, unless its number is used.
+func (s *State) decide(p *producer, ab history.AtomicBatch, oldest uint64) Outcome {
 	switch {
-	case slices.ContainsFunc(u.Messages, isRegister):
-		return s.write(u)
-	case u.Number == 0:
-		return s.store(u)
-	case u.Number < oldest:
+	case slices.ContainsFunc(ab.Messages, isRegister):
+		return s.write(ab)
+	case ab.Number == 0:
+		return s.store(ab)
+	case ab.Number < oldest:
 		return Outcome{Result: history.Forgotten}
-	case u.Number <= uint64(len(p.units)):
-		first := p.outcomes[u.Number-1]
+	case ab.Number <= uint64(len(p.atomicBatches)):
+		first := p.outcomes[ab.Number-1]
 		if first.Result == history.Stored {
 			first.Result = history.Duplicate
 		}
 		return first
 	}
-	o := s.store(u)
-	p.units, p.outcomes = append(p.units, u), append(p.outcomes, o)
+	o := s.store(ab)
+	p.atomicBatches, p.outcomes = append(p.atomicBatches, ab), append(p.outcomes, o)
 	return o
 }
 
 func isRegister(m history.Draft) bool { return strings.HasPrefix(m.Topic, "_registers/") }
 
-// write applies a unit that ends with writes to registers. A write with a header only checks the version, and one
-// without a payload deletes the register.
-func (s *State) write(u history.Unit) Outcome {
-	first := slices.IndexFunc(u.Messages, isRegister)
-	writes := u.Messages[first:]
+// write applies an atomic batch that ends with writes to registers. A write with a header only checks the version, and
+// one without a payload deletes the register.
+func (s *State) write(ab history.AtomicBatch) Outcome {
+	first := slices.IndexFunc(ab.Messages, isRegister)
+	writes := ab.Messages[first:]
 	for i, w := range writes {
-		if w.Expected != nil && *w.Expected != s.registers[w.Topic] || s.overtaken(w, u.Messages[:first]) {
+		if w.Expected != nil && *w.Expected != s.registers[w.Topic] || s.overtaken(w, ab.Messages[:first]) {
 			return Outcome{Result: history.Refused, Seq: s.version, Index: uint32(first + i)}
 		}
 	}
 	o := Outcome{Result: history.Stored, Seq: s.End + 1}
 	if first > 0 {
-		u.Messages = u.Messages[:first]
-		if o = s.store(u); o.Result != history.Stored {
+		ab.Messages = ab.Messages[:first]
+		if o = s.store(ab); o.Result != history.Stored {
 			return o
 		}
 	}
@@ -338,9 +341,9 @@ func (s *State) write(u history.Unit) Outcome {
 	return o
 }
 
-// store appends the unit if all its conditions are true. It checks them before it appends the first message.
-func (s *State) store(u history.Unit) Outcome {
-	for i, m := range u.Messages {
+// store appends the atomic batch if all its conditions are true. It checks them before it appends the first message.
+func (s *State) store(ab history.AtomicBatch) Outcome {
+	for i, m := range ab.Messages {
 		if m.Expected != nil && *m.Expected != s.lastKept(m.Topic) {
 			return Outcome{Result: history.Refused, Seq: s.lastKept(m.Topic), Index: uint32(i)}
 		}
@@ -352,11 +355,11 @@ func (s *State) store(u history.Unit) Outcome {
 			return o
 		}
 	}
-	if s.Reserve != nil && !s.Reserve(u) {
+	if s.Reserve != nil && !s.Reserve(ab) {
 		return Outcome{Result: history.OverQuota}
 	}
 	first := s.End + 1
-	for _, m := range u.Messages {
+	for _, m := range ab.Messages {
 		seq := s.End + 1
 		if _, exists := s.last[m.Topic]; !exists {
 			s.create(m.Topic)

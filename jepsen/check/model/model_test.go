@@ -31,8 +31,8 @@ func TestMatch(t *testing.T) {
 	}
 }
 
-func unit(client int, number uint64, ms ...history.Draft) history.Unit {
-	return history.Unit{Client: client, Number: number, Messages: ms}
+func atomicBatch(client int, number uint64, ms ...history.Draft) history.AtomicBatch {
+	return history.AtomicBatch{Client: client, Number: number, Messages: ms}
 }
 
 func TestStep(t *testing.T) {
@@ -42,19 +42,19 @@ func TestStep(t *testing.T) {
 	aNew := history.Draft{Topic: "a", Expected: &zero}
 	aAt1 := history.Draft{Topic: "a", Expected: &one}
 	for i, c := range []struct {
-		u    history.Unit
+		ab   history.AtomicBatch
 		want Outcome
 	}{
-		{unit(1, 2, a), Outcome{Result: history.ProducerUnknown}},
-		{unit(1, 1, aNew, b), Outcome{Result: history.Stored, Seq: 1}},
-		{unit(1, 1, aNew, b), Outcome{Result: history.Duplicate, Seq: 1}},
-		{unit(1, 3, a), Outcome{Result: history.Gap, Seq: 2}},
-		{unit(1, 2, b, aNew), Outcome{Result: history.Refused, Seq: 1, Index: 1}},
-		{unit(2, 0, aAt1), Outcome{Result: history.Stored, Seq: 3}},
-		{unit(1, 2, b, aNew), Outcome{Result: history.Refused, Seq: 1, Index: 1}},
-		{unit(1, 3, a), Outcome{Result: history.Stored, Seq: 4}},
+		{atomicBatch(1, 2, a), Outcome{Result: history.ProducerUnknown}},
+		{atomicBatch(1, 1, aNew, b), Outcome{Result: history.Stored, Seq: 1}},
+		{atomicBatch(1, 1, aNew, b), Outcome{Result: history.Duplicate, Seq: 1}},
+		{atomicBatch(1, 3, a), Outcome{Result: history.Gap, Seq: 2}},
+		{atomicBatch(1, 2, b, aNew), Outcome{Result: history.Refused, Seq: 1, Index: 1}},
+		{atomicBatch(2, 0, aAt1), Outcome{Result: history.Stored, Seq: 3}},
+		{atomicBatch(1, 2, b, aNew), Outcome{Result: history.Refused, Seq: 1, Index: 1}},
+		{atomicBatch(1, 3, a), Outcome{Result: history.Stored, Seq: 4}},
 	} {
-		if got := s.Step(Clock{Time: int64(10 - i)}, c.u); got != c.want {
+		if got := s.Step(Clock{Time: int64(10 - i)}, c.ab); got != c.want {
 			t.Errorf("step %d: got %+v, want %+v", i, got, c.want)
 		}
 	}

@@ -97,7 +97,7 @@ func (s *State) Delete(q Request) {
 	if q.Clock != (Clock{}) {
 		s.tick(q.Clock)
 	}
-	seq := s.store(history.Unit{Messages: []history.Draft{{Topic: history.DeletionTopic, Body: []byte{0}}}}).Seq
+	seq := s.store(history.AtomicBatch{Messages: []history.Draft{{Topic: history.DeletionTopic, Body: []byte{0}}}}).Seq
 	At(s.Stream, seq).Deletion = d
 	for _, topic := range victims {
 		for m := range s.chain(topic) {
@@ -133,8 +133,8 @@ func (s *State) needless(q Request, victims []string) bool {
 	return !old && (erased || !q.Erase) || q.Unchanged && changed
 }
 
-// overtaken reports whether the check of a register names a seq after which a deletion has matched one of the unit's
-// messages. Without messages, any deletion counts.
+// overtaken reports whether the check of a register names a seq after which a deletion has matched one of the atomic
+// batch's messages. Without messages, any deletion counts.
 func (s *State) overtaken(check history.Draft, messages []history.Draft) bool {
 	since, n := binary.Uvarint([]byte(history.Message{Body: check.Body}.Header("check")))
 	return n > 0 && slices.ContainsFunc(Between(s.Stream, since, s.End), func(m history.Message) bool {

@@ -14,7 +14,7 @@ import (
 type quota struct {
 	limit, used uint64
 	added       uint64 // all bytes that were ever stored
-	refused     bool   // the quota has refused a unit since the last recount
+	refused     bool   // the quota has refused an atomic batch since the last recount
 }
 
 // StoredBytes returns how much of a quota a message with this body uses.
@@ -27,13 +27,13 @@ func TenantOf(topic string) string {
 }
 
 // reserve implements model.State.Reserve.
-func (t *Truth) reserve(u history.Unit) bool {
-	q := t.quotas[TenantOf(u.Messages[0].Topic)]
+func (t *Truth) reserve(ab history.AtomicBatch) bool {
+	q := t.quotas[TenantOf(ab.Messages[0].Topic)]
 	if q == nil {
 		return true
 	}
 	var bytes uint64
-	for _, m := range u.Messages {
+	for _, m := range ab.Messages {
 		bytes += StoredBytes(m.Body)
 	}
 	if q.used+bytes > q.limit {

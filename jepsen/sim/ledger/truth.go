@@ -39,7 +39,7 @@ type Truth struct {
 	Surveys Surveys
 	// Rewrites counts the compactions that rewrote the files of one seq range without merging it with other ranges.
 	Rewrites int
-	// Reliefs counts the recounts of quotas that had refused a unit.
+	// Reliefs counts the recounts of quotas that had refused an atomic batch.
 	Reliefs int
 
 	applied   uint64                     // the last Raft index
@@ -48,7 +48,7 @@ type Truth struct {
 	rules     map[string]retention.Rule  // by filter
 	tenants   map[access.ID]string       // the subtree of each token
 	quotas    map[string]*quota          // by tenant
-	outcomes  map[string][]model.Outcome // outcomes of each unit, keyed by the body of its first message
+	outcomes  map[string][]model.Outcome // outcomes of each atomic batch, keyed by the body of its first message
 	retention raftfsm.Retention
 }
 
@@ -151,12 +151,12 @@ func (t *Truth) step(entry raft.Log, erasures raftfsm.Erasures, refused func(ind
 	}
 	before := len(t.Stream)
 	for _, raw := range e.Batches {
-		units, instance, err := unitsOf(bytes.Clone(raw))
+		atomicBatches, instance, err := atomicBatchesOf(bytes.Clone(raw))
 		if err != nil {
 			return err
 		}
-		for i, o := range t.Batch(model.Clock(e.Clock), instance, units) {
-			first := string(units[i].Messages[0].Body)
+		for i, o := range t.Batch(model.Clock(e.Clock), instance, atomicBatches) {
+			first := string(atomicBatches[i].Messages[0].Body)
 			t.outcomes[first] = append(t.outcomes[first], o)
 		}
 	}
@@ -251,12 +251,12 @@ func (t *Truth) Compare(h *history.History, oldest uint64) (out []check.Finding)
 		})
 	}
 	for _, a := range h.Attempts {
-		u := h.Units[a.Unit]
+		ab := h.AtomicBatches[a.AtomicBatch]
 		got := model.Outcome{Result: a.Result, Seq: a.Seq, Index: a.Index}
 		unanswered := a.Result == history.Unknown || a.Result == history.Failed
-		if outcomes := t.outcomes[string(u.Messages[0].Body)]; !unanswered && !slices.Contains(outcomes, got) {
+		if outcomes := t.outcomes[string(ab.Messages[0].Body)]; !unanswered && !slices.Contains(outcomes, got) {
 			out = append(out, check.Finding{Check: "not-the-model's-answer", Text: fmt.Sprintf(
-				"client %d, number %d: %s said %+v, the model %+v", u.Client, u.Number, a.Node, got, outcomes)})
+				"client %d, number %d: %s said %+v, the model %+v", ab.Client, ab.Number, a.Node, got, outcomes)})
 		}
 	}
 	return out
@@ -275,8 +275,8 @@ func (t *Truth) CompareTopics(nodes []raftfsm.View) (out []check.Finding) {
 	return out
 }
 
-// unitsOf decodes a batch.
-func unitsOf(raw []byte) (out []history.Unit, instance uint64, err error) {
+// atomicBatchesOf decodes a batch.
+func atomicBatchesOf(raw []byte) (out []history.AtomicBatch, instance uint64, err error) {
 	b, err := message.ParseBatch(raw)
 	if err != nil {
 		return nil, 0, err
@@ -288,7 +288,7 @@ func unitsOf(raw []byte) (out []history.Unit, instance uint64, err error) {
 			return nil, 0, err
 		}
 		if left == 0 {
-			out, left = append(out, history.Unit{Client: clientOf(b.Producer), Number: r.Number()}), r.UnitLeft()
+			out, left = append(out, history.AtomicBatch{Client: clientOf(b.Producer), Number: r.Number()}), r.LeftInAtomicBatch()
 		}
 		left--
 		m := history.Draft{Topic: string(b.Topics[r.Topic()]), Body: r.Body()}
@@ -298,8 +298,8 @@ func unitsOf(raw []byte) (out []history.Unit, instance uint64, err error) {
 		if u := b.UnchangedOf(r); u != nil {
 			m.Unchanged = history.Unchanged{Filter: u.Filters[0], Since: u.Since}
 		}
-		u := &out[len(out)-1]
-		u.Messages = append(u.Messages, m)
+		ab := &out[len(out)-1]
+		ab.Messages = append(ab.Messages, m)
 	}
 	return out, b.Instance, nil
 }

@@ -39,10 +39,10 @@ func (e *Exporter) Publish(name string, batch []byte, done Done) Done {
 	start := time.Now()
 	messages := e.tracedMessages(batch)
 	return func(outcomes []raftfsm.Outcome, err error) {
-		rest, first := outcomes, uint32(0) // rest[0] is the outcome of the units from index first onwards
+		rest, first := outcomes, uint32(0) // rest[0] is the outcome of the atomic batches from index first onwards
 		for _, m := range messages {
-			for len(rest) > 0 && first+rest[0].Units <= m.unit {
-				rest, first = rest[1:], first+rest[0].Units
+			for len(rest) > 0 && first+rest[0].AtomicBatches <= m.atomicBatch {
+				rest, first = rest[1:], first+rest[0].AtomicBatches
 			}
 			e.record(m.parent, name, trace.SpanKindServer, start, m.topic, func(s trace.Span) {
 				if err != nil {
@@ -58,9 +58,9 @@ func (e *Exporter) Publish(name string, batch []byte, done Done) Done {
 
 // traced is a message in a batch.
 type traced struct {
-	parent context.Context
-	topic  string
-	unit   uint32 // counts from 0
+	parent      context.Context
+	topic       string
+	atomicBatch uint32 // counts from 0
 }
 
 func (e *Exporter) tracedMessages(batch []byte) (out []traced) {
@@ -75,13 +75,13 @@ func (e *Exporter) tracedMessages(batch []byte) (out []traced) {
 			return nil
 		}
 	}
-	unit := uint32(0)
+	atomicBatch := uint32(0)
 	for r := range message.Records(b.Records) {
 		if p, ok := e.parentOf(r); ok {
-			out = append(out, traced{p, names[r.Topic()], unit})
+			out = append(out, traced{p, names[r.Topic()], atomicBatch})
 		}
-		if r.UnitLeft() == 1 {
-			unit++
+		if r.LeftInAtomicBatch() == 1 {
+			atomicBatch++
 		}
 	}
 	return out

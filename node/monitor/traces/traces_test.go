@@ -98,7 +98,7 @@ func TestSpans(t *testing.T) {
 	done := func([]raftfsm.Outcome, error) { calls++ }
 	_, got := export(t, http.StatusOK, func(e *Exporter) {
 		e.Publish("publish", batch, done)([]raftfsm.Outcome{
-			{Kind: raftfsm.Stored, Units: 2}, {Kind: raftfsm.ConditionFailed, Units: 1},
+			{Kind: raftfsm.Stored, AtomicBatches: 2}, {Kind: raftfsm.ConditionFailed, AtomicBatches: 1},
 		}, nil)
 		e.Publish("commit", batch, done)(nil, errors.New(": no leader"))
 		e.Publish("invalid", batch[:len(batch)-1], done)(nil, message.ErrCorrupt)

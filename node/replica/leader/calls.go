@@ -143,7 +143,7 @@ func (c *Calls) Producer(ctx context.Context, id message.ProducerID) (raftfsm.Pr
 	return p, nil
 }
 
-// OpenProducer fences the other instances of a producer, and returns the number of its last unit. It returns
+// OpenProducer fences the other instances of a producer, and returns the number of its last atomic batch. It returns
 // raftfsm.ErrFenced if a higher instance was opened. The call is safe to repeat.
 func (c *Calls) OpenProducer(
 	ctx context.Context, id message.ProducerID, tenant access.ID, instance uint64,

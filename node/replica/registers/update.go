@@ -76,11 +76,11 @@ func (t Table) AwaitWrite(ctx context.Context, w message.Write) error {
 	}
 }
 
-// Write stores an atomic unit that ends with writes to registers. It decides whose rights and quotas apply. Its
+// Write stores an atomic batch that ends with writes to registers. It decides whose rights and quotas apply. Its
 // error wraps ErrFull if the registers have no capacity.
-type Write func(ctx context.Context, unit []message.Entry) (raftfsm.Outcome, error)
+type Write func(ctx context.Context, entries []message.Entry) (raftfsm.Outcome, error)
 
-// Change is a unit for Update. Its first write must change a register, and have a condition.
+// Change is an atomic batch for Update. Its first write must change a register, and have a condition.
 type Change struct {
 	Writes   []message.Write
 	Messages []message.Entry
@@ -106,11 +106,11 @@ func (t Table) Update(
 			synced = true
 			continue
 		}
-		unit := slices.Clip(c.Messages)
+		atomicBatch := slices.Clip(c.Messages)
 		for _, w := range c.Writes {
-			unit = append(unit, w.Entry())
+			atomicBatch = append(atomicBatch, w.Entry())
 		}
-		o, err := write(ctx, unit)
+		o, err := write(ctx, atomicBatch)
 		aboutWrites := int(o.Index) >= len(c.Messages)
 		switch {
 		case err != nil:

@@ -160,7 +160,9 @@ func publishResult(r *api.PublishResponse) ([]raftfsm.Outcome, error) {
 	}
 	outcomes := make([]raftfsm.Outcome, len(r.Outcomes))
 	for i, o := range r.Outcomes {
-		outcomes[i] = raftfsm.Outcome{Kind: raftfsm.OutcomeKind(o.Kind), Seq: o.Seq, Units: o.Units, Index: o.Index}
+		outcomes[i] = raftfsm.Outcome{
+			Kind: raftfsm.OutcomeKind(o.Kind), Seq: o.Seq, AtomicBatches: o.AtomicBatches, Index: o.Index,
+		}
 	}
 	return outcomes, nil
 }

@@ -173,7 +173,7 @@ func TestForward(t *testing.T) {
 				return status.Errorf(codes.Internal, "got %q, want %q", q.Batch, want)
 			}
 			r := &api.PublishResponse{
-				Id: q.Id, Outcomes: []*api.Outcome{{Kind: api.Outcome_STORED, Seq: uint64(i + 1), Units: 3}},
+				Id: q.Id, Outcomes: []*api.Outcome{{Kind: api.Outcome_STORED, Seq: uint64(i + 1), AtomicBatches: 3}},
 			}
 			switch i {
 			case 1:
@@ -193,7 +193,7 @@ func TestForward(t *testing.T) {
 		if !errors.Is(a.err, want) {
 			t.Fatalf("batch %d: %v, want %v", i, a.err, want)
 		}
-		if stored := (raftfsm.Outcome{Kind: raftfsm.Stored, Seq: uint64(i + 1), Units: 3}); want == nil &&
+		if stored := (raftfsm.Outcome{Kind: raftfsm.Stored, Seq: uint64(i + 1), AtomicBatches: 3}); want == nil &&
 			(len(a.outcomes) != 1 || a.outcomes[0] != stored) {
 			t.Fatalf("batch %d: %v", i, a.outcomes)
 		}

@@ -12,11 +12,11 @@ import (
 	"chorale/raftfsm"
 )
 
-// outgoing is a unit that waits to be sent.
+// outgoing is an atomic batch that waits to be sent.
 type outgoing struct {
-	index  int // index into History.Units
-	unit   history.Unit
-	drafts []message.Draft
+	index       int // index into History.AtomicBatches
+	atomicBatch history.AtomicBatch
+	drafts      []message.Draft
 }
 
 // topics lists the simulation's topics. It includes large and small partitions, topics with subtopics, and rare topics.
@@ -43,20 +43,20 @@ func topic(rng *rand.Rand) string {
 	return topics[min(rng.IntN(len(topics)), rng.IntN(len(topics)))]
 }
 
-// draw creates a unit and records it in the history.
+// draw creates an atomic batch and records it in the history.
 func (c *cluster) draw(rng *rand.Rand, client int, number uint64, tag string) outgoing {
-	return c.drawFor(rng, history.Unit{Client: client, Number: number}, tag)
+	return c.drawFor(rng, history.AtomicBatch{Client: client, Number: number}, tag)
 }
 
-// drawFor adds messages to a unit and records it in the history.
-func (c *cluster) drawFor(rng *rand.Rand, unit history.Unit, tag string) outgoing {
-	if tenant, ok := tenantOf(unit.Client); ok {
-		unit.Limited = c.plan.quotas[tenant] < noQuota
+// drawFor adds messages to an atomic batch and records it in the history.
+func (c *cluster) drawFor(rng *rand.Rand, atomicBatch history.AtomicBatch, tag string) outgoing {
+	if tenant, ok := tenantOf(atomicBatch.Client); ok {
+		atomicBatch.Limited = c.plan.quotas[tenant] < noQuota
 	}
-	o := outgoing{unit: unit}
-	for i := range 1 + rng.IntN(c.plan.maxUnitMessages) {
+	o := outgoing{atomicBatch: atomicBatch}
+	for i := range 1 + rng.IntN(c.plan.maxAtomicBatchMessages) {
 		d := message.Draft{Payload: fmt.Appendf(nil, "%s.%d ", tag, i)}
-		name := tenantPrefix(unit.Client) + topic(rng)
+		name := tenantPrefix(atomicBatch.Client) + topic(rng)
 		switch n := rng.IntN(12); {
 		case n == 0 && !strings.HasPrefix(name, history.MQTTRoot): // devices know a message by its payload
 			d.Headers, d.Payload = []message.Header{{Key: "id", Value: d.Payload}}, nil
@@ -70,14 +70,14 @@ func (c *cluster) drawFor(rng *rand.Rand, unit history.Unit, tag string) outgoin
 			expected := c.expectation(rng, m.Topic)
 			m.Expected = &expected
 		}
-		o.unit.Messages, o.drafts = append(o.unit.Messages, m), append(o.drafts, d)
+		o.atomicBatch.Messages, o.drafts = append(o.atomicBatch.Messages, m), append(o.drafts, d)
 	}
 	if rng.IntN(200) < c.plan.conditional { // only one filter, so that each batch stays within its limit
-		filter, newest := tenantPrefix(unit.Client)+pick(rng, pick(rng, filterSets...)...), c.acknowledged()
+		filter, newest := tenantPrefix(atomicBatch.Client)+pick(rng, pick(rng, filterSets...)...), c.acknowledged()
 		since := newest - min(newest, pick(rng, 0, 0, 0, rng.Uint64N(100), rng.Uint64N(newest+1)))
-		o.unit.Messages[rng.IntN(len(o.drafts))].Unchanged = history.Unchanged{Filter: filter, Since: since}
+		o.atomicBatch.Messages[rng.IntN(len(o.drafts))].Unchanged = history.Unchanged{Filter: filter, Since: since}
 	}
-	o.index = c.rec.Unit(o.unit)
+	o.index = c.rec.AtomicBatch(o.atomicBatch)
 	return o
 }
 
@@ -98,7 +98,7 @@ func (c *cluster) expectation(rng *rand.Rand, topic string) uint64 {
 func (c *cluster) learn(o outgoing, a history.Attempt) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for i, m := range o.unit.Messages {
+	for i, m := range o.atomicBatch.Messages {
 		stored := a.Result == history.Stored || a.Result == history.Duplicate
 		if stored || a.Result == history.Refused && i == int(a.Index) {
 			c.known[m.Topic] = max(c.known[m.Topic], a.Seq)
@@ -119,15 +119,17 @@ func (c *cluster) acknowledged() (newest uint64) {
 	return newest
 }
 
-func encode(units []outgoing, producer message.ProducerID) []byte {
+func encode(atomicBatches []outgoing, producer message.ProducerID) []byte {
 	var b message.Builder
-	for _, o := range units {
+	for _, o := range atomicBatches {
 		entries := make([]message.Entry, len(o.drafts))
 		for i, d := range o.drafts {
-			entries[i] = message.Entry{Topic: o.unit.Messages[i].Topic, Draft: d, Expected: o.unit.Messages[i].Expected}
-			entries[i].Unchanged = unchangedOf(o.unit.Messages[i])
+			entries[i] = message.Entry{
+				Topic: o.atomicBatch.Messages[i].Topic, Draft: d, Expected: o.atomicBatch.Messages[i].Expected,
+			}
+			entries[i].Unchanged = unchangedOf(o.atomicBatch.Messages[i])
 		}
-		b.Add(o.unit.Number, entries...)
+		b.Add(o.atomicBatch.Number, entries...)
 	}
 	return b.Encode(nil, producer)
 }
@@ -156,33 +158,33 @@ var results = map[raftfsm.OutcomeKind]history.Result{
 // errRefused means that the node is down and received nothing.
 var errRefused = errors.New("connection refused")
 
-// answers converts the outcomes of a batch to one answer per unit.
-func answers(units []outgoing, outcomes []raftfsm.Outcome, err error) ([]history.Attempt, error) {
-	out := make([]history.Attempt, 0, len(units))
+// answers converts the outcomes of a batch to one answer per atomic batch.
+func answers(atomicBatches []outgoing, outcomes []raftfsm.Outcome, err error) ([]history.Attempt, error) {
+	out := make([]history.Attempt, 0, len(atomicBatches))
 	if err != nil {
 		a := history.Attempt{Result: history.Unknown, Error: err.Error()}
 		if errors.Is(err, replica.ErrUnavailable) || errors.Is(err, replica.ErrInvalid) || errors.Is(err, errRefused) {
 			a.Result = history.Failed
 		}
-		for range units {
+		for range atomicBatches {
 			out = append(out, a)
 		}
 		return out, nil
 	}
 	for _, o := range outcomes {
 		seq := o.Seq
-		for range o.Units {
-			if len(out) == len(units) {
-				return nil, fmt.Errorf("outcomes %v for a batch of %d units", outcomes, len(units))
+		for range o.AtomicBatches {
+			if len(out) == len(atomicBatches) {
+				return nil, fmt.Errorf("outcomes %v for a batch of %d atomic batches", outcomes, len(atomicBatches))
 			}
 			out = append(out, history.Attempt{Result: results[o.Kind], Seq: seq, Index: o.Index})
 			if o.Kind == raftfsm.Stored || o.Kind == raftfsm.Duplicate {
-				seq += uint64(len(units[len(out)-1].drafts))
+				seq += uint64(len(atomicBatches[len(out)-1].drafts))
 			}
 		}
 	}
-	if len(out) != len(units) {
-		return nil, fmt.Errorf("outcomes %v for a batch of %d units", outcomes, len(units))
+	if len(out) != len(atomicBatches) {
+		return nil, fmt.Errorf("outcomes %v for a batch of %d atomic batches", outcomes, len(atomicBatches))
 	}
 	return out, nil
 }
