@@ -96,9 +96,9 @@ type doomed struct {
 	count  int      // of the topics
 	own    int      // how many of them aren't the retained messages of the others
 	seqs   seqRange // of their messages
-	// noticed is the range for the notice. For an erasure, it includes topics whose messages have all expired. The
+	// covered is the range for the tombstone. For an erasure, it includes topics whose messages have all expired. The
 	// erasure takes the names that would show a reader that it has missed them.
-	noticed seqRange
+	covered seqRange
 }
 
 // doomedBy returns what a valid filter removes.
@@ -112,7 +112,7 @@ func (f *FSM) doomedBy(filter string, erase bool) (part doomed) {
 				part.seqs.include(block.livingSeqs)
 			}
 			if erase {
-				part.noticed.include(block.allSeqs)
+				part.covered.include(block.allSeqs)
 			}
 		}
 
@@ -121,11 +121,11 @@ func (f *FSM) doomedBy(filter string, erase bool) (part doomed) {
 		}
 		if erase {
 			for n := range f.TrimPoints().Deletions().ExpiredWithin(target.Canonical()[0]) {
-				part.noticed.include(seqRange{n.First, n.Last})
+				part.covered.include(seqRange{n.First, n.Last})
 			}
 		}
 	}
-	part.noticed.include(part.seqs)
+	part.covered.include(part.seqs)
 	return part
 }
 
@@ -171,18 +171,20 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 		f.scratch.removed = result
 		return nil
 	}
-	notice := retention.Notice{Seq: s.seq + 1, Time: max(c.Clock.Time, s.clock.time), Awaited: true}
+	tombstone := retention.Tombstone{Seq: s.seq + 1, Time: max(c.Clock.Time, s.clock.time), Awaited: true}
 	if part := by.PartToAdminister(c.Filter); !part.Operator() {
-		notice.Tenant = uint64(s.policy.Tenant(part).ID)
+		tombstone.Tenant = uint64(s.policy.Tenant(part).ID)
 	}
 	if c.Erase {
-		notice.Erasure, err = f.queueErasure(targets, notice)
+		tombstone.Erasure, err = f.queueErasure(targets, tombstone)
 		if err != nil {
 			return err
 		}
 	}
-	f.scratch.removed = Removed{Topics: uint64(cmp.Or(parts[0].own, topics)), End: notice.Seq, Erasure: notice.Erasure}
-	if err := f.storeDeletion(c.Clock, notice, parts); err != nil {
+	f.scratch.removed = Removed{
+		Topics: uint64(cmp.Or(parts[0].own, topics)), End: tombstone.Seq, Erasure: tombstone.Erasure,
+	}
+	if err := f.storeDeletion(c.Clock, tombstone, parts); err != nil {
 		return f.stop(err).Err
 	}
 	return nil
@@ -190,7 +192,7 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 
 // storeDeletion removes the topics, and appends the record that gives the deletion its seq. The record names no topic,
 // so it can stay in the files after an erasure. Any error is a disk error.
-func (f *FSM) storeDeletion(now Clock, notice retention.Notice, parts []doomed) error {
+func (f *FSM) storeDeletion(now Clock, tombstone retention.Tombstone, parts []doomed) error {
 	if now != (Clock{}) {
 		if err := f.advance(now); err != nil {
 			return err
@@ -199,14 +201,14 @@ func (f *FSM) storeDeletion(now Clock, notice retention.Notice, parts []doomed) 
 	s, deletions := &f.state, f.TrimPoints().Deletions()
 	f.mu.Lock()
 	for i, part := range parts {
-		if i > 0 && len(part.topics) == 0 && notice.Erasure == 0 {
+		if i > 0 && len(part.topics) == 0 && tombstone.Erasure == 0 {
 			continue
 		}
-		notice.Filter, notice.Time = part.filter, s.clock.time
-		notice.First, notice.Last = part.noticed.first, part.noticed.last
-		deletions = deletions.With(notice, part.topics)
+		tombstone.Filter, tombstone.Time = part.filter, s.clock.time
+		tombstone.First, tombstone.Last = part.covered.first, part.covered.last
+		deletions = deletions.With(tombstone, part.topics)
 		for _, block := range part.topics {
-			s.changedAt[block.Number] = notice.Seq
+			s.changedAt[block.Number] = tombstone.Seq
 			s.reserved.clear(block)
 		}
 		f.tip.Alert(topic.WithRetained([]string{part.filter}))

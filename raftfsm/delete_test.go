@@ -163,8 +163,8 @@ func readLinks(t *testing.T, c *recovery.Cursor) (links [][2]uint64) {
 	return links
 }
 
-// TestNoticeCoversExpiredMessages is for readers that have missed the expired part of a deleted topic.
-func TestNoticeCoversExpiredMessages(t *testing.T) {
+// TestTombstoneCoversExpiredMessages is for readers that have missed the expired part of a deleted topic.
+func TestTombstoneCoversExpiredMessages(t *testing.T) {
 	f := newFixture(t, 1<<20)
 	rule := retention.Rule{Filter: "a", KeepLast: 1}
 	f.must(Encode(SetRules{Rules: []retention.Rule{rule}}))
@@ -172,12 +172,12 @@ func TestNoticeCoversExpiredMessages(t *testing.T) {
 	f.must(Encode(TrimTopics{Rule: rule, Points: []retention.TopicPoint{{ID: 1, Seq: 3}}}))
 	f.must(Encode(Delete{Filter: "a", AsOf: 4}))
 	if n := f.fsm.TrimPoints().Deletions().Since(0)[0]; n.First != 2 || n.Last != 4 {
-		t.Errorf("got the notice %+v, want one for the seqs 2 to 4", n)
+		t.Errorf("got the tombstone %+v, want one for the seqs 2 to 4", n)
 	}
 }
 
-// TestNoticeCoversAllThatItHides is for readers that stop at deleted messages: the range says that they lack one.
-func TestNoticeCoversAllThatItHides(t *testing.T) {
+// TestTombstoneCoversAllThatItHides is for readers that stop at deleted messages: the range says that they lack one.
+func TestTombstoneCoversAllThatItHides(t *testing.T) {
 	f := newFixture(t, 1<<20)
 	rule := retention.Rule{Filter: "a/**", Age: 1}
 	f.must(Encode(SetRules{Rules: []retention.Rule{rule}}))
@@ -188,7 +188,7 @@ func TestNoticeCoversAllThatItHides(t *testing.T) {
 	for filter, want := range map[string]uint64{"a/forgotten": 1, "a/expired": 2, "deleted": 0} {
 		seq := f.must(Encode(Delete{Filter: filter, Erase: true})).Removed.End
 		if n := f.fsm.TrimPoints().Deletions().At(seq)[0]; n.First != want || n.Last != want {
-			t.Errorf("got the notice %+v, want one for seq %d", n, want)
+			t.Errorf("got the tombstone %+v, want one for seq %d", n, want)
 		}
 	}
 }

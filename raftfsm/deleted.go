@@ -13,7 +13,7 @@ func (f *FSM) Deleted(name string, seq uint64) bool {
 	if name == "" || len(later) == 0 {
 		return false
 	}
-	// Notices can be inexact, but the table of topics isn't.
+	// Tombstones can be inexact, but the table of topics isn't.
 	names := f.Topics()
 	if id, ok := names.Lookup(name); ok && seq >= max(points.OfID(names, id), f.Oldest()) {
 		return false

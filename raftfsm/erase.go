@@ -44,7 +44,7 @@ func sizeOfQueue(queue []Erasure) (bytes int) {
 }
 
 // queueErasure adds the erasure of a Delete to the queue, and returns its number. Its error wraps ErrErasuresFull.
-func (f *FSM) queueErasure(targets []*topic.Filters, n retention.Notice) (uint64, error) {
+func (f *FSM) queueErasure(targets []*topic.Filters, n retention.Tombstone) (uint64, error) {
 	all := f.state.erasures
 	e := Erasure{Number: all.Count + 1, Seq: n.Seq, Tenant: access.ID(n.Tenant), Time: n.Time}
 	for _, target := range targets {
@@ -154,7 +154,7 @@ func (f *FSM) endRewrite(index uint64, c EndRewrite) error {
 // that have neither a rule nor a topic any more.
 func (f *FSM) dropNames(erased Erased) {
 	s := f.state.subtrees
-	deletions := s.TrimPoints.Deletions().WithoutExpired(func(n *retention.Notice) bool {
+	deletions := s.TrimPoints.Deletions().WithoutExpired(func(n *retention.Tombstone) bool {
 		return n.Last < erased.Before(n.Filter)
 	})
 	unused := func(p retention.TrimPoint) bool {

@@ -107,7 +107,7 @@ func TestRangeWithoutMessages(t *testing.T) {
 	}
 }
 
-// TestErasureLeavesNoNameInTheState has names in the topic table, in notices, among the forgotten topics, in a trim
+// TestErasureLeavesNoNameInTheState has names in the topic table, in tombstones, among the forgotten topics, in a trim
 // point, in the manifest, and in the queue.
 func TestErasureLeavesNoNameInTheState(t *testing.T) {
 	f := newFixture(t, 1<<20)

@@ -60,7 +60,7 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 			continue
 		}
 		switch last := s.stats.At(id).LastSeq; {
-		case s.statsOf(id).Deleted(): // it has a notice
+		case s.statsOf(id).Deleted(): // it has a tombstone
 			ids, newest = append(ids, id), max(newest, last)
 		case f.expired(id, last):
 			ids, newest = append(ids, id), max(newest, last)

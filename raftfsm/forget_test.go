@@ -72,14 +72,15 @@ func TestForgottenIsBounded(t *testing.T) {
 	f := newFixture(t, 1<<20)
 	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "a/**", Age: 1}}}))
 	names := []string{"a/quiet"}
-	for i := range retention.MaxNotices {
+	for i := range retention.MaxTombstones {
 		names = append(names, fmt.Sprint("a/random/", i))
 	}
 	f.publishNames(0, names...)
 	f.forgetAll(tick)
 	got := f.fsm.TrimPoints().Deletions().ExpiredSince(0)
-	if len(got) >= retention.MaxNotices || got[0].Filter != "a/quiet" || got[1].Filter != "a/random/*" || got[2].Merged {
-		t.Errorf("got %d notices that begin with %+v, %+v and %+v", len(got), got[0], got[1], got[2])
+	if len(got) >= retention.MaxTombstones || got[0].Filter != "a/quiet" || got[1].Filter != "a/random/*" ||
+		got[2].Merged {
+		t.Errorf("got %d tombstones that begin with %+v, %+v and %+v", len(got), got[0], got[1], got[2])
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	"chorale/internal/topic"
 )
 
-// Release is the command that ends the wait for deletions. Until then, their notices keep the exact filters, which
+// Release is the command that ends the wait for deletions. Until then, their tombstones keep the exact filters, which
 // consumers need to remove their own copies. It has no effect on messages: those are gone with the Delete.
 type Release struct {
 	Seqs []uint64 `json:"seqs,omitempty"` // of deletions; those that aren't awaited are skipped
@@ -20,8 +20,8 @@ func (f *FSM) release(_ uint64, c Release) error {
 
 	var erasures []Erasure
 	for _, seq := range seqs {
-		if notices := deletions.At(seq); len(notices) > 0 && notices[0].Erasure > 0 {
-			erasures = append(erasures, erasureOf(notices))
+		if tombstones := deletions.At(seq); len(tombstones) > 0 && tombstones[0].Erasure > 0 {
+			erasures = append(erasures, erasureOf(tombstones))
 		}
 	}
 	if len(erasures) > 0 {
@@ -32,12 +32,12 @@ func (f *FSM) release(_ uint64, c Release) error {
 	return nil
 }
 
-func erasureOf(notices []*retention.Notice) Erasure {
+func erasureOf(tombstones []*retention.Tombstone) Erasure {
 	var filters []string
-	for _, n := range notices {
+	for _, n := range tombstones {
 		filters = append(filters, n.Filter)
 	}
-	n := notices[0]
+	n := tombstones[0]
 	return Erasure{
 		Number: n.Erasure, Filters: topic.WithRetained(filters), Seq: n.Seq, Time: n.Time, Tenant: access.ID(n.Tenant),
 	}

@@ -162,7 +162,7 @@ func (m *deletionModel) drawDeletion() Delete {
 
 func (m *deletionModel) delete(c Delete) {
 	var own, all uint64
-	var want retention.Notice
+	var want retention.Tombstone
 	for name, t := range m.topics {
 		if topic.Covers(c.Filter, topic.Subject(name)) && !m.expired(name) {
 			want.Include(t.first, t.last)
@@ -181,7 +181,7 @@ func (m *deletionModel) delete(c Delete) {
 	}
 	n := m.nodes[0].fsm.TrimPoints().Deletions().At(got.End)[0]
 	if all > 0 && n.First > want.First || n.Last < want.Last || !c.Erase && n.Last != want.Last {
-		m.t.Fatalf("%+v: got the notice %+v, want one for the seqs %d to %d", c, n, want.First, want.Last)
+		m.t.Fatalf("%+v: got the tombstone %+v, want one for the seqs %d to %d", c, n, want.First, want.Last)
 	}
 }
 
@@ -206,7 +206,7 @@ func (m *deletionModel) compare() {
 	}
 }
 
-// TestSurveyIsOutdatedByForget forgets an expired topic, whose notice an earlier erasure then drops.
+// TestSurveyIsOutdatedByForget forgets an expired topic, whose tombstone an earlier erasure then drops.
 func TestSurveyIsOutdatedByForget(t *testing.T) {
 	f := newFixture(t, 1<<20)
 	f.must(Encode(SetRules{Rules: modelRules}))
@@ -221,7 +221,7 @@ func TestSurveyIsOutdatedByForget(t *testing.T) {
 	f.must(Encode(EndRewrite{Batch: 1}))
 	seq := f.must(Encode(Delete{Filter: "a/**", Erase: true})).Removed.End
 	if n := f.fsm.TrimPoints().Deletions().At(seq)[0]; n.Last != 0 {
-		t.Errorf("got the notice %+v, want one without messages", n)
+		t.Errorf("got the tombstone %+v, want one without messages", n)
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 )
 
 // This file decides the condition message.Unchanged; see docs/decisions/conditions.md. The outcome depends only on the
-// names and last seqs of the topics, on the notices, and on the last seq of the stream.
+// names and last seqs of the topics, on the tombstones, and on the last seq of the stream.
 
 // The limits of the searches. They decide when a condition is TooOld, so they must be the same on all nodes.
 const (
@@ -22,9 +22,9 @@ const (
 	searchTopics = 4096
 	// recentMessages is how far a search goes back in the stream.
 	recentMessages = 1 << 16
-	// These say with how many notices of deletions a filter is compared. A batch can have far more names than filters
+	// These say with how many tombstones of deletions a filter is compared. A batch can have far more names than filters
 	// with wildcards.
-	noticesPerWildcard, noticesPerName = 8192, 1024
+	tombstonesPerWildcard, tombstonesPerName = 8192, 1024
 )
 
 // nearlyCurrent is the number of messages up to which it is faster to go back in the stream than to find a subtree.
@@ -123,12 +123,12 @@ func (f *FSM) firstDeletion(filter string, since uint64) (seq uint64, ok bool) {
 		return 0, true
 	}
 
-	limit := noticesPerWildcard
+	limit := tombstonesPerWildcard
 	if !strings.Contains(filter, "*") {
 		if f.keepsLastMessage(filter, since) { // a deletion would have removed it
 			return 0, true
 		}
-		limit = noticesPerName
+		limit = tombstonesPerName
 	}
 
 	ok = len(later) <= limit

@@ -49,9 +49,9 @@ func TestDeletionIsAChange(t *testing.T) {
 	}
 }
 
-// TestUnchangedAfterManyDeletions checks that neither the limits nor merged notices hide a deletion.
+// TestUnchangedAfterManyDeletions checks that neither the limits nor merged tombstones hide a deletion.
 func TestUnchangedAfterManyDeletions(t *testing.T) {
-	const jobs = retention.MaxNotices + 1
+	const jobs = retention.MaxTombstones + 1
 	f := newFixture(t, 64<<20)
 	f.publishNames(0, "jobs/kept")
 	var all Release
@@ -69,7 +69,7 @@ func TestUnchangedAfterManyDeletions(t *testing.T) {
 			t.Errorf("%s: got %v, want %v", filter, got.Kind, want)
 		}
 	}
-	edge := f.fsm.End() - noticesPerName
+	edge := f.fsm.End() - tombstonesPerName
 	if within, beyond := f.probe(edge, last), f.probe(edge-1, last); within.Kind != Changed || beyond.Kind != TooOld {
 		t.Errorf("at the limit: got %v and %v", within, beyond)
 	}

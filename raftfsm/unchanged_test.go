@@ -259,7 +259,7 @@ func TestUnchangedIgnoresReserved(t *testing.T) {
 func TestUnchangedAfterMerging(t *testing.T) {
 	f := newFixture(t, 1<<20)
 	f.must(Encode(SetRules{Rules: []retention.Rule{{Filter: "a/**", Age: 1}}}))
-	const end = retention.MaxNotices + 1
+	const end = retention.MaxTombstones + 1
 	f.fill("a/random/%d", end)
 	f.forgetAll(tick)
 	for _, filter := range []string{"a/random/7", "a/random/7/**", "a/*/7", "**"} {

@@ -6,7 +6,7 @@ import (
 	"chorale/internal/topic"
 )
 
-// Audience decides which notices concern a subscriber. It is not safe for concurrent use.
+// Audience decides which tombstones concern a subscriber. It is not safe for concurrent use.
 type Audience struct {
 	Filters *topic.Filters
 	// Steps counts the comparisons of filters so far, so that callers can limit their work.
@@ -15,9 +15,9 @@ type Audience struct {
 	masked []string // the result of mask for each filter; filled on demand
 }
 
-// Deleted returns the filters of the events that the notice of a deletion has for the subscriber, in a fixed order.
+// Deleted returns the filters of the events that the tombstone of a deletion has for the subscriber, in a fixed order.
 // Each is covered by one of the subscriber's filters. The event of a topic also stands for its retained message.
-func (a *Audience) Deleted(n *Notice) []string {
+func (a *Audience) Deleted(n *Tombstone) []string {
 	events := a.narrow(n.Filter, n.Masked())
 	if topic.Reserved(n.Filter) || !a.Filters.Reaches(topic.RetainedRoot) {
 		return events
@@ -29,8 +29,8 @@ func (a *Audience) Deleted(n *Notice) []string {
 	})...)
 }
 
-// Expired is like Deleted, for the notice of an expiry.
-func (a *Audience) Expired(n *Notice) []string { return a.narrow(n.Filter, false) }
+// Expired is like Deleted, for the tombstone of an expiry.
+func (a *Audience) Expired(n *Tombstone) []string { return a.narrow(n.Filter, false) }
 
 // narrow returns the distinct intersections of a filter with those of the subscriber, sorted. For a masked filter, it
 // returns the subscriber's filters that overlap it.

@@ -11,17 +11,17 @@ import (
 )
 
 // Deletions is the record of the topics that are gone: deleted on request, or forgotten after their messages had
-// expired. It is immutable, and nil is the empty record. Apart from awaited notices, its size doesn't grow with the
+// expired. It is immutable, and nil is the empty record. Apart from awaited tombstones, its size doesn't grow with the
 // number of such topics. See docs/decisions/deletion.md.
 //
 // A deleted topic has a trim point until the cluster forgets it. From then on, topic.View.First says that the messages
 // with its ID are gone.
 type Deletions struct {
-	count   uint64
-	points  pages
-	notices []*Notice   // of deletions, sorted by Seq
-	expired []*Notice   // see ExpiredSince
-	ends    *TrimPoints // derived from expired
+	count      uint64
+	points     pages
+	tombstones []*Tombstone // of deletions, sorted by Seq
+	expired    []*Tombstone // see ExpiredSince
+	ends       *TrimPoints  // derived from expired
 
 }
 
@@ -37,10 +37,10 @@ func (d *Deletions) Count() uint64 { return d.copy().count }
 
 // Last returns the seq of the newest deletion, or 0.
 func (d *Deletions) Last() uint64 {
-	if d == nil || len(d.notices) == 0 {
+	if d == nil || len(d.tombstones) == 0 {
 		return 0
 	}
-	return d.notices[len(d.notices)-1].Seq
+	return d.tombstones[len(d.tombstones)-1].Seq
 }
 
 // Before returns the highest trim point that a deletion has set, or 0. All deleted messages are before it.
@@ -62,17 +62,17 @@ func (d *Deletions) Of(id uint32) uint64 {
 // Points ranges over the results of Of that aren't 0, by ascending ID.
 func (d *Deletions) Points(yield func(TopicPoint) bool) { d.copy().points.all(yield) }
 
-// Since returns the notices of the deletions after a seq, sorted by Seq. A deletion has one notice for each of its
-// filters. The caller must not change them.
-func (d *Deletions) Since(seq uint64) []*Notice {
+// Since returns the tombstones of the deletions after a seq, sorted by Seq. A deletion has one tombstone for each of
+// its filters. The caller must not change them.
+func (d *Deletions) Since(seq uint64) []*Tombstone {
 	if d.Last() <= seq {
 		return nil
 	}
-	return since(d.notices, seq)
+	return since(d.tombstones, seq)
 }
 
-// Awaited returns the first notice of each awaited deletion, sorted by Seq.
-func (d *Deletions) Awaited() (list []*Notice) {
+// Awaited returns the first tombstone of each awaited deletion, sorted by Seq.
+func (d *Deletions) Awaited() (list []*Tombstone) {
 	var previous uint64
 	for _, n := range d.Since(0) {
 		if n.Awaited && n.Seq != previous {
@@ -83,8 +83,8 @@ func (d *Deletions) Awaited() (list []*Notice) {
 	return list
 }
 
-// At returns the notices of the awaited deletion with a seq, or nil.
-func (d *Deletions) At(seq uint64) (list []*Notice) {
+// At returns the tombstones of the awaited deletion with a seq, or nil.
+func (d *Deletions) At(seq uint64) (list []*Tombstone) {
 	for _, n := range d.Since(seq - 1) {
 		if n.Seq > seq {
 			break
@@ -103,9 +103,9 @@ func (d *Deletions) copy() Deletions {
 	return *d
 }
 
-// With returns a record that has one more notice, whose Seq must be at least Last. The deletion has removed the given
-// topics. Only one goroutine may call With on related records.
-func (d *Deletions) With(n Notice, topics []Block) *Deletions {
+// With returns a record that has one more tombstone, whose Seq must be at least Last. The deletion has removed the
+// given topics. Only one goroutine may call With on related records.
+func (d *Deletions) With(n Tombstone, topics []Block) *Deletions {
 	next := d.copy()
 	if n.Seq > d.Last() {
 		next.count++
@@ -117,24 +117,24 @@ func (d *Deletions) With(n Notice, topics []Block) *Deletions {
 	}
 
 	// Older records don't see the new element, so the list is copied only if another record has taken its place.
-	if spare := next.notices[len(next.notices):cap(next.notices)]; len(spare) > 0 && spare[0] != nil {
-		next.notices = slices.Clip(next.notices)
+	if spare := next.tombstones[len(next.tombstones):cap(next.tombstones)]; len(spare) > 0 && spare[0] != nil {
+		next.tombstones = slices.Clip(next.tombstones)
 	}
-	next.notices = append(next.notices, &n)
+	next.tombstones = append(next.tombstones, &n)
 	return &next
 }
 
 // Settle returns a record in which the deletions with the given seqs, which must be ascending, aren't awaited any more.
-// It masks the notices of the erasures among them, and the older notices that may show the same names. Its cost grows
-// with all notices, so settle many at once.
+// It masks the tombstones of the erasures among them, and the older tombstones that may show the same names. Its cost
+// grows with all tombstones, so settle many at once.
 func (d *Deletions) Settle(seqs []uint64) *Deletions {
 	if d == nil {
 		return nil
 	}
 	next := *d
-	next.notices = slices.Clone(d.notices)
-	var erasures []*Notice
-	for i, old := range slices.Backward(d.notices) {
+	next.tombstones = slices.Clone(d.tombstones)
+	var erasures []*Tombstone
+	for i, old := range slices.Backward(d.tombstones) {
 		n := *old
 		if _, listed := slices.BinarySearch(seqs, n.Seq); listed && n.Awaited {
 			n.Awaited = false
@@ -142,14 +142,15 @@ func (d *Deletions) Settle(seqs []uint64) *Deletions {
 				erasures = append(erasures, old)
 			}
 		}
-		if !n.Awaited && !n.Masked() && slices.ContainsFunc(erasures, func(e *Notice) bool { return e.Overlaps(n.Filter) }) {
+		if !n.Awaited && !n.Masked() &&
+			slices.ContainsFunc(erasures, func(e *Tombstone) bool { return e.Overlaps(n.Filter) }) {
 			n.Filter = mask(n.Filter)
 		}
 		if n != *old {
-			next.notices[i] = new(n)
+			next.tombstones[i] = new(n)
 		}
 	}
-	next.notices = bounded(next.notices, reservedRoot)
+	next.tombstones = bounded(next.tombstones, reservedRoot)
 	return &next
 }
 
@@ -180,9 +181,9 @@ type savedDeletions struct {
 	// Points has two uvarints for each topic: how many IDs were skipped since the previous topic, and the seq.
 	Points []byte `json:"points,omitempty"`
 	// Blocks has the topics that share their seq with many neighbors, as a series of savedBlock. They aren't in Points.
-	Blocks  []byte    `json:"blocks,omitempty"`
-	Notices []*Notice `json:"notices,omitempty"`
-	Expired []*Notice `json:"expired,omitempty"`
+	Blocks     []byte       `json:"blocks,omitempty"`
+	Tombstones []*Tombstone `json:"tombstones,omitempty"`
+	Expired    []*Tombstone `json:"expired,omitempty"`
 }
 
 // savedBlock is the binary form of topics with the same trim point, in little-endian byte order.
@@ -197,7 +198,7 @@ const minSavedBlock = 16
 
 // MarshalJSON implements json.Marshaler.
 func (d *Deletions) MarshalJSON() ([]byte, error) {
-	s := savedDeletions{Count: d.count, Notices: d.notices, Expired: d.expired}
+	s := savedDeletions{Count: d.count, Tombstones: d.tombstones, Expired: d.expired}
 	var next uint32
 	for number, p := range d.points {
 		if p == nil {
@@ -246,14 +247,14 @@ func (d *Deletions) UnmarshalJSON(b []byte) error {
 	if err := strictjson.Unmarshal(b, &s); err != nil {
 		return err
 	}
-	for _, list := range [][]*Notice{s.Notices, s.Expired} {
+	for _, list := range [][]*Tombstone{s.Tombstones, s.Expired} {
 		for i, n := range list {
 			if n == nil || n.Filter == "" || n.Seq == 0 || n.First > n.Last || n.Last > n.Seq || i > 0 && n.Seq < list[i-1].Seq {
-				return fmt.Errorf("%w: notice %d is malformed or out of order", ErrBad, i)
+				return fmt.Errorf("%w: tombstone %d is malformed or out of order", ErrBad, i)
 			}
 		}
 	}
-	*d = *(&Deletions{count: s.Count, notices: s.Notices}).withExpired(s.Expired)
+	*d = *(&Deletions{count: s.Count, tombstones: s.Tombstones}).withExpired(s.Expired)
 	points, err := decodePoints(s.Points, d.Before())
 	if err != nil {
 		return err

@@ -8,13 +8,13 @@ import (
 	"chorale/internal/topic"
 )
 
-// ExpiredSince returns the notices of the forgotten topics that had messages after a seq, sorted by Seq. They cover
+// ExpiredSince returns the tombstones of the forgotten topics that had messages after a seq, sorted by Seq. They cover
 // only messages that have expired. The caller must not change them.
-func (d *Deletions) ExpiredSince(seq uint64) []*Notice { return since(d.copy().expired, seq) }
+func (d *Deletions) ExpiredSince(seq uint64) []*Tombstone { return since(d.copy().expired, seq) }
 
-// ExpiredWithin ranges over the notices of the forgotten topics that a filter covers.
-func (d *Deletions) ExpiredWithin(filter string) iter.Seq[*Notice] {
-	return func(yield func(*Notice) bool) {
+// ExpiredWithin ranges over the tombstones of the forgotten topics that a filter covers.
+func (d *Deletions) ExpiredWithin(filter string) iter.Seq[*Tombstone] {
+	return func(yield func(*Tombstone) bool) {
 		for _, n := range d.ExpiredSince(0) {
 			if overlap(filter, n.Filter) && topic.Covers(filter, n.Filter) && !yield(n) {
 				return
@@ -24,7 +24,7 @@ func (d *Deletions) ExpiredWithin(filter string) iter.Seq[*Notice] {
 }
 
 // ExpiredEnds is an index of ExpiredSince by name. For each forgotten topic, it has a point above the topic's last seq.
-// The result stays the same as long as the notices do.
+// The result stays the same as long as the tombstones do.
 func (d *Deletions) ExpiredEnds() *TrimPoints { return d.copy().ends }
 
 // WithExpired returns a record that also has topics which are being forgotten, because the trim points have passed all
@@ -36,22 +36,22 @@ func (d *Deletions) WithExpired(topics []Deleted, points *TrimPoints) *Deletions
 	list := slices.Clone(d.copy().expired)
 	for _, t := range topics {
 		// without the clone, the name would pin a page of the topic table
-		list = append(list, &Notice{Seq: t.Last, Filter: strings.Clone(t.Name), First: t.First, Last: t.Last})
+		list = append(list, &Tombstone{Seq: t.Last, Filter: strings.Clone(t.Name), First: t.First, Last: t.Last})
 	}
-	// A notice that is wider than its trim point would be a gap in subtrees from which nothing has expired.
-	scope := func(n *Notice) string { return reservedRoot(n) + "/" + points.widest(n.Filter, n.Last) }
+	// A tombstone that is wider than its trim point would be a gap in subtrees from which nothing has expired.
+	scope := func(n *Tombstone) string { return reservedRoot(n) + "/" + points.widest(n.Filter, n.Last) }
 	return d.withExpired(bounded(sorted(list), scope))
 }
 
-// WithoutExpired returns a record without the chosen notices of expiries. The event of an erasure takes their place.
-func (d *Deletions) WithoutExpired(erased func(*Notice) bool) *Deletions {
+// WithoutExpired returns a record without the chosen tombstones of expiries. The event of an erasure takes their place.
+func (d *Deletions) WithoutExpired(erased func(*Tombstone) bool) *Deletions {
 	if !slices.ContainsFunc(d.copy().expired, erased) {
 		return d
 	}
 	return d.withExpired(slices.DeleteFunc(slices.Clone(d.expired), erased))
 }
 
-func (d *Deletions) withExpired(list []*Notice) *Deletions {
+func (d *Deletions) withExpired(list []*Tombstone) *Deletions {
 	ends := make([]TrimPoint, len(list))
 	for i, n := range list {
 		ends[i] = TrimPoint{Filter: n.Filter, Seq: n.Last + 1}

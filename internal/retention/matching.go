@@ -7,9 +7,9 @@ import (
 	"chorale/internal/topic"
 )
 
-// Matching ranges over the notices for which Notice.Overlaps is true. It is much faster for many masked ones.
-func Matching(list []*Notice, filter string) iter.Seq[*Notice] {
-	return func(yield func(*Notice) bool) {
+// Matching ranges over the tombstones for which Tombstone.Overlaps is true. It is much faster for many masked ones.
+func Matching(list []*Tombstone, filter string) iter.Seq[*Tombstone] {
+	return func(yield func(*Tombstone) bool) {
 		original, _ := topic.Original(filter)
 		forReserved, forOthers := spellings{plain: filter}, spellings{plain: original}
 		for _, n := range list {
@@ -24,10 +24,10 @@ func Matching(list []*Notice, filter string) iter.Seq[*Notice] {
 	}
 }
 
-// spellings caches the results of Notice.spell for one filter.
+// spellings caches the results of Tombstone.spell for one filter.
 type spellings struct{ plain, masked string }
 
-func (s *spellings) like(n *Notice) string {
+func (s *spellings) like(n *Tombstone) string {
 	if !n.Masked() {
 		return s.plain
 	}
@@ -37,13 +37,13 @@ func (s *spellings) like(n *Notice) string {
 	return s.masked
 }
 
-// NoticeIndex finds the notices of many topics, without comparing each topic with each notice. It has each notice under
-// one level of its filter, or under "" if all are wildcards.
-type NoticeIndex map[string][]*Notice
+// TombstoneIndex finds the tombstones of many topics, without comparing each topic with each tombstone. It has each
+// tombstone under one level of its filter, or under "" if all are wildcards.
+type TombstoneIndex map[string][]*Tombstone
 
-// IndexNotices chooses for each notice the level that has the fewest so far.
-func IndexNotices(list []*Notice) NoticeIndex {
-	x := NoticeIndex{}
+// IndexTombstones chooses for each tombstone the level that has the fewest so far.
+func IndexTombstones(list []*Tombstone) TombstoneIndex {
+	x := TombstoneIndex{}
 	for _, n := range list {
 		key := ""
 		for level := range strings.SplitSeq(n.Filter, "/") {
@@ -56,8 +56,8 @@ func IndexNotices(list []*Notice) NoticeIndex {
 	return x
 }
 
-// Any reports whether a wanted notice after a seq overlaps a topic.
-func (x NoticeIndex) Any(name string, after uint64, wanted func(*Notice) bool) bool {
+// Any reports whether a wanted tombstone after a seq overlaps a topic.
+func (x TombstoneIndex) Any(name string, after uint64, wanted func(*Tombstone) bool) bool {
 	for key := range strings.SplitSeq("/"+name+"/"+mask(name), "/") {
 		for n := range Matching(since(x[key], after), name) {
 			if wanted(n) {

@@ -10,43 +10,43 @@ import (
 )
 
 const (
-	// MaxNotices limits the notices of deletions that aren't awaited, and those of expiries.
-	MaxNotices = 5000
-	// A longer list keeps its newestNotices, and reduces the others to olderNotices. So merges are rare.
-	newestNotices, olderNotices = 1000, 3000
+	// MaxTombstones limits the tombstones of deletions that aren't awaited, and those of expiries.
+	MaxTombstones = 5000
+	// A longer list keeps its newestTombstones, and reduces the others to olderTombstones. So merges are rare.
+	newestTombstones, olderTombstones = 1000, 3000
 )
 
-// bounded returns a sorted list itself if it is within MaxNotices. Otherwise it returns a shorter one, in which wider
-// notices stand for several of the given ones. It merges only notices with the same scope, so each scope can add one
-// notice to the limit. The result depends only on the arguments.
-func bounded(list []*Notice, scope func(*Notice) string) []*Notice {
-	if len(list) <= MaxNotices {
+// bounded returns a sorted list itself if it is within MaxTombstones. Otherwise it returns a shorter one, in which
+// wider tombstones stand for several of the given ones. It merges only tombstones with the same scope, so each scope
+// can add one tombstone to the limit. The result depends only on the arguments.
+func bounded(list []*Tombstone, scope func(*Tombstone) string) []*Tombstone {
+	if len(list) <= MaxTombstones {
 		return list
 	}
-	settled := slices.DeleteFunc(slices.Clone(list), func(n *Notice) bool { return n.Awaited })
-	if len(settled) <= MaxNotices {
+	settled := slices.DeleteFunc(slices.Clone(list), func(n *Tombstone) bool { return n.Awaited })
+	if len(settled) <= MaxTombstones {
 		return list
 	}
-	older, newest := settled[:len(settled)-newestNotices], settled[len(settled)-newestNotices:]
-	awaited := slices.DeleteFunc(slices.Clone(list), func(n *Notice) bool { return !n.Awaited })
-	return sorted(slices.Concat(share(groupBy(older, scope), 0, olderNotices), newest, awaited))
+	older, newest := settled[:len(settled)-newestTombstones], settled[len(settled)-newestTombstones:]
+	awaited := slices.DeleteFunc(slices.Clone(list), func(n *Tombstone) bool { return !n.Awaited })
+	return sorted(slices.Concat(share(groupBy(older, scope), 0, olderTombstones), newest, awaited))
 }
 
-func sorted(list []*Notice) []*Notice {
-	slices.SortStableFunc(list, func(a, b *Notice) int { return cmp.Compare(a.Seq, b.Seq) })
+func sorted(list []*Tombstone) []*Tombstone {
+	slices.SortStableFunc(list, func(a, b *Tombstone) int { return cmp.Compare(a.Seq, b.Seq) })
 	return list
 }
 
 // reservedRoot is a scope for bounded. No filter can stand for both a reserved name and one with another first level.
-func reservedRoot(n *Notice) string {
+func reservedRoot(n *Tombstone) string {
 	if topic.Reserved(n.Filter) {
 		return topic.Head(n.Filter, 1)
 	}
 	return ""
 }
 
-func groupBy(list []*Notice, key func(*Notice) string) map[string][]*Notice {
-	groups := map[string][]*Notice{}
+func groupBy(list []*Tombstone, key func(*Tombstone) string) map[string][]*Tombstone {
+	groups := map[string][]*Tombstone{}
 	for _, n := range list {
 		k := key(n)
 		groups[k] = append(groups[k], n)
@@ -55,8 +55,8 @@ func groupBy(list []*Notice, key func(*Notice) string) map[string][]*Notice {
 }
 
 // share divides a limit equally among groups, which pass on what they don't need. So a tenant that removes many topics
-// doesn't make the notices of other tenants less exact. The filters of a group agree in the given number of levels.
-func share(groups map[string][]*Notice, levels, limit int) (out []*Notice) {
+// doesn't make the tombstones of other tenants less exact. The filters of a group agree in the given number of levels.
+func share(groups map[string][]*Tombstone, levels, limit int) (out []*Tombstone) {
 	smallestFirst := slices.SortedFunc(maps.Keys(groups), func(a, b string) int {
 		return cmp.Or(cmp.Compare(len(groups[a]), len(groups[b])), strings.Compare(a, b))
 	})
@@ -66,28 +66,28 @@ func share(groups map[string][]*Notice, levels, limit int) (out []*Notice) {
 	return out
 }
 
-// widen reduces the sorted notices of one subtree to a limit. If its children can't share the limit, it merges the
-// oldest notices, because the fewest subscribers are that far behind.
-func widen(list []*Notice, levels, limit int) []*Notice {
+// widen reduces the sorted tombstones of one subtree to a limit. If its children can't share the limit, it merges the
+// oldest tombstones, because the fewest subscribers are that far behind.
+func widen(list []*Tombstone, levels, limit int) []*Tombstone {
 	if len(list) <= limit {
 		return list
 	}
-	children := groupBy(list, func(n *Notice) string { return topic.Head(n.Filter, levels+1) })
+	children := groupBy(list, func(n *Tombstone) string { return topic.Head(n.Filter, levels+1) })
 	if len(children) <= limit && levels <= topic.MaxLevels {
 		return share(children, levels+1, limit)
 	}
 	oldest, rest := list[:len(list)-limit+1], list[len(list)-limit+1:]
-	all := &Notice{Filter: oldest[0].Filter, Merged: true}
+	all := &Tombstone{Filter: oldest[0].Filter, Merged: true}
 	for _, n := range oldest {
 		all.Seq, all.Time, all.Filter = n.Seq, n.Time, Enclose(all.Filter, n.Filter)
 		all.Erasure = max(all.Erasure, n.Erasure)
 		all.Include(n.First, n.Last)
 	}
-	return append([]*Notice{all}, rest...)
+	return append([]*Tombstone{all}, rest...)
 }
 
-// Include adds a range of messages to a notice that is being built. It ignores an empty range.
-func (n *Notice) Include(first, last uint64) {
+// Include adds a range of messages to a tombstone that is being built. It ignores an empty range.
+func (n *Tombstone) Include(first, last uint64) {
 	if last >= max(first, 1) {
 		n.First, n.Last = min(cmp.Or(n.First, first), first), max(n.Last, last)
 	}

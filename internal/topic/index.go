@@ -20,12 +20,12 @@ const shards = 256
 // shard is a part of an index. A reader may keep using the old slots while the writer replaces them. Such a reader
 // still finds all ids, except those that are added in the meantime.
 type shard struct {
-	slots       atomic.Pointer[[]atomic.Uint32] // id+1, empty or tombstone; nil before the first id
-	count, used int                             // ids, and ids plus tombstones; only the writer uses these fields
+	slots       atomic.Pointer[[]atomic.Uint32] // id+1, empty or vacated; nil before the first id
+	count, used int                             // ids, and ids plus vacated slots; only the writer uses these fields
 	spread      int                             // slots per 256 ids after a resize
 }
 
-const empty, tombstone = 0, math.MaxUint32
+const empty, vacated = 0, math.MaxUint32
 
 func newIndex() *index {
 	x := &index{seed: maphash.MakeSeed()}
@@ -61,7 +61,7 @@ func isEmpty(v uint32) bool { return v == empty }
 func (x *index) find(hash uint64, same func(id uint32) bool) (id uint32, ok bool) {
 	if slots := x.shard(hash).slots.Load(); slots != nil {
 		probe(*slots, hash, func(v uint32) bool {
-			if v != empty && v != tombstone && same(v-1) {
+			if v != empty && v != vacated && same(v-1) {
 				id, ok = v-1, true
 			}
 			return ok || v == empty
@@ -97,7 +97,7 @@ func (x *index) remove(name string, id uint32, d *dictionary) {
 	hash := x.hash(name)
 	s := x.shard(hash)
 	slots := *s.slots.Load()
-	probe(slots, hash, func(v uint32) bool { return v == id+1 || v == empty }).Store(tombstone)
+	probe(slots, hash, func(v uint32) bool { return v == id+1 || v == empty }).Store(vacated)
 	s.count--
 	if s.count*8 < len(slots) {
 		x.resize(s, s.count, d)
@@ -144,7 +144,7 @@ func (x *index) resize(s *shard, n int, d *dictionary) {
 	slots := make([]atomic.Uint32, n*s.spread/256+2)
 	if old := s.slots.Load(); old != nil {
 		for i := range *old {
-			if v := (*old)[i].Load(); v != empty && v != tombstone {
+			if v := (*old)[i].Load(); v != empty && v != vacated {
 				probe(slots, x.hash(d.name(v-1)), isEmpty).Store(v)
 			}
 		}

@@ -17,9 +17,9 @@ type reader struct {
 	missed  map[string][]history.Message // by topic: neither delivered nor reported
 	got     map[uint64]bool              // by seq
 	last    map[string]uint64            // by topic: the seq of the last delivered message
-	warned  []history.Expired            // notices about forgotten topics
+	warned  []history.Expired            // warnings about forgotten topics
 	history uint64                       // see history.Read
-	// the reader started at a timestamp, so expiry notices may cover messages before its start
+	// the reader started at a timestamp, so expiry warnings may cover messages before its start
 	timed bool
 }
 
@@ -28,7 +28,7 @@ type reader struct {
 //
 // An expired or replaced message may be missing, but the reader must be notified exactly once. This must happen by the
 // time the reader gets a later message of that topic, or reaches the end of the stream. If the topic was forgotten, a
-// notice for a whole subtree is enough. Messages up to history.Read.History need no notice. Neither do deleted ones,
+// warning for a whole subtree is enough. Messages up to history.Read.History need no warning. Neither do deleted ones,
 // because the reader gets the event.
 //
 // A gap is a finding unless retention has taken a message from that reader.
@@ -109,7 +109,7 @@ func lastOfEach(all []history.Message) []history.Message {
 }
 
 // values returns what a session must deliver up to r.Latest: the last message of each topic. If that message is
-// removed, it may be missing without a notice.
+// removed, it may be missing without a warning.
 func values(r history.Read, stream []history.Message) []history.Message {
 	return slices.DeleteFunc(lastOfEach(model.Select(stream, r.Filters, r.After, r.Latest)), func(m history.Message) bool {
 		return m.Seq > r.To || m.By(r.Horizon).Removed() && model.At(r.Messages, m.Seq) == nil
@@ -206,7 +206,7 @@ func (s *reader) gaps(f *findings, r history.Read, stream []history.Message) {
 	}
 }
 
-// wasWarned reports whether m belongs to a forgotten topic, and a notice has said that m may be missing.
+// wasWarned reports whether m belongs to a forgotten topic, and a warning has said that m may be missing.
 func (s *reader) wasWarned(m history.Message) bool {
 	return m.Forgotten != 0 && slices.ContainsFunc(s.warned, func(e history.Expired) bool { return covers(e, m) })
 }

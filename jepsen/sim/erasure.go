@@ -239,7 +239,7 @@ func (w *erasureWatch) look() {
 
 // isRewritten reports whether the last batch of an erasure has rewritten its files. An awaited one gets another.
 func isRewritten(state replica.State, number uint64) bool {
-	awaited := slices.ContainsFunc(state.TrimPoints().Deletions().Since(0), func(n *retention.Notice) bool {
+	awaited := slices.ContainsFunc(state.TrimPoints().Deletions().Since(0), func(n *retention.Tombstone) bool {
 		return n.Erasure == number && n.Awaited
 	})
 	e, _ := state.Erasures()

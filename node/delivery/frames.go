@@ -125,7 +125,7 @@ func TrimPoints(by *access.Token, list []retention.TrimPoint, version uint64) (o
 
 // deletionEvent converts an event of a subscription.
 func deletionEvent(e subscription.Deletion) *api.Deletion {
-	n := e.Notice
+	n := e.Tombstone
 	return &api.Deletion{
 		Seq: n.Seq, Time: timestamppb.New(time.Unix(0, n.Time)), Filter: e.Filter, Erased: n.Erasure > 0, Exact: n.Exact(),
 	}

@@ -53,7 +53,7 @@ func (Consumers) Behind(
 		for _, n := range c.Pending {
 			waitsFor[n.Seq]++
 		}
-		awaited = slices.DeleteFunc(awaited, func(n *retention.Notice) bool { return waitsFor[n.Seq] >= enoughGroups })
+		awaited = slices.DeleteFunc(awaited, func(n *retention.Tombstone) bool { return waitsFor[n.Seq] >= enoughGroups })
 	}
 	return behind, nil
 }
@@ -66,8 +66,8 @@ func (Consumers) HaveFailure(all raftfsm.Registers, isErased func(topic string, 
 	return false
 }
 
-// PendingDeletions returns one notice for each deletion that waits for the group, oldest first.
-func (g Group) PendingDeletions(slots []Slot, deletions *retention.Deletions) []*retention.Notice {
+// PendingDeletions returns one tombstone for each deletion that waits for the group, oldest first.
+func (g Group) PendingDeletions(slots []Slot, deletions *retention.Deletions) []*retention.Tombstone {
 	if !g.Deletions {
 		return nil
 	}
@@ -76,8 +76,8 @@ func (g Group) PendingDeletions(slots []Slot, deletions *retention.Deletions) []
 
 // pendingAmong returns those of the awaited deletions whose event a slot has yet to get.
 func (g Group) pendingAmong(
-	awaited []*retention.Notice, slots []Slot, deletions *retention.Deletions,
-) (pending []*retention.Notice) {
+	awaited []*retention.Tombstone, slots []Slot, deletions *retention.Deletions,
+) (pending []*retention.Tombstone) {
 	filters, err := topic.ParseFilters(g.Filters...)
 	if err != nil { // they were checked before they were stored
 		return nil
@@ -93,21 +93,21 @@ func (g Group) pendingAmong(
 		if n.Seq <= passed {
 			continue
 		}
-		notices := deletions.At(n.Seq)
+		tombstones := deletions.At(n.Seq)
 		waitsFor := func(slot Slot) bool {
 			return slot.Position.Seq < n.Seq &&
-				getsEvent(&retention.Audience{Filters: filters.InSlot(g.Topics(slot.Number))}, notices)
+				getsEvent(&retention.Audience{Filters: filters.InSlot(g.Topics(slot.Number))}, tombstones)
 		}
 		// Most deletions don't concern the group at all, so the first test saves one for each slot.
-		if getsEvent(wholeGroup, notices) && slices.ContainsFunc(slots, waitsFor) {
+		if getsEvent(wholeGroup, tombstones) && slices.ContainsFunc(slots, waitsFor) {
 			pending = append(pending, n)
 		}
 	}
 	return pending
 }
 
-func getsEvent(reader *retention.Audience, notices []*retention.Notice) bool {
-	return slices.ContainsFunc(notices, func(n *retention.Notice) bool { return len(reader.Deleted(n)) > 0 })
+func getsEvent(reader *retention.Audience, tombstones []*retention.Tombstone) bool {
+	return slices.ContainsFunc(tombstones, func(n *retention.Tombstone) bool { return len(reader.Deleted(n)) > 0 })
 }
 
 // HandlersOf returns the names of the groups that would handle the deletion of a filter. They may have copies even if

@@ -190,14 +190,14 @@ func (s State) usesRoot(root string) bool {
 	return false
 }
 
-// WaitingIn returns the groups whose waiting letters the notices of a deletion may have taken.
-func (s State) WaitingIn(notices []*retention.Notice) (names []string) {
+// WaitingIn returns the groups whose waiting letters the tombstones of a deletion may have taken.
+func (s State) WaitingIn(tombstones []*retention.Tombstone) (names []string) {
 	for key, r := range s.registers.Below(registers.DeadLetters) {
 		var l Letters
-		takes := func(n *retention.Notice) bool {
+		takes := func(n *retention.Tombstone) bool {
 			return n.Last > l.ClosedThrough && slices.ContainsFunc(LetterFilters([]string{"**"}, l.Roots...), n.Overlaps)
 		}
-		if registers.Decode(r.Value, &l) == nil && l.Waiting > 0 && slices.ContainsFunc(notices, takes) {
+		if registers.Decode(r.Value, &l) == nil && l.Waiting > 0 && slices.ContainsFunc(tombstones, takes) {
 			name, _ := url.PathUnescape(strings.TrimPrefix(key, registers.DeadLetters)) // lettersKey has made it
 			names = append(names, name)
 		}

@@ -10,8 +10,8 @@ import (
 	"chorale/internal/retention"
 )
 
-// ErrReadAgain ends a claim if only an inexact notice says that outputs must be left out. They may be innocent, and the
-// next claim gets exactly the inputs that are left.
+// ErrReadAgain ends a claim if only an inexact tombstone says that outputs must be left out. They may be innocent, and
+// the next claim gets exactly the inputs that are left.
 var ErrReadAgain = fmt.Errorf("%w: inputs of this commit may have been deleted: drop what isn't committed",
 	ErrClaimLost)
 
@@ -24,24 +24,24 @@ type Outputs struct {
 	Through   uint64          // the seq of the commit's position or letter
 	Omitted   []uint32        // the indexes of the messages that Sift has left out
 
-	group   Group
-	notices retention.NoticeIndex      // of the deletions after the oldest input
-	reads   map[*retention.Notice]bool // whether a deletion overlaps the filters of the group
+	group      Group
+	tombstones retention.TombstoneIndex      // of the deletions after the oldest input
+	reads      map[*retention.Tombstone]bool // whether a deletion overlaps the filters of the group
 }
 
 // Sift implements Commit.Sift.
 func (o *Outputs) Sift(g Group, deletion uint64) (kept []message.Entry, letters int, err error) {
-	o.group, o.reads = g, map[*retention.Notice]bool{}
+	o.group, o.reads = g, map[*retention.Tombstone]bool{}
 	kept, o.Omitted = o.Entries[:0:0], nil
-	notices := o.Deletions.TrimPoints().Deletions()
-	oldest := notices.Last()
+	tombstones := o.Deletions.TrimPoints().Deletions()
+	oldest := tombstones.Last()
 	for _, m := range o.Request.Messages {
 		oldest = min(oldest, cmp.Or(m.InputSeq, o.Through))
 	}
-	o.notices = retention.IndexNotices(notices.Since(max(oldest, deletion)))
+	o.tombstones = retention.IndexTombstones(tombstones.Since(max(oldest, deletion)))
 	for i, m := range o.Request.Messages {
 		seq := cmp.Or(m.InputSeq, o.Through)
-		if max(seq, deletion) < notices.Last() && o.bringsBack(m, seq, false) {
+		if max(seq, deletion) < tombstones.Last() && o.bringsBack(m, seq, false) {
 			if !o.bringsBack(m, seq, true) {
 				return nil, 0, ErrReadAgain
 			}
@@ -60,9 +60,9 @@ func (o *Outputs) Sift(g Group, deletion uint64) (kept []message.Entry, letters 
 	return kept, letters, nil
 }
 
-// bringsBack reports whether later notices forbid a message whose input has this seq; see api.Message.InputTopic.
+// bringsBack reports whether later tombstones forbid a message whose input has this seq; see api.Message.InputTopic.
 func (o *Outputs) bringsBack(m *api.Message, seq uint64, onlyExact bool) bool {
-	if m.Failure == "" && !o.notices.Any(m.Topic, seq, func(n *retention.Notice) bool { return n.Erasure > 0 }) {
+	if m.Failure == "" && !o.tombstones.Any(m.Topic, seq, func(n *retention.Tombstone) bool { return n.Erasure > 0 }) {
 		return false
 	}
 	input := m.InputTopic
@@ -72,21 +72,21 @@ func (o *Outputs) bringsBack(m *api.Message, seq uint64, onlyExact bool) bool {
 	if onlyExact && input != "" && o.Deletions.SurelyDeleted(input, seq) { // then the message isn't innocent
 		onlyExact = false
 	}
-	counts := func(n *retention.Notice) bool { return !onlyExact || n.Exact() }
-	deleted := o.Deletions.Deleted(input, seq) && o.notices.Any(input, seq, counts)
+	counts := func(n *retention.Tombstone) bool { return !onlyExact || n.Exact() }
+	deleted := o.Deletions.Deleted(input, seq) && o.tombstones.Any(input, seq, counts)
 	switch {
 	case m.Failure != "":
 		return deleted
 	case !deleted && input != "":
 		return false
 	}
-	return o.notices.Any(m.Topic, seq, func(n *retention.Notice) bool {
+	return o.tombstones.Any(m.Topic, seq, func(n *retention.Tombstone) bool {
 		suspect := n.Last > o.Request.GetAfterSeq()
 		return n.Erasure > 0 && counts(n) && (deleted || suspect && n.First <= seq && o.groupReads(n))
 	})
 }
 
-func (o *Outputs) groupReads(n *retention.Notice) bool {
+func (o *Outputs) groupReads(n *retention.Tombstone) bool {
 	if _, known := o.reads[n]; !known {
 		o.reads[n] = slices.ContainsFunc(o.group.Filters, n.Overlaps)
 	}

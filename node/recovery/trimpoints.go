@@ -150,7 +150,7 @@ func (s Source) trimPoints() *retention.TrimPoints {
 }
 
 // current returns the trim points, and a view of the topics from the same moment. With an older view, a topic that was
-// deleted and forgotten would come back. With a newer one, it could vanish without a notice.
+// deleted and forgotten would come back. With a newer one, it could vanish without a tombstone.
 func (s Source) current() (*retention.TrimPoints, *topic.View) {
 	for {
 		points, view := s.trimPoints(), s.Topics.View()

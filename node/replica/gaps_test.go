@@ -66,10 +66,10 @@ func TestExpiryNextToDeletion(t *testing.T) {
 	})
 }
 
-// TestMergedNoticesSpareThoseWhoMissedNothing forgets more topics than the state keeps by name.
-func TestMergedNoticesSpareThoseWhoMissedNothing(t *testing.T) {
+// TestMergedTombstonesSpareThoseWhoMissedNothing forgets more topics than the state keeps by name.
+func TestMergedTombstonesSpareThoseWhoMissedNothing(t *testing.T) {
 	inBubble(t, 1, func(s *Settings) { s.ForgetEvery = time.Second }, func(c *cluster) {
-		const orders = retention.MaxNotices + 100
+		const orders = retention.MaxTombstones + 100
 		n := c.leader()
 		n.mustPublish("o/steady/paid", "")
 		var b message.Builder

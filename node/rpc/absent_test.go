@@ -116,7 +116,7 @@ func testAbsentTopics(t *testing.T, policy string) {
 	}
 
 	forgotten := []string{"runs/merged"}
-	for i := range 5100 { // so many that the oldest notices are merged
+	for i := range 5100 { // so many that the oldest tombstones are merged
 		forgotten = append(forgotten, fmt.Sprint("runs/", i))
 	}
 	forgotten = append(forgotten, "runs/forgotten")

@@ -84,8 +84,8 @@ func TestDeletionWithoutTopics(t *testing.T) {
 	}
 }
 
-// exactNotices returns the filters that the state still has of its deletions.
-func (r *rig) exactNotices() (filters []string) {
+// exactTombstones returns the filters that the state still has of its deletions.
+func (r *rig) exactTombstones() (filters []string) {
 	for _, n := range r.State().TrimPoints().Deletions().Since(0) {
 		if n.Exact() {
 			filters = append(filters, n.Filter)
@@ -108,8 +108,8 @@ func TestErasureWithoutGroupsTakesOneBatch(t *testing.T) {
 	r.Publish("secret", "a/x")
 
 	r.awaitErasure(r.remove("a/x", true).Erasure, "DONE")
-	if r.lastBatch() != 1 || len(r.exactNotices()) > 0 {
-		t.Errorf("after %d batches, the state has the names %q", r.lastBatch(), r.exactNotices())
+	if r.lastBatch() != 1 || len(r.exactTombstones()) > 0 {
+		t.Errorf("after %d batches, the state has the names %q", r.lastBatch(), r.exactTombstones())
 	}
 }
 
@@ -138,14 +138,14 @@ func TestOnlyTheNameWaitsForAGroup(t *testing.T) {
 
 	must.Get(ChangeSettings.Do(t.Context(), r.root, &api.ChangeSettingsRequest{EraseWait: api.Duration(time.Second)}))
 	r.awaitErasure(erasure, "DONE billing LATE")
-	if got := r.exactNotices(); !slices.Equal(got, []string{"a/x"}) {
+	if got := r.exactTombstones(); !slices.Equal(got, []string{"a/x"}) {
 		t.Errorf("the late group can learn the names %q, want a/x", got)
 	}
 
 	before := r.lastBatch()
 	must.Get(DeleteGroup.Do(t.Context(), r.root, &api.DeleteGroupRequest{Name: "billing"}))
 	r.awaitErasure(erasure, "DONE")
-	if len(r.exactNotices()) > 0 || r.lastBatch() == before {
+	if len(r.exactTombstones()) > 0 || r.lastBatch() == before {
 		t.Error("the name that was kept for the group wasn't purged")
 	}
 }

@@ -43,8 +43,8 @@ func TestErasureOvertakesACommit(t *testing.T) {
 	}
 }
 
-// TestInexactNoticeDropsNothing uses two names with the same mask.
-func TestInexactNoticeDropsNothing(t *testing.T) {
+// TestInexactTombstoneDropsNothing uses two names with the same mask.
+func TestInexactTombstoneDropsNothing(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it takes seconds until an erasure loses its name")
 	}

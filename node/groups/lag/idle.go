@@ -11,8 +11,8 @@ import (
 // Since returns how long ago a moment of the cluster's time was.
 func (mt *Measurer) Since(nanos int64) time.Duration { return time.Duration(mt.o.Now().Time - nanos) }
 
-// noticeSteps limits the comparisons of filters with notices in one call. The result then errs on the safe side.
-const noticeSteps = 1 << 20
+// tombstoneSteps limits the comparisons of filters with tombstones in one call. The result then errs on the safe side.
+const tombstoneSteps = 1 << 20
 
 // Overtaken reports whether retention has passed a seq, in or near the topics of a group. The cluster doesn't remember
 // all expired topics, so a subscription from there might one day report a gap that isn't one.
@@ -22,13 +22,13 @@ func (mt *Measurer) Overtaken(g Group, seq uint64) bool {
 
 // lastForgotten returns the highest seq that a forgotten topic of a group may have had, but at least the given one.
 func (mt *Measurer) lastForgotten(g Group, seq uint64) uint64 {
-	notices := mt.o.State.TrimPoints().Deletions().ExpiredSince(seq)
-	if len(notices) == 0 {
+	tombstones := mt.o.State.TrimPoints().Deletions().ExpiredSince(seq)
+	if len(tombstones) == 0 {
 		return seq
 	}
 	audience := retention.Audience{Filters: parse(g.Filters)}
-	for _, n := range notices {
-		if n.Last > seq && (audience.Steps > noticeSteps || len(audience.Expired(n)) > 0) {
+	for _, n := range tombstones {
+		if n.Last > seq && (audience.Steps > tombstoneSteps || len(audience.Expired(n)) > 0) {
 			seq = n.Last
 		}
 	}
@@ -54,14 +54,14 @@ func (mt *Measurer) NextDeletions(g Group) (next []uint64, last uint64) {
 	for _, s := range g.Slots {
 		after = min(after, s.Position.Seq)
 	}
-	notices := mt.o.State.TrimPoints().Deletions().Since(after)
-	if len(notices) == 0 {
+	tombstones := mt.o.State.TrimPoints().Deletions().Since(after)
+	if len(tombstones) == 0 {
 		return next, 0
 	}
 	audience, passed := retention.Audience{Filters: parse(g.Filters)}, verify.NewPassed(g.Passed)
-	for _, n := range notices {
+	for _, n := range tombstones {
 		events := []string{"**"}
-		if audience.Steps <= noticeSteps {
+		if audience.Steps <= tombstoneSteps {
 			events = audience.Deleted(n)
 		}
 		for _, filter := range events {

@@ -64,8 +64,8 @@ func (st *Stream) missesNothing(filters *topic.Filters, after, oldest uint64) bo
 	return true
 }
 
-// isGuess reports whether a notice is too wide to show that a part of it ever had a topic. A merged notice for runs/**
-// covers runs/7/**, and every name that was never used.
-func isGuess(n *retention.Notice, part string) bool {
+// isGuess reports whether a tombstone is too wide to show that a part of it ever had a topic. A merged tombstone for
+// runs/** covers runs/7/**, and every name that was never used.
+func isGuess(n *retention.Tombstone, part string) bool {
 	return n.Merged && len(topic.Root(part)) > len(topic.Root(n.Filter))
 }

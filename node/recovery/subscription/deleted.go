@@ -223,8 +223,8 @@ func (s *Subscription) mayLackForgotten(gone *retention.Deletions, p retention.T
 	if gone.ExpiredEnds().Reach(p.Name()) <= s.After+1 {
 		return false
 	}
-	return slices.ContainsFunc(gone.ExpiredSince(s.After), func(n *retention.Notice) bool {
-		return n.First <= s.Until && n.Overlaps(p.Filter) && len(s.notices.audience.Expired(n)) > 0
+	return slices.ContainsFunc(gone.ExpiredSince(s.After), func(n *retention.Tombstone) bool {
+		return n.First <= s.Until && n.Overlaps(p.Filter) && len(s.tombstones.audience.Expired(n)) > 0
 	})
 }
 

@@ -11,7 +11,7 @@ import (
 
 func TestNoteForgotten(t *testing.T) {
 	filters, _ := topic.ParseFilters("*/x", "quiet")
-	s := &Subscription{notices: notices{audience: &retention.Audience{Filters: filters}}, exact: true, Until: 20}
+	s := &Subscription{tombstones: tombstones{audience: &retention.Audience{Filters: filters}}, exact: true, Until: 20}
 	var gone *retention.Deletions
 	for _, c := range []struct {
 		filter string
@@ -43,7 +43,7 @@ func TestNoteForgottenIsBounded(t *testing.T) {
 		topics = append(topics, retention.Deleted{Name: fmt.Sprintf("a/%d/**", i), First: 1, Last: uint64(i + 1)})
 	}
 	filters, _ := topic.ParseFilters(list...)
-	s := &Subscription{notices: notices{audience: &retention.Audience{Filters: filters}}}
+	s := &Subscription{tombstones: tombstones{audience: &retention.Audience{Filters: filters}}}
 	s.noteForgotten(new(retention.Deletions).WithExpired(topics, nil), 0)
 	if got := s.Forgotten(); len(got) > maxReports+300 || got[len(got)-1] != (Forgotten{"a/299/*", 0, 300}) {
 		t.Errorf("got %d reports, and the last is %v", len(got), got[len(got)-1])
@@ -55,7 +55,7 @@ func TestMayLackForgotten(t *testing.T) {
 	gone := new(retention.Deletions).WithExpired([]retention.Deleted{{Name: "app/rare/1", First: 5, Last: 5}}, nil)
 	for filter, want := range map[string]bool{"*/log": false, "sys/**": false, "*/rare/*": true, "app/rare/1": true} {
 		filters, _ := topic.ParseFilters(filter)
-		s := Subscription{Until: 7, notices: notices{audience: &retention.Audience{Filters: filters}}}
+		s := Subscription{Until: 7, tombstones: tombstones{audience: &retention.Audience{Filters: filters}}}
 		if got := s.mayLackForgotten(gone, retention.TrimPoint{Filter: "app/**", Seq: 9}); got != want {
 			t.Errorf("%s: got %v, want %v", filter, got, want)
 		}

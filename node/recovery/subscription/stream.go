@@ -129,13 +129,13 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 		return nil, fmt.Errorf("%w: this node is behind: "+
 			"it hasn't applied deletions that the subscription has already seen", failure.ErrUnavailable)
 	}
-	notices, err := st.noticesOf(ctx, q, filters)
+	tombstones, err := st.tombstonesOf(ctx, q, filters)
 	if err != nil {
 		return nil, err
 	}
 	s := &Subscription{
 		After: after, Oldest: oldest, Latest: latest, Filters: filters.Canonical(), Stale: stale,
-		stream: st, filters: filters, bounded: q.UntilTip || q.Until > 0, notices: notices, position: after,
+		stream: st, filters: filters, bounded: q.UntilTip || q.Until > 0, tombstones: tombstones, position: after,
 	}
 	if s.bounded {
 		s.Until = max(cmp.Or(q.Until, max(end, latest)), after)

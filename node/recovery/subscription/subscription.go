@@ -44,7 +44,7 @@ type Subscription struct {
 	deletedAsOf uint64
 	forgotten   []Forgotten // what the method Forgotten returns next
 	events      []Deletion  // what Deletions returns next
-	notices     notices
+	tombstones  tombstones
 	diff        bool // the request has Since
 	// position is behind the cursor if a read has passed too many deletions. The records in between wait in ahead.
 	position uint64
@@ -171,7 +171,7 @@ func (s *Subscription) Bytes() int64 { return s.cursor.Bytes() + int64(cap(s.ahe
 
 // BytesExamined returns how much the subscription has read so far; see recovery.Cursor.BytesExamined.
 func (s *Subscription) BytesExamined() int64 {
-	return s.cursor.BytesExamined() + s.notices.audience.Steps
+	return s.cursor.BytesExamined() + s.tombstones.audience.Steps
 }
 
 // Close releases the subscription's files.

@@ -172,7 +172,7 @@ func TestWait(t *testing.T) {
 
 func eventsOf(s *Subscription) (events []string) {
 	for _, d := range s.Deletions() {
-		events = append(events, fmt.Sprintf("%s at %d", d.Filter, d.Notice.Seq))
+		events = append(events, fmt.Sprintf("%s at %d", d.Filter, d.Tombstone.Seq))
 	}
 	return events
 }

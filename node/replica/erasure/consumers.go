@@ -23,15 +23,15 @@ type Consumers interface {
 type Consumer struct {
 	Name    string
 	Filters []string
-	// Pending has one notice for each deletion that it has yet to handle, oldest first.
-	Pending []*retention.Notice
+	// Pending has one tombstone for each deletion that it has yet to handle, oldest first.
+	Pending []*retention.Tombstone
 	// Missed has the erasures that it has passed without handling them.
 	Missed raftfsm.Numbers
 }
 
 // survey says which deletions wait for which consumers at one moment.
 type survey struct {
-	deletions []*retention.Notice // one notice for each deletion that isn't released, oldest first
+	deletions []*retention.Tombstone // one tombstone for each deletion that isn't released, oldest first
 	consumers []Consumer
 	pending   map[uint64]bool // the seqs of the deletions that a consumer has yet to handle
 }

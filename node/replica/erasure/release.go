@@ -82,7 +82,7 @@ func (d *Director) releaseBatch(ctx context.Context, b raftfsm.ErasureBatch) err
 	}
 	var seqs []uint64
 	for _, n := range s.deletions {
-		// An older deletion can have the same name, and its notice is masked only if it is released too.
+		// An older deletion can have the same name, and its tombstone is masked only if it is released too.
 		if n.Seq <= b.LastSeq && !s.pending[n.Seq] {
 			seqs = append(seqs, n.Seq)
 		}
@@ -96,7 +96,7 @@ func (d *Director) ageOf(timestamp int64) time.Duration {
 }
 
 // lingers reports whether it is too early to release an erasure.
-func (d *Director) lingers(n *retention.Notice) bool {
+func (d *Director) lingers(n *retention.Tombstone) bool {
 	if n.Erasure == 0 {
 		return false
 	}
@@ -135,7 +135,7 @@ func (d *Director) proposeRelease(ctx context.Context, seqs []uint64) error {
 // The results of worth. Any device can cause housekeeping, so that must not displace the others.
 const housekeeping, deletion, erasure = 0, 1, 2
 
-func worth(x *retention.Notice) int {
+func worth(x *retention.Tombstone) int {
 	switch {
 	case x.Erasure > 0:
 		return erasure

@@ -12,7 +12,7 @@ import (
 func TestSurplusIsTheOldestAndSparesErasures(t *testing.T) {
 	s := survey{pending: map[uint64]bool{}}
 	for i, tenant := range []uint64{1, 2, 2, 2, 2, 3, 3} {
-		n := &retention.Notice{Seq: uint64(i + 1), Tenant: tenant}
+		n := &retention.Tombstone{Seq: uint64(i + 1), Tenant: tenant}
 		s.deletions = append(s.deletions, n)
 		s.pending[n.Seq] = true
 	}

@@ -161,14 +161,14 @@ func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 
 // lastDeletionIn returns a number that changes with each deletion that may have removed messages from a range.
 func lastDeletionIn(r segments.Range, p *retention.TrimPoints) uint64 {
-	return newestOf(p.Deletions().Since(r.First), func(n *retention.Notice) bool {
+	return newestOf(p.Deletions().Since(r.First), func(n *retention.Tombstone) bool {
 		return n.First <= r.Last && r.First <= n.Last
 	})
 }
 
 // newestOf returns the seq of the newest wanted deletion, or 0.
-func newestOf(notices []*retention.Notice, wanted func(*retention.Notice) bool) uint64 {
-	for _, n := range slices.Backward(notices) {
+func newestOf(tombstones []*retention.Tombstone, wanted func(*retention.Tombstone) bool) uint64 {
+	for _, n := range slices.Backward(tombstones) {
 		if wanted(n) {
 			return n.Seq
 		}
@@ -218,7 +218,7 @@ func trimsSome(f segments.FileMeta, p *retention.TrimPoints) bool {
 		s := topic.SpanOf(t.Filter)
 		return t.Seq > f.First && topic.Compare(s.From, f.LastTopic) <= 0 && topic.Compare(f.FirstTopic, s.To) < 0
 	}
-	deletes := func(n *retention.Notice) bool {
+	deletes := func(n *retention.Tombstone) bool {
 		return n.First <= f.Last && f.First <= n.Last &&
 			(n.Masked() || overlaps(retention.TrimPoint{Filter: n.Filter, Seq: n.Seq}) ||
 				overlaps(retention.TrimPoint{Filter: topic.Retained(n.Filter), Seq: n.Seq}))

@@ -64,7 +64,7 @@ func (e *Expirer) forget(ctx context.Context, ids []uint32) bool {
 }
 
 // deleted returns the IDs of the deleted topics that have had no message since. They needn't wait for the next round,
-// because subscribers learn of them from notices.
+// because subscribers learn of them from tombstones.
 func (e *Expirer) deleted(d *retention.Deletions) (ids []uint32) {
 	stats, _ := e.State.AllTopicStats()
 	for p := range d.Points {

@@ -86,7 +86,7 @@ func deletionsIn(p *retention.TrimPoints, filters []string) string {
 	if slices.ContainsFunc(p.PerTopic().Bounds().List(), affects) { // a topic's point can rise below its bound
 		text = fmt.Append(text, p.PerTopic().Version())
 	}
-	return fmt.Sprintf("%s deletions %d", text, newestOf(p.Deletions().Since(0), func(n *retention.Notice) bool {
+	return fmt.Sprintf("%s deletions %d", text, newestOf(p.Deletions().Since(0), func(n *retention.Tombstone) bool {
 		return n.Masked() || slices.ContainsFunc(filters, n.Overlaps)
 	}))
 }

@@ -9,47 +9,48 @@ import (
 	"chorale/internal/topic"
 )
 
-// Notice says that topics which match Filter are gone. It is immutable.
+// Tombstone says that topics which match Filter are gone. It is immutable.
 //
-// The notice of a deletion stands for all matching topics, and for their retained messages. The notice of an expiry
-// stands for one forgotten topic, and has only the fields up to Merged.
-type Notice struct {
+// The tombstone of a deletion stands for all matching topics, and for their retained messages. The tombstone of an
+// expiry stands for one forgotten topic, and has only the fields up to Merged.
+type Tombstone struct {
 	// Seq is the place in the stream: that of the deletion, or Last for an expiry.
 	Seq    uint64 `json:"seq,omitzero"`
 	Filter string `json:"filter,omitzero"`
 	// The messages had seqs from First to Last. Both are 0 if there were none.
 	First uint64 `json:"first,omitzero"`
 	Last  uint64 `json:"last,omitzero"`
-	// Merged means that the notice stands for several. It has the Seq of the newest, and its Filter may also match topics
-	// that aren't gone.
+	// Merged means that the tombstone stands for several. It has the Seq of the newest, and its Filter may also match
+	// topics that aren't gone.
 	Merged bool `json:"merged,omitzero"`
 
 	Time    int64  `json:"time,omitzero"`    // in ns since 1970 UTC
 	Erasure uint64 `json:"erasure,omitzero"` // its number, if the deletion is one
 	Tenant  uint64 `json:"tenant,omitzero"`  // an access.ID; 0 for an operator
-	// Awaited means that a reader may still need the exact event. Such a notice is neither merged nor masked.
+	// Awaited means that a reader may still need the exact event. Such a tombstone is neither merged nor masked.
 	Awaited bool `json:"awaited,omitzero"`
 }
 
-// Exact reports whether the notice still has its own filter.
-func (n *Notice) Exact() bool { return !n.Merged && !n.Masked() }
+// Exact reports whether the tombstone still has its own filter.
+func (n *Tombstone) Exact() bool { return !n.Merged && !n.Masked() }
 
 // Masked reports whether Filter has hashes instead of names; see Deletions.Settle.
-func (n *Notice) Masked() bool { return strings.Contains(n.Filter, maskMark) }
+func (n *Tombstone) Masked() bool { return strings.Contains(n.Filter, maskMark) }
 
-// Overlaps reports whether a deletion may concern a topic or a filter. It works for a masked notice, too.
-func (n *Notice) Overlaps(filter string) bool {
+// Overlaps reports whether a deletion may concern a topic or a filter. It works for a masked tombstone, too.
+func (n *Tombstone) Overlaps(filter string) bool {
 	if !topic.Reserved(n.Filter) {
 		filter, _ = topic.Original(filter)
 	}
 	return overlap(n.Filter, n.spell(filter))
 }
 
-// Has reports whether this is the notice of one deletion with exactly that filter. It works for a masked notice, too.
-func (n *Notice) Has(filter string) bool { return !n.Merged && n.Filter == n.spell(filter) }
+// Has reports whether this is the tombstone of one deletion with exactly that filter. It works for a masked tombstone,
+// too.
+func (n *Tombstone) Has(filter string) bool { return !n.Merged && n.Filter == n.spell(filter) }
 
 // spell returns a filter in the form in which it can be compared with n.Filter.
-func (n *Notice) spell(filter string) string {
+func (n *Tombstone) spell(filter string) string {
 	if n.Masked() {
 		return mask(filter)
 	}
@@ -67,7 +68,7 @@ func overlap(f, g string) bool {
 }
 
 // since returns the part of a sorted list that comes after a seq.
-func since(list []*Notice, seq uint64) []*Notice {
+func since(list []*Tombstone, seq uint64) []*Tombstone {
 	return list[sort.Search(len(list), func(i int) bool { return list[i].Seq > seq }):len(list):len(list)]
 }
 
@@ -75,7 +76,7 @@ func since(list []*Notice, seq uint64) []*Notice {
 const maskMark = "\x01"
 
 // mask replaces each level of a filter with 24 bits of its hash, except for wildcards and a reserved first level. That
-// is enough to tell whom a notice concerns, and too little to find the name.
+// is enough to tell whom a tombstone concerns, and too little to find the name.
 func mask(filter string) string {
 	levels := strings.Split(filter, "/")
 	for i, level := range levels {

@@ -13,10 +13,10 @@ import (
 // One call of Next stops at the deletion with which it reaches one of these limits; see retention.Audience.Steps.
 const eventsPerRead, stepsPerRead = 256, 100_000
 
-// Deletion is an event for a subscriber. Filter is the part of the notice's filter that concerns it.
+// Deletion is an event for a subscriber. Filter is the part of the tombstone's filter that concerns it.
 type Deletion struct {
-	Notice *retention.Notice
-	Filter string
+	Tombstone *retention.Tombstone
+	Filter    string
 }
 
 // Forgotten describes all forgotten topics that match a filter. The cluster forgets a topic, and frees its ID, after
@@ -28,28 +28,30 @@ type Forgotten struct {
 	First, Last uint64
 }
 
-// notices is what a subscription knows about the record of the topics that are gone.
-type notices struct {
+// tombstones is what a subscription knows about the record of the topics that are gone.
+type tombstones struct {
 	audience *retention.Audience
 	// With stopAtDeleted, the subscriber can't do without the messages of the deletions after historyEnd. The map has
 	// those that noteNeeded has handled.
 	stopAtDeleted bool
 	historyEnd    uint64
-	needed        map[*retention.Notice]bool
-	// expired has the notices that noteForgotten has handled, and expiredFor identifies their version.
-	expired    []*retention.Notice
+	needed        map[*retention.Tombstone]bool
+	// expired has the tombstones that noteForgotten has handled, and expiredFor identifies their version.
+	expired    []*retention.Tombstone
 	expiredFor *retention.TrimPoints
 }
 
-// noticesOf returns the notices of a new subscription.
-func (st *Stream) noticesOf(ctx context.Context, q Request, filters *topic.Filters) (notices, error) {
+// tombstonesOf returns the tombstones of a new subscription.
+func (st *Stream) tombstonesOf(ctx context.Context, q Request, filters *topic.Filters) (tombstones, error) {
 	if q.LastDeletion > st.gone().Last() {
 		// Without this, the node could deliver the rest of a topic of which another node has left out a part.
 		if err := st.node.Sync(ctx); err != nil {
-			return notices{}, err
+			return tombstones{}, err
 		}
 	}
-	n := notices{audience: &retention.Audience{Filters: filters}, stopAtDeleted: q.StopAtDeleted, historyEnd: q.HistoryEnd}
+	n := tombstones{
+		audience: &retention.Audience{Filters: filters}, stopAtDeleted: q.StopAtDeleted, historyEnd: q.HistoryEnd,
+	}
 	if q.FromOldest || q.Last > 0 { // it asks only for what the cluster keeps
 		n.historyEnd = st.gone().Last()
 	}
@@ -65,7 +67,7 @@ func (s *Subscription) noteEvents(after, to uint64) uint64 {
 	if !s.diff {
 		after = max(after, s.Latest)
 	}
-	audience := s.notices.audience
+	audience := s.tombstones.audience
 	maxEvents, maxSteps := len(s.events)+eventsPerRead, audience.Steps+stepsPerRead
 	for _, n := range s.stream.gone().Since(after) {
 		if n.Seq > to {
@@ -75,7 +77,7 @@ func (s *Subscription) noteEvents(after, to uint64) uint64 {
 			return after
 		}
 		for _, filter := range audience.Deleted(n) {
-			s.events = append(s.events, Deletion{Notice: n, Filter: filter})
+			s.events = append(s.events, Deletion{Tombstone: n, Filter: filter})
 		}
 		after = n.Seq
 	}
@@ -99,29 +101,29 @@ func (s *Subscription) noteNeeded(since, after, to uint64) {
 	if s.bounded {
 		to = min(to, s.Until)
 	}
-	if !s.notices.stopAtDeleted || to <= after {
+	if !s.tombstones.stopAtDeleted || to <= after {
 		return
 	}
-	needed := map[*retention.Notice]bool{}
+	needed := map[*retention.Tombstone]bool{}
 	for _, n := range s.stream.gone().Since(since) {
-		if n.First > to || n.Last <= after || n.Seq <= s.notices.historyEnd {
+		if n.First > to || n.Last <= after || n.Seq <= s.tombstones.historyEnd {
 			continue
 		}
 		needed[n] = true
-		if !s.notices.needed[n] {
-			s.addForgotten(s.notices.audience.Deleted(n), n.First, n.Last)
+		if !s.tombstones.needed[n] {
+			s.addForgotten(s.tombstones.audience.Deleted(n), n.First, n.Last)
 		}
 	}
-	s.notices.needed = needed
+	s.tombstones.needed = needed
 }
 
 // noteForgotten records the forgotten topics that may have had matching messages after the given seq. It records a
-// topic a second time only if its notice was merged.
+// topic a second time only if its tombstone was merged.
 func (s *Subscription) noteForgotten(gone *retention.Deletions, after uint64) {
-	if gone.ExpiredEnds() == s.notices.expiredFor {
+	if gone.ExpiredEnds() == s.tombstones.expiredFor {
 		return
 	}
-	list, handled, budget := gone.ExpiredSince(after), s.notices.expired, stepsPerRead
+	list, handled, budget := gone.ExpiredSince(after), s.tombstones.expired, stepsPerRead
 	for _, n := range list {
 		for len(handled) > 0 && handled[0].Seq < n.Seq {
 			handled = handled[1:]
@@ -129,7 +131,7 @@ func (s *Subscription) noteForgotten(gone *retention.Deletions, after uint64) {
 		if len(handled) > 0 && *handled[0] == *n || s.exact && n.First > s.Until {
 			continue
 		}
-		filters := s.notices.audience.Expired(n)
+		filters := s.tombstones.audience.Expired(n)
 		if n.Merged {
 			filters = slices.DeleteFunc(filters, func(f string) bool { return s.outlives(f, max(after+1, n.First), n.Last) })
 		}
@@ -138,20 +140,20 @@ func (s *Subscription) noteForgotten(gone *retention.Deletions, after uint64) {
 		}
 		s.addForgotten(filters, 0, n.Last)
 	}
-	s.notices.expired, s.notices.expiredFor = list, gone.ExpiredEnds()
+	s.tombstones.expired, s.tombstones.expiredFor = list, gone.ExpiredEnds()
 }
 
 // superseded reports whether the state at the subscription's end doesn't need the last value of a forgotten topic,
 // because the name was used again by then, or was deleted. Each deletion that it looks at uses up some of the budget.
-func (s *Subscription) superseded(n *retention.Notice, gone *retention.Deletions, budget *int) bool {
+func (s *Subscription) superseded(n *retention.Tombstone, gone *retention.Deletions, budget *int) bool {
 	names := s.source.Topics.View()
 	if id, exists := names.Lookup(n.Filter); exists && n.Last < names.First(id) && names.First(id) <= s.Until {
 		return true
 	}
 	later := gone.Since(n.Last)
 	*budget -= len(later)
-	return *budget >= 0 && !s.notices.stopAtDeleted &&
-		slices.ContainsFunc(later, func(d *retention.Notice) bool { return !d.Merged && d.Overlaps(n.Filter) })
+	return *budget >= 0 && !s.tombstones.stopAtDeleted &&
+		slices.ContainsFunc(later, func(d *retention.Tombstone) bool { return !d.Merged && d.Overlaps(n.Filter) })
 }
 
 // outlives reports whether a filter is one topic that has existed from the seq "first" until after "last". So it wasn't
@@ -165,8 +167,8 @@ func (s *Subscription) outlives(filter string, first, last uint64) bool {
 // maxReports is the number of gaps in one read after which addForgotten saves memory.
 const maxReports = 20_000
 
-// addForgotten records the gaps of one notice. A client with many filters could make the node build millions of them.
-// So after maxReports, one wider gap stands for neighbouring filters.
+// addForgotten records the gaps of one tombstone. A client with many filters could make the node build millions of
+// them. So after maxReports, one wider gap stands for neighbouring filters.
 func (s *Subscription) addForgotten(filters []string, first, last uint64) {
 	for i, filter := range filters {
 		if n := len(s.forgotten); n >= maxReports && i > 0 && topic.Reserved(filter) == topic.Reserved(filters[i-1]) {
