@@ -471,10 +471,10 @@ func (x *CheckObjectsResponse) GetFenced() bool {
 
 // ObjectPin keeps the objects that a backup or a restored cluster needs.
 type ObjectPin struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Holder  string                 `protobuf:"bytes,2,opt,name=holder,proto3" json:"holder,omitempty"`
-	Objects uint64                 `protobuf:"varint,3,opt,name=objects,proto3" json:"objects,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	PinnedBy string                 `protobuf:"bytes,2,opt,name=pinned_by,json=pinnedBy,proto3" json:"pinned_by,omitempty"`
+	Objects  uint64                 `protobuf:"varint,3,opt,name=objects,proto3" json:"objects,omitempty"`
 	// When the holder last replaced the pin.
 	PinTime       *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=pin_time,json=pinTime,proto3" json:"pin_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -518,9 +518,9 @@ func (x *ObjectPin) GetName() string {
 	return ""
 }
 
-func (x *ObjectPin) GetHolder() string {
+func (x *ObjectPin) GetPinnedBy() string {
 	if x != nil {
-		return x.Holder
+		return x.PinnedBy
 	}
 	return ""
 }
@@ -855,10 +855,10 @@ const file_chorale_v1_files_proto_rawDesc = "" +
 	"\aorphans\x18\x03 \x03(\v2\x18.chorale.v1.StoredObjectR\aorphans\x122\n" +
 	"\aforeign\x18\x04 \x03(\v2\x18.chorale.v1.StoredObjectR\aforeign\x12)\n" +
 	"\x04pins\x18\x05 \x03(\v2\x15.chorale.v1.ObjectPinR\x04pins\x12\x16\n" +
-	"\x06fenced\x18\x06 \x01(\bR\x06fenced\"\x88\x01\n" +
+	"\x06fenced\x18\x06 \x01(\bR\x06fenced\"\x8d\x01\n" +
 	"\tObjectPin\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
-	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x18\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
+	"\tpinned_by\x18\x02 \x01(\tR\bpinnedBy\x12\x18\n" +
 	"\aobjects\x18\x03 \x01(\x04R\aobjects\x125\n" +
 	"\bpin_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\apinTime\"6\n" +
 	"\fStoredObject\x12\x10\n" +

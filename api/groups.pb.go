@@ -30,7 +30,7 @@ type Group_State int32
 
 const (
 	Group_STATE_UNSPECIFIED Group_State = 0
-	// A slot is held up, or hasn't moved for a minute although there are members and messages.
+	// A slot is blocked, or hasn't moved for a minute although there are members and messages.
 	Group_STUCK Group_State = 1
 	// There are no members, and messages or deletions wait.
 	Group_STOPPED Group_State = 2
@@ -574,8 +574,8 @@ func (x *Group) GetState() Group_State {
 	return Group_STATE_UNSPECIFIED
 }
 
-// Failure says why a slot is held up. It lasts until a commit moves the position to its seq or beyond, until a skip or a
-// seek, or until the member withdraws it.
+// Failure says why a slot is blocked. It lasts until a commit moves the position to its seq or beyond, until a skip or
+// a seek, or until the member withdraws it.
 type Failure struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The seq of the message or the event. For a gap, the seq after the position at which the subscription has stopped.
@@ -802,7 +802,7 @@ type GroupSlot struct {
 	Moved *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=moved,proto3" json:"moved,omitempty"`
 	// Set if Group.lag is.
 	Lag *Lag `protobuf:"bytes,7,opt,name=lag,proto3" json:"lag,omitempty"`
-	// Set if a member has reported that the slot is held up.
+	// Set if a member has reported that the slot is blocked.
 	Failure       *Failure    `protobuf:"bytes,8,opt,name=failure,proto3" json:"failure,omitempty"`
 	State         Group_State `protobuf:"varint,9,opt,name=state,proto3,enum=chorale.v1.Group_State" json:"state,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1458,7 +1458,7 @@ type CommitRequest struct {
 	AfterSeq *uint64 `protobuf:"varint,6,opt,name=after_seq,json=afterSeq,proto3,oneof" json:"after_seq,omitempty"`
 	// Give up the claim.
 	Release bool `protobuf:"varint,7,opt,name=release,proto3" json:"release,omitempty"`
-	// Report that the slot is held up. A failure without a seq withdraws the report.
+	// Report that the slot is blocked. A failure without a seq withdraws the report.
 	Failure *Failure `protobuf:"bytes,8,opt,name=failure,proto3" json:"failure,omitempty"`
 	// See JoinGroupRequest.dead_letter and Message.failure. The default is the newest such topic of the group.
 	DeadLetter string `protobuf:"bytes,20,opt,name=dead_letter,json=deadLetter,proto3" json:"dead_letter,omitempty"`

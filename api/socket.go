@@ -21,8 +21,8 @@ type Socket struct {
 	busy   bool    // the next read uses the large buffer
 	unread []byte
 
-	mu   sync.Mutex // TLS also writes while it reads, for example to answer a key update
-	held *[]byte    // records that wait for flush; nil if writes go directly to Conn
+	mu       sync.Mutex // TLS also writes while it reads, for example to answer a key update
+	buffered *[]byte    // records that wait for flush; nil if writes go directly to Conn
 }
 
 // NewSocket wraps a TCP connection.
@@ -62,26 +62,26 @@ func (s *Socket) Read(b []byte) (int, error) {
 func (s *Socket) Write(b []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.held == nil {
+	if s.buffered == nil {
 		return s.Conn.Write(b)
 	}
-	*s.held = append(*s.held, b...)
+	*s.buffered = append(*s.buffered, b...)
 	return len(b), nil
 }
 
-func (s *Socket) hold() {
+func (s *Socket) startBuffering() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.held = socketBuffers.Get().(*[]byte)
+	s.buffered = socketBuffers.Get().(*[]byte)
 }
 
 func (s *Socket) flush() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	_, err := s.Conn.Write(*s.held)
-	*s.held = (*s.held)[:0]
-	socketBuffers.Put(s.held)
-	s.held = nil
+	_, err := s.Conn.Write(*s.buffered)
+	*s.buffered = (*s.buffered)[:0]
+	socketBuffers.Put(s.buffered)
+	s.buffered = nil
 	return err
 }
 
@@ -107,7 +107,7 @@ func (c *coalesced) Write(b []byte) (n int, _ error) {
 		return 0, c.err
 	}
 	for part := range slices.Chunk(b, socketBufferBytes) {
-		c.socket.hold()
+		c.socket.startBuffering()
 		_, c.err = c.Conn.Write(part)
 		if err := c.socket.flush(); err != nil {
 			c.err = err

@@ -1134,7 +1134,7 @@ type FeatureLevel struct {
 	// The highest level that the node supports.
 	Newest uint32 `protobuf:"varint,2,opt,name=newest,proto3" json:"newest,omitempty"`
 	// Why the leader can't raise `in_use` to `newest`. Empty on other nodes.
-	Held          string `protobuf:"bytes,3,opt,name=held,proto3" json:"held,omitempty"`
+	WaitReason    string `protobuf:"bytes,3,opt,name=wait_reason,json=waitReason,proto3" json:"wait_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1183,9 +1183,9 @@ func (x *FeatureLevel) GetNewest() uint32 {
 	return 0
 }
 
-func (x *FeatureLevel) GetHeld() string {
+func (x *FeatureLevel) GetWaitReason() string {
 	if x != nil {
-		return x.Held
+		return x.WaitReason
 	}
 	return ""
 }
@@ -1626,11 +1626,12 @@ const file_chorale_v1_status_proto_rawDesc = "" +
 	"\n" +
 	"rate_limit\x18\n" +
 	" \x01(\x04R\trateLimit\x12-\n" +
-	"\x04left\x18\v \x01(\v2\x19.google.protobuf.DurationR\x04left\"Q\n" +
+	"\x04left\x18\v \x01(\v2\x19.google.protobuf.DurationR\x04left\"^\n" +
 	"\fFeatureLevel\x12\x15\n" +
 	"\x06in_use\x18\x01 \x01(\rR\x05inUse\x12\x16\n" +
-	"\x06newest\x18\x02 \x01(\rR\x06newest\x12\x12\n" +
-	"\x04held\x18\x03 \x01(\tR\x04held\"\xe3\x02\n" +
+	"\x06newest\x18\x02 \x01(\rR\x06newest\x12\x1f\n" +
+	"\vwait_reason\x18\x03 \x01(\tR\n" +
+	"waitReason\"\xe3\x02\n" +
 	"\x0fClusterSettings\x12#\n" +
 	"\rpayload_limit\x18\x01 \x01(\x04R\fpayloadLimit\x12!\n" +
 	"\fsegment_size\x18\x02 \x01(\x04R\vsegmentSize\x12\x1f\n" +

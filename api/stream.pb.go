@@ -1431,7 +1431,7 @@ func (x *Doubt) GetLast() uint64 {
 // Skip records that a group was told to continue without a message, a deletion's event, or a gap.
 type Skip struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The seq of the message or the event, or that at which the gap has held up the group.
+	// The seq of the message or the event, or that at which the gap has blocked the group.
 	Seq uint64 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
 	// Only for a gap: the group accepts all gaps that end at or before this seq.
 	GapThrough uint64 `protobuf:"varint,2,opt,name=gap_through,json=gapThrough,proto3" json:"gap_through,omitempty"`

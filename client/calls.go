@@ -69,14 +69,14 @@ func (c *Client) tryNext(ctx context.Context, call func(context.Context, *node) 
 // tryOne makes a call on a node, and repeats it while a quota refuses it. The error is a *nodeError,
 // ErrClosed, or wraps ctx.Err().
 func (c *Client) tryOne(ctx context.Context, n *node, call func(context.Context, *node) error) error {
-	var held *nodeError
+	var throttled *nodeError
 	err := call(ctx, n)
 	for err != nil {
 		e := n.failure(err)
 		if e.kind != ErrThrottled || !e.retry {
 			break
 		}
-		if held = e; !c.sleep(ctx, e.retryAfter) {
+		if throttled = e; !c.sleep(ctx, e.retryAfter) {
 			break
 		}
 		err = call(ctx, n)
@@ -87,8 +87,8 @@ func (c *Client) tryOne(ctx context.Context, n *node, call func(context.Context,
 		return nil
 	case c.ctx.Err() != nil:
 		return fmt.Errorf("%w: the client", ErrClosed)
-	case ctx.Err() != nil && held != nil:
-		return fmt.Errorf("%w while waiting for a quota: %w", ctx.Err(), &subkind{ErrThrottled, held.Error()})
+	case ctx.Err() != nil && throttled != nil:
+		return fmt.Errorf("%w while waiting for a quota: %w", ctx.Err(), &subkind{ErrThrottled, throttled.Error()})
 	case ctx.Err() != nil:
 		return ctx.Err()
 	}

@@ -34,7 +34,7 @@ type Claim struct {
 	committed uint64 // the seq of the slot's position
 	oneByOne  bool   // see api.SlotEvent
 
-	held      context.Context // ends when the claim is lost, or the work on it has ended
+	owned     context.Context // ends when the claim is lost, or the work on it has ended
 	end       context.CancelCauseFunc
 	releasing chan struct{}
 	renew     wait.Signal
@@ -163,7 +163,7 @@ func (c *Claim) call(ctx context.Context, q *api.CommitRequest) error {
 
 // keepAlive renews the claim whenever the node asks for that, until the claim ends.
 func (c *Claim) keepAlive() {
-	for wait.For(c.held, c.renew) {
-		_ = c.call(c.held, &api.CommitRequest{}) // the work gets the same error from its next commit
+	for wait.For(c.owned, c.renew) {
+		_ = c.call(c.owned, &api.CommitRequest{}) // the work gets the same error from its next commit
 	}
 }

@@ -39,7 +39,7 @@ type committer struct {
 	mu      sync.Mutex
 	next    []step // for the next commit
 	size    int
-	heldUp  bool        // the cluster refuses an earlier step
+	blocked bool        // the cluster refuses an earlier step
 	failure Failure     // to report after the next commit, unless it is zero
 	running call        // zero between calls
 	watch   *time.Timer // nil unless it will check whether the call is still running
@@ -60,7 +60,7 @@ func startCommitter(
 		claim: claim, store: store, added: wait.NewSignal(), urgent: wait.NewSignal(), taken: wait.NewSignal(),
 		closing: make(chan struct{}), done: make(chan struct{}),
 	}
-	committing, cancel := context.WithCancel(claim.held)
+	committing, cancel := context.WithCancel(claim.owned)
 	go func() {
 		defer cancel()
 		select {
@@ -76,9 +76,9 @@ func startCommitter(
 		switch {
 		case c.err == nil:
 			return
-		case context.Cause(claim.held) == ErrClaimLost:
+		case context.Cause(claim.owned) == ErrClaimLost:
 			c.err = ErrClaimLost
-		case committing.Err() != nil && claim.held.Err() == nil:
+		case committing.Err() != nil && claim.owned.Err() == nil:
 			c.err = fmt.Errorf("%w: the last commit got no answer, so the next owner of slot %d may handle messages again",
 				ErrUncertain, claim.Slot)
 		}
@@ -148,7 +148,7 @@ func (c *committer) tryAdd(s *step) bool {
 		size += len(s.Payload) / inputWeight
 	}
 	// commitBytes is too small for more than api.MaxCommitMessages
-	if c.heldUp || size > 0 && c.size > 0 && c.size+size > commitBytes {
+	if c.blocked || size > 0 && c.size > 0 && c.size+size > commitBytes {
 		return false
 	}
 	if len(c.next) == 0 {
@@ -166,19 +166,19 @@ func (c *committer) tryAdd(s *step) bool {
 	return true
 }
 
-// holdUp makes add wait until resume is called.
-func (c *committer) holdUp() (resume func()) {
-	set := func(heldUp bool) {
+// block makes add wait until resume is called.
+func (c *committer) block() (resume func()) {
+	set := func(blocked bool) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.heldUp = heldUp
+		c.blocked = blocked
 		c.taken.Notify()
 	}
 	set(true)
 	return func() { set(false) }
 }
 
-// report says why the slot is held up after the last step.
+// report says why the slot is blocked after the last step.
 func (c *committer) report(f Failure) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

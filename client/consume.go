@@ -131,7 +131,7 @@ func (c *consumer) failed(in Input, err error) {
 		c.OnFailure(in, err)
 		return
 	}
-	text := "a slot is held up: fix the cause, or use chorale groups skip"
+	text := "a slot is blocked: fix the cause, or use chorale groups skip"
 	if c.givesUp(in) {
 		text = "a message becomes a dead letter: see chorale groups dead-letters"
 	} else if c.DeadLetter != "" && in.Topic != "" && c.Attempts > 0 {

@@ -303,7 +303,7 @@ func (n *fakeNode) stop() {
 }
 
 func (n *fakeNode) Publish(s grpc.BidiStreamingServer[api.PublishRequest, api.PublishResponse]) error {
-	var held []*api.PublishResponse
+	var delayed []*api.PublishResponse
 	for _, id := range metadata.ValueFromIncomingContext(s.Context(), api.ClusterKey) {
 		if id != n.cluster.id {
 			st, err := status.Newf(codes.FailedPrecondition, "this is cluster %s",
@@ -361,15 +361,15 @@ func (n *fakeNode) Publish(s grpc.BidiStreamingServer[api.PublishRequest, api.Pu
 			r.Outcomes = r.Outcomes[:max(len(r.Outcomes)-1, 0)]
 		}
 		if do == overtaken {
-			held = append(held, r)
+			delayed = append(delayed, r)
 			continue
 		}
-		for _, r := range append([]*api.PublishResponse{r}, held...) {
+		for _, r := range append([]*api.PublishResponse{r}, delayed...) {
 			if err := s.Send(r); err != nil {
 				return err
 			}
 		}
-		held = nil
+		delayed = nil
 	}
 }
 

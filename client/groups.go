@@ -138,7 +138,7 @@ type GroupSlot struct {
 	Position Position
 	// Moved is when the position last changed.
 	Moved time.Time
-	// Failure is nil unless a member has reported that the slot is held up.
+	// Failure is nil unless a member has reported that the slot is blocked.
 	Failure *Failure
 	// Lag is nil if that of the group is.
 	Lag *Lag

@@ -188,7 +188,7 @@ func (m *groupMember) liveClaims() map[uint32]uint64 {
 	defer m.mu.Unlock()
 	live := map[uint32]uint64{}
 	for slot, c := range m.claims {
-		if c.held.Err() == nil {
+		if c.owned.Err() == nil {
 			live[uint32(slot)] = c.Token
 		}
 	}
@@ -234,7 +234,7 @@ func (m *groupMember) begin(e *api.SlotEvent, former *Claim) error {
 		oneByOne: e.OneByOne,
 	}
 	c.deadLetter, c.retries = m.request.DeadLetter, make(chan *api.Retry, 1)
-	c.held, c.end = context.WithCancelCause(m.client.ctx)
+	c.owned, c.end = context.WithCancelCause(m.client.ctx)
 	m.claims[c.Slot] = c
 	m.tasks.Go(c.keepAlive)
 	m.tasks.Go(func() {
@@ -255,8 +255,8 @@ func (m *groupMember) begin(e *api.SlotEvent, former *Claim) error {
 func (m *groupMember) run(c *Claim) {
 	ctx, cancel := context.WithCancelCause(m.working)
 	defer cancel(nil)
-	defer context.AfterFunc(c.held, func() { cancel(context.Cause(c.held)) })()
-	if c.held.Err() != nil || ctx.Err() != nil {
+	defer context.AfterFunc(c.owned, func() { cancel(context.Cause(c.owned)) })()
+	if c.owned.Err() != nil || ctx.Err() != nil {
 		return
 	}
 	err := m.work(ctx, c)
@@ -266,7 +266,7 @@ func (m *groupMember) run(c *Claim) {
 		}
 	}
 	interrupted := ctx.Err() != nil && (err == nil || errors.Is(err, ctx.Err()))
-	lost := errors.Is(err, ErrClaimLost) && c.held.Err() != nil // otherwise the error is about another claim
+	lost := errors.Is(err, ErrClaimLost) && c.owned.Err() != nil // otherwise the error is about another claim
 	if !interrupted && !lost {
 		m.fail(err)
 	}

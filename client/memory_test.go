@@ -35,7 +35,7 @@ func TestKeptMessagesNeverChange(t *testing.T) {
 		c.nodes[0].frameMessages = 1 + rng.IntN(50)
 		s := subscribe(t, cl, SubscribeOptions{Filters: []string{"**"}, Until: AtTip()})
 		var kept []Delivery
-		var held []*Batch
+		var unreleased []*Batch
 		seen := 0
 		for {
 			var err error
@@ -54,7 +54,7 @@ func TestKeptMessagesNeverChange(t *testing.T) {
 							kept = append(kept, d.Clone())
 						}
 					}
-					held = append(held, b)
+					unreleased = append(unreleased, b)
 				}
 			}
 			if err == io.EOF {
@@ -62,11 +62,11 @@ func TestKeptMessagesNeverChange(t *testing.T) {
 			} else if err != nil {
 				t.Fatal(err)
 			}
-			for len(held) > 0 && rng.IntN(2) == 0 {
-				i := rng.IntN(len(held))
-				held[i].Release()
+			for len(unreleased) > 0 && rng.IntN(2) == 0 {
+				i := rng.IntN(len(unreleased))
+				unreleased[i].Release()
 				if rng.IntN(2) == 0 { // some are released twice
-					held = append(held[:i], held[i+1:]...)
+					unreleased = append(unreleased[:i], unreleased[i+1:]...)
 				}
 			}
 		}

@@ -22,16 +22,16 @@ import (
 func TestMaxBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		var hold atomic.Bool
+		var paused atomic.Bool
 		c.nodes[0].onBatch = func() verdict {
-			for hold.Load() {
+			for paused.Load() {
 				time.Sleep(time.Second)
 			}
 			return take
 		}
 		p := publisher(t, c.dial(t, Options{StallAfter: time.Hour}), PublisherOptions{MaxBytes: 1000})
 		for _, size := range []int{1, 5000, 5000, 1} {
-			hold.Store(true)
+			paused.Store(true)
 			r := p.Publish(ctx, Message{Topic: "a", Payload: make([]byte, size)})
 			if size > 1000 { // it leaves no room
 				short, cancel := context.WithTimeout(ctx, time.Minute)
@@ -40,7 +40,7 @@ func TestMaxBytes(t *testing.T) {
 				}
 				cancel()
 			}
-			hold.Store(false)
+			paused.Store(false)
 			if _, err := r.Wait(ctx); err != nil {
 				t.Errorf("%d bytes: %v", size, err)
 			}

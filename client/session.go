@@ -405,8 +405,8 @@ func (p *Publisher) overdue() {
 	if since.IsZero() || time.Since(since) < p.options.GiveUpAfter {
 		return
 	}
-	if held := p.waits.throttled(); held != nil && !p.options.WaitForQuota {
-		p.fail(fmt.Errorf("a quota has held the messages back for %v: %w", p.options.GiveUpAfter, held))
+	if throttled := p.waits.throttled(); throttled != nil && !p.options.WaitForQuota {
+		p.fail(fmt.Errorf("a quota has held the messages back for %v: %w", p.options.GiveUpAfter, throttled))
 		return
 	}
 	why := p.waits.lastError()

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-// Failure says why a slot is held up.
+// Failure says why a slot is blocked.
 type Failure struct {
 	// Seq is that of the message, or of the deletion's event. For a gap, it is the seq after the position at which the
 	// subscription has stopped.
@@ -33,7 +33,7 @@ func newFailure(f *api.Failure) *Failure {
 	return &Failure{Seq: f.Seq, Topic: f.Topic, Reason: f.Reason, Gap: f.Gap, Part: f.Part, Since: f.Since.AsTime()}
 }
 
-// Fail tells operators that the slot is held up. Then keep trying, or wait for the end of the claim, which a skip
+// Fail tells operators that the slot is blocked. Then keep trying, or wait for the end of the claim, which a skip
 // causes. The report outlasts the claim. It ends when a commit moves the position to its seq or beyond, with a skip or
 // a seek, or when you pass the zero Failure. Fail has the errors of Commit, and can be called concurrently with it.
 func (c *Claim) Fail(ctx context.Context, f Failure) error {

@@ -109,8 +109,8 @@ func (w *waiter) throttled() error {
 
 // explain adds the quota that holds the work back, if any, to the error of a context that ended.
 func (w *waiter) explain(err error) error {
-	if held := w.throttled(); held != nil {
-		return fmt.Errorf("%w while waiting for a quota: %w", err, held)
+	if throttled := w.throttled(); throttled != nil {
+		return fmt.Errorf("%w while waiting for a quota: %w", err, throttled)
 	}
 	return err
 }

@@ -304,7 +304,7 @@ func (w *worker) store(ctx context.Context, steps []step) error {
 	}
 	s := steps[0]
 	if s.Letter == 0 {
-		defer w.commits.holdUp()()
+		defer w.commits.block()()
 	}
 	for ; refused; s.Attempt++ {
 		err = fmt.Errorf("the outputs of message %d were refused: %w", s.Seq, err)

@@ -376,7 +376,7 @@ func qos2AfterRestore(t *testing.T, late bool) {
 	sender.ask(&packet.Ack{Kind: packet.TypePubrel, ID: 1})
 	post(sender, "lost")
 	sender.ask(&packet.Ack{Kind: packet.TypePubrel, ID: 1})
-	held := map[uint16]bool{receiver.read().(*packet.Publish).ID: true}
+	inFlight := map[uint16]bool{receiver.read().(*packet.Publish).ID: true}
 
 	l.restore(backup)
 	if late {
@@ -391,11 +391,11 @@ func qos2AfterRestore(t *testing.T, late bool) {
 	for {
 		switch p := receiver.read().(type) {
 		case *packet.Ack:
-			delete(held, p.ID)
+			delete(inFlight, p.ID)
 			receiver.send(&packet.Ack{Kind: packet.TypePubcomp, ID: p.ID})
 		case *packet.Publish:
-			if len(held) > 0 || string(p.Payload) != "new" {
-				t.Errorf("%+v arrives while the client holds the IDs %v", p, held)
+			if len(inFlight) > 0 || string(p.Payload) != "new" {
+				t.Errorf("%+v arrives while the client holds the IDs %v", p, inFlight)
 			}
 			return
 		}

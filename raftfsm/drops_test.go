@@ -14,15 +14,15 @@ import (
 	"pgregory.net/rapid"
 )
 
-// heldStore is a file and its messages, which the manifest doesn't list.
-type heldStore struct {
+// modelStore is a file and its messages, which the manifest doesn't list.
+type modelStore struct {
 	segments.FileMeta
-	held map[string][]uint64 // seqs by topic
+	seqs map[string][]uint64 // seqs by topic
 }
 
 // left reports whether the file has a message that no trim point deletes.
-func (s heldStore) left(floors []retention.TrimPoint) bool {
-	for name, seqs := range s.held {
+func (s modelStore) left(floors []retention.TrimPoint) bool {
+	for name, seqs := range s.seqs {
 		gone := uint64(0)
 		for _, f := range floors {
 			if above, subtree := strings.CutSuffix(f.Filter, "**"); f.Filter == name ||
@@ -41,26 +41,26 @@ func (s heldStore) left(floors []retention.TrimPoint) bool {
 var dropTopics = []string{"a", "a/b", "a/b/c", "a/bc", "d/e", "d/f"}
 
 // drawFiles makes ranges of up to 4 stores, or of a segment.
-func drawFiles(t *rapid.T) (m segments.Manifest, stores []heldStore) {
+func drawFiles(t *rapid.T) (m segments.Manifest, stores []modelStore) {
 	hash := byte(0)
 	first := uint64(1)
 	for range rapid.IntRange(1, 3).Draw(t, "ranges") {
 		last := first + rapid.Uint64Range(0, 11).Draw(t, "length")
-		made := make([]heldStore, rapid.IntRange(1, 4).Draw(t, "stores"))
+		made := make([]modelStore, rapid.IntRange(1, 4).Draw(t, "stores"))
 		of := rapid.SliceOfN(rapid.IntRange(0, len(made)-1), len(dropTopics), len(dropTopics)).Draw(t, "store of")
 		slices.Sort(of)
 		for seq := first; seq <= last; seq++ {
 			i := rapid.IntRange(0, len(dropTopics)-1).Draw(t, "topic")
 			name, s := dropTopics[i], &made[of[i]]
-			if s.held == nil {
-				s.held = map[string][]uint64{}
+			if s.seqs == nil {
+				s.seqs = map[string][]uint64{}
 			}
-			s.held[name] = append(s.held[name], seq)
+			s.seqs[name] = append(s.seqs[name], seq)
 			s.Messages++
 		}
 		segment := rapid.IntRange(0, 3).Draw(t, "a segment") == 0
 		for _, s := range made {
-			if s.held == nil {
+			if s.seqs == nil {
 				continue
 			}
 			hash++
@@ -69,14 +69,14 @@ func drawFiles(t *rapid.T) (m segments.Manifest, stores []heldStore) {
 			s.FirstTime = int64(first)
 			s.LastTime = int64(last)
 			s.Bytes = 1000
-			s.Hash, s.Tier, s.Topics = segments.Hash{hash}, 1, uint32(len(s.held))
-			names := slices.SortedFunc(maps.Keys(s.held), topic.Compare)
+			s.Hash, s.Tier, s.Topics = segments.Hash{hash}, 1, uint32(len(s.seqs))
+			names := slices.SortedFunc(maps.Keys(s.seqs), topic.Compare)
 			s.FirstTopic, s.LastTopic = names[0], names[len(names)-1]
 			if segment {
 				s.Tier = 0
 				s.Topics = 1
 				s.Messages = last - first + 1
-				s.held = map[string][]uint64{"a": {last}}
+				s.seqs = map[string][]uint64{"a": {last}}
 				s.FirstTopic, s.LastTopic = "a", "a"
 			}
 			m.Files, stores = append(m.Files, s.FileMeta), append(stores, s)

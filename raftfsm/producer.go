@@ -106,7 +106,7 @@ type producer struct {
 	dropped      int32    // bytes that were cut off the two slices, and that their arrays may still hold
 
 	links [2]link // in the lists of all producers and of the tenant's producers
-	place int32   // in tenant.holders
+	place int32   // in tenant.withOutcomes
 }
 
 // oldestKnown returns the number of the oldest atomic batch that p remembers.

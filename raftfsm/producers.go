@@ -34,7 +34,7 @@ type tenant struct {
 	id               access.ID
 	producers, bytes int
 	active           list
-	holders          ranking[uint32] // slots of the producers with bytes, by the age of their oldest run
+	withOutcomes     ranking[uint32] // slots of the producers with bytes, by the age of their oldest run
 
 	placeByProducers, placeByBytes int32
 }
@@ -120,7 +120,7 @@ func (t *producers) add(p producer) (slot uint32) {
 // tenant finds or adds a tenant.
 func (t *producers) tenant(id access.ID) *tenant {
 	if t.tenants[id] == nil {
-		t.tenants[id] = &tenant{id: id, active: list{none, none, 1}, holders: ranking[uint32]{
+		t.tenants[id] = &tenant{id: id, active: list{none, none, 1}, withOutcomes: ranking[uint32]{
 			before: t.hasOlderRun,
 			place:  func(slot uint32) *int32 { return &t.slots.Edit(slot).place },
 		}}
@@ -196,9 +196,9 @@ func (t *producers) count(slot uint32, before int) {
 	m.bytes += now - before
 	t.byBytes.set(m)
 	if now > 0 {
-		m.holders.set(slot)
+		m.withOutcomes.set(slot)
 	} else {
-		m.holders.remove(slot)
+		m.withOutcomes.remove(slot)
 	}
 }
 
@@ -210,7 +210,7 @@ func (t *producers) enforceLimits(slot uint32, before int, window uint64) {
 	}
 	t.count(slot, before)
 	for t.bytes > t.maxBytes {
-		slot := t.byBytes.first().holders.first()
+		slot := t.byBytes.first().withOutcomes.first()
 		p := t.slots.Edit(slot)
 		before := p.bytes()
 		p.forgetBefore(min(p.oldestRun().end(), p.last))

@@ -64,11 +64,11 @@ func TestShares(t *testing.T) {
 			f.open()
 			f.must(Encode(Genesis{Cluster: testCluster, Settings: Settings{SegmentBytes: 1 << 20, PayloadLimit: 100}}))
 		}
-		type holding struct{ producers, bytes int }
-		holdings := func() (out [tenants]holding) {
+		type footprint struct{ producers, bytes int }
+		footprints := func() (out [tenants]footprint) {
 			for _, slot := range steady.fsm.state.producers.index {
 				p := steady.fsm.state.producers.slots.At(slot)
-				out[p.tenant] = holding{out[p.tenant].producers + 1, out[p.tenant].bytes + p.bytes()}
+				out[p.tenant] = footprint{out[p.tenant].producers + 1, out[p.tenant].bytes + p.bytes()}
 			}
 			return out
 		}
@@ -89,16 +89,16 @@ func TestShares(t *testing.T) {
 					t.Fatal("the snapshot can't be restored")
 				}
 			}
-			before := holdings()
+			before := footprints()
 			for _, f := range both {
 				f.fsm.state.producers.maxProducers = maxProducers
 				f.fsm.state.producers.maxBytes = maxBytes
 				f.must(entry)
 			}
-			var total holding
-			for other, now := range holdings() {
+			var total footprint
+			for other, now := range footprints() {
 				was := before[other]
-				total = holding{total.producers + now.producers, total.bytes + now.bytes}
+				total = footprint{total.producers + now.producers, total.bytes + now.bytes}
 				lostProducer := now.producers < min(was.producers, maxProducers/tenants)
 				lostOutcomes := now.producers == was.producers && was.bytes <= maxBytes/tenants && now.bytes < was.bytes
 				if access.ID(other) != tenant && (lostProducer || lostOutcomes) {

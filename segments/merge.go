@@ -73,11 +73,11 @@ func (h *History) Merge(o MergeOptions) ([]FileMeta, error) {
 	h.merging.Store(o.Job)
 	defer h.merging.Store(0)
 	var err error
-	m.inputs, err = h.holdAll(o.Inputs)
+	m.inputs, err = h.refAll(o.Inputs)
 	if err != nil {
 		return nil, err
 	}
-	defer unholdAll(m.inputs)
+	defer unrefAll(m.inputs)
 	m.groups, err = m.groupInputs()
 	if err != nil {
 		return nil, err

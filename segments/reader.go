@@ -259,7 +259,7 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 	if r.pos < c.End() {
 		before := len(out.Bytes)
 		r.pos = c.Emit(out, r.pos)
-		if !c.Loaded() && r.stall.held <= quickChecks {
+		if !c.Loaded() && r.stall.age <= quickChecks {
 			r.q.Portion = min(2*r.q.Portion, 2*mergedGroupBytes)
 		}
 		return int64(len(out.Bytes)-before) + 1, nil
@@ -281,7 +281,7 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 	if c.Waiting() != nil {
 		return 0, nil
 	}
-	r.stall.held = 0
+	r.stall.age = 0
 	r.stall.again = r.pos < r.loaded || c.End() == end
 	refund := r.pos < r.loaded && c.Goal() <= r.loaded && !r.refunded
 	if refund {

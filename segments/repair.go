@@ -19,10 +19,10 @@ import (
 // scrub would keep a large file on the disk for hours.
 func (h *History) Verify(meta FileMeta, pace func(bytes int64) error) error {
 	f := h.view.Load().local(meta)
-	if f == nil || f.Hold() != nil {
+	if f == nil || f.Ref() != nil {
 		return fmt.Errorf("%w: %s", ErrNotHere, meta.Name())
 	}
-	defer func() { _ = f.Unhold() }() // failing to delete a dropped file is not a sign of damage
+	defer func() { _ = f.Unref() }() // failing to delete a dropped file is not a sign of damage
 	opened, err := files.Verify(h.o.FS, f.Path, f.Meta, func(bytes int64) error {
 		if h.view.Load().local(meta) == nil {
 			return fmt.Errorf("%w: %s", ErrNotHere, meta.Name())

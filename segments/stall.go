@@ -29,7 +29,7 @@ type stall struct {
 	queued  func() bool // see Owner
 	again   bool        // the window is incomplete, or is being used for the second time or more
 	idle    int         // checks since the reader was last used
-	held    int         // checks since its window was loaded
+	age     int         // checks since its window was loaded
 }
 
 func (s *stall) stop() {
@@ -59,16 +59,16 @@ func (r *Reader) checkStall() {
 	s := &r.stall
 	switch {
 	case s.waiting:
-		s.idle, s.held = 0, 0
+		s.idle, s.age = 0, 0
 	case s.queued == nil || !s.queued():
 		s.idle++
-		s.held++
+		s.age++
 	}
-	holdsUp := r.scan != nil && r.scan.HoldsUp()
+	blocksOthers := r.scan != nil && r.scan.BlocksOthers()
 	switch {
 	case !s.armed:
-	case s.idle > idleChecks, holdsUp && (s.held > turnChecks || s.idle > 1 && r.scan.Loaded() && !s.again):
-		if holdsUp && s.held > turnChecks {
+	case s.idle > idleChecks, blocksOthers && (s.age > turnChecks || s.idle > 1 && r.scan.Loaded() && !s.again):
+		if blocksOthers && s.age > turnChecks {
 			r.q.Portion = r.scan.Reserved() / 2
 		}
 		s.armed, release = false, r.detach()
@@ -112,7 +112,7 @@ func (r *Reader) setWaiting(on bool) (granted <-chan struct{}) {
 	}
 	r.stall.waiting = on && granted != nil
 	if !on {
-		r.stall.held = 0
+		r.stall.age = 0
 	}
 	r.watchStall()
 	return granted

@@ -19,12 +19,12 @@ import (
 // An error ends the sequence. It is ErrNotHere, ErrCorrupt, or a disk error.
 func (h *History) Volumes(metas []FileMeta) iter.Seq2[format.TopicVolume, error] {
 	return func(yield func(format.TopicVolume, error) bool) {
-		files, err := h.holdAll(metas)
+		files, err := h.refAll(metas)
 		if err != nil {
 			yield(format.TopicVolume{}, err)
 			return
 		}
-		defer unholdAll(files)
+		defer unrefAll(files)
 		h.topicsOf(files)(yield)
 	}
 }
@@ -157,27 +157,27 @@ func (ls *topicLists) Pop() any {
 	return last
 }
 
-// holdAll returns files of the manifest, and protects them from deletion until unholdAll is called.
-func (h *History) holdAll(metas []FileMeta) (held []*file, err error) {
+// refAll returns files of the manifest, and protects them from deletion until unrefAll is called.
+func (h *History) refAll(metas []FileMeta) (referenced []*file, err error) {
 	v := h.view.Load()
 	for _, m := range metas {
 		i := v.manifest.Index(m)
-		if i < 0 || v.source(i) == nil || v.source(i).Hold() != nil {
-			unholdAll(held)
+		if i < 0 || v.source(i) == nil || v.source(i).Ref() != nil {
+			unrefAll(referenced)
 			return nil, &MissingError{Meta: m, Position: m.First}
 		}
-		held = append(held, v.source(i))
+		referenced = append(referenced, v.source(i))
 	}
-	return held, nil
+	return referenced, nil
 }
 
-func unholdAll(files []*file) {
+func unrefAll(files []*file) {
 	for _, f := range files {
-		_ = f.Unhold() // failing to delete a dropped file doesn't affect the caller's result
+		_ = f.Unref() // failing to delete a dropped file doesn't affect the caller's result
 	}
 }
 
-// readFile opens a held file and passes it to the callback. A corrupt or absent file is marked as damaged.
+// readFile opens a referenced file and passes it to the callback. A corrupt or absent file is marked as damaged.
 func (h *History) readFile(f *file, use func(io.ReaderAt) error) error {
 	handle, err := f.Acquire()
 	if errors.Is(err, fs.ErrNotExist) {

@@ -302,7 +302,7 @@ func TestRetentionKeepsThePosition(t *testing.T) {
 		return errors.Is(err, client.ErrNoMessage)
 	})
 	stop = s.start(s.c, billing(1), copyOrder)
-	if f := s.heldUpBy(""); !f.Gap {
+	if f := s.blockedBy(""); !f.Gap {
 		t.Fatalf("got %v", f)
 	}
 	s.must(stop())

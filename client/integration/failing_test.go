@@ -40,8 +40,8 @@ func (s *shop) groupUntil(what string, done func(client.Group) bool) (g client.G
 	return g
 }
 
-// heldUpBy waits for a failure whose reason contains a text.
-func (s *shop) heldUpBy(reason string) client.Failure {
+// blockedBy waits for a failure whose reason contains a text.
+func (s *shop) blockedBy(reason string) client.Failure {
 	s.t.Helper()
 	has := func(s client.GroupSlot) bool { return s.Failure != nil && strings.Contains(s.Failure.Reason, reason) }
 	g := s.groupUntil("a failure: "+reason, func(g client.Group) bool { return slices.ContainsFunc(g.Slots, has) })
@@ -105,7 +105,7 @@ func misbehave(ctx context.Context, in client.Input) ([]client.Message, error) {
 	return copyOrder(ctx, in)
 }
 
-func TestFailureHoldsUpOnlyItsSlot(t *testing.T) {
+func TestFailureBlocksOnlyItsSlot(t *testing.T) {
 	s := newShop(t)
 	stop, want := s.start(s.c, quiet(16), misbehave), ""
 	for _, kind := range []string{"error", "panic", "invalid", "refused", "returned"} {
@@ -115,7 +115,7 @@ func TestFailureHoldsUpOnlyItsSlot(t *testing.T) {
 		s.put("orders/1", "before")
 		seq := s.put("orders/1", kind)
 		s.put("orders/1", "after")
-		if f := s.heldUpBy(kind); f.Seq != seq || f.Topic != "orders/1" {
+		if f := s.blockedBy(kind); f.Seq != seq || f.Topic != "orders/1" {
 			t.Fatalf("%s at %d: got %+v", kind, seq, f)
 		}
 		s.put("orders/3", "other") // in another slot
@@ -188,7 +188,7 @@ func TestHungBatchIsNarrowed(t *testing.T) {
 			o, ended := quiet(1), make(chan error, 1)
 			o.MaxBatch = 30
 			go func() { ended <- s.c.ConsumeBatches(ctx, o, handle) }()
-			first := s.heldUpBy("a batch of").Seq
+			first := s.blockedBy("a batch of").Seq
 			if named, err := s.c.PreviewSkip(s.ctx, "billing", first); err != nil || named.Part != "" {
 				t.Errorf("a seq must name its message: got %+v, %v", named, err)
 			}
@@ -392,10 +392,10 @@ func TestDeletionFreesASlot(t *testing.T) {
 		return nil
 	}
 	s.start(s.c, o, misbehave)
-	s.heldUpBy("an error")
+	s.blockedBy("an error")
 	s.eraseNow("orders/42")
 	s.put("orders/1", "after")
-	if f := s.heldUpBy("deletion"); strings.Contains(f.Topic+f.Reason, "42") {
+	if f := s.blockedBy("deletion"); strings.Contains(f.Topic+f.Reason, "42") {
 		t.Errorf("got %+v", f)
 	}
 	s.wantPayloads("out", "before")

@@ -77,9 +77,9 @@ func TestSkipOfAnEventNamesAllItsSlots(t *testing.T) {
 	}
 	s.put("orders/1", "error") // this slot doesn't reach the event
 	s.start(s.c, o, misbehave)
-	s.heldUpBy("an error")
+	s.blockedBy("an error")
 	s.eraseNow("orders/*/x")
-	if got, err := s.c.PreviewSkip(s.ctx, "billing", s.heldUpBy("deletion").Seq); err != nil || len(got.Slots) < 2 {
+	if got, err := s.c.PreviewSkip(s.ctx, "billing", s.blockedBy("deletion").Seq); err != nil || len(got.Slots) < 2 {
 		t.Errorf("got %+v, %v", got, err)
 	}
 }

@@ -80,9 +80,10 @@ func TestPythonSoak(t *testing.T) {
 	}
 }
 
-// injectFault injects a fault such as "kill two" until hold returns, and waits until all nodes are ready again.
+// injectFault injects a fault such as "kill two" until the function during returns, and waits until all nodes are ready
+// again.
 func injectFault(ctx context.Context, t *testing.T, cluster *procs.Cluster, rng *rand.Rand, fault string,
-	hold func()) {
+	during func()) {
 	ctx, cancel := context.WithTimeout(ctx, 4*time.Minute)
 	defer cancel()
 	action, target, _ := strings.Cut(fault, " ")
@@ -104,7 +105,7 @@ func injectFault(ctx context.Context, t *testing.T, cluster *procs.Cluster, rng 
 			must.OK(t, n.Signal(syscall.SIGSTOP))
 		}
 	}
-	hold()
+	during()
 	for _, n := range nodes {
 		if action == "pause" {
 			must.OK(t, n.Signal(syscall.SIGCONT))

@@ -323,7 +323,7 @@ func certificates(s *scene) {
 
 // throttling runs up a debt of many minutes with two quotas. The client says so and waits until they are lifted.
 func throttling(s *scene) {
-	const hold = 11 * time.Second // clients leave a node that is silent for 10 s
+	const delay = 11 * time.Second // clients leave a node that is silent for 10 s
 	limit := func(bytes uint64) {
 		quota := admin.Quota{Token: s.tokenName, BytesPerSecond: bytes, ReadBytesPerSecond: bytes}
 		s.admin(func(c *client.Client) error {
@@ -340,8 +340,8 @@ func throttling(s *scene) {
 	s.receive(events, large)
 	s.outage.Store(false) // on a slow machine, the first connection can take long enough to be reported
 	reader.outage.Store(false)
-	unread, held := s.put(s.message("t", "unread")), s.message("t", "held")
-	outcome, since := start(p, held), time.Now()
+	unread, delayed := s.put(s.message("t", "unread")), s.message("t", "held")
+	outcome, since := start(p, delayed), time.Now()
 
 	// Only a limit that the program sets ends the wait. On a slow machine, it can end before the node has answered.
 	var got event
@@ -351,10 +351,10 @@ func throttling(s *scene) {
 	}
 	s.expect(got, event{Kind: overQuota})
 
-	s.quiet(outcome, hold-time.Since(since))
+	s.quiet(outcome, delay-time.Since(since))
 	s.quiet(events, pollEvery)
 	limit(0)
-	last := s.acked(<-outcome, held)
+	last := s.acked(<-outcome, delayed)
 	s.receive(events, unread, last)
 	s.holds(large, unread, last)
 	for who, c := range map[string]*settings{"publisher": s.settings, "subscriber": reader} {

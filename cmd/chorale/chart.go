@@ -57,10 +57,10 @@ func newChartCmd() *cobra.Command {
 		func(ctx context.Context, r *release) error { return r.prepare(ctx, id, dir) })
 	prepare.Flags().StringVar(&id, "id", "", "`name` of the node")
 	prepare.Flags().StringVar(&dir, "data", "/data", "data `directory`")
-	hold := newHookCmd("hold SERVICE", "Wait until the majority can spare this node",
-		func(ctx context.Context, r *release) error { return r.hold(ctx, id) })
-	hold.Flags().StringVar(&id, "id", "", "`name` of the node")
-	cmd.AddCommand(shrink, prepare, hold)
+	preStop := newHookCmd("pre-stop SERVICE", "Wait until the majority can spare this node",
+		func(ctx context.Context, r *release) error { return r.preStop(ctx, id) })
+	preStop.Flags().StringVar(&id, "id", "", "`name` of the node")
+	cmd.AddCommand(shrink, prepare, preStop)
 	return cmd
 }
 
@@ -224,9 +224,9 @@ func (r *release) empty(dir string, redundant bool) (err error) {
 	return err
 }
 
-// hold returns when the node may stop. A StatefulSet replaces a pod even while another one is down, and a disruption
-// budget doesn't prevent that. hold doesn't wait if all pods are being deleted.
-func (r *release) hold(ctx context.Context, id string) error {
+// preStop returns when the node may stop. A StatefulSet replaces a pod even while another one is down, and a disruption
+// budget doesn't prevent that. preStop doesn't wait if all pods are being deleted.
+func (r *release) preStop(ctx context.Context, id string) error {
 	wait.Sleep(ctx, servicePause)
 	led := time.Now()
 	wait.Until(ctx, hookEvery, func() bool {
@@ -238,13 +238,13 @@ func (r *release) hold(ctx context.Context, id string) error {
 			return time.Since(led) > leaderTimeout
 		}
 		led = time.Now()
-		return !worthHolding(id, list)
+		return !worthWaiting(id, list)
 	})
 	return ctx.Err()
 }
 
-// worthHolding reports whether the majority needs a node now, but won't when the other voters are back.
-func worthHolding(id string, list []*api.Member) bool {
+// worthWaiting reports whether the majority needs a node now, but won't when the other voters are back.
+func worthWaiting(id string, list []*api.Member) bool {
 	var own *api.Member
 	voters, answering, healthyOthers := 0, 0, 0
 	wanted := 0 // includes a node that has lost its volume, and doesn't vote again yet

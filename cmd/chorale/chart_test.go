@@ -126,10 +126,10 @@ func TestChartPrepare(t *testing.T) {
 	}
 }
 
-func TestChartHold(t *testing.T) {
+func TestChartPreStop(t *testing.T) {
 	for _, c := range []struct {
 		members, dns string
-		holds        bool
+		waits        bool
 	}{
 		{"c-0 c-1 c-2", "c-ready", false},
 		{"c-0 c-1 c-2:dead", "c-ready", true},
@@ -148,8 +148,8 @@ func TestChartHold(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			err := fakeRelease(&fakeMembers{words: c.members}, c.dns).hold(ctx, "c-0")
-			if errors.Is(err, context.DeadlineExceeded) != c.holds {
+			err := fakeRelease(&fakeMembers{words: c.members}, c.dns).preStop(ctx, "c-0")
+			if errors.Is(err, context.DeadlineExceeded) != c.waits {
 				t.Errorf("%+v: got %v", c, err)
 			}
 		})

@@ -43,8 +43,8 @@ func (t *gcTuner) adjust() {
 		debug.SetGCPercent(next) // stops the world for a moment
 	}
 	const heap = "/memory/classes/heap/"
-	held := readMetric(heap+"objects:bytes") + readMetric(heap+"free:bytes")
-	if t.hasSurplus(time.Now(), readMetric("/gc/heap/goal:bytes"), held) {
+	retained := readMetric(heap+"objects:bytes") + readMetric(heap+"free:bytes")
+	if t.hasSurplus(time.Now(), readMetric("/gc/heap/goal:bytes"), retained) {
 		debug.FreeOSMemory()
 	}
 	runtime.AddCleanup(new(*int), (*gcTuner).adjust, t) // runs after the next collection
@@ -52,12 +52,12 @@ func (t *gcTuner) adjust() {
 
 // hasSurplus reports whether the heap holds clearly more bytes than it has recently needed. The goal is the size at
 // which the next collection must end.
-func (t *gcTuner) hasSurplus(now time.Time, goal, held uint64) bool {
+func (t *gcTuner) hasSurplus(now time.Time, goal, retained uint64) bool {
 	t.needed = max(t.needed, goal, minGarbage)
 	if now.Sub(t.since) < releaseEvery {
 		return false
 	}
-	surplus := held > t.needed+t.needed/8
+	surplus := retained > t.needed+t.needed/8
 	t.since, t.needed = now, goal
 	return surplus
 }

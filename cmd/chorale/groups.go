@@ -328,7 +328,7 @@ func describeSeek(g *api.Group, moves bool, effect *api.PreviewSeekResponse, fil
 		fmt.Fprintf(&b, "%s would go back by %s, handle them again, and publish any outputs again.\n", g.Name,
 			messagesText(effect.Repeated))
 	}
-	if moves && heldUp(g) > 0 {
+	if moves && blockedSlots(g) > 0 {
 		b.WriteString("To pass only what holds it up, use chorale groups skip instead.\n")
 	}
 	if !moves {

@@ -126,7 +126,7 @@ func stateText(g *api.Group) string {
 		}
 		return "stopped: messages are waiting, but no member runs"
 	case api.Group_STUCK:
-		if heldUp(g) > 0 {
+		if blockedSlots(g) > 0 {
 			return "stuck: fix the cause, or run chorale groups skip " + g.Name
 		}
 		return fmt.Sprintf("stuck: %s hasn't moved for %s; check its member",

@@ -286,15 +286,15 @@ func printMembers(w io.Writer, r *api.ListMembersResponse) error {
 			fmt.Fprintf(w, "\n%s %s.\n", m.NodeId, m.Unhealthy)
 		}
 	}
-	switch held := r.FeatureLevel.GetHeld(); {
+	switch reason := r.FeatureLevel.GetWaitReason(); {
 	case len(r.Members) == 0:
 		fmt.Fprintf(w, "\nNode %s doesn't belong to a cluster yet. Run chorale status to see what it is waiting for.\n",
 			r.NodeId)
 	case r.LeaderId == "":
 		fmt.Fprintf(w,
 			"\nNo leader is known: this is only what node %s knows. Run chorale status, which asks all nodes.\n", r.NodeId)
-	case held != "":
-		fmt.Fprintf(w, "\nThe cluster uses feature level %d: %s.\n", r.FeatureLevel.InUse, held)
+	case reason != "":
+		fmt.Fprintf(w, "\nThe cluster uses feature level %d: %s.\n", r.FeatureLevel.InUse, reason)
 	}
 	return nil
 }

@@ -133,7 +133,7 @@ func (o *objectsCmd) print(w io.Writer, r *api.CheckObjectsResponse) error {
 	}
 	for _, p := range r.Pins {
 		fmt.Fprintf(t, "pin\t%s, %s for %q, since %s\n",
-			p.Name, cli.Plural(p.Objects, "object"), p.Holder, localTime(p.PinTime.AsTime()))
+			p.Name, cli.Plural(p.Objects, "object"), p.PinnedBy, localTime(p.PinTime.AsTime()))
 	}
 	if r.Fenced {
 		fmt.Fprintln(t, "fenced\tthis cluster may be a copy, and deletes no objects: see --claim in the help")

@@ -21,9 +21,9 @@ func TestGCPercent(t *testing.T) {
 func TestSurplus(t *testing.T) {
 	now := time.Unix(0, 0)
 	tuner := gcTuner{since: now}
-	releases := func(heldMiB uint64, goalsMiB ...uint64) (n int) {
+	releases := func(retainedMiB uint64, goalsMiB ...uint64) (n int) {
 		for _, goal := range goalsMiB {
-			if now = now.Add(releaseEvery / 4); tuner.hasSurplus(now, goal<<20, heldMiB<<20) {
+			if now = now.Add(releaseEvery / 4); tuner.hasSurplus(now, goal<<20, retainedMiB<<20) {
 				n++
 			}
 		}

@@ -94,8 +94,8 @@ func skippedText(s *api.SkipResponse) string {
 	return text
 }
 
-// heldUp counts the slots that have a failure.
-func heldUp(g *api.Group) (slots int) {
+// blockedSlots counts the slots that have a failure.
+func blockedSlots(g *api.Group) (slots int) {
 	for _, s := range g.Slots {
 		if s.Failure != nil {
 			slots++
@@ -121,7 +121,7 @@ func printBlockers(t io.Writer, g *api.Group) {
 		if f.Reason != "" {
 			what += ": " + f.Reason
 		}
-		fmt.Fprintf(t, "held up\tslot %d, for %s, by %s\n", i, roughly(time.Since(f.Since.AsTime())), what)
+		fmt.Fprintf(t, "blocked\tslot %d, for %s, by %s\n", i, roughly(time.Since(f.Since.AsTime())), what)
 	}
 	if n := len(g.Skips); n > 0 {
 		fmt.Fprintf(t, "skips\t%d, most recently %s\n", n, skippedText(&api.SkipResponse{Skip: g.Skips[n-1]}))

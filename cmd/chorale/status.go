@@ -407,8 +407,8 @@ func printCluster(w io.Writer, nodes []cli.NodeStatus, leader string) {
 			fmt.Fprintln(t, "\trecord-publisher on")
 		}
 	}
-	if held := s.FeatureLevel.GetHeld(); held != "" {
-		fmt.Fprintf(t, "feature level\t%d: %s\n", s.FeatureLevel.InUse, held)
+	if reason := s.FeatureLevel.GetWaitReason(); reason != "" {
+		fmt.Fprintf(t, "feature level\t%d: %s\n", s.FeatureLevel.InUse, reason)
 	}
 	printObjectStore(t, nodes)
 	t.Flush()

@@ -21,9 +21,9 @@ groups:
           summary: "{{ $labels.job }} stops if one more node fails."
           description: chorale status says which node to start, remove or add. See /usr/share/doc/chorale/docs/how-to/runbooks/lost-node.md.
 
-      - alert: ChoralePublishingHeldUp
+      - alert: ChoraleWriteStall
         # last_over_time bridges elections, and the pauses of publishers that give up and start again.
-        expr: max by (job, kind) (last_over_time(chorale_problem{kind=~"held_.*"}[1m]))
+        expr: max by (job, kind) (last_over_time(chorale_problem{kind=~"write_stall_.*"}[1m]))
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -42,7 +42,7 @@ groups:
         # All kinds that have no alert of their own. The node chooses the severity.
         expr: |
           max by (job, kind, severity) (chorale_problem{severity!="note",
-            kind!~"held_.*|no_majority|no_spare_voter|refused|compaction_behind|topic_limit",
+            kind!~"write_stall_.*|no_majority|no_spare_voter|refused|compaction_behind|topic_limit",
             kind!~"not_ready|disk_full|disk_slow|files_damaged|object_store|clock_wrong|mqtt_drops"})
         for: 15m
         annotations:
@@ -105,7 +105,7 @@ groups:
       - alert: ChoraleGroupStuck
         expr: |
           max by (job, group) (last_over_time(chorale_group_stalled_seconds[1m])) > 60
-            or max by (job, group) (min_over_time(chorale_group_held_up_slots[1m])) > 0
+            or max by (job, group) (min_over_time(chorale_group_blocked_slots[1m])) > 0
         for: 1m
         labels: {severity: critical}
         annotations:

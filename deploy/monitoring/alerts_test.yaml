@@ -35,17 +35,17 @@ tests:
   - name: problems
     interval: 15s
     input_series:
-      - {series: 'chorale_problem{job="brief",kind="held_without_progress",severity="critical"}', values: _x72 1 1 stale}
+      - {series: 'chorale_problem{job="brief",kind="write_stall_no_progress",severity="critical"}', values: _x72 1 1 stale}
       - {series: 'chorale_problem{job="brief",kind="member_down",severity="warning"}', values: _x60 1x20}
-      - {series: 'chorale_problem{job="held",instance="a",kind="held_by_files",severity="critical"}', values: 1x74 stale}
-      - {series: 'chorale_problem{job="held",instance="b",kind="held_by_files",severity="critical"}', values: _x77 1x3}
+      - {series: 'chorale_problem{job="stalled",instance="a",kind="write_stall_files",severity="critical"}', values: 1x74 stale}
+      - {series: 'chorale_problem{job="stalled",instance="b",kind="write_stall_files",severity="critical"}', values: _x77 1x3}
       - {series: 'chorale_problem{job="refused",kind="refused",severity="critical"}', values: 1x80}
       - {series: 'chorale_problem{job="scaled-down",kind="member_down",severity="warning"}', values: 1x80}
     promql_expr_test:
       - expr: count by (alertname, job, kind, severity) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples:
-          - {value: 1, labels: '{alertname="ChoralePublishingHeldUp",job="held",kind="held_by_files",severity="critical"}'}
+          - {value: 1, labels: '{alertname="ChoraleWriteStall",job="stalled",kind="write_stall_files",severity="critical"}'}
           - {value: 1, labels: '{alertname="ChoraleNodeRefused",job="refused",severity="critical"}'}
           - {value: 1, labels: '{alertname="ChoraleProblem",job="scaled-down",kind="member_down",severity="warning"}'}
 
@@ -162,14 +162,14 @@ tests:
       - {series: 'chorale_upgrade_pending{job="same",instance="a"}', values: 0x300}
       - {series: 'chorale_build_info{job="mixed",instance="a",version="1"}', values: 1x300}
       - {series: 'chorale_build_info{job="mixed",instance="b",version="2"}', values: 1x300}
-      - {series: 'chorale_upgrade_pending{job="held",instance="a"}', values: 1x300}
+      - {series: 'chorale_upgrade_pending{job="stalled",instance="a"}', values: 1x300}
     promql_expr_test:
       - expr: *firing
         eval_time: 25h
         exp_samples:
           - {value: 1, labels: '{alertname="ChoraleDiskFillsUp",job="filling"}'}
           - {value: 1, labels: '{alertname="ChoraleUpgradeUnfinished",job="mixed"}'}
-          - {value: 1, labels: '{alertname="ChoraleUpgradeUnfinished",job="held"}'}
+          - {value: 1, labels: '{alertname="ChoraleUpgradeUnfinished",job="stalled"}'}
 
   - name: consumer groups
     interval: 1m
@@ -177,7 +177,7 @@ tests:
       - {series: 'chorale_group_lag_seconds{job="c",group="slow-message"}', values: 0x18 70 0}
       - {series: 'chorale_group_stalled_seconds{job="c",group="slow-message"}', values: 0x18 70 0}
       - {series: 'chorale_group_lag_seconds{job="c",group="hung"}', values: 400+60x20}
-      - {series: 'chorale_group_held_up_slots{job="c",group="held"}', values: 1x20}
+      - {series: 'chorale_group_blocked_slots{job="c",group="blocked"}', values: 1x20}
       - {series: 'chorale_group_stalled_seconds{job="c",group="hung"}', values: 400+60x20}
       - {series: 'chorale_group_stopped{job="c",group="restart"}', values: 0x15 1x5}
       - {series: 'chorale_group_lag_seconds{job="c",group="replay"}', values: 0x10 90000x10}
@@ -198,7 +198,7 @@ tests:
       - expr: &groups count by (alertname, job, group) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples:
-          - {value: 1, labels: '{alertname="ChoraleGroupStuck",job="c",group="held"}'}
+          - {value: 1, labels: '{alertname="ChoraleGroupStuck",job="c",group="blocked"}'}
           - {value: 1, labels: '{alertname="ChoraleGroupStuck",job="c",group="hung"}'}
           - {value: 1, labels: '{alertname="ChoraleGroupBehind",job="c",group="slow"}'}
           - {value: 1, labels: '{alertname="ChoraleGroupDeadLetters",job="c",group="slow"}'}

@@ -92,13 +92,13 @@ func fill(filters []string, level string) (filled []string) {
 	return filled
 }
 
-// heldBy returns the token that a certificate's holder gets. The name must be a validCommonName.
-func (t *Token) heldBy(name string) *Token {
+// forName returns the token that a certificate's holder gets. The name must be a validCommonName.
+func (t *Token) forName(name string) *Token {
 	if t == nil || !t.isFleet() {
 		return t
 	}
 	own := *t
-	own.holder = name
+	own.commonName = name
 	own.Rights = Rights{Publish: fill(t.Publish, levelOf(name)), Subscribe: fill(t.Subscribe, levelOf(name))}
 	if own.compile() != nil {
 		return nil
@@ -122,8 +122,8 @@ func (p *Policy) forCertificate(name string) *Token {
 	return nil
 }
 
-// Holder returns the name in the caller's certificate if the token is a fleet's, and otherwise "".
-func (t *Token) Holder() string { return t.holder }
+// CommonName returns the name in the caller's certificate if the token is a fleet's, and otherwise "".
+func (t *Token) CommonName() string { return t.commonName }
 
 // Identity tells callers apart. All certificates of a fleet have the same ID, so whatever belongs to one caller must
 // use the identity instead. It is a valid level of a topic, such as "7" or "7.sensor-12". A person's identity
@@ -133,10 +133,10 @@ func (t *Token) Identity() string {
 		return t.person.identity
 	}
 	id := strconv.FormatUint(uint64(t.ID), 10)
-	if t.holder == "" {
+	if t.commonName == "" {
 		return id
 	}
-	return id + "." + levelOf(t.holder)
+	return id + "." + levelOf(t.commonName)
 }
 
 // Oversees returns a function that reports whether a token may see the connections of an Identity. It sees its own and

@@ -115,7 +115,7 @@ func TestHostileNames(t *testing.T) {
 			t.Errorf("%q has the rights %v", name, token.Rights)
 		}
 		if strings.ContainsFunc(c.Hash, func(r rune) bool { return r <= ' ' || r > '~' }) ||
-			p.ByCredential(c).Holder() != name || !p.Remains(c) || p.Remains(Credential{2, c.Hash}) {
+			p.ByCredential(c).CommonName() != name || !p.Remains(c) || p.Remains(Credential{2, c.Hash}) {
 			t.Errorf("%q has the credential %q", name, c.Hash)
 		}
 		for _, key := range []string{"level " + level, "identity " + token.Identity(), token.Publisher()} {

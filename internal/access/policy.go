@@ -85,11 +85,11 @@ func (t *Token) Credential() Credential {
 	if t.person != nil {
 		return Credential{t.ID, t.person.credential}
 	}
-	return Credential{t.ID, cmp.Or(url.QueryEscape(t.holder), t.Hash)}
+	return Credential{t.ID, cmp.Or(url.QueryEscape(t.commonName), t.Hash)}
 }
 
-// holder returns the name of the certificate in a fleet's credential.
-func (c Credential) holder() string {
+// commonName returns the name of the certificate in a fleet's credential.
+func (c Credential) commonName() string {
 	name, _ := url.QueryUnescape(c.Hash) // "" after an error, which no certificate with rights has
 	return name
 }
@@ -104,14 +104,14 @@ func (p *Policy) ByCredential(c Credential) *Token {
 		joined, _ := join(p.personOf(c)) // nil after an error
 		return joined
 	}
-	return t.heldBy(c.holder())
+	return t.forName(c.commonName())
 }
 
 // Accepts reports whether ByCredential would return a token. It is cheaper.
 func (p *Policy) Accepts(c Credential) bool {
 	t := p.ByID(c.ID)
 	if t != nil && t.isFleet() { // a newer token may have taken the certificate out of the fleet
-		return p.forCertificate(c.holder()) == t
+		return p.forCertificate(c.commonName()) == t
 	}
 	if t != nil && t.Group != "" {
 		_, tokens := p.personOf(c)
@@ -126,7 +126,7 @@ func (p *Policy) BySecret(secret string) *Token { return p.byHash[HashSecret(sec
 
 // ByCertificate returns the token for a client certificate, or nil.
 func (p *Policy) ByCertificate(commonName string) *Token {
-	return p.forCertificate(commonName).heldBy(commonName)
+	return p.forCertificate(commonName).forName(commonName)
 }
 
 // Tokens returns the tokens that the given token may see, oldest first. A token sees itself and its descendants, and an

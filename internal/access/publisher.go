@@ -11,8 +11,8 @@ func (t *Token) Publisher() string {
 		return "root"
 	case t.person != nil: // its tokens change with its groups
 		return "oidc:" + t.Subject()
-	case t.holder != "":
-		return fmt.Sprintf("fleet:%d:%s", t.ID, t.holder)
+	case t.commonName != "":
+		return fmt.Sprintf("fleet:%d:%s", t.ID, t.commonName)
 	}
 	return fmt.Sprintf("token:%d:%s", t.ID, t.Name)
 }

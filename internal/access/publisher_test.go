@@ -11,7 +11,7 @@ func TestPublisher(t *testing.T) {
 	for want, token := range map[string]*Token{
 		"root":              Root,
 		"token:7:root":      {ID: 7, Name: "root"},
-		"fleet:9:sensor-12": (&Token{ID: 9, Name: "sensor-*"}).heldBy("sensor-12"),
+		"fleet:9:sensor-12": (&Token{ID: 9, Name: "sensor-*"}).forName("sensor-12"),
 		"oidc:a:b":          person,
 	} {
 		if got := token.Publisher(); got != want {

@@ -68,9 +68,9 @@ type Token struct {
 	// only tighten the quota.
 	QuotaOwner ID `json:"quota_owner,omitzero"`
 
-	publish *topic.Filters // nil if the token may publish nowhere
-	holder  string         // see Holder
-	person  *person        // nil unless the token is a person's
+	publish    *topic.Filters // nil if the token may publish nowhere
+	commonName string         // see CommonName
+	person     *person        // nil unless the token is a person's
 }
 
 // Root has all rights and is the ancestor of all tokens. Nodes act as Root.

@@ -15,12 +15,12 @@ const (
 // Reserve returns n loopback addresses with consecutive free ports. On Linux, the ports stay reserved until you call
 // release, even while no node listens on them. No other call to Reserve, in any process, gets a reserved port.
 func Reserve(n int) (addrs []string, release func(), err error) {
-	var held []func()
+	var reserved []func()
 	release = func() {
-		for _, free := range held {
+		for _, free := range reserved {
 			free()
 		}
-		held = nil
+		reserved = nil
 	}
 	const ports = lastPort - firstPort + 1
 	start := rand.IntN(ports)
@@ -36,7 +36,7 @@ func Reserve(n int) (addrs []string, release func(), err error) {
 			addrs = nil
 		}
 		if err == nil {
-			held = append(held, free)
+			reserved = append(reserved, free)
 			addrs = append(addrs, fmt.Sprintf("127.0.0.1:%d", port))
 		}
 	}

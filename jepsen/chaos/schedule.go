@@ -94,7 +94,7 @@ func (r *run) inject(stopCtx context.Context, f *faults.Fault, e scenario.Event)
 				done.NoEffect = true
 				done.IdleHook = errors.Is(why, testbed.ErrIdleHook)
 			},
-			Hold: func() error {
+			Wait: func() error {
 				if wait.Sleep(stopCtx, e.For) && e.Progress {
 					return r.traffic.Probe(ctx)
 				}

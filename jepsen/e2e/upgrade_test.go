@@ -134,7 +134,7 @@ func (c *cluster) levelWaits(upgraded []*procs.Node, want string) {
 	c.t.Helper()
 	c.eventually("reason of the feature level", func(context.Context) error {
 		leader := c.leader()
-		if got := c.featureLevel(leader).GetHeld(); slices.Contains(upgraded, leader) && !strings.Contains(got, want) {
+		if got := c.featureLevel(leader).GetWaitReason(); slices.Contains(upgraded, leader) && !strings.Contains(got, want) {
 			return fmt.Errorf("got %q from %s, want %q", got, leader.Name, want)
 		}
 		return nil

@@ -46,17 +46,17 @@ const (
 type result struct {
 	Name                                  string
 	Connections, Requests, Sent, Received int64
-	// Ended counts the connections that ended before the siege did, and Held is the time for which all
+	// Ended counts the connections that ended before the siege did, and Lifetime is the time for which all
 	// connections were open.
-	Ended int64
-	Held  time.Duration
+	Ended    int64
+	Lifetime time.Duration
 }
 
 func printAttacks(results []*result) {
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "attack\tconnections\tended\tmean life\trequests\tMiB sent\tMiB received")
 	for _, r := range results {
-		life := (r.Held / time.Duration(max(r.Connections, 1))).Round(time.Millisecond)
+		life := (r.Lifetime / time.Duration(max(r.Connections, 1))).Round(time.Millisecond)
 		fmt.Fprintf(w, "%s\t%d\t%d\t%v\t%d\t%d\t%d\n",
 			r.Name, r.Connections, r.Ended, life, r.Requests, r.Sent>>20, r.Received>>20)
 	}
@@ -130,7 +130,7 @@ func (a maneuver) once(ctx context.Context, source net.IP, node ports, r *result
 	if stop() {
 		atomic.AddInt64(&r.Ended, 1)
 	}
-	atomic.AddInt64((*int64)(&r.Held), int64(time.Since(start)))
+	atomic.AddInt64((*int64)(&r.Lifetime), int64(time.Since(start)))
 }
 
 // line is an attacker's connection. After its first error, all methods do nothing and return false.

@@ -108,9 +108,9 @@ type machine struct {
 	copied bool
 	// incarnation counts the disks that the machine has had. If it is above 1, the node joins an existing cluster.
 	incarnation atomic.Int64
-	// leaving is true while an operator removes the node, which is then allowed to exit. The held flag is true while the
-	// operator replaces the disk. Only the operator may boot the machine during that time.
-	leaving, held atomic.Bool
+	// leaving is true while an operator removes the node, which is then allowed to exit. The keptDown flag is true while
+	// the operator replaces the disk. Only the operator may boot the machine during that time.
+	leaving, keptDown atomic.Bool
 	// excused is true after an injected disk fault, which allows the node to exit with an error. The flag is never
 	// cleared, because the node may notice the damage much later.
 	excused atomic.Bool
@@ -332,7 +332,7 @@ func (c *cluster) logger(node string) hclog.Logger {
 func (m *machine) start() {
 	m.starting <- struct{}{}
 	defer func() { <-m.starting }()
-	if !m.held.Load() && m.process() == nil {
+	if !m.keptDown.Load() && m.process() == nil {
 		m.bootNow()
 	}
 }

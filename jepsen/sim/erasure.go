@@ -282,7 +282,7 @@ func (w *erasureWatch) follow(p *process, e raftfsm.Erasures) {
 // searchAll searches the object store and the disks of the members for markers.
 func (c *cluster) searchAll(when string, markers []marker) {
 	for _, m := range c.machines {
-		if !m.leaving.Load() && !m.held.Load() { // the disk of a removed node is the operator's problem
+		if !m.leaving.Load() && !m.keptDown.Load() { // the disk of a removed node is the operator's problem
 			c.search(m.name, m.disk, when, markers)
 		}
 	}

@@ -138,7 +138,7 @@ func (o *operator) loseDisk(m *machine) {
 
 // wipe restarts a machine with an empty disk, and waits until it votes.
 func (o *operator) wipe(m *machine) {
-	m.held.Store(true)
+	m.keptDown.Store(true)
 	m.starting <- struct{}{}
 	incarnation := members.Incarnation(m.incarnation.Add(1))
 	m.crash(true)
@@ -146,7 +146,7 @@ func (o *operator) wipe(m *machine) {
 	// Install the newest version, because the feature level may rise before the node is a member again.
 	m.features.Store(uint32(m.c.plan.latest))
 	m.bootNow()
-	m.held.Store(false)
+	m.keptDown.Store(false)
 	<-m.starting
 	if o.c.storming() && o.rng.IntN(3) == 0 {
 		o.interruptJoin(m)

@@ -291,7 +291,7 @@ func (s *subscriber) session(ctx context.Context, length time.Duration, untilTip
 
 // read calls Next and NextBatch in a random mix and adds the messages to s.kept. It may stop early.
 func (s *subscriber) read(ctx context.Context, sub *client.Subscription) (err error) {
-	var held []*client.Batch
+	var unreleased []*client.Batch
 	batches := s.rng.IntN(4) // how many of every four reads use NextBatch
 	for left := pick(s.rng, 1, 10, 100, math.MaxInt); left > 0 && ctx.Err() == nil; left-- {
 		if s.rng.IntN(4) >= batches {
@@ -305,14 +305,14 @@ func (s *subscriber) read(ctx context.Context, sub *client.Subscription) (err er
 				for d := range b.All() {
 					s.kept = append(s.kept, d.Clone())
 				}
-				held = append(held, b)
+				unreleased = append(unreleased, b)
 			}
 		}
 		if err != nil {
 			return err
 		}
-		if i := s.rng.IntN(len(held) + 1); i < len(held) {
-			held[i].Release() // some batches are released twice, and some are never released
+		if i := s.rng.IntN(len(unreleased) + 1); i < len(unreleased) {
+			unreleased[i].Release() // some batches are released twice, and some are never released
 		}
 		s.c.lagging(sub.Position().Seq())
 		if s.slow > 0 {

@@ -65,10 +65,10 @@ type HealthRequest struct {
 	ListingIndex uint64            `json:",omitzero"`
 	// Due is an index that was committed some seconds ago. A node that hasn't applied it lags.
 	Due uint64
-	// The remaining fields let every node report the health of the cluster. HeldKind and HeldText say why the leader
-	// takes no messages, or are "".
-	Quorum             Quorum
-	HeldKind, HeldText string `json:",omitempty"`
+	// The remaining fields let every node report the health of the cluster. WriteStallKind and WriteStallText say why the
+	// leader takes no messages, or are "".
+	Quorum                         Quorum
+	WriteStallKind, WriteStallText string `json:",omitempty"`
 }
 
 // NewClock returns a Clock that starts at the local wall-clock time. It is adjusted when this node

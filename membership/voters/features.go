@@ -47,16 +47,16 @@ func (vs *Voters) raiseFeatures(ctx context.Context, running map[raft.ServerID]b
 	return err
 }
 
-// FeaturesHeld explains why the cluster can't move to the leader's highest feature level yet. It returns "" if there is
-// no blocker, or if this node isn't the leader.
-func (vs *Voters) FeaturesHeld() string {
+// FeaturesWaitReason explains why the cluster can't move to the leader's highest feature level yet. It returns "" if
+// there is no blocker, or if this node isn't the leader.
+func (vs *Voters) FeaturesWaitReason() string {
 	if vs.View().Features >= vs.Features || vs.Raft.CheckLeader() != nil {
 		return ""
 	}
-	return vs.view().featuresHeld()
+	return vs.view().featuresWaitReason()
 }
 
-func (v view) featuresHeld() string {
+func (v view) featuresWaitReason() string {
 	var out []string
 	for _, s := range v.servers {
 		switch n := v.reports[s.ID]; {

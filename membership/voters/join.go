@@ -205,7 +205,7 @@ func (vs *Voters) checkCopy(ctx context.Context, q JoinRequest, m members.Member
 	}
 	had := vs.Reports()[q.ID].appliedBefore(q)
 	if q.HasData {
-		had = max(had, vs.Raft.Held(m.Run))
+		had = max(had, vs.Raft.StoredIndex(m.Run))
 	}
 	if q.LogEnd < had {
 		return copied(q.ID,

@@ -23,7 +23,7 @@ type delayed struct {
 }
 
 func (d *delayed) Servers() []raft.Server                   { return nil }
-func (d *delayed) Held(members.Run) uint64                  { return 0 }
+func (d *delayed) StoredIndex(members.Run) uint64           { return 0 }
 func (d *delayed) CheckLeader() error                       { return nil }
 func (d *delayed) ConfirmLeader(context.Context) error      { return nil }
 func (d *delayed) View() raftfsm.View                       { return raftfsm.View{} }

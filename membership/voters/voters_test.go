@@ -122,7 +122,7 @@ func decide(t *testing.T, d *datadriven.TestData) string {
 			running[id] = running[id] || n.Fresh(v.now)
 		}
 		next, due := v.nextFeatures(running)
-		fmt.Fprintf(&b, "due %v, level %d; held: %s\n", due, next, v.featuresHeld())
+		fmt.Fprintf(&b, "due %v, level %d; wait reason: %s\n", due, next, v.featuresWaitReason())
 	case "successor":
 		s, err := v.successor("")
 		fmt.Fprintf(&b, "best: %s %v\n", s.ID, err)

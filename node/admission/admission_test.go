@@ -171,7 +171,7 @@ func TestLongReadsDontStarve(t *testing.T) {
 	})
 }
 
-func TestBlockedTasksHoldUpNobody(t *testing.T) {
+func TestBlockedTasksDelayNobody(t *testing.T) {
 	onMachine(t, 2, func(m *machine) {
 		for range 100 {
 			m.tasks.Go(func() {

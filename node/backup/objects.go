@@ -80,7 +80,7 @@ func (x *takeRun) choosePin() {
 }
 
 func (x *takeRun) pin(saved *raftfsm.Saved) fence.Pin {
-	p := fence.Pin{Name: x.pinName, Holder: "the backup at " + x.Place, Time: time.Now().UTC(), Erasure: saved.Erased()}
+	p := fence.Pin{Name: x.pinName, PinnedBy: "the backup at " + x.Place, Time: time.Now().UTC(), Erasure: saved.Erased()}
 	for _, o := range saved.Manifest.Bucket.Objects {
 		p.Keys = append(p.Keys, o.Key)
 	}

@@ -79,7 +79,7 @@ func TestFencedBackupUnpinsNothing(t *testing.T) {
 		if _, err := take.Run(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if pins, err := fence.Pins(t.Context(), client); err != nil || len(fence.Held(pins)) != wantPinned {
+		if pins, err := fence.Pins(t.Context(), client); err != nil || len(fence.PinnedKeys(pins)) != wantPinned {
 			t.Fatalf("got the pins %v, %v; want %d pinned objects", pins, err, wantPinned)
 		}
 	}

@@ -30,7 +30,7 @@ const (
 // Options configure a Node.
 type Options struct {
 	ID raft.ServerID
-	// Run identifies this start of the node; see Node.Held. It can be 0 in tests.
+	// Run identifies this start of the node; see Node.StoredIndex. It can be 0 in tests.
 	Run members.Run
 	// Config is usually DefaultConfig(). LocalID and Logger are replaced.
 	Config    *raft.Config
@@ -76,7 +76,7 @@ type Node struct {
 
 	fsm        *stateMachine
 	transport  *raftTransport
-	logs       *holdingLog
+	logs       *retainingLog
 	committer  *committer
 	leadership *leadership
 	changes    changes
@@ -103,10 +103,10 @@ func New(o Options) *Node {
 	}
 	n.fsm.gate.stopping = o.Stopping
 	n.transport = newRaftTransport(provingTransport{o.Transport, n})
-	n.logs = &holdingLog{
+	n.logs = &retainingLog{
 		LogStore:   o.Logs,
 		needed:     func() []uint64 { return n.transport.places.needed(n.transport.term.Load()) },
-		limit:      n.holdLimit,
+		limit:      n.retainLimit,
 		truncating: disk.NewIOLock(),
 	}
 	n.transport.signAs(o.ID, o.Run)

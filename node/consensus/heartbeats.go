@@ -105,7 +105,7 @@ func (in inbox) pass(call raft.RPC) {
 	if q, ok := call.Command.(*raft.AppendEntriesRequest); ok && q.LeaderCommitIndex > 0 {
 		// Heartbeats have no commit index.
 		in.leaderCommit.note(q) // only one goroutine gets here
-		in.holdings.record(q.RPCHeader, q.LeaderCommitIndex)
+		in.storedIndexes.record(q.RPCHeader, q.LeaderCommitIndex)
 		if verified := q.PrevLogEntry + uint64(len(q.Entries)); q.LeaderCommitIndex > verified {
 			limited := *q
 			limited.LeaderCommitIndex = verified

@@ -11,12 +11,12 @@ import (
 )
 
 const (
-	// For a follower that is catching up, the log keeps up to heldSnapshots times Options.SnapshotBytes.
-	heldSnapshots = 16
-	// holdTime is how long a follower keeps its place in the log without accepting anything. It equals the timeout of
+	// For a follower that is catching up, the log keeps up to retainedSnapshots times Options.SnapshotBytes.
+	retainedSnapshots = 16
+	// retainTime is how long a follower keeps its place in the log without accepting anything. It equals the timeout of
 	// calls to followers.
-	holdTime = 30 * time.Second
-	// markBytes is how precisely holdingLog knows the size of its entries.
+	retainTime = 30 * time.Second
+	// markBytes is how precisely retainingLog knows the size of its entries.
 	markBytes = 1 << 20
 )
 
@@ -66,17 +66,17 @@ func (p *places) needed(term uint64) (indexes []uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, x := range p.of {
-		if x.term >= term && (x.installing || time.Since(x.at) < holdTime) {
+		if x.term >= term && (x.installing || time.Since(x.at) < retainTime) {
 			indexes = append(indexes, x.index)
 		}
 	}
 	return indexes
 }
 
-// holdingLog delays the truncation of a leader's log for followers that are catching up. Under full load, a leader
+// retainingLog delays the truncation of a leader's log for followers that are catching up. Under full load, a leader
 // takes a snapshot every few seconds. A follower that needs longer to install one would otherwise find the next entries
 // deleted, and need another snapshot, again and again. It is safe for concurrent use.
-type holdingLog struct {
+type retainingLog struct {
 	raft.LogStore
 	needed func() []uint64 // see places.needed
 	limit  func() int64    // how many bytes may be kept for a follower
@@ -95,9 +95,10 @@ type mark struct {
 	written int64
 }
 
-// holdLimit returns how many bytes the log may keep for a follower. They never exceed half of the remaining free space.
-func (n *Node) holdLimit() int64 {
-	switch space, limit := n.options.Space(), heldSnapshots*n.options.SnapshotBytes; {
+// retainLimit returns how many bytes the log may keep for a follower. They never exceed half of the remaining free
+// space.
+func (n *Node) retainLimit() int64 {
+	switch space, limit := n.options.Space(), retainedSnapshots*n.options.SnapshotBytes; {
 	case space.Low:
 		return 0
 	case space.Total > 0:
@@ -108,13 +109,13 @@ func (n *Node) holdLimit() int64 {
 }
 
 // IsMonotonic implements raft.MonotonicLogStore.
-func (l *holdingLog) IsMonotonic() bool {
+func (l *retainingLog) IsMonotonic() bool {
 	m, ok := l.LogStore.(raft.MonotonicLogStore)
 	return ok && m.IsMonotonic()
 }
 
 // StoreLogs implements raft.LogStore.
-func (l *holdingLog) StoreLogs(entries []*raft.Log) error {
+func (l *retainingLog) StoreLogs(entries []*raft.Log) error {
 	l.mu.Lock()
 	if n := len(l.marks); n == 0 || l.written-l.marks[n-1].written >= markBytes {
 		l.marks = append(l.marks, mark{entries[0].Index, l.written})
@@ -127,7 +128,7 @@ func (l *holdingLog) StoreLogs(entries []*raft.Log) error {
 }
 
 // bytesFrom returns the size of the log from an entry to the end. It omits entries from before the node started.
-func (l *holdingLog) bytesFrom(index uint64) int64 {
+func (l *retainingLog) bytesFrom(index uint64) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, m := range slices.Backward(l.marks) {
@@ -140,14 +141,14 @@ func (l *holdingLog) bytesFrom(index uint64) int64 {
 
 // DeleteRange implements raft.LogStore. It leaves the entries that a follower needs, until release deletes them. A
 // leader only deletes entries that are in its snapshot, and other nodes have no followers.
-func (l *holdingLog) DeleteRange(first, last uint64) error {
+func (l *retainingLog) DeleteRange(first, last uint64) error {
 	l.truncating.Lock()
 	defer l.truncating.Unlock()
 	return l.truncate(first, last)
 }
 
 // release deletes the entries that DeleteRange has left, if no follower needs them any more or they exceed the limit.
-func (l *holdingLog) release() error {
+func (l *retainingLog) release() error {
 	l.truncating.Lock()
 	defer l.truncating.Unlock()
 	if l.delayed == 0 {
@@ -161,7 +162,7 @@ func (l *holdingLog) release() error {
 }
 
 // truncate implements DeleteRange. The caller holds l.truncating.
-func (l *holdingLog) truncate(first, last uint64) error {
+func (l *retainingLog) truncate(first, last uint64) error {
 	end := last + 1 // the first entry that stays
 	limit := l.limit()
 	for _, index := range l.needed() {

@@ -10,7 +10,7 @@ import (
 var (
 	// ErrNeedsEntry means that a purge can't continue until this node has applied another entry. A barrier will do.
 	ErrNeedsEntry = errors.New("waiting for the next entry of the log")
-	errHeld       = errors.New("a follower that is catching up still needs the old log")
+	errRetained   = errors.New("a follower that is catching up still needs the old log")
 )
 
 // A Purge removes the entries up to an index from this node's disk, and the snapshots that end before it. It is not
@@ -53,7 +53,7 @@ func (p *Purge) Continue() error {
 	}
 	first, err := o.Logs.FirstIndex()
 	if err == nil && first > 0 && first <= p.last {
-		return errHeld
+		return errRetained
 	}
 	return err
 }

@@ -63,15 +63,15 @@ type raftTransport struct {
 	// progress. Writes of Raft's internal entries are not recorded here.
 	newest atomic.Pointer[logWrite]
 
-	// places says how far the followers have come; see holdingLog.
+	// places says how far the followers have come; see retainingLog.
 	places places
 	// replicates reports whether this node leads in a term, and has the given follower. See awaitFollower.
 	replicates func(follower raft.ServerID, term uint64) bool
 	pulses     pulses
 
-	holdings  holdings
-	self      raft.ServerID // see signAs
-	signature []byte
+	storedIndexes storedIndexes
+	self          raft.ServerID // see signAs
+	signature     []byte
 
 	closed chan struct{} // closed by Close
 
@@ -116,7 +116,7 @@ func (t *raftTransport) AppendEntries(
 		t.places.answered(id, q, err == nil && a.Success)
 	}
 	if err == nil {
-		t.holdings.answered(q, a)
+		t.storedIndexes.answered(q, a)
 	}
 	if isHeartbeat(q) {
 		t.pulses.report(id, err == nil)
@@ -300,7 +300,7 @@ func (p *pipeline) receive() {
 		select {
 		case a := <-p.AppendPipeline.Consumer():
 			p.transport.places.answered(p.follower, a.Request(), a.Response().Success)
-			p.transport.holdings.answered(a.Request(), a.Response())
+			p.transport.storedIndexes.answered(a.Request(), a.Response())
 			// Delay the answer until the leader's own write is done. hashicorp/raft assumes that the leader stores each
 			// entry before a follower acknowledges it.
 			w := p.transport.newest.Load()

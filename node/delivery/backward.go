@@ -77,9 +77,9 @@ func (n *Node) readBackward(
 		if err := b.sendPage(after); err != nil {
 			return err
 		}
-		if limit = min(2*limit, maxPageBytes); b.held < limit/(2*pageGrowth) {
+		if limit = min(2*limit, maxPageBytes); b.charged < limit/(2*pageGrowth) {
 			seqs *= pageGrowth
-		} else if b.held < limit/3 {
+		} else if b.charged < limit/3 {
 			seqs *= 2
 		}
 		b.drop()
@@ -122,7 +122,7 @@ type backward struct {
 	batches []batch
 	gaps    []*api.Expired
 	events  []*api.Deletion
-	held    int64 // its size, which the call counts
+	charged int64 // its size, which the call counts
 	names   int64 // bytes of the tables of its topics, which the call counts too
 }
 
@@ -191,7 +191,7 @@ func (b *backward) readPage(ctx context.Context, after uint64, limit int64) erro
 			if size > limit && b.jumps.Count(after, b.pos) > 1 {
 				return errPageFull
 			}
-			if err := b.call.Resize(&b.held, size); err != nil {
+			if err := b.call.Resize(&b.charged, size); err != nil {
 				return err
 			}
 			if time.Since(b.sent) < KeepAlive {
@@ -209,7 +209,7 @@ func (b *backward) readPage(ctx context.Context, after uint64, limit int64) erro
 		b.names += batch.topics.BytesBeyond(&earlier)
 		earlier = batch.topics
 	}
-	return b.call.Hold(b.names)
+	return b.call.ChargeMemory(b.names)
 }
 
 // wants reports whether the caller must learn of a gap. Without a start, the read asks only for what the cluster keeps.
@@ -220,8 +220,8 @@ func (b *backward) wants(g *api.Expired) bool {
 
 // drop frees the page.
 func (b *backward) drop() {
-	b.call.Release(b.held + b.names)
-	b.batches, b.gaps, b.events, b.held, b.names = nil, nil, nil, 0, 0
+	b.call.Release(b.charged + b.names)
+	b.batches, b.gaps, b.events, b.charged, b.names = nil, nil, nil, 0, 0
 }
 
 // sendPage sends the page, which has the seqs (after, b.pos]. Each gap comes before the messages that are older than

@@ -159,12 +159,12 @@ func (a *ReadQuota) readPage(ctx context.Context, q topicRequest, last uint64) (
 		return nil, err
 	}
 	buffer := api.Buffers.Get(crowdBatchBytes)
-	var size, held int64
+	var size, charged int64
 	defer func() {
 		a.Charge(reader.BytesExamined())
 		reader.Close()
 		api.Buffers.Put(buffer)
-		call.Release(held)
+		call.Release(charged)
 	}()
 
 	for began := time.Now(); ; {
@@ -189,7 +189,7 @@ func (a *ReadQuota) readPage(ctx context.Context, q topicRequest, last uint64) (
 			return page, nil
 		}
 
-		if err := call.Resize(&held, size+reader.Bytes()); err != nil {
+		if err := call.Resize(&charged, size+reader.Bytes()); err != nil {
 			return nil, err
 		}
 		if err := cmp.Or(a.node.Life.Err(), task.Yield(ctx)); err != nil {

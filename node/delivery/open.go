@@ -43,7 +43,7 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 		return err
 	}
 	defer d.search.close(d.call)
-	defer func() { d.call.Release(d.held) }()
+	defer func() { d.call.Release(d.charged) }()
 	sub, err := a.Open(ctx, q, d.queued.Load)
 	if err != nil {
 		return err
@@ -65,7 +65,7 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 	}
 	floorsBytes := passedBytes(opened.Passed)
 	defer d.call.Release(floorsBytes)
-	if err := d.call.Hold(floorsBytes); err != nil {
+	if err := d.call.ChargeMemory(floorsBytes); err != nil {
 		return err
 	}
 	d.progress = a.watchProgress(q, sub, opened)

@@ -63,7 +63,7 @@ func (r *reader) run(ctx context.Context, subscribe subscribeFunc, q *api.Subscr
 	request := q.ShallowCopy()
 	request.MaxBatchBytes = uint32(bytes)
 	r.text, r.call, r.source = q.Text, budget.From(ctx), r.node.Replica.Stream().Source()
-	defer func() { r.call.Release(r.held) }()
+	defer func() { r.call.Release(r.charged) }()
 	var err error
 	if start, ok := q.Start.(*api.SubscribeRequest_Position); ok {
 		if err = r.resume(request, start.Position); err != nil {
@@ -98,7 +98,7 @@ type reader struct {
 	position   verify.Position
 	awaitsLive bool // ReadResponse.live is wanted, and wasn't sent yet
 	call       *budget.Call
-	held       int64 // bytes of the verifier's topics that the call counts
+	charged    int64 // bytes of the verifier's topics that the call counts
 	source     recovery.Source
 	since      *uint64 // see api.Opened.SinceSeq
 	// keep, if not nil, gets the verified records, and the responses have no messages. It must copy the records.
@@ -196,7 +196,7 @@ func (r *reader) decode(f *api.Frame) error {
 	if bad != nil {
 		return &DamageError{"this node read wrong data: " + bad.Reason + "; resume on another node"}
 	}
-	if err := r.call.Resize(&r.held, v.Bytes()); err != nil {
+	if err := r.call.Resize(&r.charged, v.Bytes()); err != nil {
 		return err
 	}
 	v.Update(&r.position, f)

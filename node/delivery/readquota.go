@@ -135,7 +135,7 @@ func (a *ReadQuota) Take(ctx context.Context, bytes int64, keepAlive func() erro
 		}
 		a.throttled = err.Error()
 		if timeout == 0 {
-			timeout = quota.ShortHold
+			timeout = quota.ShortWait
 			continue
 		}
 		if err := cmp.Or(a.node.Life.Err(), keepAlive()); err != nil {

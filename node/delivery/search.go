@@ -53,7 +53,7 @@ func (a *ReadQuota) openSearch(ctx context.Context, q *api.SubscribeRequest) (*s
 	a.Charge(predicate.Bytes())
 	predicate.ReportTo(&a.searched)
 	predicate.OnStep(func() error { return task.Yield(ctx) })
-	return &search{predicate: predicate, task: task}, budget.From(ctx).Hold(predicate.Bytes())
+	return &search{predicate: predicate, task: task}, budget.From(ctx).ChargeMemory(predicate.Bytes())
 }
 
 // close releases the memory of a search, which may be nil.
@@ -98,7 +98,7 @@ func (d *stream) next(ctx context.Context) (*api.Frame, int, error) {
 		x.buffer = api.Buffers.Get(len(frame.RecordBytes()))
 		x.pending, x.readErr = append((*x.buffer)[:0], frame.RecordBytes()...), err
 		frame.Release()
-		if err := d.call.Hold(int64(cap(*x.buffer))); err != nil {
+		if err := d.call.ChargeMemory(int64(cap(*x.buffer))); err != nil {
 			return new(api.Frame), 0, err
 		}
 	}
@@ -180,16 +180,16 @@ func (d *stream) addSkippedNames(frame *api.Frame, room *int) (err error) {
 // sparseSender passes on the responses of a Read with a predicate. Of those that only report progress, it sends a few
 // per second. Otherwise each message that doesn't match could cause a response.
 type sparseSender struct {
-	out  func(*api.ReadResponse) error
-	last *api.ReadResponse // has Stale and Throttled of the last response that was sent
-	due  time.Time
-	held *api.ReadResponse
+	out     func(*api.ReadResponse) error
+	last    *api.ReadResponse // has Stale and Throttled of the last response that was sent
+	due     time.Time
+	pending *api.ReadResponse
 }
 
 func (s *sparseSender) send(r *api.ReadResponse) error {
 	news := s.last == nil || r.Live || len(r.Messages)+len(r.Trimmed)+len(r.Expired)+len(r.Deletions) > 0 ||
 		r.Stale != s.last.Stale || r.Throttled != s.last.Throttled || r.Warning != ""
-	s.held = r
+	s.pending = r
 	if !news && time.Now().Before(s.due) {
 		return nil
 	}
@@ -198,11 +198,11 @@ func (s *sparseSender) send(r *api.ReadResponse) error {
 
 // flush sends the response that was held back, if there is one.
 func (s *sparseSender) flush() error {
-	r := s.held
+	r := s.pending
 	if r == nil {
 		return nil
 	}
-	s.held, s.last = nil, &api.ReadResponse{Stale: r.Stale, Throttled: r.Throttled}
+	s.pending, s.last = nil, &api.ReadResponse{Stale: r.Stale, Throttled: r.Throttled}
 	s.due = time.Now().Add(searchProgressInterval)
 	return s.out(r)
 }

@@ -75,7 +75,7 @@ type stream struct {
 	allowed *ReadQuota
 	out     func(*api.Frame) error
 	call    *budget.Call
-	held    int64 // see countCursor
+	charged int64 // see countCursor
 	limit   int
 	// recovering is true while the metrics count the subscription as catching up.
 	recovering bool
@@ -351,7 +351,7 @@ func (d *stream) noteSent(position uint64) {
 func onGrid(t time.Time) time.Time { return t.Add(-time.Duration(t.UnixNano()) % progressGrid) }
 
 // countCursor counts the memory that the subscription keeps between two reads.
-func (d *stream) countCursor() error { return d.call.Resize(&d.held, d.sub.Bytes()+d.named.Bytes()) }
+func (d *stream) countCursor() error { return d.call.Resize(&d.charged, d.sub.Bytes()+d.named.Bytes()) }
 
 // awaitReading waits until the other slots of a member leave room for this one.
 func (d *stream) awaitReading(ctx context.Context) error {

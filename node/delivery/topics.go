@@ -34,7 +34,7 @@ func (n *Node) ListTopics(
 	if err != nil {
 		return err
 	}
-	if err := budget.From(ctx).Hold(int64(len(topics)) * ListedBytes); err != nil {
+	if err := budget.From(ctx).ChargeMemory(int64(len(topics)) * ListedBytes); err != nil {
 		return err
 	}
 	for len(topics) > 0 {

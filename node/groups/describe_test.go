@@ -23,7 +23,7 @@ func TestGroupStates(t *testing.T) {
 		"not measured":  {members: 1, group: api.Group_UNKNOWN, slot: api.Group_UNKNOWN},
 		"slow":          {members: 1, lag: lag(time.Minute, time.Second), group: api.Group_BEHIND, slot: api.Group_BEHIND},
 		"hung":          {members: 2, lag: lag(time.Minute, time.Minute), group: api.Group_STUCK, slot: api.Group_STUCK},
-		"held up":       {failure: &api.Failure{}, letters: 1, group: api.Group_STUCK, slot: api.Group_STUCK},
+		"blocked":       {failure: &api.Failure{}, letters: 1, group: api.Group_STUCK, slot: api.Group_STUCK},
 		"down":          {lag: lag(time.Second, 0), letters: 1, group: api.Group_STOPPED, slot: api.Group_STOPPED},
 		"gave up":       {members: 1, lag: lag(0, 0), letters: 1, group: api.Group_DEAD_LETTERS, slot: api.Group_OK},
 	} {

@@ -227,7 +227,7 @@ func (b Mailbox) List(
 		}
 		out.Letters = append(out.Letters, l)
 		size += proto.Size(l)
-		return budget.From(ctx).Hold(budget.Size(l))
+		return budget.From(ctx).ChargeMemory(budget.Size(l))
 	})
 	size = 0
 	for i, l := range out.Letters {

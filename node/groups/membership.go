@@ -96,7 +96,7 @@ func (m *Membership) tell(e Event) error {
 	return nil
 }
 
-// Run serves the member until ctx ends, or it is no longer in the group or has held up a slot for too long. The error
+// Run serves the member until ctx ends, or it is no longer in the group or has blocked a slot for too long. The error
 // is that of ctx, or wraps ErrRemoved, ErrNotFound or ErrFull.
 func (m *Membership) Run(ctx context.Context) error {
 	if err := m.awaitJoin(ctx); err != nil {

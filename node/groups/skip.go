@@ -20,10 +20,10 @@ import (
 // A group keeps keptSkips for its operators, and up to maxSkips that it still needs.
 const keptSkips, maxSkips = 100, 1000
 
-// ErrNothingToSkip means that a group isn't held up by what the caller has named.
+// ErrNothingToSkip means that a group isn't blocked by what the caller has named.
 var ErrNothingToSkip = errors.New("nothing to skip")
 
-// Failure says why a slot is held up; see api.Failure.
+// Failure says why a slot is blocked; see api.Failure.
 type Failure struct {
 	Seq    uint64 `json:"seq"`
 	Topic  string `json:"topic,omitzero"`

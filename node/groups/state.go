@@ -128,7 +128,7 @@ type Slot struct {
 	// Position has neither a cluster, an epoch nor filters; see Group.Resume.
 	Position verify.Position
 	Moved    int64   // when a commit, a seek or a skip last made progress, in ns since 1970 UTC
-	Failure  Failure // zero unless the slot is held up
+	Failure  Failure // zero unless the slot is blocked
 
 	// committed is the seq of the last commit or claim. Position can be later, if no message lies between them.
 	committed  uint64

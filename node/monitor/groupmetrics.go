@@ -41,8 +41,8 @@ var groupMetrics = []groupMetric{
 	perGroup("stalled_seconds",
 		"How long a slot of a consumer group has had unhandled messages without progress; 0 if the group has no members.",
 		false, func(r groupReport) float64 { return r.lag.Stalled.Seconds() * float64(min(len(r.group.Members), 1)) }),
-	perGroup("held_up_slots", "Slots of a consumer group that wait at a failing message or a gap.", true,
-		func(r groupReport) float64 { return float64(r.heldUp) }),
+	perGroup("blocked_slots", "Slots of a consumer group that wait at a failing message or a gap.", true,
+		func(r groupReport) float64 { return float64(r.blocked) }),
 	perGroup("stopped", "1 if a consumer group has unhandled messages, but no members.", true,
 		func(r groupReport) float64 {
 			return float64(toInt(r.lag.Messages.High > 0 && len(r.group.Members) == 0))

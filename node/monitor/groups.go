@@ -52,7 +52,7 @@ type GroupWatch struct {
 type groupReport struct {
 	group    *groups.Group
 	lag      lag.Lag
-	heldUp   int // slots with a failure
+	blocked  int // slots with a failure
 	letters  groups.Letters
 	measured time.Time // if there was no measurement yet: when the group was first seen
 	known    bool      // there was a measurement
@@ -151,9 +151,9 @@ func (w *GroupWatch) measure(ctx context.Context, survey *lag.Survey, name strin
 			return err
 		}
 		g.group, g.slots = &group, slots
-		g.heldUp = 0
+		g.blocked = 0
 		for _, s := range slots {
-			g.heldUp += toInt(s.Failure.Seq != 0)
+			g.blocked += toInt(s.Failure.Seq != 0)
 		}
 	}
 	if letters, err := w.Groups().Letters(name); err == nil {
@@ -184,7 +184,7 @@ func (r groupReport) urgency() int {
 	switch {
 	case r.lag.Soon || r.lag.Loss == lag.CertainLoss:
 		return 4 + active
-	case r.lag.Age >= maxRoundPause || r.heldUp > 0 || r.letters.Waiting > 0:
+	case r.lag.Age >= maxRoundPause || r.blocked > 0 || r.letters.Waiting > 0:
 		return 2 + active
 	}
 	return active

@@ -252,7 +252,7 @@ func (c BudgetCollector) Collect(out chan<- prometheus.Metric) {
 	gauge("unauthenticated_connections", "Open connections that haven't shown valid credentials.",
 		int64(s.OpenUnauthenticated))
 	gauge("connection_memory_bytes", "Estimated memory that the connections of clients hold, authenticated or not.",
-		s.HeldBytes)
+		s.ChargedBytes)
 	gauge("connection_memory_limit_bytes", "The limit of chorale_connection_memory_bytes; see --connection-memory.",
 		s.Bytes)
 	emit(prometheus.CounterValue, "connection_wait_seconds_total",

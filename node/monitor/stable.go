@@ -24,7 +24,7 @@ var stable = []string{
 	"subscriptions", "subscriptions_recovering", "delivered_messages_total", "delivery_seconds", "tip_bytes",
 
 	// Consumer groups.
-	"group_members", "group_lag_messages", "group_lag_seconds", "group_stalled_seconds", "group_held_up_slots",
+	"group_members", "group_lag_messages", "group_lag_seconds", "group_stalled_seconds", "group_blocked_slots",
 	"group_stopped", "group_dead_letters", "group_expires_soon", "group_expired", "groups_measure_delay_seconds",
 
 	// Storage.

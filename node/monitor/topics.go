@@ -43,8 +43,8 @@ func RecentTraffic(ctx context.Context, r *replica.Replica, now time.Time, yield
 	if tip.Bytes == 0 {
 		return traffic, nil
 	}
-	held := tip.Head - tip.First + 1
-	count := min(held, rateMessages, 1+rateBytes*held/uint64(tip.Bytes))
+	inTip := tip.Head - tip.First + 1
+	count := min(inTip, rateMessages, 1+rateBytes*inTip/uint64(tip.Bytes))
 	traffic.After = tip.Head - count
 	sub, err := r.Stream().Subscribe(ctx, subscription.Request{Filters: topic.Everything(), After: traffic.After})
 	if err != nil {

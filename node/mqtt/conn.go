@@ -61,9 +61,9 @@ type conn struct {
 	receiver
 	sender
 
-	out    *[]byte // queued packets, or nil
-	held   int64   // the bytes of a large conn.out
-	broken bool    // a write has failed
+	out     *[]byte // queued packets, or nil
+	charged int64   // the bytes of a large conn.out
+	broken  bool    // a write has failed
 
 	// These are for Broker.Clients.
 	described      atomic.Pointer[Client]
@@ -148,7 +148,7 @@ func (c *conn) step(ctx context.Context) error {
 	case <-c.in.arrived:
 		return c.handleInput(ctx)
 	case c.batch = <-batches:
-		return c.call.Hold(c.batch.bytes)
+		return c.call.ChargeMemory(c.batch.bytes)
 	case <-c.woken():
 		c.needsFeed = true
 	case <-c.stalled():
@@ -226,7 +226,7 @@ func (c *conn) send(p packet.Packet) bool {
 	}
 	*c.out = longer
 	if cap(longer) > writeBytes { // the socket counts one write
-		_ = c.call.Resize(&c.held, int64(cap(longer))) // if the connection is closed, its next read fails
+		_ = c.call.Resize(&c.charged, int64(cap(longer))) // if the connection is closed, its next read fails
 	}
 	return true
 }
@@ -293,7 +293,7 @@ func (c *conn) discard() {
 		outputs.Put(c.out)
 	}
 	c.out = nil
-	_ = c.call.Resize(&c.held, 0)
+	_ = c.call.Resize(&c.charged, 0)
 }
 
 // hurry keeps a client that doesn't read, or doesn't send its CONNECT, from holding up the end of its connection.

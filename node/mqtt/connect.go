@@ -190,7 +190,7 @@ func (c *conn) checkWill(ctx context.Context, p *packet.Will) (*will, error) {
 	if bytes > maxWillBytes*4/3 { // JSON has bytes in base64
 		return nil, packet.Errorf(packet.PacketTooLarge, "the will is too large: about %d bytes are allowed", maxWillBytes)
 	}
-	return w, c.call.Hold(int64(bytes))
+	return w, c.call.ChargeMemory(int64(bytes))
 }
 
 // open takes over the session, and queues the CONNACK.

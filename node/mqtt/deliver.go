@@ -84,7 +84,7 @@ type sender struct {
 func (c *conn) resume() {
 	c.offlineUntil = c.broker.backend.End()
 	for _, s := range c.session.Subscriptions {
-		_ = c.call.Hold(s.heldBytes()) // if the connection is closed, its next read fails
+		_ = c.call.ChargeMemory(s.chargedBytes()) // if the connection is closed, its next read fails
 		if s.QoS == 0 && !s.replays() {
 			s.After = max(s.After, c.offlineUntil)
 		}
@@ -406,7 +406,7 @@ func (c *conn) sendWithAlias(p *packet.Publish) bool {
 				c.ourAliases = map[string]uint16{}
 			}
 			c.ourAliases[p.Topic] = p.Properties.TopicAlias
-			_ = c.call.Hold(int64(len(p.Topic))) // if the connection is closed, its next read fails
+			_ = c.call.ChargeMemory(int64(len(p.Topic))) // if the connection is closed, its next read fails
 			return true
 		}
 		p.Properties.TopicAlias = 0

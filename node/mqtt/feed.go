@@ -93,7 +93,7 @@ func (c *conn) startFeed(ctx context.Context, pause time.Duration) {
 		if pause == 0 || wait.Sleep(ctx, pause) {
 			r := &reader{conn: c, request: q}
 			_ = c.pass(ctx, &batch{last: true, err: r.read(ctx, f.endsIfIdle)}) // fails if the feed was stopped
-			c.call.Release(r.held)
+			c.call.Release(r.charged)
 		}
 		return nil
 	})
@@ -273,7 +273,7 @@ type reader struct {
 	request  *api.SubscribeRequest
 	verifier *verify.Verifier
 	seen     idmap.Set // the IDs of the topics that a read of latest values has had messages of
-	held     int64     // the bytes that the call holds for the topics
+	charged  int64     // the bytes that the call holds for the topics
 }
 
 // decode returns no batch if the frame has no news.
@@ -308,7 +308,7 @@ func (r *reader) decode(f *api.Frame) (*batch, error) {
 		b.messages = append(b.messages, m)
 	}
 	b.bytes = int64(len(records)) + b.structBytes()
-	if err := r.conn.call.Resize(&r.held, v.Bytes()+r.seen.Bytes()); err != nil {
+	if err := r.conn.call.Resize(&r.charged, v.Bytes()+r.seen.Bytes()); err != nil {
 		return nil, err
 	}
 	return b, nil

@@ -103,7 +103,7 @@ func (in *input) next(v packet.Version) (packet.Packet, int64, error) {
 		size = skipBytes
 	}
 	bytes := int64(size + packetBytes)
-	if err := in.call.Hold(bytes); err != nil {
+	if err := in.call.ChargeMemory(bytes); err != nil {
 		return nil, bytes, err
 	}
 	p, err := in.body(h, v)
@@ -112,7 +112,7 @@ func (in *input) next(v packet.Version) (packet.Packet, int64, error) {
 	}
 	lists := int64(listEntries(p) * budget.ListEntryBytes)
 	if lists > 0 {
-		err = in.call.Hold(lists)
+		err = in.call.ChargeMemory(lists)
 	}
 	return p, bytes + lists, err
 }

@@ -416,7 +416,7 @@ func TestSlowMemberInheritsSlots(t *testing.T) {
 	})
 }
 
-func TestMemberThatHoldsUpItsTopicsIsDisconnected(t *testing.T) {
+func TestMemberThatBlocksItsTopicsIsDisconnected(t *testing.T) {
 	run(t, func(r *rig) {
 		stuck, other := r.connect(clean("stuck")), r.connect(clean("other"))
 		stuck.subscribe("$share/g/a", 1)

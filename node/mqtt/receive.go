@@ -131,7 +131,7 @@ func (c *conn) resolveAlias(p *packet.Publish) error {
 		}
 		more := len(p.Topic) - len(c.theirAliases[alias])
 		c.theirAliases[alias] = p.Topic
-		return c.call.Hold(int64(more))
+		return c.call.ChargeMemory(int64(more))
 	}
 	return nil
 }

@@ -23,8 +23,8 @@ const (
 	maxStoredBytes, storedBytes = 56 << 10, 140
 	// maxWild limits the subscriptions with wildcards in a session, because each message is compared with all of them.
 	maxWild = 1000
-	// heldBytes is about the memory of a subscription without its filters.
-	heldBytes = 2 * budget.ListEntryBytes
+	// subscriptionBaseBytes is about the memory of a subscription without its filters.
+	subscriptionBaseBytes = 2 * budget.ListEntryBytes
 )
 
 // subscription is a filter of a session, with its options and its position.
@@ -56,7 +56,9 @@ func (s *subscription) matches(name string) bool {
 	return topic.Covers(s.Filter, name) && !names.Hidden(s.Filter, name)
 }
 
-func (s *subscription) heldBytes() int64 { return int64(heldBytes + len(s.Text) + len(s.Filter)) }
+func (s *subscription) chargedBytes() int64 {
+	return int64(subscriptionBaseBytes + len(s.Text) + len(s.Filter))
+}
 
 func (s *subscription) wild() bool { return strings.Contains(s.Filter, "*") }
 
@@ -128,7 +130,7 @@ func (c *conn) subscribeOne(
 		}
 		c.startShare(ctx, s)
 	}
-	return s, c.call.Hold(s.heldBytes())
+	return s, c.call.ChargeMemory(s.chargedBytes())
 }
 
 // find returns the index of a subscription, or -1.
@@ -266,7 +268,7 @@ func (c *conn) unsubscribe(ctx context.Context, p *packet.Unsubscribe) error {
 		}
 		s := c.session.Subscriptions[at]
 		c.session.Subscriptions = slices.Delete(c.session.Subscriptions, at, at+1)
-		c.call.Release(s.heldBytes())
+		c.call.Release(s.chargedBytes())
 		c.saveFirst()
 		if s.Share != nil {
 			c.stopShare(s)

@@ -143,12 +143,12 @@ func (r *rig) tenant() packet.Connect {
 
 func TestBudgetCountsWhatAConnectionKeeps(t *testing.T) {
 	run(t, func(r *rig) {
-		connect, held := r.tenant(), int64(0)
+		connect, charged := r.tenant(), int64(0)
 		expectMore := func(what string, bytes int64) {
 			elapse(2 * busyFor)
-			before := held
-			if held = r.budget.Status().HeldBytes; held-before < bytes {
-				t.Errorf("%s count as %d bytes, want at least %d", what, held-before, bytes)
+			before := charged
+			if charged = r.budget.Status().ChargedBytes; charged-before < bytes {
+				t.Errorf("%s count as %d bytes, want at least %d", what, charged-before, bytes)
 			}
 		}
 		r.connect(connect)
@@ -156,7 +156,7 @@ func TestBudgetCountsWhatAConnectionKeeps(t *testing.T) {
 		connect.Will = &packet.Will{Topic: "a/will", Payload: make([]byte, 15_000)}
 		connect.Properties.TopicAliasMaximum, connect.Properties.ReceiveMaximum = maxAliases, 1
 		c := r.connect(connect)
-		expectMore("a connection and its will", held+15_000)
+		expectMore("a connection and its will", charged+15_000)
 		for alias := range uint16(maxAliases) {
 			m := plain(fmt.Sprint("a/", alias, strings.Repeat("x", 1000)), "", 1)
 			m.Properties.TopicAlias = alias + 1

@@ -47,7 +47,7 @@ type Sharing struct {
 
 // Memory counts the bytes of one owner. The oldest cursor of a shared scan also pays for what all of them share.
 type Memory interface {
-	Hold(bytes int64) error
+	ChargeMemory(bytes int64) error
 	Release(bytes int64)
 }
 
@@ -128,7 +128,7 @@ func (c *Cursor) joinSharedScan() {
 	slot, filters := c.filters.Slot(), strings.Join(c.filters.Canonical(), "\x00")
 	key := sharedScanKey{c.sharing.Key, filters, slot.Count, slot.KeyLevels, c.sel.View()}
 	v, users := c.sharedScans.use(key, 1)
-	err := c.sharing.Memory.Hold(int64(c.sharing.AheadBytes))
+	err := c.sharing.Memory.ChargeMemory(int64(c.sharing.AheadBytes))
 	if err != nil || users > maxSharedReaders {
 		c.sharedScans.use(key, -1)
 		c.sharing.Memory.Release(int64(c.sharing.AheadBytes))
@@ -198,7 +198,7 @@ func (v *sharedScan) count() {
 	}
 	r := v.readers[0]
 	if more := bytes - r.pays; more > 0 {
-		_ = r.memory.Hold(more) // if its connection is closed, the reader leaves
+		_ = r.memory.ChargeMemory(more) // if its connection is closed, the reader leaves
 	} else if more < 0 {
 		r.memory.Release(-more)
 	}

@@ -21,7 +21,7 @@ import (
 type group struct {
 	*world
 	sharedScans recovery.SharedScans
-	held        atomic.Int64
+	charged     atomic.Int64
 }
 
 func newGroup(t rapid.TB, target int64) *group {
@@ -30,8 +30,8 @@ func newGroup(t rapid.TB, target int64) *group {
 	}
 }
 
-func (g *group) Hold(bytes int64) error { g.held.Add(bytes); return nil }
-func (g *group) Release(bytes int64)    { g.held.Add(-bytes) }
+func (g *group) ChargeMemory(bytes int64) error { g.charged.Add(bytes); return nil }
+func (g *group) Release(bytes int64)            { g.charged.Add(-bytes) }
 
 func (g *group) open(slot, slots, ahead int, after uint64) *subscriber {
 	s := g.subscribe(g.parsed("a/**").InSlot(topic.Slot{Number: slot, Count: slots}), after)
@@ -145,10 +145,10 @@ func TestSharedScanIsLimited(t *testing.T) {
 	g.grow(200, int(tip.MinBytes/100))
 	readers := 0
 	for range 2*topic.MaxSlots + 1 {
-		s, before := g.open(0, 2, 1, 0), g.held.Load()
+		s, before := g.open(0, 2, 1, 0), g.charged.Load()
 		defer s.Close()
 		must.OK(t, g.next(t.Context(), s, 1))
-		if g.held.Load() != before {
+		if g.charged.Load() != before {
 			readers++
 		}
 	}
@@ -171,7 +171,7 @@ func TestSharedScanCountsAndLimitsLargeRecords(t *testing.T) {
 				defer s.Close()
 				for s.pos < messages {
 					must.OK(t, s.AwaitMemory(t.Context()))
-					most[slot] = max(most[slot], g.held.Load())
+					most[slot] = max(most[slot], g.charged.Load())
 					time.Sleep(time.Millisecond)
 					must.OK(t, g.next(t.Context(), s, 4096))
 				}
@@ -179,8 +179,8 @@ func TestSharedScanCountsAndLimitsLargeRecords(t *testing.T) {
 		}
 		readers.Wait()
 		t.Log(slices.Max(most))
-		if n := slices.Max(most); n < 2*payload || n > 12*payload || g.held.Load() != 0 {
-			t.Errorf("the shared scan has counted up to %d bytes, and %d at its end", n, g.held.Load())
+		if n := slices.Max(most); n < 2*payload || n > 12*payload || g.charged.Load() != 0 {
+			t.Errorf("the shared scan has counted up to %d bytes, and %d at its end", n, g.charged.Load())
 		}
 	})
 }
@@ -233,7 +233,7 @@ func runSharedScan(rt *rapid.T) {
 		}
 		s.Close()
 	}
-	if g.held.Load() != 0 {
-		rt.Fatalf("%d bytes are still counted", g.held.Load())
+	if g.charged.Load() != 0 {
+		rt.Fatalf("%d bytes are still counted", g.charged.Load())
 	}
 }

@@ -36,7 +36,7 @@ const (
 	stepDownAfter            = 30 * time.Second
 	snapshotCheck            = time.Second
 	quietShare, diskShare    = 8, 8
-	heldSnapshots            = 16
+	retainedSnapshots        = 16
 	maxAppendEntries         = 64
 	minTrailing, maxTrailing = 4 * maxAppendEntries, 16384
 )

@@ -298,7 +298,7 @@ func TestBacklog(t *testing.T) {
 		if !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "compaction has fallen behind") {
 			t.Fatalf("got %v with %d ranges waiting", err, n.replica.Status().Backlog)
 		}
-		n.reports(status.KindHeldByCompaction, "no job is running")
+		n.reports(status.KindWriteStallCompaction, "no job is running")
 		if st := n.replica.Status(); st.Backlog < 8 {
 			t.Errorf("the status says that %d ranges wait, want 8", st.Backlog)
 		}

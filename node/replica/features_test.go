@@ -25,8 +25,8 @@ func (n *testNode) upgrade(l raftfsm.FeatureLevel) {
 	n.start()
 }
 
-// held returns why the leader doesn't raise the feature level.
-func (c *cluster) held() string { return c.leader().replica.Status().FeaturesHeld }
+// waitReason returns why the leader doesn't raise the feature level.
+func (c *cluster) waitReason() string { return c.leader().replica.Status().FeaturesWaitReason }
 
 // TestFeatureLevel checks that the level rises when all members know the next one, and not while one is away.
 func TestFeatureLevel(t *testing.T) {
@@ -37,11 +37,12 @@ func TestFeatureLevel(t *testing.T) {
 			c.leader()
 		}
 		c.until("the old node holds it", func() bool {
-			return c.leader() == all[2] || c.held() == "level 3 waits: node n3 runs version , which supports levels up to 1"
+			return c.leader() == all[2] ||
+				c.waitReason() == "level 3 waits: node n3 runs version , which supports levels up to 1"
 		})
 		all[2].stop()
 		pass(5 * time.Second)
-		if got := c.held(); got != "level 3 waits: node n3 doesn't answer" ||
+		if got := c.waitReason(); got != "level 3 waits: node n3 doesn't answer" ||
 			c.leader().replica.State().View().Features != 1 {
 			t.Errorf("while a member is away: got level %d, %q", c.leader().replica.State().View().Features, got)
 		}
@@ -51,7 +52,9 @@ func TestFeatureLevel(t *testing.T) {
 			c.until("all know level 2", func() bool { return n.replica.State().View().Features == 2 })
 		}
 		all[2].upgrade(3)
-		c.until("level 3 is in use", func() bool { return c.leader().replica.State().View().Features == 3 && c.held() == "" })
+		c.until("level 3 is in use", func() bool {
+			return c.leader().replica.State().View().Features == 3 && c.waitReason() == ""
+		})
 	})
 }
 

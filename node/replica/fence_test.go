@@ -106,7 +106,7 @@ func TestPins(t *testing.T) {
 		c.useStore(store)
 		c.evicted(n)
 		keys := keysOf(t, store)
-		c.succeeds(fence.Pin{Name: "backup-1", Holder: "a backup", Keys: keys}.Replace(ctx, client))
+		c.succeeds(fence.Pin{Name: "backup-1", PinnedBy: "a backup", Keys: keys}.Replace(ctx, client))
 		c.rule(retention.Rule{Filter: "part0/**", Age: int64(time.Second)},
 			retention.Rule{Filter: "part1/topic1", Age: int64(time.Second)})
 		c.until("objects are retired", func() bool { return n.replica.Status().Objects.RetiredBytes > 0 })

@@ -71,7 +71,7 @@ func TestLogIsNotKeptForever(t *testing.T) {
 		most uint64
 	}{
 		{"down", 0, usual + perSecond},
-		{"large disk", 1 << 40, usual + heldSnapshots<<20/perEntry},
+		{"large disk", 1 << 40, usual + retainedSnapshots<<20/perEntry},
 		{"small disk", 16 << 20, usual + 8<<20/perEntry},
 	} {
 		t.Run(x.name, func(t *testing.T) {

@@ -93,8 +93,8 @@ func TestPublishersWaitForFiles(t *testing.T) {
 		if !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "memory is full") {
 			t.Errorf("a publisher got %v", err)
 		}
-		if held := leader.replica.history.Memtables(); held != maxMemtables+1 {
-			t.Errorf("%d memtables, want one more than %d", held, maxMemtables)
+		if got := leader.replica.history.Memtables(); got != maxMemtables+1 {
+			t.Errorf("%d memtables, want one more than %d", got, maxMemtables)
 		}
 		for _, n := range c.nodes {
 			n.reachable.Store(n.replica)

@@ -37,7 +37,7 @@ func TestScarceMemory(t *testing.T) {
 		a.mute()
 		b.mute()
 		defer leader.keepPublishing()()
-		leader.reports(status.KindHeldByFiles, "doesn't answer")
+		leader.reports(status.KindWriteStallFiles, "doesn't answer")
 		if n := leader.replica.history.Memtables(); n != minMemtables+1 {
 			c.t.Errorf("%d memtables, want one more than %d", n, minMemtables)
 		}

@@ -110,10 +110,10 @@ func (r *Replica) publishProblems(s *status.Status) (list []status.Problem) {
 	add := func(kind status.Kind, severity status.Severity, summary, text string) {
 		list = append(list, status.Problem{Kind: kind, Severity: severity, Summary: summary, Text: text})
 	}
-	if request := r.leaderHealthRequest(); request.HeldKind != "" {
-		add(status.Kind(request.HeldKind), status.Critical, "publishing is held up", request.HeldText)
+	if request := r.leaderHealthRequest(); request.WriteStallKind != "" {
+		add(status.Kind(request.WriteStallKind), status.Critical, "publishing is stalled", request.WriteStallText)
 	} else if why := r.explainStall(s.Quorum); why != "" {
-		add(status.KindNoProgress, status.Critical, "publishing is held up at "+string(s.ID), why)
+		add(status.KindWriteStallNoProgress, status.Critical, "publishing is stalled at "+string(s.ID), why)
 	}
 	if n, limit := r.pressure.Backlog.Load(), r.pressure.MaxBacklog; n > limit/2 && n < limit {
 		add(status.KindCompactionBehind, status.Warning, "compaction is behind, and slows down publishers",

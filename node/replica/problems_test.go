@@ -166,8 +166,8 @@ func TestGrowingCluster(t *testing.T) {
 	})
 }
 
-// TestHeldUp checks that the status of a follower and the log say why publishing stands still.
-func TestHeldUp(t *testing.T) {
+// TestWriteStall checks that the status of a follower and the log say why publishing stands still.
+func TestWriteStall(t *testing.T) {
 	for name, x := range map[string]struct {
 		harm func(leader, a, b *testNode)
 		kind status.Kind
@@ -175,21 +175,23 @@ func TestHeldUp(t *testing.T) {
 	}{
 		"different files": {
 			func(leader, _, b *testNode) { leader.deviant.Store(true); b.mute() },
-			status.KindHeldByFiles, "n. has built a different file",
+			status.KindWriteStallFiles, "n. has built a different file",
 		},
 		"unwritten files": {
 			func(_, a, b *testNode) { _ = a.files.Fault(`on write "*" fail ENOSPC`); b.mute() },
-			status.KindHeldByFiles, "n. hasn't written it",
+			status.KindWriteStallFiles, "n. hasn't written it",
 		},
 		"full disks": {
-			func(_, a, b *testNode) { a.full(true); b.full(true) }, status.KindHeldByDisks, "node n.*node n.*retention set",
+			func(_, a, b *testNode) { a.full(true); b.full(true) }, status.KindWriteStallDiskFull,
+			"node n.*node n.*retention set",
 		},
 		"a network that loses large packets": {
-			func(leader, _, _ *testNode) { leader.narrow.Store(true) }, status.KindNoProgress, "haven't reached a majority",
+			func(leader, _, _ *testNode) { leader.narrow.Store(true) }, status.KindWriteStallNoProgress,
+			"haven't reached a majority",
 		},
 		"a hanging disk": {
 			func(leader, _, _ *testNode) { leader.slowSync.Store(int64(raftlog.Deadline)) },
-			status.KindNoProgress, "n. waits for its disk",
+			status.KindWriteStallNoProgress, "n. waits for its disk",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 // watchProgress counts checks instead of reading the clock, so that a pause of the process raises no alarm.
 const (
 	checkEvery = time.Second
-	// stallChecks is how long publishing must stand still to count as held up. An election takes less.
+	// stallChecks is how long publishing must stand still to count as a write stall. An election takes less.
 	stallChecks = 5
 	// retryChecks is longer than the pause between a client's attempts.
 	retryChecks = 10
@@ -154,26 +154,26 @@ func (r *Replica) ownHealthRequest() voters.HealthRequest {
 	w := voters.HealthRequest{
 		Sender: r.settings.ID, Backlog: r.pressure.Backlog.Load(), Due: r.progress.due.Load(), Quorum: r.voters.Quorum(),
 	}
-	kind, text := r.held(w.Quorum)
-	w.HeldKind, w.HeldText = string(kind), text
+	kind, text := r.writeStall(w.Quorum)
+	w.WriteStallKind, w.WriteStallText = string(kind), text
 	return w
 }
 
-// held says why this leader takes no messages. It follows the checks of Replica.propose.
-func (r *Replica) held(q voters.Quorum) (status.Kind, string) {
+// writeStall says why this leader takes no messages. It follows the checks of Replica.propose.
+func (r *Replica) writeStall(q voters.Quorum) (status.Kind, string) {
 	if err := r.duties.FullDisks(); err != nil {
-		return status.KindHeldByDisks, cause(err)
+		return status.KindWriteStallDiskFull, cause(err)
 	}
 	if err := r.pressure.Check(); err != nil {
-		return status.KindHeldByCompaction, fmt.Sprintf("%s (%s)", cause(err), r.duties.ExplainCompaction())
+		return status.KindWriteStallCompaction, fmt.Sprintf("%s (%s)", cause(err), r.duties.ExplainCompaction())
 	}
 	if r.progress.memoryFull.Load() >= stallChecks {
-		return status.KindHeldByFiles, fmt.Sprintf("the leader's memory is full until a majority has the next data "+
+		return status.KindWriteStallFiles, fmt.Sprintf("the leader's memory is full until a majority has the next data "+
 			"file: %s. Check that those nodes run, and look at their logs, disks and processors",
 			r.duties.ExplainSegments())
 	}
 	if why := r.explainStall(q); why != "" {
-		return status.KindNoProgress, why
+		return status.KindWriteStallNoProgress, why
 	}
 	return "", ""
 }

@@ -178,6 +178,6 @@ func TestTopicsOfAReadAreCounted(t *testing.T) {
 		n += len(must.Get(read.Recv()).Messages)
 	}
 	r.untilBudget("the topics count", func(s budget.Status) bool {
-		return s.UnsentBytes == 0 && s.HeldBytes > 32*int64(len(names))
+		return s.UnsentBytes == 0 && s.ChargedBytes > 32*int64(len(names))
 	})
 }

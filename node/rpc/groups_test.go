@@ -24,6 +24,6 @@ func TestIdleSlotsCountTheirFilters(t *testing.T) {
 	join := &api.JoinGroupRequest{Group: config, Timeout: api.Duration(time.Second)}
 	must.Get(api.NewGroupsClient(r.conn).JoinGroup(shop, join))
 	r.untilBudget("the filters of all slots count", func(s budget.Status) bool {
-		return s.HeldBytes > slots*filters*leastBytesPerFilter
+		return s.ChargedBytes > slots*filters*leastBytesPerFilter
 	})
 }

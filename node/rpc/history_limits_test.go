@@ -64,7 +64,7 @@ func TestBackwardHoldsOnePage(t *testing.T) {
 	shop := r.token(t.Context(), "shop", &api.Rights{Subscribe: []string{"shop/**"}})
 	must.Get(r.access.SetQuota(t.Context(), &api.Quota{Token: "shop", Subscriptions: 1}))
 	stream := must.Get(api.NewMessagesClient(r.narrow()).Read(shop, pastReads("shop/**")["backward"]))
-	next, held := uint64(count), int64(0)
+	next, charged := uint64(count), int64(0)
 	for response, err := stream.Recv(); err != io.EOF; response, err = stream.Recv() {
 		for _, m := range must.Get(response, err).Messages {
 			if m.Seq != next {
@@ -77,9 +77,9 @@ func TestBackwardHoldsOnePage(t *testing.T) {
 				}
 			}
 		}
-		held = max(held, r.budget.Status().HeldBytes)
+		charged = max(charged, r.budget.Status().ChargedBytes)
 	}
-	if next != 0 || held < 1<<20 || held > most {
-		t.Errorf("%d messages are missing, and the budget has counted up to %d bytes", next, held)
+	if next != 0 || charged < 1<<20 || charged > most {
+		t.Errorf("%d messages are missing, and the budget has counted up to %d bytes", next, charged)
 	}
 }

@@ -20,13 +20,13 @@ import (
 // throttled is a transport that can hold back entries. Heartbeats always pass.
 type throttled struct {
 	*raft.InmemTransport
-	held atomic.Bool
+	delayed atomic.Bool
 }
 
 func (v *throttled) AppendEntries(
 	id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse,
 ) error {
-	if len(q.Entries) > 0 && v.held.Load() {
+	if len(q.Entries) > 0 && v.delayed.Load() {
 		return errors.New("held back")
 	}
 	return v.InmemTransport.AppendEntries(id, to, q, a)
@@ -76,7 +76,7 @@ func TestRevocationAtLaggingNode(t *testing.T) {
 	revoked := leader.token(t.Context(), "revoked", adminOf("**"))
 	rotated := leader.token(t.Context(), "rotated", adminOf("**"))
 	follower.Until("it has the tokens", func() bool { return follower.State().End() == leader.State().End() })
-	link.held.Store(true)
+	link.delayed.Store(true)
 	must.Get(leader.access.RevokeToken(t.Context(), &api.TokenName{Name: "revoked"}))
 	must.Get(leader.access.RotateToken(t.Context(), &api.TokenName{Name: "rotated"}))
 

@@ -158,9 +158,9 @@ func TestLoadAtFollower(t *testing.T) {
 	leader, follower, link := startPair(t, nil)
 	ctx, c := t.Context(), follower.goClient("")
 
-	link.held.Store(true)
+	link.delayed.Store(true)
 	leader.Publish("x", "a")
-	time.AfterFunc(20*time.Millisecond, func() { link.held.Store(false) })
+	time.AfterFunc(20*time.Millisecond, func() { link.delayed.Store(false) })
 	if e, err := c.Load(ctx, "a", client.LoadOptions{}); err != nil || len(e.Messages) != 1 || e.Stale {
 		t.Fatalf("after an acknowledgement: %+v, %v", e, err)
 	}

@@ -214,7 +214,7 @@ func checkFilters(ctx context.Context, t *access.Token, filters []string) error 
 	if err := t.CheckSubscribe(filters[1:]...); err != nil {
 		return err
 	}
-	return budget.From(ctx).Hold(delivery.FiltersBytes(filters))
+	return budget.From(ctx).ChargeMemory(delivery.FiltersBytes(filters))
 }
 
 // checkConditions checks that the caller may subscribe to the filters in a batch's conditions, because an outcome

@@ -204,8 +204,8 @@ func (s *core) lookUp(
 
 // whoHas returns the value of Caller.who for the holder of a token.
 func whoHas(t *access.Token) string {
-	if t.Holder() != "" {
-		return "token " + t.Name + " (" + t.Holder() + ")"
+	if t.CommonName() != "" {
+		return "token " + t.Name + " (" + t.CommonName() + ")"
 	}
 	return "token " + t.Name
 }

@@ -30,7 +30,7 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 		return nil, err
 	}
 	// Each message has an entry before and after outputs.Sift.
-	if err := budget.From(ctx).Hold(int64(2*len(q.Messages)) * int64(unsafe.Sizeof(message.Entry{}))); err != nil {
+	if err := budget.From(ctx).ChargeMemory(int64(2*len(q.Messages)) * int64(unsafe.Sizeof(message.Entry{}))); err != nil {
 		return nil, err
 	}
 	c := groups.Commit{
@@ -62,7 +62,7 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 		defer done()
 	}
 	// A commit that waited here for a quota would be overtaken by a renewal, and would have to pay and wait again.
-	result, err := s.groups.Commit(quota.WithShortHold(ctx), s.writeAtomic, s.mayRead, c)
+	result, err := s.groups.Commit(quota.WithShortWait(ctx), s.writeAtomic, s.mayRead, c)
 	if errors.Is(err, groups.ErrReadAgain) {
 		err = cmp.Or(s.groups.EndClaim(ctx, s.writeAtomic, c.Group, c.Slot, c.Claim), err)
 	}

@@ -64,7 +64,7 @@ func (s *Caller) erasureBatch(all leader.ErasureStatus, b erasure.Report) *api.E
 		out.Problem = forOperators(all.Problem)
 	case b.Done == 0:
 		out.State = api.ErasureBatch_PURGING
-		for _, h := range all.Holdouts(b.Number) {
+		for _, h := range all.UnpurgedMembers(b.Number) {
 			out.Nodes = append(out.Nodes, &api.ErasingNode{NodeId: string(h.ID), Down: h.Down, Reason: forOperators(h.Blocker)})
 		}
 	case b.Awaiting:

@@ -35,7 +35,7 @@ func (s *Caller) survey(ctx context.Context, wanted bool) (*surveyor, error) {
 func (v *surveyor) admit(ctx context.Context, filters []string) lag.Admit {
 	return func() (func(int64), error) {
 		allowed := v.caller.delivery.Allow(reading{v.caller}, filters)
-		return allowed.Search(quota.WithShortHold(ctx))
+		return allowed.Search(quota.WithShortWait(ctx))
 	}
 }
 

@@ -165,7 +165,7 @@ func (m *member) follow(ctx context.Context, e groups.Event) (*api.SlotEvent, er
 	}
 	if stop, known := m.claims[number]; known {
 		stop()
-	} else if err := budget.From(ctx).Hold(claimBytes); err != nil {
+	} else if err := budget.From(ctx).ChargeMemory(claimBytes); err != nil {
 		return nil, err
 	}
 	m.claims[number] = func() {}
@@ -218,7 +218,7 @@ func (m *member) deliver(ctx context.Context, claimed *api.SlotEvent) (stop func
 			return s.guard("JoinGroup", func() error { return s.delivery.ReadSlot(ctx, reading{s}, q, permits, pass) })
 		})
 		if e, ok := errors.AsType[*Error](s.toError(err)); ok && e.Reason == api.ReasonExpired {
-			err = m.holdUp(ctx, claimed, scanned+1, e)
+			err = m.reportBlocked(ctx, claimed, scanned+1, e)
 		}
 		if err != nil && ctx.Err() == nil {
 			m.end(err)
@@ -230,8 +230,8 @@ func (m *member) deliver(ctx context.Context, claimed *api.SlotEvent) (stop func
 	}
 }
 
-// holdUp reports that a slot has reached a gap. The member's other slots continue.
-func (m *member) holdUp(ctx context.Context, claimed *api.SlotEvent, seq uint64, gap *Error) error {
+// reportBlocked reports that a slot has reached a gap. The member's other slots continue.
+func (m *member) reportBlocked(ctx context.Context, claimed *api.SlotEvent, seq uint64, gap *Error) error {
 	f := &api.Failure{Seq: seq, Gap: true, Reason: "messages have expired before the group has handled them"}
 	f.Topic = gap.Details["topic"]
 	_, err := m.caller.commit(ctx, &api.CommitRequest{

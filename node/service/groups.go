@@ -179,7 +179,7 @@ func (s *Caller) listGroups(
 	names := state.Names(func(name string) bool {
 		return wanted.Match(name) && s.seesGroup(name)
 	})
-	if err := budget.From(ctx).Hold(int64(len(names)) * delivery.ListedBytes); err != nil {
+	if err := budget.From(ctx).ChargeMemory(int64(len(names)) * delivery.ListedBytes); err != nil {
 		return err
 	}
 	v, err := s.survey(ctx, q.Lag)

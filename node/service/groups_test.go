@@ -213,8 +213,8 @@ func TestTenantsSeeOnlyTheirGroups(t *testing.T) {
 	}
 }
 
-// TestGapHoldsUpOneSlot lets a message of one slot expire. The other slot must move, with or without a member.
-func TestGapHoldsUpOneSlot(t *testing.T) {
+// TestGapBlocksOneSlot lets a message of one slot expire. The other slot must move, with or without a member.
+func TestGapBlocksOneSlot(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it waits for retention")
 	}
@@ -228,13 +228,13 @@ func TestGapHoldsUpOneSlot(t *testing.T) {
 	r.Publish("", "jobs/1", "other")
 	must.Get(SetRetention.Do(t.Context(), r.root,
 		&api.SetRetentionRequest{Policy: &api.RetentionPolicy{Filter: "jobs/**", MaxAge: api.Duration(time.Second)}}))
-	held := topic.SlotOf("jobs/1", 2, 0)
+	blocked := topic.SlotOf("jobs/1", 2, 0)
 	slots := func() []*api.GroupSlot {
 		return must.Get(GetGroup.Do(t.Context(), r.root, &api.GetGroupRequest{Name: "g"})).Slots
 	}
-	r.Until("the idle slot has moved", func() bool { return slots()[1-held].Seq > 0 })
+	r.Until("the idle slot has moved", func() bool { return slots()[1-blocked].Seq > 0 })
 	preview := must.Get(PreviewSkip.Do(t.Context(), r.root, &api.SkipRequest{Name: "g"}))
-	if preview.Skip.GapThrough == 0 || len(preview.Slots) != 1 || slots()[held].Seq != 0 {
+	if preview.Skip.GapThrough == 0 || len(preview.Slots) != 1 || slots()[blocked].Seq != 0 {
 		t.Fatalf("got %v and %v", preview, slots())
 	}
 
@@ -252,13 +252,13 @@ func TestGapHoldsUpOneSlot(t *testing.T) {
 			}
 		}
 	}
-	wantEvent(1 - held)
+	wantEvent(1 - blocked)
 	skipped := make(chan struct{})
 	go func() { // the node may need the stream to be read
 		defer close(skipped)
-		r.Until("the gap is reported", func() bool { return slots()[held].Failure.GetGap() })
-		must.Get(SkipInGroup.Do(t.Context(), r.root, &api.SkipRequest{Name: "g", Seq: slots()[held].Failure.Seq}))
+		r.Until("the gap is reported", func() bool { return slots()[blocked].Failure.GetGap() })
+		must.Get(SkipInGroup.Do(t.Context(), r.root, &api.SkipRequest{Name: "g", Seq: slots()[blocked].Failure.Seq}))
 	}()
-	wantEvent(held)
+	wantEvent(blocked)
 	<-skipped
 }

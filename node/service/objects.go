@@ -43,7 +43,7 @@ func (s *Caller) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) (
 	}
 	for _, p := range x.Pins {
 		out.Pins = append(out.Pins, &api.ObjectPin{
-			Name: p.Name, Holder: p.Holder, Objects: uint64(len(p.Keys)), PinTime: api.Timestamp(p.Time.UnixNano()),
+			Name: p.Name, PinnedBy: p.PinnedBy, Objects: uint64(len(p.Keys)), PinTime: api.Timestamp(p.Time.UnixNano()),
 		})
 	}
 	return out, nil

@@ -35,7 +35,7 @@ type onResult = func([]raftfsm.Outcome, error)
 
 // publish submits each batch without waiting for the results of earlier ones.
 func (s *Caller) publish(ctx context.Context, pipeline Pipeline) error {
-	receiving := quota.WithShortHold(ctx)
+	receiving := quota.WithShortWait(ctx)
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
 	if err := pipeline.Accepted(s.cluster()); err != nil {
@@ -43,7 +43,7 @@ func (s *Caller) publish(ctx context.Context, pipeline Pipeline) error {
 	}
 	send := guarded(s, pipeline.Send)
 	call := budget.From(ctx)
-	if err := call.Hold(publishStreamBytes); err != nil {
+	if err := call.ChargeMemory(publishStreamBytes); err != nil {
 		return err
 	}
 	// Receive in another goroutine: if the client sends nothing, Receive blocks until the call has ended.
@@ -115,8 +115,8 @@ func (s *Caller) receive(ctx context.Context, pipeline Pipeline, pending chan<- 
 		start := time.Now()
 		id, batch := frame.ID, frame.BatchBytes()
 		// The adapter counts the batch only until the next Receive. If the connection is closed, the handler ends.
-		call, held := budget.From(ctx), int64(0)
-		_ = call.Resize(&held, int64(cap(batch)))
+		call, charged := budget.From(ctx), int64(0)
+		_ = call.Resize(&charged, int64(cap(batch)))
 		done := func(outcomes []raftfsm.Outcome, err error) {
 			frame.Release()
 			r := publishResponse(id, outcomes, err)
@@ -124,7 +124,7 @@ func (s *Caller) receive(ctx context.Context, pipeline Pipeline, pending chan<- 
 				s.noteRefusal("Publish", err)
 			}
 			s.metrics.Published(len(batch), time.Since(start), r.Error)
-			_ = call.Resize(&held, resultBytes(r))
+			_ = call.Resize(&charged, resultBytes(r))
 			result <- r
 		}
 		if s.forwarded { // the other node has admitted the batch

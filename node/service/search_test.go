@@ -235,18 +235,18 @@ func TestBackwardCountsTopics(t *testing.T) {
 	raw, _ := net.Pipe()
 	conn := b.Add(raw)
 	defer conn.Close()
-	var held int64
+	var charged int64
 	budget.Serve(t.Context(), conn, func(ctx context.Context, _ net.Conn) {
 		q := &api.SubscribeRequest{Filters: []string{"a/**"}, Where: "seq == 1", Backward: true}
 		must.Get(0, Read.Do(ctx, r.root, q, func(response *api.ReadResponse) error {
 			if len(response.Messages) > 0 {
-				held = b.Status().HeldBytes
+				charged = b.Status().ChargedBytes
 			}
 			return nil
 		}))
 	})
-	if held < 64<<10 { // the connection and the call count 26 KiB, and the table has thousands of topics
-		t.Errorf("the budget has counted %d bytes", held)
+	if charged < 64<<10 { // the connection and the call count 26 KiB, and the table has thousands of topics
+		t.Errorf("the budget has counted %d bytes", charged)
 	}
 }
 

@@ -56,7 +56,9 @@ func (st Status) Describe() *api.GetStatusResponse {
 
 // FeatureLevel returns that part of Describe.
 func (st Status) FeatureLevel() *api.FeatureLevel {
-	return &api.FeatureLevel{InUse: uint32(st.View.Features), Newest: uint32(st.NewestFeatures), Held: st.FeaturesHeld}
+	return &api.FeatureLevel{
+		InUse: uint32(st.View.Features), Newest: uint32(st.NewestFeatures), WaitReason: st.FeaturesWaitReason,
+	}
 }
 
 // ObjectStore returns that part of Describe, or nil if the node has no object store.

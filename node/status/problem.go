@@ -57,12 +57,12 @@ func (s Severity) Compare(other Severity) int {
 // Kind names a class of problems for programs. The values appear in the API, and in docs/reference/metrics.md.
 type Kind string
 
-// The kinds of problems that hold up publishing. Their prefix selects the alert.
+// The kinds of write stalls: problems that stop publishing. Their prefix selects the alert.
 const (
-	KindHeldByDisks      Kind = "held_by_full_disks"
-	KindHeldByFiles      Kind = "held_by_files"
-	KindHeldByCompaction Kind = "held_by_compaction"
-	KindNoProgress       Kind = "held_without_progress"
+	KindWriteStallDiskFull   Kind = "write_stall_disk_full"
+	KindWriteStallFiles      Kind = "write_stall_files"
+	KindWriteStallCompaction Kind = "write_stall_compaction"
+	KindWriteStallNoProgress Kind = "write_stall_no_progress"
 )
 
 // The other kinds of problems.

@@ -47,9 +47,9 @@ type Status struct {
 	Syncs        raftlog.SyncStats
 	Erasures     raftfsm.Erasures
 
-	// NewestFeatures is the highest feature level that this version knows. FeaturesHeld says why it isn't in use.
-	NewestFeatures raftfsm.FeatureLevel
-	FeaturesHeld   string
+	// NewestFeatures is the highest feature level that this version knows. FeaturesWaitReason says why it isn't in use.
+	NewestFeatures     raftfsm.FeatureLevel
+	FeaturesWaitReason string
 	// ClockAhead is how far this node's clock is ahead of the cluster's time. ClockWrong describes what is wrong with
 	// the clock, or is "" if the clock is fine.
 	ClockAhead time.Duration

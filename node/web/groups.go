@@ -179,7 +179,7 @@ func (x *exchange) slot() (*api.Slot, error) {
 	return s, cmp.Or(numberErr, countErr, levelsErr, claimErr)
 }
 
-// failure parses the parameters with which a commit reports that its slot is held up. It returns nil if there is none.
+// failure parses the parameters with which a commit reports that its slot is blocked. It returns nil if there is none.
 func (x *exchange) failure() (*api.Failure, error) {
 	if !x.query.Has("failed") {
 		if slices.ContainsFunc([]string{"topic", "reason", "gap", "part"}, x.query.Has) {

@@ -176,7 +176,7 @@ func TestGapOfMember(t *testing.T) {
 	strict := s.join("h?filter=in/**&after=0&timeout=10m")
 	strict.next("joined")
 	strict.next("claimed")
-	must.Eventually(t, "the slot is held up",
+	must.Eventually(t, "the slot is blocked",
 		func() bool { return strings.Contains(s.want("GET /v1/groups/h", ""), `"gap":true`) })
 	s.want("GET /v1/skip/h", `200..."gap_through":1..."topic":"in/a"`)
 	s.want("POST /v1/skip/h?seq=1&gap=true", `200..."duplicate":false`)

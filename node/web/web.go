@@ -192,7 +192,7 @@ func outlastHalfClose(request context.Context) (context.Context, context.CancelF
 		defer cancel()
 		limited, end := context.WithTimeout(ctx, halfCloseLimit)
 		defer end()
-		wait.Until(limited, halfClosePoll, func() bool { return budget.From(request).Hold(0) != nil })
+		wait.Until(limited, halfClosePoll, func() bool { return budget.From(request).ChargeMemory(0) != nil })
 	})
 	return ctx, func() {
 		stop()
@@ -365,7 +365,7 @@ func (x *exchange) authenticate(ctx context.Context, call service.Call) (err err
 // context returns the context for a call.
 func (x *exchange) context() context.Context {
 	if slices.ContainsFunc(x.r.Header.Values("Prefer"), noWait.MatchString) {
-		return quota.WithShortHold(x.r.Context())
+		return quota.WithShortWait(x.r.Context())
 	}
 	return x.r.Context()
 }
@@ -381,7 +381,7 @@ func unary[Q, R any](x *exchange, call *service.Unary[Q, R], q *Q) (*R, error) {
 		return nil, err
 	}
 	// The call counts the body, but its decoded form can be far larger.
-	if err := budget.From(ctx).Hold(max(budget.Size(q)-x.r.ContentLength, 0)); err != nil {
+	if err := budget.From(ctx).ChargeMemory(max(budget.Size(q)-x.r.ContentLength, 0)); err != nil {
 		return nil, err
 	}
 	return call.Do(ctx, x.caller, q)
@@ -390,7 +390,7 @@ func unary[Q, R any](x *exchange, call *service.Unary[Q, R], q *Q) (*R, error) {
 // kept counts a value until the request ends, and returns it. If that closes the connection, the next response of a
 // stream fails.
 func kept[T any](x *exchange, v T) T {
-	x.full = cmp.Or(x.full, budget.From(x.r.Context()).Hold(budget.Size(v)))
+	x.full = cmp.Or(x.full, budget.From(x.r.Context()).ChargeMemory(budget.Size(v)))
 	return v
 }
 

@@ -12,7 +12,7 @@ import (
 
 // life is the history of a node ID in the model.
 type life struct {
-	holder Incarnation // the folder that stands for the id, 0: none or not known
+	owner  Incarnation // the folder that stands for the id, 0: none or not known
 	member bool        // somebody does
 	gone   bool        // somebody was removed, once
 	last   Incarnation // the folder that was removed last
@@ -31,10 +31,10 @@ func (w world) apply(c Change) error {
 	switch c.Op {
 	case Join:
 		switch {
-		case l.member && l.holder == c.Incarnation:
+		case l.member && l.owner == c.Incarnation:
 			return nil
-		case l.member && l.holder == 0 && c.HasData:
-			l.holder = c.Incarnation // it introduces itself
+		case l.member && l.owner == 0 && c.HasData:
+			l.owner = c.Incarnation // it introduces itself
 			return nil
 		case l.member:
 			return ErrOtherDirectory
@@ -43,7 +43,7 @@ func (w world) apply(c Change) error {
 		}
 		l.wish = c.Voter
 		l.member = true
-		l.holder = c.Incarnation
+		l.owner = c.Incarnation
 	case Remove, SetVoter:
 		if !l.member && !nobodyEver {
 			return ErrRemoved
@@ -52,10 +52,10 @@ func (w world) apply(c Change) error {
 			l.member, l.wish = l.member || nobodyEver, c.Voter
 			break
 		}
-		l.last = l.holder
+		l.last = l.owner
 		l.gone = true
 		l.member = false
-		l.holder = 0
+		l.owner = 0
 	}
 	w[c.ID] = l
 	return nil
@@ -65,7 +65,7 @@ func (w world) String() string {
 	var lines []string
 	for id, l := range w {
 		if l.member {
-			lines = append(lines, fmt.Sprintf("%s folder %d voter %v", id, l.holder, l.wish))
+			lines = append(lines, fmt.Sprintf("%s folder %d voter %v", id, l.owner, l.wish))
 		}
 	}
 	slices.Sort(lines)

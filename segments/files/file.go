@@ -12,7 +12,7 @@ import (
 	"chorale/segments/manifest"
 )
 
-// File is a data file on the disk. It is open while it has readers. After Drop, it is deleted as soon as every Hold and
+// File is a data file on the disk. It is open while it has readers. After Drop, it is deleted as soon as every Ref and
 // Acquire has ended. Safe for concurrent use.
 type File struct {
 	*format.File
@@ -24,7 +24,7 @@ type File struct {
 	mu      disk.IOLock
 	handle  disk.File // nil without readers
 	readers int
-	holds   int // active Hold and Acquire calls
+	refs    int // active Ref and Acquire calls
 	dropped bool
 	damaged bool // the file is corrupt or has disappeared
 }
@@ -70,44 +70,44 @@ func (e *MissingError) Error() string {
 // Unwrap returns ErrNotHere.
 func (e *MissingError) Unwrap() error { return ErrNotHere }
 
-// Hold keeps the file on the disk until Unhold is called. It returns ErrDropped if the file has already been deleted.
-func (f *File) Hold() error {
+// Ref keeps the file on the disk until Unref is called. It returns ErrDropped if the file has already been deleted.
+func (f *File) Ref() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.hold()
+	return f.ref()
 }
 
-func (f *File) hold() error {
-	if f.dropped && f.holds == 0 {
+func (f *File) ref() error {
+	if f.dropped && f.refs == 0 {
 		return ErrDropped
 	}
-	f.holds++
+	f.refs++
 	return nil
 }
 
-// Unhold ends one Hold. It returns an error if deleting a dropped file fails.
-func (f *File) Unhold() error {
+// Unref ends one Ref. It returns an error if deleting a dropped file fails.
+func (f *File) Unref() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.unhold()
+	return f.unref()
 }
 
-func (f *File) unhold() error {
-	f.holds--
-	if f.holds < f.readers {
-		panic(fmt.Sprintf("files: %s has %d holds and %d readers", f.Path, f.holds, f.readers))
+func (f *File) unref() error {
+	f.refs--
+	if f.refs < f.readers {
+		panic(fmt.Sprintf("files: %s has %d refs and %d readers", f.Path, f.refs, f.readers))
 	}
-	if f.holds == 0 && f.dropped {
+	if f.refs == 0 && f.dropped {
 		return f.dir.remove(f)
 	}
 	return nil
 }
 
-// Acquire is like Hold, but also opens the file. If the file has disappeared, the error wraps fs.ErrNotExist.
+// Acquire is like Ref, but also opens the file. If the file has disappeared, the error wraps fs.ErrNotExist.
 func (f *File) Acquire() (disk.File, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if err := f.hold(); err != nil {
+	if err := f.ref(); err != nil {
 		return nil, err
 	}
 	if f.Remote != nil {
@@ -115,7 +115,7 @@ func (f *File) Acquire() (disk.File, error) {
 	} else if f.readers == 0 {
 		h, err := f.dir.fs.Open(f.Path)
 		if err != nil {
-			return nil, errors.Join(err, f.unhold())
+			return nil, errors.Join(err, f.unref())
 		}
 		f.handle = h
 	}
@@ -136,15 +136,15 @@ func (f *File) Release() error {
 		err = f.handle.Close()
 		f.handle = nil
 	}
-	return errors.Join(err, f.unhold())
+	return errors.Join(err, f.unref())
 }
 
-// Drop deletes the file as soon as every Hold and Acquire has ended.
+// Drop deletes the file as soon as every Ref and Acquire has ended.
 func (f *File) Drop() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.dropped = true
-	if f.holds == 0 {
+	if f.refs == 0 {
 		return f.dir.remove(f)
 	}
 	return nil

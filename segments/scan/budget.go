@@ -185,8 +185,8 @@ func (c *Scan) Waiting() <-chan struct{} {
 // Loaded reports whether the scan has a window whose records haven't all been emitted.
 func (c *Scan) Loaded() bool { return c.w != nil }
 
-// HoldsUp reports whether the scan has memory from the budget while other scans are waiting for some.
-func (c *Scan) HoldsUp() bool {
+// BlocksOthers reports whether the scan has memory from the budget while other scans are waiting for some.
+func (c *Scan) BlocksOthers() bool {
 	_, waiting := c.Budget.Stats()
 	return waiting > 0 && c.lease != nil && c.Waiting() == nil
 }

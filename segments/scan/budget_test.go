@@ -42,7 +42,7 @@ func TestOnlyLargeWindowsWait(t *testing.T) {
 	first, second := f.open(f.query("busy"), r), f.open(f.query("busy"), r)
 	must.Get(first.Load())
 	must.Get(second.Load())
-	must.Equal(t, first.HoldsUp(), true)
+	must.Equal(t, first.BlocksOthers(), true)
 	must.Equal(t, second.Loaded(), false)
 
 	must.Equal(t, f.drain(f.open(f.query("quiet"), r)), []uint64{3})

@@ -137,6 +137,6 @@ func wantReleased(t *testing.T, r Range) {
 	t.Helper()
 	for _, file := range r.Files {
 		must.OK(t, file.Drop())
-		must.Fail(t, file.Hold(), files.ErrDropped)
+		must.Fail(t, file.Ref(), files.ErrDropped)
 	}
 }

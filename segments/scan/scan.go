@@ -41,7 +41,7 @@ type Scan struct {
 	loading     *loading  // nil unless the window is incomplete
 }
 
-// part is a file that may have wanted messages. The scan calls Hold on the file, so that it stays on disk.
+// part is a file that may have wanted messages. The scan calls Ref on the file, so that it stays on disk.
 type part struct {
 	file   *files.File
 	number int       // index in Scan.parts
@@ -91,7 +91,7 @@ const (
 // Open starts a scan that begins after seq pos, and looks up its first blocks, up to aheadBytes decoded bytes. The
 // caller must close the scan. If Open returns files.ErrDropped, the caller must retry with the range's current files.
 func (s *Scanner) Open(q *Query, r Range, pos uint64, aheadBytes int) (*Scan, error) {
-	c, err := s.hold(q, r, pos)
+	c, err := s.refFiles(q, r, pos)
 	if err != nil {
 		return nil, err
 	}
@@ -106,11 +106,11 @@ func (s *Scanner) Open(q *Query, r Range, pos uint64, aheadBytes int) (*Scan, er
 	return c, nil
 }
 
-// hold returns a scan that protects its files from deletion and has their directories.
-func (s *Scanner) hold(q *Query, r Range, pos uint64) (*Scan, error) {
+// refFiles returns a scan that protects its files from deletion and has their directories.
+func (s *Scanner) refFiles(q *Query, r Range, pos uint64) (*Scan, error) {
 	c := &Scan{Scanner: s, q: q, first: r.First, last: r.Last, end: pos}
 	for i, f := range r.Files {
-		if err := f.Hold(); err != nil {
+		if err := f.Ref(); err != nil {
 			c.Close()
 			return nil, err
 		}
@@ -170,7 +170,7 @@ func (c *Scan) closeHandles() {
 func (c *Scan) Close() {
 	c.closeHandles()
 	for _, p := range c.parts {
-		_ = p.file.Unhold() // the reader doesn't care if a dropped file can't be deleted
+		_ = p.file.Unref() // the reader doesn't care if a dropped file can't be deleted
 	}
 	c.dropWindow()
 }

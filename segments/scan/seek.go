@@ -7,7 +7,7 @@ import "chorale/segments/format"
 // high. SeekTime returns the same errors as Open and Load. It ignores the selection of q, and uses q just to count
 // the bytes read.
 func (s *Scanner) SeekTime(q *Query, r Range, t int64) (low, high uint64, err error) {
-	c, err := s.hold(q, r, r.First-1)
+	c, err := s.refFiles(q, r, r.First-1)
 	if err != nil {
 		return 0, 0, err
 	}

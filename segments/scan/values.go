@@ -40,7 +40,7 @@ func (v *Values) Add(seqs map[uint32]uint64) {
 // The index has each topic's last seq in the file. If that is after v.At, FindValues reads the heads of the records in
 // one block of the topic. It decompresses nothing.
 func (s *Scanner) FindValues(q *Query, r Range, f *files.File, page int, v *Values, limit int64) (int, error) {
-	c, err := s.hold(q, Range{First: r.First, Last: r.Last, Files: []*files.File{f}}, r.First-1)
+	c, err := s.refFiles(q, Range{First: r.First, Last: r.Last, Files: []*files.File{f}}, r.First-1)
 	if err != nil {
 		return 0, err
 	}

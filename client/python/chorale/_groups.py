@@ -58,7 +58,7 @@ class Lag:
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """Why a slot is held up: a message, the event of a deletion, or a `gap`.
+    """Why a slot is blocked: a message, the event of a deletion, or a `gap`.
 
     `topic` and `reason` are empty unless the token may subscribe to the group's filters.
     """

@@ -84,7 +84,7 @@ class Scenarios:
         consumer = self.consumer(**options)
         self.consume(consumer, handle)
 
-    def held_up(self, seq=None):
+    def blocked(self, seq=None):
         """Wait until a slot has a failure, and return that."""
 
         def failures():
@@ -154,12 +154,12 @@ class Scenarios:
             raise KeyError("no")
         return Message(self.out, bytes(2 << 20) if m.payload == b"refused" else m.payload)
 
-    def test_failure_holds_up_only_its_slot(self):
+    def test_failure_blocks_only_its_slot(self):
         want = []
         self.start(self.consumer(slots=4, on_failure=lambda m, e: None), self.misbehave)
         for kind in "error", "refused":
             _, seq, _ = self.publish("before", kind, "after")
-            self.held_up(seq)
+            self.blocked(seq)
             self.assertEqual([o for o in self.outputs() if o != "other"], want + ["before"])
             count = len(self.outputs())
             others = [Message(f"{self.root}/in/{key}", "other") for key in range(30)]
@@ -340,7 +340,7 @@ class Scenarios:
         until(lambda: not self.client.get(topic))
         consumer = self.own.consumer(self.name, on_failure=lambda m, e: None)
         self.start(consumer, print)
-        self.assertTrue(self.held_up().gap)
+        self.assertTrue(self.blocked().gap)
         consumer.stop()
         run = self.start(consumer := self.own.consumer(self.name, on_expired=gaps.append), print)
         until(lambda: self.client.group(self.name).slots[0].position.seq >= ack.seq)
@@ -438,7 +438,7 @@ class BlockingTest(Scenarios, unittest.TestCase):
     def test_hung_batch_is_narrowed(self):
         def operate():
             for part in "batch", "":
-                self.held_up(bad if not part else None)
+                self.blocked(bad if not part else None)
                 preview = self.client.preview_skip(self.name)
                 parts.append(preview.skip.part)
                 self.client.skip(self.name, preview.skip)

@@ -12,7 +12,7 @@ func init() {
 			"It repeats all unanswered messages, and about 20 acknowledged ones. None may be stored twice.",
 		Inject: func(_ context.Context, e *Event) error {
 			e.Traffic.Crash()
-			return e.Hold()
+			return e.Wait()
 		},
 	})
 }

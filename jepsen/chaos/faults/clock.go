@@ -39,12 +39,12 @@ func init() {
 			shift := func(by time.Duration) error {
 				return testbed.Each(e.Nodes, func(n *testbed.Node) error { return n.ShiftClock(by) })
 			}
-			held := make(chan error, 1)
-			go func() { held <- e.Hold() }()
+			waited := make(chan error, 1)
+			go func() { waited <- e.Wait() }()
 			err := shift(e.duration("by"))
 			for by := e.duration("by"); ; {
 				select {
-				case e := <-held:
+				case e := <-waited:
 					return errors.Join(err, e, shift(0))
 				case <-time.After(strobeEvery):
 					if e.Options["strobe"] == "yes" && err == nil {

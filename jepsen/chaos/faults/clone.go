@@ -26,7 +26,7 @@ func init() {
 		Alone:   true,
 		Inject: func(ctx context.Context, e *Event) error {
 			return e.withClones(ctx, func(_, clone *testbed.Node) error {
-				return e.holdThen(func() error { return e.awaitRefusal(ctx, clone) }, clone.Start())
+				return e.waitThen(func() error { return e.awaitRefusal(ctx, clone) }, clone.Start())
 			})
 		},
 	})

@@ -48,7 +48,7 @@ func init() {
 		Needs:   testbed.Consumers,
 	}, func(_ context.Context, e *Event, victim *testbed.Program) error {
 		victim.Kill()
-		return e.holdThen(victim.Start, nil)
+		return e.waitThen(victim.Start, nil)
 	})
 	registerForConsumers(Fault{
 		Name:    "consumer-crash",
@@ -60,7 +60,7 @@ func init() {
 		mend, err := victim.Mute()
 		wait.Sleep(ctx, muteTime)
 		victim.Kill()
-		return e.holdThen(func() error { return errors.Join(mend(), victim.Start()) }, err)
+		return e.waitThen(func() error { return errors.Join(mend(), victim.Start()) }, err)
 	})
 	registerForConsumers(Fault{
 		Name:    "consumer-pause",
@@ -71,7 +71,7 @@ func init() {
 		Longest: 15 * time.Second,
 	}, func(_ context.Context, e *Event, victim *testbed.Program) error {
 		defer victim.Pause()()
-		return e.Hold()
+		return e.Wait()
 	})
 	registerForConsumers(Fault{
 		Name:    "consumer-cut",
@@ -79,5 +79,5 @@ func init() {
 		Details: "Packets are lost silently. Its last commits can arrive after other members have taken over.",
 		Needs:   testbed.Hosts,
 		Longest: 15 * time.Second,
-	}, func(_ context.Context, e *Event, victim *testbed.Program) error { return e.holdThen(victim.Cut()) })
+	}, func(_ context.Context, e *Event, victim *testbed.Program) error { return e.waitThen(victim.Cut()) })
 }

@@ -60,7 +60,7 @@ func injectCrowd(ctx context.Context, e *Event) error {
 	if err := e.awaitCrowd(ctx, crowd, size, "the start"); err != nil {
 		return err
 	}
-	if err := e.Hold(); err != nil {
+	if err := e.Wait(); err != nil {
 		return err
 	}
 	return crowd.AwaitLive(ctx, size) // another fault may have disconnected the clients meanwhile
@@ -88,7 +88,7 @@ func injectCrowdKill(ctx context.Context, e *Event) error {
 	if err = e.silence(ctx, (*testbed.Node).Kill); err == nil {
 		err = e.awaitCrowd(ctx, crowd, size, "the kill")
 	}
-	return e.holdThen(func() error { return testbed.Each(e.Nodes, (*testbed.Node).Start) }, err)
+	return e.waitThen(func() error { return testbed.Each(e.Nodes, (*testbed.Node).Start) }, err)
 }
 
 // awaitCrowd waits until the whole crowd is live, and tells the user how long that took.

@@ -54,7 +54,7 @@ func (e *Event) damage(ctx context.Context, edit func(n *testbed.Node, dir strin
 	for _, n := range e.Nodes {
 		err = errors.Join(err, n.Edit(func(dir string) error { return edit(n, dir) }))
 	}
-	return e.holdThen(func() error {
+	return e.waitThen(func() error {
 		return testbed.Each(e.Nodes, func(n *testbed.Node) error {
 			_, err := e.repair(ctx, n)
 			return err

@@ -48,7 +48,7 @@ func (e *Event) withRule(ctx context.Context, r faultfs.Rule) error {
 		hits = append(hits, hit)
 		removers = append(removers, remove)
 	}
-	err, calls := e.Hold(), 0
+	err, calls := e.Wait(), 0
 	ctx, cancel := context.WithTimeout(ctx, callWait)
 	defer cancel()
 	for _, hit := range hits {

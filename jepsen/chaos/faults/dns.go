@@ -27,7 +27,7 @@ func init() {
 			for _, n := range e.Nodes {
 				defer n.BreakNames(netns.Answer(e.Options["answer"]))()
 			}
-			return e.Hold()
+			return e.Wait()
 		},
 	})
 }

@@ -41,7 +41,7 @@ type Fault struct {
 	Alone bool
 	// Serial means that the fault doesn't start while a serial fault is active. The rest of the scenario waits, too.
 	Serial bool
-	// Inject injects the fault, calls Event.Hold, and undoes the fault, even after an error. If the returned error wraps
+	// Inject injects the fault, calls Event.Wait, and undoes the fault, even after an error. If the returned error wraps
 	// ctx.Err(), the cluster didn't do something in time, which is a finding. Any other error except
 	// ErrNoEffect ends the run.
 	Inject func(ctx context.Context, e *Event) error
@@ -65,8 +65,8 @@ type Event struct {
 	Nodes   []*testbed.Node // the victims
 	Options map[string]string
 	Rand    *rand.Rand // not safe for concurrent use
-	// Hold waits for as long as the fault should last.
-	Hold func() error
+	// Wait waits for as long as the fault should last.
+	Wait func() error
 	// Notef tells the user what the fault did. It is safe for concurrent use.
 	Notef func(format string, args ...any)
 	// Foundf reports a broken invariant that only the fault can see. It is safe for concurrent use.
@@ -93,18 +93,18 @@ func (e *Event) confirm(ctx context.Context, effect *testbed.Effect) {
 	}
 }
 
-// holdFault calls inject for all victims at the same time. It then waits for the duration of the
+// injectAndUndo calls inject for all victims at the same time. It then waits for the duration of the
 // fault, and calls undo for each victim.
-func (e *Event) holdFault(inject, undo func(*testbed.Node) error) error {
+func (e *Event) injectAndUndo(inject, undo func(*testbed.Node) error) error {
 	err := testbed.Each(e.Nodes, inject)
-	return e.holdThen(func() error { return testbed.Each(e.Nodes, undo) }, err)
+	return e.waitThen(func() error { return testbed.Each(e.Nodes, undo) }, err)
 }
 
-// holdThen waits for the duration of the fault and then calls undo. If err is not nil, injecting the fault has failed,
-// so holdThen calls undo without waiting.
-func (e *Event) holdThen(undo func() error, err error) error {
+// waitThen waits for the duration of the fault and then calls undo. If err is not nil, injecting the fault has failed,
+// so waitThen calls undo without waiting.
+func (e *Event) waitThen(undo func() error, err error) error {
 	if err == nil {
-		err = e.Hold()
+		err = e.Wait()
 	}
 	return errors.Join(err, undo())
 }
@@ -125,9 +125,9 @@ var downOption = Option{
 func (e *Event) restart(err error, nodes ...*testbed.Node) error {
 	start := func() error { return testbed.Each(nodes, (*testbed.Node).Start) }
 	if err != nil || e.Options[downOption.Name] == "yes" {
-		return e.holdThen(start, err)
+		return e.waitThen(start, err)
 	}
-	return errors.Join(start(), e.Hold())
+	return errors.Join(start(), e.Wait())
 }
 
 // advance publishes a message, and waits until all nodes have it. Earlier copies of data directories are then old.

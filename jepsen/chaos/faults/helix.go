@@ -41,7 +41,7 @@ func init() {
 			if err == nil && flipped == 0 {
 				err = ErrNoEffect
 			}
-			if err := e.holdThen(func() error { return testbed.Each(nodes, (*testbed.Node).Start) }, err); err != nil {
+			if err := e.waitThen(func() error { return testbed.Each(nodes, (*testbed.Node).Start) }, err); err != nil {
 				return err
 			}
 			return testbed.Each(nodes, func(n *testbed.Node) error { return n.AwaitIntact(ctx) })

@@ -64,7 +64,7 @@ func (e *Event) damageLog(ctx context.Context, n *testbed.Node, rng *rand.Rand) 
 		return nil
 	}
 	e.Notef("%s refused to run", n.Name)
-	return errors.Join(n.Kill(), e.Hold(), n.Edit(func(string) error { return os.WriteFile(file, intact, 0o600) }),
+	return errors.Join(n.Kill(), e.Wait(), n.Edit(func(string) error { return os.WriteFile(file, intact, 0o600) }),
 		n.Start())
 }
 

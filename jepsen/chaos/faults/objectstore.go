@@ -47,7 +47,7 @@ func init() {
 				requests.Add(1)
 				failRequest(how, ended, w, r, store)
 			})()
-			if err := e.Hold(); err != nil {
+			if err := e.Wait(); err != nil {
 				return err
 			}
 			ctx, cancel := context.WithTimeout(ctx, requestWait)

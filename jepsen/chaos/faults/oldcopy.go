@@ -24,10 +24,10 @@ func init() {
 			err := testbed.Each(e.Nodes, func(n *testbed.Node) error {
 				return errors.Join(n.Kill(), n.Edit(saveCopy), n.Start())
 			})
-			if err := e.holdThen(func() error { return e.Cluster.AwaitReady(ctx) }, err); err != nil {
+			if err := e.waitThen(func() error { return e.Cluster.AwaitReady(ctx) }, err); err != nil {
 				return err
 			}
-			e.Hold = func() error { return nil }
+			e.Wait = func() error { return nil }
 			return e.damage(ctx, func(_ *testbed.Node, dir string) error { return restoreCopy(dir) })
 		},
 	})

@@ -41,7 +41,7 @@ func (e *Event) loseWrites(ctx context.Context, n *testbed.Node, kind string) er
 		err = errors.Join(err, n.Kill(), n.Start())
 	}
 	// Let the node store a message of the new term. Until then, it can't notice an old vote, which is a known limitation.
-	if err := e.holdThen(func() error { return errors.Join(e.Traffic.Probe(ctx), n.CatchUp(ctx)) }, err); err != nil {
+	if err := e.waitThen(func() error { return errors.Join(e.Traffic.Probe(ctx), n.CatchUp(ctx)) }, err); err != nil {
 		return err
 	}
 	if err := errors.Join(n.Kill(), n.Edit(func(dir string) error { return restoreFiles(dir, old, kind) })); err != nil {

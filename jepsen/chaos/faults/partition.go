@@ -35,7 +35,7 @@ func init() {
 			if err == nil {
 				e.confirm(ctx, effect)
 			}
-			return e.holdThen(mend, err)
+			return e.waitThen(mend, err)
 		},
 	})
 }

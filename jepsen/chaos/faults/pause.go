@@ -17,7 +17,7 @@ func init() {
 		Targets: anyNodes,
 		Inject: func(ctx context.Context, e *Event) error {
 			resume := func() error { return testbed.Each(e.Nodes, (*testbed.Node).Resume) }
-			return e.holdThen(resume, e.silence(ctx, (*testbed.Node).Pause))
+			return e.waitThen(resume, e.silence(ctx, (*testbed.Node).Pause))
 		},
 	})
 }

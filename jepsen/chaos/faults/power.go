@@ -58,7 +58,7 @@ func power(ctx context.Context, e *Event) error {
 	defer cut()
 	rands := e.rands(e.Nodes)
 	var hadUnsynced atomic.Bool
-	err := e.holdFault(func(n *testbed.Node) error {
+	err := e.injectAndUndo(func(n *testbed.Node) error {
 		hit, remove := n.Disk(faultfs.Rule{Ops: []faultfs.Op{faultfs.Op(e.Options["before"])}, Glob: e.Options["file"]})
 		defer remove()
 		if wait.For(waiting, hit) {

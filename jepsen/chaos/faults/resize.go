@@ -28,7 +28,7 @@ func init() {
 				return err
 			}
 			e.Notef("voters: %d", len(e.Cluster.Nodes)+count)
-			if err := e.holdThen(func() error { return removeAll(ctx, nodes) }, nil); err != nil {
+			if err := e.waitThen(func() error { return removeAll(ctx, nodes) }, nil); err != nil {
 				return err
 			}
 			return testbed.Each(nodes, func(n *testbed.Node) error { return n.Reset(ctx) })
@@ -56,7 +56,7 @@ func (e *Event) without(ctx context.Context, nodes []*testbed.Node, promote bool
 		return err
 	}
 	e.Notef("voters: %d", len(e.Cluster.Nodes)-len(nodes))
-	return e.holdThen(func() error {
+	return e.waitThen(func() error {
 		return testbed.Each(nodes, func(n *testbed.Node) error {
 			if err := n.Reset(ctx); err != nil {
 				return err

@@ -50,7 +50,7 @@ func rollback(ctx context.Context, e *Event) error {
 	if err == nil {
 		position, err = writeFuture(ctx, addresses)
 	}
-	if err = e.holdThen(func() error { return restart(func() error { return e.editAll(restoreCopy) }) }, err); err == nil {
+	if err = e.waitThen(func() error { return restart(func() error { return e.editAll(restoreCopy) }) }, err); err == nil {
 		err = e.checkPast(ctx, addresses, position)
 	}
 	if err = errors.Join(err, restart(unhide)); err != nil {

@@ -37,7 +37,7 @@ func init() {
 			}
 
 			everybody := append(e.Cluster.Others(), nil) // nil stands for the clients
-			return e.holdThen(e.Cluster.Delay(testbed.Between(e.Nodes, everybody),
+			return e.waitThen(e.Cluster.Delay(testbed.Between(e.Nodes, everybody),
 				netns.Quality{Delay: e.duration("delay"), Loss: loss}))
 		},
 	})

@@ -41,7 +41,7 @@ func snapshots(ctx context.Context, e *Event) error {
 	if err := testbed.Each(e.Cluster.Others(newest), snapshot); err != nil {
 		return err
 	}
-	if err := errors.Join(e.Hold(), e.advance(ctx)); err != nil {
+	if err := errors.Join(e.Wait(), e.advance(ctx)); err != nil {
 		return err
 	}
 	want, err := e.readKept(ctx, e.Cluster.Client)

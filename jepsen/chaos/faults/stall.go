@@ -16,7 +16,7 @@ func init() {
 		Longest: 8 * time.Second,
 		Inject: func(_ context.Context, e *Event) error {
 			resume := e.Traffic.Stall()
-			err := e.Hold()
+			err := e.Wait()
 			stalled := resume()
 			if err == nil && stalled == 0 {
 				return ErrNoEffect

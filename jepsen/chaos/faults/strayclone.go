@@ -35,7 +35,7 @@ func (e *Event) stray(ctx context.Context, n, clone *testbed.Node) error {
 	if err = errors.Join(err, clone.Start()); err == nil {
 		err = e.awaitRefusal(ctx, clone)
 	}
-	if err := e.holdThen(mend, err); err != nil {
+	if err := e.waitThen(mend, err); err != nil {
 		return err
 	}
 	return e.advance(ctx)

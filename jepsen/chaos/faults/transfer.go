@@ -35,7 +35,7 @@ func init() {
 				e.Notef("%v", err)
 				return ErrNoEffect
 			}
-			return e.Hold()
+			return e.Wait()
 		},
 	})
 }

@@ -17,7 +17,7 @@ func init() {
 		Targets: []string{"leader", "follower", "minority"},
 		Inject: func(_ context.Context, e *Event) error {
 			everybody := append(e.Cluster.Others(), nil) // nil stands for the clients
-			return e.holdThen(e.Cluster.Cut(testbed.Between(e.Nodes, everybody)))
+			return e.waitThen(e.Cluster.Cut(testbed.Between(e.Nodes, everybody)))
 		},
 	})
 }

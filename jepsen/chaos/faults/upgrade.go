@@ -27,7 +27,7 @@ func init() {
 					n.UseOther(other)
 					err = n.Stop()
 					if other && i == 1 && err == nil {
-						err = e.Hold()
+						err = e.Wait()
 					}
 					if err = errors.Join(err, n.Start()); err == nil {
 						err = e.Cluster.AwaitReady(ctx)
@@ -37,7 +37,7 @@ func init() {
 			}
 			err := roll(true)
 			if err == nil && len(e.Nodes) == 1 {
-				err = e.Hold()
+				err = e.Wait()
 			}
 			if len(e.Nodes) == len(e.Cluster.Nodes) {
 				return err

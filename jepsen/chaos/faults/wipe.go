@@ -24,14 +24,14 @@ func init() {
 		Inject: func(ctx context.Context, e *Event) error {
 			if e.Options["id"] == "new" {
 				for _, n := range e.Nodes {
-					if err := n.ChangeID(ctx, e.Hold); err != nil {
+					if err := n.ChangeID(ctx, e.Wait); err != nil {
 						return err
 					}
 					e.Notef("%s now has the ID %s", n.Name, n.ID())
 				}
 				return nil
 			}
-			return e.holdFault(
+			return e.injectAndUndo(
 				func(n *testbed.Node) error { return errors.Join(n.Kill(), n.Edit(testbed.Empty)) },
 				func(n *testbed.Node) error { return n.Join(ctx, false) })
 		},

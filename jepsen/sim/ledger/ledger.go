@@ -108,13 +108,13 @@ func (l *Ledger) committed(index uint64) (raft.Log, bool) {
 	defer l.mu.Unlock()
 	for i := range l.last {
 		e, ok := l.last[i][index]
-		held := 0
+		copies := 0
 		for j := range l.last {
 			if other, there := l.last[j][index]; there && other.Term == e.Term {
-				held++
+				copies++
 			}
 		}
-		if ok && held > len(l.last)/2 {
+		if ok && copies > len(l.last)/2 {
 			return e, true
 		}
 	}

@@ -10,15 +10,15 @@ import (
 // ThrottleUnauthenticated waits until unauthenticated callers may take this much processor time. It returns at once if
 // the call's connection has shown valid credentials.
 func ThrottleUnauthenticated(ctx context.Context, cost time.Duration) error {
-	return Await(ctx, func(held context.Context) error { return From(ctx).awaitWork(held, cost) })
+	return Await(ctx, func(limited context.Context) error { return From(ctx).awaitWork(limited, cost) })
 }
 
 // Await calls await, and refuses the call like a quota if that takes long. Otherwise the client would take the
 // silence for an outage.
 func Await(ctx context.Context, await func(context.Context) error) error {
-	held, cancel := context.WithTimeout(ctx, quota.LongHold)
+	limited, cancel := context.WithTimeout(ctx, quota.LongWait)
 	defer cancel()
-	if await(held) == nil || ctx.Err() != nil {
+	if await(limited) == nil || ctx.Err() != nil {
 		return ctx.Err()
 	}
 	return &quota.Throttled{

@@ -51,7 +51,7 @@ type Budget struct {
 	log    hclog.Logger
 	warn   rate.Sometimes
 
-	held                   atomic.Int64 // bytes of all owners but the other nodes
+	charged                atomic.Int64 // bytes of all owners but the other nodes
 	unauthenticated, peers *account
 	// These throttles are for unauthenticated callers. Those from a familiar host begin at regulars. So a flood from many
 	// addresses doesn't delay other nodes and regular clients when they reconnect.
@@ -97,17 +97,17 @@ type Owner struct {
 	Valid func() bool
 }
 
-// holding counts bytes. The other fields are parts of total. Reserved bytes are for responses that
+// charges counts bytes. The other fields are parts of total. Reserved bytes are for responses that
 // handlers are producing.
-type holding struct{ total, unsent, reserved, unread int64 }
+type charges struct{ total, unsent, reserved, unread int64 }
 
-func (h holding) negated() holding { return holding{-h.total, -h.unsent, -h.reserved, -h.unread} }
+func (c charges) negated() charges { return charges{-c.total, -c.unsent, -c.reserved, -c.unread} }
 
-func (h *holding) add(d holding) {
-	h.total += d.total
-	h.unsent += d.unsent
-	h.reserved += d.reserved
-	h.unread += d.unread
+func (c *charges) add(d charges) {
+	c.total += d.total
+	c.unsent += d.unsent
+	c.reserved += d.reserved
+	c.unread += d.unread
 }
 
 // account is what a tenant holds, or all unauthenticated callers, or all other nodes.
@@ -138,11 +138,11 @@ func (b *Budget) tenant(o *Owner) *account {
 }
 
 // book adds to an account.
-func (b *Budget) book(a *account, d holding) {
+func (b *Budget) book(a *account, d charges) {
 	if a == b.peers {
 		return
 	}
-	b.held.Add(d.total)
+	b.charged.Add(d.total)
 	a.total.Add(d.total)
 	if d.unread != 0 {
 		a.unread.Add(d.unread)
@@ -174,7 +174,7 @@ type Status struct {
 	Limits
 	// Connections and their bytes, without those of other nodes. The totals include unauthenticated callers.
 	Open, OpenUnauthenticated int
-	HeldBytes                 int64
+	ChargedBytes              int64
 	UnsentBytes, UnreadBytes  int64
 	Calls                     int
 	// Closed counts the connections that the budget has closed.
@@ -186,7 +186,7 @@ type Status struct {
 // Status visits all connections.
 func (b *Budget) Status() Status {
 	s := Status{Limits: b.limits, Closed: map[Reason]uint64{}, Waited: time.Duration(b.waited.Load())}
-	s.HeldBytes = b.held.Load()
+	s.ChargedBytes = b.charged.Load()
 	for r, n := range b.closed {
 		s.Closed[r] = n.Load()
 	}
@@ -195,8 +195,8 @@ func (b *Budget) Status() Status {
 		if c.account != b.peers {
 			s.Open++
 			s.Calls += len(c.calls)
-			s.UnsentBytes += c.held.unsent
-			s.UnreadBytes += c.held.unread
+			s.UnsentBytes += c.charged.unsent
+			s.UnreadBytes += c.charged.unread
 		}
 		if c.account == b.unauthenticated {
 			s.OpenUnauthenticated++

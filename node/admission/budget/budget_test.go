@@ -52,9 +52,9 @@ func call(c *Conn, o *Owner) *Call {
 	return k
 }
 
-func holder(b *Budget, o *Owner, bytes int64) *Conn {
+func chargedConn(b *Budget, o *Owner, bytes int64) *Conn {
 	c := b.Add(&script{from: "10.0.0.1"})
-	call(c, o).Hold(bytes)
+	call(c, o).ChargeMemory(bytes)
 	return c
 }
 
@@ -71,22 +71,22 @@ func wantClosed(t *testing.T, conns []*Conn, want ...int) {
 	}
 }
 
-func TestLargestHolderPays(t *testing.T) {
+func TestLargestOwnerPays(t *testing.T) {
 	b := newBudget(100<<20, 100)
 	conns := []*Conn{
-		holder(b, nil, 500<<20),
-		holder(b, owner(1, 1), 30<<20), // the largest connection of a client
-		holder(b, owner(2, 2), 20<<20), // the largest of the largest tenant
-		holder(b, owner(2, 3), 15<<20), holder(b, owner(2, 3), 12<<20),
-		holder(b, nil, 0), b.Add(&script{from: "10.0.0.2"}),
+		chargedConn(b, nil, 500<<20),
+		chargedConn(b, owner(1, 1), 30<<20), // the largest connection of a client
+		chargedConn(b, owner(2, 2), 20<<20), // the largest of the largest tenant
+		chargedConn(b, owner(2, 3), 15<<20), chargedConn(b, owner(2, 3), 12<<20),
+		chargedConn(b, nil, 0), b.Add(&script{from: "10.0.0.2"}),
 	}
 	wantClosed(t, conns)
-	conns = append(conns, holder(b, owner(3, 4), 25<<20))
+	conns = append(conns, chargedConn(b, owner(3, 4), 25<<20))
 	wantClosed(t, conns, 3)
 	for _, c := range conns {
 		c.Close()
 	}
-	if s := b.Status(); s.HeldBytes != 0 || s.Open != 0 || s.Closed[Memory] != 1 {
+	if s := b.Status(); s.ChargedBytes != 0 || s.Open != 0 || s.Closed[Memory] != 1 {
 		t.Errorf("%+v", s)
 	}
 }
@@ -94,7 +94,7 @@ func TestLargestHolderPays(t *testing.T) {
 func TestFloodDisplacesOnlyItself(t *testing.T) {
 	for name, b := range map[string]*Budget{"descriptors": newBudget(1<<30, 50), "memory": newBudget(1<<20, 1<<20)} {
 		t.Run(name, func(t *testing.T) {
-			others := []*Conn{holder(b, nil, 0), holder(b, owner(1, 1), 0), b.Add(&script{from: "10.0.0.2"})}
+			others := []*Conn{chargedConn(b, nil, 0), chargedConn(b, owner(1, 1), 0), b.Add(&script{from: "10.0.0.2"})}
 			first := b.Add(&script{from: "2001:db8::"})
 			for i := range 1000 {
 				b.Add(&script{from: fmt.Sprintf("2001:db8::%x", i)})
@@ -110,9 +110,9 @@ func TestFloodDisplacesOnlyItself(t *testing.T) {
 func TestFullNodeAdmitsOtherTenantsAndNodes(t *testing.T) {
 	b := newBudget(1<<30, 50)
 	for range 100 {
-		holder(b, owner(1, 1), 0)
+		chargedConn(b, owner(1, 1), 0)
 	}
-	wantClosed(t, []*Conn{holder(b, owner(2, 2), 0), holder(b, nil, 0)})
+	wantClosed(t, []*Conn{chargedConn(b, owner(2, 2), 0), chargedConn(b, nil, 0)})
 }
 
 // greet sends a first byte, and returns how long the handshake had to wait.
@@ -234,8 +234,8 @@ func TestFramesAreFollowed(t *testing.T) {
 		k.Identify(&Owner{Operator: true})
 		write(&s.in)
 		read()
-		if c.backlog != len(sizes) || c.held.unread < int64(len(all)) {
-			t.Fatalf("%d messages and %d bytes have arrived", c.backlog, c.held.unread)
+		if c.backlog != len(sizes) || c.charged.unread < int64(len(all)) {
+			t.Fatalf("%d messages and %d bytes have arrived", c.backlog, c.charged.unread)
 		}
 		for range sizes {
 			k.Decoding(0)
@@ -250,7 +250,7 @@ func TestFramesAreFollowed(t *testing.T) {
 			t.Fatalf("%+v", s)
 		}
 		http2.NewFramer(conn, nil).WriteRSTStream(1, 0)
-		if s := b.Status(); s.HeldBytes != connBytes || s.Calls != 0 {
+		if s := b.Status(); s.ChargedBytes != connBytes || s.Calls != 0 {
 			t.Fatalf("at the end: %+v", s)
 		}
 	})
@@ -414,9 +414,9 @@ func TestCrowdOvertakesFlood(t *testing.T) {
 
 func TestCrowdDoesNotDisplaceItsTenant(t *testing.T) {
 	b := newBudget(10<<20, 1<<20)
-	established := holder(b, owner(1, 1), 300<<10)
+	established := chargedConn(b, owner(1, 1), 300<<10)
 	for range 1000 {
-		holder(b, owner(1, 1), 50<<10)
+		chargedConn(b, owner(1, 1), 50<<10)
 	}
 	wantClosed(t, []*Conn{established})
 	if b.Status().Closed[Memory] == 0 {

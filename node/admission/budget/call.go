@@ -19,8 +19,8 @@ type Call struct {
 	identified, public bool
 	open               bool // the stream isn't finished
 	handlers           int
-	held               holding
-	request            int64  // the part of held.total that is for the message that the handler is working on
+	charged            charges
+	request            int64  // the part of charged.total that is for the message that the handler is working on
 	after              func() // see Keep
 	ahead              *ahead // nil until NewReader
 	expected           bool   // the caller hasn't finished its side of the stream
@@ -50,17 +50,17 @@ func (c *Conn) begin() *Call {
 	}
 	c.calls[k] = struct{}{}
 	c.unidentified++
-	c.add(holding{total: -c.preamble})
+	c.add(charges{total: -c.preamble})
 	c.preamble = 0
-	k.add(holding{total: callBytes})
+	k.add(charges{total: callBytes})
 	return k
 }
 
 func (k *Call) ended() bool { return !k.open && k.handlers == 0 }
 
-func (k *Call) add(d holding) {
+func (k *Call) add(d charges) {
 	if !k.ended() {
-		k.held.add(d)
+		k.charged.add(d)
 		k.conn.add(d)
 	}
 }
@@ -71,9 +71,9 @@ func (k *Call) closeStream() {
 		return
 	}
 	c := k.conn
-	c.park(k.held.unsent + fieldBytes)
-	c.credit -= time.Duration(k.held.unsent) * droppedCost
-	k.add(holding{total: -k.held.unsent - k.held.unread, unsent: -k.held.unsent, unread: -k.held.unread})
+	c.park(k.charged.unsent + fieldBytes)
+	c.credit -= time.Duration(k.charged.unsent) * droppedCost
+	k.add(charges{total: -k.charged.unsent - k.charged.unread, unsent: -k.charged.unsent, unread: -k.charged.unread})
 	c.backlog -= len(k.arrived)
 	k.open = false
 	k.sending = nil
@@ -89,7 +89,7 @@ func (k *Call) finish() {
 	if !k.ended() {
 		return
 	}
-	c.add(k.held.negated())
+	c.add(k.charged.negated())
 	delete(c.calls, k)
 	if !k.identified {
 		c.unidentified--
@@ -101,7 +101,7 @@ func (k *Call) finish() {
 	if k.after != nil {
 		k.after()
 	}
-	k.held = holding{}
+	k.charged = charges{}
 	k.after = nil
 }
 
@@ -150,33 +150,33 @@ func (k *Call) Identify(o *Owner) {
 	}
 }
 
-// Hold counts memory that the handler is about to allocate, until the call ends. If it returns ErrClosed, the
+// ChargeMemory counts memory that the handler is about to allocate, until the call ends. If it returns ErrClosed, the
 // handler must give up.
-func (k *Call) Hold(bytes int64) error {
+func (k *Call) ChargeMemory(bytes int64) error {
 	if k == nil {
 		return nil
 	}
 	k.conn.mu.Lock()
-	k.add(holding{total: bytes})
+	k.add(charges{total: bytes})
 	k.conn.mu.Unlock()
 	return k.conn.enforce()
 }
 
-// Release takes back bytes of Hold before the call ends.
+// Release takes back bytes of ChargeMemory before the call ends.
 func (k *Call) Release(bytes int64) {
 	if k != nil {
 		k.conn.mu.Lock()
 		defer k.conn.mu.Unlock()
-		k.add(holding{total: -bytes})
+		k.add(charges{total: -bytes})
 	}
 }
 
-// Resize is Hold or Release for memory that grows and shrinks. The caller keeps the current size in *held.
-func (k *Call) Resize(held *int64, bytes int64) error {
-	more := bytes - *held
-	*held = bytes
+// Resize is ChargeMemory or Release for memory that grows and shrinks. The caller keeps the current size in *charged.
+func (k *Call) Resize(charged *int64, bytes int64) error {
+	more := bytes - *charged
+	*charged = bytes
 	if more > 0 {
-		return k.Hold(more)
+		return k.ChargeMemory(more)
 	}
 	if more < 0 {
 		k.Release(-more)
@@ -190,7 +190,7 @@ func (k *Call) While(bytes int64, use func() error) error {
 		return use()
 	}
 	defer k.Release(bytes)
-	if err := k.Hold(bytes); err != nil {
+	if err := k.ChargeMemory(bytes); err != nil {
 		return err
 	}
 	return use()

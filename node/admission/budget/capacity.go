@@ -80,8 +80,8 @@ func (k *Call) setReserved(bytes int64) {
 	if bytes <= smallBytes {
 		bytes = 0
 	}
-	if more := bytes - k.held.reserved; more != 0 {
-		k.add(holding{total: more, reserved: more})
+	if more := bytes - k.charged.reserved; more != 0 {
+		k.add(charges{total: more, reserved: more})
 	}
 }
 
@@ -90,6 +90,6 @@ func (k *Call) produced(bytes int64) {
 	if a := k.conn.account; bytes > smallBytes && bytes > a.largest.Load() {
 		a.largest.Store(bytes)
 	}
-	k.add(holding{total: bytes, unsent: bytes})
+	k.add(charges{total: bytes, unsent: bytes})
 	k.setReserved(0)
 }

@@ -31,7 +31,7 @@ type Conn struct {
 	evicted Reason // "" unless the budget has closed the connection
 	account *account
 	owner   *Owner // of the last call that had credentials; nil for unauthenticated callers and other nodes
-	held    holding
+	charged charges
 	calls   map[*Call]struct{}
 	// The calls that are not identified, that are public, and the messages that have arrived but that
 	// no handler has taken.
@@ -67,7 +67,7 @@ func (b *Budget) Add(raw net.Conn) *Conn {
 		changed: wait.NewSignal(),
 		account: b.unauthenticated,
 	}
-	c.add(holding{total: silentConnBytes})
+	c.add(charges{total: silentConnBytes})
 	b.mu.Lock()
 	b.accepted++
 	c.number, b.conns[c] = b.accepted, struct{}{}
@@ -100,9 +100,9 @@ func Of(remote net.Addr) *Conn {
 
 // add changes what the connection holds. The caller holds c.mu. After adding bytes, it must unlock
 // c.mu and call enforce.
-func (c *Conn) add(d holding) {
+func (c *Conn) add(d charges) {
 	if !c.closed {
-		c.held.add(d)
+		c.charged.add(d)
 		c.budget.book(c.account, d)
 	}
 }
@@ -111,7 +111,7 @@ func (c *Conn) add(d holding) {
 func (c *Conn) park(bytes int64) {
 	if c.writing {
 		c.parkedBytes += bytes
-		c.add(holding{total: bytes, unsent: bytes})
+		c.add(charges{total: bytes, unsent: bytes})
 	}
 }
 
@@ -138,8 +138,8 @@ func (c *Conn) transfer(to *account, o *Owner) {
 	if c.regular {
 		queue = b.regulars
 	}
-	b.book(from, c.held.negated())
-	b.book(to, c.held)
+	b.book(from, c.charged.negated())
+	b.book(to, c.charged)
 	c.account = to
 	c.known.Store(to != b.unauthenticated)
 	if from == b.unauthenticated {
@@ -172,7 +172,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 	if len(c.calls) == 0 {
 		more := min(int64(n)*preambleFactor, maxPreambleBytes-c.preamble)
 		c.preamble += more
-		c.add(holding{total: more})
+		c.add(charges{total: more})
 	}
 	c.mu.Unlock()
 	if first { // a handshake is paid in advance
@@ -180,7 +180,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 			return 0, err
 		}
 		c.mu.Lock()
-		c.add(holding{total: connBytes - silentConnBytes})
+		c.add(charges{total: connBytes - silentConnBytes})
 		c.mu.Unlock()
 	}
 	c.budget.enforce()
@@ -287,7 +287,7 @@ func (c *Conn) release() bool {
 	if c.account == c.budget.unauthenticated && unused > 0 {
 		c.throttle().refund(unused)
 	}
-	c.add(c.held.negated())
+	c.add(c.charged.negated())
 	c.closed = true
 	close(c.done)
 	c.mu.Unlock()

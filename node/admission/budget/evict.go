@@ -44,7 +44,7 @@ func (c *Conn) evict(why Reason) {
 	b := c.budget
 	c.mu.Lock()
 	trusted := c.account == b.peers
-	held := c.held.total
+	charged := c.charged.total
 	owner := "an unauthenticated caller"
 	if c.owner != nil {
 		owner = c.owner.Name
@@ -63,7 +63,7 @@ func (c *Conn) evict(why Reason) {
 	c.Conn.Close()
 	b.warn.Do(func() {
 		b.log.Warn("closing connections to protect the node: chorale_connections_closed_total counts them",
-			"reason", string(why), "owner", owner, "from", c.RemoteAddr().String(), "bytes", held)
+			"reason", string(why), "owner", owner, "from", c.RemoteAddr().String(), "bytes", charged)
 	})
 }
 
@@ -79,20 +79,20 @@ func (k *Call) Evicted() Reason {
 
 // enforce closes connections if too much memory is held. The caller must hold no lock.
 func (b *Budget) enforce() {
-	if b.held.Load() <= b.limits.Bytes && b.unauthenticated.total.Load() <= b.limits.unauthenticatedBytes() {
+	if b.charged.Load() <= b.limits.Bytes && b.unauthenticated.total.Load() <= b.limits.unauthenticatedBytes() {
 		return
 	}
 	b.evicting.Lock()
 	defer b.evicting.Unlock()
-	bytes := func(c *Conn) int64 { return c.held.total }
-	if held, limit := b.unauthenticated.total.Load(), b.limits.unauthenticatedBytes(); held > limit {
+	bytes := func(c *Conn) int64 { return c.charged.total }
+	if charged, limit := b.unauthenticated.total.Load(), b.limits.unauthenticatedBytes(); charged > limit {
 		unauthenticated := slices.DeleteFunc(b.candidates(bytes), func(c candidate) bool {
 			return c.account != b.unauthenticated
 		})
-		b.evictMost(unauthenticated, held-limit+limit/evictShare, Memory)
+		b.evictMost(unauthenticated, charged-limit+limit/evictShare, Memory)
 	}
-	if held, limit := b.held.Load(), b.limits.Bytes; held > limit {
-		b.evictMost(b.candidates(bytes), held-limit+limit/evictShare, Memory)
+	if charged, limit := b.charged.Load(), b.limits.Bytes; charged > limit {
+		b.evictMost(b.candidates(bytes), charged-limit+limit/evictShare, Memory)
 	}
 }
 
@@ -209,12 +209,12 @@ func (c *Conn) sweep() (why Reason) {
 		return ""
 	}
 	short := c.account.unsent.Load() >= b.limits.bufferBytes()*3/4
-	c.stalled = count(c.stalled, c.held.unsent > 0)
+	c.stalled = count(c.stalled, c.charged.unsent > 0)
 	if c.stalled > stallSweeps || short && c.stalled > shortStallSweeps {
 		why = Stalled
 	}
 	for k := range c.calls {
-		unsent := k.held.unsent > 0
+		unsent := k.charged.unsent > 0
 		k.unsentFor, k.partialFor = count(k.unsentFor, unsent), count(k.partialFor, k.partial > 0)
 		// A call that only waits for this node may finish. It may be the one that has replaced the secret.
 		k.invalidFor = count(k.invalidFor, (unsent || k.open && k.expected) && k.owner != nil && !k.owner.Valid())

@@ -71,7 +71,7 @@ func Begin(ctx context.Context, headers map[string][]string, public bool) (conte
 		k.public = true
 		c.public++
 	}
-	k.add(holding{total: HeaderBytes(headers)})
+	k.add(charges{total: HeaderBytes(headers)})
 	return context.WithValue(ctx, callKey{}, k), nil
 }
 
@@ -90,7 +90,7 @@ func (k *Call) Decoding(bytes int64) error {
 		c.changed.Notify()
 	}
 	k.request += wire + bytes
-	k.add(holding{total: bytes, unread: -wire})
+	k.add(charges{total: bytes, unread: -wire})
 	c.mu.Unlock()
 	return c.enforce()
 }
@@ -100,7 +100,7 @@ func (k *Call) Processed() {
 	if k != nil {
 		k.conn.mu.Lock()
 		defer k.conn.mu.Unlock()
-		k.add(holding{total: -k.request})
+		k.add(charges{total: -k.request})
 		k.request = 0
 	}
 }
@@ -182,7 +182,7 @@ func (w *watchedConn) Write(b []byte) (int, error) {
 	c.mu.Unlock()
 	n, err := w.Conn.Write(b)
 	c.mu.Lock()
-	c.add(holding{total: -c.parkedBytes, unsent: -c.parkedBytes})
+	c.add(charges{total: -c.parkedBytes, unsent: -c.parkedBytes})
 	c.writing, c.parkedBytes = false, 0
 	c.mu.Unlock()
 	return n, err
@@ -219,7 +219,7 @@ func (in *incoming) mustPause() bool {
 		return false
 	case c.unidentified > maxUnidentified:
 		return in.have == 0 && (k == nil || k != c.newest)
-	case k != nil && !k.identified && k.held.unread > maxUnidentifiedBytes:
+	case k != nil && !k.identified && k.charged.unread > maxUnidentifiedBytes:
 		return in.have == 0
 	}
 	return in.have == 0 && c.backlog > 0 && c.account.unread.Load() >= c.budget.limits.bufferBytes()
@@ -252,7 +252,7 @@ func frameSlack(bytes int64) int64 {
 
 func (k *Call) arriving(bytes int64) {
 	k.partial += bytes
-	k.add(holding{total: bytes, unread: bytes})
+	k.add(charges{total: bytes, unread: bytes})
 }
 
 func (in *incoming) data(b []byte) {
@@ -268,7 +268,7 @@ func (in *incoming) data(b []byte) {
 			k.partial = 0
 			in.conn.backlog++
 		}
-		if k.public && k.in.left+k.held.unread > MaxPublicBytes {
+		if k.public && k.in.left+k.charged.unread > MaxPublicBytes {
 			in.oversized = true
 		}
 	}
@@ -304,7 +304,7 @@ func (out *outgoing) data(b []byte) {
 		if whole && len(k.sending) > 0 {
 			var bytes int64
 			bytes, k.sending = pop(k.sending)
-			k.add(holding{total: -bytes, unsent: -bytes})
+			k.add(charges{total: -bytes, unsent: -bytes})
 		}
 	}
 }

@@ -67,7 +67,7 @@ func (c *Conn) serve(next http.Handler, w http.ResponseWriter, r *http.Request) 
 			in.prepaid = min(r.ContentLength, receiveWindowBytes)
 		}
 	}
-	if k.Hold(HeaderBytes(r.Header)+int64(len(r.RequestURI))*preambleFactor+in.prepaid) != nil {
+	if k.ChargeMemory(HeaderBytes(r.Header)+int64(len(r.RequestURI))*preambleFactor+in.prepaid) != nil {
 		panic(http.ErrAbortHandler) // returning would mean status 200
 	}
 	r = r.WithContext(context.WithValue(r.Context(), callKey{}, k))
@@ -96,7 +96,7 @@ func (b *body) Read(p []byte) (int, error) {
 	c.mu.Lock()
 	k.expected = err == nil
 	c.mu.Unlock()
-	if closed := k.Hold(int64(n)*copies - covered); closed != nil {
+	if closed := k.ChargeMemory(int64(n)*copies - covered); closed != nil {
 		return 0, closed
 	}
 	return n, err
@@ -119,7 +119,7 @@ func (k *Call) unsent(bytes int64) {
 	if k.open && bytes > 0 {
 		k.produced(bytes)
 	} else if k.open {
-		k.add(holding{total: bytes, unsent: bytes})
+		k.add(charges{total: bytes, unsent: bytes})
 	}
 	c.mu.Unlock()
 	c.budget.enforce()

@@ -184,16 +184,16 @@ func (r *rig) usage() usage {
 	runtime.GC() // empties the pools
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
-	return usage{int64(m.HeapAlloc) - r.Status().History.WindowBytes, r.budget.Status().HeldBytes}
+	return usage{int64(m.HeapAlloc) - r.Status().History.WindowBytes, r.budget.Status().ChargedBytes}
 }
 
 func (r *rig) compare(what string, with, without usage) (charged int64) {
 	r.t.Helper()
-	held, charged := with.heap-without.heap, with.charged-without.charged
-	if held > 2*charged+slackBytes || charged > mostBytes {
-		r.t.Errorf("%s: the node holds %d KiB, and has charged %d KiB", what, held>>10, charged>>10)
-	} else if max(held, charged) > 4*slackBytes {
-		r.t.Logf("%s: holds %d KiB, charged %d KiB", what, held>>10, charged>>10)
+	used, charged := with.heap-without.heap, with.charged-without.charged
+	if used > 2*charged+slackBytes || charged > mostBytes {
+		r.t.Errorf("%s: the node holds %d KiB, and has charged %d KiB", what, used>>10, charged>>10)
+	} else if max(used, charged) > 4*slackBytes {
+		r.t.Logf("%s: holds %d KiB, charged %d KiB", what, used>>10, charged>>10)
 	}
 	return charged
 }

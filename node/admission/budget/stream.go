@@ -7,7 +7,7 @@ import (
 
 // Serve counts a whole connection as one call, for a protocol that has no requests, such as MQTT. The connection must
 // run on one from Budget.Add. The handler gets a context with the call, and a connection to use in place of conn. It
-// must count what it keeps with Call.Hold.
+// must count what it keeps with Call.ChargeMemory.
 func Serve(ctx context.Context, conn net.Conn, handle func(context.Context, net.Conn)) {
 	k := Of(conn.RemoteAddr()).beginHandler()
 	defer k.endHandler()
@@ -29,7 +29,7 @@ func (s *stream) Read(b []byte) (int, error) {
 	}
 	c.mu.Lock()
 	s.preamble += int64(n) * preambleFactor
-	k.add(holding{total: int64(n) * preambleFactor})
+	k.add(charges{total: int64(n) * preambleFactor})
 	c.mu.Unlock()
 	if closed := c.enforce(); closed != nil {
 		return 0, closed
@@ -46,7 +46,7 @@ func (s *stream) Write(b []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	k.progress()
-	k.add(holding{total: -s.preamble})
+	k.add(charges{total: -s.preamble})
 	s.preamble = 0
 	return n, err
 }

@@ -11,11 +11,11 @@ import (
 
 // How long Admit holds a request.
 const (
-	// LongHold is the default. It slows down clients that don't retry. Clients give up on a silent node after 10 s.
-	LongHold = 5 * time.Second
-	// ShortHold is for clients that wait on their own side. Such a client knows why it waits, and that its
+	// LongWait is the default. It slows down clients that don't retry. Clients give up on a silent node after 10 s.
+	LongWait = 5 * time.Second
+	// ShortWait is for clients that wait on their own side. Such a client knows why it waits, and that its
 	// request had no effect.
-	ShortHold = 100 * time.Millisecond
+	ShortWait = 100 * time.Millisecond
 )
 
 // Throttled is the refusal of a request that exceeds a rate. It wraps ErrExceeded.
@@ -41,27 +41,27 @@ func (c Cost) throttled(seconds float64) *Throttled {
 	}
 }
 
-type holdKey struct{}
+type shortWaitKey struct{}
 
-// WithShortHold returns a context that makes Admit use ShortHold.
-func WithShortHold(ctx context.Context) context.Context {
-	return context.WithValue(ctx, holdKey{}, true)
+// WithShortWait returns a context that makes Admit use ShortWait.
+func WithShortWait(ctx context.Context) context.Context {
+	return context.WithValue(ctx, shortWaitKey{}, true)
 }
 
-// Admit is like Take, but it waits only if the wait will end in time: within LongHold or ShortHold, and well before the
+// Admit is like Take, but it waits only if the wait will end in time: within LongWait or ShortWait, and well before the
 // deadline of ctx. Otherwise it returns a *Throttled at once.
 func (m *Meter) Admit(ctx context.Context, costs []Cost) error {
 	if len(costs) == 0 {
 		return nil
 	}
-	hold := LongHold
-	if ctx.Value(holdKey{}) != nil {
-		hold = ShortHold
+	maxWait := LongWait
+	if ctx.Value(shortWaitKey{}) != nil {
+		maxWait = ShortWait
 	}
 	if deadline, ok := ctx.Deadline(); ok {
-		hold = min(hold, time.Until(deadline)/2)
+		maxWait = min(maxWait, time.Until(deadline)/2)
 	}
-	for end := time.Now().Add(hold); ; {
+	for end := time.Now().Add(maxWait); ; {
 		over, seconds := m.try(costs)
 		if over == nil {
 			return nil
@@ -69,7 +69,7 @@ func (m *Meter) Admit(ctx context.Context, costs []Cost) error {
 		refusal := over.throttled(seconds)
 		if refusal.RetryAfter > time.Until(end) {
 			// The caller should return a little early. Otherwise requests that wait on the node would always come first.
-			refusal.RetryAfter -= min(refusal.RetryAfter, ShortHold) / 2
+			refusal.RetryAfter -= min(refusal.RetryAfter, ShortWait) / 2
 			return refusal
 		}
 		if !wait.Sleep(ctx, refusal.RetryAfter) {

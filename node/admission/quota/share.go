@@ -19,9 +19,9 @@ const (
 	minBytes = 1 << 10
 	// maxRest limits the rest after a batch. If a batch takes longer, it mostly waits for disks or the network.
 	maxRest = 10 * time.Millisecond
-	// maxHold is how long a batch without a result stays in the window. So a lost leader doesn't delay the
+	// permitTimeout is how long a batch without a result stays in the window. So a lost leader doesn't delay the
 	// tenant's next batches.
-	maxHold = 250 * time.Millisecond
+	permitTimeout = 250 * time.Millisecond
 	// wildcardWeight is how many filters a filter with wildcards counts as. So a full batch of either kind fills the
 	// window.
 	wildcardWeight = message.MaxBatchFilters / message.MaxBatchWildcards
@@ -106,7 +106,7 @@ func (s *Share) admitBytes(ctx context.Context, tenant access.ID, bytes int) (re
 	}
 
 	entered := time.Now()
-	leaveLater := time.AfterFunc(maxHold, leave)
+	leaveLater := time.AfterFunc(permitTimeout, leave)
 	return func() {
 		if s.Batches.exceeded(tenant) {
 			leaveLater.Reset(min(time.Since(entered), maxRest))

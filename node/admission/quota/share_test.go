@@ -80,13 +80,13 @@ func TestBatchWithoutResultLeavesTheWindow(t *testing.T) {
 		n := NewShare()
 		n.Note(quiet)
 		n.admitBytes(t.Context(), noisy, 10*window)
-		brief, cancel := context.WithTimeout(t.Context(), maxHold/2)
+		brief, cancel := context.WithTimeout(t.Context(), permitTimeout/2)
 		defer cancel()
 		if _, err := n.admitBytes(brief, noisy, 1); err == nil {
 			t.Error("a batch passed a full window")
 		}
 		release, err := n.admitBytes(t.Context(), noisy, 1)
-		if waited := n.Batches.Waited(); err != nil || waited != maxHold {
+		if waited := n.Batches.Waited(); err != nil || waited != permitTimeout {
 			t.Fatalf("waited for %v: %v", waited, err)
 		}
 		release()

@@ -60,7 +60,7 @@ func (in inquiry) find() (groups.Blocker, error) {
 		}
 	}
 	if q.Gap || q.GetPart() != "" {
-		return in.nothing("is no longer held up at seq %d: see chorale groups show", q.Seq)
+		return in.nothing("is no longer blocked at seq %d: see chorale groups show", q.Seq)
 	}
 	return in.unhandled(q.Seq)
 }
@@ -140,7 +140,7 @@ func (in inquiry) unreported() (groups.Blocker, error) {
 		}
 	}
 	if len(waiting) == 0 {
-		return in.nothing("isn't held up")
+		return in.nothing("isn't blocked")
 	}
 	slices.Sort(waiting)
 	return in.nothing("has reported no failure. To skip a message anyway, name its seq; the next ones of its slots are %v",

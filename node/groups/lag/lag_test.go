@@ -432,8 +432,8 @@ func TestRisk(t *testing.T) {
 	}
 }
 
-// TestWaitingCallerHoldsUpNobody matters because the leader measures the groups of all tenants in one goroutine.
-func TestWaitingCallerHoldsUpNobody(t *testing.T) {
+// TestWaitingCallerBlocksNobody matters because the leader measures the groups of all tenants in one goroutine.
+func TestWaitingCallerBlocksNobody(t *testing.T) {
 	w := newWorld(t, 1<<20)
 	w.publish("a")
 	g := Group{Name: "g", Filters: []string{"a"}, Slots: make([]Slot, 1)}

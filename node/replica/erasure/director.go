@@ -202,7 +202,7 @@ func (d *Director) Finish(ctx context.Context) {
 		}
 		last := e.Unfinished().Number
 		finish := raftfsm.FinishErasures{Batch: last, Time: d.Now().UnixNano()}
-		if len(d.Holdouts(last)) > 0 || d.Propose(ctx, finish) != nil {
+		if len(d.UnpurgedMembers(last)) > 0 || d.Propose(ctx, finish) != nil {
 			wait.Sleep(ctx, checkEvery)
 			continue
 		}
@@ -210,19 +210,19 @@ func (d *Director) Finish(ctx context.Context) {
 	}
 }
 
-// Holdout is a member that may still have the bytes of an erasure.
-type Holdout struct {
+// UnpurgedMember is a member that may still have the bytes of an erasure.
+type UnpurgedMember struct {
 	ID      raft.ServerID
 	Down    bool
 	Blocker string // see Purger.Progress
 }
 
-// Holdouts returns the members that haven't told this leader that they have purged a batch.
-func (d *Director) Holdouts(batch uint64) (out []Holdout) {
+// UnpurgedMembers returns the members that haven't told this leader that they have purged a batch.
+func (d *Director) UnpurgedMembers(batch uint64) (out []UnpurgedMember) {
 	reports := d.Voters.Reports()
 	for _, s := range d.Voters.Raft.Servers() {
 		if r := reports[s.ID]; r.Erased < batch {
-			out = append(out, Holdout{s.ID, !r.Fresh(time.Now()), r.Erasing})
+			out = append(out, UnpurgedMember{s.ID, !r.Fresh(time.Now()), r.Erasing})
 		}
 	}
 	return out

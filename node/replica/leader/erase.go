@@ -12,8 +12,8 @@ type ErasureStatus struct {
 	erasure.Status
 	// Problem says why the files of the current batch can't be rewritten, or is "".
 	Problem string
-	// Holdouts returns the members that may still have the bytes of a batch.
-	Holdouts func(batch uint64) []erasure.Holdout
+	// UnpurgedMembers returns the members that may still have the bytes of a batch.
+	UnpurgedMembers func(batch uint64) []erasure.UnpurgedMember
 }
 
 // Erasures returns the status of erasures, including all that were accepted before the call.
@@ -22,7 +22,7 @@ func (c *Calls) Erasures(ctx context.Context) (ErasureStatus, error) {
 		return ErasureStatus{}, err
 	}
 	all, err := c.duties.Erasures.Status(ctx)
-	return ErasureStatus{all, c.duties.Erasures.Problem(), c.duties.Erasures.Holdouts}, err
+	return ErasureStatus{all, c.duties.Erasures.Problem(), c.duties.Erasures.UnpurgedMembers}, err
 }
 
 // BeginErasures makes the waiting erasures begin as soon as possible.

@@ -276,8 +276,8 @@ func (rp *Repairer) Inventory(ctx context.Context, deleteOrphans bool) (Inventor
 	if err != nil {
 		return x, err
 	}
-	held := fence.Held(x.Pins)
-	orphans := slices.DeleteFunc(m.Bucket.Orphans(s.Cluster(), sizes), func(key string) bool { return held[key] })
+	pinned := fence.PinnedKeys(x.Pins)
+	orphans := slices.DeleteFunc(m.Bucket.Orphans(s.Cluster(), sizes), func(key string) bool { return pinned[key] })
 	for _, key := range orphans {
 		x.Orphans[key] = sizes[key]
 	}

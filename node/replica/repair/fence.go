@@ -116,7 +116,7 @@ func (rp *Repairer) Unpin(ctx context.Context, name string) error {
 // objects that are pinned, and returns the pins that hold them.
 func (rp *Repairer) deleteObjects(
 	ctx context.Context, keys []string,
-) (deleted []string, holding []fence.Pin, err error) {
+) (deleted []string, blocking []fence.Pin, err error) {
 	if len(keys) == 0 {
 		return nil, nil, nil
 	}
@@ -127,9 +127,9 @@ func (rp *Repairer) deleteObjects(
 	if err != nil {
 		return nil, nil, err
 	}
-	held, spared := fence.Held(pins), map[string]bool{}
+	pinned, spared := fence.PinnedKeys(pins), map[string]bool{}
 	for _, key := range keys {
-		if held[key] {
+		if pinned[key] {
 			spared[key] = true
 			continue
 		}

@@ -71,12 +71,12 @@ func (rp *Repairer) PurgeObjects(ctx context.Context) error {
 		return err
 	}
 	bucket := rp.o.History.Manifest().Bucket
-	_, holding, err := rp.deleteObjects(ctx, bucket.Orphans(s.Cluster(), sizes))
+	_, blocking, err := rp.deleteObjects(ctx, bucket.Orphans(s.Cluster(), sizes))
 	if err != nil {
 		return err
 	}
-	if len(holding) > 0 {
-		return rp.awaitPins(ctx, holding)
+	if len(blocking) > 0 {
+		return rp.awaitPins(ctx, blocking)
 	}
 	rp.report(purgeTask, nil)
 	missing := 0
@@ -124,13 +124,13 @@ func (rp *Repairer) awaitPins(ctx context.Context, pins []fence.Pin) error {
 		}
 		if now.After(deadline) {
 			rp.o.Log.Warn("an erasure has waited for --keep-old-objects, and now deletes pinned objects: take a new backup",
-				"unusable", p.Holder)
+				"unusable", p.PinnedBy)
 			_, err := fence.Unpin(ctx, s.Client, p.Name)
 			return cmp.Or(err, errTryAgain)
 		}
 		pinned.Erasure = min(pinned.Erasure, p.Erasure)
 		pinned.pins = append(pinned.pins,
-			fmt.Sprintf("%.200q (pin %s) until %s", p.Holder, p.Name, deadline.Format(time.RFC3339)))
+			fmt.Sprintf("%.200q (pin %s) until %s", p.PinnedBy, p.Name, deadline.Format(time.RFC3339)))
 		public.pins = append(public.pins,
 			fmt.Sprintf("the pin %s (see chorale objects) until %s", p.Name, deadline.Format(time.RFC3339)))
 	}

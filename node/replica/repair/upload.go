@@ -47,13 +47,13 @@ func (rp *Repairer) Upload(
 	defer records.Wait()
 	records.Go(func() { rp.keepOwner(ctx, propose) })
 	records.Go(func() { rp.keepPin(ctx) })
-	failed, pinned := map[segments.Hash]time.Time{}, map[string]hold{}
+	failed, pinned := map[segments.Hash]time.Time{}, map[string]oldestPin{}
 	defer rp.noteProblem(expiryTask, nil)
 	rp.repeat(ctx, "update the object store", func() (bool, error) {
 		if !rp.hasOwned() {
 			return false, nil
 		}
-		maps.DeleteFunc(pinned, func(_ string, h hold) bool { return time.Since(h.seen) > rp.o.Objects.ListEvery })
+		maps.DeleteFunc(pinned, func(_ string, h oldestPin) bool { return time.Since(h.seen) > rp.o.Objects.ListEvery })
 		maps.DeleteFunc(failed, func(_ segments.Hash, t time.Time) bool { return time.Since(t) > skipTime })
 		m := rp.o.History.Manifest()
 		deleted, deleteErr := rp.deleteRetired(ctx, m.Bucket, pinned) // first, because the store may be full
@@ -166,7 +166,9 @@ func (rp *Repairer) upload(ctx context.Context, f segments.FileMeta, key string)
 // deleteRetired deletes the retired objects whose delay has passed, and returns their keys. If a retired object belongs
 // to another cluster, deleteRetired returns its key without deleting it, so that the manifest forgets it.
 // It skips the keys in pinned, and adds those that a pin holds.
-func (rp *Repairer) deleteRetired(ctx context.Context, s manifest.Bucket, pinned map[string]hold) ([]string, error) {
+func (rp *Repairer) deleteRetired(
+	ctx context.Context, s manifest.Bucket, pinned map[string]oldestPin,
+) ([]string, error) {
 	_, uptime := rp.o.Objects.Clock()
 	var foreign, due []string
 	for _, r := range s.Retired {
@@ -178,12 +180,12 @@ func (rp *Repairer) deleteRetired(ctx context.Context, s manifest.Bucket, pinned
 			due = append(due, r.Key)
 		}
 	}
-	deleted, holding, err := rp.deleteObjects(ctx, due)
+	deleted, blocking, err := rp.deleteObjects(ctx, due)
 	now := time.Now()
-	slices.SortFunc(holding, func(a, b fence.Pin) int { return b.Time.Compare(a.Time) })
-	for _, p := range holding {
+	slices.SortFunc(blocking, func(a, b fence.Pin) int { return b.Time.Compare(a.Time) })
+	for _, p := range blocking {
 		for _, key := range p.Keys {
-			pinned[key] = hold{pin: p.Name, renewed: p.Time, seen: now}
+			pinned[key] = oldestPin{pin: p.Name, renewed: p.Time, seen: now}
 		}
 	}
 	if errors.Is(err, ErrFenced) {
@@ -192,8 +194,8 @@ func (rp *Repairer) deleteRetired(ctx context.Context, s manifest.Bucket, pinned
 	return append(foreign, deleted...), err
 }
 
-// hold describes the oldest pin of an object.
-type hold struct {
+// oldestPin describes the oldest pin of an object.
+type oldestPin struct {
 	pin           string
 	renewed, seen time.Time
 }
@@ -206,9 +208,9 @@ const (
 
 // forgottenPin returns an error if an old pin keeps a retired object. A restore drill leaves such a pin, and so does a
 // backup that was killed or destroyed. Expired messages would stay in the store forever.
-func forgottenPin(s manifest.Bucket, pinned map[string]hold) error {
+func forgottenPin(s manifest.Bucket, pinned map[string]oldestPin) error {
 	for _, r := range s.Retired {
-		if h, held := pinned[r.Key]; held && time.Since(h.renewed) > forgottenAfter {
+		if h, ok := pinned[r.Key]; ok && time.Since(h.renewed) > forgottenAfter {
 			return fmt.Errorf("a pin from %s keeps them: chorale objects shows its holder. Take that backup again, or "+
 				"run chorale objects --unpin %s if the holder no longer exists", h.renewed.Format(time.DateOnly), h.pin)
 		}

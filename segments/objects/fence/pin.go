@@ -18,9 +18,9 @@ import (
 
 // Pin keeps objects from being deleted, because a backup or a restored cluster needs them.
 type Pin struct {
-	Name   string    `json:"-"`
-	Holder string    `json:"holder"` // for people, such as "the backup at host:/backup"
-	Time   time.Time `json:"time"`   // when the holder last replaced the pin
+	Name     string    `json:"-"`
+	PinnedBy string    `json:"pinned_by"` // for people, such as "the backup at host:/backup"
+	Time     time.Time `json:"time"`      // when the holder last replaced the pin
 	// Erasure is the newest batch of erasures whose messages the objects are known not to have.
 	Erasure uint64   `json:"erasure"`
 	Keys    []string `json:"keys"`
@@ -36,7 +36,7 @@ func deadlineKey(name string) string { return Dir + "/" + name + ".deadline" }
 
 // Borrowed returns the pin for the objects that a restored cluster has yet to copy.
 func Borrowed(cluster string, b manifest.Bucket) Pin {
-	p := Pin{Name: "cluster-" + cluster, Holder: "the restored cluster " + cluster, Time: time.Now().UTC()}
+	p := Pin{Name: "cluster-" + cluster, PinnedBy: "the restored cluster " + cluster, Time: time.Now().UTC()}
 	for _, o := range b.Objects {
 		if !manifest.Owns(cluster, o.Key) {
 			p.Keys = append(p.Keys, o.Key)
@@ -134,13 +134,13 @@ func (p Pin) Deadline(ctx context.Context, c *cold.Client, proposed time.Time) (
 	return d.Until, write(ctx, c, deadlineKey(p.Name), d)
 }
 
-// Held returns the set of the keys that the pins have.
-func Held(pins []Pin) map[string]bool {
-	held := map[string]bool{}
+// PinnedKeys returns the set of the keys that the pins have.
+func PinnedKeys(pins []Pin) map[string]bool {
+	pinned := map[string]bool{}
 	for _, p := range pins {
 		for _, key := range p.Keys {
-			held[key] = true
+			pinned[key] = true
 		}
 	}
-	return held
+	return pinned
 }

@@ -134,7 +134,7 @@ spec:
           # leadership, answers open publishes, and sends its subscribers to other nodes.
           lifecycle:
             preStop:
-              exec: {command: [/chorale, chart, hold, {{ include "chorale.service" . }}]}
+              exec: {command: [/chorale, chart, pre-stop, {{ include "chorale.service" . }}]}
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /data}

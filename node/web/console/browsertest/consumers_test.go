@@ -159,7 +159,7 @@ func (v visit) stuck(t *testing.T) {
 	v.see(".choices", "All: 1")
 	v.click("shop/billing")
 	slot := topic.SlotOf(poison, 8, 3)
-	v.see(".problems", fmt.Sprintf("Stuck Slot %d is held up by #... of %s", slot, poison))
+	v.see(".problems", fmt.Sprintf("Stuck Slot %d is blocked by #... of %s", slot, poison))
 	v.see(".slot.bad", fmt.Sprint(slot))
 	v.see(".tiles", "growing")
 	v.until("two lines", func() bool { return len(v.MustElements(".curve[d*=L]")) == 2 })

@@ -110,16 +110,16 @@ function verdict(group) {
 
 // failureAdvice describes the oldest failure that a member has reported.
 function failureAdvice(group) {
-  const held = group.slots.filter((slot) => slot.failure).sort((a, b) => a.failure.seq - b.failure.seq),
-        [{number, failure}] = held;
+  const blocked = group.slots.filter((slot) => slot.failure).sort((a, b) => a.failure.seq - b.failure.seq),
+        [{number, failure}] = blocked;
   return [
-    `Slot ${number} is held up by ${failure.gap ? "a gap" : `#${failure.seq}`}`,
+    `Slot ${number} is blocked by ${failure.gap ? "a gap" : `#${failure.seq}`}`,
     failure.topic && ` of ${failure.topic}`,
     failure.reason && `: ${failure.reason}`,
     ". ",
-    held.length > 1 && `${count(held.length)} slots are held up. `,
+    blocked.length > 1 && `${count(blocked.length)} slots are blocked. `,
     "Fix the cause, or skip it below. ",
-    !failure.gap && h("a", {href: nextMessage(group, held[0])}, "See the message"),
+    !failure.gap && h("a", {href: nextMessage(group, blocked[0])}, "See the message"),
   ];
 }
 

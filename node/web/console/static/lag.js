@@ -80,7 +80,7 @@ function groupProblems({states: counts, at_risk}) {
   };
   return [
     problem(at_risk, "bad", "at risk", "Retention has deleted unhandled messages, or will soon."),
-    problem(counts.stuck, "warn", "stuck", "A slot is held up, or its member makes no progress.", "stuck"),
+    problem(counts.stuck, "warn", "stuck", "A slot is blocked, or its member makes no progress.", "stuck"),
     problem(counts.stopped, "warn", "stopped", "Messages or deletions wait, and no member is connected.", "stopped"),
     problem(
       counts.dead_letters, "warn", "left with dead letters", "Members have given up on messages.", "dead_letters"),

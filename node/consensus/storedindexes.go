@@ -17,29 +17,29 @@ import (
 const (
 	// runMark separates the sender's address from its run in the header of a request or an answer.
 	runMark = "#"
-	// maxHoldings is how many runs a node remembers. It forgets the run that is furthest behind.
-	maxHoldings = 256
+	// maxStoredIndexes is how many runs a node remembers. It forgets the run that is furthest behind.
+	maxStoredIndexes = 256
 )
 
-// Held returns the newest committed entry that a run of another node is known to have stored, or 0. A later run of that
-// node lacks the entry only if it has started from an old copy of the data directory.
+// StoredIndex returns the newest committed entry that a run of another node is known to have stored, or 0. A later run
+// of that node lacks the entry only if it has started from an old copy of the data directory.
 //
 // A leader learns this from the answers of its followers, and a follower from the requests of its leader.
-func (n *Node) Held(run members.Run) uint64 {
-	h := &n.transport.holdings
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.newest[run]
+func (n *Node) StoredIndex(run members.Run) uint64 {
+	s := &n.transport.storedIndexes
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.newest[run]
 }
 
-// holdings has the results of Node.Held. It is safe for concurrent use.
-type holdings struct {
+// storedIndexes has the results of Node.StoredIndex. It is safe for concurrent use.
+type storedIndexes struct {
 	mu     sync.Mutex
 	newest map[members.Run]uint64
 }
 
 // record notes that the sender of a header has stored a committed entry.
-func (h *holdings) record(sender raft.RPCHeader, index uint64) {
+func (s *storedIndexes) record(sender raft.RPCHeader, index uint64) {
 	_, digits, marked := bytes.Cut(sender.Addr, []byte(runMark))
 	if !marked || index == 0 {
 		return
@@ -49,22 +49,22 @@ func (h *holdings) record(sender raft.RPCHeader, index uint64) {
 		return
 	}
 	run := members.Run(number)
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.newest == nil {
-		h.newest = map[members.Run]uint64{}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.newest == nil {
+		s.newest = map[members.Run]uint64{}
 	}
-	h.newest[run] = max(h.newest[run], index)
-	if len(h.newest) > maxHoldings {
-		byIndex := func(a, b members.Run) int { return cmp.Compare(h.newest[a], h.newest[b]) }
-		delete(h.newest, slices.MinFunc(slices.Collect(maps.Keys(h.newest)), byIndex))
+	s.newest[run] = max(s.newest[run], index)
+	if len(s.newest) > maxStoredIndexes {
+		byIndex := func(a, b members.Run) int { return cmp.Compare(s.newest[a], s.newest[b]) }
+		delete(s.newest, slices.MinFunc(slices.Collect(maps.Keys(s.newest)), byIndex))
 	}
 }
 
 // answered records the answer of a follower. Only committed entries count, because a later leader can replace others.
-func (h *holdings) answered(q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) {
+func (s *storedIndexes) answered(q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) {
 	if a.Success {
-		h.record(a.RPCHeader, min(q.PrevLogEntry+uint64(len(q.Entries)), q.LeaderCommitIndex))
+		s.record(a.RPCHeader, min(q.PrevLogEntry+uint64(len(q.Entries)), q.LeaderCommitIndex))
 	}
 }
 
