@@ -27,10 +27,10 @@ func (s Source) Explain(f *topic.Filters, after, until uint64, take func(Part) e
 	t.set(s.current())
 	trimPoints := segments.TrimPoints{Of: t.of, Highest: t.points.Highest()}
 	until = min(until, s.Tip.Head())
-	gaps, _ := s.findGaps(f, after, min(until, s.Tip.First()-1))
+	empty, _ := s.findEmptyRanges(f, after, min(until, s.Tip.First()-1))
 	for at := after; at < until; {
 		if first := s.Tip.First(); at+1 < first {
-			from, to := gaps.next(at)
+			from, to := empty.next(at)
 			m := s.History.Manifest()
 			if p, ok := skippedRange(m, at, from); ok {
 				at = p.Last
@@ -72,8 +72,8 @@ func (s Source) Explain(f *topic.Filters, after, until uint64, take func(Part) e
 	return nil
 }
 
-// skippedRange describes the range of files that has the seq after+1, if the rest of that range is in the gap (after,
-// last].
+// skippedRange describes the range of files that has the seq after+1, if the rest of that range is in the empty range
+// (after, last].
 func skippedRange(m segments.Manifest, after, last uint64) (p Part, ok bool) {
 	files := m.Files[m.Find(after+1):]
 	if len(files) == 0 || files[0].First > after+1 || files[0].Last > last {

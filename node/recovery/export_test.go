@@ -13,8 +13,8 @@ func SetLastSlack(n uint64) (old uint64) {
 	return old
 }
 
-// SetMinGap lets cursors skip the gaps of a short stream. It returns the previous value.
-func SetMinGap(n uint64) (old uint64) {
-	old, minGap = minGap, n
+// SetMinEmptyRange lets cursors skip the empty ranges of a short stream. It returns the previous value.
+func SetMinEmptyRange(n uint64) (old uint64) {
+	old, minEmptyRange = minEmptyRange, n
 	return old
 }

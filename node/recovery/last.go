@@ -29,12 +29,12 @@ func (s Source) FindLast(
 	// The messages that are still to be found are in (low, high].
 	low, high := max(s.trimPoints().Oldest(f.Canonical()), 1)-1, endSeq
 	var topics int
-	search.gaps, topics = s.findGaps(f, low, high)
+	search.emptyRanges, topics = s.findEmptyRanges(f, low, high)
 	search.examined = int64(topics)
-	low, _ = search.gaps.next(low)
+	low, _ = search.emptyRanges.next(low)
 	jumps := s.History.Jumps()
 	for width, narrowing := n, false; n > 0; width *= 2 {
-		high = search.gaps.previous(high)
+		high = search.emptyRanges.previous(high)
 		left := jumps.Count(low, high)
 		if left == 0 {
 			break
@@ -64,11 +64,11 @@ func (s Source) FindLast(
 
 // lastSearch holds what the reads of FindLast share.
 type lastSearch struct {
-	source   Source
-	filters  *topic.Filters
-	gaps     gaps
-	records  []byte
-	examined int64
+	source      Source
+	filters     *topic.Filters
+	emptyRanges emptyRanges
+	records     []byte
+	examined    int64
 }
 
 // read returns the seqs of the matching messages in (after, to]. It may stop as soon as it has more than limit.
@@ -76,7 +76,7 @@ func (s *lastSearch) read(ctx context.Context, after, to, limit uint64) (seqs []
 	c := NewCursor(s.source, s.filters, after)
 	defer c.Close()
 	c.EndAt(to)
-	c.gaps = s.gaps
+	c.emptyRanges = s.emptyRanges
 	for err == nil && c.pos < to && uint64(len(seqs)) <= limit {
 		if err = ctx.Err(); err != nil {
 			break

@@ -274,7 +274,7 @@ func TestCursorAgainstModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		defer recovery.SetBuckets(rapid.SampledFrom([]uint64{1, 7, 64, 16 << 10}).Draw(rt, "buckets"))()
 		defer recovery.SetLastSlack(recovery.SetLastSlack(rapid.Uint64Max(20).Draw(rt, "slack")))
-		defer recovery.SetMinGap(recovery.SetMinGap(rapid.Uint64Range(1, 50).Draw(rt, "gap")))
+		defer recovery.SetMinEmptyRange(recovery.SetMinEmptyRange(rapid.Uint64Range(1, 50).Draw(rt, "empty range")))
 		runModel(rt)
 	})
 }

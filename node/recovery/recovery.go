@@ -26,7 +26,7 @@ type Source struct {
 	TrimPoints func() *retention.TrimPoints
 	// Lifetimes returns the lifetimes of the topics that f matches, in any order. Together they must cover all matching
 	// messages up to endSeq, except those that TrimPoints deletes. ok is false if finding the topics would take
-	// more than limit lookups; see topic.View.Find. If Lifetimes is nil, cursors skip no gaps.
+	// more than limit lookups; see topic.View.Find. If Lifetimes is nil, cursors skip no empty ranges.
 	Lifetimes func(f *topic.Filters, limit int) (topics []Lifetime, endSeq uint64, ok bool)
 	// Owner says how the cursors share the node with others when they read files.
 	Owner segments.Owner
@@ -44,24 +44,24 @@ func (s *Source) yield() error {
 //
 // It reads from either the files or the tip. To switch, it opens a new reader at its current position.
 type Cursor struct {
-	source    Source
-	filters   *topic.Filters
-	sel       *topic.Selection
-	watcher   *tip.Watcher // nil until the first Wait
-	slept     uint64       // no message in (pos, slept] matches
-	gaps      gaps
-	trimmer   trimmer
-	reported  map[string]uint64     // highest trim point ever added to c.unread, by filter
-	unread    []retention.TrimPoint // what NewTrimPoints will return next
-	oldest    uint64                // cached result of oldestWanted
-	oldestFor *retention.TrimPoints // the trim points from which c.oldest was computed
-	pos       uint64                // the last seq that was delivered or skipped
-	examined  int64                 // see BytesExamined
-	history   *segments.Reader      // nil while the cursor reads the tip
-	tip       *tip.Reader           // nil while the cursor reads files
-	end       uint64                // see EndAt
-	latest    *latest               // nil unless the cursor delivers values; see OnlyLatest
-	ledger    *ledger               // nil without ReportLostValues
+	source      Source
+	filters     *topic.Filters
+	sel         *topic.Selection
+	watcher     *tip.Watcher // nil until the first Wait
+	slept       uint64       // no message in (pos, slept] matches
+	emptyRanges emptyRanges
+	trimmer     trimmer
+	reported    map[string]uint64     // highest trim point ever added to c.unread, by filter
+	unread      []retention.TrimPoint // what NewTrimPoints will return next
+	oldest      uint64                // cached result of oldestWanted
+	oldestFor   *retention.TrimPoints // the trim points from which c.oldest was computed
+	pos         uint64                // the last seq that was delivered or skipped
+	examined    int64                 // see BytesExamined
+	history     *segments.Reader      // nil while the cursor reads the tip
+	tip         *tip.Reader           // nil while the cursor reads files
+	end         uint64                // see EndAt
+	latest      *latest               // nil unless the cursor delivers values; see OnlyLatest
+	ledger      *ledger               // nil without ReportLostValues
 
 	sharedScans  *SharedScans // nil without Share
 	sharing      Sharing
@@ -190,12 +190,12 @@ func (c *Cursor) read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	if c.sharedReader != nil {
 		return c.readShared(dst, limit)
 	}
-	if c.skipGap() {
+	if c.skipEmptyRange() {
 		return dst, message.Progress{Scanned: c.pos}, nil
 	}
 	if c.pos+1 < c.source.Tip.First() {
-		_, beforeGap := c.gaps.next(c.pos)
-		return c.readHistory(dst, limit, min(c.historyEnd(), beforeGap))
+		_, beforeEmpty := c.emptyRanges.next(c.pos)
+		return c.readHistory(dst, limit, min(c.historyEnd(), beforeEmpty))
 	}
 	return c.readTip(dst, limit)
 }

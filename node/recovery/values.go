@@ -13,7 +13,7 @@ const (
 	// zonePage is the number of topics in a page of valueSet.zones.
 	zonePage = 4096
 	// maxRuns limits how many runs nextRun returns in total. A run is a range of seqs that the cursor reads without
-	// skipping. Each run costs a read and a response, so very short gaps between values aren't worth skipping.
+	// skipping. Each run costs a read and a response, so very short empty ranges between values aren't worth skipping.
 	maxRuns = 16 << 10
 )
 
@@ -109,11 +109,11 @@ func (s *valueSet) Overlaps(first, last uint64) bool {
 // values are left, both results are s.end. Don't add values after the first call.
 func (s *valueSet) nextRun(pos uint64) (from, to uint64) {
 	if pos < s.from || pos >= s.to {
-		gap := max(1<<s.bucketShift, s.jumps.Count(s.start, s.end)/maxRuns+1)
+		minSkip := max(1<<s.bucketShift, s.jumps.Count(s.start, s.end)/maxRuns+1)
 		s.from = s.skip(pos)
 		s.to = s.from
-		for next := s.from; s.to < s.end && s.jumps.Count(s.to, next) < gap; next = s.skip(s.to) {
-			s.to = min(s.jumps.Forward(next, gap), s.end)
+		for next := s.from; s.to < s.end && s.jumps.Count(s.to, next) < minSkip; next = s.skip(s.to) {
+			s.to = min(s.jumps.Forward(next, minSkip), s.end)
 		}
 	}
 	return max(pos, s.from), s.to

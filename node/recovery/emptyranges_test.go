@@ -21,10 +21,10 @@ func (w *world) lifetimes(f *topic.Filters, limit int) (topics []recovery.Lifeti
 	return topics, uint64(len(w.all)), ok
 }
 
-// TestGapsNeedNoFiles loses all files except those that have the subtree "rare". Reads of that subtree, or of one that
-// doesn't exist, must not notice.
-func TestGapsNeedNoFiles(t *testing.T) {
-	defer recovery.SetMinGap(recovery.SetMinGap(1))
+// TestEmptyRangesNeedNoFiles loses all files except those that have the subtree "rare". Reads of that subtree, or of
+// one that doesn't exist, must not notice.
+func TestEmptyRangesNeedNoFiles(t *testing.T) {
+	defer recovery.SetMinEmptyRange(recovery.SetMinEmptyRange(1))
 	const perFile, files = 10, 40
 	w := newWorld(t, 4<<10, 1)
 	for i := range files {
@@ -67,7 +67,8 @@ func TestGapsNeedNoFiles(t *testing.T) {
 	}
 }
 
-// TestTopicBeginsAfterSearch checks that a cursor doesn't skip messages that are newer than its search for gaps.
+// TestTopicBeginsAfterSearch checks that a cursor doesn't skip messages that are newer than its search for empty
+// ranges.
 func TestTopicBeginsAfterSearch(t *testing.T) {
 	w := newWorld(t, 4<<10, 1)
 	fill := func(name string) {
