@@ -51,8 +51,8 @@ type Caller struct {
 	token    *access.Token
 	who      string // for the audit log
 	address  string
-	person   *person // nil unless the OpenID Connect provider has vouched for the caller
-	lease    *lease  // nil unless the caller has a JWT or has signed in
+	person   *person   // nil unless the OpenID Connect provider has vouched for the caller
+	validity *validity // nil unless the caller has a JWT or has signed in
 	protocol string
 	key      access.Certificate // of the connection; zero if the caller has shown none
 	// node is true if the caller is another node. If this node accepts connections without TLS, any caller can claim to

@@ -60,8 +60,8 @@ func (s *core) recognizeJWT(ctx context.Context, r *rule, jwt string) (*Caller, 
 
 // admitClaims checks the times and the groups of a genuine JWT.
 func (s *core) admitClaims(ctx context.Context, r *rule, claims *openid.Claims) (*Caller, error) {
-	until, now := &lease{ends: claims.Expires}, s.replica.Clock().Time()
-	if err := s.checkLease(until); err != nil {
+	until, now := &validity{ends: claims.Expires}, s.replica.Clock().Time()
+	if err := s.checkValidity(until); err != nil {
 		return nil, err
 	}
 	if claims.NotBefore.After(now.Add(clockSkew)) {
@@ -80,7 +80,7 @@ func (s *core) admitClaims(ctx context.Context, r *rule, claims *openid.Claims) 
 	if err != nil {
 		return nil, err
 	}
-	caller.lease = until
+	caller.validity = until
 	return caller, nil
 }
 

@@ -56,11 +56,11 @@ type SignedIn struct {
 	Secret string
 }
 
-// parseSignIn returns the lease of a sign-in with this secret. The sign-in may not exist.
-func parseSignIn(secret string) *lease {
+// parseSignIn returns the validity of a sign-in with this secret. The sign-in may not exist.
+func parseSignIn(secret string) *validity {
 	text, _, _ := strings.Cut(strings.TrimPrefix(secret, signInPrefix), "_")
 	ends, _ := time.Parse(endFormat, text) // no register has the key for a malformed time
-	return &lease{ends: ends, signIn: registers.SignIns + ends.Format(endFormat) + "/" + access.HashSecret(secret)}
+	return &validity{ends: ends, signIn: registers.SignIns + ends.Format(endFormat) + "/" + access.HashSecret(secret)}
 }
 
 // signInValue returns an encoded signInRecord, or nil.
@@ -85,10 +85,10 @@ func (s *core) recognizeSignIn(ctx context.Context, r *rule, secret string) (*Ca
 	if err != nil {
 		return nil, err
 	}
-	if err := s.checkLease(until); err != nil {
+	if err := s.checkValidity(until); err != nil {
 		return nil, err
 	}
-	caller.lease = until
+	caller.validity = until
 	caller.name(record.Person)
 	return caller, nil
 }
@@ -100,12 +100,12 @@ func (s *Caller) signIn(ctx context.Context, q *SignInRequest) (*SignedIn, error
 	if s.token == access.Root {
 		return &SignedIn{}, nil
 	}
-	if s.lease != nil && s.lease.signIn != "" { // a sign-out wouldn't end the copy
+	if s.validity != nil && s.validity.signIn != "" { // a sign-out wouldn't end the copy
 		return nil, fmt.Errorf("%w: a session can't begin another one: sign in with a token", replica.ErrInvalid)
 	}
 	ends := s.replica.Clock().Time().Add(cmp.Or(s.options.SessionLifetime, DefaultSessionLifetime))
-	if s.lease != nil && !q.Login && s.lease.ends.Before(ends) {
-		ends = s.lease.ends
+	if s.validity != nil && !q.Login && s.validity.ends.Before(ends) {
+		ends = s.validity.ends
 	}
 	secret := signInPrefix + ends.UTC().Format(endFormat) + "_" + rand.Text()
 	key := parseSignIn(secret).signIn
@@ -147,15 +147,15 @@ func (s *Caller) surplusSignIns() (own []message.Write) {
 
 // signOut ends the caller's sign-in, if it has one. No quota applies, so nobody can keep a user from signing out.
 func (s *Caller) signOut(ctx context.Context, _ *struct{}) (*struct{}, error) {
-	if s.lease == nil || s.lease.signIn == "" {
+	if s.validity == nil || s.validity.signIn == "" {
 		return &struct{}{}, nil
 	}
-	s.localSignIns.remove(s.lease.signIn)
-	if s.signInValue(s.lease.signIn) == nil { // a local sign-in has a register, too, if its write was only slow
+	s.localSignIns.remove(s.validity.signIn)
+	if s.signInValue(s.validity.signIn) == nil { // a local sign-in has a register, too, if its write was only slow
 		return &struct{}{}, nil
 	}
 	err := s.withAudit(ctx, "SignOut", nil, func(ctx context.Context) error {
-		return s.asNode().writeSignIns(ctx, message.Write{Key: s.lease.signIn})
+		return s.asNode().writeSignIns(ctx, message.Write{Key: s.validity.signIn})
 	})
 	if err == nil {
 		_ = s.syncPolicy(ctx) // the sign-in has ended, even if this node learns that later

@@ -43,38 +43,39 @@ func (s *core) checkToken(p *access.Policy, t *access.Token) error {
 	return s.checkExpiry(t)
 }
 
-// lease limits a caller more than its token does.
-type lease struct {
+// validity is the period in which a JWT or a sign-in is valid. It limits a caller more than its token does.
+type validity struct {
 	ends time.Time // by the cluster's clock
 	// signIn is the key of the sign-in that must still exist. It is "" for a JWT.
 	signIn string
 }
 
-// checkLease returns an error if a lease has ended. A nil lease never ends.
-func (s *core) checkLease(l *lease) error {
+// checkValidity returns an error if a validity period has ended. A nil one never ends.
+func (s *core) checkValidity(v *validity) error {
 	switch {
-	case l == nil:
+	case v == nil:
 		return nil
-	case l.signIn != "" && s.signInValue(l.signIn) == nil:
+	case v.signIn != "" && s.signInValue(v.signIn) == nil:
 		return unauthenticated(sessionEnded)
-	case s.replica.Clock().Time().Before(l.ends):
+	case s.replica.Clock().Time().Before(v.ends):
 		return nil
-	case l.signIn != "":
-		return s.byClock("UNAUTHENTICATED", "the session ended at "+l.ends.UTC().Format(time.RFC3339), "sign in again")
+	case v.signIn != "":
+		return s.byClock("UNAUTHENTICATED", "the session ended at "+v.ends.UTC().Format(time.RFC3339), "sign in again")
 	}
-	return s.byClock(api.ReasonTokenExpired, "the JWT expired at "+l.ends.UTC().Format(time.RFC3339),
+	return s.byClock(api.ReasonTokenExpired, "the JWT expired at "+v.ends.UTC().Format(time.RFC3339),
 		"connect again with a new one")
 }
 
-// onLeaseEnd calls f when a lease has ended, unless ctx ends first. It notices a sign-out within expiryCheck.
-func (s *core) onLeaseEnd(ctx context.Context, l *lease, f func()) {
-	time.AfterFunc(min(l.ends.Sub(s.replica.Clock().Time()), expiryCheck), func() {
+// onValidityEnd calls f when a validity period has ended, unless ctx ends first. It notices a sign-out within
+// expiryCheck.
+func (s *core) onValidityEnd(ctx context.Context, v *validity, f func()) {
+	time.AfterFunc(min(v.ends.Sub(s.replica.Clock().Time()), expiryCheck), func() {
 		switch {
 		case ctx.Err() != nil:
-		case s.checkLease(l) != nil:
+		case s.checkValidity(v) != nil:
 			f()
 		default:
-			s.onLeaseEnd(ctx, l, f)
+			s.onValidityEnd(ctx, v, f)
 		}
 	})
 }
@@ -141,7 +142,7 @@ func (s *core) onInvalid(t watched, f func()) (stop func()) {
 
 // checkValid returns an error if the caller's token or certificate is no longer valid.
 func (s *Caller) checkValid() error {
-	return cmp.Or(s.checkKey(), s.checkLease(s.lease), s.checkToken(s.policy(), s.token))
+	return cmp.Or(s.checkKey(), s.checkValidity(s.validity), s.checkToken(s.policy(), s.token))
 }
 
 // whileValid runs the handler of a stream, and cancels its context when the caller's token becomes invalid.
@@ -151,8 +152,8 @@ func (s *Caller) whileValid(ctx context.Context, handle func(context.Context) er
 		ctx, cancel = context.WithCancel(ctx)
 		defer cancel()
 		defer s.onInvalid(watched{s.token, s.key.Fingerprint}, cancel)()
-		if s.lease != nil {
-			s.onLeaseEnd(ctx, s.lease, cancel)
+		if s.validity != nil {
+			s.onValidityEnd(ctx, s.validity, cancel)
 		}
 	}
 	if err := handle(ctx); err != nil {

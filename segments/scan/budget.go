@@ -23,54 +23,54 @@ type Budget struct {
 	used     int64
 	waiting  int
 	requests uint64             // so far
-	tenants  map[uint64]*tenant // those that have leases
+	tenants  map[uint64]*tenant // those that have reservations
 }
 
 type tenant struct {
 	id    uint64
 	used  int64
-	queue list.List // of *lease
+	queue list.List // of *reservation
 }
 
-// lease is a request for memory.
-type lease struct {
+// reservation is a request for memory.
+type reservation struct {
 	tenant  *tenant
 	number  uint64 // in the order of arrival
 	bytes   int64
 	granted chan struct{} // closed when the memory may be used
-	place   *list.Element // in tenant.queue; nil once the lease is granted
+	place   *list.Element // in tenant.queue; nil once the reservation is granted
 }
 
 // NewBudget returns a budget of the given number of bytes.
 func NewBudget(limit int64) *Budget { return &Budget{limit: limit, tenants: map[uint64]*tenant{}} }
 
-// request returns a lease, which may have to wait. The caller must release it, granted or not.
-func (b *Budget) request(tenantID uint64, bytes int64) *lease {
+// request returns a reservation, which may have to wait. The caller must release it, granted or not.
+func (b *Budget) request(tenantID uint64, bytes int64) *reservation {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.tenants[tenantID] == nil {
 		b.tenants[tenantID] = &tenant{id: tenantID}
 	}
-	l := &lease{tenant: b.tenants[tenantID], number: b.requests, bytes: bytes, granted: make(chan struct{})}
-	l.place = l.tenant.queue.PushBack(l)
+	r := &reservation{tenant: b.tenants[tenantID], number: b.requests, bytes: bytes, granted: make(chan struct{})}
+	r.place = r.tenant.queue.PushBack(r)
 	b.requests += 1
 	b.waiting += 1
 	b.grant()
-	return l
+	return r
 }
 
-func (b *Budget) release(l *lease) {
+func (b *Budget) release(r *reservation) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if l.place != nil {
-		l.tenant.queue.Remove(l.place)
+	if r.place != nil {
+		r.tenant.queue.Remove(r.place)
 		b.waiting--
 	} else {
-		b.used -= l.bytes
-		l.tenant.used -= l.bytes
+		b.used -= r.bytes
+		r.tenant.used -= r.bytes
 	}
-	if l.tenant.used == 0 && l.tenant.queue.Len() == 0 {
-		delete(b.tenants, l.tenant.id)
+	if r.tenant.used == 0 && r.tenant.queue.Len() == 0 {
+		delete(b.tenants, r.tenant.id)
 	}
 	b.grant()
 }
@@ -78,31 +78,31 @@ func (b *Budget) release(l *lease) {
 // grant grants the next requests while they fit. The caller holds b.mu.
 func (b *Budget) grant() {
 	for b.waiting > 0 {
-		l := b.next()
-		if b.used > 0 && b.used+l.bytes > b.limit {
+		r := b.next()
+		if b.used > 0 && b.used+r.bytes > b.limit {
 			return
 		}
-		l.tenant.queue.Remove(l.place)
-		b.used += l.bytes
-		l.tenant.used += l.bytes
-		l.place = nil
+		r.tenant.queue.Remove(r.place)
+		b.used += r.bytes
+		r.tenant.used += r.bytes
+		r.place = nil
 		b.waiting--
-		close(l.granted)
+		close(r.granted)
 	}
 }
 
 // next returns the request whose turn it is.
-func (b *Budget) next() (l *lease) {
+func (b *Budget) next() (r *reservation) {
 	for _, t := range b.tenants {
 		if t.queue.Len() == 0 {
 			continue
 		}
-		first := t.queue.Front().Value.(*lease)
-		if l == nil || cmp.Or(cmp.Compare(t.used, l.tenant.used), cmp.Compare(first.number, l.number)) < 0 {
-			l = first
+		first := t.queue.Front().Value.(*reservation)
+		if r == nil || cmp.Or(cmp.Compare(t.used, r.tenant.used), cmp.Compare(first.number, r.number)) < 0 {
+			r = first
 		}
 	}
-	return l
+	return r
 }
 
 // Stats returns how many bytes are in use, and how many scans are waiting for memory.
@@ -112,14 +112,14 @@ func (b *Budget) Stats() (used int64, waiting int) {
 	return b.used, b.waiting
 }
 
-// resize corrects the size of a granted lease.
-func (b *Budget) resize(l *lease, bytes int64) {
+// resize corrects the size of a granted reservation.
+func (b *Budget) resize(r *reservation, bytes int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	bytes = max(bytes, 1) // a tenant that uses nothing is forgotten
-	b.used += bytes - l.bytes
-	l.tenant.used += bytes - l.bytes
-	l.bytes = bytes
+	b.used += bytes - r.bytes
+	r.tenant.used += bytes - r.bytes
+	r.bytes = bytes
 	b.grant()
 }
 
@@ -128,8 +128,8 @@ func (s *Scanner) leastWindow() int64 { return 5 * int64(s.Window) }
 
 // windowLimit returns how much memory the next window may take.
 func (c *Scan) windowLimit() int64 {
-	if c.lease != nil {
-		return c.lease.bytes // the scan has waited for this much
+	if c.reservation != nil {
+		return c.reservation.bytes // the scan has waited for this much
 	}
 	if used, waiting := c.Budget.Stats(); c.q.Portion > 0 && (waiting > 0 || used > c.Budget.limit/2) {
 		return min(c.Budget.limit, c.q.Portion)
@@ -139,23 +139,23 @@ func (c *Scan) windowLimit() int64 {
 
 // reserve asks for the memory of a window. It returns false if the scan must wait for it.
 func (c *Scan) reserve(e estimate) bool {
-	if c.lease == nil && (e.bytes > smallWindow || len(c.blocks) > idleBlocks) {
-		c.lease = c.Budget.request(c.q.Tenant, e.memory()+int64(len(c.blocks))*extentBytes)
+	if c.reservation == nil && (e.bytes > smallWindow || len(c.blocks) > idleBlocks) {
+		c.reservation = c.Budget.request(c.q.Tenant, e.memory()+int64(len(c.blocks))*extentBytes)
 	}
 	return c.Waiting() == nil
 }
 
 // Reserved returns how many bytes of the budget the scan has, or waits for.
 func (c *Scan) Reserved() int64 {
-	if c.lease == nil {
+	if c.reservation == nil {
 		return 0
 	}
-	return c.lease.bytes
+	return c.reservation.bytes
 }
 
 // Unreserved returns the memory of a window that is too small to count against the budget, or 0.
 func (c *Scan) Unreserved() int64 {
-	if c.lease != nil || c.w == nil {
+	if c.reservation != nil || c.w == nil {
 		return 0
 	}
 	return c.w.memory() + int64(cap(c.blocks))*extentBytes
@@ -168,18 +168,18 @@ func (c *Scan) dropWindow() {
 		c.w = nil
 		c.loading = nil
 	}
-	if c.lease != nil {
-		c.Budget.release(c.lease)
-		c.lease = nil
+	if c.reservation != nil {
+		c.Budget.release(c.reservation)
+		c.reservation = nil
 	}
 }
 
 // Waiting returns nil unless the scan waits for memory. The channel is closed when Load can continue.
 func (c *Scan) Waiting() <-chan struct{} {
-	if c.lease == nil || isClosed(c.lease.granted) {
+	if c.reservation == nil || isClosed(c.reservation.granted) {
 		return nil
 	}
-	return c.lease.granted
+	return c.reservation.granted
 }
 
 // Loaded reports whether the scan has a window whose records haven't all been emitted.
@@ -188,7 +188,7 @@ func (c *Scan) Loaded() bool { return c.w != nil }
 // BlocksOthers reports whether the scan has memory from the budget while other scans are waiting for some.
 func (c *Scan) BlocksOthers() bool {
 	_, waiting := c.Budget.Stats()
-	return waiting > 0 && c.lease != nil && c.Waiting() == nil
+	return waiting > 0 && c.reservation != nil && c.Waiting() == nil
 }
 
 func isClosed(c <-chan struct{}) bool {

@@ -10,7 +10,7 @@ func TestTenantWithLeastMemoryGoesFirst(t *testing.T) {
 	const greedy, modest = 1, 2
 	b := NewBudget(100)
 	first, second := b.request(greedy, 50), b.request(greedy, 50)
-	queue := []*lease{b.request(greedy, 50), b.request(greedy, 50), b.request(modest, 50)}
+	queue := []*reservation{b.request(greedy, 50), b.request(greedy, 50), b.request(modest, 50)}
 	granted := func() (all []bool) {
 		for _, l := range queue {
 			all = append(all, isClosed(l.granted))

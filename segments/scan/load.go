@@ -182,8 +182,8 @@ func (c *Scan) finishWindow() error {
 		return err
 	}
 	c.dropPassed()
-	if c.lease != nil {
-		c.Budget.resize(c.lease, c.w.memory()+int64(len(c.blocks))*extentBytes)
+	if c.reservation != nil {
+		c.Budget.resize(c.reservation, c.w.memory()+int64(len(c.blocks))*extentBytes)
 	}
 	return c.prefetchBlocks(AheadBytes)
 }

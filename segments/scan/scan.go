@@ -31,14 +31,14 @@ type Scan struct {
 	first, last uint64 // first and last seq of the range
 	messages    uint64 // number of messages in the files, wanted or not
 	parts       []*part
-	allPages    []pageRef // pages of the block index with wanted blocks, sorted by first seq
-	pages       []pageRef // those that are still to be read
-	blocks      []extent  // wanted blocks from the other pages, still to be loaded; sorted by first seq
-	end         uint64    // last seq of the window
-	ahead       int       // see Ahead
-	lease       *lease    // of the memory for the window, or nil
-	w           *window   // nil between windows
-	loading     *loading  // nil unless the window is incomplete
+	allPages    []pageRef    // pages of the block index with wanted blocks, sorted by first seq
+	pages       []pageRef    // those that are still to be read
+	blocks      []extent     // wanted blocks from the other pages, still to be loaded; sorted by first seq
+	end         uint64       // last seq of the window
+	ahead       int          // see Ahead
+	reservation *reservation // of the memory for the window, or nil
+	w           *window      // nil between windows
+	loading     *loading     // nil unless the window is incomplete
 }
 
 // part is a file that may have wanted messages. The scan calls Ref on the file, so that it stays on disk.
