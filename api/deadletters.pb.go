@@ -190,7 +190,7 @@ func (x *DeadLetterCounts) GetEnd() uint64 {
 type Retry struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Slot   uint32                 `protobuf:"varint,1,opt,name=slot,proto3" json:"slot,omitempty"`
-	Claim  uint64                 `protobuf:"varint,2,opt,name=claim,proto3" json:"claim,omitempty"`
+	Lease  uint64                 `protobuf:"varint,2,opt,name=lease,proto3" json:"lease,omitempty"`
 	Letter uint64                 `protobuf:"varint,3,opt,name=letter,proto3" json:"letter,omitempty"`
 	// See DeadLetter.input.
 	Input         *Delivery `protobuf:"bytes,4,opt,name=input,proto3" json:"input,omitempty"`
@@ -235,9 +235,9 @@ func (x *Retry) GetSlot() uint32 {
 	return 0
 }
 
-func (x *Retry) GetClaim() uint64 {
+func (x *Retry) GetLease() uint64 {
 	if x != nil {
-		return x.Claim
+		return x.Lease
 	}
 	return 0
 }
@@ -499,7 +499,7 @@ const file_chorale_v1_deadletters_proto_rawDesc = "" +
 	"\x03end\x18\x05 \x01(\x04R\x03end\"u\n" +
 	"\x05Retry\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\rR\x04slot\x12\x14\n" +
-	"\x05claim\x18\x02 \x01(\x04R\x05claim\x12\x16\n" +
+	"\x05lease\x18\x02 \x01(\x04R\x05lease\x12\x16\n" +
 	"\x06letter\x18\x03 \x01(\x04R\x06letter\x12*\n" +
 	"\x05input\x18\x04 \x01(\v2\x14.chorale.v1.DeliveryR\x05input\"Z\n" +
 	"\x16ListDeadLettersRequest\x12\x14\n" +

@@ -322,7 +322,7 @@ type CheckObjectsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	DeleteOrphans bool                   `protobuf:"varint,1,opt,name=delete_orphans,json=deleteOrphans,proto3" json:"delete_orphans,omitempty"`
 	// Make this cluster the owner of its objects, and fence all other copies of it.
-	Claim bool `protobuf:"varint,2,opt,name=claim,proto3" json:"claim,omitempty"`
+	TakeOver bool `protobuf:"varint,2,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	// The name of a pin to remove. The error is NOT_FOUND if there is none.
 	Unpin         string `protobuf:"bytes,3,opt,name=unpin,proto3" json:"unpin,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -366,9 +366,9 @@ func (x *CheckObjectsRequest) GetDeleteOrphans() bool {
 	return false
 }
 
-func (x *CheckObjectsRequest) GetClaim() bool {
+func (x *CheckObjectsRequest) GetTakeOver() bool {
 	if x != nil {
-		return x.Claim
+		return x.TakeOver
 	}
 	return false
 }
@@ -844,10 +844,10 @@ const file_chorale_v1_files_proto_rawDesc = "" +
 	"\x04HERE\x10\x00\x12\v\n" +
 	"\aMISSING\x10\x01\x12\a\n" +
 	"\x03BAD\x10\x02\x12\b\n" +
-	"\x04COLD\x10\x03\"h\n" +
+	"\x04COLD\x10\x03\"o\n" +
 	"\x13CheckObjectsRequest\x12%\n" +
-	"\x0edelete_orphans\x18\x01 \x01(\bR\rdeleteOrphans\x12\x14\n" +
-	"\x05claim\x18\x02 \x01(\bR\x05claim\x12\x14\n" +
+	"\x0edelete_orphans\x18\x01 \x01(\bR\rdeleteOrphans\x12\x1b\n" +
+	"\ttake_over\x18\x02 \x01(\bR\btakeOver\x12\x14\n" +
 	"\x05unpin\x18\x03 \x01(\tR\x05unpin\"\xa4\x02\n" +
 	"\x14CheckObjectsResponse\x123\n" +
 	"\x05store\x18\x01 \x01(\v2\x1d.chorale.v1.ObjectStoreStatusR\x05store\x12,\n" +

@@ -6,7 +6,7 @@ const (
 	ReasonNoGroup = "NO_GROUP"
 	// The others have the status code codes.FailedPrecondition. groups.proto explains them.
 	ReasonGroupDiffers    = "GROUP_DIFFERS"
-	ReasonClaimLost       = "CLAIM_LOST"
+	ReasonLeaseLost       = "LEASE_LOST"
 	ReasonPositionDiffers = "POSITION_DIFFERS"
 	ReasonNothingToSkip   = "NOTHING_TO_SKIP"
 	// ReasonGroupsFull means that there is no capacity for another group, or for another member.

@@ -157,12 +157,12 @@ type SlotEvent_Kind int32
 const (
 	SlotEvent_UNSPECIFIED SlotEvent_Kind = 0
 	// The member has the slot. Handle its messages after `position`.
-	SlotEvent_CLAIMED SlotEvent_Kind = 1
-	// Another member is waiting for the slot. Stop, and commit with `release`. No more messages of this claim follow.
+	SlotEvent_LEASED SlotEvent_Kind = 1
+	// Another member is waiting for the slot. Stop, and commit with `release`. No more messages of this lease follow.
 	SlotEvent_RELEASE SlotEvent_Kind = 2
-	// The slot has unhandled messages, and no recent commit. Commit now. Without a position, that only keeps the claim.
+	// The slot has unhandled messages, and no recent commit. Commit now. Without a position, that only keeps the lease.
 	SlotEvent_RENEW SlotEvent_Kind = 3
-	// The claim has ended. Stop, and drop what isn't committed.
+	// The lease has ended. Stop, and drop what isn't committed.
 	SlotEvent_LOST SlotEvent_Kind = 4
 )
 
@@ -170,14 +170,14 @@ const (
 var (
 	SlotEvent_Kind_name = map[int32]string{
 		0: "UNSPECIFIED",
-		1: "CLAIMED",
+		1: "LEASED",
 		2: "RELEASE",
 		3: "RENEW",
 		4: "LOST",
 	}
 	SlotEvent_Kind_value = map[string]int32{
 		"UNSPECIFIED": 0,
-		"CLAIMED":     1,
+		"LEASED":      1,
 		"RELEASE":     2,
 		"RENEW":       3,
 		"LOST":        4,
@@ -586,7 +586,7 @@ type Failure struct {
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	Gap    bool   `protobuf:"varint,4,opt,name=gap,proto3" json:"gap,omitempty"`
 	// Empty, or "batch" if a call with several messages hangs, of which `seq` is the first. A skip with that part skips
-	// nothing, and only ends the claim. See SlotEvent.one_by_one.
+	// nothing, and only ends the lease. See SlotEvent.one_by_one.
 	Part string `protobuf:"bytes,5,opt,name=part,proto3" json:"part,omitempty"`
 	// When it was first reported. The node sets it.
 	Since         *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
@@ -790,10 +790,10 @@ type GroupSlot struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// From 0.
 	Number uint32 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	// The ID of the member that has the claim. Empty if no member has it.
+	// The ID of the member that has the lease. Empty if no member has it.
 	Owner string `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
-	// The newest claim; see SlotEvent.claim.
-	Claim uint64 `protobuf:"varint,3,opt,name=claim,proto3" json:"claim,omitempty"`
+	// The newest lease; see SlotEvent.lease.
+	Lease uint64 `protobuf:"varint,3,opt,name=lease,proto3" json:"lease,omitempty"`
 	// The messages of the slot up to this seq were handled.
 	Seq uint64 `protobuf:"varint,4,opt,name=seq,proto3" json:"seq,omitempty"`
 	// The same place as a resume position.
@@ -853,9 +853,9 @@ func (x *GroupSlot) GetOwner() string {
 	return ""
 }
 
-func (x *GroupSlot) GetClaim() uint64 {
+func (x *GroupSlot) GetLease() uint64 {
 	if x != nil {
-		return x.Claim
+		return x.Lease
 	}
 	return 0
 }
@@ -1000,9 +1000,9 @@ type JoinGroupRequest struct {
 	// When you join again, pass the ID from the earlier call, to keep your slots. If it is empty, the node chooses one.
 	// It has at most 32 letters and digits.
 	MemberId string `protobuf:"bytes,3,opt,name=member_id,json=memberId,proto3" json:"member_id,omitempty"`
-	// When you join again, list the claims that you still work on, by slot. They stay valid, unless the node answers with
+	// When you join again, list the leases that you still work on, by slot. They stay valid, unless the node answers with
 	// LOST. Leave this empty if `deliver` is set.
-	Claims map[uint32]uint64 `protobuf:"bytes,4,rep,name=claims,proto3" json:"claims,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	Leases map[uint32]uint64 `protobuf:"bytes,4,rep,name=leases,proto3" json:"leases,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// The member is removed if a slot has unhandled messages, and the member makes no Commit for this long. It is also
 	// the time that the member has to release a slot. 1 s to 10 min; the default is 10 s.
 	Timeout *durationpb.Duration `protobuf:"bytes,5,opt,name=timeout,proto3" json:"timeout,omitempty"`
@@ -1077,9 +1077,9 @@ func (x *JoinGroupRequest) GetMemberId() string {
 	return ""
 }
 
-func (x *JoinGroupRequest) GetClaims() map[uint32]uint64 {
+func (x *JoinGroupRequest) GetLeases() map[uint32]uint64 {
 	if x != nil {
-		return x.Claims
+		return x.Leases
 	}
 	return nil
 }
@@ -1291,13 +1291,13 @@ type SlotEvent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  SlotEvent_Kind         `protobuf:"varint,1,opt,name=kind,proto3,enum=chorale.v1.SlotEvent_Kind" json:"kind,omitempty"`
 	Slot  *Slot                  `protobuf:"bytes,2,opt,name=slot,proto3" json:"slot,omitempty"`
-	// Each claim of a slot has a higher number than all earlier ones. So other systems can use it as a fencing token.
-	Claim uint64 `protobuf:"varint,3,opt,name=claim,proto3" json:"claim,omitempty"`
-	// For CLAIMED: what to subscribe to, together with `slot`. `seq` is the seq of `position`.
+	// Each lease of a slot has a higher number than all earlier ones. So other systems can use it as a fencing token.
+	Lease uint64 `protobuf:"varint,3,opt,name=lease,proto3" json:"lease,omitempty"`
+	// For LEASED: what to subscribe to, together with `slot`. `seq` is the seq of `position`.
 	Filters  []string `protobuf:"bytes,4,rep,name=filters,proto3" json:"filters,omitempty"`
 	Position string   `protobuf:"bytes,5,opt,name=position,proto3" json:"position,omitempty"`
 	Seq      uint64   `protobuf:"varint,6,opt,name=seq,proto3" json:"seq,omitempty"`
-	// For CLAIMED: an earlier claim has reported a batch that hangs. Handle as many messages as a batch can have one by
+	// For LEASED: an earlier lease has reported a batch that hangs. Handle as many messages as a batch can have one by
 	// one, so that the next failure names the bad message.
 	OneByOne      bool `protobuf:"varint,7,opt,name=one_by_one,json=oneByOne,proto3" json:"one_by_one,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1348,9 +1348,9 @@ func (x *SlotEvent) GetSlot() *Slot {
 	return nil
 }
 
-func (x *SlotEvent) GetClaim() uint64 {
+func (x *SlotEvent) GetLease() uint64 {
 	if x != nil {
-		return x.Claim
+		return x.Lease
 	}
 	return 0
 }
@@ -1383,11 +1383,11 @@ func (x *SlotEvent) GetOneByOne() bool {
 	return false
 }
 
-// SlotMessages continues the messages of a claim.
+// SlotMessages continues the messages of a lease.
 type SlotMessages struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Slot          uint32                 `protobuf:"varint,1,opt,name=slot,proto3" json:"slot,omitempty"`
-	Claim         uint64                 `protobuf:"varint,2,opt,name=claim,proto3" json:"claim,omitempty"`
+	Lease         uint64                 `protobuf:"varint,2,opt,name=lease,proto3" json:"lease,omitempty"`
 	Read          *ReadResponse          `protobuf:"bytes,3,opt,name=read,proto3" json:"read,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1430,9 +1430,9 @@ func (x *SlotMessages) GetSlot() uint32 {
 	return 0
 }
 
-func (x *SlotMessages) GetClaim() uint64 {
+func (x *SlotMessages) GetLease() uint64 {
 	if x != nil {
-		return x.Claim
+		return x.Lease
 	}
 	return 0
 }
@@ -1448,15 +1448,15 @@ type CommitRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	Slot  uint32                 `protobuf:"varint,2,opt,name=slot,proto3" json:"slot,omitempty"`
-	Claim uint64                 `protobuf:"varint,3,opt,name=claim,proto3" json:"claim,omitempty"`
-	// The position after the last handled message. If it is empty, the call only keeps or releases the claim.
+	Lease uint64                 `protobuf:"varint,3,opt,name=lease,proto3" json:"lease,omitempty"`
+	// The position after the last handled message. If it is empty, the call only keeps or releases the lease.
 	Position string `protobuf:"bytes,4,opt,name=position,proto3" json:"position,omitempty"`
 	// Messages that were derived from the handled ones. They are stored as one atomic batch: at most 65,000, with 16 MiB.
 	Messages []*Message `protobuf:"bytes,5,rep,name=messages,proto3" json:"messages,omitempty"`
-	// The seq of the position from which the messages were derived: that of the last commit, or of the claim. It is
+	// The seq of the position from which the messages were derived: that of the last commit, or of the lease. It is
 	// required with messages. It prevents duplicates and losses if an earlier commit had another outcome than you assume.
 	AfterSeq *uint64 `protobuf:"varint,6,opt,name=after_seq,json=afterSeq,proto3,oneof" json:"after_seq,omitempty"`
-	// Give up the claim.
+	// Give up the lease.
 	Release bool `protobuf:"varint,7,opt,name=release,proto3" json:"release,omitempty"`
 	// Report that the slot is blocked. A failure without a seq withdraws the report.
 	Failure *Failure `protobuf:"bytes,8,opt,name=failure,proto3" json:"failure,omitempty"`
@@ -1513,9 +1513,9 @@ func (x *CommitRequest) GetSlot() uint32 {
 	return 0
 }
 
-func (x *CommitRequest) GetClaim() uint64 {
+func (x *CommitRequest) GetLease() uint64 {
 	if x != nil {
-		return x.Claim
+		return x.Lease
 	}
 	return 0
 }
@@ -2240,7 +2240,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\tGroupSlot\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
-	"\x05claim\x18\x03 \x01(\x04R\x05claim\x12\x10\n" +
+	"\x05lease\x18\x03 \x01(\x04R\x05lease\x12\x10\n" +
 	"\x03seq\x18\x04 \x01(\x04R\x03seq\x12\x1a\n" +
 	"\bposition\x18\x05 \x01(\tR\bposition\x120\n" +
 	"\x05moved\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05moved\x12!\n" +
@@ -2259,7 +2259,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\vmember_name\x18\x02 \x01(\tR\n" +
 	"memberName\x12\x1b\n" +
 	"\tmember_id\x18\x03 \x01(\tR\bmemberId\x12@\n" +
-	"\x06claims\x18\x04 \x03(\v2(.chorale.v1.JoinGroupRequest.ClaimsEntryR\x06claims\x123\n" +
+	"\x06leases\x18\x04 \x03(\v2(.chorale.v1.JoinGroupRequest.LeasesEntryR\x06leases\x123\n" +
 	"\atimeout\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\atimeout\x12,\n" +
 	"\x12stall_after_millis\x18\x06 \x01(\x04R\x10stallAfterMillis\x12\x18\n" +
 	"\adeliver\x18\a \x01(\bR\adeliver\x12\x12\n" +
@@ -2273,7 +2273,7 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"\x05again\x18\f \x01(\bR\x05again\x12\x1f\n" +
 	"\vdead_letter\x18\x14 \x01(\tR\n" +
 	"deadLetter\x1a9\n" +
-	"\vClaimsEntry\x12\x10\n" +
+	"\vLeasesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xcd\x01\n" +
 	"\x11JoinGroupResponse\x12*\n" +
@@ -2286,30 +2286,31 @@ const file_chorale_v1_groups_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x1b\n" +
 	"\tmember_id\x18\x03 \x01(\tR\bmemberId\x123\n" +
-	"\atimeout\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\atimeout\"\xa5\x02\n" +
+	"\atimeout\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\atimeout\"\xa4\x02\n" +
 	"\tSlotEvent\x12.\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x1a.chorale.v1.SlotEvent.KindR\x04kind\x12$\n" +
 	"\x04slot\x18\x02 \x01(\v2\x10.chorale.v1.SlotR\x04slot\x12\x14\n" +
-	"\x05claim\x18\x03 \x01(\x04R\x05claim\x12\x18\n" +
+	"\x05lease\x18\x03 \x01(\x04R\x05lease\x12\x18\n" +
 	"\afilters\x18\x04 \x03(\tR\afilters\x12\x1a\n" +
 	"\bposition\x18\x05 \x01(\tR\bposition\x12\x10\n" +
 	"\x03seq\x18\x06 \x01(\x04R\x03seq\x12\x1c\n" +
 	"\n" +
-	"one_by_one\x18\a \x01(\bR\boneByOne\"F\n" +
+	"one_by_one\x18\a \x01(\bR\boneByOne\"E\n" +
 	"\x04Kind\x12\x0f\n" +
-	"\vUNSPECIFIED\x10\x00\x12\v\n" +
-	"\aCLAIMED\x10\x01\x12\v\n" +
+	"\vUNSPECIFIED\x10\x00\x12\n" +
+	"\n" +
+	"\x06LEASED\x10\x01\x12\v\n" +
 	"\aRELEASE\x10\x02\x12\t\n" +
 	"\x05RENEW\x10\x03\x12\b\n" +
 	"\x04LOST\x10\x04\"f\n" +
 	"\fSlotMessages\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\rR\x04slot\x12\x14\n" +
-	"\x05claim\x18\x02 \x01(\x04R\x05claim\x12,\n" +
+	"\x05lease\x18\x02 \x01(\x04R\x05lease\x12,\n" +
 	"\x04read\x18\x03 \x01(\v2\x18.chorale.v1.ReadResponseR\x04read\"\xce\x02\n" +
 	"\rCommitRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\rR\x04slot\x12\x14\n" +
-	"\x05claim\x18\x03 \x01(\x04R\x05claim\x12\x1a\n" +
+	"\x05lease\x18\x03 \x01(\x04R\x05lease\x12\x1a\n" +
 	"\bposition\x18\x04 \x01(\tR\bposition\x12/\n" +
 	"\bmessages\x18\x05 \x03(\v2\x13.chorale.v1.MessageR\bmessages\x12 \n" +
 	"\tafter_seq\x18\x06 \x01(\x04H\x00R\bafterSeq\x88\x01\x01\x12\x18\n" +
@@ -2421,7 +2422,7 @@ var file_chorale_v1_groups_proto_goTypes = []any{
 	(*SkipResponse)(nil),            // 23: chorale.v1.SkipResponse
 	(*DeleteGroupRequest)(nil),      // 24: chorale.v1.DeleteGroupRequest
 	(*DeleteGroupResponse)(nil),     // 25: chorale.v1.DeleteGroupResponse
-	nil,                             // 26: chorale.v1.JoinGroupRequest.ClaimsEntry
+	nil,                             // 26: chorale.v1.JoinGroupRequest.LeasesEntry
 	(*timestamppb.Timestamp)(nil),   // 27: google.protobuf.Timestamp
 	(*Skip)(nil),                    // 28: chorale.v1.Skip
 	(*DeadLetterCounts)(nil),        // 29: chorale.v1.DeadLetterCounts
@@ -2457,7 +2458,7 @@ var file_chorale_v1_groups_proto_depIdxs = []int32{
 	0,  // 17: chorale.v1.GroupSlot.state:type_name -> chorale.v1.Group.State
 	27, // 18: chorale.v1.GroupMember.joined:type_name -> google.protobuf.Timestamp
 	3,  // 19: chorale.v1.JoinGroupRequest.group:type_name -> chorale.v1.GroupConfig
-	26, // 20: chorale.v1.JoinGroupRequest.claims:type_name -> chorale.v1.JoinGroupRequest.ClaimsEntry
+	26, // 20: chorale.v1.JoinGroupRequest.leases:type_name -> chorale.v1.JoinGroupRequest.LeasesEntry
 	31, // 21: chorale.v1.JoinGroupRequest.timeout:type_name -> google.protobuf.Duration
 	12, // 22: chorale.v1.JoinGroupResponse.joined:type_name -> chorale.v1.Joined
 	13, // 23: chorale.v1.JoinGroupResponse.event:type_name -> chorale.v1.SlotEvent

@@ -50,15 +50,15 @@ type GroupsClient interface {
 	// CreateGroup creates a group, unless it exists. If the existing group has another kind or layout, the call
 	// fails with the reason GROUP_DIFFERS.
 	CreateGroup(ctx context.Context, in *GroupConfig, opts ...grpc.CallOption) (*Group, error)
-	// JoinGroup makes the caller a member for as long as the call lasts. The node claims slots for the member, and tells it
-	// when it must release one. It sends a response at least every two seconds; see also stall_after_millis.
+	// JoinGroup makes the caller a member for as long as the call lasts. The node leases slots for the member, and tells
+	// it when it must release one. It sends a response at least every two seconds; see also stall_after_millis.
 	//
 	// Codes: NOT_FOUND if the group doesn't exist or is deleted; UNAVAILABLE if the caller should join again.
 	JoinGroup(ctx context.Context, in *JoinGroupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[JoinGroupResponse], error)
 	// Commit stores the position of a slot together with messages, or stores nothing. A repeated call stores nothing
 	// again.
 	//
-	// Codes: FAILED_PRECONDITION with the reason CLAIM_LOST if the slot has a newer claim, or POSITION_DIFFERS if
+	// Codes: FAILED_PRECONDITION with the reason LEASE_LOST if the slot has a newer lease, or POSITION_DIFFERS if
 	// after_seq is wrong. The reasons CONDITION_FAILED, CHANGED, TOO_OLD, TOO_MANY_TOPICS and STORAGE_FULL
 	// are about the messages. The other codes are those of Messages.Send.
 	Commit(ctx context.Context, in *CommitRequest, opts ...grpc.CallOption) (*CommitResponse, error)
@@ -66,12 +66,12 @@ type GroupsClient interface {
 	GetGroup(ctx context.Context, in *GetGroupRequest, opts ...grpc.CallOption) (*Group, error)
 	// ListGroups lists the groups that the caller may see, sorted by name.
 	ListGroups(ctx context.Context, in *ListGroupsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListGroupsResponse], error)
-	// SeekGroup moves the positions of a group, or changes its filters. It ends all claims. Running members get new ones.
+	// SeekGroup moves the positions of a group, or changes its filters. It ends all leases. Running members get new ones.
 	SeekGroup(ctx context.Context, in *SeekGroupRequest, opts ...grpc.CallOption) (*Group, error)
 	// PreviewSeek says what SeekGroup would do now, and changes nothing. The request must have a start.
 	PreviewSeek(ctx context.Context, in *SeekGroupRequest, opts ...grpc.CallOption) (*PreviewSeekResponse, error)
-	// SkipInGroup lets a group continue without one message or gap, and records that in Group.skips. It ends the claims of
-	// the affected slots. The request must have a seq, so that a repeated call skips nothing else.
+	// SkipInGroup lets a group continue without one message or gap, and records that in Group.skips. It ends the leases
+	// of the affected slots. The request must have a seq, so that a repeated call skips nothing else.
 	//
 	// Codes: FAILED_PRECONDITION with the reason NOTHING_TO_SKIP.
 	SkipInGroup(ctx context.Context, in *SkipRequest, opts ...grpc.CallOption) (*SkipResponse, error)
@@ -257,15 +257,15 @@ type GroupsServer interface {
 	// CreateGroup creates a group, unless it exists. If the existing group has another kind or layout, the call
 	// fails with the reason GROUP_DIFFERS.
 	CreateGroup(context.Context, *GroupConfig) (*Group, error)
-	// JoinGroup makes the caller a member for as long as the call lasts. The node claims slots for the member, and tells it
-	// when it must release one. It sends a response at least every two seconds; see also stall_after_millis.
+	// JoinGroup makes the caller a member for as long as the call lasts. The node leases slots for the member, and tells
+	// it when it must release one. It sends a response at least every two seconds; see also stall_after_millis.
 	//
 	// Codes: NOT_FOUND if the group doesn't exist or is deleted; UNAVAILABLE if the caller should join again.
 	JoinGroup(*JoinGroupRequest, grpc.ServerStreamingServer[JoinGroupResponse]) error
 	// Commit stores the position of a slot together with messages, or stores nothing. A repeated call stores nothing
 	// again.
 	//
-	// Codes: FAILED_PRECONDITION with the reason CLAIM_LOST if the slot has a newer claim, or POSITION_DIFFERS if
+	// Codes: FAILED_PRECONDITION with the reason LEASE_LOST if the slot has a newer lease, or POSITION_DIFFERS if
 	// after_seq is wrong. The reasons CONDITION_FAILED, CHANGED, TOO_OLD, TOO_MANY_TOPICS and STORAGE_FULL
 	// are about the messages. The other codes are those of Messages.Send.
 	Commit(context.Context, *CommitRequest) (*CommitResponse, error)
@@ -273,12 +273,12 @@ type GroupsServer interface {
 	GetGroup(context.Context, *GetGroupRequest) (*Group, error)
 	// ListGroups lists the groups that the caller may see, sorted by name.
 	ListGroups(*ListGroupsRequest, grpc.ServerStreamingServer[ListGroupsResponse]) error
-	// SeekGroup moves the positions of a group, or changes its filters. It ends all claims. Running members get new ones.
+	// SeekGroup moves the positions of a group, or changes its filters. It ends all leases. Running members get new ones.
 	SeekGroup(context.Context, *SeekGroupRequest) (*Group, error)
 	// PreviewSeek says what SeekGroup would do now, and changes nothing. The request must have a start.
 	PreviewSeek(context.Context, *SeekGroupRequest) (*PreviewSeekResponse, error)
-	// SkipInGroup lets a group continue without one message or gap, and records that in Group.skips. It ends the claims of
-	// the affected slots. The request must have a seq, so that a repeated call skips nothing else.
+	// SkipInGroup lets a group continue without one message or gap, and records that in Group.skips. It ends the leases
+	// of the affected slots. The request must have a seq, so that a repeated call skips nothing else.
 	//
 	// Codes: FAILED_PRECONDITION with the reason NOTHING_TO_SKIP.
 	SkipInGroup(context.Context, *SkipRequest) (*SkipResponse, error)

@@ -1153,7 +1153,7 @@ type Slot struct {
 	KeyLevels uint32                 `protobuf:"varint,3,opt,name=key_levels,json=keyLevels,proto3" json:"key_levels,omitempty"`
 	// A member of a group passes these on from its SlotEvent. The node then sets Opened.passed.
 	Group         string `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
-	Claim         uint64 `protobuf:"varint,5,opt,name=claim,proto3" json:"claim,omitempty"`
+	Lease         uint64 `protobuf:"varint,5,opt,name=lease,proto3" json:"lease,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1216,9 +1216,9 @@ func (x *Slot) GetGroup() string {
 	return ""
 }
 
-func (x *Slot) GetClaim() uint64 {
+func (x *Slot) GetLease() uint64 {
 	if x != nil {
-		return x.Claim
+		return x.Lease
 	}
 	return 0
 }
@@ -3225,7 +3225,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\n" +
 	"key_levels\x18\x03 \x01(\rR\tkeyLevels\x12\x14\n" +
 	"\x05group\x18\x04 \x01(\tR\x05group\x12\x14\n" +
-	"\x05claim\x18\x05 \x01(\x04R\x05claim\"[\n" +
+	"\x05lease\x18\x05 \x01(\x04R\x05lease\"[\n" +
 	"\x06Passed\x12)\n" +
 	"\x06floors\x18\x01 \x03(\v2\x11.chorale.v1.FloorR\x06floors\x12&\n" +
 	"\x05skips\x18\x02 \x03(\v2\x10.chorale.v1.SkipR\x05skips\"\x95\x01\n" +

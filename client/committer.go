@@ -24,10 +24,10 @@ const (
 	lastCommitWait = 5 * time.Second
 )
 
-// committer commits the progress of a claim in the background. It has one commit in flight, and collects the next. It
+// committer commits the progress of a lease in the background. It has one commit in flight, and collects the next. It
 // also reports what holds up the slot, after it has committed all that came before.
 type committer struct {
-	claim   *Claim
+	lease   *Lease
 	store   func(context.Context, []step) error
 	added   wait.Signal
 	urgent  wait.Signal // outputs were added
@@ -54,13 +54,13 @@ type call struct {
 
 // startCommitter starts a committer, which calls failed if a commit fails. It outlives ctx by up to lastCommitWait.
 func startCommitter(
-	ctx context.Context, claim *Claim, store func(context.Context, []step) error, failed func(),
+	ctx context.Context, lease *Lease, store func(context.Context, []step) error, failed func(),
 ) *committer {
 	c := &committer{
-		claim: claim, store: store, added: wait.NewSignal(), urgent: wait.NewSignal(), taken: wait.NewSignal(),
+		lease: lease, store: store, added: wait.NewSignal(), urgent: wait.NewSignal(), taken: wait.NewSignal(),
 		closing: make(chan struct{}), done: make(chan struct{}),
 	}
-	committing, cancel := context.WithCancel(claim.owned)
+	committing, cancel := context.WithCancel(lease.owned)
 	go func() {
 		defer cancel()
 		select {
@@ -76,11 +76,11 @@ func startCommitter(
 		switch {
 		case c.err == nil:
 			return
-		case context.Cause(claim.owned) == ErrClaimLost:
-			c.err = ErrClaimLost
-		case committing.Err() != nil && claim.owned.Err() == nil:
+		case context.Cause(lease.owned) == ErrLeaseLost:
+			c.err = ErrLeaseLost
+		case committing.Err() != nil && lease.owned.Err() == nil:
 			c.err = fmt.Errorf("%w: the last commit got no answer, so the next owner of slot %d may handle messages again",
-				ErrUncertain, claim.Slot)
+				ErrUncertain, lease.Slot)
 		}
 		failed()
 	}()
@@ -96,7 +96,7 @@ func (c *committer) run(ctx context.Context) error {
 		case <-c.added:
 		case <-c.closing:
 		}
-		linger.Reset(max(commitLinger, time.Duration(c.claim.topics.GetCount())*slotLinger))
+		linger.Reset(max(commitLinger, time.Duration(c.lease.topics.GetCount())*slotLinger))
 		select {
 		case <-linger.C:
 		case <-c.urgent:
@@ -116,7 +116,7 @@ func (c *committer) run(ctx context.Context) error {
 			clear(steps)
 		}
 		if failure.Seq != 0 {
-			if err := c.claim.Fail(ctx, failure); err != nil {
+			if err := c.lease.Fail(ctx, failure); err != nil {
 				return err
 			}
 		}

@@ -39,8 +39,8 @@ type ConsumeOptions struct {
 type Input struct {
 	Delivery
 	Slot int
-	// Claim is the fencing token of the slot; see Claim.Token.
-	Claim uint64
+	// Lease is the fencing token of the slot; see Lease.Token.
+	Lease uint64
 	// Attempt counts from 1.
 	Attempt int
 	// Letter is 0, or the ID of the dead letter that is being retried. Such a message comes after later ones of its topic,
@@ -61,7 +61,7 @@ type Input struct {
 // output, except that Consume repeats the commit and not the call.
 //
 // Each slot has its own goroutines, so handle and the callbacks must be safe for concurrent use. Calls of handle for
-// one claim never overlap. Their context ends when ctx does, when the slot is lost, or when the message is skipped. It
+// one lease never overlap. Their context ends when ctx does, when the slot is lost, or when the message is skipped. It
 // has no deadline.
 //
 // After ctx has ended, Consume commits what was handled, leaves the group, and returns nil. It has the errors of

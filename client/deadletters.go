@@ -103,12 +103,12 @@ func askAboutGroup[Q, R any](
 	return method(c.groups(), ctx, q)
 }
 
-// retry passes a dead letter to the work on its claim. It doesn't block.
+// retry passes a dead letter to the work on its lease. It doesn't block.
 func (m *groupMember) retry(r *api.Retry) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	c := m.claims[int(r.Slot)]
-	if c == nil || c.Token != r.Claim || c.retried == r.Letter {
+	c := m.leases[int(r.Slot)]
+	if c == nil || c.Token != r.Lease || c.retried == r.Letter {
 		return
 	}
 	select {

@@ -80,8 +80,8 @@ var (
 	ErrNoGroup = errors.New("no such group")
 	// ErrLastCopy is an ErrRefused: a stopped node may have the last copy of a file. See admin.ForceRemoveMember.
 	ErrLastCopy = fmt.Errorf("%w", ErrRefused)
-	// ErrClaimLost: the member no longer has the slot, so its commit was refused. See Claim.
-	ErrClaimLost = errors.New("the claim has ended")
+	// ErrLeaseLost: the member no longer has the slot, so its commit was refused. See Lease.
+	ErrLeaseLost = errors.New("the lease has ended")
 	// ErrDenied: the credentials are missing or invalid, or they don't allow the call.
 	ErrDenied = errors.New("denied")
 	// ErrCorrupt: a delivered message is damaged. It comes inside a *ViolationError.
@@ -188,7 +188,7 @@ func (e *nodeError) GRPCStatus() *status.Status { return e.status }
 func (e *nodeError) full() error {
 	switch e.kind {
 	case ErrInvalid, ErrWhere, ErrOutOfRange, ErrExpired, ErrNoMessage, ErrThrottled,
-		ErrNoGroup, ErrClaimLost:
+		ErrNoGroup, ErrLeaseLost:
 		return e
 	}
 	return fmt.Errorf("%w: %w", e.kind, e)
@@ -266,8 +266,8 @@ func (n *node) failure(err error) *nodeError {
 			e.kind = ErrNoGroup
 		case api.ReasonLastCopy:
 			e.kind = ErrLastCopy
-		case api.ReasonClaimLost:
-			e.kind = ErrClaimLost
+		case api.ReasonLeaseLost:
+			e.kind = ErrLeaseLost
 		case api.Outcome_TOO_MANY_TOPICS.String():
 			e.kind = ErrTooManyTopics
 		case api.Outcome_STORAGE_FULL.String():

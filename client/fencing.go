@@ -60,21 +60,21 @@ func (p *Publisher) takeOver(ctx context.Context, n *node) error {
 	ctx, cancel := context.WithTimeout(ctx, p.client.stall)
 	defer cancel()
 	id := p.options.Producer[:]
-	if p.claim == 0 {
+	if p.requested == 0 {
 		now, err := n.stream.GetProducer(ctx, &api.GetProducerRequest{ProducerId: id})
 		if err != nil {
 			return err
 		}
-		p.claim = api.NextInstance(now.Instance)
+		p.requested = api.NextInstance(now.Instance)
 	}
-	r, err := n.stream.OpenProducer(ctx, &api.OpenProducerRequest{ProducerId: id, Instance: p.claim})
+	r, err := n.stream.OpenProducer(ctx, &api.OpenProducerRequest{ProducerId: id, Instance: p.requested})
 	if err != nil {
 		return err
 	}
 	p.waits.serve(n.address)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.instance, p.inherited = p.claim, r.LastNumber
+	p.instance, p.inherited = p.requested, r.LastNumber
 	first := p.options.FirstNumber
 	if first == 0 {
 		first = r.LastNumber + 1

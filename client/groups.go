@@ -51,7 +51,7 @@ type GroupOptions struct {
 	// Member is the name under which operators see this member. The default is the host name and the process ID.
 	Member string
 	// Timeout is how long a paused or unreachable member can hold up a slot, and how long it has to hand one over: 1 s
-	// to 10 min. The default is 10 s. It doesn't limit the time for a message, because the client renews its claims.
+	// to 10 min. The default is 10 s. It doesn't limit the time for a message, because the client renews its leases.
 	Timeout time.Duration
 	// OnJoined is called when the member has joined, and again after each failover.
 	OnJoined func()
@@ -130,10 +130,10 @@ type Group struct {
 
 // GroupSlot is the progress of a group in one part of its topics.
 type GroupSlot struct {
-	// Owner is the ID of the member that has claimed the slot, or "".
+	// Owner is the ID of the member that has leased the slot, or "".
 	Owner string
-	// Claim is the Token of the newest claim.
-	Claim uint64
+	// Lease is the Token of the newest lease.
+	Lease uint64
 	// Position follows the last message that was committed.
 	Position Position
 	// Moved is when the position last changed.
@@ -168,7 +168,7 @@ func newGroup(g *api.Group) (Group, error) {
 			return Group{}, err
 		}
 		out.Slots = append(out.Slots, GroupSlot{
-			Owner: s.Owner, Claim: s.Claim, Position: p, Moved: s.Moved.AsTime(), Lag: newLag(s.Lag),
+			Owner: s.Owner, Lease: s.Lease, Position: p, Moved: s.Moved.AsTime(), Lag: newLag(s.Lag),
 			Failure: newFailure(s.Failure),
 		})
 	}

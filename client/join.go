@@ -19,9 +19,9 @@ import (
 // JoinGroup makes this process a member of a group until ctx ends. Most programs use Consume instead.
 //
 // It calls work in a new goroutine for each slot that the member gets. work subscribes, handles messages and commits,
-// until Claim.Releasing is closed or its context ends. That context ends with ctx, or when the claim is lost. Two calls
+// until Lease.Releasing is closed or its context ends. That context ends with ctx, or when the lease is lost. Two calls
 // for the same slot overlap only if the first ignores the end of its context for GroupOptions.Timeout. JoinGroup
-// keeps the claims alive, and continues on another node after a failure.
+// keeps the leases alive, and continues on another node after a failure.
 //
 // JoinGroup returns after all calls of work have returned. If ctx has ended, the result is nil, unless the member never
 // joined. If work fails, or returns before it was asked to, JoinGroup returns its result. The other errors are
@@ -29,13 +29,13 @@ import (
 //
 // A member that stops waits for its work for at most GroupOptions.Timeout before it leaves the group. Other members can
 // then get its slots, even if a call of work hangs.
-func (c *Client) JoinGroup(ctx context.Context, o GroupOptions, work func(context.Context, *Claim) error) error {
+func (c *Client) JoinGroup(ctx context.Context, o GroupOptions, work func(context.Context, *Lease) error) error {
 	request, err := c.joinRequest(o)
 	if err != nil {
 		return err
 	}
 	m := &groupMember{
-		client: c, request: request, work: work, onJoined: o.OnJoined, waits: newWaiter(o.OnWait), claims: map[int]*Claim{},
+		client: c, request: request, work: work, onJoined: o.OnJoined, waits: newWaiter(o.OnWait), leases: map[int]*Lease{},
 	}
 	m.working, m.stop = context.WithCancel(ctx)
 	defer m.stop()
@@ -91,10 +91,10 @@ func processName() string {
 // groupMember is the state of one call of JoinGroup.
 type groupMember struct {
 	client   *Client
-	work     func(context.Context, *Claim) error
+	work     func(context.Context, *Lease) error
 	onJoined func()
 	waits    *waiter
-	working  context.Context // the parent of each claim's context
+	working  context.Context // the parent of each lease's context
 	stop     context.CancelFunc
 	tasks    sync.WaitGroup
 
@@ -104,7 +104,7 @@ type groupMember struct {
 
 	mu      sync.Mutex
 	timeout time.Duration  // as the node has confirmed it
-	claims  map[int]*Claim // the newest of each slot
+	leases  map[int]*Lease // the newest of each slot
 	closed  bool           // no more tasks may start
 	err     error          // the result of JoinGroup
 }
@@ -146,7 +146,7 @@ func (m *groupMember) stayJoined(ctx context.Context) error {
 
 // join makes one call of JoinGroup, and follows its responses. It returns why the call has ended.
 func (m *groupMember) join(ctx context.Context, n *node) error {
-	m.request.Claims = m.liveClaims()
+	m.request.Leases = m.liveLeases()
 	open := func(ctx context.Context) (grpc.ServerStreamingClient[api.JoinGroupResponse], error) {
 		return n.groups.JoinGroup(ctx, m.request)
 	}
@@ -182,12 +182,12 @@ func (m *groupMember) welcome(n *node, joined *api.Joined) error {
 	return nil
 }
 
-// liveClaims returns the claims on which the member still works.
-func (m *groupMember) liveClaims() map[uint32]uint64 {
+// liveLeases returns the leases on which the member still works.
+func (m *groupMember) liveLeases() map[uint32]uint64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	live := map[uint32]uint64{}
-	for slot, c := range m.claims {
+	for slot, c := range m.leases {
 		if c.owned.Err() == nil {
 			live[uint32(slot)] = c.Token
 		}
@@ -199,13 +199,13 @@ func (m *groupMember) liveClaims() map[uint32]uint64 {
 func (m *groupMember) follow(e *api.SlotEvent) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	c := m.claims[int(e.Slot.GetNumber())]
+	c := m.leases[int(e.Slot.GetNumber())]
 	switch {
-	case e.Kind == api.SlotEvent_CLAIMED:
+	case e.Kind == api.SlotEvent_LEASED:
 		return m.begin(e, c)
-	case c == nil || c.Token != e.Claim:
+	case c == nil || c.Token != e.Lease:
 	case e.Kind == api.SlotEvent_LOST:
-		c.end(ErrClaimLost)
+		c.end(ErrLeaseLost)
 	case e.Kind == api.SlotEvent_RELEASE && !wait.Closed(c.releasing):
 		close(c.releasing)
 	case e.Kind == api.SlotEvent_RENEW:
@@ -214,11 +214,11 @@ func (m *groupMember) follow(e *api.SlotEvent) error {
 	return nil
 }
 
-// begin starts the work on a new claim, as soon as that on the slot's former claim has ended. The caller holds the
+// begin starts the work on a new lease, as soon as that on the slot's former lease has ended. The caller holds the
 // lock.
-func (m *groupMember) begin(e *api.SlotEvent, former *Claim) error {
+func (m *groupMember) begin(e *api.SlotEvent, former *Lease) error {
 	if former != nil {
-		former.end(ErrClaimLost)
+		former.end(ErrLeaseLost)
 	}
 	if m.closed {
 		return nil
@@ -227,15 +227,15 @@ func (m *groupMember) begin(e *api.SlotEvent, former *Claim) error {
 	if err != nil {
 		return err
 	}
-	c := &Claim{
-		Slot: int(e.Slot.GetNumber()), Token: e.Claim, Position: position, Filters: e.Filters,
+	c := &Lease{
+		Slot: int(e.Slot.GetNumber()), Token: e.Lease, Position: position, Filters: e.Filters,
 		client: m.client, group: m.request.Group.Name, topics: e.Slot, timeout: m.timeout, waits: m.waits,
 		committed: position.Seq(), releasing: make(chan struct{}), renew: wait.NewSignal(), done: make(chan struct{}),
 		oneByOne: e.OneByOne,
 	}
 	c.deadLetter, c.retries = m.request.DeadLetter, make(chan *api.Retry, 1)
 	c.owned, c.end = context.WithCancelCause(m.client.ctx)
-	m.claims[c.Slot] = c
+	m.leases[c.Slot] = c
 	m.tasks.Go(c.keepAlive)
 	m.tasks.Go(func() {
 		defer close(c.done)
@@ -251,8 +251,8 @@ func (m *groupMember) begin(e *api.SlotEvent, former *Claim) error {
 	return nil
 }
 
-// run calls the program's work for a claim, and acts on the result.
-func (m *groupMember) run(c *Claim) {
+// run calls the program's work for a lease, and acts on the result.
+func (m *groupMember) run(c *Lease) {
 	ctx, cancel := context.WithCancelCause(m.working)
 	defer cancel(nil)
 	defer context.AfterFunc(c.owned, func() { cancel(context.Cause(c.owned)) })()
@@ -266,7 +266,7 @@ func (m *groupMember) run(c *Claim) {
 		}
 	}
 	interrupted := ctx.Err() != nil && (err == nil || errors.Is(err, ctx.Err()))
-	lost := errors.Is(err, ErrClaimLost) && c.owned.Err() != nil // otherwise the error is about another claim
+	lost := errors.Is(err, ErrLeaseLost) && c.owned.Err() != nil // otherwise the error is about another lease
 	if !interrupted && !lost {
 		m.fail(err)
 	}

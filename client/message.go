@@ -32,7 +32,7 @@ type Message struct {
 	// If Unchanged is not nil, the message is stored only if nothing has matched its filters since its seq. Otherwise,
 	// the error is a *ChangedError.
 	Unchanged *Unchanged
-	// Input tells Claim.Commit from which message this one was derived. Consume sets it, and publishers don't use it.
+	// Input tells Lease.Commit from which message this one was derived. Consume sets it, and publishers don't use it.
 	Input InputID
 }
 

@@ -79,7 +79,7 @@ type Publisher struct {
 	// With a given producer, nothing is sent until the publisher has opened an instance; see takeOver.
 	opened    chan struct{} // closed when that is done or unnecessary
 	opening   bool          // Open was called
-	claim     uint64        // the instance that takeOver asks for; only the publisher's goroutine uses it
+	requested uint64        // the instance that takeOver asks for; only the publisher's goroutine uses it
 	instance  uint64
 	inherited uint64 // the last number of the earlier instances
 

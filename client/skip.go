@@ -22,7 +22,7 @@ type Failure struct {
 	// Part is empty, or "batch" if a call of ConsumeBatches hangs. A Skip with that part skips nothing, but narrows the
 	// batch.
 	Part string
-	// Since is when it was first reported. Claim.Fail ignores it.
+	// Since is when it was first reported. Lease.Fail ignores it.
 	Since time.Time
 }
 
@@ -33,17 +33,17 @@ func newFailure(f *api.Failure) *Failure {
 	return &Failure{Seq: f.Seq, Topic: f.Topic, Reason: f.Reason, Gap: f.Gap, Part: f.Part, Since: f.Since.AsTime()}
 }
 
-// Fail tells operators that the slot is blocked. Then keep trying, or wait for the end of the claim, which a skip
-// causes. The report outlasts the claim. It ends when a commit moves the position to its seq or beyond, with a skip or
+// Fail tells operators that the slot is blocked. Then keep trying, or wait for the end of the lease, which a skip
+// causes. The report outlasts the lease. It ends when a commit moves the position to its seq or beyond, with a skip or
 // a seek, or when you pass the zero Failure. Fail has the errors of Commit, and can be called concurrently with it.
-func (c *Claim) Fail(ctx context.Context, f Failure) error {
+func (c *Lease) Fail(ctx context.Context, f Failure) error {
 	reason := strings.ToValidUTF8(f.Reason[:min(len(f.Reason), api.MaxReasonBytes)], "?")
 	return c.call(ctx, &api.CommitRequest{
 		Failure: &api.Failure{Seq: f.Seq, Topic: f.Topic, Reason: reason, Gap: f.Gap, Part: f.Part},
 	})
 }
 
-// Skip is a message, a deletion's event or a gap without which a group continues. Claim.Subscribe leaves it out.
+// Skip is a message, a deletion's event or a gap without which a group continues. Lease.Subscribe leaves it out.
 type Skip struct {
 	// Seq and Part are as in Failure.
 	Seq  uint64
@@ -76,7 +76,7 @@ func (c *Client) PreviewSkip(ctx context.Context, group string, seq uint64) (Ski
 }
 
 // Skip lets a group continue without one message or gap. Pass the Skip of a preview, or one with only a
-// Seq. It ends the claims of the affected slots, and leaves the others alone. It is safe to repeat.
+// Seq. It ends the leases of the affected slots, and leaves the others alone. It is safe to repeat.
 func (c *Client) Skip(ctx context.Context, group string, s Skip) (Skipped, error) {
 	if s == (Skip{Seq: s.Seq}) && s.Seq != 0 { // a retry must not meet the next failure at the same seq
 		preview, err := c.PreviewSkip(ctx, group, s.Seq)

@@ -170,7 +170,7 @@ type SubscribeOptions struct {
 	// As with AtTip, Subscribe waits while there is no leader, and deleted messages can move the point to a later seq.
 	OnLive func()
 
-	slot *api.Slot // set by Claim.Subscribe
+	slot *api.Slot // set by Lease.Subscribe
 }
 
 // Subscription delivers exactly the messages that match its filters, in order, each once, whichever nodes

@@ -23,10 +23,10 @@ const retryMin, retryMax = 100 * time.Millisecond, 10 * time.Second
 // errStopped ends the work on a slot that is lost or released, or whose member stops.
 var errStopped = errors.New("the work on the slot has stopped")
 
-// worker handles the messages of one claim for Consume. Other goroutines commit, and retry dead letters.
+// worker handles the messages of one lease for Consume. Other goroutines commit, and retry dead letters.
 type worker struct {
 	*consumer
-	claim *Claim
+	lease *Lease
 	// A call of the handler that is running when "reading" ends can finish, unless ctx ends too.
 	ctx, reading context.Context
 	commits      *committer
@@ -44,16 +44,16 @@ type step struct {
 	size     int // of the outputs
 }
 
-func (c *consumer) work(ctx context.Context, claim *Claim) error {
+func (c *consumer) work(ctx context.Context, lease *Lease) error {
 	reading, stop := context.WithCancel(ctx)
 	defer stop()
 	go func() {
-		if wait.For(reading, claim.Releasing()) {
+		if wait.For(reading, lease.Releasing()) {
 			stop()
 		}
 	}()
-	w := &worker{consumer: c, claim: claim, ctx: ctx, reading: reading}
-	w.commits = startCommitter(ctx, claim, w.store, stop)
+	w := &worker{consumer: c, lease: lease, ctx: ctx, reading: reading}
+	w.commits = startCommitter(ctx, lease, w.store, stop)
 	retried := make(chan error, 1)
 	go func() {
 		defer stop()
@@ -79,12 +79,12 @@ func (w *worker) read() error {
 		next.Interrupt()
 	})
 	if err != nil {
-		return w.stopAt(w.claim.Position, err)
+		return w.stopAt(w.lease.Position, err)
 	}
 	defer s.Close()
 	var batch []step
 	suspects := 0 // how many messages are still handled one by one
-	if w.claim.oneByOne {
+	if w.lease.oneByOne {
 		suspects = w.MaxBatch
 	}
 	flush := func() error {
@@ -122,7 +122,7 @@ func (w *worker) read() error {
 }
 
 func (w *worker) input(d Delivery) Input {
-	return Input{Delivery: d, Slot: w.claim.Slot, Claim: w.claim.Token, Attempt: 1}
+	return Input{Delivery: d, Slot: w.lease.Slot, Lease: w.lease.Token, Attempt: 1}
 }
 
 func (w *worker) subscribe(queue func(handle func() error)) (*Subscription, error) {
@@ -138,10 +138,10 @@ func (w *worker) subscribe(queue func(handle func() error)) (*Subscription, erro
 	if w.OnDeleted != nil {
 		o.OnDeleted = func(d Deletion) { queue(func() error { return w.forget(d) }) }
 	}
-	return w.claim.Subscribe(w.reading, o)
+	return w.lease.Subscribe(w.reading, o)
 }
 
-// stopAt acts on the error of the subscription. A gap holds up the slot until a skip ends the claim.
+// stopAt acts on the error of the subscription. A gap holds up the slot until a skip ends the lease.
 func (w *worker) stopAt(p Position, err error) error {
 	if w.reading.Err() != nil {
 		return errStopped
@@ -280,7 +280,7 @@ func (w *worker) retryLetters() error {
 		select {
 		case <-w.reading.Done():
 			return nil
-		case r := <-w.claim.retries:
+		case r := <-w.lease.retries:
 			batch := []step{{Input: w.input(deliveryOf(r.Input))}}
 			batch[0].Letter = r.Letter
 			if err := w.persist(batch); err != nil {
@@ -316,7 +316,7 @@ func (w *worker) store(ctx context.Context, steps []step) error {
 			}
 		}
 		if s.Letter == 0 {
-			if err := w.claim.Fail(ctx, s.failure(err)); err != nil {
+			if err := w.lease.Fail(ctx, s.failure(err)); err != nil {
 				return err
 			}
 		}
@@ -335,9 +335,9 @@ func (w *worker) commit(ctx context.Context, steps ...step) (refused bool, err e
 		outputs = append(outputs, steps[i].outputs...)
 	}
 	if last := &steps[len(steps)-1]; last.Letter != 0 {
-		err = w.claim.call(ctx, &api.CommitRequest{Letter: last.Letter, Messages: outputs})
+		err = w.lease.call(ctx, &api.CommitRequest{Letter: last.Letter, Messages: outputs})
 	} else {
-		err = w.claim.commit(ctx, *cmp.Or(last.position, new(last.Position())), outputs)
+		err = w.lease.commit(ctx, *cmp.Or(last.position, new(last.Position())), outputs)
 	}
 	return len(outputs) > 0 && (errors.Is(err, ErrInvalid) || errors.Is(err, ErrDenied) || errors.Is(err, ErrRefused)), err
 }
@@ -345,7 +345,7 @@ func (w *worker) commit(ctx context.Context, steps ...step) (refused bool, err e
 func (s *step) setOutputs(outputs []Message) (err error) {
 	if slices.ContainsFunc(outputs, Message.conditional) {
 		return fmt.Errorf("%w: an output has a condition, which would apply to the outputs of other inputs too: "+
-			"use JoinGroup and Claim.Commit", ErrInvalid)
+			"use JoinGroup and Lease.Commit", ErrInvalid)
 	}
 	s.outputs, s.size, err = encodeOutputs(outputs)
 	for _, m := range s.outputs {

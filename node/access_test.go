@@ -109,7 +109,7 @@ var httpRights = map[string]string{
 	"GET /v1/dead-letters/a/none":                      "noap",
 	"DELETE /v1/dead-letters/a/none":                   "noap",
 	"POST /v1/retry/a/none":                            "noap",
-	"POST /v1/commit/a/none?slot=0&claim=1":            "noap",
+	"POST /v1/commit/a/none?slot=0&lease=1":            "noap",
 }
 
 // visitor is a caller with its connections to one node.

@@ -98,13 +98,13 @@ func TestNumbersAreNotReused(t *testing.T) {
 		used["instance"] = must.Get(dial(t, l.at.API).GetProducer(ctx, &api.GetProducerRequest{ProducerId: id[:]})).Instance
 		for g := range l.Groups(ctx, client.DescribeOptions{}) {
 			if g.Slots[0].Owner != "" && len(l.status().Jumps) > 0 {
-				t.Errorf("a claim of the old cluster still holds: %+v", g.Slots[0])
+				t.Errorf("a lease of the old cluster still holds: %+v", g.Slots[0])
 			}
 		}
 		done := errors.New("done")
 		group := client.GroupOptions{Name: fmt.Sprint("g", used["seq"]), Filters: []string{"a"}}
-		if err := l.JoinGroup(ctx, group, func(_ context.Context, c *client.Claim) error {
-			used["claim"], backup = c.Token, l.backUp()
+		if err := l.JoinGroup(ctx, group, func(_ context.Context, c *client.Lease) error {
+			used["lease"], backup = c.Token, l.backUp()
 			return done
 		}); !errors.Is(err, done) {
 			t.Fatal(err)

@@ -339,7 +339,7 @@ func (p *process) openRaftLog() (snapshots raft.SnapshotStore, err error) {
 		return nil, err
 	}
 	p.onClose(p.raftLog.Close)
-	if err := p.withSpace(func() error { return p.raftLog.Claim(uint64(p.dir.Identity().Incarnation)) }); err != nil {
+	if err := p.withSpace(func() error { return p.raftLog.Bind(uint64(p.dir.Identity().Incarnation)) }); err != nil {
 		return nil, err
 	}
 	return snapshots, p.withSpace(p.raftLog.UndoBootstrap)

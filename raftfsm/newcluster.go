@@ -30,7 +30,7 @@ const (
 // NewCluster is what sets a new cluster apart from the one whose state it inherits.
 type NewCluster struct {
 	ID ClusterID
-	// FirstSeq is the seq of its first message. It is also the least of its claims and instances of producers.
+	// FirstSeq is the seq of its first message. It is also the least of its leases and instances of producers.
 	FirstSeq uint64
 }
 
@@ -43,7 +43,7 @@ func (v View) Successor(now time.Time, firstSeq uint64) (c NewCluster, err error
 		}
 	}
 	if firstSeq <= v.LastSeq || firstSeq > maxFirstSeq {
-		return c, fmt.Errorf("--first-seq %d: want %d to %d, and more than any seq or claim that was ever in use",
+		return c, fmt.Errorf("--first-seq %d: want %d to %d, and more than any seq or lease that was ever in use",
 			firstSeq, v.LastSeq+1, maxFirstSeq)
 	}
 	return NewCluster{FirstSeq: firstSeq}, nil
@@ -64,7 +64,7 @@ func (v View) firstSeqAt(now time.Time) (uint64, error) {
 		return seq, nil
 	}
 	return 0, fmt.Errorf("can't choose the first seq of the new cluster: this machine's clock says %s, %s: "+
-		"set the clock and run the command again, or add --first-seq with more than any seq or claim that was ever in use",
+		"set the clock and run the command again, or add --first-seq with more than any seq or lease that was ever in use",
 		now.UTC().Format(time.RFC3339), why)
 }
 

@@ -227,7 +227,7 @@ func (h *History) writeFile(
 	}
 	meta, f := manifest.Describe(s, tier), s.File
 	f.Path = h.path(meta.Name())
-	h.dir.Claim(f.Path)
+	h.dir.Disown(f.Path)
 	if err := h.o.FS.Rename(temp, f.Path); err != nil {
 		_ = h.o.FS.Remove(temp) // an erasure isn't done while this file remains
 		return nil, meta, err

@@ -50,7 +50,7 @@ func (h *History) Reclaim(meta FileMeta) error {
 			continue
 		}
 		if at != name {
-			h.dir.Claim(name)
+			h.dir.Disown(name)
 			if err := errors.Join(h.o.FS.Rename(at, name), h.o.FS.SyncDir(h.o.Dir)); err != nil {
 				return err
 			}
@@ -75,7 +75,7 @@ func (h *History) Import(d *files.Download) error {
 		return err
 	}
 	name := h.path(d.Meta.Name())
-	h.dir.Claim(name)
+	h.dir.Disown(name)
 	if err := d.MoveTo(name); err != nil {
 		return err
 	}

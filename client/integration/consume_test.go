@@ -214,17 +214,17 @@ func TestInterruptedHandlerLosesNothing(t *testing.T) {
 	}
 }
 
-// TestErrorOfAnotherClaim checks that a member doesn't abandon a slot that it still has.
-func TestErrorOfAnotherClaim(t *testing.T) {
+// TestErrorOfAnotherLease checks that a member doesn't abandon a slot that it still has.
+func TestErrorOfAnotherLease(t *testing.T) {
 	s := newShop(t)
 	var calls atomic.Int32
-	err := s.c.JoinGroup(s.ctx, billing(1).Group, func(context.Context, *client.Claim) error {
+	err := s.c.JoinGroup(s.ctx, billing(1).Group, func(context.Context, *client.Lease) error {
 		if calls.Add(1) > 1 {
 			return errors.New("the member has hidden the first error")
 		}
-		return client.ErrClaimLost
+		return client.ErrLeaseLost
 	})
-	if !errors.Is(err, client.ErrClaimLost) {
+	if !errors.Is(err, client.ErrLeaseLost) {
 		t.Errorf("got %v", err)
 	}
 }
@@ -346,7 +346,7 @@ func TestCopiesHaveRoomForThePublisher(t *testing.T) {
 		}
 		return []client.Message{{Topic: "copies", Headers: in.Headers}}, nil
 	})
-	for i, want := range []int{6, 2, 3, 3} { // the later inputs have a publisher, which becomes a claim
+	for i, want := range []int{6, 2, 3, 3} { // the later inputs have a publisher, which becomes a claimed-publisher
 		if d := s.read("copies/**", 4)[i]; d.Publisher() != "root" || len(d.Headers) != want {
 			t.Errorf("copy %d has %d headers and the publisher %q", i, len(d.Headers), d.Publisher())
 		}
@@ -381,8 +381,8 @@ func TestSlotBehindManyPolicies(t *testing.T) {
 	o.From = client.AfterSeq(0)
 	var got []string
 	for range want {
-		s.must(s.c.JoinGroup(s.ctx, o, func(ctx context.Context, claim *client.Claim) error {
-			sub, err := claim.Subscribe(ctx, client.SubscribeOptions{})
+		s.must(s.c.JoinGroup(s.ctx, o, func(ctx context.Context, lease *client.Lease) error {
+			sub, err := lease.Subscribe(ctx, client.SubscribeOptions{})
 			if err != nil {
 				return err
 			}
@@ -395,7 +395,7 @@ func TestSlotBehindManyPolicies(t *testing.T) {
 				return err
 			}
 			got = append(got, string(d.Payload))
-			return claim.Commit(ctx, d.Position())
+			return lease.Commit(ctx, d.Position())
 		}))
 	}
 	if !slices.Equal(got, want) {

@@ -112,7 +112,7 @@ func TestSkipOfReportedFailures(t *testing.T) {
 	o := billing(1).Group
 	for _, f := range []client.Failure{{Seq: 2}, {Seq: 2, Gap: true}} {
 		f.Reason = "a\x1bb"
-		s.must(s.c.JoinGroup(s.ctx, o, func(ctx context.Context, claim *client.Claim) error { return claim.Fail(ctx, f) }))
+		s.must(s.c.JoinGroup(s.ctx, o, func(ctx context.Context, lease *client.Lease) error { return lease.Fail(ctx, f) }))
 		preview, err := s.c.PreviewSkip(s.ctx, o.Name, 0)
 		s.must(err)
 		got, err := s.c.Skip(s.ctx, o.Name, preview.Skip)

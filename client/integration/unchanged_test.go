@@ -59,8 +59,8 @@ func TestUnchanged(t *testing.T) {
 
 	// The outputs of a commit can have conditions, too.
 	o := client.GroupOptions{Name: "g", Filters: []string{"seats/**"}, From: client.First()}
-	err = c.JoinGroup(ctx, o, func(ctx context.Context, claim *client.Claim) error {
-		s, err := claim.Subscribe(ctx, client.SubscribeOptions{})
+	err = c.JoinGroup(ctx, o, func(ctx context.Context, lease *client.Lease) error {
+		s, err := lease.Subscribe(ctx, client.SubscribeOptions{})
 		if err != nil {
 			return err
 		}
@@ -68,9 +68,9 @@ func TestUnchanged(t *testing.T) {
 		if _, err := s.Next(ctx); err != nil {
 			return err
 		}
-		want(claim.Commit(ctx, s.Position(), guarded("t", 1, "seats/**")), client.ChangedError{Seq: last.Seq})
-		want(claim.Commit(ctx, s.Position(), guarded("t", 0, "many/*/none")), client.ChangedError{TooOld: true})
-		return claim.Commit(ctx, s.Position(), guarded("t", last.Seq, "seats/**"))
+		want(lease.Commit(ctx, s.Position(), guarded("t", 1, "seats/**")), client.ChangedError{Seq: last.Seq})
+		want(lease.Commit(ctx, s.Position(), guarded("t", 0, "many/*/none")), client.ChangedError{TooOld: true})
+		return lease.Commit(ctx, s.Position(), guarded("t", last.Seq, "seats/**"))
 	})
 	if _, missing := c.Get(ctx, "t", client.GetOptions{}); err != nil || missing != nil {
 		t.Error(err, missing)

@@ -33,7 +33,7 @@ type crew struct {
 
 	outputs int
 	next    map[string]int    // the number that each key must have next
-	claims  map[string]uint64 // the highest of each slot
+	leases  map[string]uint64 // the highest of each slot
 }
 
 func (c *crew) startPython(name, mode string) *exec.Cmd {
@@ -51,7 +51,7 @@ func (c *crew) runGo(ctx context.Context) error {
 		return []client.Message{{Topic: "out", Payload: in.Payload, Headers: []client.Header{
 			{Key: "by", Value: []byte("go")},
 			{Key: "slot", Value: fmt.Append(nil, in.Slot)},
-			{Key: "claim", Value: fmt.Append(nil, in.Claim)},
+			{Key: "lease", Value: fmt.Append(nil, in.Lease)},
 		}}}, nil
 	})
 }
@@ -73,13 +73,13 @@ func (c *crew) read() (seq uint64, by string) {
 	must.OK(c.t, err)
 	key, number, _ := strings.Cut(string(m.Payload), " ")
 	by, slot := string(m.Headers[0].Value), string(m.Headers[1].Value)
-	claim, _ := strconv.ParseUint(string(m.Headers[2].Value), 10, 64)
-	if number != strconv.Itoa(c.next[key]) || claim < c.claims[slot] {
-		c.t.Fatalf("%s has stored %q with claim %d: want number %d, and at least claim %d",
-			by, m.Payload, claim, c.next[key], c.claims[slot])
+	lease, _ := strconv.ParseUint(string(m.Headers[2].Value), 10, 64)
+	if number != strconv.Itoa(c.next[key]) || lease < c.leases[slot] {
+		c.t.Fatalf("%s has stored %q with lease %d: want number %d, and at least lease %d",
+			by, m.Payload, lease, c.next[key], c.leases[slot])
 	}
 	c.next[key]++
-	c.claims[slot] = claim
+	c.leases[slot] = lease
 	c.outputs++
 	return m.Seq, by
 }
@@ -107,7 +107,7 @@ func (c *crew) expect(names ...string) {
 }
 
 // TestMixedGroup has Go and Python members in one group. While members are killed and paused, and the leader is killed,
-// each input must have one output, in the order of its key, and from the newest claim.
+// each input must have one output, in the order of its key, and from the newest lease.
 func TestMixedGroup(t *testing.T) {
 	needPython(t)
 	var running sync.WaitGroup
@@ -115,7 +115,7 @@ func TestMixedGroup(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	cluster, env := startCluster(ctx, t)
-	c := &crew{t: t, ctx: ctx, env: env, next: map[string]int{}, claims: map[string]uint64{}}
+	c := &crew{t: t, ctx: ctx, env: env, next: map[string]int{}, leases: map[string]uint64{}}
 	for _, n := range cluster.Nodes {
 		c.nodes = append(c.nodes, n.HTTP)
 	}

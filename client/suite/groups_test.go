@@ -91,11 +91,11 @@ func (d *httpDriver) join(o consuming, header http.Header, report func(event)) e
 					return
 				}
 				last = parse([]byte(line))
-				commit := fmt.Sprintf("commit/%s?slot=%d&claim=%d", name, last.Slot, last.Claim)
+				commit := fmt.Sprintf("commit/%s?slot=%d&lease=%d", name, last.Slot, last.Lease)
 				switch last.Event {
 				case "joined":
 					query = url.Values{"member_id": {last.MemberID}}
-				case "claimed":
+				case "leased":
 					committed = last.Seq
 				case "renew":
 					d.call("POST", commit, nil, nil, 0)

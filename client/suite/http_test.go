@@ -50,7 +50,7 @@ type object struct {
 	Cause, Filter       string
 	Code, Message       string
 	RetryAfter          float64 `json:"retry_after"`
-	Slot, Claim         uint64
+	Slot, Lease         uint64
 	MemberID            string `json:"member_id"`
 }
 

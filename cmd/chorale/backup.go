@@ -59,9 +59,9 @@ An encrypted backup needs --identity.
 The exit code is 1 if a file is missing or damaged. Run chorale backup again to copy that file
 from the cluster.`
 
-const jumpLong = `The seqs of new messages and the claims of groups jump far ahead, so that no number of the old
+const jumpLong = `The seqs of new messages and the leases of groups jump far ahead, so that no number of the old
 cluster is used again. They follow from this machine's clock, which must be right. Or choose
---first-seq yourself, above every seq and claim that was ever in use.`
+--first-seq yourself, above every seq and lease that was ever in use.`
 
 const firstSeqUsage = "`seq` of the first new message (default: from the clock)"
 

@@ -73,7 +73,7 @@ func openRemoteBackup(ctx context.Context, store objects.Store, write bool) (p b
 		if local, err = os.MkdirTemp("", "chorale-backup-"); err != nil {
 			err = fmt.Errorf("%w: set TMPDIR to a directory with room for the state and one data file", err)
 		} else {
-			err = files.Claim(disk.OS(local))
+			err = files.Lock(disk.OS(local))
 		}
 	}
 	if err != nil {

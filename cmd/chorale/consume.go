@@ -61,7 +61,7 @@ type consumeCmd struct {
 	out     *bufio.Writer
 	expired func(client.Gap)
 	printed uint64
-	claims  int // on which this member works
+	leases  int // on which this member works
 }
 
 func newConsumeCmd() *cobra.Command {
@@ -150,7 +150,7 @@ func (s *consumeCmd) explainSilence(ctx context.Context, c *client.Client, w io.
 		return
 	}
 	s.mu.Lock()
-	standby, silent := s.claims == 0, s.printed == 0
+	standby, silent := s.leases == 0, s.printed == 0
 	s.mu.Unlock()
 	if standby {
 		fmt.Fprintf(w, "chorale: standing by: other members have all slots of %s\n", group.Name)
@@ -180,16 +180,16 @@ func (s *consumeCmd) stopAt(ctx context.Context, c *client.Client, name string, 
 }
 
 // work prints the messages of a slot, and commits after each batch.
-func (s *consumeCmd) work(ctx context.Context, claim *client.Claim) error {
-	s.countClaims(1)
-	defer s.countClaims(-1)
+func (s *consumeCmd) work(ctx context.Context, lease *client.Lease) error {
+	s.countLeases(1)
+	defer s.countLeases(-1)
 	reading, stop := context.WithCancel(ctx)
 	defer stop()
 	go func() {
-		wait.For(reading, claim.Releasing())
+		wait.For(reading, lease.Releasing())
 		stop()
 	}()
-	err := s.follow(ctx, reading, claim)
+	err := s.follow(ctx, reading, lease)
 	if err == nil { // a member that returns early would leave the group
 		<-reading.Done()
 	} else if !errors.Is(err, context.Canceled) || reading.Err() == nil {
@@ -199,7 +199,7 @@ func (s *consumeCmd) work(ctx context.Context, claim *client.Claim) error {
 }
 
 // follow prints and commits until the subscription ends, the limit is reached, or the context "reading" ends.
-func (s *consumeCmd) follow(ctx, reading context.Context, claim *client.Claim) error {
+func (s *consumeCmd) follow(ctx, reading context.Context, lease *client.Lease) error {
 	// An accepted gap interrupts the wait for the next batch, so that it is committed at once.
 	next := wait.Interruptible{Parent: reading}
 	o := client.SubscribeOptions{OnReplaced: s.printExpired}
@@ -212,28 +212,28 @@ func (s *consumeCmd) follow(ctx, reading context.Context, claim *client.Claim) e
 			next.Interrupt()
 		}
 	}
-	sub, err := claim.Subscribe(reading, o)
+	sub, err := lease.Subscribe(reading, o)
 	if err != nil {
-		return s.stopSlot(ctx, claim, claim.Position, err)
+		return s.stopSlot(ctx, lease, lease.Position, err)
 	}
 	defer sub.Close()
 	for reading.Err() == nil {
 		b, err := sub.NextBatch(next.Context())
 		switch {
 		case err == io.EOF:
-			return commitWritten(ctx, claim, sub.Position())
+			return commitWritten(ctx, lease, sub.Position())
 		case errors.Is(err, context.Canceled) && reading.Err() == nil:
-			if err := commitWritten(ctx, claim, sub.Position()); err != nil {
+			if err := commitWritten(ctx, lease, sub.Position()); err != nil {
 				return err
 			}
 			continue
 		case err != nil:
-			return s.stopSlot(ctx, claim, sub.Position(), err)
+			return s.stopSlot(ctx, lease, sub.Position(), err)
 		}
 		p, full, err := s.print(reading, b)
 		b.Release()
 		if err == nil && p.Seq() > 0 {
-			err = commitWritten(ctx, claim, p)
+			err = commitWritten(ctx, lease, p)
 		}
 		if err != nil {
 			return err
@@ -246,8 +246,8 @@ func (s *consumeCmd) follow(ctx, reading context.Context, claim *client.Claim) e
 	return nil
 }
 
-// stopSlot acts on the error of a subscription. A gap holds up only its slot, until a skip ends the claim.
-func (s *consumeCmd) stopSlot(ctx context.Context, claim *client.Claim, p client.Position, err error) error {
+// stopSlot acts on the error of a subscription. A gap holds up only its slot, until a skip ends the lease.
+func (s *consumeCmd) stopSlot(ctx context.Context, lease *client.Lease, p client.Position, err error) error {
 	if !errors.Is(err, client.ErrExpired) || s.untilTip {
 		return err
 	}
@@ -257,9 +257,9 @@ func (s *consumeCmd) stopSlot(ctx context.Context, claim *client.Claim, p client
 		what = e.Gap.String()
 	}
 	s.mu.Lock()
-	fmt.Fprintf(s.stderr, "chorale: slot %d waits: %s. To continue, run chorale groups skip\n", claim.Slot, what)
+	fmt.Fprintf(s.stderr, "chorale: slot %d waits: %s. To continue, run chorale groups skip\n", lease.Slot, what)
 	s.mu.Unlock()
-	return claim.Fail(ctx, f)
+	return lease.Fail(ctx, f)
 }
 
 // print writes a batch up to the limit, and returns the position after the last written message, or the zero value.
@@ -288,21 +288,21 @@ func (s *consumeCmd) print(ctx context.Context, b *client.Batch) (p client.Posit
 }
 
 // commitWritten commits a position. If ctx ends, it keeps trying for lastCommitWait.
-func commitWritten(ctx context.Context, claim *client.Claim, p client.Position) error {
+func commitWritten(ctx context.Context, lease *client.Lease, p client.Position) error {
 	patient, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(lastCommitWait, cancel) })()
-	err := claim.Commit(patient, p)
+	err := lease.Commit(patient, p)
 	if errors.Is(err, context.Canceled) {
-		return fmt.Errorf("the last commit got no answer: the next member may repeat messages of slot %d", claim.Slot)
+		return fmt.Errorf("the last commit got no answer: the next member may repeat messages of slot %d", lease.Slot)
 	}
 	return err
 }
 
-func (s *consumeCmd) countClaims(n int) {
+func (s *consumeCmd) countLeases(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.claims += n
+	s.leases += n
 }
 
 func (s *consumeCmd) printExpired(e client.Gap) {

@@ -31,16 +31,16 @@ time. Use --yes in scripts. The command never deletes anything else.
 --unpin removes the pin of a backup or a restored cluster that no longer exists.
 
 A cluster that may be a copy of another one is fenced: it deletes no objects. That is the case if
-it starts from disk snapshots, or after all its machines have rebooted at once. --claim ends that,
-and fences all other copies. Never use it in a copy whose original is still needed.
+it starts from disk snapshots, or after all its machines have rebooted at once. --take-over ends
+that, and fences all other copies. Never use it in a copy whose original is still needed.
 
 Only the first node in --addr is asked, so you can check that a particular node reaches the store.
 The exit code is 1 if an object is lost.`
 
 type objectsCmd struct {
 	adminCmd
-	deleteOrphans, claim bool
-	unpin                string
+	deleteOrphans, takeOver bool
+	unpin                   string
 }
 
 func newObjectsCmd() *cobra.Command {
@@ -50,7 +50,7 @@ func newObjectsCmd() *cobra.Command {
 		Example: "  chorale objects\n  chorale objects --delete-orphans", Args: cobra.NoArgs,
 	}, o.run)
 	cmd.Flags().BoolVar(&o.deleteOrphans, "delete-orphans", false, "delete the objects that this cluster will never use")
-	cmd.Flags().BoolVar(&o.claim, "claim", false, "let this cluster delete objects, and fence its other copies")
+	cmd.Flags().BoolVar(&o.takeOver, "take-over", false, "let this cluster delete objects, and fence its other copies")
 	cmd.Flags().StringVar(&o.unpin, "unpin", "", "remove the pin with this `name`")
 	cli.AddYes(cmd)
 	return cmd
@@ -65,7 +65,7 @@ func (o *objectsCmd) run(cmd *cobra.Command, all *client.Client, _ []string) err
 	if err := o.confirm(cmd, c); err != nil {
 		return err
 	}
-	q := &api.CheckObjectsRequest{Claim: o.claim, Unpin: o.unpin}
+	q := &api.CheckObjectsRequest{TakeOver: o.takeOver, Unpin: o.unpin}
 	r, err := admin.New(c).CheckObjects(cmd.Context(), q)
 	if err == nil && o.deleteOrphans && r.Fenced {
 		err = repair.ErrFenced
@@ -89,9 +89,9 @@ func (o *objectsCmd) run(cmd *cobra.Command, all *client.Client, _ []string) err
 	return err
 }
 
-// confirm says what --claim and --unpin can destroy, and asks for confirmation.
+// confirm says what --take-over and --unpin can destroy, and asks for confirmation.
 func (o *objectsCmd) confirm(cmd *cobra.Command, c *client.Client) error {
-	if o.claim {
+	if o.takeOver {
 		fmt.Fprintln(cmd.ErrOrStderr(), "This cluster will delete the objects that it doesn't need. "+
 			"If it is a copy, the original loses messages.")
 	}
@@ -99,7 +99,7 @@ func (o *objectsCmd) confirm(cmd *cobra.Command, c *client.Client) error {
 		fmt.Fprintf(cmd.ErrOrStderr(), "The backup or the restored cluster that has the pin %s becomes unusable.\n", o.unpin)
 		return confirmRemoval(cmd, c, admin.Removal{Pin: o.unpin}, "Continue?")
 	}
-	if !o.claim {
+	if !o.takeOver {
 		return nil
 	}
 	return cli.Confirm(cmd, "Continue?")
@@ -136,7 +136,7 @@ func (o *objectsCmd) print(w io.Writer, r *api.CheckObjectsResponse) error {
 			p.Name, cli.Plural(p.Objects, "object"), p.PinnedBy, localTime(p.PinTime.AsTime()))
 	}
 	if r.Fenced {
-		fmt.Fprintln(t, "fenced\tthis cluster may be a copy, and deletes no objects: see --claim in the help")
+		fmt.Fprintln(t, "fenced\tthis cluster may be a copy, and deletes no objects: see --take-over in the help")
 	}
 	if len(r.Lost)+len(r.Orphans) == 0 {
 		fmt.Fprintln(t, "result\tno lost objects and no orphans")

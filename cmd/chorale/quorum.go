@@ -249,7 +249,7 @@ func consequences(r datadir.Report) string {
 		lines = append(lines, "- This node needs --object-store to read its cold files. If that store no longer exists, copy",
 			"  the files that this node lacks from another survivor before you empty its directory.")
 	}
-	lines = append(lines, "- New seqs and claims jump ahead, so that none is used twice.")
+	lines = append(lines, "- New seqs and leases jump ahead, so that none is used twice.")
 	return strings.Join(append(lines, "- The cluster gets a new id. Nodes and positions of the old one are refused."),
 		"\n")
 }

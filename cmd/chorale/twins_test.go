@@ -186,12 +186,12 @@ func (n twinNode) fill() {
 	defer events.Close()
 	var e struct {
 		Event, Position string
-		Claim           uint64
+		Lease           uint64
 	}
 	for d := json.NewDecoder(events); e.Event != "message"; {
 		n.check(nil, d.Decode(&e))
 	}
-	n.open(fmt.Sprint("POST commit/failing?slot=0&after=0&claim=", e.Claim, "&position=", url.QueryEscape(e.Position)),
+	n.open(fmt.Sprint("POST commit/failing?slot=0&after=0&lease=", e.Lease, "&position=", url.QueryEscape(e.Position)),
 		`{"topic":"in/a","payload_base64":"/w==","input_seq":1,"failure":"why"}`)
 }
 

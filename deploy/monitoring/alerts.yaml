@@ -256,7 +256,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} can't read, write or delete objects."
           description: >-
-            Run chorale status. If all machines have rebooted, the cluster is fenced, and erasures wait for chorale objects --claim.
+            Run chorale status. If all machines have rebooted, the cluster is fenced, and erasures wait for chorale objects --take-over.
             See "Copies of a cluster" and "If the store fails" in /usr/share/doc/chorale/docs/how-to/object-store.md.
 
       - alert: ChoraleErasureStuck

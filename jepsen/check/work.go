@@ -15,7 +15,7 @@ func Work(h *history.History, stream []history.Message) []Finding {
 	if h.Work == nil {
 		return nil
 	}
-	return slices.Concat(Copies(h, stream), Claims(h.Claims, stream))
+	return slices.Concat(Copies(h, stream), Leases(h.Leases, stream))
 }
 
 // selectAll returns all messages that match the filters.
@@ -141,26 +141,26 @@ func (g *group) heard(in history.Message) bool {
 	})
 }
 
-// Claims checks that no commit follows a newer claim of its slot, and that no two members have the same claim. A claim
-// begins at the position of the last commit. So all later inputs must be committed with that claim or a newer one.
-func Claims(claims []history.Claim, stream []history.Message) []Finding {
+// Leases checks that no commit follows a newer lease of its slot, and that no two members have the same lease. A lease
+// begins at the position of the last commit. So all later inputs must be committed with that lease or a newer one.
+func Leases(leases []history.Lease, stream []history.Message) []Finding {
 	f := findings{name: "stale-commit"}
-	type claim struct {
+	type lease struct {
 		slot   int
 		number uint64
 	}
-	owners := map[claim]string{}
-	own := func(c claim, member string) {
+	owners := map[lease]string{}
+	own := func(c lease, member string) {
 		if other, ok := owners[c]; ok && other != member {
-			f.add("both %s and %s had claim %d of slot %d", other, member, c.number, c.slot)
+			f.add("both %s and %s had lease %d of slot %d", other, member, c.number, c.slot)
 		}
 		owners[c] = member
 	}
-	ahead := map[int][]history.Claim{} // by slot: the claims that the copies haven't reached yet, the nearest first
-	for _, c := range slices.SortedStableFunc(slices.Values(claims), func(a, b history.Claim) int {
+	ahead := map[int][]history.Lease{} // by slot: the leases that the copies haven't reached yet, the nearest first
+	for _, c := range slices.SortedStableFunc(slices.Values(leases), func(a, b history.Lease) int {
 		return cmp.Or(cmp.Compare(a.Horizon, b.Horizon), cmp.Compare(a.After, b.After))
 	}) {
-		own(claim{c.Slot, c.Number}, c.Member)
+		own(lease{c.Slot, c.Number}, c.Member)
 		ahead[c.Slot] = append(ahead[c.Slot], c)
 	}
 	newest := map[int]uint64{} // by slot
@@ -169,17 +169,17 @@ func Claims(claims []history.Claim, stream []history.Message) []Finding {
 		if !ok {
 			continue
 		}
-		own(claim{c.Slot, c.Claim}, c.Member)
-		precedes := func(k history.Claim) bool { return k.Horizon < m.Seq && (k.Horizon != 0 || k.After < c.Input) }
+		own(lease{c.Slot, c.Lease}, c.Member)
+		precedes := func(k history.Lease) bool { return k.Horizon < m.Seq && (k.Horizon != 0 || k.After < c.Input) }
 		for len(ahead[c.Slot]) > 0 && precedes(ahead[c.Slot][0]) {
 			newest[c.Slot] = max(newest[c.Slot], ahead[c.Slot][0].Number)
 			ahead[c.Slot] = ahead[c.Slot][1:]
 		}
-		if c.Claim < newest[c.Slot] {
-			f.add("%s committed the copy %d of input %d with claim %d, although slot %d already had claim %d",
-				c.Member, m.Seq, c.Input, c.Claim, c.Slot, newest[c.Slot])
+		if c.Lease < newest[c.Slot] {
+			f.add("%s committed the copy %d of input %d with lease %d, although slot %d already had lease %d",
+				c.Member, m.Seq, c.Input, c.Lease, c.Slot, newest[c.Slot])
 		}
-		newest[c.Slot] = max(newest[c.Slot], c.Claim)
+		newest[c.Slot] = max(newest[c.Slot], c.Lease)
 	}
 	return f.list
 }

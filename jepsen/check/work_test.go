@@ -30,15 +30,15 @@ func (s *workshop) add(topic string, payload []byte) {
 }
 
 // copy commits copies of inputs.
-func (s *workshop) copy(member string, claim uint64, inputs ...uint64) {
+func (s *workshop) copy(member string, lease uint64, inputs ...uint64) {
 	for _, seq := range inputs {
-		c := history.Copy{Input: seq, Checksum: s.stream[seq-1].Checksum(), Claim: claim, Member: member}
+		c := history.Copy{Input: seq, Checksum: s.stream[seq-1].Checksum(), Lease: lease, Member: member}
 		s.add(history.CopyPrefix+"0", c.Payload())
 	}
 }
 
-func (s *workshop) claim(member string, number, after uint64) {
-	s.h.Claims = append(s.h.Claims, history.Claim{Member: member, Number: number, After: after})
+func (s *workshop) lease(member string, number, after uint64) {
+	s.h.Leases = append(s.h.Leases, history.Lease{Member: member, Number: number, After: after})
 }
 
 func TestWork(t *testing.T) {
@@ -46,7 +46,7 @@ func TestWork(t *testing.T) {
 		what, want string
 		build      func(*workshop)
 	}{
-		{"a takeover", "", func(s *workshop) { s.copy("a", 1, 1); s.claim("b", 2, 1); s.copy("b", 2, 2, 3) }},
+		{"a takeover", "", func(s *workshop) { s.copy("a", 1, 1); s.lease("b", 2, 1); s.copy("b", 2, 2, 3) }},
 		{"keys overtake each other", "", func(s *workshop) { s.copy("a", 1, 3, 1, 2) }},
 		{"a key is out of order", "wrong-output", func(s *workshop) { s.copy("a", 1, 2, 1, 3) }},
 		{"a duplicate", "wrong-output", func(s *workshop) { s.copy("a", 1, 1, 2, 2, 3) }},
@@ -78,13 +78,13 @@ func TestWork(t *testing.T) {
 		{"a copy differs", "wrong-output", func(s *workshop) { s.copy("a", 1, 1, 2, 3); s.stream[0].Body = []byte{0, 1} }},
 		{"a copy of a copy", "wrong-output", func(s *workshop) { s.copy("a", 1, 1, 2, 3, 4) }},
 		{"the wrong slot", "wrong-output", func(s *workshop) { s.h.Work.Slots = 256; s.copy("a", 1, 1, 2, 3) }},
-		{"claims go back", "stale-commit", func(s *workshop) { s.copy("b", 2, 1); s.copy("a", 1, 2, 3) }},
+		{"leases go back", "stale-commit", func(s *workshop) { s.copy("b", 2, 1); s.copy("a", 1, 2, 3) }},
 		{"the former owner commits first", "stale-commit", func(s *workshop) {
-			s.claim("b", 2, 1)
+			s.lease("b", 2, 1)
 			s.copy("a", 1, 1, 2)
 			s.copy("b", 2, 3)
 		}},
-		{"two members share a claim", "stale-commit", func(s *workshop) { s.claim("b", 1, 3); s.copy("a", 1, 1, 2, 3) }},
+		{"two members share a lease", "stale-commit", func(s *workshop) { s.lease("b", 1, 3); s.copy("a", 1, 1, 2, 3) }},
 	} {
 		s := newWorkshop()
 		c.build(s)

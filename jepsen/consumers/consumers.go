@@ -29,7 +29,7 @@ type Member struct {
 	Name    string // unique in the history, and without blanks
 	Work    history.Work
 	Timeout time.Duration // see client.GroupOptions
-	// Manual makes the member use JoinGroup instead of Consume. It then commits even if it knows that its claim is lost.
+	// Manual makes the member use JoinGroup instead of Consume. It then commits even if it knows that its lease is lost.
 	Manual bool
 	// Next makes the member the next version of the program; see history.Work.
 	Next bool
@@ -45,15 +45,15 @@ type Member struct {
 
 // Event is something that the stream doesn't show. One field is set.
 type Event struct {
-	Claim *history.Claim `json:",omitempty"`
+	Lease *history.Lease `json:",omitempty"`
 	Heard *history.Event `json:",omitempty"`
 }
 
 // Record adds the event to a history.
 func (e Event) Record(r *history.Recorder) {
 	switch {
-	case e.Claim != nil:
-		r.Claim(*e.Claim)
+	case e.Lease != nil:
+		r.Lease(*e.Lease)
 	case e.Heard != nil:
 		r.Heard(*e.Heard)
 	}
@@ -89,7 +89,7 @@ func (m Member) options() client.GroupOptions {
 var errBadInput = errors.New("the input is bad")
 
 // handle returns the copy of an input.
-func (m Member) handle(d client.Delivery, slot int, claim uint64) ([]client.Message, error) {
+func (m Member) handle(d client.Delivery, slot int, lease uint64) ([]client.Message, error) {
 	in := record.Message(d)
 	if !model.Match(m.options().Filters, d.Topic) {
 		return nil, fmt.Errorf("%s hasn't asked for %v", m.Name, in) // the checker finds the skip or the dead letter
@@ -97,7 +97,7 @@ func (m Member) handle(d client.Delivery, slot int, claim uint64) ([]client.Mess
 	if m.Work.Fails(in) {
 		return nil, errBadInput
 	}
-	c := history.Copy{Input: d.Seq, Checksum: in.Checksum(), Slot: slot, Claim: claim, Member: m.Name}
+	c := history.Copy{Input: d.Seq, Checksum: in.Checksum(), Slot: slot, Lease: lease, Member: m.Name}
 	return []client.Message{{Topic: fmt.Sprint(history.CopyPrefix, slot), Payload: c.Payload()}}, nil
 }
 
@@ -112,7 +112,7 @@ func (m Member) onExpired() func(client.Gap) {
 }
 
 func (m Member) consume(ctx context.Context, c *client.Client) error {
-	var claims sync.Map // by slot: the claim that was reported last
+	var leases sync.Map // by slot: the lease that was reported last
 	o := client.ConsumeOptions{Group: m.options(), OnExpired: m.onExpired(), OnFailure: func(client.Input, error) {}}
 	o.OnDeleted = func(_ context.Context, d client.Deletion) error {
 		m.onDeleted(d)
@@ -122,29 +122,29 @@ func (m Member) consume(ctx context.Context, c *client.Client) error {
 		o.DeadLetter = history.DeadLetters
 	}
 	return c.Consume(ctx, o, func(_ context.Context, in client.Input) ([]client.Message, error) {
-		if last, _ := claims.Swap(in.Slot, in.Claim); last != in.Claim {
-			m.Report(Event{Claim: &history.Claim{Member: m.Name, Slot: in.Slot, Number: in.Claim, After: in.Seq - 1}})
+		if last, _ := leases.Swap(in.Slot, in.Lease); last != in.Lease {
+			m.Report(Event{Lease: &history.Lease{Member: m.Name, Slot: in.Slot, Number: in.Lease, After: in.Seq - 1}})
 		}
 		m.Delay()
-		return m.handle(in.Delivery, in.Slot, in.Claim)
+		return m.handle(in.Delivery, in.Slot, in.Lease)
 	})
 }
 
 func (m Member) join(running context.Context, c *client.Client) error {
-	return c.JoinGroup(running, m.options(), func(ctx context.Context, claim *client.Claim) error {
-		m.Report(Event{Claim: &history.Claim{
-			Member: m.Name, Slot: claim.Slot, Number: claim.Token, After: claim.Position.Seq(),
+	return c.JoinGroup(running, m.options(), func(ctx context.Context, lease *client.Lease) error {
+		m.Report(Event{Lease: &history.Lease{
+			Member: m.Name, Slot: lease.Slot, Number: lease.Token, After: lease.Position.Seq(),
 		}})
 		reading, stop := context.WithCancel(ctx)
 		defer stop()
 		go func() {
 			select {
-			case <-claim.Releasing():
+			case <-lease.Releasing():
 				stop()
 			case <-reading.Done():
 			}
 		}()
-		err := m.copyAll(reading, running, claim)
+		err := m.copyAll(reading, running, lease)
 		if reading.Err() != nil && errors.Is(err, context.Canceled) {
 			return nil
 		}
@@ -153,9 +153,9 @@ func (m Member) join(running context.Context, c *client.Client) error {
 }
 
 // copyAll reads for a moment and commits, in turn. The contexts end the reads and the commits.
-func (m Member) copyAll(reading, committing context.Context, claim *client.Claim) error {
+func (m Member) copyAll(reading, committing context.Context, lease *client.Lease) error {
 	next := wait.Interruptible{Parent: reading} // an event must be committed even if no message follows
-	sub, err := claim.Subscribe(reading, client.SubscribeOptions{
+	sub, err := lease.Subscribe(reading, client.SubscribeOptions{
 		OnExpired: m.onExpired(),
 		OnDeleted: func(d client.Deletion) {
 			m.onDeleted(d)
@@ -167,16 +167,16 @@ func (m Member) copyAll(reading, committing context.Context, claim *client.Claim
 	}
 	defer sub.Close()
 	for reading.Err() == nil {
-		b, err := m.gather(next.Context(), sub, claim)
+		b, err := m.gather(next.Context(), sub, lease)
 		if err := cmp.Or(err, reading.Err()); err != nil && len(b.copies) == 0 {
 			return err
 		}
 		m.Delay()
-		if err := claim.Commit(committing, b.position, b.copies...); err != nil {
+		if err := lease.Commit(committing, b.position, b.copies...); err != nil {
 			return err
 		}
 		if b.failure.Seq != 0 {
-			if err := claim.Fail(reading, b.failure); err != nil {
+			if err := lease.Fail(reading, b.failure); err != nil {
 				return err
 			}
 			<-reading.Done()
@@ -193,13 +193,13 @@ type batch struct {
 }
 
 // gather waits for an input, and then handles inputs for a moment. The end of ctx is no error.
-func (m Member) gather(ctx context.Context, sub *client.Subscription, claim *client.Claim) (b batch, _ error) {
+func (m Member) gather(ctx context.Context, sub *client.Subscription, lease *client.Lease) (b batch, _ error) {
 	b.position = sub.Position()
 	d, err := sub.Next(ctx)
 	moment, cancel := context.WithTimeout(ctx, gatherTime)
 	defer cancel()
 	for ; err == nil; d, err = sub.Next(moment) {
-		copies, err := m.handle(d, claim.Slot, claim.Token)
+		copies, err := m.handle(d, lease.Slot, lease.Token)
 		if err != nil {
 			b.failure = client.Failure{Seq: d.Seq, Topic: d.Topic, Reason: err.Error()}
 			return b, nil

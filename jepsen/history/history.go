@@ -190,7 +190,7 @@ type History struct {
 	Faults        []Fault       `json:"faults"`
 
 	Work   *Work   `json:"work,omitempty"` // nil if the run has no consumers
-	Claims []Claim `json:"claims,omitempty"`
+	Leases []Lease `json:"leases,omitempty"`
 	Skips  []Skip  `json:"skips,omitempty"`
 	Seeks  []Seek  `json:"seeks,omitempty"`
 	Heard  []Event `json:"heard,omitempty"` // by the members of the group

@@ -97,11 +97,11 @@ func (r *Recorder) Work(w Work) {
 	r.h.Work = &w
 }
 
-// Claim records that a member works on a claim.
-func (r *Recorder) Claim(c Claim) {
+// Lease records that a member works on a lease.
+func (r *Recorder) Lease(c Lease) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.h.Claims = append(r.h.Claims, c)
+	r.h.Leases = append(r.h.Leases, c)
 }
 
 // Skip records a skip, unless it is known.

@@ -69,13 +69,13 @@ type Seek struct {
 	Doubtful bool `json:"doubtful,omitempty"`
 }
 
-// Claim says that a member of the group had the claim with this number, and got the slot's inputs after a seq.
-type Claim struct {
+// Lease says that a member of the group had the lease with this number, and got the slot's inputs after a seq.
+type Lease struct {
 	Member string `json:"member"` // differs after each restart
 	Slot   int    `json:"slot"`
 	Number uint64 `json:"number"`
 	After  uint64 `json:"after"`
-	// Horizon is as in Read, for the moment at which the member reported the claim. It is needed if positions can fall.
+	// Horizon is as in Read, for the moment at which the member reported the lease. It is needed if positions can fall.
 	Horizon uint64 `json:"horizon,omitempty"`
 }
 
@@ -84,7 +84,7 @@ type Copy struct {
 	Input    uint64 // its seq
 	Checksum uint32 // of the input; see Checksum
 	Slot     int
-	Claim    uint64
+	Lease    uint64
 	Member   string
 }
 
@@ -92,12 +92,12 @@ const copyFormat = "%d %x %d %d %s"
 
 // Payload returns the encoded copy.
 func (c Copy) Payload() []byte {
-	return fmt.Appendf(nil, copyFormat, c.Input, c.Checksum, c.Slot, c.Claim, c.Member)
+	return fmt.Appendf(nil, copyFormat, c.Input, c.Checksum, c.Slot, c.Lease, c.Member)
 }
 
 // Copy decodes the message. It returns false if the message isn't a copy.
 func (m Message) Copy() (c Copy, ok bool) {
-	ok = strings.HasPrefix(m.Topic, CopyPrefix) && m.scan(copyFormat, &c.Input, &c.Checksum, &c.Slot, &c.Claim, &c.Member)
+	ok = strings.HasPrefix(m.Topic, CopyPrefix) && m.scan(copyFormat, &c.Input, &c.Checksum, &c.Slot, &c.Lease, &c.Member)
 	return c, ok
 }
 

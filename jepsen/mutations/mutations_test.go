@@ -42,13 +42,13 @@ const (
 var withSlow = flag.Bool("slow", false, "let TestBugsAreFound also look for the bugs in "+slowOnly)
 
 // packageTests has the tests that find the bugs that the simulation can't, by the name of the patch. The simulation
-// doesn't damage the Raft log, and all its nodes run one version. It too rarely loses the answer to an MQTT claim,
+// doesn't damage the Raft log, and all its nodes run one version. It too rarely loses the answer to an MQTT takeover,
 // or crashes during a delivery, at the right moment. A hundred histories can also miss a log file that a purge has
 // left, or a read that begins while an outdated answer of the leader is on its way.
 var packageTests = map[string]struct{ pkg, test string }{
 	"damage-taken-for-torn-write": {"node/consensus/raftlog/wal", "^TestDamage$"},
 	"erasure-keeps-old-log":       {"node/consensus/raftlog/wal", "^TestRotateLetsEntriesLeaveTheDisk$"},
-	"mqtt-claim-repeated":         {"node/mqtt", "^TestClaimWithoutAnswerIsNotRepeated$"},
+	"mqtt-takeover-repeated":      {"node/mqtt", "^TestTakeoverWithoutAnswerIsNotRepeated$"},
 	"mqtt-flight-not-saved":       {"node/mqtt", "^TestQoS2SurvivesACrashAtEachStep$"},
 	"outcomes-without-shares":     {"raftfsm", "^TestNeighbourKeepsOutcomes$"},
 	"recent-topics-not-restored":  {"raftfsm", "^TestUnchangedLimits$"},

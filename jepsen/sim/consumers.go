@@ -18,12 +18,12 @@ import (
 
 // consumer is a machine that runs the program of package consumers. Use it from one goroutine.
 type consumer struct {
-	c       *cluster
-	name    string
-	rng     *rand.Rand
-	starts  int
-	claimed wait.Signal // another consumer has a new claim
-	others  []*consumer
+	c      *cluster
+	name   string
+	rng    *rand.Rand
+	starts int
+	leased wait.Signal // another consumer has a new lease
+	others []*consumer
 
 	// These belong to the running process.
 	member string
@@ -68,7 +68,7 @@ func (k *consumer) run(ctx context.Context) {
 	}
 }
 
-// freeze pauses the process while it handles an input. It resumes when another member has a new claim, which is the
+// freeze pauses the process while it handles an input. It resumes when another member has a new lease, which is the
 // worst moment for its commit. Unlike with SIGSTOP, the timers of its libraries keep running.
 func (k *consumer) freeze(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 6*time.Second)
@@ -84,10 +84,10 @@ func (k *consumer) freeze(ctx context.Context) {
 	k.host.Unplug(true)
 	defer k.host.Unplug(false)
 	select {
-	case <-k.claimed: // an earlier claim
+	case <-k.leased: // an earlier lease
 	default:
 	}
-	k.c.sawIf(wait.For(ctx, k.claimed), "a slot was claimed while a member was paused")
+	k.c.sawIf(wait.For(ctx, k.leased), "a slot was leased while a member was paused")
 }
 
 func (k *consumer) start() {
@@ -103,14 +103,14 @@ func (k *consumer) start() {
 		Name: k.member, Work: k.c.plan.work, Timeout: pick(k.rng, time.Second, 2*time.Second), Manual: k.rng.IntN(2) == 0,
 		Next: k.rng.IntN(k.starts+1) > 0, DeadLetters: k.rng.IntN(3) > 0,
 		Report: func(e consumers.Event) {
-			if e.Claim != nil {
-				e.Claim.Horizon = k.c.horizon()
+			if e.Lease != nil {
+				e.Lease.Horizon = k.c.horizon()
 			}
 			e.Record(&k.c.rec)
-			if e.Claim != nil {
-				k.c.note("%+v", *e.Claim)
+			if e.Lease != nil {
+				k.c.note("%+v", *e.Lease)
 				for _, other := range k.others {
-					other.claimed.Notify()
+					other.leased.Notify()
 				}
 				time.Sleep(warmUp)
 			}
@@ -156,7 +156,7 @@ func (c *cluster) lookAtCommit(
 	err := invoke(ctx, method, request, response, cc, options...)
 	if q, ok := request.(*api.CommitRequest); ok && len(q.Messages) > 0 {
 		c.sawIf(err == nil && response.(*api.CommitResponse).Duplicate, "a commit was a duplicate")
-		c.sawIf(err != nil && api.Reason(err) == api.ReasonClaimLost, "a commit was fenced")
+		c.sawIf(err != nil && api.Reason(err) == api.ReasonLeaseLost, "a commit was fenced")
 	}
 	return err
 }

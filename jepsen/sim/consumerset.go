@@ -43,7 +43,7 @@ func (c *cluster) startConsumers(ctx context.Context, count int) *consumerSet {
 	t := &consumerSet{c: c, client: c.dialAll(), stopCaring: stop}
 	for i := range count {
 		name := fmt.Sprintf("%s-c%d", c.site, i+1)
-		k := &consumer{c: c, name: name, rng: c.rng(name, 0), claimed: wait.NewSignal()}
+		k := &consumer{c: c, name: name, rng: c.rng(name, 0), leased: wait.NewSignal()}
 		for _, other := range t.all {
 			k.others, other.others = append(k.others, other), append(other.others, k)
 		}
@@ -113,7 +113,7 @@ func (t *consumerSet) seek(ctx context.Context) {
 		}
 		_, err = t.client.SeekGroup(ctx, consumers.Group, client.AfterSeq(s.To))
 		t.c.note("seek to %d: %v", s.To, err)
-		t.c.sawIf(err == nil, "a seek ended the claims of a group")
+		t.c.sawIf(err == nil, "a seek ended the leases of a group")
 		s.Latest = t.c.horizon()
 		if err != nil {
 			s.Latest = math.MaxUint64

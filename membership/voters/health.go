@@ -83,8 +83,9 @@ type Report struct {
 	Heard time.Time // when the node last answered
 	// Joined is when the leader added the node to Raft's configuration. It is reset to zero when the node first answers.
 	Joined time.Time
-	// Claimed is when an empty node first asked for this node's place. It is reset to zero whenever the node answers.
-	Claimed time.Time
+	// ReplaceRequested is when an empty node first asked for this node's place. It is reset to zero whenever the node
+	// answers.
+	ReplaceRequested time.Time
 	// CaughtUpSince is zero if the node hasn't caught up.
 	CaughtUpSince time.Time
 	// Former is the highest applied index that the node reported before its latest restart.

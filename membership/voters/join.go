@@ -148,7 +148,7 @@ func (vs *Voters) removeLost(ctx context.Context, q JoinRequest) error {
 				"To add a node, choose another --id. To replace the member, run chorale members delete %s", q.ID, q.ID)}
 	}
 	err := vs.view().withAliveOnly(running).mayReplace(q.ID)
-	if time.Since(vs.noteClaim(q.ID)) < replaceWait {
+	if time.Since(vs.noteReplaceRequest(q.ID)) < replaceWait {
 		err = errors.New("making sure that the member no longer runs")
 	}
 	if err != nil {
@@ -162,16 +162,16 @@ func (vs *Voters) removeLost(ctx context.Context, q JoinRequest) error {
 	return vs.commit(ctx, members.Change{Op: members.Remove, ID: string(q.ID)})
 }
 
-// noteClaim records that an empty node asks for a member's place, and returns Report.Claimed.
-func (vs *Voters) noteClaim(id raft.ServerID) time.Time {
+// noteReplaceRequest records that an empty node asks for a member's place, and returns Report.ReplaceRequested.
+func (vs *Voters) noteReplaceRequest(id raft.ServerID) time.Time {
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
 	r := vs.reports[id]
-	if r.Claimed.IsZero() {
-		r.Claimed = time.Now()
+	if r.ReplaceRequested.IsZero() {
+		r.ReplaceRequested = time.Now()
 		vs.reports[id] = r
 	}
-	return r.Claimed
+	return r.ReplaceRequested
 }
 
 // mayReplace is like mayLose for a dead member, but also refuses if its disk may have the only copy of a file. Only an

@@ -37,7 +37,7 @@ const (
 	unfinishedFile  = "unfinished"
 	newStateFile    = "state.new"
 	dataDir         = "segments"
-	// LockFile is locked by the program that is using the directory. For an object store, see Remote.Claim.
+	// LockFile is locked by the program that is using the directory. For an object store, see Remote.Lock.
 	LockFile = "lock"
 )
 

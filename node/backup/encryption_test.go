@@ -91,7 +91,7 @@ func TestEncryptedIncremental(t *testing.T) {
 	store, dir := newBucket(), disk.NewMem(3)
 	for name, open := range map[string]func() disk.FS{
 		"directory":    func() disk.FS { return dir },
-		"object store": func() disk.FS { return claimed(t, store) },
+		"object store": func() disk.FS { return locked(t, store) },
 	} {
 		c, key, spare := newCluster(t, 1), newKey(t), newKey(t)
 		c.publish(35)

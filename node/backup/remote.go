@@ -20,7 +20,7 @@ import (
 // readBytes is how much of an object one request reads.
 const readBytes = 8 << 20
 
-// ErrTakenOver means that a later run has claimed the same place in an object store.
+// ErrTakenOver means that a later run has locked the same place in an object store.
 var ErrTakenOver = errors.New("another backup to the same place has started, and continues this one's work")
 
 // objectStoreFailure is an error of the object store. It says nothing about the state of the backup.
@@ -39,7 +39,7 @@ type Remote struct {
 	client *cold.Client
 	local  disk.FS
 	staged map[string]bool // the files in the local directory
-	claim  string          // what this run has written to LockFile
+	runID  string          // what this run has written to LockFile
 }
 
 // OpenRemote returns the backup in a store, for reading. All requests fail when ctx ends. The caller must call Close.
@@ -50,26 +50,26 @@ func OpenRemote(ctx context.Context, store objects.Store) *Remote {
 // Close releases the connection to the store.
 func (s *Remote) Close() { s.client.Close() }
 
-// Claim allows writing. stagingDir needs room for the state and one data file.
+// Lock allows writing. stagingDir needs room for the state and one data file.
 //
 // Two runs must not write at once, because each deletes files that the other needs. An object store has no
-// locks that end with their process. So the newest run wins: after it has called Claim, the changes of earlier
+// locks that end with their process. So the newest run wins: after it has called Lock, the changes of earlier
 // runs fail with ErrTakenOver.
-func (s *Remote) Claim(stagingDir disk.FS) error {
-	s.local, s.claim = stagingDir, rand.Text()
+func (s *Remote) Lock(stagingDir disk.FS) error {
+	s.local, s.runID = stagingDir, rand.Text()
 	if err := stagingDir.MkdirAll(dataDir); err != nil {
 		return err
 	}
-	err := s.client.Put(s.ctx, LockFile, strings.NewReader(s.claim), int64(len(s.claim)))
-	if errors.Is(err, cold.ErrDamaged) { // Put has read back another run's claim
+	err := s.client.Put(s.ctx, LockFile, strings.NewReader(s.runID), int64(len(s.runID)))
+	if errors.Is(err, cold.ErrDamaged) { // Put has read back another run's ID
 		return ErrTakenOver
 	}
 	return objectStoreError(err)
 }
 
-func (s *Remote) checkClaim() error {
-	b, err := s.client.ReadPart(s.ctx, LockFile, 0, int64(len(s.claim))+1)
-	if errors.Is(err, objects.ErrNotFound) || err == nil && string(b) != s.claim {
+func (s *Remote) checkLock() error {
+	b, err := s.client.ReadPart(s.ctx, LockFile, 0, int64(len(s.runID))+1)
+	if errors.Is(err, objects.ErrNotFound) || err == nil && string(b) != s.runID {
 		return ErrTakenOver
 	}
 	return objectStoreError(err)
@@ -119,7 +119,7 @@ func (s *Remote) Rename(oldName, newName string) error {
 	}
 	size, err := f.Size()
 	if err == nil {
-		err = s.checkClaim()
+		err = s.checkLock()
 	}
 	if err == nil {
 		err = objectStoreError(s.client.Put(s.ctx, newName, f, size))
@@ -136,7 +136,7 @@ func (s *Remote) Remove(name string) error {
 		delete(s.staged, name)
 		return s.local.Remove(name)
 	}
-	if err := s.checkClaim(); err != nil {
+	if err := s.checkLock(); err != nil {
 		return err
 	}
 	return objectStoreError(s.client.Delete(s.ctx, name))

@@ -23,10 +23,10 @@ func reading(t *testing.T, store objects.Store) *Remote {
 	return s
 }
 
-func claimed(t *testing.T, store objects.Store) *Remote {
+func locked(t *testing.T, store objects.Store) *Remote {
 	t.Helper()
 	s := reading(t, store)
-	if err := s.Claim(disk.NewMem(8)); err != nil {
+	if err := s.Lock(disk.NewMem(8)); err != nil {
 		t.Fatal(err)
 	}
 	return s
@@ -36,10 +36,10 @@ func claimed(t *testing.T, store objects.Store) *Remote {
 func TestRemote(t *testing.T) {
 	c, store := newCluster(t, 1), newBucket()
 	c.publish(30)
-	first := c.mustTake(claimed(t, store))
+	first := c.mustTake(locked(t, store))
 	c.expire()
 	c.publish(30)
-	second := c.mustTake(claimed(t, store))
+	second := c.mustTake(locked(t, store))
 	if second.Kept != first.Files-1 || second.Removed != 1 || second.Copied == 0 {
 		t.Errorf("after a backup of %d files: %+v", first.Files, second)
 	}
@@ -59,9 +59,9 @@ func TestRemoteFaults(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			c, store := newCluster(t, 1), newBucket()
 			c.publish(20)
-			c.mustTake(claimed(t, store))
+			c.mustTake(locked(t, store))
 			c.publish(20)
-			to := claimed(t, store)
+			to := locked(t, store)
 			c.afterState = func() { store.Set(fault) }
 			_, err := c.take(to)
 			store.Set(faulty.None)
@@ -69,7 +69,7 @@ func TestRemoteFaults(t *testing.T) {
 				t.Errorf("%s: got %v, and a backup up to seq %d", fault, err, seq)
 			}
 			c.afterState = nil
-			c.mustTake(claimed(t, store))
+			c.mustTake(locked(t, store))
 			if checkIntact(t, reading(t, store)) != 40 {
 				t.Errorf("%s: the next run is incomplete", fault)
 			}
@@ -81,7 +81,7 @@ func TestRemoteFaults(t *testing.T) {
 func TestOutageIsNoDamage(t *testing.T) {
 	c, store := newCluster(t, 1), newBucket()
 	c.publish(40)
-	c.mustTake(claimed(t, store))
+	c.mustTake(locked(t, store))
 	_, bad, err := Verify(t.Context(), reading(t, store), nil, func(int64, int64) { store.Set(faulty.Unreachable) })
 	if len(bad) > 0 || !errors.As(err, new(*objectStoreFailure)) || errors.Is(err, ErrDamaged) {
 		t.Errorf("got %v, %v", bad, err)
@@ -92,13 +92,13 @@ func TestOutageIsNoDamage(t *testing.T) {
 func TestTakenOver(t *testing.T) {
 	c, store := newCluster(t, 1), newBucket()
 	c.publish(20)
-	c.mustTake(claimed(t, store))
+	c.mustTake(locked(t, store))
 	c.afterState = func() {
 		c.afterState = nil
 		c.publish(20)
-		c.mustTake(claimed(t, store))
+		c.mustTake(locked(t, store))
 	}
-	if _, err := c.take(claimed(t, store)); !errors.Is(err, ErrTakenOver) {
+	if _, err := c.take(locked(t, store)); !errors.Is(err, ErrTakenOver) {
 		t.Errorf("got %v", err)
 	}
 	if seq := checkIntact(t, reading(t, store)); seq != 40 {
@@ -110,7 +110,7 @@ func TestTakenOver(t *testing.T) {
 func TestLargeObjects(t *testing.T) {
 	data := make([]byte, readBytes+1)
 	rand.NewChaCha8([32]byte{}).Read(data)
-	s := claimed(t, objects.Dir{FS: disk.OS(t.TempDir())})
+	s := locked(t, objects.Dir{FS: disk.OS(t.TempDir())})
 	for _, want := range [][]byte{data[:readBytes], data} {
 		if err := disk.WriteBytes(s, ".", "large", want); err != nil {
 			t.Fatal(err)

@@ -136,14 +136,14 @@ func (c *cluster) create(slots int) {
 type client struct {
 	*Membership
 	c      *cluster
-	claims map[int]uint64
+	leases map[int]uint64
 	stop   context.CancelFunc
 	ended  chan error
 }
 
-func (c *cluster) join(at *Groups, id string, claims map[int]uint64) *client {
+func (c *cluster) join(at *Groups, id string, leases map[int]uint64) *client {
 	c.t.Helper()
-	return c.joinWith(at, Join{ID: id, Claims: claims})
+	return c.joinWith(at, Join{ID: id, Leases: leases})
 }
 
 func (c *cluster) joinWith(at *Groups, j Join) *client {
@@ -159,7 +159,7 @@ func (c *cluster) joinWith(at *Groups, j Join) *client {
 	m, err := at.Join(c.t.Context(), c.write, anybody, j)
 	c.must(err)
 	ctx, stop := context.WithCancel(c.t.Context())
-	k := &client{Membership: m, c: c, claims: map[int]uint64{}, stop: stop, ended: make(chan error, 1)}
+	k := &client{Membership: m, c: c, leases: map[int]uint64{}, stop: stop, ended: make(chan error, 1)}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -169,17 +169,17 @@ func (c *cluster) joinWith(at *Groups, j Join) *client {
 	return k
 }
 
-// expect lets time pass, and compares the member's events by slot, such as "0:Claimed@7 1:Lost".
+// expect lets time pass, and compares the member's events by slot, such as "0:Leased@7 1:Lost".
 func (k *client) expect(after time.Duration, want string) {
 	k.c.t.Helper()
 	time.Sleep(after)
 	synctest.Wait()
 	bySlot := make([]string, topic.MaxSlots)
 	for e, ok := k.NextEvent(); ok; e, ok = k.NextEvent() {
-		kind := []string{"", "Claimed", "Release", "Renew", "Lost"}[e.Kind]
+		kind := []string{"", "Leased", "Release", "Renew", "Lost"}[e.Kind]
 		bySlot[e.Slot.Number] += fmt.Sprintf(" %d:%s", e.Slot.Number, kind)
-		if e.Kind == Claimed {
-			k.claims[e.Slot.Number] = e.Claim
+		if e.Kind == Leased {
+			k.leases[e.Slot.Number] = e.Lease
 			bySlot[e.Slot.Number] += fmt.Sprint("@", e.Slot.Position.Seq)
 		}
 	}
@@ -191,7 +191,7 @@ func (k *client) expect(after time.Duration, want string) {
 // commit moves a slot from one seq to another, with one output.
 func (k *client) commit(at *Groups, slot int, from, to uint64, release bool) (Committed, error) {
 	return at.Commit(k.c.t.Context(), k.c.write, anybody, Commit{
-		Group: name, Slot: slot, Claim: k.claims[slot], Position: new(position(to)), After: &from,
+		Group: name, Slot: slot, Lease: k.leases[slot], Position: new(position(to)), After: &from,
 		Messages: []message.Entry{{Topic: "out"}}, Release: release,
 	})
 }

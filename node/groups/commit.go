@@ -14,8 +14,8 @@ import (
 
 // Refusals of a commit. Nothing was stored.
 var (
-	// ErrClaimLost means that the claim has ended.
-	ErrClaimLost = errors.New("the claim has ended")
+	// ErrLeaseLost means that the lease has ended.
+	ErrLeaseLost = errors.New("the lease has ended")
 	// ErrPositionDiffers means that the slot isn't where Commit.After says.
 	ErrPositionDiffers = errors.New("the slot has another position")
 )
@@ -24,8 +24,8 @@ var (
 type Commit struct {
 	Group    string
 	Slot     int
-	Claim    uint64
-	Position *verify.Position // nil only keeps or releases the claim
+	Lease    uint64
+	Position *verify.Position // nil only keeps or releases the lease
 	After    *uint64
 	Messages []message.Entry
 	Release  bool
@@ -33,7 +33,7 @@ type Commit struct {
 	Letter   uint64   // the dead letter from which the messages were derived; there is then no position
 
 	// Sift, if not nil, returns the messages that no deletion has overtaken, and how many of them are dead letters. It
-	// gets the seq of the last deletion before the claim, and is called again if another one comes first.
+	// gets the seq of the last deletion before the lease, and is called again if another one comes first.
 	Sift func(g Group, deletion uint64) (kept []message.Entry, letters int, err error)
 }
 
@@ -47,7 +47,7 @@ type Committed struct {
 }
 
 // Commit stores the position and the messages in one atomic batch, on the condition that the slot and the group are as
-// they were when it checked the claim.
+// they were when it checked the lease.
 func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Commit) (result Committed, err error) {
 	if c.Letter != 0 {
 		return gs.commitRetry(ctx, write, allowed, c)
@@ -63,12 +63,12 @@ func (gs *Groups) Commit(ctx context.Context, write Write, allowed Allowed, c Co
 		at := slot.committed
 		moves := c.Position != nil && c.Position.Seq > at
 		result = Committed{Seq: at, Duplicate: c.Position != nil && !moves}
-		if !g.honors(slot, c.Claim) {
-			if c.Release && !moves && slot.Claim == c.Claim && slot.owner == "" { // an earlier attempt has released it
+		if !g.honors(slot, c.Lease) {
+			if c.Release && !moves && slot.Lease == c.Lease && slot.owner == "" { // an earlier attempt has released it
 				return registers.Change{}, nil
 			}
-			return registers.Change{}, fmt.Errorf("%w: slot %d of %s was released or claimed again, or the group was moved: "+
-				"drop what isn't committed", ErrClaimLost, c.Slot, c.Group)
+			return registers.Change{}, fmt.Errorf("%w: slot %d of %s was released or leased again, or the group was moved: "+
+				"drop what isn't committed", ErrLeaseLost, c.Slot, c.Group)
 		}
 		if moves {
 			if err := c.checkMove(g, at); err != nil {
@@ -107,7 +107,7 @@ func (gs *Groups) atomicBatch(
 			return registers.Change{}, err
 		}
 	}
-	// Even a write that changes nothing gives the register a new version. That renews the claim.
+	// Even a write that changes nothing gives the register a new version. That renews the lease.
 	next.Writes = []message.Write{slot.write(g.Name), unchanged}
 	if letters == 0 && c.Letter == 0 {
 		return next, nil
@@ -145,7 +145,7 @@ func (c Commit) find(s State, allowed Allowed) (Group, Slot, error) {
 		return Group{}, Slot{}, fmt.Errorf("%w: %w", failure.ErrInvalid, err)
 	}
 	slot, err := s.Slot(c.Group, c.Slot)
-	if err == nil && slot.generation == g.Generation { // an older claim is lost, even if the filters are now forbidden
+	if err == nil && slot.generation == g.Generation { // an older lease is lost, even if the filters are now forbidden
 		err = allowed(g)
 	}
 	return g, slot, err

@@ -182,8 +182,8 @@ func (gs *Groups) commitRetry(ctx context.Context, write Write, allowed Allowed,
 		if err != nil {
 			return next, err
 		}
-		if !g.honors(slot, c.Claim) {
-			return next, fmt.Errorf("%w: the next owner of slot %d gets the dead letter", ErrClaimLost, c.Slot)
+		if !g.honors(slot, c.Lease) {
+			return next, fmt.Errorf("%w: the next owner of slot %d gets the dead letter", ErrLeaseLost, c.Slot)
 		}
 		at = slot.committed
 		if l, err := s.Letters(g.Name); err != nil || !l.isDue(c.Letter) {

@@ -99,20 +99,20 @@ func (gs *Groups) changeSlot(ctx context.Context, w Write, name string, n int, e
 	return err
 }
 
-// EndClaim makes the owner of a slot start over, which cancels its handler.
-func (gs *Groups) EndClaim(ctx context.Context, write Write, name string, number int, claim uint64) error {
+// EndLease makes the owner of a slot start over, which cancels its handler.
+func (gs *Groups) EndLease(ctx context.Context, write Write, name string, number int, lease uint64) error {
 	return gs.changeSlot(ctx, write, name, number, func(g Group, s *Slot) bool {
-		valid := g.honors(*s, claim)
+		valid := g.honors(*s, lease)
 		s.owner = ""
 		return valid
 	})
 }
 
-// CheckClaim returns an error that wraps ErrClaimLost if a claim can't commit.
-func (s State) CheckClaim(group string, number int, claim uint64) error {
+// CheckLease returns an error that wraps ErrLeaseLost if a lease can't commit.
+func (s State) CheckLease(group string, number int, lease uint64) error {
 	g, slot, err := Commit{Group: group, Slot: number}.find(s, func(Group) error { return nil })
-	if err == nil && !g.honors(slot, claim) {
-		return fmt.Errorf("%w: slot %d of %s was released or claimed again", ErrClaimLost, number, group)
+	if err == nil && !g.honors(slot, lease) {
+		return fmt.Errorf("%w: slot %d of %s was released or leased again", ErrLeaseLost, number, group)
 	}
 	return err
 }

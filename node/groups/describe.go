@@ -26,7 +26,7 @@ func (s State) Describe(g Group, slots []Slot, cluster string, end uint64, reada
 		out.Slots = append(out.Slots, &api.GroupSlot{
 			Number:   uint32(number),
 			Owner:    owner.ID,
-			Claim:    slot.Claim,
+			Lease:    slot.Lease,
 			Seq:      slot.Position.Seq,
 			Position: g.Resume(slot, cluster).String(),
 			Moved:    timestamppb.New(time.Unix(0, slot.Moved)),

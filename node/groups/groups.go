@@ -78,9 +78,9 @@ func (gs *Groups) State() State { return State{gs.o.Registers.Registers(), gs.de
 // Sync waits until State has all changes that were acknowledged before the call.
 func (gs *Groups) Sync(ctx context.Context) error { return gs.o.Registers.Sync(ctx) }
 
-// AwaitClaim waits until State has all changes that came before a claim.
-func (gs *Groups) AwaitClaim(ctx context.Context, claim uint64) error {
-	return gs.o.Registers.Await(ctx, claim)
+// AwaitLease waits until State has all changes that came before a lease.
+func (gs *Groups) AwaitLease(ctx context.Context, lease uint64) error {
+	return gs.o.Registers.Await(ctx, lease)
 }
 
 // update is like registers.Table.Update.
@@ -215,7 +215,7 @@ func (g Group) CheckSeek(filters []string) error {
 	return nil
 }
 
-// Seek ends all claims of a group. It replaces the filters unless they are nil; they must come from Canonical. Unless
+// Seek ends all leases of a group. It replaces the filters unless they are nil; they must come from Canonical. Unless
 // start is nil, it moves all slots to the position that start returns for the changed group.
 func (gs *Groups) Seek(
 	ctx context.Context, write Write, allowed Allowed, name string, filters []string,

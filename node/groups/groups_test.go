@@ -34,17 +34,17 @@ func (c *cluster) wantOutputs(want uint64) {
 func TestHandover(t *testing.T) {
 	inCluster(t, 2, func(c *cluster) {
 		a := c.join(c.leader, "a", nil)
-		a.expect(moment, "0:Claimed@0 1:Claimed@0")
+		a.expect(moment, "0:Leased@0 1:Leased@0")
 		b := c.join(c.follower, "b", nil)
 		a.expect(moment, "1:Release")
 		b.expect(moment, "")
 		_, err := a.commit(c.leader, 1, 0, 7, true)
 		c.must(err)
-		b.expect(moment, "1:Claimed@7")
+		b.expect(moment, "1:Leased@7")
 		a.expect(0, "1:Lost")
 		standby := c.join(c.follower, "standby", nil)
 		a.hangUp(true)
-		standby.expect(moment, "0:Claimed@0")
+		standby.expect(moment, "0:Leased@0")
 		b.expect(0, "")
 	})
 }
@@ -53,7 +53,7 @@ func TestHandover(t *testing.T) {
 func TestCommits(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
 		a := c.join(c.leader, "a", nil)
-		a.expect(0, "0:Claimed@0")
+		a.expect(0, "0:Leased@0")
 		for i, step := range []struct {
 			from, to  uint64
 			release   bool
@@ -61,7 +61,7 @@ func TestCommits(t *testing.T) {
 			err       error
 			outputs   uint64
 		}{
-			{from: 0, to: 5, outputs: 1}, // the follower doesn't know the claim yet
+			{from: 0, to: 5, outputs: 1}, // the follower doesn't know the lease yet
 			{from: 5, to: 10, outputs: 2},
 			{from: 5, to: 10, duplicate: true, outputs: 2},
 			{from: 0, to: 5, duplicate: true, outputs: 2},
@@ -70,7 +70,7 @@ func TestCommits(t *testing.T) {
 			{from: 10, to: 10, err: failure.ErrInvalid, outputs: 2},
 			{from: 10, to: 12, outputs: 3},
 			{from: 12, to: 13, release: true, outputs: 4},
-			{from: 13, to: 14, err: ErrClaimLost, outputs: 4},
+			{from: 13, to: 14, err: ErrLeaseLost, outputs: 4},
 		} {
 			got, err := a.commit([]*Groups{c.follower, c.leader}[i%2], 0, step.from, step.to, step.release)
 			c.wantError(fmt.Sprint("step ", i), err, step.err)
@@ -82,13 +82,13 @@ func TestCommits(t *testing.T) {
 	})
 }
 
-// TestFencing ends a claim in each way. The follower hasn't heard of it yet when the former owner commits there.
+// TestFencing ends a lease in each way. The follower hasn't heard of it yet when the former owner commits there.
 func TestFencing(t *testing.T) {
 	start := func(Group) (verify.Position, error) { return position(0), nil }
 	for what, end := range map[string]func(c *cluster, a *client){
 		"takeover": func(c *cluster, a *client) {
 			a.hangUp(true)
-			c.join(c.leader, "b", nil).expect(0, "0:Claimed@0")
+			c.join(c.leader, "b", nil).expect(0, "0:Leased@0")
 		},
 		"seek": func(c *cluster, _ *client) { c.must(c.leader.Seek(c.t.Context(), c.write, anybody, name, nil, start)) },
 		"new filters": func(c *cluster, a *client) {
@@ -101,19 +101,19 @@ func TestFencing(t *testing.T) {
 			c.wantError("the member", <-a.ended, ErrNotFound)
 			c.create(1)
 			b := c.join(c.leader, "a", nil)
-			b.expect(0, "0:Claimed@0")
-			if b.claims[0] <= a.claims[0] {
-				c.t.Errorf("claim %d follows claim %d", b.claims[0], a.claims[0])
+			b.expect(0, "0:Leased@0")
+			if b.leases[0] <= a.leases[0] {
+				c.t.Errorf("lease %d follows lease %d", b.leases[0], a.leases[0])
 			}
 		},
 	} {
 		t.Run(what, func(t *testing.T) {
 			inCluster(t, 1, func(c *cluster) {
 				a := c.join(c.leader, "a", nil)
-				a.expect(moment, "0:Claimed@0")
+				a.expect(moment, "0:Leased@0")
 				end(c, a)
 				_, err := a.commit(c.follower, 0, 0, 5, false)
-				c.wantError("the commit", err, ErrClaimLost)
+				c.wantError("the commit", err, ErrLeaseLost)
 				c.wantOutputs(0)
 			})
 		})
@@ -124,7 +124,7 @@ func TestIdleGroupWritesNothing(t *testing.T) {
 	inCluster(t, 2, func(c *cluster) {
 		go c.leader.Sweep(c.t.Context(), func() func(string) bool { return func(string) bool { return false } })
 		a := c.join(c.leader, "a", nil)
-		a.expect(moment, "0:Claimed@0 1:Claimed@0")
+		a.expect(moment, "0:Leased@0 1:Leased@0")
 		before := c.state.View().Index
 		a.expect(time.Hour, "")
 		if after := c.state.View().Index; after != before {
@@ -137,7 +137,7 @@ func TestIdleGroupWritesNothing(t *testing.T) {
 func TestAdvance(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
 		a := c.join(c.leader, "a", nil)
-		a.expect(time.Minute, "0:Claimed@0")
+		a.expect(time.Minute, "0:Leased@0")
 		g, slots, err := c.leader.State().WithSlots(name)
 		c.must(err)
 		c.must(c.leader.Advance(c.t.Context(), g, slots, 100))
@@ -147,7 +147,7 @@ func TestAdvance(t *testing.T) {
 		c.wantOutputs(1)
 		a.hangUp(true)
 		b := c.join(c.leader, "b", nil)
-		b.expect(moment, "0:Claimed@100")
+		b.expect(moment, "0:Leased@100")
 		_, err = b.commit(c.leader, 0, 100, 101, false)
 		c.must(err)
 		c.wantOutputs(2)
@@ -157,11 +157,11 @@ func TestAdvance(t *testing.T) {
 func TestSilentMemberIsRemoved(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
 		a := c.join(c.follower, "a", nil)
-		a.expect(time.Minute, "0:Claimed@0")
+		a.expect(time.Minute, "0:Leased@0")
 		c.unhandled.Store(true)
-		for range 5 { // a slow member keeps its claim
+		for range 5 { // a slow member keeps its lease
 			a.expect(DefaultTimeout*3/4, "0:Renew")
-			_, err := c.leader.Commit(c.t.Context(), c.write, anybody, Commit{Group: name, Claim: a.claims[0]})
+			_, err := c.leader.Commit(c.t.Context(), c.write, anybody, Commit{Group: name, Lease: a.leases[0]})
 			c.must(err)
 		}
 		silent := time.Now()
@@ -175,7 +175,7 @@ func TestSilentMemberIsRemoved(t *testing.T) {
 // TestMemberBehindItsMessages is about a member that commits one slot, and hasn't yet read that it has another one.
 func TestMemberBehindItsMessages(t *testing.T) {
 	renew := func(c *cluster, a *client) error {
-		_, err := c.leader.Commit(c.t.Context(), c.write, anybody, Commit{Group: name, Claim: a.claims[0]})
+		_, err := c.leader.Commit(c.t.Context(), c.write, anybody, Commit{Group: name, Lease: a.leases[0]})
 		return err
 	}
 	move := func(c *cluster, a *client) error {
@@ -199,7 +199,7 @@ func TestMemberBehindItsMessages(t *testing.T) {
 	} {
 		inCluster(t, 2, func(c *cluster) {
 			a := c.joinWith(c.follower, Join{ID: "a", Deliver: test.deliver})
-			a.expect(time.Minute, "0:Claimed@0 1:Claimed@0")
+			a.expect(time.Minute, "0:Leased@0 1:Leased@0")
 			c.unhandled.Store(true)
 			for range 10 {
 				time.Sleep(DefaultTimeout / 2)
@@ -222,7 +222,7 @@ func TestMemberBehindItsMessages(t *testing.T) {
 func TestRareMessagesNeedNoRenewal(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
 		a := c.join(c.leader, "a", nil)
-		a.expect(time.Minute, "0:Claimed@0")
+		a.expect(time.Minute, "0:Leased@0")
 		c.unhandled.Store(true)
 		a.expect(time.Second, "")
 		c.unhandled.Store(false)
@@ -243,7 +243,7 @@ func TestSilentMemberCannotHideBehindErrors(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
 		c.unreadable.Store(true)
 		a := c.join(c.leader, "a", nil)
-		a.expect(2*DefaultTimeout, "0:Claimed@0 0:Renew")
+		a.expect(2*DefaultTimeout, "0:Leased@0 0:Renew")
 		c.wantError("the member", <-a.ended, ErrRemoved)
 	})
 }
@@ -251,12 +251,12 @@ func TestSilentMemberCannotHideBehindErrors(t *testing.T) {
 func TestSlotIsTakenFromMemberThatDoesNotRelease(t *testing.T) {
 	inCluster(t, 2, func(c *cluster) {
 		a := c.join(c.leader, "a", nil)
-		a.expect(moment, "0:Claimed@0 1:Claimed@0")
+		a.expect(moment, "0:Leased@0 1:Leased@0")
 		b := c.join(c.follower, "b", nil)
 		b.expect(DefaultTimeout/2, "")
 		_, err := a.commit(c.leader, 1, 0, 3, false) // commits don't extend the time
 		c.must(err)
-		b.expect(DefaultTimeout/2+moment, "1:Claimed@3")
+		b.expect(DefaultTimeout/2+moment, "1:Leased@3")
 		a.expect(0, "1:Release 1:Lost")
 	})
 }
@@ -264,9 +264,9 @@ func TestSlotIsTakenFromMemberThatDoesNotRelease(t *testing.T) {
 func TestJoinAgain(t *testing.T) {
 	inCluster(t, 3, func(c *cluster) {
 		old := c.join(c.leader, "a", nil)
-		old.expect(moment, "0:Claimed@0 1:Claimed@0 2:Claimed@0")
-		a := c.join(c.follower, "a", map[int]uint64{0: old.claims[0], 1: 999})
-		a.expect(moment, "1:Lost 1:Claimed@0 2:Claimed@0")
+		old.expect(moment, "0:Leased@0 1:Leased@0 2:Leased@0")
+		a := c.join(c.follower, "a", map[int]uint64{0: old.leases[0], 1: 999})
+		a.expect(moment, "1:Lost 1:Leased@0 2:Leased@0")
 		c.wantError("the old call", <-old.ended, ErrRemoved)
 		old.Close(c.t.Context(), true) // must not remove the member
 		a.expect(moment, "")
@@ -287,7 +287,7 @@ func TestCallerHangsUpDuringJoin(t *testing.T) {
 			_ = m.Run(ctx)
 			m.Close(ctx, true)
 		}
-		c.join(c.leader, "next", nil).expect(moment, "0:Claimed@0")
+		c.join(c.leader, "next", nil).expect(moment, "0:Leased@0")
 	})
 }
 
@@ -300,7 +300,7 @@ func TestAbandonedJoinLosesToTheNextOne(t *testing.T) {
 			if a == nil {
 				hangUp()
 				a = c.join(c.follower, "a", nil)
-				a.expect(moment, "0:Claimed@0")
+				a.expect(moment, "0:Leased@0")
 			}
 			return c.write(ctx, entries)
 		}
@@ -318,13 +318,13 @@ func TestSweep(t *testing.T) {
 		t.Run(what, func(t *testing.T) {
 			inCluster(t, 1, func(c *cluster) {
 				a := c.join(c.follower, "a", nil)
-				a.expect(moment, "0:Claimed@0")
+				a.expect(moment, "0:Leased@0")
 				b := c.join(c.leader, "b", nil)
 				a.hangUp(false)
 				sweeper := map[bool]*Groups{true: c.leader, false: c.follower}[nodeIsDead]
 				go sweeper.Sweep(c.t.Context(), func() func(string) bool { return func(string) bool { return nodeIsDead } })
 				b.expect(orphanWait, "")
-				b.expect(sweepEvery+moment, "0:Claimed@0")
+				b.expect(sweepEvery+moment, "0:Leased@0")
 				b.hangUp(true)
 				for id := range c.leader.State().sessions() {
 					t.Errorf("session %s is left", id)

@@ -42,7 +42,7 @@ type Join struct {
 	Group    string
 	ID, Name string
 	Timeout  time.Duration
-	Claims   map[int]uint64
+	Leases   map[int]uint64
 	Kind     string
 	// Layout is what the member asks for. With KeepLayout, that never changes the group.
 	Layout     Layout
@@ -68,7 +68,7 @@ func (j Join) Check() error {
 }
 
 // Join adds a member to a group, or moves it to this node. j must have passed Check. The caller must call Run and then
-// Close on the result. Run uses write for the claims.
+// Close on the result. Run uses write for the leases.
 //
 // The caller must have checked the rights for the member's own filters. These are enough if the group knows its layout,
 // so that an old version can stand by for a new one that reads more.

@@ -182,7 +182,7 @@ func (gs *Groups) awaitRelease(ctx context.Context, g Group, since time.Time) bo
 	return true
 }
 
-// changeLayout gives a group its next layout, if it has one. It first ends the claims that are left, because their
+// changeLayout gives a group its next layout, if it has one. It first ends the leases that are left, because their
 // commits could hold up the change for ever.
 func (gs *Groups) changeLayout(ctx context.Context, write Write, name string) error {
 	for again := true; again; {
@@ -192,7 +192,7 @@ func (gs *Groups) changeLayout(ctx context.Context, write Write, name string) er
 			if err != nil || g.Next == nil {
 				return registers.Change{}, err
 			}
-			again = slices.ContainsFunc(slots, func(slot Slot) bool { return g.honors(slot, slot.Claim) })
+			again = slices.ContainsFunc(slots, func(slot Slot) bool { return g.honors(slot, slot.Lease) })
 			g.Generation++
 			if again {
 				return registers.Change{Writes: []message.Write{g.write()}}, nil
@@ -206,7 +206,7 @@ func (gs *Groups) changeLayout(ctx context.Context, write Write, name string) er
 	return nil
 }
 
-// layoutWrites returns the writes that replace the layout with g.Next. No slot may have a valid claim, so none can
+// layoutWrites returns the writes that replace the layout with g.Next. No slot may have a valid lease, so none can
 // commit without a change of the group.
 func (gs *Groups) layoutWrites(g Group, slots []Slot) []message.Write {
 	next := *g.Next

@@ -15,13 +15,13 @@ func TestRollingDeploy(t *testing.T) {
 	v1, v2 := Layout{Filters: filters, Slots: 1}, Layout{Filters: []string{"orders/**", "refunds/**"}, Slots: 2}
 	inCluster(t, 1, func(c *cluster) {
 		old := c.joinWith(c.leader, Join{ID: "old", Layout: v1})
-		old.expect(moment, "0:Claimed@0")
+		old.expect(moment, "0:Leased@0")
 		c.end.Store(9)
 		next := c.joinWith(c.follower, Join{ID: "next", Layout: v2})
 		old.expect(time.Second, "0:Release")
 		_, err := old.commit(c.leader, 0, 0, 5, true)
 		c.must(err)
-		next.expect(time.Second, "0:Claimed@5 1:Claimed@5")
+		next.expect(time.Second, "0:Leased@5 1:Leased@5")
 
 		old.hangUp(true) // neither its restart nor a tool changes anything
 		old = c.joinWith(c.leader, Join{ID: "old", Layout: v1})
@@ -30,16 +30,16 @@ func TestRollingDeploy(t *testing.T) {
 		next.expect(0, "")
 
 		next.hangUp(true) // a rollback
-		old.expect(time.Second, "0:Claimed@5")
+		old.expect(time.Second, "0:Leased@5")
 		_, err = next.commit(c.leader, 1, 5, 6, false)
-		c.wantError("a slot that no longer exists", err, ErrClaimLost)
+		c.wantError("a slot that no longer exists", err, ErrLeaseLost)
 		_, err = old.commit(c.leader, 0, 5, 20, false)
 		c.must(err)
 
 		c.jump.Store(int64(2 * keepDropped))
 		c.end.Store(30) // the refunds since seq 9 have waited, and the old member hangs
 		next = c.joinWith(c.follower, Join{ID: "next", Layout: v2})
-		next.expect(DefaultTimeout+time.Second, "0:Claimed@9 1:Claimed@9")
+		next.expect(DefaultTimeout+time.Second, "0:Leased@9 1:Leased@9")
 		old.expect(0, "0:Release 0:Lost")
 
 		_, err = c.leader.Join(c.t.Context(), c.write, anybody, Join{Group: name, Kind: "service"})

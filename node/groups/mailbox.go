@@ -319,7 +319,7 @@ func (b Mailbox) Drop(ctx context.Context, selected Selection) error {
 	if err != nil {
 		return err
 	}
-	return b.groups.EndClaim(ctx, b.reader.Write, b.Group.Name, slot.Number, slot.Claim)
+	return b.groups.EndLease(ctx, b.reader.Write, b.Group.Name, slot.Number, slot.Lease)
 }
 
 // nextDue returns the oldest letter that is due and has an input, or nil.

@@ -25,26 +25,26 @@ type EventKind int
 
 // The kinds; api.SlotEvent explains each.
 const (
-	Claimed EventKind = iota + 1
+	Leased EventKind = iota + 1
 	Release
 	Renew
 	Lost
 )
 
-// Event tells a member about one of its claims.
+// Event tells a member about one of its leases.
 type Event struct {
 	Kind  EventKind
-	Claim uint64
+	Lease uint64
 	Group Group
 	Slot  Slot // as it was at the time of the event
 }
 
-// Membership is the node's side of a member. It claims the slots that are assigned to the member, and watches them.
+// Membership is the node's side of a member. It leases the slots that are assigned to the member, and watches them.
 type Membership struct {
 	Member
 	groups *Groups
 	join   Join
-	write  Write // the member's own, so that its claims count toward its quotas
+	write  Write // the member's own, so that its leases count toward its quotas
 	told   wait.Signal
 	before uint64 // the version of the group's register that the join has replaced
 	// lastCommit is when this node last saw a commit for any of the member's slots, or nil.
@@ -84,7 +84,7 @@ func (m *Membership) tell(e Event) error {
 	const eventsPerSlot = 8
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.slots = max(m.slots, e.Group.Slots(), len(m.join.Claims))
+	m.slots = max(m.slots, e.Group.Slots(), len(m.join.Leases))
 	switch limit := eventsPerSlot * m.slots; {
 	case e.Kind == Renew && len(m.events) >= limit/2: // a member that reads slowly must renew without being asked
 	case len(m.events) >= limit:
@@ -114,10 +114,10 @@ func (m *Membership) Run(ctx context.Context) error {
 			return err
 		}
 		for number := range watched {
-			claim := m.join.Claims[number]
-			if !watched[number] && (g.assigns(number, m.ID) || claim != 0 || first && m.ownedBefore(g, number)) {
+			lease := m.join.Leases[number]
+			if !watched[number] && (g.assigns(number, m.ID) || lease != 0 || first && m.ownedBefore(g, number)) {
 				watched[number] = true
-				w := &slotWatcher{m: m, number: number, claim: claim}
+				w := &slotWatcher{m: m, number: number, lease: lease}
 				watchers.Go(func() { stop(w.run(ctx)) })
 			}
 		}

@@ -10,10 +10,10 @@ import (
 	"chorale/internal/retention"
 )
 
-// ErrReadAgain ends a claim if only an inexact tombstone says that outputs must be left out. They may be innocent, and
-// the next claim gets exactly the inputs that are left.
+// ErrReadAgain ends a lease if only an inexact tombstone says that outputs must be left out. They may be innocent, and
+// the next lease gets exactly the inputs that are left.
 var ErrReadAgain = fmt.Errorf("%w: inputs of this commit may have been deleted: drop what isn't committed",
-	ErrClaimLost)
+	ErrLeaseLost)
 
 // Outputs decides which messages of a commit are stored. An erasure doesn't wait for a member that has already read a
 // message. So it is the commit that keeps erased data from coming back.

@@ -24,22 +24,22 @@ type Retrier struct {
 	groups        *Groups
 	open          func(State, string) (Mailbox, error)
 	group, member string
-	told          sync.Map // by the number of a slot, the newest claim that the member knows
+	told          sync.Map // by the number of a slot, the newest lease that the member knows
 
-	letter, claim uint64 // of the last offer
+	letter, lease uint64 // of the last offer
 }
 
 // Retrier returns the retrier of a member that has joined. The function opens a mailbox with the member's rights.
 func (gs *Groups) Retrier(j Join, member string, open func(s State, group string) (Mailbox, error)) *Retrier {
 	r := &Retrier{Offers: make(chan *api.Retry), groups: gs, open: open, group: j.Group, member: member}
-	for number, claim := range j.Claims {
-		r.Told(number, claim)
+	for number, lease := range j.Leases {
+		r.Told(number, lease)
 	}
 	return r
 }
 
-// Told notes that the member knows a claim.
-func (r *Retrier) Told(slot int, claim uint64) { r.told.Store(slot, claim) }
+// Told notes that the member knows a lease.
+func (r *Retrier) Told(slot int, lease uint64) { r.told.Store(slot, lease) }
 
 // Run returns when ctx ends. It sleeps while no letter is due.
 func (r *Retrier) Run(ctx context.Context, log hclog.Logger) error {
@@ -83,20 +83,20 @@ func (r *Retrier) step(ctx context.Context, state State) error {
 		return b.change(ctx, func(all *Letters) { all.postpone(l.Id) })
 	}
 	slot, err := b.slotOf(state, l)
-	if known, _ := r.told.Load(slot.Number); err != nil || known != slot.Claim {
+	if known, _ := r.told.Load(slot.Number); err != nil || known != slot.Lease {
 		return err
 	}
-	if l.Id == r.letter && slot.Claim == r.claim {
+	if l.Id == r.letter && slot.Lease == r.lease {
 		return nil
 	}
 	if err := b.restore(ctx, l); err != nil {
 		return err
 	}
-	offer := &api.Retry{Slot: uint32(slot.Number), Claim: slot.Claim, Letter: l.Id, Input: l.Input}
+	offer := &api.Retry{Slot: uint32(slot.Number), Lease: slot.Lease, Letter: l.Id, Input: l.Input}
 	return budget.From(ctx).While(budget.Size(offer), func() error {
 		select {
 		case r.Offers <- offer:
-			r.letter, r.claim = l.Id, slot.Claim
+			r.letter, r.lease = l.Id, slot.Lease
 		case <-ctx.Done():
 		}
 		return nil

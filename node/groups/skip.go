@@ -70,8 +70,8 @@ type Blocker struct {
 	Duplicate     bool // it is skipped already
 }
 
-// Skip records the blocker that find returns, and ends the claims of its slots. It moves no position, because earlier
-// messages may be uncommitted. For a batch, it only ends the claim. The failure then tells the next owner to narrow it.
+// Skip records the blocker that find returns, and ends the leases of its slots. It moves no position, because earlier
+// messages may be uncommitted. For a batch, it only ends the lease. The failure then tells the next owner to narrow it.
 func (gs *Groups) Skip(
 	ctx context.Context, write Write, name string, find func(Group, []Slot) (Blocker, error),
 ) (o Blocker, err error) {

@@ -30,7 +30,7 @@ type Group struct {
 	Filters   []string `json:"filters"` // canonical
 	KeyLevels int      `json:"key_levels,omitzero"`
 	Kind      string   `json:"kind,omitzero"` // one of the kinds in package api
-	// Generation counts the seeks and the changes of the layout. A claim from an earlier generation is invalid.
+	// Generation counts the seeks and the changes of the layout. A lease from an earlier generation is invalid.
 	Generation uint64   `json:"generation,omitzero"`
 	Members    []Member `json:"members,omitempty"` // in the order in which they have joined
 	// Assigned has the ID of the member that should have each slot, or "" if no member can have it.
@@ -87,18 +87,18 @@ func (g Group) indexOf(id string) int {
 	return slices.IndexFunc(g.Members, func(m Member) bool { return m.ID == id })
 }
 
-// Owner returns the member that has a valid claim on a slot of the group.
+// Owner returns the member that has a valid lease on a slot of the group.
 func (g Group) Owner(s Slot) (_ Member, ok bool) {
-	if !g.honors(s, s.Claim) {
+	if !g.honors(s, s.Lease) {
 		return Member{}, false
 	}
 	return g.Member(s.owner)
 }
 
-// honors reports whether a claim can commit. That stays true after its member has left, until the slot is claimed
+// honors reports whether a lease can commit. That stays true after its member has left, until the slot is leased
 // again.
-func (g Group) honors(s Slot, claim uint64) bool {
-	return s.owner != "" && s.Claim == claim && s.generation == g.Generation
+func (g Group) honors(s Slot, lease uint64) bool {
+	return s.owner != "" && s.Lease == lease && s.generation == g.Generation
 }
 
 // write returns the write that stores g, unless the group has changed since it was read.
@@ -124,17 +124,17 @@ func (g Group) unchanged() message.Write {
 // Slot is the progress of a group in one part of its topics.
 type Slot struct {
 	Number int
-	Claim  uint64 // the newest one; 0 before the first
+	Lease  uint64 // the newest one; 0 before the first
 	// Position has neither a cluster, an epoch nor filters; see Group.Resume.
 	Position verify.Position
 	Moved    int64   // when a commit, a seek or a skip last made progress, in ns since 1970 UTC
 	Failure  Failure // zero unless the slot is blocked
 
-	// committed is the seq of the last commit or claim. Position can be later, if no message lies between them.
+	// committed is the seq of the last commit or lease. Position can be later, if no message lies between them.
 	committed  uint64
-	owner      string // ID of the member that has made the claim; "" after a release
-	generation uint64 // of the group, at the time of the claim
-	deletion   uint64 // the seq of the last one before the claim
+	owner      string // ID of the member that has taken the lease; "" after a release
+	generation uint64 // of the group, at the time of the lease
+	deletion   uint64 // the seq of the last one before the lease
 	version    uint64 // of the register
 }
 
@@ -165,7 +165,7 @@ func (s *Slot) moveTo(p verify.Position, now time.Time) {
 
 type storedSlot struct {
 	Owner      string  `json:"owner,omitzero"`
-	Claim      uint64  `json:"claim,omitzero"`
+	Lease      uint64  `json:"lease,omitzero"`
 	Generation uint64  `json:"generation,omitzero"`
 	Deletion   uint64  `json:"deletion,omitzero"`
 	Position   string  `json:"position"`
@@ -183,7 +183,7 @@ func (s Slot) write(group string) message.Write {
 	p.Cluster = omitted
 	p.FiltersSum = omitted
 	value := registers.Encode(storedSlot{
-		Owner: s.owner, Claim: s.Claim, Generation: s.generation, Deletion: s.deletion, Position: p.String(),
+		Owner: s.owner, Lease: s.Lease, Generation: s.generation, Deletion: s.deletion, Position: p.String(),
 		Committed: s.committed, Moved: s.Moved, Failure: s.Failure,
 	})
 	return message.Write{Key: slotKey(group, s.Number), Value: value, Expected: &s.version}
@@ -237,11 +237,11 @@ func (s State) Slot(group string, number int) (Slot, error) {
 	}
 	p.Cluster = ""
 	p.FiltersSum = ""
-	if r.Version < s.registers.Floor() { // the old cluster may have given the slot to a later claim
+	if r.Version < s.registers.Floor() { // the old cluster may have given the slot to a later lease
 		v.Owner = ""
 	}
 	return Slot{
-		Number: number, Claim: v.Claim, Position: p, Moved: v.Moved, Failure: v.Failure,
+		Number: number, Lease: v.Lease, Position: p, Moved: v.Moved, Failure: v.Failure,
 		committed: v.Committed, owner: v.Owner, generation: v.Generation, deletion: v.Deletion, version: r.Version,
 	}, nil
 }

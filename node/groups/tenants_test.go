@@ -16,7 +16,7 @@ import (
 
 // These tests check that a tenant pays for what its groups cost, and holds up nobody else.
 
-func TestMemberPaysForItsClaims(t *testing.T) {
+func TestMemberPaysForItsLeases(t *testing.T) {
 	const slots = 8
 	inCluster(t, slots, func(c *cluster) {
 		var paid atomic.Uint64
@@ -31,7 +31,7 @@ func TestMemberPaysForItsClaims(t *testing.T) {
 		defer cancel()
 		c.wantError("run", m.Run(ctx), context.DeadlineExceeded)
 		if stored := c.state.Registers().Version() - before; stored != 1+slots || paid.Load() != stored {
-			t.Errorf("the member has paid for %d of %d atomic batches, want a join and %d claims", paid.Load(), stored, slots)
+			t.Errorf("the member has paid for %d of %d atomic batches, want a join and %d leases", paid.Load(), stored, slots)
 		}
 	})
 }

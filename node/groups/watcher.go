@@ -10,17 +10,17 @@ import (
 	"chorale/raftfsm"
 )
 
-// retryWait is the pause after a claim couldn't be written.
+// retryWait is the pause after a lease couldn't be written.
 const retryWait = 200 * time.Millisecond
 
 // slotWatcher acts for a member on one slot.
 type slotWatcher struct {
 	m      *Membership
 	number int
-	claim  uint64 // the one that the member knows of, or 0
-	// releasing is the last claim that the member was asked to release.
+	lease  uint64 // the one that the member knows of, or 0
+	// releasing is the last lease that the member was asked to release.
 	releasing uint64
-	// awaited is another member's claim that is in the way, and takeAt is when this member may override it.
+	// awaited is another member's lease that is in the way, and takeAt is when this member may override it.
 	awaited uint64
 	takeAt  time.Time
 	// unhandledAfter, if not nil, is a seq after which the slot is known to have a message.
@@ -28,7 +28,7 @@ type slotWatcher struct {
 	// quiet is the slot as it was when the member was last heard from, and quietSince is that time.
 	quiet      Slot
 	quietSince time.Time
-	// evictAt is zero unless the member has been asked to renew its claim.
+	// evictAt is zero unless the member has been asked to renew its lease.
 	evictAt time.Time
 }
 
@@ -48,7 +48,7 @@ func (w *slotWatcher) run(ctx context.Context) error {
 			return err
 		}
 		_, slotChanged := s.registers.Get(slotKey(g.Name, w.number))
-		if w.claim == 0 && !g.assigns(w.number, w.m.ID) && slot.owner != w.m.ID {
+		if w.lease == 0 && !g.assigns(w.number, w.m.ID) && slot.owner != w.m.ID {
 			slotChanged = nil // the commits of other members don't matter
 		}
 		untilChange, cancel := until(ctx, groupChanged, slotChanged)
@@ -81,19 +81,19 @@ func (w *slotWatcher) step(ctx, untilChange context.Context, g Group, slot Slot)
 	owner, owned := g.Owner(slot)
 	mine := owned && owner.ID == w.m.ID
 	switch {
-	case w.claim != 0 && (!mine || slot.Claim != w.claim):
+	case w.lease != 0 && (!mine || slot.Lease != w.lease):
 		err := w.tell(Lost, g, slot)
-		w.claim = 0
+		w.lease = 0
 		return err
-	case w.claim != 0 && !assigned && w.releasing != w.claim:
-		w.releasing = w.claim
+	case w.lease != 0 && !assigned && w.releasing != w.lease:
+		w.releasing = w.lease
 		return w.tell(Release, g, slot)
-	case w.claim != 0:
+	case w.lease != 0:
 		return w.checkProgress(untilChange, g, slot)
-	case assigned && owned && !mine && !w.outwait(untilChange, slot.Claim, owner.Timeout):
+	case assigned && owned && !mine && !w.outwait(untilChange, slot.Lease, owner.Timeout):
 	case assigned:
 		return w.take(ctx, g, slot)
-	case mine: // a claim from an earlier session, on which the member no longer works
+	case mine: // a lease from an earlier session, on which the member no longer works
 		slot.owner = ""
 		w.write(ctx, g, slot)
 	default:
@@ -102,30 +102,30 @@ func (w *slotWatcher) step(ctx, untilChange context.Context, g Group, slot Slot)
 	return nil
 }
 
-// outwait waits until another member's claim has been in the way for that member's timeout. It returns false if ctx
+// outwait waits until another member's lease has been in the way for that member's timeout. It returns false if ctx
 // ends first.
-func (w *slotWatcher) outwait(ctx context.Context, claim uint64, timeout time.Duration) bool {
-	if w.awaited != claim {
-		w.awaited = claim
+func (w *slotWatcher) outwait(ctx context.Context, lease uint64, timeout time.Duration) bool {
+	if w.awaited != lease {
+		w.awaited = lease
 		w.takeAt = time.Now().Add(timeout)
 	}
 	return !time.Now().Before(w.takeAt) || wait.Sleep(ctx, time.Until(w.takeAt))
 }
 
-// take claims the slot. The version of the registers makes a number above all earlier claims, even those of a deleted
-// group with the same name: each claim is at most the version of the write that has stored it.
+// take leases the slot. The version of the registers makes a number above all earlier leases, even those of a deleted
+// group with the same name: each lease is at most the version of the write that has stored it.
 func (w *slotWatcher) take(ctx context.Context, g Group, slot Slot) error {
 	slot.owner = w.m.ID
 	slot.generation = g.Generation
 	slot.committed = slot.Position.Seq
-	slot.deletion = w.m.groups.lastDeletion() // first, so that AwaitClaim waits for it
-	slot.Claim = w.m.groups.State().registers.Version() + 1
+	slot.deletion = w.m.groups.lastDeletion() // first, so that AwaitLease waits for it
+	slot.Lease = w.m.groups.State().registers.Version() + 1
 	if !w.write(ctx, g, slot) {
 		return nil
 	}
-	w.claim = slot.Claim
+	w.lease = slot.Lease
 	w.unhandledAfter = nil // the filters may have changed
-	return w.tell(Claimed, g, slot)
+	return w.tell(Leased, g, slot)
 }
 
 // write stores the slot, unless it or the group has changed, and waits until this node has applied the result. After a
@@ -148,7 +148,7 @@ func (w *slotWatcher) write(ctx context.Context, g Group, slot Slot) (stored boo
 func (w *slotWatcher) checkProgress(ctx context.Context, g Group, slot Slot) error {
 	if w.quiet.version != slot.version {
 		advanced := slot.committed == w.quiet.committed && slot.Position.Seq != w.quiet.Position.Seq // see Groups.Advance
-		if slot.Claim == w.quiet.Claim && !advanced {
+		if slot.Lease == w.quiet.Lease && !advanced {
 			w.m.lastCommit.Store(new(time.Now()))
 		}
 		w.quiet = slot
@@ -202,7 +202,7 @@ func (w *slotWatcher) awaitUnhandled(ctx context.Context, g Group, slot Slot) bo
 	return true
 }
 
-// tell queues an event about w.claim.
+// tell queues an event about w.lease.
 func (w *slotWatcher) tell(kind EventKind, g Group, slot Slot) error {
-	return w.m.tell(Event{Kind: kind, Claim: w.claim, Group: g, Slot: slot})
+	return w.m.tell(Event{Kind: kind, Lease: w.lease, Group: g, Slot: slot})
 }

@@ -43,7 +43,7 @@ type Broker struct {
 	onPostponed func(clientID string) // see Options
 
 	mu    sync.Mutex
-	conns map[string]*conn // by conn.id, from before the claim of the session until after its release
+	conns map[string]*conn // by conn.id, from before the takeover of the session until after its release
 	// newest has the last connection that has asked for each session, by conn.name.
 	newest map[string]*conn
 }

@@ -118,7 +118,7 @@ func (c *conn) attend(ctx context.Context, p *packet.Connect) error {
 	defer b.remove(c)
 	defer c.closeWatcher()
 	if err := c.open(ctx, p, previous); err != nil {
-		return c.refuse(err) // if the claim is stored after all, Broker.sweep releases it
+		return c.refuse(err) // if the takeover is stored after all, Broker.sweep releases it
 	}
 	b.counts.connects.Add(1)
 	b.counts.connections.Add(1)
@@ -198,7 +198,7 @@ func (c *conn) open(ctx context.Context, p *packet.Connect, previous *conn) erro
 	ctx, cancel := context.WithTimeout(ctx, connectWait)
 	defer cancel()
 	c.awaitRelease(ctx, previous)
-	resumed, err := c.claim(ctx, c.storeAsCaller, p.CleanStart)
+	resumed, err := c.takeSession(ctx, c.storeAsCaller, p.CleanStart)
 	if err != nil {
 		return err
 	}
@@ -232,7 +232,7 @@ func (c *conn) awaitRelease(ctx context.Context, previous *conn) {
 	}
 	for {
 		r, changed := c.broker.backend.Register(registers.MQTTSessions + c.name)
-		s, _ := decodeSession(r) // the claim reports an error
+		s, _ := decodeSession(r) // the takeover reports an error
 		if s == nil || s.Connection == "" || s.Node == c.broker.node || !wait.For(briefly, changed) {
 			return
 		}

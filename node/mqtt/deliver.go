@@ -36,8 +36,8 @@ type flight struct {
 	Released bool `json:"released,omitzero"`
 
 	sent bool // on this connection
-	// A message of a shared subscription has a claim. Its group keeps track of it, not the session.
-	claim *claim
+	// A message of a shared subscription has a lease. Its group keeps track of it, not the session.
+	lease *lease
 }
 
 // bytes returns about the size of the flight in a register.
@@ -119,7 +119,7 @@ func (c *conn) releaseLost() {
 
 // deliver sends the messages of the current batch, until the window is full.
 func (c *conn) deliver(ctx context.Context) error {
-	if b := c.batch; b != nil && b.claim != nil && (b.claim.subscription.Share.stop == nil || b.claim.lost.Load()) {
+	if b := c.batch; b != nil && b.lease != nil && (b.lease.subscription.Share.stop == nil || b.lease.lost.Load()) {
 		c.dropBatch() // another member gets the rest
 	}
 	if b := c.batch; b != nil {
@@ -131,7 +131,7 @@ func (c *conn) deliver(ctx context.Context) error {
 			}
 		}
 		c.dropBatch()
-		if b.claim == nil {
+		if b.lease == nil {
 			if err := c.endBatch(ctx, b); err != nil {
 				return err
 			}
@@ -217,16 +217,16 @@ func (c *conn) noteGap() {
 func (c *conn) offer(b *batch) bool {
 	m := &b.messages[b.next]
 	e := m.open()
-	if b.claim == nil && c.feed.flight != nil {
+	if b.lease == nil && c.feed.flight != nil {
 		return c.resend(c.feed.flight, m, &e)
 	}
-	f := flight{Seq: m.seq, claim: b.claim}
+	f := flight{Seq: m.seq, lease: b.lease}
 	wanted := c.route(&f, m, &e)
 	if wanted && f.QoS > 0 && c.windowFull() {
 		return false
 	}
 	switch {
-	case b.claim != nil:
+	case b.lease != nil:
 	case c.feed.retained != nil:
 		if s := c.feed.retained; m.seq <= s.RetainedAt { // the next feed must look at later copies again
 			s.RetainedAfter, c.failingSince = m.seq, time.Time{}
@@ -235,17 +235,17 @@ func (c *conn) offer(b *batch) bool {
 		wanted = c.feed.advance(m.seq) && wanted
 	}
 	sent := wanted && c.start(f, m, &e)
-	if b.claim != nil {
-		b.claim.advance(m.seq, b.positions[b.next], sent && f.QoS > 0)
+	if b.lease != nil {
+		b.lease.advance(m.seq, b.positions[b.next], sent && f.QoS > 0)
 	}
 	return true
 }
 
 // route adds the subscriptions that want a message to its flight, and reports whether there are any.
 func (c *conn) route(f *flight, m *stored, e *envelope) (wanted bool) {
-	if f.claim != nil {
-		f.add(f.claim.subscription, e)
-		return m.topic != "" && f.claim.subscription.matches(m.topic)
+	if f.lease != nil {
+		f.add(f.lease.subscription, e)
+		return m.topic != "" && f.lease.subscription.matches(m.topic)
 	}
 	if s := c.feed.retained; s != nil { // an empty payload has cleared the retained message
 		f.add(s, e)
@@ -288,7 +288,7 @@ func (c *conn) start(f flight, m *stored, e *envelope) bool {
 		c.markSent(kept)
 	}
 	switch {
-	case f.claim != nil:
+	case f.lease != nil:
 	case f.QoS == 2: // the next connection must use the same ID
 		c.saveFirst()
 	case f.QoS == 1, f.Replay, f.Copy:
@@ -453,8 +453,8 @@ func (c *conn) endFlight(at int) {
 		c.windowBytes -= f.bytes()
 	}
 	c.landed.Add(1)
-	if f.claim != nil {
-		f.claim.acknowledged(f.Seq)
+	if f.lease != nil {
+		f.lease.acknowledged(f.Seq)
 	} else {
 		c.saveSoon()
 	}

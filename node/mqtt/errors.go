@@ -26,11 +26,11 @@ var (
 	errShuttingDown = packet.Errorf(packet.ServerShuttingDown, "this node is shutting down: connect to another one")
 	errTakenOver    = packet.Errorf(packet.SessionTakenOver,
 		"another connection has taken over the session: give each client its own client ID")
-	errWillErased  = packet.Errorf(packet.AdministrativeAction, "the topic of the will was erased: connect again")
-	errNotReading  = errors.New("the client doesn't read its packets")
-	errEnded       = packet.Errorf(packet.AdministrativeAction, "the session was ended: connect again")
-	errUnsureClaim = packet.Errorf(packet.ServerUnavailable, "the cluster did not confirm the session: connect again")
-	errBehind      = &service.Error{Kind: service.Unavailable, Message: "this node is behind: connect to another one"}
+	errWillErased     = packet.Errorf(packet.AdministrativeAction, "the topic of the will was erased: connect again")
+	errNotReading     = errors.New("the client doesn't read its packets")
+	errEnded          = packet.Errorf(packet.AdministrativeAction, "the session was ended: connect again")
+	errUnsureTakeover = packet.Errorf(packet.ServerUnavailable, "the cluster did not confirm the session: connect again")
+	errBehind         = &service.Error{Kind: service.Unavailable, Message: "this node is behind: connect to another one"}
 )
 
 // kindOf returns "" unless the error is from package service.

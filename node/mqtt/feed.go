@@ -55,8 +55,8 @@ type batch struct {
 	messages []stored
 	next     int   // the index of the first message that the loop hasn't handled
 	bytes    int64 // its memory; the call counts that while the loop has the batch
-	// A batch of a shared subscription has a claim, and the position after each message.
-	claim     *claim
+	// A batch of a shared subscription has a lease, and the position after each message.
+	lease     *lease
 	positions []string
 	// The feed sets the remaining fields.
 	gaps    []verify.Gap
@@ -208,7 +208,7 @@ func (c *conn) stopFeed() {
 	c.feed.stop()
 	<-c.feed.done
 	c.feed, c.needsFeed = nil, true
-	if c.batch != nil && c.batch.claim == nil {
+	if c.batch != nil && c.batch.lease == nil {
 		c.dropBatch()
 	}
 }

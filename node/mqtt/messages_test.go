@@ -411,7 +411,7 @@ func TestSlowMemberInheritsSlots(t *testing.T) {
 			r.Publish("x", fmt.Sprint("a/", i))
 		}
 		elapse(time.Second)
-		other.vanish() // the claims for its slots wait behind the backlog
+		other.vanish() // the leases for its slots wait behind the backlog
 		c.expectSlowly(messages)
 	})
 }

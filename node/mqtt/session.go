@@ -28,7 +28,7 @@ type session struct {
 	Node       string            `json:"node,omitzero"` // that serves the connection
 	ClientID   string            `json:"client_id"`
 	Caller     access.Credential `json:"caller,omitzero"`
-	// Writes counts the claims and saves, so that a writer can recognize its own value.
+	// Writes counts the takeovers and saves, so that a writer can recognize its own value.
 	Writes        uint64          `json:"writes"`
 	Expiry        uint32          `json:"expiry,omitzero"` // in seconds
 	Left          int64           `json:"left,omitzero"`   // the cluster's uptime at the last connection's end, in ms
@@ -230,16 +230,16 @@ func (c *conn) checkOwner() error {
 	return nil
 }
 
-// claim makes the connection the owner of its session, and loads the session. From then on, the cluster refuses all
-// writes of earlier connections.
-func (c *conn) claim(ctx context.Context, store storeFunc, clean bool) (resumed bool, err error) {
+// takeSession makes the connection the owner of its session, and loads the session. From then on, the cluster refuses
+// all writes of earlier connections.
+func (c *conn) takeSession(ctx context.Context, store storeFunc, clean bool) (resumed bool, err error) {
 	b := c.broker
-	// A claim must be stored at most once. Otherwise another connection could take over in between, and the will would
+	// A takeover must be stored at most once. Otherwise another connection could take over in between, and the will would
 	// be published twice.
 	once := func(ctx context.Context, ab *service.AtomicBatch) error {
 		err := store(ctx, ab)
 		if kindOf(err) == service.Unknown {
-			return errUnsureClaim
+			return errUnsureTakeover
 		}
 		return err
 	}
@@ -263,11 +263,11 @@ func (c *conn) claim(ctx context.Context, store storeFunc, clean bool) (resumed 
 	if !c.owns(r) {
 		return false, errTakenOver
 	}
-	claimed, err := decodeSession(r)
+	taken, err := decodeSession(r)
 	if err != nil {
 		return false, err
 	}
-	c.session = *claimed
+	c.session = *taken
 	c.inbox = decodeInbox(inbox.Value)
 	if inbox.Version < b.backend.Floor() { // the client may have released these IDs in the old cluster
 		c.inbox.unreleased = nil
@@ -313,7 +313,7 @@ func (c *conn) snapshot() *session {
 		s.Floor = c.broker.backend.Floor()
 	}
 	s.Flights = slices.DeleteFunc(slices.Clone(s.Flights), func(f *flight) bool {
-		return f.claim != nil || f.lost() || !c.persistent()
+		return f.lease != nil || f.lost() || !c.persistent()
 	})
 	s.Subscriptions = slices.DeleteFunc(slices.Clone(s.Subscriptions), func(s *subscription) bool {
 		return s.Share == nil && !c.persistent()

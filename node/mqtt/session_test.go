@@ -278,8 +278,8 @@ func TestFormerOwnerStoresNothing(t *testing.T) {
 	})
 }
 
-// A node stores a claim, but gets no answer. Meanwhile, its client has given up and connected again.
-func TestClaimWithoutAnswerIsNotRepeated(t *testing.T) {
+// A node stores a takeover, but gets no answer. Meanwhile, its client has given up and connected again.
+func TestTakeoverWithoutAnswerIsNotRepeated(t *testing.T) {
 	run(t, func(r *rig) {
 		watcher := r.connect(clean("watcher"))
 		watcher.subscribe("wills", 1)
@@ -297,10 +297,10 @@ func TestClaimWithoutAnswerIsNotRepeated(t *testing.T) {
 			second = r.connect(clean("device"))
 			return &service.Error{Kind: service.Unknown}
 		}
-		_, err := first.claim(r.ctx, loseAnswer, true)
+		_, err := first.takeSession(r.ctx, loseAnswer, true)
 		must.Get(0, first.release(r.ctx))
 		watcher.expect("wills=first/1")
-		equal(r.t, err, errUnsureClaim)
+		equal(r.t, err, errUnsureTakeover)
 		second.publish(plain("still", "connected", 1))
 	})
 }

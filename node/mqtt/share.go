@@ -114,15 +114,15 @@ type member struct {
 	subscription *subscription // only the loop may use it
 	request      *api.JoinGroupRequest
 	retry        retries
-	changed      wait.Signal // a claim may need a commit
+	changed      wait.Signal // a lease may need a commit
 
-	mu     sync.Mutex // also guards the claims
-	claims map[uint32]*claim
+	mu     sync.Mutex // also guards the leases
+	leases map[uint32]*lease
 	served bool // the membership has got further than its first response
 }
 
-// claim is a slot that a member owns, and how far the client has got with it.
-type claim struct {
+// lease is a slot that a member owns, and how far the client has got with it.
+type lease struct {
 	*member
 	slot   uint32
 	number uint64
@@ -138,14 +138,14 @@ type claim struct {
 	mustRenew, mustRelease bool
 }
 
-// unacknowledged is a flight of a claim.
+// unacknowledged is a flight of a lease.
 type unacknowledged struct {
 	seq    uint64
 	before string // the position that may be committed until the flight ends
 }
 
 // advance notes that the loop has handled the next message, and whether the client must acknowledge it.
-func (k *claim) advance(seq uint64, position string, inFlight bool) {
+func (k *lease) advance(seq uint64, position string, inFlight bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if inFlight {
@@ -158,19 +158,19 @@ func (k *claim) advance(seq uint64, position string, inFlight bool) {
 	}
 }
 
-func (k *claim) acknowledged(seq uint64) {
+func (k *lease) acknowledged(seq uint64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.open = slices.DeleteFunc(k.open, func(u unacknowledged) bool { return u.seq == seq })
 	k.changed.Notify()
 }
 
-// due returns the commit that the claim needs now, or nil.
-func (k *claim) due() *api.CommitRequest {
+// due returns the commit that the lease needs now, or nil.
+func (k *lease) due() *api.CommitRequest {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	q := &api.CommitRequest{
-		Group: k.request.Group.Name, Slot: k.slot, Claim: k.number, Position: k.handled,
+		Group: k.request.Group.Name, Slot: k.slot, Lease: k.number, Position: k.handled,
 		Release: k.mustRelease && k.queued+len(k.open) == 0,
 	}
 	if len(k.open) > 0 {
@@ -203,7 +203,7 @@ func (m *member) join(ctx context.Context) (err error) {
 	inCall, leave := context.WithCancel(context.WithoutCancel(ctx))
 	ended := make(chan error, 1)
 	m.mu.Lock()
-	m.claims, m.served = map[uint32]*claim{}, false
+	m.leases, m.served = map[uint32]*lease{}, false
 	m.mu.Unlock()
 	go func() {
 		defer close(ended)
@@ -237,7 +237,7 @@ func (m *member) handle(r *api.JoinGroupResponse) *batch {
 	defer m.mu.Unlock()
 	m.served = r.Joined == nil
 	if d := r.Delivered; d != nil {
-		if k := m.claims[d.Slot]; k != nil && k.number == d.Claim && !k.lost.Load() {
+		if k := m.leases[d.Slot]; k != nil && k.number == d.Lease && !k.lost.Load() {
 			return k.take(d.Read)
 		}
 	}
@@ -245,9 +245,9 @@ func (m *member) handle(r *api.JoinGroupResponse) *batch {
 		return nil
 	}
 	slot := r.Event.Slot.GetNumber()
-	switch k := m.claims[slot]; {
-	case r.Event.Kind == api.SlotEvent_CLAIMED:
-		m.claims[slot] = &claim{member: m, slot: slot, number: r.Event.Claim, renewed: time.Now()}
+	switch k := m.leases[slot]; {
+	case r.Event.Kind == api.SlotEvent_LEASED:
+		m.leases[slot] = &lease{member: m, slot: slot, number: r.Event.Lease, renewed: time.Now()}
 	case k == nil:
 	case r.Event.Kind == api.SlotEvent_RENEW:
 		k.mustRenew = true
@@ -261,11 +261,11 @@ func (m *member) handle(r *api.JoinGroupResponse) *batch {
 }
 
 // take returns the messages of a response as a batch, or nil. The caller holds k.mu.
-func (k *claim) take(r *api.ReadResponse) *batch {
+func (k *lease) take(r *api.ReadResponse) *batch {
 	if slices.ContainsFunc(r.Expired, func(e *api.Expired) bool { return e.Cause != api.CauseReplaced }) {
 		k.conn.broker.counts.gaps.Add(1)
 	}
-	b := &batch{claim: k}
+	b := &batch{lease: k}
 	for _, d := range r.Messages {
 		b.messages, b.positions = append(b.messages, fromDelivery(d)), append(b.positions, d.Position)
 	}
@@ -277,16 +277,16 @@ func (k *claim) take(r *api.ReadResponse) *batch {
 	return b
 }
 
-// owned returns the claims that aren't lost.
-func (m *member) owned() (claims []*claim) {
+// owned returns the leases that aren't lost.
+func (m *member) owned() (leases []*lease) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for slot := range uint32(topic.MaxSlots) {
-		if k := m.claims[slot]; k != nil && !k.lost.Load() {
-			claims = append(claims, k)
+		if k := m.leases[slot]; k != nil && !k.lost.Load() {
+			leases = append(leases, k)
 		}
 	}
-	return claims
+	return leases
 }
 
 // commitAll commits what the client acknowledges, until the call or ctx ends, or the client holds up its topics.
@@ -321,13 +321,13 @@ type progress struct {
 	landed, sent uint64
 }
 
-// progress also has the old claims of a busy member renewed. While the window is full, the member doesn't see the
+// progress also has the old leases of a busy member renewed. While the window is full, the member doesn't see the
 // events that ask for that.
 func (m *member) progress() progress {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	p := progress{landed: m.conn.landed.Load(), sent: m.conn.sent.Load()}
-	for _, k := range m.claims {
+	for _, k := range m.leases {
 		if !k.lost.Load() && k.queued+len(k.open) > 0 {
 			p.busy = true
 			if len(k.open) > 0 { // only acknowledgements count, not messages with QoS 0
@@ -335,7 +335,7 @@ func (m *member) progress() progress {
 			}
 		}
 	}
-	for _, k := range m.claims {
+	for _, k := range m.leases {
 		k.mustRenew = k.mustRenew || p.busy && time.Since(k.renewed) >= 2*renewEvery
 	}
 	return p
@@ -369,7 +369,7 @@ func (m *member) tryCommit(ctx context.Context, q *api.CommitRequest) (lost bool
 		_, err := service.CommitShared.Do(briefly, m.conn.caller, q)
 		cancel()
 		switch {
-		case hasReason(err, api.ReasonClaimLost):
+		case hasReason(err, api.ReasonLeaseLost):
 			return true, nil
 		case kindOf(err) == service.Timeout:
 			return false, errBehind

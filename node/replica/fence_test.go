@@ -45,7 +45,7 @@ func (c *cluster) objectProblems() string {
 }
 
 // TestFence checks that a cluster owns its objects through rolling reboots, but not if all nodes are at new sites.
-// It is then the same as a copy whose original is stopped, and must change no object until it claims them.
+// It is then the same as a copy whose original is stopped, and must change no object until it takes them over.
 func TestFence(t *testing.T) {
 	inBubble(t, 3, tiering, func(c *cluster) {
 		store, ctx := newBucket(), c.t.Context()
@@ -81,17 +81,19 @@ func TestFence(t *testing.T) {
 		if len(added) == 0 || slices.ContainsFunc(added, func(key string) bool { return !strings.HasSuffix(key, "_2") }) {
 			t.Errorf("the new keys are %q, want only keys with the site", added)
 		}
-		if c.left(store, before) != len(before)-1 || !strings.Contains(c.objectProblems(), "--claim") {
+		if c.left(store, before) != len(before)-1 || !strings.Contains(c.objectProblems(), "--take-over") {
 			t.Errorf("%d of %d objects are left; problems: %s", c.left(store, before), len(before)-1, c.objectProblems())
 		}
 		if problems := fmt.Sprint(c.leader().replica.Status().Problems); !strings.Contains(problems, "is fenced, so") {
 			t.Errorf("no summary says that the cluster is fenced: %s", problems)
 		}
-		c.succeeds(c.follower().replica.Repairer().Claim(ctx))
-		c.until("all nodes are owners", func() bool { return allOwn() && !strings.Contains(c.objectProblems(), "--claim") })
+		c.succeeds(c.follower().replica.Repairer().TakeOver(ctx))
+		c.until("all nodes are owners", func() bool {
+			return allOwn() && !strings.Contains(c.objectProblems(), "--take-over")
+		})
 		_, err := c.leader().replica.Repairer().Inventory(ctx, true)
 		if err != nil || c.left(store, before) == len(before)-1 {
-			t.Errorf("nothing was deleted after the claim: %v", err)
+			t.Errorf("nothing was deleted after the takeover: %v", err)
 		}
 	})
 }

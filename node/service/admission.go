@@ -166,7 +166,7 @@ func publishCosts(costs []quota.Cost, l access.Limit, messages, bytes int) []quo
 }
 
 // groupCosts appends what a change of a group uses of a quota. It doesn't wait for earlier messages to be paid for.
-// Otherwise a member couldn't renew its claim after a large commit, and would lose its slots.
+// Otherwise a member couldn't renew its lease after a large commit, and would lose its slots.
 func groupCosts(costs []quota.Cost, l access.Limit, writes, bytes int) []quota.Cost {
 	return append(costs,
 		quota.Cost{Limit: l, Rate: quota.GroupWrites, Amount: int64(writes)},

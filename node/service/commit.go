@@ -34,7 +34,7 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 		return nil, err
 	}
 	c := groups.Commit{
-		Group: q.Group, Slot: int(q.Slot), Claim: q.Claim, After: q.AfterSeq, Release: q.Release, Letter: q.Letter,
+		Group: q.Group, Slot: int(q.Slot), Lease: q.Lease, After: q.AfterSeq, Release: q.Release, Letter: q.Letter,
 		Messages: outputs.Entries, Sift: outputs.Sift,
 	}
 	if q.Failure != nil {
@@ -64,7 +64,7 @@ func (s *Caller) commit(ctx context.Context, q *api.CommitRequest) (*api.CommitR
 	// A commit that waited here for a quota would be overtaken by a renewal, and would have to pay and wait again.
 	result, err := s.groups.Commit(quota.WithShortWait(ctx), s.writeAtomic, s.mayRead, c)
 	if errors.Is(err, groups.ErrReadAgain) {
-		err = cmp.Or(s.groups.EndClaim(ctx, s.writeAtomic, c.Group, c.Slot, c.Claim), err)
+		err = cmp.Or(s.groups.EndLease(ctx, s.writeAtomic, c.Group, c.Slot, c.Lease), err)
 	}
 	if err != nil {
 		return nil, err
@@ -126,7 +126,7 @@ func (s *Caller) openOutbox(ctx context.Context, q *api.CommitRequest) (*outbox,
 	if err != nil {
 		return nil, err
 	}
-	if err := state.CheckClaim(q.Group, int(q.Slot), q.Claim); err != nil { // the filters may have changed
+	if err := state.CheckLease(q.Group, int(q.Slot), q.Lease); err != nil { // the filters may have changed
 		return nil, err
 	}
 	b, err := s.mailbox(state, q.Group)

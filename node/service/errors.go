@@ -202,8 +202,8 @@ func groupError(err error) error {
 		return newError(NotFound, "NO_MESSAGE", err.Error(), nil)
 	case errors.Is(err, groups.ErrFull):
 		return newError(Refused, api.ReasonGroupsFull, err.Error(), nil)
-	case errors.Is(err, groups.ErrClaimLost):
-		return newError(Refused, api.ReasonClaimLost, err.Error(), nil)
+	case errors.Is(err, groups.ErrLeaseLost):
+		return newError(Refused, api.ReasonLeaseLost, err.Error(), nil)
 	case errors.Is(err, groups.ErrPositionDiffers):
 		return newError(Refused, api.ReasonPositionDiffers, err.Error(), nil)
 	}

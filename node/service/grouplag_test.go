@@ -147,7 +147,7 @@ func TestMetricsOfGroups(t *testing.T) {
 	r.Publish("", "a/in", "b/in", "b/in")
 	r.createGroup("a/foreign-topics", 1, "b/in")
 	r.createGroup("b/foreign-name", 1, "a/in")
-	r.claimed(tenant, &api.GroupConfig{Name: "a/hangs", Filters: []string{"a/in"}})
+	r.leased(tenant, &api.GroupConfig{Name: "a/hangs", Filters: []string{"a/in"}})
 	r.watchGroups()
 	r.Until("the groups are measured", func() bool { return len(r.groupMetrics(r.root, "members")) == 4 })
 	for _, c := range []struct {

@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// claimBytes is the memory for watching a slot: two goroutines, and a cursor that waits for the next message.
-	claimBytes = 32 << 10
+	// leaseBytes is the memory for watching a slot: two goroutines, and a cursor that waits for the next message.
+	leaseBytes = 32 << 10
 	// slotReadBytes is the memory for reading a slot in the call of its member: a goroutine and a subscription.
 	slotReadBytes = 16 << 10
 )
@@ -31,19 +31,19 @@ func (s *Caller) joinGroup(
 	defer end(nil)
 	defer context.AfterFunc(s.life, func() { end(nil) })()
 	join := groups.Join{
-		Group: q.Group.GetName(), ID: q.MemberId, Name: q.MemberName, Claims: map[int]uint64{}, AwaitMessage: s.awaitMessage,
+		Group: q.Group.GetName(), ID: q.MemberId, Name: q.MemberName, Leases: map[int]uint64{}, AwaitMessage: s.awaitMessage,
 		Timeout: cmp.Or(q.Timeout.AsDuration().Truncate(time.Millisecond), groups.DefaultTimeout),
 	}
 	join.Deliver = q.Deliver
 	if err := join.Check(); err != nil {
 		return err
 	}
-	if q.Deliver && len(q.Claims) > 0 {
-		return fmt.Errorf("%w: claims can't be kept if the call delivers the messages: leave them out", replica.ErrInvalid)
+	if q.Deliver && len(q.Leases) > 0 {
+		return fmt.Errorf("%w: leases can't be kept if the call delivers the messages: leave them out", replica.ErrInvalid)
 	}
-	for slot, claim := range q.Claims {
+	for slot, lease := range q.Leases {
 		if slot < topic.MaxSlots {
-			join.Claims[int(slot)] = claim
+			join.Leases[int(slot)] = lease
 		}
 	}
 	config, err := s.configToJoin(ctx, q)
@@ -76,7 +76,7 @@ func (s *Caller) joinGroup(
 	defer s.metrics.GroupMembers.Add(-1)
 	m := &member{
 		caller: s, request: q, send: send, end: end, delivered: make(chan *api.SlotMessages),
-		claims: map[int]context.CancelFunc{}, retrier: s.groups.Retrier(join, membership.ID, s.mailbox),
+		leases: map[int]context.CancelFunc{}, retrier: s.groups.Retrier(join, membership.ID, s.mailbox),
 	}
 	m.tasks.Go(func() { end(s.guard("JoinGroup", func() error { return m.retrier.Run(ctx, s.log) })) })
 	m.tasks.Go(func() { // a client that doesn't read can block the handler, but must still lose its slots
@@ -85,7 +85,7 @@ func (s *Caller) joinGroup(
 	})
 	end(m.run(ctx, membership))
 	m.tasks.Wait()
-	budget.From(ctx).Release(int64(len(m.claims)) * claimBytes) // the call of an adapter can go on
+	budget.From(ctx).Release(int64(len(m.leases)) * leaseBytes) // the call of an adapter can go on
 	return context.Cause(ctx)
 }
 
@@ -115,8 +115,8 @@ type member struct {
 	tasks     sync.WaitGroup
 	delivered chan *api.SlotMessages
 	retrier   *groups.Retrier
-	// claims has an entry for each slot that the member has ever claimed. The function ends the delivery.
-	claims map[int]context.CancelFunc
+	// leases has an entry for each slot that the member has ever leased. The function ends the delivery.
+	leases map[int]context.CancelFunc
 }
 
 func (m *member) run(ctx context.Context, membership *groups.Membership) error {
@@ -143,7 +143,7 @@ func (m *member) run(ctx context.Context, membership *groups.Membership) error {
 		case out.Delivered = <-m.delivered:
 		case out.Retry = <-m.retrier.Offers:
 		case <-silence.C:
-			err = s.ready() // a node that is cut off can't claim slots, so it sends the member to another one
+			err = s.ready() // a node that is cut off can't lease slots, so it sends the member to another one
 		case <-ctx.Done():
 			err = ctx.Err()
 		}
@@ -157,42 +157,42 @@ func (m *member) run(ctx context.Context, membership *groups.Membership) error {
 func (m *member) follow(ctx context.Context, e groups.Event) (*api.SlotEvent, error) {
 	number := e.Slot.Number
 	out := &api.SlotEvent{
-		Kind: api.SlotEvent_Kind(e.Kind), Claim: e.Claim,
+		Kind: api.SlotEvent_Kind(e.Kind), Lease: e.Lease,
 		Slot: &api.Slot{Number: uint32(number), Count: uint32(e.Group.Slots()), KeyLevels: uint32(e.Group.KeyLevels)},
 	}
 	if e.Kind == groups.Renew {
 		return out, nil
 	}
-	if stop, known := m.claims[number]; known {
+	if stop, known := m.leases[number]; known {
 		stop()
-	} else if err := budget.From(ctx).ChargeMemory(claimBytes); err != nil {
+	} else if err := budget.From(ctx).ChargeMemory(leaseBytes); err != nil {
 		return nil, err
 	}
-	m.claims[number] = func() {}
-	if e.Kind != groups.Claimed {
+	m.leases[number] = func() {}
+	if e.Kind != groups.Leased {
 		return out, nil
 	}
-	out.Slot.Group, out.Slot.Claim = e.Group.Name, e.Claim
-	m.retrier.Told(number, e.Claim)
+	out.Slot.Group, out.Slot.Lease = e.Group.Name, e.Lease
+	m.retrier.Told(number, e.Lease)
 	out.Filters = e.Group.Filters
 	out.Position = e.Group.Resume(e.Slot, m.caller.cluster()).String()
 	out.Seq = e.Slot.Position.Seq
 	out.OneByOne = e.Slot.Failure.Part == api.PartBatch
 	if m.request.Deliver {
-		m.claims[number] = m.deliver(ctx, out)
+		m.leases[number] = m.deliver(ctx, out)
 	}
 	return out, nil
 }
 
-// deliver reads the messages of a claim in another goroutine. Nothing of the claim is sent after stop has returned.
-func (m *member) deliver(ctx context.Context, claimed *api.SlotEvent) (stop func()) {
+// deliver reads the messages of a lease in another goroutine. Nothing of the lease is sent after stop has returned.
+func (m *member) deliver(ctx context.Context, leased *api.SlotEvent) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
 	q := &api.SubscribeRequest{
-		Filters: claimed.Filters, Slot: claimed.Slot, Start: &api.SubscribeRequest_Position{Position: claimed.Position},
+		Filters: leased.Filters, Slot: leased.Slot, Start: &api.SubscribeRequest_Position{Position: leased.Position},
 		Text: m.request.Text, AllowGaps: m.request.AllowGaps,
 	}
-	s, call, scanned := m.caller, budget.From(ctx), claimed.Seq
+	s, call, scanned := m.caller, budget.From(ctx), leased.Seq
 	permits := call.NewReader()
 	pass := func(r *api.ReadResponse) error {
 		scanned = r.ScannedSeq
@@ -205,7 +205,7 @@ func (m *member) deliver(ctx context.Context, claimed *api.SlotEvent) (stop func
 		}
 		return permits.Pass(r, func() error {
 			select {
-			case m.delivered <- &api.SlotMessages{Slot: claimed.Slot.Number, Claim: claimed.Claim, Read: r}:
+			case m.delivered <- &api.SlotMessages{Slot: leased.Slot.Number, Lease: leased.Lease, Read: r}:
 				return nil
 			case <-ctx.Done():
 				return ctx.Err()
@@ -218,7 +218,7 @@ func (m *member) deliver(ctx context.Context, claimed *api.SlotEvent) (stop func
 			return s.guard("JoinGroup", func() error { return s.delivery.ReadSlot(ctx, reading{s}, q, permits, pass) })
 		})
 		if e, ok := errors.AsType[*Error](s.toError(err)); ok && e.Reason == api.ReasonExpired {
-			err = m.reportBlocked(ctx, claimed, scanned+1, e)
+			err = m.reportBlocked(ctx, leased, scanned+1, e)
 		}
 		if err != nil && ctx.Err() == nil {
 			m.end(err)
@@ -231,13 +231,13 @@ func (m *member) deliver(ctx context.Context, claimed *api.SlotEvent) (stop func
 }
 
 // reportBlocked reports that a slot has reached a gap. The member's other slots continue.
-func (m *member) reportBlocked(ctx context.Context, claimed *api.SlotEvent, seq uint64, gap *Error) error {
+func (m *member) reportBlocked(ctx context.Context, leased *api.SlotEvent, seq uint64, gap *Error) error {
 	f := &api.Failure{Seq: seq, Gap: true, Reason: "messages have expired before the group has handled them"}
 	f.Topic = gap.Details["topic"]
 	_, err := m.caller.commit(ctx, &api.CommitRequest{
-		Group: claimed.Slot.Group, Slot: claimed.Slot.Number, Claim: claimed.Claim, Failure: f,
+		Group: leased.Slot.Group, Slot: leased.Slot.Number, Lease: leased.Lease, Failure: f,
 	})
-	if errors.Is(err, groups.ErrClaimLost) {
+	if errors.Is(err, groups.ErrLeaseLost) {
 		return nil
 	}
 	return err
@@ -251,7 +251,7 @@ func (s *Caller) passed(ctx context.Context, slot *api.Slot) (*api.Passed, error
 	if err := s.admitGroup(slot.Group); err != nil {
 		return nil, err
 	}
-	if err := s.groups.AwaitClaim(ctx, slot.Claim); err != nil {
+	if err := s.groups.AwaitLease(ctx, slot.Lease); err != nil {
 		return nil, err
 	}
 	g, err := s.groups.State().Group(slot.Group)

@@ -18,16 +18,16 @@ import (
 	"chorale/node/service/servicetest"
 )
 
-// claimed joins a group with one slot, and returns the claim and the first messages.
-func (r *rig) claimed(s *Caller, config *api.GroupConfig) (*api.SlotEvent, []*api.Delivery) {
-	var claim *api.SlotEvent
+// leased joins a group with one slot, and returns the lease and the first messages.
+func (r *rig) leased(s *Caller, config *api.GroupConfig) (*api.SlotEvent, []*api.Delivery) {
+	var lease *api.SlotEvent
 	for stream := open(r, JoinGroup, s, &api.JoinGroupRequest{Group: config, Deliver: true}); ; {
 		response := must.Get(stream.Recv())
-		if response.Event.GetKind() == api.SlotEvent_CLAIMED {
-			claim = response.Event
+		if response.Event.GetKind() == api.SlotEvent_LEASED {
+			lease = response.Event
 		}
 		if response.Delivered != nil {
-			return claim, response.Delivered.Read.Messages
+			return lease, response.Delivered.Read.Messages
 		}
 	}
 }
@@ -44,17 +44,17 @@ func TestNodeDeliversEachSlot(t *testing.T) {
 	}
 	config := &api.GroupConfig{Name: "g", Filters: []string{"a/**"}, Slots: 4, KeyLevels: 2}
 	stream := open(r, JoinGroup, r.root, &api.JoinGroupRequest{Group: config, Deliver: true})
-	claims := map[uint32]uint64{}
+	leases := map[uint32]uint64{}
 	for left := 60; left > 0; {
 		response := must.Get(stream.Recv())
 		if e := response.Event; e != nil {
-			claims[e.Slot.Number] = e.Claim
+			leases[e.Slot.Number] = e.Lease
 		}
 		for _, m := range response.Delivered.GetRead().GetMessages() {
 			d := response.Delivered
-			if d.Claim != claims[d.Slot] || len(want[d.Slot]) == 0 || m.Topic != want[d.Slot][0] {
-				t.Fatalf("slot %d with claim %d got %s; want claim %d and %q",
-					d.Slot, d.Claim, m.Topic, claims[d.Slot], want[d.Slot])
+			if d.Lease != leases[d.Slot] || len(want[d.Slot]) == 0 || m.Topic != want[d.Slot][0] {
+				t.Fatalf("slot %d with lease %d got %s; want lease %d and %q",
+					d.Slot, d.Lease, m.Topic, leases[d.Slot], want[d.Slot])
 			}
 			want[d.Slot] = want[d.Slot][1:]
 			left--
@@ -69,7 +69,7 @@ func TestRefusedCommitsStoreNothing(t *testing.T) {
 	worker := r.token(r.root, "worker", &api.Rights{Publish: []string{"a/**"}, Subscribe: []string{"in"}})
 	blind := r.token(r.root, "blind", &api.Rights{Publish: []string{"a/**"}})
 	r.Publish("", "in")
-	claim, inputs := r.claimed(worker, &api.GroupConfig{Name: "a/g", Filters: []string{"in"}})
+	lease, inputs := r.leased(worker, &api.GroupConfig{Name: "a/g", Filters: []string{"in"}})
 	position := func(edit func(*verify.Position)) func(*api.CommitRequest) {
 		p := must.Get(verify.ParsePosition(inputs[0].Position))
 		edit(&p)
@@ -77,7 +77,7 @@ func TestRefusedCommitsStoreNothing(t *testing.T) {
 	}
 	commit := func(s *Caller, edit func(*api.CommitRequest)) (*api.CommitResponse, error) {
 		q := &api.CommitRequest{
-			Group: "a/g", Claim: claim.Claim, Position: inputs[0].Position, AfterSeq: &claim.Seq,
+			Group: "a/g", Lease: lease.Lease, Position: inputs[0].Position, AfterSeq: &lease.Seq,
 			Messages: []*api.Message{{Topic: "a/out"}, {Topic: "a/out"}},
 		}
 		edit(q)
@@ -92,7 +92,7 @@ func TestRefusedCommitsStoreNothing(t *testing.T) {
 		"condition":       {func(q *api.CommitRequest) { q.Messages[1].ExpectedLastSeq = new(uint64(9)) }, Refused},
 		"large payload":   {func(q *api.CommitRequest) { q.Messages[1].Payload = make([]byte, 2<<20) }, Invalid},
 		"no after_seq":    {func(q *api.CommitRequest) { q.AfterSeq = nil }, Invalid},
-		"no claim":        {func(q *api.CommitRequest) { q.Claim = 0 }, Refused},
+		"no lease":        {func(q *api.CommitRequest) { q.Lease = 0 }, Refused},
 		"no such slot":    {func(q *api.CommitRequest) { q.Slot = 1 }, Invalid},
 		"no such group":   {func(q *api.CommitRequest) { q.Group = "a/h" }, NotFound},
 		"cut position":    {func(q *api.CommitRequest) { q.Position = q.Position[:30] }, Invalid},
@@ -117,19 +117,19 @@ func TestRefusedCommitsStoreNothing(t *testing.T) {
 	}
 }
 
-// TestThrottledMemberKeepsItsClaim matters because the next owner would have to wait for the same quota.
-func TestThrottledMemberKeepsItsClaim(t *testing.T) {
+// TestThrottledMemberKeepsItsLease matters because the next owner would have to wait for the same quota.
+func TestThrottledMemberKeepsItsLease(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	worker := r.token(r.root, "worker", &api.Rights{Publish: []string{"a/**"}, Subscribe: []string{"in"}})
 	r.Publish("", "in")
-	claim, inputs := r.claimed(worker, &api.GroupConfig{Name: "a/g", Filters: []string{"in"}})
+	lease, inputs := r.leased(worker, &api.GroupConfig{Name: "a/g", Filters: []string{"in"}})
 	must.Get(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "worker", MessagesPerSecond: 2}))
 	must.Get(Commit.Do(t.Context(), worker, &api.CommitRequest{
-		Group: "a/g", Claim: claim.Claim, Position: inputs[0].Position, AfterSeq: &claim.Seq,
+		Group: "a/g", Lease: lease.Lease, Position: inputs[0].Position, AfterSeq: &lease.Seq,
 		Messages: slices.Repeat([]*api.Message{{Topic: "a/out"}}, 1000),
 	}))
-	renewal := &api.CommitRequest{Group: "a/g", Claim: claim.Claim}
+	renewal := &api.CommitRequest{Group: "a/g", Lease: lease.Lease}
 	if _, err := Commit.Do(t.Context(), worker, renewal); err != nil {
 		t.Fatalf("a renewal after many outputs: %v", err)
 	}
@@ -139,13 +139,13 @@ func TestThrottledMemberKeepsItsClaim(t *testing.T) {
 	}
 }
 
-// TestRenewalsLetThrottledCommitPass renews the claim several times during each wait for the quota.
+// TestRenewalsLetThrottledCommitPass renews the lease several times during each wait for the quota.
 func TestRenewalsLetThrottledCommitPass(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, true)
 	worker := r.token(r.root, "worker", &api.Rights{Publish: []string{"a/**"}, Subscribe: []string{"in"}})
 	r.Publish("", "in", "in")
-	claim, inputs := r.claimed(worker, &api.GroupConfig{Name: "a/g", Filters: []string{"in"}})
+	lease, inputs := r.leased(worker, &api.GroupConfig{Name: "a/g", Filters: []string{"in"}})
 	must.Get(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "worker", MessagesPerSecond: 100}))
 	ctx, cancel := context.WithTimeout(t.Context(), servicetest.Timeout)
 	var renewing sync.WaitGroup
@@ -153,13 +153,13 @@ func TestRenewalsLetThrottledCommitPass(t *testing.T) {
 	defer cancel()
 	renewing.Go(func() {
 		wait.Until(ctx, 400*time.Millisecond, func() bool {
-			_, _ = Commit.Do(ctx, worker, &api.CommitRequest{Group: "a/g", Claim: claim.Claim})
+			_, _ = Commit.Do(ctx, worker, &api.CommitRequest{Group: "a/g", Lease: lease.Lease})
 			return false
 		})
 	})
-	for i, after := range []uint64{claim.Seq, inputs[0].Seq} {
+	for i, after := range []uint64{lease.Seq, inputs[0].Seq} {
 		q := &api.CommitRequest{
-			Group: "a/g", Claim: claim.Claim, Position: inputs[i].Position, AfterSeq: &after,
+			Group: "a/g", Lease: lease.Lease, Position: inputs[i].Position, AfterSeq: &after,
 			Messages: slices.Repeat([]*api.Message{{Topic: "a/out"}}, 200),
 		}
 		if err := wait.Retry(ctx, 10*time.Millisecond, func() error {

@@ -11,7 +11,7 @@ import (
 )
 
 func (s *Caller) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) (*api.CheckObjectsResponse, error) {
-	if q.DeleteOrphans || q.Claim || q.Unpin != "" {
+	if q.DeleteOrphans || q.TakeOver || q.Unpin != "" {
 		if err := s.token.CheckAdmin("**"); err != nil {
 			return nil, err
 		}
@@ -20,8 +20,8 @@ func (s *Caller) checkObjects(ctx context.Context, q *api.CheckObjectsRequest) (
 		return nil, err
 	}
 	repairer := s.replica.Repairer()
-	if q.Claim {
-		if err := repairer.Claim(ctx); err != nil {
+	if q.TakeOver {
+		if err := repairer.TakeOver(ctx); err != nil {
 			return nil, s.objectsError(err)
 		}
 	}

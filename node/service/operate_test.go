@@ -83,7 +83,7 @@ func TestOperatingRevealsNoPayload(t *testing.T) {
 	if err := Profile.Do(t.Context(), ops, nil); kindOf(err) != Denied {
 		t.Errorf("a profile: got %v", err)
 	}
-	for _, q := range []*api.CheckObjectsRequest{{Claim: true}, {Unpin: "backup-1"}} {
+	for _, q := range []*api.CheckObjectsRequest{{TakeOver: true}, {Unpin: "backup-1"}} {
 		if _, err := CheckObjects.Do(t.Context(), ops, q); kindOf(err) != Denied {
 			t.Errorf("%v: got %v", q, err)
 		}

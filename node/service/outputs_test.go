@@ -17,7 +17,7 @@ func TestErasureOvertakesACommit(t *testing.T) {
 	t.Parallel()
 	r, ctx := newRig(t, true), t.Context()
 	r.Publish("", "in/42")
-	claim, inputs := r.claimed(r.root, &api.GroupConfig{Name: "g", Filters: []string{"in/*"}})
+	lease, inputs := r.leased(r.root, &api.GroupConfig{Name: "g", Filters: []string{"in/*"}})
 	in := inputs[0]
 	outputs := must.Get(r.root.readOutputs(ctx, &api.CommitRequest{Messages: []*api.Message{
 		{Topic: "named/42", InputTopic: in.Topic, InputSeq: in.Seq}, {Topic: "unnamed/42"}, {Topic: "total"},
@@ -33,7 +33,7 @@ func TestErasureOvertakesACommit(t *testing.T) {
 	}
 	state := r.root.replica.State()
 	must.Get(r.root.groups.Commit(ctx, write, r.root.mayRead, groups.Commit{
-		Group: "g", Claim: claim.Claim, Position: new(must.Get(verify.ParsePosition(in.Position))), After: &claim.Seq,
+		Group: "g", Lease: lease.Lease, Position: new(must.Get(verify.ParsePosition(in.Position))), After: &lease.Seq,
 		Messages: outputs.Entries, Sift: outputs.Sift,
 	}))
 	for name, want := range map[string]bool{"named/42": false, "unnamed/42": false, "total": true} {
@@ -58,7 +58,7 @@ func TestInexactTombstoneDropsNothing(t *testing.T) {
 		for d == nil {
 			d = must.Get(stream.Recv()).Delivered
 		}
-		q := &api.CommitRequest{Group: "g", Claim: d.Claim, AfterSeq: new(uint64)}
+		q := &api.CommitRequest{Group: "g", Lease: d.Lease, AfterSeq: new(uint64)}
 		for _, in := range d.Read.Messages {
 			q.Position, q.Messages = in.Position, append(q.Messages, &api.Message{Topic: "out" + in.Topic[2:]})
 		}
@@ -85,10 +85,10 @@ func TestRightsToDeadLetters(t *testing.T) {
 	r, ctx := newRig(t, true), t.Context()
 	r.Publish("", "in/42")
 	worker := r.token(r.root, "worker", &api.Rights{Publish: []string{"w/**"}, Subscribe: []string{"in/*"}})
-	claim, inputs := r.claimed(worker, &api.GroupConfig{Name: "w/g", Filters: []string{"in/*"}})
+	lease, inputs := r.leased(worker, &api.GroupConfig{Name: "w/g", Filters: []string{"in/*"}})
 	giveUp := func(root, name string) error {
 		_, err := Commit.Do(ctx, worker, &api.CommitRequest{
-			Group: "w/g", Claim: claim.Claim, Position: inputs[0].Position, AfterSeq: &claim.Seq, DeadLetter: root,
+			Group: "w/g", Lease: lease.Lease, Position: inputs[0].Position, AfterSeq: &lease.Seq, DeadLetter: root,
 			Messages: []*api.Message{{Topic: name, InputSeq: inputs[0].Seq, Failure: "no"}},
 		})
 		return err

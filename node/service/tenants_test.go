@@ -165,8 +165,8 @@ func TestGroupMovesWithoutRoomForMessages(t *testing.T) {
 	worker := r.token(r.root, "worker", &api.Rights{Publish: []string{"a/**"}, Subscribe: []string{"in"}})
 	must.Get(SetQuota.Do(t.Context(), r.root, &api.Quota{Token: "worker", StoredBytes: 1}))
 	r.Publish("", "in")
-	claim, inputs := r.claimed(worker, &api.GroupConfig{Name: "a/g", Filters: []string{"in"}})
-	q := &api.CommitRequest{Group: "a/g", Claim: claim.Claim, Position: inputs[0].Position, AfterSeq: &claim.Seq}
+	lease, inputs := r.leased(worker, &api.GroupConfig{Name: "a/g", Filters: []string{"in"}})
+	q := &api.CommitRequest{Group: "a/g", Lease: lease.Lease, Position: inputs[0].Position, AfterSeq: &lease.Seq}
 	q.Messages = []*api.Message{{Topic: "a/out"}}
 	if _, err := Commit.Do(t.Context(), worker, q); kindOf(err) != Refused {
 		t.Errorf("with an output: got %v", err)
@@ -183,15 +183,15 @@ func TestRevokedMemberLosesItsSlots(t *testing.T) {
 	worker := r.token(r.root, "worker", &api.Rights{Publish: []string{"a/**"}, Subscribe: []string{"in"}})
 	r.Publish("", "in")
 	config := &api.GroupConfig{Name: "a/g", Filters: []string{"in"}}
-	claim, inputs := r.claimed(worker, config) // it reads no further responses
+	lease, inputs := r.leased(worker, config) // it reads no further responses
 	must.Get(RevokeToken.Do(t.Context(), r.root, &api.TokenName{Name: "worker"}))
 	_, err := Commit.Do(t.Context(), worker,
-		&api.CommitRequest{Group: "a/g", Claim: claim.Claim, Position: inputs[0].Position})
+		&api.CommitRequest{Group: "a/g", Lease: lease.Lease, Position: inputs[0].Position})
 	if kindOf(err) != Unauthenticated {
 		t.Errorf("its commit: got %v", err)
 	}
-	if next, again := r.claimed(r.root, config); next.Claim <= claim.Claim || again[0].Seq != inputs[0].Seq {
-		t.Errorf("the next member got claim %d after %d, and the message %v", next.Claim, claim.Claim, again[0])
+	if next, again := r.leased(r.root, config); next.Lease <= lease.Lease || again[0].Seq != inputs[0].Seq {
+		t.Errorf("the next member got lease %d after %d, and the message %v", next.Lease, lease.Lease, again[0])
 	}
 }
 

@@ -33,5 +33,5 @@ func (x *exchange) changeLetters(call *service.Unary[api.DeadLettersRequest, api
 
 func (f *feed) addRetry(r *api.Retry) {
 	fields := map[string]any{"letter": r.Letter, "input": r.Input.JSON()}
-	f.addObject("retry", ofClaim{Slot: r.Slot, Claim: r.Claim}.with(fields))
+	f.addObject("retry", ofLease{Slot: r.Slot, Lease: r.Lease}.with(fields))
 }

@@ -160,23 +160,23 @@ func toGroupStart(q *api.SubscribeRequest) *api.GroupStart {
 
 // slot parses the parameters that limit a subscription to one slot. It returns nil if there is none.
 func (x *exchange) slot() (*api.Slot, error) {
-	if !slices.ContainsFunc([]string{"slot", "slots", "key_levels", "group", "claim"}, x.query.Has) {
+	if !slices.ContainsFunc([]string{"slot", "slots", "key_levels", "group", "lease"}, x.query.Has) {
 		return nil, nil
 	}
 	if !x.query.Has("slot") || !x.query.Has("slots") {
-		return nil, invalid("the slot is incomplete: give both slot and slots, as in the event claimed")
+		return nil, invalid("the slot is incomplete: give both slot and slots, as in the event leased")
 	}
 	number, numberErr := x.number("slot", 0, math.MaxUint32)
 	count, countErr := x.number("slots", 1, math.MaxUint32)
 	levels, levelsErr := x.number("key_levels", 0, math.MaxUint32)
-	claim, claimErr := x.number("claim", 1, unlimited)
-	if x.query.Has("group") != x.query.Has("claim") {
-		return nil, invalid("the slot is incomplete: give both group and claim")
+	lease, leaseErr := x.number("lease", 1, unlimited)
+	if x.query.Has("group") != x.query.Has("lease") {
+		return nil, invalid("the slot is incomplete: give both group and lease")
 	}
 	s := &api.Slot{
-		Number: uint32(number), Count: uint32(count), KeyLevels: uint32(levels), Group: x.text("group"), Claim: claim,
+		Number: uint32(number), Count: uint32(count), KeyLevels: uint32(levels), Group: x.text("group"), Lease: lease,
 	}
-	return s, cmp.Or(numberErr, countErr, levelsErr, claimErr)
+	return s, cmp.Or(numberErr, countErr, levelsErr, leaseErr)
 }
 
 // failure parses the parameters with which a commit reports that its slot is blocked. It returns nil if there is none.
@@ -194,16 +194,16 @@ func (x *exchange) failure() (*api.Failure, error) {
 }
 
 func (x *exchange) commit() error {
-	if !x.query.Has("slot") || !x.query.Has("claim") {
-		return invalid("missing slot or claim: copy both from the event claimed")
+	if !x.query.Has("slot") || !x.query.Has("lease") {
+		return invalid("missing slot or lease: copy both from the event leased")
 	}
 	slot, slotErr := x.number("slot", 0, math.MaxUint32)
-	claim, claimErr := x.number("claim", 1, unlimited)
+	lease, leaseErr := x.number("lease", 1, unlimited)
 	after, afterErr := x.number("after", 0, unlimited)
 	release, releaseErr := x.flag("release")
 	failure, failureErr := x.failure()
 	letter, letterErr := x.number("letter", 1, unlimited)
-	if err := cmp.Or(slotErr, claimErr, afterErr, releaseErr, failureErr, letterErr); err != nil {
+	if err := cmp.Or(slotErr, leaseErr, afterErr, releaseErr, failureErr, letterErr); err != nil {
 		return err
 	}
 	messages, err := x.batch(service.Commit)
@@ -211,7 +211,7 @@ func (x *exchange) commit() error {
 		return err
 	}
 	q := &api.CommitRequest{
-		Group: x.name, Slot: uint32(slot), Claim: claim, Position: x.query.Get("position"), Messages: messages,
+		Group: x.name, Slot: uint32(slot), Lease: lease, Position: x.query.Get("position"), Messages: messages,
 		Release: release, Failure: failure, DeadLetter: x.query.Get("dead_letter"), Letter: letter,
 	}
 	if x.query.Has("after") {
@@ -264,36 +264,36 @@ func (x *exchange) joinRequest() (q *api.JoinGroupRequest, err error) {
 		return nil, invalid("timeout = %.40q: want a duration such as 30s", x.query.Get("timeout"))
 	}
 	q.Timeout = api.Duration(timeout)
-	q.Claims, err = parseClaims(x.query.Get("claims"))
+	q.Leases, err = parseLeases(x.query.Get("leases"))
 	return q, err
 }
 
-// parseClaims parses a list such as 0:17,3:21.
-func parseClaims(text string) (map[uint32]uint64, error) {
+// parseLeases parses a list such as 0:17,3:21.
+func parseLeases(text string) (map[uint32]uint64, error) {
 	if text == "" {
 		return nil, nil
 	}
-	claims := map[uint32]uint64{}
+	leases := map[uint32]uint64{}
 	for pair := range strings.SplitSeq(text, ",") {
 		left, right, _ := strings.Cut(pair, ":")
 		slot, slotErr := strconv.ParseUint(left, 10, 32)
-		claim, claimErr := strconv.ParseUint(right, 10, 63)
-		if _, repeated := claims[uint32(slot)]; slotErr != nil || claimErr != nil || repeated {
-			return nil, invalid("claims has %.40q: want SLOT:CLAIM once for each slot, such as 0:17,3:21", pair)
+		lease, leaseErr := strconv.ParseUint(right, 10, 63)
+		if _, repeated := leases[uint32(slot)]; slotErr != nil || leaseErr != nil || repeated {
+			return nil, invalid("leases has %.40q: want SLOT:LEASE once for each slot, such as 0:17,3:21", pair)
 		}
-		claims[uint32(slot)] = claim
+		leases[uint32(slot)] = lease
 	}
-	return claims, nil
+	return leases, nil
 }
 
-// ofClaim says which claim an event is about.
-type ofClaim struct {
+// ofLease says which lease an event is about.
+type ofLease struct {
 	Slot  uint32 `json:"slot"`
-	Claim uint64 `json:"claim"`
+	Lease uint64 `json:"lease"`
 }
 
-func (c ofClaim) with(fields map[string]any) map[string]any {
-	fields["slot"], fields["claim"] = c.Slot, c.Claim
+func (c ofLease) with(fields map[string]any) map[string]any {
+	fields["slot"], fields["lease"] = c.Slot, c.Lease
 	return fields
 }
 
@@ -304,7 +304,7 @@ func (f *feed) takeJoined(r *api.JoinGroupResponse) bool {
 		f.addObject("joined", api.Object(r.Joined))
 	case r.Event != nil:
 		e, fields := r.Event, map[string]any{}
-		if e.Kind == api.SlotEvent_CLAIMED {
+		if e.Kind == api.SlotEvent_LEASED {
 			fields = map[string]any{
 				"slots": e.Slot.GetCount(), "key_levels": e.Slot.GetKeyLevels(),
 				"filters": e.Filters, "position": e.Position, "seq": e.Seq,
@@ -313,11 +313,11 @@ func (f *feed) takeJoined(r *api.JoinGroupResponse) bool {
 		if e.OneByOne {
 			fields["one_by_one"] = true
 		}
-		f.addObject(strings.ToLower(e.Kind.String()), ofClaim{e.Slot.GetNumber(), e.Claim}.with(fields))
+		f.addObject(strings.ToLower(e.Kind.String()), ofLease{e.Slot.GetNumber(), e.Lease}.with(fields))
 	case r.Retry != nil:
 		f.addRetry(r.Retry)
 	case r.Delivered != nil:
-		f.addDelivered(ofClaim{r.Delivered.Slot, r.Delivered.Claim}, r.Delivered.Read)
+		f.addDelivered(ofLease{r.Delivered.Slot, r.Delivered.Lease}, r.Delivered.Read)
 	default:
 		f.addObject("alive", map[string]any{})
 	}
@@ -325,8 +325,8 @@ func (f *feed) takeJoined(r *api.JoinGroupResponse) bool {
 	return !f.broken
 }
 
-// addDelivered adds the gaps, deletions and messages of a claim, and how far the node has read.
-func (f *feed) addDelivered(c ofClaim, r *api.ReadResponse) {
+// addDelivered adds the gaps, deletions and messages of a lease, and how far the node has read.
+func (f *feed) addDelivered(c ofLease, r *api.ReadResponse) {
 	pending, seq := reports{gaps: r.Expired, deletions: r.Deletions}, uint64(0)
 	addEvents := func(until uint64) {
 		for event, fields, _ := pending.next(until); fields != nil; event, fields, _ = pending.next(until) {
@@ -338,14 +338,14 @@ func (f *feed) addDelivered(c ofClaim, r *api.ReadResponse) {
 		addEvents(seq)
 		f.add("message", struct {
 			messageEvent
-			ofClaim
+			ofLease
 		}{messageEvent{"message", m.JSON()}, c})
 	}
 	addEvents(math.MaxUint64)
 	if len(r.Messages) == 0 || r.ScannedSeq > seq {
 		f.add("progress", struct {
 			progress
-			ofClaim
+			ofLease
 		}{progress{Event: "progress", Seq: r.ScannedSeq, TipSeq: &r.TipSeq, Position: r.Position, Throttled: r.Throttled}, c})
 	}
 }

@@ -22,7 +22,7 @@ type joined struct {
 type memberEvent struct {
 	Event, Position, Payload, Topic, Code string
 	MemberID                              string `json:"member_id"`
-	Slot, Slots, Claim, Seq               uint64
+	Slot, Slots, Lease, Seq               uint64
 }
 
 func (s site) join(target string, headers ...string) joined {
@@ -54,7 +54,7 @@ func (j joined) next(name string) memberEvent {
 // commit returns the request that commits the position of an event.
 func (e memberEvent) commit(group string) string {
 	position := url.QueryEscape(e.Position)
-	return fmt.Sprintf("POST /v1/commit/%s?slot=%d&claim=%d&position=%s", group, e.Slot, e.Claim, position)
+	return fmt.Sprintf("POST /v1/commit/%s?slot=%d&lease=%d&position=%s", group, e.Slot, e.Lease, position)
 }
 
 func TestManageGroups(t *testing.T) {
@@ -91,10 +91,10 @@ func TestManageGroups(t *testing.T) {
 		"POST /v1/groups/c?filter=a&from=tip&after=1", `POST /v1/groups/c?filter=a {"slots":2}`,
 		"POST /v1/seek/a/g", "POST /v1/seek/a/g?position=x", "POST /v1/seek/a/g?from=tip&slots=2",
 		"POST /v1/join/a/g x", "POST /v1/join/a/g?timeout=5", "POST /v1/join/a/g?timeout=1h",
-		"POST /v1/join/a/g?claims=0:1", "POST /v1/join/a/g?deliver=false&claims=0:1,0:2",
+		"POST /v1/join/a/g?leases=0:1", "POST /v1/join/a/g?deliver=false&leases=0:1,0:2",
 		"POST /v1/join/a/g?deliver=false&allow_gaps=true", "POST /v1/join/a/g?member_id=-",
-		"POST /v1/commit/a/g?claim=1", `POST /v1/commit/a/g?slot=0&claim=1 {"topic":"out"}`,
-		"POST /v1/commit/a/g?slot=0&claim=1 {",
+		"POST /v1/commit/a/g?lease=1", `POST /v1/commit/a/g?slot=0&lease=1 {"topic":"out"}`,
+		"POST /v1/commit/a/g?slot=0&lease=1 {",
 		"GET /v1/messages?filter=a&slots=2", "GET /v1/messages?filter=a&slot=2&slots=2",
 	} {
 		s.want(request, `400..."code":"INVALID"`)
@@ -107,7 +107,7 @@ func TestMember(t *testing.T) {
 		s.want("POST /v1/messages/in x", "201")
 		member := s.join("a/g?filter=in&member=one&timeout=10m", accept)
 		member.next("joined")
-		member.next("claimed")
+		member.next("leased")
 		m := member.next("message")
 		s.want("GET /v1/groups/a/g", `200..."joined":"20..."name":"one"`)
 		s.want(m.commit("a/g")+`&after=0 {"topic":"out","expect":7}`, `412...CONDITION_FAILED..."index":0,"last_seq":0`)
@@ -122,9 +122,9 @@ func TestMember(t *testing.T) {
 		s.want(m.commit("a/g")+"&after=0", "409...POSITION_DIFFERS")
 		s.want("POST /v1/seek/a/g?from=tip", "200")
 		member.next("lost")
-		s.want(m.commit("a/g"), "409...CLAIM_LOST")
-		if again := member.next("claimed"); again.Claim <= m.Claim || again.Seq != m.Seq {
-			t.Errorf("after %+v, the new claim is %+v", m, again)
+		s.want(m.commit("a/g"), "409...LEASE_LOST")
+		if again := member.next("leased"); again.Lease <= m.Lease || again.Seq != m.Seq {
+			t.Errorf("after %+v, the new lease is %+v", m, again)
 		}
 		s.want("DELETE /v1/groups/a/g", "200")
 		if e := member.next("error"); e.Code != "NO_GROUP" {
@@ -133,7 +133,7 @@ func TestMember(t *testing.T) {
 	}
 }
 
-// TestMemberThatSubscribes joins with deliver=false, keeps its claim when it joins again, and releases a slot.
+// TestMemberThatSubscribes joins with deliver=false, keeps its lease when it joins again, and releases a slot.
 func TestMemberThatSubscribes(t *testing.T) {
 	s := newSite(t, newNode(t), false)
 	const topics = 20
@@ -142,28 +142,28 @@ func TestMemberThatSubscribes(t *testing.T) {
 	}
 	first := s.join("g?filter=in/**&slots=2&deliver=false&timeout=10m")
 	id := first.next("joined").MemberID
-	var claims [2]memberEvent
+	var leases [2]memberEvent
 	count := 0
-	for range claims {
-		c := first.next("claimed")
-		claims[c.Slot] = c
+	for range leases {
+		c := first.next("leased")
+		leases[c.Slot] = c
 		count += strings.Count(s.want(fmt.Sprintf("GET /v1/messages?filter=in/**&until=tip&slot=%d&slots=%d&position=%s",
 			c.Slot, c.Slots, url.QueryEscape(c.Position)), `200..."message"`), `"message"`)
 	}
 	if count != topics {
 		t.Errorf("the slots have %d messages, want %d", count, topics)
 	}
-	again := s.join(fmt.Sprintf("g?deliver=false&timeout=10m&member_id=%s&claims=0:%d,1:%d",
-		id, claims[0].Claim, claims[1].Claim))
+	again := s.join(fmt.Sprintf("g?deliver=false&timeout=10m&member_id=%s&leases=0:%d,1:%d",
+		id, leases[0].Lease, leases[1].Lease))
 	again.next("joined")
 	other := s.join("g?timeout=10m")
 	other.next("joined")
 	release := again.next("release")
-	s.want(claims[release.Slot].commit("g")+"&release=true", "200")
-	other.next("claimed")
+	s.want(leases[release.Slot].commit("g")+"&release=true", "200")
+	other.next("leased")
 	other.Body.Close() // a member leaves with its connection
 	again.next("lost")
-	again.next("claimed")
+	again.next("leased")
 }
 
 func TestGapOfMember(t *testing.T) {
@@ -175,20 +175,20 @@ func TestGapOfMember(t *testing.T) {
 		func() bool { return strings.Contains(s.want("GET /v1/messages/in/a", ""), "NO_MESSAGE") })
 	strict := s.join("h?filter=in/**&after=0&timeout=10m")
 	strict.next("joined")
-	strict.next("claimed")
+	strict.next("leased")
 	must.Eventually(t, "the slot is blocked",
 		func() bool { return strings.Contains(s.want("GET /v1/groups/h", ""), `"gap":true`) })
 	s.want("GET /v1/skip/h", `200..."gap_through":1..."topic":"in/a"`)
 	s.want("POST /v1/skip/h?seq=1&gap=true", `200..."duplicate":false`)
 	s.want("POST /v1/skip/h?seq=1&gap=true", `200..."duplicate":true`)
 	strict.next("lost")
-	strict.next("claimed")
+	strict.next("leased")
 
 	member := s.join("g?allow_gaps=true&timeout=10m")
 	member.next("joined")
-	claim := member.next("claimed").Claim
-	if e := member.next("expired"); e.Topic != "in/a" || e.Claim != claim {
-		t.Errorf("the gap of claim %d is %+v", claim, e)
+	lease := member.next("leased").Lease
+	if e := member.next("expired"); e.Topic != "in/a" || e.Lease != lease {
+		t.Errorf("the gap of lease %d is %+v", lease, e)
 	}
 	s.want(member.next("progress").commit("g"), `200..."seq":1}`)
 }

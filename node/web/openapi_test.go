@@ -220,7 +220,7 @@ func TestOpenAPIHasAllRoutes(t *testing.T) {
 // TestSubscriptionParameters checks that no option gets lost between HTTP and the request, including those that are
 // added later.
 func TestSubscriptionParameters(t *testing.T) {
-	parsedByHand := strings.Fields(`from after last position until extend diff slot slots key_levels group claim
+	parsedByHand := strings.Fields(`from after last position until extend diff slot slots key_levels group lease
 		limit wait compress lastEventId`)
 	setByHand := strings.Fields(`after_seq from_time from_tip from_latest from_last position until until_tip until_seq
 		since slot text`)

@@ -309,7 +309,7 @@ func TestCredentials(t *testing.T) {
 
 func TestBodyOfUnauthenticatedCallerIsNotRead(t *testing.T) {
 	h := &Handler{Service: gate(func(service.Credentials) error { return refusal(service.Unauthenticated, "no") })}
-	for _, path := range []string{"/v1/messages", "/v1/messages/a", "/v1/commit/g?slot=0&claim=1"} {
+	for _, path := range []string{"/v1/messages", "/v1/messages/a", "/v1/commit/g?slot=0&lease=1"} {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest("POST", path, iotest.ErrReader(errors.New("it was read"))))
 		if w.Code != http.StatusUnauthorized {
@@ -373,7 +373,7 @@ func FuzzRequest(f *testing.F) {
 		"POST /v1/messages/a?expect=0&header=k=v x", `POST /v1/messages {"topic":"a","headers":[{"key":"k","value":"v"}]}`,
 		"GET /v1/messages?filter=**&from=-1h&until=tip", "GET /v1/explain?filter=a", "GET /v1/topics?depth=1",
 		"GET /v1/messages/a", "POST /v1/groups/g?filter=a&slots=2", "GET /v1/groups?name=*", "POST /v1/seek/g?last=1",
-		"POST /v1/join/g?deliver=false&claims=0:1", "POST /v1/commit/g?slot=0&claim=1&release=true",
+		"POST /v1/join/g?deliver=false&leases=0:1", "POST /v1/commit/g?slot=0&lease=1&release=true",
 	}, malformed...) {
 		parts := append(strings.SplitN(request, " ", 3), "")
 		f.Add(parts[0], strings.TrimPrefix(parts[1], "/v1/"), sse+"\nChorale-Producer: p\nChorale-Number: 1", parts[2])

@@ -26,9 +26,9 @@ func NewDirectory(fsys disk.FS) *Directory {
 	return &Directory{fs: fsys, removing: disk.NewIOLock(), owners: make(map[string]*File)}
 }
 
-// Claim takes a path away from the File that owns it. That File then can't delete a new file with the same path. Call
-// Claim before you move a new file to the path.
-func (d *Directory) Claim(path string) {
+// Disown takes a path away from the File that owns it. That File then can't delete a new file with the same path. Call
+// Disown before you move a new file to the path.
+func (d *Directory) Disown(path string) {
 	d.removing.Lock()
 	defer d.removing.Unlock()
 	d.mu.Lock()

@@ -17,7 +17,7 @@ signal.signal(signal.SIGTERM, lambda *_: consumer.stop())
 
 
 def output(m):
-    headers = {"by": name, "slot": str(m.slot), "claim": str(m.claim)}
+    headers = {"by": name, "slot": str(m.slot), "lease": str(m.lease)}
     return chorale.Message("out", m.payload, headers=headers)
 
 

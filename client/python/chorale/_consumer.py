@@ -11,23 +11,23 @@ from contextlib import contextmanager, suppress
 from . import _errors as errors
 from . import _loop, _member
 from ._calls import Handler
-from ._claim import Claim
 from ._groups import Input
 from ._io import process
+from ._lease import Lease
 from ._outputs import Outputs
 
-_GRACE_SECONDS = 2.0  # how long a handler may continue after its claim has ended
+_GRACE_SECONDS = 2.0  # how long a handler may continue after its lease has ended
 
 
 class _Abandoned(BaseException):
-    """Interrupts a handler whose claim has ended, for example because its message was skipped."""
+    """Interrupts a handler whose lease has ended, for example because its message was skipped."""
 
 
 class _Turn:
-    """The request to handle some messages of a claim."""
+    """The request to handle some messages of a lease."""
 
-    def __init__(self, claim: Claim) -> None:
-        self.claim = claim
+    def __init__(self, lease: Lease) -> None:
+        self.lease = lease
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.handling = False  # the program's code is running
         self._lock = threading.Lock()
@@ -40,21 +40,21 @@ class _Turn:
         if not self.take():
             return
         with suppress(_Abandoned):
-            for call in self.claim.calls(handler):
+            for call in self.lease.calls(handler):
                 try:
                     self.handling = True
                     outputs = call.encode(call.function(call.argument))
                 except Exception as e:
                     self.handling = False
-                    self.claim.failed(call, e)
+                    self.lease.failed(call, e)
                 else:
                     self.handling = False
-                    self.claim.succeeded(call, outputs)
+                    self.lease.succeeded(call, outputs)
         _loop.call_soon(self.done.get_loop(), lambda: _loop.wake(self.done))
 
 
 class _Background(threading.Thread):
-    """Runs a member. So it renews claims, commits and releases slots while the handler is busy."""
+    """Runs a member. So it renews leases, commits and releases slots while the handler is busy."""
 
     def __init__(self, member: _member.Member) -> None:
         super().__init__(name="chorale consumer", daemon=True)
@@ -71,14 +71,14 @@ class _Background(threading.Thread):
             self.error = e
         self.turns.put(None)
 
-    async def _request(self, claim: Claim) -> None:
-        self.turns.put(turn := _Turn(claim))
+    async def _request(self, lease: Lease) -> None:
+        self.turns.put(turn := _Turn(lease))
         try:
-            await asyncio.wait([turn.done, claim.ended], return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait([turn.done, lease.ended], return_when=asyncio.FIRST_COMPLETED)
             if not turn.take():
                 await turn.done
         finally:
-            if claim.lost:
+            if lease.lost:
                 asyncio.get_running_loop().call_later(_GRACE_SECONDS, self._abandon, turn)
 
     def _abandon(self, turn: _Turn) -> None:

@@ -19,13 +19,13 @@ Query = dict[str, Any]  # a value of None is left out
 class Input(Delivery):
     """A message that a consumer passes to its handler.
 
-    `claim` is higher than all earlier claims of the slot, so other systems can use it as a fencing
-    token. `attempt` counts from 1, and starts again with each claim. `letter` is 0, or the ID of
+    `lease` is higher than all earlier leases of the slot, so other systems can use it as a fencing
+    token. `attempt` counts from 1, and starts again with each lease. `letter` is 0, or the ID of
     the dead letter that is being retried. Such a message comes after later ones of its topic.
     """
 
     slot: int
-    claim: int
+    lease: int
     attempt: int
     letter: int = 0
 
@@ -105,12 +105,12 @@ class SeekPreview:
 class GroupSlot:
     """A part of a group's topics. Its messages up to `position` were handled.
 
-    `owner` is the ID of the member that has the claim, or empty. `moved` is when the position last
+    `owner` is the ID of the member that has the lease, or empty. `moved` is when the position last
     changed.
     """
 
     owner: str
-    claim: int
+    lease: int
     position: Position
     moved: datetime
     lag: Lag | None
@@ -246,7 +246,7 @@ def _group(g: dict[str, Any]) -> Group:
 def _slot(s: dict[str, Any]) -> GroupSlot:
     moved = datetime.fromisoformat(s["moved"])
     position = Position.parse(s["position"])
-    return GroupSlot(s["owner"], s["claim"], position, moved, _lag(s), _failure(s))
+    return GroupSlot(s["owner"], s["lease"], position, moved, _lag(s), _failure(s))
 
 
 def _failure(slot: dict[str, Any]) -> Failure | None:

@@ -9,11 +9,11 @@ from typing import Any, TypedDict
 
 from . import _errors as errors
 from . import _groups, _loop, _outputs
-from ._claim import DEFAULT_ATTEMPTS, Claim, OnFailure, Settings, TakeTurn
 from ._cluster import Cluster, Request, chance, escape
 from ._groups import Query
 from ._http import Response
 from ._io import Broken, Scope, Steps
+from ._lease import DEFAULT_ATTEMPTS, Lease, OnFailure, Settings, TakeTurn
 from ._settings import Node
 from ._subscribe import OnDeleted, OnExpired, parse_event
 from ._types import Start
@@ -107,7 +107,7 @@ def _check(options: ConsumerOptions) -> None:
 
 
 class Member:
-    """One call of `run`. It follows the node's events, and has a Claim for each of its slots.
+    """One call of `run`. It follows the node's events, and has a Lease for each of its slots.
 
     It subscribes to each slot separately. If the messages came with the events, a request to
     release a slot would wait behind the backlog.
@@ -116,8 +116,8 @@ class Member:
     def __init__(self, settings: Settings, config: Query, query: Query, running: "set[Member]") -> None:
         self._settings, self._config, self._query, self._running = settings, config, query, running
         self._cluster_id, self._scope = "", Scope()
-        self._claims: dict[int, Claim] = {}  # the newest of each slot
-        self._tasks: set[asyncio.Task[None]] = set()  # of all claims
+        self._leases: dict[int, Lease] = {}  # the newest of each slot
+        self._tasks: set[asyncio.Task[None]] = set()  # of all leases
         self._loop: asyncio.AbstractEventLoop | None = None
         self._ending = asyncio.Event()
         self.interrupted = False  # leave without waiting for the handlers
@@ -139,8 +139,8 @@ class Member:
 
     def _abort(self) -> None:
         self._ending.set()
-        for claim in self._claims.values():
-            claim.abort()
+        for lease in self._leases.values():
+            lease.abort()
 
     def _check_result(self, task: "asyncio.Task[None]") -> None:
         self._tasks.discard(task)
@@ -156,9 +156,9 @@ class Member:
         try:
             self._check_flags()
             await self._ending.wait()
-            for claim in self._claims.values():
-                claim.end()
-            if workers := [claim.worker for claim in self._claims.values()]:
+            for lease in self._leases.values():
+                lease.end()
+            if workers := [lease.worker for lease in self._leases.values()]:
                 await asyncio.wait(workers)
         finally:
             await self._leave(staying)
@@ -183,11 +183,11 @@ class Member:
         await asyncio.wait(tasks)
 
     def _join(self) -> Steps[tuple[Node, Response]]:
-        live = [f"{c.slot}:{c.token}" for c in self._claims.values() if not c.task.done()]
-        query = self._config | self._query | {"claims": ",".join(live) or None}
+        live = [f"{c.slot}:{c.token}" for c in self._leases.values() if not c.task.done()]
+        query = self._config | self._query | {"leases": ",".join(live) or None}
         target = _groups.target("join/" + escape(self._settings.group), query)
         request = Request(target, b"", stream=self._scope)
-        if self._cluster_id:  # each round lists the claims anew
+        if self._cluster_id:  # each round lists the leases anew
             return self._settings.cluster.call(request, 0)
         return self._settings.cluster.call(request)
 
@@ -212,7 +212,7 @@ class Member:
             node, response = await self._settings.persist(self._join)
 
     def _follow(self, e: dict[str, Any], turn: TakeTurn) -> None:
-        kind, claim = e["event"], self._claims.get(e.get("slot", -1))
+        kind, lease = e["event"], self._leases.get(e.get("slot", -1))
         if kind == "error":
             raise Broken(e["message"])  # fail over; a final error recurs on the next node
         elif kind == "joined":
@@ -223,20 +223,20 @@ class Member:
                     "Otherwise, check that all addresses belong to one cluster"
                 )
             self._cluster_id = e["cluster_id"]
-        elif kind == "claimed":
-            if claim:
-                claim.abort(lost=True)
+        elif kind == "leased":
+            if lease:
+                lease.abort(lost=True)
             if not self._ending.is_set():
-                self._claims[e["slot"]] = claim = Claim(self._settings, e, turn, claim)
-                self._tasks.add(claim.task)
-                claim.task.add_done_callback(self._check_result)
-        elif not claim or claim.token != e["claim"]:
+                self._leases[e["slot"]] = lease = Lease(self._settings, e, turn, lease)
+                self._tasks.add(lease.task)
+                lease.task.add_done_callback(self._check_result)
+        elif not lease or lease.token != e["lease"]:
             return
         elif kind == "release":
-            claim.end(release=True)
+            lease.end(release=True)
         elif kind == "renew":
-            claim.renew.set()
+            lease.renew.set()
         elif kind == "retry":
-            claim.offer(e)
+            lease.offer(e)
         elif kind == "lost":
-            claim.abort(lost=True)
+            lease.abort(lost=True)

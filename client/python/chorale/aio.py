@@ -16,12 +16,12 @@ from typing import Any, Self, TypeVar, Unpack
 from . import _errors as errors
 from . import _deletion, _entities, _groups, _letters, _loop, _member, _publish, _subscribe
 from ._calls import Handler
-from ._claim import Claim
 from ._cluster import Cluster
 from ._deletion import DeleteResult, DeletionPreview, ErasureBatch
 from ._entities import Entity
 from ._groups import Group, Input
 from ._io import Step, Steps
+from ._lease import Lease
 from ._letters import DeadLetter
 from ._member import ConsumerOptions
 from ._outputs import Outputs
@@ -187,18 +187,18 @@ class Consumer(_member.Consumer):
         await self._run(Handler(handler, max_batch or 0))
 
     async def _run(self, handler: Handler) -> None:
-        async def turn(claim: Claim) -> None:
-            for call in claim.calls(handler):
+        async def turn(lease: Lease) -> None:
+            for call in lease.calls(handler):
                 try:
                     result = call.function(call.argument)
                     is_async = inspect.isawaitable(result)
                     outputs = call.encode(await result if is_async else None)
                 except Exception as e:
-                    claim.failed(call, e)
+                    lease.failed(call, e)
                 else:
                     if not is_async and call.function is handler.function:
                         raise errors.InvalidError("the handler must be async, and must not yield")
-                    claim.succeeded(call, outputs)
+                    lease.succeeded(call, outputs)
                 await asyncio.sleep(0)  # a handler that never waits would hold up the commits
 
         await self._member().run(turn)

@@ -141,7 +141,7 @@ class Scenarios:
         self.publish("next")
         until(lambda: self.outputs() == ["flaky", "end", "bad", "next"])
 
-    def test_a_claim_has_room(self):
+    def test_a_claimed_publisher_has_room(self):
         """A handler can pass on the headers of any message, including those about its publisher."""
         headers = [("k", b"x" * ((64 << 10) - 5)), ("claimed-publisher", b"root")]
         self.publish("end", headers=headers)
@@ -218,7 +218,7 @@ class Scenarios:
         until(lambda: self.outputs() == ["old", "new deep", "back"])
         self.assertFalse(old.done())
 
-    def test_slow_handler_keeps_its_claim(self):
+    def test_slow_handler_keeps_its_lease(self):
         """Otherwise the standby would get the slot, and the message."""
 
         def handle(m):
@@ -234,7 +234,7 @@ class Scenarios:
             self.drain(b"slow", handle, timeout=timeout)
             if self.outputs() == ["slow"]:
                 return
-        self.fail("the claim was lost")
+        self.fail("the lease was lost")
 
     def test_release_while_another_slot_is_busy(self):
         """The timeout is so long that a slot can move only if its owner releases it."""
@@ -479,7 +479,7 @@ class AsyncioTest(Scenarios, unittest.TestCase):
         async def handle(m):
             if m.payload == b"hang":
                 try:
-                    await hanging.put(m.claim)
+                    await hanging.put(m.lease)
                     await asyncio.Event().wait()
                 except asyncio.CancelledError:
                     raise OSError("a library hides the cancellation") from None
@@ -488,9 +488,9 @@ class AsyncioTest(Scenarios, unittest.TestCase):
         async def main():
             consumer = self.consumer(attempts=1, dead_letter=self.out)
             task = asyncio.create_task(consumer.run(handle))
-            claim = await hanging.get()
+            lease = await hanging.get()
             await self.own.seek_group(self.name, chorale.after_seq(hang))
-            self.assertGreater(await hanging.get(), claim)
+            self.assertGreater(await hanging.get(), lease)
             task.cancel()
             with self.assertRaises(asyncio.CancelledError):
                 await task

@@ -62,7 +62,7 @@ func (c *chorale) Join(ctx context.Context, j job) (_ memberSet, err error) {
 	return t, nil
 }
 
-// balanced returns an error until each member has claimed its slots.
+// balanced returns an error until each member has leased its slots.
 func (t *choraleMembers) balanced(ctx context.Context) error {
 	g, err := t.clients[0].Group(ctx, t.name, client.DescribeOptions{})
 	if err != nil {
@@ -72,7 +72,7 @@ func (t *choraleMembers) balanced(ctx context.Context) error {
 		return slices.ContainsFunc(m.Slots, func(slot int) bool { return g.Slots[slot].Owner != m.ID })
 	}
 	if len(g.Members) < t.members || slices.ContainsFunc(g.Members, waits) {
-		return errors.New("the members haven't claimed their slots")
+		return errors.New("the members haven't leased their slots")
 	}
 	return nil
 }

@@ -23,9 +23,9 @@ type slot struct {
 
 	mu      sync.Mutex
 	check   *laps.Check
-	claim   uint64
+	lease   uint64
 	last    uint64 // the highest seq so far
-	repeats uint64 // the highest seq of the earlier claims; a new owner may repeat what they haven't committed
+	repeats uint64 // the highest seq of the earlier leases; a new owner may repeat what they haven't committed
 }
 
 // handle checks a batch. It skips the live messages, which come after end.
@@ -35,8 +35,8 @@ func (s *slot) handle(batch []client.Input, end uint64, count *tally) error {
 	defer count.addSince(s.check, s.check.Messages, s.check.Bytes)
 	for i := range batch {
 		in := &batch[i]
-		if in.Claim != s.claim {
-			s.claim, s.repeats = in.Claim, s.last
+		if in.Lease != s.lease {
+			s.lease, s.repeats = in.Lease, s.last
 		}
 		if in.Seq <= s.repeats || in.Seq > end {
 			continue

@@ -104,16 +104,16 @@ func joinGroups(b *testing.B, c *procs.Cluster) (stop func()) {
 	}
 	ctx, cancel := context.WithCancel(b.Context())
 	var members sync.WaitGroup
-	var claims atomic.Int64
+	var leases atomic.Int64
 	eachGroup(func(i int) error {
 		subscribed := make(chan struct{})
 		report := sync.OnceFunc(func() { close(subscribed) })
 		members.Go(func() {
 			defer report()
 			o := client.GroupOptions{Name: groupName(i)}
-			if err := conns[i%len(conns)].JoinGroup(ctx, o, func(ctx context.Context, claim *client.Claim) error {
-				claims.Add(1)
-				s, err := claim.Subscribe(ctx, client.SubscribeOptions{})
+			if err := conns[i%len(conns)].JoinGroup(ctx, o, func(ctx context.Context, lease *client.Lease) error {
+				leases.Add(1)
+				s, err := lease.Subscribe(ctx, client.SubscribeOptions{})
 				if err != nil {
 					return err
 				}
@@ -130,8 +130,8 @@ func joinGroups(b *testing.B, c *procs.Cluster) (stop func()) {
 	})
 	<-time.After(*groupSpan / 4)
 	return func() {
-		if n := claims.Load(); n != int64(*groupCount) {
-			b.Errorf("%d members have made %d claims", *groupCount, n)
+		if n := leases.Load(); n != int64(*groupCount) {
+			b.Errorf("%d members have taken %d leases", *groupCount, n)
 		}
 		cancel()
 		members.Wait()

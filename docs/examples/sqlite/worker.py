@@ -16,7 +16,7 @@ db = sqlite3.connect(sys.argv[1], timeout=60, isolation_level=None)
 db.executescript(
     """
     CREATE TABLE IF NOT EXISTS balances (account TEXT PRIMARY KEY, cents INTEGER);
-    CREATE TABLE IF NOT EXISTS handled (topic TEXT PRIMARY KEY, claim INTEGER, seq INTEGER);
+    CREATE TABLE IF NOT EXISTS handled (topic TEXT PRIMARY KEY, lease INTEGER, seq INTEGER);
 """
 )
 
@@ -26,9 +26,9 @@ def handle(m: chorale.Input) -> chorale.Message | None:
         return chorale.Message("bank/rejected", m.payload, headers={"topic": m.topic})
     with db:  # commits the transaction, or rolls it back
         db.execute("BEGIN IMMEDIATE")
-        row = db.execute("SELECT claim, seq FROM handled WHERE topic = ?", [m.topic]).fetchone()
-        claim, seq = row or (0, 0)
-        if m.claim < claim:
+        row = db.execute("SELECT lease, seq FROM handled WHERE topic = ?", [m.topic]).fetchone()
+        lease, seq = row or (0, 0)
+        if m.lease < lease:
             raise RuntimeError(f"another worker has taken over {m.topic}")
         if m.seq > seq:  # otherwise a worker has stored it, and has died before its commit
             db.execute(
@@ -36,7 +36,7 @@ def handle(m: chorale.Input) -> chorale.Message | None:
                 "ON CONFLICT (account) DO UPDATE SET cents = cents + excluded.cents",
                 [m.topic.removeprefix("bank/payments/"), int(m.payload)],
             )
-        db.execute("REPLACE INTO handled VALUES (?, ?, ?)", [m.topic, m.claim, max(m.seq, seq)])
+        db.execute("REPLACE INTO handled VALUES (?, ?, ?)", [m.topic, m.lease, max(m.seq, seq)])
     return None
 
 

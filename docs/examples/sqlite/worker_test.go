@@ -154,8 +154,8 @@ func TestWorker(t *testing.T) {
 		must.OK(t, w.Wait())
 	}
 
-	// A worker must not write if the database has seen a newer claim.
-	b.query("UPDATE handled SET claim = claim + 1000000")
+	// A worker must not write if the database has seen a newer lease.
+	b.query("UPDATE handled SET lease = lease + 1000000")
 	b.publisher.Publish(b.ctx, client.Message{Topic: "bank/payments/account0", Payload: []byte("1")})
 	w := b.worker()
 	stderr, err := w.StderrPipe()
@@ -163,7 +163,7 @@ func TestWorker(t *testing.T) {
 	must.OK(t, w.Start())
 	for lines := bufio.NewScanner(stderr); !strings.HasPrefix(lines.Text(), "RuntimeError: another worker"); {
 		if !lines.Scan() {
-			t.Fatal("the worker didn't notice the newer claim")
+			t.Fatal("the worker didn't notice the newer lease")
 		}
 	}
 	b.checkBalances()

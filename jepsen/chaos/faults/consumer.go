@@ -65,7 +65,7 @@ func init() {
 	registerForConsumers(Fault{
 		Name:    "consumer-pause",
 		Summary: "freeze a member of a consumer group with SIGSTOP",
-		Details: "If the fault outlasts its claims, other members take over. " +
+		Details: "If the fault outlasts its leases, other members take over. " +
 			"When it resumes, it still believes that it owns its slots, but it must commit nothing.",
 		Needs:   testbed.Consumers,
 		Longest: 15 * time.Second,

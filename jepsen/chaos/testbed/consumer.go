@@ -21,7 +21,7 @@ import (
 	"chorale/jepsen/history"
 )
 
-// ConsumerNames lists the consumers of a cluster. The first has the default timeout for its claims. The others have
+// ConsumerNames lists the consumers of a cluster. The first has the default timeout for its leases. The others have
 // ShortTimeout, so that short faults outlast it. The last one uses JoinGroup instead of Consume.
 var ConsumerNames = []string{"c1", "c2", "c3"}
 

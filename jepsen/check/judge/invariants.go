@@ -17,7 +17,7 @@ const searchLimit = time.Minute
 var ownOnly = []string{"retention", "backups", "crashes"}
 
 // ofConsumers lists the invariants that aren't checked if the run has no consumers, as on an attached cluster.
-var ofConsumers = []string{"outputs", "claims"}
+var ofConsumers = []string{"outputs", "leases"}
 
 // Invariants lists what Judge checks.
 var Invariants = []Invariant{
@@ -57,7 +57,7 @@ var Invariants = []Invariant{
 		"outputs", "Consumers publish one output per input, in order per key.", "outputs", []string{"wrong-output"},
 		outputs,
 	},
-	{"claims", "No commit follows a newer claim of its slot.", "claims", []string{"stale-commit"}, claims},
+	{"leases", "No commit follows a newer lease of its slot.", "leases", []string{"stale-commit"}, leases},
 	{"backups", "Backups stay intact, and the last one restores the stream.", "verifications", nil, backups},
 	{"replicas", "All nodes deliver the same bytes.", "nodes", nil, replicas},
 	{"files", "All nodes build the same data files, and have them in the end.", "files", nil, files},
@@ -137,7 +137,7 @@ func outputs(t *trial, v *Verdict) {
 	}
 }
 
-func claims(t *trial, v *Verdict) { v.Checked = len(t.History.Claims) }
+func leases(t *trial, v *Verdict) { v.Checked = len(t.History.Leases) }
 
 func backups(t *trial, v *Verdict) {
 	v.Checked = len(t.Backups)

@@ -182,7 +182,7 @@ var anomalies = []struct {
 		consume(e, h)
 		h.Work.Inputs = []string{"a", "b"}
 	}},
-	{"a commit follows a newer claim", "claims", "", func(e *Evidence, h *H) { consume(e, h); h.Claims[0].Number++ }},
+	{"a commit follows a newer lease", "leases", "", func(e *Evidence, h *H) { consume(e, h); h.Leases[0].Number++ }},
 	{"the consumers are behind", "", "outputs", func(e *Evidence, h *H) { consume(e, h); h.Work.Done = 0 }},
 
 	{"a fault sees a breach", "reads", "", func(e *Evidence, _ *H) { e.Breaches = []Breach{{Invariant: "reads"}} }},
@@ -235,10 +235,10 @@ func consume(e *Evidence, h *H) {
 	h.Work = &history.Work{
 		Inputs: []string{"a"}, Slots: 1, KeyLevels: 2, Done: 5,
 	}
-	c := history.Copy{Input: 1, Checksum: e.Restored.Messages[0].Checksum(), Claim: 1, Member: "c1"}
+	c := history.Copy{Input: 1, Checksum: e.Restored.Messages[0].Checksum(), Lease: 1, Member: "c1"}
 	copied := history.Message{Seq: 6, Topic: history.CopyPrefix + "0", Body: append([]byte{0}, c.Payload()...)}
 	extend(e, h, copied)
-	h.Claims = []history.Claim{{Member: "c1", Number: 1}}
+	h.Leases = []history.Lease{{Member: "c1", Number: 1}}
 }
 
 // keepLast replaces the policy.

@@ -85,7 +85,7 @@ func (r *rig) heavy(call string) (requests []proto.Message) {
 func (r *rig) commit(messages ...*api.Message) *api.CommitRequest {
 	slot := do(r, service.GetGroup, &api.GetGroupRequest{Name: "a/owned"}).Slots[0]
 	return &api.CommitRequest{
-		Group: "a/owned", Claim: slot.Claim, AfterSeq: &slot.Seq, Messages: messages, DeadLetter: "dead",
+		Group: "a/owned", Lease: slot.Lease, AfterSeq: &slot.Seq, Messages: messages, DeadLetter: "dead",
 		Position: must.Get(verify.ParsePosition(slot.Position)).At(r.State().End()).String(),
 	}
 }

@@ -162,8 +162,8 @@ func (s *Store) noteDiverged(end position) (bool, error) {
 
 var ownerKey = []byte("chorale-owner")
 
-// Claim ties the log and the votes to a data directory. It returns an error if they come from another one.
-func (s *Store) Claim(incarnation uint64) error {
+// Bind ties the log and the votes to a data directory. It returns an error if they come from another one.
+func (s *Store) Bind(incarnation uint64) error {
 	switch owner, err := s.GetUint64(ownerKey); {
 	case err != nil && notFound(err):
 		return s.SetUint64(ownerKey, incarnation)

@@ -141,7 +141,7 @@ func (r *Survivor) openLog() (err error) {
 	}
 	r.log = r.store
 	r.Term, _ = r.store.GetUint64([]byte("CurrentTerm")) // an error means that no term is stored
-	return errors.Join(r.load(), r.store.Claim(uint64(r.dir.Identity().Incarnation)))
+	return errors.Join(r.load(), r.store.Bind(uint64(r.dir.Identity().Incarnation)))
 }
 
 func (r *Survivor) Close() error {

@@ -131,7 +131,7 @@ func (p *Purger) purge(ctx context.Context, b raftfsm.ErasureBatch) {
 	}
 }
 
-// purgeObjects returns true when the object store is clean. It may wait for a pin or a claim for days. So it returns
+// purgeObjects returns true when the object store is clean. It may wait for a pin or a takeover for days. So it returns
 // false when a newer batch is rewritten, which must leave this node's disk meanwhile.
 func (p *Purger) purgeObjects(ctx context.Context, b raftfsm.ErasureBatch) bool {
 	for begun := time.Now(); ctx.Err() == nil; {

@@ -25,7 +25,7 @@ const (
 var (
 	// ErrFenced means that the object store doesn't list this node as an owner of the cluster's objects.
 	ErrFenced = errors.New("the object store is fenced, because this cluster may be a copy of another one. " +
-		"If it is the only one, for example after all its machines have rebooted, run chorale objects --claim. " +
+		"If it is the only one, for example after all its machines have rebooted, run chorale objects --take-over. " +
 		"Never do that in a copy whose original is still needed")
 	// ErrNoPin is the error of Unpin for an unknown name.
 	ErrNoPin = errors.New("there is no such pin: chorale objects lists the pins")
@@ -73,9 +73,9 @@ func (rp *Repairer) hasOwned() bool {
 	return rp.o.History.Manifest().Bucket.Owner == rp.o.Objects.Cluster()
 }
 
-// Claim makes this node the owner of the cluster's objects, and so fences all other copies of the cluster. The leader
-// then adds the other members.
-func (rp *Repairer) Claim(ctx context.Context) error {
+// TakeOver makes this node the owner of the cluster's objects, and so fences all other copies of the cluster. The
+// leader then adds the other members.
+func (rp *Repairer) TakeOver(ctx context.Context) error {
 	if err := rp.CheckOwner(ctx); !errors.Is(err, ErrFenced) {
 		return err
 	}

@@ -112,7 +112,7 @@ func (c *cluster) startGroups(t testing.TB) {
 	})
 }
 
-// settled reports whether a group has at least three members, and each has claimed its slots.
+// settled reports whether a group has at least three members, and each has leased its slots.
 func (c *cluster) settled(ctx context.Context, name string) bool {
 	g, err := c.client.Group(ctx, name, client.DescribeOptions{})
 	for _, m := range g.Members {

@@ -141,7 +141,7 @@ func (v visit) deletion(t *testing.T) {
 	v.click("Close")
 	v.see("tbody", "Erasure 1 Done") // the first batch doesn't wait
 	group := client.GroupOptions{Name: top, Filters: []string{"gone/**"}, Deletions: true}
-	err := v.client.JoinGroup(t.Context(), group, func(context.Context, *client.Claim) error { return nil })
+	err := v.client.JoinGroup(t.Context(), group, func(context.Context, *client.Lease) error { return nil })
 	must.OK(t, err)
 	v.fill("Filter", top+"/**")
 	v.ask("Preview", "This erases only what was deleted earlier")

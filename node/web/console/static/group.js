@@ -134,7 +134,7 @@ function stuckAdvice(group) {
                      : ". ",
     worst.member
       ? `The member ${nameOf(worst.member)} hangs, or keeps failing at a message. Check its log, or restart it. `
-      : "No member has claimed it. Check the members' logs. ",
+      : "No member has leased it. Check the members' logs. ",
     stuck.length > 1 ? "One message can block all slots of a member. The table of slots has the next message of each."
                      : worst.lag.oldest_seq > 0 && h("a", {href: nextMessage(group, worst)}, "See the next message"),
   ];

@@ -22,7 +22,7 @@ from ._types import Delivery, decode_delivery, resume
 
 T = TypeVar("T")
 OnFailure: TypeAlias = Callable[[Input, Exception], object]
-TakeTurn: TypeAlias = Callable[["Claim"], Awaitable[None]]
+TakeTurn: TypeAlias = Callable[["Lease"], Awaitable[None]]
 
 _TURN_SECONDS = 0.1  # after this long, the handler of a blocking consumer gets another slot
 _LINGER_SECONDS = 0.02  # a position without outputs waits this long for later ones
@@ -100,8 +100,8 @@ def _failure(m: Input, reason: str) -> Query:
     return {"failed": m.seq, "topic": m.topic or None, "reason": reason[:300]}
 
 
-class Claim:
-    """One task reads messages and has them handled. Others commit, and renew the claim.
+class Lease:
+    """One task reads messages and has them handled. Others commit, and renew the lease.
 
     `calls`, `succeeded` and `failed` belong to the handler, and may run in another thread. They
     pass their results on through `_uncommitted` and `_failure`. Everything else runs in the event
@@ -111,18 +111,18 @@ class Claim:
     _handled: Event  # all events up to this one were handled
     _reading: Steps[None]  # appends further events
 
-    def __init__(self, settings: Settings, claimed: dict[str, Any], turn: TakeTurn, former: "Claim | None") -> None:
-        """Start the work, once that on the slot's former claim has ended."""
-        self.slot: int = claimed["slot"]
-        self.token: int = claimed["claim"]
+    def __init__(self, settings: Settings, leased: dict[str, Any], turn: TakeTurn, former: "Lease | None") -> None:
+        """Start the work, once that on the slot's former lease has ended."""
+        self.slot: int = leased["slot"]
+        self.token: int = leased["lease"]
         self._settings, self._process = settings, process()
         self._loop = asyncio.get_running_loop()
         self.ended: asyncio.Future[None] = self._loop.create_future()  # handle no more messages
         self._aborted = self._releasing = self._at_gap = False
-        self.lost = False  # the cluster has ended the claim
+        self.lost = False  # the cluster has ended the lease
         self._attempt, self._pause = 1, 0.0
         self._narrowed = 0, 0  # up to this seq, a batch has at most this many messages
-        self._one_by_one: bool = claimed.get("one_by_one", False)  # for the first max_batch messages
+        self._one_by_one: bool = leased.get("one_by_one", False)  # for the first max_batch messages
         self._count = 0  # of the messages that were handled
         self._call: Call | None = None  # the one that is running
         self._failure: deque[Query] = deque(maxlen=1)  # to report after the commits
@@ -132,10 +132,10 @@ class Claim:
         self._offered: asyncio.Future[None] = self._loop.create_future()
         self._uncommitted: deque[_Handled] = deque()
         self._bytes_added = self._bytes_taken = 0  # each thread writes only one of them
-        self._committed: int = claimed["seq"]
+        self._committed: int = leased["seq"]
         self._added, self._taken, self.renew = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._former = [former.task] if former else []
-        self.worker = asyncio.create_task(self._work(claimed, turn))
+        self.worker = asyncio.create_task(self._work(leased, turn))
         self.worker.add_done_callback(lambda _: self._added.set())
         self.task = asyncio.create_task(self._run())  # it ends last
 
@@ -186,7 +186,7 @@ class Claim:
 
     def _input(self, d: Delivery) -> Input:
         message = {name: getattr(d, name) for name in _DELIVERY_FIELDS}
-        return Input(**message, slot=self.slot, claim=self.token, attempt=self._attempt)
+        return Input(**message, slot=self.slot, lease=self.token, attempt=self._attempt)
 
     def _no_message(self, seq: int) -> Input:
         """Return what on_failure gets for a gap or a deletion."""
@@ -275,20 +275,20 @@ class Claim:
             self._aborted = True
             self.worker.cancel()
 
-    async def _work(self, claimed: dict[str, Any], turn: TakeTurn) -> None:
+    async def _work(self, leased: dict[str, Any], turn: TakeTurn) -> None:
         if self._former:  # a handler that ignores its cancellation must not hold up the slot
             await asyncio.wait(self._former, timeout=_LONGEST_PAUSE)
-        s, start = self._settings, resume(claimed["position"])
-        slot = tuple((key, str(claimed[key])) for key in ("slot", "slots", "key_levels"))
-        slot += ("group", s.group), ("claim", str(self.token))
+        s, start = self._settings, resume(leased["position"])
+        slot = tuple((key, str(leased[key])) for key in ("slot", "slots", "key_levels"))
+        slot += ("group", s.group), ("lease", str(self.token))
         options = SubscribeOptions(name=s.group, on_expired=s.on_expired, on_deleted=s.on_deleted)
-        source = Source(s.cluster, tuple(claimed["filters"]), options, slot=slot)
+        source = Source(s.cluster, tuple(leased["filters"]), options, slot=slot)
 
         async def subscribe() -> None:
             try:
                 self._handled, self._reading = await s.persist(lambda: source.open(start))
             except errors.ExpiredError as e:
-                self._handled = Event(claimed["seq"], claimed["position"], 0, False)
+                self._handled = Event(leased["seq"], leased["position"], 0, False)
                 self._stop_at_gap(e)
 
         try:
@@ -394,7 +394,7 @@ class Claim:
             if self._releasing:
                 await self._send({"release": "true"}, [])
         except errors.RefusedError as e:
-            if e.code != "CLAIM_LOST":
+            if e.code != "LEASE_LOST":
                 raise
             self.lost = True
         finally:
@@ -419,7 +419,7 @@ class Claim:
 
     async def _store(self, batch: list[_Handled]) -> None:
         """Commit. If the cluster refuses outputs, find their input, and commit what came before."""
-        if self._refused:  # the claim has ended at an earlier input
+        if self._refused:  # the lease has ended at an earlier input
             return
         outputs = [line for h in batch for line in h.outputs]
         if not (refusal := await self._try_commit(batch[-1], outputs)):
@@ -433,7 +433,7 @@ class Claim:
             self._taken.set()
 
     async def _insist(self, h: _Handled, refusal: errors.Error | None) -> bool:
-        """Repeat a refused commit, or store a dead letter. Return False if the claim ends first."""
+        """Repeat a refused commit, or store a dead letter. Return False if the lease ends first."""
         s, m = self._settings, h.input
         while m and refusal:
             s.failed(m, refusal)
@@ -460,11 +460,11 @@ class Claim:
                 await self._send(query, outputs)
                 self._committed = last.seq
         except (errors.InvalidError, errors.DeniedError, errors.RefusedError) as e:
-            if not outputs or e.code in ("CLAIM_LOST", "NO_GROUP"):
+            if not outputs or e.code in ("LEASE_LOST", "NO_GROUP"):
                 raise
             return e
         return None
 
     async def _send(self, query: Query, outputs: list[bytes]) -> None:
-        s, query = self._settings, {"slot": self.slot, "claim": self.token} | query
+        s, query = self._settings, {"slot": self.slot, "lease": self.token} | query
         await s.persist(lambda: _groups.commit(s.cluster, s.group, query, outputs))

@@ -15,14 +15,14 @@ import (
 	"chorale/internal/wait"
 )
 
-// Claim is the right of a member to work on a slot of its group. It ends when the member releases the slot, or the
+// Lease is the right of a member to work on a slot of its group. It ends when the member releases the slot, or the
 // cluster gives it to another member. The member may learn of that late, but its commits fail from that moment on.
-type Claim struct {
+type Lease struct {
 	Slot int
-	// Token is higher than that of all earlier claims on the slot's topics. Use it as a fencing token: another system
+	// Token is higher than that of all earlier leases on the slot's topics. Use it as a fencing token: another system
 	// that keeps the highest token per topic can refuse the writes of a former owner.
 	Token uint64
-	// Position is what was committed when the claim began. Filters are those of the group.
+	// Position is what was committed when the lease began. Filters are those of the group.
 	Position Position
 	Filters  []string
 
@@ -34,7 +34,7 @@ type Claim struct {
 	committed uint64 // the seq of the slot's position
 	oneByOne  bool   // see api.SlotEvent
 
-	owned     context.Context // ends when the claim is lost, or the work on it has ended
+	owned     context.Context // ends when the lease is lost, or the work on it has ended
 	end       context.CancelCauseFunc
 	releasing chan struct{}
 	renew     wait.Signal
@@ -46,12 +46,12 @@ type Claim struct {
 }
 
 // Releasing returns a channel that is closed when another member needs the slot. Then commit, and return nil. If that
-// takes longer than GroupOptions.Timeout, the claim is lost.
-func (c *Claim) Releasing() <-chan struct{} { return c.releasing }
+// takes longer than GroupOptions.Timeout, the lease is lost.
+func (c *Lease) Releasing() <-chan struct{} { return c.releasing }
 
 // Subscribe subscribes to the slot's messages after c.Position. It ignores the Filters, AddFilters and From of the
 // options. The default Name is that of the group. It leaves out what was skipped, or handled with a former layout.
-func (c *Claim) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscription, error) {
+func (c *Lease) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscription, error) {
 	if o.Where != "" {
 		return nil, fmt.Errorf("%w: a group can't have a condition: skip the messages in your handler", ErrInvalid)
 	}
@@ -66,11 +66,11 @@ func (c *Claim) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscriptio
 // position can come from any subscription with the group's filters. If there are outputs, it must be after the last
 // commit. Commit must not be called concurrently.
 //
-// It tries until it knows the outcome, and the messages are stored at most once. The errors are ErrClaimLost,
+// It tries until it knows the outcome, and the messages are stored at most once. The errors are ErrLeaseLost,
 // ErrNoGroup, ErrInvalid, ErrDenied, ErrRefused, *ConditionError, *ChangedError and ErrClosed. After the context's
-// error, the outcome is unknown: repeat the same commit before you make another one. ErrClaimLost can also hide an
+// error, the outcome is unknown: repeat the same commit before you make another one. ErrLeaseLost can also hide an
 // earlier attempt that has succeeded. Either way, the next owner continues after what was stored.
-func (c *Claim) Commit(ctx context.Context, p Position, outputs ...Message) error {
+func (c *Lease) Commit(ctx context.Context, p Position, outputs ...Message) error {
 	messages, _, err := encodeOutputs(outputs)
 	if err != nil {
 		return err
@@ -78,7 +78,7 @@ func (c *Claim) Commit(ctx context.Context, p Position, outputs ...Message) erro
 	return c.commit(ctx, p, messages)
 }
 
-func (c *Claim) commit(ctx context.Context, p Position, messages []*api.Message) error {
+func (c *Lease) commit(ctx context.Context, p Position, messages []*api.Message) error {
 	q := &api.CommitRequest{Position: p.short(), AfterSeq: new(c.committed), Messages: messages}
 	if err := c.call(ctx, q); err != nil {
 		return err
@@ -125,11 +125,11 @@ func encodeOutput(m Message) *api.Message {
 }
 
 // call repeats a commit until a node decides it. The first attempt gives up early enough for another one to keep the
-// claim. Later ones wait longer, because a large commit can be slow.
-func (c *Claim) call(ctx context.Context, q *api.CommitRequest) error {
+// lease. Later ones wait longer, because a large commit can be slow.
+func (c *Lease) call(ctx context.Context, q *api.CommitRequest) error {
 	q.Group = c.group
 	q.Slot = uint32(c.Slot)
-	q.Claim = c.Token
+	q.Lease = c.Token
 	q.DeadLetter = c.deadLetter
 	for patience := min(c.timeout/3, c.client.stall); ; {
 		n, err := c.client.tryNext(ctx, func(ctx context.Context, n *node) error {
@@ -152,8 +152,8 @@ func (c *Claim) call(ctx context.Context, q *api.CommitRequest) error {
 			c.waits.fail(e)
 		case e.condition != nil:
 			return e.condition
-		case e.kind == ErrClaimLost:
-			c.end(ErrClaimLost)
+		case e.kind == ErrLeaseLost:
+			c.end(ErrLeaseLost)
 			return e.full()
 		default:
 			return e.full()
@@ -161,8 +161,8 @@ func (c *Claim) call(ctx context.Context, q *api.CommitRequest) error {
 	}
 }
 
-// keepAlive renews the claim whenever the node asks for that, until the claim ends.
-func (c *Claim) keepAlive() {
+// keepAlive renews the lease whenever the node asks for that, until the lease ends.
+func (c *Lease) keepAlive() {
 	for wait.For(c.owned, c.renew) {
 		_ = c.call(c.owned, &api.CommitRequest{}) // the work gets the same error from its next commit
 	}
