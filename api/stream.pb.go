@@ -1151,7 +1151,7 @@ type Slot struct {
 	Number    uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
 	Count     uint32                 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
 	KeyLevels uint32                 `protobuf:"varint,3,opt,name=key_levels,json=keyLevels,proto3" json:"key_levels,omitempty"`
-	// A member of a group passes these on from its SlotEvent. The node then sets Opened.passed.
+	// A member of a group passes these on from its SlotEvent. The node then sets Opened.watermarks.
 	Group         string `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
 	Lease         uint64 `protobuf:"varint,5,opt,name=lease,proto3" json:"lease,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1223,31 +1223,31 @@ func (x *Slot) GetLease() uint64 {
 	return 0
 }
 
-// Passed is what a group has dealt with, although it lies after the position of a slot. Messages.Read leaves it out.
-// A caller of Subscribe must do that itself, after it has verified the records.
-type Passed struct {
+// Watermarks is what a group has dealt with, although it lies after the position of a slot. Messages.Read leaves it
+// out. A caller of Subscribe must do that itself, after it has verified the records.
+type Watermarks struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// In the order in which the group first had their layouts.
-	Floors        []*Floor `protobuf:"bytes,1,rep,name=floors,proto3" json:"floors,omitempty"`
-	Skips         []*Skip  `protobuf:"bytes,2,rep,name=skips,proto3" json:"skips,omitempty"`
+	Watermarks    []*Watermark `protobuf:"bytes,1,rep,name=watermarks,proto3" json:"watermarks,omitempty"`
+	Skips         []*Skip      `protobuf:"bytes,2,rep,name=skips,proto3" json:"skips,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Passed) Reset() {
-	*x = Passed{}
+func (x *Watermarks) Reset() {
+	*x = Watermarks{}
 	mi := &file_chorale_v1_stream_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Passed) String() string {
+func (x *Watermarks) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Passed) ProtoMessage() {}
+func (*Watermarks) ProtoMessage() {}
 
-func (x *Passed) ProtoReflect() protoreflect.Message {
+func (x *Watermarks) ProtoReflect() protoreflect.Message {
 	mi := &file_chorale_v1_stream_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1259,28 +1259,28 @@ func (x *Passed) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Passed.ProtoReflect.Descriptor instead.
-func (*Passed) Descriptor() ([]byte, []int) {
+// Deprecated: Use Watermarks.ProtoReflect.Descriptor instead.
+func (*Watermarks) Descriptor() ([]byte, []int) {
 	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{8}
 }
 
-func (x *Passed) GetFloors() []*Floor {
+func (x *Watermarks) GetWatermarks() []*Watermark {
 	if x != nil {
-		return x.Floors
+		return x.Watermarks
 	}
 	return nil
 }
 
-func (x *Passed) GetSkips() []*Skip {
+func (x *Watermarks) GetSkips() []*Skip {
 	if x != nil {
 		return x.Skips
 	}
 	return nil
 }
 
-// Floor says how far a group has got with one layout. A topic is handled up to `since` of the first floor whose filters
-// match it, and up to the seq of its slot in each floor that matches.
-type Floor struct {
+// Watermark says how far a group has got with one layout. A topic is handled up to `since` of the first watermark whose
+// filters match it, and up to the seq of its slot in each watermark that matches.
+type Watermark struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Filters   []string               `protobuf:"bytes,1,rep,name=filters,proto3" json:"filters,omitempty"`
 	KeyLevels uint32                 `protobuf:"varint,2,opt,name=key_levels,json=keyLevels,proto3" json:"key_levels,omitempty"`
@@ -1292,20 +1292,20 @@ type Floor struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Floor) Reset() {
-	*x = Floor{}
+func (x *Watermark) Reset() {
+	*x = Watermark{}
 	mi := &file_chorale_v1_stream_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Floor) String() string {
+func (x *Watermark) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Floor) ProtoMessage() {}
+func (*Watermark) ProtoMessage() {}
 
-func (x *Floor) ProtoReflect() protoreflect.Message {
+func (x *Watermark) ProtoReflect() protoreflect.Message {
 	mi := &file_chorale_v1_stream_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1317,40 +1317,40 @@ func (x *Floor) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Floor.ProtoReflect.Descriptor instead.
-func (*Floor) Descriptor() ([]byte, []int) {
+// Deprecated: Use Watermark.ProtoReflect.Descriptor instead.
+func (*Watermark) Descriptor() ([]byte, []int) {
 	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *Floor) GetFilters() []string {
+func (x *Watermark) GetFilters() []string {
 	if x != nil {
 		return x.Filters
 	}
 	return nil
 }
 
-func (x *Floor) GetKeyLevels() uint32 {
+func (x *Watermark) GetKeyLevels() uint32 {
 	if x != nil {
 		return x.KeyLevels
 	}
 	return 0
 }
 
-func (x *Floor) GetSince() uint64 {
+func (x *Watermark) GetSince() uint64 {
 	if x != nil {
 		return x.Since
 	}
 	return 0
 }
 
-func (x *Floor) GetSeqs() []uint64 {
+func (x *Watermark) GetSeqs() []uint64 {
 	if x != nil {
 		return x.Seqs
 	}
 	return nil
 }
 
-func (x *Floor) GetDoubts() []*Doubt {
+func (x *Watermark) GetDoubts() []*Doubt {
 	if x != nil {
 		return x.Doubts
 	}
@@ -1973,7 +1973,7 @@ type Opened struct {
 	// The jumps of the stream, oldest first. A client needs them only to count the messages between two seqs.
 	Jumps []*Jump `protobuf:"bytes,40,rep,name=jumps,proto3" json:"jumps,omitempty"`
 	// See Slot.group.
-	Passed        *Passed `protobuf:"bytes,19,opt,name=passed,proto3" json:"passed,omitempty"`
+	Watermarks    *Watermarks `protobuf:"bytes,19,opt,name=watermarks,proto3" json:"watermarks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2092,9 +2092,9 @@ func (x *Opened) GetJumps() []*Jump {
 	return nil
 }
 
-func (x *Opened) GetPassed() *Passed {
+func (x *Opened) GetWatermarks() *Watermarks {
 	if x != nil {
-		return x.Passed
+		return x.Watermarks
 	}
 	return nil
 }
@@ -3225,11 +3225,14 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\n" +
 	"key_levels\x18\x03 \x01(\rR\tkeyLevels\x12\x14\n" +
 	"\x05group\x18\x04 \x01(\tR\x05group\x12\x14\n" +
-	"\x05lease\x18\x05 \x01(\x04R\x05lease\"[\n" +
-	"\x06Passed\x12)\n" +
-	"\x06floors\x18\x01 \x03(\v2\x11.chorale.v1.FloorR\x06floors\x12&\n" +
-	"\x05skips\x18\x02 \x03(\v2\x10.chorale.v1.SkipR\x05skips\"\x95\x01\n" +
-	"\x05Floor\x12\x18\n" +
+	"\x05lease\x18\x05 \x01(\x04R\x05lease\"k\n" +
+	"\n" +
+	"Watermarks\x125\n" +
+	"\n" +
+	"watermarks\x18\x01 \x03(\v2\x15.chorale.v1.WatermarkR\n" +
+	"watermarks\x12&\n" +
+	"\x05skips\x18\x02 \x03(\v2\x10.chorale.v1.SkipR\x05skips\"\x99\x01\n" +
+	"\tWatermark\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\n" +
 	"key_levels\x18\x02 \x01(\rR\tkeyLevels\x12\x14\n" +
@@ -3286,7 +3289,7 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\tTrimPoint\x12\x16\n" +
 	"\x06filter\x18\x01 \x01(\tR\x06filter\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\x04R\aversion\"\xad\x04\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\"\xb9\x04\n" +
 	"\x06Opened\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x17\n" +
@@ -3303,8 +3306,10 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\freport_every\x18\n" +
 	" \x01(\v2\x19.google.protobuf.DurationH\x03R\vreportEvery\x88\x01\x01\x12 \n" +
 	"\tsince_seq\x18- \x01(\x04H\x04R\bsinceSeq\x88\x01\x01\x12&\n" +
-	"\x05jumps\x18( \x03(\v2\x10.chorale.v1.JumpR\x05jumps\x12*\n" +
-	"\x06passed\x18\x13 \x01(\v2\x12.chorale.v1.PassedR\x06passedB\r\n" +
+	"\x05jumps\x18( \x03(\v2\x10.chorale.v1.JumpR\x05jumps\x126\n" +
+	"\n" +
+	"watermarks\x18\x13 \x01(\v2\x16.chorale.v1.WatermarksR\n" +
+	"watermarksB\r\n" +
 	"\v_latest_seqB\v\n" +
 	"\t_live_seqB\x12\n" +
 	"\x10_subscription_idB\x0f\n" +
@@ -3447,8 +3452,8 @@ var file_chorale_v1_stream_proto_goTypes = []any{
 	(*ResumePosition)(nil),        // 8: chorale.v1.ResumePosition
 	(*Moment)(nil),                // 9: chorale.v1.Moment
 	(*Slot)(nil),                  // 10: chorale.v1.Slot
-	(*Passed)(nil),                // 11: chorale.v1.Passed
-	(*Floor)(nil),                 // 12: chorale.v1.Floor
+	(*Watermarks)(nil),            // 11: chorale.v1.Watermarks
+	(*Watermark)(nil),             // 12: chorale.v1.Watermark
 	(*Doubt)(nil),                 // 13: chorale.v1.Doubt
 	(*Skip)(nil),                  // 14: chorale.v1.Skip
 	(*SubscribeResponse)(nil),     // 15: chorale.v1.SubscribeResponse
@@ -3487,9 +3492,9 @@ var file_chorale_v1_stream_proto_depIdxs = []int32{
 	9,  // 7: chorale.v1.SubscribeRequest.until:type_name -> chorale.v1.Moment
 	9,  // 8: chorale.v1.SubscribeRequest.since:type_name -> chorale.v1.Moment
 	34, // 9: chorale.v1.Moment.time:type_name -> google.protobuf.Timestamp
-	12, // 10: chorale.v1.Passed.floors:type_name -> chorale.v1.Floor
-	14, // 11: chorale.v1.Passed.skips:type_name -> chorale.v1.Skip
-	13, // 12: chorale.v1.Floor.doubts:type_name -> chorale.v1.Doubt
+	12, // 10: chorale.v1.Watermarks.watermarks:type_name -> chorale.v1.Watermark
+	14, // 11: chorale.v1.Watermarks.skips:type_name -> chorale.v1.Skip
+	13, // 12: chorale.v1.Watermark.doubts:type_name -> chorale.v1.Doubt
 	19, // 13: chorale.v1.SubscribeResponse.opened:type_name -> chorale.v1.Opened
 	27, // 14: chorale.v1.SubscribeResponse.topics:type_name -> chorale.v1.TopicName
 	18, // 15: chorale.v1.SubscribeResponse.trim_points:type_name -> chorale.v1.TrimPoint
@@ -3498,7 +3503,7 @@ var file_chorale_v1_stream_proto_depIdxs = []int32{
 	34, // 18: chorale.v1.Deletion.time:type_name -> google.protobuf.Timestamp
 	35, // 19: chorale.v1.Opened.report_every:type_name -> google.protobuf.Duration
 	36, // 20: chorale.v1.Opened.jumps:type_name -> chorale.v1.Jump
-	11, // 21: chorale.v1.Opened.passed:type_name -> chorale.v1.Passed
+	11, // 21: chorale.v1.Opened.watermarks:type_name -> chorale.v1.Watermarks
 	35, // 22: chorale.v1.ReportHandledResponse.report_every:type_name -> google.protobuf.Duration
 	19, // 23: chorale.v1.ExplainResponse.opened:type_name -> chorale.v1.Opened
 	24, // 24: chorale.v1.ExplainResponse.parts:type_name -> chorale.v1.ExplainPart

@@ -23,9 +23,9 @@ type Deletion struct {
 	// have followed. The event then only says that some topics of Filter may be gone. Don't delete anything because of it.
 	Exact bool
 
-	position *Position
-	slot     topic.Slot
-	passed   *verify.Passed
+	position   *Position
+	slot       topic.Slot
+	watermarks *verify.Watermarks
 }
 
 func newDeletion(d *api.Deletion) Deletion {
@@ -38,7 +38,7 @@ func newDeletion(d *api.Deletion) Deletion {
 //
 // In a group, each slot gets its own event, which matches only the topics that are at this point in that slot.
 func (d Deletion) Matches(name string) bool {
-	if !d.slot.Has(name) || d.passed != nil && d.passed.Has(name, d.Seq) {
+	if !d.slot.Has(name) || d.watermarks != nil && d.watermarks.Has(name, d.Seq) {
 		return false
 	}
 	original, _ := topic.Original(name)

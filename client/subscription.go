@@ -387,7 +387,7 @@ func (s *Subscription) eventIsNext() bool {
 // reportEvent calls OnDeleted, and then moves the position past the event.
 func (s *Subscription) reportEvent() {
 	d, after := newDeletion(s.events[0]), verify.AfterFirst(s.events)
-	d.slot, d.passed = s.verifier.Share()
+	d.slot, d.watermarks = s.verifier.Share()
 	if b := s.current; b != nil && b.firstSeq() == d.Seq { // the subscription also reads the record of the deletion
 		after = d.Seq - 1
 	}

@@ -48,7 +48,7 @@ type Verifier struct {
 	deletions     []*api.Deletion // of the last frame
 	stopAtDeleted bool            // see api.SubscribeRequest.StopAtDeleted
 	slot          topic.Slot
-	passed        *Passed // verified, but not delivered
+	watermarks    *Watermarks // verified, but not delivered
 }
 
 // New returns the verifier of a subscription to the seqs in (after, until]. If the subscription has no end, pass
@@ -80,7 +80,7 @@ func Open(
 	}
 	v := New(filters.InSlot(SlotOf(q)), p.Seq, until)
 	v.live = o.GetLiveSeq()
-	v.slot, v.passed = SlotOf(q), NewPassed(o.Passed)
+	v.slot, v.watermarks = SlotOf(q), NewWatermarks(o.Watermarks)
 	v.searches = q.Where != ""
 	v.stopAtDeleted = q.StopAtDeleted
 	v.OnlyLatest(p.Latest)
@@ -216,7 +216,7 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 	if v.exact {
 		v.reportOpenSpans(after, records)
 	}
-	records, count = v.leaveOutPassed(records, count)
+	records, count = v.applyWatermarks(records, count)
 	v.scanned = scanned
 	records, count = v.stop(records, count, after)
 	return records, count, nil

@@ -47,8 +47,8 @@ type Client interface {
 	CheckFilters(ctx context.Context, filters []string) error
 	// CheckValid returns an error if the client's credentials are no longer valid.
 	CheckValid() error
-	// Passed returns the value of api.Opened.Passed. The slot may be nil.
-	Passed(context.Context, *api.Slot) (*api.Passed, error)
+	// Watermarks returns the value of api.Opened.Watermarks. The slot may be nil.
+	Watermarks(context.Context, *api.Slot) (*api.Watermarks, error)
 	// ReportHandled makes the call of that name in the client's place.
 	ReportHandled(context.Context, *api.ReportHandledRequest)
 }

@@ -20,10 +20,10 @@ func FiltersBytes(filters []string) int64 {
 	return int64(len(filters)*filterBytes + topic.CountLevels(filters...)*levelBytes)
 }
 
-// passedBytes returns the memory for leaving out what a group has passed.
-func passedBytes(p *api.Passed) (bytes int64) {
-	for _, f := range p.GetFloors() {
-		bytes += FiltersBytes(f.Filters)
+// sizeOfWatermarks returns the memory for leaving out what a group has passed.
+func sizeOfWatermarks(p *api.Watermarks) (bytes int64) {
+	for _, w := range p.GetWatermarks() {
+		bytes += FiltersBytes(w.Filters)
 	}
 	return bytes + int64(proto.Size(p))
 }

@@ -59,13 +59,13 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 	d.allowStale = q.AllowStale
 	defer d.setRecovering(false)
 	opened := n.opened(sub)
-	opened.Passed, err = a.client.Passed(ctx, q.Slot)
+	opened.Watermarks, err = a.client.Watermarks(ctx, q.Slot)
 	if err != nil {
 		return err
 	}
-	floorsBytes := passedBytes(opened.Passed)
-	defer d.call.Release(floorsBytes)
-	if err := d.call.ChargeMemory(floorsBytes); err != nil {
+	watermarksBytes := sizeOfWatermarks(opened.Watermarks)
+	defer d.call.Release(watermarksBytes)
+	if err := d.call.ChargeMemory(watermarksBytes); err != nil {
 		return err
 	}
 	d.progress = a.watchProgress(q, sub, opened)

@@ -30,9 +30,9 @@ func newRig(t *testing.T) rig {
 // root is a Client that may read everything.
 type root struct{}
 
-func (root) Token() *access.Token                                     { return access.Root }
-func (root) Name() (who, address string)                              { return "root", "" }
-func (root) CheckFilters(context.Context, []string) error             { return nil }
-func (root) CheckValid() error                                        { return nil }
-func (root) Passed(context.Context, *api.Slot) (*api.Passed, error)   { return nil, nil }
-func (root) ReportHandled(context.Context, *api.ReportHandledRequest) {}
+func (root) Token() *access.Token                                           { return access.Root }
+func (root) Name() (who, address string)                                    { return "root", "" }
+func (root) CheckFilters(context.Context, []string) error                   { return nil }
+func (root) CheckValid() error                                              { return nil }
+func (root) Watermarks(context.Context, *api.Slot) (*api.Watermarks, error) { return nil, nil }
+func (root) ReportHandled(context.Context, *api.ReportHandledRequest)       {}

@@ -236,11 +236,11 @@ func (gs *Groups) Seek(
 			return registers.Change{Writes: []message.Write{g.write()}}, cmp.Or(err, g.checkSize())
 		}
 		old := g
-		g.Filters, g.Floors, g.Skips = next.Filters, nil, nil
+		g.Filters, g.Watermarks, g.Skips = next.Filters, nil, nil
 		p, err := start(g)
 		g.Missed = gs.missed(old, slots, 0, p.Seq)
 		if g.Next != nil {
-			g.useFloor(*g.Next, p.Seq, gs.o.Uptime())
+			g.useWatermark(*g.Next, p.Seq, gs.o.Uptime())
 		}
 		g.reassign()
 		writes := append([]message.Write{g.write()}, gs.resetSlots(g, p)...)

@@ -15,7 +15,7 @@ import (
 	"chorale/node/replica/registers"
 )
 
-// This file decides which layout a group has, and changes it. floors.go carries the positions over.
+// This file decides which layout a group has, and changes it. watermarks.go carries the positions over.
 
 const (
 	// maxWishes is how many wishes a group remembers, unless its members have more.
@@ -159,7 +159,7 @@ func (gs *Groups) plan(ctx context.Context, s State, g Group, next Layout) (Grou
 		if err != nil {
 			return Group{}, err
 		}
-		if err := g.prepareFloors(slots, next, end, gs.o.Uptime()); err != nil {
+		if err := g.prepareWatermarks(slots, next, end, gs.o.Uptime()); err != nil {
 			return Group{}, err
 		}
 		g.Next = &next
@@ -210,7 +210,7 @@ func (gs *Groups) changeLayout(ctx context.Context, write Write, name string) er
 // commit without a change of the group.
 func (gs *Groups) layoutWrites(g Group, slots []Slot) []message.Write {
 	next := *g.Next
-	g.raiseFloor(slots, gs.o.Uptime())
+	g.raiseWatermark(slots, gs.o.Uptime())
 	g.Filters, g.KeyLevels, g.Next = next.Filters, next.KeyLevels, nil
 	g.Assigned = make([]string, next.Slots)
 	g.reassign()

@@ -47,9 +47,9 @@ func TestRollingDeploy(t *testing.T) {
 	})
 }
 
-// TestFloors changes the layout at random while the slots lag. Each topic must be handled once and in order, from when
-// it was first asked for.
-func TestFloors(t *testing.T) {
+// TestWatermarks changes the layout at random while the slots lag. Each topic must be handled once and in order, from
+// when it was first asked for.
+func TestWatermarks(t *testing.T) {
 	choices := [][]string{{"a/**"}, {"a/**", "b/**"}, {"*/1/*"}, {"b/*/x"}, {"**"}, {"a/1/x", "c/**"}}
 	for seed := range uint64(300) {
 		r, now := rand.New(rand.NewPCG(seed, 0)), time.Hour
@@ -59,10 +59,10 @@ func TestFloors(t *testing.T) {
 			return slices.ContainsFunc(filters, func(f string) bool { return topic.Covers(f, name) })
 		}
 		work := func(number, count int) {
-			passed, p := verify.NewPassed(g.Passed(slots[number])), &slots[number].Position
+			watermarks, p := verify.NewWatermarks(g.WatermarksAfter(slots[number])), &slots[number].Position
 			for ; count > 0 && int(p.Seq)+1 < len(stream); count-- {
 				p.Seq++
-				if name := stream[p.Seq]; matches(g.Filters, name) && g.Topics(number).Has(name) && !passed.Has(name, p.Seq) {
+				if name := stream[p.Seq]; matches(g.Filters, name) && g.Topics(number).Has(name) && !watermarks.Has(name, p.Seq) {
 					if slices.Index(owed[name], p.Seq) != 0 {
 						t.Fatalf("seed %d: got seq %d of %s, want %v", seed, p.Seq, name, owed[name])
 					}
@@ -71,18 +71,18 @@ func TestFloors(t *testing.T) {
 			}
 		}
 		change := func(next Layout, finish bool) {
-			if err := g.prepareFloors(slots, next, uint64(len(stream)-1), now); err != nil {
+			if err := g.prepareWatermarks(slots, next, uint64(len(stream)-1), now); err != nil {
 				t.Fatal(err)
 			}
 			asked = append(asked, next.Filters...)
 			work(0, 5)
 			if finish {
-				g.raiseFloor(slots, now)
+				g.raiseWatermark(slots, now)
 				g.Filters, g.KeyLevels, g.Assigned = next.Filters, next.KeyLevels, make([]string, next.Slots)
 				slots = slices.Repeat([]Slot{{Position: g.startAfter(slots)}}, next.Slots)
 			}
 		}
-		for range maxFloors - 3 {
+		for range maxWatermarks - 3 {
 			for range 20 {
 				name := fmt.Sprintf("%c/%d/%c", 'a'+r.IntN(3), r.IntN(3), 'x'+r.IntN(2))
 				if matches(asked, name) {
@@ -103,8 +103,8 @@ func TestFloors(t *testing.T) {
 			}
 		}
 		change(Layout{Filters: choices[0], Slots: 1}, true)
-		if len(g.Floors) != 2 {
-			t.Fatalf("seed %d: %d floors are left", seed, len(g.Floors))
+		if len(g.Watermarks) != 2 {
+			t.Fatalf("seed %d: %d watermarks are left", seed, len(g.Watermarks))
 		}
 	}
 }

@@ -38,10 +38,10 @@ type Group struct {
 	// Deletions says that a member handles the events of deletions, or that the last one did.
 	Deletions bool `json:"deletions,omitzero"`
 
-	Wishes []Wish  `json:"wishes,omitempty"` // in the order in which they first appeared
-	Next   *Layout `json:"next,omitzero"`    // takes effect when all slots are released
-	Floors []Floor `json:"floors,omitempty"`
-	Skips  []Skip  `json:"skips,omitempty"`
+	Wishes     []Wish      `json:"wishes,omitempty"` // in the order in which they first appeared
+	Next       *Layout     `json:"next,omitzero"`    // takes effect when all slots are released
+	Watermarks []Watermark `json:"watermarks,omitempty"`
+	Skips      []Skip      `json:"skips,omitempty"`
 	// Missed has the erasures whose events a skip or a seek has passed. The members may still have copies.
 	Missed raftfsm.Numbers `json:"missed,omitempty"`
 

@@ -41,7 +41,7 @@ func (w *GroupWatch) findIdle(g *watchedGroup, measured lag.Group, lags []lag.La
 		}
 		idle = append(idle, s)
 		oldest = min(oldest, s.Position.Checked())
-		awaited = awaited || max(s.Failure.Seq, lastEvent) > s.Position.Seq || g.group.Passed(s) != nil
+		awaited = awaited || max(s.Failure.Seq, lastEvent) > s.Position.Seq || g.group.WatermarksAfter(s) != nil
 		leftBehind = leftBehind || s.Position.Seq < newest && w.Measurer.Since(s.Moved) >= advanceEvery
 	}
 	if awaited || time.Since(g.advanced) >= advanceEvery && (leftBehind || w.Measurer.Overtaken(measured, oldest)) {

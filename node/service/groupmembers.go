@@ -243,8 +243,8 @@ func (m *member) reportBlocked(ctx context.Context, leased *api.SlotEvent, seq u
 	return err
 }
 
-// passed returns the value of api.Opened.Passed.
-func (s *Caller) passed(ctx context.Context, slot *api.Slot) (*api.Passed, error) {
+// watermarks returns the value of api.Opened.Watermarks.
+func (s *Caller) watermarks(ctx context.Context, slot *api.Slot) (*api.Watermarks, error) {
 	if slot.GetGroup() == "" {
 		return nil, nil
 	}
@@ -258,7 +258,7 @@ func (s *Caller) passed(ctx context.Context, slot *api.Slot) (*api.Passed, error
 	if err != nil {
 		return nil, err
 	}
-	return g.Passed(groups.Slot{}), nil // the subscription can begin before the slot's present position
+	return g.WatermarksAfter(groups.Slot{}), nil // the subscription can begin before the slot's present position
 }
 
 // awaitMessage implements groups.Join.AwaitMessage. Each slot has its own goroutine.

@@ -27,8 +27,8 @@ func (r reading) CheckFilters(ctx context.Context, filters []string) error {
 	return checkFilters(ctx, r.s.token, filters)
 }
 
-func (r reading) Passed(ctx context.Context, slot *api.Slot) (*api.Passed, error) {
-	return r.s.passed(ctx, slot)
+func (r reading) Watermarks(ctx context.Context, slot *api.Slot) (*api.Watermarks, error) {
+	return r.s.watermarks(ctx, slot)
 }
 
 func (r reading) ReportHandled(ctx context.Context, q *api.ReportHandledRequest) {

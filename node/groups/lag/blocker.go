@@ -161,7 +161,7 @@ func (in inquiry) unhandled(seq uint64) (o groups.Blocker, err error) {
 	switch {
 	case o.Topic == "":
 		return in.event(seq)
-	case seq <= in.slots[number].Position.Seq || verify.NewPassed(in.measured.Passed).Has(o.Topic, seq):
+	case seq <= in.slots[number].Position.Seq || verify.NewWatermarks(in.measured.Watermarks).Has(o.Topic, seq):
 		return in.nothing("has already handled seq %d", seq)
 	}
 	o.Slots = []int{number}

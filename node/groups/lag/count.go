@@ -31,7 +31,7 @@ const (
 type part struct {
 	position     verify.Position
 	after, until uint64
-	floor        uint64 // no message before this seq is left
+	lowest       uint64 // no message before this seq is left
 	wantsOldest  bool
 
 	// The results. The fields from oldest to gaveUp are as in backlog.
@@ -53,7 +53,7 @@ type part struct {
 	// retention may have deleted a wanted message.
 	unseen, doubts int
 	unread         *retention.TrimPoints // see verify.History.Unread
-	passed         *verify.Passed
+	watermarks     *verify.Watermarks
 
 	// The read has skipped some seqs in the object store, and then found "count" messages up to the seq "at".
 	slot               int
@@ -101,10 +101,10 @@ func (j *job) tally(f *topic.Filters, parts []part) (end uint64, points *retenti
 	points = j.o.Source.TrimPoints()
 	topics, end := j.changed(f, after)
 	gone := j.o.State.TrimPoints().Deletions() // after the statistics, which each deletion resets
-	passed := verify.NewPassed(j.group.Passed)
+	watermarks := verify.NewWatermarks(j.group.Watermarks)
 	for i := range parts {
 		p := &parts[i]
-		p.passed = passed
+		p.watermarks = watermarks
 		p.until, p.first, p.firstValue, p.unread = min(p.until, end), noEnd, noEnd, p.position.History.Unread()
 	}
 	jumps := j.o.Source.History.Jumps()
@@ -122,7 +122,7 @@ func (p *part) start() uint64 { return max(p.after, p.position.Latest) }
 
 // owedAfter returns the seq after which a deleted message of a topic is a loss.
 func (p *part) owedAfter(name string) uint64 {
-	seq := max(p.start(), p.passed.Waived(name))
+	seq := max(p.start(), p.watermarks.Waived(name))
 	if p.unread.Of(name) > p.position.Seq {
 		return max(seq, p.position.History.End)
 	}
@@ -136,7 +136,7 @@ func (p *part) addTopic(t topicStats, deleted uint64, points *retention.TrimPoin
 	if t.first < deleted && deleted <= t.LastSeq {
 		t.first, atFirst = deleted, 0 // the name is used again, and the statistics count only the new messages
 	}
-	from := max(p.after+1, p.floor, t.first, p.passed.Handled(t.name)+1)
+	from := max(p.after+1, p.lowest, t.first, p.watermarks.Handled(t.name)+1)
 	if points.Highest() > p.after+1 {
 		from = max(from, points.OfTopic(t.id, t.name))
 		switch owed, trim := p.owedAfter(t.name), points.Of(t.name); {
@@ -195,7 +195,7 @@ func (j *job) addForgotten(f *topic.Filters, parts []part, after uint64) {
 func (j *job) prepare(p *part) {
 	jumps := j.o.Source.History.Jumps()
 	p.high = min(p.high, jumps.Count(p.first-1, p.last))
-	p.low -= min(p.low, p.passed.Skipped(p.first, p.last))
+	p.low -= min(p.low, p.watermarks.Skipped(p.first, p.last))
 	p.at = p.first - 1
 	if p.first < j.o.Source.Tip.First() {
 		p.at = min(max(p.at, j.survey.coldEnd()), p.last)
@@ -222,9 +222,9 @@ func (j *job) refine(f *topic.Filters, p *part, points *retention.TrimPoints) {
 		p.messages = scan.Exactly(p.low)
 		return
 	}
-	mayBePassed := at < p.passed.Highest()
+	mayBeHandled := at < p.watermarks.Highest()
 	indexed, at := j.explain(f, points, at, p.last)
-	if mayBePassed {
+	if mayBeHandled {
 		indexed.Low = 0
 	}
 	rest := skipped + jumps.Count(at, p.last)
@@ -317,7 +317,7 @@ func (j *job) readTogether(f *topic.Filters, open []*part, slots int, points *re
 func (p *part) addMessage(r message.Record, names *topic.View, points *retention.TrimPoints) {
 	p.counted += int64(message.Stride(len(r)))
 	p.note(r, names, points)
-	if r.Seq() <= p.passed.Highest() && p.passed.Has(names.Name(r.Topic()), r.Seq()) {
+	if r.Seq() <= p.watermarks.Highest() && p.watermarks.Has(names.Name(r.Topic()), r.Seq()) {
 		return
 	}
 	p.count++
@@ -329,8 +329,8 @@ func (p *part) addMessage(r message.Record, names *topic.View, points *retention
 // note learns from the link of a message to the previous one of its topic.
 func (p *part) note(r message.Record, names *topic.View, points *retention.TrimPoints) {
 	start := p.start()
-	if p.passed != nil {
-		start = max(start, p.passed.Handled(names.Name(r.Topic())))
+	if p.watermarks != nil {
+		start = max(start, p.watermarks.Handled(names.Name(r.Topic())))
 	}
 	if r.Prev() <= start && r.Seq() > start {
 		p.unseen--

@@ -58,7 +58,7 @@ func (mt *Measurer) NextDeletions(g Group) (next []uint64, last uint64) {
 	if len(tombstones) == 0 {
 		return next, 0
 	}
-	audience, passed := retention.Audience{Filters: parse(g.Filters)}, verify.NewPassed(g.Passed)
+	audience, watermarks := retention.Audience{Filters: parse(g.Filters)}, verify.NewWatermarks(g.Watermarks)
 	for _, n := range tombstones {
 		events := []string{"**"}
 		if audience.Steps <= tombstoneSteps {
@@ -66,7 +66,7 @@ func (mt *Measurer) NextDeletions(g Group) (next []uint64, last uint64) {
 		}
 		for _, filter := range events {
 			last = n.Seq
-			if passed.Has(filter, n.Seq) {
+			if watermarks.Has(filter, n.Seq) {
 				continue
 			}
 			audience.Steps += int64(len(g.Slots))

@@ -19,17 +19,17 @@ import (
 
 // Group is what a measurement needs to know of a consumer group.
 type Group struct {
-	Name      string
-	Filters   []string // valid and canonical
-	KeyLevels int
-	Slots     []Slot
-	Passed    *api.Passed // what doesn't count although it is after a position; can be nil
+	Name       string
+	Filters    []string // valid and canonical
+	KeyLevels  int
+	Slots      []Slot
+	Watermarks *api.Watermarks // what doesn't count although it is after a position; can be nil
 }
 
 // GroupOf returns the Group for a stored group.
 func GroupOf(g groups.Group, slots []groups.Slot) Group {
 	out := Group{Name: g.Name, Filters: g.Filters, KeyLevels: g.KeyLevels, Slots: make([]Slot, len(slots))}
-	out.Passed = g.Passed(slots...)
+	out.Watermarks = g.WatermarksAfter(slots...)
 	for i, s := range slots {
 		out.Slots[i] = Slot{Position: s.Position, Moved: s.Moved}
 	}
@@ -233,7 +233,7 @@ func (s *Survey) update(j *job, m *memory) {
 	parts := make([]part, len(m.slots))
 	for i, b := range m.slots {
 		parts[i] = part{
-			position: j.group.Slots[i].Position, after: b.through, until: noEnd, floor: b.oldest,
+			position: j.group.Slots[i].Position, after: b.through, until: noEnd, lowest: b.oldest,
 			wantsOldest: b.messages.High == 0,
 		}
 	}
@@ -294,12 +294,12 @@ func (s *Survey) PreviewSeek(
 	ctx context.Context, before Group, filters []string, start verify.Position, admit Admitter,
 ) (*api.PreviewSeekResponse, error) {
 	after := before
-	after.Filters, after.Passed, after.Slots = filters, nil, slices.Clone(before.Slots)
-	passed := verify.NewPassed(before.Passed).Highest()
+	after.Filters, after.Watermarks, after.Slots = filters, nil, slices.Clone(before.Slots)
+	highest := verify.NewWatermarks(before.Watermarks).Highest()
 	var old, next []uint64
 	for i, slot := range before.Slots {
 		after.Slots[i].Position = start
-		old, next = append(old, max(slot.Position.Seq, passed)), append(next, max(start.Seq, start.Latest))
+		old, next = append(old, max(slot.Position.Seq, highest)), append(next, max(start.Seq, start.Latest))
 	}
 	skipped, err := s.Count(ctx, before, "", next, admit(ctx, before.Filters))
 	if err != nil {
@@ -312,7 +312,7 @@ func (s *Survey) PreviewSeek(
 	if err != nil {
 		return nil, err
 	}
-	if passed > 0 { // only some of the messages up to there are handled
+	if highest > 0 { // only some of the messages up to there are handled
 		repeated.Low = 0
 	}
 	return &api.PreviewSeekResponse{Skipped: DescribeAmount(skipped), Repeated: DescribeAmount(repeated)}, nil

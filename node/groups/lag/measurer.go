@@ -70,12 +70,12 @@ type memory struct {
 	used time.Time // guarded by Measurer.mu
 
 	// free has a signal unless the rest is locked. The holder may read files, so others must be able to give up.
-	free      wait.Signal
-	dropped   bool // by Sweep
-	filters   []string
-	keyLevels int
-	passed    *api.Passed
-	slots     []backlog
+	free       wait.Signal
+	dropped    bool // by Sweep
+	filters    []string
+	keyLevels  int
+	watermarks *api.Watermarks
+	slots      []backlog
 	// watcher is nil unless the group is quiet. It tells whether a message after the seq "checked" matches.
 	watcher *tip.Watcher
 	checked uint64
@@ -122,9 +122,9 @@ func (mt *Measurer) lock(ctx context.Context, g Group) (*memory, error) {
 			continue
 		}
 		if !slices.Equal(m.filters, g.Filters) || m.keyLevels != g.KeyLevels || len(m.slots) != len(g.Slots) ||
-			!proto.Equal(m.passed, g.Passed) {
+			!proto.Equal(m.watermarks, g.Watermarks) {
 			mt.unwatch(m)
-			m.passed = g.Passed
+			m.watermarks = g.Watermarks
 			m.filters, m.keyLevels, m.slots = g.Filters, g.KeyLevels, make([]backlog, len(g.Slots))
 		}
 		return m, nil

@@ -6,8 +6,8 @@ import (
 	"chorale/api"
 )
 
-func TestGapsBelowAFloor(t *testing.T) {
-	p := NewPassed(&api.Passed{Floors: []*api.Floor{{
+func TestGapsBelowAWatermark(t *testing.T) {
+	p := NewWatermarks(&api.Watermarks{Watermarks: []*api.Watermark{{
 		Filters: []string{"**"}, Seqs: []uint64{50}, Doubts: []*api.Doubt{{Filter: "a/**", After: 10, Last: 20}},
 	}}})
 	for gap, passed := range map[Expired]bool{

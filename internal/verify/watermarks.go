@@ -1,0 +1,197 @@
+package verify
+
+import (
+	"math"
+	"slices"
+	"strings"
+
+	"chorale/api"
+	"chorale/internal/message"
+	"chorale/internal/topic"
+)
+
+// Watermarks answers what a group has dealt with after the position of a slot; see api.Watermarks. A nil *Watermarks
+// has nothing. It is immutable.
+type Watermarks struct {
+	watermarks []watermark
+	skipped    []uint64 // sorted
+	gapThrough uint64
+	highest    uint64
+}
+
+type watermark struct {
+	*api.Watermark
+	filters *topic.Filters
+}
+
+// NewWatermarks returns nil if ws is nil.
+func NewWatermarks(ws *api.Watermarks) *Watermarks {
+	if ws == nil {
+		return nil
+	}
+	out := new(Watermarks)
+	for _, w := range ws.Watermarks {
+		filters, err := topic.ParseFilters(w.Filters...)
+		if err != nil || len(w.Seqs) == 0 { // no group has such a layout
+			continue
+		}
+		out.watermarks = append(out.watermarks, watermark{w, filters})
+		out.highest = max(out.highest, w.Since, slices.Max(w.Seqs))
+	}
+	for _, s := range ws.Skips {
+		if s.GapThrough == 0 {
+			out.skipped = append(out.skipped, s.Seq)
+			out.highest = max(out.highest, s.Seq)
+		}
+		out.gapThrough = max(out.gapThrough, s.GapThrough)
+	}
+	slices.Sort(out.skipped)
+	return out
+}
+
+// Highest returns a seq after which no message is left out.
+func (ws *Watermarks) Highest() uint64 {
+	if ws == nil {
+		return 0
+	}
+	return ws.highest
+}
+
+// Has reports whether a message is left out. With a filter, it does that for the event of a deletion.
+func (ws *Watermarks) Has(filter string, seq uint64) bool {
+	return seq <= ws.Highest() && (ws.Skipped(seq, seq) > 0 || seq <= ws.Handled(filter))
+}
+
+// Skipped counts the skipped messages with the seqs from first to last, in all topics.
+func (ws *Watermarks) Skipped(first, last uint64) uint64 {
+	if ws == nil {
+		return 0
+	}
+	from, _ := slices.BinarySearch(ws.skipped, first)
+	to, _ := slices.BinarySearch(ws.skipped, last+1)
+	return uint64(max(to-from, 0))
+}
+
+// Handled returns the seq up to which a topic is handled. For a filter with wildcards, it returns a lower bound.
+func (ws *Watermarks) Handled(filter string) uint64 {
+	if ws == nil {
+		return 0
+	}
+	return ws.lowest(filter, func(*api.Doubt) bool { return false })
+}
+
+// Checked is like Handled, but stays before the ranges in which a gap may be unreported.
+func (ws *Watermarks) Checked(filter string) uint64 {
+	return ws.lowest(filter, func(*api.Doubt) bool { return true })
+}
+
+// Waived is like Handled, but also includes the gaps that were skipped.
+func (ws *Watermarks) Waived(filter string) uint64 {
+	if ws == nil {
+		return 0
+	}
+	return max(ws.gapThrough, ws.Handled(filter))
+}
+
+// hasGap reports whether a gap was skipped, or its messages were handled before they expired.
+func (ws *Watermarks) hasGap(g Gap) bool {
+	inexact := strings.Contains(g.Topic, "*")
+	return g.Last <= max(ws.gapThrough, ws.lowest(g.Topic, func(d *api.Doubt) bool { return inexact || g.Last <= d.Last }))
+}
+
+func (ws *Watermarks) lowest(filter string, counts func(*api.Doubt) bool) (seq uint64) {
+	first := uint64(math.MaxUint64) // the lowest value that a topic gets from the first watermark that matches it
+	covered := false
+	for _, w := range ws.watermarks {
+		some, all := w.match(filter)
+		if !some {
+			continue
+		}
+		reached := w.reached(filter, counts)
+		if !covered {
+			first = min(first, max(w.Since, reached))
+		}
+		if all {
+			seq, covered = max(seq, reached), true
+		}
+	}
+	if first == math.MaxUint64 {
+		return 0
+	}
+	return max(seq, first)
+}
+
+// match reports whether the watermark has some of a filter's topics, and whether it is known to have all.
+func (w watermark) match(filter string) (some, all bool) {
+	if !strings.Contains(filter, "*") {
+		all = w.filters.Match(filter)
+		return all, all
+	}
+	for _, own := range w.Filters {
+		if topic.Covers(own, filter) {
+			return true, true
+		}
+		some = some || topic.Overlap(own, filter)
+	}
+	return some, false
+}
+
+// reached returns the lowest seq of the slots that can have topics of a filter, and of their doubts that count.
+func (w watermark) reached(filter string, counts func(*api.Doubt) bool) uint64 {
+	key := filter
+	if w.KeyLevels > 0 {
+		key = topic.Head(filter, int(w.KeyLevels))
+	}
+	slot, anySlot := topic.SlotOf(key, len(w.Seqs), 0), strings.Contains(key, "*")
+	seq := w.Seqs[slot]
+	if anySlot {
+		seq = slices.Min(w.Seqs)
+	}
+	for _, d := range w.Doubts {
+		if counts(d) && (anySlot || d.Slot == nil || int(*d.Slot) == slot) && overlap(d.Filter, filter) {
+			seq = min(seq, d.After)
+		}
+	}
+	return seq
+}
+
+// Doubts returns the spans in which a later message can still reveal a gap.
+func (p Position) Doubts() []Span {
+	return slices.DeleteFunc(slices.Clone(p.Spans), func(s Span) bool { return s.Version > 0 || s.Until <= p.Seq })
+}
+
+// Checked returns the seq up to which all gaps have been reported. It is before Seq while a span is open.
+func (p Position) Checked() uint64 {
+	seq := p.Seq
+	for _, s := range p.Doubts() {
+		seq = min(seq, s.After)
+	}
+	return seq
+}
+
+// Share returns the slot of the subscription, and its group's watermarks.
+func (v *Verifier) Share() (topic.Slot, *Watermarks) { return v.slot, v.watermarks }
+
+// applyWatermarks drops the gaps, events and verified records that the subscriber's group has dealt with.
+func (v *Verifier) applyWatermarks(records []byte, count int) ([]byte, int) {
+	if v.watermarks == nil {
+		return records, count
+	}
+	v.gaps.found = slices.DeleteFunc(v.gaps.found, v.watermarks.hasGap)
+	if v.scanned >= v.watermarks.highest {
+		return records, count
+	}
+	v.deletions = slices.DeleteFunc(v.deletions, func(d *api.Deletion) bool { return v.watermarks.Has(d.Filter, d.Seq) })
+	var kept []byte
+	rest := records
+	for r := range message.Records(records) {
+		size := message.Stride(len(r))
+		if v.watermarks.Has(v.topics.Name(r.Topic()), r.Seq()) {
+			count--
+		} else {
+			kept = append(kept, rest[:size]...)
+		}
+		rest = rest[size:]
+	}
+	return kept, count
+}

@@ -1,0 +1,177 @@
+package groups
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"chorale/api"
+	"chorale/internal/retention"
+	"chorale/internal/topic"
+	"chorale/internal/verify"
+	"chorale/node/replica/registers"
+)
+
+const (
+	maxWatermarks = 16
+	// maxDoubtsBytes limits the doubts of a watermark. Beyond it, one stands for all.
+	maxDoubtsBytes = 6 << 10
+	// keepDropped is how long a group remembers where it has stopped in topics that it no longer reads.
+	keepDropped = 7 * 24 * time.Hour
+)
+
+// Watermark says how far a group has got with one layout; see api.Watermark.
+type Watermark struct {
+	Layout Layout        `json:"layout"`
+	Since  uint64        `json:"since,omitzero"`
+	Seqs   []uint64      `json:"seqs"`
+	Doubts []Doubt       `json:"doubts,omitempty"`
+	Used   time.Duration `json:"used"` // the cluster's uptime when the group last had or planned the layout
+}
+
+func (w Watermark) highest() uint64 { return max(w.Since, slices.Max(w.Seqs)) }
+
+// lowest returns the seq up to which all slots have dealt with all messages and gaps.
+func (w Watermark) lowest() uint64 {
+	seq := slices.Min(w.Seqs)
+	for _, d := range w.Doubts {
+		seq = min(seq, d.After)
+	}
+	return seq
+}
+
+// Doubt is a range in which a gap may be unreported; see api.Doubt.
+type Doubt struct {
+	Slot   *uint32 `json:"slot,omitzero"`
+	Filter string  `json:"filter"`
+	After  uint64  `json:"after"`
+	Last   uint64  `json:"last"`
+}
+
+// merge returns a doubt that covers all.
+func merge(doubts []Doubt) Doubt {
+	all := doubts[0]
+	all.Slot = nil
+	for _, d := range doubts {
+		all.After, all.Last = min(all.After, d.After), max(all.Last, d.Last)
+		if d.Filter != all.Filter {
+			all.Filter = retention.WholeStream
+		}
+	}
+	return all
+}
+
+// useWatermark returns the watermark of a layout, which the caller may change. If there is none, it adds one.
+func (g *Group) useWatermark(l Layout, since uint64, now time.Duration) *Watermark {
+	g.Watermarks = slices.Clone(g.Watermarks)
+	i := slices.IndexFunc(g.Watermarks, func(w Watermark) bool { return w.Layout.equal(l) })
+	if i < 0 {
+		i = len(g.Watermarks)
+		g.Watermarks = append(g.Watermarks, Watermark{Layout: l, Since: since, Seqs: make([]uint64, l.Slots)})
+	}
+	g.Watermarks[i].Used = now
+	return &g.Watermarks[i]
+}
+
+// raiseWatermark records the positions of the slots in the watermark of the group's layout, and returns it.
+func (g *Group) raiseWatermark(slots []Slot, now time.Duration) Watermark {
+	w := g.useWatermark(g.layout(), 0, now)
+	w.Seqs = slices.Clone(w.Seqs)
+	w.Doubts = slices.DeleteFunc(slices.Clone(w.Doubts), func(d Doubt) bool {
+		concerned := slots
+		if d.Slot != nil {
+			concerned = slots[*d.Slot:][:1]
+		}
+		return !slices.ContainsFunc(concerned, func(s Slot) bool { return s.Position.Checked() < d.Last })
+	})
+	for i, s := range slots {
+		for _, span := range s.Position.Doubts() {
+			if after := max(span.After, w.Seqs[i]); after < span.Last {
+				w.Doubts = append(w.Doubts, Doubt{Slot: new(uint32(i)), Filter: span.Filter, After: after, Last: span.Last})
+			}
+		}
+		w.Seqs[i] = max(w.Seqs[i], s.Position.Seq)
+	}
+	if len(registers.Encode(w.Doubts)) > maxDoubtsBytes {
+		w.Doubts = []Doubt{merge(w.Doubts)}
+	}
+	return *w
+}
+
+// prepareWatermarks makes sure that the next layout has a watermark, so that its new topics begin after the seq "end".
+func (g *Group) prepareWatermarks(slots []Slot, next Layout, end uint64, now time.Duration) error {
+	g.dropWatermarks(g.raiseWatermark(slots, now), now)
+	g.useWatermark(next, end, now)
+	if len(g.Watermarks) > maxWatermarks {
+		return fmt.Errorf("%w: %s has had %d layouts without catching up: keep the layout, and see chorale groups show",
+			ErrFull, g.Name, maxWatermarks)
+	}
+	return nil
+}
+
+// dropWatermarks drops what the current watermark makes needless, once it is above all others. The watermarks with
+// topics that the group no longer reads only go together: a lower one that stayed would repeat messages.
+func (g *Group) dropWatermarks(current Watermark, now time.Duration) {
+	low := current.lowest()
+	former := func(w Watermark) bool { return !w.Layout.equal(current.Layout) }
+	above := func(w Watermark) bool { return former(w) && w.highest() > low }
+	if current.Since > low || slices.ContainsFunc(g.Watermarks, above) {
+		return
+	}
+	dropped := func(filter string) bool {
+		return !slices.ContainsFunc(g.Filters, func(own string) bool { return topic.Covers(own, filter) })
+	}
+	g.Watermarks = slices.DeleteFunc(g.Watermarks, func(w Watermark) bool {
+		return former(w) && !slices.ContainsFunc(w.Layout.Filters, dropped)
+	})
+	recent := func(w Watermark) bool { return former(w) && now-w.Used < keepDropped }
+	if len(g.Watermarks) >= maxWatermarks || !slices.ContainsFunc(g.Watermarks, recent) {
+		g.Watermarks = []Watermark{current}
+	}
+}
+
+// startAfter returns the position at which all slots of a new layout begin.
+func (g Group) startAfter(former []Slot) verify.Position {
+	watermarks := verify.NewWatermarks(&api.Watermarks{Watermarks: g.describeWatermarks()})
+	seq := uint64(math.MaxUint64)
+	for _, filter := range g.Filters {
+		seq = min(seq, watermarks.Checked(filter))
+	}
+	p := slices.MinFunc(former, func(a, b Slot) int { return cmp.Compare(a.Position.Seq, b.Position.Seq) }).Position
+	p.Spans = nil // the slots find them again
+	return p.At(seq)
+}
+
+func (g Group) describeWatermarks() (out []*api.Watermark) {
+	for _, w := range g.Watermarks {
+		one := &api.Watermark{Filters: w.Layout.Filters, KeyLevels: uint32(w.Layout.KeyLevels), Since: w.Since, Seqs: w.Seqs}
+		for _, d := range w.Doubts {
+			one.Doubts = append(one.Doubts, &api.Doubt{Slot: d.Slot, Filter: d.Filter, After: d.After, Last: d.Last})
+		}
+		out = append(out, one)
+	}
+	return out
+}
+
+// WatermarksAfter returns what the group has dealt with after the positions of the given slots, or nil.
+func (g Group) WatermarksAfter(slots ...Slot) *api.Watermarks {
+	after := uint64(math.MaxUint64)
+	for _, s := range slots {
+		after = min(after, s.Position.Checked())
+	}
+	var out api.Watermarks
+	if slices.ContainsFunc(g.Watermarks, func(w Watermark) bool { return w.highest() > after }) {
+		out.Watermarks = g.describeWatermarks()
+	}
+	for _, s := range g.Skips {
+		if s.GapThrough > after || s.GapThrough == 0 && s.Seq > after {
+			out.Skips = append(out.Skips, s.Describe())
+		}
+	}
+	if out.Watermarks == nil && out.Skips == nil {
+		return nil
+	}
+	return &out
+}
