@@ -207,7 +207,7 @@ func (g Group) CheckSeek(filters []string) error {
 
 	// A member that names other filters would stand by, and the next join or leave could undo the change.
 	for _, m := range g.Members {
-		if own := g.wishOf(m).Layout.Filters; own != nil && !slices.Equal(own, filters) {
+		if own := g.requestedBy(m).Layout.Filters; own != nil && !slices.Equal(own, filters) {
 			return fmt.Errorf("%w: the member %q of %s names its own filters, so it would get no more messages: "+
 				"deploy its program with the new filters, and the group follows", ErrNoSeek, cmp.Or(m.Name, m.ID), g.Name)
 		}
@@ -242,7 +242,7 @@ func (gs *Groups) Seek(
 		if g.Next != nil {
 			g.useWatermark(*g.Next, p.Seq, gs.o.Uptime())
 		}
-		g.reassign()
+		g.rebalance()
 		writes := append([]message.Write{g.write()}, gs.resetSlots(g, p)...)
 		return registers.Change{Writes: writes}, cmp.Or(err, g.checkSize())
 	})

@@ -73,10 +73,10 @@ func (j Join) Check() error {
 // The caller must have checked the rights for the member's own filters. These are enough if the group knows its layout,
 // so that an old version can stand by for a new one that reads more.
 func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join) (*Membership, error) {
-	wish := newWish(j.Layout, j.KeepLayout)
+	requested := newRequestedLayout(j.Layout, j.KeepLayout)
 	me := Member{
 		ID: j.ID, Name: j.Name, Session: rand.Text()[:idLetters], Node: gs.o.Node, Joined: gs.o.Now().UnixNano(),
-		Timeout: j.Timeout, Wish: wish.Sum, Deletions: j.Deletions,
+		Timeout: j.Timeout, LayoutSum: requested.Sum, Deletions: j.Deletions,
 	}
 	if me.ID == "" {
 		me.ID = me.Session
@@ -97,7 +97,7 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 		if err != nil {
 			return registers.Change{}, err
 		}
-		if j.Layout.Filters == nil || g.indexOfWish(wish.Sum) < 0 {
+		if j.Layout.Filters == nil || g.indexOfRequestedLayout(requested.Sum) < 0 {
 			err = allowed(g)
 		}
 		if err = cmp.Or(err, g.checkKind(j.Kind)); err != nil {
@@ -116,7 +116,7 @@ func (gs *Groups) Join(ctx context.Context, write Write, allowed Allowed, j Join
 		default:
 			g.Members = append(g.Members, me)
 		}
-		g.addWish(wish)
+		g.addRequestedLayout(requested)
 		wanted := g.followMembers()
 		if g, err = gs.plan(ctx, s, g, wanted); err != nil {
 			return registers.Change{}, err

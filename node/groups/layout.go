@@ -18,8 +18,8 @@ import (
 // This file decides which layout a group has, and changes it. watermarks.go carries the positions over.
 
 const (
-	// maxWishes is how many wishes a group remembers, unless its members have more.
-	maxWishes = 16
+	// maxRequestedLayouts is how many requested layouts a group remembers, unless its members have more.
+	maxRequestedLayouts = 16
 	// releasePoll is how often a member's node checks whether all slots are released for the next layout.
 	releasePoll = 50 * time.Millisecond
 )
@@ -68,75 +68,75 @@ func (l Layout) check(g Group) error {
 		ErrDiffers, g.Name, strings.Join(differences, ", and "))
 }
 
-// Wish is a layout that members ask for. When the last of them has left, only Sum stays. So an old version that
-// restarts isn't taken for a new one.
-type Wish struct {
+// RequestedLayout is a layout that members ask for. When the last of them has left, only Sum stays. So an old version
+// that restarts isn't taken for a new one.
+type RequestedLayout struct {
 	Sum     string `json:"sum"`
 	Layout  Layout `json:"layout,omitzero"`  // a field that is zero agrees with any value
 	Passive bool   `json:"passive,omitzero"` // it never changes the group
 }
 
-func newWish(l Layout, passive bool) Wish {
-	w := Wish{Layout: l, Passive: passive}
+func newRequestedLayout(l Layout, passive bool) RequestedLayout {
+	r := RequestedLayout{Layout: l, Passive: passive}
 	if passive || !l.equal(Layout{}) {
-		sum := sha256.Sum256(registers.Encode(w))
-		w.Sum = hex.EncodeToString(sum[:8])
+		sum := sha256.Sum256(registers.Encode(r))
+		r.Sum = hex.EncodeToString(sum[:8])
 	}
-	return w
+	return r
 }
 
-func (g Group) indexOfWish(sum string) int {
-	return slices.IndexFunc(g.Wishes, func(w Wish) bool { return w.Sum == sum })
+func (g Group) indexOfRequestedLayout(sum string) int {
+	return slices.IndexFunc(g.RequestedLayouts, func(r RequestedLayout) bool { return r.Sum == sum })
 }
 
-func (g Group) wishOf(m Member) Wish {
-	if i := g.indexOfWish(m.Wish); i >= 0 {
-		return g.Wishes[i]
+func (g Group) requestedBy(m Member) RequestedLayout {
+	if i := g.indexOfRequestedLayout(m.LayoutSum); i >= 0 {
+		return g.RequestedLayouts[i]
 	}
-	return Wish{}
+	return RequestedLayout{}
 }
 
-func (g *Group) addWish(w Wish) {
-	g.Wishes = slices.Clone(g.Wishes)
-	if i := g.indexOfWish(w.Sum); i >= 0 {
-		g.Wishes[i] = w
-	} else if w.Sum != "" {
-		g.Wishes = append(g.Wishes, w)
+func (g *Group) addRequestedLayout(r RequestedLayout) {
+	g.RequestedLayouts = slices.Clone(g.RequestedLayouts)
+	if i := g.indexOfRequestedLayout(r.Sum); i >= 0 {
+		g.RequestedLayouts[i] = r
+	} else if r.Sum != "" {
+		g.RequestedLayouts = append(g.RequestedLayouts, r)
 	}
 }
 
 // Differs reports whether a member must stand by, because it asks for other filters or key levels.
 func (g Group) Differs(m Member) bool {
-	wanted := g.wishOf(m).Layout
+	wanted := g.requestedBy(m).Layout
 	wanted.Slots = 0
 	return !g.layout().with(wanted).equal(g.layout())
 }
 
 // followMembers updates what depends on the list of members, and returns the layout that they ask for.
 func (g *Group) followMembers() Layout {
-	wanted, surplus := g.layout(), len(g.Wishes)-maxWishes
-	var kept []Wish
-	for _, w := range g.Wishes {
-		switch used := slices.ContainsFunc(g.Members, func(m Member) bool { return m.Wish == w.Sum }); {
-		case used && w.Passive:
-			kept = append(kept, w)
+	wanted, surplus := g.layout(), len(g.RequestedLayouts)-maxRequestedLayouts
+	var kept []RequestedLayout
+	for _, r := range g.RequestedLayouts {
+		switch used := slices.ContainsFunc(g.Members, func(m Member) bool { return m.LayoutSum == r.Sum }); {
+		case used && r.Passive:
+			kept = append(kept, r)
 		case used:
-			kept, wanted = append(kept, w), wanted.with(w.Layout)
-		case w.Passive || surplus > 0:
+			kept, wanted = append(kept, r), wanted.with(r.Layout)
+		case r.Passive || surplus > 0:
 			surplus--
 		default:
-			kept = append(kept, Wish{Sum: w.Sum})
+			kept = append(kept, RequestedLayout{Sum: r.Sum})
 		}
 	}
-	g.Wishes = kept
-	if slices.ContainsFunc(g.Members, func(m Member) bool { return m.Deletions || !g.wishOf(m).Passive }) {
+	g.RequestedLayouts = kept
+	if slices.ContainsFunc(g.Members, func(m Member) bool { return m.Deletions || !g.requestedBy(m).Passive }) {
 		g.Deletions = slices.ContainsFunc(g.Members, func(m Member) bool { return m.Deletions })
 	}
 	return wanted
 }
 
-// reassign divides the slots among the members that can work. Before a change of the layout, none can.
-func (g *Group) reassign() {
+// rebalance divides the slots among the members that can work. Before a change of the layout, none can.
+func (g *Group) rebalance() {
 	var able []Member
 	if g.Next == nil {
 		able = slices.DeleteFunc(slices.Clone(g.Members), g.Differs)
@@ -164,7 +164,7 @@ func (gs *Groups) plan(ctx context.Context, s State, g Group, next Layout) (Grou
 		}
 		g.Next = &next
 	}
-	g.reassign()
+	g.rebalance()
 	return g, nil
 }
 
@@ -213,7 +213,7 @@ func (gs *Groups) layoutWrites(g Group, slots []Slot) []message.Write {
 	g.raiseWatermark(slots, gs.o.Uptime())
 	g.Filters, g.KeyLevels, g.Next = next.Filters, next.KeyLevels, nil
 	g.Assigned = make([]string, next.Slots)
-	g.reassign()
+	g.rebalance()
 	writes := []message.Write{g.write()}
 	writes = append(writes, gs.resetSlots(g, g.startAfter(slots))...)
 	for number := next.Slots; number < len(slots); number++ {

@@ -38,10 +38,10 @@ type Group struct {
 	// Deletions says that a member handles the events of deletions, or that the last one did.
 	Deletions bool `json:"deletions,omitzero"`
 
-	Wishes     []Wish      `json:"wishes,omitempty"` // in the order in which they first appeared
-	Next       *Layout     `json:"next,omitzero"`    // takes effect when all slots are released
-	Watermarks []Watermark `json:"watermarks,omitempty"`
-	Skips      []Skip      `json:"skips,omitempty"`
+	RequestedLayouts []RequestedLayout `json:"requested_layouts,omitempty"` // in the order in which they first appeared
+	Next             *Layout           `json:"next,omitzero"`               // takes effect when all slots are released
+	Watermarks       []Watermark       `json:"watermarks,omitempty"`
+	Skips            []Skip            `json:"skips,omitempty"`
 	// Missed has the erasures whose events a skip or a seek has passed. The members may still have copies.
 	Missed raftfsm.Numbers `json:"missed,omitempty"`
 
@@ -58,7 +58,7 @@ type Member struct {
 	Joined  int64  `json:"joined"` // ns since 1970 UTC
 	// Timeout is how long the member may hold up a slot.
 	Timeout   time.Duration `json:"timeout"`
-	Wish      string        `json:"wish,omitzero"` // the Sum of its Wish; "" if it accepts any layout
+	LayoutSum string        `json:"layout,omitzero"` // the Sum of its RequestedLayout; "" if it accepts any layout
 	Deletions bool          `json:"deletions,omitzero"`
 }
 

@@ -12,11 +12,11 @@ import (
 
 // life is the history of a node ID in the model.
 type life struct {
-	owner  Incarnation // the folder that stands for the id, 0: none or not known
-	member bool        // somebody does
-	gone   bool        // somebody was removed, once
-	last   Incarnation // the folder that was removed last
-	wish   bool        // of the member
+	owner     Incarnation // the folder that stands for the id, 0: none or not known
+	member    bool        // somebody does
+	gone      bool        // somebody was removed, once
+	last      Incarnation // the folder that was removed last
+	wantsVote bool        // of the member
 }
 
 // world is the model: the rules as a person would say them, one after the other.
@@ -41,7 +41,7 @@ func (w world) apply(c Change) error {
 		case c.HasData && !nobodyEver, l.gone && l.last == c.Incarnation:
 			return ErrRemoved
 		}
-		l.wish = c.Voter
+		l.wantsVote = c.Voter
 		l.member = true
 		l.owner = c.Incarnation
 	case Remove, SetVoter:
@@ -49,7 +49,7 @@ func (w world) apply(c Change) error {
 			return ErrRemoved
 		}
 		if c.Op == SetVoter {
-			l.member, l.wish = l.member || nobodyEver, c.Voter
+			l.member, l.wantsVote = l.member || nobodyEver, c.Voter
 			break
 		}
 		l.last = l.owner
@@ -65,7 +65,7 @@ func (w world) String() string {
 	var lines []string
 	for id, l := range w {
 		if l.member {
-			lines = append(lines, fmt.Sprintf("%s folder %d voter %v", id, l.owner, l.wish))
+			lines = append(lines, fmt.Sprintf("%s folder %d voter %v", id, l.owner, l.wantsVote))
 		}
 	}
 	slices.Sort(lines)
