@@ -1286,8 +1286,8 @@ type Watermark struct {
 	KeyLevels uint32                 `protobuf:"varint,2,opt,name=key_levels,json=keyLevels,proto3" json:"key_levels,omitempty"`
 	Since     uint64                 `protobuf:"varint,3,opt,name=since,proto3" json:"since,omitempty"`
 	// One for each slot.
-	Seqs          []uint64 `protobuf:"varint,4,rep,packed,name=seqs,proto3" json:"seqs,omitempty"`
-	Doubts        []*Doubt `protobuf:"bytes,5,rep,name=doubts,proto3" json:"doubts,omitempty"`
+	Seqs          []uint64           `protobuf:"varint,4,rep,packed,name=seqs,proto3" json:"seqs,omitempty"`
+	Unverified    []*UnverifiedRange `protobuf:"bytes,5,rep,name=unverified,proto3" json:"unverified,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1350,16 +1350,16 @@ func (x *Watermark) GetSeqs() []uint64 {
 	return nil
 }
 
-func (x *Watermark) GetDoubts() []*Doubt {
+func (x *Watermark) GetUnverified() []*UnverifiedRange {
 	if x != nil {
-		return x.Doubts
+		return x.Unverified
 	}
 	return nil
 }
 
-// Doubt is an expired range that a slot has passed before it knew whether it has missed messages there. A gap that ends
-// in (after, last] is still reported.
-type Doubt struct {
+// UnverifiedRange is an expired range that a slot has passed before it knew whether it has missed messages there. A gap
+// that ends in (after, last] is still reported.
+type UnverifiedRange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Not set for all slots.
 	Slot          *uint32 `protobuf:"varint,1,opt,name=slot,proto3,oneof" json:"slot,omitempty"`
@@ -1370,20 +1370,20 @@ type Doubt struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Doubt) Reset() {
-	*x = Doubt{}
+func (x *UnverifiedRange) Reset() {
+	*x = UnverifiedRange{}
 	mi := &file_chorale_v1_stream_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Doubt) String() string {
+func (x *UnverifiedRange) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Doubt) ProtoMessage() {}
+func (*UnverifiedRange) ProtoMessage() {}
 
-func (x *Doubt) ProtoReflect() protoreflect.Message {
+func (x *UnverifiedRange) ProtoReflect() protoreflect.Message {
 	mi := &file_chorale_v1_stream_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1395,33 +1395,33 @@ func (x *Doubt) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Doubt.ProtoReflect.Descriptor instead.
-func (*Doubt) Descriptor() ([]byte, []int) {
+// Deprecated: Use UnverifiedRange.ProtoReflect.Descriptor instead.
+func (*UnverifiedRange) Descriptor() ([]byte, []int) {
 	return file_chorale_v1_stream_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *Doubt) GetSlot() uint32 {
+func (x *UnverifiedRange) GetSlot() uint32 {
 	if x != nil && x.Slot != nil {
 		return *x.Slot
 	}
 	return 0
 }
 
-func (x *Doubt) GetFilter() string {
+func (x *UnverifiedRange) GetFilter() string {
 	if x != nil {
 		return x.Filter
 	}
 	return ""
 }
 
-func (x *Doubt) GetAfter() uint64 {
+func (x *UnverifiedRange) GetAfter() uint64 {
 	if x != nil {
 		return x.After
 	}
 	return 0
 }
 
-func (x *Doubt) GetLast() uint64 {
+func (x *UnverifiedRange) GetLast() uint64 {
 	if x != nil {
 		return x.Last
 	}
@@ -3231,15 +3231,17 @@ const file_chorale_v1_stream_proto_rawDesc = "" +
 	"\n" +
 	"watermarks\x18\x01 \x03(\v2\x15.chorale.v1.WatermarkR\n" +
 	"watermarks\x12&\n" +
-	"\x05skips\x18\x02 \x03(\v2\x10.chorale.v1.SkipR\x05skips\"\x99\x01\n" +
+	"\x05skips\x18\x02 \x03(\v2\x10.chorale.v1.SkipR\x05skips\"\xab\x01\n" +
 	"\tWatermark\x12\x18\n" +
 	"\afilters\x18\x01 \x03(\tR\afilters\x12\x1d\n" +
 	"\n" +
 	"key_levels\x18\x02 \x01(\rR\tkeyLevels\x12\x14\n" +
 	"\x05since\x18\x03 \x01(\x04R\x05since\x12\x12\n" +
-	"\x04seqs\x18\x04 \x03(\x04R\x04seqs\x12)\n" +
-	"\x06doubts\x18\x05 \x03(\v2\x11.chorale.v1.DoubtR\x06doubts\"k\n" +
-	"\x05Doubt\x12\x17\n" +
+	"\x04seqs\x18\x04 \x03(\x04R\x04seqs\x12;\n" +
+	"\n" +
+	"unverified\x18\x05 \x03(\v2\x1b.chorale.v1.UnverifiedRangeR\n" +
+	"unverified\"u\n" +
+	"\x0fUnverifiedRange\x12\x17\n" +
 	"\x04slot\x18\x01 \x01(\rH\x00R\x04slot\x88\x01\x01\x12\x16\n" +
 	"\x06filter\x18\x02 \x01(\tR\x06filter\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\x04R\x05after\x12\x12\n" +
@@ -3454,7 +3456,7 @@ var file_chorale_v1_stream_proto_goTypes = []any{
 	(*Slot)(nil),                  // 10: chorale.v1.Slot
 	(*Watermarks)(nil),            // 11: chorale.v1.Watermarks
 	(*Watermark)(nil),             // 12: chorale.v1.Watermark
-	(*Doubt)(nil),                 // 13: chorale.v1.Doubt
+	(*UnverifiedRange)(nil),       // 13: chorale.v1.UnverifiedRange
 	(*Skip)(nil),                  // 14: chorale.v1.Skip
 	(*SubscribeResponse)(nil),     // 15: chorale.v1.SubscribeResponse
 	(*Deletion)(nil),              // 16: chorale.v1.Deletion
@@ -3494,7 +3496,7 @@ var file_chorale_v1_stream_proto_depIdxs = []int32{
 	34, // 9: chorale.v1.Moment.time:type_name -> google.protobuf.Timestamp
 	12, // 10: chorale.v1.Watermarks.watermarks:type_name -> chorale.v1.Watermark
 	14, // 11: chorale.v1.Watermarks.skips:type_name -> chorale.v1.Skip
-	13, // 12: chorale.v1.Watermark.doubts:type_name -> chorale.v1.Doubt
+	13, // 12: chorale.v1.Watermark.unverified:type_name -> chorale.v1.UnverifiedRange
 	19, // 13: chorale.v1.SubscribeResponse.opened:type_name -> chorale.v1.Opened
 	27, // 14: chorale.v1.SubscribeResponse.topics:type_name -> chorale.v1.TopicName
 	18, // 15: chorale.v1.SubscribeResponse.trim_points:type_name -> chorale.v1.TrimPoint

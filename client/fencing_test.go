@@ -11,8 +11,8 @@ import (
 	"chorale/api"
 )
 
-// TestDoubtEndsWithTheNextPublisher lets a node hold a batch back until a later publisher has stored a message.
-func TestDoubtEndsWithTheNextPublisher(t *testing.T) {
+// TestUncertaintyEndsWithTheNextPublisher lets a node hold a batch back until a later publisher has stored a message.
+func TestUncertaintyEndsWithTheNextPublisher(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1)
 		c.nodes[0].misbehave(func() verdict { return cutLate })

@@ -89,8 +89,8 @@ func (s *State) confirm(o Observation) (Ask, bool) {
 		return Ask{}, false
 	}
 	s.round.due = o.Uptime + confirmEvery
-	s.confirmed = s.confirmed && !s.doubted && o.Identity.Registered >= s.registered // the Save may have failed
-	s.doubted = false
+	s.confirmed = s.confirmed && !s.disputed && o.Identity.Registered >= s.registered // the Save may have failed
+	s.disputed = false
 	switch {
 	case s.confirmed && o.Replica.Ready:
 		return Ask{}, false
@@ -113,7 +113,7 @@ func (s *State) roundIsDue(o Observation) bool {
 	case r.ended > 0 && o.Uptime < r.ended+roundPause:
 		return false
 	}
-	return o.Uptime >= r.due || s.doubted || r.noTargets && r.news
+	return o.Uptime >= r.due || s.disputed || r.noTargets && r.news
 }
 
 // progress brings an identity up to date with what the replica knows about the cluster.

@@ -40,12 +40,12 @@ type State struct {
 	reported string        // the reason in the last Report
 	round    joinRound
 
-	// confirmed is true if the cluster has accepted a request of this run, and nobody has doubted that since.
+	// confirmed is true if the cluster has accepted a request of this run, and nobody has disputed that since.
 	confirmed bool
 	// registered is Answer.Registered of the last accepted request.
 	registered uint64
-	// doubted is true if Observation.Doubted was set since the last round began.
-	doubted bool
+	// disputed is true if Observation.Disputed was set since the last round began.
+	disputed bool
 }
 
 // Observation is what a node knows at one moment.
@@ -65,9 +65,9 @@ type Observation struct {
 	Init int
 	// Answer is the result of the open Ask, if it has arrived since the last step.
 	Answer *Answer
-	// Doubted is true if, since the last step, another node has taken this one for an outdated copy, or another
+	// Disputed is true if, since the last step, another node has taken this one for an outdated copy, or another
 	// process has gossiped under its ID.
-	Doubted bool
+	Disputed bool
 }
 
 // GossipView is what gossip says about the nodes.
@@ -103,7 +103,7 @@ func Step(s State, o Observation) (State, []Action) {
 		s.stepped = true
 		s.began = o.Uptime
 	}
-	s.doubted = s.doubted || o.Doubted
+	s.disputed = s.disputed || o.Disputed
 	s.round.news = s.round.news || o.Gossip.Changed
 	var actions []Action
 	switch {

@@ -29,7 +29,7 @@ import (
 //	answer [cluster=N] [registered=INDEX] [error=TEXT] [refused=REASON]
 //	wait for=DURATION                   takes a step after each State.Interval
 //	disk full | disk free
-//	doubted | unique | copied | stopping
+//	disputed | unique | copied | stopping
 //
 // The Nth start has the run N, and would bootstrap the cluster N.
 func TestStep(t *testing.T) {
@@ -86,8 +86,8 @@ func (n *scriptedNode) command(d *datadriven.TestData) {
 		return
 	case "disk":
 		n.diskFull = d.HasArg("full")
-	case "doubted":
-		o.Doubted = true
+	case "disputed":
+		o.Disputed = true
 	case "unique":
 		o.Passive = false
 	case "copied":
@@ -194,7 +194,7 @@ func (n *scriptedNode) step() {
 	n.state = next
 	n.seen.Answer = nil
 	n.seen.Init = 0
-	n.seen.Doubted = false
+	n.seen.Disputed = false
 	n.seen.Gossip.Changed = false
 	for _, a := range actions {
 		if !n.perform(a) {

@@ -69,12 +69,12 @@ type takeover struct {
 }
 
 type verdict struct {
-	Name     string        `json:"name"`
-	Outcome  judge.Outcome `json:"outcome"`
-	Checked  int           `json:"checked"`
-	Unit     string        `json:"unit"`
-	Findings []string      `json:"findings,omitempty"`
-	Doubt    string        `json:"doubt,omitempty"`
+	Name       string        `json:"name"`
+	Outcome    judge.Outcome `json:"outcome"`
+	Checked    int           `json:"checked"`
+	Unit       string        `json:"unit"`
+	Findings   []string      `json:"findings,omitempty"`
+	WhyUnknown string        `json:"why_unknown,omitempty"`
 }
 
 func summarize(r *report.Run, dir string) summary {
@@ -91,7 +91,7 @@ func summarize(r *report.Run, dir string) summary {
 		reasons:    explain(r.Judgment),
 	}
 	for _, v := range r.Judgment.Verdicts {
-		out := verdict{Name: v.Name, Outcome: v.Outcome, Checked: v.Checked, Unit: v.Unit, Doubt: v.Doubt}
+		out := verdict{Name: v.Name, Outcome: v.Outcome, Checked: v.Checked, Unit: v.Unit, WhyUnknown: v.WhyUnknown}
 		for _, f := range v.Findings {
 			out.Findings = append(out.Findings, f.Text)
 		}
@@ -111,7 +111,7 @@ func explain(j judge.Judgment) (lines []string) {
 	var reasons []string
 	names := map[string][]string{}
 	for _, v := range j.Sorted() {
-		why := cmp.Or(first(v.Findings), v.Doubt)
+		why := cmp.Or(first(v.Findings), v.WhyUnknown)
 		if why != "" && names[why] == nil {
 			reasons = append(reasons, why)
 		}

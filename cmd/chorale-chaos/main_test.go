@@ -195,7 +195,7 @@ func TestTable(t *testing.T) {
 			r.Judgment.Verdicts = append(r.Judgment.Verdicts, judge.Verdict{Invariant: inv, Outcome: judge.Passed, Checked: 500})
 		}
 		r.Judgment.Outcome, r.Judgment.Verdicts[0].Outcome = durable, durable
-		tab.add(log, rowRun{run: r, doubt: struck(s, r)})
+		tab.add(log, rowRun{run: r, whyUnknown: struck(s, r)})
 	}
 	hit := &report.Event{Fault: "flip"}
 	miss := &report.Event{Fault: "flip", NoEffect: true}
@@ -204,7 +204,7 @@ func TestTable(t *testing.T) {
 	add(judge.Passed, miss)
 	add(judge.Passed)
 	add(judge.Failed, miss)
-	tab.add(vote, rowRun{doubt: errors.New("no cluster")})
+	tab.add(vote, rowRun{whyUnknown: errors.New("no cluster")})
 	var out strings.Builder
 	if err := tab.WriteTable(&out); err != nil || tab.Outcome != judge.Failed || len(tab.Remarks) != 4 {
 		t.Errorf("got %v, %s and the remarks %q", err, tab.Outcome, tab.Remarks)

@@ -111,10 +111,10 @@ func (c *tableCmd) runE(cmd *cobra.Command, args []string) error {
 
 // rowRun is the result of one run of a row.
 type rowRun struct {
-	seed  uint64
-	run   *report.Run // nil if it couldn't be carried out
-	dir   string
-	doubt error // why the run can't pass
+	seed       uint64
+	run        *report.Run // nil if it couldn't be carried out
+	dir        string
+	whyUnknown error // why the run can't pass
 }
 
 func (c *tableCmd) runVariant(cmd *cobra.Command, v chaos.Variant, seed uint64) rowRun {
@@ -128,7 +128,7 @@ func (c *tableCmd) runVariant(cmd *cobra.Command, v chaos.Variant, seed uint64) 
 		err = errLate
 	}
 	if err != nil {
-		return rowRun{seed: seed, doubt: err}
+		return rowRun{seed: seed, whyUnknown: err}
 	}
 	r, dir, err := c.run(cmd, s)
 	switch {
@@ -200,8 +200,8 @@ func (t *table) add(variant chaos.Variant, x rowRun) string {
 	outcomes := map[string]judge.Outcome{}
 	worst := judge.Passed
 	about := []string{}
-	if x.doubt != nil {
-		about = append(about, "Unknown: "+strings.ReplaceAll(x.doubt.Error(), "\n", "; "))
+	if x.whyUnknown != nil {
+		about = append(about, "Unknown: "+strings.ReplaceAll(x.whyUnknown.Error(), "\n", "; "))
 	}
 	if x.run != nil {
 		for _, v := range x.run.Judgment.Verdicts {
@@ -216,14 +216,14 @@ func (t *table) add(variant chaos.Variant, x rowRun) string {
 		h := x.run.Evidence.History
 		t.Operations += len(h.Attempts) + len(h.Gets) + len(h.Reads)
 		t.RunSeconds += x.run.Length.Seconds()
-		if x.doubt == nil || x.run.Judgment.Outcome != judge.Passed {
+		if x.whyUnknown == nil || x.run.Judgment.Outcome != judge.Passed {
 			about = append(about, x.run.Headline())
 		}
 		about = append(about, fmt.Sprintf("It took %.0f s: %s", x.run.Length.Seconds(), x.dir))
 	}
 	for name, counts := range r.Verdicts {
 		o := outcomes[name]
-		if x.doubt != nil && o != judge.Failed {
+		if x.whyUnknown != nil && o != judge.Failed {
 			o = judge.Unknown
 		}
 		counts[o]++

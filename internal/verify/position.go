@@ -54,7 +54,7 @@ func (p Position) Resume(q *api.SubscribeRequest) {
 		LatestSeq:     p.Latest,
 		LastDeletion:  p.LastDeletion,
 		HistorySeq:    p.History.End,
-		AllTrimPoints: slices.ContainsFunc(p.Doubts(), func(s Span) bool { return s.Merged }),
+		AllTrimPoints: slices.ContainsFunc(p.UnverifiedRanges(), func(s Span) bool { return s.Merged }),
 	}
 	for _, s := range p.Spans {
 		at.TrimVersion = max(at.TrimVersion, s.Version)

@@ -77,12 +77,12 @@ func (ws *Watermarks) Handled(filter string) uint64 {
 	if ws == nil {
 		return 0
 	}
-	return ws.lowest(filter, func(*api.Doubt) bool { return false })
+	return ws.lowest(filter, func(*api.UnverifiedRange) bool { return false })
 }
 
 // Checked is like Handled, but stays before the ranges in which a gap may be unreported.
 func (ws *Watermarks) Checked(filter string) uint64 {
-	return ws.lowest(filter, func(*api.Doubt) bool { return true })
+	return ws.lowest(filter, func(*api.UnverifiedRange) bool { return true })
 }
 
 // Waived is like Handled, but also includes the gaps that were skipped.
@@ -96,10 +96,11 @@ func (ws *Watermarks) Waived(filter string) uint64 {
 // hasGap reports whether a gap was skipped, or its messages were handled before they expired.
 func (ws *Watermarks) hasGap(g Gap) bool {
 	inexact := strings.Contains(g.Topic, "*")
-	return g.Last <= max(ws.gapThrough, ws.lowest(g.Topic, func(d *api.Doubt) bool { return inexact || g.Last <= d.Last }))
+	counts := func(u *api.UnverifiedRange) bool { return inexact || g.Last <= u.Last }
+	return g.Last <= max(ws.gapThrough, ws.lowest(g.Topic, counts))
 }
 
-func (ws *Watermarks) lowest(filter string, counts func(*api.Doubt) bool) (seq uint64) {
+func (ws *Watermarks) lowest(filter string, counts func(*api.UnverifiedRange) bool) (seq uint64) {
 	first := uint64(math.MaxUint64) // the lowest value that a topic gets from the first watermark that matches it
 	covered := false
 	for _, w := range ws.watermarks {
@@ -136,8 +137,9 @@ func (w watermark) match(filter string) (some, all bool) {
 	return some, false
 }
 
-// reached returns the lowest seq of the slots that can have topics of a filter, and of their doubts that count.
-func (w watermark) reached(filter string, counts func(*api.Doubt) bool) uint64 {
+// reached returns the lowest seq of the slots that can have topics of a filter, and of their unverified ranges that
+// count.
+func (w watermark) reached(filter string, counts func(*api.UnverifiedRange) bool) uint64 {
 	key := filter
 	if w.KeyLevels > 0 {
 		key = topic.Head(filter, int(w.KeyLevels))
@@ -147,23 +149,23 @@ func (w watermark) reached(filter string, counts func(*api.Doubt) bool) uint64 {
 	if anySlot {
 		seq = slices.Min(w.Seqs)
 	}
-	for _, d := range w.Doubts {
-		if counts(d) && (anySlot || d.Slot == nil || int(*d.Slot) == slot) && overlap(d.Filter, filter) {
-			seq = min(seq, d.After)
+	for _, u := range w.Unverified {
+		if counts(u) && (anySlot || u.Slot == nil || int(*u.Slot) == slot) && overlap(u.Filter, filter) {
+			seq = min(seq, u.After)
 		}
 	}
 	return seq
 }
 
-// Doubts returns the spans in which a later message can still reveal a gap.
-func (p Position) Doubts() []Span {
+// UnverifiedRanges returns the spans in which a later message can still reveal a gap.
+func (p Position) UnverifiedRanges() []Span {
 	return slices.DeleteFunc(slices.Clone(p.Spans), func(s Span) bool { return s.Version > 0 || s.Until <= p.Seq })
 }
 
 // Checked returns the seq up to which all gaps have been reported. It is before Seq while a span is open.
 func (p Position) Checked() uint64 {
 	seq := p.Seq
-	for _, s := range p.Doubts() {
+	for _, s := range p.UnverifiedRanges() {
 		seq = min(seq, s.After)
 	}
 	return seq

@@ -8,7 +8,8 @@ import (
 
 func TestGapsBelowAWatermark(t *testing.T) {
 	p := NewWatermarks(&api.Watermarks{Watermarks: []*api.Watermark{{
-		Filters: []string{"**"}, Seqs: []uint64{50}, Doubts: []*api.Doubt{{Filter: "a/**", After: 10, Last: 20}},
+		Filters: []string{"**"}, Seqs: []uint64{50},
+		Unverified: []*api.UnverifiedRange{{Filter: "a/**", After: 10, Last: 20}},
 	}}})
 	for gap, passed := range map[Expired]bool{
 		{Topic: "a/1", Last: 10}: true,

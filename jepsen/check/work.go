@@ -108,7 +108,7 @@ func (g *group) rewound(input, after, before uint64) bool {
 func (g *group) due(in history.Message) bool {
 	w, done := g.Work, g.Work.Done
 	jumps := func(s history.Seek) bool {
-		return in.Seq <= s.To && (s.From < in.Seq || s.Doubtful && in.By(s.Latest).Expired != 0)
+		return in.Seq <= s.To && (s.From < in.Seq || s.Unverified && in.By(s.Latest).Expired != 0)
 	}
 	if !model.Match(w.Inputs, in.Topic) {
 		// After a seek, filters that the group doesn't have at the moment begin anew.

@@ -182,7 +182,7 @@ func checkVerdicts(t *testing.T, j judge.Judgment, required ...string) {
 			t.Errorf("%s: %s", v.Name, f.Text)
 		}
 		if v.Outcome == judge.Unknown && slices.Contains(required, v.Name) {
-			t.Errorf("%s is unknown: %s", v.Name, v.Doubt)
+			t.Errorf("%s is unknown: %s", v.Name, v.WhyUnknown)
 		}
 	}
 }

@@ -41,9 +41,10 @@ func TestSoak(t *testing.T) {
 		verdicts[v.Name] = v
 	}
 
-	if v := verdicts["leaks"]; v.Outcome != judge.Unknown || v.Checked == 0 || !strings.Contains(v.Doubt, "too short") {
-		t.Errorf("leaks: got %s with %d samples and the doubt %q, want a soak that is too short",
-			v.Outcome, v.Checked, v.Doubt)
+	if v := verdicts["leaks"]; v.Outcome != judge.Unknown || v.Checked == 0 ||
+		!strings.Contains(v.WhyUnknown, "too short") {
+		t.Errorf("leaks: got %s with %d samples and the reason %q, want a soak that is too short",
+			v.Outcome, v.Checked, v.WhyUnknown)
 	}
 
 	// On a busy machine, a real alert may rightly fire. But each real rule must be valid.

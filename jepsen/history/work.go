@@ -65,8 +65,8 @@ type Seek struct {
 	To       uint64 `json:"to"`
 	Earliest uint64 `json:"earliest"`
 	Latest   uint64 `json:"latest"`
-	// Doubtful means that a slot had passed expired messages, and had yet to find out whether they were its own.
-	Doubtful bool `json:"doubtful,omitempty"`
+	// Unverified means that a slot had passed expired messages, and had yet to find out whether they were its own.
+	Unverified bool `json:"unverified,omitempty"`
 }
 
 // Lease says that a member of the group had the lease with this number, and got the slot's inputs after a seq.

@@ -109,7 +109,7 @@ func (t *consumerSet) seek(ctx context.Context) {
 		}
 		for _, slot := range g.Slots {
 			s.From = min(s.From, slot.Position.Seq())
-			s.Doubtful = s.Doubtful || slot.Position.UncertainUntil(client.CauseExpired) > slot.Position.Seq()
+			s.Unverified = s.Unverified || slot.Position.UncertainUntil(client.CauseExpired) > slot.Position.Seq()
 		}
 		_, err = t.client.SeekGroup(ctx, consumers.Group, client.AfterSeq(s.To))
 		t.c.note("seek to %d: %v", s.To, err)

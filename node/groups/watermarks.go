@@ -16,19 +16,19 @@ import (
 
 const (
 	maxWatermarks = 16
-	// maxDoubtsBytes limits the doubts of a watermark. Beyond it, one stands for all.
-	maxDoubtsBytes = 6 << 10
+	// maxUnverifiedBytes limits the unverified ranges of a watermark. Beyond it, one stands for all.
+	maxUnverifiedBytes = 6 << 10
 	// keepDropped is how long a group remembers where it has stopped in topics that it no longer reads.
 	keepDropped = 7 * 24 * time.Hour
 )
 
 // Watermark says how far a group has got with one layout; see api.Watermark.
 type Watermark struct {
-	Layout Layout        `json:"layout"`
-	Since  uint64        `json:"since,omitzero"`
-	Seqs   []uint64      `json:"seqs"`
-	Doubts []Doubt       `json:"doubts,omitempty"`
-	Used   time.Duration `json:"used"` // the cluster's uptime when the group last had or planned the layout
+	Layout     Layout            `json:"layout"`
+	Since      uint64            `json:"since,omitzero"`
+	Seqs       []uint64          `json:"seqs"`
+	Unverified []UnverifiedRange `json:"unverified,omitempty"`
+	Used       time.Duration     `json:"used"` // the cluster's uptime when the group last had or planned the layout
 }
 
 func (w Watermark) highest() uint64 { return max(w.Since, slices.Max(w.Seqs)) }
@@ -36,27 +36,27 @@ func (w Watermark) highest() uint64 { return max(w.Since, slices.Max(w.Seqs)) }
 // lowest returns the seq up to which all slots have dealt with all messages and gaps.
 func (w Watermark) lowest() uint64 {
 	seq := slices.Min(w.Seqs)
-	for _, d := range w.Doubts {
-		seq = min(seq, d.After)
+	for _, u := range w.Unverified {
+		seq = min(seq, u.After)
 	}
 	return seq
 }
 
-// Doubt is a range in which a gap may be unreported; see api.Doubt.
-type Doubt struct {
+// UnverifiedRange is a range in which a gap may be unreported; see api.UnverifiedRange.
+type UnverifiedRange struct {
 	Slot   *uint32 `json:"slot,omitzero"`
 	Filter string  `json:"filter"`
 	After  uint64  `json:"after"`
 	Last   uint64  `json:"last"`
 }
 
-// merge returns a doubt that covers all.
-func merge(doubts []Doubt) Doubt {
-	all := doubts[0]
+// merge returns a range that covers all.
+func merge(unverified []UnverifiedRange) UnverifiedRange {
+	all := unverified[0]
 	all.Slot = nil
-	for _, d := range doubts {
-		all.After, all.Last = min(all.After, d.After), max(all.Last, d.Last)
-		if d.Filter != all.Filter {
+	for _, u := range unverified {
+		all.After, all.Last = min(all.After, u.After), max(all.Last, u.Last)
+		if u.Filter != all.Filter {
 			all.Filter = retention.WholeStream
 		}
 	}
@@ -79,23 +79,24 @@ func (g *Group) useWatermark(l Layout, since uint64, now time.Duration) *Waterma
 func (g *Group) raiseWatermark(slots []Slot, now time.Duration) Watermark {
 	w := g.useWatermark(g.layout(), 0, now)
 	w.Seqs = slices.Clone(w.Seqs)
-	w.Doubts = slices.DeleteFunc(slices.Clone(w.Doubts), func(d Doubt) bool {
+	w.Unverified = slices.DeleteFunc(slices.Clone(w.Unverified), func(u UnverifiedRange) bool {
 		concerned := slots
-		if d.Slot != nil {
-			concerned = slots[*d.Slot:][:1]
+		if u.Slot != nil {
+			concerned = slots[*u.Slot:][:1]
 		}
-		return !slices.ContainsFunc(concerned, func(s Slot) bool { return s.Position.Checked() < d.Last })
+		return !slices.ContainsFunc(concerned, func(s Slot) bool { return s.Position.Checked() < u.Last })
 	})
 	for i, s := range slots {
-		for _, span := range s.Position.Doubts() {
+		for _, span := range s.Position.UnverifiedRanges() {
 			if after := max(span.After, w.Seqs[i]); after < span.Last {
-				w.Doubts = append(w.Doubts, Doubt{Slot: new(uint32(i)), Filter: span.Filter, After: after, Last: span.Last})
+				w.Unverified = append(w.Unverified,
+					UnverifiedRange{Slot: new(uint32(i)), Filter: span.Filter, After: after, Last: span.Last})
 			}
 		}
 		w.Seqs[i] = max(w.Seqs[i], s.Position.Seq)
 	}
-	if len(registers.Encode(w.Doubts)) > maxDoubtsBytes {
-		w.Doubts = []Doubt{merge(w.Doubts)}
+	if len(registers.Encode(w.Unverified)) > maxUnverifiedBytes {
+		w.Unverified = []UnverifiedRange{merge(w.Unverified)}
 	}
 	return *w
 }
@@ -147,8 +148,9 @@ func (g Group) startAfter(former []Slot) verify.Position {
 func (g Group) describeWatermarks() (out []*api.Watermark) {
 	for _, w := range g.Watermarks {
 		one := &api.Watermark{Filters: w.Layout.Filters, KeyLevels: uint32(w.Layout.KeyLevels), Since: w.Since, Seqs: w.Seqs}
-		for _, d := range w.Doubts {
-			one.Doubts = append(one.Doubts, &api.Doubt{Slot: d.Slot, Filter: d.Filter, After: d.After, Last: d.Last})
+		for _, u := range w.Unverified {
+			one.Unverified = append(one.Unverified,
+				&api.UnverifiedRange{Slot: u.Slot, Filter: u.Filter, After: u.After, Last: u.Last})
 		}
 		out = append(out, one)
 	}

@@ -63,15 +63,15 @@ func application(t *trial, v *Verdict) {
 	v.Checked = a.Topics
 	for _, c := range a.Commands {
 		if !c.Ran && c.Exit != "" { // the check would only describe the consequences
-			v.Doubt = fmt.Sprintf("%s ended right after its start, with %s", c.Name, c.ending())
+			v.WhyUnknown = fmt.Sprintf("%s ended right after its start, with %s", c.Name, c.ending())
 			return
 		}
 	}
 	switch {
 	case a.Check.Exit == "":
-		v.Doubt = "the check didn't end in time: raise --settle if it needs longer"
+		v.WhyUnknown = "the check didn't end in time: raise --settle if it needs longer"
 	case a.Check.Exit == "exit status 126", a.Check.Exit == "exit status 127":
-		v.Doubt = "the shell couldn't run the check: " + a.Check.ending()
+		v.WhyUnknown = "the shell couldn't run the check: " + a.Check.ending()
 	case a.Check.Exit != Success:
 		v.add(0, "the check failed with %s", a.Check.ending())
 	}

@@ -111,7 +111,7 @@ func conditions(t *trial, v *Verdict) {
 	}
 	v.Checked = checked
 	if len(undecided) > 0 {
-		v.Doubt = fmt.Sprintf("the search for an order of the operations on %s took longer than %v",
+		v.WhyUnknown = fmt.Sprintf("the search for an order of the operations on %s took longer than %v",
 			strings.Join(undecided, ", "), searchLimit)
 	}
 }
@@ -133,7 +133,7 @@ func outputs(t *trial, v *Verdict) {
 		return strings.HasPrefix(m.Topic, history.CopyPrefix)
 	})
 	if t.History.Work.Done == 0 {
-		v.Doubt = "the consumers haven't caught up after the run"
+		v.WhyUnknown = "the consumers haven't caught up after the run"
 	}
 }
 
@@ -153,11 +153,11 @@ func backups(t *trial, v *Verdict) {
 	}
 	switch r := t.Restored; {
 	case r.Unchecked != "":
-		v.Doubt = "the backup wasn't restored: " + r.Unchecked
+		v.WhyUnknown = "the backup wasn't restored: " + r.Unchecked
 	case r.Error != "":
 		v.add(0, "the restored cluster doesn't work: %s", r.Error)
 	case t.final == nil:
-		v.Doubt = noStream
+		v.WhyUnknown = noStream
 	case len(t.Backups) > 0:
 		for _, f := range check.Same(t.final.Node, t.final.stream, "the restored cluster", r.Messages) {
 			v.add(0, "%v", f)
@@ -168,7 +168,7 @@ func backups(t *trial, v *Verdict) {
 func replicas(t *trial, v *Verdict) {
 	for _, d := range t.digests {
 		if !d.Complete {
-			v.Doubt = d.Node + " didn't deliver the whole stream after the run"
+			v.WhyUnknown = d.Node + " didn't deliver the whole stream after the run"
 			continue
 		}
 		v.Checked++
@@ -184,7 +184,7 @@ func replicas(t *trial, v *Verdict) {
 func (t *trial) inspected(v *Verdict) (out []Node) {
 	for _, n := range t.Nodes {
 		if n.Unchecked != "" {
-			v.Doubt = fmt.Sprintf("%s couldn't be inspected: %s", n.Name, n.Unchecked)
+			v.WhyUnknown = fmt.Sprintf("%s couldn't be inspected: %s", n.Name, n.Unchecked)
 		} else {
 			out = append(out, n)
 		}

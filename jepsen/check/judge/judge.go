@@ -46,10 +46,10 @@ type Invariant struct {
 // Verdict is the result for one invariant.
 type Verdict struct {
 	Invariant
-	Outcome  Outcome        `json:"outcome"`
-	Checked  int            `json:"checked"`
-	Findings []history.Note `json:"findings,omitempty"` // At is 0 if it isn't known
-	Doubt    string         `json:"doubt,omitempty"`    // why the invariant couldn't be checked completely
+	Outcome    Outcome        `json:"outcome"`
+	Checked    int            `json:"checked"`
+	Findings   []history.Note `json:"findings,omitempty"`    // At is 0 if it isn't known
+	WhyUnknown string         `json:"why_unknown,omitempty"` // why the invariant couldn't be checked completely
 }
 
 // maxFindings limits the findings of one verdict.
@@ -147,9 +147,9 @@ func Judge(e Evidence) Judgment {
 		}
 		switch {
 		case len(inv.anomalies) > 0 && t.final == nil:
-			v.Doubt = noStream
+			v.WhyUnknown = noStream
 		case len(inv.anomalies) > 0 && t.expiry.Incomplete:
-			v.Doubt = "retention has deleted a message whose seq no client knows"
+			v.WhyUnknown = "retention has deleted a message whose seq no client knows"
 		default:
 			inv.judge(t, &v)
 		}
@@ -163,16 +163,16 @@ func Judge(e Evidence) Judgment {
 				v.add(b.At, "%s", b.Text)
 			}
 		}
-		if v.Checked == 0 && v.Doubt == "" {
+		if v.Checked == 0 && v.WhyUnknown == "" {
 			if e.Attached && inv.Name == "files" && len(v.Findings) == 0 {
 				continue // with files of the usual size, a short run on a young cluster builds none
 			}
-			v.Doubt = "the run had no " + inv.Unit
+			v.WhyUnknown = "the run had no " + inv.Unit
 		}
 		switch {
 		case len(v.Findings) > 0:
 			v.Outcome = Failed
-		case v.Doubt != "":
+		case v.WhyUnknown != "":
 			v.Outcome = Unknown
 		}
 		out.Verdicts, out.Outcome = append(out.Verdicts, v), Worse(out.Outcome, v.Outcome)

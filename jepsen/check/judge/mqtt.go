@@ -40,7 +40,7 @@ func mqttSessions(t *trial, v *Verdict) {
 func mqttWills(t *trial, v *Verdict) {
 	v.Checked = len(t.History.MQTT.DueWills())
 	if !t.History.MQTT.Awaited {
-		v.Doubt = "the MQTT clients haven't finished after the run"
+		v.WhyUnknown = "the MQTT clients haven't finished after the run"
 	}
 }
 

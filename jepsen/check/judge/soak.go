@@ -153,8 +153,8 @@ func (s *Soak) quarter(at time.Duration) int {
 	return min(int(4*(at-s.Began)/(s.Ended-s.Began)), 3)
 }
 
-// doubt says why samples from these times aren't enough for a verdict. It returns "" if they are.
-func (s *Soak) doubt(times []time.Duration) string {
+// whyUnknown says why samples from these times aren't enough for a verdict. It returns "" if they are.
+func (s *Soak) whyUnknown(times []time.Duration) string {
 	if length := s.Ended - s.Began; length < MinSoak {
 		return fmt.Sprintf("a soak of %v is too short to judge: use --soak %.0fm or more",
 			length.Truncate(time.Second), MinSoak.Minutes())
@@ -177,11 +177,11 @@ func leaks(t *trial, v *Verdict) {
 	}
 	v.Checked = len(times)
 
-	v.Doubt = t.Soak.doubt(times)
+	v.WhyUnknown = t.Soak.whyUnknown(times)
 	if t.Soak.Restarted {
-		v.Doubt = "a node has restarted during the soak, which hides its leaks"
+		v.WhyUnknown = "a node has restarted during the soak, which hides its leaks"
 	}
-	if v.Doubt != "" {
+	if v.WhyUnknown != "" {
 		return
 	}
 
@@ -196,7 +196,7 @@ func leaks(t *trial, v *Verdict) {
 func alerts(t *trial, v *Verdict) {
 	a := t.Soak.Alerts
 	v.Checked = a.Rules
-	v.Doubt = t.Soak.doubt(a.Polls)
+	v.WhyUnknown = t.Soak.whyUnknown(a.Polls)
 
 	for _, p := range a.Problems {
 		v.add(p.At, "%s", p.Text)

@@ -49,9 +49,9 @@ type part struct {
 	estimate    float64         // assumes that the messages of a topic are spread evenly over its lifetime
 	values      segments.Amount // the latest values that the position still asks for
 	firstValue  uint64
-	// unseen counts the topics whose first message in the part hasn't been read. doubts counts those of them of which
+	// unseen counts the topics whose first message in the part hasn't been read. atRisk counts those of them of which
 	// retention may have deleted a wanted message.
-	unseen, doubts int
+	unseen, atRisk int
 	unread         *retention.TrimPoints // see verify.History.Unread
 	watermarks     *verify.Watermarks
 
@@ -85,7 +85,7 @@ func (j *job) count(f *topic.Filters, parts []part) (end uint64) {
 			p.messages = p.messages.Plus(p.values)
 			p.oldest, p.found, p.gaveUp = p.firstValue, false, false
 		}
-		if p.doubts > 0 {
+		if p.atRisk > 0 {
 			p.loss = max(p.loss, PossibleLoss)
 		}
 	}
@@ -144,7 +144,7 @@ func (p *part) addTopic(t topicStats, deleted uint64, points *retention.TrimPoin
 		case t.LastSeq < trim || t.first > owed && atFirst > 0:
 			p.loss = CertainLoss
 		default:
-			p.doubts++
+			p.atRisk++
 		}
 	}
 	if latest := p.position.Latest; from <= min(latest, t.LastSeq, p.until) {
@@ -260,7 +260,7 @@ func (j *job) inTip(after uint64) bool { return after+1 >= j.o.Source.Tip.First(
 func (j *job) finished(p *part) bool {
 	slots, inTip := int64(len(j.group.Slots)), j.inTip(p.at)
 	searching := p.wantsOldest && p.count == 0
-	answered := p.low == p.high && p.doubts == 0 && !(p.skipped > 0 && p.unseen > 0)
+	answered := p.low == p.high && p.atRisk == 0 && !(p.skipped > 0 && p.unseen > 0)
 	spent := p.counted >= j.limits.countBytes/slots || !inTip && p.examined >= j.limits.fileBytes/slots
 	return p.at >= p.last || p.failed || j.ctx.Err() != nil ||
 		!searching && (answered || spent) || !inTip && !j.mayReadFiles()
@@ -335,7 +335,7 @@ func (p *part) note(r message.Record, names *topic.View, points *retention.TrimP
 	if r.Prev() <= start && r.Seq() > start {
 		p.unseen--
 	}
-	if p.doubts == 0 || r.Prev() == 0 || r.Prev() >= points.Highest() {
+	if p.atRisk == 0 || r.Prev() == 0 || r.Prev() >= points.Highest() {
 		return
 	}
 	name := names.Name(r.Topic())
@@ -343,7 +343,7 @@ func (p *part) note(r message.Record, names *topic.View, points *retention.TrimP
 	case r.Prev() > owed && r.Prev() < trim:
 		p.loss = CertainLoss
 	case r.Prev() <= owed && r.Seq() > owed && trim > owed+1:
-		p.doubts--
+		p.atRisk--
 	}
 }
 

@@ -223,7 +223,7 @@ func (j *Joiner) observe(state membership.State, previous <-chan struct{}) (memb
 	}
 	select {
 	case <-j.options.Recheck:
-		o.Doubted = true
+		o.Disputed = true
 	default:
 	}
 	return o, changed
