@@ -95,8 +95,8 @@ func TestMissedTargetsAreReported(t *testing.T) {
 // TestEachTargetIsTried also gives each command an empty argument, as a script does whose variable isn't set.
 func TestEachTargetIsTried(t *testing.T) {
 	root, known := newRootCmd(), map[*cobra.Command]bool{}
-	excused := slices.Concat(slices.Collect(maps.Values(withoutTarget))...)
-	for _, command := range slices.Concat(unknownNames, unmatchedFilters, excused) {
+	exempt := slices.Concat(slices.Collect(maps.Values(withoutTarget))...)
+	for _, command := range slices.Concat(unknownNames, unmatchedFilters, exempt) {
 		cmd, _, _ := root.Find(strings.Fields(command))
 		known[cmd] = true
 	}

@@ -108,17 +108,17 @@ func TestEachJSONHasATwin(t *testing.T) {
 		cmd, _, _ := root.Find(strings.Fields(c.command))
 		known[cmd] = true
 	}
-	excused := map[*cobra.Command]bool{} // with their subcommands
+	exempt := map[*cobra.Command]bool{} // with their subcommands
 	for _, name := range slices.Concat(slices.Collect(maps.Values(withoutTwin))...) {
 		cmd, rest, err := root.Find(strings.Fields(name))
 		if err != nil || len(rest) > 0 || known[cmd] {
 			t.Errorf("withoutTwin has %s, which is no command or has a twin", name)
 		}
-		excused[cmd] = true
+		exempt[cmd] = true
 	}
 	var check func(*cobra.Command)
 	check = func(cmd *cobra.Command) {
-		if excused[cmd] {
+		if exempt[cmd] {
 			return
 		}
 		if cmd.Flag("json") != nil && !known[cmd] && !cmd.HasSubCommands() {

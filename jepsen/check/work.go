@@ -43,7 +43,7 @@ func Copies(h *history.History, stream []history.Message) []Finding {
 	g := newGroup(&f, h, stream)
 	for _, in := range g.inputs {
 		switch outputs := g.handled[in.Seq]; {
-		case len(outputs) == 0 && g.due(in) && !g.excused(in):
+		case len(outputs) == 0 && g.due(in) && !g.exempt(in):
 			f.add("%v has no copy: %+v", in, in.Fate)
 		case len(outputs) > 0 && in.Deleted != 0 && g.due(history.Message{Seq: in.Deleted, Topic: in.Topic}) && !g.heard(in):
 			f.add("%v was handled, but no member got its deletion at seq %d", in, in.Deleted)
@@ -122,8 +122,8 @@ func (g *group) due(in history.Message) bool {
 	return in.Seq <= max(done, g.newest[model.Key(in.Topic, w.KeyLevels)].input) && !slices.ContainsFunc(g.Seeks, jumps)
 }
 
-// excused reports whether an input needs no output.
-func (g *group) excused(in history.Message) bool {
+// exempt reports whether an input needs no output.
+func (g *group) exempt(in history.Message) bool {
 	return in.Deleted != 0 || in.Replaced != 0 || in.Expired != 0 && g.Work.AcceptsGaps || skipped(g.Skips, in)
 }
 

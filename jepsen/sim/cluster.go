@@ -111,9 +111,9 @@ type machine struct {
 	// leaving is true while an operator removes the node, which is then allowed to exit. The keptDown flag is true while
 	// the operator replaces the disk. Only the operator may boot the machine during that time.
 	leaving, keptDown atomic.Bool
-	// excused is true after an injected disk fault, which allows the node to exit with an error. The flag is never
+	// mayExit is true after an injected disk fault, which allows the node to exit with an error. The flag is never
 	// cleared, because the node may notice the damage much later.
-	excused atomic.Bool
+	mayExit atomic.Bool
 	// damaged is true if one of the machine's data files was damaged.
 	damaged atomic.Bool
 	// garbled is true while log entries are damaged on their way to this machine.
@@ -341,7 +341,7 @@ func (m *machine) start() {
 func (m *machine) bootNow() {
 	m.starts++
 	p, err := m.boot()
-	if err != nil && m.excused.Load() { // repair the disk and try again, as machine.handleExit does
+	if err != nil && m.mayExit.Load() { // repair the disk and try again, as machine.handleExit does
 		m.disk.Recover()
 		p, err = m.boot()
 	}
@@ -508,7 +508,7 @@ func (m *machine) handleExit(err error) {
 		m.take()
 		return
 	}
-	expected := m.excused.Load() || errors.Is(err, raftlog.ErrStartAgain) || errors.Is(err, consensus.ErrTransferStuck)
+	expected := m.mayExit.Load() || errors.Is(err, raftlog.ErrStartAgain) || errors.Is(err, consensus.ErrTransferStuck)
 	if expected && datadir.RefusalOf(err) == nil {
 		m.c.note("%s ended by itself: %v", m.name, err)
 		m.c.saw("a node ended by itself")
@@ -570,7 +570,7 @@ func (m *machine) stop() {
 	if p.log.Err() != nil && m.incarnation.Load() == incarnation {
 		m.disk.Recover() // see machine.handleExit
 	}
-	if p.err != nil && m.incarnation.Load() == incarnation && !m.wasRemoved(p.err) && !m.excused.Load() {
+	if p.err != nil && m.incarnation.Load() == incarnation && !m.wasRemoved(p.err) && !m.mayExit.Load() {
 		m.c.found("bad-stop", "%s was stopped gracefully and says: %v", m.name, p.err)
 	}
 }

@@ -22,7 +22,7 @@ func (n *nemesis) failDisk() {
 	fault := fmt.Sprintf(`on %s "*" after %d times 1 fail %s`,
 		pick(n.rng, "sync", "sync", "write", "create", "rename", "syncdir"), n.rng.IntN(10), pick(n.rng, "EIO", "ENOSPC"))
 	n.c.fault("%s: %s", m.name, fault)
-	m.excused.Store(true)
+	m.mayExit.Store(true)
 	if err := m.disk.Fault(fault); err != nil {
 		panic(err)
 	}
@@ -36,7 +36,7 @@ func (n *nemesis) fillDisks() {
 	for _, i := range pick(n.rng, []int{n.c.leader(n.rng)}, []int{n.rng.IntN(nodes)}, []int{0, 1, 2}) {
 		m := n.c.machines[i]
 		n.c.fault("%s: %s", m.name, fault)
-		m.excused.Store(true)
+		m.mayExit.Store(true)
 		if err := m.disk.Fault(fault); err != nil {
 			panic(err)
 		}
@@ -46,7 +46,7 @@ func (n *nemesis) fillDisks() {
 // hangDisk makes a disk hang for longer than the watchdog of the Raft log allows.
 func (n *nemesis) hangDisk() {
 	m := n.c.machines[n.rng.IntN(nodes)]
-	m.excused.Store(true)
+	m.mayExit.Store(true)
 	pause := 12*time.Second + time.Duration(n.rng.Int64N(int64(4*time.Second)))
 	n.stall(m, pause)
 	time.Sleep(pause) // wait here, or cluster.calm would end the hang early
@@ -76,7 +76,7 @@ func (n *nemesis) damageFile() {
 			continue
 		}
 		name, size := path.Join(replica.Dir, file), int64(len(files[file]))
-		m.excused.Store(true)
+		m.mayExit.Store(true)
 		m.damaged.Store(true)
 		var what string
 		switch n.rng.IntN(3) {

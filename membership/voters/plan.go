@@ -198,13 +198,13 @@ func (v view) mayLose(id raft.ServerID) error {
 
 		r, why := v.reports[s.ID], v.unhealthy(s)
 		answers := r.Fresh(v.now)
-		excused := harmless && answers && r.Leader == v.self
+		exempt := harmless && answers && r.Leader == v.self
 		switch {
 		case answers && !slices.Equal(r.Voters, v.voters):
 			behind = append(behind, s.ID)
 		case answers && alive && r.Undurable > 0:
 			incomplete = append(incomplete, s.ID)
-		case why != "" && !excused:
+		case why != "" && !exempt:
 			unhealthy = append(unhealthy, fmt.Sprintf("%s %s", s.ID, why))
 		}
 	}

@@ -105,8 +105,8 @@ type sharedReader struct {
 	busy, pause time.Duration
 	advanced    time.Time // when the cursor last moved
 	hurryUntil  time.Time // until then, it doesn't wait for readers behind it
-	// excused is how long it has waited for readers behind it. Only they had work, which must not make them look slow.
-	excused time.Duration
+	// waitCredit is how long it has waited for readers behind it. Only they had work, which must not make them look slow.
+	waitCredit time.Duration
 }
 
 // Share lets the cursor of a slot catch up together with others. Next can then return without progress; see
@@ -293,7 +293,7 @@ func (r *sharedReader) comeBack() {
 	if now.Sub(r.halved) > halfLife+2*r.pause {
 		r.halved = now
 		for _, o := range r.readers {
-			o.busy, o.pause, o.excused = o.busy/2, o.pause/2, o.excused/2
+			o.busy, o.pause, o.waitCredit = o.busy/2, o.pause/2, o.waitCredit/2
 		}
 	}
 }
@@ -312,7 +312,7 @@ func (r *sharedReader) waitsFor(o *sharedReader, now time.Time) bool {
 		return false
 	}
 	own, other := r.away(now), o.away(now)
-	return other <= 2*max(r.pause, own)+patience && o.busy+other <= 2*(r.busy+own)+r.excused+patience
+	return other <= 2*max(r.pause, own)+patience && o.busy+other <= 2*(r.busy+own)+r.waitCredit+patience
 }
 
 // chooseFeed returns the feed of the last reader that the cursor waits for. The result is nil if it can't be read now.
@@ -372,7 +372,7 @@ func (c *Cursor) awaitSharedScan(ctx context.Context) error {
 		r.mu.Lock()
 		r.asleep, r.full = false, r.full && len(r.queue) > 0
 		if ahead {
-			r.excused = min(r.excused+r.now().Sub(since), catchUpWait)
+			r.waitCredit = min(r.waitCredit+r.now().Sub(since), catchUpWait)
 		}
 	}
 	return nil

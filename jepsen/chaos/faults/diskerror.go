@@ -26,7 +26,7 @@ func init() {
 		},
 		Inject: func(ctx context.Context, e *Event) error {
 			for _, n := range e.Nodes {
-				defer n.Excuse()()
+				defer n.AllowExit()()
 			}
 			return e.withRule(ctx, faultfs.Rule{
 				Ops:   []faultfs.Op{faultfs.Op(e.Options["call"])},

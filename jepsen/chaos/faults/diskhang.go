@@ -21,7 +21,7 @@ func init() {
 		Longest: 15 * time.Second,
 		Inject: func(ctx context.Context, e *Event) error {
 			for _, n := range e.Nodes {
-				defer n.Excuse()()
+				defer n.AllowExit()()
 			}
 			return e.withRule(ctx, faultfs.Rule{})
 		},

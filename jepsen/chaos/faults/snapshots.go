@@ -73,7 +73,7 @@ func snapshots(ctx context.Context, e *Event) error {
 // startOldestFirst starts the restored nodes in the worst order. All nodes are down before and afterwards.
 func (e *Event) startOldestFirst(ctx context.Context, newest *testbed.Node) error {
 	older := e.Cluster.Others(newest)
-	defer newest.Excuse()()
+	defer newest.AllowExit()()
 	start := func() error {
 		return whileUp([]*testbed.Node{newest}, func() error {
 			refusal, err := newest.AwaitDecision(ctx)

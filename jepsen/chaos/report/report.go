@@ -235,7 +235,7 @@ func (r *Run) WritePage(w io.Writer) error {
 		atomicBatches[a.AtomicBatch] = true
 	}
 	exits := slices.CompactFunc(slices.Clone(r.Evidence.Exits), func(a, b judge.Exit) bool {
-		return a.Text == b.Text && a.Excused == b.Excused
+		return a.Text == b.Text && a.Allowed == b.Allowed
 	})
 	return page.Execute(w, struct {
 		*Run

@@ -25,7 +25,7 @@ func (n *Node) Clone(ctx context.Context) (*Node, error) {
 	}
 	clone.proc.Name = n.ID()
 	clone.proc.Binary = n.binary()
-	clone.excuses = 1
+	clone.fatalFaults = 1
 	if err = n.CopyTo(ctx, clone.proc.Dir); err == nil {
 		err = c.adopt(clone)
 	}

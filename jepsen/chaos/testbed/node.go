@@ -42,18 +42,18 @@ type Node struct {
 	// mayRefuse is true if a fault has given the node a reason to refuse its data directory. Edit resets it.
 	mayRefuse atomic.Bool
 
-	mu                     sync.Mutex
-	proc                   *procs.Node
-	newID                  string        // see ChangeID
-	disk                   *faultfs.Disk // nil while it isn't mounted
-	downs, pauses, excuses int           // active faults
-	excused                bool          // the current process may exit
-	closed                 bool
-	exits                  int
-	nameFaults             int
-	hidden                 string   // the address of the API after Cluster.Hide
-	logged                 int64    // the size of the log when the current process started
-	edited                 []string // the data files that the directory had after a call of Edit
+	mu                         sync.Mutex
+	proc                       *procs.Node
+	newID                      string        // see ChangeID
+	disk                       *faultfs.Disk // nil while it isn't mounted
+	downs, pauses, fatalFaults int           // active faults
+	mayExit                    bool          // the current process may exit
+	closed                     bool
+	exits                      int
+	nameFaults                 int
+	hidden                     string   // the address of the API after Cluster.Hide
+	logged                     int64    // the size of the log when the current process started
+	edited                     []string // the data files that the directory had after a call of Edit
 }
 
 // ID returns the ID under which the cluster knows the node.
@@ -156,7 +156,7 @@ func (n *Node) start() (err error) {
 	if info, err := os.Stat(n.proc.LogFile); err == nil {
 		n.logged = info.Size()
 	}
-	n.excused = n.excuses > 0
+	n.mayExit = n.fatalFaults > 0
 	if err := n.proc.Start(); err != nil || n.pauses == 0 {
 		return err
 	}
@@ -183,26 +183,27 @@ func (n *Node) pause(by int, hook string, s syscall.Signal) error {
 	return nil
 }
 
-// Excuse allows the node to exit, though not to panic. This applies to the current process, and to each process that
+// AllowExit allows the node to exit, though not to panic. This applies to the current process, and to each process that
 // starts before the returned function is called.
-func (n *Node) Excuse() (end func()) {
+func (n *Node) AllowExit() (end func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.excuses++
-	n.excused = true
+	n.fatalFaults++
+	n.mayExit = true
 	return func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		n.excuses--
+		n.fatalFaults--
 	}
 }
 
-// endExcuse undoes the effect of Excuse on the current process. Call it after the function that Excuse has returned.
-func (n *Node) endExcuse() {
+// forbidExit undoes the effect of AllowExit on the current process. Call it after the function that AllowExit has
+// returned.
+func (n *Node) forbidExit() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.reap()
-	n.excused = n.excuses > 0
+	n.mayExit = n.fatalFaults > 0
 }
 
 // Disk adds a rule to the node's disk; see faultfs.Disk.Add. A reboot removes the rule. Disk has no effect
@@ -300,7 +301,7 @@ func (n *Node) reap() {
 		_ = n.proc.Kill() // only waits
 		text, panicked := n.lastWords()
 		asked := strings.Contains(n.latestLog(), "restart the node to repair its raft log")
-		n.recordExit(text, (n.excused || asked) && !panicked)
+		n.recordExit(text, (n.mayExit || asked) && !panicked)
 	default:
 	}
 }
@@ -322,17 +323,17 @@ func (n *Node) lastWords() (text string, panicked bool) {
 	return log[strings.LastIndex(log, "\n")+1:], false
 }
 
-func (n *Node) recordExit(text string, excused bool) {
+func (n *Node) recordExit(text string, allowed bool) {
 	n.exits++
-	n.cluster.recordExit(fmt.Sprintf("%s exited: %s", n.Name, text), excused)
+	n.cluster.recordExit(fmt.Sprintf("%s exited: %s", n.Name, text), allowed)
 }
 
-func (c *Cluster) recordExit(text string, excused bool) {
-	exit := judge.Exit{Note: history.Note{At: c.options.Now(), Text: text}, Excused: excused}
+func (c *Cluster) recordExit(text string, allowed bool) {
+	exit := judge.Exit{Note: history.Note{At: c.options.Now(), Text: text}, Allowed: allowed}
 	c.mu.Lock()
 	c.exits = append(c.exits, exit)
 	c.mu.Unlock()
-	if !excused {
+	if !allowed {
 		c.options.Crashed(exit.Text)
 	}
 }

@@ -40,8 +40,8 @@ func (n *Node) Repair(ctx context.Context) (replaced bool, err error) {
 // TryStart starts a node that may refuse to run. It waits until the node gives its reason for that, or is ready and has
 // intact data files.
 func (n *Node) TryStart(ctx context.Context) (refusal string, err error) {
-	defer n.endExcuse()
-	defer n.Excuse()()
+	defer n.forbidExit()
+	defer n.AllowExit()()
 	n.mayRefuse.Store(true)
 	if err := n.Start(); err != nil {
 		return "", err
@@ -92,7 +92,7 @@ func (n *Node) intact(ctx context.Context) error {
 
 // Remove removes a running node from the cluster, and waits until it refuses to run.
 func (n *Node) Remove(ctx context.Context) error {
-	defer n.Excuse()()
+	defer n.AllowExit()()
 	n.mayRefuse.Store(true)
 	err := n.cluster.remove(ctx, n.ID())
 	if err == nil {
@@ -147,8 +147,8 @@ func (n *Node) Join(ctx context.Context, promote bool) error {
 // midwayHook, removes the old ID from the cluster, and waits until the node is a voter. The node may exit until then.
 func (n *Node) ChangeID(ctx context.Context, midwayHook func() error) error {
 	c, old := n.cluster, n.ID()
-	defer n.endExcuse()
-	defer n.Excuse()()
+	defer n.forbidExit()
+	defer n.AllowExit()()
 	err := errors.Join(n.Kill(), n.Edit(func(dir string) error {
 		n.newID = fmt.Sprintf("%s-%d", n.Name, c.options.Now().Milliseconds())
 		n.proc.Flags = append(n.proc.Flags, "--non-voter=false", "--id", n.newID)
@@ -172,8 +172,8 @@ func (n *Node) Drain(ctx context.Context) (clean bool, err error) {
 	n.mu.Lock()
 	n.downs++ // so that the next process isn't drained, too
 	n.mu.Unlock()
-	defer n.endExcuse()
-	defer n.Excuse()()
+	defer n.forbidExit()
+	defer n.AllowExit()()
 	before := n.Exits()
 	err = admin.Eventually(ctx, func() error {
 		if n.Exits() > before {

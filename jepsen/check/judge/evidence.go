@@ -73,5 +73,5 @@ type Sample struct {
 // Exit says that the process of a node ended by itself.
 type Exit struct {
 	history.Note      // the node's name and the log line that says why it exited
-	Excused      bool `json:"excused"` // a fault allowed the node to stop, and it didn't panic
+	Allowed      bool `json:"allowed"` // a fault allowed the node to stop, and it didn't panic
 }

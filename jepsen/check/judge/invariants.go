@@ -235,7 +235,7 @@ func recovery(t *trial, v *Verdict) {
 func exits(t *trial, v *Verdict) {
 	v.Checked = len(t.Nodes)
 	for _, e := range t.Exits {
-		if !e.Excused {
+		if !e.Allowed {
 			v.add(e.At, "%s", e.Text)
 		}
 	}

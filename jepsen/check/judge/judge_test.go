@@ -49,7 +49,7 @@ func validEvidence() Evidence {
 			{Name: "n1", Members: []string{"n1", "n2"}, Files: 1}, {Name: "n2", Members: []string{"n1", "n2"}, Files: 1},
 		},
 		Samples:  []Sample{leads, leads},
-		Exits:    []Exit{{Excused: true}},
+		Exits:    []Exit{{Allowed: true}},
 		Waits:    1,
 		Backups:  []Backup{{Seq: 3}, {Seq: 5}},
 		Restored: Restored{Messages: stream},
@@ -97,7 +97,7 @@ var anomalies = []struct {
 		e.Samples = append(e.Samples, other, other)
 	}},
 	{"the cluster is stuck", "recovery", "", func(e *Evidence, _ *H) { e.Stalls = []history.Note{{}} }},
-	{"a node exits", "crashes", "", func(e *Evidence, _ *H) { e.Exits[0].Excused = false }},
+	{"a node exits", "crashes", "", func(e *Evidence, _ *H) { e.Exits[0].Allowed = false }},
 	{"a client fails", "clients", "", func(e *Evidence, _ *H) { e.Errors = []history.Note{{}} }},
 
 	{"a final read is incomplete", "", "replicas", func(_ *Evidence, h *H) { h.Reads[1].Ended = false }},
