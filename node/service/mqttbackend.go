@@ -169,7 +169,7 @@ func (ab *AtomicBatch) encode() ([]byte, error) {
 	for _, w := range ab.Writes {
 		entries = append(entries, w.Entry())
 	}
-	return encodeUnit(entries)
+	return encodeAtomicBatch(entries)
 }
 
 // sharedGroups returns the prefix of a token's tenant; see Identity.Groups. Other tenants can't take messages away from

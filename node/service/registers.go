@@ -31,8 +31,8 @@ func (s *core) leaderVersion(ctx context.Context) (uint64, error) {
 	return end.RegistersVersion, nil
 }
 
-// encodeUnit returns a batch without a producer, whose entries are stored together or not at all.
-func encodeUnit(entries []message.Entry) ([]byte, error) {
+// encodeAtomicBatch returns a batch without a producer, whose entries are stored together or not at all.
+func encodeAtomicBatch(entries []message.Entry) ([]byte, error) {
 	var b message.Builder
 	b.Add(0, entries...)
 	if err := checkBatchBytes(&b); err != nil {
@@ -46,7 +46,7 @@ func (s *Caller) writeAtomic(ctx context.Context, entries []message.Entry) (raft
 	if err := new(message.Builder).FiltersWith(entries...).Check(); err != nil {
 		return raftfsm.Outcome{}, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
-	batch, err := encodeUnit(entries)
+	batch, err := encodeAtomicBatch(entries)
 	if err != nil {
 		return raftfsm.Outcome{}, err
 	}

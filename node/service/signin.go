@@ -169,7 +169,7 @@ func (s *Caller) writeSignIns(ctx context.Context, writes ...message.Write) erro
 	for _, w := range writes {
 		entries = append(entries, w.Entry())
 	}
-	batch, err := encodeUnit(entries)
+	batch, err := encodeAtomicBatch(entries)
 	if err != nil {
 		return err
 	}
