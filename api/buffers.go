@@ -29,11 +29,13 @@ func classBytes(class int) int { return 1<<(bufferBitsMin+class) + bufferSlackBy
 
 // Get returns a buffer with undefined contents.
 func (p *bufferPool) Get(bytes int) *[]byte {
+	// Round up to the smallest class that is large enough.
 	class := max(bits.Len(uint(max(bytes-bufferSlackBytes, 1)-1)), bufferBitsMin) - bufferBitsMin
 	if class >= len(p.classes) {
 		b := make([]byte, bytes)
 		return &b
 	}
+
 	if b, ok := p.classes[class].Get().(*[]byte); ok {
 		*b = (*b)[:bytes]
 		return b
@@ -44,6 +46,7 @@ func (p *bufferPool) Get(bytes int) *[]byte {
 
 // Put returns a buffer to the pool.
 func (p *bufferPool) Put(b *[]byte) {
+	// Round down, so that Get can rely on the capacity of each buffer in a class.
 	class := bits.Len(uint(max(cap(*b)-bufferSlackBytes, 0))) - 1 - bufferBitsMin
 	if class >= 0 && class < len(p.classes) {
 		p.classes[class].Put(b)

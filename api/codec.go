@@ -76,6 +76,7 @@ const (
 	fieldTokenHash = 4
 )
 
+// marshal encodes the small fields into a head and a tail. The records go between the two, by reference.
 func (f *Frame) marshal() (mem.BufferSlice, error) {
 	var head, tail []byte
 	var err error
@@ -85,6 +86,7 @@ func (f *Frame) marshal() (mem.BufferSlice, error) {
 		}
 	}
 	head = appendTopics(head, f.Topics)
+
 	tail = appendUint64(tail, fieldScanned, f.ScannedSeq)
 	tail = appendUint64(tail, fieldTip, f.TipSeq)
 	for _, p := range f.TrimPoints {
@@ -116,6 +118,7 @@ func (f *Frame) marshal() (mem.BufferSlice, error) {
 	if f.Warning != "" {
 		tail = protowire.AppendString(protowire.AppendTag(tail, fieldWarning, protowire.BytesType), f.Warning)
 	}
+
 	return join(head, fieldRecords, f.Records, tail), nil
 }
 
@@ -132,6 +135,7 @@ func join(head []byte, field protowire.Number, b mem.Buffer, tail []byte) mem.Bu
 	if n := len(bufferBytes(b)); n == 0 {
 		return mem.BufferSlice{mem.SliceBuffer(append(head, tail...))}
 	}
+
 	head = protowire.AppendTag(head, field, protowire.BytesType)
 	head = protowire.AppendVarint(head, uint64(b.Len()))
 	b.Ref()
@@ -172,6 +176,7 @@ func unmarshal(data mem.BufferSlice, into fields) (err error) {
 			into.Release()
 		}
 	}()
+
 	b := whole.ReadOnlyData()
 	for at := 0; at < len(b); {
 		field, wire, n := protowire.ConsumeTag(b[at:])
@@ -182,9 +187,11 @@ func unmarshal(data mem.BufferSlice, into fields) (err error) {
 			return fmt.Errorf("field number %d is above the protobuf maximum of %d", field, protowire.MaxValidNumber)
 		}
 		at += n
+
 		if n = protowire.ConsumeFieldValue(field, wire, b[at:]); n < 0 {
 			return fmt.Errorf("field %d: %w", field, protowire.ParseError(n))
 		}
+
 		switch wire {
 		case protowire.VarintType:
 			v, _ := protowire.ConsumeVarint(b[at:])

@@ -28,6 +28,7 @@ type Frame struct {
 	TopicsReset uint32
 	// Skipped has the links of the messages that a search has skipped; see message.Link.
 	Skipped []byte
+
 	// Records is nil or a reference that the owner of the frame must release.
 	Records mem.Buffer
 
@@ -51,6 +52,7 @@ func (f *Frame) AddTopic(id uint32, name string) {
 		f.memory = topicMemories.Get().(*topicMemory)
 		f.Topics = append(f.memory.list[:0], f.Topics...)
 	}
+
 	m := f.memory
 	if m.used == len(m.entries) {
 		more := make([]TopicName, min(m.used+1, 128))
@@ -58,6 +60,7 @@ func (f *Frame) AddTopic(id uint32, name string) {
 			m.entries = append(m.entries, &more[i])
 		}
 	}
+
 	t := m.entries[m.used]
 	t.Id, t.Name = id, name
 	f.Topics = append(f.Topics, t)

@@ -31,7 +31,7 @@ func Key(f protoreflect.FieldDescriptor) string {
 // Omittable reports whether Object leaves out a field that isn't set. That applies to optional fields, and to all
 // messages except durations.
 func Omittable(f protoreflect.FieldDescriptor) bool {
-	return f.HasOptionalKeyword() || f.HasPresence() && !isDuration(f)
+	return f.HasOptionalKeyword() || (f.HasPresence() && !isDuration(f))
 }
 
 func isDuration(f protoreflect.FieldDescriptor) bool {
@@ -129,6 +129,7 @@ func (m *Delivery) JSON() *DeliveryJSON {
 	return d
 }
 
+// textUnless returns nil if a value has a binary form, so that the JSON has only one of the two fields.
 func textUnless(binary []byte, text *string) *string {
 	if len(binary) > 0 {
 		return nil

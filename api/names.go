@@ -20,8 +20,10 @@ func appendTopics(dst []byte, topics []*TopicName) []byte {
 	const usualBytes = 32
 	dst = slices.Grow(dst, len(topics)*usualBytes)
 	one := make([]byte, 0, 4*usualBytes)
+
 	for _, t := range topics {
-		if one = one[:0]; t.Id != 0 {
+		one = one[:0]
+		if t.Id != 0 {
 			one = protowire.AppendVarint(append(one, tagTopicID), uint64(t.Id))
 		}
 		if t.Name != "" {
@@ -42,6 +44,7 @@ func (f *Frame) decodeTopic(b []byte) error {
 			}
 		}
 	}
+
 	t := new(TopicName)
 	f.Topics = append(f.Topics, t)
 	return proto.Unmarshal(b, t)
@@ -57,6 +60,8 @@ func (f *Frame) copyName(name []byte) string {
 	if len(name) > cap(f.text)-len(f.text) {
 		f.text = make([]byte, 0, max(len(name), min(2*cap(f.text), maxTextBytes)))
 	}
+
+	// The string stays immutable, because f.text is only appended to or replaced.
 	f.text = append(f.text, name...)
 	return unsafe.String(unsafe.SliceData(f.text[len(f.text)-len(name):]), len(name))
 }

@@ -12,7 +12,7 @@ const MaxInstance = 1<<53 - 1
 
 // NextInstance returns an instance that takes over from the current one. The step is random, so that two programs that
 // start at the same time get different instances. It is above 1,024, so that it outbids a client that adds 1 to its own
-// instance to stop a request in doubt.
+// instance to fence a request whose outcome it doesn't know.
 func NextInstance(current uint64) uint64 { return current + 1<<10 + rand.Uint64N(1<<20) + 1 }
 
 var producerName = regexp.MustCompile(`^[!-~]{1,255}$`)

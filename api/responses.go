@@ -17,6 +17,7 @@ func Responses[Q, R any](
 	return func(yield func(*R, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
+
 		stream, err := call(ctx, q, options...)
 		for err == nil {
 			var r *R

@@ -16,10 +16,12 @@ var socketBuffers = sync.Pool{New: func() any { return new([]byte) }}
 // 16 KiB. Nodes also use it for plain text, in place of gRPC's read buffer.
 type Socket struct {
 	net.Conn
+
+	// Only the reading goroutine uses these.
 	small  [idleReadBytes]byte
 	large  *[]byte // from Buffers, or nil
 	busy   bool    // the next read uses the large buffer
-	unread []byte
+	unread []byte  // the part of small or large that Read hasn't returned yet
 
 	mu       sync.Mutex // TLS also writes while it reads, for example to answer a key update
 	buffered *[]byte    // records that wait for flush; nil if writes go directly to Conn
@@ -33,6 +35,7 @@ func (s *Socket) Peek() ([]byte, error) {
 	if len(s.unread) > 0 {
 		return s.unread, nil
 	}
+
 	if s.large != nil {
 		Buffers.Put(s.large)
 	}
@@ -42,8 +45,10 @@ func (s *Socket) Peek() ([]byte, error) {
 		s.large = Buffers.Get(socketReadBytes)
 		buf = *s.large
 	}
+
 	n, err := s.Conn.Read(buf)
-	s.unread, s.busy = buf[:n], n == len(buf)
+	s.unread = buf[:n]
+	s.busy = n == len(buf)
 	if n > 0 {
 		err = nil // return the data first; the next read repeats the error
 	}
@@ -106,6 +111,7 @@ func (c *coalesced) Write(b []byte) (n int, _ error) {
 	if c.err != nil {
 		return 0, c.err
 	}
+
 	for part := range slices.Chunk(b, socketBufferBytes) {
 		c.socket.startBuffering()
 		_, c.err = c.Conn.Write(part)
