@@ -42,6 +42,7 @@ func (a *Admin) ReadFile(ctx context.Context, hash [32]byte, w io.Writer) error 
 	d := download{stub: a.stub, hash: hash[:], to: w}
 	var failure, unreached error
 	lacking := false
+
 	for _, address := range a.conn.Nodes() {
 		switch err := d.continueAt(ctx, address); {
 		case d.failed != nil:
@@ -56,6 +57,8 @@ func (a *Admin) ReadFile(ctx context.Context, hash [32]byte, w io.Writer) error 
 			failure = err
 		}
 	}
+
+	// A node that failed during the call may have the file, so its error counts more than another node's "not found".
 	switch {
 	case failure != nil:
 		return failure

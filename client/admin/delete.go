@@ -36,6 +36,8 @@ func (a *Admin) Erase(ctx context.Context, filter string) (*api.DeleteResponse, 
 	return a.delete(ctx, filter, true)
 }
 
+// delete first learns the current seq, and sends it as a condition. That makes the call safe to retry: a second attempt
+// can't delete what was published after the first.
 func (a *Admin) delete(ctx context.Context, filter string, erase bool) (*api.DeleteResponse, error) {
 	now, err := a.stub.PreviewDeletion(ctx, &api.PreviewDeletionRequest{Filter: filter})
 	if err != nil {

@@ -30,11 +30,13 @@ func (a *Admin) EndMQTTSessions(ctx context.Context, o EndMQTTSessionsOptions) (
 		if err != nil {
 			return nil, err
 		}
+
 		out.Sessions += r.Sessions
 		out.Connected += r.Connected
 		if out.ClientIds == nil {
 			out.ClientIds, out.Warning = r.ClientIds, r.Warning
 		}
+
 		q.After = r.Next
 		if q.After == "" {
 			return out, nil

@@ -42,12 +42,14 @@ func (a *Admin) SetQuota(ctx context.Context, q Quota) (warning string, err erro
 		}
 		return value
 	}
+
 	change.MessagesPerSecond = limit("messages_per_second", q.MessagesPerSecond)
 	change.BytesPerSecond = limit("bytes_per_second", q.BytesPerSecond)
 	change.ReadBytesPerSecond = limit("read_bytes_per_second", q.ReadBytesPerSecond)
 	change.Subscriptions = limit("subscriptions", q.Subscriptions)
 	change.Topics = limit("topics", q.Topics)
 	change.StoredBytes = limit("stored_bytes", q.StoredBytes)
+
 	r, err := a.stub.SetQuota(ctx, change)
 	return r.GetWarning(), err
 }

@@ -47,11 +47,14 @@ func (a *Admin) VerifyFiles(ctx context.Context, deep bool) (*api.VerifyFilesRes
 			return nil, fmt.Errorf("%w: the list of files came from %s, and then from %s: use the address of one node",
 				client.ErrUnavailable, node, page.NodeId)
 		}
-		node, files = page.NodeId, append(files, page.Files...)
+
+		node = page.NodeId
+		files = append(files, page.Files...)
 		if !page.More || len(page.Files) == 0 {
 			page.Files = files
 			return page, nil
 		}
+
 		last := files[len(files)-1]
 		q.AfterSeq, q.AfterHash = last.FirstSeq, last.Hash
 	}

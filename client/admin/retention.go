@@ -46,6 +46,7 @@ func (a *Admin) SetRetention(ctx context.Context, p RetentionPolicy) (warning st
 			return "", err
 		}
 		q.Version = now.Version
+
 		// If another change came in between, this one is the newer one: its caller is still waiting.
 		if r, err := a.stub.SetRetention(ctx, q); api.Reason(err) != api.ReasonPolicyChanged {
 			return r.GetWarning(), err
