@@ -12,9 +12,13 @@ import (
 )
 
 // copier turns the messages of a source into those of a target.
+//
+// Mirrors in opposite directions would copy a message back and forth forever. So each copy has an origin header, which
+// lists the clusters that it was copied from, followed by its first seq and time. A message that went from A through B
+// to C lists "A,B", and a mirror from C to A skips it.
 type copier struct {
 	source    string   // from message.OriginID
-	targets   []string // see checkpoint.Targets
+	targets   []string // each ID that the target has had; a restore adds one
 	prefix    string
 	localOnly bool
 }

@@ -29,7 +29,8 @@ type chunk struct {
 }
 
 func (c *chunk) hasCapacityFor(next chunk) bool {
-	return len(c.copies) == 0 || c.bytes+next.bytes <= commitBytes && len(c.copies)+len(next.copies) <= commitMessages
+	fits := c.bytes+next.bytes <= commitBytes && len(c.copies)+len(next.copies) <= commitMessages
+	return len(c.copies) == 0 || fits
 }
 
 func (c *chunk) add(next chunk) {
@@ -41,15 +42,20 @@ func (c *chunk) add(next chunk) {
 	c.position = next.position
 }
 
-// gather merges the reader's chunks while the writer is busy. So commits are small if the target keeps up, and large if
-// it doesn't. It returns when chunks is closed and the writer has got everything.
+// gather is the stage of a mirror between the reader of the source and the writer to the target. It merges chunks while
+// the writer is busy (group commit). So commits are small if the target keeps up, and large if it doesn't. A full
+// commit makes the reader wait (backpressure). gather returns when chunks is closed and the writer has got everything.
 func gather(ctx context.Context, start client.Position, chunks <-chan chunk, commits chan<- chunk) error {
 	quiet := time.NewTimer(quietTime)
 	defer quiet.Stop()
 
-	next, sentSeq, overdue := chunk{position: start}, start.Seq(), false
+	next := chunk{position: start}
+	sentSeq := start.Seq() // the position of the last commit
+	overdue := false       // quietTime has passed since then
 	reset := func() {
-		next, sentSeq, overdue = chunk{position: next.position}, next.position.Seq(), false
+		sentSeq = next.position.Seq()
+		next = chunk{position: next.position}
+		overdue = false
 		quiet.Reset(quietTime)
 	}
 

@@ -235,7 +235,9 @@ type Status struct {
 func (m *Mirror) Status() Status {
 	s, r := m.writer.status(), m.reader
 	s.SourceSeq = max(r.sub.TipSeq(), s.Position.Seq())
-	s.Skipped, s.Omitted, s.Deletions = r.skipped.Load(), r.omitted.Load(), r.deletions.Load()
+	s.Skipped = r.skipped.Load()
+	s.Omitted = r.omitted.Load()
+	s.Deletions = r.deletions.Load()
 
 	if pending := r.pendingTime.Load(); pending != nil && s.Oldest.IsZero() {
 		s.Oldest = *pending

@@ -39,7 +39,7 @@ type reader struct {
 	pending      chunk           // copies with the same time, whose atomic batch may continue
 	completeAt   uint64          // the seq at which their atomic batch has certainly ended
 	last         client.Delivery // the newest message that was read; its bytes may be released
-	lastDeletion uint64          // its seq
+	lastDeletion uint64          // the seq of the last deletion that was reported
 
 	// For Mirror.Status.
 	pendingTime                 atomic.Pointer[time.Time]
@@ -95,7 +95,7 @@ func (r *reader) run(ctx context.Context, out chan<- chunk) error {
 		}
 
 		position := r.sub.Position()
-		if betweenGroups := len(r.pending.copies) == 0 || position.Seq() >= r.completeAt; betweenGroups {
+		if betweenAtomicBatches := len(r.pending.copies) == 0 || position.Seq() >= r.completeAt; betweenAtomicBatches {
 			if err := r.flush(ctx, position); err != nil {
 				return err
 			}
@@ -112,7 +112,7 @@ func (r *reader) addBatch(ctx context.Context, batch *client.Batch) error {
 	defer batch.Release()
 
 	for d := range batch.All() {
-		if groupHasEnded := len(r.pending.copies) > 0 && !d.Time.Equal(r.last.Time); groupHasEnded {
+		if atomicBatchEnded := len(r.pending.copies) > 0 && !d.Time.Equal(r.last.Time); atomicBatchEnded {
 			if err := r.flush(ctx, r.last.Position()); err != nil {
 				return err
 			}

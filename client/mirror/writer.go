@@ -10,7 +10,8 @@ import (
 	"chorale/client"
 )
 
-// writer stores one commit after the other. Each needs the seq of the previous checkpoint for its condition, so none
+// writer is the last stage of a mirror. Each of its commits stores copies in the target, atomically with a checkpoint
+// that says how far the source is copied. The seq of the previous checkpoint is the commit's condition, so no commit
 // can be stored after one that the target has refused.
 type writer struct {
 	checkpoints *checkpoints
@@ -47,7 +48,8 @@ func (w *writer) commit(ctx context.Context, c chunk) error {
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.progress.Position, w.progress.Oldest = c.position, time.Time{}
+	w.progress.Position = c.position
+	w.progress.Oldest = time.Time{}
 	for _, m := range c.copies {
 		w.progress.Messages++
 		w.progress.Bytes += uint64(len(m.Payload))
