@@ -12,6 +12,9 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
+// A Publisher sends many atomic batches in one request, which is called a batch. This file encodes and splits batches,
+// and interprets a node's answer. An atomic batch is decided once it has a final outcome: stored, or refused for good.
+
 // batchBytes is the size of a full batch. A larger atomic batch gets its own batch.
 const batchBytes = 256 << 10
 
@@ -36,6 +39,7 @@ func checkAtomicBatch(entries []message.Entry, payloadLimit int) (size int, err 
 	if size, err = checkConditions(entries); err != nil {
 		return 0, err
 	}
+
 	for i := range entries {
 		e := &entries[i]
 		if err := topic.CheckPublishable(e.Topic); err != nil {
@@ -49,6 +53,7 @@ func checkAtomicBatch(entries []message.Entry, payloadLimit int) (size int, err 
 		}
 		size += e.Draft.EncodedBytes() + len(e.Topic) + message.Align
 	}
+
 	if most := message.MaxBatchBytes - message.BatchHeadBytes; size > most {
 		return 0, fmt.Errorf("atomic batch of %s: at most %s are allowed", message.Size(size), message.Size(most))
 	}
@@ -73,6 +78,7 @@ func (b *batch) encode(from *message.Builder, producer ProducerID, instance uint
 	buffer := api.Buffers.Get(from.Bytes())
 	*buffer = from.EncodeInstance((*buffer)[:0], message.ProducerID(producer), instance)
 	b.frame.Batch = mem.NewBuffer(buffer, api.Buffers)
+
 	from.Reset()
 	if len(*buffer) > 2*batchBytes {
 		*from = message.Builder{} // don't keep the memory of one huge atomic batch
@@ -83,8 +89,10 @@ func (b *batch) encode(from *message.Builder, producer ProducerID, instance uint
 // first.
 func (b *batch) split(parts int, first uint64, producer ProducerID, instance uint64) []*batch {
 	defer b.frame.Release()
+
 	var builder message.Builder
-	entries, out := b.entries(), make([]*batch, min(parts, len(b.atomicBatches)))
+	entries := b.entries()
+	out := make([]*batch, min(parts, len(b.atomicBatches)))
 	for k := range out {
 		from, to := k*len(b.atomicBatches)/len(out), (k+1)*len(b.atomicBatches)/len(out)
 		for i := from; i < to; i++ {
@@ -101,7 +109,8 @@ func (b *batch) split(parts int, first uint64, producer ProducerID, instance uin
 // entries decodes the messages of each atomic batch.
 func (b *batch) entries() [][]message.Entry {
 	view, err := message.ReadBatch(b.frame.BatchBytes())
-	rest, out := view.Records, make([][]message.Entry, len(b.atomicBatches))
+	rest := view.Records
+	out := make([][]message.Entry, len(b.atomicBatches))
 	for i, ab := range b.atomicBatches {
 		for range ab.messages {
 			var r message.Record
@@ -112,6 +121,7 @@ func (b *batch) entries() [][]message.Entry {
 				panic(fmt.Sprintf("client: a batch of %d atomic batches that was just encoded can't be read: %v",
 					len(b.atomicBatches), err))
 			}
+
 			d := delivery(r, string(view.Topics[r.Topic()]), nil)
 			e := Message{Topic: d.Topic, Headers: d.Headers, Payload: d.Payload}.entry()
 			e.Unchanged = view.UnchangedOf(r)
@@ -131,11 +141,13 @@ type undecided struct {
 	invalid bool // the batch breaks a rule of the node
 	denied  bool // the client lacks a right; implies invalid
 	limit   int  // the payload limit, if a payload exceeded it
+
 	// forgotten is true if the cluster doesn't know the producer. If the cluster found a gap in the numbers, the
 	// field "next" is the number that it expects. Otherwise that field is 0.
 	forgotten bool
 	next      uint64
 	final     error // if not nil, the producer can't continue, and this error says why
+
 	// If a quota has refused the batch, retryAfter is above 0. The node may also ask to split the batch into parts.
 	retryAfter time.Duration
 	parts      int
@@ -162,6 +174,7 @@ func (b *batch) decided(r *api.PublishResponse) *undecided {
 			limit:   int(e.PayloadLimit),
 		}
 	}
+
 	atomicBatches := uint64(0)
 	for _, o := range r.Outcomes {
 		switch o.Kind {
@@ -183,6 +196,7 @@ func (b *batch) decided(r *api.PublishResponse) *undecided {
 			return &undecided{text: fmt.Sprintf("unknown outcome %v", o.Kind)}
 		}
 	}
+
 	if atomicBatches != uint64(len(b.atomicBatches)) {
 		text := fmt.Sprintf("got outcomes for %d atomic batches, want %d", atomicBatches, len(b.atomicBatches))
 		return &undecided{text: text}
@@ -190,11 +204,14 @@ func (b *batch) decided(r *api.PublishResponse) *undecided {
 	return nil
 }
 
-// resolve gives each atomic batch its outcome.
+// resolve gives each atomic batch its outcome. The answer must have passed decided.
+//
+// Outcomes are run-length encoded. If one says that three atomic batches are stored from seq 100, and these have 1, 5
+// and 2 messages, they get the seqs 100, 101 and 106.
 func (b *batch) resolve(r *api.PublishResponse) {
-	outcomes := r.Outcomes
-	seq := uint64(0)
-	left := uint32(0)
+	outcomes := r.Outcomes // the runs after the current one
+	seq := uint64(0)       // of the next atomic batch
+	left := uint32(0)      // atomic batches that remain in the current run
 	each(b.atomicBatches, func(ab atomicBatch) {
 		for ; left == 0; outcomes = outcomes[1:] {
 			seq, left = outcomes[0].Seq, outcomes[0].AtomicBatches
@@ -203,6 +220,7 @@ func (b *batch) resolve(r *api.PublishResponse) {
 		ack := Ack{Seq: seq, Duplicate: o.Kind == api.Outcome_DUPLICATE}
 		left--
 		seq += uint64(ab.messages)
+
 		switch o.Kind {
 		case api.Outcome_CONDITION_FAILED:
 			ab.resolve(Ack{}, &ConditionError{Index: int(o.Index), LastSeq: o.Seq})

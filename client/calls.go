@@ -14,6 +14,9 @@ import (
 	"google.golang.org/grpc"
 )
 
+// This file has the failover of single calls, such as Get or Topics. Unlike a publisher or a subscription, such a call
+// doesn't wait out an outage: it returns an error after about one attempt per node.
+
 var errStalled = errors.New("no answer in time")
 
 // try makes a call on each node in turn until one succeeds. It also waits for nodes that are too busy to connect.
@@ -23,7 +26,8 @@ func (c *Client) try(ctx context.Context, call func(context.Context, *node) erro
 	sent := false // true if the call has got a connection
 	begin := time.Now()
 
-	for tries := 0; tries < len(c.nodes.all()) || !told && !sent && c.mayConnect(time.Since(begin)); tries++ {
+	awaitsConnection := func() bool { return !told && !sent && c.mayConnect(time.Since(begin)) }
+	for tries := 0; tries < len(c.nodes.all()) || awaitsConnection(); tries++ {
 		_, err := c.tryNext(ctx, func(ctx context.Context, n *node) error {
 			sent = true
 			return call(ctx, n)
@@ -32,8 +36,10 @@ func (c *Client) try(ctx context.Context, call func(context.Context, *node) erro
 		if !ok {
 			return err
 		}
+
 		if !told || e.answered || e.noToken {
-			last, told = e.full(), e.answered || e.noToken || e.kind == ErrTLS
+			last = e.full()
+			told = e.answered || e.noToken || e.kind == ErrTLS
 		}
 		if !e.retry {
 			break
@@ -49,7 +55,7 @@ func (c *Client) mayConnect(waited time.Duration) bool {
 	case known.queued, known.connected:
 		return waited < handshakeTimeout
 	case known.silent:
-		return waited < dialTimeout || !known.reached && waited < c.silence
+		return waited < dialTimeout || (!known.reached && waited < c.silence)
 	}
 	return false
 }
@@ -76,11 +82,13 @@ func (c *Client) tryOne(ctx context.Context, n *node, call func(context.Context,
 		if e.kind != ErrThrottled || !e.retry {
 			break
 		}
-		if throttled = e; !c.sleep(ctx, e.retryAfter) {
+		throttled = e
+		if !c.sleep(ctx, e.retryAfter) {
 			break
 		}
 		err = call(ctx, n)
 	}
+
 	switch {
 	case err == nil:
 		c.nodes.worked(n)
@@ -92,6 +100,7 @@ func (c *Client) tryOne(ctx context.Context, n *node, call func(context.Context,
 	case ctx.Err() != nil:
 		return ctx.Err()
 	}
+
 	e := n.failure(err)
 	if e.retry {
 		c.nodes.failed(n, e)
@@ -117,17 +126,19 @@ func receive[R any](
 	defer cancel(nil)
 	late := time.AfterFunc(stall, func() { cancel(errStalled) })
 	defer late.Stop()
+
 	stream, err := open(ctx)
 	for err == nil {
 		var r *R
 		if r, err = stream.Recv(); err == nil {
-			late.Stop()
+			late.Stop() // a slow callback must not count as a stalled node
 			if !take(r) {
 				return nil
 			}
 			late.Reset(stall)
 		}
 	}
+
 	if err == io.EOF {
 		return nil
 	}

@@ -10,6 +10,11 @@ import (
 	"chorale/internal/wait"
 )
 
+// This file chooses the node for each call, publisher or subscription. Working nodes are used in round-robin order, and
+// a failed node is avoided until its backoff ends (node.rest). An attempt to connect (a dial) is slow once it has been
+// pending for connectGrace. It then continues in the background, while the client hedges: it also dials another node,
+// and uses the one that connects first.
+
 const (
 	// After a failure, the client avoids a node for backoffMin. The backoff doubles up to backoffMax, with 25 %
 	// jitter. It stays there at first, so that the client soon notices the end of an election.
@@ -202,7 +207,9 @@ func (s *nodes) dialEnded(n *node, d *dial) {
 
 	// Leave the queues of the other nodes. If this attempt was slow, even a recent one is only its hedge.
 	for _, other := range s.list {
-		if o := other.conn.dial; (o.slow() || o.pending() && wasSlow) && o.callers.Load() == 0 {
+		o := other.conn.dial
+		superfluous := o.slow() || (o.pending() && wasSlow)
+		if superfluous && o.callers.Load() == 0 {
 			o.abandon()
 		}
 	}

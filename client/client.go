@@ -91,6 +91,7 @@ func Dial(addresses []string, o Options) (*Client, error) {
 	}
 	c.appenders.lent = make(chan struct{}, maxAppends)
 	c.ctx, c.cancel = context.WithCancel(context.Background())
+
 	var err error
 	c.nodes, err = dialNodes(c, addresses, o)
 	if err != nil {
@@ -107,6 +108,7 @@ func (c *Client) Close() error {
 	first := c.ctx.Err() == nil
 	c.cancel()
 	c.mu.Unlock()
+
 	c.running.Wait()
 	if !first {
 		return nil
@@ -133,6 +135,7 @@ func (c *Client) failed(n *node, e *nodeError, w *waiter) error {
 	if !c.connectTimedOut(e, waited) {
 		return nil
 	}
+
 	if e.kind == ErrTLS || e.noToken {
 		return e.full()
 	}

@@ -13,7 +13,7 @@ import (
 const (
 	// The handler waits when the outputs for the next commit have reached commitBytes.
 	commitBytes = 1 << 20
-	// The inputs stay in memory too, in case an output is refused. A byte of an output counts like inputWeight of them.
+	// The inputs stay in memory too, in case an output is refused. So inputWeight bytes of input count as one of output.
 	inputWeight = 32
 	// A call of the handler is reported to operators after one to two times slowCall.
 	slowCall = 5 * time.Second
@@ -24,21 +24,27 @@ const (
 	lastCommitWait = 5 * time.Second
 )
 
-// committer commits the progress of a lease in the background. It has one commit in flight, and collects the next. It
-// also reports what holds up the slot, after it has committed all that came before.
+// committer commits the progress of a lease in the background, so that the handler of Consume needn't wait for each
+// round trip. The worker adds a step (an input with its outputs) for each handled message. This is group commit: while
+// one commit is in flight, the steps for the next one accumulate. If that one is full, add waits, which is backpressure
+// on the handler.
+//
+// The committer also tells the cluster what blocks the slot, after it has committed all steps that came before.
 type committer struct {
-	lease   *Lease
-	store   func(context.Context, []step) error
-	added   wait.Signal
-	urgent  wait.Signal // outputs were added
-	taken   wait.Signal
+	lease *Lease
+	store func(context.Context, []step) error
+
+	added  wait.Signal // there is a step to commit, or a failure to report
+	urgent wait.Signal // outputs were added, so the commit must not linger
+	taken  wait.Signal // the next commit may have capacity again
+
 	closing chan struct{}
 	done    chan struct{}
 	err     error // valid once done is closed
 
 	mu      sync.Mutex
-	next    []step // for the next commit
-	size    int
+	next    []step      // for the next commit
+	size    int         // what next counts toward commitBytes
 	blocked bool        // the cluster refuses an earlier step
 	failure Failure     // to report after the next commit, unless it is zero
 	running call        // zero between calls
@@ -60,6 +66,7 @@ func startCommitter(
 		lease: lease, store: store, added: wait.NewSignal(), urgent: wait.NewSignal(), taken: wait.NewSignal(),
 		closing: make(chan struct{}), done: make(chan struct{}),
 	}
+
 	committing, cancel := context.WithCancel(lease.owned)
 	go func() {
 		defer cancel()
@@ -69,6 +76,7 @@ func startCommitter(
 		case <-c.done:
 		}
 	}()
+
 	go func() {
 		defer close(c.done)
 		defer cancel()
@@ -87,6 +95,7 @@ func startCommitter(
 	return c
 }
 
+// run makes one commit after the other, until one fails or the committer is closed.
 func (c *committer) run(ctx context.Context) error {
 	linger := time.NewTimer(commitLinger)
 	defer linger.Stop()
@@ -96,19 +105,23 @@ func (c *committer) run(ctx context.Context) error {
 		case <-c.added:
 		case <-c.closing:
 		}
+
 		linger.Reset(max(commitLinger, time.Duration(c.lease.topics.GetCount())*slotLinger))
 		select {
 		case <-linger.C:
 		case <-c.urgent:
 		case <-c.closing:
 		}
-		last := wait.Closed(c.closing)
+
+		last := wait.Closed(c.closing) // checked before taking the steps, so that the last commit misses none
 		c.mu.Lock()
 		steps, c.next = c.next, steps[:0]
 		failure := c.failure
-		c.size, c.failure = 0, Failure{}
+		c.size = 0
+		c.failure = Failure{}
 		c.mu.Unlock()
 		c.taken.Notify()
+
 		if len(steps) > 0 {
 			if err := c.store(ctx, steps); err != nil {
 				return err
@@ -139,18 +152,24 @@ func (c *committer) add(s *step) error {
 	return nil
 }
 
+// tryAdd is add without the wait. It returns false if the next commit is full or blocked.
 func (c *committer) tryAdd(s *step) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.running, c.failure = call{}, Failure{}
+	c.running = call{}
+	c.failure = Failure{}
+
 	size := s.size
 	if size > 0 || c.size > 0 {
 		size += len(s.Payload) / inputWeight
 	}
-	// commitBytes is too small for more than api.MaxCommitMessages
-	if c.blocked || size > 0 && c.size > 0 && c.size+size > commitBytes {
+
+	// The number of messages needs no check: commitBytes is too small for more than api.MaxCommitMessages.
+	full := size > 0 && c.size > 0 && c.size+size > commitBytes
+	if c.blocked || full {
 		return false
 	}
+
 	if len(c.next) == 0 {
 		c.added.Notify()
 	}
@@ -158,6 +177,8 @@ func (c *committer) tryAdd(s *step) bool {
 		c.urgent.Notify()
 	}
 	c.size += size
+
+	// A step without outputs only moves the position, so the next such step can replace it.
 	if n := len(c.next); n > 0 && s.size == 0 && c.next[n-1].size == 0 {
 		c.next[n-1] = *s
 	} else {
@@ -182,7 +203,8 @@ func (c *committer) block() (resume func()) {
 func (c *committer) report(f Failure) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.running, c.failure = call{}, f
+	c.running = call{}
+	c.failure = f
 	c.added.Notify()
 }
 

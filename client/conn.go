@@ -62,6 +62,7 @@ func (c conn) try(ctx context.Context, options []grpc.CallOption, call func(cont
 		if !ok {
 			continue
 		}
+
 		all := c.client.nodes.all()
 		i := slices.IndexFunc(all, func(n *node) bool { return n.address == only.address })
 		if i < 0 {
@@ -146,6 +147,7 @@ func (s *serverStream) RecvMsg(response any) error {
 	return s.err
 }
 
+// receiveFirst tries the nodes until one sends a response. A stream that ends without any is a success, too.
 func (s *serverStream) receiveFirst(response any) error {
 	empty := false
 	err := s.conn.try(s.ctx, s.options, func(ctx context.Context, n *node) error {
@@ -164,7 +166,9 @@ func (s *serverStream) receiveFirst(response any) error {
 			}
 			return s.stream.RecvMsg(response)
 		})
-		if empty = err == io.EOF; empty {
+
+		empty = err == io.EOF
+		if empty {
 			return nil
 		}
 		return err
@@ -175,6 +179,7 @@ func (s *serverStream) receiveFirst(response any) error {
 	return err
 }
 
+// receiveMore waits for a later response. It never fails over.
 func (s *serverStream) receiveMore(response any) error {
 	err := s.inTime(func() error { return s.stream.RecvMsg(response) })
 	switch {
@@ -185,6 +190,7 @@ func (s *serverStream) receiveMore(response any) error {
 	case s.ctx.Err() != nil:
 		return s.ctx.Err()
 	}
+
 	e := s.node.failure(err)
 	if e.retry && e.kind != ErrThrottled {
 		s.conn.client.nodes.failed(s.node, e)
@@ -201,6 +207,7 @@ func (s *serverStream) inTime(step func() error) error {
 	if err == nil {
 		return nil
 	}
+
 	cancel(nil)
 	if stalled && err != io.EOF {
 		return errStalled

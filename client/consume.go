@@ -72,6 +72,7 @@ func (c *Client) Consume(
 	if o.MaxBatch != 0 {
 		return fmt.Errorf("%w: MaxBatch has no effect on Consume: use ConsumeBatches", ErrInvalid)
 	}
+
 	o.MaxBatch = 1
 	return c.consume(ctx, o, func(ctx context.Context, inputs []Input, outputs [][]Message) (err error) {
 		outputs[0], err = handle(ctx, inputs[0])
@@ -92,6 +93,7 @@ func (c *Client) ConsumeBatches(
 	if o.MaxBatch < 0 {
 		return fmt.Errorf("%w: MaxBatch is %d: it must not be negative", ErrInvalid, o.MaxBatch)
 	}
+
 	o.MaxBatch = cmp.Or(o.MaxBatch, defaultBatch)
 	return c.consume(ctx, o, func(ctx context.Context, inputs []Input, outputs [][]Message) error {
 		results, err := handle(ctx, append([]Input(nil), inputs...)) // it may keep or change the slice
@@ -119,6 +121,7 @@ func (c *Client) consume(ctx context.Context, o ConsumeOptions, handle batchHand
 			return invalid{fmt.Errorf("the dead-letter topic: %w", err)}
 		}
 	}
+
 	o.Attempts = cmp.Or(o.Attempts, defaultAttempts)
 	o.Group.Deletions = o.OnDeleted != nil
 	o.Group.deadLetter = o.DeadLetter
@@ -131,6 +134,7 @@ func (c *consumer) failed(in Input, err error) {
 		c.OnFailure(in, err)
 		return
 	}
+
 	text := "a slot is blocked: fix the cause, or use chorale groups skip"
 	if c.givesUp(in) {
 		text = "a message becomes a dead letter: see chorale groups dead-letters"

@@ -34,6 +34,7 @@ func TokenFile(path string) TokenSource {
 		if err != nil {
 			return "", err
 		}
+
 		token, err := bom.Strip(string(content))
 		if token = strings.TrimSpace(token); err == nil && token == "" {
 			err = fmt.Errorf("%s is empty", path)
@@ -75,6 +76,7 @@ func (source TokenSource) authorize(ctx context.Context) (_ context.Context, tok
 	return metadata.AppendToOutgoingContext(ctx, api.AuthorizationKey, "Bearer "+token), token, nil
 }
 
+// needsToken returns a retryable error, because the source may have a valid token later.
 func needsToken(text string) error {
 	return &nodeError{kind: ErrUnavailable, text: text, retry: true, noToken: true}
 }
@@ -111,6 +113,7 @@ func (source TokenSource) watch(ctx context.Context) (replaced func() bool) {
 	if source == nil {
 		return func() bool { return false }
 	}
+
 	first, _ := source(ctx)
 	asked := time.Now()
 	return func() bool {
@@ -129,6 +132,7 @@ func (source TokenSource) dialOptions() []grpc.DialOption {
 		grpc.WithChainUnaryInterceptor(func(
 			ctx context.Context, method string, q, answer any, c *grpc.ClientConn, call grpc.UnaryInvoker, o ...grpc.CallOption,
 		) error {
+			// Retry once if the node has refused a token that the source has replaced in the meantime.
 			for again := false; ; again = true {
 				authorized, token, err := source.authorize(ctx)
 				if err != nil {

@@ -61,6 +61,7 @@ func (c *Client) DeadLetters(ctx context.Context, group string) iter.Seq2[DeadLe
 				yield(DeadLetter{}, err)
 				return
 			}
+
 			for _, l := range page.Letters {
 				q.After = l.Id
 				letter := DeadLetter{ID: l.Id, Time: l.Time.AsTime(), Reason: l.Reason, Due: l.Due, Input: deliveryOf(l.Input)}
@@ -93,6 +94,7 @@ func (l Letters) request(group string) *api.DeadLettersRequest {
 	return &api.DeadLettersRequest{Group: group, Id: l.ID, Through: l.Through}
 }
 
+// askAboutGroup checks the name of a group, and then makes a call of the Groups service.
 func askAboutGroup[Q, R any](
 	ctx context.Context, c *Client, group string,
 	method func(api.GroupsClient, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q,
@@ -107,10 +109,13 @@ func askAboutGroup[Q, R any](
 func (m *groupMember) retry(r *api.Retry) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	c := m.leases[int(r.Slot)]
 	if c == nil || c.Token != r.Lease || c.retried == r.Letter {
 		return
 	}
+
+	// Drop the waiting letter, if any, so that the send can't block.
 	select {
 	case <-c.retries: // the node sends it again if it is still due
 	default:

@@ -28,6 +28,7 @@ func DialEnv(o Options) (*Client, error) {
 			o.TokenSource = TokenFile(path)
 		}
 	}
+
 	files := TLSFiles{
 		CA: os.Getenv("CHORALE_TLS_CA"), Cert: os.Getenv("CHORALE_TLS_CERT"), Key: os.Getenv("CHORALE_TLS_KEY"),
 	}
@@ -42,6 +43,7 @@ func DialEnv(o Options) (*Client, error) {
 			return nil, fmt.Errorf("the files in CHORALE_TLS_CA, CHORALE_TLS_CERT and CHORALE_TLS_KEY: %w", err)
 		}
 	}
+
 	list := cmp.Or(os.Getenv("CHORALE_ADDR"), "127.0.0.1:7070")
 	return Dial(strings.Fields(strings.ReplaceAll(list, ",", " ")), o)
 }

@@ -154,15 +154,17 @@ type nodeError struct {
 	node  string
 	text  string
 	retry bool // another node may succeed
+
 	// answered is true if the text comes from the node. unreached is true if connecting failed.
 	answered, unreached bool
-	connecting          bool           // the attempt to connect may still succeed
-	timedOut            bool           // the client has stopped waiting for the answer
-	noToken             bool           // the TokenSource has failed, or its token has expired or was replaced
-	retryAfter          time.Duration  // for ErrThrottled
-	condition           error          // set if a commit was refused for a condition
-	gap                 *GapError      // for ErrExpired; may be nil
-	status              *status.Status // what gRPC has returned; may be nil
+	connecting          bool // the attempt to connect may still succeed
+	timedOut            bool // the client has stopped waiting for the answer
+	noToken             bool // the TokenSource has failed, or its token has expired or was replaced
+
+	retryAfter time.Duration  // for ErrThrottled
+	condition  error          // set if a commit was refused for a condition
+	gap        *GapError      // for ErrExpired; may be nil
+	status     *status.Status // what gRPC has returned; may be nil
 }
 
 // Error names the node and what it said.
@@ -221,12 +223,22 @@ func (n *node) failure(err error) *nodeError {
 	if after := api.RetryAfter(err); after > 0 {
 		return n.throttled(st.Message(), after)
 	}
+
 	gaveUp := errors.Is(err, errStalled) || st.Code() == codes.Canceled || st.Code() == codes.DeadlineExceeded
+	// gRPC itself reports Unavailable and timeouts. Any other code, or a reason, is taken to come from the node.
+	answered := reason != "" || (st.Code() != codes.Unavailable && !gaveUp)
 	e := &nodeError{
-		kind: ErrUnavailable, node: n.address, text: kindWords.ReplaceAllString(st.Message(), ""), retry: true,
-		answered: reason != "" || st.Code() != codes.Unavailable && !gaveUp, timedOut: gaveUp, status: st,
-		unreached: api.Unreached(err), connecting: err == errSilent || err == errBusy,
+		kind:       ErrUnavailable,
+		node:       n.address,
+		text:       kindWords.ReplaceAllString(st.Message(), ""),
+		retry:      true,
+		answered:   answered,
+		timedOut:   gaveUp,
+		status:     st,
+		unreached:  api.Unreached(err),
+		connecting: err == errSilent || err == errBusy,
 	}
+
 	// Strip gRPC's boilerplate from the dial error.
 	if _, text, ok := strings.Cut(e.text, "Error while dialing: "); ok {
 		e.text = strings.TrimSuffix(text, `"`)
@@ -234,6 +246,7 @@ func (n *node) failure(err error) *nodeError {
 	if text := explainTLS(e.text); text != "" && e.unreached && !e.answered {
 		e.kind, e.text = ErrTLS, text
 	}
+
 	switch st.Code() {
 	case codes.Unavailable, codes.Unknown, codes.ResourceExhausted:
 		if reason != "" {
@@ -255,7 +268,9 @@ func (n *node) failure(err error) *nodeError {
 	case codes.FailedPrecondition, codes.NotFound:
 		index, _ := strconv.Atoi(api.Detail(err, "index"))
 		seq, _ := strconv.ParseUint(api.Detail(err, "last_seq"), 10, 64)
-		switch e.kind, e.retry = ErrRefused, false; reason {
+
+		e.kind, e.retry = ErrRefused, false
+		switch reason {
 		case "OTHER_CLUSTER":
 			e.kind, e.retry = ErrOtherCluster, n.learned // retry if the address was learned: another cluster may have reused it
 		case "NO_MESSAGE":
@@ -282,7 +297,9 @@ func (n *node) failure(err error) *nodeError {
 	case codes.Unauthenticated, codes.PermissionDenied:
 		e.kind, e.retry = ErrDenied, false
 		if reason == api.ReasonTokenExpired && n.renews { // ConnectTimeout applies, in case no JWT ever works
-			e.retry, e.noToken, e.answered = true, true, false
+			e.retry = true
+			e.noToken = true
+			e.answered = false
 		}
 	default:
 		e.text += " (" + st.Code().String() + ")"

@@ -29,6 +29,18 @@ var errCutOff = errors.New("it can't reach the leader, but another node can")
 
 // feed reads the frames of a subscription and switches nodes after a failure. It tracks how far the stream has been
 // read, but leaves it to the subscription to verify the messages.
+//
+// # Resuming
+//
+// The next node knows nothing about the subscription, so the request must say exactly where to continue. The original
+// request won't do: "from the tip" or "until the tip" means another seq on another node, or a second later. So the
+// first node turns the start and the end into seqs, and each frame says up to which seq its node has scanned. After a
+// failure, the feed asks for what follows that seq, with the same end.
+//
+// For example, a subscription starts at the tip, seq 100, and its node fails after a frame with ScannedSeq 150. The
+// feed resumes after 150, even if the last matching message was 120, or the program hasn't read that frame yet. If it
+// asked for the tip again, now 180, it would lose 151 to 180. The request also names the cluster and its epoch, so that
+// a node can refuse if seq 150 belongs to another history, for example after a restore.
 type feed struct {
 	client  *Client
 	ctx     context.Context       // ends with the subscription
@@ -39,7 +51,7 @@ type feed struct {
 	reports *reporter
 
 	scanned, until uint64 // the seq reached so far, and the seq at which the subscription ends
-	live           uint64 // see api.Opened.LiveSeq
+	live           uint64 // the seq at which the subscription has caught up
 }
 
 // feedResult is a frame, or the reason why there are no more.
@@ -86,6 +98,7 @@ func (f *feed) run(s *source) {
 		if current := s; f.request.AllowStale && f.until == math.MaxUint64 {
 			_ = f.client.start(func() { f.leaveIfCutOff(current) }) // fails only if the client is closed
 		}
+
 		err := f.relay(s)
 		s.close()
 		if f.ctx.Err() != nil || f.scanned >= f.until {
@@ -95,7 +108,8 @@ func (f *feed) run(s *source) {
 			f.pass(feedResult{err: s.node.failure(err).full()})
 			return
 		}
-		// always returns nil, because the client has reached this node before
+
+		// This always returns nil, because the client has reached this node before.
 		_ = f.client.failed(s.node, s.node.failure(err), f.waits)
 		f.prepareResume(s.first.Opened)
 		if s, err = f.open(f.ctx); err != nil {
@@ -113,7 +127,7 @@ func (f *feed) prepareResume(opened *api.Opened) {
 	f.resume.AllTrimPoints = false
 	f.resume.LatestSeq = opened.GetLatestSeq()
 	if f.scanned >= f.resume.LatestSeq {
-		f.resume.LatestSeq = 0
+		f.resume.LatestSeq = 0 // all latest values have arrived
 	}
 	f.request.Start = &api.SubscribeRequest_Resume{Resume: f.resume}
 
@@ -130,6 +144,7 @@ func (f *feed) leaveIfCutOff(s *source) {
 	ctx := s.stream.Context()
 	better := func(n *node) bool { return n != s.node && n.hasLeader(ctx, s.first.Opened.ClusterId) }
 	for wait.Sleep(ctx, seekLeaderEvery) {
+		// Asking the other nodes takes time, so check again afterwards: this node may have found the leader.
 		if s.stale.Load() && slices.ContainsFunc(f.client.nodes.all(), better) && s.stale.Load() {
 			s.cancel(errCutOff)
 		}
@@ -144,20 +159,25 @@ func (f *feed) relay(s *source) error {
 		if err := s.receive(&out.frame); err != nil {
 			return err
 		}
+
 		s.stale.Store(out.frame.Stale)
 		if out.frame.Throttled != "" {
 			f.waits.throttle(s.node.throttled(out.frame.Throttled, 0))
 		}
 		f.waits.serve(s.node.address)
 		f.client.nodes.worked(s.node)
+
 		f.scanned = max(f.scanned, out.frame.ScannedSeq)
 		if f.request.Until == nil {
+			// Some gaps show only in newer messages, so an end at the tip moves with the node's report of deleted ones.
 			f.until = max(f.until, out.frame.DeletedAsOf)
 		}
-		f.resume.Epoch, f.resume.LastDeletion = out.frame.Epoch, out.frame.LastDeletion
+		f.resume.Epoch = out.frame.Epoch
+		f.resume.LastDeletion = out.frame.LastDeletion
 		for _, p := range out.frame.TrimPoints {
 			f.resume.TrimVersion = max(f.resume.TrimVersion, p.Version)
 		}
+
 		if len(out.frame.RecordBytes()) > 0 {
 			f.reports.received(f.scanned)
 		}
@@ -185,6 +205,7 @@ func (f *feed) open(ctx context.Context) (*source, error) {
 	attempts, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(f.ctx, cancel)()
+
 	for {
 		var s *source
 		n, err := f.client.nodes.next(attempts)
@@ -201,6 +222,7 @@ func (f *feed) open(ctx context.Context) (*source, error) {
 		case errors.As(err, new(*ViolationError)):
 			return nil, err
 		}
+
 		e := n.failure(err)
 		if !e.retry {
 			return nil, e.full()
@@ -239,6 +261,7 @@ func (f *feed) try(ctx context.Context, n *node) (_ *source, err error) {
 			s.close()
 		}
 	}()
+
 	s.stream, err = n.stream.Subscribe(whole, f.request)
 	if err != nil {
 		return nil, cmp.Or(context.Cause(whole), err)
@@ -247,11 +270,13 @@ func (f *feed) try(ctx context.Context, n *node) (_ *source, err error) {
 		return nil, err
 	}
 	defer s.first.Release()
+
 	if s.first.Opened == nil {
 		return nil, errors.New("the first response does not open the subscription")
 	}
 	if err = f.check(n, s.first.Opened); err == nil {
-		f.resume.Epoch, f.resume.LastDeletion = s.first.Epoch, s.first.LastDeletion
+		f.resume.Epoch = s.first.Epoch
+		f.resume.LastDeletion = s.first.LastDeletion
 	}
 	return s, err
 }
@@ -264,7 +289,9 @@ func (f *feed) check(n *node, o *api.Opened) error {
 	if err := f.client.nodes.belongs(n, o.ClusterId); err != nil {
 		return err
 	}
-	after, reason := o.AfterSeq, ""
+
+	reason := ""
+	after := o.AfterSeq // where the node must start; it may choose unless the request has a seq
 	switch f.request.Start.(type) {
 	case *api.SubscribeRequest_AfterSeq, *api.SubscribeRequest_Resume:
 		after = f.resume.Seq
@@ -272,6 +299,7 @@ func (f *feed) check(n *node, o *api.Opened) error {
 	if isNew := after == 0 && f.resume.ClusterId == ""; isNew && o.AfterSeq+1 == o.OldestSeq {
 		after = o.AfterSeq // the node has skipped only topics that no longer exist
 	}
+
 	switch {
 	case f.request.WantsLatest() && o.LatestSeq == nil:
 		return errors.New("its version can't deliver the latest values: upgrade it")
@@ -287,6 +315,7 @@ func (f *feed) check(n *node, o *api.Opened) error {
 		f.resume.ClusterId = o.ClusterId // the next node must belong to the same cluster
 		return nil
 	}
+
 	position := Position{verify.Position{
 		Cluster: o.ClusterId, Seq: after, Latest: f.resume.LatestSeq, Filters: f.request.Filters, Epoch: f.resume.Epoch,
 	}}

@@ -7,6 +7,10 @@ import (
 	"chorale/api"
 )
 
+// Two publishers with the same producer ID, such as a paused program and its replacement, would send different messages
+// under the same numbers. So each opens a higher instance of the producer before it sends anything. That fences the
+// earlier instances: the cluster refuses their batches from then on. docs/decisions/producers.md has the reasons.
+
 // NamedProducer returns the ID for a producer name, which must have 1 to 255 printable ASCII characters and no spaces.
 // The HTTP API, the Python client and the command line derive the same ID from the name. The error is ErrInvalid.
 func NamedProducer(name string) (ProducerID, error) {
@@ -28,11 +32,13 @@ func (p *Publisher) Open(ctx context.Context) (last uint64, err error) {
 	p.opening = true
 	p.mu.Unlock()
 	p.wake.Notify()
+
 	select {
 	case <-p.opened:
 	case <-p.ended:
 	case <-ctx.Done():
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
@@ -59,6 +65,7 @@ func (p *Publisher) isOpen() bool {
 func (p *Publisher) takeOver(ctx context.Context, n *node) error {
 	ctx, cancel := context.WithTimeout(ctx, p.client.stall)
 	defer cancel()
+
 	id := p.options.Producer[:]
 	if p.requested == 0 {
 		now, err := n.stream.GetProducer(ctx, &api.GetProducerRequest{ProducerId: id})
@@ -67,14 +74,18 @@ func (p *Publisher) takeOver(ctx context.Context, n *node) error {
 		}
 		p.requested = api.NextInstance(now.Instance)
 	}
+
 	r, err := n.stream.OpenProducer(ctx, &api.OpenProducerRequest{ProducerId: id, Instance: p.requested})
 	if err != nil {
 		return err
 	}
 	p.waits.serve(n.address)
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.instance, p.inherited = p.requested, r.LastNumber
+	p.instance = p.requested
+	p.inherited = r.LastNumber
+
 	first := p.options.FirstNumber
 	if first == 0 {
 		first = r.LastNumber + 1
@@ -99,6 +110,7 @@ func (p *Publisher) renumber(next uint64) {
 	if len(p.open.atomicBatches) > 0 {
 		p.closeOpen()
 	}
+
 	for i, b := range p.queue {
 		p.queue[i] = b.split(1, next, p.producer, p.instance)[0]
 		p.queue[i].uncertain = false

@@ -76,6 +76,7 @@ func (o GroupOptions) config() (*api.GroupConfig, error) {
 	if !utf8.ValidString(o.Member) {
 		return nil, fmt.Errorf("%w: the member's name %q is not valid UTF-8", ErrInvalid, o.Member)
 	}
+
 	return &api.GroupConfig{
 		Name: o.Name, Filters: o.Filters, Slots: uint32(o.Slots), KeyLevels: uint32(o.KeyLevels), Start: o.From.forGroup(),
 	}, nil
@@ -162,6 +163,7 @@ func newGroup(g *api.Group) (Group, error) {
 		out.Skips = append(out.Skips, newSkip(s))
 	}
 	out.DeadLetters = newDeadLetterCounts(g.DeadLetters)
+
 	for _, s := range g.Slots {
 		p, err := groupPosition(s.Position, g.Filters)
 		if err != nil {
@@ -172,6 +174,7 @@ func newGroup(g *api.Group) (Group, error) {
 			Failure: newFailure(s.Failure),
 		})
 	}
+
 	for _, m := range g.Members {
 		member := GroupMember{ID: m.Id, Name: m.Name, Node: m.NodeId, Joined: m.Joined.AsTime(), Differs: m.Differs}
 		for _, number := range m.Slots {

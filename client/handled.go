@@ -12,8 +12,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// reporter tells the node of a subscription how far the program has handled it. Its goroutine runs only while there are
-// messages that it hasn't reported. It is safe for concurrent use.
+// reporter tells the node of a subscription how far the program has handled it, so that operators see the real lag. The
+// node itself knows only what it has sent, which may still wait in buffers. The reporter's goroutine runs only while
+// there are messages that it hasn't reported. It is safe for concurrent use.
 type reporter struct {
 	client  *Client
 	ctx     context.Context // ends with the subscription
@@ -32,8 +33,11 @@ type reporter struct {
 func (r *reporter) follow(s *source) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	o := s.first.Opened
-	r.node, r.id, r.interval = s.node, o.GetSubscriptionId(), reportInterval(o.ReportEvery.AsDuration())
+	r.node = s.node
+	r.id = o.GetSubscriptionId()
+	r.interval = reportInterval(o.ReportEvery.AsDuration())
 	r.reported = &o.AfterSeq
 	if r.handled() < r.goal { // the new node must learn that the program is still busy with older messages
 		r.reported = nil
@@ -72,21 +76,25 @@ func (r *reporter) run() {
 // report makes one call, unless the program hasn't moved. A failure does no harm, because the next call repeats it.
 func (r *reporter) report() {
 	r.mu.Lock()
-	n, q := r.node, &api.ReportHandledRequest{SubscriptionId: r.id, Seq: r.handled()}
+	n := r.node
+	q := &api.ReportHandledRequest{SubscriptionId: r.id, Seq: r.handled()}
 	known := r.reported != nil && q.Seq <= *r.reported
 	r.mu.Unlock()
 	if known {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(r.ctx, r.client.stall)
 	defer cancel()
 	answer, err := n.stream.ReportHandled(ctx, q)
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
 	case r.id != q.SubscriptionId: // the subscription has moved to another stream
 	case err == nil:
-		r.reported, r.interval = &q.Seq, reportInterval(answer.ReportEvery.AsDuration())
+		r.reported = &q.Seq
+		r.interval = reportInterval(answer.ReportEvery.AsDuration())
 	case status.Code(err) == codes.NotFound:
 		r.id = ""
 	}

@@ -82,6 +82,7 @@ func (c *Client) Backward(ctx context.Context, o BackwardOptions) iter.Seq2[Deli
 			yield(Delivery{}, err)
 			return
 		}
+
 		r := pastRead{
 			client: c, request: q, onExpired: o.OnExpired, onReplaced: o.OnReplaced, onDeleted: o.OnDeleted, onStale: o.OnStale,
 			onWarning: o.OnWarning,
@@ -137,6 +138,7 @@ func (c *Client) Diff(ctx context.Context, o DiffOptions) iter.Seq2[Change, erro
 			yield(Change{}, invalid{errors.New("the first moment is missing: set DiffOptions.Since")})
 			return
 		}
+
 		q := &api.SubscribeRequest{
 			Filters: o.Filters, Start: &api.SubscribeRequest_FromLatest{FromLatest: true}, AllowGaps: o.OnExpired != nil,
 			Since: o.Since.at, Until: cmp.Or(o.Until, AtTip()).at, Where: o.Where, StopAtDeleted: o.StopAtDeleted,
@@ -155,7 +157,8 @@ func (c *Client) Diff(ctx context.Context, o DiffOptions) iter.Seq2[Change, erro
 // failoverTimeout is how long a pastRead that has begun looks for another node.
 const failoverTimeout = 30 * time.Second
 
-// pastRead is a read with an exact end that uses the Messages service, and continues across nodes.
+// pastRead runs Backward and Diff. It reads a range with an exact end from the Messages service. After each response,
+// it narrows its request to the rest of the range, so that another node can continue after a failure.
 type pastRead struct {
 	client                *Client
 	request               *api.SubscribeRequest // for the next node
@@ -165,9 +168,9 @@ type pastRead struct {
 	onStale               func() // nil once it was called
 
 	opened  *api.Opened // from the first node
-	scanned uint64
-	done    bool  // the read is complete, or the caller has had enough
-	broken  error // a violation
+	scanned uint64      // how far the read has got; it falls in a backward read
+	done    bool        // the read is complete, or the caller has had enough
+	broken  error       // a violation
 }
 
 // run passes each message to the callback, until that returns false.
@@ -178,6 +181,7 @@ func (r *pastRead) run(ctx context.Context, take func(*api.Delivery) bool) error
 	if !utf8.ValidString(r.request.Where) {
 		return fmt.Errorf("%w: the condition %.80q is not valid UTF-8", ErrInvalid, r.request.Where)
 	}
+
 	giveUp := time.Now().Add(r.client.connect)
 	for {
 		err := r.client.try(ctx, func(ctx context.Context, n *node) error {
@@ -196,6 +200,7 @@ func (r *pastRead) run(ctx context.Context, take func(*api.Delivery) bool) error
 			}
 			return err
 		})
+
 		if gap, ok := errors.AsType[*GapError](err); ok { // the node's text names the options of its own API
 			return gap
 		}
@@ -208,7 +213,8 @@ func (r *pastRead) run(ctx context.Context, take func(*api.Delivery) bool) error
 
 // reportEvents passes on the deletions that come before a message, and returns the others. A nil message comes last.
 func (r *pastRead) reportEvents(events []*api.Deletion, next *api.Delivery) []*api.Deletion {
-	for ; len(events) > 0 && (next == nil || events[0].Seq < next.Seq != r.request.Backward); events = events[1:] {
+	comesFirst := func(event *api.Deletion) bool { return next == nil || (event.Seq < next.Seq) != r.request.Backward }
+	for ; len(events) > 0 && comesFirst(events[0]); events = events[1:] {
 		if r.onDeleted != nil {
 			r.onDeleted(newDeletion(events[0]))
 		}
@@ -219,12 +225,14 @@ func (r *pastRead) reportEvents(events []*api.Deletion, next *api.Delivery) []*a
 // handle passes on the gaps and messages of a response, and moves r.request past them.
 func (r *pastRead) handle(n *node, response *api.ReadResponse, take func(*api.Delivery) bool) {
 	if response.Opened != nil && r.opened == nil {
-		r.opened, r.scanned = response.Opened, response.ScannedSeq
+		r.opened = response.Opened
+		r.scanned = response.ScannedSeq
 	}
 	r.broken = r.check(n, response)
 	if r.broken != nil {
 		return
 	}
+
 	if response.Stale && r.onStale != nil {
 		r.onStale()
 		r.onStale = nil
@@ -238,6 +246,7 @@ func (r *pastRead) handle(n *node, response *api.ReadResponse, take func(*api.De
 			r.onExpired(e)
 		}
 	}
+
 	events := response.Deletions
 	for _, m := range response.Messages {
 		events = r.reportEvents(events, m)
@@ -247,6 +256,7 @@ func (r *pastRead) handle(n *node, response *api.ReadResponse, take func(*api.De
 		}
 	}
 	r.reportEvents(events, nil)
+
 	r.scanned = response.ScannedSeq
 	q, o := r.request, r.opened
 	q.ClusterId, q.Epoch = o.ClusterId, response.Epoch
@@ -254,10 +264,12 @@ func (r *pastRead) handle(n *node, response *api.ReadResponse, take func(*api.De
 		if q.Start != nil { // a time or a number of messages could mean another seq later
 			q.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: o.AfterSeq}
 		}
-		q.Until, r.done = api.AtSeq(r.scanned), r.scanned <= o.AfterSeq
+		q.Until = api.AtSeq(r.scanned)
+		r.done = r.scanned <= o.AfterSeq
 	} else {
 		q.Start = &api.SubscribeRequest_Position{Position: response.Position}
-		q.Since, q.Until, r.done = api.AtSeq(o.GetSinceSeq()), api.AtSeq(o.UntilSeq), r.scanned >= o.UntilSeq
+		q.Since, q.Until = api.AtSeq(o.GetSinceSeq()), api.AtSeq(o.UntilSeq)
+		r.done = r.scanned >= o.UntilSeq
 	}
 }
 
@@ -269,6 +281,7 @@ func (r *pastRead) check(n *node, response *api.ReadResponse) error {
 	if r.opened == nil {
 		return violation(0, "the first response does not open the read")
 	}
+
 	low, high := r.scanned, response.ScannedSeq // the next message must be in (low, high]
 	if r.request.Backward {
 		low, high = high, low
@@ -276,6 +289,7 @@ func (r *pastRead) check(n *node, response *api.ReadResponse) error {
 	if low > high {
 		return violation(0, fmt.Sprintf("it went back to seq %d", response.ScannedSeq))
 	}
+
 	for _, m := range response.Messages {
 		if m.Seq <= low || m.Seq > high {
 			return violation(m.Seq, fmt.Sprintf("seq %d arrived, but the next one must be in (%d, %d]", m.Seq, low, high))

@@ -34,11 +34,13 @@ func (c *Client) JoinGroup(ctx context.Context, o GroupOptions, work func(contex
 	if err != nil {
 		return err
 	}
+
 	m := &groupMember{
 		client: c, request: request, work: work, onJoined: o.OnJoined, waits: newWaiter(o.OnWait), leases: map[int]*Lease{},
 	}
 	m.working, m.stop = context.WithCancel(ctx)
 	defer m.stop()
+
 	// The member stays in the group until its work has made the last commits.
 	connected, disconnect := context.WithCancel(c.ctx)
 	defer disconnect()
@@ -49,15 +51,18 @@ func (c *Client) JoinGroup(ctx context.Context, o GroupOptions, work func(contex
 	}); err != nil {
 		return err
 	}
+
 	<-m.working.Done()
 	m.mu.Lock()
 	m.closed = true
 	overdue := time.AfterFunc(m.timeout, disconnect) // work that hangs must not keep the member's slots from others
 	m.mu.Unlock()
+
 	m.tasks.Wait()
 	overdue.Stop()
 	disconnect()
 	<-left
+
 	if m.err == nil && !m.joined {
 		return m.waits.withLastError(ctx.Err())
 	}
@@ -72,6 +77,7 @@ func (c *Client) joinRequest(o GroupOptions) (*api.JoinGroupRequest, error) {
 	if o.Timeout != 0 && o.Timeout.Milliseconds() <= 0 {
 		return nil, fmt.Errorf("%w: timeout of %v: 1s to 10m are allowed", ErrInvalid, o.Timeout)
 	}
+
 	if o.Member == "" {
 		o.Member = processName()
 	}
@@ -88,7 +94,9 @@ func processName() string {
 	return fmt.Sprintf("%.64s:%d", host, os.Getpid())
 }
 
-// groupMember is the state of one call of JoinGroup.
+// groupMember is the state of one call of JoinGroup. The node decides which slots the member gets, and sends an event
+// for each change. In a rebalance, it asks the member to release a slot: the work commits and returns, and the member
+// then gives up the lease.
 type groupMember struct {
 	client   *Client
 	work     func(context.Context, *Lease) error
@@ -130,6 +138,7 @@ func (m *groupMember) stayJoined(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return nil
 		}
+
 		switch e := n.failure(err); {
 		case !e.retry:
 			return e.full()
@@ -150,6 +159,7 @@ func (m *groupMember) join(ctx context.Context, n *node) error {
 	open := func(ctx context.Context) (grpc.ServerStreamingClient[api.JoinGroupResponse], error) {
 		return n.groups.JoinGroup(ctx, m.request)
 	}
+
 	var refusal error
 	err := receive(ctx, m.client.stall, open, func(r *api.JoinGroupResponse) bool {
 		switch {
@@ -165,16 +175,19 @@ func (m *groupMember) join(ctx context.Context, n *node) error {
 	return cmp.Or(refusal, err, errors.New("the node ended the stream"))
 }
 
+// welcome handles a node's confirmation that the member has joined.
 func (m *groupMember) welcome(n *node, joined *api.Joined) error {
 	if err := m.client.nodes.belongs(n, joined.ClusterId); err != nil {
 		return err
 	}
+
 	m.client.nodes.worked(n)
 	m.waits.serve(n.address)
 	m.joined = true
 	m.mu.Lock()
 	m.timeout = joined.Timeout.AsDuration()
 	m.mu.Unlock()
+
 	m.request.Again = true // a failover must not create a deleted group again
 	if m.onJoined != nil {
 		m.onJoined()
@@ -199,11 +212,12 @@ func (m *groupMember) liveLeases() map[uint32]uint64 {
 func (m *groupMember) follow(e *api.SlotEvent) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	c := m.leases[int(e.Slot.GetNumber())]
 	switch {
 	case e.Kind == api.SlotEvent_LEASED:
 		return m.begin(e, c)
-	case c == nil || c.Token != e.Lease:
+	case c == nil || c.Token != e.Lease: // the event isn't about the current lease
 	case e.Kind == api.SlotEvent_LOST:
 		c.end(ErrLeaseLost)
 	case e.Kind == api.SlotEvent_RELEASE && !wait.Closed(c.releasing):
@@ -223,6 +237,7 @@ func (m *groupMember) begin(e *api.SlotEvent, former *Lease) error {
 	if m.closed {
 		return nil
 	}
+
 	position, err := groupPosition(e.Position, e.Filters)
 	if err != nil {
 		return err
@@ -233,9 +248,11 @@ func (m *groupMember) begin(e *api.SlotEvent, former *Lease) error {
 		committed: position.Seq(), releasing: make(chan struct{}), renew: wait.NewSignal(), done: make(chan struct{}),
 		oneByOne: e.OneByOne,
 	}
-	c.deadLetter, c.retries = m.request.DeadLetter, make(chan *api.Retry, 1)
+	c.deadLetter = m.request.DeadLetter
+	c.retries = make(chan *api.Retry, 1)
 	c.owned, c.end = context.WithCancelCause(m.client.ctx)
 	m.leases[c.Slot] = c
+
 	m.tasks.Go(c.keepAlive)
 	m.tasks.Go(func() {
 		defer close(c.done)
@@ -259,12 +276,14 @@ func (m *groupMember) run(c *Lease) {
 	if c.owned.Err() != nil || ctx.Err() != nil {
 		return
 	}
+
 	err := m.work(ctx, c)
 	if err == nil && ctx.Err() == nil && wait.Closed(c.releasing) {
 		if err = c.call(ctx, &api.CommitRequest{Release: true}); err == nil {
 			return
 		}
 	}
+
 	interrupted := ctx.Err() != nil && (err == nil || errors.Is(err, ctx.Err()))
 	lost := errors.Is(err, ErrLeaseLost) && c.owned.Err() != nil // otherwise the error is about another lease
 	if !interrupted && !lost {

@@ -39,11 +39,13 @@ func (c *Client) Get(ctx context.Context, name string, o GetOptions) (Delivery, 
 	if err := topic.Validate(name); err != nil {
 		return Delivery{}, invalid{err}
 	}
+
 	q := &api.GetRequest{Topic: name, At: o.At.at, AllowStale: o.AllowStale}
 	m, err := api.NewMessagesClient(c.Conn()).Get(ctx, q)
 	if err != nil {
 		return Delivery{}, err
 	}
+
 	if m.Stale && o.OnStale != nil {
 		o.OnStale()
 	}

@@ -32,7 +32,7 @@ type Lease struct {
 	timeout   time.Duration // see GroupOptions.Timeout
 	waits     *waiter
 	committed uint64 // the seq of the slot's position
-	oneByOne  bool   // see api.SlotEvent
+	oneByOne  bool   // a batch hung under an earlier lease, so the handler first gets single messages
 
 	owned     context.Context // ends when the lease is lost, or the work on it has ended
 	end       context.CancelCauseFunc
@@ -40,13 +40,13 @@ type Lease struct {
 	renew     wait.Signal
 	done      chan struct{} // closed when the work has returned
 
-	deadLetter string          // see ConsumeOptions
-	retries    chan *api.Retry // holds the newest one
-	retried    uint64          // its letter
+	deadLetter string          // the prefix of the topics for dead letters, or ""
+	retries    chan *api.Retry // the newest dead letter that the node wants retried
+	retried    uint64          // the ID of that letter; guarded by groupMember.mu
 }
 
-// Releasing returns a channel that is closed when another member needs the slot. Then commit, and return nil. If that
-// takes longer than GroupOptions.Timeout, the lease is lost.
+// Releasing returns a channel that is closed when a rebalance gives the slot to another member. Then commit, and return
+// nil. If that takes longer than GroupOptions.Timeout, the lease is lost.
 func (c *Lease) Releasing() <-chan struct{} { return c.releasing }
 
 // Subscribe subscribes to the slot's messages after c.Position. It ignores the Filters, AddFilters and From of the
@@ -55,6 +55,7 @@ func (c *Lease) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscriptio
 	if o.Where != "" {
 		return nil, fmt.Errorf("%w: a group can't have a condition: skip the messages in your handler", ErrInvalid)
 	}
+
 	o.Filters, o.AddFilters = c.Filters, nil
 	o.Name = cmp.Or(o.Name, c.group)
 	o.From = Resume(c.Position)
@@ -95,6 +96,7 @@ func encodeOutputs(outputs []Message) (messages []*api.Message, size int, err er
 	if len(outputs) > api.MaxCommitMessages {
 		return nil, 0, fmt.Errorf("%w: %d outputs: at most %d are allowed", ErrInvalid, len(outputs), api.MaxCommitMessages)
 	}
+
 	entries := make([]message.Entry, len(outputs))
 	for i, m := range outputs {
 		entries[i] = m.entry()
@@ -102,6 +104,7 @@ func encodeOutputs(outputs []Message) (messages []*api.Message, size int, err er
 	if size, err = checkAtomicBatch(entries, message.MaxPayloadBytes); err != nil {
 		return nil, 0, invalid{err}
 	}
+
 	for _, m := range outputs {
 		messages = append(messages, encodeOutput(m))
 	}
@@ -131,6 +134,7 @@ func (c *Lease) call(ctx context.Context, q *api.CommitRequest) error {
 	q.Slot = uint32(c.Slot)
 	q.Lease = c.Token
 	q.DeadLetter = c.deadLetter
+
 	for patience := min(c.timeout/3, c.client.stall); ; {
 		n, err := c.client.tryNext(ctx, func(ctx context.Context, n *node) error {
 			ctx, cancel := context.WithTimeout(ctx, patience)
@@ -141,6 +145,7 @@ func (c *Lease) call(ctx context.Context, q *api.CommitRequest) error {
 			}
 			return err
 		})
+
 		e, fromNode := errors.AsType[*nodeError](err)
 		switch {
 		case err == nil:

@@ -132,7 +132,7 @@ type Batch struct {
 	count    int
 	topics   verify.Topics
 	scanned  uint64
-	position *verify.Position // see Delivery.frame
+	position *verify.Position // the subscription's position in this frame; read-only, because the messages share it
 }
 
 // Len returns the number of messages, at least 1.

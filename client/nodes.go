@@ -64,8 +64,8 @@ type nodes struct {
 	learnedFirst chan struct{} // closed when a client that spreads has asked for the members
 
 	mu      sync.Mutex
-	list    []*node // copy-on-write; the program's addresses come before the learned ones
-	turn    int
+	list    []*node       // copy-on-write; the program's addresses come before the learned ones
+	turn    int           // the counter of the round robin
 	direct  bool          // the given address is the advertised one of a voter
 	reached bool          // a node has ever answered
 	cluster string        // ID of the cluster, "" until a node reports it
@@ -73,7 +73,7 @@ type nodes struct {
 	asked   bool          // it has asked for them before
 	silent  bool          // since a node last worked, an attempt to connect got no answer
 	awaited *node         // it has connected slowly, and no call has used it yet; may be nil
-	busyAt  time.Time     // see contact
+	busyAt  time.Time     // when a long wait for a busy node has last ended
 	changed chan struct{} // closed and replaced when an attempt to connect ends
 }
 
@@ -82,6 +82,7 @@ func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 	if len(addresses) == 0 {
 		return nil, errors.New("no node address given")
 	}
+
 	s := &nodes{
 		client: c, fixed: o.Nodes == GivenOnly, spreads: len(addresses) == 1 && o.Nodes == AllNodes,
 		source: o.TokenSource, credentials: insecure.NewCredentials(), jitter: 0.5 + rand.Float64(),
@@ -106,6 +107,7 @@ func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 	}
 	s.options = append(s.options, api.WithCallContext(s.nameCluster)...)
 	s.options = append(s.options, grpc.WithChainUnaryInterceptor(onceIfUnsafe))
+
 	if o.TLS != nil {
 		s.credentials = bufferedTLS{credentials.NewTLS(o.TLS)}
 		s.options = append(s.options, grpc.WithReadBufferSize(0))
@@ -120,6 +122,7 @@ func dialNodes(c *Client, addresses []string, o Options) (*nodes, error) {
 		s.credentials = local.NewCredentials()
 	}
 	s.options = append(s.options, o.DialOptions...)
+
 	for _, a := range addresses {
 		if err := s.add(&node{address: a}); err != nil {
 			return nil, errors.Join(fmt.Errorf("address %q: %w", a, err), s.close())
@@ -205,12 +208,14 @@ func (s *nodes) worked(n *node) {
 	defer s.mu.Unlock()
 	n.failures = 0
 	n.rest = time.Time{}
-	s.reached, s.silent = true, false
+	s.reached = true
+	s.silent = false
 
 	needsClusterID := s.cluster == "" && !s.asked // most unary calls don't report it
 	due := needsClusterID || time.Now().After(s.learnAt)
 	if due && !s.fixed && s.client.start(func() { s.learn(n) }) == nil {
-		s.learnAt, s.asked = nextLearning(), true
+		s.learnAt = nextLearning()
+		s.asked = true
 	}
 }
 
@@ -223,12 +228,14 @@ func (s *nodes) learn(from *node) {
 	if err == nil {
 		err = s.belongs(from, st.ClusterId)
 	}
+
 	var left []*node
-	defer func() { // without the lock
+	defer func() { // after the unlock, because closing takes the lock, and can take seconds
 		for _, n := range left {
 			n.conn.close()
 		}
 	}()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err != nil || st.ClusterId == "" {
@@ -236,6 +243,8 @@ func (s *nodes) learn(from *node) {
 		return
 	}
 	s.learnAt = nextLearning()
+
+	// Drop the learned nodes that are no longer members. Only the new addresses then remain in "unknown".
 	unknown := map[string]bool{}
 	for _, m := range st.Members {
 		unknown[m.ApiAddress] = m.ApiAddress != ""
@@ -248,6 +257,7 @@ func (s *nodes) learn(from *node) {
 		delete(unknown, n.address)
 		return gone
 	})
+
 	// If the given address leads straight to a voter, the client can probably reach the others, too.
 	if !from.learned {
 		s.direct = slices.ContainsFunc(st.Members, func(m *api.MemberStatus) bool {

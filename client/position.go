@@ -29,7 +29,8 @@ func (p Position) Filters() []string { return slices.Clone(p.inner.Filters) }
 // shows only at its end. The subscription will have reported all those gaps when it passes the returned seq.
 func (p Position) UncertainUntil(cause Cause) (seq uint64) {
 	for _, s := range p.inner.Spans {
-		if cause == CauseExpired && s.Version == 0 || cause == CauseReplaced && s.Version != 0 {
+		replaced := s.Version != 0
+		if (cause == CauseExpired && !replaced) || (cause == CauseReplaced && replaced) {
 			seq = max(seq, s.Until)
 		}
 	}

@@ -58,7 +58,8 @@ type PublisherOptions struct {
 type Publisher struct {
 	client  *Client
 	options PublisherOptions
-	// These semaphores limit the undecided atomic batches: those that have no outcome yet.
+	// These semaphores limit the undecided atomic batches: those that have no outcome yet. They are the backpressure that
+	// makes Publish block.
 	messages, bytes *semaphore.Weighted
 	waits           *waiter
 
@@ -76,7 +77,7 @@ type Publisher struct {
 	open    *batch
 	builder message.Builder
 
-	// With a given producer, nothing is sent until the publisher has opened an instance; see takeOver.
+	// If the program has chosen the producer, nothing is sent until takeOver has fenced the producer's earlier instances.
 	opened    chan struct{} // closed when that is done or unnecessary
 	opening   bool          // Open was called
 	requested uint64        // the instance that takeOver asks for; only the publisher's goroutine uses it
@@ -104,6 +105,7 @@ func (c *Client) Publisher(o PublisherOptions) (*Publisher, error) {
 	if o.MaxMessages < 0 || o.MaxMessages > maxMessages {
 		return nil, fmt.Errorf("%w: max messages %d: 0 to %d are allowed", ErrInvalid, o.MaxMessages, maxMessages)
 	}
+
 	if o.MaxMessages == 0 {
 		o.MaxMessages = maxMessages
 	}
@@ -111,8 +113,10 @@ func (c *Client) Publisher(o PublisherOptions) (*Publisher, error) {
 		o.MaxBytes = defaultBytes
 	}
 	if o.GiveUpAfter <= 0 {
-		o.GiveUpAfter, o.WaitForQuota = defaultGiveUpTime, true
+		o.GiveUpAfter = defaultGiveUpTime
+		o.WaitForQuota = true
 	}
+
 	p := &Publisher{
 		client: c, options: o, producer: o.Producer, waits: newWaiter(o.OnWait),
 		messages: semaphore.NewWeighted(int64(o.MaxMessages)), bytes: semaphore.NewWeighted(o.MaxBytes),
@@ -123,6 +127,7 @@ func (c *Client) Publisher(o PublisherOptions) (*Publisher, error) {
 		rand.Read(p.producer[:])
 		close(p.opened)
 	}
+
 	p.ctx, p.cancel = context.WithCancel(c.ctx)
 	p.giveUp = time.AfterFunc(time.Hour, p.overdue)
 	p.giveUp.Stop()
@@ -178,6 +183,7 @@ func (p *Publisher) accept(ctx context.Context, done func(Ack, error), entries [
 		p.stopAt(err)
 		return err
 	}
+
 	ab := atomicBatch{done, len(entries), size}
 	messages, bytes := p.weight(ab)
 	if err := p.messages.Acquire(ctx, messages); err != nil {
@@ -187,20 +193,25 @@ func (p *Publisher) accept(ctx context.Context, done func(Ack, error), entries [
 		p.messages.Release(messages)
 		return p.waits.explain(err)
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err := p.over(); err != nil {
 		p.release(ab)
 		return err
 	}
-	if len(p.open.atomicBatches) > 0 &&
-		(p.builder.Bytes()+size > batchBytes || p.builder.Count()+len(entries) > message.MaxBatchMessages ||
-			p.builder.FiltersWith(entries...).Check() != nil) {
-		p.closeOpen()
+
+	if len(p.open.atomicBatches) > 0 {
+		full := p.builder.Bytes()+size > batchBytes || p.builder.Count()+len(entries) > message.MaxBatchMessages
+		if full || p.builder.FiltersWith(entries...).Check() != nil { // a batch also limits the filters of conditions
+			p.closeOpen()
+		}
 	}
+
 	p.builder.Add(p.open.next(), entries...)
 	p.open.atomicBatches = append(p.open.atomicBatches, ab)
 	p.accepted++
+
 	if len(p.open.atomicBatches) == 1 {
 		p.open.since = time.Now()
 		if len(p.queue) == 0 {
@@ -217,6 +228,7 @@ func (p *Publisher) weight(ab atomicBatch) (messages, bytes int64) {
 	return min(int64(ab.messages), int64(p.options.MaxMessages)), min(int64(ab.bytes), p.options.MaxBytes)
 }
 
+// release gives the weight of atomic batches back, so that blocked calls of Publish can continue.
 func (p *Publisher) release(atomicBatches ...atomicBatch) {
 	var messages, bytes int64
 	for _, ab := range atomicBatches {
@@ -279,6 +291,7 @@ func (p *Publisher) Flush(ctx context.Context) error {
 			return err
 		}
 	}
+
 	err := cmp.Or(p.failure, p.forgotten)
 	p.forgotten = nil
 	return err
@@ -290,6 +303,7 @@ func (p *Publisher) Close(ctx context.Context) error {
 	p.mu.Lock()
 	p.closed = true
 	p.mu.Unlock()
+
 	err := p.Flush(ctx)
 	p.cancel()
 	<-p.ended
@@ -313,11 +327,13 @@ func (r *Result) Done() <-chan struct{} { return r.done }
 // publisher, such as ErrFenced. If the publisher didn't accept the message, the error can also be ErrClosed or the
 // error of Publish's context.
 func (r *Result) Wait(ctx context.Context) (Ack, error) {
+	// Prefer a known outcome. One select would choose at random if ctx has ended, too.
 	select {
 	case <-r.done:
 		return r.ack, r.err
 	default:
 	}
+
 	select {
 	case <-r.done:
 		return r.ack, r.err

@@ -23,7 +23,10 @@ type Deletion struct {
 	// have followed. The event then only says that some topics of Filter may be gone. Don't delete anything because of it.
 	Exact bool
 
-	position   *Position
+	position *Position
+
+	// In a group, these limit the event to the topics of one slot. The watermarks leave out the topics that had already
+	// passed the event before the group's layout changed.
 	slot       topic.Slot
 	watermarks *verify.Watermarks
 }
@@ -38,9 +41,10 @@ func newDeletion(d *api.Deletion) Deletion {
 //
 // In a group, each slot gets its own event, which matches only the topics that are at this point in that slot.
 func (d Deletion) Matches(name string) bool {
-	if !d.slot.Has(name) || d.watermarks != nil && d.watermarks.Has(name, d.Seq) {
+	if !d.slot.Has(name) || (d.watermarks != nil && d.watermarks.Has(name, d.Seq)) {
 		return false
 	}
+
 	original, _ := topic.Original(name)
 	return topic.Covers(d.Filter, name) || topic.Covers(d.Filter, original)
 }

@@ -13,6 +13,20 @@ import (
 	"google.golang.org/grpc"
 )
 
+// This file is the background half of a Publisher. A session is one gRPC stream to one node, with one goroutine that
+// sends batches and one that receives their answers, in the same order.
+//
+// When a stream breaks, the publisher can't know which of the batches in flight were stored. Dropping them could lose
+// messages, and sending them as new ones could store them twice. So each atomic batch has a number, and stays in the
+// queue until it is decided: stored, or refused for good. After any failure, the next session sends the whole queue
+// again under the same numbers. The cluster accepts a producer's numbers only in order, and answers a repeated one with
+// its original outcome. Kafka's idempotent producer follows the same idea.
+//
+// For example, numbers 7 to 9 are in flight, and the node fails after 7 and 8 were committed. The next node gets 7 to 9
+// again. It reports 7 and 8 as duplicates with their original seqs, and stores 9.
+//
+// A given producer is one whose ID the program has chosen. Otherwise the ID is random, and the publisher may change it.
+
 var errCallback = errors.New("a callback ended the goroutine that receives answers")
 
 // errNewToken ends a session in which no batch is in flight.
@@ -27,6 +41,8 @@ func (p *Publisher) run() {
 		if n == nil {
 			break
 		}
+
+		// A new token or a quota is no failure of the node, so the next session stays with it.
 		for again := err == nil; again; again = err == errNewToken || p.slowDown(n, err) {
 			err = p.session(n)
 			p.rewind(err)
@@ -41,11 +57,13 @@ func (p *Publisher) run() {
 func (p *Publisher) pending() bool {
 	for p.ctx.Err() == nil {
 		p.mu.Lock()
-		any := len(p.queue)+len(p.open.atomicBatches) > 0 || p.opening && !p.isOpen()
+		hasMessages := len(p.queue)+len(p.open.atomicBatches) > 0
+		hasWork := hasMessages || (p.opening && !p.isOpen())
 		p.mu.Unlock()
-		if any {
+		if hasWork {
 			return true
 		}
+
 		p.waits.idle()
 		wait.For(p.ctx, p.wake)
 	}
@@ -59,21 +77,24 @@ func (p *Publisher) session(n *node) error {
 	p.mu.Lock()
 	p.stall = time.AfterFunc(p.client.stall, func() { cancel(errStalled) }) // also covers opening the stream
 	p.mu.Unlock()
+
 	replaced := p.client.nodes.source.watch(ctx)
 	s, err := p.connect(ctx, n)
 	if err == nil && !p.isOpen() {
 		err = p.takeOver(ctx, n)
 	}
+
 	if err == nil {
 		received := make(chan error, 1)
 		p.client.running.Go(func() {
-			err := errCallback
+			err := errCallback // stays if a callback calls runtime.Goexit, as t.FailNow does
 			defer func() {
 				received <- err
 				cancel(err)
 			}()
 			err = p.receive(n, s)
 		})
+
 		renew := p.send(ctx, s, replaced)
 		cancel(nil)
 		err = <-received // the receiver has the most specific error
@@ -81,6 +102,7 @@ func (p *Publisher) session(n *node) error {
 			err = errNewToken
 		}
 	}
+
 	if errors.Is(context.Cause(ctx), errStalled) {
 		err = errStalled
 	}
@@ -95,6 +117,7 @@ func (p *Publisher) connect(ctx context.Context, n *node) (publishStream, error)
 	if err != nil {
 		return nil, err
 	}
+
 	header, err := s.Header()
 	id := header.Get(api.ClusterKey)
 	if err == nil && len(id) == 0 { // the stream has failed, and only Recv says why
@@ -106,6 +129,7 @@ func (p *Publisher) connect(ctx context.Context, n *node) (publishStream, error)
 	if err := p.client.nodes.belongs(n, id[0]); err != nil {
 		return nil, err
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.rearm()
@@ -121,6 +145,7 @@ func (p *Publisher) send(ctx context.Context, s publishStream, replaced func() b
 		if !p.given() && replaced() {
 			return p.awaitAnswers(ctx)
 		}
+
 		b := p.take()
 		if b == nil {
 			select {
@@ -130,6 +155,7 @@ func (p *Publisher) send(ctx context.Context, s publishStream, replaced func() b
 				return false
 			}
 		}
+
 		b.frame.ID = id
 		id++
 		if s.SendMsg(&b.frame) != nil {
@@ -156,17 +182,21 @@ func (p *Publisher) awaitAnswers(ctx context.Context) bool {
 func (p *Publisher) take() *batch {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	// A batch that repeats numbers of an earlier instance may be refused for its content. The next one could be stored all
 	// the same, so it has to wait.
-	if p.sent >= p.window || p.sent > 0 && p.queue[p.sent-1].first <= p.inherited {
+	repeatInFlight := p.sent > 0 && p.queue[p.sent-1].first <= p.inherited
+	if p.sent >= p.window || repeatInFlight {
 		return nil
 	}
+
 	if p.sent == len(p.queue) {
 		if len(p.open.atomicBatches) == 0 {
 			return nil
 		}
 		p.closeOpen()
 	}
+
 	p.sent++
 	if p.sent == 1 {
 		p.rearm()
@@ -189,6 +219,7 @@ func (p *Publisher) receive(n *node, s publishStream) error {
 		if err != nil {
 			return err
 		}
+
 		p.mu.Lock()
 		if p.sent == 0 || r.Id != expected {
 			p.mu.Unlock()
@@ -196,6 +227,7 @@ func (p *Publisher) receive(n *node, s publishStream) error {
 		}
 		b := p.queue[0]
 		p.mu.Unlock()
+
 		if u := b.decided(r); u != nil {
 			// After a change of leader, this batch may have reached the log before an earlier one. So trust a missing number or
 			// an unknown producer only in the first answer of a stream.
@@ -204,6 +236,7 @@ func (p *Publisher) receive(n *node, s publishStream) error {
 			}
 			return u
 		}
+
 		p.waits.serve(n.address)
 		p.client.nodes.worked(n)
 		if slices.ContainsFunc(r.Outcomes, func(o *api.Outcome) bool { return o.Kind == api.Outcome_OUTCOME_FORGOTTEN }) {
@@ -219,10 +252,12 @@ func (p *Publisher) receive(n *node, s publishStream) error {
 func (p *Publisher) retire(b *batch, resolve func()) {
 	p.mu.Lock()
 	p.queue = p.queue[1:]
-	p.sent, p.progress = max(p.sent-1, 0), time.Now()
-	p.window = min(p.window+1, batchesInFlight)
+	p.sent = max(p.sent-1, 0)
+	p.progress = time.Now()
+	p.window = min(p.window+1, batchesInFlight) // grows again after a quota has cut it to 1
 	p.rearm()
 	p.mu.Unlock()
+
 	b.frame.Release()
 	p.release(b.atomicBatches...)
 	p.wake.Notify()
@@ -247,6 +282,7 @@ func (p *Publisher) rearm() {
 			p.stall.Reset(p.client.stall)
 		}
 	}
+
 	p.giveUp.Stop()
 	if since := p.oldest(); !since.IsZero() {
 		p.giveUp.Reset(time.Until(since.Add(p.options.GiveUpAfter)))
@@ -274,11 +310,13 @@ func (p *Publisher) rewind(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.stall.Stop()
+
 	u := new(undecided)
 	refused := errors.As(err, &u) && u.nothing
-	all := u.retryAfter > 0 || u.final != nil && !p.queue[0].uncertain
+	laterRefused := u.retryAfter > 0 || (u.final != nil && !p.queue[0].uncertain)
 	for i, b := range p.queue[:p.sent] {
-		b.uncertain = b.uncertain || !refused || i > 0 && !all
+		notStored := refused && (i == 0 || laterRefused)
+		b.uncertain = b.uncertain || !notStored
 	}
 	p.sent = 0
 }
@@ -286,13 +324,15 @@ func (p *Publisher) rewind(err error) {
 // slowDown waits if a quota has ended the session, and reports whether the next session should use the same node. The
 // node is healthy, and a change of node would only evade its quota.
 func (p *Publisher) slowDown(n *node, err error) bool {
-	u, e := new(undecided), n.failure(err)
+	u := new(undecided)
+	e := n.failure(err)
 	if errors.As(err, &u) && u.retryAfter > 0 {
 		e = n.throttled(u.text, u.retryAfter)
 	}
 	if e.kind != ErrThrottled || p.ctx.Err() != nil {
 		return false
 	}
+
 	p.client.nodes.worked(n)
 	p.mu.Lock()
 	p.window = 1 // the node would ignore further batches
@@ -304,6 +344,7 @@ func (p *Publisher) slowDown(n *node, err error) bool {
 		p.rearm()
 	}
 	p.mu.Unlock()
+
 	p.waits.throttle(e)
 	return wait.Sleep(p.ctx, e.retryAfter)
 }
@@ -322,6 +363,7 @@ func (p *Publisher) handle(n *node, err error) {
 		p.refused(u)
 		return
 	}
+
 	e := n.failure(err)
 	if e.kind == ErrFenced {
 		u.final = ErrFenced
@@ -330,6 +372,7 @@ func (p *Publisher) handle(n *node, err error) {
 		p.fail(u.final)
 		return
 	}
+
 	lost := p.client.failed(n, e, p.waits)
 	b := new(batch) // the batch that the answer is about
 	p.mu.Lock()
@@ -337,6 +380,7 @@ func (p *Publisher) handle(n *node, err error) {
 		b = p.queue[0]
 	}
 	p.mu.Unlock()
+
 	switch {
 	case u.next > 0 && u.next < b.first:
 		// The cluster expects an atomic batch that the publisher no longer has. Either the cluster has lost that atomic
@@ -370,7 +414,9 @@ func (p *Publisher) refused(u *undecided) {
 		return
 	}
 	p.mu.Unlock()
-	number, err := b.first, error(invalid{u})
+
+	number := b.first
+	err := error(invalid{u})
 	if u.denied {
 		err = &nodeError{kind: ErrDenied, text: u.text}
 	}
@@ -383,6 +429,7 @@ func (p *Publisher) refused(u *undecided) {
 		p.fail(fmt.Errorf("%w: a node refused number %d, which was sent before: %w", ErrProducer, number, err))
 		return
 	}
+
 	// Fail before the atomic batch is resolved. Otherwise Flush could return in between, without the error.
 	switch {
 	case p.given():
@@ -405,10 +452,12 @@ func (p *Publisher) overdue() {
 	if since.IsZero() || time.Since(since) < p.options.GiveUpAfter {
 		return
 	}
+
 	if throttled := p.waits.throttled(); throttled != nil && !p.options.WaitForQuota {
 		p.fail(fmt.Errorf("a quota has held the messages back for %v: %w", p.options.GiveUpAfter, throttled))
 		return
 	}
+
 	why := p.waits.lastError()
 	if why == nil {
 		why = errStalled
@@ -434,9 +483,11 @@ func (p *Publisher) abandon() {
 	if p.failure == nil && p.resolved < p.accepted {
 		p.failure = fmt.Errorf("%w: the publisher still had messages with no known outcome", ErrClosed)
 	}
-	left, cause := append(p.queue, p.open), p.failure
+	left := append(p.queue, p.open)
+	cause := p.failure
 	p.queue, p.open = nil, &batch{}
 	p.mu.Unlock()
+
 	each(left, func(b *batch) {
 		kind := ErrUnpublished
 		if b.uncertain {

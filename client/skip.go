@@ -43,7 +43,8 @@ func (c *Lease) Fail(ctx context.Context, f Failure) error {
 	})
 }
 
-// Skip is a message, a deletion's event or a gap without which a group continues. Lease.Subscribe leaves it out.
+// Skip is a message, a deletion's event or a gap that a group passes without handling it. An operator skips it to
+// unblock a slot. Lease.Subscribe leaves it out.
 type Skip struct {
 	// Seq and Part are as in Failure.
 	Seq  uint64
@@ -85,6 +86,7 @@ func (c *Client) Skip(ctx context.Context, group string, s Skip) (Skipped, error
 		}
 		s = preview.Skip
 	}
+
 	q := &api.SkipRequest{Name: group, Seq: s.Seq, Gap: s.GapThrough != 0, Part: &s.Part}
 	return c.askSkip(ctx, api.GroupsClient.SkipInGroup, q)
 }
@@ -101,6 +103,7 @@ func (c *Client) askSkip(
 	if err != nil {
 		return Skipped{}, err
 	}
+
 	out := Skipped{Skip: newSkip(r.Skip), Topic: r.Topic, Reason: r.Reason, Duplicate: r.Duplicate}
 	for _, number := range r.Slots {
 		out.Slots = append(out.Slots, int(number))

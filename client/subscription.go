@@ -177,26 +177,31 @@ type SubscribeOptions struct {
 // serve it. It verifies each message (see ViolationError). Any goroutine may call Position, TipSeq, Stale and Close at
 // any time. The other methods are not safe for concurrent use.
 type Subscription struct {
-	feed     *feed
+	feed     *feed // prefetches frames (responses) in the background, and fails over
 	cancel   context.CancelFunc
 	verifier *verify.Verifier
+
+	// The program's callbacks. Each may be nil.
 	expired  func(Gap)
 	replaced func(Gap)
 	deleted  func(Deletion)
 	onLive   func() // nil once it was called
+
 	tip      atomic.Uint64
-	stale    atomic.Bool     // the last frame was stale
-	staleEnd bool            // the end for Until came from a node without contact with the leader
-	current  *Batch          // the batch that Next reads from
-	gaps     []verify.Gap    // not reported to the program yet
-	events   []*api.Deletion // not reported yet; empty without OnDeleted
-	err      error           // why the subscription ended
+	stale    atomic.Bool // the last frame was stale
+	staleEnd bool        // the end for Until came from a node without contact with the leader
+
+	// Only the reading goroutine uses these.
+	current *Batch          // the batch that Next reads from
+	gaps    []verify.Gap    // not reported to the program yet
+	events  []*api.Deletion // not reported yet; empty without OnDeleted
+	err     error           // why the subscription ended
 
 	onWarning func(string)
 
 	mu       sync.Mutex
-	position verify.Position
-	handled  uint64 // the program has come back for more after this seq
+	position verify.Position // only the reading goroutine writes it
+	handled  uint64          // the program has come back for more after this seq
 }
 
 // Subscribe opens a subscription and returns when a node has accepted it. ctx limits only this wait. Use Close to
@@ -208,6 +213,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 		return nil, err
 	}
 	request.StallAfterMillis = uint64(c.stall.Milliseconds())
+
 	f := &feed{
 		client:  c,
 		request: request,
@@ -224,16 +230,19 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 			cancel()
 		}
 	}()
+
 	source, err := f.open(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	first := &source.first
 	f.live = first.Opened.GetLiveSeq()
 	f.scanned = first.Opened.AfterSeq
 	if !o.Until.IsZero() {
 		f.until = first.Opened.UntilSeq
 	}
+
 	s := &Subscription{
 		feed: f, cancel: cancel, expired: o.OnExpired, replaced: o.OnReplaced, deleted: o.OnDeleted, onLive: o.OnLive,
 		staleEnd: first.Stale && o.Until.dependsOnEnd(), onWarning: o.OnWarning,
@@ -246,6 +255,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	if o.OnExpired == nil {
 		s.verifier.StopAtGap()
 	}
+
 	if err := c.start(func() { f.run(source) }); err != nil {
 		source.close()
 		return nil, err
@@ -254,6 +264,7 @@ func (c *Client) Subscribe(ctx context.Context, o SubscribeOptions) (*Subscripti
 	return s, nil
 }
 
+// request checks the options, and returns the request for the first node with its parsed filters.
 func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, error) {
 	position := o.From.position.inner
 	list := o.Filters
@@ -267,6 +278,7 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 		}
 		position.Filters = own.Canonical()
 	}
+
 	position, list, err := position.AddFilters(list, o.AddFilters)
 	if err = cmp.Or(err, api.CheckSubscriptionName(o.Name)); err != nil {
 		return nil, nil, invalid{err}
@@ -279,6 +291,7 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 		return nil, nil, fmt.Errorf("%w: %w; to add a filter, set AddFilters; "+
 			"for other changes, start with AfterSeq(position.Seq())", ErrInvalid, err)
 	}
+
 	if !utf8.ValidString(position.Cluster) {
 		return nil, nil, fmt.Errorf("%w: position: the cluster %q is not valid UTF-8", ErrInvalid, position.Cluster)
 	}
@@ -286,15 +299,26 @@ func (o SubscribeOptions) request() (*api.SubscribeRequest, *topic.Filters, erro
 		return nil, nil, fmt.Errorf("%w: batch bytes %d: 0 to %s are allowed",
 			ErrInvalid, o.BatchBytes, message.Size(api.MaxMessageBytes))
 	}
+
 	request := &api.SubscribeRequest{
-		Filters: filters.Canonical(), Start: o.From.request.GetStart(), AllowStale: o.AllowStale,
-		MaxBatchBytes: uint32(o.BatchBytes), Compress: o.Compress, ReportLive: o.OnLive != nil, Slot: o.slot,
-		MaxTopics: maxTopics / max(o.slot.GetCount(), 1),
-		Name:      o.Name, ReportHandled: true, Where: o.Where, Until: o.Until.at, StopAtDeleted: o.StopAtDeleted,
+		Filters:       filters.Canonical(),
+		Start:         o.From.request.GetStart(),
+		AllowStale:    o.AllowStale,
+		MaxBatchBytes: uint32(o.BatchBytes),
+		Compress:      o.Compress,
+		ReportLive:    o.OnLive != nil,
+		Slot:          o.slot,
+		MaxTopics:     maxTopics / max(o.slot.GetCount(), 1),
+		Name:          o.Name,
+		ReportHandled: true,
+		Where:         o.Where,
+		Until:         o.Until.at,
+		StopAtDeleted: o.StopAtDeleted,
 	}
 	if o.Until.isTip() { // the node may move this end, to keep the gaps exact
 		request.Until, request.UntilTip = nil, true
 	}
+
 	if !utf8.ValidString(o.Where) {
 		return nil, nil, fmt.Errorf("%w: the condition %.80q is not valid UTF-8", ErrWhere, o.Where)
 	}
@@ -320,6 +344,8 @@ func (s *Subscription) Next(ctx context.Context) (Delivery, error) {
 	if err != nil {
 		panic(fmt.Sprintf("client: a verified batch can't be read, with %d messages left: %v", b.count, err))
 	}
+
+	// With the last message of a batch, the position also passes the seqs that the node has scanned without a match.
 	position := r.Seq()
 	if b.count == 1 {
 		position = s.beforeEvent(b.scanned)
@@ -352,6 +378,8 @@ func (s *Subscription) NextBatch(ctx context.Context) (*Batch, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// Cut the batch where a callback is due, so that the program sees messages and callbacks in order.
 	end := s.beforeEvent(b.scanned)
 	if s.onLive != nil { // it comes before the newer messages
 		end = min(end, s.verifier.Live())
@@ -362,6 +390,7 @@ func (s *Subscription) NextBatch(ctx context.Context) (*Batch, error) {
 		b.records, b.count = b.records[len(old.records):], b.count-old.count
 		return old, nil
 	}
+
 	s.pass(b.scanned, true)
 	s.current = nil
 	return b, nil
@@ -381,16 +410,19 @@ func (s *Subscription) eventIsNext() bool {
 		return false
 	}
 	seq, b := s.events[0].Seq, s.current
-	return (b == nil || b.count == 0 || seq <= b.firstSeq()) && (s.onLive == nil || seq <= s.verifier.Live())
+	beforeMessage := b == nil || b.count == 0 || seq <= b.firstSeq()
+	return beforeMessage && (s.onLive == nil || seq <= s.verifier.Live())
 }
 
 // reportEvent calls OnDeleted, and then moves the position past the event.
 func (s *Subscription) reportEvent() {
-	d, after := newDeletion(s.events[0]), verify.AfterFirst(s.events)
+	d := newDeletion(s.events[0])
+	after := verify.AfterFirst(s.events)
 	d.slot, d.watermarks = s.verifier.Share()
 	if b := s.current; b != nil && b.firstSeq() == d.Seq { // the subscription also reads the record of the deletion
 		after = d.Seq - 1
 	}
+
 	s.pass(d.Seq-1, false)
 	d.position = &Position{s.position.At(after)}
 	s.deleted(d)
@@ -410,12 +442,13 @@ func (s *Subscription) pass(seq uint64, delivers bool) {
 		}
 		s.gaps = s.gaps[1:]
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.handled = seq
 	if delivers {
-		s.handled = s.position.Seq
-		s.position.NotBefore = 0 // FromTime has nothing more to skip
+		s.handled = s.position.Seq // the new messages count as handled only when the program comes back
+		s.position.NotBefore = 0   // FromTime has nothing more to skip
 	}
 	s.position.Seq = seq
 }
@@ -429,16 +462,19 @@ func (s *Subscription) handledSeq() uint64 {
 var errSubscriptionClosed = fmt.Errorf("%w: the subscription", ErrClosed)
 
 // batch waits for a verified batch that has messages, and stores it in s.current.
+// On the way, it calls the callbacks that are due before the next message.
 func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 	for s.err == nil {
 		if s.feed.ctx.Err() != nil {
 			s.err = errSubscriptionClosed
 			break
 		}
+
 		if s.eventIsNext() {
 			s.reportEvent()
 			continue
 		}
+
 		if b := s.current; b != nil && b.count > 0 {
 			if s.onLive == nil || b.firstSeq() <= s.verifier.Live() {
 				return b, nil
@@ -447,6 +483,8 @@ func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 			s.goLive()
 			continue
 		}
+
+		// All verified messages are delivered. The subscription may have caught up or ended, without another frame.
 		s.pass(s.beforeEvent(s.verifier.Scanned()), false)
 		if s.onLive != nil && s.verifier.Scanned() >= s.verifier.Live() {
 			s.goLive()
@@ -460,6 +498,7 @@ func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 			s.err = io.EOF
 			break
 		}
+
 		select {
 		case in, ok := <-s.feed.frames:
 			if !ok {
@@ -473,6 +512,7 @@ func (s *Subscription) batch(ctx context.Context) (*Batch, error) {
 			return nil, s.feed.waits.withLastError(ctx.Err())
 		}
 	}
+
 	s.cancel()
 	return nil, s.err
 }
@@ -510,17 +550,21 @@ func (s *Subscription) verify(in feedResult) *Batch {
 		s.err = violation
 		return nil
 	}
+
 	s.gaps = append(s.gaps, s.verifier.Gaps()...)
 	if s.deleted != nil {
 		s.events = s.verifier.Deletions()
 	}
+
 	s.mu.Lock()
 	s.verifier.Update(&s.position, &in.frame)
 	position := s.position
 	s.mu.Unlock()
+
 	s.tip.Store(max(s.tip.Load(), in.frame.TipSeq))
 	s.stale.Store(in.frame.Stale)
 	warn(s.onWarning, in.frame.Warning)
+
 	if count == 0 {
 		in.frame.Release()
 	}

@@ -43,6 +43,7 @@ func (w Wait) String() string {
 	if w.For >= time.Second {
 		what = fmt.Sprintf("%s %s %v", what, since, w.For.Truncate(time.Second))
 	}
+
 	parts := []string{what}
 	if w.Node != "" {
 		parts = append(parts, w.Node)
@@ -62,7 +63,7 @@ type waiter struct {
 	since time.Time  // when the wait began; zero if there is none
 	told  time.Time  // when onWait was last called for this wait; zero if it wasn't
 	err   *nodeError // the last error of this wait
-	erred time.Time
+	erred time.Time  // when err was set
 }
 
 func newWaiter(onWait func(Wait)) *waiter {
@@ -76,10 +77,14 @@ func (w *waiter) fail(e *nodeError) time.Duration {
 	if w.since.IsZero() {
 		w.since = now
 	}
+
 	// A connection error must not replace a recent error from a node, because the node's error is more useful.
-	if w.err == nil || w.err.kind == ErrThrottled || !e.unreached || w.err.unreached || now.Sub(w.erred) >= waitRepeat {
+	hasNodeError := w.err != nil && w.err.kind != ErrThrottled && !w.err.unreached
+	keep := e.unreached && hasNodeError && now.Sub(w.erred) < waitRepeat
+	if !keep {
 		w.err, w.erred = e, now
 	}
+
 	waited := now.Sub(w.since)
 	w.mu.Unlock()
 	w.report(e)
@@ -119,15 +124,17 @@ func (w *waiter) explain(err error) error {
 func (w *waiter) report(e *nodeError) {
 	w.calls <- struct{}{}
 	defer func() { <-w.calls }()
+
 	w.mu.Lock()
 	now := time.Now()
 	waited := now.Sub(w.since)
-	tell := w.onWait != nil && !w.since.IsZero() && (waited >= waitGrace || e.kind == ErrThrottled) &&
-		now.Sub(w.told) >= waitRepeat
+	noticeable := !w.since.IsZero() && (waited >= waitGrace || e.kind == ErrThrottled)
+	tell := w.onWait != nil && noticeable && now.Sub(w.told) >= waitRepeat
 	if tell {
 		w.told = now
 	}
 	w.mu.Unlock()
+
 	if tell {
 		brief := *e
 		brief.node = ""
@@ -140,10 +147,12 @@ func (w *waiter) serve(node string) {
 	if w.throttled() != nil {
 		return
 	}
+
 	w.calls <- struct{}{}
 	defer func() { <-w.calls }()
 	w.mu.Lock()
-	waited, told := time.Since(w.since), !w.told.IsZero()
+	waited := time.Since(w.since)
+	told := !w.told.IsZero()
 	w.mu.Unlock()
 	w.idle()
 	if told {

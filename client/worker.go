@@ -23,7 +23,11 @@ const retryMin, retryMax = 100 * time.Millisecond, 10 * time.Second
 // errStopped ends the work on a slot that is lost or released, or whose member stops.
 var errStopped = errors.New("the work on the slot has stopped")
 
-// worker handles the messages of one lease for Consume. Other goroutines commit, and retry dead letters.
+// worker handles the messages of one lease for Consume. It subscribes to the slot, calls the program's handler, and
+// passes the results to a committer, which stores them in the background. A third goroutine retries dead letters.
+//
+// A batch can fail in the handler or in the commit. In both cases, the worker halves it until the bad message is alone.
+// That message blocks the slot until it succeeds, becomes a dead letter, or an operator skips it.
 type worker struct {
 	*consumer
 	lease *Lease
@@ -44,6 +48,7 @@ type step struct {
 	size     int // of the outputs
 }
 
+// work runs a worker until its lease is released or lost, or the member stops. JoinGroup calls it for each lease.
 func (c *consumer) work(ctx context.Context, lease *Lease) error {
 	reading, stop := context.WithCancel(ctx)
 	defer stop()
@@ -52,6 +57,7 @@ func (c *consumer) work(ctx context.Context, lease *Lease) error {
 			stop()
 		}
 	}()
+
 	w := &worker{consumer: c, lease: lease, ctx: ctx, reading: reading}
 	w.commits = startCommitter(ctx, lease, w.store, stop)
 	retried := make(chan error, 1)
@@ -59,6 +65,7 @@ func (c *consumer) work(ctx context.Context, lease *Lease) error {
 		defer stop()
 		retried <- w.retryLetters()
 	}()
+
 	err := w.read()
 	stop()
 	for _, err := range []error{w.commits.close(), err, <-retried} {
@@ -82,8 +89,9 @@ func (w *worker) read() error {
 		return w.stopAt(w.lease.Position, err)
 	}
 	defer s.Close()
+
 	var batch []step
-	suspects := 0 // how many messages are still handled one by one
+	suspects := 0 // after a batch has hung, this many messages are handled one by one, to find the bad one
 	if w.lease.oneByOne {
 		suspects = w.MaxBatch
 	}
@@ -96,11 +104,13 @@ func (w *worker) read() error {
 		batch, events = batch[:0], nil
 		return err
 	}
+
 	for err == nil && w.reading.Err() == nil {
 		d, readErr := s.Next(next.Context())
 		if readErr != nil || len(events) > 0 {
 			err = flush()
 		}
+
 		switch {
 		case err != nil:
 		case readErr == nil:
@@ -112,7 +122,7 @@ func (w *worker) read() error {
 				suspects = max(suspects-1, 0)
 				err = flush()
 			}
-		case errors.Is(readErr, context.Canceled) && w.reading.Err() == nil:
+		case errors.Is(readErr, context.Canceled) && w.reading.Err() == nil: // an event has interrupted the wait
 			err = w.commits.add(&step{position: new(s.Position())})
 		default:
 			err = w.stopAt(s.Position(), readErr)
@@ -125,6 +135,8 @@ func (w *worker) input(d Delivery) Input {
 	return Input{Delivery: d, Slot: w.lease.Slot, Lease: w.lease.Token, Attempt: 1}
 }
 
+// subscribe opens the slot's subscription. It only queues gaps and deletions, because the messages before them may
+// still wait in the current batch.
 func (w *worker) subscribe(queue func(handle func() error)) (*Subscription, error) {
 	o := SubscribeOptions{OnWait: w.Group.OnWait}
 	if w.OnExpired != nil {
@@ -149,6 +161,7 @@ func (w *worker) stopAt(p Position, err error) error {
 	if !errors.Is(err, ErrExpired) {
 		return err
 	}
+
 	f := Failure{Seq: p.Seq() + 1, Gap: true, Reason: "retention has deleted messages before the group handled them"}
 	what := f.Reason
 	if gap, ok := errors.AsType[*GapError](err); ok {
@@ -159,6 +172,7 @@ func (w *worker) stopAt(p Position, err error) error {
 	}
 	w.failed(w.input(Delivery{Seq: f.Seq}), &subkind{kind: err, text: what +
 		"; to continue without them, run chorale groups skip, or set ConsumeOptions.OnExpired"})
+
 	if err := w.commits.add(&step{position: &p}); err != nil {
 		return err
 	}
@@ -177,6 +191,7 @@ func (w *worker) forget(d Deletion) error {
 		case errStopped:
 			return err
 		}
+
 		w.failed(in, err)
 		// The error may name what was erased.
 		w.commits.report(Failure{Seq: d.Seq, Reason: "the member can't handle a deletion: see its log"})
@@ -196,6 +211,7 @@ func (w *worker) process(batch []step) (err error) {
 			return inHalves(batch, w.process)
 		}
 	}
+
 	for i := 0; i < len(batch) && err == nil; i++ {
 		err = w.commits.add(&batch[i])
 	}
@@ -216,6 +232,7 @@ func (w *worker) persist(batch []step) error {
 		if err == nil || err == errStopped {
 			return err
 		}
+
 		w.failed(s.Input, err)
 		if w.givesUp(s.Input) {
 			s.giveUp(err)
@@ -235,10 +252,12 @@ func (w *worker) attempt(batch []step) error {
 	return w.call(&batch[0].Input, len(batch), func() error {
 		w.inputs, w.outputs = w.inputs[:0], w.outputs[:0]
 		for i := range batch {
-			w.inputs, w.outputs = append(w.inputs, batch[i].Input), append(w.outputs, nil)
+			w.inputs = append(w.inputs, batch[i].Input)
+			w.outputs = append(w.outputs, nil)
 		}
 		defer clear(w.inputs)
 		defer clear(w.outputs)
+
 		err := w.handle(w.ctx, w.inputs, w.outputs)
 		for i := 0; i < len(batch) && err == nil; i++ {
 			err = batch[i].setOutputs(w.outputs[i])
@@ -255,6 +274,7 @@ func (w *worker) call(first *Input, n int, code func() error) (err error) {
 	if w.reading.Err() != nil {
 		return errStopped
 	}
+
 	if first.Attempt == 1 && first.Letter == 0 {
 		w.commits.begin(first, n)
 	}
@@ -302,19 +322,24 @@ func (w *worker) store(ctx context.Context, steps []step) error {
 	if len(steps) > 1 {
 		return inHalves(steps, func(half []step) error { return w.store(ctx, half) })
 	}
+
+	// The refused input is alone now. Unless it is a retried dead letter, the handler must not run further ahead of it.
 	s := steps[0]
 	if s.Letter == 0 {
-		defer w.commits.block()()
+		resume := w.commits.block()
+		defer resume()
 	}
 	for ; refused; s.Attempt++ {
 		err = fmt.Errorf("the outputs of message %d were refused: %w", s.Seq, err)
 		w.failed(s.Input, err)
+
 		if letter := s; w.givesUp(s.Input) && s.outputs[0].Failure == "" {
 			letter.giveUp(err)
 			if refused, err := w.commit(ctx, letter); !refused {
 				return err
 			}
 		}
+
 		if s.Letter == 0 {
 			if err := w.lease.Fail(ctx, s.failure(err)); err != nil {
 				return err
@@ -334,19 +359,24 @@ func (w *worker) commit(ctx context.Context, steps ...step) (refused bool, err e
 	for i := range steps {
 		outputs = append(outputs, steps[i].outputs...)
 	}
+
 	if last := &steps[len(steps)-1]; last.Letter != 0 {
 		err = w.lease.call(ctx, &api.CommitRequest{Letter: last.Letter, Messages: outputs})
 	} else {
 		err = w.lease.commit(ctx, *cmp.Or(last.position, new(last.Position())), outputs)
 	}
-	return len(outputs) > 0 && (errors.Is(err, ErrInvalid) || errors.Is(err, ErrDenied) || errors.Is(err, ErrRefused)), err
+
+	rejected := errors.Is(err, ErrInvalid) || errors.Is(err, ErrDenied) || errors.Is(err, ErrRefused)
+	return len(outputs) > 0 && rejected, err
 }
 
+// setOutputs checks and copies what the handler has returned, and marks each output with its input.
 func (s *step) setOutputs(outputs []Message) (err error) {
 	if slices.ContainsFunc(outputs, Message.conditional) {
 		return fmt.Errorf("%w: an output has a condition, which would apply to the outputs of other inputs too: "+
 			"use JoinGroup and Lease.Commit", ErrInvalid)
 	}
+
 	s.outputs, s.size, err = encodeOutputs(outputs)
 	for _, m := range s.outputs {
 		m.InputTopic, m.InputSeq = s.Topic, s.Seq
@@ -365,7 +395,8 @@ func (s *step) giveUp(cause error) {
 	m := encodeOutput(Message{Topic: s.Topic, Headers: s.Headers, Payload: s.Payload, Input: InputID{Seq: s.Seq}})
 	reason := s.failure(cause).Reason
 	m.Failure = strings.ToValidUTF8(reason[:min(len(reason), api.MaxLetterReasonBytes)], "?")
-	s.outputs, s.size = []*api.Message{m}, proto.Size(m)+api.MaxLetterReasonBytes
+	s.outputs = []*api.Message{m}
+	s.size = proto.Size(m) + api.MaxLetterReasonBytes
 }
 
 func (s *step) failure(cause error) Failure {
