@@ -17,8 +17,9 @@ import (
 type Directory struct {
 	fs       disk.FS
 	removing disk.IOLock // held while a file is deleted; taken before mu
-	mu       sync.Mutex
-	owners   map[string]*File // by path
+
+	mu     sync.Mutex
+	owners map[string]*File // by path
 }
 
 // NewDirectory returns a Directory without files.
@@ -54,12 +55,14 @@ func (f *File) Own() {
 func (d *Directory) remove(f *File) error {
 	d.removing.Lock()
 	defer d.removing.Unlock()
+
 	d.mu.Lock()
 	owner := d.owners[f.Path] == f
 	if owner {
 		delete(d.owners, f.Path)
 	}
 	d.mu.Unlock()
+
 	if !owner {
 		return nil
 	}
@@ -78,6 +81,7 @@ func (d *Directory) Adopt(path string, meta manifest.FileMeta) (*File, error) {
 		return nil, err
 	}
 	defer h.Close()
+
 	size, err := h.Size()
 	if err != nil {
 		return nil, err
@@ -86,6 +90,7 @@ func (d *Directory) Adopt(path string, meta manifest.FileMeta) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if size != meta.Bytes || f.Footer.Sum != meta.Sum || f.Header != meta.Header() {
 		return nil, f.Damage(0,
 			fmt.Errorf("it is a different file: seqs %d to %d, %d bytes, footer checksum %08x; want %d to %d, %d, %08x",

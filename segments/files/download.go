@@ -11,7 +11,8 @@ import (
 	"chorale/segments/manifest"
 )
 
-// Download is a download in progress. It ends with Keep, Drop or MoveTo. It is not safe for concurrent use.
+// Download is a data file that is being copied to this node. It hashes the bytes as they arrive, so that Finish can
+// compare them with the manifest. It ends with Keep, Drop or MoveTo. It is not safe for concurrent use.
 type Download struct {
 	Meta    manifest.FileMeta
 	Resumed int64 // bytes reused from an earlier attempt
@@ -27,7 +28,8 @@ type Download struct {
 // use makes the download append to f. A single sync at the end of a large file would stall the Raft log, and take so
 // long that the node would consider its disk broken.
 func (p *Download) use(f disk.File) {
-	p.f, p.w = f, disk.InPieces(f, func() error {
+	p.f = f
+	p.w = disk.InPieces(f, func() error {
 		err := f.Sync()
 		p.unsure = p.unsure || err != nil
 		return err
@@ -46,11 +48,13 @@ func (p *Download) reopen(previous *Digest) error {
 		p.sum = previous
 		return nil
 	}
+
 	// Hash what the disk has. If a sync of an earlier process has failed, the page cache has more.
 	if err := f.Sync(); err != nil {
 		return err
 	}
 	disk.Forget(f)
+
 	buf := make([]byte, readBytes)
 	for {
 		n, err := p.f.ReadAt(buf, p.sum.bytes)
@@ -74,6 +78,7 @@ func (p *Download) Write(b []byte) (int, error) {
 	if p.sum.bytes+int64(len(b)) > p.Meta.Bytes {
 		return 0, fmt.Errorf("%w: %s has %d bytes, but the other node sent more", ErrBadCopy, p.Meta.Name(), p.Meta.Bytes)
 	}
+
 	n, err := p.w.Write(b)
 	_, _ = p.sum.Write(b[:n])
 	p.d.set(p.Meta.Name(), download{bytes: p.sum.bytes, busy: true})
@@ -85,6 +90,7 @@ func (p *Download) Keep() error {
 	if p.unsure {
 		return p.Drop()
 	}
+
 	err := p.close()
 	kept := download{bytes: p.sum.bytes}
 	if err == nil {
@@ -123,7 +129,8 @@ func (p *Download) Finish() error {
 	return nil
 }
 
-// VerifyContent decodes a finished download; see the function VerifyContent. If that fails, it deletes the download.
+// VerifyContent decodes a finished download, which finds damage from before the file was hashed. If that fails, it
+// deletes the download.
 func (p *Download) VerifyContent() error {
 	err := VerifyContent(p.d.fs, p.d.path(p.Meta.Name()), p.Meta)
 	if errors.Is(err, format.ErrCorrupt) {
@@ -141,6 +148,7 @@ func (p *Download) MoveTo(to string) error {
 	if err := p.d.fs.Rename(p.d.path(name), to); err != nil {
 		return errors.Join(err, p.Keep())
 	}
+
 	p.d.mu.Lock()
 	delete(p.d.known, name)
 	p.d.mu.Unlock()

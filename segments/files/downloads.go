@@ -49,7 +49,7 @@ type Downloads struct {
 // download is the state of an unfinished download.
 type download struct {
 	bytes int64
-	busy  bool
+	busy  bool    // a Download or Remove is using the file
 	sum   *Digest // of the bytes; nil while busy, and after a restart
 }
 
@@ -63,6 +63,7 @@ func OpenDownloads(fsys disk.FS, dir string) (*Downloads, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, e := range entries {
 		if name, ok := DownloadOf(e.Name()); ok && !e.IsDir() {
 			d.known[name] = &download{bytes: e.Size()}
@@ -110,6 +111,7 @@ func (d *Downloads) Stats() (files int, bytes int64) {
 func (d *Downloads) Unwanted(wanted func(name string) bool, atMost int) (names []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	var idle []string
 	for name, x := range d.known {
 		switch {
@@ -120,6 +122,7 @@ func (d *Downloads) Unwanted(wanted func(name string) bool, atMost int) (names [
 			names = append(names, name)
 		}
 	}
+
 	slices.SortFunc(idle, func(a, b string) int {
 		return cmp.Or(cmp.Compare(d.known[a].bytes, d.known[b].bytes), cmp.Compare(a, b))
 	})
@@ -145,6 +148,7 @@ func (d *Downloads) remove(name string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if err == nil {
@@ -177,14 +181,17 @@ func (d *Downloads) Resume(m manifest.FileMeta) (*Download, error) {
 	}
 	d.known[name] = &download{bytes: before.bytes, busy: true}
 	d.mu.Unlock()
+
 	p := &Download{Meta: m, d: d, sum: NewDigest()}
 	if x != nil && before.bytes <= m.Bytes && p.reopen(before.sum) == nil {
 		p.Resumed = p.sum.bytes
 		d.set(name, download{bytes: p.sum.bytes, busy: true})
 		return p, nil
 	}
+
 	_ = p.close() // its error doesn't matter, since the file is overwritten
-	p.sum, p.Dropped = NewDigest(), before.bytes
+	p.sum = NewDigest()
+	p.Dropped = before.bytes
 	f, err := d.fs.Create(d.path(name))
 	if err != nil {
 		d.mu.Lock()
@@ -195,6 +202,7 @@ func (d *Downloads) Resume(m manifest.FileMeta) (*Download, error) {
 		}
 		return nil, err
 	}
+
 	p.use(f)
 	d.set(name, download{busy: true})
 	return p, nil

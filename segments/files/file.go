@@ -20,11 +20,13 @@ type File struct {
 	// Remote is nil unless the file is read from the object store. Such a file is never dropped.
 	Remote Remote
 
-	dir     *Directory
+	dir *Directory
+
+	// mu guards the remaining fields. 0 <= readers <= refs.
 	mu      disk.IOLock
 	handle  disk.File // nil without readers
-	readers int
-	refs    int // active Ref and Acquire calls
+	readers int       // active Acquire calls
+	refs    int       // active Ref and Acquire calls
 	dropped bool
 	damaged bool // the file is corrupt or has disappeared
 }
@@ -110,6 +112,7 @@ func (f *File) Acquire() (disk.File, error) {
 	if err := f.ref(); err != nil {
 		return nil, err
 	}
+
 	if f.Remote != nil {
 		f.handle = f.Remote
 	} else if f.readers == 0 {
@@ -131,6 +134,7 @@ func (f *File) Release() error {
 	if f.readers < 0 {
 		panic(fmt.Sprintf("files: %s has %d readers", f.Path, f.readers))
 	}
+
 	var err error
 	if f.readers == 0 {
 		err = f.handle.Close()

@@ -47,8 +47,11 @@ func Verify(fsys disk.FS, path string, meta manifest.FileMeta, pace func(bytes i
 		return false, err
 	}
 	defer f.Close()
+
+	// The page cache could hide damage on the disk.
 	disk.Forget(f)
 	defer disk.Forget(f)
+
 	sum, buf := NewDigest(), make([]byte, min(readBytes, meta.Bytes+1))
 	for off := int64(0); off <= meta.Bytes; {
 		n := min(readBytes, meta.Bytes+1-off) // one byte more, to notice a file that is too long
@@ -65,9 +68,11 @@ func Verify(fsys disk.FS, path string, meta manifest.FileMeta, pace func(bytes i
 			return true, err
 		}
 	}
+
 	if err = sum.Check(meta); err == nil {
 		return true, nil
 	}
+
 	// Find out where the damage is. If Examine finds none, the file is intact, but it is not the expected file.
 	if damage := format.Examine(f, meta.Bytes, path).Err(); damage != nil {
 		err = fmt.Errorf("%w (%w)", damage, err)
@@ -83,6 +88,7 @@ func VerifyContent(fsys disk.FS, path string, meta manifest.FileMeta) error {
 		return err
 	}
 	defer f.Close()
+
 	r := format.Examine(f, meta.Bytes, path)
 	if r.Err() == nil && r.Content != meta.Content {
 		return fmt.Errorf("%s: %w: content checksum %08x, want %08x", path, format.ErrCorrupt, r.Content, meta.Content)
