@@ -54,6 +54,7 @@ func (h *head) takeNext(b []byte) (rest []byte, ok bool) {
 	if b, ok = takeUvarints(b, f[:]); !ok || len(b) < sumsBytes {
 		return nil, false
 	}
+
 	h.body = f[0]
 	h.topic += uint32(f[1]>>1) ^ -uint32(f[1]&1) // as in binary.Varint
 	h.seq += f[2]
@@ -95,6 +96,7 @@ func (e *blockEncoder) encode(records []byte) []byte {
 		e.bodies = append(e.bodies, r.Body()...)
 		records = records[message.Stride(len(r)):]
 	}
+
 	stored := e.compress(e.bodies)
 	e.out = binary.AppendUvarint(e.out[:0], uint64(len(e.bodies)))
 	e.out = binary.AppendUvarint(e.out, uint64(len(stored)))
@@ -110,6 +112,7 @@ func (e *blockEncoder) compress(bodies []byte) []byte {
 		e.skip--
 		return bodies
 	}
+
 	if e.compressor == nil {
 		e.compressor = encoder.EncodeAll
 	}
@@ -118,6 +121,7 @@ func (e *blockEncoder) compress(bodies []byte) []byte {
 		e.failures = 0
 		return e.compressed
 	}
+
 	if len(bodies) >= smallBodies {
 		e.skip = min(e.failures, maxSkipped)
 		e.failures++
@@ -128,7 +132,7 @@ func (e *blockEncoder) compress(bodies []byte) []byte {
 var errBlockSizes = errors.New("the sizes in the block don't add up")
 
 // decodeBlock returns the padded records of a block, given their total size. It reuses buf if buf is large enough.
-// File.DecompressOnly explains keepRecord.
+// If keepRecord isn't nil, the result has only the records for which it returns true.
 func decodeBlock(buf, b []byte, size int, keepRecord func(id uint32, seq uint64) bool) ([]byte, error) {
 	var n [2]uint64
 	b, ok := takeUvarints(b, n[:])
@@ -136,6 +140,7 @@ func decodeBlock(buf, b []byte, size int, keepRecord func(id uint32, seq uint64)
 	if !ok || plain > uint64(size) || stored > uint64(len(b)) {
 		return nil, errBlockSizes
 	}
+
 	records := slices.Grow(buf[:0], size+decoderSlack)[:size]
 	bodies, heads := b[:stored], b[stored:]
 	if stored != plain {
@@ -165,6 +170,7 @@ func eachHead(b []byte, take func(id uint32, seq, prev uint64, time int64)) erro
 	if !ok {
 		return errBlockSizes
 	}
+
 	var h head
 	for len(heads) > 0 {
 		if heads, ok = h.takeNext(heads); !ok {
@@ -186,12 +192,14 @@ func joinRecords(buf, heads, bodies []byte, keep func(id uint32, seq uint64) boo
 		if !ok || h.body > uint64(len(bodies)) {
 			return nil, errBlockSizes
 		}
+
 		size := message.HeadBytes + int(h.body)
 		stride := message.Stride(size)
 		left -= stride
 		if left < 0 {
 			return nil, errBlockSizes
 		}
+
 		if keep == nil || keep(h.topic, h.seq) {
 			le.PutUint32(dst, uint32(size))
 			le.PutUint32(dst[4:], h.topic)
@@ -205,6 +213,7 @@ func joinRecords(buf, heads, bodies []byte, keep func(id uint32, seq uint64) boo
 		}
 		heads, bodies = rest, bodies[h.body:]
 	}
+
 	if left+len(bodies) > 0 {
 		return nil, errBlockSizes
 	}

@@ -8,7 +8,8 @@ import (
 	"chorale/internal/topic"
 )
 
-// Directory lists the pages of a file's indexes. It is immutable once it has been read.
+// Directory lists the pages of a file's three indexes, with the seqs, times or topics of each page. A reader loads it
+// first, and then reads only the pages that it needs. It is immutable once it has been read.
 type Directory struct {
 	Blocks     int         // number of blocks
 	BlockPages []BlockPage // page i has the blocks from i*PageBlocks on
@@ -75,6 +76,8 @@ func search(f *topic.Filters, n int, bound func(int) string) (found []int) {
 		if !ok {
 			break
 		}
+
+		// No name before next can match, so jump to its interval.
 		if next != bound(i) {
 			i = max(i, sort.Search(n, func(k int) bool { return topic.Compare(bound(k), next) > 0 })-1)
 		}
@@ -94,6 +97,7 @@ func (d *Directory) encode(h Header) []byte {
 		b = appendUvarints(appendPage(b, p.Page), uint64(p.First), uint64(p.Last),
 			uint64(p.FirstTime-h.FirstTime), uint64(p.LastTime-p.FirstTime))
 	}
+
 	before := ""
 	for _, p := range d.TopicPages {
 		b = appendName(appendPage(b, p.Page), before, p.FirstTopic)
@@ -102,6 +106,7 @@ func (d *Directory) encode(h Header) []byte {
 	return appendName(b, before, d.LastTopic)
 }
 
+// decodeDirectory is the inverse of encode. Offsets aren't stored: the pages must fill their sections exactly.
 func decodeDirectory(b []byte, h Header, t Footer) (*Directory, error) {
 	var n [3]uint64
 	b, ok := takeUvarints(b, n[:])
@@ -111,10 +116,12 @@ func decodeDirectory(b []byte, h Header, t Footer) (*Directory, error) {
 		return nil, fmt.Errorf("%w: a directory of %d bytes for %d blocks, %d pages of times and %d pages of topics",
 			ErrCorrupt, len(b), blocks, times, topics)
 	}
+
 	d := &Directory{
 		Blocks: int(blocks), BlockPages: make([]BlockPage, (blocks-1)/PageBlocks+1),
 		TimePages: make([]TimePage, times), TopicPages: make([]TopicPage, topics),
 	}
+
 	left := t.Sections[BlockIndex]
 	if b, ok = d.takeBlockPages(b, h, &left); ok {
 		b, ok = d.takeTimePages(b, h, &left)
@@ -122,6 +129,7 @@ func decodeDirectory(b []byte, h Header, t Footer) (*Directory, error) {
 	if !ok || left.Bytes > 0 {
 		return nil, fmt.Errorf("%w: the directory doesn't match the block index", ErrCorrupt)
 	}
+
 	if b, ok = d.takeTopicPages(b, t.Sections[TopicIndex]); !ok || len(b) > 0 {
 		return nil, fmt.Errorf("%w: the directory doesn't match the topic index", ErrCorrupt)
 	}
@@ -173,6 +181,7 @@ func (d *Directory) takeTopicPages(b []byte, left Part) (rest []byte, ok bool) {
 			return nil, false
 		}
 	}
+
 	b, ok = names.take(b)
 	d.LastTopic = names.name
 	return b, ok && left.Bytes == 0

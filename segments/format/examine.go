@@ -57,6 +57,7 @@ func Examine(r io.ReaderAt, size int64, path string) *Report {
 	_, err := io.Copy(sum, io.NewSectionReader(r, 0, size))
 	x.add(err)
 	x.Hash = hex.EncodeToString(sum.Sum(nil))
+
 	f, err := Open(r, size, path)
 	if err != nil {
 		x.add(err)
@@ -68,11 +69,13 @@ func Examine(r io.ReaderAt, size int64, path string) *Report {
 	x.Last = h.Last
 	x.FirstTime = time.Unix(0, h.FirstTime).UTC()
 	x.LastTime = time.Unix(0, h.LastTime).UTC()
+
 	d, err := f.Directory(r)
 	if err != nil {
 		x.add(err)
 		return x
 	}
+
 	topics, err := f.Topics(nil, r, d, 0, len(d.TopicPages))
 	x.add(err)
 	e := examiner{file: f, report: x, topics: make(map[uint32]*TopicVolume)}
@@ -80,9 +83,11 @@ func Examine(r io.ReaderAt, size int64, path string) *Report {
 		x.Topics = append(x.Topics, t.TopicVolume)
 		e.topics[t.ID] = &TopicVolume{Name: t.Name, ID: t.ID}
 	}
+
 	for _, p := range d.TimePages {
 		x.add(f.eachLeaf(r, []Page{p.Page}, func(l Leaf, b []byte) error { return f.EachInstant(l, b, func(Instant) {}) }))
 	}
+
 	blocks, err := f.Blocks(r, d)
 	x.Blocks = d.Blocks
 	if err != nil {
@@ -115,6 +120,7 @@ func (e *examiner) blocks(r io.ReaderAt, blocks []Block) {
 		e.report.add(err)
 		e.report.Records += uint64(b.Bytes)
 		e.report.Messages += uint64(b.Count)
+
 		if e.report.first == nil {
 			x, topics := w.describe(records)
 			x.Stored, x.Sum = b.Stored, b.Sum
@@ -124,6 +130,7 @@ func (e *examiner) blocks(r io.ReaderAt, blocks []Block) {
 	if e.report.first != nil {
 		return
 	}
+
 	for _, t := range e.topics {
 		w.Count(*t)
 	}
@@ -148,6 +155,7 @@ func (e *examiner) records(b Block, records []byte) error {
 		if err != nil {
 			return e.file.Damage(b.Off, err)
 		}
+
 		t := e.topics[r.Topic()]
 		switch {
 		case r.Seq() < h.First || r.Seq() > h.Last || t == nil:
@@ -159,6 +167,7 @@ func (e *examiner) records(b Block, records []byte) error {
 		if err != nil {
 			return e.file.Damage(b.Off, err)
 		}
+
 		t.Add(r.Seq(), message.Stride(len(r)))
 		records = rest
 	}

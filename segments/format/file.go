@@ -44,6 +44,7 @@ func Open(r io.ReaderAt, size int64, path string) (*File, error) {
 	if err != nil {
 		return nil, f.Damage(0, err)
 	}
+
 	sum := message.Sum(b[:60])
 	off := max(HeaderBytes, size-FooterBytes)
 	if b, err = f.read(r, off, size-off); err != nil {
@@ -89,6 +90,7 @@ func (f *File) ReadParts(r io.ReaderAt, parts []Part, buf []byte) error {
 	if r, ok := r.(PartReader); ok {
 		return r.ReadParts(parts, buf)
 	}
+
 	if err := f.readInto(r, buf, parts[0].Off); err != nil {
 		return err
 	}
@@ -125,7 +127,8 @@ func Neighbours(parts []Part) (n int, bytes int64) {
 	n = 1
 	bytes = parts[0].Bytes
 	for n < len(parts) && parts[n].Off == parts[0].Off+bytes && bytes+parts[n].Bytes <= MaxRead {
-		n, bytes = n+1, bytes+parts[n].Bytes
+		bytes += parts[n].Bytes
+		n++
 	}
 	return n, bytes
 }
@@ -139,6 +142,7 @@ func (f *File) EachPart(r io.ReaderAt, parts []Part, use func(i int, b []byte) e
 		if err := f.ReadParts(r, parts[i:i+n], buf); err != nil {
 			return err
 		}
+
 		for end := i + n; i < end; i++ {
 			if err := use(i, buf[:parts[i].Bytes]); err != nil {
 				return err
@@ -169,7 +173,9 @@ func (f *File) DecodeBlocks(dst []Block, d *Directory, first int, l Leaf, b []by
 	if first >= d.Blocks {
 		return nil, f.Damage(l.Off, errTable)
 	}
-	end, n := HeaderBytes+f.Footer.Blocks, min(LeafBlocks, d.Blocks-first)
+
+	end := HeaderBytes + f.Footer.Blocks
+	n := min(LeafBlocks, d.Blocks-first)
 	dst, err := decodeBlocks(dst, b, d.BlockPages[first/PageBlocks], l.number(), end, n)
 	if err != nil {
 		return nil, f.Damage(l.Off, err)
@@ -193,6 +199,7 @@ func (f *File) Blocks(r io.ReaderAt, d *Directory) ([]Block, error) {
 	for i, p := range d.BlockPages {
 		pages[i] = p.Page
 	}
+
 	blocks := make([]Block, 0, d.Blocks)
 	err := f.eachLeaf(r, pages, func(l Leaf, b []byte) (err error) {
 		blocks, err = f.DecodeBlocks(blocks, d, len(blocks), l, b)
@@ -210,6 +217,7 @@ func (f *File) Topics(dst []Topic, r io.ReaderAt, d *Directory, from, to int) ([
 	for i := range pages {
 		pages[i] = d.TopicPages[from+i].Page
 	}
+
 	err := f.eachLeaf(r, pages, func(l Leaf, b []byte) (err error) {
 		dst, err = f.DecodeTopics(dst, d, l, b)
 		return err

@@ -78,12 +78,14 @@ func DecodeHeader(b []byte) (Header, error) {
 	if got, want := message.Sum(b[:60]), le.Uint32(b[60:]); got != want {
 		return Header{}, fmt.Errorf("%w: header checksum %08x, want %08x", ErrCorrupt, got, want)
 	}
+
 	if v := le.Uint32(b[8:]); v > version {
 		return Header{}, fmt.Errorf("%w: version %d, this program reads up to %d", ErrNewer, v, version)
 	}
 	if v := le.Uint32(b[8:]); v < version {
 		return Header{}, fmt.Errorf("%w: it has version %d, which no release has written", ErrForeign, v)
 	}
+
 	h := Header{
 		First:     le.Uint64(b[16:]),
 		Last:      le.Uint64(b[24:]),
@@ -93,7 +95,9 @@ func DecodeHeader(b []byte) (Header, error) {
 	if !bytes.Equal(b, h.Encode()) {
 		return Header{}, fmt.Errorf("%w: reserved bytes of the header are not zero", ErrCorrupt)
 	}
-	tooLong := h.Last-h.First >= MaxMessages && h.LastTime != h.FirstTime // a jump takes no time, and has any length
+
+	// A jump is a range of skipped seqs. It takes no time, and can have any length.
+	tooLong := h.Last-h.First >= MaxMessages && h.LastTime != h.FirstTime
 	if h.First == 0 || h.Last < h.First || tooLong || h.LastTime < h.FirstTime {
 		return Header{}, fmt.Errorf("%w: header %+v", ErrCorrupt, h)
 	}
@@ -142,6 +146,7 @@ func (t *Footer) Encode() []byte {
 	}
 	le.PutUint32(b[44:], t.HeaderSum)
 	le.PutUint32(b[48:], t.Topics)
+
 	t.Sum = message.Sum(b[:52])
 	le.PutUint32(b[52:], t.Sum)
 	copy(b[56:], tailMagic)
@@ -154,16 +159,19 @@ func DecodeFooter(b []byte, size int64) (Footer, error) {
 	if len(b) != FooterBytes || string(b[56:]) != tailMagic {
 		return Footer{}, fmt.Errorf("%w: it has no footer: it was cut, or never finished", ErrCorrupt)
 	}
+
 	t := Footer{
 		Blocks: int64(le.Uint64(b)), HeaderSum: le.Uint32(b[44:]), Topics: le.Uint32(b[48:]), Sum: le.Uint32(b[52:]),
 	}
 	if got := message.Sum(b[:52]); got != t.Sum {
 		return Footer{}, fmt.Errorf("%w: footer checksum %08x, want %08x", ErrCorrupt, got, t.Sum)
 	}
+
 	left := size - HeaderBytes - FooterBytes - t.Blocks
 	if t.Blocks <= 0 || left < 0 {
 		return Footer{}, fmt.Errorf("%w: %d bytes of blocks in a file of %d", ErrCorrupt, t.Blocks, size)
 	}
+
 	off := HeaderBytes + t.Blocks
 	for i := range t.Sections {
 		n := int64(le.Uint64(b[8+8*i:]))
@@ -188,8 +196,9 @@ func takeUvarints(b []byte, out []uint64) ([]byte, bool) {
 			out[i], b = uint64(b[0]), b[1:]
 			continue
 		}
+
 		v, n := binary.Uvarint(b)
-		if n <= 0 || n > 1 && b[n-1] == 0 {
+		if n <= 0 || (n > 1 && b[n-1] == 0) {
 			return b, false
 		}
 		out[i], b = v, b[n:]

@@ -8,6 +8,9 @@ import (
 	"chorale/internal/message"
 )
 
+// The block index says where each block of a file is, and which seqs it has. Its entries are grouped into leaves, and
+// the leaves into pages. Both have fixed lengths, so the number of a block tells where its entry is.
+
 // These are the numbers of entries in a leaf and in a page of the block index. Only the last ones can have fewer.
 const (
 	LeafBlocks = 16
@@ -31,6 +34,7 @@ type Block struct {
 // BufferBytes returns how much memory Decompress needs for the block. It is a multiple of message.Align.
 func (b Block) BufferBytes() int { return int(b.Bytes) + decoderSlack }
 
+// minStride is the size of the smallest padded record.
 const minStride = message.HeadBytes + message.Align
 
 // blockWriter builds the block index.
@@ -60,6 +64,7 @@ func (w *blockWriter) flush() {
 		}
 		w.addLeaf(numberKey(blocks[0].Off), leaf)
 	}
+
 	w.written = append(w.written, BlockPage{w.endPage(), first, last})
 	w.pending = w.pending[:0]
 }
@@ -82,19 +87,23 @@ func decodeBlocks(blocks []Block, b []byte, page BlockPage, off, end int64, n in
 		if !ok || len(rest) < 4 {
 			return nil, fmt.Errorf("%w: entry %d of a leaf of the block index is incomplete", ErrCorrupt, i)
 		}
+
 		stored := f[0]
 		size := f[1] * message.Align
 		first := f[2]
 		length := f[3]
 		count := f[4]
 		topics := f[5]
-		if f[1] > message.MaxRecordBytes/message.Align || stored == 0 || stored > 2*size ||
-			off < HeaderBytes || off > end-int64(stored) ||
-			topics == 0 || topics > count || count > size/minStride ||
-			first < uint64(page.First) || first > span || length > span-first || length < count-1 {
+
+		badSize := f[1] > message.MaxRecordBytes/message.Align || stored == 0 || stored > 2*size
+		badOffset := off < HeaderBytes || off > end-int64(stored)
+		badCounts := topics == 0 || topics > count || count > size/minStride
+		badSeqs := first < uint64(page.First) || first > span || length > span-first || length < count-1
+		if badSize || badOffset || badCounts || badSeqs {
 			return nil, fmt.Errorf("%w: block at byte %d: %d records of %d bytes in %d, with seqs +%d to +%d more of +%d",
 				ErrCorrupt, off, count, size, stored, first, length, span)
 		}
+
 		x := Block{
 			Off: off, Stored: uint32(stored), Bytes: uint32(size), First: uint32(first), Last: uint32(first + length),
 			Count: uint32(count), Topics: uint32(topics), Sum: binary.LittleEndian.Uint32(rest),
@@ -103,6 +112,7 @@ func decodeBlocks(blocks []Block, b []byte, page BlockPage, off, end int64, n in
 		b = rest[4:]
 		off += int64(x.Stored)
 	}
+
 	if len(b) > 0 {
 		return nil, fmt.Errorf("%w: %d bytes of a leaf of the block index are left", ErrCorrupt, len(b))
 	}

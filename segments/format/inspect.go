@@ -25,11 +25,13 @@ func Inspect(fsys disk.FS, name string, w io.Writer, asJSON, topics bool) error 
 	if err != nil {
 		return err
 	}
+
 	r := Examine(f, size, name)
 	base := strings.TrimSuffix(path.Base(name), QuarantinedSuffix)
 	if _, _, ok := RangeOf(base); ok && r.Err() == nil && base != FileName(r.First, r.Last, r.Hash) {
 		r.add(fmt.Errorf("%s: %w: the contents are those of %s", name, ErrCorrupt, FileName(r.First, r.Last, r.Hash)))
 	}
+
 	if asJSON {
 		enc := json.NewEncoder(w)
 		enc.SetIndent("", "  ")
@@ -51,6 +53,7 @@ func (r *Report) print(w io.Writer, topics bool) error {
 		}
 		fmt.Fprintln(tw)
 	}
+
 	row("file", r.Path)
 	row("size", r.Bytes)
 	row("sha256", r.Hash)
@@ -62,6 +65,7 @@ func (r *Report) print(w io.Writer, topics bool) error {
 			row(Section(i), fmt.Sprintf("%d bytes at %d", s.Bytes, s.Off))
 		}
 	}
+
 	for _, f := range r.Findings {
 		row("finding", f)
 	}
@@ -71,6 +75,7 @@ func (r *Report) print(w io.Writer, topics bool) error {
 	if err := tw.Flush(); err != nil { // the tables below have their own columns
 		return err
 	}
+
 	if topics && len(r.Topics) > 0 {
 		row()
 		row("topic", "id", "messages", "bytes", "first seq", "last seq")

@@ -30,6 +30,7 @@ func RangeOf(name string) (first, last uint64, ok bool) {
 	if m == nil {
 		return 0, 0, false
 	}
+
 	first, errFirst := strconv.ParseUint(m[1], 10, 64)
 	last, errLast := strconv.ParseUint(m[2], 10, 64)
 	if errFirst != nil || errLast != nil { // larger than any seq

@@ -66,6 +66,7 @@ func takePart(b []byte, left *Part) (p Part, rest []byte, ok bool) {
 	if b, ok = takeUvarints(b, n[:]); !ok || len(b) < 4 || n[0] == 0 || n[0] > uint64(left.Bytes) {
 		return Part{}, nil, false
 	}
+
 	p = Part{Off: left.Off, Bytes: int64(n[0]), Sum: binary.LittleEndian.Uint32(b)}
 	left.Off += p.Bytes
 	left.Bytes -= p.Bytes
@@ -91,6 +92,7 @@ func (f *File) DecodeTable(p Page, table []byte) (leaves []Leaf, memory int64, e
 	leaves = make([]Leaf, 0, len(table)/leastEntryBytes)
 	var keys nameDecoder
 	keys.text.Grow(len(table))
+
 	for left := p.Body; left.Bytes > 0 || len(table) > 0; {
 		part, rest, ok := takePart(table, &left)
 		if ok {
@@ -110,6 +112,7 @@ func (f *File) eachLeaf(r io.ReaderAt, pages []Page, use func(l Leaf, b []byte) 
 	for _, p := range pages {
 		parts = append(parts, p.Table, p.Body)
 	}
+
 	var leaves []Leaf
 	return f.EachPart(r, parts, func(i int, b []byte) (err error) {
 		page := pages[i/2]

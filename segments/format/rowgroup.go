@@ -10,10 +10,23 @@ import (
 	"chorale/internal/topic"
 )
 
-// A row group is a part of the stream that is sorted by topic when it is written. A memtable becomes one row group, or
-// several if it exceeds RowGroupBytes, and a merge joins them into larger ones. Each block holds one topic, or a few
-// small topics; see sharing.go. Larger groups keep more messages of a topic together, but a reader needs more memory to
-// restore the order of the stream.
+// A row group is a part of the stream that is sorted by topic when it is written. The term is Apache Parquet's, which
+// divides a table in the same way before it stores each part by column.
+//
+// Two kinds of readers want opposite orders. In the order of the stream, the reader of one topic would decompress a
+// block for each message. If a whole file were sorted by topic, the reader of all topics would need all of it in memory
+// to restore the order of the stream. So only a bounded part is sorted at a time. With topics a and b, and groups of
+// four messages:
+//
+//	stream:  a1 b2 a3 b4     | b5 a6 b7 a8
+//	blocks:  [a1 a3] [b2 b4] | [a6 a8] [b5 b7]
+//
+// The reader of a decodes two of the four blocks. The reader of both needs memory for four messages, however long the
+// file is.
+//
+// A memtable becomes one row group, or several if it exceeds RowGroupBytes, and a merge joins them into larger ones.
+// Each block holds one topic, or a set of small neighbouring topics, in the order of their seqs.
+// docs/decisions/row-groups.md has the costs and the rejected alternatives.
 
 const (
 	// RowGroupBytes is the largest size of a row group in a segment.
@@ -47,14 +60,16 @@ func (w *Writer) WriteSorted(chunks [][]byte, name func(topic uint32) string, yi
 // RowGroup sorts records into blocks. It identifies a topic by its number in the file; see topicTable. It is not safe
 // for concurrent use.
 type RowGroup struct {
-	file    *topicTable
-	name    func(topic uint32) string
-	yield   func()
+	file  *topicTable
+	name  func(topic uint32) string
+	yield func()
+
 	chunks  [][]byte    // of padded records
 	records []recordRef // in the order of the stream, unless merged is set
 	merged  bool        // the records come from other files, and are copied to one chunk
 	bytes   int
-	steps   uint8 // see step
+	steps   uint8 // wraps around, which makes step yield
+
 	// g.count fills these fields.
 	present []int32      // the topics that have records in this group
 	topics  []groupTopic // by number
@@ -76,6 +91,7 @@ func (g *RowGroup) Add(records []byte) {
 		g.chunks[0] = slices.Grow(g.chunks[0], g.bytes+len(records))
 	}
 	g.chunks[0] = append(g.chunks[0], records...)
+
 	for len(records) > 0 {
 		r := message.Record(records)
 		n := message.Stride(r.Size())
@@ -119,15 +135,18 @@ func (g *RowGroup) add(chunk []byte, limit int) (rest []byte) {
 		if g.bytes > 0 && g.bytes+n > limit {
 			break
 		}
+
 		g.step()
 		// the head of a later record, if the sizes are similar
 		memory.PrefetchBytes(address(rest)+uintptr(prefetchAhead*n), 1)
+
 		i := g.file.number(r.Topic())
 		v := &g.file.at(i).volume
 		if v.Messages == 0 {
 			v.Name = g.name(v.ID)
 		}
 		v.Add(r.Seq(), n)
+
 		g.records = append(g.records, recordRef{uint32(len(g.chunks)), uint32(len(chunk) - len(rest)), uint32(n), i})
 		g.bytes += n
 		rest = rest[n:]
@@ -151,7 +170,8 @@ func address(b []byte) uintptr { return uintptr(unsafe.Pointer(unsafe.SliceData(
 
 // count adds up the group's records for each topic.
 func (g *RowGroup) count() {
-	g.topics, g.present = make([]groupTopic, g.file.len()), make([]int32, 0, min(g.file.len(), len(g.records)))
+	g.topics = make([]groupTopic, g.file.len())
+	g.present = make([]int32, 0, min(g.file.len(), len(g.records)))
 	for _, r := range g.records {
 		t := &g.topics[r.topic]
 		if t.messages == 0 {
@@ -172,6 +192,7 @@ func (g *RowGroup) write(w *Writer) {
 	heads := g.share(g.present)
 	w.sorted = g.present
 	sorted := g.sort(heads)
+
 	var block []byte
 	k := 0
 	for _, h := range heads {
@@ -180,6 +201,7 @@ func (g *RowGroup) write(w *Writer) {
 				return cmp.Compare(message.Record(g.record(a)).Seq(), message.Record(g.record(b)).Seq())
 			})
 		}
+
 		for ; k < int(g.topics[h].next); k++ {
 			later := g.record(sorted[min(k+prefetchAhead, len(sorted)-1)])
 			memory.PrefetchBytes(address(later), min(len(later), prefetchBytes))
@@ -191,21 +213,25 @@ func (g *RowGroup) write(w *Writer) {
 			}
 			block = append(block, r...)
 		}
+
 		w.Add(block)
 		g.yield()
 		block = block[:0]
 	}
 }
 
-// sort returns the records, grouped by the sets of topics that share blocks. Each set keeps its order.
+// sort returns the records, grouped by the sets of topics that share blocks. It is a counting sort, so each set keeps
+// its order. Afterwards, groupTopic.next is the end of each set.
 func (g *RowGroup) sort(heads []int32) []recordRef {
 	for _, i := range g.present {
 		g.topics[g.topics[i].head].next += int32(g.topics[i].messages)
 	}
+
 	end := int32(0)
 	for _, h := range heads {
 		g.topics[h].next, end = end, end+g.topics[h].next
 	}
+
 	sorted := make([]recordRef, end)
 	for _, r := range g.records {
 		h := &g.topics[g.topics[r.topic].head]

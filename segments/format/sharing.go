@@ -42,8 +42,11 @@ func (g *RowGroup) sharers(topics []int32) int {
 	if g.merged {
 		least = leastMergedBytes
 	}
-	best, fewest := 0, topic.MaxLevels+1
-	bytes, records, most := 0, 0, blockTarget
+
+	best := 0                     // the best place so far, as a number of topics
+	fewest := topic.MaxLevels + 1 // how many levels the neighbours have in common there
+	most := blockTarget           // the size at which the search ends
+	bytes, records := 0, 0
 	for n := 1; ; n++ {
 		t := g.topics[topics[n-1]]
 		bytes += int(t.bytes)
@@ -51,10 +54,14 @@ func (g *RowGroup) sharers(topics []int32) int {
 		if best > 0 && bytes > most {
 			return best
 		}
+
+		// A busy topic shares no block.
 		if t.bytes >= SeparateBytes || n == len(topics) || g.topics[topics[n]].bytes >= SeparateBytes {
 			return n
 		}
-		if bytes < SeparateBytes && (bytes < least || records < leastRecords) {
+
+		mayEnd := bytes >= SeparateBytes || (bytes >= least && records >= leastRecords)
+		if !mayEnd {
 			continue
 		}
 		most = min(most, stretch*bytes)

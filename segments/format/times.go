@@ -52,6 +52,7 @@ func (w *timeWriter) add(seq uint32, time int64) {
 		}
 		w.last = place
 	}
+
 	x := &w.pending[w.last]
 	x.First = min(x.First, seq)
 	x.Last = max(x.Last, seq)
@@ -63,6 +64,7 @@ func (w *timeWriter) add(seq uint32, time int64) {
 // flush encodes the pending entries.
 func (w *timeWriter) flush() {
 	slices.SortFunc(w.pending, func(a, b Instant) int { return cmp.Compare(a.Time, b.Time) })
+
 	var leaf []byte
 	for rest := w.pending; len(rest) > 0; {
 		first, before := rest[0], Instant{}
@@ -77,10 +79,12 @@ func (w *timeWriter) flush() {
 		}
 		w.written = append(w.written, TimePage{w.endPage(), first.First, before.Last, first.Time, before.Time})
 	}
+
 	w.pending = w.pending[:0]
 	clear(w.places)
 }
 
+// appendInstant encodes x as its difference from the entry before. The low bit of the gap says that a length follows.
 func appendInstant(b []byte, before, x Instant) []byte {
 	elapsed, gap := uint64(x.Time-before.Time), uint64(x.First-before.Last)<<1
 	if x.First == x.Last {
@@ -107,6 +111,7 @@ func (f *File) EachInstant(l Leaf, b []byte, take func(Instant)) error {
 		if ok && n[1]&1 == 1 {
 			rest, ok = takeUvarints(rest, n[2:])
 		}
+
 		x.Time += int64(n[0])
 		x.First = x.Last + uint32(n[1]>>1)
 		x.Last = x.First + uint32(n[2])

@@ -10,6 +10,10 @@ import (
 	"chorale/internal/topic"
 )
 
+// The topic index lists the topics of a file in tree order, each with its totals and the numbers of its blocks. These
+// numbers are stored as runs: the blocks 3, 4, 5 and 9 are the runs [3, 6) and [9, 10). The entries are grouped into
+// leaves, which can be decoded on their own, and the leaves into pages.
+
 // A leaf or a page of the topic index ends when it has reached this size.
 const topicLeafBytes, topicPageBytes = 512, 16 << 10
 
@@ -75,6 +79,7 @@ func (d *nameDecoder) take(b []byte) (rest []byte, ok bool) {
 	if !ok || n[0] > uint64(len(d.name)) || n[1] > uint64(len(b)) || n[0]+n[1] > topic.MaxBytes {
 		return nil, false
 	}
+
 	start := d.text.Len()
 	d.text.WriteString(d.name[:n[0]])
 	d.text.Write(b[:n[1]])
@@ -94,7 +99,7 @@ func decodeTopics(topics []Topic, key string, b []byte, h Header, blocks int) ([
 	names := nameDecoder{name: key}
 	names.text.Grow(2 * min(len(b), topicLeafBytes))
 	for i := 0; len(b) > 0; i++ {
-		var f [6]uint64
+		var f [6]uint64 // ID, messages, bytes, first seq, distance to the last seq, size of the runs
 		rest, ok := names.take(b)
 		if ok {
 			rest, ok = takeUvarints(rest, f[:])
@@ -102,6 +107,7 @@ func decodeTopics(topics []Topic, key string, b []byte, h Header, blocks int) ([
 		if !ok || f[0] > math.MaxUint32 || f[1] == 0 || f[5] > uint64(len(rest)) || !validRuns(rest[:f[5]], blocks) {
 			return nil, fmt.Errorf("%w: entry %d of a leaf of the topic index is malformed", ErrCorrupt, i)
 		}
+
 		first := h.First + f[3]
 		v := TopicVolume{Name: names.name, ID: uint32(f[0]), Messages: f[1], Bytes: f[2], First: first, Last: first + f[4]}
 		topics = append(topics, Topic{v, rest[:f[5]]})
@@ -121,11 +127,13 @@ func validRuns(b []byte, blocks int) (ok bool) {
 }
 
 // takeRun decodes a run of blocks [from, to). The encoded start is relative to the given block number.
+// Its low bit is set if the run has several blocks. The length minus 2 then follows.
 func takeRun(b []byte, at uint32) (from, to uint32, rest []byte, ok bool) {
 	var f [2]uint64
 	if b, ok = takeUvarints(b, f[:1]); !ok {
 		return 0, 0, b, false
 	}
+
 	length := uint64(1)
 	if f[0]&1 == 1 {
 		if b, ok = takeUvarints(b, f[1:]); !ok || f[1] > math.MaxUint32 {
@@ -133,6 +141,7 @@ func takeRun(b []byte, at uint32) (from, to uint32, rest []byte, ok bool) {
 		}
 		length = f[1] + 2
 	}
+
 	start := uint64(at) + f[0]>>1
 	if start+length > math.MaxUint32 {
 		return 0, 0, b, false

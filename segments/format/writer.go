@@ -14,20 +14,23 @@ import (
 
 // Writer writes a data file front to back, block by block. It is not safe for concurrent use.
 type Writer struct {
-	to     io.Writer
-	hash   hash.Hash
-	n      int64
-	err    error // the first write error; nothing is written after it
+	to   io.Writer
+	hash hash.Hash
+	n    int64 // bytes written
+	err  error // the first write error; nothing is written after it
+
+	// What Finish writes after the blocks:
 	header Header
 	blocks blockWriter
 	times  timeWriter
 	dir    Directory // its pages are set by Finish
 	topics topicTable
+
 	coder  blockEncoder
 	ids    []uint32 // buffer that w.describe reuses
 	sorted []int32  // the topics of the last row group, in tree order
 
-	content uint32 // see Summary.Content
+	content uint32 // checksum of the heads of all records so far, for Summary.Content
 }
 
 // topicEntry is what the indexes say about a topic.
@@ -58,7 +61,8 @@ func (t *topicTable) number(id uint32) int32 {
 		if n = int32(t.len()); n%pageTopics == 0 {
 			t.pages = append(t.pages, new([pageTopics]topicEntry))
 		}
-		t.numbers[id], t.at(n).volume.ID = n, id
+		t.numbers[id] = n
+		t.at(n).volume.ID = id
 	}
 	return n
 }
@@ -122,9 +126,11 @@ func (w *Writer) Copy(x Block, stored []byte, topics []uint32) {
 			x.Topics++
 		}
 	}
+
 	w.blocks.add(x)
 	w.dir.Blocks++
 	w.write(stored)
+
 	heads, _ := headsOf(stored) // a malformed block has none, and so changes the content
 	w.content = message.SumMore(w.content, heads)
 	_ = eachHead(stored, func(_ uint32, seq, _ uint64, time int64) { w.times.add(uint32(seq-w.header.First), time) })
@@ -134,7 +140,8 @@ func (w *Writer) Copy(x Block, stored []byte, topics []uint32) {
 func (w *Writer) Count(v TopicVolume) {
 	t := &w.topic(v.ID).volume
 	if t.Messages == 0 {
-		t.Name, t.First = strings.Clone(v.Name), v.First
+		t.Name = strings.Clone(v.Name)
+		t.First = v.First
 	}
 	t.Messages += v.Messages
 	t.Bytes += v.Bytes
@@ -165,22 +172,26 @@ func (w *Writer) Finish() (Summary, error) {
 	if len(entries) == 0 {
 		return Summary{}, ErrEmpty
 	}
+
 	s := Summary{
 		FirstTopic: strings.Clone(entries[0].volume.Name), LastTopic: strings.Clone(entries[len(entries)-1].volume.Name),
 	}
 	for _, t := range entries {
 		s.Messages += t.volume.Messages
 	}
+
 	w.blocks.flush()
 	w.times.flush()
 	w.dir.BlockPages, w.dir.TimePages = w.blocks.written, w.times.written
 	topicIndex := w.topicIndex(entries)
 	s.Content = message.SumMore(w.content, topicIndex)
+
 	t := Footer{Blocks: w.n - HeaderBytes, HeaderSum: message.Sum(w.header.Encode()[:60]), Topics: uint32(len(entries))}
 	t.Sections[BlockIndex] = w.writeSection(w.blocks.pages, w.times.pages)
 	t.Sections[TopicIndex] = w.writeSection(topicIndex)
 	t.Sections[PageDirectory] = w.writeSection(w.dir.encode(w.header))
 	w.write(t.Encode())
+
 	s.File = &File{Size: w.n, Header: w.header, Footer: t}
 	w.hash.Sum(s.Hash[:0])
 	return s, w.err
@@ -199,12 +210,13 @@ func (w *Writer) writeSection(pieces ...[]byte) SectionRef {
 // sortedTopics returns the topics in tree order.
 func (w *Writer) sortedTopics() []*topicEntry {
 	entries := make([]*topicEntry, w.topics.len())
-	if len(w.sorted) == len(entries) {
+	if len(w.sorted) == len(entries) { // the last row group had all topics, and has sorted them
 		for i, number := range w.sorted {
 			entries[i] = w.topics.at(number)
 		}
 		return entries
 	}
+
 	for i := range entries {
 		entries[i] = w.topics.at(int32(i))
 	}
@@ -217,6 +229,7 @@ func (w *Writer) topicIndex(entries []*topicEntry) []byte {
 	const typicalEntryBytes = 28
 	index := indexWriter{pages: make([]byte, 0, len(entries)*typicalEntryBytes)}
 	w.dir.LastTopic = entries[len(entries)-1].volume.Name
+
 	var leaf, runs []byte
 	for len(entries) > 0 {
 		first := entries[0].volume.Name
