@@ -73,7 +73,7 @@ const PlaceholderTopic, JumpTopic = "*deleted*", "*jump*"
 // range is a jump. Such a file has one record with an empty body, which readers never see.
 func (m FileMeta) Placeholder() bool { return m.FirstTopic == PlaceholderTopic || m.Jump() }
 
-// Jump reports whether the file is the placeholder of a jump.Jump. Its range can have any length, and is never merged.
+// Jump reports whether the file is the placeholder of skipped seqs. Its range can have any length, and is never merged.
 func (m FileMeta) Jump() bool { return m.FirstTopic == JumpTopic }
 
 // Describe returns the description of a file that was just written.
@@ -94,11 +94,15 @@ func (m FileMeta) Header() format.Header {
 // check returns an error if the fields are out of range or contradict each other.
 func (m FileMeta) check() error {
 	n := m.Last - m.First + 1
-	if m.First == 0 || m.Last < m.First || n > format.MaxMessages && !m.Jump() || m.LastTime < m.FirstTime ||
-		m.Bytes < format.HeaderBytes+format.FooterBytes || m.Messages > n || m.Messages < n && m.Tier == 0 ||
-		m.Topics == 0 || uint64(m.Topics) > m.Messages ||
-		m.FirstTopic == "" || topic.Compare(m.FirstTopic, m.LastTopic) > 0 ||
-		max(len(m.FirstTopic), len(m.LastTopic)) > topic.MaxBytes {
+	badRange := m.First == 0 || m.Last < m.First || m.LastTime < m.FirstTime
+	tooLong := n > format.MaxMessages && !m.Jump()
+	tooSmall := m.Bytes < format.HeaderBytes+format.FooterBytes
+	badMessages := m.Messages > n || (m.Messages < n && m.Tier == 0) // only a merge leaves messages out
+	badTopics := m.Topics == 0 || uint64(m.Topics) > m.Messages
+	badNames := m.FirstTopic == "" || topic.Compare(m.FirstTopic, m.LastTopic) > 0 ||
+		max(len(m.FirstTopic), len(m.LastTopic)) > topic.MaxBytes
+
+	if badRange || tooLong || tooSmall || badMessages || badTopics || badNames {
 		return fmt.Errorf("impossible file: %+v", m)
 	}
 	return nil
@@ -129,10 +133,10 @@ type Job struct {
 // Stores returns the largest number of files that the job makes.
 func (j Job) Stores() int { return len(j.Cuts) + 1 }
 
-// validCuts reports whether the cuts are as their documentation says.
+// validCuts reports whether the cuts are valid topics in ascending tree order, and not too many.
 func (j Job) validCuts() bool {
 	for i, cut := range j.Cuts {
-		if topic.Validate(cut) != nil || i > 0 && topic.Compare(j.Cuts[i-1], cut) >= 0 {
+		if topic.Validate(cut) != nil || (i > 0 && topic.Compare(j.Cuts[i-1], cut) >= 0) {
 			return false
 		}
 	}
@@ -148,6 +152,7 @@ func (m Manifest) Fits(j Job) bool {
 	if len(j.Inputs) == 0 || !j.validCuts() {
 		return false
 	}
+
 	start := slices.IndexFunc(m.Files, func(f FileMeta) bool { return f.Hash == j.Inputs[0] })
 	end := start + len(j.Inputs)
 	if start < 0 || end > len(m.Files) {
@@ -156,6 +161,7 @@ func (m Manifest) Fits(j Job) bool {
 	if !slices.EqualFunc(m.Files[start:end], j.Inputs, func(f FileMeta, h Hash) bool { return f.Hash == h }) {
 		return false
 	}
+
 	border := func(i int) bool { return i == 0 || i == len(m.Files) || m.Files[i-1].First != m.Files[i].First }
 	return border(start) && border(end)
 }
@@ -276,6 +282,7 @@ func (m Manifest) Apply(e Edit) (Manifest, error) {
 	if lacks := len(e.Remove) - len(removed); lacks > 0 {
 		return m, fmt.Errorf("the edit removes %d files, of which the manifest doesn't have %d", len(e.Remove), lacks)
 	}
+
 	next := Manifest{Files: make([]FileMeta, 0, len(m.Files)-len(removed)+len(e.Add))}
 	from := 0
 	for _, i := range removed {
@@ -283,6 +290,7 @@ func (m Manifest) Apply(e Edit) (Manifest, error) {
 		from = i + 1
 	}
 	next.Files = insert(append(next.Files, m.Files[from:]...), e.Add)
+
 	spans := m.spans(removed, e.Add)
 	for _, s := range spans {
 		if err := next.within(s).Check(); err != nil {
@@ -297,12 +305,15 @@ func (m Manifest) Apply(e Edit) (Manifest, error) {
 			return m, err
 		}
 	}
-	next.Bucket, next.ExpiredTime = m.bucketAfter(removed, e.Add), m.ExpiredTime
+
+	next.Bucket = m.bucketAfter(removed, e.Add)
+	next.ExpiredTime = m.ExpiredTime
 	for _, i := range removed {
 		if f := m.Files[i]; f.Last < next.Oldest() {
 			next.ExpiredTime = max(next.ExpiredTime, f.LastTime)
 		}
 	}
+
 	next.Jumps = m.Jumps
 	for _, f := range e.Add {
 		if f.Jump() && f.First > m.End() {
@@ -319,6 +330,7 @@ func (m Manifest) locate(hashes []Hash) []int {
 	for _, h := range hashes {
 		wanted[h], firstBytes[h[0]] = true, true
 	}
+
 	found := make([]int, 0, len(hashes))
 	for i := 0; i < len(m.Files) && len(wanted) > 0; i++ {
 		if h := &m.Files[i].Hash; firstBytes[h[0]] && wanted[*h] {
@@ -337,7 +349,8 @@ func insert(list, add []FileMeta) []FileMeta {
 	for n, f := range slices.Backward(add) {
 		i, _ := slices.BinarySearchFunc(list[:end], f, compareFiles)
 		copy(list[i+n+1:], list[i:end])
-		list[i+n], end = f, i
+		list[i+n] = f
+		end = i
 	}
 	return list
 }
@@ -356,6 +369,7 @@ func (m Manifest) spans(removed []int, add []FileMeta) (out []span) {
 		changed = append(changed, f.First)
 	}
 	slices.Sort(changed)
+
 	for _, first := range slices.Compact(changed) {
 		s := span{0, math.MaxUint64}
 		start, end := m.bounds(span{first, first})
@@ -365,6 +379,7 @@ func (m Manifest) spans(removed []int, add []FileMeta) (out []span) {
 		if end < len(m.Files) {
 			s.to = m.Files[end].First
 		}
+
 		if n := len(out); n > 0 && s.from <= out[n-1].to {
 			out[n-1].to = s.to
 		} else {
@@ -400,6 +415,7 @@ func (m Manifest) keepsBorders(next Manifest) error {
 	case next.Oldest() == m.End()+1:
 		return nil // no old file is left
 	}
+
 	if i := m.Find(next.Oldest()); i == len(m.Files) || m.Files[i].First != next.Oldest() {
 		return fmt.Errorf("the edit moves the start of the files to %d, which is not the start of a range", next.Oldest())
 	}
@@ -420,13 +436,17 @@ func (m Manifest) keepsMessages(next Manifest, trims bool) error {
 				want += m.Files[i].Messages
 			}
 		}
-		if r.First > m.End() {
+
+		appended := r.First > m.End()
+		if appended {
 			want = r.Last - r.First + 1
 		}
-		if r.First > m.End() && r.Files[0].Jump() {
-			want = 1
+		if appended && r.Files[0].Jump() {
+			want = 1 // the placeholder's record
 		}
-		if n := r.Messages(); n > want || n < want && (!trims || r.First > m.End()) {
+
+		mayLose := trims && !appended
+		if n := r.Messages(); n > want || (n < want && !mayLose) {
 			return fmt.Errorf("the files of the range %d to %d have %d messages, want %d", r.First, r.Last, n, want)
 		}
 	}
@@ -454,12 +474,16 @@ func (r Range) check() error {
 		if err := f.check(); err != nil {
 			return err
 		}
-		if i > 0 && (f.Tier == 0 || topic.Compare(r.Files[i-1].LastTopic, f.FirstTopic) >= 0) ||
-			f.Last != first.Last || f.FirstTime != first.FirstTime || f.LastTime != first.LastTime || f.Tier != first.Tier {
+
+		// Only a merge gives a range several files, and their topics don't overlap.
+		collides := i > 0 && (f.Tier == 0 || topic.Compare(r.Files[i-1].LastTopic, f.FirstTopic) >= 0)
+		sameRange := f.Last == first.Last && f.FirstTime == first.FirstTime && f.LastTime == first.LastTime
+		if collides || !sameRange || f.Tier != first.Tier {
 			return fmt.Errorf("file %s doesn't belong to the range %d to %d of tier %d, times %d to %d",
 				f.Name(), first.First, first.Last, first.Tier, first.FirstTime, first.LastTime)
 		}
 	}
+
 	if n := first.Last - first.First + 1; r.Messages() > n {
 		return fmt.Errorf("the files of the range %d to %d have %d messages, want %d",
 			first.First, first.Last, r.Messages(), n)

@@ -47,7 +47,7 @@ type Retired struct {
 // ObjectEdit is a change to Manifest.Bucket.
 type ObjectEdit struct {
 	Version uint64 `json:"version,omitzero"` // must be the current version
-	// cluster uptime in ns; becomes Retired.Since of the objects that have none yet
+	// Uptime is the cluster's uptime in ns. It becomes Retired.Since of the objects that have none yet.
 	Uptime  int64    `json:"uptime,omitzero"`
 	Add     []Upload `json:"add,omitempty"`
 	Deleted []string `json:"deleted,omitempty"` // keys of retired objects
@@ -85,6 +85,7 @@ func (s Bucket) Orphans(cluster string, keys map[string]int64) []string {
 	for _, r := range s.Retired {
 		delete(keys, r.Key)
 	}
+
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(keys)), func(key string) bool {
 		version, ok := versionOf(key)
 		return !Owns(cluster, key) || !ok || version >= s.Version
@@ -115,15 +116,18 @@ func (m Manifest) ApplyObjectEdit(e ObjectEdit) (Manifest, error) {
 		return m, fmt.Errorf("%w: it has version %d, and the edit is for version %d",
 			ErrOutdated, m.Bucket.Version, e.Version)
 	}
+
 	s := Bucket{Version: e.Version + 1, Objects: maps.Clone(m.Bucket.Objects), Owner: cmp.Or(e.Owner, m.Bucket.Owner)}
 	if s.Objects == nil {
 		s.Objects = make(map[Hash]Object)
 	}
+
 	deleted := make(map[string]bool, len(e.Deleted))
 	for _, key := range e.Deleted {
 		deleted[key] = true
 	}
 	s.Retired = slices.DeleteFunc(slices.Clone(m.Bucket.Retired), func(r Retired) bool { return deleted[r.Key] })
+
 	for _, u := range e.Add {
 		old, replaces := s.Objects[u.File.Hash]
 		if version, ok := versionOf(u.Key); !ok || version != e.Version || old.Key == u.Key {
@@ -132,6 +136,7 @@ func (m Manifest) ApplyObjectEdit(e ObjectEdit) (Manifest, error) {
 		if _, err := u.Open(u.File); err != nil {
 			return m, err
 		}
+
 		if m.Index(u.File) < 0 { // the file has left the manifest during the upload
 			s.Retired = append(s.Retired, Retired{Key: u.Key, Bytes: u.File.Bytes})
 			continue
@@ -141,6 +146,7 @@ func (m Manifest) ApplyObjectEdit(e ObjectEdit) (Manifest, error) {
 		}
 		s.Objects[u.File.Hash] = u.Object
 	}
+
 	for i, r := range s.Retired {
 		if r.Since == 0 {
 			s.Retired[i].Since = max(e.Uptime, 1)
@@ -158,17 +164,19 @@ func (m Manifest) bucketAfter(removed []int, add []FileMeta) Bucket {
 	for _, f := range add {
 		returns[f.Hash] = true
 	}
+
 	var retired []Retired
 	for _, i := range removed {
 		f := m.Files[i]
 		if o, ok := s.Objects[f.Hash]; ok && !returns[f.Hash] {
 			if len(retired) == 0 {
-				s.Objects = maps.Clone(s.Objects)
+				s.Objects = maps.Clone(s.Objects) // the old manifest must not change
 			}
 			delete(s.Objects, f.Hash)
 			retired = append(retired, Retired{Key: o.Key, Bytes: f.Bytes})
 		}
 	}
+
 	if len(retired) > 0 {
 		s.Retired = slices.Concat(s.Retired, retired)
 	}
