@@ -59,6 +59,7 @@ func (d Dir) Put(_ context.Context, key string, r io.Reader, size int64) error {
 	if err != nil {
 		return err
 	}
+
 	temp := key + "." + rand.Text() + disk.TempSuffix // several nodes may write the same key
 	err = disk.WriteSynced(d.FS, temp, func(w io.Writer) error {
 		_, err := io.CopyN(w, r, size)
@@ -85,6 +86,7 @@ func (d Dir) Get(_ context.Context, key string, off, n int64) (io.ReadCloser, er
 	if err != nil {
 		return nil, err
 	}
+
 	return struct {
 		io.Reader
 		io.Closer
@@ -102,6 +104,7 @@ func (d Dir) walk(dir string, sizes map[string]int64) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return d.absent()
 	}
+
 	for _, e := range entries {
 		switch key := path.Join(dir, e.Name()); {
 		case disk.Incidental(e.Name()):

@@ -45,7 +45,7 @@ type cache struct {
 	closed  bool
 	admits  func(manifest.Hash) bool // says which files may be cached; nil for all
 
-	mu     sync.Mutex
+	mu     sync.Mutex // guards the remaining fields
 	places map[partKey]place
 	newest int // number of the newest slab
 	bytes  int64
@@ -105,10 +105,12 @@ func (c *cache) get(key partKey, sum uint32, dst []byte) bool {
 	if at.slab == nil {
 		return false
 	}
+
 	if n, _ := at.slab.ReadAt(dst, at.off); n < len(dst) || message.Sum(dst) != sum {
 		c.forget(at.slab, key)
 		return false
 	}
+
 	if newest-at.slab.number >= slabCount/2 {
 		c.put(func(format.Part) partKey { return key }, []format.Part{{Bytes: int64(len(dst))}}, dst)
 	}
@@ -119,15 +121,21 @@ func (c *cache) get(key partKey, sum uint32, dst []byte) bool {
 func (c *cache) put(keyOf func(format.Part) partKey, parts []format.Part, partBytes []byte) {
 	c.writing.Lock()
 	defer c.writing.Unlock()
-	if c.closed || c.admits != nil && !c.admits(keyOf(parts[0]).file) || c.full && !c.addSlab() {
+
+	if c.closed || (c.admits != nil && !c.admits(keyOf(parts[0]).file)) {
 		return
 	}
+	if c.full && !c.addSlab() {
+		return
+	}
+
 	s := c.slabs[len(c.slabs)-1]
 	n, err := s.Write(partBytes)
 	off := s.bytes
 	s.bytes += int64(n)
 	// if the disk is full, new slabs push out the old ones
 	c.full = s.bytes >= c.slabBytes || int64(len(s.keys)+len(parts)) >= c.slabParts || err != nil
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.bytes += int64(n)
@@ -143,9 +151,10 @@ func (c *cache) put(keyOf func(format.Part) partKey, parts []format.Part, partBy
 
 // addSlab makes room for a new slab and creates it. The caller holds c.writing.
 func (c *cache) addSlab() bool {
-	for len(c.slabs) >= slabCount || len(c.slabs) > 0 && c.size() > (slabCount-1)*c.slabBytes {
+	for len(c.slabs) >= slabCount || (len(c.slabs) > 0 && c.size() > (slabCount-1)*c.slabBytes) {
 		c.dropOldest()
 	}
+
 	if c.fs.MkdirAll(CacheDir) != nil {
 		return false
 	}
@@ -153,6 +162,7 @@ func (c *cache) addSlab() bool {
 	if err != nil {
 		return false
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.newest++
@@ -167,6 +177,7 @@ func (c *cache) dropOldest() {
 	c.slabs = c.slabs[1:]
 	c.forget(s, s.keys...)
 	_, _ = s.Close(), c.fs.Remove(slabPath(s.number)) // if this fails, the next start deletes the file
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.bytes -= s.bytes
@@ -190,7 +201,10 @@ func (c *Client) ClearCache(admits func(manifest.Hash) bool) error { return c.ca
 func (c *cache) clear(admits func(manifest.Hash) bool) error {
 	c.writing.Lock()
 	defer c.writing.Unlock()
-	for c.admits, c.full = admits, true; len(c.slabs) > 0; {
+
+	c.admits = admits
+	c.full = true
+	for len(c.slabs) > 0 {
 		c.dropOldest()
 	}
 	return DeleteCache(c.fs) // dropOldest ignores errors
@@ -199,7 +213,9 @@ func (c *cache) clear(admits func(manifest.Hash) bool) error {
 func (c *cache) close() {
 	c.writing.Lock()
 	defer c.writing.Unlock()
-	for c.closed = true; len(c.slabs) > 0; {
+
+	c.closed = true
+	for len(c.slabs) > 0 {
 		c.dropOldest()
 	}
 }

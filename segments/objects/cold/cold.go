@@ -57,8 +57,8 @@ type Client struct {
 	life    context.Context
 	stop    context.CancelFunc
 
-	mu      sync.Mutex
-	loading map[partKey]*load
+	mu      sync.Mutex         // guards the remaining fields
+	loading map[partKey]*load  // the running request for each index or block
 	down    *Failure           // set after a read has failed, until the store answers again
 	wanted  string             // the key that a reader asked for last; see probe
 	bad     map[string]Failure // lost or damaged objects, by key
@@ -125,12 +125,16 @@ func (c *Client) String() string { return c.store.String() }
 func (c *Client) Stats() Stats {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	s := c.stats
-	s.CacheBytes, s.BadObjects = c.cache.size(), len(c.bad)
+	s.CacheBytes = c.cache.size()
+	s.BadObjects = len(c.bad)
+
 	var oldest time.Time
 	for key, f := range c.bad {
 		if s.Problem == "" || f.Since.Before(oldest) {
-			oldest, s.Problem = f.Since, fmt.Sprintf("can't read object %s %v", key, f)
+			oldest = f.Since
+			s.Problem = fmt.Sprintf("can't read object %s %v", key, f)
 		}
 	}
 	if c.down != nil {
@@ -139,7 +143,7 @@ func (c *Client) Stats() Stats {
 	return s
 }
 
-// Failing implements segments.Cold.
+// Failing reports whether the store or some of its objects can't be read. It implements segments.Cold.
 func (c *Client) Failing() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -169,6 +173,7 @@ func callInSteps[T any](
 		cancel(fmt.Errorf("the object store didn't answer within %v", timeout.Round(time.Second)))
 	})
 	defer late.Stop()
+
 	type answer struct {
 		result T
 		err    error
@@ -183,6 +188,7 @@ func callInSteps[T any](
 		}()
 	case <-ctx.Done():
 	}
+
 	select {
 	case a := <-done:
 		if result, err = a.result, a.err; errors.Is(err, context.Canceled) {
@@ -191,6 +197,7 @@ func callInSteps[T any](
 	case <-ctx.Done():
 		err = context.Cause(ctx)
 	}
+
 	if err != nil {
 		c.count(func(s *Stats) { s.Errors++ })
 	}
@@ -230,6 +237,7 @@ func (c *Client) get(ctx context.Context, key string, off, n int64, w io.Writer)
 		return err
 	}
 	defer body.Close()
+
 	_, err = io.CopyN(w, body, n)
 	if err == io.EOF {
 		return fmt.Errorf("%w: it ends before byte %d", ErrDamaged, off+n)
@@ -258,10 +266,12 @@ func IsBad(err error) bool { return errors.Is(err, objects.ErrNotFound) || error
 func (c *Client) noteRead(key string, off, n int64, err error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	f, known := c.bad[key]
 	switch {
 	case err == nil:
-		if known && (f.off == 0 || off <= f.off && f.off < off+n) {
+		coversDamage := f.off == 0 || (off <= f.off && f.off < off+n)
+		if known && coversDamage {
 			delete(c.bad, key)
 		}
 		return nil
@@ -277,7 +287,8 @@ func (c *Client) noteRead(key string, off, n int64, err error) error {
 		c.bad[key] = f
 		return fmt.Errorf("object %s has been unreadable %w", key, f)
 	case c.down == nil:
-		c.down, c.wanted = &Failure{Since: time.Now(), Err: err}, key
+		c.down = &Failure{Since: time.Now(), Err: err}
+		c.wanted = key
 		go c.probe()
 	}
 	return c.downError()
@@ -308,12 +319,14 @@ func (c *Client) probe() {
 		c.mu.Lock()
 		key := c.wanted
 		c.mu.Unlock()
+
 		_, err := call(c.life, c, baseTimeout, func(ctx context.Context) (any, error) {
 			if err := c.get(ctx, key, 0, 1, io.Discard); !IsBad(err) {
 				return nil, err
 			}
 			return nil, nil
 		})
+
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if err == nil {
@@ -366,6 +379,7 @@ func (c *Client) Upload(
 		if err := c.store.Put(ctx, key, io.TeeReader(r, &steps{ctx: ctx, extend: extend}), f.Bytes); err != nil {
 			return nil, r.explain(err)
 		}
+
 		footer := make([]byte, format.FooterBytes)
 		if n, err := source.ReadAt(footer, f.Bytes-format.FooterBytes); n < len(footer) {
 			return nil, err
@@ -375,6 +389,7 @@ func (c *Client) Upload(
 	if err != nil {
 		return manifest.Object{}, fmt.Errorf("upload %s: %w", key, err)
 	}
+
 	c.count(func(s *Stats) { s.Sent += f.Bytes })
 	return manifest.Object{Key: key, Footer: footer}, c.Verify(ctx, key, f)
 }
@@ -403,6 +418,7 @@ func (r *checkedReader) Read(b []byte) (int, error) {
 	if err == nil || err == io.EOF {
 		return n, err
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.err = err
@@ -452,6 +468,7 @@ func (c *Client) Suspects(m manifest.Manifest, lostFiles []manifest.FileMeta) (s
 	for _, f := range lostFiles {
 		_ = c.noteRead(m.Bucket.Objects[f.Hash].Key, 0, 0, objects.ErrNotFound)
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	bad := map[string]Failure{}
@@ -477,6 +494,7 @@ func Lost(
 		if !ok {
 			continue
 		}
+
 		dir := path.Dir(o.Key)
 		if dirs[dir] == nil {
 			dirs[dir], err = list(ctx, dir)

@@ -12,6 +12,8 @@ import (
 	"chorale/segments/objects"
 )
 
+// This file reads and writes objects that the manifest has no checksums for, such as the records of package fence.
+
 // ReadPart returns n > 0 bytes of any object, starting at off. It returns fewer if the object ends earlier. It bypasses
 // the cache and verifies nothing.
 func (c *Client) ReadPart(ctx context.Context, key string, off, n int64) ([]byte, error) {
@@ -28,6 +30,7 @@ func (c *Client) ReadPart(ctx context.Context, key string, off, n int64) ([]byte
 		defer body.Close()
 		return io.ReadAll(io.LimitReader(body, n))
 	})
+
 	if absent.Load() {
 		err = objects.ErrNotFound
 	}
@@ -37,8 +40,7 @@ func (c *Client) ReadPart(ctx context.Context, key string, off, n int64) ([]byte
 	return b, nil
 }
 
-// Put is like Upload, for size > 0 bytes that need not be a data file. It returns ErrDamaged if it
-// reads back other bytes.
+// Put writes an object of size > 0 bytes, and reads it back. It returns ErrDamaged if it gets other bytes.
 func (c *Client) Put(ctx context.Context, key string, source io.ReaderAt, size int64) error {
 	c.count(func(s *Stats) { s.Others++ })
 	_, err := callInSteps(ctx, c, timeoutFor(min(size, stepBytes)), func(ctx context.Context, extend func()) (any, error) {
@@ -47,10 +49,12 @@ func (c *Client) Put(ctx context.Context, key string, source io.ReaderAt, size i
 			io.NewSectionReader(source, 0, size)); err != nil {
 			return nil, err
 		}
+
 		body := &seekingSteps{io.NewSectionReader(source, 0, size), steps{ctx: ctx, extend: extend}}
 		if err := c.store.Put(ctx, key, body, size); err != nil {
 			return nil, err
 		}
+
 		extend()
 		if err := c.getAll(ctx, key, size, io.MultiWriter(&steps{ctx: ctx, extend: extend}, stored)); err != nil {
 			return nil, err
@@ -66,8 +70,8 @@ func (c *Client) Put(ctx context.Context, key string, source io.ReaderAt, size i
 	return nil
 }
 
-// seekingSteps counts the bytes that are read. Unlike an io.TeeReader it can seek, so a Store can
-// retry a failed request.
+// seekingSteps counts the bytes that are read, which extends the timeout of an upload that makes progress. Unlike an
+// io.TeeReader it can seek, so a Store can retry a failed request.
 type seekingSteps struct {
 	io.ReadSeeker
 	steps steps

@@ -15,6 +15,10 @@ import (
 	"chorale/segments/manifest"
 )
 
+// This file lets a scan read an object like a local file. A "part" is a block or a piece of an index, with its
+// checksum. Requests are slow, so neighbouring parts are fetched together, concurrent readers share a request, and
+// verified parts are cached on the local disk.
+
 const (
 	// maxRequests is how many reads run at a time.
 	maxRequests = 64
@@ -89,11 +93,13 @@ func (o *object) plan(parts []format.Part) (loadOf, newLoads []*load) {
 		if loadOf[i] != nil || o.c.cache.has(o.keyOf(p)) {
 			continue
 		}
+
 		if l == nil || !l.takes(p) {
 			l = &load{done: make(chan struct{})}
 			newLoads = append(newLoads, l)
 		}
-		l.parts, loadOf[i] = append(l.parts, p), l
+		loadOf[i] = l
+		l.parts = append(l.parts, p)
 		l.bytes = p.Off + p.Bytes - l.parts[0].Off
 	}
 	return loadOf, newLoads
@@ -104,6 +110,7 @@ func (o *object) plan(parts []format.Part) (loadOf, newLoads []*load) {
 func (o *object) start(parts []format.Part) []*load {
 	o.c.mu.Lock()
 	defer o.c.mu.Unlock()
+
 	of, fresh := o.plan(parts)
 	for _, l := range fresh {
 		for _, p := range l.parts {
@@ -120,6 +127,7 @@ func (o *object) run(l *load) {
 	if l.err == nil {
 		o.c.cache.put(o.keyOf, l.parts, l.withoutGaps())
 	}
+
 	o.c.mu.Lock()
 	defer o.c.mu.Unlock()
 	o.c.stats.Fetched += int64(len(l.data))
@@ -138,6 +146,7 @@ func (o *object) fetch(off, n int64, parts []format.Part) ([]byte, error) {
 	if err := c.checkDown(o.key); err != nil {
 		return nil, o.missing(err)
 	}
+
 	begin := time.Now()
 	data, err := call(c.life, c, timeoutFor(n), func(ctx context.Context) ([]byte, error) {
 		b := bytes.NewBuffer(make([]byte, 0, n+bytes.MinRead))
@@ -156,6 +165,7 @@ func (o *object) fetch(off, n int64, parts []format.Part) ([]byte, error) {
 			return nil, o.missing(err)
 		}
 	}
+
 	c.count(func(s *Stats) {
 		if took := time.Since(begin); s.Latency == 0 {
 			s.Latency = took
@@ -191,8 +201,9 @@ func (o *object) ReadParts(parts []format.Part, buf []byte) error {
 		for l == nil && !o.c.cache.get(o.keyOf(p), p.Sum, dst) { // the part was evicted just now, or is damaged
 			l = o.start(parts[i:])[0]
 		}
+
 		switch {
-		case l == nil:
+		case l == nil: // the cache has filled dst
 		case !wait.For(o.c.life, l.done):
 			return o.missing(errors.New("the node is shutting down"))
 		case l.err != nil:

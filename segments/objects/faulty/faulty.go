@@ -18,7 +18,7 @@ import (
 // Fault is a way in which the store misbehaves.
 type Fault string
 
-// The faults. None of them harms an object that the store already has.
+// The faults. None of them damages an object that the store already has.
 const (
 	None        Fault = ""
 	Unreachable Fault = "unreachable" // all requests fail
@@ -77,12 +77,13 @@ func (s *Store) Put(ctx context.Context, key string, r io.Reader, size int64) er
 	if f != Forgetful && f != Garbling {
 		return s.Store.Put(ctx, key, r, size)
 	}
+
 	b, err := io.ReadAll(r)
 	sizes, _ := s.Store.List(ctx, ".")
 	switch {
 	case err != nil:
 		return err
-	case sizes[key] > 0:
+	case sizes[key] > 0: // an existing object must stay intact
 	case f == Forgetful:
 		return nil
 	default:
@@ -108,11 +109,13 @@ func (s *Store) Get(ctx context.Context, key string, off, n int64) (io.ReadClose
 			key = keys[(i+1)%len(keys)]
 		}
 	}
+
 	body, err := s.Store.Get(ctx, key, off, n)
 	if err != nil || f != Damaged {
 		return body, err
 	}
 	defer body.Close()
+
 	b, err := io.ReadAll(body)
 	if len(b) > 0 {
 		b[len(b)/2] ^= 1

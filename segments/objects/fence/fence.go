@@ -22,7 +22,8 @@ const Dir = "fence"
 const maxRecordBytes, maxPinBytes = 256 << 10, 256 << 20
 
 // Owner lists the nodes that may delete and replace the objects of a cluster. It has the site of each, by node ID. A
-// copy of a data directory has another site than the original; see disk.Site.
+// site identifies where a data directory is (see disk.Site). A copy of the directory has another site, so a cluster
+// that was started from copies can't delete the objects of the original.
 type Owner map[string]string
 
 func ownerKey(cluster string) string { return Dir + "/" + cluster + ".owner" }
@@ -58,6 +59,7 @@ func (o Owner) Next(members map[string]string) Owner {
 			next[id] = o[id]
 		}
 	}
+
 	if !continues {
 		return nil
 	}
@@ -83,6 +85,7 @@ func read(ctx context.Context, c *cold.Client, key string, limit int64, value an
 	if err != nil {
 		return err
 	}
+
 	text, _, _ := bytes.Cut(b, []byte("\n"))
 	if !bytes.Equal(b, seal(key, text)) {
 		return fmt.Errorf("read %s: %w", key, cold.ErrDamaged)

@@ -20,7 +20,7 @@ import (
 type Pin struct {
 	Name     string    `json:"-"`
 	PinnedBy string    `json:"pinned_by"` // for people, such as "the backup at host:/backup"
-	Time     time.Time `json:"time"`      // when the holder last replaced the pin
+	Time     time.Time `json:"time"`      // when its owner last replaced the pin
 	// Erasure is the newest batch of erasures whose messages the objects are known not to have.
 	Erasure uint64   `json:"erasure"`
 	Keys    []string `json:"keys"`
@@ -45,7 +45,7 @@ func Borrowed(cluster string, b manifest.Bucket) Pin {
 	return p
 }
 
-// Pins returns all pins of a store, sorted by name. It fails if one is damaged, because that one may hold any object.
+// Pins returns all pins of a store, sorted by name. It fails if one is damaged, because that one may list any object.
 func Pins(ctx context.Context, c *cold.Client) (pins []Pin, err error) {
 	sizes, err := c.List(ctx, Dir)
 	for _, key := range slices.Sorted(maps.Keys(sizes)) {
@@ -53,6 +53,7 @@ func Pins(ctx context.Context, c *cold.Client) (pins []Pin, err error) {
 		if !IsPinName(p.Name) || key != pinKey(p.Name) {
 			continue
 		}
+
 		switch err := p.read(ctx, c, sizes[key]); {
 		case err == nil:
 			pins = append(pins, p)
@@ -89,6 +90,7 @@ func (p Pin) Add(ctx context.Context, c *cold.Client) error {
 	if err != nil {
 		return err
 	}
+
 	old := Pin{Name: p.Name}
 	switch err := old.read(ctx, c, sizes[pinKey(p.Name)]); {
 	case err == nil:
@@ -111,6 +113,7 @@ func Unpin(ctx context.Context, c *cold.Client, name string) (existed bool, err 
 	} else if err != nil {
 		return false, err
 	}
+
 	if err := c.Delete(ctx, pinKey(name)); err != nil {
 		return true, err
 	}
@@ -118,7 +121,7 @@ func Unpin(ctx context.Context, c *cold.Client, name string) (existed bool, err 
 }
 
 // Deadline returns until when erasures wait for a pin. The first call after Replace sets it to the proposed time. The
-// deadline has its own record, so that setting it can't undo what the holder writes at the same moment.
+// deadline has its own record, so that setting it can't undo what the pin's owner writes at the same moment.
 func (p Pin) Deadline(ctx context.Context, c *cold.Client, proposed time.Time) (time.Time, error) {
 	var d struct {
 		Pin   time.Time `json:"pin"`
@@ -130,6 +133,7 @@ func (p Pin) Deadline(ctx context.Context, c *cold.Client, proposed time.Time) (
 	case err != nil && !cold.IsBad(err):
 		return time.Time{}, err
 	}
+
 	d.Pin, d.Until = p.Time, proposed.UTC()
 	return d.Until, write(ctx, c, deadlineKey(p.Name), d)
 }

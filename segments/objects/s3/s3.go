@@ -49,18 +49,20 @@ func Open(u *url.URL) (objects.Store, error) {
 	region := q.Get("region")
 	q.Del("endpoint")
 	q.Del("region")
+
 	switch {
-	case u.User != nil || err == nil && endpoint.User != nil:
+	case u.User != nil || (err == nil && endpoint.User != nil):
 		return nil, errors.New(
 			"the URL must not contain credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead")
 	case len(q) > 0 || u.Fragment != "" || malformed != nil:
 		return nil, errors.New("the URL has an unknown parameter: only endpoint and region are allowed")
-	case err != nil || endpoint.Scheme != "http" && endpoint.Scheme != "https" || endpoint.Host == "" ||
+	case err != nil || (endpoint.Scheme != "http" && endpoint.Scheme != "https") || endpoint.Host == "" ||
 		strings.Trim(endpoint.Path, "/")+endpoint.RawQuery != "":
 		return nil, errors.New("the endpoint must be http://HOST[:PORT] or https://HOST[:PORT]")
 	case s3utils.CheckValidBucketNameStrict(u.Host) != nil:
 		return nil, errors.New("the name of the bucket must have 3 to 63 lower-case letters, digits, dots and dashes")
 	}
+
 	transport, err := minio.DefaultTransport(endpoint.Scheme == "https")
 	if err != nil {
 		return nil, err
@@ -84,6 +86,7 @@ func (s *store) Put(ctx context.Context, key string, r io.Reader, size int64) er
 	if size > s.maxSinglePut {
 		return describe(s.putParts(ctx, s.prefix+key, r, size))
 	}
+
 	// The payload isn't signed, because callers read the object back and compare its hash.
 	_, err := s.client.Client.PutObject(ctx, s.bucket, s.prefix+key, r, size, minio.PutObjectOptions{
 		DisableMultipart: true, DisableContentSha256: true,
@@ -105,6 +108,7 @@ func (s *store) putParts(ctx context.Context, key string, r io.Reader, size int6
 			_ = s.client.AbortMultipartUpload(ctx, s.bucket, key, id) // the upload's error says more
 		}
 	}()
+
 	var parts []minio.CompletePart
 	buf := make([]byte, max(partBytes, size/maxParts+1))
 	for left := size; left > 0; left -= int64(len(buf)) {
@@ -119,6 +123,7 @@ func (s *store) putParts(ctx context.Context, key string, r io.Reader, size int6
 		}
 		parts = append(parts, minio.CompletePart{PartNumber: len(parts) + 1, ETag: part.ETag})
 	}
+
 	_, err = s.client.CompleteMultipartUpload(ctx, s.bucket, key, id, parts, minio.PutObjectOptions{})
 	return err
 }
@@ -128,6 +133,7 @@ func (s *store) Get(ctx context.Context, key string, off, n int64) (io.ReadClose
 	if err := o.SetRange(off, off+n-1); err != nil {
 		return nil, err
 	}
+
 	body, info, header, err := s.client.GetObject(ctx, s.bucket, s.prefix+key, o)
 	if minio.ToErrorResponse(err).StatusCode == http.StatusRequestedRangeNotSatisfiable {
 		return http.NoBody, nil
