@@ -11,6 +11,9 @@ import (
 	"chorale/segments/format"
 )
 
+// This file hides the latency of the disk and the object store in two ways. A scan requests (prefetches) indexes and
+// blocks before it reads them. And a reader opens the scans of its next ranges early, in other goroutines.
+
 // AheadBytes is about how many bytes of decoded blocks a reader requests from the disk or the object store before it
 // needs them.
 const AheadBytes = 32 << 20
@@ -22,6 +25,7 @@ func (c *Scan) prefetch(p *part, parts []format.Part) {
 		p.file.Remote.Prefetch(parts)
 		return
 	}
+
 	for len(parts) > 0 && c.openHandle(p) == nil {
 		n, bytes := format.Neighbours(parts)
 		disk.ReadAhead(p.handle, parts[0].Off, bytes)
@@ -62,10 +66,12 @@ func (c *Scan) request(blocks []extent) {
 	for len(blocks) > 0 && blocks[0].requested {
 		blocks = blocks[1:]
 	}
+
 	fresh := make([]extent, 0, len(blocks))
 	for i := range blocks {
 		if e := &blocks[i]; !e.requested {
-			e.requested, fresh = true, append(fresh, *e)
+			fresh = append(fresh, *e)
+			e.requested = true
 		}
 	}
 	c.eachFile(fresh, c.prefetch)
@@ -80,7 +86,8 @@ func (c *Scan) eachFile(blocks []extent, use func(*part, []format.Part)) {
 		if e.Last >= c.start() && !c.cached(e) {
 			parts = append(parts, e.Part())
 		}
-		if len(parts) > 0 && (i+1 == len(blocks) || blocks[i+1].part != e.part) {
+		lastOfFile := i+1 == len(blocks) || blocks[i+1].part != e.part
+		if len(parts) > 0 && lastOfFile {
 			use(e.part, parts)
 			parts = parts[len(parts):]
 		}
@@ -111,6 +118,7 @@ func (s *Scanner) OpenEarly(q *Query, r Range, pos uint64, ahead int) *Early {
 		}
 		return nil
 	}
+
 	s.Go(func() {
 		e.opened <- s.openAndPrefetch(&e.q, r, pos, ahead)
 	})

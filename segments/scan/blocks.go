@@ -13,6 +13,10 @@ import (
 	"chorale/segments/format"
 )
 
+// This file fills a window, which holds a scan's wanted messages of consecutive seqs. Decoders read each block, or take
+// it from the cache, and put it at the end of one of the window's buffers (chunks). The wanted records stay there, and
+// the others are overwritten. Scan.Load sorts the window afterwards.
+
 // piece is a block of a window.
 type piece struct {
 	extent
@@ -27,7 +31,8 @@ func (c *Scan) readBlocks(blocks []extent) error {
 		if err := c.openHandle(e.part); err != nil {
 			return err
 		}
-		pieces[i], at = piece{extent: e, at: at}, at+int(e.Bytes)
+		pieces[i] = piece{extent: e, at: at}
+		at += int(e.Bytes)
 	}
 	return c.decodeAll(pieces)
 }
@@ -49,16 +54,19 @@ func (c *Scan) decodeAll(pieces []piece) error {
 		shares = append(shares, rest[:n])
 		rest = rest[n:]
 	}
+
 	decoders := make([]decoder, c.takeProcessors(len(shares)))
 	defer c.decoding.Add(-int32(len(decoders)))
 	for len(c.loading.open) < len(decoders) {
 		c.loading.open = append(c.loading.open, nil)
 	}
+
 	var next atomic.Int32
 	decoders[0].yield = c.q.Yield
 	wait.All(c.Go, len(decoders), func(i int) {
 		d := &decoders[i]
-		d.scan, d.chunk = c, c.loading.open[i]
+		d.scan = c
+		d.chunk = c.loading.open[i]
 		for k := int(next.Add(1)) - 1; k < len(shares) && d.err == nil; k = int(next.Add(1)) - 1 {
 			d.decode(shares[k], false)
 		}
@@ -67,10 +75,13 @@ func (c *Scan) decodeAll(pieces []piece) error {
 	for i := range decoders {
 		err = cmp.Or(err, decoders[i].err)
 	}
+
+	// The second pass waits for the blocks that other readers were loading.
 	if err == nil {
 		decoders[0].decode(pieces, true)
 		err = decoders[0].err
 	}
+
 	for i := range decoders {
 		c.q.BytesRead += decoders[i].read
 		c.q.BytesExamined -= decoders[i].spared
@@ -87,6 +98,7 @@ var errOverflow = errors.New("the window is too large")
 func (c *Scan) addWanted(e extent, k *chunk, records []byte) error {
 	c.w.mu.Lock()
 	defer c.w.mu.Unlock()
+
 	l := c.loading
 	for len(records) > 0 {
 		r, rest, err := message.Split(records)
@@ -96,7 +108,7 @@ func (c *Scan) addWanted(e extent, k *chunk, records []byte) error {
 		switch seq := r.Seq() - c.first; {
 		case seq < uint64(e.First) || seq > uint64(e.Last) || len(k.records) >= maxChunkBytes:
 			return e.part.file.Damage(e.Off, fmt.Errorf("seq %d doesn't belong to the block", r.Seq()))
-		case r.Seq() <= c.end || seq > uint64(l.end):
+		case r.Seq() <= c.end || seq > uint64(l.end): // it belongs to another window
 		case c.q.Only != nil || (e.part.mayWant(r.Topic()) && c.q.sel.Match(r.Topic())):
 			c.w.add(k, uint32(seq), records[:len(records)-len(rest)])
 		default:
@@ -104,6 +116,8 @@ func (c *Scan) addWanted(e extent, k *chunk, records []byte) error {
 		}
 		records = rest
 	}
+
+	// A window of a single seq can't be shortened.
 	if l.end > c.start() && c.w.bytes > max(c.Reserved(), smallWindow)*3/2 {
 		return errOverflow
 	}
@@ -137,9 +151,10 @@ func (c *Scan) misses(e extent, stored []byte) bool {
 	if uint64(e.Count)*uint64(last-first+1) > uint64(e.Last-e.First) {
 		return false
 	}
+
 	found := false
 	err := e.part.file.EachHead(*e.Block, stored, func(_ uint32, seq, _ uint64, _ int64) {
-		found = found || c.first+uint64(first) <= seq && seq <= c.first+uint64(last)
+		found = found || (c.first+uint64(first) <= seq && seq <= c.first+uint64(last))
 	})
 	return err == nil && !found
 }
@@ -154,7 +169,7 @@ type decoder struct {
 	read   int64        // bytes
 	spared int64        // decoded bytes that needn't be examined; see Scan.misses
 	err    error
-	chunk  *chunk // see loading.open
+	chunk  *chunk // the one that it is filling, or nil
 
 	stored *[]byte // the bytes of part.file from offset off on
 	part   *part
@@ -168,6 +183,7 @@ func (d *decoder) decode(pieces []piece, patient bool) {
 	d.stored = storedBuffers.Get().(*[]byte)
 	d.part = nil
 	defer storedBuffers.Put(d.stored)
+
 	for i := 0; i < len(pieces) && d.err == nil; i++ {
 		if s := &pieces[i]; !s.done {
 			if d.yield != nil {
@@ -176,6 +192,7 @@ func (d *decoder) decode(pieces []piece, patient bool) {
 					return
 				}
 			}
+
 			d.chunk = d.scan.w.ensureCapacity(d.chunk, s.BufferBytes())
 			records, err := d.records(pieces[i:], d.chunk.records[len(d.chunk.records):], patient)
 			if err == nil && records != nil {
@@ -205,9 +222,11 @@ func (d *decoder) records(pieces []piece, buf []byte, patient bool) ([]byte, err
 		}
 		return e.part.file.Decompress(buf, *e.Block, b)
 	}
+
 	if !c.cacheable(e) {
 		return decode(buf)
 	}
+
 	entry := c.Cache.blocks.find(key{e.part.file, e.Off}, func() ([]byte, int64, error) {
 		records, err := decode(nil)
 		return records, int64(cap(records)), err
@@ -226,13 +245,14 @@ func (d *decoder) block(pieces []piece) ([]byte, error) {
 	if e.part != d.part || e.Off < d.off || e.Off >= d.off+int64(len(*d.stored)) {
 		parts, size := append(d.parts[:0], e.Part()), int64(e.Stored)
 		for _, s := range pieces[1:] {
-			if s.part != e.part || s.Off != e.Off+size || size+int64(s.Stored) > format.MaxRead ||
-				s.done || d.scan.cached(s.extent) {
+			adjacent := s.part == e.part && s.Off == e.Off+size
+			if !adjacent || size+int64(s.Stored) > format.MaxRead || s.done || d.scan.cached(s.extent) {
 				break
 			}
 			parts = append(parts, s.Part())
 			size += int64(s.Stored)
 		}
+
 		*d.stored = slices.Grow((*d.stored)[:0], int(size))[:size]
 		d.parts = parts
 		d.part = e.part

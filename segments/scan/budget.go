@@ -14,14 +14,20 @@ const smallWindow = 256 << 10
 // is in use. If scans must wait, the tenant that uses the least memory goes first, however many scans it has. The scans
 // of one tenant get their memory in the order in which they asked for it. A Budget is safe for concurrent use.
 //
+// A window holds the messages that a scan has loaded to sort them by seq, and can take 144 MiB. Without a limit, 100
+// clients that recover at once could need 14 GiB. So a scan reserves an estimate before it loads a window, corrects it
+// afterwards, and releases it with the last message. With a budget of 512 MiB, three such windows fit, and a fourth
+// scan waits. That is backpressure: a lack of memory costs time. So that a slow client can't block the queue,
+// segments.Reader takes the window from a scan that stalls.
+//
 // It is a semaphore whose callers keep their place in the queue while they do something else, such as telling a client
 // that its subscription is alive.
 type Budget struct {
 	limit int64
 
-	mu       sync.Mutex
-	used     int64
-	waiting  int
+	mu       sync.Mutex         // guards the fields below, and all tenants
+	used     int64              // sum of the granted reservations
+	waiting  int                // number of reservations in the queues
 	requests uint64             // so far
 	tenants  map[uint64]*tenant // those that have reservations
 }
@@ -48,6 +54,7 @@ func NewBudget(limit int64) *Budget { return &Budget{limit: limit, tenants: map[
 func (b *Budget) request(tenantID uint64, bytes int64) *reservation {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if b.tenants[tenantID] == nil {
 		b.tenants[tenantID] = &tenant{id: tenantID}
 	}
@@ -55,13 +62,16 @@ func (b *Budget) request(tenantID uint64, bytes int64) *reservation {
 	r.place = r.tenant.queue.PushBack(r)
 	b.requests += 1
 	b.waiting += 1
+
 	b.grant()
 	return r
 }
 
+// release frees the memory of a granted reservation, or takes a waiting one out of its queue.
 func (b *Budget) release(r *reservation) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if r.place != nil {
 		r.tenant.queue.Remove(r.place)
 		b.waiting--
@@ -69,6 +79,7 @@ func (b *Budget) release(r *reservation) {
 		b.used -= r.bytes
 		r.tenant.used -= r.bytes
 	}
+
 	if r.tenant.used == 0 && r.tenant.queue.Len() == 0 {
 		delete(b.tenants, r.tenant.id)
 	}
@@ -80,8 +91,9 @@ func (b *Budget) grant() {
 	for b.waiting > 0 {
 		r := b.next()
 		if b.used > 0 && b.used+r.bytes > b.limit {
-			return
+			return // smaller requests don't overtake it, or a large one might wait for ever
 		}
+
 		r.tenant.queue.Remove(r.place)
 		b.used += r.bytes
 		r.tenant.used += r.bytes
@@ -91,7 +103,7 @@ func (b *Budget) grant() {
 	}
 }
 
-// next returns the request whose turn it is.
+// next returns the request to grant next: the oldest one of the waiting tenant that uses the least memory.
 func (b *Budget) next() (r *reservation) {
 	for _, t := range b.tenants {
 		if t.queue.Len() == 0 {
@@ -116,6 +128,7 @@ func (b *Budget) Stats() (used int64, waiting int) {
 func (b *Budget) resize(r *reservation, bytes int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	bytes = max(bytes, 1) // a tenant that uses nothing is forgotten
 	b.used += bytes - r.bytes
 	r.tenant.used += bytes - r.bytes
@@ -131,7 +144,10 @@ func (c *Scan) windowLimit() int64 {
 	if c.reservation != nil {
 		return c.reservation.bytes // the scan has waited for this much
 	}
-	if used, waiting := c.Budget.Stats(); c.q.Portion > 0 && (waiting > 0 || used > c.Budget.limit/2) {
+
+	used, waiting := c.Budget.Stats()
+	memoryShort := waiting > 0 || used > c.Budget.limit/2
+	if c.q.Portion > 0 && memoryShort {
 		return min(c.Budget.limit, c.q.Portion)
 	}
 	return c.Budget.limit

@@ -115,6 +115,7 @@ func (c *cache[K, V]) find(key K, load func() (V, int64, error)) *entry[K, V] {
 		c.mu.Unlock()
 		return e
 	}
+
 	e := &entry[K, V]{key: key}
 	e.loading.Add(1)
 	c.entries[key] = e
@@ -130,11 +131,14 @@ func (c *cache[K, V]) find(key K, load func() (V, int64, error)) *entry[K, V] {
 	} else {
 		e.moveTo(&c.probation)
 	}
+
+	// Protected entries never fill the whole cache, so one on probation can always be evicted.
 	for c.probation.bytes+c.protected.bytes > c.limit {
 		old := c.probation.oldest
 		old.moveTo(nil)
 		delete(c.entries, old.key)
 	}
+
 	e.loaded.Store(true)
 	e.loading.Done()
 	return e

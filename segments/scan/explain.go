@@ -66,6 +66,7 @@ func (s *Scanner) Explain(q *Query, trims TrimPoints, r Range, pos, until uint64
 		return p, err
 	}
 	defer c.Close()
+
 	totals := make([]blockTotals, len(c.parts))
 	for len(c.pages) > 0 && c.first+uint64(c.pages[0].first) <= p.Last {
 		pages, _ := c.nextPages(c.pages[0].last)
@@ -76,6 +77,7 @@ func (s *Scanner) Explain(q *Query, trims TrimPoints, r Range, pos, until uint64
 	}
 	p.IndexBytes = uint64(q.indexBytes)
 	p.Cached += uint64(q.cachedIndexBytes)
+
 	for i, x := range c.parts {
 		if x.file.Remote != nil {
 			p.Remote++
@@ -83,7 +85,9 @@ func (s *Scanner) Explain(q *Query, trims TrimPoints, r Range, pos, until uint64
 		if totals[i].messages.High == 0 {
 			continue
 		}
+
 		p.Touched++
+		// If the whole file is read and nothing is deleted, the block index has the totals.
 		if x.wanted == nil && trims.Highest <= p.First {
 			err = p.addTotals(c, x, totals[i])
 		} else {
@@ -109,10 +113,13 @@ func (p *Plan) addBlocks(c *Scan, totals []blockTotals) {
 		if c.cached(e) {
 			p.Cached += uint64(e.Stored)
 		}
-		t, first, last := &totals[e.part.number], c.first+uint64(e.First), c.first+uint64(e.Last)
+
+		t := &totals[e.part.number]
+		first, last := c.first+uint64(e.First), c.first+uint64(e.Last)
 		t.messages = t.messages.Plus(portion(uint64(e.Count), first, last, p.First, p.Last))
 		t.bytes = t.bytes.Plus(portion(uint64(e.Bytes), first, last, p.First, p.Last))
 	}
+
 	c.eachFile(blocks, func(x *part, parts []format.Part) {
 		if x.file.Remote != nil {
 			requests, bytes := x.file.Remote.Cost(parts)
@@ -137,7 +144,8 @@ func (p *Plan) addTotals(c *Scan, x *part, all blockTotals) (err error) {
 			return nil
 		})
 	}
-	p.Messages, p.Bytes = p.Messages.Plus(all.messages), p.Bytes.Plus(all.bytes)
+	p.Messages = p.Messages.Plus(all.messages)
+	p.Bytes = p.Bytes.Plus(all.bytes)
 	return err
 }
 

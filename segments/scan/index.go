@@ -11,6 +11,10 @@ import (
 	"chorale/segments/format"
 )
 
+// This file finds the wanted blocks in each file (part) of a scan. The topic index gives the numbers of a topic's
+// blocks, and the block index gives their offsets and seqs. Both are trees: the file's directory lists pages, a page's
+// table lists leaves, and the leaves have the entries. A page's body is all its leaves. All levels are cached.
+
 // pagesAhead is how many pages of an index a scan requests at a time.
 const pagesAhead = 128
 
@@ -42,6 +46,7 @@ func (p *part) wantedIn(page int) (s pageSet) {
 	if p.wanted != nil {
 		return *p.wanted[uint32(page)]
 	}
+
 	for i := range s {
 		left := p.dir.Blocks - page*format.PageBlocks - i*format.LeafBlocks
 		s[i] = 1<<min(max(left, 0), format.LeafBlocks) - 1
@@ -58,6 +63,7 @@ func index[T any](c *Scan, p *part, at format.Part, load func() (T, int64, error
 		var none T
 		return none, err
 	}
+
 	cached := true
 	v, err := c.Cache.indexes.get(p.indexKey(at), func() (any, int64, error) {
 		cached = false
@@ -66,6 +72,7 @@ func index[T any](c *Scan, p *part, at format.Part, load func() (T, int64, error
 		}
 		return load()
 	})
+
 	c.q.BytesExamined += at.Bytes
 	c.q.indexBytes += at.Bytes
 	if cached {
@@ -79,11 +86,13 @@ func index[T any](c *Scan, p *part, at format.Part, load func() (T, int64, error
 
 // readDirectories sets the directory of each part.
 func (c *Scan) readDirectories() (err error) {
+	// Request them all first, so that the reads overlap.
 	for _, p := range c.parts {
 		if at := p.file.Footer.Sections[format.PageDirectory]; !c.Cache.indexes.has(p.indexKey(at)) {
 			c.prefetch(p, []format.Part{at})
 		}
 	}
+
 	for _, p := range c.parts {
 		p.dir, err = index(c, p, p.file.Footer.Sections[format.PageDirectory], func() (*format.Directory, int64, error) {
 			d, err := p.file.Directory(p.handle)
@@ -130,6 +139,7 @@ func (c *Scan) eachLeaf(
 			return err
 		}
 	}
+
 	for _, i := range chosen {
 		if body != nil {
 			b = page.Cut(body, leaves[i])
@@ -150,6 +160,7 @@ func (c *Scan) blocksIn(p *part, page int, wanted pageSet) ([]format.Block, erro
 	if err != nil {
 		return nil, err
 	}
+
 	chosen := make([]int, 0, format.PageLeaves)
 	for i := range wanted {
 		if wanted[i] != 0 {
@@ -159,6 +170,7 @@ func (c *Scan) blocksIn(p *part, page int, wanted pageSet) ([]format.Block, erro
 	if slices.Max(chosen) >= len(leaves) {
 		return nil, c.reportDamage(p.file, p.file.Damage(at.Table.Off, errors.New("a page has too few leaves")))
 	}
+
 	blocks := make([]format.Block, 0, wanted.len())
 	err = c.eachLeaf(p, at, leaves, chosen, func(i int, b []byte) error {
 		var buffer [format.LeafBlocks]format.Block
@@ -217,6 +229,7 @@ func (c *Scan) eachTopicIn(p *part, f *topic.Filters, page int, use func(*format
 	if err != nil {
 		return err
 	}
+
 	buffer := topicBuffers.Get().(*[]format.Topic)
 	defer topicBuffers.Put(buffer)
 	all := f.CoversAll(p.dir.Bound(page), p.dir.Bound(page+1))
@@ -243,12 +256,14 @@ func (c *Scan) search(p *part) error {
 			c.pages = append(c.pages, p.pageRef(page))
 		}
 	}
+
 	if c.q.covers(&p.file.Meta) {
 		for page := range p.dir.BlockPages {
 			add(page)
 		}
 		return nil
 	}
+
 	p.wanted = blockSet{}
 	err := c.eachTopic(p, c.q.filters, func(t *format.Topic) error { return c.want(p, t) })
 	p.leaves = nil
@@ -282,7 +297,9 @@ func (c *Scan) wantOne(p *part, t *format.Topic) error {
 	if !ok {
 		return nil
 	}
-	at, found := uint32(seq-c.first), uint32(0)
+
+	at := uint32(seq - c.first)
+	found := uint32(0)
 	for found = range t.Blocks() {
 		page := int(found / format.PageBlocks)
 		if seq == t.Last || p.dir.BlockPages[page].Last < at { // the last message is in the last block

@@ -8,6 +8,12 @@ import (
 	"chorale/segments/format"
 )
 
+// This file loads a scan's next window: the wanted messages of consecutive seqs, in memory and in order. beginWindow
+// chooses where it ends and reserves its memory, Load decodes its blocks in steps, and finishWindow sorts it.
+//
+// Blocks also have unwanted topics, so the size of a window can only be estimated. The scan learns from each large
+// window how much smaller it was than its blocks ("thinning"). If the next one overflows, it is halved.
+
 // stepWindows is how many times Scanner.Window one call of Load decodes, about.
 const stepWindows = 4
 
@@ -30,10 +36,12 @@ func (c *Scan) Load() (int64, error) {
 			return 0, err
 		}
 	}
+
 	l := c.loading
 	if ahead, _ := leading(l.blocks, AheadBytes); len(ahead) > 1 { // a single block is read right now
 		c.request(ahead)
 	}
+
 	step, size := leading(l.blocks, stepWindows*int64(c.Window))
 	l.blocks = l.blocks[len(step):]
 	c.q.BytesExamined += size
@@ -43,6 +51,7 @@ func (c *Scan) Load() (int64, error) {
 		c.loadUpTo(c.start() + (l.end-c.start())/2)
 		return size, nil
 	}
+
 	if err != nil || len(l.blocks) > 0 {
 		return size, err
 	}
@@ -66,11 +75,14 @@ func (c *Scan) beginWindow() error {
 	if c.Waiting() != nil {
 		return nil
 	}
+
 	c.dropPassed()
 	n, _, err := c.next(c.Window, unlimited)
 	if err != nil {
 		return err
 	}
+
+	// End before the first block that wasn't taken, even if its page of the block index hasn't been read yet.
 	end := uint32(c.last - c.first)
 	if n < len(c.blocks) {
 		end = c.blocks[n].First - 1
@@ -78,14 +90,17 @@ func (c *Scan) beginWindow() error {
 	if len(c.pages) > 0 {
 		end = min(end, c.pages[0].first-1)
 	}
-	if c.end < c.q.End && c.q.End < c.first+uint64(end) && c.estimate(end).bytes > c.leastWindow() {
+
+	closesEarlier := c.end < c.q.End && c.q.End < c.first+uint64(end)
+	if closesEarlier && c.estimate(end).bytes > c.leastWindow() {
 		end = uint32(c.q.End - c.first)
 	}
 	end = c.shorten(end)
+
 	if c.reserve(c.estimate(end)) {
 		c.loadUpTo(end)
 	} else if len(c.blocks) > idleBlocks {
-		c.rewind()
+		c.rewind() // a waiting scan has no budget for so long a list
 	}
 	return nil
 }
@@ -123,12 +138,14 @@ func (c *Scan) estimate(end uint32) (e estimate) {
 		if b.First > end {
 			break
 		}
-		within, all := int64(min(b.Last, end)-max(b.First, c.start()))+1, int64(b.Last-b.First)+1
+		within := int64(min(b.Last, end)-max(b.First, c.start())) + 1
+		all := int64(b.Last-b.First) + 1
 		e.blocks++
 		e.decoded += int64(b.Bytes)
 		e.bytes += int64(b.Bytes) * within / all
 		e.records += (int64(b.Count)*within + all - 1) / all
 	}
+
 	e.thinning = 1
 	if e.bytes > c.leastWindow() {
 		e.thinning = max(c.q.thinning, 1)
@@ -150,6 +167,8 @@ func (c *Scan) shorten(end uint32) uint32 {
 			end = start + uint32(int64(end-start)/parts)
 			continue
 		}
+
+		// The window fits. Halve it anyway if it is large and few blocks cross its middle.
 		middle := start + (end-start)/2
 		half := c.estimate(middle)
 		if half.bytes < c.leastWindow()/2 || half.decoded > half.bytes+half.bytes/wasteShare {
@@ -176,11 +195,13 @@ func (c *Scan) finishWindow() error {
 	if e := c.estimate(l.end); e.decoded > c.leastWindow() {
 		c.q.thinning = min(e.bytes/(c.w.bytes*3/2+1), maxThinning)
 	}
+
 	c.loading = nil
 	c.end = c.first + uint64(l.end)
 	if err := c.order(start, l.end, l.unwanted); err != nil {
 		return err
 	}
+
 	c.dropPassed()
 	if c.reservation != nil {
 		c.Budget.resize(c.reservation, c.w.memory()+int64(len(c.blocks))*extentBytes)
@@ -196,6 +217,7 @@ func (c *Scan) order(start, end uint32, unwanted int) error {
 	if err == nil && c.q.filters.AllOrdinary() && c.q.Only == nil && complete && records != seqs {
 		err = fmt.Errorf("%w: %d records for %d seqs", format.ErrCorrupt, records, seqs)
 	}
+
 	if err != nil && len(c.parts) == 1 {
 		f := c.parts[0].file
 		return c.reportDamage(f, f.Damage(format.HeaderBytes, err))

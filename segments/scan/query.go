@@ -12,6 +12,7 @@ import (
 type Query struct {
 	BytesRead     int64 // bytes read from files
 	BytesExamined int64 // bytes of indexes, plus decoded bytes of blocks, whether they were cached or not
+
 	// Only, if not nil, limits the query to these messages. They must belong to selected topics.
 	Only Wanted
 	// Until is the last seq that the reader needs for now. A scan loads later messages only if they share blocks with
@@ -20,6 +21,7 @@ type Query struct {
 	// End is a seq after which the reader will probably be closed. A large window ends there, although reading on then
 	// means decoding its blocks again. End has no effect once the reader has reached it.
 	End uint64
+
 	// Yield, if not nil, is called before each page or block is read. Its error ends the scan.
 	Yield func() error
 	// Tenant identifies the scans that share one place in the queue for memory; see Budget.
@@ -29,7 +31,7 @@ type Query struct {
 
 	sel      *topic.Selection
 	filters  *topic.Filters
-	thinning int64 // learned from the last large window; see estimate
+	thinning int64 // at most one in this many decoded bytes was wanted in the last large window
 
 	indexBytes, cachedIndexBytes int64 // for Explain
 }

@@ -20,9 +20,17 @@ type Range struct {
 	Files       []*files.File
 }
 
-// Scan reads the wanted messages of one range in seq order. Files are sorted by topic, so the scan works on one window
-// of consecutive seqs at a time. It loads the window's wanted blocks and sorts their messages. A window ends where no
-// wanted block continues, as at the end of a row group, or earlier to save memory; see shorten.
+// Scan reads the wanted messages of one range in seq order. Its caller alternates between Load and Emit.
+//
+// Files are sorted by topic within each row group, so the next message can be in any block of its group. Fetching
+// messages one by one would decode a block once for each of its records, and a whole range doesn't fit into memory. So
+// the scan works on one window of consecutive seqs at a time. It decodes the wanted blocks that overlap the window,
+// keeps the wanted messages, and sorts them. A window ends where no wanted block continues, as at the end of a row
+// group, or earlier if the Budget has too little memory.
+//
+// For example, three large blocks have the seqs 1 to 900, 5 to 1,000, and 1,001 to 2,000. The first window is 1 to
+// 1,000, and each block is decoded once. With memory for only half of it, the windows are 1 to 500 and 501 to 1,000,
+// and the first two blocks are decoded twice.
 //
 // A range can have millions of blocks. So the scan keeps only a bit for each, and reads the block index as it advances.
 type Scan struct {
@@ -31,11 +39,15 @@ type Scan struct {
 	first, last uint64 // first and last seq of the range
 	messages    uint64 // number of messages in the files, wanted or not
 	parts       []*part
-	allPages    []pageRef    // pages of the block index with wanted blocks, sorted by first seq
-	pages       []pageRef    // those that are still to be read
-	blocks      []extent     // wanted blocks from the other pages, still to be loaded; sorted by first seq
-	end         uint64       // last seq of the window
-	ahead       int          // see Ahead
+
+	// The position in the block indexes:
+	allPages []pageRef // pages of the block index with wanted blocks, sorted by first seq
+	pages    []pageRef // those that are still to be read
+	blocks   []extent  // wanted blocks from the other pages, still to be loaded; sorted by first seq
+	ahead    int       // decoded size of the blocks that Open has looked up
+
+	// The current window:
+	end         uint64       // its last seq; while it is being loaded, that of the previous one
 	reservation *reservation // of the memory for the window, or nil
 	w           *window      // nil between windows
 	loading     *loading     // nil unless the window is incomplete
@@ -49,7 +61,7 @@ type part struct {
 	dir    *format.Directory
 	wanted blockSet
 	topics []uint32                  // the IDs of the wanted topics, but at most fewTopics+1; see mayWant
-	leaves map[uint32][]format.Block // see Scan.block
+	leaves map[uint32][]format.Block // leaves of the block index that Scan.block has decoded, by number
 }
 
 const fewTopics = 8
@@ -96,6 +108,7 @@ func (s *Scanner) Open(q *Query, r Range, pos uint64, aheadBytes int) (*Scan, er
 		return nil, err
 	}
 	defer c.closeHandles()
+
 	if err = c.searchAll(); err == nil && aheadBytes > 0 {
 		_, c.ahead, err = c.next(aheadBytes, idleBlocks)
 	}
@@ -117,6 +130,7 @@ func (s *Scanner) refFiles(q *Query, r Range, pos uint64) (*Scan, error) {
 		c.parts = append(c.parts, &part{file: f, number: i})
 		c.messages += f.Meta.Messages
 	}
+
 	if err := c.readDirectories(); err != nil {
 		c.Close()
 		return nil, err
@@ -132,11 +146,13 @@ func (c *Scan) searchAll() error {
 			c.prefetchTopics(p, pages[:min(len(pages), pagesAhead)])
 		}
 	}
+
 	for _, p := range c.parts {
 		if err := c.search(p); err != nil {
 			return err
 		}
 	}
+
 	slices.SortStableFunc(c.pages, func(a, b pageRef) int { return cmp.Compare(a.first, b.first) })
 	c.allPages = c.pages
 	return nil
@@ -146,6 +162,7 @@ func (c *Scan) openHandle(p *part) error {
 	if p.handle != nil {
 		return nil
 	}
+
 	h, err := p.file.Acquire()
 	if errors.Is(err, fs.ErrNotExist) {
 		c.OnDamage(p.file, err)
@@ -219,13 +236,15 @@ func (c *Scan) rewind() {
 // block's seqs overlap those of the window. Such overlaps never extend past the end of a row group.
 func (c *Scan) next(least, maxBlocks int) (n, size int, err error) {
 	start := c.start()
-	reach := start
+	reach := start // the highest seq of the blocks taken so far
 	takes := func(first uint32) bool {
-		return first <= reach || size < least && c.first+uint64(first) <= c.q.Until
+		return first <= reach || (size < least && c.first+uint64(first) <= c.q.Until)
 	}
+
 	for {
 		switch {
 		case len(c.pages) > 0 && (n == len(c.blocks) || c.pages[0].first <= c.blocks[n].First):
+			// An unread page may have the next block.
 			if !takes(c.pages[0].first) {
 				return n, size, nil
 			}
@@ -252,7 +271,7 @@ func (c *Scan) next(least, maxBlocks int) (n, size int, err error) {
 // nextPages returns how many of c.pages are best read together, and how many wanted blocks they have. The window
 // needs all pages that begin by the seq reach.
 func (c *Scan) nextPages(reach uint32) (n, blocks int) {
-	for ; n < len(c.pages) && (n < pagesAhead && blocks < blocksAhead || c.pages[n].first <= reach); n++ {
+	for ; n < len(c.pages) && ((n < pagesAhead && blocks < blocksAhead) || c.pages[n].first <= reach); n++ {
 		blocks += c.parts[c.pages[n].part].wantedIn(int(c.pages[n].page)).len()
 	}
 	return n, blocks
@@ -264,6 +283,7 @@ func (c *Scan) readPages(n, numSorted int) error {
 	batch := slices.DeleteFunc(slices.Clone(c.pages[:n]), func(r pageRef) bool { return r.last < c.start() })
 	c.pages = c.pages[n:]
 	c.prefetchPages(batch)
+
 	for _, r := range batch {
 		p, page := c.parts[r.part], int(r.page)
 		blocks, err := c.blocksIn(p, page, p.wantedIn(page))
@@ -276,6 +296,7 @@ func (c *Scan) readPages(n, numSorted int) error {
 			}
 		}
 	}
+
 	slices.SortFunc(c.blocks[numSorted:], func(a, b extent) int { return cmp.Compare(a.First, b.First) })
 	return nil
 }
@@ -289,6 +310,7 @@ func (c *Scan) prefetchPages(pages []pageRef) {
 	slices.SortFunc(pages, func(a, b pageRef) int {
 		return cmp.Or(cmp.Compare(a.part, b.part), cmp.Compare(a.page, b.page))
 	})
+
 	var list []format.Page
 	for i, r := range pages {
 		p := c.parts[r.part]
@@ -311,12 +333,14 @@ func (c *Scan) Emit(out *Output, pos uint64) uint64 {
 	w := c.w
 	for _, ref := range w.refs[w.next:] {
 		w.prefetch()
-		b, seq := w.at(ref), c.first+ref>>32
+		b := w.at(ref)
+		seq := c.first + ref>>32
 		if seq > pos && !out.Add(b[:message.Stride(message.Record(b).Size())]) {
 			return seq - 1
 		}
 		w.next++
 	}
+
 	c.dropWindow()
 	return c.end
 }

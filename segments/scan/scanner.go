@@ -1,4 +1,7 @@
 // Package scan reads the wanted messages of one range of the stream from its data files.
+//
+// A Query says what a reader wants. A Scan finds the blocks for it in the indexes, and loads them in windows: the
+// wanted messages of consecutive seqs, sorted in memory. All scans share a Cache, and a Budget for their windows.
 package scan
 
 import (
@@ -14,6 +17,7 @@ type Scanner struct {
 	Cache  *Cache
 	Budget *Budget
 	Window int // bytes to load at a time; more if blocks overlap
+
 	// Go, if not nil, runs a function in a new goroutine.
 	Go func(func())
 	// Processors, if not nil, returns how many processors all scans together may use now. It needs Go.

@@ -12,6 +12,8 @@ func (s *Scanner) SeekTime(q *Query, r Range, t int64) (low, high uint64, err er
 		return 0, 0, err
 	}
 	defer c.Close()
+
+	// The directory has the first and last time of each page of the time index. Only pages around t must be read.
 	seek := timeSeek{t: t, first: r.First, before: r.First - 1, at: r.Last}
 	around := make([][]format.Page, len(c.parts))
 	for i, p := range c.parts {
@@ -24,6 +26,7 @@ func (s *Scanner) SeekTime(q *Query, r Range, t int64) (low, high uint64, err er
 		}
 		c.prefetchIndex(p, around[i])
 	}
+
 	for i, p := range c.parts {
 		for _, page := range around[i] {
 			if err := seek.read(c, p, page); err != nil {

@@ -45,12 +45,14 @@ func (s *Scanner) FindValues(q *Query, r Range, f *files.File, page int, v *Valu
 		return 0, err
 	}
 	defer c.Close()
+
 	x := valueSearch{
 		scan: c, part: c.parts[0], values: v,
 		found: map[uint32]uint64{}, chosen: map[*format.Block]bool{},
 	}
 	pages := x.part.dir.Search(q.filters)
 	pages = pages[sort.SearchInts(pages, page):]
+
 	limit += q.BytesExamined
 	c.prefetchTopics(x.part, pages[:min(len(pages), pagesAhead)])
 	for n := 0; n < pagesAhead && len(pages) > 0 && (n == 0 || q.BytesExamined < limit); n++ {
@@ -59,10 +61,12 @@ func (s *Scanner) FindValues(q *Query, r Range, f *files.File, page int, v *Valu
 		}
 		pages = pages[1:]
 	}
+
 	if err := x.readHeads(); err != nil {
 		return 0, err
 	}
 	v.Add(x.found)
+
 	if len(pages) == 0 {
 		return 0, nil
 	}
@@ -92,6 +96,7 @@ func (x *valueSearch) visit(t *format.Topic) error {
 		x.values.Missing--
 		return nil
 	}
+
 	b, err := x.lastBlockFrom(t, uint32(at-x.scan.first))
 	if err != nil {
 		return err
@@ -121,6 +126,7 @@ func (x *valueSearch) lastBlockFrom(t *format.Topic, seq uint32) (last *format.B
 		}
 		return b.First > seq
 	}
+
 	n := sort.Search(len(x.numbers), beginsLater)
 	if err != nil {
 		return nil, err
@@ -134,6 +140,7 @@ func (x *valueSearch) readHeads() error {
 	if len(x.toRead) == 0 {
 		return nil
 	}
+
 	c, f, at := x.scan, x.part.file, x.values.At
 	if err := c.openHandle(x.part); err != nil {
 		return err
@@ -144,6 +151,7 @@ func (x *valueSearch) readHeads() error {
 		parts[i] = e.Part()
 	}
 	c.prefetch(x.part, parts)
+
 	note := func(id uint32, seq, prev uint64, _ int64) {
 		if seq > at {
 			seq = prev

@@ -13,7 +13,8 @@ import (
 	"chorale/segments/format"
 )
 
-// window holds the wanted records of consecutive seqs, and their order.
+// window holds the wanted records of consecutive seqs, and their order. A scan adds the records as the files have them,
+// by topic, and emits them by seq. To sort them, it moves only their 8-byte refs, whose high bits are the seq.
 type window struct {
 	chunkBytes int // size of a new chunk, unless a block needs more
 
@@ -55,7 +56,8 @@ func (p *chunkPool) get() (k *chunk) {
 	defer p.mu.Unlock()
 	for k == nil && len(p.unused) > 0 {
 		last := len(p.unused) - 1
-		k, p.unused = p.unused[last].Value(), p.unused[:last]
+		k = p.unused[last].Value()
+		p.unused = p.unused[:last]
 	}
 	return k
 }
@@ -95,10 +97,12 @@ func (w *window) ensureCapacity(k *chunk, bytes int) *chunk {
 	if k != nil && len(k.records)+bytes <= min(cap(k.records), maxChunkBytes) {
 		return k
 	}
+
 	class, size := sizeClass(max(w.chunkBytes/bytes, 1) * bytes)
 	if k = chunks[class].get(); k == nil {
 		k = &chunk{records: make([]byte, 0, size)}
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	k.number = len(w.chunks)
@@ -111,7 +115,7 @@ func (w *window) ensureCapacity(k *chunk, bytes int) *chunk {
 func (w *window) add(k *chunk, seq uint32, padded []byte) {
 	at := len(k.records)
 	k.records = k.records[:at+len(padded)]
-	if &k.records[at] != &padded[0] {
+	if &k.records[at] != &padded[0] { // unwanted records before it have left a hole
 		copy(k.records[at:], padded)
 	}
 	w.bytes += int64(len(padded))
@@ -140,6 +144,7 @@ func (w *window) memory() int64 {
 	return n
 }
 
+// free puts the chunks back into their pools. The window must not be used afterwards.
 func (w *window) free() {
 	for _, k := range w.chunks {
 		k.records = k.records[:0]
@@ -164,11 +169,13 @@ func (w *window) order(start, end uint32) error {
 	return w.orderBySlots(start, end)
 }
 
+// orderBySlots sorts in linear time, with one array element per seq. It stores locations plus 1, since 0 means empty.
 func (w *window) orderBySlots(start, end uint32) error {
 	slots := make([]uint32, int(end-start)+1)
 	for _, ref := range w.refs {
 		slots[uint32(ref>>32)-start] = uint32(ref) + 1
 	}
+
 	n := 0
 	for i, offset := range slots {
 		if offset > 0 {
@@ -176,6 +183,7 @@ func (w *window) orderBySlots(start, end uint32) error {
 			n++
 		}
 	}
+
 	if n != len(w.refs) {
 		return fmt.Errorf("%w: %d of %d records have a duplicate seq", format.ErrCorrupt, len(w.refs)-n, len(w.refs))
 	}
