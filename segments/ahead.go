@@ -16,7 +16,8 @@ type ahead struct {
 	ranges []*scan.Early // ascending
 	end    uint64        // last seq of the ranges that have been considered
 	depth  int           // how many ranges to open early, or 0 before the reader has opened one
-	// worthwhile is true if the newest range had to read indexes from files, or had leastAheadBytes.
+	// worthwhile is true if the newest range had to read indexes from files, or had leastAheadBytes. If it is false,
+	// only ranges in the object store are opened early.
 	worthwhile bool
 }
 
@@ -48,11 +49,13 @@ func (r *Reader) readAhead(v *view, after uint64) {
 		if v.manifest.Find(a.end+1) == len(v.files) {
 			return
 		}
+
 		x, _, err := r.choose(v, a.end+1)
 		enoughLocal := !a.worthwhile || len(a.ranges) >= localRangesAhead
 		if err != nil || (enoughLocal && len(x.Files) > 0 && !x.Remote()) {
 			return
 		}
+
 		if len(x.Files) > 0 {
 			a.ranges = append(a.ranges, r.h.scanner.OpenEarly(r.q, x, a.end, scan.AheadBytes/depth))
 		}

@@ -9,6 +9,10 @@ import (
 	"chorale/internal/message"
 )
 
+// This file has the methods with which the state machine changes the history. They append messages to the open
+// memtable, seal ("cut") it, install edits of the manifest, and restore a snapshot. Only the goroutine that applies the
+// log calls them. A file "deviates" if this node has built it with other content than the cluster has committed.
+
 // maxTarget limits the size of a memtable, so that relative seqs and offsets in its file fit into 32 bits.
 const maxTarget = 4 << 30
 
@@ -25,6 +29,7 @@ func (h *History) Append(r message.Record) {
 		h.change(func(v *view) { v.memtables = append(v.memtables, h.open) })
 		h.mu.Unlock()
 	}
+
 	h.open.append(r)
 	h.next++
 }
@@ -59,12 +64,15 @@ func (h *History) CutWith(name func(topic uint32) string) error {
 	if h.open == nil {
 		return nil
 	}
+
 	h.open.name = name
 	h.mu.Lock()
 	h.open.sealed = true
 	h.mu.Unlock()
 	h.open = nil
 	h.wake.Notify()
+
+	// Backpressure: while the builders are behind, the log isn't applied. Otherwise memtables would fill the memory.
 	for allowed := h.o.MaxSealed + h.o.Builders - 1; h.countDue() > allowed; {
 		switch _, err := h.buildOne(context.Background(), allowed); {
 		case disk.IsShortage(err):
@@ -87,9 +95,11 @@ func (h *History) Install(e Edit) (refusedErr, mismatchErr error) {
 	if err != nil {
 		return err, nil
 	}
+
 	h.installing.Lock()
 	defer h.installing.Unlock()
 	here := h.find(e.Add)
+
 	var deviating []*file
 	h.mu.Lock()
 	h.change(func(v *view) {
@@ -97,6 +107,7 @@ func (h *History) Install(e Edit) (refusedErr, mismatchErr error) {
 		deviating = append(h.reconcile(v), h.deviatingOutputs(next, e)...)
 	})
 	h.mu.Unlock()
+
 	h.wake.Notify()
 	return nil, h.quarantineAll(deviating)
 }
@@ -110,12 +121,14 @@ func (h *History) Restore(m Manifest, next uint64) error {
 	if next == 0 || next > m.End()+1 {
 		return fmt.Errorf("%w: the manifest ends at %d, the next message is %d", ErrCorrupt, m.End(), next)
 	}
+
 	m.Files = slices.Clone(m.Files)
 	h.installing.Lock()
 	defer h.installing.Unlock()
 	here := h.find(m.Files)
 	h.open = nil
 	h.next = next
+
 	var deviating []*file
 	h.mu.Lock()
 	h.change(func(v *view) {
@@ -128,11 +141,13 @@ func (h *History) Restore(m Manifest, next uint64) error {
 				h.orphans[t.file.Meta.Name()] = true // keep the file: the snapshot may contain the same memtable
 			}
 		}
+
 		v.memtables = nil
 		h.replace(v, m, m.Files, here)
 		deviating = h.reconcile(v)
 	})
 	h.mu.Unlock()
+
 	h.wake.Notify()
 	h.end.Store(next - 1)
 	h.warn(h.quarantineAll(deviating))

@@ -15,6 +15,10 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
+// This file writes sealed memtables to data files. A memtable is "due" if it is sealed and has no file yet. An "orphan"
+// is a data file on the disk that the manifest doesn't list, as all files are right after a restart. A file "deviates"
+// if the cluster has committed other content for its seqs; it is then quarantined.
+
 // Build is the background loop that writes sealed memtables to files and deletes the files that edits have removed. It
 // returns nil when ctx ends. Any error is a disk error.
 //
@@ -39,6 +43,7 @@ func (h *History) runBuilder(ctx context.Context) error {
 		if more {
 			continue
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-h.wake:
@@ -58,18 +63,22 @@ func (h *History) BuildOne() (bool, error) { return h.buildOne(context.Backgroun
 func (h *History) buildOne(ctx context.Context, maxDue int) (bool, error) {
 	h.builders <- struct{}{}
 	defer func() { <-h.builders }()
+
 	if err := h.deleteRemoved(); err != nil {
 		return false, err
 	}
+
 	m := h.beginBuild(maxDue)
 	if m == nil {
 		return false, nil
 	}
 	defer h.endBuild(m)
+
 	f, err := h.build(ctx, m)
 	if err != nil {
 		return false, err
 	}
+
 	var deviating []*file
 	h.mu.Lock()
 	if slices.Contains(h.view.Load().memtables, m) {
@@ -82,6 +91,7 @@ func (h *History) buildOne(ctx context.Context, maxDue int) (bool, error) {
 		deviating = h.addFile(f)
 	}
 	h.mu.Unlock()
+
 	h.warn(h.quarantineAll(deviating))
 	return true, nil
 }
@@ -90,6 +100,7 @@ func (h *History) buildOne(ctx context.Context, maxDue int) (bool, error) {
 func (h *History) beginBuild(allowed int) *memtable {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	due := h.due()
 	if len(due) <= allowed {
 		return nil
@@ -98,6 +109,7 @@ func (h *History) beginBuild(allowed int) *memtable {
 	if len(free) == 0 {
 		return nil
 	}
+
 	if len(free) > 1 && h.o.Builders > 1 {
 		h.wake.Notify() // each signal wakes only one builder
 	}
@@ -131,6 +143,7 @@ func (h *History) due() (out []*memtable) {
 	return out
 }
 
+// replaying reports whether the node is still replaying its log after a restart.
 func (h *History) replaying() bool {
 	select {
 	case <-h.o.Replayed:
@@ -152,6 +165,7 @@ func (h *History) deleteRemoved() error {
 		h.removed = nil
 	}
 	h.mu.Unlock()
+
 	var errs []error
 	for _, f := range removed {
 		errs = append(errs, f.Drop())
@@ -159,10 +173,12 @@ func (h *History) deleteRemoved() error {
 	return errors.Join(errs...)
 }
 
+// build writes the file of a memtable durably. If an intact orphan has the same bytes, build uses that file instead.
 func (h *History) build(ctx context.Context, m *memtable) (*file, error) {
 	h.mu.Lock()
 	known := h.hasOrphan(m.first, m.last())
 	h.mu.Unlock()
+
 	var find func(FileMeta) (*file, bool)
 	if known {
 		find = func(m FileMeta) (*file, bool) {
@@ -170,6 +186,7 @@ func (h *History) build(ctx context.Context, m *memtable) (*file, error) {
 			return f, f != nil
 		}
 	}
+
 	f, _, err := h.writeFile(fmt.Sprintf("%020d-%020d.seg", m.first, m.last()), 0, find,
 		func(to io.Writer) (format.Summary, error) {
 			header := format.Header{First: m.first, Last: m.last(), FirstTime: m.firstTime, LastTime: m.lastTime}
@@ -215,6 +232,7 @@ func (h *History) writeFile(
 			return f, meta, nil
 		}
 	}
+
 	temp = h.path(temp + disk.TempSuffix)
 	var s format.Summary
 	err := disk.WriteSynced(h.o.FS, temp, func(w io.Writer) (err error) {
@@ -225,7 +243,9 @@ func (h *History) writeFile(
 		_ = h.o.FS.Remove(temp) // if this fails, Open deletes the file at the next start
 		return nil, FileMeta{}, err
 	}
-	meta, f := manifest.Describe(s, tier), s.File
+
+	meta := manifest.Describe(s, tier)
+	f := s.File
 	f.Path = h.path(meta.Name())
 	h.dir.Disown(f.Path)
 	if err := h.o.FS.Rename(temp, f.Path); err != nil {

@@ -15,8 +15,9 @@ type copier struct {
 	*merge
 	to      *format.Writer
 	quiet   *format.RowGroup // gets the messages that are sorted again
-	hashing bool             // the store is only being hashed; see History.writeFile
+	hashing bool             // nothing is stored: the merge only computes the hash, to find a store that exists already
 
+	// The current input:
 	in      *file
 	group   *inputGroup // of c.in
 	topics  []keptTopic
@@ -31,7 +32,7 @@ type copier struct {
 // keptTopic is a topic of which the store gets at least one message from the input.
 type keptTopic struct {
 	id    uint32
-	sorts bool   // see inputGroup.sorts
+	sorts bool   // the topic is quiet, so its messages are sorted again instead of being copied in blocks
 	trim  uint64 // the trim point, or 0 if no message has expired
 	name  string // only set if trim is
 }
@@ -39,11 +40,13 @@ type keptTopic struct {
 // topicPagesAtOnce is how many pages of a topic index are read at a time, if all are needed.
 const topicPagesAtOnce = 16
 
+// copy copies the topics of a span from c.in, whose bytes r reads.
 func (c *copier) copy(r io.ReaderAt, s topic.Span) error {
 	d, err := c.in.Directory(r)
 	if err != nil {
 		return err
 	}
+
 	c.byBlock = make([][]uint32, d.Blocks)
 	c.topics = c.topics[:0]
 	for from, to := d.PageOf(s.From), d.PageOf(s.To)+1; from < to; from += topicPagesAtOnce {
@@ -57,6 +60,7 @@ func (c *copier) copy(r io.ReaderAt, s topic.Span) error {
 			}
 		}
 	}
+
 	blocks, err := c.in.Blocks(r, d)
 	if err != nil {
 		return err
@@ -71,13 +75,14 @@ func (c *copier) copy(r io.ReaderAt, s topic.Span) error {
 func (c *copier) addTopic(t *format.Topic) {
 	kept := keptTopic{id: t.ID, sorts: c.group.sorts(t.Name)}
 	switch trim := c.o.TrimPoint(t.ID, t.Name); {
-	case t.First >= trim:
+	case t.First >= trim: // nothing has expired, so the input's totals stay true
 		c.to.Count(t.TopicVolume)
-	case t.Last >= trim:
+	case t.Last >= trim: // copyRecords counts what remains
 		kept.trim, kept.name = trim, t.Name
 	default:
 		return
 	}
+
 	for block := range t.Blocks() {
 		c.byBlock[block] = append(c.byBlock[block], uint32(len(c.topics)))
 	}
@@ -93,6 +98,7 @@ func (c *copier) copyBlocks(r io.ReaderAt, blocks []format.Block) error {
 			numbers, parts = append(numbers, i), append(parts, blocks[i].Part())
 		}
 	}
+
 	for len(parts) > 0 {
 		n, size := format.Neighbours(parts)
 		paced := size
@@ -102,10 +108,12 @@ func (c *copier) copyBlocks(r io.ReaderAt, blocks []format.Block) error {
 		if err := c.o.Pace(paced); err != nil {
 			return err
 		}
+
 		c.stored = slices.Grow(c.stored[:0], int(size))[:size]
 		if err := c.in.ReadParts(r, parts[:n], c.stored); err != nil {
 			return err
 		}
+
 		stored := c.stored
 		for _, i := range numbers[:n] {
 			if err := c.copyBlock(blocks[i], stored[:blocks[i].Stored], c.byBlock[i]); err != nil {
@@ -120,7 +128,8 @@ func (c *copier) copyBlocks(r io.ReaderAt, blocks []format.Block) error {
 
 // copyBlock copies a block, or the part of it that the store gets. kept is the block's element of c.byBlock.
 func (c *copier) copyBlock(x format.Block, stored []byte, kept []uint32) error {
-	whole, sorted := len(kept) == int(x.Topics), 0
+	whole := len(kept) == int(x.Topics) // the store gets every record
+	sorted := 0
 	c.ids = c.ids[:0]
 	for _, i := range kept {
 		t := &c.topics[i]
@@ -130,9 +139,12 @@ func (c *copier) copyBlock(x format.Block, stored []byte, kept []uint32) error {
 			sorted++
 		}
 	}
-	if !whole || 0 < sorted && sorted < len(kept) {
+
+	partlySorted := 0 < sorted && sorted < len(kept)
+	if !whole || partlySorted {
 		return c.copyRecords(x, stored, kept)
 	}
+
 	if sorted > 0 {
 		var err error
 		c.records, err = c.in.Decompress(c.records, x, stored)
@@ -141,6 +153,8 @@ func (c *copier) copyBlock(x format.Block, stored []byte, kept []uint32) error {
 		}
 		return err
 	}
+
+	// The bytes stay as they are, but the block index counts seqs from the start of the new file.
 	shift := uint32(c.in.Header.First - c.header.First)
 	x.First += shift
 	x.Last += shift
@@ -161,6 +175,7 @@ func (c *copier) copyRecords(x format.Block, stored []byte, kept []uint32) error
 	if err != nil {
 		return err
 	}
+
 	c.records = records[:0]
 	for len(records) > 0 {
 		r, rest, err := message.Split(records)
@@ -173,6 +188,7 @@ func (c *copier) copyRecords(x format.Block, stored []byte, kept []uint32) error
 			v.Add(r.Seq(), len(padded))
 			c.to.Count(v)
 		}
+
 		if t.sorts {
 			c.quiet.Add(padded)
 		} else {
@@ -180,6 +196,7 @@ func (c *copier) copyRecords(x format.Block, stored []byte, kept []uint32) error
 		}
 		records = rest
 	}
+
 	if len(c.records) > 0 {
 		c.to.Add(c.records)
 	}

@@ -10,7 +10,8 @@ import (
 	"chorale/segments/scan"
 )
 
-// These types belong to Explain; see package scan.
+// A Plan says what a reader would read from one range, and find there. An Amount is an estimate with bounds.
+// TrimPoints gives the seq before which each topic's messages count as deleted.
 type (
 	Plan       = scan.Plan
 	Amount     = scan.Amount
@@ -34,6 +35,7 @@ func (r *Reader) Explain(trims TrimPoints, until uint64, take func(Plan) error) 
 		if err != nil {
 			return err
 		}
+
 		r.pos = p.Last
 		if err := take(p); err != nil {
 			return err
@@ -49,12 +51,14 @@ func (r *Reader) plan(trims TrimPoints, until uint64) (Plan, error) {
 	if next < v.manifest.Oldest() {
 		return Plan{}, fmt.Errorf("%w: position %d, the oldest message is %d", ErrExpired, next, v.manifest.Oldest())
 	}
+
 	if m, last := v.memtableAt(next, end); m != nil && next <= end {
 		return r.count(m, trims, min(last, until)), nil
 	}
 	if next > end || v.manifest.Find(next) == len(v.files) {
 		return Plan{}, fmt.Errorf("%w: position %d, a snapshot of the state is being installed", ErrNotHere, next)
 	}
+
 	x, of, err := r.choose(v, next)
 	if err != nil {
 		return Plan{}, err

@@ -60,17 +60,20 @@ type Options struct {
 	FS     disk.FS
 	Dir    string
 	Topics *topic.Table
+
 	// Go, if not nil, runs a function in a new goroutine. Readers use it to open files before they need them, and to
 	// decode blocks in parallel. Reader.Close waits until these functions have returned. Restore uses Go to open many
 	// files at once.
 	Go func(func())
 	// Processors, if not nil, returns how many processors readers may use now to decode blocks in parallel. It needs Go.
 	Processors func() int
+
 	// WindowBytes limits the memory for the messages that all readers together have loaded from files; 0 means
 	// DefaultWindowBytes.
 	WindowBytes int64
 	// CacheBytes limits the block cache. The index cache has its own limit of the same size. 0 means DefaultCacheBytes.
 	CacheBytes int64
+
 	// AfterFunc is time.AfterFunc. If it is nil, a reader keeps its memory and its files even if it has stalled.
 	AfterFunc func(time.Duration, func()) *time.Timer
 	// NewYield, if not nil, is called for each memtable that is written. The writer calls yield between its steps, to let
@@ -80,6 +83,7 @@ type Options struct {
 	Compressor Compressor
 	// Cold reads files from the object store. If it is nil, this node needs a copy of every file.
 	Cold Cold
+
 	// MaxSealed bounds memory: if more sealed memtables than this are waiting for Build, Cut writes files itself.
 	// Each builder after the first raises the limit by one.
 	MaxSealed int
@@ -89,6 +93,7 @@ type Options struct {
 	// During that time, Build also skips each memtable whose file seems to exist already. nil means that there
 	// is nothing to replay.
 	Replayed <-chan struct{}
+
 	// Warn, if not nil, reports each file that is damaged or differs from the cluster's copy. Any goroutine may call it.
 	Warn func(error)
 }
@@ -100,7 +105,7 @@ type History struct {
 	o       Options
 	scanner scan.Scanner
 	dir     *files.Directory
-	// mergedGroupBytes and sortBytes, except in tests
+	// These are the constants mergedGroupBytes and sortBytes. Only tests use other sizes.
 	groupBytes, sortBytes int64
 
 	// h.view is what readers see, and h.end is the newest visible seq. Readers load both with h.visible.
@@ -113,17 +118,17 @@ type History struct {
 	next    uint64 // seq of the next message
 	created uint64 // number of memtables so far
 
-	// mu is held to replace the view, but never during I/O.
+	// mu guards this group of fields. It is also held to replace the view, but never during I/O.
 	mu          sync.Mutex
-	changed     chan struct{} // closed and replaced when the view changes
-	importing   map[Hash]bool
+	changed     chan struct{}   // closed and replaced when the view changes
+	importing   map[Hash]bool   // files that Import or Reclaim is working on
 	writing     map[uint64]bool // first seqs of the memtables that are being written, even if Restore has dropped them
 	removed     []*file         // files that edits have removed; Build deletes them
 	evicted     []*file         // like removed, but their objects are verified
 	outputs     []output        // files from Merge that aren't in the manifest yet
 	orphans     map[string]bool // names of unused data files; a later edit may add them to the manifest
 	quarantined map[string]bool // original names of files in quarantine
-	copies      map[string]bool // names that Import has added to orphans; see HasCopy
+	copies      map[string]bool // orphans that were imported from the leader before their edit; see HasCopy
 
 	merging  atomic.Uint64 // MergeOptions.Job while Merge runs, or 0
 	detached atomic.Uint64 // counts the calls of DetachReaders
@@ -146,19 +151,30 @@ func Open(o Options) (*History, error) {
 		o.Warn = func(error) {}
 	}
 	o.Builders = max(o.Builders, 1)
+
 	h := &History{
-		o: o, dir: files.NewDirectory(o.FS), next: 1, changed: make(chan struct{}), importing: make(map[Hash]bool),
-		orphans: make(map[string]bool), quarantined: make(map[string]bool), wake: wait.NewSignal(),
-		installing: disk.NewIOLock(), builders: make(chan struct{}, o.Builders), writing: make(map[uint64]bool),
-		copies: make(map[string]bool),
+		o:           o,
+		dir:         files.NewDirectory(o.FS),
+		groupBytes:  mergedGroupBytes,
+		sortBytes:   sortBytes,
+		next:        1,
+		changed:     make(chan struct{}),
+		importing:   make(map[Hash]bool),
+		writing:     make(map[uint64]bool),
+		orphans:     make(map[string]bool),
+		quarantined: make(map[string]bool),
+		copies:      make(map[string]bool),
+		installing:  disk.NewIOLock(),
+		builders:    make(chan struct{}, o.Builders),
+		wake:        wait.NewSignal(),
 	}
-	h.groupBytes, h.sortBytes = mergedGroupBytes, sortBytes
 	h.scanner = scan.Scanner{
 		Cache:  scan.NewCache(cmp.Or(o.CacheBytes, DefaultCacheBytes)),
 		Budget: scan.NewBudget(cmp.Or(o.WindowBytes, DefaultWindowBytes)),
 		Window: scan.WindowBytes, Go: o.Go, Processors: o.Processors, OnDamage: h.markDamaged,
 	}
 	h.view.Store(&view{})
+
 	if err := o.FS.MkdirAll(o.Dir); err != nil {
 		return nil, err
 	}
@@ -166,6 +182,8 @@ func Open(o Options) (*History, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// Each data file is an orphan until a snapshot or a replayed edit lists it.
 	for _, e := range entries {
 		name, damaged := strings.CutSuffix(e.Name(), format.QuarantinedSuffix)
 		_, _, data := format.RangeOf(name)
@@ -211,6 +229,7 @@ func (h *History) DurableEnd() uint64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	v := h.view.Load()
+
 	end := v.manifest.Oldest() - 1
 	for i := v.manifest.Find(end + 1); i < len(v.files); i = v.manifest.Find(end + 1) {
 		if x, ok := v.supersededAt(end + 1); ok {
@@ -221,6 +240,8 @@ func (h *History) DurableEnd() uint64 {
 			break
 		}
 	}
+
+	// The files of memtables are durable before the manifest lists them.
 	for _, m := range v.memtables {
 		if m.first == end+1 && m.file != nil {
 			end = m.file.Meta.Last
@@ -334,9 +355,11 @@ type Stats struct {
 	DurableEnd  uint64
 }
 
+// Stats returns the current counts. They aren't all taken at the same moment.
 func (h *History) Stats() Stats {
 	s := Stats{End: h.End(), DurableEnd: h.DurableEnd(), CacheBytes: h.scanner.Cache.Bytes()}
 	s.WindowBytes, s.Waiting = h.scanner.Budget.Stats()
+
 	v := h.view.Load()
 	s.Oldest = v.manifest.Oldest()
 	s.Files = len(v.files)
@@ -344,6 +367,7 @@ func (h *History) Stats() Stats {
 	for _, x := range v.superseded {
 		s.Superseded += len(x.files)
 	}
+
 	for i, m := range v.manifest.Files {
 		s.Bytes += m.Bytes
 		if m.Tier > 0 {
@@ -358,6 +382,7 @@ func (h *History) Stats() Stats {
 	for _, m := range v.memtables {
 		s.MemoryBytes += m.memoryBytes()
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s.Orphans = len(h.orphans)

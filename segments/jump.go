@@ -9,7 +9,7 @@ import (
 	"chorale/segments/manifest"
 )
 
-// Jumps returns the jumps of the stream.
+// Jumps returns the jumps of the stream. A jump is a range of seqs that was skipped, and never had messages here.
 func (h *History) Jumps() jump.List { return h.view.Load().manifest.Jumps }
 
 // JumpTo skips the seqs up to last, unless the history has reached that seq. It adds the files of all memtables to the
@@ -24,6 +24,7 @@ func (h *History) JumpTo(last uint64, time int64) error {
 	if err := h.flush(); err != nil {
 		return err
 	}
+
 	header := format.Header{First: h.next, Last: last, FirstTime: time, LastTime: time}
 	temp := fmt.Sprintf("%020d-%020d.seg", header.First, header.Last)
 	_, meta, err := h.writeFile(temp, 1, nil, placeholder(header, manifest.JumpTopic, header.First))
@@ -33,6 +34,7 @@ func (h *History) JumpTo(last uint64, time int64) error {
 	if err := h.o.FS.SyncDir(h.o.Dir); err != nil {
 		return err
 	}
+
 	h.next = last + 1
 	if err := errors.Join(h.Install(Edit{Add: []FileMeta{meta}})); err != nil {
 		return err

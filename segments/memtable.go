@@ -21,7 +21,7 @@ type memtable struct {
 	bytes               int64 // of padded records
 	used                int   // bytes used in the last chunk
 	firstTime, lastTime int64
-	// names a topic, even after it is forgotten; set when the memtable is sealed
+	// name returns the name of a topic, even after it is forgotten. It is set when the memtable is sealed.
 	name func(topic uint32) string
 
 	// Guarded by History.mu.
@@ -49,12 +49,14 @@ func (m *memtable) append(r message.Record) {
 	if want := m.first + m.count; r.Seq() != want {
 		panic(fmt.Sprintf("segments: seq %d is appended, want %d", r.Seq(), want))
 	}
+
 	n := message.Stride(len(r))
 	chunks := *m.chunks.Load()
 	if len(chunks) == 0 || m.used+n > len(chunks[len(chunks)-1].bytes) {
 		chunks = m.grow(r.Seq(), n)
 	}
 	copy(chunks[len(chunks)-1].bytes[m.used:], r)
+
 	if m.count == 0 {
 		m.firstTime = r.Time()
 	}
@@ -72,6 +74,7 @@ func (m *memtable) grow(first uint64, n int) []chunk {
 	if len(old) > 0 {
 		chunks[len(old)-1].used = m.used
 	}
+
 	m.used = 0
 	m.chunks.Store(&chunks)
 	return chunks
@@ -121,6 +124,7 @@ func (m *memtable) seekTime(t int64, last uint64) uint64 {
 	if n == 0 {
 		return m.first - 1
 	}
+
 	seq := chunks[n-1].first
 	for p := (recordPos{chunk: uint32(n - 1)}); seq <= last; seq++ {
 		var b []byte

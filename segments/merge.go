@@ -19,8 +19,8 @@ import (
 type MergeOptions struct {
 	Job    uint64     // log index of the compaction job; Install compares the stores only with that job's edit
 	Inputs []FileMeta // all files of the ranges, in the order of the manifest
-	Cuts   []string   // see Job.Cuts
-	Only   []Hash     // see Job.Only
+	Cuts   []string   // the topic with which each store but the first begins, in tree order
+	Only   []Hash     // if not empty, the rewrite of a run changes only these stores
 	// TrimPoint returns the seq before which a topic's messages have expired. The merge leaves out these messages. If
 	// none remains, it writes a placeholder, so that each range has at least one file.
 	TrimPoint func(id uint32, name string) uint64
@@ -40,9 +40,10 @@ type merge struct {
 	o      MergeOptions
 	header format.Header
 	tier   uint8
-	inputs []*file                      // in the order of the manifest
-	groups []*inputGroup                // of m.inputs
-	find   func(FileMeta) (*file, bool) // see History.finder
+	inputs []*file       // in the order of the manifest
+	groups []*inputGroup // m.inputs, divided into the row groups of the new run
+
+	find func(FileMeta) (*file, bool) // looks for a store that was written before; nil if there can be none
 	// fresh is set when a store didn't exist yet. Stores are written in order, so looking for the later ones would only
 	// cost time: their inputs would be read twice.
 	fresh atomic.Bool
@@ -64,14 +65,18 @@ func (h *History) Merge(o MergeOptions) ([]FileMeta, error) {
 	first, last := o.Inputs[0], o.Inputs[len(o.Inputs)-1]
 	m := &merge{h: h, o: o, find: h.finder(first.First, last.Last)}
 	m.header = format.Header{First: first.First, Last: last.Last, FirstTime: first.FirstTime, LastTime: last.LastTime}
+
+	// The tier counts merges. Rewriting a single run, to remove its expired messages, doesn't count.
 	for _, f := range o.Inputs {
 		m.tier = max(m.tier, f.Tier)
 	}
 	if first.First != last.First || m.tier == 0 {
 		m.tier++
 	}
+
 	h.merging.Store(o.Job)
 	defer h.merging.Store(0)
+
 	var err error
 	m.inputs, err = h.refAll(o.Inputs)
 	if err != nil {
@@ -82,21 +87,25 @@ func (h *History) Merge(o MergeOptions) ([]FileMeta, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	stores := storesOf(o.Cuts)
 	m.writeAll(stores)
 	if !slices.ContainsFunc(stores, func(s store) bool { return s.meta.Messages > 0 || s.err != nil }) {
 		stores[0].err = m.writePlaceholder(&stores[0])
 	}
+
 	var metas []FileMeta
 	var files []*file
 	for _, s := range stores {
-		if err = cmp.Or(err, s.err); s.meta.Messages > 0 {
+		err = cmp.Or(err, s.err)
+		if s.meta.Messages > 0 {
 			metas = append(metas, s.meta)
 		}
 		if s.file != nil {
 			files = append(files, s.file)
 		}
 	}
+
 	if err == nil {
 		err = h.o.FS.SyncDir(h.o.Dir)
 	}
@@ -106,6 +115,7 @@ func (h *History) Merge(o MergeOptions) ([]FileMeta, error) {
 	return metas, errors.Join(err, h.addOutputs(o.Job, files, err == nil))
 }
 
+// storesOf divides the whole topic tree at the cuts.
 func storesOf(cuts []string) []store {
 	stores := make([]store, len(cuts)+1)
 	stores[len(cuts)].To = topic.SpanOf("**").To
@@ -138,6 +148,7 @@ func (m *merge) write(s *store, number int) error {
 		s.meta = inputs[0].Meta
 		return err
 	}
+
 	temp := m.tempName(number)
 	f, meta, err := m.h.writeFile(temp, m.tier, m.findUntilFresh(), func(to io.Writer) (format.Summary, error) {
 		return m.fill(to, s.Span)
@@ -149,7 +160,7 @@ func (m *merge) write(s *store, number int) error {
 	return err
 }
 
-// writePlaceholder writes the file of a range without messages; see FileMeta.Placeholder.
+// writePlaceholder writes the file of a range without messages. It has one record, which readers never see.
 func (m *merge) writePlaceholder(s *store) (err error) {
 	write := placeholder(m.header, manifest.PlaceholderTopic, m.header.Last)
 	s.file, s.meta, err = m.h.writeFile(m.tempName(0), m.tier, m.find, write)
@@ -196,6 +207,7 @@ func (m *merge) unchanged(s topic.Span, inputs []*file) (bool, error) {
 		topic.Compare(in.FirstTopic, s.From) < 0 || topic.Compare(in.LastTopic, s.To) >= 0 {
 		return false, nil
 	}
+
 	if len(m.o.Only) > 0 && !slices.Contains(m.o.Only, in.Hash) {
 		return true, nil
 	}
@@ -232,6 +244,7 @@ func (h *History) addOutputs(job uint64, files []*file, all bool) error {
 		}
 	}
 	h.mu.Unlock()
+
 	h.wake.Notify()
 	err := h.quarantineAll(deviating)
 	if !all {
@@ -252,6 +265,7 @@ func (h *History) finder(first, last uint64) func(FileMeta) (*file, bool) {
 	if i := v.manifest.Find(first); !orphan && (i == len(v.files) || v.manifest.Files[i].Last != last) {
 		return nil
 	}
+
 	return func(m FileMeta) (*file, bool) {
 		if slices.ContainsFunc(h.view.Load().filesAt(m.First), func(f *file) bool {
 			return f != nil && f.Meta.Hash == m.Hash

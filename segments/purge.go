@@ -10,6 +10,9 @@ import (
 	"chorale/segments/format"
 )
 
+// An erasure is only done when no copy of its messages remains. Rewriting the files of the manifest isn't enough: old
+// files, the caches and open readers can still have the messages. This file finds and removes such copies.
+
 // ErrStillWriting means that this node may still write a file from messages that the manifest no longer has.
 var ErrStillWriting = errors.New("an older memtable or compaction job isn't finished")
 
@@ -28,11 +31,13 @@ func (h *History) Strays(seq, index uint64) (names []string, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	v := h.view.Load()
 	listed := make(map[string]bool, len(v.files))
 	for _, m := range v.manifest.Files {
 		listed[m.Name()] = true
 	}
+
 	for _, e := range entries {
 		name, damaged := strings.CutSuffix(e.Name(), format.QuarantinedSuffix)
 		digits, _, _ := strings.Cut(name, "-")
@@ -54,14 +59,16 @@ func (h *History) Strays(seq, index uint64) (names []string, err error) {
 func (h *History) stillWriting(seq, index uint64) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	for first := range h.writing {
 		if first <= seq {
 			return true
 		}
 	}
+
 	job := h.merging.Load()
-	return job != 0 && job < index ||
-		slices.ContainsFunc(h.view.Load().memtables, func(m *memtable) bool { return m.first <= seq })
+	olderJob := job != 0 && job < index
+	return olderJob || slices.ContainsFunc(h.view.Load().memtables, func(m *memtable) bool { return m.first <= seq })
 }
 
 // ClearCache drops the indexes and blocks that readers share in memory.

@@ -13,13 +13,17 @@ import (
 	"chorale/segments/scan"
 )
 
-// Reader reads the wanted messages of the history in order. Not safe for concurrent use.
+// Reader reads the wanted messages of the history in order. It is not safe for concurrent use.
+//
+// It takes the next message from a memtable if one has it. Otherwise it opens a scan.Scan on the files of that range.
+// The scan loads one window at a time: the wanted messages of consecutive seqs, sorted in memory. A reader that stalls
+// gives its window and its files back, and loads them again at the next Read.
 type Reader struct {
 	h    *History
 	q    *scan.Query
 	pos  uint64 // the last seq that was returned or skipped
-	stop uint64 // see StopAt
-	end  uint64 // see EndAt
+	stop uint64 // Read stops at this seq
+	end  uint64 // the caller will probably close the reader after this seq
 
 	// These fields locate the next message: r.serial identifies its memtable, and r.at is its position there. The reader
 	// holds no pointer to the memtable, because an idle reader would then prevent it from being freed.
@@ -74,7 +78,9 @@ type Owner struct {
 
 // SetOwner sets the owner. Call it before Read.
 func (r *Reader) SetOwner(o Owner) {
-	r.q.Tenant, r.q.Yield, r.stall.queued = o.Tenant, o.Yield, o.Queued
+	r.q.Tenant = o.Tenant
+	r.q.Yield = o.Yield
+	r.stall.queued = o.Queued
 }
 
 // Skip moves the reader forward, so that it continues after seq.
@@ -82,9 +88,11 @@ func (r *Reader) Skip(seq uint64) {
 	if seq <= r.pos {
 		return
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.pos, r.serial = seq, 0
+	r.pos = seq
+	r.serial = 0 // r.at is no longer valid
 	if r.scan != nil {
 		r.scan.Skip(seq)
 	}
@@ -122,6 +130,7 @@ func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	defer r.watchStall()
+
 	if n := r.h.detached.Load(); n != r.detached {
 		r.detached = n
 		r.detach()()
@@ -129,6 +138,7 @@ func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	if r.q.Only == nil { // a reader with Only stops often, but skips no wanted block
 		r.q.Until = r.stop
 	}
+
 	out := scan.Output{Bytes: dst, Limit: len(dst) + limit}
 	var err error
 	for spent := int64(0); err == nil && spent < scanBudget && !out.Full && r.pos < r.stop; {
@@ -137,6 +147,7 @@ func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 			break
 		}
 		spent += n
+
 		// return now: reading the next range may be slow and yield only a few messages
 		if r.q.Only != nil && out.Count > 0 && r.scan == nil {
 			break
@@ -151,6 +162,7 @@ func (r *Reader) step(out *scan.Output) (int64, error) {
 	if r.scan != nil {
 		return r.stepFile(out)
 	}
+
 	end, v := r.h.visible()
 	next := r.pos + 1
 	switch {
@@ -159,6 +171,7 @@ func (r *Reader) step(out *scan.Output) (int64, error) {
 	case next < v.manifest.Oldest():
 		return 0, fmt.Errorf("%w: position %d, the oldest message is %d", ErrExpired, next, v.manifest.Oldest())
 	}
+
 	if m, last := v.memtableAt(next, end); m != nil {
 		return r.stepMemory(out, m, last), nil
 	}
@@ -172,10 +185,12 @@ func (r *Reader) stepMemory(out *scan.Output, m *memtable, last uint64) int64 {
 	if r.serial != m.serial {
 		r.serial, r.at = m.serial, m.seek(r.pos+1)
 	}
+
 	// readers without Only ignore r.stop here; otherwise their short reads might never catch up with the tip
 	if r.q.Only != nil {
 		last = min(last, r.stop)
 	}
+
 	spent := int64(0)
 	for r.pos < last && spent < scanBudget {
 		b, next := m.at(r.at)
@@ -199,6 +214,8 @@ func (r *Reader) openRange(v *view) (int64, error) {
 		r.readAhead(v, early.Last)
 		r.scan = early.Take(r.q)
 	}
+
+	// The range wasn't opened early, or that has failed.
 	if r.scan == nil && err == nil {
 		if len(x.Files) == 0 {
 			r.pos = x.Last
@@ -208,6 +225,7 @@ func (r *Reader) openRange(v *view) (int64, error) {
 		r.readAhead(v, x.Last)
 		r.scan, err = r.h.scanner.Open(r.q, x, r.pos, scan.AheadBytes)
 	}
+
 	switch {
 	case r.scan != nil:
 	case errors.Is(err, files.ErrDropped):
@@ -215,9 +233,11 @@ func (r *Reader) openRange(v *view) (int64, error) {
 	default:
 		return 0, err
 	}
+
 	r.scan.Skip(r.pos)
 	r.ahead.adapt(r.scan.Ahead() + int(r.q.BytesExamined-before))
 	r.ahead.worthwhile = r.q.BytesRead > readBefore || r.scan.Ahead() >= leastAheadBytes
+
 	cost := int64(1)
 	if x.Remote() {
 		cost = scanBudget / 16 // a remote range can take long, even if it has few bytes
@@ -244,6 +264,7 @@ func (r *Reader) choose(v *view, seq uint64) (chosen scan.Range, all int, err er
 				return x, len(old.files), nil
 			}
 		}
+
 		f := v.source(i + j)
 		if f == nil {
 			return x, 0, &MissingError{Meta: *m, Position: seq}
@@ -259,6 +280,7 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 	if r.pos < c.End() {
 		before := len(out.Bytes)
 		r.pos = c.Emit(out, r.pos)
+		// The reader has finished the window quickly, so it may have a larger one while memory is short.
 		if !c.Loaded() && r.stall.age <= quickChecks {
 			r.q.Portion = min(2*r.q.Portion, 2*mergedGroupBytes)
 		}
@@ -268,10 +290,12 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 		r.closeScan()
 		return 1, nil
 	}
+
 	r.q.End = r.end
 	if r.pos < r.loaded { // a window that was given back must end where it did, or it would count again
 		r.q.End = r.loaded
 	}
+
 	before, end := r.q.BytesExamined, c.End()
 	n, err := c.Load()
 	if err != nil {
@@ -281,12 +305,16 @@ func (r *Reader) stepFile(out *scan.Output) (int64, error) {
 	if c.Waiting() != nil {
 		return 0, nil
 	}
+
 	r.stall.age = 0
 	r.stall.again = r.pos < r.loaded || c.End() == end
+
+	// Loading a window again is free every second time, as BytesExamined explains.
 	refund := r.pos < r.loaded && c.Goal() <= r.loaded && !r.refunded
 	if refund {
 		r.q.BytesExamined = before
 	}
+
 	if c.End() == end { // the window isn't complete yet
 		return n + 1, nil
 	}

@@ -9,6 +9,10 @@ import (
 	"chorale/segments/format"
 )
 
+// A row group is a part of the stream whose messages are sorted by topic. A segment may have just one message of a
+// quiet topic, so copying its blocks would leave that topic scattered for ever. A merge therefore joins the row groups
+// of neighbouring ranges, and sorts their quiet topics again. This file decides which ranges and which topics.
+
 const (
 	// mergedGroupBytes limits the records of the ranges that a merge joins into one row group. Eight segments of the
 	// default size fit. docs/decisions/row-groups.md has the measurements.
@@ -46,6 +50,7 @@ func (m *merge) groupInputs() ([]*inputGroup, error) {
 	if m.inputs[0].Meta.Last == m.header.Last { // a rewrite, which doesn't even open the stores that stay as they are
 		return []*inputGroup{{files: m.inputs, ranges: 1}}, nil
 	}
+
 	var groups []*inputGroup
 	var sum int64
 	for files := range byRange(m.inputs) {
@@ -53,6 +58,7 @@ func (m *merge) groupInputs() ([]*inputGroup, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		if len(groups) == 0 || sum+bytes > m.h.groupBytes {
 			groups = append(groups, new(inputGroup))
 			sum = 0
@@ -62,6 +68,7 @@ func (m *merge) groupInputs() ([]*inputGroup, error) {
 		g.ranges++
 		sum += bytes
 	}
+
 	for _, g := range groups {
 		if g.ranges == 1 {
 			continue
@@ -94,7 +101,8 @@ func (m *merge) recordBytes(files []*file) (sum int64, err error) {
 	return sum, err
 }
 
-// survey sets g.busy and g.cuts.
+// survey reads the topic indexes of a group. It finds the busy topics, and cuts the quiet ones into spans of about
+// sortBytes, which bounds the memory for sorting.
 func (m *merge) survey(g *inputGroup) error {
 	g.busy = make(map[string]bool)
 	var bytes int64

@@ -7,6 +7,10 @@ import (
 	"chorale/segments/manifest"
 )
 
+// With an object store, a file of the manifest can have a local copy, a remote one (its object), or both. Readers
+// prefer the local copy. A file is "cold" if it is only remote, and old enough to stay so. To "evict" a file is to
+// delete its local copy. A "superseded" range is an input of a merge, kept until this node has the outputs.
+
 // Cold is a node's access to the object store; see package segments/objects/cold.
 type Cold interface {
 	// Open returns a file that reads from its object. It doesn't block.
@@ -21,10 +25,12 @@ func (h *History) InstallObjectEdit(e ObjectEdit) error {
 	if err != nil {
 		return err
 	}
+
 	h.mu.Lock()
 	h.change(func(v *view) {
 		old := *v
-		v.manifest, v.remote = next, slices.Clone(v.remote)
+		v.manifest = next
+		v.remote = slices.Clone(v.remote) // older views share the slice
 		for _, u := range e.Add {
 			if i := next.Index(u.File); i >= 0 {
 				v.remote[i] = h.openRemote(next, u.File, &old)
@@ -107,6 +113,7 @@ func (h *History) Evict(m FileMeta, key string) {
 	defer h.installing.Unlock()
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.change(func(v *view) {
 		i := v.manifest.Index(m)
 		if i >= 0 && v.remote[i] != nil && v.remote[i].Path == key && v.supersededFile(m.Hash) == nil {
@@ -126,7 +133,7 @@ func (h *History) Unusable() (out []FileMeta) {
 	v := h.view.Load()
 	failing := h.o.Cold != nil && h.o.Cold.Failing()
 	for i, m := range v.manifest.Files {
-		if v.lacks(i) || failing && v.cold(i) {
+		if v.lacks(i) || (failing && v.cold(i)) {
 			out = append(out, m)
 		}
 	}

@@ -12,6 +12,10 @@ import (
 	"chorale/segments/format"
 )
 
+// This file has the local steps of keeping a node's files complete: finding damage, importing a good copy, serving
+// files to other nodes, and deleting leftovers. Package node/replica/repair does the fetching. An "orphan" is a file
+// that the manifest doesn't list. A "twin" has the content of another file, but is compressed differently.
+
 // Verify reads a whole file and checks its hash. If the file is damaged, has disappeared or causes an I/O error,
 // Verify calls markDamaged and the error wraps ErrCorrupt. The error is ErrNotHere if the file was already known to be
 // missing, or isn't in the manifest. Before each read, Verify passes the number of bytes to the pace callback, and
@@ -23,15 +27,20 @@ func (h *History) Verify(meta FileMeta, pace func(bytes int64) error) error {
 		return fmt.Errorf("%w: %s", ErrNotHere, meta.Name())
 	}
 	defer func() { _ = f.Unref() }() // failing to delete a dropped file is not a sign of damage
+
 	opened, err := files.Verify(h.o.FS, f.Path, f.Meta, func(bytes int64) error {
 		if h.view.Load().local(meta) == nil {
 			return fmt.Errorf("%w: %s", ErrNotHere, meta.Name())
 		}
 		return pace(bytes)
 	})
-	if err == nil || !opened && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.EIO) {
+
+	// Failing to open the file needn't mean damage: the process may just lack file descriptors.
+	damaged := opened || errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.EIO)
+	if err == nil || !damaged {
 		return err
 	}
+
 	err = fmt.Errorf("%s: %w: %w", f.Path, ErrCorrupt, err)
 	h.markDamaged(f, err)
 	return err
@@ -44,6 +53,7 @@ func (h *History) Reclaim(meta FileMeta) error {
 		return err
 	}
 	defer h.endImport(meta.Hash)
+
 	name := h.path(meta.Name())
 	for _, at := range []string{name, name + format.QuarantinedSuffix} {
 		if _, err := files.Verify(h.o.FS, at, meta, func(int64) error { return nil }); err != nil {
@@ -68,12 +78,14 @@ func (h *History) Import(d *files.Download) error {
 		return errors.Join(err, d.Drop())
 	}
 	defer h.endImport(d.Meta.Hash)
+
 	if err := d.Finish(); err != nil {
 		return err
 	}
 	if err := h.verifyTwins(d); err != nil {
 		return err
 	}
+
 	name := h.path(d.Meta.Name())
 	h.dir.Disown(name)
 	if err := d.MoveTo(name); err != nil {
@@ -92,6 +104,7 @@ func (h *History) addImported(meta FileMeta) error {
 	if err := h.o.FS.Remove(name + format.QuarantinedSuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	h.installing.Lock() // an Install that has looked for the file in vain must finish first
 	h.mu.Lock()
 	delete(h.quarantined, meta.Name())
@@ -99,6 +112,7 @@ func (h *History) addImported(meta FileMeta) error {
 	h.noteCopy(meta)
 	h.mu.Unlock()
 	h.installing.Unlock()
+
 	h.wake.Notify()
 	h.warn(h.quarantineAll(deviating))
 	return nil
@@ -108,6 +122,7 @@ func (h *History) addImported(meta FileMeta) error {
 func (h *History) beginImport(meta FileMeta) (bool, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	v := h.view.Load()
 	i := v.manifest.Index(meta)
 	switch {
@@ -132,7 +147,7 @@ func (h *History) endImport(hash Hash) {
 // closed, even if an edit removes it. The error is ErrNotHere if the file is missing or isn't in the manifest. The
 // bytes may come from the object store, so the receiver must check the hash.
 //
-// OpenFile also opens the files that this node has built for the manifest; see WantsCopy.
+// OpenFile also opens a file that this node has built and that waits for its edit. Nodes with a twin download it.
 func (h *History) OpenFile(hash Hash) (disk.File, FileMeta, error) {
 	f, handle, err := h.acquire(hash)
 	if err != nil {
@@ -141,6 +156,7 @@ func (h *History) OpenFile(hash Hash) (disk.File, FileMeta, error) {
 	return lentFile{handle, f}, f.Meta, nil
 }
 
+// lentFile is a handle that readers share. Close only releases it.
 type lentFile struct {
 	disk.File
 	f *file
@@ -148,11 +164,13 @@ type lentFile struct {
 
 func (x lentFile) Close() error { return x.f.Release() }
 
+// acquire opens the first copy of a file that it finds: the local one, the object, or one that waits for its edit.
 func (h *History) acquire(hash Hash) (*file, disk.File, error) {
 	h.mu.Lock()
 	v := h.view.Load()
 	built := h.findBuilt(func(f *file) bool { return f.Meta.Hash == hash })
 	h.mu.Unlock()
+
 	var copies []*file
 	if i := slices.IndexFunc(v.manifest.Files, func(m FileMeta) bool { return m.Hash == hash }); i >= 0 {
 		copies = []*file{v.files[i], v.remote[i]}
@@ -171,6 +189,7 @@ func (h *History) acquire(hash Hash) (*file, disk.File, error) {
 			return nil, nil, err
 		}
 	}
+
 	if built != nil {
 		if handle, err := built.Acquire(); !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, files.ErrDropped) {
 			return built, handle, err
@@ -186,11 +205,13 @@ func (h *History) acquire(hash Hash) (*file, disk.File, error) {
 func (h *History) DeleteUnneeded(first, last uint64) error {
 	var names []string
 	var outputs []*file
+
 	h.mu.Lock()
 	v := h.view.Load()
 	for name := range h.orphans {
 		a, b, _ := format.RangeOf(name)
-		if (a != first || b != last) && v.complete(a, b) {
+		ofActiveJob := a == first && b == last
+		if !ofActiveJob && v.complete(a, b) {
 			// Never delete a file of the manifest: it may be the only copy.
 			if !slices.ContainsFunc(v.manifest.Files[v.manifest.Find(a):][:len(v.filesAt(a))], func(m FileMeta) bool {
 				return m.Name() == name
@@ -200,12 +221,14 @@ func (h *History) DeleteUnneeded(first, last uint64) error {
 			delete(h.orphans, name)
 		}
 	}
+
 	for name := range h.quarantined {
 		if a, b, _ := format.RangeOf(name); !v.hasLike(name) && v.complete(a, b) {
 			names = append(names, name+format.QuarantinedSuffix)
 			delete(h.quarantined, name)
 		}
 	}
+
 	h.outputs = slices.DeleteFunc(h.outputs, func(f output) bool {
 		if f.Meta.First == first && f.Meta.Last == last {
 			return false
@@ -217,6 +240,7 @@ func (h *History) DeleteUnneeded(first, last uint64) error {
 		return true
 	})
 	h.mu.Unlock()
+
 	var errs []error
 	for _, f := range outputs {
 		errs = append(errs, f.Drop())

@@ -27,6 +27,8 @@ func (h *History) SeekTimeBetween(t int64) (low, high uint64, examined int64, er
 		if after, ok := v.seekMemtables(t, end); ok {
 			return after, after, q.BytesExamined, nil
 		}
+
+		// Find the newest range that begins before t. Those in memory have just been searched.
 		m, i := v.manifest, len(v.files)
 		for i > 0 && (v.inMemory(m.Files[i-1]) || m.Files[i-1].FirstTime >= t) {
 			i--
@@ -38,12 +40,13 @@ func (h *History) SeekTimeBetween(t int64) (low, high uint64, examined int64, er
 		if f.LastTime < t {
 			return f.Last, f.Last, q.BytesExamined, nil
 		}
+
 		x, err := v.readable(f, t)
 		if err != nil {
 			return 0, 0, q.BytesExamined, err
 		}
 		low, high, err = h.scanner.SeekTime(&q, scan.Range{First: x.first, Last: x.last, Files: x.files}, t)
-		if !errors.Is(err, files.ErrDropped) {
+		if !errors.Is(err, files.ErrDropped) { // otherwise an edit has removed a file: try again with the new view
 			return low, high, q.BytesExamined, err
 		}
 	}
@@ -82,6 +85,7 @@ func (v *view) readable(f FileMeta, t int64) (fileRange, error) {
 		}
 		seq = x.last + 1
 	}
+
 	i := v.manifest.Find(f.First)
 	for j := range list {
 		list[j] = v.source(i + j)

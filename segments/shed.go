@@ -9,6 +9,9 @@ import (
 	"chorale/segments/format"
 )
 
+// A node normally deletes a file after it has applied the edit that removes it. But a node whose disk is full can't
+// store the log up to that edit. A listing of the cluster's current files lets it delete ("shed") the others first.
+
 // Listing is a short form of a committed manifest. It tells a node that is behind which files are obsolete.
 type Listing struct {
 	// Names has the checksum of each file's name, sorted. A collision only keeps a file longer.
@@ -18,7 +21,7 @@ type Listing struct {
 	End, JobFirst, JobLast uint64
 }
 
-// NewListing returns the listing of a manifest. first and last are as for History.DeleteUnneeded.
+// NewListing returns the listing of a manifest. first and last are the seqs of the active compaction job, or 0.
 func NewListing(m Manifest, first, last uint64) Listing {
 	l := Listing{End: m.End(), JobFirst: first, JobLast: last}
 	for _, f := range m.Files {
@@ -32,7 +35,8 @@ func NewListing(m Manifest, first, last uint64) Listing {
 func (l Listing) Obsolete(name string) bool {
 	first, last, ok := format.RangeOf(name)
 	_, listed := slices.BinarySearch(l.Names, crc32.ChecksumIEEE([]byte(name)))
-	return ok && !listed && last <= l.End && (first != l.JobFirst || last != l.JobLast)
+	ofActiveJob := first == l.JobFirst && last == l.JobLast
+	return ok && !listed && last <= l.End && !ofActiveJob
 }
 
 // Shed deletes the files that are obsolete in a listing, which must be newer than every entry that this node has ever
@@ -40,9 +44,11 @@ func (l Listing) Obsolete(name string) bool {
 func (h *History) Shed(l Listing) error {
 	h.installing.Lock()
 	defer h.installing.Unlock()
+
 	obsolete := func(f *file) bool { return l.Obsolete(f.Meta.Name()) }
 	var removed []*file
 	var orphans []string
+
 	h.mu.Lock()
 	h.change(func(v *view) {
 		for i, f := range v.files {
@@ -59,12 +65,14 @@ func (h *History) Shed(l Listing) error {
 			return done
 		})
 	})
+
 	for _, f := range h.removed {
 		if obsolete(f) {
 			removed = append(removed, f) // Build would keep it until the log is replayed
 		}
 	}
 	h.removed = slices.DeleteFunc(h.removed, obsolete)
+
 	for name := range h.orphans {
 		if l.Obsolete(name) {
 			orphans = append(orphans, name)
@@ -72,6 +80,7 @@ func (h *History) Shed(l Listing) error {
 		}
 	}
 	h.mu.Unlock()
+
 	var errs []error
 	for _, f := range removed {
 		errs = append(errs, f.Drop())

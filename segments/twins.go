@@ -43,6 +43,7 @@ func (h *History) noteCopy(m FileMeta) {
 // ReadsTwin reports whether this node serves a segment of the manifest from a twin, until it has fetched the segment.
 func (h *History) ReadsTwin(m FileMeta) bool { return h.view.Load().supersededTwin(m) != nil }
 
+// supersededTwin returns the twin that readers use until this node has the manifest's file m, or nil.
 func (v *view) supersededTwin(m FileMeta) *file {
 	if x, ok := v.supersededAt(m.First); ok && areTwins(x.files[0].Meta, m) {
 		return x.files[0]
@@ -83,11 +84,13 @@ func (h *History) verifyTwins(d *files.Download) error {
 	if own == nil {
 		own = v.supersededTwin(d.Meta)
 	}
+
 	if own != nil {
 		if err := files.VerifyContent(h.o.FS, own.Path, own.Meta); errors.Is(err, ErrCorrupt) {
 			h.warn(fmt.Errorf("this node has built a faulty file, so check its memory and its disk: %w", err))
 		}
 	}
+
 	if v.manifest.Index(d.Meta) >= 0 {
 		return nil
 	}

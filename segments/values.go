@@ -57,6 +57,7 @@ func (s *ValueSearch) Continue() error {
 		if err != nil && !errors.Is(err, files.ErrDropped) { // after ErrDropped, the next step uses a newer view
 			return err
 		}
+
 		spent += s.BytesExamined() - before + 1
 		if remote { // it can take long, even if it has few bytes
 			spent += scanBudget / 16
@@ -72,6 +73,7 @@ func (s *ValueSearch) step() (remote bool, err error) {
 		s.searchChunk(m)
 		return false, nil
 	}
+
 	if s.pos < v.manifest.Oldest() {
 		s.pos = 0
 		return false, nil
@@ -79,6 +81,7 @@ func (s *ValueSearch) step() (remote bool, err error) {
 	if s.pos > end || v.manifest.Find(s.pos) == len(v.files) {
 		return false, fmt.Errorf("%w: position %d, a snapshot of the state is being installed", ErrNotHere, s.pos)
 	}
+
 	x, _, err := s.r.choose(v, s.pos)
 	if err != nil {
 		return false, err
@@ -90,6 +93,7 @@ func (s *ValueSearch) step() (remote bool, err error) {
 func (s *ValueSearch) searchChunk(m *memtable) {
 	chunks := *m.chunks.Load()
 	i := sort.Search(len(chunks), func(i int) bool { return chunks[i].first > s.pos }) - 1
+
 	found := map[uint32]uint64{}
 	at := recordPos{chunk: uint32(i)}
 	for seq := chunks[i].first; seq <= s.pos; seq++ {
@@ -100,6 +104,7 @@ func (s *ValueSearch) searchChunk(m *memtable) {
 		}
 		s.r.fromMemory += int64(len(b))
 	}
+
 	s.values.Add(found)
 	s.pos = chunks[i].first - 1
 }
@@ -111,20 +116,23 @@ func (s *ValueSearch) searchFile(x scan.Range) error {
 	if i < 0 {
 		i, s.page = 0, 0
 	}
+
 	if len(x.Files) > 0 {
 		page, err := s.r.h.scanner.FindValues(s.r.q, x, x.Files[i], s.page, &s.values, valueStepBytes)
 		if err != nil {
 			return err
 		}
 		s.page = page
-		if page == 0 {
+		if page == 0 { // the file is done
 			i++
 		}
 	}
+
 	if i < len(x.Files) {
 		s.file = x.Files[i].Meta.Hash
 	} else {
-		s.pos, s.file = x.First-1, Hash{}
+		s.pos = x.First - 1
+		s.file = Hash{}
 	}
 	return nil
 }

@@ -12,6 +12,18 @@ import (
 	"chorale/segments/format"
 )
 
+// This file matches the replicated manifest with the files that this node has. Each node builds its files itself, so a
+// file can be finished before or after the edit that lists it. Both events end in History.reconcile.
+//
+// A local file that the manifest doesn't list is one of these:
+//   - an output: a merge has written it, and it waits for its edit;
+//   - superseded: readers still use it, because this node lacks a file that replaces it;
+//   - a twin: it has the content of a listed file, but is compressed differently;
+//   - deviating: it has other content than the cluster's file for its seqs, and is quarantined;
+//   - an orphan: it is unused, but a later edit may list it.
+//
+// Two File values can have the same path. File.Own chooses the one that may delete it.
+
 // view is the whole history at one moment. It never changes, except that the open memtable grows.
 //
 // There is no gap between memtables, nor between files and memtables: memtables[0].first <= manifest.End()+1. If a
@@ -22,7 +34,7 @@ type view struct {
 	superseded []fileRange // inputs of a merge, or a twin; readers can use them until this node has what replaces them
 	memtables  []*memtable
 	remote     []*file // like files, but read from the object store; views share this slice
-	localFrom  uint64  // see History.RaiseLocalFrom
+	localFrom  uint64  // files that end before this seq may be cold: only in the object store
 }
 
 // fileRange is a range of seqs with files that this node can read, from its disk or from the object store.
@@ -78,6 +90,7 @@ func (v *view) complete(first, last uint64) bool {
 	if last > v.manifest.End() {
 		return false
 	}
+
 	for i := v.manifest.Find(first); i < len(v.files) && v.manifest.Files[i].First <= last; i++ {
 		if !v.durable(i) {
 			return false
@@ -120,9 +133,11 @@ func (h *History) change(edit func(v *view)) {
 		files:      slices.Clone(old.files),
 		superseded: slices.Clone(old.superseded),
 		memtables:  slices.Clone(old.memtables),
+		remote:     old.remote,
+		localFrom:  old.localFrom,
 	}
-	v.remote, v.localFrom = old.remote, old.localFrom
 	edit(v)
+
 	h.view.Store(v)
 	close(h.changed)
 	h.changed = make(chan struct{})
@@ -150,6 +165,7 @@ func (h *History) adoptIntact(m FileMeta) *file {
 	if f == nil {
 		return nil
 	}
+
 	opened, err := files.Verify(h.o.FS, f.Path, m, func(int64) error { return nil })
 	if err == nil {
 		return f
@@ -167,6 +183,7 @@ func (h *History) quarantine(file string) error {
 	delete(h.orphans, path.Base(file))
 	h.quarantined[path.Base(file)] = true
 	h.mu.Unlock()
+
 	err := h.o.FS.Rename(file, file+format.QuarantinedSuffix)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -193,12 +210,15 @@ func (h *History) markDamaged(f *file, cause error) {
 		return // there is no local file, or another reader has already reported it
 	}
 	h.warn(errors.Join(cause, h.quarantine(f.Path)))
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.change(func(v *view) {
 		if i := slices.Index(v.files, f); i >= 0 {
 			v.files[i] = nil
 		}
+
+		// A superseded range is only of use with all its files.
 		v.superseded = slices.DeleteFunc(v.superseded, func(x fileRange) bool {
 			lost := slices.Contains(x.files, f)
 			if lost {
@@ -235,6 +255,7 @@ func (h *History) find(metas []FileMeta) map[Hash]*file {
 		}
 	}
 	h.mu.Unlock()
+
 	metas = slices.DeleteFunc(slices.Clone(metas), func(m FileMeta) bool { return built[m] || v.local(m) != nil })
 	here := make(map[Hash]*file)
 	for _, f := range h.adoptAll(metas) {
@@ -256,6 +277,7 @@ func (h *History) adoptAll(metas []FileMeta) []*file {
 	if h.o.Go != nil {
 		openers = max(1, min(len(metas)/minOpens, maxOpeners))
 	}
+
 	open := func(first int) {
 		for i := first; i < len(metas); i += openers {
 			out[i] = h.adopt(metas[i])
@@ -275,10 +297,13 @@ func (h *History) replace(v *view, next Manifest, addedFiles []FileMeta, localFi
 			localFiles[hash] = used
 		}
 	}
+
 	v.manifest = next
 	v.files = make([]*file, len(next.Files))
 	v.remote = make([]*file, len(next.Files))
 	changed := v.keepRanges(&old)
+
+	// The rewrite of a run can leave some of its stores as they were.
 	for _, x := range changed {
 		i := next.Find(x.first)
 		if i == len(next.Files) || next.Files[i].First != x.first || next.Files[i].Last != x.last {
@@ -288,9 +313,11 @@ func (h *History) replace(v *view, next Manifest, addedFiles []FileMeta, localFi
 			h.place(v, &old, m, nil)
 		}
 	}
+
 	for _, m := range addedFiles {
 		h.place(v, &old, m, localFiles[m.Hash])
 	}
+
 	for _, x := range changed {
 		h.release(v, x)
 	}
@@ -319,6 +346,7 @@ func (h *History) place(v, old *view, m FileMeta, f *file) {
 	if i < 0 {
 		return
 	}
+
 	v.remote[i] = h.openRemote(v.manifest, m, old)
 	if f == nil {
 		f = old.local(m)
@@ -326,6 +354,7 @@ func (h *History) place(v, old *view, m FileMeta, f *file) {
 	if f == nil {
 		return
 	}
+
 	if f.Meta != m { // a compaction to a higher tier can produce the same store again
 		f = h.dir.New(f.File, m)
 	}
@@ -367,6 +396,8 @@ func (h *History) reconcile(v *view) (deviating []*file) {
 		}
 		return true
 	})
+
+	// Memtables leave from the oldest on, so that no gap opens between the files and the memtables.
 	for len(v.memtables) > 0 {
 		m := v.memtables[0]
 		if !m.sealed || m.last() > v.manifest.End() {
@@ -381,6 +412,7 @@ func (h *History) reconcile(v *view) (deviating []*file) {
 		}
 		v.memtables = slices.Delete(v.memtables, 0, 1) // reslicing would keep it in memory
 	}
+
 	h.dropSuperseded(v)
 	return deviating
 }
@@ -404,15 +436,15 @@ func (h *History) reconcileMemtable(v *view, m *memtable) (done, deviates bool) 
 	case i == len(v.files): // expired
 		h.remove(v, []*file{m.file})
 		return true, false
-	case v.manifest.Files[i].Tier > 0 && v.complete(m.first, m.last()):
+	case v.manifest.Files[i].Tier > 0 && v.complete(m.first, m.last()): // merged already, and all stores are here
 		h.remove(v, []*file{m.file})
 		return true, false
-	case v.manifest.Files[i].Tier > 0 && m.file != nil:
+	case v.manifest.Files[i].Tier > 0 && m.file != nil: // merged already, but a store is missing
 		v.superseded = append(v.superseded, fileRange{m.first, m.last(), []*file{m.file}})
 		return true, false
 	case v.manifest.Files[i].Tier > 0:
 		return false, false // keep the memtable until its file is written or all stores of the range are here
-	case m.file == nil:
+	case m.file == nil: // not written, but the file may have been found on the disk
 		return v.files[i] != nil, false
 	case m.file.Meta == v.manifest.Files[i]:
 		m.file.Own() // meanwhile, Install may have created a second File for this path
@@ -450,6 +482,7 @@ func (h *History) addFile(f *file) (deviating []*file) {
 		old.files[i].Own() // another File has the same path
 		return nil
 	}
+
 	h.change(func(v *view) {
 		if i < 0 {
 			h.orphans[f.Meta.Name()] = true

@@ -29,7 +29,8 @@ func (h *History) Volumes(metas []FileMeta) iter.Seq2[format.TopicVolume, error]
 	}
 }
 
-// topicsOf is Volumes for files that the caller holds.
+// topicsOf is Volumes for files that the caller protects from deletion. Each range lists its topics in tree order, so
+// this is a k-way merge that adds up the entries with the same name.
 func (h *History) topicsOf(files []*file) iter.Seq2[format.TopicVolume, error] {
 	return func(yield func(format.TopicVolume, error) bool) {
 		lists, err := h.openTopicLists(files)
@@ -46,10 +47,12 @@ func (h *History) topicsOf(files []*file) iter.Seq2[format.TopicVolume, error] {
 				sum.Bytes += v.Bytes
 				sum.Last = v.Last
 			}
+
 			if err == nil && !yield(sum, nil) {
 				return
 			}
 		}
+
 		if err != nil {
 			yield(format.TopicVolume{}, err)
 		}
@@ -76,6 +79,7 @@ func (l *topicList) fill() error {
 	if len(l.topics) > 0 || len(l.files) == 0 {
 		return nil
 	}
+
 	f := l.files[0]
 	return l.h.readFile(f, func(r io.ReaderAt) (err error) {
 		if l.dir == nil {
@@ -84,6 +88,7 @@ func (l *topicList) fill() error {
 				return err
 			}
 		}
+
 		from := l.page
 		l.page = min(from+topicPagesAtOnce, len(l.dir.TopicPages))
 		l.buf, err = f.Topics(l.buf[:0], r, l.dir, from, l.page)
@@ -131,6 +136,7 @@ func (ls *topicLists) advance() error {
 	if err := l.fill(); err != nil {
 		return err
 	}
+
 	if len(l.topics) == 0 {
 		heap.Pop(ls)
 	} else {
@@ -188,6 +194,7 @@ func (h *History) readFile(f *file, use func(io.ReaderAt) error) error {
 		return err
 	}
 	defer func() { _ = f.Release() }()
+
 	if err = use(handle); errors.Is(err, ErrCorrupt) {
 		h.markDamaged(f, err)
 	}
