@@ -33,10 +33,12 @@ func (s *Store) checkCommitted(logs []*raft.Log) error {
 	if err != nil {
 		return err
 	}
+
 	for _, l := range logs {
 		if l.Index > committed {
 			return nil
 		}
+
 		var old raft.Log
 		switch err := s.inner.GetLog(l.Index, &old); {
 		case errors.Is(err, raft.ErrLogNotFound):

@@ -13,6 +13,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file makes a Store fail-stop: after its first error or timeout, every call fails, and Run makes the node stop.
+// Continuing would be unsafe, because after a failed sync it is unknown what the disk has.
+
 // retryPause is the pause before retrying a call that failed because the disk was full.
 const retryPause = 200 * time.Millisecond
 
@@ -32,9 +35,11 @@ func (s *Store) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.failed, cancel)()
+
 	if s.fileGuard != nil {
 		go s.keepFiles(ctx) // Run doesn't wait for this goroutine, because disk I/O can hang
 	}
+
 	if err := s.watchdog.Run(ctx); err != nil {
 		return s.fail("watchdog", err)
 	}
@@ -70,9 +75,11 @@ func (s *Store) call(what string, f func() error) error {
 	if err := s.Err(); err != nil {
 		return err
 	}
+
 	end := s.watchdog.Begin(what)
 	err := f()
 	end()
+
 	if failure := s.Err(); failure != nil { // for example because this call took too long
 		return failure
 	}

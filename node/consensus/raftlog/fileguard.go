@@ -22,7 +22,7 @@ type fileGuard struct {
 	inner  diskLog
 	logger hclog.Logger
 
-	mu       sync.Mutex
+	mu       sync.Mutex  // guards the following fields
 	snapshot []disk.File // the open files of the newest snapshot
 	unopened []string    // snapshot files to open later, because no file descriptor was free
 	waits    bool        // the last check ran out of disk space or file descriptors
@@ -59,10 +59,12 @@ func (g *fileGuard) closeSnapshot() {
 func (g *fileGuard) check() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	// If the path now leads to a different directory, don't write there: it may hold another node's data.
 	if err := disk.CheckName(g.dir); err != nil {
 		return fmt.Errorf("the directory was deleted, moved or hidden by a mount: %w", err)
 	}
+
 	g.openSnapshot()
 	restored := 0
 	undelete := func(f disk.File) (bool, error) {
@@ -75,16 +77,19 @@ func (g *fileGuard) check() error {
 		}
 		return done, err
 	}
+
 	err := errors.Join(g.inner.reopen(undelete), g.inner.CheckFiles(undelete))
 	for _, f := range g.snapshot {
 		_, failed := undelete(f)
 		err = errors.Join(err, failed)
 	}
+
 	if restored > 0 {
 		g.logger.Warn(
 			"restored deleted files in the raft directory: never delete files there, use chorale retention set to free space",
 			"files", restored)
 	}
+
 	waited := g.waits
 	g.waits = disk.IsShortage(err)
 	if g.waits && !waited {

@@ -49,6 +49,7 @@ func (s summedStore) Create(
 	if err != nil {
 		return nil, err
 	}
+
 	sum := metaSum(&raft.SnapshotMeta{
 		Version: version, Index: index, Term: term, Configuration: c, ConfigurationIndex: at,
 	})
@@ -61,6 +62,7 @@ func (s summedStore) List() (intact []*raft.SnapshotMeta, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, m := range all {
 		switch err := s.verify(m.ID, m); {
 		case err == nil:
@@ -83,6 +85,7 @@ func (s summedStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) 
 	if err != nil {
 		return nil, nil, err
 	}
+
 	if err := s.verify(id, m); err != nil {
 		return nil, nil, errors.Join(err, state.Close())
 	}
@@ -100,14 +103,16 @@ func (s summedStore) verify(id string, m *raft.SnapshotMeta) error {
 	if m.Size < 0 {
 		return damaged
 	}
+
 	f, err := os.Open(filepath.Join(dir, stateFile))
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+
 	var sum [metaSumBytes]byte
 	_, err = f.ReadAt(sum[:], m.Size)
-	if err == io.EOF || err == nil && binary.LittleEndian.Uint32(sum[:]) != metaSum(m) {
+	if err == io.EOF || (err == nil && binary.LittleEndian.Uint32(sum[:]) != metaSum(m)) {
 		return damaged
 	}
 	return err
@@ -133,6 +138,7 @@ func (s summedStore) deleteOld(id string) error {
 	if err != nil {
 		return err
 	}
+
 	compare := func(a, b string) int { return slices.Compare(parseName(a), parseName(b)) }
 	var older []string
 	for _, e := range entries {
@@ -140,6 +146,7 @@ func (s summedStore) deleteOld(id string) error {
 			older = append(older, e.Name())
 		}
 	}
+
 	slices.SortFunc(older, compare)
 	for _, name := range older[:max(len(older)-(s.retain-1), 0)] {
 		err = errors.Join(err, os.RemoveAll(filepath.Join(s.dir, name)))
@@ -172,6 +179,7 @@ func (s *summedSink) Close() error {
 		return nil
 	}
 	s.done = true
+
 	if _, err := s.Write(binary.LittleEndian.AppendUint32(nil, s.sum)); err != nil {
 		return errors.Join(err, s.SnapshotSink.Cancel())
 	}

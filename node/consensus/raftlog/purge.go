@@ -5,8 +5,10 @@ import (
 	"fmt"
 )
 
-// Rotator is a log that can leave its files behind; see wal.Log.Rotate. An Inner must be one if the cluster erases
-// messages.
+// This file has what an erasure needs to remove old entries and snapshots from the disk. consensus.Purge calls it.
+
+// Rotator is a log that can start a new file on request, so that all earlier files can be deleted. An Inner must be one
+// if the cluster erases messages.
 type Rotator interface{ Rotate() (last uint64) }
 
 // Pruner is a snapshot store that can delete old snapshots on request. A store must be one if the cluster erases
@@ -16,7 +18,7 @@ type Pruner interface {
 	DeleteBefore(index uint64) error
 }
 
-// Rotate calls the method of the inner store.
+// Rotate makes the next write start a new file, and returns the index of the last entry, or 0.
 func (s *Store) Rotate() (last uint64, err error) {
 	inner, ok := s.inner.(Rotator)
 	if !ok {

@@ -9,6 +9,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// The log, the snapshots and the stable store (Raft's term and vote) are separate files. A crash or a lost file can
+// leave them in disagreement. This file compares them at the start of a node. It finishes what a crash has interrupted,
+// and returns an error if the node has lost entries or a vote.
+
 var termKey = []byte("CurrentTerm") // Raft uses this name
 
 // divergedKey is the stable store's key for the newest index at which the log has differed from a snapshot.
@@ -27,6 +31,7 @@ func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 	if err := s.deleteOutdated(); err != nil { // finish an interrupted deletion, or List would find a gap
 		return err
 	}
+
 	usable, err := snapshots.List()
 	if err != nil {
 		return fmt.Errorf("list the snapshots: %w", err)
@@ -35,6 +40,7 @@ func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 	if err != nil {
 		return err
 	}
+
 	if first > 0 || len(usable) > 0 {
 		if err := s.checkTerm(last, usable); err != nil {
 			return err
@@ -45,6 +51,8 @@ func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 		return fmt.Errorf("%w: %s: it is empty, but had entry %d, which is in no snapshot",
 			errDiscontinuous, s.name, committed)
 	}
+
+	// Without a snapshot, the log must have everything from entry 1.
 	if len(usable) == 0 {
 		if m := s.newest.Load(); m != nil && (first != 1 || last < m.index) {
 			return fmt.Errorf("%w: %s: the newest snapshot, which ends at index %d, is missing or damaged, "+
@@ -57,6 +65,7 @@ func (s *Store) Reconcile(snapshots raft.SnapshotStore) error {
 		}
 		return nil
 	}
+
 	end := position{usable[0].Index, usable[0].Term}
 	if err := s.setNewest(end); err != nil {
 		return err
@@ -75,6 +84,7 @@ func (s *Store) deleteOutdated() error {
 	if err != nil || m == nil || last <= m.index {
 		return err
 	}
+
 	var l raft.Log
 	if err := s.read(last, &l); err != nil || l.Term >= m.term {
 		return err
@@ -103,6 +113,7 @@ func (s *Store) checkTerm(last uint64, snapshots []*raft.SnapshotMeta) error {
 		return fmt.Errorf("%w: %s: Raft's term and vote are missing, but there are entries or snapshots",
 			errDiscontinuous, s.name)
 	}
+
 	var l raft.Log
 	if err := s.read(last, &l); err != nil && !errors.Is(err, raft.ErrLogNotFound) {
 		return err
@@ -111,6 +122,7 @@ func (s *Store) checkTerm(last uint64, snapshots []*raft.SnapshotMeta) error {
 	if len(snapshots) > 0 {
 		newest = max(newest, snapshots[0].Term)
 	}
+
 	if newest > term {
 		return fmt.Errorf("%w: %s: %s is older than the log: it has term %d, but the log has reached term %d",
 			errDiscontinuous, s.name, stableFile, term, newest)
@@ -141,7 +153,7 @@ func (s *Store) deleteReplaced(end position, first, last uint64) error {
 	if first == 0 || first > end.index {
 		return nil
 	}
-	if diverged, err := s.noteDiverged(end); err != nil || !diverged && last >= end.index {
+	if diverged, err := s.noteDiverged(end); err != nil || (!diverged && last >= end.index) {
 		return err
 	}
 	return s.DeleteRange(first, min(last, end.index))
@@ -162,7 +174,8 @@ func (s *Store) noteDiverged(end position) (bool, error) {
 
 var ownerKey = []byte("chorale-owner")
 
-// Bind ties the log and the votes to a data directory. It returns an error if they come from another one.
+// Bind ties the log and the votes to a data directory, which the incarnation identifies. It returns an error if they
+// come from another one.
 func (s *Store) Bind(incarnation uint64) error {
 	switch owner, err := s.GetUint64(ownerKey); {
 	case err != nil && notFound(err):

@@ -22,6 +22,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file opens Raft's directory (OpenDir), and wraps its snapshot store. Raft deletes the entries that a snapshot
+// covers. So the wrapper makes each snapshot durable first, and records its end, to notice if it is ever lost.
+
 // raft.FileSnapshotStore uses these names.
 const snapshotsDir, stateFile, metaFile = "snapshots", "state.bin", "meta.json"
 
@@ -62,6 +65,7 @@ func (s *Store) setNewest(p position) error {
 	if old := s.newest.Load(); old != nil && old.index >= p.index {
 		return nil
 	}
+
 	value := binary.LittleEndian.AppendUint64(nil, p.index)
 	if err := s.Set(newestKey, binary.LittleEndian.AppendUint64(value, p.term)); err != nil {
 		return err
@@ -103,6 +107,7 @@ func OpenDir(dir string, retain int, logger hclog.Logger) (_ *Store, _ raft.Snap
 			err = cmp.Or(checkReadable(dir), fmt.Errorf("%w. %s", err, damageAdvice))
 		}
 	}()
+
 	inner, err := openDiskLog(dir)
 	if err != nil {
 		return nil, nil, fmt.Errorf("open the raft log in %s: %w", dir, err)
@@ -111,6 +116,7 @@ func OpenDir(dir string, retain int, logger hclog.Logger) (_ *Store, _ raft.Snap
 	if err != nil {
 		return nil, nil, err
 	}
+
 	files, err := openSnapshots(dir, retain, logger)
 	if err != nil {
 		return nil, nil, errors.Join(fmt.Errorf("open the snapshots in %s: %w", dir, err), s.Close())
@@ -119,6 +125,7 @@ func OpenDir(dir string, retain int, logger hclog.Logger) (_ *Store, _ raft.Snap
 	if err := s.Reconcile(snapshots); err != nil {
 		return nil, nil, errors.Join(err, s.Close())
 	}
+
 	g := &fileGuard{files: disk.OS(dir), inner: inner, logger: logger}
 	g.dir, err = g.files.Open(".")
 	if err != nil {
@@ -159,6 +166,7 @@ func openSnapshots(dir string, retain int, log hclog.Logger) (raft.SnapshotStore
 		}
 		return nil, err
 	}
+
 	list, err := store.List()
 	if err != nil {
 		return nil, err
@@ -168,8 +176,9 @@ func openSnapshots(dir string, retain int, log hclog.Logger) (raft.SnapshotStore
 			return nil, err
 		}
 	}
-	return summedStore{store, filepath.Join(dir,
-		snapshotsDir), retain, log}, errors.Join(syncDir(filepath.Join(dir, snapshotsDir)), syncDir(dir))
+
+	summed := summedStore{store, filepath.Join(dir, snapshotsDir), retain, log}
+	return summed, errors.Join(syncDir(filepath.Join(dir, snapshotsDir)), syncDir(dir))
 }
 
 // Snapshots wraps a snapshot store for Raft. The wrapper tells the log about each new snapshot, and hides snapshots
@@ -194,11 +203,13 @@ func (s *snapshots) Create(
 	if m := s.log.newest.Load(); m != nil && index < m.index {
 		return nil, fmt.Errorf("%w: it ends at index %d, the refused one at %d", ErrOldSnapshot, m.index, index)
 	}
+
 	end := position{index, term}
 	inner, err := s.SnapshotStore.Create(version, index, term, c, at, t)
 	if err != nil {
 		return nil, s.removeUnfinished(end, err)
 	}
+
 	to := &sink{SnapshotSink: inner, store: s, end: end, out: inner}
 	if s.dir != "" {
 		to.out = disk.InPieces(inner, to.syncState)
@@ -223,6 +234,7 @@ func (s *snapshots) removeUnfinished(end position, err error) error {
 	if err == nil || s.dir == "" {
 		return err
 	}
+
 	files, _ := fs.Glob(os.DirFS(s.dir), fmt.Sprintf("%d-%d-*%s", end.term, end.index, disk.TempSuffix))
 	for _, name := range files {
 		err = errors.Join(err, os.RemoveAll(filepath.Join(s.dir, name)))
@@ -240,6 +252,7 @@ func (s *snapshots) List() ([]*raft.SnapshotMeta, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var usable []*raft.SnapshotMeta
 	for _, m := range all {
 		// Raft lists a copied directory, such as NAME.bak, under the original's ID, even after the original is deleted.
@@ -285,12 +298,14 @@ func (s *sink) Close() error {
 		return s.SnapshotSink.Close()
 	}
 	s.done = true
+
 	switch err := s.store.removeUnfinished(s.end, s.finish()); {
 	case disk.IsShortage(err):
 		return err
 	case err != nil:
 		return s.store.log.fail("save a snapshot", err)
 	}
+
 	if g := s.store.log.fileGuard; g != nil {
 		g.keep(s.ID())
 	}
@@ -325,6 +340,7 @@ func (s *Store) saved(end position) error {
 	if diverged, err := s.noteDiverged(end); err != nil || !diverged {
 		return err
 	}
+
 	last, err := s.LastIndex()
 	if err != nil || last != end.index {
 		return err

@@ -35,7 +35,7 @@ const (
 type diskLog struct {
 	*wal.Log
 	*stable
-	end *os.File // see endFile
+	end *os.File // records how far the log was durable, so that a start notices a lost end; see endFile
 }
 
 // StoreLogs implements raft.LogStore.
@@ -59,6 +59,7 @@ func openDiskLog(dir string) (l diskLog, err error) {
 	if len(stables) > 0 && len(logs) == 0 {
 		return l, fmt.Errorf("%w: all .wal files are missing", errDiscontinuous)
 	}
+
 	space, _ := disk.SpaceOf(dir) // zero if it is unknown
 	l.Log, err = wal.OpenReaching(disk.OS(dir), ".", limitsFor(space.Total), readEnd(dir))
 	if err != nil {
@@ -68,6 +69,7 @@ func openDiskLog(dir string) (l diskLog, err error) {
 	if err != nil {
 		return l, errors.Join(err, l.Log.Close())
 	}
+
 	if len(stables) == 0 {
 		err = createStable(dir)
 	} else {
@@ -85,9 +87,10 @@ func openDiskLog(dir string) (l diskLog, err error) {
 // stable is a raft.StableStore in a bbolt file. bbolt doesn't notice damaged values, and panics on damaged pages. So
 // each value has a checksum, and panics become errors.
 type stable struct {
-	path   string
-	file   disk.File // stays open, so that a deleted file can be restored
-	mu     sync.Mutex
+	path string
+	file disk.File // stays open, so that a deleted file can be restored
+
+	mu     sync.Mutex // guards the following fields
 	db     *raftboltdb.BoltStore
 	closed bool // the last call to reopen failed, so the next call must retry
 }
@@ -100,12 +103,14 @@ func createStable(dir string) error {
 	if err := os.RemoveAll(s.path); err != nil {
 		return err
 	}
+
 	if err := s.open(); err != nil {
 		return err
 	}
 	if err := s.db.Close(); err != nil {
 		return err
 	}
+
 	if err := os.Rename(s.path, path); err != nil {
 		return err
 	}
@@ -134,9 +139,10 @@ func openStable(path string) (s *stable, err error) {
 func (s *stable) reopen(undelete func(disk.File) (bool, error)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if done, err := undelete(s.file); err != nil || !done && !s.closed {
+	if done, err := undelete(s.file); err != nil || (!done && !s.closed) {
 		return err
 	}
+
 	err := errors.Join(s.db.Close(), s.open())
 	s.closed = err != nil
 	return err
@@ -151,6 +157,7 @@ func (s *stable) open() error {
 		s.db = db
 		return nil
 	})
+
 	if errors.Is(err, bolterrors.ErrInvalid) || errors.Is(err, bolterrors.ErrChecksum) ||
 		errors.Is(err, bolterrors.ErrVersionMismatch) || strings.Contains(fmt.Sprint(err), "file size too small") {
 		err = fmt.Errorf("%w: %w", raftfsm.ErrCorrupt, err)
@@ -185,6 +192,7 @@ func (s *stable) Get(key []byte) (value []byte, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	end := len(value) - 4
 	if end < 0 || binary.LittleEndian.Uint32(value[end:]) != sumOf(key, value[:end]) {
 		return nil, fmt.Errorf("%w: the value of %s in %s has a wrong checksum", raftfsm.ErrCorrupt, key, stableFile)

@@ -43,11 +43,13 @@ type Store struct {
 	watchdog  *Watchdog
 	syncs     syncRecorder
 	fileGuard *fileGuard // nil if the inner store has no directory
+
 	// failed is cancelled at the first failure. context.Cause returns that failure.
 	failed    context.Context
 	setFailed context.CancelCauseFunc
 	// watched is true while Run is active. It stays true if Run returns a failure.
 	watched atomic.Bool
+
 	// shortage is the error of the last StoreLogs if disk space or file descriptors ran out. Otherwise it is nil.
 	shortage atomic.Pointer[error]
 	// newest is the last entry that the newest snapshot covers, or nil.
@@ -71,6 +73,7 @@ func (s *Store) Close() error {
 	if s.Err() != nil && s.watchdog.busy() {
 		return s.Err()
 	}
+
 	var err error
 	if s.fileGuard != nil {
 		if lost := s.fileGuard.close(); s.Err() == nil { // otherwise Run has reported the cause
@@ -98,6 +101,7 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 		*log = raft.Log{Index: index, Term: m.term, Type: raft.LogNoop}
 		return nil
 	}
+
 	if errors.Is(err, errFailed) {
 		s.avoidPanic()
 	}
@@ -114,7 +118,7 @@ func (s *Store) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{l
 // StoreLogs implements raft.LogStore. On the leader, it adds a checksum to each new entry. On a follower, it verifies
 // the checksums. If an entry is damaged, StoreLogs returns an error and the leader resends the entry.
 func (s *Store) StoreLogs(logs []*raft.Log) error {
-	own := len(logs) > 0 && len(logs[0].Extensions) == 0
+	own := len(logs) > 0 && len(logs[0].Extensions) == 0 // no checksum yet, so this node has created the entries
 	err := s.storeLogs(logs)
 	if err != nil && len(logs) > 0 && s.changesConfiguration(logs[0], own) {
 		return s.fail("store", fmt.Errorf("a change of Raft's configuration wasn't stored: %v: %w", err, ErrStartAgain))
@@ -131,6 +135,7 @@ func (s *Store) changesConfiguration(first *raft.Log, own bool) bool {
 	if own && first.Type == raft.LogConfiguration && first.Index > 1 {
 		return true
 	}
+
 	var l raft.Log
 	for index := first.Index; s.read(index, &l) == nil; index++ {
 		if l.Type == raft.LogConfiguration {

@@ -56,12 +56,14 @@ func (w *Watchdog) busy() bool {
 func (w *Watchdog) Slow() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	var slowest operation
 	for o := range w.operations {
-		if o.taken > slowest.taken || o.taken == slowest.taken && o.what > slowest.what {
+		if o.taken > slowest.taken || (o.taken == slowest.taken && o.what > slowest.what) {
 			slowest = *o
 		}
 	}
+
 	if slowest.taken < Deadline/3 {
 		return ""
 	}
@@ -79,6 +81,7 @@ func (w *Watchdog) Run(ctx context.Context) error {
 	return nil
 }
 
+// overdue counts one check for each operation, and returns an error if one has exceeded Deadline.
 func (w *Watchdog) overdue() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()

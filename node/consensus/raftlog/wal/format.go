@@ -14,6 +14,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file has the format of the log's files. A file is a sequence of frames. Numbers are little-endian, and the
+// sizes below are in bytes:
+//
+//	frame:   seal (8), records, a record of endType, zeros up to the next block
+//	record:  checksum (4), type (1), index (8), term (8), time (8),
+//	         length of extensions (4), length of data (4), extensions, data
+//
+// Seals tell damage from a write that a crash has interrupted. The seal of the next frame is written only after a
+// frame is synced. So an invalid frame with a seal after it was once durable, and is damaged.
+
 // A frame holds the records of one write. Frames begin at multiples of blockBytes, so a write never touches a disk
 // sector that holds acknowledged data.
 const blockBytes = 4096
@@ -87,6 +97,7 @@ func (f *file) appendFrame(b []byte, at int64, commit uint64, records []*raft.Lo
 		b = f.appendRecord(b, at+int64(len(b)-start), l)
 	}
 	b = f.appendRecord(b, at+int64(len(b)-start), &raft.Log{Type: endType, Index: commit})
+
 	padding := -(len(b) - start) & (blockBytes - 1)
 	b = slices.Grow(b, padding)[:len(b)+padding]
 	clear(b[len(b)-padding:])
@@ -98,14 +109,17 @@ func (f *file) appendRecord(b []byte, at int64, l *raft.Log) []byte {
 	b = append(b, 0, 0, 0, 0, byte(l.Type))
 	b = binary.LittleEndian.AppendUint64(b, l.Index)
 	b = binary.LittleEndian.AppendUint64(b, l.Term)
+
 	var appended int64
 	if !l.AppendedAt.IsZero() {
 		appended = l.AppendedAt.UnixNano()
 	}
 	b = binary.LittleEndian.AppendUint64(b, uint64(appended))
+
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(l.Extensions)))
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(l.Data)))
 	b = append(append(b, l.Extensions...), l.Data...)
+
 	binary.LittleEndian.PutUint32(b[start:], f.sum(at, b[start+4:]))
 	return b
 }
@@ -121,13 +135,18 @@ func (f *file) record(b []byte, at int64) (l raft.Log, ok bool) {
 	if extensions+data > uint64(len(b)-recordBytes) {
 		return l, false
 	}
+
 	rest := b[recordBytes : recordBytes+extensions+data]
 	if f.sum(at, b[4:recordBytes+len(rest)]) != binary.LittleEndian.Uint32(b) {
 		return l, false
 	}
+
 	l = raft.Log{
-		Type: raft.LogType(b[4]), Index: binary.LittleEndian.Uint64(b[5:]), Term: binary.LittleEndian.Uint64(b[13:]),
-		Extensions: rest[:extensions:extensions], Data: rest[extensions:],
+		Type:       raft.LogType(b[4]),
+		Index:      binary.LittleEndian.Uint64(b[5:]),
+		Term:       binary.LittleEndian.Uint64(b[13:]),
+		Extensions: rest[:extensions:extensions],
+		Data:       rest[extensions:],
 	}
 	if appended := int64(binary.LittleEndian.Uint64(b[21:])); appended != 0 {
 		l.AppendedAt = time.Unix(0, appended)
@@ -143,6 +162,7 @@ func (f *file) frame(b []byte, at int64) (records []raft.Log) {
 		if !ok {
 			return nil
 		}
+
 		at += int64(recordSize(&l))
 		if records = append(records, l); l.Type == endType {
 			if nextBlock(at) > int64(len(b)) {

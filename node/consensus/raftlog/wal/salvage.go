@@ -18,6 +18,7 @@ func Salvage(fsys disk.FS, dir string, snapshot uint64) (_ *Log, seen uint64, er
 	s := salvage{snapshot: snapshot, Log: &Log{
 		fsys: fsys, dir: dir, deleting: disk.NewIOLock(), writing: disk.NewIOLock(), failed: ErrDamaged,
 	}}
+
 	numbers, err := fileNumbers(fsys, dir)
 	if err != nil {
 		return nil, 0, err
@@ -30,6 +31,8 @@ func Salvage(fsys disk.FS, dir string, snapshot uint64) (_ *Log, seen uint64, er
 	return s.Log, s.seen, nil
 }
 
+// salvage builds a Log from the frames that are still intact. A frame has the records of one write, and begins at a
+// block boundary. So the search can continue after a damaged part.
 type salvage struct {
 	*Log
 	snapshot, seen uint64
@@ -44,6 +47,7 @@ func (s *salvage) scan(number uint64) (err error) {
 		return err
 	}
 	s.files = append(s.files, f)
+
 	size, err := f.Size()
 	if err != nil {
 		return err
@@ -55,6 +59,7 @@ func (s *salvage) scan(number uint64) (err error) {
 			return err
 		}
 	}
+
 	for at := int64(0); at+sealBytes < size; at = max(at+blockBytes, f.size) {
 		if f.size == 0 { // each seal gives the salt, and the first valid frame confirms it
 			f.salt = binary.LittleEndian.Uint64(b[at:]) - uint64(at)
@@ -66,7 +71,7 @@ func (s *salvage) scan(number uint64) (err error) {
 	return nil
 }
 
-// take is like Log.replay, for the frame at the given offset.
+// take adds the entries of the intact frame at the given offset, if the entries before them are known.
 func (s *salvage) take(f *file, at int64, records []raft.Log) {
 	s.broken = s.broken || at != f.size
 	at += sealBytes
@@ -102,6 +107,7 @@ func (s *salvage) follows(r *raft.Log) bool {
 	case !s.broken || r.Index-1 <= s.committed.Load():
 		return true
 	}
+
 	var previous raft.Log
 	return s.GetLog(r.Index-1, &previous) == nil && previous.Term == r.Term
 }

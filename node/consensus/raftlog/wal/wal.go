@@ -1,4 +1,8 @@
 // Package wal stores Raft's log. It only appends to files, so storing entries takes one write and one sync.
+//
+// Each write is a frame of records with checksums. After the sync, the log appends a seal: 8 bytes which prove to a
+// later start that the frame was durable. format.go has the layout. The locations of all entries are in memory, and
+// Open rebuilds them by reading all files. A later record replaces the entries at and after its index.
 package wal
 
 import (
@@ -90,6 +94,7 @@ func OpenReaching(fsys disk.FS, dir string, limits Limits, reached End) (*Log, e
 	if err := fsys.SyncDir(dir); err != nil {
 		return nil, err
 	}
+
 	numbers, err := fileNumbers(fsys, dir)
 	if err != nil {
 		return nil, err
@@ -99,10 +104,11 @@ func OpenReaching(fsys disk.FS, dir string, limits Limits, reached End) (*Log, e
 			return nil, errors.Join(err, l.closeFiles())
 		}
 	}
+
 	switch n, end := len(l.files), l.End(); {
 	case n > 0 && l.files[n-1].continued:
 		err = l.missing(end.File + 1)
-	case reached.File > end.File || reached.File == end.File && reached.Size > end.Size:
+	case reached.File > end.File || (reached.File == end.File && reached.Size > end.Size):
 		err = fmt.Errorf("%w: it ends at %v, but had reached %v", ErrDamaged, end, reached)
 	case n == 0:
 		err = l.begin() // create a file now, so that a later start can tell a lost log from a new one
@@ -135,6 +141,8 @@ func (l *Log) repeatUnsealed(f *file, b []byte) error {
 	if f.last == 0 || f.sealed(b, f.last) { // a file gets its name only after its first frame is durable
 		return nil
 	}
+
+	// The start record names both possible ends of the old file: without the frame, and with it.
 	records := f.frame(b, f.last)
 	first := []*raft.Log{{Type: startType, Index: uint64(f.last), Term: uint64(f.size)}}
 	for i := range len(records) - 1 {
@@ -143,6 +151,8 @@ func (l *Log) repeatUnsealed(f *file, b []byte) error {
 	if err := l.beginWith(first); err != nil {
 		return err
 	}
+
+	// From now on, read these entries from the copy.
 	at := int64(sealBytes + recordSize(first[0]))
 	for _, r := range first[1:] {
 		l.put(r.Index, entry{file: l.tail, at: at, size: recordSize(r)})
@@ -168,6 +178,7 @@ func (l *Log) load(number uint64) error {
 	if err := f.Sync(); err != nil {
 		return err
 	}
+
 	size, err := f.Size()
 	if err != nil {
 		return err
@@ -177,6 +188,7 @@ func (l *Log) load(number uint64) error {
 	if _, err := f.ReadAt(b, 0); err != nil && err != io.EOF {
 		return err
 	}
+
 	if err := checkMagic(b); err != nil {
 		return fmt.Errorf("%s: %w", path.Join(l.dir, fileName(number)), err)
 	}
@@ -184,6 +196,7 @@ func (l *Log) load(number uint64) error {
 		f.salt = binary.LittleEndian.Uint64(b)
 		f.continued = binary.LittleEndian.Uint64(b[end:]) == ^f.seal(end)
 	}
+
 	for records := f.frame(b, 0); records != nil; records = f.frame(b, f.size) {
 		if err := l.replay(f, records); err != nil {
 			return err
@@ -212,7 +225,9 @@ func (l *Log) replay(f *file, records []raft.Log) error {
 		}
 		at += int64(recordSize(r))
 	}
-	f.last, f.size = f.size, nextBlock(at)
+
+	f.last = f.size
+	f.size = nextBlock(at)
 	return nil
 }
 
@@ -223,6 +238,7 @@ func (l *Log) checkPrevious(f *file, end, repeatedEnd int64) error {
 	if n == 1 {
 		return nil // older files were deleted
 	}
+
 	if previous := l.files[n-2]; previous.number+1 != f.number {
 		return l.missing(f.number - 1)
 	} else if previous.size != end && previous.size != repeatedEnd {
@@ -245,11 +261,13 @@ func (l *Log) write(records []*raft.Log) (f *file, at int64, err error) {
 			l.failed = err
 		}
 	}()
+
 	if l.tail == nil || l.rotate || l.tail.size >= l.limits.File {
 		if err := l.begin(); err != nil {
 			return nil, 0, err
 		}
 	}
+
 	f = l.tail
 	l.stored = l.committed.Load()
 	l.written = true
@@ -257,6 +275,8 @@ func (l *Log) write(records []*raft.Log) (f *file, at int64, err error) {
 	if cap(frame) <= keepBytes {
 		l.buffer = frame
 	}
+
+	// The file already ends with this frame's seal.
 	if _, err := f.Write(frame[sealBytes:]); err != nil {
 		l.tail = nil
 		return nil, 0, err
@@ -264,11 +284,13 @@ func (l *Log) write(records []*raft.Log) (f *file, at int64, err error) {
 	if err := f.Sync(); err != nil {
 		return nil, 0, err
 	}
+
 	if f.size%uncachedBytes+int64(len(frame)) >= uncachedBytes {
 		disk.Forget(f.File)
 	}
 	at = f.size + sealBytes
 	f.size += int64(len(frame))
+
 	// Write the seal that starts the next frame. It proves that this frame was synced. If the frame is damaged later,
 	// Open reports the damage instead of ignoring the frame as an incomplete write.
 	if _, err := f.Write(binary.LittleEndian.AppendUint64(nil, f.seal(f.size))); err != nil {
@@ -290,11 +312,14 @@ func (l *Log) begin() error {
 func (l *Log) beginWith(records []*raft.Log) error {
 	// The new file records the size of the old file, so no more frames may go to the old file. This holds even if begin
 	// fails, because the new file may already be on disk.
-	l.tail, l.rotate = nil, false
+	l.tail = nil
+	l.rotate = false
+
 	f := &file{number: 1, salt: newSalt()}
 	if n := len(l.files); n > 0 {
 		f.number = l.files[n-1].number + 1
 	}
+
 	frame := f.appendFrame(nil, 0, l.committed.Load(), records)
 	f.size = int64(len(frame))
 	frame = binary.LittleEndian.AppendUint64(frame, f.seal(f.size))
@@ -302,10 +327,12 @@ func (l *Log) beginWith(records []*raft.Log) error {
 	if err != nil {
 		return err
 	}
+
 	f.File, err = l.fsys.Append(path.Join(l.dir, fileName(f.number)))
 	if err != nil {
 		return err
 	}
+
 	if n := len(l.files); n > 0 {
 		l.files[n-1].markContinued()
 	}
@@ -336,12 +363,15 @@ func (l *Log) StoreLogs(logs []*raft.Log) error {
 	if err != nil {
 		return err
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, log := range logs {
 		l.put(log.Index, entry{f, at, recordSize(log), log})
 		at += int64(recordSize(log))
 	}
+
+	// Evict the oldest entries until the cache fits. The newest one always stays.
 	for l.cached = max(l.cached, l.first); l.bytes > l.limits.Cache && l.cached < l.end()-1; l.cached++ {
 		l.forget(l.cached, l.cached+1)
 	}
@@ -370,12 +400,14 @@ func (l *Log) End() End {
 // end returns the index after the last entry.
 func (l *Log) end() uint64 { return l.first + uint64(len(l.entries)) }
 
+// put makes e the last entry, at the given index. If that index doesn't connect to the log, e becomes the only entry.
 func (l *Log) put(index uint64, e entry) {
 	if index < l.first || index > l.end() {
 		l.forget(l.first, l.end())
 		l.first = index
 		l.entries = nil
 	}
+
 	l.forget(index, l.end())
 	l.entries = append(l.entries[:index-l.first], e)
 	l.bytes += e.memory()
@@ -402,6 +434,7 @@ func (l *Log) DeleteRange(first, last uint64) error {
 	if needed == nil {
 		return err
 	}
+
 	for f := l.markOldest(needed); f != nil; f = l.markOldest(needed) {
 		if err := l.deleteOldest(f); err != nil {
 			return err
@@ -415,6 +448,7 @@ func (l *Log) DeleteRange(first, last uint64) error {
 func (l *Log) dropEntries(first, last uint64) (needed *file, err error) {
 	l.writing.Lock()
 	defer l.writing.Unlock()
+
 	end := min(last+1, l.end()) // l.end() can't change while we hold l.writing
 	switch {
 	case l.failed != nil:
@@ -423,15 +457,18 @@ func (l *Log) dropEntries(first, last uint64) (needed *file, err error) {
 		return nil, nil
 	case first > l.first:
 		return nil, fmt.Errorf("delete entries %d to %d of the raft log: it starts at %d", first, last, l.first)
-	case end == l.end():
+	case end == l.end(): // the log becomes empty; with a new file, all the old ones can be deleted
 		if err := l.begin(); err != nil {
 			return nil, err
 		}
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.forget(l.first, end)
-	l.first, l.entries = end, l.entries[end-l.first:]
+	l.entries = l.entries[end-l.first:]
+	l.first = end
+
 	if len(l.entries) == 0 {
 		return l.tail, nil
 	}
@@ -459,6 +496,7 @@ func (l *Log) deleteOldest(f *file) error {
 		return err
 	}
 	_ = f.Close() // it has been synced
+
 	l.writing.Lock()
 	defer l.writing.Unlock()
 	l.files = l.files[1:]
@@ -475,6 +513,7 @@ func (l *Log) CheckFiles(undelete func(disk.File) (bool, error)) (all error) {
 			l.writing.Unlock()
 			return all
 		}
+
 		f := l.files[i]
 		size, err := f.Size()
 		if err == nil && size < f.size {
@@ -483,7 +522,9 @@ func (l *Log) CheckFiles(undelete func(disk.File) (bool, error)) (all error) {
 			_, err = undelete(f.File)
 		}
 		l.writing.Unlock()
-		number, all = f.number, errors.Join(all, err) // continue after an error, to restore the other files
+
+		number = f.number
+		all = errors.Join(all, err) // continue after an error, to restore the other files
 	}
 }
 
@@ -526,6 +567,7 @@ func (l *Log) GetLog(index uint64, log *raft.Log) error {
 		*log = *e.log
 		return nil
 	}
+
 	b := make([]byte, e.size)
 	_, err := e.file.ReadAt(b, e.at)
 	if err == nil {
@@ -534,6 +576,7 @@ func (l *Log) GetLog(index uint64, log *raft.Log) error {
 			err = l.damaged(e.file, e.at)
 		}
 	}
+
 	if _, ok := l.entry(index); !ok { // it was deleted meanwhile
 		return raft.ErrLogNotFound
 	}
@@ -569,6 +612,7 @@ func (l *Log) Close() (err error) {
 	defer l.deleting.Unlock()
 	l.writing.Lock()
 	defer l.writing.Unlock()
+
 	if l.tail != nil && l.failed == nil {
 		_, _, err = l.write(nil)
 	}
