@@ -15,6 +15,39 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file implements group commit: batches that arrive at about the same time share one entry of the log.
+//
+// The problem: each write to the log costs a sync on every node, however small the write is. So batches must share
+// writes. A timer could gather them, but it would also delay a publisher that is alone.
+//
+// The rule is in committer.take. An entry is pending until it has its result. If no entry is pending, the queued
+// batches become one entry at once. While an entry is pending, new batches wait for its result, and then form the next
+// entry together. So entries grow with the load. A second entry starts early in two cases:
+//   - The second entry can't grow. It has reached entryBytes, or a command must be kept apart from its neighbour in
+//     the queue. Each command has an entry of its own.
+//   - The pending entry has at most one message. The load is low then, so waiting would gather little.
+//
+// There is never a third entry, because committer.propose blocks until committer.collect takes the second.
+//
+// For example, suppose that an entry takes 1 ms, and that a batch of several messages arrives every 0.1 ms:
+//
+//	0 ms         Batch 1 finds nothing pending, and becomes entry 1.
+//	0.1 to 1 ms  Batches 2 to 11 wait.
+//	1 ms         Batch 1 is acknowledged. Batches 2 to 11 become entry 2.
+//	2 ms         Batches 2 to 11 are acknowledged. Batches 12 to 21 become entry 3.
+//
+// Each second, 10,000 batches need 1,000 syncs, and no batch takes more than 2 ms. At twice the load, the entries are
+// twice as large, and the number of syncs stays the same.
+//
+// Without group commit, the same disks store 1,000 batches per second, and the other 9,000 queue up. hashicorp/raft can
+// put several entries into one write (leaderLoop in raft.go), but it limits them by number, not by size. And each batch
+// would still pay for an entry of its own.
+//
+// Sources: DeWitt and others describe group commit in "Implementation Techniques for Main Memory Database Systems"
+// (1984). Waiting for the previous answer instead of a timer is Nagle's algorithm (RFC 896).
+//
+// Tests: TestNextEntry, TestEntries, and TestGroupCommit in package replica.
+
 const (
 	// entryBytes limits the size of an entry that combines several batches. In a larger entry, more batches share one
 	// fsync. But an entry must arrive within Raft's RPC timeout, and it delays all later entries.
@@ -34,7 +67,8 @@ var errShuttingDown = fmt.Errorf("%w: this node is shutting down", failure.ErrUn
 // problem.
 var ErrTransferStuck = errors.New("a leadership transfer is stuck: restart the node")
 
-// proposal is a batch of messages or a command. If p.batch and p.command are both nil, it is a barrier.
+// proposal is a batch of messages or a command. If p.batch and p.command are both nil, it is a barrier. A barrier
+// changes nothing, but its result proves that all earlier entries are applied.
 type proposal struct {
 	batch   []byte
 	command []byte
@@ -51,7 +85,7 @@ type committer struct {
 	committed func(position)
 	election  time.Duration // Raft's ElectionTimeout
 
-	mu      sync.Mutex
+	mu      sync.Mutex // guards this group of fields
 	queue   []proposal
 	pending int  // entries without a result
 	crowded bool // the newest entry has several messages
@@ -61,7 +95,7 @@ type committer struct {
 	applied  position
 	finished chan struct{} // closed and replaced when an entry gets its result
 
-	flying chan flight
+	flying chan flight // passes the pending entries from propose to collect
 	// c.stopped ends when Raft has shut down. Raft never answers entries that it hasn't applied by then.
 	stopped     context.Context
 	raftStopped context.CancelFunc
@@ -100,6 +134,7 @@ func (c *committer) put(p proposal) bool {
 	if c.closed {
 		return false
 	}
+
 	c.queue = append(c.queue, p)
 	c.wake.Notify()
 	return true
@@ -115,10 +150,7 @@ func (c *committer) close() {
 
 // take waits for proposals and returns those for the next entry. If the committer is closed, it returns the whole
 // queue.
-//
-// While an entry is pending, the next one waits until it is full, so that more batches share its sync. This is Nagle's
-// algorithm (RFC 896), which needs no timer. If the pending entry has at most one message, the load is low and nothing
-// waits.
+// The top of this file explains how long it waits.
 func (c *committer) take() (ps []proposal, closed bool) {
 	for {
 		c.mu.Lock()
@@ -126,7 +158,12 @@ func (c *committer) take() (ps []proposal, closed bool) {
 		if !c.closed {
 			n = entryLen(c.queue)
 		}
-		if full := n < len(c.queue); full || n > 0 && (c.pending == 0 || !c.crowded) || c.closed {
+
+		entryFull := n < len(c.queue)
+		lowLoad := c.pending == 0 || !c.crowded
+
+		// Group commit: under load, wait for a full entry or for the result of the pending one.
+		if c.closed || entryFull || (n > 0 && lowLoad) {
 			ps = c.queue[:n:n]
 			closed = c.closed
 			c.pending++
@@ -138,6 +175,7 @@ func (c *committer) take() (ps []proposal, closed bool) {
 			c.mu.Unlock()
 			return ps, closed
 		}
+
 		c.mu.Unlock()
 		<-c.wake
 	}
@@ -185,6 +223,7 @@ func (c *committer) apply(ps []proposal) flight {
 	if entry == nil {
 		return flight{term: c.raft.CurrentTerm(), future: c.raft.Barrier(0), proposals: ps}
 	}
+
 	if err := raftfsm.CheckEntry(entry); err != nil {
 		err = fmt.Errorf("%w: the leader refuses to log a malformed entry: %w", failure.ErrUnavailable, err)
 		return flight{refused: err, proposals: ps}
@@ -197,6 +236,7 @@ func (c *committer) encode(ps []proposal) []byte {
 	if ps[0].command != nil {
 		return ps[0].command
 	}
+
 	var batches [][]byte
 	for _, p := range ps {
 		if p.batch != nil {
@@ -216,6 +256,7 @@ func (c *committer) collect() {
 		result, err := c.await(f)
 		c.finish()
 		c.checkTransfer(err)
+
 		batches := 0
 		for _, p := range f.proposals {
 			switch {
@@ -250,6 +291,8 @@ func (c *committer) await(f flight) (result raftfsm.Result, err error) {
 	if f.future == nil {
 		return result, f.refused
 	}
+
+	// Raft's futures take no context, and may never be answered after a shutdown. So another goroutine waits.
 	answered := make(chan error, 1)
 	go func() { answered <- f.future.Error() }()
 	select {
@@ -264,6 +307,7 @@ func (c *committer) await(f flight) (result raftfsm.Result, err error) {
 	if err != nil {
 		return result, classify(err)
 	}
+
 	applied := f.future.(raft.ApplyFuture) // the future of a barrier also has this type
 	c.committed(position{applied.Index(), c.raft.CurrentTerm()})
 	result, _ = applied.Response().(raftfsm.Result) // a barrier has no response
@@ -294,11 +338,13 @@ func (c *committer) checkTransfer(err error) {
 		c.lastRefused = time.Time{}
 		return
 	}
+
 	now := time.Now()
 	if now.Sub(c.lastRefused) > transferGap {
 		c.firstRefused = now
 	}
 	c.lastRefused = now
+
 	if now.Sub(c.firstRefused) > max(transferWait, transferElections*c.election) {
 		c.fail(ErrTransferStuck)
 	}

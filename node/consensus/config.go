@@ -20,6 +20,7 @@ func DefaultConfig() *raft.Config {
 	c.CommitTimeout = 100 * time.Millisecond
 	c.MaxAppendEntries = maxAppendEntries
 	c.NoLegacyTelemetry = true
+
 	// Node.takeSnapshots triggers most snapshots, by size. Raft's threshold only matters if entries are very small.
 	c.SnapshotInterval = 30 * time.Second
 	c.SnapshotThreshold = 1 << 16
@@ -27,15 +28,19 @@ func DefaultConfig() *raft.Config {
 	return c
 }
 
+// raftConfig returns the configuration with which this node starts Raft.
 func (n *Node) raftConfig() *raft.Config {
 	c := *n.options.Config
 	c.LocalID = n.options.ID
 	c.Logger = n.log.Named("raft")
-	c.ShutdownOnRemove = false                        // voters.Watch stops a removed node, and says why
+	c.ShutdownOnRemove = false // voters.Watch stops a removed node, and says why
+
 	if limit := n.options.UnappliedBytes; limit > 0 { // one call is being sent while the next is read from the log
 		c.MaxAppendEntries = int(min(int64(c.MaxAppendEntries), max(limit/2/entryBytes, 1)))
 	}
-	// Keep a new or passive node from starting elections; see SetJoinIndex. If the log fails, Raft reports that.
+
+	// A node that lacks the entry that added it, or that may be a copy of a running node, must not start elections.
+	// allowElections restores the timeouts later. If the log fails, Raft reports that.
 	if last, _ := n.options.Logs.LastIndex(); last < n.joinIndex || n.Passive() {
 		c.HeartbeatTimeout, c.ElectionTimeout = never, never
 	}
@@ -46,6 +51,7 @@ func (n *Node) raftConfig() *raft.Config {
 func (n *Node) reconfigure(change func(*raft.ReloadableConfig)) error {
 	n.reconfiguring.Lock()
 	defer n.reconfiguring.Unlock()
+
 	c := n.running().ReloadableConfig()
 	change(&c)
 	if err := n.running().ReloadConfig(c); err != nil {

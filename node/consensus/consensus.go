@@ -30,7 +30,8 @@ const (
 // Options configure a Node.
 type Options struct {
 	ID raft.ServerID
-	// Run identifies this start of the node; see Node.StoredIndex. It can be 0 in tests.
+	// Run is the random ID of this start of the node. Other nodes remember how much of the log each run has stored,
+	// to recognize old copies of a data directory (Node.StoredIndex). It can be 0 in tests.
 	Run members.Run
 	// Config is usually DefaultConfig(). LocalID and Logger are replaced.
 	Config    *raft.Config
@@ -81,7 +82,7 @@ type Node struct {
 	leadership *leadership
 	changes    changes
 
-	joinIndex uint64 // see SetJoinIndex
+	joinIndex uint64 // the entry that added this node to the cluster, or 0; see SetJoinIndex
 	// previousEnd is the last index of the log at startup. Earlier runs applied no entry after this index.
 	previousEnd   uint64
 	leaderCommit  leaderCommit
@@ -102,6 +103,7 @@ func New(o Options) *Node {
 		answered:   make(chan struct{}),
 	}
 	n.fsm.gate.stopping = o.Stopping
+
 	n.transport = newRaftTransport(provingTransport{o.Transport, n})
 	n.logs = &retainingLog{
 		LogStore:   o.Logs,
@@ -111,6 +113,7 @@ func New(o Options) *Node {
 	}
 	n.transport.signAs(o.ID, o.Run)
 	n.transport.replicates = n.replicates
+
 	n.committer = newCommitter(o.Now, o.Fail, n.transport.commit)
 	return n
 }
@@ -126,6 +129,7 @@ func (n *Node) Bootstrap(c raft.Configuration) error {
 	if raftNode := n.running(); raftNode != nil {
 		return raftNode.BootstrapCluster(c).Error()
 	}
+
 	o := n.options
 	return raft.BootstrapCluster(n.raftConfig(), o.Logs, o.Stable, o.Snapshots, o.Transport, c)
 }
@@ -138,9 +142,12 @@ func (n *Node) Start() error {
 	n.transport.preVoteRetry = preVoteRetry(n.options.Config.HeartbeatTimeout)
 	n.starting.Lock()
 	defer n.starting.Unlock()
+
+	// Raft gets wrappers of its stores and its transport, which have the workarounds that DESIGN.md lists.
 	logs := pacedLog{announcingLog{n.logs, n.transport}, n}
 	n.committer.election = n.options.Config.ElectionTimeout
 	snapshots := n.fsm.gate.guard(n.options.Snapshots, n.options.Logs)
+
 	in := newInbox(n.transport, n.options.Stable, n.running)
 	in.joinIndex = n.joinIndex
 	in.check = n.checkHistory
@@ -167,6 +174,7 @@ func (n *Node) Start() error {
 	n.committer.raft = raftNode
 	n.previousEnd = raftNode.LastIndex()
 	n.raft.Store(raftNode)
+
 	go n.committer.propose()
 	go func() {
 		defer close(n.answered)
@@ -207,6 +215,7 @@ func (n *Node) Drain(failed bool) {
 // long as a write to the log hangs; see Abandon.
 func (n *Node) Shutdown() {
 	awaitFor(n.changes.end(), changeWait)
+
 	stopped := n.running().Shutdown()
 	// Raft waits for its calls to other nodes, which end when the transport is closed.
 	if err := n.transport.Close(); err != nil {
@@ -215,6 +224,7 @@ func (n *Node) Shutdown() {
 	if err := stopped.Error(); err != nil {
 		n.log.Warn("stopping Raft failed", "error", err)
 	}
+
 	n.committer.raftStopped()
 	<-n.answered
 }

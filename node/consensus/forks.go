@@ -16,8 +16,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file notices a leader with another history, which old copies of data directories can cause. Raft trusts that an
-// index and a term identify an entry, and that a snapshot has all committed entries. See docs/decisions/epochs.md.
+// This file notices a leader with another history. Raft trusts that an index and a term identify an entry, and that a
+// leader has all committed entries. Both become wrong if a majority starts from old copies of its data directories.
+// Those nodes can write a second entry 100 of term 5, and a node that has the first one would take them for equal.
+//
+// So the leader describes its history in its requests, and a follower compares that with its own before Raft sees the
+// request. If they differ, the follower stops, because it may have the last copy of acknowledged messages. See
+// docs/decisions/epochs.md.
 
 // evidence describes the leader's history. It travels in the field Leader of a request, which Raft no longer reads.
 // Requests in a pipeline have none, because a pipeline only follows a request that the follower has accepted.
@@ -41,6 +46,7 @@ func decodeEvidence(b []byte) (e evidence, ok bool) {
 	if end < 0 || binary.LittleEndian.Uint32(b[end:]) != message.Sum(b[:end]) {
 		return e, false
 	}
+
 	err := json.Unmarshal(b[:end], &e)
 	return e, err == nil
 }
@@ -113,6 +119,7 @@ func (n *Node) checkHistory(call raft.RPC) (err error) {
 			_, _ = io.Copy(io.Discard, call.Reader) // the transport would take the rest for the next call
 		}
 	}
+
 	if errors.Is(err, raftlog.ErrForked) {
 		n.options.Fail(err)
 	}
@@ -124,6 +131,9 @@ func (n *Node) checkEntries(q *raft.AppendEntriesRequest, leader evidence) error
 	if own := n.created(q.PrevLogEntry, q.PrevLogTerm); own != 0 && leader.Created != 0 && own != leader.Created {
 		return raftlog.Forked("entry", q.PrevLogEntry)
 	}
+
+	// Raft skips an entry if it has one with the same index and term. Compare their checksums, which are in Extensions.
+	// An entry that fails its own checksum was damaged on its way, and proves nothing.
 	for _, e := range q.Entries {
 		var own raft.Log
 		if n.options.Logs.GetLog(e.Index, &own) != nil || own.Term != e.Term {
@@ -145,19 +155,24 @@ func (n *Node) checkSnapshot(q *raft.InstallSnapshotRequest) error {
 	if !n.Started() {
 		return errStarting
 	}
+
+	// After a restart, the state may lack committed messages that are in the log.
 	n.replay(n.options.Stopping)
 	if wait.Closed(n.options.Stopping) {
 		return raft.ErrRaftShutdown
 	}
+
+	// In one history, the last message that both nodes have is from the same epoch.
 	own := n.applied()
 	common := min(own.Seq, leader.Seq)
 	if a, b := own.Epochs.Of(common), leader.Epochs.Of(common); a != 0 && b != 0 && a != b {
 		return raftlog.Forked("message", common)
 	}
+
 	switch {
 	case leader.Seq >= own.Seq:
 		return nil
-	case leader.Index >= own.Index:
+	case leader.Index >= own.Index: // the leader has applied at least as many entries, but has fewer messages
 		return raftlog.Forked("message", common+1)
 	case continuesAfter(n.options.Logs, q.LastLogIndex, q.LastLogTerm):
 		return nil // the snapshot won't be installed

@@ -21,14 +21,17 @@ type State interface {
 // because an entry already has many messages. Methods that aren't part of raft.FSM are safe for concurrent use.
 type stateMachine struct {
 	state     State
-	mu        disk.IOLock // held while an entry is applied, or the state is captured or restored
-	applying  atomic.Bool
-	newest    atomic.Uint64      // index of the last entry that Raft has passed to Apply
 	committed func(index uint64) // called for each entry; can be nil
 	gate      snapshotGate
+
+	applying atomic.Bool   // Apply is running
+	newest   atomic.Uint64 // index of the last entry that Raft has passed to Apply
+
+	mu disk.IOLock // held while an entry is applied, or the state is captured or restored
 	// early is the index of the last entry that applyEarly has applied. It is 0 once Raft has reached that entry. The
 	// lock m.mu guards it.
 	early uint64
+
 	// These count the bytes and entries applied since the last snapshot.
 	bytes, entries atomic.Int64
 }
@@ -40,12 +43,15 @@ func (m *stateMachine) Apply(l *raft.Log) any {
 	defer m.mu.Unlock()
 	m.applying.Store(true)
 	defer m.applying.Store(false)
+
 	m.bytes.Add(int64(len(l.Data)))
 	m.entries.Add(1)
 	m.newest.Store(l.Index)
 	if m.committed != nil {
 		m.committed(l.Index)
 	}
+
+	// A node that has restarted without a leader may have applied this entry already, in applyEarly.
 	if l.Index <= m.early {
 		if l.Index == m.early {
 			m.early = 0
@@ -61,6 +67,7 @@ func (m *stateMachine) Apply(l *raft.Log) any {
 func (m *stateMachine) applyEarly(l *raft.Log, previousIndex uint64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	applied := m.state.View().Index
 	if applied == previousIndex {
 		m.early = l.Index
@@ -91,6 +98,7 @@ func (m *stateMachine) Restore(r io.ReadCloser) error {
 	defer m.gate.received()
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	err := m.state.Restore(r)
 	if err == nil {
 		m.early = 0
@@ -118,6 +126,8 @@ func (n *Node) AppliedAll() bool {
 	if r == nil {
 		return false
 	}
+
+	// Raft counts an entry as applied when it has only queued it for the state machine. So check the queue, too.
 	commit := r.CommitIndex()
 	return commit > 0 && r.AppliedIndex() >= commit && r.Stats()["fsm_pending"] == "0" && !n.fsm.applying.Load()
 }

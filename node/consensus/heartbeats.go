@@ -20,10 +20,11 @@ type inbox struct {
 	terms   *termGuard
 	running func() *raft.Raft // returns nil until Raft has started
 	calls   chan raft.RPC     // for the main loop
-	// joinIndex is the index that Node.SetJoinIndex got.
+
+	// joinIndex is the entry that added this node to the cluster. The node doesn't vote until its log has that entry.
 	joinIndex uint64
-	unique    <-chan struct{}      // see Options.Unique
-	check     func(raft.RPC) error // see Node.checkHistory
+	unique    <-chan struct{}      // closed when it is known that no other process runs as this node
+	check     func(raft.RPC) error // refuses a leader with another history; see Node.checkHistory
 	// leaderCommit is where the inbox notes the commit indexes that it gets.
 	leaderCommit *leaderCommit
 }
@@ -71,6 +72,7 @@ func (in inbox) SetHeartbeatHandler(shortcut func(raft.RPC)) {
 			in.pass(call)
 		}
 	})
+
 	go func() {
 		for {
 			select {
@@ -95,6 +97,8 @@ func (in inbox) pass(call raft.RPC) {
 		call.Respond(nil, err)
 		return
 	}
+
+	// While this process may be a copy of a running node, it must not help to elect a leader or to commit.
 	if in.unique != nil && decides(call) {
 		select {
 		case <-in.unique:
@@ -102,6 +106,7 @@ func (in inbox) pass(call raft.RPC) {
 			return
 		}
 	}
+
 	if q, ok := call.Command.(*raft.AppendEntriesRequest); ok && q.LeaderCommitIndex > 0 {
 		// Heartbeats have no commit index.
 		in.leaderCommit.note(q) // only one goroutine gets here
@@ -112,6 +117,7 @@ func (in inbox) pass(call raft.RPC) {
 			call.Command = &limited
 		}
 	}
+
 	select {
 	case in.calls <- call:
 	case <-in.closed:

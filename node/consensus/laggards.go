@@ -10,6 +10,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file keeps old entries in a leader's log while a follower is catching up. The transport records each follower's
+// place in the log, and retainingLog doesn't truncate the log beyond those places, up to a limit of bytes.
+
 const (
 	// For a follower that is catching up, the log keeps up to retainedSnapshots times Options.SnapshotBytes.
 	retainedSnapshots = 16
@@ -53,7 +56,7 @@ func (p *places) drop(id raft.ServerID) {
 // answered records the result of a request with entries. It ignores heartbeats.
 func (p *places) answered(id raft.ServerID, q *raft.AppendEntriesRequest, accepted bool) {
 	switch last := q.PrevLogEntry + uint64(len(q.Entries)); {
-	case last == 0:
+	case last == 0: // a heartbeat
 	case accepted:
 		p.set(id, last, q.Term, false)
 	default:
@@ -78,12 +81,13 @@ func (p *places) needed(term uint64) (indexes []uint64) {
 // deleted, and need another snapshot, again and again. It is safe for concurrent use.
 type retainingLog struct {
 	raft.LogStore
-	needed func() []uint64 // see places.needed
+	needed func() []uint64 // the oldest entry that each active follower needs
 	limit  func() int64    // how many bytes may be kept for a follower
 
 	truncating disk.IOLock
 	delayed    uint64 // the last entry that Raft wanted to delete and that may still exist; guarded by truncating
 
+	// These fields estimate the size of a part of the log, without reading it. mu guards them.
 	mu      sync.Mutex
 	written int64  // bytes since the node started, including the most padding that they can have
 	marks   []mark // oldest first, at least markBytes apart
@@ -124,6 +128,7 @@ func (l *retainingLog) StoreLogs(entries []*raft.Log) error {
 		l.written += int64(len(e.Data)) + EntryPadding
 	}
 	l.mu.Unlock()
+
 	return l.LogStore.StoreLogs(entries)
 }
 
@@ -154,6 +159,7 @@ func (l *retainingLog) release() error {
 	if l.delayed == 0 {
 		return nil
 	}
+
 	first, err := l.FirstIndex()
 	if err != nil || first == 0 || first > l.delayed {
 		return err
@@ -170,6 +176,7 @@ func (l *retainingLog) truncate(first, last uint64) error {
 			end = index
 		}
 	}
+
 	l.delayed = 0
 	if end <= last {
 		l.delayed = last
@@ -177,10 +184,12 @@ func (l *retainingLog) truncate(first, last uint64) error {
 	if end <= first {
 		return nil
 	}
+
 	l.mu.Lock()
 	for len(l.marks) > 1 && l.marks[1].index <= end {
 		l.marks = l.marks[1:]
 	}
 	l.mu.Unlock()
+
 	return l.LogStore.DeleteRange(first, end-1)
 }

@@ -12,6 +12,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file tracks which node leads. Winning Raft's election isn't enough, because the winner's state may still lack
+// committed entries. So it first commits a barrier, which is an empty entry that is applied after all earlier ones.
+// Then it runs Term.TakeOver, and only then counts as the leader.
+
 const (
 	// LeaderWait is how long a call waits for a leader. It is a little longer than an election, so clients don't
 	// see an error at each failover.
@@ -43,6 +47,7 @@ func (l *leadership) set(leader raft.ServerID, serving bool) {
 	if l.leader == leader && l.serving == serving {
 		return
 	}
+
 	l.leader = leader
 	l.serving = serving
 	close(l.changed)
@@ -55,6 +60,7 @@ func (l *leadership) await(ctx context.Context, limit time.Duration) (leader raf
 	if leader != "" {
 		return leader, local
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	for {
@@ -63,6 +69,7 @@ func (l *leadership) await(ctx context.Context, limit time.Duration) (leader raf
 		local := l.serving
 		changed := l.changed
 		l.mu.Unlock()
+
 		if leader != "" {
 			return leader, local
 		}
@@ -135,6 +142,7 @@ func (n *Node) watchLeader(ctx context.Context, term Term) {
 		endTerm()
 		n.leadership.set("", false)
 	}()
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -173,6 +181,7 @@ func (n *Node) beginTerm(ctx context.Context, term Term) (end func()) {
 			term.Lead(ctx)
 		}
 	})
+
 	return func() {
 		cancel()
 		running.Wait()

@@ -10,6 +10,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file keeps two kinds of nodes from voting too early. A newcomer has joined with an empty data directory, and
+// its log doesn't have the entry that added it yet. A passive node doesn't know yet whether it runs on a copy of the
+// data directory of a running node. Both can catch up meanwhile.
+
 const (
 	joinCheck = 50 * time.Millisecond
 	// never is the election timeout of a node that must not start elections.
@@ -37,6 +41,7 @@ func (n *Node) allowElections(ctx context.Context) error {
 			return nil
 		}
 	}
+
 	return n.reconfigure(func(c *raft.ReloadableConfig) {
 		c.HeartbeatTimeout = n.options.Config.HeartbeatTimeout
 		c.ElectionTimeout = n.options.Config.ElectionTimeout
@@ -53,6 +58,7 @@ func (in inbox) refuses(call raft.RPC) bool {
 	case *raft.InstallSnapshotRequest:
 		return false // its entries are committed
 	}
+
 	r := in.running()
 	return in.joinIndex > 0 && (r == nil || r.LastIndex() < in.joinIndex)
 }

@@ -27,7 +27,7 @@ func (t *raftTransport) awaitFollower(id raft.ServerID, term uint64) {
 	}
 }
 
-// replicates implements raftTransport.replicates.
+// replicates reports whether this node leads in the given term, and has the follower in its configuration.
 func (n *Node) replicates(follower raft.ServerID, term uint64) bool {
 	raftNode := n.running()
 	return raftNode != nil && raftNode.State() == raft.Leader && raftNode.CurrentTerm() == term &&
@@ -50,7 +50,7 @@ type pulse struct {
 	answered bool
 }
 
-// next returns the next heartbeat to a follower that ends.
+// next returns the pulse that will get the next result of a heartbeat to the follower.
 func (p *pulses) next(id raft.ServerID) *pulse {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -63,6 +63,7 @@ func (p *pulses) next(id raft.ServerID) *pulse {
 	return p.awaited[id]
 }
 
+// report passes the result of a heartbeat to the goroutines that wait for it.
 func (p *pulses) report(id raft.ServerID, answered bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -7,7 +7,8 @@ import (
 	"chorale/raftfsm"
 )
 
-// Submit queues an encoded batch of messages for the log. It doesn't block, so the caller must bound the queue.
+// Submit queues an encoded batch of messages for the next group commit. It doesn't block, so the caller must apply
+// backpressure to bound the queue.
 //
 // The callback is called exactly once and must not block. It gets the outcomes after a majority has stored the batch
 // and this node has applied it. The caller must not change the batch until then. Errors wrap failure.ErrUnavailable or
@@ -38,6 +39,7 @@ func (n *Node) Commit(ctx context.Context, command []byte) (raftfsm.Result, erro
 		result raftfsm.Result
 		err    error
 	}
+
 	answered := make(chan answer, 1)
 	ok := n.committer.put(proposal{command: command, done: func(_ []raftfsm.Outcome, result raftfsm.Result, err error) {
 		answered <- answer{result, err}
@@ -45,6 +47,7 @@ func (n *Node) Commit(ctx context.Context, command []byte) (raftfsm.Result, erro
 	if !ok {
 		return raftfsm.Result{}, errShuttingDown
 	}
+
 	select {
 	case a := <-answered:
 		return a.result, a.err

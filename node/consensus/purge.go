@@ -13,8 +13,8 @@ var (
 	errRetained   = errors.New("a follower that is catching up still needs the old log")
 )
 
-// A Purge removes the entries up to an index from this node's disk, and the snapshots that end before it. It is not
-// safe for concurrent use.
+// A Purge removes the entries up to an index from this node's disk, and the snapshots that end before it. An erasure
+// needs that, because both can still contain the erased messages. A Purge is not safe for concurrent use.
 //
 // The log deletes only whole files. So a purge begins a new file, takes a snapshot that covers the old files, and then
 // deletes their entries. It leaves at least one entry, which the leader needs for its followers.
@@ -35,6 +35,7 @@ func (p *Purge) Continue() error {
 	if !rotates || !prunes {
 		return fmt.Errorf("purge stores of types %T and %T: %w", o.Logs, o.Snapshots, errors.ErrUnsupported)
 	}
+
 	if p.last == 0 {
 		last, err := log.Rotate()
 		if err != nil {
@@ -42,15 +43,19 @@ func (p *Purge) Continue() error {
 		}
 		p.last = max(last, p.index)
 	}
+
 	if err := p.snapshot(); err != nil {
 		return err
 	}
+
 	if err := snapshots.DeleteBefore(p.index); err != nil {
 		return fmt.Errorf("delete old snapshots: %w", err)
 	}
 	if err := p.n.logs.DeleteRange(0, p.last); err != nil {
 		return fmt.Errorf("delete the old log: %w", err)
 	}
+
+	// DeleteRange leaves the entries that a follower still needs, without an error.
 	first, err := o.Logs.FirstIndex()
 	if err == nil && first > 0 && first <= p.last {
 		return errRetained
@@ -65,14 +70,17 @@ func (p *Purge) snapshot() error {
 		list, err := o.Snapshots.List()
 		return err == nil && len(list) > 0 && list[0].Index > p.last
 	}
+
 	switch space := o.Space(); {
 	case covered():
 		return nil
 	case o.State.View().Index <= p.last && (p.n.running().AppliedIndex() <= p.last || !p.n.AppliedAll()):
+		// Nothing after p.last is applied yet: neither a command, nor one of Raft's own entries.
 		return ErrNeedsEntry
 	case space.Total > 0 && space.Free < o.StateBytes():
 		return errors.New("the disk has no space for a snapshot")
 	}
+
 	// Raft ignores some of its own entries when it takes a snapshot, and takes none directly after a change of members.
 	if err := p.n.running().Snapshot().Error(); err != nil {
 		return fmt.Errorf("%w, because a snapshot has failed: %w", ErrNeedsEntry, err)

@@ -44,7 +44,10 @@ func (n *Node) isOnlyVoter() bool {
 func (c *committer) awaitApplied(ctx context.Context, index uint64) (applied position, ok bool) {
 	for {
 		c.mu.Lock()
-		applied, pending, closed, finished := c.applied, c.pending, c.closed, c.finished
+		applied := c.applied
+		pending := c.pending
+		closed := c.closed
+		finished := c.finished
 		c.mu.Unlock()
 
 		switch {

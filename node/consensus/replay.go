@@ -23,11 +23,13 @@ func (n *Node) replayAlone(ctx context.Context) {
 	}
 }
 
-// replay applies those entries now, until stop is closed.
+// replay applies the entries that this node knew to be committed when it started. It ends early if stop is closed, or
+// if Raft learns that they are committed and so applies them itself.
 func (n *Node) replay(stop <-chan struct{}) {
 	raftNode := n.running()
 	known := n.options.CommitIndex
 	previous := n.fsm.state.View().Index
+
 	// A snapshot can end with entries that aren't commands, so the log may start later than previous+1.
 	first, _ := n.options.Logs.FirstIndex() // GetLog reports any failure
 	for index := max(previous+1, first); index <= known && raftNode.CommitIndex() < known && !wait.Closed(stop); index++ {
@@ -37,6 +39,7 @@ func (n *Node) replay(stop <-chan struct{}) {
 			n.log.Debug("stopped replaying the log without a leader", "index", index, "error", err)
 			break
 		}
+
 		if entry.Type == raft.LogCommand {
 			if !n.fsm.applyEarly(&entry, previous) {
 				break

@@ -69,6 +69,7 @@ func (c *changes) run(ctx context.Context, call func() raft.Future) error {
 	result := make(chan error, 1)
 	c.calls.Go(func() { result <- call().Error() })
 	c.mu.Unlock()
+
 	select {
 	case err := <-result:
 		return err
@@ -82,6 +83,7 @@ func (c *changes) end() <-chan struct{} {
 	c.mu.Lock()
 	c.ended = true
 	c.mu.Unlock()
+
 	returned := make(chan struct{})
 	go func() {
 		c.calls.Wait()

@@ -13,6 +13,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file decides when a node takes a snapshot and truncates its log (takeSnapshots). It also keeps that from
+// overlapping with a snapshot that arrives from the leader (snapshotGate and its wrappers).
+
 const (
 	snapshotCheck = time.Second
 	// An idle node takes a snapshot early, so that it has less to replay at its next start. After quietChecks checks
@@ -37,13 +40,15 @@ const (
 // counts entries, and their size ranges from about 100 bytes to many megabytes.
 func (n *Node) takeSnapshots(ctx context.Context) {
 	raftNode := n.running()
-	last := int64(0)
-	quiet := 0
-	covered := raftNode.AppliedIndex()
+	last := int64(0)                   // the count of entries at the previous check
+	quiet := 0                         // checks in a row without a new entry
+	covered := raftNode.AppliedIndex() // the applied index at the last attempt
+
 	for wait.Sleep(ctx, snapshotCheck) {
 		if err := n.logs.release(); err != nil {
 			n.log.Warn("truncating the log failed; the next snapshot tries again", "error", err)
 		}
+
 		bytes := n.fsm.bytes.Load()
 		entries := n.fsm.entries.Load()
 		quiet++
@@ -51,6 +56,7 @@ func (n *Node) takeSnapshots(ctx context.Context) {
 			last = entries
 			quiet = 0
 		}
+
 		space := n.options.Space()
 		// Each snapshot has all topics. With millions of them, snapshots would otherwise write more than the log does.
 		due := max(n.options.SnapshotBytes, n.fsm.state.View().TopicBytes)
@@ -58,19 +64,25 @@ func (n *Node) takeSnapshots(ctx context.Context) {
 			data := float64(bytes+1) / float64(bytes+1+entries*EntryPadding) // the share of the log that isn't padding
 			due = min(due, int64(data*float64(space.Total/diskShare)))
 		}
+
 		// If publishing has stopped because the disk is full, take a snapshot and truncate the log. Otherwise the log
 		// would still hold the messages that retention deletes. Readers also keep adding barriers, which the state
 		// machine doesn't count.
 		applied := raftNode.AppliedIndex()
-		reclaim := space.Low && (entries > 0 && quiet > 0 || int64(applied-covered)*EntryPadding > space.Free/2)
+		publishingStopped := entries > 0 && quiet > 0
+		paddingFillsDisk := int64(applied-covered)*EntryPadding > space.Free/2
+		reclaim := space.Low && (publishingStopped || paddingFillsDisk)
+
+		// A follower that has refused this node's snapshot as too old is stuck until there is a new one.
 		refused := n.transport.snapshotRefused.Swap(false)
-		grown := bytes >= due || bytes >= due/quietShare && quiet >= quietChecks
+		grown := bytes >= due || (bytes >= due/quietShare && quiet >= quietChecks)
 		if !refused && !reclaim && !grown {
 			continue
 		}
 		if space.Total > 0 && space.Free < n.options.StateBytes() {
 			continue // a snapshot contains all memtables, so it wouldn't fit on the disk
 		}
+
 		keep := trailingEntries(bytes, entries, due/2)
 		if reclaim {
 			keep = 1
@@ -116,7 +128,8 @@ var (
 type snapshotGate struct {
 	mu                sync.Mutex
 	making, receiving bool
-	stopping          <-chan struct{} // see Options.Stopping
+
+	stopping <-chan struct{} // closed when the node begins to stop
 }
 
 // make captures the state, unless a snapshot is being received. After a capture, the gate refuses incoming snapshots
@@ -127,6 +140,7 @@ func (g *snapshotGate) make(capture func() (raft.FSMSnapshot, error)) (raft.FSMS
 	if g.receiving {
 		return nil, errSnapshotBusy
 	}
+
 	s, err := capture()
 	if err != nil {
 		return nil, err
@@ -158,6 +172,7 @@ func (g *snapshotGate) guard(s raft.SnapshotStore, logs raft.LogStore) *guardedS
 	return &guardedStore{SnapshotStore: s, gate: g, logs: logs}
 }
 
+// madeSnapshot is a snapshot that this node takes of its own state.
 type madeSnapshot struct {
 	raft.FSMSnapshot
 	gate *snapshotGate
@@ -178,6 +193,7 @@ func (s *madeSnapshot) Release() {
 	s.gate.made()
 }
 
+// guardedStore is a snapshot store whose incoming snapshots must pass the gate.
 type guardedStore struct {
 	raft.SnapshotStore
 	gate *snapshotGate
@@ -195,6 +211,7 @@ func (s *guardedStore) Create(
 		s.gate.received()
 		return nil, errSnapshotNeedless
 	}
+
 	inner, err := s.SnapshotStore.Create(version, index, term, c, at, t)
 	if err != nil {
 		if receives {
@@ -246,6 +263,7 @@ func (s *guardedSink) Close() error {
 	if !s.receives && !s.made {
 		return errors.Join(errSnapshotBusy, s.SnapshotSink.Cancel())
 	}
+
 	err := s.SnapshotSink.Close()
 	if s.receives && err != nil {
 		s.gate.received()

@@ -14,6 +14,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file collects the facts that expose a node that starts from an old copy of its data directory. A run is one
+// start of a node, and has a random ID. Raft's messages have no field for it, so each node appends it to its own
+// address in their headers. The receiver remembers how much of the log that run has stored.
+
 const (
 	// runMark separates the sender's address from its run in the header of a request or an answer.
 	runMark = "#"
@@ -49,12 +53,14 @@ func (s *storedIndexes) record(sender raft.RPCHeader, index uint64) {
 		return
 	}
 	run := members.Run(number)
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.newest == nil {
 		s.newest = map[members.Run]uint64{}
 	}
 	s.newest[run] = max(s.newest[run], index)
+
 	if len(s.newest) > maxStoredIndexes {
 		byIndex := func(a, b members.Run) int { return cmp.Compare(s.newest[a], s.newest[b]) }
 		delete(s.newest, slices.MinFunc(slices.Collect(maps.Keys(s.newest)), byIndex))

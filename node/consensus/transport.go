@@ -19,6 +19,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file wraps the sending side of Raft's transport. The wrappers have three jobs:
+//   - They stop requests that must not leave: those of a past term, and those of a muted node (raftTransport).
+//   - They note how far each follower has come, which Raft doesn't reveal.
+//   - They send entries and the commit index sooner than Raft would (announcingLog and pipeline).
+
 const (
 	// stepDownAfter is how long a leader with pending entries can go without a commit before it steps down. It equals
 	// the timeout of calls to followers, so waiting longer wouldn't help.
@@ -48,15 +53,17 @@ type Transport interface {
 type raftTransport struct {
 	Transport
 	mutedUntil atomic.Int64 // in ns since 1970
-	// preVoteRetry is the result of the function of that name.
+	// preVoteRetry is the pause before a refused pre-vote is repeated.
 	preVoteRetry time.Duration
 	// term is the highest term that Raft has begun to store; see termGuard.
 	term atomic.Uint64
+
 	// progress increases whenever a lagging follower accepts entries or part of a snapshot.
 	progress atomic.Uint64
 	// snapshotRefused means that a follower has a newer snapshot than this node. That follower is stuck until this node
 	// takes a new snapshot.
 	snapshotRefused atomic.Bool
+
 	// committed is the newest entry that this node has committed as leader.
 	committed atomic.Pointer[position]
 	// newest is the latest write that this node made to its log while it was the leader. The write may still be in
@@ -67,11 +74,11 @@ type raftTransport struct {
 	places places
 	// replicates reports whether this node leads in a term, and has the given follower. See awaitFollower.
 	replicates func(follower raft.ServerID, term uint64) bool
-	pulses     pulses
+	pulses     pulses // the results of heartbeats
 
-	storedIndexes storedIndexes
-	self          raft.ServerID // see signAs
-	signature     []byte
+	storedIndexes storedIndexes // how much of the log each run of another node has stored
+	self          raft.ServerID
+	signature     []byte // names this node's run in the headers that it sends; see signAs
 
 	closed chan struct{} // closed by Close
 
@@ -81,7 +88,9 @@ type raftTransport struct {
 
 func newRaftTransport(t Transport) *raftTransport {
 	return &raftTransport{
-		Transport: t, closed: make(chan struct{}), pipelines: make(map[*pipeline]struct{}),
+		Transport:  t,
+		closed:     make(chan struct{}),
+		pipelines:  make(map[*pipeline]struct{}),
 		replicates: func(raft.ServerID, uint64) bool { return false },
 	}
 }
@@ -118,15 +127,19 @@ func (t *raftTransport) AppendEntries(
 	if err == nil {
 		t.storedIndexes.answered(q, a)
 	}
+
+	// Delay an error until the follower is back. Raft would pause longer after each one.
 	if isHeartbeat(q) {
 		t.pulses.report(id, err == nil)
 	} else if err != nil {
 		t.awaitFollower(id, q.Term)
 	}
+
 	switch {
 	case err != nil:
 		return err
 	case !a.Success && !a.NoRetryBackoff && a.Term <= q.Term:
+		// The follower has refused, but neither for a mismatch (NoRetryBackoff) nor for its term. So its write has failed.
 		// Tell the follower what is committed anyway. An entry that it already has may free its disk.
 		empty := *q
 		empty.Entries = nil
@@ -155,12 +168,15 @@ func (t *raftTransport) InstallSnapshot(
 	if err := t.outdated(q.Term); err != nil {
 		return err
 	}
+
 	// The follower gets its place at the first read. A follower that is down never gets that far.
 	begin := sync.OnceFunc(func() { t.places.set(id, q.LastLogIndex, q.Term, true) })
 	err := t.Transport.InstallSnapshot(id, to, q, a, watchedReader{data, func() {
 		begin()
 		t.progress.Add(1)
 	}})
+
+	// Only the text of a follower's error crosses the network.
 	switch {
 	case err == nil:
 	case strings.Contains(err.Error(), raftlog.ErrOldSnapshot.Error()):
@@ -169,6 +185,7 @@ func (t *raftTransport) InstallSnapshot(
 		a.Success = true
 		err = nil
 	}
+
 	if err == nil && a.Success {
 		t.places.set(id, q.LastLogIndex, q.Term, false)
 	} else {
@@ -222,6 +239,7 @@ func (l announcingLog) StoreLogs(entries []*raft.Log) error {
 	if first := entries[0]; first.Type != raft.LogCommand || len(first.Extensions) > 0 {
 		return l.LogStore.StoreLogs(entries)
 	}
+
 	for _, e := range entries {
 		raftfsm.Seal(e)
 	}
@@ -229,6 +247,7 @@ func (l announcingLog) StoreLogs(entries []*raft.Log) error {
 	l.transport.newest.Store(w)
 	l.transport.wakePipelines()
 	runtime.Gosched() // let the pipelines send before this thread blocks in the sync
+
 	if err := l.LogStore.StoreLogs(entries); err != nil {
 		// Raft steps down now. Close the pipelines, because they may be waiting for this write. Otherwise Raft could
 		// get stuck and keep sending heartbeats.
@@ -257,7 +276,8 @@ type pipeline struct {
 	closed    context.Context
 	close     context.CancelFunc
 	wake      wait.Signal // transport.committed or transport.newest has changed
-	sending   disk.IOLock
+
+	sending disk.IOLock
 	// last is a copy of the newest request, without its entries. The lock p.sending guards it.
 	last raft.AppendEntriesRequest
 }
@@ -271,18 +291,25 @@ func (t *raftTransport) AppendEntriesPipeline(id raft.ServerID, to raft.ServerAd
 	if err != nil {
 		return nil, err
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.pipelines == nil {
 		_ = inner.Close()
 		return nil, raft.ErrTransportShutdown
 	}
+
 	p := &pipeline{
-		AppendPipeline: inner, follower: id, answers: make(chan raft.AppendFuture, maxUnread), transport: t,
-		wake: wait.NewSignal(), sending: disk.NewIOLock(),
+		AppendPipeline: inner,
+		follower:       id,
+		answers:        make(chan raft.AppendFuture, maxUnread),
+		transport:      t,
+		wake:           wait.NewSignal(),
+		sending:        disk.NewIOLock(),
 	}
 	p.closed, p.close = context.WithCancel(context.Background())
 	t.pipelines[p] = struct{}{}
+
 	go func() {
 		for wait.For(p.closed, p.wake) {
 			p.sendAhead()
@@ -295,12 +322,14 @@ func (t *raftTransport) AppendEntriesPipeline(id raft.ServerID, to raft.ServerAd
 // Consumer implements raft.AppendPipeline.
 func (p *pipeline) Consumer() <-chan raft.AppendFuture { return p.answers }
 
+// receive passes the follower's answers on to Raft, until the pipeline is closed.
 func (p *pipeline) receive() {
 	for {
 		select {
 		case a := <-p.AppendPipeline.Consumer():
 			p.transport.places.answered(p.follower, a.Request(), a.Response().Success)
 			p.transport.storedIndexes.answered(a.Request(), a.Response())
+
 			// Delay the answer until the leader's own write is done. hashicorp/raft assumes that the leader stores each
 			// entry before a follower acknowledges it.
 			w := p.transport.newest.Load()
@@ -345,6 +374,7 @@ func (p *pipeline) AppendEntries(
 	return p.send(q, a)
 }
 
+// send sends a request, and makes p.last point after its entries. The caller holds p.sending.
 func (p *pipeline) send(q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
 	if err := cmp.Or(p.transport.muted(), p.transport.outdated(q.Term)); err != nil {
 		return nil, err
@@ -353,6 +383,7 @@ func (p *pipeline) send(q *raft.AppendEntriesRequest, a *raft.AppendEntriesRespo
 	if err != nil {
 		return nil, err
 	}
+
 	p.last = *q
 	if n := len(q.Entries); n > 0 {
 		p.last.PrevLogEntry = q.Entries[n-1].Index
@@ -375,6 +406,7 @@ func (p *pipeline) sendAhead() {
 	if len(p.answers) >= maxUnread/2 {
 		return // Raft may have stopped reading answers. Leave room for its last requests.
 	}
+
 	q := p.last
 	if c := p.transport.committed.Load(); c != nil && c.term == q.Term {
 		q.LeaderCommitIndex = max(q.LeaderCommitIndex, c.index)
@@ -383,6 +415,7 @@ func (p *pipeline) sendAhead() {
 	if risen && q.LeaderCommitIndex == q.PrevLogEntry && q.PrevLogTerm == q.Term {
 		p.send(new(q), new(raft.AppendEntriesResponse))
 	}
+
 	w := p.transport.newest.Load()
 	if w != nil && w.entries[0].Term == q.Term && w.entries[0].Index == q.PrevLogEntry+1 {
 		q.Entries = w.entries
@@ -426,6 +459,7 @@ func (n *Node) stepDown(ctx context.Context) {
 	var last progress
 	raftNode := n.running()
 	since := time.Now()
+
 	for wait.Sleep(ctx, stepDownAfter/30) {
 		now := progress{raftNode.CommitIndex(), n.transport.progress.Load()}
 		if raftNode.State() != raft.Leader || now != last || now.committed >= raftNode.LastIndex() {

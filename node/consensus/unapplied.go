@@ -11,8 +11,9 @@ import (
 // applyCheck is how often a read of the log checks whether the state machine has caught up.
 const applyCheck = 2 * time.Millisecond
 
-// pacedLog enforces Options.UnappliedBytes. Raft reads committed entries as fast as it can, and queues thousands of
-// them for the state machine. A node that restarts or catches up would thus load most of its log into memory.
+// pacedLog applies backpressure to Raft's reads of the log, to enforce Options.UnappliedBytes. Raft reads committed
+// entries as fast as it can, and queues thousands of them for the state machine. A node that restarts or catches up
+// would thus load most of its log into memory.
 type pacedLog struct {
 	announcingLog
 	node *Node
@@ -34,6 +35,7 @@ func (n *Node) tooFarAhead(entry *raft.Log) bool {
 	if limit := n.options.UnappliedBytes; limit == 0 || ahead*int64(len(entry.Data)) <= limit {
 		return false
 	}
+
 	r := n.running()
 	return r != nil && !wait.Closed(n.options.Stopping) && r.Stats()["fsm_pending"] != "0"
 }
