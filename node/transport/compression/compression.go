@@ -61,6 +61,7 @@ func (s *Stream) Append(dst, batch []byte) []byte {
 	dst = deflate(s.start(dst), batch)
 	s.checksum = crc32.Update(s.checksum, crc32.IEEETable, batch)
 	s.size += uint32(len(batch))
+
 	inputBytes.Add(uint64(len(batch)))
 	outputBytes.Add(uint64(len(dst) - before))
 	return dst
@@ -91,10 +92,13 @@ func deflate(dst, batch []byte) []byte {
 	if e.deflate == nil {
 		e.deflate, _ = flate.NewWriter(nil, level) // the level is valid
 	}
+
 	e.out = *bytes.NewBuffer(dst)
 	e.deflate.Reset(&e.out)
 	e.deflate.Write(batch) // writes to a bytes.Buffer don't fail
 	e.deflate.Flush()
-	dst, e.out = e.out.Bytes(), bytes.Buffer{}
+
+	dst = e.out.Bytes()
+	e.out = bytes.Buffer{} // the idle encoder must not keep the caller's buffer
 	return dst
 }

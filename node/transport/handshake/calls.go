@@ -11,6 +11,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file tracks Raft's outgoing connections, so that they can be closed when the called node restarts. A run is one
+// start of a node, and has a random ID.
+
 // Restarted tells the layer that a node has a new run. The layer closes its connections to other runs of that node, and
 // gives up the attempts to open one. Raft then calls the node's current address. If the old address drops packets, Raft
 // would otherwise wait for rpcTimeout.

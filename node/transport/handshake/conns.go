@@ -8,7 +8,8 @@ import (
 	"sync"
 )
 
-// Conns is a set of open connections. The zero value is empty. It is safe for concurrent use.
+// Conns is a set of open connections, which lets a listener close them all when the node stops. The zero value is
+// empty. It is safe for concurrent use.
 type Conns struct {
 	mu     sync.Mutex
 	open   map[*openConn]struct{}
@@ -40,6 +41,7 @@ func (s *Conns) Add(conn net.Conn) (net.Conn, bool) {
 		conn.Close()
 		return nil, false
 	}
+
 	if s.open == nil {
 		s.open = make(map[*openConn]struct{})
 	}

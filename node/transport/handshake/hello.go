@@ -31,8 +31,8 @@ type Hello struct {
 
 // Known is what a node's member list says about the data directory of another node.
 type Known struct {
-	Incarnation members.Incarnation
-	Run         members.Run
+	Incarnation members.Incarnation // identifies the data directory
+	Run         members.Run         // identifies the start of the node that the cluster has registered last
 	Changed     uint64
 }
 
@@ -67,7 +67,8 @@ func (n Node) known(id raft.ServerID) Known {
 
 // Check returns an error if the caller meant a different node.
 func (n Node) Check(h Hello) error {
-	none, ours := raftfsm.ClusterID{}, n.Cluster()
+	none := raftfsm.ClusterID{}
+	ours := n.Cluster()
 	switch {
 	case h.To != n.ID:
 		return fmt.Errorf("node %s called node %s, but this is node %s", h.From, h.To, n.ID)
@@ -116,6 +117,7 @@ func (n Node) CheckCall(ctx context.Context) error {
 		if err == nil && !bothEmpty {
 			err = n.Check(h)
 		}
+
 		if err != nil {
 			_ = grpc.SetTrailer(ctx, metadata.Pairs(metadataKey, "refused")) // it fails only if the call has ended
 			return status.Error(codes.Unavailable, err.Error())

@@ -43,8 +43,9 @@ type Layer struct {
 	Advertise string
 	Connect   Connector
 	Log       hclog.Logger
-	conns     Conns // incoming and outgoing; tracked because Raft doesn't close all of them
-	calls     calls // outgoing, including those that are being opened
+
+	conns Conns // incoming and outgoing; tracked because Raft doesn't close all of them
+	calls calls // outgoing, including those that are being opened
 }
 
 // Connector opens a connection to a host:port. The context limits only the attempt, not the connection.
@@ -110,6 +111,7 @@ func (l *Layer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Con
 	if err != nil {
 		return nil, err
 	}
+
 	for _, hostPort := range places {
 		conn, failed := l.dial(id, hostPort, min(timeout, dialTimeout)/time.Duration(min(len(places), 2)))
 		if failed == nil {
@@ -129,6 +131,7 @@ func (l *Layer) dial(to raft.ServerID, hostPort string, timeout time.Duration) (
 		c.end()
 		return nil, err
 	}
+
 	conn = c.answered(conn, a.Run)
 	if err := l.Node.CheckAnswer(to, a.Known); err != nil {
 		conn.Close()
@@ -143,6 +146,8 @@ func greet(ctx context.Context, connect Connector, hostPort string, h Hello) (ne
 	if err != nil {
 		return nil, answer{}, err
 	}
+
+	// Reads and writes take no context, so closing the connection is the way to interrupt them.
 	keep := context.AfterFunc(ctx, func() { conn.Close() })
 	var a answer
 	if _, err = conn.Write(encode(h)); err == nil {
@@ -151,6 +156,7 @@ func greet(ctx context.Context, connect Connector, hostPort string, h Hello) (ne
 	if !keep() {
 		err = ctx.Err()
 	}
+
 	switch {
 	case err != nil:
 		err = fmt.Errorf("it did not answer the handshake: %w", err)
@@ -172,6 +178,7 @@ func (n Node) Original(run members.Run, hostPort string, connect Connector) (run
 	if len(d.Runs) == 0 {
 		return func(context.Context) bool { return false }
 	}
+
 	h := Hello{n.Cluster(), n.ID, n.ID, Known{d.Incarnation, d.Runs[0], d.Registered}}
 	return func(ctx context.Context) bool {
 		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
@@ -191,6 +198,7 @@ func (l *Layer) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return l.add(conn, sync.OnceValue(func() error {
 		err := l.receiveHello(conn)
 		if err == nil {
@@ -211,11 +219,13 @@ func (l *Layer) receiveHello(conn net.Conn) error {
 	if err != nil {
 		return fmt.Errorf("no handshake, so this is not a Chorale node: %w", err)
 	}
+
 	refused := l.Node.Check(h)
 	a := answer{Known: l.Node.Answer(h), Run: l.Node.Directory().Run()}
 	if refused != nil {
 		a = answer{Refused: refused.Error()}
 	}
+
 	if _, err := conn.Write(encode(a)); err != nil && refused == nil {
 		return err
 	}
@@ -243,6 +253,7 @@ func (c *connection) Read(b []byte) (int, error) {
 	if c.ready() != nil {
 		return 0, io.EOF
 	}
+
 	n, err := c.Conn.Read(b)
 	if errors.Is(err, net.ErrClosed) {
 		err = io.EOF

@@ -19,6 +19,9 @@ import (
 	"golang.org/x/time/rate"
 )
 
+// This file has the listener that all of a node's ports use, except for gossip. The first byte of a connection shows
+// whether it uses TLS, so one port can serve both kinds. If the node requires TLS, it says so in the caller's protocol.
+
 const (
 	handshakeTimeout = 10 * time.Second
 	warnEvery        = 10 * time.Second
@@ -65,11 +68,13 @@ func mqttRefusal(first []byte) string {
 	if first[0] == 'G' { // a request for a WebSocket
 		return HTTP.refusal(first)
 	}
+
 	version := packet.V311
 	p, _ := packet.Read(bytes.NewReader(first), version, len(first))
 	if connect, ok := p.(*packet.Connect); ok {
 		version = connect.Version
 	}
+
 	why := packet.Properties{ReasonString: "this port requires TLS"}
 	answer, _ := packet.Append(nil, &packet.Connack{Reason: packet.NotAuthorized, Properties: why}, version)
 	return string(answer)
@@ -81,6 +86,7 @@ func (t *Transport) Listen(inner net.Listener, s Service) net.Listener {
 	if t.Mode == Off {
 		return inner
 	}
+
 	l := &listener{
 		Listener:  inner,
 		transport: t,
@@ -97,12 +103,13 @@ type listener struct {
 	net.Listener
 	transport *Transport
 	service   Service
-	start     sync.Once
-	conns     chan net.Conn
-	errs      chan error
-	life      context.Context
-	end       context.CancelFunc
-	warn      rate.Sometimes
+
+	start sync.Once     // the first Accept starts run
+	conns chan net.Conn // connections that are ready for Accept
+	errs  chan error    // errors of the inner listener
+	life  context.Context
+	end   context.CancelFunc
+	warn  rate.Sometimes
 }
 
 func (l *listener) Accept() (net.Conn, error) {
@@ -142,6 +149,8 @@ func (l *listener) run() {
 func (l *listener) admit(w *watched) {
 	ctx, cancel := context.WithTimeout(l.life, handshakeTimeout)
 	defer cancel()
+
+	// Closing the connection interrupts a handshake that takes too long. keep returns false if that has happened.
 	keep := context.AfterFunc(ctx, func() { w.Close() })
 	conn, err := l.handshake(w)
 	if err != nil && ctx.Err() == nil && !hungUp(err) {
@@ -152,6 +161,7 @@ func (l *listener) admit(w *watched) {
 		// Let the caller close first. Otherwise it may see a reset instead of the reason.
 		_, _ = io.CopyN(io.Discard, w, maxDiscardBytes)
 	}
+
 	if keep() && conn != nil {
 		select {
 		case l.conns <- conn:
@@ -182,12 +192,14 @@ func (l *listener) handshake(w *watched) (net.Conn, error) {
 		_, _ = io.WriteString(w, l.service.refusal(first)) // the caller may have left
 		return nil, errors.New("the caller sent plain text, but this node requires TLS")
 	}
+
 	set := l.transport.Store.Current()
 	conn := tls.Server(socket, l.transport.config(set, l.service.protocols(), l.service == Raft))
 	if err := conn.Handshake(); err != nil {
 		l.transport.reportRefusal(l.service, w.RemoteAddr(), err)
 		return nil, err
 	}
+
 	if l.service != Raft { // a revoked certificate has passed, so that the service can explain the refusal
 		w.grace = revokedGrace
 	}
@@ -195,6 +207,7 @@ func (l *listener) handshake(w *watched) (net.Conn, error) {
 	if len(w.chain) > 0 {
 		l.transport.connections.add(w.chain[0], w.RemoteAddr())
 	}
+
 	if l.service == HTTP {
 		return conn, nil // net/http serves HTTP/2 only on a *tls.Conn
 	}

@@ -16,6 +16,10 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
+// This file refuses revoked certificates. Between nodes, the TLS handshake fails. A client passes the handshake, so
+// that the service can tell it the reason, and its connection is closed a little later. The file also remembers which
+// certificates have connected, so that an operator can list them.
+
 const (
 	// revokedGrace is how long a client's connection stays open after Recheck has found its certificate revoked. The
 	// service refuses all its calls, and this is the time for telling the client why.
@@ -43,6 +47,7 @@ func (t *Transport) verifyPeer(set *certs.Set, s tls.ConnectionState, nodesOnly 
 		}
 		return nil
 	}
+
 	c := s.VerifiedChains[0][0]
 	if _, err := set.Accept(s.VerifiedChains, nodesOnly); err != nil {
 		return peerError{err, c}
@@ -71,6 +76,7 @@ func (w *watched) mustClose(now time.Time) bool {
 	if w.transport.isRevoked(w.own) && w.own != w.transport.Fingerprint() { // a new connection will work
 		return true
 	}
+
 	if !w.transport.isRevoked(w.fingerprint) {
 		w.closeAt = time.Time{}
 		return false
@@ -84,7 +90,8 @@ func (w *watched) mustClose(now time.Time) bool {
 // reportRefusal passes the error of a handshake to Transport.Refused, if it is about the caller's certificate.
 func (t *Transport) reportRefusal(s Service, from net.Addr, err error) {
 	refused, known := errors.AsType[peerError](err)
-	if _, invalid := errors.AsType[*tls.CertificateVerificationError](err); t.Refused != nil && (known || invalid) {
+	_, invalid := errors.AsType[*tls.CertificateVerificationError](err)
+	if t.Refused != nil && (known || invalid) {
 		t.Refused(s, from.String(), refused.certificate, err)
 	}
 }
@@ -102,7 +109,8 @@ func (c *connections) cache() *lru.Cache[string, *api.Certificate] {
 
 func (c *connections) add(certificate *x509.Certificate, from net.Addr) {
 	seen := certs.Describe(certificate)
-	seen.ConnectTime, seen.ConnectAddress = timestamppb.Now(), from.String()
+	seen.ConnectTime = timestamppb.Now()
+	seen.ConnectAddress = from.String()
 	c.cache().Add(seen.Fingerprint, seen)
 }
 

@@ -54,7 +54,8 @@ type Transport struct {
 	checking    sync.Mutex
 }
 
-// watched is a TCP connection that Recheck may close.
+// watched is a TCP connection that Recheck may close. TLS checks a certificate only in the handshake, but a connection
+// can outlast the certificate.
 type watched struct {
 	net.Conn
 	transport   *Transport
@@ -63,19 +64,21 @@ type watched struct {
 	node        bool // the peer has connected as a node, so it must remain one
 	fingerprint string
 	own         string        // the fingerprint that this node has shown; only for calls to other nodes
-	grace       time.Duration // see revokedGrace; 0 for Raft and for calls to other nodes
+	grace       time.Duration // how long it stays open after a revocation; 0 for Raft and for calls to other nodes
 
 	// Guarded by Transport.checking:
 	verified *certs.Set // the last set that accepted the chain
-	until    time.Time
-	closeAt  time.Time // zero unless the certificate is revoked
+	until    time.Time  // when the chain must be verified again
+	closeAt  time.Time  // zero unless the certificate is revoked
 }
 
 // watch lets Recheck see a connection. The set must be that of its handshake.
 func (w *watched) watch(set *certs.Set, state tls.ConnectionState, usage x509.ExtKeyUsage) {
-	w.chain, w.usage = state.PeerCertificates, usage
+	w.chain = state.PeerCertificates
+	w.usage = usage
 	if len(w.chain) > 0 {
-		w.fingerprint, w.node = certs.Fingerprint(w.chain[0]), set.IsNode(state.VerifiedChains)
+		w.fingerprint = certs.Fingerprint(w.chain[0])
+		w.node = set.IsNode(state.VerifiedChains)
 		w.transport.open.Store(w, nil)
 	}
 }
@@ -89,19 +92,23 @@ func (w *watched) Close() error {
 func (t *Transport) Recheck(now time.Time) {
 	t.checking.Lock()
 	defer t.checking.Unlock()
+
 	for key := range t.open.Range {
-		w, set := key.(*watched), t.Store.Current()
+		w := key.(*watched)
+		set := t.Store.Current()
 		if w.mustClose(now) {
 			t.Log.Debug("closing a connection whose certificate was revoked", "name", w.chain[0].Subject.CommonName,
 				"address", w.RemoteAddr())
 			w.Close()
 			continue
 		}
+
 		if w.verified == set && now.Before(w.until) {
 			continue
 		}
 		until, err := set.Verify(w.chain, w.usage, w.node, now)
-		w.verified, w.until = set, until
+		w.verified = set
+		w.until = until
 		if err != nil {
 			t.Log.Info("closing a connection whose certificate is no longer valid", "name", w.chain[0].Subject.CommonName,
 				"address", w.RemoteAddr(), "error", err)
@@ -124,7 +131,8 @@ func (t *Transport) config(set *certs.Set, protocols []string, nodesOnly bool) *
 		SessionTicketsDisabled: true, // so that each connection shows its certificate
 	}
 	if nodesOnly {
-		c.MinVersion, c.ClientAuth = tls.VersionTLS13, tls.RequireAndVerifyClientCert
+		c.MinVersion = tls.VersionTLS13
+		c.ClientAuth = tls.RequireAndVerifyClientCert
 	}
 	return c
 }
@@ -157,8 +165,10 @@ func (t *Transport) call(ctx context.Context, raw net.Conn, s Service) (net.Conn
 	if t.Mode.SendsPlaintext() {
 		return raw, nil
 	}
+
 	w := &watched{Conn: raw, transport: t, own: t.Fingerprint()}
-	socket, set := api.NewSocket(w), t.Store.Current()
+	socket := api.NewSocket(w)
+	set := t.Store.Current()
 	conn := tls.Client(socket, t.config(set, s.protocols(), true))
 	if err := conn.HandshakeContext(ctx); err != nil {
 		raw.Close()
@@ -167,6 +177,7 @@ func (t *Transport) call(ctx context.Context, raw net.Conn, s Service) (net.Conn
 		}
 		return nil, fmt.Errorf("TLS handshake: %w: if this continues, compare --tls-mode and --tls-ca of both nodes", err)
 	}
+
 	w.watch(set, conn.ConnectionState(), x509.ExtKeyUsageServerAuth)
 	return &secured{socket.Coalesce(conn), conn.ConnectionState()}, nil
 }

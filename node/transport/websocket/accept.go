@@ -34,7 +34,8 @@ func Accept(conn net.Conn, protocol string, check func(*http.Request) error) (ne
 	if err != nil {
 		return nil, refuse(conn, http.StatusBadRequest, errors.New("the HTTP request is invalid or too large"))
 	}
-	limited.N = math.MaxInt64
+	limited.N = math.MaxInt64 // the frames use the same reader, and have no limit
+
 	key := r.Header.Get("Sec-WebSocket-Key")
 	switch {
 	case r.Method != http.MethodGet || r.ContentLength != 0 || key == "" || !lists(r, "Upgrade", "websocket") ||
@@ -47,6 +48,7 @@ func Accept(conn net.Conn, protocol string, check func(*http.Request) error) (ne
 	if err := check(r); err != nil {
 		return nil, refuse(conn, http.StatusForbidden, err)
 	}
+
 	sum := sha1.Sum([]byte(key + keySuffix))
 	_, err = fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"+
 		"Sec-WebSocket-Accept: %s\r\nSec-WebSocket-Protocol: %s\r\n\r\n", base64.StdEncoding.EncodeToString(sum[:]), protocol)

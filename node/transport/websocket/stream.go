@@ -63,6 +63,7 @@ func (s *stream) Read(b []byte) (int, error) {
 			return 0, err
 		}
 	}
+
 	n, err := s.in.Read(b[:min(uint64(len(b)), s.left)])
 	s.unmask(b[:n])
 	s.left -= uint64(n)
@@ -83,16 +84,24 @@ func (s *stream) nextFrame() error {
 	if err != nil {
 		return err
 	}
-	op, last, length := head[0]&opMask, head[0]&final != 0, uint64(head[1]&^masked)
+
+	op := head[0] & opMask
+	last := head[0]&final != 0
+	length := uint64(head[1] &^ masked)
 	control := op == opClose || op == opPing || op == opPong
+	beginsMessage := op == opBinary && !s.partial
+	continuesMessage := op == opContinue && s.partial
+
 	switch {
 	case head[0]&reserved != 0 || head[1]&masked == 0:
 		return fmt.Errorf("%w: it has a reserved bit, or no mask", ErrProtocol)
 	case control && (!last || length > maxShortLength):
 		return fmt.Errorf("%w: a control frame is fragmented or too long", ErrProtocol)
-	case !control && !(op == opBinary && !s.partial || op == opContinue && s.partial):
+	case !control && !beginsMessage && !continuesMessage:
 		return fmt.Errorf("%w: it has the opcode %d; send binary messages", ErrProtocol, op)
 	}
+
+	// Two values of length mean that the real length follows, in 2 or 8 bytes. The mask comes after that.
 	maskAt := 2
 	switch length {
 	case length16:
@@ -107,7 +116,9 @@ func (s *stream) nextFrame() error {
 	if head, err = s.in.Peek(size); err != nil {
 		return err
 	}
-	s.mask, s.offset = [4]byte(head[maskAt:]), 0
+
+	s.mask = [4]byte(head[maskAt:])
+	s.offset = 0
 	defer s.in.Discard(size)
 	switch {
 	case control:
@@ -117,7 +128,9 @@ func (s *stream) nextFrame() error {
 	case length == length64:
 		length = binary.BigEndian.Uint64(head[2:])
 	}
-	s.left, s.partial = length, !last
+
+	s.left = length
+	s.partial = !last
 	return nil
 }
 
@@ -126,11 +139,13 @@ func (s *stream) answer(op byte, payload []byte) error {
 	if op == opPong {
 		return nil
 	}
+
 	s.unmask(payload)
 	s.writing.Lock()
 	defer s.writing.Unlock()
 	s.Conn.SetWriteDeadline(time.Now().Add(answerTimeout)) // the deadline of the last Write may have passed
 	defer s.restoreDeadline()
+
 	if op == opPing {
 		return s.send(opPong, payload)
 	}
@@ -156,6 +171,7 @@ func (s *stream) send(op byte, payload []byte) error {
 	if s.failed != nil {
 		return s.failed
 	}
+
 	const maxHeader = 10
 	frame := append(make([]byte, 0, maxHeader+len(payload)), final|op)
 	switch n := len(payload); {
@@ -166,6 +182,7 @@ func (s *stream) send(op byte, payload []byte) error {
 	default:
 		frame = binary.BigEndian.AppendUint64(append(frame, length64), uint64(n))
 	}
+
 	_, s.failed = s.Conn.Write(append(frame, payload...))
 	return s.failed
 }
