@@ -37,6 +37,7 @@ func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 		}
 		return c.CodecV2.Unmarshal(data, in.message)
 	}
+
 	whole := data.MaterializeToBuffer(api.Buffers)
 	defer whole.Free()
 	b := whole.ReadOnlyData()
@@ -45,6 +46,7 @@ func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 		return fmt.Errorf("the request has %d messages, headers or other list entries: send at most %d at a time",
 			n, maxListEntries)
 	}
+
 	if err := in.call.Decoding(int64(data.Len()) + int64(n)*budget.ListEntryBytes); err != nil {
 		return err
 	}
@@ -57,6 +59,7 @@ func (c boundedCodec) Marshal(v any) (mem.BufferSlice, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	bytes := budget.ListEntryBytes
 	for _, b := range data {
 		bytes += cap(b.ReadOnlyData())
@@ -76,6 +79,7 @@ func listEntries(b []byte, d protoreflect.MessageDescriptor) (count int) {
 		if size < 0 {
 			return count
 		}
+
 		f := d.Fields().ByNumber(number)
 		if f != nil && f.Cardinality() == protoreflect.Repeated {
 			count++
@@ -89,6 +93,7 @@ func listEntries(b []byte, d protoreflect.MessageDescriptor) (count int) {
 				count += len(inner)
 			}
 		}
+
 		b = b[size:]
 	}
 }

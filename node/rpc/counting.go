@@ -13,7 +13,11 @@ import (
 	"google.golang.org/grpc/tap"
 )
 
-// This file tells package budget when each gRPC call begins and ends, and which messages it holds.
+// This file tells package budget when each gRPC call begins and ends, and how much memory its messages take. The budget
+// limits the memory of all connections together.
+//
+// Only the codec sees the size of a message, but gRPC doesn't tell the codec to which call a message belongs. So each
+// message is wrapped in a value of type counted, which names the call.
 
 // countingOptions returns the options that make a gRPC server count its calls. The credentials can be nil.
 func countingOptions(inner credentials.TransportCredentials) []grpc.ServerOption {

@@ -18,6 +18,9 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
+// This file reads a caller's credentials from a gRPC call, for package service to check. It also forwards calls to
+// other nodes. A forwarded call names the original caller's token, so that it doesn't get the rights of the node.
+
 // onBehalfKey is the metadata key that names the caller's token in a forwarded call. Its value is ID:HASH.
 const onBehalfKey = "chorale-on-behalf"
 
@@ -35,12 +38,15 @@ func (s *Server) authenticate(ctx context.Context, call service.Call) (*service.
 			c.TLS = &info.State
 		}
 	}
+
+	// Other nodes send these two: the token for which they forward, and a Hello that names the node that they meant.
 	if value := header(ctx, onBehalfKey); value != "" {
 		c.OnBehalf = parseOnBehalf(value)
 	}
 	if handshake.HasHello(ctx) {
 		c.CheckHello = func() error { return fromStatus(s.self.CheckCall(ctx)) }
 	}
+
 	return s.service.Authenticate(ctx, c, call)
 }
 
@@ -71,11 +77,13 @@ func Forwarder(
 			methods[m.MethodName] = fullName(generated, m.MethodName)
 		}
 	}
+
 	return func(ctx context.Context, to raft.ServerID, as *access.Token, call string, request, answer any) error {
 		if as != access.Root {
 			c := as.Credential()
 			ctx = metadata.AppendToOutgoingContext(ctx, onBehalfKey, fmt.Sprintf("%d:%s", c.ID, c.Hash))
 		}
+
 		err := invoke(ctx, to, methods[call], request, answer)
 		if !api.Repeatable(methods[call]) {
 			err = api.Once(err)

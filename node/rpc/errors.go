@@ -37,6 +37,7 @@ func toStatus(err error) error {
 	if !ok {
 		return err
 	}
+
 	code := cmp.Or(statusCodes[e.Kind], codes.Internal) // never codes.OK
 	if e.Reason == "" {
 		return status.Error(code, e.Error())
@@ -54,17 +55,21 @@ func fromStatus(err error) error {
 	if !ok {
 		return err
 	}
+
 	e := &service.Error{Kind: service.Internal}
 	for kind, code := range statusCodes {
 		if code == s.Code() {
 			e.Kind = kind
 		}
 	}
+
 	for _, detail := range s.Details() {
 		if info, ok := detail.(*errdetails.ErrorInfo); ok {
-			e.Reason, e.Details = info.Reason, info.Metadata
+			e.Reason = info.Reason
+			e.Details = info.Metadata
 		}
 	}
+
 	e.Message = strings.TrimSuffix(s.Message(), e.Advice())
 	return e
 }

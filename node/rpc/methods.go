@@ -11,14 +11,15 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// translate returns a gRPC service whose methods make the calls of the same names. Each handler authenticates the
-// caller before gRPC reads a request. Generated handlers can't do that, because they decode first.
+// translate returns a gRPC service in which each method runs the call of the same name in package service. Each handler
+// authenticates the caller before gRPC reads a request. Generated handlers can't do that, because they decode first.
 func (s *Server) translate(generated *grpc.ServiceDesc) *grpc.ServiceDesc {
 	out := &grpc.ServiceDesc{ServiceName: generated.ServiceName, Metadata: generated.Metadata}
 	for _, m := range generated.Methods {
 		m.Handler = s.unary(callFor(m.MethodName))
 		out.Methods = append(out.Methods, m)
 	}
+
 	for _, m := range generated.Streams {
 		switch fullName(generated, m.StreamName) {
 		case api.Stream_Publish_FullMethodName:
@@ -49,6 +50,7 @@ func (s *Server) unary(call service.Method) grpc.MethodHandler {
 		if err != nil {
 			return nil, err
 		}
+
 		var answer any
 		receive := func(q any) error { return fromStatus(decode(q)) }
 		keep := func(response any) error {
@@ -66,6 +68,7 @@ func (s *Server) streaming(call service.Method) grpc.StreamHandler {
 		if err != nil {
 			return err
 		}
+
 		receive := func(q any) error { return fromStatus(stream.RecvMsg(q)) }
 		send := func(response any) error { return fromStatus(stream.SendMsg(response)) }
 		return call.Serve(stream.Context(), caller, receive, send)
@@ -100,6 +103,7 @@ func (s *Server) guardReflection(
 	if !strings.HasPrefix(info.FullMethod, "/grpc.reflection.") {
 		return handle(impl, stream)
 	}
+
 	caller, err := s.authenticate(stream.Context(), service.Describe)
 	if err != nil {
 		return err

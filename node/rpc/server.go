@@ -44,6 +44,7 @@ type Server struct {
 // New returns a server that reports that it isn't ready.
 func New(o Options) *Server {
 	s := &Server{service: o.Service, self: o.Self, health: health.NewServer()}
+
 	options := append(api.ServerOptions(), countingOptions(o.Credentials)...)
 	if o.Credentials != nil { // gRPC's read buffer would take memory even while a connection is idle
 		options = append(options, grpc.ReadBufferSize(0))
@@ -54,11 +55,13 @@ func New(o Options) *Server {
 		grpc.ForceServerCodecV2(boundedCodec{api.Codec()}),
 		grpc.ChainStreamInterceptor(s.countStream, s.guardReflection),
 	)...)
+
 	for _, generated := range services {
 		countingRegistrar{s}.RegisterService(s.translate(generated), nil)
 	}
 	grpc_health_v1.RegisterHealthServer(countingRegistrar{s}, s.health)
 	reflection.Register(s.Server)
+
 	s.SetReady(false)
 	return s
 }
@@ -78,8 +81,8 @@ func (s *Server) SetReady(ready bool) {
 // refusedCalls limits the open calls of each connection to a refused node.
 const refusedCalls = 4
 
-// NewRefused returns the server of a node that has no service. It gives every caller the same status, and sends all
-// other calls to other nodes. It reads no requests.
+// NewRefused returns the server of a node that must not use its data directory, and so has no service. It answers
+// GetStatus and health checks. All other calls get UNAVAILABLE, so clients try another node. It reads no requests.
 func NewRefused(c credentials.TransportCredentials, status *api.GetStatusResponse) *grpc.Server {
 	answer := func(_ any, stream grpc.ServerStream) error {
 		switch method, _ := grpc.MethodFromServerStream(stream); method {
@@ -90,6 +93,7 @@ func NewRefused(c credentials.TransportCredentials, status *api.GetStatusRespons
 		}
 		return api.Error(codes.Unavailable, "UNAVAILABLE", "this node is not ready: "+status.NotReady, nil)
 	}
+
 	return grpc.NewServer(append(api.ServerOptions(), grpc.Creds(c), grpc.MaxHeaderListSize(maxMetadataBytes),
 		grpc.MaxConcurrentStreams(refusedCalls), grpc.UnknownServiceHandler(answer))...)
 }
