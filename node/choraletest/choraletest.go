@@ -76,11 +76,13 @@ func Start(t testing.TB, opts ...Option) *Cluster {
 	if o.nodes < 1 || o.nodes > maxNodes {
 		t.Fatalf("choraletest: %d nodes: want 1 to %d", o.nodes, maxNodes)
 	}
+
 	addresses, release, err := ports.Reserve(o.nodes * portsPerNode)
 	if err != nil {
 		t.Fatalf("choraletest: %v", err)
 	}
 	t.Cleanup(release)
+
 	c := &Cluster{t: t}
 	dev := node.Dev{Nodes: o.nodes, Dir: t.TempDir(), Port: int(netip.MustParseAddrPort(addresses[0]).Port())}
 	for _, config := range dev.Configs() {
@@ -95,6 +97,7 @@ func Start(t testing.TB, opts ...Option) *Cluster {
 		}
 		c.nodes = append(c.nodes, m)
 	}
+
 	t.Cleanup(c.stop)
 	c.Restart()
 	c.client = c.Dial(client.Options{})
@@ -110,6 +113,7 @@ func (c *Cluster) Dial(o client.Options) *client.Client {
 	if o.ConnectTimeout == 0 {
 		o.ConnectTimeout = patience
 	}
+
 	out, err := client.Dial(c.Addresses(), o)
 	if err != nil {
 		c.t.Fatalf("choraletest: %v", err)
@@ -147,6 +151,7 @@ func (c *Cluster) Leader() int {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
+
 	leads := func(m *member) bool {
 		if m.kill == nil {
 			return false
@@ -154,6 +159,7 @@ func (c *Cluster) Leader() int {
 		status, err := admin.New(c.client).Status(ctx, m.config.API)
 		return err == nil && status.LeaderId == m.config.ID
 	}
+
 	for {
 		if i := slices.IndexFunc(c.nodes, leads); i >= 0 {
 			return i
@@ -189,12 +195,14 @@ func (c *Cluster) Restart() {
 	defer fail(nil)
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
+
 	var starts []<-chan struct{}
 	for _, m := range c.nodes {
 		if m.kill == nil {
 			starts = append(starts, m.start(fail))
 		}
 	}
+
 	for _, ready := range starts {
 		if !wait.For(ctx, ready) {
 			c.t.Fatalf("choraletest: the nodes didn't become ready: %v", context.Cause(ctx))
@@ -212,6 +220,7 @@ func (c *Cluster) stop() {
 		})
 	}
 	all.Wait()
+
 	for _, m := range c.nodes {
 		if c.t.Failed() {
 			c.t.Logf("the log of node %s ends with:\n%s", m.config.ID, m.log.tail())
@@ -230,8 +239,11 @@ type member struct {
 // start runs the node in the background, and calls onEnd with the result. The channel is closed when the node is ready.
 func (m *member) start(onEnd func(error)) <-chan struct{} {
 	ctx, kill := context.WithCancelCause(context.Background())
-	ready, ended := make(chan struct{}), make(chan error, 1)
-	m.kill, m.ended = kill, ended
+	ready := make(chan struct{})
+	ended := make(chan error, 1)
+	m.kill = kill
+	m.ended = ended
+
 	config := m.config
 	config.Ready = func(node.Addresses) { close(ready) }
 	go func() {
@@ -247,6 +259,7 @@ func (m *member) stop() error {
 	if m.kill == nil {
 		return nil
 	}
+
 	m.kill(node.ErrKilled)
 	m.kill = nil
 	if err := <-m.ended; !errors.Is(err, node.ErrKilled) && !node.NotMember(err) {
