@@ -118,6 +118,7 @@ type Config struct {
 	Version string // of the program
 	// LogOutput must not block, because that would block the node. Nil means standard error.
 	LogOutput io.Writer
+
 	// StayUp is for a node that a supervisor restarts. If such a node starts with a data directory that it must not use,
 	// Run doesn't return the error. It reports the error to operators and other nodes until its context ends.
 	StayUp bool
@@ -126,7 +127,7 @@ type Config struct {
 	// Ready, if not nil, is called once, when the node first becomes ready. It must not block.
 	Ready func(Addresses)
 
-	// heapBytes is memoryPlan.heap. Run sets it.
+	// heapBytes is the memory that the node plans with, besides its tip. Run sets it.
 	heapBytes int64
 	// apiAddress, if not "", overrides the advertised address of the API.
 	apiAddress string
@@ -239,6 +240,7 @@ func (c Config) checkLists() error {
 			return err
 		}
 	}
+
 	if err := web.CheckPrefix(c.HTTPPrefix); err != nil {
 		return &ConfigError{"http-prefix", c.HTTPPrefix, err.Error()}
 	}
@@ -273,6 +275,7 @@ func (c Config) Validate() error {
 	if c.Dir == "" {
 		return &ConfigError{"data", c.Dir, "want a directory"}
 	}
+
 	if !validName.MatchString(c.Advertise) && net.ParseIP(c.Advertise) == nil {
 		return &ConfigError{"advertise", c.Advertise, "want a host name or an IP address, without a port"}
 	}
@@ -288,9 +291,11 @@ func (c Config) Validate() error {
 			}
 		}
 	}
+
 	if err := cmp.Or(c.checkLists(), c.checkStore()); err != nil {
 		return err
 	}
+
 	for _, t := range []struct {
 		key        string
 		value, min time.Duration
@@ -312,6 +317,7 @@ func (c Config) Validate() error {
 	if c.ShutdownTimeout < minShutdown {
 		return &ConfigError{"shutdown-timeout", c.ShutdownTimeout.String(), fmt.Sprintf("want at least %v", minShutdown)}
 	}
+
 	for _, n := range []struct {
 		key             string
 		value, min, max int64
@@ -335,6 +341,7 @@ func (c Config) Validate() error {
 			return &ConfigError{n.key, strconv.FormatInt(n.value, 10), "want " + span(n.key, n.min, n.max)}
 		}
 	}
+
 	if !slices.Contains(logLevels, c.LogLevel) {
 		return &ConfigError{"log-level", c.LogLevel, "want one of " + strings.Join(logLevels, ", ")}
 	}
@@ -371,7 +378,8 @@ func span(key string, min, max int64) string {
 func (c Config) raft() *raft.Config {
 	r := consensus.DefaultConfig()
 	r.LeaderLeaseTimeout += c.ElectionTimeout - r.ElectionTimeout
-	r.HeartbeatTimeout, r.ElectionTimeout = c.ElectionTimeout, c.ElectionTimeout
+	r.HeartbeatTimeout = c.ElectionTimeout
+	r.ElectionTimeout = c.ElectionTimeout
 	return r
 }
 
@@ -406,9 +414,10 @@ func checkHostPort(key, value string) error {
 	return nil
 }
 
+// unspecified reports whether listening on host means listening on all addresses.
 func unspecified(host string) bool {
 	ip := net.ParseIP(host)
-	return host == "" || ip != nil && ip.IsUnspecified()
+	return host == "" || (ip != nil && ip.IsUnspecified())
 }
 
 // advertised returns the address that other nodes and clients use.

@@ -61,10 +61,13 @@ func RunDev(ctx context.Context, d Dev) error {
 			"port", strconv.Itoa(d.Port), fmt.Sprintf("want 1 to %d, so that there are ports for %d nodes", most, d.Nodes),
 		}
 	}
+
 	nodes, ctx := errgroup.WithContext(ctx)
 	var caller sync.WaitGroup // runs Ready, which may wait for something that the nodes do
 	defer caller.Wait()
-	var mu sync.Mutex
+
+	// Each node reports through change when it is ready or has left. Once all have reported, change calls Ready.
+	var mu sync.Mutex // guards the next three variables
 	serving := map[string]Addresses{}
 	left := 0
 	announced := false
@@ -78,15 +81,18 @@ func RunDev(ctx context.Context, d Dev) error {
 			caller.Go(func() { d.Ready(list) })
 		}
 	}
+
 	for _, c := range d.Configs() {
 		// The nodes stop together. Drop their warnings during the shutdown, or each node would report the others as lost.
 		c.hush = func() bool { return ctx.Err() != nil }
 		c.Ready = func(a Addresses) { change(func() { serving[a.ID] = a }) }
 		nodes.Go(func() error {
 			err := Run(ctx, c)
-			if ctx.Err() != nil || err != nil && !NotMember(err) {
+			if ctx.Err() != nil || (err != nil && !NotMember(err)) {
 				return err
 			}
+
+			// This node was drained, removed or not admitted. The others keep running.
 			change(func() {
 				delete(serving, c.ID)
 				left++
@@ -107,7 +113,7 @@ func NotMember(err error) bool {
 	var removed *voters.RemovedError
 	var refused *membership.NotMemberError
 	saved, ok := errors.AsType[*datadir.Refusal](err)
-	return errors.As(err, &removed) || errors.As(err, &refused) || ok && saved.Reason.MustSave()
+	return errors.As(err, &removed) || errors.As(err, &refused) || (ok && saved.Reason.MustSave())
 }
 
 // Configs returns the configuration of each node, for a program that runs the nodes itself.
@@ -119,18 +125,22 @@ func (d Dev) Configs() []Config {
 			seeds = append(seeds, at(i, 3))
 		}
 	}
+
 	expect := d.expect()
 	var out []Config
 	for i := range d.Nodes {
 		c := DefaultConfig()
 		c.ID = devName(i)
 		c.Dir = filepath.Join(d.Dir, c.ID)
+
 		c.API = at(i, 0)
 		c.HTTP = at(i, 1)
 		c.Raft = at(i, 2)
 		c.Gossip = at(i, 3)
 		c.MQTT = at(i, 4)
-		c.BootstrapExpect, c.Join = expect, seeds
+
+		c.BootstrapExpect = expect
+		c.Join = seeds
 		c.TipBytes = cmp.Or(d.TipBytes, devTipBytes)
 		c.HTTPOrigins = d.HTTPOrigins
 		c.HTTPHosts = d.HTTPHosts
@@ -139,6 +149,7 @@ func (d Dev) Configs() []Config {
 		if d.Nodes > 1 {
 			c.ElectionTimeout = devElectionTimeout
 		}
+
 		c.LogLevel = cmp.Or(d.LogLevel, c.LogLevel)
 		c.LogJSON = d.LogJSON
 		c.Version = d.Version

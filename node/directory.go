@@ -17,7 +17,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// directory finds the addresses of other nodes in gossip. It ignores nodes of other clusters.
+// directory finds the addresses of other nodes in gossip, for Raft and for calls between nodes. Both know a node only
+// by its ID, so a node can restart at another address. The directory ignores nodes of other clusters.
 type directory struct {
 	gossip  *membership.Gossip
 	self    handshake.Node
@@ -41,7 +42,8 @@ func (d directory) others() []membership.Member {
 
 // ours reports whether m belongs to this cluster. It also returns true if m or this node has no cluster yet.
 func (d directory) ours(m membership.Member) bool {
-	none, own := raftfsm.ClusterID{}, d.self.Cluster()
+	none := raftfsm.ClusterID{}
+	own := d.self.Cluster()
 	return m.Cluster == own || m.Cluster == none || own == none
 }
 
@@ -61,7 +63,7 @@ func (d directory) current(m membership.Member) membership.Member {
 	return m
 }
 
-// API implements peers.Directory.
+// API implements peers.Directory. It returns the addresses to try, separated by commas.
 func (d directory) API(id raft.ServerID) (string, bool) {
 	m, ok := d.find(id)
 	return strings.Join(slices.Compact([]string{withGossipIP(m, m.API), m.API}), ","), ok && m.API != ""
@@ -105,6 +107,7 @@ func (d directory) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	if !ok || !d.ours(moved) || m.Raft == "" {
 		moved = m
 	}
+
 	var places []string
 	for _, a := range []string{withGossipIP(m, m.Raft), withGossipIP(moved, moved.Raft), m.Raft, moved.Raft} {
 		if !slices.Contains(places, a) {
@@ -123,6 +126,7 @@ func (d directory) status(servers []raft.Server, leader raft.ServerID) []*api.Me
 			NodeId: string(s.ID), Voter: s.Suffrage == raft.Voter, Gossip: "unknown", Leader: s.ID == leader,
 		}
 	}
+
 	list := d.members()
 	for _, m := range append(d.others(), d.gossip.Self()) {
 		s := byID[m.ID]
@@ -130,6 +134,7 @@ func (d directory) status(servers []raft.Server, leader raft.ServerID) []*api.Me
 		if stopped := len(servers) > 0 && !known && m.State != "alive"; s == nil && (listed.Removed || stopped) {
 			continue
 		}
+
 		if s == nil {
 			s = &api.MemberStatus{NodeId: m.ID}
 			byID[m.ID] = s
@@ -140,6 +145,8 @@ func (d directory) status(servers []raft.Server, leader raft.ServerID) []*api.Me
 		s.Gossip = m.State
 		s.Version = m.Version
 	}
+
+	// A refused node gossips, but takes no part in the cluster, because it must not use its data directory.
 	for _, m := range d.gossip.Refused() {
 		if s := byID[m.ID]; s != nil && d.ours(m) && !d.runsBeside(m) {
 			s.ApiAddress = m.API
@@ -149,6 +156,7 @@ func (d directory) status(servers []raft.Server, leader raft.ServerID) []*api.Me
 			s.Refused = datadir.Reason(m.Refusal).Advice()
 		}
 	}
+
 	return slices.SortedFunc(maps.Values(byID), func(a, b *api.MemberStatus) int {
 		return cmp.Compare(a.NodeId, b.NodeId)
 	})
@@ -160,5 +168,7 @@ func (d directory) runsBeside(refused membership.Member) bool {
 	known, _ := d.gossip.Member(refused.ID)
 	moved, ok := d.gossip.Moved(refused.ID)
 	record, _ := d.members().Find(refused.ID)
-	return known.State == "alive" || ok && moved.Run == uint64(record.Run) && moved.Gossip != refused.Gossip
+
+	movedAndRegistered := ok && moved.Run == uint64(record.Run) && moved.Gossip != refused.Gossip
+	return known.State == "alive" || movedAndRegistered
 }

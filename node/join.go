@@ -10,7 +10,11 @@ import (
 	"chorale/raftfsm"
 )
 
-// firstState returns the state with which membership.Step begins. The argument says whether the Raft log has data.
+// This file connects the process to the joiner, which creates a cluster, joins one, or confirms that the node is still
+// a member. membership.Step makes those decisions, and package joining carries them out. The process supplies the
+// settings, the data directory and gossip.
+
+// firstState returns the state with which membership.Step begins. The arguments describe the Raft log.
 func (p *process) firstState(hasData bool, logEnd uint64) membership.State {
 	s := membership.State{
 		Settings: membership.Settings{
@@ -101,6 +105,7 @@ func (p *process) emptyVoters() []status.Problem {
 	if len(empty) == 0 {
 		return nil
 	}
+
 	problem := status.Problem{
 		Kind:     status.KindEmptyVoter,
 		Severity: status.Warning,

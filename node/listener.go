@@ -26,6 +26,7 @@ func descriptorLimit() (int, error) {
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {
 		return 0, fmt.Errorf("read the open file limit: %w", err)
 	}
+
 	n := int(min(files.Cur, 1<<20))
 	if n < minDescriptors {
 		return 0, fmt.Errorf("the open file limit is %d, but a node needs at least %d: raise it (ulimit -n, LimitNOFILE)",
@@ -46,14 +47,16 @@ func (c Config) newBudget(log hclog.Logger) (*budget.Budget, error) {
 	}, log), nil
 }
 
-// countingListener adds its connections to a budget. It is safe for concurrent use.
+// countingListener adds its connections to a budget, which limits the memory and the file descriptors of all
+// connections together. It is safe for concurrent use.
 type countingListener struct {
 	net.Listener
 	handshake.Conns
 	budget *budget.Budget
 	log    hclog.Logger
 	warn   rate.Sometimes
-	// admission, if not nil, must admit each connection. The rest of a crowd waits in the kernel's backlog meanwhile.
+	// admission, if not nil, must admit each connection. This is backpressure: while the processors are busy, further
+	// connections wait in the kernel's backlog.
 	admission *admission.Queue
 }
 

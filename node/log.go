@@ -37,6 +37,7 @@ func (c Config) logger(filter *logFilter) hclog.Logger {
 	if out == nil {
 		out = os.Stderr
 	}
+
 	var l hclog.Logger
 	l = hclog.New(&hclog.LoggerOptions{
 		Name: c.ID, Level: hclog.LevelFromString(c.LogLevel), JSONFormat: c.LogJSON, Output: out,
@@ -64,6 +65,7 @@ func (p *process) reload() {
 		p.log.Warn("SIGHUP: can't read the settings again, so nothing changes", "error", err)
 		return
 	}
+
 	p.log.Info("SIGHUP: the log level is set; other settings need a restart", "log-level", level)
 	p.log.SetLevel(hclog.LevelFromString(level))
 }
@@ -100,15 +102,18 @@ func (f *logFilter) reportNodes(nodes []*api.MemberStatus, started bool, log hcl
 	for _, n := range nodes {
 		before, known := f.states[n.NodeId]
 		alive := n.Gossip == "alive"
-		if before == n.Gossip || !known && !alive && !started {
+		stillAwaited := !known && !alive && !started
+		if before == n.Gossip || stillAwaited {
 			continue
 		}
+
 		f.states[n.NodeId] = n.Gossip
 		if known || !alive {
 			changed = append(changed, n)
 		}
 	}
 	f.mu.Unlock()
+
 	for _, n := range changed {
 		switch n.Gossip {
 		case "alive":
@@ -160,23 +165,30 @@ func (f *logFilter) excludes(msg string, args []any, now time.Time) bool {
 	if routine.MatchString(line) {
 		return true
 	}
+
 	gossip := strings.HasPrefix(msg, "memberlist: ")
 	if line == msg && !gossip {
 		return false // no error
 	}
 	call := calling.MatchString(msg) && len(args) > 1
 	mayPass := (call || answering.MatchString(msg)) && passing.MatchString(line)
+
+	// From here on, line identifies the fault.
 	if len(args) > 1 {
 		line += fmt.Sprint(args[1]) // in Raft's log lines, this argument names the other node
 	}
 	line = port.ReplaceAllString(line, "") // the port differs between connections
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if call {
-		if state := f.states[nodeID(args[1])]; state == "left" || state == "drained" || mayPass && state != "alive" {
+		state := f.states[nodeID(args[1])]
+		stoppedOnPurpose := state == "left" || state == "drained"
+		if stoppedOnPurpose || (mayPass && state != "alive") {
 			return true
 		}
 	}
+
 	if len(f.faults) >= maxFaults {
 		clear(f.faults)
 	}
@@ -187,8 +199,11 @@ func (f *logFilter) excludes(msg string, args []any, now time.Time) bool {
 	if now.Sub(x.last) >= passingTime {
 		x.began = now
 	}
-	excluded := mayPass && now.Sub(x.began) < passingTime || now.Sub(x.logged) < repeatEvery ||
-		gossip && !f.gossip.AllowN(now, 1)
+
+	tooEarly := mayPass && now.Sub(x.began) < passingTime
+	repeated := now.Sub(x.logged) < repeatEvery
+	excluded := tooEarly || repeated || (gossip && !f.gossip.AllowN(now, 1))
+
 	x.last = now
 	if !excluded {
 		x.logged = now

@@ -15,6 +15,10 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 )
 
+// This file divides the memory of the machine or container when a node starts. The tip, which buffers the newest
+// messages, gets its part first. For example, 1 GiB gives a tip of 256 MiB. The heap gets 70 % of the rest, about
+// 538 MiB, and connections may use a third of that.
+
 const (
 	// ownBytes is the memory that a node needs under full load, besides its tip.
 	ownBytes = 208 << 20
@@ -62,6 +66,7 @@ func (c Config) planMemory(memory, runtimeLimit int64) (p memoryPlan, err error)
 			"want at most %d MiB, because this machine or container has %d MiB of memory, and the node needs the rest. "+
 				"Leave out %s to let the node choose", most>>20, memory>>20, key))
 	}
+
 	mostTip := (memory - ownBytes) * 2 / 3 // its indexes grow with it
 	if mostTip < minTipBytes {
 		return p, fmt.Errorf("this machine or container has %s of memory, too little for a node: give it 256 MiB or more",
@@ -71,14 +76,17 @@ func (c Config) planMemory(memory, runtimeLimit int64) (p memoryPlan, err error)
 	if p.tip > mostTip {
 		return p, tooLarge("tip-size", p.tip, mostTip)
 	}
+
 	heap := (memory - p.tip) * heapPercent / 100
 	if most := max(minConnectionBytes, heap-minHeapBytes); c.ConnectionBytes > most {
 		return p, tooLarge("connection-memory", c.ConnectionBytes, most)
 	}
+
 	p.runtimeLimit = heap
-	if p.tip < tip.MinMappedBytes {
+	if p.tip < tip.MinMappedBytes { // a small tip is on the Go heap
 		p.runtimeLimit += p.tip
 	}
+
 	p.heap = max(min(heap, runtimeLimit-p.tip, maxHeapBytes), minHeapBytes)
 	p.connections = cmp.Or(c.ConnectionBytes, max(p.heap/3, minConnectionBytes))
 	return p, nil

@@ -24,6 +24,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
+// This file connects the MQTT broker to the process: its port, its place in the shutdown, and its metrics. Package
+// mqtt speaks the protocol.
+
 // acceptRetry is the pause after a failed Accept, usually for lack of file descriptors.
 const acceptRetry = 50 * time.Millisecond
 
@@ -43,8 +46,10 @@ func (m *mqttPort) run(ctx context.Context, tls *secure.Transport) error {
 	defer close(m.ended)
 	var clients sync.WaitGroup
 	defer clients.Wait()
+
 	listener := tls.Listen(m.countingListener, secure.MQTT)
 	defer context.AfterFunc(ctx, func() { listener.Close() })()
+
 	for {
 		conn, err := listener.Accept()
 		switch {
@@ -59,12 +64,15 @@ func (m *mqttPort) run(ctx context.Context, tls *secure.Transport) error {
 func (m *mqttPort) serve(ctx context.Context, raw net.Conn) {
 	defer raw.Close()
 	c := service.Credentials{TLS: secure.State(raw), Address: raw.RemoteAddr().String()}
+
+	// A shutdown closes the connection only during the upgrade. Afterwards, the broker disconnects the client.
 	keep := context.AfterFunc(ctx, func() { raw.Close() })
 	conn, transport, err := m.upgrade(ctx, raw)
 	if !keep() || err != nil {
 		m.log.Debug("a connection has ended before its CONNECT", "address", c.Address, "reason", err)
 		return
 	}
+
 	m.transports.Store(c.Address, transport)
 	defer m.transports.Delete(c.Address)
 	budget.Serve(ctx, conn, func(ctx context.Context, conn net.Conn) { m.broker.Serve(ctx, conn, c) })
@@ -77,11 +85,15 @@ const upgradeLimit = 10 * time.Second
 func (m *mqttPort) upgrade(ctx context.Context, raw net.Conn) (conn net.Conn, transport string, err error) {
 	raw.SetDeadline(time.Now().Add(upgradeLimit))
 	defer raw.SetDeadline(time.Time{})
+
 	first := make([]byte, 1)
 	if _, err := io.ReadFull(raw, first); err != nil {
 		return nil, "", err
 	}
-	conn, state := &peeked{raw, first}, secure.State(raw)
+
+	// A WebSocket begins with an HTTP GET. MQTT itself begins with a CONNECT packet, whose first byte is 0x10.
+	conn = &peeked{raw, first}
+	state := secure.State(raw)
 	switch isGET := first[0] == 'G'; {
 	case !isGET && state == nil:
 		return conn, "tcp", nil
@@ -92,6 +104,7 @@ func (m *mqttPort) upgrade(ctx context.Context, raw net.Conn) (conn net.Conn, tr
 	default:
 		transport = "wss"
 	}
+
 	conn, err = websocket.Accept(conn, "mqtt", func(r *http.Request) error {
 		r.TLS = state // as an http.Server would describe the request
 		return m.checkWebSocket(r.WithContext(context.WithValue(ctx, http.LocalAddrContextKey, raw.LocalAddr())))
@@ -114,7 +127,7 @@ func (p *peeked) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// clients implements service.Options.MQTTClients.
+// clients lists the connected clients whose identity the caller may see. It implements service.Options.MQTTClients.
 func (m *mqttPort) clients(visible func(identity string) bool) iter.Seq[*api.MQTTClient] {
 	return func(yield func(*api.MQTTClient) bool) {
 		for _, c := range m.broker.Clients() {
@@ -136,6 +149,7 @@ func (p *process) replicaContext() context.Context {
 	if p.mqttPort == nil {
 		return p.ctx
 	}
+
 	ctx, stop := context.WithCancel(context.Background())
 	context.AfterFunc(p.ctx, func() {
 		defer stop()
@@ -177,12 +191,14 @@ func addMQTTMetrics(m *monitor.Metrics, b *mqtt.Broker) {
 		func() float64 { return float64(b.Stats().Connections) })
 	m.AddGauge("mqtt_sessions", "MQTT sessions of the whole cluster, with or without a connection.",
 		func() float64 { return float64(b.Stats().Sessions) })
+
 	m.AddCounter("mqtt_connects_total", "MQTT connections that this node has accepted.", nil,
 		func() uint64 { return b.Stats().Connects })
 	for cause := range b.Stats().Refused {
 		m.AddCounter("mqtt_refused_total", "MQTT connections, messages and subscriptions that this node has refused.",
 			map[string]string{"reason": mqtt.Cause(cause).String()}, func() uint64 { return b.Stats().Refused[cause] })
 	}
+
 	m.AddCounter("mqtt_dropped_total", "MQTT messages that this node has recorded and dropped.", nil,
 		func() uint64 { return b.Stats().Dropped })
 	m.AddCounter("mqtt_takeovers_total", "MQTT connections that were closed because their client ID connected again.", nil,
@@ -195,6 +211,7 @@ func addMQTTMetrics(m *monitor.Metrics, b *mqtt.Broker) {
 		func() uint64 { return b.Stats().Gaps })
 	m.AddCounter("mqtt_skipped_total", "Messages that had expired, or were too large for their MQTT subscriber.", nil,
 		func() uint64 { return b.Stats().Skipped })
+
 	for qos := range b.Stats().Sent {
 		label := map[string]string{"qos": strconv.Itoa(qos)}
 		m.AddCounter("mqtt_received_total", "Messages from MQTT clients that were stored.", label,

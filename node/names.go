@@ -15,7 +15,8 @@ import (
 	"chorale/membership"
 )
 
-// This file resolves the node's own names at its start. See withGossipIP for the names of other nodes.
+// This file resolves the node's own names at its start. A node must be able to restart while DNS is down or outdated,
+// so it saves the last answer in its data directory. The addresses of other nodes come from gossip (withGossipIP).
 
 const (
 	lookupWait = 10 * time.Second
@@ -42,6 +43,8 @@ func (p *process) awaitName(flag, host string) (ip string, err error) {
 	if host == "" || net.ParseIP(host) != nil {
 		return host, nil
 	}
+
+	// The node has moved if the saved address belonged to its machine then, but doesn't now.
 	saved := p.host
 	moved := saved.Local && !isLocal(saved.IP)
 	if saved.Name == host && (!moved || flag == "advertise") {
@@ -62,6 +65,8 @@ func (p *process) awaitName(flag, host string) (ip string, err error) {
 		p.noteHost(host, ip)
 		return ip, nil
 	}
+
+	// There is no saved address to fall back to.
 	err = p.retry(func() (err error) {
 		ip, err = p.lookUp(host, lookupWait)
 		return err
@@ -72,6 +77,7 @@ func (p *process) awaitName(flag, host string) (ip string, err error) {
 	if err != nil {
 		return "", err
 	}
+
 	p.noteHost(host, ip)
 	return ip, nil
 }
@@ -89,6 +95,7 @@ func (p *process) checkGuess(ctx context.Context) error {
 		return fmt.Errorf("this node has told the others that %s is at %s, but it is at %s: restart the node",
 			p.host.Name, guess, right)
 	}
+
 	<-ctx.Done()
 	return nil
 }
@@ -99,13 +106,16 @@ func (p *process) lookUp(host string, limit time.Duration) (string, error) {
 	if lookup == nil {
 		lookup = net.DefaultResolver.LookupHost
 	}
+
 	ctx, cancel := context.WithTimeout(p.ctx, limit)
 	defer cancel()
 	ips, err := lookup(ctx, host)
 	if len(ips) == 0 {
 		return "", cmp.Or(err, errors.New("the name has no address"))
 	}
-	return ips[max(slices.IndexFunc(ips, func(ip string) bool { return !strings.Contains(ip, ":") }), 0)], nil
+
+	firstIPv4 := slices.IndexFunc(ips, func(ip string) bool { return !strings.Contains(ip, ":") })
+	return ips[max(firstIPv4, 0)], nil
 }
 
 // noteHost remembers an answer of DNS, if it is for the name at which other nodes reach this one.
@@ -115,12 +125,12 @@ func (p *process) noteHost(name, ip string) {
 	}
 }
 
-// saveHost saves that answer for the next start.
+// saveHost saves the answer that noteHost has remembered, for the next start.
 func (p *process) saveHost() error {
 	return p.withSpace(func() error { return p.dir.Change(func(id *membership.Identity) { id.Host = p.host }) })
 }
 
-// isLocal reports whether this machine has an IP address.
+// isLocal reports whether ip is an address of this machine.
 func isLocal(ip string) bool {
 	conn, err := net.ListenPacket("udp", net.JoinHostPort(ip, "0"))
 	if err == nil {

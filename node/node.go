@@ -53,13 +53,20 @@ func Run(ctx context.Context, c Config) error {
 	if err := c.Validate(); err != nil {
 		return err
 	}
+
 	memory, err := c.fitMemory()
 	if err != nil {
 		return err
 	}
-	c.TipBytes, c.ConnectionBytes, c.heapBytes = memory.tip, memory.connections, memory.heap
+	c.TipBytes = memory.tip
+	c.ConnectionBytes = memory.connections
+	c.heapBytes = memory.heap
+
 	p := newProcess(c)
 	err = p.live(ctx, p.openAndRun)
+
+	// A refusal means that the node must not use its data directory. A supervisor would restart it again and again, so
+	// with StayUp it keeps running, only to report the reason.
 	if r := datadir.RefusalOf(err); r != nil && c.StayUp && ctx.Err() == nil && !p.mustExit(r) {
 		if p.ran.Load() {
 			c.Listening = nil // it was called
@@ -89,6 +96,7 @@ func (p *process) live(ctx context.Context, body func() error) error {
 	p.ctx, p.stop = context.WithCancel(context.Background())
 	defer p.stop()
 	defer context.AfterFunc(ctx, func() { p.end(context.Cause(ctx)) })()
+
 	ended := make(chan error, 1)
 	go func() {
 		err := body()
@@ -109,6 +117,7 @@ type process struct {
 	started   time.Time
 	addresses Addresses
 
+	// The method open sets these parts.
 	dir       *datadir.Dir
 	self      handshake.Node
 	tls       *secure.Transport
@@ -133,15 +142,15 @@ type process struct {
 
 	opening bool // open is running, so no server is
 
-	runID members.Run
-	// One of these is closed when seekOriginal has its result.
+	runID members.Run // the random ID of this start of the node
+	// seekOriginal closes copied if another process already runs as this node, and unique otherwise.
 	unique, copied chan struct{}
 
 	savedRevocations *access.Revocations // from an earlier run, or nil
 
 	knownPeers []string        // gossip addresses from an earlier run
-	host       membership.Host // see awaitName
-	guessedIP  bool            // see checkGuess
+	host       membership.Host // the last answer of DNS for this node's name
+	guessedIP  bool            // DNS lacked this node's new address, so gossip has chosen one; see checkGuess
 	joiner     *joining.Joiner
 	// announced is what the joiner has last told this node to say by gossip.
 	announced atomic.Pointer[membership.Announce]
@@ -193,6 +202,7 @@ func (p *process) openAndRun() (err error) {
 	} else if err != nil {
 		return err
 	}
+
 	p.ran.Store(true)
 	return p.run()
 }
@@ -205,6 +215,7 @@ func (p *process) await(ended <-chan error) error {
 		return err
 	case <-p.ctx.Done():
 	}
+
 	select {
 	case err := <-ended:
 		return err
@@ -219,18 +230,22 @@ func (p *process) await(ended <-chan error) error {
 // run runs the node until p.ctx ends. The replica stops first, while everything that it needs is still
 // running.
 func (p *process) run() error {
+	// The context rest is for the tasks that must outlast the replica.
 	rest, stopRest := context.WithCancel(context.Background())
 	defer stopRest()
+
 	p.log.Info("listening", "api", p.addresses.API, "http", p.addresses.HTTP, "raft", p.addresses.Raft, "gossip",
 		p.addresses.Gossip, "mqtt", cmp.Or(p.addresses.MQTT, "off"), "tls", string(p.tls.Mode))
 	if p.config.Listening != nil {
 		p.config.Listening()
 	}
+
 	var g run.Group
 	add := func(f func() error) { g.Add(f, func(error) { p.stop() }) }
 	// The group returns the error of the first actor that exits. This actor returns nil as soon as the shutdown begins. So
 	// the group ignores errors that the shutdown causes in other actors.
 	add(func() error { <-p.ctx.Done(); return nil })
+
 	var failed error
 	add(func() error {
 		defer stopRest()
@@ -245,6 +260,7 @@ func (p *process) run() error {
 		}
 		return failed
 	})
+
 	add(func() error { return p.server.Serve(p.tls.Listen(p.api, secure.API)) })
 	add(func() error {
 		if err := p.http.Serve(p.tls.Listen(p.web, secure.HTTP)); !errors.Is(err, http.ErrServerClosed) {
@@ -252,6 +268,7 @@ func (p *process) run() error {
 		}
 		return nil
 	})
+
 	for _, actor := range []func(context.Context) error{
 		p.runLog, p.gossip.Run, p.watch, p.watchLeader, p.watchRestarts, p.watchTLS, p.joiner.Run, p.service.Sample,
 		p.service.Run, p.broker.Run, p.budget.Run, p.keepBallast, p.watchOldData, p.checkGuess,
@@ -265,6 +282,7 @@ func (p *process) run() error {
 	if p.provider != nil {
 		add(func() error { return p.provider.Run(rest) })
 	}
+
 	err := g.Run()
 	if failed != nil && datadir.RefusalOf(err) == nil { // an error of the shutdown must not hide a refusal
 		err = failed
@@ -273,7 +291,8 @@ func (p *process) run() error {
 		p.log.Info("stopped")
 		return nil
 	}
-	// save the feature level, so that the next start fails at once
+
+	// If the cluster needs a newer version, save its feature level, so that the next start fails at once.
 	if newer, ok := errors.AsType[*raftfsm.FeatureError](err); ok {
 		err = errors.Join(err, p.saveFeatures(newer.Cluster))
 	}
@@ -305,8 +324,10 @@ func (p *process) closeServers() {
 	p.stopStep.Store("clients to receive their last responses")
 	p.server.SetReady(false)
 	p.service.End()
+
 	defer time.AfterFunc(closeWait, func() { p.api.CloseAll(); p.web.CloseAll() }).Stop()
 	p.server.GracefulStop()
+
 	late, cancel := context.WithTimeout(context.Background(), closeWait)
 	defer cancel()
 	if err := p.http.Shutdown(late); err != nil {

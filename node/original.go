@@ -9,12 +9,13 @@ import (
 	"chorale/membership/voters"
 )
 
-// This file keeps a copy of a data directory from running next to the original; see docs/decisions/identity.md.
+// This file keeps a copy of a data directory from running next to the original, for example after a virtual machine
+// was cloned. Two processes with one ID could vote twice in a term. See docs/decisions/identity.md.
 
 const (
 	// originalWait is how long the start waits for the result of seekOriginal. An original that runs normally answers
-	// sooner, so the other nodes never see its copy. After that time, the node goes on passively; see
-	// replica.Environment.Unique.
+	// sooner, so the other nodes never see its copy. After that time, the node goes on passively: it catches up, but
+	// neither votes nor helps to commit until it has the result.
 	originalWait = 250 * time.Millisecond
 	forever      = time.Duration(math.MaxInt64)
 )
@@ -23,12 +24,15 @@ const (
 // directory is a copy, and p.copied is closed. Otherwise p.unique is closed. A leader would also refuse the copy, but
 // that isn't enough: during an election, the copy could vote or even win.
 func (p *process) seekOriginal() {
-	p.unique, p.copied = make(chan struct{}), make(chan struct{})
+	p.unique = make(chan struct{})
+	p.copied = make(chan struct{})
+
 	id := p.dir.Identity()
 	if id.Node != p.config.ID {
 		close(p.unique)
 		return
 	}
+
 	begin := time.Now()
 	runs := p.self.Original(p.runID, id.RaftAddress, p.tls.DialRaft)
 	go func() {
@@ -56,6 +60,7 @@ func (p *process) awaitUnique(limit time.Duration) error {
 	case <-p.unique:
 	case <-time.After(limit):
 	}
+
 	select {
 	case <-p.copied:
 		return membership.FinalRefusal(voters.AlreadyRunning(p.self.ID))

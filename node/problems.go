@@ -35,6 +35,7 @@ func lostMajority(nodes []*api.MemberStatus) []status.Problem {
 			missing = append(missing, fmt.Sprintf("%s (%s)", m.NodeId, m.Gossip))
 		}
 	}
+
 	if voters == 0 || voters-len(missing) > voters/2 {
 		return nil
 	}

@@ -18,7 +18,9 @@ import (
 	"github.com/oklog/run"
 )
 
-// This file has the node that must not run with its data directory; see docs/decisions/identity.md.
+// This file handles a refusal: an error that says that the node must not run with its data directory, for example
+// because the directory is damaged or the node was removed. With Config.StayUp, such a node doesn't exit. It runs
+// without Raft, and tells operators and other nodes the reason. See docs/decisions/identity.md.
 
 // saveRefusal saves the error with which the node ends, if a restart could otherwise harm data.
 func (p *process) saveRefusal(cause error) {
@@ -26,6 +28,7 @@ func (p *process) saveRefusal(cause error) {
 	if r == nil || !r.Reason.MustSave() || errors.As(cause, new(*datadir.Refusal)) { // the last one was read from disk
 		return
 	}
+
 	if err := p.dir.SaveRefusal(r); err != nil {
 		p.log.Error("can't save why this node must not run: don't restart it", "error", err)
 		return
@@ -33,8 +36,8 @@ func (p *process) saveRefusal(cause error) {
 	p.savedRefusal.Store(true)
 }
 
-// mustExit reports whether the node leaves a refusal to its next start. A node that has worked may have found damage
-// that is only in its memory.
+// mustExit reports whether the node exits in spite of Config.StayUp, and lets its next start report the refusal. A node
+// that has worked may have found damage that is only in its memory.
 func (p *process) mustExit(r *datadir.Refusal) bool {
 	if r.Reason.MustSave() {
 		return p.ran.Load() && p.savedRefusal.Load()
@@ -57,6 +60,7 @@ func (p *process) refuse(r *datadir.Refusal) error {
 	if p.config.Listening != nil {
 		p.config.Listening()
 	}
+
 	id := p.config.ID
 	problem := status.Refused(id, r.Text)
 	server := rpc.NewRefused(p.tls.Credentials(), &api.GetStatusResponse{
@@ -71,6 +75,7 @@ func (p *process) refuse(r *datadir.Refusal) error {
 		server.Stop()
 	})
 	g.Add(func() error { return p.http.Serve(p.tls.Listen(p.web, secure.HTTP)) }, func(error) { p.http.Close() })
+
 	remind := func(ctx context.Context) error {
 		for {
 			select {
@@ -83,6 +88,7 @@ func (p *process) refuse(r *datadir.Refusal) error {
 			}
 		}
 	}
+
 	for _, actor := range []func(context.Context) error{p.gossip.Run, p.budget.Run, p.watchTLS, remind} {
 		g.Add(func() error { return actor(p.ctx) }, func(error) { p.stop() })
 	}
@@ -97,6 +103,7 @@ func (p *process) openRefused(r *datadir.Refusal) error {
 	p.host = id.Host
 	p.knownPeers, _ = datadir.Peers(p.config.Dir)
 	p.savedRevocations, _ = datadir.Revocations(p.config.Dir)
+
 	p.config.MQTT = ""
 	if err := p.openTLS(); err != nil {
 		return err
@@ -108,6 +115,7 @@ func (p *process) openRefused(r *datadir.Refusal) error {
 	if err := raftLayer.Listener.Close(); err != nil {
 		return err
 	}
+
 	return p.startGossip(membership.Meta{
 		Cluster: id.Cluster, Run: datadir.Random(), HasData: true, Refusal: string(r.Reason),
 		API: p.addresses.API, HTTP: p.addresses.HTTP, Version: p.config.Version,

@@ -11,7 +11,9 @@ import (
 	"chorale/node/transport/secure"
 )
 
-// This file applies the cluster's revoked certificates to the node's connections; see docs/decisions/revocation.md.
+// This file applies the cluster's revoked certificates to the node's connections. The list is in the replicated state.
+// A node accepts connections before it has replayed its log, so it also saves a copy in its data directory. See
+// docs/decisions/revocation.md.
 
 // revocations returns the newest list that the node knows. After a restart, that is the saved one until the node has
 // replayed its log.
@@ -39,13 +41,15 @@ func (p *process) refuseHandshake(port secure.Service, address string, c *x509.C
 
 // watchRevocations closes the connections of each newly revoked certificate, and saves the list, until ctx ends.
 func (p *process) watchRevocations(ctx context.Context) error {
-	saved, warned := p.savedRevocations, false
+	saved := p.savedRevocations
+	warned := false
 	for {
 		_, changed := p.replica.State().Policy()
 		var retry <-chan time.Time
 		if p.savedRevocations != nil && !p.replica.CaughtUp() { // catching up can change the list, too
 			retry = time.After(retryEvery)
 		}
+
 		if list := p.revocations(); !list.Equal(saved) {
 			p.tls.Recheck(time.Now())
 			err := p.dir.SaveRevocations(list)
@@ -57,6 +61,7 @@ func (p *process) watchRevocations(ctx context.Context) error {
 			}
 			warned = err != nil
 		}
+
 		select {
 		case <-changed:
 		case <-retry:
@@ -72,6 +77,7 @@ func (p *process) watchOwnCertificate(ctx context.Context) error {
 		<-ctx.Done()
 		return nil
 	}
+
 	var nextWarning time.Time
 	for pause := watchEvery; wait.Sleep(ctx, pause); {
 		c := p.tls.Store.Current().Certificate.Leaf
@@ -80,6 +86,7 @@ func (p *process) watchOwnCertificate(ctx context.Context) error {
 				"give it one with a new key", "file", p.config.TLS.Cert)
 			nextWarning = time.Now().Add(repeatEvery)
 		}
+
 		if leader, _ := p.replica.Raft().Leader(); leader == "" {
 			continue
 		}

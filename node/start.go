@@ -42,7 +42,7 @@ const (
 	retryEvery     = time.Second // while the disk is full or a host name doesn't resolve
 	idleLimit      = time.Minute // how long an HTTP connection may be idle before a request
 	maxHeaderBytes = 64 << 10    // includes the URL; with HTTP/2, one byte can repeat a header of 4 KiB
-	healthConns    = 16          // see answerHealthChecks; the start needs the other file descriptors
+	healthConns    = 16          // for health checks while the start waits; it needs the other file descriptors
 )
 
 // open creates all parts of the node. When it returns, only the listeners and gossip are active.
@@ -52,6 +52,7 @@ func (p *process) open() error {
 	if err := cmp.Or(p.config.checkDir(), p.openTLS(), p.openProvider()); err != nil {
 		return err
 	}
+
 	err := p.withSpace(func() (err error) {
 		p.dir, err = datadir.Open(p.config.Dir, p.config.ID)
 		return err
@@ -63,6 +64,7 @@ func (p *process) open() error {
 	if err := datadir.CheckRefusal(p.config.Dir); err != nil {
 		return err
 	}
+
 	p.dir.Files = disk.Patient(p.dir.Files, func(err error) {
 		p.log.Warn("waiting for a free file descriptor: raise the open file limit if this happens again", "error", err)
 	})
@@ -73,12 +75,18 @@ func (p *process) open() error {
 	if err != nil { // not fatal: the log has them too
 		p.log.Warn("this node may accept revoked certificates until it has replayed its log", "error", err)
 	}
+
+	// Find out whether another process already runs as this node. The Raft log is checked meanwhile.
 	p.self = handshake.Node{
-		ID: raft.ServerID(p.config.ID), Cluster: p.cluster, Members: p.members, Recheck: p.recheck.Notify,
+		ID:        raft.ServerID(p.config.ID),
+		Cluster:   p.cluster,
+		Members:   p.members,
+		Recheck:   p.recheck.Notify,
 		Directory: func() members.Directory { return p.dir.Identity().Directory },
 	}
 	p.runID = members.Run(datadir.Random())
 	p.seekOriginal()
+
 	begin := time.Now()
 	snapshots, err := p.openRaftLog()
 	if err != nil {
@@ -88,6 +96,7 @@ func (p *process) open() error {
 	if err != nil {
 		return err
 	}
+
 	limit := forever
 	if hasData { // only a node with data can start passively
 		p.log.Info("checked the Raft log", "last", logEnd, "took", time.Since(begin).Round(time.Millisecond))
@@ -96,6 +105,7 @@ func (p *process) open() error {
 	if err := p.awaitUnique(limit); err != nil {
 		return err
 	}
+
 	p.host = p.dir.Identity().Host
 	if err := p.openAdmission(); err != nil {
 		return err
@@ -104,6 +114,7 @@ func (p *process) open() error {
 	if err != nil {
 		return err
 	}
+
 	p.knownPeers, err = datadir.Peers(p.config.Dir)
 	if err != nil { // not fatal: gossip will write a new list
 		p.log.Warn("ignoring the list of known nodes", "directory", p.config.Dir, "error", err)
@@ -114,6 +125,8 @@ func (p *process) open() error {
 	if err := p.saveRun(); err != nil {
 		return err
 	}
+
+	// From here on, the other nodes see this one in gossip.
 	first := p.firstState(hasData, logEnd)
 	p.announced.Store(new(first.Announcement(p.dir.Identity())))
 	if err := p.startGossip(p.meta(), p.dir.SavePeers); err != nil {
@@ -122,6 +135,7 @@ func (p *process) open() error {
 	if err := p.saveHost(); err != nil {
 		return err
 	}
+
 	transport := handshake.NewTransport(p.layer, p.directory)
 	p.onClose(transport.Close)
 	p.peers = peers.New(p.directory, grpc.WithTransportCredentials(p.tls.Credentials()))
@@ -129,6 +143,7 @@ func (p *process) open() error {
 	if err := p.withSpace(func() error { return p.openReplica(snapshots, transport) }); err != nil {
 		return err
 	}
+
 	p.joiner = p.newJoiner(first)
 	p.createServers()
 	return nil
@@ -150,6 +165,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 	if err != nil {
 		return err
 	}
+
 	p.replica, err = replica.Open(replica.Settings{
 		Tuning:      p.config.Tuning,
 		HeapBytes:   p.config.heapBytes,
@@ -187,7 +203,7 @@ func (p *process) openReplica(snapshots raft.SnapshotStore, transport *raft.Netw
 	return err
 }
 
-// openProvider sends no request, so a node starts while its provider is down.
+// openProvider sets up OpenID Connect. It sends no request, so a node starts while its provider is down.
 func (p *process) openProvider() (err error) {
 	if p.config.OIDC.Issuer != "" {
 		p.provider, err = openid.New(p.config.OIDC, p.log.Named("oidc"))
@@ -215,17 +231,31 @@ func (p *process) openTraces() *traces.Exporter {
 	return e
 }
 
+// createServers creates the service, and its adapters for gRPC, HTTP and MQTT. They serve nothing until run.
 func (p *process) createServers() {
 	options := service.Options{
-		Replica: p.replica, Forward: rpc.Forwarder(p.peers.Forward), Log: p.log.Named("server"),
-		Version: p.config.Version, Traces: p.openTraces(), Budget: p.budget,
-		Members: p.memberStatus,
-		Init:    p.joiner.Init,
-		Drain:   p.drain, GossipAddress: p.addresses.Gossip,
-		FairShare: p.config.FairShare, ElectionTimeout: p.config.ElectionTimeout,
-		AllowAnonymous: p.config.AllowAnonymous, Plaintext: p.config.acceptsPlaintext(),
-		Provider: p.provider, SessionLifetime: p.config.SessionLifetime,
-		SavedRevocations: p.savedRevocations, IsNode: p.tls.IsNode, Connected: p.tls.Connected,
+		Replica: p.replica,
+		Forward: rpc.Forwarder(p.peers.Forward),
+		Log:     p.log.Named("server"),
+		Version: p.config.Version,
+		Traces:  p.openTraces(),
+		Budget:  p.budget,
+
+		Members:         p.memberStatus,
+		Init:            p.joiner.Init,
+		Drain:           p.drain,
+		GossipAddress:   p.addresses.Gossip,
+		FairShare:       p.config.FairShare,
+		ElectionTimeout: p.config.ElectionTimeout,
+
+		AllowAnonymous:   p.config.AllowAnonymous,
+		Plaintext:        p.config.acceptsPlaintext(),
+		Provider:         p.provider,
+		SessionLifetime:  p.config.SessionLifetime,
+		SavedRevocations: p.savedRevocations,
+		IsNode:           p.tls.IsNode,
+		Connected:        p.tls.Connected,
+
 		MQTTSessions: func() service.MQTTSessions { return p.broker },
 	}
 	if p.mqttPort != nil {
@@ -233,17 +263,21 @@ func (p *process) createServers() {
 	}
 	p.service = service.New(options)
 	p.serving.Store(p.service)
+
 	p.server = rpc.New(rpc.Options{Service: p.service, Self: p.self, Credentials: p.tls.Credentials()})
+
 	handler := &web.Handler{
 		Service: p.service, Next: console.Handler(web.Monitoring(p.service, p.config.Pprof)),
 		Site: p.config.site(), Address: p.addresses.HTTP, Now: p.replica.Clock().Time, Provider: p.provider,
 	}
 	p.http = newHTTPServer(handler, p.log.Named("http"))
 	budget.CountRequests(p.http)
+
 	p.broker = mqtt.New(mqtt.Options{Service: p.service, Log: p.log.Named("mqtt")})
 	addMQTTMetrics(p.service.Metrics(), p.broker)
 	if p.mqttPort != nil {
-		p.mqttPort.broker, p.mqttPort.checkWebSocket = p.broker, handler.CheckWebSocket
+		p.mqttPort.broker = p.broker
+		p.mqttPort.checkWebSocket = handler.CheckWebSocket
 	}
 }
 
@@ -264,6 +298,7 @@ func (p *process) listen() (*handshake.Layer, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	bind := func(key, address string) (*countingListener, error) {
 		address, err := p.listenAddress(key, address)
 		if err != nil {
@@ -276,6 +311,7 @@ func (p *process) listen() (*handshake.Layer, error) {
 		p.onClose(func() error { listener.CloseAll(); listener.Close(); return nil })
 		return listener, nil
 	}
+
 	p.api, err = bind("api-addr", p.config.API)
 	if err != nil {
 		return nil, err
@@ -285,16 +321,19 @@ func (p *process) listen() (*handshake.Layer, error) {
 		return nil, err
 	}
 	p.api.admission, p.web.admission = p.admission, p.admission // thousands of clients may connect at once
+
 	raftListener, err := bind("raft-addr", p.config.Raft)
 	if err != nil {
 		return nil, err
 	}
+
 	p.addresses = Addresses{
 		ID:   p.config.ID,
 		API:  cmp.Or(p.config.apiAddress, p.config.advertised(p.api.Addr())),
 		HTTP: p.config.advertised(p.web.Addr()),
 		Raft: p.config.advertised(raftListener.Addr()),
 	}
+
 	if p.config.MQTT != "" {
 		listener, err := bind("mqtt-addr", p.config.MQTT)
 		if err != nil {
@@ -304,6 +343,7 @@ func (p *process) listen() (*handshake.Layer, error) {
 		p.mqttPort = &mqttPort{countingListener: listener, log: p.log.Named("mqtt"), ended: make(chan struct{})}
 		p.addresses.MQTT = p.config.advertised(listener.Addr())
 	}
+
 	return &handshake.Layer{
 		Listener:  p.tls.Listen(raftListener, secure.Raft),
 		Advertise: p.addresses.Raft,
@@ -339,6 +379,7 @@ func (p *process) openRaftLog() (snapshots raft.SnapshotStore, err error) {
 		return nil, err
 	}
 	p.onClose(p.raftLog.Close)
+
 	if err := p.withSpace(func() error { return p.raftLog.Bind(uint64(p.dir.Identity().Incarnation)) }); err != nil {
 		return nil, err
 	}
@@ -348,7 +389,8 @@ func (p *process) openRaftLog() (snapshots raft.SnapshotStore, err error) {
 // checkIdentity compares the configuration with the identity in the data directory. The node ID may change as long as
 // the directory has no data.
 func (p *process) checkIdentity(hasData bool) error {
-	c, id := p.config, p.dir.Identity()
+	c := p.config
+	id := p.dir.Identity()
 	switch {
 	case id.RecoveringQuorum:
 		return datadir.Refuse(datadir.Unfinished,
@@ -375,7 +417,7 @@ func (p *process) saveRun() error {
 }
 
 // withSpace runs a step of the start, and repeats it for as long as it fails because the disk is full. It frees the
-// ballast before it waits.
+// ballast, which is space that the node has set aside for this case, before it waits.
 func (p *process) withSpace(step func() error) error {
 	var failed error
 	stopAnswering := func() {}
@@ -393,6 +435,7 @@ func (p *process) withSpace(step func() error) error {
 			stopAnswering = p.answerHealthChecks(waitsForSpace)
 		}
 	})
+
 	stopAnswering()
 	return cmp.Or(err, failed)
 }
@@ -406,11 +449,13 @@ func (p *process) answerHealthChecks(notReady string) (stop func()) {
 		p.log.Warn("this node can't answer health checks while it waits", "error", err)
 		return func() {}
 	}
+
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
 		http.Error(w, notReady, http.StatusServiceUnavailable)
 	})
+
 	server := newHTTPServer(mux, p.log.Named("http"))
 	server.SetKeepAlivesEnabled(false)
 	var serving sync.WaitGroup
@@ -423,6 +468,7 @@ func (p *process) borrowHTTPPort() (net.Listener, error) {
 	if p.web == nil {
 		return net.Listen("tcp", p.config.HTTP)
 	}
+
 	file, err := p.web.Listener.(*net.TCPListener).File()
 	if err != nil {
 		return nil, err
@@ -445,6 +491,7 @@ func (p *process) startGossip(meta membership.Meta, save func(addresses []string
 	if c.Advertise != "" {
 		advertise = c.advertised(handshake.NamedAddr(c.Gossip))
 	}
+
 	p.gossip, err = membership.Start(membership.Config{
 		ID:              c.ID,
 		Bind:            bind,
@@ -463,6 +510,7 @@ func (p *process) startGossip(meta membership.Meta, save func(addresses []string
 	if err != nil {
 		return fmt.Errorf("gossip-addr: %w", err)
 	}
+
 	p.onClose(p.gossip.Close)
 	p.directory = directory{gossip: p.gossip, self: p.self, members: p.members}
 	p.addresses.Gossip = p.gossip.Address()

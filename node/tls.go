@@ -37,6 +37,7 @@ func (c Config) validateTLS() error {
 	if c.TLS.CA == certs.SystemRoots {
 		return &ConfigError{"tls-ca", c.TLS.CA, "want a file: a node must trust only the CA of its cluster"}
 	}
+
 	for _, f := range []struct{ key, path string }{
 		{"tls-ca", c.TLS.CA}, {"tls-cert", c.TLS.Cert}, {"tls-key", c.TLS.Key}, {"gossip-key-file", c.TLS.GossipKeys},
 	} {
@@ -46,6 +47,8 @@ func (c Config) validateTLS() error {
 			}
 		}
 	}
+
+	// Plain text is safe only on loopback.
 	if c.Insecure || !c.acceptsPlaintext() {
 		return nil
 	}
@@ -68,7 +71,8 @@ func (c Config) validateTLS() error {
 // openTLS loads the node's certificates and gossip keys, if it has any.
 func (p *process) openTLS() (err error) {
 	p.tls = &secure.Transport{Mode: p.config.tlsMode(), Log: p.log.Named("tls")}
-	p.tls.Revoked, p.tls.Refused = p.isRevoked, p.refuseHandshake
+	p.tls.Revoked = p.isRevoked
+	p.tls.Refused = p.refuseHandshake
 	if p.tls.Mode != secure.Off {
 		p.tls.Store, err = certs.Open(p.config.TLS)
 	}
@@ -90,24 +94,29 @@ func (p *process) watchTLS(ctx context.Context) error {
 		<-ctx.Done()
 		return nil
 	}
+
 	if p.service != nil { // a refused node has none
 		p.service.Metrics().AddGauge("tls_certificate_expiry_timestamp_seconds",
 			"Unix time at which this node's certificate or its CA expires.",
 			func() float64 { return float64(store.Current().Expires.Unix()) })
 	}
+
 	tick := time.Tick(certsEvery)
 	var applied *certs.Set
 	var nextWarning time.Time
 	for {
-		set, now := store.Current(), time.Now()
+		set := store.Current()
+		now := time.Now()
 		p.tls.Recheck(now)
 		if set != applied {
 			if err := p.gossip.SetKeys(set.GossipKeys); err != nil {
 				return err
 			}
 			p.reportCertificate(set)
-			applied, nextWarning = set, now
+			applied = set
+			nextWarning = now
 		}
+
 		switch left := set.Expires.Sub(now); {
 		case now.Before(nextWarning):
 		case left <= 0:
@@ -118,6 +127,7 @@ func (p *process) watchTLS(ctx context.Context) error {
 				set.Expires.Format(time.RFC3339))
 			nextWarning = now.Add(min(left, expiryWarnEvery))
 		}
+
 		var err error
 		select {
 		case <-ctx.Done():
@@ -137,6 +147,7 @@ func (p *process) reportCertificate(set *certs.Set) {
 	c := set.Certificate.Leaf
 	p.tls.Log.Info("loaded the TLS files", "name", c.Subject.CommonName, "issuer", c.Issuer.CommonName,
 		"expires", set.Expires.Format(time.RFC3339), "gossip-keys", len(set.GossipKeys))
+
 	if host, _, _ := net.SplitHostPort(p.addresses.API); c.VerifyHostname(host) != nil {
 		p.tls.Log.Warn("the certificate doesn't name the advertised host, so clients can't use that address: "+
 			"add it with chorale certs node --host", "host", host)

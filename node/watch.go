@@ -23,6 +23,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file has background tasks of a running node. They keep its readiness, its list of problems and its connections
+// up to date. process.run starts them, and stops the node as soon as one returns. So a task that has finished its work
+// still waits for the end of its context.
+
 const (
 	watchEvery = 100 * time.Millisecond
 	// startWindow is how long a node counts as starting. A starting node doesn't warn about nodes that it hasn't seen yet.
@@ -38,12 +42,15 @@ const (
 func (p *process) watch(ctx context.Context) error {
 	tick := time.Tick(watchEvery)
 	ready, wasReady := false, false
-	foreign, started := map[string]bool{}, time.Now()
+	foreign := map[string]bool{} // the nodes of other clusters that were logged
+	started := time.Now()
+
 	for {
 		// If disk space or descriptors ran out, retry later.
 		if err := p.refresh(); err != nil && !disk.IsShortage(err) {
 			return err
 		}
+
 		if now := p.replica.Readiness(); now.Ready() != ready {
 			ready = now.Ready()
 			if ready && !p.joiner.Sync(ctx) { // the identity must be saved before anybody relies on this node
@@ -52,6 +59,7 @@ func (p *process) watch(ctx context.Context) error {
 			p.server.SetReady(ready)
 			p.log.Info("readiness", "ready", ready, "reason", now.Text)
 		}
+
 		if ready && !wasReady {
 			wasReady = true
 			p.wasReady.Store(true)
@@ -63,8 +71,10 @@ func (p *process) watch(ctx context.Context) error {
 			}
 			p.warnOfUnusedFlags()
 		}
+
 		p.replica.Blockers().SetProblems(status.KindEmptyVoter, p.emptyVoters()...)
 		p.replica.Blockers().SetProblems(status.KindMQTTDrops, p.mqttDrops()...)
+
 		starting := time.Since(started) < startWindow
 		nodes := p.memberStatus()
 		p.logFilter.reportNodes(nodes, !starting, p.log)
@@ -72,9 +82,11 @@ func (p *process) watch(ctx context.Context) error {
 		if wasReady || !starting {
 			p.replica.Blockers().SetProblems(status.KindNoMajority, lostMajority(nodes)...)
 		}
+
 		if err := p.checkForeignNodes(foreign, starting && !wasReady); err != nil {
 			return err
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil
@@ -120,8 +132,9 @@ func (p *process) memberStatus() []*api.MemberStatus {
 
 // warnOfAnonymous warns if the cluster has tokens, but this node gives all rights to callers without a token.
 func (p *process) warnOfAnonymous() {
-	if policy, _ := p.replica.State().Policy(); len(policy.Tokens(access.Root)) > 0 &&
-		(p.config.AllowAnonymous || p.config.acceptsPlaintext()) {
+	policy, _ := p.replica.State().Policy()
+	hasTokens := len(policy.Tokens(access.Root)) > 0
+	if hasTokens && (p.config.AllowAnonymous || p.config.acceptsPlaintext()) {
 		p.log.Warn("the cluster has tokens, but this node gives all rights to clients without one: require TLS, " +
 			"and leave out --allow-anonymous")
 	}
@@ -129,7 +142,8 @@ func (p *process) warnOfAnonymous() {
 
 // warnOfUnusedFlags warns about flags that only apply to a new cluster.
 func (p *process) warnOfUnusedFlags() {
-	cluster, defaults := p.replica.State().Settings(), DefaultConfig()
+	cluster := p.replica.State().Settings()
+	defaults := DefaultConfig()
 	for _, s := range []struct {
 		name                   string
 		flag, initial, cluster int64
@@ -154,6 +168,7 @@ func (p *process) checkForeignNodes(seen map[string]bool, starting bool) error {
 	if starting && p.hasData() && servers == nil {
 		return nil // Raft has not read its configuration yet
 	}
+
 	alone := !slices.ContainsFunc(servers, func(s raft.Server) bool {
 		return s.Suffrage == raft.Voter && s.ID != raft.ServerID(p.config.ID)
 	})
@@ -162,12 +177,14 @@ func (p *process) checkForeignNodes(seen map[string]bool, starting bool) error {
 			continue
 		}
 		seen[m.ID] = true
+
 		if former := p.dir.Identity().Former; former != (raftfsm.ClusterID{}) && former == m.Cluster {
 			p.log.Warn("ignoring a node of the cluster from which this one was recovered: if this cluster replaces that one, "+
 				"stop the node, run chorale reset, and let it join. In a drill, leave it alone, and correct --join here",
 				"node", m.ID, "address", m.Gossip, "cluster", hclog.Fmt("%x", former))
 			continue
 		}
+
 		p.log.Warn("ignoring a node of another cluster", "node", m.ID, "address", m.Gossip, "cluster",
 			hclog.Fmt("%x", m.Cluster))
 		if seed := p.seedOf(m); starting && alone && seed != "" && len(p.directory.others()) == 0 {
@@ -198,7 +215,7 @@ func (p *process) seedOf(m membership.Member) string {
 	return ""
 }
 
-// keepBallast sets space aside for the next start, as soon as the disk has enough; see datadir.Dir.KeepBallast.
+// keepBallast sets space aside as soon as the disk has enough. If the next start finds the disk full, it frees that.
 func (p *process) keepBallast(ctx context.Context) error {
 	wait.Until(ctx, retryEvery, func() bool {
 		return p.hasData() && !p.replica.Status().Disk.Low && p.dir.KeepBallast() == nil
@@ -218,12 +235,14 @@ func (p *process) watchOldData(ctx context.Context) error {
 		wait.Until(ctx, retryEvery, func() bool { return len(datadir.OldData(p.config.Dir)) == 0 })
 		p.replica.Blockers().SetProblems(status.KindOldData)
 	}
+
 	<-ctx.Done()
 	return nil
 }
 
 // watchRestarts renews the connections to each node that gossip shows with a new run, until ctx ends.
 func (p *process) watchRestarts(ctx context.Context) error {
+	// Gossip can know a node at two addresses: its usual one, and one to which it has moved.
 	type place struct {
 		id    string
 		moved bool
@@ -236,6 +255,7 @@ func (p *process) watchRestarts(ctx context.Context) error {
 			p.peers.Restarted(raft.ServerID(m.ID))
 		}
 	}
+
 	for {
 		changed := p.gossip.Changed()
 		for _, m := range p.gossip.Members() {
@@ -258,6 +278,7 @@ func (p *process) watchLeader(ctx context.Context) error {
 	var last raft.ServerID
 	var answered time.Time
 	var unreached bool
+
 	for {
 		leader, self := p.replica.Raft().Leader()
 		var err error
@@ -269,8 +290,10 @@ func (p *process) watchLeader(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return nil
 		}
+
 		if err == nil || leader != last {
-			last, answered = leader, time.Now()
+			last = leader
+			answered = time.Now()
 		}
 		var why string
 		if silent := time.Since(answered); silent > leaderWait {
@@ -278,6 +301,7 @@ func (p *process) watchLeader(ctx context.Context) error {
 			why = fmt.Sprintf(format, silent.Round(time.Second), err)
 		}
 		p.replica.Blockers().SetLeaderUnreached(leader, why)
+
 		if !unreached && why != "" {
 			p.log.Warn("cannot reach the API of the leader: check its --advertise and --api-addr, and the network", "leader",
 				leader, "error", err)
@@ -285,6 +309,7 @@ func (p *process) watchLeader(ctx context.Context) error {
 			p.log.Info("the API of the leader can be reached again", "leader", leader)
 		}
 		unreached = why != ""
+
 		if !wait.For(ctx, tick) {
 			return nil
 		}
