@@ -91,7 +91,7 @@ file. For several clusters, see "chorale contexts".
 A command that destroys something shows what it would do, and asks for confirmation. Many have
 --dry-run, which shows only that. Use --yes in scripts; it works only on the command line.
 
-An experimental command is as well tested as the rest, but a later version can change it.
+A later version can change or remove an experimental command.
 
 With --json, sizes are in bytes, durations in seconds, and times RFC 3339 in UTC.
 
