@@ -9,6 +9,8 @@ import (
 	"chorale/internal/topic"
 )
 
+// This file lets a cursor skip the parts of the stream in which none of its topics existed. If the only matching topic
+// has its messages between the seqs 5,000,000 and 5,000,100, the cursor opens no file before or after them.
 // Lifetime holds the seqs of a topic's first and last message.
 type Lifetime struct{ First, Last uint64 }
 
@@ -42,9 +44,12 @@ func (s Source) findEmptyRanges(f *topic.Filters, after, until uint64) (e emptyR
 	if !ok {
 		return emptyRanges{end: until}, 0
 	}
+
 	e.end = min(end, s.Tip.Head()) // a position must not be ahead of the messages that readers can see
 	slices.SortFunc(topics, func(a, b Lifetime) int { return cmp.Compare(a.First, b.First) })
-	covered, jumps := uint64(0), s.History.Jumps()
+
+	covered := uint64(0) // the highest last seq of the topics so far
+	jumps := s.History.Jumps()
 	for _, t := range topics {
 		last := min(t.First-1, e.end)
 		if last > covered &&
@@ -53,6 +58,7 @@ func (s Source) findEmptyRanges(f *topic.Filters, after, until uint64) (e emptyR
 		}
 		covered = max(covered, t.Last)
 	}
+
 	if covered < e.end {
 		e.list = append(e.list, emptyRange{covered, e.end})
 	}
@@ -90,6 +96,7 @@ func (c *Cursor) skipEmptyRange() bool {
 		c.emptyRanges, examined = c.source.findEmptyRanges(c.filters, c.pos, c.historyEnd())
 		c.examined += int64(examined) // so that read quotas limit this work
 	}
+
 	from, _ := c.emptyRanges.next(c.pos)
 	if c.pos < c.end {
 		from = min(from, c.end)
@@ -97,6 +104,7 @@ func (c *Cursor) skipEmptyRange() bool {
 	if from == c.pos {
 		return false
 	}
+
 	c.leaveHistory()
 	c.tip = nil
 	c.pos = from

@@ -28,6 +28,7 @@ func (s Source) Explain(f *topic.Filters, after, until uint64, take func(Part) e
 	trimPoints := segments.TrimPoints{Of: t.of, Highest: t.points.Highest()}
 	until = min(until, s.Tip.Head())
 	empty, _ := s.findEmptyRanges(f, after, min(until, s.Tip.First()-1))
+
 	for at := after; at < until; {
 		if first := s.Tip.First(); at+1 < first {
 			from, to := empty.next(at)
@@ -39,10 +40,12 @@ func (s Source) Explain(f *topic.Filters, after, until uint64, take func(Part) e
 				}
 				continue
 			}
+
 			before, last := at, min(first-1, to)
 			if i := m.Find(last); i < len(m.Files) {
 				last = m.Files[i].Last
 			}
+
 			r := s.History.NewReader(sel, at)
 			r.SetOwner(s.Owner)
 			err := r.Explain(trimPoints, min(until, last), func(p segments.Plan) error {
@@ -57,6 +60,7 @@ func (s Source) Explain(f *topic.Filters, after, until uint64, take func(Part) e
 			}
 			continue
 		}
+
 		p, err := s.explainTip(sel, &t, at, until)
 		if errors.Is(err, tip.ErrEvicted) {
 			continue
@@ -100,6 +104,7 @@ func (s Source) explainTip(sel *topic.Selection, t *trimmer, after, until uint64
 			return Part{}, err
 		}
 		records, at = read, p.Scanned
+
 		for rest := read; len(rest) > 0; {
 			one, tail, err := message.Split(rest)
 			if err != nil {
@@ -112,6 +117,7 @@ func (s Source) explainTip(sel *topic.Selection, t *trimmer, after, until uint64
 			rest = tail
 		}
 	}
+
 	return Part{
 		Tip: true, Plan: segments.Plan{First: after + 1, Last: until, Messages: exactly(messages), Bytes: exactly(bytes)},
 	}, nil

@@ -11,6 +11,12 @@ import (
 	"chorale/segments"
 )
 
+// This file does the reading for a shared scan, in which the slots of a group catch up together. Each slot's cursor has
+// a sharedReader with a bounded queue. A feed reads the stream once, and deals each record into the queue of its slot.
+// A full queue stops the feed, which is the backpressure.
+//
+// A feed has no goroutine. A cursor whose queue is empty becomes its driver, and reads for all. Unless a function says
+// otherwise, its caller holds sharedScan.mu.
 const (
 	// A feed reads feedBytes at a time. One call of Next stops filling the queues after it has examined fillBytes.
 	feedBytes, fillBytes = 128 << 10, 16 << 20
@@ -38,13 +44,15 @@ type feed struct {
 	buffer, rest []byte // rest has the records between pos and the position of the cursor
 }
 
+// serves reports whether the feed continues exactly where the reader's queue ends.
 func (f *feed) serves(r *sharedReader) bool {
 	return f.pos == r.through && f.slots.Has(r.number) && !r.failed
 }
 
 // openFeed adds a feed for a reader, and for those that keep pace with it. So a slot that is held up reads alone.
 func (c *Cursor) openFeed(last *sharedReader, now time.Time) *feed {
-	f, v := &feed{pos: last.through}, last.sharedScan
+	f := &feed{pos: last.through}
+	v := last.sharedScan
 	for _, o := range v.readers {
 		if o.waitsFor(last, now) {
 			f.slots.Add(o.number)
@@ -55,11 +63,13 @@ func (c *Cursor) openFeed(last *sharedReader, now time.Time) *feed {
 			f.slots.Add(number)
 		}
 	}
+
 	source := c.source
 	source.Owner = segments.Owner{Tenant: source.Owner.Tenant, Yield: func() error {
 		_ = f.driver.source.yield() // the other readers still need what the driver reads
 		return nil
 	}}
+
 	filters := c.filters.InSlot(f.slots.Union(v.slots, v.keyLevels))
 	f.cursor = &Cursor{source: source, filters: filters, sel: c.sel.View().Select(filters), pos: f.pos}
 	f.cursor.EndAt(v.nextFeed(f.pos)) // that feed will probably replace it
@@ -86,18 +96,20 @@ func (v *sharedScan) closeUnusedFeeds(payer *Cursor) {
 		f := v.feeds[i]
 		replaces := func(o *feed) bool { return o != f && o.pos == f.pos && o.slots.Covers(f.slots) }
 		if f.driver == nil && (!slices.ContainsFunc(v.readers, f.serves) || slices.ContainsFunc(v.feeds, replaces)) {
-			unused, v.feeds = append(unused, f), slices.Delete(v.feeds, i, i+1)
+			unused = append(unused, f)
+			v.feeds = slices.Delete(v.feeds, i, i+1)
 		}
 	}
 	v.count()
 	v.mu.Unlock()
+
 	for _, f := range unused {
 		payer.payFor(f)
 		f.cursor.Close()
 	}
 }
 
-// payFor counts what a feed has examined, unless another cursor has counted it.
+// payFor counts what a feed has examined, unless another cursor has counted it. A removed feed needs no lock.
 func (c *Cursor) payFor(f *feed) {
 	c.examined += f.cursor.examined - f.paid
 	f.paid = f.cursor.examined
@@ -109,15 +121,19 @@ func (c *Cursor) drive(f *feed, use func() error) error {
 	c.sharedReader.mu.Unlock()
 	defer func() {
 		c.sharedReader.mu.Lock()
-		f.driver, f.bytes = nil, int64(cap(f.buffer))+f.cursor.Bytes()
+		f.driver = nil
+		f.bytes = int64(cap(f.buffer)) + f.cursor.Bytes()
 	}()
 	return use()
 }
 
 // fill reads from a feed until a queue is full, or the feed has to stop.
 func (c *Cursor) fill(f *feed) {
-	v, from, before := c.sharedReader.sharedScan, f.pos, f.cursor.examined
+	v := c.sharedReader.sharedScan
+	from := f.pos
+	before := f.cursor.examined
 	deadline := v.now().Add(fillTime)
+
 	var err error
 	for more := true; more && err == nil && f.cursor.examined-before < fillBytes; {
 		if f.pos == f.cursor.pos {
@@ -125,11 +141,13 @@ func (c *Cursor) fill(f *feed) {
 		}
 		more = f.pos < f.cursor.pos && v.deal(f, c.sharedReader) && f.pos < c.source.Tip.Head() && v.now().Before(deadline)
 	}
+
 	if f.pos > from || err != nil { // otherwise a read quota could pause the readers until a half-loaded window is lost
 		c.payFor(f)
 	}
+
 	for _, o := range v.readers {
-		o.failed = o.failed || err != nil && f.serves(o)
+		o.failed = o.failed || (err != nil && f.serves(o))
 		if o.asleep && (len(o.queue) > 0 || o.failed || o.full) {
 			o.wake.Notify()
 		}
@@ -137,6 +155,7 @@ func (c *Cursor) fill(f *feed) {
 	v.wakeNext(f.pos)
 }
 
+// read refills the buffer. Only the driver calls it, without the lock.
 func (f *feed) read() (err error) {
 	if cap(f.buffer) > 2*feedBytes && len(f.buffer) <= feedBytes { // the large records have ended
 		f.buffer = nil
@@ -150,16 +169,19 @@ func (f *feed) read() (err error) {
 func (v *sharedScan) deal(f *feed, reader *sharedReader) (more bool) {
 	stop := v.nextFeed(f.pos)
 	to := min(stop, f.cursor.pos)
+
 	takers := make([]*sharedReader, 0, topic.MaxSlots)
 	// A slot can have several readers. These are linked lists of indexes in takers, plus one.
 	var first [topic.MaxSlots + 1]int
 	next := make([]int, 0, topic.MaxSlots)
 	for _, o := range v.readers {
 		if f.pos <= o.through && o.through < to && f.slots.Has(o.number) && !o.full {
-			takers, next = append(takers, o), append(next, first[o.number])
+			takers = append(takers, o)
+			next = append(next, first[o.number])
 			first[o.number] = len(takers)
 		}
 	}
+
 	for len(f.rest) > 0 && message.Record(f.rest).Seq() <= to {
 		record := message.Record(f.rest[:message.Stride(message.Record(f.rest).Size())])
 		for i := first[v.slot(record)]; i > 0; i = next[i-1] {
@@ -171,6 +193,7 @@ func (v *sharedScan) deal(f *feed, reader *sharedReader) (more bool) {
 			f.rest = f.rest[len(record):]
 		}
 	}
+
 	for _, o := range takers {
 		o.through = max(o.through, to)
 	}
@@ -184,8 +207,11 @@ func (r *sharedReader) add(record message.Record, reads bool) bool {
 	if record.Seq() <= r.through {
 		return true
 	}
+
 	if len(r.queue)+len(record) > r.capacity {
-		if len(r.queue) > 0 || !r.awaySince.IsZero() || !reads && r.largeBytes >= maxLargeBytes {
+		waitsForRecord := len(r.queue) == 0 && r.awaySince.IsZero()
+		tooManyLarge := !reads && r.largeBytes >= maxLargeBytes // this limit never stops the driver
+		if !waitsForRecord || tooManyLarge {
 			r.full = true
 			return false
 		}
@@ -193,7 +219,9 @@ func (r *sharedReader) add(record message.Record, reads bool) bool {
 	} else if r.queue == nil {
 		r.queue = make([]byte, 0, r.capacity)
 	}
-	r.queue, r.through = append(r.queue, record...), record.Seq()
+
+	r.queue = append(r.queue, record...)
+	r.through = record.Seq()
 	return true
 }
 

@@ -26,12 +26,14 @@ func (s Source) FindLast(
 ) (after uint64, examined int64, err error) {
 	search := lastSearch{source: s, filters: f}
 	after = endSeq
+
 	// The messages that are still to be found are in (low, high].
 	low, high := max(s.trimPoints().Oldest(f.Canonical()), 1)-1, endSeq
 	var topics int
 	search.emptyRanges, topics = s.findEmptyRanges(f, low, high)
 	search.examined = int64(topics)
 	low, _ = search.emptyRanges.next(low)
+
 	jumps := s.History.Jumps()
 	for width, narrowing := n, false; n > 0; width *= 2 {
 		high = search.emptyRanges.previous(high)
@@ -39,6 +41,7 @@ func (s Source) FindLast(
 		if left == 0 {
 			break
 		}
+
 		if narrowing {
 			width = (left + 1) / 2
 		}
@@ -77,6 +80,7 @@ func (s *lastSearch) read(ctx context.Context, after, to, limit uint64) (seqs []
 	defer c.Close()
 	c.EndAt(to)
 	c.emptyRanges = s.emptyRanges
+
 	for err == nil && c.pos < to && uint64(len(seqs)) <= limit {
 		if err = ctx.Err(); err != nil {
 			break
@@ -88,6 +92,7 @@ func (s *lastSearch) read(ctx context.Context, after, to, limit uint64) (seqs []
 			}
 		}
 	}
+
 	s.examined += c.examined
 	return seqs, err
 }

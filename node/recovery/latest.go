@@ -7,6 +7,9 @@ import (
 	"chorale/segments"
 )
 
+// This file lets a cursor start with each topic's value: its last message at or before a chosen seq. The cursor first
+// finds the seqs of the values (findValues). It then reads only the parts of the stream that have one (readLatest).
+// After the chosen seq, it is an ordinary cursor. Its ledger, if it has one, tracks the values that are deleted.
 // LastSeqs is an immutable list of each topic's last seq, taken at one point of the stream.
 type LastSeqs struct {
 	Topics uint32                 // the IDs are 0 to Topics-1
@@ -53,7 +56,7 @@ func (l *latest) valueOf(id uint32) uint64 {
 // meanwhile.
 func (c *Cursor) FindingValues() bool {
 	l := c.latest
-	return l != nil && (l.values == nil || l.search != nil || c.ledger != nil && len(c.ledger.queued) > 0)
+	return l != nil && (l.values == nil || l.search != nil || (c.ledger != nil && len(c.ledger.queued) > 0))
 }
 
 // valueBytes returns about how much memory the cursor takes for the values of single topics.
@@ -84,6 +87,7 @@ func (c *Cursor) findValues(ctx context.Context) error {
 		c.ledger.dequeue()
 		return nil
 	}
+
 	if l.search == nil && c.ledger != nil {
 		c.openLedger()
 	}
@@ -96,6 +100,7 @@ func (c *Cursor) searchValues(ctx context.Context) error {
 	if err := c.source.Tip.Wait(ctx, l.seq-1); err != nil { // the last seqs can be ahead of what readers see
 		return err
 	}
+
 	before := l.search.BytesExamined()
 	err := l.search.Continue()
 	c.examined += l.search.BytesExamined() - before
@@ -111,12 +116,14 @@ func (c *Cursor) searchValues(ctx context.Context) error {
 // markValues fills latest.values from the last seqs. It begins latest.search if any matching topic has messages both
 // before and after latest.seq.
 func (c *Cursor) markValues() error {
-	l, names, points := c.latest, c.sel.View(), c.source.trimPoints()
+	l := c.latest
+	names := c.sel.View()
+	points := c.source.trimPoints()
 	var sought []uint32
 	after := l.seq // no value that must be searched is at or before this seq
 	mark := func(id uint32) {
 		seq := l.last.Of(id)
-		if seq <= l.start || seq > l.seq && names.First(id) > l.seq {
+		if seq <= l.start || (seq > l.seq && names.First(id) > l.seq) { // the topic ends too early, or begins too late
 			return
 		}
 		if c.ledger != nil {
@@ -129,6 +136,8 @@ func (c *Cursor) markValues() error {
 			after = min(after, oldest-1)
 		}
 	}
+
+	// A few topics can be looked up by name. Otherwise all IDs must be tested.
 	jumps := c.source.History.Jumps()
 	if ids, ok := c.sel.View().FindFew(c.filters); ok {
 		c.examined += int64(len(ids))
@@ -157,6 +166,7 @@ func (c *Cursor) markValues() error {
 			}
 		}
 	}
+
 	if len(sought) > 0 {
 		l.earlier = make(map[uint32]uint64, len(sought))
 		for _, id := range sought {
@@ -186,8 +196,9 @@ func (c *Cursor) readLatest(dst []byte, limit int) (_ []byte, p message.Progress
 		c.pos = from
 		c.tip = nil
 	}
+
 	switch first := c.source.Tip.First(); {
-	case from == to:
+	case from == to: // no value is left
 	case from+1 < first:
 		if c.history == nil {
 			c.history = c.source.History.NewReader(c.sel, from)
@@ -199,6 +210,7 @@ func (c *Cursor) readLatest(dst []byte, limit int) (_ []byte, p message.Progress
 	default:
 		dst, _, err = c.readTip(dst, int(min(uint64(limit), (to-from)*typicalRecordBytes)))
 	}
+
 	dst, p.Count = keepRecords(dst, start, func(r message.Record) bool { return l.values.Has(r.Topic(), r.Seq()) })
 	c.pos = min(c.pos, l.seq)
 	c.endValues()

@@ -7,7 +7,10 @@ import (
 	"chorale/internal/message"
 )
 
-// Value names the message that is a topic's value; see OnlyLatest.
+// A read of the state at a past moment delivers each topic's value: its last message as of that moment. If retention
+// has deleted a value, the state would silently lack that topic. This file lets the cursor name such lost values.
+
+// Value names the message that is a topic's value.
 type Value struct {
 	Topic uint32
 	Seq   uint64
@@ -51,10 +54,12 @@ func (c *Cursor) openLedger() {
 	g, l := c.ledger, c.latest
 	points, names := c.source.current() // loaded after the search, so they explain what it hasn't found
 	for _, id := range g.topics {
-		first, seq := max(names.First(id), points.Deletions().Of(id)), l.valueOf(id)
+		first := max(names.First(id), points.Deletions().Of(id))
+		seq := l.valueOf(id)
 		if first > l.seq { // forgotten or deleted on request
 			continue
 		}
+
 		point := first
 		if seq < points.Highest() {
 			point = points.OfID(names, id)
@@ -65,6 +70,7 @@ func (c *Cursor) openLedger() {
 			}
 			continue
 		}
+
 		if l.last.Of(id) > l.seq { // the search may have found nothing, or an older message
 			seq = min(point-1, l.seq)
 		}
@@ -72,6 +78,7 @@ func (c *Cursor) openLedger() {
 			g.queued = append(g.queued, Value{id, seq})
 		}
 	}
+
 	g.topics = nil
 	slices.SortFunc(g.due, func(a, b Value) int { return cmp.Compare(a.Seq, b.Seq) })
 }
@@ -79,7 +86,8 @@ func (c *Cursor) openLedger() {
 // dequeue moves the next queued values to g.lost.
 func (g *ledger) dequeue() {
 	n := min(len(g.queued), lostPerRead)
-	g.lost, g.queued = append(g.lost, g.queued[:n]...), g.queued[n:]
+	g.lost = append(g.lost, g.queued[:n]...)
+	g.queued = g.queued[n:]
 }
 
 // settle takes the records of a read that has ended at the seq pos. The due values that they lack were deleted since
@@ -87,9 +95,11 @@ func (g *ledger) dequeue() {
 func (g *ledger) settle(records []byte, pos uint64) {
 	loseUpTo := func(seq uint64) {
 		for len(g.due) > 0 && g.due[0].Seq <= seq {
-			g.lost, g.due = append(g.lost, g.due[0]), g.due[1:]
+			g.lost = append(g.lost, g.due[0])
+			g.due = g.due[1:]
 		}
 	}
+
 	for r := range message.Records(records) {
 		loseUpTo(r.Seq() - 1)
 		if len(g.due) > 0 && g.due[0].Seq == r.Seq() {

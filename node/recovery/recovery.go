@@ -42,26 +42,49 @@ func (s *Source) yield() error {
 
 // Cursor delivers the messages that match a set of filters, in order. It is not safe for concurrent use.
 //
-// It reads from either the files or the tip. To switch, it opens a new reader at its current position.
+// # The hand-over from files to the tip
+//
+// Old messages are in the history (files), and the newest are also in the tip (a ring in memory). The tip evicts
+// messages while the cursor reads, and never waits for it. The cursor must cross this moving boundary, in either
+// direction, without losing or repeating a message.
+//
+// The rule is that only the position crosses. Before each read, the cursor asks whether the tip has pos+1, and reads
+// the history if not. To switch, it drops its reader and opens the other one at pos. The history gets each message
+// before the tip does, so an evicted message is always there.
+//
+// Say the cursor is at 100, and the tip begins at 901. The cursor reads files up to 900. By then the tip begins at
+// 951, so it reads on to 950, and opens the tip there. If 951 is evicted at that very moment, the tip returns
+// ErrEvicted, the position stays at 950, and the next read goes to the history again.
+//
+// The alternative is to queue live messages while the files are read. That queue would grow for as long as the recovery
+// takes, and its overlap with the files would have to be removed exactly.
 type Cursor struct {
-	source      Source
-	filters     *topic.Filters
-	sel         *topic.Selection
+	source  Source
+	filters *topic.Filters
+	sel     *topic.Selection // the filters, applied to one view of the topic IDs
+
+	pos      uint64 // the last seq that was delivered or skipped
+	end      uint64 // the caller needs nothing after this seq; 0 without EndAt
+	examined int64  // bytes, for the read quotas
+
+	// At most one of the readers is open.
+	history *segments.Reader
+	tip     *tip.Reader
+
+	// What the cursor can skip without reading.
 	watcher     *tip.Watcher // nil until the first Wait
 	slept       uint64       // no message in (pos, slept] matches
 	emptyRanges emptyRanges
-	trimmer     trimmer
-	reported    map[string]uint64     // highest trim point ever added to c.unread, by filter
-	unread      []retention.TrimPoint // what NewTrimPoints will return next
-	oldest      uint64                // cached result of oldestWanted
-	oldestFor   *retention.TrimPoints // the trim points from which c.oldest was computed
-	pos         uint64                // the last seq that was delivered or skipped
-	examined    int64                 // see BytesExamined
-	history     *segments.Reader      // nil while the cursor reads the tip
-	tip         *tip.Reader           // nil while the cursor reads files
-	end         uint64                // see EndAt
-	latest      *latest               // nil unless the cursor delivers values; see OnlyLatest
-	ledger      *ledger               // nil without ReportLostValues
+
+	// What retention has deleted.
+	trimmer   trimmer
+	reported  map[string]uint64     // highest trim point ever added to c.unread, by filter
+	unread    []retention.TrimPoint // what NewTrimPoints will return next
+	oldest    uint64                // cached result of oldestWanted
+	oldestFor *retention.TrimPoints // the trim points from which c.oldest was computed
+
+	latest *latest // nil unless the cursor delivers only the last message of each topic
+	ledger *ledger // nil without ReportLostValues
 
 	sharedScans  *SharedScans // nil without Share
 	sharing      Sharing
@@ -94,6 +117,7 @@ func (c *Cursor) next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 			return dst, message.Progress{Scanned: c.pos}, err
 		}
 	}
+
 	for {
 		c.followTopics()
 		before, start := c.pos, len(dst)
@@ -103,6 +127,7 @@ func (c *Cursor) next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 		if c.skip() {
 			return dst, message.Progress{Scanned: c.pos}, nil
 		}
+
 		dst, p, err := c.read(dst, limit)
 		if c.pos > c.sel.View().End() { // the view has ended and topic IDs may have been reused, so read again
 			c.pos = before
@@ -115,13 +140,17 @@ func (c *Cursor) next(ctx context.Context, dst []byte, limit int) ([]byte, messa
 				continue
 			}
 		}
+
 		// Load the trim points after the read. They are raised before messages are deleted, so they explain every gap.
 		c.trimmer.set(c.source.current())
 		dst, p.Count = c.trimmer.trim(dst, start, p.Count, before)
 		c.reportTrimPoints(before)
-		if err != nil || c.pos > before || c.sharedReader != nil || c.history != nil && c.history.Waiting() {
+
+		awaitsMemory := func() bool { return c.history != nil && c.history.Waiting() }
+		if err != nil || c.pos > before || c.sharedReader != nil || awaitsMemory() {
 			return dst, p, err
 		}
+
 		// There was nothing to read, usually because the cursor has caught up. If instead the next message was just
 		// evicted from the tip, Wait returns at once and the loop continues in the files. It also does so
 		// while a large window is loaded. If Next returned, a read quota could pause it until the window is lost.
@@ -152,7 +181,9 @@ func (c *Cursor) AwaitMemory(ctx context.Context) error {
 // it keeps the old view until it reaches the view's End. Switching earlier would need a new reader, which would load
 // the same blocks again.
 func (c *Cursor) followTopics() {
-	if v := c.sel.View(); v != c.source.Topics.View() && (c.history == nil && c.sharedReader == nil || c.pos >= v.End()) {
+	v := c.sel.View()
+	cheapToSwitch := c.history == nil && c.sharedReader == nil
+	if v != c.source.Topics.View() && (cheapToSwitch || c.pos >= v.End()) {
 		c.renewTopics()
 	}
 }
@@ -160,7 +191,8 @@ func (c *Cursor) followTopics() {
 // renewTopics drops everything that the cursor knows about topic IDs.
 func (c *Cursor) renewTopics() {
 	c.leaveHistory()
-	c.tip, c.sel = nil, topic.NewSelection(c.source.Topics, c.filters)
+	c.tip = nil
+	c.sel = topic.NewSelection(c.source.Topics, c.filters)
 	c.trimmer.topics, c.trimmer.newest = c.sel.View(), c.sel.View()
 	c.trimmer.dropCache()
 }
@@ -179,6 +211,7 @@ func (c *Cursor) read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	if c.latest != nil {
 		return c.readLatest(dst, limit)
 	}
+
 	if c.pos < c.slept { // skip here rather than in Wait, so that Next reports the trim points of this range
 		c.pos = c.slept
 		c.leaveHistory()
@@ -186,10 +219,12 @@ func (c *Cursor) read(dst []byte, limit int) ([]byte, message.Progress, error) {
 			c.tip.Seek(c.pos)
 		}
 	}
+
 	c.joinSharedScan()
 	if c.sharedReader != nil {
 		return c.readShared(dst, limit)
 	}
+
 	if c.skipEmptyRange() {
 		return dst, message.Progress{Scanned: c.pos}, nil
 	}
@@ -230,6 +265,7 @@ func (c *Cursor) readHistory(dst []byte, limit int, stop uint64) ([]byte, messag
 	}
 	c.history.StopAt(stop)
 	c.history.EndAt(c.end)
+
 	before := c.history.BytesExamined()
 	dst, p, err := c.history.Read(dst, limit)
 	c.examined += c.history.BytesExamined() - before
@@ -242,12 +278,15 @@ func (c *Cursor) readTip(dst []byte, limit int) ([]byte, message.Progress, error
 	if c.tip == nil {
 		c.tip = c.source.Tip.NewReader(c.sel, c.pos)
 	}
+
 	before := len(dst)
 	dst, p, err := c.tip.Read(dst, limit)
 	c.examined += int64(len(dst) - before)
 	c.pos = p.Scanned
 	if errors.Is(err, tip.ErrEvicted) {
-		c.tip, err = nil, nil
+		// The cursor has fallen behind. That is no failure: the next read finds the messages in the history.
+		c.tip = nil
+		err = nil
 	}
 	return dst, p, err
 }
@@ -266,6 +305,7 @@ func (c *Cursor) Wait(ctx context.Context) (err error) {
 	if c.latest != nil || c.sharedReader != nil {
 		return nil
 	}
+
 	c.followTopics() // an idle cursor must not keep forgotten names in memory
 	if c.watcher == nil {
 		c.watcher = c.source.Tip.Watch(c.source.Topics, c.filters)

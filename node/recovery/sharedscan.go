@@ -13,7 +13,18 @@ import (
 	"chorale/internal/wait"
 )
 
-// This file lets the slots of a group catch up together. It decides who reads and who waits; feed.go reads.
+// This file lets the slots of a group catch up together. Their topics are mixed in the same blocks, so 64 slots that
+// read alone would decode each block 64 times. In a shared scan, a feed reads once, and deals the records into one
+// bounded queue per slot. This file decides who reads and who waits; feed.go reads.
+//
+//   - A cursor with an empty queue reads for the rearmost slot that it waits for. So slots with different positions
+//     meet, and their feeds merge.
+//   - A cursor is away between two calls, while its client takes the messages. It waits for a nearby slot, unless that
+//     one is away for twice as long, plus a second. Equally slow slots stay together, and a stuck one is left behind.
+//   - A slot that is left behind opens its own feed, until it meets the others again.
+//   - After an error, and near the end of the stream, a cursor reads alone.
+//
+// Time only decides who reads, never what is delivered.
 
 const (
 	// A cursor in the tip reads alone if it lags by at most nearSeqs, so a live slot never waits for another one.
@@ -80,7 +91,7 @@ type sharedScan struct {
 	feeds   []*feed
 	slotOf  idmap.Cache[*[slotPage]uint16] // by topic ID: the slot plus one, or 0
 	arrived time.Time                      // of the newest reader
-	halved  time.Time
+	halved  time.Time                      // when the times of the readers were last halved
 	// largeBytes is the size of the records that didn't fit into their queues.
 	largeBytes int
 }
@@ -91,6 +102,7 @@ type sharedReader struct {
 	number int // of the slot
 	memory Memory
 	pays   int64 // bytes; see sharedScan.count
+
 	// queue has all records of the slot from the cursor's position up to the seq "through", including deleted ones.
 	queue    []byte
 	through  uint64
@@ -100,6 +112,7 @@ type sharedReader struct {
 
 	wake   wait.Signal
 	asleep bool
+
 	// awaySince is zero while the cursor reads or waits. busy adds up its long absences, and pause is the longest.
 	awaySince   time.Time
 	busy, pause time.Duration
@@ -125,7 +138,9 @@ func (c *Cursor) joinSharedScan() {
 	if c.pos+1 >= c.source.Tip.First() && c.pos+nearSeqs >= c.source.Tip.Head() {
 		return
 	}
-	slot, filters := c.filters.Slot(), strings.Join(c.filters.Canonical(), "\x00")
+
+	slot := c.filters.Slot()
+	filters := strings.Join(c.filters.Canonical(), "\x00")
 	key := sharedScanKey{c.sharing.Key, filters, slot.Count, slot.KeyLevels, c.sel.View()}
 	v, users := c.sharedScans.use(key, 1)
 	err := c.sharing.Memory.ChargeMemory(int64(c.sharing.AheadBytes))
@@ -135,8 +150,10 @@ func (c *Cursor) joinSharedScan() {
 		c.aloneUntil = c.pos + reachSeqs
 		return
 	}
+
 	c.leaveHistory()
 	c.tip = nil
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.arrived = v.now()
@@ -164,6 +181,7 @@ func (all *SharedScans) use(key sharedScanKey, n int) (_ *sharedScan, users int)
 		v = &sharedScan{sharedScanKey: key, now: all.Now, halved: all.Now()}
 		all.byKey[key] = v
 	}
+
 	v.users += n
 	if v.users == 0 {
 		delete(all.byKey, key)
@@ -177,11 +195,13 @@ func (c *Cursor) leaveSharedScan() {
 		return
 	}
 	c.sharedReader = nil
+
 	r.mu.Lock()
 	r.readers = slices.DeleteFunc(r.readers, func(o *sharedReader) bool { return o == r })
 	r.dropLarge()
 	r.wakeNext(r.through)
 	r.mu.Unlock()
+
 	r.closeUnusedFeeds(c)
 	c.sharedScans.use(r.sharedScanKey, -1)
 	r.memory.Release(int64(r.capacity) + r.pays)
@@ -192,10 +212,12 @@ func (v *sharedScan) count() {
 	if len(v.readers) == 0 {
 		return
 	}
+
 	bytes := int64(v.largeBytes+v.slotOf.Len()*2*slotPage) + v.slotOf.Bytes()
 	for _, f := range v.feeds {
 		bytes += f.bytes
 	}
+
 	r := v.readers[0]
 	if more := bytes - r.pays; more > 0 {
 		_ = r.memory.ChargeMemory(more) // if its connection is closed, the reader leaves
@@ -220,16 +242,19 @@ func (c *Cursor) readQueue(dst []byte, limit int) ([]byte, message.Progress, boo
 	r := c.sharedReader
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.comeBack()
 	if !c.served() {
 		if f := c.chooseFeed(); f != nil {
 			c.fill(f)
 		}
 	}
+
 	dst, p := r.take(dst, limit)
 	r.awaySince = r.now()
 	if p.Scanned > c.pos {
-		c.pos, r.advanced = p.Scanned, r.awaySince
+		c.pos = p.Scanned
+		r.advanced = r.awaySince
 	}
 	if r.failed {
 		c.aloneUntil = r.through + 1
@@ -240,12 +265,18 @@ func (c *Cursor) readQueue(dst []byte, limit int) ([]byte, message.Progress, boo
 // served reports whether the cursor can continue without a feed: with its queue, or alone.
 func (c *Cursor) served() bool {
 	r, tip := c.sharedReader, c.source.Tip
-	return len(r.queue) > 0 || r.failed || r.through+1 >= tip.First() && r.through+nearSeqs/16 >= tip.Head()
+	if len(r.queue) > 0 || r.failed {
+		return true
+	}
+
+	// A cursor leaves much nearer to the end than it joins, so that it doesn't join again at once.
+	return r.through+1 >= tip.First() && r.through+nearSeqs/16 >= tip.Head()
 }
 
 // take moves records from the queue to dst.
 func (r *sharedReader) take(dst []byte, limit int) ([]byte, message.Progress) {
-	p, size := message.Progress{Scanned: r.through}, 0
+	p := message.Progress{Scanned: r.through}
+	size := 0
 	for size < len(r.queue) {
 		record := message.Record(r.queue[size:])
 		next := size + message.Stride(record.Size())
@@ -256,11 +287,13 @@ func (r *sharedReader) take(dst []byte, limit int) ([]byte, message.Progress) {
 		size = next
 		p.Count++
 	}
+
 	blocked := r.blocks()
 	dst = append(dst, r.queue[:size]...)
 	if !r.dropLarge() {
 		r.queue = slices.Delete(r.queue, 0, size)
 	}
+
 	r.full = false
 	if blocked && !r.blocks() {
 		r.wakeNext(r.through)
@@ -288,8 +321,10 @@ func (r *sharedReader) comeBack() {
 	if away > shortAbsence {
 		r.busy += away
 	}
-	r.pause, r.awaySince = max(r.pause, away), time.Time{}
+	r.pause = max(r.pause, away)
+	r.awaySince = time.Time{}
 	r.full = r.full && len(r.queue) > 0
+
 	if now.Sub(r.halved) > halfLife+2*r.pause {
 		r.halved = now
 		for _, o := range r.readers {
@@ -311,8 +346,11 @@ func (r *sharedReader) waitsFor(o *sharedReader, now time.Time) bool {
 	if o.failed || o.through+reachSeqs < r.through || r.through+reachSeqs < o.through {
 		return false
 	}
+
 	own, other := r.away(now), o.away(now)
-	return other <= 2*max(r.pause, own)+patience && o.busy+other <= 2*(r.busy+own)+r.waitCredit+patience
+	stuckNow := other > 2*max(r.pause, own)+patience
+	slowOverall := o.busy+other > 2*(r.busy+own)+r.waitCredit+patience
+	return !stuckNow && !slowOverall
 }
 
 // chooseFeed returns the feed of the last reader that the cursor waits for. The result is nil if it can't be read now.
@@ -322,15 +360,20 @@ func (c *Cursor) chooseFeed() *feed {
 	if waited > catchUpWait+3*r.pause && r.through == c.pos {
 		r.hurryUntil = now.Add(2 * waited)
 	}
-	last, hurries := r, now.Before(r.hurryUntil)
+
+	last := r
+	hurries := now.Before(r.hurryUntil)
 	for _, o := range r.readers {
-		if (o.through < last.through && !hurries || o.through == last.through && o.blocks()) && r.waitsFor(o, now) {
+		furtherBack := o.through < last.through && !hurries
+		blocksSameFeed := o.through == last.through && o.blocks()
+		if (furtherBack || blocksSameFeed) && r.waitsFor(o, now) {
 			last = o
 		}
 	}
 	if last.blocks() {
 		return nil
 	}
+
 	gather := gatherWait
 	if last.through+1 < c.source.Tip.First() {
 		gather += time.Duration(r.slots) * gatherSlot
@@ -340,7 +383,7 @@ func (c *Cursor) chooseFeed() *feed {
 	case i >= 0 && r.feeds[i].driver == nil:
 		return r.feeds[i]
 	case i >= 0, len(r.readers) < r.slots && now.Sub(r.arrived) < gather && waited < 2*patience:
-		return nil
+		return nil // another cursor drives the feed, or more slots may be about to arrive
 	}
 	return c.openFeed(last, now)
 }
@@ -352,6 +395,7 @@ func (c *Cursor) awaitSharedScan(ctx context.Context) error {
 	defer r.mu.Unlock()
 	r.comeBack()
 	defer func() { r.awaySince = r.now() }()
+
 	for pause := gatherWait; !c.served() && r.through == c.pos; pause = min(2*pause, patience/2) {
 		if f := c.chooseFeed(); f != nil {
 			return c.drive(f, func() error { return f.cursor.AwaitMemory(ctx) })
@@ -359,9 +403,11 @@ func (c *Cursor) awaitSharedScan(ctx context.Context) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
+
 		since := r.now()
 		behind := func(o *sharedReader) bool { return o.through < r.through && r.waitsFor(o, since) }
 		ahead := slices.ContainsFunc(r.readers, behind)
+
 		r.asleep = true
 		r.mu.Unlock()
 		select {
@@ -369,8 +415,10 @@ func (c *Cursor) awaitSharedScan(ctx context.Context) error {
 		case <-c.sharedScans.After(pause): // another slot may be held up by now
 		case <-ctx.Done():
 		}
+
 		r.mu.Lock()
-		r.asleep, r.full = false, r.full && len(r.queue) > 0
+		r.asleep = false
+		r.full = r.full && len(r.queue) > 0
 		if ahead {
 			r.waitCredit = min(r.waitCredit+r.now().Sub(since), catchUpWait)
 		}

@@ -7,6 +7,9 @@ import (
 	"chorale/internal/topic"
 )
 
+// This file makes a cursor leave out deleted messages. A topic's trim point is the first seq that the cluster keeps of
+// it. Files can still have earlier messages, until they are rewritten. So the cursor filters what it has read, and
+// tells its caller the trim points that explain the missing messages.
 // trimmer removes deleted messages from what was read. It is not safe for concurrent use.
 type trimmer struct {
 	topics *topic.View
@@ -91,6 +94,7 @@ func (c *Cursor) reportTrimPoints(after uint64) {
 	if c.trimmer.points.ExpiredBefore() <= after+1 {
 		return
 	}
+
 	for _, f := range c.trimmer.points.List() {
 		if f.Seq > after+1 && c.reported[f.Filter] < f.Seq {
 			if c.reported == nil {
@@ -120,8 +124,10 @@ func (c *Cursor) oldestWanted() uint64 {
 	if f.ExpiredBefore() <= c.pos+1 {
 		return 0
 	}
+
 	if c.oldestFor != f {
-		c.oldestFor, c.oldest = f, f.Oldest(c.filters.Canonical())
+		c.oldestFor = f
+		c.oldest = f.Oldest(c.filters.Canonical())
 	}
 	return c.oldest
 }
@@ -132,11 +138,13 @@ func (c *Cursor) skip() bool {
 	if oldest <= c.pos+1 {
 		return false
 	}
+
 	before := c.pos
 	c.leaveHistory()
 	c.tip = nil
 	c.pos = oldest - 1
 	c.endValues()
+
 	c.trimmer.set(c.oldestFor, c.source.Topics.View())
 	c.reportTrimPoints(before)
 	return true

@@ -17,7 +17,8 @@ const (
 	maxRuns = 16 << 10
 )
 
-// valueSet says which messages in the seqs (start, end] are values. It implements segments.Wanted.
+// valueSet says which messages in the seqs (start, end] are values. A topic's value is its last message up to end.
+// The set implements segments.Wanted, so that a read of the latest values can skip everything else.
 //
 // A reader asks about many more messages than there are values. Calling seqOf for each message would cause a cache miss
 // each time. So the set has two small summaries, buckets and zones, that rule out most messages without that call.
@@ -61,7 +62,9 @@ func (s *valueSet) add(id uint32, seq uint64) {
 	if seq <= s.start || seq > s.end {
 		return
 	}
-	b, page := s.bucket(seq), &s.zones[id/zonePage]
+
+	b := s.bucket(seq)
+	page := &s.zones[id/zonePage]
 	s.buckets[b/64] |= 1 << (b % 64)
 	if *page == nil {
 		*page = new([zonePage]uint8)
@@ -82,8 +85,11 @@ func (s *valueSet) Has(id uint32, seq uint64) bool {
 	if seq <= s.start || seq > s.end {
 		return false
 	}
+
 	b := s.bucket(seq)
-	return s.buckets[b/64]>>(b%64)&1 != 0 && (s.bucketShift == 0 || s.zoneOf(id) == s.zone(seq) && s.seqOf(id) == seq)
+	bucketHasValue := s.buckets[b/64]>>(b%64)&1 != 0
+	oneSeqPerBucket := s.bucketShift == 0
+	return bucketHasValue && (oneSeqPerBucket || (s.zoneOf(id) == s.zone(seq) && s.seqOf(id) == seq))
 }
 
 // Within returns the seq of a topic's value, if that is in [first, last].

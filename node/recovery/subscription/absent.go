@@ -8,7 +8,9 @@ import (
 	"chorale/raftfsm"
 )
 
-// This file lets a new reader of a topic ignore the former topics of that name. See docs/decisions/absent-topics.md.
+// This file lets a new reader of a topic ignore the former topics of that name. A read from seq 0 normally gets a gap
+// if matching messages have expired. But a topic that has expired as a whole no longer exists, and must read like one
+// that never did. See docs/decisions/absent-topics.md.
 
 // isNewReader reports whether a request starts at seq 0 or at a time, and reads up to the present. A reader that
 // resumes names its cluster, even at seq 0.
@@ -42,7 +44,9 @@ func (st *Stream) missesNothing(filters *topic.Filters, after, oldest uint64) bo
 			continue
 		}
 		name := found.View.Name(id)
-		if since := st.state.ExistsSince(name); !named[name] || 0 < since && since < oldest {
+		since := st.state.ExistsSince(name)
+		partlyExpired := 0 < since && since < oldest
+		if !named[name] || partlyExpired {
 			return false
 		}
 	}

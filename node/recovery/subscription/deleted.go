@@ -12,6 +12,11 @@ import (
 	"chorale/raftfsm"
 )
 
+// This file tells a subscriber of expired messages that it can't notice by itself. Normally, the next message of a
+// topic points back to the expired one. An emptied topic, whose messages have all expired, has no next message. So
+// after each read, noteDeleted lists the emptied topics that ended in the range which the read has passed.
+//
+// If a topic had the seqs 10 and 20, and its trim point is 50, the read that passes seq 20 reports it with Last = 20.
 // Deleted is a topic whose messages have all expired, or whose older messages were replaced under a rule with KeepLast.
 // Last is the seq of its last deleted message.
 type Deleted struct {
@@ -54,6 +59,7 @@ func (st *Stream) trimPoints() *retention.TrimPoints {
 	if p := st.emptied.trimPoints.Load(); p != nil && p.subtrees == subtrees && p.oldest == oldest {
 		return p.all
 	}
+
 	all := subtrees.WithOldest(oldest)
 	st.emptied.trimPoints.Store(&allTrimPoints{subtrees, oldest, all})
 	return all
@@ -103,15 +109,18 @@ func (t *topicSnapshot) emptiedAmong(ids iter.Seq[uint32], p *retention.TrimPoin
 		}
 		last := t.stats.At(id).LastSeq
 		own := p.PerTopic().Of(id)
-		if last >= p.ExpiredBefore() && own == 0 || last < names.First(id) {
+		untrimmed := last >= p.ExpiredBefore() && own == 0
+		if untrimmed || last < names.First(id) {
 			continue
 		}
+
 		if shared := max(p.Of(names.Name(id)), names.First(id)); last < max(shared, own) {
 			list = append(list, Deleted{Topic: id, Last: last})
 		} else if own > shared {
 			list = append(list, Deleted{Topic: id, Last: own - 1})
 		}
 	}
+
 	slices.SortFunc(list, func(a, b Deleted) int { return cmp.Compare(a.Last, b.Last) })
 	return list
 }
@@ -132,6 +141,7 @@ func (s *Subscription) emptiedBy(t *topicSnapshot, p *retention.TrimPoints) []De
 	if s.filters.AllOrdinary() {
 		return t.emptiedBy(p, names)
 	}
+
 	if own.seq != t.seq || own.points != p {
 		ids, ok := names.Find(s.filters, fewTopics)
 		*own = ownEmptied{seq: t.seq, points: p, list: t.emptiedAmong(slices.Values(ids), p, names), tooMany: !ok}
@@ -160,6 +170,7 @@ func (s *Subscription) noteDeleted(after, done, to uint64) {
 		return
 	}
 	s.noteBounds(p.PerTopic(), after)
+
 	behind := after < s.Live
 	if after < s.Latest {
 		after = s.Latest
@@ -169,6 +180,7 @@ func (s *Subscription) noteDeleted(after, done, to uint64) {
 	if snapshot == nil {
 		snapshot = s.stream.topicsAt(p)
 	}
+
 	if s.bounded && !s.exact && snapshot.seq >= s.Until {
 		s.Until = snapshot.seq
 		s.atEnd = snapshot
@@ -176,6 +188,7 @@ func (s *Subscription) noteDeleted(after, done, to uint64) {
 	if behind {
 		s.Live = max(s.Live, snapshot.seq)
 	}
+
 	s.deletedAsOf = snapshot.seq
 	if s.exact && after < s.Until && s.Until < snapshot.seq && !s.straddlesEnd(snapshot, p, after) {
 		s.deletedAsOf = s.Until
@@ -183,6 +196,7 @@ func (s *Subscription) noteDeleted(after, done, to uint64) {
 	if to <= after {
 		return
 	}
+
 	emptied := s.emptiedBy(snapshot, p)
 	sel := s.cursor.Selection()
 	i, _ := slices.BinarySearchFunc(emptied, after+1, func(d Deleted, seq uint64) int {
@@ -197,6 +211,7 @@ func (s *Subscription) noteDeleted(after, done, to uint64) {
 			s.deleted = append(s.deleted, d)
 		}
 	}
+
 	s.noteForgotten(s.stream.gone(), max(after, done)) // last, so that it covers every topic that was left out above
 }
 
@@ -207,6 +222,7 @@ func (s *Subscription) explainsNothing(p retention.TrimPoint) bool {
 	if err != nil || p.Filter == retention.WholeStream {
 		return false
 	}
+
 	stats := s.stream.topicsAt(s.cursor.TrimPoints()).stats
 	names := s.source.Topics.View() // after the stats, so that it shows whether they lack a forgotten topic
 	for id := range names.Matching(covered) {
@@ -244,7 +260,8 @@ func (s *Subscription) straddlesEnd(t *topicSnapshot, p *retention.TrimPoints, a
 			if id >= t.stats.Len() || s.straddling.below > s.Until {
 				break
 			}
-			first, point := max(names.First(id), p.Deletions().Of(id)), p.OfID(names, id)
+			first := max(names.First(id), p.Deletions().Of(id))
+			point := p.OfID(names, id)
 			if first < point && first <= s.Until && s.Until < t.stats.At(id).LastSeq {
 				s.straddling.below = max(s.straddling.below, point)
 			}

@@ -17,12 +17,14 @@ func (st *Stream) startOfLast(ctx context.Context, q Request, filters *topic.Fil
 		return 0, fmt.Errorf("%w: can't start with the last %d messages: "+
 			"ask for at most %d, or start at a seq or a time", failure.ErrInvalid, q.Last, MaxLast)
 	}
+
 	if q.Until > 0 || q.End != nil {
 		end = min(end, q.Until)
 	}
 	if err := st.node.AwaitSeq(ctx, end); err != nil {
 		return 0, err
 	}
+
 	done, err := q.AdmitSearch()
 	if err != nil {
 		return 0, err

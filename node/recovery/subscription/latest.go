@@ -24,6 +24,7 @@ func (st *Stream) latestOf(
 	if !q.FromLatest && after >= q.Latest {
 		return q.Latest, recovery.LastSeqs{}, nil
 	}
+
 	if err := st.node.AwaitSeq(ctx, cmp.Or(q.Latest, end)); err != nil {
 		var beyond *BeyondEndError
 		if errors.As(err, &beyond) {
@@ -31,11 +32,13 @@ func (st *Stream) latestOf(
 		}
 		return 0, recovery.LastSeqs{}, err
 	}
+
 	// Cache the snapshot for noteDeleted first. A snapshot taken later could have a higher seq, which would extend the
 	// read.
 	if q.End == nil {
 		st.topicsAt(st.trimPoints())
 	}
+
 	last, seq := st.lastSeqs(filters)
 	seq = cmp.Or(q.Latest, seq)
 	if (q.Until > 0 || q.End != nil) && q.Until < seq {
@@ -59,6 +62,7 @@ func (st *Stream) lastSeqs(filters *topic.Filters) (_ recovery.LastSeqs, end uin
 			return 0
 		}}, found.End
 	}
+
 	stats, end := st.state.AllTopicStats()
 	return recovery.LastSeqs{Topics: stats.Len(), Of: func(id uint32) uint64 { return stats.At(id).LastSeq }}, end
 }

@@ -12,6 +12,9 @@ import (
 	"chorale/segments"
 )
 
+// This file serves reads of the past. It turns the moments of a request into seqs, and refuses those that are in the
+// future or have expired. Such a read can ask for each topic's value, which is its last message as of the end. A diff
+// asks only for the values that have changed since an earlier moment.
 // Moment is a point of the stream: after the message with a seq, or after the last message at or before a time. If both
 // fields are nil, it is after the last message that was acknowledged before the call.
 type Moment struct {
@@ -51,6 +54,7 @@ func (st *Stream) seqsOf(ctx context.Context, q Request, m *Moment, end uint64) 
 		return 0, 0, fmt.Errorf("%w: the time %s is in the future: the cluster's time is %s, so choose an earlier one",
 			failure.ErrInvalid, formatTime(*m.Time), formatTime(q.Now))
 	}
+
 	if err := st.node.AwaitSeq(ctx, end); err != nil {
 		return 0, 0, err
 	}
@@ -58,6 +62,7 @@ func (st *Stream) seqsOf(ctx context.Context, q Request, m *Moment, end uint64) 
 	if err != nil {
 		return 0, 0, err
 	}
+
 	// Compare whole microseconds. Python and the command line show no more than that, and a moment that is copied from a
 	// message must include the message. Unlike UnixNano, Sub doesn't overflow.
 	later := int64(m.Time.Truncate(time.Microsecond).Add(time.Microsecond).Sub(time.Unix(0, 0)))
@@ -66,6 +71,7 @@ func (st *Stream) seqsOf(ctx context.Context, q Request, m *Moment, end uint64) 
 	if errors.Is(err, segments.ErrNotHere) {
 		return 0, 0, fmt.Errorf("%w: %w", failure.ErrUnavailable, st.reportMissing(err))
 	}
+
 	if files := st.source.History.Manifest(); err == nil && files.Oldest() > max(low, 1) && later <= files.ExpiredTime {
 		return 0, 0, &ExpiredError{Oldest: files.Oldest(), moment: formatTime(*m.Time)}
 	}
@@ -85,7 +91,8 @@ func (st *Stream) seekTime(t int64) (low, high uint64, examined int64, err error
 // storedBefore returns a seq up to which the ages of all messages say that they were stored before the time t, or 0.
 // The uptime in the state isn't enough, because it stands still while nobody publishes.
 func (st *Stream) storedBefore(t int64) uint64 {
-	stored, now := st.state.View().Uptime, st.now()
+	stored := st.state.View().Uptime
+	now := st.now()
 	age := time.Unix(0, now.Time).Sub(time.Unix(0, t).Add(-clockMargin))
 	return st.state.Before(max(stored, now.Uptime) - int64(max(age, 0)))
 }
@@ -103,6 +110,7 @@ func (st *Stream) resolveMoments(ctx context.Context, q Request, end uint64) (_ 
 		}
 		return q, 0, nil
 	}
+
 	if q.Until > 0 {
 		return q, 0, fmt.Errorf("%w: both until and until_seq are set: leave out one of them", failure.ErrInvalid)
 	}
@@ -110,6 +118,7 @@ func (st *Stream) resolveMoments(ctx context.Context, q Request, end uint64) (_ 
 	if err != nil {
 		return q, 0, err
 	}
+
 	if q.Since != nil {
 		if q.FromOldest || q.FromTip || q.FromTime > 0 || q.Last > 0 {
 			return q, 0, fmt.Errorf("%w: since only applies to the latest values: set from_latest", failure.ErrInvalid)
@@ -122,11 +131,15 @@ func (st *Stream) resolveMoments(ctx context.Context, q Request, end uint64) (_ 
 				failure.ErrInvalid, since, q.Until)
 		}
 	}
+
 	if q.FromLatest {
 		if err := st.awaitMoment(ctx, q.Until); err != nil {
 			return q, 0, err
 		}
-		q.FromLatest, q.After, q.Latest = false, since, q.Until
+		// From here on, the request looks like one that resumes in the middle of the values.
+		q.FromLatest = false
+		q.After = since
+		q.Latest = q.Until
 	}
 	return q, since, nil
 }
@@ -137,6 +150,7 @@ func (st *Stream) checkKept(q Request, filters []string) error {
 	if ordinary := slices.DeleteFunc(slices.Clone(filters), topic.Reserved); len(ordinary) > 0 {
 		filters = ordinary
 	}
+
 	oldest := st.trimPoints().Oldest(filters)
 	chosen := q.End != nil && (q.End.Seq != nil || q.End.Time != nil)
 	if chosen && (q.FromOldest || q.Last > 0) && q.Until > 0 && q.Until < oldest {
@@ -176,12 +190,14 @@ func (s *Subscription) noteLostValues() {
 		}
 	}
 	s.noteForgotten(s.stream.gone(), s.After) // last, so that it covers every topic that was left out above
+
 	// A topic that was deleted before the end has no value. But a diff would miss the messages that it had until then.
 	if s.diff {
 		s.noteNeeded(s.After, s.After, s.Until)
 	} else {
 		s.noteNeeded(s.Until, s.After, s.Until)
 	}
+
 	if len(s.deleted)+len(s.forgotten) > 0 {
 		s.deletedAsOf = s.Until
 	}

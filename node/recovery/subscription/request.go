@@ -15,27 +15,34 @@ import (
 type Request struct {
 	Filters []string
 	Slot    topic.Slot // limits the subscription to a part of the matching topics
-	After   uint64     // start after this seq
+
+	After uint64 // start after this seq
 	// FromTime, FromTip and FromOldest override the field After. FromTip starts after the last message that was
 	// acknowledged before the call.
 	FromTime   int64
 	FromTip    bool
 	FromOldest bool
-	UntilTip   bool              // end with the last message that was acknowledged before the call
-	Until      uint64            // if not 0, end with this seq instead
-	Cluster    raftfsm.ClusterID // the cluster that assigned the seq in After; zero if unknown
-	Epoch      uint64            // the last result of Subscription.Epoch that the subscriber has seen; 0 if unknown
+
+	UntilTip bool   // end with the last message that was acknowledged before the call
+	Until    uint64 // if not 0, end with this seq instead
+
+	Cluster raftfsm.ClusterID // the cluster that assigned the seq in After; zero if unknown
+	Epoch   uint64            // the last result of Subscription.Epoch that the subscriber has seen; 0 if unknown
+
 	// FromLatest starts with the last message of each topic. To resume, set After and Latest instead; see api.Opened.
 	FromLatest bool
 	Latest     uint64
+
 	// End, if not nil, is an end that deletions don't move. It replaces UntilTip. With FromLatest, the subscription
 	// delivers the state at that moment, without the topics that haven't changed after Since. Now is the cluster's time.
 	End, Since *Moment
 	Now        time.Time
+
 	// FindLive asks for Subscription.Live.
 	FindLive bool
 	// Last, if not 0, starts with this many of the newest matching messages.
 	Last uint64
+
 	// With Last or FromTime, Subscribe must search for the start position. It first calls AdmitSearch, if that is set.
 	// After the search, Subscribe calls done with the number of bytes that it has examined.
 	AdmitSearch func() (done func(examined int64), err error)
@@ -43,6 +50,7 @@ type Request struct {
 	Owner segments.Owner
 	// Sharing lets a slot catch up together with others. The subscriber must then call Wait before each Next.
 	Sharing recovery.Sharing
+
 	// AllowStale lets the subscription use the end of this node's stream if the leader doesn't say where the stream
 	// ends.
 	AllowStale bool
@@ -53,6 +61,7 @@ type Request struct {
 	AllTrimPoints bool
 	// LastDeletion is the last result of Subscription.LastDeletion that the subscriber has seen, or 0.
 	LastDeletion uint64
+
 	// StopAtDeleted makes deleted messages a gap, unless the deletion's seq is at most HistoryEnd.
 	StopAtDeleted bool
 	HistoryEnd    uint64

@@ -91,6 +91,8 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	if q.AdmitSearch == nil {
 		q.AdmitSearch = func() (func(int64), error) { return func(int64) {}, nil }
 	}
+
+	// Only the leader knows where the stream ends, so ask only if the request depends on that.
 	var end uint64
 	var stale bool
 	if q.FromTip || q.FromLatest || q.UntilTip || q.Last > 0 || q.FindLive ||
@@ -106,6 +108,7 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	if err := st.CheckSeqs(q.After, q.Latest, q.Until, since); err != nil {
 		return nil, err
 	}
+
 	oldest := max(st.trimPoints().Oldest(filters.Canonical()), 1)
 	if err := st.checkKept(q, filters.Canonical()); err != nil {
 		return nil, err
@@ -121,6 +124,8 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	if err != nil {
 		return nil, err
 	}
+
+	// A subscriber that resumes may have seen more than this node has, or another history.
 	if err := st.checkEpoch(ctx, q.Epoch, max(q.After, q.Latest)); err != nil {
 		return nil, err
 	}
@@ -133,16 +138,28 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 	if err != nil {
 		return nil, err
 	}
+
 	s := &Subscription{
-		After: after, Oldest: oldest, Latest: latest, Filters: filters.Canonical(), Stale: stale,
-		stream: st, filters: filters, bounded: q.UntilTip || q.Until > 0, tombstones: tombstones, position: after,
+		After:      after,
+		Oldest:     oldest,
+		Latest:     latest,
+		Filters:    filters.Canonical(),
+		Stale:      stale,
+		stream:     st,
+		filters:    filters,
+		bounded:    q.UntilTip || q.Until > 0,
+		tombstones: tombstones,
+		position:   after,
 	}
 	if s.bounded {
 		s.Until = max(cmp.Or(q.Until, max(end, latest)), after)
 	}
 	if q.End != nil {
-		s.Until, s.bounded, s.exact = max(q.Until, after), true, true
-		s.Since, s.diff = since, q.Since != nil
+		s.Until = max(q.Until, after)
+		s.bounded = true
+		s.exact = true
+		s.Since = since
+		s.diff = q.Since != nil
 	}
 	if q.FindLive {
 		s.Live = end
@@ -153,6 +170,7 @@ func (st *Stream) Subscribe(ctx context.Context, q Request) (*Subscription, erro
 		}
 		s.AllTrimPoints = st.trimPoints().List()
 	}
+
 	s.source = st.sourceFor(q.Owner)
 	s.cursor = recovery.NewCursor(s.source, filters, after)
 	s.cursor.Share(st.sharedScans, q.Sharing)
@@ -233,6 +251,7 @@ func (st *Stream) startOf(ctx context.Context, q Request, filters *topic.Filters
 		if errors.Is(err, segments.ErrNotHere) {
 			return 0, fmt.Errorf("%w: %w", failure.ErrUnavailable, st.reportMissing(err))
 		}
+
 		if m := st.source.History.Manifest(); after < m.Oldest() && q.FromTime <= m.ExpiredTime {
 			// Messages since the requested time are deleted. If their ages deny that, a clock was set back.
 			after = st.storedBefore(q.FromTime)

@@ -11,13 +11,20 @@ import (
 	"chorale/node/recovery"
 )
 
-// Subscription reads the messages of one subscriber. Only one goroutine may use it.
+// Subscription reads the messages of one subscriber. It adds to a cursor an end, and reports of what was deleted.
+// Package delivery calls Wait and Next in a loop. After each Next, it collects the reports from TrimPoints, Bounds,
+// Deleted, Forgotten and Deletions. Only one goroutine may use it.
 type Subscription struct {
-	// See api.Opened for the meaning of these fields. Until is 0 if the request has no end. The method Next can
+	// The subscription reads the seqs (After, Until]. Until is 0 if the request has no end. The method Next can
 	// increase Until, unless it comes from Request.End.
-	After, Until, Oldest, Latest uint64
-	Filters                      []string
-	// Live is api.Opened.LiveSeq, or 0 if the request didn't ask for it. Next can increase it, like Until.
+	After, Until uint64
+	// Oldest is the seq before which all matching messages were deleted when the subscription began.
+	Oldest uint64
+	// Latest is the seq up to which only the last message of each topic is delivered, or 0.
+	Latest uint64
+	// Filters is in canonical form.
+	Filters []string
+	// Live is the seq at which it has caught up, or 0 if the request didn't ask. Next can increase it, like Until.
 	Live uint64
 	// Since is the seq of Request.Since, or 0.
 	Since uint64
@@ -27,15 +34,18 @@ type Subscription struct {
 	// AllTrimPoints are at least as high as those that any node has used before. Only set if the request asks for them.
 	AllTrimPoints []retention.TrimPoint
 
-	stream     *Stream
-	bounded    bool // the subscription ends at Until
-	exact      bool // Until never changes
-	filters    *topic.Filters
-	source     recovery.Source
-	cursor     *recovery.Cursor
+	stream  *Stream
+	bounded bool // the subscription ends at Until
+	exact   bool // Until never changes
+	filters *topic.Filters
+	source  recovery.Source
+	cursor  *recovery.Cursor
+
+	// These cache the search for topics that have lost messages.
 	atEnd      *topicSnapshot // the topics at seq Until, or nil; see noteDeleted
 	emptied    ownEmptied
 	straddling straddling
+
 	// The next call of Bounds returns these two fields.
 	bounds        []retention.TrimPoint
 	boundsVersion uint64
@@ -46,6 +56,7 @@ type Subscription struct {
 	events      []Deletion  // what Deletions returns next
 	tombstones  tombstones
 	diff        bool // the request has Since
+
 	// position is behind the cursor if a read has passed too many deletions. The records in between wait in ahead.
 	position uint64
 	ahead    []byte
@@ -78,13 +89,17 @@ func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) (_ []byt
 	if s.ended() {
 		return dst, message.Progress{Scanned: s.Position()}, io.EOF
 	}
+
 	start := len(dst)
 	behind := s.position < s.scanned()
 	if behind {
-		dst, s.ahead = append(dst, s.ahead...), nil
+		dst = append(dst, s.ahead...)
+		s.ahead = nil
 	} else {
 		dst, p, err = s.read(ctx, dst, limit)
 	}
+
+	// The position can stop short of what was read: at the end, or if there are too many deletions for one response.
 	s.position = s.noteEvents(s.position, s.scanned())
 	if behind || s.position < p.Scanned {
 		all := dst
@@ -93,15 +108,18 @@ func (s *Subscription) Next(ctx context.Context, dst []byte, limit int) (_ []byt
 			s.ahead = append(s.ahead, all[len(dst):]...)
 		}
 	}
+
 	p.Scanned = s.position
 	return dst, p, err
 }
 
 // read advances the cursor, and notes what is missing from its records.
 func (s *Subscription) read(ctx context.Context, dst []byte, limit int) ([]byte, message.Progress, error) {
-	before, done := s.cursor.Position(), max(s.cursor.Done(), s.Latest)
+	before := s.cursor.Position()
+	done := max(s.cursor.Done(), s.Latest)
 	s.cursor.EndAt(s.Until)
 	dst, p, err := s.cursor.Next(ctx, dst, limit)
+
 	if s.onlyValues() {
 		s.noteLostValues()
 	} else {

@@ -8,7 +8,15 @@ import (
 	"chorale/internal/topic"
 )
 
-// This file tells a subscriber of the topics that are gone. See docs/decisions/deletion.md.
+// This file tells a subscriber of topics that no longer exist. The cluster keeps only tombstones of them: a filter and
+// a range of seqs. A merged tombstone stands for several, under a wider filter. There are two kinds:
+//
+//   - Topics that were deleted on request become events (noteEvents). They are a gap only with StopAtDeleted
+//     (noteNeeded).
+//   - Topics that expired and were then forgotten are a gap if the subscriber may have missed one of their messages
+//     (noteForgotten).
+//
+// See docs/decisions/deletion.md.
 
 // One call of Next stops at the deletion with which it reaches one of these limits; see retention.Audience.Steps.
 const eventsPerRead, stepsPerRead = 256, 100_000
@@ -28,14 +36,16 @@ type Forgotten struct {
 	First, Last uint64
 }
 
-// tombstones is what a subscription knows about the record of the topics that are gone.
+// tombstones tracks which of the cluster's tombstones a subscription has reported.
 type tombstones struct {
-	audience *retention.Audience
+	audience *retention.Audience // narrows a tombstone to the subscription's filters
+
 	// With stopAtDeleted, the subscriber can't do without the messages of the deletions after historyEnd. The map has
 	// those that noteNeeded has handled.
 	stopAtDeleted bool
 	historyEnd    uint64
 	needed        map[*retention.Tombstone]bool
+
 	// expired has the tombstones that noteForgotten has handled, and expiredFor identifies their version.
 	expired    []*retention.Tombstone
 	expiredFor *retention.TrimPoints
@@ -49,6 +59,7 @@ func (st *Stream) tombstonesOf(ctx context.Context, q Request, filters *topic.Fi
 			return tombstones{}, err
 		}
 	}
+
 	n := tombstones{
 		audience: &retention.Audience{Filters: filters}, stopAtDeleted: q.StopAtDeleted, historyEnd: q.HistoryEnd,
 	}
@@ -58,7 +69,7 @@ func (st *Stream) tombstonesOf(ctx context.Context, q Request, filters *topic.Fi
 	return n, nil
 }
 
-// gone returns the current record. It has all deletions up to the position of any cursor.
+// gone returns the cluster's tombstones. They include all deletions up to the position of any cursor.
 func (st *Stream) gone() *retention.Deletions { return st.state.TrimPoints().Deletions() }
 
 // noteEvents records the events in (after, to]. It returns the seq that it has reached, which is lower than "to" if
@@ -67,6 +78,7 @@ func (s *Subscription) noteEvents(after, to uint64) uint64 {
 	if !s.diff {
 		after = max(after, s.Latest)
 	}
+
 	audience := s.tombstones.audience
 	maxEvents, maxSteps := len(s.events)+eventsPerRead, audience.Steps+stepsPerRead
 	for _, n := range s.stream.gone().Since(after) {
@@ -76,6 +88,7 @@ func (s *Subscription) noteEvents(after, to uint64) uint64 {
 		if n.Seq > after && (len(s.events) >= maxEvents || audience.Steps >= maxSteps) {
 			return after
 		}
+
 		for _, filter := range audience.Deleted(n) {
 			s.events = append(s.events, Deletion{Tombstone: n, Filter: filter})
 		}
@@ -104,6 +117,7 @@ func (s *Subscription) noteNeeded(since, after, to uint64) {
 	if !s.tombstones.stopAtDeleted || to <= after {
 		return
 	}
+
 	needed := map[*retention.Tombstone]bool{}
 	for _, n := range s.stream.gone().Since(since) {
 		if n.First > to || n.Last <= after || n.Seq <= s.tombstones.historyEnd {
@@ -123,14 +137,20 @@ func (s *Subscription) noteForgotten(gone *retention.Deletions, after uint64) {
 	if gone.ExpiredEnds() == s.tombstones.expiredFor {
 		return
 	}
-	list, handled, budget := gone.ExpiredSince(after), s.tombstones.expired, stepsPerRead
+
+	list := gone.ExpiredSince(after)
+	handled := s.tombstones.expired
+	budget := stepsPerRead
 	for _, n := range list {
 		for len(handled) > 0 && handled[0].Seq < n.Seq {
 			handled = handled[1:]
 		}
-		if len(handled) > 0 && *handled[0] == *n || s.exact && n.First > s.Until {
+		alreadyHandled := len(handled) > 0 && *handled[0] == *n
+		beginsAfterEnd := s.exact && n.First > s.Until
+		if alreadyHandled || beginsAfterEnd {
 			continue
 		}
+
 		filters := s.tombstones.audience.Expired(n)
 		if n.Merged {
 			filters = slices.DeleteFunc(filters, func(f string) bool { return s.outlives(f, max(after+1, n.First), n.Last) })
@@ -140,7 +160,9 @@ func (s *Subscription) noteForgotten(gone *retention.Deletions, after uint64) {
 		}
 		s.addForgotten(filters, 0, n.Last)
 	}
-	s.tombstones.expired, s.tombstones.expiredFor = list, gone.ExpiredEnds()
+
+	s.tombstones.expired = list
+	s.tombstones.expiredFor = gone.ExpiredEnds()
 }
 
 // superseded reports whether the state at the subscription's end doesn't need the last value of a forgotten topic,
@@ -150,6 +172,7 @@ func (s *Subscription) superseded(n *retention.Tombstone, gone *retention.Deleti
 	if id, exists := names.Lookup(n.Filter); exists && n.Last < names.First(id) && names.First(id) <= s.Until {
 		return true
 	}
+
 	later := gone.Since(n.Last)
 	*budget -= len(later)
 	return *budget >= 0 && !s.tombstones.stopAtDeleted &&
