@@ -18,6 +18,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// This file reads the stream from new to old. Cursors only read forwards, so it reads a page (a range of seqs) into
+// memory, sends that in reverse, and continues with the page before. Nobody knows in advance how many bytes a range
+// has. So a page that gets too large is read again with fewer seqs, and a small one makes the next page longer.
 const (
 	// A backward read holds one page in memory. The first page is small, so that the first messages come quickly. The
 	// limit doubles with each page. A page of one seq may exceed it.
@@ -43,6 +46,7 @@ func (n *Node) readBackward(
 	if err := checkBackward(q); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
 	}
+
 	ctx, cancel := n.whileAlive(ctx)
 	defer cancel()
 	allowed, err := n.Admit(ctx, c, q.Filters)
@@ -50,6 +54,7 @@ func (n *Node) readBackward(
 		return err
 	}
 	defer allowed.Release()
+
 	b := backward{
 		node: n, allowed: allowed, request: q, out: send, call: budget.From(ctx), reported: map[reportedGap]bool{},
 	}
@@ -57,6 +62,7 @@ func (n *Node) readBackward(
 	if err := b.open(ctx); err != nil {
 		return err
 	}
+
 	b.jumps = n.Replica.State().Jumps()
 	for seqs, limit := uint64(firstPageSeqs), int64(firstPageBytes); b.pos > b.after; {
 		seqs = min(seqs, b.jumps.Count(b.after, b.pos))
@@ -64,6 +70,7 @@ func (n *Node) readBackward(
 			seqs = min(seqs, maxSearchPageSeqs)
 		}
 		after := max(b.jumps.Back(b.pos, seqs), b.after)
+
 		err := b.readPage(ctx, after, limit)
 		tooCostly := errors.Is(err, where.ErrTooCostly) && seqs > 1 // newer matches must come before that error
 		if errors.Is(err, errPageFull) || tooCostly {
@@ -74,10 +81,13 @@ func (n *Node) readBackward(
 		if err != nil {
 			return err
 		}
+
 		if err := b.sendPage(after); err != nil {
 			return err
 		}
-		if limit = min(2*limit, maxPageBytes); b.charged < limit/(2*pageGrowth) {
+
+		limit = min(2*limit, maxPageBytes)
+		if b.charged < limit/(2*pageGrowth) {
 			seqs *= pageGrowth
 		} else if b.charged < limit/3 {
 			seqs *= 2
@@ -153,6 +163,7 @@ func (b *backward) open(ctx context.Context) error {
 	if err := r.run(ctx, b.subscribe, q, readBatchBytes); !errors.Is(err, errOpened) {
 		return err
 	}
+
 	o := b.opened.Opened
 	b.after, b.pos = o.AfterSeq, o.UntilSeq
 	var err error
@@ -166,8 +177,11 @@ func (b *backward) open(ctx context.Context) error {
 // readPage reads the seqs (after, b.pos] into the page. It returns errPageFull if they need more than limit bytes.
 func (b *backward) readPage(ctx context.Context, after uint64, limit int64) error {
 	q := proto.CloneOf(b.request)
-	q.Start, q.Until, q.AllowGaps = &api.SubscribeRequest_AfterSeq{AfterSeq: after}, api.AtSeq(b.pos), true
+	q.Start = &api.SubscribeRequest_AfterSeq{AfterSeq: after}
+	q.Until = api.AtSeq(b.pos)
+	q.AllowGaps = true
 	q.StopAtDeleted = false // b.subscribe asks for these gaps, and sendGaps stops at them
+
 	var size int64
 	r := reader{
 		node: b.node, client: b.allowed.client,
@@ -184,16 +198,19 @@ func (b *backward) readPage(ctx context.Context, after uint64, limit int64) erro
 				}
 			}
 			for _, d := range part.Deletions {
-				d.Position, d.More = "", true
+				d.Position = ""
+				d.More = true
 				b.events = append(b.events, d)
 				size += int64(len(d.Filter)) + gapBytes
 			}
+
 			if size > limit && b.jumps.Count(after, b.pos) > 1 {
 				return errPageFull
 			}
 			if err := b.call.Resize(&b.charged, size); err != nil {
 				return err
 			}
+
 			if time.Since(b.sent) < KeepAlive {
 				return nil
 			}
@@ -221,7 +238,8 @@ func (b *backward) wants(g *api.Expired) bool {
 // drop frees the page.
 func (b *backward) drop() {
 	b.call.Release(b.charged + b.names)
-	b.batches, b.gaps, b.events, b.charged, b.names = nil, nil, nil, 0, 0
+	b.batches, b.gaps, b.events = nil, nil, nil
+	b.charged, b.names = 0, 0
 }
 
 // sendPage sends the page, which has the seqs (after, b.pos]. Each gap comes before the messages that are older than
@@ -233,6 +251,7 @@ func (b *backward) sendPage(after uint64) error {
 	}
 	slices.Reverse(b.events)
 	slices.SortStableFunc(b.gaps, func(x, y *api.Expired) int { return cmp.Compare(y.Last, x.Last) })
+
 	for _, batch := range slices.Backward(b.batches) {
 		messages := decodeRecords(batch.records, batch.topics, b.request.Text)
 		slices.Reverse(messages)
@@ -243,6 +262,7 @@ func (b *backward) sendPage(after uint64) error {
 	if err := b.sendReports(0); err != nil {
 		return err
 	}
+
 	b.pos = after
 	if b.pos == b.after {
 		return b.send(&api.ReadResponse{})
@@ -256,11 +276,14 @@ func (b *backward) sendMessages(messages []*api.Delivery) error {
 		if err := b.sendReports(messages[0].Seq); err != nil {
 			return err
 		}
+
+		// One response takes all messages down to the next gap or deletion.
 		n := 1
 		for n < len(messages) && (len(b.gaps) == 0 || messages[n].Seq > b.gaps[0].Last) &&
 			(len(b.events) == 0 || messages[n].Seq > b.events[0].Seq) {
 			n++
 		}
+
 		b.pos = messages[n-1].Seq - 1
 		if err := b.send(&api.ReadResponse{Messages: messages[:n]}); err != nil {
 			return err
@@ -277,11 +300,13 @@ func (b *backward) sendReports(seq uint64) error {
 		if err := b.sendGaps(at); err != nil {
 			return err
 		}
+
 		var events []*api.Deletion
 		for ; len(b.events) > 0 && b.events[0].Seq == at; b.events = b.events[1:] {
 			events = append(events, b.events[0])
 		}
-		b.pos, events[len(events)-1].More = max(at-1, seq), at == seq
+		b.pos = max(at-1, seq)
+		events[len(events)-1].More = at == seq
 		if err := b.send(&api.ReadResponse{Deletions: events}); err != nil {
 			return err
 		}
@@ -304,6 +329,7 @@ func (b *backward) sendGaps(seq uint64) error {
 			}
 		}
 	}
+
 	for part := range slices.Chunk(list, gapsPerResponse) {
 		if err := b.send(&api.ReadResponse{Expired: part}); err != nil {
 			return err
@@ -317,11 +343,17 @@ func (b *backward) send(r *api.ReadResponse) error {
 	if err := b.node.Life.Err(); err != nil {
 		return err
 	}
-	r.ScannedSeq, r.Epoch, r.TipSeq = b.pos, b.opened.Epoch, b.newest.TipSeq
-	r.Stale, r.Throttled = b.opened.Stale || b.newest.Stale, b.newest.Throttled
+
+	r.ScannedSeq = b.pos
+	r.Epoch = b.opened.Epoch
+	r.TipSeq = b.newest.TipSeq
+	r.Stale = b.opened.Stale || b.newest.Stale
+	r.Throttled = b.newest.Throttled
 	if b.pos == b.after && !b.finished {
-		r.Warning, b.finished = b.allowed.searched.Warning(), true
+		r.Warning = b.allowed.searched.Warning()
+		b.finished = true
 	}
+
 	b.sent = time.Now()
 	return b.out(r)
 }

@@ -42,8 +42,8 @@ type Client interface {
 	Token() *access.Token
 	// Name returns how a list of subscriptions shows the client.
 	Name() (who, address string)
-	// CheckFilters returns an error unless the client may read what the filters match. Otherwise it makes the call hold
-	// their FiltersBytes.
+	// CheckFilters returns an error unless the client may read what the filters match. Otherwise it charges their
+	// FiltersBytes to the call.
 	CheckFilters(ctx context.Context, filters []string) error
 	// CheckValid returns an error if the client's credentials are no longer valid.
 	CheckValid() error

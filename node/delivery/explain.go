@@ -16,6 +16,9 @@ import (
 	"chorale/segments"
 )
 
+// This file answers Explain, which estimates the cost of a read without delivering messages. Package recovery describes
+// the stream in parts: a range of files, or of memory. This file charges the read quota for that work, hides what the
+// caller may not know about other tenants, and adds up the parts.
 // Explain sends a response when it has collected explainEntries parts and stores, or when explainInterval has passed.
 const (
 	explainEntries  = 256
@@ -33,17 +36,20 @@ func (n *Node) Explain(
 		return fmt.Errorf("%w: explain can't estimate a condition: leave it out to see what the search must read",
 			replica.ErrInvalid)
 	}
+
 	q.UntilTip = true
 	allowed, err := n.Admit(ctx, c, q.Filters)
 	if err != nil {
 		return err
 	}
 	defer allowed.Release()
+
 	sub, err := allowed.Open(ctx, q, nil)
 	if err != nil {
 		return err
 	}
 	defer sub.Close()
+
 	x := explanation{
 		withSizes: withSizes,
 		allowed:   allowed,
@@ -57,6 +63,7 @@ func (n *Node) Explain(
 	if err != nil {
 		return err
 	}
+
 	if sub.After < sub.Until {
 		if err := x.prepay(); err != nil {
 			return err
@@ -77,20 +84,24 @@ type explanation struct {
 	send      func(*api.ExplainResponse) error
 	until     uint64 // the last seq to explain
 	filters   *topic.Filters
-	next      *api.ExplainResponse
-	entries   int // parts and stores in x.next
-	sent      time.Time
 
+	next    *api.ExplainResponse
+	entries int // parts and stores in x.next
+	sent    time.Time
+
+	// The totals of all parts so far.
 	read, decoded, cached uint64
 	requests, fetched     uint64
 	bytes, messages       segments.Amount
 }
 
+// add takes the next part. It settles the part's cost against what prepay has charged, and prepays the following one.
 func (x *explanation) add(p recovery.Part) error {
 	cost := p.IndexBytes
 	if p.Files == 0 { // messages in memory are counted one by one
 		cost = p.Bytes.Estimate
 	}
+
 	if !x.withSizes {
 		p.IndexBytes = 0
 		p.Stored = 0
@@ -98,6 +109,7 @@ func (x *explanation) add(p recovery.Part) error {
 		p.Decoded = 0
 		p.Fetched = 0
 	}
+
 	x.read += p.Read()
 	x.decoded += p.Decoded
 	x.cached += p.Cached
@@ -105,6 +117,7 @@ func (x *explanation) add(p recovery.Part) error {
 	x.fetched += p.Fetched
 	x.bytes = x.bytes.Plus(p.Bytes)
 	x.messages = x.messages.Plus(p.Messages)
+
 	tier, stores := x.run(p)
 	x.entries += 1 + len(stores)
 	x.next.Parts = append(x.next.Parts, &api.ExplainPart{
@@ -114,6 +127,7 @@ func (x *explanation) add(p recovery.Part) error {
 		DecodedBytes: p.Decoded, Bytes: lag.DescribeAmount(p.Bytes), Messages: lag.DescribeAmount(p.Messages), Tier: tier,
 		ColdFiles: uint32(p.Remote), ColdRequests: p.Requests, ColdBytes: p.Fetched, Stores: stores,
 	})
+
 	x.allowed.Charge(int64(cost) - searchBytes)
 	if x.entries >= explainEntries || time.Since(x.sent) >= explainInterval {
 		if err := x.flush(); err != nil {

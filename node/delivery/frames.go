@@ -15,10 +15,13 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
+// This file completes the frames of a subscription before they are sent. Records carry only topic IDs, so a frame must
+// bring the names that the client lacks. It also has trim points and deleted topics that explain missing messages.
 // maxNamesBytes limits the total size of the topic names in a response, counting nameHeadBytes of overhead per name.
 // This keeps a response with names, records and trim points below api.MaxMessageBytes.
 const maxNamesBytes, nameHeadBytes = 8 << 20, 16
 
+// send adds names and events to a frame, and sends it. That also restarts the wait for the next keep-alive.
 func (d *stream) send(frame *api.Frame) error {
 	if err := d.addTopics(frame); err != nil {
 		return err
@@ -29,6 +32,7 @@ func (d *stream) send(frame *api.Frame) error {
 	return d.sendFrame(frame)
 }
 
+// sendFrame adds what every frame carries, even one that only brings names ahead, and sends it.
 func (d *stream) sendFrame(frame *api.Frame) error {
 	frame.TrimPoints = d.trimPoints
 	frame.DeletedAsOf = d.asOf
@@ -47,6 +51,7 @@ func (d *stream) addTopics(frame *api.Frame) error {
 		d.named.reset(frame)
 		d.topics = v
 	}
+
 	room := maxNamesBytes
 	for _, t := range d.forgotten {
 		if err := d.reserve(frame, &room, len(t.Filter)+nameHeadBytes); err != nil {
@@ -63,6 +68,7 @@ func (d *stream) addTopics(frame *api.Frame) error {
 		})
 	}
 	d.deleted, d.forgotten = nil, nil
+
 	if d.prefetchNames(frame.RecordBytes()) {
 		for r := range message.Records(frame.RecordBytes()) {
 			if err := d.addName(frame, &room, r.Link(), 0); err != nil {
@@ -103,11 +109,15 @@ func (d *stream) reserve(frame *api.Frame, room *int, bytes int) error {
 	if *room >= 0 {
 		return nil
 	}
+
 	err := d.sendFrame(&api.Frame{
 		Topics: frame.Topics, TopicsReset: frame.TopicsReset, Deleted: frame.Deleted,
 		ScannedSeq: d.sent, TipSeq: frame.TipSeq,
 	})
-	frame.Topics, frame.TopicsReset, frame.Deleted = nil, 0, nil
+
+	frame.Topics = nil
+	frame.TopicsReset = 0
+	frame.Deleted = nil
 	*room = maxNamesBytes - bytes
 	return err
 }

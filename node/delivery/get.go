@@ -66,18 +66,22 @@ func (n *Node) getAt(ctx context.Context, c Client, q *api.GetRequest) (*api.Del
 		}
 		return nil
 	})
+
 	switch {
 	case err != nil:
 		return nil, err
 	case value != nil: // any gap is about an earlier topic with the same name
-		value.Stale, value.Position = opened.Stale, ""
+		value.Stale = opened.Stale
+		value.Position = ""
 		return value, nil
 	}
+
 	at := opened.Opened.UntilSeq
 	if gap == nil {
 		text := fmt.Sprintf("topic %q had no message as of seq %d, or was deleted", q.Topic, at)
 		return nil, &NoMessageError{Text: text}
 	}
+
 	what := "is no longer kept"
 	if gap.Forgotten {
 		what = "is no longer kept, if there was one"

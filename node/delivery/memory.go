@@ -8,6 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// This file estimates the memory of a read's filters and responses. A client controls their size, so they are charged
+// to its call in the budget of the connections.
 const (
 	// A set of filters holds about this much memory for each filter and level.
 	filterBytes, levelBytes = 512, 64
@@ -20,7 +22,7 @@ func FiltersBytes(filters []string) int64 {
 	return int64(len(filters)*filterBytes + topic.CountLevels(filters...)*levelBytes)
 }
 
-// sizeOfWatermarks returns the memory for leaving out what a group has passed.
+// sizeOfWatermarks returns the memory of a group's watermarks, including their parsed filters.
 func sizeOfWatermarks(p *api.Watermarks) (bytes int64) {
 	for _, w := range p.GetWatermarks() {
 		bytes += FiltersBytes(w.Filters)

@@ -49,6 +49,7 @@ func (n *namedTopics) full(catchingUp bool) bool {
 
 // reset empties the set, and tells the client so in a frame.
 func (n *namedTopics) reset(frame *api.Frame) {
-	n.Set, n.returned = idmap.Set{}, 0
+	n.Set = idmap.Set{}
+	n.returned = 0
 	frame.TopicsReset = uint32(n.limits.Soft)
 }

@@ -14,10 +14,13 @@ import (
 	"chorale/node/replica"
 )
 
+// This file opens a subscription. It checks rights and quotas, translates the request for package subscription, and
+// sends the first frame, which tells the client where the read starts. Then stream.run delivers the messages.
 // Subscribe sends the frames of a subscription until it ends. A frame is valid until send returns.
 func (n *Node) Subscribe(ctx context.Context, c Client, q *api.SubscribeRequest, send func(*api.Frame) error) error {
 	ctx, cancel := n.whileAlive(ctx)
 	defer cancel()
+
 	allowed, err := n.Admit(ctx, c, q.Filters)
 	if err != nil {
 		return err
@@ -44,6 +47,7 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 	}
 	defer d.search.close(d.call)
 	defer func() { d.call.Release(d.charged) }()
+
 	sub, err := a.Open(ctx, q, d.queued.Load)
 	if err != nil {
 		return err
@@ -51,6 +55,7 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 	defer closeAndCharge(sub, a)
 	n.Metrics.Subscriptions.Add(1)
 	defer n.Metrics.Subscriptions.Add(-1)
+
 	d.sub = sub
 	if d.search != nil {
 		d.search.caughtUp = d.end()
@@ -58,6 +63,7 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 	d.named = newNamedTopics(q, max(sub.After, sub.Latest))
 	d.allowStale = q.AllowStale
 	defer d.setRecovering(false)
+
 	opened := n.opened(sub)
 	opened.Watermarks, err = a.client.Watermarks(ctx, q.Slot)
 	if err != nil {
@@ -68,9 +74,11 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 	if err := d.call.ChargeMemory(watermarksBytes); err != nil {
 		return err
 	}
+
 	d.progress = a.watchProgress(q, sub, opened)
 	defer n.Subscriptions.Remove(d.progress)
 	d.noteSent(sub.After)
+
 	if q.WantsLatest() {
 		opened.LatestSeq = &sub.Latest
 	}
@@ -81,8 +89,12 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 		opened.LiveSeq = new(sub.Live)
 	}
 	first := &api.Frame{
-		Opened: opened, TipSeq: n.Replica.State().End(), Stale: sub.Stale || d.stale(), Epoch: sub.Epoch(sub.After),
-		LastDeletion: sub.LastDeletion(), TrimPoints: TrimPoints(a.token, sub.AllTrimPoints, 0),
+		Opened:       opened,
+		TipSeq:       n.Replica.State().End(),
+		Stale:        sub.Stale || d.stale(),
+		Epoch:        sub.Epoch(sub.After),
+		LastDeletion: sub.LastDeletion(),
+		TrimPoints:   TrimPoints(a.token, sub.AllTrimPoints, 0),
 	}
 	if err := send(first); err != nil {
 		return err
@@ -90,15 +102,16 @@ func (a *ReadQuota) subscribe(ctx context.Context, q *api.SubscribeRequest, send
 	return d.run(ctx)
 }
 
-// closeAndCharge closes a subscription. The last slot of a group pays for a window that it leaves half-loaded.
+// closeAndCharge closes a subscription. Closing can add to its cost: the last slot that leaves a shared scan pays for
+// what the scan has loaded but not delivered.
 func closeAndCharge(sub *subscription.Subscription, allowed *ReadQuota) {
 	before := sub.BytesExamined()
 	sub.Close()
 	allowed.Charge(sub.BytesExamined() - before)
 }
 
-// Open returns the subscription for a request, which the caller must close. The function queued may be nil; see
-// segments.Owner.
+// Open returns the subscription for a request, which the caller must close. The function queued reports whether the
+// read is waiting for a permit, and so may keep its loaded messages. It may be nil.
 func (a *ReadQuota) Open(
 	ctx context.Context, q *api.SubscribeRequest, queued func() bool,
 ) (*subscription.Subscription, error) {
@@ -108,6 +121,7 @@ func (a *ReadQuota) Open(
 	if err := a.node.Readable(q.AllowStale); err != nil {
 		return nil, err
 	}
+
 	if !a.started {
 		if err := budget.Await(ctx, a.newTask(admission.Start).Acquire); err != nil {
 			return nil, err
@@ -141,6 +155,7 @@ func (a *ReadQuota) Open(
 	if group := q.Slot.GetGroup(); group != "" {
 		r.Sharing = a.sharedScan(ctx, readers{group: group}, r.Slot.Count, batchBytes(q.MaxBatchBytes))
 	}
+
 	switch start := q.Start.(type) {
 	case *api.SubscribeRequest_AfterSeq, *api.SubscribeRequest_Resume:
 		r.After = at.Seq
@@ -156,6 +171,7 @@ func (a *ReadQuota) Open(
 	default:
 		r.FromOldest = true
 	}
+
 	if at.ClusterId != "" {
 		if err := r.Cluster.UnmarshalText([]byte(at.ClusterId)); err != nil {
 			return nil, fmt.Errorf("%w: %w", replica.ErrInvalid, err)
@@ -211,6 +227,7 @@ func (a *ReadQuota) watchProgress(
 	}
 	m.Sent(0, sub.After)
 	m.Jumps = a.node.Replica.State().Jumps()
+
 	id, interval := a.node.Subscriptions.Add(m, a.node.Replica.State().End())
 	if q.ReportHandled {
 		opened.SubscriptionId = new(fmt.Sprintf("%d.%s", id, a.node.Replica.ID()))

@@ -48,6 +48,7 @@ func (n *Node) readInBatches(
 		send = sparse.send
 		defer func() { err = cmp.Or(err, sparse.flush()) }()
 	}
+
 	subscribe := func(ctx context.Context, q *api.SubscribeRequest, send func(*api.Frame) error) error {
 		return n.Subscribe(ctx, c, q, send)
 	}
@@ -62,8 +63,11 @@ type subscribeFunc func(context.Context, *api.SubscribeRequest, func(*api.Frame)
 func (r *reader) run(ctx context.Context, subscribe subscribeFunc, q *api.SubscribeRequest, bytes int) error {
 	request := q.ShallowCopy()
 	request.MaxBatchBytes = uint32(bytes)
-	r.text, r.call, r.source = q.Text, budget.From(ctx), r.node.Replica.Stream().Source()
+	r.text = q.Text
+	r.call = budget.From(ctx)
+	r.source = r.node.Replica.Stream().Source()
 	defer func() { r.call.Release(r.charged) }()
+
 	var err error
 	if start, ok := q.Start.(*api.SubscribeRequest_Position); ok {
 		if err = r.resume(request, start.Position); err != nil {
@@ -73,12 +77,14 @@ func (r *reader) run(ctx context.Context, subscribe subscribeFunc, q *api.Subscr
 	if err := r.addFilters(ctx, request, q.AddFilters); err != nil {
 		return err
 	}
+
 	var id string
 	return subscribe(ctx, request, func(f *api.Frame) error {
 		if f.Opened != nil {
 			id = f.Opened.GetSubscriptionId()
 			return r.open(request, f, q.AllowGaps)
 		}
+
 		err := r.call.While(ResponseBytes(f)+int64(cap(f.RecordBytes())), func() error { return r.decode(f) })
 		if id != "" && r.position.NotBefore != 0 { // the client won't report messages that were too early for it
 			r.client.ReportHandled(ctx, &api.ReportHandledRequest{SubscriptionId: id, Seq: r.position.Seq})
@@ -90,17 +96,20 @@ func (r *reader) run(ctx context.Context, subscribe subscribeFunc, q *api.Subscr
 // reader does for the caller of Read what the Go client does for itself: it verifies frames, finds gaps,
 // and keeps the position.
 type reader struct {
-	node       *Node
-	client     Client
-	text       bool // see SubscribeRequest.text
-	send       func(*api.ReadResponse) error
+	node   *Node
+	client Client
+	text   bool // valid UTF-8 is delivered as text instead of bytes
+	send   func(*api.ReadResponse) error
+
 	verifier   *verify.Verifier
 	position   verify.Position
 	awaitsLive bool // ReadResponse.live is wanted, and wasn't sent yet
-	call       *budget.Call
-	charged    int64 // bytes of the verifier's topics that the call counts
-	source     recovery.Source
-	since      *uint64 // see api.Opened.SinceSeq
+
+	call    *budget.Call
+	charged int64 // bytes of the verifier's topics that the call counts
+	source  recovery.Source
+	since   *uint64 // the seq of the earlier moment, if the read asks for the values that have changed
+
 	// keep, if not nil, gets the verified records, and the responses have no messages. It must copy the records.
 	keep func(records []byte, topics verify.Topics)
 }
@@ -123,11 +132,13 @@ func (r *reader) addFilters(ctx context.Context, q *api.SubscribeRequest, added 
 	if len(added) == 0 {
 		return nil
 	}
+
 	all := slices.Concat(q.Filters, added)
 	if err := r.client.CheckFilters(ctx, all); err != nil {
 		return err
 	}
 	defer r.call.Release(FiltersBytes(all))
+
 	r.position, q.Filters, err = r.position.AddFilters(q.Filters, added)
 	if err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrInvalid, err)
@@ -154,11 +165,13 @@ func (r *reader) open(q *api.SubscribeRequest, f *api.Frame, allowGaps bool) err
 		return fmt.Errorf("%w: %w; to add a filter, use add_filter; for other changes, start after seq %d",
 			replica.ErrInvalid, err, r.position.Seq)
 	}
+
 	// Subscribe decides where the stream ends
 	r.verifier, r.position = verify.Open(q, r.position, filters, f, math.MaxUint64)
 	if !allowGaps {
 		r.verifier.StopAtGap()
 	}
+
 	out := r.response(f)
 	out.Opened = f.Opened
 	r.since = f.Opened.SinceSeq
@@ -200,6 +213,7 @@ func (r *reader) decode(f *api.Frame) error {
 		return err
 	}
 	v.Update(&r.position, f)
+
 	gaps := v.Gaps()
 	if live := v.Live(); r.awaitsLive && live < v.Scanned() { // newer messages come in a response of their own
 		old, _ := verify.UpTo(records, live)
@@ -212,6 +226,7 @@ func (r *reader) decode(f *api.Frame) error {
 	if err := r.advance(f, gaps, records, v.Scanned()); err != nil {
 		return err
 	}
+
 	if gap, ok := v.Stopped(); ok {
 		return &GapError{Gap: gap}
 	}
@@ -228,6 +243,7 @@ func (r *reader) advance(f *api.Frame, gaps []verify.Gap, records []byte, seq ui
 			})
 		}
 	}
+
 	var expired []*api.Expired
 	for _, g := range gaps {
 		if len(expired) == gapsPerResponse {
@@ -244,15 +260,18 @@ func (r *reader) advance(f *api.Frame, gaps []verify.Gap, records []byte, seq ui
 			Topic: g.Topic, After: g.After, Last: g.Last, Forgotten: g.Forgotten, Cause: g.Cause.String(), At: g.At,
 		})
 	}
+
 	messages := r.messages(records)
 	deletions := r.deletions(seq, messages)
 	r.position.Seq = seq
+
 	out := r.response(f)
 	out.Trimmed = trimmed
 	out.Expired = expired
 	out.Messages = messages
 	out.Deletions = deletions
-	out.Warning, f.Warning = f.Warning, "" // a frame can become several responses
+	out.Warning = f.Warning
+	f.Warning = "" // a frame can become several responses
 	out.Live = r.reachedLive()
 	return r.send(out)
 }
@@ -263,13 +282,16 @@ func (r *reader) deletions(seq uint64, messages []*api.Delivery) []*api.Deletion
 	if list, _ = verify.SplitDeletions(list, seq); len(list) == 0 {
 		return nil
 	}
+
 	short := r.position.Short()
 	for i, d := range list {
 		after := verify.AfterFirst(list[i:])
-		if slices.ContainsFunc(messages, func(m *api.Delivery) bool { return m.Seq == d.Seq }) { // see topic.Deletions
+		// If a message has the same seq, a client that resumes after this event must still get that message.
+		if slices.ContainsFunc(messages, func(m *api.Delivery) bool { return m.Seq == d.Seq }) {
 			after = d.Seq - 1
 		}
-		d.Position, d.More = short.At(after).String(), after < d.Seq
+		d.Position = short.At(after).String()
+		d.More = after < d.Seq
 	}
 	return list
 }
@@ -284,6 +306,7 @@ func (r *reader) messages(records []byte) (out []*api.Delivery) {
 		r.keep(records, r.verifier.Topics())
 		return nil
 	}
+
 	out = decodeRecords(records, r.verifier.Topics(), r.text)
 	short := r.position.Short()
 	for _, d := range out {
@@ -310,6 +333,7 @@ func decodeRecord(r message.Record, name string, text bool) *api.Delivery {
 		}
 		return "", bytes.Clone(b)
 	}
+
 	d := &api.Delivery{Seq: r.Seq(), Prev: r.Prev(), Time: timestamppb.New(time.Unix(0, r.Time())), Topic: name}
 	d.Text, d.Payload = split(r.Payload(), text)
 	r.EachHeader(func(key string, value []byte) bool {
@@ -328,6 +352,7 @@ func (r *reader) firstSeq(d *api.Delivery) uint64 {
 	if d.Prev == 0 {
 		return d.Seq
 	}
+
 	names := r.source.Topics.View()
 	if id, ok := names.Lookup(d.Topic); ok && names.First(id) <= d.Seq {
 		// If the name was deleted and used again before it was forgotten, the deletion takes the place of the first message.

@@ -16,19 +16,26 @@ import (
 	"chorale/segments"
 )
 
-// ReadQuota applies quotas to one read. Only one goroutine may use it.
+// ReadQuota applies two limits to one read: the operator's quotas on bytes read, and the permits with which admission
+// control shares the processors. Only one goroutine may use it.
+//
+// The cost of a read is known only afterwards. So the read pays an estimate with Take or Admit, which can wait, and
+// settles the difference with Charge, which never waits.
 type ReadQuota struct {
 	node    *Node
 	client  Client
 	token   *access.Token
 	filters []string
+
 	policy  *access.Policy // the policy from which a.limits was computed
 	limits  []access.Limit
 	release func()
-	reader  *budget.Reader // nil unless the read is for a slot of a member
+
+	reader *budget.Reader // nil unless the read is for a slot of a member
 	// throttled names the quota that holds the read back, or is "".
 	throttled string
-	started   bool // Open has had its permit; a backward read calls it again for each page
+
+	started bool // Open has had its permit; a backward read calls it again for each page
 	// recovery gets the permits for reading old messages.
 	recovery *admission.Task
 	// searched has the results of the predicate, for all pages of a backward read.
@@ -48,6 +55,7 @@ func (n *Node) Admit(ctx context.Context, c Client, filters []string) (*ReadQuot
 	if err := c.CheckFilters(ctx, filters); err != nil {
 		return nil, err
 	}
+
 	a := n.Allow(c, filters)
 	call := budget.From(ctx)
 	call.Keep(nil) // a call that makes several reads counts as one
@@ -55,6 +63,7 @@ func (n *Node) Admit(ctx context.Context, c Client, filters []string) (*ReadQuot
 	if err != nil {
 		return nil, err
 	}
+
 	// After a revocation, a client that doesn't read can still block the handler. So stop counting the read when ctx ends.
 	stop := context.AfterFunc(ctx, release)
 	a.release = func() {
@@ -113,7 +122,7 @@ func (a *ReadQuota) Admit(ctx context.Context, bytes int64) error {
 type singleAnswerKey struct{}
 
 // withSingleAnswer marks the reads of a call that can't send keep-alives. They are refused if a quota
-// would hold them for long.
+// would delay them for long.
 func withSingleAnswer(ctx context.Context) context.Context {
 	return context.WithValue(ctx, singleAnswerKey{}, true)
 }
@@ -127,12 +136,14 @@ func (a *ReadQuota) Take(ctx context.Context, bytes int64, keepAlive func() erro
 	if len(a.currentLimits()) > 0 && ctx.Value(singleAnswerKey{}) != nil {
 		return a.Admit(ctx, bytes)
 	}
+
 	a.throttled = ""
 	for timeout := time.Duration(0); ; {
 		err := a.node.Meter.Take(ctx, timeout, a.costs(bytes))
 		if !errors.Is(err, quota.ErrExceeded) {
 			return err
 		}
+
 		a.throttled = err.Error()
 		if timeout == 0 {
 			timeout = quota.ShortWait

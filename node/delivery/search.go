@@ -12,6 +12,9 @@ import (
 	"chorale/node/delivery/where"
 )
 
+// This file runs a search: a subscription with a predicate. It reads a batch as usual, and then tests the records in
+// turns of bounded work. For a record that doesn't match, it sends only a link (topic, seq and prev), so the client
+// can still prove that nothing is missing.
 const (
 	// searchTurnCost is the work after which a search sends what it has found, and lets the tenant's other
 	// searches go first. It is in bytes examined, and takes about 10 ms. A turn always finishes its message.
@@ -24,6 +27,7 @@ const (
 type search struct {
 	predicate *where.Predicate
 	task      *admission.Task
+
 	// pending has the records that were read, but not yet tested. It is a part of the buffer.
 	pending []byte
 	buffer  *[]byte
@@ -42,6 +46,7 @@ func (a *ReadQuota) openSearch(ctx context.Context, q *api.SubscribeRequest) (*s
 		return nil, &WhereError{"a condition can't be combined with the last N messages: " +
 			"read backward with a limit, or start at a time"}
 	}
+
 	task := a.newTask(admission.Compute)
 	if err := budget.Await(ctx, task.Acquire); err != nil {
 		return nil, err
@@ -50,6 +55,7 @@ func (a *ReadQuota) openSearch(ctx context.Context, q *api.SubscribeRequest) (*s
 	if err != nil {
 		return nil, &WhereError{err.Error()}
 	}
+
 	a.Charge(predicate.Bytes())
 	predicate.ReportTo(&a.searched)
 	predicate.OnStep(func() error { return task.Yield(ctx) })
@@ -90,13 +96,15 @@ func (d *stream) next(ctx context.Context) (*api.Frame, int, error) {
 	if x == nil {
 		return d.read(ctx)
 	}
+
 	if !d.searching() {
 		frame, count, err := d.read(ctx)
 		if count == 0 {
 			return frame, 0, err
 		}
 		x.buffer = api.Buffers.Get(len(frame.RecordBytes()))
-		x.pending, x.readErr = append((*x.buffer)[:0], frame.RecordBytes()...), err
+		x.pending = append((*x.buffer)[:0], frame.RecordBytes()...)
+		x.readErr = err
 		frame.Release()
 		if err := d.call.ChargeMemory(int64(cap(*x.buffer))); err != nil {
 			return new(api.Frame), 0, err
@@ -109,12 +117,14 @@ func (d *stream) next(ctx context.Context) (*api.Frame, int, error) {
 	if err := d.awaitPermit(ctx, x.task); err != nil {
 		return new(api.Frame), 0, err
 	}
+
 	frame, count, err := d.test()
 	if !d.searching() {
 		x.dropRecords(d.call)
 		err = x.readErr
 	}
-	frame.ScannedSeq, frame.TipSeq = d.position(), d.node.Replica.State().End()
+	frame.ScannedSeq = d.position()
+	frame.TipSeq = d.node.Replica.State().End()
 	return frame, count, err
 }
 
@@ -126,6 +136,7 @@ func (d *stream) test() (frame *api.Frame, count int, err error) {
 	found := x.pending[:0] // overwrites the records that were tested
 	var spent int64
 	var lastSkipped uint64
+
 	for r := range message.Records(x.pending) {
 		matches, cost := true, int64(0) // deliver a damaged record, so that the client notices it
 		if r.Check() == nil {
@@ -138,17 +149,20 @@ func (d *stream) test() (frame *api.Frame, count int, err error) {
 		if err != nil {
 			break
 		}
+
 		x.pending = x.pending[message.Stride(len(r)):]
 		if matches {
 			found = message.AppendPadded(found, r)
 			count++
 		} else {
-			frame.Skipped, lastSkipped = message.AppendLink(frame.Skipped, lastSkipped, r.Link()), r.Seq()
+			frame.Skipped = message.AppendLink(frame.Skipped, lastSkipped, r.Link())
+			lastSkipped = r.Seq()
 		}
 		if spent >= searchTurnCost {
 			break
 		}
 	}
+
 	buffer := api.Buffers.Get(len(found))
 	copy(*buffer, found)
 	frame.SetRecords(buffer)
@@ -202,7 +216,9 @@ func (s *sparseSender) flush() error {
 	if r == nil {
 		return nil
 	}
-	s.pending, s.last = nil, &api.ReadResponse{Stale: r.Stale, Throttled: r.Throttled}
+
+	s.pending = nil
+	s.last = &api.ReadResponse{Stale: r.Stale, Throttled: r.Throttled}
 	s.due = time.Now().Add(searchProgressInterval)
 	return s.out(r)
 }

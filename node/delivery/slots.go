@@ -12,6 +12,8 @@ import (
 	"chorale/node/recovery/subscription"
 )
 
+// This file reads for the slots of a consumer group. ReadSlot delivers a slot's messages to its member. AwaitMessage
+// is a watcher: it delivers nothing, and only finds out whether a slot has work.
 const (
 	// The slots of a member share memberBatchBytes, if the node delivers their messages in the member's call.
 	memberBatchBytes = 256 << 10
@@ -32,17 +34,20 @@ func (n *Node) ReadSlot(
 		allowed.reader = permits
 		return allowed.subscribe(ctx, q, send)
 	}
+
 	r := reader{node: n, client: c, send: send}
 	return r.run(ctx, subscribe, q, min(max(memberBatchBytes/int(q.Slot.Count), MinBatchBytes), readBatchBytes))
 }
 
-// AwaitMessage implements groups.Join.AwaitMessage. It sleeps like an idle subscription, but sends no positions.
+// AwaitMessage returns when a slot has a message, a gap or a wanted deletion after a position. It implements
+// groups.Join.AwaitMessage. It sleeps like an idle subscription, but sends no positions.
 func (n *Node) AwaitMessage(ctx context.Context, c Client, g groups.Group, slot int, after verify.Position) error {
 	// Each slot builds its own set of filters.
 	if err := c.CheckFilters(ctx, g.Filters); err != nil {
 		return err
 	}
 	defer budget.From(ctx).Release(FiltersBytes(g.Filters))
+
 	allowed := n.Allow(c, g.Filters)
 	q := subscription.Request{
 		Filters: g.Filters, Slot: g.Topics(slot), After: after.Seq, Latest: after.Latest,
@@ -51,18 +56,22 @@ func (n *Node) AwaitMessage(ctx context.Context, c Client, g groups.Group, slot 
 	if found, err := n.hasRecent(ctx, q, allowed); found || err != nil {
 		return err
 	}
+
 	q.Sharing = allowed.sharedScan(ctx, readers{group: g.Name, watchers: true}, g.Slots(), MinBatchBytes)
 	sub, err := n.Replica.Stream().Subscribe(ctx, q)
 	if err != nil {
 		return err
 	}
 	defer closeAndCharge(sub, allowed)
+
 	for ctx.Err() == nil && sub.Wait(ctx) == nil {
 		if found, err := readAny(ctx, sub, allowed); found || err != nil {
 			return err
 		}
+
 		expired, _ := sub.Deleted()
-		if len(expired)+len(sub.Forgotten()) > 0 || len(sub.Deletions()) > 0 && g.Deletions {
+		hasGap := len(expired)+len(sub.Forgotten()) > 0
+		if hasGap || (len(sub.Deletions()) > 0 && g.Deletions) {
 			return nil
 		}
 	}
@@ -77,7 +86,9 @@ func (n *Node) hasRecent(ctx context.Context, q subscription.Request, allowed *R
 	if after <= max(q.After, q.Latest) || after >= end {
 		return false, nil
 	}
-	q.After, q.Latest = after, 0
+
+	q.After = after
+	q.Latest = 0
 	sub, err := n.Replica.Stream().Subscribe(ctx, q)
 	if err != nil {
 		return false, err

@@ -67,7 +67,9 @@ func crowdedBatchBytes(size int, recovering int64) int {
 	return min(size, max(share, crowdBatchBytes))
 }
 
-// stream sends the messages of a subscription to its client.
+// stream sends the messages of a subscription to its client. One goroutine waits, reads and sends, in a loop.
+// Sending blocks while the client doesn't read, which is the backpressure: the messages then stay in the log. During
+// long waits, the stream sends its position as a keep-alive, so that the client doesn't take the node for dead.
 type stream struct {
 	node    *Node
 	sub     *subscription.Subscription
@@ -75,22 +77,26 @@ type stream struct {
 	allowed *ReadQuota
 	out     func(*api.Frame) error
 	call    *budget.Call
-	charged int64 // see countCursor
-	limit   int
+	charged int64 // bytes of the cursor and of named that are charged to the call
+	limit   int   // bytes per batch
+
 	// recovering is true while the metrics count the subscription as catching up.
 	recovering bool
 	queued     atomic.Bool // the subscription is waiting for a permit
 	progress   *monitor.Subscription
 	// full is true if the last read filled more than half of the buffer and more messages are waiting.
 	full bool
+
 	// named holds the IDs of the topics whose names were sent to the client. The IDs refer to the view d.topics.
 	named  namedTopics
 	topics *topic.View
+
 	// sent is the last position that was sent to the client. d.due is when the next one must be sent.
 	sent        uint64
 	due         time.Time
 	stallMillis uint64 // from the request
 	allowStale  bool   // from the request
+
 	// The next frame carries the following fields to the client.
 	trimPoints []*api.TrimPoint
 	deleted    []subscription.Deleted
@@ -242,6 +248,7 @@ func (d *stream) keepAlive() error {
 	if err := d.node.Readable(d.allowStale && d.sub.Until <= d.node.Replica.State().End()); err != nil {
 		return err
 	}
+
 	d.progress.Sent(0, d.position())
 	before := d.progress.Begin(api.SubscriptionStatus_SENDING)
 	defer d.progress.Begin(before)
@@ -277,6 +284,8 @@ func (d *stream) read(ctx context.Context) (*api.Frame, int, error) {
 		buffer = api.Buffers.Get(len(records))
 		copy(*buffer, records)
 	}
+
+	// What explains missing messages must reach the client no later than the frame that passes them.
 	d.trimPoints = append(d.trimPoints, TrimPoints(d.allowed.token, d.sub.TrimPoints(), 0)...)
 	bounds, version := d.sub.Bounds()
 	d.trimPoints = append(d.trimPoints, TrimPoints(d.allowed.token, bounds, version)...)
@@ -288,6 +297,7 @@ func (d *stream) read(ctx context.Context) (*api.Frame, int, error) {
 	for _, e := range d.sub.Deletions() {
 		d.events = append(d.events, deletionEvent(e))
 	}
+
 	frame := &api.Frame{ScannedSeq: d.sub.Position(), TipSeq: d.node.Replica.State().End()}
 	frame.SetRecords(buffer)
 	return frame, p.Count, err
@@ -299,6 +309,7 @@ func (d *stream) readAlive(ctx context.Context, dst []byte, limit int) ([]byte, 
 	if !d.sub.InHistory() {
 		return d.sub.Next(ctx, dst, limit)
 	}
+
 	for {
 		untilDue, cancel := context.WithDeadline(ctx, d.due)
 		records, p, err := d.sub.Next(untilDue, dst, limit)
@@ -319,18 +330,22 @@ func (d *stream) deliver(frame *api.Frame, count int, last bool) error {
 	if count == 0 && len(frame.Skipped) > 0 {
 		return d.send(frame)
 	}
+
 	if count == 0 {
 		live := d.sent < d.sub.Live && frame.ScannedSeq >= d.sub.Live
 		news := len(d.trimPoints)+len(d.deleted)+len(d.forgotten)+len(d.events) > 0
-		if time.Now().Before(d.due) && !news && !live && !(last && frame.ScannedSeq > d.sent) {
+		lastPosition := last && frame.ScannedSeq > d.sent
+		if time.Now().Before(d.due) && !news && !live && !lastPosition {
 			return nil
 		}
+
 		// the node may have been cut off while the subscription waited
 		if !last && d.sub.Until == 0 && frame.ScannedSeq >= frame.TipSeq {
 			return d.keepAlive()
 		}
 		return d.sendProgress()
 	}
+
 	d.node.Metrics.Delivered(count, frame.RecordBytes(), d.progress.Opened.UnixNano())
 	d.progress.Sending(frame.RecordBytes())
 	d.node.Traces.Deliver(frame.RecordBytes(), d.sub.Topics().Name)

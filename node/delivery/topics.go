@@ -25,11 +25,13 @@ func (n *Node) ListTopics(
 			return nil
 		}
 	}
+
 	allowed, err := n.Admit(ctx, c, filters)
 	if err != nil {
 		return err
 	}
 	defer allowed.Release()
+
 	topics, err := allowed.SortedTopics(ctx)
 	if err != nil {
 		return err
@@ -37,6 +39,7 @@ func (n *Node) ListTopics(
 	if err := budget.From(ctx).ChargeMemory(int64(len(topics)) * ListedBytes); err != nil {
 		return err
 	}
+
 	for len(topics) > 0 {
 		page := &api.ListTopicsResponse{}
 		for _, t := range topics[:min(topicsPerPage, len(topics))] {
@@ -45,6 +48,7 @@ func (n *Node) ListTopics(
 			})
 		}
 		topics = topics[len(page.Topics):]
+
 		allowed.Charge(int64(proto.Size(page)))
 		if err := send(page); err != nil {
 			return err

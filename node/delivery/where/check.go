@@ -17,6 +17,8 @@ import (
 	"cel.dev/cel-go/common/types"
 )
 
+// This file has the checks that Compile adds to those of CEL. checkShape refuses a predicate whose cost couldn't be
+// bounded while it runs. checkTypes refuses one that would silently match nothing.
 // These limits apply to all regular expressions of a predicate together.
 const (
 	maxPatternBytes = 512
@@ -73,6 +75,7 @@ func checkShape(tree *ast.AST) (*shape, error) {
 		if s.nodes > maxNodes {
 			return fmt.Errorf("there are more than %d operators and operands: use a shorter condition", maxNodes)
 		}
+
 		switch e.Kind() {
 		case ast.MapKind, ast.StructKind:
 			return errors.New("a condition can't build a map or an object: compare the fields one by one")
@@ -95,12 +98,14 @@ func (s *shape) addPattern(e ast.Expr) error {
 	if !ok {
 		return errors.New("the pattern of matches must be a constant string")
 	}
+
 	text := string(literal)
 	tooLarge := errors.New("the regular expressions are too large: use shorter ones, and lower counts in {}")
 	s.patternBytes += len(text)
 	if s.patternBytes > maxPatternBytes {
 		return tooLarge
 	}
+
 	tree, err := syntax.Parse(text, syntax.Perl)
 	if err != nil {
 		return err
@@ -108,6 +113,7 @@ func (s *shape) addPattern(e ast.Expr) error {
 	if expandedSize(tree) > maxInstructions { // don't even compile it
 		return tooLarge
 	}
+
 	program, err := syntax.Compile(tree.Simplify())
 	if err != nil {
 		return err
@@ -119,6 +125,7 @@ func (s *shape) addPattern(e ast.Expr) error {
 	if s.instructions > maxInstructions || s.runes > maxRunes {
 		return tooLarge
 	}
+
 	compiled, err := regexp.Compile(text)
 	s.patterns[text] = pattern{compiled, len(program.Inst)}
 	return err
@@ -153,10 +160,12 @@ func checkTypes(tree *ast.AST) error {
 		return fmt.Errorf("the condition has the type %s, but must be true or false. "+
 			`To search for a text, use payload.contains("text")`, tree.GetType(tree.Expr().ID()))
 	}
+
 	return walk(tree, func(e ast.Expr) error {
 		if e.Kind() != ast.CallKind {
 			return nil
 		}
+
 		call := e.AsCall()
 		var operands []types.Kind
 		for _, arg := range call.Args() {
@@ -164,7 +173,8 @@ func checkTypes(tree *ast.AST) error {
 		}
 		has := func(k types.Kind) bool { return slices.Contains(operands, k) }
 		name := call.FunctionName()
-		computes, compares := slices.Contains(arithmetic, name), slices.Contains(comparisons, name)
+		computes := slices.Contains(arithmetic, name)
+		compares := slices.Contains(comparisons, name)
 		switch {
 		case computes && has(types.ListKind):
 			return errors.New("a condition can't join lists: test each of them")

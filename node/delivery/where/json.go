@@ -14,6 +14,7 @@ import (
 
 // This file presents a JSON text to CEL without building a tree, which can take 50 times the memory of the text. An
 // object or an array is a part of the text, and is scanned whenever the predicate reads it.
+// Each scan is charged to the tally, which aborts an evaluation that costs too much.
 
 // parseJSON returns the value of a payload, or an error value. All other functions rely on its validation.
 func parseJSON(tl *tally, payload []byte) ref.Val {
@@ -173,6 +174,7 @@ func (o *object) Find(key ref.Val) (ref.Val, bool) {
 	if !ok {
 		return nil, false
 	}
+
 	o.tally.spend(int64(len(name)))
 	found := ""
 	s := o.scan()
@@ -181,6 +183,7 @@ func (o *object) Find(key ref.Val) (ref.Val, bool) {
 			found = value
 		}
 	}
+
 	if found == "" {
 		return nil, false
 	}
@@ -213,6 +216,7 @@ func (o *object) Equal(other ref.Val) ref.Val {
 	if !ok || tl.Size() != o.Size() {
 		return types.False
 	}
+
 	for keys := o.Iterator(); keys.HasNext() == types.True; {
 		key := keys.Next()
 		if value, ok := tl.Find(key); !ok || types.Equal(o.Get(key), value) != types.True {
@@ -231,6 +235,7 @@ func (a *array) Get(index ref.Val) ref.Val {
 	if err != nil {
 		return types.WrapErr(err)
 	}
+
 	s := a.scan()
 	for i, text := 0, s.next(); text != ""; i, text = i+1, s.next() {
 		if i == wanted {
@@ -265,7 +270,7 @@ func (a *array) Fold(f traits.Folder) {
 	}
 }
 
-// Add implements traits.Adder. See checkTypes.
+// Add implements traits.Adder. It always fails, because joining lists would let a predicate build huge values.
 func (*array) Add(ref.Val) ref.Val { return types.NoSuchOverloadErr() }
 
 // Equal implements ref.Val.
@@ -274,6 +279,7 @@ func (a *array) Equal(other ref.Val) ref.Val {
 	if !ok {
 		return types.False
 	}
+
 	own, others := a.Iterator(), list.Iterator()
 	for own.HasNext() == types.True && others.HasNext() == types.True {
 		if types.Equal(own.Next(), others.Next()) != types.True {

@@ -18,7 +18,8 @@ type Results struct {
 
 func (r *Results) add(seq uint64, result ref.Val, failure error) {
 	if _, ok := result.(types.Bool); ok {
-		r.decided, r.warning = true, ""
+		r.decided = true
+		r.warning = ""
 	}
 	if r.decided || r.warning != "" {
 		return

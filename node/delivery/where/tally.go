@@ -34,7 +34,7 @@ type tally struct {
 	pass  int64 // the cost of visiting each node of the syntax tree once
 	spent int64
 
-	step      func() error // see Predicate.OnStep
+	step      func() error // lets other work run, and fails if the search must stop
 	sinceStep int64
 	stopped   error // from step
 }
@@ -44,6 +44,7 @@ func (tl *tally) spend(cost int64) {
 	if tl.spent > MaxCost {
 		panic(interpreter.EvalCancelledError{Cause: interpreter.CostLimitExceeded}) // Program.Eval recovers
 	}
+
 	tl.advance(cost)
 	if tl.stopped != nil {
 		panic(interpreter.EvalCancelledError{Cause: interpreter.ContextCancelled})
@@ -54,7 +55,8 @@ func (tl *tally) spend(cost int64) {
 func (tl *tally) advance(cost int64) {
 	tl.sinceStep += cost
 	if tl.sinceStep >= stepEvery && tl.step != nil && tl.stopped == nil {
-		tl.sinceStep, tl.stopped = 0, tl.step()
+		tl.sinceStep = 0
+		tl.stopped = tl.step()
 	}
 }
 
@@ -69,6 +71,7 @@ func (tl *tally) CallCost(function, _ string, args []ref.Val, result ref.Val) *u
 	case isTimeGetter(function) && len(args) == 2:
 		tl.spend(zoneCost)
 	}
+
 	for _, arg := range args {
 		tl.spend(sizeOf(arg))
 	}
@@ -107,6 +110,7 @@ func (tl *tally) matcher(patterns map[string]pattern) *interpreter.RegexOptimiza
 			if !ok {
 				return types.NoSuchOverloadErr()
 			}
+
 			cost := int64(len(subject)+1) * int64(p.instructions)
 			tl.spend(cost)
 			if cost > longMatch {
@@ -141,6 +145,7 @@ func (tl *tally) payForContains(step interpreter.InterpretableV2) (interpreter.I
 	if !ok || call.Function() != overloads.Contains {
 		return step, nil
 	}
+
 	return interpreter.NewCall(call.ID(), call.Function(), call.OverloadID(), call.Args(), func(args ...ref.Val) ref.Val {
 		text, isText := args[0].(types.String)
 		part, isPart := args[1].(types.String)

@@ -73,6 +73,7 @@ func Compile(text string) (*Predicate, error) {
 	if len(text) > MaxBytes {
 		return nil, fmt.Errorf("the condition has %d bytes: at most %d are allowed", len(text), MaxBytes)
 	}
+
 	env := environment()
 	parsed, issues := env.Parse(text)
 	if issues.Err() != nil {
@@ -82,6 +83,7 @@ func Compile(text string) (*Predicate, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	checked, issues := env.Check(parsed)
 	if issues.Err() != nil {
 		return nil, describe(issues)
@@ -89,6 +91,7 @@ func Compile(text string) (*Predicate, error) {
 	if err := checkTypes(checked.NativeRep()); err != nil {
 		return nil, err
 	}
+
 	p := &Predicate{tally: tally{pass: int64(shape.nodes) * stepCost}, bytes: shape.bytes()}
 	p.input.tally = &p.tally
 	p.program, err = env.Program(checked, cel.CostTracking(&p.tally),
@@ -132,6 +135,7 @@ func (p *Predicate) Match(name string, r message.Record) (matches bool, cost int
 	p.input.record = r
 	result, _, failure := p.program.Eval(&p.input)
 	p.input = input{tally: &p.tally} // don't keep the record in memory
+
 	p.tally.advance(p.tally.pass)
 	if p.tally.stopped != nil {
 		return false, min(p.tally.spent, MaxCost), p.tally.stopped
@@ -139,6 +143,7 @@ func (p *Predicate) Match(name string, r message.Record) (matches bool, cost int
 	if p.tally.spent > MaxCost {
 		return false, MaxCost, ErrTooCostly
 	}
+
 	if p.results != nil {
 		p.results.add(r.Seq(), result, failure)
 	}
