@@ -7,6 +7,10 @@
 // A permit is the right to run for one time slice. It expires by itself and is never released. A task that blocks on a
 // disk, an object store or a slow client leaves its processor idle, and the queue then admits the next task.
 //
+// For example, take two processors and 5,000 recoveries that need 3 ms each. Without the queue, a heartbeat can have
+// 7.5 s of work ahead of it. With the queue, about two recoveries run and the others sleep. The heartbeat then waits
+// only for the end of a time slice, which is 0.5 ms.
+//
 // The model is the admission control of CockroachDB (Sumeer Bhola, "Admission Control", in its technical notes).
 // DESIGN.md has the differences.
 package admission

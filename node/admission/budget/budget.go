@@ -2,9 +2,9 @@
 // callers without credentials.
 //
 // Every accepted connection has an owner. The connection is unauthenticated until it makes a call with valid
-// credentials, and then to the tenant of that token, or to the other nodes. An owner that takes much has to wait. If
-// waiting isn't enough, the owner that holds most loses connections. The other nodes never wait and never lose a
-// connection. See DESIGN.md.
+// credentials. It then belongs to the tenant of that token, or to the other nodes. An owner that takes much has to
+// wait (backpressure). If that isn't enough, the owner that uses most loses connections. The other nodes never wait and
+// never lose a connection. See DESIGN.md.
 package budget
 
 import (
@@ -53,13 +53,15 @@ type Budget struct {
 
 	charged                atomic.Int64 // bytes of all owners but the other nodes
 	unauthenticated, peers *account
+
 	// These throttles are for unauthenticated callers. Those from a familiar host begin at regulars. So a flood from many
 	// addresses doesn't delay other nodes and regular clients when they reconnect.
 	unknown, regulars *throttle
 	familiar          familiarHosts
-	closed            map[Reason]*atomic.Uint64
-	waited            atomic.Int64 // nanoseconds
-	evicting          sync.Mutex
+
+	closed   map[Reason]*atomic.Uint64
+	waited   atomic.Int64 // nanoseconds
+	evicting sync.Mutex   // lets only one goroutine choose connections to close
 
 	// Never take mu while holding the mutex of a Conn.
 	mu       sync.Mutex
@@ -97,8 +99,8 @@ type Owner struct {
 	Valid func() bool
 }
 
-// charges counts bytes. The other fields are parts of total. Reserved bytes are for responses that
-// handlers are producing.
+// charges counts bytes of memory. The other fields are parts of total: responses that wait for the network (unsent),
+// responses that handlers are producing (reserved), and requests that no handler has taken yet (unread).
 type charges struct{ total, unsent, reserved, unread int64 }
 
 func (c charges) negated() charges { return charges{-c.total, -c.unsent, -c.reserved, -c.unread} }
@@ -115,7 +117,7 @@ type account struct {
 	total, unsent, unread atomic.Int64 // unsent includes what is reserved
 	largest               atomic.Int64 // the bytes of the largest recent response; each sweep takes an eighth off
 
-	// Calls that wait for room take turns. The one that has the permit waits for sentSignal.
+	// Calls that wait in Reserve take turns. The one that has the permit waits for sentSignal.
 	waiting    atomic.Int64
 	permit     chan struct{}
 	sentSignal wait.Signal
@@ -142,6 +144,7 @@ func (b *Budget) book(a *account, d charges) {
 	if a == b.peers {
 		return
 	}
+
 	b.charged.Add(d.total)
 	a.total.Add(d.total)
 	if d.unread != 0 {
@@ -190,6 +193,7 @@ func (b *Budget) Status() Status {
 	for r, n := range b.closed {
 		s.Closed[r] = n.Load()
 	}
+
 	for _, c := range b.list() {
 		c.mu.Lock()
 		if c.account != b.peers {

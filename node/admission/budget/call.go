@@ -11,22 +11,32 @@ var ErrClosed = errors.New("the connection is closed")
 
 // Call is a gRPC call, an HTTP request or an MQTT connection. It counts until its handler has returned and its last
 // byte is sent or dropped. A nil *Call counts nothing and never waits. It is safe for concurrent use.
+//
+// Memory is charged to the call, and through it to its connection and its tenant. If the node's total exceeds the
+// limit, the budget closes connections, possibly this one. A handler gets its call with From, and reports its own
+// allocations with ChargeMemory. Whatever is still charged is released when the call ends.
 type Call struct {
 	conn *Conn
 
 	// All other fields are guarded by conn.mu.
-	owner              *Owner
-	identified, public bool
-	open               bool // the stream isn't finished
-	handlers           int
-	charged            charges
-	request            int64  // the part of charged.total that is for the message that the handler is working on
-	after              func() // see Keep
-	ahead              *ahead // nil until NewReader
-	expected           bool   // the caller hasn't finished its side of the stream
-	// Sweeps since the call began to wait for its caller: to read, to send the rest of a message, and with
-	// invalid credentials.
-	unsentFor, partialFor, invalidFor int
+	owner      *Owner // nil before Identify, and for another node
+	identified bool   // the credentials were accepted
+	public     bool   // the call needs no credentials, as a health check doesn't
+
+	// The call ends when its stream is finished and no handler runs.
+	open     bool   // the stream isn't finished
+	expected bool   // the caller hasn't finished its side of the stream
+	handlers int    // between Enter and Leave
+	after    func() // runs at the end; see Keep
+
+	charged charges
+	request int64  // the part of charged.total that is for the message that the handler is working on
+	ahead   *ahead // nil until NewReader
+
+	// The budget sweeps over all calls once per second, and closes the connection if one of these counts gets too high.
+	unsentFor  int // sweeps in which the caller has read nothing of a waiting response
+	partialFor int // sweeps in which it has sent nothing more of an incomplete message
+	invalidFor int // sweeps in which the call has waited for a caller whose credentials are no longer valid
 
 	// The remaining fields are for gRPC. The lists have the bytes of each message that is unsent, or whole but unread.
 	sending, arrived []int64
@@ -50,6 +60,8 @@ func (c *Conn) begin() *Call {
 	}
 	c.calls[k] = struct{}{}
 	c.unidentified++
+
+	// The estimate for the handshake and the headers ends here, because the call now counts its own memory.
 	c.add(charges{total: -c.preamble})
 	c.preamble = 0
 	k.add(charges{total: callBytes})
@@ -70,11 +82,14 @@ func (k *Call) closeStream() {
 	if !k.open {
 		return
 	}
+
+	// gRPC drops the unsent responses only after its current write, so the connection is charged for them until then.
 	c := k.conn
 	c.park(k.charged.unsent + fieldBytes)
 	c.credit -= time.Duration(k.charged.unsent) * droppedCost
 	k.add(charges{total: -k.charged.unsent - k.charged.unread, unsent: -k.charged.unsent, unread: -k.charged.unread})
 	c.backlog -= len(k.arrived)
+
 	k.open = false
 	k.sending = nil
 	k.arrived = nil
@@ -89,15 +104,17 @@ func (k *Call) finish() {
 	if !k.ended() {
 		return
 	}
+
 	c.add(k.charged.negated())
 	delete(c.calls, k)
 	if !k.identified {
 		c.unidentified--
-		c.credit -= callCost
+		c.credit -= callCost // only a call without valid credentials pays for its processor time
 	}
 	if k.public {
 		c.public--
 	}
+
 	if k.after != nil {
 		k.after()
 	}
@@ -134,11 +151,13 @@ func (k *Call) Identify(o *Owner) {
 	if k == nil {
 		return
 	}
+
 	c := k.conn
 	to := c.budget.peers
 	if o != nil {
 		to = c.budget.tenant(o)
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.transfer(to, o)
@@ -189,6 +208,7 @@ func (k *Call) While(bytes int64, use func() error) error {
 	if bytes <= includedBytes {
 		return use()
 	}
+
 	defer k.Release(bytes)
 	if err := k.ChargeMemory(bytes); err != nil {
 		return err
@@ -238,7 +258,7 @@ func (k *Call) awaitWork(ctx context.Context, cost time.Duration) error {
 		return nil
 	}
 
-	// This work has its own line, so that it doesn't hold up the handshakes from the same source.
+	// This work has its own queue in the throttle, so that it doesn't delay the handshakes from the same source.
 	t := c.budget.unknown.take(c.source+" work", cost)
 	if t == nil {
 		return nil
@@ -255,4 +275,7 @@ func (k *Call) awaitWork(ctx context.Context, cost time.Duration) error {
 }
 
 // progress notes that the caller has taken bytes of a response. The caller of this method holds conn.mu.
-func (k *Call) progress() { k.unsentFor, k.conn.stalled = 0, 0 }
+func (k *Call) progress() {
+	k.unsentFor = 0
+	k.conn.stalled = 0
+}

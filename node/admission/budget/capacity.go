@@ -5,6 +5,8 @@ import (
 	"time"
 )
 
+// This file applies backpressure to responses. A tenant may have only a share of the node's memory in responses that
+// its clients haven't taken yet. A handler calls TryReserve or Reserve before each read, and waits while that is full.
 // A handler learns the size of a response only after it has allocated it, and thousands of handlers can be at
 // that point at once. So each reserves as much as its tenant's largest recent response. Responses up to
 // smallBytes need no reservation: a handler can wait long for the disk, and a crowd of such reservations would
@@ -27,10 +29,12 @@ func (k *Call) Reserve(ctx context.Context) error {
 	if k == nil {
 		return nil
 	}
+
 	c := k.conn
 	c.mu.Lock()
 	a := c.account
 	c.mu.Unlock()
+
 	defer c.budget.countWait(time.Now())
 	a.waiting.Add(1)
 	defer a.waiting.Add(-1)
@@ -40,6 +44,7 @@ func (k *Call) Reserve(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+
 	for {
 		c.mu.Lock()
 		ok := k.reserve()
@@ -47,6 +52,7 @@ func (k *Call) Reserve(ctx context.Context) error {
 		if ok {
 			return nil
 		}
+
 		select {
 		case <-a.sentSignal:
 		case <-ctx.Done():

@@ -9,6 +9,9 @@ import (
 	"chorale/internal/wait"
 )
 
+// This file accounts for one connection. Its memory is charged to the account of its owner. Until it shows credentials,
+// it also pays for processor time: each handshake, byte and refused call lowers its credit. If the credit
+// is negative, Read waits until a throttle grants the debt. So a flood gets only a small share of the processors.
 // maxUnauthenticatedWait is how long an unauthenticated connection waits for processor time before it is closed.
 const maxUnauthenticatedWait = 10 * time.Second
 
@@ -26,31 +29,36 @@ type Conn struct {
 	changed wait.Signal   // wakes a read that waits
 	known   atomic.Bool   // the owner is authenticated
 
+	// mu guards all fields below.
 	mu      sync.Mutex
 	closed  bool
 	evicted Reason // "" unless the budget has closed the connection
 	account *account
 	owner   *Owner // of the last call that had credentials; nil for unauthenticated callers and other nodes
 	charged charges
-	calls   map[*Call]struct{}
+
+	calls map[*Call]struct{}
 	// The calls that are not identified, that are public, and the messages that have arrived but that
 	// no handler has taken.
 	unidentified, public, backlog int
 	spoke                         bool  // the caller has sent something
-	preamble                      int64 // bytes; see preambleFactor
-	unpaid                        int64 // bytes that were read, but not paid for
+	preamble                      int64 // estimated bytes for a handshake or headers, while there is no call
+
+	unpaid int64 // bytes that were read, but not paid for
 	// credit is processor time that the connection has paid for, but not used. If it is negative, the next read pays.
 	// Only an unauthenticated caller pays.
 	credit   time.Duration
 	paid     time.Duration // while unauthenticated
 	payments int
+
 	// While a write is under way, gRPC can't drop anything from its queue. So parkedBytes holds what
 	// would be released meanwhile.
 	writing     bool
 	parkedBytes int64
-	stalled     int   // sweeps since the caller has last read anything, while something was unsent
-	age         int   // in sweeps
-	newest      *Call // the last call that has arrived over gRPC
+
+	stalled int   // sweeps since the caller has last read anything, while something was unsent
+	age     int   // in sweeps
+	newest  *Call // the last call that has arrived over gRPC
 }
 
 // Add counts a connection, and returns a wrapper to use in its place. It may close other connections to make room.
@@ -68,11 +76,14 @@ func (b *Budget) Add(raw net.Conn) *Conn {
 		account: b.unauthenticated,
 	}
 	c.add(charges{total: silentConnBytes})
+
 	b.mu.Lock()
 	b.accepted++
-	c.number, b.conns[c] = b.accepted, struct{}{}
+	c.number = b.accepted
+	b.conns[c] = struct{}{}
 	full := len(b.conns) > b.limits.Connections
 	b.mu.Unlock()
+
 	if full {
 		b.evictForDescriptors()
 	}
@@ -107,7 +118,7 @@ func (c *Conn) add(d charges) {
 	}
 }
 
-// park holds bytes until the current write has ended, if there is one. The caller holds c.mu.
+// park charges bytes until the current write has ended, if there is one. The caller holds c.mu.
 func (c *Conn) park(bytes int64) {
 	if c.writing {
 		c.parkedBytes += bytes
@@ -134,6 +145,7 @@ func (c *Conn) transfer(to *account, o *Owner) {
 	if from == to {
 		return
 	}
+
 	queue := b.unknown
 	if c.regular {
 		queue = b.regulars
@@ -142,6 +154,7 @@ func (c *Conn) transfer(to *account, o *Owner) {
 	b.book(to, c.charged)
 	c.account = to
 	c.known.Store(to != b.unauthenticated)
+
 	if from == b.unauthenticated {
 		// Unauthenticated callers get their time back, so an honest crowd isn't held to their share.
 		queue.reward(c.source, c.paid)
@@ -156,6 +169,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 	if err := c.pay(false); err != nil {
 		return 0, err
 	}
+
 	if !c.known.Load() { // an unauthenticated caller pays in small steps
 		b = b[:min(len(b), maxFrameBytes)]
 	}
@@ -163,9 +177,11 @@ func (c *Conn) Read(b []byte) (int, error) {
 	if n == 0 {
 		return 0, err
 	}
+
 	c.mu.Lock()
 	first := !c.spoke
-	c.spoke, c.unpaid = true, c.unpaid+int64(n)
+	c.spoke = true
+	c.unpaid += int64(n)
 	if first {
 		c.credit -= handshakeCost
 	}
@@ -175,6 +191,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 		c.add(charges{total: more})
 	}
 	c.mu.Unlock()
+
 	if first { // a handshake is paid in advance
 		if err := c.pay(false); err != nil {
 			return 0, err
@@ -183,6 +200,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 		c.add(charges{total: connBytes - silentConnBytes})
 		c.mu.Unlock()
 	}
+
 	c.budget.enforce()
 	return n, err
 }
@@ -220,12 +238,14 @@ func (c *Conn) pay(buffered bool) error {
 		}
 		t := m.take(c.source, debt+advance)
 		c.mu.Unlock()
+
 		if t != nil && !c.await(m, t) {
 			if c.isClosed() {
 				return net.ErrClosed
 			}
 			continue
 		}
+
 		c.mu.Lock()
 		c.payments++
 		c.credit += debt + advance
@@ -280,6 +300,7 @@ func (c *Conn) release() bool {
 		c.mu.Unlock()
 		return false
 	}
+
 	for k := range c.calls {
 		k.closeStream()
 	}
@@ -287,6 +308,7 @@ func (c *Conn) release() bool {
 	if c.account == c.budget.unauthenticated && unused > 0 {
 		c.throttle().refund(unused)
 	}
+
 	c.add(c.charged.negated())
 	c.closed = true
 	close(c.done)

@@ -7,6 +7,9 @@ import (
 	"time"
 )
 
+// This file closes connections to protect the node. If memory or descriptors run out, evictMost takes them from the
+// tenant that uses most, so that one tenant's flood doesn't disconnect the others. Once per second, Sweep also closes
+// the connections that are stalled, or whose credentials were revoked.
 // Reason says why the budget has closed a connection.
 type Reason string
 
@@ -25,7 +28,7 @@ var Reasons = []Reason{Memory, Descriptors, Stalled, Revoked, Busy, Oversized}
 
 const (
 	sweepEvery = time.Second
-	// A caller may stall for stallSweeps. If its tenant is short of room, others are waiting, and shortStallSweeps apply.
+	// A caller may stall for stallSweeps. If its tenant is short of memory, others wait, and shortStallSweeps apply.
 	stallSweeps, shortStallSweeps = 60, 5
 	// A call with invalid credentials has revokedSweeps to deliver its error.
 	revokedSweeps = 2
@@ -53,14 +56,17 @@ func (c *Conn) evict(why Reason) {
 		c.evicted = why
 	}
 	c.mu.Unlock()
+
 	if trusted || !c.release() {
 		return
 	}
+
 	b.closed[why].Add(1)
 	if tcp, ok := c.Conn.(interface{ SetLinger(int) error }); ok {
 		tcp.SetLinger(0) // otherwise the kernel keeps the unsent bytes
 	}
 	c.Conn.Close()
+
 	b.warn.Do(func() {
 		b.log.Warn("closing connections to protect the node: chorale_connections_closed_total counts them",
 			"reason", string(why), "owner", owner, "from", c.RemoteAddr().String(), "bytes", charged)
@@ -82,8 +88,10 @@ func (b *Budget) enforce() {
 	if b.charged.Load() <= b.limits.Bytes && b.unauthenticated.total.Load() <= b.limits.unauthenticatedBytes() {
 		return
 	}
+
 	b.evicting.Lock()
 	defer b.evicting.Unlock()
+
 	bytes := func(c *Conn) int64 { return c.charged.total }
 	if charged, limit := b.unauthenticated.total.Load(), b.limits.unauthenticatedBytes(); charged > limit {
 		unauthenticated := slices.DeleteFunc(b.candidates(bytes), func(c candidate) bool {
@@ -127,9 +135,11 @@ func (b *Budget) candidates(amount func(*Conn) int64) (out []candidate) {
 		c.mu.Lock()
 		x := candidate{conn: c, account: c.account, amount: amount(c)}
 		if c.owner != nil {
-			x.member.token, x.rank = c.owner.Token, float64(x.amount/sizeStep)
+			x.member.token = c.owner.Token
+			x.rank = float64(x.amount / sizeStep)
 		} else {
-			x.member.source, x.rank = c.source, float64(x.amount)*float64(now.Sub(c.opened))
+			x.member.source = c.source
+			x.rank = float64(x.amount) * float64(now.Sub(c.opened))
 		}
 		c.mu.Unlock()
 		if x.account != b.peers {
@@ -148,12 +158,14 @@ func (b *Budget) evictMost(list []candidate, amount int64, why Reason) {
 			list[i].rank /= unauthenticatedWeight
 		}
 	}
+
 	rankBy(list, func(c candidate) *account { return c.account })
 	for i, c := range list {
 		if c.account == b.unauthenticated {
 			list[i].rank *= unauthenticatedWeight
 		}
 	}
+
 	sortByRank(list)
 	for _, c := range slices.Backward(list) {
 		if amount <= 0 {
@@ -165,6 +177,9 @@ func (b *Budget) evictMost(list []candidate, amount int64, why Reason) {
 }
 
 // rankBy replaces each rank by what the candidate's group still holds when it is that candidate's turn to be closed.
+//
+// If group A has three connections of 10 MiB, they get the ranks 30, 20 and 10. If B has one of 15 MiB, it gets 15. So
+// A loses two connections before B loses its only one.
 func rankBy[G comparable](list []candidate, group func(candidate) G) {
 	sortByRank(list)
 	sums := map[G]int64{}
@@ -188,6 +203,7 @@ func (b *Budget) Sweep() {
 		}
 	}
 	b.familiar.forget()
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, a := range b.tenants {
@@ -201,6 +217,7 @@ func (c *Conn) sweep() (why Reason) {
 	b := c.budget
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.account != b.unauthenticated && c.age%familiarEvery == 0 {
 		b.familiar.add(c.host)
 	}
@@ -208,16 +225,21 @@ func (c *Conn) sweep() (why Reason) {
 	if c.account == b.peers {
 		return ""
 	}
+
 	short := c.account.unsent.Load() >= b.limits.bufferBytes()*3/4
 	c.stalled = count(c.stalled, c.charged.unsent > 0)
-	if c.stalled > stallSweeps || short && c.stalled > shortStallSweeps {
+	if c.stalled > stallSweeps || (short && c.stalled > shortStallSweeps) {
 		why = Stalled
 	}
+
 	for k := range c.calls {
 		unsent := k.charged.unsent > 0
-		k.unsentFor, k.partialFor = count(k.unsentFor, unsent), count(k.partialFor, k.partial > 0)
+		k.unsentFor = count(k.unsentFor, unsent)
+		k.partialFor = count(k.partialFor, k.partial > 0)
+
 		// A call that only waits for this node may finish. It may be the one that has replaced the secret.
-		k.invalidFor = count(k.invalidFor, (unsent || k.open && k.expected) && k.owner != nil && !k.owner.Valid())
+		waitsForCaller := unsent || (k.open && k.expected)
+		k.invalidFor = count(k.invalidFor, waitsForCaller && k.owner != nil && !k.owner.Valid())
 		switch {
 		case k.invalidFor >= revokedSweeps:
 			return Revoked
@@ -226,6 +248,8 @@ func (c *Conn) sweep() (why Reason) {
 			why = Stalled
 		}
 	}
+
+	// An idle connection whose token was revoked stays open, but no longer counts for the tenant.
 	if c.owner != nil && len(c.calls) == c.unidentified && !c.owner.Valid() {
 		c.transfer(b.unauthenticated, nil)
 	}

@@ -6,6 +6,8 @@ import (
 	"golang.org/x/net/http2"
 )
 
+// gRPC doesn't say what it buffers, so the budget watches the bytes that pass. This file has the two parsers for that.
+// They find the boundaries of HTTP/2 frames and of gRPC messages in pieces of any size, and keep only the headers.
 const frameHeadBytes, messageHeadBytes = 9, 5
 
 // frames follows the frames in one direction of an HTTP/2 connection. It validates nothing: the server does that.
@@ -32,6 +34,7 @@ func (f *frames) rest() int {
 	return f.left
 }
 
+// scan takes the next bytes of the connection, and tells v what they contain.
 func (f *frames) scan(b []byte, v frameVisitor) {
 	for len(b) > 0 {
 		n := min(len(b), f.rest())
@@ -41,11 +44,15 @@ func (f *frames) scan(b []byte, v frameVisitor) {
 			if f.have < frameHeadBytes {
 				return
 			}
+
 			f.FrameHeader = http2.FrameHeader{
-				Length: binary.BigEndian.Uint32(f.head[:]) >> 8, Type: http2.FrameType(f.head[3]), Flags: http2.Flags(f.head[4]),
+				Length:   binary.BigEndian.Uint32(f.head[:]) >> 8,
+				Type:     http2.FrameType(f.head[3]),
+				Flags:    http2.Flags(f.head[4]),
 				StreamID: binary.BigEndian.Uint32(f.head[5:]) &^ (1 << 31),
 			}
-			f.left, f.padding = int(f.Length), 0
+			f.left = int(f.Length)
+			f.padding = 0
 			if f.Flags.Has(http2.FlagDataPadded) {
 				f.padding = -1
 			}
@@ -60,6 +67,7 @@ func (f *frames) scan(b []byte, v frameVisitor) {
 			v.data(b[:max(min(n, f.left-f.padding), 0)])
 			f.left -= n
 		}
+
 		if b = b[n:]; f.left == 0 {
 			f.have = 0
 			v.endFrame(f.FrameHeader)
@@ -84,6 +92,7 @@ func (m *messages) next(b []byte) (n int, whole bool) {
 		}
 		m.left = int64(binary.BigEndian.Uint32(m.head[1:]))
 	}
+
 	body := min(int64(len(b)-n), m.left)
 	m.left -= body
 	if m.left == 0 {

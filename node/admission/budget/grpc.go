@@ -13,6 +13,9 @@ import (
 
 // gRPC doesn't say what it buffers. It accepts requests before a handler asks for them, and keeps responses after the
 // handler has returned. So the budget watches the frames that pass between gRPC and TLS.
+//
+// A request is charged as "unread" from its first byte until the handler decodes it. A response is charged as "unsent"
+// from Call.Sending until its last byte is written. If too much is unread, the connection isn't read (backpressure).
 
 const (
 	// MaxPublicCalls limits the open calls of one connection that need no credentials, and MaxPublicBytes
@@ -56,6 +59,7 @@ func Begin(ctx context.Context, headers map[string][]string, public bool) (conte
 	if c == nil {
 		return ctx, nil
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	k := c.newest
@@ -63,6 +67,7 @@ func Begin(ctx context.Context, headers map[string][]string, public bool) (conte
 	if k == nil || k.ended() {
 		return ctx, status.Error(codes.Unavailable, ErrClosed.Error())
 	}
+
 	if public {
 		if c.public >= MaxPublicCalls {
 			return ctx, status.Errorf(codes.ResourceExhausted, "this connection has %d open health checks: end one of them",
@@ -71,6 +76,7 @@ func Begin(ctx context.Context, headers map[string][]string, public bool) (conte
 		k.public = true
 		c.public++
 	}
+
 	k.add(charges{total: HeaderBytes(headers)})
 	return context.WithValue(ctx, callKey{}, k), nil
 }
@@ -81,6 +87,7 @@ func (k *Call) Decoding(bytes int64) error {
 	if k == nil {
 		return nil
 	}
+
 	c := k.conn
 	c.mu.Lock()
 	var wire int64
@@ -142,6 +149,7 @@ func (w *watchedConn) Read(b []byte) (int, error) {
 		w.preface -= n
 		return n, err
 	}
+
 	c := w.in.conn
 	for w.in.paused {
 		select {
@@ -158,11 +166,14 @@ func (w *watchedConn) Read(b []byte) (int, error) {
 			return 0, err
 		}
 	}
+
 	n, err := w.Conn.Read(b[:min(len(b), w.in.rest())])
 	c.mu.Lock()
 	w.in.scan(b[:n], &w.in)
-	w.in.paused, w.in.owes = w.in.mustPause(), c.debt(true) > 0
+	w.in.paused = w.in.mustPause()
+	w.in.owes = c.debt(true) > 0
 	c.mu.Unlock()
+
 	if w.in.oversized {
 		c.evict(Oversized)
 		return 0, net.ErrClosed
@@ -180,10 +191,13 @@ func (w *watchedConn) Write(b []byte) (int, error) {
 	c.writing = true
 	c.park(writeBufferBytes + int64(len(b))) // TLS makes a copy
 	c.mu.Unlock()
+
 	n, err := w.Conn.Write(b)
+
 	c.mu.Lock()
 	c.add(charges{total: -c.parkedBytes, unsent: -c.parkedBytes})
-	c.writing, c.parkedBytes = false, 0
+	c.writing = false
+	c.parkedBytes = 0
 	c.mu.Unlock()
 	return n, err
 }
@@ -206,31 +220,38 @@ func (s *streams) close(id uint32) {
 type incoming struct {
 	*streams
 	frames
-	call                    *Call // of the current frame, or nil
-	paused, owes, oversized bool
+	call *Call // of the current frame, or nil
+
+	paused    bool // the next Read must wait for the handlers
+	owes      bool // the next Read must first pay for processor time
+	oversized bool // a public call has exceeded MaxPublicBytes
 }
 
 // mustPause reports whether the connection must wait for its handlers. None of these waits needs more
 // bytes from the caller.
 func (in *incoming) mustPause() bool {
 	c, k := in.conn, in.call
+	betweenFrames := in.have == 0
+
 	switch {
 	case c.account == c.budget.peers:
 		return false
 	case c.unidentified > maxUnidentified:
-		return in.have == 0 && (k == nil || k != c.newest)
+		return betweenFrames && (k == nil || k != c.newest)
 	case k != nil && !k.identified && k.charged.unread > maxUnidentifiedBytes:
-		return in.have == 0
+		return betweenFrames
 	}
-	return in.have == 0 && c.backlog > 0 && c.account.unread.Load() >= c.budget.limits.bufferBytes()
+	return betweenFrames && c.backlog > 0 && c.account.unread.Load() >= c.budget.limits.bufferBytes()
 }
 
 func (in *incoming) beginFrame(h http2.FrameHeader) {
 	c := in.conn
 	if h.Type == http2.FrameHeaders && h.StreamID > in.last && !c.closed {
 		c.newest = c.begin()
-		in.open[h.StreamID], in.last = c.newest, h.StreamID
+		in.open[h.StreamID] = c.newest
+		in.last = h.StreamID
 	}
+
 	in.call = in.open[h.StreamID]
 	if h.Type != http2.FrameData {
 		c.park(fieldBytes) // gRPC queues most frames for the goroutine that writes

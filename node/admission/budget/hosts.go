@@ -6,6 +6,8 @@ import (
 	"sync"
 )
 
+// A host is familiar if it has shown valid credentials lately. Its new connections have a throttle of their own, so a
+// flood from other addresses doesn't keep regular clients from reconnecting. A sweep happens once per second.
 // host returns what identifies an unauthenticated caller. One machine often has a whole IPv6 network of 64 bits.
 func host(a net.Addr) string {
 	at, err := netip.ParseAddrPort(a.String())

@@ -8,6 +8,8 @@ import (
 	"slices"
 )
 
+// This file charges the memory of HTTP requests to the budget. Each request is a Call. Wrappers around its body and its
+// ResponseWriter count the bytes that the handler reads and writes.
 const (
 	// An HTTP handler has a body, its decoded form and its encoded form in memory at the same time.
 	copies = 3
@@ -29,6 +31,7 @@ func CountRequests(s *http.Server) {
 	s.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
 		return context.WithValue(ctx, connKey{}, Of(conn.RemoteAddr()))
 	}
+
 	next := s.Handler
 	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if c := r.Context().Value(connKey{}).(*Conn); c != nil {
@@ -44,7 +47,8 @@ func (c *Conn) beginHandler() *Call {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	k := c.begin()
-	k.handlers, k.expected = 1, false
+	k.handlers = 1
+	k.expected = false
 	return k
 }
 
@@ -59,9 +63,11 @@ func (k *Call) endHandler() {
 func (c *Conn) serve(next http.Handler, w http.ResponseWriter, r *http.Request) {
 	k := c.beginHandler()
 	defer k.endHandler()
+
 	in := &body{ReadCloser: r.Body, call: k}
 	out := &response{ResponseWriter: w, call: k}
 	if r.ProtoMajor > 1 && r.ContentLength != 0 {
+		// HTTP/2 buffers the body before the handler reads it, so that much is charged in advance.
 		in.prepaid = receiveWindowBytes
 		if r.ContentLength > 0 {
 			in.prepaid = min(r.ContentLength, receiveWindowBytes)
@@ -70,6 +76,7 @@ func (c *Conn) serve(next http.Handler, w http.ResponseWriter, r *http.Request) 
 	if k.ChargeMemory(HeaderBytes(r.Header)+int64(len(r.RequestURI))*preambleFactor+in.prepaid) != nil {
 		panic(http.ErrAbortHandler) // returning would mean status 200
 	}
+
 	r = r.WithContext(context.WithValue(r.Context(), callKey{}, k))
 	r.Body = in
 	next.ServeHTTP(out, r)
@@ -82,7 +89,7 @@ func (c *Conn) serve(next http.Handler, w http.ResponseWriter, r *http.Request) 
 type body struct {
 	io.ReadCloser
 	call    *Call
-	prepaid int64
+	prepaid int64 // bytes that were charged in advance, and that reads have yet to use up
 }
 
 func (b *body) Read(p []byte) (int, error) {
@@ -90,12 +97,15 @@ func (b *body) Read(p []byte) (int, error) {
 	c.mu.Lock()
 	k.expected = true
 	c.mu.Unlock()
+
 	n, err := b.ReadCloser.Read(p)
 	covered := min(int64(n)*copies, b.prepaid)
 	b.prepaid -= covered
+
 	c.mu.Lock()
 	k.expected = err == nil
 	c.mu.Unlock()
+
 	if closed := k.ChargeMemory(int64(n)*copies - covered); closed != nil {
 		return 0, closed
 	}
@@ -129,6 +139,7 @@ func (r *response) Write(b []byte) (written int, err error) {
 	bytes := int64(len(b)) * copies
 	r.call.unsent(bytes)
 	defer r.call.unsent(-bytes)
+
 	r.buffered = true
 	for part := range slices.Chunk(b, writeStepBytes) {
 		n, err := r.ResponseWriter.Write(part)
@@ -136,6 +147,7 @@ func (r *response) Write(b []byte) (written int, err error) {
 		if err != nil {
 			return written, err
 		}
+
 		c := r.call.conn
 		c.mu.Lock()
 		r.call.progress()

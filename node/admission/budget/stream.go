@@ -27,10 +27,12 @@ func (s *stream) Read(b []byte) (int, error) {
 	if n == 0 || c.known.Load() {
 		return n, err
 	}
+
 	c.mu.Lock()
 	s.preamble += int64(n) * preambleFactor
 	k.add(charges{total: int64(n) * preambleFactor})
 	c.mu.Unlock()
+
 	if closed := c.enforce(); closed != nil {
 		return 0, closed
 	}
@@ -43,6 +45,7 @@ func (s *stream) Write(b []byte) (int, error) {
 	k.unsent(int64(len(b)) * copies)
 	defer k.unsent(-int64(len(b)) * copies)
 	n, err := s.Conn.Write(b)
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	k.progress()

@@ -9,13 +9,15 @@ import (
 // throttle hands out processor time at a fixed rate. Work of any size may begin if the throttle has no debt. Waiting
 // work is queued in lines, which take turns. A new line goes first, and so does the newest work in a line: in a flood,
 // the oldest has waited so long that an honest caller has given up. A throttle is safe for concurrent use.
+//
+// It is a token bucket that limits the work of unauthenticated callers. Each source address has its own line.
 type throttle struct {
 	rate  float64 // seconds per second
 	burst time.Duration
 
-	mu      sync.Mutex
-	balance time.Duration
-	at      time.Time // of the balance
+	mu      sync.Mutex    // guards the fields below, and all lines
+	balance time.Duration // at most burst; a negative balance is debt
+	at      time.Time     // of the balance
 	lines   map[string]*line
 	order   list.List // of *line
 	tickets int       // in all lines
@@ -48,21 +50,25 @@ func (th *throttle) refill() {
 	th.at = now
 }
 
-// take charges the cost and returns nil if the work may begin at once, for free. Otherwise the caller must wait for the
-// ticket, or cancel it.
+// take charges the cost and returns nil if the work may begin at once. Otherwise the caller must wait for the ticket,
+// or cancel it.
 func (th *throttle) take(key string, cost time.Duration) *ticket {
 	th.mu.Lock()
 	defer th.mu.Unlock()
+
 	th.refill()
 	if th.balance > 0 && len(th.lines) == 0 {
 		th.balance -= cost
 		return nil
 	}
+
 	l := th.lines[key]
 	if l == nil {
 		l = &line{key: key}
-		l.place, th.lines[key] = th.order.PushFront(l), l
+		l.place = th.order.PushFront(l)
+		th.lines[key] = l
 	}
+
 	t := &ticket{granted: make(chan struct{}), cost: cost, line: l}
 	th.tickets++
 	t.place = l.tickets.PushFront(t)
@@ -101,8 +107,8 @@ func (th *throttle) refund(cost time.Duration) {
 	th.grant()
 }
 
-// reward refunds work that has turned out to be welcome, and lets two more from the same line begin at once.
-// So a welcome crowd speeds up until its queue is empty, however many other lines there are.
+// reward refunds the work of a caller that has shown valid credentials, and lets two more from the same line begin at
+// once. So a crowd of honest clients speeds up until its queue is empty, however many other lines there are.
 func (th *throttle) reward(key string, cost time.Duration) {
 	defer th.refund(cost)
 	th.mu.Lock()
@@ -139,6 +145,7 @@ func (th *throttle) grant() {
 	if len(th.lines) == 0 {
 		return
 	}
+
 	paid := time.Duration(float64(-th.balance)/th.rate) + time.Microsecond
 	if th.timer == nil {
 		th.timer = time.AfterFunc(paid, func() { th.refund(0) })

@@ -9,7 +9,10 @@ import (
 	"chorale/internal/wait"
 )
 
-// How long Admit holds a request.
+// This file decides whether a request that exceeds a rate waits on the node, or is refused with a time to retry.
+// A short wait is backpressure. A long one would look like an outage to the client.
+
+// How long Admit lets a request wait.
 const (
 	// LongWait is the default. It slows down clients that don't retry. Clients give up on a silent node after 10 s.
 	LongWait = 5 * time.Second
@@ -54,6 +57,7 @@ func (m *Meter) Admit(ctx context.Context, costs []Cost) error {
 	if len(costs) == 0 {
 		return nil
 	}
+
 	maxWait := LongWait
 	if ctx.Value(shortWaitKey{}) != nil {
 		maxWait = ShortWait
@@ -61,11 +65,13 @@ func (m *Meter) Admit(ctx context.Context, costs []Cost) error {
 	if deadline, ok := ctx.Deadline(); ok {
 		maxWait = min(maxWait, time.Until(deadline)/2)
 	}
+
 	for end := time.Now().Add(maxWait); ; {
 		over, seconds := m.try(costs)
 		if over == nil {
 			return nil
 		}
+
 		refusal := over.throttled(seconds)
 		if refusal.RetryAfter > time.Until(end) {
 			// The caller should return a little early. Otherwise requests that wait on the node would always come first.

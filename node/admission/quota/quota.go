@@ -91,6 +91,7 @@ func (m *Meter) Take(ctx context.Context, timeout time.Duration, costs []Cost) e
 		if over == nil {
 			return nil
 		}
+
 		left := time.Until(deadline)
 		if left <= 0 {
 			return over.throttled(seconds)
@@ -106,14 +107,17 @@ func (m *Meter) Take(ctx context.Context, timeout time.Duration, costs []Cost) e
 func (m *Meter) try(costs []Cost) (over *Cost, seconds float64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	now := time.Now()
 	for i, c := range costs {
-		rate, k := c.perSecond(), key{c.Scope, c.Rate}
+		rate := c.perSecond()
+		k := key{c.Scope, c.Rate}
 		if used := m.buckets[k].usedAt(now); rate > 0 && used > rate*burst.Seconds() {
 			m.buckets[k] = bucket{used, rate, now} // the quota may have changed
 			return &costs[i], used/rate - burst.Seconds()
 		}
 	}
+
 	m.charge(now, costs)
 	return nil, 0
 }
@@ -136,6 +140,7 @@ func (m *Meter) charge(now time.Time, costs []Cost) {
 			m.buckets[k] = bucket{m.buckets[k].usedAt(now) + float64(c.Amount), c.perSecond(), now}
 		}
 	}
+
 	if now.Sub(m.swept) > sweepEvery {
 		m.swept = now
 		maps.DeleteFunc(m.buckets, func(_ key, b bucket) bool { return b.usedAt(now) == 0 })
@@ -146,18 +151,21 @@ func (m *Meter) charge(now time.Time, costs []Cost) {
 func (m *Meter) Open(limits []access.Limit) (release func(), err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	for _, l := range limits {
 		if l.Subscriptions > 0 && m.subscriptions[l.Scope] >= l.Subscriptions {
 			return nil, fmt.Errorf("%w: %v is limited to %d subscriptions on each node: close one, or ask for a higher quota",
 				ErrExceeded, l.Scope, l.Subscriptions)
 		}
 	}
+
 	if m.subscriptions == nil {
 		m.subscriptions = map[access.Scope]uint64{}
 	}
 	for _, l := range limits {
 		m.subscriptions[l.Scope]++
 	}
+
 	return func() {
 		m.mu.Lock()
 		defer m.mu.Unlock()
