@@ -7,6 +7,8 @@ import (
 	"chorale/internal/topic"
 )
 
+// This file handles topics that were deleted on request. A subscriber gets an event at the seq of each deletion. The
+// removed messages are a gap only if the subscriber has set StopAtDeleted.
 // acceptDeletions verifies the events of a frame. A program may delete its own data because of one, so the event must
 // lie within the frame and within the subscription's filters.
 func (v *Verifier) acceptDeletions(f *api.Frame) *Finding {
@@ -16,6 +18,7 @@ func (v *Verifier) acceptDeletions(f *api.Frame) *Finding {
 		covers := func(own string) bool { return topic.Covers(own, d.Filter) }
 		own := v.filters.Canonical()
 		_, listed := slices.BinarySearch(own, d.Filter)
+
 		switch {
 		case d.Seq < next || d.Seq > f.ScannedSeq:
 			return found(d.Seq, "a deletion has seq %d, but the next one must be from %d to %d", d.Seq, next, f.ScannedSeq)
@@ -62,13 +65,18 @@ func (v *Verifier) reportDeletion(filter string, first, last uint64) {
 	at := max(v.scanned, v.after, first-1)
 	after := at
 	if v.onlyValues() {
-		at, after, last = v.scanned, max(v.start, first-1), min(last, v.until)
+		at = v.scanned
+		after = max(v.start, first-1)
+		last = min(last, v.until)
 	}
-	for _, s := range v.gaps.spans { // as in reportForgotten
+
+	// A deleted message may be the one that would have revealed a gap in an open span. So the gap includes such spans.
+	for _, s := range v.gaps.spans {
 		if overlap(s.Filter, filter) {
 			after = min(after, s.From)
 		}
 	}
+
 	if after < v.until {
 		gap := Expired{Topic: filter, After: after, Last: last, Forgotten: true, Cause: CauseDeleted}
 		v.gaps.found = append(v.gaps.found, Gap{at, gap})

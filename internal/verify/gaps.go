@@ -11,6 +11,15 @@ import (
 	"chorale/internal/retention"
 )
 
+// This file finds gaps: messages that the subscriber has asked for, but that retention has removed before delivery.
+//
+// A node sends trim points, each of which is the first seq that a subtree still keeps. That alone proves no gap,
+// because the subscriber's topics may have had no message there. The evidence comes in one of three ways:
+//
+//   - The topic has a later message, whose prev lies before the trim point (Verifier.message).
+//   - The topic has no message left, or keeps only its last ones. The node then lists it (reportEmptied).
+//   - The cluster has forgotten even the topic's name. The node then sends a filter (reportForgotten).
+//
 // Gap describes deleted messages. It must be reported before the message with seq At is delivered.
 type Gap struct {
 	At uint64
@@ -51,16 +60,20 @@ type Span struct {
 
 // gaps finds messages that were deleted before they could be delivered.
 type gaps struct {
-	spans      []Span                // open at the current position; copy-on-write
-	trimPoints *retention.TrimPoints // sent by the current node
+	spans []Span    // open at the current position; copy-on-write, because positions share the slice
+	jumps jump.List // seqs that the stream has left out
+
+	// These come from the current node, so Switch clears them.
+	trimPoints *retention.TrimPoints
 	bounds     *retention.TrimPoints // like trimPoints, but for topics that keep only their last messages
-	starts     *retention.TrimPoints // see History
-	atStart    *retention.TrimPoints // all trim points, or nil; see api.ResumePosition.AllTrimPoints
-	fatal      *Gap                  // the gap at which the subscription ends; see StopAtGap
-	version    uint64                // the highest trim point version received so far
-	emptied    []*api.DeletedTopic   // held back by reportEmptied
-	found      []Gap                 // not yet returned by Verifier.Gaps
-	jumps      jump.List
+	emptied    []*api.DeletedTopic   // each waits until a frame reaches its last seq
+
+	starts  *retention.TrimPoints // what was deleted before the start of its subtree is no gap; see History
+	atStart *retention.TrimPoints // all trim points, or nil; see api.ResumePosition.AllTrimPoints
+	version uint64                // the highest trim point version received so far
+
+	found []Gap // not yet returned by Verifier.Gaps
+	fatal *Gap  // the gap at which the subscription ends; see StopAtGap
 
 	reported, reportedBounds map[string]uint64 // how far reportOpenSpans has reported each filter
 }
@@ -98,7 +111,7 @@ func (v *Verifier) StopAtGap() { v.strict = true }
 
 // stopsAt reports whether a gap ends the subscription.
 func (v *Verifier) stopsAt(c Cause) bool {
-	return v.strict && c != CauseReplaced || v.stopAtDeleted && c == CauseDeleted
+	return (v.strict && c != CauseReplaced) || (v.stopAtDeleted && c == CauseDeleted)
 }
 
 // retentionCause returns the cause of a gap that a policy has made.
@@ -127,6 +140,7 @@ func (v *Verifier) stop(records []byte, count int, after uint64) ([]byte, int) {
 	if v.gaps.fatal == nil {
 		return records, count
 	}
+
 	v.scanned = max(after, min(v.scanned, v.gaps.fatal.lastBefore()))
 	v.gaps.found = slices.DeleteFunc(v.gaps.found, func(g Gap) bool { return v.stopsAt(g.Cause) || g.At > v.scanned })
 	return UpTo(records, v.scanned)
@@ -151,9 +165,11 @@ func UpTo(records []byte, seq uint64) (head []byte, count int) {
 func (v *Verifier) reportGap(at uint64, t *topicState, last uint64) {
 	start := max(v.gaps.starts.Of(t.name), 1)
 	replaced := at == last && last >= v.trimPoints.Of(t.name) // no other policy explains it
-	if last < start || replaced && t.last == 0 && last <= v.historyEnd {
+	replacedBeforeStart := replaced && t.last == 0 && last <= v.historyEnd
+	if last < start || replacedBeforeStart {
 		return
 	}
+
 	after := t.last
 	if after == 0 {
 		after = max(v.after, v.dropped)
@@ -163,6 +179,7 @@ func (v *Verifier) reportGap(at uint64, t *topicState, last uint64) {
 			}
 		}
 	}
+
 	v.gaps.found = append(v.gaps.found,
 		Gap{at, Expired{Topic: t.name, After: max(after, start-1), Last: last, Cause: retentionCause(replaced)}})
 }
@@ -174,13 +191,17 @@ func (v *Verifier) reportForgotten(filter string, last uint64) {
 	at := max(v.scanned, v.after)
 	after := at
 	if v.onlyValues() {
-		at, after, last = v.scanned, v.start, min(last, v.until)
+		at = v.scanned
+		after = v.start
+		last = min(last, v.until)
 	}
+
 	for _, s := range v.gaps.spans {
 		if overlap(s.Filter, filter) {
 			after = min(after, s.From)
 		}
 	}
+
 	if after < v.until && last >= v.gaps.starts.Of(filter) {
 		v.gaps.found = append(v.gaps.found, Gap{at, Expired{Topic: filter, After: after, Last: last, Forgotten: true}})
 	}
@@ -203,7 +224,7 @@ func (g *gaps) neverDeleted(topic string, seq uint64) bool {
 
 func (s Span) covers(topic string) bool {
 	subtree, ok := strings.CutSuffix(s.Filter, "**")
-	return topic == s.Filter || ok && strings.HasPrefix(topic+"/", subtree)
+	return topic == s.Filter || (ok && strings.HasPrefix(topic+"/", subtree))
 }
 
 // reportEmptied reports gaps in topics whose messages are all deleted, or that keep only their last messages. A frame
@@ -238,6 +259,7 @@ func (v *Verifier) reportEmptied(f *api.Frame) *Finding {
 			t.last = d.LastSeq
 		}
 	}
+
 	v.gaps.emptied = later
 	return nil
 }
@@ -253,6 +275,7 @@ func (g *gaps) advance(filters []string, after, to, asOf uint64) {
 	if len(g.spans) == 0 && max(g.trimPoints.Highest(), g.bounds.Highest()) <= after+1 {
 		return
 	}
+
 	spans := slices.DeleteFunc(slices.Clone(g.spans), func(s Span) bool { return s.Until <= after })
 	open := func(points *retention.TrimPoints, version uint64) {
 		for _, f := range points.List() {
@@ -262,6 +285,7 @@ func (g *gaps) advance(filters []string, after, to, asOf uint64) {
 			}
 		}
 	}
+
 	open(g.trimPoints, 0)
 	open(g.bounds, g.version)
 	g.spans = spans
@@ -272,10 +296,14 @@ func addSpan(spans []Span, next Span) []Span {
 	for i, s := range spans {
 		// the previous frame ended inside the deleted range
 		sameGap := s.Version == 0 && next.Version == 0 && s.Last == next.After && s.Until == next.Until
-		if s.Filter == next.Filter && (sameGap || s.Version > 0 && next.Version > 0) {
-			spans[i].Last, spans[i].Until, spans[i].Version = next.Last, max(s.Until, next.Until), max(s.Version, next.Version)
+		bothKeepLast := s.Version > 0 && next.Version > 0
+		if s.Filter == next.Filter && (sameGap || bothKeepLast) {
+			spans[i].Last = next.Last
+			spans[i].Until = max(s.Until, next.Until)
+			spans[i].Version = max(s.Version, next.Version)
 			return spans
 		}
+
 		if overlap(next.Filter, s.Filter) {
 			next.From = min(next.From, s.From)
 		}

@@ -27,6 +27,7 @@ func (h History) at(seq uint64) History {
 	if seq >= h.End {
 		return History{}
 	}
+
 	out := History{End: h.End}
 	for _, s := range h.starts {
 		if s.Seq > seq {
@@ -49,6 +50,7 @@ func (v *Verifier) raiseStarts(points []retention.TrimPoint) {
 	if v.scanned >= v.historyEnd {
 		return
 	}
+
 	var raised []retention.TrimPoint
 	for _, p := range points {
 		if v.gaps.starts.Of(p.Filter) > v.scanned {

@@ -17,25 +17,45 @@ import (
 
 // Position is all that a subscription needs to continue on any node. The Go client keeps its own. For other clients,
 // the node keeps it and sends it as text.
+//
+// Nodes keep nothing for a subscriber, and all of them give a message the same seq. So resuming means asking any node
+// for the messages after Seq. But a seq alone can silently give a wrong result. The rule is that a position also
+// carries the evidence with which the next node or verifier notices that. Say the subscriber has stopped at seq 500:
+//
+//   - The cluster is replaced. Its seq 501 belongs to another stream. Cluster differs, so the node refuses.
+//   - The cluster loses the messages after 450, and gives their seqs to others. The subscriber would skip the new
+//     messages 451 to 500. Seq 500 now belongs to another Epoch, so the node refuses. Kafka's consumers detect a
+//     truncated log in the same way (KIP-320).
+//   - The program restarts with one more filter, whose messages up to 500 it has never seen. Filters differs.
+//   - The seqs 301 to 400 had expired when the subscriber passed them, and message 600 points back to 350. A new
+//     verifier would assume that 350 was delivered earlier. Spans has that range, so it reports the gap.
 type Position struct {
+	// The place in the stream.
 	Cluster string
-	Seq     uint64
-	// Filters is in canonical form. A short position has FiltersSum instead; see Short.
+	Seq     uint64 // the last seq that was delivered or skipped
+	Epoch   uint64 // identifies the history up to Seq; see api.ResumePosition.Epoch
+
+	// What the subscription selects. Filters is in canonical form. A short position has FiltersSum instead.
 	Filters    []string
 	FiltersSum string
 	WhereSum   string // a checksum of the search's condition, if there is one
-	Latest     uint64 // see api.Opened.LatestSeq
-	NotBefore  int64  // the start time in Unix nanoseconds, until a message is delivered
-	Epoch      uint64 // see api.ResumePosition.Epoch
-	Spans      []Span
-	History    History
-	// LastDeletion is 0 once Seq has reached it; see api.ResumePosition.LastDeletion.
+
+	// What remains of the subscription's start.
+	Latest    uint64  // up to this seq, only the last message of each topic is delivered
+	NotBefore int64   // the start time in Unix nanoseconds, until a message is delivered
+	History   History // the subtrees that still start at their oldest message
+
+	// Spans are the deleted ranges in which a later message can still reveal a gap.
+	Spans []Span
+	// LastDeletion is the seq of a deletion that the next node must have applied. It is 0 once Seq has reached it.
 	LastDeletion uint64
 }
 
 // At returns the position at an earlier seq of the same frame, without the fields that no longer matter there.
 func (p Position) At(seq uint64) Position {
-	p.Seq, p.Spans, p.History = seq, before(p.Spans, seq), p.History.at(seq)
+	p.Seq = seq
+	p.Spans = before(p.Spans, seq)
+	p.History = p.History.at(seq)
 	if seq >= p.Latest {
 		p.Latest = 0
 	}
@@ -80,6 +100,7 @@ func (p Position) AddFilters(filters, added []string) (Position, []string, error
 	if len(added) == 0 {
 		return p, filters, nil
 	}
+
 	both, err := topic.ParseFilters(slices.Concat(filters, added)...)
 	if err != nil {
 		return p, nil, err
@@ -88,6 +109,7 @@ func (p Position) AddFilters(filters, added []string) (Position, []string, error
 	if p.CheckFilters(all) == nil {
 		return p, all, nil
 	}
+
 	old, err := topic.ParseFilters(filters...)
 	if err != nil {
 		return p, nil, err
@@ -99,6 +121,7 @@ func (p Position) AddFilters(filters, added []string) (Position, []string, error
 		return p, nil, fmt.Errorf("the position is in the middle of the latest values: "+
 			"read up to seq %d before you add a filter, or start again", p.Latest)
 	}
+
 	p.Filters, p.FiltersSum = all, ""
 	return p, all, nil
 }
@@ -113,6 +136,7 @@ func (p Position) Short() Position {
 	if p.Filters != nil {
 		p.Filters, p.FiltersSum = nil, filtersSum(p.Filters)
 	}
+
 	if len(p.String()) > maxShortBytes {
 		p.Spans = join(p.Spans)
 	}
@@ -138,7 +162,9 @@ func join(spans []Span) (out []Span) {
 			continue
 		}
 		if i, ok := newest[next.Filter]; ok && out[i].Last == next.After {
-			out[i].From, out[i].Last, out[i].Until = min(out[i].From, next.From), next.Last, max(out[i].Until, next.Until)
+			out[i].From = min(out[i].From, next.From)
+			out[i].Last = next.Last
+			out[i].Until = max(out[i].Until, next.Until)
 			continue
 		}
 		newest[next.Filter] = len(out)
@@ -153,6 +179,7 @@ func widen(spans []Span, chosen func(Span) bool) []Span {
 	if first < 0 {
 		return spans
 	}
+
 	all, out := spans[first], []Span(nil)
 	for _, s := range spans {
 		if !chosen(s) {
@@ -187,6 +214,7 @@ func (p Position) String() string {
 			add(key, strconv.FormatUint(n, 10))
 		}
 	}
+
 	for _, s := range p.Spans {
 		numbers := fmt.Sprintf("%d-%d-%d-%d", s.From, s.After, s.Last, s.Until)
 		if s.Version > 0 {
@@ -197,6 +225,7 @@ func (p Position) String() string {
 		}
 		add("deleted", numbers+" "+s.Filter)
 	}
+
 	addNumber("deletion", p.LastDeletion)
 	addNumber("epoch", p.Epoch)
 	for _, f := range p.Filters {
@@ -217,6 +246,7 @@ func (p Position) String() string {
 	if p.WhereSum != "" {
 		add("where", p.WhereSum)
 	}
+
 	add("sum", checksum(text))
 	return string(text)
 }
@@ -231,6 +261,7 @@ func ParsePosition(whole string) (Position, error) {
 	} else if sum != checksum([]byte(text)) {
 		return Position{}, errors.New("the resume position is incomplete or was changed")
 	}
+
 	fields, err := url.ParseQuery(query)
 	number := func(text string) uint64 {
 		n, bad := strconv.ParseUint(text, 10, 64)
@@ -251,6 +282,7 @@ func ParsePosition(whole string) (Position, error) {
 		Epoch:        number(optional("epoch")),
 		History:      History{End: number(optional("history"))},
 	}
+
 	for _, filter := range fields["unread"] {
 		p.History.starts = append(p.History.starts, retention.TrimPoint{Filter: filter, Seq: p.Seq + 1})
 	}
@@ -263,9 +295,12 @@ func ParsePosition(whole string) (Position, error) {
 		if filter == "" {
 			bad = errors.New("a deleted range has no filter")
 		}
-		p.Spans, err = append(p.Spans, s), cmp.Or(err, bad)
+		p.Spans = append(p.Spans, s)
+		err = cmp.Or(err, bad)
 	}
-	if p.Cluster == "" || p.Filters == nil && p.FiltersSum == "" {
+
+	lacksFilters := p.Filters == nil && p.FiltersSum == ""
+	if p.Cluster == "" || lacksFilters {
 		err = errors.New("the cluster or the filters are missing")
 	}
 	if err = cmp.Or(err, timeErr); err != nil {

@@ -7,6 +7,8 @@ import (
 	"chorale/internal/message"
 )
 
+// A search delivers only the messages that satisfy its condition. That would break the chain of prevs with which the
+// verifier proves that nothing is missing. So the node sends a link (topic, seq and prev) for each message it skips.
 // skippedLinks reads the links of the messages that a search has skipped in one frame; see api.Frame.Skipped.
 type skippedLinks struct {
 	rest []byte
@@ -25,10 +27,12 @@ func (v *Verifier) acceptSkipped(links *skippedLinks, upTo uint64, last *uint64)
 		case l.Seq > upTo:
 			return nil
 		}
+
 		if bad := v.message(l, *last); bad != nil {
 			return bad
 		}
-		*links, *last = skippedLinks{rest, l.Seq}, l.Seq
+		*links = skippedLinks{rest, l.Seq}
+		*last = l.Seq
 	}
 	return nil
 }

@@ -7,6 +7,8 @@ import (
 	"chorale/internal/idmap"
 )
 
+// A message carries only the ID of its topic, and the node sends each name once. This file has the verifier's table of
+// those names and of each topic's last seq. The node resets the table from time to time, to bound its size.
 // Topics has the names for the topic IDs of a frame. It stays valid while the verifier accepts later frames, and
 // another goroutine may use it.
 type Topics struct{ byID idmap.Map[topicState] }
@@ -63,7 +65,8 @@ func (v *Verifier) announce(names []*api.TopicName) *Finding {
 		}
 		if renamed := t.name != ""; renamed && shared { // earlier batches still need the old name
 			table.Unshare()
-			t, shared = table.Get(a.Id), false
+			t = table.Get(a.Id)
+			shared = false
 		}
 		*t = v.stateOf(a)
 	}
@@ -101,7 +104,8 @@ func (v *Verifier) stateOf(a *api.TopicName) topicState {
 // Order, repeats, checksums and filters are checked without the last seqs.
 func (v *Verifier) resetTopics(limit int) {
 	old := v.topics.byID
-	v.topics, v.topicLimit = Topics{}, limit
+	v.topics = Topics{}
+	v.topicLimit = limit
 
 	for _, d := range v.gaps.emptied { // the node won't name these again
 		if t := old.Get(d.TopicId); t != nil {
@@ -115,12 +119,13 @@ func (v *Verifier) resetTopics(limit int) {
 		}
 	}
 	if max(old.Len(), v.earlier.Len()) >= limit {
-		v.earlier, v.dropped = idmap.Map[topicState]{}, v.scanned
+		v.earlier = idmap.Map[topicState]{}
+		v.dropped = v.scanned
 	}
 }
 
 // missed reports whether a message is known not to have been delivered, although the table has no last seq for its
 // topic. The seq must be after the start of the subscription.
 func (v *Verifier) missed(t *topicState, seq uint64) bool {
-	return seq > v.dropped || v.holes.has(seq) && !v.mayBeDeleted(t, seq)
+	return seq > v.dropped || (v.holes.has(seq) && !v.mayBeDeleted(t, seq))
 }

@@ -5,9 +5,14 @@ import (
 	"chorale/internal/retention"
 )
 
+// This file finds the gaps of a read that ends at an exact moment. Other reads continue past their end until each
+// topic's next message has shown whether something has expired. An exact read can't, so it reports what may be missing.
+//
+// A span is a deleted range that the read has passed. A topic's value is its last message as of the end.
 // EndExactly makes the subscription end at a seq, whatever is deleted; see api.SubscribeRequest.Until.
 func (v *Verifier) EndExactly(seq uint64) {
-	v.until, v.exact = seq, true
+	v.until = seq
+	v.exact = true
 }
 
 // onlyValues reports whether the subscription ends with the last message of each topic. It then reports the values that
@@ -22,6 +27,7 @@ func (v *Verifier) reportLostValue(d *api.DeletedTopic) *Finding {
 		return found(d.LastSeq, "the node reports the value of topic id %d as deleted, but that value wasn't requested",
 			d.TopicId)
 	}
+
 	gap := Expired{Topic: t.name, After: v.start, Last: d.LastSeq, Cause: retentionCause(d.Replaced)}
 	v.gaps.found = append(v.gaps.found, Gap{v.scanned + 1, gap})
 	return nil
@@ -35,6 +41,7 @@ func (v *Verifier) reportOpenSpans(after uint64, records []byte) {
 		if s.Until <= v.until || s.Last <= after || v.hasEverySeq(records, max(s.After, after), s.Last) {
 			continue
 		}
+
 		points, reported := v.trimPoints, &v.gaps.reported
 		if s.Version > 0 {
 			points, reported = v.bounds, &v.gaps.reportedBounds
@@ -43,6 +50,7 @@ func (v *Verifier) reportOpenSpans(after uint64, records []byte) {
 		if filter == "" || last <= (*reported)[s.Filter] {
 			continue
 		}
+
 		if *reported == nil {
 			*reported = map[string]uint64{}
 		}

@@ -22,23 +22,45 @@ import (
 //
 // After each accepted frame, all matching messages up to Scanned() are accounted for. Each one was either delivered
 // once and in order, or deleted according to a trim point.
+//
+// # The proof that nothing is missing
+//
+// All topics share one sequence, so the seqs that a subscriber gets aren't consecutive. If it gets 10 and then 40, the
+// seqs don't say whether 25 belongs to another topic or was lost. A bug in an index, or in the hand-over from files to
+// the tip, would go unnoticed.
+//
+// So each message carries prev, the seq of the message before it in its topic. The rule is that prev must be the last
+// seq that the verifier has seen in that topic. Say it has seen 10, and 40 arrives:
+//
+//   - If prev is 10, nothing is missing.
+//   - If prev is 25, and a node has said that the topic is kept only from seq 30, then 25 has expired. That is a Gap.
+//   - If prev is 25, and no trim point explains it, the node has left out a message. That is a Finding.
+//
+// Raft's followers check their logs in a similar way, with the index of the previous entry (Ongaro and Ousterhout,
+// "In Search of an Understandable Consensus Algorithm", section 5.3).
+//
+// The proof has a limit: a missing message shows only when the next message of its topic arrives.
 type Verifier struct {
+	// What the subscription asks for.
 	filters    *topic.Filters
 	start      uint64 // where the subscription starts
 	after      uint64 // all messages after this seq are delivered; it differs from start only after OnlyLatest
 	until      uint64 // where it ends
-	exact      bool   // see EndExactly
-	live       uint64 // see Live
-	scanned    uint64
-	from       int64                 // messages before this time are verified, but not delivered
-	historyEnd uint64                // see History
-	strict     bool                  // see StopAtGap
-	searches   bool                  // the subscription has a condition, so the nodes may skip messages
+	exact      bool   // deleted messages don't move until
+	from       int64  // messages before this time are verified, but not delivered
+	historyEnd uint64 // up to this seq, it asks only for what the cluster keeps; see History
+	strict     bool   // a gap ends the subscription; see StopAtGap
+	searches   bool   // the subscription has a condition, so the nodes may skip messages
+
+	scanned uint64 // everything up to this seq is verified
+	live    uint64 // the seq at which the subscription has caught up
+
+	// What retention has removed.
 	trimPoints *retention.TrimPoints // from all nodes so far
 	bounds     *retention.TrimPoints // like trimPoints, but for topics that keep only their last messages
 	gaps       gaps
 
-	// See resetTopics for these fields.
+	// The last seq of each topic, in bounded memory; see resetTopics.
 	topics     Topics                // named since the last reset
 	earlier    idmap.Map[topicState] // named before it, and not dropped
 	topicLimit int                   // of the last reset
@@ -46,9 +68,11 @@ type Verifier struct {
 	holes      holes
 
 	deletions     []*api.Deletion // of the last frame
-	stopAtDeleted bool            // see api.SubscribeRequest.StopAtDeleted
-	slot          topic.Slot
-	watermarks    *Watermarks // verified, but not delivered
+	stopAtDeleted bool            // the messages of a deleted topic are a gap
+
+	// For a member of a group.
+	slot       topic.Slot
+	watermarks *Watermarks // the messages below them are verified, but not delivered
 }
 
 // New returns the verifier of a subscription to the seqs in (after, until]. If the subscription has no end, pass
@@ -78,9 +102,11 @@ func Open(
 			starts: []retention.TrimPoint{{Filter: retention.WholeStream, Seq: p.Seq + 1}},
 		}
 	}
+
 	v := New(filters.InSlot(SlotOf(q)), p.Seq, until)
 	v.live = o.GetLiveSeq()
-	v.slot, v.watermarks = SlotOf(q), NewWatermarks(o.Watermarks)
+	v.slot = SlotOf(q)
+	v.watermarks = NewWatermarks(o.Watermarks)
 	v.searches = q.Where != ""
 	v.stopAtDeleted = q.StopAtDeleted
 	v.OnlyLatest(p.Latest)
@@ -90,6 +116,7 @@ func Open(
 	if p.NotBefore != 0 {
 		v.StartAt(p.NotBefore)
 	}
+
 	v.gaps.spans = p.Spans
 	var points []retention.TrimPoint
 	for _, t := range firstFrame.TrimPoints {
@@ -161,6 +188,8 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 	if v.scanned < v.live {
 		v.live = max(v.live, f.DeletedAsOf)
 	}
+
+	// Names and trim points come first, because the checks of the messages need them.
 	if f.TopicsReset > 0 {
 		v.resetTopics(int(f.TopicsReset))
 	}
@@ -176,8 +205,10 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 	if bad := v.acceptDeletions(f); bad != nil {
 		return nil, 0, bad
 	}
+
 	records = f.RecordBytes()
-	last, skipped := v.scanned, skippedLinks{rest: f.Skipped}
+	last := v.scanned
+	skipped := skippedLinks{rest: f.Skipped}
 	for rest := records; len(rest) > 0; count++ {
 		r, tail, err := message.Split(rest)
 		if err == nil {
@@ -190,13 +221,17 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 			records = records[:len(records)-len(rest)]
 			break
 		}
+
 		if bad := v.acceptSkipped(&skipped, r.Seq(), &last); bad != nil {
 			return nil, 0, bad
 		}
 		if bad := v.message(r.Link(), last); bad != nil {
 			return nil, 0, bad
 		}
-		if last, rest = r.Seq(), tail; r.Time() < v.from {
+
+		last = r.Seq()
+		rest = tail
+		if r.Time() < v.from {
 			records = rest
 			count--
 		} else {
@@ -206,16 +241,19 @@ func (v *Verifier) Accept(f *api.Frame) (records []byte, count int, bad *Finding
 	if bad := v.acceptSkipped(&skipped, v.until, &last); bad != nil {
 		return nil, 0, bad
 	}
+
 	if f.ScannedSeq < last || f.ScannedSeq > f.TipSeq {
 		return nil, 0, found(0, "scanned up to %d, but seq %d was delivered and the tip is at %d",
 			f.ScannedSeq, last, f.TipSeq)
 	}
+
 	scanned := min(f.ScannedSeq, v.until)
 	v.gaps.advance(v.filters.Canonical(), max(v.scanned, v.after), scanned, cmp.Or(f.DeletedAsOf, scanned))
 	after := v.scanned
 	if v.exact {
 		v.reportOpenSpans(after, records)
 	}
+
 	records, count = v.applyWatermarks(records, count)
 	v.scanned = scanned
 	records, count = v.stop(records, count, after)
@@ -232,6 +270,7 @@ func (v *Verifier) addTrimPoints(f *api.Frame) *Finding {
 		if err := one.Check(); err != nil && p.Filter != retention.WholeStream {
 			return found(0, "invalid trim point: %v", err)
 		}
+
 		if p.Version == 0 {
 			added = append(added, one)
 		} else {
@@ -239,7 +278,9 @@ func (v *Verifier) addTrimPoints(f *api.Frame) *Finding {
 			v.gaps.version = max(v.gaps.version, p.Version)
 		}
 	}
-	v.bounds, v.gaps.bounds = v.bounds.With(bounds...), v.gaps.bounds.With(bounds...)
+
+	v.bounds = v.bounds.With(bounds...)
+	v.gaps.bounds = v.gaps.bounds.With(bounds...)
 	v.raiseStarts(added)
 	v.trimPoints = v.trimPoints.With(added...)
 	v.gaps.trimPoints = v.gaps.trimPoints.With(added...)
@@ -266,6 +307,7 @@ func (v *Verifier) message(l message.Link, last uint64) *Finding {
 	switch {
 	case prev > max(cmp.Or(t.last, v.dropped), v.after) && prev < v.trimPoints.Of(t.name),
 		first && v.inSpan(t.name, prev, seq):
+		// The previous message was wanted and not delivered, but retention explains that.
 		v.reportGap(seq, t, prev)
 	case !first && seq <= v.after:
 		return found(seq, "seq %d was delivered as the latest message of topic %s, but seq %d is newer", t.last, t.name, seq)
@@ -280,6 +322,7 @@ func (v *Verifier) message(l message.Link, last uint64) *Finding {
 	case first && prev > v.start && prev <= v.after && seq > v.after && v.missed(t, prev) && !v.mayBeDeleted(t, prev):
 		return found(seq, "seq %d was the latest message of topic %s, but was not delivered", prev, t.name)
 	}
+
 	t.last = seq
 	return nil
 }

@@ -10,13 +10,20 @@ import (
 	"chorale/internal/topic"
 )
 
-// Watermarks answers what a group has dealt with after the position of a slot; see api.Watermarks. A nil *Watermarks
-// has nothing. It is immutable.
+// Watermarks says which messages after a slot's position its group has already handled or skipped. The verifier checks
+// those messages, but doesn't deliver them.
+//
+// A change of the group's layout moves topics between slots, so the new slots start at the lowest old position. A
+// watermark keeps the positions of one old layout. If two slots were at 100 and 900, the new ones start at 100, and
+// leave out the second slot's topics up to 900. An unverified range is a deleted range that an old slot had passed
+// without knowing yet whether it had a gap.
+//
+// A nil *Watermarks leaves out nothing. It is immutable.
 type Watermarks struct {
 	watermarks []watermark
 	skipped    []uint64 // sorted
-	gapThrough uint64
-	highest    uint64
+	gapThrough uint64   // the gaps up to this seq were skipped
+	highest    uint64   // no message after this seq is left out
 }
 
 type watermark struct {
@@ -29,6 +36,7 @@ func NewWatermarks(ws *api.Watermarks) *Watermarks {
 	if ws == nil {
 		return nil
 	}
+
 	out := new(Watermarks)
 	for _, w := range ws.Watermarks {
 		filters, err := topic.ParseFilters(w.Filters...)
@@ -38,6 +46,7 @@ func NewWatermarks(ws *api.Watermarks) *Watermarks {
 		out.watermarks = append(out.watermarks, watermark{w, filters})
 		out.highest = max(out.highest, w.Since, slices.Max(w.Seqs))
 	}
+
 	for _, s := range ws.Skips {
 		if s.GapThrough == 0 {
 			out.skipped = append(out.skipped, s.Seq)
@@ -100,6 +109,8 @@ func (ws *Watermarks) hasGap(g Gap) bool {
 	return g.Last <= max(ws.gapThrough, ws.lowest(g.Topic, counts))
 }
 
+// lowest returns a seq up to which all topics of a filter are handled. counts selects the unverified ranges that
+// lower it.
 func (ws *Watermarks) lowest(filter string, counts func(*api.UnverifiedRange) bool) (seq uint64) {
 	first := uint64(math.MaxUint64) // the lowest value that a topic gets from the first watermark that matches it
 	covered := false
@@ -108,14 +119,17 @@ func (ws *Watermarks) lowest(filter string, counts func(*api.UnverifiedRange) bo
 		if !some {
 			continue
 		}
+
 		reached := w.reached(filter, counts)
 		if !covered {
 			first = min(first, max(w.Since, reached))
 		}
 		if all {
-			seq, covered = max(seq, reached), true
+			seq = max(seq, reached)
+			covered = true
 		}
 	}
+
 	if first == math.MaxUint64 {
 		return 0
 	}
@@ -128,6 +142,7 @@ func (w watermark) match(filter string) (some, all bool) {
 		all = w.filters.Match(filter)
 		return all, all
 	}
+
 	for _, own := range w.Filters {
 		if topic.Covers(own, filter) {
 			return true, true
@@ -144,11 +159,14 @@ func (w watermark) reached(filter string, counts func(*api.UnverifiedRange) bool
 	if w.KeyLevels > 0 {
 		key = topic.Head(filter, int(w.KeyLevels))
 	}
-	slot, anySlot := topic.SlotOf(key, len(w.Seqs), 0), strings.Contains(key, "*")
+
+	slot := topic.SlotOf(key, len(w.Seqs), 0)
+	anySlot := strings.Contains(key, "*")
 	seq := w.Seqs[slot]
 	if anySlot {
 		seq = slices.Min(w.Seqs)
 	}
+
 	for _, u := range w.Unverified {
 		if counts(u) && (anySlot || u.Slot == nil || int(*u.Slot) == slot) && overlap(u.Filter, filter) {
 			seq = min(seq, u.After)
@@ -179,11 +197,13 @@ func (v *Verifier) applyWatermarks(records []byte, count int) ([]byte, int) {
 	if v.watermarks == nil {
 		return records, count
 	}
+
 	v.gaps.found = slices.DeleteFunc(v.gaps.found, v.watermarks.hasGap)
 	if v.scanned >= v.watermarks.highest {
 		return records, count
 	}
 	v.deletions = slices.DeleteFunc(v.deletions, func(d *api.Deletion) bool { return v.watermarks.Has(d.Filter, d.Seq) })
+
 	var kept []byte
 	rest := records
 	for r := range message.Records(records) {
