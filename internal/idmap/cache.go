@@ -10,12 +10,13 @@ type Limits struct{ Soft, Hard int }
 // Full reports whether a cache must drop its entries. returned is how many of them it had dropped before.
 func (l Limits) Full(entries, returned int) bool {
 	growthPays := returned > entries/8
-	return entries >= l.Hard || entries >= l.Soft && !growthPays
+	return entries >= l.Hard || (entries >= l.Soft && !growthPays)
 }
 
 // Cache is a Map within Limits. The zero value is empty.
 type Cache[V any] struct {
 	Map[V]
+
 	// New topics usually get higher IDs. So an ID counts as returned if it is below an ID that was dropped.
 	highest, highestDropped uint32
 	returned                int
