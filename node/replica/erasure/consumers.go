@@ -7,6 +7,9 @@ import (
 	"chorale/raftfsm"
 )
 
+// A consumer, such as a group, may have copied messages into its own database. So the cluster keeps the tombstone of a
+// deletion until each consumer has handled it, and only then releases it. This file finds out who is still awaited.
+
 // Consumers is what deletions need to know about the readers that keep their positions in registers. Package groups
 // implements it, so that the core of a node doesn't depend on groups.
 type Consumers interface {

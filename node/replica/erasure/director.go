@@ -19,6 +19,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// An erasure is a deletion that also removes the bytes. Rewriting files is expensive, so erasures wait, and are
+// handled in batches. A batch has three stages: it begins, compaction jobs rewrite the files that have its messages,
+// and each member purges its remaining copies, such as caches and the Raft log. The stage is in the replicated state,
+// so a new leader continues the work.
+
 const (
 	// checkEvery is how often the leader checks what it isn't told about, while there are unfinished erasures.
 	checkEvery = 250 * time.Millisecond
@@ -45,7 +50,7 @@ type Director struct {
 	// TopicsPerEntry is for raftfsm.ForgetInPieces.
 	TopicsPerEntry int
 
-	problem atomic.Pointer[string]
+	problem atomic.Pointer[string]     // see Problem
 	behind  atomic.Pointer[[]Consumer] // as of the last survey
 }
 
@@ -63,13 +68,18 @@ func (d *Director) Rewrite(ctx context.Context) {
 		e, changed := d.State.Erasures()
 		now := d.Now().UnixNano()
 		wrongClock := now < max(e.Begun().Begun, e.PermitTime)
+
+		// A regular batch takes the permit of an erase interval. Erasures that already had a permit, and are queued
+		// again, get an extra batch. If the clock has gone back, the due times mean nothing.
 		var permit, extra bool
 		settings := d.State.Settings()
 		for _, x := range e.Waiting() {
 			if now >= e.Due(x, settings) || wrongClock {
-				permit, extra = permit || x.Number > e.Permitted, extra || x.Number <= e.Permitted
+				permit = permit || x.Number > e.Permitted
+				extra = extra || x.Number <= e.Permitted
 			}
 		}
+
 		switch {
 		case len(e.Rewriting()) > 0:
 			d.rewrite(ctx, e)
@@ -89,14 +99,17 @@ func (d *Director) Rewrite(ctx context.Context) {
 // rewrite returns when the files of the current batch are rewritten, or ctx has ended.
 func (d *Director) rewrite(ctx context.Context, e raftfsm.Erasures) {
 	defer d.problem.Store(nil)
-	b, s := e.Begun(), newSearch(e, d.State, d.History)
+	b := e.Begun()
+	s := newSearch(e, d.State, d.History)
 	d.Log.Info("rewriting files for erasures", "batch", b.Number, "erasures", e.Active)
+
 	for pause := minPause; ctx.Err() == nil; {
 		err := d.advance(ctx, b, s)
 		if now, _ := d.State.Erasures(); now.Rewritten().Number >= b.Number {
 			d.Log.Info("the files for erasures are rewritten", "batch", b.Number, "bytes", now.Rewritten().Bytes)
 			return
 		}
+
 		if err == nil || errors.Is(err, raftfsm.ErrJobActive) {
 			d.problem.Store(nil)
 			pause = minPause
@@ -110,15 +123,18 @@ func (d *Director) rewrite(ctx context.Context, e raftfsm.Erasures) {
 
 // advance has one range rewritten. If none is left, it ends the rewrite.
 func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *search) error {
+	// Jobs rewrite only files, so wait until the batch's messages have left the memtables.
 	if changed := d.History.Changed(); d.History.Manifest().End() < b.Seq {
 		wait.For(ctx, changed)
 		return nil
 	}
+
 	job, err := s.next(ctx)
 	if err != nil {
 		return fmt.Errorf("searching the data files: %w", err)
 	}
 	if len(job.Inputs) == 0 {
+		// The files are clean, but the replicated state may still have erased names and payloads.
 		d.awaitWills(ctx, s.erased)
 		d.awaitFailures(ctx, s.erased)
 		if err := d.releaseBatch(ctx, b); err != nil {
@@ -130,6 +146,7 @@ func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *searc
 		d.awaitNoJob(ctx)
 		return d.Propose(ctx, raftfsm.EndRewrite{Batch: b.Number})
 	}
+
 	d.awaitNoJob(ctx)
 	if !d.History.Manifest().Fits(job) {
 		return nil // another job has replaced the files
@@ -143,6 +160,8 @@ func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *searc
 	if active, over := d.State.Job(); slices.Equal(active.Only, job.Only) {
 		wait.For(ctx, over)
 	}
+
+	// A job that has succeeded has replaced its inputs.
 	if d.History.Manifest().Fits(job) {
 		wait.Sleep(ctx, compaction.FailurePause)
 		return errors.New("a compaction job has failed: see the logs of the nodes")
@@ -151,7 +170,8 @@ func (d *Director) advance(ctx context.Context, b raftfsm.ErasureBatch, s *searc
 	return nil
 }
 
-// awaitFailures waits until no consumer has the failure of an erased message, or ctx ends.
+// awaitFailures waits until no consumer has a record of failing on an erased message, or ctx ends. Such a record has
+// the topic, and may quote the payload.
 func (d *Director) awaitFailures(ctx context.Context, erased raftfsm.Erased) {
 	isErased := func(name string, seq uint64) bool { return seq < erased.Before(name) && d.State.Deleted(name, seq) }
 	wait.Until(ctx, checkEvery, func() bool { return !d.Consumers.HaveFailure(d.State.Registers(), isErased) })
@@ -184,6 +204,7 @@ func (d *Director) forget(ctx context.Context, erased raftfsm.Erased) error {
 			ids = append(ids, id)
 		}
 	}
+
 	for piece := range raftfsm.ForgetInPieces(ids, d.TopicsPerEntry) {
 		if err := d.Propose(ctx, piece); err != nil && !errors.Is(err, raftfsm.ErrNotExpired) {
 			return err
@@ -200,6 +221,7 @@ func (d *Director) Finish(ctx context.Context) {
 			wait.For(ctx, changed)
 			continue
 		}
+
 		last := e.Unfinished().Number
 		finish := raftfsm.FinishErasures{Batch: last, Time: d.Now().UnixNano()}
 		if len(d.UnpurgedMembers(last)) > 0 || d.Propose(ctx, finish) != nil {

@@ -53,11 +53,12 @@ type Purger struct {
 	CaughtUp <-chan struct{}
 	Log      hclog.Logger
 
+	// mu guards the fields below.
 	mu      sync.Mutex
 	local   uint64 // the newest batch that has left this node
 	purged  uint64 // the newest one that has also left the object store
-	blocker string
-	current bool // the node has had nothing to purge at some time since it caught up
+	blocker string // what the current step waits for, or ""
+	current bool   // the node has had nothing to purge at some time since it caught up
 }
 
 // Load reads how far earlier starts of the node have purged.
@@ -87,6 +88,7 @@ func (p *Purger) Behind() bool {
 	if !wait.Closed(p.CaughtUp) {
 		return false
 	}
+
 	e, _ := p.State.Erasures()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -124,6 +126,7 @@ func (p *Purger) purge(ctx context.Context, b raftfsm.ErasureBatch) {
 	if !p.take(ctx, local) {
 		return
 	}
+
 	p.change(func() { p.local = b.Number })
 	p.Behind()
 	if p.purgeObjects(ctx, b) {
@@ -131,21 +134,25 @@ func (p *Purger) purge(ctx context.Context, b raftfsm.ErasureBatch) {
 	}
 }
 
-// purgeObjects returns true when the object store is clean. It may wait for a pin or a takeover for days. So it returns
-// false when a newer batch is rewritten, which must leave this node's disk meanwhile.
+// purgeObjects returns true when the object store is clean. That can take days, if a backup has pinned old objects or
+// an operator must take over the store. So it returns false when a newer batch is rewritten, which must leave this
+// node's disk meanwhile.
 func (p *Purger) purgeObjects(ctx context.Context, b raftfsm.ErasureBatch) bool {
 	for begun := time.Now(); ctx.Err() == nil; {
 		e, changed := p.State.Erasures() // it also changes after a backup
 		if e.Rewritten().Number > b.Number {
 			return false
 		}
+
 		err := p.Repairer.PurgeObjects(ctx)
 		if err == nil {
 			return true
 		}
 		if pinned, ok := errors.AsType[*repair.PinnedError](err); ok {
+			// The pinned objects have no messages of the batches up to pinned.Erasure, so those are done.
 			p.finish(ctx, min(pinned.Erasure, b.Number-1))
 		}
+
 		p.change(func() { p.blocker = fmt.Sprintf("object store: %v", err) })
 		pause, cancel := context.WithTimeout(ctx, min(minPause+time.Since(begun)/4, maxObjectPause))
 		wait.For(pause, changed)
@@ -159,6 +166,7 @@ func (p *Purger) finish(ctx context.Context, batch uint64) {
 	if purged, _ := p.Progress(); purged >= batch {
 		return
 	}
+
 	save := func(w io.Writer) error { return json.NewEncoder(w).Encode(mark{batch}) }
 	if p.take(ctx, []step{{markFile, func() error { return disk.WriteFile(p.Root, ".", markFile, save) }}}) {
 		p.change(func() { p.purged = batch })
@@ -190,8 +198,9 @@ func (p *Purger) take(ctx context.Context, steps []step) bool {
 	return true
 }
 
-// awaitStrays returns a step that waits until the files from before the rewrite are deleted. It ignores files that
-// appear after its first look, because ordinary compaction keeps producing strays.
+// awaitStrays returns a step that waits until the files from before the rewrite are deleted. A stray is a file that is
+// on the disk, but not in the manifest. The step ignores those that appear after its first look, because ordinary
+// compaction keeps producing them.
 func (p *Purger) awaitStrays(b raftfsm.ErasureBatch) func() error {
 	var old []string
 	return func() error {
@@ -202,6 +211,7 @@ func (p *Purger) awaitStrays(b raftfsm.ErasureBatch) func() error {
 		if old != nil {
 			now = slices.DeleteFunc(now, func(name string) bool { return !slices.Contains(old, name) })
 		}
+
 		if len(now) == 0 {
 			return nil
 		}
@@ -211,6 +221,7 @@ func (p *Purger) awaitStrays(b raftfsm.ErasureBatch) func() error {
 	}
 }
 
+// purgeLog returns a step that removes the log entries and snapshots from before the end of the rewrite.
 func (p *Purger) purgeLog(ctx context.Context, b raftfsm.ErasureBatch) func() error {
 	purge := p.Raft.NewPurge(b.Index)
 	return func() error {

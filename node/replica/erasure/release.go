@@ -11,6 +11,10 @@ import (
 	"chorale/raftfsm"
 )
 
+// A deletion leaves a tombstone, which tells consumers to delete their own copies. The tombstone takes memory and
+// names the topics, so it must not stay forever. The leader regularly surveys which consumers have yet to handle which
+// deletions, and releases the other deletions: the cluster then stops keeping them for consumers.
+
 const (
 	// At most maxAwaited deletions wait for consumers.
 	maxAwaited = 50_000
@@ -41,6 +45,7 @@ func (d *Director) Release(ctx context.Context) {
 			wait.Sleep(ctx, maxPause)
 			continue
 		}
+
 		rest := minPause + surveyRest*time.Since(start)
 		d.behind.Store(&s.consumers)
 
@@ -80,6 +85,7 @@ func (d *Director) releaseBatch(ctx context.Context, b raftfsm.ErasureBatch) err
 	if err != nil {
 		return err
 	}
+
 	var seqs []uint64
 	for _, n := range s.deletions {
 		// An older deletion can have the same name, and its tombstone is masked only if it is released too.
@@ -113,7 +119,7 @@ func (d *Director) release(ctx context.Context, s survey) (bool, error) {
 
 	var seqs []uint64
 	for _, n := range s.deletions {
-		if dropped[n.Seq] || !s.pending[n.Seq] && !d.lingers(n) {
+		if dropped[n.Seq] || (!s.pending[n.Seq] && !d.lingers(n)) {
 			seqs = append(seqs, n.Seq)
 		}
 	}
@@ -132,9 +138,11 @@ func (d *Director) proposeRelease(ctx context.Context, seqs []uint64) error {
 	return nil
 }
 
-// The results of worth. Any device can cause housekeeping, so that must not displace the others.
+// The results of worth. Housekeeping is the deletion of a reserved topic, such as a retained message of MQTT. Any
+// device can cause that, so it must not displace the others.
 const housekeeping, deletion, erasure = 0, 1, 2
 
+// worth ranks a deletion by how important it is that consumers learn of it.
 func worth(x *retention.Tombstone) int {
 	switch {
 	case x.Erasure > 0:

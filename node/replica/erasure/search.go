@@ -10,7 +10,8 @@ import (
 	"chorale/segments"
 )
 
-// search finds the files that have messages of a batch. It is not safe for concurrent use.
+// search finds the files that still have messages of a batch of erasures, and plans the compaction jobs that rewrite
+// them. The leader's Director uses one for each batch. It is not safe for concurrent use.
 //
 // It needs to look at each range only once: compaction never brings a message back.
 type search struct {
@@ -30,6 +31,7 @@ func newSearch(e raftfsm.Erasures, state *raftfsm.FSM, history *segments.History
 	seq := e.Begun().Seq
 	batch := e.Rewriting()
 	s := &search{state: state, history: history, erased: raftfsm.ErasedBy(batch), seq: seq}
+
 	var all []string
 	for _, e := range batch {
 		all = append(all, e.Filters...)
@@ -51,6 +53,8 @@ func (s *search) next(ctx context.Context) (segments.Job, error) {
 		if r.Last <= s.clean || r.First > s.seq {
 			continue
 		}
+
+		// The job names all files of the range as its inputs, but rewrites only those in job.Only.
 		var job segments.Job
 		for i, f := range r.Files {
 			found, err := s.finds(f)
@@ -65,6 +69,7 @@ func (s *search) next(ctx context.Context) (segments.Job, error) {
 				job.Cuts = append(job.Cuts, f.FirstTopic)
 			}
 		}
+
 		if len(job.Only) > 0 {
 			return job, nil
 		}
@@ -79,10 +84,11 @@ func (s *search) finds(f segments.FileMeta) (bool, error) {
 	if !slices.ContainsFunc(s.filters, func(set *topic.Filters) bool { return set.Overlaps(f.FirstTopic, f.LastTopic) }) {
 		return false, nil
 	}
+
 	points := s.state.TrimPoints()
 	trimPoint := points.InFile(s.state.Topics()) // after the points, which a topic loses when it is forgotten
 	for t, err := range s.history.Volumes([]segments.FileMeta{f}) {
-		if err != nil || t.First < trimPoint(t.ID, t.Name) && t.First < s.erased.Before(t.Name) {
+		if err != nil || (t.First < trimPoint(t.ID, t.Name) && t.First < s.erased.Before(t.Name)) {
 			return err == nil, err
 		}
 	}

@@ -7,6 +7,9 @@ import (
 	"chorale/raftfsm"
 )
 
+// This file tells operators how far each erasure has got. Erasures are numbered, and are handled in batches. One that
+// had to wait for a consumer is queued again, so it can be in several batches. It is reported with the newest.
+
 // Report describes erasures that are equally far. Its batch has no Number if they are waiting for one.
 type Report struct {
 	raftfsm.ErasureBatch
@@ -14,7 +17,7 @@ type Report struct {
 	Queued []raftfsm.Erasure
 	// Due is when waiting erasures begin, in ns since 1970 UTC, or 0 for as soon as possible.
 	Due int64
-	// Awaiting means that they aren't done even when the batch is.
+	// Awaiting means that they aren't done even when the batch is: they wait for a consumer, or for another batch.
 	Awaiting bool
 	Copies   []Copy
 }
@@ -29,7 +32,8 @@ type Copy struct {
 // CopyState has the values of api.ErasureGroup_State.
 type CopyState int
 
-// The states of a Copy.
+// The states of a Copy. The consumer is Awaited until the deadline, and Late after it. Kept means that it has read
+// past the erasure without handling it.
 const Awaited, Late, Kept CopyState = 1, 2, 3
 
 // Status is what the reports are made of.
@@ -61,6 +65,7 @@ func (s Status) Reports(number uint64) []Report {
 		}
 		all = appendOlder(all, r)
 	}
+
 	all = slices.DeleteFunc(all, func(r Report) bool { return number > 0 && !r.Erasures.Has(number) })
 	for i := range all {
 		about := all[i].Erasures
@@ -87,7 +92,7 @@ func appendOlder(newer []Report, r Report) []Report {
 	return append(newer, r)
 }
 
-// waiting reports the erasures that wait for the next permit, and for an extra batch.
+// waiting reports the erasures that wait for the next regular batch, and those that are queued again for an extra one.
 func (s Status) waiting() (out []Report) {
 	var next, extra []raftfsm.Erasure
 	for _, x := range s.Waiting() {

@@ -9,6 +9,9 @@ import (
 	"chorale/raftfsm"
 )
 
+// A will is a message that an MQTT client leaves in its session, to be published if its connection is lost. It is in a
+// register, so rewriting the data files doesn't remove it. An erasure of its topic must therefore wait for it.
+
 // awaitWills waits until no MQTT session has a will that is erased, or ctx ends. The leader's sweep of sessions drops
 // them, and needs no client for that.
 func (d *Director) awaitWills(ctx context.Context, erased raftfsm.Erased) {
