@@ -60,12 +60,15 @@ func (b *Builder) Run(ctx context.Context) error {
 	if !wait.For(ctx, b.MayFree) {
 		return nil
 	}
+
+	// A node with a full disk may need the space of the leftovers to catch up.
 	if job, _ := b.State.Job(); !wait.Closed(b.CaughtUp) {
 		if err := b.deleteLeftovers(job); err != nil {
 			return err
 		}
 	}
 	wait.For(ctx, b.CaughtUp)
+
 	var retry <-chan time.Time
 	for again := false; ctx.Err() == nil; {
 		changed := b.History.Changed()
@@ -73,7 +76,11 @@ func (b *Builder) Run(ctx context.Context) error {
 		if err := b.deleteLeftovers(job); err != nil {
 			return err
 		}
-		if done, _ := b.Builds.Newest(); job.Index != 0 && (job.Index != done.Job || again && done.Failed != nil) {
+
+		done, _ := b.Builds.Newest()
+		isNew := job.Index != done.Job
+		retryDue := again && done.Failed != nil
+		if job.Index != 0 && (isNew || retryDue) {
 			if err := b.build(ctx, job, over); err != nil {
 				return fmt.Errorf("compaction job %d: %w", job.Index, err)
 			}
@@ -81,6 +88,7 @@ func (b *Builder) Run(ctx context.Context) error {
 			retry = time.After(FailurePause)
 			continue
 		}
+
 		select {
 		case <-retry:
 			again = true
@@ -108,6 +116,7 @@ func (b *Builder) build(ctx context.Context, job raftfsm.ActiveJob, over <-chan 
 	b.Log.Debug("compaction job started", "job", job.Index, "first", first, "last", last)
 	b.Builds.setRange(first, last, job.Inputs)
 	defer b.Builds.setRange(0, 0, nil)
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() {
@@ -119,6 +128,8 @@ func (b *Builder) build(ctx context.Context, job raftfsm.ActiveJob, over <-chan 
 		case <-ctx.Done():
 		}
 	}()
+
+	// Try again while an input is missing, for up to repairWait.
 	var late <-chan time.Time
 	for {
 		if done, err := b.tryBuild(ctx, job, over); done || err != nil {
@@ -167,6 +178,7 @@ func (b *Builder) tryBuild(ctx context.Context, job raftfsm.ActiveJob, over <-ch
 		}
 		return throttle.Wait(ctx, bytes)
 	}
+
 	stores, err := compactor.Build(ctx, b.History, job.Index, job.Job, job.TrimPoint(), work)
 	switch {
 	case ctx.Err() != nil:

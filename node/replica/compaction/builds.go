@@ -9,7 +9,9 @@ import (
 	"chorale/segments"
 )
 
-// Builds is the record of this node's running compaction job and its latest result. It is safe for concurrent use.
+// Builds is the record of this node's running compaction job and its latest result. The Builder writes it. The leader
+// compares the results of the nodes, to see whether a majority has built the same stores. Repair reads it, so that it
+// doesn't fetch a file that is being built. It is safe for concurrent use.
 type Builds struct {
 	mu          sync.Mutex
 	first, last uint64 // the range that is being built; both are 0 if no job runs
@@ -77,7 +79,7 @@ func (b *Builds) Newest() (Result, <-chan struct{}) {
 	return b.result, b.changed
 }
 
-// IsBuilding implements repair.Builds.
+// IsBuilding reports whether a file is an output of the running job. It implements repair.Builds.
 func (b *Builds) IsBuilding(m segments.FileMeta) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

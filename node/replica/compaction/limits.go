@@ -43,6 +43,7 @@ func (l *Limits) Current() compactor.Settings {
 	m := l.History.Manifest()
 	limits := l.State.View().Retention
 	s := l.Settings.Within(limits.Bytes, limits.Age, rangesPerRetention)
+
 	if local := l.LocalHistory.Size(m, l.Now().UnixNano()); local > 0 {
 		least := l.smallestMerge()
 		if l.LocalHistory.Age > 0 { // an age says nothing about how much room the disk has
@@ -50,6 +51,7 @@ func (l *Limits) Current() compactor.Settings {
 		}
 		s = s.Within(max(local/rangesPerLocalHistory, least), 0, 1)
 	}
+
 	if space := l.Space.Status(); space.Total > 0 {
 		// The space that the active job has taken will be free again. If it didn't count, the job's own inputs could
 		// look too large for a merge, and would be uploaded.
@@ -114,13 +116,14 @@ func (l *Limits) Backlog() (ranges int, bytes int64) {
 	return compactor.Backlog(compactor.Ranges(l.History.Manifest(), l.History.Unusable()...), l.ForNextJob())
 }
 
-// Settled returns the files that compaction has finished with.
+// Settled returns the files that compaction has finished with. Only those may move to the object store.
 func (l *Limits) Settled(m segments.Manifest) (out []segments.FileMeta) {
 	settled := compactor.Settled(compactor.Ranges(m), l.Current())
 	job, _ := l.State.Job()
 	first, last := compactor.Outputs(m, job.Inputs)
 	for i, x := range m.Ranges() {
-		if settled[i] && (x.First < first || x.Last > last) || !l.Enabled {
+		outsideJob := x.First < first || x.Last > last
+		if !l.Enabled || (settled[i] && outsideJob) {
 			out = append(out, x.Files...)
 		}
 	}

@@ -14,7 +14,11 @@ import (
 // limit, so publishers slow down to the pace of compaction.
 const backlogPause = 10 * time.Millisecond
 
-// Pressure slows down publishers when compaction falls behind. It is safe for concurrent use.
+// Pressure applies backpressure to publishers when compaction falls behind. It is safe for concurrent use.
+//
+// A hard limit alone would let publishers alternate between full speed and refusals. So batches are delayed first.
+// With a limit of 100 ranges, a batch doesn't wait up to a backlog of 50. It waits 10 ms at 75, 40 ms at 90 and 490 ms
+// at 99, and is refused at 100. The other kinds of backpressure are explained in node/replica/publish.go.
 type Pressure struct {
 	// MaxBacklog is the backlog at which the leader refuses batches, in ranges.
 	MaxBacklog int64
