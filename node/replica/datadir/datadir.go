@@ -39,11 +39,12 @@ type Dir struct {
 	path    string
 	lock    *flock.Flock
 	foreign []string
-	// handOver, if not nil, makes a file usable for the node; see lockOffline.
+	// handOver, if not nil, changes the owner or the mode of a file, so that the node's user can use it. It is set if
+	// a command runs as another user.
 	handOver func(name string) error
 
 	mu       sync.Mutex
-	identity membership.Identity
+	identity membership.Identity // as it is on disk; guarded by mu
 }
 
 // Open locks the data directory and loads its identity. If the directory is new, Open creates an identity for the given
@@ -58,6 +59,7 @@ func open(path, node string, lock func(string) (*Dir, error)) (*Dir, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	ours, foreign, err := list(path)
 	if err == nil {
 		d.foreign = foreign
@@ -78,6 +80,7 @@ func lock(path string) (*Dir, error) {
 	if err := d.Files.MkdirAll("."); err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
+
 	wait, cancel := context.WithTimeout(context.Background(), lockWait)
 	defer cancel()
 	_, err := d.lock.TryLockContext(wait, lockRetry)
@@ -102,7 +105,8 @@ func (d *Dir) Foreign() []string { return d.foreign }
 func (d *Dir) removeUnfinished(ours []string) error {
 	for _, name := range ours {
 		dir := path.Dir(name)
-		if path.Ext(name) != disk.TempSuffix || dir != "." && dir != snapshotsDir && dir != replica.Dir {
+		cleanedHere := dir == "." || dir == snapshotsDir || dir == replica.Dir
+		if path.Ext(name) != disk.TempSuffix || !cleanedHere {
 			continue
 		}
 		if err := os.RemoveAll(filepath.Join(d.path, name)); err != nil {

@@ -20,6 +20,10 @@ import (
 	"chorale/raftfsm/members"
 )
 
+// identity.json says to which node and cluster a data directory belongs. It also has the incarnation, a random number
+// that each new directory gets. With it, the cluster can tell a node that has lost its disk from one that still has
+// its log and remembers its votes.
+
 const replaceNode = "if other nodes have the data, run chorale reset on the directory, and restart the node. " +
 	"Otherwise restore a backup"
 
@@ -69,6 +73,8 @@ func (d *Dir) load(node string, ours []string) (err error) {
 	if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
+	// A new identity must not adopt data of unknown origin.
 	if slices.Contains(ours, restoreFile) {
 		return Refuse(Unfinished, "a restore into it is unfinished: run chorale restore again, or chorale reset")
 	}
@@ -78,7 +84,11 @@ func (d *Dir) load(node string, ours []string) (err error) {
 				dir, identityFile, replaceNode)
 		}
 	}
-	return d.Change(func(id *membership.Identity) { id.Node, id.Incarnation = node, members.Incarnation(Random()) })
+
+	return d.Change(func(id *membership.Identity) {
+		id.Node = node
+		id.Incarnation = members.Incarnation(Random())
+	})
 }
 
 // Random returns a nonzero random number, for use as a members.Incarnation or a members.Run.
@@ -88,6 +98,7 @@ func Random() uint64 {
 	return binary.LittleEndian.Uint64(b[:]) | 1
 }
 
+// Identity returns the identity that was last loaded or saved.
 func (d *Dir) Identity() membership.Identity {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -108,11 +119,13 @@ func (d *Dir) identityDeleted() bool {
 func (d *Dir) Change(edit func(*membership.Identity)) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	next := d.identity
 	edit(&next)
 	if reflect.DeepEqual(next, d.identity) && !d.identityDeleted() {
 		return nil
 	}
+
 	if err := d.write(identityFile, EncodeIdentity(next)); err != nil {
 		return err
 	}

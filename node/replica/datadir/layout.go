@@ -17,6 +17,9 @@ import (
 	"chorale/segments/objects/cold"
 )
 
+// This file knows which names in a data directory are Chorale's. Code that deletes or moves files lists them here, so
+// that it never touches those of another program.
+
 // Files and directories in a data directory. Package node/replica/repair adds scrub.json, which records the scrub's
 // progress. Package node/replica/erasure adds erased.json.
 const (

@@ -11,6 +11,10 @@ import (
 	"syscall"
 )
 
+// Operators often run chorale restore, reset or recover-quorum as root, while the node runs as another user. The node
+// couldn't read the files that such a command creates. So this file finds the node's user, and hands the files over
+// when the command closes the directory.
+
 // owner is the user as whom the node of a data directory runs.
 type owner struct {
 	uid, gid int // 0 if nothing shows another user than root
@@ -41,6 +45,7 @@ func CheckOwner(dir string) error {
 	if os.Geteuid() != 0 || uid == 0 {
 		return nil
 	}
+
 	name := fmt.Sprintf("#%d", uid)
 	if u, err := user.LookupId(strconv.Itoa(uid)); err == nil {
 		name = u.Username
@@ -58,6 +63,7 @@ func lockOffline(dir string) (*Dir, error) {
 			"data directory %s belongs to user ID %d, but this command runs as %d: run it as that user or as root",
 			dir, o.uid, self)
 	}
+
 	d, err := lock(dir)
 	switch {
 	case err != nil:
@@ -78,7 +84,7 @@ func shareWithGroup(name string) error {
 	if st, ok := info.Sys().(*syscall.Stat_t); !ok || int(st.Uid) != os.Geteuid() {
 		return nil
 	}
-	return os.Chmod(name, info.Mode()|info.Mode()&0o700>>3)
+	return os.Chmod(name, info.Mode()|((info.Mode()&0o700)>>3))
 }
 
 // handOverAll calls d.handOver for Chorale's files, also in subdirectories that are links.
@@ -86,6 +92,7 @@ func (d *Dir) handOverAll() error {
 	if d.handOver == nil {
 		return nil
 	}
+
 	ours, _, err := list(d.path)
 	trees := OldData(d.path)
 	for _, name := range ours {
@@ -95,6 +102,7 @@ func (d *Dir) handOverAll() error {
 			trees = append(trees, d.full(name))
 		}
 	}
+
 	for _, tree := range trees {
 		err = errors.Join(err, filepath.WalkDir(tree, func(name string, _ fs.DirEntry, err error) error {
 			if err != nil {

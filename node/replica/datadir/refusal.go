@@ -76,6 +76,7 @@ func RefusalOf(err error) *Refusal {
 	if e, ok := errors.AsType[*membership.NotMemberError](err); ok {
 		answer = e.Reason
 	}
+
 	var reason Reason
 	switch known, ok := errors.AsType[*Refusal](err); {
 	case ok:
@@ -101,6 +102,7 @@ func RefusalOf(err error) *Refusal {
 // SaveRefusal keeps the node from running until a reset or a recovery.
 func (d *Dir) SaveRefusal(r *Refusal) error {
 	err := d.writeJSON(refusalFile, r)
+	// The ballast is a file that only reserves space for moments like this.
 	if disk.IsShortage(err) && d.DropBallast() {
 		return d.writeJSON(refusalFile, r)
 	}
@@ -117,6 +119,7 @@ func CheckRefusal(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	r := new(Refusal)
 	if err := json.Unmarshal(b, r); err != nil || r.Reason == "" {
 		return Refuse(Damaged, "%s is damaged, but the node's earlier log says why it must not run; %s", name, replaceNode)

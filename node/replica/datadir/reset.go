@@ -12,6 +12,9 @@ import (
 	"syscall"
 )
 
+// This file implements chorale reset. It empties a data directory that is damaged or refused, so that the node can
+// join its cluster anew. The data is deleted, or moved to old-data/1, old-data/2 and so on.
+
 // Reset is a locked data directory that is about to be emptied. It needn't be readable by a node. Files of other
 // programs stay where they are, and so do subdirectories that are links or mount points.
 type Reset struct {
@@ -59,6 +62,7 @@ func (r *Reset) MoveAside() (string, error) {
 // starts with data but without an identity. The refusal goes last, so that the reason for the reset remains.
 func (r *Reset) each(take func(name string) error, old *oldData) error {
 	r.dir.DropBallast()
+
 	var steps [4][]string
 	for _, name := range r.names {
 		step := 2
@@ -72,6 +76,8 @@ func (r *Reset) each(take func(name string) error, old *oldData) error {
 		}
 		steps[step] = append(steps[step], name)
 	}
+
+	// Each step is durable before the next begins.
 	for _, names := range steps {
 		var changed []string
 		for _, name := range names {
@@ -87,6 +93,7 @@ func (r *Reset) each(take func(name string) error, old *oldData) error {
 			return err
 		}
 	}
+
 	for _, d := range slices.Backward(directories[1:]) {
 		_ = syscall.Rmdir(r.dir.full(d.path)) // fails for those that must stay
 	}
@@ -124,6 +131,7 @@ func (d *Dir) newOldData(names []string) *oldData {
 		n, _ := strconv.Atoi(e.Name())
 		last = max(last, n)
 	}
+
 	place := func(n int) string { return path.Join(oldDir, strconv.Itoa(n)) }
 	if last == 0 || slices.ContainsFunc(names, func(name string) bool {
 		return name == identityFile || d.has(path.Join(place(last), name))

@@ -50,6 +50,7 @@ func BeginRestore(path, node, cluster string) (*Restore, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if begun {
 		err = d.removeRaft("") // safe: without an identity, no node has run here
 	} else {
@@ -81,15 +82,17 @@ func checkTarget(path string, want unfinished) (begun bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("can't be read: %w", err)
 	}
+
 	data, err := listData(path)
 	unused := err == nil && len(data) == 0
 	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool {
-		leftByReset := e.Name() == lockFile || e.Name() == oldDir || unused && isDirectory(e.Name())
+		leftByReset := e.Name() == lockFile || e.Name() == oldDir || (unused && isDirectory(e.Name()))
 		return leftByReset || e.Name() == restoreFile+disk.TempSuffix || disk.Incidental(e.Name())
 	})
 	if len(entries) == 0 {
 		return false, nil
 	}
+
 	if _, err := os.Stat(filepath.Join(path, identityFile)); err == nil {
 		return false, errors.New("already belongs to a node: choose an empty directory or a new one, or run chorale reset")
 	}
@@ -125,7 +128,9 @@ func (r *Restore) Bootstrap(s *raftfsm.Saved) (cluster raftfsm.ClusterID, err er
 	if err != nil {
 		return cluster, err
 	}
-	cluster, r.FirstSeq = next.ID, next.FirstSeq
+	cluster = next.ID
+	r.FirstSeq = next.FirstSeq
+
 	state, err := s.ForNewCluster(next, r.Files(), r.Dir())
 	if err != nil {
 		return cluster, fmt.Errorf("data directory %s: %w", r.dir.path, err)
@@ -133,6 +138,7 @@ func (r *Restore) Bootstrap(s *raftfsm.Saved) (cluster raftfsm.ClusterID, err er
 	if err := r.writeSnapshot(s.Index, state); err != nil {
 		return cluster, fmt.Errorf("data directory %s: write the snapshot: %w", r.dir.path, err)
 	}
+
 	err = r.dir.Change(func(id *membership.Identity) {
 		id.Node = r.node
 		id.Incarnation = members.Incarnation(Random())
@@ -163,6 +169,7 @@ func (r *Restore) writeSnapshot(index uint64, state raft.FSMSnapshot) (err error
 		return err
 	}
 	defer func() { err = errors.Join(err, log.Close()) }()
+
 	_, transport := raft.NewInmemTransport(address) // Create requires one
 	defer transport.Close()
 	servers := raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(r.node), Address: address}}}
@@ -173,6 +180,7 @@ func (r *Restore) writeSnapshot(index uint64, state raft.FSMSnapshot) (err error
 	if err := state.Persist(sink); err != nil {
 		return err
 	}
+
 	if err := log.SetUint64([]byte("CurrentTerm"), term); err != nil {
 		return err
 	}

@@ -15,12 +15,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file lets a Survivor use the intact part of a damaged log.
+// This file lets chorale recover-quorum use a node whose Raft log is damaged. A node refuses to start with such a log,
+// but after the loss of the majority it may be the best copy that is left. The Survivor takes the intact beginning,
+// reports how many entries are lost, and keeps the original files in oldDir.
 
 // canSalvage reports whether an error of reading Raft's files means damage or a bad sector.
 func canSalvage(err error) bool {
 	failed, ok := errors.AsType[*fs.PathError](err)
-	return raftlog.IsDamage(err) || ok && failed.Op == "read" && errors.Is(err, syscall.EIO)
+	return raftlog.IsDamage(err) || (ok && failed.Op == "read" && errors.Is(err, syscall.EIO))
 }
 
 // salvage is like load, but takes the newest readable snapshot and the entries that follow it. It changes no file.
@@ -30,6 +32,7 @@ func (r *Survivor) salvage(damage error) (err error) {
 	}
 	*r = Survivor{dir: r.dir}
 	r.Damage, _, _ = strings.Cut(damage.Error(), ". ") // without the advice for a node
+
 	r.snapshots, err = raftlog.SalvageSnapshots(r.dir.full(raftDir))
 	if err != nil {
 		return err
@@ -40,6 +43,7 @@ func (r *Survivor) salvage(damage error) (err error) {
 	if err := r.loadSnapshot(); err != nil && (r.halted != nil || !canSalvage(err)) {
 		return err
 	}
+
 	var seen uint64
 	r.salvaged, seen, err = wal.Salvage(r.dir.Files, raftDir, r.SnapshotIndex)
 	if err != nil {
@@ -52,6 +56,7 @@ func (r *Survivor) salvage(damage error) (err error) {
 			return err
 		}
 	}
+
 	r.LostEntries = seen - min(seen, r.LastIndex)
 	r.fillReport()
 	if r.Cluster == "" {
@@ -67,6 +72,7 @@ func (r *Survivor) keepOriginal() error {
 	if err != nil {
 		return err
 	}
+
 	old := r.dir.newOldData(names)
 	link := func(name string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
@@ -84,6 +90,7 @@ func (r *Survivor) keepOriginal() error {
 	if err := r.dir.syncDirs(old.dirs); err != nil {
 		return err
 	}
+
 	for _, name := range names {
 		if path.Dir(name) == snapshotsDir && path.Base(name) != r.snapshotID {
 			err = errors.Join(err, os.RemoveAll(r.dir.full(name)))

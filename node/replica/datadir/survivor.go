@@ -25,6 +25,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file implements chorale recover-quorum. OpenSurvivor replays the log of a stopped node in memory, and reports
+// what the node has, so that the operator can choose the best one. Run then writes that state as the first snapshot of
+// a new cluster.
+
+// File names a data file in a Report.
 type File struct {
 	Name  string `json:"name"`
 	Bytes int64  `json:"bytes"`
@@ -92,10 +97,11 @@ type Survivor struct {
 	log       raft.LogStore // one of those two, except in tests
 	snapshots raft.SnapshotStore
 
+	// The result of replaying the log.
 	fsm        *raftfsm.FSM
 	history    *segments.History
 	servers    []raft.Server
-	halted     error
+	halted     error  // why the state machine has stopped, or nil
 	snapshotID string // of the snapshot that was loaded
 }
 
@@ -111,6 +117,7 @@ func OpenSurvivor(path string) (_ *Survivor, err error) {
 			return nil, fmt.Errorf("data directory: %w", err)
 		}
 	}
+
 	r := &Survivor{}
 	r.dir, err = open(path, "", lockOffline)
 	if err != nil {
@@ -121,6 +128,7 @@ func OpenSurvivor(path string) (_ *Survivor, err error) {
 			err = errors.Join(err, r.Close())
 		}
 	}()
+
 	err = r.openLog()
 	if canSalvage(err) {
 		err = r.salvage(err)
@@ -128,6 +136,7 @@ func OpenSurvivor(path string) (_ *Survivor, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", path, err)
 	}
+
 	r.Directory = path
 	r.Term = max(r.Term, r.LastTerm)
 	return r, nil
@@ -144,6 +153,7 @@ func (r *Survivor) openLog() (err error) {
 	return errors.Join(r.load(), r.store.Bind(uint64(r.dir.Identity().Incarnation)))
 }
 
+// Close closes the log and unlocks the directory.
 func (r *Survivor) Close() error {
 	var err error
 	if r.store != nil {
@@ -191,6 +201,7 @@ func (r *Survivor) loadSnapshot() error {
 	if err != nil {
 		return fmt.Errorf("list the snapshots: %w", err)
 	}
+
 	var failed []error
 	for _, m := range all {
 		_, file, err := r.snapshots.Open(m.ID)
@@ -217,6 +228,7 @@ func (r *Survivor) applyLog() error {
 	if err != nil {
 		return fmt.Errorf("read the Raft log: %w", err)
 	}
+
 	for i := r.SnapshotIndex + 1; i <= last; i++ {
 		var l raft.Log
 		if err := r.log.GetLog(i, &l); err != nil {
@@ -237,8 +249,10 @@ func (r *Survivor) applyLog() error {
 }
 
 func (r *Survivor) fillReport() {
-	v, id := r.fsm.View(), r.dir.Identity()
-	r.Node, r.Unfinished = id.Node, id.RecoveringQuorum
+	v := r.fsm.View()
+	id := r.dir.Identity()
+	r.Node = id.Node
+	r.Unfinished = id.RecoveringQuorum
 	r.OldestSeq, r.LastSeq = r.history.Oldest(), v.LastSeq
 	if v.LastTime != 0 {
 		r.LastTime = time.Unix(0, v.LastTime).UTC()
@@ -248,6 +262,7 @@ func (r *Survivor) fillReport() {
 	if v.Genesis.Cluster != (raftfsm.ClusterID{}) {
 		r.Cluster = fmt.Sprintf("%x", v.Genesis.Cluster)
 	}
+
 	r.Missing, r.Servers = []File{}, []Server{} // not null in JSON
 	for _, m := range r.history.Missing() {
 		if _, stored := r.history.Manifest().Bucket.Objects[m.Hash]; stored {
@@ -262,6 +277,7 @@ func (r *Survivor) fillReport() {
 	r.Problem = r.problem(id)
 }
 
+// problem says why this node can't be recovered, or returns "".
 func (r *Survivor) problem(id membership.Identity) string {
 	list, _ := r.fsm.Members()
 	_, err := list.Alone(max(r.fsm.View().Index, 1), id.Node, id.Incarnation, r.configured())
@@ -302,11 +318,15 @@ func (r *Survivor) Run() (cluster raftfsm.ClusterID, err error) {
 	if err := r.Check(); err != nil {
 		return cluster, err
 	}
+
 	next, err := successor(r.fsm.View(), r.FirstSeq)
 	if err != nil {
 		return cluster, err
 	}
-	cluster, r.FirstSeq = next.ID, next.FirstSeq
+	cluster = next.ID
+	r.FirstSeq = next.FirstSeq
+
+	// The mark comes first and is removed last, so that no node starts with half of the changes.
 	if err := r.dir.Change(func(id *membership.Identity) { id.RecoveringQuorum = true }); err != nil {
 		return cluster, err
 	}
@@ -318,6 +338,7 @@ func (r *Survivor) Run() (cluster raftfsm.ClusterID, err error) {
 	if err := r.writeSnapshot(next); err != nil {
 		return cluster, fmt.Errorf("data directory %s: %w", r.Directory, err)
 	}
+
 	if err := r.dir.clearRefusal(); err != nil {
 		return cluster, err
 	}
@@ -325,6 +346,7 @@ func (r *Survivor) Run() (cluster raftfsm.ClusterID, err error) {
 	if err := r.dir.Files.Remove(peersFile); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return cluster, fmt.Errorf("forget the nodes of the old cluster: %w", err)
 	}
+
 	return cluster, r.dir.Change(func(id *membership.Identity) {
 		id.RaftAddress = ""
 		id.Former = id.Cluster
@@ -343,6 +365,7 @@ func (r *Survivor) writeSnapshot(next raftfsm.NewCluster) error {
 	if err != nil {
 		return err
 	}
+
 	voter := r.servers[slices.Index(r.configured(), id.Node)]
 	voter.Suffrage = raft.Voter
 	_, transport := raft.NewInmemTransport("") // Create requires one
@@ -354,11 +377,13 @@ func (r *Survivor) writeSnapshot(next raftfsm.NewCluster) error {
 	if err := snapshot.Persist(sink); err != nil {
 		return err
 	}
+
 	// Of two snapshots that end at the same entry, Raft uses the one with the later time in its name.
 	if list, err := r.snapshots.List(); err != nil || len(list) == 0 || list[0].ID != sink.ID() {
 		return cmp.Or(err,
 			errors.New("an earlier snapshot has a time in the future: set the clock, and run this command again"))
 	}
+
 	if r.salvaged != nil {
 		return r.replaceLog(sink.ID())
 	}
