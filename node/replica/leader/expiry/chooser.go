@@ -16,6 +16,10 @@ import (
 	"chorale/segments/format"
 )
 
+// Retention first only hides messages, by raising a trim point: the first seq that a subtree or a topic keeps. This
+// file decides when to free their space. It estimates from the files' topic indexes how much has expired. Reading
+// those is slow, so it caches the result for each range.
+
 const (
 	// ChooseEvery is how often a leader must poll its Chooser. Trim points can advance even if no file changes.
 	ChooseEvery = 10 * time.Second
@@ -38,6 +42,7 @@ type Chooser struct {
 	topics  func([]segments.FileMeta) iter.Seq2[format.TopicVolume, error] // History.Volumes
 	names   *topic.View                                                    // see TrimPoints.InFile
 	ranges  map[uint64]remains                                             // by first seq
+
 	// The trim points of single topics can change every second, so the chooser recounts only a few ranges at a time. The
 	// next recount is due at turnDue, and begins with the range whose first seq is c.turn.
 	turn    uint64
@@ -102,7 +107,7 @@ func (c *Chooser) Next(ctx context.Context, s compactor.Settings) (job segments.
 		x, known := c.ranges[r.Files[0].First]
 		// A rewrite goes before a merge only in the top tier, where no merge will free the space. It doesn't if it exceeds
 		// the limit on the size of a job: it might fail again and again.
-		if !known || due && (!s.Top(r) || r.Bytes > s.RangeBytes) || x.files != filesOf(r.Files) {
+		if !known || (due && (!s.Top(r) || r.Bytes > s.RangeBytes)) || x.files != filesOf(r.Files) {
 			continue
 		}
 		if rewrite, ok := compactor.Rewrite(ranges, i, x.affected, x.left, s); ok {
@@ -114,6 +119,7 @@ func (c *Chooser) Next(ctx context.Context, s compactor.Settings) (job segments.
 	if !due {
 		return job, false, nil
 	}
+
 	subtrees := c.state.Subtrees()
 	r := compactor.Retention{Rules: subtrees.PlainRules(), TrimPoints: subtrees.TrimPoints, Topics: c.state.Topics()}
 	job, err = compactor.Plan(ctx, c.history, ranges, task, r)
@@ -122,11 +128,18 @@ func (c *Chooser) Next(ctx context.Context, s compactor.Settings) (job segments.
 
 // update recounts the ranges whose files or trim points have changed since the last call.
 func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
-	before, read, begin := c.ranges, 0, time.Now()
+	before := c.ranges
+	read := 0 // topic indexes
+	begin := time.Now()
+
+	// Changes of single topics cause a recount only in the ranges from this seq on.
 	turn := uint64(math.MaxUint64)
 	if now := time.Now(); !now.Before(c.turnDue) {
-		turn, c.turn, c.turnDue = c.turn, 0, now.Add(ChooseEvery)
+		turn = c.turn
+		c.turn = 0
+		c.turnDue = now.Add(ChooseEvery)
 	}
+
 	c.ranges = make(map[uint64]remains, len(before))
 	for _, r := range ranges {
 		if r.First >= p.Highest() {
@@ -135,6 +148,7 @@ func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 		if time.Since(begin) > maxListTime {
 			read = maxLists
 		}
+
 		now := version{filesOf(r.Files), trimPointsIn(r, p, nil)}
 		x, known := before[r.First]
 		topicPoints := topicPointsIn(r, p, retention.WholeStream) + lastDeletionIn(r, p)
@@ -144,6 +158,7 @@ func (c *Chooser) update(ranges []segments.Range, p *retention.TrimPoints) {
 			turn = math.MaxUint64
 			itsTurn = false
 		}
+
 		if !known || x.version != now || itsTurn {
 			if read >= maxLists {
 				continue
@@ -184,6 +199,7 @@ func (c *Chooser) count(r segments.Range, p *retention.TrimPoints) (x remains, e
 		if !trimsSome(f, p) {
 			continue
 		}
+
 		var all, left uint64
 		empty, affected := true, false
 		for t, err := range c.topics([]segments.FileMeta{f}) {
@@ -202,6 +218,7 @@ func (c *Chooser) count(r segments.Range, p *retention.TrimPoints) (x remains, e
 			empty = empty && trim > t.Last
 			affected = affected || trim > t.First
 		}
+
 		if empty && len(x.empty) < len(r.Files)-1 {
 			x.empty = append(x.empty, f.Hash)
 		} else if affected {
@@ -225,6 +242,7 @@ func trimsSome(f segments.FileMeta, p *retention.TrimPoints) bool {
 	}
 	// The whole stream's trim point will drop the entire range, so a rewrite would be wasted.
 	ofSubtree := func(t retention.TrimPoint) bool { return t.Filter != retention.WholeStream && overlaps(t) }
+
 	return slices.ContainsFunc(p.List(), ofSubtree) || slices.ContainsFunc(p.PerTopic().Bounds().List(), overlaps) ||
 		slices.ContainsFunc(p.Deletions().Since(f.First), deletes)
 }

@@ -1,4 +1,7 @@
 // Package expiry deletes expired messages. The leader finds them and proposes commands, which every node applies.
+//
+// A command raises a trim point, which is the first seq that the stream, a subtree or a topic keeps. Ages are measured
+// in the cluster's uptime, so that a wrong wall clock can't make messages expire early.
 package expiry
 
 import (
@@ -84,13 +87,15 @@ func (e *Expirer) Run(ctx context.Context) {
 
 // expireStream enforces the retention policy for the whole stream, and drops the files before its trim point.
 func (e *Expirer) expireStream(ctx context.Context, now int64) {
-	m, before := e.History.Manifest(), e.State.Oldest()
+	m := e.History.Manifest()
+	before := e.State.Oldest()
 	x := raftfsm.Expire{Uptime: now, Oldest: max(before, e.oldest(e.State.View().Retention, m, now))}
 	dropsFiles := len(x.Files(m)) > 0
 	if x.Oldest == before && !dropsFiles {
 		return
 	}
 
+	// MQTT's retained messages must outlive the policy, so they are published again first.
 	if e.carryRetained(ctx, x.Oldest) && e.put(ctx, x) && dropsFiles {
 		e.Log.Info("messages expired", "from", m.Oldest(), "oldest", x.Oldest)
 	}
@@ -137,6 +142,7 @@ func (e *Expirer) storeUptime(ctx context.Context, now int64) {
 			longest = max(longest, r.Age)
 		}
 	}
+
 	if shortest > 0 && now-v.Uptime >= max(shortest/uptimeSteps, int64(uptimeEvery)) &&
 		e.State.Before(now-longest) < v.LastSeq {
 		e.put(ctx, raftfsm.Expire{Uptime: now})
@@ -170,6 +176,7 @@ func (e *Expirer) trimPointByBytes(ctx context.Context, rule retention.Rule, p *
 	if rule.Bytes == 0 {
 		return 0, nil
 	}
+
 	ranges := e.History.Manifest().Ranges()
 	oldest := p.Of(rule.Filter)
 	for i, newer := len(ranges)-1, int64(0); i >= 0 && ranges[i].Last >= oldest; i-- {
@@ -191,6 +198,7 @@ func (e *Expirer) size(filter string, r segments.Range, p *retention.TrimPoints)
 	if err != nil {
 		return 0, err
 	}
+
 	key := subtreeRange{r.First, r.Last, filter, trimPointsIn(r, p, f), topicPointsIn(r, p, filter)}
 	n, known := e.previous[key]
 	if !known {

@@ -9,8 +9,12 @@ import (
 	"chorale/raftfsm"
 )
 
-// maxSpared limits raftfsm.ActiveJob.Spared, which is a part of each snapshot. Further topics wait for the end of the
-// job. The next job leaves their messages out, so it needn't spare them.
+// Each topic takes memory on every node and counts toward the topic limit, even when all its messages have expired or
+// were deleted. So the leader has the cluster forget such topics, which frees their names and IDs.
+
+// maxSpared limits the topics that are forgotten during one compaction job. The state must list them until the job
+// ends (raftfsm.ActiveJob.Spared), and so must each snapshot. Further topics wait for the end of the job. The next job
+// leaves their messages out, so it needn't list them.
 const maxSpared = 1 << 18
 
 // forgetting is the state of Expirer.forgetTopics.
@@ -35,8 +39,10 @@ func (e *Expirer) forgetTopics(ctx context.Context) {
 		}
 		return
 	}
+
 	points := f.next
-	f.next, f.due = e.State.AllTrimPoints(), time.Now().Add(e.ForgetEvery)
+	f.next = e.State.AllTrimPoints()
+	f.due = time.Now().Add(e.ForgetEvery)
 	if !slices.Equal(points.List(), f.done.List()) && e.forget(ctx, e.emptied(points)) {
 		f.done = points
 	}

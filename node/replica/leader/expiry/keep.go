@@ -14,6 +14,10 @@ import (
 	"chorale/raftfsm"
 )
 
+// This file enforces rules that keep only the last N messages of each topic. The leader reads the rule's messages, and
+// remembers the newest N seqs of each topic. With N = 2 and messages at 5, 9 and 12, the one at 5 is replaced, and the
+// leader proposes 6 as the topic's trim point. The counts are only in memory, so a new leader reads them again.
+
 const (
 	// keepReplaced is how long a message stays after newer ones have replaced it. The delay lets a live subscriber get
 	// every message, even across a failover.
@@ -37,12 +41,14 @@ func (wk *worker) keepLast(ctx context.Context, rules []retention.Rule, budget i
 			counted = append(counted, retention.Rule{Filter: r.Filter, KeepLast: r.KeepLast})
 		}
 	}
+
 	maps.DeleteFunc(wk.counters, func(r retention.Rule, _ *counter) bool { return !slices.Contains(counted, r) })
 	for _, r := range counted {
 		if wk.counters[r] == nil {
 			wk.counters[r] = newCounter(wk.Source, r)
 		}
 	}
+
 	slices.SortStableFunc(counted, func(a, b retention.Rule) int {
 		return cmp.Compare(wk.counters[b].position, wk.counters[a].position)
 	})
@@ -108,6 +114,7 @@ func (c *counter) count(ctx context.Context, end uint64, budget int64) (examined
 	cursor := recovery.NewCursor(c.source, c.filters, c.position)
 	defer cursor.Close()
 	cursor.EndAt(end)
+
 	var records []byte
 	for err == nil && c.position < end {
 		records, _, err = cursor.Next(ctx, records[:0], countBytes)
@@ -116,7 +123,9 @@ func (c *counter) count(ctx context.Context, end uint64, budget int64) (examined
 				c.add(r)
 			}
 		}
-		c.position, err = min(cursor.Position(), end), cmp.Or(err, ctx.Err())
+
+		c.position = min(cursor.Position(), end)
+		err = cmp.Or(err, ctx.Err())
 		if cursor.BytesExamined() >= budget {
 			end = min(end, cursor.Loaded())
 			cursor.EndAt(end)
@@ -130,6 +139,7 @@ func (c *counter) dropForgotten(view *topic.View) {
 	if view == c.view {
 		return
 	}
+
 	kept := map[uint32][]keptMessage{} // build a new map, because deleting entries wouldn't free the old map's memory
 	for id, list := range c.newest {
 		if len(list) > 0 && list[0].seq >= view.First(id) {
@@ -139,13 +149,15 @@ func (c *counter) dropForgotten(view *topic.View) {
 	c.view, c.newest = view, kept
 }
 
+// add counts the next message of a topic, which may replace the oldest one that is kept.
 func (c *counter) add(r message.Record) {
 	id := r.Topic()
 	list := c.newest[id]
-	// the earlier messages are deleted, or belong to a forgotten topic
+	// If the record doesn't follow the list, the earlier messages are deleted, or belong to a forgotten topic.
 	if len(list) > 0 && list[len(list)-1].seq != r.Prev() {
 		list = nil
 	}
+
 	list = append(list, keptMessage{r.Seq(), uint64(message.Stride(len(r)))})
 	if first := list[0]; len(list) > c.keep || first.seq < c.before {
 		c.due[id] = first.seq + 1

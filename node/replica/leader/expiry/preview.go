@@ -10,6 +10,9 @@ import (
 	"chorale/segments"
 )
 
+// This file answers dry runs of retention policies, and changes nothing. It counts from the indexes of the files where
+// it can, so each amount is an estimate with a lower and an upper bound.
+
 // Deletion describes what a policy deletes: the matching messages with seq < Before. A policy with KeepLast deletes
 // only some of these messages. Before is 0 if nothing is deleted.
 type Deletion struct {
@@ -22,7 +25,8 @@ type Deletion struct {
 // Preview returns what a policy for a subtree or the whole stream would delete now.
 func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Deletion, err error) {
 	e.sizes = map[subtreeRange]int64{}
-	m, p := e.History.Manifest(), e.State.Subtrees().TrimPoints
+	m := e.History.Manifest()
+	p := e.State.Subtrees().TrimPoints
 	if policy.Filter == retention.WholeStream {
 		d.Before = e.oldest(raftfsm.Retention{Age: policy.Age, Bytes: policy.Bytes}, m, e.Uptime())
 	} else {
@@ -31,12 +35,14 @@ func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Deletio
 	if err != nil {
 		return Deletion{}, err
 	}
+
 	if policy.KeepLast > 0 {
 		return e.previewKeepLast(ctx, policy, d.Before)
 	}
 	if d.Before <= max(m.Oldest(), p.Of(policy.Filter), 1) {
 		return Deletion{}, nil
 	}
+
 	f, err := topic.ParseFilters(policy.Filter)
 	if err != nil {
 		return Deletion{}, err
@@ -51,6 +57,7 @@ func (e *Expirer) Preview(ctx context.Context, policy retention.Rule) (d Deletio
 	if err != nil {
 		return Deletion{}, err
 	}
+
 	d.Messages, d.Bytes = all.Messages, all.Bytes
 	if d.Messages.High == 0 {
 		return Deletion{}, nil
@@ -65,12 +72,14 @@ const previewBudget = 256 << 20
 // trimSeq is the trim point that the policy's age and size limits produce. If previewKeepLast can't read
 // all messages, it assumes that the policy deletes the unread ones.
 func (e *Expirer) previewKeepLast(ctx context.Context, policy retention.Rule, trimSeq uint64) (d Deletion, err error) {
-	c, end := newCounter(e.Source, policy), e.History.End()
+	c := newCounter(e.Source, policy)
+	end := e.History.End()
 	c.before = trimSeq
 	d.Examined, err = c.count(ctx, end, previewBudget)
 	for _, seq := range c.due {
 		d.Before = max(d.Before, seq)
 	}
+
 	var rest Deletion
 	if err == nil && c.position < end {
 		d.Before = end
@@ -82,6 +91,7 @@ func (e *Expirer) previewKeepLast(ctx context.Context, policy retention.Rule, tr
 		most.Examined = d.Examined
 		return most, nil
 	}
+
 	d.Messages = segments.Amount{
 		Low: c.messages, Estimate: c.messages + rest.Messages.Estimate, High: c.messages + rest.Messages.High,
 	}

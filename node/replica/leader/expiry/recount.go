@@ -15,6 +15,10 @@ import (
 	"chorale/segments"
 )
 
+// A quota can limit the bytes that a tenant stores. The state machine adds what is published, but it reads no files,
+// so it can't tell how much retention has freed. The leader therefore counts the remaining bytes, and commits the
+// correct usage.
+
 const (
 	// After a count, the next one waits for a multiple of the time that it took. It waits less if half
 	// of the quota is used.
@@ -44,9 +48,10 @@ func (wk *worker) recountAll(ctx context.Context, w *work) {
 		if known {
 			wk.recounts[u.ID] = last
 		}
-		if len(filters) == 0 || known && !last.due(now, u) {
+		if len(filters) == 0 || (known && !last.due(now, u)) {
 			continue
 		}
+
 		worked := wk.worked
 		bytes, ok := wk.storedBytes(ctx, filters, w.end)
 		if ok && bytes != u.Bytes {
@@ -54,17 +59,20 @@ func (wk *worker) recountAll(ctx context.Context, w *work) {
 			ok = wk.put(ctx, raftfsm.Recount{Usage: u})
 		}
 		if ok {
-			now.at, now.took = time.Now(), wk.worked-worked
+			now.at = time.Now()
+			now.took = wk.worked - worked
 			wk.recounts[u.ID] = now
 		}
 	}
 }
 
+// due reports whether the usage may have changed since the last count, and the worker has rested long enough.
 func (last recount) due(now recount, u raftfsm.Usage) bool {
 	rest := last.took * recountRest
 	if u.Bytes > u.Limit/2 {
 		rest = last.took * urgentRecountRest
 	}
+
 	if now.deletions != last.deletions {
 		return now.at.Sub(last.at) >= rest
 	}
@@ -98,6 +106,7 @@ func (wk *worker) storedBytes(ctx context.Context, filters []string, end uint64)
 	if err != nil || wk.History.End() < end { // the entry with that seq is still being applied
 		return 0, false
 	}
+
 	var inexact []segments.Plan
 	ok = wk.read(ctx, filters[0], func() error {
 		points := wk.byTopic(wk.State.TrimPoints(), 0)
@@ -111,6 +120,7 @@ func (wk *worker) storedBytes(ctx context.Context, filters []string, end uint64)
 			return ctx.Err()
 		})
 	})
+
 	for _, p := range inexact {
 		ok = ok && wk.read(ctx, filters[0], func() error {
 			n, err := wk.readBytes(ctx, f, p.First-1, p.Last)

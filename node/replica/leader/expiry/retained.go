@@ -18,8 +18,10 @@ import (
 	"chorale/raftfsm"
 )
 
-// This file looks after the copies of MQTT's retained messages; see docs/decisions/mqtt.md. A topic below
-// topic.RetainedPrefix keeps its last message for as long as that is a value, and nothing else.
+// This file looks after MQTT's retained messages. Each is stored as a copy, in a topic below topic.RetainedPrefix. A
+// copy is a value unless it is empty, which is how a client clears it, or has expired. Such a topic keeps its last
+// message for as long as that is a value, and nothing else. A value must outlive the retention of the stream, so the
+// leader carries it forward: it publishes it again before it would expire. See docs/decisions/mqtt.md.
 
 const (
 	retainedFilter = topic.RetainedPrefix + "**"
@@ -45,11 +47,14 @@ func (e *Expirer) RunRetained(ctx context.Context) {
 		if !e.hasRetained() {
 			continue
 		}
+
+		// An ordinary retention rule deletes the replaced copies.
 		hasRule := func(r raftfsm.OwnedRule) bool { return r.Filter == retainedFilter }
 		if !slices.ContainsFunc(e.State.Subtrees().Rules, hasRule) {
 			rule := retention.Rule{Filter: retainedFilter, KeepLast: 1}
 			e.put(ctx, raftfsm.SetRules{By: access.Root.Credential(), Rules: []retention.Rule{rule}})
 		}
+
 		end := e.State.End()
 		err := e.readRetained(ctx, position, end, func(copies []retainedCopy) error {
 			for _, c := range copies {
@@ -62,6 +67,7 @@ func (e *Expirer) RunRetained(ctx context.Context) {
 		if err == nil {
 			position = end
 		}
+
 		e.dropEnded(ctx, ending)
 	}
 }
@@ -84,6 +90,7 @@ func (e *Expirer) dropEnded(ctx context.Context, ending map[string]copyEnd) {
 			due = append(due, name)
 		}
 	}
+
 	due = inTurns(due)
 	for _, name := range due[:min(len(due), dropsPerRound)] {
 		end := ending[name]
@@ -123,7 +130,9 @@ func (e *Expirer) carryRetained(ctx context.Context, oldest uint64) bool {
 	if time.Now().Before(e.nextCarry) {
 		return false
 	}
-	start, bytes := time.Now(), 0
+
+	start := time.Now()
+	bytes := 0
 	err := e.readRetained(ctx, 0, oldest-1, func(copies []retainedCopy) error {
 		var b message.Builder
 		for _, c := range copies {
@@ -142,6 +151,7 @@ func (e *Expirer) carryRetained(ctx context.Context, oldest uint64) bool {
 		_, err := e.Publish(ctx, batch)
 		return err
 	})
+
 	e.nextCarry = start.Add(time.Duration(bytes) * time.Second / carryRate)
 	if err != nil && ctx.Err() == nil {
 		e.Log.Warn("no files expire until their retained messages are stored again", "error", err)
@@ -197,6 +207,7 @@ func (e *Expirer) readRetained(ctx context.Context, after, until uint64, take fu
 	cursor := recovery.NewCursor(e.Source, filters, after)
 	defer cursor.Close()
 	cursor.EndAt(until)
+
 	var records []byte
 	for err == nil && cursor.Position() < until {
 		if records, _, err = cursor.Next(ctx, records[:0], carryBatchBytes); err != nil {

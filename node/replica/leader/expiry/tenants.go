@@ -31,8 +31,9 @@ type work struct {
 	rules  []retention.Rule
 	quotas []raftfsm.Usage
 	end    uint64 // the stream's last seq when the quotas were copied
-	// points are from before that. A later one must cause another count: a retained message that the leader has stored
-	// again is after end, and its old copy may be deleted by the time of this count.
+	// points are the trim points from before the quotas were copied. A later one must cause another count: a retained
+	// message that the leader has stored again is after end, and its old copy may be deleted by the time of this
+	// count.
 	points *retention.TrimPoints
 }
 
@@ -52,13 +53,17 @@ type worker struct {
 func (e *Expirer) RunTenants(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
-	workers, reading := map[workerKey]*worker{}, semaphore.NewWeighted(readingWorkers)
+	workers := map[workerKey]*worker{}
+	reading := semaphore.NewWeighted(readingWorkers)
 	for tick, checks := time.Tick(checkEvery), int64(1); wait.For(ctx, tick); checks++ {
+		// With many topics, KeepLast runs less often, and gets the budget of the checks that it has skipped.
 		var budget int64 // for KeepLast; 0 skips it in this check
 		if checks > int64(e.Topics.Len()/topicsPerCheck) {
 			budget = checks * countBudget
 			checks = 0
 		}
+
+		// A worker keeps its counts from check to check. One without work is dropped.
 		idle := workers
 		workers = map[workerKey]*worker{}
 		for _, w := range e.divideWork() {
@@ -74,6 +79,7 @@ func (e *Expirer) RunTenants(ctx context.Context) {
 				})
 			}
 		}
+
 		for key, wk := range idle {
 			if wk.busy.Load() { // otherwise a tenant could get a second worker by removing its rules for a moment
 				workers[key] = wk
@@ -96,12 +102,14 @@ func (e *Expirer) divideWork() (all []*work) {
 		}
 		return byKey[key]
 	}
+
 	for _, r := range e.State.Subtrees().Rules {
 		if r.Bytes > 0 || r.KeepLast > 0 {
 			w := of(r.Tenant, r.Filter)
 			w.rules = append(w.rules, r.Rule)
 		}
 	}
+
 	points := e.State.AllTrimPoints()
 	quotas, end := e.State.Usage()
 	for _, u := range quotas {
@@ -127,6 +135,7 @@ func (wk *worker) read(ctx context.Context, filter string, f func() error) (ok b
 		return false
 	}
 	defer wk.reading.Release(1)
+
 	start := time.Now()
 	err := f()
 	wk.worked += time.Since(start)

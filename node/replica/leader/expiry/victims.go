@@ -15,7 +15,9 @@ const examples = 5
 // cheapLookups is the number of names up to which a search takes well under a millisecond.
 const cheapLookups = 4096
 
-// Victims describes the topics that a raftfsm.Delete would delete. Their copies count only if nothing else is left.
+// Victims describes the topics that a raftfsm.Delete would delete, for a dry run. A deletion also removes the copies
+// that the cluster keeps in reserved topics, such as MQTT's retained messages. Those count only if no topic itself is
+// left.
 type Victims struct {
 	End             uint64 // the last seq of the stream
 	Last            uint64 // the seq of their newest message
@@ -33,6 +35,7 @@ func (e *Expirer) PreviewDeletion(ctx context.Context, c raftfsm.Delete) (v Vict
 	if err != nil {
 		return Victims{}, err
 	}
+
 	stats, end := e.State.AllTopicStats()
 	names, points := e.Topics.View(), e.State.AllTrimPoints()
 	v.End = end
@@ -40,32 +43,39 @@ func (e *Expirer) PreviewDeletion(ctx context.Context, c raftfsm.Delete) (v Vict
 		_, cheap := names.Find(target, cheapLookups)
 		v.Costly = v.Costly || !cheap
 	}
+
 	for n, target := range targets {
 		for t := range raftfsm.Victims(target, names, &stats, points) {
 			s := stats.At(t.ID)
 			v.Topics++
 			v.Last = max(v.Last, t.Last)
-			v.Messages.High, v.Bytes.High = v.Messages.High+s.Messages, v.Bytes.High+s.Bytes
+			v.Messages.High += s.Messages
+			v.Bytes.High += s.Bytes
 			if t.First == points.OfID(names, t.ID) { // none of its messages has expired
-				v.Messages.Low, v.Bytes.Low = v.Messages.Low+s.Messages, v.Bytes.Low+s.Bytes
+				v.Messages.Low += s.Messages
+				v.Bytes.Low += s.Bytes
 			} else {
 				v.Messages.Low++
 			}
+
 			if len(v.Examples) < examples || topic.Compare(t.Name, v.Examples[examples-1]) < 0 {
 				i, _ := slices.BinarySearchFunc(v.Examples, t.Name, topic.Compare)
 				v.Examples = slices.Insert(v.Examples, i, t.Name)
 				v.Examples = v.Examples[:min(len(v.Examples), examples)]
 			}
 		}
+		// The first target has the topics themselves, and the others have their copies.
 		if n == 0 && v.Topics > 0 {
 			break
 		}
 	}
+
 	v.Costly = v.Costly || v.Topics > cheapLookups
 	v.Messages.Estimate, v.Bytes.Estimate = v.Messages.High, v.Bytes.High
 	if v.Messages.Low == v.Messages.High {
 		return v, nil
 	}
+
 	// The stats include expired messages, so ask the indexes. If a file is missing, the upper bound must do.
 	if left, err := e.count(ctx, topic.NewSelection(e.Topics, targets[0]), e.byTopic(points, 0), end+1); err == nil {
 		v.Messages.Estimate = min(max(left.Messages.Estimate, v.Messages.Low), v.Messages.High)
