@@ -26,7 +26,9 @@ type Calls struct {
 	state  *raftfsm.FSM
 	log    hclog.Logger
 
-	surveying *semaphore.Weighted // held from the first survey for a deletion until the deletion is applied
+	// surveying lets one large deletion run at a time. It is taken before the first survey, and released when the
+	// deletion is applied.
+	surveying *semaphore.Weighted
 }
 
 // NewCalls returns the calls of the node that has these duties.
@@ -49,6 +51,7 @@ func (c *Calls) Retention(ctx context.Context) (RetentionStatus, error) {
 	if err := c.raft.ConfirmLeader(ctx); err != nil {
 		return RetentionStatus{}, err
 	}
+
 	m := c.duties.History.Manifest()
 	v := c.state.View()
 	k := RetentionStatus{
@@ -100,6 +103,7 @@ func (c *Calls) ChangeSettings(ctx context.Context, change raftfsm.Settings) (ra
 	if err := c.configure(ctx, change); err != nil {
 		return raftfsm.Settings{}, err
 	}
+
 	now := c.state.Settings()
 	c.log.Info("cluster settings changed",
 		"segment_size", now.SegmentBytes, "payload_limit", now.PayloadLimit, "topic_limit", now.TopicLimit,
@@ -120,6 +124,7 @@ func (c *Calls) configure(ctx context.Context, command any) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+
 	err := c.raft.Propose(ctx, command)
 	switch {
 	case !failure.IsRejection(err):
@@ -151,11 +156,13 @@ func (c *Calls) OpenProducer(
 	if err := c.raft.CheckLeader(); err != nil {
 		return 0, err
 	}
+
 	uptime := c.duties.Clock.Now().Uptime
 	command := raftfsm.Encode(raftfsm.OpenProducer{Producer: id, Tenant: tenant, Instance: instance, Uptime: uptime})
 	if err := c.duties.CheckDisks(len(command)); err != nil {
 		return 0, err
 	}
+
 	result, err := c.raft.Commit(ctx, command)
 	switch p, known := c.state.Producer(id); {
 	case err != nil:
@@ -185,6 +192,7 @@ func (c *Calls) Audit(ctx context.Context, record []byte) error {
 	if err := c.raft.CheckLeader(); err != nil {
 		return err
 	}
+
 	var b message.Builder
 	b.Add(0, message.Entry{Topic: access.AuditTopic, Draft: message.Draft{Payload: record}})
 	batch := b.Encode(nil, message.ProducerID{})

@@ -14,6 +14,10 @@ import (
 	"chorale/segments"
 )
 
+// This file is the leader's part in compaction. The leader commits a job, which names the files to merge. Every node
+// then builds the resulting stores by itself. When a majority has the same stores, the leader commits the edit of the
+// manifest that replaces the inputs. Only one job is active at a time.
+
 // directCompaction drops fully expired stores, proposes jobs, and adds a job's stores to the manifest
 // when a majority has built them. It also takes over a job that an earlier leader started.
 func (d *Duties) directCompaction(ctx context.Context) {
@@ -25,6 +29,7 @@ func (d *Duties) directCompaction(ctx context.Context) {
 		if empty := chooser.Empty(job); len(empty) > 0 && d.dropFiles(ctx, empty) {
 			continue
 		}
+
 		var err error
 		switch {
 		case job.Index != 0 && job.Index == result.Job:
@@ -34,6 +39,7 @@ func (d *Duties) directCompaction(ctx context.Context) {
 		default:
 			err = errNothingToDo
 		}
+
 		if errors.Is(err, errNothingToDo) {
 			select {
 			case <-jobChanged:
@@ -66,10 +72,12 @@ func (d *Duties) dropFiles(ctx context.Context, files []segments.Hash) bool {
 	return true
 }
 
+// proposeJob commits the next job. It returns errNothingToDo if none is due, or the disk has no space to spare.
 func (d *Duties) proposeJob(ctx context.Context, chooser *expiry.Chooser) error {
 	if d.Space.Spare() != nil {
 		return errNothingToDo
 	}
+
 	job, due, err := chooser.Next(ctx, d.Limits.ForNextJob())
 	if err != nil {
 		d.Log.Debug("a compaction job can't be planned yet", "error", err)
@@ -77,6 +85,7 @@ func (d *Duties) proposeJob(ctx context.Context, chooser *expiry.Chooser) error 
 	if !due {
 		return errNothingToDo
 	}
+
 	err = d.Propose(ctx, job)
 	if err != nil {
 		d.Log.Debug("a compaction job was not accepted", "error", err)
@@ -110,6 +119,7 @@ func (d *Duties) finishJob(ctx context.Context, job raftfsm.ActiveJob, built com
 			return err
 		}
 	}
+
 	d.Limits.NoteFailed(job.Job)
 	d.Log.Error("canceling a compaction job", "job", job.Index, "cause", cause)
 	if err := d.Propose(ctx, raftfsm.CancelJob{Index: job.Index}); err != nil && !failure.IsRejection(err) {
@@ -122,7 +132,7 @@ func (d *Duties) finishJob(ctx context.Context, job raftfsm.ActiveJob, built com
 // backlogCheck is how often the leader counts the ranges that wait for compaction.
 const backlogCheck = 500 * time.Millisecond
 
-// watchBacklog keeps the backlog in d.Pressure up to date.
+// watchBacklog keeps the backlog in d.Pressure up to date. The backpressure on publishers depends on it.
 func (d *Duties) watchBacklog(ctx context.Context) {
 	d.Pressure.Backlog.Store(0) // the previous leader's value
 	defer d.Pressure.Backlog.Store(0)

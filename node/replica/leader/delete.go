@@ -12,6 +12,10 @@ import (
 	"chorale/raftfsm"
 )
 
+// This file deletes topics. The state machine applies one entry at a time, so an entry that examines millions of
+// topics would stall all publishers. The leader therefore prepares a large deletion with surveys: entries that each
+// examine a part of the topics, and delete nothing. The last entry then deletes all of them at once.
+
 // PreviewDeletion returns what a command would delete now. It ignores the command's AsOf.
 func (c *Calls) PreviewDeletion(ctx context.Context, command raftfsm.Delete) (expiry.Victims, error) {
 	if err := c.raft.ConfirmLeader(ctx); err != nil {
@@ -50,11 +54,11 @@ func (c *Calls) Delete(ctx context.Context, command raftfsm.Delete) (raftfsm.Rem
 	return result.Removed, result.Err
 }
 
-// survey commits the surveys one at a time, so that publishers get their turn in between.
+// survey commits the surveys one at a time, so that the batches of publishers are applied in between.
 func (c *Calls) survey(ctx context.Context, surveys []raftfsm.Survey) error {
 	for _, s := range surveys {
 		_, err := c.raft.Commit(ctx, raftfsm.Encode(s))
-		if errors.Is(err, failure.ErrUnknown) { // the outcome of the deletion is known
+		if errors.Is(err, failure.ErrUnknown) { // a survey deletes nothing, whatever its outcome
 			return fmt.Errorf("%w: the leader was interrupted before it deleted anything: try again", failure.ErrUnavailable)
 		}
 		if err != nil {

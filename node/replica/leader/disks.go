@@ -14,6 +14,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file is the backpressure of full disks. The leader refuses messages while the disks still have a reserve,
+// because freeing space needs space too: retention works through entries of the log.
+
 const (
 	diskCheck = 500 * time.Millisecond
 	// handOverWait is the pause before a leader with a full disk tries to hand over leadership again.
@@ -52,11 +55,12 @@ func (d *Duties) checkDisks(own disk.SpaceStatus) error {
 // majority has space but the leader's disk is full, watchDisks transfers leadership.
 func (d *Duties) watchDisks(ctx context.Context) {
 	defer d.full.Store(nil)
+
 	var tried time.Time
 	var attempts int
 	for wait.Sleep(ctx, diskCheck) {
-		var low []string
-		var able []raft.ServerID
+		var low []string         // describes the voters that are low on space
+		var able []raft.ServerID // the voters that answer and have space
 		voters := 0
 		reports := d.Voters.Reports()
 		for _, s := range d.Voters.Raft.Servers() {
@@ -76,6 +80,8 @@ func (d *Duties) watchDisks(ctx context.Context) {
 				able = append(able, s.ID)
 			}
 		}
+
+		// If voters are only silent, the disks are not to blame.
 		if len(able) <= voters/2 {
 			if len(low) > 0 {
 				err := fullError(low)
@@ -85,6 +91,7 @@ func (d *Duties) watchDisks(ctx context.Context) {
 			}
 			continue
 		}
+
 		d.full.Store(nil)
 		if d.Space.Status().Low && time.Since(tried) > handOverWait {
 			// The nodes take turns, because one with free space may still be unable to lead.

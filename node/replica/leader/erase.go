@@ -7,6 +7,9 @@ import (
 	"chorale/raftfsm"
 )
 
+// This file has the operator's calls about erasures, which are deletions that also remove the bytes from all nodes.
+// Package erasure does the work, in batches. An erasure can't reach backups, so the cluster records where they are.
+
 // ErasureStatus describes all erasures.
 type ErasureStatus struct {
 	erasure.Status

@@ -96,6 +96,7 @@ func (d *Duties) TakeOver(ctx context.Context) bool {
 			return false
 		}
 	}
+
 	d.Voters.CompareClocks(ctx)
 	return true
 }

@@ -8,7 +8,10 @@ import (
 	"chorale/segments"
 )
 
-// proposeSegments adds segments to the manifest when a majority of the voters has them.
+// proposeSegments adds segments to the manifest when a majority of the voters has them, until ctx ends.
+//
+// Every node writes its own segments from the log, and reports them in its answers to health requests. Once a segment
+// is in the manifest, snapshots no longer contain its messages. So the file must be as durable as the log was.
 func (d *Duties) proposeSegments(ctx context.Context) {
 	for {
 		changed := d.History.Changed()
@@ -19,6 +22,8 @@ func (d *Duties) proposeSegments(ctx context.Context) {
 			}
 			continue
 		}
+
+		// n is how many of the leader's segments a majority has, counted from the oldest.
 		has := func(h voters.Health) int { return h.CountBuilt(segmentsHere) }
 		err := d.Voters.WithMajority(ctx, has, func(n int) error {
 			return d.Propose(ctx, segments.Edit{Add: segmentsHere[:n]}) // an earlier leader may have added them

@@ -7,12 +7,17 @@ import (
 	"chorale/membership/voters"
 )
 
+// Publishing stalls if memtables or compaction jobs pile up, and both wait for a majority to build the same files.
+// This file tells the operator which voters are missing, and why. Each callback returns the rest of a sentence about
+// one voter, or "" if that voter has done its part.
+
 // ExplainSegments says why the oldest memtable isn't in the manifest yet.
 func (d *Duties) ExplainSegments() string {
 	built := d.History.Proposals()
 	if len(built) == 0 {
 		return fmt.Sprintf("the leader %s hasn't written it", d.ID)
 	}
+
 	return cmp.Or(d.Voters.Explain(func(h voters.Health) string {
 		switch {
 		case h.CountBuilt(built) > 0:
@@ -32,6 +37,7 @@ func (d *Duties) ExplainCompaction() string {
 	if job.Index == 0 {
 		return "no job is running"
 	}
+
 	own, _ := d.Builds.Newest()
 	return cmp.Or(d.Voters.Explain(func(h voters.Health) string {
 		switch {
