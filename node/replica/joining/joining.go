@@ -105,6 +105,7 @@ func ReadLog(log *raftlog.Store, snapshots raft.SnapshotStore) (hasData bool, en
 	if end, err = log.LastIndex(); err != nil {
 		return false, 0, fmt.Errorf("read the Raft log: %w", err)
 	}
+
 	list, err := snapshots.List()
 	if err != nil {
 		return false, 0, fmt.Errorf("list the snapshots: %w", err)
@@ -137,7 +138,7 @@ func (j *Joiner) Init(ctx context.Context, nodes int) (membership.Decision, erro
 	for inits := j.inits; ; {
 		select {
 		case inits <- q:
-			inits = nil
+			inits = nil // send only once, and then wait for the reply
 		case d := <-q.reply:
 			return d, nil
 		case <-j.options.Stopping:
@@ -216,11 +217,13 @@ func (j *Joiner) observe(state membership.State, previous <-chan struct{}) (memb
 			Ready:    r.ClusterReadiness().Ready(),
 		},
 	}
+
 	for _, m := range state.PossibleSeeds(o) {
 		if host.IsSeed(m) {
 			o.Gossip.Seeds = append(o.Gossip.Seeds, m.ID)
 		}
 	}
+
 	select {
 	case <-j.options.Recheck:
 		o.Disputed = true
@@ -283,12 +286,14 @@ func (j *Joiner) report(d membership.Decision) {
 	log.Info("cluster formation", "action", d.Choice, "reason", d.Why)
 }
 
+// save writes the identity. The action says whether a full disk means waiting, going on, or ending this step.
 func (j *Joiner) save(a membership.Save) error {
 	host := j.options.Host
 	write := func() error { return host.SaveIdentity(a.Identity) }
 	if a.OnFailure == membership.WaitForSpace {
 		return host.WithSpace(write)
 	}
+
 	err := write()
 	switch {
 	case err != nil && a.OnFailure == membership.Ignore:
@@ -300,13 +305,16 @@ func (j *Joiner) save(a membership.Save) error {
 	return err
 }
 
+// createLog writes the first Raft configuration of a new cluster.
 func (j *Joiner) createLog(voters []string) error {
 	var c raft.Configuration
 	for _, id := range voters {
 		// Raft looks up the real address by the ID. This placeholder only has to be unique.
 		c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
 	}
+
 	err := j.options.Host.WithSpace(func() error {
+		// An earlier attempt may have run out of space half-way.
 		if err := j.options.RaftLog.UndoBootstrap(); err != nil {
 			return err
 		}
@@ -342,6 +350,7 @@ func (j *Joiner) askPeer(ctx context.Context, a membership.Ask) membership.Answe
 	if a.Cluster != (raftfsm.ClusterID{}) {
 		cluster = fmt.Sprintf("%x", a.Cluster)
 	}
+
 	response, err := j.options.Peers.AskJoin(ctx, raft.ServerID(a.Node), cluster, a.Request)
 	if status.Code(err) == codes.DeadlineExceeded { // a node waits longer than askWait for an election
 		return membership.Answer{Err: errNoAnswer}
@@ -349,6 +358,7 @@ func (j *Joiner) askPeer(ctx context.Context, a membership.Ask) membership.Answe
 	if err != nil {
 		return membership.Answer{Err: j.refusal(err)}
 	}
+
 	answer := membership.Answer{Registered: response.Registered}
 	answer.Err = answer.Cluster.UnmarshalText([]byte(response.ClusterId))
 	return answer
