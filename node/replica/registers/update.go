@@ -13,6 +13,10 @@ import (
 	"chorale/raftfsm"
 )
 
+// A register is a small value with a version in the replicated state. Any node changes one by compare-and-swap: it
+// reads its own copy, and publishes a write on the condition that the version is still the same. Messages can be in
+// the same atomic batch, so that a group stores its position and its outputs together or not at all.
+
 // These limit how long Await and AwaitWrite wait. Giving up after a write costs the caller more.
 const applyWait, writeWait = 2 * time.Second, 5 * time.Second
 
@@ -64,7 +68,7 @@ func (t Table) AwaitWrite(ctx context.Context, w message.Write) error {
 	for {
 		r, changed := t.Registers().Get(w.Key)
 		switch {
-		case r.Version == *w.Expected:
+		case r.Version == *w.Expected: // not applied yet
 		case *w.Expected == 0 && !slices.Equal(r.Value, w.Value): // this can also be a value that was deleted before
 			return t.Sync(ctx)
 		default:
@@ -106,6 +110,7 @@ func (t Table) Update(
 			synced = true
 			continue
 		}
+
 		atomicBatch := slices.Clip(c.Messages)
 		for _, w := range c.Writes {
 			atomicBatch = append(atomicBatch, w.Entry())
@@ -116,6 +121,7 @@ func (t Table) Update(
 		case err != nil:
 			return o, err
 		case o.Kind == raftfsm.ConditionFailed && aboutWrites:
+			// Another write came first. Wait until this node has it, or decide would see the same state again.
 			if err := t.Await(ctx, o.Seq); err != nil {
 				return o, err
 			}

@@ -22,12 +22,14 @@ func Golden[T any](t *testing.T, name string) {
 	t.Helper()
 	var sample, decoded T
 	fill(t, reflect.ValueOf(&sample).Elem())
-	got, file := append(registers.Encode(sample), '\n'), filepath.Join("testdata", "registers", name+".json")
+	got := append(registers.Encode(sample), '\n')
+	file := filepath.Join("testdata", "registers", name+".json")
 	if *rewrite {
 		if err := errors.Join(disk.OS(".").MkdirAll("testdata/registers"), os.WriteFile(file, got, 0o644)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(file)
 	if err != nil || !bytes.Equal(got, want) {
 		t.Fatalf("the format of %s has changed. Read docs/decisions/upgrade.md, then run make generate. Got\n%swant\n%s%v",
@@ -36,6 +38,8 @@ func Golden[T any](t *testing.T, name string) {
 	if err := registers.Decode(want, &decoded); err != nil || !reflect.DeepEqual(decoded, sample) {
 		t.Errorf("%s is decoded as %+v, %v; want %+v", name, decoded, err, sample)
 	}
+
+	// A node that ignored a newer version's field would drop it when it rewrites the register.
 	for i, c := range want {
 		if c != '{' {
 			continue
