@@ -19,6 +19,11 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
+// This file has what every node does with the object store, to which the leader uploads old files. Evict frees the
+// local disk, WatchObjects notices lost objects, and Inventory and ObjectStatus report to operators. An object is
+// retired when its file has left the manifest. It is borrowed if it belongs to the cluster from whose backup this one
+// was restored.
+
 const (
 	// maxTransfers is how many files are uploaded or verified at the same time.
 	maxTransfers = 4
@@ -40,7 +45,9 @@ func (l LocalHistory) from(m segments.Manifest, now int64) uint64 {
 	var bytes int64
 	for _, f := range slices.Backward(m.Files) {
 		bytes += f.Bytes
-		if l.Bytes > 0 && bytes > l.Bytes || l.Age > 0 && now-f.LastTime > int64(l.Age) {
+		tooLarge := l.Bytes > 0 && bytes > l.Bytes
+		tooOld := l.Age > 0 && now-f.LastTime > int64(l.Age)
+		if tooLarge || tooOld {
 			return f.Last + 1
 		}
 	}
@@ -100,6 +107,7 @@ func (rp *Repairer) repeat(ctx context.Context, task string, step func() (more b
 		if ctx.Err() != nil {
 			return
 		}
+
 		rp.report(task, err)
 		switch {
 		case more:
@@ -143,6 +151,7 @@ func (rp *Repairer) Evict(ctx context.Context) error {
 	if rp.o.Objects.Client == nil || !wait.For(ctx, rp.o.MayFree) {
 		return nil
 	}
+
 	rp.repeat(ctx, "move old files off this disk", func() (bool, error) {
 		rp.followPolicy()
 		objects := rp.o.History.Manifest().Bucket.Objects
@@ -173,6 +182,7 @@ func (rp *Repairer) ensure(ctx context.Context, f segments.FileMeta, key string)
 	if !cold.IsBad(why) {
 		return why
 	}
+
 	if err := rp.CheckOwner(ctx); err != nil { // a copy would bring back what its original has erased
 		return fmt.Errorf("%w; %w", why, err)
 	}
@@ -192,6 +202,7 @@ func (rp *Repairer) WatchObjects(ctx context.Context) error {
 	if s.Client == nil || !wait.For(ctx, rp.o.CaughtUp) {
 		return nil
 	}
+
 	var listed time.Time
 	rp.repeat(ctx, "check the objects", func() (bool, error) {
 		if time.Since(listed) < s.ListEvery {
@@ -201,6 +212,7 @@ func (rp *Repairer) WatchObjects(ctx context.Context) error {
 		if err != nil {
 			return false, err
 		}
+
 		here := map[segments.Hash]bool{}
 		for _, f := range rp.o.History.Files() {
 			here[f.Hash] = f.Here
@@ -215,6 +227,7 @@ func (rp *Repairer) WatchObjects(ctx context.Context) error {
 				return false, err
 			}
 		}
+
 		listed = time.Now()
 		return false, nil
 	})
@@ -242,7 +255,8 @@ type Inventory struct {
 	Lost, Orphans map[string]int64
 	// Foreign has the total size of each directory of the store that doesn't belong to this cluster.
 	Foreign map[string]int64
-	// Pins are those that hold objects of this cluster. Such objects aren't orphans.
+	// Pins are the records with which backups and restored clusters keep objects of this cluster. Such objects aren't
+	// orphans.
 	Pins []fence.Pin
 	// Fenced is true if this node may delete nothing; see ErrFenced.
 	Fenced bool
@@ -256,6 +270,7 @@ func (rp *Repairer) Inventory(ctx context.Context, deleteOrphans bool) (Inventor
 	if s.Client == nil {
 		return x, ErrNoObjectStore
 	}
+
 	m, lost, err := rp.lost(ctx)
 	if err != nil {
 		return x, err
@@ -263,6 +278,7 @@ func (rp *Repairer) Inventory(ctx context.Context, deleteOrphans bool) (Inventor
 	for _, f := range lost {
 		x.Lost[m.Bucket.Objects[f.Hash].Key] = f.Bytes
 	}
+
 	sizes, err := s.Client.List(ctx, ".")
 	if err != nil {
 		return x, err
@@ -272,6 +288,7 @@ func (rp *Repairer) Inventory(ctx context.Context, deleteOrphans bool) (Inventor
 			x.Foreign[dir] += bytes
 		}
 	}
+
 	x.Pins, err = rp.pins(ctx)
 	if err != nil {
 		return x, err
@@ -281,6 +298,7 @@ func (rp *Repairer) Inventory(ctx context.Context, deleteOrphans bool) (Inventor
 	for _, key := range orphans {
 		x.Orphans[key] = sizes[key]
 	}
+
 	x.Fenced = errors.Is(rp.CheckOwner(ctx), ErrFenced)
 	if deleteOrphans {
 		_, _, err = rp.deleteObjects(ctx, orphans)
@@ -306,6 +324,7 @@ func (rp *Repairer) ObjectStatus() (s ObjectStatus) {
 	if c == nil {
 		return s
 	}
+
 	s.Stats = c.Stats()
 	s.URL = c.String()
 	s.Objects = len(m.Bucket.Objects)
@@ -323,6 +342,7 @@ func (rp *Repairer) ObjectStatus() (s ObjectStatus) {
 			s.RetiredBytes += r.Bytes
 		}
 	}
+
 	if s.Problem != "" {
 		s.Problems = []string{s.Problem}
 	}

@@ -15,6 +15,14 @@ import (
 	"chorale/segments/objects/fence"
 )
 
+// This file keeps a cluster from deleting objects that others still need. It uses two kinds of records in the store.
+//
+// A clone of a cluster, for example from disk snapshots, has the same ID and manifest. Its retention would delete the
+// original's objects. So the owner record lists the site of each member, which identifies where its data directory is,
+// and differs for a copy. A node whose site isn't listed is fenced: it deletes and replaces nothing.
+//
+// A pin lists the objects that a backup or a restored cluster needs. Even the owner spares those.
+
 const (
 	// sitesEvery is how often the leader looks at the sites of the members. It makes requests only if they have changed.
 	sitesEvery = time.Second
@@ -56,6 +64,7 @@ func (rp *Repairer) HasOtherOwner(ctx context.Context) (other bool) {
 	if s.Client == nil {
 		return false
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, vouchTime)
 	defer cancel()
 	wait.Until(ctx, sitesEvery, func() bool {
@@ -83,7 +92,7 @@ func (rp *Repairer) TakeOver(ctx context.Context) error {
 	return fence.WriteOwner(ctx, s.Client, s.Cluster(), fence.Owner{s.Node: s.Site})
 }
 
-// pins returns the pins that hold objects of this cluster.
+// pins returns the pins that list objects of this cluster.
 func (rp *Repairer) pins(ctx context.Context) ([]fence.Pin, error) {
 	pins, err := fence.Pins(ctx, rp.o.Objects.Client)
 	cluster := rp.o.Objects.Cluster()
@@ -105,6 +114,7 @@ func (rp *Repairer) Unpin(ctx context.Context, name string) error {
 	case !slices.ContainsFunc(pins, func(p fence.Pin) bool { return p.Name == name }):
 		return ErrNoPin
 	}
+
 	existed, err := fence.Unpin(ctx, rp.o.Objects.Client, name)
 	if err == nil && !existed {
 		return ErrNoPin
@@ -127,6 +137,7 @@ func (rp *Repairer) deleteObjects(
 	if err != nil {
 		return nil, nil, err
 	}
+
 	pinned, spared := fence.PinnedKeys(pins), map[string]bool{}
 	for _, key := range keys {
 		if pinned[key] {
@@ -138,6 +149,7 @@ func (rp *Repairer) deleteObjects(
 		}
 		deleted = append(deleted, key)
 	}
+
 	return deleted, slices.DeleteFunc(pins, func(p fence.Pin) bool {
 		return !slices.ContainsFunc(p.Keys, func(key string) bool { return spared[key] })
 	}), nil
@@ -147,6 +159,7 @@ func (rp *Repairer) deleteObjects(
 func (rp *Repairer) keepOwner(ctx context.Context, propose func(context.Context, any) error) {
 	const task = "confirm that this cluster owns its objects"
 	defer rp.noteProblem(task, nil)
+
 	var sites map[string]string
 	var next time.Time
 	begun, failures := time.Now(), 0
@@ -155,10 +168,12 @@ func (rp *Repairer) keepOwner(ctx context.Context, propose func(context.Context,
 		if maps.Equal(current, sites) && time.Now().Before(next) {
 			return false
 		}
+
 		err := rp.updateOwner(ctx, current, propose)
-		if ctx.Err() != nil || errors.Is(err, ErrFenced) && time.Since(begun) < vouchTime {
+		if ctx.Err() != nil || (errors.Is(err, ErrFenced) && time.Since(begun) < vouchTime) {
 			return false
 		}
+
 		rp.report(task, err)
 		pause := rp.o.Objects.ListEvery
 		if err != nil {
@@ -170,7 +185,8 @@ func (rp *Repairer) keepOwner(ctx context.Context, propose func(context.Context,
 	})
 }
 
-// updateOwner can be repeated after any failure, also by another leader: it writes only the sites of members.
+// updateOwner writes the sites of the members to the owner record, unless this cluster is fenced. It can be repeated
+// after any failure, also by another leader.
 func (rp *Repairer) updateOwner(
 	ctx context.Context, sites map[string]string, propose func(context.Context, any) error,
 ) error {
@@ -179,6 +195,7 @@ func (rp *Repairer) updateOwner(
 	if err != nil {
 		return err
 	}
+
 	next := old.Next(sites)
 	if old == nil && !rp.hasOwned() {
 		next = fence.Owner{s.Node: s.Site}.Next(sites)
@@ -194,6 +211,8 @@ func (rp *Repairer) updateOwner(
 	if err != nil || rp.hasOwned() {
 		return err
 	}
+
+	// Note the first ownership in the manifest. From then on, a missing record fences instead of inviting a new owner.
 	_, uptime := s.Clock()
 	edit := segments.ObjectEdit{Version: rp.o.History.Manifest().Bucket.Version, Uptime: uptime, Owner: s.Cluster()}
 	if propose(ctx, edit) != nil {
@@ -213,9 +232,10 @@ func (rp *Repairer) keepPin(ctx context.Context) {
 	rp.repeat(ctx, "update this cluster's pin", func() (bool, error) {
 		pin := fence.Borrowed(s.Cluster(), rp.o.History.Manifest().Bucket)
 		left := len(pin.Keys)
-		if left == 0 && !rp.hasOwned() || left > 0 && (left == pinned || time.Since(written) < s.ListEvery) {
+		if (left == 0 && !rp.hasOwned()) || (left > 0 && (left == pinned || time.Since(written) < s.ListEvery)) {
 			return false, nil
 		}
+
 		err := rp.CheckOwner(ctx)
 		switch {
 		case left > 0 && (pinned == 0 || err != nil): // a copy must not release what its original needs
@@ -228,6 +248,7 @@ func (rp *Repairer) keepPin(ctx context.Context) {
 		if err != nil {
 			return false, err
 		}
+
 		pinned, written = left, time.Now()
 		if left == 0 {
 			done()

@@ -17,6 +17,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file downloads one data file, which Repairer.Repair has chosen. A file of the manifest has the same bytes
+// everywhere, so each piece can come from another node or from the object store, and a download can resume after a
+// restart. The hash is checked when the complete file is installed.
+
 const (
 	// pieceBytes is how much one request asks for. If a request exceeds pieceTimeout, the fetcher asks another node.
 	pieceBytes   = 1 << 20
@@ -66,6 +70,7 @@ func (p withObjects) Fetch(
 		return err
 	}
 	defer f.Close()
+
 	b := make([]byte, length)
 	if n, err := f.ReadAt(b, offset); n < len(b) {
 		return err
@@ -82,6 +87,7 @@ type fetcher struct {
 	limit     disk.Limiter
 	log       hclog.Logger
 
+	// mu guards the fields below.
 	mu     sync.Mutex
 	failed map[raft.ServerID]nodeFailure
 	counts Counts
@@ -135,6 +141,7 @@ func (f *fetcher) discard(name string) error {
 // It rotates the list of nodes, so that the next copy comes from a different node.
 func (f *fetcher) fetch(ctx context.Context, m segments.FileMeta, badCopies int) error {
 	nodes, err := f.nodes(int(m.Hash[0])+badCopies, badCopies > 0)
+	// A download that is already complete needs no node.
 	if begun, _ := f.downloads.Begun(m); err != nil && begun < m.Bytes {
 		return err
 	}
@@ -147,6 +154,7 @@ func (f *fetcher) fetchFrom(ctx context.Context, m segments.FileMeta, nodes []ra
 	if err != nil {
 		return err
 	}
+
 	f.count(func(c *Counts) {
 		c.Active++
 		c.Dropped += d.Dropped
@@ -155,6 +163,7 @@ func (f *fetcher) fetchFrom(ctx context.Context, m segments.FileMeta, nodes []ra
 	if d.Resumed > 0 {
 		f.log.Info("resuming the fetch of a file", "file", m.Name(), "at", d.Resumed, "of", m.Bytes)
 	}
+
 	if err := f.download(ctx, d, nodes, limit); err != nil {
 		if d.Offset() > 0 && !errors.Is(err, errReplaced) {
 			return errors.Join(err, d.Keep())
@@ -162,6 +171,7 @@ func (f *fetcher) fetchFrom(ctx context.Context, m segments.FileMeta, nodes []ra
 		f.count(func(c *Counts) { c.Dropped += d.Offset() })
 		return errors.Join(err, d.Drop())
 	}
+
 	err = f.install(d)
 	f.count(func(c *Counts) {
 		if err == nil {
@@ -180,6 +190,7 @@ func (f *fetcher) nodes(startIndex int, inTurn bool) (nodes []raft.ServerID, err
 	others := f.peers.Others() // without the lock, because Others may lock too
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	var suspects []raft.ServerID
 	err = errNoPeer
 	for i := range others {
@@ -194,6 +205,7 @@ func (f *fetcher) nodes(startIndex int, inTurn bool) (nodes []raft.ServerID, err
 			nodes = append(nodes, id)
 		}
 	}
+
 	if nodes = append(nodes, suspects...); len(nodes) > 0 {
 		return nodes, nil
 	}
@@ -207,6 +219,7 @@ func (f *fetcher) download(ctx context.Context, d *files.Download, nodes []raft.
 		if len(nodes) == 0 {
 			return err
 		}
+
 		p := &piece{f: f, d: d, left: min(pieceBytes, d.Meta.Bytes-d.Offset())}
 		if err := limit.Wait(ctx, p.left); err != nil {
 			return cmp.Or(context.Cause(ctx), err)
@@ -222,6 +235,7 @@ func (f *fetcher) download(ctx context.Context, d *files.Download, nodes []raft.
 			nodes = nodes[1:]
 			continue
 		}
+
 		f.mu.Lock()
 		delete(f.failed, nodes[0])
 		f.mu.Unlock()

@@ -12,6 +12,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// A file enters the manifest only when a majority has exactly its bytes. Nodes of different versions may compress the
+// same messages differently. So the leader offers its own files in its health requests, and such a node copies them.
+
 // copyPatience is how long the copying of an offered file may fail before the leader is told.
 const copyPatience = 5 * time.Second
 
@@ -20,8 +23,10 @@ const copyPatience = 5 * time.Second
 func (rp *Repairer) Offer(leader raft.ServerID, files []segments.FileMeta) {
 	rp.mu.Lock()
 	before := rp.offered
-	rp.leader, rp.offered = leader, files
+	rp.leader = leader
+	rp.offered = files
 	rp.mu.Unlock()
+
 	if !slices.Equal(before, files) && slices.ContainsFunc(slices.Concat(before, files), rp.o.History.WantsCopy) {
 		rp.requests.Notify()
 	}
@@ -51,9 +56,11 @@ func (rp *Repairer) copyOffered(ctx context.Context, m segments.FileMeta) (err e
 	rp.mu.Lock()
 	leader := rp.leader
 	rp.mu.Unlock()
+
 	limit := disk.NewLimiter(0)
 	if m.Tier > 0 {
-		limit, err = rp.fetcher.limit, rp.o.Spare()
+		limit = rp.fetcher.limit
+		err = rp.o.Spare()
 	}
 	if err == nil {
 		err = rp.fetcher.fetchFrom(ctx, m, []raft.ServerID{leader}, limit)

@@ -16,6 +16,10 @@ import (
 	"chorale/segments/objects/fence"
 )
 
+// After an erasure has rewritten the data files, the old bytes can remain in unfinished downloads, in the cache of the
+// object store, and in orphans: objects that the manifest no longer lists. erasure.Purger calls the Purge methods
+// until they succeed. A backup can pin orphans, which delays the erasure up to a deadline.
+
 // ErrStrayDownload means that there is still a download of a file that has left the manifest.
 var ErrStrayDownload = errors.New("the download of a replaced file hasn't ended")
 
@@ -36,7 +40,8 @@ func (rp *Repairer) PurgeDownloads() error {
 	return rp.o.Root.SyncDir(files.DownloadsDir)
 }
 
-// Shed is like segments.History.Shed, and also deletes the unfinished downloads of obsolete files.
+// Shed deletes the files and the unfinished downloads that are obsolete in a listing of the leader's manifest. It is
+// for a node whose disk is too full to store the log entries that would delete them.
 func (rp *Repairer) Shed(l segments.Listing) error {
 	errs := []error{rp.o.History.Shed(l)}
 	for name := range rp.fetcher.downloads.Names() {
@@ -66,6 +71,7 @@ func (rp *Repairer) PurgeObjects(ctx context.Context) error {
 	if s.Client == nil {
 		return nil
 	}
+
 	sizes, err := s.Client.List(ctx, s.Cluster())
 	if err != nil {
 		return err
@@ -79,6 +85,8 @@ func (rp *Repairer) PurgeObjects(ctx context.Context) error {
 		return rp.awaitPins(ctx, blocking)
 	}
 	rp.report(purgeTask, nil)
+
+	// One listed object is enough to show that this is the right store.
 	missing := 0
 	for _, o := range bucket.Objects {
 		if _, listed := sizes[o.Key]; listed {
@@ -110,12 +118,13 @@ func (e *PinnedError) Error() string {
 		"If a holder no longer exists, run chorale objects --unpin PIN", strings.Join(e.pins, ", and for "))
 }
 
-// awaitPins gives each pin that holds up an erasure ObjectOptions.DeleteAfter, and then removes it. It always
-// returns an error, because the objects are still there.
+// awaitPins removes a pin once it has delayed an erasure for ObjectOptions.DeleteAfter. It always returns an error,
+// because the objects are still there.
 func (rp *Repairer) awaitPins(ctx context.Context, pins []fence.Pin) error {
 	s := rp.o.Objects
 	nanos, _ := s.Clock()
-	now, pinned := time.Unix(0, nanos), &PinnedError{Erasure: pins[0].Erasure}
+	now := time.Unix(0, nanos)
+	pinned := &PinnedError{Erasure: pins[0].Erasure}
 	public := new(PinnedError) // all tenants can read the status, so it doesn't say where backups are
 	for _, p := range pins {
 		deadline, err := p.Deadline(ctx, s.Client, now.Add(s.DeleteAfter))
@@ -128,12 +137,14 @@ func (rp *Repairer) awaitPins(ctx context.Context, pins []fence.Pin) error {
 			_, err := fence.Unpin(ctx, s.Client, p.Name)
 			return cmp.Or(err, errTryAgain)
 		}
+
 		pinned.Erasure = min(pinned.Erasure, p.Erasure)
 		pinned.pins = append(pinned.pins,
 			fmt.Sprintf("%.200q (pin %s) until %s", p.PinnedBy, p.Name, deadline.Format(time.RFC3339)))
 		public.pins = append(public.pins,
 			fmt.Sprintf("the pin %s (see chorale objects) until %s", p.Name, deadline.Format(time.RFC3339)))
 	}
+
 	rp.report(purgeTask, public)
 	return pinned
 }

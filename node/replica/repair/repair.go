@@ -15,6 +15,11 @@ import (
 	"golang.org/x/time/rate"
 )
 
+// This file schedules the downloads of files that the manifest lists, but this node lacks. One goroutine compares the
+// two, starts a worker for each of the most urgent files, and retries failures with a backoff. It also fetches offered
+// files: those that the leader wants to add to the manifest, and of which this node has only a twin (the same messages
+// with another compression).
+
 const (
 	// maxFetches is how many files are fetched at the same time.
 	// Files that readers wait for may use maxUrgent further fetches, because a running fetch can take minutes.
@@ -37,7 +42,7 @@ const (
 // repair is the state of Repairer.Repair.
 type repair struct {
 	rp      *Repairer
-	running int
+	running int    // fetches in progress
 	pass    uint64 // counts the calls of update
 	results chan result
 	warn    rate.Sometimes
@@ -55,15 +60,18 @@ type result struct {
 
 // Repair fetches missing files until ctx ends. It doesn't fetch what this node is building itself.
 func (rp *Repairer) Repair(ctx context.Context) error {
+	// While the log is replayed, the manifest may name files that no node has any more.
 	for until := time.Now().Add(currentTimeout); !rp.o.Current() && time.Now().Before(until); {
 		if !wait.Sleep(ctx, currentCheck) {
 			return nil
 		}
 	}
+
 	r := &repair{rp: rp, results: make(chan result, maxFetches+maxUrgent), warn: rate.Sometimes{Interval: reportEvery}}
 	r.explain.Interval = time.Hour
 	var workers sync.WaitGroup
 	defer workers.Wait()
+
 	for ctx.Err() == nil {
 		rp.followPolicy()
 		changed, builds := rp.o.History.Changed(), rp.o.Builds.Changed()
@@ -71,6 +79,7 @@ func (rp *Repairer) Repair(ctx context.Context) error {
 		missing := append(slices.DeleteFunc(rp.o.History.Missing(), rp.o.Builds.IsBuilding), offered...)
 		r.update(missing, offered...)
 		r.report()
+
 		for m, ok := r.next(missing); ok; m, ok = r.next(missing) {
 			a := rp.missing[m.Hash]
 			search := time.Since(a.searched) >= searchEvery
@@ -89,6 +98,7 @@ func (rp *Repairer) Repair(ctx context.Context) error {
 				}
 			})
 		}
+
 		t := time.NewTimer(r.wait())
 		select {
 		case <-ctx.Done():
@@ -108,7 +118,9 @@ func (rp *Repairer) Repair(ctx context.Context) error {
 // deletes downloads that aren't needed. The offered files are among the missing ones.
 func (r *repair) update(missing []segments.FileMeta, offered ...segments.FileMeta) {
 	r.pass++
-	begun, names := r.rp.fetcher.downloads.Names(), map[string]bool{}
+	begun := r.rp.fetcher.downloads.Names()
+	names := map[string]bool{} // the downloads of files that are still missing
+
 	r.rp.mu.Lock()
 	for _, m := range missing {
 		a := r.rp.missing[m.Hash]
@@ -117,18 +129,22 @@ func (r *repair) update(missing []segments.FileMeta, offered ...segments.FileMet
 			r.rp.missing[m.Hash] = a
 		}
 		a.twin = r.rp.o.History.ReadsTwin(m)
-		a.listed, a.begun = r.pass, begun[a.name]
+		a.listed = r.pass
+		a.begun = begun[a.name]
 		if a.begun {
 			names[a.name] = true
 		}
 	}
+
 	for _, m := range offered {
 		a := r.rp.missing[m.Hash]
 		a.twin = true
-		if m.Tier == 0 {
+		if m.Tier == 0 { // a segment is urgent, because publishers may be waiting for it
 			a.requested = a.since
 		}
 	}
+
+	// A running fetch keeps its entry, because finish needs it.
 	maps.DeleteFunc(r.rp.missing, func(_ segments.Hash, m *missingFile) bool {
 		if m.listed != r.pass && m.cancel != nil {
 			m.cancel(errReplaced)
@@ -136,6 +152,7 @@ func (r *repair) update(missing []segments.FileMeta, offered ...segments.FileMet
 		return m.listed != r.pass && m.cancel == nil
 	})
 	r.rp.mu.Unlock()
+
 	current := r.rp.o.Current()
 	needed := func(name string) bool { return names[name] || !begun[name] || !current } // it may have begun just now
 	for _, name := range r.rp.fetcher.downloads.Unwanted(needed, maxDownloads) {
@@ -149,6 +166,7 @@ func (r *repair) update(missing []segments.FileMeta, offered ...segments.FileMet
 func (r *repair) next(missing []segments.FileMeta) (best segments.FileMeta, ok bool) {
 	r.rp.mu.Lock()
 	defer r.rp.mu.Unlock()
+
 	var first *missingFile
 	now := time.Now()
 	for _, m := range missing {
@@ -163,7 +181,8 @@ func (r *repair) next(missing []segments.FileMeta) (best segments.FileMeta, ok b
 // hasCapacity reports whether a fetch of the file could begin, apart from the pause after a failure. The caller holds
 // Repairer.mu.
 func (r *repair) hasCapacity(a *missingFile) bool {
-	return a.cancel == nil && (r.running < maxFetches || !a.requested.IsZero() && r.running < maxFetches+maxUrgent)
+	urgent := !a.requested.IsZero()
+	return a.cancel == nil && (r.running < maxFetches || (urgent && r.running < maxFetches+maxUrgent))
 }
 
 // before reports whether file m has priority over file b. Files that readers are waiting for come first, and unfinished
@@ -206,6 +225,7 @@ func (r *repair) finish(ctx context.Context, done result) {
 	if done.err == nil || ctx.Err() != nil || errors.Is(done.err, errReplaced) {
 		return
 	}
+
 	a.failures++
 	pause := backoff(a.failures, minPause, maxPause)
 	if errors.Is(done.err, segments.ErrBadCopy) {
@@ -215,6 +235,7 @@ func (r *repair) finish(ctx context.Context, done result) {
 	}
 	a.retry = time.Now().Add(pause)
 	r.warn.Do(func() { r.rp.o.Log.Warn("a missing file could not be restored", "error", done.err, "retry in", pause) })
+
 	r.rp.mu.Lock()
 	defer r.rp.mu.Unlock()
 	a.err, a.failed = done.err, time.Now()
@@ -236,8 +257,12 @@ func (r *repair) wait() time.Duration {
 // report logs the progress when a repair begins, once per reportEvery while it runs, and when it ends. It also updates
 // the values that FetchStatus and Progressing use.
 func (r *repair) report() {
-	rp, now, counts := r.rp, time.Now(), r.rp.fetcher.Counts()
-	first, last := r.started.IsZero(), true
+	rp := r.rp
+	now := time.Now()
+	counts := rp.fetcher.Counts()
+
+	first := r.started.IsZero() // no repair was running
+	last := true                // no file is missing, except for those that have a twin
 	for _, a := range rp.missing {
 		if !a.twin {
 			last = false
@@ -247,9 +272,13 @@ func (r *repair) report() {
 			rp.o.Log.Info("copying the leader's files, because its build compresses the same messages to other bytes")
 		})
 	}
-	if first && last || !last && now.Sub(r.reported) < reportEvery {
+
+	idle := first && last
+	tooSoon := !last && now.Sub(r.reported) < reportEvery
+	if idle || tooSoon {
 		return
 	}
+
 	rp.mu.Lock()
 	switch {
 	case last:
@@ -265,6 +294,7 @@ func (r *repair) report() {
 		}
 	}
 	rp.mu.Unlock()
+
 	switch {
 	case last:
 		rp.o.Log.Info("no file is missing any more", "fetched", counts.Files-r.atStart.Files,

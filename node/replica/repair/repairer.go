@@ -37,15 +37,18 @@ type Options struct {
 	// Current reports whether this node has applied all entries that it knows to be committed. Until then, the node's
 	// manifest may name files that have been replaced.
 	Current func() bool
+
 	// Root is the data directory. Dir is the subdirectory that holds the data files.
 	Root disk.FS
 	Dir  string
 	Log  hclog.Logger
+
 	// ScrubEvery is how often each file is read. 0 means never.
 	ScrubEvery time.Duration
 	// ScrubRate limits how many bytes per second Scrub reads. 0 means twice the rate that ScrubEvery requires,
 	// and at least minScrubRate.
 	ScrubRate int64
+
 	// CaughtUp is closed when the node is ready. Scrub begins then.
 	CaughtUp <-chan struct{}
 	// MayFree is closed when the node has applied enough of its log to delete files. Evict begins then.
@@ -66,6 +69,7 @@ type Repairer struct {
 	fetcher  *fetcher
 	requests wait.Signal // a reader needs a missing file, or the offer has changed
 
+	// mu guards the fields below.
 	mu sync.Mutex
 	// missing holds the files that this node lacks and isn't building. Only Repair changes the map.
 	missing map[segments.Hash]*missingFile
@@ -74,11 +78,12 @@ type Repairer struct {
 	offered []segments.FileMeta
 	// progress is when the last bytes of missing files arrived. It is zero if no file is missing.
 	progress  time.Time
-	fetchRate float64
+	fetchRate float64                 // bytes per second, between the last two reports
 	scrub     ScrubStatus             // the fields Every and Due are not set here
 	problems  map[string]cold.Failure // of the tasks that use the object store
 }
 
+// missingFile is the state of the attempts to get one file. Repairer.mu guards the first group of fields.
 type missingFile struct {
 	name      string
 	since     time.Time
@@ -119,6 +124,7 @@ func (rp *Repairer) Lacking() string {
 	if len(lacking) == 0 {
 		return ""
 	}
+
 	rp.mu.Lock()
 	defer rp.mu.Unlock()
 	f := lacking[0]
@@ -148,6 +154,7 @@ func (rp *Repairer) ReportMissing(err error) error {
 	if !errors.As(err, &missing) || missing.Cause != nil {
 		return err
 	}
+
 	rp.mu.Lock()
 	defer rp.mu.Unlock()
 	m := rp.missing[missing.Meta.Hash]
@@ -202,6 +209,7 @@ func (rp *Repairer) FetchStatus() FetchStatus {
 		begun, _ := rp.fetcher.downloads.Begun(f.FileMeta)
 		s.PartialBytes += begun
 	}
+
 	rp.mu.Lock()
 	defer rp.mu.Unlock()
 	s.Rate = rp.fetchRate

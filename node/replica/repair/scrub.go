@@ -17,6 +17,10 @@ import (
 	"chorale/segments"
 )
 
+// Old files may go unread for months, so damage could reach all copies before a reader notices it. This file looks for
+// damage while another node still has an intact copy. Scrub slowly reads everything, Watch only compares names and
+// sizes, and Checks verifies on request.
+
 const (
 	// minScrubRate is in bytes per second.
 	minScrubRate = 1 << 20
@@ -67,6 +71,7 @@ func (rp *Repairer) Scrub(ctx context.Context) error {
 	if rp.o.ScrubEvery <= 0 || ctx.Err() != nil {
 		return nil
 	}
+
 	rp.loadScrub()
 	defer rp.saveScrub()
 	for saved := time.Now(); ctx.Err() == nil; {
@@ -79,6 +84,7 @@ func (rp *Repairer) Scrub(ctx context.Context) error {
 			}
 			continue
 		}
+
 		next := left[0].FileMeta
 		err := rp.verify(ctx, next, disk.NewLimiter(rp.scrubRate(files)))
 		switch {
@@ -92,6 +98,7 @@ func (rp *Repairer) Scrub(ctx context.Context) error {
 		default:
 			rp.o.Log.Error("a file could not be verified: check its permissions", "file", next.Name(), "error", err)
 		}
+
 		rp.changeScrub(func(s *ScrubStatus) { s.LastSeq, s.LastHash = next.First, next.Hash })
 		if time.Since(saved) >= saveEvery {
 			rp.saveScrub()
@@ -171,6 +178,7 @@ func (rp *Repairer) verify(ctx context.Context, meta segments.FileMeta, limit di
 	return err
 }
 
+// ScrubStatus returns the progress of the current round, and the damage that was found.
 func (rp *Repairer) ScrubStatus() ScrubStatus {
 	rp.mu.Lock()
 	s := rp.scrub
@@ -222,13 +230,18 @@ func (rp *Repairer) Checks(
 	for _, e := range entries {
 		infos[e.Name()] = e
 	}
-	limit, begin := disk.NewLimiter(checkRate), time.Now()
+
+	limit := disk.NewLimiter(checkRate)
+	begin := time.Now()
 	for _, f := range filesAfter(rp.o.History.Files(), afterSeq, afterHash) {
-		if len(page) == pageFiles || len(page) > 0 && time.Since(begin) > pageTime {
+		if len(page) == pageFiles || (len(page) > 0 && time.Since(begin) > pageTime) {
 			return page, true, nil
 		}
+
 		c := Check{FileState: f}
-		if e := infos[f.Name()]; f.Here && (deep || e == nil || e.Size() != f.Bytes && e.Mode()&fs.ModeSymlink == 0) {
+		e := infos[f.Name()]
+		suspect := e == nil || (e.Size() != f.Bytes && e.Mode()&fs.ModeSymlink == 0) // a link has its own size
+		if f.Here && (deep || suspect) {
 			err := rp.verify(ctx, f.FileMeta, limit)
 			if errors.Is(err, segments.ErrCorrupt) {
 				c.Bad = err

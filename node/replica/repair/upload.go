@@ -20,6 +20,10 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
+// This file is the leader's work on the object store. Each round deletes and uploads some objects, and then commits
+// one edit of the manifest that records both. An object is retired when its file leaves the manifest. It is deleted
+// after a delay, unless a backup or a restored cluster has pinned it.
+
 const (
 	// One manifest edit records up to maxUploads new objects and maxDeletions deleted ones.
 	maxUploads, maxDeletions = 16, 256
@@ -43,11 +47,14 @@ func (rp *Repairer) Upload(
 	if rp.o.Objects.Client == nil {
 		return
 	}
+
 	var records sync.WaitGroup // they must not wait for long uploads
 	defer records.Wait()
 	records.Go(func() { rp.keepOwner(ctx, propose) })
 	records.Go(func() { rp.keepPin(ctx) })
-	failed, pinned := map[segments.Hash]time.Time{}, map[string]oldestPin{}
+
+	failed := map[segments.Hash]time.Time{} // when the upload of a file last failed
+	pinned := map[string]oldestPin{}        // by key; it saves reading the pins in each round
 	defer rp.noteProblem(expiryTask, nil)
 	rp.repeat(ctx, "update the object store", func() (bool, error) {
 		if !rp.hasOwned() {
@@ -55,14 +62,16 @@ func (rp *Repairer) Upload(
 		}
 		maps.DeleteFunc(pinned, func(_ string, h oldestPin) bool { return time.Since(h.seen) > rp.o.Objects.ListEvery })
 		maps.DeleteFunc(failed, func(_ segments.Hash, t time.Time) bool { return time.Since(t) > skipTime })
+
 		m := rp.o.History.Manifest()
 		deleted, deleteErr := rp.deleteRetired(ctx, m.Bucket, pinned) // first, because the store may be full
 		rp.report(expiryTask, forgottenPin(m.Bucket, pinned))
 		added, uploadErr := rp.uploadAll(ctx, m.Bucket, rp.toUpload(m, settled(m), failed), failed)
 		err := cmp.Or(uploadErr, deleteErr)
-		if len(added)+len(deleted) == 0 && !slices.ContainsFunc(m.Bucket.Retired, func(r manifest.Retired) bool {
-			return r.Since == 0
-		}) {
+
+		// The delay of a retired object begins with the next edit, so that needs an edit even if nothing else does.
+		newlyRetired := func(r manifest.Retired) bool { return r.Since == 0 }
+		if len(added)+len(deleted) == 0 && !slices.ContainsFunc(m.Bucket.Retired, newlyRetired) {
 			return false, err
 		}
 		_, uptime := rp.o.Objects.Clock()
@@ -81,10 +90,12 @@ func (rp *Repairer) Upload(
 func (rp *Repairer) toUpload(
 	m segments.Manifest, settled []segments.FileMeta, failed map[segments.Hash]time.Time,
 ) []segments.FileMeta {
-	due, cluster := map[segments.Hash]bool{}, rp.o.Objects.Cluster()
+	cluster := rp.o.Objects.Cluster()
+	due := map[segments.Hash]bool{}
 	for _, f := range settled {
 		due[f.Hash] = true
 	}
+
 	var fresh, borrowed, again []segments.FileMeta
 	for _, f := range rp.o.History.Files() {
 		switch o, stored := m.Bucket.Objects[f.Hash]; {
@@ -117,6 +128,7 @@ func (rp *Repairer) uploadAll(
 	if len(files) > 0 && rp.CheckOwner(ctx) != nil { // a copy and its original must not write the same key
 		suffix = "-" + rp.o.Objects.Site
 	}
+
 	g, failing := errgroup.WithContext(ctx)
 	g.SetLimit(maxTransfers)
 	for _, f := range files {
@@ -135,6 +147,7 @@ func (rp *Repairer) uploadAll(
 			return rp.unlessReplaced(f, err)
 		})
 	}
+
 	err = g.Wait()
 	slices.SortFunc(added, func(a, b manifest.Upload) int { return cmp.Compare(a.Key, b.Key) })
 	return added, err
@@ -165,7 +178,7 @@ func (rp *Repairer) upload(ctx context.Context, f segments.FileMeta, key string)
 
 // deleteRetired deletes the retired objects whose delay has passed, and returns their keys. If a retired object belongs
 // to another cluster, deleteRetired returns its key without deleting it, so that the manifest forgets it.
-// It skips the keys in pinned, and adds those that a pin holds.
+// It skips the keys in pinned, and adds those that it finds pinned.
 func (rp *Repairer) deleteRetired(
 	ctx context.Context, s manifest.Bucket, pinned map[string]oldestPin,
 ) ([]string, error) {
@@ -180,8 +193,10 @@ func (rp *Repairer) deleteRetired(
 			due = append(due, r.Key)
 		}
 	}
+
 	deleted, blocking, err := rp.deleteObjects(ctx, due)
 	now := time.Now()
+	// The oldest pin comes last, and so overwrites the others.
 	slices.SortFunc(blocking, func(a, b fence.Pin) int { return b.Time.Compare(a.Time) })
 	for _, p := range blocking {
 		for _, key := range p.Keys {
@@ -202,7 +217,7 @@ type oldestPin struct {
 
 const (
 	expiryTask = "delete old objects"
-	// forgottenAfter is the age from which a pin may have no holder any more. It is enough for monthly backups.
+	// forgottenAfter is the age from which nobody may need a pin any more. It is enough for monthly backups.
 	forgottenAfter = 35 * 24 * time.Hour
 )
 
