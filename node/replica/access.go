@@ -45,8 +45,9 @@ func (r *Replica) checkPublisher(by Publisher, found findings) error {
 	return nil
 }
 
-// withPublisher returns the batch as the cluster stores it; see message.WithPublisher. The batch of every client passes
-// through here, so no client can write message.PublisherHeader.
+// withPublisher returns the batch as the cluster stores it. If the cluster records publishers, each message gets the
+// name of its publisher in message.PublisherHeader. The batch of every client passes through here, so no client can
+// forge that header.
 func (r *Replica) withPublisher(by Publisher, batch []byte, found findings) ([]byte, error) {
 	var name string
 	if r.fsm.Settings().RecordPublisher == raftfsm.On {
@@ -61,6 +62,7 @@ func (r *Replica) withPublisher(by Publisher, batch []byte, found findings) ([]b
 	} else if !found.claimsPublisher {
 		return batch, nil
 	}
+
 	batch, err := message.WithPublisher(batch, name)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)

@@ -41,6 +41,7 @@ func (c *Catalog) ExplainFiles(filter string, after, until uint64, take func(seg
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
+
 	after = max(after+1, c.history.Oldest()) - 1
 	return c.history.Explain(topic.NewSelection(c.topics, f), segments.TrimPoints{}, after, until, take)
 }
@@ -87,12 +88,14 @@ func (c *Catalog) ListingCost(filters ...string) int64 {
 // TopicList is a snapshot of some topics. It is safe for concurrent use. Release it soon: until then, changed
 // statistics are in memory twice.
 type TopicList struct {
-	filters    *topic.Filters
-	names      *topic.View
-	found      bool                 // if false, the list has a position for each ID
-	ids        []uint32             // the ID at each position, if found is true
-	few        []raftfsm.TopicStats // the stats at each position, if there are few
-	stats      raftfsm.Stats        // otherwise the stats of all IDs
+	filters *topic.Filters
+	names   *topic.View
+
+	found bool                 // if false, the list has a position for each ID
+	ids   []uint32             // the ID at each position, if found is true
+	few   []raftfsm.TopicStats // the stats at each position, if there are few
+	stats raftfsm.Stats        // otherwise the stats of all IDs
+
 	trimPoints *retention.TrimPoints
 	oldest     uint64 // of the whole stream
 }
@@ -104,6 +107,8 @@ func (c *Catalog) TopicList(filters ...string) (*TopicList, error) {
 		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
 	l := &TopicList{filters: f, trimPoints: c.fsm.TrimPoints(), oldest: c.fsm.Oldest(), names: c.topics.View()}
+
+	// For a few topics, copy only their statistics, and avoid a snapshot of all.
 	l.ids, l.found = l.names.Find(f, FewTopics)
 	if l.found {
 		l.few, l.found = c.fsm.TopicStatsOf(l.names, l.ids)
@@ -111,6 +116,7 @@ func (c *Catalog) TopicList(filters ...string) (*TopicList, error) {
 			return l, nil
 		}
 	}
+
 	l.stats, _ = c.fsm.AllTopicStats()
 	l.names = c.topics.View()
 	l.ids, l.found = l.names.FindFew(f)
@@ -131,6 +137,7 @@ func (l *TopicList) At(position uint32) (Topic, bool) {
 	if l.found {
 		id = l.ids[position]
 	}
+
 	var stats raftfsm.TopicStats
 	switch {
 	case l.few != nil:
@@ -140,7 +147,9 @@ func (l *TopicList) At(position uint32) (Topic, bool) {
 	default: // the topic is newer than the snapshot
 		return Topic{}, false
 	}
+
 	name := l.names.Name(id)
+	// IDs are reused. If the name is newer than the statistics, they belong to a topic that was forgotten.
 	if l.names.First(id) > stats.LastSeq || stats.Deleted() || !l.filters.Match(name) {
 		return Topic{}, false
 	}
@@ -159,11 +168,13 @@ func (l *TopicList) Sorted(step func() error) (topics []Topic, err error) {
 		}
 		return err == nil
 	}
+
 	for i := uint32(0); i < l.Len() && proceed(); i++ {
 		if t, ok := l.At(i); ok {
 			topics = append(topics, t)
 		}
 	}
+
 	slices.SortFunc(topics, func(a, b Topic) int {
 		if !proceed() {
 			return 0 // equal elements end the sort soon

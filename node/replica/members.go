@@ -11,12 +11,17 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// member implements voters.Node.
+// This file has both ends of a health request. The leader regularly sends one to each member, with the cluster's
+// clock, the backlog of compaction, and the files that it wants to add to the manifest. The answer says how far the
+// member has got, which files it has, and whether the cluster can rely on it.
+
+// member is the replica as package voters sees it. It implements voters.Node.
 type member struct{ *Replica }
 
 func (m member) Members() (members.List, <-chan struct{}) { return m.fsm.FSM.Members() }
 func (m member) View() raftfsm.View                       { return m.fsm.View() }
 
+// Ask sends a health request to a member, and returns the answer.
 func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock) (voters.Health, error) {
 	sent := m.ownHealthRequest()
 	sent.Clock, sent.Stored = leader, m.fsm.View().Uptime
@@ -25,6 +30,7 @@ func (m member) Ask(ctx context.Context, id raft.ServerID, leader raftfsm.Clock)
 	return m.env.Peers.Health(ctx, id, sent)
 }
 
+// ListFiles makes a member check that its data files are still on its disk, so that its next answer is current.
 func (m member) ListFiles(ctx context.Context, id raft.ServerID) {
 	if id == m.settings.ID {
 		m.files.List(m.life)
@@ -40,6 +46,7 @@ func (r *Replica) ReportHealth(sent voters.HealthRequest) voters.Health {
 	if sent.ListFiles {
 		r.files.List(r.life)
 	}
+
 	if sent.Sender != "" && sent.Sender == r.raft.Elected() {
 		r.clock.Follow(sent.Clock, sent.Stored)
 		r.pressure.Backlog.Store(sent.Backlog)
@@ -47,6 +54,7 @@ func (r *Replica) ReportHealth(sent voters.HealthRequest) voters.Health {
 		r.progress.unasked.Store(0)
 		r.shed(sent.Listing, sent.ListingIndex)
 	}
+
 	h := r.Health()
 	leader, _ := r.raft.Leader()
 	h.LeaderUnreached = !r.blockers.reach(leader).Ready()
@@ -59,8 +67,8 @@ func (r *Replica) ReportHealth(sent voters.HealthRequest) voters.Health {
 	return h
 }
 
-// Health returns what the leader needs to know about this node. Files that are being built, or are read from a twin,
-// don't count as missing.
+// Health returns what the leader needs to know about this node. A file doesn't count as missing while the node builds
+// it, or reads from a twin: a file of its own with the same messages, but another compression.
 func (r *Replica) Health() voters.Health {
 	built, _ := r.builds.Newest()
 	h := voters.Health{
@@ -69,18 +77,21 @@ func (r *Replica) Health() voters.Health {
 		Features: r.settings.Features, Version: r.settings.Version, Wall: r.clock.Wall(), Disk: r.space.Status(),
 		Ends: r.life.Err() != nil, LastSeq: r.tip.Head(),
 	}
+
 	for i, f := range r.history.Proposals() {
 		if i == 0 {
 			h.BuiltFrom, h.BuiltContent = f.First, f.Content
 		}
 		h.Built = append(h.Built, f.Hash)
 	}
+
 	for _, m := range r.history.Missing() {
 		if !r.builds.IsBuilding(m) && !r.history.ReadsTwin(m) {
 			h.MissingFiles++
 			h.MissingBytes += m.Bytes
 		}
 	}
+
 	h.Site = r.env.Site
 	h.Erased, h.Erasing = r.purger.Progress()
 	h.Applied = r.raft.Progress().Applied
@@ -90,7 +101,7 @@ func (r *Replica) Health() voters.Health {
 	return h
 }
 
-// unhealthy returns Health.Unhealthy, given the other fields.
+// unhealthy says why the cluster can't rely on this node, as the rest of a sentence about it, or returns "".
 func (r *Replica) unhealthy(h voters.Health) string {
 	switch ready := r.Readiness(); {
 	case !ready.Ready():

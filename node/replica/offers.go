@@ -9,6 +9,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// A file enters the manifest only when a majority has exactly its bytes. Each node builds its own files, but another
+// version of the program may compress the same messages differently. During an upgrade, no majority might agree. So
+// the leader offers its files in its health requests. A follower whose bytes differ copies them, and reports that in
+// its answers. offerFor is the leader's side, and answerOffer the follower's.
+
 // maxOffered limits the segments, and the stores, in one health request.
 const maxOffered = 64
 
@@ -18,17 +23,22 @@ func (r *Replica) offerFor(id raft.ServerID) (o voters.Offer) {
 	if !r.raft.IsElected() {
 		return o
 	}
+
 	proposals := r.history.Proposals()
 	o.Segments = proposals[:min(len(proposals), maxOffered)]
+
 	job, _ := r.fsm.Job()
 	built, _ := r.builds.Newest()
 	if job.Index == 0 || built.Job != job.Index {
 		return o
 	}
+
+	// A sum covers the bytes of the job's stores. The content doesn't depend on their compression.
 	h, sum := r.voters.Reports()[id], built.Sum()
 	if h.Job != job.Index || h.JobSum == sum || h.JobContent != built.Content() {
 		return o
 	}
+
 	o.Job, o.JobSum = job.Index, sum
 	if h.Copied.JobSum == sum {
 		o.From = min(h.Copied.Count, len(built.Files))
@@ -40,6 +50,7 @@ func (r *Replica) offerFor(id raft.ServerID) (o voters.Offer) {
 // answerOffer lets this node copy the offered files that it needs, and adds to h which of them it has.
 func (r *Replica) answerOffer(leader raft.ServerID, o voters.Offer, h *voters.Health) {
 	r.files.Offer(leader, slices.Concat(o.Segments, o.Stores))
+
 	for i, m := range o.Segments {
 		if r.history.HasCopy(m) {
 			h.Built = append(h.Built, m.Hash)
@@ -47,6 +58,7 @@ func (r *Replica) answerOffer(leader raft.ServerID, o voters.Offer, h *voters.He
 			h.Uncopied = err.Error()
 		}
 	}
+
 	if o.Job != 0 && o.Job == h.Job {
 		h.Copied = r.countStores(o)
 	}
@@ -56,7 +68,7 @@ func (r *Replica) answerOffer(leader raft.ServerID, o voters.Offer, h *voters.He
 // because this node may have restarted since its last report.
 type storeCount struct {
 	mu     sync.Mutex
-	job    uint64
+	job    uint64 // log index of the compaction job that copied is about
 	copied voters.CopiedStores
 }
 
@@ -66,12 +78,15 @@ func (r *Replica) countStores(o voters.Offer) voters.CopiedStores {
 	if built.Job != o.Job || built.Failed != nil {
 		return voters.CopiedStores{}
 	}
+
 	r.stores.mu.Lock()
 	defer r.stores.mu.Unlock()
 	c := &r.stores.copied
 	if r.stores.job != o.Job || c.JobSum != o.JobSum {
-		r.stores.job, *c = o.Job, voters.CopiedStores{JobSum: o.JobSum}
+		r.stores.job = o.Job
+		*c = voters.CopiedStores{JobSum: o.JobSum}
 	}
+
 	c.Failed = false
 	for o.From <= c.Count && c.Count < min(o.From+len(o.Stores), len(built.Files)) {
 		m, own := o.Stores[c.Count-o.From], built.Files[c.Count]

@@ -33,6 +33,7 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	if err := s.Compaction.Validate(); err != nil {
 		return nil, fmt.Errorf("compaction: %w", err)
 	}
+
 	if env.Wall == nil {
 		env.Wall = time.Now
 	}
@@ -48,6 +49,7 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	if env.Admission == nil {
 		env.Admission = admission.NewQueue(admission.Virtual{})
 	}
+
 	r := &Replica{
 		settings: s,
 		env:      env,
@@ -66,6 +68,7 @@ func Open(s Settings, env Environment) (*Replica, error) {
 	r.mayFree, r.setMayFree = context.WithCancel(r.caughtUp)
 	r.life, r.stop = context.WithCancelCause(context.Background())
 	r.readIndexRequests = &readIndexRequests{life: r.life, peers: env.Peers}
+
 	if err := r.openFiles(); err != nil {
 		return nil, err
 	}
@@ -87,6 +90,7 @@ func (r *Replica) openFiles() (err error) {
 		}
 		remote = r.cold
 	}
+
 	windows := max(segments.DefaultWindowBytes, windowBytesPerProcessor*int64(runtime.GOMAXPROCS(0)))
 	r.history, err = segments.Open(segments.Options{
 		FS:          watched,
@@ -110,6 +114,7 @@ func (r *Replica) openFiles() (err error) {
 	if err != nil {
 		return fmt.Errorf("open the data files: %w", err)
 	}
+
 	r.space = disk.NewSpaceMonitor(r.env.Space, r.history.Unwritten, s.DiskReserve, r.log)
 	r.files, err = repair.New(repair.Options{
 		History:    r.history,
@@ -163,6 +168,7 @@ func (r *Replica) createState() {
 		},
 	})
 	r.fsm = &stateMachine{FSM: fsm, restored: func() { r.warmUp.tipEmptied() }}
+
 	r.raft = consensus.New(consensus.Options{
 		ID:             s.ID,
 		Run:            s.Run,
@@ -185,6 +191,7 @@ func (r *Replica) createState() {
 		Log:            r.log,
 	})
 	r.mayBeCopy = r.raft.Passive()
+
 	source := recovery.Source{History: r.history, Tip: r.tip, Topics: r.topics}
 	sharedScans := &recovery.SharedScans{Now: time.Now, After: time.After}
 	r.stream = subscription.NewStream(r, fsm, source, sharedScans, r.clock.Now, r.files.ReportMissing)
@@ -206,6 +213,7 @@ func (r *Replica) createDuties() {
 		RemoveDead:  s.RemoveDead,
 		Log:         r.log.Named("members"),
 	})
+
 	r.limits = &compaction.Limits{
 		Enabled:      s.Compact,
 		Settings:     s.Compaction,
@@ -215,6 +223,7 @@ func (r *Replica) createDuties() {
 		Space:        r.space,
 		Now:          r.clock.Time,
 	}
+
 	r.builder = &compaction.Builder{
 		State:     r.fsm.FSM,
 		History:   r.history,
@@ -227,6 +236,7 @@ func (r *Replica) createDuties() {
 		CaughtUp:  r.caughtUp.Done(),
 		Log:       r.log,
 	}
+
 	r.duties = &leader.Duties{
 		Proposer:    r.raft,
 		Submit:      r.raft.Submit,
@@ -264,6 +274,7 @@ func (r *Replica) createErasure(consumers erasure.Consumers) {
 		Log:      r.log,
 	}
 	r.purger.Load()
+
 	r.duties.Erasures = &erasure.Director{
 		Consumers: consumers,
 		State:     r.fsm.FSM,

@@ -11,6 +11,9 @@ import (
 	"chorale/node/status"
 )
 
+// This file turns a node's status into the problems that operators see in the log, chorale status, the console and the
+// alerts. The list is computed anew for each status, so a problem disappears with its cause.
+
 // damageShown is how long a damaged file counts as a problem. The node repairs the file, but the disk may be failing.
 const damageShown = 24 * time.Hour
 
@@ -26,6 +29,7 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 		summary = string(s.ID) + " " + summary
 		list = append(list, status.Problem{Kind: kind, Severity: severity, Summary: summary, Text: text})
 	}
+
 	if !s.Readiness.Ready() {
 		add(status.KindNotReady, status.Warning, "is not ready", s.Readiness.Text)
 	}
@@ -40,6 +44,7 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 		}
 		add(status.KindDiskSlow, status.Warning, "has a slow disk", text)
 	}
+
 	if s.Fetch.Missing > 0 && s.Readiness.Reason != status.CatchingUp {
 		add(status.KindFilesMissing, status.Note, "copies files from other nodes", s.Fetch.String())
 	}
@@ -54,6 +59,7 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 		}
 		add(status.KindObjectStore, status.Warning, summary, strings.Join(s.Objects.Problems, "; "))
 	}
+
 	if most := r.settings.HeapBytes / memtableShare / minMemtables; r.fsm.Settings().SegmentBytes > most {
 		add(status.KindLowMemory, status.Warning, "has too little memory for the cluster's segments", fmt.Sprintf(
 			"it may be killed under load. Give it more, or run chorale settings set segment-size %dMiB", most>>20))
@@ -64,10 +70,12 @@ func (r *Replica) problems(s *status.Status) (list []status.Problem) {
 	if s.ClockWrong != "" {
 		add(status.KindClockWrong, status.Warning, "has a wrong clock", s.ClockWrong)
 	}
+
 	for _, found := range r.blockers.problems.Range {
 		list = append(list, found.([]status.Problem)...)
 	}
 	list = slices.Concat(list, quorumProblems(s.Quorum, list), r.publishProblems(s))
+
 	slices.SortFunc(list, func(a, b status.Problem) int {
 		return cmp.Or(a.Severity.Compare(b.Severity), cmp.Compare(a.Summary, b.Summary))
 	})
@@ -79,12 +87,14 @@ func quorumProblems(q voters.Quorum, known []status.Problem) (list []status.Prob
 	add := func(kind status.Kind, severity status.Severity, summary, text string) {
 		list = append(list, status.Problem{Kind: kind, Severity: severity, Summary: summary, Text: text})
 	}
+
 	for _, id := range q.Silent {
 		if !slices.ContainsFunc(known, func(p status.Problem) bool { return p.ExplainsSilence(string(id)) }) {
 			add(status.KindMemberDown, status.Warning, string(id)+" doesn't answer the leader",
 				"it is still a member. Start it, or if it won't come back, run chorale members delete "+string(id))
 		}
 	}
+
 	noSpare := "one more failure stops the cluster"
 	if q.Healthy() < q.Majority() {
 		noSpare = "too few voters are healthy"
@@ -105,11 +115,12 @@ func quorumProblems(q voters.Quorum, known []status.Problem) (list []status.Prob
 	return list
 }
 
-// publishProblems reports what holds up publishers.
+// publishProblems reports what stalls or slows down publishers, and the limits that they will soon reach.
 func (r *Replica) publishProblems(s *status.Status) (list []status.Problem) {
 	add := func(kind status.Kind, severity status.Severity, summary, text string) {
 		list = append(list, status.Problem{Kind: kind, Severity: severity, Summary: summary, Text: text})
 	}
+
 	if request := r.leaderHealthRequest(); request.WriteStallKind != "" {
 		add(status.Kind(request.WriteStallKind), status.Critical, "publishing is stalled", request.WriteStallText)
 	} else if why := r.explainStall(s.Quorum); why != "" {
@@ -120,6 +131,7 @@ func (r *Replica) publishProblems(s *status.Status) (list []status.Problem) {
 			fmt.Sprintf("its backlog is %d ranges, and publishing stops at %d. "+
 				"Look for slow disks, and for failed compaction jobs in the leader's log", n, limit))
 	}
+
 	if settings := r.fsm.Settings(); settings.NearTopicLimit(int64(s.Topics)) {
 		add(status.KindTopicLimit, status.Warning, "the cluster is running out of topics",
 			fmt.Sprintf("it has %d, and refuses messages to new topics at %d. "+

@@ -15,6 +15,10 @@ import (
 	"chorale/node/status"
 )
 
+// This file detects and explains write stalls, in which the cluster stores no messages. Once per second, each node
+// checks whether its batches get answers, and whether it hears from the leader. Only the leader knows most causes of a
+// stall, so it tells the followers in its health requests. The same loop logs the problems that begin or end.
+
 // watchProgress counts checks instead of reading the clock, so that a pause of the process raises no alarm.
 const (
 	checkEvery = time.Second
@@ -37,11 +41,13 @@ type progress struct {
 	lastFailure                atomic.Pointer[error]
 
 	lastRequest atomic.Pointer[lastHealthRequest]
-	due         atomic.Uint64 // this node's commit index lagChecks ago
+	// due is this node's commit index lagChecks ago. If this node leads, a follower that hasn't applied it lags.
+	due atomic.Uint64
 
-	// These count checks: while batches waited or failed, and none was answered; while the memtables were at their
-	// limit, and no segment was added; and while a leader was known, but sent no health request.
-	stalled, memoryFull, unasked atomic.Int64
+	// These count the checks for which a condition has lasted.
+	stalled    atomic.Int64 // batches waited or failed, and none was answered
+	memoryFull atomic.Int64 // the memtables were at their limit, and no segment was added
+	unasked    atomic.Int64 // a leader was known, but sent no health request
 }
 
 // lastHealthRequest is the leader's latest health request.
@@ -67,6 +73,7 @@ func (r *Replica) watchProgress(ctx context.Context) error {
 	var lastAnswered, lastFailed, lastEnd uint64
 	var lastAttempt int
 	var seen map[problemKey]bool
+
 	tick := time.Tick(checkEvery)
 	for check := 1; wait.For(ctx, tick); check++ {
 		p.due.Store(commits[check%lagChecks])
@@ -81,8 +88,10 @@ func (r *Replica) watchProgress(ctx context.Context) error {
 			p.stalled.Add(1)
 			lastAttempt = check
 		case check-lastAttempt > retryChecks:
+			// The publishers have given up, so nothing shows whether the stall lasts.
 			p.stalled.Store(0)
 		}
+
 		end := r.history.Manifest().End()
 		countWhile(&p.memoryFull, r.memtablesFull() && end == lastEnd)
 		lastAnswered, lastFailed, lastEnd = answered, failed, end
@@ -116,10 +125,13 @@ type problemKey struct {
 func (r *Replica) logProblems(before map[problemKey]bool, repeat bool) map[problemKey]bool {
 	now := map[problemKey]bool{}
 	for _, p := range r.Status().Problems {
-		key, critical := problemKey{p.Kind, p.Summary}, p.Severity == status.Critical
+		key := problemKey{p.Kind, p.Summary}
+		critical := p.Severity == status.Critical
 		logged, lasts := before[key]
 		now[key] = lasts || critical
-		if !now[key] || logged && !(repeat && critical) {
+
+		remind := repeat && critical
+		if !now[key] || (logged && !remind) {
 			continue
 		}
 		if p.Severity == status.Note {
@@ -128,6 +140,7 @@ func (r *Replica) logProblems(before map[problemKey]bool, repeat bool) map[probl
 			r.log.Warn(p.String(), "problem", p.Kind)
 		}
 	}
+
 	bySummary := func(a, b problemKey) int { return strings.Compare(a.summary, b.summary) }
 	for _, key := range slices.SortedFunc(maps.Keys(before), bySummary) {
 		if _, lasts := now[key]; before[key] && !lasts {
@@ -185,6 +198,7 @@ func (r *Replica) explainStall(q voters.Quorum) string {
 	if checks < stallChecks {
 		return ""
 	}
+
 	clues := []string{fmt.Sprintf("no batch has been stored for %v", time.Duration(checks)*checkEvery)}
 	if err := r.progress.lastFailure.Load(); err != nil {
 		clues = append(clues, "the last error was: "+cause(*err))

@@ -12,6 +12,35 @@ import (
 	"chorale/raftfsm"
 )
 
+// This file takes a client's batch to Raft, and applies backpressure on the way.
+//
+// The problem: a batch is acknowledged once it is in the Raft log, but most of its cost comes later. It stays in a
+// memtable until a majority has written a segment, and compaction then merges that segment with others. Publishers can
+// be faster than either step, and an acknowledged message can't be dropped.
+//
+// The rule: work can pile up in four places. Each has a limit, which applies before the batch enters the log.
+//
+//   - The queue. A node has at most Settings.QueueBytes of unanswered batches. Further ones wait (accept).
+//   - Compaction. Above half of the backlog's limit, the client's node delays each batch. At the limit, the leader
+//     refuses batches (compaction.Pressure).
+//   - The disks. The leader refuses batches unless it has space, and a majority does (leader.Duties.CheckDisks).
+//   - The memtables. While the leader has more than maxMemtables, batches wait (awaitMemory). The limit is lower if
+//     memory is scarce.
+//
+// A waiting batch blocks its caller and keeps its bytes in the queue, so the delay reaches the publisher. A refusal
+// is ErrUnavailable: nothing was stored, and the client can safely try again. The leader's own commands don't pass
+// through here, because they are what frees memory and disks.
+//
+// For example, suppose that clients publish 96 MiB/s, but a majority writes segments at only 64 MiB/s. With segments
+// of 16 MiB, the leader gains two memtables per second. After about four seconds it has nine, and batches wait until a
+// segment enters the manifest. From then on, the clients get 64 MiB/s.
+//
+// Without the rule, that leader would grow by almost 2 GiB per minute until it is killed. Likewise, an unlimited
+// backlog would make readers open ever more small files.
+//
+// LevelDB and RocksDB do the same: they delay writes, and then stop them, when flushes or compaction fall behind. See
+// "Write Stalls" in RocksDB's wiki.
+
 // All errors of publishes and subscriptions wrap one of these, or come from package segments. See package failure.
 var (
 	ErrInvalid     = failure.ErrInvalid
@@ -47,6 +76,7 @@ func (r *Replica) Submit(ctx context.Context, by Publisher, batch []byte, done f
 	if done == nil {
 		return
 	}
+
 	r.pressure.Wait(ctx)
 	switch leader, local := r.raft.AwaitLeader(ctx); {
 	case local:
@@ -71,8 +101,8 @@ func (r *Replica) SubmitLocal(ctx context.Context, by Publisher, batch []byte, d
 	r.propose(ctx, by, batch, found, done)
 }
 
-// accept checks a batch and reserves room for it in the queue. It returns a callback that frees the room and then calls
-// the given one. If it refuses the batch, it passes the error to the given callback and returns nil.
+// accept checks a batch and reserves its bytes in the queue. It returns a callback that frees them and then calls
+// done. If it refuses the batch, it passes the error to done and returns nil.
 func (r *Replica) accept(
 	ctx context.Context, batch []byte, done func([]raftfsm.Outcome, error),
 ) (findings, func([]raftfsm.Outcome, error)) {
@@ -81,15 +111,17 @@ func (r *Replica) accept(
 		done(nil, fmt.Errorf("%w: %w", ErrInvalid, err))
 		return found, nil
 	}
+
 	bytes := int64(len(batch))
 	if r.fsm.Settings().RecordPublisher == raftfsm.On { // the leader makes a larger copy
 		bytes += bytes + int64(message.BatchCount(batch))*message.MaxPublisherBytes
 	}
-	bytes = min(bytes, r.settings.QueueBytes)
+	bytes = min(bytes, r.settings.QueueBytes) // more would never fit, even into an empty queue
 	if err := r.enqueue(ctx, bytes); err != nil {
 		done(nil, fmt.Errorf("%w: the queue of %d bytes is full: %w", ErrUnavailable, r.settings.QueueBytes, err))
 		return found, nil
 	}
+
 	r.progress.accepted.Add(1)
 	return found, func(outcomes []raftfsm.Outcome, err error) {
 		r.progress.finish(err)
@@ -98,6 +130,7 @@ func (r *Replica) accept(
 	}
 }
 
+// enqueue reserves bytes in the queue. It waits until they are free, ctx ends, or the replica stops.
 func (r *Replica) enqueue(ctx context.Context, bytes int64) error {
 	if r.queued.TryAcquire(bytes) {
 		return nil
@@ -114,8 +147,8 @@ type payload struct{ index, bytes int }
 // findings is what the leader needs to know about a valid batch.
 type findings struct {
 	largest         payload // the leader compares it with the cluster's limit
-	claimsPublisher bool    // see message.Batch.ClaimsPublisher
-	deferred        bool    // see message.Write.AsDeferred
+	claimsPublisher bool    // the client has set the header that only the cluster may set
+	deferred        bool    // it was accepted earlier, so the payload limit and the token's expiry don't apply
 }
 
 // check applies the rules that don't depend on the state of the cluster.
@@ -127,6 +160,7 @@ func check(batch []byte) (found findings, err error) {
 	if err := CheckConditions(&b); err != nil {
 		return found, err
 	}
+
 	for _, name := range b.Topics {
 		validate := topic.CheckPublishable
 		if message.IsRegister(name) {
@@ -136,10 +170,12 @@ func check(batch []byte) (found findings, err error) {
 			return found, err
 		}
 	}
+
 	writes, err := b.Writes()
 	if err != nil {
 		return found, err
 	}
+	// The writes to registers come last, and the payload limit doesn't apply to them.
 	for i, rest := 0, b.Records; i < b.Count-len(writes); i++ {
 		var r message.Record
 		if r, rest, err = message.Split(rest); err != nil {
@@ -149,11 +185,12 @@ func check(batch []byte) (found findings, err error) {
 			found.largest = payload{i, n}
 		}
 	}
+
 	found.claimsPublisher, found.deferred = b.ClaimsPublisher(), message.Deferred(writes)
 	return found, nil
 }
 
-// propose gives a batch to Raft if this leader has room for it.
+// propose gives a batch to Raft if this leader has the capacity for it, and its token is still valid.
 func (r *Replica) propose(
 	ctx context.Context, by Publisher, batch []byte, found findings, done func([]raftfsm.Outcome, error),
 ) {
@@ -161,6 +198,7 @@ func (r *Replica) propose(
 		done(nil, fmt.Errorf("%w: %w", ErrInvalid, newPayloadError(found.largest, limit)))
 		return
 	}
+
 	if err := r.duties.CheckDisks(len(batch)); err != nil {
 		done(nil, err)
 		return
@@ -173,6 +211,8 @@ func (r *Replica) propose(
 		done(nil, err)
 		return
 	}
+
+	// The token is checked last, because it may have been revoked during the wait.
 	if err := r.checkPublisher(by, found); err != nil {
 		done(nil, err)
 		return
@@ -188,16 +228,18 @@ func (r *Replica) propose(
 // memtablesFull reports whether this node has more memtables than a leader may have.
 func (r *Replica) memtablesFull() bool {
 	n := int64(r.history.Memtables())
-	return n > maxMemtables || n > minMemtables && n*r.fsm.Settings().SegmentBytes > r.settings.HeapBytes/memtableShare
+	return n > maxMemtables || (n > minMemtables && n*r.fsm.Settings().SegmentBytes > r.settings.HeapBytes/memtableShare)
 }
 
 // awaitMemory waits while this leader has too many memtables.
 func (r *Replica) awaitMemory(ctx context.Context) error {
 	for r.memtablesFull() {
+		// Check again after taking the channel, or a change in between would be missed.
 		changed := r.history.Changed()
 		if !r.memtablesFull() {
 			break
 		}
+
 		select {
 		case <-changed:
 			continue

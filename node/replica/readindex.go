@@ -10,11 +10,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// A follower may lag. Before it serves a read that must see all acknowledged messages, it asks the leader where the
+// stream ends. Raft calls that a read index request. Each costs a round trip, so concurrent reads share one.
+
 // readIndexDelay limits how long a request waits for the answer to the previous one. Otherwise one lost answer would
 // use up the time of later reads, too.
 const readIndexDelay = 50 * time.Millisecond
 
-// leaderEnd is the result of Peers.LeaderEnd.
+// leaderEnd is the leader's answer: its last seq, the seq of its newest deletion, and the index of its last command.
 type leaderEnd struct{ end, lastDeletion, index uint64 }
 
 // readIndexRequests lets the concurrent reads of a follower share their calls of Peers.LeaderEnd. It is safe for

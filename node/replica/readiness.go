@@ -19,6 +19,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file decides whether a node is ready. There are three levels, and each includes the one before.
+// ClusterReadiness asks whether the node is an up-to-date member. Readiness asks whether it can serve clients.
+// Replica.Status also asks whether the cluster could rely on it, which a rolling restart must wait for.
+
 const (
 	catchUpCheck = 50 * time.Millisecond
 	// catchUpLag is how often a starting node raises its goal to the leader's newest commit index.
@@ -27,8 +31,8 @@ const (
 	contactWait = 3 * time.Second
 )
 
-// Blockers are what other parts of the node find, and what counts for its readiness. The zero value has
-// none. It is safe for concurrent use.
+// Blockers collects the problems, and the reasons for not being ready, that other parts of the node find. The zero
+// value has none. It is safe for concurrent use.
 type Blockers struct {
 	joining   atomic.Pointer[status.Readiness]
 	unreached atomic.Pointer[unreachedLeader]
@@ -64,7 +68,7 @@ func (o *Blockers) reach(leader raft.ServerID) status.Readiness {
 	return status.Readiness{}
 }
 
-// Blockers returns those that the replica can't find by itself.
+// Blockers returns the place where other parts of the node report what the replica can't find by itself.
 func (r *Replica) Blockers() *Blockers { return &r.blockers }
 
 // Readiness says whether this node can serve clients. It is cheap enough for each request. It leaves out the reasons
@@ -107,6 +111,7 @@ func (r *Replica) ClusterReadiness() status.Readiness {
 	case r.fsm.Cluster() == (raftfsm.ClusterID{}):
 		return status.NotReady(status.NoCluster, "waiting for the cluster to be bootstrapped")
 	}
+
 	switch d := r.raft.SinceContact(); {
 	case d == math.MaxInt64:
 		return status.NotReady(status.NoLeader, "waiting for a leader")
@@ -122,6 +127,7 @@ func (r *Replica) ClusterReadiness() status.Readiness {
 func (r *Replica) counts(s *status.Status) status.Readiness {
 	m, listed := r.State().Members().Find(string(s.ID))
 	votes := slices.Contains(voters.Of(r.raft.Servers()), s.ID)
+
 	var why string
 	switch behind := r.fallsBehind(); {
 	case behind != "":
@@ -160,13 +166,17 @@ func (r *Replica) catchUp(ctx context.Context) error {
 		if r.raft.Replayed() {
 			r.setReplayed()
 		}
+		// A node with a full disk may be unable to catch up before it has deleted files.
 		if r.space.Status().Low && (r.replayed.Err() != nil || r.ServesStale()) {
 			r.setMayFree()
 		}
+
 		commit := r.raft.CommitIndex() // it covers only the entries that have arrived
 		if r.raft.Elected() == "" || !r.raft.AppliedAll() || r.replayed.Err() == nil {
 			continue
 		}
+
+		// The leader's commit index keeps moving under load, so the node only has to reach a recent value.
 		if goal == 0 || time.Since(goalTime) > catchUpLag {
 			goal = r.raft.LeaderCommit()
 			goalTime = time.Now()
@@ -197,7 +207,7 @@ func (r *Replica) Revocations(saved *access.Revocations) *access.Revocations {
 func (r *Replica) ServesStale() bool {
 	v := r.fsm.View()
 	known := r.env.CommitIndex
-	current := r.CaughtUp() || known > 0 && v.Index >= known
+	current := r.CaughtUp() || (known > 0 && v.Index >= known)
 	running := r.raft.Started() && r.life.Err() == nil
 	return current && running && v.Genesis.Cluster != raftfsm.ClusterID{} && !r.voters.Removed()
 }

@@ -50,19 +50,23 @@ type Environment struct {
 	Transport   consensus.Transport
 	Peers       Peers
 	Log         hclog.Logger
+
 	// Consumers tells the leader which deletions must wait for groups.
 	Consumers erasure.Consumers
 	// Unique is closed when it is known that no other process runs as this node. Until then, the replica is passive: it
 	// catches up, but it doesn't vote, help to commit, or become ready. If Unique is nil, the replica is never passive.
 	Unique <-chan struct{}
+
 	// Objects is the object store, or nil.
 	Objects objects.Store
 	// Compressor is nil, unless a test lets the replica act as another build.
 	Compressor segments.Compressor
 	// RefusedPoint is for the simulation; see raftfsm.Options.
 	RefusedPoint func(index uint64, filter string)
-	// Site is the disk.Site of the data directory. A replica with an object store needs it.
+	// Site identifies where the data directory is, so that a copy of it elsewhere can't delete the cluster's objects.
+	// A replica with an object store needs it; see disk.Site.
 	Site string
+
 	// Wall is the wall clock, time.Now if nil.
 	Wall func() time.Time
 	// Space returns the space on the disk that holds the files, log and snapshots. If Space is nil, the disk is never
@@ -121,7 +125,7 @@ type Replica struct {
 	limits     *compaction.Limits
 	purger     *erasure.Purger
 	stores     storeCount
-	mismatches atomic.Int64
+	mismatches atomic.Int64 // files built here that differed from the cluster's
 
 	// The cluster.
 	voters            *voters.Voters
@@ -130,8 +134,10 @@ type Replica struct {
 	calls             *leader.Calls
 	readIndexRequests *readIndexRequests
 
+	// Readiness and problems.
 	blockers Blockers
 	progress progress
+
 	// These contexts serve as one-time signals. r.replayed is canceled when the log of earlier runs is applied.
 	// r.caughtUp is canceled when the replica can serve clients.
 	replayed, caughtUp       context.Context
@@ -140,11 +146,13 @@ type Replica struct {
 	// earlier if it needs the space to catch up.
 	mayFree    context.Context
 	setMayFree context.CancelFunc
+
 	// life ends when the replica begins to stop. Its cause says why.
 	life context.Context
 	stop context.CancelCauseFunc
 
-	// mayBeCopy means that the node has started passively. Its original may only be cut off.
+	// mayBeCopy means that the node couldn't rule out at its start that another process runs with a copy of its data
+	// directory. Silence doesn't prove the opposite: that process may only be cut off.
 	mayBeCopy bool
 }
 
@@ -206,8 +214,8 @@ func (r *Replica) Admission() *admission.Queue { return r.env.Admission }
 // depends on has failed. Run returns the first error.
 func (r *Replica) Fail(err error) { r.stop(err) }
 
-// newMemtableYield returns the function with which the writer of a memtable waits for its permits. It has the highest
-// class, because publishers would stall if it waited behind a crowd.
+// newMemtableYield returns the function with which the writer of a memtable waits for permits to use a processor. The
+// writer has the highest class, because publishers would stall if it waited behind many readers.
 func (r *Replica) newMemtableYield(ctx context.Context) func() {
 	task := r.env.Admission.NewTask(admission.Start, 0)
 	return func() { _ = task.Yield(ctx) } // the file is finished even if ctx ends

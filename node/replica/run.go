@@ -38,13 +38,16 @@ func (r *Replica) Run(ctx context.Context) error {
 		return fmt.Errorf("start raft: %w", err)
 	}
 	defer context.AfterFunc(ctx, func() { r.stop(nil) })()
+
 	var tasks sync.WaitGroup
 	takeOver := func(ctx context.Context) bool {
+		// A new leader has applied all committed entries, so it has nobody to catch up with.
 		r.setReplayed()
 		r.setCaughtUp()
 		return r.duties.TakeOver(ctx)
 	}
 	tasks.Go(func() { r.raft.Run(r.life, consensus.Term{TakeOver: takeOver, Lead: r.duties.Run}) })
+
 	for _, task := range []func(context.Context) error{
 		r.watchdog.Run, r.voters.Watch, r.catchUp, r.space.Run, r.watchProgress,
 		r.history.Build, r.builder.Run, r.warmUp.run, r.sortTopics, r.purger.Run,
@@ -66,6 +69,8 @@ func (r *Replica) Run(ctx context.Context) error {
 
 	<-r.life.Done()
 	err := r.failure()
+
+	// Stop in another goroutine, because a write that hangs can't be interrupted.
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
@@ -121,6 +126,7 @@ func throughShortages(ctx context.Context, log hclog.Logger, task func(context.C
 		if !disk.IsShortage(err) || ctx.Err() != nil {
 			return err
 		}
+
 		if !waits {
 			log.Error("waiting until there is space on the disk or a free file descriptor", "error", err)
 		}

@@ -43,6 +43,7 @@ type Tuning struct {
 	// RemoveDead is how long this node, as the leader, waits before it removes a silent member; 0 means that it removes
 	// none.
 	RemoveDead time.Duration
+
 	// The remaining fields only matter with an object store; see repair.ObjectOptions.
 	LocalHistory       repair.LocalHistory
 	ObjectCacheBytes   int64
@@ -75,15 +76,18 @@ type Settings struct {
 	Cluster    func() raftfsm.ClusterID
 	QueueBytes int64 // limits the total size of submitted batches that have no result yet
 	Compaction compactor.Settings
+
 	// HeapBytes is the memory that the node has besides its tip. If it is small, the replica shrinks its buffers.
 	HeapBytes int64
 	// Builders is how many memtables may be written at the same time. The default is one per two cores, up to four.
 	Builders int
+
 	// Incarnation and Run identify the data directory and this start of the node; see members.Directory.
 	Incarnation members.Incarnation
 	Run         members.Run
 	// Steady is how long a new node must stay caught up before it may vote.
 	Steady time.Duration
+
 	// ForgetEvery is how often the leader looks for topics without messages. It forgets a topic that is empty in two
 	// checks in a row.
 	ForgetEvery time.Duration
@@ -94,6 +98,7 @@ type Settings struct {
 	RegistersLimit int64
 	// ListObjectsEvery is how often the node looks for objects that the object store has lost.
 	ListObjectsEvery time.Duration
+
 	// StopWait limits the whole shutdown. A longer one is stuck in disk I/O.
 	StopWait time.Duration
 	// Features is the highest feature level that this version knows.
@@ -110,7 +115,8 @@ const (
 	defaultListEvery   = 10 * time.Minute
 )
 
-// These divide Settings.HeapBytes. The rest is for connections, merges, the state and garbage.
+// Each share is a divisor of Settings.HeapBytes: the queue gets at most a sixteenth, for example. The rest is for
+// connections, merges, the state and garbage.
 const (
 	queueShare     = 16
 	logShare       = 16
@@ -129,10 +135,12 @@ func (s Settings) withDefaults() Settings {
 	s.ForgetProducers = cmp.Or(s.ForgetProducers, d.ForgetProducers)
 	s.SnapshotBytes = cmp.Or(s.SnapshotBytes, d.SnapshotBytes)
 	s.CompactRate = cmp.Or(s.CompactRate, d.CompactRate)
+
 	s.HeapBytes = cmp.Or(s.HeapBytes, math.MaxInt64)
 	s.QueueBytes = cmp.Or(s.QueueBytes, min(defaultQueueBytes, s.HeapBytes/queueShare))
 	builders := min(int64(runtime.GOMAXPROCS(0)/2), s.HeapBytes/heapPerBuilder, maxBuilders)
 	s.Builders = cmp.Or(s.Builders, int(builders), 1)
+
 	s.ForgetEvery = cmp.Or(s.ForgetEvery, defaultForgetEvery)
 	s.TopicsPerEntry = cmp.Or(s.TopicsPerEntry, raftfsm.DefaultTopicsPerEntry)
 	s.ObjectCacheBytes = cmp.Or(s.ObjectCacheBytes, d.ObjectCacheBytes)
@@ -168,6 +176,7 @@ func (s Settings) genesis() raftfsm.Genesis {
 		PayloadLimit: int64(s.PayloadLimit),
 		TopicLimit:   min(s.topicCapacity(), raftfsm.DefaultTopicLimit),
 	}}
+
 	if s.Cluster != nil {
 		g.Cluster = s.Cluster()
 	} else {

@@ -9,6 +9,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file frees a follower whose disk is completely full. Files are normally deleted by entries of the log, but that
+// follower can't store any entry. So the leader puts a listing of its manifest into the health request, and the
+// follower sheds (deletes) the files that the cluster no longer has.
+
 // listingFor returns the manifest and its index if a follower seems to have no space for the log, and otherwise nil.
 // That follower would never get the entries that free its disk.
 func (r *Replica) listingFor(id raft.ServerID) (_ *segments.Listing, index uint64) {
@@ -16,12 +20,17 @@ func (r *Replica) listingFor(id raft.ServerID) (_ *segments.Listing, index uint6
 	if !report.Fresh(time.Now()) || !report.Disk.Low || report.Applied >= r.progress.due.Load() {
 		return nil, 0
 	}
+
+	// Nothing is applied during the pause, so the manifest, the job and the index belong together.
 	var m segments.Manifest
 	var inputs []segments.Hash
 	r.raft.Pause(func() {
 		job, _ := r.fsm.Job()
-		m, inputs, index = r.history.Manifest(), job.Inputs, r.fsm.View().Index
+		m = r.history.Manifest()
+		inputs = job.Inputs
+		index = r.fsm.View().Index
 	})
+
 	first, last := compactor.Outputs(m, inputs)
 	return new(segments.NewListing(m, first, last)), index
 }
@@ -32,6 +41,7 @@ func (r *Replica) shed(l *segments.Listing, index uint64) {
 	if l == nil {
 		return
 	}
+
 	r.raft.Pause(func() {
 		if r.raft.Progress().Last >= index {
 			return

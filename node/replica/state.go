@@ -23,6 +23,7 @@ type State interface {
 	// End returns the newest seq.
 	End() uint64
 	Jumps() jump.List
+
 	// Topics returns the names of the topics.
 	Topics() *topic.View
 	// AllTopicStats and TopicStatsOf return the counts of all topics, or of a few.
@@ -35,6 +36,7 @@ type State interface {
 	ExistsSince(name string) uint64
 	Deleted(topic string, seq uint64) bool
 	SurelyDeleted(topic string, seq uint64) bool
+
 	// Producer also finds the ID of a change that was made.
 	Producer(message.ProducerID) (raftfsm.Producer, bool)
 	// Policy returns the tokens and quotas, and a channel that is closed when they change.
@@ -44,6 +46,7 @@ type State interface {
 	// ReservedBytes and ReservedBytesOf return the size of the last messages of reserved topics.
 	ReservedBytes() int64
 	ReservedBytesOf(topic string) int64
+
 	// Members returns the list of members. The caller must not change it.
 	Members() members.List
 	// Subtrees returns the retention rules of subtrees and their trim points.
@@ -52,6 +55,7 @@ type State interface {
 	TrimPoints() *retention.TrimPoints
 	// Erasures returns the state of erasures, and a channel that is closed when it changes.
 	Erasures() (raftfsm.Erasures, <-chan struct{})
+
 	// Registers returns the current registers. AwaitRegisters waits until they have a version, or ctx ends.
 	Registers() raftfsm.Registers
 	AwaitRegisters(ctx context.Context, version uint64) error

@@ -41,6 +41,7 @@ func (r *Replica) Status() status.Status {
 	}
 	s.ClockAhead, s.ClockWrong = r.clock.Status()
 	s.Backlog, s.BacklogBytes = r.limits.Backlog()
+
 	if r.raft.Started() {
 		p := r.raft.Progress()
 		s.Role = roles[p.State]
@@ -49,6 +50,8 @@ func (r *Replica) Status() status.Status {
 		s.Commit = p.Commit
 		s.Term = p.Term
 	}
+
+	// Add the reasons with which a node still serves requests. The first one that applies is reported.
 	if s.Readiness.Ready() {
 		leader, _ := r.raft.Leader()
 		s.Readiness = r.blockers.reach(leader)
@@ -67,6 +70,7 @@ func (r *Replica) Status() status.Status {
 	if s.Readiness.Ready() {
 		s.Readiness = r.counts(&s)
 	}
+
 	s.Erasures, _ = r.fsm.Erasures()
 	s.Problems = r.problems(&s)
 	return s

@@ -11,6 +11,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// This file makes reads linearizable on any node. The node asks the leader where the stream ends, and waits until it
+// has applied that much. The leader first proves that it still leads, by committing an entry (a barrier). Otherwise a
+// deposed leader could answer with an old end. A leader that is the only voter needs no proof for its own reads.
+
 const (
 	// arrivalWait is how long a reader waits for this node to catch up to a position. After that, the client tries
 	// another node.
@@ -71,6 +75,7 @@ func (r *Replica) SyncCommands(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, arrivalWait)
 	defer cancel()
 	if !wait.Until(ctx, 10*time.Millisecond, func() bool { return r.fsm.View().Index >= index }) {
@@ -85,6 +90,7 @@ func (r *Replica) AwaitSeq(ctx context.Context, seq uint64) error {
 	if seq <= r.fsm.End() {
 		return nil
 	}
+
 	end, err := r.ClusterEnd(ctx)
 	if err != nil {
 		return err
@@ -92,6 +98,7 @@ func (r *Replica) AwaitSeq(ctx context.Context, seq uint64) error {
 	if seq > end {
 		return &subscription.BeyondEndError{After: seq, End: end}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, arrivalWait)
 	defer cancel()
 	if r.tip.Wait(ctx, seq-1) != nil && seq > r.fsm.End() {

@@ -50,8 +50,8 @@ func (w *warmUp) tipEmptied() {
 	w.emptied.Notify()
 }
 
-// purge empties the tip if it has messages up to seq, and starts a warm-up. A running warm-up begins again, because it
-// may have read such messages.
+// purge removes the bytes of erased messages from memory. It empties the tip if that has messages up to seq, and
+// starts a warm-up. A running warm-up begins again, because it may have read such messages.
 func (w *warmUp) purge(seq uint64) {
 	w.paused(func() {
 		w.purges.Add(1)
@@ -96,11 +96,13 @@ func (w *warmUp) run(ctx context.Context) error {
 // fill loads a second tip and swaps it in. It does nothing if there are no older messages, or no room for them.
 func (w *warmUp) fill(ctx context.Context) error {
 	live := w.source.Tip
-	begin, purges := time.Now(), w.purges.Load()
+	begin := time.Now()
+	purges := w.purges.Load()
 	first, err := w.firstSeq()
 	if err != nil || first == 0 {
 		return err
 	}
+
 	w.log.Info("warming up the tip", "from", first, "to", live.Head())
 	next := tip.New(live.Stats().Capacity)
 	next.Reset(first)
@@ -108,6 +110,7 @@ func (w *warmUp) fill(ctx context.Context) error {
 	defer cursor.Close()
 	w.change(func(s *status.WarmUp) { s.From, s.At = first, first }) // the first read can take long
 	defer w.change(func(s *status.WarmUp) { s.From, s.At = 0, 0 })
+
 	var buf []byte
 	for cursor.Position() < live.Head() {
 		if buf, err = w.copy(ctx, cursor, next, buf); err != nil {
@@ -115,6 +118,8 @@ func (w *warmUp) fill(ctx context.Context) error {
 		}
 		w.change(func(s *status.WarmUp) { s.From, s.At = first, cursor.Position() })
 	}
+
+	// Most of the copying is done. Publishers wait only for the rest, and for the swap.
 	w.paused(func() {
 		if cursor.Position()+1 < live.First() || w.purges.Load() != purges {
 			err = errors.New("the tip was emptied again")
@@ -126,6 +131,7 @@ func (w *warmUp) fill(ctx context.Context) error {
 			err = fmt.Errorf("the tip ends with message %d, its replacement with %d", live.Head(), next.Head())
 		}
 	})
+
 	if err == nil {
 		w.change(func(s *status.WarmUp) { s.Done++ })
 		w.log.Info("the tip is warm", "from", live.First(), "to", live.Head(),
@@ -146,6 +152,7 @@ func (w *warmUp) copy(ctx context.Context, from *recovery.Cursor, to *tip.Tip, b
 		next++
 	}
 	to.Publish()
+
 	if err == nil && next <= from.Position() {
 		err = fmt.Errorf("message %d was deleted in the meantime", next)
 	}
@@ -161,6 +168,7 @@ func (w *warmUp) firstSeq() (first uint64, err error) {
 	if room <= stats.Capacity/8 {
 		return 0, nil
 	}
+
 	for _, r := range slices.Backward(s.History.Manifest().Ranges()) {
 		if r.First >= stats.First {
 			continue
@@ -168,6 +176,7 @@ func (w *warmUp) firstSeq() (first uint64, err error) {
 		if !r.Full() {
 			break // some messages have expired, and a tip can't have gaps
 		}
+
 		last := min(r.Last, stats.First-1)
 		bytes := int64(0)
 		all := topic.NewSelection(s.Topics, topic.EveryTopic())
@@ -178,6 +187,8 @@ func (w *warmUp) firstSeq() (first uint64, err error) {
 		if err != nil {
 			return 0, err
 		}
+
+		// If only the end of the range fits, assume that its messages have equal sizes.
 		if bytes > room {
 			return last - uint64(float64(last-r.First)*float64(room)/float64(bytes)), nil
 		}
