@@ -11,6 +11,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
+// This file converts a Status to the protocol's messages, which chorale status and the console show.
+
 // Describe returns the status for the API. The caller adds the fields that a Status doesn't have.
 func (st Status) Describe() *api.GetStatusResponse {
 	return &api.GetStatusResponse{

@@ -27,7 +27,8 @@ func Refused(node, why string) Problem {
 
 const emptyPrefix = "empty data directory on "
 
-// EmptySummary returns the summary of a problem of KindEmptyVoter.
+// EmptySummary returns the summary of a problem of KindEmptyVoter: these voters run, but have lost their data.
+// ExplainsSilence reads the names back from it.
 func EmptySummary(nodes []string) string { return emptyPrefix + strings.Join(nodes, ", ") }
 
 // ExplainsSilence reports whether p says why a node runs, but doesn't answer the leader.

@@ -27,14 +27,15 @@ type Status struct {
 	Readiness Readiness
 	// Problems lists what an operator should know about this node and its cluster, the worst first.
 	Problems []Problem
-	// Quorum is zero if the node has no recent word from a leader.
+	// Quorum says how many voters are healthy. It is zero if the node has no recent health request from a leader.
 	Quorum voters.Quorum
 
-	View         raftfsm.View
-	Topics       uint32
-	Partitions   uint32 // topic partitions
-	Tip          tip.Stats
-	WarmUp       WarmUp
+	View       raftfsm.View
+	Topics     uint32
+	Partitions uint32 // topic partitions
+	Tip        tip.Stats
+	WarmUp     WarmUp
+
 	History      segments.Stats
 	Job          uint64 // index of the active compaction job, or 0
 	Backlog      int    // ranges that wait for compaction
@@ -50,10 +51,12 @@ type Status struct {
 	// NewestFeatures is the highest feature level that this version knows. FeaturesWaitReason says why it isn't in use.
 	NewestFeatures     raftfsm.FeatureLevel
 	FeaturesWaitReason string
+
 	// ClockAhead is how far this node's clock is ahead of the cluster's time. ClockWrong describes what is wrong with
 	// the clock, or is "" if the clock is fine.
 	ClockAhead time.Duration
 	ClockWrong string
+
 	// Raft's applied index, last index, commit index and current term.
 	Applied, Last, Commit, Term uint64
 }
@@ -72,7 +75,7 @@ const (
 	RoleRefused   Role = "refused"  // the node must not run with its data directory
 )
 
-// WarmUp describes the warm-up of the tip.
+// WarmUp describes how far the node has refilled its tip from the data files, for example after a restart.
 type WarmUp struct {
 	// From is the first seq that the warm-up loads. At is the seq that it has reached. Both are 0 if none is running.
 	From, At uint64
