@@ -1,5 +1,8 @@
 // Package backup copies a cluster into a directory or an object store, verifies such a backup, and creates
 // a new cluster from it.
+//
+// A backup has three parts. The description (backup.json) has the hash of the state. The state is a Raft snapshot, and
+// its manifest has the hash of each data file. This file defines that format, and reads and verifies it.
 package backup
 
 import (
@@ -100,6 +103,8 @@ type StateFile struct {
 	SHA256 string `json:"sha256"`
 }
 
+// describe returns the fields of a description that follow from the state. store is the URL of the object store in
+// which the backup leaves files, or "".
 func describe(s *raftfsm.Saved, file StateFile, store string) Description {
 	d := Description{
 		Format: format, Cluster: hex.EncodeToString(s.Genesis.Cluster[:]), Seq: s.LastSeq, OldestSeq: s.Manifest.Oldest(),
@@ -108,6 +113,7 @@ func describe(s *raftfsm.Saved, file StateFile, store string) Description {
 	if s.Manifest.Jumps.Count(0, s.LastSeq) > 0 {
 		d.Time = time.Unix(0, s.LastTime).UTC()
 	}
+
 	for _, f := range s.Manifest.Files {
 		if _, stored := s.Manifest.Bucket.Objects[f.Hash]; stored && store != "" {
 			d.LeftOutFiles++
@@ -129,6 +135,7 @@ func (d Description) encode() []byte {
 		}
 		return append(b, '\n')
 	}
+
 	d.Sum = ""
 	sum := sha256.Sum256(marshal())
 	d.Sum = hex.EncodeToString(sum[:])
@@ -195,6 +202,7 @@ func parseState(r io.Reader, name string) (*raftfsm.Saved, StateFile, error) {
 	if err == nil {
 		_, err = io.Copy(io.Discard, r)
 	}
+
 	var failed *objectStoreFailure
 	switch {
 	case errors.As(err, &failed): // ReadSaved has taken the store's failure for a truncated state
@@ -235,6 +243,7 @@ func find(fsys disk.FS) (d *Description, begun bool, err error) {
 	if d != nil || err != nil {
 		return d, false, err
 	}
+
 	entries, err := list(fsys, ".")
 	if err != nil {
 		return nil, false, err
@@ -265,6 +274,7 @@ func Exists(fsys disk.FS) error {
 	if !errors.Is(err, ErrNotEmpty) {
 		return nil
 	}
+
 	what := "the directory holds other files"
 	if f, err := fsys.Open("identity.json"); err == nil {
 		what = "this is the data directory of a node"
@@ -288,6 +298,7 @@ func complete(fsys disk.FS, identities []age.Identity) (Description, *raftfsm.Sa
 	case d == nil:
 		return Description{}, nil, fmt.Errorf("%w found: the directory is empty or does not exist", ErrNone)
 	}
+
 	if err := d.Encryption.checkIdentities(identities); err != nil {
 		return *d, nil, err
 	}
@@ -297,6 +308,8 @@ func complete(fsys disk.FS, identities []age.Identity) (Description, *raftfsm.Sa
 	} else if err != nil {
 		return *d, nil, err
 	}
+
+	// Describe the state again and compare. The fields that describe doesn't set are taken over.
 	own := describe(saved, file, d.ObjectStore)
 	own.Encryption = d.Encryption
 	own.Taken = d.Taken
@@ -331,6 +344,7 @@ func Verify(
 	if err != nil {
 		return d, nil, err
 	}
+
 	var bad []BadFile
 	for f, p := range eachFile(ctx, saved.Manifest, report) {
 		if o, stored := saved.Manifest.Bucket.Objects[f.Hash]; stored && store != nil {
@@ -353,7 +367,8 @@ func Verify(
 // check verifies a data file. It returns fs.ErrNotExist if the file is missing, and ErrDamaged if it is damaged.
 func check(fsys disk.FS, dir string, f segments.FileMeta, p *progress) error {
 	opened, err := files.Verify(fsys, path.Join(dir, f.Name()), f, p.add)
-	if errors.Is(err, disk.ErrIrregular) || err != nil && opened && !errors.As(err, new(*objectStoreFailure)) {
+	badContent := err != nil && opened && !errors.As(err, new(*objectStoreFailure))
+	if badContent || errors.Is(err, disk.ErrIrregular) {
 		return fmt.Errorf("%w: %s: %w", ErrDamaged, f.Name(), err)
 	}
 	return err
@@ -405,6 +420,7 @@ func removeData(fsys disk.FS, dir string, m segments.Manifest, e *Encryption) (r
 	for _, f := range m.Files {
 		named[e.fileName(f.Name())] = true
 	}
+
 	sums := 0
 	removed, err = remove(fsys, dir, func(name string) bool {
 		data, isSum := strings.CutSuffix(strings.TrimSuffix(name, disk.TempSuffix), sumSuffix)
@@ -422,6 +438,7 @@ func remove(fsys disk.FS, dir string, useless func(name string) bool) (removed i
 	if err != nil {
 		return 0, err
 	}
+
 	for _, e := range entries {
 		if e.IsDir() || !useless(e.Name()) {
 			continue

@@ -20,6 +20,9 @@ import (
 	"filippo.io/age"
 )
 
+// This file encrypts backups with age, one file at a time. In age's terms, a recipient is a public key, and an
+// identity is a secret key. Taking a backup needs only recipients. Verifying and restoring it need an identity.
+
 const (
 	// maxRecipients keeps the description and the header of each file small.
 	maxRecipients = 32
@@ -71,6 +74,7 @@ func encryptionFor(recipients []age.Recipient) (*Encryption, error) {
 	if _, err := age.Encrypt(io.Discard, recipients...); err != nil { // such as a mix of post-quantum and other keys
 		return nil, fmt.Errorf("can't encrypt to these recipients: %w", err)
 	}
+
 	var keys []string
 	for _, r := range recipients {
 		key, ok := r.(fmt.Stringer)
@@ -81,6 +85,7 @@ func encryptionFor(recipients []age.Recipient) (*Encryption, error) {
 	}
 	slices.Sort(keys)
 	keys = slices.Compact(keys)
+
 	sum := sha256.Sum256([]byte(strings.Join(keys, "\n")))
 	e := &Encryption{ID: hex.EncodeToString(sum[:8])}
 	for _, key := range keys {
@@ -112,6 +117,7 @@ func (e *Encryption) checkIdentities(identities []age.Identity) error {
 	case len(identities) == 0:
 		return fmt.Errorf("%w: the backup is encrypted to %s: name the file with a secret key in --identity", ErrKey, e)
 	}
+
 	var own Encryption
 	for _, identity := range identities {
 		var key string
@@ -135,6 +141,7 @@ func readFile(fsys disk.FS, name string, identities []age.Identity, read func(io
 	if len(identities) == 0 {
 		return disk.ReadFile(fsys, name, read)
 	}
+
 	return disk.ReadFile(fsys, name, func(r io.Reader) error {
 		source := &watchedReader{Reader: r}
 		decrypted, err := age.Decrypt(source, identities...)
@@ -144,6 +151,8 @@ func readFile(fsys disk.FS, name string, identities []age.Identity, read func(io
 				return err
 			}
 		}
+
+		// A failure of the disk or the store must not be reported as a failure to decrypt.
 		if source.failure != nil {
 			return source.failure
 		}
@@ -215,6 +224,7 @@ func checkSum(fsys disk.FS, name string, f segments.FileMeta, p *progress) error
 		want, err = io.ReadAll(io.LimitReader(r, 1<<10))
 		return err
 	})
+
 	sum := sha256.New()
 	if err == nil {
 		err = disk.ReadFile(fsys, path.Join(dataDir, name), func(r io.Reader) error {

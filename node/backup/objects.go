@@ -18,6 +18,11 @@ import (
 	"chorale/segments/objects/fence"
 )
 
+// With --leave-in, a backup doesn't copy the files that are in the cluster's object store. It must then keep the
+// cluster from deleting them. So it writes a pin: a record in the store that lists their keys. A run first widens the
+// pin to the objects of both the old and the new backup, and narrows it when the new one is complete. So the pin
+// covers a usable backup wherever the run is interrupted.
+
 // OpenObjectStore opens the object store with the URL that a backup has recorded.
 type OpenObjectStore func(url string) (objects.Store, error)
 
@@ -97,8 +102,8 @@ func (x *takeRun) widenPin(ctx context.Context, saved *raftfsm.Saved) error {
 
 // narrowPin releases the objects that only the previous backup needed.
 //
-// The backup of a fenced cluster releases nothing. If a machine was cloned together with its backup, both backups have
-// the same pin, and the original's still needs the old objects.
+// The backup of a fenced cluster, which may be a clone of another, releases nothing. If a machine was cloned together
+// with its backup, both backups have the same pin, and the original's still needs the old objects.
 func (x *takeRun) narrowPin(ctx context.Context, saved *raftfsm.Saved) error {
 	if x.fenced {
 		return nil

@@ -8,6 +8,9 @@ import (
 	"chorale/segments"
 )
 
+// Taking, verifying and restoring a backup all work through large files. This file counts their bytes for the display
+// of progress, and lets the user interrupt them in the middle of a file.
+
 // reportBytes is how many bytes of a file are processed between two reports.
 const reportBytes = 4 << 20
 
@@ -31,6 +34,7 @@ func eachFile(
 		for _, f := range m.Files {
 			total += f.Bytes
 		}
+
 		for _, f := range m.Files {
 			p := &progress{ctx: ctx, size: f.Bytes, report: func(done int64) {
 				if report != nil {

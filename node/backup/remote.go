@@ -60,6 +60,7 @@ func (s *Remote) Lock(stagingDir disk.FS) error {
 	if err := stagingDir.MkdirAll(dataDir); err != nil {
 		return err
 	}
+
 	err := s.client.Put(s.ctx, LockFile, strings.NewReader(s.runID), int64(len(s.runID)))
 	if errors.Is(err, cold.ErrDamaged) { // Put has read back another run's ID
 		return ErrTakenOver
@@ -67,9 +68,10 @@ func (s *Remote) Lock(stagingDir disk.FS) error {
 	return objectStoreError(err)
 }
 
+// checkLock returns ErrTakenOver unless LockFile still has this run's ID. It is called before each change.
 func (s *Remote) checkLock() error {
 	b, err := s.client.ReadPart(s.ctx, LockFile, 0, int64(len(s.runID))+1)
-	if errors.Is(err, objects.ErrNotFound) || err == nil && string(b) != s.runID {
+	if errors.Is(err, objects.ErrNotFound) || (err == nil && string(b) != s.runID) {
 		return ErrTakenOver
 	}
 	return objectStoreError(err)
@@ -117,6 +119,7 @@ func (s *Remote) Rename(oldName, newName string) error {
 	if err != nil {
 		return err
 	}
+
 	size, err := f.Size()
 	if err == nil {
 		err = s.checkLock()
@@ -154,6 +157,7 @@ func (s *Remote) List(dir string) ([]fs.FileInfo, error) {
 	if err != nil {
 		return nil, objectStoreError(err)
 	}
+
 	entries := map[string]fs.FileInfo{}
 	for key, size := range sizes {
 		name, _, isDir := strings.Cut(strings.TrimPrefix(key, dir+"/"), "/")
@@ -216,6 +220,7 @@ func (o *object) ReadAt(b []byte, off int64) (n int, err error) {
 
 // Size implements disk.File.
 func (o *object) Size() (int64, error) {
+	// A short part ends where the object ends. An empty one may have been read beyond the end.
 	if len(o.part) < readBytes && (len(o.part) > 0 || o.start == 0) {
 		return o.start + int64(len(o.part)), nil
 	}

@@ -54,11 +54,13 @@ func (r Restore) Run(ctx context.Context) (d Description, cluster raftfsm.Cluste
 	if err != nil {
 		return d, cluster, err
 	}
+
 	to, err := r.Open(d.Cluster)
 	if err != nil {
 		return d, cluster, err
 	}
 	defer func() { err = errors.Join(err, to.Close()) }()
+
 	if err := r.copyFiles(ctx, to, d.copiedFiles(saved.Manifest), d.Encryption); err != nil {
 		return d, cluster, err
 	}
@@ -102,7 +104,9 @@ func (r Restore) checkObjects(ctx context.Context, d Description, saved *raftfsm
 
 // copyFiles copies the data files that the target lacks.
 func (r Restore) copyFiles(ctx context.Context, to Target, m segments.Manifest, e *Encryption) error {
-	intact, want := make(map[string]bool), int64(0)
+	// An interrupted restore may have copied some files already.
+	intact := make(map[string]bool)
+	var want int64 // bytes to copy
 	for f, p := range eachFile(ctx, m, nil) {
 		if check(to.Files(), to.Dir(), f, p) == nil {
 			intact[f.Name()] = true
@@ -110,12 +114,14 @@ func (r Restore) copyFiles(ctx context.Context, to Target, m segments.Manifest, 
 			want += f.Bytes
 		}
 	}
+
 	if err := errors.Join(ctx.Err(), r.Space.check(want), to.Files().MkdirAll(to.Dir())); err != nil {
 		return err
 	}
 	if _, err := removeData(to.Files(), to.Dir(), m, nil); err != nil { // left over from an earlier restore
 		return err
 	}
+
 	for f, p := range eachFile(ctx, m, r.Progress) {
 		if intact[f.Name()] {
 			continue

@@ -22,6 +22,11 @@ import (
 	"filippo.io/age"
 )
 
+// This file implements chorale backup. A run reads the replicated state of one node, copies the data files of its
+// manifest that the directory lacks, and then replaces the description (backup.json). That replacement is the commit
+// point: nothing of the previous backup is removed before it. Files that stay in the cluster's object store are pinned
+// there, so that the cluster doesn't delete them.
+
 // maxStates limits how many times one backup reads the replicated state. A backup reads the state again if files
 // were deleted before it could copy them, if a node was restarting, or if the node's state is older than the
 // existing backup.
@@ -84,7 +89,7 @@ type Taken struct {
 // takeRun is a backup in progress.
 type takeRun struct {
 	Take
-	old        *Description
+	old        *Description // of the previous backup, or nil
 	encryption *Encryption
 	out        Taken
 	pinName    string          // "" without an ObjectStore
@@ -100,6 +105,7 @@ func (t Take) Run(ctx context.Context) (Taken, error) {
 	if err := x.prepare(); err != nil {
 		return Taken{}, err
 	}
+
 	saved, err := x.copy(ctx)
 	if err != nil {
 		// The state has names and messages, perhaps of another cluster, and no erasure would know of this copy.
@@ -107,6 +113,7 @@ func (t Take) Run(ctx context.Context) (Taken, error) {
 		x.dropNewPin(ctx)
 		return Taken{}, err
 	}
+
 	taken, err := x.finish(saved)
 	if err == nil {
 		err = x.narrowPin(ctx, saved)
@@ -124,6 +131,7 @@ func (x *takeRun) prepare() (err error) {
 	if err != nil {
 		return err
 	}
+
 	if x.encryption == nil {
 		if err := x.checkClearText(); err != nil {
 			return err
@@ -133,6 +141,7 @@ func (x *takeRun) prepare() (err error) {
 		return errors.New("the directory holds a full backup, and --leave-in would delete its copies of the stored files: " +
 			"name another directory, or leave out --leave-in")
 	}
+
 	x.choosePin()
 	if x.old != nil {
 		x.out.Before = x.old.Seq
@@ -154,6 +163,7 @@ func (x *takeRun) checkClearText() error {
 	} else if x.old != nil {
 		return nil
 	}
+
 	entries, err := list(x.To, dataDir)
 	for _, e := range entries {
 		if dataName.MatchString(e.Name()) && strings.HasSuffix(e.Name(), ".age") {
@@ -177,8 +187,9 @@ func (x *takeRun) copy(ctx context.Context) (*raftfsm.Saved, error) {
 		if err == nil { // an erasure may have been deleting objects before the pin was there
 			err = x.checkObjects(ctx, saved)
 		}
-		again := errors.Is(err, errBehind) || errors.Is(err, fs.ErrNotExist) ||
-			x.Outage != nil && errors.Is(err, x.Outage) && x.out.Node != ""
+
+		interrupted := x.Outage != nil && errors.Is(err, x.Outage) && x.out.Node != "" // a node has answered before
+		again := errors.Is(err, errBehind) || errors.Is(err, fs.ErrNotExist) || interrupted
 		if !again || x.out.States == maxStates {
 			return saved, err
 		}
@@ -189,6 +200,8 @@ func (x *takeRun) copyFiles(ctx context.Context, m segments.Manifest) error {
 	if err := x.checkSpace(m); err != nil {
 		return err
 	}
+
+	// Go on after a file that the cluster has deleted, so that the next attempt has little left to copy.
 	var missing error
 	for f, p := range eachFile(ctx, m, x.Progress) {
 		if x.done[f.Name()] {
@@ -216,6 +229,7 @@ func (x *takeRun) checkSpace(m segments.Manifest) error {
 	for _, e := range entries {
 		here[e.Name()] = true
 	}
+
 	var want int64
 	for _, f := range m.Files {
 		if !here[x.encryption.fileName(f.Name())] {
@@ -233,6 +247,7 @@ func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 			return nil, ctx.Err()
 		}
 	}
+
 	from, saved, file, err := x.receiveState(ctx)
 	if err != nil {
 		return nil, err
@@ -241,19 +256,25 @@ func (x *takeRun) readState(ctx context.Context) (*raftfsm.Saved, error) {
 	if saved.Genesis == (raftfsm.Genesis{}) {
 		return nil, fmt.Errorf("the cluster of node %s does not exist yet: there is nothing to back up", node)
 	}
+
 	file.Name = x.encryption.fileName(fmt.Sprintf("state-%020d-%s.snap", saved.LastSeq, file.SHA256[:16]))
 	var store string
 	if x.ObjectStore != nil {
 		store = x.ObjectStore.String()
 	}
 	d := describe(saved, file, store)
-	d.Node, d.Version, d.Encryption = node, x.Version, x.encryption
+	d.Node = node
+	d.Version = x.Version
+	d.Encryption = x.encryption
 	d.Epoch = saved.Epochs().Of(d.Seq)
 	x.fenced = from.GetFenced()
 	if pinRemains := d.LeftOutFiles > 0 || x.fenced; pinRemains {
 		d.Pin = x.pinName
 	}
-	x.out.Description, x.out.Index = d, saved.Index
+	x.out.Description = d
+	x.out.Index = saved.Index
+
+	// The new state must continue the history of the old backup, which may be the only copy of its messages.
 	switch {
 	case x.old != nil && x.old.Cluster != d.Cluster:
 		return nil,
@@ -298,6 +319,7 @@ func (x *takeRun) receiveState(
 		to.Close()
 		decoding.Wait()
 	}
+
 	if err == nil && invalid != nil {
 		err = fmt.Errorf("the state of node %s: %w", node.GetNodeId(), invalid)
 	}
@@ -315,12 +337,14 @@ func (x *takeRun) checkOrCopy(ctx context.Context, f segments.FileMeta, p *progr
 	if !bad && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	err = x.receiveFile(f, p, func(w io.Writer) error { return x.Source.ReadFile(ctx, f.Hash, w) })
 	if errors.Is(err, errBadCopy) {
 		return fmt.Errorf("%w: %w", errDamaged, err)
 	} else if err != nil {
 		return err
 	}
+
 	if bad {
 		x.out.Bad++
 	}
@@ -357,6 +381,7 @@ func (x *takeRun) finish(saved *raftfsm.Saved) (Taken, error) {
 	if err != nil {
 		return Taken{}, err
 	}
+
 	x.out.Removed, err = removeData(x.To, dataDir, d.copiedFiles(saved.Manifest), x.encryption)
 	_, other := remove(x.To, ".", func(name string) bool {
 		switch name {
