@@ -12,6 +12,9 @@ import (
 
 // chains links each record to the previous one with the same topic id. A reader of a few topics follows these links,
 // and never meets the other messages of their partitions.
+//
+// For example, a topic has records at the positions 100, 140 and 900 of the ring. Its chain starts at 900, and has the
+// links 760 and 40. The reader visits three records, even if the partition's index has thousands of entries.
 type chains struct {
 	pages   atomic.Pointer[[]*chainPage] // by topic id
 	pending []pendingLink                // records of the current chunk; only the writer uses it
@@ -47,8 +50,10 @@ func (x *chains) add(r *ring, topic uint32, seq uint64) {
 		more := append(x.load(), new(chainPage))
 		x.pages.Store(&more)
 	}
+
 	newest := &x.load()[topic/pageLen][topic%pageLen]
 	memory.Prefetch(unsafe.Pointer(newest))
+
 	links, n := r.cur.links, seq-r.cur.first
 	if links[n/pageLen] == nil {
 		links[n/pageLen] = new(linkPage)
@@ -59,6 +64,7 @@ func (x *chains) add(r *ring, topic uint32, seq uint64) {
 // flush adds the pending records to their chains.
 func (x *chains) flush() {
 	for _, p := range x.pending {
+		// The link comes first, because a reader can follow it as soon as it sees the new position.
 		*p.link = uint32(min(p.position+1-p.newest.Load(), maxLink))
 		p.newest.Store(p.position + 1)
 	}
@@ -83,14 +89,18 @@ func (r *Reader) follow(head, end uint64) bool {
 	if entries == 0 || r.at < r.unchained || end-r.at > maxWindow {
 		return false
 	}
-	w, messages := &r.window, int(head-r.scanned)
-	w.lo, w.hi, w.seq = r.at, end, head
+
+	w := &r.window
+	messages := int(head - r.scanned)
+	w.lo, w.hi = r.at, end
+	w.seq = head
 	w.begin()
 	if !r.followTopics(entries/entriesPerLookup, min(entries/entriesPerLink, maxLinks)) {
 		w.end()
 		r.unchained = end
 		return false
 	}
+
 	w.bytes = int(w.hi-w.lo) * unitBytes / max(messages, 1)
 	w.sort()
 	r.plan.saw(messages, len(w.units))
@@ -107,6 +117,7 @@ func (r *Reader) followTopics(lookups, links int) bool {
 	if !ok || len(topics) > links {
 		return false
 	}
+
 	ring, w := &r.gen.ring, &r.window
 	for _, id := range topics {
 		for next := r.gen.chains.newest(id); next >= int64(w.lo); links-- {
@@ -115,9 +126,10 @@ func (r *Reader) followTopics(lookups, links int) bool {
 			if c == nil || links == 0 || at-w.lo >= maxLink { // a link of maxLink must lead out of the window
 				return false
 			}
-			if at < w.hi {
+			if at < w.hi { // a chain can begin after the head, because the writer has gone on
 				w.units = append(w.units, uint32(at-w.lo))
 			}
+
 			n := message.Record(c.buf[(at-c.number<<ring.shift)*unitBytes:]).Seq() - c.first
 			next -= int64(c.links[n/pageLen][n%pageLen])
 			r.examined++

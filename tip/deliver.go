@@ -7,6 +7,10 @@ import (
 	"chorale/internal/memory"
 )
 
+// This file is the second half of a read that uses the indexes or chains. The reader already has a window: a sorted
+// list of the positions of its records, in units of 8 bytes from the window's start. It now copies these records out of
+// the ring's chunks. They are scattered, so without prefetching it would wait for a cache miss on each.
+
 const (
 	// Each record is prefetched twice. The first prefetch loads it into the L2 cache, about aheadBytes ahead of the copy,
 	// so that many cache misses overlap. The second loads it into the L1 cache, one group ahead of the copy.
@@ -40,6 +44,7 @@ func (r *Reader) deliver(out *output) (more bool) {
 	w, ring := &r.window, &r.gen.ring
 	var here piece
 	far, near := prefetcher{next: w.next}, prefetcher{next: w.next}
+
 	for w.pending() {
 		if unit := w.units[w.next]; !here.has(unit) {
 			here.find(ring, w.lo, unit)
@@ -49,9 +54,12 @@ func (r *Reader) deliver(out *output) (more bool) {
 				return true
 			}
 		}
+
 		ahead := min(max(aheadBytes/max(w.bytes, 1), minAhead), maxAhead)
 		far.load(ring, w, w.next+group+ahead, memory.PrefetchRecordsL2)
 		near.load(ring, w, w.next+2*group, memory.PrefetchRecords)
+
+		// One copy reads from one chunk, so the group ends where the chunk does.
 		n := min(len(w.units), w.next+group)
 		for !here.has(w.units[n-1]) {
 			n--
@@ -62,6 +70,7 @@ func (r *Reader) deliver(out *output) (more bool) {
 			return false
 		}
 	}
+
 	w.end()
 	r.scanned, r.at = w.seq, w.hi
 	return out.room > 0 || out.count == 0
@@ -83,10 +92,12 @@ func (p *prefetcher) load(r *ring, w *window, to int, prefetch func(base uintptr
 				return
 			}
 		}
+
 		n := p.next + 1
 		for n < to && p.in.has(w.units[n]) {
 			n++
 		}
+		// base is where the window would begin if all of it were in this chunk. It is only used for prefetching.
 		base := uintptr(unsafe.Pointer(unsafe.SliceData(p.in.chunk.buf))) - uintptr(int32(p.in.start))*unitBytes
 		prefetch(base, w.units[p.next:n], min(w.bytes, maxRecordAhead))
 		p.next = n
@@ -101,13 +112,15 @@ func (r *Reader) copyRecords(c *chunk, units []uint32, start uint32, out *output
 	room := out.room
 	had := len(out.dst)
 	count := 0 // of records in c.buf[from:to]
+
 	for _, u := range units {
 		at := int(u-start) * unitBytes
 		stride := c.stride(at)
 		room -= stride
-		if room < 0 && out.count+took > 0 {
+		if room < 0 && out.count+took > 0 { // the first record of a read may exceed the limit
 			break
 		}
+
 		if at != to {
 			out.add(c.buf[from:to], count)
 			from = at
@@ -120,9 +133,10 @@ func (r *Reader) copyRecords(c *chunk, units []uint32, start uint32, out *output
 	if took == 0 {
 		return 0
 	}
+
 	out.add(c.buf[from:to], count)
 	r.window.bytes = (len(out.dst) - had) / took
 	last := int(units[took-1]-start) * unitBytes
-	r.scanned = binary.LittleEndian.Uint64(c.buf[last+8:])
+	r.scanned = binary.LittleEndian.Uint64(c.buf[last+8:]) // the record's seq
 	return took
 }

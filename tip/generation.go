@@ -10,7 +10,26 @@ import (
 	"chorale/internal/message"
 )
 
-// generation is a ring with its partition indexes. ReplaceWith switches the tip to another generation.
+// generation is the contents of a tip: a ring of records, with the indexes and chains that lead to them.
+// Tip.ReplaceWith switches the tip to another generation. This type coordinates the one writer with its readers.
+//
+// The problem: the writer is the goroutine that applies Raft entries. If readers held a lock while they copied, one
+// descheduled reader would delay every publisher. But without a lock, a reader could see half of a record, miss evicted
+// messages without noticing, or copy memory that the writer is reusing. One rule prevents each of these:
+//
+//  1. Write, then publish. The writer finishes records, links and index entries before it advances the head. Readers
+//     return nothing after the head, and a published record never changes.
+//  2. Announce, then evict. The writer advances firstPosition and firstSeq, then removes the chunk, and then its index
+//     blocks. Positions are never reused. So a reader that misses something can always see that it is too far behind.
+//  3. Reuse only after a grace period. Evicted memory stays unchanged until all readers that could have seen it have
+//     finished their step. Until then, the writer takes other memory instead of waiting.
+//
+// For example, chunk 7 has the seqs 700 to 799, and a reader is copying 750. The writer needs space, so it sets
+// firstSeq to 800 and removes chunk 7. The reader still copies intact bytes, say up to 760, where its buffer is full.
+// Its next read needs 761, which is below 800. It returns ErrEvicted, and the caller continues in the files.
+//
+// Rules 1 and 3 are those of read-copy-update (RCU); see McKenney and Slingwine, "Read-Copy Update: Using Execution
+// History to Solve Concurrency Problems", 1998.
 type generation struct {
 	ring   ring
 	index  index
@@ -44,14 +63,18 @@ func newGeneration(capacity int64) *generation {
 	return g
 }
 
+// append adds a record that readers can't see until the next publish.
 func (g *generation) append(partition uint32, r message.Record, reserved bool) {
 	if r.Seq() != g.nextSeq {
 		panic(fmt.Sprintf("tip: append of seq %d, want %d", r.Seq(), g.nextSeq))
 	}
+
 	stride := message.Stride(len(r))
 	if !g.ring.fits(stride) {
 		g.openChunk(stride)
 	}
+
+	// The index and the chains note the ring's current position, so they come before the record advances it.
 	g.index.add(&g.ring, partition, r.Topic())
 	g.chains.add(&g.ring, r.Topic(), r.Seq())
 	g.ring.put(r, stride)
@@ -78,8 +101,10 @@ func (g *generation) evict() {
 	if number+1 < g.ring.next {
 		seq = g.ring.slot(number + 1).Load().first
 	}
+
 	g.firstPosition.Store((number + 1) << g.ring.shift)
 	g.firstSeq.Store(seq)
+
 	c := g.ring.drop()
 	g.index.evict(&g.ring, c, &g.young.blocks)
 	if len(c.buf) == g.ring.chunkBytes {
@@ -89,10 +114,12 @@ func (g *generation) evict() {
 
 // recycle makes evicted memory available again once no reader can see it any more.
 func (g *generation) recycle() {
+	// Memory is safe after two switches of the grace period: the first makes young garbage old, and the second frees it.
 	for range 2 {
 		if !g.grace.next() {
 			break
 		}
+
 		g.index.pool.give(g.old.blocks)
 		for _, c := range g.old.chunks {
 			g.ring.keep(c)
@@ -100,6 +127,7 @@ func (g *generation) recycle() {
 		clear(g.old.chunks)
 		g.old, g.young = g.young, garbage{chunks: g.old.chunks[:0]}
 	}
+
 	g.index.pool.trim()
 }
 
@@ -107,6 +135,7 @@ func (g *generation) publish() {
 	if g.nextSeq-1 == g.headEnd.Load() {
 		return
 	}
+
 	g.chains.flush()
 	g.index.publish()
 	g.setHead(g.nextSeq-1, g.ring.position())
@@ -130,15 +159,18 @@ func (g *generation) head() (seq, position uint64) {
 	}
 }
 
+// reset evicts all messages. The next one must have the given seq.
 func (g *generation) reset(next uint64) {
 	g.chains.flush()
 	for g.ring.oldest < g.ring.next {
 		g.evict()
 	}
 	g.recycle()
+
 	// Skip a chunk number, so that a position from before the reset can never equal the position of the new head.
 	g.ring.next++
 	g.ring.oldest++
+
 	g.firstPosition.Store(g.ring.position())
 	g.firstSeq.Store(next)
 	g.nextSeq = next
@@ -163,6 +195,7 @@ func (g *generation) wait(ctx context.Context, after uint64) error {
 			return nil
 		}
 	}
+
 	// No wake-up is lost: Publish and ReplaceWith make their change visible before they look for waiters.
 	if g.headEnd.Load() > after || g.replaced.Load() {
 		return nil
@@ -178,6 +211,7 @@ func (g *generation) wait(ctx context.Context, after uint64) error {
 func (g *generation) stats() Stats {
 	side := g.grace.enter()
 	defer g.grace.leave(side)
+
 	pool := &g.index.pool
 	s := Stats{
 		First:      g.firstSeq.Load(),
@@ -187,6 +221,7 @@ func (g *generation) stats() Stats {
 		HighWater:  pool.blocks(pool.high.Load()),
 		Partitions: int(g.index.active.Load()),
 	}
+
 	head, position := g.head()
 	s.Head = head
 	for n := g.firstPosition.Load() >> g.ring.shift; n<<g.ring.shift < position; n++ {

@@ -7,6 +7,9 @@ import "sync/atomic"
 //
 // Evicted memory can be reused when each side has been empty at least once since the eviction. New readers always enter
 // on the current side. So after the writer switches sides, the old side eventually becomes empty.
+//
+// One empty side isn't enough. A reader can load side 0, stall while the writer switches to side 1, and only then count
+// itself on side 0. So a reader of the evicted memory can be on either side.
 type grace struct {
 	side    atomic.Uint32
 	readers [2]struct {

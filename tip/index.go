@@ -5,19 +5,25 @@ import (
 	"sync/atomic"
 )
 
+// This file has the index of each topic partition, which lets a reader find its messages without scanning the ring. An
+// index is a linked list of blocks, oldest first, with one entry per message. The tip's one writer appends entries, and
+// removes blocks when the ring evicts their messages. Readers walk the lists at the same time, without a lock.
+
 // block is a part of a partition's index. The upper 32 bits of an entry are a topic id. The lower 32 bits are the
 // position of the message, relative to base. A reader must call grace.enter before it accesses a block, and
 // grace.leave afterwards.
 type block struct {
-	entries []uint64 // of fixed length
-	base    uint64   // position of the first message
-	number  uint64   // serial number within the partition
-	filled  uint32   // entries in use; readers must not read this field until the next block exists
-	visible atomic.Uint32
+	entries []uint64      // of fixed length
+	base    uint64        // position of the first message
+	number  uint64        // serial number within the partition
+	filled  uint32        // entries in use; readers must not read this field until the next block exists
+	visible atomic.Uint32 // entries that are published; at most filled
 	next    atomic.Pointer[block]
+
 	// version is odd after the block is evicted, and becomes even when the block is reused. A reader compares versions to
 	// tell whether a block that it remembers is still valid.
 	version atomic.Uint32
+
 	// In block n, prev points to block n-1 and jump points to block n&(n-1). These links lead from the newest block to any
 	// other in a logarithmic number of steps. They may point to evicted blocks.
 	prev, jump *block
@@ -40,12 +46,14 @@ type partition struct {
 // grace.enter and grace.leave.
 func (p *partition) seek(position uint64) (*block, int) {
 	b, oldest := p.newest.Load(), p.oldest.Load()
-	if b == nil || oldest == nil || oldest.number > b.number {
+	if b == nil || oldest == nil || oldest.number > b.number { // the writer can evict b between the two loads
 		return nil, 0
 	}
 	if oldest.base >= position { // readers that catch up usually start at the oldest message
 		return oldest, 0
 	}
+
+	// Go back to the block that has the position. A jump must neither pass it nor lead to an evicted block.
 	for b.base > position && b.number > oldest.number {
 		if far := b.number & (b.number - 1); far >= oldest.number && b.jump.base > position {
 			b = b.jump
@@ -53,6 +61,7 @@ func (p *partition) seek(position uint64) (*block, int) {
 			b = b.prev
 		}
 	}
+
 	lo, hi := 0, int(b.visible.Load())
 	for lo < hi {
 		mid := int(uint(lo+hi) / 2)
@@ -72,6 +81,7 @@ func (p *partition) estimate(evicted bool) int {
 	if b == nil || oldest == nil || oldest.number > b.number {
 		return 0
 	}
+
 	n := int(b.visible.Load())
 	if b != oldest {
 		n += int(b.number-oldest.number) * len(b.prev.entries)
@@ -102,7 +112,10 @@ type index struct {
 	touched []*block // blocks with entries of this batch
 }
 
-func (x *index) init(s sizes) { x.batch, x.pool.sizes = 1, s }
+func (x *index) init(s sizes) {
+	x.batch = 1 // a new block has batch 0, and must count as untouched
+	x.pool.sizes = s
+}
 
 func (x *index) page(id uint32) *indexPage {
 	if pages := x.pages.Load(); pages != nil && int(id/pageLen) < len(*pages) {
@@ -127,10 +140,13 @@ func (x *index) add(r *ring, id, topic uint32) {
 	if p == nil {
 		p = x.grow(id)
 	}
+
+	// A block also ends when the distance from its base no longer fits into the 32 bits of an entry.
 	b := p.newest.Load()
 	if b == nil || int(b.filled) == len(b.entries) || position-b.base > math.MaxUint32 {
 		b = x.open(r, id, b)
 	}
+
 	b.entries[b.filled] = uint64(topic)<<32 | (position - b.base)
 	b.filled++
 	if b.batch != x.batch {
@@ -152,6 +168,7 @@ func (x *index) grow(id uint32) *partition {
 		}
 		x.pages.Store(&more)
 	}
+
 	(*x.pages.Load())[id/pageLen].Store(new(indexPage))
 	return x.partition(id)
 }
@@ -164,7 +181,8 @@ func (x *index) open(r *ring, id uint32, last *block) *block {
 	b.base = r.position()
 	b.filled = 0
 	b.batch = 0
-	b.number, b.prev = p.blocks, last
+	b.number = p.blocks
+	b.prev = last
 	b.jump = p.jump(b)
 	if b.version.Load()%2 != 0 {
 		b.version.Add(1)
@@ -172,6 +190,8 @@ func (x *index) open(r *ring, id uint32, last *block) *block {
 	b.visible.Store(0)
 	b.next.Store(nil)
 	p.blocks++
+
+	// Only now may readers reach the block.
 	if last == nil {
 		x.active.Add(1)
 		x.page(id).active++
@@ -180,6 +200,8 @@ func (x *index) open(r *ring, id uint32, last *block) *block {
 		last.next.Store(b)
 	}
 	p.newest.Store(b)
+
+	// When the current chunk is evicted, index.evict finds the block in this list.
 	b.link, r.cur.blocks = r.cur.blocks, b
 	return b
 }
@@ -190,6 +212,7 @@ func (p *partition) jump(b *block) *block {
 	if b.prev == nil || target < p.oldest.Load().number {
 		return nil
 	}
+
 	at := b.prev
 	for at.number > target {
 		at = at.jump
@@ -230,6 +253,7 @@ func (x *index) evict(r *ring, c *chunk, out **block) {
 // a chunk in any order.
 func (x *index) remove(b *block) {
 	b.version.Add(1)
+
 	page := x.page(b.owner)
 	if page == nil {
 		return
@@ -237,8 +261,9 @@ func (x *index) remove(b *block) {
 	p := &page.partitions[b.owner%pageLen]
 	oldest := p.oldest.Load()
 	if oldest == nil || b.number < oldest.number {
-		return
+		return // it was unlinked together with a newer block
 	}
+
 	next := b.next.Load()
 	p.oldest.Store(next)
 	if next == nil {

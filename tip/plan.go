@@ -7,6 +7,11 @@ import (
 	"chorale/tip/radix"
 )
 
+// This file is a reader's query planner. A reader goes through the ring in steps, called windows. For each, it can scan
+// all records, or look up its own in the indexes of the selected partitions. A scan wins if most messages are selected,
+// and the indexes win if few are. Chains, which link the records of one topic, win for a few topics of a crowded
+// partition. All methods return the same messages, so a wrong choice only costs time.
+
 // The costs of scanning and of index reads, in nanoseconds, measured with `chorale bench tip`. Only
 // their ratios matter.
 const (
@@ -77,6 +82,7 @@ func (p *plan) searched(units uint64, messages, entries, wanted int) {
 	if messages >= settled {
 		p.looked = float64(entries) / float64(messages)
 	}
+
 	growth := p.wanted / float64(max(wanted, 1))
 	p.resize(float64(units) * min(max(growth, 1.0/windowGrowth), windowGrowth))
 }
@@ -96,25 +102,30 @@ func (r *Reader) indexed(head, end uint64) bool {
 	if r.method == Planned && head-r.scanned < uint64(r.sel.Unchecked()) {
 		return false // finding the partitions would take longer than a scan
 	}
-	p, ids := &r.plan, r.sel.Partitions()
+
+	p := &r.plan
+	ids := r.sel.Partitions()
 	messages, partitions := float64(head-r.scanned), float64(len(ids))
 	stride := float64(end-r.at) * unitBytes / messages
 	p.wanted = max(windowWanted, windowVisit*partitions)
+
 	forced := r.method == Indexed || r.method == Chained
 	if p.density != unknown {
-		return forced || r.method == Planned && r.cheaper(messages, partitions, stride)
+		return forced || (r.method == Planned && r.cheaper(messages, partitions, stride))
 	}
+
+	// There is no estimate yet. Making one visits the partitions, which isn't worth it for a few messages.
 	if r.method == Planned && messages*costScan < partitions*costVisit {
 		return false
 	}
 	r.estimate(ids, head)
 	// The estimate is too high if the reader wants only some topics of its partitions. In that case, try the indexes
 	// anyway: reading entries is cheap, and the first window reveals the real density.
-	index := r.cheaper(messages, partitions, stride) || len(ids) > 0 && !r.sel.PartitionCovered(ids[len(ids)/2])
+	index := r.cheaper(messages, partitions, stride) || (len(ids) > 0 && !r.sel.PartitionCovered(ids[len(ids)/2]))
 	if p.density > 0 {
 		p.resize(p.wanted / p.density * stride / unitBytes)
 	}
-	return forced || r.method == Planned && index
+	return forced || (r.method == Planned && index)
 }
 
 // chainBudget returns about how many index entries the chains would save, or 0 if the reader shouldn't try them.
@@ -135,15 +146,18 @@ func (r *Reader) cheaper(messages, partitions, stride float64) bool {
 	if p.density > nearlyAll {
 		return false
 	}
+
 	visit := costVisit * (1 + messages*p.density/p.wanted)
-	if r.gathered != r.at {
+	if r.gathered != r.at { // the cursors aren't where the reader is
 		visit += costFind
 	}
 	blockSize := r.gen.index.pool.sizes.of(int(p.looked * messages / partitions))
 	entry := costEntry + costBlock/float64(blockSize)
 	breaks := p.density * (1 - p.density) * max(costBreak-costBreakByte*stride, 0)
+
 	index := partitions*visit + messages*(p.looked*entry+p.density*(costFetch+costFetchByte*stride))
-	return index < messages*(costScan+costScanByte*stride+p.density*costCopyByte*stride+breaks)
+	scan := messages * (costScan + costScanByte*stride + p.density*costCopyByte*stride + breaks)
+	return index < scan
 }
 
 // estimate computes a first density from the sizes of the partition indexes. It assumes that all
@@ -151,6 +165,8 @@ func (r *Reader) cheaper(messages, partitions, stride float64) bool {
 func (r *Reader) estimate(ids []uint32, head uint64) {
 	x := &r.gen.index
 	step := 1 + len(ids)/maxEstimated
+
+	// Prefetch one level of pointers at a time, so that the cache misses of all partitions overlap.
 	for i := 0; i < len(ids); i += step {
 		memory.Prefetch(unsafe.Pointer(x.partition(ids[i])))
 	}
@@ -160,12 +176,15 @@ func (r *Reader) estimate(ids []uint32, head uint64) {
 			memory.Prefetch(unsafe.Pointer(p.oldest.Load()))
 		}
 	}
-	messages, evicted := 0, r.gen.firstPosition.Load() > 0
+
+	messages := 0
+	evicted := r.gen.firstPosition.Load() > 0
 	for i := 0; i < len(ids); i += step {
 		if p := x.partition(ids[i]); p != nil {
 			messages += p.estimate(evicted)
 		}
 	}
+
 	all := head + 1 - min(r.gen.firstSeq.Load(), head)
 	r.plan.looked = min(float64(messages*step)/float64(all), 1)
 	r.plan.density = r.plan.looked

@@ -2,6 +2,9 @@ package tip
 
 import "sync/atomic"
 
+// This file recycles the blocks that make up the partition indexes. A block is an array with one entry per message. The
+// ring evicts messages as fast as new ones arrive, so the writer can reuse blocks instead of allocating them.
+
 // blockEntries is the number of entries in the largest blocks. Smaller blocks are cut from slabs of this size.
 const blockEntries = 1024
 
@@ -35,7 +38,7 @@ func (s sizes) of(n int) int {
 type pool struct {
 	sizes                sizes
 	small, medium, large freeList
-	used, idle, high     atomic.Int64
+	used, idle, high     atomic.Int64 // taken, in the free lists, and the highest value of used
 }
 
 type freeList struct {
@@ -74,6 +77,7 @@ func (l *pool) take(size int) *block {
 	if size == l.sizes.tiny {
 		return &block{entries: make([]uint64, size)}
 	}
+
 	f := l.list(size)
 	if f.n == 0 {
 		slab := make([]uint64, l.sizes.large)
@@ -84,6 +88,7 @@ func (l *pool) take(size int) *block {
 		}
 		l.idle.Add(int64(len(slab)))
 	}
+
 	l.idle.Add(-int64(size))
 	return f.pop()
 }
@@ -92,12 +97,14 @@ func (l *pool) take(size int) *block {
 func (l *pool) give(b *block) {
 	for b != nil {
 		next, size := b.link, len(b.entries)
+
 		// Clear the links. Blocks are allocated in groups, and a group stays in memory while any of its blocks is in use. If
 		// an unused block kept its links, they would keep other groups in memory too.
 		b.prev = nil
 		b.jump = nil
 		b.link = nil
 		b.next.Store(nil)
+
 		l.used.Add(-int64(size))
 		if size != l.sizes.tiny {
 			l.list(size).push(b)
@@ -114,6 +121,7 @@ func (l *pool) trim() {
 	if l.idle.Load() <= max(l.used.Load(), minIdle) {
 		return
 	}
+
 	for _, f := range []*freeList{&l.small, &l.medium, &l.large} {
 		for range f.n / 64 {
 			l.idle.Add(-int64(len(f.pop().entries)))

@@ -6,6 +6,10 @@ import (
 )
 
 // Reader returns the selected messages in order. It is not safe for concurrent use. It needs no Close.
+//
+// It knows its place both as a seq and as a position, which is an address in the ring. Each step either scans one chunk
+// of the ring, or delivers from a window: a list of the positions of selected records, found in the indexes or chains.
+// The writer doesn't know about a reader between two steps, so the next message may have been evicted by then.
 type Reader struct {
 	tip    *Tip
 	gen    *generation
@@ -19,7 +23,7 @@ type Reader struct {
 	plan     plan
 	window   window
 	cursors  []cursor // for the selected partitions, in the order of their ids
-	gathered uint64   // the cursors have passed all entries before this position
+	gathered uint64   // the cursors have passed all index entries before this position
 
 	unchained uint64 // the reader doesn't try the chains before this position
 	examined  int    // counts links, index entries and scanned records, for tests
@@ -34,6 +38,7 @@ func (r *Reader) Seek(after uint64) {
 	if after < r.scanned || after >= r.window.seq || r.gen != g {
 		r.window.end()
 	}
+
 	r.scanned = after
 	r.placed = false
 	if r.gen != g {
@@ -79,6 +84,7 @@ func (r *Reader) Read(dst []byte, limit int) ([]byte, message.Progress, error) {
 	out := output{dst: dst, room: limit}
 	more, err := true, error(nil)
 	for more && err == nil {
+		// The writer can't reuse evicted memory during a step. So leave after each one, even if the read goes on.
 		side := r.gen.grace.enter()
 		more, err = r.step(&out)
 		r.gen.grace.leave(side)
@@ -94,6 +100,7 @@ func (r *Reader) step(out *output) (more bool, err error) {
 	if r.placed && r.window.pending() {
 		return r.deliver(out), nil
 	}
+
 	head, end := r.gen.head()
 	if !r.placed || r.at < r.gen.firstPosition.Load() {
 		if err := r.place(head, end); err != nil || !r.placed {
@@ -103,16 +110,21 @@ func (r *Reader) step(out *output) (more bool, err error) {
 	if r.window.resume(r.at) {
 		return r.deliver(out), nil
 	}
-	if r.at == end {
+
+	if r.at == end { // caught up
 		if len(r.cursors) > idleCursors {
-			r.cursors, r.gathered = nil, 0
+			r.cursors = nil
+			r.gathered = 0
 		}
 		return false, nil
 	}
+
 	all := r.sel.Filters().AllOrdinary()
 	if !all && r.indexed(head, end) {
+		// If gather meets an eviction, the next step reports it.
 		return !r.gather(head, end) || r.deliver(out), nil
 	}
+
 	c := r.gen.ring.chunk(r.at >> r.gen.ring.shift)
 	if c == nil {
 		return true, nil // the chunk was just evicted; the next step returns ErrEvicted
@@ -129,9 +141,12 @@ func (r *Reader) place(head, end uint64) error {
 	r.placed = false
 	want := r.scanned + 1
 	if want > head {
-		r.at, r.placed = end, want == head+1
+		r.at = end
+		r.placed = want == head+1
 		return r.evicted()
 	}
+
+	// Search for the last chunk that begins at or before the wanted seq.
 	lo, hi := r.gen.firstPosition.Load()>>ring.shift, (end-1)>>ring.shift
 	if lo > hi { // all chunks up to end were evicted; after a Reset, newer chunks may reuse their seqs
 		return r.evicted()
@@ -148,6 +163,8 @@ func (r *Reader) place(head, end uint64) error {
 	if c == nil || c.first > want {
 		return r.evicted()
 	}
+
+	// The chunk has the offset of every markEvery-th record. Walk forward from the nearest one.
 	n := want - c.first
 	off := int(c.marks[n/markEvery]) * unitBytes
 	for range n % markEvery {

@@ -10,6 +10,10 @@ import (
 	"chorale/internal/message"
 )
 
+// This file stores the tip's records, in the order of the stream. The ring consists of numbered chunks, and is evicted
+// one chunk at a time. One goroutine writes. Readers take no lock, and read only up to the head, which is the end of
+// the published records. A record's stride is its size with padding.
+
 // A position is the address of a record, in units of 8 bytes. Positions are never reused. The upper bits of a position
 // are the number of its chunk.
 const unitBytes = message.Align
@@ -33,16 +37,19 @@ type chunk struct {
 	number uint64
 	first  uint64 // seq of the first record
 	buf    []byte
+
 	// c.used is the end offset of the last record, and c.last is that record's seq. The writer sets both when the chunk is
 	// finished. Readers don't use them until the head has moved past the chunk.
-	used  int
-	last  uint64
+	used int
+	last uint64
+
 	marks []uint32    // marks[i] is where record first+i*markEvery begins, in units
 	links []*linkPage // by seq-first; a page is nil until it is needed
 	// Bit i is set if a record between marks i and i+1 has a reserved topic.
 	reserved []atomic.Uint64
-	heap     bool   // buf is on the Go heap
-	blocks   *block // writer only: index blocks to check when this chunk is evicted
+
+	heap   bool   // buf is on the Go heap
+	blocks *block // writer only: index blocks to check when this chunk is evicted
 }
 
 // stride returns the size of the padded record at the given byte offset.
@@ -137,12 +144,15 @@ func (r *ring) position() uint64 {
 func (r *ring) put(rec message.Record, stride int) {
 	c := r.cur
 	to := c.buf[r.off : r.off+stride]
-	binary.LittleEndian.PutUint64(to[stride-unitBytes:], 0)
+	binary.LittleEndian.PutUint64(to[stride-unitBytes:], 0) // the padding of a reused chunk has old bytes
 	copy(to, rec)
+
 	if n := rec.Seq() - c.first; n%markEvery == 0 {
 		c.marks[n/markEvery] = uint32(r.off / unitBytes)
 	}
+
 	r.off += stride
+	// The position after a full chunk belongs to the next one, so readers will take this chunk for finished.
 	if r.off >= r.chunkBytes {
 		c.used, c.last = r.off, rec.Seq()
 	}
@@ -161,28 +171,33 @@ func (r *ring) open(stride int, seq uint64) {
 	if r.cur != nil && r.cur.used == 0 { // don't overwrite what r.put has set: readers may already be reading it
 		r.cur.used, r.cur.last = r.off, seq-1
 	}
+
 	c := r.take(max(r.chunkBytes, stride))
 	c.number = r.next
 	c.first = seq
 	c.used = 0
 	c.blocks = nil
 	clear(c.reserved)
+
 	r.cur = c
 	r.off = 0
 	r.next++
 	r.live += int64(len(c.buf))
-	r.slot(c.number).Store(c)
+	r.slot(c.number).Store(c) // last, because it shows the chunk to readers
 }
 
+// take returns a chunk of this size. It prefers a spare one, then the mapped memory, and then the Go heap.
 func (r *ring) take(size int) *chunk {
 	if n := len(r.spare); size == r.chunkBytes && n > 0 {
 		c := r.spare[n-1]
 		r.spare = r.spare[:n-1]
 		return c
 	}
+
 	c := &chunk{marks: make([]uint32, size/minStride/markEvery+1)}
 	c.links = make([]*linkPage, r.chunkBytes/minStride/pageLen+1)
 	c.reserved = make([]atomic.Uint64, len(c.marks)/64+1)
+
 	if size == r.chunkBytes && len(r.arena) >= size {
 		c.buf, r.arena = r.arena[:size:size], r.arena[size:]
 	} else {
@@ -206,6 +221,7 @@ func (r *ring) drop() *chunk {
 	if c == nil || c.number != r.oldest {
 		panic(fmt.Sprintf("tip: the slot of chunk %d has %v", r.oldest, c))
 	}
+
 	slot.Store(nil)
 	r.oldest++
 	r.live -= int64(len(c.buf))

@@ -1,6 +1,8 @@
 // Package tip keeps the newest messages in a ring buffer, so clients that fall behind can catch up from
 // memory. Each topic partition has an index of its messages, so a read costs what the client asked for
 // rather than what the buffer holds. There is one writer. Reads are lock-free and never block it.
+//
+// The comment on the type generation explains why that is safe.
 package tip
 
 import (
@@ -36,6 +38,7 @@ func New(size int64) *Tip {
 	if size < MinBytes || size > MaxBytes {
 		panic(fmt.Sprintf("tip: capacity of %d bytes: %d to %d are allowed", size, MinBytes, int64(MaxBytes)))
 	}
+
 	t := &Tip{}
 	t.current.Store(newGeneration(size))
 	return t
@@ -68,6 +71,7 @@ func (t *Tip) ReplaceWith(other *Tip) bool {
 	if old.nextSeq != next.nextSeq || t.Head()+1 != old.nextSeq || other.Head()+1 != old.nextSeq {
 		return false
 	}
+
 	t.current.Store(next)
 	old.replaced.Store(true)
 	old.wake()

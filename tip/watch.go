@@ -14,6 +14,13 @@ import (
 	"chorale/internal/wait"
 )
 
+// This file lets a subscriber that has caught up sleep until one of its own topics gets a message. Otherwise every
+// message would wake every subscriber. The writer looks up each topic in a trie of all filters, and marks the matching
+// watchers with the range of seqs that they must read.
+//
+// For example, a watcher sleeps at seq 100, and 5,000 is its next match. It wakes up and skips to 4,999, even if the
+// ring has evicted the messages in between.
+
 // These limits keep subscribers from stalling the writer. If a watcher's filters exceed the limits, they are replaced
 // with shorter filters that match more topics. The watcher then wakes more often than necessary. Since that can
 // leave just "**", a leading wildcard wakes for reserved topics too.
@@ -30,6 +37,7 @@ func widen(filters []string) []string {
 		for i, f := range filters {
 			wide[i] = shorten(f, depth)
 		}
+
 		slices.Sort(wide)
 		if wide = slices.Compact(wide); strings.Count(strings.Join(wide, "/"), "/") < watchedNodes {
 			return wide
@@ -39,7 +47,8 @@ func widen(filters []string) []string {
 
 // shorten replaces the end of a filter with "**" if it has too many levels or stars.
 func shorten(filter string, depth int) string {
-	levels, stars := strings.Split(filter, "/"), 0
+	levels := strings.Split(filter, "/")
+	stars := 0
 	for i, level := range levels {
 		if level == "*" {
 			stars++
@@ -81,6 +90,7 @@ func (t *Tip) Watch(topics *topic.Table, f *topic.Filters) *Watcher {
 		w.join(all.root.add(filter))
 		all.mu.Unlock()
 	}
+
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	w.join(&all.root, &all.everyone)
@@ -118,8 +128,9 @@ func (w *Watcher) Wait(ctx context.Context, afterSeq uint64) (skip uint64, err e
 		if err != nil {
 			return skip, err
 		}
+
 		if !wait.For(ctx, w.wake) {
-			err = ctx.Err()
+			err = ctx.Err() // poll once more, so that skip is current
 		}
 	}
 }
@@ -132,6 +143,7 @@ func (w *Watcher) Poll(after uint64) (skip uint64, found bool) {
 	head := w.all.head.Load() // load the head before the marks, because the writer stores the marks first
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	if w.last > after {
 		return max(after, w.first-1), true
 	}
@@ -153,9 +165,9 @@ func (w *Watcher) mark(first, last uint64) {
 type watchers struct {
 	head     atomic.Uint64 // watchers are marked for all messages up to this seq; written under mu
 	appended []uint32      // the topic of each message after head; only the writer uses it
-	alerts   []string      // see Tip.Alert; only the writer uses it
+	alerts   []string      // filters whose watchers the next publish wakes in any case; only the writer uses it
 
-	mu       sync.Mutex
+	mu       sync.Mutex // guards the fields below; take it before a Watcher's mutex
 	topics   *topic.Table
 	root     filterNode
 	everyone watchGroup
@@ -167,6 +179,7 @@ type watchers struct {
 func (all *watchers) publish() {
 	all.mu.Lock()
 	defer all.mu.Unlock()
+
 	all.round++
 	first := all.head.Load() + 1
 	last := first + uint64(len(all.appended)) - 1
@@ -178,8 +191,10 @@ func (all *watchers) publish() {
 	for _, filter := range all.alerts {
 		all.root.overlap(filter, hit{all.round, first, last})
 	}
-	all.appended, all.alerts = all.appended[:0], nil
-	all.head.Store(last)
+
+	all.appended = all.appended[:0]
+	all.alerts = nil
+	all.head.Store(last) // after the marks, or a watcher could skip a matching message
 }
 
 // reset wakes all watchers, because the topics of the messages up to the new head are unknown.
@@ -229,6 +244,7 @@ func (n *filterNode) add(filter string) (*filterNode, *watchGroup) {
 		if level == "**" {
 			return n, &n.below
 		}
+
 		if n.children == nil {
 			n.children = map[string]*filterNode{}
 		}
@@ -276,8 +292,9 @@ func (n *filterNode) overlap(filter string, h hit) {
 		rest = level
 		fallthrough
 	case "*":
-		keys = slices.Sorted(maps.Keys(n.children)) // see watchGroup for the order
+		keys = slices.Sorted(maps.Keys(n.children)) // the simulation needs a fixed order
 	}
+
 	for _, key := range keys {
 		if c := n.children[key]; c != nil {
 			c.overlap(rest, h)

@@ -8,6 +8,10 @@ import (
 	"chorale/tip/radix"
 )
 
+// This file is the first half of a read that uses the indexes. Each selected partition has its own index, but messages
+// must come in the order of the stream. So the reader takes a part of the ring (a window), gathers the positions that
+// each index has in it, and sorts them. Reader.deliver then copies the records. Positions count units of 8 bytes.
+
 // cursor is a reader's position in the index of a partition. The next entry to read is block.entries[i].
 type cursor struct {
 	partition *partition // reliable while the block is valid; otherwise it may be nil or out of date
@@ -94,10 +98,12 @@ func (r *Reader) updateCursors() {
 			r.cursors[i].block = nil
 		}
 	}
+
 	ids := r.sel.Partitions()
 	if len(ids) == len(r.cursors) {
 		return
 	}
+
 	old := r.cursors
 	r.cursors = make([]cursor, 0, len(ids))
 	for _, id := range ids {
@@ -119,6 +125,8 @@ func (r *Reader) gather(head, end uint64) bool {
 	if r.follow(head, end) {
 		return true
 	}
+
+	// The window ends at the head or at the start of a chunk, because only there is its last seq known.
 	ring, w := &r.gen.ring, &r.window
 	w.lo = r.at
 	w.hi = end
@@ -131,6 +139,7 @@ func (r *Reader) gather(head, end uint64) bool {
 		}
 		w.seq = c.first - 1
 	}
+
 	messages := max(int(w.seq-r.scanned), 1)
 	w.begin()
 	w.bytes = int(w.hi-w.lo) * unitBytes / messages
@@ -144,10 +153,13 @@ func (r *Reader) gather(head, end uint64) bool {
 	}
 	r.gathered = w.hi
 	r.examined += w.entries
+
+	// An evicted index block looks like a partition without messages. Without this check, they would be skipped silently.
 	if r.gen.firstPosition.Load() > w.lo {
 		w.end()
 		return false
 	}
+
 	if !w.sorted {
 		w.sort()
 	}
@@ -174,13 +186,15 @@ func (c *cursor) prefetch() {
 func (r *Reader) collect(c *cursor) {
 	w := &r.window
 	b, i := c.block, int(c.i)
-	if b == nil || b.version.Load() != c.version {
-		c.block, c.partition = nil, r.gen.index.partition(c.id)
+	if b == nil || b.version.Load() != c.version { // the saved block may have been evicted, or even reused
+		c.block = nil
+		c.partition = r.gen.index.partition(c.id)
 		if c.partition == nil {
 			return
 		}
 		b, i = c.partition.seek(w.lo)
 	}
+
 	had, entries := len(w.units), w.entries
 	for b != nil && b.base < w.hi {
 		next, n := b.next.Load(), int(b.visible.Load())
@@ -189,16 +203,20 @@ func (r *Reader) collect(c *cursor) {
 			b, i = c.partition.seek(w.lo) // the cursor is out of date, because the reader has scanned past it
 			continue
 		}
+
 		if i < n {
 			i += r.take(b.entries[i:n], b.base, c.covered)
 		}
 		if next == nil || i < int(b.filled) {
 			break
 		}
+
 		b = next
 		i = 0
 		memory.PrefetchBytes(uintptr(unsafe.Pointer(unsafe.SliceData(b.entries))), 8*len(b.entries))
 	}
+
+	// Each partition's positions ascend, so the order can only break where they follow those of the previous one.
 	if 0 < had && had < len(w.units) && w.units[had] < w.units[had-1] {
 		w.sorted = false
 	}
@@ -224,7 +242,9 @@ func (c *cursor) set(b *block, i int) {
 // many entries it has read, selected or not.
 func (r *Reader) take(entries []uint64, base uint64, covered bool) int {
 	w := &r.window
-	units, n, lo, hi := w.units, 0, w.lo, w.hi
+	units := w.units
+	lo, hi := w.lo, w.hi
+	n := 0
 	for ; n < len(entries); n++ {
 		at := base + uint64(uint32(entries[n]))
 		if at >= hi {
@@ -234,6 +254,7 @@ func (r *Reader) take(entries []uint64, base uint64, covered bool) int {
 			units = append(units, uint32(at-lo))
 		}
 	}
+
 	w.units = units
 	w.entries += n
 	return n

@@ -32,10 +32,12 @@ func (s *Sorter) Sort(a []uint32, span uint64) {
 		insertion(a)
 		return
 	}
+
 	if cap(s.buf) < len(a) {
 		s.buf = make([]uint32, len(a)+len(a)/4)
 	}
 	buf := s.buf[:len(a)]
+
 	low := &s.counts[0]
 	middle := &s.counts[1]
 	high := &s.counts[2]
@@ -45,11 +47,14 @@ func (s *Sorter) Sort(a []uint32, span uint64) {
 		low[p>>lowBits&digit]++
 		middle[p>>(lowBits+digitBits)&digit]++
 	}
+
+	// The least significant digit comes first. Each pass is stable, so it keeps the order of the passes before it.
 	distribute(buf, a, low, lowBits)
 	distribute(a, buf, middle, lowBits+digitBits)
 	if span <= TwoDigits {
 		return
 	}
+
 	clear(high[:])
 	for _, p := range a {
 		high[p>>(lowBits+2*digitBits)]++
@@ -60,11 +65,13 @@ func (s *Sorter) Sort(a []uint32, span uint64) {
 
 // distribute copies src to dst, sorted by one digit. counts[d] must be the number of positions whose digit is d.
 func distribute(dst, src []uint32, counts *[1 << digitBits]uint32, shift uint) {
+	// Turn each count into the index at which that digit's positions begin.
 	sum := uint32(0)
 	for i, n := range counts {
 		counts[i] = sum
 		sum += n
 	}
+
 	for _, p := range src {
 		at := &counts[p>>shift&digit]
 		dst[*at] = p
