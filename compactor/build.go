@@ -11,6 +11,10 @@ import (
 	"chorale/segments"
 )
 
+// This file turns a choice of ranges into files. The leader calls Plan, which makes a job: the input files, and the
+// cuts, which are the topics at which the new stores begin. The job goes through the Raft log, and each node then calls
+// Build on its own copies of the inputs.
+
 // ErrImpossible marks a job that no node can build. It must be cancelled.
 var ErrImpossible = errors.New("the compaction job cannot be built")
 
@@ -24,12 +28,18 @@ func Ranges(m segments.Manifest, missing ...segments.FileMeta) []Range {
 	for _, f := range missing {
 		incomplete[f.First] = true
 	}
+
 	var out []Range
 	for _, r := range m.Ranges() {
 		f := r.Files[0]
 		x := Range{
-			Tier: int(f.Tier), Messages: r.Last - r.First + 1, FirstTime: f.FirstTime, LastTime: f.LastTime,
-			Missing: incomplete[r.First], Jump: f.Jump(), Files: r.Files,
+			Tier:      int(f.Tier),
+			Messages:  r.Last - r.First + 1,
+			FirstTime: f.FirstTime,
+			LastTime:  f.LastTime,
+			Missing:   incomplete[r.First],
+			Jump:      f.Jump(),
+			Files:     r.Files,
 		}
 		for _, f := range r.Files {
 			_, uploaded := m.Bucket.Objects[f.Hash]
@@ -56,17 +66,21 @@ func Plan(ctx context.Context, history *segments.History, ranges []Range, t Task
 			job.Inputs = append(job.Inputs, f.Hash)
 		}
 	}
-	if t.To-t.From == 1 && inputs[0].Tier > 0 {
+
+	if rewritesRun := t.To-t.From == 1 && inputs[0].Tier > 0; rewritesRun {
 		for _, f := range inputs[1:] {
 			job.Cuts = append(job.Cuts, f.FirstTopic)
 		}
 		return job, nil
 	}
+
 	var apart []string
 	for _, rule := range r.Rules {
 		apart = append(apart, rule.Filter)
 	}
-	s, n := NewSplitter(t.Stores, apart), 0
+
+	s := NewSplitter(t.Stores, apart)
+	n := 0
 	trimPoint := r.TrimPoints.InFile(r.Topics)
 	for v, err := range history.Volumes(inputs) {
 		n++
@@ -80,6 +94,7 @@ func Plan(ctx context.Context, history *segments.History, ranges []Range, t Task
 			s.Add(v.Name, v.Bytes)
 		}
 	}
+
 	job.Cuts = s.Cuts()
 	return job, nil
 }
@@ -112,6 +127,7 @@ func Build(
 	if err != nil {
 		return nil, err
 	}
+
 	return history.Merge(segments.MergeOptions{
 		Job: jobIndex, Inputs: inputs, Cuts: job.Cuts, Only: job.Only, TrimPoint: trimPoint, Parallel: w.Parallel,
 		Pace: func(bytes int64) error { return w.Pace(ctx, bytes) },
@@ -124,8 +140,11 @@ func inputsOf(m segments.Manifest, job segments.Job) ([]segments.FileMeta, error
 		return nil, fmt.Errorf("%w: %d inputs and %d stores; the manifest has other files",
 			ErrImpossible, len(job.Inputs), job.Stores())
 	}
+
 	start := slices.IndexFunc(m.Files, func(f segments.FileMeta) bool { return f.Hash == job.Inputs[0] })
 	inputs := m.Files[start:][:len(job.Inputs)]
+
+	// Times must ascend within a file, so a merge can't span a point at which the clock was set back.
 	for i, f := range inputs[1:] {
 		if before := inputs[i]; f.First > before.First && f.FirstTime < before.LastTime {
 			return nil, fmt.Errorf("%w: message %d has an earlier time than the one before it", ErrImpossible, f.First)

@@ -17,6 +17,7 @@ type Range struct {
 	Messages            uint64
 	Bytes               int64 // of its files
 	FirstTime, LastTime int64 // of its messages, in ns
+
 	// Missing is true if the leader lacks one of the files. That file may be lost forever, so no job uses the range.
 	Missing bool
 	// Uploaded is true if the object store has one of the files. A merge would undo that upload.
@@ -115,11 +116,13 @@ func Backlog(ranges []Range, s Settings) (n int, bytes int64) {
 // Settled reports for each range whether compaction has finished with it. That is true of a range of the top tier. It
 // is also true of a range that later ones can never join, unless it is about to be merged.
 func Settled(ranges []Range, s Settings) []bool {
-	settled, closed := make([]bool, len(ranges)), false
+	settled := make([]bool, len(ranges))
+	closed := false // no future range can be merged with ranges[i], nor with any before it
 	for i := len(ranges) - 1; i >= 0; i-- {
-		closed = closed || s.Top(ranges[i]) || i+1 < len(ranges) && !s.joins(ranges[i], ranges[i+1])
+		closed = closed || s.Top(ranges[i]) || (i+1 < len(ranges) && !s.joins(ranges[i], ranges[i+1]))
 		settled[i] = closed
 	}
+
 	for _, t := range s.due(ranges) {
 		clear(settled[t.From:t.To])
 	}
@@ -144,17 +147,21 @@ func (r Range) plus(next Range) Range {
 func (s Settings) due(ranges []Range) (tasks []Task) {
 	tiers := s.tiers(ranges)
 	for from := 0; from < len(ranges); {
-		to, sum, full := from+1, ranges[from], false
+		to := from + 1
+		sum := ranges[from] // the result of merging ranges[from:to]
+		full := false
 		for ; tiers[from] != noTier && to < len(ranges) && tiers[to] == tiers[from]; to++ {
-			if ranges[to].FirstTime < sum.LastTime {
+			if ranges[to].FirstTime < sum.LastTime { // the clock was set back
 				break
 			}
-			if full = to-from == s.FanOut || !s.fits(sum.plus(ranges[to]), 1); full {
+			full = to-from == s.FanOut || !s.fits(sum.plus(ranges[to]), 1)
+			if full {
 				break
 			}
 			sum = sum.plus(ranges[to])
 		}
-		if to-from == s.FanOut || full && to-from > 1 {
+
+		if to-from == s.FanOut || (full && to-from > 1) {
 			tasks = append(tasks, Task{from, to, s.stores(sum.Bytes)})
 		}
 		from = to
@@ -169,9 +176,11 @@ const noTier = math.MinInt
 // is in a higher one. Such a range would otherwise be left behind for ever, for example if retention has rewritten its
 // neighbour.
 func (s Settings) tiers(ranges []Range) []int {
-	tiers, later := make([]int, len(ranges)), noTier
+	tiers := make([]int, len(ranges))
+	later := noTier
 	for i := len(ranges) - 1; i >= 0; i-- {
-		if later = max(later, ranges[i].Tier); s.Top(ranges[i]) || ranges[i].Missing {
+		later = max(later, ranges[i].Tier)
+		if s.Top(ranges[i]) || ranges[i].Missing {
 			later = noTier
 		}
 		tiers[i] = later
@@ -194,7 +203,9 @@ const leastFreed = 32
 // Rewrite returns false if a file of the range is missing, or if the task would free little space. It also waits until
 // half of the affected bytes are deleted. All rewrites together then write each byte only once more, on average.
 func Rewrite(ranges []Range, i int, affectedBytes, leftBytes int64, s Settings) (Task, bool) {
-	if ranges[i].Missing || leftBytes > affectedBytes/2 || affectedBytes-leftBytes < max(s.StoreBytes/leastFreed, 1) {
+	mostRemains := leftBytes > affectedBytes/2
+	freesLittle := affectedBytes-leftBytes < max(s.StoreBytes/leastFreed, 1)
+	if ranges[i].Missing || mostRemains || freesLittle {
 		return Task{}, false
 	}
 	return Task{i, i + 1, s.stores(leftBytes)}, true
@@ -206,6 +217,7 @@ func Outputs(m segments.Manifest, inputs []segments.Hash) (first, last uint64) {
 	if len(inputs) == 0 {
 		return 0, 0
 	}
+
 	for _, f := range m.Files {
 		if f.Hash == inputs[0] {
 			first = f.First

@@ -42,7 +42,7 @@ func (t *Throttle) Behind() bool {
 	return len(m.Files[m.Find(t.start+1):]) > t.capacity
 }
 
-// Wait is a Pace. It fails only if ctx ends.
+// Wait blocks until the job may read or write this many bytes. It implements Pace, and fails only if ctx ends.
 func (t *Throttle) Wait(ctx context.Context, bytes int64) error {
 	for !t.Behind() {
 		m := t.manifest()
@@ -50,6 +50,7 @@ func (t *Throttle) Wait(ctx context.Context, bytes int64) error {
 		if len(arrived) == 0 || t.charged.Swap(m.End()) == m.End() {
 			return t.limiter.Wait(ctx, bytes)
 		}
+
 		// Only the newest segment counts, so that a burst leaves no debt to wait for.
 		if err := t.limiter.Wait(ctx, publishWeight*arrived[len(arrived)-1].Bytes); err != nil {
 			return err

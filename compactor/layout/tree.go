@@ -2,6 +2,9 @@ package layout
 
 import "chorale/internal/topic"
 
+// This file builds the topic tree that `chorale split` shows with --html or --json. Each cell says in which stores its
+// topics are, under the split by three levels and under the adaptive split.
+
 // detail keeps the page small. In a tree with more topics than this, neighbours share a cell as long as they have less
 // than 1/detail of all bytes.
 const detail = 2000
