@@ -5,6 +5,9 @@ import (
 	"chorale/internal/topic"
 )
 
+// This file applies changes of the access policy, which has the tokens and quotas. It also enforces the quotas on the
+// number of topics in a subtree.
+
 // policyVersion is the current access policy. Its channel is closed when the policy is replaced.
 type policyVersion struct {
 	policy   *access.Policy
@@ -16,9 +19,12 @@ func (f *FSM) changeAccess(index uint64, c access.Change) error {
 	if err != nil {
 		return err
 	}
+
 	if c.Limit != nil {
 		delete(f.counted, c.Limit.Subtree)
 	}
+
+	// Look the caller up in the old policy, because the change may remove its token.
 	tenant := f.state.policy.Tenant(f.state.policy.ByCredential(c.By))
 	f.setPolicy(next)
 	f.followPolicy(index, tenant)
@@ -29,6 +35,7 @@ func (f *FSM) setPolicy(p *access.Policy) {
 	f.mu.Lock()
 	f.state.policy = p
 	f.mu.Unlock()
+
 	if old := f.policy.Swap(&policyVersion{p, make(chan struct{})}); old != nil {
 		close(old.replaced)
 	}
@@ -80,6 +87,7 @@ func (f *FSM) countTopic(name string, change int64) {
 	if len(f.counted) == 0 {
 		return
 	}
+
 	for l := range f.state.policy.SubtreeLimits(name) {
 		if count, known := f.counted[l.Subtree]; known {
 			f.counted[l.Subtree] = count + change

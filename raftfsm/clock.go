@@ -7,6 +7,9 @@ import (
 	"time"
 )
 
+// The state machine must not read a clock, because all nodes must reach the same state. So the leader writes its time
+// into the entries, and this file derives the timestamps and the ages of messages from it.
+
 // Clock is a reading of the leader's clocks.
 type Clock struct {
 	// Time is the wall-clock time in ns since 1970 UTC. Messages are stamped with it. It also names epochs, but decides
@@ -25,6 +28,7 @@ const clockBytes = 20
 func (c Clock) append(b []byte) []byte {
 	b = binary.LittleEndian.AppendUint64(b, uint64(max(c.Time, 0)))
 	b = binary.LittleEndian.AppendUint64(b, uint64(max(c.Uptime, 0)))
+
 	sure := uint32(0)
 	if c.Sure {
 		sure = 1
@@ -38,6 +42,7 @@ func readClock(b []byte) (Clock, error) {
 	if c.Time < 0 || c.Uptime < 0 || sure > 1 {
 		return Clock{}, fmt.Errorf("%w: the clock says %d, uptime %d, sure %d", ErrCorrupt, c.Time, c.Uptime, sure)
 	}
+
 	c.Sure = sure == 1
 	return c, nil
 }
@@ -53,6 +58,10 @@ const maxLag = int64(time.Minute)
 // A clock reading is confirmed if a majority of the voters agrees with it (Clock.Sure). An unconfirmed reading can't
 // set the stream's time back to before the newest confirmed time. Without this rule, a leader whose clock starts in
 // 1970 after a reboot would stamp messages with that date.
+//
+// For example, the newest message has the confirmed time 12:00:00. After a reading of 11:59:30, the next message gets
+// 12:00:00 again. After a confirmed reading of 11:00:00, it gets 11:00:00. After an unconfirmed one, it gets 12:00:00
+// plus the uptime that has passed.
 type streamClock struct {
 	time   int64 // timestamp of the newest message
 	uptime int64
@@ -63,16 +72,19 @@ type streamClock struct {
 func (c *streamClock) advance(now Clock) (fell bool) {
 	passed := max(now.Uptime-c.uptime, 0)
 	c.uptime += passed
+
 	lag := c.time - now.Time
 	switch {
 	case lag <= 0:
 		c.time = now.Time
-	case lag <= maxLag:
+	case lag <= maxLag: // the time stands still
 	case now.Sure || now.Time >= c.sure:
-		c.time, fell = now.Time, true
-	default:
+		c.time = now.Time
+		fell = true
+	default: // the reading can't be trusted, so only the uptime moves the time
 		c.time += min(passed, math.MaxInt64-c.time)
 	}
+
 	if now.Sure {
 		c.sure = c.time
 	}
@@ -93,6 +105,7 @@ func (f *FSM) advance(now Clock) error {
 	f.mu.Lock()
 	fell := f.state.clock.advance(now)
 	f.mu.Unlock()
+
 	f.age(now.Uptime)
 	if fell {
 		return f.history.Cut()
@@ -105,6 +118,7 @@ func (f *FSM) advance(now Clock) error {
 func (f *FSM) age(uptime int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	s := &f.state
 	s.clock.uptime = max(s.clock.uptime, uptime)
 	if keep := s.genesis.ProducerRetention; keep > 0 {

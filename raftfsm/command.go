@@ -69,6 +69,8 @@ type command struct {
 	apply  func(f *FSM, index uint64, c any) error
 }
 
+// jsonCommand returns the command whose body is a C in JSON. Decoding is strict: a node that ignored a newer version's
+// field would reach another state than the nodes that know it.
 func jsonCommand[C any](apply func(*FSM, uint64, C) error) command {
 	return command{
 		of: reflect.TypeFor[C](),
@@ -87,6 +89,7 @@ func Encode(c any) []byte {
 		if known.of != reflect.TypeOf(c) {
 			continue
 		}
+
 		head := appendEntryHead(nil, byte(kind))
 		b, err := json.Marshal(c)
 		if err != nil {
@@ -102,10 +105,12 @@ func EncodePublish(now Clock, batches [][]byte) []byte {
 	if len(batches) > MaxBatches {
 		panic(fmt.Sprintf("raftfsm: an entry of %d batches, at most %d are allowed", len(batches), MaxBatches))
 	}
+
 	n := publishHeadBytes
 	for _, b := range batches {
 		n += len(b)
 	}
+
 	b := appendEntryHead(make([]byte, 0, n), kindPublish)
 	b = now.append(b)
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(batches)))
@@ -146,6 +151,7 @@ func CheckEntry(b []byte) error {
 	if err != nil {
 		return err
 	}
+
 	for i, batch := range e.Batches {
 		if err := message.CheckBatchSum(batch); err != nil {
 			return fmt.Errorf("%w: batch %d: %w", ErrCorrupt, i, err)
@@ -163,10 +169,12 @@ func (e *Entry) decode(b []byte) error {
 	case int(b[0]) >= len(commands) || b[1] > entryVersion:
 		return fmt.Errorf("%w: entry of kind %d, version %d", ErrNewer, b[0], b[1])
 	}
+
 	e.kind = b[0]
 	if e.kind == kindPublish {
 		return e.decodePublish(b[entryHeadBytes:])
 	}
+
 	var err error
 	e.Command, err = commands[e.kind].decode(b[entryHeadBytes:])
 	switch {
@@ -182,16 +190,19 @@ func (e *Entry) decodePublish(b []byte) error {
 	if len(b) < publishHeadBytes-entryHeadBytes {
 		return fmt.Errorf("%w: publish of %d bytes is truncated", ErrCorrupt, len(b))
 	}
+
 	var err error
 	e.Clock, err = readClock(b)
 	if err != nil {
 		return err
 	}
+
 	count := binary.LittleEndian.Uint32(b[clockBytes:])
 	b = b[clockBytes+4:]
 	if count > MaxBatches {
 		return fmt.Errorf("%w: publish of %d batches: at most %d are allowed", ErrCorrupt, count, MaxBatches)
 	}
+
 	for i := range count {
 		n, ok := message.BatchBytes(b)
 		if !ok {
@@ -200,6 +211,7 @@ func (e *Entry) decodePublish(b []byte) error {
 		e.Batches = append(e.Batches, b[:n:n])
 		b = b[n:]
 	}
+
 	if len(b) != 0 {
 		return fmt.Errorf("%w: publish has %d bytes too many", ErrCorrupt, len(b))
 	}

@@ -14,7 +14,10 @@ import (
 // Delete is the command that deletes all matching topics, with their messages and their retained messages. If one of
 // the names is used again, it counts as a new topic. The deletion takes a seq. See docs/decisions/deletion.md.
 //
-// Propose its Surveys first. Otherwise other entries wait while it examines all topics.
+// It leaves a tombstone for its filter, which tells readers why the messages are missing. Their bytes stay in the files
+// until compaction or an erasure rewrites those.
+//
+// Propose its Surveys first, which find the topics in small steps. Otherwise other entries wait while it examines all.
 type Delete struct {
 	By     access.Credential `json:"by,omitzero"`
 	Filter string            `json:"filter,omitzero"`
@@ -117,7 +120,8 @@ func (f *FSM) doomedBy(filter string, erase bool) (part doomed) {
 		}
 
 		if i == 0 {
-			part.filter, part.own = target.Canonical()[0], part.count
+			part.filter = target.Canonical()[0]
+			part.own = part.count
 		}
 		if erase {
 			for n := range f.TrimPoints().Deletions().ExpiredWithin(target.Canonical()[0]) {
@@ -131,11 +135,14 @@ func (f *FSM) doomedBy(filter string, erase bool) (part doomed) {
 
 // needless reports whether c must do nothing because of its AsOf, and returns its result for that case.
 func (f *FSM) needless(c Delete, parts []doomed) (Removed, bool) {
-	var old, changed bool
+	var old bool     // a topic that existed at AsOf is still there
+	var changed bool // a topic has a message after AsOf
 	for _, part := range parts {
-		old = old || part.count > 0 && part.seqs.first <= c.AsOf
+		old = old || (part.count > 0 && part.seqs.first <= c.AsOf)
 		changed = changed || part.seqs.last > c.AsOf
 	}
+
+	// A repeated erasure gets the number of the first attempt.
 	if c.Erase && !old {
 		for _, n := range f.TrimPoints().Deletions().Since(c.AsOf) {
 			if n.Erasure > 0 && n.Has(parts[0].filter) {
@@ -143,8 +150,10 @@ func (f *FSM) needless(c Delete, parts []doomed) (Removed, bool) {
 			}
 		}
 	}
-	needed := old || c.Erase || c.Announce && !changed
-	return Removed{End: f.state.seq}, !needed || c.Unchanged && changed
+
+	needed := old || c.Erase || (c.Announce && !changed)
+	conditionFailed := c.Unchanged && changed
+	return Removed{End: f.state.seq}, !needed || conditionFailed
 }
 
 // delete checks the rights of c.By in log order. Its errors wrap topic.ErrFilter, access.ErrDenied or ErrErasuresFull.
@@ -154,6 +163,7 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 	if err != nil {
 		return err
 	}
+
 	by := s.policy.ByCredential(c.By)
 	if by == nil {
 		return access.ErrRevoked
@@ -161,16 +171,19 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 	if err := by.CheckAdmin(c.Filter); err != nil {
 		return err
 	}
+
 	var parts []doomed
 	var topics int
 	for _, filter := range append([]string{c.Filter}, c.Copies...) {
 		part := f.doomedBy(filter, c.Erase)
-		parts, topics = append(parts, part), topics+part.count
+		parts = append(parts, part)
+		topics += part.count
 	}
 	if result, ok := f.needless(c, parts); ok {
 		f.scratch.removed = result
 		return nil
 	}
+
 	tombstone := retention.Tombstone{Seq: s.seq + 1, Time: max(c.Clock.Time, s.clock.time), Awaited: true}
 	if part := by.PartToAdminister(c.Filter); !part.Operator() {
 		tombstone.Tenant = uint64(s.policy.Tenant(part).ID)
@@ -181,6 +194,7 @@ func (f *FSM) delete(_ uint64, c Delete) error {
 			return err
 		}
 	}
+
 	f.scratch.removed = Removed{
 		Topics: uint64(cmp.Or(parts[0].own, topics)), End: tombstone.Seq, Erasure: tombstone.Erasure,
 	}
@@ -198,13 +212,17 @@ func (f *FSM) storeDeletion(now Clock, tombstone retention.Tombstone, parts []do
 			return err
 		}
 	}
-	s, deletions := &f.state, f.TrimPoints().Deletions()
+
+	s := &f.state
+	deletions := f.TrimPoints().Deletions()
 	f.mu.Lock()
 	for i, part := range parts {
 		if i > 0 && len(part.topics) == 0 && tombstone.Erasure == 0 {
-			continue
+			continue // a filter of Delete.Copies has found nothing
 		}
-		tombstone.Filter, tombstone.Time = part.filter, s.clock.time
+
+		tombstone.Filter = part.filter
+		tombstone.Time = s.clock.time
 		tombstone.First, tombstone.Last = part.covered.first, part.covered.last
 		deletions = deletions.With(tombstone, part.topics)
 		for _, block := range part.topics {
@@ -213,8 +231,10 @@ func (f *FSM) storeDeletion(now Clock, tombstone retention.Tombstone, parts []do
 		}
 		f.tip.Alert(topic.WithRetained([]string{part.filter}))
 	}
+
 	s.subtrees.TrimPoints = s.subtrees.TrimPoints.WithDeletions(deletions)
 	f.trimPoints.Store(s.subtrees.TrimPoints) // before a reader can pass the seq
+
 	f.noteTerm(f.scratch.term, now)
 	name := []byte(topic.Deletions)
 	record := message.AppendPadded(nil, message.NewRecord(message.Draft{}, 0, 0, 0, 0))
@@ -224,6 +244,7 @@ func (f *FSM) storeDeletion(now Clock, tombstone retention.Tombstone, parts []do
 	close(f.nextDeletion)
 	f.nextDeletion = make(chan struct{})
 	f.mu.Unlock()
+
 	f.history.Publish()
 	f.tip.Publish()
 	return f.history.CutIfFull()

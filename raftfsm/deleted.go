@@ -5,6 +5,9 @@ import (
 	"chorale/internal/retention"
 )
 
+// This file tells deleted messages from others. Each deletion leaves a tombstone with its seq and its filter, and can
+// only have removed messages before that seq.
+
 // Deleted reports whether a deletion has removed the message with this topic and seq. For one that has expired, the
 // answer can be true as well.
 func (f *FSM) Deleted(name string, seq uint64) bool {
@@ -13,11 +16,13 @@ func (f *FSM) Deleted(name string, seq uint64) bool {
 	if name == "" || len(later) == 0 {
 		return false
 	}
+
 	// Tombstones can be inexact, but the table of topics isn't.
 	names := f.Topics()
 	if id, ok := names.Lookup(name); ok && seq >= max(points.OfID(names, id), f.Oldest()) {
 		return false
 	}
+
 	for range retention.Matching(later, name) {
 		return true
 	}
@@ -34,11 +39,13 @@ func (f *FSM) SurelyDeleted(name string, seq uint64) bool {
 }
 
 // deletedSince reports whether the condition message.Write.UnlessDeleted fails for a batch with this table of topics.
+// It fails if a deletion after seq matches one of the names. If the batch has no messages, any deletion counts.
 func (f *FSM) deletedSince(seq uint64, names [][]byte) bool {
 	later := f.TrimPoints().Deletions().Since(seq)
 	if len(later) == 0 {
 		return false
 	}
+
 	for _, name := range names {
 		for range retention.Matching(later, string(name)) {
 			return true

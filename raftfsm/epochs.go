@@ -8,6 +8,9 @@ import (
 // An Epoch is a part of the stream that was written in one Raft term. If all nodes go back to older copies of their
 // data, the cluster uses seqs again, but in a new epoch. A node can then refuse a position from the lost epoch. See
 // docs/decisions/epochs.md.
+//
+// For example, a subscriber has read up to seq 900 in epoch A. The nodes go back to 800, and write 801 to 950 in epoch
+// B. Resuming after 900 would silently skip 100 new messages. But 900 is now in B, so the position (A, 900) is refused.
 type Epoch struct {
 	// ID is the leader's wall-clock time when the epoch began, in µs since 1970. It is never 0. The term can't serve as
 	// the ID, because terms are used again, too.
@@ -28,6 +31,7 @@ func (all Epochs) with(e Epoch) (_ Epochs, added bool) {
 	if n > 0 && all.term() == e.Term {
 		return all, false
 	}
+
 	if n > 0 && all[n-1].First == e.First { // the last epoch has no messages
 		n--
 	}

@@ -12,6 +12,14 @@ import (
 	"chorale/segments"
 )
 
+// This file has the commands that take an erasure through its steps. A deletion only hides messages, and an erasure
+// also removes their bytes from all disks. Rewriting files is expensive, so erasures are done in batches:
+//
+//  1. A Delete puts the erasure into a queue.
+//  2. BeginErasures makes a batch of those that are permitted, which means that they needn't wait for the interval.
+//  3. Compaction jobs rewrite the files, and EndRewrite then removes the names from the state.
+//  4. Each node purges its old files and its old log. FinishErasures records that all have done so.
+
 var (
 	// ErrErasuresFull is the refusal of a Delete whose erasure doesn't fit into the queue. Nothing was deleted.
 	ErrErasuresFull = errors.New("too many erasures are waiting")
@@ -29,7 +37,8 @@ const (
 
 func (e Erasure) bytes() (n int) {
 	for _, filter := range e.Filters {
-		if n += filterBytes + len(filter); isPattern(filter) {
+		n += filterBytes + len(filter)
+		if isPattern(filter) {
 			n += patternBytes
 		}
 	}
@@ -54,6 +63,7 @@ func (f *FSM) queueErasure(targets []*topic.Filters, n retention.Tombstone) (uin
 		return 0, fmt.Errorf("%w: try again after the next batch, which an operator can begin with "+
 			"chorale erasures begin", ErrErasuresFull)
 	}
+
 	f.queued += e.bytes()
 	all.Count++
 	all.Queue = append(all.Queue, e) // older versions of the queue don't see the new element
@@ -77,6 +87,7 @@ func (f *FSM) beginErasures(_ uint64, c BeginErasures) error {
 	if !c.Extra && len(e.Waiting()) > 0 {
 		e.Permitted, e.PermitTime = e.Count, c.Time
 	}
+
 	var ready, rest []Erasure
 	for _, x := range e.Waiting() {
 		if x.Number > e.Permitted {
@@ -85,13 +96,19 @@ func (f *FSM) beginErasures(_ uint64, c BeginErasures) error {
 			ready = append(ready, x)
 		}
 	}
+
 	if e.Active == 0 && len(ready) > 0 {
 		b := BatchFor(ready)
-		b.Number, b.Seq, b.Begun = e.Begun().Number+1, f.state.seq, c.Time
+		b.Number = e.Begun().Number + 1
+		b.Seq = f.state.seq
+		b.Begun = c.Time
 		if err := f.history.CutIfOpen(b.Seq); err != nil { // only files can be rewritten
 			return f.stop(err).Err
 		}
-		e.Queue, e.Active, e.Batches = append(ready, rest...), len(ready), appendBounded(e.Batches, b, maxBatches)
+
+		e.Queue = append(ready, rest...)
+		e.Active = len(ready)
+		e.Batches = appendBounded(e.Batches, b, maxBatches)
 	}
 	f.setErasures(e)
 	return nil
@@ -108,6 +125,7 @@ func (f *FSM) countRewrite(edit segments.Edit) {
 	if len(e.Rewriting()) == 0 {
 		return
 	}
+
 	e.Batches = slices.Clone(e.Batches)
 	for _, file := range edit.Add {
 		if b := &e.Batches[len(e.Batches)-1]; !slices.Contains(edit.Remove, file.Hash) {
@@ -125,7 +143,8 @@ type EndRewrite struct {
 }
 
 func (f *FSM) endRewrite(index uint64, c EndRewrite) error {
-	e, m := f.state.erasures, f.history.Manifest()
+	e := f.state.erasures
+	m := f.history.Manifest()
 	batch := e.Rewriting()
 	switch {
 	case len(batch) == 0 || e.Begun().Number != c.Batch || m.End() < e.Begun().Seq:
@@ -133,6 +152,7 @@ func (f *FSM) endRewrite(index uint64, c EndRewrite) error {
 	case f.state.job.Index != 0: // it may have the names, in its cuts or its trim points
 		return fmt.Errorf("%w: the job from entry %d", ErrJobActive, f.state.job.Index)
 	}
+
 	// This makes orphans of the retired objects and of the running uploads. The nodes delete them.
 	edit := segments.ObjectEdit{Version: m.Bucket.Version}
 	for _, r := range m.Bucket.Retired {
@@ -141,8 +161,10 @@ func (f *FSM) endRewrite(index uint64, c EndRewrite) error {
 	if err := f.history.InstallObjectEdit(edit); err != nil {
 		return err
 	}
+
 	f.dropNames(ErasedBy(batch))
-	e.Queue, e.Batches = append([]Erasure(nil), e.Waiting()...), slices.Clone(e.Batches)
+	e.Queue = append([]Erasure(nil), e.Waiting()...)
+	e.Batches = slices.Clone(e.Batches)
 	e.Batches[len(e.Batches)-1].Index = index
 	e.Active = 0
 	f.queued = sizeOfQueue(e.Queue)
@@ -157,6 +179,7 @@ func (f *FSM) dropNames(erased Erased) {
 	deletions := s.TrimPoints.Deletions().WithoutExpired(func(n *retention.Tombstone) bool {
 		return n.Last < erased.Before(n.Filter)
 	})
+
 	unused := func(p retention.TrimPoint) bool {
 		if p.Filter == retention.WholeStream { // it has no name, and also hides messages of reserved topics
 			return false
@@ -167,6 +190,7 @@ func (f *FSM) dropNames(erased Erased) {
 		return before > 0 && !ruled && !f.hasTopic(p.Filter) &&
 			(p.Seq <= before || deletions.ExpiredEnds().Reach(p.Name()) <= before)
 	}
+
 	points := retention.NewTrimPoints(slices.DeleteFunc(slices.Clone(s.TrimPoints.List()), unused))
 	f.setSubtrees(Subtrees{s.Rules, points.WithPerTopic(s.TrimPoints.PerTopic()).WithDeletions(deletions)})
 }
@@ -178,6 +202,7 @@ func (f *FSM) hasTopic(filter string) bool {
 		_, found := f.topics.Lookup(root)
 		return found
 	}
+
 	_, none := f.topics.View().Subtree(nil, root, 0)
 	return !none
 }
@@ -193,6 +218,7 @@ func (f *FSM) finishErasures(_ uint64, c FinishErasures) error {
 	if c.Batch > e.Rewritten().Number {
 		return fmt.Errorf("%w: batch %d can't be done yet", ErrErasureStep, c.Batch)
 	}
+
 	e.Batches = slices.Clone(e.Batches)
 	for i, b := range e.Batches {
 		if b.Number <= c.Batch {
@@ -213,7 +239,8 @@ type RecordBackup struct {
 func (f *FSM) recordBackup(_ uint64, c RecordBackup) error {
 	e := f.state.erasures
 	e.Backups = slices.DeleteFunc(slices.Clone(e.Backups), func(b Backup) bool {
-		return b.Place == c.Backup.Place || b.Pin != "" && b.Pin == c.Backup.Pin // or the same place under another name
+		samePin := b.Pin != "" && b.Pin == c.Backup.Pin // the same place under another name
+		return b.Place == c.Backup.Place || samePin
 	})
 	if c.Backup.Index != 0 {
 		e.Backups = appendBounded(e.Backups, c.Backup, maxBackups)

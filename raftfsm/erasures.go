@@ -10,20 +10,24 @@ import (
 	"chorale/internal/topic"
 )
 
-// Erasures is the state of all erasures. It is immutable. See docs/decisions/erasure.md.
+// Erasures is the state of all erasures. An erasure removes the bytes of deleted messages from all disks; see
+// docs/decisions/erasure.md. The value is immutable.
 //
 // Erasures are numbered from 1. Each waits in a queue until a batch begins. The leader then has the files rewritten.
 // After that, the state forgets the filters, and each node purges what it still has of the old files and the old log.
 type Erasures struct {
 	Count uint64 `json:"count,omitzero"` // the number of the newest erasure
+
 	// Queue has the erasures that wait, after the Active ones, whose files are being rewritten.
 	Queue  []Erasure `json:"queue,omitempty"`
 	Active int       `json:"active,omitzero"`
+
 	// Permitted is the newest erasure that doesn't wait for Settings.EraseInterval. The interval counts from PermitTime.
-	Permitted  uint64         `json:"permitted,omitzero"`
-	PermitTime int64          `json:"permit_time,omitzero"`
-	Batches    []ErasureBatch `json:"batches,omitempty"` // the newest maxBatches, oldest first
-	Backups    []Backup       `json:"backups,omitempty"` // the newest maxBackups, oldest first
+	Permitted  uint64 `json:"permitted,omitzero"`
+	PermitTime int64  `json:"permit_time,omitzero"`
+
+	Batches []ErasureBatch `json:"batches,omitempty"` // the newest maxBatches, oldest first
+	Backups []Backup       `json:"backups,omitempty"` // the newest maxBackups, oldest first
 }
 
 // Erasure asks to remove the bytes of the deleted messages up to Seq whose topics match a filter.
@@ -39,15 +43,18 @@ type Erasure struct {
 type ErasureBatch struct {
 	Number   uint64  `json:"number,omitzero"` // batches are numbered from 1
 	Erasures Numbers `json:"erasures,omitempty"`
+
 	// These fields describe the oldest and the newest of the erasures.
 	FirstSeq uint64 `json:"first_seq,omitzero"`
 	LastSeq  uint64 `json:"last_seq,omitzero"`
 	LastTime int64  `json:"last_time,omitzero"`
-	Seq      uint64 `json:"seq,omitzero"` // the end of the stream when the batch began
-	Begun    int64  `json:"begun,omitzero"`
+
+	Seq   uint64 `json:"seq,omitzero"` // the end of the stream when the batch began
+	Begun int64  `json:"begun,omitzero"`
 	// Files and Bytes count what was written to replace files.
 	Files int64 `json:"files,omitzero"`
 	Bytes int64 `json:"bytes,omitzero"`
+
 	// Index is the entry from which on neither the state nor the manifest has the messages. It is 0 until then.
 	Index uint64 `json:"index,omitzero"`
 	// Done is when all members had purged their disks, or 0.
@@ -101,13 +108,16 @@ func BatchFor(list []Erasure) ErasureBatch {
 	numbers := make([]uint64, len(list))
 	for i, x := range list {
 		numbers[i] = x.Number
-		b.FirstSeq, b.LastSeq, b.LastTime = min(b.FirstSeq, x.Seq), max(b.LastSeq, x.Seq), max(b.LastTime, x.Time)
+		b.FirstSeq = min(b.FirstSeq, x.Seq)
+		b.LastSeq = max(b.LastSeq, x.Seq)
+		b.LastTime = max(b.LastTime, x.Time)
 	}
 	b.Erasures = b.Erasures.With(numbers...)
 	return b
 }
 
-// BatchOf returns the newest batch that has an erasure, or the zero value. The erasure may get another; see Release.
+// BatchOf returns the newest batch that has an erasure, or the zero value. An erasure gets a second batch if consumers
+// still needed its filter during the first; see Release.
 func (e Erasures) BatchOf(number uint64) ErasureBatch {
 	for _, b := range slices.Backward(e.Batches) {
 		if b.Erasures.Has(number) {
@@ -126,7 +136,8 @@ func (e Erasures) Unpurged(about Numbers) bool {
 
 // Due returns from when on a batch may begin for a waiting erasure, in ns since 1970 UTC.
 //
-// One that has got its permit, but was awaited then, gets an extra batch. The pauses between these double, so
+// An erasure normally waits for the erase interval. One that is already permitted gets an extra batch, for example if
+// it has returned to the queue after a consumer group handled its deletion. The pauses between extra batches double, so
 // that a group can't keep the disks busy.
 func (e Erasures) Due(x Erasure, s Settings) int64 {
 	begun := e.Begun().Begun
@@ -146,7 +157,8 @@ func (e Erasures) Keeping(b ErasureBatch) []Backup {
 
 // valid reports whether the queue fits the batches.
 func (e Erasures) valid() bool {
-	return e.Active >= 0 && e.Active <= len(e.Queue) && (e.Active > 0) == (e.Begun().Number != e.Rewritten().Number) &&
+	rewriting := e.Begun().Number != e.Rewritten().Number
+	return e.Active >= 0 && e.Active <= len(e.Queue) && (e.Active > 0) == rewriting &&
 		!slices.ContainsFunc(e.Queue, func(x Erasure) bool { return topic.CheckFilters(x.Filters...) != nil })
 }
 
@@ -168,6 +180,8 @@ func ErasedBy(list []Erasure) Erased {
 			}
 		}
 	}
+
+	// The highest seq comes first, so that Before can stop at the first match.
 	slices.SortStableFunc(patterns, func(a, b retention.TrimPoint) int { return cmp.Compare(b.Seq, a.Seq) })
 	return Erased{retention.NewTrimPoints(subtrees), patterns}
 }

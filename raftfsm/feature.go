@@ -24,6 +24,7 @@ func NewestFeatures() FeatureLevel {
 	if featureLevel == "" {
 		return newestFeatures
 	}
+
 	n, err := strconv.ParseUint(featureLevel, 10, 8)
 	if err != nil || n == 0 {
 		panic(fmt.Sprintf("raftfsm: built with feature level %q: want a number from 1 to 255", featureLevel))
@@ -68,6 +69,7 @@ func (f *FSM) raiseFeatures(_ uint64, c RaiseFeatures) error {
 	if c.Level <= f.state.features {
 		return fmt.Errorf("%w: %d, requested %d", ErrFeaturesRaised, f.state.features, c.Level)
 	}
+
 	f.mu.Lock()
 	f.state.features = c.Level
 	f.mu.Unlock()

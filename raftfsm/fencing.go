@@ -14,21 +14,27 @@ var errNoProducer = errors.New("the command names no producer")
 
 // OpenProducer is the command that makes an instance the only one that can publish as a producer. It creates the
 // producer if necessary. The instance of a producer never decreases, so a repeated or delayed command does no harm.
+//
+// This is fencing. If a standby opens instance 8 while the old process still runs as instance 5, all later batches of
+// the old process are refused. So the standby can continue after the producer's last number without a collision.
 type OpenProducer struct {
 	Producer message.ProducerID `json:"producer,omitzero"`
 	Tenant   access.ID          `json:"tenant,omitzero"`
 	Instance uint64             `json:"instance,omitzero"`
-	Uptime   int64              `json:"uptime,omitzero"` // see Clock
+	Uptime   int64              `json:"uptime,omitzero"` // the cluster's uptime in ns
 }
 
 func (f *FSM) openProducer(_ uint64, c OpenProducer) error {
 	if c.Producer == (message.ProducerID{}) {
 		return errNoProducer
 	}
+
 	f.age(c.Uptime)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	table, now := f.state.producers, f.state.clock.uptime
+
+	table := f.state.producers
+	now := f.state.clock.uptime
 	slot, known := table.index[c.Producer]
 	if !known {
 		slot = f.addProducer(c.Producer, c.Tenant)
@@ -36,6 +42,7 @@ func (f *FSM) openProducer(_ uint64, c OpenProducer) error {
 	if c.Instance < table.slots.At(slot).instance {
 		return ErrFenced
 	}
+
 	table.touch(slot, now)
 	table.slots.Edit(slot).instance = c.Instance
 	return nil
@@ -75,6 +82,7 @@ func (f *FSM) once(id ChangeID, tenant access.ID, change func() error) error {
 	if err := change(); err != nil || id == (ChangeID{}) {
 		return err
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.addProducer(id, tenant)

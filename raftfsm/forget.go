@@ -47,9 +47,11 @@ func ForgetInPieces(ids []uint32, perEntry int) iter.Seq[Forget] {
 // forget removes the listed topics. It skips any topic that still has an unexpired message. Such a message may have
 // arrived after the leader proposed the command.
 func (f *FSM) forget(_ uint64, c Forget) error {
-	s, points := &f.state, f.AllTrimPoints()
+	s := &f.state
+	points := f.AllTrimPoints()
+
 	var ids []uint32
-	var newest uint64
+	var newest uint64 // the last seq of any of these topics
 	var expired []retention.Deleted
 	for i, id := range c.Topics {
 		if i > 0 && id <= c.Topics[i-1] {
@@ -59,21 +61,27 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 		if name == "" {
 			continue
 		}
+
 		switch last := s.stats.At(id).LastSeq; {
 		case s.statsOf(id).Deleted(): // it has a tombstone
-			ids, newest = append(ids, id), max(newest, last)
+			ids = append(ids, id)
+			newest = max(newest, last)
 		case f.expired(id, last):
-			ids, newest = append(ids, id), max(newest, last)
+			ids = append(ids, id)
+			newest = max(newest, last)
 			expired = append(expired, retention.Deleted{ID: id, Name: name, First: f.topics.View().First(id), Last: last})
 		}
 	}
 	if len(ids) == 0 {
 		return fmt.Errorf("%w: none of %d topics can be forgotten", ErrNotExpired, len(c.Topics))
 	}
+
+	// The IDs will be reused, and an ID must mean one topic within a segment. So end the open one if it has them.
 	if err := f.history.CutIfOpen(newest); err != nil {
 		return f.stop(err).Err
 	}
 	f.setDeletions(points.Deletions().WithExpired(expired, points)) // before readers can miss the topics in the table
+
 	f.mu.Lock()
 	f.spare(ids)
 	for _, id := range ids {
@@ -88,6 +96,7 @@ func (f *FSM) forget(_ uint64, c Forget) error {
 	s.topics -= uint32(len(ids))
 	f.topics.Forget(ids, s.seq)
 	f.mu.Unlock()
+
 	// This comes after the change of the table, which takes the place of the trim points of deleted topics.
 	f.setSubtrees(Subtrees{s.subtrees.Rules, s.subtrees.TrimPoints.Without(ids)})
 	f.forgot()

@@ -46,8 +46,8 @@ type Options struct {
 	// Published, if not nil, is called with the tenant of each batch, except for the audit log and for ExemptTenant. It
 	// must not block.
 	Published func(access.ID)
-	// RefusedPoint, if not nil, is called for each trim point that an entry proposes in vain. It is for models, which
-	// know neither the files nor the rounded ages.
+	// RefusedPoint, if not nil, is called for each trim point that an entry proposes in vain. It is for the models of
+	// tests, which can't predict that: they know neither the files nor the rounded ages.
 	RefusedPoint func(index uint64, filter string)
 	// Features is the highest feature level that this build supports. 0 means NewestFeatures().
 	Features FeatureLevel
@@ -59,15 +59,17 @@ type Options struct {
 
 // FSM implements raft.FSM. Any goroutine may call the methods that aren't part of that interface.
 type FSM struct {
-	topics    *topic.Table
-	tip       *tip.Tip
-	history   *segments.History
+	topics  *topic.Table
+	tip     *tip.Tip
+	history *segments.History
+
 	halt      func(error)
 	mismatch  func(error)
 	forgot    func()
 	published func(access.ID) // can be nil
-	newest    FeatureLevel    // the highest level that this build supports
-	window    uint64          // how many outcomes are remembered per producer
+
+	newest FeatureLevel // the highest level that this build supports
+	window uint64       // how many outcomes are remembered per producer
 
 	refusedPoint func(index uint64, filter string)
 
@@ -77,7 +79,8 @@ type FSM struct {
 	halted     error // wraps ErrHalted; nil while running
 	state      state
 	jobChanged chan struct{} // closed and replaced when the active job changes
-	// end mirrors state.seq after each entry; see End.
+
+	// The atomic fields need no lock. end mirrors state.seq after each entry, and is 0 during a restore.
 	end atomic.Uint64
 	// members mirrors state.members, so that subscriptions can check without a lock that the node is ready.
 	members atomic.Pointer[membersVersion]
@@ -95,9 +98,10 @@ type FSM struct {
 	registers atomic.Pointer[registersVersion]
 
 	erasuresChanged chan struct{} // closed and replaced when state.erasures changes; guarded by mu
-	nextDeletion    chan struct{} // see NextDeletion; guarded by mu
-	queued          int           // the bytes of state.erasures.Queue
+	nextDeletion    chan struct{} // closed and replaced at each deletion; guarded by mu
 
+	// Only the goroutine that applies entries uses the remaining fields.
+	queued  int // the bytes of state.erasures.Queue
 	counted topicCounts
 	surveys map[string]*survey // by filter
 	work    surveyWork
@@ -108,24 +112,28 @@ type FSM struct {
 
 // state is everything in a snapshot except for topic names, the manifest and messages.
 type state struct {
-	genesis   Genesis
-	index     uint64 // of the last applied entry
-	seq       uint64 // of the last message, or the end of a jump after it
-	clock     streamClock
+	genesis Genesis
+	index   uint64 // of the last applied entry
+	seq     uint64 // of the last message, or the end of a jump after it
+	clock   streamClock
+
 	epochs    Epochs
 	ages      retention.Ages
 	job       ActiveJob
 	retention Retention
 	members   members.List
 	features  FeatureLevel
-	subtrees  Subtrees
-	versions  filterVersions
-	policy    *access.Policy
-	usages    usages
+
+	subtrees Subtrees
+	versions filterVersions
+	policy   *access.Policy
+	usages   usages
+
 	topics    uint32            // how many exist
 	stats     Pages[TopicStats] // by topic ID; zero for a free ID; use statsOf for anything but LastSeq
 	recreated Pages[uint64]     // by topic ID: the last seq that was stored after all others had expired, or 0
 	reserved  lastSizes
+
 	producers *producers
 	registers registers
 	erasures  Erasures
@@ -192,6 +200,7 @@ func New(o Options) *FSM {
 	f.erasuresChanged = make(chan struct{})
 	f.nextDeletion = make(chan struct{})
 	f.changes = newChanges()
+
 	f.refusedPoint = o.RefusedPoint
 	if f.refusedPoint == nil {
 		f.refusedPoint = func(uint64, string) {}
@@ -199,6 +208,7 @@ func New(o Options) *FSM {
 	if f.forgot == nil {
 		f.forgot = func() {}
 	}
+
 	f.setPolicy(f.state.policy)
 	f.setMembers(nil)
 	f.registers.Store(&registersVersion{f.state.registers.Registers, make(chan struct{})})
@@ -224,10 +234,13 @@ func (f *FSM) Apply(l *raft.Log) any {
 	if l.Index <= f.state.index {
 		panic(fmt.Sprintf("raftfsm: entry %d applied after entry %d", l.Index, f.state.index))
 	}
+
 	e := &f.scratch.entry
 	if err := e.decode(l.Data); err != nil {
 		return f.fail(l, err)
 	}
+
+	// r.Err is a refusal, which is the same on all nodes. In contrast, failed means that this node can't go on.
 	var r Result
 	var failed error
 	_, isGenesis := e.Command.(Genesis)
@@ -241,11 +254,13 @@ func (f *FSM) Apply(l *raft.Log) any {
 		r.Err = commands[e.kind].apply(f, l.Index, e.Command)
 		if errors.Is(r.Err, ErrNewer) {
 			failed = r.Err
-		} else if f.halted != nil {
+		} else if f.halted != nil { // the command has met a disk error
 			return r
 		}
-		r.Removed, f.scratch.removed = f.scratch.removed, Removed{}
+		r.Removed = f.scratch.removed
+		f.scratch.removed = Removed{}
 	}
+
 	if failed != nil {
 		return f.fail(l, failed)
 	}
@@ -320,6 +335,7 @@ type View struct {
 func (f *FSM) View() View {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	s := &f.state
 	return View{
 		Genesis:   s.genesis,
@@ -347,7 +363,7 @@ func (f *FSM) End() uint64 {
 	return f.View().LastSeq
 }
 
-// Jumps returns the jumps of the stream. It takes no lock.
+// Jumps returns the ranges of seqs that the stream skipped when it became a new cluster's. It takes no lock.
 func (f *FSM) Jumps() jump.List { return f.history.Jumps() }
 
 // Cluster returns the cluster's ID, which is zero until Genesis is applied. It takes no lock.
@@ -375,13 +391,17 @@ type FoundTopics struct {
 // meanwhile. Entries wait while FindTopics copies the last seqs, so keep the limit at a few thousand.
 func (f *FSM) FindTopics(filters *topic.Filters, limit int) (t FoundTopics, ok bool) {
 	f.mu.Lock()
-	t.View, t.End = f.topics.View(), f.state.seq
+	t.View = f.topics.View()
+	t.End = f.state.seq
 	count := f.state.topics
 	f.mu.Unlock()
+
+	// The search runs without the lock, so that it doesn't delay entries.
 	t.IDs, ok = t.View.Find(filters, limit)
 	if !ok {
 		return FoundTopics{}, false
 	}
+
 	t.Last = make([]uint64, len(t.IDs))
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -391,6 +411,7 @@ func (f *FSM) FindTopics(filters *topic.Filters, limit int) (t FoundTopics, ok b
 	if f.state.topics == count { // the search hasn't missed a new topic
 		t.End = f.state.seq
 	}
+
 	for i, id := range t.IDs {
 		if id >= f.state.stats.Len() { // a restore has failed, and is about to halt the state machine
 			return FoundTopics{}, false
@@ -407,6 +428,7 @@ func (f *FSM) TopicStatsOf(v *topic.View, ids []uint32) (stats []TopicStats, ok 
 	stats = make([]TopicStats, len(ids))
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if f.topics.View() != v { // the stats may belong to other topics
 		return nil, false
 	}

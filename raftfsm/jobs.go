@@ -46,6 +46,7 @@ func (j ActiveJob) TrimPoint() func(id uint32, name string) uint64 {
 	for _, t := range j.Spared {
 		spared[t.ID] = t.Seq
 	}
+
 	return func(id uint32, name string) uint64 {
 		first, ok := spared[id]
 		if !ok {
@@ -58,14 +59,17 @@ func (j ActiveJob) TrimPoint() func(id uint32, name string) uint64 {
 // spare adds topics that are about to be forgotten to the active job, if its outputs may have messages of them. The
 // caller must hold f.mu until the topic table has forgotten them.
 func (f *FSM) spare(ids []uint32) {
-	j, m := &f.state.job, f.history.Manifest()
+	j := &f.state.job
+	m := f.history.Manifest()
 	if j.Index == 0 {
 		return
 	}
+
 	input := func(i int) segments.FileMeta {
 		return m.Files[slices.IndexFunc(m.Files, func(x segments.FileMeta) bool { return x.Hash == j.Inputs[i] })]
 	}
-	from, to, names := input(0).First, input(len(j.Inputs)-1).Last, f.topics.View()
+	from, to := input(0).First, input(len(j.Inputs)-1).Last
+	names := f.topics.View()
 
 	for _, id := range ids {
 		// If the ID is used and forgotten again during the job, its first seq is too high for this condition.
@@ -88,6 +92,7 @@ func (f *FSM) startJob(index uint64, j segments.Job) error {
 	case !f.history.Manifest().Fits(j):
 		return ErrJobInputs
 	}
+
 	f.setJob(ActiveJob{Index: index, Job: j, TrimPoints: f.state.subtrees.TrimPoints})
 	return nil
 }
@@ -112,6 +117,7 @@ func (f *FSM) setJob(j ActiveJob) {
 func (f *FSM) Job() (ActiveJob, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	j := f.state.job
 	if j.Index != 0 {
 		j.topics = f.topics.View()
@@ -139,7 +145,8 @@ func (f *FSM) applyEdit(_ uint64, e segments.Edit) error {
 	if err := f.state.job.checkEdit(e); err != nil {
 		return err
 	}
-	erases := e.Job != 0 && len(f.state.job.Only) > 0
+
+	erases := e.Job != 0 && len(f.state.job.Only) > 0 // before the edit ends the job
 	err := f.changeFiles(e)
 	if err == nil && erases {
 		f.countRewrite(e)
@@ -154,7 +161,10 @@ func (f *FSM) changeFiles(e segments.Edit) error {
 	if mismatch != nil && f.mismatch != nil {
 		f.mismatch(mismatch)
 	}
-	if j := f.state.job; j.Index != 0 && (e.Job == j.Index && refused == nil || !f.history.Manifest().Fits(j.Job)) {
+
+	j := f.state.job
+	completed := e.Job == j.Index && refused == nil
+	if j.Index != 0 && (completed || !f.history.Manifest().Fits(j.Job)) {
 		f.setJob(ActiveJob{})
 	}
 	return refused

@@ -9,6 +9,7 @@ import (
 )
 
 // TrimTopics is the command that enforces a rule with KeepLast. It raises the trim points of individual topics.
+// For example, a topic has the seqs 3, 8 and 20, and KeepLast is 2. Its trim point, the first seq to keep, becomes 8.
 type TrimTopics struct {
 	Rule   retention.Rule         `json:"rule,omitzero"` // as it was when the leader computed the points
 	Points []retention.TopicPoint `json:"points,omitempty"`
@@ -26,6 +27,7 @@ func (f *FSM) trimTopics(_ uint64, c TrimTopics) error {
 	if c.Rule.KeepLast == 0 {
 		return fmt.Errorf("%w: the rule for %s doesn't limit the messages per topic", ErrNotExpired, filter)
 	}
+
 	raised := slices.DeleteFunc(slices.Clone(c.Points), func(p retention.TopicPoint) bool {
 		return p.Seq <= s.TrimPoints.OfID(f.topics.View(), p.ID) || p.Seq > f.state.stats.At(p.ID).LastSeq ||
 			!topic.Covers(filter, f.topics.Name(p.ID))
@@ -33,6 +35,7 @@ func (f *FSM) trimTopics(_ uint64, c TrimTopics) error {
 	if len(raised) == 0 {
 		return fmt.Errorf("%w: none of %d trim points of %s can be raised", ErrNotExpired, len(c.Points), filter)
 	}
+
 	s.TrimPoints = s.TrimPoints.WithPerTopic(s.TrimPoints.PerTopic().With(filter, raised))
 	f.setSubtrees(s)
 	return nil

@@ -24,6 +24,7 @@ func (f *FSM) setMembers(l members.List) {
 	f.mu.Lock()
 	f.state.members = l
 	f.mu.Unlock()
+
 	if old := f.members.Swap(&membersVersion{l, make(chan struct{})}); old != nil {
 		close(old.replaced)
 	}

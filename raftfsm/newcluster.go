@@ -30,7 +30,7 @@ const (
 // NewCluster is what sets a new cluster apart from the one whose state it inherits.
 type NewCluster struct {
 	ID ClusterID
-	// FirstSeq is the seq of its first message. It is also the least of its leases and instances of producers.
+	// FirstSeq is the seq of its first message. The numbers of its leases and producer instances are at least as high.
 	FirstSeq uint64
 }
 
@@ -42,6 +42,7 @@ func (v View) Successor(now time.Time, firstSeq uint64) (c NewCluster, err error
 			return c, err
 		}
 	}
+
 	if firstSeq <= v.LastSeq || firstSeq > maxFirstSeq {
 		return c, fmt.Errorf("--first-seq %d: want %d to %d, and more than any seq or lease that was ever in use",
 			firstSeq, v.LastSeq+1, maxFirstSeq)
@@ -52,6 +53,7 @@ func (v View) Successor(now time.Time, firstSeq uint64) (c NewCluster, err error
 // firstSeqAt returns the first seq of a cluster that is made now, or an error if that time can't be right.
 func (v View) firstSeqAt(now time.Time) (uint64, error) {
 	seq := uint64(max(now.Sub(time.Date(firstYear, 1, 1, 0, 0, 0, 0, time.UTC))/seqEvery, 0))
+
 	var why string
 	switch known := time.Unix(0, v.SureTime); {
 	case known.Sub(now) > time.Duration(maxLag):
@@ -75,6 +77,7 @@ func (s *Saved) ForNewCluster(c NewCluster, files disk.FS, dir string) (raft.FSM
 	if err != nil {
 		return nil, err
 	}
+
 	f := New(Options{Topics: s.names, Tip: tip.New(tip.MinBytes), History: history})
 	if err := f.install(&restored{state: s.state.state, manifest: s.Manifest, memtables: s.state.memtables}); err != nil {
 		return nil, err
@@ -94,6 +97,7 @@ func (f *FSM) ForNewCluster(
 	case f.state.genesis == (Genesis{}):
 		return nil, ErrNoGenesis
 	}
+
 	list, err := f.state.members.Alone(f.state.index, id, directory, configured)
 	if err != nil {
 		return nil, err
@@ -109,14 +113,16 @@ func (f *FSM) become(c NewCluster, list members.List) (raft.FSMSnapshot, error) 
 	}
 	s.seq = f.history.End()
 	s.ages.Add(s.seq, s.clock.uptime)
+
 	s.registers.floor = max(s.seq, s.registers.version+1)
 	s.registers.version = s.registers.floor
+
 	s.genesis.Cluster = c.ID
 	s.members = list
 	s.epochs = nil
 	s.erasures.Backups = slices.Clone(s.erasures.Backups)
 	for i := range s.erasures.Backups {
-		s.erasures.Backups[i].Pin = "" // it holds the old cluster's objects, which the new one never deletes
+		s.erasures.Backups[i].Pin = "" // it protects the old cluster's objects, which the new one never deletes
 	}
 	return f.Snapshot()
 }

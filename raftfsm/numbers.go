@@ -9,6 +9,7 @@ import (
 const fewRuns = 200
 
 // Numbers is an immutable set of numbers of erasures. It has the first and the last number of each run, ascending.
+// For example, the erasures 1, 2, 3 and 7 are {{1, 3}, {7, 7}}. A batch of erasures lists its members in this form.
 type Numbers [][2]uint64
 
 // Has reports whether n is in the set.
@@ -37,6 +38,7 @@ func (s Numbers) With(numbers ...uint64) (out Numbers) {
 		all = append(all, [2]uint64{n, n})
 	}
 	slices.SortFunc(all, func(a, b [2]uint64) int { return cmp.Compare(a[0], b[0]) })
+
 	for _, run := range all {
 		if _, last := out.Span(); len(out) > 0 && run[0] <= last+1 {
 			out[len(out)-1][1] = max(last, run[1])
@@ -52,6 +54,7 @@ func (s Numbers) Coarse() Numbers {
 	if len(s) <= fewRuns {
 		return s
 	}
+
 	out := slices.Clone(s[len(s)-fewRuns:])
 	out[0][0] = s[0][0]
 	return out
@@ -63,6 +66,8 @@ func (s Numbers) Without(other Numbers) (out Numbers) {
 		for len(other) > 0 && other[0][1] < run[0] {
 			other = other[1:]
 		}
+
+		// Keep what lies before each overlapping run, and continue after it.
 		for i := 0; i < len(other) && other[i][0] <= run[1]; i++ {
 			if other[i][0] > run[0] {
 				out = append(out, [2]uint64{run[0], other[i][0] - 1})

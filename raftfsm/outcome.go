@@ -6,20 +6,20 @@ import "fmt"
 // in snapshots, so they must not change.
 type OutcomeKind uint8
 
-// The kinds; api.Outcome explains each.
+// The kinds. Only Stored adds messages to the stream.
 const (
-	Stored OutcomeKind = iota + 1
-	Duplicate
-	OutcomeForgotten
-	ConditionFailed
-	NumberGap
-	ProducerUnknown
-	TooManyTopics
-	Fenced
-	NumberReused
-	StorageFull
-	Changed
-	TooOld
+	Stored           OutcomeKind = iota + 1
+	Duplicate                    // an earlier attempt was stored
+	OutcomeForgotten             // a retry is so old that its first outcome is unknown
+	ConditionFailed              // a topic's last seq, or a register, isn't as expected
+	NumberGap                    // the producer has skipped a number
+	ProducerUnknown              // the batch continues a producer that the state doesn't have
+	TooManyTopics                // a new topic would exceed a limit
+	Fenced                       // the batch isn't from the producer's current instance
+	NumberReused                 // the producer has used the number for other content
+	StorageFull                  // a quota for stored bytes would be exceeded
+	Changed                      // the filters of a condition match a newer message or deletion
+	TooOld                       // the state can't tell any more whether they do
 	// RegistersFull refuses only atomic batches that write registers. Clients can't send those, so api.Outcome lacks it.
 	RegistersFull
 )
@@ -66,12 +66,14 @@ func (o *outcomeList) add(v Outcome, messages int) {
 	if n := len(o.list); n > o.start {
 		last := &o.list[n-1]
 		same := last.Seq == v.Seq && last.Index == v.Index
-		if last.Kind == v.Kind && (placed && v.Seq == o.next || !placed && same) {
+		follows := v.Seq == o.next
+		if last.Kind == v.Kind && ((placed && follows) || (!placed && same)) {
 			last.AtomicBatches++
 			o.next = v.Seq + uint64(messages)
 			return
 		}
 	}
+
 	v.AtomicBatches = 1
 	o.list = append(o.list, v)
 	o.next = v.Seq + uint64(messages)

@@ -55,6 +55,7 @@ func clearItems[T comparable](p *Pages[T], indexes []uint32) {
 		if p.pages[i/pageItems].items == nil {
 			continue
 		}
+
 		*p.Edit(i) = p.zero
 		lastOfPage := k+1 == len(indexes) || indexes[k+1]/pageItems != i/pageItems
 		if g := &p.pages[i/pageItems]; lastOfPage && *g.items == [pageItems]T{} {

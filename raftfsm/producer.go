@@ -13,6 +13,24 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
+// This file makes publishing exactly-once.
+//
+// The problem: a client that gets no answer can't know whether its messages were stored. If it sends them again, they
+// may be stored twice. If it doesn't, they may be lost.
+//
+// The rule: a producer numbers its atomic batches 1, 2, 3 and so on, and a retry has the same number. The state has the
+// producer's last number, and accepts only the next one as new. For a used number, it repeats the recorded outcome.
+// That includes refusals such as a failed condition, so a late copy can't succeed after the client has seen it fail.
+// All of this is replicated, so a new leader gives the same answers.
+//
+// For example, number 7 is stored at seq 500, and the leader fails before it answers. The client sends 7 and 8 to the
+// next leader. It gets Duplicate with seq 500 for 7, and Stored for 8. If it had sent 9 instead, it would get
+// NumberGap, which keeps its messages in order. If 7 had other content, its fingerprint (a hash) would differ, and it
+// would get NumberReused. Without that check, the new message would be acknowledged but dropped.
+//
+// The sources are the client sessions in section 6.3 of Ongaro's dissertation on Raft, and Kafka's idempotent producer
+// (KIP-98). docs/decisions/producers.md gives the reasons for fencing, fingerprints and the limits.
+
 // OutcomeWindow is how many outcomes are remembered per producer, to answer retries. Fewer may be remembered if
 // MaxOutcomeBytes is reached.
 const OutcomeWindow = 1 << 16
@@ -81,6 +99,7 @@ func hashBody(r message.Record) uint64 {
 	if publisher == nil {
 		return xxhash.Sum64(r.Body())
 	}
+
 	var d xxhash.Digest
 	d.Reset()
 	var length [binary.MaxVarintLen64]byte
@@ -130,6 +149,7 @@ func (p *producer) record(v Outcome, messages int, fingerprint uint32) {
 	if v.Kind == Stored {
 		detail = uint32(messages)
 	}
+
 	p.last++
 	p.fingerprints = append(p.fingerprints, fingerprint)
 	if p.newest.extends(v.Kind, v.Seq, detail) {
@@ -137,6 +157,7 @@ func (p *producer) record(v Outcome, messages int, fingerprint uint32) {
 		p.newest.at = p.seen
 		return
 	}
+
 	if p.newest.atomicBatches > 0 {
 		p.runs = append(p.runs, p.newest)
 	}
@@ -152,9 +173,13 @@ func (p *producer) forgetBefore(number uint64) {
 	for len(p.runs) > 0 && p.runs[0].end() <= number {
 		p.runs = p.runs[1:]
 	}
+
+	// Reslicing frees no memory, so copy the rest once more than half has been cut off.
 	p.dropped += int32(before - p.bytes())
 	if int(p.dropped) > p.bytes() {
-		p.runs, p.fingerprints, p.dropped = append([]run(nil), p.runs...), slices.Clone(p.fingerprints), 0
+		p.runs = append([]run(nil), p.runs...)
+		p.fingerprints = slices.Clone(p.fingerprints)
+		p.dropped = 0
 	}
 }
 
@@ -179,6 +204,7 @@ func (p *producer) recall(number uint64) Outcome {
 	case number >= p.newest.first:
 		return p.newest.outcome(number)
 	}
+
 	i := sort.Search(len(p.runs), func(i int) bool { return p.runs[i].end() > number })
 	return p.runs[i].outcome(number)
 }
@@ -189,6 +215,7 @@ func (p *producer) numberRuns() error {
 	if p.last == 0 {
 		return nil
 	}
+
 	next := p.last + 1
 	place := func(r *run) bool {
 		if uint64(r.atomicBatches) >= next {
@@ -198,6 +225,7 @@ func (p *producer) numberRuns() error {
 		r.first = next
 		return true
 	}
+
 	ok := place(&p.newest)
 	for i := len(p.runs) - 1; i >= 0 && ok; i-- {
 		ok = place(&p.runs[i])
@@ -205,6 +233,7 @@ func (p *producer) numberRuns() error {
 	if !ok {
 		return fmt.Errorf("more outcomes than its last number %d", p.last)
 	}
+
 	if n := uint64(len(p.fingerprints)); n > p.last+1-next || n == 0 {
 		return fmt.Errorf("%d fingerprints for %d outcomes", n, p.last+1-next)
 	}

@@ -8,7 +8,11 @@ import (
 	"chorale/internal/message"
 )
 
-// All tenants share these limits. At a limit, the tenant that holds the most gives something up. So a tenant that holds
+// This file is the table of producers. Each has the outcomes of its recent atomic batches, from which the state machine
+// answers retries. The table is in memory on every node, so it must be bounded, and all nodes must evict the same
+// entries. A slot is here the index of a producer in the table.
+
+// All tenants share these limits. At a limit, the tenant that uses the most gives something up. So a tenant that uses
 // less than an equal share loses nothing, whatever the other tenants do.
 const (
 	// MaxProducers is how many producers are remembered. A tenant gives up the producer that has been idle the longest.
@@ -18,6 +22,7 @@ const (
 	MaxOutcomeBytes = 64 << 20
 )
 
+// none stands for no slot.
 const none = ^uint32(0)
 
 // link holds the slots of a producer's neighbours in a list, or the constant "none".
@@ -29,7 +34,7 @@ type list struct {
 	links          int // which element of producer.links the list uses
 }
 
-// tenant is what one tenant holds of the table. It exists as long as the tenant has a producer.
+// tenant is one tenant's part of the table. It exists as long as the tenant has a producer.
 type tenant struct {
 	id               access.ID
 	producers, bytes int
@@ -48,7 +53,7 @@ type producers struct {
 	bytes  int // sum of p.bytes() over all producers
 
 	tenants              map[access.ID]*tenant
-	byProducers, byBytes ranking[*tenant] // the tenant that holds the most comes first
+	byProducers, byBytes ranking[*tenant] // the tenant that uses the most comes first
 
 	maxProducers, maxBytes int // limits are fields so that tests can make them small
 }
@@ -96,10 +101,11 @@ func (t *producers) add(p producer) (slot uint32) {
 	if len(t.index) >= t.maxProducers {
 		largest := t.byProducers.first()
 		if own := t.tenants[p.tenant]; own != nil && own.producers+1 >= largest.producers {
-			largest = own
+			largest = own // with the new producer, no tenant would have more
 		}
 		t.remove(largest.active.oldest)
 	}
+
 	if n := len(t.free); n > 0 {
 		slot, t.free = t.free[n-1], t.free[:n-1]
 	} else {
@@ -108,6 +114,7 @@ func (t *producers) add(p producer) (slot uint32) {
 	}
 	*t.slots.Edit(slot) = p
 	t.index[p.id] = slot
+
 	m := t.tenant(p.tenant)
 	m.producers++
 	t.byProducers.set(m)
@@ -133,7 +140,7 @@ func (t *producers) hasOlderRun(a, b uint32) bool {
 	if x, y := p.oldestRun().at, q.oldestRun().at; x != y {
 		return x < y
 	}
-	return bytes.Compare(p.id[:], q.id[:]) < 0
+	return bytes.Compare(p.id[:], q.id[:]) < 0 // not by slot: slots differ on a node that has restored a snapshot
 }
 
 // expire forgets the producers that were last active before the given uptime.
@@ -145,14 +152,17 @@ func (t *producers) expire(before int64) {
 
 func (t *producers) remove(slot uint32) {
 	p := t.slots.Edit(slot)
-	m, before := t.tenants[p.tenant], p.bytes()
+	m := t.tenants[p.tenant]
+	before := p.bytes()
 	p.runs, p.fingerprints = nil, nil
 	t.count(slot, before)
+
 	t.unlink(&t.active, slot)
 	t.unlink(&m.active, slot)
 	delete(t.index, p.id)
 	*p = producer{}
 	t.free = append(t.free, slot)
+
 	m.producers--
 	if m.producers > 0 {
 		t.byProducers.set(m)
@@ -191,10 +201,12 @@ func (t *producers) unlink(l *list, slot uint32) {
 // its previous p.bytes().
 func (t *producers) count(slot uint32, before int) {
 	p := t.slots.At(slot)
-	m, now := t.tenants[p.tenant], p.bytes()
+	m := t.tenants[p.tenant]
+	now := p.bytes()
 	t.bytes += now - before
 	m.bytes += now - before
 	t.byBytes.set(m)
+
 	if now > 0 {
 		m.withOutcomes.set(slot)
 	} else {
@@ -209,6 +221,7 @@ func (t *producers) enforceLimits(slot uint32, before int, window uint64) {
 		p.forgetBefore(p.last - window + 1)
 	}
 	t.count(slot, before)
+
 	for t.bytes > t.maxBytes {
 		slot := t.byBytes.first().withOutcomes.first()
 		p := t.slots.Edit(slot)

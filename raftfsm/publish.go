@@ -11,6 +11,13 @@ import (
 	"chorale/internal/topic"
 )
 
+// This file applies publish entries, which is where messages get their seqs. An entry has the batches of several
+// requests (group commit). A batch has a table of topic names, and records that refer to it by index. Its records form
+// atomic batches, each of which is stored completely or not at all, and has one outcome.
+//
+// An atomic batch passes these steps: is it a retry, do its conditions hold, and is it within the limits? Its records
+// are then stamped with topic ID, seq and time, and appended to the memtable and the tip.
+
 // scratch is memory that Apply reuses.
 type scratch struct {
 	entry   Entry
@@ -34,10 +41,12 @@ func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
 	if err := f.readBatches(e.Batches); err != nil {
 		return Result{}, err
 	}
+
 	clock, seq := f.state.clock, f.state.seq
 	if err := f.advance(e.Clock); err != nil {
 		return Result{}, err
 	}
+
 	r := Result{Outcomes: make([][]Outcome, 0, len(e.Batches))}
 	f.mu.Lock()
 	f.noteTerm(term, e.Clock)
@@ -53,16 +62,20 @@ func (f *FSM) applyPublish(term uint64, e *Entry) (Result, error) {
 		}
 		r.Outcomes = append(r.Outcomes, out.batch())
 		topics = topics[len(b.Topics):]
+
 		if f.published != nil && access.ID(b.Tenant) != ExemptTenant && string(b.Topics[0]) != access.AuditTopic {
 			f.published(access.ID(b.Tenant))
 		}
 	}
+
 	if f.state.seq == seq {
 		f.state.clock.revert(clock, e.Clock)
 	}
 	f.state.ages.Add(f.state.seq, f.state.clock.uptime)
 	f.end.Store(f.state.seq)
 	f.mu.Unlock()
+
+	// Readers see the messages only now, so they never see a part of an atomic batch.
 	f.history.Publish()
 	f.tip.Publish()
 	f.publishRegisters()
@@ -74,7 +87,10 @@ func (f *FSM) readBatches(batches [][]byte) error {
 	s := &f.scratch
 	clear(s.batches)
 	clear(s.writes)
-	s.batches, s.writes, s.topics = s.batches[:0], s.writes[:0], s.topics[:0]
+	s.batches = s.batches[:0]
+	s.writes = s.writes[:0]
+	s.topics = s.topics[:0]
+
 	for i, raw := range batches {
 		b, err := message.ReadBatch(raw)
 		if err != nil {
@@ -85,6 +101,7 @@ func (f *FSM) readBatches(batches [][]byte) error {
 			return fmt.Errorf("%w: batch %d: %w", ErrCorrupt, i, err)
 		}
 		s.writes = append(s.writes, writes)
+
 		s.ids = slices.Grow(s.ids[:0], len(b.Topics))[:len(b.Topics)]
 		f.topics.LookupAll(b.Topics, s.ids)
 		for k, name := range b.Topics {
@@ -129,17 +146,21 @@ func (f *FSM) applyBatch(b *message.Batch, topics []topicRef, out *outcomeList) 
 			}
 			return
 		}
+
 		p = f.state.producers.slots.Edit(slot)
 		defer f.state.producers.enforceLimits(slot, p.bytes(), f.window)
 	}
+
 	for rest := b.Records; len(rest) > 0; {
-		atomicBatch, r := rest, first(rest)
+		atomicBatch := rest
+		r := first(rest)
 		n := r.LeftInAtomicBatch()
-		if p != nil && r.Number() <= p.last {
+		if isRetry := p != nil && r.Number() <= p.last; isRetry {
 			out.add(p.recall(r.Number()), n)
 			rest = skip(rest, n)
 			continue
 		}
+
 		v := f.check(rest, n, b, topics)
 		if v.Kind == Stored && !f.reserve(rest, n, b) {
 			v = Outcome{Kind: StorageFull}
@@ -149,6 +170,8 @@ func (f *FSM) applyBatch(b *message.Batch, topics []topicRef, out *outcomeList) 
 		} else {
 			rest = skip(rest, n)
 		}
+
+		// A refusal uses up its number too, so that a retry gets the same answer.
 		if p != nil {
 			p.record(v, n, fingerprint(atomicBatch, n, b))
 		}
@@ -159,7 +182,10 @@ func (f *FSM) applyBatch(b *message.Batch, topics []topicRef, out *outcomeList) 
 // admit finds or adds the producer of a batch, or returns why the whole batch is refused. The atomic batches in a batch
 // are numbered consecutively, so the first number shows whether there is a gap.
 func (f *FSM) admit(b *message.Batch) (slot uint32, refusal Outcome) {
-	table, number := f.state.producers, first(b.Records).Number()
+	table := f.state.producers
+	number := first(b.Records).Number()
+
+	// An unknown producer that doesn't start at 1 may have been forgotten, so its batch could be a retry.
 	slot, known := table.index[b.Producer]
 	if !known && (number != 1 || b.Instance != 0) {
 		return none, Outcome{Kind: ProducerUnknown}
@@ -169,6 +195,7 @@ func (f *FSM) admit(b *message.Batch) (slot uint32, refusal Outcome) {
 	if b.Instance != table.slots.At(slot).instance {
 		return none, Outcome{Kind: Fenced}
 	}
+
 	table.touch(slot, f.state.clock.uptime)
 	p := table.slots.At(slot)
 	if number > p.last+1 {
@@ -183,7 +210,8 @@ func (f *FSM) admit(b *message.Batch) (slot uint32, refusal Outcome) {
 // check decides whether an atomic batch of n messages can be stored. If so, it returns Stored with the seq that the
 // first message will get. Otherwise it returns ConditionFailed, Changed, TooOld or TooManyTopics.
 func (f *FSM) check(records []byte, n int, b *message.Batch, topics []topicRef) Outcome {
-	rest, names := records, b.Topics
+	rest := records
+	names := b.Topics
 	for i := range n {
 		r := first(rest)
 		if want, ok := r.Expected(); ok {
@@ -195,6 +223,7 @@ func (f *FSM) check(records []byte, n int, b *message.Batch, topics []topicRef) 
 				return Outcome{Kind: ConditionFailed, Seq: last, Index: uint32(i)}
 			}
 		}
+
 		if u := b.UnchangedOf(r); u != nil {
 			if v := f.checkUnchanged(u); v.Kind != 0 {
 				v.Index = uint32(i)
@@ -203,6 +232,7 @@ func (f *FSM) check(records []byte, n int, b *message.Batch, topics []topicRef) 
 		}
 		rest = skip(rest, 1)
 	}
+
 	if f.tooManyTopics(records, n, names, topics) && access.ID(b.Tenant) != ExemptTenant {
 		return Outcome{Kind: TooManyTopics}
 	}
@@ -217,6 +247,7 @@ func (f *FSM) tooManyTopics(records []byte, n int, names [][]byte, topics []topi
 	if int64(len(names)) <= capacity && !f.state.policy.HasSubtreeLimits() { // there is room even if all topics are new
 		return false
 	}
+
 	var created map[string]bool
 	for range n {
 		if i := first(records).Topic(); f.topicOf(i, names, topics).id == topic.Unknown &&
@@ -243,20 +274,23 @@ func (f *FSM) topicOf(i uint32, names [][]byte, topics []topicRef) topicRef {
 // store appends the first n records to the stream and returns the rest. It copies each record before stamping
 // it, because Raft may still be sending the original bytes to followers.
 func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef) []byte {
-	s, deletions := &f.state, f.state.subtrees.TrimPoints.Deletions()
+	s := &f.state
+	deletions := f.state.subtrees.TrimPoints.Deletions()
 	for range n {
 		r := first(records)
 		p := &topics[r.Topic()]
 		if p.id == topic.Unknown {
 			*p = f.intern(names[r.Topic()])
 		}
+
 		s.seq++
 		s.changedAt[p.id/blockLen] = s.seq
 		stats := s.stats.Edit(p.id)
-		*stats = stats.after(deletions.Of(p.id))
+		*stats = stats.after(deletions.Of(p.id)) // the counts of a deleted topic are reset only now
 		if prev := stats.prev(); prev != 0 && f.expired(p.id, prev) {
 			*s.recreated.Edit(p.id) = s.seq
 		}
+
 		stamped := append(f.scratch.record[:0], r...)
 		f.scratch.record = stamped
 		message.Record(stamped).Stamp(p.id, s.seq, stats.prev(), s.clock.time)
@@ -266,6 +300,7 @@ func (f *FSM) store(records []byte, n int, names [][]byte, topics []topicRef) []
 		if reserved {
 			s.reserved.note(f.topics.Name(p.id), stamped)
 		}
+
 		f.changes.note(s.seq, p.id)
 		stats.LastSeq = s.seq
 		stats.Messages++

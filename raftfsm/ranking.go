@@ -4,6 +4,8 @@ import "container/heap"
 
 // ranking is a priority queue whose items can move or leave. The function "before" must be a total order, so that the
 // first item doesn't depend on the order of insertion. That order differs on a node that has restored a snapshot.
+//
+// The table of producers uses rankings to choose what it evicts.
 type ranking[T any] struct {
 	items  []T
 	before func(a, b T) bool

@@ -21,8 +21,9 @@ const (
 	registerOverhead = 400
 )
 
-// Register is a small value in the replicated state; see message.Write. Unlike a message, it has no history, and
-// retention never deletes it.
+// Register is a small value with a key and a version in the replicated state. An atomic batch can compare and set
+// registers together with storing its messages (message.Write). Consumer groups keep their positions in them. Unlike a
+// message, a register has no history, and retention never deletes it.
 type Register struct {
 	Value []byte // must not be changed
 	// Version is what Registers.Version was after the last write. It is 0 if the register doesn't exist.
@@ -85,6 +86,7 @@ func (f *FSM) AwaitRegisters(ctx context.Context, version uint64) error {
 		if now.version >= version {
 			return nil
 		}
+
 		select {
 		case <-now.replaced:
 		case <-ctx.Done():
@@ -158,14 +160,17 @@ func (r *registers) fits(writes []message.Write) bool {
 // applyWrites applies a batch that ends with writes to registers. For a write whose condition fails, Outcome.Seq is the
 // version of all registers, so that the caller can wait until its node has applied the newer value.
 func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.Write) Outcome {
-	r, messages := &f.state.registers, b.Count-len(writes)
+	r := &f.state.registers
+	messages := b.Count - len(writes)
 	r.begin()
+
 	for i, w := range writes {
 		overtaken := w.UndeletedSince() != nil && f.deletedSince(*w.UndeletedSince(), b.Topics)
-		if overtaken || w.Expected != nil && *w.Expected != r.get(w.Key).Version {
+		if overtaken || (w.Expected != nil && *w.Expected != r.get(w.Key).Version) {
 			return Outcome{Kind: ConditionFailed, Seq: r.version, Index: uint32(messages + i)}
 		}
 	}
+
 	if !r.fits(writes) {
 		return Outcome{Kind: RegistersFull}
 	}
@@ -176,6 +181,7 @@ func (f *FSM) applyWrites(b *message.Batch, topics []topicRef, writes []message.
 	if !f.reserve(b.Records, messages, b) {
 		return Outcome{Kind: StorageFull}
 	}
+
 	f.store(b.Records, messages, b.Topics, topics)
 	f.write(writes, access.ID(b.Tenant))
 	return v
@@ -205,11 +211,14 @@ func (f *FSM) publishRegisters() {
 	if r.edit == nil {
 		return
 	}
+
 	f.mu.Lock()
 	edit := r.edit
 	r.tree = edit.CommitOnly()
 	r.edit = nil
 	f.mu.Unlock()
+
+	// Swap first, so that a reader that wakes up finds the new values.
 	close(f.registers.Swap(&registersVersion{r.Registers, make(chan struct{})}).replaced)
 	edit.Notify()
 }
@@ -232,6 +241,7 @@ func (s *snapshot) writeRegisters(w *frames.Writer) {
 	w.Begin(frames.Registers)
 	w.Uvarint(r.version)
 	w.Uvarint(uint64(r.tree.Len()))
+
 	for key, register := range r.Below("") {
 		w.Uvarint(uint64(len(key)))
 		w.String(key)
@@ -244,7 +254,8 @@ func (s *snapshot) writeRegisters(w *frames.Writer) {
 
 func (s *restored) readRegisters(r *frames.Reader) {
 	r.Begin(frames.Registers)
-	version, edit := r.Uvarint(), iradix.New[Register]().Txn()
+	version := r.Uvarint()
+	edit := iradix.New[Register]().Txn()
 	var last []byte
 	for count := r.UpTo(math.MaxInt32); count > 0 && r.Err == nil; count-- {
 		key := make([]byte, r.UpTo(topic.MaxBytes))
@@ -252,11 +263,14 @@ func (s *restored) readRegisters(r *frames.Reader) {
 		register := Register{Version: r.UpTo(version), tenant: access.ID(r.Uvarint())}
 		register.Value = make([]byte, r.UpTo(message.MaxRegisterBytes))
 		r.Full(register.Value)
+
 		if r.Err == nil && (bytes.Compare(key, last) <= 0 || register.Version == 0 || len(register.Value) == 0) {
 			r.Fail("register %q is empty or out of order", key)
 		}
 		edit.Insert(key, register)
 		last = key
 	}
-	s.state.registers.tree, s.state.registers.version = edit.CommitOnly(), version
+
+	s.state.registers.tree = edit.CommitOnly()
+	s.state.registers.version = version
 }

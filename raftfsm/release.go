@@ -8,8 +8,9 @@ import (
 	"chorale/internal/topic"
 )
 
-// Release is the command that ends the wait for deletions. Until then, their tombstones keep the exact filters, which
-// consumers need to remove their own copies. It has no effect on messages: those are gone with the Delete.
+// Release is the command that says that the cluster no longer waits for consumers to handle some deletions. Until then,
+// a deletion is "awaited": its tombstones keep the exact filters, which consumers need to remove their own copies.
+// Release has no effect on messages, because the Delete has already removed them.
 type Release struct {
 	Seqs []uint64 `json:"seqs,omitempty"` // of deletions; those that aren't awaited are skipped
 }
@@ -32,11 +33,13 @@ func (f *FSM) release(_ uint64, c Release) error {
 	return nil
 }
 
+// erasureOf rebuilds an erasure from the tombstones of its deletion.
 func erasureOf(tombstones []*retention.Tombstone) Erasure {
 	var filters []string
 	for _, n := range tombstones {
 		filters = append(filters, n.Filter)
 	}
+
 	n := tombstones[0]
 	return Erasure{
 		Number: n.Erasure, Filters: topic.WithRetained(filters), Seq: n.Seq, Time: n.Time, Tenant: access.ID(n.Tenant),
@@ -44,7 +47,7 @@ func erasureOf(tombstones []*retention.Tombstone) Erasure {
 }
 
 // requeue gives released erasures a second batch if they have left the queue. The snapshots since their first batch
-// have the name, so the nodes must purge again. The queue may be full: the limit on awaited deletions bounds them.
+// have the name, so the nodes must purge again. It ignores the queue's limit, because awaited deletions have their own.
 func (f *FSM) requeue(released []Erasure) {
 	e := f.state.erasures
 	e.Queue = slices.Clone(e.Queue)

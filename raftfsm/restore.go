@@ -19,6 +19,10 @@ import (
 	"chorale/segments"
 )
 
+// This file restores a snapshot, when a node starts or has fallen behind the leader's log. It works in two phases, so
+// that a damaged snapshot changes nothing: readSnapshot decodes and checks all sections, and install replaces the
+// state. The read methods return no errors. They leave the first one in the frames.Reader.
+
 // restored is a snapshot that was read and checked, but not installed.
 type restored struct {
 	state     state
@@ -36,6 +40,7 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	if f.halted != nil {
 		return f.halted
 	}
+
 	s, err := f.readSnapshot(r)
 	switch {
 	case errors.Is(err, ErrNewer):
@@ -45,6 +50,7 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 	case err != nil:
 		return err
 	}
+
 	if err := f.install(s); err != nil {
 		return f.stop(fmt.Errorf("restoring a snapshot: %w", err)).Err
 	}
@@ -69,6 +75,7 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	if r.Err != nil {
 		return
 	}
+
 	// The feature level comes first. It explains any other difference in the format.
 	var level struct {
 		Features FeatureLevel `json:"features"`
@@ -77,11 +84,13 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 		r.Err = fmt.Errorf("snapshot: %w", level.Features.Check(newest))
 		return
 	}
+
 	var v savedState
 	decodeSection(r, b, &v)
 	if r.Err != nil {
 		return
 	}
+
 	if v.Genesis != (Genesis{}) {
 		if err := v.Genesis.validate(); err != nil {
 			r.Fail("%w", err)
@@ -89,6 +98,7 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	} else if v.Seq != 0 {
 		r.Fail("%d messages without a genesis", v.Seq)
 	}
+
 	t := &s.state
 	t.features = v.Features
 	t.genesis = v.Genesis
@@ -103,7 +113,8 @@ func (s *restored) readState(r *frames.Reader, newest FeatureLevel) {
 	t.members = v.Members
 	t.job = v.Job
 	t.epochs = v.Epochs
-	t.policy, t.usages = cmp.Or(v.Policy, t.policy), newUsages(v.Usages)
+	t.policy = cmp.Or(v.Policy, t.policy)
+	t.usages = newUsages(v.Usages)
 	t.erasures = v.Erasures
 	if !t.erasures.valid() {
 		r.Fail("the queue of erasures doesn't fit their batches")
@@ -145,6 +156,7 @@ func (s *restored) readProducers(r *frames.Reader) {
 		if r.Err != nil {
 			return
 		}
+
 		if _, twice := table.index[p.id]; twice || p.id == (message.ProducerID{}) || p.seen < seen {
 			r.Fail("producer %x is duplicated or out of order", p.id)
 			return
@@ -154,6 +166,7 @@ func (s *restored) readProducers(r *frames.Reader) {
 			r.Fail("producer %x: %w", p.id, err)
 			return
 		}
+
 		table.add(p)
 		if table.bytes > MaxOutcomeBytes {
 			r.Fail("%d bytes of outcomes: at most %d are possible", table.bytes, MaxOutcomeBytes)
@@ -166,6 +179,7 @@ func (s *restored) readOutcomes(r *frames.Reader, p *producer) {
 		p.runs = append(p.runs, s.readRun(r, p.seen))
 	}
 	p.newest = s.readRun(r, p.seen)
+
 	p.fingerprints = make([]uint32, r.UpTo(OutcomeWindow))
 	b := make([]byte, fingerprintBytes*len(p.fingerprints))
 	r.Full(b)
@@ -182,10 +196,11 @@ func (s *restored) readRun(r *frames.Reader, seen int64) run {
 		detail:        uint32(r.UpTo(message.MaxBatchMessages)),
 		at:            seen - int64(r.UpTo(uint64(seen))),
 	}
+
 	stored := v.kind == Stored && v.detail > 0 && v.seq > 0
 	refusals := []OutcomeKind{ConditionFailed, TooManyTopics, StorageFull, Changed, TooOld}
 	refused := slices.Contains(refusals, v.kind)
-	if r.Err == nil && (v.atomicBatches == 0 || !stored && !refused) {
+	if r.Err == nil && (v.atomicBatches == 0 || (!stored && !refused)) {
 		r.Fail("run of %d atomic batches of outcome %v", v.atomicBatches, v.kind)
 	}
 	return v
@@ -197,11 +212,13 @@ func (s *restored) readManifest(r *frames.Reader) {
 	if r.Err != nil {
 		return
 	}
+
 	var m segments.Manifest
 	decodeSection(r, b, &m)
 	if r.Err != nil {
 		return
 	}
+
 	switch err := m.Check(); {
 	case err != nil:
 		r.Fail("%w", err)
@@ -226,14 +243,20 @@ func (s *restored) readMemtables(r *frames.Reader) {
 	next := s.manifest.End() + 1
 	for i, count := uint64(0), r.Uvarint(); i < count && r.Err == nil; i++ {
 		t := segments.Memtable{First: r.Uvarint(), Last: r.UpTo(s.state.seq), Sealed: r.UpTo(1) == 1}
-		if r.Err == nil && (t.First > t.Last || t.First != next && (i > 0 || t.First > next || t.First == 0)) {
+
+		// The first memtable may overlap the files. Each later one must begin where the previous one ends.
+		overlapsFiles := i == 0 && t.First > 0 && t.First < next
+		misplaced := t.First != next && !overlapsFiles
+		if r.Err == nil && (t.First > t.Last || misplaced) {
 			r.Fail("memtable from %d to %d where one from %d is expected", t.First, t.Last, next)
 		}
+
 		next = t.Last + 1
 		s.readForgotten(r, &t)
 		s.readRecords(r, &t)
 		s.memtables = append(s.memtables, t)
 	}
+
 	if r.Err == nil && next != s.state.seq+1 {
 		r.Fail("the memtables end before seq %d, the stream has %d messages", next, s.state.seq)
 	}
@@ -251,6 +274,7 @@ func (s *restored) readRecords(r *frames.Reader, t *segments.Memtable) {
 			r.Fail("record %d of %d bytes", seq, size)
 			return
 		}
+
 		stride := message.Stride(size)
 		if cap(chunk)-len(chunk) < stride {
 			if len(chunk) > 0 {
@@ -258,6 +282,7 @@ func (s *restored) readRecords(r *frames.Reader, t *segments.Memtable) {
 			}
 			chunk = make([]byte, 0, max(stride, frames.MaxBytes))
 		}
+
 		start := len(chunk)
 		chunk = append(chunk, head[:]...)
 		chunk = chunk[:start+stride]
@@ -265,16 +290,19 @@ func (s *restored) readRecords(r *frames.Reader, t *segments.Memtable) {
 		if r.Err != nil {
 			return
 		}
+
 		if err := s.checkRecord(t, chunk[start:], size, seq, last); err != nil {
 			r.Fail("record %d: %w", seq, err)
 		}
 		last = message.Record(chunk[start:]).Time()
 	}
+
 	if len(chunk) > 0 {
 		t.Chunks = append(t.Chunks, chunk)
 	}
 }
 
+// checkRecord checks a record that must have the given seq. last is the time of the record before it.
 func (s *restored) checkRecord(t *segments.Memtable, padded []byte, size int, seq uint64, last int64) error {
 	rec := message.Record(padded[:size])
 	if err := rec.Check(); err != nil {
@@ -285,7 +313,9 @@ func (s *restored) checkRecord(t *segments.Memtable, padded []byte, size int, se
 			return fmt.Errorf("padding is not zero")
 		}
 	}
-	named := rec.Topic() < s.state.stats.Len() && s.state.stats.At(rec.Topic()).LastSeq >= seq || t.Name(rec.Topic()) != ""
+
+	inTable := rec.Topic() < s.state.stats.Len() && s.state.stats.At(rec.Topic()).LastSeq >= seq
+	named := inTable || t.Name(rec.Topic()) != "" // the memtable has the names of forgotten topics
 	if rec.Seq() != seq || rec.Prev() >= seq || !named || rec.Time() < last {
 		return fmt.Errorf("seq %d, prev %d, topic %d, time %d are wrong here", rec.Seq(), rec.Prev(), rec.Topic(), rec.Time())
 	}
@@ -298,14 +328,18 @@ func (f *FSM) install(s *restored) error {
 	if len(s.memtables) > 0 {
 		next = s.memtables[0].First
 	}
+
 	f.setPolicy(s.state.policy) // do this first, so that a revoked token sees nothing of the snapshot
+
 	// Subscriptions keep reading during a restore, so the order matters. After the policy, install the stream's last seq,
 	// because the trim points refer to that seq. Install the trim points before the topics and the files. Otherwise a
 	// reader could find that a message is missing and see no trim point that explains it.
 	f.mu.Lock()
-	before, genesis := f.state.seq, s.state.genesis // a pointer into s would keep the whole snapshot in memory
-	f.end.Store(0)                                  // End must wait for the lock
+	before := f.state.seq
+	genesis := s.state.genesis // a pointer into s would keep the whole snapshot in memory
+	f.end.Store(0)             // End must wait for the lock
 	f.genesis.Store(&genesis)
+
 	erasures := f.state.erasures // the new ones must wait for the manifest, which a purge relies on
 	registers := f.state.registers
 	registers.restore(s.state.registers.Registers)
@@ -313,6 +347,7 @@ func (f *FSM) install(s *restored) error {
 	f.state.registers = registers
 	f.state.erasures = erasures
 	f.setEpochs(s.state.epochs) // before a reader can advance to a trim point or a message
+
 	// Topics that the snapshot has forgotten need their trim points until the table has forgotten them too.
 	points := s.state.subtrees.TrimPoints
 	f.trimPoints.Store(points.WithDeletions(points.Deletions().WithPointsOf(f.TrimPoints().Deletions())))
@@ -324,6 +359,7 @@ func (f *FSM) install(s *restored) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
+
 	clear(f.surveys)
 	f.countAllTopics()
 	f.forgot()
@@ -334,6 +370,8 @@ func (f *FSM) install(s *restored) error {
 	if s.state.genesis != (Genesis{}) {
 		f.history.SetTarget(s.state.genesis.Settings.SegmentBytes)
 	}
+
+	// Replay the messages that are in no file yet. Segments must end at the same seqs as on the other nodes.
 	f.tip.Reset(next)
 	for _, t := range s.memtables {
 		f.appendMemtable(t)
@@ -344,6 +382,7 @@ func (f *FSM) install(s *restored) error {
 			}
 		}
 	}
+
 	f.history.Publish()
 	f.tip.Publish()
 	f.publishRegisters()

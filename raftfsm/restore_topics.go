@@ -11,6 +11,9 @@ import (
 	"chorale/segments"
 )
 
+// This file restores the topics of a snapshot. Subscriptions keep using the node's topic table during a restore, so it
+// is edited rather than replaced. IDs are reused: a topic is the same only if its ID, name and first seq all agree.
+
 // topicChanges is the difference between the topics of this node and those of a snapshot.
 type topicChanges struct {
 	forgotten []uint32
@@ -25,8 +28,12 @@ func (c *topicChanges) add(t topic.Topic) {
 	if n := len(c.added); n == 0 || len(c.added[n-1])+addedHeadBytes+len(t.Name) > addedChunkBytes {
 		c.added = append(c.added, make([]byte, 0, addedChunkBytes))
 	}
-	le, b := binary.LittleEndian, &c.added[len(c.added)-1]
-	*b = append(le.AppendUint16(le.AppendUint64(le.AppendUint32(*b, t.ID), t.First), uint16(len(t.Name))), t.Name...)
+
+	b := &c.added[len(c.added)-1]
+	*b = binary.LittleEndian.AppendUint32(*b, t.ID)
+	*b = binary.LittleEndian.AppendUint64(*b, t.First)
+	*b = binary.LittleEndian.AppendUint16(*b, uint16(len(t.Name)))
+	*b = append(*b, t.Name...)
 }
 
 // apply makes the changes in a topic table. The argument seq is the node's last seq before the restore. apply frees the
@@ -53,6 +60,7 @@ func readTopic(r *frames.Reader, next uint32, buf *[topic.MaxBytes]byte) (id uin
 	b := buf[:r.UpTo(topic.MaxBytes)]
 	r.Full(b)
 	name = unsafe.String(&buf[0], len(b))
+
 	if err := topic.Validate(name); err != nil && r.Err == nil {
 		r.Fail("topic %d: %w", id, err)
 	} else if id == topic.MaxTopics {
@@ -66,7 +74,9 @@ func readTopic(r *frames.Reader, next uint32, buf *[topic.MaxBytes]byte) (id uin
 func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint64) {
 	r.Begin(frames.Topics)
 	s.state.topics = uint32(r.UpTo(topic.MaxTopics))
-	stats, deletions := &s.state.stats, s.state.subtrees.TrimPoints.Deletions()
+	stats := &s.state.stats
+	deletions := s.state.subtrees.TrimPoints.Deletions()
+
 	var buf [topic.MaxBytes]byte
 	for range s.state.topics {
 		next := stats.Len()
@@ -78,20 +88,23 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 		if r.Err != nil {
 			return
 		}
+
 		// A new topic gets the lowest free ID, so its ID is always less than the seq of its first message.
 		if uint64(id) >= first || (t.Messages == 0) != (t.LastSeq < deletions.Of(id)) || t.Messages > t.LastSeq-first+1 {
 			r.Fail("topic %d has %d messages from seq %d to %d", id, t.Messages, first, t.LastSeq)
 			return
 		}
+
 		switch {
 		case known.First(id) == first && known.Name(id) == name:
 			s.forgetKnown(r, known, next, id)
-		case first <= knownSeq:
+		case first <= knownSeq: // this node has applied that message, so it should know the topic
 			r.Refuse("topic %d is %q where this node knows it as %q", id, name, known.Name(id))
-		default:
+		default: // a new topic, which replaces any that had its ID
 			s.forgetKnown(r, known, next, id+1)
 			s.topics.add(topic.Topic{ID: id, Name: name, First: first})
 		}
+
 		s.state.growTopics(id + 1 - next)
 		*stats.Edit(id) = t
 		s.state.nameBytes += int64(len(name))
@@ -100,6 +113,7 @@ func (s *restored) readTopics(r *frames.Reader, known *topic.View, knownSeq uint
 			*s.state.recreated.Edit(id) = recreated
 		}
 	}
+
 	s.forgetKnown(r, known, stats.Len(), known.Len())
 }
 
@@ -122,11 +136,14 @@ func (s *restored) forgetKnown(r *frames.Reader, known *topic.View, from, to uin
 func (s *restored) readForgotten(r *frames.Reader, t *segments.Memtable) {
 	names := map[uint32]string{}
 	t.Name = func(id uint32) string { return names[id] }
+
 	var buf [topic.MaxBytes]byte
 	for next, count := uint32(0), r.Uvarint(); count > 0 && r.Err == nil; count-- {
 		id, name := readTopic(r, next, &buf)
-		names[id], next = strings.Clone(name), id+1
+		names[id] = strings.Clone(name)
+		next = id + 1
 	}
+
 	if len(names) > 0 && !t.Sealed {
 		r.Fail("the open memtable has forgotten topics")
 	}

@@ -11,6 +11,10 @@ import (
 	"chorale/segments"
 )
 
+// This file applies retention. The leader works out what has expired, and proposes Expire for the whole stream, Trim
+// for subtrees, and DropFiles to free their space. A policy can change while such a command is on its way, so the state
+// machine checks each against the current one. A range is a set of files that cover the same seqs.
+
 // Errors of commands about retention.
 var (
 	// ErrBadRetention is returned for a negative limit.
@@ -54,6 +58,7 @@ func (f *FSM) retain(index uint64, c SetRetention) error {
 	if err := f.state.versions.checkVersion(retention.WholeStream, c.Version); err != nil {
 		return err
 	}
+
 	f.notePolicies(index, retention.WholeStream)
 	f.mu.Lock()
 	f.state.retention = r
@@ -108,8 +113,10 @@ func (f *FSM) expire(index uint64, x Expire) error {
 		return nil
 	}
 
-	r, m := f.state.retention, f.history.Manifest()
-	if keep := max(f.Oldest(), r.Oldest(m, f.Before(f.state.clock.uptime-r.Age))); x.Oldest > keep {
+	r := f.state.retention
+	m := f.history.Manifest()
+	lastTooOld := f.Before(f.state.clock.uptime - r.Age)
+	if keep := max(f.Oldest(), r.Oldest(m, lastTooOld)); x.Oldest > keep {
 		f.refusedPoint(index, retention.WholeStream)
 		return fmt.Errorf("%w: only messages before %d can be deleted, not before %d", ErrNotExpired, keep, x.Oldest)
 	}
@@ -152,6 +159,7 @@ type RulePoint struct {
 // doesn't hold up the rest. It returns an error only if it skips all points. Like expire, it advances the uptime.
 func (f *FSM) trim(index uint64, t Trim) (refusal error) {
 	f.age(t.Uptime)
+
 	var raised []retention.TrimPoint
 	for _, p := range t.Points {
 		if refusal = f.checkPoint(p); refusal == nil {
@@ -163,6 +171,7 @@ func (f *FSM) trim(index uint64, t Trim) (refusal error) {
 	if len(raised) == 0 {
 		return refusal
 	}
+
 	s := f.state.subtrees
 	f.setSubtrees(Subtrees{s.Rules, s.TrimPoints.With(raised...)})
 	return nil
@@ -171,13 +180,15 @@ func (f *FSM) trim(index uint64, t Trim) (refusal error) {
 // checkPoint returns why a trim point can't be raised. The manifest doesn't show whether a subtree exceeds its size
 // limit. So for a size limit, checkPoint trusts the leader. It checks only that the trim point is the start of a range.
 func (f *FSM) checkPoint(p RulePoint) error {
-	s, rule := f.state.subtrees, p.Rule
+	s := f.state.subtrees
+	rule := p.Rule
 	if err := s.checkInForce(rule); err != nil {
 		return err
 	}
 	if now := s.TrimPoints.Of(rule.Filter); p.Seq <= now {
 		return fmt.Errorf("%w: the trim point of %s is %d", ErrDeletedAlready, rule.Filter, now)
 	}
+
 	if rule.Age > 0 && p.Seq <= f.Before(f.state.clock.uptime-rule.Age)+1 {
 		return nil
 	}
@@ -237,6 +248,8 @@ func (d DropFiles) edit(
 				continue
 			}
 			rest = rest[1:]
+
+			// A file with 50 messages from seq 100 on has one at 149 or later. So it needs a trim point of at least 150.
 			below := max(points.Reach(topic.Ancestor(f.FirstTopic, f.LastTopic)), points.Deletions().Before())
 			if below < f.First+f.Messages {
 				return e, fmt.Errorf("%w: %s has %d messages from %d on, and the highest trim point of its topics is %d",
@@ -246,10 +259,12 @@ func (d DropFiles) edit(
 				return e, fmt.Errorf("%w: the active compaction job reads %s", ErrBadDrop, f.Name())
 			}
 		}
+
 		if before-len(rest) == len(r.Files) {
 			return e, fmt.Errorf("%w: the range %d to %d would have no file", ErrBadDrop, r.First, r.Last)
 		}
 	}
+
 	if len(rest) > 0 || len(d.Files) == 0 {
 		return e, fmt.Errorf("%w: %d of %d are not in the manifest, or out of order", ErrBadDrop, len(rest), len(d.Files))
 	}

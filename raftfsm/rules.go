@@ -36,6 +36,7 @@ func (f *FSM) setRules(index uint64, c SetRules) error {
 	if by == nil {
 		return access.ErrRevoked
 	}
+
 	tenant := f.state.policy.Tenant(by)
 	if len(c.Rules) > 0 {
 		tenant = f.state.policy.Tenant(by.PartToAdminister(c.Rules[0].Filter))
@@ -46,6 +47,7 @@ func (f *FSM) setRules(index uint64, c SetRules) error {
 func (f *FSM) changeRules(index uint64, c SetRules, by, tenant *access.Token) error {
 	old := f.state.subtrees
 	next := Subtrees{slices.Clone(old.Rules), old.TrimPoints}
+
 	var filters []string
 	for _, r := range c.Rules {
 		if slices.Contains(filters, r.Filter) {
@@ -59,18 +61,20 @@ func (f *FSM) changeRules(index uint64, c SetRules, by, tenant *access.Token) er
 		}
 		filters = append(filters, r.Filter)
 	}
+
 	if err := next.checkLimits(old); err != nil {
 		return err
 	}
 	if len(next.Rules) == 0 {
 		next.Rules = nil // as after a restore, so that all nodes write the same snapshot
 	}
+
 	f.notePolicies(index, filters...)
 	f.setSubtrees(next)
 	return nil
 }
 
-// set changes s.Rules in place.
+// set adds, replaces or removes the rule for r.Filter, if the token "by" may do that. It changes s.Rules in place.
 func (s *Subtrees) set(r retention.Rule, by, tenant *access.Token) error {
 	err := r.Check()
 	if r.Unlimited() {
@@ -79,10 +83,12 @@ func (s *Subtrees) set(r retention.Rule, by, tenant *access.Token) error {
 	if err != nil {
 		return err
 	}
+
 	i, exists := s.find(r.Filter)
 	if !exists {
 		s.Rules = slices.Insert(s.Rules, i, OwnedRule{})
 	}
+
 	owner, err := by.Takeover(r.Filter, s.Rules[i].Owner, r.Loosens(s.Rules[i].Rule))
 	switch {
 	case err != nil:

@@ -26,6 +26,7 @@ func ReadSaved(r io.Reader) (*Saved, error) {
 	if err := s.topics.apply(names, 0); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
+
 	f := FSM{state: s.state}
 	return &Saved{f.View(), s.manifest, s, names}, nil
 }

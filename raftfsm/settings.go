@@ -24,10 +24,12 @@ type Settings struct {
 	// TopicLimit is the maximum number of topics. Each one takes memory on every node until it is forgotten; see Forget.
 	// The value 0 means no limit, and is only for tests.
 	TopicLimit int64 `json:"topic_limit,omitzero"`
+
 	// EraseInterval is the shortest time between two batches of erasures, in ns. 0 means DefaultEraseInterval.
 	EraseInterval int64 `json:"erase_interval,omitzero"`
 	// EraseWait is how long the status of an erasure waits for groups, in ns. 0 means DefaultEraseWait.
 	EraseWait int64 `json:"erase_wait,omitzero"`
+
 	// RecordPublisher makes the leader add message.PublisherHeader to each message. "" means Off.
 	RecordPublisher Switch `json:"record_publisher,omitzero"`
 	// SessionExpiry is the longest time that an MQTT session lasts without a connection, in ns. 0 means
@@ -109,6 +111,7 @@ func (g Genesis) validate() error {
 	case g.ProducerRetention < 0:
 		return fmt.Errorf("%w: producer retention of %d ns", ErrBadGenesis, g.ProducerRetention)
 	}
+
 	if err := g.Settings.Check(); err != nil {
 		return fmt.Errorf("%w: %w", ErrBadGenesis, err)
 	}
@@ -177,6 +180,7 @@ func (f *FSM) setGenesis(g Genesis) {
 	f.mu.Lock()
 	f.state.genesis = g
 	f.mu.Unlock()
+
 	f.genesis.Store(&g)
 	f.history.SetTarget(g.Settings.SegmentBytes)
 }

@@ -19,7 +19,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// snapshot is an immutable copy of the state. It shares topic stats and producers with the state machine; see Pages.
+// snapshot is an immutable copy of the state, which lets Raft shorten its log. Entries wait while FSM.Snapshot takes
+// it, so the large arrays are shared with the state machine, and copied on write (Pages). Persist then writes it while
+// entries are applied again. It lists the data files, and has only those messages that are still in memtables.
 type snapshot struct {
 	state     state
 	names     *topic.View // may also have topics that are newer than the snapshot
@@ -34,6 +36,7 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	if f.halted != nil {
 		return nil, f.halted
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	s := &snapshot{
@@ -44,9 +47,11 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 		manifest:  f.history.Manifest(),
 		memtables: f.history.Pending(),
 	}
+
 	// This node may still have memtables that the manifest has too. They must not bring erased messages into a snapshot.
 	erased := f.state.erasures.Rewritten().Seq
 	s.memtables = slices.DeleteFunc(s.memtables, func(t segments.Memtable) bool { return t.First <= erased })
+
 	s.state.usages = newUsages(f.state.usages.list())
 	s.state.stats = f.state.stats.Capture()
 	s.state.recreated = f.state.recreated.Capture()
@@ -64,6 +69,7 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 	s.writeTopics(w)
 	s.writeProducers(w)
 	s.writeRegisters(w)
+
 	w.Begin(frames.Manifest)
 	manifest, err := json.Marshal(s.manifest)
 	if err != nil {
@@ -71,6 +77,7 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 	}
 	w.Uvarint(uint64(len(manifest)))
 	w.Bytes(manifest)
+
 	s.writeMemtables(w)
 	if err := w.End(); err != nil {
 		sink.Cancel()
@@ -108,11 +115,26 @@ type savedState struct {
 func (s *snapshot) writeState(w *frames.Writer) error {
 	t := &s.state
 	b, err := json.Marshal(savedState{
-		Features: t.features, Genesis: t.genesis, Index: t.index, Seq: t.seq, Floor: t.registers.floor,
-		Time: t.clock.time, Uptime: t.clock.uptime, SureTime: t.clock.sure, Ages: t.ages.Marks(),
-		Retention: t.retention, Subtrees: t.subtrees, Versions: t.versions, Members: t.members, Job: t.job, Policy: t.policy,
-		Epochs: t.epochs, Usages: t.usages.list(), Erasures: t.erasures,
+		Features:  t.features,
+		Genesis:   t.genesis,
+		Index:     t.index,
+		Seq:       t.seq,
+		Floor:     t.registers.floor,
+		Time:      t.clock.time,
+		Uptime:    t.clock.uptime,
+		SureTime:  t.clock.sure,
+		Ages:      t.ages.Marks(),
+		Retention: t.retention,
+		Subtrees:  t.subtrees,
+		Versions:  t.versions,
+		Members:   t.members,
+		Job:       t.job,
+		Policy:    t.policy,
+		Epochs:    t.epochs,
+		Usages:    t.usages.list(),
+		Erasures:  t.erasures,
 	})
+
 	w.Begin(frames.State)
 	w.Uvarint(uint64(len(b)))
 	w.Bytes(b)
@@ -125,12 +147,14 @@ const savedTopicBytes = 15
 func (s *snapshot) writeTopics(w *frames.Writer) {
 	w.Begin(frames.Topics)
 	w.Uvarint(uint64(s.state.topics))
+
 	next := uint32(0)
 	for id := range s.state.stats.Len() {
 		t := s.state.statsOf(id)
-		if t.LastSeq == 0 {
+		if t.LastSeq == 0 { // the ID is free
 			continue
 		}
+
 		writeTopic(w, id-next, s.names.Name(id))
 		w.Uvarint(t.Messages)
 		w.Uvarint(t.Bytes)
@@ -150,9 +174,11 @@ func writeTopic(w *frames.Writer, skipped uint32, name string) {
 	w.String(name)
 }
 
+// writeProducers begins with the longest idle producer, so that a restore rebuilds the same order of eviction.
 func (s *snapshot) writeProducers(w *frames.Writer) {
 	w.Begin(frames.Producers)
 	w.Uvarint(uint64(s.producers))
+
 	var buffer []byte
 	for slot := s.oldest; slot != none; {
 		p := s.state.producers.slots.At(slot)
@@ -175,6 +201,7 @@ func writeOutcomes(w *frames.Writer, p *producer, buffer []byte) []byte {
 		writeRun(w, r, p.seen)
 	}
 	writeRun(w, p.newest, p.seen)
+
 	w.Uvarint(uint64(len(p.fingerprints)))
 	buffer = buffer[:0]
 	for _, f := range p.fingerprints {
@@ -204,6 +231,7 @@ func (s *snapshot) writeMemtables(w *frames.Writer) {
 			sealed = 1
 		}
 		w.Uvarint(sealed)
+
 		s.writeForgotten(w, t)
 		for _, records := range t.Chunks {
 			w.Bytes(records)
@@ -222,6 +250,7 @@ func (s *snapshot) writeForgotten(w *frames.Writer, t segments.Memtable) {
 			}
 		}
 	}
+
 	w.Uvarint(uint64(len(forgotten)))
 	next := uint32(0)
 	for _, id := range slices.Sorted(maps.Keys(forgotten)) {

@@ -19,7 +19,7 @@ func (s *state) statsOf(id uint32) TopicStats {
 	return s.stats.At(id).after(s.subtrees.TrimPoints.Deletions().Of(id))
 }
 
-// after returns what is left of a topic, given its point in retention.Deletions.
+// after returns what is left of a topic whose messages before the given seq were deleted. 0 means no deletion.
 //
 // A deletion doesn't reset the counts of its topics, because there can be millions. They stay in state.stats until the
 // topic gets a new message or is forgotten.

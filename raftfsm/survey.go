@@ -19,6 +19,7 @@ import (
 // DefaultTopicsPerEntry is how many topics one Survey examines.
 const DefaultTopicsPerEntry = 1 << 16
 
+// blockLen is the number of consecutive topic IDs in a block. Changes since a survey are tracked per block.
 const blockLen = retention.BlockLen
 
 // Survey is the command that does a piece of the work of a following Delete. It doesn't change the state.
@@ -115,7 +116,8 @@ func (f *FSM) applySurvey(_ uint64, c Survey) error {
 
 // matchesOf ranges over the topics that match one of Delete.Targets now. It uses up the survey of that filter.
 func (f *FSM) matchesOf(target *topic.Filters) iter.Seq[matches] {
-	m, filter := f.newMatcher(target), target.Canonical()[0]
+	m := f.newMatcher(target)
+	filter := target.Canonical()[0]
 	if s := f.surveys[filter]; s != nil {
 		delete(f.surveys, filter)
 		return m.complete(s)
@@ -152,6 +154,7 @@ func (m *matcher) examine(id uint32) (match, unexpired bool) {
 	if name == "" || !m.target.Match(name) {
 		return false, false
 	}
+
 	last := m.state.stats.At(id).LastSeq
 	return true, last >= m.points.ExpiredBefore() || last >= m.points.Of(name)
 }
@@ -175,6 +178,7 @@ func (m *matcher) collect(found []matches, id uint32) []matches {
 	if !match {
 		return found
 	}
+
 	if len(found) == 0 || found[len(found)-1].all.Number != id/blockLen {
 		found = append(found, noMatches(id/blockLen))
 	}
@@ -185,7 +189,8 @@ func (m *matcher) collect(found []matches, id uint32) []matches {
 // complete ranges over the current matches in all blocks. It takes from a survey what is still true.
 func (m *matcher) complete(s *survey) iter.Seq[matches] {
 	return func(yield func(matches) bool) {
-		expired, found := m.expiredSince(s.points), s.found
+		expired := m.expiredSince(s.points)
+		found := s.found
 		for i, changed := range m.state.changedAt {
 			block := noMatches(uint32(i))
 			if len(found) > 0 && found[0].all.Number == block.all.Number {
@@ -215,7 +220,8 @@ func (m *matcher) update(old *matches, end uint32, s *survey, expired seqRanges)
 		}
 
 		match, unexpired := old.all.Has(id), old.living.Has(id)
-		if id >= s.next || last > s.seq || unexpired && expired.overlaps(seqRange{last, last}) {
+		unseen := id >= s.next || last > s.seq
+		if unseen || (unexpired && expired.overlaps(seqRange{last, last})) {
 			match, unexpired = m.examine(id)
 		}
 		if match {

@@ -13,8 +13,13 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// This file decides the condition message.Unchanged; see docs/decisions/conditions.md. The outcome depends only on the
-// names and last seqs of the topics, on the tombstones, and on the last seq of the stream.
+// This file decides the condition message.Unchanged: store a message only if nothing that matches some filters has
+// changed since a seq. For example, a program reads orders/** up to seq 100, and publishes on that condition. If
+// orders/7 has got seq 105 meanwhile, the outcome is Changed. Other entries wait during the search, so it has fixed
+// limits. If it can't decide within them, the outcome is TooOld. See docs/decisions/conditions.md.
+//
+// The outcome depends only on the names and last seqs of the topics, on the tombstones, and on the last seq of the
+// stream. A filter's root is its part before the first wildcard.
 
 // The limits of the searches. They decide when a condition is TooOld, so they must be the same on all nodes.
 const (
@@ -65,6 +70,7 @@ func (f *FSM) checkUnchanged(u *message.Unchanged) Outcome {
 	if _, lost := f.changes.jumps.Around(u.Since); lost || u.Since > f.state.seq { // the publisher has read another stream
 		return Outcome{Kind: Changed}
 	}
+
 	newest, decided := uint64(0), true
 	for _, filter := range u.Filters {
 		seq, ok := f.newestMatch(filter, u.Since)
@@ -72,8 +78,10 @@ func (f *FSM) checkUnchanged(u *message.Unchanged) Outcome {
 			decided = decided && ok
 			seq, ok = f.firstDeletion(filter, u.Since)
 		}
-		newest, decided = max(newest, seq), decided && ok
+		newest = max(newest, seq)
+		decided = decided && ok
 	}
+
 	switch {
 	case newest > 0:
 		return Outcome{Kind: Changed, Seq: newest}
@@ -90,14 +98,17 @@ func (f *FSM) newestMatch(filter string, since uint64) (seq uint64, ok bool) {
 	s.root = topic.Root(filter)
 	forgotten := f.state.subtrees.TrimPoints.Deletions().ExpiredEnds()
 	if since == 0 { // the caller has read nothing, and asks only whether a matching topic exists
-		s.lastKept, forgotten = f.lastKept, nil
+		s.lastKept = f.lastKept
+		forgotten = nil
 	}
+
 	if !strings.Contains(filter, "*") {
 		if id, exists := s.view.Lookup(filter); exists && s.lastSeq(id) > since {
 			return s.lastSeq(id), true
 		}
 		return 0, forgotten.Of(filter) <= since+1
 	}
+
 	// Both searches are exact if they succeed, so their order affects only the cost.
 	first, second := s.bySubtree, s.byRecency
 	if s.jumps.Count(since, f.state.seq) <= nearlyCurrent || s.view.Unsorted() > recentMessages {
@@ -106,6 +117,8 @@ func (f *FSM) newestMatch(filter string, since uint64) (seq uint64, ok bool) {
 	if seq, ok = first(); !ok {
 		seq, ok = second()
 	}
+
+	// Neither search sees a topic that has changed, expired and been forgotten since.
 	if ok && seq == 0 && forgotten.Highest() > since+1 {
 		ok = !s.mayMiss(forgotten)
 	}
@@ -136,7 +149,7 @@ func (f *FSM) firstDeletion(filter string, since uint64) (seq uint64, ok bool) {
 		if !n.Merged {
 			return n.Seq, true
 		}
-		ok = false
+		ok = false // a merged tombstone can cover more than was deleted
 	}
 	return 0, ok
 }
@@ -188,6 +201,7 @@ func (s *changeSearch) bySubtree() (newest uint64, ok bool) {
 	if !ok {
 		return 0, false
 	}
+
 	for _, id := range s.ids {
 		if last := s.lastSeq(id); last > max(s.since, newest) && topic.Covers(s.filter, s.view.Name(id)) {
 			newest = last
@@ -202,6 +216,7 @@ func (s *changeSearch) byRecency() (newest uint64, ok bool) {
 	if s.jumps.Count(s.since, s.state.seq) > s.maxMessages {
 		return 0, false
 	}
+
 	left := s.maxTopics
 	for seq := s.jumps.Back(s.state.seq, 0); seq > s.since; seq = s.jumps.Back(seq, 1) {
 		id := *s.at(seq)
@@ -212,6 +227,7 @@ func (s *changeSearch) byRecency() (newest uint64, ok bool) {
 		if !topic.Within(name, s.root) {
 			continue
 		}
+
 		if left--; left < 0 {
 			return 0, false
 		}

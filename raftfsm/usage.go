@@ -54,11 +54,13 @@ func (all usages) list() (out []Usage) {
 func (f *FSM) followPolicy(index uint64, tenant *access.Token) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	next := usages{}
 	for _, l := range f.state.policy.Limits(access.Root) {
 		if l.StoredBytes == 0 || l.Default {
 			continue
 		}
+
 		u := f.state.usages[l.Scope]
 		if u == nil {
 			u = &Usage{ID: index, Scope: l.Scope}
@@ -66,7 +68,8 @@ func (f *FSM) followPolicy(index uint64, tenant *access.Token) {
 				u.Tenant = tenant.ID
 			}
 		}
-		u.Limit, next[l.Scope] = l.StoredBytes, u
+		u.Limit = l.StoredBytes
+		next[l.Scope] = u
 	}
 	f.state.usages = next
 }
@@ -77,6 +80,8 @@ func (f *FSM) reserve(records []byte, n int, b *message.Batch) bool {
 	if len(f.state.usages) == 0 {
 		return true
 	}
+
+	// Charge first and undo afterwards, so that the usual case takes one pass.
 	fits := true
 	f.eachCharge(records, n, b, func(u *Usage, bytes uint64) {
 		u.Bytes += bytes
@@ -84,6 +89,7 @@ func (f *FSM) reserve(records []byte, n int, b *message.Batch) bool {
 		fits = fits && u.Bytes <= u.Limit
 	})
 	fits = fits || access.ID(b.Tenant) == ExemptTenant
+
 	if !fits {
 		f.eachCharge(records, n, b, func(u *Usage, bytes uint64) {
 			u.Bytes -= bytes
@@ -99,7 +105,8 @@ func (f *FSM) eachCharge(records []byte, n int, b *message.Batch, charge func(u 
 	tenant := f.state.policy.ByID(access.ID(b.Tenant))
 	for range n {
 		r := first(records)
-		name, bytes := b.Topics[r.Topic()], message.Stride(len(r))
+		name := b.Topics[r.Topic()]
+		bytes := message.Stride(len(r))
 		if tenant != nil && tenant.Quota.StoredBytes > 0 && string(name) != access.AuditTopic {
 			charge(f.state.usages[access.Scope{Token: tenant.Name}], uint64(bytes))
 		}
@@ -121,11 +128,13 @@ type Recount struct {
 }
 
 // recount sets the counted bytes, and adds what was stored while the leader counted.
+// For example, it has counted 400 bytes as of Added = 1,000. If Added is now 1,050, the usage becomes 450.
 func (f *FSM) recount(_ uint64, c Recount) error {
 	u := f.state.usages[c.Usage.Scope]
 	if u == nil || u.ID != c.Usage.ID || u.Added < c.Usage.Added {
 		return fmt.Errorf("%w: %v", ErrOutdatedCount, c.Usage.Scope)
 	}
+
 	f.mu.Lock()
 	u.Bytes = c.Usage.Bytes + u.Added - c.Usage.Added
 	f.mu.Unlock()

@@ -16,8 +16,9 @@ const maxFilterVersions = 4096
 
 // filterVersions says when the retention policies were last set or removed, oldest first. It is immutable.
 //
-// A request can be held up until its caller has given up and made a newer change. It must not undo that change, because
+// A request can be delayed until its caller has given up and made a newer change. It must not undo that change, because
 // it could delete messages. So a request has a version, which is a log index from before it was sent.
+// For example, a request with version 40 is refused if entry 45 has changed the policy of its filter.
 type filterVersions []filterVersion
 
 type filterVersion struct {
@@ -36,6 +37,7 @@ func (list filterVersions) of(filter string) uint64 {
 	if i := slices.IndexFunc(list, func(v filterVersion) bool { return v.Filter == hash }); i >= 0 {
 		return list[i].Index
 	}
+
 	if len(list) == maxFilterVersions {
 		return list[0].Index
 	}

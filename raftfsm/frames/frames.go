@@ -111,6 +111,7 @@ func (w *Writer) flush() {
 	}
 }
 
+// seal fills in the header of the buffered frame, and writes the frame.
 func (w *Writer) seal() {
 	binary.LittleEndian.PutUint32(w.buf, uint32(w.section))
 	binary.LittleEndian.PutUint32(w.buf[4:], uint32(len(w.buf)-HeadBytes))
@@ -163,6 +164,7 @@ func NewReader(r io.Reader) *Reader {
 		fr.Refuse("head is truncated: %w", err)
 		return fr
 	}
+
 	fr.offset = int64(len(head))
 	fr.sum = message.Sum(head[:12])
 	found := binary.LittleEndian.Uint32(head[8:])
@@ -219,6 +221,7 @@ func (r *Reader) next() {
 	if r.Err != nil {
 		return
 	}
+
 	head := r.buf[:HeadBytes]
 	if _, err := io.ReadFull(r.r, head); err != nil {
 		r.Refuse("frame is truncated: %w", err)
@@ -230,11 +233,13 @@ func (r *Reader) next() {
 		r.Refuse("frame of %d bytes", size)
 		return
 	}
+
 	payload := r.buf[HeadBytes : HeadBytes+size]
 	if _, err := io.ReadFull(r.r, payload); err != nil {
 		r.Refuse("frame is truncated: %w", err)
 		return
 	}
+
 	r.sum = message.SumMore(r.sum, head[:8])
 	r.sum = message.SumMore(r.sum, payload)
 	if r.sum != binary.LittleEndian.Uint32(head[8:]) {
@@ -245,6 +250,7 @@ func (r *Reader) next() {
 		r.Fail("unexpected frame of section %v with %d bytes", s, size)
 		return
 	}
+
 	r.payload = payload
 	r.offset += int64(HeadBytes + size)
 }
@@ -273,10 +279,14 @@ func (r *Reader) Uvarint() (v uint64) {
 				return 0
 			}
 		}
+
 		b := r.payload[0]
 		r.payload = r.payload[1:]
-		if v |= uint64(b&0x7f) << shift; b < 0x80 {
-			if b == 0 && shift > 0 || shift == 63 && b > 1 {
+		v |= uint64(b&0x7f) << shift
+		if b < 0x80 {
+			padded := b == 0 && shift > 0
+			overflows := shift == 63 && b > 1
+			if padded || overflows {
 				r.Fail("number is not in its shortest form")
 				return 0
 			}

@@ -41,8 +41,9 @@ const (
 // a letter or digit.
 func ValidID(id string) bool {
 	for i, c := range []byte(id) {
-		alnum := c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9'
-		if !alnum && (i == 0 || c != '.' && c != '-' && c != '_') {
+		alnum := (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9')
+		punctuation := c == '.' || c == '-' || c == '_'
+		if !alnum && (i == 0 || !punctuation) {
 			return false
 		}
 	}
@@ -141,8 +142,9 @@ type Change struct {
 
 func (c Change) check() error {
 	joins := c.Op == Join
-	if c.Op < Join || c.Op > SetVoter || !ValidID(c.ID) || joins != (c.Incarnation != 0) ||
-		!joins && (c.Run != 0 || c.After != 0 || c.HasData) {
+	unknownOp := c.Op < Join || c.Op > SetVoter
+	hasJoinFields := c.Run != 0 || c.After != 0 || c.HasData
+	if unknownOp || !ValidID(c.ID) || joins != (c.Incarnation != 0) || (!joins && hasJoinFields) {
 		return fmt.Errorf("%w: %v of %q", ErrBad, c.Op, c.ID)
 	}
 	return nil
@@ -153,11 +155,14 @@ func (l List) Apply(index uint64, c Change) (List, error) {
 	if err := c.check(); err != nil {
 		return l, err
 	}
+
 	m, known := l.Find(c.ID)
 	next, err := m.apply(known, c)
-	if err != nil || known && next == m {
+	unchanged := known && next == m
+	if err != nil || unchanged {
 		return l, err
 	}
+
 	next.Changed = index
 	return l.put(next)
 }
@@ -169,6 +174,7 @@ func (m Member) apply(known bool, c Change) (Member, error) {
 	if m.Removed {
 		return m, fmt.Errorf("%w: %s", ErrRemoved, m.ID)
 	}
+
 	if c.Op == Remove {
 		m.Removed = true
 		m.Voter = false
@@ -222,12 +228,14 @@ func (l List) put(m Member) (List, error) {
 	if !m.Removed && live >= MaxLive {
 		return l, fmt.Errorf("%w: it has %d members, which is the maximum", ErrFull, live)
 	}
+
 	out := slices.Clone(l)
 	i, known := out.search(m.ID)
 	if known {
 		out[i] = m
 		return out, nil
 	}
+
 	out = slices.Insert(out, i, m)
 	if len(out) > MaxRecords {
 		out = out.forget()
@@ -246,6 +254,7 @@ func (l List) Alone(index uint64, id string, directory Incarnation, configured [
 			others = append(others, m.ID)
 		}
 	}
+
 	var steps []Change
 	slices.Sort(others)
 	for _, other := range slices.Compact(others) {
@@ -257,6 +266,7 @@ func (l List) Alone(index uint64, id string, directory Incarnation, configured [
 	steps = append(steps, Change{
 		Op: Join, ID: id, Incarnation: directory, After: run.Run, Voter: true, HasData: true,
 	}, Change{Op: SetVoter, ID: id, Voter: true})
+
 	for _, c := range steps {
 		var err error
 		if l, err = l.Apply(index, c); err != nil {

@@ -34,7 +34,8 @@ func (d Directory) Started(r Run) Directory {
 // Register returns a copy of d with the current run marked as registered at the given Raft index.
 func (d Directory) Register(index uint64) Directory {
 	if index > d.Registered {
-		d.Runs, d.Registered = []Run{d.Run()}, index
+		d.Runs = []Run{d.Run()}
+		d.Registered = index
 	}
 	return d
 }
